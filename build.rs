@@ -7,7 +7,9 @@ fn main() {
     let has_lld = is("TARGET", "x86_64-unknown-linux-gnu") && std::env::var_os("RUSTC_LINKER").is_none();
     let has_own_flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let libraries = std::process::Command::new(rustc).args(["--print", "target-libdir"]).output();
+    let libraries = std::process::Command::new(rustc)
+        .args(["--print", "target-libdir"])
+        .output();
     let libraries = libraries.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
     let is_installed =
         libraries.is_ok_and(|folder| std::path::Path::new(&folder).join("../bin/rust-lld").exists());

@@ -290,7 +290,11 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     let is_default =
         is_known("data_dir") && command.value_source("data_dir") == Some(ValueSource::DefaultValue);
     // With another cluster, the directory is not read.
-    if !is_default || ["local", "local_name", "kubeconfig", "context"].into_iter().any(is_given) {
+    if !is_default
+        || ["local", "local_name", "kubeconfig", "context"]
+            .into_iter()
+            .any(is_given)
+    {
         return Ok(Vec::new());
     }
     let has_token = is_given("token_file");
@@ -301,8 +305,16 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
         Err(_) if has_token || (!words.is_empty() && is_configuration_private()) => return Ok(words),
         settings => settings?,
     };
-    let found = settings.node.remove("data-dir").map(|found| found.values).unwrap_or_default();
-    words.extend(found.into_iter().map(|dir| OsString::from(format!("--data-dir={dir}"))));
+    let found = settings
+        .node
+        .remove("data-dir")
+        .map(|found| found.values)
+        .unwrap_or_default();
+    words.extend(
+        found
+            .into_iter()
+            .map(|dir| OsString::from(format!("--data-dir={dir}"))),
+    );
     Ok(words)
 }
 

@@ -202,17 +202,22 @@ impl ServerHandle {
     }
 
     async fn compose(config: ServerConfig) -> Result<Self, Failure> {
-        let ports =
-            config.peers.iter().map(|peers| peers.address.port()).chain([config.advertise.port()]).collect();
+        let ports = config
+            .peers
+            .iter()
+            .map(|peers| peers.address.port())
+            .chain([config.advertise.port()])
+            .collect();
         let mut prepared = PreparedServer::new(config).await?;
         note_address(&prepared);
         let (api, store) = (prepared.api.clone(), prepared.store.clone());
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
         let (dir, lineage) = (prepared.config.data_dir.as_deref(), &prepared.material.lineage);
         let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;
-        tasks.spawn(
-            prepared.reporter.run(client::local(&api, observer(), "kontiki-status", None), stop.clone()),
-        );
+        tasks.spawn(prepared.reporter.run(
+            client::local(&api, observer(), "kontiki-status", None),
+            stop.clone(),
+        ));
         images::spawn(&mut tasks, &prepared, &stop);
         for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
@@ -220,10 +225,23 @@ impl ServerHandle {
         // The bootstrap waits for a quorum, whose absence is worth a notification.
         notifications::spawn(&mut tasks, &prepared, &stop);
         let bootstrapping = bootstrap(&api, &store, prepared.peers.as_ref());
-        prepared.config.extras.given.apply_after(bootstrapping, (&api, &store), dir).await?;
+        prepared
+            .config
+            .extras
+            .given
+            .apply_after(bootstrapping, (&api, &store), dir)
+            .await?;
         volumes::spawn(&mut tasks, &prepared, &stop);
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
-        let PreparedServer { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
+        let PreparedServer {
+            config,
+            cluster,
+            material,
+            mut renewal,
+            peers,
+            metrics,
+            ..
+        } = prepared;
         renewal.kubeconfig.write(&material)?;
         let leader = leading::ControllerInputs {
             issuer: users.issuer(),
@@ -242,7 +260,9 @@ impl ServerHandle {
         if !config.test.as_ref().is_some_and(TestServer::is_standalone) {
             leading::spawn(&mut tasks, &api, &store, &leader, &stop);
         }
-        prepared.advertising.spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
+        prepared
+            .advertising
+            .spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
         spawn_content(&mut tasks, &api, &store, &config, &stop);
         if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {
@@ -252,7 +272,10 @@ impl ServerHandle {
             tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
         }
         let (sender, failed) = tokio::sync::mpsc::channel(4);
-        let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
+        let node = config
+            .node
+            .as_ref()
+            .map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
         if let Some(peers) = peers {
             tasks.spawn(run_backups(prepared.backups, stop.clone()));
             let watching = report_exclusion(peers, store.clone(), sender.clone());
@@ -263,11 +286,31 @@ impl ServerHandle {
             let (mut clients, serving) = node::NodeClients::of_server(&api, &material, &node, renewal.dir())?;
             clients.volume_disk = config.data_dir.as_deref().map(disks::of_volumes);
             renewal.add_node(serving);
-            shutdown = Some(node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?);
+            shutdown = Some(node::spawn(
+                &mut tasks,
+                clients,
+                (node, &cluster, &metrics),
+                &stop,
+                sender,
+            )?);
         }
-        tasks.spawn(stop.clone().run_until_cancelled_owned(renewal.run(users, adoptions)).map(drop));
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(renewal.run(users, adoptions))
+                .map(drop),
+        );
         let (peering, pod_ranges) = (prepared.peering, cluster.cluster_cidr.texts());
-        Ok(Self { api, store, stop, peering, tasks, node, shutdown, failed, pod_ranges })
+        Ok(Self {
+            api,
+            store,
+            stop,
+            peering,
+            tasks,
+            node,
+            shutdown,
+            failed,
+            pod_ranges,
+        })
     }
 
     /// An API client with the permissions of the administrator.
@@ -278,8 +321,10 @@ impl ServerHandle {
     /// Holds an address while this server leads, and checks otherwise that the API responds there at `port`.
     pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16) {
         let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
-        self.tasks.spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
+        self.tasks
+            .spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
     }
 
     /// A token that is cancelled when the server begins to shut down.
@@ -292,15 +337,20 @@ impl ServerHandle {
     /// # Errors
     /// The node is not Ready within `timeout`.
     pub async fn node_ready(&self, timeout: Duration) -> Result<(), Failure> {
-        let Some((name, _)) = &self.node else { return Ok(()) };
+        let Some((name, _)) = &self.node else {
+            return Ok(());
+        };
         node::ready_within(self.admin(), name, timeout).await
     }
 
     /// Logs what the worker node in this process waits for, until it is Ready. The API does not wait for it.
     pub fn log_node(&mut self) {
-        let Some((name, socket)) = self.node.clone() else { return };
+        let Some((name, socket)) = self.node.clone() else {
+            return;
+        };
         let logging = node::log_start(self.admin(), name, socket);
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
     }
 
     /// Runs until SIGINT or SIGTERM, then shuts down the node's components, the controllers, the API server and the
@@ -368,7 +418,12 @@ fn spawn_routes(
     if config.node.is_some() || !has_peers {
         return;
     }
-    let client = client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kontiki-routes", None);
+    let client = client::local(
+        api,
+        UserInfo::authenticated(users::PROXY, &[]),
+        "kontiki-routes",
+        None,
+    );
     let pod_cidrs = cluster.cluster_cidr.texts();
     let options = netproxy::routes::RouteOptions {
         node: None,
@@ -391,15 +446,22 @@ fn spawn_content(
     let node = config.node.as_ref().map(|node| node.name.clone());
     if let Some(name) = node.clone() {
         let client = controller_runtime::Client::new(client::local(api, administrator(), "kontiki", None));
-        let labelling = retrying("node-role", move || conventions::label_node(client.clone(), name.clone()));
+        let labelling = retrying("node-role", move || {
+            conventions::label_node(client.clone(), name.clone())
+        });
         tasks.spawn(stop.clone().run_until_cancelled_owned(labelling).map(drop));
     }
     let is_wanted = config.features.is_some() && !config.extras.is_without_controllers;
-    let Some(dir) = config.data_dir.as_ref().filter(|_| is_wanted) else { return };
+    let Some(dir) = config.data_dir.as_ref().filter(|_| is_wanted) else {
+        return;
+    };
     let user = UserInfo::authenticated(manifests::USER, &[groups::MASTERS]);
     let client = controller_runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
     let name = node.or(config.extras.name.clone()).unwrap_or_default();
-    let (name, folder) = (format!("{name} ({})", config.advertise.ip()), dir.join(manifests::FOLDER));
+    let (name, folder) = (
+        format!("{name} ({})", config.advertise.ip()),
+        dir.join(manifests::FOLDER),
+    );
     let store = store.clone();
     let applying = retrying("manifests", move || {
         manifests::ManifestController::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
@@ -485,7 +547,9 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&ClusterPeers>)
 }
 
 async fn run_backups(backups: kontiki_backup::schedule::BackupRunner, stop: CancellationToken) {
-    restarting("backups", stop, |stop| backups.run(stop)).await.unwrap_or(());
+    restarting("backups", stop, |stop| backups.run(stop))
+        .await
+        .unwrap_or(());
 }
 
 /// Reports when the cluster has excluded this server, which then ends.

@@ -17,7 +17,10 @@ static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 fn main() -> ExitCode {
     // A worker limits its own memory and threads, so nothing else may have started.
-    if std::env::args_os().nth(1).is_some_and(|word| word == volume_data::worker::COMMAND) {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == volume_data::worker::COMMAND)
+    {
         return volume_data::worker::main();
     }
     // The programs of envtest are links to this one.

@@ -59,8 +59,22 @@ const EDGES: [(&str, &[&str]); 45] = [
     ("raft-store", &["listener", "proto", "mvcc", "values"]),
     ("apiserver/schema", &["json-tree", "k8s", "values"]),
     ("apiserver/cel", &["json-tree", "values"]),
-    ("apiserver/kinds", &["json-tree", "api-objects", "cel-k8s", "cron", "k8s", "schema", "values"]),
-    ("apiserver/restoration", &["json-tree", "api-objects", "cron", "kinds", "mvcc", "values"]),
+    (
+        "apiserver/kinds",
+        &[
+            "json-tree",
+            "api-objects",
+            "cel-k8s",
+            "cron",
+            "k8s",
+            "schema",
+            "values",
+        ],
+    ),
+    (
+        "apiserver/restoration",
+        &["json-tree", "api-objects", "cron", "kinds", "mvcc", "values"],
+    ),
     ("apiserver/access", &["json-tree", "cel-k8s", "k8s", "values"]),
     (
         "apiserver",
@@ -83,8 +97,22 @@ const EDGES: [(&str, &[&str]); 45] = [
             "values",
         ],
     ),
-    ("lib/controller-runtime", &["json-tree", "api-objects", "k8s", "panics", "values"]),
-    ("controllers", &["json-tree", "api-objects", "cron", "k8s", "controller-runtime", "kinds", "values"]),
+    (
+        "lib/controller-runtime",
+        &["json-tree", "api-objects", "k8s", "panics", "values"],
+    ),
+    (
+        "controllers",
+        &[
+            "json-tree",
+            "api-objects",
+            "cron",
+            "k8s",
+            "controller-runtime",
+            "kinds",
+            "values",
+        ],
+    ),
     (
         "nodeagent",
         &[
@@ -101,11 +129,24 @@ const EDGES: [(&str, &[&str]); 45] = [
             "volume-data",
         ],
     ),
-    ("netproxy", &["json-tree", "listener", "controller-runtime", "values"]),
-    ("netproxy/acme", &["dialer", "json-tree", "ingress", "netproxy", "controller-runtime"]),
+    (
+        "netproxy",
+        &["json-tree", "listener", "controller-runtime", "values"],
+    ),
+    (
+        "netproxy/acme",
+        &["dialer", "json-tree", "ingress", "netproxy", "controller-runtime"],
+    ),
     (
         "netproxy/ingress",
-        &["json-tree", "listener", "netproxy", "process-metrics", "controller-runtime", "values"],
+        &[
+            "json-tree",
+            "listener",
+            "netproxy",
+            "process-metrics",
+            "controller-runtime",
+            "values",
+        ],
     ),
     (
         "ops/backup",
@@ -261,7 +302,16 @@ const EDGES: [(&str, &[&str]); 45] = [
     ("tests/skipped", &[]),
     (
         "tests/upstream/fields",
-        &["json-tree", "access", "apiserver", "k8s", "kinds", "raft-store", "schema", "tests"],
+        &[
+            "json-tree",
+            "access",
+            "apiserver",
+            "k8s",
+            "kinds",
+            "raft-store",
+            "schema",
+            "tests",
+        ],
     ),
     (
         "tests/fuzz",
@@ -365,8 +415,12 @@ const IMPURE_WORDS: [&str; 12] = [
 ];
 
 /// Marks of unfinished features and of tests that check nothing. Written in two parts so that this file does not contain them.
-const UNFINISHED: [[&str; 2]; 4] =
-    [["todo", "!("], ["unimplemented", "!("], ["#[ign", "ore"], ["assert!(tr", "ue)"]];
+const UNFINISHED: [[&str; 2]; 4] = [
+    ["todo", "!("],
+    ["unimplemented", "!("],
+    ["#[ign", "ore"],
+    ["assert!(tr", "ue)"],
+];
 
 #[test]
 fn crates_depend_only_on_allowed_crates() {
@@ -384,13 +438,24 @@ fn crates_depend_only_on_allowed_crates() {
 
 #[test]
 fn every_crate_has_a_row() {
-    let manifests = files(&root(), &|path| path.file_name().is_some_and(|name| name == "Cargo.toml"));
+    let manifests = files(&root(), &|path| {
+        path.file_name().is_some_and(|name| name == "Cargo.toml")
+    });
     for manifest in manifests {
-        let folder =
-            manifest.parent().expect("a file in a folder").strip_prefix(root()).expect("below the root");
-        let folder =
-            if folder.as_os_str().is_empty() { ".".to_owned() } else { folder.display().to_string() };
-        assert!(EDGES.iter().any(|(row, _)| *row == folder), "{folder} has no row in EDGES");
+        let folder = manifest
+            .parent()
+            .expect("a file in a folder")
+            .strip_prefix(root())
+            .expect("below the root");
+        let folder = if folder.as_os_str().is_empty() {
+            ".".to_owned()
+        } else {
+            folder.display().to_string()
+        };
+        assert!(
+            EDGES.iter().any(|(row, _)| *row == folder),
+            "{folder} has no row in EDGES"
+        );
     }
 }
 
@@ -412,7 +477,10 @@ fn no_feature_is_unfinished() {
     let mut wrong = Vec::new();
     for file in rust_files() {
         for (number, line) in read(&file).lines().enumerate() {
-            if UNFINISHED.iter().any(|parts| code_of(line).contains(&parts.concat())) {
+            if UNFINISHED
+                .iter()
+                .any(|parts| code_of(line).contains(&parts.concat()))
+            {
                 wrong.push(format!("{}:{}: {}", shown(&file), number + 1, line.trim()));
             }
         }
@@ -426,7 +494,10 @@ fn files_and_functions_stay_small() {
     for file in rust_files() {
         let lines = read(&file).lines().count();
         if lines > FILE_LINES_MAX {
-            wrong.push(format!("{}: {lines} lines, at most {FILE_LINES_MAX}", shown(&file)));
+            wrong.push(format!(
+                "{}: {lines} lines, at most {FILE_LINES_MAX}",
+                shown(&file)
+            ));
         }
         for (name, at, length) in functions(&read(&file)) {
             if length > FUNCTION_LINES_MAX {
@@ -447,14 +518,23 @@ fn every_module_has_a_header() {
         .filter(|file| !read(file).trim_start().starts_with("//!"))
         .map(|file| shown(&file))
         .collect();
-    assert!(wrong.is_empty(), "these files do not begin with a `//!` comment:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "these files do not begin with a `//!` comment:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn finds_violations() {
-    let long = format!("fn long() {{\n{}}}\n", "    let x = 1;\n".repeat(FUNCTION_LINES_MAX));
+    let long = format!(
+        "fn long() {{\n{}}}\n",
+        "    let x = 1;\n".repeat(FUNCTION_LINES_MAX)
+    );
     assert_eq!(
-        functions(&long).first().map(|(name, _, length)| (name.as_str(), *length)),
+        functions(&long)
+            .first()
+            .map(|(name, _, length)| (name.as_str(), *length)),
         Some(("long", 72))
     );
     assert_eq!(code_of("let a = 1; // .await"), "let a = 1; ");
@@ -463,7 +543,10 @@ fn finds_violations() {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the root").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("tests/ is in the root")
+        .to_owned()
 }
 
 fn shown(file: &Path) -> String {
@@ -475,7 +558,9 @@ fn read(file: &Path) -> String {
 }
 
 fn rust_files() -> Vec<PathBuf> {
-    files(&root(), &|path| path.extension().is_some_and(|extension| extension == "rs"))
+    files(&root(), &|path| {
+        path.extension().is_some_and(|extension| extension == "rs")
+    })
 }
 
 fn files(folder: &Path, wanted: &dyn Fn(&Path) -> bool) -> Vec<PathBuf> {
@@ -540,18 +625,35 @@ fn functions(text: &str) -> Vec<(String, usize, usize)> {
 fn function_name(code: &str) -> Option<String> {
     let words: Vec<&str> = code.split_whitespace().collect();
     let at = words.iter().position(|word| *word == "fn")?;
-    let modifiers = ["pub", "pub(crate)", "pub(super)", "const", "async", "unsafe", "extern"];
+    let modifiers = [
+        "pub",
+        "pub(crate)",
+        "pub(super)",
+        "const",
+        "async",
+        "unsafe",
+        "extern",
+    ];
     if !words.iter().take(at).all(|word| modifiers.contains(word)) {
         return None;
     }
     let name = words.get(at + 1)?;
-    Some(name.chars().take_while(|letter| letter.is_alphanumeric() || *letter == '_').collect())
+    Some(
+        name.chars()
+            .take_while(|letter| letter.is_alphanumeric() || *letter == '_')
+            .collect(),
+    )
 }
 
 fn package_name(folder: &str) -> String {
     let manifest = read(&root().join(folder).join("Cargo.toml"));
-    let line = manifest.lines().skip_while(|line| *line != "[package]").find(|line| line.starts_with("name"));
-    line.and_then(|line| line.split('"').nth(1)).expect("a package has a name").to_owned()
+    let line = manifest
+        .lines()
+        .skip_while(|line| *line != "[package]")
+        .find(|line| line.starts_with("name"));
+    line.and_then(|line| line.split('"').nth(1))
+        .expect("a package has a name")
+        .to_owned()
 }
 
 /// The ordinary and build dependencies of a crate. Tests may use any crate.
@@ -564,7 +666,10 @@ fn dependencies(folder: &str) -> Vec<String> {
             section = line.trim_matches(['[', ']']).to_owned();
         } else if section == "dependencies" || section == "build-dependencies" {
             found.extend(
-                line.split([' ', '=', '.']).next().filter(|name| !name.is_empty()).map(str::to_owned),
+                line.split([' ', '=', '.'])
+                    .next()
+                    .filter(|name| !name.is_empty())
+                    .map(str::to_owned),
             );
         }
     }

@@ -40,20 +40,29 @@ pub enum ConfigFileError {
 
 /// Reads an `AuthenticationConfiguration`.
 pub fn read_authentication(path: &Path) -> Result<AuthenticationConfiguration, ConfigFileError> {
-    AuthenticationConfiguration::read(&read_yaml(path)?, &[DEFAULT_ISSUER])
-        .map_err(|source| ConfigFileError::Refused { path: path.to_owned(), source })
+    AuthenticationConfiguration::read(&read_yaml(path)?, &[DEFAULT_ISSUER]).map_err(|source| {
+        ConfigFileError::Refused {
+            path: path.to_owned(),
+            source,
+        }
+    })
 }
 
 /// Reads a token file.
 pub fn read_token_file(path: &Path) -> Result<TokenFile, ConfigFileError> {
-    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
+    let content = |why: String| ConfigFileError::Content {
+        path: path.to_owned(),
+        why,
+    };
     TokenFile::read(&text_file::read(path)?).map_err(content)
 }
 
 /// Reads an `AuthorizationConfiguration`.
 pub fn read_authorizers(path: &Path) -> Result<AuthorizerSettings, ConfigFileError> {
-    access::authorizers(&read_yaml(path)?)
-        .map_err(|source| ConfigFileError::Refused { path: path.to_owned(), source })
+    access::authorizers(&read_yaml(path)?).map_err(|source| ConfigFileError::Refused {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// What an `AdmissionConfiguration` says.
@@ -69,7 +78,10 @@ pub struct AdmissionFile {
 
 /// Reads an `AdmissionConfiguration`, or a `PodSecurityConfiguration` alone.
 pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
-    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
+    let content = |why: String| ConfigFileError::Content {
+        path: path.to_owned(),
+        why,
+    };
     let (tree, mut file) = (read_yaml(path)?, AdmissionFile::default());
     if tree["kind"] == "PodSecurityConfiguration" {
         file.add("PodSecurity", tree, path).map_err(content)?;
@@ -87,7 +99,10 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
         if !seen.insert(name) {
             errors.push(format!("the plugin {name:?} is listed twice"));
         }
-        let configuration = match plugin["path"].as_str().filter(|_| plugin["configuration"].is_null()) {
+        let configuration = match plugin["path"]
+            .as_str()
+            .filter(|_| plugin["configuration"].is_null())
+        {
             Some(other) => read_yaml(&path.with_file_name("").join(other))?,
             None => plugin["configuration"].clone(),
         };
@@ -96,7 +111,11 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
     if errors.is_empty() && plugins.is_empty() {
         errors.push("plugins must not be empty".into());
     }
-    if errors.is_empty() { Ok(file) } else { Err(content(errors.join("; "))) }
+    if errors.is_empty() {
+        Ok(file)
+    } else {
+        Err(content(errors.join("; ")))
+    }
 }
 
 impl AdmissionFile {
@@ -104,8 +123,9 @@ impl AdmissionFile {
     fn add(&mut self, plugin: &str, mut tree: Tree, path: &Path) -> Result<(), String> {
         let kubeconfig = || -> Result<Option<PathBuf>, String> {
             values::keys::check(&tree, "apiVersion kind kubeConfigFile")?;
-            let name =
-                tree["kubeConfigFile"].as_str().filter(|_| tree["kind"] == "WebhookAdmissionConfiguration");
+            let name = tree["kubeConfigFile"]
+                .as_str()
+                .filter(|_| tree["kind"] == "WebhookAdmissionConfiguration");
             let name = name.ok_or_else(|| {
                 format!("{plugin} needs a WebhookAdmissionConfiguration with kubeConfigFile")
             })?;
@@ -131,7 +151,10 @@ impl AdmissionFile {
 /// # Errors
 /// The file cannot be read or is invalid.
 pub fn read_yaml(path: &Path) -> Result<Tree, ConfigFileError> {
-    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
+    let content = |why: String| ConfigFileError::Content {
+        path: path.to_owned(),
+        why,
+    };
     let (tree, duplicates) = schema::decode::yaml(text_file::read(path)?.as_bytes())
         .map_err(|error| content(error.to_string()))?;
     match duplicates.is_empty() {

@@ -22,7 +22,12 @@ pub(crate) async fn before<F: Future + Unpin>(deadline: Instant, mut work: F) ->
             // Work that always uses up the budget of its task must not keep the timer from firing.
             timer.set(Some(tokio::task::unconstrained(sleep_until(deadline))));
         }
-        timer.as_mut().as_pin_mut().expect("set above").poll(context).map(|()| None)
+        timer
+            .as_mut()
+            .as_pin_mut()
+            .expect("set above")
+            .poll(context)
+            .map(|()| None)
     })
     .await
 }
@@ -35,7 +40,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_ends_at_its_deadline_and_not_before() {
         for (takes, expected) in [(0, (true, 0)), (4, (true, 4)), (6, (false, 5))] {
-            let (began, work) = (Instant::now(), in_box(|| tokio::time::sleep(Duration::from_secs(takes))));
+            let (began, work) = (
+                Instant::now(),
+                in_box(|| tokio::time::sleep(Duration::from_secs(takes))),
+            );
             let ended = before(began + Duration::from_secs(5), work).await;
             assert_eq!((ended.is_some(), began.elapsed().as_secs()), expected);
         }

@@ -7,8 +7,10 @@ use schema::Tree;
 use serde::{Deserialize, Serialize};
 
 /// The groups of the users with a token for worker nodes: without and with a limit for the number of nodes.
-pub const TOKEN_GROUPS: [&str; 2] =
-    ["system:bootstrappers:kontiki:agents", "system:bootstrappers:kontiki:counted"];
+pub const TOKEN_GROUPS: [&str; 2] = [
+    "system:bootstrappers:kontiki:agents",
+    "system:bootstrappers:kontiki:counted",
+];
 /// The annotation of a Node with the id of the key with which its host can join again.
 pub const HOST_KEY: &str = "kontiki.local/host-key";
 /// The ConfigMap in kube-system that has the [`ServerNames`] of each server under its member id.

@@ -71,9 +71,16 @@ impl DecodedObject {
 
     /// Its key in the store.
     pub fn key(&self) -> Key {
-        let namespace =
-            if self.kind.resource.namespaced { str_at(&self.tree, "metadata.namespace") } else { "" };
-        Key::new(self.kind.stored_as.clone(), namespace, str_at(&self.tree, "metadata.name"))
+        let namespace = if self.kind.resource.namespaced {
+            str_at(&self.tree, "metadata.namespace")
+        } else {
+            ""
+        };
+        Key::new(
+            self.kind.stored_as.clone(),
+            namespace,
+            str_at(&self.tree, "metadata.name"),
+        )
     }
 }
 
@@ -90,9 +97,16 @@ pub struct StorageConverter {
 impl StorageConverter {
     /// A converter that encrypts and decrypts the objects of the store with these keys.
     pub fn new(keyring: Arc<Keyring>) -> Self {
-        let (catalog, codec) =
-            (Catalog::built_in().with_gates(FeatureGates::ALL), StorageCodec::new(Some(keyring), false));
-        Self { catalog, codec, definitions: HashMap::new(), custom: HashMap::new() }
+        let (catalog, codec) = (
+            Catalog::built_in().with_gates(FeatureGates::ALL),
+            StorageCodec::new(Some(keyring), false),
+        );
+        Self {
+            catalog,
+            codec,
+            definitions: HashMap::new(),
+            custom: HashMap::new(),
+        }
     }
 
     /// Sets the resources that are encrypted besides Secrets.
@@ -106,7 +120,9 @@ impl StorageConverter {
     /// The object was not made by this converter.
     pub fn resealed(&self, object: &StoredObject) -> Result<Option<StoredObject>, TransferError> {
         let is_due = object.sealing.is_none() && self.codec.is_stale(object);
-        is_due.then(|| self.codec.resealed(object).map_err(invalid)).transpose()
+        is_due
+            .then(|| self.codec.resealed(object).map_err(invalid))
+            .transpose()
     }
 
     /// Decodes a value of etcd, which is protobuf or JSON. A custom resource must follow its definition.
@@ -142,8 +158,14 @@ impl StorageConverter {
         if let Some(kind) = self.built_in(api_version, name)? {
             return self.complete(kind, tree);
         }
-        let kind = self.custom(api_version, name).ok_or_else(|| unserved(api_version, name))?;
-        Ok(DecodedObject { tree, unknown: Vec::new(), kind })
+        let kind = self
+            .custom(api_version, name)
+            .ok_or_else(|| unserved(api_version, name))?;
+        Ok(DecodedObject {
+            tree,
+            unknown: Vec::new(),
+            kind,
+        })
     }
 
     /// Encodes an object for the store.
@@ -158,7 +180,9 @@ impl StorageConverter {
         if decoded.kind.resource.namespaced && key.namespace.is_empty() {
             return Err(invalid("it has no namespace"));
         }
-        self.codec.object(&decoded.kind, key, &decoded.tree).map_err(invalid)
+        self.codec
+            .object(&decoded.kind, key, &decoded.tree)
+            .map_err(invalid)
     }
 
     /// An object of the store in the version in which it is stored, without its resourceVersion.
@@ -175,19 +199,38 @@ impl StorageConverter {
     /// The key that has encrypted it is missing.
     pub fn etcd_value(&self, object: &StoredObject) -> Result<Vec<u8>, TransferError> {
         let (json, resource) = (self.codec.plain(object).map_err(invalid)?, &*object.key.resource);
-        let Some(kind) = self.catalog.stored_as(resource).filter(|_| !EXTENSIONS.contains(&resource)) else {
+        let Some(kind) = self
+            .catalog
+            .stored_as(resource)
+            .filter(|_| !EXTENSIONS.contains(&resource))
+        else {
             // Upstream takes a write for a change if Go prints other bytes: sorted keys, its escapes, and a line break.
             let sorted = json_tree::parse(&json).map_err(invalid)?;
             return Ok(escaped_as_go(format!("{sorted}\n").as_bytes()));
         };
         // Upstream compares the bytes of a revision with those that Go prints for the template.
-        let json = if resource == "controllerrevisions.apps" { escaped_as_go(&json).into() } else { json };
+        let json = if resource == "controllerrevisions.apps" {
+            escaped_as_go(&json).into()
+        } else {
+            json
+        };
         let message = protobuf::message(protobuf::encoder(kind).map_err(invalid)?, &json).map_err(invalid)?;
-        Ok(schema::protobuf::wrap(&kind.api_version, &kind.resource.kind, &message))
+        Ok(schema::protobuf::wrap(
+            &kind.api_version,
+            &kind.resource.kind,
+            &message,
+        ))
     }
 
     /// The key of an object in etcd.
-    pub fn etcd_key(&self, Key { resource, namespace, name }: &Key) -> String {
+    pub fn etcd_key(
+        &self,
+        Key {
+            resource,
+            namespace,
+            name,
+        }: &Key,
+    ) -> String {
         let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
         let has_group = EXTENSIONS.contains(&&**resource) || self.catalog.stored_as(resource).is_none();
         let folder = match FOLDERS.iter().find(|(known, _)| *known == &**resource) {
@@ -236,7 +279,8 @@ impl StorageConverter {
             kinds::tree::remove(version, "schema");
         }
         let kind = str_at(&definition, "status.acceptedNames.kind").to_owned();
-        self.definitions.insert((str_at(&definition, "spec.group").to_owned(), kind), definition);
+        self.definitions
+            .insert((str_at(&definition, "spec.group").to_owned(), kind), definition);
     }
 
     /// A kind that stores its objects unchanged in this version. Only a webhook might be able to convert them.
@@ -247,8 +291,10 @@ impl StorageConverter {
         }
         let (group, version) = api_version.split_once('/')?;
         let no_schemas: DefinitionLoader = Arc::new(Tree::default);
-        let mut definition =
-            CustomDefinition::read(self.definitions.get(&(group.to_owned(), name.to_owned()))?, &no_schemas)?;
+        let mut definition = CustomDefinition::read(
+            self.definitions.get(&(group.to_owned(), name.to_owned()))?,
+            &no_schemas,
+        )?;
         let place = definition.storage;
         version.clone_into(&mut definition.versions[place].name);
         (definition.converted_by_webhook, definition.is_original) = (false, false);

@@ -32,12 +32,25 @@ impl<'a> ExpectedAnswer<'a> {
         let (user, path) = path.split_once('@').unwrap_or((users::ADMIN, path));
         let mut answer = answer.split_whitespace();
         let code = answer.next().expect("a code").parse().expect("a number");
-        let places = answer.map(|place| place.split_once('=').expect("PLACE=VALUE")).collect();
-        Self { user, method, path, body: words.next().unwrap_or_default(), code, places }
+        let places = answer
+            .map(|place| place.split_once('=').expect("PLACE=VALUE"))
+            .collect();
+        Self {
+            user,
+            method,
+            path,
+            body: words.next().unwrap_or_default(),
+            code,
+            places,
+        }
     }
 
     fn request(&self) -> Request<Body> {
-        let media = if self.method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let media = if self.method == "PATCH" {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
         Request::builder()
             .method(self.method)
             .uri(self.path)
@@ -70,15 +83,22 @@ fn check(steps: &str) {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
-        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a store");
+        let api = ApiServer::new(
+            ApiServerConfig::new(ServiceAccountSigner::generate()),
+            store.clone(),
+        );
         api.bootstrap().await;
         for line in steps.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let step = ExpectedAnswer::parse(line);
             let (code, body) = ask(&api, &step).await;
             assert_eq!(code, step.code, "{line}\n{body}");
             for (place, wanted) in &step.places {
-                let got = body.pointer(place).map_or_else(|| "-".to_owned(), Value::to_string);
+                let got = body
+                    .pointer(place)
+                    .map_or_else(|| "-".to_owned(), Value::to_string);
                 assert_eq!(got, *wanted, "{line}\n{place} in {body}");
             }
         }
@@ -217,18 +237,63 @@ fn invalid_options_change_nothing() {
             "resourceVersionMatch=Exact resourceVersion=1&resourceVersionMatch=x sendInitialEvents=true",
             422,
         ),
-        ("DELETE", "", "continue=x&resourceVersion=1 gracePeriodSeconds=x", 400),
-        ("DELETE", "", "dryRun=x propagationPolicy=x propagationPolicy=Orphan&orphanDependents=true", 422),
+        (
+            "DELETE",
+            "",
+            "continue=x&resourceVersion=1 gracePeriodSeconds=x",
+            400,
+        ),
+        (
+            "DELETE",
+            "",
+            "dryRun=x propagationPolicy=x propagationPolicy=Orphan&orphanDependents=true",
+            422,
+        ),
         ("DELETE", "", "uid=x resourceVersion=1", 409),
         ("DELETE", "/a", "gracePeriodSeconds=x gracePeriodSeconds=", 400),
-        ("DELETE", "/a", "dryRun=x dryRun=All&dryRun=x propagationPolicy= propagationPolicy=orphan", 422),
+        (
+            "DELETE",
+            "/a",
+            "dryRun=x dryRun=All&dryRun=x propagationPolicy= propagationPolicy=orphan",
+            422,
+        ),
         ("DELETE", "/a", "uid=x resourceVersion=1 resourceVersion=x", 409),
-        ("POST", "", "dryRun=x fieldManager=%01 fieldValidation=strict", 422),
-        ("PUT", "/a", "dryRun=x fieldManager=%01 fieldValidation=strict", 422),
-        ("PATCH", "/a", "dryRun=x fieldManager=%01 fieldValidation=strict force=false", 422),
-        ("GET", "", "resourceVersion=x limit=x continue=x timeoutSeconds=x labelSelector=a%20in", 400),
-        ("GET", "", "resourceVersionMatch=Exact sendInitialEvents=false", 422),
-        ("GET", "", "watch=1&timeoutSeconds=x watch=1&labelSelector=a%20in", 400),
+        (
+            "POST",
+            "",
+            "dryRun=x fieldManager=%01 fieldValidation=strict",
+            422,
+        ),
+        (
+            "PUT",
+            "/a",
+            "dryRun=x fieldManager=%01 fieldValidation=strict",
+            422,
+        ),
+        (
+            "PATCH",
+            "/a",
+            "dryRun=x fieldManager=%01 fieldValidation=strict force=false",
+            422,
+        ),
+        (
+            "GET",
+            "",
+            "resourceVersion=x limit=x continue=x timeoutSeconds=x labelSelector=a%20in",
+            400,
+        ),
+        (
+            "GET",
+            "",
+            "resourceVersionMatch=Exact sendInitialEvents=false",
+            422,
+        ),
+        (
+            "GET",
+            "",
+            "watch=1&timeoutSeconds=x watch=1&labelSelector=a%20in",
+            400,
+        ),
         (
             "GET",
             "",
@@ -240,8 +305,16 @@ fn invalid_options_change_nothing() {
     let body = r#"{"metadata":{"name":"a"},"data":{"k":"new"}}"#;
     let mut steps = format!("POST {maps} {} | 201\n", body.replace("new", "old"));
     for (method, name, queries, code) in refused {
-        let body = if matches!(method, "GET" | "DELETE") { "" } else { body };
-        let body = if method == "POST" { body.replace("\"a\"", "\"b\"") } else { body.to_owned() };
+        let body = if matches!(method, "GET" | "DELETE") {
+            ""
+        } else {
+            body
+        };
+        let body = if method == "POST" {
+            body.replace("\"a\"", "\"b\"")
+        } else {
+            body.to_owned()
+        };
         for query in queries.split(' ') {
             steps += &format!("{method} {maps}{name}?{query} {body} | {code}\n");
         }

@@ -24,8 +24,9 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        let store =
-            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a memory store opens");
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         config.keyring = Some(Arc::new(Keyring::generate(&mut OsRandom)));
         let api = ApiServer::new(config, store.clone());
@@ -51,8 +52,16 @@ async fn ask(client: LoopbackClient, method: &str, path: &str, body: Value) -> (
 }
 
 fn request(method: &str, path: &str, body: Value) -> Request<Body> {
-    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+    let media = if method == "PATCH" {
+        "application/merge-patch+json"
+    } else {
+        "application/json"
+    };
+    let body = if body.is_null() {
+        Body::empty()
+    } else {
+        Body::from(body.to_string())
+    };
     Request::builder()
         .method(method)
         .uri(path)
@@ -64,7 +73,12 @@ fn request(method: &str, path: &str, body: Value) -> Request<Body> {
 async fn send(client: LoopbackClient, request: Request<Body>) -> (u16, Value) {
     let reply = client.oneshot(request).await.expect("the service never fails");
     let code = reply.status().as_u16();
-    let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+    let bytes = reply
+        .into_body()
+        .collect()
+        .await
+        .expect("a whole body")
+        .to_bytes();
     (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
 }
 
@@ -79,7 +93,11 @@ async fn events(cluster: &Cluster, path: &str, count: usize) -> Vec<Value> {
     let mut body = reply.into_body();
     let mut events = Vec::new();
     while events.len() < count {
-        let frame = body.frame().await.expect("the watch continues").expect("frames do not fail");
+        let frame = body
+            .frame()
+            .await
+            .expect("the watch continues")
+            .expect("frames do not fail");
         let bytes = frame.into_data().expect("data");
         events.extend(
             bytes
@@ -96,7 +114,9 @@ const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_patches_without_a_revision_all_succeed() {
     let cluster = Cluster::start().await;
-    cluster.must("POST", CONFIGMAPS, json!({"metadata": {"name": "a"}})).await;
+    cluster
+        .must("POST", CONFIGMAPS, json!({"metadata": {"name": "a"}}))
+        .await;
     // More writers than attempts of one write. Every patch that is reported as successful must be in the object.
     let writes = (0..12).map(|number| {
         let client = cluster.admin.clone();
@@ -122,16 +142,35 @@ async fn concurrent_patches_without_a_revision_all_succeed() {
 #[tokio::test]
 async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
     let cluster = Cluster::start().await;
-    let first =
-        cluster.must("POST", CONFIGMAPS, json!({"metadata": {"name": "a"}, "data": {"k": "1"}})).await;
+    let first = cluster
+        .must(
+            "POST",
+            CONFIGMAPS,
+            json!({"metadata": {"name": "a"}, "data": {"k": "1"}}),
+        )
+        .await;
     let second = cluster
-        .must("PUT", &format!("{CONFIGMAPS}/a"), json!({"metadata": {"name": "a"}, "data": {"k": "2"}}))
+        .must(
+            "PUT",
+            &format!("{CONFIGMAPS}/a"),
+            json!({"metadata": {"name": "a"}, "data": {"k": "2"}}),
+        )
         .await;
     let same = cluster
-        .must("PUT", &format!("{CONFIGMAPS}/a"), json!({"metadata": {"name": "a"}, "data": {"k": "2"}}))
+        .must(
+            "PUT",
+            &format!("{CONFIGMAPS}/a"),
+            json!({"metadata": {"name": "a"}, "data": {"k": "2"}}),
+        )
         .await;
-    assert_eq!(second["metadata"]["resourceVersion"], same["metadata"]["resourceVersion"]);
-    assert_ne!(first["metadata"]["resourceVersion"], second["metadata"]["resourceVersion"]);
+    assert_eq!(
+        second["metadata"]["resourceVersion"],
+        same["metadata"]["resourceVersion"]
+    );
+    assert_ne!(
+        first["metadata"]["resourceVersion"],
+        second["metadata"]["resourceVersion"]
+    );
     let (code, answer) = cluster.ask("PUT", &format!("{CONFIGMAPS}/a"), first).await;
     assert_eq!((code, answer["reason"].as_str()), (409, Some("Conflict")));
 }
@@ -156,7 +195,9 @@ async fn services_never_share_an_address_or_a_port() {
     }
     let wanted =
         json!({"metadata": {"name": "taken"}, "spec": {"clusterIP": "10.96.0.1", "ports": [{"port": 80}]}});
-    let (code, answer) = cluster.ask("POST", "/api/v1/namespaces/default/services", wanted).await;
+    let (code, answer) = cluster
+        .ask("POST", "/api/v1/namespaces/default/services", wanted)
+        .await;
     assert_eq!(code, 422);
     let message = answer["message"].as_str().expect("a message");
     assert!(message.contains("provided IP is already allocated"), "{message}");
@@ -167,11 +208,23 @@ async fn a_secret_is_encrypted_in_the_store() {
     const CANARY: &str = "Y2FuYXJ5LTQy";
     let cluster = Cluster::start().await;
     let secret = json!({"metadata": {"name": "s"}, "data": {"k": CANARY}});
-    cluster.must("POST", "/api/v1/namespaces/default/secrets", secret).await;
+    cluster
+        .must("POST", "/api/v1/namespaces/default/secrets", secret)
+        .await;
     let view = cluster.store.view();
-    let entry = view.list("secrets", None, None).next().expect("the secret is stored");
+    let entry = view
+        .list("secrets", None, None)
+        .next()
+        .expect("the secret is stored");
     assert!(entry.object.sealing.is_some());
-    assert!(!entry.object.bytes.read().windows(CANARY.len()).any(|window| window == CANARY.as_bytes()));
+    assert!(
+        !entry
+            .object
+            .bytes
+            .read()
+            .windows(CANARY.len())
+            .any(|window| window == CANARY.as_bytes())
+    );
     let list = cluster.must("GET", "/api/v1/secrets", Value::Null).await;
     assert_eq!(list["items"][0]["data"]["k"], CANARY);
 }
@@ -186,7 +239,10 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
             json!({"metadata": {"name": "a", "labels": {"w": "in"}}, "data": {"k": "1"}}),
         )
         .await;
-    let from = made["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned();
+    let from = made["metadata"]["resourceVersion"]
+        .as_str()
+        .expect("a revision")
+        .to_owned();
     let left = cluster
         .must(
             "PATCH",
@@ -194,12 +250,27 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
             json!({"metadata": {"labels": {"w": "out"}}, "data": {"k": "2"}}),
         )
         .await;
-    cluster.must("PATCH", &format!("{CONFIGMAPS}/a"), json!({"metadata": {"labels": {"w": "in"}}})).await;
-    let seen =
-        events(&cluster, &format!("{CONFIGMAPS}?watch=1&resourceVersion={from}&labelSelector=w%3Din"), 2)
-            .await;
-    assert_eq!((&seen[0]["type"], &seen[0]["object"]["data"]["k"]), (&json!("DELETED"), &json!("1")));
-    assert_eq!(seen[0]["object"]["metadata"]["resourceVersion"], left["metadata"]["resourceVersion"]);
+    cluster
+        .must(
+            "PATCH",
+            &format!("{CONFIGMAPS}/a"),
+            json!({"metadata": {"labels": {"w": "in"}}}),
+        )
+        .await;
+    let seen = events(
+        &cluster,
+        &format!("{CONFIGMAPS}?watch=1&resourceVersion={from}&labelSelector=w%3Din"),
+        2,
+    )
+    .await;
+    assert_eq!(
+        (&seen[0]["type"], &seen[0]["object"]["data"]["k"]),
+        (&json!("DELETED"), &json!("1"))
+    );
+    assert_eq!(
+        seen[0]["object"]["metadata"]["resourceVersion"],
+        left["metadata"]["resourceVersion"]
+    );
     assert_eq!(seen[1]["type"], "ADDED");
 }
 
@@ -207,13 +278,32 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
 async fn all_pages_of_a_list_show_one_revision() {
     let cluster = Cluster::start().await;
     for name in ["a", "b", "c"] {
-        cluster.must("POST", CONFIGMAPS, json!({"metadata": {"name": name, "labels": {"p": "1"}}})).await;
+        cluster
+            .must(
+                "POST",
+                CONFIGMAPS,
+                json!({"metadata": {"name": name, "labels": {"p": "1"}}}),
+            )
+            .await;
     }
-    let first = cluster.must("GET", &format!("{CONFIGMAPS}?labelSelector=p&limit=1"), Value::Null).await;
-    cluster.must("DELETE", &format!("{CONFIGMAPS}/b"), Value::Null).await;
+    let first = cluster
+        .must(
+            "GET",
+            &format!("{CONFIGMAPS}?labelSelector=p&limit=1"),
+            Value::Null,
+        )
+        .await;
+    cluster
+        .must("DELETE", &format!("{CONFIGMAPS}/b"), Value::Null)
+        .await;
     let token = first["metadata"]["continue"].as_str().expect("there is more");
-    let rest =
-        cluster.must("GET", &format!("{CONFIGMAPS}?labelSelector=p&continue={token}"), Value::Null).await;
+    let rest = cluster
+        .must(
+            "GET",
+            &format!("{CONFIGMAPS}?labelSelector=p&continue={token}"),
+            Value::Null,
+        )
+        .await;
     let names: Vec<&str> = rest["items"]
         .as_array()
         .expect("items")
@@ -221,7 +311,10 @@ async fn all_pages_of_a_list_show_one_revision() {
         .filter_map(|item| item["metadata"]["name"].as_str())
         .collect();
     assert_eq!(names, ["b", "c"]);
-    assert_eq!(first["metadata"]["resourceVersion"], rest["metadata"]["resourceVersion"]);
+    assert_eq!(
+        first["metadata"]["resourceVersion"],
+        rest["metadata"]["resourceVersion"]
+    );
     assert!(rest["items"][0].get("kind").is_none());
 }
 
@@ -251,26 +344,47 @@ async fn a_role_binding_is_effective_for_the_next_request() {
     let role = json!({"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]});
     cluster.must("POST", &format!("{group}/roles"), role).await;
     let binding = json!({"metadata": {"name": "b"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "alice", "apiGroup": "rbac.authorization.k8s.io"}]});
-    cluster.must("POST", &format!("{group}/rolebindings"), binding).await;
+    cluster
+        .must("POST", &format!("{group}/rolebindings"), binding)
+        .await;
     assert_eq!(ask(alice.clone(), "GET", CONFIGMAPS, Value::Null).await.0, 200);
-    cluster.must("DELETE", &format!("{group}/rolebindings/b"), Value::Null).await;
+    cluster
+        .must("DELETE", &format!("{group}/rolebindings/b"), Value::Null)
+        .await;
     assert_eq!(ask(alice, "GET", CONFIGMAPS, Value::Null).await.0, 403);
 }
 
 #[tokio::test]
 async fn nothing_is_created_in_a_terminating_namespace() {
     let cluster = Cluster::start().await;
-    cluster.must("POST", "/api/v1/namespaces", json!({"metadata": {"name": "gone"}})).await;
-    cluster.must("DELETE", "/api/v1/namespaces/gone", Value::Null).await;
+    cluster
+        .must(
+            "POST",
+            "/api/v1/namespaces",
+            json!({"metadata": {"name": "gone"}}),
+        )
+        .await;
+    cluster
+        .must("DELETE", "/api/v1/namespaces/gone", Value::Null)
+        .await;
     let (code, answer) = cluster
-        .ask("POST", "/api/v1/namespaces/gone/configmaps", json!({"metadata": {"name": "late"}}))
+        .ask(
+            "POST",
+            "/api/v1/namespaces/gone/configmaps",
+            json!({"metadata": {"name": "late"}}),
+        )
         .await;
     assert_eq!(code, 403);
     assert_eq!(answer["details"]["causes"][0]["reason"], "NamespaceTerminating");
-    let (code, answer) = cluster.ask("DELETE", "/api/v1/namespaces/default", Value::Null).await;
+    let (code, answer) = cluster
+        .ask("DELETE", "/api/v1/namespaces/default", Value::Null)
+        .await;
     assert_eq!(
         (code, answer["message"].as_str()),
-        (403, Some("namespaces \"default\" is forbidden: this namespace may not be deleted"))
+        (
+            403,
+            Some("namespaces \"default\" is forbidden: this namespace may not be deleted")
+        )
     );
 }
 
@@ -279,7 +393,10 @@ async fn a_body_above_three_mebibytes_is_too_large() {
     let cluster = Cluster::start().await;
     let big = json!({"metadata": {"name": "big"}, "data": {"k": "x".repeat(3 * 1024 * 1024)}});
     let (code, answer) = cluster.ask("POST", CONFIGMAPS, big).await;
-    assert_eq!((code, answer["message"].as_str()), (413, Some("Request entity too large: limit is 3145728")));
+    assert_eq!(
+        (code, answer["message"].as_str()),
+        (413, Some("Request entity too large: limit is 3145728"))
+    );
 }
 
 #[tokio::test]
@@ -288,7 +405,11 @@ async fn a_watch_ends_when_the_server_stops() {
     let reply = cluster
         .admin
         .clone()
-        .oneshot(request("GET", &format!("{CONFIGMAPS}?watch=1&resourceVersion=1"), Value::Null))
+        .oneshot(request(
+            "GET",
+            &format!("{CONFIGMAPS}?watch=1&resourceVersion=1"),
+            Value::Null,
+        ))
         .await;
     let body = reply.expect("the service never fails").into_body();
     cluster.api.stop();
@@ -325,16 +446,26 @@ async fn missing_rules_of_default_roles_are_restored_at_start() {
     let read = async |path: String| cluster.must("GET", &path, Value::Null).await;
     let own = json!({"verbs": ["get"], "apiGroups": ["own"], "resources": ["own"]});
     let shipped = read(format!("{ROLES}/system:node-proxier")).await["rules"].clone();
-    cluster.must("PATCH", &format!("{ROLES}/system:node-proxier"), json!({"rules": [own]})).await;
+    cluster
+        .must(
+            "PATCH",
+            &format!("{ROLES}/system:node-proxier"),
+            json!({"rules": [own]}),
+        )
+        .await;
     let hands_off = json!({"rules": [], "metadata": {"annotations": {
         "rbac.authorization.kubernetes.io/autoupdate": "false",
     }}});
-    cluster.must("PATCH", &format!("{ROLES}/system:basic-user"), hands_off).await;
+    cluster
+        .must("PATCH", &format!("{ROLES}/system:basic-user"), hands_off)
+        .await;
     let binding = read(format!("{BINDINGS}/system:discovery")).await;
     let mut other = json!({"metadata": {"name": "system:discovery"}, "subjects": []});
     other["roleRef"] =
         json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"});
-    cluster.must("DELETE", &format!("{BINDINGS}/system:discovery"), Value::Null).await;
+    cluster
+        .must("DELETE", &format!("{BINDINGS}/system:discovery"), Value::Null)
+        .await;
     cluster.must("POST", BINDINGS, other).await;
     let untouched = read(format!("{ROLES}/admin")).await;
 

@@ -25,8 +25,9 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let store =
-            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a memory store opens");
         let signer = ServiceAccountSigner::generate();
         let mut config = ApiServerConfig::new(signer.clone());
         let file = TokenFile::read("a-token,jane,7,\"a,b\"").expect("a file of tokens");
@@ -39,8 +40,16 @@ impl Server {
     }
 
     async fn send(&self, method: &str, path: &str, body: &Value) -> (HeaderMap, Value) {
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+        let media = if method == "PATCH" {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let body = if body.is_null() {
+            Body::empty()
+        } else {
+            Body::from(body.to_string())
+        };
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -58,9 +67,14 @@ impl Server {
     /// Creates a service account and a Secret with a token for it.
     async fn keep(&self) -> String {
         let account = json!({"metadata": {"name": "robot"}});
-        let (_, account) = self.send("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await;
+        let (_, account) = self
+            .send("POST", "/api/v1/namespaces/default/serviceaccounts", &account)
+            .await;
         let uid = account["metadata"]["uid"].as_str().expect("a uid").to_owned();
-        let reference = BoundObjectRef { name: "robot".to_owned(), uid };
+        let reference = BoundObjectRef {
+            name: "robot".to_owned(),
+            uid,
+        };
         let key = self.signer.key().expect("waited for");
         let token = key.sign_legacy(&SecretClaims::new("default", &reference, "robot-token"));
         let secret = json!({
@@ -76,8 +90,9 @@ impl Server {
 
     async fn review(&self, token: &str) -> (HeaderMap, Value) {
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-        let (headers, review) =
-            self.send("POST", "/apis/authentication.k8s.io/v1/tokenreviews", &review).await;
+        let (headers, review) = self
+            .send("POST", "/apis/authentication.k8s.io/v1/tokenreviews", &review)
+            .await;
         (headers, review["status"].clone())
     }
 }
@@ -88,7 +103,10 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
     let token = server.keep().await;
     let (headers, status) = server.review(&token).await;
     assert_eq!(status["user"]["username"], "system:serviceaccount:default:robot");
-    assert_eq!(status["audiences"], json!(["https://kubernetes.default.svc.cluster.local"]));
+    assert_eq!(
+        status["audiences"],
+        json!(["https://kubernetes.default.svc.cluster.local"])
+    );
     assert_eq!(headers.get("warning"), None);
     let secret = format!("{SECRETS}/robot-token");
     let (_, noted) = server.send("GET", &secret, &Value::Null).await;
@@ -101,7 +119,9 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
         "the use is noted once a day"
     );
 
-    server.send("PATCH", ACCOUNT, &json!({"secrets": [{"name": "robot-token"}]})).await;
+    server
+        .send("PATCH", ACCOUNT, &json!({"secrets": [{"name": "robot-token"}]}))
+        .await;
     let (headers, status) = server.review(&token).await;
     assert_eq!(status["authenticated"], true);
     assert_eq!(
@@ -117,7 +137,10 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
 
     server.send("DELETE", &secret, &Value::Null).await;
     let (_, status) = server.review(&token).await;
-    assert_eq!(status["error"], "[invalid bearer token, Token has been invalidated]");
+    assert_eq!(
+        status["error"],
+        "[invalid bearer token, Token has been invalidated]"
+    );
 }
 
 #[tokio::test]
@@ -143,7 +166,9 @@ async fn a_token_of_the_token_file_identifies_its_user() {
 /// The signing key is generated while the server starts. Requests for it wait and are not refused.
 #[tokio::test]
 async fn requests_wait_for_the_signing_key() {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let signer = ServiceAccountSigner::generate();
     let api = ApiServer::new(ApiServerConfig::new(signer.clone()), store);
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -151,5 +176,8 @@ async fn requests_wait_for_the_signing_key() {
 
     let (_, keys) = server.send("GET", "/openid/v1/jwks", &Value::Null).await;
 
-    assert_eq!(keys["keys"][0]["kid"], server.signer.key().expect("generated by now").id());
+    assert_eq!(
+        keys["keys"][0]["kid"],
+        server.signer.key().expect("generated by now").id()
+    );
 }

@@ -38,9 +38,15 @@ impl Server {
     async fn start() -> Self {
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
-        let own = authority.server("localhost", &["127.0.0.1".to_owned()], now).expect("a certificate");
-        let admin = authority.client("admin", Some(groups::MASTERS), now).expect("a certificate");
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+        let own = authority
+            .server("localhost", &["127.0.0.1".to_owned()], now)
+            .expect("a certificate");
+        let admin = authority
+            .client("admin", Some(groups::MASTERS), now)
+            .expect("a certificate");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a store");
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
@@ -62,7 +68,12 @@ impl Server {
             .with_client_auth_cert(vec![admin.certificate.clone()], admin.key())
             .expect("a certificate with its key");
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Self { api, port, serving, connector: TlsConnector::from(Arc::new(client)) }
+        Self {
+            api,
+            port,
+            serving,
+            connector: TlsConnector::from(Arc::new(client)),
+        }
     }
 
     async fn connect(&self) -> std::io::Result<SendRequest<Body>> {
@@ -80,7 +91,9 @@ impl Server {
 async fn a_stopping_server_finishes_requests_in_flight() {
     let mut server = Server::start().await;
     let mut client = server.connect().await.expect("a connection");
-    let watch = Request::get(format!("{URL}{CONFIG_MAPS}?watch=1")).body(Body::empty()).expect("a request");
+    let watch = Request::get(format!("{URL}{CONFIG_MAPS}?watch=1"))
+        .body(Body::empty())
+        .expect("a request");
     let watch = client.send_request(watch).await.expect("a watch");
     assert_eq!(watch.status(), 200);
 
@@ -93,7 +106,10 @@ async fn a_stopping_server_finishes_requests_in_flight() {
         .body(Body::from_stream(ReceiverStream::new(body)))
         .expect("a request");
     let creating = tokio::spawn(client.send_request(create));
-    parts.send(Ok(Bytes::copy_from_slice(begin.as_bytes()))).await.expect("the server reads the body");
+    parts
+        .send(Ok(Bytes::copy_from_slice(begin.as_bytes())))
+        .await
+        .expect("the server reads the body");
     // When the watch shows this object, the server has accepted the request before it.
     let other = json!({"metadata": {"name": "early"}}).to_string();
     let other = Request::post(format!("{URL}{CONFIG_MAPS}"))
@@ -104,7 +120,9 @@ async fn a_stopping_server_finishes_requests_in_flight() {
 
     server.api.stop();
     assert!(!server.api.ready());
-    let inside = server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let inside = server
+        .api
+        .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let health = async |path: &str| {
         let request = Request::get(path).body(Body::empty()).expect("a request");
         let reply = inside.clone().oneshot(request).await.expect("never fails");
@@ -117,18 +135,32 @@ async fn a_stopping_server_finishes_requests_in_flight() {
     assert!(text.contains("[-]shutdown failed: reason withheld\n"), "{text}");
     assert_eq!(health("/livez").await, (200, "ok".to_owned()));
 
-    let frames = watch.into_body().collect().await.expect("the watch ends regularly").to_bytes();
+    let frames = watch
+        .into_body()
+        .collect()
+        .await
+        .expect("the watch ends regularly")
+        .to_bytes();
     let frames: Vec<json_tree::Value> = frames
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| serde_json::from_slice(line).expect("whole events only"))
         .collect();
     let last = frames.last().expect("an event for the object");
-    assert_eq!((&last["type"], &last["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("early")));
+    assert_eq!(
+        (&last["type"], &last["object"]["metadata"]["name"]),
+        (&json!("ADDED"), &json!("early"))
+    );
 
-    parts.send(Ok(Bytes::copy_from_slice(end.as_bytes()))).await.expect("the server reads the body");
+    parts
+        .send(Ok(Bytes::copy_from_slice(end.as_bytes())))
+        .await
+        .expect("the server reads the body");
     drop(parts);
-    let created = creating.await.expect("no panic").expect("the request in progress is answered");
+    let created = creating
+        .await
+        .expect("no panic")
+        .expect("the request in progress is answered");
     assert_eq!(created.status(), 201);
     drop((client, created));
     (&mut server.serving).await.expect("it ends by itself");

@@ -71,11 +71,24 @@ impl Specimen<'_> {
             .header("content-type", headers.1)
             .body(Body::from(body))
             .expect("a request");
-        let reply = self.client.clone().oneshot(request).await.expect("the service never fails");
+        let reply = self
+            .client
+            .clone()
+            .oneshot(request)
+            .await
+            .expect("the service never fails");
         let code = reply.status().as_u16();
-        let media = reply.headers().get("content-type").and_then(|media| media.to_str().ok());
+        let media = reply
+            .headers()
+            .get("content-type")
+            .and_then(|media| media.to_str().ok());
         let media = media.unwrap_or_default().to_owned();
-        let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+        let bytes = reply
+            .into_body()
+            .collect()
+            .await
+            .expect("a whole body")
+            .to_bytes();
         Reply { code, media, bytes }
     }
 
@@ -97,12 +110,19 @@ impl Specimen<'_> {
     }
 
     async fn read(&self) -> CheckResult<Value> {
-        Ok(self.must(200, "GET", &self.path(), (JSON, JSON), Vec::new()).await?.json())
+        Ok(self
+            .must(200, "GET", &self.path(), (JSON, JSON), Vec::new())
+            .await?
+            .json())
     }
 
     fn as_protobuf(&self, tree: &Value) -> CheckResult<Vec<u8>> {
         let raw = schema::protobuf::encode(&self.schema.name, tree).map_err(|error| error.to_string())?;
-        Ok(schema::protobuf::wrap(&self.resource().api_version(), &self.resource().kind, &raw))
+        Ok(schema::protobuf::wrap(
+            &self.resource().api_version(),
+            &self.resource().kind,
+            &raw,
+        ))
     }
 
     fn read_protobuf(&self, reply: &Reply) -> CheckResult<Value> {
@@ -140,9 +160,13 @@ impl Specimen<'_> {
     /// Creates the object in protobuf as a dry run and in JSON. Both answers must contain the same object.
     async fn create(&self, body: &Value) -> CheckResult<()> {
         let dry = format!("{}?dryRun=All", self.collection);
-        let reply = self.must(201, "POST", &dry, (PROTOBUF, PROTOBUF), self.as_protobuf(body)?).await?;
+        let reply = self
+            .must(201, "POST", &dry, (PROTOBUF, PROTOBUF), self.as_protobuf(body)?)
+            .await?;
         let dry = self.read_protobuf(&reply)?;
-        let reply = self.must(201, "POST", &self.collection, (JSON, JSON), encoded(body)).await?;
+        let reply = self
+            .must(201, "POST", &self.collection, (JSON, JSON), encoded(body))
+            .await?;
         let mut created = reply.json();
         // Random values and counters differ.
         let mut dry = dry;
@@ -189,28 +213,46 @@ impl Specimen<'_> {
     }
 
     async fn compare_encodings(&self, plain: &Value) -> CheckResult<()> {
-        let reply = self.must(200, "GET", &self.path(), (PROTOBUF, JSON), Vec::new()).await?;
+        let reply = self
+            .must(200, "GET", &self.path(), (PROTOBUF, JSON), Vec::new())
+            .await?;
         let message = self.read_protobuf(&reply)?;
         same("protobuf", &message, plain)?;
         let again = self.as_protobuf(&message)?;
-        let ours = schema::protobuf::unwrap(&again).map_err(|error| error.to_string())?.raw;
-        let theirs = schema::protobuf::unwrap(&reply.bytes).map_err(|error| error.to_string())?.raw;
+        let ours = schema::protobuf::unwrap(&again)
+            .map_err(|error| error.to_string())?
+            .raw;
+        let theirs = schema::protobuf::unwrap(&reply.bytes)
+            .map_err(|error| error.to_string())?
+            .raw;
         if ours != theirs {
             return Err("protobuf is encoded otherwise the second time".to_owned());
         }
-        let reply = self.must(200, "GET", &self.path(), (YAML, JSON), Vec::new()).await?;
+        let reply = self
+            .must(200, "GET", &self.path(), (YAML, JSON), Vec::new())
+            .await?;
         let (document, duplicates) = schema::decode::yaml(&reply.bytes).map_err(|error| error.to_string())?;
         same("YAML", &document, plain)?;
         same("keys that stand twice", &json!(duplicates), &json!([]))?;
-        let table = self.must(200, "GET", &self.path(), (TABLE, JSON), Vec::new()).await?.json();
+        let table = self
+            .must(200, "GET", &self.path(), (TABLE, JSON), Vec::new())
+            .await?
+            .json();
         let (columns, cells) = (&table["columnDefinitions"], &table["rows"][0]["cells"]);
         same("rows", &json!(table["rows"].as_array().map(Vec::len)), &json!(1))?;
         // Upstream has an age cell for addresses that has no column.
         let unnamed = usize::from(self.resource().kind == "IPAddress");
         let named = columns.as_array().map(|columns| columns.len() + unnamed);
         same("cells", &json!(cells.as_array().map(Vec::len)), &json!(named))?;
-        same("the row's object", &table["rows"][0]["object"]["metadata"], &plain["metadata"])?;
-        let partial = self.must(200, "GET", &self.path(), (PARTIAL, JSON), Vec::new()).await?.json();
+        same(
+            "the row's object",
+            &table["rows"][0]["object"]["metadata"],
+            &plain["metadata"],
+        )?;
+        let partial = self
+            .must(200, "GET", &self.path(), (PARTIAL, JSON), Vec::new())
+            .await?
+            .json();
         let wanted = json!({
             "kind": "PartialObjectMetadata",
             "apiVersion": "meta.k8s.io/v1",
@@ -225,16 +267,23 @@ impl Specimen<'_> {
             return Ok(());
         }
         let selected = format!("{}?fieldSelector=metadata.name%3D{}", self.collection, self.name);
-        let list = self.must(200, "GET", &selected, (JSON, JSON), Vec::new()).await?.json();
+        let list = self
+            .must(200, "GET", &selected, (JSON, JSON), Vec::new())
+            .await?
+            .json();
         let mut item = list["items"][0].clone();
         item["kind"] = plain["kind"].clone();
         item["apiVersion"] = plain["apiVersion"].clone();
         same("the list's item", &item, plain)?;
-        let reply = self.must(200, "GET", &selected, (PROTOBUF, JSON), Vec::new()).await?;
+        let reply = self
+            .must(200, "GET", &selected, (PROTOBUF, JSON), Vec::new())
+            .await?;
         let resource = self.resource();
         let name = format!("{}List", resource.kind);
         let definition = schema::kind(&resource.group, &resource.version, &name).ok_or("no list kind")?;
-        let raw = schema::protobuf::unwrap(&reply.bytes).map_err(|error| error.to_string())?.raw;
+        let raw = schema::protobuf::unwrap(&reply.bytes)
+            .map_err(|error| error.to_string())?
+            .raw;
         let mut message =
             schema::protobuf::decode(&definition.name, raw).map_err(|error| error.to_string())?;
         schema::decode::conform(definition, &mut message).map_err(|error| error.to_string())?;
@@ -246,12 +295,27 @@ impl Specimen<'_> {
         for media in [JSON, YAML, PROTOBUF] {
             let mut tree = self.read().await?;
             tree["metadata"]["labels"]["life/update"] = media.rsplit(['/', '.']).next().into();
-            let body = if media == PROTOBUF { self.as_protobuf(&tree)? } else { encoded(&tree) };
+            let body = if media == PROTOBUF {
+                self.as_protobuf(&tree)?
+            } else {
+                encoded(&tree)
+            };
             self.must(200, "PUT", &self.path(), (JSON, media), body).await?;
             let changed = self.read().await?;
-            same("label", &changed["metadata"]["labels"], &tree["metadata"]["labels"])?;
-            let body = if media == PROTOBUF { self.as_protobuf(&changed)? } else { encoded(&changed) };
-            let kept = self.must(200, "PUT", &self.path(), (JSON, media), body).await?.json();
+            same(
+                "label",
+                &changed["metadata"]["labels"],
+                &tree["metadata"]["labels"],
+            )?;
+            let body = if media == PROTOBUF {
+                self.as_protobuf(&changed)?
+            } else {
+                encoded(&changed)
+            };
+            let kept = self
+                .must(200, "PUT", &self.path(), (JSON, media), body)
+                .await?
+                .json();
             let at = |tree: &Value| tree["metadata"]["resourceVersion"].clone();
             same("revision after no change", &at(&kept), &at(&changed))?;
         }
@@ -261,8 +325,16 @@ impl Specimen<'_> {
     async fn patch(&self) -> CheckResult<()> {
         let annotate = |key: &str| json!({"metadata": {"annotations": {key: "1"}}});
         let patches = [
-            ("application/merge-patch+json", "life/merge", annotate("life/merge")),
-            ("application/strategic-merge-patch+json", "life/strategic", annotate("life/strategic")),
+            (
+                "application/merge-patch+json",
+                "life/merge",
+                annotate("life/merge"),
+            ),
+            (
+                "application/strategic-merge-patch+json",
+                "life/strategic",
+                annotate("life/strategic"),
+            ),
             (
                 "application/json-patch+json",
                 "life/json",
@@ -270,7 +342,8 @@ impl Specimen<'_> {
             ),
         ];
         for (media, key, patch) in patches {
-            self.must(200, "PATCH", &self.path(), (JSON, media), encoded(&patch)).await?;
+            self.must(200, "PATCH", &self.path(), (JSON, media), encoded(&patch))
+                .await?;
             let changed = self.read().await?;
             same(media, &changed["metadata"]["annotations"][key], &json!("1"))?;
         }
@@ -285,18 +358,35 @@ impl Specimen<'_> {
             "metadata": {"name": self.name, "labels": {"life/applied": "1"}},
         });
         let media = "application/apply-patch+yaml";
-        self.must(200, "PATCH", &path, (JSON, media), encoded(&configuration)).await?;
+        self.must(200, "PATCH", &path, (JSON, media), encoded(&configuration))
+            .await?;
         let applied = self.read().await?;
-        same("applied label", &applied["metadata"]["labels"]["life/applied"], &json!("1"))?;
-        let managers = applied["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
+        same(
+            "applied label",
+            &applied["metadata"]["labels"]["life/applied"],
+            &json!("1"),
+        )?;
+        let managers = applied["metadata"]["managedFields"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         let is_owner = |entry: &Value| entry["manager"] == "life" && entry["operation"] == "Apply";
-        same("owner by apply", &json!(managers.iter().any(is_owner)), &json!(true))?;
+        same(
+            "owner by apply",
+            &json!(managers.iter().any(is_owner)),
+            &json!(true),
+        )?;
         // Applied again without the label, which no other manager owns.
         let mut less = configuration;
         less["metadata"]["labels"] = json!({});
-        self.must(200, "PATCH", &path, (JSON, media), encoded(&less)).await?;
+        self.must(200, "PATCH", &path, (JSON, media), encoded(&less))
+            .await?;
         let given_up = self.read().await?;
-        same("label given up", &given_up["metadata"]["labels"]["life/applied"], &Value::Null)
+        same(
+            "label given up",
+            &given_up["metadata"]["labels"]["life/applied"],
+            &Value::Null,
+        )
     }
 }
 
@@ -333,7 +423,11 @@ fn strip_drawn(tree: &mut Value) {
 /// Whether two objects are equal if empty values count as absent: protobuf has no empty lists, and Go prints many as null.
 fn same(what: &str, got: &Value, wanted: &Value) -> CheckResult<()> {
     let (got, wanted) = (bare(got), bare(wanted));
-    if got == wanted { Ok(()) } else { Err(format!("{what}: {got}\n  not {wanted}")) }
+    if got == wanted {
+        Ok(())
+    } else {
+        Err(format!("{what}: {got}\n  not {wanted}"))
+    }
 }
 
 fn bare(tree: &Value) -> Value {
@@ -347,7 +441,9 @@ fn bare(tree: &Value) -> Value {
         Value::Array(items) => items.iter().map(bare).collect(),
         Value::Object(fields) => {
             let kept = fields.iter().map(|(key, value)| (key.clone(), bare(value)));
-            kept.filter(|(_, value)| !is_empty(value)).collect::<json_tree::Map>().into()
+            kept.filter(|(_, value)| !is_empty(value))
+                .collect::<json_tree::Map>()
+                .into()
         }
         other => other.clone(),
     }
@@ -369,12 +465,21 @@ async fn live(
         body["apiVersion"] = resource.api_version().into();
         body["kind"] = resource.kind.as_str().into();
         let name = body["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let specimen = Specimen { client, kind, schema, collection, name };
+        let specimen = Specimen {
+            client,
+            kind,
+            schema,
+            collection,
+            name,
+        };
         if resource.namespaced {
             settle(&specimen, namespace).await;
         }
         let dry = format!("{}?dryRun=All", specimen.collection);
-        match specimen.must(201, "POST", &dry, (JSON, JSON), encoded(&body)).await {
+        match specimen
+            .must(201, "POST", &dry, (JSON, JSON), encoded(&body))
+            .await
+        {
             Err(why) => last = why,
             Ok(_) if specimen.name.is_empty() => "its name is generated".clone_into(&mut last),
             Ok(_) => return specimen.live(&body).await,
@@ -386,7 +491,9 @@ async fn live(
 /// Creates a namespace with the objects that controllers would create in it, unless they exist.
 async fn settle(specimen: &Specimen<'_>, namespace: &str) {
     let body = json!({"metadata": {"name": namespace}});
-    specimen.ask("POST", "/api/v1/namespaces", (JSON, JSON), encoded(&body)).await;
+    specimen
+        .ask("POST", "/api/v1/namespaces", (JSON, JSON), encoded(&body))
+        .await;
     let account = json!({"metadata": {"name": "default"}});
     let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
     specimen.ask("POST", &path, (JSON, JSON), encoded(&account)).await;
@@ -395,22 +502,41 @@ async fn settle(specimen: &Specimen<'_>, namespace: &str) {
 /// Enables the feature gates that add kinds.
 async fn enable_gates(client: &LoopbackClient) {
     let send = async |request: http::request::Builder, body: Body| {
-        let request = request.header("content-type", JSON).body(body).expect("a request");
-        client.clone().oneshot(request).await.expect("never fails").status()
+        let request = request
+            .header("content-type", JSON)
+            .body(body)
+            .expect("a request");
+        client
+            .clone()
+            .oneshot(request)
+            .await
+            .expect("never fails")
+            .status()
     };
     let gates = "GenericWorkload=true,GangScheduling=true,StorageVersionMigrator=true";
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates, "preview": "1.37"}});
     let path = "/api/v1/namespaces/kube-system/configmaps";
     assert_eq!(send(Request::post(path), settings.to_string().into()).await, 201);
-    while send(Request::get("/apis/storagemigration.k8s.io/v1beta1"), Body::empty()).await != 200 {
+    while send(
+        Request::get("/apis/storagemigration.k8s.io/v1beta1"),
+        Body::empty(),
+    )
+    .await
+        != 200
+    {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_supports_every_operation_in_every_encoding() {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
+    let api = ApiServer::new(
+        ApiServerConfig::new(ServiceAccountSigner::generate()),
+        store.clone(),
+    );
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "life/1");
     let mut corpus = recorded::created();
@@ -420,11 +546,18 @@ async fn every_kind_supports_every_operation_in_every_encoding() {
     let mut lived = 0;
     let has = |kind: &&dyn Strategy, verb: &str| kind.resource().verbs.iter().any(|known| known == verb);
     // Reviews are not stored, and ComponentStatuses are read-only.
-    let kept = kinds::all().iter().copied().filter(|kind| has(kind, "create") && has(kind, "get"));
+    let kept = kinds::all()
+        .iter()
+        .copied()
+        .filter(|kind| has(kind, "create") && has(kind, "get"));
     for kind in kept {
         let resource = kind.resource();
         let (group, version) = (resource.group.clone(), resource.version.clone());
-        let collection = Collection { group, version, plural: resource.plural.clone() };
+        let collection = Collection {
+            group,
+            version,
+            plural: resource.plural.clone(),
+        };
         let bodies = corpus.get(&collection).map(Vec::as_slice).unwrap_or_default();
         match live(&client, kind, &collection, bodies).await {
             Ok(()) => lived += 1,

@@ -19,8 +19,15 @@ const ALLOWED: usize = 7;
 const QUOTA: &str = "/api/v1/namespaces/crowd/resourcequotas/q";
 
 async fn ask(api: &ApiServer, method: &str, path: &str, body: Value) -> (u16, Value) {
-    let mut client = api.local(UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]), "crowd/1");
-    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let mut client = api.local(
+        UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]),
+        "crowd/1",
+    );
+    let media = if method == "PATCH" {
+        "application/merge-patch+json"
+    } else {
+        "application/json"
+    };
     let request = Request::builder()
         .method(method)
         .uri(path)
@@ -38,10 +45,18 @@ async fn ask(api: &ApiServer, method: &str, path: &str, body: Value) -> (u16, Va
 
 /// A server with a namespace and a quota with a calculated usage, as no controller runs here.
 async fn crowd(hard: Value, used: Value) -> ApiServer {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a store");
     let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
-    ask(&api, "POST", "/api/v1/namespaces", json!({"metadata": {"name": "crowd"}})).await;
+    ask(
+        &api,
+        "POST",
+        "/api/v1/namespaces",
+        json!({"metadata": {"name": "crowd"}}),
+    )
+    .await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     let (code, quota) = ask(&api, "POST", "/api/v1/namespaces/crowd/resourcequotas", quota).await;
     assert_eq!(code, 201, "{quota}");
@@ -57,7 +72,11 @@ async fn used(api: &ApiServer) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_writers_never_exceed_the_quota() {
-    let api = crowd(json!({"count/secrets": ALLOWED.to_string()}), json!({"count/secrets": "0"})).await;
+    let api = crowd(
+        json!({"count/secrets": ALLOWED.to_string()}),
+        json!({"count/secrets": "0"}),
+    )
+    .await;
     let tasks = (0..WRITERS).map(|writer| {
         let api = api.clone();
         tokio::spawn(async move {
@@ -66,9 +85,20 @@ async fn concurrent_writers_never_exceed_the_quota() {
         })
     });
     let answers = futures::future::join_all(tasks).await;
-    let codes: Vec<u16> = answers.into_iter().map(|answer| answer.expect("no panic").0).collect();
-    assert_eq!(codes.iter().filter(|code| **code == 201).count(), ALLOWED, "{codes:?}");
-    assert_eq!(codes.iter().filter(|code| **code == 403).count(), WRITERS - ALLOWED, "{codes:?}");
+    let codes: Vec<u16> = answers
+        .into_iter()
+        .map(|answer| answer.expect("no panic").0)
+        .collect();
+    assert_eq!(
+        codes.iter().filter(|code| **code == 201).count(),
+        ALLOWED,
+        "{codes:?}"
+    );
+    assert_eq!(
+        codes.iter().filter(|code| **code == 403).count(),
+        WRITERS - ALLOWED,
+        "{codes:?}"
+    );
     assert_eq!(used(&api).await, json!({"count/secrets": ALLOWED.to_string()}));
     let (_, list) = ask(&api, "GET", "/api/v1/namespaces/crowd/secrets", Value::Null).await;
     assert_eq!(list["items"].as_array().map(Vec::len), Some(ALLOWED));
@@ -90,14 +120,22 @@ async fn concurrent_updates_are_charged_one_after_the_other() {
         let api = api.clone();
         tokio::spawn(async move {
             let path = format!("{services}/s{writer}");
-            ask(&api, "PATCH", &path, json!({"spec": {"type": "NodePort"}})).await.0
+            ask(&api, "PATCH", &path, json!({"spec": {"type": "NodePort"}}))
+                .await
+                .0
         })
     });
     let answers = futures::future::join_all(tasks).await;
-    let codes: Vec<u16> = answers.into_iter().map(|answer| answer.expect("no panic")).collect();
+    let codes: Vec<u16> = answers
+        .into_iter()
+        .map(|answer| answer.expect("no panic"))
+        .collect();
     assert_eq!(codes.iter().filter(|code| **code == 200).count(), 6, "{codes:?}");
     assert_eq!(codes.iter().filter(|code| **code == 403).count(), 4, "{codes:?}");
-    assert_eq!(used(&api).await, json!({"services.nodeports": "6", "services": "10"}));
+    assert_eq!(
+        used(&api).await,
+        json!({"services.nodeports": "6", "services": "10"})
+    );
 }
 
 #[tokio::test]
@@ -105,22 +143,33 @@ async fn dry_runs_and_refused_objects_are_not_charged() {
     let api = crowd(json!({"count/configmaps": "2"}), json!({"count/configmaps": "0"})).await;
     let maps = "/api/v1/namespaces/crowd/configmaps";
     let map = |name: &str| json!({"metadata": {"name": name}});
-    assert_eq!(ask(&api, "POST", &format!("{maps}?dryRun=All"), map("a")).await.0, 201);
+    assert_eq!(
+        ask(&api, "POST", &format!("{maps}?dryRun=All"), map("a")).await.0,
+        201
+    );
     assert_eq!(ask(&api, "POST", maps, map("No_Name")).await.0, 422);
     assert_eq!(used(&api).await, json!({"count/configmaps": "0"}));
     assert_eq!(ask(&api, "POST", maps, map("a")).await.0, 201);
     assert_eq!(ask(&api, "POST", maps, map("a")).await.0, 409);
     assert_eq!(used(&api).await, json!({"count/configmaps": "1"}));
     assert_eq!(ask(&api, "POST", maps, map("b")).await.0, 201);
-    assert_eq!(ask(&api, "POST", &format!("{maps}?dryRun=All"), map("c")).await.0, 403);
+    assert_eq!(
+        ask(&api, "POST", &format!("{maps}?dryRun=All"), map("c")).await.0,
+        403
+    );
 }
 
 /// Until a controller has counted the usage of a new quota, objects that it limits are refused.
 #[tokio::test]
 async fn a_quota_without_counted_usage_refuses_new_objects() {
     let api = crowd(json!({"count/secrets": "1"}), json!({})).await;
-    let (code, answer) =
-        ask(&api, "POST", "/api/v1/namespaces/crowd/secrets", json!({"metadata": {"name": "a"}})).await;
+    let (code, answer) = ask(
+        &api,
+        "POST",
+        "/api/v1/namespaces/crowd/secrets",
+        json!({"metadata": {"name": "a"}}),
+    )
+    .await;
     assert_eq!(code, 403);
     assert_eq!(
         answer["message"],
@@ -130,16 +179,33 @@ async fn a_quota_without_counted_usage_refuses_new_objects() {
 
 #[tokio::test]
 async fn a_claim_for_more_devices_than_the_quota_has_is_refused() {
-    let (of_class, extended) = ("gpu.deviceclass.resource.k8s.io/devices", "requests.example.com/gpu");
-    let api = crowd(json!({of_class: "2", extended: "9"}), json!({of_class: "0", extended: "0"})).await;
+    let (of_class, extended) = (
+        "gpu.deviceclass.resource.k8s.io/devices",
+        "requests.example.com/gpu",
+    );
+    let api = crowd(
+        json!({of_class: "2", extended: "9"}),
+        json!({of_class: "0", extended: "0"}),
+    )
+    .await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
-    assert_eq!(ask(&api, "POST", "/apis/resource.k8s.io/v1/deviceclasses", class).await.0, 201);
+    assert_eq!(
+        ask(&api, "POST", "/apis/resource.k8s.io/v1/deviceclasses", class)
+            .await
+            .0,
+        201
+    );
     for (count, code) in [(1, 201), (8, 403)] {
         let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "count": count}});
         let claim =
             json!({"metadata": {"name": format!("c{count}")}, "spec": {"devices": {"requests": [request]}}});
-        let (got, answer) =
-            ask(&api, "POST", "/apis/resource.k8s.io/v1/namespaces/crowd/resourceclaims", claim).await;
+        let (got, answer) = ask(
+            &api,
+            "POST",
+            "/apis/resource.k8s.io/v1/namespaces/crowd/resourceclaims",
+            claim,
+        )
+        .await;
         assert_eq!(got, code, "{answer}");
     }
     assert_eq!(used(&api).await, json!({of_class: "1", extended: "1"}));

@@ -31,7 +31,9 @@ fn authority() -> CertificateAuthority {
 }
 
 fn serving(authority: &CertificateAuthority) -> IssuedCertificate {
-    authority.server("localhost", &["127.0.0.1".to_owned()], jiff::Timestamp::now()).expect("a certificate")
+    authority
+        .server("localhost", &["127.0.0.1".to_owned()], jiff::Timestamp::now())
+        .expect("a certificate")
 }
 
 /// Starts a server that answers every request with `answer` of its path and body. Returns the port.
@@ -62,7 +64,9 @@ async fn outside_as(
         while let Ok((stream, _)) = listener.accept().await {
             let (acceptor, answer) = (acceptor.clone(), answer.clone());
             tokio::spawn(async move {
-                let Ok(stream) = acceptor.accept(stream).await else { return };
+                let Ok(stream) = acceptor.accept(stream).await else {
+                    return;
+                };
                 let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
                     let answer = answer.clone();
                     async move {
@@ -104,7 +108,9 @@ impl TlsApiServer {
     ) -> Self {
         let own = authority();
         let issued = serving(&own);
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a store");
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&issued).expect("a certificate with its key"),
@@ -127,28 +133,43 @@ impl TlsApiServer {
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Self { api, store, port, connector: TlsConnector::from(Arc::new(config)) }
+        Self {
+            api,
+            store,
+            port,
+            connector: TlsConnector::from(Arc::new(config)),
+        }
     }
 
     /// The status code of a request with or without a token.
     async fn get(&self, path: &str, token: &str) -> u16 {
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("a connection");
+        let stream = TcpStream::connect(("127.0.0.1", self.port))
+            .await
+            .expect("a connection");
         let name = ServerName::try_from("127.0.0.1").expect("a name");
         let stream = self.connector.connect(name, stream).await.expect("TLS");
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("HTTP");
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+            .await
+            .expect("HTTP");
         tokio::spawn(connection);
         let mut request = Request::builder().uri(path).header("host", "127.0.0.1");
         if !token.is_empty() {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let request = request.body(Full::<Bytes>::default()).expect("a request");
-        sender.send_request(request).await.expect("an answer").status().as_u16()
+        sender
+            .send_request(request)
+            .await
+            .expect("an answer")
+            .status()
+            .as_u16()
     }
 
     /// Returns the status of a TokenReview.
     pub async fn review(&self, token: &str) -> Value {
-        let admin = self.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+        let admin = self
+            .api
+            .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
         let review = json!({"spec": {"token": token}}).to_string();
         let request = Request::post("/apis/authentication.k8s.io/v1/tokenreviews")
             .header("content-type", "application/json")
@@ -173,19 +194,32 @@ pub struct IssuerKey {
 
 impl IssuerKey {
     pub fn new(id: &'static str) -> Self {
-        Self { id, pair: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key") }
+        Self {
+            id,
+            pair: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key"),
+        }
     }
 
     pub fn public(&self) -> Value {
         let point = self.pair.public_key().as_ref();
-        let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
+        let (x, y) = (
+            URL_SAFE_NO_PAD.encode(&point[1..33]),
+            URL_SAFE_NO_PAD.encode(&point[33..]),
+        );
         json!({"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "kid": self.id, "x": x, "y": y})
     }
 
     pub fn token(&self, claims: &Value) -> String {
         let encode = |tree: &Value| URL_SAFE_NO_PAD.encode(tree.to_string());
-        let input = format!("{}.{}", encode(&json!({"alg": "ES256", "kid": self.id})), encode(claims));
-        let signature = self.pair.sign(&SystemRandom::new(), input.as_bytes()).expect("signed");
+        let input = format!(
+            "{}.{}",
+            encode(&json!({"alg": "ES256", "kid": self.id})),
+            encode(claims)
+        );
+        let signature = self
+            .pair
+            .sign(&SystemRandom::new(), input.as_bytes())
+            .expect("signed");
         format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()))
     }
 }
@@ -256,13 +290,27 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
     eventually(async || server.get("/api", &good).await == 200).await;
     let status = server.review(&good).await;
     assert_eq!(status["user"]["username"], "oidc:jane");
-    assert_eq!(status["user"]["groups"], json!(["oidc:dev", "system:authenticated"]));
-    assert_eq!(status["audiences"], json!(["https://kubernetes.default.svc.cluster.local"]));
-    assert_eq!(server.get("/api/v1/nodes", &good).await, 403, "authenticated, but without permission");
+    assert_eq!(
+        status["user"]["groups"],
+        json!(["oidc:dev", "system:authenticated"])
+    );
+    assert_eq!(
+        status["audiences"],
+        json!(["https://kubernetes.default.svc.cluster.local"])
+    );
+    assert_eq!(
+        server.get("/api/v1/nodes", &good).await,
+        403,
+        "authenticated, but without permission"
+    );
 
     let rotated = IssuerKey::new("new");
     let fresh = rotated.token(&claims);
-    assert_eq!(server.get("/api", &fresh).await, 401, "a key the issuer does not publish");
+    assert_eq!(
+        server.get("/api", &fresh).await,
+        401,
+        "a key the issuer does not publish"
+    );
     *published.lock().expect("no panic") = vec![rotated.public()];
     eventually(async || server.get("/api", &fresh).await == 200).await;
 
@@ -311,12 +359,17 @@ async fn the_answer_of_a_webhook_is_cached() {
     let seen = requests.clone();
     let port = outside(&outside_authority, move |path, review| {
         let token = review["spec"]["token"].as_str().unwrap_or_default().to_owned();
-        seen.lock().expect("no panic").push(format!("{path} {token} {}", review["spec"]["audiences"]));
+        seen.lock()
+            .expect("no panic")
+            .push(format!("{path} {token} {}", review["spec"]["audiences"]));
         let status = match token.as_str() {
             "good" => json!({"authenticated": true, "user": {"username": "hook", "groups": ["a"]}}),
             _ => json!({"authenticated": false, "error": "who?"}),
         };
-        (200, json!({"apiVersion": review["apiVersion"], "kind": "TokenReview", "status": status}))
+        (
+            200,
+            json!({"apiVersion": review["apiVersion"], "kind": "TokenReview", "status": status}),
+        )
     })
     .await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -326,19 +379,32 @@ async fn the_answer_of_a_webhook_is_cached() {
         "current-context: c\ncontexts: [{{name: c, context: {{cluster: k, user: u}}}}]\nclusters: [{{name: k, cluster: {{server: 'https://127.0.0.1:{port}/review', certificate-authority-data: {data}}}}}]\nusers: [{{name: u, user: {{token: t}}}}]\n"
     );
     std::fs::write(&kubeconfig, text).expect("written");
-    let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::from_secs(120) };
+    let webhook = TokenWebhook {
+        kubeconfig,
+        version: "v1".to_owned(),
+        cache_ttl: Duration::from_secs(120),
+    };
     let remotes = ExternalAuthenticators::new(&[], Some(&webhook)).expect("usable");
     let server = TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await;
 
     assert_eq!(server.get("/api", "good").await, 200);
     assert_eq!(server.get("/api", "good").await, 200);
     assert_eq!(server.get("/api", "bad").await, 401);
-    assert_eq!(server.review("good").await["user"]["groups"], json!(["a", "system:authenticated"]));
-    assert_eq!(server.review("bad").await["error"], "[invalid bearer token, who?]");
+    assert_eq!(
+        server.review("good").await["user"]["groups"],
+        json!(["a", "system:authenticated"])
+    );
+    assert_eq!(
+        server.review("bad").await["error"],
+        "[invalid bearer token, who?]"
+    );
     let audiences = r#"["https://kubernetes.default.svc.cluster.local"]"#;
     assert_eq!(
         *requests.lock().expect("no panic"),
-        [format!("/review good {audiences}"), format!("/review bad {audiences}")],
+        [
+            format!("/review good {audiences}"),
+            format!("/review bad {audiences}")
+        ],
         "once each: the rest came from what was kept",
     );
     server.stop().await;
@@ -355,7 +421,10 @@ async fn anonymous_requests_reach_only_the_configured_paths() {
     assert_eq!(server.get("/version", "").await, 401);
     server.stop().await;
 
-    let disabled = AnonymousAuthConfig { enabled: false, ..AnonymousAuthConfig::default() };
+    let disabled = AnonymousAuthConfig {
+        enabled: false,
+        ..AnonymousAuthConfig::default()
+    };
     let server = TlsApiServer::start(ExternalAuthenticators::default(), disabled).await;
     assert_eq!(server.get("/livez", "").await, 401);
     server.stop().await;
@@ -372,12 +441,21 @@ async fn proxy_to(port: u16) -> String {
             while !head.ends_with("\r\n\r\n") {
                 head.push(client.read_u8().await.expect("a request").into());
             }
-            assert!(head.starts_with("CONNECT issuer.invalid:443 HTTP/1.1\r\n"), "{head}");
             assert!(
-                head.contains(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode("me:secret")))
+                head.starts_with("CONNECT issuer.invalid:443 HTTP/1.1\r\n"),
+                "{head}"
             );
-            let mut server = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
-            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("an answer");
+            assert!(head.contains(&format!(
+                "Proxy-Authorization: Basic {}\r\n",
+                STANDARD.encode("me:secret")
+            )));
+            let mut server = TcpStream::connect(("127.0.0.1", port))
+                .await
+                .expect("a connection");
+            client
+                .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
+                .await
+                .expect("an answer");
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
         }
     });
@@ -389,7 +467,9 @@ async fn proxy_to(port: u16) -> String {
 async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
     let (authority, key, url) = (authority(), IssuerKey::new("one"), "https://issuer.invalid");
     let name = ["issuer.invalid".to_owned()];
-    let certificate = authority.server("issuer", &name, jiff::Timestamp::now()).expect("a certificate");
+    let certificate = authority
+        .server("issuer", &name, jiff::Timestamp::now())
+        .expect("a certificate");
     let document = json!({"issuer": url, "jwks_uri": format!("{url}/keys"), "keys": [key.public()]});
     let proxy = proxy_to(outside_as(&certificate, move |_, _| (200, document.clone())).await).await;
     let remotes = ExternalAuthenticators::new(&issuer_file(url, &authority.certificate_pem()).jwt, None)
@@ -403,8 +483,12 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "worker"},
         "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.7"}]}});
     let request = Request::post("/api/v1/nodes").header("content-type", "application/json");
-    let admin = server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
-    let created = admin.oneshot(request.body(Body::from(node.to_string())).expect("a request")).await;
+    let admin = server
+        .api
+        .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let created = admin
+        .oneshot(request.body(Body::from(node.to_string())).expect("a request"))
+        .await;
     assert_eq!(created.expect("an answer").status(), 201);
     // A new list of the nodes is made at once.
     set(&server.api);

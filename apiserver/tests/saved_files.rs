@@ -20,20 +20,38 @@ type Form = (&'static str, fn(&str) -> Vec<u8>);
 
 /// Forms that are accepted.
 const FORMS: [Form; 8] = [
-    ("UTF-8 with a byte-order mark", |text| format!("\u{feff}{text}").into_bytes()),
-    ("UTF-16, little-endian", |text| utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)),
-    ("UTF-16, big-endian", |text| utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)),
-    ("PowerShell", |text| utf16(&format!("\u{feff}{}", windows(text)), u16::to_le_bytes)),
+    ("UTF-8 with a byte-order mark", |text| {
+        format!("\u{feff}{text}").into_bytes()
+    }),
+    ("UTF-16, little-endian", |text| {
+        utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)
+    }),
+    ("UTF-16, big-endian", |text| {
+        utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)
+    }),
+    ("PowerShell", |text| {
+        utf16(&format!("\u{feff}{}", windows(text)), u16::to_le_bytes)
+    }),
     ("line ends of Windows", |text| windows(text).into_bytes()),
-    ("blank lines at the end", |text| format!("{text}\n\n").into_bytes()),
-    ("a blank line of Windows at the end", |text| format!("{}\r\n", windows(text)).into_bytes()),
-    ("no newline at the end", |text| text.trim_end().as_bytes().to_vec()),
+    ("blank lines at the end", |text| {
+        format!("{text}\n\n").into_bytes()
+    }),
+    ("a blank line of Windows at the end", |text| {
+        format!("{}\r\n", windows(text)).into_bytes()
+    }),
+    ("no newline at the end", |text| {
+        text.trim_end().as_bytes().to_vec()
+    }),
 ];
 
 /// Forms that are refused.
 const REFUSED: [Form; 2] = [
-    ("UTF-16 without a byte-order mark", |text| utf16(text, u16::to_le_bytes)),
-    ("a code page of Windows", |text| [text.as_bytes(), b"# caf\xe9\n"].concat()),
+    ("UTF-16 without a byte-order mark", |text| {
+        utf16(text, u16::to_le_bytes)
+    }),
+    ("a code page of Windows", |text| {
+        [text.as_bytes(), b"# caf\xe9\n"].concat()
+    }),
 ];
 
 fn windows(text: &str) -> String {
@@ -86,7 +104,11 @@ users:
 
 fn webhook(path: &Path) -> Result<String, Box<dyn Error>> {
     let kubeconfig = path.with_file_name("hook.yaml");
-    let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::ZERO };
+    let webhook = TokenWebhook {
+        kubeconfig,
+        version: "v1".to_owned(),
+        cache_ttl: Duration::ZERO,
+    };
     ExternalAuthenticators::new(&[], Some(&webhook))?;
     Ok("a webhook".to_owned())
 }
@@ -108,7 +130,9 @@ fn authority(path: &Path) -> Result<String, Box<dyn Error>> {
 fn files_are_read_in_the_forms_in_which_people_save_them() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let own = CertificateAuthority::create("own", jiff::Timestamp::now()).expect("an authority");
-    let client = own.client("me", None, jiff::Timestamp::now()).expect("a certificate");
+    let client = own
+        .client("me", None, jiff::Timestamp::now())
+        .expect("a certificate");
     let token = JoinToken::generate(&own).expect("a token");
     let files: [(&str, String, Reader); 12] = [
         ("tokens.csv", TOKENS.into(), |path| {
@@ -119,8 +143,12 @@ fn files_are_read_in_the_forms_in_which_people_save_them() {
             let read = read_authentication(path)?;
             Ok(format!("{:?}", read.jwt))
         }),
-        ("authorization.yaml", AUTHORIZATION.into(), |path| Ok(format!("{:?}", read_authorizers(path)?))),
-        ("audit.yaml", AUDIT.into(), |path| Ok(read_audit_policy(path)?.trim_end().to_owned())),
+        ("authorization.yaml", AUTHORIZATION.into(), |path| {
+            Ok(format!("{:?}", read_authorizers(path)?))
+        }),
+        ("audit.yaml", AUDIT.into(), |path| {
+            Ok(read_audit_policy(path)?.trim_end().to_owned())
+        }),
         ("hook.yaml", WEBHOOK.into(), webhook),
         ("ca.crt", own.certificate_pem(), webhook),
         ("me.crt", client.certificate_pem(), webhook),

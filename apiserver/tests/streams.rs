@@ -34,7 +34,9 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         async move { Ok::<_, Infallible>(answer) }
     });
     // The API server closes the connection after the answer.
-    let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    let _ = hyper::server::conn::http1::Builder::new()
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
 }
 
 /// Starts a mock application and returns its port.
@@ -51,12 +53,22 @@ async fn application() -> u16 {
 
 /// A page with a link, a redirect, or what the application sees of the request.
 fn page(request: &Request<Incoming>) -> Response<String> {
-    let header =
-        |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("-");
+    let header = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or("-")
+    };
     let answer = Response::builder();
     let answer = match request.uri().path() {
-        "/page/" => answer.header(CONTENT_TYPE, "text/html").body("<a href='/next'>".to_owned()),
-        "/old" => answer.status(302).header(LOCATION, "/new?a=b").body(String::new()),
+        "/page/" => answer
+            .header(CONTENT_TYPE, "text/html")
+            .body("<a href='/next'>".to_owned()),
+        "/old" => answer
+            .status(302)
+            .header(LOCATION, "/new?a=b")
+            .body(String::new()),
         "/headers" => answer.body(format!("{:?}", request.headers())),
         _ => answer.body(format!(
             "{} {} {} {} {}",
@@ -73,7 +85,9 @@ fn page(request: &Request<Incoming>) -> Response<String> {
 /// Starts a mock node agent, which has the log of one container. Returns its port.
 async fn agent(authority: &CertificateAuthority) -> u16 {
     let now = jiff::Timestamp::now();
-    let issued = authority.server("n", &["127.0.0.1".to_owned()], now).expect("a certificate");
+    let issued = authority
+        .server("n", &["127.0.0.1".to_owned()], now)
+        .expect("a certificate");
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -97,12 +111,18 @@ async fn agent(authority: &CertificateAuthority) -> u16 {
 }
 
 fn log(request: &Request<Incoming>) -> Response<String> {
-    assert!(!request.headers().contains_key("upgrade"), "agents do not send logs over a WebSocket");
+    assert!(
+        !request.headers().contains_key("upgrade"),
+        "agents do not send logs over a WebSocket"
+    );
     let (code, text) = match request.uri().to_string().as_str() {
         "/containerLogs/default/p/c" => (200, "a line\n"),
         _ => (400, "no such log\n"),
     };
-    Response::builder().status(code).body(text.to_owned()).expect("a response")
+    Response::builder()
+        .status(code)
+        .body(text.to_owned())
+        .expect("a response")
 }
 
 async fn client() -> LoopbackClient {
@@ -113,14 +133,18 @@ async fn client() -> LoopbackClient {
 async fn client_of(proxies_to_loopback: bool) -> LoopbackClient {
     let authority = CertificateAuthority::create("agents", jiff::Timestamp::now()).expect("an authority");
     let port = agent(&authority).await;
-    let own = authority.client("apiserver", None, jiff::Timestamp::now()).expect("a certificate");
+    let own = authority
+        .client("apiserver", None, jiff::Timestamp::now())
+        .expect("a certificate");
     let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.proxies_to_loopback = proxies_to_loopback;
     config.kubelet = Some(KubeletCredentials {
         certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
         roots: vec![authority.certificate().clone()],
     });
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -131,7 +155,10 @@ async fn client_of(proxies_to_loopback: bool) -> LoopbackClient {
         "automountServiceAccountToken": false, "containers": [{"name": "c", "image": "i"}]}});
     for (path, body) in [
         ("/api/v1/nodes", node),
-        ("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})),
+        (
+            "/api/v1/namespaces/default/serviceaccounts",
+            json!({"metadata": {"name": "default"}}),
+        ),
         ("/api/v1/namespaces/default/pods", pod),
     ] {
         let (code, _, text) = send(&client, "POST", path, &body).await;
@@ -141,13 +168,22 @@ async fn client_of(proxies_to_loopback: bool) -> LoopbackClient {
 }
 
 async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Value) -> (u16, HeaderMap, String) {
-    let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
-    let request = request.header(HOST, "localhost:8001").header("authorization", "Bearer secret");
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(CONTENT_TYPE, "application/json");
+    let request = request
+        .header(HOST, "localhost:8001")
+        .header("authorization", "Bearer secret");
     let request = request.body(Body::from(body.to_string())).expect("a request");
     let reply = client.clone().oneshot(request).await.expect("never fails");
     let (parts, body) = reply.into_parts();
     let bytes = body.collect().await.expect("a whole body").to_bytes();
-    (parts.status.as_u16(), parts.headers, String::from_utf8(bytes.to_vec()).expect("text"))
+    (
+        parts.status.as_u16(),
+        parts.headers,
+        String::from_utf8(bytes.to_vec()).expect("text"),
+    )
 }
 
 #[tokio::test]
@@ -155,10 +191,17 @@ async fn the_proxy_forwards_every_method_with_path_and_query() {
     let client = client().await;
     let proxy = format!("/api/v1/nodes/n:{}/proxy", application().await);
     for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
-        for (path, seen) in [("/", "/"), ("/?a=b%20c&d", "/?a=b%20c&d"), ("/x//y%20z/", "/x/y%20z/")] {
+        for (path, seen) in [
+            ("/", "/"),
+            ("/?a=b%20c&d", "/?a=b%20c&d"),
+            ("/x//y%20z/", "/x/y%20z/"),
+        ] {
             let (code, _, text) = send(&client, method, &format!("{proxy}{path}"), &Value::Null).await;
             let shown = seen.split('?').next().expect("a path");
-            assert_eq!((code, text), (200, format!("{method} {seen} localhost:8001 {proxy}{shown} -")));
+            assert_eq!(
+                (code, text),
+                (200, format!("{method} {seen} localhost:8001 {proxy}{shown} -"))
+            );
         }
     }
     let (code, _, text) = send(&client, "HEAD", &format!("{proxy}/page/"), &Value::Null).await;
@@ -173,9 +216,15 @@ async fn links_and_redirects_stay_behind_the_proxy() {
     let port = application().await;
     let proxy = format!("/api/v1/nodes/n:{port}/proxy");
     let (code, headers, _) = send(&client, "GET", &format!("{proxy}?a=b"), &Value::Null).await;
-    assert_eq!((code, headers[LOCATION].to_str().expect("text")), (301, &*format!("{proxy}/?a=b")));
+    assert_eq!(
+        (code, headers[LOCATION].to_str().expect("text")),
+        (301, &*format!("{proxy}/?a=b"))
+    );
     let (code, headers, _) = send(&client, "GET", &format!("{proxy}/old"), &Value::Null).await;
-    assert_eq!((code, headers[LOCATION].to_str().expect("text")), (302, &*format!("{proxy}/new?a=b")));
+    assert_eq!(
+        (code, headers[LOCATION].to_str().expect("text")),
+        (302, &*format!("{proxy}/new?a=b"))
+    );
     let (_, _, text) = send(&client, "GET", &format!("{proxy}/page/"), &Value::Null).await;
     assert_eq!(text, format!("<a href='{proxy}/next'>"));
 }
@@ -186,11 +235,26 @@ async fn a_node_on_loopback_has_logs_but_no_proxy() {
     let named = json!({"metadata": {"name": "m"}, "status": {"addresses": [{"type": "Hostname", "address": "localhost"}]}});
     assert_eq!(send(&client, "POST", "/api/v1/nodes", &named).await.0, 201);
     for node in ["n".to_owned(), format!("n:{port}"), format!("m:{port}")] {
-        let (code, _, text) =
-            send(&client, "GET", &format!("/api/v1/nodes/{node}/proxy/"), &Value::Null).await;
-        assert_eq!((code, text.contains("address not allowed")), (400, true), "{node}: {text}");
+        let (code, _, text) = send(
+            &client,
+            "GET",
+            &format!("/api/v1/nodes/{node}/proxy/"),
+            &Value::Null,
+        )
+        .await;
+        assert_eq!(
+            (code, text.contains("address not allowed")),
+            (400, true),
+            "{node}: {text}"
+        );
     }
-    let (code, _, text) = send(&client, "GET", "/api/v1/namespaces/default/pods/p/log", &Value::Null).await;
+    let (code, _, text) = send(
+        &client,
+        "GET",
+        "/api/v1/namespaces/default/pods/p/log",
+        &Value::Null,
+    )
+    .await;
     assert_eq!((code, text.as_str()), (200, "a line\n"));
 }
 
@@ -201,19 +265,34 @@ async fn an_upgrade_carries_no_credential_and_is_not_redirected() {
         let request = Request::get(format!("/api/v1/nodes/n:{port}/proxy/{path}"))
             .header("connection", "upgrade")
             .header("upgrade", "websocket")
-            .header(SEC_WEBSOCKET_PROTOCOL, "base64url.bearer.authorization.k8s.io.t0p, chat");
+            .header(
+                SEC_WEBSOCKET_PROTOCOL,
+                "base64url.bearer.authorization.k8s.io.t0p, chat",
+            );
         let secrets = ["authorization", "proxy-authorization", "x-remote-user"];
-        let request = secrets.into_iter().fold(request, |request, name| request.header(name, "t0p"));
-        let (head, body) =
-            client.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().into_parts();
-        (head.status, String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap())
+        let request = secrets
+            .into_iter()
+            .fold(request, |request, name| request.header(name, "t0p"));
+        let (head, body) = client
+            .clone()
+            .oneshot(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap()
+            .into_parts();
+        (
+            head.status,
+            String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap(),
+        )
     };
     let (_, seen) = upgrade("headers").await;
     assert!(seen.contains("\"sec-websocket-protocol\": \"chat\""), "{seen}");
     assert!(!seen.contains("t0p"), "{seen}");
     let (code, text) = upgrade("old").await;
     assert_eq!(
-        (code.as_u16(), text.contains("invalid upgrade response: status code 302")),
+        (
+            code.as_u16(),
+            text.contains("invalid upgrade response: status code 302")
+        ),
         (503, true),
         "{text}"
     );
@@ -232,12 +311,17 @@ async fn socket_log(
     let url = format!("ws://kubernetes/api/v1/namespaces/default/pods/p/log{query}");
     let mut request = url.into_client_request().expect("a request");
     if let Some(protocols) = protocols {
-        request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));
+        request
+            .headers_mut()
+            .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));
     }
     match tokio_tungstenite::client_async(request, near).await {
         Ok((socket, _)) => {
             let messages: Vec<_> = socket.filter_map(async |message| message.ok()).collect().await;
-            Ok(messages.into_iter().filter(|message| !message.is_close()).collect())
+            Ok(messages
+                .into_iter()
+                .filter(|message| !message.is_close())
+                .collect())
         }
         Err(Error::Http(reply)) => Err(reply.status().as_u16()),
         Err(error) => panic!("{error}"),
@@ -251,7 +335,10 @@ async fn logs_are_sent_over_a_websocket() {
     let text = vec![Message::text(""), Message::text("YSBsaW5lCg==")];
     assert_eq!(socket_log(&client, "", None).await, Ok(bytes.clone()));
     assert_eq!(socket_log(&client, "", Some("binary.k8s.io")).await, Ok(bytes));
-    assert_eq!(socket_log(&client, "", Some("other, base64.binary.k8s.io")).await, Ok(text));
+    assert_eq!(
+        socket_log(&client, "", Some("other, base64.binary.k8s.io")).await,
+        Ok(text)
+    );
     assert_eq!(socket_log(&client, "", Some("channel.k8s.io")).await, Err(403));
     // Errors are reported before the handshake.
     assert_eq!(socket_log(&client, "?container=x", None).await, Err(400));

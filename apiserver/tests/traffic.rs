@@ -25,8 +25,9 @@ impl Server {
     async fn start(name: &str, policy: Option<&str>) -> Self {
         let folder = std::env::temp_dir().join(format!("kontiki-traffic-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&folder);
-        let store =
-            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a memory store opens");
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         let audit = Auditor::open(policy, &folder.join("audit.log"), AuditLimits::default());
         config.audit = Some(audit.expect("an audit log"));
@@ -37,8 +38,15 @@ impl Server {
     }
 
     async fn send(&self, request: http::request::Builder, body: Value) -> (u16, Body) {
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-        let request = request.header("content-type", JSON).body(body).expect("a request");
+        let body = if body.is_null() {
+            Body::empty()
+        } else {
+            Body::from(body.to_string())
+        };
+        let request = request
+            .header("content-type", JSON)
+            .body(body)
+            .expect("a request");
         let reply = self.admin.clone().oneshot(request).await.expect("never fails");
         (reply.status().as_u16(), reply.into_body())
     }
@@ -53,7 +61,9 @@ impl Server {
     async fn recorded(&self) -> Vec<Value> {
         self.api.flush_audit().await;
         let text = std::fs::read_to_string(self.folder.join("audit.log")).expect("a log");
-        let events = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        let events = text
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
         events.filter(|event| event["userAgent"] == "test").collect()
     }
 }
@@ -66,7 +76,9 @@ impl Drop for Server {
 
 fn short(event: &Value) -> String {
     let text = |pointer: &str| {
-        event.pointer(pointer).map_or(String::new(), |value| value.to_string().replace('"', ""))
+        event
+            .pointer(pointer)
+            .map_or(String::new(), |value| value.to_string().replace('"', ""))
     };
     format!(
         "{} {} {} {} {}",
@@ -87,9 +99,13 @@ async fn every_request_is_recorded_once_and_every_stream_twice() {
     let created: Value =
         serde_json::from_slice(&body.collect().await.expect("whole").to_bytes()).expect("JSON");
     let name = created["metadata"]["name"].as_str().expect("a name");
-    let (code, _) = server.send(Request::get("/api/v1/namespaces/default/pods/x"), Value::Null).await;
+    let (code, _) = server
+        .send(Request::get("/api/v1/namespaces/default/pods/x"), Value::Null)
+        .await;
     assert_eq!(code, 404);
-    let (_, watch) = server.send(Request::get(format!("{CONFIG_MAPS}?watch=1")), Value::Null).await;
+    let (_, watch) = server
+        .send(Request::get(format!("{CONFIG_MAPS}?watch=1")), Value::Null)
+        .await;
     drop(watch);
     server.text("/readyz").await;
     let events = server.recorded().await;
@@ -151,12 +167,25 @@ async fn bodies_are_recorded_in_any_encoding() {
         {level: RequestResponse, resources: [{resources: [configmaps]}], verbs: [create, get]}]}";
     let server = Server::start("bodies", Some(policy)).await;
     let map = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"k": "v"}});
-    let (code, _) = server.send(Request::post(CONFIG_MAPS).header("accept", PROTOBUF), map.clone()).await;
+    let (code, _) = server
+        .send(Request::post(CONFIG_MAPS).header("accept", PROTOBUF), map.clone())
+        .await;
     assert_eq!(code, 201);
     server.text("/api/v1/namespaces/default/configmaps").await;
-    let (_, body) =
-        server.send(Request::get(format!("{CONFIG_MAPS}/a")).header("accept", JSON), Value::Null).await;
-    assert!(!body.collect().await.expect("the response has a body").to_bytes().is_empty());
+    let (_, body) = server
+        .send(
+            Request::get(format!("{CONFIG_MAPS}/a")).header("accept", JSON),
+            Value::Null,
+        )
+        .await;
+    assert!(
+        !body
+            .collect()
+            .await
+            .expect("the response has a body")
+            .to_bytes()
+            .is_empty()
+    );
     let events = server.recorded().await;
     let stages: Vec<String> = events.iter().map(short).collect();
     assert_eq!(
@@ -170,7 +199,10 @@ async fn bodies_are_recorded_in_any_encoding() {
     );
     assert_eq!(events[1]["requestObject"], map);
     let response = &events[1]["responseObject"];
-    assert_eq!((&response["kind"], &response["data"]), (&json!("ConfigMap"), &json!({"k": "v"})));
+    assert_eq!(
+        (&response["kind"], &response["data"]),
+        (&json!("ConfigMap"), &json!({"k": "v"}))
+    );
     assert_eq!(response["metadata"].get("managedFields"), None);
     assert_eq!(events[3]["responseObject"]["metadata"]["name"], "a");
 }
@@ -178,14 +210,18 @@ async fn bodies_are_recorded_in_any_encoding() {
 #[tokio::test]
 async fn impersonation_is_recorded_with_both_users() {
     let server = Server::start("impersonated", None).await;
-    let request =
-        Request::get(CONFIG_MAPS).header("impersonate-user", "jane").header("x-forwarded-for", "10.1.2.3");
+    let request = Request::get(CONFIG_MAPS)
+        .header("impersonate-user", "jane")
+        .header("x-forwarded-for", "10.1.2.3");
     assert_eq!(server.send(request, Value::Null).await.0, 403);
     let events = server.recorded().await;
     assert_eq!(events[0]["user"]["username"], "admin");
     assert_eq!(events[0]["impersonatedUser"]["username"], "jane");
     assert_eq!(events[0]["sourceIPs"], json!(["10.1.2.3", "::1"]));
-    assert_eq!(events[0]["annotations"]["authorization.k8s.io/decision"], "forbid");
+    assert_eq!(
+        events[0]["annotations"]["authorization.k8s.io/decision"],
+        "forbid"
+    );
 }
 
 #[tokio::test]
@@ -193,7 +229,9 @@ async fn request_metrics_have_upstream_names() {
     let server = Server::start("metrics", None).await;
     server.text(CONFIG_MAPS).await;
     server.text(CONFIG_MAPS).await;
-    let (_, watch) = server.send(Request::get(format!("{CONFIG_MAPS}?watch=1")), Value::Null).await;
+    let (_, watch) = server
+        .send(Request::get(format!("{CONFIG_MAPS}?watch=1")), Value::Null)
+        .await;
     let labels = |verb: &str| {
         format!(
             "component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"configmaps\",scope=\"namespace\",subresource=\"\",verb=\"{verb}\",version=\"v1\""
@@ -210,7 +248,10 @@ async fn request_metrics_have_upstream_names() {
     }
     for line in [
         format!("apiserver_request_total{{code=\"200\",{}}} 2\n", labels("LIST")),
-        format!("apiserver_request_duration_seconds_count{{{}}} 2\n", labels("LIST")),
+        format!(
+            "apiserver_request_duration_seconds_count{{{}}} 2\n",
+            labels("LIST")
+        ),
         format!("apiserver_longrunning_requests{{{}}} 1\n", labels("WATCH")),
         reading.to_owned(),
         idle.to_owned(),
@@ -241,9 +282,17 @@ async fn answers_have_headers_with_their_flow_schema_and_level() {
         let request = Request::get("/version").body(Body::empty()).expect("a request");
         let reply = jane.clone().oneshot(request).await.expect("never fails");
         let header = |name: &str| {
-            reply.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+            reply
+                .headers()
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+                .to_owned()
         };
-        let uids = (header("x-kubernetes-pf-flowschema-uid"), header("x-kubernetes-pf-prioritylevel-uid"));
+        let uids = (
+            header("x-kubernetes-pf-flowschema-uid"),
+            header("x-kubernetes-pf-prioritylevel-uid"),
+        );
         if !uids.0.is_empty() || std::time::Instant::now() > deadline {
             break uids;
         }
@@ -268,14 +317,19 @@ async fn a_server_renews_its_identity_lease() {
         }
         tokio::task::yield_now().await;
     };
-    let [lease] = leases.as_slice() else { panic!("one server") };
+    let [lease] = leases.as_slice() else {
+        panic!("one server")
+    };
     let name = lease["metadata"]["name"].as_str().expect("a name");
     assert!(name.starts_with("apiserver-"), "{name}");
     let holder = lease["spec"]["holderIdentity"].as_str().expect("a holder");
     assert!(holder.starts_with(&format!("{name}_")), "{holder}");
     assert_eq!(lease["spec"]["leaseDurationSeconds"], 3600);
     assert!(
-        server.text("/livez?verbose").await.contains("[+]poststarthook/priority-and-fairness-filter ok\n")
+        server
+            .text("/livez?verbose")
+            .await
+            .contains("[+]poststarthook/priority-and-fairness-filter ok\n")
     );
 }
 
@@ -284,7 +338,9 @@ async fn a_server_renews_its_identity_lease() {
 async fn refused_requests_take_seats() {
     let server = Server::start("refused", None).await;
     let jane = server.api.local(UserInfo::authenticated("jane", &[]), "test");
-    let request = Request::get("/api/v1/pods").body(Body::empty()).expect("a request");
+    let request = Request::get("/api/v1/pods")
+        .body(Body::empty())
+        .expect("a request");
     let reply = jane.clone().oneshot(request).await.expect("never fails");
     assert_eq!(reply.status(), 403);
     let text = server.text("/metrics").await;
@@ -301,44 +357,86 @@ async fn refused_requests_take_seats() {
     let request = Request::get(page).body(Body::empty()).expect("a request");
     assert_eq!(jane.oneshot(request).await.expect("never fails").status(), 403);
     let text = server.text(page).await;
-    let row = text.lines().find(|line| line.starts_with("global-default,")).expect("a level");
+    let row = text
+        .lines()
+        .find(|line| line.starts_with("global-default,"))
+        .expect("a level");
     let cells: Vec<&str> = row.split(',').map(str::trim).collect();
-    assert_eq!(cells, ["global-default", "0", "true", "false", "0", "0", "2", "0", "0", "0"]);
+    assert_eq!(
+        cells,
+        [
+            "global-default",
+            "0",
+            "true",
+            "false",
+            "0",
+            "0",
+            "2",
+            "0",
+            "0",
+            "0"
+        ]
+    );
 }
 
 /// A watch holds seats until its first state is sent. While it lasts, it increases the estimated cost of writes.
 #[tokio::test]
 async fn a_watch_releases_its_seats_and_adds_to_the_cost_of_writes() {
     let server = Server::start("watchers", None).await;
-    let jane = server.api.local(UserInfo::authenticated("jane", &[groups::MASTERS]), "test");
+    let jane = server
+        .api
+        .local(UserInfo::authenticated("jane", &[groups::MASTERS]), "test");
     let mut watches = Vec::new();
     for _ in 0..12 {
-        let request = Request::get(format!("{CONFIG_MAPS}?watch=1")).body(Body::empty()).expect("a request");
-        watches.push(jane.clone().oneshot(request).await.expect("never fails").into_body());
+        let request = Request::get(format!("{CONFIG_MAPS}?watch=1"))
+            .body(Body::empty())
+            .expect("a request");
+        watches.push(
+            jane.clone()
+                .oneshot(request)
+                .await
+                .expect("never fails")
+                .into_body(),
+        );
     }
     let map = json!({"metadata": {"name": "paid"}});
     assert_eq!(server.send(Request::post(CONFIG_MAPS), map).await.0, 201);
     let text = server.text("/metrics").await;
     let bucket = "apiserver_flowcontrol_watch_count_samples_bucket{flow_schema=\"exempt\",priority_level=\"exempt\",le=\"10\"} ";
     let count = |text: &str, start: &str| -> u64 {
-        let line =
-            text.lines().find(|line| line.starts_with(start)).unwrap_or_else(|| panic!("{start} in\n{text}"));
+        let line = text
+            .lines()
+            .find(|line| line.starts_with(start))
+            .unwrap_or_else(|| panic!("{start} in\n{text}"));
         line[start.len()..].parse().expect("a number")
     };
     let all = bucket.replace("le=\"10\"", "le=\"+Inf\"");
-    assert_eq!(count(&text, &all), count(&text, bucket) + 1, "one write had to notify twelve watches");
+    assert_eq!(
+        count(&text, &all),
+        count(&text, bucket) + 1,
+        "one write had to notify twelve watches"
+    );
     drop(watches);
 }
 
 #[tokio::test]
 async fn health_checks_fail_until_their_parts_have_started_and_are_counted() {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let get = async |path: &str| {
-        let reply = admin.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();
+        let reply = admin
+            .clone()
+            .oneshot(Request::get(path).body(Body::empty()).unwrap())
+            .await
+            .unwrap();
         let code = reply.status().as_u16();
-        (code, String::from_utf8(reply.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap())
+        (
+            code,
+            String::from_utf8(reply.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap(),
+        )
     };
     let names = [
         "poststarthook/crd-informer-synced",

@@ -15,7 +15,10 @@ const RECORD_BYTES: usize = 1500;
 const BATCHES: u64 = 4000;
 
 fn main() {
-    println!("{:<10} {:>7} {:>12} {:>12} {:>10}", "log", "records", "CPU µs", "wall µs", "switches");
+    println!(
+        "{:<10} {:>7} {:>12} {:>12} {:>10}",
+        "log", "records", "CPU µs", "wall µs", "switches"
+    );
     for records in [1, 16, 64] {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
         let log = DiskLog::open(dir.path()).expect("an empty directory");
@@ -30,12 +33,18 @@ fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
     let (began, before) = (Instant::now(), usage());
     for batch in 0..batches {
         let first = batch * records;
-        let record = |index| LogRecord { index, bytes: Bytes::from(vec![b'r'; RECORD_BYTES]) };
+        let record = |index| LogRecord {
+            index,
+            bytes: Bytes::from(vec![b'r'; RECORD_BYTES]),
+        };
         let append = LogOp::Append((first..first + records).map(record).collect());
         log.commit(vec![append, LogOp::Committed(Bytes::from_static(b"position"))])
             .expect("a writable directory");
         if batch % 1000 == 999 {
-            let purge = LogOp::Purge { through: first / 2, marker: Bytes::from_static(b"position") };
+            let purge = LogOp::Purge {
+                through: first / 2,
+                marker: Bytes::from_static(b"position"),
+            };
             log.commit(vec![purge]).expect("a writable directory");
         }
     }
@@ -58,5 +67,8 @@ fn usage() -> (Duration, i64) {
         )
     };
     let cpu = micros(usage.user_time()) + micros(usage.system_time());
-    (cpu, usage.voluntary_context_switches() + usage.involuntary_context_switches())
+    (
+        cpu,
+        usage.voluntary_context_switches() + usage.involuntary_context_switches(),
+    )
 }

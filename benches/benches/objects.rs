@@ -40,8 +40,9 @@ fn objects(criterion: &mut Criterion) {
     schema::decode::conform(pod_schema, &mut stored).expect("a pod");
     schema::default::built_in(pod_schema, &mut stored);
 
-    criterion
-        .bench_function("pod: decode", |bencher| bencher.iter(|| schema::decode::json(black_box(&bytes))));
+    criterion.bench_function("pod: decode", |bencher| {
+        bencher.iter(|| schema::decode::json(black_box(&bytes)))
+    });
     criterion.bench_function("pod: conform", |bencher| {
         let conform = |mut tree: Tree| {
             let unknown = schema::decode::conform(pod_schema, &mut tree);
@@ -56,8 +57,9 @@ fn objects(criterion: &mut Criterion) {
         };
         bencher.iter_batched(|| tree.clone(), default, BatchSize::SmallInput);
     });
-    criterion
-        .bench_function("pod: encode", |bencher| bencher.iter(|| serde_json::to_vec(black_box(&stored))));
+    criterion.bench_function("pod: encode", |bencher| {
+        bencher.iter(|| serde_json::to_vec(black_box(&stored)))
+    });
     criterion.bench_function("pod: encode as protobuf", |bencher| {
         bencher.iter(|| schema::protobuf::encode(&pod_schema.name, black_box(&stored)));
     });

@@ -37,7 +37,11 @@ fn put(object: StoredObject, preconditions: Vec<Precondition>) -> Command {
         operations: vec![WriteOperation::Put(object)],
         ..Transaction::default()
     };
-    Command { proposal: ProposalId(1), feature_level: 0, body: CommandBody::Transact(transaction) }
+    Command {
+        proposal: ProposalId(1),
+        feature_level: 0,
+        body: CommandBody::Transact(transaction),
+    }
 }
 
 fn loaded(filler: &str) -> StoreState {

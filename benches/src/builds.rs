@@ -22,8 +22,14 @@ struct RunResults {
 /// Prints the medians of the rows that both builds have.
 pub async fn compare(options: &BenchArgs, old: &Path) -> anyhow::Result<()> {
     let run = async |kontiki: &Path, turn: BuildTurn| {
-        let (mut table, build) =
-            (ResultTable::silent(), BenchArgs { kontiki: kontiki.to_owned(), turn, ..options.clone() });
+        let (mut table, build) = (
+            ResultTable::silent(),
+            BenchArgs {
+                kontiki: kontiki.to_owned(),
+                turn,
+                ..options.clone()
+            },
+        );
         let ended = cases::run(&build, &mut table).await;
         build.turn.end();
         ended.map(|()| table)
@@ -44,15 +50,28 @@ pub async fn compare(options: &BenchArgs, old: &Path) -> anyhow::Result<()> {
             }
         }
     }
-    line(format_args!("{:<60} {:>9} {:>9} {:>7}   in single runs", "", "old", "new", "factor"));
+    line(format_args!(
+        "{:<60} {:>9} {:>9} {:>7}   in single runs",
+        "", "old", "new", "factor"
+    ));
     let mut worse = Vec::new();
     for ((case, clients), [old, new]) in rows {
-        let Some((factor, text)) = compared(old, new) else { continue };
-        let name = if clients == 0 { case } else { format!("{case} {clients} cl.") };
+        let Some((factor, text)) = compared(old, new) else {
+            continue;
+        };
+        let name = if clients == 0 {
+            case
+        } else {
+            format!("{case} {clients} cl.")
+        };
         line(format_args!("{name:<60} {text}"));
         worse.extend((factor > WORSE_MAX).then_some(name));
     }
-    line(format_args!("{} rows are more than {WORSE_MAX} x the old: {}", worse.len(), worse.join(", ")));
+    line(format_args!(
+        "{} rows are more than {WORSE_MAX} x the old: {}",
+        worse.len(),
+        worse.join(", ")
+    ));
     Ok(())
 }
 
@@ -69,7 +88,10 @@ fn compared(old: RunResults, new: RunResults) -> Option<(f64, String)> {
     let [before, after] = [old.values, new.values].map(median);
     let factor = after / before;
     let [before, after] = [before, after].map(rounded);
-    Some((factor, format!("{before:>9} {after:>9} {factor:>7.2}   {least:.2} to {most:.2}{writes}")))
+    Some((
+        factor,
+        format!("{before:>9} {after:>9} {factor:>7.2}   {least:.2} to {most:.2}{writes}"),
+    ))
 }
 
 #[cfg(test)]
@@ -78,12 +100,24 @@ mod tests {
 
     #[test]
     fn a_row_shows_medians_and_further_writes() {
-        let old = RunResults { values: vec![2.0, 9.0, 1.0], writes: vec![1.0; 3] };
-        let new = RunResults { values: vec![3.0, 9.0, 2.0], writes: vec![3.0; 3] };
+        let old = RunResults {
+            values: vec![2.0, 9.0, 1.0],
+            writes: vec![1.0; 3],
+        };
+        let new = RunResults {
+            values: vec![3.0, 9.0, 2.0],
+            writes: vec![3.0; 3],
+        };
         let text = "     2.00      3.00    1.50   1.00 to 2.00   3.0 writes instead of 1.0";
         assert_eq!(compared(old, new), Some((1.5, text.to_owned())));
         assert_eq!(
-            compared(RunResults::default(), RunResults { values: vec![1.0], writes: Vec::new() }),
+            compared(
+                RunResults::default(),
+                RunResults {
+                    values: vec![1.0],
+                    writes: Vec::new()
+                }
+            ),
             None
         );
     }

@@ -37,25 +37,53 @@ pub struct ServerUnderTest {
 /// Runs all cases that the options select. A failed case prints a row and does not stop the others.
 pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if options.kubeconfig.is_none() {
-        case(table, options, &["dev_ready"], async |table| start::dev_ready(options, table).await).await;
-        case(table, options, &reset::RESETS, async |table| reset::resets(options, table).await).await;
-        case(table, options, &reset::NODES, async |table| reset::nodes(options, table).await).await;
-        case(table, options, &["node_ready"], async |table| start::node_ready(options, table).await).await;
+        case(table, options, &["dev_ready"], async |table| {
+            start::dev_ready(options, table).await
+        })
+        .await;
+        case(table, options, &reset::RESETS, async |table| {
+            reset::resets(options, table).await
+        })
+        .await;
+        case(table, options, &reset::NODES, async |table| {
+            reset::nodes(options, table).await
+        })
+        .await;
+        case(table, options, &["node_ready"], async |table| {
+            start::node_ready(options, table).await
+        })
+        .await;
         let cluster = ["cluster_ready", "cluster_server_rss", "cluster_agent_rss"];
-        case(table, options, &cluster, async |table| start::cluster(options, table).await).await;
-        case(table, options, &["witness_rss"], async |table| start::witness(options, table).await).await;
+        case(table, options, &cluster, async |table| {
+            start::cluster(options, table).await
+        })
+        .await;
+        case(table, options, &["witness_rss"], async |table| {
+            start::witness(options, table).await
+        })
+        .await;
         case(table, options, &["idle_rss", "idle_cpu"], async |table| {
             idle::idle(&ServerUnderTest::start(options)?, table).await
         })
         .await;
-        case(table, options, &[instructions::CASE], async |table| instructions::run(options, table).await)
-            .await;
-        case(table, options, &idle_disk::ROWS, async |table| idle_disk::run(options, table).await).await;
-        case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
+        case(table, options, &[instructions::CASE], async |table| {
+            instructions::run(options, table).await
+        })
+        .await;
+        case(table, options, &idle_disk::ROWS, async |table| {
+            idle_disk::run(options, table).await
+        })
+        .await;
+        case(table, options, &network::CASES, async |table| {
+            network::run(options, table).await
+        })
+        .await;
         scheduler::run(options, None, table).await;
         for volume in volumes::VOLUMES {
-            case(table, options, &[volume.0], async |table| volumes::backups(options, table, volume).await)
-                .await;
+            case(table, options, &[volume.0], async |table| {
+                volumes::backups(options, table, volume).await
+            })
+            .await;
         }
     }
     if !LOADS.iter().any(|name| options.wants(name)) {
@@ -79,8 +107,10 @@ pub async fn run_upstream(options: &BenchArgs, binaries: &Path) -> anyhow::Resul
         turn: options.turn.clone(),
         _process: None,
     };
-    case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| idle::idle(&subject, table).await)
-        .await;
+    case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| {
+        idle::idle(&subject, table).await
+    })
+    .await;
     if LOADS.iter().any(|name| options.wants(name)) {
         loads(&subject, options, &mut table).await?;
     }
@@ -94,21 +124,47 @@ async fn loads(
     table: &mut ResultTable,
 ) -> anyhow::Result<()> {
     subject.prepare().await?;
-    case(table, options, &LOADS[0..3], async |table| writes::config_maps(subject, table).await).await;
+    case(table, options, &LOADS[0..3], async |table| {
+        writes::config_maps(subject, table).await
+    })
+    .await;
     let pods = &LOADS[3..12];
     if pods.iter().any(|name| options.wants(name)) {
-        case(table, &options.all(), &LOADS[3..4], async |table| writes::create_pods(subject, table).await)
-            .await;
+        case(table, &options.all(), &LOADS[3..4], async |table| {
+            writes::create_pods(subject, table).await
+        })
+        .await;
     }
-    case(table, options, &LOADS[4..11], async |table| lists::pods(subject, table).await).await;
-    case(table, options, &LOADS[11..12], async |table| writes::pod_status(subject, table).await).await;
-    case(table, options, &LOADS[12..13], async |table| watch::fan_out(subject, table).await).await;
-    case(table, options, &LOADS[13..14], async |table| table.memory("loaded_rss", &subject.pids)).await;
+    case(table, options, &LOADS[4..11], async |table| {
+        lists::pods(subject, table).await
+    })
+    .await;
+    case(table, options, &LOADS[11..12], async |table| {
+        writes::pod_status(subject, table).await
+    })
+    .await;
+    case(table, options, &LOADS[12..13], async |table| {
+        watch::fan_out(subject, table).await
+    })
+    .await;
+    case(table, options, &LOADS[13..14], async |table| {
+        table.memory("loaded_rss", &subject.pids)
+    })
+    .await;
     let deployments = async |table: &mut ResultTable| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
-    case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, options, table).await).await;
-    case(table, options, &LOADS[19..22], async |table| custom::objects(subject, table).await).await;
-    case(table, options, &LOADS[22..], async |table| custom::definitions(subject, table).await).await;
+    case(table, options, &LOADS[18..19], async |table| {
+        kinds::kinds(subject, options, table).await
+    })
+    .await;
+    case(table, options, &LOADS[19..22], async |table| {
+        custom::objects(subject, table).await
+    })
+    .await;
+    case(table, options, &LOADS[22..], async |table| {
+        custom::definitions(subject, table).await
+    })
+    .await;
     Ok(())
 }
 
@@ -162,12 +218,27 @@ impl ServerUnderTest {
             return Self::of(KontikiProcess::server(&options.kontiki, &[])?, options);
         };
         let (target, pids) = (LoadTarget::new(&kubeconfig::read(path)?)?, options.pids.clone());
-        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: None })
+        Ok(Self {
+            target,
+            pids,
+            quick: options.quick,
+            turn: options.turn.clone(),
+            _process: None,
+        })
     }
 
     fn of(process: KontikiProcess, options: &BenchArgs) -> anyhow::Result<Self> {
-        let (target, pids) = (LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?, vec![process.pid()]);
-        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: Some(process) })
+        let (target, pids) = (
+            LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?,
+            vec![process.pid()],
+        );
+        Ok(Self {
+            target,
+            pids,
+            quick: options.quick,
+            turn: options.turn.clone(),
+            _process: Some(process),
+        })
     }
 
     /// Returns `full`, or a tenth of it with `--quick`.
@@ -195,7 +266,10 @@ impl ServerUnderTest {
             tokio::time::sleep(LOOK).await;
             let reading = meter.read()?;
             used.push(reading.cpu_ms / reading.wall.as_secs_f64() / 1e3);
-            let rounds: Vec<f64> = used.rchunks_exact(ROUND).map(|round| round.iter().sum()).collect();
+            let rounds: Vec<f64> = used
+                .rchunks_exact(ROUND)
+                .map(|round| round.iter().sum())
+                .collect();
             let is_steady = matches!(rounds[..], [last, before, ..] if last >= AS_MUCH * before);
             if is_steady || used.last().is_some_and(|used| *used < IDLE) {
                 return Ok(());
@@ -222,7 +296,10 @@ impl ServerUnderTest {
 async fn account(connection: &mut LoadConnection, namespace: &str) -> anyhow::Result<()> {
     /// Number of attempts, 0.1 s apart.
     const TRIES_MAX: u32 = 200;
-    let call = EncodedRequest::get(format!("{}/default", objects::collection(namespace, "serviceaccounts")));
+    let call = EncodedRequest::get(format!(
+        "{}/default",
+        objects::collection(namespace, "serviceaccounts")
+    ));
     for _ in 0..TRIES_MAX {
         if connection.send(&call).await.is_ok() {
             return Ok(());

@@ -82,9 +82,17 @@ pub struct LoadTarget {
 
 impl LoadTarget {
     pub fn new(access: &KubeconfigAccess) -> anyhow::Result<Self> {
-        let address = access.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
-        let host =
-            address.rsplit_once(':').context("the server has no port")?.0.trim_matches(['[', ']']).to_owned();
+        let address = access
+            .server
+            .trim_start_matches("https://")
+            .trim_end_matches('/')
+            .to_owned();
+        let host = address
+            .rsplit_once(':')
+            .context("the server has no port")?
+            .0
+            .trim_matches(['[', ']'])
+            .to_owned();
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&access.authority) {
             roots.add(certificate?)?;
@@ -117,7 +125,10 @@ impl LoadTarget {
 
     /// The same server with another token.
     pub fn with_token(&self, token: &str) -> anyhow::Result<Self> {
-        Ok(Self { token: Some(HeaderValue::try_from(format!("Bearer {token}"))?), ..self.clone() })
+        Ok(Self {
+            token: Some(HeaderValue::try_from(format!("Bearer {token}"))?),
+            ..self.clone()
+        })
     }
 
     async fn dial(&self, config: Arc<rustls::ClientConfig>) -> anyhow::Result<TlsStream<TcpStream>> {
@@ -125,7 +136,10 @@ impl LoadTarget {
             .await
             .with_context(|| format!("connecting to {}", self.address))?;
         tcp.set_nodelay(true)?;
-        TlsConnector::from(config).connect(self.name.clone(), tcp).await.context("TLS")
+        TlsConnector::from(config)
+            .connect(self.name.clone(), tcp)
+            .await
+            .context("TLS")
     }
 
     /// Opens a connection with HTTP/1.1, which carries one request at a time.
@@ -134,7 +148,10 @@ impl LoadTarget {
         config.alpn_protocols.clear();
         let (sender, connection) = http1::handshake(TokioIo::new(self.dial(Arc::new(config)).await?)).await?;
         tokio::spawn(connection);
-        Ok(LoadConnection { sender: RequestSender::Http1(Arc::new(sender.into())), target: self.clone() })
+        Ok(LoadConnection {
+            sender: RequestSender::Http1(Arc::new(sender.into())),
+            target: self.clone(),
+        })
     }
 
     /// Opens a connection with HTTP/2.
@@ -149,7 +166,10 @@ impl LoadTarget {
             // If the connection breaks, the requests on it fail.
             let _ = connection.await;
         });
-        Ok(LoadConnection { sender: RequestSender::Http2(sender), target: self.clone() })
+        Ok(LoadConnection {
+            sender: RequestSender::Http2(sender),
+            target: self.clone(),
+        })
     }
 }
 
@@ -178,7 +198,12 @@ impl LoadConnection {
         let status = response.status();
         let answer = read(response.into_body()).await?;
         if status.as_u16() >= 400 {
-            bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&answer.head));
+            bail!(
+                "{} {}: {status}: {}",
+                call.method,
+                call.path,
+                String::from_utf8_lossy(&answer.head)
+            );
         }
         Ok(answer)
     }
@@ -186,7 +211,10 @@ impl LoadConnection {
     /// Sends a request and returns the status and the whole body.
     pub async fn fetch(&mut self, call: &EncodedRequest) -> anyhow::Result<(u16, Bytes)> {
         let response = self.open(call).await?;
-        Ok((response.status().as_u16(), response.into_body().collect().await?.to_bytes()))
+        Ok((
+            response.status().as_u16(),
+            response.into_body().collect().await?.to_bytes(),
+        ))
     }
 
     /// Repeats a write while the server is busy or has no leader. An object that exists or is gone counts as success, because an
@@ -197,7 +225,12 @@ impl LoadConnection {
                 (200..300 | 404 | 409, _) => return Ok(()),
                 (429 | 503 | 504, _) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
                 (status, body) => {
-                    bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&body))
+                    bail!(
+                        "{} {}: {status}: {}",
+                        call.method,
+                        call.path,
+                        String::from_utf8_lossy(&body)
+                    )
                 }
             }
         }
@@ -219,7 +252,9 @@ impl LoadConnection {
             request = request.header(header::AUTHORIZATION, token);
         }
         if let Some(user) = self.target.impersonated {
-            request = request.header("impersonate-user", user).header("impersonate-group", "system:masters");
+            request = request
+                .header("impersonate-user", user)
+                .header("impersonate-group", "system:masters");
         }
         let (address, body) = (&self.target.address, Full::new(call.body.clone()));
         match &mut self.sender {
@@ -232,7 +267,11 @@ impl LoadConnection {
             RequestSender::Http2(sender) => {
                 sender.ready().await?;
                 Ok(sender
-                    .send_request(request.uri(format!("https://{address}{}", call.path)).body(body)?)
+                    .send_request(
+                        request
+                            .uri(format!("https://{address}{}", call.path))
+                            .body(body)?,
+                    )
                     .await?)
             }
         }
@@ -240,7 +279,10 @@ impl LoadConnection {
 }
 
 async fn read(mut body: Incoming) -> anyhow::Result<ResponseSummary> {
-    let mut answer = ResponseSummary { bytes: 0, head: Vec::new() };
+    let mut answer = ResponseSummary {
+        bytes: 0,
+        head: Vec::new(),
+    };
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         let wanted = HEAD_BYTES.saturating_sub(answer.head.len()).min(data.len());

@@ -36,13 +36,20 @@ fn parse(text: &str) -> anyhow::Result<KubeconfigAccess> {
 
 fn decoded(text: &str, key: &str) -> anyhow::Result<Option<Vec<u8>>> {
     value(text, key)
-        .map(|value| STANDARD.decode(value).with_context(|| format!("{key} is not base64")))
+        .map(|value| {
+            STANDARD
+                .decode(value)
+                .with_context(|| format!("{key} is not base64"))
+        })
         .transpose()
 }
 
 fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines().find_map(|line| {
-        let rest = line.trim_start_matches([' ', '-']).strip_prefix(key)?.strip_prefix(':')?;
+        let rest = line
+            .trim_start_matches([' ', '-'])
+            .strip_prefix(key)?
+            .strip_prefix(':')?;
         Some(rest.trim().trim_matches('"'))
     })
 }

@@ -45,7 +45,11 @@ impl LoadClients {
             connection.send(&EncodedRequest::get("/version")).await?;
             connections.push(connection);
         }
-        Ok(Self { connections, delays: Vec::new(), bytes: 0 })
+        Ok(Self {
+            connections,
+            delays: Vec::new(),
+            bytes: 0,
+        })
     }
 
     /// Deals the calls out to the connections and waits for all answers.
@@ -78,7 +82,11 @@ impl LoadClients {
     /// Closes the connections and returns the result of all calls.
     pub fn outcome(mut self, reading: MeterReading) -> LoadResult {
         self.delays.sort_unstable();
-        LoadResult { reading, delays: self.delays, bytes: self.bytes }
+        LoadResult {
+            reading,
+            delays: self.delays,
+            bytes: self.bytes,
+        }
     }
 }
 

@@ -69,7 +69,10 @@ pub(crate) struct BenchArgs {
 impl BenchArgs {
     /// The same options without a filter.
     fn all(&self) -> Self {
-        Self { filter: Vec::new(), ..self.clone() }
+        Self {
+            filter: Vec::new(),
+            ..self.clone()
+        }
     }
 
     fn wants(&self, case: &str) -> bool {
@@ -82,7 +85,11 @@ impl BenchArgs {
 
     /// Whether the case `kinds` measures a resource.
     fn wants_kind(&self, plural: &str) -> bool {
-        let mut named = self.filter.iter().filter_map(|part| part.strip_prefix("kinds:")).peekable();
+        let mut named = self
+            .filter
+            .iter()
+            .filter_map(|part| part.strip_prefix("kinds:"))
+            .peekable();
         named.peek().is_none() || named.any(|name| name == plural)
     }
 }
@@ -98,7 +105,11 @@ fn main() -> anyhow::Result<()> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     if options.kubeconfig.is_none() {
-        options.old.iter().chain([&options.kontiki]).try_for_each(|program| process::uncache(program))?;
+        options
+            .old
+            .iter()
+            .chain([&options.kontiki])
+            .try_for_each(|program| process::uncache(program))?;
     }
     if let Some(old) = &options.old {
         return runtime.block_on(builds::compare(&options, old));

@@ -42,13 +42,33 @@ impl KontikiProcess {
         let folder = TempDir::new()?;
         // With port 0, the kubeconfig would not contain the port. The free ports that are found here are used again at
         // once.
-        let [port, peer_port] = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?]
-            .map(|listener| listener.local_addr().map(|address| address.port().to_string()));
-        command.args(["server", "--no-agent", "--bind", "127.0.0.1", "--tls-san", "127.0.0.1"]);
+        let [port, peer_port] = [
+            TcpListener::bind("127.0.0.1:0")?,
+            TcpListener::bind("127.0.0.1:0")?,
+        ]
+        .map(|listener| listener.local_addr().map(|address| address.port().to_string()));
+        command.args([
+            "server",
+            "--no-agent",
+            "--bind",
+            "127.0.0.1",
+            "--tls-san",
+            "127.0.0.1",
+        ]);
         // The endpoints of the service `kubernetes` must not contain a loopback address. No client connects to this
         // one.
-        command.args(["--advertise-address", "192.0.2.1", "--port", &port?, "--peer-port", &peer_port?]);
-        command.args(flags).arg("--data-dir").arg(folder.path().join("data"));
+        command.args([
+            "--advertise-address",
+            "192.0.2.1",
+            "--port",
+            &port?,
+            "--peer-port",
+            &peer_port?,
+        ]);
+        command
+            .args(flags)
+            .arg("--data-dir")
+            .arg(folder.path().join("data"));
         command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
         let kontiki = Self::spawn(&mut command, folder)?;
         let text = std::fs::read_to_string(&kontiki.kubeconfig)?;
@@ -73,7 +93,12 @@ impl KontikiProcess {
             stop(&mut child);
             bail!("kontiki did not become ready: {line:?} {}", log.trim());
         };
-        Ok(Self { child, kubeconfig: path.into(), began, _folder: folder })
+        Ok(Self {
+            child,
+            kubeconfig: path.into(),
+            began,
+            _folder: folder,
+        })
     }
 
     pub fn pid(&self) -> u32 {
@@ -91,9 +116,16 @@ impl Drop for KontikiProcess {
 /// cached, so the resident memory of a process depends on how its program was written or read before.
 pub fn uncache(program: &Path) -> anyhow::Result<()> {
     // The name of a program in PATH, or a mistake that its start reports.
-    let Ok(file) = std::fs::File::open(program) else { return Ok(()) };
+    let Ok(file) = std::fs::File::open(program) else {
+        return Ok(());
+    };
     file.sync_all()?;
-    Ok(posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+    Ok(posix_fadvise(
+        &file,
+        0,
+        0,
+        PosixFadviseAdvice::POSIX_FADV_DONTNEED,
+    )?)
 }
 
 fn stop(child: &mut Child) {

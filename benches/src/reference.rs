@@ -15,7 +15,14 @@ pub const COUNT: &str = "count_";
 
 /// Case, clients (0: does not apply), upstream's value, rate and delay, and the target. The load was measured on two
 /// machines; these are the better results, from the less busy one.
-type ReferenceRow = (&'static str, usize, &'static str, &'static str, &'static str, Option<f64>);
+type ReferenceRow = (
+    &'static str,
+    usize,
+    &'static str,
+    &'static str,
+    &'static str,
+    Option<f64>,
+);
 const ROWS: &[ReferenceRow] = &[
     ("dev_ready", 0, "2.1-2.4", "", "", Some(0.25)),
     ("dev_reset", 0, "", "", "", Some(100.0)),

@@ -34,7 +34,12 @@ struct FormattedRow {
 impl ResultTable {
     /// Creates a table that keeps its rows for [`ResultTable::beside`].
     pub fn silent() -> Self {
-        Self { missed: Vec::new(), failed: 0, measured: BTreeMap::new(), peer: None }
+        Self {
+            missed: Vec::new(),
+            failed: 0,
+            measured: BTreeMap::new(),
+            peer: None,
+        }
     }
 
     /// Prints the heading. Each row is compared with the row of the same name in `peer`, or else with the recorded
@@ -53,17 +58,31 @@ impl ResultTable {
             "p50/p99 ms",
             "upstream"
         ));
-        Self { peer: Some(peer.measured), ..Self::silent() }
+        Self {
+            peer: Some(peer.measured),
+            ..Self::silent()
+        }
     }
 
     /// The values of a silent table and their numbers of writes, by case and number of clients.
     pub fn values(self) -> impl Iterator<Item = ((String, usize), f64, Option<f64>)> {
-        self.measured.into_iter().map(|(row, shown)| (row, shown.exact, shown.writes))
+        self.measured
+            .into_iter()
+            .map(|(row, shown)| (row, shown.exact, shown.writes))
     }
 
     /// Adds to a silent table the CPU time in ms and the number of writes that follow from one create.
     pub fn with_writes(&mut self, name: &str, create: f64, writes: f64) {
-        self.row(name, 0, create, "ms", FormattedRow { writes: Some(writes), ..FormattedRow::default() });
+        self.row(
+            name,
+            0,
+            create,
+            "ms",
+            FormattedRow {
+                writes: Some(writes),
+                ..FormattedRow::default()
+            },
+        );
     }
 
     /// Adds a single value.
@@ -74,7 +93,11 @@ impl ResultTable {
     /// Adds the resident memory of processes, and its allocated and mapped parts.
     pub fn memory(&mut self, case: &str, pids: &[u32]) -> anyhow::Result<()> {
         let (resident, mapped) = (::tests::meter::rss_mb(pids)?, ::tests::meter::mapped_mb(pids)?);
-        for (part, value) in [("", resident), ("_allocated", resident - mapped), ("_mapped", mapped)] {
+        for (part, value) in [
+            ("", resident),
+            ("_allocated", resident - mapped),
+            ("_mapped", mapped),
+        ] {
             self.value(&format!("{case}{part}"), value, "MB");
         }
         Ok(())
@@ -85,14 +108,22 @@ impl ResultTable {
         let count = f64::from(u32::try_from(operations).unwrap_or(u32::MAX));
         let rate = count / outcome.reading.wall.as_secs_f64();
         let [p50, p99] = [50, 99].map(|percent| percentile(&outcome.delays, percent).as_secs_f64() * 1e3);
-        let rate = if rate < 100.0 { format!("{rate:.1}") } else { format!("{rate:.0}") };
+        let rate = if rate < 100.0 {
+            format!("{rate:.1}")
+        } else {
+            format!("{rate:.0}")
+        };
         let delay = format!("{}/{}", rounded(p50), rounded(p99));
         self.row(
             case,
             clients,
             outcome.reading.cpu_ms / count,
             "ms",
-            FormattedRow { rate, delay, ..FormattedRow::default() },
+            FormattedRow {
+                rate,
+                delay,
+                ..FormattedRow::default()
+            },
         );
     }
 
@@ -100,13 +131,19 @@ impl ResultTable {
     pub fn kind(&mut self, name: &str, create: f64, read: Option<f64>) {
         let [create, read] = [Some(create), read].map(|value| value.map(rounded).unwrap_or_default());
         let key = (name.to_owned(), 0);
-        let shown = FormattedRow { value: create.clone(), delay: read.clone(), ..FormattedRow::default() };
+        let shown = FormattedRow {
+            value: create.clone(),
+            delay: read.clone(),
+            ..FormattedRow::default()
+        };
         let Some(peer) = &self.peer else {
             self.measured.insert(key, shown);
             return;
         };
         let FormattedRow { value, delay, .. } = peer.get(&key).cloned().unwrap_or_default();
-        line(format_args!("{name:<60} create {create:>8} ms {value:>8}   get {read:>8} ms {delay:>8}"));
+        line(format_args!(
+            "{name:<60} create {create:>8} ms {value:>8}   get {read:>8} ms {delay:>8}"
+        ));
     }
 
     /// Reports a case that cannot run on this host.
@@ -131,7 +168,10 @@ impl ResultTable {
     /// Lists the results that are far from their target. Fails only if a case has failed.
     pub fn finish(self) -> anyhow::Result<()> {
         if !self.missed.is_empty() {
-            line(format_args!("more than {MISS_FACTOR} x the target: {}", self.missed.join(", ")));
+            line(format_args!(
+                "more than {MISS_FACTOR} x the target: {}",
+                self.missed.join(", ")
+            ));
         }
         anyhow::ensure!(self.failed == 0, "{} cases failed", self.failed);
         Ok(())
@@ -140,14 +180,27 @@ impl ResultTable {
     fn row(&mut self, case: &str, clients: usize, value: f64, unit: &str, shown: FormattedRow) {
         let key = (case.to_owned(), clients);
         let Some(peer) = &self.peer else {
-            self.measured.insert(key, FormattedRow { exact: value, value: rounded(value), ..shown });
+            self.measured.insert(
+                key,
+                FormattedRow {
+                    exact: value,
+                    value: rounded(value),
+                    ..shown
+                },
+            );
             return;
         };
         let (recorded, aim) = reference::of(case, clients);
         let recorded = || recorded.map(|[value, rate, delay]| [value, rate, delay].map(str::to_owned));
-        let measured = peer.get(&key).map(|row| [row.value.clone(), row.rate.clone(), row.delay.clone()]);
+        let measured = peer
+            .get(&key)
+            .map(|row| [row.value.clone(), row.rate.clone(), row.delay.clone()]);
         let [other, rate, delay] = measured.or_else(recorded).unwrap_or_default();
-        let who = if clients == 0 { String::new() } else { format!("{clients} cl.") };
+        let who = if clients == 0 {
+            String::new()
+        } else {
+            format!("{clients} cl.")
+        };
         let aimed = aim.map(|aim| aim.to_string()).unwrap_or_default();
         line(format_args!(
             "{case:<26} {who:>7}  {:>8} {unit:<2} {other:>9} {:>10} {aimed:>6}  {:>8} {rate:>8}  {:>12} {delay:>10}",
@@ -164,8 +217,14 @@ impl ResultTable {
 
 /// Upstream's value divided by ours. For a range, the lower end is used.
 fn better(upstream: &str, value: f64) -> String {
-    let lower = upstream.split('-').next().and_then(|text| text.parse::<f64>().ok());
-    lower.filter(|_| value > 0.0).map(|lower| format!("{:.1} x", lower / value)).unwrap_or_default()
+    let lower = upstream
+        .split('-')
+        .next()
+        .and_then(|text| text.parse::<f64>().ok());
+    lower
+        .filter(|_| value > 0.0)
+        .map(|lower| format!("{:.1} x", lower / value))
+        .unwrap_or_default()
 }
 
 /// The value in the middle. There must be at least one.

@@ -24,7 +24,10 @@ impl BuildTurn {
     /// The turns of two builds. The first one does each step first.
     pub fn pair() -> [Self; 2] {
         let positions = Some(Arc::new(watch::Sender::default()));
-        [0, 1].map(|build| Self { positions: positions.clone(), build })
+        [0, 1].map(|build| Self {
+            positions: positions.clone(),
+            build,
+        })
     }
 
     /// Whether there is another build.
@@ -34,24 +37,36 @@ impl BuildTurn {
 
     /// Returns when this build may begin its next case. The builds meet here, also if one of them has skipped steps.
     pub async fn next_case(&self) {
-        self.advance(|position| BuildProgress { case: position.case + 1, step: 0 });
+        self.advance(|position| BuildProgress {
+            case: position.case + 1,
+            step: 0,
+        });
         self.wait().await;
     }
 
     /// Returns when this build may do the next step of its case.
     pub async fn pass(&self) {
-        self.advance(|position| BuildProgress { step: position.step.saturating_add(1), ..position });
+        self.advance(|position| BuildProgress {
+            step: position.step.saturating_add(1),
+            ..position
+        });
         self.wait().await;
     }
 
     /// Leaves the machine to the other build for the rest of the case.
     pub fn leave(&self) {
-        self.advance(|position| BuildProgress { step: usize::MAX, ..position });
+        self.advance(|position| BuildProgress {
+            step: usize::MAX,
+            ..position
+        });
     }
 
     /// Leaves the machine to the other build for all further cases.
     pub fn end(&self) {
-        self.advance(|position| BuildProgress { case: usize::MAX, ..position });
+        self.advance(|position| BuildProgress {
+            case: usize::MAX,
+            ..position
+        });
     }
 
     fn advance(&self, next: impl FnOnce(BuildProgress) -> BuildProgress) {
@@ -63,7 +78,12 @@ impl BuildTurn {
     async fn wait(&self) {
         if let Some(positions) = &self.positions {
             let is_behind = |[first, second]: &[BuildProgress; 2]| usize::from(second < first) == self.build;
-            positions.subscribe().wait_for(is_behind).await.map(drop).expect("this turn holds the sender");
+            positions
+                .subscribe()
+                .wait_for(is_behind)
+                .await
+                .map(drop)
+                .expect("this turn holds the sender");
         }
     }
 }

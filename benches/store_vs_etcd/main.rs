@@ -36,7 +36,11 @@ fn main() -> Result<()> {
         return member::run(&std::env::args().skip(1).collect::<Vec<_>>(), history == "on");
     }
     let (own, etcd) = (std::env::current_exe()?, Path::new("etcd-member"));
-    let sides = [("etcd", etcd, ""), ("kontiki", &own, "on"), ("kontiki, no history", &own, "off")];
+    let sides = [
+        ("etcd", etcd, ""),
+        ("kontiki", &own, "on"),
+        ("kontiki, no history", &own, "off"),
+    ];
     println!(
         "{:>7}  {:<20} {:>9} {:>7} {:>13} {:>7}",
         "clients", "store", "writes/s", "× etcd", "CPU µs/write", "× etcd"
@@ -68,22 +72,35 @@ struct BenchCluster {
 impl BenchCluster {
     fn start(program: &Path, history: &str) -> Result<Self> {
         // The directory for temporary files may be in memory, where a sync costs nothing.
-        let mut cluster =
-            Self { members: Vec::new(), folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))? };
+        let mut cluster = Self {
+            members: Vec::new(),
+            folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?,
+        };
         member::write_certificate(cluster.folder.path())?;
         let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
         let addresses = ports.map(|port| port.local_addr().expect("a bound socket").to_string());
         for (index, address) in addresses.iter().enumerate() {
             let mut command = Command::new(program);
-            command.arg(cluster.folder.path().join(index.to_string())).arg(address).args(&addresses);
-            let child = command.env(HISTORY, history).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+            command
+                .arg(cluster.folder.path().join(index.to_string()))
+                .arg(address)
+                .args(&addresses);
+            let child = command
+                .env(HISTORY, history)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn();
             let mut child = child.with_context(|| {
                 format!("cannot start {}; use ./x bench store_vs_etcd", program.display())
             })?;
             let output = BufReader::new(child.stdout.take().expect("a piped output"));
             cluster.members.push((child, output));
         }
-        ensure!(cluster.answers()? == ["ready"; 3], "a member of {} has not started", program.display());
+        ensure!(
+            cluster.answers()? == ["ready"; 3],
+            "a member of {} has not started",
+            program.display()
+        );
         Ok(cluster)
     }
 
@@ -99,7 +116,10 @@ impl BenchCluster {
         self.write(clients, WARM_UP)?;
         let (began, before) = (Instant::now(), self.cpu_seconds()?);
         let count = self.write(clients, PERIOD)?;
-        Ok((count / began.elapsed().as_secs_f64(), (self.cpu_seconds()? - before) * 1e6 / count))
+        Ok((
+            count / began.elapsed().as_secs_f64(),
+            (self.cpu_seconds()? - before) * 1e6 / count,
+        ))
     }
 
     fn write(&mut self, clients: usize, period: Duration) -> Result<f64> {
@@ -107,7 +127,10 @@ impl BenchCluster {
             let input = child.stdin.as_mut().expect("a piped input");
             writeln!(input, "{clients} {} {VALUE_BYTES}", period.as_millis())?;
         }
-        self.answers()?.iter().map(|count| Ok(count.parse::<f64>()?)).sum()
+        self.answers()?
+            .iter()
+            .map(|count| Ok(count.parse::<f64>()?))
+            .sum()
     }
 
     /// User and system time of all members. The kernel reports them in hundredths of a second.
@@ -115,7 +138,14 @@ impl BenchCluster {
         let mut ticks = 0.0;
         for (child, _) in &self.members {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
-            for field in stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2) {
+            for field in stat
+                .rsplit(')')
+                .next()
+                .unwrap_or_default()
+                .split_whitespace()
+                .skip(11)
+                .take(2)
+            {
                 ticks += field.parse::<f64>()?;
             }
         }

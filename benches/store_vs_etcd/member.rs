@@ -18,7 +18,10 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 pub fn write_certificate(folder: &Path) -> Result<()> {
     let made = rcgen::generate_simple_self_signed([PEER_NAME.to_owned()])?;
     std::fs::write(folder.join("certificate"), made.cert.der())?;
-    Ok(std::fs::write(folder.join("key"), made.signing_key.serialize_der())?)
+    Ok(std::fs::write(
+        folder.join("key"),
+        made.signing_key.serialize_der(),
+    )?)
 }
 
 fn tls(folder: &Path) -> Result<(ClientConfig, ServerConfig)> {
@@ -34,12 +37,19 @@ fn tls(folder: &Path) -> Result<(ClientConfig, ServerConfig)> {
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())?;
     let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok((client.with_root_certificates(roots).with_client_auth_cert(chain, key)?, server))
+    Ok((
+        client
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, key)?,
+        server,
+    ))
 }
 
 /// Runs until the standard input ends.
 pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
-    let [dir, own, addresses @ ..] = arguments else { bail!("expected DIRECTORY OWN_ADDRESS ADDRESS…") };
+    let [dir, own, addresses @ ..] = arguments else {
+        bail!("expected DIRECTORY OWN_ADDRESS ADDRESS…")
+    };
     let runtime = tokio::runtime::Runtime::new()?;
     let store = runtime.block_on(start(Path::new(dir), own, addresses))?;
     store.past().retain(HistoryRetention {
@@ -48,7 +58,10 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
     });
     println!("ready");
     for line in std::io::stdin().lines() {
-        let numbers = line?.split(' ').map(str::parse).collect::<Result<Vec<usize>, _>>()?;
+        let numbers = line?
+            .split(' ')
+            .map(str::parse)
+            .collect::<Result<Vec<usize>, _>>()?;
         let [clients, milliseconds, bytes] = numbers[..] else {
             bail!("expected CLIENTS MILLISECONDS BYTES")
         };
@@ -56,9 +69,16 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
             store.term().map_or(0, |_| clients),
             Instant::now() + Duration::from_millis(milliseconds as u64),
         );
-        let tasks: Vec<_> =
-            (0..clients).map(|client| runtime.spawn(write(store.clone(), client, bytes, end))).collect();
-        println!("{}", tasks.into_iter().map(|task| runtime.block_on(task)?).sum::<Result<u64>>()?);
+        let tasks: Vec<_> = (0..clients)
+            .map(|client| runtime.spawn(write(store.clone(), client, bytes, end)))
+            .collect();
+        println!(
+            "{}",
+            tasks
+                .into_iter()
+                .map(|task| runtime.block_on(task)?)
+                .sum::<Result<u64>>()?
+        );
     }
     Ok(())
 }
@@ -69,7 +89,11 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
     let Some((member, _)) = members().find(|(_, address)| *address == own) else {
         bail!("{own} is not a member")
     };
-    let begin = if member == MemberId(1) { BootstrapMode::NewCluster } else { BootstrapMode::Join };
+    let begin = if member == MemberId(1) {
+        BootstrapMode::NewCluster
+    } else {
+        BootstrapMode::Join
+    };
     let peering = PeerConfig {
         cluster: "bench".into(),
         address: own.into(),
@@ -78,7 +102,11 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
         is_witness: false,
     };
     let store = Store::open(
-        StoreOptions { member, peering: Some(peering), ..StoreOptions::in_dir(dir) },
+        StoreOptions {
+            member,
+            peering: Some(peering),
+            ..StoreOptions::in_dir(dir)
+        },
         Env::system(),
     )
     .await?;
@@ -110,14 +138,22 @@ async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Resul
     let (mut count, object) = (0, object(client, bytes));
     while Instant::now() < end {
         let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
-        let origin =
-            WriteOrigin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
+        let origin = WriteOrigin {
+            time_us,
+            user: "bench".into(),
+            client: "bench".into(),
+            request: "update".into(),
+        };
         let operations = vec![WriteOperation::Put(StoredObject {
             bytes: object.bytes.read().into_owned().into(),
             ..object.clone()
         })];
         store
-            .propose(Transaction { operations, origin: Some(Arc::new(origin)), ..Transaction::default() })
+            .propose(Transaction {
+                operations,
+                origin: Some(Arc::new(origin)),
+                ..Transaction::default()
+            })
             .await?;
         count += 1;
     }

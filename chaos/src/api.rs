@@ -33,14 +33,30 @@ pub struct SimStore {
 impl SimStore {
     /// Wraps a store that runs until `power` is cancelled.
     pub fn new(store: Store, power: CancellationToken, starts: u64, bug: Option<StoreBug>) -> Self {
-        Self { store, power, starts, acknowledged: Arc::default(), bug }
+        Self {
+            store,
+            power,
+            starts,
+            acknowledged: Arc::default(),
+            bug,
+        }
     }
 
     /// The newest revision, the oldest one that can be read, and the hash of the state. The hash has the form that a member
     /// keeps at every feature level, because raising the level takes no revision.
     pub fn state(&self) -> (u64, u64, String) {
-        let hash = self.store.frozen().hashed_in(raft_store::HashForm::Xxh3).view().hash().to_string();
-        (self.store.view().revision().0, self.store.oldest().0, hash[..16].to_owned())
+        let hash = self
+            .store
+            .frozen()
+            .hashed_in(raft_store::HashForm::Xxh3)
+            .view()
+            .hash()
+            .to_string();
+        (
+            self.store.view().revision().0,
+            self.store.oldest().0,
+            hash[..16].to_owned(),
+        )
     }
 
     /// The members that the store knows.
@@ -56,7 +72,9 @@ impl SimStore {
     /// Makes a member a voter.
     pub async fn admit(&self, member: u64, address: String, is_witness: bool) -> Result<(), &'static str> {
         if is_witness {
-            return self.changed(self.store.admit_witness(MemberId(member), address)).await;
+            return self
+                .changed(self.store.admit_witness(MemberId(member), address))
+                .await;
         }
         self.changed(self.store.admit(MemberId(member), address)).await
     }
@@ -85,17 +103,29 @@ impl SimStore {
 
     /// Transfers leadership to another member.
     pub async fn hand_over(&self) -> bool {
-        self.power.run_until_cancelled(self.store.hand_over()).await.unwrap_or(false)
+        self.power
+            .run_until_cancelled(self.store.hand_over())
+            .await
+            .unwrap_or(false)
     }
 
     /// Raises the feature level, and returns whether that is known to have happened.
     pub async fn raise_feature_level(&self) -> bool {
-        matches!(self.power.run_until_cancelled(self.store.raise_feature_level()).await, Some(Ok(_)))
+        matches!(
+            self.power
+                .run_until_cancelled(self.store.raise_feature_level())
+                .await,
+            Some(Ok(_))
+        )
     }
 
     /// Once snapshots may contain edits, most objects are large enough to be stored as such.
     fn transaction(&self, call: u32, write: &SimTransaction) -> raft_store::Transaction {
-        let padding = if self.store.has(raft_store::Feature::CompactState) { 400 } else { 0 };
+        let padding = if self.store.has(raft_store::Feature::CompactState) {
+            400
+        } else {
+            0
+        };
         translate::transaction(call, write, padding)
     }
 
@@ -188,7 +218,11 @@ impl SimStore {
                 let mut versions: Vec<SimVersion> =
                     entries.iter().map(|entry| translate::version(entry)).collect();
                 versions.iter_mut().for_each(|version| version.revision -= lag);
-                SimResponse::Applied { first: first.0 - lag, last: last.0 - lag, versions }
+                SimResponse::Applied {
+                    first: first.0 - lag,
+                    last: last.0 - lag,
+                    versions,
+                }
             }
             Ok(CommandOutcome::Refused { precondition, .. }) => SimResponse::Refused { guard: precondition },
             Err(ProposeError::Unknown) => SimResponse::Unknown,
@@ -263,7 +297,12 @@ impl SimStore {
         let watch = self.store.watch(translate::interest(scope), Revision(begins));
         let watcher = watch.map_err(|compacted| compacted.oldest.0)?;
         let skips = self.bug == Some(StoreBug::WatchSkips) && after > 0;
-        Ok(SimWatch { watcher, power: self.power.clone(), bug: self.bug, skips })
+        Ok(SimWatch {
+            watcher,
+            power: self.power.clone(),
+            bug: self.bug,
+            skips,
+        })
     }
 }
 
@@ -289,8 +328,10 @@ impl SimWatch {
             WatchEnd::Gone { .. } => "gone",
             WatchEnd::Stopped => "stopped",
         })?;
-        let mut changes: Vec<SimWatchEvent> =
-            changes.iter().map(|change| translate::watch_event(change)).collect();
+        let mut changes: Vec<SimWatchEvent> = changes
+            .iter()
+            .map(|change| translate::watch_event(change))
+            .collect();
         if std::mem::take(&mut self.skips) {
             changes.remove(0);
         }
@@ -302,18 +343,35 @@ impl SimWatch {
 
     /// All changes up to this revision have been delivered.
     pub fn progress(&self) -> u64 {
-        self.watcher.progress().0 + if self.bug == Some(StoreBug::ProgressAhead) { 2 } else { 0 }
+        self.watcher.progress().0
+            + if self.bug == Some(StoreBug::ProgressAhead) {
+                2
+            } else {
+                0
+            }
     }
 }
 
 fn found(view: &View, key: &SimKey) -> SimResponse {
     let entry: Option<Arc<_>> = view.get(&translate::store_key(key));
-    SimResponse::Found { at: view.revision().0, version: entry.as_deref().map(translate::version) }
+    SimResponse::Found {
+        at: view.revision().0,
+        version: entry.as_deref().map(translate::version),
+    }
 }
 
 fn listed(view: &View, resource: &str) -> SimResponse {
     let items = view.list(resource, None, None);
-    let items =
-        items.map(|entry| (translate::object_key(&entry.object.key), translate::version(entry))).collect();
-    SimResponse::Listed { at: view.revision().0, items }
+    let items = items
+        .map(|entry| {
+            (
+                translate::object_key(&entry.object.key),
+                translate::version(entry),
+            )
+        })
+        .collect();
+    SimResponse::Listed {
+        at: view.revision().0,
+        items,
+    }
 }

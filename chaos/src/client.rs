@@ -54,13 +54,22 @@ impl SimClient {
     pub fn new(world: &SimWorld, number: u64) -> Self {
         let mut draw = world.seed.named("client", number);
         let at = world.any_computer(&mut draw);
-        Self { world: world.clone(), number, draw, knowledge: ClientKnowledge::default(), at }
+        Self {
+            world: world.clone(),
+            number,
+            draw,
+            knowledge: ClientKnowledge::default(),
+            at,
+        }
     }
 
     /// Makes random calls until the faults are over, then a few writes that must succeed.
     pub async fn run(mut self) {
         while !self.world.calm.is_cancelled() {
-            sleep(Duration::from_millis(self.draw.within(0..=self.world.plan.think_ms))).await;
+            sleep(Duration::from_millis(
+                self.draw.within(0..=self.world.plan.think_ms),
+            ))
+            .await;
             let deadline = self.deadline();
             let calm = self.world.calm.clone();
             let working = async {
@@ -70,7 +79,9 @@ impl SimClient {
                 (at, api, call, action)
             };
             // All stores may be down until the faults are over.
-            let Some((at, api, call, action)) = calm.run_until_cancelled(working).await else { break };
+            let Some((at, api, call, action)) = calm.run_until_cancelled(working).await else {
+                break;
+            };
             self.at = at;
             let answer = self.call_on(&api, call, &action, deadline).await;
             self.move_on(&answer);
@@ -91,7 +102,10 @@ impl SimClient {
             self.move_on(&answer);
             sleep(Duration::from_secs(1)).await;
         }
-        let what = format!("client {} gets no answer to its writes after the faults", self.number);
+        let what = format!(
+            "client {} gets no answer to its writes after the faults",
+            self.number
+        );
         self.world.recorder.record(TraceEvent::Overdue(what));
     }
 
@@ -112,9 +126,17 @@ impl SimClient {
     ) -> SimResponse {
         let recorder = &self.world.recorder;
         let (client, computer) = (self.number, self.at);
-        recorder.record(TraceEvent::Called { call, client, computer, action: action.clone() });
+        recorder.record(TraceEvent::Called {
+            call,
+            client,
+            computer,
+            action: action.clone(),
+        });
         let answer = api.call(call, action, deadline).await;
-        recorder.record(TraceEvent::Answered { call, answer: answer.clone() });
+        recorder.record(TraceEvent::Answered {
+            call,
+            answer: answer.clone(),
+        });
         self.knowledge.learn(action, &answer);
         answer
     }
@@ -126,8 +148,10 @@ impl SimClient {
 
     /// Often moves to another computer after a bad answer, and sometimes without a reason.
     fn move_on(&mut self, answer: &SimResponse) {
-        let bad =
-            matches!(answer, SimResponse::Unknown | SimResponse::NotAppended(_) | SimResponse::Failed(_));
+        let bad = matches!(
+            answer,
+            SimResponse::Unknown | SimResponse::NotAppended(_) | SimResponse::Failed(_)
+        );
         if self.draw.percent(if bad { 70 } else { 5 }) {
             self.at = self.world.any_computer(&mut self.draw);
         }
@@ -135,7 +159,11 @@ impl SimClient {
 
     /// Usually long; sometimes so short that the client gives up before the answer.
     fn deadline(&mut self) -> Duration {
-        if self.draw.percent(3) { Duration::from_millis(self.draw.within(0..=5)) } else { DEADLINE }
+        if self.draw.percent(3) {
+            Duration::from_millis(self.draw.within(0..=5))
+        } else {
+            DEADLINE
+        }
     }
 }
 

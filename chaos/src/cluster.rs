@@ -57,10 +57,23 @@ impl SimCluster {
         let computers = (0..plan.members)
             .map(|number| SimComputer::new(number, &network, recorder.clone(), plan.clone(), seed, bug));
         let computers: Arc<Vec<SimComputer>> = Arc::new(computers.collect());
-        let members = computers.iter().map(|computer| (computer.member(), computer.number())).collect();
+        let members = computers
+            .iter()
+            .map(|computer| (computer.member(), computer.number()))
+            .collect();
         let next = plan.members as u64 + 1;
-        let wanted = Arc::new(Mutex::new(DesiredMembers { members, next, is_removed_first: false }));
-        Self { computers, network, recorder: recorder.clone(), seed: seed.clone(), wanted }
+        let wanted = Arc::new(Mutex::new(DesiredMembers {
+            members,
+            next,
+            is_removed_first: false,
+        }));
+        Self {
+            computers,
+            network,
+            recorder: recorder.clone(),
+            seed: seed.clone(),
+            wanted,
+        }
     }
 
     /// Starts all computers and the operator.
@@ -90,9 +103,11 @@ impl SimCluster {
     pub fn targets(&self, of: FaultTarget) -> Vec<&SimComputer> {
         match of {
             FaultTarget::One(number) => self.computers.get(number).into_iter().collect(),
-            FaultTarget::Leader => {
-                self.leader().map(|(number, _)| &self.computers[number]).into_iter().collect()
-            }
+            FaultTarget::Leader => self
+                .leader()
+                .map(|(number, _)| &self.computers[number])
+                .into_iter()
+                .collect(),
             FaultTarget::All => self.computers.iter().collect(),
         }
     }
@@ -103,7 +118,9 @@ impl SimCluster {
             let api = computer.running()?;
             Some((api.term()?, computer.number(), api))
         });
-        running.max_by_key(|(term, ..)| *term).map(|(_, number, api)| (number, api))
+        running
+            .max_by_key(|(term, ..)| *term)
+            .map(|(_, number, api)| (number, api))
     }
 
     /// The newest term that has a leader.
@@ -138,8 +155,9 @@ impl SimCluster {
         wanted.members.remove(&old);
         wanted.members.insert(member, number);
         self.computers[number].replace(member);
-        self.recorder
-            .record(TraceEvent::DesiredMembers { members: wanted.members.keys().copied().collect() });
+        self.recorder.record(TraceEvent::DesiredMembers {
+            members: wanted.members.keys().copied().collect(),
+        });
         true
     }
 
@@ -167,8 +185,9 @@ impl SimCluster {
             Some(number) => wanted.members.insert(member, number),
             None => wanted.members.remove(&member),
         };
-        self.recorder
-            .record(TraceEvent::DesiredMembers { members: wanted.members.keys().copied().collect() });
+        self.recorder.record(TraceEvent::DesiredMembers {
+            members: wanted.members.keys().copied().collect(),
+        });
     }
 
     /// Whether the cluster can bear the loss of a disk: its members are the wanted ones, and no log contains an
@@ -185,7 +204,10 @@ impl SimCluster {
             && self.computers.iter().all(|computer| {
                 let members = computer.running().map(|api| api.members()).unwrap_or_default();
                 members.iter().all(|member| member.is_voter)
-                    && members.iter().map(|member| member.id.0).eq(wanted.iter().copied())
+                    && members
+                        .iter()
+                        .map(|member| member.id.0)
+                        .eq(wanted.iter().copied())
             })
     }
 
@@ -194,8 +216,12 @@ impl SimCluster {
         let mut draw = self.seed.named("operator", 0);
         loop {
             sleep(LOOK_INTERVAL).await;
-            let Some((leader, api)) = self.leader() else { continue };
-            let Some(change) = self.wanted().next_change(&api.members()) else { continue };
+            let Some((leader, api)) = self.leader() else {
+                continue;
+            };
+            let Some(change) = self.wanted().next_change(&api.members()) else {
+                continue;
+            };
             self.recorder.record(TraceEvent::Operator(format!("{change:?}")));
             let is_witness = matches!(change, MembershipStep::Admit(member) if self.is_witness(member));
             if is_witness && !api.raise_feature_level().await {
@@ -205,7 +231,9 @@ impl SimCluster {
                 // A joining server requests its admission over the network.
                 MembershipStep::Admit(member) if draw.percent(ASK_PERCENT) => {
                     let whom = self.computers[leader].member();
-                    self.network.ask_to_admit(member, computer::address(member), whom).await
+                    self.network
+                        .ask_to_admit(member, computer::address(member), whom)
+                        .await
                 }
                 MembershipStep::Admit(member) => {
                     api.admit(member, computer::address(member), is_witness).await
@@ -220,12 +248,15 @@ impl SimCluster {
             };
             self.recorder.count(MEMBERS, what, TIMES);
             let answer = answer.err().unwrap_or("done");
-            self.recorder.record(TraceEvent::Operator(format!("{change:?}: {answer}")));
+            self.recorder
+                .record(TraceEvent::Operator(format!("{change:?}: {answer}")));
         }
     }
 
     fn is_witness(&self, member: u64) -> bool {
-        self.computers.iter().any(|computer| computer.member() == member && computer.is_witness())
+        self.computers
+            .iter()
+            .any(|computer| computer.member() == member && computer.is_witness())
     }
 
     fn wanted(&self) -> MutexGuard<'_, DesiredMembers> {
@@ -242,10 +273,26 @@ enum MembershipStep {
 
 impl DesiredMembers {
     fn next_change(&self, members: &[MemberInfo]) -> Option<MembershipStep> {
-        let is_voter = |id| members.iter().any(|member| member.id == MemberId(id) && member.is_voter);
-        let missing = self.members.keys().copied().find(|id| !is_voter(*id)).map(MembershipStep::Admit);
-        let others = members.iter().map(|member| member.id.0).find(|id| !self.members.contains_key(id));
+        let is_voter = |id| {
+            members
+                .iter()
+                .any(|member| member.id == MemberId(id) && member.is_voter)
+        };
+        let missing = self
+            .members
+            .keys()
+            .copied()
+            .find(|id| !is_voter(*id))
+            .map(MembershipStep::Admit);
+        let others = members
+            .iter()
+            .map(|member| member.id.0)
+            .find(|id| !self.members.contains_key(id));
         let others = others.map(MembershipStep::Remove);
-        if self.is_removed_first { others.or(missing) } else { missing.or(others) }
+        if self.is_removed_first {
+            others.or(missing)
+        } else {
+            missing.or(others)
+        }
     }
 }

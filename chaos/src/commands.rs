@@ -94,9 +94,14 @@ pub struct FolderArgs {
 }
 
 fn millis(text: &str) -> Result<u64> {
-    let time: jiff::SignedDuration =
-        text.parse().ok().context("give a number with a unit, such as 90s or 30m")?;
-    ensure!(time.is_positive() && time <= TIME_MAX, "a run lasts more than 0s and at most {TIME_MAX:#}");
+    let time: jiff::SignedDuration = text
+        .parse()
+        .ok()
+        .context("give a number with a unit, such as 90s or 30m")?;
+    ensure!(
+        time.is_positive() && time <= TIME_MAX,
+        "a run lasts more than 0s and at most {TIME_MAX:#}"
+    );
     Ok(time.as_millis() as u64)
 }
 
@@ -109,7 +114,10 @@ impl SuiteCommand {
             Self::Shrink { plan, tries, folders } => folders.shrink(read(&plan)?, tries).map(|()| true),
             Self::Plane { seeds, bug } => {
                 let needs_hosts = bug.is_some_and(|bug| bug.breaks().0.needs_hosts());
-                ensure!(!needs_hosts, "this bug needs a real cluster: pass it to chaos run calm");
+                ensure!(
+                    !needs_hosts,
+                    "this bug needs a real cluster: pass it to chaos run calm"
+                );
                 Ok(simulate(&seeds, bug))
             }
         }
@@ -118,7 +126,9 @@ impl SuiteCommand {
 
 impl SuiteRunArgs {
     fn plan(&self) -> Result<ChaosPlan> {
-        let Self { agents, time, bug, .. } = *self;
+        let Self {
+            agents, time, bug, ..
+        } = *self;
         let has_witness = self.witness || self.scenario == Scenario::Witness;
         let servers = self.servers.unwrap_or(3 - u8::from(has_witness));
         ensure!(
@@ -126,7 +136,11 @@ impl SuiteRunArgs {
             "this bug exists only in the simulator: chaos plane --bug fence-ignored"
         );
         let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
-        let faults = if self.faults.is_empty() { self.scenario.faults() } else { self.faults.clone() };
+        let faults = if self.faults.is_empty() {
+            self.scenario.faults()
+        } else {
+            self.faults.clone()
+        };
         let mut workloads = ChaosWorkload::all();
         let of_scenario = ALONE.iter().find(|(scenario, workload)| {
             self.scenario == *scenario || bug.is_some_and(|bug| bug.breaks().0 == *workload)
@@ -145,7 +159,11 @@ impl SuiteRunArgs {
             bug,
             steps: Vec::new(),
         };
-        plan.steps = if plan.is_in_turn() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
+        plan.steps = if plan.is_in_turn() {
+            in_turn(&faults, seed)
+        } else {
+            schedule(&faults, time, seed)
+        };
         Ok(plan)
     }
 }
@@ -160,7 +178,11 @@ impl FolderArgs {
         println!("seed {}", plan.seed);
         let run = suite::run::run(plan, self.upstream.as_deref(), &self.out);
         let (verdicts, summary) = run.with_context(|| format!("seed {}", plan.seed))?;
-        println!("{summary}\nseed {}; report: {}", plan.seed, self.out.join("report.html").display());
+        println!(
+            "{summary}\nseed {}; report: {}",
+            plan.seed,
+            self.out.join("report.html").display()
+        );
         Ok(check::broken(&verdicts).is_empty())
     }
 
@@ -189,9 +211,15 @@ impl FolderArgs {
             }
             Ok(false)
         };
-        ensure!(fails(&plan)?, "the plan did not fail in {tries} runs; raise --tries");
+        ensure!(
+            fails(&plan)?,
+            "the plan did not fail in {tries} runs; raise --tries"
+        );
         suite::shrink::shrink(plan, &mut fails)?;
-        println!("the smallest failing run: chaos replay {}", smallest.join("plan.json").display());
+        println!(
+            "the smallest failing run: chaos replay {}",
+            smallest.join("plan.json").display()
+        );
         Ok(())
     }
 }
@@ -202,17 +230,30 @@ fn simulate(seeds: &SeedArgs, bug: Option<ClusterBug>) -> bool {
         run.verdicts
             .iter()
             .for_each(|verdict| *checked.entry(verdict.promise).or_default() += verdict.checked);
-        run.history.iter().filter(|_| seeds.trace).for_each(|entry| println!("{entry:?}"));
+        run.history
+            .iter()
+            .filter(|_| seeds.trace)
+            .for_each(|entry| println!("{entry:?}"));
         if run.passed() {
             passed += 1;
         } else {
             failed += 1;
-            println!("seed {0} failed; again with: chaos plane --seeds {0}..{0} --trace", run.seed);
+            println!(
+                "seed {0} failed; again with: chaos plane --seeds {0}..{0} --trace",
+                run.seed
+            );
             println!("{}{}", report::violations(&run.verdicts), run.failures.join("\n"));
         }
     };
-    crate::sim::each_seed(seeds.seeds.clone(), seeds.jobs, |seed| crate::control_plane::run(seed, bug), take);
-    checked.iter().for_each(|(promise, count)| println!("{promise:<32}{count:>10} checked"));
+    crate::sim::each_seed(
+        seeds.seeds.clone(),
+        seeds.jobs,
+        |seed| crate::control_plane::run(seed, bug),
+        take,
+    );
+    checked
+        .iter()
+        .for_each(|(promise, count)| println!("{promise:<32}{count:>10} checked"));
     println!("{passed} passed, {failed} failed");
     failed == 0
 }

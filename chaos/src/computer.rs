@@ -64,7 +64,12 @@ impl MemberSetup {
         bug: Option<StoreBug>,
     ) -> Self {
         let disk = SimDisk::new(Duration::from_millis(plan.disk_ms), recorder, bug);
-        Self { member, begin, disk, snapshot: MemorySnapshot::default() }
+        Self {
+            member,
+            begin,
+            disk,
+            snapshot: MemorySnapshot::default(),
+        }
     }
 }
 
@@ -83,9 +88,22 @@ impl SimComputer {
         seed: &RandomStream,
         bug: Option<StoreBug>,
     ) -> Self {
-        let begin = if number == 0 { BootstrapMode::NewCluster } else { BootstrapMode::Join };
-        let setup = Arc::new(Mutex::new(MemberSetup::new(number as u64 + 1, begin, &plan, &recorder, bug)));
-        let clock = Arc::new(VirtualClock { began: Instant::now(), ahead_ms: AtomicI64::new(0) });
+        let begin = if number == 0 {
+            BootstrapMode::NewCluster
+        } else {
+            BootstrapMode::Join
+        };
+        let setup = Arc::new(Mutex::new(MemberSetup::new(
+            number as u64 + 1,
+            begin,
+            &plan,
+            &recorder,
+            bug,
+        )));
+        let clock = Arc::new(VirtualClock {
+            began: Instant::now(),
+            ahead_ms: AtomicI64::new(0),
+        });
         Self {
             number,
             recorder,
@@ -142,7 +160,10 @@ impl SimComputer {
     /// The running store, if there is one. A store that has just lost its power does not count, even if that is not
     /// recorded yet.
     pub fn running(&self) -> Option<SimStore> {
-        self.running.borrow().clone().filter(|api| !api.power().is_cancelled())
+        self.running
+            .borrow()
+            .clone()
+            .filter(|api| !api.power().is_cancelled())
     }
 
     /// Waits for a running store.
@@ -168,11 +189,16 @@ impl SimComputer {
                 opened = self.open(start, &setup, &power) => Some(opened),
             };
             match opened {
-                None => self.record(TraceEvent::PowerLost { computer: self.number }),
+                None => self.record(TraceEvent::PowerLost {
+                    computer: self.number,
+                }),
                 Some(Ok(store)) => self.serve(start, &setup, store, power).await,
                 Some(Err(error)) => {
                     let why = reason(&error);
-                    self.record(TraceEvent::BootFailed { computer: self.number, why });
+                    self.record(TraceEvent::BootFailed {
+                        computer: self.number,
+                        why,
+                    });
                     tokio::time::sleep(BOOT_PAUSE).await;
                 }
             }
@@ -195,21 +221,36 @@ impl SimComputer {
             is_witness: self.is_witness(),
         });
         let member = MemberId(setup.member);
-        let options = StoreOptions { data_dir: None, member, peering, limits: self.plan.limits };
+        let options = StoreOptions {
+            data_dir: None,
+            member,
+            peering,
+            limits: self.plan.limits,
+        };
         let (disk, snapshot, power) = (setup.disk.clone(), setup.snapshot.clone(), power.clone());
-        Store::open_on(move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)), options, seams).await
+        Store::open_on(
+            move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)),
+            options,
+            seams,
+        )
+        .await
     }
 
     /// Serves until the power is cut or a restart is requested.
     async fn serve(&self, start: u64, setup: &MemberSetup, store: Store, power: CancellationToken) {
         let (computer, member) = (self.number, setup.member);
-        self.record(TraceEvent::Booted { computer, member, revision: store.view().revision().0 });
+        self.record(TraceEvent::Booted {
+            computer,
+            member,
+            revision: store.view().revision().0,
+        });
         let mut leadership = store.leadership();
         self.record_term(*leadership.borrow_and_update());
         let follower = self.clone().follow(leadership);
         tokio::spawn(power.clone().run_until_cancelled_owned(follower));
         self.network.join(member, computer, store.clone(), power.clone());
-        self.running.send_replace(Some(SimStore::new(store.clone(), power.clone(), start, self.bug)));
+        self.running
+            .send_replace(Some(SimStore::new(store.clone(), power.clone(), start, self.bug)));
         let lost = tokio::select! {
             biased;
             () = power.cancelled() => true,
@@ -261,7 +302,11 @@ impl SimComputer {
         let seed = self.seed.named(program, start);
         let hash_seed = HashSeed(seed.clone().draw());
         let random = Mutex::new(seed.named("random", 0));
-        Env { clock: self.clock.clone(), random: Arc::new(SimRandom(random)), hash_seed }
+        Env {
+            clock: self.clock.clone(),
+            random: Arc::new(SimRandom(random)),
+            hash_seed,
+        }
     }
 }
 
@@ -286,7 +331,11 @@ impl Clock for VirtualClock {
         let ahead_ms = self.ahead_ms.load(Ordering::Relaxed);
         let by = Duration::from_millis(ahead_ms.unsigned_abs());
         let now = MORNING + self.began.elapsed();
-        if ahead_ms < 0 { now.saturating_sub(by) } else { now + by }
+        if ahead_ms < 0 {
+            now.saturating_sub(by)
+        } else {
+            now + by
+        }
     }
 }
 

@@ -39,9 +39,19 @@ impl SimDisk {
     pub fn new(pause: Duration, recorder: &TraceRecorder, bug: Option<StoreBug>) -> Self {
         let power = CancellationToken::new();
         power.cancel();
-        let settings = DiskSettings { power, pause, cut_in_commit: None, failed_once: false };
+        let settings = DiskSettings {
+            power,
+            pause,
+            cut_in_commit: None,
+            failed_once: false,
+        };
         let settings = Arc::new(Mutex::new(settings));
-        Self { faulty: FaultyDisk::default(), settings, recorder: recorder.clone(), bug }
+        Self {
+            faulty: FaultyDisk::default(),
+            settings,
+            recorder: recorder.clone(),
+            bug,
+        }
     }
 
     /// Switches the power on. The token is cancelled when the power is cut.
@@ -103,8 +113,16 @@ impl SimDisk {
             return Err(io::Error::other("the disk has failed once"));
         }
         let skips = matches!(self.bug, Some(StoreBug::SyncSkipped | StoreBug::TermRepeated));
-        let open = if skips { FaultyBackend::open_without_sync } else { FaultyBackend::open };
-        Ok(Box::new(SimLogBackend { disk: self.clone(), inner: open(&self.faulty), power: power.clone() }))
+        let open = if skips {
+            FaultyBackend::open_without_sync
+        } else {
+            FaultyBackend::open
+        };
+        Ok(Box::new(SimLogBackend {
+            disk: self.clone(),
+            inner: open(&self.faulty),
+            power: power.clone(),
+        }))
     }
 
     fn count(&self, what: &'static str) {
@@ -145,14 +163,21 @@ impl LogBackend for SimLogBackend {
         self.disk.fail_sync();
         let committed = self.inner.commit(ops);
         self.disk.cut(torn);
-        self.disk.count(if torn == 0 { "cut by the power, whole" } else { "cut by the power, torn" });
+        self.disk.count(if torn == 0 {
+            "cut by the power, whole"
+        } else {
+            "cut by the power, torn"
+        });
         committed
     }
 
     fn load(&mut self) -> io::Result<RecoveredLog> {
         let mut recovered = self.inner.load()?;
         self.disk.count("log read");
-        if matches!(self.disk.bug, Some(StoreBug::ReplayUnguarded | StoreBug::StatesNotCompared)) {
+        if matches!(
+            self.disk.bug,
+            Some(StoreBug::ReplayUnguarded | StoreBug::StatesNotCompared)
+        ) {
             recovered.records = recovered.records.into_iter().map(forgery::unguarded).collect();
         }
         Ok(recovered)
@@ -182,7 +207,10 @@ impl LogBackend for SimLogBackend {
 /// Splits an operation into one per record, so that a commit can be torn between any two records.
 fn split(op: LogOp) -> Vec<LogOp> {
     match op {
-        LogOp::Append(records) => records.into_iter().map(|record| LogOp::Append(vec![record])).collect(),
+        LogOp::Append(records) => records
+            .into_iter()
+            .map(|record| LogOp::Append(vec![record]))
+            .collect(),
         other => vec![other],
     }
 }

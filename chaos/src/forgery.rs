@@ -18,10 +18,15 @@ const SNAPSHOT_CHECKSUM: usize = 32;
 
 /// The reply that a buggy network invents for a member that it did not reach.
 pub fn append_reply(bug: Option<StoreBug>, request: &PeerRequest) -> Option<PeerReply> {
-    let PeerRequest::Append(_) = request else { return None };
+    let PeerRequest::Append(_) = request else {
+        return None;
+    };
     (bug == Some(StoreBug::VisibleBeforeCommit)).then(|| {
         let reply = Some(message::append_reply::Reply::Success(true));
-        PeerReply::Append(message::AppendReply { reply, marks: Vec::new() })
+        PeerReply::Append(message::AppendReply {
+            reply,
+            marks: Vec::new(),
+        })
     })
 }
 
@@ -33,7 +38,10 @@ pub fn request(bug: Option<StoreBug>, request: PeerRequest) -> PeerRequest {
             PeerRequest::Snapshot(offer, SnapshotBody::from(without_history(bytes)))
         }
         PeerRequest::Append(request) if bug == Some(StoreBug::StatesNotCompared) => {
-            PeerRequest::Append(message::AppendRequest { agreed: None, ..request })
+            PeerRequest::Append(message::AppendRequest {
+                agreed: None,
+                ..request
+            })
         }
         other => other,
     }
@@ -62,7 +70,10 @@ pub fn vote(
 pub fn reply(bug: Option<StoreBug>, reply: PeerReply) -> PeerReply {
     match reply {
         PeerReply::Append(reply) if bug == Some(StoreBug::StatesNotCompared) => {
-            PeerReply::Append(message::AppendReply { marks: Vec::new(), ..reply })
+            PeerReply::Append(message::AppendReply {
+                marks: Vec::new(),
+                ..reply
+            })
         }
         other => other,
     }
@@ -70,9 +81,14 @@ pub fn reply(bug: Option<StoreBug>, reply: PeerReply) -> PeerReply {
 
 /// The part of a snapshot that arrives when its connection breaks in the middle. `None` for other requests.
 pub fn cut_short(request: PeerRequest) -> Option<PeerRequest> {
-    let PeerRequest::Snapshot(offer, body) = request else { return None };
+    let PeerRequest::Snapshot(offer, body) = request else {
+        return None;
+    };
     let bytes = body.bytes().expect("a snapshot in memory");
-    Some(PeerRequest::Snapshot(offer, SnapshotBody::from(bytes.slice(..bytes.len() / 2))))
+    Some(PeerRequest::Snapshot(
+        offer,
+        SnapshotBody::from(bytes.slice(..bytes.len() / 2)),
+    ))
 }
 
 /// Removes the history from a snapshot. A snapshot that was cut short is returned unchanged.
@@ -111,5 +127,8 @@ pub fn unguarded(record: LogRecord) -> LogRecord {
     }
     let mut bytes = BytesMut::from(&[format][..]);
     entry.encode(&mut bytes).expect("the buffer grows");
-    LogRecord { index: record.index, bytes: bytes.freeze() }
+    LogRecord {
+        index: record.index,
+        bytes: bytes.freeze(),
+    }
 }

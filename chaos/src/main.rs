@@ -69,7 +69,11 @@ fn simulate(SeedArgs { seeds, trace, jobs }: SeedArgs, bug: Option<StoreBug>) ->
     let minutes = began.elapsed().as_secs_f64() / 60.0;
     println!("{:.0} seeds a minute", (passed + failed) as f64 / minutes);
     println!("{passed} passed, {failed} failed");
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// The report of a run. It is empty if the run passed and its trace was not requested.
@@ -83,7 +87,9 @@ fn report(run: &SimRun, trace: bool) -> String {
     if !run.passed() {
         let seed = run.seed;
         text += &format!("seed {seed} failed; again with: chaos sim --seeds {seed}..{seed} --trace\n");
-        run.violations.iter().for_each(|violation| text += &format!("  {violation}\n"));
+        run.violations
+            .iter()
+            .for_each(|violation| text += &format!("  {violation}\n"));
     }
     text
 }

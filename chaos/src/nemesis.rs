@@ -17,9 +17,16 @@ pub async fn storm(cluster: &SimCluster, plan: &SimPlan, recorder: &TraceRecorde
     for (at_ms, fault) in &plan.faults {
         sleep_until(began + Duration::from_millis(*at_ms)).await;
         let installed = install(cluster, *fault, plan);
-        let effect = if installed { FaultEffect::Installed } else { FaultEffect::Skipped };
+        let effect = if installed {
+            FaultEffect::Installed
+        } else {
+            FaultEffect::Skipped
+        };
         recorder.count(FAULTS, fault.name(), if installed { INSTALLED } else { SKIPPED });
-        recorder.record(TraceEvent::Fault { fault: format!("{fault:?}"), effect });
+        recorder.record(TraceEvent::Fault {
+            fault: format!("{fault:?}"),
+            effect,
+        });
         record_states(cluster, recorder);
     }
     sleep_until(began + Duration::from_millis(plan.storm_ms)).await;
@@ -35,21 +42,35 @@ pub fn record_states(cluster: &SimCluster, recorder: &TraceRecorder) {
     for computer in cluster.computers() {
         if let Some(api) = computer.running() {
             let (computer, (revision, oldest, hash)) = (computer.number(), api.state());
-            recorder.record(TraceEvent::State { computer, revision, oldest, hash });
+            recorder.record(TraceEvent::State {
+                computer,
+                revision,
+                oldest,
+                hash,
+            });
         }
     }
 }
 
 fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
     match fault {
-        SimFault::Partition { shape, is_silent, for_ms } => {
-            spoil(cluster, partition(cluster, shape, is_silent), for_ms)
-        }
+        SimFault::Partition {
+            shape,
+            is_silent,
+            for_ms,
+        } => spoil(cluster, partition(cluster, shape, is_silent), for_ms),
         SimFault::Lose { percent, for_ms } => spoil(cluster, vec![NetworkFault::Lossy(percent)], for_ms),
         SimFault::Double { percent, for_ms } => spoil(cluster, vec![NetworkFault::Doubling(percent)], for_ms),
         SimFault::SlowLink { of, delay_ms, for_ms } => {
-            let slow = |computer: &SimComputer| NetworkFault::Slow { computer: computer.number(), delay_ms };
-            spoil(cluster, cluster.targets(of).into_iter().map(slow).collect(), for_ms)
+            let slow = |computer: &SimComputer| NetworkFault::Slow {
+                computer: computer.number(),
+                delay_ms,
+            };
+            spoil(
+                cluster,
+                cluster.targets(of).into_iter().map(slow).collect(),
+                for_ms,
+            )
         }
         SimFault::Transfer => {
             let leader = cluster.leader();
@@ -70,8 +91,10 @@ fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
         | SimFault::ClockJump { of, .. }
         | SimFault::Replace { of, .. }
         | SimFault::Retire { of, .. } => {
-            let hit =
-                cluster.targets(of).into_iter().filter(|computer| inject(cluster, computer, fault, plan));
+            let hit = cluster
+                .targets(of)
+                .into_iter()
+                .filter(|computer| inject(cluster, computer, fault, plan));
             hit.count() > 0
         }
     }
@@ -99,7 +122,9 @@ fn inject(cluster: &SimCluster, computer: &SimComputer, fault: SimFault, plan: &
             return cluster.replace(computer.number(), is_removed_first);
         }
         SimFault::Retire { for_ms, .. } => {
-            let Some(member) = cluster.retire(computer.number()) else { return false };
+            let Some(member) = cluster.retire(computer.number()) else {
+                return false;
+            };
             let (cluster, number) = (cluster.clone(), computer.number());
             later(for_ms, move || cluster.enlist(member, number));
         }
@@ -136,10 +161,14 @@ fn partition(cluster: &SimCluster, shape: PartitionShape, is_silent: bool) -> Ve
         PartitionShape::Deaf(of) => number(of) == Some(to),
         PartitionShape::Mute(of) => number(of) == Some(from),
         PartitionShape::Bridge(of) => number(of).is_some_and(|one| from != one && to != one),
-        PartitionShape::OneWay { from: speaker, to: listener } => (from, to) == (speaker, listener),
+        PartitionShape::OneWay {
+            from: speaker,
+            to: listener,
+        } => (from, to) == (speaker, listener),
         PartitionShape::Islands => true,
     };
     let pairs = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
     let cut = pairs.filter(|(from, to)| from != to && is_cut(*from, *to));
-    cut.map(|(from, to)| NetworkFault::Cut { from, to, is_silent }).collect()
+    cut.map(|(from, to)| NetworkFault::Cut { from, to, is_silent })
+        .collect()
 }

@@ -122,18 +122,40 @@ impl SimNetwork {
         bug: Option<StoreBug>,
     ) -> Self {
         let (draw, nodes, conditions) = (seed.named("network", 0), BTreeMap::new(), BTreeMap::new());
-        let wires = SimNetworkState { draw, network_ms, nodes, conditions, installed: 0, is_rough: true };
-        Self { wires: Arc::new(Mutex::new(wires)), recorder: recorder.clone(), bug }
+        let wires = SimNetworkState {
+            draw,
+            network_ms,
+            nodes,
+            conditions,
+            installed: 0,
+            is_rough: true,
+        };
+        Self {
+            wires: Arc::new(Mutex::new(wires)),
+            recorder: recorder.clone(),
+            bug,
+        }
     }
 
     /// The connection of a computer while it has power.
     pub fn port(&self, computer: usize, power: CancellationToken) -> SimTransport {
-        SimTransport { network: self.clone(), computer, power }
+        SimTransport {
+            network: self.clone(),
+            computer,
+            power,
+        }
     }
 
     /// Makes a member reachable.
     pub fn join(&self, member: u64, computer: usize, store: Store, power: CancellationToken) {
-        self.wires().nodes.insert(member, NetworkNode { computer, store, power });
+        self.wires().nodes.insert(
+            member,
+            NetworkNode {
+                computer,
+                store,
+                power,
+            },
+        );
     }
 
     /// Makes a member unreachable.
@@ -182,9 +204,19 @@ impl SimNetwork {
 
     /// Sends a member's request for admission to another member and returns the answer.
     pub async fn ask_to_admit(&self, member: u64, address: String, whom: u64) -> Result<(), &'static str> {
-        let Some(node) = self.wires().nodes.get(&member).cloned() else { return Err("off") };
-        let envelope = message::Envelope { cluster: CLUSTER.into(), from: member, to: whom };
-        let newcomer = raft_store::peers::Member { id: member, address, is_witness: node.store.is_witness() };
+        let Some(node) = self.wires().nodes.get(&member).cloned() else {
+            return Err("off");
+        };
+        let envelope = message::Envelope {
+            cluster: CLUSTER.into(),
+            from: member,
+            to: whom,
+        };
+        let newcomer = raft_store::peers::Member {
+            id: member,
+            address,
+            is_witness: node.store.is_witness(),
+        };
         let port = self.port(node.computer, node.power.clone());
         let asking = port.call(MemberId(whom), "", admission(envelope, newcomer));
         match node.power.run_until_cancelled(asking).await {
@@ -226,8 +258,16 @@ impl SimNetworkState {
             }
         }
         let mut way = || {
-            let late_ms = if self.draw.percent(LATE_PERCENT) { self.draw.within(0..=LATE_MS) } else { 0 };
-            let slow_ms = if slow_ms == 0 { 0 } else { self.draw.within(slow_ms / 2..=slow_ms) };
+            let late_ms = if self.draw.percent(LATE_PERCENT) {
+                self.draw.within(0..=LATE_MS)
+            } else {
+                0
+            };
+            let slow_ms = if slow_ms == 0 {
+                0
+            } else {
+                self.draw.within(slow_ms / 2..=slow_ms)
+            };
             Duration::from_millis(self.draw.within(0..=self.network_ms) + late_ms + slow_ms)
         };
         let (there, back, again) = (way(), way(), way());
@@ -244,7 +284,11 @@ impl SimNetworkState {
         let mut wire = LinkState::Open;
         for condition in self.conditions() {
             match condition {
-                NetworkFault::Cut { from: cut, to: off, is_silent } if (cut, off) == (from, to) => {
+                NetworkFault::Cut {
+                    from: cut,
+                    to: off,
+                    is_silent,
+                } if (cut, off) == (from, to) => {
                     if is_silent {
                         return LinkState::Swallows;
                     }
@@ -373,7 +417,9 @@ impl SimTransport {
             return Some(Err(unreached("reset", true)));
         };
         if from_witness && is_snapshot && answer.is_ok() {
-            self.network.recorder.count(WITNESSES, "sent a snapshot to a server", TIMES);
+            self.network
+                .recorder
+                .count(WITNESSES, "sent a snapshot to a server", TIMES);
         }
         let wire = self.network.wires().wire(node.computer, self.computer);
         if let Some(error) = self.cut_off(kind, wire, "reset", true) {
@@ -393,11 +439,19 @@ impl SimTransport {
 
     /// Records a transfer once, although all members are told of it.
     fn note_transfer(&self, addressee: u64, request: &PeerRequest) {
-        let heir = self.network.wires().nodes.get(&addressee).map(|node| node.computer);
+        let heir = self
+            .network
+            .wires()
+            .nodes
+            .get(&addressee)
+            .map(|node| node.computer);
         if let (PeerRequest::Transfer(transfer), Some(to)) = (request, heir)
             && transfer.to == addressee
         {
-            self.network.recorder.record(TraceEvent::Transfers { from: self.computer, to });
+            self.network.recorder.record(TraceEvent::Transfers {
+                from: self.computer,
+                to,
+            });
         }
     }
 
@@ -444,7 +498,10 @@ fn kind(request: &PeerRequest) -> &'static str {
 }
 
 fn unreached(reason: &str, may_have_arrived: bool) -> TransportError {
-    TransportError { reason: reason.to_owned(), may_have_arrived }
+    TransportError {
+        reason: reason.to_owned(),
+        may_have_arrived,
+    }
 }
 
 impl fmt::Debug for SimNetwork {

@@ -69,7 +69,11 @@ pub enum SimFault {
     /// Fails a commit between its write and its sync.
     InputOutput { of: FaultTarget },
     /// Makes each commit take `pause_ms`.
-    Slow { of: FaultTarget, pause_ms: u64, for_ms: u64 },
+    Slow {
+        of: FaultTarget,
+        pause_ms: u64,
+        for_ms: u64,
+    },
     /// Stops the store and starts it again.
     Restart { of: FaultTarget },
     /// Sets the clock forward or back.
@@ -86,7 +90,11 @@ pub enum SimFault {
     /// Delivers some of the messages twice.
     Double { percent: u64, for_ms: u64 },
     /// Delays the messages from and to one computer by up to `delay_ms`.
-    SlowLink { of: FaultTarget, delay_ms: u64, for_ms: u64 },
+    SlowLink {
+        of: FaultTarget,
+        delay_ms: u64,
+        for_ms: u64,
+    },
     /// Transfers leadership to another member.
     Transfer,
     /// Removes a member with its disk permanently and adds a new member in its place.
@@ -103,7 +111,9 @@ impl SimFault {
     /// The name under which it is counted.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Cut { of: FaultTarget::All, .. } => "power of all",
+            Self::Cut {
+                of: FaultTarget::All, ..
+            } => "power of all",
             Self::Cut { .. } => "power",
             Self::CutInCommit { .. } => "power, in a commit",
             Self::Fill { .. } => "disk full",
@@ -124,7 +134,10 @@ impl SimFault {
             Self::Double { .. } => "messages twice",
             Self::SlowLink { .. } => "messages slow",
             Self::Transfer => "leadership handed over",
-            Self::Replace { is_removed_first: true, .. } => "disk lost, old member first",
+            Self::Replace {
+                is_removed_first: true,
+                ..
+            } => "disk lost, old member first",
             Self::Replace { .. } => "disk lost, new member first",
             Self::Retire { .. } => "member retired",
         }
@@ -164,9 +177,12 @@ impl SimPlan {
     pub fn for_run(seed: &RandomStream, bug: Option<StoreBug>) -> Self {
         let (plan, mut draw) = (Self::of(seed), seed.named("witness", 0));
         match bug {
-            Some(bug) if bug.needs_witness() => {
-                Self { members: MEMBERS, has_witness: true, loss: Some(ServerLoss::LeaderAhead), ..plan }
-            }
+            Some(bug) if bug.needs_witness() => Self {
+                members: MEMBERS,
+                has_witness: true,
+                loss: Some(ServerLoss::LeaderAhead),
+                ..plan
+            },
             None if plan.members == MEMBERS && draw.percent(WITNESS_PERCENT) => {
                 let loss = draw.pick(&[
                     ServerLoss::Follower,
@@ -174,7 +190,11 @@ impl SimPlan {
                     ServerLoss::LeaderAhead,
                     ServerLoss::LeaderFarAhead,
                 ]);
-                Self { has_witness: true, loss: draw.percent(LOSS_PERCENT).then_some(loss), ..plan }
+                Self {
+                    has_witness: true,
+                    loss: draw.percent(LOSS_PERCENT).then_some(loss),
+                    ..plan
+                }
             }
             _ => plan,
         }
@@ -195,8 +215,9 @@ impl SimPlan {
         let longer_ms = if members == 1 { 0 } else { 1_500 };
         let storm_ms = storm_ms + longer_ms + draw.within(0..=1_500);
         let many = draw.within(1..=if members == 1 { 5 } else { 7 });
-        let mut faults: Vec<(u64, SimFault)> =
-            (0..many).map(|_| (draw.within(50..=storm_ms), fault(&mut draw, members))).collect();
+        let mut faults: Vec<(u64, SimFault)> = (0..many)
+            .map(|_| (draw.within(50..=storm_ms), fault(&mut draw, members)))
+            .collect();
         faults.sort_by_key(|(at_ms, _)| *at_ms);
         let mut raise = seed.named("raise", 0);
         Self {
@@ -224,16 +245,32 @@ fn fault(draw: &mut RandomStream, members: usize) -> SimFault {
     match draw.within(0..=12) {
         0 | 1 => {
             let of = if draw.percent(25) { FaultTarget::All } else { of };
-            SimFault::Cut { of, torn: index(draw.within(0..=3)) }
+            SimFault::Cut {
+                of,
+                torn: index(draw.within(0..=3)),
+            }
         }
-        2..=4 => SimFault::CutInCommit { of, torn: index(draw.within(0..=6)) },
-        5 | 6 => SimFault::Fill { of, for_ms: draw.within(1..=3_000) },
+        2..=4 => SimFault::CutInCommit {
+            of,
+            torn: index(draw.within(0..=6)),
+        },
+        5 | 6 => SimFault::Fill {
+            of,
+            for_ms: draw.within(1..=3_000),
+        },
         7 | 8 => SimFault::InputOutput { of },
-        9 | 10 => SimFault::Slow { of, pause_ms: draw.within(5..=400), for_ms: draw.within(100..=2_000) },
+        9 | 10 => SimFault::Slow {
+            of,
+            pause_ms: draw.within(5..=400),
+            for_ms: draw.within(100..=2_000),
+        },
         11 => SimFault::Restart { of },
         _ => {
             let by_ms = i64::try_from(draw.within(0..=3_600_000)).expect("an hour");
-            SimFault::ClockJump { of, by_ms: if draw.percent(50) { by_ms } else { -by_ms } }
+            SimFault::ClockJump {
+                of,
+                by_ms: if draw.percent(50) { by_ms } else { -by_ms },
+            }
         }
     }
 }
@@ -243,12 +280,29 @@ fn fault_between(draw: &mut RandomStream, members: usize) -> SimFault {
     let of = target(draw, members);
     let for_ms = draw.within(50..=4_000);
     match draw.within(0..=15) {
-        0..=5 => SimFault::Partition { shape: shape(draw, members), is_silent: draw.percent(50), for_ms },
-        6 | 7 => SimFault::Lose { percent: draw.within(5..=60), for_ms },
-        8 => SimFault::Double { percent: draw.within(10..=80), for_ms },
-        9 => SimFault::SlowLink { of, delay_ms: draw.within(10..=800), for_ms },
+        0..=5 => SimFault::Partition {
+            shape: shape(draw, members),
+            is_silent: draw.percent(50),
+            for_ms,
+        },
+        6 | 7 => SimFault::Lose {
+            percent: draw.within(5..=60),
+            for_ms,
+        },
+        8 => SimFault::Double {
+            percent: draw.within(10..=80),
+            for_ms,
+        },
+        9 => SimFault::SlowLink {
+            of,
+            delay_ms: draw.within(10..=800),
+            for_ms,
+        },
         10 | 11 => SimFault::Transfer,
-        12 | 13 => SimFault::Replace { of, is_removed_first: draw.percent(50) },
+        12 | 13 => SimFault::Replace {
+            of,
+            is_removed_first: draw.percent(50),
+        },
         _ => SimFault::Retire { of, for_ms },
     }
 }
@@ -262,14 +316,21 @@ fn shape(draw: &mut RandomStream, members: usize) -> PartitionShape {
         5 => PartitionShape::Bridge(of),
         6 => {
             let (from, step) = (one(draw, members), index(draw.within(1..=members as u64 - 1)));
-            PartitionShape::OneWay { from, to: (from + step) % members }
+            PartitionShape::OneWay {
+                from,
+                to: (from + step) % members,
+            }
         }
         _ => PartitionShape::Islands,
     }
 }
 
 fn target(draw: &mut RandomStream, members: usize) -> FaultTarget {
-    if members > 1 && draw.percent(40) { FaultTarget::Leader } else { FaultTarget::One(one(draw, members)) }
+    if members > 1 && draw.percent(40) {
+        FaultTarget::Leader
+    } else {
+        FaultTarget::One(one(draw, members))
+    }
 }
 
 fn one(draw: &mut RandomStream, members: usize) -> usize {

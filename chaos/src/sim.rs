@@ -67,8 +67,17 @@ pub fn run(seed: u64, bug: Option<StoreBug>) -> SimRun {
     count_events(&trace, &mut tally);
     witness::count(&trace, &plan, &mut tally);
     let mut violations = check::all(&trace, &plan, &mut tally);
-    violations.extend(panics.into_iter().map(|text| TraceViolation { promise: "no panic", at: None, text }));
-    SimRun { seed, trace, violations, tally }
+    violations.extend(panics.into_iter().map(|text| TraceViolation {
+        promise: "no panic",
+        at: None,
+        text,
+    }));
+    SimRun {
+        seed,
+        trace,
+        violations,
+        tally,
+    }
 }
 
 /// Runs a future and its tasks on this thread in virtual time. Returns its result and the panics of the tasks.
@@ -128,7 +137,9 @@ pub fn each_seed<R: Send>(
     run: impl Fn(u64) -> R + Copy + Send,
     mut take: impl FnMut(R),
 ) {
-    let jobs = jobs.or_else(|| thread::available_parallelism().ok()).unwrap_or(NonZeroUsize::MIN);
+    let jobs = jobs
+        .or_else(|| thread::available_parallelism().ok())
+        .unwrap_or(NonZeroUsize::MIN);
     let next = AtomicU64::new(*seeds.start());
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
@@ -137,7 +148,9 @@ pub fn each_seed<R: Send>(
             scope.spawn(move || {
                 let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                 for seed in seeds.take_while(|seed| *seed <= last) {
-                    sender.send((seed, run(seed))).expect("the receiver outlives the senders");
+                    sender
+                        .send((seed, run(seed)))
+                        .expect("the receiver outlives the senders");
                 }
             });
         }
@@ -161,7 +174,10 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
     let calm = CancellationToken::new();
     // Deliberate bugs stay at level 0, whose snapshots they know how to forge.
     if let Some(at_ms) = plan.raise_ms.filter(|_| bug.is_none()) {
-        tokio::spawn(calm.clone().run_until_cancelled_owned(raise(cluster.clone(), recorder.clone(), at_ms)));
+        tokio::spawn(
+            calm.clone()
+                .run_until_cancelled_owned(raise(cluster.clone(), recorder.clone(), at_ms)),
+        );
     }
     let world = SimWorld {
         cluster: cluster.clone(),
@@ -173,8 +189,9 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
         watches: Arc::default(),
     };
     let watchers = watchers(&world);
-    let clients: Vec<JoinHandle<()>> =
-        (0..plan.clients).map(|number| tokio::spawn(SimClient::new(&world, number).run())).collect();
+    let clients: Vec<JoinHandle<()>> = (0..plan.clients)
+        .map(|number| tokio::spawn(SimClient::new(&world, number).run()))
+        .collect();
     if let Some(loss) = plan.loss {
         witness::lose_server(&world, loss).await;
     }
@@ -241,8 +258,10 @@ async fn settle(
     *doing = "writes through every member";
     for number in 0..world.cluster.servers().len() {
         let write = |call| SimRequest::Write(workload::plain_write(&mut draw, call));
-        until(world, &mut auditor, number, write, |answer| matches!(answer, SimResponse::Applied { .. }))
-            .await;
+        until(world, &mut auditor, number, write, |answer| {
+            matches!(answer, SimResponse::Applied { .. })
+        })
+        .await;
     }
     *doing = "reads through every member";
     let mut newest = 0;
@@ -263,7 +282,10 @@ async fn settle(
     nemesis::record_states(&world.cluster, &world.recorder);
     *doing = "watchers";
     for mut reached in watchers {
-        reached.wait_for(|revision| *revision >= newest).await.expect("watchers do not end");
+        reached
+            .wait_for(|revision| *revision >= newest)
+            .await
+            .expect("watchers do not end");
     }
 }
 
@@ -290,12 +312,17 @@ async fn until(
 
 /// Whether the cluster has the wanted members, all of them have the same state, and no witness leads.
 fn agree(cluster: &SimCluster) -> bool {
-    let states = cluster.computers().iter().map(|computer| Some(computer.running()?.state()));
+    let states = cluster
+        .computers()
+        .iter()
+        .map(|computer| Some(computer.running()?.state()));
     let states: Vec<_> = states.collect();
     let is_alone = states.len() == 1;
     states[0].is_some()
         && states.windows(2).all(|pair| pair[0] == pair[1])
-        && cluster.leader().is_none_or(|(leader, _)| !cluster.computers()[leader].is_witness())
+        && cluster
+            .leader()
+            .is_none_or(|(leader, _)| !cluster.computers()[leader].is_witness())
         && (is_alone || cluster.is_settled())
 }
 

@@ -10,7 +10,10 @@ use std::fmt;
 pub const TABLES: &[(&str, &[&str])] = &[
     (FAULTS, &[INSTALLED, SKIPPED]),
     (DISKS, &[TIMES]),
-    (MESSAGES, &[SENT, ANSWERED, LOST, REPLY_LOST, TWICE, CUT_OFF, RESET]),
+    (
+        MESSAGES,
+        &[SENT, ANSWERED, LOST, REPLY_LOST, TWICE, CUT_OFF, RESET],
+    ),
     (MEMBERS, &[TIMES]),
     (WITNESSES, &[TIMES]),
     (ANSWERS, &[TIMES]),
@@ -74,12 +77,18 @@ impl SimTally {
     /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Self) {
         for ((table, row), columns) in &other.0 {
-            columns.iter().for_each(|(column, times)| self.add(table, row, column, *times));
+            columns
+                .iter()
+                .for_each(|(column, times)| self.add(table, row, column, *times));
         }
     }
 
     pub fn get(&self, table: TallyLabel, row: TallyLabel, column: TallyLabel) -> u64 {
-        self.0.get(&(table, row)).and_then(|columns| columns.get(column)).copied().unwrap_or(0)
+        self.0
+            .get(&(table, row))
+            .and_then(|columns| columns.get(column))
+            .copied()
+            .unwrap_or(0)
     }
 }
 
@@ -87,7 +96,9 @@ impl fmt::Display for SimTally {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (table, columns) in TABLES {
             write!(formatter, "{table:<32}")?;
-            columns.iter().try_for_each(|column| write!(formatter, "{column:>12}"))?;
+            columns
+                .iter()
+                .try_for_each(|column| write!(formatter, "{column:>12}"))?;
             writeln!(formatter)?;
             for ((_, row), counts) in self.0.iter().filter(|((of, _), _)| of == table) {
                 write!(formatter, "  {row:<30}")?;
@@ -112,9 +123,17 @@ mod tests {
         let mut all = one.clone();
         one.add(FAULTS, "Cut", SKIPPED, 2);
         all.merge(&one);
-        assert_eq!((all.get(FAULTS, "Cut", INSTALLED), all.get(FAULTS, "Cut", SKIPPED)), (2, 2));
+        assert_eq!(
+            (all.get(FAULTS, "Cut", INSTALLED), all.get(FAULTS, "Cut", SKIPPED)),
+            (2, 2)
+        );
         assert_eq!(all.get(DISKS, "Cut", TIMES), 0);
         let shown = all.to_string();
-        assert!(shown.lines().any(|line| line.split_whitespace().eq(["Cut", "2", "2"])), "{shown}");
+        assert!(
+            shown
+                .lines()
+                .any(|line| line.split_whitespace().eq(["Cut", "2", "2"])),
+            "{shown}"
+        );
     }
 }

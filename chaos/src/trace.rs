@@ -51,7 +51,12 @@ pub enum TraceEvent {
     /// The faults are over.
     Calm,
     /// A client makes a call.
-    Called { call: u32, client: u64, computer: usize, action: SimRequest },
+    Called {
+        call: u32,
+        client: u64,
+        computer: usize,
+        action: SimRequest,
+    },
     /// A client gets an answer, or gives up.
     Answered { call: u32, answer: SimResponse },
     /// A watch begins.
@@ -116,17 +121,27 @@ pub struct TraceRecorder {
 impl TraceRecorder {
     /// Begins an empty trace.
     pub fn begin() -> Self {
-        Self { began: Instant::now(), events: Arc::default(), tally: Arc::default() }
+        Self {
+            began: Instant::now(),
+            events: Arc::default(),
+            tally: Arc::default(),
+        }
     }
 
     pub fn record(&self, event: TraceEvent) {
         let at_ms = u64::try_from(self.began.elapsed().as_millis()).expect("a run is short");
-        self.events.lock().expect("no panic while the lock is held").push(TimedEvent { at_ms, event });
+        self.events
+            .lock()
+            .expect("no panic while the lock is held")
+            .push(TimedEvent { at_ms, event });
     }
 
     /// Adds to a count, see [`crate::tally`].
     pub fn count(&self, table: &'static str, row: &'static str, column: &'static str) {
-        self.tally.lock().expect("no panic while the lock is held").add(table, row, column, 1);
+        self.tally
+            .lock()
+            .expect("no panic while the lock is held")
+            .add(table, row, column, 1);
     }
 
     /// Takes the trace and the counts. Later events are not kept.
@@ -185,31 +200,68 @@ impl fmt::Display for TimedEvent {
 impl fmt::Display for TraceEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Booted { computer, member, revision } => {
-                write!(formatter, "computer {computer} booted as member {member} at {revision}")
+            Self::Booted {
+                computer,
+                member,
+                revision,
+            } => {
+                write!(
+                    formatter,
+                    "computer {computer} booted as member {member} at {revision}"
+                )
             }
             Self::BootFailed { computer, why } => write!(formatter, "computer {computer} boot failed: {why}"),
             Self::Leads { computer, term } => write!(formatter, "computer {computer} leads in term {term}"),
             Self::LeadsNot { computer } => write!(formatter, "computer {computer} no longer leads"),
             Self::Transfers { from, to } => write!(formatter, "computer {from} hands over to computer {to}"),
             Self::ServerLost { computer } => write!(formatter, "nemesis   computer {computer} is lost"),
-            Self::State { computer, revision, oldest, hash } => {
-                write!(formatter, "computer {computer} is at {revision}, oldest {oldest}, hash {hash}")
+            Self::State {
+                computer,
+                revision,
+                oldest,
+                hash,
+            } => {
+                write!(
+                    formatter,
+                    "computer {computer} is at {revision}, oldest {oldest}, hash {hash}"
+                )
             }
             Self::DesiredMembers { members } => write!(formatter, "nemesis   members should be {members:?}"),
             Self::Operator(what) => write!(formatter, "operator  {what}"),
             Self::Fault { fault, effect } => write!(formatter, "nemesis   {fault}: {effect:?}"),
             Self::PowerLost { computer } => write!(formatter, "computer {computer} power lost"),
             Self::Calm => write!(formatter, "nemesis   calm"),
-            Self::Called { call, client, computer, action } => {
+            Self::Called {
+                call,
+                client,
+                computer,
+                action,
+            } => {
                 write!(formatter, "client {client}  #{call} at {computer}: {action}")
             }
             Self::Answered { call, answer } => write!(formatter, "          #{call} {answer}"),
-            Self::WatchOpened { watch, watcher, computer, scope, after } => {
-                write!(formatter, "watcher {watcher} ~{watch} at {computer}: {scope} after {after}")
+            Self::WatchOpened {
+                watch,
+                watcher,
+                computer,
+                scope,
+                after,
+            } => {
+                write!(
+                    formatter,
+                    "watcher {watcher} ~{watch} at {computer}: {scope} after {after}"
+                )
             }
-            Self::WatchRefused { watcher, computer, after, oldest } => {
-                write!(formatter, "watcher {watcher} refused at {computer} after {after}, oldest is {oldest}")
+            Self::WatchRefused {
+                watcher,
+                computer,
+                after,
+                oldest,
+            } => {
+                write!(
+                    formatter,
+                    "watcher {watcher} refused at {computer} after {after}, oldest is {oldest}"
+                )
             }
             Self::Delivered { watch, changes } => {
                 write!(formatter, "          ~{watch}")?;

@@ -17,7 +17,11 @@ use crate::types::{
 
 /// The name of the indexed attribute.
 fn attribute(resource: &str) -> &'static str {
-    if resource == RESOURCES[0] { "status.phase" } else { "spec.nodeName" }
+    if resource == RESOURCES[0] {
+        "status.phase"
+    } else {
+        "spec.nodeName"
+    }
 }
 
 pub fn transaction(call: u32, write: &SimTransaction, padding: usize) -> Transaction {
@@ -69,24 +73,27 @@ fn precondition(guard: &SimPrecondition) -> Precondition {
             name: attribute(key.resource).into(),
             value: (*tag).into(),
         },
-        SimPrecondition::NamespaceEmpty(namespace) => {
-            Precondition::NamespaceEmpty { namespace: (*namespace).into() }
-        }
-        SimPrecondition::RangeEmpty(resource, namespace) => {
-            Precondition::RangeEmpty { resource: (*resource).into(), namespace: Some(Arc::from(*namespace)) }
-        }
-        SimPrecondition::Unchanged(scope, since) => {
-            Precondition::Unchanged { range: interest(scope), since: Revision(*since) }
-        }
+        SimPrecondition::NamespaceEmpty(namespace) => Precondition::NamespaceEmpty {
+            namespace: (*namespace).into(),
+        },
+        SimPrecondition::RangeEmpty(resource, namespace) => Precondition::RangeEmpty {
+            resource: (*resource).into(),
+            namespace: Some(Arc::from(*namespace)),
+        },
+        SimPrecondition::Unchanged(scope, since) => Precondition::Unchanged {
+            range: interest(scope),
+            since: Revision(*since),
+        },
     }
 }
 
 pub fn interest(scope: &SimScope) -> Interest {
     match scope {
         SimScope::Resource(resource) => Interest::Resource((*resource).into()),
-        SimScope::Namespace(resource, namespace) => {
-            Interest::Namespace { resource: (*resource).into(), namespace: (*namespace).into() }
-        }
+        SimScope::Namespace(resource, namespace) => Interest::Namespace {
+            resource: (*resource).into(),
+            namespace: (*namespace).into(),
+        },
         SimScope::Object(key) => Interest::Object(store_key(key)),
         SimScope::Tag(resource, tag) => Interest::Attribute {
             resource: (*resource).into(),
@@ -102,7 +109,11 @@ pub fn object_key(key: &Key) -> SimKey {
     let names = [&NAMES[..], &NAMESPACES[..]].concat();
     SimKey {
         resource: word(&key.resource, &RESOURCES),
-        namespace: if key.namespace.is_empty() { "" } else { word(&key.namespace, &NAMESPACES) },
+        namespace: if key.namespace.is_empty() {
+            ""
+        } else {
+            word(&key.namespace, &NAMESPACES)
+        },
         name: word(&key.name, &names),
     }
 }
@@ -114,11 +125,25 @@ pub fn version(entry: &Entry) -> SimVersion {
     let mut parts = text.split(' ');
     let mut id = || parse(parts.next().expect("an id"));
     let (id, uid) = (id(), id());
-    assert_eq!(uid.to_string(), *object.uid, "the uid of the object differs from that in its bytes");
-    let tag = object.attribute(attribute(&object.key.resource)).expect("every object has the attribute");
+    assert_eq!(
+        uid.to_string(),
+        *object.uid,
+        "the uid of the object differs from that in its bytes"
+    );
+    let tag = object
+        .attribute(attribute(&object.key.resource))
+        .expect("every object has the attribute");
     let tags = [&TAGS[..], &PHASES[..]].concat();
-    let content = SimContent { tag: word(tag, &tags), uid, owner: word(&object.owners[0], &OWNERS) };
-    SimVersion { revision: entry.revision.0, id, content }
+    let content = SimContent {
+        tag: word(tag, &tags),
+        uid,
+        owner: word(&object.owners[0], &OWNERS),
+    };
+    SimVersion {
+        revision: entry.revision.0,
+        id,
+        content,
+    }
 }
 
 pub fn watch_event(change: &Change) -> SimWatchEvent {
@@ -139,10 +164,18 @@ fn parse(text: &str) -> WriteId {
     let parsed = text
         .strip_prefix('#')
         .and_then(|text| text.split_once('.'))
-        .and_then(|(call, step)| Some(WriteId { call: call.parse().ok()?, step: step.parse().ok()? }));
+        .and_then(|(call, step)| {
+            Some(WriteId {
+                call: call.parse().ok()?,
+                step: step.parse().ok()?,
+            })
+        });
     parsed.expect("the simulator wrote an id")
 }
 
 fn word(text: &str, words: &[&'static str]) -> &'static str {
-    words.iter().find(|word| **word == text).expect("the simulator writes only words of this list")
+    words
+        .iter()
+        .find(|word| **word == text)
+        .expect("the simulator writes only words of this list")
 }

@@ -31,7 +31,11 @@ pub struct SimKey {
 impl SimKey {
     /// The key of a namespace.
     pub fn of_namespace(name: &'static str) -> Self {
-        Self { resource: RESOURCES[0], namespace: "", name }
+        Self {
+            resource: RESOURCES[0],
+            namespace: "",
+            name,
+        }
     }
 
     /// All keys, ordered by resource as in [`RESOURCES`], namespace and name.
@@ -39,7 +43,11 @@ impl SimKey {
         let mut keys: Vec<Self> = NAMESPACES.map(Self::of_namespace).to_vec();
         for resource in &RESOURCES[1..] {
             for namespace in NAMESPACES {
-                keys.extend(NAMES.map(|name| Self { resource, namespace, name }));
+                keys.extend(NAMES.map(|name| Self {
+                    resource,
+                    namespace,
+                    name,
+                }));
             }
         }
         keys
@@ -319,7 +327,8 @@ impl fmt::Display for SimTransaction {
         for (index, guard) in self.guards.iter().enumerate() {
             write!(formatter, "{}{guard}", if index == 0 { " if " } else { ", " })?;
         }
-        self.fence.map_or(Ok(()), |term| write!(formatter, " in term {term}"))
+        self.fence
+            .map_or(Ok(()), |term| write!(formatter, " in term {term}"))
     }
 }
 
@@ -339,15 +348,24 @@ impl fmt::Display for SimRequest {
 impl fmt::Display for SimResponse {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Applied { first, last, versions } => {
+            Self::Applied {
+                first,
+                last,
+                versions,
+            } => {
                 write!(formatter, "ok {first}..{last}")?;
-                versions.iter().try_for_each(|version| write!(formatter, " {version}"))
+                versions
+                    .iter()
+                    .try_for_each(|version| write!(formatter, " {version}"))
             }
             Self::Refused { guard: usize::MAX } => write!(formatter, "fail: fence"),
             Self::Refused { guard } => write!(formatter, "fail: guard {guard}"),
             Self::NotAppended(why) => write!(formatter, "fail: {why}"),
             Self::Unknown => write!(formatter, "unknown"),
-            Self::Found { at, version: Some(version) } => write!(formatter, "ok at {at}: {version}"),
+            Self::Found {
+                at,
+                version: Some(version),
+            } => write!(formatter, "ok at {at}: {version}"),
             Self::Found { at, version: None } => write!(formatter, "ok at {at}: nothing"),
             Self::Listed { at, items } => {
                 write!(formatter, "ok at {at}:")?;
@@ -364,6 +382,10 @@ impl fmt::Display for SimResponse {
 
 impl fmt::Display for SimWatchEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {:?} {} {}", self.revision, self.kind, self.key, self.version)
+        write!(
+            formatter,
+            "{} {:?} {} {}",
+            self.revision, self.kind, self.key, self.version
+        )
     }
 }

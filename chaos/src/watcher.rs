@@ -47,7 +47,19 @@ impl SimWatcher {
         let (reached, follow) = watch::channel(0);
         let (world, draw) = (world.clone(), world.seed.named("watcher", number));
         let lister = SimClient::new(&world, 100 + number);
-        (Self { world, number, scope, style, draw, lister, reached, progress: 0 }, follow)
+        (
+            Self {
+                world,
+                number,
+                scope,
+                style,
+                draw,
+                lister,
+                reached,
+                progress: 0,
+            },
+            follow,
+        )
     }
 
     /// Watches until the end of the run.
@@ -60,12 +72,23 @@ impl SimWatcher {
                 Ok(watch) => {
                     let number = self.world.next_watch();
                     let (watcher, scope) = (self.number, self.scope);
-                    self.record(TraceEvent::WatchOpened { watch: number, watcher, computer, scope, after });
+                    self.record(TraceEvent::WatchOpened {
+                        watch: number,
+                        watcher,
+                        computer,
+                        scope,
+                        after,
+                    });
                     self.progress = after;
                     after = self.follow(watch, number, after).await;
                 }
                 Err(oldest) => {
-                    self.record(TraceEvent::WatchRefused { watcher: self.number, computer, after, oldest });
+                    self.record(TraceEvent::WatchRefused {
+                        watcher: self.number,
+                        computer,
+                        after,
+                        oldest,
+                    });
                     after = self.list_again(after).await;
                 }
             }
@@ -83,7 +106,10 @@ impl SimWatcher {
             match tokio::time::timeout(PROGRESS_INTERVAL, watch.next()).await {
                 Ok(Ok(changes)) => {
                     delivered = changes.last().map_or(delivered, |last| last.revision);
-                    self.record(TraceEvent::Delivered { watch: number, changes });
+                    self.record(TraceEvent::Delivered {
+                        watch: number,
+                        changes,
+                    });
                 }
                 Ok(Err(why)) => break why,
                 Err(_) => {}
@@ -97,14 +123,21 @@ impl SimWatcher {
             }
         };
         self.record(TraceEvent::WatchEnded { watch: number, why });
-        if self.draw.percent(50) { delivered } else { self.progress.max(delivered) }
+        if self.draw.percent(50) {
+            delivered
+        } else {
+            self.progress.max(delivered)
+        }
     }
 
     fn record_progress(&mut self, watch: &SimWatch, number: u32) {
         let revision = watch.progress();
         self.reached.send_replace(revision);
         if revision != self.progress {
-            self.record(TraceEvent::Progress { watch: number, revision });
+            self.record(TraceEvent::Progress {
+                watch: number,
+                revision,
+            });
             self.progress = revision;
         }
     }

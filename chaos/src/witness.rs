@@ -32,9 +32,9 @@ pub async fn lose_server(world: &SimWorld, loss: ServerLoss) {
     let (cluster, network) = (&world.cluster, world.cluster.network());
     network.set_rough(false);
     let Ok((lost, partition)) = timeout(READY_MAX, prepare(world, loss)).await else {
-        return world
-            .recorder
-            .record(TraceEvent::Overdue("the cluster does not work without a fault".into()));
+        return world.recorder.record(TraceEvent::Overdue(
+            "the cluster does not work without a fault".into(),
+        ));
     };
     let others = (0..cluster.computers().len()).filter(|other| *other != lost);
     // The computer boots again, but nothing reaches it.
@@ -50,7 +50,10 @@ pub async fn lose_server(world: &SimWorld, loss: ServerLoss) {
     };
     // The check of the trace decides whether that was in time.
     let _ = timeout(LOST_MAX, recovered).await;
-    partition.into_iter().chain([silence]).for_each(|number| network.mend(number));
+    partition
+        .into_iter()
+        .chain([silence])
+        .for_each(|number| network.mend(number));
     network.set_rough(true);
 }
 
@@ -74,23 +77,35 @@ async fn prepare(world: &SimWorld, loss: ServerLoss) -> (usize, Option<u64>) {
     let (api, revision) = write_at(world, leader).await;
     if loss == ServerLoss::LeaderFarAhead {
         let witness = cluster.computers()[cluster.servers().len()].booted().await;
-        witness.store().at_least(raft_store::Revision(revision)).await.expect("no fault stops it");
+        witness
+            .store()
+            .at_least(raft_store::Revision(revision))
+            .await
+            .expect("no fault stops it");
         sleep(LOOK_INTERVAL).await;
         witness.store().snapshot().await.expect("no fault stops it");
     }
     let behind = cluster.computers()[follower].booted().await;
     if behind.store().progress().last_index < api.store().progress().commit_index {
-        world.recorder.count(WITNESSES, "had the only copy of a write", TIMES);
+        world
+            .recorder
+            .count(WITNESSES, "had the only copy of a write", TIMES);
     }
     (leader, Some(partition))
 }
 
 /// Writes through a server until a write is acknowledged. Returns the store and the revision.
 async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
-    let (mut client, mut draw) = (SimClient::new(world, PROBE), world.seed.named("probe", server as u64));
+    let (mut client, mut draw) = (
+        SimClient::new(world, PROBE),
+        world.seed.named("probe", server as u64),
+    );
     client.go(server);
     loop {
-        let (api, call) = (world.cluster.computers()[server].booted().await, world.next_call());
+        let (api, call) = (
+            world.cluster.computers()[server].booted().await,
+            world.next_call(),
+        );
         let write = SimRequest::Write(workload::plain_write(&mut draw, call));
         if let SimResponse::Applied { last, .. } = client.call_on(&api, call, &write, ATTEMPT_MAX).await {
             return (api, last);
@@ -100,7 +115,11 @@ async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
 }
 
 fn cut(one: usize, other: usize) -> [NetworkFault; 2] {
-    [(one, other), (other, one)].map(|(from, to)| NetworkFault::Cut { from, to, is_silent: true })
+    [(one, other), (other, one)].map(|(from, to)| NetworkFault::Cut {
+        from,
+        to,
+        is_silent: true,
+    })
 }
 
 /// Counts the elections of a run with a witness.
@@ -113,7 +132,11 @@ pub fn count(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) {
         match timed.event {
             TraceEvent::Transfers { from, to } if from == witness => heir = Some(to),
             TraceEvent::Leads { computer, term } => {
-                add(if computer == witness { "began to lead" } else { "a server began to lead" });
+                add(if computer == witness {
+                    "began to lead"
+                } else {
+                    "a server began to lead"
+                });
                 if heir.take() == Some(computer) && newest == Some((witness, term - 1)) {
                     add("led and handed over");
                 }

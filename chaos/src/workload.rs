@@ -74,7 +74,11 @@ pub fn action(
 /// A write without preconditions.
 pub fn plain_write(draw: &mut RandomStream, call: u32) -> SimTransaction {
     let (key, id) = (object_key(draw), WriteId { call, step: 0 });
-    SimTransaction { guards: Vec::new(), steps: vec![put(draw, key, id)], fence: None }
+    SimTransaction {
+        guards: Vec::new(),
+        steps: vec![put(draw, key, id)],
+        fence: None,
+    }
 }
 
 fn write(
@@ -96,7 +100,11 @@ fn write(
     };
     if draw.percent(12) {
         let term = term.unwrap_or(1);
-        write.fence = Some(if draw.percent(25) { term.saturating_sub(1) } else { term });
+        write.fence = Some(if draw.percent(25) {
+            term.saturating_sub(1)
+        } else {
+            term
+        });
     }
     write
 }
@@ -108,33 +116,58 @@ fn create(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
         SimPrecondition::Absent(key),
         SimPrecondition::Tag(SimKey::of_namespace(key.namespace), PHASES[0]),
     ];
-    SimTransaction { guards, steps: vec![put(draw, key, id)], fence: None }
+    SimTransaction {
+        guards,
+        steps: vec![put(draw, key, id)],
+        fence: None,
+    }
 }
 
 /// Updates an object as an API server does: the version that was read must still be current.
 fn update(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: WriteId) -> SimTransaction {
     let key = object_key(draw);
-    let Some(known) = knowledge.versions.get(&key) else { return create(draw, id) };
+    let Some(known) = knowledge.versions.get(&key) else {
+        return create(draw, id);
+    };
     let guards = match draw.within(0..=3) {
         0 => vec![SimPrecondition::Exists(key)],
         1 => vec![SimPrecondition::Uid(key, known.content.uid)],
         _ => vec![SimPrecondition::At(key, known.revision)],
     };
-    let tag = if draw.percent(30) { draw.pick(&TAGS) } else { known.content.tag };
+    let tag = if draw.percent(30) {
+        draw.pick(&TAGS)
+    } else {
+        known.content.tag
+    };
     let content = SimContent { tag, ..known.content };
-    SimTransaction { guards, steps: vec![WriteStep::Put(key, content)], fence: None }
+    SimTransaction {
+        guards,
+        steps: vec![WriteStep::Put(key, content)],
+        fence: None,
+    }
 }
 
 fn delete(draw: &mut RandomStream, knowledge: &ClientKnowledge) -> SimTransaction {
     let key = object_key(draw);
     let known = knowledge.versions.get(&key).filter(|_| draw.percent(70));
-    let guards = known.map(|known| SimPrecondition::At(key, known.revision)).into_iter().collect();
-    SimTransaction { guards, steps: vec![WriteStep::Delete(key)], fence: None }
+    let guards = known
+        .map(|known| SimPrecondition::At(key, known.revision))
+        .into_iter()
+        .collect();
+    SimTransaction {
+        guards,
+        steps: vec![WriteStep::Delete(key)],
+        fence: None,
+    }
 }
 
 /// Writes two or three objects at once; the same object may be among them twice.
 fn several(draw: &mut RandomStream, knowledge: &ClientKnowledge, call: u32) -> SimTransaction {
-    let mut write = SimTransaction { guards: Vec::new(), steps: Vec::new(), fence: None };
+    let mut write = SimTransaction {
+        guards: Vec::new(),
+        steps: Vec::new(),
+        fence: None,
+    };
     for step in 0..u8::try_from(draw.within(2..=3)).expect("small") {
         let key = object_key(draw);
         match knowledge.versions.get(&key) {
@@ -156,8 +189,16 @@ fn several(draw: &mut RandomStream, knowledge: &ClientKnowledge, call: u32) -> S
 fn phase(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
     let key = SimKey::of_namespace(draw.pick(&NAMESPACES));
     let tag = if draw.percent(75) { PHASES[0] } else { PHASES[1] };
-    let content = SimContent { tag, uid: id, owner: draw.pick(&OWNERS) };
-    SimTransaction { guards: Vec::new(), steps: vec![WriteStep::Put(key, content)], fence: None }
+    let content = SimContent {
+        tag,
+        uid: id,
+        owner: draw.pick(&OWNERS),
+    };
+    SimTransaction {
+        guards: Vec::new(),
+        steps: vec![WriteStep::Put(key, content)],
+        fence: None,
+    }
 }
 
 /// Writes as a controller does: nothing in the set that it has read may have changed.
@@ -165,7 +206,11 @@ fn unless_changed(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: Writ
     let since = knowledge.newest.saturating_sub(draw.within(0..=6));
     let guards = vec![SimPrecondition::Unchanged(scope(draw), since)];
     let key = object_key(draw);
-    SimTransaction { guards, steps: vec![put(draw, key, id)], fence: None }
+    SimTransaction {
+        guards,
+        steps: vec![put(draw, key, id)],
+        fence: None,
+    }
 }
 
 fn if_empty(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
@@ -175,8 +220,15 @@ fn if_empty(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
     } else {
         SimPrecondition::RangeEmpty(draw.pick(&RESOURCES[1..]), namespace)
     };
-    let key = SimKey { namespace, ..object_key(draw) };
-    SimTransaction { guards: vec![guard], steps: vec![put(draw, key, id)], fence: None }
+    let key = SimKey {
+        namespace,
+        ..object_key(draw)
+    };
+    SimTransaction {
+        guards: vec![guard],
+        steps: vec![put(draw, key, id)],
+        fence: None,
+    }
 }
 
 /// A set of objects, for a watch or a precondition.
@@ -191,14 +243,29 @@ pub fn scope(draw: &mut RandomStream) -> SimScope {
 }
 
 fn put(draw: &mut RandomStream, key: SimKey, id: WriteId) -> WriteStep {
-    WriteStep::Put(key, SimContent { tag: draw.pick(&TAGS), uid: id, owner: draw.pick(&OWNERS) })
+    WriteStep::Put(
+        key,
+        SimContent {
+            tag: draw.pick(&TAGS),
+            uid: id,
+            owner: draw.pick(&OWNERS),
+        },
+    )
 }
 
 fn object_key(draw: &mut RandomStream) -> SimKey {
     let resource = draw.pick(&RESOURCES[1..]);
-    SimKey { resource, namespace: draw.pick(&NAMESPACES), name: draw.pick(&NAMES) }
+    SimKey {
+        resource,
+        namespace: draw.pick(&NAMESPACES),
+        name: draw.pick(&NAMES),
+    }
 }
 
 fn any_key(draw: &mut RandomStream) -> SimKey {
-    if draw.percent(15) { SimKey::of_namespace(draw.pick(&NAMESPACES)) } else { object_key(draw) }
+    if draw.percent(15) {
+        SimKey::of_namespace(draw.pick(&NAMESPACES))
+    } else {
+        object_key(draw)
+    }
 }

@@ -12,7 +12,10 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
         skipped::report!("bugs on a real cluster ({reason})");
         return;
     }
-    for bug in ClusterBug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {
+    for bug in ClusterBug::value_variants()
+        .iter()
+        .filter(|bug| bug.breaks().0.needs_hosts())
+    {
         let (workload, promise) = bug.breaks();
         let (workloads, bug) = (vec![workload], Some(*bug));
         let mut plan = ChaosPlan {

@@ -48,16 +48,22 @@ impl ClusterRole {
 
 /// The roles whose rules must be changed, with the new rules. `roles` are sorted by name.
 fn plan(roles: &[Arc<ClusterRole>]) -> Vec<(String, Vec<Value>)> {
-    let aggregating = roles.iter().filter_map(|role| Some((role, role.aggregation_rule.as_ref()?)));
+    let aggregating = roles
+        .iter()
+        .filter_map(|role| Some((role, role.aggregation_rule.as_ref()?)));
     let wanted = aggregating.map(|(role, rule)| (role, aggregated(role, rule, roles)));
     let changed = wanted.filter(|(role, rules)| role.rules() != rules.as_slice());
-    changed.map(|(role, rules)| (role.metadata.name.clone(), rules)).collect()
+    changed
+        .map(|(role, rules)| (role.metadata.name.clone(), rules))
+        .collect()
 }
 
 fn aggregated(role: &ClusterRole, rule: &AggregationRule, roles: &[Arc<ClusterRole>]) -> Vec<Value> {
     let mut rules: Vec<Value> = Vec::new();
     for selector in &rule.cluster_role_selectors {
-        let others = roles.iter().filter(|other| other.metadata.name != role.metadata.name);
+        let others = roles
+            .iter()
+            .filter(|other| other.metadata.name != role.metadata.name);
         for other in others.filter(|other| selector.matches(&other.metadata.labels)) {
             for rule in other.rules() {
                 if !rules.contains(rule) {
@@ -95,8 +101,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     let changed = queue.clone();
     roles.on_change(move |_| changed.add(ObjectKey::default()));
     starter.follow(&roles, WatchSource::all(&resources::CLUSTER_ROLES));
-    let controller =
-        Arc::new(RoleAggregationController { client: starter.client(NAME), roles: roles.clone() });
+    let controller = Arc::new(RoleAggregationController {
+        client: starter.client(NAME),
+        roles: roles.clone(),
+    });
     starter.work(controller, queue, 1, vec![roles.synced()]);
 }
 
@@ -110,7 +118,11 @@ impl Reconcile for RoleAggregationController {
         for (name, rules) in plan(&self.roles.all()) {
             let role = applied(&name, rules);
             // A failure for one role does not prevent the update of the others.
-            if let Err(error) = self.client.apply(&resources::CLUSTER_ROLES, ("", &name), NAME, &role).await {
+            if let Err(error) = self
+                .client
+                .apply(&resources::CLUSTER_ROLES, ("", &name), NAME, &role)
+                .await
+            {
                 outcome = Err(error);
             }
         }
@@ -137,10 +149,16 @@ mod tests {
     /// The plan as one line `NAME: VERB VERB` for each changed role.
     fn check(roles: &[Arc<ClusterRole>], expected: &str) {
         let line = |(name, rules): (String, Vec<Value>)| {
-            let verbs: Vec<&str> = rules.iter().filter_map(|rule| rule["verbs"][0].as_str()).collect();
+            let verbs: Vec<&str> = rules
+                .iter()
+                .filter_map(|rule| rule["verbs"][0].as_str())
+                .collect();
             format!("{name}: {}", verbs.join(" ")).trim_end().to_owned()
         };
-        assert_eq!(plan(roles).into_iter().map(line).collect::<Vec<_>>().join("\n"), expected);
+        assert_eq!(
+            plan(roles).into_iter().map(line).collect::<Vec<_>>().join("\n"),
+            expected
+        );
     }
 
     #[test]
@@ -153,20 +171,43 @@ mod tests {
             role("c", &y, &["list"], None),
         ];
         let with = |all: Arc<ClusterRole>| [&parts[..], &[all]].concat();
-        check(&with(role("z", &json!({}), &[], selectors())), "z: watch get list");
-        check(&with(role("z", &json!({}), &["watch", "get", "list"], selectors())), "");
-        check(&with(role("z", &json!({}), &["get", "list", "watch"], selectors())), "z: watch get list");
+        check(
+            &with(role("z", &json!({}), &[], selectors())),
+            "z: watch get list",
+        );
+        check(
+            &with(role("z", &json!({}), &["watch", "get", "list"], selectors())),
+            "",
+        );
+        check(
+            &with(role("z", &json!({}), &["get", "list", "watch"], selectors())),
+            "z: watch get list",
+        );
         // A role does not aggregate its own rules.
-        check(&with(role("z", &x, &["delete"], selectors())), "z: watch get list");
+        check(
+            &with(role("z", &x, &["delete"], selectors())),
+            "z: watch get list",
+        );
     }
 
     #[test]
     fn a_role_that_selects_nothing_has_no_rules() {
         check(
-            &[role("a", &json!({}), &["get"], None), role("z", &json!({}), &["get"], Some(json!([])))],
+            &[
+                role("a", &json!({}), &["get"], None),
+                role("z", &json!({}), &["get"], Some(json!([]))),
+            ],
             "z:",
         );
-        check(&[role("z", &json!({}), &[], Some(json!([{ "matchLabels": { "x": "1" } }])))], "");
+        check(
+            &[role(
+                "z",
+                &json!({}),
+                &[],
+                Some(json!([{ "matchLabels": { "x": "1" } }])),
+            )],
+            "",
+        );
         assert!(applied("z", Vec::new()).get("rules").is_none());
     }
 }

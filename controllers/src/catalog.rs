@@ -42,9 +42,9 @@ impl ResourceCatalog {
             for version in &group.versions {
                 match client.get_path(&format!("/apis/{}", version.group_version)).await {
                     Ok(list) => catalog.add(&group.name, &version.version, start, list),
-                    Err(error) => {
-                        catalog.failed.push((version.group_version.clone(), failure::message(&error)))
-                    }
+                    Err(error) => catalog
+                        .failed
+                        .push((version.group_version.clone(), failure::message(&error))),
                 }
             }
         }
@@ -66,7 +66,9 @@ impl ResourceCatalog {
             if entry.name.contains('/') {
                 continue;
             }
-            let preferred = !self.served[start..].iter().any(|other| other.resource.plural == entry.name);
+            let preferred = !self.served[start..]
+                .iter()
+                .any(|other| other.resource.plural == entry.name);
             let resource = ResourceType {
                 group: Cow::Owned(group.to_owned()),
                 version: Cow::Owned(version.to_owned()),
@@ -74,7 +76,11 @@ impl ResourceCatalog {
                 kind: Cow::Owned(entry.kind),
                 namespaced: entry.namespaced,
             };
-            self.served.push(ServedResource { resource, verbs: entry.verbs, preferred });
+            self.served.push(ServedResource {
+                resource,
+                verbs: entry.verbs,
+                preferred,
+            });
         }
     }
 }
@@ -123,15 +129,19 @@ mod tests {
         let list = |names: &[&str]| ApiResourceList {
             resources: names
                 .iter()
-                .map(|name| ResourceEntry { name: (*name).to_owned(), ..ResourceEntry::default() })
+                .map(|name| ResourceEntry {
+                    name: (*name).to_owned(),
+                    ..ResourceEntry::default()
+                })
                 .collect(),
         };
         let mut catalog = ResourceCatalog::default();
         catalog.add("example.com", "v1", 0, list(&["pears", "pears/status"]));
         catalog.add("example.com", "v1beta1", 0, list(&["gates", "pears"]));
         let preferred = catalog.served.iter().filter(|served| served.preferred);
-        let preferred: Vec<_> =
-            preferred.map(|served| (&*served.resource.version, &*served.resource.plural)).collect();
+        let preferred: Vec<_> = preferred
+            .map(|served| (&*served.resource.version, &*served.resource.plural))
+            .collect();
         assert_eq!(preferred, [("v1", "pears"), ("v1beta1", "gates")]);
     }
 }

@@ -32,7 +32,13 @@ impl LeaderElector {
     /// `unique` tells the candidates of one host apart.
     pub fn new(client: kube::Client, name: &'static str, unique: &str) -> Self {
         let identity = format!("{}_{unique}", lease::holder());
-        Self { client: Client::new(client), name, identity, seen: None, renewed: Instant::now() }
+        Self {
+            client: Client::new(client),
+            name,
+            identity,
+            seen: None,
+            renewed: Instant::now(),
+        }
     }
 
     /// Returns when this process holds the Lease.
@@ -77,7 +83,9 @@ impl LeaderElector {
             let mut found: Value = self.client.get(&LEASES, NAMESPACE, self.name).await?;
             if found["spec"]["holderIdentity"] == self.identity {
                 found["spec"]["holderIdentity"] = json!("");
-                self.client.update(&LEASES, (NAMESPACE, self.name, ""), &found).await?;
+                self.client
+                    .update(&LEASES, (NAMESPACE, self.name, ""), &found)
+                    .await?;
             }
             Ok::<(), kube::Error>(())
         };
@@ -94,14 +102,21 @@ impl LeaderElector {
                 if self.seen.as_ref().is_none_or(|(spec, _)| *spec != found["spec"]) {
                     self.seen = Some((found["spec"].clone(), Instant::now()));
                 }
-                let unchanged = self.seen.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed());
+                let unchanged = self
+                    .seen
+                    .as_ref()
+                    .map_or(Duration::ZERO, |(_, since)| since.elapsed());
                 if let Some(holder) = other_holder(&found["spec"], &self.identity, unchanged) {
                     return Ok(Some(holder.to_owned()));
                 }
-                self.client.update(&LEASES, (NAMESPACE, self.name, ""), &held(found)).await?;
+                self.client
+                    .update(&LEASES, (NAMESPACE, self.name, ""), &held(found))
+                    .await?;
             }
             Err(error) if failure::is_not_found(&error) => {
-                self.client.create(&LEASES, (NAMESPACE, "", ""), &held(lease::new(self.name))).await?;
+                self.client
+                    .create(&LEASES, (NAMESPACE, "", ""), &held(lease::new(self.name)))
+                    .await?;
             }
             Err(error) => return Err(error),
         }
@@ -112,8 +127,12 @@ impl LeaderElector {
 
 /// The holder of a Lease that has been `unchanged` for this time, unless `identity` may take it.
 fn other_holder<'a>(spec: &'a Value, identity: &str, unchanged: Duration) -> Option<&'a str> {
-    let seconds = spec["leaseDurationSeconds"].as_u64().unwrap_or(DURATION_SECONDS.unsigned_abs());
-    let holder = spec["holderIdentity"].as_str().filter(|holder| !holder.is_empty() && *holder != identity);
+    let seconds = spec["leaseDurationSeconds"]
+        .as_u64()
+        .unwrap_or(DURATION_SECONDS.unsigned_abs());
+    let holder = spec["holderIdentity"]
+        .as_str()
+        .filter(|holder| !holder.is_empty() && *holder != identity);
     holder.filter(|_| unchanged < Duration::from_secs(seconds))
 }
 

@@ -28,7 +28,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, clai
     pods.on_change(move |change| {
         // The volumes of a pod never change.
         let is_old = |pod: &Pod| change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid);
-        let pod = change.new.filter(|pod| !pod.spec.volumes.is_empty() && !is_old(pod));
+        let pod = change
+            .new
+            .filter(|pod| !pod.spec.volumes.is_empty() && !is_old(pod));
         if let Some(pod) = pod {
             created.add(pod.metadata.key());
         }
@@ -37,16 +39,27 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, clai
     claims.on_change(move |change| {
         // A pod whose volume has another owner's claim tries again by itself.
         let claim = &change.latest().metadata;
-        let owner = claim.controller().filter(|owner| change.new.is_none() && owner.kind == "Pod");
+        let owner = claim
+            .controller()
+            .filter(|owner| change.new.is_none() && owner.kind == "Pod");
         if let Some(pod) = owner {
             deleted.add(ObjectKey::new(claim.namespace.as_str(), pod.name.as_str()));
         }
     });
     let client = starter.client("ephemeral-volume-controller");
     let recorder = starter.recorder(&client, "ephemeral_volume");
-    let controller =
-        EphemeralVolumeController { client, recorder, pods: pods.clone(), claims: claims.clone() };
-    starter.work(Arc::new(controller), queue, 1, vec![pods.synced(), claims.synced()]);
+    let controller = EphemeralVolumeController {
+        client,
+        recorder,
+        pods: pods.clone(),
+        claims: claims.clone(),
+    };
+    starter.work(
+        Arc::new(controller),
+        queue,
+        1,
+        vec![pods.synced(), claims.synced()],
+    );
 }
 
 /// The name of the claim of an ephemeral volume.
@@ -59,7 +72,11 @@ pub(crate) fn check_owner(pod: &ObjectMetadata, claim: &ObjectMetadata) -> Resul
     if claim.controller().is_some_and(|owner| owner.uid == pod.uid) {
         return Ok(());
     }
-    Err(format!("PVC {} was not created for pod {} (pod is not owner)", claim.key(), pod.key()))
+    Err(format!(
+        "PVC {} was not created for pod {} (pod is not owner)",
+        claim.key(),
+        pod.key()
+    ))
 }
 
 impl Reconcile for EphemeralVolumeController {
@@ -72,11 +89,14 @@ impl Reconcile for EphemeralVolumeController {
             return Ok(Action::AwaitChange);
         };
         for volume in &pod.spec.volumes {
-            let Some(volume) = volume.ephemeral.map(|_| &volume.name) else { continue };
+            let Some(volume) = volume.ephemeral.map(|_| &volume.name) else {
+                continue;
+            };
             if let Err(why) = self.provide(&pod.metadata, volume).await {
                 let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");
-                self.recorder.event(regarding, EventType::Warning, "FailedBinding", text);
+                self.recorder
+                    .event(regarding, EventType::Warning, "FailedBinding", text);
                 return Ok(Action::Retry);
             }
         }
@@ -95,16 +115,21 @@ impl EphemeralVolumeController {
         let created = async {
             let tree: Value = self.client.get(&resources::PODS, namespace, &pod.name).await?;
             match claim(&tree, pod, volume) {
-                Some(claim) => {
-                    self.client.create(&resources::CLAIMS, (namespace, "", ""), &claim).await.map(drop)
-                }
+                Some(claim) => self
+                    .client
+                    .create(&resources::CLAIMS, (namespace, "", ""), &claim)
+                    .await
+                    .map(drop),
                 None => Ok(()),
             }
         };
         match created.await {
             // A pod and its claim that come back together reach their caches one after the other.
             Err(error) if failure::is_already_exists(&error) => {
-                let claim = self.client.get_metadata(&resources::CLAIMS, namespace, &name).await;
+                let claim = self
+                    .client
+                    .get_metadata(&resources::CLAIMS, namespace, &name)
+                    .await;
                 check_owner(pod, &claim.map_err(|error| failure::message(&error))?.metadata)
             }
             Err(error) if !failure::is_not_found(&error) && !failure::is_namespace_terminating(&error) => {
@@ -177,7 +202,10 @@ mod tests {
         );
         let made: StorageBinding = json_tree::from_value(made).unwrap();
         assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
-        let newer = ObjectMetadata { uid: "v".to_owned(), ..pod };
+        let newer = ObjectMetadata {
+            uid: "v".to_owned(),
+            ..pod
+        };
         assert_eq!(claim(&tree, &newer, "data"), None);
         let text = "PVC a/web-data was not created for pod a/web (pod is not owner)";
         assert_eq!(check_owner(&newer, &made.metadata), Err(text.to_owned()));

@@ -21,7 +21,10 @@ pub(crate) fn template_hash(template: &Value, collisions: Option<i32>) -> String
         hash.bytes(&collisions.to_le_bytes());
     }
     let digits = hash.0.to_string();
-    digits.bytes().map(|digit| char::from(SAFE[usize::from(digit) % SAFE.len()])).collect()
+    digits
+        .bytes()
+        .map(|digit| char::from(SAFE[usize::from(digit) % SAFE.len()]))
+        .collect()
 }
 
 struct Fnv(u32);
@@ -78,6 +81,10 @@ mod tests {
         assert_eq!(template_hash(&one, None), template_hash(&other, None));
         assert_ne!(template_hash(&one, None), template_hash(&one, Some(1)));
         assert_ne!(template_hash(&one, None), template_hash(&json!({ "a": 2 }), None));
-        assert!(template_hash(&one, None).bytes().all(|letter| SAFE.contains(&letter)));
+        assert!(
+            template_hash(&one, None)
+                .bytes()
+                .all(|letter| SAFE.contains(&letter))
+        );
     }
 }

@@ -75,13 +75,18 @@ enum RevisionAction {
 
 /// `revisions` are in order, the newest last.
 fn step(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionAction {
-    let next = revisions.last().map_or(1, |newest| newest.revision.saturating_add(1));
+    let next = revisions
+        .last()
+        .map_or(1, |newest| newest.revision.saturating_add(1));
     let is_equivalent = |revision: &Arc<ControllerRevision>| without_null_times(&revision.data) == *data;
     let exact = revisions.iter().rposition(|revision| revision.data == *data);
     match exact.or_else(|| revisions.iter().rposition(is_equivalent)) {
         Some(at) if at + 1 == revisions.len() => RevisionAction::Nothing,
         Some(at) => RevisionAction::Renumber(at, next),
-        None if revisions.last().is_some_and(|newest| defaulted(&newest.data) == defaulted(data)) => {
+        None if revisions
+            .last()
+            .is_some_and(|newest| defaulted(&newest.data) == defaulted(data)) =>
+        {
             RevisionAction::Nothing
         }
         None => RevisionAction::Create(next),
@@ -106,9 +111,13 @@ fn defaulted(data: &Value) -> Value {
 fn without_null_times(value: &Value) -> Value {
     match value {
         Value::Object(members) => {
-            let kept =
-                members.iter().filter(|(name, member)| *name != "creationTimestamp" || !member.is_null());
-            Value::Object(kept.map(|(name, member)| (name.clone(), without_null_times(member))).collect())
+            let kept = members
+                .iter()
+                .filter(|(name, member)| *name != "creationTimestamp" || !member.is_null());
+            Value::Object(
+                kept.map(|(name, member)| (name.clone(), without_null_times(member)))
+                    .collect(),
+            )
         }
         Value::Array(items) => items.iter().map(without_null_times).collect(),
         other => other.clone(),
@@ -138,11 +147,16 @@ pub(crate) struct WorkloadRevisions {
 impl WorkloadRevisions {
     /// The revision with the current template.
     pub(crate) fn newest(&self) -> &ControllerRevision {
-        self.all.last().expect("a revision with the current template was added")
+        self.all
+            .last()
+            .expect("a revision with the current template was added")
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&ControllerRevision> {
-        self.all.iter().map(Arc::as_ref).find(|revision| revision.metadata.name == name)
+        self.all
+            .iter()
+            .map(Arc::as_ref)
+            .find(|revision| revision.metadata.name == name)
     }
 
     pub(crate) fn old(&self) -> impl Iterator<Item = &ControllerRevision> {
@@ -154,7 +168,9 @@ impl WorkloadRevisions {
 pub(crate) fn queue_on_loss(revisions: &Cache<ControllerRevision>, kind: &'static str, queue: WorkQueue) {
     revisions.on_change(move |change| {
         let metadata = &change.latest().metadata;
-        if let Some(owner) = metadata.controller().filter(|owner| change.new.is_none() && owner.kind == kind)
+        if let Some(owner) = metadata
+            .controller()
+            .filter(|owner| change.new.is_none() && owner.kind == kind)
         {
             queue.add(ObjectKey::new(metadata.namespace.clone(), owner.name.clone()));
         }
@@ -191,7 +207,11 @@ impl ControllerHistory {
         let mut all = self.claimed(metadata, selector).await?;
         all.sort_by_cached_key(|revision| {
             let metadata = &revision.metadata;
-            (revision.revision, metadata.creation_timestamp, metadata.name.clone())
+            (
+                revision.revision,
+                metadata.creation_timestamp,
+                metadata.name.clone(),
+            )
         });
         let data = data_of(&workload["spec"]["template"]);
         let mut revisions = WorkloadRevisions { all, collisions };
@@ -202,7 +222,11 @@ impl ControllerHistory {
                 let path = (metadata.namespace.as_str(), old.metadata.name.as_str(), "");
                 let patch = json!({ "metadata": { "uid": old.metadata.uid }, "revision": number });
                 let kind = &resources::CONTROLLER_REVISIONS;
-                let written = self.client.patch(kind, path, PatchKind::Merge, &patch).await?.metadata;
+                let written = self
+                    .client
+                    .patch(kind, path, PatchKind::Merge, &patch)
+                    .await?
+                    .metadata;
                 self.wrote(metadata, &written);
                 revisions.all.push(Arc::new(ControllerRevision {
                     metadata: written,
@@ -211,8 +235,9 @@ impl ControllerHistory {
                 }));
             }
             RevisionAction::Create(number) => {
-                let created =
-                    self.create(workload, metadata, &mut revisions.collisions, (number, data)).await?;
+                let created = self
+                    .create(workload, metadata, &mut revisions.collisions, (number, data))
+                    .await?;
                 revisions.all.push(Arc::new(created));
             }
         }
@@ -228,16 +253,22 @@ impl ControllerHistory {
         limit: usize,
     ) -> Result<(), kube::Error> {
         let mut failed = None;
-        for ControllerRevision { metadata, .. } in
-            expired(&revisions.all, in_use, limit).into_iter().map(Arc::as_ref)
+        for ControllerRevision { metadata, .. } in expired(&revisions.all, in_use, limit)
+            .into_iter()
+            .map(Arc::as_ref)
         {
             let options = DeleteOptions::of(&metadata.uid);
             let kind = &resources::CONTROLLER_REVISIONS;
-            match self.client.delete(kind, &metadata.namespace, &metadata.name, &options).await {
+            match self
+                .client
+                .delete(kind, &metadata.namespace, &metadata.name, &options)
+                .await
+            {
                 Err(error) if !failure::is_not_found(&error) => failed = Some(error),
                 _ => {
                     let now = controller_runtime::clock::now();
-                    self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), now);
+                    self.written
+                        .deleted(&owner.key(), metadata.key(), metadata.uid.clone(), now);
                 }
             }
         }
@@ -256,7 +287,11 @@ impl ControllerHistory {
             owned: &resources::CONTROLLER_REVISIONS,
         };
         let mut candidates = self.revisions.group(&controlled_by(&controller.uid));
-        candidates.extend(crate::ownership::orphans(&self.revisions, &controller.namespace, selector));
+        candidates.extend(crate::ownership::orphans(
+            &self.revisions,
+            &controller.namespace,
+            selector,
+        ));
         let mut owned = Vec::new();
         for revision in candidates {
             let is_ours = match claim(controller, selector, &revision.metadata) {
@@ -305,10 +340,18 @@ impl ControllerHistory {
                 "data": data,
                 "revision": number,
             });
-            let error = match self.client.create(kind, (&owner.namespace, "", ""), &revision).await {
+            let error = match self
+                .client
+                .create(kind, (&owner.namespace, "", ""), &revision)
+                .await
+            {
                 Ok(created) => {
                     self.wrote(owner, &created.metadata);
-                    return Ok(ControllerRevision { metadata: created.metadata, revision: number, data });
+                    return Ok(ControllerRevision {
+                        metadata: created.metadata,
+                        revision: number,
+                        data,
+                    });
                 }
                 Err(error) if failure::is_already_exists(&error) => error,
                 Err(error) => return Err(error),
@@ -333,7 +376,8 @@ impl ControllerHistory {
     }
 
     fn wrote(&self, owner: &ObjectMetadata, written: &ObjectMetadata) {
-        self.written.wrote(&owner.key(), written.position(), controller_runtime::clock::now());
+        self.written
+            .wrote(&owner.key(), written.position(), controller_runtime::clock::now());
     }
 }
 
@@ -360,7 +404,10 @@ mod tests {
     #[test]
     fn going_back_reuses_the_revision_under_a_new_number() {
         let check = |images: &str, wanted: &str, step_wanted: RevisionAction| {
-            assert_eq!(step(&revisions(images), &data_of(&image_template(wanted))), step_wanted);
+            assert_eq!(
+                step(&revisions(images), &data_of(&image_template(wanted))),
+                step_wanted
+            );
         };
         check("", "a", RevisionAction::Create(1));
         check("a", "a", RevisionAction::Nothing);
@@ -380,8 +427,10 @@ mod tests {
         let all = revisions("a b c d e");
         let check = |limit, wanted: &[i64]| {
             let in_use = |revision: &ControllerRevision| revision.revision == 1 || revision.revision == 5;
-            let found: Vec<i64> =
-                expired(&all, &in_use, limit).iter().map(|revision| revision.revision).collect();
+            let found: Vec<i64> = expired(&all, &in_use, limit)
+                .iter()
+                .map(|revision| revision.revision)
+                .collect();
             assert_eq!(found, wanted, "limit {limit}");
         };
         check(0, &[2, 3, 4]);
@@ -397,19 +446,37 @@ mod tests {
             json!({ "metadata": metadata, "spec": { "volumes": [volume] } })
         };
         let data = data_of(&template(json!({ "creationTimestamp": null })));
-        let mut all =
-            vec![Arc::new(ControllerRevision { revision: 1, data, ..ControllerRevision::default() })];
-        assert_eq!(step(&all, &data_of(&template(json!({})))), RevisionAction::Nothing);
-        all.push(Arc::new(ControllerRevision { revision: 2, ..ControllerRevision::default() }));
-        assert_eq!(step(&all, &data_of(&template(json!({})))), RevisionAction::Renumber(0, 3));
+        let mut all = vec![Arc::new(ControllerRevision {
+            revision: 1,
+            data,
+            ..ControllerRevision::default()
+        })];
+        assert_eq!(
+            step(&all, &data_of(&template(json!({})))),
+            RevisionAction::Nothing
+        );
+        all.push(Arc::new(ControllerRevision {
+            revision: 2,
+            ..ControllerRevision::default()
+        }));
+        assert_eq!(
+            step(&all, &data_of(&template(json!({})))),
+            RevisionAction::Renumber(0, 3)
+        );
     }
 
     #[test]
     fn a_new_default_is_no_new_revision() {
         let mut template = image_template("a:1");
         template["spec"]["dnsPolicy"] = "ClusterFirst".into();
-        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), RevisionAction::Nothing);
+        assert_eq!(
+            step(&revisions("b a:1"), &data_of(&template)),
+            RevisionAction::Nothing
+        );
         template["spec"]["dnsPolicy"] = "Default".into();
-        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), RevisionAction::Create(3));
+        assert_eq!(
+            step(&revisions("b a:1"), &data_of(&template)),
+            RevisionAction::Create(3)
+        );
     }
 }

@@ -43,7 +43,9 @@ pub(crate) fn keep(
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let start = move |attempt| renew_all(client.clone(), name, term, uptime.clone(), attempt);
-    controller_runtime::panics::restarting("lease", cancel, start).map(drop).boxed()
+    controller_runtime::panics::restarting("lease", cancel, start)
+        .map(drop)
+        .boxed()
 }
 
 async fn renew_all(
@@ -98,11 +100,15 @@ async fn renew(
     match found {
         Ok(lease) => {
             let lease = renewed(lease);
-            client.update_whole(&resources::LEASES, (NAMESPACE, name, ""), &lease).await
+            client
+                .update_whole(&resources::LEASES, (NAMESPACE, name, ""), &lease)
+                .await
         }
         Err(error) if failure::is_not_found(&error) => {
             let lease = renewed(new(name));
-            client.create_whole(&resources::LEASES, (NAMESPACE, "", ""), &lease).await
+            client
+                .create_whole(&resources::LEASES, (NAMESPACE, "", ""), &lease)
+                .await
         }
         Err(error) => Err(error),
     }
@@ -120,7 +126,10 @@ pub(crate) fn new(name: &str) -> Value {
 /// The lease after a renewal by `holder`. A change of the holder counts as a transition.
 pub(crate) fn renewed(mut lease: Value, holder: &str, now: Timestamp) -> Value {
     let now = time::format_micro(now);
-    let before = lease["spec"]["holderIdentity"].as_str().unwrap_or_default().to_owned();
+    let before = lease["spec"]["holderIdentity"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     if before != holder {
         let transitions = lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
         let is_first = lease["spec"]["acquireTime"].is_null();

@@ -309,7 +309,11 @@ fn start(
     let storage = protection::StorageCaches::default();
     workloads::start(
         &mut starter,
-        &workloads::WorkloadCaches { pods: &pods, nodes: &nodes, claims: &storage.claims },
+        &workloads::WorkloadCaches {
+            pods: &pods,
+            nodes: &nodes,
+            claims: &storage.claims,
+        },
         &wanted,
     );
     if wanted(ControllerName::Endpoints) {
@@ -319,7 +323,11 @@ fn start(
     if wanted(ControllerName::ServiceCidr) {
         service_cidr::start(&mut starter);
     }
-    if let Some(authority) = options.certificates.clone().filter(|_| wanted(ControllerName::Certificates)) {
+    if let Some(authority) = options
+        .certificates
+        .clone()
+        .filter(|_| wanted(ControllerName::Certificates))
+    {
         certificates::start(&mut starter, authority);
     }
     if wanted(ControllerName::StorageProtection) && options.gates.enables(GatedBehavior::ReportUnusedClaims) {
@@ -332,20 +340,34 @@ fn start(
     start_gated(&mut starter, options, &pods, &wanted);
     start_uptime(&mut starter, options);
     starter.follow(&nodes, WatchSource::all(&resources::NODES));
-    starter.spawn(options.pods.follow(&pods, starter.reader.clone(), starter.cancel.clone()));
+    starter.spawn(
+        options
+            .pods
+            .follow(&pods, starter.reader.clone(), starter.cancel.clone()),
+    );
     starter.follow(&namespaces, WatchSource::all(&resources::NAMESPACES));
     starter.tasks
 }
 
 /// The renewals of the Lease show that the server works.
 fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions) {
-    let (client, cancel, uptime) = (starter.reader.clone(), starter.cancel.clone(), starter.uptime.clone());
+    let (client, cancel, uptime) = (
+        starter.reader.clone(),
+        starter.cancel.clone(),
+        starter.uptime.clone(),
+    );
     if options.is_elected {
         starter.spawn(Box::pin(async move {
             cancel.run_until_cancelled(uptime.follow_process()).await;
         }));
     } else {
-        starter.spawn(lease::keep(client, "kube-controller-manager", options.term, Some(uptime), cancel));
+        starter.spawn(lease::keep(
+            client,
+            "kube-controller-manager",
+            options.term,
+            Some(uptime),
+            cancel,
+        ));
     }
 }
 
@@ -358,7 +380,11 @@ fn start_accounts(
     if wanted(ControllerName::ServiceAccount) {
         serviceaccount::start(starter, namespaces);
     }
-    if let Some(signer) = options.tokens.clone().filter(|_| wanted(ControllerName::ServiceAccountToken)) {
+    if let Some(signer) = options
+        .tokens
+        .clone()
+        .filter(|_| wanted(ControllerName::ServiceAccountToken))
+    {
         tokens::start(starter, signer, options.root_ca_pem.clone());
     }
     if wanted(ControllerName::RootCa) {

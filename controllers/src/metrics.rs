@@ -90,12 +90,18 @@ impl SchedulerMetrics {
 
     /// Counts a pod that got its node `took` after it was queued, at its attempt number `attempts`.
     pub(crate) fn bound(&self, attempts: u32, took: Duration) {
-        let attempts = usize::try_from(attempts).unwrap_or(ATTEMPTS_MAX).clamp(1, ATTEMPTS_MAX);
+        let attempts = usize::try_from(attempts)
+            .unwrap_or(ATTEMPTS_MAX)
+            .clamp(1, ATTEMPTS_MAX);
         self.pods[attempts - 1].observe(took);
     }
 
     pub(crate) fn set_waiting(&self, waiting: PendingPodCounts) {
-        let PendingPodCounts { active, backoff, unschedulable } = waiting;
+        let PendingPodCounts {
+            active,
+            backoff,
+            unschedulable,
+        } = waiting;
         for (gauge, value) in self.waiting.iter().zip([active, backoff, unschedulable]) {
             gauge.store(value, Ordering::Relaxed);
         }
@@ -147,7 +153,8 @@ impl ControllerMetrics {
 
     /// Forgets the queue of a controller that starts again.
     pub(crate) fn remove(&self, controller: &'static str) {
-        self.queues().retain(|(name, _)| *name != upstream_name(controller));
+        self.queues()
+            .retain(|(name, _)| *name != upstream_name(controller));
     }
 
     /// Forgets the queues and the gauges of the last term.
@@ -171,37 +178,64 @@ impl ControllerMetrics {
         );
         out.sample(visited, "", controller_runtime::cache::visited());
         let queues = self.queues();
-        let counts: Vec<(String, WorkQueueMetrics<'_>)> =
-            queues.iter().map(|(name, queue)| (format!("name=\"{name}\""), queue.counts())).collect();
+        let counts: Vec<(String, WorkQueueMetrics<'_>)> = queues
+            .iter()
+            .map(|(name, queue)| (format!("name=\"{name}\""), queue.counts()))
+            .collect();
         let mut family =
             |name: &str, kind: &str, help: &str, value: &dyn Fn(&WorkQueueMetrics<'_>) -> f64| {
                 let name = format!("workqueue_{name}");
                 out.family(&name, kind, help);
-                counts.iter().for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
+                counts
+                    .iter()
+                    .for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
             };
-        family("adds_total", "counter", "Number of keys added to the work queue.", &|queue| {
-            whole(queue.adds)
+        family(
+            "adds_total",
+            "counter",
+            "Number of keys added to the work queue.",
+            &|queue| whole(queue.adds),
+        );
+        family(
+            "retries_total",
+            "counter",
+            "Number of keys added for a later time.",
+            &|queue| whole(queue.retries),
+        );
+        family("depth", "gauge", "Number of keys in the work queue.", &|queue| {
+            whole(queue.depth)
         });
-        family("retries_total", "counter", "Number of keys added for a later time.", &|queue| {
-            whole(queue.retries)
-        });
-        family("depth", "gauge", "Number of keys in the work queue.", &|queue| whole(queue.depth));
-        family("unfinished_work_seconds", "gauge", "Sum of the times of the work in progress.", &|queue| {
-            queue.working.0.as_secs_f64()
-        });
+        family(
+            "unfinished_work_seconds",
+            "gauge",
+            "Sum of the times of the work in progress.",
+            &|queue| queue.working.0.as_secs_f64(),
+        );
         family(
             "longest_running_processor_seconds",
             "gauge",
             "Longest time of the work in progress.",
             &|queue| queue.working.1.as_secs_f64(),
         );
-        out.family("workqueue_queue_duration_seconds", "histogram", "Time that keys waited for a worker.");
+        out.family(
+            "workqueue_queue_duration_seconds",
+            "histogram",
+            "Time that keys waited for a worker.",
+        );
         for (labels, counts) in &counts {
-            counts.waited.write("workqueue_queue_duration_seconds", labels, out);
+            counts
+                .waited
+                .write("workqueue_queue_duration_seconds", labels, out);
         }
-        out.family("workqueue_work_duration_seconds", "histogram", "Time that workers needed for a key.");
+        out.family(
+            "workqueue_work_duration_seconds",
+            "histogram",
+            "Time that workers needed for a key.",
+        );
         for (labels, counts) in &counts {
-            counts.worked.write("workqueue_work_duration_seconds", labels, out);
+            counts
+                .worked
+                .write("workqueue_work_duration_seconds", labels, out);
         }
     }
 
@@ -212,23 +246,46 @@ impl ControllerMetrics {
         out.family(name, "histogram", "Time to select a node for a pod.");
         scheduling.algorithm.write(name, "", out);
         let name = "scheduler_scheduling_attempt_duration_seconds";
-        out.family(name, "histogram", "Time to select a node and to bind the pod to it.");
+        out.family(
+            name,
+            "histogram",
+            "Time to select a node and to bind the pod to it.",
+        );
         for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
-            attempts.write(name, &format!("profile=\"default-scheduler\",result=\"{result}\""), out);
+            attempts.write(
+                name,
+                &format!("profile=\"default-scheduler\",result=\"{result}\""),
+                out,
+            );
         }
         let name = "scheduler_schedule_attempts_total";
         out.family(name, "counter", "Number of attempts to schedule a pod.");
         for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
-            out.sample(name, &format!("profile=\"default-scheduler\",result=\"{result}\""), attempts.count());
+            out.sample(
+                name,
+                &format!("profile=\"default-scheduler\",result=\"{result}\""),
+                attempts.count(),
+            );
         }
         let name = "scheduler_pod_scheduling_sli_duration_seconds";
-        out.family(name, "histogram", "Time from the first attempt for a pod to its binding.");
+        out.family(
+            name,
+            "histogram",
+            "Time from the first attempt for a pod to its binding.",
+        );
         for (at, pods) in scheduling.pods.iter().enumerate() {
             let plus = if at + 1 == ATTEMPTS_MAX { "+" } else { "" };
             pods.write(name, &format!("attempts=\"{}{plus}\"", at + 1), out);
         }
-        out.family("scheduler_pending_pods", "gauge", "Number of pods without a node.");
-        for (queue, gauge) in ["active", "backoff", "unschedulable"].iter().zip(&scheduling.waiting) {
+        out.family(
+            "scheduler_pending_pods",
+            "gauge",
+            "Number of pods without a node.",
+        );
+        for (queue, gauge) in ["active", "backoff", "unschedulable"]
+            .iter()
+            .zip(&scheduling.waiting)
+        {
             let value = gauge.load(Ordering::Relaxed);
             out.sample("scheduler_pending_pods", &format!("queue=\"{queue}\""), value);
         }
@@ -279,7 +336,11 @@ mod tests {
         scheduling.ended(AttemptResult::Unschedulable, Duration::from_millis(2));
         scheduling.bound(2, Duration::from_secs(1));
         scheduling.bound(40, Duration::from_secs(1));
-        scheduling.set_waiting(PendingPodCounts { active: 1, backoff: 2, unschedulable: 3 });
+        scheduling.set_waiting(PendingPodCounts {
+            active: 1,
+            backoff: 2,
+            unschedulable: 3,
+        });
         let mut out = MetricsPage::default();
         metrics.write_scheduler(&mut out);
         let text = out.into_string();

@@ -78,7 +78,12 @@ pub(crate) async fn claim_members(
     pods: &Cache<Pod>,
     is_member: impl Fn(&ObjectMetadata) -> bool,
 ) -> Result<Option<OwnedPods>, kube::Error> {
-    let claimer = ObjectClaimer { client, owner, controller, owned: &resources::PODS };
+    let claimer = ObjectClaimer {
+        client,
+        owner,
+        controller,
+        owned: &resources::PODS,
+    };
     let mut candidates = pods.group(&controlled_by(&controller.uid));
     candidates.extend(orphans(pods, &controller.namespace, selector));
     // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
@@ -121,7 +126,14 @@ pub(crate) async fn is_alive(
     owner: &'static ResourceType,
     controller: &ObjectMetadata,
 ) -> Result<bool, kube::Error> {
-    ObjectClaimer { client, owner, controller, owned: &resources::PODS }.may_adopt().await
+    ObjectClaimer {
+        client,
+        owner,
+        controller,
+        owned: &resources::PODS,
+    }
+    .may_adopt()
+    .await
 }
 
 /// The objects without a controller that a selector may match.
@@ -134,7 +146,10 @@ pub(crate) fn orphans<T: ObjectView>(
     const FEW: usize = 16;
     let group = orphans_of(namespace);
     let lists_values = !selector.match_labels.is_empty()
-        || selector.match_expressions.iter().any(|requirement| requirement.operator == "In");
+        || selector
+            .match_expressions
+            .iter()
+            .any(|requirement| requirement.operator == "In");
     if !lists_values || cache.count_group(&group) <= FEW {
         return cache.group(&group);
     }
@@ -155,13 +170,17 @@ pub(crate) fn owners_of<T: ObjectView>(
     for pod in [change.old, change.new].into_iter().flatten() {
         if let Some(owner) = pod.metadata.controller().filter(|owner| owner.kind == kind) {
             let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
-            let known = owners.get(&key).is_some_and(|known| known.metadata().uid == owner.uid);
+            let known = owners
+                .get(&key)
+                .is_some_and(|known| known.metadata().uid == owner.uid);
             if known && !keys.contains(&key) {
                 keys.push(key);
             }
         }
     }
-    let orphan = change.new.filter(|pod| pod.metadata.controller().is_none() && !pod.metadata.deleting());
+    let orphan = change
+        .new
+        .filter(|pod| pod.metadata.controller().is_none() && !pod.metadata.deleting());
     if let Some(orphan) = orphan {
         let near = owners.selecting(&orphan.metadata.namespace, orphan.labels());
         let selecting = near
@@ -234,7 +253,10 @@ pub(crate) async fn resource_of(
     } else {
         discover(client, &["apis", group]).await?
     };
-    for other in list_at(&served, "versions").iter().map(|other| str_at(other, "version")) {
+    for other in list_at(&served, "versions")
+        .iter()
+        .map(|other| str_at(other, "version"))
+    {
         if other != version
             && let Some(found) = resource_in(client, (group, other), kind).await?
         {
@@ -249,11 +271,20 @@ async fn resource_in(
     (group, version): (&str, &str),
     kind: &str,
 ) -> Result<Option<(ResourceType, bool)>, String> {
-    let path = if group.is_empty() { vec!["api", version] } else { vec!["apis", group, version] };
+    let path = if group.is_empty() {
+        vec!["api", version]
+    } else {
+        vec!["apis", group, version]
+    };
     let served = discover(client, &path).await?;
     let served = list_at(&served, "resources");
-    let mut plurals = served.iter().filter(|one| str_at(one, "kind") == kind).map(|one| str_at(one, "name"));
-    let Some(plural) = plurals.find(|name| !name.contains('/')) else { return Ok(None) };
+    let mut plurals = served
+        .iter()
+        .filter(|one| str_at(one, "kind") == kind)
+        .map(|one| str_at(one, "name"));
+    let Some(plural) = plurals.find(|name| !name.contains('/')) else {
+        return Ok(None);
+    };
     let resource = ResourceType {
         group: group.to_owned().into(),
         version: version.to_owned().into(),
@@ -261,7 +292,9 @@ async fn resource_in(
         kind: kind.to_owned().into(),
         namespaced: true,
     };
-    let has_scale = served.iter().any(|one| str_at(one, "name").strip_suffix("/scale") == Some(plural));
+    let has_scale = served
+        .iter()
+        .any(|one| str_at(one, "name").strip_suffix("/scale") == Some(plural));
     Ok(Some((resource, has_scale)))
 }
 
@@ -292,7 +325,11 @@ impl ObjectClaimer<'_> {
     /// Whether the controller still exists and is not being deleted, according to the server.
     pub(crate) async fn may_adopt(&self) -> Result<bool, kube::Error> {
         let ObjectKey { namespace, name } = self.controller.key();
-        match self.client.get::<PartialObject>(self.owner, &namespace, &name).await {
+        match self
+            .client
+            .get::<PartialObject>(self.owner, &namespace, &name)
+            .await
+        {
             Ok(live) => Ok(live.metadata.uid == self.controller.uid && !live.metadata.deleting()),
             Err(error) if failure::is_not_found(&error) => Ok(false),
             Err(error) => Err(error),
@@ -316,7 +353,11 @@ impl ObjectClaimer<'_> {
             patch["metadata"]["finalizers"] = json!([finalizer]);
         }
         let path = (object.namespace.as_str(), object.name.as_str(), "");
-        match self.client.patch(self.owned, path, PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(self.owned, path, PatchKind::Strategic, &patch)
+            .await
+        {
             Ok(_) => Ok(true),
             Err(error) if failure::is_not_found(&error) => Ok(false),
             Err(error) => Err(error),
@@ -328,7 +369,11 @@ impl ObjectClaimer<'_> {
         let reference = json!({ "$patch": "delete", "uid": self.controller.uid });
         let patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
         let path = (object.namespace.as_str(), object.name.as_str(), "");
-        match self.client.patch(self.owned, path, PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(self.owned, path, PatchKind::Strategic, &patch)
+            .await
+        {
             // The object was deleted, or the name belongs to a new object with another uid.
             Err(error) if failure::is_not_found(&error) || failure::is_invalid(&error) => Ok(()),
             answer => answer.map(|_| ()),

@@ -102,8 +102,18 @@ impl EventTexts {
 
 impl PodControl {
     pub(crate) fn new(client: Client, recorder: EventRecorder, owner: &'static ResourceType) -> PodControl {
-        let texts = if owner.kind == "StatefulSet" { EventTexts::StatefulSet } else { EventTexts::Plain };
-        PodControl { client, recorder, owner, written: Expectations::default(), texts }
+        let texts = if owner.kind == "StatefulSet" {
+            EventTexts::StatefulSet
+        } else {
+            EventTexts::Plain
+        };
+        PodControl {
+            client,
+            recorder,
+            owner,
+            written: Expectations::default(),
+            texts,
+        }
     }
 
     /// Whether the cache contains all writes to the pods of a workload. Until then the workload must not be
@@ -119,7 +129,8 @@ impl PodControl {
 
     /// Records a write to a pod that the controller made itself.
     pub(crate) fn wrote(&self, key: &ObjectKey, written: &ObjectMetadata) {
-        self.written.wrote(key, written.position(), controller_runtime::clock::now());
+        self.written
+            .wrote(key, written.position(), controller_runtime::clock::now());
     }
 
     /// Creates equal pods and stops after a batch with a failure: the cause, such as a quota, concerns all of them, and
@@ -131,7 +142,10 @@ impl PodControl {
     ) -> Result<usize, kube::Error> {
         let created = AtomicUsize::new(0);
         let count = |is_created: bool| _ = created.fetch_add(is_created.into(), Ordering::Relaxed);
-        let requests = pods.iter().map(|pod| self.try_create(owner, pod).map_ok(count).boxed()).collect();
+        let requests = pods
+            .iter()
+            .map(|pod| self.try_create(owner, pod).map_ok(count).boxed())
+            .collect();
         slow_start(requests, 1).await?;
         Ok(created.into_inner())
     }
@@ -152,7 +166,11 @@ impl PodControl {
 
     /// Returns false if the pod is no longer needed.
     async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
-        match self.client.create(&resources::PODS, (&owner.namespace, "", ""), pod).await {
+        match self
+            .client
+            .create(&resources::PODS, (&owner.namespace, "", ""), pod)
+            .await
+        {
             Ok(created) => {
                 self.wrote(&owner.key(), &created.metadata);
                 let text = self.texts.created(&owner.name, &created.metadata.name);
@@ -167,7 +185,9 @@ impl PodControl {
             }
             Err(error) => {
                 let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-                let text = self.texts.not_created(&owner.name, name, &failure::message(&error));
+                let text = self
+                    .texts
+                    .not_created(&owner.name, name, &failure::message(&error));
                 self.event(owner, EventType::Warning, "FailedCreate", text);
                 Err(error)
             }
@@ -185,8 +205,15 @@ impl PodControl {
     }
 
     async fn delete(&self, owner: &ObjectMetadata, name: String, uid: String) -> Result<(), kube::Error> {
-        let answer =
-            self.client.delete(&resources::PODS, &owner.namespace, &name, &DeleteOptions::of(&uid)).await;
+        let answer = self
+            .client
+            .delete(
+                &resources::PODS,
+                &owner.namespace,
+                &name,
+                &DeleteOptions::of(&uid),
+            )
+            .await;
         match answer {
             Ok(()) => {
                 let text = self.texts.deleted(&owner.name, &name);
@@ -196,19 +223,23 @@ impl PodControl {
             // a precondition.
             Err(error) if failure::is_not_found(&error) || failure::is_conflict(&error) => {}
             Err(error) => {
-                let text = self.texts.not_deleted(&owner.name, &name, &failure::message(&error));
+                let text = self
+                    .texts
+                    .not_deleted(&owner.name, &name, &failure::message(&error));
                 self.event(owner, EventType::Warning, "FailedDelete", text);
                 return Err(error);
             }
         }
         let pod = ObjectKey::new(owner.namespace.clone(), name);
-        self.written.deleted(&owner.key(), pod, uid, controller_runtime::clock::now());
+        self.written
+            .deleted(&owner.key(), pod, uid, controller_runtime::clock::now());
         Ok(())
     }
 
     /// Records an event about a workload.
     pub(crate) fn event(&self, owner: &ObjectMetadata, severity: EventType, reason: &str, message: String) {
-        self.recorder.event(ObjectReference::new(self.owner, owner), severity, reason, message);
+        self.recorder
+            .event(ObjectReference::new(self.owner, owner), severity, reason, message);
     }
 }
 
@@ -220,7 +251,12 @@ mod tests {
     fn a_step_builds_fewer_pods_the_larger_they_are() {
         let count = |bytes: usize| {
             let mut built = 0;
-            let taken = burst((0..500).inspect(|_| built += 1).map(|_| Value::from("x".repeat(bytes)))).len();
+            let taken = burst(
+                (0..500)
+                    .inspect(|_| built += 1)
+                    .map(|_| Value::from("x".repeat(bytes))),
+            )
+            .len();
             assert_eq!(built, taken);
             taken
         };
@@ -233,13 +269,20 @@ mod tests {
             let count = &std::sync::atomic::AtomicUsize::new(0);
             let request = |at: usize| async move {
                 count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                if at < refused { Err(kube::Error::LinesCodecMaxLineLengthExceeded) } else { Ok(()) }
+                if at < refused {
+                    Err(kube::Error::LinesCodecMaxLineLengthExceeded)
+                } else {
+                    Ok(())
+                }
             };
             let result = slow_start((0..100).map(|at| request(at).boxed()).collect(), failures_max).await;
             assert_eq!(result.is_err(), refused > 0);
             count.load(std::sync::atomic::Ordering::Relaxed)
         };
         assert_eq!([sent(0, 1).await, sent(100, 1).await], [100, 1]);
-        assert_eq!([sent(7, FAILURES_MAX).await, sent(100, FAILURES_MAX).await], [100, 15]);
+        assert_eq!(
+            [sent(7, FAILURES_MAX).await, sent(100, FAILURES_MAX).await],
+            [100, 15]
+        );
     }
 }

@@ -13,14 +13,22 @@ pub(crate) static STORAGE_CLASSES: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
 pub(crate) static CSI_NODES: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "csinodes", "CSINode");
-pub(crate) static AUTOSCALERS: ResourceType =
-    ResourceType::namespaced("autoscaling", "v2", "horizontalpodautoscalers", "HorizontalPodAutoscaler");
+pub(crate) static AUTOSCALERS: ResourceType = ResourceType::namespaced(
+    "autoscaling",
+    "v2",
+    "horizontalpodautoscalers",
+    "HorizontalPodAutoscaler",
+);
 pub(crate) static POD_METRICS: ResourceType =
     ResourceType::namespaced("metrics.k8s.io", "v1beta1", "pods", "PodMetrics");
 pub(crate) static RESOURCE_QUOTAS: ResourceType =
     ResourceType::namespaced("", "v1", "resourcequotas", "ResourceQuota");
-pub(crate) static ATTRIBUTES_CLASSES: ResourceType =
-    ResourceType::cluster("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass");
+pub(crate) static ATTRIBUTES_CLASSES: ResourceType = ResourceType::cluster(
+    "storage.k8s.io",
+    "v1",
+    "volumeattributesclasses",
+    "VolumeAttributesClass",
+);
 pub(crate) static SERVICES: ResourceType = ResourceType::namespaced("", "v1", "services", "Service");
 pub(crate) static ENDPOINTS: ResourceType = ResourceType::namespaced("", "v1", "endpoints", "Endpoints");
 pub(crate) static CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
@@ -45,8 +53,12 @@ pub(crate) static SIGNING_REQUESTS: ResourceType = ResourceType::cluster(
     "certificatesigningrequests",
     "CertificateSigningRequest",
 );
-pub(crate) static SUBJECT_ACCESS_REVIEWS: ResourceType =
-    ResourceType::cluster("authorization.k8s.io", "v1", "subjectaccessreviews", "SubjectAccessReview");
+pub(crate) static SUBJECT_ACCESS_REVIEWS: ResourceType = ResourceType::cluster(
+    "authorization.k8s.io",
+    "v1",
+    "subjectaccessreviews",
+    "SubjectAccessReview",
+);
 pub(crate) static ENDPOINT_SLICES: ResourceType =
     ResourceType::namespaced("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice");
 pub(crate) static REPLICATION_CONTROLLERS: ResourceType =
@@ -63,8 +75,12 @@ pub(crate) static CONTROLLER_REVISIONS: ResourceType =
     ResourceType::namespaced("apps", "v1", "controllerrevisions", "ControllerRevision");
 pub(crate) static CSI_DRIVERS: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "csidrivers", "CSIDriver");
-pub(crate) static CSI_CAPACITIES: ResourceType =
-    ResourceType::namespaced("storage.k8s.io", "v1", "csistoragecapacities", "CSIStorageCapacity");
+pub(crate) static CSI_CAPACITIES: ResourceType = ResourceType::namespaced(
+    "storage.k8s.io",
+    "v1",
+    "csistoragecapacities",
+    "CSIStorageCapacity",
+);
 pub(crate) static ATTACHMENTS: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
 pub(crate) static DEVICE_CLASSES: ResourceType =
@@ -73,8 +89,12 @@ pub(crate) static RESOURCE_SLICES: ResourceType =
     ResourceType::cluster("resource.k8s.io", "v1", "resourceslices", "ResourceSlice");
 pub(crate) static RESOURCE_CLAIMS: ResourceType =
     ResourceType::namespaced("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim");
-pub(crate) static CLAIM_TEMPLATES: ResourceType =
-    ResourceType::namespaced("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate");
+pub(crate) static CLAIM_TEMPLATES: ResourceType = ResourceType::namespaced(
+    "resource.k8s.io",
+    "v1",
+    "resourceclaimtemplates",
+    "ResourceClaimTemplate",
+);
 pub(crate) static POD_GROUPS: ResourceType =
     ResourceType::namespaced("scheduling.k8s.io", "v1alpha2", "podgroups", "PodGroup");
 pub(crate) static MIGRATIONS: ResourceType = ResourceType::cluster(
@@ -83,10 +103,18 @@ pub(crate) static MIGRATIONS: ResourceType = ResourceType::cluster(
     "storageversionmigrations",
     "StorageVersionMigration",
 );
-pub(crate) static TAINT_RULES: ResourceType =
-    ResourceType::cluster("resource.k8s.io", "v1beta2", "devicetaintrules", "DeviceTaintRule");
-pub(crate) static TRUST_BUNDLES: ResourceType =
-    ResourceType::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
+pub(crate) static TAINT_RULES: ResourceType = ResourceType::cluster(
+    "resource.k8s.io",
+    "v1beta2",
+    "devicetaintrules",
+    "DeviceTaintRule",
+);
+pub(crate) static TRUST_BUNDLES: ResourceType = ResourceType::cluster(
+    "certificates.k8s.io",
+    "v1beta1",
+    "clustertrustbundles",
+    "ClusterTrustBundle",
+);
 pub(crate) static POD_CERTIFICATE_REQUESTS: ResourceType = ResourceType::namespaced(
     "certificates.k8s.io",
     "v1beta1",

@@ -47,7 +47,11 @@ fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &st
         }));
     };
     let data = BTreeMap::from([(DATA_KEY.to_owned(), pem.to_owned())]);
-    let described = published.metadata.annotations.get(ANNOTATION).is_some_and(|text| !text.is_empty());
+    let described = published
+        .metadata
+        .annotations
+        .get(ANNOTATION)
+        .is_some_and(|text| !text.is_empty());
     if published.data == data && described {
         return RootCaAction::Nothing;
     }
@@ -80,7 +84,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
         published: published.clone(),
         pem,
     });
-    starter.work(controller, queue, 1, vec![namespaces.synced(), published.synced()]);
+    starter.work(
+        controller,
+        queue,
+        1,
+        vec![namespaces.synced(), published.synced()],
+    );
 }
 
 impl Reconcile for RootCaPublisher {
@@ -89,7 +98,9 @@ impl Reconcile for RootCaPublisher {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(namespace) = self.namespaces.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(namespace) = self.namespaces.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let published = self.published.get(&ObjectKey::new(key.name.clone(), NAME));
         let maps = &resources::CONFIG_MAPS;
         let answer = match plan(&namespace, published.as_deref(), &self.pem) {
@@ -119,15 +130,27 @@ mod tests {
 
     #[test]
     fn the_config_map_is_created_only_in_active_namespaces() {
-        assert!(matches!(plan(&namespace("Active"), None, "PEM"), RootCaAction::Create(_)));
-        assert_eq!(plan(&namespace("Terminating"), None, "PEM"), RootCaAction::Nothing);
+        assert!(matches!(
+            plan(&namespace("Active"), None, "PEM"),
+            RootCaAction::Create(_)
+        ));
+        assert_eq!(
+            plan(&namespace("Terminating"), None, "PEM"),
+            RootCaAction::Nothing
+        );
     }
 
     #[test]
     fn changed_data_is_restored_but_another_description_stays() {
         let fine = published(json!({ "ca.crt": "PEM" }), json!({ ANNOTATION: "mine" }));
-        assert_eq!(plan(&namespace("Active"), Some(&fine), "PEM"), RootCaAction::Nothing);
-        let extra = published(json!({ "ca.crt": "PEM", "x": "y" }), json!({ ANNOTATION: "mine" }));
+        assert_eq!(
+            plan(&namespace("Active"), Some(&fine), "PEM"),
+            RootCaAction::Nothing
+        );
+        let extra = published(
+            json!({ "ca.crt": "PEM", "x": "y" }),
+            json!({ ANNOTATION: "mine" }),
+        );
         let RootCaAction::Update(tree) = plan(&namespace("Active"), Some(&extra), "PEM") else {
             panic!("no update")
         };

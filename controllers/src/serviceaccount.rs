@@ -35,7 +35,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
             deleted.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
         }
     });
-    starter.follow(&accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"));
+    starter.follow(
+        &accounts,
+        WatchSource::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"),
+    );
     let controller = Arc::new(ServiceAccountController {
         client: starter.client("service-account-controller"),
         namespaces: namespaces.clone(),
@@ -50,13 +53,23 @@ impl Reconcile for ServiceAccountController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let active = self.namespaces.get(key).is_some_and(|namespace| namespace.active());
-        let exists = self.accounts.get(&ObjectKey::new(key.name.clone(), NAME)).is_some();
+        let active = self
+            .namespaces
+            .get(key)
+            .is_some_and(|namespace| namespace.active());
+        let exists = self
+            .accounts
+            .get(&ObjectKey::new(key.name.clone(), NAME))
+            .is_some();
         if !active || exists {
             return Ok(Action::AwaitChange);
         }
         let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": NAME } });
-        match self.client.create(&resources::SERVICE_ACCOUNTS, (&key.name, "", ""), &account).await {
+        match self
+            .client
+            .create(&resources::SERVICE_ACCOUNTS, (&key.name, "", ""), &account)
+            .await
+        {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }

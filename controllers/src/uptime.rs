@@ -26,13 +26,19 @@ struct UptimePeriod {
 impl ClusterUptime {
     pub(crate) fn new() -> ClusterUptime {
         let now = Instant::now();
-        ClusterUptime(Arc::new(Mutex::new(UptimePeriod { began: now, confirmed: now })))
+        ClusterUptime(Arc::new(Mutex::new(UptimePeriod {
+            began: now,
+            confirmed: now,
+        })))
     }
 
     /// Records that the server has answered a write.
     pub(crate) fn confirm(&self) {
         let began = self.began();
-        *self.lock() = UptimePeriod { began, confirmed: Instant::now() };
+        *self.lock() = UptimePeriod {
+            began,
+            confirmed: Instant::now(),
+        };
     }
 
     /// Confirms for as long as the process runs. For the winner of an election, which ends when it has no server.
@@ -46,7 +52,11 @@ impl ClusterUptime {
     /// The end of the last outage. During an outage, it is the present.
     pub(crate) fn began(&self) -> Instant {
         let (period, now) = (self.lock(), Instant::now());
-        if now - period.confirmed > GAP_MAX { now } else { period.began }
+        if now - period.confirmed > GAP_MAX {
+            now
+        } else {
+            period.began
+        }
     }
 
     /// The time since `start`, or since the last outage if that ended later.

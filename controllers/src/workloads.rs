@@ -39,7 +39,10 @@ pub(crate) fn start(
     if wanted(ControllerName::ReplicationController) {
         let controllers = Cache::<WithText<ReplicaSet>>::new();
         replicaset::start(starter, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
-        starter.follow(&controllers, WatchSource::all(&resources::REPLICATION_CONTROLLERS));
+        starter.follow(
+            &controllers,
+            WatchSource::all(&resources::REPLICATION_CONTROLLERS),
+        );
     }
     let jobs = Cache::<WithText<Job>>::new();
     if wanted(ControllerName::Job) {

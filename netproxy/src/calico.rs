@@ -23,14 +23,19 @@ pub(crate) async fn report_egress_gap() {
             );
         }
 
-        problems::set(NetworkProblem::EgressPolicyGap, has_calico.then_some("it has Calico and IPVS mode"));
+        problems::set(
+            NetworkProblem::EgressPolicyGap,
+            has_calico.then_some("it has Calico and IPVS mode"),
+        );
         had_calico = has_calico;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 fn has_pod_devices() -> bool {
-    let Ok(devices) = nix::net::if_::if_nameindex() else { return false };
+    let Ok(devices) = nix::net::if_::if_nameindex() else {
+        return false;
+    };
     devices.iter().any(|device| is_of_pod(device.name().to_bytes()))
 }
 

@@ -38,7 +38,10 @@ impl AppliedFrontends {
         dirty: &BTreeSet<ServiceId>,
         frontends: impl Fn(&ServiceId) -> Vec<Frontend>,
     ) -> Vec<FrontendChange> {
-        dirty.iter().flat_map(|service| self.changes_of(service, frontends(service))).collect()
+        dirty
+            .iter()
+            .flat_map(|service| self.changes_of(service, frontends(service)))
+            .collect()
     }
 
     /// Returns the changes that give one Service these frontends.
@@ -46,7 +49,12 @@ impl AppliedFrontends {
         let mut left: BTreeMap<_, _> = self.of(service).map(|old| (key(old), old)).collect();
         let mut changes = Vec::new();
         let mut add = |key, old: Option<&Frontend>, new| {
-            changes.push(FrontendChange { service: service.clone(), key, old: old.cloned(), new });
+            changes.push(FrontendChange {
+                service: service.clone(),
+                key,
+                old: old.cloned(),
+                new,
+            });
         };
         for new in frontends {
             let old = left.remove(&key(&new));
@@ -71,18 +79,30 @@ impl AppliedFrontends {
 
     /// Records changes that the kernel has accepted.
     pub fn record(&mut self, changes: Vec<FrontendChange>) {
-        for FrontendChange { service, key, old, new } in changes {
+        for FrontendChange {
+            service,
+            key,
+            old,
+            new,
+        } in changes
+        {
             let recorded = match new {
                 Some(new) => self.frontends.insert((service, key), new),
                 None => self.frontends.remove(&(service, key)),
             };
-            assert_eq!(recorded, old, "a change starts from the frontend that the kernel has");
+            assert_eq!(
+                recorded, old,
+                "a change starts from the frontend that the kernel has"
+            );
         }
     }
 
     fn of(&self, service: &ServiceId) -> impl Iterator<Item = &Frontend> {
-        let from = self.frontends.range((service.clone(), (IpFamily::V4, Protocol::Tcp, 0))..);
-        from.take_while(move |((owner, _), _)| owner == service).map(|(_, frontend)| frontend)
+        let from = self
+            .frontends
+            .range((service.clone(), (IpFamily::V4, Protocol::Tcp, 0))..);
+        from.take_while(move |((owner, _), _)| owner == service)
+            .map(|(_, frontend)| frontend)
     }
 }
 
@@ -121,15 +141,30 @@ pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a FrontendChange>) -
 
 /// Adds the addresses and the node port of a frontend for UDP, if they have backends.
 fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
-    let Some(frontend) = frontend.filter(|frontend| frontend.port.protocol == Protocol::Udp) else { return };
-    let Frontend { port, cluster, external, internal, outside, anywhere, .. } = frontend;
+    let Some(frontend) = frontend.filter(|frontend| frontend.port.protocol == Protocol::Udp) else {
+        return;
+    };
+    let Frontend {
+        port,
+        cluster,
+        external,
+        internal,
+        outside,
+        anywhere,
+        ..
+    } = frontend;
 
-    for (addresses, node_port, backends) in
-        [(cluster, None, internal), (external, port.node_port, outside), (external, port.node_port, anywhere)]
-    {
-        let FrontendBackends::To(backends) = backends else { continue };
-        let addresses =
-            addresses.iter().map(|address| UdpTarget::Address(SocketAddr::new(*address, port.port)));
+    for (addresses, node_port, backends) in [
+        (cluster, None, internal),
+        (external, port.node_port, outside),
+        (external, port.node_port, anywhere),
+    ] {
+        let FrontendBackends::To(backends) = backends else {
+            continue;
+        };
+        let addresses = addresses
+            .iter()
+            .map(|address| UdpTarget::Address(SocketAddr::new(*address, port.port)));
         let node_port = node_port.map(|port| UdpTarget::NodePort(frontend.family, port));
 
         for target in addresses.chain(node_port) {

@@ -64,7 +64,10 @@ impl ForeignPods {
     /// For a cluster with these ranges of pods, in CIDR notation.
     pub fn outside(pod_cidrs: &[String]) -> Self {
         Self(Arc::new(ForeignPodsInner {
-            ranges: pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect(),
+            ranges: pod_cidrs
+                .iter()
+                .filter_map(|range| IpRange::parse(range))
+                .collect(),
             by_pod: Mutex::default(),
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
@@ -98,7 +101,10 @@ impl ForeignPods {
         });
         caches.listed().await;
         loop {
-            let listed = pods.all().into_iter().map(|pod| (pod.metadata.uid.clone(), pod.addresses.clone()));
+            let listed = pods
+                .all()
+                .into_iter()
+                .map(|pod| (pod.metadata.uid.clone(), pod.addresses.clone()));
             self.update(|by_pod| by_pod.list(listed.collect(), Instant::now()));
             // Started pods also expire without a change.
             let _ = tokio::time::timeout(UNLISTED_MAX, caches.changed()).await;
@@ -109,13 +115,18 @@ impl ForeignPods {
         let mut by_pod = self.0.by_pod.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut by_pod);
         let new = self.foreign(by_pod.addresses());
-        self.0.wanted.send_if_modified(|wanted| std::mem::replace(wanted, new) != *wanted);
+        self.0
+            .wanted
+            .send_if_modified(|wanted| std::mem::replace(wanted, new) != *wanted);
     }
 
     /// The addresses that have a family of the cluster, and are outside of its range.
     fn foreign<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) -> BTreeSet<IpAddr> {
         let is_foreign = |address: &IpAddr| {
-            self.0.ranges.iter().any(|range| is_of_family(*range, *address) && !range.contains(*address))
+            self.0
+                .ranges
+                .iter()
+                .any(|range| is_of_family(*range, *address) && !range.contains(*address))
         };
         addresses.copied().filter(is_foreign).collect()
     }
@@ -123,21 +134,29 @@ impl ForeignPods {
 
 impl PodAddresses {
     fn start(&mut self, uid: String, addresses: Vec<IpAddr>, now: Instant) {
-        if !self.listed.get(&uid).is_some_and(|listed| is_settled(listed.as_deref(), &addresses)) {
+        if !self
+            .listed
+            .get(&uid)
+            .is_some_and(|listed| is_settled(listed.as_deref(), &addresses))
+        {
             self.started.insert(uid, (addresses, now));
         }
     }
 
     fn list(&mut self, listed: BTreeMap<String, Option<Vec<IpAddr>>>, now: Instant) {
         let before = std::mem::replace(&mut self.listed, listed);
-        self.started.retain(|uid, (addresses, since)| match self.listed.get(uid) {
-            Some(listed) => !is_settled(listed.as_deref(), addresses),
-            None => !before.contains_key(uid) && now.duration_since(*since) < UNLISTED_MAX,
-        });
+        self.started
+            .retain(|uid, (addresses, since)| match self.listed.get(uid) {
+                Some(listed) => !is_settled(listed.as_deref(), addresses),
+                None => !before.contains_key(uid) && now.duration_since(*since) < UNLISTED_MAX,
+            });
     }
 
     fn addresses(&self) -> impl Iterator<Item = &IpAddr> {
-        let listed = self.listed.iter().filter(|(uid, _)| !self.started.contains_key(*uid));
+        let listed = self
+            .listed
+            .iter()
+            .filter(|(uid, _)| !self.started.contains_key(*uid));
         let listed = listed.flat_map(|(_, addresses)| addresses.iter().flatten());
         listed.chain(self.started.values().flat_map(|(addresses, _)| addresses))
     }
@@ -154,7 +173,10 @@ fn is_of_family(range: IpRange, address: IpAddr) -> bool {
 
 impl PodSet {
     pub(crate) fn new(pods: ForeignPods) -> Self {
-        Self { wanted: pods.0.wanted.subscribe(), pods }
+        Self {
+            wanted: pods.0.wanted.subscribe(),
+            pods,
+        }
     }
 
     /// Waits until [`Self::apply`] has something to do. The future can be dropped at any time.
@@ -175,20 +197,37 @@ fn script(ranges: &[IpRange], addresses: &BTreeSet<IpAddr>) -> String {
     let of_family = |range: &IpRange| {
         let set = format!("{} {TABLE} {POD_SET}", syntax(range.family()).ip);
         let addresses = addresses.iter().filter(|address| is_of_family(*range, **address));
-        let elements: Vec<String> =
-            [range.to_string()].into_iter().chain(addresses.map(ToString::to_string)).collect();
-        format!("flush set {set}\nadd element {set} {{ {} }}\n", elements.join(", "))
+        let elements: Vec<String> = [range.to_string()]
+            .into_iter()
+            .chain(addresses.map(ToString::to_string))
+            .collect();
+        format!(
+            "flush set {set}\nadd element {set} {{ {} }}\n",
+            elements.join(", ")
+        )
     };
     ranges.iter().map(of_family).collect()
 }
 
 impl From<UntypedObject> for Pod {
-    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
+    fn from(
+        UntypedObject {
+            mut metadata,
+            spec,
+            status,
+            ..
+        }: UntypedObject,
+    ) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
         let has_network =
             spec["hostNetwork"] != true && !matches!(text(&status["phase"]), "Succeeded" | "Failed");
-        let addresses = items(&status["podIPs"]).iter().filter_map(|entry| text(&entry["ip"]).parse().ok());
-        Self { metadata, addresses: has_network.then(|| addresses.collect()) }
+        let addresses = items(&status["podIPs"])
+            .iter()
+            .filter_map(|entry| text(&entry["ip"]).parse().ok());
+        Self {
+            metadata,
+            addresses: has_network.then(|| addresses.collect()),
+        }
     }
 }
 
@@ -205,11 +244,15 @@ mod tests {
     /// Plays steps, and compares the foreign addresses after the last one. `start a=1` reports the sandbox of the pod a at
     /// 192.168.0.1. `list a=1 b= c` lists that, a pod without an address and one that has ended. `wait` takes a minute.
     fn check(steps: &str, expected: &str) {
-        let (pods, mut now) = (ForeignPods::outside(&["10.244.0.0/16".to_owned()]), Instant::now());
+        let (pods, mut now) = (
+            ForeignPods::outside(&["10.244.0.0/16".to_owned()]),
+            Instant::now(),
+        );
         let pod = |word: &str| match word.split_once('=') {
-            Some((uid, last)) => {
-                (uid.to_owned(), Some(Vec::from_iter(format!("192.168.0.{last}").parse::<IpAddr>().ok())))
-            }
+            Some((uid, last)) => (
+                uid.to_owned(),
+                Some(Vec::from_iter(format!("192.168.0.{last}").parse::<IpAddr>().ok())),
+            ),
             None => (word.to_owned(), None),
         };
         for step in steps.split(", ") {

@@ -65,13 +65,22 @@ impl HealthServers {
             }
             "/proxyMode" => text(StatusCode::OK, mode.to_string()),
             "/healthz" => text(StatusCode::OK, "ok".to_owned()),
-            _ => text(StatusCode::NOT_FOUND, "this port has /metrics, /proxyMode and /healthz\n".to_owned()),
+            _ => text(
+                StatusCode::NOT_FOUND,
+                "this port has /metrics, /proxyMode and /healthz\n".to_owned(),
+            ),
         };
         let own = [
             serve(HEALTH_PORT, Some(OpenRanges::default()), Arc::new(health)),
             serve(METRICS_PORT, None, Arc::new(own)),
         ];
-        Self { node_ports, metrics, is_leaving, services: BTreeMap::new(), _own: own }
+        Self {
+            node_ports,
+            metrics,
+            is_leaving,
+            services: BTreeMap::new(),
+            _own: own,
+        }
     }
 
     pub fn set_leaving(&self, is_leaving: bool) {
@@ -80,7 +89,9 @@ impl HealthServers {
 
     /// Sets the health check node port of a Service, and the number of its ready backends on this node.
     pub fn set(&mut self, id: &ServiceId, port: Option<u16>, count: usize) {
-        let Some(port) = port else { return drop(self.services.remove(id)) };
+        let Some(port) = port else {
+            return drop(self.services.remove(id));
+        };
         if let Some(checked) = self.services.get(id).filter(|checked| checked.port == port) {
             return checked.backends.store(count, Relaxed);
         }
@@ -92,7 +103,9 @@ impl HealthServers {
             let body =
                 json!({"service": service, "localEndpoints": count, "serviceProxyHealthy": is_healthy});
             let mut response = verdict(is_healthy && count > 0, &body);
-            response.headers_mut().insert("x-load-balancing-endpoint-weight", count.into());
+            response
+                .headers_mut()
+                .insert("x-load-balancing-endpoint-weight", count.into());
             response
         };
         self.services.insert(
@@ -115,19 +128,32 @@ fn proxy_health(metrics: &ProxyMetrics, is_leaving: bool, path: &str) -> Respons
     match path {
         "/healthz" => verdict(is_healthy && is_eligible, &body),
         "/livez" => verdict(is_healthy, &body),
-        _ => text(StatusCode::NOT_FOUND, "this port has /healthz and /livez\n".to_owned()),
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "this port has /healthz and /livez\n".to_owned(),
+        ),
     }
 }
 
 fn text(status: StatusCode, body: String) -> Response<String> {
-    let response = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
+    let response = Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, "text/plain; version=0.0.4");
     response.body(body).expect("a valid header")
 }
 
 fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
-    let mut response =
-        text(if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body.to_string());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let mut response = text(
+        if is_healthy {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        },
+        body.to_string(),
+    );
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
@@ -135,7 +161,10 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 /// Without `public`, the port is for this host only.
 fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDropHandle<()> {
     let start = move || accept(port, public.clone(), pages.clone());
-    AbortOnDropHandle::new(tokio::spawn(controller_runtime::panics::retrying("health-checks", start)))
+    AbortOnDropHandle::new(tokio::spawn(controller_runtime::panics::retrying(
+        "health-checks",
+        start,
+    )))
 }
 
 async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
@@ -144,10 +173,15 @@ async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
     let connections = ConnectionTracker::public("health checks", CONNECTIONS_MAX);
     loop {
         let ((stream, from), pages) = (listen::accept_within(&listener, &ranges).await, pages.clone());
-        let Some(connection) = connections.admit(from.ip()) else { continue };
+        let Some(connection) = connections.admit(from.ip()) else {
+            continue;
+        };
         let socket = TrackedStream::new(stream, &connection);
         let answer = move |request: Request<_>| {
-            std::future::ready(Ok::<_, Infallible>(dated(pages(request.uri().path()), Timestamp::now())))
+            std::future::ready(Ok::<_, Infallible>(dated(
+                pages(request.uri().path()),
+                Timestamp::now(),
+            )))
         };
         let serving = http1::Builder::new()
             .keep_alive(false)
@@ -168,7 +202,10 @@ mod tests {
         metrics.synced(Duration::ZERO, 0);
 
         assert_eq!(proxy_health(&metrics, false, "/healthz").status(), StatusCode::OK);
-        assert_eq!(proxy_health(&metrics, true, "/healthz").status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(
+            proxy_health(&metrics, true, "/healthz").status(),
+            StatusCode::SERVICE_UNAVAILABLE
+        );
         assert_eq!(proxy_health(&metrics, true, "/livez").status(), StatusCode::OK);
     }
 }

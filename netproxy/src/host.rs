@@ -62,8 +62,9 @@ pub fn keep(
             let mut faults = Vec::from_iter(managers::keep_away(host.requirements.connects_pods).await.err());
             let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
             faults.extend(host.prepare(hosts).await);
-            for HostFault { cause, fix, is_fatal, .. } in
-                faults.iter().filter(|fault| !logged.contains(*fault))
+            for HostFault {
+                cause, fix, is_fatal, ..
+            } in faults.iter().filter(|fault| !logged.contains(*fault))
             {
                 if *is_fatal {
                     tracing::error!(cause, fix, "cannot prepare this host for pods, retrying");
@@ -75,7 +76,9 @@ pub fn keep(
             logged = faults;
             // Most hosts have no firewall, and need not watch the nodes once more.
             if host.has_firewall && members.is_none() {
-                members = Some(ClusterHostWatch::follow(controller_runtime::Client::new(client.clone())));
+                members = Some(ClusterHostWatch::follow(controller_runtime::Client::new(
+                    client.clone(),
+                )));
             }
             tokio::select! {
                 () = tokio::time::sleep(CHECK) => {}
@@ -116,7 +119,11 @@ impl HostNetwork {
     /// Changes nothing yet.
     pub fn new(requirements: NetworkRequirements, bridge: Option<PodBridge>) -> Self {
         Self {
-            firewalls: requirements.pods.iter().flat_map(IptablesFirewall::both).collect(),
+            firewalls: requirements
+                .pods
+                .iter()
+                .flat_map(IptablesFirewall::both)
+                .collect(),
             rulesets: NftablesFirewall::all(),
             firewalld: Firewalld::default(),
             has_firewall: false,
@@ -137,15 +144,26 @@ impl HostNetwork {
         }
         for family in self.requirements.pods.iter().copied().map(IpRange::family) {
             let filtered = requirements::has_bridge_filter().then(|| settings::filter_bridge(family));
-            let errors = filtered.into_iter().chain([settings::forward(family)]).filter_map(Result::err);
+            let errors = filtered
+                .into_iter()
+                .chain([settings::forward(family)])
+                .filter_map(Result::err);
             faults.extend(errors.map(|error| self.requirements.unchangeable(&error)));
         }
         if self.requirements.connects_pods {
             faults.extend(
-                self.open_firewalls(&AllowedSources { pods: self.requirements.pods.clone(), hosts }).await,
+                self.open_firewalls(&AllowedSources {
+                    pods: self.requirements.pods.clone(),
+                    hosts,
+                })
+                .await,
             );
         }
-        faults.extend(self.bridge.as_ref().and_then(|bridge| bridge.repair(&self.requirements.pods).err()));
+        faults.extend(
+            self.bridge
+                .as_ref()
+                .and_then(|bridge| bridge.repair(&self.requirements.pods).err()),
+        );
         faults
     }
 

@@ -80,12 +80,22 @@ impl ProxyInputs {
 
     /// Adds or replaces a Service; `None` removes it.
     pub fn set_service(&mut self, key: &ObjectKey, service: Option<&Service>) {
-        let id = ServiceId { namespace: key.namespace.clone(), name: key.name.clone() };
+        let id = ServiceId {
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+        };
         let uid = service.map(|service| service.metadata.uid.clone().unwrap_or_default());
         let is_set_aside = uid.as_ref().is_some_and(|uid| self.quarantine.has(uid));
         let service = service.filter(|_| !is_set_aside);
-        let convert = || (service.map(dns::records_of_service), service.and_then(model::service));
-        let Some((records, service)) = panics::contain(COMPONENT, key, convert) else { return };
+        let convert = || {
+            (
+                service.map(dns::records_of_service),
+                service.and_then(model::service),
+            )
+        };
+        let Some((records, service)) = panics::contain(COMPONENT, key, convert) else {
+            return;
+        };
         self.remark(&id, "", is_set_aside.then_some(SET_ASIDE));
         self.uids.remove(&id);
         self.uids.extend(uid.clone().map(|uid| (id.clone(), uid)));
@@ -103,7 +113,11 @@ impl ProxyInputs {
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         self.is_leaving = node.metadata.deletion_timestamp.is_some()
             || taints.any(|taint| taint.key == "ToBeDeletedByClusterAutoscaler");
-        let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+        let zone = node
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get("topology.kubernetes.io/zone"));
         let zone = zone.cloned().unwrap_or_default();
         if zone != self.state.zone {
             self.state.zone = zone;
@@ -114,7 +128,8 @@ impl ProxyInputs {
     /// Follows the addresses of all nodes.
     pub fn set_node_addresses(&mut self, key: &ObjectKey, node: Option<&NodeAddresses>) {
         let addresses = node.map(NodeAddresses::all).unwrap_or_default();
-        self.changed.extend(self.state.set_node_addresses(&key.name, addresses));
+        self.changed
+            .extend(self.state.set_node_addresses(&key.name, addresses));
     }
 
     pub fn set_local_host(&mut self, host: LocalHost) {
@@ -128,10 +143,15 @@ impl ProxyInputs {
     /// Adds or replaces an EndpointSlice; `None` removes it. A slice without a Service counts as removed.
     pub fn set_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
-        self.causes.extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
+        self.causes
+            .extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
         let weight = slice.and_then(model::weight_of_slice);
         let was_wide = self.wide_slices.remove(key).is_some();
-        self.wide_slices.extend(weight.and(slice).map(|slice| (key.clone(), Arc::new(slice.clone()))));
+        self.wide_slices.extend(
+            weight
+                .and(slice)
+                .map(|slice| (key.clone(), Arc::new(slice.clone()))),
+        );
         if was_wide || weight.is_some() {
             for name in self.budgets.set(&key.namespace, &key.name, weight) {
                 let other = ObjectKey::new(&key.namespace, &name);
@@ -145,29 +165,51 @@ impl ProxyInputs {
 
     fn apply_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let is_left_out = self.budgets.is_left_out(&key.namespace, &key.name);
-        let uid = slice.and_then(|slice| slice.metadata.uid.as_deref()).unwrap_or_default();
+        let uid = slice
+            .and_then(|slice| slice.metadata.uid.as_deref())
+            .unwrap_or_default();
         let is_set_aside = slice.is_some() && self.quarantine.has(uid);
         let convert = || {
             let limited = match is_left_out {
-                true => Some(EndpointSlice { endpoints: None, ..slice?.clone() }),
+                true => Some(EndpointSlice {
+                    endpoints: None,
+                    ..slice?.clone()
+                }),
                 false => model::limited(slice?),
             };
             let slice = limited.as_ref().or(slice)?;
-            Some((model::slice(slice)?, dns::records_of_slice(slice), limited.is_some()))
+            Some((
+                model::slice(slice)?,
+                dns::records_of_slice(slice),
+                limited.is_some(),
+            ))
         };
-        let Some(converted) = panics::contain(COMPONENT, key, convert) else { return };
+        let Some(converted) = panics::contain(COMPONENT, key, convert) else {
+            return;
+        };
         self.quarantine.clone().blaming(uid, key, || {
-            let owner = converted.as_ref().map(|(slice, ..)| &slice.service).filter(|_| !is_set_aside);
-            if let Some(previous) = self.slice_owners.remove(key).filter(|previous| Some(previous) != owner) {
-                self.resolver.update(|zone| zone.set_slice(&previous, &key.name, Vec::new()));
+            let owner = converted
+                .as_ref()
+                .map(|(slice, ..)| &slice.service)
+                .filter(|_| !is_set_aside);
+            if let Some(previous) = self
+                .slice_owners
+                .remove(key)
+                .filter(|previous| Some(previous) != owner)
+            {
+                self.resolver
+                    .update(|zone| zone.set_slice(&previous, &key.name, Vec::new()));
                 self.changed.extend(self.state.remove_slice(&previous, &key.name));
                 self.remark(&previous, &key.name, None);
                 self.changed.insert(previous);
             }
-            let Some((slice, records, is_limited)) = converted else { return };
+            let Some((slice, records, is_limited)) = converted else {
+                return;
+            };
             let owner = slice.service.clone();
             if !is_set_aside {
-                self.resolver.update(|zone| zone.set_slice(&owner, &key.name, records));
+                self.resolver
+                    .update(|zone| zone.set_slice(&owner, &key.name, records));
                 self.changed.extend(self.state.set_slice(slice));
             }
             let limit = is_limited.then_some(if is_left_out { LEFT_OUT } else { SHORTENED });
@@ -186,8 +228,9 @@ impl ProxyInputs {
     /// Says what is left out of a Service. Of the remarks about its slices, only the first is given.
     pub fn omissions(&self, id: &ServiceId) -> Vec<String> {
         let first = self.remarks.range((id.clone(), String::new())..).next();
-        let remark =
-            first.filter(|((owner, _), _)| owner == id).map(|((_, slice), remark)| match slice.as_str() {
+        let remark = first
+            .filter(|((owner, _), _)| owner == id)
+            .map(|((_, slice), remark)| match slice.as_str() {
                 "" => format!("the Service {remark}"),
                 slice => format!("the EndpointSlice {slice} {remark}"),
             });
@@ -207,7 +250,10 @@ impl ProxyInputs {
     pub fn take_ages(&mut self) -> Vec<Duration> {
         let now = SystemTime::now();
         // A cause in the future comes from a clock that is ahead.
-        self.causes.drain(..).map(|cause| now.duration_since(cause).unwrap_or_default()).collect()
+        self.causes
+            .drain(..)
+            .map(|cause| now.duration_since(cause).unwrap_or_default())
+            .collect()
     }
 
     /// Marks all Services as changed, because the kernel's state is unknown.
@@ -235,28 +281,48 @@ mod tests {
     use crate::model::FrontendBackends;
 
     fn service() -> Service {
-        let port = ServicePort { port: 80, ..ServicePort::default() };
+        let port = ServicePort {
+            port: 80,
+            ..ServicePort::default()
+        };
         let spec = ServiceSpec {
             cluster_ip: Some("10.96.0.7".into()),
             ports: Some(vec![port]),
             ..ServiceSpec::default()
         };
-        Service { metadata: metadata("web"), spec: Some(spec), status: None }
+        Service {
+            metadata: metadata("web"),
+            spec: Some(spec),
+            status: None,
+        }
     }
 
     fn slice(owner: &str) -> EndpointSlice {
         let mut metadata = metadata("web-1");
-        metadata.labels = Some(BTreeMap::from([("kubernetes.io/service-name".into(), owner.into())]));
+        metadata.labels = Some(BTreeMap::from([(
+            "kubernetes.io/service-name".into(),
+            owner.into(),
+        )]));
         EndpointSlice {
             metadata,
             address_type: "IPv4".into(),
-            endpoints: Some(vec![Endpoint { addresses: vec!["10.244.0.5".into()], ..Endpoint::default() }]),
-            ports: Some(vec![EndpointPort { port: Some(8080), ..EndpointPort::default() }]),
+            endpoints: Some(vec![Endpoint {
+                addresses: vec!["10.244.0.5".into()],
+                ..Endpoint::default()
+            }]),
+            ports: Some(vec![EndpointPort {
+                port: Some(8080),
+                ..EndpointPort::default()
+            }]),
         }
     }
 
     fn metadata(name: &str) -> ObjectMeta {
-        ObjectMeta { name: Some(name.into()), namespace: Some("ns".into()), ..ObjectMeta::default() }
+        ObjectMeta {
+            name: Some(name.into()),
+            namespace: Some("ns".into()),
+            ..ObjectMeta::default()
+        }
     }
 
     fn inputs(quarantine: Quarantine) -> ProxyInputs {
@@ -273,7 +339,10 @@ mod tests {
 
     /// Checks how many backends the Service has, and which Services have changed.
     fn check(inputs: &mut ProxyInputs, backends: usize, changed: &str) {
-        let id = ServiceId { namespace: "ns".into(), name: "web".into() };
+        let id = ServiceId {
+            namespace: "ns".into(),
+            name: "web".into(),
+        };
         let frontends = inputs.frontends(&id, "node");
         let found = match frontends.first().map(|frontend| &frontend.internal) {
             Some(FrontendBackends::To(found)) => found.len(),
@@ -310,12 +379,17 @@ mod tests {
                 port: Some(port),
                 ..Default::default()
             };
-            let endpoint =
-                |at: u32| Endpoint { addresses: vec![format!("10.244.1.{at}")], ..Endpoint::default() };
+            let endpoint = |at: u32| Endpoint {
+                addresses: vec![format!("10.244.1.{at}")],
+                ..Endpoint::default()
+            };
             let mut slice = slice(owner);
             slice.metadata.name = Some(name.into());
             slice.ports.get_or_insert_default().extend((1..1000).map(port));
-            EndpointSlice { endpoints: Some((0..addresses).map(endpoint).collect()), ..slice }
+            EndpointSlice {
+                endpoints: Some((0..addresses).map(endpoint).collect()),
+                ..slice
+            }
         };
         inputs.set_service(&key("web"), Some(&service()));
         inputs.set_slice(&key("web-1"), Some(&wide("web", "web-1", 100)));
@@ -323,8 +397,14 @@ mod tests {
         check(&mut inputs, 100, "other web");
         inputs.set_slice(&key("other-2"), Some(&wide("other", "other-2", 80)));
         check(&mut inputs, 0, "other web");
-        let id = ServiceId { namespace: "ns".into(), name: "web".into() };
-        assert_eq!(inputs.omissions(&id), [format!("the EndpointSlice web-1 {LEFT_OUT}")]);
+        let id = ServiceId {
+            namespace: "ns".into(),
+            name: "web".into(),
+        };
+        assert_eq!(
+            inputs.omissions(&id),
+            [format!("the EndpointSlice web-1 {LEFT_OUT}")]
+        );
         inputs.set_slice(&key("other-2"), None);
         check(&mut inputs, 100, "other web");
     }
@@ -344,7 +424,10 @@ mod tests {
             panic!("only the third attempt succeeds");
         };
         check(&mut inputs, 1, "panicking web");
-        let id = ServiceId { namespace: "ns".into(), name: "panicking".into() };
+        let id = ServiceId {
+            namespace: "ns".into(),
+            name: "panicking".into(),
+        };
         assert_eq!(inputs.omissions(&id), [format!("the Service {SET_ASIDE}")]);
     }
 }

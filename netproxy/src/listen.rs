@@ -63,7 +63,9 @@ pub async fn accept_within(listener: &TcpListener, ranges: &OpenRanges) -> (TcpS
 
 /// Whether a connection is for an open address, or was sent here by the rules of a Service.
 fn is_wanted(stream: &TcpStream, ranges: &OpenRanges) -> bool {
-    let Ok(local) = stream.local_addr() else { return false };
+    let Ok(local) = stream.local_addr() else {
+        return false;
+    };
     let local = (local.ip().to_canonical(), local.port());
     if ranges.contains(local.0) {
         return true;

@@ -68,8 +68,10 @@ impl LocalHostWatch {
 
         let mut assignments = addresses::assignments(&mut route)?;
         assignments.retain(|assignment| Some(assignment.device) != dummy);
-        self.host =
-            LocalHost { ssh_ports: std::mem::take(&mut self.host.ssh_ports), ..classify(&assignments) };
+        self.host = LocalHost {
+            ssh_ports: std::mem::take(&mut self.host.ssh_ports),
+            ..classify(&assignments)
+        };
         Ok(())
     }
 
@@ -104,7 +106,8 @@ fn classify(assignments: &[AssignedAddress]) -> LocalHost {
             host.floating.insert(address);
         } else {
             host.addresses.insert(address);
-            host.networks.insert(IpRange::around(address, assignment.prefix_bits));
+            host.networks
+                .insert(IpRange::around(address, assignment.prefix_bits));
         }
     }
     host
@@ -114,8 +117,16 @@ fn classify(assignments: &[AssignedAddress]) -> LocalHost {
 fn ssh_configuration(directory: &Path) -> String {
     let mut files = vec![directory.join("sshd_config")];
 
-    for entry in fs::read_dir(directory.join("sshd_config.d")).into_iter().flatten().flatten() {
-        if entry.path().extension().is_some_and(|extension| extension == "conf") {
+    for entry in fs::read_dir(directory.join("sshd_config.d"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if entry
+            .path()
+            .extension()
+            .is_some_and(|extension| extension == "conf")
+        {
             files.push(entry.path());
         }
     }
@@ -173,8 +184,11 @@ mod tests {
 
     #[test]
     fn a_single_address_beside_another_one_is_floating() {
-        let lent =
-            AssignedAddress { is_permanent: false, is_deprecated: true, ..permanent(2, "192.0.2.240/32") };
+        let lent = AssignedAddress {
+            is_permanent: false,
+            is_deprecated: true,
+            ..permanent(2, "192.0.2.240/32")
+        };
 
         let host = classify(&[
             permanent(1, "127.0.0.1/8"),
@@ -188,15 +202,27 @@ mod tests {
             permanent(2, "fe80::1/64"),
         ]);
 
-        assert_eq!(texts(&host.addresses), ["192.0.2.1", "203.0.113.5", "2001:db8::1"]);
-        assert_eq!(texts(&host.floating), ["192.0.2.200", "192.0.2.201", "2001:db8::200"]);
+        assert_eq!(
+            texts(&host.addresses),
+            ["192.0.2.1", "203.0.113.5", "2001:db8::1"]
+        );
+        assert_eq!(
+            texts(&host.floating),
+            ["192.0.2.200", "192.0.2.201", "2001:db8::200"]
+        );
     }
 
     #[test]
     fn the_ports_of_ssh_follow_its_configuration() {
         assert_eq!(ssh_ports(""), [22].into());
         assert_eq!(ssh_ports("#Port 2222\nListenAddress 2001:db8::80\n"), [22].into());
-        assert_eq!(ssh_ports("  port=2222\r\nPort\t\"2200\" # office\n"), [2200, 2222].into());
-        assert_eq!(ssh_ports("ListenAddress [::]:2201\nListenAddress host:2202"), [22, 2201, 2202].into());
+        assert_eq!(
+            ssh_ports("  port=2222\r\nPort\t\"2200\" # office\n"),
+            [2200, 2222].into()
+        );
+        assert_eq!(
+            ssh_ports("ListenAddress [::]:2201\nListenAddress host:2202"),
+            [22, 2201, 2202].into()
+        );
     }
 }

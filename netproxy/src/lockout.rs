@@ -47,16 +47,27 @@ async fn foreign_addresses(family: IpFamily) -> io::Result<BTreeSet<IpAddr>> {
     }
 
     // Without this set, the cluster lacks the family, or the device is that of kube-proxy.
-    let Ok(mut assigned) = addresses_in(family, TABLE, "own-ips").await else { return Ok(BTreeSet::new()) };
+    let Ok(mut assigned) = addresses_in(family, TABLE, "own-ips").await else {
+        return Ok(BTreeSet::new());
+    };
 
     let cluster_ips = addresses_in(family, TABLE, CLUSTER_IPS).await?;
-    let of_pool = addresses_in(family, balancer::TABLE, "held").await.unwrap_or_default();
+    let of_pool = addresses_in(family, balancer::TABLE, "held")
+        .await
+        .unwrap_or_default();
     assigned.retain(|address| !cluster_ips.contains(address) && !of_pool.contains(address));
     Ok(assigned)
 }
 
 /// Reads the text form of a set, because `nft` can be built without JSON.
 async fn addresses_in(family: IpFamily, table: &str, set: &str) -> io::Result<BTreeSet<IpAddr>> {
-    let listed = feed(tool("nft").args(["list", "set", syntax(family).ip, table, set]), "").await?;
-    Ok(listed.split_whitespace().filter_map(|word| word.trim_end_matches(',').parse().ok()).collect())
+    let listed = feed(
+        tool("nft").args(["list", "set", syntax(family).ip, table, set]),
+        "",
+    )
+    .await?;
+    Ok(listed
+        .split_whitespace()
+        .filter_map(|word| word.trim_end_matches(',').parse().ok())
+        .collect())
 }

@@ -77,7 +77,9 @@ impl ProxyMetrics {
     pub(crate) fn synced(&self, took: Duration, services: usize) {
         self.0.syncs.observe(took);
         self.0.services.fetch_add(services as u64, Relaxed);
-        self.0.synced_at.store(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), Relaxed);
+        self.0
+            .synced_at
+            .store(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), Relaxed);
         self.0.is_applied.store(true, Relaxed);
     }
 
@@ -112,11 +114,25 @@ impl ProxyMetrics {
         out.family(name, "histogram", "Time to apply changes to the kernel.");
         self.0.syncs.write(name, "", out);
         let name = "kubeproxy_network_programming_duration_seconds";
-        out.family(name, "histogram", "Time from the change of a pod or Service until its rules apply.");
+        out.family(
+            name,
+            "histogram",
+            "Time from the change of a pod or Service until its rules apply.",
+        );
         self.0.changes.write(name, "", out);
         for (name, kind, help, value) in [
-            ("last_timestamp_seconds", "gauge", "When changes were last applied.", &self.0.synced_at),
-            ("service_changes_total", "counter", "Changes of the rules of a Service.", &self.0.services),
+            (
+                "last_timestamp_seconds",
+                "gauge",
+                "When changes were last applied.",
+                &self.0.synced_at,
+            ),
+            (
+                "service_changes_total",
+                "counter",
+                "Changes of the rules of a Service.",
+                &self.0.services,
+            ),
             (
                 "nftables_sync_failures_total",
                 "counter",
@@ -144,6 +160,9 @@ mod tests {
         let shown = |range: std::ops::Range<usize>| format!("{:?}", &CHANGE_SECONDS[range]);
         assert_eq!(shown(0..4), "[0.25, 0.5, 1.0, 2.0]");
         assert_eq!(shown(60..64), "[59.0, 60.0, 65.0, 70.0]");
-        assert_eq!(shown(71..80), "[110.0, 115.0, 120.0, 150.0, 180.0, 210.0, 240.0, 270.0, 300.0]");
+        assert_eq!(
+            shown(71..80),
+            "[110.0, 115.0, 120.0, 150.0, 180.0, 210.0, 240.0, 270.0, 300.0]"
+        );
     }
 }

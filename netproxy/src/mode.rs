@@ -83,17 +83,22 @@ pub fn choose<T>(
         return Ok((SelectedMode::Nftables, REQUESTED.to_owned()));
     }
     if requested == ProxyMode::Iptables {
-        return Ok((SelectedMode::Nftables, "nftables does the work of the mode iptables".to_owned()));
+        return Ok((
+            SelectedMode::Nftables,
+            "nftables does the work of the mode iptables".to_owned(),
+        ));
     }
     match (open_ipvs(), requested) {
         (Ok(ipvs), ProxyMode::Auto) => Ok((SelectedMode::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
         (Ok(ipvs), _) => Ok((SelectedMode::Ipvs(ipvs), REQUESTED.to_owned())),
-        (Err(error), ProxyMode::Auto) => {
-            Ok((SelectedMode::Nftables, format!("cannot use IPVS on this kernel: {error}")))
-        }
-        (Err(error), _) => {
-            Err(io::Error::new(error.kind(), format!("cannot use IPVS on this kernel: {error}")))
-        }
+        (Err(error), ProxyMode::Auto) => Ok((
+            SelectedMode::Nftables,
+            format!("cannot use IPVS on this kernel: {error}"),
+        )),
+        (Err(error), _) => Err(io::Error::new(
+            error.kind(),
+            format!("cannot use IPVS on this kernel: {error}"),
+        )),
     }
 }
 
@@ -135,7 +140,9 @@ mod tests {
 
     #[test]
     fn ipvs_is_not_opened_if_nftables_is_requested() {
-        let chosen = choose(ProxyMode::Nftables, || -> io::Result<()> { panic!("IPVS was opened") });
+        let chosen = choose(ProxyMode::Nftables, || -> io::Result<()> {
+            panic!("IPVS was opened")
+        });
         assert!(matches!(chosen, Ok((SelectedMode::Nftables, _))));
     }
 }

@@ -193,6 +193,9 @@ impl Frontend {
     /// The addresses among `external` that Kontiki has not allocated. Each may belong to this host or to another machine, so
     /// it is never assigned to a device.
     pub fn foreign(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        self.external.iter().copied().filter(|address| !self.announced.contains(address))
+        self.external
+            .iter()
+            .copied()
+            .filter(|address| !self.announced.contains(address))
     }
 }

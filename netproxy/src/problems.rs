@@ -60,10 +60,20 @@ pub fn note(trouble: NetworkProblem, detail: impl Display) {
 /// Records whether a failure exists that is not tried again soon.
 pub(crate) fn set(trouble: NetworkProblem, detail: Option<impl Display>) {
     let mut record = record();
-    let first = record.0.remove(&trouble).map_or_else(Instant::now, |failures| failures.first);
-    record.0.extend(
-        detail.map(|detail| (trouble, FailureStreak { detail: shortened(&detail), first, last: None })),
-    );
+    let first = record
+        .0
+        .remove(&trouble)
+        .map_or_else(Instant::now, |failures| failures.first);
+    record.0.extend(detail.map(|detail| {
+        (
+            trouble,
+            FailureStreak {
+                detail: shortened(&detail),
+                first,
+                last: None,
+            },
+        )
+    }));
 }
 
 /// The failures that have lasted and have not ended, each with its detail.
@@ -76,21 +86,40 @@ fn record() -> MutexGuard<'static, ProblemLog> {
 }
 
 fn shortened(detail: &dyn Display) -> String {
-    detail.to_string().lines().next().unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect()
+    detail
+        .to_string()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .take(DETAIL_CHARS_MAX)
+        .collect()
 }
 
 impl ProblemLog {
     fn note(&mut self, trouble: NetworkProblem, detail: &dyn Display, now: Instant) {
-        let earlier = self.0.remove(&trouble).filter(|failures| !failures.has_ended(now));
+        let earlier = self
+            .0
+            .remove(&trouble)
+            .filter(|failures| !failures.has_ended(now));
         let first = earlier.as_ref().map_or(now, |failures| failures.first);
         let reported = earlier.filter(|failures| failures.is_lasting(now));
         let detail = reported.map_or_else(|| shortened(detail), |failures| failures.detail);
-        self.0.insert(trouble, FailureStreak { detail, first, last: Some(now) });
+        self.0.insert(
+            trouble,
+            FailureStreak {
+                detail,
+                first,
+                last: Some(now),
+            },
+        );
     }
 
     fn lasting(&self, now: Instant) -> Vec<(NetworkProblem, String)> {
         let lasting = self.0.iter().filter(|(_, failures)| failures.is_lasting(now));
-        lasting.map(|(trouble, failures)| (*trouble, failures.detail.clone())).collect()
+        lasting
+            .map(|(trouble, failures)| (*trouble, failures.detail.clone()))
+            .collect()
     }
 }
 
@@ -100,7 +129,8 @@ impl FailureStreak {
     }
 
     fn has_ended(&self, now: Instant) -> bool {
-        self.last.is_some_and(|last| now.duration_since(last) > REPEATED_WITHIN)
+        self.last
+            .is_some_and(|last| now.duration_since(last) > REPEATED_WITHIN)
     }
 }
 
@@ -121,10 +151,18 @@ mod tests {
         ] {
             let (mut record, began) = (ProblemLog(BTreeMap::new()), Instant::now());
             for second in failures {
-                record.note(NetworkProblem::PolicyRules, second, began + Duration::from_secs(*second));
+                record.note(
+                    NetworkProblem::PolicyRules,
+                    second,
+                    began + Duration::from_secs(*second),
+                );
             }
             let lasting = record.lasting(began + Duration::from_secs(asked));
-            assert_eq!(lasting.first().map(|(_, detail)| detail.as_str()), expected, "{failures:?} {asked}");
+            assert_eq!(
+                lasting.first().map(|(_, detail)| detail.as_str()),
+                expected,
+                "{failures:?} {asked}"
+            );
         }
     }
 }

@@ -148,7 +148,11 @@ impl PodRoutes {
     pub fn new(options: RouteOptions) -> io::Result<Self> {
         Ok(Self {
             underlay: read_underlay(options.address, options.always_tunnels)?,
-            ranges: options.pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect(),
+            ranges: options
+                .pod_cidrs
+                .iter()
+                .filter_map(|range| IpRange::parse(range))
+                .collect(),
             nodes: BTreeMap::new(),
             losers: BTreeMap::new(),
             unreadable: BTreeSet::new(),
@@ -225,8 +229,13 @@ impl PodRoutes {
             return Ok(false);
         }
         if self.devices.vxlan.is_some() {
-            let Some(mut overlay) = VxlanOverlay::find()? else { return Ok(false) };
-            if !self.wanted_entries().is_subset(&overlay.list()?.into_iter().collect()) {
+            let Some(mut overlay) = VxlanOverlay::find()? else {
+                return Ok(false);
+            };
+            if !self
+                .wanted_entries()
+                .is_subset(&overlay.list()?.into_iter().collect())
+            {
                 return Ok(false);
             }
         }
@@ -249,12 +258,20 @@ impl PodRoutes {
 
     /// A server without a node may share its host with a kubelet, whose pods depend on the routes of their network plugin.
     fn table(&self) -> io::Result<KernelRouteTable> {
-        Ok(KernelRouteTable::open(self.devices)?.sharing(if self.own.is_none() { &self.ranges } else { &[] }))
+        Ok(
+            KernelRouteTable::open(self.devices)?.sharing(if self.own.is_none() {
+                &self.ranges
+            } else {
+                &[]
+            }),
+        )
     }
 
     fn wanted_routes(&self) -> BTreeSet<PodRoute> {
-        let mut wanted: BTreeSet<PodRoute> =
-            self.reached().flat_map(|reach| reach.routes.iter().copied()).collect();
+        let mut wanted: BTreeSet<PodRoute> = self
+            .reached()
+            .flat_map(|reach| reach.routes.iter().copied())
+            .collect();
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
             let route = |range: &IpRange, transport| PodRoute {
@@ -265,7 +282,9 @@ impl PodRoutes {
             };
             let transports = [PodTransport::WireGuard, PodTransport::Nowhere];
             wanted.extend(
-                self.ranges.iter().flat_map(|range| transports.map(|transport| route(range, transport))),
+                self.ranges
+                    .iter()
+                    .flat_map(|range| transports.map(|transport| route(range, transport))),
             );
         }
         wanted
@@ -336,11 +355,18 @@ impl PodRoutes {
     /// The kernel rejected a change.
     pub async fn on_servers(&mut self, servers: &[IpAddr]) -> io::Result<()> {
         let view = self.view();
-        let far: BTreeSet<IpAddr> =
-            servers.iter().copied().filter(|server| view.is_behind_tunnel(*server)).collect();
+        let far: BTreeSet<IpAddr> = servers
+            .iter()
+            .copied()
+            .filter(|server| view.is_behind_tunnel(*server))
+            .collect();
         let has_changed = far != self.far_servers;
         self.far_servers = far;
-        if has_changed && self.is_applied { self.replace_all().await } else { Ok(()) }
+        if has_changed && self.is_applied {
+            self.replace_all().await
+        } else {
+            Ok(())
+        }
     }
 
     fn is_incomplete(&self) -> bool {
@@ -360,12 +386,19 @@ impl PodRoutes {
 
     /// The nodes that get routes.
     fn reached(&self) -> impl Iterator<Item = &NodeRouting> + Clone {
-        self.nodes.iter().filter(|(name, _)| !self.losers.contains_key(*name)).map(|(_, reach)| reach)
+        self.nodes
+            .iter()
+            .filter(|(name, _)| !self.losers.contains_key(*name))
+            .map(|(_, reach)| reach)
     }
 
     /// Decides again which nodes get no routes. Returns whether the result has changed.
     fn settle_claims(&mut self) -> bool {
-        let losers = claims::losers(self.nodes.iter().map(|(name, reach)| (name.as_str(), &reach.claim)));
+        let losers = claims::losers(
+            self.nodes
+                .iter()
+                .map(|(name, reach)| (name.as_str(), &reach.claim)),
+        );
         for (node, owner) in losers.iter().filter(|(node, _)| !self.losers.contains_key(*node)) {
             tracing::warn!(%node, %owner, "a node gets no routes, because another one has its pod range or its WireGuard key");
         }
@@ -374,7 +407,12 @@ impl PodRoutes {
 
     fn view(&self) -> RoutingView<'_> {
         let own = self.own.as_ref().map(|own| own.name.as_str());
-        RoutingView { own, pods: &self.ranges, underlay: &self.underlay, encrypts: self.encrypts }
+        RoutingView {
+            own,
+            pods: &self.ranges,
+            underlay: &self.underlay,
+            encrypts: self.encrypts,
+        }
     }
 
     fn reach(&self, node: &Node) -> (String, NodeRouting) {
@@ -395,12 +433,18 @@ impl PodRoutes {
         self.prepare_wireguard().await?;
         let mut table = self.table()?;
         let wanted = yielded(&mut table, self.wanted_routes())?;
-        let stale: Vec<PodRoute> =
-            table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
+        let stale: Vec<PodRoute> = table
+            .list()?
+            .into_iter()
+            .filter(|route| !wanted.contains(route))
+            .collect();
         rejected = rejected.or(tolerated(table.change(&stale, &Vec::from_iter(wanted)))?);
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
-            let addresses = self.reached().flat_map(|reach| reach.addresses.iter().copied()).collect();
+            let addresses = self
+                .reached()
+                .flat_map(|reach| reach.addresses.iter().copied())
+                .collect();
             Nft.apply(&masquerade::table(&self.ranges, &addresses)).await?;
         }
         self.is_applied = true;
@@ -428,13 +472,18 @@ impl PodRoutes {
     }
 
     fn server_entries(&self) -> BTreeSet<VxlanEntry> {
-        self.far_servers.iter().flat_map(|server| VxlanEntry::of_tunnel(*server, *server)).collect()
+        self.far_servers
+            .iter()
+            .flat_map(|server| VxlanEntry::of_tunnel(*server, *server))
+            .collect()
     }
 
     async fn prepare_wireguard(&mut self) -> io::Result<()> {
         if self.encrypts {
             let wireguard = WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
-            wireguard.set_peers(self.reached().filter_map(|reach| reach.peer.as_ref())).await?;
+            wireguard
+                .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
+                .await?;
             self.devices.wireguard = Some(wireguard.index());
             self.wireguard = Some(wireguard);
         }
@@ -450,19 +499,34 @@ impl PodRoutes {
     /// Writes the networks and the key of this host into its Node object, unless it says them already.
     async fn publish(&self) -> io::Result<()> {
         let published = self.nodes.values().find_map(|reach| reach.own.as_ref());
-        let (Some(own), Some(published)) = (&self.own, published) else { return Ok(()) };
+        let (Some(own), Some(published)) = (&self.own, published) else {
+            return Ok(());
+        };
         let networks: Vec<String> = self.underlay.networks().iter().map(ToString::to_string).collect();
         let mut wanted = BTreeMap::from([(reach::NETWORKS, networks.join(","))]);
-        wanted.extend(self.wireguard.iter().map(|wireguard| (reach::KEY, wireguard.public_key.clone())));
+        wanted.extend(
+            self.wireguard
+                .iter()
+                .map(|wireguard| (reach::KEY, wireguard.public_key.clone())),
+        );
         if published.published == wanted {
             return Ok(());
         }
         let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
         let client = controller_runtime::Client::new(own.client.clone());
-        let patched =
-            client.patch(&ResourceType::of::<Node>(), ("", &own.name, ""), PatchKind::Merge, &patch).await;
+        let patched = client
+            .patch(
+                &ResourceType::of::<Node>(),
+                ("", &own.name, ""),
+                PatchKind::Merge,
+                &patch,
+            )
+            .await;
         patched.map(drop).map_err(|error| {
-            io::Error::other(format!("cannot publish the networks of node {}: {error}", own.name))
+            io::Error::other(format!(
+                "cannot publish the networks of node {}: {error}",
+                own.name
+            ))
         })
     }
 
@@ -480,7 +544,11 @@ impl PodRoutes {
             rejected = tolerated(overlay.change(&stale, &missing))?;
         }
         let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<PodRoute> {
-            one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
+            one.routes
+                .iter()
+                .filter(|route| !other.routes.contains(route))
+                .copied()
+                .collect()
         };
         let mut table = self.table()?;
         let added = yielded(&mut table, BTreeSet::from_iter(only(after, before)))?;
@@ -489,10 +557,15 @@ impl PodRoutes {
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard
         {
-            wireguard.set_peers(self.reached().filter_map(|reach| reach.peer.as_ref())).await?;
+            wireguard
+                .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
+                .await?;
         }
-        let stale =
-            claims::unused(&before.addresses, &after.addresses, self.reached().map(|reach| &reach.addresses));
+        let stale = claims::unused(
+            &before.addresses,
+            &after.addresses,
+            self.reached().map(|reach| &reach.addresses),
+        );
         if self.own.is_some()
             && let Some(script) = masquerade::change(&stale, &(&after.addresses - &before.addresses))
         {
@@ -520,7 +593,10 @@ impl PodRoutes {
         match result {
             Ok(()) if self.is_incomplete() => {}
             Ok(()) => {
-                tracing::debug!(nodes = self.nodes.len(), "routes to the pods of other nodes are up to date")
+                tracing::debug!(
+                    nodes = self.nodes.len(),
+                    "routes to the pods of other nodes are up to date"
+                )
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot set the routes to the pods of other nodes, retrying");

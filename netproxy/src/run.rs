@@ -89,7 +89,11 @@ pub fn run(
         } else {
             options.upstreams.clone()
         };
-        let pods = options.pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect();
+        let pods = options
+            .pod_cidrs
+            .iter()
+            .filter_map(|range| IpRange::parse(range))
+            .collect();
         let clients = match options.foreign_pods.clone() {
             Some(foreign) => AllowedClients::Plugged(pods, foreign),
             None => AllowedClients::Local(pods),
@@ -104,7 +108,12 @@ pub fn run(
         // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
         let quarantine = Quarantine::default();
         let proxying = panics::retrying(COMPONENT, || {
-            proxy(&options, client.clone(), (resolver.clone(), quarantine.clone()), first.take())
+            proxy(
+                &options,
+                client.clone(),
+                (resolver.clone(), quarantine.clone()),
+                first.take(),
+            )
         });
         tokio::select! {
             result = resolving => result,
@@ -116,7 +125,9 @@ pub fn run(
 }
 
 fn empty_zone(options: &ServiceProxyOptions) -> DnsZone {
-    DnsZone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete()
+    DnsZone::new(&options.domain)
+        .served_at(Vec::from_iter(options.dns_address))
+        .incomplete()
 }
 
 fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
@@ -124,7 +135,9 @@ fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
     state.addresses.clone_from(&options.addresses);
     state.openings.clone_from(&options.openings);
     state.set_reservations(options.reservations.clone());
-    dns_frontends(options).iter().for_each(|frontend| state.reserve(frontend));
+    dns_frontends(options)
+        .iter()
+        .for_each(|frontend| state.reserve(frontend));
     state
 }
 
@@ -140,9 +153,13 @@ async fn proxy(
         None => open_plane(options).await?,
     };
     resolver.update(|zone| *zone = empty_zone(options));
-    let settings =
-        options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
-    let pods = options.foreign_pods.as_ref().map(|pods| pods.follow(client.clone(), &options.node));
+    let settings = options
+        .dns_address
+        .map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
+    let pods = options
+        .foreign_pods
+        .as_ref()
+        .map(|pods| pods.follow(client.clone(), &options.node));
     let changes = InputChanges::watch(&client, &options.node);
     let reports = ServiceReporter::new(client.clone(), &options.node);
     let (mode, exposures) = (plane.mode(), ServiceExposures::default());
@@ -153,16 +170,24 @@ async fn proxy(
     let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
     let serve_health =
         || HealthServers::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
-    let outputs = SyncOutputs { health: options.has_services.then(serve_health), exposures, reports };
+    let outputs = SyncOutputs {
+        health: options.has_services.then(serve_health),
+        exposures,
+        reports,
+    };
     let inputs = ProxyInputs::new(empty_state(options), resolver, quarantine);
     let proxying = async {
         match plane {
             SelectedMode::Ipvs(plane) => {
-                ServiceProxy::new(options, inputs, plane, outputs).follow(changes).await
+                ServiceProxy::new(options, inputs, plane, outputs)
+                    .follow(changes)
+                    .await
             }
             SelectedMode::Nftables => {
                 let plane = NftablesProxier::open(networks(options, kernel::Nft.has_slots().await))?;
-                ServiceProxy::new(options, inputs, plane, outputs).follow(changes).await;
+                ServiceProxy::new(options, inputs, plane, outputs)
+                    .follow(changes)
+                    .await;
             }
         }
         Ok(())
@@ -240,7 +265,11 @@ async fn open_plane(options: &ServiceProxyOptions) -> io::Result<SelectedMode<Ip
 /// The address ranges of pods, one per address family.
 fn networks(options: &ServiceProxyOptions, has_slots: bool) -> Vec<ClusterNetworks> {
     let networks = options.pod_cidrs.iter().map(|pods| ClusterNetworks {
-        family: if pods.contains(':') { IpFamily::V6 } else { IpFamily::V4 },
+        family: if pods.contains(':') {
+            IpFamily::V6
+        } else {
+            IpFamily::V4
+        },
         pods: pods.clone(),
         has_slots,
         node_ports: options.openings.ranges.clone(),
@@ -251,11 +280,21 @@ fn networks(options: &ServiceProxyOptions, has_slots: bool) -> Vec<ClusterNetwor
 
 /// The frontends that send DNS queries for the cluster's DNS address to this node's resolver.
 fn dns_frontends(options: &ServiceProxyOptions) -> Vec<Frontend> {
-    let Some(address) = options.dns_address else { return Vec::new() };
+    let Some(address) = options.dns_address else {
+        return Vec::new();
+    };
     let backends = FrontendBackends::To(vec![options.dns_listen]);
     let frontend = |protocol: Protocol| Frontend {
-        service: ServiceId { namespace: "kube-system".to_owned(), name: "node-dns".to_owned() },
-        port: ServicePort { name: "dns".to_owned(), protocol, port: 53, node_port: None },
+        service: ServiceId {
+            namespace: "kube-system".to_owned(),
+            name: "node-dns".to_owned(),
+        },
+        port: ServicePort {
+            name: "dns".to_owned(),
+            protocol,
+            port: 53,
+            node_port: None,
+        },
         family: IpFamily::of(address),
         cluster: vec![address],
         external: Vec::new(),

@@ -23,8 +23,15 @@ pub async fn uninstall() -> io::Result<()> {
     let tables = [IpFamily::V4, IpFamily::V6].map(|family| {
         let ip = syntax(family).ip;
         // A missing table cannot be deleted, but an existing one can be added.
-        let names = [TABLE, MASQUERADE_TABLE, crate::policy::TABLE, crate::balancer::TABLE];
-        names.map(|name| format!("add table {ip} {name}\ndelete table {ip} {name}\n")).concat()
+        let names = [
+            TABLE,
+            MASQUERADE_TABLE,
+            crate::policy::TABLE,
+            crate::balancer::TABLE,
+        ];
+        names
+            .map(|name| format!("add table {ip} {name}\ndelete table {ip} {name}\n"))
+            .concat()
     });
     match Nft.apply(&tables.concat()).await {
         // Without the program there was no proxy.

@@ -24,7 +24,8 @@ pub const SLICES: ResourceType =
 /// Selects one ConfigMap of kube-system.
 pub fn settings(name: &str) -> WatchSource {
     let all = WatchSource::all(&ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"));
-    all.namespace("kube-system").fields(&format!("metadata.name={name}"))
+    all.namespace("kube-system")
+        .fields(&format!("metadata.name={name}"))
 }
 
 /// Caches whose changes one loop waits for. They are filled until this is dropped.
@@ -37,7 +38,12 @@ pub struct CacheGroup {
 
 impl CacheGroup {
     pub fn new(client: Client) -> Self {
-        Self { client, tasks: JoinSet::new(), unlisted: Vec::new(), changed: Arc::default() }
+        Self {
+            client,
+            tasks: JoinSet::new(),
+            unlisted: Vec::new(),
+            changed: Arc::default(),
+        }
     }
 
     /// Starts a cache. `matters` sees each change, and says whether it ends [`Self::changed`].
@@ -52,7 +58,8 @@ impl CacheGroup {
                 changed.notify_one();
             }
         });
-        self.tasks.spawn(cache.follow(self.client.clone(), source, CancellationToken::new()));
+        self.tasks
+            .spawn(cache.follow(self.client.clone(), source, CancellationToken::new()));
         self.unlisted.push(cache.synced());
         cache
     }
@@ -109,8 +116,13 @@ pub fn condition(
     now: jiff::Timestamp,
 ) -> Value {
     let status = if is_true { "True" } else { "False" };
-    let same = items(old).iter().find(|old| old["type"] == kind && old["status"] == status);
-    let since = same.map_or_else(|| format!("{now:.0}").into(), |same| same["lastTransitionTime"].clone());
+    let same = items(old)
+        .iter()
+        .find(|old| old["type"] == kind && old["status"] == status);
+    let since = same.map_or_else(
+        || format!("{now:.0}").into(),
+        |same| same["lastTransitionTime"].clone(),
+    );
     json_tree::json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
 }
 
@@ -170,12 +182,17 @@ impl From<UntypedObject> for Node {
             .iter()
             .any(|found| found["type"] == "Ready" && found["status"] == "True");
         let is_used = is_ready
-            && !metadata.labels.contains_key("node.kubernetes.io/exclude-from-external-load-balancers");
-        let internal =
-            items(&status["addresses"]).iter().filter(|found| is_used && found["type"] == "InternalIP");
+            && !metadata
+                .labels
+                .contains_key("node.kubernetes.io/exclude-from-external-load-balancers");
+        let internal = items(&status["addresses"])
+            .iter()
+            .filter(|found| is_used && found["type"] == "InternalIP");
         Self {
             metadata,
-            addresses: internal.filter_map(|found| text(&found["address"]).parse().ok()).collect(),
+            addresses: internal
+                .filter_map(|found| text(&found["address"]).parse().ok())
+                .collect(),
         }
     }
 }
@@ -185,8 +202,13 @@ impl Node {
     pub fn balancer_address(&self, family: IpFamily) -> Option<IpAddr> {
         let is_of_family = |address: &IpAddr| IpFamily::of(*address) == family;
         let own = self.addresses.iter().copied().find(is_of_family)?;
-        let Some(chosen) = self.metadata.annotations.get(BALANCER_ADDRESSES) else { return Some(own) };
-        chosen.split(',').filter_map(|address| address.parse().ok()).find(is_of_family)
+        let Some(chosen) = self.metadata.annotations.get(BALANCER_ADDRESSES) else {
+            return Some(own);
+        };
+        chosen
+            .split(',')
+            .filter_map(|address| address.parse().ok())
+            .find(is_of_family)
     }
 
     /// Whether a change concerns load balancers.

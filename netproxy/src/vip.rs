@@ -68,7 +68,13 @@ impl VirtualIp {
         let (link, hardware) = link_of(&name)?.ok_or_else(missing)?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = Arc::new(socket(AddressFamily::Packet, SockType::Raw, flags, None)?);
-        let vip = Self { address, device, link, hardware, socket };
+        let vip = Self {
+            address,
+            device,
+            link,
+            hardware,
+            socket,
+        };
         // An earlier process may have held it. This also shows whether this one has the permission.
         vip.release()?;
         Ok(vip)
@@ -85,7 +91,10 @@ impl VirtualIp {
     /// The kernel rejected the request.
     pub fn hold(&self) -> io::Result<()> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
-        send_one(&mut route, addresses::lend(self.device, self.address, LEASE_SECONDS))
+        send_one(
+            &mut route,
+            addresses::lend(self.device, self.address, LEASE_SECONDS),
+        )
     }
 
     /// Gives up the address, if this host has it.
@@ -121,14 +130,18 @@ fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
         return Ok(Some(name));
     }
 
-    let beside = nix::ifaddrs::getifaddrs()?.filter(|found| ip(found.address) == Some(own)).last();
+    let beside = nix::ifaddrs::getifaddrs()?
+        .filter(|found| ip(found.address) == Some(own))
+        .last();
     Ok(beside.map(|found| found.interface_name))
 }
 
 /// The device in the network of `address`, and the address of this host there.
 fn attached_network(address: IpAddr) -> io::Result<Option<(String, IpAddr)>> {
     for found in nix::ifaddrs::getifaddrs()? {
-        let (Some(assigned), Some(mask)) = (ip(found.address), ip(found.netmask)) else { continue };
+        let (Some(assigned), Some(mask)) = (ip(found.address), ip(found.netmask)) else {
+            continue;
+        };
         let bits = match mask {
             IpAddr::V4(mask) => mask.to_bits().leading_ones(),
             IpAddr::V6(mask) => mask.to_bits().leading_ones(),
@@ -160,7 +173,15 @@ fn arp(hardware: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
     let ethernet = [&[0xff; 6][..], &hardware, &ETHERNET_ARP].concat();
     let request = [0, 1, 0x08, 0, 6, 4, 0, 1];
 
-    [&ethernet[..], &request, &hardware, &sender.octets(), &[0; 6], &target.octets()].concat()
+    [
+        &ethernet[..],
+        &request,
+        &hardware,
+        &sender.octets(),
+        &[0; 6],
+        &target.octets(),
+    ]
+    .concat()
 }
 
 fn advertisement(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
@@ -173,20 +194,40 @@ fn advertisement(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
 
 /// A frame to a multicast group. The checksum of `message` is filled in here.
 fn icmpv6(hardware: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
-    let length = u16::try_from(message.len()).expect("at most 32 bytes").to_be_bytes();
+    let length = u16::try_from(message.len())
+        .expect("at most 32 bytes")
+        .to_be_bytes();
     let source = source.octets();
     let group = group.octets();
 
-    let covered = [&source[..], &group, &[0, 0], &length, &[0, 0, 0, ICMPV6], &message].concat();
+    let covered = [
+        &source[..],
+        &group,
+        &[0, 0],
+        &length,
+        &[0, 0, 0, ICMPV6],
+        &message,
+    ]
+    .concat();
     message[2..4].copy_from_slice(&checksum(&covered).to_be_bytes());
 
     let header = [&[0x60, 0, 0, 0][..], &length, &[ICMPV6, 255], &source, &group].concat();
-    [&[0x33, 0x33][..], &group[12..], &hardware, &ETHERNET_IPV6, &header, &message].concat()
+    [
+        &[0x33, 0x33][..],
+        &group[12..],
+        &hardware,
+        &ETHERNET_IPV6,
+        &header,
+        &message,
+    ]
+    .concat()
 }
 
 /// The checksum of the internet protocols. `bytes` has an even length.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks_exact(2).map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
+    let words = bytes
+        .chunks_exact(2)
+        .map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
     let mut sum: u32 = words.sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

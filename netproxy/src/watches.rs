@@ -116,11 +116,21 @@ impl InputChanges {
             let (namespace, name) = name.split_once('/').expect("a namespace and a name");
             assert!(
                 sender
-                    .try_send(change(ObjectKey::new(namespace, name), service, ProxyInputs::set_service))
+                    .try_send(change(
+                        ObjectKey::new(namespace, name),
+                        service,
+                        ProxyInputs::set_service
+                    ))
                     .is_ok()
             );
         };
-        (Self { receiver, unlisted: 0 }, send)
+        (
+            Self {
+                receiver,
+                unlisted: 0,
+            },
+            send,
+        )
     }
 
     /// Waits for the next change and applies it to `inputs`. Returns `false` if all watches have ended.
@@ -173,11 +183,22 @@ async fn follow<K: ProxyResource>(
         let mut changes = Vec::new();
         match event {
             WatcherEvent::Listed(objects) => {
-                let listed: BTreeSet<ObjectKey> =
-                    objects.iter().map(key_of).chain(watch.unreadable().keys().cloned()).collect();
-                changes.extend(known.difference(&listed).cloned().map(|key| change(key, None, update)));
-                changes
-                    .extend(objects.into_iter().map(|object| change(key_of(&object), Some(object), update)));
+                let listed: BTreeSet<ObjectKey> = objects
+                    .iter()
+                    .map(key_of)
+                    .chain(watch.unreadable().keys().cloned())
+                    .collect();
+                changes.extend(
+                    known
+                        .difference(&listed)
+                        .cloned()
+                        .map(|key| change(key, None, update)),
+                );
+                changes.extend(
+                    objects
+                        .into_iter()
+                        .map(|object| change(key_of(&object), Some(object), update)),
+                );
                 known = listed;
                 changes.extend((!is_complete).then_some(InputChange::Listed));
                 is_complete = true;
@@ -220,7 +241,10 @@ async fn send_host_changes(
     let mut watch = LocalHostWatch::open()?;
 
     loop {
-        for change in [InputChange::Host(watch.host().clone())].into_iter().chain(listed.take()) {
+        for change in [InputChange::Host(watch.host().clone())]
+            .into_iter()
+            .chain(listed.take())
+        {
             // The caller notices that the proxy has ended.
             let _ = sender.send(change).await;
         }
@@ -237,5 +261,8 @@ fn change<K: ProxyResource>(key: ObjectKey, object: Option<K>, update: UpdateInp
 
 fn key_of<K: ProxyResource>(object: &K) -> ObjectKey {
     let metadata = object.metadata();
-    ObjectKey::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
+    ObjectKey::new(
+        metadata.namespace.clone().unwrap_or_default(),
+        metadata.name.clone().unwrap_or_default(),
+    )
 }

@@ -83,8 +83,9 @@ impl Cgroups {
     pub(crate) fn below(mount: &Path, config: CgroupConfig, driver: CgroupDriver) -> Self {
         let tree = CgroupHierarchy::at(mount);
         let pages = config.huge_pages.iter().filter(|_| tree.has("hugetlb"));
-        let huge_pages: BTreeMap<String, u64> =
-            pages.filter_map(|(name, bytes)| Some((resources::page_size(name)?, *bytes))).collect();
+        let huge_pages: BTreeMap<String, u64> = pages
+            .filter_map(|(name, bytes)| Some((resources::page_size(name)?, *bytes)))
+            .collect();
         let host = HostProperties {
             memory_bytes: config.memory_bytes,
             restrict_oom_score_adj: config.restrict_oom_score_adj,
@@ -101,8 +102,13 @@ impl Cgroups {
             huge_pages,
         };
         // The kernel refuses a limit that is far above its own.
-        let pod_pids_max = config.pod_pids_max.map(|limit| limit.min(node.pids.unwrap_or(limit)));
-        let names = CgroupNames { root: config.root, driver };
+        let pod_pids_max = config
+            .pod_pids_max
+            .map(|limit| limit.min(node.pids.unwrap_or(limit)));
+        let names = CgroupNames {
+            root: config.root,
+            driver,
+        };
         Cgroups {
             names,
             tree,
@@ -131,12 +137,14 @@ impl Cgroups {
 
     /// Returns the path of a pod's cgroup.
     pub fn pod(&self, pod: &Pod) -> Option<String> {
-        self.is_used().then(|| self.names.pod(resources::qos(pod), spec::uid(pod)))
+        self.is_used()
+            .then(|| self.names.pod(resources::qos(pod), spec::uid(pod)))
     }
 
     /// Returns the path of a container's cgroup below the mount point of each hierarchy.
     pub fn container(&self, pod: &Pod, id: &str) -> Option<String> {
-        self.is_used().then(|| self.names.container(resources::qos(pod), spec::uid(pod), id))
+        self.is_used()
+            .then(|| self.names.container(resources::qos(pod), spec::uid(pod), id))
     }
 
     /// Returns the directory of a cgroup in the hierarchy of a controller, if it has one.
@@ -148,9 +156,16 @@ impl Cgroups {
     pub fn freezer(&self, uid: &str) -> Option<Freezer> {
         let freezer = |class| {
             let directory = self.tree.directory("freezer", &self.names.pod(class, uid))?;
-            Some(Freezer { directory, is_v2: self.host.is_v2 }).filter(|freezer| freezer.switch().0.exists())
+            Some(Freezer {
+                directory,
+                is_v2: self.host.is_v2,
+            })
+            .filter(|freezer| freezer.switch().0.exists())
         };
-        QosClass::ALL.into_iter().filter(|_| self.is_used()).find_map(freezer)
+        QosClass::ALL
+            .into_iter()
+            .filter(|_| self.is_used())
+            .find_map(freezer)
     }
 
     fn is_used(&self) -> bool {
@@ -171,10 +186,13 @@ impl Cgroups {
         let class = resources::qos(pod);
         if class == QosClass::Burstable {
             let request = resources::totals(pod).cpu_request;
-            self.weigh_burstable(|pods| pods.insert(spec::uid(pod).to_owned(), request)).await?;
+            self.weigh_burstable(|pods| pods.insert(spec::uid(pod).to_owned(), request))
+                .await?;
         }
-        let limits =
-            CgroupLimits { pids: self.pod_pids_max, ..resources::pod_limits(pod, &self.host.page_sizes) };
+        let limits = CgroupLimits {
+            pids: self.pod_pids_max,
+            ..resources::pod_limits(pod, &self.host.page_sizes)
+        };
         self.apply(&self.names.pod(class, spec::uid(pod)), &limits).await
     }
 
@@ -184,15 +202,25 @@ impl Cgroups {
         if !self.is_used() || !self.tree.exists(&path) {
             return self.set(pod).await;
         }
-        let limits = self.tree.raised(&path, &resources::pod_limits(pod, &self.host.page_sizes));
+        let limits = self
+            .tree
+            .raised(&path, &resources::pod_limits(pod, &self.host.page_sizes));
         self.apply(&path, &limits).await
     }
 
     /// Returns the bytes of memory that a cgroup uses.
     pub fn used_memory(&self, path: &str) -> Option<u64> {
         let directory = self.tree.directory("memory", path)?;
-        let file = if self.host.is_v2 { "memory.current" } else { "memory.usage_in_bytes" };
-        std::fs::read_to_string(directory.join(file)).ok()?.trim().parse().ok()
+        let file = if self.host.is_v2 {
+            "memory.current"
+        } else {
+            "memory.usage_in_bytes"
+        };
+        std::fs::read_to_string(directory.join(file))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     /// Returns the bytes of memory that all containers of a pod use together.
@@ -237,19 +265,33 @@ impl Cgroups {
     /// Creates the cgroups above those of the pods.
     async fn create_levels(&self) -> io::Result<()> {
         let root = self.names.level(QosClass::Guaranteed);
-        self.apply(&root, &CgroupLimits { cpu_shares: self.node.cpu_shares, ..CgroupLimits::default() })
-            .await?;
+        self.apply(
+            &root,
+            &CgroupLimits {
+                cpu_shares: self.node.cpu_shares,
+                ..CgroupLimits::default()
+            },
+        )
+        .await?;
         // Pods that already use more than a reduced limit must not keep others from starting.
-        let pages = CgroupLimits { huge_pages: self.node.huge_pages.clone(), ..CgroupLimits::default() };
-        let others = CgroupLimits { huge_pages: BTreeMap::new(), ..self.node.clone() };
+        let pages = CgroupLimits {
+            huge_pages: self.node.huge_pages.clone(),
+            ..CgroupLimits::default()
+        };
+        let others = CgroupLimits {
+            huge_pages: BTreeMap::new(),
+            ..self.node.clone()
+        };
         for limited in [self.apply(&root, &others).await, self.tree.write(&root, &pages)] {
             if let Err(error) = limited {
                 tracing::warn!(%error, "failed to limit the resources of all pods together");
             }
         }
         for class in [QosClass::Burstable, QosClass::BestEffort] {
-            let lowest =
-                CgroupLimits { cpu_shares: Some(resources::CPU_SHARES_MIN), ..CgroupLimits::default() };
+            let lowest = CgroupLimits {
+                cpu_shares: Some(resources::CPU_SHARES_MIN),
+                ..CgroupLimits::default()
+            };
             self.apply(&self.names.level(class), &lowest).await?;
         }
         Ok(())
@@ -272,8 +314,12 @@ impl Cgroups {
         }
         // Another pod may change the sum in the meantime. The last writer writes the newest sum.
         loop {
-            let limits = CgroupLimits { cpu_shares: Some(shares), ..CgroupLimits::default() };
-            self.apply(&self.names.level(QosClass::Burstable), &limits).await?;
+            let limits = CgroupLimits {
+                cpu_shares: Some(shares),
+                ..CgroupLimits::default()
+            };
+            self.apply(&self.names.level(QosClass::Burstable), &limits)
+                .await?;
             let newest = sum(&self.burstable.lock().unwrap_or_else(PoisonError::into_inner));
             if newest == shares {
                 return Ok(());
@@ -285,7 +331,11 @@ impl Cgroups {
     /// Creates a cgroup and its parents if they are missing, and sets its limits.
     async fn apply(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         let is_slice = self.names.driver == CgroupDriver::Systemd;
-        let limits = if is_slice { &systemd::storable(limits) } else { limits };
+        let limits = if is_slice {
+            &systemd::storable(limits)
+        } else {
+            limits
+        };
 
         if is_slice {
             // systemd would overwrite limits that it does not know.
@@ -312,15 +362,27 @@ mod tests {
             std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids hugetlb")
                 .expect("written");
         }
-        for controller in ["cpu", "memory", "pids", "hugetlb"].into_iter().filter(|_| version == 1) {
+        for controller in ["cpu", "memory", "pids", "hugetlb"]
+            .into_iter()
+            .filter(|_| version == 1)
+        {
             std::fs::create_dir(mount.path().join(controller)).expect("created");
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").expect("written");
         }
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.kubelet.pod_pids_limit = 100;
         let huge_pages = [("hugepages-2Mi".to_owned(), 128 << 20)].into();
-        let facts = HostFacts { cpu_millis: 4000, memory_bytes: 1 << 30, huge_pages, ..HostFacts::default() };
-        let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), CgroupDriver::Cgroupfs);
+        let facts = HostFacts {
+            cpu_millis: 4000,
+            memory_bytes: 1 << 30,
+            huge_pages,
+            ..HostFacts::default()
+        };
+        let cgroups = Cgroups::below(
+            mount.path(),
+            facts.cgroup_config(&options),
+            CgroupDriver::Cgroupfs,
+        );
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
             let pod = json_tree::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
@@ -344,7 +406,10 @@ mod tests {
             } else {
                 let path = entry.path();
                 let name = path.strip_prefix(mount).expect("below it").display().to_string();
-                found.push(format!("{name} {}", std::fs::read_to_string(&path).expect("a file")));
+                found.push(format!(
+                    "{name} {}",
+                    std::fs::read_to_string(&path).expect("a file")
+                ));
             }
         }
     }
@@ -358,7 +423,12 @@ mod tests {
         let half = pod(&json!({"requests": {"cpu": "500m"}}));
         let one =
             pod(&json!({"limits": {"cpu": "1", "memory": "1Mi"}, "requests": {"cpu": "1", "memory": "1Mi"}}));
-        let pods = [("a", half.clone()), ("b", half.clone()), ("c", one), ("d", pod(&json!({})))];
+        let pods = [
+            ("a", half.clone()),
+            ("b", half.clone()),
+            ("c", one),
+            ("d", pod(&json!({}))),
+        ];
         let expected = [
             "cpu/kubepods/besteffort/cpu.shares 2",
             "cpu/kubepods/besteffort/podd/cpu.shares 2",
@@ -380,9 +450,16 @@ mod tests {
         ];
         assert_eq!(files(2, &pods, "cpu.weight").await, expected);
         // The class of a removed pod may be unknown.
-        let removed = [("a", half.clone()), ("b", half), ("-a", json!({"containers": []}))];
+        let removed = [
+            ("a", half.clone()),
+            ("b", half),
+            ("-a", json!({"containers": []})),
+        ];
         let left = files(1, &removed, "burstable").await;
-        assert!(left.contains(&"cpu/kubepods/burstable/cpu.shares 512".to_owned()), "{left:?}");
+        assert!(
+            left.contains(&"cpu/kubepods/burstable/cpu.shares 512".to_owned()),
+            "{left:?}"
+        );
         assert!(!left.iter().any(|line| line.contains("poda")), "{left:?}");
     }
 
@@ -415,7 +492,10 @@ mod tests {
         let pods = [("a", limited)];
         let quotas = ["kubepods/poda/cpu.max 25000 100000"];
         assert_eq!(files(2, &pods, "cpu.max").await, quotas);
-        let memory = ["kubepods/memory.max 1073741824", "kubepods/poda/memory.max 67108864"];
+        let memory = [
+            "kubepods/memory.max 1073741824",
+            "kubepods/poda/memory.max 67108864",
+        ];
         assert_eq!(files(2, &pods, "memory.max").await, memory);
         let memory = [
             "memory/kubepods/memory.limit_in_bytes 1073741824",
@@ -423,7 +503,10 @@ mod tests {
         ];
         assert_eq!(files(1, &pods, "memory.limit").await, memory);
         assert_eq!(files(1, &pods, "kubepods/pids.max").await.len(), 1);
-        assert_eq!(files(2, &pods, "poda/pids.max").await, ["kubepods/poda/pids.max 100"]);
+        assert_eq!(
+            files(2, &pods, "poda/pids.max").await,
+            ["kubepods/poda/pids.max 100"]
+        );
     }
 
     /// Limits are hierarchical. With a limit of 0 for all pods, the first access to a huge page ended with SIGBUS.
@@ -435,8 +518,12 @@ mod tests {
             "overhead": {"hugepages-2Mi": "2Mi"}});
         let pods = [("a", database), ("b", pod(&json!({})))];
         for (version, top, file) in [(1, "hugetlb/", "limit_in_bytes"), (2, "", "max")] {
-            let expected = [("besteffort/podb/", 0), ("burstable/poda/", 6 << 20), ("", 128 << 20)]
-                .map(|(cgroup, bytes)| format!("{top}kubepods/{cgroup}hugetlb.2MB.{file} {bytes}"));
+            let expected = [
+                ("besteffort/podb/", 0),
+                ("burstable/poda/", 6 << 20),
+                ("", 128 << 20),
+            ]
+            .map(|(cgroup, bytes)| format!("{top}kubepods/{cgroup}hugetlb.2MB.{file} {bytes}"));
             assert_eq!(files(version, &pods, "hugetlb.").await, expected);
         }
     }
@@ -453,7 +540,14 @@ mod tests {
             CgroupDriver::Cgroupfs,
         );
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
-        let refused = cgroups.set(&json_tree::from_value(pod).expect("a valid pod")).await;
-        assert!(refused.expect_err("no controller").to_string().contains("podPidsLimit"));
+        let refused = cgroups
+            .set(&json_tree::from_value(pod).expect("a valid pod"))
+            .await;
+        assert!(
+            refused
+                .expect_err("no controller")
+                .to_string()
+                .contains("podPidsLimit")
+        );
     }
 }

@@ -56,9 +56,16 @@ impl NodeEventRecorder {
         let (queue, mut records) = fair_queue::channel(QUEUE_MAX);
         tokio::spawn(async move {
             let mut attempts = ::controller_runtime::panics::PanicBackoff::of("events");
-            while attempts.run("", write(client.clone(), node_name.clone(), &mut records)).await.is_none() {}
+            while attempts
+                .run("", write(client.clone(), node_name.clone(), &mut records))
+                .await
+                .is_none()
+            {}
         });
-        NodeEventRecorder { queue, warnings: broadcast::Sender::new(WARNINGS_MAX) }
+        NodeEventRecorder {
+            queue,
+            warnings: broadcast::Sender::new(WARNINGS_MAX),
+        }
     }
 
     /// Receives the warnings from now on: the uid of the object, and the message.
@@ -73,7 +80,13 @@ impl NodeEventRecorder {
 
     /// Records a warning about a pod, with annotations for programs.
     pub fn annotated(&self, pod: &Pod, reason: &str, message: String, annotations: BTreeMap<String, String>) {
-        self.queue(reference(pod, None), EventType::Warning, reason, message, annotations);
+        self.queue(
+            reference(pod, None),
+            EventType::Warning,
+            reason,
+            message,
+            annotations,
+        );
     }
 
     /// Records an event about a container of a pod.
@@ -117,7 +130,9 @@ impl NodeEventRecorder {
         let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
         if severity == EventType::Warning {
             // Usually there is no receiver.
-            let _ = self.warnings.send((about.uid.clone().unwrap_or_default(), message.clone()));
+            let _ = self
+                .warnings
+                .send((about.uid.clone().unwrap_or_default(), message.clone()));
         }
         let record = QueuedEvent {
             about,
@@ -127,7 +142,10 @@ impl NodeEventRecorder {
             annotations,
             at: Timestamp::now(),
         };
-        if !self.queue.send(&record.about.namespace.clone().unwrap_or_default(), record) {
+        if !self
+            .queue
+            .send(&record.about.namespace.clone().unwrap_or_default(), record)
+        {
             tracing::debug!(reason, "event queue is full, dropped an event");
         }
     }
@@ -175,7 +193,11 @@ impl RecordedEvents {
         {
             self.written.remove(&oldest);
         }
-        assert_eq!(self.order.len(), self.written.len(), "each counted event has one place in the order");
+        assert_eq!(
+            self.order.len(),
+            self.written.len(),
+            "each counted event has one place in the order"
+        );
     }
 }
 
@@ -192,7 +214,10 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
         );
         if let Some(written) = history.written.get_mut(&identity) {
             (written.count, written.last) = (written.count + 1, record.at);
-            if request::within(request::LONG, repeat(&client, written, record.at)).await.is_ok() {
+            if request::within(request::LONG, repeat(&client, written, record.at))
+                .await
+                .is_ok()
+            {
                 continue;
             }
             // The event has expired or its creation failed, so a new one is created.
@@ -209,12 +234,19 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
 async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Result<(), kube::Error> {
     let patch = json!({ "count": written.count, "lastTimestamp": Time(at) });
     let place = (written.namespace.as_str(), written.name.as_str(), "");
-    client.patch(&ResourceType::of::<Event>(), place, PatchKind::Strategic, &patch).await.map(drop)
+    client
+        .patch(&ResourceType::of::<Event>(), place, PatchKind::Strategic, &patch)
+        .await
+        .map(drop)
 }
 
 async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result<RecordedEvent, kube::Error> {
     let namespace = record.about.namespace.clone().unwrap_or_else(|| "default".into());
-    let name = format!("{}.{:x}", record.about.name.clone().unwrap_or_default(), record.at.as_nanosecond());
+    let name = format!(
+        "{}.{:x}",
+        record.about.name.clone().unwrap_or_default(),
+        record.at.as_nanosecond()
+    );
     let mut event = json!({
         "apiVersion": "v1",
         "kind": "Event",
@@ -233,6 +265,13 @@ async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result
     if !record.annotations.is_empty() {
         event["metadata"]["annotations"] = json!(record.annotations);
     }
-    client.create(&ResourceType::of::<Event>(), (&namespace, "", ""), &event).await?;
-    Ok(RecordedEvent { namespace, name, count: 1, last: record.at })
+    client
+        .create(&ResourceType::of::<Event>(), (&namespace, "", ""), &event)
+        .await?;
+    Ok(RecordedEvent {
+        namespace,
+        name,
+        count: 1,
+        last: record.at,
+    })
 }

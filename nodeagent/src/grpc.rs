@@ -26,7 +26,11 @@ pub fn unix(path: std::path::PathBuf) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(
         move |_: http::Uri| {
             let path = path.clone();
-            async move { tokio::net::UnixStream::connect(path).await.map(hyper_util::rt::TokioIo::new) }
+            async move {
+                tokio::net::UnixStream::connect(path)
+                    .await
+                    .map(hyper_util::rt::TokioIo::new)
+            }
         },
     ))
 }
@@ -53,7 +57,9 @@ pub async fn unary_request(
     request.set_timeout(timeout);
     let call = async {
         let mut client = client(channel).await?;
-        client.unary(request, PathAndQuery::from_static(method), RawCodec).await
+        client
+            .unary(request, PathAndQuery::from_static(method), RawCodec)
+            .await
     };
     match tokio::time::timeout(timeout.saturating_add(TIMEOUT_MARGIN), call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -71,7 +77,10 @@ pub async fn server_streaming(
 ) -> Result<Streaming<Bytes>, Status> {
     let mut client = client(channel).await?;
     let path = PathAndQuery::from_static(method);
-    client.server_streaming(Request::new(request), path, RawCodec).await.map(tonic::Response::into_inner)
+    client
+        .server_streaming(Request::new(request), path, RawCodec)
+        .await
+        .map(tonic::Response::into_inner)
 }
 
 /// Calls a method that takes and returns streams of encoded messages.
@@ -94,7 +103,10 @@ pub fn decode<M: Message + Default>(response: Bytes) -> Result<M, Status> {
 
 async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
     let mut client = Grpc::new(channel).max_decoding_message_size(RESPONSE_MAX);
-    client.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
     Ok(client)
 }
 

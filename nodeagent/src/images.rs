@@ -64,7 +64,11 @@ pub enum ImageAvailability {
     /// The node has the image, and the pod may use it.
     Present(Box<Image>),
     /// The pod cannot use the image. `pull` is the new state of the pulls if one has failed just now.
-    Absent { waiting: ContainerWaiting, pull: Option<PullState>, retry_at: Option<Timestamp> },
+    Absent {
+        waiting: ContainerWaiting,
+        pull: Option<PullState>,
+        retry_at: Option<Timestamp>,
+    },
 }
 
 /// An image that a pod needs.
@@ -133,7 +137,13 @@ impl ImagePuller {
         state: StateDb,
         (objects, recorder): (PodObjectCache, NodeEventRecorder),
     ) -> Self {
-        let ImageSettings { sources, kubelet, runtime_endpoint: endpoint, advice, cluster } = settings;
+        let ImageSettings {
+            sources,
+            kubelet,
+            runtime_endpoint: endpoint,
+            advice,
+            cluster,
+        } = settings;
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         let peers = |(client, node, architecture): (&kube::Client, &str, &str)| {
             Arc::new(ImagePeers::new(
@@ -281,7 +291,9 @@ impl ImagePuller {
 
     fn record(&self, wanted: RequiredImage<'_>, severity: EventType, reason: &str, message: &str) {
         match wanted.container {
-            Some(container) => self.recorder.container(wanted.pod, container, severity, reason, message),
+            Some(container) => self
+                .recorder
+                .container(wanted.pod, container, severity, reason, message),
             None => self.recorder.pod(wanted.pod, severity, reason, message),
         }
     }
@@ -299,7 +311,12 @@ impl EnsureImageRequest<'_> {
     /// Whether the pod may use an image of the node without asking the registry.
     async fn has_access(&self, image: &Image) -> bool {
         let ledger = &self.images.ledger;
-        if self.images.archives.outcome().is_some_and(|outcome| outcome.ids.contains(&image.id)) {
+        if self
+            .images
+            .archives
+            .outcome()
+            .is_some_and(|outcome| outcome.ids.contains(&image.id))
+        {
             return true;
         }
         // A pod can also name an image by its id.
@@ -316,8 +333,12 @@ impl EnsureImageRequest<'_> {
                 true
             }
             ImageAccess::WithCredentials => {
-                let owners: Vec<_> =
-                    self.provided().await.iter().filter_map(|login| login.owner.clone()).collect();
+                let owners: Vec<_> = self
+                    .provided()
+                    .await
+                    .iter()
+                    .filter_map(|login| login.owner.clone())
+                    .collect();
                 ledger.admits(image, &self.full, &owners).await
             }
         }
@@ -364,7 +385,12 @@ impl EnsureImageRequest<'_> {
         };
         let failure = match self.origin {
             ImageOrigin::Pushed(_) => failure,
-            _ => failure + &self.images.hint(is_usable, policy(self.wanted.policy, &self.full)),
+            _ => {
+                failure
+                    + &self
+                        .images
+                        .hint(is_usable, policy(self.wanted.policy, &self.full))
+            }
         };
         let message = format!("Failed to pull image {image:?}: {failure}");
         self.record(EventType::Warning, "Failed", &message);
@@ -397,7 +423,10 @@ impl EnsureImageRequest<'_> {
             },
             Err(error) => Err(error),
         };
-        let pulled = result.as_ref().ok().map(|(image, credential)| (image, credential.clone()));
+        let pulled = result
+            .as_ref()
+            .ok()
+            .map(|(image, credential)| (image, credential.clone()));
         ledger.end(begun, &self.full, pulled, runtime).await;
         result.map(|(image, _)| image)
     }
@@ -417,7 +446,10 @@ impl EnsureImageRequest<'_> {
                 (Err(error), None) => error.to_string(),
                 (Err(error), Some(url)) => {
                     let alias = name.split('/').next().unwrap_or_default();
-                    format!("mirror {url}: {}", error.message.replace(&format!("{alias}/"), ""))
+                    format!(
+                        "mirror {url}: {}",
+                        error.message.replace(&format!("{alias}/"), "")
+                    )
                 }
             };
             if !errors.contains(&error) && errors.len() < ERRORS_MAX {
@@ -428,18 +460,33 @@ impl EnsureImageRequest<'_> {
     }
 
     async fn attempts(&self) -> Result<Vec<PullAttempt>, String> {
-        let of_secret =
-            |owner: &PullCredential| PullAuth { auth: owner.auth.clone(), owner: Some(owner.clone()) };
+        let of_secret = |owner: &PullCredential| PullAuth {
+            auth: owner.auth.clone(),
+            owner: Some(owner.clone()),
+        };
         let mut logins: Vec<PullAuth> = self.credentials().await.iter().map(of_secret).collect();
         logins.extend_from_slice(self.provided().await);
         let Some(registries) = &self.images.sources.registries else {
             // The mirrors in the runtime's own configuration get pull secrets, as they do from the kubelet.
             let anonymous = logins.is_empty().then_some(None);
-            let attempt = |login| PullAttempt { name: self.full.clone(), mirror: None, login };
-            return Ok(logins.into_iter().map(Some).chain(anonymous).map(attempt).collect());
+            let attempt = |login| PullAttempt {
+                name: self.full.clone(),
+                mirror: None,
+                login,
+            };
+            return Ok(logins
+                .into_iter()
+                .map(Some)
+                .chain(anonymous)
+                .map(attempt)
+                .collect());
         };
         if registries.needs_hosts(&self.full)
-            && let Some(why) = self.images.ignored_hosts().await.map_err(|error| error.to_string())?
+            && let Some(why) = self
+                .images
+                .ignored_hosts()
+                .await
+                .map_err(|error| error.to_string())?
         {
             self.record(EventType::Warning, "RegistrySettingsIgnored", &why);
             return Ok(registries.without_mirrors().attempts(&self.full, &logins));
@@ -458,14 +505,18 @@ impl EnsureImageRequest<'_> {
         let renamed = tokio::spawn(async move { names.rename(&from, &to).await }).await;
         renamed.map_err(|error| tonic::Status::aborted(error.to_string()))??;
         let is_renamed = |image: &Image| image.id == id && names::aliases(image).next().is_none();
-        names::reported(runtime, &self.full, is_renamed).await.map(|image| image.id)
+        names::reported(runtime, &self.full, is_renamed)
+            .await
+            .map(|image| image.id)
     }
 
     async fn provided(&self) -> &[PullAuth] {
         let ask = || async {
             let (images, repository) = (self.images, reference::repository(&self.full));
             let providers = &images.sources.providers;
-            let (logins, failed) = providers.logins(&repository, self.wanted.pod, &images.objects).await;
+            let (logins, failed) = providers
+                .logins(&repository, self.wanted.pod, &images.objects)
+                .await;
             for name in failed {
                 let message =
                     format!("The credential provider {name} failed; the log of the node has the reason.");
@@ -485,7 +536,12 @@ impl EnsureImageRequest<'_> {
         let (mut keyring, mut unusable) = (PullKeyring::default(), Vec::new());
         for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
             let name = &reference.name;
-            match self.images.objects.pod_secret((spec::uid(pod), spec::namespace(pod)), name).await {
+            match self
+                .images
+                .objects
+                .pod_secret((spec::uid(pod), spec::namespace(pod)), name)
+                .await
+            {
                 Ok(Some(secret)) => {
                     if let Err(why) = keyring.add(&secret) {
                         unusable.push(format!("{name}: {why}"));
@@ -501,7 +557,12 @@ impl EnsureImageRequest<'_> {
                 unusable.join(", ")
             );
             let recorder = &self.images.recorder;
-            recorder.pod(pod, EventType::Warning, "FailedToRetrieveImagePullSecret", message);
+            recorder.pod(
+                pod,
+                EventType::Warning,
+                "FailedToRetrieveImagePullSecret",
+                message,
+            );
         }
         keyring.matching(&reference::repository(&self.full))
     }
@@ -518,7 +579,10 @@ fn absent(
     retry_at: Option<Timestamp>,
 ) -> ImageAvailability {
     ImageAvailability::Absent {
-        waiting: ContainerWaiting { reason: reason.to_owned(), message },
+        waiting: ContainerWaiting {
+            reason: reason.to_owned(),
+            message,
+        },
         pull,
         retry_at,
     }
@@ -526,9 +590,13 @@ fn absent(
 
 /// The reason of a failed pull. The CRI tells two causes only by the first word of the runtime's message.
 fn pull_reason(failure: &str) -> &'static str {
-    let message = failure.split_once(" desc = ").map_or(failure, |(_, message)| message);
+    let message = failure
+        .split_once(" desc = ")
+        .map_or(failure, |(_, message)| message);
     let mut known = ["RegistryUnavailable", "SignatureValidationFailed"].into_iter();
-    known.find(|reason| message.starts_with(reason)).unwrap_or("ErrImagePull")
+    known
+        .find(|reason| message.starts_with(reason))
+        .unwrap_or("ErrImagePull")
 }
 
 /// Returns the pull policy. The default depends on the tag.

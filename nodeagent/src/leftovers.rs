@@ -28,7 +28,10 @@ pub async fn remove_pods(socket: &Path) -> Result<usize, RuntimeError> {
         grpc::decode(list("/runtime.v1.RuntimeService/ListPodSandbox").await?)?;
     let containers: api::ListContainersResponse =
         grpc::decode(list("/runtime.v1.RuntimeService/ListContainers").await?)?;
-    let inventory = RuntimeInventory { sandboxes: sandboxes.items, containers: containers.containers };
+    let inventory = RuntimeInventory {
+        sandboxes: sandboxes.items,
+        containers: containers.containers,
+    };
     uninstall::remove(&CriClient::new(&socket.to_string_lossy()), &inventory).await
 }
 

@@ -97,11 +97,17 @@ pub enum AgentError {
     /// A directory of the agent could not be created.
     #[error("cannot create directory {path}")]
     #[allow(missing_docs, reason = "the field names say everything")]
-    Directory { path: std::path::PathBuf, source: std::io::Error },
+    Directory {
+        path: std::path::PathBuf,
+        source: std::io::Error,
+    },
     /// The HTTPS server could not be started.
     #[error("cannot start the HTTPS server on {address}")]
     #[allow(missing_docs, reason = "the field names say everything")]
-    Serve { address: std::net::SocketAddr, source: server::AgentServerError },
+    Serve {
+        address: std::net::SocketAddr,
+        source: server::AgentServerError,
+    },
 }
 
 /// Runs the agent until `shutdown` is cancelled. Unless the host shuts down, containers keep running
@@ -136,7 +142,10 @@ pub async fn run_with(
         tree::private_directory(&path).map_err(|source| AgentError::Directory { path, source })?;
     }
     // Plugins in containers without privileges create their sockets there.
-    for name in registration::discovery::DIRECTORIES.iter().filter(|_| options.has_selinux) {
+    for name in registration::discovery::DIRECTORIES
+        .iter()
+        .filter(|_| options.has_selinux)
+    {
         selinux::label(&options.pods_dir.join(name), "container_file_t");
     }
     let pods = PodTable::default();
@@ -148,7 +157,10 @@ pub async fn run_with(
         None => None,
         Some(tls) => {
             let server = server::AgentServer::bind(options.listen, tls).await;
-            let server = server.map_err(|source| AgentError::Serve { address: options.listen, source })?;
+            let server = server.map_err(|source| AgentError::Serve {
+                address: options.listen,
+                source,
+            })?;
             Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
         }
     };
@@ -198,21 +210,37 @@ async fn work(
                 labels.clone(),
                 stop.clone()
             )),
-            retrying("node-status", || node::sync::run(Arc::clone(shared), node.clone(), port, stop.clone())),
-            retrying("volume-reclaim", || volumes::reclaim::run(Arc::clone(shared), stop.clone())),
+            retrying("node-status", || node::sync::run(
+                Arc::clone(shared),
+                node.clone(),
+                port,
+                stop.clone()
+            )),
+            retrying("volume-reclaim", || volumes::reclaim::run(
+                Arc::clone(shared),
+                stop.clone()
+            )),
             retrying("volume-unstage", || Box::pin(volumes::unstage_left(shared))),
-            retrying("volume-limits", || Box::pin(registration::csi_node::follow_limits(shared))),
+            retrying("volume-limits", || Box::pin(
+                registration::csi_node::follow_limits(shared)
+            )),
             Box::pin(registration::discovery::run(shared)),
         );
     };
     // Static pods start while no API server answers.
     let (checking, added) = tokio::sync::watch::channel(statics::Pods::new());
-    let (files, views) =
-        (statics::Files::follow(shared, added, stop), statics::mirror::SharedMirrorView::default());
+    let (files, views) = (
+        statics::Files::follow(shared, added, stop),
+        statics::mirror::SharedMirrorView::default(),
+    );
     let of_the_pods = async {
         shared.images.prepare().await;
         pause::ensure(shared.runtime.as_ref()).await;
-        let sources = supervisor::SupervisorSources { labels: current, files, mirrors: views.clone() };
+        let sources = supervisor::SupervisorSources {
+            labels: current,
+            files,
+            mirrors: views.clone(),
+        };
         supervisor::run(Arc::clone(shared), pods.clone(), sources, stop.clone()).await;
     };
     let device_plugins = shared.options.pods_dir.join("device-plugins");
@@ -221,20 +249,32 @@ async fn work(
         post_hooks,
         of_the_cluster,
         of_the_pods,
-        retrying("static-pods", || statics::mirror::run(Arc::clone(shared), views.clone(), stop.clone())),
+        retrying("static-pods", || statics::mirror::run(
+            Arc::clone(shared),
+            views.clone(),
+            stop.clone()
+        )),
         retrying("log-rotation", || logs::rotate::run(
             shared.runtime.as_ref(),
             &shared.options.kubelet,
             pods.clone(),
             stop.clone()
         )),
-        retrying("usage", || shared.options.metrics.clone().run_cpu_sampler(stop.clone())),
+        retrying("usage", || shared
+            .options
+            .metrics
+            .clone()
+            .run_cpu_sampler(stop.clone())),
         retrying("eviction", || Box::pin(pressure::evict::run(shared, pods))),
         retrying("pushed-images", || Box::pin(shared.images.release_pushed())),
         retrying("cpu-sets", || hardware::cpusets::run(shared)),
         shared.devices.listen(&device_plugins),
-        retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(shared, pods))),
-        retrying("check", || Box::pin(check::socket::serve(shared, pods, &checking))),
+        retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(
+            shared, pods
+        ))),
+        retrying("check", || Box::pin(check::socket::serve(
+            shared, pods, &checking
+        ))),
     );
 }
 
@@ -263,9 +303,13 @@ async fn shared(
         runtime_endpoint: &options.runtime_endpoint,
         advice: options.image_advice.as_deref(),
     };
-    let images =
-        ImagePuller::new(settings, Arc::clone(&runtime), state.clone(), (objects.clone(), recorder.clone()))
-            .await;
+    let images = ImagePuller::new(
+        settings,
+        Arc::clone(&runtime),
+        state.clone(),
+        (objects.clone(), recorder.clone()),
+    )
+    .await;
     let driver = runtime.cgroup_driver().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the runtime does not say how it creates cgroups, assuming the driver cgroupfs");
         CgroupDriver::Cgroupfs

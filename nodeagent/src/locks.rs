@@ -62,7 +62,10 @@ impl KeyedGuard {
         if let Poll::Ready(result) = futures::poll!(&mut work) {
             return result;
         }
-        match tokio::spawn(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        match tokio::spawn(work)
+            .await
+            .map_err(tokio::task::JoinError::try_into_panic)
+        {
             Ok(result) => result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is ending, and drops the caller too.

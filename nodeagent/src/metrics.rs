@@ -136,8 +136,10 @@ impl SyncPodType {
 
 impl Default for AgentMetrics {
     fn default() -> Self {
-        let operation =
-            || OperationMetrics { errors: AtomicU64::new(0), durations: Histogram::new(&CALL_SECONDS) };
+        let operation = || OperationMetrics {
+            errors: AtomicU64::new(0),
+            durations: Histogram::new(&CALL_SECONDS),
+        };
         Self(Arc::new(AgentMetricsInner {
             node: OnceLock::new(),
             cgroups: OnceLock::new(),
@@ -170,17 +172,28 @@ impl std::fmt::Debug for AgentMetrics {
 impl AgentMetrics {
     /// The directory in which the runtime keeps its images, once it has named it.
     pub fn images_dir(&self) -> Option<std::path::PathBuf> {
-        self.0.images_dir.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.0
+            .images_dir
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .clone()
     }
 
     pub(crate) fn set_images_dir(&self, dir: &std::path::Path) {
-        *self.0.images_dir.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(dir.to_owned());
+        *self
+            .0
+            .images_dir
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(dir.to_owned());
     }
 
     /// Sets the node whose pods are counted.
     pub(crate) fn set_node(&self, name: &str, pods: &PodTable) {
         // Fails only for an agent that is started twice with the same metrics.
-        let _ = self.0.node.set(RunningNode { name: name.to_owned(), pods: pods.clone() });
+        let _ = self.0.node.set(RunningNode {
+            name: name.to_owned(),
+            pods: pods.clone(),
+        });
     }
 
     /// Sets the cgroups whose usage is measured.
@@ -201,7 +214,9 @@ impl AgentMetrics {
     /// Counts a call of a method such as `/runtime.v1.RuntimeService/Version`.
     pub(crate) fn called(&self, method: &str, failed: bool, took: Duration) {
         let name = method.rsplit('/').next().unwrap_or_default();
-        let Some(at) = OPERATIONS.iter().position(|(known, _)| *known == name) else { return };
+        let Some(at) = OPERATIONS.iter().position(|(known, _)| *known == name) else {
+            return;
+        };
         let operation = &self.0.operations[at];
         operation.errors.fetch_add(u64::from(failed), Ordering::Relaxed);
         operation.durations.observe(took);
@@ -215,12 +230,20 @@ impl AgentMetrics {
 
     /// The time since the last list; `None` before the first one.
     pub(crate) fn since_list(&self) -> Option<Duration> {
-        self.0.listed_at.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
+        self.0
+            .listed_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .map(|at| at.elapsed())
     }
 
     /// Counts the start of a pod, or a failure during it, if the pod has a user namespace.
     pub(crate) fn user_namespace(&self, pod: &Pod, is_failure: bool) {
-        if pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false)) {
+        if pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.host_users == Some(false))
+        {
             self.0.user_namespaces[usize::from(is_failure)].fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -229,21 +252,33 @@ impl AgentMetrics {
     pub(crate) fn terminated(&self, old: &PodStatus, new: &PodStatus) {
         for (kind, old, new) in [
             ("container", &old.container_statuses, &new.container_statuses),
-            ("init_container", &old.init_container_statuses, &new.init_container_statuses),
-            ("ephemeral_container", &old.ephemeral_container_statuses, &new.ephemeral_container_statuses),
+            (
+                "init_container",
+                &old.init_container_statuses,
+                &new.init_container_statuses,
+            ),
+            (
+                "ephemeral_container",
+                &old.ephemeral_container_statuses,
+                &new.ephemeral_container_statuses,
+            ),
         ] {
             for status in new.iter().flatten() {
                 let before = old.iter().flatten().find(|before| before.name == status.name);
                 let [before, now] =
                     [before, Some(status)].map(|one| one?.state.as_ref()?.terminated.as_ref());
-                let (None, Some(end)) = (before, now) else { continue };
+                let (None, Some(end)) = (before, now) else {
+                    continue;
+                };
                 let reason = end
                     .reason
                     .as_deref()
                     .unwrap_or_default()
                     .replace(|one: char| !one.is_ascii_alphanumeric(), "");
-                let labels =
-                    format!("container_type=\"{kind}\",exit_code=\"{}\",reason=\"{reason}\"", end.exit_code);
+                let labels = format!(
+                    "container_type=\"{kind}\",exit_code=\"{}\",reason=\"{reason}\"",
+                    end.exit_code
+                );
                 *self
                     .0
                     .terminations
@@ -283,7 +318,11 @@ impl AgentMetrics {
             rounds.write(name, &format!("operation_type=\"{work}\""), out);
         }
         let name = "kubelet_pod_start_duration_seconds";
-        out.family(name, "histogram", "Time from the assignment of a pod until it runs.");
+        out.family(
+            name,
+            "histogram",
+            "Time from the assignment of a pod until it runs.",
+        );
         self.0.starts.write(name, "", out);
         self.0.evictions.write(out);
         let expiry = *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner);
@@ -294,12 +333,24 @@ impl AgentMetrics {
         }
         let name = "kubelet_terminated_containers_total";
         out.family(name, "counter", "Number of containers that have ended.");
-        for (labels, count) in self.0.terminations.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (labels, count) in self
+            .0
+            .terminations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+        {
             out.sample(name, labels, count);
         }
         let families = [
-            ("kubelet_started_user_namespaced_pods_total", "Number of starts of pods with a user namespace."),
-            ("kubelet_started_user_namespaced_pods_errors_total", "Number of failed starts in such pods."),
+            (
+                "kubelet_started_user_namespaced_pods_total",
+                "Number of starts of pods with a user namespace.",
+            ),
+            (
+                "kubelet_started_user_namespaced_pods_errors_total",
+                "Number of failed starts in such pods.",
+            ),
         ];
         for ((name, help), count) in families.into_iter().zip(&self.0.user_namespaces) {
             out.family(name, "counter", help);
@@ -328,7 +379,11 @@ impl AgentMetrics {
     pub(crate) fn usage<T>(&self, read: impl FnOnce(&UsageSource<'_>) -> T) -> Option<T> {
         let node = self.0.node.get()?;
         let pods = node.pods.observed();
-        Some(read(&UsageSource { cgroups: self.0.cgroups.get()?, pods: &pods, rates: &self.0.rates }))
+        Some(read(&UsageSource {
+            cgroups: self.0.cgroups.get()?,
+            pods: &pods,
+            rates: &self.0.rates,
+        }))
     }
 
     /// Reads the CPU times periodically until `shutdown`. The recent CPU usage is computed from them.
@@ -356,7 +411,9 @@ impl AgentMetrics {
     async fn sample_cpu(&self) {
         let (metrics, with_pods) = (self.clone(), self.0.demand.lasts(Instant::now()));
         let read = move |source: &UsageSource<'_>| {
-            source.rates.update(source.with_pods(with_pods).cpu_times(), Instant::now())
+            source
+                .rates
+                .update(source.with_pods(with_pods).cpu_times(), Instant::now())
         };
         // A failed reading is repeated with the next tick.
         let _ = tokio::task::spawn_blocking(move || metrics.usage(read)).await;
@@ -381,20 +438,34 @@ impl AgentMetrics {
     }
 
     fn write_node(&self, out: &mut MetricsPage) {
-        let Some(RunningNode { name, pods, .. }) = self.0.node.get() else { return };
+        let Some(RunningNode { name, pods, .. }) = self.0.node.get() else {
+            return;
+        };
         out.family("kubelet_node_name", "gauge", "The name of the node, as a label.");
         out.sample("kubelet_node_name", &format!("node=\"{name}\""), 1);
         let counts = pods.counts();
-        out.family("kubelet_running_pods", "gauge", "Number of pods with a running sandbox.");
+        out.family(
+            "kubelet_running_pods",
+            "gauge",
+            "Number of pods with a running sandbox.",
+        );
         out.sample("kubelet_running_pods", "", counts.pods);
-        out.family("kubelet_running_containers", "gauge", "Number of containers by their state.");
+        out.family(
+            "kubelet_running_containers",
+            "gauge",
+            "Number of containers by their state.",
+        );
         for (state, count) in [
             ("running", counts.of(RuntimeContainerState::Running)),
             ("exited", counts.of(RuntimeContainerState::Exited)),
             ("created", counts.of(RuntimeContainerState::Created)),
             ("unknown", counts.of(RuntimeContainerState::Unknown)),
         ] {
-            out.sample("kubelet_running_containers", &format!("container_state=\"{state}\""), count);
+            out.sample(
+                "kubelet_running_containers",
+                &format!("container_state=\"{state}\""),
+                count,
+            );
         }
     }
 
@@ -407,15 +478,21 @@ impl AgentMetrics {
             .collect();
         let name = "kubelet_runtime_operations_total";
         out.family(name, "counter", "Number of calls of the container runtime.");
-        used.iter().for_each(|(labels, operation)| out.sample(name, labels, operation.durations.count()));
+        used.iter()
+            .for_each(|(labels, operation)| out.sample(name, labels, operation.durations.count()));
         let name = "kubelet_runtime_operations_errors_total";
-        out.family(name, "counter", "Number of failed calls of the container runtime.");
+        out.family(
+            name,
+            "counter",
+            "Number of failed calls of the container runtime.",
+        );
         for (labels, operation) in &used {
             out.sample(name, labels, operation.errors.load(Ordering::Relaxed));
         }
         let name = "kubelet_runtime_operations_duration_seconds";
         out.family(name, "histogram", "Time of the calls of the container runtime.");
-        used.iter().for_each(|(labels, operation)| operation.durations.write(name, labels, out));
+        used.iter()
+            .for_each(|(labels, operation)| operation.durations.write(name, labels, out));
     }
 }
 
@@ -427,7 +504,11 @@ mod tests {
     fn calls_of_the_runtime_have_upstreams_names() {
         let metrics = AgentMetrics::default();
         metrics.set_node("a", &PodTable::default());
-        metrics.called("/runtime.v1.RuntimeService/RunPodSandbox", true, Duration::from_secs(1));
+        metrics.called(
+            "/runtime.v1.RuntimeService/RunPodSandbox",
+            true,
+            Duration::from_secs(1),
+        );
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
         metrics.worked(SyncPodType::Kill, Duration::from_secs(1));
         metrics.evicted(EvictionCause::VolumeLimit);
@@ -460,8 +541,9 @@ mod tests {
             let mut out = MetricsPage::default();
             metrics.write(&mut out);
             let text = out.into_string();
-            let (_, value) =
-                text.split_once("\nkubelet_certificate_manager_server_ttl_seconds ").expect("a sample");
+            let (_, value) = text
+                .split_once("\nkubelet_certificate_manager_server_ttl_seconds ")
+                .expect("a sample");
             assert_eq!(value.starts_with('-'), has_expired, "{year}");
         }
     }

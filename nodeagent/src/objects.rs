@@ -101,7 +101,10 @@ impl PodObjectCache {
 
     /// The same objects with the tokens for credential providers.
     pub fn for_pulls(&self) -> Self {
-        PodObjectCache { tokens: Arc::clone(&self.pull_tokens), ..self.clone() }
+        PodObjectCache {
+            tokens: Arc::clone(&self.pull_tokens),
+            ..self.clone()
+        }
     }
 
     pub fn client(&self) -> &Client {
@@ -157,12 +160,24 @@ impl PodObjectCache {
 
     /// Reads a ConfigMap from the server, if it exists.
     pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
-        optional(within(SHORT, self.client.get(&ResourceType::of::<ConfigMap>(), namespace, name)).await)
+        optional(
+            within(
+                SHORT,
+                self.client.get(&ResourceType::of::<ConfigMap>(), namespace, name),
+            )
+            .await,
+        )
     }
 
     /// Reads a Secret from the server, if it exists.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
-        optional(within(SHORT, self.client.get(&ResourceType::of::<Secret>(), namespace, name)).await)
+        optional(
+            within(
+                SHORT,
+                self.client.get(&ResourceType::of::<Secret>(), namespace, name),
+            )
+            .await,
+        )
     }
 
     /// Returns an object of any kind, if it exists.
@@ -192,19 +207,31 @@ impl PodObjectCache {
 
     /// Returns the end of the token that [`PodObjectCache::token`] has returned.
     pub fn token_expiry(&self, key: &TokenKey) -> Option<Timestamp> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(key).map(|token| token.expires_at)
+        self.tokens
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(key)
+            .map(|token| token.expires_at)
     }
 
     /// Returns a token for a pod, from the cache unless it is due for renewal.
     pub async fn token(&self, key: TokenKey, now: Timestamp) -> Result<String, kube::Error> {
-        let known = self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        let known = self
+            .tokens
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&key)
+            .cloned();
         if let Some(token) = known.as_ref().filter(|token| now < token.refresh_at) {
             return Ok(token.token.clone());
         }
         match self.request(&key, now).await {
             Ok(token) => {
                 let text = token.token.clone();
-                self.tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(key, token);
+                self.tokens
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(key, token);
                 Ok(text)
             }
             // The old token is still valid. The next update of the volume tries again.
@@ -232,22 +259,35 @@ impl PodObjectCache {
             },
         });
         let place = (key.namespace.as_str(), key.service_account.as_str(), "token");
-        let answer =
-            within(LONG, self.client.create_whole(&ResourceType::of::<ServiceAccount>(), place, &request))
-                .await?;
+        let answer = within(
+            LONG,
+            self.client
+                .create_whole(&ResourceType::of::<ServiceAccount>(), place, &request),
+        )
+        .await?;
         let status = &answer["status"];
         let lifetime = SignedDuration::from_secs(key.expiration_seconds);
-        let expires_at = status["expirationTimestamp"].as_str().and_then(|time| time.parse().ok());
+        let expires_at = status["expirationTimestamp"]
+            .as_str()
+            .and_then(|time| time.parse().ok());
         let expires_at: Timestamp = expires_at.unwrap_or(now + lifetime);
         let refresh_at = now + (expires_at.duration_since(now) * 4 / 5).min(TOKEN_AGE_MAX);
         let token = status["token"].as_str().unwrap_or_default().to_owned();
-        Ok(IssuedPodToken { token, refresh_at, expires_at })
+        Ok(IssuedPodToken {
+            token,
+            refresh_at,
+            expires_at,
+        })
     }
 
     /// Returns the time at which the first of a pod's tokens has to be renewed.
     pub fn token_refresh_at(&self, pod_uid: &str) -> Option<Timestamp> {
         let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        tokens.iter().filter(|(key, _)| key.pod_uid == pod_uid).map(|(_, token)| token.refresh_at).min()
+        tokens
+            .iter()
+            .filter(|(key, _)| key.pod_uid == pod_uid)
+            .map(|(_, token)| token.refresh_at)
+            .min()
     }
 
     /// Removes the tokens and keys of a pod, and the objects that no other pod uses.
@@ -256,7 +296,10 @@ impl PodObjectCache {
         self.config_maps.forget(pod_uid);
         self.secrets.forget(pod_uid);
         for tokens in [&self.tokens, &self.pull_tokens] {
-            tokens.lock().unwrap_or_else(PoisonError::into_inner).retain(|key, _| key.pod_uid != pod_uid);
+            tokens
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .retain(|key, _| key.pod_uid != pod_uid);
         }
     }
 }
@@ -302,11 +345,15 @@ mod tests {
             } else {
                 (500, json!({ "kind": "Status", "status": "Failure", "code": 500 }))
             };
-            let response =
-                http::Response::builder().status(code).body(Body::from(tree.to_string().into_bytes()));
+            let response = http::Response::builder()
+                .status(code)
+                .body(Body::from(tree.to_string().into_bytes()));
             std::future::ready(Ok::<_, Infallible>(response.expect("a response")))
         });
-        PodObjectCache::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new())
+        PodObjectCache::new(
+            Client::new(kube::Client::new(service, "a")),
+            CancellationToken::new(),
+        )
     }
 
     /// The token of a pod at a time. Its lifetime and the time are in hours.
@@ -319,7 +366,10 @@ mod tests {
             audience: String::new(),
             expiration_seconds: lifetime * 3600,
         };
-        objects.token(key, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hour)).await.ok()
+        objects
+            .token(key, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hour))
+            .await
+            .ok()
     }
 
     #[tokio::test(start_paused = true)]
@@ -327,7 +377,11 @@ mod tests {
         for (lifetime, renewal) in [(10, 8), (1000, 24)] {
             let objects = objects(&Arc::default());
             for (hour, expected) in [(0, "0"), (renewal - 1, "0"), (renewal, "1")] {
-                assert_eq!(token(&objects, "p", lifetime, hour).await.as_deref(), Some(expected), "{hour}");
+                assert_eq!(
+                    token(&objects, "p", lifetime, hour).await.as_deref(),
+                    Some(expected),
+                    "{hour}"
+                );
             }
         }
     }

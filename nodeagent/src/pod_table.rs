@@ -84,7 +84,10 @@ impl PodTable {
             .collect();
         same.sort_by_key(|entry| {
             let desired = entry.desired.borrow();
-            (!desired.removed, desired.pod.metadata.creation_timestamp.clone().map(|time| time.0))
+            (
+                !desired.removed,
+                desired.pod.metadata.creation_timestamp.clone().map(|time| time.0),
+            )
         });
         same.pop().cloned()
     }
@@ -119,12 +122,25 @@ impl PodTable {
             (!has_ended && desired.ending.is_none())
                 .then(|| (Arc::clone(&desired.pod), Arc::clone(&observation.observed)))
         };
-        self.entries.read().expect("no panic while held").values().filter_map(active).collect()
+        self.entries
+            .read()
+            .expect("no panic while held")
+            .values()
+            .filter_map(active)
+            .collect()
     }
 
     /// Ends a pod, and waits until the API shows that.
     pub(crate) async fn end(&self, uid: &str, ending: PodTermination) {
-        let Some(entry) = self.entries.read().expect("no panic while held").get(uid).cloned() else { return };
+        let Some(entry) = self
+            .entries
+            .read()
+            .expect("no panic while held")
+            .get(uid)
+            .cloned()
+        else {
+            return;
+        };
         entry.desired.send_modify(|desired| desired.ending = Some(ending));
         // The sender lives as long as `entry`.
         let _ = entry
@@ -142,7 +158,10 @@ impl PodTable {
 
     /// Whether there is a pod with this uid.
     pub fn contains(&self, uid: &str) -> bool {
-        self.entries.read().expect("no panic while held").contains_key(uid)
+        self.entries
+            .read()
+            .expect("no panic while held")
+            .contains_key(uid)
     }
 
     /// Returns the running containers with their log files.
@@ -162,7 +181,10 @@ impl PodTable {
     pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<RuntimePod>)> {
         let pods = self.entries.read().expect("no panic while held");
         let known = |entry: &PodTableEntry| {
-            (Arc::clone(&entry.desired.borrow().pod), Arc::clone(&entry.observation.borrow().observed))
+            (
+                Arc::clone(&entry.desired.borrow().pod),
+                Arc::clone(&entry.observation.borrow().observed),
+            )
         };
         pods.values().map(known).collect()
     }
@@ -174,7 +196,9 @@ impl PodTable {
         for entry in pods.values() {
             let observed = Arc::clone(&entry.observation.borrow().observed);
             counts.pods += usize::from(observed.sandboxes.iter().any(|sandbox| sandbox.ready));
-            counts.containers.extend(observed.containers.iter().map(|container| container.state));
+            counts
+                .containers
+                .extend(observed.containers.iter().map(|container| container.state));
         }
         counts
     }

@@ -15,5 +15,7 @@ pub async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
-    tokio::time::timeout(limit, request).await.map_err(|elapsed| kube::Error::Service(elapsed.into()))?
+    tokio::time::timeout(limit, request)
+        .await
+        .map_err(|elapsed| kube::Error::Service(elapsed.into()))?
 }

@@ -14,8 +14,11 @@ pub fn is_enabled() -> bool {
 
 /// Whether the policy has the type of containers. Without it, a runtime that uses SELinux starts no container.
 pub fn knows_containers() -> bool {
-    let file = std::fs::File::options().write(true).open("/sys/fs/selinux/context");
-    file.and_then(|mut file| file.write_all(b"system_u:system_r:container_t:s0")).is_ok()
+    let file = std::fs::File::options()
+        .write(true)
+        .open("/sys/fs/selinux/context");
+    file.and_then(|mut file| file.write_all(b"system_u:system_r:container_t:s0"))
+        .is_ok()
 }
 
 /// Gives a directory a type, which the files that are created in it inherit. A failure is logged.

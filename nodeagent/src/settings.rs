@@ -146,7 +146,8 @@ impl KubeletConfiguration {
     #[must_use]
     pub fn on_shared_disk(mut self) -> Self {
         if !self.written.contains_key("evictionHard") {
-            self.eviction_hard.retain(|signal, _| *signal == EvictionSignal::Memory);
+            self.eviction_hard
+                .retain(|signal, _| *signal == EvictionSignal::Memory);
         }
         if !self.written.contains_key("imageGCHighThresholdPercent") {
             self.image_percent_high = 100;
@@ -160,12 +161,17 @@ impl KubeletConfiguration {
         [
             kube.cpu.0.saturating_add(system.cpu.0),
             kube.memory.0.saturating_add(system.memory.0),
-            kube.ephemeral_storage.0.saturating_add(system.ephemeral_storage.0),
+            kube.ephemeral_storage
+                .0
+                .saturating_add(system.ephemeral_storage.0),
         ]
     }
 
     pub(crate) fn reserved_memory_of(&self, numa: u32) -> u64 {
-        self.reserved_memory.iter().find(|node| node.numa_node == numa).map_or(0, |node| node.limits.memory.0)
+        self.reserved_memory
+            .iter()
+            .find(|node| node.numa_node == numa)
+            .map_or(0, |node| node.limits.memory.0)
     }
 
     /// Reads a KubeletConfiguration in YAML or JSON.
@@ -173,9 +179,14 @@ impl KubeletConfiguration {
     /// # Errors
     /// The file cannot be read, or contains a setting that is invalid or not supported.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let text =
-            std::fs::read(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|why| SettingsError::Content { path: path.to_owned(), why })
+        let text = std::fs::read(path).map_err(|source| SettingsError::Read {
+            path: path.to_owned(),
+            source,
+        })?;
+        Self::parse(&text).map_err(|why| SettingsError::Content {
+            path: path.to_owned(),
+            why,
+        })
     }
 
     fn parse(text: &[u8]) -> Result<Self, String> {
@@ -189,7 +200,10 @@ impl KubeletConfiguration {
                     .to_owned(),
             );
         }
-        let fields::ClassifiedFields { acting: written, without_effect } = fields::sort(&tree)?;
+        let fields::ClassifiedFields {
+            acting: written,
+            without_effect,
+        } = fields::sort(&tree)?;
         // Each field is read alone first, because the message for a wrong value does not name its field.
         let error_of = |(name, value): (&String, &Value)| {
             json_tree::from_value::<KubeletConfiguration>(json!({ name: value }))
@@ -207,18 +221,30 @@ impl KubeletConfiguration {
                 DurationSetting(settings.shutdown_grace_period.0 / 3);
         }
         if settings.merge_default_eviction_settings {
-            settings.eviction_hard =
-                Self::default().eviction_hard.into_iter().chain(settings.eviction_hard).collect();
+            settings.eviction_hard = Self::default()
+                .eviction_hard
+                .into_iter()
+                .chain(settings.eviction_hard)
+                .collect();
         }
         settings.check()?;
-        settings.allowed_unsafe_sysctls.iter().try_for_each(|pattern| sysctls::check(pattern))?;
-        Ok(KubeletConfiguration { written, without_effect, ..settings })
+        settings
+            .allowed_unsafe_sysctls
+            .iter()
+            .try_for_each(|pattern| sysctls::check(pattern))?;
+        Ok(KubeletConfiguration {
+            written,
+            without_effect,
+            ..settings
+        })
     }
 
     fn check(&self) -> Result<(), &'static str> {
         let rules = [
             (
-                self.static_pod_path.as_ref().is_none_or(|path| path.is_absolute()),
+                self.static_pod_path
+                    .as_ref()
+                    .is_none_or(|path| path.is_absolute()),
                 "staticPodPath must be an absolute path",
             ),
             (
@@ -231,14 +257,22 @@ impl KubeletConfiguration {
                 self.register_with_taints.iter().all(is_taint),
                 "each entry of registerWithTaints needs a key and a value as of a label, and the effect NoSchedule, PreferNoSchedule or NoExecute",
             ),
-            (self.container_log_max_files >= 2, "containerLogMaxFiles must be at least 2"),
-            (self.image_percent_high <= 100, "imageGCHighThresholdPercent must be at most 100"),
+            (
+                self.container_log_max_files >= 2,
+                "containerLogMaxFiles must be at least 2",
+            ),
+            (
+                self.image_percent_high <= 100,
+                "imageGCHighThresholdPercent must be at most 100",
+            ),
             (
                 self.image_percent_low < self.image_percent_high,
                 "imageGCLowThresholdPercent must be less than imageGCHighThresholdPercent",
             ),
             (
-                self.eviction_soft.keys().all(|signal| self.eviction_soft_grace_period.contains_key(signal)),
+                self.eviction_soft
+                    .keys()
+                    .all(|signal| self.eviction_soft_grace_period.contains_key(signal)),
                 "each signal in evictionSoft needs an entry in evictionSoftGracePeriod",
             ),
             (
@@ -246,7 +280,10 @@ impl KubeletConfiguration {
                 "shutdownGracePeriodCriticalPods must not be longer than shutdownGracePeriod",
             ),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(rule))
+        rules
+            .iter()
+            .find(|(holds, _)| !holds)
+            .map_or(Ok(()), |(_, rule)| Err(rule))
     }
 }
 
@@ -254,7 +291,10 @@ fn is_taint(taint: &Taint) -> bool {
     use schema::selectors::names::{key_problems, value_problems};
     key_problems(&taint.key).is_empty()
         && value_problems(taint.value.as_deref().unwrap_or_default()).is_empty()
-        && matches!(taint.effect.as_str(), "NoSchedule" | "PreferNoSchedule" | "NoExecute")
+        && matches!(
+            taint.effect.as_str(),
+            "NoSchedule" | "PreferNoSchedule" | "NoExecute"
+        )
 }
 
 #[cfg(test)]
@@ -288,11 +328,23 @@ authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthoriz
 staticPodPath: /etc/kubernetes/manifests\nresolvConf: /run/systemd/resolve/resolv.conf\nfeatureGates: {}";
         let (settings, default) = (generated("0s", own), KubeletConfiguration::default());
         assert_eq!(settings.image_age_min, default.image_age_min);
-        assert_eq!(settings.eviction_pressure_transition_period, default.eviction_pressure_transition_period);
-        assert_eq!(settings.resolv_conf, Some("/run/systemd/resolve/resolv.conf".into()));
+        assert_eq!(
+            settings.eviction_pressure_transition_period,
+            default.eviction_pressure_transition_period
+        );
+        assert_eq!(
+            settings.resolv_conf,
+            Some("/run/systemd/resolve/resolv.conf".into())
+        );
         assert!(settings.without_effect.contains(&"clusterDNS".to_owned()));
         assert!(!settings.without_effect.contains(&"resolvConf".to_owned()));
-        assert!(parse("imageMinimumGCAge: 0s").expect("valid").image_age_min.0.is_zero());
+        assert!(
+            parse("imageMinimumGCAge: 0s")
+                .expect("valid")
+                .image_age_min
+                .0
+                .is_zero()
+        );
     }
 
     #[test]
@@ -303,7 +355,10 @@ evictionMinimumReclaim: {imagefs.available: 10%, nodefs.available: 10%}
 staticPodPath: /k3s/pod-manifests\ntlsCertFile: /k3s/kubelet.crt\ntlsPrivateKeyFile: /k3s/kubelet.key
 protectKernelDefaults: true\nregisterWithTaints: [{key: a, effect: NoSchedule}]";
         let settings = generated("1m0s", own);
-        assert_eq!((settings.eviction_hard.len(), settings.register_with_taints.len()), (2, 1));
+        assert_eq!(
+            (settings.eviction_hard.len(), settings.register_with_taints.len()),
+            (2, 1)
+        );
         assert_eq!(settings.image_age_min.0.as_secs(), 60);
     }
 
@@ -315,7 +370,10 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         assert_eq!(settings.reserved(), [1100, 1024, 0]);
         assert_eq!(settings.without_effect, ["kubeReserved.pid"]);
         assert_eq!(
-            (settings.eviction_hard.len(), settings.eviction_hard[&EvictionSignal::Memory]),
+            (
+                settings.eviction_hard.len(),
+                settings.eviction_hard[&EvictionSignal::Memory]
+            ),
             (5, ThresholdValue::Units(1024))
         );
     }
@@ -329,13 +387,31 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
             assert!(why.contains(part), "{fields}: {why}");
         };
         check("staticPodPath: pods", "staticPodPath must be an absolute path");
-        check("evictionHard: {memory.available: 120%}", "evictionHard: \"120%\" is not between 0% and 100%");
-        check("evictionHard: {memory: 1Gi}", "`evictionHard.memory` (nearest: `memory.available`)");
-        check("evictionSoft: {pid.available: 100}", "needs an entry in evictionSoftGracePeriod");
-        check("cpuManagerPolicy: Static", "cpuManagerPolicy: unknown variant `Static`");
+        check(
+            "evictionHard: {memory.available: 120%}",
+            "evictionHard: \"120%\" is not between 0% and 100%",
+        );
+        check(
+            "evictionHard: {memory: 1Gi}",
+            "`evictionHard.memory` (nearest: `memory.available`)",
+        );
+        check(
+            "evictionSoft: {pid.available: 100}",
+            "needs an entry in evictionSoftGracePeriod",
+        );
+        check(
+            "cpuManagerPolicy: Static",
+            "cpuManagerPolicy: unknown variant `Static`",
+        );
         check("reservedSystemCPUs: 0-4000000000", "is not a list of CPUs");
-        check("imageGCHighThresholdPercent: 70", "imageGCLowThresholdPercent must be less");
-        check("shutdownGracePeriod: 30", "shutdownGracePeriod: 30 is not a duration");
+        check(
+            "imageGCHighThresholdPercent: 70",
+            "imageGCLowThresholdPercent must be less",
+        );
+        check(
+            "shutdownGracePeriod: 30",
+            "shutdownGracePeriod: 30 is not a duration",
+        );
         check(
             "failSwap: true\nmaxpods: 3\nregisterNode: false",
             "unknown field `failSwap` (nearest: `failSwapOn`); unknown field `maxpods` (nearest: `maxPods`); \
@@ -346,8 +422,14 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         let limited = parse("podPidsLimit: 4096\nseccompDefault: true").expect("valid");
         assert_eq!((limited.pod_pids_limit, limited.seccomp_default), (4096, true));
         assert!(limited.without_effect.is_empty());
-        check("allowedUnsafeSysctls: [vm.swappiness]", "not known to be namespaced");
-        check("registerWithTaints: [{key: a, effect: Never}]", "each entry of registerWithTaints");
+        check(
+            "allowedUnsafeSysctls: [vm.swappiness]",
+            "not known to be namespaced",
+        );
+        check(
+            "registerWithTaints: [{key: a, effect: Never}]",
+            "each entry of registerWithTaints",
+        );
         check("staticPodPath: /a\nstaticPodPath: /b", "already set");
         assert!(KubeletConfiguration::parse(b"kind: Pod").is_err());
     }

@@ -43,9 +43,17 @@ pub trait StateRecord: Serialize + DeserializeOwned + PartialEq + Send + 'static
 pub enum StateError {
     // The cause is part of the text, because the whole text becomes an event.
     #[error("cannot {operation} the records in {path}: {error}")]
-    Io { operation: &'static str, path: PathBuf, error: io::Error },
+    Io {
+        operation: &'static str,
+        path: PathBuf,
+        error: io::Error,
+    },
     #[error("the record {key:?} in {path} is damaged: {error}")]
-    Damaged { key: String, path: PathBuf, error: bincode::Error },
+    Damaged {
+        key: String,
+        path: PathBuf,
+        error: bincode::Error,
+    },
     #[error(
         "the records in {path} have format {found}, but this version of the node agent supports only {FORMAT}"
     )]
@@ -113,7 +121,11 @@ impl StateDb {
     fn try_open(dir: &Path) -> Result<Self, StateError> {
         let failed = |operation| {
             let path = dir.to_owned();
-            move |error: io::Error| StateError::Io { operation, path, error }
+            move |error: io::Error| StateError::Io {
+                operation,
+                path,
+                error,
+            }
         };
         crate::tree::private_directory(dir).map_err(failed("create the directory of"))?;
         remove_unfinished(dir).map_err(failed("clean up"))?;
@@ -126,16 +138,25 @@ impl StateDb {
             .segment_size(SEGMENT_BYTES);
         let database = config.open().map_err(|error| failed("open")(error.into()))?;
         let data = File::open(dir.join("db")).map_err(failed("open"))?;
-        let inner =
-            StateDbInner { dir: dir.to_owned(), database: Some(database), data, writing: Mutex::new(()) };
+        let inner = StateDbInner {
+            dir: dir.to_owned(),
+            database: Some(database),
+            data,
+            writing: Mutex::new(()),
+        };
         let state = StateDb(Arc::new(inner));
         match state.read::<u32>(FORMAT_KEY)? {
             Some(FORMAT) => Ok(state),
-            Some(found) => Err(StateError::Format { found, path: dir.to_owned() }),
+            Some(found) => Err(StateError::Format {
+                found,
+                path: dir.to_owned(),
+            }),
             None => {
                 state.write(FORMAT_KEY, Some(&FORMAT))?;
                 // The names of the new files have to survive a power cut, too.
-                File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("sync"))?;
+                File::open(dir)
+                    .and_then(|dir| dir.sync_all())
+                    .map_err(failed("sync"))?;
                 Ok(state)
             }
         }
@@ -168,12 +189,21 @@ impl StateDb {
     ) -> Result<(), StateError> {
         let (state, key) = (self.clone(), full_key::<T>(key));
         let work = tokio::task::spawn_blocking(move || {
-            let _writing = state.0.writing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let _writing = state
+                .0
+                .writing
+                .lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner);
             let old = state.read::<T>(&key)?;
             let new = change(old.as_ref());
-            if new == old { Ok(()) } else { state.write(&key, new.as_ref()) }
+            if new == old {
+                Ok(())
+            } else {
+                state.write(&key, new.as_ref())
+            }
         });
-        work.await.unwrap_or_else(|error| Err(self.failed("write", io::Error::other(error))))
+        work.await
+            .unwrap_or_else(|error| Err(self.failed("write", io::Error::other(error))))
     }
 
     /// Writes or removes a record that only one task changes at a time.
@@ -194,12 +224,19 @@ impl StateDb {
     }
 
     fn read<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StateError> {
-        let value = self.database().get(key).map_err(|error| self.failed("read", error))?;
+        let value = self
+            .database()
+            .get(key)
+            .map_err(|error| self.failed("read", error))?;
         value.map(|value| self.decode(key, &value)).transpose()
     }
 
     fn decode<T: DeserializeOwned>(&self, key: &str, value: &[u8]) -> Result<T, StateError> {
-        let damaged = |error| StateError::Damaged { key: key.to_owned(), path: self.0.dir.clone(), error };
+        let damaged = |error| StateError::Damaged {
+            key: key.to_owned(),
+            path: self.0.dir.clone(),
+            error,
+        };
         codec().deserialize(value).map_err(damaged)
     }
 
@@ -225,12 +262,21 @@ impl StateDb {
     }
 
     fn sync(&self) -> Result<(), StateError> {
-        self.database().flush().map_err(|error| self.failed("write", error))?;
-        self.0.data.sync_data().map_err(|error| self.failed("sync", error))
+        self.database()
+            .flush()
+            .map_err(|error| self.failed("write", error))?;
+        self.0
+            .data
+            .sync_data()
+            .map_err(|error| self.failed("sync", error))
     }
 
     fn failed(&self, operation: &'static str, error: impl Into<io::Error>) -> StateError {
-        StateError::Io { operation, path: self.0.dir.clone(), error: error.into() }
+        StateError::Io {
+            operation,
+            path: self.0.dir.clone(),
+            error: error.into(),
+        }
     }
 }
 
@@ -243,7 +289,10 @@ fn full_key<T: StateRecord>(key: &str) -> String {
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
         if name.starts_with("snap.") && name.ends_with(".generating") {
             std::fs::remove_file(&path)?;
         }
@@ -272,12 +321,18 @@ mod tests {
     async fn records_are_kept_changed_and_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let state = StateDb::open(dir.path()).await;
-        state.update("a", |old| old.is_none().then_some(Note(1))).await.expect("written");
+        state
+            .update("a", |old| old.is_none().then_some(Note(1)))
+            .await
+            .expect("written");
         state.update("b", |_| Some(Note(2))).await.expect("written");
         drop(state);
         let state = StateDb::open(dir.path()).await;
         assert_eq!(state.get("a").expect("readable"), Some(Note(1)));
-        state.update::<Note>("a", |old| old.map(|note| Note(note.0 + 9))).await.expect("written");
+        state
+            .update::<Note>("a", |old| old.map(|note| Note(note.0 + 9)))
+            .await
+            .expect("written");
         let all = [("a".to_owned(), Note(10)), ("b".to_owned(), Note(2))];
         assert_eq!(state.all::<Note>("").expect("readable"), all);
         state.update::<Note>("a", |_| None).await.expect("removed");
@@ -312,14 +367,19 @@ mod tests {
         let mut expected = 0;
         for round in 1..=5 {
             let mut child = Command::new(std::env::current_exe().expect("a path"))
-                .args(["--exact", "state::tests::every_written_record_survives_kill_9", "--nocapture"])
+                .args([
+                    "--exact",
+                    "state::tests::every_written_record_survives_kill_9",
+                    "--nocapture",
+                ])
                 .env(VICTIM, dir.path())
                 .stdout(Stdio::piped())
                 .spawn()
                 .expect("a process");
             let lines = BufReader::new(child.stdout.take().expect("a piped stdout")).lines();
-            let numbers =
-                lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("durable ")?.parse().ok());
+            let numbers = lines
+                .map_while(Result::ok)
+                .filter_map(|line| line.strip_prefix("durable ")?.parse().ok());
             for number in numbers {
                 expected = number;
                 if number >= round * 20 {
@@ -330,10 +390,17 @@ mod tests {
             let state = StateDb::try_open(dir.path()).expect("a database that a killed process has left");
             let found = state.all::<Note>("").expect("readable");
             assert!(
-                found.iter().enumerate().all(|(index, (_, note))| note.0 == index as u64 + 1),
+                found
+                    .iter()
+                    .enumerate()
+                    .all(|(index, (_, note))| note.0 == index as u64 + 1),
                 "{found:?}"
             );
-            assert!(found.len() as u64 >= expected, "{} of {expected} records", found.len());
+            assert!(
+                found.len() as u64 >= expected,
+                "{} of {expected} records",
+                found.len()
+            );
             drop(state);
         }
         assert!(expected >= 100, "{expected}");
@@ -348,7 +415,9 @@ mod tests {
             }
         };
         for number in state.all::<Note>("").expect("readable").len() as u64 + 1.. {
-            state.write(&full_key::<Note>(&format!("{number:09}")), Some(&Note(number))).expect("written");
+            state
+                .write(&full_key::<Note>(&format!("{number:09}")), Some(&Note(number)))
+                .expect("written");
             println!("durable {number}");
         }
     }

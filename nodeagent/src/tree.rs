@@ -53,7 +53,10 @@ struct WalkLevel {
 
 /// Creates a directory, and its parents, that other users cannot read.
 pub fn private_directory(path: &Path) -> io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(path)?;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o750)
+        .create(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o750))
 }
 
@@ -64,7 +67,12 @@ pub fn walk(top: &Path, visitor: &mut dyn WalkVisitor) -> io::Result<()> {
     while let Some(mut level) = open.pop() {
         let Some(entry) = level.dir.read().transpose()? else {
             let parent = open.last().map_or(Ok(CWD), |parent| parent.dir.fd())?;
-            visitor.leave(&WalkEntry { parent, name: &level.name, stat: &level.stat, depth: open.len() })?;
+            visitor.leave(&WalkEntry {
+                parent,
+                name: &level.name,
+                stat: &level.stat,
+                depth: open.len(),
+            })?;
             continue;
         };
         let below = match entry.file_name().to_bytes() {
@@ -87,7 +95,12 @@ fn visit(
         Err(Errno::NOENT) if depth > 0 => return Ok(None),
         other => other?,
     };
-    let found = WalkEntry { parent, name, stat: &stat, depth };
+    let found = WalkEntry {
+        parent,
+        name,
+        stat: &stat,
+        depth,
+    };
     if !visitor.enter(&found)? {
         return Ok(None);
     }
@@ -100,7 +113,11 @@ fn visit(
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match openat(parent, name, flags, Mode::empty()) {
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-        other => Ok(Some(WalkLevel { dir: Dir::new(other?)?, name: name.to_owned(), stat })),
+        other => Ok(Some(WalkLevel {
+            dir: Dir::new(other?)?,
+            name: name.to_owned(),
+            stat,
+        })),
     }
 }
 
@@ -113,7 +130,10 @@ impl WalkEntry<'_> {
 /// Removes a directory of any depth, if it exists. `std::fs::remove_dir_all` is recursive and overflows the stack.
 pub fn remove(top: &Path) -> io::Result<()> {
     loop {
-        let mut removal = Removal { top, has_moved: false };
+        let mut removal = Removal {
+            top,
+            has_moved: false,
+        };
         match walk(top, &mut removal) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !top.exists() => return Ok(()),
             Ok(()) if removal.has_moved => {}
@@ -144,7 +164,11 @@ impl WalkVisitor for Removal<'_> {
         if found.depth == 0 && self.has_moved {
             return Ok(());
         }
-        let flags = if found.is_directory() { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let flags = if found.is_directory() {
+            AtFlags::REMOVEDIR
+        } else {
+            AtFlags::empty()
+        };
         match unlinkat(found.parent, found.name, flags) {
             Err(Errno::NOENT) => Ok(()),
             other => Ok(other?),
@@ -171,13 +195,21 @@ pub mod tests {
     fn any_depth_is_removed_on_a_small_stack_and_no_link_is_followed() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let [top, outside] = ["top", "outside"].map(|name| folder.path().join(name));
-        [&top, &outside].iter().for_each(|path| std::fs::create_dir(path).expect("created"));
+        [&top, &outside]
+            .iter()
+            .for_each(|path| std::fs::create_dir(path).expect("created"));
         nest(&top, 3000, 1);
         nest(&outside, 0, 1);
         std::os::unix::fs::symlink(&outside, top.join("link")).expect("a link");
         let path = top.clone();
-        let removal = std::thread::Builder::new().stack_size(64 << 10).spawn(move || remove(&path));
-        removal.expect("a thread").join().expect("no panic").expect("removed");
+        let removal = std::thread::Builder::new()
+            .stack_size(64 << 10)
+            .spawn(move || remove(&path));
+        removal
+            .expect("a thread")
+            .join()
+            .expect("no panic")
+            .expect("removed");
         assert!(!top.exists() && outside.join("file").exists());
         remove(&top).expect("nothing to remove");
     }

@@ -35,18 +35,26 @@ pub enum UninstallError {
 /// # Errors
 /// The runtime or the file system refuses to remove something. A later call continues.
 pub async fn uninstall(options: &AgentOptions) -> Result<usize, UninstallError> {
-    let network = options.cni_conf_dir.as_ref().map(|directory| directory.join(cni::FILE));
+    let network = options
+        .cni_conf_dir
+        .as_ref()
+        .map(|directory| directory.join(cni::FILE));
     if !has_run(options) {
         return Ok(0);
     }
-    let socket = options.runtime_endpoint.strip_prefix("unix://").unwrap_or(&options.runtime_endpoint);
+    let socket = options
+        .runtime_endpoint
+        .strip_prefix("unix://")
+        .unwrap_or(&options.runtime_endpoint);
     let mut pods = 0;
     // Without a runtime there are no pods.
     if Path::new(socket).exists() {
         let runtime = CriClient::new(&options.runtime_endpoint);
         pods = remove_pods(&runtime, &options.node_name).await?;
         let driver = runtime.cgroup_driver().await.unwrap_or(CgroupDriver::Cgroupfs);
-        Cgroups::new(HostFacts::read(options).cgroup_config(options), driver).remove_all().await;
+        Cgroups::new(HostFacts::read(options).cgroup_config(options), driver)
+            .remove_all()
+            .await;
     }
     let unmounted = volumes::unmount_below(&options.pods_dir).map_err(io::Error::other);
     unmounted.map_err(failed(&options.pods_dir))?;
@@ -66,13 +74,21 @@ pub async fn uninstall(options: &AgentOptions) -> Result<usize, UninstallError> 
 }
 
 pub(crate) fn has_run(options: &AgentOptions) -> bool {
-    let has_network =
-        options.cni_conf_dir.as_ref().is_some_and(|directory| directory.join(cni::FILE).exists());
+    let has_network = options
+        .cni_conf_dir
+        .as_ref()
+        .is_some_and(|directory| directory.join(cni::FILE).exists());
     has_network || options.state_dir().exists()
 }
 
 async fn remove_pods(runtime: &dyn ContainerRuntime, node: &str) -> Result<usize, RuntimeError> {
-    remove(runtime, &runtime.inventory((NODE_LABEL.to_owned(), node.to_owned())).await?).await
+    remove(
+        runtime,
+        &runtime
+            .inventory((NODE_LABEL.to_owned(), node.to_owned()))
+            .await?,
+    )
+    .await
 }
 
 /// Stops and removes pods. Returns their number.
@@ -80,8 +96,10 @@ pub(crate) async fn remove(
     runtime: &dyn ContainerRuntime,
     inventory: &RuntimeInventory,
 ) -> Result<usize, RuntimeError> {
-    let stops =
-        inventory.containers.iter().map(|container| runtime.stop_container(container.id.clone(), GRACE));
+    let stops = inventory
+        .containers
+        .iter()
+        .map(|container| runtime.stop_container(container.id.clone(), GRACE));
     // A container that does not end is killed with its sandbox.
     futures::future::join_all(stops).await;
     for sandbox in &inventory.sandboxes {
@@ -106,11 +124,21 @@ fn remove_links(links: &Path, logs: &Path) -> io::Result<()> {
             is_empty = false;
         }
     }
-    if is_empty { std::fs::remove_dir(links) } else { Ok(()) }
+    if is_empty {
+        std::fs::remove_dir(links)
+    } else {
+        Ok(())
+    }
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    result.or_else(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> UninstallError {
@@ -149,7 +177,15 @@ mod tests {
         (options.cni_state_dir, options.cni_conf_dir) = (at("networks"), Some(at("net.d")));
         options.log_links_dir = Some(at("links"));
         let make = |name: &str| std::fs::create_dir_all(at(name)).expect("a directory");
-        ["kubelet/pods", "logs", "networks/kontiki", "networks/other", "net.d"].into_iter().for_each(make);
+        [
+            "kubelet/pods",
+            "logs",
+            "networks/kontiki",
+            "networks/other",
+            "net.d",
+        ]
+        .into_iter()
+        .for_each(make);
         assert_eq!(uninstall(&options).await.expect("nothing to do"), 0);
         assert!(at("kubelet/pods").exists() && at("logs").exists());
         std::fs::write(at("net.d").join(cni::FILE), "{}").expect("written");
@@ -168,7 +204,10 @@ mod tests {
                 labels: [(NODE_LABEL.to_owned(), node.to_owned())].into(),
                 ..Default::default()
             };
-            runtime.run_sandbox(config, String::new()).await.expect("a sandbox");
+            runtime
+                .run_sandbox(config, String::new())
+                .await
+                .expect("a sandbox");
         }
         assert_eq!(remove_pods(&runtime, "a").await.expect("removed"), 1);
         assert_eq!(remove_pods(&runtime, "a").await.expect("nothing to do"), 0);

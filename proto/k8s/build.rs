@@ -43,21 +43,31 @@ fn export_version(release: &str) -> Result<(u32, u32), Box<dyn Error>> {
     println!("cargo::rustc-env=KUBERNETES_RELEASE={release}");
     println!("cargo::rustc-env=KUBERNETES_MAJOR={major}");
     println!("cargo::rustc-env=KUBERNETES_MINOR={minor}");
-    println!("cargo::rustc-env=KUBERNETES_PREVIOUS_MINOR={}", minor.saturating_sub(1));
+    println!(
+        "cargo::rustc-env=KUBERNETES_PREVIOUS_MINOR={}",
+        minor.saturating_sub(1)
+    );
     Ok((major, minor))
 }
 
 fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> {
     let schemas = schemas::read(types)?;
     let fields = fs::read_to_string(FIELDS)?;
-    let names: BTreeSet<&str> = fields.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
+    let names: BTreeSet<&str> = fields
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split('\t').next())
+        .collect();
 
     let mut encoder = GzEncoder::new(fs::File::create(table)?, Compression::best());
     encoder.write_all(b"schema\tfield\tdescription\n")?;
     for name in names {
         // See generate/promoted.py.
-        let of_beta =
-            || [".v1beta2.", ".v1beta1."].iter().find_map(|beta| schemas.get(&name.replace(".v1.", beta)));
+        let of_beta = || {
+            [".v1beta2.", ".v1beta1."]
+                .iter()
+                .find_map(|beta| schemas.get(&name.replace(".v1.", beta)))
+        };
         let Some(descriptions) = schemas.get(name).or_else(of_beta) else {
             // The crate has one type without a schema for all lists.
             if name.ends_with("List") {
@@ -74,5 +84,7 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('\n', "\\n").replace('\t', "\\t")
+    text.replace('\\', "\\\\")
+        .replace('\n', "\\n")
+        .replace('\t', "\\t")
 }

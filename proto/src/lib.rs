@@ -13,7 +13,12 @@ pub use kontiki::store::v1 as store;
 
 /// The generated packages. Their module paths follow the package names, because the messages of one package refer to
 /// those of another by relative paths.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in the .proto files")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in the .proto files"
+)]
 pub mod kontiki {
     /// Replicated commands and stored records.
     pub mod store {
@@ -33,31 +38,56 @@ pub mod kontiki {
 }
 
 /// The container runtime interface, `runtime.v1`.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in cri.proto")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in cri.proto"
+)]
 pub mod cri {
     include!("generated/runtime.v1.inc");
 }
 
 /// The parts of containerd's own API that the node agent uses.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in containerd.proto")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in containerd.proto"
+)]
 pub mod containerd {
     include!("generated/containerd.services.events.v1.inc");
 }
 
 /// The standard gRPC health check.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in health.proto")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in health.proto"
+)]
 pub mod health {
     include!("generated/grpc.health.v1.inc");
 }
 
 /// The messages for storage drivers, device plugins and drivers for ResourceClaims.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in plugins.proto")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in plugins.proto"
+)]
 pub mod plugins {
     include!("generated/plugins.inc");
 }
 
 /// The messages for providers that hold encryption keys.
-#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in kms.proto")]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    reason = "generated; documented in kms.proto"
+)]
 pub mod kms {
     include!("generated/kms.inc");
 }

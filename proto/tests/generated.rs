@@ -11,7 +11,13 @@ use std::path::Path;
 const OWN: [&str; 2] = ["store.proto", "peer.proto"];
 
 /// The .proto files of other projects, for which only clients are needed.
-const FOREIGN: [&str; 5] = ["plugins.proto", "cri.proto", "containerd.proto", "health.proto", "kms.proto"];
+const FOREIGN: [&str; 5] = [
+    "plugins.proto",
+    "cri.proto",
+    "containerd.proto",
+    "health.proto",
+    "kms.proto",
+];
 
 #[test]
 fn generated_code_corresponds_to_the_proto_files() {
@@ -28,7 +34,11 @@ fn generated_code_corresponds_to_the_proto_files() {
             fs::write(&committed, &code).expect("a writable file");
         }
         let found = fs::read_to_string(&committed).unwrap_or_default();
-        assert!(found == code, "{} is outdated: run `UPDATE=1 cargo test -p proto`", committed.display());
+        assert!(
+            found == code,
+            "{} is outdated: run `UPDATE=1 cargo test -p proto`",
+            committed.display()
+        );
     }
 }
 

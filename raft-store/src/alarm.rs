@@ -38,7 +38,10 @@ impl PanicAlarm {
 
     /// Returns a guard that raises the alarm if a panic drops it.
     pub(crate) fn guard(&self, part: &'static str) -> PanicGuard {
-        PanicGuard { alarm: self.clone(), part }
+        PanicGuard {
+            alarm: self.clone(),
+            part,
+        }
     }
 
     /// Returns once the alarm is raised.

@@ -46,7 +46,9 @@ pub(crate) async fn answer(
         }
         reader.page(until)
     });
-    page.await.map_err(|error| PeerRefusal::History { what: error.to_string() })
+    page.await.map_err(|error| PeerRefusal::History {
+        what: error.to_string(),
+    })
 }
 
 /// Returns whether every other member has given what it has.
@@ -71,10 +73,17 @@ async fn copy_from(past: &Arc<History>, other: &PeerClient) -> io::Result<()> {
         let past = past.clone();
         let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&past))));
         let Some(copy) = next.await? else { return Ok(()) };
-        let request = HistoryRequest { envelope: other.envelope(), until: copy.wanted().0 };
-        let reply =
-            other.call(PeerRequest::History(request), PAGE_WAIT_MAX).await.map_err(io::Error::other)?;
-        let PeerReply::History(page) = reply else { return Err(io::Error::other("the reply is no history")) };
+        let request = HistoryRequest {
+            envelope: other.envelope(),
+            until: copy.wanted().0,
+        };
+        let reply = other
+            .call(PeerRequest::History(request), PAGE_WAIT_MAX)
+            .await
+            .map_err(io::Error::other)?;
+        let PeerReply::History(page) = reply else {
+            return Err(io::Error::other("the reply is no history"));
+        };
         unfinished = match blocking(move || copy.take(page)).await? {
             PageOutcome::Incomplete(copy) => Some(copy),
             PageOutcome::Complete => None,

@@ -48,13 +48,23 @@ impl Env {
     /// The system clock and the randomness of the operating system.
     pub fn system() -> Self {
         let seed = HashSeed(RandomSource::next(&SystemRandom));
-        Self { clock: Arc::new(SystemClock), random: Arc::new(SystemRandom), hash_seed: seed }
+        Self {
+            clock: Arc::new(SystemClock),
+            random: Arc::new(SystemRandom),
+            hash_seed: seed,
+        }
     }
 
     /// A clock that never advances, and random numbers that are derived from a seed.
     pub fn seeded(seed: u64) -> Self {
-        let random = SeededRandom { state: Mutex::new(seed) };
-        Self { clock: Arc::new(FrozenClock), random: Arc::new(random), hash_seed: HashSeed(seed) }
+        let random = SeededRandom {
+            state: Mutex::new(seed),
+        };
+        Self {
+            clock: Arc::new(FrozenClock),
+            random: Arc::new(random),
+            hash_seed: HashSeed(seed),
+        }
     }
 }
 

@@ -62,7 +62,10 @@ impl StoreLimits {
         /// The size of the largest supported cluster.
         const NODES_MAX: usize = 5000;
         let needed = (bytes / 12).max(nodes.min(NODES_MAX) * BYTES_A_NODE);
-        Self { history_bytes_max: self.history_bytes_max.max(needed), ..self }
+        Self {
+            history_bytes_max: self.history_bytes_max.max(needed),
+            ..self
+        }
     }
 
     /// Whether idle watchers should learn their progress after changes of this number and size. The rest of the history is their
@@ -74,7 +77,10 @@ impl StoreLimits {
     /// The limits at this time after a snapshot.
     pub(crate) fn after_snapshot(self, since: Duration) -> Self {
         let factor = if since < self.snapshot_pause { 8 } else { 1 };
-        Self { log_bytes_max: self.log_bytes_max.saturating_mul(factor), ..self }
+        Self {
+            log_bytes_max: self.log_bytes_max.saturating_mul(factor),
+            ..self
+        }
     }
 
     /// Whether the log is long enough for a snapshot. This is checked after every write, so `snapshot_bytes`, which
@@ -142,7 +148,11 @@ mod tests {
 
     /// A history of this many changes of a kilobyte each.
     fn history(changes: usize) -> RecentHistory {
-        let key = Key { resource: "r".into(), namespace: "".into(), name: Arc::from("n") };
+        let key = Key {
+            resource: "r".into(),
+            namespace: "".into(),
+            name: Arc::from("n"),
+        };
         let bytes = vec![0; 1024].into();
         let (metadata, revision_at) = (0..0, 0);
         let (labels, attributes, owners) = (Vec::new(), Vec::new(), Vec::new());
@@ -162,8 +172,18 @@ mod tests {
         let mut state = StoreState::default();
         for _ in 0..changes {
             let operations = vec![WriteOperation::Put(object.clone())];
-            let body = CommandBody::Transact(Transaction { operations, ..Transaction::default() });
-            state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, Term(1));
+            let body = CommandBody::Transact(Transaction {
+                operations,
+                ..Transaction::default()
+            });
+            state.apply(
+                &Command {
+                    proposal: ProposalId(0),
+                    feature_level: 0,
+                    body,
+                },
+                Term(1),
+            );
         }
         state.history().clone()
     }
@@ -184,7 +204,11 @@ mod tests {
         let mut retention = CompactionPlanner::default();
         for (seconds, changes, due) in table {
             let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS);
-            assert_eq!(planned, due.map(Revision), "after {seconds} s and {changes} changes");
+            assert_eq!(
+                planned,
+                due.map(Revision),
+                "after {seconds} s and {changes} changes"
+            );
         }
     }
 
@@ -192,7 +216,12 @@ mod tests {
     #[test]
     fn bookmarks_for_each_written_byte_do_not_grow_with_the_nodes() {
         for nodes in [100, 1000, 5000] {
-            assert!(!StoreLimits::default().for_size(0, nodes).wants_progress(1, nodes * 8000), "{nodes}");
+            assert!(
+                !StoreLimits::default()
+                    .for_size(0, nodes)
+                    .wants_progress(1, nodes * 8000),
+                "{nodes}"
+            );
         }
         assert!(StoreLimits::default().for_size(0, 1 << 20).history_bytes_max < 160 << 20);
     }
@@ -202,7 +231,10 @@ mod tests {
         let (history, interest) = (history(700), mvcc::Interest::Resource("r".into()));
         for after in 0..702 {
             let found = history.concerning(&interest, Revision(after)).unwrap();
-            assert!(found.map(|change| change.revision.0).eq(after + 1..=700), "{after}");
+            assert!(
+                found.map(|change| change.revision.0).eq(after + 1..=700),
+                "{after}"
+            );
         }
     }
 
@@ -218,7 +250,10 @@ mod tests {
 
     #[test]
     fn history_with_too_many_changes_is_compacted_to_its_limit() {
-        let limits = StoreLimits { history_bytes_max: usize::MAX / 2, ..LIMITS };
+        let limits = StoreLimits {
+            history_bytes_max: usize::MAX / 2,
+            ..LIMITS
+        };
         let due = CompactionPlanner::default().plan(Duration::ZERO, &history(341), &limits);
         assert_eq!(due, Some(Revision(21)));
     }
@@ -240,13 +275,18 @@ mod tests {
         assert!(!LIMITS.wants_snapshot(64 << 20, || panic!("the disk is not read for a short log")));
         assert!(LIMITS.wants_snapshot((64 << 20) + 1, || 0));
         assert!(!LIMITS.wants_snapshot(100 << 20, || 100 << 20));
-        assert_eq!([500, 501].map(|mib| LIMITS.wants_snapshot(mib << 20, || 2000 << 20)), [false, true]);
+        assert_eq!(
+            [500, 501].map(|mib| LIMITS.wants_snapshot(mib << 20, || 2000 << 20)),
+            [false, true]
+        );
     }
 
     #[test]
     fn the_log_grows_further_shortly_after_a_snapshot() {
         let wants = |seconds, mib: usize| {
-            LIMITS.after_snapshot(Duration::from_secs(seconds)).wants_snapshot(mib << 20, || 0)
+            LIMITS
+                .after_snapshot(Duration::from_secs(seconds))
+                .wants_snapshot(mib << 20, || 0)
         };
         assert_eq!([wants(9, 512), wants(9, 513), wants(10, 65)], [false, true, true]);
     }

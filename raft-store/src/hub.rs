@@ -107,15 +107,26 @@ impl TopicKey {
             (Interest::Namespace { resource, namespace }, _) => {
                 (Some(resource), TopicIndex::Namespace, (namespace, None))
             }
-            (Interest::Object(key), _) => {
-                (Some(key.resource), TopicIndex::Object, (key.name, Some(key.namespace)))
-            }
-            (Interest::Attribute { resource, name, value }, _) => {
-                (Some(resource), TopicIndex::Attribute(name), (value, None))
-            }
+            (Interest::Object(key), _) => (
+                Some(key.resource),
+                TopicIndex::Object,
+                (key.name, Some(key.namespace)),
+            ),
+            (
+                Interest::Attribute {
+                    resource,
+                    name,
+                    value,
+                },
+                _,
+            ) => (Some(resource), TopicIndex::Attribute(name), (value, None)),
             (Interest::Owner(uid), _) => (None, TopicIndex::Owner, (uid, None)),
         };
-        Self { resource, index, value }
+        Self {
+            resource,
+            index,
+            value,
+        }
     }
 
     /// Whether a change that concerns the interest has the name, if there is one.
@@ -131,7 +142,10 @@ impl WatchHub {
             of_any_resource: ResourceTopics::default(),
             stopped: false,
         };
-        Self { topics: Mutex::new(topics), dispatched: AtomicU64::new(revision.0) }
+        Self {
+            topics: Mutex::new(topics),
+            dispatched: AtomicU64::new(revision.0),
+        }
     }
 
     /// The revision up to which all changes have been dispatched.
@@ -156,7 +170,11 @@ impl WatchHub {
             log.watchers += 1;
             log.next_position()
         };
-        Subscription { topic, position, joined: self.dispatched() }
+        Subscription {
+            topic,
+            position,
+            joined: self.dispatched(),
+        }
     }
 
     /// Ends a subscription. The topic is removed with its last watcher.
@@ -168,7 +186,9 @@ impl WatchHub {
         if log.watchers > 0 {
             return;
         }
-        let Some(resource) = &subject.resource else { return topics.of_any_resource.remove(subject, topic) };
+        let Some(resource) = &subject.resource else {
+            return topics.of_any_resource.remove(subject, topic);
+        };
         if let Some(indexes) = topics.by_resource.get_mut(resource) {
             indexes.remove(subject, topic);
             if indexes.0.is_empty() {
@@ -183,7 +203,10 @@ impl WatchHub {
         let topics = lock(&self.topics);
         let before = self.dispatched();
         for change in changes {
-            assert!(change.revision <= until, "a change is readable before it is dispatched");
+            assert!(
+                change.revision <= until,
+                "a change is readable before it is dispatched"
+            );
             let mut publish = |topic: &Arc<Topic>| {
                 if topic.push(change.revision).is_none_or(|last| last <= before) {
                     woken.push(topic.clone());
@@ -220,26 +243,42 @@ impl WatchHub {
 
 impl Topics {
     fn end_all(&self, end: TopicEnd) {
-        let indexes = self.by_resource.values().chain([&self.of_any_resource]).flat_map(|indexes| &indexes.0);
-        indexes.flat_map(|(_, topics)| topics.values()).for_each(|topic| topic.end(end));
+        let indexes = self
+            .by_resource
+            .values()
+            .chain([&self.of_any_resource])
+            .flat_map(|indexes| &indexes.0);
+        indexes
+            .flat_map(|(_, topics)| topics.values())
+            .for_each(|topic| topic.end(end));
     }
 }
 
 impl ResourceTopics {
     /// The topic of a subject, which is created if there is none.
     fn topic(&mut self, subject: &TopicKey, seed: HashSeed) -> Arc<Topic> {
-        let at = self.0.iter().position(|(index, _)| *index == subject.index).unwrap_or_else(|| {
-            self.0.reserve_exact(1);
-            self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
-            self.0.len() - 1
-        });
-        self.0[at].1.entry(subject.value.clone()).or_insert_with(Topic::new).clone()
+        let at = self
+            .0
+            .iter()
+            .position(|(index, _)| *index == subject.index)
+            .unwrap_or_else(|| {
+                self.0.reserve_exact(1);
+                self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
+                self.0.len() - 1
+            });
+        self.0[at]
+            .1
+            .entry(subject.value.clone())
+            .or_insert_with(Topic::new)
+            .clone()
     }
 
     /// Removes a topic, unless another one has taken its place.
     fn remove(&mut self, subject: &TopicKey, topic: &Arc<Topic>) {
         if let Some((_, topics)) = self.0.iter_mut().find(|(index, _)| *index == subject.index)
-            && topics.get(&subject.value).is_some_and(|current| Arc::ptr_eq(current, topic))
+            && topics
+                .get(&subject.value)
+                .is_some_and(|current| Arc::ptr_eq(current, topic))
         {
             topics.remove(&subject.value);
             self.0.retain(|(_, topics)| !topics.is_empty());
@@ -249,10 +288,18 @@ impl ResourceTopics {
     /// Visits the topics to which the object belongs after the change, or did before it. One may be visited twice.
     fn concerned(&self, change: &Change, visit: &mut impl FnMut(&Arc<Topic>)) {
         let key = change.key();
-        let versions = || [&change.entry].into_iter().chain(&change.previous).map(|entry| &entry.object);
+        let versions = || {
+            [&change.entry]
+                .into_iter()
+                .chain(&change.previous)
+                .map(|entry| &entry.object)
+        };
         for (index, topics) in &self.0 {
             let mut find = |value: &Arc<str>, namespace: Option<&Arc<str>>| {
-                topics.get(&(value.clone(), namespace.cloned())).into_iter().for_each(&mut *visit);
+                topics
+                    .get(&(value.clone(), namespace.cloned()))
+                    .into_iter()
+                    .for_each(&mut *visit);
             };
             match index {
                 TopicIndex::All => topics.values().for_each(&mut *visit),
@@ -261,17 +308,18 @@ impl ResourceTopics {
                 TopicIndex::Object => find(&key.name, Some(&key.namespace)),
                 TopicIndex::Attribute(wanted) => {
                     let mut last = None;
-                    for (_, value) in
-                        versions().flat_map(|object| &object.attributes).filter(|(name, _)| name == wanted)
+                    for (_, value) in versions()
+                        .flat_map(|object| &object.attributes)
+                        .filter(|(name, _)| name == wanted)
                     {
                         if last.replace(value) != Some(value) {
                             find(value, None);
                         }
                     }
                 }
-                TopicIndex::Owner => {
-                    versions().flat_map(|object| &object.owners).for_each(|uid| find(uid, None))
-                }
+                TopicIndex::Owner => versions()
+                    .flat_map(|object| &object.owners)
+                    .for_each(|uid| find(uid, None)),
             }
         }
     }
@@ -279,7 +327,11 @@ impl ResourceTopics {
 
 impl Topic {
     fn new() -> Arc<Self> {
-        Arc::new(Self { log: Mutex::default(), next_position: AtomicU64::new(0), changed: Notify::new() })
+        Arc::new(Self {
+            log: Mutex::default(),
+            next_position: AtomicU64::new(0),
+            changed: Notify::new(),
+        })
     }
 
     /// Adds a revision unless it is the last one already, and returns the one that was the last.
@@ -288,7 +340,8 @@ impl Topic {
         let last = log.revisions.back().copied();
         if last != Some(revision) {
             log.push(revision);
-            self.next_position.fetch_max(log.next_position(), Ordering::SeqCst);
+            self.next_position
+                .fetch_max(log.next_position(), Ordering::SeqCst);
         }
         last
     }
@@ -312,7 +365,10 @@ impl Topic {
         max: usize,
     ) -> Result<Vec<Revision>, WatchEnd> {
         let mut log = lock(&self.log);
-        assert!(position <= log.next_position(), "a watcher never reads ahead of its topic");
+        assert!(
+            position <= log.next_position(),
+            "a watcher never reads ahead of its topic"
+        );
         if position < log.start {
             return Err(WatchEnd::Lagged { resume });
         }
@@ -346,13 +402,19 @@ impl Topic {
 
 impl TopicLog {
     fn push(&mut self, revision: Revision) {
-        assert!(self.revisions.back() < Some(&revision), "a topic's revisions are in ascending order");
+        assert!(
+            self.revisions.back() < Some(&revision),
+            "a topic's revisions are in ascending order"
+        );
         self.revisions.push_back(revision);
         if self.revisions.len() > WATCH_BACKLOG_MAX {
             self.revisions.pop_front();
             self.start += 1;
         }
-        assert!(self.revisions.len() <= WATCH_BACKLOG_MAX, "the backlog of a topic is bounded");
+        assert!(
+            self.revisions.len() <= WATCH_BACKLOG_MAX,
+            "the backlog of a topic is bounded"
+        );
     }
 
     fn next_position(&self) -> u64 {

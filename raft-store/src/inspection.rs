@@ -36,15 +36,20 @@ pub fn inspect_running(dir: &Path, has_snapshot: bool) -> Result<(), DamagedStor
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
         Some(path) if is_cut(&path) => Err(DamagedStoreFile::of(path, "the snapshot ends early")),
-        None if has_snapshot => {
-            Err(DamagedStoreFile::of(dir.join(SNAPSHOTS), "the last snapshot is missing"))
-        }
+        None if has_snapshot => Err(DamagedStoreFile::of(
+            dir.join(SNAPSHOTS),
+            "the last snapshot is missing",
+        )),
         _ => Ok(()),
     }
 }
 
 fn files(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path())
 }
 
 /// Whether the records of a snapshot do not end at its checksum. A format that this version does not know is reported
@@ -73,14 +78,19 @@ fn is_cut(path: &Path) -> bool {
 /// The file `extent` is written as a whole, after the others. A generation that lacks a file may be one that a crash has
 /// left half written or half removed, and is no reason to refuse the start.
 fn inspect_history(generation: &Path) -> Result<(), DamagedStoreFile> {
-    let Ok(extent) = fs::read(generation.join("extent")) else { return Ok(()) };
+    let Ok(extent) = fs::read(generation.join("extent")) else {
+        return Ok(());
+    };
     let is_empty = |name| fs::metadata(generation.join(name)).is_ok_and(|file| file.len() == 0);
     let damaged = match () {
         () if !extent.ends_with(b"\n") => "extent",
         () if is_empty("db") => "db",
         () => return Ok(()),
     };
-    Err(DamagedStoreFile::of(generation.join(damaged), "this part of the history ends early"))
+    Err(DamagedStoreFile::of(
+        generation.join(damaged),
+        "this part of the history ends early",
+    ))
 }
 
 #[cfg(test)]
@@ -95,21 +105,31 @@ mod tests {
     const OBJECTS: usize = 7;
 
     async fn open(dir: &Path) -> Store {
-        Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the files are whole")
+        Store::open(StoreOptions::in_dir(dir), Env::system())
+            .await
+            .expect("the files are whole")
     }
 
     fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         let all = files(&dir.join(LOG)).chain(files(&dir.join(SNAPSHOTS)));
         let all = all.filter(|path| path.is_file() && !path.ends_with("ballast"));
-        all.map(|path| (path.clone(), fs::read(path).expect("readable"))).collect()
+        all.map(|path| (path.clone(), fs::read(path).expect("readable")))
+            .collect()
     }
 
     /// A log with an index and several segments, after a snapshot.
     async fn written(dir: &Path) {
         let store = open(dir).await;
         for number in 0..OBJECTS {
-            let content = if number < 2 { "x".repeat(100) } else { "x".repeat(1500 << 10) };
-            store.propose(put(&number.to_string(), &content)).await.expect("written");
+            let content = if number < 2 {
+                "x".repeat(100)
+            } else {
+                "x".repeat(1500 << 10)
+            };
+            store
+                .propose(put(&number.to_string(), &content))
+                .await
+                .expect("written");
             if number == 1 {
                 store.snapshot().await.expect("taken");
             }
@@ -136,7 +156,10 @@ mod tests {
                     let is_named =
                         path.starts_with(&damage.path) || damage.why.contains(&*path.to_string_lossy());
                     assert!(is_named, "{path:?} {kept:?}: {damage:?}");
-                    assert!(contents(dir) == before, "{path:?} {kept:?}: another file has changed");
+                    assert!(
+                        contents(dir) == before,
+                        "{path:?} {kept:?}: another file has changed"
+                    );
                     fs::write(path, bytes).expect("writable");
                     refused += 1;
                     continue;
@@ -144,11 +167,20 @@ mod tests {
                 let store = open(dir).await;
                 assert_eq!(store.view().len(), OBJECTS, "{path:?} {kept:?}");
                 store.shutdown().await;
-                contents(dir).keys().try_for_each(fs::remove_file).expect("writable");
-                whole.iter().try_for_each(|(path, bytes)| fs::write(path, bytes)).expect("writable");
+                contents(dir)
+                    .keys()
+                    .try_for_each(fs::remove_file)
+                    .expect("writable");
+                whole
+                    .iter()
+                    .try_for_each(|(path, bytes)| fs::write(path, bytes))
+                    .expect("writable");
             }
         }
-        assert!(refused >= 12, "three segments and the snapshot are needed: {refused}");
+        assert!(
+            refused >= 12,
+            "three segments and the snapshot are needed: {refused}"
+        );
         let store = open(dir).await;
         assert_eq!(store.view().len(), OBJECTS);
         store.shutdown().await;
@@ -158,11 +190,18 @@ mod tests {
     fn a_cut_part_of_the_history_is_named() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| folder.path().join(name);
-        for (extent, db, damaged) in
-            [("3 1 2 3 4\n", "x", None), ("3 1 2 3", "x", Some("extent")), ("3 1 2 3 4\n", "", Some("db"))]
-        {
-            fs::write(path("extent"), extent).and_then(|()| fs::write(path("db"), db)).expect("writable");
-            assert_eq!(inspect_history(folder.path()).err().map(|damage| damage.path), damaged.map(path));
+        for (extent, db, damaged) in [
+            ("3 1 2 3 4\n", "x", None),
+            ("3 1 2 3", "x", Some("extent")),
+            ("3 1 2 3 4\n", "", Some("db")),
+        ] {
+            fs::write(path("extent"), extent)
+                .and_then(|()| fs::write(path("db"), db))
+                .expect("writable");
+            assert_eq!(
+                inspect_history(folder.path()).err().map(|damage| damage.path),
+                damaged.map(path)
+            );
         }
     }
 }

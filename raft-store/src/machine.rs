@@ -49,7 +49,10 @@ impl OldViews {
     /// The view at the lowest revision of a range.
     fn nearest(&self, revisions: &RangeInclusive<Revision>) -> Option<View> {
         let views = self.checkpoints.iter().chain(&self.asked);
-        views.filter(|view| revisions.contains(&view.revision())).min_by_key(|view| view.revision()).cloned()
+        views
+            .filter(|view| revisions.contains(&view.revision()))
+            .min_by_key(|view| view.revision())
+            .cloned()
     }
 
     fn keep(&mut self, view: View) {
@@ -100,19 +103,28 @@ impl PublishedState {
     /// Registers a proposal. Must be called before the proposal is submitted, because it may be applied at once.
     pub(crate) fn expect_outcome(&self, proposal: ProposalId) -> oneshot::Receiver<CommandOutcome> {
         let (sender, receiver) = oneshot::channel();
-        self.proposals.lock().expect("no panic while the lock is held").insert(proposal, sender);
+        self.proposals
+            .lock()
+            .expect("no panic while the lock is held")
+            .insert(proposal, sender);
         receiver
     }
 
     /// Removes a proposal whose outcome is no longer awaited.
     pub(crate) fn forget_outcome(&self, proposal: ProposalId) {
-        self.proposals.lock().expect("no panic while the lock is held").remove(&proposal);
+        self.proposals
+            .lock()
+            .expect("no panic while the lock is held")
+            .remove(&proposal);
     }
 
     /// Removes all proposals, because a snapshot has replaced the state: the outcomes of the commands that it contains
     /// are not known here.
     fn abandon_outcomes(&self) {
-        self.proposals.lock().expect("no panic while the lock is held").clear();
+        self.proposals
+            .lock()
+            .expect("no panic while the lock is held")
+            .clear();
     }
 
     fn resolve(&self, outcomes: Vec<(ProposalId, CommandOutcome)>) {
@@ -134,7 +146,10 @@ impl PublishedState {
         }
         // Another thread may have kept a view of a later state, whose last changes are missing from this history.
         let nearest = self.old_views().nearest(&(wanted..=state.revision()));
-        let view = nearest.as_ref().unwrap_or(state.view()).rewound(state.history(), wanted)?;
+        let view = nearest
+            .as_ref()
+            .unwrap_or(state.view())
+            .rewound(state.history(), wanted)?;
         if nearest.is_none_or(|nearest| nearest.revision() != wanted) {
             self.old_views().keep(view.clone());
         }
@@ -160,7 +175,13 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(state: StoreState, seed: HashSeed) -> Self {
         let shared = PublishedState::new(state.clone(), seed);
-        Self { state, shared, changes: Vec::new(), outcomes: Vec::new(), unreported: (0, 0) }
+        Self {
+            state,
+            shared,
+            changes: Vec::new(),
+            outcomes: Vec::new(),
+            unreported: (0, 0),
+        }
     }
 
     pub(crate) fn shared(&self) -> &Arc<PublishedState> {
@@ -175,8 +196,11 @@ impl StateMachine {
     /// not received yet; otherwise they end.
     pub(crate) fn replace(&mut self, state: StoreState) {
         let seen = self.shared.hub.dispatched();
-        let missed: Option<Vec<_>> =
-            state.history().after(seen).ok().map(|changes| changes.cloned().collect());
+        let missed: Option<Vec<_>> = state
+            .history()
+            .after(seen)
+            .ok()
+            .map(|changes| changes.cloned().collect());
         self.state = state;
         self.changes.clear();
         self.shared.unread.take(Revision(u64::MAX));
@@ -213,7 +237,13 @@ impl StateMachine {
 
     /// Refuses a committed command whose only precondition does not hold.
     pub(crate) fn refuse(&mut self, command: &Command) {
-        self.outcomes.push((command.proposal, CommandOutcome::Refused { precondition: 0, current: None }));
+        self.outcomes.push((
+            command.proposal,
+            CommandOutcome::Refused {
+                precondition: 0,
+                current: None,
+            },
+        ));
     }
 
     /// Makes the batch visible: first to readers, then to watchers, then to proposers. A write can therefore be read by
@@ -229,7 +259,10 @@ impl StateMachine {
             revision.0,
             "a batch continues the published state without a gap"
         );
-        debug_assert!(self.shared.hub.dispatched() <= revision, "watchers are never ahead of the state");
+        debug_assert!(
+            self.shared.hub.dispatched() <= revision,
+            "watchers are never ahead of the state"
+        );
         {
             let mut old_views = self.shared.old_views();
             old_views.checkpoint(self.state.view());
@@ -277,7 +310,11 @@ mod tests {
         machine.apply(&create("b"), Term(1));
         machine.publish();
         machine.apply(&create("c"), Term(1));
-        machine.shared.old_views().checkpoints.push_back(machine.state().view().clone());
+        machine
+            .shared
+            .old_views()
+            .checkpoints
+            .push_back(machine.state().view().clone());
 
         let view = machine.shared.view_at(Revision(1)).expect("nothing is compacted");
 

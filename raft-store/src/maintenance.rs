@@ -34,7 +34,11 @@ impl StoreMaintenance {
     /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
     /// long intervals otherwise.
     pub(crate) async fn run(self, seams: Env, limits: StoreLimits) {
-        let Self { replica, shared, space } = self;
+        let Self {
+            replica,
+            shared,
+            space,
+        } = self;
         let mut retention = CompactionPlanner::default();
         let (mut applied, mut snapshot) = (shared.applied(), None::<Instant>);
         loop {
@@ -48,16 +52,22 @@ impl StoreMaintenance {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
                 // Other members forward writes, which would not end the wait.
                 let may_wait = replica.is_alone() && !is_crowded(shared.state().history(), &limits);
-                let patience =
-                    if may_wait { limits.history_age_max / PATIENCE_PARTS } else { Duration::ZERO };
+                let patience = if may_wait {
+                    limits.history_age_max / PATIENCE_PARTS
+                } else {
+                    Duration::ZERO
+                };
                 let written = replica.submitter().submit(command, None, patience).await;
                 if let Err(error) = written.unwrap_or(Err(ProposeError::Unknown)) {
                     tracing::warn!(%error, %at, "failed to compact history");
                 }
             }
             // A snapshot that does not fit on the disk would stop the engine.
-            let has_room =
-                || space.as_ref().is_none_or(|space| space.make_room(replica.snapshot_bytes_max()));
+            let has_room = || {
+                space
+                    .as_ref()
+                    .is_none_or(|space| space.make_room(replica.snapshot_bytes_max()))
+            };
             let now = snapshot.map_or(limits, |taken| limits.after_snapshot(taken.elapsed()));
             if replica.wants_snapshot(&now) && has_room() {
                 if let Err(error) = replica.snapshot(&limits).await {
@@ -90,7 +100,9 @@ pub(crate) async fn watch_space(space: Arc<DiskSpace>, replica: Replica, shared:
             let space = space.clone();
             // On another thread, because reserving space blocks on the disk.
             let checking = tokio::task::spawn_blocking(move || space.check());
-            checking.await.expect("checking does not panic and is not aborted");
+            checking
+                .await
+                .expect("checking does not panic and is not aborted");
         }
         let is_full = space.shortage().is_some();
         if is_full && !was_full {

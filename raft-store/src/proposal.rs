@@ -17,7 +17,9 @@ const RENEWAL_PATIENCE: Duration = Duration::from_millis(20);
 
 /// How long a command may wait for others in a quiet store, to share their sync.
 pub(crate) fn patience(body: &CommandBody) -> Duration {
-    let CommandBody::Transact(transaction) = body else { return Duration::ZERO };
+    let CommandBody::Transact(transaction) = body else {
+        return Duration::ZERO;
+    };
     match &transaction.operations[..] {
         [WriteOperation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
         _ => Duration::ZERO,

@@ -126,7 +126,13 @@ impl ElectionCause {
 impl Default for RaftMetrics {
     fn default() -> Self {
         let [fsync, append, replicate] = [(); 3].map(|()| Histogram::new(&BOUNDS));
-        Self { fsync, append, replicate, leaders: Mutex::default(), disk: Mutex::default() }
+        Self {
+            fsync,
+            append,
+            replicate,
+            leaders: Mutex::default(),
+            disk: Mutex::default(),
+        }
     }
 }
 
@@ -149,7 +155,11 @@ impl RaftMetrics {
             .as_ref()
             .filter(|(_, reopened)| reopened.is_none_or(|at| at.elapsed() < RELAPSE_MAX));
         DiskMetrics {
-            syncs: disk.syncs.iter().map(|(ended, took)| (ended.elapsed(), *took)).collect(),
+            syncs: disk
+                .syncs
+                .iter()
+                .map(|(ended, took)| (ended.elapsed(), *took))
+                .collect(),
             pending: disk.pending.map(|began| began.elapsed()),
             failure: failure.map(|(error, _)| error.clone()),
         }
@@ -199,7 +209,12 @@ impl RaftMetrics {
         if leaders.elections.len() == ELECTIONS_MAX {
             leaders.elections.pop_front();
         }
-        leaders.elections.push_back(ObservedElection { time, term, leader, cause });
+        leaders.elections.push_back(ObservedElection {
+            time,
+            term,
+            leader,
+            cause,
+        });
         leaders.counts[cause as usize] += 1;
         leaders.omen = None;
     }
@@ -231,8 +246,15 @@ mod tests {
         vitals.expect(ElectionCause::Transfer);
         tokio::time::sleep(2 * CAUSE_AGE_MAX).await;
         elect(5);
-        let causes: Vec<&str> = vitals.elections().iter().map(|election| election.cause.as_str()).collect();
-        assert_eq!(causes, ["start", "transfer", "lost_leader", "slow_disk", "lost_leader"]);
+        let causes: Vec<&str> = vitals
+            .elections()
+            .iter()
+            .map(|election| election.cause.as_str())
+            .collect();
+        assert_eq!(
+            causes,
+            ["start", "transfer", "lost_leader", "slow_disk", "lost_leader"]
+        );
         assert_eq!(vitals.elections_by(ElectionCause::LostLeader), 2);
     }
 }

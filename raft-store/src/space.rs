@@ -92,7 +92,11 @@ pub fn make_room_to_start(dir: &Path) {
 
 impl DiskSpace {
     pub(crate) fn of(dir: &Path) -> Self {
-        let space = Self { dir: dir.to_owned(), whole: Mutex::default(), shortage: watch::Sender::new(None) };
+        let space = Self {
+            dir: dir.to_owned(),
+            whole: Mutex::default(),
+            shortage: watch::Sender::new(None),
+        };
         *space.whole() = space.kept();
         space
     }
@@ -108,8 +112,13 @@ impl DiskSpace {
 
     /// Whether [`DiskSpace::check`] would do nothing. Does not wait for a write.
     pub(crate) fn is_settled(&self) -> bool {
-        let (Ok(whole), Some(free)) = (self.whole.try_lock(), self.free_bytes()) else { return false };
-        matches!(next_step(free, self.kept(), *whole, self.shortage().is_some()), SpaceAction::Nothing)
+        let (Ok(whole), Some(free)) = (self.whole.try_lock(), self.free_bytes()) else {
+            return false;
+        };
+        matches!(
+            next_step(free, self.kept(), *whole, self.shortage().is_some()),
+            SpaceAction::Nothing
+        )
     }
 
     /// Compares the free space with the limits, and allocates the reserve if it fits.
@@ -140,7 +149,9 @@ impl DiskSpace {
     pub(crate) fn make_room(&self, bytes: u64) -> bool {
         let _whole = self.whole();
         // If the space is unknown, the write itself will show whether there is enough.
-        let Ok(free) = MountedFileSystem::free_bytes(&self.dir) else { return true };
+        let Ok(free) = MountedFileSystem::free_bytes(&self.dir) else {
+            return true;
+        };
         if free >= bytes {
             return true;
         }
@@ -151,7 +162,8 @@ impl DiskSpace {
         }
         let lent = (bytes - free).next_multiple_of(STEP_BYTES).min(kept);
         let lent = self.shorten(kept - lent);
-        lent.inspect_err(|error| tracing::warn!(%error, "failed to release reserved space")).is_ok()
+        lent.inspect_err(|error| tracing::warn!(%error, "failed to release reserved space"))
+            .is_ok()
     }
 
     /// Records that the disk is full.
@@ -159,7 +171,9 @@ impl DiskSpace {
         if self.shortage().is_some() {
             return;
         }
-        let shortage = SpaceShortage { volume: MountedFileSystem::of(&self.dir) };
+        let shortage = SpaceShortage {
+            volume: MountedFileSystem::of(&self.dir),
+        };
         tracing::error!("{shortage}: accepting only deletions, leases and the status of nodes and pods");
         self.shortage.send_replace(Some(Arc::new(shortage)));
     }
@@ -173,7 +187,12 @@ impl DiskSpace {
 
     fn refill(&self) -> io::Result<()> {
         let kept = self.kept();
-        let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(self.path())?;
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(self.path())?;
         // xfs wants free space for the whole range, also for the blocks that the file has.
         let missing = RESERVE_BYTES.saturating_sub(kept);
         let filled = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), kept, missing);
@@ -227,7 +246,10 @@ mod tests {
             (40, 0, 0, true, SpaceAction::Accept),
         ] {
             let next = next_step(free * MIB, kept * MIB, whole * MIB, is_full);
-            assert_eq!(next, step, "{free} free, {kept} of {whole} reserved, full: {is_full}");
+            assert_eq!(
+                next, step,
+                "{free} free, {kept} of {whole} reserved, full: {is_full}"
+            );
         }
     }
 

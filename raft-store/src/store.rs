@@ -54,7 +54,12 @@ pub struct StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { data_dir: None, member: MemberId(1), peering: None, limits: StoreLimits::default() }
+        Self {
+            data_dir: None,
+            member: MemberId(1),
+            peering: None,
+            limits: StoreLimits::default(),
+        }
     }
 }
 
@@ -66,7 +71,10 @@ impl StoreOptions {
 
     /// A store that keeps its data in a directory.
     pub fn in_dir(data_dir: impl Into<PathBuf>) -> Self {
-        Self { data_dir: Some(data_dir.into()), ..Self::default() }
+        Self {
+            data_dir: Some(data_dir.into()),
+            ..Self::default()
+        }
     }
 }
 
@@ -124,7 +132,9 @@ impl Store {
                 let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
                 let runtime = thread.runtime().clone();
                 let starting = runtime.spawn(Self::start(opener, Some(space), Some(thread), options, seams));
-                starting.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+                starting
+                    .await
+                    .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         }
     }
@@ -136,7 +146,14 @@ impl Store {
         options: StoreOptions,
         seams: Env,
     ) -> Result<Self, OpenError> {
-        Self::start(Arc::new(move || std::future::ready(medium()).boxed()), None, None, options, seams).await
+        Self::start(
+            Arc::new(move || std::future::ready(medium()).boxed()),
+            None,
+            None,
+            options,
+            seams,
+        )
+        .await
     }
 
     fn start(
@@ -163,17 +180,29 @@ impl Store {
             let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
             guarded("the supervisor", supervised.boxed());
             if replica.is_witness() {
-                guarded("the handover", replica.clone().keep_handing_over(leadership.subscribe()).boxed());
+                guarded(
+                    "the handover",
+                    replica.clone().keep_handing_over(leadership.subscribe()).boxed(),
+                );
             }
-            let maintenance =
-                StoreMaintenance { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
-            guarded("housekeeping", maintenance.run(seams.clone(), options.limits).boxed());
+            let maintenance = StoreMaintenance {
+                replica: replica.clone(),
+                shared: shared.clone(),
+                space: space.clone(),
+            };
+            guarded(
+                "housekeeping",
+                maintenance.run(seams.clone(), options.limits).boxed(),
+            );
             if let Some(space) = &space {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
             }
             let has_history = space.is_some() && !replica.is_witness();
-            let dir = options.data_dir.filter(|_| has_history).map(|dir| dir.join(history::FOLDER));
+            let dir = options
+                .data_dir
+                .filter(|_| has_history)
+                .map(|dir| dir.join(history::FOLDER));
             let past = Arc::new(History::open(dir, shared.clone(), seams.clock.clone()));
             if has_history {
                 guarded("the history on disk", past.clone().keep().boxed());
@@ -236,7 +265,10 @@ impl Store {
     /// Waits until a revision is visible on this member. The caller must set a deadline.
     pub async fn at_least(&self, revision: Revision) -> Result<View, StoreReadError> {
         let mut applied = self.inner.shared.applied();
-        applied.wait_for(|applied| *applied >= revision).await.map_err(|_| StoreReadError::Stopped)?;
+        applied
+            .wait_for(|applied| *applied >= revision)
+            .await
+            .map_err(|_| StoreReadError::Stopped)?;
         Ok(self.view())
     }
 
@@ -313,8 +345,13 @@ impl Store {
                 return Ok(self.feature_level());
             }
             let (membership, members) = self.inner.replica.member_levels().await;
-            members.iter().try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
-            let body = CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership };
+            members
+                .iter()
+                .try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
+            let body = CommandBody::RaiseFeatureLevel {
+                level: FEATURE_LEVEL_MAX,
+                membership,
+            };
             match self.submit_in(None, body, 0).await? {
                 CommandOutcome::Applied { .. } => {
                     tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
@@ -340,7 +377,10 @@ impl Store {
         let mut outcome = self.inner.shared.expect_outcome(proposal);
         let patience = patience(&body);
         let written = submitter.submit(Command::new(proposal, body), Some(room), patience);
-        let written = tokio::time::timeout(WRITE_WAIT_MAX, written).await.ok().and_then(Result::ok);
+        let written = tokio::time::timeout(WRITE_WAIT_MAX, written)
+            .await
+            .ok()
+            .and_then(Result::ok);
         let wait_max = match written.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(()) => OUTCOME_WAIT_MAX,
             // The command may still be applied. Then its outcome is known after all.
@@ -375,15 +415,23 @@ impl Store {
         if let PeerRequest::Summary(wanted) = &request {
             self.inner.replica.check_addressee(&request)?;
             return Ok(PeerReply::Summary(
-                self.summaries().answer(wanted, self.inner.seams.clock.now()).await,
+                self.summaries()
+                    .answer(wanted, self.inner.seams.clock.now())
+                    .await,
             ));
         }
-        let PeerRequest::History(wanted) = &request else { return self.inner.replica.answer(request).await };
+        let PeerRequest::History(wanted) = &request else {
+            return self.inner.replica.answer(request).await;
+        };
         self.inner.replica.check_addressee(&request)?;
         if !self.inner.replica.is_sound() {
-            return Err(PeerRefusal::History { what: "the state of this server is wrong".into() });
+            return Err(PeerRefusal::History {
+                what: "the state of this server is wrong".into(),
+            });
         }
-        backfill::answer(self.inner.past.clone(), wanted).await.map(PeerReply::History)
+        backfill::answer(self.inner.past.clone(), wanted)
+            .await
+            .map(PeerReply::History)
     }
 
     /// Starts to receive a snapshot that another member sends.
@@ -408,7 +456,8 @@ impl Store {
     /// Reports that this member should refuse all writes that can wait: its disk is full, and no other member leads.
     /// They would use up the space that deletions need.
     pub fn refuses_growth(&self) -> Option<Arc<SpaceShortage>> {
-        self.full_disk().filter(|_| self.leader().is_none() || self.term().is_some())
+        self.full_disk()
+            .filter(|_| self.leader().is_none() || self.term().is_some())
     }
 
     /// Whether this member's state agrees with that of the majority, as far as it has been compared. A wrong state must
@@ -452,7 +501,13 @@ impl Store {
 
     /// Takes a snapshot now and purges the log that it replaces.
     pub async fn snapshot(&self) -> Result<(), StoreReadError> {
-        self.inner.replica.snapshot(&StoreLimits { log_keep_entries: 0, ..StoreLimits::default() }).await
+        self.inner
+            .replica
+            .snapshot(&StoreLimits {
+                log_keep_entries: 0,
+                ..StoreLimits::default()
+            })
+            .await
     }
 
     /// Transfers leadership, stops replication, ends every watch and closes the log. Acknowledged writes are kept.
@@ -473,7 +528,10 @@ impl Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Store").field("revision", &self.view().revision()).finish_non_exhaustive()
+        formatter
+            .debug_struct("Store")
+            .field("revision", &self.view().revision())
+            .finish_non_exhaustive()
     }
 }
 

@@ -32,10 +32,16 @@ impl SummaryChannel {
         let owner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (sender, answer) = oneshot::channel();
         let question = (request.message.clone(), sender);
-        let summary = match owner.filter(|_| !request.is_probe).map(|owner| owner.try_send(question)) {
+        let summary = match owner
+            .filter(|_| !request.is_probe)
+            .map(|owner| owner.try_send(question))
+        {
             Some(Ok(())) => answer.await.unwrap_or_default(),
             Some(Err(_)) | None => Bytes::new(),
         };
-        SummaryReply { summary, time_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1) }
+        SummaryReply {
+            summary,
+            time_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1),
+        }
     }
 }

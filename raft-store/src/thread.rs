@@ -35,7 +35,10 @@ impl StoreThread {
                 Err(error) => drop(started.send(Err(error))),
             }
         })?;
-        Ok(Self { runtime: runtime.await.map_err(io::Error::other)??, _stop: stop })
+        Ok(Self {
+            runtime: runtime.await.map_err(io::Error::other)??,
+            _stop: stop,
+        })
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -55,7 +58,10 @@ mod tests {
     async fn the_threads_of_a_burst_end_while_other_work_goes_on() {
         thread_local!(static UNTIL_THE_END: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) });
         const THREADS: usize = 4;
-        let (store, burst) = (StoreThread::start().await.unwrap(), Arc::new(Barrier::new(THREADS)));
+        let (store, burst) = (
+            StoreThread::start().await.unwrap(),
+            Arc::new(Barrier::new(THREADS)),
+        );
         for burst in vec![burst.clone(); THREADS] {
             store.runtime().spawn_blocking(move || {
                 burst.wait();

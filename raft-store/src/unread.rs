@@ -20,7 +20,11 @@ type UnreadQueue = (VecDeque<Arc<Change>>, usize);
 pub(crate) struct UnreadChanges(Mutex<Option<UnreadQueue>>);
 
 fn cost(change: &Change) -> usize {
-    if change.kind == ChangeKind::Deleted { DELETION_BYTES } else { change.cost() }
+    if change.kind == ChangeKind::Deleted {
+        DELETION_BYTES
+    } else {
+        change.cost()
+    }
 }
 
 impl UnreadChanges {
@@ -30,9 +34,14 @@ impl UnreadChanges {
     }
 
     pub(crate) fn add(&self, added: &[Arc<Change>]) {
-        let Some((changes, bytes)) = &mut *self.lock() else { return };
+        let Some((changes, bytes)) = &mut *self.lock() else {
+            return;
+        };
         debug_assert!(
-            changes.back().zip(added.first()).is_none_or(|(last, next)| last.revision < next.revision),
+            changes
+                .back()
+                .zip(added.first())
+                .is_none_or(|(last, next)| last.revision < next.revision),
             "unread changes are in order of revision"
         );
         changes.extend(added.iter().cloned());
@@ -44,9 +53,12 @@ impl UnreadChanges {
 
     /// Removes and returns the changes up to a revision.
     pub(crate) fn take(&self, until: Revision) -> Vec<Arc<Change>> {
-        let Some((changes, bytes)) = &mut *self.lock() else { return Vec::new() };
-        let taken: Vec<_> =
-            changes.drain(..changes.partition_point(|change| change.revision <= until)).collect();
+        let Some((changes, bytes)) = &mut *self.lock() else {
+            return Vec::new();
+        };
+        let taken: Vec<_> = changes
+            .drain(..changes.partition_point(|change| change.revision <= until))
+            .collect();
         *bytes -= taken.iter().map(|change| cost(change)).sum::<usize>();
         changes.shrink_to(2 * taken.len());
         taken

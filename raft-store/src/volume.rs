@@ -28,7 +28,10 @@ impl MountedFileSystem {
         let existing = path.ancestors().find_map(|path| fs::canonicalize(path).ok());
         let path = existing.unwrap_or_else(|| PathBuf::from("/"));
         let mounts = fs::read(mountinfo::PATH).unwrap_or_default();
-        found(&mounts, &path).unwrap_or_else(|| Self { device: "the disk".into(), mount: path })
+        found(&mounts, &path).unwrap_or_else(|| Self {
+            device: "the disk".into(),
+            mount: path,
+        })
     }
 
     /// The space in bytes that this process can still use on the file system of a directory. Some file systems keep a
@@ -40,15 +43,21 @@ impl MountedFileSystem {
         let found = rustix::fs::statvfs(dir)?;
         // ext4 reports up to this many blocks as free that it keeps even from root, for its own metadata.
         let of_root = found.f_bfree.saturating_sub(4096).max(found.f_bavail);
-        let blocks = if rustix::process::geteuid().is_root() { of_root } else { found.f_bavail };
+        let blocks = if rustix::process::geteuid().is_root() {
+            of_root
+        } else {
+            found.f_bavail
+        };
         Ok(blocks * found.f_frsize)
     }
 }
 
 /// The mount with the longest path that contains `path`. Of several at one place, the last one is visible.
 fn found(mounts: &[u8], path: &Path) -> Option<MountedFileSystem> {
-    mountinfo::containing(mounts, path)
-        .map(|mount| MountedFileSystem { device: mount.source, mount: mount.point })
+    mountinfo::containing(mounts, path).map(|mount| MountedFileSystem {
+        device: mount.source,
+        mount: mount.point,
+    })
 }
 
 #[cfg(test)]
@@ -63,7 +72,10 @@ mod tests {
 31 28 7:1 / /my\\040data rw - ext4 /dev/loop1 rw
 32 31 0:50 / /my\\040data rw - tmpfs tmpfs rw";
         let of = |path: &str| found(mounts.as_bytes(), Path::new(path)).map(|volume| volume.to_string());
-        assert_eq!(of("/my data/raft").as_deref(), Some("tmpfs (mounted at /my data)"));
+        assert_eq!(
+            of("/my data/raft").as_deref(),
+            Some("tmpfs (mounted at /my data)")
+        );
         assert_eq!(of("/my database").as_deref(), Some("/dev/vda (mounted at /)"));
         assert_eq!(found(b"incomplete", Path::new("/")), None);
     }

@@ -42,7 +42,12 @@ impl StoreWatcher {
     /// no task. A watch of another interest continues as it is.
     pub fn named(self, name: &str) -> Result<Self, Compacted> {
         let subject = TopicKey::new(&self.interest, Some(name.into()));
-        Self::start(self.shared.clone(), subject, self.interest.clone(), self.delivered)
+        Self::start(
+            self.shared.clone(),
+            subject,
+            self.interest.clone(),
+            self.delivered,
+        )
     }
 
     fn start(
@@ -53,11 +58,19 @@ impl StoreWatcher {
     ) -> Result<Self, Compacted> {
         let subscription = shared.hub.join(&subject);
         let history = shared.state().history().clone();
-        let watcher =
-            Self { shared, interest, subject, subscription, backlog: Some(history), delivered: after };
+        let watcher = Self {
+            shared,
+            interest,
+            subject,
+            subscription,
+            backlog: Some(history),
+            delivered: after,
+        };
         let history = watcher.backlog.as_ref().expect("set above");
         if after < history.oldest() {
-            return Err(Compacted { oldest: history.oldest() });
+            return Err(Compacted {
+                oldest: history.oldest(),
+            });
         }
         Ok(watcher)
     }
@@ -96,7 +109,10 @@ impl StoreWatcher {
             changes.first().is_none_or(|first| first.revision > before),
             "no change is delivered twice"
         );
-        debug_assert!(changes.is_sorted_by(|a, b| a.revision < b.revision), "changes are delivered in order");
+        debug_assert!(
+            changes.is_sorted_by(|a, b| a.revision < b.revision),
+            "changes are delivered in order"
+        );
         debug_assert!(
             changes.last().is_none_or(|last| last.revision <= self.delivered),
             "a watch resumes after everything that it has delivered"
@@ -130,7 +146,9 @@ impl StoreWatcher {
 
     /// Reads the changes from before the subscription from history.
     fn catch_up(&mut self) -> Vec<Arc<Change>> {
-        let Some(history) = &self.backlog else { return Vec::new() };
+        let Some(history) = &self.backlog else {
+            return Vec::new();
+        };
         let until = self.subscription.joined;
         let changes: Vec<Arc<Change>> = history
             .concerning(&self.interest, self.delivered)
@@ -152,13 +170,17 @@ impl StoreWatcher {
     /// Reads the changes since the subscription from the topic.
     fn follow(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
         let revisions =
-            self.subscription.topic.read(self.subscription.position, self.delivered, BATCH_MAX)?;
+            self.subscription
+                .topic
+                .read(self.subscription.position, self.delivered, BATCH_MAX)?;
         let state = self.shared.state();
         let mut changes = Vec::with_capacity(revisions.len());
         for revision in revisions {
             if revision > self.delivered {
                 let Some(change) = state.history().at(revision) else {
-                    let end = WatchEnd::Lagged { resume: self.delivered };
+                    let end = WatchEnd::Lagged {
+                        resume: self.delivered,
+                    };
                     return if changes.is_empty() { Err(end) } else { Ok(changes) };
                 };
                 changes.push(change.clone());
@@ -178,6 +200,9 @@ impl Drop for StoreWatcher {
 
 impl std::fmt::Debug for StoreWatcher {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Watcher").field("interest", &self.interest).finish_non_exhaustive()
+        formatter
+            .debug_struct("Watcher")
+            .field("interest", &self.interest)
+            .finish_non_exhaustive()
     }
 }

@@ -31,7 +31,12 @@ pub(super) struct AccessFlags {
     #[arg(long, value_name = "FILE")]
     ui_oidc_client_secret_file: Option<PathBuf>,
     /// Scopes that the web UI requests besides openid.
-    #[arg(long, value_name = "SCOPES", value_delimiter = ',', default_value = "email,profile")]
+    #[arg(
+        long,
+        value_name = "SCOPES",
+        value_delimiter = ',',
+        default_value = "email,profile"
+    )]
     ui_oidc_scopes: Vec<String>,
     /// File with an AuthorizationConfiguration: the authorizers, also webhooks, and their order; Node and RBAC if not given.
     #[arg(long)]
@@ -78,9 +83,10 @@ impl AccessFlags {
             Failure::new(FailureCode::Usage, format!("cannot use {what}")).why(with_causes(why))
         };
         let mut issuers = Vec::new();
-        let mut anonymous = self
-            .anonymous_auth
-            .map(|enabled| AnonymousAuthConfig { enabled, ..AnonymousAuthConfig::default() });
+        let mut anonymous = self.anonymous_auth.map(|enabled| AnonymousAuthConfig {
+            enabled,
+            ..AnonymousAuthConfig::default()
+        });
         if let Some(path) = &self.authentication_config {
             let read =
                 read_authentication(path).map_err(|error| refused("--authentication-config", &error))?;
@@ -93,11 +99,14 @@ impl AccessFlags {
             anonymous = anonymous.or(read.anonymous);
             issuers = read.jwt;
         }
-        let webhook = self.authentication_token_webhook_config_file.as_ref().map(|path| TokenWebhook {
-            kubeconfig: path.clone(),
-            version: self.authentication_token_webhook_version.clone(),
-            cache_ttl: self.authentication_token_webhook_cache_ttl,
-        });
+        let webhook = self
+            .authentication_token_webhook_config_file
+            .as_ref()
+            .map(|path| TokenWebhook {
+                kubeconfig: path.clone(),
+                version: self.authentication_token_webhook_version.clone(),
+                cache_ttl: self.authentication_token_webhook_cache_ttl,
+            });
         let mut remotes = ExternalAuthenticators::new(&issuers, webhook.as_ref())
             .map_err(|error| refused("the configured token issuers and webhook", &error))?;
         if let Some(path) = &self.token_auth_file {
@@ -125,24 +134,36 @@ impl AccessFlags {
     fn with_page(&self, remotes: ExternalAuthenticators) -> Result<ExternalAuthenticators, Failure> {
         let refused =
             |flag: &str| Failure::new(FailureCode::Usage, format!("cannot use --ui-oidc-client-{flag}"));
-        let secret = self.ui_oidc_client_secret_file.as_deref().map(::access::text_file::read).transpose();
+        let secret = self
+            .ui_oidc_client_secret_file
+            .as_deref()
+            .map(::access::text_file::read)
+            .transpose();
         let secret = secret.map_err(|error| refused("secret-file").why(with_causes(&error)))?;
         let Some(id) = &self.ui_oidc_client_id else {
-            return secret
-                .map_or(Ok(remotes), |_| Err(refused("secret-file").fix("add --ui-oidc-client-id")));
+            return secret.map_or(Ok(remotes), |_| {
+                Err(refused("secret-file").fix("add --ui-oidc-client-id"))
+            });
         };
         let secret = secret.map(|text| text.trim().to_owned());
-        let registration =
-            OidcRegistration { client_id: id.clone(), secret, scopes: self.ui_oidc_scopes.clone() };
+        let registration = OidcRegistration {
+            client_id: id.clone(),
+            secret,
+            scopes: self.ui_oidc_scopes.clone(),
+        };
         remotes.with_page(registration).ok_or_else(|| {
             refused("id")
-                .why(format!("no issuer has the audience {id}, so its tokens would be refused"))
+                .why(format!(
+                    "no issuer has the audience {id}, so its tokens would be refused"
+                ))
                 .fix("add it to the audiences of an issuer in the file of --authentication-config")
         })
     }
 
     fn request_header(&self) -> Result<Option<RequestHeaderConfig>, Failure> {
-        let Some(path) = &self.requestheader_client_ca_file else { return Ok(None) };
+        let Some(path) = &self.requestheader_client_ca_file else {
+            return Ok(None);
+        };
         let refused = |why: &dyn std::fmt::Display| {
             Failure::new(FailureCode::Usage, "cannot use --requestheader-client-ca-file")
                 .why(format!("{}: {why}", path.display()))

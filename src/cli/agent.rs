@@ -87,7 +87,9 @@ impl AgentArgs {
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);
         let name = node_name(self.name.as_deref())?;
-        let mut node = self.worker.node(name, address, &self.runtime_endpoint, self.proxy_mode);
+        let mut node = self
+            .worker
+            .node(name, address, &self.runtime_endpoint, self.proxy_mode);
         own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         node.profile.addressing.tunnel = self.tunnel;
         let cluster = RequestedSettings {
@@ -97,7 +99,12 @@ impl AgentArgs {
         if let Some(kubeconfig) = &self.kubelet.kubeconfig {
             return self.kubelet.run(kubeconfig, node, &cluster);
         }
-        let config = AgentConfig { data_dir: self.data_dir.join("agent"), join, node, cluster };
+        let config = AgentConfig {
+            data_dir: self.data_dir.join("agent"),
+            join,
+            node,
+            cluster,
+        };
         run(async {
             let mut agent = AgentHandle::start(config).await?;
             agent.log_node();

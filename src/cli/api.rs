@@ -74,15 +74,25 @@ impl ApiFlags {
     pub(super) fn remote(&self, server: Option<&str>) -> Result<KubeconfigClient, Failure> {
         let mut files = self.files()?;
         if files.is_empty() {
-            files.push(ExistingCluster::usual().map(|local| local.kubeconfig()).ok_or_else(|| {
-                Failure::new(FailureCode::Usage, "cannot use the kubeconfig")
+            files.push(
+                ExistingCluster::usual()
+                    .map(|local| local.kubeconfig())
+                    .ok_or_else(|| {
+                        Failure::new(FailureCode::Usage, "cannot use the kubeconfig")
                     .why(format!(
                         "KUBECONFIG is not set, and neither ~/.kube/config nor {INSTALLED} can be read"
                     ))
                     .fix("name one with --kubeconfig FILE, or run the command with sudo on a server")
-            })?);
+                    })?,
+            );
         }
-        KubeconfigClient::read(&files, KubeconfigOverrides { context: self.context.as_deref(), server })
+        KubeconfigClient::read(
+            &files,
+            KubeconfigOverrides {
+                context: self.context.as_deref(),
+                server,
+            },
+        )
     }
 
     /// The files to merge. Those of KUBECONFIG that do not exist are left out, as in kubectl, unless none exists.
@@ -97,8 +107,14 @@ impl ApiFlags {
         let listed = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
         let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
-        let usual = home.into_iter().chain([INSTALLED.into()]).find(|path| std::fs::File::open(path).is_ok());
-        Ok([present, missing].into_iter().find(|files| !files.is_empty()).unwrap_or(Vec::from_iter(usual)))
+        let usual = home
+            .into_iter()
+            .chain([INSTALLED.into()])
+            .find(|path| std::fs::File::open(path).is_ok());
+        Ok([present, missing]
+            .into_iter()
+            .find(|files| !files.is_empty())
+            .unwrap_or(Vec::from_iter(usual)))
     }
 
     /// Whether the command line names a kubeconfig or a context.
@@ -109,7 +125,11 @@ impl ApiFlags {
     /// These flags for another command, each after a space.
     pub(super) fn flags(&self) -> String {
         let file = self.kubeconfig.as_ref().map(|path| path.display().to_string());
-        words([("kubeconfig", file), ("context", self.context.clone()), ("local", self.local.clone())])
+        words([
+            ("kubeconfig", file),
+            ("context", self.context.clone()),
+            ("local", self.local.clone()),
+        ])
     }
 
     /// Runs a command with the connection.
@@ -127,8 +147,11 @@ impl UserClient {
     /// The administrator of the server whose data is in a directory.
     pub(super) fn administrator(url: &str, dir: &std::path::Path) -> Result<Self, Failure> {
         let read = |name| kontiki_cluster::administration::read_key(dir, name);
-        let (authority, certificate, key) =
-            (read("pki/ca.crt")?, read("pki/admin.crt")?, read("pki/admin.key")?);
+        let (authority, certificate, key) = (
+            read("pki/ca.crt")?,
+            read("pki/admin.crt")?,
+            read("pki/admin.key")?,
+        );
         let remote = KubeconfigClient::with_keys(url, [&authority, &certificate, &key]);
         remote.map(Self).step("cannot use the keys of the administrator")
     }
@@ -141,10 +164,11 @@ impl UserClient {
     pub(super) async fn status(&self) -> Result<Value, Failure> {
         self.get("/kontiki/v1/status", &[]).await.map_err(|failure| {
             match failure.code() == FailureCode::NotFound as u8 {
-                true => {
-                    Failure::new(FailureCode::NotFound, format!("{} is not a Kontiki server", self.server()))
-                        .fix("select another cluster with --local, --context or --kubeconfig")
-                }
+                true => Failure::new(
+                    FailureCode::NotFound,
+                    format!("{} is not a Kontiki server", self.server()),
+                )
+                .fix("select another cluster with --local, --context or --kubeconfig"),
                 false => failure,
             }
         })
@@ -168,7 +192,11 @@ impl UserClient {
         query: &[(&str, &str)],
         body: &Value,
     ) -> Result<Value, Failure> {
-        parse(&self.send(path, query, JSON, Some(body.to_string().into_bytes())).await?)
+        parse(
+            &self
+                .send(path, query, JSON, Some(body.to_string().into_bytes()))
+                .await?,
+        )
     }
 
     /// Returns the body of a successful answer. Warnings go to stderr.
@@ -180,7 +208,9 @@ impl UserClient {
         body: Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failure> {
         let (warnings, body) = self.exchange(path, query, accept, body).await?;
-        warnings.iter().for_each(|warning| eprintln!("warning: {}", safe(warning)));
+        warnings
+            .iter()
+            .for_each(|warning| eprintln!("warning: {}", safe(warning)));
         Ok(body)
     }
 
@@ -192,11 +222,22 @@ impl UserClient {
         query: &[(&str, &str)],
         body: StreamedBody,
     ) -> Result<Bytes, Failure> {
-        let content_type = if method == Method::PUT { "application/octet-stream" } else { JSON };
-        let request = Request::builder().method(method).uri(apiserver::RemoteApiClient::target(path, query));
-        let request = request.header(header::ACCEPT, JSON).header(header::CONTENT_TYPE, content_type);
-        let (head, body) =
-            self.0.upload(request.body(body).step("cannot encode the request")?).await?.into_parts();
+        let content_type = if method == Method::PUT {
+            "application/octet-stream"
+        } else {
+            JSON
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(apiserver::RemoteApiClient::target(path, query));
+        let request = request
+            .header(header::ACCEPT, JSON)
+            .header(header::CONTENT_TYPE, content_type);
+        let (head, body) = self
+            .0
+            .upload(request.body(body).step("cannot encode the request")?)
+            .await?
+            .into_parts();
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
@@ -227,11 +268,17 @@ impl UserClient {
             .uri(apiserver::RemoteApiClient::target(path, query))
             .header(header::ACCEPT, accept);
         let request = match body {
-            Some(body) => request.method(Method::POST).header(header::CONTENT_TYPE, JSON).body(body.into()),
+            Some(body) => request
+                .method(Method::POST)
+                .header(header::CONTENT_TYPE, JSON)
+                .body(body.into()),
             None => request.body(kube::client::Body::empty()),
         };
-        let (head, body) =
-            self.0.ask(request.step("cannot encode the request")?, Some(ANSWER_MAX)).await?.into_parts();
+        let (head, body) = self
+            .0
+            .ask(request.step("cannot encode the request")?, Some(ANSWER_MAX))
+            .await?
+            .into_parts();
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
@@ -240,12 +287,16 @@ impl UserClient {
 
     /// Servers of other versions ignore the parameters of the history, and would answer with the present.
     pub(super) async fn need_history(&self) -> Result<(), Failure> {
-        let asked = self.get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")]).await;
-        asked.map(drop).map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
-            true => Failure::new(FailureCode::Skew, format!("{} keeps no history", self.server()))
-                .fix("upgrade the server"),
-            false => failure,
-        })
+        let asked = self
+            .get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")])
+            .await;
+        asked
+            .map(drop)
+            .map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
+                true => Failure::new(FailureCode::Skew, format!("{} keeps no history", self.server()))
+                    .fix("upgrade the server"),
+                false => failure,
+            })
     }
 
     /// All resources that can be listed, in the order of their priority.
@@ -274,7 +325,10 @@ impl UserClient {
 
 /// The flags that have a value, for the shell, each after a space.
 pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> String {
-    flags.into_iter().filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?)))).collect()
+    flags
+        .into_iter()
+        .filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?))))
+        .collect()
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {
@@ -286,7 +340,10 @@ fn refusal(code: u16, body: &[u8]) -> Failure {
         String::from_utf8_lossy(body),
         apiserver::documents(&String::from_utf8_lossy(body)).unwrap_or_default(),
     );
-    let message = status.first().and_then(|status| status["message"].as_str()).unwrap_or(text.trim());
+    let message = status
+        .first()
+        .and_then(|status| status["message"].as_str())
+        .unwrap_or(text.trim());
     let message = message.lines().map(safe).collect::<Vec<_>>().join("\n");
     match code {
         400 | 413 | 422 => Failure::new(FailureCode::Usage, message),
@@ -318,18 +375,30 @@ impl PreferredResource {
 
     /// `deployments.apps`
     pub(super) fn qualified(&self) -> String {
-        format!("{}.{}", self.plural, self.group).trim_end_matches('.').to_owned()
+        format!("{}.{}", self.plural, self.group)
+            .trim_end_matches('.')
+            .to_owned()
     }
 
     /// The path of the objects in a namespace, or of all.
     pub(super) fn path(&self, namespace: &str) -> String {
-        let root = if self.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", self.group) };
-        let within = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+        let root = if self.group.is_empty() {
+            "/api".to_owned()
+        } else {
+            format!("/apis/{}", self.group)
+        };
+        let within = if namespace.is_empty() {
+            String::new()
+        } else {
+            format!("/namespaces/{namespace}")
+        };
         format!("{root}/{}{within}/{}", self.version, self.plural)
     }
 
     pub(super) fn is_called(&self, word: &str) -> bool {
-        let (name, group) = word.split_once('.').map_or((word, None), |(name, group)| (name, Some(group)));
+        let (name, group) = word
+            .split_once('.')
+            .map_or((word, None), |(name, group)| (name, Some(group)));
         (self.plural == name || self.names.iter().any(|own| own == name))
             && group.is_none_or(|group| group == self.group)
     }
@@ -342,20 +411,36 @@ impl ObjectArgs {
             (Some(both), None) => both,
             (_, name) => (&*self.resource, name.as_deref().unwrap_or_default()),
         };
-        if [word, name, self.namespace.as_deref().unwrap_or_default()].iter().any(|part| part.contains('/')) {
+        if [word, name, self.namespace.as_deref().unwrap_or_default()]
+            .iter()
+            .any(|part| part.contains('/'))
+        {
             return Err(Failure::new(FailureCode::Usage, "a name contains a slash")
                 .fix("write RESOURCE NAME or RESOURCE/NAME"));
         }
         api.need_history().await?;
-        let resource =
-            api.resources().await?.into_iter().find(|resource| resource.is_called(&word.to_lowercase()));
+        let resource = api
+            .resources()
+            .await?
+            .into_iter()
+            .find(|resource| resource.is_called(&word.to_lowercase()));
         let resource = resource.ok_or_else(|| {
-            Failure::new(FailureCode::NotFound, format!("the cluster has no resource {word}"))
-                .fix("list them with: kubectl api-resources")
+            Failure::new(
+                FailureCode::NotFound,
+                format!("the cluster has no resource {word}"),
+            )
+            .fix("list them with: kubectl api-resources")
         })?;
-        let namespace =
-            if resource.namespaced { self.namespace.as_deref().unwrap_or(api.namespace()) } else { "" };
-        Ok(ObjectRef { resource, namespace: namespace.to_owned(), name: name.to_owned() })
+        let namespace = if resource.namespaced {
+            self.namespace.as_deref().unwrap_or(api.namespace())
+        } else {
+            ""
+        };
+        Ok(ObjectRef {
+            resource,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        })
     }
 
     /// As [`Self::find`], for a command that needs a name.
@@ -364,12 +449,16 @@ impl ObjectArgs {
             Failure::new(FailureCode::Usage, "the name of the object is missing")
                 .fix("write RESOURCE NAME, such as: deployment web")
         };
-        Some(self.find(api).await?).filter(|target| !target.name.is_empty()).ok_or_else(missing)
+        Some(self.find(api).await?)
+            .filter(|target| !target.name.is_empty())
+            .ok_or_else(missing)
     }
 }
 
 impl ObjectRef {
     pub(super) fn path(&self) -> String {
-        format!("{}/{}", self.resource.path(&self.namespace), self.name).trim_end_matches('/').to_owned()
+        format!("{}/{}", self.resource.path(&self.namespace), self.name)
+            .trim_end_matches('/')
+            .to_owned()
     }
 }

@@ -18,7 +18,13 @@ use super::table::{cell, safe};
 
 pub(super) const TRANSACTIONS: &str = "/kontiki/v1/transactions";
 /// The kinds that admission needs before others, in this order.
-const FIRST: [&str; 5] = ["Namespace", "PriorityClass", "RuntimeClass", "ServiceAccount", "LimitRange"];
+const FIRST: [&str; 5] = [
+    "Namespace",
+    "PriorityClass",
+    "RuntimeClass",
+    "ServiceAccount",
+    "LimitRange",
+];
 /// Depth of folders below one that is given. It ends circles of links.
 const DEPTH_MAX: usize = 32;
 
@@ -110,20 +116,34 @@ impl ApplyArgs {
 
 /// Puts the objects first that admission needs for the others.
 pub(super) fn sort(objects: &mut [Value]) {
-    objects
-        .sort_by_key(|object| FIRST.iter().position(|kind| object["kind"] == *kind).unwrap_or(FIRST.len()));
+    objects.sort_by_key(|object| {
+        FIRST
+            .iter()
+            .position(|kind| object["kind"] == *kind)
+            .unwrap_or(FIRST.len())
+    });
 }
 
 /// Prepares the output of `kubectl get`. If this cluster has the object that was read, its uid and resourceVersion stay as
 /// preconditions. If it has none of that name, the object is a copy, and loses what binds it to its origin.
 async fn without_origin(api: &UserClient, objects: Vec<Value>) -> Result<Vec<Value>, Failure> {
     let was_read = |object: &Value| {
-        ["uid", "creationTimestamp"].iter().all(|name| object["metadata"][*name].is_string())
+        ["uid", "creationTimestamp"]
+            .iter()
+            .all(|name| object["metadata"][*name].is_string())
     };
-    let resources = if objects.iter().any(was_read) { api.resources().await? } else { Vec::new() };
+    let resources = if objects.iter().any(was_read) {
+        api.resources().await?
+    } else {
+        Vec::new()
+    };
     let (mut prepared, mut copies) = (Vec::new(), 0);
     for mut object in objects {
-        let stored = if was_read(&object) { stored_uid(api, &resources, &object).await? } else { None };
+        let stored = if was_read(&object) {
+            stored_uid(api, &resources, &object).await?
+        } else {
+            None
+        };
         if stored.as_ref() == Some(&object["metadata"]["uid"]) {
             remove(&mut object, "metadata.managedFields");
         } else if was_read(&object) {
@@ -160,12 +180,17 @@ async fn stored_uid(
     resources: &[PreferredResource],
     object: &Value,
 ) -> Result<Option<Value>, Failure> {
-    let group = str_at(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
+    let group = str_at(object, "apiVersion")
+        .split_once('/')
+        .map_or("", |(group, _)| group);
     let word = format!("{}.{group}", str_at(object, "kind").to_lowercase());
     let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
         return Ok(None);
     };
-    let (path, name) = (resource.path(str_at(object, "metadata.namespace")), str_at(object, "metadata.name"));
+    let (path, name) = (
+        resource.path(str_at(object, "metadata.namespace")),
+        str_at(object, "metadata.name"),
+    );
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => Ok(None),
         found => Ok(Some(found?["metadata"]["uid"].take())),
@@ -200,25 +225,48 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
         |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
     if path.is_dir() {
         let entries = std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let mut paths: Vec<PathBuf> =
-            entries.map_err(|error| invalid(error.to_string()))?.iter().map(|entry| entry.path()).collect();
-        paths.retain(|path| if path.is_dir() { depth > 1 } else { is_manifest(path) });
+        let mut paths: Vec<PathBuf> = entries
+            .map_err(|error| invalid(error.to_string()))?
+            .iter()
+            .map(|entry| entry.path())
+            .collect();
+        paths.retain(|path| {
+            if path.is_dir() {
+                depth > 1
+            } else {
+                is_manifest(path)
+            }
+        });
         paths.sort();
         return paths.iter().try_for_each(|path| read(path, depth - 1, objects));
     }
-    let text = access::text_file::read(if path == "-" { Path::new("/dev/stdin") } else { path });
-    parse(path, &text.map_err(|error| invalid(with_causes(&error)))?, objects)
+    let text = access::text_file::read(if path == "-" {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    });
+    parse(
+        path,
+        &text.map_err(|error| invalid(with_causes(&error)))?,
+        objects,
+    )
 }
 
 fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failure> {
     let invalid =
         |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
     for object in apiserver::documents(text).map_err(invalid)? {
-        if ![&object["apiVersion"], &object["kind"], &object["metadata"]["name"]]
-            .iter()
-            .all(|field| field.is_string())
+        if ![
+            &object["apiVersion"],
+            &object["kind"],
+            &object["metadata"]["name"],
+        ]
+        .iter()
+        .all(|field| field.is_string())
         {
-            return Err(invalid("an object lacks apiVersion, kind or metadata.name".to_owned()));
+            return Err(invalid(
+                "an object lacks apiVersion, kind or metadata.name".to_owned(),
+            ));
         }
         objects.push(object);
     }
@@ -226,18 +274,31 @@ fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failur
 }
 
 pub(super) fn is_manifest(path: &Path) -> bool {
-    matches!(path.extension().and_then(|extension| extension.to_str()), Some("yaml" | "yml" | "json"))
+    matches!(
+        path.extension().and_then(|extension| extension.to_str()),
+        Some("yaml" | "yml" | "json")
+    )
 }
 
 impl UndeleteArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let object = match self.resource {
-            Some(resource) => ObjectArgs { resource, name: self.name, namespace: self.namespace },
-            None => ObjectArgs { resource: "namespaces".to_owned(), name: self.namespace, namespace: None },
+            Some(resource) => ObjectArgs {
+                resource,
+                name: self.name,
+                namespace: self.namespace,
+            },
+            None => ObjectArgs {
+                resource: "namespaces".to_owned(),
+                name: self.namespace,
+                namespace: None,
+            },
         };
         self.commit.api.run(async |api| {
-            let (target, at) =
-                (object.find_one(api).await?, self.at.map(|at| at.to_string()).unwrap_or_default());
+            let (target, at) = (
+                object.find_one(api).await?,
+                self.at.map(|at| at.to_string()).unwrap_or_default(),
+            );
             let resource = target.resource.qualified();
             let query = [
                 ("resource", &*resource),
@@ -246,7 +307,8 @@ impl UndeleteArgs {
                 ("at", &at),
                 self.commit.parameter(),
             ];
-            self.commit.print(&api.post("/kontiki/v1/undelete", &query, &json!({})).await?)
+            self.commit
+                .print(&api.post("/kontiki/v1/undelete", &query, &json!({})).await?)
         })
     }
 }
@@ -266,7 +328,11 @@ impl CommitFlags {
             )
         };
         let mut lines: Vec<String> = items(&report["items"]).iter().map(item).collect();
-        lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
+        lines.extend(
+            items(&report["warnings"])
+                .iter()
+                .map(|warning| format!("! {}", cell(warning))),
+        );
         lines.extend(parts::in_report(report));
         lines.push(match (&report["firstRevision"], &report["lastRevision"]) {
             _ if self.dry_run => "nothing was changed; repeat the command without --dry-run".to_owned(),

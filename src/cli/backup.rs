@@ -150,7 +150,9 @@ pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
 }
 
 fn duration(text: &str) -> Result<SignedDuration, String> {
-    let parsed = text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let parsed = text
+        .parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
     parsed
         .ok()
         .filter(|parsed| *parsed >= EVERY_MIN)
@@ -165,7 +167,11 @@ fn verification(text: &str) -> Result<VerifyEvery, String> {
 impl BackupCommandArgs {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let (json, text) = match self.verb {
-            BackupVerb::Create { dir, inclusion, connection } => {
+            BackupVerb::Create {
+                dir,
+                inclusion,
+                connection,
+            } => {
                 return writing::create(&connection, (&dir, &inclusion), self.output, progress);
             }
             BackupVerb::Schedule {
@@ -178,8 +184,13 @@ impl BackupCommandArgs {
                 off: false,
             } => run(async {
                 let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
-                let wanted = ScheduleChange { directory: dir, every, keep, verify_every }
-                    .applied_to(report.schedule)?;
+                let wanted = ScheduleChange {
+                    directory: dir,
+                    every,
+                    keep,
+                    verify_every,
+                }
+                .applied_to(report.schedule)?;
                 if let Some(interval) = volumes_every {
                     writing::set_interval(&connection, &interval).await?;
                 }
@@ -187,17 +198,37 @@ impl BackupCommandArgs {
                 writing::describe_schedule(&connection, &wanted.directory, output).await
             })?,
             BackupVerb::Schedule { connection, .. } => run(unschedule(&connection))?,
-            BackupVerb::List { dir, volumes, keys, connection } => {
+            BackupVerb::List {
+                dir,
+                volumes,
+                keys,
+                connection,
+            } => {
                 let ((json, text), keys) =
                     (list(&dir)?, keys.as_deref().map(ExportedKeys::read).transpose()?);
-                let data =
-                    reading::VolumeRepositories { dir: &dir, keys: keys.as_ref(), connection: &connection };
-                if volumes { run(data.list())? } else { (json, text + &run(data.summary())?) }
+                let data = reading::VolumeRepositories {
+                    dir: &dir,
+                    keys: keys.as_ref(),
+                    connection: &connection,
+                };
+                if volumes {
+                    run(data.list())?
+                } else {
+                    (json, text + &run(data.summary())?)
+                }
             }
             BackupVerb::Inspect(one) => one.inspect()?,
-            BackupVerb::Verify { backup, boot, keys, no_volumes, connection } => {
-                backup.verify(boot, keys.as_deref(), (!no_volumes).then_some((&connection, progress)))?
-            }
+            BackupVerb::Verify {
+                backup,
+                boot,
+                keys,
+                no_volumes,
+                connection,
+            } => backup.verify(
+                boot,
+                keys.as_deref(),
+                (!no_volumes).then_some((&connection, progress)),
+            )?,
             BackupVerb::ExportKeys { file, connection } => {
                 ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
                     writing::password(&connection)
@@ -223,10 +254,12 @@ impl ScheduleChange {
             keep: KEEP,
             verify_every: Some(VERIFY_EVERY),
         };
-        let base = present.or_else(|| self.directory.clone().map(new)).ok_or_else(|| {
-            Failure::new(FailureCode::Usage, "the cluster has no schedule of backups")
-                .fix("name a directory or a bucket: kontiki backup schedule DIR")
-        })?;
+        let base = present
+            .or_else(|| self.directory.clone().map(new))
+            .ok_or_else(|| {
+                Failure::new(FailureCode::Usage, "the cluster has no schedule of backups")
+                    .fix("name a directory or a bucket: kontiki backup schedule DIR")
+            })?;
         Ok(BackupSchedule {
             directory: self.directory.unwrap_or(base.directory),
             every: self.every.unwrap_or(base.every),
@@ -254,7 +287,12 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
-                let BackupSchedule { directory, every, keep, verify_every } = schedule;
+                let BackupSchedule {
+                    directory,
+                    every,
+                    keep,
+                    verify_every,
+                } = schedule;
                 let verified = verify_every.map_or_else(
                     || "the backups are not verified; add --verify-every 7d".to_owned(),
                     |every| format!("the backups are verified every {every:#}"),
@@ -270,23 +308,39 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
             _ => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
-    Err(Failure::new(FailureCode::TimedOut, "the first backup is not complete yet")
-        .fix("see `kontiki status`"))
+    Err(
+        Failure::new(FailureCode::TimedOut, "the first backup is not complete yet")
+            .fix("see `kontiki status`"),
+    )
 }
 
 async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
-    let deleted =
-        connection.client()?.delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default()).await;
+    let deleted = connection
+        .client()?
+        .delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default())
+        .await;
     deleted
-        .or_else(|error| if controller_runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+        .or_else(|error| {
+            if controller_runtime::failure::is_not_found(&error) {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
         .step("cannot turn off the schedule")?;
-    Ok((Value::Null, "no backups are scheduled; existing ones stay".to_owned()))
+    Ok((
+        Value::Null,
+        "no backups are scheduled; existing ones stay".to_owned(),
+    ))
 }
 
 fn list(dir: &Path) -> CommandOutput {
     let (backups, mut listed) = (folder::list(dir)?, Vec::new());
     let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
-    let mut text = format!("{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS", "NAME", "FROM", "UNTIL");
+    let mut text = format!(
+        "{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS",
+        "NAME", "FROM", "UNTIL"
+    );
     for backup in backups {
         let reach = backup
             .reach(RestoreTarget::Latest)
@@ -295,9 +349,17 @@ fn list(dir: &Path) -> CommandOutput {
             .map(|ArchivePosition { time, revision, .. }| (time, revision));
         let mut entry = json!(backup);
         entry["until"] = json!(reach.map(|(time, revision)| json!({"time": time, "revision": revision})));
-        let (until, last) = reach
-            .map_or(("damaged".to_owned(), backup.revision), |(time, last)| (format!("{time:.0}"), last));
-        let folder::Backup { name, time, version, revision, verified, .. } = backup;
+        let (until, last) = reach.map_or(("damaged".to_owned(), backup.revision), |(time, last)| {
+            (format!("{time:.0}"), last)
+        });
+        let folder::Backup {
+            name,
+            time,
+            version,
+            revision,
+            verified,
+            ..
+        } = backup;
         text += &format!(
             "\n{name:width$}  {time:.0}  {until:20}  {:8}  {version:7}  {revision}-{last}",
             if verified.is_some() { "yes" } else { "no" }
@@ -311,7 +373,10 @@ impl BackupLocationArgs {
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
         // The revisions of different clusters cannot be compared.
-        let cluster = backups.iter().max_by_key(|backup| backup.time).map(|backup| backup.cluster.clone());
+        let cluster = backups
+            .iter()
+            .max_by_key(|backup| backup.time)
+            .map(|backup| backup.cluster.clone());
         backups.retain(|backup| match &self.name {
             Some(name) => *name == backup.name,
             None => cluster.as_ref() == Some(&backup.cluster),
@@ -328,11 +393,19 @@ impl BackupLocationArgs {
         let backup = self.find()?;
         let loaded = backup.load(RestoreTarget::Latest)?;
         let view = loaded.state.view();
-        let counts: BTreeMap<&str, usize> =
-            view.resources().map(|resource| (&**resource, view.count(resource, None))).collect();
-        let head = format!("backup {} at revision {}, hash {}", backup.name, view.revision(), view.hash());
-        let text =
-            counts.iter().fold(head, |text, (resource, count)| format!("{text}\n{count:7}  {resource}"));
+        let counts: BTreeMap<&str, usize> = view
+            .resources()
+            .map(|resource| (&**resource, view.count(resource, None)))
+            .collect();
+        let head = format!(
+            "backup {} at revision {}, hash {}",
+            backup.name,
+            view.revision(),
+            view.hash()
+        );
+        let text = counts.iter().fold(head, |text, (resource, count)| {
+            format!("{text}\n{count:7}  {resource}")
+        });
         Ok((
             json!({"backup": backup, "revision": view.revision().0, "hash": view.hash().to_string(), "resources": counts}),
             text,
@@ -348,25 +421,49 @@ impl BackupLocationArgs {
     ) -> CommandOutput {
         let (mut backup, keys) = (self.find()?, keys.map(ExportedKeys::read).transpose()?);
         let checked = backup.load(RestoreTarget::Latest).and_then(|loaded| {
-            keys.as_ref().map(|keys| keys.check(loaded.state.view())).transpose()?;
-            let booting = || run(boot(&loaded.state, keys.as_ref().map(ExportedKeys::keyring).transpose()?));
+            keys.as_ref()
+                .map(|keys| keys.check(loaded.state.view()))
+                .transpose()?;
+            let booting = || {
+                run(boot(
+                    &loaded.state,
+                    keys.as_ref().map(ExportedKeys::keyring).transpose()?,
+                ))
+            };
             let census = boots.then(booting).transpose()?;
             let reading = |(connection, progress)| {
-                let data = reading::VolumeRepositories { dir: &self.dir, keys: keys.as_ref(), connection };
+                let data = reading::VolumeRepositories {
+                    dir: &self.dir,
+                    keys: keys.as_ref(),
+                    connection,
+                };
                 run(data.verify(&backup, loaded.state.view(), progress))
             };
-            Ok((loaded.state.view().revision(), census, volumes.map(reading).transpose()?))
+            Ok((
+                loaded.state.view().revision(),
+                census,
+                volumes.map(reading).transpose()?,
+            ))
         });
         backup.verified = checked.is_ok().then(Timestamp::now);
-        if let Err(failure) =
-            folder::amend(&self.dir, |one| one.name == backup.name, |one| one.verified = backup.verified)
-        {
+        if let Err(failure) = folder::amend(
+            &self.dir,
+            |one| one.name == backup.name,
+            |one| one.verified = backup.verified,
+        ) {
             tracing::warn!(%failure, "cannot record the result of the verification");
         }
         let (revision, census, volumes) = checked?;
-        let (mut json, mut text) =
-            (json!(backup), format!("backup {} is whole up to revision {revision}", backup.name));
-        if let Some(apiserver::ObjectCensus { kinds, objects, skipped }) = census {
+        let (mut json, mut text) = (
+            json!(backup),
+            format!("backup {} is whole up to revision {revision}", backup.name),
+        );
+        if let Some(apiserver::ObjectCensus {
+            kinds,
+            objects,
+            skipped,
+        }) = census
+        {
             json["listed"] = json!({"kinds": kinds, "objects": objects, "skipped": skipped});
             text += &format!("\nan API server has listed {objects} objects of {kinds} kinds");
             if !skipped.is_empty() {

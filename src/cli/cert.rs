@@ -74,7 +74,10 @@ fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
     };
     let mut all = Vec::new();
     for (host, dir) in hosts {
-        for mut one in certificates::list(&dir, Timestamp::now())?.iter().map(|one| json!(one)) {
+        for mut one in certificates::list(&dir, Timestamp::now())?
+            .iter()
+            .map(|one| json!(one))
+        {
             if !host.is_empty() {
                 one["host"] = json!(host);
             }
@@ -87,28 +90,42 @@ fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
 /// Each host takes some seconds, so all are asked at once.
 fn rotate_all(hosts: &[(String, PathBuf)]) -> Result<(), Failure> {
     std::thread::scope(|scope| {
-        let rotating: Vec<_> =
-            hosts.iter().map(|(_, dir)| scope.spawn(|| certificates::rotate(dir))).collect();
-        rotating.into_iter().try_for_each(|thread| thread.join().expect("the thread does not panic"))
+        let rotating: Vec<_> = hosts
+            .iter()
+            .map(|(_, dir)| scope.spawn(|| certificates::rotate(dir)))
+            .collect();
+        rotating
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("the thread does not panic"))
     })
 }
 
 fn table(listed: &Value) -> String {
-    let width =
-        items(listed).iter().map(|one| text(&one["identity"]).len()).chain([8]).max().unwrap_or_default();
+    let width = items(listed)
+        .iter()
+        .map(|one| text(&one["identity"]).len())
+        .chain([8])
+        .max()
+        .unwrap_or_default();
     let date = |at: &Value| {
         text(at)
             .parse::<Timestamp>()
             .map_or("-".to_owned(), |at| at.to_zoned(TimeZone::UTC).date().to_string())
     };
     let host = if listed[0]["host"].is_null() { "" } else { "HOST" };
-    let mut lines =
-        vec![format!("{:width$}  USE     EXPIRES     NEXT RENEWAL  STATE     {host}", "IDENTITY")];
+    let mut lines = vec![format!(
+        "{:width$}  USE     EXPIRES     NEXT RENEWAL  STATE     {host}",
+        "IDENTITY"
+    )];
     lines.extend(items(listed).iter().map(|one| {
         let [identity, usage, state, host] =
             ["identity", "use", "state", "host"].map(|field| text(&one[field]));
         let (expires, renewal) = (date(&one["expires"]), date(&one["nextRenewal"]));
         format!("{identity:width$}  {usage:6}  {expires:10}  {renewal:12}  {state:8}  {host}")
     }));
-    lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n")
+    lines
+        .iter()
+        .map(|line| line.trim_end())
+        .collect::<Vec<_>>()
+        .join("\n")
 }

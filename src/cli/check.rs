@@ -64,8 +64,12 @@ enum CheckVerb {
 impl CheckArgs {
     pub(super) fn run(&self, root: &Command, progress: &ProgressReporter) -> Result<(), Failure> {
         if let Some(CheckVerb::Cluster(cluster)) = &self.other {
-            let given =
-                [self.role.is_some(), self.join.is_some(), self.port.is_some(), self.data_dir.is_some()];
+            let given = [
+                self.role.is_some(),
+                self.join.is_some(),
+                self.port.is_some(),
+                self.data_dir.is_some(),
+            ];
             if self.fix || self.cis || given.contains(&true) {
                 return Err(Failure::new(
                     FailureCode::Usage,
@@ -83,9 +87,11 @@ impl CheckArgs {
         let mut findings = check(&wanted);
         if self.fix {
             if !nix::unistd::geteuid().is_root() {
-                return Err(Failure::new(FailureCode::Permission, "kontiki check --fix needs root")
-                    .why("it changes settings of the kernel")
-                    .fix("run it with sudo"));
+                return Err(
+                    Failure::new(FailureCode::Permission, "kontiki check --fix needs root")
+                        .why("it changes settings of the kernel")
+                        .fix("run it with sudo"),
+                );
             }
             for change in repair(&findings)? {
                 progress.step("").done(&change);
@@ -95,14 +101,27 @@ impl CheckArgs {
         if self.output.is_json() {
             answer(&serde_json::to_string_pretty(&findings).step("cannot encode the findings")?)?;
         } else {
-            answer(&findings.iter().map(HostFinding::to_string).collect::<Vec<_>>().join("\n"))?;
+            answer(
+                &findings
+                    .iter()
+                    .map(HostFinding::to_string)
+                    .collect::<Vec<_>>()
+                    .join("\n"),
+            )?;
         }
         refusal(&findings, role).map_or(Ok(()), Err)
     }
 
     fn benchmark(&self, root: &Command, wanted: &IntendedUse) -> Result<(), Failure> {
-        let (IntendedUse { role, has_node, data_dir, .. }, settings) =
-            (wanted, self.settings(root, wanted.role)?);
+        let (
+            IntendedUse {
+                role,
+                has_node,
+                data_dir,
+                ..
+            },
+            settings,
+        ) = (wanted, self.settings(root, wanted.role)?);
         let own = data_dir.join(role.to_string());
         if let Err(error) = std::fs::read_dir(&own) {
             let code = if error.kind() == std::io::ErrorKind::NotFound {
@@ -122,16 +141,33 @@ impl CheckArgs {
             Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
         });
         let extends_tokens = extends_tokens.map_err(|failure| failure.summary());
-        let answers =
-            CisTarget { role: *role, has_node: *has_node, data_dir, settings: &settings, extends_tokens }
-                .answers();
+        let answers = CisTarget {
+            role: *role,
+            has_node: *has_node,
+            data_dir,
+            settings: &settings,
+            extends_tokens,
+        }
+        .answers();
         let row = |answer: &CisControlResult| {
-            let problem = answer.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
-            vec![answer.control.to_owned(), cell(&json!(answer.result)), format!("{}{problem}", answer.text)]
+            let problem = answer
+                .problem
+                .iter()
+                .map(|problem| format!(": {problem}"))
+                .collect::<String>();
+            vec![
+                answer.control.to_owned(),
+                cell(&json!(answer.result)),
+                format!("{}{problem}", answer.text),
+            ]
         };
-        let [pass, fail, manual, other] =
-            [CisVerdict::Pass, CisVerdict::Fail, CisVerdict::Manual, CisVerdict::NotApplicable]
-                .map(|verdict| answers.iter().filter(|answer| answer.result == verdict).count());
+        let [pass, fail, manual, other] = [
+            CisVerdict::Pass,
+            CisVerdict::Fail,
+            CisVerdict::Manual,
+            CisVerdict::NotApplicable,
+        ]
+        .map(|verdict| answers.iter().filter(|answer| answer.result == verdict).count());
         let rows = table(&["CONTROL", "RESULT", "SUBJECT"], answers.iter().map(row));
         self.output.print(
             &json!(answers),
@@ -142,13 +178,17 @@ impl CheckArgs {
         if fail == 0 {
             Ok(())
         } else {
-            Err(Failure::new(FailureCode::Unfit, format!("this host fails {fail} controls of the benchmark")))
+            Err(Failure::new(
+                FailureCode::Unfit,
+                format!("this host fails {fail} controls of the benchmark"),
+            ))
         }
     }
 
     fn settings(&self, root: &Command, role: ServiceRole) -> Result<HostSettings, Failure> {
         HostSettings::of_command(
-            root.find_subcommand(role.to_string()).expect("the command exists"),
+            root.find_subcommand(role.to_string())
+                .expect("the command exists"),
             self.config.as_deref(),
         )
     }

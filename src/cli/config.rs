@@ -79,37 +79,68 @@ impl ConfigShowArgs {
         let settings = HostSettings::of_command(command, self.config.as_deref())?;
         let words = [OsString::from("kontiki"), role.clone().into()];
         let arguments = words.into_iter().chain(settings.arguments(root, command, None)?);
-        let matches = root.clone().try_get_matches_from(arguments).step("cannot use the settings")?;
+        let matches = root
+            .clone()
+            .try_get_matches_from(arguments)
+            .step("cannot use the settings")?;
         // Only a server has flags for the settings of the cluster.
-        let flags = matches.subcommand_matches("server").map(ClusterFlags::from_arg_matches);
-        let flags = flags.transpose().step("cannot use the settings")?.unwrap_or_default();
+        let flags = matches
+            .subcommand_matches("server")
+            .map(ClusterFlags::from_arg_matches);
+        let flags = flags
+            .transpose()
+            .step("cannot use the settings")?
+            .unwrap_or_default();
         let mut lines = node_lines(command, &settings);
         if command.get_name() != "witness" {
-            lines.extend(cluster_lines(&lines, &role, &RequestedSettings { flags, file: settings.cluster })?);
+            lines.extend(cluster_lines(
+                &lines,
+                &role,
+                &RequestedSettings {
+                    flags,
+                    file: settings.cluster,
+                },
+            )?);
         }
-        if let Some(unknown) = self.settings.iter().find(|name| lines.iter().all(|line| line.name != **name))
+        if let Some(unknown) = self
+            .settings
+            .iter()
+            .find(|name| lines.iter().all(|line| line.name != **name))
         {
-            return Err(Failure::new(FailureCode::NotFound, format!("there is no setting {unknown}"))
-                .fix("list them with: kontiki config show"));
+            return Err(
+                Failure::new(FailureCode::NotFound, format!("there is no setting {unknown}"))
+                    .fix("list them with: kontiki config show"),
+            );
         }
         lines.retain(|line| self.settings.is_empty() || self.settings.contains(&line.name));
         if self.output.is_json() {
             return answer(&serde_json::to_string_pretty(&lines).step("cannot encode the settings")?);
         }
         let width = |text: fn(&SettingLine) -> &str| {
-            lines.iter().map(|line| text(line).len()).max().unwrap_or_default()
+            lines
+                .iter()
+                .map(|line| text(line).len())
+                .max()
+                .unwrap_or_default()
         };
         let (names, values) = (width(|line| &line.name), width(|line| &line.value));
         let rows = lines.iter().map(|line| match self.origin {
             true => format!("{:names$}  {:values$}  {}", line.name, line.value, line.origin),
             false => format!("{:names$}  {}", line.name, line.value),
         });
-        answer(&rows.map(|row| row.trim_end().to_owned()).collect::<Vec<_>>().join("\n"))
+        answer(
+            &rows
+                .map(|row| row.trim_end().to_owned())
+                .collect::<Vec<_>>()
+                .join("\n"),
+        )
     }
 }
 
 fn node_lines(command: &Command, settings: &HostSettings) -> Vec<SettingLine> {
-    let shown = command.get_arguments().filter(|argument| is_setting(argument) && !argument.is_hide_set());
+    let shown = command
+        .get_arguments()
+        .filter(|argument| is_setting(argument) && !argument.is_hide_set());
     let line = |argument: &Arg| {
         let name = argument.get_long()?.to_owned();
         let (value, origin) = match settings.node.get(&name) {
@@ -117,7 +148,10 @@ fn node_lines(command: &Command, settings: &HostSettings) -> Vec<SettingLine> {
             Some(setting) if name == "token" => ("(hidden)".to_owned(), setting.origin.clone()),
             Some(setting) => (setting.values.join(","), setting.origin.clone()),
             None => {
-                let values = argument.get_default_values().iter().map(|value| value.to_string_lossy());
+                let values = argument
+                    .get_default_values()
+                    .iter()
+                    .map(|value| value.to_string_lossy());
                 (values.collect::<Vec<_>>().join(","), DEFAULT.to_owned())
             }
         };
@@ -134,10 +168,16 @@ fn cluster_lines(
     role: &str,
     wishes: &RequestedSettings,
 ) -> Result<Vec<SettingLine>, Failure> {
-    let data =
-        node.iter().find(|line| line.name == "data-dir").map(|line| PathBuf::from(OsStr::new(&line.value)));
+    let data = node
+        .iter()
+        .find(|line| line.name == "data-dir")
+        .map(|line| PathBuf::from(OsStr::new(&line.value)));
     let present = ClusterSettings::read(&data.unwrap_or_default().join(role))?;
-    let origin = if present.is_some() { "cluster" } else { "takes effect at the first start" };
+    let origin = if present.is_some() {
+        "cluster"
+    } else {
+        "takes effect at the first start"
+    };
     let cluster = match present {
         Some(cluster) => cluster,
         None => ClusterSettings::new(wishes)?,

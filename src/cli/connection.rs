@@ -92,14 +92,21 @@ impl ConnectionFlags {
     /// A client for the requests about servers, backups and keys.
     pub(super) fn members(&self) -> Result<MembersClient, Failure> {
         let Some(remote) = self.remote()? else {
-            let token = self.token_file.clone().unwrap_or_else(|| self.data_dir.join("server/join-token"));
+            let token = self
+                .token_file
+                .clone()
+                .unwrap_or_else(|| self.data_dir.join("server/join-token"));
             return MembersClient::at(&self.url(), &token);
         };
         // Servers of earlier versions accept only the token, which only root can read.
-        let local = self.local()?.filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
+        let local = self
+            .local()?
+            .filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
         let by_token = local
             .map(|local| MembersClient::at(remote.server(), &local.server_dir().join("server/join-token")));
-        Ok(by_token.and_then(Result::ok).unwrap_or_else(|| MembersClient::through(remote.clone())))
+        Ok(by_token
+            .and_then(Result::ok)
+            .unwrap_or_else(|| MembersClient::through(remote.clone())))
     }
 
     /// A client for the tokens with which hosts join.
@@ -116,8 +123,13 @@ impl ConnectionFlags {
     /// The data directory of a server on this machine, for a command that needs its files.
     pub(super) fn server_dir(&self) -> Result<PathBuf, Failure> {
         match self.location()? {
-            ClusterLocation { local: Some(local), .. } => Ok(local.server_dir()),
-            ClusterLocation { remote: Some(Ok(remote)), .. } => Err(needs_files(remote)),
+            ClusterLocation {
+                local: Some(local), ..
+            } => Ok(local.server_dir()),
+            ClusterLocation {
+                remote: Some(Ok(remote)),
+                ..
+            } => Err(needs_files(remote)),
             _ => Ok(self.data_dir.clone()),
         }
     }
@@ -126,7 +138,9 @@ impl ConnectionFlags {
     pub(super) fn new_server_dir(&self) -> Result<PathBuf, Failure> {
         match (self.local_name(), self.api.is_given()) {
             (None, false) => Ok(self.data_dir.clone()),
-            _ => self.local()?.map_or_else(|| self.server_dir(), |local| Ok(local.first_dir())),
+            _ => self
+                .local()?
+                .map_or_else(|| self.server_dir(), |local| Ok(local.first_dir())),
         }
     }
 
@@ -163,14 +177,23 @@ impl ConnectionFlags {
         if self.api.is_given() || self.local_name().is_some() || self.server.is_some() {
             return None;
         }
-        let (settings, role) =
-            (own_url::settings().unwrap_or_default(), ServiceRole::installed().unwrap_or_default());
+        let (settings, role) = (
+            own_url::settings().unwrap_or_default(),
+            ServiceRole::installed().unwrap_or_default(),
+        );
         let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
-        let data_dir =
-            value("data-dir").filter(|_| self.find_cluster).unwrap_or_else(|| self.data_dir.clone());
-        DataDisk::new(&data_dir, role, value("kubeconfig").filter(|_| role == ServiceRole::Server).as_deref())
-            .check()
-            .err()
+        let data_dir = value("data-dir")
+            .filter(|_| self.find_cluster)
+            .unwrap_or_else(|| self.data_dir.clone());
+        DataDisk::new(
+            &data_dir,
+            role,
+            value("kubeconfig")
+                .filter(|_| role == ServiceRole::Server)
+                .as_deref(),
+        )
+        .check()
+        .err()
     }
 
     /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use. A command
@@ -189,13 +212,15 @@ impl ConnectionFlags {
         if other.iter().any(|certificate| own.contains(certificate)) {
             return Ok(());
         }
-        Err(Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
-            .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
-            .fix(format!(
-                "add --context {} for that of the kubeconfig, or --data-dir {} for that of this host",
-                quoted(&context),
-                quoted(&self.data_dir.display().to_string())
-            )))
+        Err(
+            Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
+                .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
+                .fix(format!(
+                    "add --context {} for that of the kubeconfig, or --data-dir {} for that of this host",
+                    quoted(&context),
+                    quoted(&self.data_dir.display().to_string())
+                )),
+        )
     }
 
     /// The flags with which a further command for operators finds the same cluster, each after a space.
@@ -204,10 +229,16 @@ impl ConnectionFlags {
         let flags = [
             ("name", self.local_name.clone()),
             ("server", self.server.clone()),
-            ("data-dir", is_dir_given.then(|| self.data_dir.display().to_string())),
+            (
+                "data-dir",
+                is_dir_given.then(|| self.data_dir.display().to_string()),
+            ),
             (
                 "token-file",
-                self.token_file.as_ref().filter(|_| is_dir_given).map(|file| file.display().to_string()),
+                self.token_file
+                    .as_ref()
+                    .filter(|_| is_dir_given)
+                    .map(|file| file.display().to_string()),
             ),
         ];
         self.api.flags() + &super::api::words(flags)
@@ -231,8 +262,16 @@ impl ConnectionFlags {
     /// The server of the kubeconfig, unless the command is for that on this host.
     fn remote(&self) -> Result<Option<&KubeconfigClient>, Failure> {
         let location = self.location()?;
-        location.local.as_ref().map(ExistingCluster::need_running).transpose()?;
-        location.remote.as_ref().map(|remote| remote.as_ref().map_err(Failure::clone)).transpose()
+        location
+            .local
+            .as_ref()
+            .map(ExistingCluster::need_running)
+            .transpose()?;
+        location
+            .remote
+            .as_ref()
+            .map(|remote| remote.as_ref().map_err(Failure::clone))
+            .transpose()
     }
 
     fn local_name(&self) -> Option<&str> {
@@ -242,20 +281,27 @@ impl ConnectionFlags {
     fn url(&self) -> String {
         // With --data-dir, the command works also if the configuration cannot be read.
         let settings = || own_url::settings().unwrap_or_default();
-        self.server.clone().unwrap_or_else(|| own_url::find(&self.data_dir, &settings()))
+        self.server
+            .clone()
+            .unwrap_or_else(|| own_url::find(&self.data_dir, &settings()))
     }
 
     /// It is found once, because a plugin may ask the user for a password.
     fn location(&self) -> Result<&ClusterLocation, Failure> {
         match self.location.get() {
             Some(location) => Ok(location),
-            None => self.find().map(|location| &**self.location.get_or_init(|| Box::new(location))),
+            None => self
+                .find()
+                .map(|location| &**self.location.get_or_init(|| Box::new(location))),
         }
     }
 
     fn find(&self) -> Result<ClusterLocation, Failure> {
         let of_local = |local: ExistingCluster| ClusterLocation {
-            remote: Some(KubeconfigClient::read(&[local.kubeconfig()], KubeconfigOverrides::default())),
+            remote: Some(KubeconfigClient::read(
+                &[local.kubeconfig()],
+                KubeconfigOverrides::default(),
+            )),
             local: Some(local),
             is_of_user: false,
         };
@@ -272,8 +318,12 @@ impl ConnectionFlags {
                 .map(of_local)
                 .unwrap_or_default());
         }
-        let server =
-            self.server.as_deref().map(server_of).transpose()?.map(|server| format!("https://{server}"));
+        let server = self
+            .server
+            .as_deref()
+            .map(server_of)
+            .transpose()?
+            .map(|server| format!("https://{server}"));
         let remote = self.api.remote(server.as_deref())?;
         Ok(ClusterLocation {
             local: ExistingCluster::behind(&remote),
@@ -286,9 +336,15 @@ impl ConnectionFlags {
 /// The name of the current context, and its CA in PEM. Unlike a client, this runs no plugin that could ask for a password.
 fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
     let all = Vec::from_iter(files.iter().filter_map(|file| Kubeconfig::read_from(file).ok()));
-    let name = all.iter().find_map(|file| file.current_context.clone().filter(|name| !name.is_empty()))?;
-    let context =
-        all.iter().flat_map(|file| &file.contexts).find(|one| one.name == name)?.context.as_ref()?;
+    let name = all
+        .iter()
+        .find_map(|file| file.current_context.clone().filter(|name| !name.is_empty()))?;
+    let context = all
+        .iter()
+        .flat_map(|file| &file.contexts)
+        .find(|one| one.name == name)?
+        .context
+        .as_ref()?;
     let cluster = all
         .iter()
         .flat_map(|file| &file.clusters)
@@ -303,7 +359,13 @@ fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
 }
 
 fn needs_files(remote: &KubeconfigClient) -> Failure {
-    Failure::new(FailureCode::Permission, "this command needs the files of a server")
-        .why(format!("a kubeconfig gives no access to the keys of {}", remote.server()))
-        .fix("run it with sudo on a server, without --kubeconfig")
+    Failure::new(
+        FailureCode::Permission,
+        "this command needs the files of a server",
+    )
+    .why(format!(
+        "a kubeconfig gives no access to the keys of {}",
+        remote.server()
+    ))
+    .fix("run it with sudo on a server, without --kubeconfig")
 }

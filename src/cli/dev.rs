@@ -39,7 +39,12 @@ pub(super) struct DevArgs {
     #[command(subcommand)]
     verb: Option<DevVerb>,
     /// Address on which the API server listens, such as 0.0.0.0 in a container.
-    #[arg(long, env = "KONTIKI_DEV_BIND_ADDRESS", value_name = "ADDRESS", default_value = "127.0.0.1")]
+    #[arg(
+        long,
+        env = "KONTIKI_DEV_BIND_ADDRESS",
+        value_name = "ADDRESS",
+        default_value = "127.0.0.1"
+    )]
     bind_address: IpAddr,
     /// Port of the API server; 0 selects a free port.
     #[arg(long, env = "KONTIKI_DEV_PORT", default_value_t = 0)]
@@ -105,12 +110,18 @@ impl DevArgs {
         }
         let began = Instant::now();
         let folder = TemporaryFolder::new()?;
-        let path = self.kubeconfig.clone().unwrap_or_else(|| folder.0.join("kubeconfig"));
+        let path = self
+            .kubeconfig
+            .clone()
+            .unwrap_or_else(|| folder.0.join("kubeconfig"));
         let config = ServerConfig {
             data_dir: self.from.prepare(self.data_dir, &folder.0)?,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
-            extras: ServerExtras { dev: Some(DevOptions { nodes: self.nodes }), ..self.extras.options() },
+            extras: ServerExtras {
+                dev: Some(DevOptions { nodes: self.nodes }),
+                ..self.extras.options()
+            },
             scheduler: self.scheduler_config,
             access: self.access.read()?,
             ..Self::config(SocketAddr::new(self.bind_address, self.port), &path)?
@@ -137,7 +148,9 @@ impl DevArgs {
             let what = format!("cannot listen on port {} of {}", address.port(), address.ip());
             Failure::new(FailureCode::Conflict, what).why(error).fix(fix)
         })?;
-        let mut public: SocketAddr = listener.local_addr().step("cannot read the port of the API server")?;
+        let mut public: SocketAddr = listener
+            .local_addr()
+            .step("cannot read the port of the API server")?;
         if public.ip().is_unspecified() {
             public.set_ip(if public.is_ipv4() {
                 Ipv4Addr::LOCALHOST.into()
@@ -183,7 +196,9 @@ fn node_count(text: &str) -> Result<u32, String> {
 fn advertised() -> IpAddr {
     // Connecting a UDP socket sends nothing; it makes the kernel choose the source address from the routing table.
     let asked = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).and_then(|()| socket.local_addr())
+        socket
+            .connect((Ipv4Addr::new(192, 0, 2, 1), 9))
+            .and_then(|()| socket.local_addr())
     });
     match asked {
         Ok(address) if !address.ip().is_loopback() && !address.ip().is_unspecified() => address.ip(),

@@ -46,13 +46,22 @@ pub(super) enum ExportVerb {
 }
 
 pub(super) fn namespace(text: &str) -> Result<String, String> {
-    apiserver::label_names::subdomain_problems(text).into_iter().next().map_or(Ok(text.to_owned()), Err)
+    apiserver::label_names::subdomain_problems(text)
+        .into_iter()
+        .next()
+        .map_or(Ok(text.to_owned()), Err)
 }
 
 impl ExportVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Etcd { dir, data_dir, encryption_config, running, output } => {
+            Self::Etcd {
+                dir,
+                data_dir,
+                encryption_config,
+                running,
+                output,
+            } => {
                 let encryption = encryption_config
                     .as_deref()
                     .map(EncryptionConfiguration::read)
@@ -60,27 +69,46 @@ impl ExportVerb {
                     .unwrap_or_default();
                 let dir: PathBuf = dir.components().collect();
                 let report = command::process::run(async {
-                    export::to_etcd(&data_dir.join("server"), &dir, &encryption, running.connect().await?)
-                        .await
+                    export::to_etcd(
+                        &data_dir.join("server"),
+                        &dir,
+                        &encryption,
+                        running.connect().await?,
+                    )
+                    .await
                 })?;
-                output.print(&json!(report), &described(&report, &quoted(&dir.display().to_string())))
+                output.print(
+                    &json!(report),
+                    &described(&report, &quoted(&dir.display().to_string())),
+                )
             }
             Self::Manifests { namespace, api } => api.run(async |api| {
                 let text = documents(api, BTreeSet::from_iter(namespace)).await?;
                 // The encoder has escaped what could control a terminal, and the text must not change.
-                std::io::stdout().write_all(text.as_bytes()).step("cannot write to stdout")
+                std::io::stdout()
+                    .write_all(text.as_bytes())
+                    .step("cannot write to stdout")
             }),
         }
     }
 }
 
 fn described(report: &ExportReport, dir: &str) -> String {
-    let ExportReport { objects, revision, endpoint, api_server_flags, controller_manager_flags, warnings } =
-        report;
+    let ExportReport {
+        objects,
+        revision,
+        endpoint,
+        api_server_flags,
+        controller_manager_flags,
+        warnings,
+    } = report;
     let warnings: String = warnings.iter().map(|warning| format!("! {warning}\n")).collect();
     let first = match endpoint {
         Some(url) => format!("use the etcd that has them: --etcd-servers={url}"),
-        None => format!("etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd", export::SNAPSHOT),
+        None => format!(
+            "etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd",
+            export::SNAPSHOT
+        ),
     };
     format!(
         "wrote {objects} objects of revision {revision} to {dir}\n{warnings}next:\n  \
@@ -100,7 +128,9 @@ async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<Str
     });
     let (mut objects, mut custom) = (Vec::new(), BTreeSet::<String>::new());
     for namespace in &namespaces {
-        let found = api.quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON).await;
+        let found = api
+            .quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON)
+            .await;
         let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
         objects.push(found.map_err(|failure| match is_missing(&failure) {
             true => failure.fix("list them with: kubectl get namespaces"),
@@ -114,29 +144,46 @@ async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<Str
             objects.extend(listed);
         }
     }
-    let selecting =
-        objects.iter().filter(|object| object["kind"] == "Service" && at(object, "spec.selector").is_some());
+    let selecting = objects
+        .iter()
+        .filter(|object| object["kind"] == "Service" && at(object, "spec.selector").is_some());
     let selecting: BTreeSet<(String, String)> = selecting.map(name).collect();
     // Older controllers do not label the Endpoints that they write.
     objects.retain(|object| object["kind"] != "Endpoints" || !selecting.contains(&name(object)));
     let mut omitted: BTreeMap<&str, usize> = BTreeMap::new();
     objects.retain(|object| {
-        manifests::omission(object).inspect(|reason| *omitted.entry(*reason).or_default() += 1).is_none()
+        manifests::omission(object)
+            .inspect(|reason| *omitted.entry(*reason).or_default() += 1)
+            .is_none()
     });
-    omitted.iter().for_each(|(reason, count)| eprintln!("left out {count} objects: {reason}"));
-    custom
+    omitted
         .iter()
-        .for_each(|name| eprintln!("warning: the other cluster needs the definition of {}", safe(name)));
-    if objects.iter().any(|object| object["kind"] == "PersistentVolumeClaim") {
+        .for_each(|(reason, count)| eprintln!("left out {count} objects: {reason}"));
+    custom.iter().for_each(|name| {
+        eprintln!(
+            "warning: the other cluster needs the definition of {}",
+            safe(name)
+        )
+    });
+    if objects
+        .iter()
+        .any(|object| object["kind"] == "PersistentVolumeClaim")
+    {
         eprintln!("warning: claims get new, empty volumes on the other cluster");
     }
     super::apply::sort(&mut objects);
     objects.iter_mut().for_each(manifests::clean);
-    Ok(objects.iter().map(|object| format!("---\n{}", apiserver::transfer::yaml(object))).collect())
+    Ok(objects
+        .iter()
+        .map(|object| format!("---\n{}", apiserver::transfer::yaml(object)))
+        .collect())
 }
 
 fn name(object: &Value) -> (String, String) {
-    (str_at(object, "metadata.namespace").to_owned(), str_at(object, "metadata.name").to_owned())
+    (
+        str_at(object, "metadata.namespace").to_owned(),
+        str_at(object, "metadata.name").to_owned(),
+    )
 }
 
 /// The objects of a resource, each with its API version and kind.
@@ -148,11 +195,20 @@ async fn list(
     let (mut objects, mut token) = (Vec::new(), String::new());
     loop {
         let query = [("limit", "250"), ("continue", token.as_str())];
-        let page = api.quietly(&resource.path(namespace), &query, super::api::JSON).await?;
-        for mut object in list_at(&page, "items").iter().filter(|item| item.is_object()).cloned() {
+        let page = api
+            .quietly(&resource.path(namespace), &query, super::api::JSON)
+            .await?;
+        for mut object in list_at(&page, "items")
+            .iter()
+            .filter(|item| item.is_object())
+            .cloned()
+        {
             if object["kind"].is_null() {
                 object["apiVersion"] = page["apiVersion"].clone();
-                object["kind"] = str_at(&page, "kind").strip_suffix("List").unwrap_or_default().into();
+                object["kind"] = str_at(&page, "kind")
+                    .strip_suffix("List")
+                    .unwrap_or_default()
+                    .into();
             }
             objects.push(object);
         }

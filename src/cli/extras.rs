@@ -55,7 +55,9 @@ fn setting(name: &str, value: &str) -> Result<String, String> {
 
 /// Checks the file before the server joins a cluster or writes anything.
 fn admission(path: &str) -> Result<PathBuf, String> {
-    apiserver::read_admission(path.as_ref()).map(|_| path.into()).map_err(|error| with_causes(&error))
+    apiserver::read_admission(path.as_ref())
+        .map(|_| path.into())
+        .map_err(|error| with_causes(&error))
 }
 
 impl ExtraFlags {
@@ -68,7 +70,9 @@ impl ExtraFlags {
         ];
         let given = all.into_iter().filter(|(_, values)| !values.is_empty());
         FlagSettings {
-            values: given.map(|(name, values)| (name.to_owned(), values.join(","))).collect(),
+            values: given
+                .map(|(name, values)| (name.to_owned(), values.join(",")))
+                .collect(),
             admission: self.admission_control_config_file.clone(),
         }
     }

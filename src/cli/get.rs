@@ -23,7 +23,13 @@ pub(super) struct GetArgs {
     #[arg(short = 'A', long, conflicts_with_all = ["namespace", "name"])]
     all_namespaces: bool,
     /// Label selector, such as app=web.
-    #[arg(short = 'l', long, default_value = "", hide_default_value = true, conflicts_with = "name")]
+    #[arg(
+        short = 'l',
+        long,
+        default_value = "",
+        hide_default_value = true,
+        conflicts_with = "name"
+    )]
     selector: String,
     #[command(flatten)]
     api: ApiFlags,
@@ -67,15 +73,27 @@ impl GetArgs {
 
     fn rows(&self, found: &Value, has_namespaces: bool) -> String {
         let columns = items(&found["columnDefinitions"]).iter().enumerate();
-        let columns: Vec<_> =
-            columns.filter(|(_, column)| self.output == GetFormat::Wide || column["priority"] == 0).collect();
-        let names = columns.iter().map(|(_, column)| cell(&column["name"]).to_uppercase());
-        let head: Vec<String> =
-            has_namespaces.then(|| "NAMESPACE".to_owned()).into_iter().chain(names).collect();
+        let columns: Vec<_> = columns
+            .filter(|(_, column)| self.output == GetFormat::Wide || column["priority"] == 0)
+            .collect();
+        let names = columns
+            .iter()
+            .map(|(_, column)| cell(&column["name"]).to_uppercase());
+        let head: Vec<String> = has_namespaces
+            .then(|| "NAMESPACE".to_owned())
+            .into_iter()
+            .chain(names)
+            .collect();
         let row = |row: &Value| {
             let namespace = has_namespaces.then(|| cell(&row["object"]["metadata"]["namespace"]));
-            namespace.into_iter().chain(columns.iter().map(|(at, _)| cell(&row["cells"][at]))).collect()
+            namespace
+                .into_iter()
+                .chain(columns.iter().map(|(at, _)| cell(&row["cells"][at])))
+                .collect()
         };
-        table(&head.iter().map(String::as_str).collect::<Vec<_>>(), items(&found["rows"]).iter().map(row))
+        table(
+            &head.iter().map(String::as_str).collect::<Vec<_>>(),
+            items(&found["rows"]).iter().map(row),
+        )
     }
 }

@@ -76,9 +76,16 @@ pub(super) struct DiffArgs {
 impl HistoryArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
-            let automatic = if self.all || self.output.is_json() { "" } else { "false" };
-            let query =
-                [("history", "versions"), ("automatic", automatic), ("limit", &self.limit.to_string())];
+            let automatic = if self.all || self.output.is_json() {
+                ""
+            } else {
+                "false"
+            };
+            let query = [
+                ("history", "versions"),
+                ("automatic", automatic),
+                ("limit", &self.limit.to_string()),
+            ];
             let report = api.get(&self.object.find_one(api).await?.path(), &query).await?;
             let row = |version: &Value| {
                 let how = format!("{} {}", cell(&version["client"]), cell(&version["request"]));
@@ -102,8 +109,9 @@ impl HistoryArgs {
 impl BlameArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
-            let mut report =
-                api.get(&self.object.find_one(api).await?.path(), &[("history", "blame")]).await?;
+            let mut report = api
+                .get(&self.object.find_one(api).await?.path(), &[("history", "blame")])
+                .await?;
             let path = self.path.trim_start_matches('.');
             for list in ["fields", "conflicts"] {
                 report[list] = items(&report[list])
@@ -113,13 +121,22 @@ impl BlameArgs {
                     .collect();
             }
             if items(&report["fields"]).is_empty() && more_fields(&report).is_none() {
-                return Err(Failure::new(FailureCode::NotFound, format!("the object has no field {path}"))
-                    .fix("omit --path to see all"));
+                return Err(
+                    Failure::new(FailureCode::NotFound, format!("the object has no field {path}"))
+                        .fix("omit --path to see all"),
+                );
             }
             let row = |field: &Value| {
                 let [path, revision, user, client] =
                     ["path", "revision", "user", "client"].map(|name| cell(&field[name]));
-                vec![path, short(&field["value"]), revision, time(&field["time"]), user, client]
+                vec![
+                    path,
+                    short(&field["value"]),
+                    revision,
+                    time(&field["time"]),
+                    user,
+                    client,
+                ]
             };
             let text = fitted(
                 &["FIELD", "VALUE", "REVISION", "WHEN", "WHO", "WITH"],
@@ -133,9 +150,19 @@ impl BlameArgs {
 impl DiffArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
-            let Some(resource) = self.resource.clone() else { return changes::print(&self, api).await };
-            let object = ObjectArgs { resource, name: self.name.clone(), namespace: self.namespace.clone() };
-            let query = [("history", "diff"), ("from", &self.from.to_string()), ("to", &self.to.to_string())];
+            let Some(resource) = self.resource.clone() else {
+                return changes::print(&self, api).await;
+            };
+            let object = ObjectArgs {
+                resource,
+                name: self.name.clone(),
+                namespace: self.namespace.clone(),
+            };
+            let query = [
+                ("history", "diff"),
+                ("from", &self.from.to_string()),
+                ("to", &self.to.to_string()),
+            ];
             let report = api.get(&object.find_one(api).await?.path(), &query).await?;
             self.output.print(&report, &difference(&report))
         })
@@ -145,12 +172,21 @@ impl DiffArgs {
 /// The fields of a report with their values before and after.
 pub(super) fn difference(report: &Value) -> String {
     let side = |side: &Value| {
-        format!("revision {}{}", side["revision"], if side["exists"] == true { "" } else { " (absent)" })
+        format!(
+            "revision {}{}",
+            side["revision"],
+            if side["exists"] == true { "" } else { " (absent)" }
+        )
     };
-    let mut lines = vec![format!("--- {}\n+++ {}", side(&report["from"]), side(&report["to"]))];
+    let mut lines = vec![format!(
+        "--- {}\n+++ {}",
+        side(&report["from"]),
+        side(&report["to"])
+    )];
     for field in items(&report["fields"]) {
-        let values =
-            [('-', &field["from"]), ('+', &field["to"])].into_iter().filter(|(_, value)| !value.is_null());
+        let values = [('-', &field["from"]), ('+', &field["to"])]
+            .into_iter()
+            .filter(|(_, value)| !value.is_null());
         lines.extend(values.map(|(sign, value)| safe(&format!("{sign} {}: {value}", cell(&field["path"])))));
     }
     lines.extend(more_fields(report));
@@ -160,31 +196,45 @@ pub(super) fn difference(report: &Value) -> String {
 /// What a report that has reached its size limit leaves out.
 fn more_fields(report: &Value) -> Option<String> {
     let count = report["moreFields"].as_u64().filter(|count| *count > 0)?;
-    Some(format!("{count} more fields are not listed; kontiki get --at shows whole versions"))
+    Some(format!(
+        "{count} more fields are not listed; kontiki get --at shows whole versions"
+    ))
 }
 
 fn summary(version: &Value) -> String {
     let mut fields: Vec<&Value> = items(&version["fields"]).iter().collect();
     if fields.is_empty() || version["change"] != "updated" {
-        let writer = version["writtenBy"]["user"].as_str().filter(|_| version["change"] == "deleted");
+        let writer = version["writtenBy"]["user"]
+            .as_str()
+            .filter(|_| version["change"] == "deleted");
         let completed = writer.map(|writer| safe(&format!(", completed by {writer}")));
         return changes::kind(version) + &completed.unwrap_or_default();
     }
     // What a user has asked for comes before the annotations that record it.
     fields.sort_by_key(|field| cell(&field["path"]).starts_with("metadata.annotations"));
     let field = |field: &&Value| {
-        format!("{} {} → {}", cell(&field["path"]), short(&field["from"]), short(&field["to"]))
+        format!(
+            "{} {} → {}",
+            cell(&field["path"]),
+            short(&field["from"]),
+            short(&field["to"])
+        )
     };
     let more =
         fields.len().saturating_sub(FIELDS_SHOWN_MAX) as u64 + version["moreFields"].as_u64().unwrap_or(0);
-    let shown =
-        fields.iter().take(FIELDS_SHOWN_MAX).map(field).chain((more > 0).then(|| format!("{more} more")));
+    let shown = fields
+        .iter()
+        .take(FIELDS_SHOWN_MAX)
+        .map(field)
+        .chain((more > 0).then(|| format!("{more} more")));
     shown.collect::<Vec<_>>().join(", ")
 }
 
 fn short(value: &Value) -> String {
     let text = cell(value);
-    text.char_indices().nth(VALUE_CHARS_MAX).map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
+    text.char_indices()
+        .nth(VALUE_CHARS_MAX)
+        .map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 /// The lines below a table: contested fields, what is left out, and the reach of the history.
@@ -203,10 +253,19 @@ fn notes(report: &Value) -> String {
     };
     let conflicts: String = items(&report["conflicts"]).iter().map(conflict).collect();
     let hidden = report["hidden"].as_u64().filter(|count| *count > 0);
-    let hidden =
-        hidden.map(|count| format!("\nautomatic writes: {count}; --all shows them")).unwrap_or_default();
-    let cut =
-        if report["isCut"] == true { "\nolder versions were not searched; try kontiki diff" } else { "" };
-    let more = more_fields(report).map(|text| format!("\n{text}")).unwrap_or_default();
-    format!("\n{conflicts}{hidden}{more}{cut}\nhistory reaches back to {}", time(&report["since"]["time"]))
+    let hidden = hidden
+        .map(|count| format!("\nautomatic writes: {count}; --all shows them"))
+        .unwrap_or_default();
+    let cut = if report["isCut"] == true {
+        "\nolder versions were not searched; try kontiki diff"
+    } else {
+        ""
+    };
+    let more = more_fields(report)
+        .map(|text| format!("\n{text}"))
+        .unwrap_or_default();
+    format!(
+        "\n{conflicts}{hidden}{more}{cut}\nhistory reaches back to {}",
+        time(&report["since"]["time"])
+    )
 }

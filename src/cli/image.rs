@@ -97,12 +97,19 @@ impl ImageVerb {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::Push(push) => push.run(progress),
-            Self::List { all_namespaces, common } => {
+            Self::List {
+                all_namespaces,
+                common,
+            } => {
                 let scope = common.connect(all_namespaces)?;
                 let list: PushedImageList = parse(&run(scope.list(&scope.namespace))?)?;
                 common.output.print(&json!(list), &listed(&list.items, &scope))
             }
-            Self::Remove { names, all_namespaces, common } => {
+            Self::Remove {
+                names,
+                all_namespaces,
+                common,
+            } => {
                 let (scope, mut removed) = (common.connect(all_namespaces)?, Vec::new());
                 let ended = run(scope.remove(&names, &mut removed));
                 let line =
@@ -120,9 +127,15 @@ impl ImagePushArgs {
                 Failure::new(FailureCode::Usage, "--name needs a single source").fix("push them one by one")
             );
         }
-        if let Some(name) = self.name.as_ref().filter(|name| name.is_empty() || name.contains('@')) {
-            return Err(Failure::new(FailureCode::Usage, format!("cannot push under the name {name:?}"))
-                .fix("write --name REPOSITORY:TAG"));
+        if let Some(name) = self
+            .name
+            .as_ref()
+            .filter(|name| name.is_empty() || name.contains('@'))
+        {
+            return Err(
+                Failure::new(FailureCode::Usage, format!("cannot push under the name {name:?}"))
+                    .fix("write --name REPOSITORY:TAG"),
+            );
         }
         // Other commands take the name of a local cluster in this flag.
         let is_cluster = |name: &&String| {
@@ -166,7 +179,8 @@ impl ImagePushArgs {
             fields["omittedPlatforms"] = json!(omitted);
             fields
         };
-        self.common.print_done(&pushed, |(done, _)| summary(done, &scope), fields, ended)
+        self.common
+            .print_done(&pushed, |(done, _)| summary(done, &scope), fields, ended)
     }
 
     fn read(
@@ -185,7 +199,10 @@ impl ImagePushArgs {
             |verb: &str, bytes: u64| step.update(&format!("{verb} {what}: {}", size(&bytes.into())));
         let read =
             ImageArchive::open(source, engine, &mut |bytes| show("reading", bytes)).and_then(|archive| {
-                Ok((archive.images(self.name.as_deref(), &mut |bytes| show("verifying", bytes))?, archive))
+                Ok((
+                    archive.images(self.name.as_deref(), &mut |bytes| show("verifying", bytes))?,
+                    archive,
+                ))
             });
         let ((images, warnings), archive) = match read {
             Ok(read) => read,
@@ -195,9 +212,15 @@ impl ImagePushArgs {
             }
         };
         step.done(&format!("read and verified {}", archive.origin()));
-        warnings.iter().for_each(|warning| warn(&format!("{}: {warning}", archive.origin())));
+        warnings
+            .iter()
+            .for_each(|warning| warn(&format!("{}: {warning}", archive.origin())));
         for image in images.iter().filter(|image| !image.omitted.is_empty()) {
-            warn(&format!("{} is pushed without its platforms {}", image.name, image.omitted.join(", ")));
+            warn(&format!(
+                "{} is pushed without its platforms {}",
+                image.name,
+                image.omitted.join(", ")
+            ));
         }
         Ok(images)
     }
@@ -212,7 +235,11 @@ impl ImagePushArgs {
         let mut step = progress.step(&name);
         let mut report = |stage: PushStage<'_>| match stage {
             PushStage::Sending { bytes, total } => {
-                step.update(&format!("{name}: {} of {}", size(&bytes.into()), size(&total.into())));
+                step.update(&format!(
+                    "{name}: {} of {}",
+                    size(&bytes.into()),
+                    size(&total.into())
+                ));
             }
             PushStage::Copying => step.update(&format!("copying {} to a second node", image.name)),
             PushStage::Retrying(failure) => {
@@ -233,9 +260,15 @@ impl ImagePushArgs {
 impl ImageCommonFlags {
     fn connect(&self, all_namespaces: bool) -> Result<PushedImagesClient, Failure> {
         let api = self.api.connect()?;
-        let namespace =
-            if all_namespaces { "" } else { self.namespace.as_deref().unwrap_or(api.namespace()) };
-        Ok(PushedImagesClient { namespace: namespace.to_owned(), api })
+        let namespace = if all_namespaces {
+            ""
+        } else {
+            self.namespace.as_deref().unwrap_or(api.namespace())
+        };
+        Ok(PushedImagesClient {
+            namespace: namespace.to_owned(),
+            api,
+        })
     }
 
     /// Prints what a command has done, also if it has failed afterwards.
@@ -248,7 +281,10 @@ impl ImageCommonFlags {
     ) -> Result<(), Failure> {
         if !done.is_empty() {
             let all = Vec::from_iter(done.iter().map(fields));
-            self.output.print(&json!({"items": all}), &Vec::from_iter(done.iter().map(text)).join("\n"))?;
+            self.output.print(
+                &json!({"items": all}),
+                &Vec::from_iter(done.iter().map(text)).join("\n"),
+            )?;
         }
         ended
     }
@@ -269,9 +305,12 @@ impl PushedImagesClient {
         if listed.as_ref().is_err_and(is_not_found)
             && self.api.get(PATH, &[]).await.as_ref().is_err_and(is_not_found)
         {
-            return Err(Failure::new(FailureCode::Skew, format!("{} takes no images", self.api.server()))
-                .why("it is an earlier version of Kontiki, or another Kubernetes")
-                .fix("upgrade the cluster, or select another one with --context or --kubeconfig"));
+            return Err(Failure::new(
+                FailureCode::Skew,
+                format!("{} takes no images", self.api.server()),
+            )
+            .why("it is an earlier version of Kontiki, or another Kubernetes")
+            .fix("upgrade the cluster, or select another one with --context or --kubeconfig"));
         }
         listed
     }
@@ -282,8 +321,12 @@ impl PushedImagesClient {
             let (query, body) = ([("name", name.as_str())], upload::whole(Vec::new()));
             let answer =
                 tokio::time::timeout(ANSWER_MAX, self.send(Method::DELETE, PATH, &query, body)).await;
-            let silent =
-                |_| Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.api.server()));
+            let silent = |_| {
+                Failure::new(
+                    FailureCode::TimedOut,
+                    format!("{} does not answer", self.api.server()),
+                )
+            };
             match answer.map_err(silent)? {
                 Ok(image) => removed.push(parse(&image)?),
                 Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
@@ -317,11 +360,23 @@ impl PushedImagesClient {
             Vec::from_iter(architectures).join(",")
         );
         // Many users may not list nodes.
-        let nodes =
-            self.api.quietly("/api/v1/nodes", &[("labelSelector", &others), ("limit", "1")], JSON).await;
-        if let Some(node) = nodes.as_ref().ok().and_then(|nodes| items(&nodes["items"]).first()) {
-            let (node, architecture) =
-                (cell(&node["metadata"]["name"]), cell(&node["metadata"]["labels"]["kubernetes.io/arch"]));
+        let nodes = self
+            .api
+            .quietly(
+                "/api/v1/nodes",
+                &[("labelSelector", &others), ("limit", "1")],
+                JSON,
+            )
+            .await;
+        if let Some(node) = nodes
+            .as_ref()
+            .ok()
+            .and_then(|nodes| items(&nodes["items"]).first())
+        {
+            let (node, architecture) = (
+                cell(&node["metadata"]["name"]),
+                cell(&node["metadata"]["labels"]["kubernetes.io/arch"]),
+            );
             let platforms = image.platforms.join(", ");
             warn(&format!(
                 "{} is for {platforms}, and cannot run on nodes with {architecture} such as {node}",
@@ -344,12 +399,19 @@ impl PushTransport for PushedImagesClient {
         } else {
             ("namespace", &*self.namespace)
         };
-        self.api.upload(method, path, &[&[scope], query].concat(), body).await
+        self.api
+            .upload(method, path, &[&[scope], query].concat(), body)
+            .await
     }
 }
 
 fn summary(
-    PushReport { image, layers, sent_layers, sent_bytes }: &PushReport,
+    PushReport {
+        image,
+        layers,
+        sent_layers,
+        sent_bytes,
+    }: &PushReport,
     scope: &PushedImagesClient,
 ) -> String {
     let [sent, whole] = [*sent_bytes, image.size].map(|bytes| size(&bytes.into()));
@@ -357,7 +419,10 @@ fn summary(
         format!("{} pushed to {}", image.name, scope.name()),
         format!("  digest      {}", image.digest),
         format!("  platforms   {}", image.platforms.join(", ")),
-        format!("  sent        {} of {layers} layers, {sent} of {whole}", sent_layers.len()),
+        format!(
+            "  sent        {} of {layers} layers, {sent} of {whole}",
+            sent_layers.len()
+        ),
         format!("  kept on     {}", image.nodes.join(", ")),
     ];
     lines.map(|line| safe(&line)).join("\n")
@@ -367,22 +432,51 @@ fn listed(images: &[PushedImage], scope: &PushedImagesClient) -> String {
     if images.is_empty() {
         return format!(
             "no pushed images in {}",
-            if scope.namespace.is_empty() { "the cluster".to_owned() } else { scope.name() }
+            if scope.namespace.is_empty() {
+                "the cluster".to_owned()
+            } else {
+                scope.name()
+            }
         );
     }
     let rows = images.iter().map(|image| {
         vec![
-            if image.namespace.is_empty() { "(all)".to_owned() } else { image.namespace.clone() },
+            if image.namespace.is_empty() {
+                "(all)".to_owned()
+            } else {
+                image.namespace.clone()
+            },
             image.name.clone(),
-            image.digest.trim_start_matches("sha256:").chars().take(12).collect(),
+            image
+                .digest
+                .trim_start_matches("sha256:")
+                .chars()
+                .take(12)
+                .collect(),
             size(&image.size.into()),
             image.platforms.join(","),
-            if image.nodes.is_empty() { "none".to_owned() } else { image.nodes.join(",") },
+            if image.nodes.is_empty() {
+                "none".to_owned()
+            } else {
+                image.nodes.join(",")
+            },
             time(&json!(image.pushed)),
             image.pushed_by.clone(),
         ]
     });
-    table(&["NAMESPACE", "NAME", "DIGEST", "SIZE", "PLATFORMS", "NODES", "PUSHED", "BY"], rows)
+    table(
+        &[
+            "NAMESPACE",
+            "NAME",
+            "DIGEST",
+            "SIZE",
+            "PLATFORMS",
+            "NODES",
+            "PUSHED",
+            "BY",
+        ],
+        rows,
+    )
 }
 
 fn parse<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Failure> {

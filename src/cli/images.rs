@@ -27,13 +27,19 @@ pub(super) struct ImageFlags {
 impl ImageFlags {
     pub(super) fn files(&self) -> ImageFiles {
         // A link whose target is missing is an error, too.
-        let standard = Path::new(REGISTRIES).symlink_metadata().is_ok().then(|| REGISTRIES.into());
+        let standard = Path::new(REGISTRIES)
+            .symlink_metadata()
+            .is_ok()
+            .then(|| REGISTRIES.into());
         let programs = self.image_credential_provider_bin_dir.clone();
         ImageFiles {
             registries: self.private_registry.clone().or(standard),
             hosts: Some(nodeagent::HOSTS_DIR.into()),
             archives: Some(self.image_dir.clone()),
-            providers: self.image_credential_provider_config.clone().map(|config| (config, programs)),
+            providers: self
+                .image_credential_provider_config
+                .clone()
+                .map(|config| (config, programs)),
         }
     }
 }

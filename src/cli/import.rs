@@ -81,8 +81,12 @@ impl ImportArgs {
             );
             json["configuration"] = translated.into();
         }
-        let losses =
-            read.report.findings.iter().filter(|finding| finding.level == ImportSeverity::Loss).count();
+        let losses = read
+            .report
+            .findings
+            .iter()
+            .filter(|finding| finding.level == ImportSeverity::Loss)
+            .count();
         if losses > 0 && !self.accept_losses {
             self.output.print(&json, &text)?;
             return Err(Failure::new(
@@ -93,10 +97,18 @@ impl ImportArgs {
             .fix("resolve them on the source, or pass --accept-losses"));
         }
         if self.check {
-            progress.step("checking").done("the source can be imported; nothing was changed");
+            progress
+                .step("checking")
+                .done("the source can be imported; nothing was changed");
             return self.output.print(&json, &text);
         }
-        let flags: String = read.report.server_flags.iter().map(String::as_str).map(for_shell).collect();
+        let flags: String = read
+            .report
+            .server_flags
+            .iter()
+            .map(String::as_str)
+            .map(for_shell)
+            .collect();
         let step = progress.step("writing the store");
         let revision = match read.write(&self.data_dir) {
             Ok(revision) => revision,
@@ -121,8 +133,14 @@ impl ImportArgs {
         let source = match (&self.file, &self.kubeconfig) {
             (Some(file), _) => ImportSource::File(file.clone()),
             (None, kubeconfig) => {
-                let overrides = KubeconfigOverrides { context: self.context.as_deref(), server: None };
-                ImportSource::Api(Box::new(KubeconfigClient::read(kubeconfig.as_slice(), overrides)?))
+                let overrides = KubeconfigOverrides {
+                    context: self.context.as_deref(),
+                    server: None,
+                };
+                ImportSource::Api(Box::new(KubeconfigClient::read(
+                    kubeconfig.as_slice(),
+                    overrides,
+                )?))
             }
         };
         Ok(ImportRequest {
@@ -146,39 +164,77 @@ impl ImportArgs {
     /// The configuration of k3s, with the files of its folder `.d`, as one of Kontiki.
     fn translated(&self, report: &ImportReport) -> Result<Option<String>, Failure> {
         let is_present = |path: &&Path| path.exists() || path.with_added_extension("d").exists();
-        let usual = Some(Path::new(K3S_CONFIG)).filter(|_| report.is_k3s).filter(is_present);
-        let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else { return Ok(None) };
+        let usual = Some(Path::new(K3S_CONFIG))
+            .filter(|_| report.is_k3s)
+            .filter(is_present);
+        let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else {
+            return Ok(None);
+        };
         Ok(Some(k3s::translate(&K3sOptions::read(path)?).to_string()))
     }
 }
 
 /// A flag with a space before it. Its value comes from the source.
 fn for_shell(flag: &str) -> String {
-    flag.split_once('=')
-        .map_or_else(|| format!(" {flag}"), |(name, value)| format!(" {name}={}", quoted(value)))
+    flag.split_once('=').map_or_else(
+        || format!(" {flag}"),
+        |(name, value)| format!(" {name}={}", quoted(value)),
+    )
 }
 
 fn described(report: &ImportReport) -> String {
-    let ImportReport { release, source_revision, resources, cluster, settings, findings, .. } = report;
+    let ImportReport {
+        release,
+        source_revision,
+        resources,
+        cluster,
+        settings,
+        findings,
+        ..
+    } = report;
     let objects: usize = resources.values().sum();
     let head = format!(
         "Kubernetes {release} at revision {source_revision}: {objects} objects of {} resources",
         resources.len()
     );
-    let fixed = cluster.named().into_iter().map(|(name, value)| vec![name.to_owned(), value]);
-    let rows = fixed.chain(settings.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
+    let fixed = cluster
+        .named()
+        .into_iter()
+        .map(|(name, value)| vec![name.to_owned(), value]);
+    let rows = fixed.chain(
+        settings
+            .iter()
+            .map(|(name, value)| vec![name.clone(), value.clone()]),
+    );
     let parts = [safe(&head), table(&["SETTING", "VALUE"], rows)];
-    parts.into_iter().chain(findings.iter().map(finding)).collect::<Vec<_>>().join("\n\n")
+    parts
+        .into_iter()
+        .chain(findings.iter().map(finding))
+        .collect::<Vec<_>>()
+        .join("\n\n")
 }
 
 /// Texts and names contain what users wrote.
-fn finding(ImportFinding { level, topic, text, count, objects, .. }: &ImportFinding) -> String {
+fn finding(
+    ImportFinding {
+        level,
+        topic,
+        text,
+        count,
+        objects,
+        ..
+    }: &ImportFinding,
+) -> String {
     let level = match level {
         ImportSeverity::Loss => "LOSS",
         ImportSeverity::Action => "ACTION",
         ImportSeverity::Note => "note",
     };
     let more = (*count > objects.len()).then(|| format!("and {} more", count - objects.len()));
-    let names = objects.iter().cloned().chain(more).map(|name| format!("\n          {}", safe(&name)));
+    let names = objects
+        .iter()
+        .cloned()
+        .chain(more)
+        .map(|name| format!("\n          {}", safe(&name)));
     format!("{level:<7} {topic}: {}{}", safe(text), String::from_iter(names))
 }

@@ -13,8 +13,14 @@ use kontiki_volumes::backups::RepositoryPassword;
 use raft_store::View;
 
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
-const FILES: [&str; 6] =
-    ["encryption.key", "pki/ca.crt", "pki/ca.key", "pki/service-account.key", "join-token", cluster::FILE];
+const FILES: [&str; 6] = [
+    "encryption.key",
+    "pki/ca.crt",
+    "pki/ca.key",
+    "pki/service-account.key",
+    "join-token",
+    cluster::FILE,
+];
 
 /// The generations of the authority and of the key that signs tokens, which a cluster has from its first rotation on.
 const SUCCESSION: &str = "pki/succession.json";
@@ -56,20 +62,28 @@ impl ExportedKeys {
         let password = password().or_else(|| existing.as_ref()?.volume_password());
         files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
         let text = format!("{:#}\n", json_tree::json!(files));
-        let is_kept = |Self(old): Self| old.iter().all(|(name, content)| files.get(&**name) == Some(content));
+        let is_kept = |Self(old): Self| {
+            old.iter()
+                .all(|(name, content)| files.get(&**name) == Some(content))
+        };
         if to.exists() && !existing.is_some_and(is_kept) {
-            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
-                .why("other backups may need its keys")
-                .fix("choose another file"));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
+                    .why("other backups may need its keys")
+                    .fix("choose another file"),
+            );
         }
         write_private(to, &text)
     }
 
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let invalid = |why: String| {
-            Failure::new(FailureCode::Usage, format!("cannot use the keys in {}", path.display()))
-                .why(why)
-                .fix("pass the file that `kontiki backup export-keys` wrote")
+            Failure::new(
+                FailureCode::Usage,
+                format!("cannot use the keys in {}", path.display()),
+            )
+            .why(why)
+            .fix("pass the file that `kontiki backup export-keys` wrote")
         };
         let text = access::text_file::read(path).map_err(|error| invalid(with_causes(&error)))?;
         let files: BTreeMap<String, String> =
@@ -82,7 +96,9 @@ impl ExportedKeys {
     }
 
     pub(super) fn volume_password(&self) -> Option<RepositoryPassword> {
-        self.0.get(VOLUME_PASSWORD).map(|text| RepositoryPassword::new(text))
+        self.0
+            .get(VOLUME_PASSWORD)
+            .map(|text| RepositoryPassword::new(text))
     }
 
     /// The ranges and the domain of the cluster.
@@ -98,7 +114,10 @@ impl ExportedKeys {
     /// Checks that all objects of a state can be decoded.
     pub(super) fn check(&self, view: &View) -> Result<(), Failure> {
         let keyring = Some(self.keyring()?);
-        let Some(entry) = view.entries().find(|entry| open(&entry.object, keyring.as_ref()).is_none()) else {
+        let Some(entry) = view
+            .entries()
+            .find(|entry| open(&entry.object, keyring.as_ref()).is_none())
+        else {
             return Ok(());
         };
         Err(Failure::new(FailureCode::Conflict, format!("these keys do not decrypt {}", entry.object.key))
@@ -107,6 +126,9 @@ impl ExportedKeys {
 
     pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {
         let rotated = self.0.contains_key(SUCCESSION).then_some(SUCCESSION);
-        rotated.into_iter().chain(FILES).try_for_each(|name| write_private(&dir.join(name), &self.0[name]))
+        rotated
+            .into_iter()
+            .chain(FILES)
+            .try_for_each(|name| write_private(&dir.join(name), &self.0[name]))
     }
 }

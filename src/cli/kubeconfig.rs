@@ -64,9 +64,13 @@ pub(super) struct KubeconfigCreateArgs {
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
-    let is_valid = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@:+".contains(&byte));
+    let is_valid = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@:+".contains(&byte));
     let is_valid = is_valid && text.starts_with(|first: char| first.is_ascii_alphanumeric());
-    is_valid.then(|| text.to_owned()).ok_or("expected a letter or a digit, and then also - _ . @ : +")
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("expected a letter or a digit, and then also - _ . @ : +")
 }
 
 fn user(text: &str) -> Result<String, &'static str> {
@@ -88,8 +92,12 @@ fn ttl(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn url(text: &str) -> Result<String, &'static str> {
-    let is_valid = text.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
-    is_valid.then(|| text.to_owned()).ok_or("expected https://HOST:PORT")
+    let is_valid = text
+        .parse::<http::Uri>()
+        .is_ok_and(|url| url.scheme_str() == Some("https"));
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("expected https://HOST:PORT")
 }
 
 impl KubeconfigVerb {
@@ -102,8 +110,10 @@ impl KubeconfigVerb {
 impl KubeconfigCreateArgs {
     fn run(self) -> Result<(), Failure> {
         if let Some(file) = self.file.as_ref().filter(|file| file.symlink_metadata().is_ok()) {
-            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", file.display()))
-                .fix("name a new file"));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} exists", file.display()))
+                    .fix("name a new file"),
+            );
         }
         let remote = self.api.remote(None)?;
         let issued = run(async {
@@ -114,7 +124,9 @@ impl KubeconfigCreateArgs {
         })?;
         let server = self.server.as_deref().unwrap_or(remote.server());
         let text = self.text(server, remote.authority(), &issued);
-        self.file.as_ref().map_or_else(|| answer(text.trim_end()), |file| write_private(file, &text))?;
+        self.file
+            .as_ref()
+            .map_or_else(|| answer(text.trim_end()), |file| write_private(file, &text))?;
         let (Self { user, role, .. }, binding) = (&self, quoted(&self.binding()));
         let until = issued.validity().map(|(_, until)| until).unwrap_or_default();
         eprintln!("{user} has the role {role}; the certificate is valid until {until}");
@@ -124,7 +136,10 @@ impl KubeconfigCreateArgs {
         if self.all_namespaces {
             eprintln!("undo: kubectl delete clusterrolebinding {binding}");
         }
-        if ["//127.", "//localhost", "//[::1]"].iter().any(|host| server.contains(host)) {
+        if ["//127.", "//localhost", "//[::1]"]
+            .iter()
+            .any(|host| server.contains(host))
+        {
             eprintln!("warning: {server} works only on this machine; name another address with --server");
         }
         Ok(())
@@ -134,7 +149,11 @@ impl KubeconfigCreateArgs {
     async fn check(&self, client: &Client) -> Result<(), Failure> {
         let roles = ResourceType::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
         let namespaces = ResourceType::cluster("", "v1", "namespaces", "Namespace");
-        let needed = self.namespace.iter().map(|name| (&namespaces, name)).chain([(&roles, &self.role)]);
+        let needed = self
+            .namespace
+            .iter()
+            .map(|name| (&namespaces, name))
+            .chain([(&roles, &self.role)]);
         for (resource, name) in needed {
             let found = client.get::<Value>(resource, "", name).await;
             found.map_err(|error| refused(&format!("cannot find the {} {name}", resource.kind), &error))?;
@@ -159,27 +178,40 @@ impl KubeconfigCreateArgs {
         let metadata = json!({"generateName": "kubeconfig-"});
         let request = json!({"apiVersion": requests.api_version(), "kind": requests.kind, "metadata": metadata, "spec": spec});
         let failed = |error| refused(WHAT, &error);
-        let name = client.create(&requests, ("", "", ""), &request).await.map_err(failed)?.metadata.name;
+        let name = client
+            .create(&requests, ("", "", ""), &request)
+            .await
+            .map_err(failed)?
+            .metadata
+            .name;
         let mut request: Value = client.get(&requests, "", &name).await.map_err(failed)?;
         request["status"]["conditions"] =
             json!([{"type": "Approved", "status": "True", "reason": "KubeconfigCreate"}]);
-        client.update(&requests, ("", &name, "approval"), &request).await.map_err(failed)?;
+        client
+            .update(&requests, ("", &name, "approval"), &request)
+            .await
+            .map_err(failed)?;
         let deadline = tokio::time::Instant::now() + SIGNED_MAX;
         while tokio::time::Instant::now() < deadline {
             let request: Value = client.get(&requests, "", &name).await.map_err(failed)?;
-            let certificate = STANDARD.decode(str_at(&request, "status.certificate")).unwrap_or_default();
+            let certificate = STANDARD
+                .decode(str_at(&request, "status.certificate"))
+                .unwrap_or_default();
             if let Some(issued) = IssuedCertificate::from_pem(&certificate, key_pem.as_bytes()) {
                 return Ok(issued);
             }
-            if let Some(refusal) =
-                list_at(&request, "status.conditions").iter().find(|one| one["type"] != "Approved")
+            if let Some(refusal) = list_at(&request, "status.conditions")
+                .iter()
+                .find(|one| one["type"] != "Approved")
             {
                 return Err(Failure::new(FailureCode::Other, WHAT).why(str_at(refusal, "message")));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Err(Failure::new(FailureCode::TimedOut, WHAT)
-            .why(format!("no controller has signed the CertificateSigningRequest {name}"))
+            .why(format!(
+                "no controller has signed the CertificateSigningRequest {name}"
+            ))
             .fix("check that the controllers run: kontiki status"))
     }
 
@@ -189,9 +221,10 @@ impl KubeconfigCreateArgs {
                 ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
                 &[String::new()][..],
             ),
-            false => {
-                (ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), &self.namespace[..])
-            }
+            false => (
+                ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"),
+                &self.namespace[..],
+            ),
         };
         let name = self.binding();
         let binding = json!({
@@ -200,7 +233,9 @@ impl KubeconfigCreateArgs {
             "subjects": [{"apiGroup": RBAC, "kind": "User", "name": self.user}],
         });
         for namespace in namespaces {
-            let applied = client.apply(&resource, (namespace, &name), "kontiki", &binding).await;
+            let applied = client
+                .apply(&resource, (namespace, &name), "kontiki", &binding)
+                .await;
             applied
                 .map_err(|error| refused(&format!("cannot write the {} {name}", resource.kind), &error))?;
         }
@@ -213,16 +248,20 @@ impl KubeconfigCreateArgs {
     }
 
     fn text(&self, server: &str, authority: &str, issued: &IssuedCertificate) -> String {
-        let (mut cluster, mut context) =
-            (json!({"server": server}), json!({"cluster": "kontiki", "user": self.user}));
+        let (mut cluster, mut context) = (
+            json!({"server": server}),
+            json!({"cluster": "kontiki", "user": self.user}),
+        );
         if !authority.is_empty() {
             cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
         }
         if let Some(namespace) = self.namespace.first() {
             context["namespace"] = namespace.as_str().into();
         }
-        let (certificate, key) =
-            (STANDARD.encode(issued.certificate_pem()), STANDARD.encode(issued.key_pem()));
+        let (certificate, key) = (
+            STANDARD.encode(issued.certificate_pem()),
+            STANDARD.encode(issued.key_pem()),
+        );
         apiserver::transfer::yaml(&json!({
             "apiVersion": "v1", "kind": "Config", "current-context": self.user,
             "clusters": [{"name": "kontiki", "cluster": cluster}],
@@ -240,7 +279,10 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
         kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
             (FailureCode::Permission, "use the kubeconfig of an administrator")
         }
-        _ => (FailureCode::Unavailable, "see `kontiki status`, and repeat the command"),
+        _ => (
+            FailureCode::Unavailable,
+            "see `kontiki status`, and repeat the command",
+        ),
     };
     Failure::new(code, what).why(failure::message(error)).fix(fix)
 }

@@ -171,10 +171,13 @@ impl LocalVerb {
             Self::Stop(name) => kontiki_local::stop(&name.name, progress),
             Self::Delete(name) => kontiki_local::delete(&name.name, progress),
             Self::List { output } => kontiki_local::list(output.is_json()),
-            Self::Get { verb: LocalGetVerb::Clusters } => kontiki_local::list(false),
-            Self::Kubeconfig(name) | Self::Get { verb: LocalGetVerb::Kubeconfig(name) } => {
-                kontiki_local::kubeconfig(&name.name)
-            }
+            Self::Get {
+                verb: LocalGetVerb::Clusters,
+            } => kontiki_local::list(false),
+            Self::Kubeconfig(name)
+            | Self::Get {
+                verb: LocalGetVerb::Kubeconfig(name),
+            } => kontiki_local::kubeconfig(&name.name),
             Self::Logs(logs) => logs.run(),
             Self::Image { verb } => match verb {
                 LocalImageVerb::Load { images, name } => kontiki_local::load_images(&name, &images, progress),

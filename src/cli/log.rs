@@ -91,7 +91,9 @@ impl LogFlags {
         };
         // Its trace messages contain the data of exec sessions and of watched Secrets.
         let filter = filter.add_directive("tungstenite=off".parse().expect("a valid directive"));
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(std::io::stderr);
         match self.log_format {
             LogFormat::Json => log.json().flatten_event(true).init(),
             LogFormat::Text => log.with_ansi(self.has_colours()).fmt_fields(SafeFields).init(),
@@ -138,7 +140,10 @@ fn filter(quiet: bool, verbose: u8) -> String {
         }
         (false, 1) => format!("warn,{OPENRAFT},{}", own("debug")),
         // These libraries log each frame and each page.
-        (false, 2) => format!("debug,h2=info,hyper=info,tower=info,rustls=info,sled=info,{}", own("debug")),
+        (false, 2) => format!(
+            "debug,h2=info,hyper=info,tower=info,rustls=info,sled=info,{}",
+            own("debug")
+        ),
         (false, _) => "trace,h2=info,hyper=info,tower=info,rustls=info,sled=info".to_owned(),
     }
 }
@@ -164,7 +169,10 @@ mod tests {
     fn every_filter_is_valid() {
         for verbose in 0..4 {
             for quiet in [false, true] {
-                assert!(EnvFilter::builder().parse(filter(quiet, verbose)).is_ok(), "{quiet} {verbose}");
+                assert!(
+                    EnvFilter::builder().parse(filter(quiet, verbose)).is_ok(),
+                    "{quiet} {verbose}"
+                );
             }
         }
     }

@@ -58,7 +58,11 @@ pub(super) enum OutputFormat {
 impl OutputFormat {
     /// Prints one of the two forms of a result.
     pub(super) fn print(self, json: &json_tree::Value, text: &str) -> Result<(), Failure> {
-        if self.is_json() { answer(&format!("{json:#}")) } else { answer(text) }
+        if self.is_json() {
+            answer(&format!("{json:#}"))
+        } else {
+            answer(text)
+        }
     }
 
     pub(super) fn is_json(self) -> bool {
@@ -78,9 +82,18 @@ impl MemberVerb {
                 }
                 Self::TransferLeader { connection } => {
                     let led = transfer_leader(&connection).await?;
-                    answer(if led { "leadership transferred" } else { "this server is not the leader" })
+                    answer(if led {
+                        "leadership transferred"
+                    } else {
+                        "this server is not the leader"
+                    })
                 }
-                Self::Replace { member, with, timeout, connection } => {
+                Self::Replace {
+                    member,
+                    with,
+                    timeout,
+                    connection,
+                } => {
                     let members = connection.members()?;
                     let leaving = known(&members.list().await?, &member)?;
                     let coming = members.joined(&with, Duration::from_secs(timeout)).await?;
@@ -88,9 +101,14 @@ impl MemberVerb {
                         return Err(Failure::new(FailureCode::Usage, "a server cannot replace itself"));
                     }
                     if coming.is_witness && !leaving.is_witness {
-                        return Err(Failure::new(FailureCode::Usage, "a witness cannot replace a server")
-                            .why("it serves no API and has no keys")
-                            .fix(format!("to have one server less: kontiki member remove {}", leaving.id)));
+                        return Err(
+                            Failure::new(FailureCode::Usage, "a witness cannot replace a server")
+                                .why("it serves no API and has no keys")
+                                .fix(format!(
+                                    "to have one server less: kontiki member remove {}",
+                                    leaving.id
+                                )),
+                        );
                     }
                     remove(&members, &leaving).await
                 }
@@ -103,7 +121,11 @@ impl MemberVerb {
 async fn transfer_leader(connection: &ConnectionFlags) -> Result<bool, Failure> {
     const ATTEMPTS_MAX: usize = 30;
     let members = connection.members()?;
-    for _ in 0..if connection.local()?.is_some() { ATTEMPTS_MAX } else { 1 } {
+    for _ in 0..if connection.local()?.is_some() {
+        ATTEMPTS_MAX
+    } else {
+        1
+    } {
         if members.transfer_leader().await? {
             return Ok(true);
         }
@@ -113,8 +135,11 @@ async fn transfer_leader(connection: &ConnectionFlags) -> Result<bool, Failure> 
 
 fn known(membership: &MemberList, name: &str) -> Result<ListedMember, Failure> {
     membership.find_one(name)?.cloned().ok_or_else(|| {
-        Failure::new(FailureCode::NotFound, format!("no such server in this cluster: {name}"))
-            .fix("list the servers with: kontiki member list")
+        Failure::new(
+            FailureCode::NotFound,
+            format!("no such server in this cluster: {name}"),
+        )
+        .fix("list the servers with: kontiki member list")
     })
 }
 
@@ -132,11 +157,20 @@ async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), F
     let before = members.with_quorum(FailureCode::Conflict).await?;
     members.remove(leaving).await?;
     // The asked server may be the one that has left.
-    let after =
-        MemberList { members: before.members.iter().filter(|one| one.id != leaving.id).cloned().collect() };
+    let after = MemberList {
+        members: before
+            .members
+            .iter()
+            .filter(|one| one.id != leaving.id)
+            .cloned()
+            .collect(),
+    };
     if after.voters() == 2 {
         let fix = "join a third server or a witness; to get a token: kontiki token create --role server";
-        tracing::warn!(fix, "two voters are left, and the cluster stops if either of them fails");
+        tracing::warn!(
+            fix,
+            "two voters are left, and the cluster stops if either of them fails"
+        );
     }
     answer(&format!(
         "removed {} {} at {}; {} voting servers{} remain, of which {} may fail",
@@ -172,14 +206,26 @@ pub(super) fn table(membership: &MemberList) -> String {
             (Some(false), None) => "unreachable".to_owned(),
             (None, _) => "unknown".to_owned(),
         };
-        let behind = member.behind.map_or("-".to_owned(), |entries| entries.to_string());
+        let behind = member
+            .behind
+            .map_or("-".to_owned(), |entries| entries.to_string());
         let name = member.name.clone().unwrap_or("-".to_owned());
-        vec![member.id.clone(), member.address.clone(), role.to_owned(), state, behind, name]
+        vec![
+            member.id.clone(),
+            member.address.clone(),
+            role.to_owned(),
+            state,
+            behind,
+            name,
+        ]
     };
     let mut members: Vec<&ListedMember> = membership.members.iter().collect();
     // Numbers are random. Addresses are also compared as text, because a host name is not a socket address.
     members.sort_by_key(|member| (member.address.parse::<SocketAddr>().ok(), &member.address));
-    super::table::table(&["ID", "ADDRESS", "ROLE", "STATE", "BEHIND", "NAME"], members.into_iter().map(row))
+    super::table::table(
+        &["ID", "ADDRESS", "ROLE", "STATE", "BEHIND", "NAME"],
+        members.into_iter().map(row),
+    )
 }
 
 #[cfg(test)]

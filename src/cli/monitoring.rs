@@ -9,8 +9,14 @@ use json_tree::json;
 use super::member::OutputFormat;
 
 const FILES: [(&str, &str); 2] = [
-    ("kontiki-alerts.yaml", include_str!("../../examples/monitoring/alerts.yaml")),
-    ("kontiki-dashboard.json", include_str!("../../examples/monitoring/dashboard.json")),
+    (
+        "kontiki-alerts.yaml",
+        include_str!("../../examples/monitoring/alerts.yaml"),
+    ),
+    (
+        "kontiki-dashboard.json",
+        include_str!("../../examples/monitoring/dashboard.json"),
+    ),
 ];
 
 #[derive(Debug, Subcommand)]

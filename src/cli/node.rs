@@ -117,7 +117,9 @@ impl NodeFlags {
     /// The parts of the network that run. Another CNI plugin enforces policies itself.
     pub(super) fn features(&self) -> EnabledComponents {
         let mut features = self.features.clone();
-        features.disable.extend((self.cni == CniFlag::None).then_some(OptionalComponent::NetworkPolicy));
+        features
+            .disable
+            .extend((self.cni == CniFlag::None).then_some(OptionalComponent::NetworkPolicy));
         features
     }
 
@@ -128,7 +130,11 @@ impl NodeFlags {
         kubelet.pod_pids_limit = self.pod_max_pids.unwrap_or(kubelet.pod_pids_limit);
         kubelet.seccomp_default = self.seccomp_default.unwrap_or(kubelet.seccomp_default);
         NodeProfile {
-            labels: self.labels.iter().map(|LabelFlag(key, value)| (key.clone(), value.clone())).collect(),
+            labels: self
+                .labels
+                .iter()
+                .map(|LabelFlag(key, value)| (key.clone(), value.clone()))
+                .collect(),
             taints: self.taints.clone(),
             images: self.images.files(),
             pass_proxy: kontiki_host::install::proxy::pass_to_runtime,
@@ -151,7 +157,9 @@ impl FromStr for LabelFlag {
         let (key, value) = text.split_once('=').ok_or("it has no value; write KEY=VALUE")?;
         check(key, value)?;
         if is_forbidden_label(key) {
-            return Err(format!("a node may not set the label {key} itself; use kubectl label node"));
+            return Err(format!(
+                "a node may not set the label {key} itself; use kubectl label node"
+            ));
         }
         Ok(Self(key.to_owned(), value.to_owned()))
     }
@@ -186,14 +194,20 @@ fn kubelet(path: &str) -> Result<KubeletConfiguration, String> {
 fn reserved(text: &str) -> Result<ReservedResources, String> {
     let mut reserved = ReservedResources::default();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let (name, amount) = part.split_once('=').ok_or("an example is cpu=100m,memory=256Mi")?;
+        let (name, amount) = part
+            .split_once('=')
+            .ok_or("an example is cpu=100m,memory=256Mi")?;
         let amount = Quantity::parse(amount).map_err(|error| format!("{name}: {error}"))?;
         let whole = |value: i64| u64::try_from(value).map_err(|_| format!("{name} is negative"));
         match name {
             "cpu" => reserved.cpu_millis = whole(amount.milli_value())?,
             "memory" => reserved.memory_bytes = whole(amount.value())?,
             "ephemeral-storage" => reserved.disk_bytes = whole(amount.value())?,
-            _ => return Err(format!("{name} cannot be reserved; use cpu, memory and ephemeral-storage")),
+            _ => {
+                return Err(format!(
+                    "{name} cannot be reserved; use cpu, memory and ephemeral-storage"
+                ));
+            }
         }
     }
     Ok(reserved)
@@ -206,9 +220,11 @@ mod tests {
     #[test]
     fn flags_have_the_formats_of_the_kubelet() {
         assert_eq!("disk=ssd".parse(), Ok(LabelFlag("disk".into(), "ssd".into())));
-        for (text, part) in
-            [("disk", "no value"), ("disk=a b", "valid label"), ("kubernetes.io/role=db", "may not set")]
-        {
+        for (text, part) in [
+            ("disk", "no value"),
+            ("disk=a b", "valid label"),
+            ("kubernetes.io/role=db", "may not set"),
+        ] {
             let why = text.parse::<LabelFlag>().expect_err("invalid");
             assert!(why.contains(part), "{text}: {why}");
         }
@@ -219,8 +235,15 @@ mod tests {
         );
         assert_eq!(taint("gpu:NoExecute").expect("valid").value, None);
         assert!(taint("gpu=true").is_err() && taint("gpu:Never").is_err() && taint(":NoExecute").is_err());
-        let expected = ReservedResources { cpu_millis: 100, memory_bytes: 256 << 20, disk_bytes: 1 << 30 };
-        assert_eq!(reserved("cpu=100m,memory=256Mi, ephemeral-storage=1Gi"), Ok(expected));
+        let expected = ReservedResources {
+            cpu_millis: 100,
+            memory_bytes: 256 << 20,
+            disk_bytes: 1 << 30,
+        };
+        assert_eq!(
+            reserved("cpu=100m,memory=256Mi, ephemeral-storage=1Gi"),
+            Ok(expected)
+        );
         assert!(reserved("pods=3").is_err() && reserved("cpu=-1").is_err() && reserved("cpu=x").is_err());
     }
 }

@@ -36,8 +36,15 @@ impl NotifyVerb {
         let Self::Test { api, output } = self;
         api.run(async |api| {
             let outcomes = test(api).await?;
-            let row = |ReceiverTestResult { setting, host, format, error }: &ReceiverTestResult| {
-                [&**setting, host, format, error.as_deref().unwrap_or("accepted")].map(safe).to_vec()
+            let row = |ReceiverTestResult {
+                           setting,
+                           host,
+                           format,
+                           error,
+                       }: &ReceiverTestResult| {
+                [&**setting, host, format, error.as_deref().unwrap_or("accepted")]
+                    .map(safe)
+                    .to_vec()
             };
             output.print(
                 &json!(outcomes),
@@ -57,7 +64,10 @@ impl NotifyVerb {
 
 async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
     let (_, settings) = settings::stored(api).await?;
-    if [NOTIFY, HEARTBEAT].iter().all(|name| text(&settings["data"][*name]).trim().is_empty()) {
+    if [NOTIFY, HEARTBEAT]
+        .iter()
+        .all(|name| text(&settings["data"][*name]).trim().is_empty())
+    {
         return Err(Failure::new(FailureCode::Usage, "no receiver is set")
             .fix(format!("kontiki config set {NOTIFY}=URL, or {HEARTBEAT}=URL")));
     }
@@ -66,10 +76,15 @@ async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => "create",
         found => found.map(|_| "update")?,
     };
-    let (metadata, data) =
-        (json!({"namespace": "kube-system", "name": NAME}), json!({"asked": jiff::Timestamp::now()}));
+    let (metadata, data) = (
+        json!({"namespace": "kube-system", "name": NAME}),
+        json!({"asked": jiff::Timestamp::now()}),
+    );
     let request = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-    let write = async |verb: &str| api.post(TRANSACTIONS, &[], &json!({"items": [{verb: request}]})).await;
+    let write = async |verb: &str| {
+        api.post(TRANSACTIONS, &[], &json!({"items": [{verb: request}]}))
+            .await
+    };
     write(verb).await?;
     let answered = tokio::time::timeout(ANSWER_MAX, answer(api, &path)).await;
     // A request that stays is answered once, and the next test replaces it.

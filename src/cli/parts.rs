@@ -17,14 +17,25 @@ pub(super) fn in_report(report: &Value) -> Option<String> {
 }
 
 fn at(parts: &[RestoreReportRow], now: Timestamp) -> String {
-    let row = |RestoreReportRow { part, source, time, replaces }: &RestoreReportRow| {
+    let row = |RestoreReportRow {
+                   part,
+                   source,
+                   time,
+                   replaces,
+               }: &RestoreReportRow| {
         let age = time.map(|time| SignedDuration::from_secs(now.duration_since(time).as_secs().max(0)));
-        let cells =
-            [time.map(|time| format!("{time:.0}")), age.map(|age| format!("{age:#}")), replaces.clone()];
+        let cells = [
+            time.map(|time| format!("{time:.0}")),
+            age.map(|age| format!("{age:#}")),
+            replaces.clone(),
+        ];
         let cells = cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
         [part.clone(), source.clone()].into_iter().chain(cells).collect()
     };
-    table(&["PART", "SOURCE", "STATE OF", "AGE", "REPLACES"], parts.iter().map(row))
+    table(
+        &["PART", "SOURCE", "STATE OF", "AGE", "REPLACES"],
+        parts.iter().map(row),
+    )
 }
 
 #[cfg(test)]

@@ -51,15 +51,22 @@ struct MemberDirectory {
 
 impl RecoverArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let witness =
-            self.witness.as_ref().map(|dir| MemberDirectory::open(dir, witness::FOLDER)).transpose()?;
+        let witness = self
+            .witness
+            .as_ref()
+            .map(|dir| MemberDirectory::open(dir, witness::FOLDER))
+            .transpose()?;
         if let (Some(witness), Some(keys)) = (&witness, &self.keys) {
             return self.with_keys(witness, keys);
         }
         let mut survivor = self.survivor()?;
-        witness.iter().try_for_each(|witness| survivor.check_witness(witness))?;
-        let text: String =
-            std::iter::once(&survivor).chain(&witness).map(MemberDirectory::described).collect();
+        witness
+            .iter()
+            .try_for_each(|witness| survivor.check_witness(witness))?;
+        let text: String = std::iter::once(&survivor)
+            .chain(&witness)
+            .map(MemberDirectory::described)
+            .collect();
         let newer = witness.filter(|witness| witness.data.last() > survivor.data.last());
         self.check_newest(newer.as_ref().unwrap_or(&survivor), &text)?;
         if let Some(witness) = newer {
@@ -97,9 +104,15 @@ impl RecoverArgs {
 
     /// Prints the description of all data, and refuses if one of `--compare` is newer than `used`.
     fn check_newest(&self, used: &MemberDirectory, described: &str) -> Result<(), Failure> {
-        let others = self.compare.iter().map(|dir| MemberDirectory::open(dir, role_in(dir)));
+        let others = self
+            .compare
+            .iter()
+            .map(|dir| MemberDirectory::open(dir, role_in(dir)));
         let others = others.collect::<Result<Vec<_>, _>>()?;
-        tell(&format!("{described}{}", String::from_iter(others.iter().map(MemberDirectory::described))))?;
+        tell(&format!(
+            "{described}{}",
+            String::from_iter(others.iter().map(MemberDirectory::described))
+        ))?;
         let newer = others.iter().filter(|other| other.data.last() > used.data.last());
         // A server is preferred to a witness with the same data.
         let Some(newer) = newer.max_by_key(|other| (other.data.last(), !other.is_witness())) else {
@@ -110,21 +123,28 @@ impl RecoverArgs {
             true => format!("use the data of that witness: replace --compare {dir} with --witness {dir}"),
             false => format!("recover that server instead: kontiki recover --data-dir {dir}"),
         };
-        Err(Failure::new(FailureCode::Conflict, format!("{dir} has newer data"))
-            .why(format!("writes would be lost that are not in {}", used.data_dir().display()))
-            .fix(fix))
+        Err(
+            Failure::new(FailureCode::Conflict, format!("{dir} has newer data"))
+                .why(format!(
+                    "writes would be lost that are not in {}",
+                    used.data_dir().display()
+                ))
+                .fix(fix),
+        )
     }
 
     /// Creates a first server from the data of a witness and the exported keys.
     fn with_keys(&self, witness: &MemberDirectory, keys: &Path) -> Result<(), Failure> {
         let dir = self.data_dir.join(SERVER);
         if dir.exists() {
-            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
-                .why("with --keys, the command creates a server, and never replaces one")
-                .fix(format!(
-                    "omit --keys to use that server, or move it away: mv {0} {0}.old",
-                    dir.display()
-                )));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
+                    .why("with --keys, the command creates a server, and never replaces one")
+                    .fix(format!(
+                        "omit --keys to use that server, or move it away: mv {0} {0}.old",
+                        dir.display()
+                    )),
+            );
         }
         let keys = ExportedKeys::read(keys)?;
         keys.check(witness.data.view())?;
@@ -160,7 +180,9 @@ impl RecoverArgs {
         }
         tell("Type yes to continue: ")?;
         let mut typed = String::new();
-        std::io::stdin().read_line(&mut typed).step("cannot read the confirmation")?;
+        std::io::stdin()
+            .read_line(&mut typed)
+            .step("cannot read the confirmation")?;
         if typed.trim() == "yes" {
             Ok(())
         } else {
@@ -208,13 +230,22 @@ impl MemberDirectory {
                 format!("{} contains no {role} of a cluster", data_dir.display()),
             )
             .why(format!("{}: {error}", dir.join("member").display()))
-            .fix(format!("name the directory that the {role} was started with: {flag} DIR"))
+            .fix(format!(
+                "name the directory that the {role} was started with: {flag} DIR"
+            ))
         })?;
-        let id = member.trim().parse().step(&format!("cannot read the number of the {role}"))?;
+        let id = member
+            .trim()
+            .parse()
+            .step(&format!("cannot read the number of the {role}"))?;
         let data = StoppedMember::open(&dir).map_err(|error| {
             data_dir::explained(&dir, &format!("cannot read the data of the {role}"), &error)
         })?;
-        Ok(Self { dir, id: MemberId(id), data })
+        Ok(Self {
+            dir,
+            id: MemberId(id),
+            data,
+        })
     }
 
     fn is_witness(&self) -> bool {
@@ -244,7 +275,9 @@ impl MemberDirectory {
 
     /// Refuses objects that were encrypted after this copy of a server was made. A KMS provider that is away says nothing.
     fn check_keys(&self, witness: &Self) -> Result<(), Failure> {
-        let Ok(KeyFile { keyring, .. }) = KeyFile::read(&self.dir) else { return Ok(()) };
+        let Ok(KeyFile { keyring, .. }) = KeyFile::read(&self.dir) else {
+            return Ok(());
+        };
         let mut used = witness.data.view().sealings();
         let Some((id, count)) = used.find(|(id, count)| *count > 0 && !keyring.contains(id)) else {
             return Ok(());
@@ -285,7 +318,14 @@ fn consequences(survivor: &MemberDirectory) -> String {
     let members = survivor.data.members();
     let others = members.iter().filter(|member| member.id != survivor.id);
     let others: Vec<String> = others
-        .map(|member| format!("  {} {} at {}\n", noun(member.is_witness), member.id, member.address))
+        .map(|member| {
+            format!(
+                "  {} {} at {}\n",
+                noun(member.is_witness),
+                member.id,
+                member.address
+            )
+        })
         .collect();
     let excluded = match others.is_empty() {
         true => "The cluster has no other servers.\n".to_owned(),
@@ -301,7 +341,11 @@ fn consequences(survivor: &MemberDirectory) -> String {
 }
 
 fn address_of(id: MemberId, members: &[MemberInfo]) -> String {
-    members.iter().find(|member| member.id == id).map(|member| member.address.clone()).unwrap_or_default()
+    members
+        .iter()
+        .find(|member| member.id == id)
+        .map(|member| member.address.clone())
+        .unwrap_or_default()
 }
 
 /// Writes to stderr, because stdout is reserved for the result.

@@ -76,8 +76,13 @@ impl CopyFlags {
 
     /// Reads the state, if the flags name one.
     pub(super) fn read(&self) -> Result<Option<BackupState>, Failure> {
-        let read =
-            |from| BackupState::read(from, self.at.unwrap_or(RestoreTarget::Latest), self.keys.as_deref());
+        let read = |from| {
+            BackupState::read(
+                from,
+                self.at.unwrap_or(RestoreTarget::Latest),
+                self.keys.as_deref(),
+            )
+        };
         self.from.as_deref().map(read).transpose()
     }
 }
@@ -88,8 +93,10 @@ impl BackupState {
         let (loaded, highest) = history::load(from, None, at)?;
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
-        let (state, keyring) =
-            (DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
+        let (state, keyring) = (
+            DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into)),
+            keyring()?,
+        );
         Ok(Self {
             loaded,
             highest,
@@ -118,8 +125,18 @@ impl BackupState {
 
     /// The request for the data that the volumes had in this state.
     pub(super) fn volume_restore(&self, wait: SignedDuration) -> VolumeRestore {
-        let at = self.at.for_plan(self.loaded.time, self.named).at.unwrap_or_else(Timestamp::now);
-        VolumeRestore { at, named: self.named, destination: destination(&self.from), wait, password: None }
+        let at = self
+            .at
+            .for_plan(self.loaded.time, self.named)
+            .at
+            .unwrap_or_else(Timestamp::now);
+        VolumeRestore {
+            at,
+            named: self.named,
+            destination: destination(&self.from),
+            wait,
+            password: None,
+        }
     }
 
     /// Makes a copy in memory.
@@ -127,7 +144,10 @@ impl BackupState {
         let restore = match (volumes, &self.keys) {
             (CopyVolumesFlag::Restored(wait), Some(_)) => {
                 let password = self.password().map(|password| password.text().to_owned());
-                Some(VolumeRestore { password, ..self.volume_restore(wait) })
+                Some(VolumeRestore {
+                    password,
+                    ..self.volume_restore(wait)
+                })
             }
             _ => None,
         };
@@ -152,7 +172,12 @@ impl BackupState {
             "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
             copy.objects()
         );
-        Ok(PreparedCopy { restore: restore.filter(|_| copy.volumes > 0), copy, summary, plan })
+        Ok(PreparedCopy {
+            restore: restore.filter(|_| copy.volumes > 0),
+            copy,
+            summary,
+            plan,
+        })
     }
 
     fn password(&self) -> Option<RepositoryPassword> {
@@ -165,8 +190,13 @@ impl PreparedCopy {
     pub(super) fn write(self, dir: &Path) -> Result<(), Failure> {
         let revision = self.copy.write(dir)?.0;
         self.plan.leave(dir)?;
-        self.restore
-            .map_or(Ok(()), |restore| RestoredClusterMarker { revision, volumes: Some(restore) }.leave(dir))
+        self.restore.map_or(Ok(()), |restore| {
+            RestoredClusterMarker {
+                revision,
+                volumes: Some(restore),
+            }
+            .leave(dir)
+        })
     }
 
     /// Whether the first server restores the data of volumes.
@@ -176,14 +206,23 @@ impl PreparedCopy {
 
     /// Writes the report to stderr, for a command whose result is a kubeconfig.
     pub(super) fn tell(&self) -> Result<(), Failure> {
-        writeln!(std::io::stderr(), "{}{}{}", self.summary, listed(&self.copy.changes), self.plan.text())
-            .step("cannot write to stderr")
+        writeln!(
+            std::io::stderr(),
+            "{}{}{}",
+            self.summary,
+            listed(&self.copy.changes),
+            self.plan.text()
+        )
+        .step("cannot write to stderr")
     }
 }
 
 /// A further line of a report for each warning. They contain what users wrote.
 pub(super) fn listed(warnings: &[String]) -> String {
-    warnings.iter().flat_map(|warning| ["\n".to_owned(), format!("  ! {}", safe(warning))]).collect()
+    warnings
+        .iter()
+        .flat_map(|warning| ["\n".to_owned(), format!("  ! {}", safe(warning))])
+        .collect()
 }
 
 /// The directory of the backups, also if `--from` names one of them.

@@ -83,7 +83,9 @@ pub(super) struct RestoreArgs {
 }
 
 fn object(text: &str) -> Result<(String, String), &'static str> {
-    let (resource, name) = text.split_once('/').ok_or("expected RESOURCE/NAME, such as deployment/web")?;
+    let (resource, name) = text
+        .split_once('/')
+        .ok_or("expected RESOURCE/NAME, such as deployment/web")?;
     let resource = match resource.to_lowercase().as_str() {
         "pvc" | "persistentvolumeclaim" => CLAIMS.to_owned(),
         "pv" => VOLUMES.to_owned(),
@@ -132,7 +134,10 @@ impl RestoreArgs {
                     .objects
                     .values()
                     .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted)));
-        if let Some(revision) = restored.undo_revision.filter(|_| has_replaced_data || has_replaced_objects) {
+        if let Some(revision) = restored
+            .undo_revision
+            .filter(|_| has_replaced_data || has_replaced_objects)
+        {
             let object = self
                 .object
                 .as_ref()
@@ -161,13 +166,22 @@ impl RestoreArgs {
             with_data: self.volumes,
         };
         let dry_run = self.dry_run || self.into.is_some();
-        let request = BackupRequest::Restore { from: self.from.clone(), at: self.at, selection, dry_run };
+        let request = BackupRequest::Restore {
+            from: self.from.clone(),
+            at: self.at,
+            selection,
+            dry_run,
+        };
         self.connection.members()?.backups(&request).await
     }
 
     /// Restores the objects and then the data, and prints what was done also if a volume has failed.
     async fn with_data(&self, progress: &ProgressReporter) -> Result<(), Failure> {
-        if self.object.as_ref().is_some_and(|(resource, _)| resource != CLAIMS) {
+        if self
+            .object
+            .as_ref()
+            .is_some_and(|(resource, _)| resource != CLAIMS)
+        {
             return Err(Failure::new(
                 FailureCode::Usage,
                 "--volumes restores a claim, a namespace or a cluster",
@@ -179,31 +193,45 @@ impl RestoreArgs {
         let destination = match &self.from {
             Some(from) => Some(destination(from)),
             None => {
-                let BackupReport { schedule, directory, .. } =
-                    self.connection.members()?.backups(&BackupRequest::Report).await?;
+                let BackupReport {
+                    schedule, directory, ..
+                } = self.connection.members()?.backups(&BackupRequest::Report).await?;
                 directory.filter(|_| schedule.is_none())
             }
         };
         let restored = self.objects().await?;
         let moment = self.at.for_plan(restored.time, restored.named);
-        let search =
-            DataSearch { destination, undo_revision: restored.undo_revision, ..DataSearch::default() };
-        let request =
-            record::OperationRequest::Restore(record::RestoreParams { moment, cluster: None, search });
+        let search = DataSearch {
+            destination,
+            undo_revision: restored.undo_revision,
+            ..DataSearch::default()
+        };
+        let request = record::OperationRequest::Restore(record::RestoreParams {
+            moment,
+            cluster: None,
+            search,
+        });
         let request = OperationRecord {
             is_dry_run: self.dry_run,
             ..OperationRecord::new(request, self.namespace(), [])
         };
         let ended = match (&self.object, restored.claims.first()) {
-            (Some((_, name)), None) => {
-                Err(Failure::new(FailureCode::NotFound, format!("the claim {name} had no volume then"))
-                    .fix("choose another time with --at; the claims of ephemeral volumes are not restored"))
-            }
+            (Some((_, name)), None) => Err(Failure::new(
+                FailureCode::NotFound,
+                format!("the claim {name} had no volume then"),
+            )
+            .fix("choose another time with --at; the claims of ephemeral volumes are not restored")),
             _ => session.restore(request, &restored, self.into.as_deref()).await,
         };
-        let (mut json, mut lines) =
-            (json!(restored), Vec::from_iter(self.into.is_none().then(|| report(&restored))));
-        let mut parts = if self.into.is_some() { Vec::new() } else { restored.plan.clone() };
+        let (mut json, mut lines) = (
+            json!(restored),
+            Vec::from_iter(self.into.is_none().then(|| report(&restored))),
+        );
+        let mut parts = if self.into.is_some() {
+            Vec::new()
+        } else {
+            restored.plan.clone()
+        };
         if let Ok(ended) = &ended {
             json["operations"] = ended.json();
             lines.extend(Some(ended.text()).filter(|text| !text.is_empty()));
@@ -212,7 +240,8 @@ impl RestoreArgs {
         lines.extend(parts::text(&parts));
         json["plan"] = json!(parts);
         let has_replaced = ended.as_ref().is_ok_and(volume::OperationResults::has_replaced);
-        self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced)).and(ended?.result())
+        self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced))
+            .and(ended?.result())
     }
 
     /// Creates the data of a first server.
@@ -228,26 +257,44 @@ impl RestoreArgs {
                     )
                 }
             };
-            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
-                .why("a restore never replaces the data of a server")
-                .fix(fix));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
+                    .why("a restore never replaces the data of a server")
+                    .fix(fix),
+            );
         }
         let source = BackupState::read(from, self.at, Some(keys))?;
-        let output = if self.copy { self.as_copy(&source, &dir) } else { self.as_original(&source, &dir) }?;
-        dir.parent().filter(|_| !self.dry_run).map_or(Ok(()), command::disk_identity::consent)?;
+        let output = if self.copy {
+            self.as_copy(&source, &dir)
+        } else {
+            self.as_original(&source, &dir)
+        }?;
+        dir.parent()
+            .filter(|_| !self.dry_run)
+            .map_or(Ok(()), command::disk_identity::consent)?;
         Ok(output)
     }
 
     fn as_original(&self, source: &BackupState, dir: &Path) -> CommandOutput {
-        let BackupState { loaded: LoadedState { state, time }, highest, keys, .. } = source;
+        let BackupState {
+            loaded: LoadedState { state, time },
+            highest,
+            keys,
+            ..
+        } = source;
         let (revision, objects) = (state.view().revision().0, state.view().len());
-        let (volumes, wait) =
-            (BuiltInVolume::all(&source.state).count(), self.wait_for_nodes.unwrap_or(NODE_WAIT));
+        let (volumes, wait) = (
+            BuiltInVolume::all(&source.state).count(),
+            self.wait_for_nodes.unwrap_or(NODE_WAIT),
+        );
         let mut warnings = effects(source.original());
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
         warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
         warnings.push(SAME_CLUSTER.to_owned());
-        let mut text = format!("revision {revision} of {time:.0} has {objects} objects{}", listed(&warnings));
+        let mut text = format!(
+            "revision {revision} of {time:.0} has {objects} objects{}",
+            listed(&warnings)
+        );
         text += &plan.text();
         if !self.dry_run {
             create_server_dir(dir, |dir| {
@@ -259,7 +306,11 @@ impl RestoreArgs {
                     .create_cluster(dir, FOUNDER)
                     .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;
                 let volumes = self.volumes.then(|| source.volume_restore(wait));
-                RestoredClusterMarker { revision: first.0, volumes }.leave(dir)
+                RestoredClusterMarker {
+                    revision: first.0,
+                    volumes,
+                }
+                .leave(dir)
             })?;
             text += &format!(
                 "\nrestored to {}; start this server without --join, and let the others join it without their data",
@@ -289,15 +340,21 @@ impl RestoreArgs {
         })?;
         let (mut warnings, volumes) = (rehearsal.copy.changes.clone(), rehearsal.copy.volumes);
         warnings.push(OPEN_NETWORK.to_owned());
-        let (revision, time, objects) =
-            (source.state.revision().0, source.loaded.time, rehearsal.copy.objects());
+        let (revision, time, objects) = (
+            source.state.revision().0,
+            source.loaded.time,
+            rehearsal.copy.objects(),
+        );
         let (mut text, parts) = (
             rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text(),
             rehearsal.plan.parts.clone(),
         );
         if !self.dry_run {
             create_server_dir(dir, |dir| rehearsal.write(dir))?;
-            text += &format!("\nrestored to {}; start this server without --join", dir.display());
+            text += &format!(
+                "\nrestored to {}; start this server without --join",
+                dir.display()
+            );
         }
         if volumes > 0 {
             text += &format!(
@@ -331,7 +388,10 @@ fn check_host(directories: &[&Path]) -> Result<(), Failure> {
                 FailureCode::Conflict,
                 "cannot restore a copy on a host that has pods or volumes",
             )
-            .why(format!("the node of the copy would use or remove {}", entry.path().display()))
+            .why(format!(
+                "the node of the copy would use or remove {}",
+                entry.path().display()
+            ))
             .fix(
                 "restore it on another host, or use `kontiki local create --from` or `kontiki dev --from`",
             ));
@@ -353,7 +413,11 @@ mod tests {
         assert_eq!(code(&pods), None);
         std::fs::write(pods.join("newer"), "").expect("a file");
         assert_eq!(code(&pods), Some(FailureCode::Conflict as u8));
-        assert_eq!(code(&pods.join("newer")), Some(FailureCode::Permission as u8), "it cannot be listed");
+        assert_eq!(
+            code(&pods.join("newer")),
+            Some(FailureCode::Permission as u8),
+            "it cannot be listed"
+        );
         std::fs::remove_dir_all(&pods).expect("the removal");
     }
 }

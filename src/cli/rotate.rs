@@ -48,12 +48,18 @@ impl RotateArgs {
             .into_iter()
             .find(|(is_set, _)| *is_set)
             .map_or(RotationAction::Switch, |(_, action)| action);
-        let report = run(self.connection.members()?.keys(KeyRequest::Signing(subject, action)))?;
+        let report = run(self
+            .connection
+            .members()?
+            .keys(KeyRequest::Signing(subject, action)))?;
         let rotation = report
             .rotation
             .ok_or("it does not contain the rotation")
             .step("cannot read the answer of the server")?;
-        self.output.print(&json!(rotation), &text(subject, action, &rotation, &self.connection.flags()))
+        self.output.print(
+            &json!(rotation),
+            &text(subject, action, &rotation, &self.connection.flags()),
+        )
     }
 }
 
@@ -64,17 +70,32 @@ fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationSta
         RotationPhase::Trusted => ["old, signs", "new, trusted"],
         RotationPhase::Switched => ["new, signs", "old, trusted"],
     };
-    let rows = rotation.trusted.iter().zip(states).map(|(name, state)| vec![name.clone(), state.to_owned()]);
-    let heading = if subject == RotationSubject::Authority { "AUTHORITY" } else { "KEY" };
+    let rows = rotation
+        .trusted
+        .iter()
+        .zip(states)
+        .map(|(name, state)| vec![name.clone(), state.to_owned()]);
+    let heading = if subject == RotationSubject::Authority {
+        "AUTHORITY"
+    } else {
+        "KEY"
+    };
     let mut lines = vec![table(&[heading, "STATE"], rows), String::new()];
     if !rotation.dependents.is_empty() {
         lines.push("not switched yet:".to_owned());
-        lines.extend(rotation.dependents.iter().map(|one| safe(&format!("  {}: {}", one.name, one.why))));
+        lines.extend(
+            rotation
+                .dependents
+                .iter()
+                .map(|one| safe(&format!("  {}: {}", one.name, one.why))),
+        );
         lines.push(String::new());
     }
     match rotation.phase {
         RotationPhase::Single if matches!(action, RotationAction::Finish | RotationAction::Force) => {
-            lines.push(format!("only this {noun} is trusted; export it: kontiki backup export-keys FILE"));
+            lines.push(format!(
+                "only this {noun} is trusted; export it: kontiki backup export-keys FILE"
+            ));
         }
         RotationPhase::Single => lines.push("no rotation is in progress".to_owned()),
         RotationPhase::Trusted => {

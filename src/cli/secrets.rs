@@ -63,7 +63,9 @@ impl SecretsArgs {
         let holder = report
             .kms
             .as_ref()
-            .map_or("are in the file encryption.key".to_owned(), |kms| format!("are wrapped by {kms}"));
+            .map_or("are in the file encryption.key".to_owned(), |kms| {
+                format!("are wrapped by {kms}")
+            });
         let mut text = format!(
             "{}\n\nthe keys {holder}",
             table(&["KEY", "OBJECTS", "STATE"], report.objects.iter().map(row))
@@ -80,10 +82,14 @@ impl SecretsArgs {
 
 impl PruneKeysArgs {
     fn run(&self, output: OutputFormat) -> Result<(), Failure> {
-        let request = KeyRequest::Prune { removes: self.yes, ignores_backups: self.ignore_backups };
+        let request = KeyRequest::Prune {
+            removes: self.yes,
+            ignores_backups: self.ignore_backups,
+        };
         let pruned = run(self.connection.members()?.keys(request))?.pruned;
-        let pruned =
-            pruned.ok_or("it does not contain the old keys").step("cannot read the answer of the server")?;
+        let pruned = pruned
+            .ok_or("it does not contain the old keys")
+            .step("cannot read the answer of the server")?;
         output.print(&json!(pruned), &pruned_table(&pruned))?;
         let needed = pruned.kept.iter().filter(|(_, needs)| !needs.is_empty());
         let needed: Vec<&str> = needed.map(|(id, _)| id.as_str()).collect();

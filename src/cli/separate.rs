@@ -116,9 +116,14 @@ impl ControllersArgs {
         options.settings = self.limits.settings();
         match self.cluster_cidr {
             Some(ranges) => options.cluster_cidrs = ranges.texts(),
-            None => options.controllers.retain(|one| *one != controllers::ControllerName::NodeIpam),
+            None => options
+                .controllers
+                .retain(|one| *one != controllers::ControllerName::NodeIpam),
         }
-        let signing = self.cluster_signing_cert_file.as_deref().zip(self.cluster_signing_key_file.as_deref());
+        let signing = self
+            .cluster_signing_cert_file
+            .as_deref()
+            .zip(self.cluster_signing_key_file.as_deref());
         let authority = |files: (&Path, &Path)| {
             CertificateAuthority::from_issued(issued(files)?)
                 .map_err(|error| unusable(files.1, with_causes(&error)))
@@ -130,7 +135,11 @@ impl ControllersArgs {
         let wanted = separate::ControllersConfig {
             options,
             authority: signing.map(authority).transpose()?,
-            token_key: self.service_account_private_key_file.as_deref().map(token_key).transpose()?,
+            token_key: self
+                .service_account_private_key_file
+                .as_deref()
+                .map(token_key)
+                .transpose()?,
             uses_accounts: self.use_service_account_credentials,
         };
         run(separate::controllers(api, wanted))
@@ -139,7 +148,10 @@ impl ControllersArgs {
 
 impl SchedulerArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        run(separate::scheduler(connect(&self.kubeconfig)?, self.config.unwrap_or_default()))
+        run(separate::scheduler(
+            connect(&self.kubeconfig)?,
+            self.config.unwrap_or_default(),
+        ))
     }
 }
 
@@ -147,9 +159,11 @@ impl ProxyArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let api = connect(&self.kubeconfig)?;
         if !nix::unistd::geteuid().is_root() {
-            return Err(Failure::new(FailureCode::Permission, "the service proxy needs root")
-                .why("it creates network rules")
-                .fix("run it with sudo"));
+            return Err(
+                Failure::new(FailureCode::Permission, "the service proxy needs root")
+                    .why("it creates network rules")
+                    .fix("run it with sudo"),
+            );
         }
         let wanted = separate::ProxyConfig {
             node: node_name(self.name.as_deref())?,
@@ -188,9 +202,17 @@ impl KubeletFlags {
     ) -> Result<(), Failure> {
         let api = connect(kubeconfig)?;
         let clients = authorities(self.client_ca_file.as_deref(), &api, "--client-ca-file")?;
-        let serving = self.tls_cert_file.as_deref().zip(self.tls_private_key_file.as_deref());
+        let serving = self
+            .tls_cert_file
+            .as_deref()
+            .zip(self.tls_private_key_file.as_deref());
         let serving = serving.map(issued).transpose()?;
-        run(separate::agent(api, (node, ClusterSettings::new(cluster)?), serving, clients))
+        run(separate::agent(
+            api,
+            (node, ClusterSettings::new(cluster)?),
+            serving,
+            clients,
+        ))
     }
 }
 

@@ -116,15 +116,21 @@ impl ServerArgs {
         let host = address::HostAddresses::read();
         let bound = ListenScope::of(&listener)?;
         let addresses = ServerAddresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
-        let vip = self.vip.map(|vip| prepare_vip(vip, bound, &addresses)).transpose()?;
+        let vip = self
+            .vip
+            .map(|vip| prepare_vip(vip, bound, &addresses))
+            .transpose()?;
         let port = bound_port(&listener)?;
         let peers = PeersConfig {
             address: SocketAddr::new(addresses.advertise, bound_port(&peer_listener)?),
             listener: peer_listener,
             join,
         };
-        let node =
-            if self.no_agent { None } else { Some(self.node(&addresses, [port, peers.address.port()])?) };
+        let node = if self.no_agent {
+            None
+        } else {
+            Some(self.node(&addresses, [port, peers.address.port()])?)
+        };
         if let Some(node) = &node {
             own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         }
@@ -191,7 +197,10 @@ impl ServerArgs {
     /// The names that the flags add to the serving certificate.
     fn extra_names(&self, addresses: &ServerAddresses) -> impl Iterator<Item = String> {
         let addresses = self.vip.into_iter().chain(addresses.inner);
-        self.tls_san.iter().cloned().chain(addresses.map(|address| address.to_string()))
+        self.tls_san
+            .iter()
+            .cloned()
+            .chain(addresses.map(|address| address.to_string()))
     }
 
     fn node(&self, addresses: &ServerAddresses, ports: [u16; 2]) -> Result<NodeConfig, Failure> {
@@ -216,7 +225,9 @@ impl ServerArgs {
             );
             name = before;
         }
-        let mut node = self.worker.node(name, addresses.node, &self.runtime_endpoint, self.proxy_mode);
+        let mut node = self
+            .worker
+            .node(name, addresses.node, &self.runtime_endpoint, self.proxy_mode);
         node.profile.addressing.server = addresses.inner.map(|inner| (addresses.advertise, inner));
         node.profile.addressing.server_ports = ports.into();
         node.profile.addressing.vip = self.vip;
@@ -235,7 +246,12 @@ pub(super) fn with_fix(failure: Failure) -> Failure {
 
 /// Checks whether this server can hold the address of `--vip`.
 fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &ServerAddresses) -> Result<VirtualIp, Failure> {
-    let failed = |code| Failure::new(code, format!("this server cannot hold {vip}, the address of --vip"));
+    let failed = |code| {
+        Failure::new(
+            code,
+            format!("this server cannot hold {vip}, the address of --vip"),
+        )
+    };
     if !bound.accepts_later(vip) {
         let all = if vip.is_ipv4() { "0.0.0.0" } else { "::" };
         return Err(failed(FailureCode::Usage)
@@ -265,16 +281,22 @@ pub(super) fn listen(address: IpAddr, port: u16, flag: Option<&str>) -> Result<T
             Some(user) => format!("{error}: {user}"),
             None => error.to_string(),
         };
-        Failure::new(FailureCode::Conflict, format!("cannot listen on {address}:{port}")).why(why).fix(
-            match flag {
-                Some(flag) => format!("{stop}, or choose another port with {flag}"),
-                None => format!("{stop}; it may be another kontiki or a kubelet"),
-            },
+        Failure::new(
+            FailureCode::Conflict,
+            format!("cannot listen on {address}:{port}"),
         )
+        .why(why)
+        .fix(match flag {
+            Some(flag) => format!("{stop}, or choose another port with {flag}"),
+            None => format!("{stop}; it may be another kontiki or a kubelet"),
+        })
     })
 }
 
 /// The port that the listener is bound to, which differs from the requested one if that was 0.
 pub(super) fn bound_port(listener: &TcpListener) -> Result<u16, Failure> {
-    Ok(listener.local_addr().step("cannot read the port of a listening socket")?.port())
+    Ok(listener
+        .local_addr()
+        .step("cannot read the port of a listening socket")?
+        .port())
 }

@@ -17,8 +17,9 @@ pub(super) fn create_server_dir(
     fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let dir = std::path::absolute(dir).step("cannot find the data directory")?;
-    let parent =
-        dir.parent().ok_or_else(|| Failure::new(FailureCode::Usage, "/ cannot be a data directory"))?;
+    let parent = dir
+        .parent()
+        .ok_or_else(|| Failure::new(FailureCode::Usage, "/ cannot be a data directory"))?;
     let unfinished = dir.with_added_extension(UNFINISHED);
     let failed = |error: io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
     fs::create_dir_all(parent).map_err(failed)?;
@@ -30,7 +31,9 @@ pub(super) fn create_server_dir(
         .fix("wait until it has finished"));
     };
     fill(&unfinished)?;
-    fs::rename(&unfinished, &dir).and_then(|()| File::open(parent)?.sync_all()).map_err(failed)
+    fs::rename(&unfinished, &dir)
+        .and_then(|()| File::open(parent)?.sync_all())
+        .map_err(failed)
 }
 
 /// Creates and locks an empty directory, without what an interrupted attempt has left. Returns `None` if another process uses it.
@@ -60,8 +63,11 @@ mod tests {
     }
 
     fn names(dir: &Path) -> Vec<String> {
-        let mut names: Vec<_> =
-            dir.read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let mut names: Vec<_> = dir
+            .read_dir()
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
         names
     }
@@ -87,7 +93,10 @@ mod tests {
         create_server_dir(&dir, |unfinished| {
             writing("keys")(unfinished)?;
             let refusal = create_server_dir(&dir, writing("other")).unwrap_err();
-            assert!(refusal.to_string().contains("another command writes to"), "{refusal}");
+            assert!(
+                refusal.to_string().contains("another command writes to"),
+                "{refusal}"
+            );
             writing("store")(unfinished)
         })
         .unwrap();

@@ -41,7 +41,10 @@ fn name(text: &str) -> Result<String, String> {
     let names = SETTINGS.map(|(name, _)| name);
     names.contains(&text).then(|| text.to_owned()).ok_or_else(|| {
         let nearest = values::keys::nearest(text, names).unwrap_or_default();
-        format!("only these change while the cluster runs: {}; the nearest is {nearest}", names.join(", "))
+        format!(
+            "only these change while the cluster runs: {}; the nearest is {nearest}",
+            names.join(", ")
+        )
     })
 }
 
@@ -52,13 +55,25 @@ fn assignment(text: &str) -> Result<(String, String), String> {
 
 impl ConfigSetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        self.get.run(&self.settings.iter().map(|(name, value)| (&**name, Some(&**value))).collect::<Vec<_>>())
+        self.get.run(
+            &self
+                .settings
+                .iter()
+                .map(|(name, value)| (&**name, Some(&**value)))
+                .collect::<Vec<_>>(),
+        )
     }
 }
 
 impl ConfigUnsetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        self.get.run(&self.settings.iter().map(|name| (&**name, None)).collect::<Vec<_>>())
+        self.get.run(
+            &self
+                .settings
+                .iter()
+                .map(|name| (&**name, None))
+                .collect::<Vec<_>>(),
+        )
     }
 }
 
@@ -74,26 +89,39 @@ impl ConfigGetArgs {
             }
             object["data"] = json!(data);
             if !changes.is_empty() {
-                api.post(TRANSACTIONS, &[], &json!({"items": [{verb: object}]})).await?;
+                api.post(TRANSACTIONS, &[], &json!({"items": [{verb: object}]}))
+                    .await?;
             }
             let settings = SETTINGS.map(|(name, default)| match data.get(name) {
                 Some(value) => json!({"name": name, "value": value, "origin": "cluster"}),
                 None => json!({"name": name, "value": default, "origin": "default"}),
             });
-            let rows = settings
-                .iter()
-                .map(|setting| ["name", "value", "origin"].map(|field| cell(&setting[field])).to_vec());
-            self.output.print(&json!(settings), &table(&["SETTING", "VALUE", "ORIGIN"], rows))
+            let rows = settings.iter().map(|setting| {
+                ["name", "value", "origin"]
+                    .map(|field| cell(&setting[field]))
+                    .to_vec()
+            });
+            self.output
+                .print(&json!(settings), &table(&["SETTING", "VALUE", "ORIGIN"], rows))
         })
     }
 }
 
 /// The ConfigMap with the settings, and the verb that writes it.
 pub(super) async fn stored(api: &UserClient) -> Result<(&'static str, Value), Failure> {
-    match api.get(&format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}"), &[]).await {
+    match api
+        .get(
+            &format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}"),
+            &[],
+        )
+        .await
+    {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
             let metadata = json!({"namespace": "kube-system", "name": SETTINGS_NAME});
-            Ok(("create", json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})))
+            Ok((
+                "create",
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
+            ))
         }
         found => Ok(("update", found?)),
     }

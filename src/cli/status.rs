@@ -28,8 +28,13 @@ const OF_OPERATORS: [&str; 8] = [
     "kontiki upgrade ",
     "kontiki volume ",
 ];
-const OF_USERS: [&str; 5] =
-    ["kubectl ", "kontiki notify ", "kontiki config set ", "kontiki top ", "kontiki history "];
+const OF_USERS: [&str; 5] = [
+    "kubectl ",
+    "kontiki notify ",
+    "kontiki config set ",
+    "kontiki top ",
+    "kontiki history ",
+];
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -53,15 +58,26 @@ impl StatusArgs {
         })
         .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
         complete(&mut json);
-        for finding in json.get_mut("findings").and_then(Value::as_array_mut).into_iter().flatten() {
+        for finding in json
+            .get_mut("findings")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
             finding["fix"] = json!(self.advice(finding)?);
         }
         self.output.print(&json, &page(&json)?)?;
         match text(&json["health"]) {
             "healthy" => Ok(()),
             "degraded" => Err(Failure::new(FailureCode::Degraded, "the cluster is degraded")),
-            "unknown" => Err(Failure::new(FailureCode::Unknown, "the health of the cluster is unknown")),
-            _ => Err(Failure::new(FailureCode::Unavailable, "the cluster is unavailable")),
+            "unknown" => Err(Failure::new(
+                FailureCode::Unknown,
+                "the health of the cluster is unknown",
+            )),
+            _ => Err(Failure::new(
+                FailureCode::Unavailable,
+                "the cluster is unavailable",
+            )),
         }
     }
 
@@ -78,10 +94,15 @@ impl StatusArgs {
             if let Some((before, role)) = fix.split_once("kontiki token create --role ") {
                 return Ok(format!("{before}{}", local.addition(role)));
             }
-            let host = text(&finding["subject"]).strip_prefix("server/").unwrap_or_default();
+            let host = text(&finding["subject"])
+                .strip_prefix("server/")
+                .unwrap_or_default();
             let renew = format!("kontiki cert rotate{}", self.connection.flags());
-            for (of_host, of_machine) in [(LOG, local.logs()), (RESTART, local.restart(host)), (RENEW, renew)]
-            {
+            for (of_host, of_machine) in [
+                (LOG, local.logs()),
+                (RESTART, local.restart(host)),
+                (RENEW, renew),
+            ] {
                 if let Some((before, _)) = fix.split_once(of_host) {
                     let before = before
                         .strip_suffix(&format!(" on {host}: "))
@@ -119,7 +140,11 @@ fn complete(status: &mut Value) {
     if status["health"] == ClusterHealth::Healthy.as_str() {
         status["health"] = json!(ClusterHealth::Unknown);
     }
-    status["findings"] = items(&status["findings"]).iter().cloned().chain([json!(finding)]).collect();
+    status["findings"] = items(&status["findings"])
+        .iter()
+        .cloned()
+        .chain([json!(finding)])
+        .collect();
 }
 
 /// The text for a status in JSON. A server of `kontiki dev` has no members.
@@ -127,9 +152,13 @@ fn page(status: &Value) -> Result<String, Failure> {
     let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
     let mut lines = vec![format!("Cluster       {}", line(text(&status["health"])))];
     if !servers.members.is_empty() {
-        let tolerance =
-            servers.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
-        let (voting, witnesses) = (servers.voters() - servers.witnesses(), member::and_witnesses(&servers));
+        let tolerance = servers
+            .may_fail()
+            .map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
+        let (voting, witnesses) = (
+            servers.voters() - servers.witnesses(),
+            member::and_witnesses(&servers),
+        );
         lines.push(format!("Servers       {voting} voting{witnesses}, {tolerance}"));
     }
     lines.extend(summary(status).iter().map(|one| line(one)));
@@ -138,7 +167,12 @@ fn page(status: &Value) -> Result<String, Failure> {
     }
     let findings = items(&status["findings"]);
     let incidents = Vec::from_iter(findings.chunk_by(|_, next| !next["cause"].is_null()));
-    lines.extend(incidents.iter().take(INCIDENTS_SHOWN_MAX).map(|findings| incident(findings)));
+    lines.extend(
+        incidents
+            .iter()
+            .take(INCIDENTS_SHOWN_MAX)
+            .map(|findings| incident(findings)),
+    );
     let is_cut = incidents.len() > INCIDENTS_SHOWN_MAX;
     lines.extend(is_cut.then(|| format!("\n-o json shows all {} findings", findings.len())));
     Ok(lines.join("\n"))
@@ -151,7 +185,11 @@ fn incident(findings: &[Value]) -> String {
     let head = |finding: &Value| match field(finding, "name") {
         // Earlier versions name no findings.
         name if name.is_empty() => field(finding, "what"),
-        name => format!("{} {name}: {}", field(finding, "severity"), field(finding, "what")),
+        name => format!(
+            "{} {name}: {}",
+            field(finding, "severity"),
+            field(finding, "what")
+        ),
     };
     let (cause, symptoms) = findings.split_first().expect("a chunk is not empty");
     let has_next_step = |symptom: &&Value| symptom["cause"]["hasNextStep"] == true;
@@ -163,8 +201,12 @@ fn incident(findings: &[Value]) -> String {
         }
     }
     lines.extend((others > 0).then(|| format!("  and {others} more; -o json shows them")));
-    let mut steps =
-        Vec::from_iter(symptoms.iter().filter(has_next_step).map(|symptom| field(symptom, "fix")));
+    let mut steps = Vec::from_iter(
+        symptoms
+            .iter()
+            .filter(has_next_step)
+            .map(|symptom| field(symptom, "fix")),
+    );
     steps.dedup();
     steps.extend(steps.is_empty().then(|| field(cause, "fix")));
     lines.extend(steps.iter().map(|step| format!("  next  {step}")));
@@ -173,13 +215,25 @@ fn incident(findings: &[Value]) -> String {
 
 fn summary(status: &Value) -> Vec<String> {
     let (workers, backups, store) = (&status["workers"], &status["backups"], &status["store"]);
-    let seconds = |time: &Value| text(time).parse::<Timestamp>().ok().map(|time| format!("{time:.0}"));
+    let seconds = |time: &Value| {
+        text(time)
+            .parse::<Timestamp>()
+            .ok()
+            .map(|time| format!("{time:.0}"))
+    };
     let mut lines = Vec::new();
     if let Some(nodes) = workers["nodes"].as_u64() {
         let [unready, pending, failing] =
             ["unreadyNodes", "pendingPods", "failingPods"].map(|list| items(&workers[list]).len());
-        lines.push(format!("Nodes         {} of {nodes} Ready", nodes.saturating_sub(unready as u64)));
-        let failing = if failing == 0 { String::new() } else { format!(", {failing} failing") };
+        lines.push(format!(
+            "Nodes         {} of {nodes} Ready",
+            nodes.saturating_sub(unready as u64)
+        ));
+        let failing = if failing == 0 {
+            String::new()
+        } else {
+            format!(", {failing} failing")
+        };
         lines.push(format!("Pods          {pending} pending{failing}"));
     }
     let manifests = items(&status["manifests"]);
@@ -187,9 +241,15 @@ fn summary(status: &Value) -> Vec<String> {
         let applied = manifests.iter().filter(|file| file["state"] == "applied").count();
         lines.push(format!("Manifests     {applied} of {} applied", manifests.len()));
     }
-    let verified = if backups["last"]["verified"].is_null() { "not verified" } else { "verified" };
+    let verified = if backups["last"]["verified"].is_null() {
+        "not verified"
+    } else {
+        "verified"
+    };
     let last = seconds(&backups["last"]["time"]).map(|time| format!("{time}, {verified}"));
-    let archive = backups["archivesTo"].as_str().map(|dir| format!("; changes are archived to {dir}"));
+    let archive = backups["archivesTo"]
+        .as_str()
+        .map(|dir| format!("; changes are archived to {dir}"));
     if !backups.is_null() {
         lines.push(format!(
             "Backup        {}{}",

@@ -12,7 +12,10 @@ const GAP: usize = 3;
 /// Rows below a head, in columns.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![head.iter().map(|word| safe(word)).collect()];
-    all.extend(rows.into_iter().map(|row| row.iter().map(|cell| safe(cell)).collect()));
+    all.extend(
+        rows.into_iter()
+            .map(|row| row.iter().map(|cell| safe(cell)).collect()),
+    );
     let width = |column| {
         all.iter()
             .filter_map(|row| row.get(column))
@@ -42,11 +45,14 @@ pub(super) fn fitted(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>)
 /// Narrows the widest column until the table fits. No column gets narrower than its title.
 fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String {
     let longest = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
-    let mut widths: Vec<usize> =
-        (0..head.len()).map(|at| longest(at).min(line_chars_max).max(head[at].len())).collect();
+    let mut widths: Vec<usize> = (0..head.len())
+        .map(|at| longest(at).min(line_chars_max).max(head[at].len()))
+        .collect();
     while widths.iter().map(|width| width + GAP).sum::<usize>() > line_chars_max + GAP
-        && let Some(at) =
-            (0..head.len()).rev().filter(|at| widths[*at] > head[*at].len()).max_by_key(|at| widths[*at])
+        && let Some(at) = (0..head.len())
+            .rev()
+            .filter(|at| widths[*at] > head[*at].len())
+            .max_by_key(|at| widths[*at])
     {
         widths[at] -= 1;
     }
@@ -54,7 +60,13 @@ fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String
     for row in rows {
         let mut rests: Vec<&str> = row.iter().map(String::as_str).collect();
         while rests.iter().any(|rest| !rest.is_empty()) {
-            lines.push(rests.iter_mut().zip(&widths).map(|(rest, width)| take_line(rest, *width)).collect());
+            lines.push(
+                rests
+                    .iter_mut()
+                    .zip(&widths)
+                    .map(|(rest, width)| take_line(rest, *width))
+                    .collect(),
+            );
         }
     }
     table(head, lines)
@@ -62,10 +74,15 @@ fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String
 
 /// Removes the first line from a text, if possible at the end of a word or of a part of a path.
 fn take_line(rest: &mut &str, chars_max: usize) -> String {
-    let end = rest.char_indices().nth(chars_max.max(1)).map_or(rest.len(), |(end, next)| {
-        let boundary = rest[..end].rfind(' ').or_else(|| rest[..end].rfind(['.', ':', '/', '[', '-']));
-        boundary.filter(|_| next != ' ').map_or(end, |at| at + 1)
-    });
+    let end = rest
+        .char_indices()
+        .nth(chars_max.max(1))
+        .map_or(rest.len(), |(end, next)| {
+            let boundary = rest[..end]
+                .rfind(' ')
+                .or_else(|| rest[..end].rfind(['.', ':', '/', '[', '-']));
+            boundary.filter(|_| next != ' ').map_or(end, |at| at + 1)
+        });
     let (line, after) = rest.split_at(end);
     *rest = after.trim_start();
     line.trim_end().to_owned()
@@ -86,13 +103,16 @@ pub(super) fn time(value: &Value) -> String {
         return cell(value);
     };
     let (time, now) = (time.to_zoned(TimeZone::system()), jiff::Zoned::now());
-    time.strftime(if time.date() == now.date() { "%T" } else { "%F %T" }).to_string()
+    time.strftime(if time.date() == now.date() { "%T" } else { "%F %T" })
+        .to_string()
 }
 
 /// A number of bytes.
 pub(super) fn size(value: &Value) -> String {
     let bytes = value.as_u64().unwrap_or(0);
-    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| bytes >> bits > 0);
+    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")]
+        .into_iter()
+        .find(|(bits, _)| bytes >> bits > 0);
     unit.map_or(format!("{bytes} B"), |(bits, unit)| {
         format!("{:.1} {unit}", bytes as f64 / f64::from(1 << bits))
     })
@@ -104,12 +124,18 @@ mod tests {
 
     #[test]
     fn a_narrow_table_wraps_its_cells_and_loses_nothing() {
-        let rows = [vec!["12".to_owned(), "spec.template.größe ääääääääääääääää → b".to_owned()]];
+        let rows = [vec![
+            "12".to_owned(),
+            "spec.template.größe ääääääääääääääää → b".to_owned(),
+        ]];
         let letters = |text: &str| text.split_whitespace().collect::<String>();
         let whole = table(&["REV", "WHAT"], rows.clone());
         for width in 0..60 {
             let text = wrapped(&["REV", "WHAT"], &rows, width);
-            assert!(text.lines().all(|line| line.chars().count() <= width.max(10)), "{text}");
+            assert!(
+                text.lines().all(|line| line.chars().count() <= width.max(10)),
+                "{text}"
+            );
             assert_eq!(letters(&text), letters(&whole));
         }
         assert_eq!(wrapped(&["REV", "WHAT"], &rows, 46), whole);

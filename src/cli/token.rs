@@ -63,7 +63,13 @@ impl TokenVerb {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         run(async {
             match self {
-                Self::Create { role, ttl, uses, description, connection } => {
+                Self::Create {
+                    role,
+                    ttl,
+                    uses,
+                    description,
+                    connection,
+                } => {
                     let tokens = connection.tokens()?;
                     let lifetime = Some(ttl).filter(|ttl| !ttl.is_zero());
                     if ttl.is_negative() {
@@ -87,7 +93,10 @@ impl TokenVerb {
                                 .to_string()
                         }
                     };
-                    let server = tokens.server().await?.unwrap_or_else(|| "https://HOST:6443".to_owned());
+                    let server = tokens
+                        .server()
+                        .await?
+                        .unwrap_or_else(|| "https://HOST:6443".to_owned());
                     step.done(&format!(
                         "on the new host: sudo kontiki install {role} --join {server} --token {token}"
                     ));
@@ -122,19 +131,32 @@ fn list(tokens: &[ListedToken], output: OutputFormat) -> Result<(), Failure> {
     if output.is_json() {
         return answer(&serde_json::to_string_pretty(tokens).step("cannot encode the list of tokens")?);
     }
-    answer(&format!("{:8} {:22} {:6} {}", "ID", "EXPIRES", "USES", "DESCRIPTION"))?;
+    answer(&format!(
+        "{:8} {:22} {:6} {}",
+        "ID", "EXPIRES", "USES", "DESCRIPTION"
+    ))?;
     tokens.iter().try_for_each(|token| {
         let expires = match &token.expires {
             _ if !token.usable && token.role == "agent" => "revoked",
             Some(at) => at,
             None => "never",
         };
-        let uses = token.uses.map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used));
-        answer(&format!("{:8} {expires:22} {uses:6} {}", token.id, described(token)))
+        let uses = token
+            .uses
+            .map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used));
+        answer(&format!(
+            "{:8} {expires:22} {uses:6} {}",
+            token.id,
+            described(token)
+        ))
     })
 }
 
-fn described(ListedToken { role, description, .. }: &ListedToken) -> String {
+fn described(
+    ListedToken {
+        role, description, ..
+    }: &ListedToken,
+) -> String {
     let description = super::table::safe(description);
     match *role {
         "server" => format!("(for servers) {description}"),
@@ -147,7 +169,12 @@ fn described(ListedToken { role, description, .. }: &ListedToken) -> String {
 pub(super) struct TokenFlags {
     /// Token for joining a cluster; it is in the data directory of every server, in the file join-token for servers and in
     /// agent-token for worker nodes.
-    #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true, conflicts_with = "token_file")]
+    #[arg(
+        long,
+        env = "KONTIKI_TOKEN",
+        hide_env_values = true,
+        conflicts_with = "token_file"
+    )]
     token: Option<String>,
     /// File that contains the token; - reads it from standard input.
     #[arg(long, env = "KONTIKI_TOKEN_FILE")]
@@ -168,14 +195,21 @@ impl TokenFlags {
             (Some(token), _) => Ok(token.clone()),
             (None, Some(path)) if path.as_os_str() == "-" => {
                 let mut bytes = Vec::new();
-                std::io::stdin().read_to_end(&mut bytes).step("cannot read the join token")?;
+                std::io::stdin()
+                    .read_to_end(&mut bytes)
+                    .step("cannot read the join token")?;
                 text_file::decode(&bytes).step("cannot read the join token from standard input")
             }
             (None, Some(path)) => {
-                let fix =
-                    format!("copy the file {file} from the data directory of a server to {}", path.display());
+                let fix = format!(
+                    "copy the file {file} from the data directory of a server to {}",
+                    path.display()
+                );
                 let read = text_file::read(path).map_err(|error| with_causes(&error));
-                match read.step("cannot read the join token").map_err(|failure| failure.fix(&fix))? {
+                match read
+                    .step("cannot read the join token")
+                    .map_err(|failure| failure.fix(&fix))?
+                {
                     text if text.trim().is_empty() => {
                         Err(Failure::new(FailureCode::Usage, "the token is not complete")
                             .why(format!("{} is empty", path.display()))
@@ -184,9 +218,11 @@ impl TokenFlags {
                     text => Ok(text),
                 }
             }
-            (None, None) => Err(Failure::new(FailureCode::Usage, "--join needs a token").fix(format!(
-                "copy the file {file} from the data directory of a server and pass it with --token-file"
-            ))),
+            (None, None) => Err(
+                Failure::new(FailureCode::Usage, "--join needs a token").fix(format!(
+                    "copy the file {file} from the data directory of a server and pass it with --token-file"
+                )),
+            ),
         }
     }
 }

@@ -55,8 +55,11 @@ const WATCHES: [TopColumn; 5] = [
     ("QUEUED", "queuedBytes", size),
     ("WATCHES", "target", cell),
 ];
-const WRITES: [TopColumn; 3] =
-    [("RESOURCE", "resource", cell), ("MANAGER", "manager", cell), ("WRITES", "writes", cell)];
+const WRITES: [TopColumn; 3] = [
+    ("RESOURCE", "resource", cell),
+    ("MANAGER", "manager", cell),
+    ("WRITES", "writes", cell),
+];
 
 impl TopArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
@@ -79,7 +82,14 @@ impl TopArgs {
                 )
             };
             let sizes = |name, head| {
-                list(name, &[(head, "name", cell), ("OBJECTS", "objects", cell), ("SIZE", "bytes", size)])
+                list(
+                    name,
+                    &[
+                        (head, "name", cell),
+                        ("OBJECTS", "objects", cell),
+                        ("SIZE", "bytes", size),
+                    ],
+                )
             };
             let text = match self.what {
                 TopSubject::Objects => {

@@ -55,12 +55,14 @@ impl UpgradeVerb {
             }
             Self::Apply(apply) => return apply.run(progress),
             Self::Rollback(flags) => return apply::roll_back(&flags, progress),
-            Self::Commit { connection, output } => {
-                (run(async { connection.members()?.commit_upgrade().await })?, output)
-            }
-            Self::Status { connection, output } => {
-                (run(async { connection.members()?.feature_levels().await })?, output)
-            }
+            Self::Commit { connection, output } => (
+                run(async { connection.members()?.commit_upgrade().await })?,
+                output,
+            ),
+            Self::Status { connection, output } => (
+                run(async { connection.members()?.feature_levels().await })?,
+                output,
+            ),
         };
         match output {
             OutputFormat::Table => answer(&levels.table()),

@@ -98,11 +98,19 @@ impl VolumeVerb {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::List(list) => list.run(),
-            Self::Move { claims, namespace, from_node, request } => {
-                let claims =
-                    claims.iter().map(|claim| claim.strip_prefix("pvc/").unwrap_or(claim).to_owned());
+            Self::Move {
+                claims,
+                namespace,
+                from_node,
+                request,
+            } => {
+                let claims = claims
+                    .iter()
+                    .map(|claim| claim.strip_prefix("pvc/").unwrap_or(claim).to_owned());
                 let named = BTreeMap::from([(namespace, claims.collect())]);
-                let asked = record::OperationRequest::Move(MoveParams { to: request.to.clone() });
+                let asked = record::OperationRequest::Move(MoveParams {
+                    to: request.to.clone(),
+                });
                 run(request.execute(asked, (from_node, named), progress))
             }
             Self::Recover { from_node, request } => {
@@ -118,11 +126,15 @@ impl VolumeVerb {
                 ))
             }
             Self::Cancel { id, common } => run(async {
-                let ended = VolumeSession::new(&common.connection, progress)?.cancel(&id).await?;
+                let ended = VolumeSession::new(&common.connection, progress)?
+                    .cancel(&id)
+                    .await?;
                 common.print(&ended).and(ended.result_of_cancel())
             }),
             Self::Wait { id, common } => run(async {
-                let ended = VolumeSession::new(&common.connection, progress)?.wait(id.as_deref()).await?;
+                let ended = VolumeSession::new(&common.connection, progress)?
+                    .wait(id.as_deref())
+                    .await?;
                 common.print(&ended).and(ended.result())
             }),
         }
@@ -137,20 +149,31 @@ pub(super) async fn back_up(
     of_objects: &Backup,
     progress: &ProgressReporter,
 ) -> Result<OperationResults, Failure> {
-    let (session, mut claims) =
-        (VolumeSession::new(connection, progress)?, BTreeMap::<String, Vec<String>>::new());
+    let (session, mut claims) = (
+        VolumeSession::new(connection, progress)?,
+        BTreeMap::<String, Vec<String>>::new(),
+    );
     for volume in volumes {
-        let (namespace, name) =
-            (str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"));
-        claims.entry(namespace.to_owned()).or_default().push(name.to_owned());
+        let (namespace, name) = (
+            str_at(volume, "spec.claimRef.namespace"),
+            str_at(volume, "spec.claimRef.name"),
+        );
+        claims
+            .entry(namespace.to_owned())
+            .or_default()
+            .push(name.to_owned());
     }
-    let backup =
-        record::BackupParams { destination: destination.to_owned(), of_objects: Some(of_objects.time) };
+    let backup = record::BackupParams {
+        destination: destination.to_owned(),
+        of_objects: Some(of_objects.time),
+    };
     let request = OperationRecord {
         server: of_objects.server.clone(),
         ..OperationRecord::new(record::OperationRequest::Backup(backup), "", [])
     };
-    let created = session.create(session.grouped(&request, claims, &[]).await?).await?;
+    let created = session
+        .create(session.grouped(&request, claims, &[]).await?)
+        .await?;
     let mut ended = session.follow(&created).await?;
     if ended.result().is_err()
         && let Ok(present) = session.read(&[CLAIMS], "").await
@@ -181,15 +204,27 @@ impl VolumeOperationFlags {
                 left.extend(leave_replicas(&objects, host, &mut claims));
             }
             if object.is_none() && claims.is_empty() && left.is_empty() {
-                return Err(Failure::new(FailureCode::NotFound, format!("no such node: {name}"))
-                    .fix("see `kontiki volume list -A`"));
+                return Err(
+                    Failure::new(FailureCode::NotFound, format!("no such node: {name}"))
+                        .fix("see `kontiki volume list -A`"),
+                );
             }
         }
-        let request = OperationRecord { is_dry_run: self.dry_run, ..OperationRecord::new(request, "", []) };
-        let created = session.create(session.grouped(&request, claims, &[]).await?).await?;
-        let mut ended =
-            if self.no_wait { OperationResults::of(created) } else { session.follow(&created).await? };
-        ended.notes.extend(left.iter().map(|volume| format!("! {}", volume.text)));
+        let request = OperationRecord {
+            is_dry_run: self.dry_run,
+            ..OperationRecord::new(request, "", [])
+        };
+        let created = session
+            .create(session.grouped(&request, claims, &[]).await?)
+            .await?;
+        let mut ended = if self.no_wait {
+            OperationResults::of(created)
+        } else {
+            session.follow(&created).await?
+        };
+        ended
+            .notes
+            .extend(left.iter().map(|volume| format!("! {}", volume.text)));
         self.common.print(&ended).and(ended.result())?;
         match left.iter().find(|volume| volume.is_lasting) {
             Some(volume) => Err(Failure::new(FailureCode::Degraded, "the node still has data")
@@ -204,14 +239,25 @@ impl VolumeCommonFlags {
     fn print(&self, ended: &OperationResults) -> Result<(), Failure> {
         let (parts, undo) = (ended.parts(), ended.undo_commands(&self.connection.flags()));
         let own = Some(ended.text()).filter(|text| !text.is_empty());
-        let lines =
-            Vec::from_iter(own.into_iter().chain(parts::text(&parts)).chain(undo.iter().map(UndoHint::line)));
+        let lines = Vec::from_iter(
+            own.into_iter()
+                .chain(parts::text(&parts))
+                .chain(undo.iter().map(UndoHint::line)),
+        );
         let mut json = json!({"operations": ended.json(), "notes": ended.notes});
         if !parts.is_empty() {
-            (json["plan"], json["undo"]) =
-                (json!(parts), undo.iter().map(|undo| json!(undo.command)).collect());
+            (json["plan"], json["undo"]) = (
+                json!(parts),
+                undo.iter().map(|undo| json!(undo.command)).collect(),
+            );
         }
-        self.output
-            .print(&json, &if lines.is_empty() { "nothing to do".to_owned() } else { lines.join("\n") })
+        self.output.print(
+            &json,
+            &if lines.is_empty() {
+                "nothing to do".to_owned()
+            } else {
+                lines.join("\n")
+            },
+        )
     }
 }

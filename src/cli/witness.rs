@@ -49,7 +49,9 @@ pub(super) struct WitnessArgs {
 
 impl WitnessArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        self.config().and_then(|config| run(crate::compose::witness::run(config, answer))).map_err(with_fix)
+        self.config()
+            .and_then(|config| run(crate::compose::witness::run(config, answer)))
+            .map_err(with_fix)
     }
 
     fn config(&self) -> Result<WitnessConfig, Failure> {
@@ -75,7 +77,13 @@ impl WitnessArgs {
             &HostAddresses::read(),
         )?;
         let address = SocketAddr::new(addresses.advertise, bound_port(&listener)?);
-        Ok(WitnessConfig { dir, name: node_name(self.name.as_deref())?, listener, address, enrolment })
+        Ok(WitnessConfig {
+            dir,
+            name: node_name(self.name.as_deref())?,
+            listener,
+            address,
+            enrolment,
+        })
     }
 
     fn token(&self) -> Result<String, Failure> {

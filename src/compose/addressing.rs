@@ -48,7 +48,11 @@ impl NodeAddressing {
 
     /// What the proxy of a node keeps from Services.
     pub(super) fn reservations(&self, cluster: &ClusterSettings) -> HostReservations {
-        let mut ports: Vec<_> = self.server_ports.iter().map(|port| (Protocol::Tcp, *port)).collect();
+        let mut ports: Vec<_> = self
+            .server_ports
+            .iter()
+            .map(|port| (Protocol::Tcp, *port))
+            .collect();
         if cluster.pod_encryption {
             ports.push((Protocol::Udp, WIREGUARD_PORT));
         }
@@ -69,12 +73,22 @@ impl NodeAddressing {
     /// Where the proxy of a node with these addresses opens ports.
     pub(super) fn openings(&self, node: &[IpAddr], cluster: &ClusterSettings) -> NodeExposure {
         let is_of_cluster = |address: IpAddr| {
-            cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).any(|range| range.contains(address))
+            cluster
+                .cluster_cidr
+                .all()
+                .chain(cluster.service_cidr.all())
+                .any(|range| range.contains(address))
         };
-        let host: Vec<IpAddr> =
-            HostAddresses::read().usable().filter(|address| !is_of_cluster(*address)).collect();
+        let host: Vec<IpAddr> = HostAddresses::read()
+            .usable()
+            .filter(|address| !is_of_cluster(*address))
+            .collect();
         let mut openings = NodeExposure::new(self.ranges(node), node, &self.external, &host);
-        if openings.balancers.as_ref().is_some_and(|balancers| balancers.len() < node.len()) {
+        if openings
+            .balancers
+            .as_ref()
+            .is_some_and(|balancers| balancers.len() < node.len())
+        {
             tracing::warn!(
                 fix = "compare --nodeport-addresses with `ip address`; each address family needs a range",
                 "no address of this host is open for node ports and load balancers in an address family of the cluster"

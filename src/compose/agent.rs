@@ -49,9 +49,13 @@ impl AgentHandle {
         netproxy::end_lockout().await;
 
         let node = config.node;
-        let worker =
-            JoinedWorker::open(&config.data_dir, config.join, (&node.name, node.address), &config.cluster)
-                .await?;
+        let worker = JoinedWorker::open(
+            &config.data_dir,
+            config.join,
+            (&node.name, node.address),
+            &config.cluster,
+        )
+        .await?;
         let (client, (moved_server, moved)) = (worker.client("kubelet"), watch::channel(None));
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let (sender, failed) = mpsc::channel(4);
@@ -68,9 +72,16 @@ impl AgentHandle {
             volume_disk: Some(super::disks::of_volumes(&config.data_dir)),
             agent_dir: Some(config.data_dir),
         };
-        let tunnel = (node.profile.addressing.tunnel, SocketAddr::new(node.address, AGENT_PORT));
+        let tunnel = (
+            node.profile.addressing.tunnel,
+            SocketAddr::new(node.address, AGENT_PORT),
+        );
         let names = node.names();
-        tasks.spawn(stop.clone().run_until_cancelled_owned(worker.follow_moves(moved)).map(drop));
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(worker.follow_moves(moved))
+                .map(drop),
+        );
         let shutdown = node::spawn(
             &mut tasks,
             clients,
@@ -80,7 +91,15 @@ impl AgentHandle {
         )?;
         let upkeep = worker.keep(client.clone(), names, tunnel, serving);
         tasks.spawn(stop.clone().run_until_cancelled_owned(upkeep).map(drop));
-        Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
+        Ok(Self {
+            name,
+            socket,
+            client,
+            stop,
+            shutdown,
+            tasks,
+            failed,
+        })
     }
 
     /// Starts only the node agent, as a client of any API server.
@@ -94,17 +113,34 @@ impl AgentHandle {
     ) -> Result<Self, Failure> {
         let (stop, mut tasks, (sender, failed)) =
             (CancellationToken::new(), JoinSet::new(), mpsc::channel(4));
-        let (name, socket, client) =
-            (node.name.clone(), node.runtime_endpoint.clone(), clients.agent.clone());
-        let shutdown =
-            node::spawn(&mut tasks, clients, (node, cluster, &MetricsByComponent::default()), &stop, sender)?;
-        Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
+        let (name, socket, client) = (
+            node.name.clone(),
+            node.runtime_endpoint.clone(),
+            clients.agent.clone(),
+        );
+        let shutdown = node::spawn(
+            &mut tasks,
+            clients,
+            (node, cluster, &MetricsByComponent::default()),
+            &stop,
+            sender,
+        )?;
+        Ok(Self {
+            name,
+            socket,
+            client,
+            stop,
+            shutdown,
+            tasks,
+            failed,
+        })
     }
 
     /// Logs what the node waits for, until it is Ready.
     pub fn log_node(&mut self) {
         let logging = node::log_start(self.client.clone(), self.name.clone(), self.socket.clone());
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
     }
 
     /// Waits until the node is Ready.

@@ -25,12 +25,18 @@ pub struct AuditConfig {
 impl AuditConfig {
     pub(super) fn open(&self, data_dir: Option<&Path>) -> Result<Option<apiserver::Auditor>, Failure> {
         // A broken policy is an error also if nothing is recorded.
-        let policy = self.policy_file.as_deref().map(apiserver::read_audit_policy).transpose();
+        let policy = self
+            .policy_file
+            .as_deref()
+            .map(apiserver::read_audit_policy)
+            .transpose();
         let policy = policy.map_err(|error| {
             Failure::new(FailureCode::Usage, "cannot use --audit-policy-file").why(with_causes(&error))
         })?;
         let log = self.open_log(policy.as_deref(), data_dir)?;
-        let Some(webhook) = self.webhook.clone() else { return Ok(log) };
+        let Some(webhook) = self.webhook.clone() else {
+            return Ok(log);
+        };
         let refused = |error: &dyn std::error::Error| {
             Failure::new(FailureCode::Usage, "cannot use --audit-webhook-config-file").why(with_causes(error))
         };
@@ -56,13 +62,18 @@ impl AuditConfig {
         };
         let limits = match self.file_bytes_max {
             0 => AuditLimits::default(),
-            file_bytes_max => AuditLimits { file_bytes_max, backups_max: self.backups_max },
+            file_bytes_max => AuditLimits {
+                file_bytes_max,
+                backups_max: self.backups_max,
+            },
         };
-        apiserver::Auditor::open(policy, &path, limits).map(Some).map_err(|error| {
-            let text = format!("{}: {error}", path.display());
-            Failure::new(FailureCode::Usage, "cannot open the audit log")
-                .why(text)
-                .fix("choose another file with --audit-log-path, or disable the log with --no-audit")
-        })
+        apiserver::Auditor::open(policy, &path, limits)
+            .map(Some)
+            .map_err(|error| {
+                let text = format!("{}: {error}", path.display());
+                Failure::new(FailureCode::Usage, "cannot open the audit log")
+                    .why(text)
+                    .fix("choose another file with --audit-log-path, or disable the log with --no-audit")
+            })
     }
 }

@@ -36,11 +36,15 @@ impl CsrAuthority for AuthoritySigner {
 
     fn sign(&self, csr: &Value, now: Timestamp) -> Result<String, String> {
         let request = signing::read(csr)?;
-        let usages = csr["spec"]["usages"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let usages = csr["spec"]["usages"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let usages: Vec<&str> = usages.iter().filter_map(Value::as_str).collect();
         let seconds = csr["spec"]["expirationSeconds"].as_i64();
         let pem = self.0.sign_request(&request.der, &usages, seconds, now);
-        pem.map(|pem| STANDARD.encode(pem)).map_err(|error| error.to_string())
+        pem.map(|pem| STANDARD.encode(pem))
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -55,7 +59,10 @@ impl fmt::Debug for TokenSigner {
 
 impl TokenGenerator for TokenSigner {
     fn token(&self, namespace: &str, (name, uid): (&str, &str), secret: &str, id: &str) -> Option<String> {
-        let account = BoundObjectRef { name: name.to_owned(), uid: uid.to_owned() };
+        let account = BoundObjectRef {
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        };
         let claims = SecretClaims::new(namespace, &account, secret).with_id(id);
         self.0.key().map(|key| key.sign_legacy(&claims))
     }

@@ -23,9 +23,15 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// Runs on the leader, for as long as it is polled.
 pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
-    let mut classes = vec![(STORAGE_CLASSES, renamed(controllers::local_storage_class(), "local-path"))];
+    let mut classes = vec![(
+        STORAGE_CLASSES,
+        renamed(controllers::local_storage_class(), "local-path"),
+    )];
     classes.extend(has_ingress.then(|| (INGRESS_CLASSES, renamed(ingress::ingress_class(), "traefik"))));
-    tokio::join!(create_dns_service(&client, dns), follow_setting(&client, &classes));
+    tokio::join!(
+        create_dns_service(&client, dns),
+        follow_setting(&client, &classes)
+    );
 }
 
 /// Labels the node of this server once after the start, and again if it is registered anew. An administrator may therefore
@@ -46,7 +52,9 @@ pub(super) async fn label_node(client: Client, name: String) {
         if !metadata.labels.unwrap_or_default().contains_key(CONTROL_PLANE) {
             let patch = json!({"metadata": {"labels": {CONTROL_PLANE: "true"}}});
             let mut pause = RETRY_MIN;
-            while let Err(error) = client.patch(&resource, ("", &name, ""), PatchKind::Merge, &patch).await
+            while let Err(error) = client
+                .patch(&resource, ("", &name, ""), PatchKind::Merge, &patch)
+                .await
                 && !is_not_found(&error)
             {
                 tracing::warn!(error = %controller_runtime::failure::message(&error), "failed to label the node of this server, retrying");
@@ -101,7 +109,12 @@ async fn follow_setting(client: &Client, classes: &[(ResourceType, Value)]) {
 async fn until_setting(caches: &mut CacheGroup, settings: &Cache<UntypedObject>, wanted: bool) {
     loop {
         let found = settings.all().pop().unwrap_or_default();
-        if found.data.get(K3S_CLASSES).is_some_and(|value| value.trim() == "true") == wanted {
+        if found
+            .data
+            .get(K3S_CLASSES)
+            .is_some_and(|value| value.trim() == "true")
+            == wanted
+        {
             return;
         }
         caches.changed().await;

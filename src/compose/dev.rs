@@ -36,10 +36,17 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
         Some(_) if options.nodes.is_none() => InitialWriters::SomeControllers,
         _ => InitialWriters::All,
     };
-    let listeners = if options.nodes.is_some() { std::mem::take(&mut config.listeners) } else { Vec::new() };
+    let listeners = if options.nodes.is_some() {
+        std::mem::take(&mut config.listeners)
+    } else {
+        Vec::new()
+    };
     let mut server = ServerHandle::compose(config).await?;
     let (api, store, stop) = (server.api.clone(), server.store.clone(), server.stop.clone());
-    let has_nodes = store.view().list("nodes", None, None).any(|node| node.object.label(LABEL).is_some());
+    let has_nodes = store
+        .view()
+        .list("nodes", None, None)
+        .any(|node| node.object.label(LABEL).is_some());
     if writers == InitialWriters::All && (has_nodes || options.nodes.is_some()) {
         server.tasks.spawn(simulate(api.clone(), stop.clone()));
         let populated = populate(&server, options.nodes).await;
@@ -57,7 +64,8 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
     }
     let settling = async move {
         // A policy in the data directory may keep a component from writing.
-        stop.run_until_cancelled(tokio::time::timeout(SETTLE_MAX, settled(&store, writers))).await;
+        stop.run_until_cancelled(tokio::time::timeout(SETTLE_MAX, settled(&store, writers)))
+            .await;
         api.set_settled();
     };
     server.tasks.spawn(settling);
@@ -70,7 +78,10 @@ async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failu
     let (code, why) = match tokio::time::timeout(patience, populating).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => (FailureCode::Other, controller_runtime::failure::message(&error)),
-        Err(_) => (FailureCode::TimedOut, format!("they are not ready after {} seconds", patience.as_secs())),
+        Err(_) => (
+            FailureCode::TimedOut,
+            format!("they are not ready after {} seconds", patience.as_secs()),
+        ),
     };
     Err(Failure::new(code, "cannot start the simulated nodes").why(why).fix(
         "if a webhook or a policy in the data directory refuses their writes, start without --nodes and remove it; otherwise ask \
@@ -82,8 +93,9 @@ async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failu
 async fn simulate(api: ApiServer, stop: CancellationToken) {
     while !stop.is_cancelled() {
         let (api, until) = (api.pinned().await, stop.child_token());
-        let running =
-            restarting("simulator", until.clone(), |attempt| simulator::run(simulator_client(&api), attempt));
+        let running = restarting("simulator", until.clone(), |attempt| {
+            simulator::run(simulator_client(&api), attempt)
+        });
         let ending = async {
             until.run_until_cancelled(api.outdated()).await;
             until.cancel();
@@ -100,7 +112,9 @@ fn simulator_client(api: &ApiServer) -> kube::Client {
 async fn settled(store: &Store, writers: InitialWriters) {
     let mut view = store.view();
     while !is_settled(&view, writers) {
-        let Ok(next) = store.at_least(view.revision().next()).await else { return };
+        let Ok(next) = store.at_least(view.revision().next()).await else {
+            return;
+        };
         view = next;
     }
 }
@@ -111,8 +125,13 @@ fn is_settled(view: &View, writers: InitialWriters) -> bool {
     let has = |resource, namespace, name| view.find(resource, namespace, name).is_some();
     let have_conditions = |resource| {
         let word = b"\"conditions\"";
-        view.list(resource, None, None)
-            .all(|one| one.object.bytes.read().windows(word.len()).any(|part| part == word))
+        view.list(resource, None, None).all(|one| {
+            one.object
+                .bytes
+                .read()
+                .windows(word.len())
+                .any(|part| part == word)
+        })
     };
     let of_api = has("apiservices.apiregistration.k8s.io", "", "v1.")
         && view
@@ -124,7 +143,9 @@ fn is_settled(view: &View, writers: InitialWriters) -> bool {
             |name| has("serviceaccounts", name, "default") && has("configmaps", name, "kube-root-ca.crt");
         has(LEASES, "kube-system", "kube-scheduler")
             && have_conditions("servicecidrs.networking.k8s.io")
-            && ["default", "kube-system", "kube-public", "kube-node-lease"].into_iter().all(is_complete)
+            && ["default", "kube-system", "kube-public", "kube-node-lease"]
+                .into_iter()
+                .all(is_complete)
     };
     of_api
         && (writers < InitialWriters::SomeControllers

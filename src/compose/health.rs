@@ -34,7 +34,10 @@ pub(super) fn report(
         is_without_controllers: config.extras.is_without_controllers,
     };
     let reporter = HealthReporter::new(parts, peers);
-    api.host = Some(Arc::new(VolumeMetricsReporter(reporter.clone(), peers.and(keys).cloned())));
+    api.host = Some(Arc::new(VolumeMetricsReporter(
+        reporter.clone(),
+        peers.and(keys).cloned(),
+    )));
     reporter
 }
 
@@ -46,7 +49,10 @@ impl EmbeddingProgram for VolumeMetricsReporter {
     fn metrics(&self, out: &mut MetricsPage) {
         self.0.metrics(out);
         if let Some(keys) = &self.1 {
-            backups::write_metrics(&DecryptingView::new(keys.store.view(), Some(keys.keyring.clone())), out);
+            backups::write_metrics(
+                &DecryptingView::new(keys.store.view(), Some(keys.keyring.clone())),
+                out,
+            );
         }
     }
 

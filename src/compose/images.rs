@@ -13,15 +13,29 @@ use super::prepared::PreparedServer;
 
 /// Serves the endpoints until `stop`. It precedes the listeners, so that no node takes this server for one without them.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
-    let PreparedServer { api, backups, config, cluster, keys: Some((keys, _)), .. } = prepared else {
+    let PreparedServer {
+        api,
+        backups,
+        config,
+        cluster,
+        keys: Some((keys, _)),
+        ..
+    } = prepared
+    else {
         return;
     };
     if config.features.is_none() {
         return;
     }
     let node = config.node.as_ref();
-    let registries = node.map_or(&config.extras.registries, |node| &node.profile.images.registries).clone();
-    let sources = ImageFiles { registries, ..ImageFiles::default() }.read();
+    let registries = node
+        .map_or(&config.extras.registries, |node| &node.profile.images.registries)
+        .clone();
+    let sources = ImageFiles {
+        registries,
+        ..ImageFiles::default()
+    }
+    .read();
     let sources = sources
         .inspect_err(|error| tracing::warn!(%error, "this server will not ask registries for shared images"));
     let name = node.map_or("localhost", |node| &node.name);
@@ -29,12 +43,18 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
         Proxies::of_environment().except(proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()));
     let client =
         controller_runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
-    let server =
-        ClusterAccess { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };
+    let server = ClusterAccess {
+        store: keys.store.clone(),
+        keyring: keys.keyring.clone(),
+        api: api.clone(),
+        client,
+    };
     let distribution = ImageDistribution::start(server, DigestResolver::new(sources.ok(), proxies));
     distribution.serve_manual_backups(backups);
     let (own, backups, dir) = (distribution.clone(), backups.clone(), keys.dir.clone());
-    let saving = retrying("image-backups", move || own.clone().keep_backups(backups.clone(), dir.clone()));
+    let saving = retrying("image-backups", move || {
+        own.clone().keep_backups(backups.clone(), dir.clone())
+    });
     tasks.spawn(stop.clone().run_until_cancelled_owned(saving).map(drop));
     let keeping = retrying("image-copies", move || distribution.clone().keep_copies());
     tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));

@@ -24,29 +24,54 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
         check_swap(Path::new("/proc/swaps"))?;
     }
     let own = options.listen.ip();
-    if let Some(address) =
-        options.kubelet.address.filter(|address| !address.is_unspecified() && *address != own)
+    if let Some(address) = options
+        .kubelet
+        .address
+        .filter(|address| !address.is_unspecified() && *address != own)
     {
-        return Err(unfit(format!("address is {address}, and the node agent listens on {own}"))
-            .fix("remove the field, or give the node this address with --node-ip"));
+        return Err(unfit(format!(
+            "address is {address}, and the node agent listens on {own}"
+        ))
+        .fix("remove the field, or give the node this address with --node-ip"));
     }
     limit_pods(options);
     let (reserved, written) = (&mut options.reserved, options.kubelet.reserved());
-    let of_flags = [&mut reserved.cpu_millis, &mut reserved.memory_bytes, &mut reserved.disk_bytes];
-    of_flags.into_iter().zip(written).filter(|(flag, _)| **flag == 0).for_each(|(flag, file)| *flag = file);
+    let of_flags = [
+        &mut reserved.cpu_millis,
+        &mut reserved.memory_bytes,
+        &mut reserved.disk_bytes,
+    ];
+    of_flags
+        .into_iter()
+        .zip(written)
+        .filter(|(flag, _)| **flag == 0)
+        .for_each(|(flag, file)| *flag = file);
     for taint in &options.kubelet.register_with_taints {
-        if !options.node_taints.iter().any(|other| other.key == taint.key && other.effect == taint.effect) {
+        if !options
+            .node_taints
+            .iter()
+            .any(|other| other.key == taint.key && other.effect == taint.effect)
+        {
             options.node_taints.push(taint.clone());
         }
     }
-    let Some(path) = options.kubelet.resolv_conf.clone() else { return Ok(None) };
+    let Some(path) = options.kubelet.resolv_conf.clone() else {
+        return Ok(None);
+    };
     options.resolv_conf.clone_from(&path);
-    if path.as_os_str().is_empty() { Ok(None) } else { resolvers(&path, options.node_ip) }
+    if path.as_os_str().is_empty() {
+        Ok(None)
+    } else {
+        resolvers(&path, options.node_ip)
+    }
 }
 
 fn unfit(why: String) -> Failure {
-    Failure::new(FailureCode::Unfit, "this host does not meet the requirements of the KubeletConfiguration")
-        .why(why)
+    Failure::new(
+        FailureCode::Unfit,
+        "this host does not meet the requirements of the KubeletConfiguration",
+    )
+    .why(why)
 }
 
 /// `table` has a line of headings, and a line for each swap device. A kernel without swap has none.
@@ -55,12 +80,19 @@ fn check_swap(table: &Path) -> Result<(), Failure> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         read => read.step("cannot read the swap devices")?,
     };
-    let devices: Vec<&str> = text.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
+    let devices: Vec<&str> = text
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split_whitespace().next())
+        .collect();
     if devices.is_empty() {
         return Ok(());
     }
-    Err(unfit(format!("failSwapOn is true, and the host swaps to {}", devices.join(", ")))
-        .fix("run swapoff -a and remove the swap from /etc/fstab, or set failSwapOn: false"))
+    Err(unfit(format!(
+        "failSwapOn is true, and the host swaps to {}",
+        devices.join(", ")
+    ))
+    .fix("run swapoff -a and remove the swap from /etc/fstab, or set failSwapOn: false"))
 }
 
 /// Further pods would be scheduled to a node that has no address for them.
@@ -68,7 +100,11 @@ fn limit_pods(options: &mut AgentOptions) {
     let has_range = options.cni_conf_dir.is_some() && options.node_ip.is_ipv4();
     let written = options.kubelet.max_pods.filter(|_| options.max_pods == MAX_PODS);
     let wanted = written.unwrap_or(options.max_pods);
-    options.max_pods = if has_range && written.is_some() { wanted.min(POD_ADDRESSES) } else { wanted };
+    options.max_pods = if has_range && written.is_some() {
+        wanted.min(POD_ADDRESSES)
+    } else {
+        wanted
+    };
     if has_range && wanted > POD_ADDRESSES {
         tracing::warn!(
             wanted,
@@ -80,12 +116,18 @@ fn limit_pods(options: &mut AgentOptions) {
 
 fn resolvers(path: &Path, own: IpAddr) -> Result<Option<Vec<SocketAddr>>, Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| {
-        unfit(format!("cannot read {}, the file of resolvConf: {error}", path.display()))
-            .fix("correct the field, or remove it to use /etc/resolv.conf")
+        unfit(format!(
+            "cannot read {}, the file of resolvConf: {error}",
+            path.display()
+        ))
+        .fix("correct the field, or remove it to use /etc/resolv.conf")
     })?;
-    let named =
-        text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
-    let addresses = named.filter_map(|text| text.parse().ok()).filter(|address: &IpAddr| *address != own);
+    let named = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
+    let addresses = named
+        .filter_map(|text| text.parse().ok())
+        .filter(|address: &IpAddr| *address != own);
     let servers: Vec<SocketAddr> = addresses.map(|address| SocketAddr::new(address, 53)).collect();
     if servers.is_empty() {
         tracing::warn!(file = %path.display(), "resolvConf names no name server, the cluster's DNS asks those of the host");
@@ -125,20 +167,38 @@ mod tests {
 
     #[test]
     fn resolv_conf_applies_to_pods_and_to_the_dns_of_the_cluster() {
-        let (mut options, path) =
-            (options(), file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n"));
+        let (mut options, path) = (
+            options(),
+            file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n"),
+        );
         options.kubelet.resolv_conf = Some(path.clone());
-        assert_eq!(apply(&mut options).unwrap(), Some(vec![SocketAddr::from(([192, 0, 2, 53], 53))]));
+        assert_eq!(
+            apply(&mut options).unwrap(),
+            Some(vec![SocketAddr::from(([192, 0, 2, 53], 53))])
+        );
         assert_eq!(options.resolv_conf, path);
         std::fs::remove_file(path).unwrap();
-        assert!(apply(&mut options).unwrap_err().to_string().contains("the file of resolvConf"));
+        assert!(
+            apply(&mut options)
+                .unwrap_err()
+                .to_string()
+                .contains("the file of resolvConf")
+        );
     }
 
     #[test]
     fn swap_is_found() {
         assert!(check_swap(&file("swaps", "Filename Type Size Used Priority\n")).is_ok());
-        let path = file("swaps", "Filename Type Size Used Priority\n/swap.img file 1024 0 -2\n");
-        assert!(check_swap(&path).unwrap_err().to_string().contains("the host swaps to /swap.img"));
+        let path = file(
+            "swaps",
+            "Filename Type Size Used Priority\n/swap.img file 1024 0 -2\n",
+        );
+        assert!(
+            check_swap(&path)
+                .unwrap_err()
+                .to_string()
+                .contains("the host swaps to /swap.img")
+        );
         std::fs::remove_file(&path).unwrap();
         assert!(check_swap(&path).is_ok());
     }

@@ -67,9 +67,16 @@ pub(super) fn spawn(
         );
     }
     if !parts.is_paused && !parts.is_for_tests {
-        let client = client::local(&api, identity(controllers::READER), "kube-controller-manager", None);
+        let client = client::local(
+            &api,
+            identity(controllers::READER),
+            "kube-controller-manager",
+            None,
+        );
         let (store, pods) = (store.clone(), parts.scheduler.pods.clone());
-        let standing_by = retrying("stand-by", move || stand_by(client.clone(), store.clone(), pods.clone()));
+        let standing_by = retrying("stand-by", move || {
+            stand_by(client.clone(), store.clone(), pods.clone())
+        });
         tasks.spawn(stop.clone().run_until_cancelled_owned(standing_by).map(drop));
     }
     tasks.spawn(async move {
@@ -176,11 +183,18 @@ async fn lead(
     let classes = parts.features.as_ref().map(|features| {
         let client =
             controller_runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
-        let (dns, has_ingress) = (parts.cluster.cluster_dns, features.has(OptionalComponent::Ingress));
+        let (dns, has_ingress) = (
+            parts.cluster.cluster_dns,
+            features.has(OptionalComponent::Ingress),
+        );
         until.run_until_cancelled(async move {
             tokio::join!(
                 retrying("runtime-classes", || runtime_classes::create(client.clone())),
-                retrying("conventions", || conventions::lead(client.clone(), dns, has_ingress))
+                retrying("conventions", || conventions::lead(
+                    client.clone(),
+                    dns,
+                    has_ingress
+                ))
             )
         })
     });
@@ -191,7 +205,11 @@ async fn lead(
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
     let approving = retrying("node-approver", || {
-        joining::approve(approver.clone(), parts.cluster.clone(), parts.server_names.clone())
+        joining::approve(
+            approver.clone(),
+            parts.cluster.clone(),
+            parts.server_names.clone(),
+        )
     });
     let approving = until.clone().run_until_cancelled_owned(approving);
     tokio::join!(
@@ -214,7 +232,10 @@ async fn warn_paused() {
 
 /// The identity of a component, or of the service account that upstream gives to a controller.
 fn identity(name: &str) -> UserInfo {
-    match name.strip_prefix("system:serviceaccount:").and_then(|account| account.split_once(':')) {
+    match name
+        .strip_prefix("system:serviceaccount:")
+        .and_then(|account| account.split_once(':'))
+    {
         Some((namespace, name)) => UserInfo::service_account(namespace, name, ""),
         None => UserInfo::authenticated(name, &[]),
     }

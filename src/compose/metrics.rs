@@ -67,7 +67,10 @@ mod tests {
             assert!(pages(component, &mut out), "{component}");
             let text = out.into_string();
             for name in names {
-                assert!(text.contains(&format!("# TYPE {name} ")), "{component} has no {name}");
+                assert!(
+                    text.contains(&format!("# TYPE {name} ")),
+                    "{component} has no {name}"
+                );
             }
         }
         assert!(

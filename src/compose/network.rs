@@ -25,8 +25,10 @@ const NODES: (&str, &str) = ("Group", access::groups::NODES);
 const PROXY: (&str, &str) = ("User", access::users::PROXY);
 
 fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
-    let subjects: Vec<Value> =
-        subjects.iter().map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name})).collect();
+    let subjects: Vec<Value> = subjects
+        .iter()
+        .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}))
+        .collect();
     json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
         "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role}, "subjects": subjects,
@@ -40,12 +42,23 @@ pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
     let mut settings = read("", "configmaps");
     settings["resourceNames"] = json!(["kube-dns", netproxy::dns::CustomCorefile::NAME]);
     let mut objects = vec![
-        role(ROLE, &[read("", "namespaces"), read("networking.k8s.io", "networkpolicies"), settings]),
+        role(
+            ROLE,
+            &[
+                read("", "namespaces"),
+                read("networking.k8s.io", "networkpolicies"),
+                settings,
+            ],
+        ),
         role(PODS_ROLE, &[read("", "pods")]),
         binding(ROLE, ROLE, &[NODES, PROXY]),
         binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
     ];
-    objects.extend(features.has(OptionalComponent::Ingress).then(ingress::ingress_class));
+    objects.extend(
+        features
+            .has(OptionalComponent::Ingress)
+            .then(ingress::ingress_class),
+    );
     objects
 }
 
@@ -58,18 +71,24 @@ pub(super) async fn lead(
 ) {
     let (client, ports) = (&client, &server_ports);
     let mut tasks = vec![match features.has(OptionalComponent::Ingress) {
-        true => restarting("ingress", stop.clone(), |stop| ingress::control(client.clone(), stop))
-            .map(drop)
-            .boxed(),
+        true => restarting("ingress", stop.clone(), |stop| {
+            ingress::control(client.clone(), stop)
+        })
+        .map(drop)
+        .boxed(),
         false => ingress::remove(client.clone(), stop.clone()).boxed(),
     }];
     let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
     tasks.push(match features.has(OptionalComponent::Servicelb) {
-        true => restarting("load-balancer", stop.clone(), assign).map(drop).boxed(),
+        true => restarting("load-balancer", stop.clone(), assign)
+            .map(drop)
+            .boxed(),
         false => netproxy::balancer::withdraw(client.clone()).boxed(),
     });
     tasks.extend(
-        features.has(OptionalComponent::NetworkPolicy).then(|| let_nodes_read_pods(client.clone()).boxed()),
+        features
+            .has(OptionalComponent::NetworkPolicy)
+            .then(|| let_nodes_read_pods(client.clone()).boxed()),
     );
     stop.run_until_cancelled(join_all(tasks)).await;
 }
@@ -83,8 +102,14 @@ async fn let_nodes_read_pods(client: Client) {
         ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
         format!("{PODS_ROLE}-nodes"),
     );
-    while let Err(error) =
-        client.apply(&resource, ("", &name), "kontiki", &binding(&name, PODS_ROLE, &[NODES])).await
+    while let Err(error) = client
+        .apply(
+            &resource,
+            ("", &name),
+            "kontiki",
+            &binding(&name, PODS_ROLE, &[NODES]),
+        )
+        .await
     {
         tracing::warn!(error = %controller_runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -103,7 +128,10 @@ pub(super) fn policies(
         let gate = gate.clone();
         async move { gate.pass(pod, uid, addresses).await }.boxed()
     };
-    (enforcing, enforces.then(|| nodeagent::NetworkGate(Arc::new(pass))))
+    (
+        enforcing,
+        enforces.then(|| nodeagent::NetworkGate(Arc::new(pass))),
+    )
 }
 
 /// The gate at which pods of another CNI plugin wait until the proxy and DNS know their addresses.
@@ -120,9 +148,15 @@ pub(super) fn check_family(address: IpAddr, cluster: &ClusterSettings, fix: &str
     if families == [IpFamily::V4] || families[0] == IpFamily::of(address) {
         return Ok(());
     }
-    Err(Failure::new(FailureCode::Usage, format!("{address} cannot be the address of this host"))
-        .why(format!("it must have the address family of {}", cluster.cluster_cidr.primary()))
-        .fix(fix))
+    Err(Failure::new(
+        FailureCode::Usage,
+        format!("{address} cannot be the address of this host"),
+    )
+    .why(format!(
+        "it must have the address family of {}",
+        cluster.cluster_cidr.primary()
+    ))
+    .fix(fix))
 }
 
 /// The addresses of a node. In a cluster with two families, the second is the given one, or the one that the host sends from.
@@ -136,15 +170,27 @@ pub(super) fn addresses(
         return Ok(vec![first]);
     }
     let is_of_cluster = |address| {
-        cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).any(|range| range.contains(address))
+        cluster
+            .cluster_cidr
+            .all()
+            .chain(cluster.service_cidr.all())
+            .any(|range| range.contains(address))
     };
     let found = HostAddresses::read().reachable(|address| {
-        second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| address == second)
+        second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| {
+            address == second
+        })
     });
     let found = found.ok_or_else(|| {
-        Failure::new(FailureCode::Unfit, "cannot determine the IPv6 address of this node")
-            .why(format!("the cluster has two address families, and no interface has {}", second.map_or("one".to_owned(), |given| given.to_string())))
-            .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
+        Failure::new(
+            FailureCode::Unfit,
+            "cannot determine the IPv6 address of this node",
+        )
+        .why(format!(
+            "the cluster has two address families, and no interface has {}",
+            second.map_or("one".to_owned(), |given| given.to_string())
+        ))
+        .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
     })?;
     Ok(vec![first, found])
 }

@@ -33,10 +33,20 @@ use super::network;
 
 /// The API server's defaults and validation of pods, which the node agent applies to static pods.
 const POD_RULES: nodeagent::PodRules = nodeagent::PodRules {
-    default: |pod| kinds::strategy("", "v1", "pods").expect("a built-in kind").default(pod),
+    default: |pod| {
+        kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .default(pod)
+    },
     validate: |pod| {
-        let errors = kinds::strategy("", "v1", "pods").expect("a built-in kind").validate(pod);
-        if errors.is_empty() { Ok(()) } else { Err(kinds::field::summary(&errors)) }
+        let errors = kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .validate(pod);
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(kinds::field::summary(&errors))
+        }
     },
 };
 
@@ -127,8 +137,12 @@ impl NodeConfig {
 
         // Another CNI plugin may take the addresses of pods from a network that also has load balancers.
         if self.cni_conf_dir.is_some() {
-            reservations.pod_ranges =
-                cluster.cluster_cidr.texts().iter().filter_map(|text| IpRange::parse(text)).collect();
+            reservations.pod_ranges = cluster
+                .cluster_cidr
+                .texts()
+                .iter()
+                .filter_map(|text| IpRange::parse(text))
+                .collect();
         }
         reservations
     }
@@ -136,10 +150,19 @@ impl NodeConfig {
     /// The names for the certificate of the node agent: that of the node, its address, and its external addresses.
     pub(super) fn names(&self) -> Vec<String> {
         // A cloud provider lists the addresses of the node, and the cluster signs only listed ones.
-        let external =
-            self.profile.addressing.external.iter().filter(|_| self.features.cloud_provider.is_none());
-        let external = external.filter(|address| **address != self.address).map(ToString::to_string);
-        [self.name.clone(), self.address.to_string()].into_iter().chain(external).collect()
+        let external = self
+            .profile
+            .addressing
+            .external
+            .iter()
+            .filter(|_| self.features.cloud_provider.is_none());
+        let external = external
+            .filter(|address| **address != self.address)
+            .map(ToString::to_string);
+        [self.name.clone(), self.address.to_string()]
+            .into_iter()
+            .chain(external)
+            .collect()
     }
 }
 
@@ -182,7 +205,12 @@ impl NodeClients {
         let (used, renewed) = watch::channel(tls.clone());
         let clients = Self {
             agent: client::local(api, UserInfo::node(&node.name), "kubelet", None),
-            proxy: client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kube-proxy", None),
+            proxy: client::local(
+                api,
+                UserInfo::authenticated(users::PROXY, &[]),
+                "kube-proxy",
+                None,
+            ),
             is_separate: false,
             is_of_server: true,
             tls,
@@ -191,7 +219,14 @@ impl NodeClients {
             agent_dir: None,
             volume_disk: None,
         };
-        Ok((clients, NodeServingCertificate { node: node.name.clone(), names, used }))
+        Ok((
+            clients,
+            NodeServingCertificate {
+                node: node.name.clone(),
+                names,
+                used,
+            },
+        ))
     }
 }
 
@@ -215,7 +250,10 @@ pub(super) fn spawn(
     options.node_ip_secondary = addresses.get(1).copied();
     let openings = node.profile.addressing.openings(&addresses, cluster);
     let pod_cidrs = cluster.cluster_cidr.texts();
-    let foreign_pods = node.cni_conf_dir.is_none().then(|| netproxy::ForeignPods::outside(&pod_cidrs));
+    let foreign_pods = node
+        .cni_conf_dir
+        .is_none()
+        .then(|| netproxy::ForeignPods::outside(&pod_cidrs));
     if !clients.is_separate {
         let own = (addresses.as_slice(), &openings);
         let policies = spawn_features(tasks, &clients, (&node, cluster, metrics), own, stop);
@@ -233,7 +271,13 @@ pub(super) fn spawn(
     options.renewed_tls = clients.renewed;
     options.moved_server = clients.moved_server;
     options.metrics = metrics.agent.clone();
-    let shutdown = spawn_agent(tasks, clients.agent.clone(), options, stop.clone(), failed.clone());
+    let shutdown = spawn_agent(
+        tasks,
+        clients.agent.clone(),
+        options,
+        stop.clone(),
+        failed.clone(),
+    );
     if node.cni_conf_dir.is_some() {
         let routes = route_options(&node, cluster, clients.agent, verdict.clone());
         spawn_routes(tasks, clients.proxy.clone(), routes, stop);
@@ -276,8 +320,11 @@ fn spawn_agent(
         let _running = running;
         let start = |stop| nodeagent::run(client.clone(), options.clone(), POD_RULES, stop);
         if let Some(Err(error)) = restarting("node-agent", stop, start).await {
-            report(&failed, Failure::new(FailureCode::Other, "the node agent failed").why(causes(&error)))
-                .await;
+            report(
+                &failed,
+                Failure::new(FailureCode::Other, "the node agent failed").why(causes(&error)),
+            )
+            .await;
         }
     });
     shutdown
@@ -291,7 +338,11 @@ fn route_options(
     verdict: Option<netproxy::host::NetworkReadiness>,
 ) -> netproxy::routes::RouteOptions {
     netproxy::routes::RouteOptions {
-        node: Some(netproxy::routes::OwnNodeHandle { name: node.name.clone(), client, verdict }),
+        node: Some(netproxy::routes::OwnNodeHandle {
+            name: node.name.clone(),
+            client,
+            verdict,
+        }),
         address: node.address,
         pod_cidrs: cluster.cluster_cidr.texts(),
         encrypts: cluster.pod_encryption,
@@ -306,7 +357,11 @@ async fn run_proxy(
     failed: mpsc::Sender<Failure>,
 ) {
     if let Err(error) = netproxy::run(client, options, stop).await {
-        report(&failed, Failure::new(FailureCode::Other, "the service proxy failed").why(error)).await;
+        report(
+            &failed,
+            Failure::new(FailureCode::Other, "the service proxy failed").why(error),
+        )
+        .await;
     }
 }
 
@@ -350,10 +405,17 @@ fn spawn_features(
 ) -> Option<nodeagent::NetworkGate> {
     let client = controller_runtime::Client::new(clients.proxy.clone());
     let enforces = node.features.has(OptionalComponent::NetworkPolicy);
-    let families = if enforces { cluster.cluster_cidr.families() } else { Vec::new() };
+    let families = if enforces {
+        cluster.cluster_cidr.families()
+    } else {
+        Vec::new()
+    };
     let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
-    let (addresses, logs_requests, metrics) =
-        (addresses.to_vec(), node.features.ingress_access_log, metrics.proxy.clone());
+    let (addresses, logs_requests, metrics) = (
+        addresses.to_vec(),
+        node.features.ingress_access_log,
+        metrics.proxy.clone(),
+    );
     let node_ports = openings.ranges.clone();
     let serve = move |stop| {
         ingress::serve(
@@ -370,7 +432,10 @@ fn spawn_features(
     if node.features.has(OptionalComponent::Ingress) {
         tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));
     }
-    for task in [enforcing, addressing::publish(&clients.agent, &node.name, openings).boxed()] {
+    for task in [
+        enforcing,
+        addressing::publish(&clients.agent, &node.name, openings).boxed(),
+    ] {
         tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
     }
     gate
@@ -431,7 +496,10 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
         );
     }
     let mut pause = UNREADY_LOGGED_AFTER;
-    while tokio::time::timeout(pause, ready(client.clone(), &name)).await.is_err() {
+    while tokio::time::timeout(pause, ready(client.clone(), &name))
+        .await
+        .is_err()
+    {
         let reason = unready_reason(client.clone(), &name).await;
         tracing::warn!(node = %name, %reason, "node is not Ready, waiting");
         pause = (pause * 2).min(UNREADY_LOGGED_AFTER_MAX);
@@ -442,7 +510,10 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
 /// Why the node is not Ready.
 async fn unready_reason(client: kube::Client, name: &str) -> String {
     let client = controller_runtime::Client::new(client);
-    match client.get::<core::Node>(&ResourceType::of::<core::Node>(), "", name).await {
+    match client
+        .get::<core::Node>(&ResourceType::of::<core::Node>(), "", name)
+        .await
+    {
         Ok(node) => unready_message(&node),
         Err(error) if controller_runtime::failure::is_not_found(&error) => {
             "the container runtime does not answer, so the node is not registered".to_owned()
@@ -453,10 +524,15 @@ async fn unready_reason(client: kube::Client, name: &str) -> String {
 
 /// Waits until the node is Ready, at most for `timeout`.
 pub(super) async fn ready_within(client: kube::Client, name: &str, timeout: Duration) -> Result<(), Failure> {
-    tokio::time::timeout(timeout, ready(client, name)).await.map_err(|_| {
-        Failure::new(FailureCode::TimedOut, format!("node {name} is not Ready after {timeout:?}"))
+    tokio::time::timeout(timeout, ready(client, name))
+        .await
+        .map_err(|_| {
+            Failure::new(
+                FailureCode::TimedOut,
+                format!("node {name} is not Ready after {timeout:?}"),
+            )
             .fix("see its conditions: kubectl describe node")
-    })
+        })
 }
 
 /// Waits until the Node object has the condition Ready.

@@ -11,10 +11,21 @@ use super::prepared::PreparedServer;
 
 /// Runs it until `stop`.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
-    let PreparedServer { api, store, reporter, cluster, config, peers: Some(_), .. } = prepared else {
+    let PreparedServer {
+        api,
+        store,
+        reporter,
+        cluster,
+        config,
+        peers: Some(_),
+        ..
+    } = prepared
+    else {
         return;
     };
-    let Some(dir) = config.data_dir.clone() else { return };
+    let Some(dir) = config.data_dir.clone() else {
+        return;
+    };
     let client = client::local(api, super::administrator(), "kontiki-notify", None);
     let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone(), dir);
     let running = retrying("notifier", move || notifier.clone().run());

@@ -73,17 +73,30 @@ impl PreparedServer {
         let holder = config.extras.holder.as_ref();
         let read = |dir| sealing::keys(dir, &store, holder, config.accept_unreadable_secrets);
         let keys = config.data_dir.as_deref().map(read).transpose()?;
-        let keyring = keys
-            .as_ref()
-            .map_or_else(|| Keyring::generate(&mut OsRandom).into(), |keys| keys.keyring.clone());
+        let keyring = keys.as_ref().map_or_else(
+            || Keyring::generate(&mut OsRandom).into(),
+            |keys| keys.keyring.clone(),
+        );
         let mut api_config = api_config(&config, &material, access, keyring)?;
-        api_config.service_cidrs =
-            cluster.service_cidr.all().map(|range| (range.first(), range.bits())).collect();
-        api_config.bootstrap_objects.extend(config.features.iter().flat_map(super::network::objects));
-        api_config.bootstrap_objects.extend(first_settings(&config, &store));
-        config.test.as_mut().map_or(Ok(()), |test| test.configure(&mut api_config))?;
+        api_config.service_cidrs = cluster
+            .service_cidr
+            .all()
+            .map(|range| (range.first(), range.bits()))
+            .collect();
+        api_config
+            .bootstrap_objects
+            .extend(config.features.iter().flat_map(super::network::objects));
+        api_config
+            .bootstrap_objects
+            .extend(first_settings(&config, &store));
+        config
+            .test
+            .as_mut()
+            .map_or(Ok(()), |test| test.configure(&mut api_config))?;
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
-        api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
+        api_config
+            .bootstrap_objects
+            .extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
         let mut advertising =
             EndpointAdvertiser::new(&store, config.advertise, moved_from, names(&config, &identity));
@@ -91,7 +104,9 @@ impl PreparedServer {
         let metrics = metrics::MetricsByComponent::default();
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
         let explainer = config.scheduler.get_or_insert_default().explainer.clone();
-        api_config.scheduling = Some(Arc::new(move |namespace, name| explainer.explain(namespace, name)));
+        api_config.scheduling = Some(Arc::new(move |namespace, name| {
+            explainer.explain(namespace, name)
+        }));
         api_config.advertised = advertising.addresses();
         let (backups, (ask_keys, requests)) = (super::disks::backups(&config, &store), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
@@ -138,7 +153,9 @@ fn compare(
     store: &Store,
     cluster: &ClusterSettings,
 ) -> Result<Option<SocketAddr>, Failure> {
-    let (Some(inventory), Some(dir)) = (inventory, &config.data_dir) else { return Ok(None) };
+    let (Some(inventory), Some(dir)) = (inventory, &config.data_dir) else {
+        return Ok(None);
+    };
     inventory.check_settings(store, cluster)?;
     if let (Some(node), Some(before)) = (&config.node, last_node(dir)) {
         node_name::check_renamed(store, &before, (&node.name, node.address))?;
@@ -155,9 +172,15 @@ async fn establish(
         data_dir::check(dir)?;
         kontiki_cluster::succession::settle(dir)?;
     }
-    let (start, joins) = (server_start(config), peers.is_some_and(|peers| peers.join.is_some()));
-    let inventory =
-        config.data_dir.as_ref().map(|dir| CheckedDataDir::take(dir, &start, joins)).transpose()?;
+    let (start, joins) = (
+        server_start(config),
+        peers.is_some_and(|peers| peers.join.is_some()),
+    );
+    let inventory = config
+        .data_dir
+        .as_ref()
+        .map(|dir| CheckedDataDir::take(dir, &start, joins))
+        .transpose()?;
     if let (Some(peers), Some(dir)) = (peers, &config.data_dir) {
         ClusterPeers::prepare(dir, peers).await?;
     }
@@ -165,7 +188,11 @@ async fn establish(
     let fix = "choose another one with --advertise-address; for IPv6 also pass --bind ::";
     super::network::check_family(config.advertise.ip(), &cluster, fix)?;
     inventory.as_ref().map_or(Ok(()), CheckedDataDir::mark_if_new)?;
-    config.data_dir.as_deref().into_iter().for_each(super::proxy::note_if_new);
+    config
+        .data_dir
+        .as_deref()
+        .into_iter()
+        .for_each(super::proxy::note_if_new);
     Ok((cluster, inventory))
 }
 
@@ -185,7 +212,11 @@ fn renewal(
     material: &ServerCertificates,
     api: &ApiServerConfig,
 ) -> CertificateRenewer {
-    let dir = config.data_dir.as_ref().filter(|_| config.test.is_none()).map(|dir| dir.join("pki"));
+    let dir = config
+        .data_dir
+        .as_ref()
+        .filter(|_| config.test.is_none())
+        .map(|dir| dir.join("pki"));
     let kubeconfig = AdminKubeconfig {
         path: config.kubeconfig.clone(),
         context: config.context.clone(),
@@ -237,7 +268,10 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
     data["ingress-annotations"] = "apply".into();
     data[api_objects::datasets::SETTING.0] = "true".into();
     data[api_objects::volume_backups::SETTING.0] = "1h".into();
-    if let Some(limit) = (is_founded && is_installed).then(apiserver::memory_limit_of_host).flatten() {
+    if let Some(limit) = (is_founded && is_installed)
+        .then(apiserver::memory_limit_of_host)
+        .flatten()
+    {
         data["memory-limit"] = limit.into();
     }
     is_founded.then(
@@ -322,15 +356,29 @@ fn api_config(
     let lineage = &material.lineage;
     let mut api = ApiServerConfig::new(signer);
     // The authority is part of the chain because a joining server knows only its hash.
-    let chain = [vec![material.serving.certificate.clone()], lineage.server_issuers()].concat();
+    let chain = [
+        vec![material.serving.certificate.clone()],
+        lineage.server_issuers(),
+    ]
+    .concat();
     let serving = RenewableCertificate::new(chain, material.serving.key())
         .step("cannot use the serving certificate")?;
-    let tls = ServingTls { certificate: serving, client_roots: lineage.roots() };
+    let tls = ServingTls {
+        certificate: serving,
+        client_roots: lineage.roots(),
+    };
     api.tls = Some(tls);
-    let chain = [vec![material.kubelet_client.certificate.clone()], lineage.client_issuers()].concat();
+    let chain = [
+        vec![material.kubelet_client.certificate.clone()],
+        lineage.client_issuers(),
+    ]
+    .concat();
     let client = RenewableCertificate::new(chain, material.kubelet_client.key())
         .step("cannot use the certificate for node agents")?;
-    api.kubelet = Some(KubeletCredentials { certificate: client, roots: lineage.roots() });
+    api.kubelet = Some(KubeletCredentials {
+        certificate: client,
+        roots: lineage.roots(),
+    });
     api.keyring = Some(keyring);
     api.collector.clone_from(&config.extras.collector);
     api.has_real_nodes = config.features.is_some();
@@ -340,7 +388,12 @@ fn api_config(
     let hostname = nix::unistd::gethostname().step("cannot read the host name")?;
     api.hostname = hostname.to_string_lossy().to_lowercase();
     // Several servers may run on one host; their addresses or ports differ.
-    api.identity = format!("{} {} {}", api.hostname, config.advertise.ip(), config.public.port());
+    api.identity = format!(
+        "{} {} {}",
+        api.hostname,
+        config.advertise.ip(),
+        config.public.port()
+    );
     api.port = config.advertise.port();
     VERSION.clone_into(&mut api.version);
     api.authority_pem = lineage.bundle();

@@ -46,7 +46,10 @@ pub(super) fn apply(api: &ApiServer, dir: Option<&Path>, cluster: &ClusterSettin
     let proxy = match proxy {
         None => None,
         Some(Err(why)) => {
-            tracing::warn!(why, "cannot use HTTPS_PROXY, so token issuers and webhooks are reached directly");
+            tracing::warn!(
+                why,
+                "cannot use HTTPS_PROXY, so token issuers and webhooks are reached directly"
+            );
             None
         }
         Some(Ok(proxy)) if follows => {

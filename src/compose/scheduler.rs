@@ -36,7 +36,9 @@ impl ExtenderClient {
         let url = entry["urlPrefix"].as_str().unwrap_or_default();
         match url.parse::<Uri>().unwrap_or_default().scheme_str() {
             Some("http") => {
-                return RemoteApiClient::plain(url).map(ExtenderClient).map_err(anyhow::Error::msg);
+                return RemoteApiClient::plain(url)
+                    .map(ExtenderClient)
+                    .map_err(anyhow::Error::msg);
             }
             Some("https") => {}
             _ => bail!("urlPrefix must be a URL that starts with http:// or https://"),
@@ -63,11 +65,18 @@ impl ExtenderClient {
             roots => access::pki::trusting(roots, client)?,
         };
         let client = RemoteApiClient::new(url, settings["serverName"].as_str().unwrap_or_default(), config);
-        Ok(ExtenderClient(client.map_err(anyhow::Error::msg)?.with_route(EgressRoute::of_environment())))
+        Ok(ExtenderClient(
+            client
+                .map_err(anyhow::Error::msg)?
+                .with_route(EgressRoute::of_environment()),
+        ))
     }
 
     async fn exchange(&self, verb: &str, body: &Value) -> Result<Value> {
-        let answer = self.0.post(&format!("/{verb}"), body.to_string().into(), ANSWER_BYTES_MAX).await;
+        let answer = self
+            .0
+            .post(&format!("/{verb}"), body.to_string().into(), ANSWER_BYTES_MAX)
+            .await;
         let (status, body) = answer.map_err(anyhow::Error::msg)?;
         ensure!(status.is_success(), "code {}", status.as_u16());
         serde_json::from_slice(&body).context("the answer is not JSON")
@@ -83,13 +92,20 @@ impl std::fmt::Debug for ExtenderClient {
 
 impl ExtenderTransport for ExtenderClient {
     fn post<'a>(&'a self, verb: &'a str, body: &'a Value) -> BoxFuture<'a, Result<Value, String>> {
-        Box::pin(async move { self.exchange(verb, body).await.map_err(|error| format!("{error:#}")) })
+        Box::pin(async move {
+            self.exchange(verb, body)
+                .await
+                .map_err(|error| format!("{error:#}"))
+        })
     }
 }
 
 /// The content of the field `NAMEData`, or of the file in `NAMEFile`. Empty without both.
 fn pem(settings: &Value, name: &str) -> Result<Vec<u8>> {
-    match (settings[format!("{name}Data")].as_str(), settings[format!("{name}File")].as_str()) {
+    match (
+        settings[format!("{name}Data")].as_str(),
+        settings[format!("{name}File")].as_str(),
+    ) {
         (Some(data), _) => base64::engine::general_purpose::STANDARD
             .decode(data)
             .with_context(|| format!("{name}Data is not base64")),

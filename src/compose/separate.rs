@@ -56,15 +56,25 @@ pub struct ProxyConfig {
 pub async fn controllers(api: KubeconfigClient, wanted: ControllersConfig) -> Result<(), Failure> {
     let (own, mut options) = (api.client(MANAGER), wanted.options);
     options.is_elected = true;
-    options.certificates =
-        wanted.authority.map(|authority| Arc::new(AuthoritySigner(Arc::new(authority))) as _);
+    options.certificates = wanted
+        .authority
+        .map(|authority| Arc::new(AuthoritySigner(Arc::new(authority))) as _);
     options.tokens = wanted
         .token_key
         .map(|key| Arc::new(TokenSigner(access::tokens::ServiceAccountSigner::with_key(key))) as _);
     let accounts = AccountClientBuilder::new(&api, MANAGER);
-    let client_for =
-        |user: &str| accounts.client(user).filter(|_| wanted.uses_accounts).unwrap_or_else(|| own.clone());
-    elected(own.clone(), MANAGER, Box::new(|stop| controllers::run(client_for, options, stop))).await
+    let client_for = |user: &str| {
+        accounts
+            .client(user)
+            .filter(|_| wanted.uses_accounts)
+            .unwrap_or_else(|| own.clone())
+    };
+    elected(
+        own.clone(),
+        MANAGER,
+        Box::new(|stop| controllers::run(client_for, options, stop)),
+    )
+    .await
 }
 
 /// Runs the scheduler while this process holds its Lease.
@@ -77,7 +87,10 @@ pub async fn scheduler(
 ) -> Result<(), Failure> {
     let client = api.client(SCHEDULER);
     config.is_elected = true;
-    let (seed, metrics) = (u64::from(std::process::id()), controllers::ControllerMetrics::default());
+    let (seed, metrics) = (
+        u64::from(std::process::id()),
+        controllers::ControllerMetrics::default(),
+    );
     let work = |stop| controllers::scheduler::run(|_| client.clone(), config, seed, metrics, stop);
     elected(client.clone(), SCHEDULER, Box::new(work)).await
 }
@@ -88,8 +101,11 @@ type LeaderTask<'a> = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()
 async fn elected(client: kube::Client, lease: &'static str, work: LeaderTask<'_>) -> Result<(), Failure> {
     let mut stopped = std::pin::pin!(signals()?);
     // Processes in containers may have the same host name and the same process id.
-    let mut election =
-        LeaderElector::new(client, lease, &format!("{:x}", jiff::Timestamp::now().as_nanosecond()));
+    let mut election = LeaderElector::new(
+        client,
+        lease,
+        &format!("{:x}", jiff::Timestamp::now().as_nanosecond()),
+    );
     tokio::select! {
         result = &mut stopped => return result,
         () = election.win() => {}
@@ -119,9 +135,14 @@ pub async fn agent(
     serving: Option<IssuedCertificate>,
     client_ca_pem: String,
 ) -> Result<(), Failure> {
-    let (now, names) = (jiff::Timestamp::now(), [node.name.clone(), node.address.to_string()]);
+    let (now, names) = (
+        jiff::Timestamp::now(),
+        [node.name.clone(), node.address.to_string()],
+    );
     let own = || CertificateAuthority::create(&node.name, now)?.node_server(&node.name, &names, now);
-    let serving = serving.map_or_else(own, Ok).step("cannot create the node agent's certificate")?;
+    let serving = serving
+        .map_or_else(own, Ok)
+        .step("cannot create the node agent's certificate")?;
     let tls = nodeagent::ServerTls {
         certificate_pem: serving.certificate_pem(),
         key_pem: serving.key_pem(),

@@ -35,7 +35,11 @@ async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
         was_copy = is_copy;
         let may_hold =
             !is_copy && store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
-        since = if may_hold { hold(vip, since) } else { release(vip, since) };
+        since = if may_hold {
+            hold(vip, since)
+        } else {
+            release(vip, since)
+        };
         if stop.is_cancelled() {
             return;
         }

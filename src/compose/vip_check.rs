@@ -21,8 +21,14 @@ pub(super) async fn run(address: SocketAddr, store: Store) {
         if store.term().is_some() || !store.in_contact(SILENCE_MAX) || is_copy(&store.view()) {
             continue;
         }
-        if !matches!(tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await, Ok(Ok(_))) {
-            problems::note(NetworkProblem::VirtualAddress, format_args!("no server responds at {address}"));
+        if !matches!(
+            tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await,
+            Ok(Ok(_))
+        ) {
+            problems::note(
+                NetworkProblem::VirtualAddress,
+                format_args!("no server responds at {address}"),
+            );
         }
     }
 }

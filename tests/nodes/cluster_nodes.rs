@@ -58,7 +58,11 @@ impl Cluster {
             .args(arguments)
             .output()?;
         if !output.status.success() {
-            bail!("kubectl {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+            bail!(
+                "kubectl {}: {}",
+                arguments.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
@@ -79,7 +83,9 @@ impl Cluster {
     }
 
     fn run_web_servers(&self, names: &[(&str, &str)]) -> Result<()> {
-        let pods = names.iter().map(|(name, node)| PODS.replace("NAME", name).replace("NODE", node));
+        let pods = names
+            .iter()
+            .map(|(name, node)| PODS.replace("NAME", name).replace("NODE", node));
         self.apply(&(pods.collect::<String>() + SERVICE))?;
         for (name, _) in names {
             self.kubectl(&["wait", "--for=condition=Ready", "pod", name, "--timeout=60s"])?;
@@ -100,7 +106,11 @@ fn pods_on_different_nodes_reach_each_other() -> Result<()> {
     let grace = vec![("KONTIKI_NODE_MONITOR_GRACE_PERIOD", "20s".to_owned())];
     let local = LocalCluster::create_hosts_with("workers", (1, 2), grace)?;
     eprintln!("3 nodes are Ready after {:?}", began.elapsed());
-    let cluster = Cluster { local, kubectl, folder };
+    let cluster = Cluster {
+        local,
+        kubectl,
+        folder,
+    };
     nodes_have_their_own_pods(&cluster)?;
     cluster.run_web_servers(&[("one", "agent-0"), ("two", "agent-1"), ("three", "server-0")])?;
     every_pod_reaches_the_others(&cluster)?;
@@ -118,7 +128,10 @@ fn pods_on_different_nodes_reach_each_other() -> Result<()> {
 fn nodes_have_their_own_pods(cluster: &Cluster) -> Result<()> {
     let nodes: Value = serde_json::from_str(&cluster.kubectl(&["get", "nodes", "-o", "json"])?)?;
     let nodes = nodes["items"].as_array().context("a list")?;
-    let mut ranges: Vec<&str> = nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
+    let mut ranges: Vec<&str> = nodes
+        .iter()
+        .filter_map(|node| node["spec"]["podCIDR"].as_str())
+        .collect();
     ranges.sort_unstable();
     assert_eq!(ranges, ["10.244.0.0/24", "10.244.1.0/24", "10.244.2.0/24"]);
     Ok(())
@@ -157,7 +170,14 @@ fn pods_work_without_the_server(cluster: &Cluster) -> Result<()> {
     let asking = format!(
         "while :; do timeout 2 wget -qO- http://{address}:8080 >>/tmp/answers || echo failed >>/tmp/answers; sleep 0.1; done"
     );
-    cluster.kubectl(&["exec", "one", "--", "sh", "-c", &format!("({asking}) >/dev/null 2>&1 &")])?;
+    cluster.kubectl(&[
+        "exec",
+        "one",
+        "--",
+        "sh",
+        "-c",
+        &format!("({asking}) >/dev/null 2>&1 &"),
+    ])?;
     cluster.local.kill()?;
     // Long enough for the agents to notice, and for some requests.
     std::thread::sleep(Duration::from_secs(3));
@@ -165,9 +185,15 @@ fn pods_work_without_the_server(cluster: &Cluster) -> Result<()> {
     cluster.run_web_servers(&[("later", "agent-1")])?;
     let answers = cluster.kubectl(&["exec", "one", "--", "cat", "/tmp/answers"])?;
     let count = answers.lines().count();
-    assert!(count > 10 && answers.lines().all(|line| line == "two"), "{count} answers: {answers}");
+    assert!(
+        count > 10 && answers.lines().all(|line| line == "two"),
+        "{count} answers: {answers}"
+    );
     for pod in ["one", "two", "three"] {
-        assert_eq!(cluster.field(&format!("pod/{pod}"), ".status.containerStatuses[0].restartCount")?, "0");
+        assert_eq!(
+            cluster.field(&format!("pod/{pod}"), ".status.containerStatuses[0].restartCount")?,
+            "0"
+        );
     }
     Ok(())
 }
@@ -201,8 +227,11 @@ fn nodes_of_moving(cluster: &Cluster) -> Result<Vec<String>> {
     if running.len() != 2 {
         bail!("{} pods are running", running.len());
     }
-    let mut nodes: Vec<String> =
-        running.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()).map(str::to_owned).collect();
+    let mut nodes: Vec<String> = running
+        .iter()
+        .filter_map(|pod| pod["spec"]["nodeName"].as_str())
+        .map(str::to_owned)
+        .collect();
     nodes.sort();
     nodes.dedup();
     Ok(nodes)
@@ -229,7 +258,13 @@ fn closed_and_drained_nodes_get_no_pods(cluster: &Cluster) -> Result<()> {
 fn a_deleted_node_comes_back(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["delete", "node", "agent-1"])?;
     cluster.local.on_host(&["restart"], "agent-1")?;
-    cluster.kubectl(&["wait", "--for=condition=Ready", "node", "agent-1", "--timeout=60s"])?;
+    cluster.kubectl(&[
+        "wait",
+        "--for=condition=Ready",
+        "node",
+        "agent-1",
+        "--timeout=60s",
+    ])?;
     cluster.kubectl(&["label", "node", "agent-1", "moves=here"])?;
     cluster.kubectl(&["drain", "agent-0", "--force", "--timeout=60s"])?;
     moves_to(cluster, &["agent-1"])?;
@@ -244,7 +279,13 @@ fn pods_leave_a_silent_node(cluster: &Cluster) -> Result<()> {
     let taints = cluster.field("node/agent-1", ".spec.taints[*].key")?;
     assert!(taints.contains("node.kubernetes.io/unreachable"), "{taints}");
     cluster.local.on_host(&["resume"], "agent-1")?;
-    cluster.kubectl(&["wait", "--for=condition=Ready", "node", "agent-1", "--timeout=60s"])?;
+    cluster.kubectl(&[
+        "wait",
+        "--for=condition=Ready",
+        "node",
+        "agent-1",
+        "--timeout=60s",
+    ])?;
     WAIT.block_until("the node has no taints and the old pods are gone", || {
         let taints = cluster.field("node/agent-1", ".spec.taints")?;
         let pods = cluster.kubectl(&["get", "pods", "-l", "app=moving", "-o", "name"])?;
@@ -255,7 +296,11 @@ fn pods_leave_a_silent_node(cluster: &Cluster) -> Result<()> {
 fn hosts_are_added_and_removed(cluster: &Cluster) -> Result<()> {
     succeed(&mut cluster.local.named(&["node", "add", "--role", "server"])?)?;
     cluster.run_web_servers(&[("four", "server-1")])?;
-    assert!(!cluster.fetch("four", "http://web.default.svc.cluster.local")?.is_empty());
+    assert!(
+        !cluster
+            .fetch("four", "http://web.default.svc.cluster.local")?
+            .is_empty()
+    );
     cluster.local.on_host(&["node", "remove"], "server-1")?;
     let nodes = cluster.kubectl(&["get", "nodes", "-o", "name"])?;
     assert_eq!(nodes, "node/agent-0\nnode/agent-1\nnode/server-0");
@@ -265,18 +310,32 @@ fn hosts_are_added_and_removed(cluster: &Cluster) -> Result<()> {
 /// After a restart of the machine, nothing of the cluster runs, and its namespaces are gone. It starts with the same addresses
 /// and pods.
 fn the_machine_restarts(cluster: &Cluster) -> Result<()> {
-    let addresses =
-        || cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].status.addresses[0].address}"]);
+    let addresses = || {
+        cluster.kubectl(&[
+            "get",
+            "nodes",
+            "-o",
+            "jsonpath={.items[*].status.addresses[0].address}",
+        ])
+    };
     let (before, name) = (addresses()?, &cluster.local.name);
     let stopped = cluster.local.command("stop")?.status()?;
     assert!(stopped.success());
     for host in ["server-0", "agent-0", "agent-1"] {
         cluster.local.on_host(&["kill", "--containers"], host)?;
-        Command::new("ip").args(["netns", "del", &format!("kontiki-{name}-{host}")]).status()?;
-        Command::new("umount").arg(cluster.local.folder().join("ns").join(host)).status()?;
+        Command::new("ip")
+            .args(["netns", "del", &format!("kontiki-{name}-{host}")])
+            .status()?;
+        Command::new("umount")
+            .arg(cluster.local.folder().join("ns").join(host))
+            .status()?;
     }
-    Command::new("ip").args(["netns", "del", &cluster.local.outside()]).status()?;
-    Command::new("umount").arg(cluster.local.folder().join("ns")).status()?;
+    Command::new("ip")
+        .args(["netns", "del", &cluster.local.outside()])
+        .status()?;
+    Command::new("umount")
+        .arg(cluster.local.folder().join("ns"))
+        .status()?;
     cluster.local.start(&[])?;
     assert_eq!(addresses()?, before);
     WAIT.block_until("the pods run again", || Ok(nodes_of_moving(cluster).is_ok()))?;

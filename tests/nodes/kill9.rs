@@ -30,7 +30,9 @@ const LIFE_MS: (u64, u64) = (100, 900);
 async fn nothing_acknowledged_is_lost() {
     let (kills, seed) = (kills(KILLS), seed());
     eprintln!("seed {seed}, {kills} kills");
-    rig(kills, seed).await.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+    rig(kills, seed)
+        .await
+        .unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
 }
 
 async fn rig(kills: u64, seed: u64) -> Result<()> {
@@ -42,7 +44,10 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
         let dev = start(folder.path())?;
         let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
-        ledger.check(&mut api).await.with_context(|| format!("after kill {round}"))?;
+        ledger
+            .check(&mut api)
+            .await
+            .with_context(|| format!("after kill {round}"))?;
         secret(&mut api, &canary, round == 0).await?;
         let mut shift = ledger.begin(&access, RefusalPolicy::Fail);
         shift.until_acknowledged().await;
@@ -58,9 +63,14 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
     secret(&mut api, &canary, false).await?;
     drop(dev);
     if ledger.acknowledged() < usize::try_from(kills * 4)? {
-        bail!("only {} writes were acknowledged, which is too few for this test", ledger.acknowledged());
+        bail!(
+            "only {} writes were acknowledged, which is too few for this test",
+            ledger.acknowledged()
+        );
     }
-    let control = ledger.some_content().context("no ConfigMap exists to search for")?;
+    let control = ledger
+        .some_content()
+        .context("no ConfigMap exists to search for")?;
     find_no_secret(folder.path(), &canary, control)
 }
 
@@ -70,7 +80,9 @@ async fn containers_survive_the_death_of_the_node_agent() {
         skipped::report!("containers survive the death of the node agent ({reason})");
         return;
     }
-    survive(kills(KILLS)).await.unwrap_or_else(|error| panic!("{error:?}"));
+    survive(kills(KILLS))
+        .await
+        .unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 /// Kills the process of a node repeatedly. Afterwards its containers must be the same, without restarts.
@@ -83,8 +95,9 @@ async fn survive(kills: u64) -> Result<()> {
     let control = format!("control-{:016x}", random.draw());
     secret(&mut api, &canary, true).await?;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "control"}, "data": {"v": control}});
-    let (status, answer) =
-        api.send(Method::POST, "/api/v1/namespaces/default/configmaps", Some(&map)).await?;
+    let (status, answer) = api
+        .send(Method::POST, "/api/v1/namespaces/default/configmaps", Some(&map))
+        .await?;
     if !status.is_success() {
         bail!("the ConfigMap: {status} {answer}");
     }
@@ -132,7 +145,10 @@ async fn running(api: &mut ApiConnection, pods: &str) -> Result<Vec<(String, u64
                 .collect();
             let id = |status: &Value| status["containerID"].as_str().unwrap_or_default().to_owned();
             let restarts = |status: &Value| status["restartCount"].as_u64().unwrap_or_default();
-            containers = statuses.into_iter().map(|status| (id(status), restarts(status))).collect();
+            containers = statuses
+                .into_iter()
+                .map(|status| (id(status), restarts(status)))
+                .collect();
             Ok(containers.len() == PODS)
         })
         .await?;
@@ -140,7 +156,10 @@ async fn running(api: &mut ApiConnection, pods: &str) -> Result<Vec<(String, u64
 }
 
 fn kills(otherwise: u64) -> u64 {
-    std::env::var("KONTIKI_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(otherwise)
+    std::env::var("KONTIKI_KILLS")
+        .ok()
+        .and_then(|kills| kills.parse().ok())
+        .unwrap_or(otherwise)
 }
 
 fn start(folder: &Path) -> Result<DevServer> {
@@ -156,7 +175,8 @@ async fn secret(api: &mut ApiConnection, canary: &str, create: bool) -> Result<(
     let (status, answer) = if create {
         api.send(Method::POST, collection, Some(&secret)).await?
     } else {
-        api.send(Method::GET, &format!("{collection}/canary"), None).await?
+        api.send(Method::GET, &format!("{collection}/canary"), None)
+            .await?
     };
     if !status.is_success() || answer["data"]["v"] != encoded.as_str() {
         bail!("the Secret: {status} {answer}");
@@ -198,7 +218,9 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         // A running node removes files in the meantime.
-        let Ok(kind) = std::fs::symlink_metadata(&path) else { continue };
+        let Ok(kind) = std::fs::symlink_metadata(&path) else {
+            continue;
+        };
         if kind.is_dir() && kind.dev() == device {
             found.extend(files(&path)?);
         } else if kind.is_file() {

@@ -80,7 +80,10 @@ impl Dated {
     fn dated(&self, command: &mut Command, variable: &str) {
         command
             .env(variable, &self.library)
-            .env("FAKETIME_TIMESTAMP_FILE", self.cluster.folder.path().join("clock"))
+            .env(
+                "FAKETIME_TIMESTAMP_FILE",
+                self.cluster.folder.path().join("clock"),
+            )
             .env("FAKETIME_CACHE_DURATION", "1")
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .env("NO_FAKE_STAT", "1");
@@ -98,9 +101,23 @@ impl Dated {
         let machine = folder.join("machine");
         std::fs::create_dir(&machine)?;
         let mut command = host.command(Path::new("unshare"));
-        command.args(["--mount", "--pid", "--fork", "--kill-child", "sh", "-c", WITH_RUNTIME]).arg(machine);
-        command.arg(kontiki()?).args(["agent", "--name", "worker", "--join", "https://172.31.7.1:6443"]);
-        command.arg("--token-file").arg(self.cluster[0].data.join("server/agent-token"));
+        command
+            .args([
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "sh",
+                "-c",
+                WITH_RUNTIME,
+            ])
+            .arg(machine);
+        command
+            .arg(kontiki()?)
+            .args(["agent", "--name", "worker", "--join", "https://172.31.7.1:6443"]);
+        command
+            .arg("--token-file")
+            .arg(self.cluster[0].data.join("server/agent-token"));
         command.arg("--data-dir").arg(&host.data);
         self.dated(&mut command, "PRELOAD");
         self.worker = Some(Process::spawn(&mut command, &folder.join("worker.log"))?);
@@ -109,23 +126,39 @@ impl Dated {
 
     /// The date and the end of each log.
     fn state(&self) -> String {
-        let logs =
-            [self.cluster[0].log(), self.cluster[1].log(), self.worker.iter().map(Process::log).collect()];
-        format!("after {} days:\n{}", self.days, logs.map(|log| tail(&log)).join("\n--\n"))
+        let logs = [
+            self.cluster[0].log(),
+            self.cluster[1].log(),
+            self.worker.iter().map(Process::log).collect(),
+        ];
+        format!(
+            "after {} days:\n{}",
+            self.days,
+            logs.map(|log| tail(&log)).join("\n--\n")
+        )
     }
 
     /// The certificates of a host, as the administrator sees them.
     fn certificates(&self, host: usize) -> Result<Vec<Value>> {
-        Ok(serde_json::from_slice(&self.administer(host, &["cert", "list", "-o", "json"])?)?)
+        Ok(serde_json::from_slice(
+            &self.administer(host, &["cert", "list", "-o", "json"])?,
+        )?)
     }
 
     /// Runs a command with the files of a host, and returns what it prints.
     fn administer(&self, host: usize, arguments: &[&str]) -> Result<Vec<u8>> {
         let mut command = Command::new(kontiki()?);
-        command.args(arguments).arg("--data-dir").arg(&self.cluster[host].data);
+        command
+            .args(arguments)
+            .arg("--data-dir")
+            .arg(&self.cluster[host].data);
         self.dated(&mut command, "LD_PRELOAD");
         let output = command.output()?;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(output.stdout)
     }
 
@@ -143,20 +176,32 @@ impl Dated {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         let path = "/api/v1/namespaces/default/configmaps";
         let (status, answer) = self.api(0).await?.send(Method::POST, path, Some(&object)).await?;
-        ensure!(status == StatusCode::CREATED || status == StatusCode::CONFLICT, "{answer}");
+        ensure!(
+            status == StatusCode::CREATED || status == StatusCode::CONFLICT,
+            "{answer}"
+        );
         let mut second = self.api(1).await?;
         let (status, answer) = second.send(Method::GET, &format!("{path}/{name}"), None).await?;
         ensure!(status == StatusCode::OK, "{answer}");
         let (_, node) = second.send(Method::GET, "/api/v1/nodes/worker", None).await?;
-        let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        let is_ready = conditions.iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
+        let conditions = node["status"]["conditions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        let is_ready = conditions
+            .iter()
+            .any(|one| one["type"] == "Ready" && one["status"] == "True");
         // The server verifies the certificate of the node agent.
-        let (status, _) = second.fetch(Method::GET, "/api/v1/nodes/worker/proxy/healthz", None).await?;
+        let (status, _) = second
+            .fetch(Method::GET, "/api/v1/nodes/worker/proxy/healthz", None)
+            .await?;
         Ok(is_ready && status == StatusCode::OK)
     }
 
     async fn until_it_works(&self) -> Result<()> {
-        WAIT.until("the cluster works", async || self.works().await).await.with_context(|| self.state())
+        WAIT.until("the cluster works", async || self.works().await)
+            .await
+            .with_context(|| self.state())
     }
 }
 
@@ -167,7 +212,12 @@ fn tail(log: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
-    let missing = if Command::new("containerd").arg("--version").stdout(Stdio::null()).status().is_err() {
+    let missing = if Command::new("containerd")
+        .arg("--version")
+        .stdout(Stdio::null())
+        .status()
+        .is_err()
+    {
         Some("containerd is missing".to_owned())
     } else {
         Hosts::unfit()
@@ -178,7 +228,12 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
         return Ok(());
     };
     let _kubepods = lock_kubepods()?;
-    let mut dated = Dated { worker: None, cluster: Cluster::make(3)?, library, days: 0 };
+    let mut dated = Dated {
+        worker: None,
+        cluster: Cluster::make(3)?,
+        library,
+        days: 0,
+    };
     dated.set_date(0)?;
     dated.start_server(0, &[])?;
     let token = dated.cluster[0].data.join("server/join-token");
@@ -186,13 +241,18 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
     dated.start_server(1, &["--join", "https://172.31.7.1:6443", "--token-file", token])?;
     dated.start_worker()?;
     dated.until_it_works().await?;
-    let first: Vec<Vec<Value>> = (0..3).map(|host| dated.certificates(host)).collect::<Result<_>>()?;
+    let first: Vec<Vec<Value>> = (0..3)
+        .map(|host| dated.certificates(host))
+        .collect::<Result<_>>()?;
     for step in 1..=STEPS {
         dated.set_date(step * STEP_DAYS)?;
         for host in 0..3 {
             WAIT.strict()
                 .block_until("all certificates are renewed", || {
-                    Ok(dated.certificates(host)?.iter().all(|listed| listed["state"] == "ok"))
+                    Ok(dated
+                        .certificates(host)?
+                        .iter()
+                        .all(|listed| listed["state"] == "ok"))
                 })
                 .with_context(|| dated.state())?;
         }
@@ -206,7 +266,12 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
         let before = dated.certificates(host)?;
         dated.administer(host, &["cert", "rotate"])?;
         let after = dated.certificates(host)?;
-        assert!(!after.iter().any(|listed| listed["use"] != "ca" && before.contains(listed)), "{after:?}");
+        assert!(
+            !after
+                .iter()
+                .any(|listed| listed["use"] != "ca" && before.contains(listed)),
+            "{after:?}"
+        );
     }
     dated.until_it_works().await?;
     for (host, first) in first.iter().enumerate() {
@@ -216,12 +281,21 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
             found.map(|listed| listed["expires"].as_str().unwrap_or_default().to_owned())
         };
         for listed in last.iter().filter(|listed| listed["use"] != "ca") {
-            assert!(expiry(&last, &listed["file"]) > expiry(first, &listed["file"]), "{listed}");
+            assert!(
+                expiry(&last, &listed["file"]) > expiry(first, &listed["file"]),
+                "{listed}"
+            );
         }
     }
     for host in [0, 1] {
-        assert!(dated.cluster[host].process()?.is_running(), "server {host} has exited");
+        assert!(
+            dated.cluster[host].process()?.is_running(),
+            "server {host} has exited"
+        );
     }
-    assert!(dated.worker.as_mut().is_some_and(Process::is_running), "the worker node has exited");
+    assert!(
+        dated.worker.as_mut().is_some_and(Process::is_running),
+        "the worker node has exited"
+    );
     Ok(())
 }

@@ -37,7 +37,9 @@ async fn an_address_moves_to_a_living_server() {
         return;
     }
     for vip in VIPS {
-        moving(vip).await.unwrap_or_else(|error| panic!("{vip}: {error:?}"));
+        moving(vip)
+            .await
+            .unwrap_or_else(|error| panic!("{vip}: {error:?}"));
     }
 }
 
@@ -54,13 +56,20 @@ async fn proxied() -> Result<()> {
     set_status(&mut api, "/api/v1/nodes/worker", "addresses", address).await?;
     let mut range = String::new();
     until("the node has a range for its pods", async || {
-        let (_, node) = cluster[0].api().await?.send(Method::GET, "/api/v1/nodes/worker", None).await?;
+        let (_, node) = cluster[0]
+            .api()
+            .await?
+            .send(Method::GET, "/api/v1/nodes/worker", None)
+            .await?;
         range = node["spec"]["podCIDR"].as_str().context("a range")?.to_owned();
         Ok(true)
     })
     .await?;
     let pod_ip = range.replace(".0/24", ".5");
-    ip(&cluster[1], &["addr", "add", &format!("{pod_ip}/32"), "dev", "lo"])?;
+    ip(
+        &cluster[1],
+        &["addr", "add", &format!("{pod_ip}/32"), "dev", "lo"],
+    )?;
     serve(&cluster.hosts, 1)?;
     let pods = "/api/v1/namespaces/default/pods";
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
@@ -70,7 +79,13 @@ async fn proxied() -> Result<()> {
         Ok(true)
     })
     .await?;
-    set_status(&mut api, &format!("{pods}/web"), "podIPs", json!([{"ip": pod_ip}])).await?;
+    set_status(
+        &mut api,
+        &format!("{pods}/web"),
+        "podIPs",
+        json!([{"ip": pod_ip}]),
+    )
+    .await?;
     until("the server reaches the pod", async || {
         let path = format!("{pods}/web:8080/proxy/");
         let (status, text) = cluster[0].api().await?.fetch(Method::GET, &path, None).await?;
@@ -86,7 +101,14 @@ async fn moving(vip: &'static str) -> Result<()> {
         for host in 0..4 {
             ip(
                 &cluster[host],
-                &["addr", "add", &format!("fd00:7::{}/64", host + 1), "dev", "eth0", "nodad"],
+                &[
+                    "addr",
+                    "add",
+                    &format!("fd00:7::{}/64", host + 1),
+                    "dev",
+                    "eth0",
+                    "nodad",
+                ],
             )?;
         }
     }
@@ -152,9 +174,15 @@ fn holders(cluster: &Cluster, vip: &str, among: &[usize]) -> Result<Vec<usize>> 
 /// Connects from another host to the moving address and sends a request, with the administrator's kubeconfig. Returns how
 /// long the connection alone took.
 async fn answers(cluster: &Cluster, vip: &str) -> Result<Duration> {
-    let vip = if vip.contains(':') { format!("[{vip}]") } else { vip.to_owned() };
+    let vip = if vip.contains(':') {
+        format!("[{vip}]")
+    } else {
+        vip.to_owned()
+    };
     let text = std::fs::read_to_string(&cluster[0].endpoint.kubeconfig)?;
-    let own = ApiAccess::read(&cluster[0].endpoint.kubeconfig)?.address().to_owned();
+    let own = ApiAccess::read(&cluster[0].endpoint.kubeconfig)?
+        .address()
+        .to_owned();
     let copy = cluster.folder.path().join("kubeconfig-vip");
     std::fs::write(&copy, text.replace(&own, &format!("{vip}:6443")))?;
     let access = ApiAccess::read(&copy)?;
@@ -165,8 +193,13 @@ async fn answers(cluster: &Cluster, vip: &str) -> Result<Duration> {
             let connecting = cluster.hosts.connect(CLIENT, access.address());
             let tcp = tokio::time::timeout(Duration::from_millis(100), connecting).await??;
             connected.get_or_insert_with(|| began.elapsed());
-            let asking =
-                async { access.over(tcp).await?.fetch(Method::GET, "/api/v1/namespaces", None).await };
+            let asking = async {
+                access
+                    .over(tcp)
+                    .await?
+                    .fetch(Method::GET, "/api/v1/namespaces", None)
+                    .await
+            };
             let (status, _) = tokio::time::timeout(Duration::from_secs(2), asking).await??;
             Ok(status == StatusCode::OK)
         })
@@ -205,7 +238,10 @@ async fn moved(cluster: &Cluster, vip: &str, fault: &str, from: usize) -> Result
 
 async fn create(api: &mut ApiConnection, path: &str, object: &Value) -> Result<()> {
     let (status, answer) = api.send(Method::POST, path, Some(object)).await?;
-    anyhow::ensure!(status == StatusCode::CREATED, "creating {object}: {status} {answer}");
+    anyhow::ensure!(
+        status == StatusCode::CREATED,
+        "creating {object}: {status} {answer}"
+    );
     Ok(())
 }
 
@@ -217,7 +253,9 @@ async fn set_status(api: &mut ApiConnection, path: &str, field: &str, value: Val
         if field == "podIPs" {
             object["status"]["podIP"] = value[0]["ip"].clone();
         }
-        let (status, answer) = api.send(Method::PUT, &format!("{path}/status"), Some(&object)).await?;
+        let (status, answer) = api
+            .send(Method::PUT, &format!("{path}/status"), Some(&object))
+            .await?;
         anyhow::ensure!(status == StatusCode::OK, "{status} {answer}");
         Ok(true)
     })
@@ -231,7 +269,9 @@ fn serve(hosts: &Hosts, host: usize) -> Result<()> {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         Ok(std::net::TcpListener::bind("0.0.0.0:8080")?)
     });
-    let listener = binding.join().map_err(|_| anyhow::anyhow!("the thread panicked"))??;
+    let listener = binding
+        .join()
+        .map_err(|_| anyhow::anyhow!("the thread panicked"))??;
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             // A request without a body fits into one packet.

@@ -44,7 +44,10 @@ struct Object {
 impl Cluster {
     async fn start() -> Result<Self> {
         let dev = DevServer::start(&[])?;
-        Ok(Self { api: ApiAccess::read(&dev.kubeconfig)?.connect().await?, dev })
+        Ok(Self {
+            api: ApiAccess::read(&dev.kubeconfig)?.connect().await?,
+            dev,
+        })
     }
 
     async fn send(
@@ -54,14 +57,31 @@ impl Cluster {
         path: &str,
         body: &Value,
     ) -> Result<(StatusCode, Value)> {
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let request = Request::builder().method(method).uri(path).header("content-type", media);
+        let media = if method == "PATCH" {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", media);
         let request = request.header("impersonate-user", user);
-        let request =
-            if user == "reader" { request } else { request.header("impersonate-group", "system:masters") };
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let request = if user == "reader" {
+            request
+        } else {
+            request.header("impersonate-group", "system:masters")
+        };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let answer = self.api.exchange(request.body(Full::from(body))?).await?;
-        Ok((answer.status(), serde_json::from_slice(answer.body()).unwrap_or_default()))
+        Ok((
+            answer.status(),
+            serde_json::from_slice(answer.body()).unwrap_or_default(),
+        ))
     }
 
     /// Repeats a request until it succeeds. New definitions, accounts and bindings take a moment.
@@ -94,14 +114,22 @@ impl Cluster {
             finalizers.retain(|name| name != HOLD);
             let patch = json!({"metadata": {"resourceVersion": metadata["resourceVersion"], "finalizers": finalizers}});
             self.send(JANITOR, "PATCH", &path, &patch).await?;
-        } else if metadata["deletionGracePeriodSeconds"].as_u64().is_some_and(|seconds| seconds > 0) {
-            self.send(JANITOR, "DELETE", &path, &json!({"gracePeriodSeconds": 0})).await?;
+        } else if metadata["deletionGracePeriodSeconds"]
+            .as_u64()
+            .is_some_and(|seconds| seconds > 0)
+        {
+            self.send(JANITOR, "DELETE", &path, &json!({"gracePeriodSeconds": 0}))
+                .await?;
         }
         Ok(status == StatusCode::NOT_FOUND)
     }
 
     fn run(&self, words: &str) -> Result<String> {
-        succeed(Command::new(kontiki()?).args(words.split(' ')).env("KUBECONFIG", &self.dev.kubeconfig))
+        succeed(
+            Command::new(kontiki()?)
+                .args(words.split(' '))
+                .env("KUBECONFIG", &self.dev.kubeconfig),
+        )
     }
 }
 
@@ -125,8 +153,12 @@ async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -
             definition,
         ),
     ] {
-        let object =
-            Object { resource: resource.into(), name, collection: collection.into(), ..Object::default() };
+        let object = Object {
+            resource: resource.into(),
+            name,
+            collection: collection.into(),
+            ..Object::default()
+        };
         objects.push(cluster.create(object, content).await?);
     }
     for number in 0..14 {
@@ -135,7 +167,12 @@ async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -
             0 => ("pods".to_owned(), "/api/v1".to_owned(), vec![0], pod),
             1 => {
                 let widget = json!({"apiVersion": format!("{group}/v1"), "kind": "Widget"});
-                (format!("widgets.{group}"), format!("/apis/{group}/v1"), vec![0, 1], widget)
+                (
+                    format!("widgets.{group}"),
+                    format!("/apis/{group}/v1"),
+                    vec![0, 1],
+                    widget,
+                )
             }
             _ => ("configmaps".to_owned(), "/api/v1".to_owned(), vec![0], json!({})),
         };
@@ -148,10 +185,20 @@ async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -
         if random.below(3) == 0 {
             content["metadata"]["finalizers"] = json!([HOLD]);
         }
-        let collection =
-            format!("{base}/namespaces/{namespace}/{}", resource.split('.').next().unwrap_or_default());
+        let collection = format!(
+            "{base}/namespaces/{namespace}/{}",
+            resource.split('.').next().unwrap_or_default()
+        );
         let (namespace, name) = (namespace.to_owned(), format!("o{number}"));
-        let object = Object { resource, namespace, name, collection, owner, containers, ..Object::default() };
+        let object = Object {
+            resource,
+            namespace,
+            name,
+            collection,
+            owner,
+            containers,
+            ..Object::default()
+        };
         objects.push(cluster.create(object, content).await?);
     }
     Ok(objects)
@@ -160,19 +207,36 @@ async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -
 /// Deletes one object in some way, and waits until all that goes with it has gone.
 async fn delete(cluster: &mut Cluster, random: &mut Random, objects: &mut [Object], at: usize) -> Result<()> {
     let person = PEOPLE[random.below(3) as usize];
-    let policy =
-        if at < 2 { "Background" } else { ["Background", "Foreground", "Orphan"][random.below(3) as usize] };
-    let (Object { collection, name, resource, .. }, options) =
-        (&objects[at], json!({"propagationPolicy": policy}));
+    let policy = if at < 2 {
+        "Background"
+    } else {
+        ["Background", "Foreground", "Orphan"][random.below(3) as usize]
+    };
+    let (
+        Object {
+            collection,
+            name,
+            resource,
+            ..
+        },
+        options,
+    ) = (&objects[at], json!({"propagationPolicy": policy}));
     let path = format!("{collection}/{name}");
     match random.below(3) {
         0 if resource == "pods" => {
             let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-            cluster.must(person, "POST", &format!("{path}/eviction"), &eviction).await?
+            cluster
+                .must(person, "POST", &format!("{path}/eviction"), &eviction)
+                .await?
         }
         1 if at > 0 => {
             cluster
-                .must(person, "DELETE", &format!("{collection}?labelSelector=id%3D{name}"), &options)
+                .must(
+                    person,
+                    "DELETE",
+                    &format!("{collection}?labelSelector=id%3D{name}"),
+                    &options,
+                )
                 .await?
         }
         _ => cluster.must(person, "DELETE", &path, &options).await?,
@@ -181,7 +245,9 @@ async fn delete(cluster: &mut Cluster, random: &mut Random, objects: &mut [Objec
     cluster.send(JANITOR, "DELETE", &path, &options).await?;
     objects[at].asked = Some((person, at));
     for other in at + 1..objects.len() {
-        objects[other].owner.take_if(|owner| *owner == at && policy == "Orphan");
+        objects[other]
+            .owner
+            .take_if(|owner| *owner == at && policy == "Orphan");
         let mut causes = objects[other].containers.iter().chain(&objects[other].owner);
         if causes.any(|cause| objects[*cause].asked == Some((person, at))) {
             objects[other].asked.get_or_insert((person, at));
@@ -194,19 +260,34 @@ async fn delete(cluster: &mut Cluster, random: &mut Random, objects: &mut [Objec
         }
         Ok(are_gone)
     };
-    Wait::MINUTE.every_ms(50).until(&format!("{path} has gone with its dependents"), all_gone).await
+    Wait::MINUTE
+        .every_ms(50)
+        .until(&format!("{path} has gone with its dependents"), all_gone)
+        .await
 }
 
 #[tokio::test]
 async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
     let (seed, mut cluster) = (seed(), Cluster::start().await?);
     let (mut random, mut completed) = (Random(seed), 0);
-    cluster.must(JANITOR, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "node"}})).await?;
-    for round in 0..if std::env::var_os("KONTIKI_FULL").is_some() { 40 } else { 3 } {
+    cluster
+        .must(
+            JANITOR,
+            "POST",
+            "/api/v1/nodes",
+            &json!({"metadata": {"name": "node"}}),
+        )
+        .await?;
+    for round in 0..if std::env::var_os("KONTIKI_FULL").is_some() {
+        40
+    } else {
+        3
+    } {
         let namespace = format!("n{round}");
         let mut objects = populate(&mut cluster, &mut random, &namespace).await?;
-        let chosen: Vec<usize> =
-            (0..6).map(|_| 1 + random.below(objects.len() as u64 - 1) as usize).collect();
+        let chosen: Vec<usize> = (0..6)
+            .map(|_| 1 + random.below(objects.len() as u64 - 1) as usize)
+            .collect();
         for at in chosen.into_iter().chain([0]) {
             if objects[at].asked.is_none() {
                 delete(&mut cluster, &mut random, &mut objects, at)
@@ -223,12 +304,16 @@ async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
             ends.entry(change["name"].as_str()).or_default().push(change);
             completed += usize::from(change["writtenBy"].is_object());
         }
-        for object in
-            objects.iter().filter(|object| object.resource == "namespaces" || !object.namespace.is_empty())
+        for object in objects
+            .iter()
+            .filter(|object| object.resource == "namespaces" || !object.namespace.is_empty())
         {
             let (person, named) = object.asked.context("the namespace was deleted")?;
-            let with =
-                if objects[named].name == object.name { Value::Null } else { json!(objects[named].name) };
+            let with = if objects[named].name == object.name {
+                Value::Null
+            } else {
+                json!(objects[named].name)
+            };
             let own = ends
                 .get(&Some(&*object.name))
                 .with_context(|| format!("seed {seed}: no end of {}", object.name))?;
@@ -239,7 +324,10 @@ async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
             );
         }
     }
-    ensure!(completed > 0, "seed {seed}: no deletion was completed by another writer");
+    ensure!(
+        completed > 0,
+        "seed {seed}: no deletion was completed by another writer"
+    );
     Ok(())
 }
 
@@ -253,7 +341,9 @@ async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_del
         let mut definition = widgets(&group);
         definition["metadata"]["name"] = json!(format!("widgets.{group}"));
         cluster.must(JANITOR, "POST", DEFINITIONS, &definition).await?;
-        let owner = cluster.must(JANITOR, "POST", maps, &json!({"metadata": {"name": "owner"}})).await?;
+        let owner = cluster
+            .must(JANITOR, "POST", maps, &json!({"metadata": {"name": "owner"}}))
+            .await?;
         let uid = &owner["metadata"]["uid"];
         let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid, "blockOwnerDeletion": true});
         let metadata = json!({"name": "widget", "ownerReferences": [reference]});
@@ -262,12 +352,20 @@ async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_del
         cluster.must(JANITOR, "POST", &collection, &widget).await?;
 
         let path = format!("{maps}/owner");
-        cluster.must(JANITOR, "DELETE", &path, &json!({"propagationPolicy": policy})).await?;
+        cluster
+            .must(JANITOR, "DELETE", &path, &json!({"propagationPolicy": policy}))
+            .await?;
         let is_gone =
             async || Ok(cluster.send(JANITOR, "GET", &path, none).await?.0 == StatusCode::NOT_FOUND);
         Wait::MINUTE.until(&path, is_gone).await?;
-        let (status, widget) = cluster.send(JANITOR, "GET", &format!("{collection}/widget"), none).await?;
-        let expected = if policy == "Orphan" { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let (status, widget) = cluster
+            .send(JANITOR, "GET", &format!("{collection}/widget"), none)
+            .await?;
+        let expected = if policy == "Orphan" {
+            StatusCode::OK
+        } else {
+            StatusCode::NOT_FOUND
+        };
         ensure!(
             status == expected && widget["metadata"]["ownerReferences"][0].is_null(),
             "{policy}: {widget}"
@@ -279,14 +377,26 @@ async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_del
 #[tokio::test]
 async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read() -> Result<()> {
     let (mut cluster, none) = (Cluster::start().await?, &Value::Null);
-    let (maps, secrets) = ("/api/v1/namespaces/default/configmaps", "/api/v1/namespaces/default/secrets");
-    let secret = cluster.must("zoe", "POST", secrets, &json!({"metadata": {"name": "key"}})).await?;
+    let (maps, secrets) = (
+        "/api/v1/namespaces/default/configmaps",
+        "/api/v1/namespaces/default/secrets",
+    );
+    let secret = cluster
+        .must("zoe", "POST", secrets, &json!({"metadata": {"name": "key"}}))
+        .await?;
     let owner =
         json!({"apiVersion": "v1", "kind": "Secret", "name": "key", "uid": secret["metadata"]["uid"]});
     cluster
-        .must(ROBOT, "POST", maps, &json!({"metadata": {"name": "owned", "ownerReferences": [owner]}}))
+        .must(
+            ROBOT,
+            "POST",
+            maps,
+            &json!({"metadata": {"name": "owned", "ownerReferences": [owner]}}),
+        )
         .await?;
-    cluster.must("zoe", "POST", NAMESPACES, &json!({"metadata": {"name": "shop"}})).await?;
+    cluster
+        .must("zoe", "POST", NAMESPACES, &json!({"metadata": {"name": "shop"}}))
+        .await?;
     for path in [format!("{secrets}/key"), format!("{NAMESPACES}/shop")] {
         cluster.must("zoe", "DELETE", &path, none).await?;
     }
@@ -296,27 +406,45 @@ async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read(
         Wait::MINUTE.until(&path, is_gone).await?;
     }
 
-    let from = secret["metadata"]["resourceVersion"].as_str().context("a revision")?;
+    let from = secret["metadata"]["resourceVersion"]
+        .as_str()
+        .context("a revision")?;
     let table = cluster.run(&format!("diff --all --from rev:{from}"))?;
     let rows: Vec<&str> = table.lines().skip(1).take_while(|row| !row.is_empty()).collect();
     let rank = |row: &&str| (!row.starts_with("zoe"), !row.starts_with(ROBOT));
-    ensure!(rows.is_sorted_by_key(rank) && rows.last().map(rank) == Some((true, true)), "{table}");
-    for (object, change) in
-        [("namespaces/shop", "created, deleted"), ("configmaps/owned", "deleted with secrets/key")]
-    {
+    ensure!(
+        rows.is_sorted_by_key(rank) && rows.last().map(rank) == Some((true, true)),
+        "{table}"
+    );
+    for (object, change) in [
+        ("namespaces/shop", "created, deleted"),
+        ("configmaps/owned", "deleted with secrets/key"),
+    ] {
         ensure!(
-            rows.iter().any(|row| row.starts_with("zoe") && row.contains(object) && row.ends_with(change)),
+            rows.iter()
+                .any(|row| row.starts_with("zoe") && row.contains(object) && row.ends_with(change)),
             "{table}"
         );
     }
     let versions = cluster.run("history namespace/shop")?;
-    let of_zoe = |text: &str| versions.lines().any(|row| row.contains(" zoe ") && row.contains(text));
-    ensure!(of_zoe("deleted, completed by system:") && of_zoe("deletion requested"), "{versions}");
+    let of_zoe = |text: &str| {
+        versions
+            .lines()
+            .any(|row| row.contains(" zoe ") && row.contains(text))
+    };
+    ensure!(
+        of_zoe("deleted, completed by system:") && of_zoe("deletion requested"),
+        "{versions}"
+    );
 
     // The owner was gone before, so its deletion is not the cause.
     let late = json!({"metadata": {"name": "late", "ownerReferences": [owner]}});
     cluster.must(ROBOT, "POST", maps, &late).await?;
-    let is_collected = || Ok(cluster.run("history configmap/late")?.contains("garbage-collector"));
+    let is_collected = || {
+        Ok(cluster
+            .run("history configmap/late")?
+            .contains("garbage-collector"))
+    };
     Wait::MINUTE.block_until("the ConfigMap is collected", is_collected)?;
     ensure!(!cluster.run("history configmap/late")?.contains("zoe"));
 
@@ -325,10 +453,17 @@ async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read(
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
     });
     cluster
-        .must(JANITOR, "POST", "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding)
+        .must(
+            JANITOR,
+            "POST",
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings",
+            &binding,
+        )
         .await?;
-    let seen =
-        cluster.must("reader", "GET", &format!("{maps}/owned?history=versions"), none).await?.to_string();
+    let seen = cluster
+        .must("reader", "GET", &format!("{maps}/owned?history=versions"), none)
+        .await?
+        .to_string();
     ensure!(
         seen.contains("garbage-collector") && !seen.contains("zoe") && !seen.contains("secrets"),
         "{seen}"

@@ -38,13 +38,18 @@ async fn every_server_names_the_faults_of_each() -> Result<()> {
     a_key_is_deleted_and_another_one_rotated(&servers).await?;
 
     servers.all[2].kill();
-    servers.agree("ServerNotChecked server/s2, ServerUnreachable server/s2").await?;
+    servers
+        .agree("ServerNotChecked server/s2, ServerUnreachable server/s2")
+        .await?;
     let Some(library) = faketime() else {
         skipped::report!("a wrong clock (libfaketime is missing: package faketime)");
         return Ok(());
     };
     let mut command = servers.command(2)?;
-    command.env("LD_PRELOAD", library).env("FAKETIME", "+30s").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    command
+        .env("LD_PRELOAD", library)
+        .env("FAKETIME", "+30s")
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     servers.all[2].serve(command)?;
     servers.agree("ClockSkew server/s2").await
 }
@@ -55,7 +60,13 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
     fs::write(&obstacle, "")?;
     let data = json!({"directory": "/proc/self/cwd/backups", "every": "PT1H", "keep": "PT24H"});
     let schedule = json!({"metadata": {"name": "kontiki-backup"}, "data": data});
-    servers.all[0].must(Method::POST, "/api/v1/namespaces/kube-system/configmaps", Some(&schedule)).await?;
+    servers.all[0]
+        .must(
+            Method::POST,
+            "/api/v1/namespaces/kube-system/configmaps",
+            Some(&schedule),
+        )
+        .await?;
     servers.agree("BackupFailing server/s2").await?;
 
     let first = &servers.all[0];
@@ -72,7 +83,9 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
     ];
     WAIT.until("the metrics have the finding", async || {
         let (_, page) = first.api().await?.fetch(Method::GET, "/metrics", None).await?;
-        Ok(series.iter().all(|wanted| String::from_utf8_lossy(&page).lines().any(|line| line == *wanted)))
+        Ok(series
+            .iter()
+            .all(|wanted| String::from_utf8_lossy(&page).lines().any(|line| line == *wanted)))
     })
     .await?;
     fs::remove_file(obstacle)?;
@@ -82,16 +95,23 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
 /// No client writes, so only a probe can find the faults and their end.
 async fn a_disk_is_slow_and_then_fails(servers: &Servers) -> Result<()> {
     let (behaviour, mut api) = (servers.path(1, "disk"), servers.all[0].api().await?);
-    for (how, name) in [("slow 250000", "DiskSlow server/s1"), ("fail", "DiskFailing server/s1")] {
+    for (how, name) in [
+        ("slow 250000", "DiskSlow server/s1"),
+        ("fail", "DiskFailing server/s1"),
+    ] {
         fs::write(&behaviour, how)?;
-        WAIT.until(name, async || Ok(named(&fetched(&mut api).await?).contains(name))).await?;
+        WAIT.until(name, async || Ok(named(&fetched(&mut api).await?).contains(name)))
+            .await?;
     }
     fs::write(&behaviour, "")?;
     servers.agree("").await
 }
 
 async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<()> {
-    let (key, aside) = (servers.all[1].data.join("server/pki/ca.key"), servers.path(1, "ca.key"));
+    let (key, aside) = (
+        servers.all[1].data.join("server/pki/ca.key"),
+        servers.path(1, "ca.key"),
+    );
     fs::rename(&key, &aside)?;
     servers.agree("DataFileDamaged server/s1").await?;
     fs::rename(&aside, &key)?;
@@ -100,7 +120,9 @@ async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<(
     first.with_data("cert rotate-token-key --trust-only")?;
     for last_word in ["rotate-token-key", "--finish"] {
         let said = first.with_data("status")?;
-        let (_, rest) = said.split_once("info RotationUnfinished").with_context(|| said.clone())?;
+        let (_, rest) = said
+            .split_once("info RotationUnfinished")
+            .with_context(|| said.clone())?;
         let next = rest
             .lines()
             .nth(1)
@@ -109,7 +131,10 @@ async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<(
         ensure!(next.contains(&format!("{last_word} --data-dir")), "{next}");
         WAIT.until(next, async || first.run(next).map(|_| true)).await?;
     }
-    WAIT.until("the rotation has ended", async || Ok(!first.with_data("status")?.contains("Rotation"))).await
+    WAIT.until("the rotation has ended", async || {
+        Ok(!first.with_data("status")?.contains("Rotation"))
+    })
+    .await
 }
 
 #[tokio::test]
@@ -128,9 +153,16 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     let mut api = server.api().await?;
     becomes(&mut api, "").await?;
 
-    let free = fetched(&mut api).await?["servers"][0]["disks"][0]["freeBytes"].as_u64().context("a size")?;
+    let free = fetched(&mut api).await?["servers"][0]["disks"][0]["freeBytes"]
+        .as_u64()
+        .context("a size")?;
     let (large, rest) = (disk.root().join("large"), disk.root().join("rest"));
-    succeed(Command::new("fallocate").arg("-l").arg((free - (32 << 20)).to_string()).arg(&large))?;
+    succeed(
+        Command::new("fallocate")
+            .arg("-l")
+            .arg((free - (32 << 20)).to_string())
+            .arg(&large),
+    )?;
     becomes(&mut api, "DiskSpaceLow server/s").await?;
     let mut file = fs::File::create(&rest)?;
     while file.write_all(&[0; 1 << 16]).is_ok() {}
@@ -141,13 +173,22 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     })
     .await?;
     let (code, said) = status(&["--kubeconfig".as_ref(), &server.endpoint.kubeconfig])?;
-    let parts =
-        ["critical WritesRefused: server s refuses", "critical DiskFull", "no space left on /dev/loop"];
-    ensure!(code == 3 && parts.iter().all(|part| said.contains(part)), "{code} {said}");
+    let parts = [
+        "critical WritesRefused: server s refuses",
+        "critical DiskFull",
+        "no space left on /dev/loop",
+    ];
+    ensure!(
+        code == 3 && parts.iter().all(|part| said.contains(part)),
+        "{code} {said}"
+    );
 
     [large, rest].iter().try_for_each(fs::remove_file)?;
     becomes(&mut api, "").await?;
-    server.must(Method::POST, CONFIG_MAPS, Some(&object)).await.map(drop)
+    server
+        .must(Method::POST, CONFIG_MAPS, Some(&object))
+        .await
+        .map(drop)
 }
 
 #[tokio::test]
@@ -164,27 +205,41 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
     api.send(Method::POST, CONFIG_MAPS, Some(&object(""))).await?;
     WAIT.until("the loops are named", async || {
         for writer in ["one", "other"].repeat(16) {
-            api.send(Method::PUT, &format!("{CONFIG_MAPS}/c?fieldManager={writer}"), Some(&object(writer)))
-                .await?;
+            api.send(
+                Method::PUT,
+                &format!("{CONFIG_MAPS}/c?fieldManager={writer}"),
+                Some(&object(writer)),
+            )
+            .await?;
             api.send(Method::GET, CONFIG_MAPS, None).await?;
         }
         let found = named(&fetched(&mut api).await?);
         let is_polling = found.iter().any(|one| one.starts_with("ClientPolling user/"));
-        ensure!(is_polling && found.contains("WritersFighting configmaps/default/c"), "{found:?}");
+        ensure!(
+            is_polling && found.contains("WritersFighting configmaps/default/c"),
+            "{found:?}"
+        );
         Ok(true)
     })
     .await?;
 
-    api.send(Method::PUT, &format!("{CONFIG_MAPS}/c"), Some(&object(&"x".repeat(1_000_000)))).await?;
-    let limit = ["config", "set", "memory-limit=1Mi", "--kubeconfig"];
-    succeed(Command::new(kontiki()?).args(limit).arg(&dev.kubeconfig))?;
-    WAIT.until(
-        "the limit is named",
-        async || Ok(named(&fetched(&mut api).await?).contains("WritesRefused ")),
+    api.send(
+        Method::PUT,
+        &format!("{CONFIG_MAPS}/c"),
+        Some(&object(&"x".repeat(1_000_000))),
     )
     .await?;
+    let limit = ["config", "set", "memory-limit=1Mi", "--kubeconfig"];
+    succeed(Command::new(kontiki()?).args(limit).arg(&dev.kubeconfig))?;
+    WAIT.until("the limit is named", async || {
+        Ok(named(&fetched(&mut api).await?).contains("WritesRefused "))
+    })
+    .await?;
     let other = json!({"metadata": {"name": "d"}});
-    ensure!(api.send(Method::POST, CONFIG_MAPS, Some(&other)).await?.0 == 507, "the finding is true");
+    ensure!(
+        api.send(Method::POST, CONFIG_MAPS, Some(&other)).await?.0 == 507,
+        "the finding is true"
+    );
     Ok(())
 }
 
@@ -192,7 +247,12 @@ impl Servers {
     fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let library = build_sick_library(folder.path())?;
-        let mut servers = Self { all: Vec::new(), ports: Vec::new(), library, folder };
+        let mut servers = Self {
+            all: Vec::new(),
+            ports: Vec::new(),
+            library,
+            folder,
+        };
         for number in 0..3 {
             let own = servers.path(number, "");
             fs::create_dir(&own)?;
@@ -207,12 +267,20 @@ impl Servers {
     fn command(&self, number: usize) -> Result<Command> {
         let [api, peer] = self.ports[number];
         let mut command = self.all[number].with_flags(&LOOPBACK[2..])?;
-        command.args([format!("--name=s{number}"), format!("--port={api}"), format!("--peer-port={peer}")]);
+        command.args([
+            format!("--name=s{number}"),
+            format!("--port={api}"),
+            format!("--peer-port={peer}"),
+        ]);
         if number > 0 {
             command.arg(format!("--join=https://127.0.0.1:{}", self.ports[0][0]));
-            command.arg("--token-file").arg(self.all[0].data.join("server/join-token"));
+            command
+                .arg("--token-file")
+                .arg(self.all[0].data.join("server/join-token"));
         }
-        command.env("LD_PRELOAD", &self.library).env("SICK_DISK", self.path(number, "disk"));
+        command
+            .env("LD_PRELOAD", &self.library)
+            .env("SICK_DISK", self.path(number, "disk"));
         Ok(command)
     }
 
@@ -233,8 +301,15 @@ impl Servers {
 async fn becomes(api: &mut ApiConnection, expected: &str) -> Result<()> {
     WAIT.until(&format!("the findings are [{expected}]"), async || {
         let mut status = fetched(api).await?;
-        status["findings"].as_array_mut().context("a list")?.retain(|finding| finding["severity"] != "info");
-        let health = if expected.is_empty() { "healthy" } else { "degraded" };
+        status["findings"]
+            .as_array_mut()
+            .context("a list")?
+            .retain(|finding| finding["severity"] != "info");
+        let health = if expected.is_empty() {
+            "healthy"
+        } else {
+            "degraded"
+        };
         let found = Vec::from_iter(named(&status)).join(", ");
         ensure!(
             found == expected && status["health"] == health,
@@ -257,11 +332,16 @@ async fn fetched(api: &mut ApiConnection) -> Result<Value> {
 fn named(status: &Value) -> BTreeSet<String> {
     let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let findings = status["findings"].as_array().into_iter().flatten();
-    findings.map(|finding| format!("{} {}", word(&finding["name"]), word(&finding["subject"]))).collect()
+    findings
+        .map(|finding| format!("{} {}", word(&finding["name"]), word(&finding["subject"])))
+        .collect()
 }
 
 /// The exit code and the output of `kontiki status`.
 fn status(flags: &[&Path; 2]) -> Result<(i32, String)> {
     let output = Command::new(kontiki()?).arg("status").args(flags).output()?;
-    Ok((output.status.code().unwrap_or(-1), String::from_utf8([output.stdout, output.stderr].concat())?))
+    Ok((
+        output.status.code().unwrap_or(-1),
+        String::from_utf8([output.stdout, output.stderr].concat())?,
+    ))
 }

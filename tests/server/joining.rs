@@ -46,7 +46,11 @@ impl TwoHosts {
         let mut command = server.with_flags(&["--tls-san", "172.31.7.2"])?;
         command.envs(variables.iter().copied());
         server.serve(command)?;
-        Ok(Self { server, hosts, folder })
+        Ok(Self {
+            server,
+            hosts,
+            folder,
+        })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -55,15 +59,30 @@ impl TwoHosts {
 
     /// The token in a file of the server.
     fn token(&self, name: &str) -> Result<String> {
-        Ok(std::fs::read_to_string(self.path("data/server").join(name))?.trim().to_owned())
+        Ok(std::fs::read_to_string(self.path("data/server").join(name))?
+            .trim()
+            .to_owned())
     }
 
     /// Runs `kontiki server` or `agent` on the second host until it ends.
     fn join(&self, role: &str, token: &str, flags: &[&str], variables: &[(&str, String)]) -> Result<Output> {
-        let port = if flags.contains(&"--join") { vec![] } else { vec!["--join", "https://172.31.7.1:6443"] };
+        let port = if flags.contains(&"--join") {
+            vec![]
+        } else {
+            vec!["--join", "https://172.31.7.1:6443"]
+        };
         let mut command = self.hosts.command(1, Path::new("timeout"));
-        command.arg("60").arg(kontiki()?).arg(role).args(port).args(flags).args(["--token", token]);
-        command.arg("--data-dir").arg(self.path("joining")).args(["--runtime-endpoint", "/nonexistent"]);
+        command
+            .arg("60")
+            .arg(kontiki()?)
+            .arg(role)
+            .args(port)
+            .args(flags)
+            .args(["--token", token]);
+        command
+            .arg("--data-dir")
+            .arg(self.path("joining"))
+            .args(["--runtime-endpoint", "/nonexistent"]);
         command.envs(variables.iter().map(|(name, value)| (*name, value.as_str())));
         let output = command.stdin(Stdio::null()).output()?;
         // Each attempt is the first one of a new host.
@@ -86,8 +105,18 @@ impl TwoHosts {
     fn runs(&self, name: &str, token: &str, mut is_done: impl FnMut() -> bool) -> Result<()> {
         let data = self.path(name);
         let mut command = self.hosts.command(1, &kontiki()?);
-        command.args(["agent", "--join", "https://172.31.7.1:6443", "--token", token, "--name", name]);
-        command.args(["--runtime-endpoint", "/nonexistent", "--data-dir"]).arg(&data);
+        command.args([
+            "agent",
+            "--join",
+            "https://172.31.7.1:6443",
+            "--token",
+            token,
+            "--name",
+            name,
+        ]);
+        command
+            .args(["--runtime-endpoint", "/nonexistent", "--data-dir"])
+            .arg(&data);
         let mut agent = Process::spawn(&mut command, &self.path("joins.log"))?;
         // Written last.
         let mut has_joined = || data.join("agent/ca.crt").exists() && is_done();
@@ -105,7 +134,9 @@ impl TwoHosts {
             setns(std::fs::File::open(entrance)?, CloneFlags::CLONE_NEWNET)?;
             Ok(TcpListener::bind(("0.0.0.0", port))?)
         });
-        thread.join().map_err(|_| anyhow::anyhow!("the listening thread panicked"))?
+        thread
+            .join()
+            .map_err(|_| anyhow::anyhow!("the listening thread panicked"))?
     }
 
     /// Asks for the keys as a joining server does, and returns the status code.
@@ -128,8 +159,14 @@ impl TwoHosts {
         let name = earlier["metadata"]["name"].as_str().context("a name")?;
         object["metadata"] = json!({"name": name, "annotations": earlier["metadata"]["annotations"]});
         // The garbage collector may have deleted it.
-        let _ = self.server.must(Method::DELETE, &format!("{collection}/{name}"), None).await;
-        self.server.must(Method::POST, collection, Some(&object)).await.map(drop)
+        let _ = self
+            .server
+            .must(Method::DELETE, &format!("{collection}/{name}"), None)
+            .await;
+        self.server
+            .must(Method::POST, collection, Some(&object))
+            .await
+            .map(drop)
     }
 
     /// Waits until a file has a line with all these parts, and returns the whole file.
@@ -137,7 +174,9 @@ impl TwoHosts {
         let mut text = String::new();
         WAIT.block_until(&format!("{file} has a line with {parts:?}"), || {
             text = std::fs::read_to_string(self.path(file))?;
-            Ok(text.lines().any(|line| parts.iter().all(|part| line.contains(part))))
+            Ok(text
+                .lines()
+                .any(|line| parts.iter().all(|part| line.contains(part))))
         })?;
         Ok(text)
     }
@@ -175,7 +214,9 @@ impl TwoHosts {
             while let Ok((tcp, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();
                 tokio::spawn(async move {
-                    let Ok(tls) = acceptor.accept(tcp).await else { return };
+                    let Ok(tls) = acceptor.accept(tcp).await else {
+                        return;
+                    };
                     let service = hyper::service::service_fn(move |request| answer(request, version));
                     // The client closes the connection when it has its answer.
                     let _ = hyper::server::conn::http1::Builder::new()
@@ -219,11 +260,19 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         return Ok(());
     }
     let cluster = TwoHosts::start()?;
-    let roles = [("server", cluster.token("join-token")?), ("agent", cluster.token("agent-token")?)];
+    let roles = [
+        ("server", cluster.token("join-token")?),
+        ("agent", cluster.token("agent-token")?),
+    ];
     for (role, token) in &roles {
         let wrong = format!("{}{}", &token[..token.len() - 4], "0000");
         let output = cluster.join(role, &wrong, &[], &[])?;
-        check("wrong token", &output, 8, &["the cluster does not accept this token", "kontiki token"]);
+        check(
+            "wrong token",
+            &output,
+            8,
+            &["the cluster does not accept this token", "kontiki token"],
+        );
 
         if let Some(library) = faketime() {
             for (offset, direction) in [("+1h", "1h ahead of"), ("-1h", "1h behind")] {
@@ -233,7 +282,12 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
                     ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
                 ];
                 let output = cluster.join(role, token, &[], &variables)?;
-                check("wrong clock", &output, 4, &["the clock of this host is", direction, "synchronize"]);
+                check(
+                    "wrong clock",
+                    &output,
+                    4,
+                    &["the clock of this host is", direction, "synchronize"],
+                );
             }
         } else {
             skipped::report!("a host with a wrong clock (libfaketime is missing)");
@@ -243,7 +297,12 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         let listener = cluster.listen(port)?;
         let output = cluster.join(role, token, &[], &[])?;
         let user = format!("pid {}", std::process::id());
-        check("port in use", &output, 7, &["cannot listen on", &port.to_string(), &user]);
+        check(
+            "port in use",
+            &output,
+            7,
+            &["cannot listen on", &port.to_string(), &user],
+        );
         drop(listener);
 
         for (version, state) in [("v1.40.0", "too old"), ("v1.34.9", "too new")] {
@@ -251,13 +310,23 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
             let url = format!("https://172.31.7.2:{}", listener.local_addr()?.port());
             cluster.serve_version(listener, version)?;
             let output = cluster.join(role, token, &["--join", &url], &[])?;
-            check("another version", &output, 11, &[state, version, "install the version of the servers"]);
+            check(
+                "another version",
+                &output,
+                11,
+                &[state, version, "install the version of the servers"],
+            );
         }
 
         let name = format!("taken-{role}");
         cluster.register_node(&name).await?;
         let output = cluster.join(role, token, &["--name", &name], &[])?;
-        check("taken name", &output, 7, &["already has a node", "172.31.7.99", "--name"]);
+        check(
+            "taken name",
+            &output,
+            7,
+            &["already has a node", "172.31.7.99", "--name"],
+        );
     }
     expired_token(&cluster)
 }
@@ -269,7 +338,11 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
         return Ok(());
     };
     let folder = tempfile::tempdir()?;
-    let (clock, new, on) = (folder.path().join("clock"), folder.path().join("new"), Path::new("1"));
+    let (clock, new, on) = (
+        folder.path().join("clock"),
+        folder.path().join("new"),
+        Path::new("1"),
+    );
     let set = |offset| std::fs::write(&new, offset).and_then(|()| std::fs::rename(&new, &clock));
     set("+0")?;
     let cluster = TwoHosts::start_with(&[
@@ -283,7 +356,12 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
     set("+1h")?;
     // Several times, so that the threads of the server have seen the wrong time.
     for _ in 0..4 {
-        check("wrong clock", &cluster.join("agent", &token, &[], &[])?, 4, &["1h behind the clock of"]);
+        check(
+            "wrong clock",
+            &cluster.join("agent", &token, &[], &[])?,
+            4,
+            &["1h behind the clock of"],
+        );
     }
     set("+0")?;
     cluster.joins("one", &token)
@@ -303,9 +381,20 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
         cluster.joins("one", &token)?;
     }
     let output = cluster.join("agent", &token, &["--name", "two"], &[])?;
-    check("used token", &output, 8, &["refuses a certificate", "limit of 1 nodes", "kontiki token create"]);
+    check(
+        "used token",
+        &output,
+        8,
+        &[
+            "refuses a certificate",
+            "limit of 1 nodes",
+            "kontiki token create",
+        ],
+    );
     let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
-    let listed = list.iter().find(|listed| token.contains(listed["id"].as_str().unwrap_or("?")));
+    let listed = list
+        .iter()
+        .find(|listed| token.contains(listed["id"].as_str().unwrap_or("?")));
     let listed = listed.context("the token is listed")?;
     assert_eq!((&listed["uses"], &listed["usedBy"]), (&json!(1), &json!(["one"])));
 
@@ -314,9 +403,19 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
     assert_eq!(cluster.token("join-token")?, replaced);
     assert_ne!(replaced, before.0);
     let output = cluster.join("server", &before.0, &["--no-agent"], &[])?;
-    check("replaced token of servers", &output, 8, &["does not accept this token", "join-token"]);
+    check(
+        "replaced token of servers",
+        &output,
+        8,
+        &["does not accept this token", "join-token"],
+    );
     let output = cluster.join("agent", &before.1, &[], &[])?;
-    check("replaced token of nodes", &output, 8, &["does not accept this token", "agent-token"]);
+    check(
+        "replaced token of nodes",
+        &output,
+        8,
+        &["does not accept this token", "agent-token"],
+    );
     cluster.joins("three", &cluster.token("agent-token")?)?;
     // The servers use the new token among themselves.
     cluster.administer(&["member", "list"])?;
@@ -347,18 +446,30 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
 
     let token = create(&[])?;
     std::fs::write(cluster.path("token"), &token)?;
-    let listed =
-        cluster.administer(&["member", "list", "--token-file", &cluster.path("token").display().to_string()]);
+    let listed = cluster.administer(&[
+        "member",
+        "list",
+        "--token-file",
+        &cluster.path("token").display().to_string(),
+    ]);
     ensure!(listed.is_err(), "the token is accepted for more than a join");
     let mut second = ServerProcess::on(&cluster.hosts, 1, cluster.folder.path(), "second");
     second.serve(second.with_flags(&["--join", &cluster.server.url(), "--token", &token])?)?;
     let lists = cluster
         .administer(&["member", "list"])
         .and_then(|members| Ok(members + &cluster.administer(&["token", "list"])?));
-    let again = cluster.join("server", &token, &["--no-agent", "--port", "7443", "--peer-port", "7444"], &[]);
+    let again = cluster.join(
+        "server",
+        &token,
+        &["--no-agent", "--port", "7443", "--peer-port", "7444"],
+        &[],
+    );
     second.kill();
     let (lists, log) = (lists?, second.log());
-    ensure!(lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"), "{lists}\n{log}");
+    ensure!(
+        lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"),
+        "{lists}\n{log}"
+    );
     check("used token", &again?, 8, &["is used up"]);
     Ok(())
 }
@@ -375,9 +486,18 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
     let token = cluster.administer(&["token", "create", "--role", "server", "--uses", "2"])?;
     let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
     let listed = list.iter().find(|listed| listed["role"] == "server");
-    let id = listed.and_then(|listed| listed["id"].as_str()).context("the token is listed")?;
+    let id = listed
+        .and_then(|listed| listed["id"].as_str())
+        .context("the token is listed")?;
     let read = async |collection| {
-        cluster.server.must(Method::GET, &format!("{collection}/kontiki-invitation-{id}"), None).await
+        cluster
+            .server
+            .must(
+                Method::GET,
+                &format!("{collection}/kontiki-invitation-{id}"),
+                None,
+            )
+            .await
     };
     let (secret, lease) = (read(SECRETS).await?, read(LEASES).await?);
     for expected in [200, 200, 401] {
@@ -386,16 +506,27 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
     cluster.put_back(SECRETS, &secret).await?;
     assert_eq!(cluster.ask_for_keys(&token).await?, 401, "the unused Secret");
     cluster.put_back(LEASES, &lease).await?;
-    assert_eq!(cluster.ask_for_keys(&token).await?, 401, "the unused Secret and Lease");
+    assert_eq!(
+        cluster.ask_for_keys(&token).await?,
+        401,
+        "the unused Secret and Lease"
+    );
     assert_eq!(cluster.ask_for_keys(&cluster.token("join-token")?).await?, 200);
 
     let limited = cluster.administer(&["token", "create", "--uses", "1"])?;
     let node_id = limited.split('.').nth(2).context("an id")?;
-    let unused =
-        cluster.server.must(Method::GET, &format!("{SECRETS}/bootstrap-token-{node_id}"), None).await?;
+    let unused = cluster
+        .server
+        .must(Method::GET, &format!("{SECRETS}/bootstrap-token-{node_id}"), None)
+        .await?;
     cluster.joins("one", &limited)?;
     cluster.put_back(SECRETS, &unused).await?;
-    check("used token", &cluster.join("agent", &limited, &["--name", "two"], &[])?, 8, &["limit of 1 nodes"]);
+    check(
+        "used token",
+        &cluster.join("agent", &limited, &["--name", "two"], &[])?,
+        8,
+        &["limit of 1 nodes"],
+    );
 
     let mut logs = String::new();
     for (file, parts) in [
@@ -404,13 +535,22 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
         ("data.log", ["a node has joined", node_id, "one"]),
         (AUDIT_LOG, ["/kontiki/v1/join", id, "\"code\":200"]),
         (AUDIT_LOG, ["/kontiki/v1/join", id, "\"code\":401"]),
-        (AUDIT_LOG, ["/kontiki/v1/join", "kontiki:join-token", "\"code\":200"]),
-        (AUDIT_LOG, ["\"kontiki.local/joining-node\":\"one\"", node_id, "\"code\":201"]),
+        (
+            AUDIT_LOG,
+            ["/kontiki/v1/join", "kontiki:join-token", "\"code\":200"],
+        ),
+        (
+            AUDIT_LOG,
+            ["\"kontiki.local/joining-node\":\"one\"", node_id, "\"code\":201"],
+        ),
     ] {
         logs += &cluster.logged(file, &parts)?;
     }
     for token in [token, limited, cluster.token("join-token")?] {
-        assert!(!logs.contains(token.rsplit('.').next().context("a secret")?), "a token is in a log");
+        assert!(
+            !logs.contains(token.rsplit('.').next().context("a secret")?),
+            "a token is in a log"
+        );
     }
     Ok(())
 }
@@ -423,9 +563,21 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
     }
     let cluster = TwoHosts::start()?;
     let token = cluster.token("agent-token")?;
-    check("invalid name", &cluster.join("agent", &token, &["--name", "*.default.svc"], &[])?, 2, &["--name"]);
+    check(
+        "invalid name",
+        &cluster.join("agent", &token, &["--name", "*.default.svc"], &[])?,
+        2,
+        &["--name"],
+    );
     // Without a container runtime, the agent does not register its Node.
-    cluster.server.must(Method::POST, "/api/v1/nodes", Some(&json!({"metadata": {"name": "one"}}))).await?;
+    cluster
+        .server
+        .must(
+            Method::POST,
+            "/api/v1/nodes",
+            Some(&json!({"metadata": {"name": "one"}})),
+        )
+        .await?;
     let is_bound = || {
         let node = cluster.server.must(Method::GET, "/api/v1/nodes/one", None);
         let node = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(node));
@@ -433,21 +585,38 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
     };
     cluster.runs("one", &token, is_bound)?;
     let output = cluster.join("agent", &token, &["--name", "one"], &[])?;
-    check("another host", &output, 7, &["already has a node one", "another key", "kubectl delete node one"]);
+    check(
+        "another host",
+        &output,
+        7,
+        &["already has a node one", "another key", "kubectl delete node one"],
+    );
 
     // The certificate is gone, as if it had expired while the host was off.
     let certificate = cluster.path("one/agent/client.pem");
     std::fs::remove_file(&certificate)?;
     cluster.runs("one", &token, || certificate.exists())?;
     std::fs::remove_dir_all(cluster.path("one"))?;
-    cluster.server.must(Method::DELETE, "/api/v1/nodes/one", None).await?;
+    cluster
+        .server
+        .must(Method::DELETE, "/api/v1/nodes/one", None)
+        .await?;
     cluster.joins("one", &token)?;
 
     let servers = cluster
         .server
-        .must(Method::GET, "/api/v1/namespaces/kube-system/configmaps/kontiki-servers", None)
+        .must(
+            Method::GET,
+            "/api/v1/namespaces/kube-system/configmaps/kontiki-servers",
+            None,
+        )
         .await?;
-    ensure!(servers["data"]["1"].as_str().is_some_and(|names| names.contains("172.31.7.2")), "{servers}");
+    ensure!(
+        servers["data"]["1"]
+            .as_str()
+            .is_some_and(|names| names.contains("172.31.7.2")),
+        "{servers}"
+    );
     Ok(())
 }
 
@@ -455,12 +624,18 @@ fn expired_token(cluster: &TwoHosts) -> Result<()> {
     let token = cluster.administer(&["token", "create", "--ttl", "1s"])?;
     // A join that begins before the end of the token succeeds, and the agent runs until its time limit.
     std::thread::sleep(Duration::from_secs(2));
-    let output = cluster.join("agent", &token, &[], &[]).context("joining with an expired token")?;
+    let output = cluster
+        .join("agent", &token, &[], &[])
+        .context("joining with an expired token")?;
     check(
         "expired token",
         &output,
         8,
-        &["the cluster does not accept this token", "has expired", "kontiki token create"],
+        &[
+            "the cluster does not accept this token",
+            "has expired",
+            "kontiki token create",
+        ],
     );
     Ok(())
 }

@@ -40,7 +40,11 @@ impl Member {
             );
         }
         let flags = flags.split(' ').map(str::to_owned).collect();
-        let mut member = Self { server: ServerProcess::new(folder, name), flags, port };
+        let mut member = Self {
+            server: ServerProcess::new(folder, name),
+            flags,
+            port,
+        };
         member.serve()?;
         Ok(member)
     }
@@ -50,7 +54,8 @@ impl Member {
     }
 
     fn command(&self) -> Result<Command> {
-        self.server.with_flags(&Vec::from_iter(self.flags.iter().map(String::as_str)))
+        self.server
+            .with_flags(&Vec::from_iter(self.flags.iter().map(String::as_str)))
     }
 
     /// The exit code and all output of a command.
@@ -61,7 +66,10 @@ impl Member {
             .arg("--kubeconfig")
             .arg(&self.server.endpoint.kubeconfig)
             .output()?;
-        Ok((output.status.code().unwrap_or(-1), String::from_utf8([output.stdout, output.stderr].concat())?))
+        Ok((
+            output.status.code().unwrap_or(-1),
+            String::from_utf8([output.stdout, output.stderr].concat())?,
+        ))
     }
 
     fn must(&self, words: &str) -> Result<String> {
@@ -85,7 +93,10 @@ impl Receiver {
         let (listener, receiver) = (TcpListener::bind("127.0.0.1:0")?, Arc::<Self>::default());
         let (port, serving) = (listener.local_addr()?.port(), receiver.clone());
         std::thread::spawn(move || {
-            listener.incoming().flatten().for_each(|stream| drop(serving.answer(&stream)))
+            listener
+                .incoming()
+                .flatten()
+                .for_each(|stream| drop(serving.answer(&stream)))
         });
         Ok((receiver, port))
     }
@@ -93,8 +104,9 @@ impl Receiver {
     fn answer(&self, mut stream: &TcpStream) -> Result<()> {
         let (mut reader, mut head) = (BufReader::new(stream), String::new());
         while reader.read_line(&mut head)? > 2 {}
-        let length =
-            head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+        let length = head
+            .lines()
+            .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
         let is_refused = !body.is_empty()
@@ -103,16 +115,25 @@ impl Receiver {
                 .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
                 .is_ok();
         if !is_refused {
-            self.accepted.lock().expect("no holder panics").push((head, String::from_utf8(body)?));
+            self.accepted
+                .lock()
+                .expect("no holder panics")
+                .push((head, String::from_utf8(body)?));
         }
         let status = if is_refused { 503 } else { 200 };
-        Ok(write!(stream, "HTTP/1.1 {status} \r\ncontent-length: 0\r\nconnection: close\r\n\r\n")?)
+        Ok(write!(
+            stream,
+            "HTTP/1.1 {status} \r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+        )?)
     }
 
     /// How often a text is in the accepted requests.
     fn count(&self, text: &str) -> usize {
         let accepted = self.accepted.lock().expect("no holder panics");
-        accepted.iter().map(|(head, body)| head.matches(text).count() + body.matches(text).count()).sum()
+        accepted
+            .iter()
+            .map(|(head, body)| head.matches(text).count() + body.matches(text).count())
+            .sum()
     }
 
     fn gets(&self, text: &str) -> Result<()> {
@@ -126,7 +147,9 @@ fn alerts(port: u16) -> Result<Vec<Value>> {
     let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
     stream.write_all(b"GET /api/v2/alerts HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut answer)?;
-    Ok(serde_json::from_str(answer.split_once("\r\n\r\n").context("an answer of HTTP")?.1)?)
+    Ok(serde_json::from_str(
+        answer.split_once("\r\n\r\n").context("an answer of HTTP")?.1,
+    )?)
 }
 
 #[tokio::test]
@@ -145,34 +168,57 @@ async fn alertmanager_receives_a_failed_backup_and_its_resolution() -> Result<()
         json!({"route": route, "receivers": receivers}).to_string(),
     )?;
     let mut command = Command::new(ALERTMANAGER);
-    command.args(["--config.file=alertmanager.yml", "--storage.path=alerts", "--cluster.listen-address="]);
-    command.arg(format!("--web.listen-address=127.0.0.1:{port}")).current_dir(folder.path());
+    command.args([
+        "--config.file=alertmanager.yml",
+        "--storage.path=alerts",
+        "--cluster.listen-address=",
+    ]);
+    command
+        .arg(format!("--web.listen-address=127.0.0.1:{port}"))
+        .current_dir(folder.path());
     let _alertmanager = Process::spawn(&mut command, &folder.path().join("alertmanager.log"))?;
-    let (member, backups) = (Member::start(folder.path(), "only", None)?, folder.path().join("backups"));
+    let (member, backups) = (
+        Member::start(folder.path(), "only", None)?,
+        folder.path().join("backups"),
+    );
     WAIT.block_until("Alertmanager answers", || alerts(port).map(|_| true))?;
 
     ensure!(member.run("notify test")?.1.contains("no receiver is set"));
-    ensure!(member.run("config set notify-url=127.0.0.1:1")?.1.contains("must be a URL"));
-    member.must(&format!("config set notify-url=http://127.0.0.1:{port}/api/v2/alerts#cluster=shop"))?;
+    ensure!(
+        member
+            .run("config set notify-url=127.0.0.1:1")?
+            .1
+            .contains("must be a URL")
+    );
+    member.must(&format!(
+        "config set notify-url=http://127.0.0.1:{port}/api/v2/alerts#cluster=shop"
+    ))?;
     ensure!(member.must("notify test")?.contains("alertmanager   accepted"));
     behind.gets("NotificationTest")?;
 
     member.must(&format!("backup schedule {}", backups.display()))?;
-    WAIT.block_until("there is a backup", || Ok(member.run("status")?.1.contains("verified")))?;
+    WAIT.block_until("there is a backup", || {
+        Ok(member.run("status")?.1.contains("verified"))
+    })?;
     let aside = folder.path().join("aside");
     std::fs::rename(&backups, &aside)?;
     std::fs::write(&backups, "")?;
     member.must("config set history-age=8d")?;
     let failing = || {
         Ok::<_, anyhow::Error>(
-            alerts(port)?.into_iter().find(|alert| alert["labels"]["alertname"] == "BackupFailing"),
+            alerts(port)?
+                .into_iter()
+                .find(|alert| alert["labels"]["alertname"] == "BackupFailing"),
         )
     };
     WAIT.block_until("the failure is an alert", || Ok(failing()?.is_some()))
         .with_context(|| member.server.log())?;
     let alert = failing()?.context("the alert lasts")?;
     let labels = json!({"alertname": "BackupFailing", "cluster": "shop", "job": "kontiki", "severity": "warning", "subject": "server/only"});
-    ensure!(alert["labels"] == labels && alert["annotations"]["description"].is_string(), "{alert:#}");
+    ensure!(
+        alert["labels"] == labels && alert["annotations"]["description"].is_string(),
+        "{alert:#}"
+    );
 
     std::fs::remove_file(&backups)?;
     std::fs::rename(&aside, &backups)?;
@@ -187,17 +233,29 @@ async fn three_servers_send_each_finding_once_and_stop_the_heartbeat() -> Result
     let mut first = Member::start(folder.path(), "a", None)?;
     let mut second = Member::start(folder.path(), "b", Some(&first))?;
     let mut third = Member::start(folder.path(), "c", Some(&first))?;
-    WAIT.block_until("three servers vote", || Ok(first.must("status")?.contains("3 voting")))?;
+    WAIT.block_until("three servers vote", || {
+        Ok(first.must("status")?.contains("3 voting"))
+    })?;
     let url = format!("http://127.0.0.1:{port}");
     first.must(&format!(
         "config set notify-url=secret:topic#format=ntfy heartbeat-url={url}/ping#every=15s"
     ))?;
     let (code, said) = third.run("notify test")?;
-    ensure!(code != 0 && said.contains("cannot read the Secret kube-system/topic"), "{said}");
+    ensure!(
+        code != 0 && said.contains("cannot read the Secret kube-system/topic"),
+        "{said}"
+    );
     let [url, token] = [format!("{url}/hidden"), "Bearer word".into()]
         .map(|text| base64::prelude::BASE64_STANDARD.encode(text));
     let secret = json!({"metadata": {"name": "topic"}, "data": {"url": url, "authorization": token}});
-    first.server.must(Method::POST, "/api/v1/namespaces/kube-system/secrets", Some(&secret)).await?;
+    first
+        .server
+        .must(
+            Method::POST,
+            "/api/v1/namespaces/kube-system/secrets",
+            Some(&secret),
+        )
+        .await?;
     third.must("notify test")?;
     ensure!(receiver.count("NotificationTest") == 1 && receiver.count("authorization: Bearer word") == 1);
     // Two of them are those of the tests.
@@ -207,29 +265,44 @@ async fn three_servers_send_each_finding_once_and_stop_the_heartbeat() -> Result
     third.server.kill();
     let is_failing = || Ok(second.run("status")?.1.contains("notify-url: it answers 503"));
     WAIT.block_until("the failures are a finding at a follower", is_failing)?;
-    ensure!(!second.run("status -o json")?.1.contains("hidden"), "the URL is shown");
+    ensure!(
+        !second.run("status -o json")?.1.contains("hidden"),
+        "the URL is shown"
+    );
     let beats = receiver.count("GET /ping ");
     receiver.gets("warning ServerUnreachable")?;
     let ledger = "/api/v1/namespaces/kube-system/configmaps/kontiki-notified";
     let is_recorded = async || {
-        Ok(first.server.must(Method::GET, ledger, None).await?.to_string().contains("ServerUnreachable"))
+        Ok(first
+            .server
+            .must(Method::GET, ledger, None)
+            .await?
+            .to_string()
+            .contains("ServerUnreachable"))
     };
     WAIT.until("the notification is recorded", is_recorded).await?;
 
     // The server that remains is not the one that has sent so far.
     first.server.kill();
     receiver.gets("critical NoQuorum")?;
-    ensure!(receiver.count("GET /ping ") == beats, "a cluster with findings has sent a heartbeat");
+    ensure!(
+        receiver.count("GET /ping ") == beats,
+        "a cluster with findings has sent a heartbeat"
+    );
     // It cannot write to the cluster what it has sent, and remembers that across a restart.
     let kept = second.server.data.join("server/notified.json");
-    WAIT.block_until("the sender has a record", || Ok(std::fs::read_to_string(&kept)?.contains("NoQuorum")))?;
+    WAIT.block_until("the sender has a record", || {
+        Ok(std::fs::read_to_string(&kept)?.contains("NoQuorum"))
+    })?;
     second.server.kill();
     second.server.spawn(second.command()?)?;
     third.serve()?;
     first.serve()?;
     receiver.gets("resolved NoQuorum")?;
     receiver.gets("resolved ServerUnreachable")?;
-    WAIT.block_until("the heartbeat continues", || Ok(receiver.count("GET /ping ") > beats))?;
+    WAIT.block_until("the heartbeat continues", || {
+        Ok(receiver.count("GET /ping ") > beats)
+    })?;
     for text in [
         "critical NoQuorum",
         "resolved NoQuorum",

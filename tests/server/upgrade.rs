@@ -34,15 +34,24 @@ async fn two_versions_form_one_cluster() {
         skipped::report!("two versions form one cluster ({reason})");
         return;
     }
-    let versions = Versions { old: old.expect("checked above"), new: kontiki().expect("it is built") };
-    upgrade(versions).await.unwrap_or_else(|error| panic!("{error:?}"));
+    let versions = Versions {
+        old: old.expect("checked above"),
+        new: kontiki().expect("it is built"),
+    };
+    upgrade(versions)
+        .await
+        .unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 /// The highest feature level of this version.
 const LEVEL: u64 = 5;
 
 fn can_rotate(program: &Path) -> Result<bool> {
-    Ok(std::process::Command::new(program).args(["cert", "rotate-ca", "--help"]).output()?.status.success())
+    Ok(std::process::Command::new(program)
+        .args(["cert", "rotate-ca", "--help"])
+        .output()?
+        .status
+        .success())
 }
 
 async fn upgrade(versions: Versions) -> Result<()> {
@@ -76,7 +85,10 @@ async fn upgrade(versions: Versions) -> Result<()> {
     }
     replace(&mut cluster, 1, &versions.old).await?;
     writes.advance().await?;
-    writes.check(&cluster, 1).await.context("after the return to the old version")?;
+    writes
+        .check(&cluster, 1)
+        .await
+        .context("after the return to the old version")?;
     if is_lower {
         let reason = format!("at {}:6444 supports feature level {old_level}", Hosts::address(1));
         refuses_to_commit(&cluster, &versions.new, 2, &reason)?;
@@ -141,13 +153,20 @@ fn run(cluster: &Cluster, version: &Path, host: usize, verb: &str) -> Result<(St
         &format!("https://{}:6443", Hosts::address(host)),
     ]);
     let output = command.arg("--data-dir").arg(&cluster[host].data).output()?;
-    let text = if output.status.success() { output.stdout } else { output.stderr };
+    let text = if output.status.success() {
+        output.stdout
+    } else {
+        output.stderr
+    };
     Ok((String::from_utf8_lossy(&text).into_owned(), output.status.code()))
 }
 
 fn refuses_to_commit(cluster: &Cluster, version: &Path, host: usize, reason: &str) -> Result<()> {
     let (text, code) = run(cluster, version, host, "commit")?;
-    ensure!(code == Some(7) && text.contains(reason), "expected a refusal with {reason:?}: {code:?} {text}");
+    ensure!(
+        code == Some(7) && text.contains(reason),
+        "expected a refusal with {reason:?}: {code:?} {text}"
+    );
     Ok(())
 }
 
@@ -155,14 +174,30 @@ fn refuses_to_commit(cluster: &Cluster, version: &Path, host: usize, reason: &st
 fn keeps_its_authority(cluster: &Cluster, new: &Path) -> Result<()> {
     let rotate = |flags: &[&str]| {
         let mut command = cluster.hosts.command(0, new);
-        command.args(["cert", "rotate-ca", "--server", &format!("https://{}:6443", Hosts::address(0))]);
-        command.args(flags).arg("--data-dir").arg(&cluster[0].data).output()
+        command.args([
+            "cert",
+            "rotate-ca",
+            "--server",
+            &format!("https://{}:6443", Hosts::address(0)),
+        ]);
+        command
+            .args(flags)
+            .arg("--data-dir")
+            .arg(&cluster[0].data)
+            .output()
     };
     let refused = rotate(&[])?;
     let text = String::from_utf8_lossy(&refused.stderr);
     let is_named = text.contains(&format!("at {}:6444", Hosts::address(1)));
-    ensure!(refused.status.code() == Some(7) && is_named, "{}: {text}", refused.status);
-    ensure!(rotate(&["--abort"])?.status.success(), "the rotation cannot be aborted");
+    ensure!(
+        refused.status.code() == Some(7) && is_named,
+        "{}: {text}",
+        refused.status
+    );
+    ensure!(
+        rotate(&["--abort"])?.status.success(),
+        "the rotation cannot be aborted"
+    );
     Ok(())
 }
 
@@ -170,12 +205,18 @@ fn keeps_its_authority(cluster: &Cluster, new: &Path) -> Result<()> {
 async fn excludes(cluster: &mut Cluster, old: &Path, old_level: u64) -> Result<()> {
     cluster[2].stop()?;
     // A version without feature levels only finds a format that it does not know.
-    let of_data = if old_level == 0 { "cannot open the store" } else { "needs a newer version" };
+    let of_data = if old_level == 0 {
+        "cannot open the store"
+    } else {
+        "needs a newer version"
+    };
     for (host, reason) in [(2, of_data), (SERVERS, &format!("uses feature level {LEVEL}"))] {
         let command = cluster.member(host, old);
         cluster[host].spawn(command)?;
         let server = cluster[host].process()?;
-        let status = server.exited().with_context(|| format!("the old version runs on host {host}"))?;
+        let status = server
+            .exited()
+            .with_context(|| format!("the old version runs on host {host}"))?;
         let log = server.log();
         ensure!(
             !status.success() && log.contains(reason),
@@ -194,32 +235,54 @@ struct Writes {
 
 impl Writes {
     fn begin(cluster: &Cluster) -> Self {
-        let (acknowledged, stop) = (Arc::<Mutex<BTreeSet<String>>>::default(), Arc::<AtomicBool>::default());
+        let (acknowledged, stop) = (
+            Arc::<Mutex<BTreeSet<String>>>::default(),
+            Arc::<AtomicBool>::default(),
+        );
         let endpoints: Vec<AdminEndpoint> = (0..SERVERS).map(|host| cluster[host].endpoint.clone()).collect();
         let writer = |host| tokio::spawn(write(host, endpoints.clone(), acknowledged.clone(), stop.clone()));
         let writers = (0..SERVERS).map(writer).collect();
-        Self { acknowledged, stop, writers }
+        Self {
+            acknowledged,
+            stop,
+            writers,
+        }
     }
 
     fn names(&self) -> BTreeSet<String> {
-        self.acknowledged.lock().expect("no panic while the lock is held").clone()
+        self.acknowledged
+            .lock()
+            .expect("no panic while the lock is held")
+            .clone()
     }
 
     /// Waits until more writes have been acknowledged.
     async fn advance(&self) -> Result<()> {
         let before = self.names().len();
-        until("writes are acknowledged", async || Ok(self.names().len() >= before + 20)).await
+        until("writes are acknowledged", async || {
+            Ok(self.names().len() >= before + 20)
+        })
+        .await
     }
 
     /// Checks that a server has every object whose creation was acknowledged before.
     async fn check(&self, cluster: &Cluster, host: usize) -> Result<()> {
         let expected = self.names();
-        let (status, list) = cluster[host].api().await?.send(Method::GET, CONFIGMAPS, None).await?;
+        let (status, list) = cluster[host]
+            .api()
+            .await?
+            .send(Method::GET, CONFIGMAPS, None)
+            .await?;
         ensure!(status == StatusCode::OK, "server {host}: {status} {list}");
         let items = list["items"].as_array().context("a list has items")?;
-        let found: BTreeSet<&str> =
-            items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
-        let lost: Vec<&String> = expected.iter().filter(|name| !found.contains(name.as_str())).collect();
+        let found: BTreeSet<&str> = items
+            .iter()
+            .filter_map(|item| item["metadata"]["name"].as_str())
+            .collect();
+        let lost: Vec<&String> = expected
+            .iter()
+            .filter(|name| !found.contains(name.as_str()))
+            .collect();
         ensure!(
             lost.is_empty(),
             "server {host} has lost {} of {} acknowledged writes: {lost:?}",
@@ -270,11 +333,17 @@ async fn write(
                 // An earlier attempt was committed, and its answer was lost.
                 Ok(Ok((StatusCode::CONFLICT, _))) if attempt > 0 => break,
                 Ok(Ok((status, answer))) if !status.is_server_error() => bail!("{name}: {status} {answer}"),
-                failure => ensure!(attempt < RETRIES_MAX, "{name} has failed {attempt} times: {failure:?}"),
+                failure => ensure!(
+                    attempt < RETRIES_MAX,
+                    "{name} has failed {attempt} times: {failure:?}"
+                ),
             }
             tokio::time::sleep(PAUSE * attempt as u32).await;
         }
-        acknowledged.lock().expect("no panic while the lock is held").insert(name);
+        acknowledged
+            .lock()
+            .expect("no panic while the lock is held")
+            .insert(name);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())

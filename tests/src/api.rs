@@ -42,8 +42,11 @@ impl ApiAccess {
     pub fn read(kubeconfig: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig).context("reading the kubeconfig")?;
         let field = |name: &str| {
-            let line = text.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "));
-            line.map(|value| value.trim_matches('"').to_owned()).with_context(|| format!("no {name}"))
+            let line = text
+                .lines()
+                .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "));
+            line.map(|value| value.trim_matches('"').to_owned())
+                .with_context(|| format!("no {name}"))
         };
         let pem = |name: &str| -> Result<Vec<u8>> {
             Ok(base64::engine::general_purpose::STANDARD.decode(field(name)?)?)
@@ -65,8 +68,15 @@ impl ApiAccess {
             config.with_client_auth_cert(chain, key)?
         };
         let server = field("server")?;
-        let address = server.strip_prefix("https://").context("an https server")?.to_owned();
-        Ok(Self { address, config, token })
+        let address = server
+            .strip_prefix("https://")
+            .context("an https server")?
+            .to_owned();
+        Ok(Self {
+            address,
+            config,
+            token,
+        })
     }
 
     pub async fn connect(&self) -> Result<ApiConnection> {
@@ -89,16 +99,26 @@ impl ApiAccess {
         let (sender, connection) = http1::handshake(TokioIo::new(self.secure(tcp, &[]).await?)).await?;
         // If the connection breaks, the pending request fails.
         tokio::spawn(connection);
-        Ok(ApiConnection { sender, address: self.address.clone(), token: self.token.clone() })
+        Ok(ApiConnection {
+            sender,
+            address: self.address.clone(),
+            token: self.token.clone(),
+        })
     }
 
     /// Only makes the TLS handshake, in which it offers these protocols.
     pub async fn secure(&self, tcp: TcpStream, protocols: &[&str]) -> Result<TlsStream<TcpStream>> {
         tcp.set_nodelay(true)?;
-        let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
+        let host = self
+            .address
+            .rsplit_once(':')
+            .map_or(self.address.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
         let mut config = self.config.clone();
-        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|protocol| protocol.as_bytes().to_vec())
+            .collect();
         Ok(TlsConnector::from(Arc::new(config)).connect(name, tcp).await?)
     }
 }
@@ -116,7 +136,10 @@ impl TimeProvider for ShiftedClock {
 impl ApiConnection {
     /// Sends this token with the following requests.
     pub fn with_token(self, token: &str) -> Self {
-        Self { token: Some(token.to_owned()), ..self }
+        Self {
+            token: Some(token.to_owned()),
+            ..self
+        }
     }
 
     /// Sends a request and reads the complete answer. After an error, it is unknown whether the request took effect.
@@ -127,7 +150,12 @@ impl ApiConnection {
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value)> {
         let (status, bytes) = self.fetch(method, path, body).await?;
-        let not_json = || format!("{path}: {status} is not JSON: {}", String::from_utf8_lossy(&bytes));
+        let not_json = || {
+            format!(
+                "{path}: {status} is not JSON: {}",
+                String::from_utf8_lossy(&bytes)
+            )
+        };
         Ok((status, serde_json::from_slice(&bytes).with_context(not_json)?))
     }
 
@@ -148,7 +176,11 @@ impl ApiConnection {
         if answer.status() != StatusCode::OK {
             bail!("{path}: {}", answer.status());
         }
-        Ok(ApiWatch { _api: self, body: answer.into_body(), buffer: Vec::new() })
+        Ok(ApiWatch {
+            _api: self,
+            body: answer.into_body(),
+            buffer: Vec::new(),
+        })
     }
 
     async fn begin(
@@ -177,7 +209,9 @@ impl ApiConnection {
         self.sender.ready().await?;
         request.headers_mut().insert(header::HOST, self.address.parse()?);
         if let Some(token) = &self.token {
-            request.headers_mut().insert(header::AUTHORIZATION, format!("Bearer {token}").parse()?);
+            request
+                .headers_mut()
+                .insert(header::AUTHORIZATION, format!("Bearer {token}").parse()?);
         }
         Ok(self.sender.send_request(request).await?)
     }

@@ -44,13 +44,19 @@ fn logs(folder: &Path) -> Vec<PathBuf> {
 
 fn refused_in(log: &str) -> Vec<String> {
     // The last line is incomplete if the server was killed.
-    let events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let events: Vec<Value> = log
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect();
     // The deletion of a collection is recorded at its end, after the refusals that follow from it.
-    let deletions =
-        events.iter().filter(|event| text(event, "/verb").starts_with("delete") && code(event) < 300);
+    let deletions = events
+        .iter()
+        .filter(|event| text(event, "/verb").starts_with("delete") && code(event) < 300);
     let deleted: HashSet<[&str; 3]> = deletions.map(object).collect();
     let is_refused = |event: &&Value| {
-        let own = COMPONENTS.iter().any(|component| text(event, "/user/username").starts_with(component));
+        let own = COMPONENTS
+            .iter()
+            .any(|component| text(event, "/user/username").starts_with(component));
         own && WRITES.contains(&text(event, "/verb")) && (400..500).contains(&code(event))
     };
     let was_slower = |event: &Value| match code(event) {
@@ -62,12 +68,19 @@ fn refused_in(log: &str) -> Vec<String> {
         403 => text(event, "/responseStatus/message").contains("because it is being terminated"),
         _ => false,
     };
-    let refused = events.iter().filter(is_refused).filter(|event| !was_slower(event));
+    let refused = events
+        .iter()
+        .filter(is_refused)
+        .filter(|event| !was_slower(event));
     refused
         .map(|event| {
-            let [user, verb, uri, message] =
-                ["/user/username", "/verb", "/requestURI", "/responseStatus/message"]
-                    .map(|part| text(event, part));
+            let [user, verb, uri, message] = [
+                "/user/username",
+                "/verb",
+                "/requestURI",
+                "/responseStatus/message",
+            ]
+            .map(|part| text(event, part));
             format!("{user} {verb} {uri}: {} {message}", code(event))
         })
         .collect()
@@ -78,7 +91,10 @@ fn text<'a>(event: &'a Value, pointer: &str) -> &'a str {
 }
 
 fn code(event: &Value) -> u64 {
-    event.pointer("/responseStatus/code").and_then(Value::as_u64).unwrap_or_default()
+    event
+        .pointer("/responseStatus/code")
+        .and_then(Value::as_u64)
+        .unwrap_or_default()
 }
 
 /// Resource, namespace and name; a collection has no name.
@@ -119,7 +135,10 @@ mod tests {
         ];
         assert_eq!(
             refused_in(&log.join("\n")),
-            ["system:node:a patch /p: 422 invalid", "system:node:a patch /never: 404 not found"]
+            [
+                "system:node:a patch /p: 422 invalid",
+                "system:node:a patch /never: 404 not found"
+            ]
         );
     }
 }

@@ -44,7 +44,10 @@ pub fn cache() -> Result<PathBuf> {
 pub fn kubectl(version: &str, into: &Path) -> Result<PathBuf> {
     let binary = cache()?.join("clients").join(format!("kubectl-{version}"));
     if !binary.exists() {
-        bail!("{} does not exist; install it with `sh .ci/deps clients`", binary.display());
+        bail!(
+            "{} does not exist; install it with `sh .ci/deps clients`",
+            binary.display()
+        );
     }
     let folder = into.join(format!("kubectl-{version}"));
     std::fs::create_dir_all(&folder)?;
@@ -77,7 +80,12 @@ impl DevServer {
     /// `kubeconfig` and `log`.
     pub fn with_data(command: Command, data: &Path, folder: &Path, flags: &[&str]) -> Result<Self> {
         let (kubeconfig, log) = (folder.join("kubeconfig"), folder.join("log"));
-        let files = ["--data-dir", &data.to_string_lossy(), "--kubeconfig", &kubeconfig.to_string_lossy()];
+        let files = [
+            "--data-dir",
+            &data.to_string_lossy(),
+            "--kubeconfig",
+            &kubeconfig.to_string_lossy(),
+        ];
         let file = std::fs::File::options().create(true).append(true).open(&log)?;
         Self::of(command, &[flags, &files].concat(), file.into())
             .with_context(|| std::fs::read_to_string(log).unwrap_or_default())
@@ -96,9 +104,16 @@ impl DevServer {
         let stdout = child.stdout.take().context("a piped stdout")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
-        let path = line.strip_prefix("KUBECONFIG=").and_then(|rest| rest.split_whitespace().next());
-        let Some(path) = path else { bail!("kontiki dev printed {line:?} instead of KUBECONFIG=…") };
-        Ok(Self { kubeconfig: PathBuf::from(path), child })
+        let path = line
+            .strip_prefix("KUBECONFIG=")
+            .and_then(|rest| rest.split_whitespace().next());
+        let Some(path) = path else {
+            bail!("kontiki dev printed {line:?} instead of KUBECONFIG=…")
+        };
+        Ok(Self {
+            kubeconfig: PathBuf::from(path),
+            child,
+        })
     }
 
     pub fn pid(&self) -> u32 {
@@ -119,7 +134,9 @@ impl Drop for DevServer {
             return;
         }
         // Ctrl-C, as a user would stop it. It then removes its temporary files.
-        let _ = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
+        let _ = Command::new("kill")
+            .args(["-INT", &self.child.id().to_string()])
+            .status();
         let _ = self.child.wait();
     }
 }
@@ -128,5 +145,7 @@ impl Drop for DevServer {
 /// dynamically.
 pub fn faketime() -> Option<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
-    folders.map(|folder| folder.path().join("faketime/libfaketime.so.1")).find(|library| library.exists())
+    folders
+        .map(|folder| folder.path().join("faketime/libfaketime.so.1"))
+        .find(|library| library.exists())
 }

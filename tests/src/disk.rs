@@ -13,8 +13,11 @@ use nix::sys::stat::{major, minor};
 use tempfile::TempDir;
 
 /// The programs that create and cut a disk, and their Debian packages.
-const PROGRAMS: [(&str, &str); 3] =
-    [("/sbin/mkfs.ext4", "e2fsprogs"), ("/sbin/losetup", "mount"), ("/usr/sbin/xfs_io", "xfsprogs")];
+const PROGRAMS: [(&str, &str); 3] = [
+    ("/sbin/mkfs.ext4", "e2fsprogs"),
+    ("/sbin/losetup", "mount"),
+    ("/usr/sbin/xfs_io", "xfsprogs"),
+];
 
 /// A file system in a file.
 pub struct LoopDisk {
@@ -25,7 +28,10 @@ pub struct LoopDisk {
 impl LoopDisk {
     /// The reason why this host cannot create such a disk, if there is one.
     pub fn unfit() -> Option<String> {
-        let root = Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n");
+        let root = Command::new("id")
+            .arg("-u")
+            .output()
+            .is_ok_and(|id| id.stdout == b"0\n");
         if !root {
             return Some("mounting needs root".into());
         }
@@ -35,9 +41,15 @@ impl LoopDisk {
 
     /// Creates a disk of the given size and mounts it.
     pub fn make(mebibytes: u64) -> Result<Self> {
-        let mut disk = Self { folder: tempfile::tempdir()?, mounted: false };
+        let mut disk = Self {
+            folder: tempfile::tempdir()?,
+            mounted: false,
+        };
         std::fs::File::create(disk.image())?.set_len(mebibytes << 20)?;
-        run("mkfs.ext4", &["-q", "-E", "lazy_itable_init=0", &disk.image().to_string_lossy()])?;
+        run(
+            "mkfs.ext4",
+            &["-q", "-E", "lazy_itable_init=0", &disk.image().to_string_lossy()],
+        )?;
         std::fs::create_dir(disk.root())?;
         disk.mount()?;
         Ok(disk)
@@ -53,7 +65,15 @@ impl LoopDisk {
     }
 
     pub fn mount(&mut self) -> Result<()> {
-        run("mount", &["-o", "loop", &self.image().to_string_lossy(), &self.root().to_string_lossy()])?;
+        run(
+            "mount",
+            &[
+                "-o",
+                "loop",
+                &self.image().to_string_lossy(),
+                &self.root().to_string_lossy(),
+            ],
+        )?;
         self.mounted = true;
         Ok(())
     }
@@ -64,13 +84,20 @@ impl LoopDisk {
         let device = std::fs::metadata(self.root())?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
         let statistics = std::fs::read_to_string(path)?;
-        let sectors: u64 = statistics.split_whitespace().nth(6).context("no written sectors")?.parse()?;
+        let sectors: u64 = statistics
+            .split_whitespace()
+            .nth(6)
+            .context("no written sectors")?
+            .parse()?;
         Ok(sectors * 512)
     }
 
     /// Cuts the power: from now on every access fails, and data that was not synced is lost.
     pub fn cut(&self) -> Result<()> {
-        run("xfs_io", &["-x", "-c", "shutdown", &self.root().to_string_lossy()])
+        run(
+            "xfs_io",
+            &["-x", "-c", "shutdown", &self.root().to_string_lossy()],
+        )
     }
 
     /// Unmounts the disk. Fails if a process uses a file on it.
@@ -94,7 +121,17 @@ impl Drop for LoopDisk {
 pub fn build_sick_library(folder: &Path) -> Result<PathBuf> {
     let (source, library) = (folder.join("sick.c"), folder.join("sick.so"));
     std::fs::write(&source, include_str!("sick.c"))?;
-    run("cc", &["-shared", "-fPIC", "-o", &library.to_string_lossy(), &source.to_string_lossy(), "-ldl"])?;
+    run(
+        "cc",
+        &[
+            "-shared",
+            "-fPIC",
+            "-o",
+            &library.to_string_lossy(),
+            &source.to_string_lossy(),
+            "-ldl",
+        ],
+    )?;
     Ok(library)
 }
 
@@ -103,7 +140,11 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let output = Command::new(program).args(arguments).env("PATH", path).output();
     let output = output.with_context(|| format!("running {program}"))?;
     if !output.status.success() {
-        bail!("{program} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "{program} {}: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(())
 }

@@ -18,17 +18,28 @@ pub struct Hosts {
 impl Hosts {
     /// The reason why this machine cannot create the hosts, if there is one.
     pub fn unfit() -> Option<String> {
-        let root = Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n");
+        let root = Command::new("id")
+            .arg("-u")
+            .output()
+            .is_ok_and(|id| id.stdout == b"0\n");
         if !root {
             return Some("network namespaces need root".into());
         }
-        let found = Command::new("ip").arg("-V").stdout(Stdio::null()).status().is_ok();
+        let found = Command::new("ip")
+            .arg("-V")
+            .stdout(Stdio::null())
+            .status()
+            .is_ok();
         (!found).then(|| "ip is missing: package iproute2".into())
     }
 
     pub fn make(count: usize) -> Result<Self> {
         static MADE: AtomicUsize = AtomicUsize::new(0);
-        let prefix = format!("kt{}n{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let prefix = format!(
+            "kt{}n{}",
+            std::process::id(),
+            MADE.fetch_add(1, Ordering::Relaxed)
+        );
         let hosts = Self { prefix, count };
         let switch = hosts.switch();
         ip(&format!("netns add {switch}"))?;
@@ -37,7 +48,9 @@ impl Hosts {
         for host in 0..count {
             let (name, port) = (hosts.name(host), format!("p{host}"));
             ip(&format!("netns add {name}"))?;
-            ip(&format!("-n {switch} link add {port} type veth peer name eth0 netns {name}"))?;
+            ip(&format!(
+                "-n {switch} link add {port} type veth peer name eth0 netns {name}"
+            ))?;
             ip(&format!("-n {switch} link set {port} master br0 up"))?;
             ip(&format!("-n {name} addr add {}/24 dev eth0", Self::address(host)))?;
             ip(&format!("-n {name} link set eth0 up"))?;
@@ -126,9 +139,15 @@ pub fn inside(network: &Path, program: &Path) -> Command {
 }
 
 fn ip(arguments: &str) -> Result<()> {
-    let output = Command::new("ip").args(arguments.split_whitespace()).output().context("running ip")?;
+    let output = Command::new("ip")
+        .args(arguments.split_whitespace())
+        .output()
+        .context("running ip")?;
     if !output.status.success() {
-        bail!("ip {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "ip {arguments}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(())
 }

@@ -73,14 +73,22 @@ impl RunningWriters {
     /// Waits until some writes are acknowledged, so that a fault has something to lose on a busy machine too. Also returns if
     /// all writers have ended; [`WriteLedger::end`] then has their errors.
     pub async fn until_acknowledged(&mut self) {
-        let _ = self.acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN).await;
+        let _ = self
+            .acknowledged
+            .wait_for(|count| *count >= ACKNOWLEDGED_MIN)
+            .await;
     }
 }
 
 impl WriteLedger {
     pub fn new(seed: u64) -> Self {
         let books = (0..WRITERS).map(|_| WriterLedger::new()).collect();
-        Self { books, given: Revisions::default(), random: Random(seed), round: 0 }
+        Self {
+            books,
+            given: Revisions::default(),
+            random: Random(seed),
+            round: 0,
+        }
     }
 
     /// Starts the writers. Each writes until its connection breaks or a refusal ends its shift.
@@ -88,11 +96,19 @@ impl WriteLedger {
         let (round, books) = (self.round, std::mem::take(&mut self.books));
         let (counter, acknowledged) = watch::channel(0);
         let start = |(book, number)| {
-            let writer =
-                LedgerWriter { number, round, random: self.random.fork(), refusal, counter: counter.clone() };
+            let writer = LedgerWriter {
+                number,
+                round,
+                random: self.random.fork(),
+                refusal,
+                counter: counter.clone(),
+            };
             tokio::spawn(writer.write(access.clone(), book))
         };
-        RunningWriters { writers: books.into_iter().zip(0..).map(start).collect(), acknowledged }
+        RunningWriters {
+            writers: books.into_iter().zip(0..).map(start).collect(),
+            acknowledged,
+        }
     }
 
     /// Waits for the writers and returns the number of acknowledged writes. Fails if a write was refused that should
@@ -117,10 +133,13 @@ impl WriteLedger {
 
     /// The content of any existing object.
     pub fn some_content(&self) -> Option<&str> {
-        self.books.iter().flat_map(BTreeMap::values).find_map(|belief| match &belief.acknowledged {
-            ObjectPresence::Present { content, .. } => Some(content.as_str()),
-            ObjectPresence::Absent => None,
-        })
+        self.books
+            .iter()
+            .flat_map(BTreeMap::values)
+            .find_map(|belief| match &belief.acknowledged {
+                ObjectPresence::Present { content, .. } => Some(content.as_str()),
+                ObjectPresence::Absent => None,
+            })
     }
 
     /// Compares the objects of the server with the records. Fails if an acknowledged write is lost, if an object exists
@@ -145,7 +164,10 @@ impl WriteLedger {
                 _ => false,
             });
             if seen != belief.acknowledged && !took_effect {
-                bail!("{name}: acknowledged as {:?}, but now it is {seen:?}", belief.acknowledged);
+                bail!(
+                    "{name}: acknowledged as {:?}, but now it is {seen:?}",
+                    belief.acknowledged
+                );
             }
             if let ObjectPresence::Present { revision, .. } = &seen
                 && *revision > now
@@ -174,12 +196,15 @@ impl LedgerWriter {
     /// Creates, changes and deletes objects, and records every answer.
     async fn write(mut self, access: ApiAccess, mut book: WriterLedger) -> Result<Written> {
         let mut revisions = Vec::new();
-        let Ok(mut api) = access.connect().await else { return Ok((book, revisions)) };
+        let Ok(mut api) = access.connect().await else {
+            return Ok((book, revisions));
+        };
         for step in 0_u64.. {
             let name = format!("w{}-{}", self.number, self.random.below(NAMES));
-            let belief = book
-                .entry(name.clone())
-                .or_insert(PossibleStates { acknowledged: ObjectPresence::Absent, attempted: None });
+            let belief = book.entry(name.clone()).or_insert(PossibleStates {
+                acknowledged: ObjectPresence::Absent,
+                attempted: None,
+            });
             let content = format!("content-{}-{}-{step}", self.number, self.round);
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": content}});
             let path = format!("{CONFIGMAPS}/{name}");
@@ -194,7 +219,9 @@ impl LedgerWriter {
                 }
             };
             belief.attempted = Some(attempted.clone());
-            let Ok((status, answer)) = api.send(method.clone(), path, body).await else { break };
+            let Ok((status, answer)) = api.send(method.clone(), path, body).await else {
+                break;
+            };
             if status.is_server_error() && self.refusal == RefusalPolicy::Stop {
                 break;
             }
@@ -221,15 +248,26 @@ fn objects(list: &Value) -> Result<HashMap<String, ObjectPresence>> {
     items
         .iter()
         .map(|item| {
-            let name = item["metadata"]["name"].as_str().context("an object has a name")?.to_owned();
+            let name = item["metadata"]["name"]
+                .as_str()
+                .context("an object has a name")?
+                .to_owned();
             let content = item["data"]["c"].as_str().unwrap_or_default().to_owned();
-            Ok((name, ObjectPresence::Present { content, revision: revision_of(item)? }))
+            Ok((
+                name,
+                ObjectPresence::Present {
+                    content,
+                    revision: revision_of(item)?,
+                },
+            ))
         })
         .collect()
 }
 
 fn revision_of(object: &Value) -> Result<u64> {
-    let text = object["metadata"]["resourceVersion"].as_str().context("an object has a resourceVersion")?;
+    let text = object["metadata"]["resourceVersion"]
+        .as_str()
+        .context("an object has a resourceVersion")?;
     Ok(text.parse()?)
 }
 

@@ -1,7 +1,10 @@
 //! The basis of the black-box tests: clusters that are started as users start them, kubectl in several versions, and
 //! output in which variable parts are masked.
 
-#![allow(missing_docs, reason = "used by the tests and benchmarks of this repository only")]
+#![allow(
+    missing_docs,
+    reason = "used by the tests and benchmarks of this repository only"
+)]
 
 pub mod api;
 pub mod audit;

@@ -40,7 +40,10 @@ impl LocalCluster {
             return Some("not root".to_owned());
         }
         let mut missing: Vec<&str> = PROGRAMS.into_iter().filter(|program| !found(program)).collect();
-        if !CNI_FOLDERS.iter().any(|folder| Path::new(folder).join("bridge").exists()) {
+        if !CNI_FOLDERS
+            .iter()
+            .any(|folder| Path::new(folder).join("bridge").exists())
+        {
             missing.push("CNI plugins");
         }
         if !Path::new(BUSYBOX).exists() {
@@ -112,13 +115,28 @@ impl LocalCluster {
     pub fn start(&self, images: &[PathBuf]) -> Result<()> {
         let mut create = self.command("create")?;
         create.arg("--offline");
-        create.args(["--api-port", &self.api_port.to_string(), "-p", &format!("{}:web", self.published)]);
-        create.args(["--servers", &self.servers.to_string(), "--agents", &self.agents.to_string()]);
+        create.args([
+            "--api-port",
+            &self.api_port.to_string(),
+            "-p",
+            &format!("{}:web", self.published),
+        ]);
+        create.args([
+            "--servers",
+            &self.servers.to_string(),
+            "--agents",
+            &self.agents.to_string(),
+        ]);
         create.args(self.has_witness.then_some("--witness"));
         for image in images {
             create.arg("--image").arg(image);
         }
-        if !create.stdout(Stdio::null()).status().context("kontiki local create")?.success() {
+        if !create
+            .stdout(Stdio::null())
+            .status()
+            .context("kontiki local create")?
+            .success()
+        {
             bail!("kontiki local create {} failed", self.name);
         }
         Ok(())
@@ -126,7 +144,11 @@ impl LocalCluster {
 
     /// Loads an archive of images into the node.
     pub fn load(&self, archive: &Path) -> Result<()> {
-        let loaded = self.named(&["image", "load"])?.arg(archive).stdout(Stdio::null()).status();
+        let loaded = self
+            .named(&["image", "load"])?
+            .arg(archive)
+            .stdout(Stdio::null())
+            .status();
         if !loaded.context("kontiki local image load")?.success() {
             bail!("cannot load {}", archive.display());
         }
@@ -147,7 +169,11 @@ impl LocalCluster {
     pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
         let output = self.for_host(verb, host)?.output()?;
         if !output.status.success() {
-            bail!("kontiki local {} {host}: {}", verb.join(" "), String::from_utf8_lossy(&output.stderr));
+            bail!(
+                "kontiki local {} {host}: {}",
+                verb.join(" "),
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
         Ok(())
     }
@@ -167,13 +193,21 @@ impl LocalCluster {
 
     /// Deletes the cluster and returns what is left of it on this machine, which should be nothing.
     pub fn delete(self) -> Result<Vec<String>> {
-        if !self.command("delete")?.status().context("kontiki local delete")?.success() {
+        if !self
+            .command("delete")?
+            .status()
+            .context("kontiki local delete")?
+            .success()
+        {
             bail!("kontiki local delete {} failed", self.name);
         }
         let mut left = Vec::new();
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
         left.extend(
-            mounts.lines().filter(|line| line.contains(&self.name)).map(|line| format!("mount {line}")),
+            mounts
+                .lines()
+                .filter(|line| line.contains(&self.name))
+                .map(|line| format!("mount {line}")),
         );
         for process in std::fs::read_dir("/proc")?.flatten() {
             let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
@@ -214,7 +248,9 @@ impl LocalCluster {
             command.args(&self.limits).arg(kontiki()?);
         }
         command.arg("local").args(words);
-        command.env("XDG_DATA_HOME", self.data.path()).envs(self.environment.iter().cloned());
+        command
+            .env("XDG_DATA_HOME", self.data.path())
+            .envs(self.environment.iter().cloned());
         Ok(command)
     }
 }
@@ -232,7 +268,11 @@ impl Drop for LocalCluster {
 pub fn images() -> Result<PathBuf> {
     let images = cache()?.join("images");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/images/build");
-    let built = Command::new("sh").arg(script).arg(&images).status().context("examples/images/build")?;
+    let built = Command::new("sh")
+        .arg(script)
+        .arg(&images)
+        .status()
+        .context("examples/images/build")?;
     if !built.success() {
         bail!("examples/images/build {} failed", images.display());
     }

@@ -24,14 +24,21 @@ pub struct MeterReading {
 
 impl<'a> CpuMeter<'a> {
     pub fn start(pids: &'a [u32]) -> anyhow::Result<Self> {
-        Ok(Self { pids, cpu: cpu(pids)?, began: Instant::now() })
+        Ok(Self {
+            pids,
+            cpu: cpu(pids)?,
+            began: Instant::now(),
+        })
     }
 
     /// Returns what was used since the start.
     pub fn read(&self) -> anyhow::Result<MeterReading> {
         let wall = self.began.elapsed();
         let spent = cpu(self.pids)?.saturating_sub(self.cpu);
-        Ok(MeterReading { cpu_ms: spent.as_secs_f64() * 1e3, wall })
+        Ok(MeterReading {
+            cpu_ms: spent.as_secs_f64() * 1e3,
+            wall,
+        })
     }
 }
 
@@ -40,7 +47,9 @@ impl<'a> CpuMeter<'a> {
 fn cpu(pids: &[u32]) -> anyhow::Result<Duration> {
     let one = |pid: &u32| -> anyhow::Result<Duration> {
         let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(*pid)?));
-        let time = clock.and_then(clock_gettime).with_context(|| format!("process {pid} does not exist"))?;
+        let time = clock
+            .and_then(clock_gettime)
+            .with_context(|| format!("process {pid} does not exist"))?;
         Ok(time.into())
     };
     pids.iter().map(one).sum()
@@ -49,19 +58,37 @@ fn cpu(pids: &[u32]) -> anyhow::Result<Duration> {
 /// The time for which all cores of the machine have worked since its start.
 pub fn machine_cpu() -> anyhow::Result<Duration> {
     let text = std::fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<u64> = text.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
-    let [user, nice, system, _idle, _waiting, interrupts, soft_interrupts, ..] = ticks[..] else {
+    let ticks: Vec<u64> = text
+        .split_whitespace()
+        .skip(1)
+        .map_while(|word| word.parse().ok())
+        .collect();
+    let [
+        user,
+        nice,
+        system,
+        _idle,
+        _waiting,
+        interrupts,
+        soft_interrupts,
+        ..,
+    ] = ticks[..]
+    else {
         anyhow::bail!("/proc/stat has too few columns");
     };
     // The kernel reports a hundred ticks a second.
-    Ok(Duration::from_millis((user + nice + system + interrupts + soft_interrupts) * 10))
+    Ok(Duration::from_millis(
+        (user + nice + system + interrupts + soft_interrupts) * 10,
+    ))
 }
 
 /// The bytes of the page cache that a process has changed so far, as iotop reports them.
 pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
     let counters = read(pid, "io")?;
-    let line =
-        counters.lines().find_map(|line| line.strip_prefix("write_bytes:")).context("no write_bytes")?;
+    let line = counters
+        .lines()
+        .find_map(|line| line.strip_prefix("write_bytes:"))
+        .context("no write_bytes")?;
     Ok(line.trim().parse()?)
 }
 
@@ -79,8 +106,16 @@ fn status_mb(pids: &[u32], field: &'static str) -> anyhow::Result<f64> {
     let mut kibibytes = 0;
     for pid in pids {
         let status = read(*pid, "status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).context(field)?;
-        kibibytes += line.trim().trim_end_matches(" kB").trim().parse::<u32>().context(field)?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .context(field)?;
+        kibibytes += line
+            .trim()
+            .trim_end_matches(" kB")
+            .trim()
+            .parse::<u32>()
+            .context(field)?;
     }
     Ok(f64::from(kibibytes) * 1024.0 / 1e6)
 }

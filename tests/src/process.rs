@@ -25,8 +25,15 @@ impl Process {
     pub fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
         let log = Some((log.to_owned(), file.metadata()?.len().try_into()?));
-        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn();
-        Ok(Self { child: child.with_context(|| format!("cannot start {command:?}"))?, log })
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file)
+            .spawn();
+        Ok(Self {
+            child: child.with_context(|| format!("cannot start {command:?}"))?,
+            log,
+        })
     }
 
     pub fn pid(&self) -> u32 {
@@ -35,7 +42,9 @@ impl Process {
 
     /// What the process has printed so far.
     pub fn log(&self) -> String {
-        let Some((file, start)) = &self.log else { return String::new() };
+        let Some((file, start)) = &self.log else {
+            return String::new();
+        };
         let bytes = std::fs::read(file).unwrap_or_default();
         String::from_utf8_lossy(bytes.get(*start..).unwrap_or_default()).into_owned()
     }
@@ -64,7 +73,8 @@ impl Process {
 
     /// Waits until the process exits.
     pub fn exited(&mut self) -> Result<ExitStatus> {
-        WAIT.block_until("the process exits", || Ok(!self.is_running())).with_context(|| self.log())?;
+        WAIT.block_until("the process exits", || Ok(!self.is_running()))
+            .with_context(|| self.log())?;
         Ok(self.child.wait()?)
     }
 

@@ -14,19 +14,32 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
 
 /// Runs the files `test_*.py` of a folder.
 pub fn unit_tests(folder: &str) -> Result<()> {
-    succeed(python().args(["-m", "unittest", "discover", "--quiet", "--start-directory", folder]))
+    succeed(python().args([
+        "-m",
+        "unittest",
+        "discover",
+        "--quiet",
+        "--start-directory",
+        folder,
+    ]))
 }
 
 fn python() -> Command {
     let mut command = Command::new("python3");
     // It writes no bytecode into the repository.
-    command.arg("-B").current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    command
+        .arg("-B")
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
     command
 }
 
 fn succeed(command: &mut Command) -> Result<()> {
     let status = command.status().context("cannot run python3")?;
     let words = Vec::from_iter(command.get_args().map(|word| word.to_string_lossy()));
-    ensure!(status.success(), "python3 {} has ended with {status}", words.join(" "));
+    ensure!(
+        status.success(),
+        "python3 {} has ended with {status}",
+        words.join(" ")
+    );
     Ok(())
 }

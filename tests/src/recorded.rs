@@ -27,7 +27,11 @@ pub struct RecordedCreate {
 impl Collection {
     /// The path of the collection in a namespace, which is empty for cluster-scoped kinds.
     pub fn path(&self, namespace: &str) -> String {
-        let Self { group, version, plural } = self;
+        let Self {
+            group,
+            version,
+            plural,
+        } = self;
         let root = match group.as_str() {
             "" => format!("/api/{version}"),
             group => format!("/apis/{group}/{version}"),
@@ -50,9 +54,18 @@ impl Collection {
         if parts.len() > 5 && parts[3] == "namespaces" {
             namespace = parts.drain(3..5).nth(1)?;
         }
-        let [_, group, version, plural] = parts.as_slice() else { return None };
+        let [_, group, version, plural] = parts.as_slice() else {
+            return None;
+        };
         let [group, version, plural] = [group, version, plural].map(|part| (*part).to_owned());
-        Some((Self { group, version, plural }, namespace.to_owned()))
+        Some((
+            Self {
+                group,
+                version,
+                plural,
+            },
+            namespace.to_owned(),
+        ))
     }
 }
 
@@ -60,25 +73,38 @@ impl Collection {
 pub fn created() -> BTreeMap<Collection, Vec<RecordedCreate>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/scenarios");
     let mut found: BTreeMap<Collection, Vec<RecordedCreate>> = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).expect("the recorded requests").flatten() {
+    for entry in std::fs::read_dir(folder)
+        .expect("the recorded requests")
+        .flatten()
+    {
         let path = entry.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let Some(stem) = name.strip_suffix(".jsonl").filter(|stem| !stem.ends_with(".answers")) else {
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
+        let Some(stem) = name
+            .strip_suffix(".jsonl")
+            .filter(|stem| !stem.ends_with(".answers"))
+        else {
             continue;
         };
         let answers = lines(&path.with_file_name(format!("{stem}.answers.jsonl")));
-        let accepted: Vec<&Value> =
-            answers.iter().filter(|answer| answer["status"] == 201).map(|answer| &answer["id"]).collect();
-        for step in
-            lines(&path).into_iter().filter(|step| step["m"] == "POST" && accepted.contains(&&step["id"]))
+        let accepted: Vec<&Value> = answers
+            .iter()
+            .filter(|answer| answer["status"] == 201)
+            .map(|answer| &answer["id"])
+            .collect();
+        for step in lines(&path)
+            .into_iter()
+            .filter(|step| step["m"] == "POST" && accepted.contains(&&step["id"]))
         {
             let is_whole = step["b"].is_object() && !step["b"].to_string().contains("${");
             let read = Collection::read(step["p"].as_str().unwrap_or_default()).filter(|_| is_whole);
             if let Some((collection, namespace)) = read {
-                found
-                    .entry(collection)
-                    .or_default()
-                    .push(RecordedCreate { namespace, body: step["b"].clone() });
+                found.entry(collection).or_default().push(RecordedCreate {
+                    namespace,
+                    body: step["b"].clone(),
+                });
             }
         }
     }
@@ -90,8 +116,9 @@ pub fn created() -> BTreeMap<Collection, Vec<RecordedCreate>> {
 
 /// An object of each kind that needs a feature gate. The recordings have none.
 pub fn gated() -> impl Iterator<Item = (Collection, Vec<RecordedCreate>)> {
-    lines(&Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl")).into_iter().map(
-        |body| {
+    lines(&Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl"))
+        .into_iter()
+        .map(|body| {
             let text = |name: &str| body[name].as_str().expect("a type");
             let (group, version) = text("apiVersion").split_once('/').expect("a group");
             let collection = Collection {
@@ -99,15 +126,24 @@ pub fn gated() -> impl Iterator<Item = (Collection, Vec<RecordedCreate>)> {
                 version: version.into(),
                 plural: text("kind").to_lowercase() + "s",
             };
-            (collection, vec![RecordedCreate { namespace: "default".into(), body }])
-        },
-    )
+            (
+                collection,
+                vec![RecordedCreate {
+                    namespace: "default".into(),
+                    body,
+                }],
+            )
+        })
 }
 
 fn lines(path: &Path) -> Vec<Value> {
     let text = std::fs::read_to_string(path).expect("a recorded file");
-    let steps = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    steps.map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    let steps = text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    steps
+        .map(|line| serde_json::from_str(line).expect("JSON"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -124,7 +160,10 @@ mod tests {
             ("/apis/storage.k8s.io/v1/storageclasses", ""),
         ] {
             let (collection, read) = Collection::read(path).expect("a collection");
-            assert_eq!((collection.path(&read).as_str(), read.as_str()), (path, namespace));
+            assert_eq!(
+                (collection.path(&read).as_str(), read.as_str()),
+                (path, namespace)
+            );
         }
         assert_eq!(Collection::read("/api/v1/namespaces/x/pods/p/binding"), None);
     }

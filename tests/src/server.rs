@@ -15,8 +15,12 @@ use crate::process::Process;
 use crate::wait::Wait;
 
 /// The flags of a server that listens on free ports of the loopback address.
-pub const LOOPBACK: [&str; 4] =
-    ["--port=0", "--peer-port=0", "--bind=127.0.0.1", "--advertise-address=127.0.0.1"];
+pub const LOOPBACK: [&str; 4] = [
+    "--port=0",
+    "--peer-port=0",
+    "--bind=127.0.0.1",
+    "--advertise-address=127.0.0.1",
+];
 
 /// The files of a server, and its process while it runs. The process is killed when this value is dropped.
 pub struct ServerProcess {
@@ -51,7 +55,10 @@ impl ServerProcess {
     pub fn new(folder: &Path, name: &str) -> Self {
         Self {
             data: folder.join(name),
-            endpoint: AdminEndpoint { kubeconfig: folder.join(format!("{name}.kubeconfig")), network: None },
+            endpoint: AdminEndpoint {
+                kubeconfig: folder.join(format!("{name}.kubeconfig")),
+                network: None,
+            },
             wait: Wait::MINUTE,
             address: "127.0.0.1".to_owned(),
             folder: folder.to_owned(),
@@ -77,7 +84,9 @@ impl ServerProcess {
         let mut command = self.command(program);
         command.args(["server", "--no-agent", "--advertise-address", &self.address]);
         if let Some(first) = first {
-            command.args(["--join", &first.url(), "--token-file"]).arg(first.data.join("server/join-token"));
+            command
+                .args(["--join", &first.url(), "--token-file"])
+                .arg(first.data.join("server/join-token"));
         }
         command
     }
@@ -91,7 +100,11 @@ impl ServerProcess {
 
     /// Starts a command that still lacks the flags for the files of the server.
     pub fn spawn(&mut self, mut command: Command) -> Result<()> {
-        command.arg("--data-dir").arg(&self.data).arg("--kubeconfig").arg(&self.endpoint.kubeconfig);
+        command
+            .arg("--data-dir")
+            .arg(&self.data)
+            .arg("--kubeconfig")
+            .arg(&self.endpoint.kubeconfig);
         self.process = Some(Process::spawn(&mut command, &self.log)?);
         Ok(())
     }
@@ -102,10 +115,14 @@ impl ServerProcess {
         // Only an earlier start has left one.
         let _ = std::fs::remove_file(&kubeconfig);
         self.spawn(command)?;
-        let written = self.wait.strict().every_ms(20).block_until("the kubeconfig is written", || {
-            ensure!(self.process()?.is_running(), "the server has exited");
-            Ok(kubeconfig.exists())
-        });
+        let written = self
+            .wait
+            .strict()
+            .every_ms(20)
+            .block_until("the kubeconfig is written", || {
+                ensure!(self.process()?.is_running(), "the server has exited");
+                Ok(kubeconfig.exists())
+            });
         written.with_context(|| self.log())
     }
 
@@ -134,7 +151,11 @@ impl ServerProcess {
     /// Stops the process with SIGTERM. Fails unless it exits with code 0.
     pub fn stop(&mut self) -> Result<()> {
         let status = self.process.take().context("the server is not started")?.stop()?;
-        ensure!(status.success(), "the server has exited with {status}: {}", self.log());
+        ensure!(
+            status.success(),
+            "the server has exited with {status}: {}",
+            self.log()
+        );
         Ok(())
     }
 
@@ -162,8 +183,10 @@ impl ServerProcess {
     /// A command on the host of the server.
     pub fn command(&self, program: &Path) -> Command {
         let network = self.endpoint.network.as_deref();
-        let mut command =
-            network.map_or_else(|| Command::new(program), |network| hosts::inside(network, program));
+        let mut command = network.map_or_else(
+            || Command::new(program),
+            |network| hosts::inside(network, program),
+        );
         command.current_dir(&self.folder);
         command
     }
@@ -175,7 +198,12 @@ impl ServerProcess {
 
     /// Like [`ServerProcess::run`], with the data directory of the server.
     pub fn with_data(&self, words: &str) -> Result<String> {
-        succeed(self.command(&kontiki()?).args(words.split(' ')).arg("--data-dir").arg(&self.data))
+        succeed(
+            self.command(&kontiki()?)
+                .args(words.split(' '))
+                .arg("--data-dir")
+                .arg(&self.data),
+        )
     }
 
     /// Like [`ServerProcess::with_data`], for a command that sends its requests to this server.
@@ -193,7 +221,11 @@ impl AdminEndpoint {
     /// Opens a new connection from the network of the server.
     pub async fn connect_as(&self, access: &ApiAccess) -> Result<ApiConnection> {
         match &self.network {
-            Some(network) => access.over(Hosts::connect_through(network, access.address()).await?).await,
+            Some(network) => {
+                access
+                    .over(Hosts::connect_through(network, access.address()).await?)
+                    .await
+            }
             None => access.connect().await,
         }
     }
@@ -203,7 +235,11 @@ impl Cluster {
     pub fn make(count: usize) -> Result<Self> {
         let (hosts, folder) = (Hosts::make(count)?, tempfile::tempdir()?);
         let server = |host| ServerProcess::on(&hosts, host, folder.path(), &format!("server-{host}"));
-        Ok(Self { servers: (0..count).map(server).collect(), hosts, folder })
+        Ok(Self {
+            servers: (0..count).map(server).collect(),
+            hosts,
+            folder,
+        })
     }
 
     /// The command for the server of a host. All servers but the first join the first.
@@ -228,8 +264,14 @@ impl IndexMut<usize> for Cluster {
 
 /// Runs a command that must succeed, and returns its standard output.
 pub fn succeed(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let output = command
+        .output()
+        .with_context(|| format!("cannot run {command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {}: {errors}", output.status);
+    ensure!(
+        output.status.success(),
+        "{command:?}: {}: {errors}",
+        output.status
+    );
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -86,15 +86,28 @@ pub struct Shell<'a> {
 impl Story {
     /// Reads a story. Panics if the text is not a story.
     pub fn parse(text: &str) -> Self {
-        let header: Vec<String> =
-            text.lines().take_while(|line| line.starts_with('#')).map(str::to_owned).collect();
+        let header: Vec<String> = text
+            .lines()
+            .take_while(|line| line.starts_with('#'))
+            .map(str::to_owned)
+            .collect();
         let field = |wanted: usize| header.get(wanted).and_then(|line| line[1..].split_once(':'));
         let (name, title) = field(0).expect("the first line is `# name: title`");
         let (key, on) = field(1).expect("the second line is `# on: dev|node`");
         assert_eq!(key.trim(), "on", "the second line is `# on: dev|node`");
-        let (name, title, on) = (name.trim().to_owned(), title.trim().to_owned(), on.trim().to_owned());
+        let (name, title, on) = (
+            name.trim().to_owned(),
+            title.trim().to_owned(),
+            on.trim().to_owned(),
+        );
         let steps = steps(text.lines().skip(header.len()));
-        Self { name, title, on, header, steps }
+        Self {
+            name,
+            title,
+            on,
+            header,
+            steps,
+        }
     }
 
     /// Prints the story in the format that [`Story::parse`] reads.
@@ -130,7 +143,10 @@ impl Story {
             };
             let wanted = step.expects(shell.version);
             if seen != wanted {
-                differences.push(format!("$ {}\n--- want\n{wanted}\n--- got\n{seen}\n", step.command));
+                differences.push(format!(
+                    "$ {}\n--- want\n{wanted}\n--- got\n{seen}\n",
+                    step.command
+                ));
                 if update {
                     step.take_over(shell.version, newest, seen);
                 }
@@ -157,12 +173,15 @@ fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<TranscriptStep> {
             continue;
         }
         let Some(step) = steps.last_mut() else { continue };
-        let names = line.strip_prefix("[kubectl ").and_then(|rest| rest.strip_suffix(']'));
+        let names = line
+            .strip_prefix("[kubectl ")
+            .and_then(|rest| rest.strip_suffix(']'));
         if let Some(more) = line.strip_prefix("> ") {
             let _ = write!(step.command, "\n{more}");
         } else if let Some(names) = names {
             versions = names.split_whitespace().map(str::to_owned).collect();
-            step.variants.extend(versions.iter().map(|version| (version.clone(), String::new())));
+            step.variants
+                .extend(versions.iter().map(|version| (version.clone(), String::new())));
         } else if versions.is_empty() {
             step.expected.push_str(line);
             step.expected.push('\n');
@@ -186,7 +205,11 @@ fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<TranscriptStep> {
 impl Shell<'_> {
     /// Runs a command and returns its masked output: stdout, then stderr, then the exit code if it is not 0.
     pub fn run(&self, command: &str) -> String {
-        let path = format!("{}:{}", self.tools.display(), std::env::var("PATH").unwrap_or_default());
+        let path = format!(
+            "{}:{}",
+            self.tools.display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
         let output = Command::new("sh")
             .args(["-c", command])
             .current_dir(self.folder)
@@ -202,7 +225,10 @@ impl Shell<'_> {
         text.push_str(&String::from_utf8_lossy(&output.stderr));
         let mut text = mask(&text).trim_end().to_owned();
         if !output.status.success() {
-            let code = output.status.code().map_or_else(|| "by a signal".to_owned(), |code| code.to_string());
+            let code = output
+                .status
+                .code()
+                .map_or_else(|| "by a signal".to_owned(), |code| code.to_string());
             let _ = write!(text, "{}[exit {code}]", if text.is_empty() { "" } else { "\n" });
         }
         text

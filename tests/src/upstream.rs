@@ -58,7 +58,11 @@ impl UpstreamControlPlane {
         let mut upstream = Self::serve_with(binaries, tokens, &[])?;
         upstream.start_clients(binaries, of_manager, of_scheduler)?;
         // Pods are refused until a controller has created the service account of their namespace.
-        upstream.wait_for(upstream.api, "/api/v1/namespaces/default/serviceaccounts/default", b"\"kind\"")?;
+        upstream.wait_for(
+            upstream.api,
+            "/api/v1/namespaces/default/serviceaccounts/default",
+            b"\"kind\"",
+        )?;
         Ok(upstream)
     }
 
@@ -72,7 +76,13 @@ impl UpstreamControlPlane {
         let folder = tempfile::tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         let [etcd, peer, api] = free_ports()?;
-        let mut upstream = Self { parts: Vec::new(), folder, kubeconfig, ready_after: Duration::ZERO, api };
+        let mut upstream = Self {
+            parts: Vec::new(),
+            folder,
+            kubeconfig,
+            ready_after: Duration::ZERO,
+            api,
+        };
         upstream.start_etcd(binaries, etcd, peer)?;
         upstream.write_keys(tokens)?;
         let began = Instant::now();
@@ -101,12 +111,18 @@ impl UpstreamControlPlane {
 
     fn spawn(&mut self, binaries: &Path, name: &str, arguments: &[String]) -> Result<()> {
         let log = self.folder.path().join(format!("{name}.log"));
-        self.parts.push(Process::spawn(Command::new(binaries.join(name)).args(arguments), &log)?);
+        self.parts.push(Process::spawn(
+            Command::new(binaries.join(name)).args(arguments),
+            &log,
+        )?);
         Ok(())
     }
 
     fn start_etcd(&mut self, binaries: &Path, client: u16, peer: u16) -> Result<()> {
-        let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+        let (client, peer) = (
+            format!("http://127.0.0.1:{client}"),
+            format!("http://127.0.0.1:{peer}"),
+        );
         let arguments = [
             format!("--data-dir={}", self.path("etcd")),
             format!("--listen-client-urls={client}"),
@@ -142,7 +158,10 @@ impl UpstreamControlPlane {
         if !signer.status.success() {
             bail!("openssl: {}", String::from_utf8_lossy(&signer.stderr));
         }
-        fs::write(self.path("tokens"), format!("{TOKEN},kubernetes-admin,admin,system:masters\n{tokens}"))?;
+        fs::write(
+            self.path("tokens"),
+            format!("{TOKEN},kubernetes-admin,admin,system:masters\n{tokens}"),
+        )?;
         Ok(())
     }
 
@@ -168,7 +187,11 @@ impl UpstreamControlPlane {
 
     fn start_clients(&mut self, binaries: &Path, of_manager: &[&str], of_scheduler: &[&str]) -> Result<()> {
         let with = |flags: &[String], more: &[&str]| {
-            flags.iter().cloned().chain(more.iter().map(ToString::to_string)).collect::<Vec<_>>()
+            flags
+                .iter()
+                .cloned()
+                .chain(more.iter().map(ToString::to_string))
+                .collect::<Vec<_>>()
         };
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig.display());
         let manager = [
@@ -183,7 +206,11 @@ impl UpstreamControlPlane {
             "--secure-port=0".to_owned(),
         ];
         self.spawn(binaries, "kube-controller-manager", &with(&manager, of_manager))?;
-        let scheduler = [kubeconfig, "--leader-elect=false".to_owned(), "--secure-port=0".to_owned()];
+        let scheduler = [
+            kubeconfig,
+            "--leader-elect=false".to_owned(),
+            "--secure-port=0".to_owned(),
+        ];
         self.spawn(binaries, "kube-scheduler", &with(&scheduler, of_scheduler))
     }
 
@@ -192,13 +219,23 @@ impl UpstreamControlPlane {
         let url = format!("https://127.0.0.1:{port}{path}");
         // The pause does not grow, because benchmarks report the time of the start.
         let answered =
-            Wait::MINUTE.strict().every_ms(100).block_until(&format!("upstream answers {path}"), || {
-                let answer = Command::new("curl")
-                    .args(["-skf", "-m", "2", "-H", &format!("Authorization: Bearer {TOKEN}"), &url])
-                    .output()
-                    .context("requesting upstream with curl")?;
-                Ok(answer.stdout.windows(wanted.len()).any(|part| part == wanted))
-            });
+            Wait::MINUTE
+                .strict()
+                .every_ms(100)
+                .block_until(&format!("upstream answers {path}"), || {
+                    let answer = Command::new("curl")
+                        .args([
+                            "-skf",
+                            "-m",
+                            "2",
+                            "-H",
+                            &format!("Authorization: Bearer {TOKEN}"),
+                            &url,
+                        ])
+                        .output()
+                        .context("requesting upstream with curl")?;
+                    Ok(answer.stdout.windows(wanted.len()).any(|part| part == wanted))
+                });
         answered.with_context(|| self.tail("kube-apiserver"))
     }
 
@@ -213,10 +250,16 @@ impl UpstreamControlPlane {
 }
 
 fn free_ports<const N: usize>() -> Result<[u16; N]> {
-    let listeners = (0..N).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    let ports = listeners.iter().map(|listener| listener.local_addr().map(|address| address.port()));
+    let listeners = (0..N)
+        .map(|_| TcpListener::bind("127.0.0.1:0"))
+        .collect::<Result<Vec<_>, _>>()?;
+    let ports = listeners
+        .iter()
+        .map(|listener| listener.local_addr().map(|address| address.port()));
     let ports = ports.collect::<Result<Vec<_>, _>>()?;
-    ports.try_into().map_err(|_| anyhow::anyhow!("as many ports as listeners"))
+    ports
+        .try_into()
+        .map_err(|_| anyhow::anyhow!("as many ports as listeners"))
 }
 
 /// YAML with one field per line, so that simple parsers can read it.

@@ -30,17 +30,27 @@ impl Wait {
 
     /// Waits for up to this time. An error of the check counts as "not yet".
     pub const fn seconds(limit: u64) -> Self {
-        Self { limit: Duration::from_secs(limit), pause: None, is_strict: false }
+        Self {
+            limit: Duration::from_secs(limit),
+            pause: None,
+            is_strict: false,
+        }
     }
 
     /// Fails with the first error of the check.
     pub const fn strict(self) -> Self {
-        Self { is_strict: true, ..self }
+        Self {
+            is_strict: true,
+            ..self
+        }
     }
 
     /// Uses a pause that does not grow.
     pub const fn every_ms(self, pause: u64) -> Self {
-        Self { pause: Some(Duration::from_millis(pause)), ..self }
+        Self {
+            pause: Some(Duration::from_millis(pause)),
+            ..self
+        }
     }
 
     /// Repeats a check until it holds.

@@ -44,7 +44,10 @@ fn documents_name_commands_and_flags_of_kontiki_that_exist() {
     let help = Help::of(&program, &[]);
     check(&|page, line| {
         let in_manual = MANUAL.iter().any(|name| page.ends_with(name));
-        line.code().into_iter().flat_map(|span| help.missing(span, in_manual)).collect()
+        line.code()
+            .into_iter()
+            .flat_map(|span| help.missing(span, in_manual))
+            .collect()
     });
 }
 
@@ -52,8 +55,10 @@ fn documents_name_commands_and_flags_of_kontiki_that_exist() {
 fn documents_name_verbs_and_stages_that_exist() {
     let verbs = cases(&read(&root().join("x")), "\"${1:-help}\"");
     // The names of earlier releases work too, but the documents use the present ones.
-    let (table, name) =
-        (read(&root().join("tests/runner/stages.py")), expression(r"(?:Stage|Part)\(\s*'([\w-]+)'"));
+    let (table, name) = (
+        read(&root().join("tests/runner/stages.py")),
+        expression(r"(?:Stage|Part)\(\s*'([\w-]+)'"),
+    );
     let names = name.captures_iter(&table).map(|found| found.extract::<1>().1[0]);
     let stages = Vec::from_iter(names.chain(["system", "full", "changed"]).map(str::to_owned));
     assert!(verbs.contains(&"lint".to_owned()), "{verbs:?}");
@@ -62,7 +67,11 @@ fn documents_name_verbs_and_stages_that_exist() {
     let stage = expression(r"\./x test (?:full )?([a-z][a-z0-9-]*)(?:$|[^\w:-])");
     check(&|_, line| {
         let spans = line.code();
-        [missing_words(&spans, &verb, &verbs), missing_words(&spans, &stage, &stages)].concat()
+        [
+            missing_words(&spans, &verb, &verbs),
+            missing_words(&spans, &stage, &stages),
+        ]
+        .concat()
     });
 }
 
@@ -76,7 +85,10 @@ fn finds_missing_commands() {
     let help = Help {
         commands: BTreeMap::from([(
             "local".to_owned(),
-            Help { commands: BTreeMap::new(), flags: vec!["--port".to_owned(), "-p".to_owned()] },
+            Help {
+                commands: BTreeMap::new(),
+                flags: vec!["--port".to_owned(), "-p".to_owned()],
+            },
         )]),
         flags: vec!["--help".to_owned()],
     };
@@ -89,7 +101,13 @@ fn finds_missing_commands() {
     check("--port", &[]);
     check("--gone=1", &["--gone"]);
     check("nft list table ip kontiki", &[]);
-    assert_eq!(cases("case $a in\n  b | c) case $d in e) ;; esac ;;\n  f) ;;\nesac", "$a"), ["b", "c", "f"]);
+    assert_eq!(
+        cases(
+            "case $a in\n  b | c) case $d in e) ;; esac ;;\n  f) ;;\nesac",
+            "$a"
+        ),
+        ["b", "c", "f"]
+    );
 }
 
 /// What `--help` prints about a command.
@@ -100,31 +118,52 @@ struct Help {
 
 impl Help {
     fn of(program: &PathBuf, command: &[&str]) -> Self {
-        let output = Command::new(program).args(command).arg("--help").output().expect("kontiki runs");
+        let output = Command::new(program)
+            .args(command)
+            .arg("--help")
+            .output()
+            .expect("kontiki runs");
         let text = String::from_utf8(output.stdout).expect("help is text");
         assert!(output.status.success(), "kontiki {command:?} --help failed");
         let flag = expression(r"(?m)^\s+(?:(-\w)(?:, )?)?(--[a-z][a-z0-9-]*)?");
         let flags = flag.captures_iter(&text).flat_map(|found| {
-            [1, 2].map(|group| found.get(group).map(|name| name.as_str().to_owned())).into_iter().flatten()
+            [1, 2]
+                .map(|group| found.get(group).map(|name| name.as_str().to_owned()))
+                .into_iter()
+                .flatten()
         });
         let section = text.split("Commands:\n").nth(1).unwrap_or_default();
-        let names = section.lines().take_while(|line| !line.is_empty()).filter_map(|line| {
-            let name = line.strip_prefix("  ")?.split(' ').next()?;
-            (!name.is_empty() && name != "help").then(|| name.to_owned())
-        });
+        let names = section
+            .lines()
+            .take_while(|line| !line.is_empty())
+            .filter_map(|line| {
+                let name = line.strip_prefix("  ")?.split(' ').next()?;
+                (!name.is_empty() && name != "help").then(|| name.to_owned())
+            });
         let commands = names.map(|name| {
             let path: Vec<&str> = command.iter().copied().chain([name.as_str()]).collect();
             let help = Self::of(program, &path);
             (name, help)
         });
-        let mut help = Self { commands: commands.collect(), flags: flags.collect() };
+        let mut help = Self {
+            commands: commands.collect(),
+            flags: flags.collect(),
+        };
         // The values of an argument may stand in the place of a command.
         if !help.commands.is_empty() {
-            let arguments =
-                text.split("Arguments:\n").nth(1).and_then(|rest| rest.split("Options:\n").next());
+            let arguments = text
+                .split("Arguments:\n")
+                .nth(1)
+                .and_then(|rest| rest.split("Options:\n").next());
             for value in expression(r"(?m)^\s+- ([a-z-]+):").captures_iter(arguments.unwrap_or_default()) {
                 let flags = help.flags.clone();
-                help.commands.insert(value[1].to_owned(), Self { commands: BTreeMap::new(), flags });
+                help.commands.insert(
+                    value[1].to_owned(),
+                    Self {
+                        commands: BTreeMap::new(),
+                        flags,
+                    },
+                );
             }
         }
         help
@@ -134,7 +173,11 @@ impl Help {
     fn missing(&self, span: &str, in_manual: bool) -> Vec<String> {
         if span.starts_with("--") && in_manual {
             let flag = name_of(span.split(' ').next().unwrap_or_default());
-            return if self.anywhere(flag) { Vec::new() } else { vec![flag.to_owned()] };
+            return if self.anywhere(flag) {
+                Vec::new()
+            } else {
+                vec![flag.to_owned()]
+            };
         }
         let commands = span.split(['|', ';', '&']).filter_map(|command| {
             let found = PROGRAM.find(command)?;
@@ -148,7 +191,10 @@ impl Help {
         let mut path = "kontiki".to_owned();
         let mut help = self;
         let mut missing = Vec::new();
-        for word in command.split_whitespace().take_while(|word| !word.starts_with('#')) {
+        for word in command
+            .split_whitespace()
+            .take_while(|word| !word.starts_with('#'))
+        {
             let name = name_of(word);
             // A single dash is the name of the standard input.
             if name.starts_with('-') && name != "-" {
@@ -182,15 +228,24 @@ fn name_of(word: &str) -> &str {
 fn current_program() -> Option<PathBuf> {
     let changed = |file: &PathBuf| std::fs::metadata(file).and_then(|file| file.modified()).ok();
     let program = tests::cluster::kontiki().ok()?;
-    let sources = ["src", "ops"].map(|folder| files(&root().join(folder), &|_| true)).concat();
-    let newest = sources.iter().filter_map(changed).max().unwrap_or(SystemTime::UNIX_EPOCH);
+    let sources = ["src", "ops"]
+        .map(|folder| files(&root().join(folder), &|_| true))
+        .concat();
+    let newest = sources
+        .iter()
+        .filter_map(changed)
+        .max()
+        .unwrap_or(SystemTime::UNIX_EPOCH);
     (changed(&program)? >= newest).then_some(program)
 }
 
 /// The names that a shell script tells apart in `case WORD in`.
 fn cases(script: &str, word: &str) -> Vec<String> {
     let begin = format!("case {word} in\n");
-    let body = script.split(&begin).nth(1).unwrap_or_else(|| panic!("no line `{begin}`"));
+    let body = script
+        .split(&begin)
+        .nth(1)
+        .unwrap_or_else(|| panic!("no line `{begin}`"));
     let end = expression(r"(?m)^\s*esac");
     let body = end.split(body).next().unwrap_or(body);
     let arm = expression(r"(?m)^\s*([a-z0-9][a-z0-9-]*(?: \| [a-z0-9][a-z0-9-]*)*)\)");

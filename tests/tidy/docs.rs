@@ -28,7 +28,8 @@ fn documents_name_files_that_exist() {
 fn documents_name_variables_that_are_read() {
     let variable = Regex::new(r"\bKONTIKI_[A-Z_]+\b").expect("a valid expression");
     let sources: Vec<String> = files(&root(), &|file| {
-        file.extension().is_none_or(|extension| extension == "rs" || extension == "py")
+        file.extension()
+            .is_none_or(|extension| extension == "rs" || extension == "py")
     })
     .iter()
     .chain(&files(&root().join(".ci"), &|_| true))
@@ -39,7 +40,10 @@ fn documents_name_variables_that_are_read() {
             return Vec::new();
         }
         let named = variable.find_iter(line.text).map(|found| found.as_str());
-        named.filter(|name| !sources.iter().any(|text| text.contains(name))).map(str::to_owned).collect()
+        named
+            .filter(|name| !sources.iter().any(|text| text.contains(name)))
+            .map(str::to_owned)
+            .collect()
     });
 }
 
@@ -68,11 +72,20 @@ fn links_lead_to_headings_that_exist() {
         for (target, anchor) in links(&page) {
             let has = |anchor: &String| anchors(&read(&target)).contains(anchor);
             if !target.exists() || anchor.as_ref().is_some_and(|anchor| !has(anchor)) {
-                wrong.push(format!("{}: {}#{}", shown(&page), shown(&target), anchor.unwrap_or_default()));
+                wrong.push(format!(
+                    "{}: {}#{}",
+                    shown(&page),
+                    shown(&target),
+                    anchor.unwrap_or_default()
+                ));
             }
         }
     }
-    assert!(wrong.is_empty(), "these links lead nowhere:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "these links lead nowhere:\n{}",
+        wrong.join("\n")
+    );
 }
 
 /// The index links to each page or to its folder.
@@ -86,7 +99,10 @@ fn every_page_is_listed() {
         let folder = page.parent().expect("a file in a folder");
         !page.ends_with("README.md") && !listed.iter().any(|target| *target == page || target == folder)
     });
-    assert!(missing.is_empty(), "add these pages to docs/README.md: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "add these pages to docs/README.md: {missing:?}"
+    );
 }
 
 #[test]
@@ -102,11 +118,17 @@ fn finds_missing_files() {
     let page = Path::new("docs/cli.md");
     let check =
         |line: &str, expected: &[&str]| assert_eq!(tree.missing_files(page, line), expected, "{line}");
-    check("See `src/cli.rs`, src/cli/*.rs and [this page](cli.md#flags).", &[]);
+    check(
+        "See `src/cli.rs`, src/cli/*.rs and [this page](cli.md#flags).",
+        &[],
+    );
     check("See src/gone.rs.", &["src/gone.rs"]);
     check("See `src/cli/{dev,gone}.rs`.", &["src/cli/gone.rs"]);
     check("See `cli/dev.rs` and `cli/gone.rs`.", &["cli/gone.rs"]);
-    check("See [another](../src/gone.md) and [a site](https://example.org/docs/x).", &["../src/gone.md"]);
+    check(
+        "See [another](../src/gone.md) and [a site](https://example.org/docs/x).",
+        &["../src/gone.md"],
+    );
     check("The file is /usr/src/linux, ~/docs/notes or `token`.", &[]);
     check("Read: another project `src/gone.rs`", &[]);
 }
@@ -121,7 +143,11 @@ pub(super) struct Line<'a> {
 impl<'a> Line<'a> {
     /// The commands and names that are written as code.
     pub(super) fn code(&self) -> Vec<&'a str> {
-        if self.in_block { vec![self.text] } else { self.text.split('`').skip(1).step_by(2).collect() }
+        if self.in_block {
+            vec![self.text]
+        } else {
+            self.text.split('`').skip(1).step_by(2).collect()
+        }
     }
 }
 
@@ -135,15 +161,25 @@ pub(super) fn check(missing: &dyn Fn(&Path, &Line<'_>) -> Vec<String>) {
                 in_block = !in_block;
             } else {
                 let names = missing(&page, &Line { text, in_block });
-                wrong.extend(names.iter().map(|name| format!("{}:{}: {name}", page.display(), number + 1)));
+                wrong.extend(
+                    names
+                        .iter()
+                        .map(|name| format!("{}:{}: {name}", page.display(), number + 1)),
+                );
             }
         }
     }
-    assert!(wrong.is_empty(), "the documentation names what does not exist:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "the documentation names what does not exist:\n{}",
+        wrong.join("\n")
+    );
 }
 
 fn pages() -> Vec<PathBuf> {
-    let mut pages = files(&root().join("docs"), &|file| file.extension().is_some_and(|kind| kind == "md"));
+    let mut pages = files(&root().join("docs"), &|file| {
+        file.extension().is_some_and(|kind| kind == "md")
+    });
     pages.push(root().join("README.md"));
     pages.iter().map(|page| PathBuf::from(shown(page))).collect()
 }
@@ -165,8 +201,15 @@ fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
     let found = prose(&text).flat_map(|line| LINK.captures_iter(line));
     found
         .map(|link| {
-            let target = if link[1].is_empty() { page.to_owned() } else { page.with_file_name(&link[1]) };
-            (resolved(&target), link.get(2).map(|anchor| anchor.as_str().to_owned()))
+            let target = if link[1].is_empty() {
+                page.to_owned()
+            } else {
+                page.with_file_name(&link[1])
+            };
+            (
+                resolved(&target),
+                link.get(2).map(|anchor| anchor.as_str().to_owned()),
+            )
         })
         .collect()
 }
@@ -176,16 +219,28 @@ fn anchors(text: &str) -> Vec<String> {
     let headings =
         prose(text).filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
     let is_removed = |letter: char| !letter.is_alphanumeric() && !" -_".contains(letter);
-    headings.map(|heading| heading.to_lowercase().replace(is_removed, "").replace(' ', "-")).collect()
+    headings
+        .map(|heading| heading.to_lowercase().replace(is_removed, "").replace(' ', "-"))
+        .collect()
 }
 
 /// The test targets of a crate; the manifest of `tests` gives them names of its own.
 fn tests_of(folder: &str) -> Vec<String> {
     let manifest = read(&root().join(folder).join("Cargo.toml"));
-    let targets = manifest.split("[[test]]\n").skip(1).filter_map(|target| target.split('"').nth(1));
+    let targets = manifest
+        .split("[[test]]\n")
+        .skip(1)
+        .filter_map(|target| target.split('"').nth(1));
     let mut found: Vec<String> = targets.map(str::to_owned).collect();
-    for entry in std::fs::read_dir(root().join(folder).join("tests")).into_iter().flatten().flatten() {
-        let stem = entry.path().file_stem().map(|stem| stem.to_string_lossy().into_owned());
+    for entry in std::fs::read_dir(root().join(folder).join("tests"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let stem = entry
+            .path()
+            .file_stem()
+            .map(|stem| stem.to_string_lossy().into_owned());
         found.extend(stem);
     }
     found
@@ -202,14 +257,18 @@ struct Tree {
 
 impl Tree {
     fn read() -> Self {
-        let files = files(&root(), &|_| true).into_iter().chain(files(&root().join(".ci"), &|_| true));
+        let files = files(&root(), &|_| true)
+            .into_iter()
+            .chain(files(&root().join(".ci"), &|_| true));
         Self::of(files.map(|file| PathBuf::from(shown(&file))))
     }
 
     fn of(files: impl Iterator<Item = PathBuf>) -> Self {
         let expression = |text: &str| Regex::new(text).expect("a valid expression");
         Self {
-            paths: files.flat_map(|file| file.ancestors().map(Path::to_owned).collect::<Vec<_>>()).collect(),
+            paths: files
+                .flat_map(|file| file.ancestors().map(Path::to_owned).collect::<Vec<_>>())
+                .collect(),
             word: expression(r"(?:^|[^\w/.~$:-])((\.?[a-z][\w-]*)/[\w./{},*-]*)"),
             source: expression(&format!(r"^([\w-]+/)*[\w-]+\.({SOURCES})$")),
             link: expression(r"\]\(([^)#\s]+)[^)]*\)"),
@@ -238,10 +297,19 @@ impl Tree {
 
     /// Source files that are named by their last components.
     fn missing_sources(&self, line: &str) -> Vec<String> {
-        let spans = line.split('`').skip(1).step_by(2).filter(|span| self.source.is_match(span));
-        let is_below_root =
-            |span: &str| span.split_once('/').is_some_and(|(first, _)| self.paths.contains(Path::new(first)));
-        spans.filter(|span| !is_below_root(span) && !self.exists(span)).map(str::to_owned).collect()
+        let spans = line
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .filter(|span| self.source.is_match(span));
+        let is_below_root = |span: &str| {
+            span.split_once('/')
+                .is_some_and(|(first, _)| self.paths.contains(Path::new(first)))
+        };
+        spans
+            .filter(|span| !is_below_root(span) && !self.exists(span))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Targets of links, relative to the page.
@@ -258,7 +326,10 @@ impl Tree {
         if path.contains('*') {
             let expression = format!("^{}$", regex::escape(path).replace(r"\*", "[^/]*"));
             let expression = Regex::new(&expression).expect("an escaped path is a valid expression");
-            return self.paths.iter().any(|known| expression.is_match(&known.to_string_lossy()));
+            return self
+                .paths
+                .iter()
+                .any(|known| expression.is_match(&known.to_string_lossy()));
         }
         self.paths.contains(Path::new(path))
             || (self.source.is_match(path) && self.paths.iter().any(|known| known.ends_with(path)))
@@ -282,7 +353,14 @@ fn resolved(path: &Path) -> PathBuf {
 
 /// `a/{b,c}.rs` names `a/b.rs` and `a/c.rs`.
 fn alternatives(path: &str) -> Vec<String> {
-    let Some((before, rest)) = path.split_once('{') else { return vec![path.to_owned()] };
-    let Some((names, after)) = rest.split_once('}') else { return vec![path.to_owned()] };
-    names.split(',').map(|name| format!("{before}{name}{after}")).collect()
+    let Some((before, rest)) = path.split_once('{') else {
+        return vec![path.to_owned()];
+    };
+    let Some((names, after)) = rest.split_once('}') else {
+        return vec![path.to_owned()];
+    };
+    names
+        .split(',')
+        .map(|name| format!("{before}{name}{after}"))
+        .collect()
 }

@@ -29,9 +29,14 @@ fn string_paths_name_fields_of_the_api() {
     for file in rust_files() {
         for (number, line) in product_lines(&file) {
             for literal in syntax.literals(&line) {
-                let Some(exists) = schema.check(&syntax.segments(literal)) else { continue };
+                let Some(exists) = schema.check(&syntax.segments(literal)) else {
+                    continue;
+                };
                 checked += 1;
-                match exceptions.iter().position(|exception| exception.is_match(literal)) {
+                match exceptions
+                    .iter()
+                    .position(|exception| exception.is_match(literal))
+                {
                     _ if exists => {}
                     Some(row) => drop(used.insert(row)),
                     None => wrong.push(format!("{}:{number}: {literal}", shown(&file))),
@@ -39,9 +44,16 @@ fn string_paths_name_fields_of_the_api() {
             }
         }
     }
-    let unused = exceptions.iter().enumerate().filter(|(row, _)| !used.contains(row));
+    let unused = exceptions
+        .iter()
+        .enumerate()
+        .filter(|(row, _)| !used.contains(row));
     wrong.extend(unused.map(|(_, exception)| format!("field_paths.tsv: nothing needs {exception}")));
-    assert!(wrong.is_empty(), "these paths are not in the tables of the API:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "these paths are not in the tables of the API:\n{}",
+        wrong.join("\n")
+    );
     assert!(checked > 1000, "only {checked} paths were found");
 }
 
@@ -50,8 +62,10 @@ fn finds_misspelt_paths() {
     let (schema, syntax) = (Schema::read(), Syntax::new());
     let check = |literal: &str, expected: Option<bool>| {
         let line = format!("at(pod, \"{literal}\") // \"spec.comment\"");
-        let results: Vec<bool> =
-            syntax.literals(&line).filter_map(|literal| schema.check(&syntax.segments(literal))).collect();
+        let results: Vec<bool> = syntax
+            .literals(&line)
+            .filter_map(|literal| schema.check(&syntax.segments(literal)))
+            .collect();
         assert_eq!(results, Vec::from_iter(expected), "{literal}");
     };
     check("spec.nodeName", Some(true));
@@ -102,7 +116,9 @@ impl Syntax {
         let segment = r"(?:[A-Za-z0-9_$~-]+|\{[A-Za-z0-9_]*\}|\*)";
         let indexed = format!(r"{segment}(?:\[[^\]]*\])*");
         Self {
-            path: new(&format!(r"^(?:\.?{indexed}(?:\.{indexed})+|(?:/{segment}){{2,}})$")),
+            path: new(&format!(
+                r"^(?:\.?{indexed}(?:\.{indexed})+|(?:/{segment}){{2,}})$"
+            )),
             index: new(r"\[[^\]]*\]"),
         }
     }
@@ -110,7 +126,11 @@ impl Syntax {
     /// Returns the string literals of a line that have the form of a path.
     fn literals<'a>(&'a self, line: &'a str) -> impl Iterator<Item = &'a str> {
         let code = line.split("// ").next().unwrap_or_default();
-        let quoted = code.rsplit_once('"').map_or("", |(before, _)| before).split('"').skip(1);
+        let quoted = code
+            .rsplit_once('"')
+            .map_or("", |(before, _)| before)
+            .split('"')
+            .skip(1);
         // Code between two literals is no path either. The first conditions only save time.
         quoted.filter(|text| text.contains(['.', '/']) && !text.contains(' ') && self.path.is_match(text))
     }
@@ -119,7 +139,9 @@ impl Syntax {
     fn segments(&self, literal: &str) -> Vec<String> {
         let plain = self.index.replace_all(literal, ".0");
         let segments = plain.split(['.', '/']).filter(|segment| !segment.is_empty());
-        segments.map(|segment| if segment.starts_with('{') { ANY } else { segment }.to_owned()).collect()
+        segments
+            .map(|segment| if segment.starts_with('{') { ANY } else { segment }.to_owned())
+            .collect()
     }
 }
 
@@ -133,11 +155,23 @@ struct Schema {
 
 impl Schema {
     fn read() -> Self {
-        let mut schema = Self { definitions: BTreeMap::new(), fields: BTreeMap::new() };
-        for row in read(&root().join("proto/k8s/tables/openapi-fields.tsv")).lines().skip(1) {
-            let [owner, field, ty, ..] = row.split('\t').collect::<Vec<_>>()[..] else { continue };
+        let mut schema = Self {
+            definitions: BTreeMap::new(),
+            fields: BTreeMap::new(),
+        };
+        for row in read(&root().join("proto/k8s/tables/openapi-fields.tsv"))
+            .lines()
+            .skip(1)
+        {
+            let [owner, field, ty, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
+                continue;
+            };
             if field != "-" {
-                schema.definitions.entry(owner.into()).or_default().insert(field.into(), ty.into());
+                schema
+                    .definitions
+                    .entry(owner.into())
+                    .or_default()
+                    .insert(field.into(), ty.into());
                 schema.fields.entry(field.into()).or_default().insert(ty.into());
             }
         }
@@ -146,7 +180,9 @@ impl Schema {
 
     /// Returns whether the path exists, or `None` if the segments are not a path of fields.
     fn check(&self, segments: &[String]) -> Option<bool> {
-        let start = segments.iter().position(|segment| segment != ANY && segment != "0")?;
+        let start = segments
+            .iter()
+            .position(|segment| segment != ANY && segment != "0")?;
         let (first, rest) = segments[start..].split_first()?;
         if let Some(types) = self.fields.get(first) {
             return Some(types.iter().any(|ty| self.leads(ty, rest)));
@@ -159,7 +195,9 @@ impl Schema {
 
     /// Returns whether the segments lead through the fields of a type.
     fn leads(&self, ty: &str, segments: &[String]) -> bool {
-        let Some((first, rest)) = segments.split_first() else { return true };
+        let Some((first, rest)) = segments.split_first() else {
+            return true;
+        };
         if let Some(item) = ty.strip_prefix("[]") {
             // Upstream's messages leave out the index in some paths.
             let is_index = first == ANY || first == "-" || first.parse::<u32>().is_ok();

@@ -55,10 +55,21 @@ fn modules_have_no_import_circles() {
             inside.ends_with(".rs") && !inside.contains("tests")
         };
         let mut texts = BTreeMap::<Names, String>::new();
-        for file in if source.is_dir() { files(&source, &is_code) } else { Vec::new() } {
-            texts.entry(module_of(&file, &source)).or_default().push_str(&read(&file));
+        for file in if source.is_dir() {
+            files(&source, &is_code)
+        } else {
+            Vec::new()
+        } {
+            texts
+                .entry(module_of(&file, &source))
+                .or_default()
+                .push_str(&read(&file));
         }
-        wrong.extend(circles(&texts).into_iter().map(|circle| format!("{folder}: {circle}")));
+        wrong.extend(
+            circles(&texts)
+                .into_iter()
+                .map(|circle| format!("{folder}: {circle}")),
+        );
     }
     assert!(
         wrong.is_empty(),
@@ -71,7 +82,14 @@ fn modules_have_no_import_circles() {
 fn finds_circles() {
     let a = "use super::b::{Thing, other as second};\n#[cfg(test)]\nmod tests {\n    use crate::c::X;\n}";
     let b = "// use c::No;\nfn f<'a>() { crate::a::f(\"crate::c::f\", '\"') }";
-    let with = |a| [("", "pub use b::Thing;"), ("a", a), ("b", b), ("c", "use crate::Thing;")];
+    let with = |a| {
+        [
+            ("", "pub use b::Thing;"),
+            ("a", a),
+            ("b", b),
+            ("c", "use crate::Thing;"),
+        ]
+    };
     check(&with(a), &["a -> b -> a"]);
     check(&with("use crate::c::X;"), &["a -> c -> b -> a"]);
     check(&with(""), &[]);
@@ -91,25 +109,47 @@ fn finds_a_circle_between_two_folders_whose_files_have_none() {
             ("top::b::two", back),
         ]
     };
-    check(&with("use super::super::a::two::Other;"), &["top::a -> top::b -> top::a"]);
+    check(
+        &with("use super::super::a::two::Other;"),
+        &["top::a -> top::b -> top::a"],
+    );
     check(&with("use super::one::Thing;"), &[]);
 }
 
 #[test]
 fn finds_a_circle_through_the_items_of_a_parent() {
-    let with = |parent| [("", parent), ("a", "use crate::b::Thing;"), ("b", "use crate::Settings;")];
-    check(&with("struct Settings {\n    of_a: a::Settings,\n}"), &["a -> b -> Settings -> a"]);
+    let with = |parent| {
+        [
+            ("", parent),
+            ("a", "use crate::b::Thing;"),
+            ("b", "use crate::Settings;"),
+        ]
+    };
+    check(
+        &with("struct Settings {\n    of_a: a::Settings,\n}"),
+        &["a -> b -> Settings -> a"],
+    );
     check(
         &with("struct Settings;\nimpl<T> From<T> for Settings {\n    fn from() { a::f() }\n}"),
         &["a -> b -> Settings -> a"],
     );
-    check(&with("struct Settings;\nfn run(settings: Settings) {\n    a::f()\n}"), &[]);
+    check(
+        &with("struct Settings;\nfn run(settings: Settings) {\n    a::f()\n}"),
+        &[],
+    );
 }
 
 #[test]
 fn the_files_of_one_type_are_no_circle() {
     let parent = "enum Value {\n    List(list::List),\n    Map(map::Map),\n}";
-    check(&[("", parent), ("list", "use super::Value;"), ("map", "use super::Value;")], &[]);
+    check(
+        &[
+            ("", parent),
+            ("list", "use super::Value;"),
+            ("map", "use super::Value;"),
+        ],
+        &[],
+    );
 }
 
 #[track_caller]
@@ -119,13 +159,22 @@ fn check(files: &[(&str, &str)], expected: &[&str]) {
 }
 
 fn names(path: &str) -> Names {
-    path.split("::").filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    path.split("::")
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The module in a file: `a` for `a.rs`, `a/mod.rs` and `a/a.rs`.
 fn module_of(file: &Path, source: &Path) -> Names {
-    let inside: PathBuf = file.strip_prefix(source).expect("a file of this folder").with_extension("");
-    let mut path: Names = inside.iter().map(|name| name.to_string_lossy().into_owned()).collect();
+    let inside: PathBuf = file
+        .strip_prefix(source)
+        .expect("a file of this folder")
+        .with_extension("");
+    let mut path: Names = inside
+        .iter()
+        .map(|name| name.to_string_lossy().into_owned())
+        .collect();
     path.dedup();
     path.pop_if(|name| ["mod", "lib", "main"].contains(&&**name));
     path
@@ -133,14 +182,21 @@ fn module_of(file: &Path, source: &Path) -> Names {
 
 /// For each pair of child modules: the shortest way from one to the other, and a way back that avoids it.
 fn circles(texts: &BTreeMap<Names, String>) -> Vec<String> {
-    let modules: Modules = texts.iter().map(|(name, text)| (name.clone(), Module::parse(text))).collect();
+    let modules: Modules = texts
+        .iter()
+        .map(|(name, text)| (name.clone(), Module::parse(text)))
+        .collect();
     let mut wrong = Vec::new();
     for (parent, edges) in edges(&modules) {
         let children = || edges.keys().filter(|part| matches!(part, Part::Child(_)));
         let mut reported = BTreeSet::new();
         for (one, other) in children().flat_map(|one| children().map(move |other| (one, other))) {
-            let Some(there) = way(&edges, one, other, &[]) else { continue };
-            let Some(back) = way(&edges, other, one, &there[1..]) else { continue };
+            let Some(there) = way(&edges, one, other, &[]) else {
+                continue;
+            };
+            let Some(back) = way(&edges, other, one, &there[1..]) else {
+                continue;
+            };
             let circle = [&there[..], &back[1..]].concat();
             if reported.insert(BTreeSet::from_iter(circle.clone())) {
                 let shown = |(Part::Child(name) | Part::Item(name)): &Part| {
@@ -158,7 +214,12 @@ fn way<'a>(edges: &'a Edges, from: &'a Part, to: &Part, avoided: &[&'a Part]) ->
     let mut seen: BTreeSet<&Part> = avoided.iter().copied().chain([from]).collect();
     let mut open = VecDeque::from([(from, vec![from])]);
     while let Some((last, way)) = open.pop_front() {
-        for next in edges.get(last).into_iter().flatten().filter(|next| seen.insert(*next)) {
+        for next in edges
+            .get(last)
+            .into_iter()
+            .flatten()
+            .filter(|next| seen.insert(*next))
+        {
             let longer = [&way[..], &[next]].concat();
             if next == to {
                 return Some(longer);
@@ -174,19 +235,39 @@ fn edges(modules: &Modules) -> BTreeMap<Names, Edges> {
     let mut all = BTreeMap::<Names, Edges>::new();
     for (at, module) in modules {
         let imported = module.imports.iter().map(|(_, path)| (None, path));
-        let named =
-            module.items.iter().flat_map(|(item, paths)| paths.iter().map(move |path| (Some(item), path)));
+        let named = module
+            .items
+            .iter()
+            .flat_map(|(item, paths)| paths.iter().map(move |path| (Some(item), path)));
         for (user, path) in imported.chain(named) {
-            let Some((other, used)) = resolve(modules, at, path, 0) else { continue };
+            let Some((other, used)) = resolve(modules, at, path, 0) else {
+                continue;
+            };
             // Inside of an item, the name of a module alone is a variable.
             if user.is_some() && used.is_none() {
                 continue;
             }
-            let depth = at.iter().zip(&other).take_while(|(one, other)| one == other).count();
-            let from = at.get(depth).cloned().map(Part::Child).or(user.cloned().map(Part::Item));
-            let to = other.get(depth).cloned().map(Part::Child).or(used.map(Part::Item));
+            let depth = at
+                .iter()
+                .zip(&other)
+                .take_while(|(one, other)| one == other)
+                .count();
+            let from = at
+                .get(depth)
+                .cloned()
+                .map(Part::Child)
+                .or(user.cloned().map(Part::Item));
+            let to = other
+                .get(depth)
+                .cloned()
+                .map(Part::Child)
+                .or(used.map(Part::Item));
             if let Some((from, to)) = from.zip(to) {
-                all.entry(at[..depth].to_vec()).or_default().entry(from).or_default().insert(to);
+                all.entry(at[..depth].to_vec())
+                    .or_default()
+                    .entry(from)
+                    .or_default()
+                    .insert(to);
             }
         }
     }
@@ -236,24 +317,44 @@ impl Module {
         });
         let [skipped, item, path, token] = &*EXPRESSIONS;
         let text = skipped.replace_all(text, "");
-        let mut module = Module { imports: Vec::new(), items: BTreeMap::new() };
-        for (at, _) in text.match_indices("use ").filter(|(at, _)| !text[..*at].ends_with(is_in_name)) {
-            let tree = text[at + "use ".len()..].split_inclusive(';').next().unwrap_or_default();
+        let mut module = Module {
+            imports: Vec::new(),
+            items: BTreeMap::new(),
+        };
+        for (at, _) in text
+            .match_indices("use ")
+            .filter(|(at, _)| !text[..*at].ends_with(is_in_name))
+        {
+            let tree = text[at + "use ".len()..]
+                .split_inclusive(';')
+                .next()
+                .unwrap_or_default();
             let tokens: Vec<&str> = token.find_iter(tree).map(|found| found.as_str()).collect();
             import(&mut tokens.iter(), &[], &mut module.imports);
         }
         let starts: Vec<_> = item.captures_iter(&text).collect();
-        let ends = starts.iter().skip(1).map(|next| next.get_match().start()).chain([text.len()]);
+        let ends = starts
+            .iter()
+            .skip(1)
+            .map(|next| next.get_match().start())
+            .chain([text.len()]);
         for (start, end) in starts.iter().zip(ends) {
             let body = &text[start.get_match().end() - 1..end];
-            let Some(name) = item_name(&start[1], body) else { continue };
+            let Some(name) = item_name(&start[1], body) else {
+                continue;
+            };
             let paths = path
                 .find_iter(body)
                 .map(|found| found.as_str())
                 .filter(|path| path.contains("::") || !(path.starts_with('.') || path.contains(' ')));
-            let paths: BTreeSet<&str> =
-                paths.map(|path| path.trim_start_matches("fn ").trim_matches(['.', ':', ' '])).collect();
-            module.items.entry(name).or_default().extend(paths.into_iter().map(names));
+            let paths: BTreeSet<&str> = paths
+                .map(|path| path.trim_start_matches("fn ").trim_matches(['.', ':', ' ']))
+                .collect();
+            module
+                .items
+                .entry(name)
+                .or_default()
+                .extend(paths.into_iter().map(names));
         }
         module
     }
@@ -262,7 +363,10 @@ impl Module {
 /// The name of an item, from its text after the keyword. An `impl` block has the name of its type.
 fn item_name(keyword: &str, body: &str) -> Option<String> {
     let words = |text: &str| -> Names {
-        text.split(|letter| !is_in_name(letter)).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+        text.split(|letter| !is_in_name(letter))
+            .filter(|word| !word.is_empty())
+            .map(str::to_owned)
+            .collect()
     };
     let head = body.split('{').next().unwrap_or_default();
     match keyword {
@@ -274,7 +378,10 @@ fn item_name(keyword: &str, body: &str) -> Option<String> {
                 depth += i32::from(letter == '<') - i32::from(letter == '>');
                 outside.push(if depth == 0 { letter } else { ' ' });
             }
-            words(&outside).into_iter().take_while(|word| word != "where").last()
+            words(&outside)
+                .into_iter()
+                .take_while(|word| word != "where")
+                .last()
         }
         _ => words(head).into_iter().next(),
     }

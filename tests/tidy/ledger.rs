@@ -5,16 +5,25 @@ use crate::{files, read, root, shown};
 
 #[test]
 fn ledger_rows_name_a_test_or_a_reason() {
-    let tables =
-        files(&root().join("tests/ledger"), &|file| file.extension().is_some_and(|kind| kind == "tsv"));
+    let tables = files(&root().join("tests/ledger"), &|file| {
+        file.extension().is_some_and(|kind| kind == "tsv")
+    });
     let mut wrong = Vec::new();
     for table in &tables {
         let text = read(table);
         if !text.starts_with("# Upstream: ") {
             wrong.push(format!("{} does not begin with upstream's package", shown(table)));
         }
-        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
-            wrong.extend(check(line).err().map(|why| format!("{}:{} {why}", shown(table), index + 1)));
+        for (index, line) in text
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.starts_with('#'))
+        {
+            wrong.extend(
+                check(line)
+                    .err()
+                    .map(|why| format!("{}:{} {why}", shown(table), index + 1)),
+            );
         }
     }
     assert!(!tables.is_empty() && wrong.is_empty(), "{}", wrong.join("\n"));
@@ -23,7 +32,10 @@ fn ledger_rows_name_a_test_or_a_reason() {
 #[test]
 fn finds_ledger_rows_without_evidence() {
     let row = |state, evidence| check(&format!("A behaviour.\t{state}\t{evidence}")).is_ok();
-    assert!(row("present", "tests/tidy/ledger.rs finds_ledger_rows_without_evidence"));
+    assert!(row(
+        "present",
+        "tests/tidy/ledger.rs finds_ledger_rows_without_evidence"
+    ));
     assert!(row("different", "A reason."));
     assert!(!row("present", "tests/tidy/ledger.rs gone") && !row("untested", "tests/tidy/ledger.rs"));
     assert!(!row("missing", "") && !row("fixed", "A reason."));

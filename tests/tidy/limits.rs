@@ -11,16 +11,29 @@ fn the_reference_has_the_figures_of_the_constants() {
     let path = root().join("docs/reference/limits.md");
     let figure = Regex::new(r"\d+(?:[,.]\d+)*( [KMG]iB)?").expect("a valid expression");
     let (mut page, mut wrong) = (read(&path), Vec::new());
-    for row in read(&root().join("tests/tidy/limits.tsv")).lines().filter(|row| !row.starts_with('#')) {
+    for row in read(&root().join("tests/tidy/limits.tsv"))
+        .lines()
+        .filter(|row| !row.starts_with('#'))
+    {
         let (what, sources) = row.split_once('\t').expect("two columns");
         let head = format!("\n| {what} | ");
-        let start = page.find(&head).unwrap_or_else(|| panic!("the page has no row `{what}`")) + head.len();
+        let start = page
+            .find(&head)
+            .unwrap_or_else(|| panic!("the page has no row `{what}`"))
+            + head.len();
         let cell = start..start + page[start..].find(" | ").expect("a third cell");
         let (present, mut values) = (&page[cell.clone()], values(sources).into_iter());
-        assert_eq!(figure.find_iter(present).count(), values.len(), "the figures and sources of `{what}`");
+        assert_eq!(
+            figure.find_iter(present).count(),
+            values.len(),
+            "the figures and sources of `{what}`"
+        );
         let generated = figure.replace_all(present, |found: &Captures<'_>| {
             let unit = found.get(1).map_or("", |unit| unit.as_str());
-            values.next().flatten().map_or_else(|| found[0].to_owned(), |value| written(value, unit))
+            values
+                .next()
+                .flatten()
+                .map_or_else(|| found[0].to_owned(), |value| written(value, unit))
         });
         let generated = generated.into_owned();
         wrong.extend((generated != present).then(|| format!("{what}: {generated}")));
@@ -53,16 +66,26 @@ fn values(sources: &str) -> Vec<Option<u64>> {
 fn constant(source: &str, name: &str) -> Option<u64> {
     let (name, part) = name.split_once('.').unwrap_or((name, "0"));
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
-    let whole = rest.split_once(" = ")?.1.split_once(';')?.0.trim_matches(['(', '[', ']']);
+    let whole = rest
+        .split_once(" = ")?
+        .1
+        .split_once(';')?
+        .0
+        .trim_matches(['(', '[', ']']);
     let mut parts = whole.split([',', '{', '}']).map(str::trim);
     let expression = match part.parse() {
         Ok(index) => parts.nth(index)?,
         Err(_) => parts.find_map(|field| field.strip_prefix(part)?.strip_prefix(": "))?,
     };
-    let expression =
-        expression.trim_start_matches("Duration::from_secs(").trim_end_matches(')').replace('_', "");
+    let expression = expression
+        .trim_start_matches("Duration::from_secs(")
+        .trim_end_matches(')')
+        .replace('_', "");
     let (factors, shift) = expression.split_once(" << ").unwrap_or((&expression, "0"));
-    let product: Option<u64> = factors.split(" * ").map(|factor| factor.parse::<u64>().ok()).product();
+    let product: Option<u64> = factors
+        .split(" * ")
+        .map(|factor| factor.parse::<u64>().ok())
+        .product();
     product?.checked_shl(shift.parse().ok()?)
 }
 

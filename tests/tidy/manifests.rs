@@ -27,13 +27,20 @@ fn crates_use_the_dependencies_they_name() {
 
 #[test]
 fn workspace_dependencies_are_used_by_a_crate() {
-    let used: BTreeSet<String> =
-        EDGES.iter().flat_map(|(folder, _)| named_in(&manifest(folder), &is_of_crate)).collect();
+    let used: BTreeSet<String> = EDGES
+        .iter()
+        .flat_map(|(folder, _)| named_in(&manifest(folder), &is_of_crate))
+        .collect();
     let offered = named_in(&manifest("."), &|section| section == "workspace.dependencies");
-    let unused = offered.into_iter().filter(|dependency| !used.contains(dependency));
-    compare(unused.map(|dependency| (WORKSPACE.to_owned(), dependency)).collect(), &|folder| {
-        folder == WORKSPACE
-    });
+    let unused = offered
+        .into_iter()
+        .filter(|dependency| !used.contains(dependency));
+    compare(
+        unused
+            .map(|dependency| (WORKSPACE.to_owned(), dependency))
+            .collect(),
+        &|folder| folder == WORKSPACE,
+    );
 }
 
 #[test]
@@ -41,12 +48,21 @@ fn finds_names_of_crates() {
     assert!(mentions("use tokio_util::sync::CancellationToken;", "tokio-util"));
     assert!(mentions("    let value: serde_json::Value;", "serde_json"));
     assert!(!mentions("use serde_json::Value;", "serde"));
-    assert!(!mentions("use rustls::pki_types::ServerName;", "rustls-pki-types"));
+    assert!(!mentions(
+        "use rustls::pki_types::ServerName;",
+        "rustls-pki-types"
+    ));
     assert!(!mentions("let flate2 = 1;", "flate2"));
     let manifest =
         "[dependencies]\nserde = \"1\"\n[workspace.dependencies]\nhttp.workspace = true\n# a = 1\n";
-    assert_eq!(named_in(manifest, &|section| section == "dependencies"), ["serde"]);
-    assert_eq!(named_in(manifest, &|section| section == "workspace.dependencies"), ["http"]);
+    assert_eq!(
+        named_in(manifest, &|section| section == "dependencies"),
+        ["serde"]
+    );
+    assert_eq!(
+        named_in(manifest, &|section| section == "workspace.dependencies"),
+        ["http"]
+    );
 }
 
 /// Fails for an unused dependency without a row in [`UNNAMED`], and for a row whose dependency is used or gone.
@@ -60,7 +76,11 @@ fn compare(unused: BTreeSet<(String, String)>, of_interest: &dyn Fn(&str) -> boo
     let wrong: Vec<String> = unused
         .difference(&allowed)
         .map(|pair| line(pair, "is not used: remove it from Cargo.toml"))
-        .chain(allowed.difference(&unused).map(|pair| line(pair, "needs no row in UNNAMED")))
+        .chain(
+            allowed
+                .difference(&unused)
+                .map(|pair| line(pair, "needs no row in UNNAMED")),
+        )
         .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
@@ -96,8 +116,10 @@ fn sources_of(folder: &str) -> Vec<String> {
         .filter(|other| *other != own && other.starts_with(&own))
         .collect();
     let is_own = |file: &Path| !nested.iter().any(|other| file.starts_with(other));
-    let is_source =
-        |file: &Path| file.extension().is_some_and(|extension| extension == "rs" || extension == "inc");
+    let is_source = |file: &Path| {
+        file.extension()
+            .is_some_and(|extension| extension == "rs" || extension == "inc")
+    };
     files(&own, &|file| is_source(file) && is_own(file))
         .iter()
         .map(|file| read(file).lines().map(code_of).collect::<Vec<_>>().join("\n"))

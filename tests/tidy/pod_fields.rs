@@ -28,16 +28,28 @@ type Schema = BTreeMap<String, Vec<(String, String)>>;
 
 fn lines(path: &str) -> Vec<Vec<String>> {
     let text = read(&root().join(path));
-    text.lines().map(|line| line.split('\t').map(str::to_owned).collect()).collect()
+    text.lines()
+        .map(|line| line.split('\t').map(str::to_owned).collect())
+        .collect()
 }
 
 fn schema() -> Schema {
     let mut schema = Schema::new();
     for row in lines("proto/k8s/tables/openapi-fields.tsv") {
-        let [owner, field, kind, ..] = row.as_slice() else { continue };
+        let [owner, field, kind, ..] = row.as_slice() else {
+            continue;
+        };
         if field != "-" {
-            let kind = kind.rsplit("[]").next().unwrap_or(kind).trim_start_matches("map:").to_owned();
-            schema.entry(owner.clone()).or_default().push((field.clone(), kind));
+            let kind = kind
+                .rsplit("[]")
+                .next()
+                .unwrap_or(kind)
+                .trim_start_matches("map:")
+                .to_owned();
+            schema
+                .entry(owner.clone())
+                .or_default()
+                .push((field.clone(), kind));
         }
     }
     schema
@@ -47,7 +59,14 @@ fn rows() -> BTreeMap<String, Row> {
     let rows = lines("tests/tidy/pod_fields.tsv");
     let row = |row: &Vec<String>| {
         let at = |column: usize| row.get(column).cloned().unwrap_or_default();
-        (at(0), Row { state: at(1), file: at(2), text: at(3) })
+        (
+            at(0),
+            Row {
+                state: at(1),
+                file: at(2),
+                text: at(3),
+            },
+        )
     };
     rows.iter().skip(1).map(row).collect()
 }
@@ -90,7 +109,10 @@ fn every_field_of_a_pod_is_acted_on_refused_or_listed() {
     assert!(fields.len() > 300, "the schema was read");
     let mut wrong: Vec<String> = Vec::new();
     wrong.extend(
-        fields.iter().filter(|field| !rows.contains_key(*field)).map(|field| format!("{field}: no row")),
+        fields
+            .iter()
+            .filter(|field| !rows.contains_key(*field))
+            .map(|field| format!("{field}: no row")),
     );
     for (name, Row { state, file, text }) in &rows {
         let field = name.rsplit('.').next().unwrap_or_default();
@@ -98,8 +120,11 @@ fn every_field_of_a_pod_is_acted_on_refused_or_listed() {
             wrong.push(format!("{name}: the file {file} does not exist"));
             continue;
         };
-        let is_there =
-            if text.is_empty() { mentions(&content, field) } else { content.contains(text.as_str()) };
+        let is_there = if text.is_empty() {
+            mentions(&content, field)
+        } else {
+            content.contains(text.as_str())
+        };
         if !is_there {
             wrong.push(format!(
                 "{name}: {file} does not contain {}",
@@ -107,7 +132,9 @@ fn every_field_of_a_pod_is_acted_on_refused_or_listed() {
             ));
         }
         if !fields.contains(name) {
-            wrong.push(format!("{name}: the API has no such field, or a field above it is not acted on"));
+            wrong.push(format!(
+                "{name}: the API has no such field, or a field above it is not acted on"
+            ));
         }
         if !STATES.contains(&state.as_str()) || (state == "missing") != (file == STATUS) {
             wrong.push(format!("{name}: {state} does not fit to {file}"));

@@ -19,14 +19,22 @@ const EXEMPT: &str = "tests/tidy/shell.rs";
 fn no_shell_statement_ignores_its_negation() {
     let mut wrong = Vec::new();
     let is_read = |file: &Path| {
-        file.extension().is_none_or(|kind| ["sh", "md", "txt", "rs", "py"].iter().any(|known| kind == *known))
+        file.extension()
+            .is_none_or(|kind| ["sh", "md", "txt", "rs", "py"].iter().any(|known| kind == *known))
     };
-    for file in [root(), root().join(".ci")].iter().flat_map(|folder| files(folder, &is_read)) {
+    for file in [root(), root().join(".ci")]
+        .iter()
+        .flat_map(|folder| files(folder, &is_read))
+    {
         let name = shown(&file);
         // A file without an extension may be a program.
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         if name != EXEMPT {
-            wrong.extend(ignored_negations(&name, &text).iter().map(|number| format!("{name}:{number}")));
+            wrong.extend(
+                ignored_negations(&name, &text)
+                    .iter()
+                    .map(|number| format!("{name}:{number}")),
+            );
         }
     }
     assert!(
@@ -38,14 +46,21 @@ fn no_shell_statement_ignores_its_negation() {
 
 #[test]
 fn no_reader_ends_early_under_pipefail() {
-    let scripts = files(&root(), &|file: &Path| file.extension().is_some_and(|kind| kind == "sh"));
+    let scripts = files(&root(), &|file: &Path| {
+        file.extension().is_some_and(|kind| kind == "sh")
+    });
     let text = |file: &Path| std::fs::read_to_string(file).expect("a script");
     // The scripts of a folder source each other.
-    let strict: Vec<_> =
-        scripts.iter().filter(|file| text(file).contains("pipefail")).map(|file| file.parent()).collect();
+    let strict: Vec<_> = scripts
+        .iter()
+        .filter(|file| text(file).contains("pipefail"))
+        .map(|file| file.parent())
+        .collect();
     let mut wrong = Vec::new();
     for file in scripts.iter().filter(|file| strict.contains(&file.parent())) {
-        let lines = shell_lines("a.sh", &text(file)).into_iter().filter(|(_, line)| ends_early(line));
+        let lines = shell_lines("a.sh", &text(file))
+            .into_iter()
+            .filter(|(_, line)| ends_early(line));
         wrong.extend(lines.map(|(number, _)| format!("{}:{number}", shown(file))));
     }
     assert!(
@@ -57,11 +72,22 @@ fn no_reader_ends_early_under_pipefail() {
 
 #[test]
 fn finds_readers_that_end_early() {
-    for refused in ["a | head", "a | head -n 1", "a | head -1)", "a | grep -om1 b", "a |& grep -F -q b"] {
+    for refused in [
+        "a | head",
+        "a | head -n 1",
+        "a | head -1)",
+        "a | grep -om1 b",
+        "a |& grep -F -q b",
+    ] {
         assert!(ends_early(refused), "{refused}");
     }
-    for accepted in ["a || grep -q b c", "a | grep -o b", "a | head -c 9", "yes a | head -n 9", "a | headers"]
-    {
+    for accepted in [
+        "a || grep -q b c",
+        "a | grep -o b",
+        "a | head -c 9",
+        "yes a | head -n 9",
+        "a | headers",
+    ] {
         assert!(!ends_early(accepted), "{accepted}");
     }
 }
@@ -113,10 +139,22 @@ fn finds_ignored_negations_in_scripts() {
 fn finds_scripts_in_other_files() {
     let check =
         |name: &str, text: &str, lines: &[usize]| assert_eq!(ignored_negations(name, text), lines, "{text}");
-    check("a.md", "! a\n```sh\n! a\n```\n```text\n! a\n```\n<!-- test: prepare: ! a -->", &[3, 8]);
+    check(
+        "a.md",
+        "! a\n```sh\n! a\n```\n```text\n! a\n```\n<!-- test: prepare: ! a -->",
+        &[3, 8],
+    );
     check("tests/stories/a.txt", "$ ! a\n! output\n> ! b", &[1, 3]);
-    check("a.rs", "run(\"! a; b\");\nrun(r#\"\n    ! a\n\"#);\nrun(\"a\\n! b\");\n// a; ! b", &[1, 3, 5]);
-    check("a.rs", "run(\"! a && b\");\nformat!(\"! {text}\");\nfn f() -> ! {\nif !a {", &[]);
+    check(
+        "a.rs",
+        "run(\"! a; b\");\nrun(r#\"\n    ! a\n\"#);\nrun(\"a\\n! b\");\n// a; ! b",
+        &[1, 3, 5],
+    );
+    check(
+        "a.rs",
+        "run(\"! a && b\");\nformat!(\"! {text}\");\nfn f() -> ! {\nif !a {",
+        &[],
+    );
     check("run", "#!/bin/sh\n! a", &[2]);
     check("LICENSE", "! a", &[]);
 }
@@ -129,7 +167,10 @@ fn ignored_negations(name: &str, text: &str) -> Vec<usize> {
     if !text.contains("! ") {
         return found;
     }
-    for (number, line) in shell_lines(name, text).iter().filter(|(_, line)| line.contains("! ")) {
+    for (number, line) in shell_lines(name, text)
+        .iter()
+        .filter(|(_, line)| line.contains("! "))
+    {
         let is_ignored = |found: regex::Match<'_>| {
             !is_used(line[..found.end() - "! ".len()].trim_end(), &line[found.end()..])
         };
@@ -143,7 +184,11 @@ fn ignored_negations(name: &str, text: &str) -> Vec<usize> {
 /// Whether the status of a negated command has an effect, from the text on both sides of the `!`.
 fn is_used(before: &str, after: &str) -> bool {
     static EXPRESSIONS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
-        [r"\b(if|elif|while|until|then|do|else|fi|done)\b", r#"'[^']*'|"[^"]*""#].map(expression)
+        [
+            r"\b(if|elif|while|until|then|do|else|fi|done)\b",
+            r#"'[^']*'|"[^"]*""#,
+        ]
+        .map(expression)
     });
     let [keyword, quoted] = &*EXPRESSIONS;
     let last_keyword = keyword.find_iter(before).last().map(|found| found.as_str());
@@ -178,7 +223,10 @@ fn shell_lines(name: &str, text: &str) -> Vec<(usize, String)> {
         let Some(code) = code.filter(|code| !code.starts_with('#') && !code.starts_with("//")) else {
             continue;
         };
-        match lines.last_mut().filter(|(_, last)| last.ends_with(['\\', '|']) || last.ends_with("&&")) {
+        match lines
+            .last_mut()
+            .filter(|(_, last)| last.ends_with(['\\', '|']) || last.ends_with("&&"))
+        {
             Some((_, last)) => *last = format!("{} {code}", last.trim_end_matches('\\')),
             None => lines.push((index + 1, code.to_owned())),
         }

@@ -15,7 +15,18 @@ const MARK: &str = "Upstream:";
 
 /// Folders whose root and whose modules mirror upstream, each with the modules that have no counterpart there.
 const MIRRORS: [(&str, &[&str]); 6] = [
-    ("controllers/src", &["decoded_pods", "gated", "lease", "resources", "uptime", "views", "workloads"]),
+    (
+        "controllers/src",
+        &[
+            "decoded_pods",
+            "gated",
+            "lease",
+            "resources",
+            "uptime",
+            "views",
+            "workloads",
+        ],
+    ),
     (
         "apiserver/src/handlers/admission",
         &[
@@ -32,8 +43,14 @@ const MIRRORS: [(&str, &[&str]); 6] = [
             "watched",
         ],
     ),
-    ("apiserver/src/handlers", &["mod", "endpoints", "history", "transaction"]),
-    ("apiserver/src/filters", &["bodies", "parties", "scans", "sessions"]),
+    (
+        "apiserver/src/handlers",
+        &["mod", "endpoints", "history", "transaction"],
+    ),
+    (
+        "apiserver/src/filters",
+        &["bodies", "parties", "scans", "sessions"],
+    ),
     ("apiserver/kinds/src", &["members", "quantity", "resource"]),
     (
         "nodeagent/src",
@@ -74,29 +91,56 @@ fn modules_that_mirror_upstream_name_its_packages() {
             }
         }
     }
-    assert!(wrong.is_empty(), "the first comment must end with upstream's packages:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "the first comment must end with upstream's packages:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn upstream_packages_are_named_in_one_form() {
     let is_malformed = |text: &str| comment(text).any(|line| line.starts_with(MARK)) && !names_packages(text);
-    let wrong: Vec<String> =
-        rust_files().iter().filter(|file| is_malformed(&read(file))).map(|file| shown(file)).collect();
-    assert!(wrong.is_empty(), "end the first comment with \"{MARK} `a`, `b`.\":\n{}", wrong.join("\n"));
+    let wrong: Vec<String> = rust_files()
+        .iter()
+        .filter(|file| is_malformed(&read(file)))
+        .map(|file| shown(file))
+        .collect();
+    assert!(
+        wrong.is_empty(),
+        "end the first comment with \"{MARK} `a`, `b`.\":\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn finds_the_paragraph() {
-    assert!(names_packages("//! Jobs.\n//!\n//! Upstream: `pkg/a`,\n//! `k8s.io/b`.\n\nuse a;"));
-    assert!(!names_packages("//! Jobs.\n//! Upstream: `pkg/a`."), "not a paragraph");
-    assert!(!names_packages("//! Upstream: `pkg/a`.\n//!\n//! Jobs."), "not the last paragraph");
-    assert!(!names_packages("//! Jobs.\n//!\n//! Upstream: the controller."), "not a package");
-    assert!(!names_packages("//! Jobs.\n\n//! Upstream: `pkg/a`."), "not the first comment");
+    assert!(names_packages(
+        "//! Jobs.\n//!\n//! Upstream: `pkg/a`,\n//! `k8s.io/b`.\n\nuse a;"
+    ));
+    assert!(
+        !names_packages("//! Jobs.\n//! Upstream: `pkg/a`."),
+        "not a paragraph"
+    );
+    assert!(
+        !names_packages("//! Upstream: `pkg/a`.\n//!\n//! Jobs."),
+        "not the last paragraph"
+    );
+    assert!(
+        !names_packages("//! Jobs.\n//!\n//! Upstream: the controller."),
+        "not a package"
+    );
+    assert!(
+        !names_packages("//! Jobs.\n\n//! Upstream: `pkg/a`."),
+        "not the first comment"
+    );
 }
 
 /// The names of the files and folders with code in a folder, without the tests.
 fn modules(folder: &str) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(root().join(folder)).expect("a folder of MIRRORS").flatten();
+    let entries = std::fs::read_dir(root().join(folder))
+        .expect("a folder of MIRRORS")
+        .flatten();
     entries
         .filter_map(|entry| Some(entry.path().file_stem()?.to_str()?.to_owned()))
         .filter(|name| name != "tests" && root_file(folder, name).exists())
@@ -105,12 +149,18 @@ fn modules(folder: &str) -> BTreeSet<String> {
 
 fn root_file(folder: &str, module: &str) -> PathBuf {
     let file = root().join(folder).join(format!("{module}.rs"));
-    if file.exists() { file } else { file.with_extension("").join("mod.rs") }
+    if file.exists() {
+        file
+    } else {
+        file.with_extension("").join("mod.rs")
+    }
 }
 
 /// The lines of the first comment of a file.
 fn comment(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim)
+    text.lines()
+        .map_while(|line| line.strip_prefix("//!"))
+        .map(str::trim)
 }
 
 fn names_packages(text: &str) -> bool {
@@ -118,5 +168,8 @@ fn names_packages(text: &str) -> bool {
         Regex::new(&format!(r"^{MARK} `[^`\s]+`(, `[^`\s]+`)*\.$")).expect("a valid expression")
     });
     let lines: Vec<&str> = comment(text).collect();
-    lines.rsplit(|line| line.is_empty()).next().is_some_and(|last| FORM.is_match(&last.join(" ")))
+    lines
+        .rsplit(|line| line.is_empty())
+        .next()
+        .is_some_and(|last| FORM.is_match(&last.join(" ")))
 }

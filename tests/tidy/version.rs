@@ -11,14 +11,21 @@ const PINS: [(&str, &str); 7] = [
     (".ci/deps", "install_kubectl {}"),
     ("Cargo.toml", "features = [\"v1_{}\"]"),
     ("tests/server/clients/client-go/go.mod", "k8s.io/client-go v0.{}."),
-    ("tests/server/clients/controller-runtime/go.mod", "k8s.io/client-go v0.{}."),
+    (
+        "tests/server/clients/controller-runtime/go.mod",
+        "k8s.io/client-go v0.{}.",
+    ),
     ("tests/server/clients/envtest/go.mod", "k8s.io/client-go v0.{}."),
     ("tests/server/clients/python/requirements.txt", "kubernetes=={}."),
     ("tests/src/cluster.rs", "\"1.{}\"];"),
 ];
 
 fn minor() -> String {
-    read(&root().join(VERSION)).split('.').nth(1).expect("MAJOR.MINOR.PATCH").to_owned()
+    read(&root().join(VERSION))
+        .split('.')
+        .nth(1)
+        .expect("MAJOR.MINOR.PATCH")
+        .to_owned()
 }
 
 #[test]
@@ -30,7 +37,11 @@ fn pinned_versions_are_the_served_version() {
         .filter(|(file, text)| !read(&root().join(file)).contains(text))
         .map(|(file, text)| format!("{file} does not contain {text}"))
         .collect();
-    assert!(wrong.is_empty(), "these files do not follow {VERSION}:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "these files do not follow {VERSION}:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -40,7 +51,10 @@ fn the_product_has_no_copy_of_the_version() {
     let mut wrong = Vec::new();
     for file in rust_files() {
         let name = shown(&file);
-        if ["benches/", "chaos/", "tests/"].iter().any(|folder| name.starts_with(folder)) {
+        if ["benches/", "chaos/", "tests/"]
+            .iter()
+            .any(|folder| name.starts_with(folder))
+        {
             continue;
         }
         for (number, line) in production_lines(&file) {
@@ -49,5 +63,9 @@ fn the_product_has_no_copy_of_the_version() {
             }
         }
     }
-    assert!(wrong.is_empty(), "use k8s::version instead:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "use k8s::version instead:\n{}",
+        wrong.join("\n")
+    );
 }

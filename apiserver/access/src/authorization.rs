@@ -70,7 +70,10 @@ pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError
     let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
     let (mut modes, mut webhooks, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     if configuration.authorizers.is_empty() {
-        errors.push(required("authorizers", "at least one authorization mode must be defined"));
+        errors.push(required(
+            "authorizers",
+            "at least one authorization mode must be defined",
+        ));
     }
     let (mut types, mut names) = (BTreeSet::new(), BTreeSet::new());
     for (at, authorizer) in configuration.authorizers.iter().enumerate() {
@@ -158,20 +161,38 @@ mod tests {
             "kind": "AuthorizationConfiguration",
             "authorizers": authorizers,
         });
-        let got = super::authorizers(&tree).map(|read| read.modes).map_err(|error| error.to_string());
-        assert_eq!(got, want.map(<[AuthorizationMode]>::to_vec).map_err(str::to_owned), "{list}");
+        let got = super::authorizers(&tree)
+            .map(|read| read.modes)
+            .map_err(|error| error.to_string());
+        assert_eq!(
+            got,
+            want.map(<[AuthorizationMode]>::to_vec).map_err(str::to_owned),
+            "{list}"
+        );
     }
 
     #[test]
     fn authorizers_are_read_in_the_order_of_the_file() {
-        check("Node=node RBAC=rbac", Ok(&[AuthorizationMode::Node, AuthorizationMode::Rbac]));
+        check(
+            "Node=node RBAC=rbac",
+            Ok(&[AuthorizationMode::Node, AuthorizationMode::Rbac]),
+        );
         check(
             "AlwaysAllow=a AlwaysDeny=b",
             Ok(&[AuthorizationMode::AlwaysAllow, AuthorizationMode::AlwaysDeny]),
         );
-        check("", Err("authorizers: Required value: at least one authorization mode must be defined"));
-        check("RBAC=a RBAC=b", Err(r#"authorizers[1].type: Duplicate value: "RBAC""#));
-        check("Node=a RBAC=a", Err(r#"authorizers[1].name: Duplicate value: "a""#));
+        check(
+            "",
+            Err("authorizers: Required value: at least one authorization mode must be defined"),
+        );
+        check(
+            "RBAC=a RBAC=b",
+            Err(r#"authorizers[1].type: Duplicate value: "RBAC""#),
+        );
+        check(
+            "Node=a RBAC=a",
+            Err(r#"authorizers[1].name: Duplicate value: "a""#),
+        );
         check("Node=", Err("authorizers[0].name: Required value"));
         check("=a", Err("authorizers[0].type: Required value"));
         check(
@@ -184,7 +205,10 @@ mod tests {
             "ABAC=a",
             Err(r#"authorizers[0].type: Invalid value: "ABAC": this authorizer is not supported"#),
         );
-        check("Webhook=a", Err("authorizers[0].webhook: Required value: required when type=Webhook"));
+        check(
+            "Webhook=a",
+            Err("authorizers[0].webhook: Required value: required when type=Webhook"),
+        );
     }
 
     #[test]

@@ -36,7 +36,10 @@ impl<'a> BootstrapToken<'a> {
     pub fn parse(text: &'a str) -> Option<BootstrapToken<'a>> {
         let (id, secret) = text.split_once('.')?;
         let is_part = |part: &str, bytes: usize| {
-            part.len() == bytes && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+            part.len() == bytes
+                && part
+                    .bytes()
+                    .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
         };
         (is_part(id, ID_BYTES) && is_part(secret, SECRET_BYTES)).then_some(BootstrapToken { id, secret })
     }
@@ -58,7 +61,11 @@ impl<'a> BootstrapToken<'a> {
             && !has_expired(&data(stored, "expiration"), now)
             && data(stored, "usage-bootstrap-authentication") == "true";
         let groups = groups(&data(stored, "auth-extra-groups")).filter(|_| is_good)?;
-        let mut user = UserInfo { name: format!("{USER_PREFIX}{}", self.id), groups, ..UserInfo::default() };
+        let mut user = UserInfo {
+            name: format!("{USER_PREFIX}{}", self.id),
+            groups,
+            ..UserInfo::default()
+        };
         user.mark_authenticated();
         Some(user)
     }
@@ -67,7 +74,11 @@ impl<'a> BootstrapToken<'a> {
 /// Returns a value of a Secret, or an empty text if there is none.
 fn data(secret: &Tree, key: &str) -> String {
     let encoded = secret["data"][key].as_str().unwrap_or_default();
-    STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
+    STANDARD
+        .decode(encoded)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .unwrap_or_default()
 }
 
 /// A value that is not a time counts as expired.
@@ -81,7 +92,9 @@ fn groups(further: &str) -> Option<Vec<String>> {
     for group in further.split(',').filter(|_| !further.is_empty()) {
         let rest = group.strip_prefix(GROUP)?.strip_prefix(':')?;
         let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-        let is_name = rest.bytes().all(|byte| inner(byte) || byte == b':' || byte == b'-');
+        let is_name = rest
+            .bytes()
+            .all(|byte| inner(byte) || byte == b':' || byte == b'-');
         if !is_name || rest.len() > GROUP_BYTES_MAX || !rest.bytes().last().is_some_and(inner) {
             return None;
         }
@@ -102,8 +115,10 @@ mod tests {
     fn check(fields: &str, want: Option<&str>) {
         let mut secret = json!({"type": TYPE, "metadata": {"name": "bootstrap-token-abcdef"}});
         let given = "token-id=abcdef token-secret=0123456789abcdef";
-        for (key, value) in
-            given.split(' ').chain(fields.split_whitespace()).filter_map(|f| f.split_once('='))
+        for (key, value) in given
+            .split(' ')
+            .chain(fields.split_whitespace())
+            .filter_map(|f| f.split_once('='))
         {
             match key {
                 "type" => secret["type"] = value.into(),
@@ -114,7 +129,11 @@ mod tests {
         let token = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
         assert_eq!(token.secret_name(), "bootstrap-token-abcdef");
         let user = token.user(&secret, "2026-01-02T03:04:05Z".parse().expect("a time"));
-        assert_eq!(user.map(|user| user.groups.join(" ")).as_deref(), want, "{fields}");
+        assert_eq!(
+            user.map(|user| user.groups.join(" ")).as_deref(),
+            want,
+            "{fields}"
+        );
     }
 
     #[test]
@@ -143,9 +162,13 @@ mod tests {
 
     #[test]
     fn other_formats_are_not_bootstrap_tokens() {
-        for text in
-            ["", "abcdef", "abcdef.0123456789abcde", "abcde.0123456789abcdef", "Abcdef.0123456789abcdef"]
-        {
+        for text in [
+            "",
+            "abcdef",
+            "abcdef.0123456789abcde",
+            "abcde.0123456789abcdef",
+            "Abcdef.0123456789abcdef",
+        ] {
             assert!(BootstrapToken::parse(text).is_none(), "{text}");
         }
     }

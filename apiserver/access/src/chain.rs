@@ -61,7 +61,12 @@ pub struct AuthorizerChain<'a> {
 impl<'a> AuthorizerChain<'a> {
     /// Returns the default chain for a view.
     pub fn new(roles: &'a dyn RuleResolver, graph: &'a dyn RelationGraph) -> AuthorizerChain<'a> {
-        AuthorizerChain { roles, graph, modes: AuthorizationMode::DEFAULT, webhooks: None }
+        AuthorizerChain {
+            roles,
+            graph,
+            modes: AuthorizationMode::DEFAULT,
+            webhooks: None,
+        }
     }
 
     /// Replaces the authorizers of the chain.
@@ -71,7 +76,10 @@ impl<'a> AuthorizerChain<'a> {
 
     /// Sets the source of the answers of webhooks. Without one, they deny every request.
     pub fn with_webhooks(self, webhooks: &'a dyn WebhookAuthorizer) -> AuthorizerChain<'a> {
-        AuthorizerChain { webhooks: Some(webhooks), ..self }
+        AuthorizerChain {
+            webhooks: Some(webhooks),
+            ..self
+        }
     }
 
     /// Returns the decision of the first authorizer that allows or denies the request. If none does, the reason contains
@@ -118,10 +126,14 @@ impl<'a> AuthorizerChain<'a> {
             return None;
         }
         let is_granted = |attributes: &RequestAttributes| {
-            self.first(user, attributes, |mode| mode != AuthorizationMode::Node && !is_webhook(mode))
-                .is_allowed()
+            self.first(user, attributes, |mode| {
+                mode != AuthorizationMode::Node && !is_webhook(mode)
+            })
+            .is_allowed()
                 || (has_webhooks
-                    && self.first(user, attributes, |mode| mode != AuthorizationMode::Node).is_allowed())
+                    && self
+                        .first(user, attributes, |mode| mode != AuthorizationMode::Node)
+                        .is_allowed())
         };
         if user.is_privileged() || is_granted(&attributes.clone().in_namespace("")) {
             Some(GrantScope::Cluster)

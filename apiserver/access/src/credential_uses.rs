@@ -43,12 +43,20 @@ impl CredentialUses {
     /// Notes that a client works with a credential.
     pub fn note(&self, sighting: CredentialUse) {
         let now = Timestamp::now();
-        self.merge(TimedCredentialUse { sighting, shown: now, used: Some(now) });
+        self.merge(TimedCredentialUse {
+            sighting,
+            shown: now,
+            used: Some(now),
+        });
     }
 
     /// Notes that a client is connected with a credential. That does not show that it has given up another one.
     pub fn note_connected(&self, sighting: CredentialUse) {
-        self.merge(TimedCredentialUse { sighting, shown: Timestamp::now(), used: None });
+        self.merge(TimedCredentialUse {
+            sighting,
+            shown: Timestamp::now(),
+            used: None,
+        });
     }
 
     /// Returns the sightings since the last call.
@@ -107,7 +115,11 @@ mod tests {
         sightings.note_connected(of("old"));
         sightings.note_connected(of("new"));
         let taken = sightings.take();
-        let uses = Vec::from_iter(taken.iter().map(|noted| (&*noted.sighting.signer, noted.used.is_some())));
+        let uses = Vec::from_iter(
+            taken
+                .iter()
+                .map(|noted| (&*noted.sighting.signer, noted.used.is_some())),
+        );
         assert_eq!(uses, [("new", false), ("old", true)]);
     }
 }

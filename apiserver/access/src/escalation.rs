@@ -63,8 +63,9 @@ pub fn check_role(
     }
     // The name is that of the request, which is empty for a create.
     let request_name = if old.is_some() { name } else { "" };
-    let escalate =
-        RequestAttributes::resource("escalate", GROUP, resource).in_namespace(namespace).named(request_name);
+    let escalate = RequestAttributes::resource("escalate", GROUP, resource)
+        .in_namespace(namespace)
+        .named(request_name);
     if user.is_privileged() || authorizer.authorize(user, &escalate).is_allowed() {
         return Ok(());
     }
@@ -94,10 +95,17 @@ pub fn check_binding(
     }
     let (resource, namespace) = match binding["kind"] == "ClusterRoleBinding" {
         true => ("clusterrolebindings", ""),
-        false => ("rolebindings", binding["metadata"]["namespace"].as_str().unwrap_or_default()),
+        false => (
+            "rolebindings",
+            binding["metadata"]["namespace"].as_str().unwrap_or_default(),
+        ),
     };
     let reference = RoleRef::of_binding(binding);
-    let role_resource = if reference.kind == "ClusterRole" { "clusterroles" } else { "roles" };
+    let role_resource = if reference.kind == "ClusterRole" {
+        "clusterroles"
+    } else {
+        "roles"
+    };
     let bind = RequestAttributes::resource("bind", GROUP, role_resource)
         .in_namespace(namespace)
         .named(&reference.name);
@@ -105,9 +113,13 @@ pub fn check_binding(
         return Ok(());
     }
 
-    let rules = authorizer.roles.role_rules(&reference.kind, &reference.name, namespace);
-    let rules =
-        rules.ok_or_else(|| EscalationError::RoleNotFound { resource, name: reference.name.clone() })?;
+    let rules = authorizer
+        .roles
+        .role_rules(&reference.kind, &reference.name, namespace);
+    let rules = rules.ok_or_else(|| EscalationError::RoleNotFound {
+        resource,
+        name: reference.name.clone(),
+    })?;
     let name = binding["metadata"]["name"].as_str().unwrap_or_default();
     confirm(authorizer.roles, user, namespace, &rules)
         .map_err(|why| Forbidden::rbac(resource, name, &why).into())
@@ -119,7 +131,13 @@ pub fn changes_only_collection(new: &Tree, old: &Tree) -> bool {
     let rest = |object: &Tree| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {
-            for field in ["ownerReferences", "finalizers", "managedFields", "selfLink", "resourceVersion"] {
+            for field in [
+                "ownerReferences",
+                "finalizers",
+                "managedFields",
+                "selfLink",
+                "resourceVersion",
+            ] {
                 metadata.remove(field);
             }
         }
@@ -132,12 +150,17 @@ impl RoleRef {
     /// Returns the role that a binding refers to.
     pub fn of_binding(binding: &Tree) -> RoleRef {
         let field = |name: &str| binding["roleRef"][name].as_str().unwrap_or_default().to_owned();
-        RoleRef { kind: field("kind"), name: field("name") }
+        RoleRef {
+            kind: field("kind"),
+            name: field("name"),
+        }
     }
 }
 
 fn has_aggregation(role: &Tree) -> bool {
-    role["aggregationRule"]["clusterRoleSelectors"].as_array().is_some_and(|selectors| !selectors.is_empty())
+    role["aggregationRule"]["clusterRoleSelectors"]
+        .as_array()
+        .is_some_and(|selectors| !selectors.is_empty())
 }
 
 /// Returns an error with the rules that `user` lacks, one per line.

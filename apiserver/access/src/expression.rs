@@ -43,10 +43,15 @@ impl CompiledExpressions {
         let escaped = source.contains("__").then(|| with_escaped_keys(input));
         let variables =
             Variables::new().with(kind.variable(), CelValue::json(escaped.as_ref().unwrap_or(input)));
-        let result = program.evaluate(&variables, limits::EXPRESSION).result.and_then(|value| match value {
-            CelValue::Null | CelValue::Bool(_) | CelValue::String(_) | CelValue::List(_) => value.to_json(),
-            _ => Ok(Tree::Object(json_tree::Map::new())),
-        });
+        let result = program
+            .evaluate(&variables, limits::EXPRESSION)
+            .result
+            .and_then(|value| match value {
+                CelValue::Null | CelValue::Bool(_) | CelValue::String(_) | CelValue::List(_) => {
+                    value.to_json()
+                }
+                _ => Ok(Tree::Object(json_tree::Map::new())),
+            });
         result.map_err(|error| format!("expression '{source}' resulted in error: {error}"))
     }
 }
@@ -62,13 +67,19 @@ impl ExpressionKind {
 
     fn declared(self) -> CelType {
         let texts = || CelType::list(CelType::String);
-        let of_user = vec![("groups", texts()), ("extra", CelType::map(CelType::String, texts()))];
+        let of_user = vec![
+            ("groups", texts()),
+            ("extra", CelType::map(CelType::String, texts())),
+        ];
         match self {
             Self::ClaimMapping | Self::ClaimRule => CelType::map(CelType::String, CelType::Dyn),
             Self::UserRule => object("UserInfo", "username uid", of_user),
             Self::MatchCondition => {
-                let requirements =
-                    CelType::list(object("SelectorRequirement", "key operator", vec![("values", texts())]));
+                let requirements = CelType::list(object(
+                    "SelectorRequirement",
+                    "key operator",
+                    vec![("values", texts())],
+                ));
                 let selector =
                     |name| object(name, "rawSelector", vec![("requirements", requirements.clone())]);
                 let selectors = vec![
@@ -77,10 +88,20 @@ impl ExpressionKind {
                 ];
                 let names = "namespace verb group version resource subresource name";
                 let attributes = vec![
-                    ("resourceAttributes", object("ResourceAttributes", names, selectors)),
-                    ("nonResourceAttributes", object("NonResourceAttributes", "path verb", Vec::new())),
+                    (
+                        "resourceAttributes",
+                        object("ResourceAttributes", names, selectors),
+                    ),
+                    (
+                        "nonResourceAttributes",
+                        object("NonResourceAttributes", "path verb", Vec::new()),
+                    ),
                 ];
-                object("SubjectAccessReviewSpec", "user uid", [of_user, attributes].concat())
+                object(
+                    "SubjectAccessReviewSpec",
+                    "user uid",
+                    [of_user, attributes].concat(),
+                )
             }
         }
     }
@@ -89,15 +110,21 @@ impl ExpressionKind {
 /// A type with text fields, whose names are separated by blanks, and other fields.
 fn object(name: &str, texts: &str, others: Vec<(&str, CelType)>) -> CelType {
     let fields = texts.split(' ').map(|name| (name, CelType::String)).chain(others);
-    CelType::object(format!("kubernetes.{name}"), fields.map(|(name, of)| (name.to_owned(), of)))
+    CelType::object(
+        format!("kubernetes.{name}"),
+        fields.map(|(name, of)| (name.to_owned(), of)),
+    )
 }
 
 fn with_escaped_keys(tree: &Tree) -> Tree {
     match tree {
         Tree::Array(items) => items.iter().map(with_escaped_keys).collect(),
         Tree::Object(fields) => {
-            let mut all =
-                values::object(fields.iter().map(|(key, value)| (key.clone(), with_escaped_keys(value))));
+            let mut all = values::object(
+                fields
+                    .iter()
+                    .map(|(key, value)| (key.clone(), with_escaped_keys(value))),
+            );
             for (key, value) in fields {
                 // The copy has no escaped keys of its own: they would double the size at each level.
                 all.extend(

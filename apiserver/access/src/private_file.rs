@@ -8,7 +8,10 @@ use std::path::Path;
 /// Writes a file with mode 0600. A reader sees either the old or the new content, even after a power failure: the
 /// content is written to a temporary file, which is synced and renamed, and then the directory is synced.
 pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
@@ -19,7 +22,11 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(temporary, path)?;
@@ -49,7 +56,12 @@ mod tests {
         assert_eq!(read(&path).expect("read").as_deref(), Some(&b"two"[..]));
         let mode = fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(fs::read_dir(path.parent().expect("deep")).expect("listed").count(), 1);
+        assert_eq!(
+            fs::read_dir(path.parent().expect("deep"))
+                .expect("listed")
+                .count(),
+            1
+        );
         assert_eq!(read(&directory.path().join("none")).expect("read"), None);
     }
 }

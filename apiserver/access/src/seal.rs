@@ -92,7 +92,11 @@ struct EncryptionKey {
 impl EncryptionKey {
     fn new(id: String, secret: [u8; KEY_LEN]) -> EncryptionKey {
         let unbound = UnboundKey::new(&AES_256_GCM, &secret).expect("the key has the cipher's length");
-        EncryptionKey { id, secret, cipher: LessSafeKey::new(unbound) }
+        EncryptionKey {
+            id,
+            secret,
+            cipher: LessSafeKey::new(unbound),
+        }
     }
 }
 
@@ -105,20 +109,29 @@ pub struct Keyring {
 impl Keyring {
     /// Returns a keyring with one new key.
     pub fn generate(random: &mut dyn SecureRandom) -> Keyring {
-        Keyring { keys: vec![new_key(random)].into() }
+        Keyring {
+            keys: vec![new_key(random)].into(),
+        }
     }
 
     /// Reads a keyring from the text that [`Keyring::to_text`] returns. Joining servers receive it in this form.
     pub fn parse(content: &[u8]) -> Option<Keyring> {
         let text = std::str::from_utf8(content).ok()?;
-        let keys: Option<Vec<EncryptionKey>> =
-            text.lines().filter(|line| !line.trim().is_empty()).map(parse_key).collect();
-        keys.filter(|keys| !keys.is_empty()).map(|keys| Keyring { keys: keys.into() })
+        let keys: Option<Vec<EncryptionKey>> = text
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+            .map(parse_key)
+            .collect();
+        keys.filter(|keys| !keys.is_empty())
+            .map(|keys| Keyring { keys: keys.into() })
     }
 
     /// Returns the content of the key file.
     pub fn to_text(&self) -> String {
-        self.keys().iter().map(|key| format!("{} {}\n", key.id, STANDARD.encode(key.secret))).collect()
+        self.keys()
+            .iter()
+            .map(|key| format!("{} {}\n", key.id, STANDARD.encode(key.secret)))
+            .collect()
     }
 
     /// Uses the keys of another keyring from now on.
@@ -147,7 +160,9 @@ impl Keyring {
     pub fn derived(secret: &[u8], purpose: &str) -> Keyring {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         let secret = tag.as_ref().try_into().expect("SHA-256 has the length of a key");
-        Keyring { keys: vec![EncryptionKey::new("derived".to_owned(), secret)].into() }
+        Keyring {
+            keys: vec![EncryptionKey::new("derived".to_owned(), secret)].into(),
+        }
     }
 
     fn keys(&self) -> RwLockReadGuard<'_, Vec<EncryptionKey>> {
@@ -191,17 +206,26 @@ impl Keyring {
     /// Decrypts an object that was encrypted with the same `bond`.
     pub fn open(&self, bond: AssociatedData<'_>, envelope: &[u8]) -> Result<Vec<u8>, SealError> {
         let rest = envelope.strip_prefix(MAGIC).ok_or(SealError::NotSealed)?;
-        let colon = rest.iter().position(|byte| *byte == b':').ok_or(SealError::NotSealed)?;
+        let colon = rest
+            .iter()
+            .position(|byte| *byte == b':')
+            .ok_or(SealError::NotSealed)?;
         let (id, rest) = (&rest[..colon], &rest[colon + 1..]);
         let id = std::str::from_utf8(id).map_err(|_| SealError::NotSealed)?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>().ok_or(SealError::NotSealed)?;
+        let (nonce, sealed) = rest
+            .split_first_chunk::<NONCE_LEN>()
+            .ok_or(SealError::NotSealed)?;
         let keys = self.keys();
         let key = keys.iter().find(|key| key.id == id);
         let key = key.ok_or_else(|| SealError::UnknownKey { id: id.to_owned() })?;
         let mut plain = sealed.to_vec();
         let opened = key
             .cipher
-            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(bond.bytes()), &mut plain)
+            .open_in_place(
+                Nonce::assume_unique_for_key(*nonce),
+                Aad::from(bond.bytes()),
+                &mut plain,
+            )
             .map_err(|_| SealError::Forged)?
             .len();
         plain.truncate(opened);
@@ -227,8 +251,12 @@ fn parse_key(line: &str) -> Option<EncryptionKey> {
 mod tests {
     use super::*;
 
-    const BOND: AssociatedData<'_> =
-        AssociatedData { resource: "secrets", namespace: "default", name: "a", uid: "1" };
+    const BOND: AssociatedData<'_> = AssociatedData {
+        resource: "secrets",
+        namespace: "default",
+        name: "a",
+        uid: "1",
+    };
 
     /// Fills buffers with increasing numbers, so that a test can see that the nonce comes from this generator.
     fn counter() -> impl FnMut(&mut [u8]) {
@@ -248,21 +276,41 @@ mod tests {
         let sealed = keyring.seal(BOND, b"canary", &mut random);
         assert!(!sealed.windows(6).any(|window| window == b"canary"));
         assert_eq!(keyring.open(BOND, &sealed).expect("opens"), b"canary");
-        assert_ne!(keyring.seal(BOND, b"canary", &mut random), sealed, "another nonce");
+        assert_ne!(
+            keyring.seal(BOND, b"canary", &mut random),
+            sealed,
+            "another nonce"
+        );
 
         for other in [
             AssociatedData { uid: "2", ..BOND },
             AssociatedData { name: "b", ..BOND },
-            AssociatedData { namespace: "defaul", name: "ta", ..BOND },
-            AssociatedData { resource: "configmaps", ..BOND },
+            AssociatedData {
+                namespace: "defaul",
+                name: "ta",
+                ..BOND
+            },
+            AssociatedData {
+                resource: "configmaps",
+                ..BOND
+            },
         ] {
-            assert!(matches!(keyring.open(other, &sealed), Err(SealError::Forged)), "{other:?}");
+            assert!(
+                matches!(keyring.open(other, &sealed), Err(SealError::Forged)),
+                "{other:?}"
+            );
         }
         let mut changed = sealed.clone();
         *changed.last_mut().expect("not empty") ^= 1;
         assert!(matches!(keyring.open(BOND, &changed), Err(SealError::Forged)));
-        assert!(matches!(keyring.open(BOND, b"{\"kind\":\"Secret\"}"), Err(SealError::NotSealed)));
-        assert!(matches!(keyring.open(BOND, &sealed[..30]), Err(SealError::NotSealed | SealError::Forged)));
+        assert!(matches!(
+            keyring.open(BOND, b"{\"kind\":\"Secret\"}"),
+            Err(SealError::NotSealed)
+        ));
+        assert!(matches!(
+            keyring.open(BOND, &sealed[..30]),
+            Err(SealError::NotSealed | SealError::Forged)
+        ));
     }
 
     #[test]
@@ -279,12 +327,18 @@ mod tests {
         assert!(!first.contains(&again.current()));
         assert_eq!(again.open(BOND, &sealed).expect("opens"), b"x");
         let other = Keyring::generate(&mut random);
-        assert!(matches!(other.open(BOND, &sealed), Err(SealError::UnknownKey { .. })));
+        assert!(matches!(
+            other.open(BOND, &sealed),
+            Err(SealError::UnknownKey { .. })
+        ));
         assert_eq!(Keyring::id_of(&sealed), Some(&*first.current()));
         assert!(sealed.starts_with(Keyring::mark(&first.current()).as_bytes()));
         again.remove(&again.ids());
         assert_eq!(again.ids(), [again.current()], "the key that encrypts stays");
-        assert!(matches!(again.open(BOND, &sealed), Err(SealError::UnknownKey { .. })));
+        assert!(matches!(
+            again.open(BOND, &sealed),
+            Err(SealError::UnknownKey { .. })
+        ));
         assert!(Keyring::parse(b"nonsense").is_none());
     }
 }

@@ -49,9 +49,14 @@ pub enum NotText {
 /// # Errors
 /// The file cannot be read or does not contain text.
 pub fn read(path: &Path) -> Result<String, TextFileError> {
-    let bytes =
-        std::fs::read(path).map_err(|source| TextFileError::Unreadable { path: path.to_owned(), source })?;
-    decode(&bytes).map_err(|why| TextFileError::NotText { path: path.to_owned(), why })
+    let bytes = std::fs::read(path).map_err(|source| TextFileError::Unreadable {
+        path: path.to_owned(),
+        source,
+    })?;
+    decode(&bytes).map_err(|why| TextFileError::NotText {
+        path: path.to_owned(),
+        why,
+    })
 }
 
 /// Decodes the content of a text file, as [`read`] does.
@@ -69,13 +74,20 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     if text.contains('\0') {
         return Err(NotText::Binary);
     }
-    Ok(if text.contains('\r') { text.replace("\r\n", "\n") } else { text })
+    Ok(if text.contains('\r') {
+        text.replace("\r\n", "\n")
+    } else {
+        text
+    })
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or(NotText::DamagedUtf16)
+    String::from_utf16(&units)
+        .ok()
+        .filter(|_| rest.is_empty())
+        .ok_or(NotText::DamagedUtf16)
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, NotText> {
@@ -89,7 +101,9 @@ fn utf8(bytes: &[u8]) -> Result<&str, NotText> {
     }
     std::str::from_utf8(bytes).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
-        NotText::NotUtf8 { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
+        NotText::NotUtf8 {
+            line: 1 + before.iter().filter(|byte| **byte == b'\n').count(),
+        }
     })
 }
 
@@ -120,7 +134,10 @@ mod tests {
     fn other_encodings_are_refused_with_their_name() {
         assert_eq!(decode(&little("a: b")), Err(NotText::Utf16));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::DamagedUtf16));
-        assert_eq!(decode(b"a: b\nname: j\xf6rg\n"), Err(NotText::NotUtf8 { line: 2 }));
+        assert_eq!(
+            decode(b"a: b\nname: j\xf6rg\n"),
+            Err(NotText::NotUtf8 { line: 2 })
+        );
         assert_eq!(decode(b"\x30\x82\x01\x02"), Err(NotText::Der));
         assert_eq!(decode(b"ab\0c"), Err(NotText::Binary));
     }

@@ -144,13 +144,18 @@ pub(crate) fn service_account_username(namespace: &str, name: &str) -> String {
 
 /// Returns whether `username` is the user name of this service account.
 pub(crate) fn is_service_account(username: &str, namespace: &str, name: &str) -> bool {
-    let rest = username.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|rest| rest.strip_prefix(namespace));
+    let rest = username
+        .strip_prefix(SERVICE_ACCOUNT_PREFIX)
+        .and_then(|rest| rest.strip_prefix(namespace));
     rest.and_then(|rest| rest.strip_prefix(':')) == Some(name)
 }
 
 /// Returns the groups of all service accounts in `namespace`.
 pub(crate) fn service_account_groups(namespace: &str) -> [String; 2] {
-    [groups::SERVICE_ACCOUNTS.to_owned(), format!("{}:{namespace}", groups::SERVICE_ACCOUNTS)]
+    [
+        groups::SERVICE_ACCOUNTS.to_owned(),
+        format!("{}:{namespace}", groups::SERVICE_ACCOUNTS),
+    ]
 }
 
 /// Splits the user name of a service account into namespace and name. Returns `None` unless both are valid names.
@@ -167,15 +172,18 @@ pub(crate) fn node_name(username: &str) -> Option<&str> {
 
 /// Checks an RFC 1123 label: at most 63 characters of `[a-z0-9-]`, without a hyphen at either end.
 pub(crate) fn is_dns_label(text: &str) -> bool {
-    let inner = text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+    let inner = text
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     (1..=63).contains(&text.len()) && inner && !text.starts_with('-') && !text.ends_with('-')
 }
 
 /// Checks an RFC 1123 subdomain: labels joined by dots, at most 253 bytes together.
 pub(crate) fn is_dns_subdomain(text: &str) -> bool {
     let label = |part: &str| {
-        let inner =
-            part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+        let inner = part
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
         !part.is_empty() && inner && !part.starts_with('-') && !part.ends_with('-')
     };
     text.len() <= 253 && text.split('.').all(label)
@@ -189,7 +197,10 @@ mod tests {
     fn service_account_names_are_split_only_when_both_parts_are_names() {
         let check =
             |name: &str, want: Option<(&str, &str)>| assert_eq!(split_service_account(name), want, "{name}");
-        check("system:serviceaccount:default:builder", Some(("default", "builder")));
+        check(
+            "system:serviceaccount:default:builder",
+            Some(("default", "builder")),
+        );
         check("system:serviceaccount:default:a.b", Some(("default", "a.b")));
         check("system:serviceaccount:x", None);
         check("system:serviceaccount:x:", None);

@@ -12,8 +12,11 @@ use crate::types::schema::DeclType;
 /// Returns the types of `request` and `namespaceObject`.
 pub(crate) fn types() -> &'static [CelType; 2] {
     static TYPES: LazyLock<[CelType; 2]> = LazyLock::new(|| {
-        [("kubernetes.AdmissionRequest", request()), ("kubernetes.Namespace", namespace())]
-            .map(|(name, schema)| DeclType::named(&schema, name).map_or(CelType::Dyn, |schema| schema.of))
+        [
+            ("kubernetes.AdmissionRequest", request()),
+            ("kubernetes.Namespace", namespace()),
+        ]
+        .map(|(name, schema)| DeclType::named(&schema, name).map_or(CelType::Dyn, |schema| schema.of))
     });
     &TYPES
 }

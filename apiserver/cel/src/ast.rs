@@ -136,7 +136,9 @@ impl Expr {
         match &self.kind {
             ExprKind::Literal(_) | ExprKind::Name(_) => {}
             ExprKind::Select { operand, .. } => visit(operand),
-            ExprKind::Call { target, arguments, .. } => {
+            ExprKind::Call {
+                target, arguments, ..
+            } => {
                 target.iter().for_each(|target| visit(target));
                 arguments.iter().for_each(visit);
             }
@@ -147,7 +149,13 @@ impl Expr {
             }),
             ExprKind::Struct { fields, .. } => fields.iter().for_each(|field| visit(&field.value)),
             ExprKind::Fold(fold) => {
-                let parts = [&fold.range, &fold.initial, &fold.condition, &fold.step, &fold.result];
+                let parts = [
+                    &fold.range,
+                    &fold.initial,
+                    &fold.condition,
+                    &fold.step,
+                    &fold.result,
+                ];
                 parts.into_iter().for_each(visit);
             }
             ExprKind::Bind { value, body, .. } => {
@@ -162,7 +170,9 @@ impl Expr {
         match &mut self.kind {
             ExprKind::Literal(_) | ExprKind::Name(_) => {}
             ExprKind::Select { operand, .. } => visit(operand),
-            ExprKind::Call { target, arguments, .. } => {
+            ExprKind::Call {
+                target, arguments, ..
+            } => {
                 target.iter_mut().for_each(|target| visit(target));
                 arguments.iter_mut().for_each(visit);
             }
@@ -173,8 +183,17 @@ impl Expr {
             }),
             ExprKind::Struct { fields, .. } => fields.iter_mut().for_each(|field| visit(&mut field.value)),
             ExprKind::Fold(fold) => {
-                let Comprehension { range, initial, condition, step, result, .. } = &mut **fold;
-                [range, initial, condition, step, result].into_iter().for_each(visit);
+                let Comprehension {
+                    range,
+                    initial,
+                    condition,
+                    step,
+                    result,
+                    ..
+                } = &mut **fold;
+                [range, initial, condition, step, result]
+                    .into_iter()
+                    .for_each(visit);
             }
             ExprKind::Bind { value, body, .. } => {
                 visit(value);
@@ -187,9 +206,11 @@ impl Expr {
     pub(crate) fn qualified_name(&self) -> Option<String> {
         match &self.kind {
             ExprKind::Name(name) => Some(name.clone()),
-            ExprKind::Select { operand, field, test: false } => {
-                Some(format!("{}.{field}", operand.qualified_name()?))
-            }
+            ExprKind::Select {
+                operand,
+                field,
+                test: false,
+            } => Some(format!("{}.{field}", operand.qualified_name()?)),
             _ => None,
         }
     }

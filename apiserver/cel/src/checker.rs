@@ -62,17 +62,28 @@ pub(crate) fn check(parsed: ParsedExpr, environment: &CelEnvironment) -> Result<
     };
     let mut root = parsed.root;
     checker.check(&mut root);
-    let types = checker.types.iter().map(|of| checker.unifier.resolve(of, true)).collect();
+    let types = checker
+        .types
+        .iter()
+        .map(|of| checker.unifier.resolve(of, true))
+        .collect();
     // The next call of `Program::compile` fails if the budget is used up.
     let _ = compilation::spend(checker.unifier.steps() * size_of::<CelType>());
     if checker.unifier.is_exhausted() {
         checker.issues = CompileIssues::default();
-        checker.issues.report_general("the types of the expression are too large; nest fewer lists and maps");
+        checker
+            .issues
+            .report_general("the types of the expression are too large; nest fewer lists and maps");
     }
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
-    Ok(CheckedExpr { root, places: checker.places, types, calls: checker.calls })
+    Ok(CheckedExpr {
+        root,
+        places: checker.places,
+        types,
+        calls: checker.calls,
+    })
 }
 
 impl TypeChecker<'_> {
@@ -129,7 +140,14 @@ impl TypeChecker<'_> {
     }
 
     fn report_mismatch(&mut self, id: u32, expected: &CelType, found: &CelType) {
-        self.report(id, format!("expected type '{}' but found '{}'", expected.label(), found.label()));
+        self.report(
+            id,
+            format!(
+                "expected type '{}' but found '{}'",
+                expected.label(),
+                found.label()
+            ),
+        );
     }
 
     fn type_of(&self, expr: &Expr) -> CelType {
@@ -138,7 +156,12 @@ impl TypeChecker<'_> {
 
     /// Finds a variable or the name of a type.
     fn find(&self, name: &str) -> Option<CelType> {
-        let local = self.scope.iter().rev().find(|(known, _)| known == name).map(|(_, of)| of.clone());
+        let local = self
+            .scope
+            .iter()
+            .rev()
+            .find(|(known, _)| known == name)
+            .map(|(_, of)| of.clone());
         local.or_else(|| self.environment.find(name.strip_prefix('.').unwrap_or(name)))
     }
 
@@ -174,9 +197,15 @@ impl TypeChecker<'_> {
             expr.kind = ExprKind::Name(name);
             return of;
         }
-        let ExprKind::Select { operand, field, test } = &mut expr.kind else { return CelType::Error };
+        let ExprKind::Select { operand, field, test } = &mut expr.kind else {
+            return CelType::Error;
+        };
         let of = self.check_field(expr.id, operand, field, false);
-        if *test { CelType::Bool } else { self.unifier.resolve(&of, false) }
+        if *test {
+            CelType::Bool
+        } else {
+            self.unifier.resolve(&of, false)
+        }
     }
 
     fn check_field(&mut self, id: u32, operand: &mut Expr, field: &str, optional: bool) -> CelType {
@@ -206,20 +235,39 @@ impl TypeChecker<'_> {
             }
             _ => {
                 if !of.is_any() {
-                    self.report(id, format!("type '{}' does not support field selection", of.label()));
+                    self.report(
+                        id,
+                        format!("type '{}' does not support field selection", of.label()),
+                    );
                 }
                 CelType::Dyn
             }
         };
-        if is_optional { CelType::optional(found) } else { found }
+        if is_optional {
+            CelType::optional(found)
+        } else {
+            found
+        }
     }
 
     fn check_call(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
-        let ExprKind::Call { target, function, arguments } = &mut expr.kind else { return CelType::Error };
+        let ExprKind::Call {
+            target,
+            function,
+            arguments,
+        } = &mut expr.kind
+        else {
+            return CelType::Error;
+        };
         if function == operators::OPTIONAL_SELECT
-            && let [operand, Expr { kind: ExprKind::Literal(Literal::String(field)), .. }] =
-                &mut arguments[..]
+            && let [
+                operand,
+                Expr {
+                    kind: ExprKind::Literal(Literal::String(field)),
+                    ..
+                },
+            ] = &mut arguments[..]
         {
             let field = field.clone();
             let of = self.check_field(id, operand, &field, true);
@@ -242,8 +290,12 @@ impl TypeChecker<'_> {
             return CelType::Error;
         };
         found.name.clone_into(function);
-        let types: Vec<CelType> =
-            target.iter().map(|target| &**target).chain(&*arguments).map(|part| self.type_of(part)).collect();
+        let types: Vec<CelType> = target
+            .iter()
+            .map(|target| &**target)
+            .chain(&*arguments)
+            .map(|part| self.type_of(part))
+            .collect();
         if [operators::AND, operators::OR].contains(&found.name) {
             for (argument, of) in arguments.iter().zip(&types) {
                 if !self.unifier.is_assignable(of, &CelType::Bool) {
@@ -257,7 +309,10 @@ impl TypeChecker<'_> {
     }
 
     fn find_function(&self, name: &str) -> Option<&'static FunctionDecl> {
-        functions::find(name.strip_prefix('.').unwrap_or(name), self.environment.is_mutation())
+        functions::find(
+            name.strip_prefix('.').unwrap_or(name),
+            self.environment.is_mutation(),
+        )
     }
 
     fn resolve_overloads(
@@ -269,7 +324,11 @@ impl TypeChecker<'_> {
     ) -> CelType {
         let mut result: Option<CelType> = None;
         let mut fitting = Vec::new();
-        for overload in function.overloads.iter().filter(|overload| overload.member == member) {
+        for overload in function
+            .overloads
+            .iter()
+            .filter(|overload| overload.member == member)
+        {
             let (parameters, returned) = self.unifier.instantiate(overload);
             if !self.unifier.are_assignable(types, &parameters) {
                 continue;
@@ -282,15 +341,20 @@ impl TypeChecker<'_> {
             });
         }
         let Some(result) = result else {
-            let labels: Vec<String> =
-                types.iter().map(|of| self.unifier.resolve(of, true).label().to_string()).collect();
+            let labels: Vec<String> = types
+                .iter()
+                .map(|of| self.unifier.resolve(of, true).label().to_string())
+                .collect();
             let signature = match labels.split_first() {
                 Some((target, arguments)) if member => format!("{target}.({})", arguments.join(", ")),
                 _ => format!("({})", labels.join(", ")),
             };
             self.report(
                 id,
-                format!("found no matching overload for '{}' applied to '{signature}'", function.name),
+                format!(
+                    "found no matching overload for '{}' applied to '{signature}'",
+                    function.name
+                ),
             );
             return CelType::Error;
         };
@@ -300,7 +364,9 @@ impl TypeChecker<'_> {
 
     fn check_struct(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
-        let ExprKind::Struct { name, fields } = &mut expr.kind else { return CelType::Error };
+        let ExprKind::Struct { name, fields } = &mut expr.kind else {
+            return CelType::Error;
+        };
         let Some(found) = self.find(name) else {
             let message = format!("undeclared reference to '{name}' (in container '')");
             self.report(id, message);
@@ -323,8 +389,13 @@ impl TypeChecker<'_> {
             self.check(&mut field.value);
             let value = self.element_type(&field.value, field.optional);
             let expected = open_field(open, &field.name);
-            if !expected.as_ref().is_some_and(|expected| self.unifier.is_assignable(expected, &value)) {
-                let expected = expected.map(|expected| expected.label().to_string()).unwrap_or_default();
+            if !expected
+                .as_ref()
+                .is_some_and(|expected| self.unifier.is_assignable(expected, &value))
+            {
+                let expected = expected
+                    .map(|expected| expected.label().to_string())
+                    .unwrap_or_default();
                 let message = format!(
                     "expected type of field '{}' is '{expected}' but provided type is '{}'",
                     field.name,
@@ -362,7 +433,10 @@ impl TypeChecker<'_> {
         let outer = self.scope.len();
         self.scope.push((fold.first.clone(), first));
         self.scope.extend(fold.second.clone().map(|name| (name, second)));
-        for (part, expected) in [(&mut fold.condition, CelType::Bool), (&mut fold.step, result_type)] {
+        for (part, expected) in [
+            (&mut fold.condition, CelType::Bool),
+            (&mut fold.step, result_type),
+        ] {
             self.check(part);
             let found = self.type_of(part);
             if !self.unifier.is_assignable(&expected, &found) {

@@ -92,12 +92,14 @@ impl CallCost {
             ("replace" | "split" | "ip.isCanonical", _) => Self::Text(2.0 * CHARACTER),
             ("join", _) => Self::Joined,
             ("find" | "findAll", _) => Self::Pattern,
-            ("containsIP", _) => {
-                Self::Range { parses: overload == "cidr_contains_ip_string", is_range: false }
-            }
-            ("containsCIDR", _) => {
-                Self::Range { parses: overload == "cidr_contains_cidr_string", is_range: true }
-            }
+            ("containsIP", _) => Self::Range {
+                parses: overload == "cidr_contains_ip_string",
+                is_range: false,
+            },
+            ("containsCIDR", _) => Self::Range {
+                parses: overload == "cidr_contains_cidr_string",
+                is_range: true,
+            },
             ("validate", _) => Self::Format,
             (_, "matches_string") => Self::Pattern,
             (_, "contains_string") => Self::Contains,
@@ -158,9 +160,15 @@ impl CallCost {
             Self::Sum => scaled(size(0) + size(1), CHARACTER),
             Self::Output => result.map_or(1, CelValue::size) + 1 + LIST,
             Self::Flatten => {
-                let depth = if let Some(CelValue::Int(depth)) = arguments.get(1) { *depth } else { 1 };
+                let depth = if let Some(CelValue::Int(depth)) = arguments.get(1) {
+                    *depth
+                } else {
+                    1
+                };
                 // A negative depth lowers the cost, as in upstream.
-                ((size(0) as f64 * depth as f64) as i64).saturating_add(1 + LIST as i64).max(0) as u64
+                ((size(0) as f64 * depth as f64) as i64)
+                    .saturating_add(1 + LIST as i64)
+                    .max(0) as u64
             }
             Self::SelfCompare(index) => {
                 let first = match arguments.get(index) {
@@ -189,7 +197,11 @@ pub(crate) fn of_equality(left: &CelValue<'_>, right: &CelValue<'_>, negated: bo
             | CelValue::Semver(_)
             | CelValue::Access(_)
     );
-    if is_of_library && !negated { 1 } else { scaled(inner_size(left).min(inner_size(right)), CHARACTER) }
+    if is_of_library && !negated {
+        1
+    } else {
+        scaled(inner_size(left).min(inner_size(right)), CHARACTER)
+    }
 }
 
 fn inner_size(value: &CelValue<'_>) -> u64 {

@@ -23,7 +23,9 @@ impl CelDeviceSelector {
     /// Compiles an expression. The error is upstream's message.
     pub fn compile(expression: &str) -> Result<Self, String> {
         static ENVIRONMENT: LazyLock<CelEnvironment> = LazyLock::new(environment);
-        let program = ENVIRONMENT.compile(expression).map_err(|error| error.to_string())?;
+        let program = ENVIRONMENT
+            .compile(expression)
+            .map_err(|error| error.to_string())?;
         match program.result_type() {
             CelType::Bool | CelType::Dyn => Ok(Self(program)),
             other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
@@ -39,7 +41,10 @@ impl CelDeviceSelector {
     pub fn matches(&self, driver: &str, device: &Tree) -> Result<bool, String> {
         let fields = [
             ("driver", CelValue::text(driver)),
-            ("allowMultipleAllocations", CelValue::Bool(device["allowMultipleAllocations"] == true)),
+            (
+                "allowMultipleAllocations",
+                CelValue::Bool(device["allowMultipleAllocations"] == true),
+            ),
             ("attributes", by_domain(driver, &device["attributes"], attribute)),
             ("capacity", by_domain(driver, &device["capacity"], capacity)),
         ];
@@ -47,9 +52,10 @@ impl CelDeviceSelector {
             Variables::new().with("device", CelValue::Map(MapValue::Shared(entries(fields.into()))));
         match self.0.evaluate(&variables, limits::EXPRESSION).result {
             Ok(CelValue::Bool(matches)) => Ok(matches),
-            Ok(other) => {
-                Err(format!("CEL result of type {} could not be converted to bool", other.type_name()))
-            }
+            Ok(other) => Err(format!(
+                "CEL result of type {} could not be converted to bool",
+                other.type_name()
+            )),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -63,7 +69,10 @@ fn environment() -> CelEnvironment {
         ("attributes", nested(CelType::Dyn)),
         ("capacity", nested(CelType::Named("kubernetes.Quantity"))),
     ];
-    let device = CelType::object("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), of)));
+    let device = CelType::object(
+        "kubernetes.DRADevice",
+        fields.map(|(name, of)| (name.to_owned(), of)),
+    );
     // Values have at most 64 bytes, and the estimation counts four bytes for a character.
     let text = json!({ "type": "string", "maxLength": 16 });
     let map =
@@ -78,7 +87,10 @@ fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Cel
     let mut domains = BTreeMap::<&str, Vec<(&str, CelValue<'a>)>>::new();
     for (name, tree) in named.as_object().into_iter().flatten() {
         let (domain, name) = name.split_once('/').unwrap_or((driver, name));
-        domains.entry(domain).or_default().extend(read(tree).map(|value| (name, value)));
+        domains
+            .entry(domain)
+            .or_default()
+            .extend(read(tree).map(|value| (name, value)));
     }
     let domains = domains
         .into_iter()
@@ -86,11 +98,17 @@ fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Cel
     CelValue::Map(MapValue::Domains(entries(domains.collect())))
 }
 
-#[expect(clippy::mutable_key_type, reason = "a map of JSON only caches its parsed members, and is no key")]
+#[expect(
+    clippy::mutable_key_type,
+    reason = "a map of JSON only caches its parsed members, and is no key"
+)]
 fn entries<'a>(named: Vec<(&str, CelValue<'a>)>) -> Arc<BTreeMap<CelMapKey<'a>, CelValue<'a>>> {
     let mut entries = BTreeMap::new();
     for (name, value) in named {
-        entries.insert(CelMapKey::new(CelValue::text(name)).expect("a text is a key"), value);
+        entries.insert(
+            CelMapKey::new(CelValue::text(name)).expect("a text is a key"),
+            value,
+        );
     }
     Arc::new(entries)
 }
@@ -103,7 +121,9 @@ fn attribute(tree: &Tree) -> Option<CelValue<'_>> {
 }
 
 fn capacity(tree: &Tree) -> Option<CelValue<'_>> {
-    Some(CelValue::Quantity(Arc::new(Quantity::from_tree(&tree["value"]).ok()?)))
+    Some(CelValue::Quantity(Arc::new(
+        Quantity::from_tree(&tree["value"]).ok()?,
+    )))
 }
 
 #[cfg(test)]
@@ -124,15 +144,33 @@ mod tests {
 
     #[test]
     fn selectors_read_attributes_and_capacities_by_domain() {
-        check("device.driver == 'gpu.io' && !device.allowMultipleAllocations", Ok(true));
-        check("device.attributes['gpu.io'].model.lowerAscii().matches('^l.*e$')", Ok(true));
+        check(
+            "device.driver == 'gpu.io' && !device.allowMultipleAllocations",
+            Ok(true),
+        );
+        check(
+            "device.attributes['gpu.io'].model.lowerAscii().matches('^l.*e$')",
+            Ok(true),
+        );
         check("device.attributes['gpu.io'].new", Ok(true));
-        check("device.attributes['other.io'].api.isGreaterThan(semver('1.0.0'))", Ok(true));
-        check("device.capacity['gpu.io'].memory.compareTo(quantity('9Gi')) >= 0", Ok(false));
-        check("cel.bind(gpu, device.attributes['gpu.io'], gpu.new && gpu.model.contains('arg'))", Ok(true));
+        check(
+            "device.attributes['other.io'].api.isGreaterThan(semver('1.0.0'))",
+            Ok(true),
+        );
+        check(
+            "device.capacity['gpu.io'].memory.compareTo(quantity('9Gi')) >= 0",
+            Ok(false),
+        );
+        check(
+            "cel.bind(gpu, device.attributes['gpu.io'], gpu.new && gpu.model.contains('arg'))",
+            Ok(true),
+        );
         check("has(device.attributes['unknown.io'].model)", Ok(false));
         check("'unknown.io' in device.attributes", Ok(false));
-        check("device.attributes['unknown.io'].model == 'a'", Err("no such key: model"));
+        check(
+            "device.attributes['unknown.io'].model == 'a'",
+            Err("no such key: model"),
+        );
         check("1", Err("must evaluate to bool or the unknown type, not int"));
     }
 

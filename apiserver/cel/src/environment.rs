@@ -33,9 +33,16 @@ impl CelEnvironment {
     /// value, and rules that use it also run when there is no old object.
     pub fn for_rules(schema: Arc<DeclType>, optional_old_self: bool) -> Self {
         let of = schema.of.clone();
-        let old = if optional_old_self { CelType::optional(of.clone()) } else { of.clone() };
+        let old = if optional_old_self {
+            CelType::optional(of.clone())
+        } else {
+            of.clone()
+        };
         let environment = Self::new().with("self", of).with("oldSelf", old);
-        Self { sizes: Some(schema), ..environment }
+        Self {
+            sizes: Some(schema),
+            ..environment
+        }
     }
 
     /// The environment of admission policies and of the match conditions of webhooks: `object`, `oldObject`, `request`,
@@ -48,13 +55,23 @@ impl CelEnvironment {
             .with("oldObject", CelType::Dyn)
             .with("request", request)
             .with("namespaceObject", namespace)
-            .with("authorizer", CelType::Named("kubernetes.authorization.Authorizer"))
-            .with("authorizer.requestResource", CelType::Named("kubernetes.authorization.ResourceCheck"))
+            .with(
+                "authorizer",
+                CelType::Named("kubernetes.authorization.Authorizer"),
+            )
+            .with(
+                "authorizer.requestResource",
+                CelType::Named("kubernetes.authorization.ResourceCheck"),
+            )
     }
 
     /// An environment with the macro `cel.bind`, for one variable whose sizes the schema describes.
     pub(crate) fn with_bindings(sizes: Option<DeclType>) -> Self {
-        Self { bindings: true, sizes: sizes.map(Arc::new), ..Self::default() }
+        Self {
+            bindings: true,
+            sizes: sizes.map(Arc::new),
+            ..Self::default()
+        }
     }
 
     /// Declares a variable, or gives a declared one another type. Its name can contain dots.

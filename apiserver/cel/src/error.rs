@@ -22,8 +22,10 @@ enum EvalErrorKind {
 
 impl EvalError {
     pub(crate) const NO_OVERLOAD: Self = Self::fixed(EvalErrorKind::NoOverload, "no such overload");
-    pub(crate) const COST: Self =
-        Self::fixed(EvalErrorKind::CostExceeded, "operation cancelled: actual cost limit exceeded");
+    pub(crate) const COST: Self = Self::fixed(
+        EvalErrorKind::CostExceeded,
+        "operation cancelled: actual cost limit exceeded",
+    );
     /// Some functions create large values at a low cost.
     pub(crate) const MEMORY: Self = Self::fixed(
         EvalErrorKind::TooLarge,
@@ -32,7 +34,10 @@ impl EvalError {
 
     /// Creates an error. Functions that the caller provides, see [`crate::Fields`], fail with it.
     pub fn new(message: impl Into<Cow<'static, str>>) -> Self {
-        Self { message: message.into(), kind: EvalErrorKind::Other }
+        Self {
+            message: message.into(),
+            kind: EvalErrorKind::Other,
+        }
     }
 
     pub(crate) const fn new_const(message: &'static str) -> Self {
@@ -40,12 +45,18 @@ impl EvalError {
     }
 
     const fn fixed(kind: EvalErrorKind, message: &'static str) -> Self {
-        Self { message: Cow::Borrowed(message), kind }
+        Self {
+            message: Cow::Borrowed(message),
+            kind,
+        }
     }
 
     /// Like [`Self::NO_OVERLOAD`], with the call in the message.
     pub(crate) fn no_overload(call: impl fmt::Display) -> Self {
-        Self { message: format!("no such overload: {call}").into(), kind: EvalErrorKind::NoOverload }
+        Self {
+            message: format!("no such overload: {call}").into(),
+            kind: EvalErrorKind::NoOverload,
+        }
     }
 
     /// Whether a function or operator has no overload for the types of its arguments.

@@ -54,11 +54,15 @@ impl<'c> CostEstimator<'c> {
         match &expr.kind {
             ExprKind::Literal(_) => 0,
             ExprKind::Name(name) => {
-                let path = self.local(name).map_or_else(|| vec![name.clone()], |local| local.path.clone());
+                let path = self
+                    .local(name)
+                    .map_or_else(|| vec![name.clone()], |local| local.path.clone());
                 self.paths.insert(expr.id, path);
                 REFERENCE
             }
-            ExprKind::Select { operand, test: true, .. } => self.cost(operand),
+            ExprKind::Select {
+                operand, test: true, ..
+            } => self.cost(operand),
             ExprKind::Select { operand, field, .. } => {
                 let cost = self.cost(operand);
                 self.extend_path(expr, operand, field);
@@ -74,7 +78,10 @@ impl<'c> CostEstimator<'c> {
             }
             ExprKind::Call { .. } => self.cost_of_call(expr),
             ExprKind::List(items) => {
-                let mut values = SizeEstimate { min: if items.is_empty() { 0 } else { u64::MAX }, max: 0 };
+                let mut values = SizeEstimate {
+                    min: if items.is_empty() { 0 } else { u64::MAX },
+                    max: 0,
+                };
                 let mut cost = LIST;
                 for item in items {
                     cost = cost.saturating_add(self.cost(&item.value));
@@ -82,25 +89,41 @@ impl<'c> CostEstimator<'c> {
                 }
                 self.elements.insert(
                     expr.id,
-                    ElementSizes { is_list: true, key: SizeEstimate::fixed(1), value: values },
+                    ElementSizes {
+                        is_list: true,
+                        key: SizeEstimate::fixed(1),
+                        value: values,
+                    },
                 );
                 cost
             }
             ExprKind::Map(entries) => {
-                let mut keys = SizeEstimate { min: if entries.is_empty() { 0 } else { u64::MAX }, max: 0 };
+                let mut keys = SizeEstimate {
+                    min: if entries.is_empty() { 0 } else { u64::MAX },
+                    max: 0,
+                };
                 let mut values = keys;
                 let mut cost = MAP;
                 for entry in entries {
-                    cost = cost.saturating_add(self.cost(&entry.key)).saturating_add(self.cost(&entry.value));
+                    cost = cost
+                        .saturating_add(self.cost(&entry.key))
+                        .saturating_add(self.cost(&entry.value));
                     keys = keys.union(self.size_or_unknown(&entry.key));
                     values = values.union(self.size_or_unknown(&entry.value));
                 }
-                self.elements.insert(expr.id, ElementSizes { is_list: false, key: keys, value: values });
+                self.elements.insert(
+                    expr.id,
+                    ElementSizes {
+                        is_list: false,
+                        key: keys,
+                        value: values,
+                    },
+                );
                 cost
             }
-            ExprKind::Struct { fields, .. } => {
-                fields.iter().fold(STRUCT, |cost, field| cost.saturating_add(self.cost(&field.value)))
-            }
+            ExprKind::Struct { fields, .. } => fields
+                .iter()
+                .fold(STRUCT, |cost, field| cost.saturating_add(self.cost(&field.value))),
             ExprKind::Fold(fold) => self.cost_of_loop(expr, fold),
             ExprKind::Bind { name, value, body } => {
                 // Upstream counts an empty list that its syntax tree contains.
@@ -123,7 +146,12 @@ impl<'c> CostEstimator<'c> {
 
     fn push(&mut self, name: &'c str, value: &'c Expr) {
         let (path, size, elements) = (self.path(value), self.size(value), self.elements(value));
-        self.locals.push(LocalEstimate { name, path, size, elements });
+        self.locals.push(LocalEstimate {
+            name,
+            path,
+            size,
+            elements,
+        });
     }
 
     fn path(&self, expr: &Expr) -> Vec<String> {
@@ -195,7 +223,14 @@ impl<'c> CostEstimator<'c> {
     }
 
     fn cost_of_call(&mut self, expr: &'c Expr) -> u64 {
-        let ExprKind::Call { target, function, arguments } = &expr.kind else { return 0 };
+        let ExprKind::Call {
+            target,
+            function,
+            arguments,
+        } = &expr.kind
+        else {
+            return 0;
+        };
         if let ("dyn", [argument]) = (function.as_str(), &arguments[..]) {
             let cost = self.cost(argument);
             let (size, elements) = (self.size(argument), self.elements(argument));
@@ -237,7 +272,11 @@ impl<'c> CostEstimator<'c> {
             };
             if ["index_list", "index_map"].contains(&overload) {
                 size = self.elements(&arguments[0]).map(|elements| elements.value);
-                let step = if overload == "index_list" { "@items" } else { "@values" };
+                let step = if overload == "index_list" {
+                    "@items"
+                } else {
+                    "@values"
+                };
                 self.extend_path(expr, &arguments[0], step);
             }
             size = size.or_else(|| self.size(expr));
@@ -247,7 +286,9 @@ impl<'c> CostEstimator<'c> {
     }
 
     fn cost_of_choice(&mut self, expr: &Expr, arguments: &[Expr], costs: &[u64]) -> u64 {
-        let size = self.size_or_unknown(&arguments[1]).union(self.size_or_unknown(&arguments[2]));
+        let size = self
+            .size_or_unknown(&arguments[1])
+            .union(self.size_or_unknown(&arguments[2]));
         if let (Some(then), Some(otherwise)) = (self.elements(&arguments[1]), self.elements(&arguments[2])) {
             self.elements.insert(expr.id, then.union(otherwise));
         }
@@ -270,12 +311,18 @@ impl<'c> CostEstimator<'c> {
         match overload {
             "string_format" => CallEstimate::of(known(target).cost(CHARACTER)),
             "string_to_bytes" => {
-                let size = SizeEstimate { min: first.min, max: first.max.wrapping_mul(4) };
+                let size = SizeEstimate {
+                    min: first.min,
+                    max: first.max.wrapping_mul(4),
+                };
                 CallEstimate::sized(first.cost(CHARACTER), size)
             }
             "bytes_to_string" => CallEstimate::sized(
                 first.cost(CHARACTER),
-                SizeEstimate { min: first.min / 4, max: first.max },
+                SizeEstimate {
+                    min: first.min / 4,
+                    max: first.max,
+                },
             ),
             "strings_quote" => {
                 let size = SizeEstimate {
@@ -290,9 +337,11 @@ impl<'c> CostEstimator<'c> {
                 let text = known(target).plus(SizeEstimate::fixed(1)).cost(CHARACTER);
                 CallEstimate::of(text.saturating_mul(first.cost(PATTERN)))
             }
-            "contains_string" => {
-                CallEstimate::of(known(target).cost(CHARACTER).saturating_mul(first.cost(CHARACTER)))
-            }
+            "contains_string" => CallEstimate::of(
+                known(target)
+                    .cost(CHARACTER)
+                    .saturating_mul(first.cost(CHARACTER)),
+            ),
             "add_string" | "add_bytes" | "add_list" => {
                 let size = first.plus(second);
                 if let (Some(left), Some(right)) =
@@ -300,7 +349,14 @@ impl<'c> CostEstimator<'c> {
                 {
                     self.elements.insert(expr.id, left.union(right));
                 }
-                CallEstimate::sized(if overload == "add_list" { 1 } else { size.cost(CHARACTER) }, size)
+                CallEstimate::sized(
+                    if overload == "add_list" {
+                        1
+                    } else {
+                        size.cost(CHARACTER)
+                    },
+                    size,
+                )
             }
             "less_string"
             | "less_equals_string"
@@ -328,8 +384,16 @@ impl<'c> CostEstimator<'c> {
         let path = self.path(&fold.range);
         let below = |step: &str| path.iter().cloned().chain([step.to_owned()]).collect::<Vec<_>>();
         self.push(crate::ast::RESULT, &fold.initial);
-        let local = |name, step: &str, size| LocalEstimate { name, path: below(step), size, elements: None };
-        let (keys, values) = (elements.map(|elements| elements.key), elements.map(|elements| elements.value));
+        let local = |name, step: &str, size| LocalEstimate {
+            name,
+            path: below(step),
+            size,
+            elements: None,
+        };
+        let (keys, values) = (
+            elements.map(|elements| elements.key),
+            elements.map(|elements| elements.value),
+        );
         match &fold.second {
             Some(second) => {
                 self.locals.push(local(
@@ -337,7 +401,11 @@ impl<'c> CostEstimator<'c> {
                     if is_list { "@indices" } else { "@keys" },
                     keys,
                 ));
-                self.locals.push(local(second.as_str(), if is_list { "@items" } else { "@values" }, values));
+                self.locals.push(local(
+                    second.as_str(),
+                    if is_list { "@items" } else { "@values" },
+                    values,
+                ));
             }
             None if is_list => self.locals.push(local(fold.first.as_str(), "@items", values)),
             None => self.locals.push(local(fold.first.as_str(), "@keys", keys)),
@@ -355,6 +423,8 @@ impl<'c> CostEstimator<'c> {
             let of_step = self.elements(&fold.step);
             self.elements.extend(of_step.map(|elements| (expr.id, elements)));
         }
-        before.saturating_add(after).saturating_add(count.max.saturating_mul(each))
+        before
+            .saturating_add(after)
+            .saturating_add(count.max.saturating_mul(each))
     }
 }

@@ -68,7 +68,11 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
     fn charge(&mut self, cost: u64) -> Result<(), EvalError> {
         self.cost = self.cost.saturating_add(cost);
-        if self.cost > self.limit { Err(EvalError::COST) } else { reading::values(0) }
+        if self.cost > self.limit {
+            Err(EvalError::COST)
+        } else {
+            reading::values(0)
+        }
     }
 
     fn eval(&mut self, node: &'p PlanNode) -> EvalResult<'a> {
@@ -88,7 +92,9 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             PlanNode::Equal { sides, negated } => self.equal(sides, *negated),
             PlanNode::OneOf(item, choices) => {
                 let item = self.eval(item)?;
-                Ok(CelValue::Bool(CelMapKey::new(item).is_some_and(|item| choices.contains(&item))))
+                Ok(CelValue::Bool(
+                    CelMapKey::new(item).is_some_and(|item| choices.contains(&item)),
+                ))
             }
             PlanNode::Call(call) => self.call(call),
             PlanNode::NotFalse(operand) => {
@@ -109,7 +115,11 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 self.locals[*local] = LocalValue::Pending(&parts[0]);
                 self.eval(&parts[1])
             }
-            PlanNode::Gather { result, parts, is_list } => self.gather(*result, parts, *is_list),
+            PlanNode::Gather {
+                result,
+                parts,
+                is_list,
+            } => self.gather(*result, parts, *is_list),
         }
     }
 
@@ -117,7 +127,10 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     fn resolve(&mut self, node: &'p PlanNode) -> EvalResult<'a> {
         match node {
             PlanNode::Variable(variable) => self.variables[*variable].clone().ok_or_else(|| {
-                EvalError::new(format!("no such attribute(s): {}", self.plan.variables[*variable]))
+                EvalError::new(format!(
+                    "no such attribute(s): {}",
+                    self.plan.variables[*variable]
+                ))
             }),
             PlanNode::Local(local) => {
                 if let LocalValue::Pending(value) = self.locals[*local] {
@@ -245,7 +258,10 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
     fn invoke(&mut self, call: &CallNode, arguments: &[CelValue<'a>]) -> EvalResult<'a> {
         let accepts = |parameters: &[crate::types::CelType]| {
-            parameters.iter().zip(arguments).all(|(parameter, value)| fits(parameter, value))
+            parameters
+                .iter()
+                .zip(arguments)
+                .all(|(parameter, value)| fits(parameter, value))
         };
         if !call.guard.is_empty() && !call.guard.iter().any(|overload| accepts(&overload.parameters)) {
             return Err(no_overload(call.function, arguments));
@@ -290,7 +306,11 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
             [CelValue::Int(count)] if call.charge == CallCost::Output => {
                 let count = u64::try_from(*count).unwrap_or_default();
-                if count > self.limit.saturating_sub(self.cost) { self.charge(count) } else { Ok(()) }
+                if count > self.limit.saturating_sub(self.cost) {
+                    self.charge(count)
+                } else {
+                    Ok(())
+                }
             }
             _ => Ok(()),
         }
@@ -376,7 +396,12 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
         }
         self.charge(cost::STRUCT)?;
-        let object = || Ok(CelValue::Struct(Arc::new(StructValue { name: name.clone(), fields: values })));
+        let object = || {
+            Ok(CelValue::Struct(Arc::new(StructValue {
+                name: name.clone(),
+                fields: values,
+            })))
+        };
         failure.map_or_else(object, Err)
     }
 
@@ -387,7 +412,11 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             (CelValue::List(list), second) => {
                 for index in 0..list.len() {
                     let item = list.get(index).unwrap_or(Err(EvalError::NO_OVERLOAD));
-                    let first = if second.is_some() { Ok(CelValue::Int(index as i64)) } else { item.clone() };
+                    let first = if second.is_some() {
+                        Ok(CelValue::Int(index as i64))
+                    } else {
+                        item.clone()
+                    };
                     if !self.step(body, first, item)? {
                         break;
                     }
@@ -412,7 +441,10 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 )));
             }
             (other, None) => {
-                return Err(EvalError::new(format!("got '{}', expected iterable type", go_type(other))));
+                return Err(EvalError::new(format!(
+                    "got '{}', expected iterable type",
+                    go_type(other)
+                )));
             }
         }
         let outcome = self.eval(&body.result);
@@ -473,7 +505,9 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
             (CelValue::Map(map), Some(key), Some(value)) => Ok(CelValue::Map(map.insert(key, value)?)),
             (CelValue::Map(map), Some(CelValue::Map(entries)), None) => {
-                let added = entries.entries().try_fold(map, |map, (key, value)| map.insert(key, value?));
+                let added = entries
+                    .entries()
+                    .try_fold(map, |map, (key, value)| map.insert(key, value?));
                 Ok(CelValue::Map(added?))
             }
             _ => Err(EvalError::NO_OVERLOAD),
@@ -482,7 +516,9 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 }
 
 fn not_optional(field: &str, value: &CelValue<'_>) -> EvalError {
-    EvalError::new(format!("cannot initialize optional entry '{field}' from non-optional value {value}"))
+    EvalError::new(format!(
+        "cannot initialize optional entry '{field}' from non-optional value {value}"
+    ))
 }
 
 /// Finds a field, an entry or an element.
@@ -493,7 +529,11 @@ fn lookup<'a>(operand: &CelValue<'a>, key: &CelValue<'a>) -> Result<Option<CelVa
         CelValue::Struct(object) => {
             let found = object.fields.get(key.as_str().unwrap_or_default()).cloned();
             // Fields without a value have the empty one of their type.
-            let empty = if &*object.name == "JSONPatch" { CelValue::text("") } else { CelValue::Null };
+            let empty = if &*object.name == "JSONPatch" {
+                CelValue::text("")
+            } else {
+                CelValue::Null
+            };
             Ok(Some(found.unwrap_or(empty)))
         }
         _ => Ok(None),
@@ -506,7 +546,12 @@ fn index<'a>(list: &ListValue<'a>, key: &CelValue<'a>) -> Result<Option<CelValue
         CelValue::Uint(index) => usize::try_from(*index).ok(),
         CelValue::Double(index) if index.fract() == 0.0 => (*index >= 0.0).then_some(*index as usize),
         CelValue::Double(_) => return Err(EvalError::new(format!("unsupported index value {key} in list"))),
-        _ => return Err(EvalError::new(format!("unsupported index type '{}' in list", key.type_name()))),
+        _ => {
+            return Err(EvalError::new(format!(
+                "unsupported index type '{}' in list",
+                key.type_name()
+            )));
+        }
     };
     index.and_then(|index| list.get(index)).transpose()
 }

@@ -34,7 +34,9 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, FunctionDecl>> =
 
 /// Finds a function by its full name.
 pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static FunctionDecl> {
-    FUNCTIONS.get(name).filter(|function| mutation || function.name != OF_MUTATIONS)
+    FUNCTIONS
+        .get(name)
+        .filter(|function| mutation || function.name != OF_MUTATIONS)
 }
 
 fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
@@ -44,15 +46,25 @@ fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
         let mut cell = || cells.next().unwrap_or_default();
         let (name, id, style, parameters, result) = (cell(), cell(), cell(), cell(), cell());
         let mut letters = Vec::new();
-        let parameters =
-            parameters.split("; ").filter(|text| !text.is_empty()).map(|text| read_type(text, &mut letters));
+        let parameters = parameters
+            .split("; ")
+            .filter(|text| !text.is_empty())
+            .map(|text| read_type(text, &mut letters));
         let parameters = parameters.collect();
         let result = read_type(result, &mut letters);
-        let overload =
-            Overload { id, member: style == "member", parameters, result, generics: letters.len() as u32 };
+        let overload = Overload {
+            id,
+            member: style == "member",
+            parameters,
+            result,
+            generics: letters.len() as u32,
+        };
         functions
             .entry(name)
-            .or_insert_with(|| FunctionDecl { name, overloads: Vec::new() })
+            .or_insert_with(|| FunctionDecl {
+                name,
+                overloads: Vec::new(),
+            })
             .overloads
             .push(overload);
     }
@@ -98,8 +110,17 @@ mod tests {
 
     #[test]
     fn reads_every_line() {
-        let lines = include_str!("functions.tsv").lines().filter(|line| !line.starts_with('#')).count();
-        assert_eq!(FUNCTIONS.values().map(|function| function.overloads.len()).sum::<usize>(), lines);
+        let lines = include_str!("functions.tsv")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .count();
+        assert_eq!(
+            FUNCTIONS
+                .values()
+                .map(|function| function.overloads.len())
+                .sum::<usize>(),
+            lines
+        );
     }
 
     #[test]
@@ -107,7 +128,10 @@ mod tests {
         let insert = &find("cel.@mapInsert", false).unwrap().overloads[0];
         assert_eq!(insert.generics, 2);
         assert_eq!(insert.parameters[1], CelType::Parameter(0));
-        assert_eq!(insert.result, CelType::map(CelType::Parameter(0), CelType::Parameter(1)));
+        assert_eq!(
+            insert.result,
+            CelType::map(CelType::Parameter(0), CelType::Parameter(1))
+        );
         assert!(find("jsonpatch.escapeKey", false).is_none() && find("jsonpatch.escapeKey", true).is_some());
     }
 }

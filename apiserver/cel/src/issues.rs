@@ -27,12 +27,18 @@ struct CompileIssue {
 
 impl CompileIssues {
     pub(crate) fn report(&mut self, at: u32, message: impl Into<String>) {
-        self.push(CompileIssue { at: Some(at), message: message.into() });
+        self.push(CompileIssue {
+            at: Some(at),
+            message: message.into(),
+        });
     }
 
     /// Reports an error that has no place, such as an exceeded limit.
     pub(crate) fn report_general(&mut self, message: impl Into<String>) {
-        self.push(CompileIssue { at: None, message: message.into() });
+        self.push(CompileIssue {
+            at: None,
+            message: message.into(),
+        });
     }
 
     fn push(&mut self, issue: CompileIssue) {
@@ -50,8 +56,12 @@ impl CompileIssues {
     pub(crate) fn display(mut self, source: &str) -> String {
         self.kept.sort_by_key(|issue| issue.at.map_or(0, |at| at + 1));
         let more = self.count.saturating_sub(SHOWN_MAX);
-        let mut lines: Vec<String> =
-            self.kept.iter().take(SHOWN_MAX).map(|issue| issue.display(source)).collect();
+        let mut lines: Vec<String> = self
+            .kept
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|issue| issue.display(source))
+            .collect();
         if more > 0 {
             lines.push(format!("{more} more errors were truncated"));
         }
@@ -61,7 +71,9 @@ impl CompileIssues {
 
 impl CompileIssue {
     fn display(&self, source: &str) -> String {
-        let Some(at) = self.at else { return format!("ERROR: <input>:-1:0: {}", self.message) };
+        let Some(at) = self.at else {
+            return format!("ERROR: <input>:-1:0: {}", self.message);
+        };
         if source.is_empty() {
             return format!("ERROR: <input>:1:0: {}", self.message);
         }
@@ -69,15 +81,26 @@ impl CompileIssue {
         let begin = before.rfind('\n').map_or(0, |newline| newline + 1);
         let number = before.matches('\n').count() + 1;
         let column = before[begin..].chars().count();
-        let line = source[begin..].split('\n').next().unwrap_or_default().replace('\t', " ");
+        let line = source[begin..]
+            .split('\n')
+            .next()
+            .unwrap_or_default()
+            .replace('\t', " ");
         let mut text = format!("ERROR: <input>:{number}:{}: {}", column + 1, self.message);
         if line.len() > LINE_MAX {
             return text;
         }
         let wide = |letter: char| letter.len_utf8() > 1;
-        let dots: String =
-            line.chars().take(column).map(|letter| if wide(letter) { '\u{ff0e}' } else { '.' }).collect();
-        let mark = if line.chars().nth(column).is_some_and(wide) { '\u{ff3e}' } else { '^' };
+        let dots: String = line
+            .chars()
+            .take(column)
+            .map(|letter| if wide(letter) { '\u{ff0e}' } else { '.' })
+            .collect();
+        let mark = if line.chars().nth(column).is_some_and(wide) {
+            '\u{ff3e}'
+        } else {
+            '^'
+        };
         // Writing to a String cannot fail.
         let _ = write!(text, "\n | {line}\n | {dots}{mark}");
         text

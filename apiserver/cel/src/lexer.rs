@@ -46,20 +46,34 @@ pub(crate) fn split(source: &str, issues: &mut CompileIssues) -> Vec<Lexeme> {
         } else {
             match next(source, at) {
                 Ok((token, end)) => {
-                    tokens.push(Lexeme { token, begin: at as u32, end: end as u32 });
+                    tokens.push(Lexeme {
+                        token,
+                        begin: at as u32,
+                        end: end as u32,
+                    });
                     at = end;
                 }
                 // The unexpected character belongs to the error and is skipped.
                 Err(unexpected) => {
                     let end = unexpected + source[unexpected..].chars().next().map_or(0, char::len_utf8);
-                    let text = source[at..end].replace('\n', "\\n").replace('\t', "\\t").replace('\r', "\\r");
-                    issues.report(at as u32, format!("Syntax error: token recognition error at: '{text}'"));
+                    let text = source[at..end]
+                        .replace('\n', "\\n")
+                        .replace('\t', "\\t")
+                        .replace('\r', "\\r");
+                    issues.report(
+                        at as u32,
+                        format!("Syntax error: token recognition error at: '{text}'"),
+                    );
                     at = end;
                 }
             }
         }
     }
-    tokens.push(Lexeme { token: CelToken::End, begin: source.len() as u32, end: source.len() as u32 });
+    tokens.push(Lexeme {
+        token: CelToken::End,
+        begin: source.len() as u32,
+        end: source.len() as u32,
+    });
     tokens
 }
 
@@ -97,17 +111,25 @@ fn next(source: &str, at: usize) -> Result<(CelToken, usize), usize> {
 
 fn name(source: &str, at: usize) -> (CelToken, usize) {
     let rest = &source[at..];
-    let length =
-        rest.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(rest.len());
+    let length = rest
+        .find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
+        .unwrap_or(rest.len());
     let keyword = KEYWORDS.iter().find(|keyword| **keyword == &rest[..length]);
-    (keyword.map_or(CelToken::Name, |keyword| CelToken::Symbol(keyword)), at + length)
+    (
+        keyword.map_or(CelToken::Name, |keyword| CelToken::Symbol(keyword)),
+        at + length,
+    )
 }
 
 /// Reads a text with a prefix: `r'raw'`, `b'bytes'` or `br'raw bytes'`.
 fn prefixed_text(source: &str, at: usize) -> Option<(CelToken, usize)> {
     let rest = &source[at..];
     let unprefixed = rest.strip_prefix(['b', 'B']);
-    let token = if unprefixed.is_some() { CelToken::Bytes } else { CelToken::String };
+    let token = if unprefixed.is_some() {
+        CelToken::Bytes
+    } else {
+        CelToken::String
+    };
     let rest = unprefixed.unwrap_or(rest);
     let unprefixed = rest.strip_prefix(['r', 'R']);
     let quoted = unprefixed.unwrap_or(rest);
@@ -166,7 +188,10 @@ fn escape_end(bytes: &[u8], at: usize) -> Result<usize, usize> {
 fn number(source: &str, at: usize) -> (CelToken, usize) {
     let bytes = source.as_bytes();
     let digits = |from: usize, is_digit: fn(&u8) -> bool| {
-        from + bytes[from.min(bytes.len())..].iter().take_while(|byte| is_digit(byte)).count()
+        from + bytes[from.min(bytes.len())..]
+            .iter()
+            .take_while(|byte| is_digit(byte))
+            .count()
     };
     let unsigned = |end: usize| match bytes.get(end) {
         Some(b'u' | b'U') => (CelToken::Uint, end + 1),
@@ -193,7 +218,11 @@ fn number(source: &str, at: usize) -> (CelToken, usize) {
             end = exponent;
         }
     }
-    if end > whole { (CelToken::Double, end) } else { unsigned(end) }
+    if end > whole {
+        (CelToken::Double, end)
+    } else {
+        unsigned(end)
+    }
 }
 
 #[cfg(test)]
@@ -204,7 +233,10 @@ mod tests {
         let mut issues = CompileIssues::default();
         let tokens = split(source, &mut issues);
         assert!(issues.is_empty(), "{source}");
-        tokens.iter().map(|token| &source[token.begin as usize..token.end as usize]).collect()
+        tokens
+            .iter()
+            .map(|token| &source[token.begin as usize..token.end as usize])
+            .collect()
     }
 
     #[test]

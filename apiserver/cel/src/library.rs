@@ -52,7 +52,9 @@ pub(crate) fn native(function: &str) -> NativeFunction {
         },
         _ if function.starts_with("format.") => |function, _| {
             let name = function.trim_start_matches("format.");
-            formats::find(name).map(CelValue::Format).ok_or(EvalError::NO_OVERLOAD)
+            formats::find(name)
+                .map(CelValue::Format)
+                .ok_or(EvalError::NO_OVERLOAD)
         },
         _ => {
             let group = GROUPS.iter().find(|(names, _)| names.contains(&function));
@@ -64,11 +66,28 @@ pub(crate) fn native(function: &str) -> NativeFunction {
 /// Functions that share an implementation. All others belong to texts.
 const GROUPS: [(&[&str], NativeFunction); 9] = [
     (
-        &["type", "dyn", "int", "uint", "double", "string", "bool", "bytes", "timestamp", "duration"],
+        &[
+            "type",
+            "dyn",
+            "int",
+            "uint",
+            "double",
+            "string",
+            "bool",
+            "bytes",
+            "timestamp",
+            "duration",
+        ],
         conversions::call,
     ),
     (
-        &["optional.none", "optional.of", "optional.ofNonZeroValue", "hasValue", "value"],
+        &[
+            "optional.none",
+            "optional.of",
+            "optional.ofNonZeroValue",
+            "hasValue",
+            "value",
+        ],
         conversions::optional,
     ),
     (
@@ -87,12 +106,30 @@ const GROUPS: [(&[&str], NativeFunction); 9] = [
         conversions::time,
     ),
     (
-        &["quantity", "isQuantity", "sign", "isInteger", "asInteger", "asApproximateFloat", "add", "sub"],
+        &[
+            "quantity",
+            "isQuantity",
+            "sign",
+            "isInteger",
+            "asInteger",
+            "asApproximateFloat",
+            "add",
+            "sub",
+        ],
         quantities::call,
     ),
     (&["semver", "isSemver", "major", "minor", "patch"], semver::call),
     (
-        &["url", "isURL", "getScheme", "getHost", "getHostname", "getPort", "getEscapedPath", "getQuery"],
+        &[
+            "url",
+            "isURL",
+            "getScheme",
+            "getHost",
+            "getHostname",
+            "getPort",
+            "getEscapedPath",
+            "getQuery",
+        ],
         url::call,
     ),
     (
@@ -160,9 +197,20 @@ pub(crate) const SEARCHES: [&str; 3] = ["matches", "find", "findAll"];
 
 /// Compiles a pattern that is only known during the evaluation. Also returns the memory that this took.
 pub(crate) fn pattern_of(function: &str, source: &str) -> (Result<Arc<Pattern>, EvalError>, usize) {
-    let worded = |error| if function == "matches" { error } else { format!("Illegal regex: {error}") };
+    let worded = |error| {
+        if function == "matches" {
+            error
+        } else {
+            format!("Illegal regex: {error}")
+        }
+    };
     let (compiled, bytes) = PatternSyntax::Go.compile_plain(source);
-    (compiled.map(Arc::new).map_err(|error| EvalError::new(worded(pattern::message(&error, source)))), bytes)
+    (
+        compiled
+            .map(Arc::new)
+            .map_err(|error| EvalError::new(worded(pattern::message(&error, source)))),
+        bytes,
+    )
 }
 
 /// `matches`, `find` and `findAll` with a compiled pattern.
@@ -171,7 +219,9 @@ pub(crate) fn search<'a>(
     pattern: &Pattern,
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let Some(CelValue::String(text)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
+    let Some(CelValue::String(text)) = arguments.first() else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     if function == "matches" {
         return reading::search(|budget| pattern.matches(text, budget)).map(CelValue::Bool);
     }

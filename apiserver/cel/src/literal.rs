@@ -22,10 +22,16 @@ pub(crate) fn read(token: CelToken, text: &str, negative: bool) -> Result<Litera
         }
         CelToken::Uint => {
             let wrong = "invalid uint literal";
-            Ok(Literal::Uint(integer(&text[..text.len() - 1], wrong)?.try_into().map_err(|_| wrong)?))
+            Ok(Literal::Uint(
+                integer(&text[..text.len() - 1], wrong)?
+                    .try_into()
+                    .map_err(|_| wrong)?,
+            ))
         }
         CelToken::Double => {
-            let number: f64 = format!("{sign}{text}").parse().map_err(|_| "invalid double literal")?;
+            let number: f64 = format!("{sign}{text}")
+                .parse()
+                .map_err(|_| "invalid double literal")?;
             if number.is_infinite() {
                 return Err("invalid double literal".to_owned());
             }
@@ -48,8 +54,11 @@ fn unescape(text: &str, is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let quoted = text.strip_prefix(['r', 'R']);
     let is_raw = quoted.is_some();
     let quoted = quoted.unwrap_or(&text);
-    let quotes =
-        if quoted.len() >= 6 && (quoted.starts_with("'''") || quoted.starts_with("\"\"\"")) { 3 } else { 1 };
+    let quotes = if quoted.len() >= 6 && (quoted.starts_with("'''") || quoted.starts_with("\"\"\"")) {
+        3
+    } else {
+        1
+    };
     let mut rest = &quoted[quotes..quoted.len() - quotes];
     if is_raw {
         return Ok(rest.as_bytes().to_vec());
@@ -105,13 +114,22 @@ mod tests {
                 "{text}"
             );
         }
-        assert_eq!(read(CelToken::Bytes, r"b'\xffé'", false), Ok(Literal::Bytes(vec![255, 0xc3, 0xa9])));
-        assert_eq!(read(CelToken::String, r"'\ud800'", false), Err(NO_CODE_POINT.to_owned()));
+        assert_eq!(
+            read(CelToken::Bytes, r"b'\xffé'", false),
+            Ok(Literal::Bytes(vec![255, 0xc3, 0xa9]))
+        );
+        assert_eq!(
+            read(CelToken::String, r"'\ud800'", false),
+            Err(NO_CODE_POINT.to_owned())
+        );
     }
 
     #[test]
     fn reads_numbers() {
-        assert_eq!(read(CelToken::Int, "9223372036854775808", true), Ok(Literal::Int(i64::MIN)));
+        assert_eq!(
+            read(CelToken::Int, "9223372036854775808", true),
+            Ok(Literal::Int(i64::MIN))
+        );
         assert!(read(CelToken::Int, "9223372036854775808", false).is_err());
         assert_eq!(read(CelToken::Uint, "0xFFu", false), Ok(Literal::Uint(255)));
     }

@@ -17,11 +17,25 @@ impl ExprParser<'_> {
         mut arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
         if function != "has" || arguments.len() != 1 {
-            return Ok(self.node(place, ExprKind::Call { target: None, function, arguments }));
+            return Ok(self.node(
+                place,
+                ExprKind::Call {
+                    target: None,
+                    function,
+                    arguments,
+                },
+            ));
         }
         let argument = arguments.pop().ok_or(ParseAborted)?;
         if let ExprKind::Select { operand, field, .. } = argument.kind {
-            return Ok(self.node(place, ExprKind::Select { operand, field, test: true }));
+            return Ok(self.node(
+                place,
+                ExprKind::Select {
+                    operand,
+                    field,
+                    test: true,
+                },
+            ));
         }
         self.report_at(&argument, "invalid argument to has() macro");
         Ok(argument)
@@ -35,7 +49,10 @@ impl ExprParser<'_> {
         target: Expr,
         arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
-        let depth = arguments.iter().map(|argument| argument.depth).fold(target.depth, u16::max);
+        let depth = arguments
+            .iter()
+            .map(|argument| argument.depth)
+            .fold(target.depth, u16::max);
         let mut expr = match (function.as_str(), arguments.len()) {
             ("all" | "exists" | "exists_one", 2 | 3) | ("existsOne", 3) => {
                 self.quantifier(place, &function, target, arguments)?
@@ -51,7 +68,14 @@ impl ExprParser<'_> {
             ("sortBy", 2) => self.sorting(place, target, arguments)?,
             _ => {
                 let target = Some(Box::new(target));
-                return self.counted(place, ExprKind::Call { target, function, arguments });
+                return self.counted(
+                    place,
+                    ExprKind::Call {
+                        target,
+                        function,
+                        arguments,
+                    },
+                );
             }
         };
         // Only what is written counts as nested, not what the macro adds.
@@ -98,7 +122,15 @@ impl ExprParser<'_> {
             let (so_far, one) = (self.result(place), self.node(place, literal(Literal::Int(1))));
             result = self.call(place, operators::EQUALS, vec![so_far, one]);
         }
-        let fold = Comprehension { range: target, first, second, initial, condition, step, result };
+        let fold = Comprehension {
+            range: target,
+            first,
+            second,
+            initial,
+            condition,
+            step,
+            result,
+        };
         Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
@@ -150,13 +182,23 @@ impl ExprParser<'_> {
 
     /// Expands `cel.bind`.
     fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
-        let (body, value) = (arguments.pop().ok_or(ParseAborted)?, arguments.pop().ok_or(ParseAborted)?);
+        let (body, value) = (
+            arguments.pop().ok_or(ParseAborted)?,
+            arguments.pop().ok_or(ParseAborted)?,
+        );
         let Some((name, _)) =
             self.variables(&arguments, "cel.bind() variable names must be simple identifiers")
         else {
             return Ok(body);
         };
-        Ok(self.node(place, ExprKind::Bind { name, value: Box::new(value), body: Box::new(body) }))
+        Ok(self.node(
+            place,
+            ExprKind::Bind {
+                name,
+                value: Box::new(value),
+                body: Box::new(body),
+            },
+        ))
     }
 
     /// Expands `optMap` and `optFlatMap`.
@@ -176,10 +218,21 @@ impl ExprParser<'_> {
         let copy = self.copy(&target)?;
         let mut member = |function: &str, target| {
             let target = Some(Box::new(target));
-            self.node(place, ExprKind::Call { target, function: function.to_owned(), arguments: Vec::new() })
+            self.node(
+                place,
+                ExprKind::Call {
+                    target,
+                    function: function.to_owned(),
+                    arguments: Vec::new(),
+                },
+            )
         };
         let (has_value, value) = (member("hasValue", target), member("value", copy));
-        let bind = ExprKind::Bind { name, value: Box::new(value), body: Box::new(body) };
+        let bind = ExprKind::Bind {
+            name,
+            value: Box::new(value),
+            body: Box::new(body),
+        };
         let mut found = self.node(place, bind);
         if function == "optMap" {
             found = self.call(place, "optional.of", vec![found]);
@@ -209,9 +262,19 @@ impl ExprParser<'_> {
         let keys = self.collection(place, "map", range, arguments)?;
         let list = self.node(place, ExprKind::Name(SORTED.to_owned()));
         let function = operators::SORT_BY.to_owned();
-        let body = self
-            .node(place, ExprKind::Call { target: Some(Box::new(list)), function, arguments: vec![keys] });
-        let bind = ExprKind::Bind { name: SORTED.to_owned(), value: Box::new(target), body: Box::new(body) };
+        let body = self.node(
+            place,
+            ExprKind::Call {
+                target: Some(Box::new(list)),
+                function,
+                arguments: vec![keys],
+            },
+        );
+        let bind = ExprKind::Bind {
+            name: SORTED.to_owned(),
+            value: Box::new(target),
+            body: Box::new(body),
+        };
         Ok(self.node(place, bind))
     }
 
@@ -226,7 +289,13 @@ impl ExprParser<'_> {
     ) -> Result<Expr, ParseAborted> {
         let initial = self.node(place, ExprKind::List(Vec::new()));
         let so_far = self.result(place);
-        let element = self.node(place, ExprKind::List(vec![ListElement { value: element, optional: false }]));
+        let element = self.node(
+            place,
+            ExprKind::List(vec![ListElement {
+                value: element,
+                optional: false,
+            }]),
+        );
         let step = self.call(place, operators::ADD, vec![so_far, element]);
         self.gathering(place, range, variables, filter, initial, step)
     }
@@ -246,7 +315,15 @@ impl ExprParser<'_> {
             step = self.call(place, operators::CONDITIONAL, vec![filter, step, so_far]);
         }
         let result = self.result(place);
-        let fold = Comprehension { range, first, second, initial, condition, step, result };
+        let fold = Comprehension {
+            range,
+            first,
+            second,
+            initial,
+            condition,
+            step,
+            result,
+        };
         Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
@@ -256,7 +333,11 @@ impl ExprParser<'_> {
 
     /// Returns the names of one or two loop variables, or reports why an argument is none.
     fn variables(&mut self, arguments: &[Expr], not_a_name: &str) -> Option<(String, Option<String>)> {
-        let not_a_name = if arguments.len() == 2 { "argument must be a simple name" } else { not_a_name };
+        let not_a_name = if arguments.len() == 2 {
+            "argument must be a simple name"
+        } else {
+            not_a_name
+        };
         let mut names: Vec<&String> = Vec::new();
         for argument in arguments {
             let ExprKind::Name(name) = &argument.kind else {
@@ -270,9 +351,15 @@ impl ExprParser<'_> {
             names.push(name);
         }
         if let Some(position) = names.iter().position(|name| *name == "__result__") {
-            self.report_at(&arguments[position], "iteration variable overwrites accumulator variable");
+            self.report_at(
+                &arguments[position],
+                "iteration variable overwrites accumulator variable",
+            );
             return None;
         }
-        Some((names.first()?.to_string(), names.get(1).map(|name| name.to_string())))
+        Some((
+            names.first()?.to_string(),
+            names.get(1).map(|name| name.to_string()),
+        ))
     }
 }

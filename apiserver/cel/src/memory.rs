@@ -52,12 +52,13 @@ impl MemoryCounter {
             }
             CelValue::Bytes(bytes) if Arc::strong_count(bytes) == 1 => self.spend(bytes.len()),
             CelValue::Optional(Some(inner)) if Arc::strong_count(inner) == 1 => self.nest(inner),
-            CelValue::Map(MapValue::Shared(entries)) if Arc::strong_count(entries) == 1 => {
-                entries.values().try_for_each(|value| self.nest(value).and_then(|()| self.result(value)))
-            }
-            CelValue::List(list) if list.is_unique() => {
-                list.created().iter().try_for_each(|item| self.nest(item).and_then(|()| self.result(item)))
-            }
+            CelValue::Map(MapValue::Shared(entries)) if Arc::strong_count(entries) == 1 => entries
+                .values()
+                .try_for_each(|value| self.nest(value).and_then(|()| self.result(value))),
+            CelValue::List(list) if list.is_unique() => list
+                .created()
+                .iter()
+                .try_for_each(|item| self.nest(item).and_then(|()| self.result(item))),
             _ => Ok(()),
         }
     }
@@ -66,11 +67,13 @@ impl MemoryCounter {
         if depth > DEPTH_MAX {
             return Err(EvalError::MEMORY);
         }
-        self.spend(if matches!(value, CelValue::Map(MapValue::Shared(_)) | CelValue::Struct(_)) {
-            MAP_BYTES
-        } else {
-            VALUE_BYTES
-        })?;
+        self.spend(
+            if matches!(value, CelValue::Map(MapValue::Shared(_)) | CelValue::Struct(_)) {
+                MAP_BYTES
+            } else {
+                VALUE_BYTES
+            },
+        )?;
         let mut below = |part: &CelValue<'_>| self.walk(part, depth + 1);
         match value {
             CelValue::List(list) => list.created().iter().try_for_each(below),
@@ -85,5 +88,9 @@ impl MemoryCounter {
 /// Collects the elements of a function's result, but stops at [`ITEMS_MAX`].
 pub(crate) fn list<'a>(items: impl Iterator<Item = CelValue<'a>>) -> Result<CelValue<'a>, EvalError> {
     let items: Vec<_> = items.take(ITEMS_MAX + 1).collect();
-    if items.len() > ITEMS_MAX { Err(EvalError::MEMORY) } else { Ok(CelValue::List(items.into())) }
+    if items.len() > ITEMS_MAX {
+        Err(EvalError::MEMORY)
+    } else {
+        Ok(CelValue::List(items.into()))
+    }
 }

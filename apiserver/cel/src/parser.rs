@@ -92,10 +92,15 @@ pub(crate) fn parse(source: &str, bindings: bool) -> Result<ParsedExpr, String> 
     };
     let parsed = parser.start();
     if parsed.as_ref().is_ok_and(|root| root.height > HEIGHT_MAX) {
-        parser.issues.report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));
+        parser
+            .issues
+            .report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));
     }
     match parsed {
-        Ok(root) if parser.issues.is_empty() => Ok(ParsedExpr { root, places: parser.places }),
+        Ok(root) if parser.issues.is_empty() => Ok(ParsedExpr {
+            root,
+            places: parser.places,
+        }),
         _ => Err(parser.issues.display(source)),
     }
 }
@@ -114,7 +119,8 @@ impl ExprParser<'_> {
     pub(crate) fn expression(&mut self) -> Result<Expr, ParseAborted> {
         self.nesting += 1;
         if self.nesting > NESTING_MAX {
-            self.issues.report_general(format!("expression recursion limit exceeded: {NESTING_MAX}"));
+            self.issues
+                .report_general(format!("expression recursion limit exceeded: {NESTING_MAX}"));
             return Err(ParseAborted);
         }
         let condition = self.logical(0)?;
@@ -164,7 +170,9 @@ impl ExprParser<'_> {
             &[("+", operators::ADD), ("-", "_-_")],
             &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
         ];
-        let Some(level_operators) = LEVELS.get(level) else { return self.unary() };
+        let Some(level_operators) = LEVELS.get(level) else {
+            return self.unary();
+        };
         let mut left = self.binary(level + 1)?;
         while let CelToken::Symbol(symbol) = self.token() {
             let Some((_, function)) = level_operators.iter().find(|(known, _)| *known == symbol) else {
@@ -195,7 +203,11 @@ impl ExprParser<'_> {
             self.report("Syntax error: no viable alternative at input '-'");
         }
         let operand = self.member()?;
-        Ok(if count % 2 == 0 { operand } else { self.call(place, function, vec![operand]) })
+        Ok(if count % 2 == 0 {
+            operand
+        } else {
+            self.call(place, function, vec![operand])
+        })
     }
 
     /// Parses a primary expression with its selections, indexes and member calls.
@@ -212,7 +224,11 @@ impl ExprParser<'_> {
                     }
                     let index = self.expression()?;
                     self.require("]")?;
-                    let function = if optional { operators::OPTIONAL_INDEX } else { operators::INDEX };
+                    let function = if optional {
+                        operators::OPTIONAL_INDEX
+                    } else {
+                        operators::INDEX
+                    };
                     self.operator(place, function, vec![operand, index])?
                 }
                 _ => return Ok(operand),
@@ -234,7 +250,11 @@ impl ExprParser<'_> {
             let arguments = self.arguments()?;
             return self.member_call(place, name, operand, arguments);
         }
-        let kind = ExprKind::Select { operand: Box::new(operand), field: name, test: false };
+        let kind = ExprKind::Select {
+            operand: Box::new(operand),
+            field: name,
+            test: false,
+        };
         self.counted(place, kind)
     }
 
@@ -347,7 +367,12 @@ impl ExprParser<'_> {
             self.require(":")?;
             let id = self.number(colon);
             let value = self.expression()?;
-            fields.push(FieldInit { id, name: field, value, optional });
+            fields.push(FieldInit {
+                id,
+                name: field,
+                value,
+                optional,
+            });
         }
         Ok(self.node(place, ExprKind::Struct { name, fields }))
     }
@@ -357,7 +382,10 @@ impl ExprParser<'_> {
         let mut items = Vec::new();
         while self.has_more("]", !items.is_empty())? {
             let optional = self.accept("?");
-            items.push(ListElement { value: self.expression()?, optional });
+            items.push(ListElement {
+                value: self.expression()?,
+                optional,
+            });
         }
         Ok(self.node(place, ExprKind::List(items)))
     }
@@ -369,7 +397,11 @@ impl ExprParser<'_> {
             let optional = self.accept("?");
             let key = self.expression()?;
             self.require(":")?;
-            entries.push(MapEntryExpr { key, value: self.expression()?, optional });
+            entries.push(MapEntryExpr {
+                key,
+                value: self.expression()?,
+                optional,
+            });
         }
         Ok(self.node(place, ExprKind::Map(entries)))
     }
@@ -388,8 +420,11 @@ impl ExprParser<'_> {
             let _ = self.unexpected("extraneous", &expected);
             self.advance();
         }
-        let comma =
-            if after_element || self.peek(1) == CelToken::Symbol(closing) { self.accept(",") } else { false };
+        let comma = if after_element || self.peek(1) == CelToken::Symbol(closing) {
+            self.accept(",")
+        } else {
+            false
+        };
         if self.accept(closing) {
             return Ok(false);
         }
@@ -463,7 +498,9 @@ impl ExprParser<'_> {
     }
 
     fn peek(&self, ahead: usize) -> CelToken {
-        self.tokens.get(self.at + ahead).map_or(CelToken::End, |lexeme| lexeme.token)
+        self.tokens
+            .get(self.at + ahead)
+            .map_or(CelToken::End, |lexeme| lexeme.token)
     }
 
     fn place(&self) -> u32 {
@@ -476,7 +513,11 @@ impl ExprParser<'_> {
     }
 
     fn shown_text(&self) -> &str {
-        if self.token() == CelToken::End { "<EOF>" } else { self.text() }
+        if self.token() == CelToken::End {
+            "<EOF>"
+        } else {
+            self.text()
+        }
     }
 
     fn take_text(&mut self) -> String {
@@ -508,12 +549,21 @@ impl ExprParser<'_> {
     /// Creates a node that does not count as nested.
     pub(crate) fn node(&mut self, place: u32, kind: ExprKind) -> Expr {
         let (mut depth, mut height) = (0, 0);
-        let expr = Expr { id: self.number(place), depth, height, kind };
+        let expr = Expr {
+            id: self.number(place),
+            depth,
+            height,
+            kind,
+        };
         expr.for_each_part(&mut |part| {
             depth = depth.max(part.depth);
             height = height.max(part.height);
         });
-        Expr { depth, height: height.saturating_add(1), ..expr }
+        Expr {
+            depth,
+            height: height.saturating_add(1),
+            ..expr
+        }
     }
 
     /// Creates a node that counts as nested in its parts.
@@ -533,11 +583,25 @@ impl ExprParser<'_> {
     }
 
     pub(crate) fn call(&mut self, place: u32, function: &str, arguments: Vec<Expr>) -> Expr {
-        self.node(place, ExprKind::Call { target: None, function: function.to_owned(), arguments })
+        self.node(
+            place,
+            ExprKind::Call {
+                target: None,
+                function: function.to_owned(),
+                arguments,
+            },
+        )
     }
 
     fn operator(&mut self, place: u32, function: &str, arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
-        self.counted(place, ExprKind::Call { target: None, function: function.to_owned(), arguments })
+        self.counted(
+            place,
+            ExprKind::Call {
+                target: None,
+                function: function.to_owned(),
+                arguments,
+            },
+        )
     }
 
     /// Copies an expression. The copy has its own numbers.
@@ -552,7 +616,8 @@ impl ExprParser<'_> {
         // The copies are paid for even if the expression is refused. `Program::compile` reports a budget that is used up.
         let _ = compilation::spend(size_of::<Expr>() + expr.text_bytes());
         if self.places.len() + self.copied_bytes / size_of::<Expr>() >= NODES_MAX {
-            self.issues.report_general(format!("the expression has more than {NODES_MAX} parts"));
+            self.issues
+                .report_general(format!("the expression has more than {NODES_MAX} parts"));
             return Err(ParseAborted);
         }
         expr.id = self.number(self.places[expr.id as usize]);

@@ -6,7 +6,9 @@ use values::patterns::{Pattern, PatternError, PatternSyntax};
 
 /// Compiles a pattern as Go understands it, or returns Go's error.
 pub(crate) fn compile(source: &str) -> Result<Arc<Pattern>, String> {
-    PatternSyntax::Go.compile(source).map_err(|error| message(&error, source))
+    PatternSyntax::Go
+        .compile(source)
+        .map_err(|error| message(&error, source))
 }
 
 /// The text that Go has for an error.

@@ -74,7 +74,12 @@ pub(crate) struct SelectNode {
 impl SelectNode {
     fn node(operand: PlanNode, key: PlanNode, optional: bool) -> PlanNode {
         let is_of_choice = is_of_choice(&operand);
-        PlanNode::Select(Box::new(Self { operand, key, optional, is_of_choice }))
+        PlanNode::Select(Box::new(Self {
+            operand,
+            key,
+            optional,
+            is_of_choice,
+        }))
     }
 }
 
@@ -137,10 +142,19 @@ struct ExprPlanner<'c> {
 
 /// Plans the evaluation. Fails if a constant part of the expression fails.
 pub(crate) fn plan(checked: &CheckedExpr, environment: &CelEnvironment) -> Result<EvalPlan, EvalError> {
-    let mut planner =
-        ExprPlanner { checked, environment, variables: Vec::new(), scope: Vec::new(), locals: 0 };
+    let mut planner = ExprPlanner {
+        checked,
+        environment,
+        variables: Vec::new(),
+        scope: Vec::new(),
+        locals: 0,
+    };
     let root = planner.plan(&checked.root)?;
-    Ok(EvalPlan { root, variables: planner.variables, locals: planner.locals })
+    Ok(EvalPlan {
+        root,
+        variables: planner.variables,
+        locals: planner.locals,
+    })
 }
 
 /// The value of a literal.
@@ -170,7 +184,11 @@ impl ExprPlanner<'_> {
                     SelectNode::node(operand, PlanNode::Constant(key), false)
                 }
             }
-            ExprKind::Call { target, function, arguments } => {
+            ExprKind::Call {
+                target,
+                function,
+                arguments,
+            } => {
                 let parts = target.iter().map(|target| &**target).chain(arguments);
                 let parts: Result<Vec<PlanNode>, EvalError> = parts.map(|part| self.plan(part)).collect();
                 self.plan_call(expr, function, parts?)?
@@ -178,9 +196,13 @@ impl ExprPlanner<'_> {
             ExprKind::List(items) => self.plan_list(items)?,
             ExprKind::Map(entries) => self.plan_map(entries)?,
             ExprKind::Struct { name, fields } => {
-                let fields = fields
-                    .iter()
-                    .map(|field| Ok((field.name.as_str().into(), self.plan(&field.value)?, field.optional)));
+                let fields = fields.iter().map(|field| {
+                    Ok((
+                        field.name.as_str().into(),
+                        self.plan(&field.value)?,
+                        field.optional,
+                    ))
+                });
                 PlanNode::Struct(
                     name.trim_start_matches('.').into(),
                     fields.collect::<Result<_, EvalError>>()?,
@@ -209,7 +231,10 @@ impl ExprPlanner<'_> {
         }
         let name = name.trim_start_matches('.');
         if self.environment.position(name).is_none() {
-            let of = self.environment.find_type(name).map_or_else(|| name.to_owned(), |of| of.name());
+            let of = self
+                .environment
+                .find_type(name)
+                .map_or_else(|| name.to_owned(), |of| of.name());
             return PlanNode::Constant(CelValue::Type(Cow::Owned(of)));
         }
         let known = self.variables.iter().position(|known| known == name);
@@ -220,10 +245,14 @@ impl ExprPlanner<'_> {
     }
 
     fn plan_list(&mut self, items: &[ListElement]) -> Result<PlanNode, EvalError> {
-        let items = items.iter().map(|item| Ok((self.plan(&item.value)?, item.optional)));
+        let items = items
+            .iter()
+            .map(|item| Ok((self.plan(&item.value)?, item.optional)));
         let items: Vec<(PlanNode, bool)> = items.collect::<Result<_, EvalError>>()?;
-        let values: Option<Vec<CelValue<'static>>> =
-            items.iter().map(|(item, optional)| constant(item).filter(|_| !optional)).collect();
+        let values: Option<Vec<CelValue<'static>>> = items
+            .iter()
+            .map(|(item, optional)| constant(item).filter(|_| !optional))
+            .collect();
         Ok(match values {
             Some(values) => PlanNode::Constant(CelValue::List(ListValue::from(values))),
             None => PlanNode::List(items),
@@ -259,10 +288,20 @@ impl ExprPlanner<'_> {
         let second = fold.second.as_ref().map(|second| self.declare(second));
         let condition = self.plan(&fold.condition)?;
         let step = self.plan(&fold.step)?;
-        self.scope.truncate(self.scope.len() - 1 - usize::from(second.is_some()));
+        self.scope
+            .truncate(self.scope.len() - 1 - usize::from(second.is_some()));
         let result = self.plan(&fold.result)?;
         self.scope.pop();
-        Ok(LoopNode { range, first, second, result_so_far, initial, condition, step, result })
+        Ok(LoopNode {
+            range,
+            first,
+            second,
+            result_so_far,
+            initial,
+            condition,
+            step,
+            result,
+        })
     }
 
     fn plan_call(
@@ -272,30 +311,46 @@ impl ExprPlanner<'_> {
         mut parts: Vec<PlanNode>,
     ) -> Result<PlanNode, EvalError> {
         let pair = |parts: Vec<PlanNode>| -> Result<Box<[PlanNode; 2]>, EvalError> {
-            parts.into_boxed_slice().try_into().map_err(|_| EvalError::NO_OVERLOAD)
+            parts
+                .into_boxed_slice()
+                .try_into()
+                .map_err(|_| EvalError::NO_OVERLOAD)
         };
         Ok(match function {
             operators::AND => PlanNode::And(parts),
             operators::OR => PlanNode::Or(parts),
             operators::CONDITIONAL => PlanNode::Conditional(
-                parts.into_boxed_slice().try_into().map_err(|_| EvalError::NO_OVERLOAD)?,
+                parts
+                    .into_boxed_slice()
+                    .try_into()
+                    .map_err(|_| EvalError::NO_OVERLOAD)?,
             ),
-            operators::EQUALS | operators::NOT_EQUALS => {
-                PlanNode::Equal { sides: pair(parts)?, negated: function == operators::NOT_EQUALS }
-            }
+            operators::EQUALS | operators::NOT_EQUALS => PlanNode::Equal {
+                sides: pair(parts)?,
+                negated: function == operators::NOT_EQUALS,
+            },
             operators::NOT_FALSE => PlanNode::NotFalse(Box::new(parts.remove(0))),
             operators::INDEX | operators::OPTIONAL_INDEX | operators::OPTIONAL_SELECT => {
                 let [operand, key] = *pair(parts)?;
                 SelectNode::node(operand, key, function != operators::INDEX)
             }
-            "or" | "orValue" => PlanNode::OrElse { sides: pair(parts)?, unwraps: function == "orValue" },
+            "or" | "orValue" => PlanNode::OrElse {
+                sides: pair(parts)?,
+                unwraps: function == "orValue",
+            },
             operators::ADD | operators::INSERT if self.gathers(function, &parts) => {
-                let PlanNode::Local(result) = parts.remove(0) else { return Err(EvalError::NO_OVERLOAD) };
+                let PlanNode::Local(result) = parts.remove(0) else {
+                    return Err(EvalError::NO_OVERLOAD);
+                };
                 let is_list = function == operators::ADD;
                 if let Some(PlanNode::List(items)) = parts.first_mut().filter(|_| is_list) {
                     parts = items.drain(..).map(|(item, _)| item).collect();
                 }
-                PlanNode::Gather { result, parts, is_list }
+                PlanNode::Gather {
+                    result,
+                    parts,
+                    is_list,
+                }
             }
             _ => return self.plan_function(expr, function, parts),
         })
@@ -303,7 +358,12 @@ impl ExprPlanner<'_> {
 
     /// Whether a call adds to the result of the innermost loop.
     fn gathers(&self, function: &str, parts: &[PlanNode]) -> bool {
-        let result = self.scope.iter().rev().find(|(name, _)| name == RESULT).map(|(_, local)| *local);
+        let result = self
+            .scope
+            .iter()
+            .rev()
+            .find(|(name, _)| name == RESULT)
+            .map(|(_, local)| *local);
         let is_result = matches!(parts.first(), Some(PlanNode::Local(local)) if Some(*local) == result);
         is_result && (function == operators::INSERT || matches!(parts.get(1), Some(PlanNode::List(_))))
     }
@@ -316,7 +376,11 @@ impl ExprPlanner<'_> {
     ) -> Result<PlanNode, EvalError> {
         let overloads = self.checked.overloads(expr);
         let found = functions::find(function, true).ok_or(EvalError::NO_OVERLOAD)?;
-        let overload = if let [overload] = overloads { overload.id } else { "" };
+        let overload = if let [overload] = overloads {
+            overload.id
+        } else {
+            ""
+        };
         if overload == "in_list"
             && let Some(PlanNode::Constant(CelValue::List(list))) = parts.get(1)
             && let Some(choices) = choices(list)
@@ -331,7 +395,9 @@ impl ExprPlanner<'_> {
         if CONVERSIONS.contains(&found.name)
             && let [PlanNode::Constant(value)] = &parts[..]
         {
-            let fits = overloads.iter().any(|overload| fits(&overload.parameters[0], value));
+            let fits = overloads
+                .iter()
+                .any(|overload| fits(&overload.parameters[0], value));
             if !fits {
                 return Err(no_overload(found.name, std::slice::from_ref(value)));
             }
@@ -359,12 +425,32 @@ impl ExprPlanner<'_> {
 }
 
 /// Functions whose calls with a constant are calculated before the evaluation.
-const CONVERSIONS: [&str; 10] =
-    ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
+const CONVERSIONS: [&str; 10] = [
+    "bool",
+    "bytes",
+    "double",
+    "duration",
+    "dyn",
+    "int",
+    "string",
+    "timestamp",
+    "type",
+    "uint",
+];
 
 /// Functions that check their arguments themselves. Their errors do not contain the types.
-const UNGUARDED: [&str; 10] =
-    ["size", "type", "dyn", "contains", "startsWith", "endsWith", "matches", "sort", "distinct", "flatten"];
+const UNGUARDED: [&str; 10] = [
+    "size",
+    "type",
+    "dyn",
+    "contains",
+    "startsWith",
+    "endsWith",
+    "matches",
+    "sort",
+    "distinct",
+    "flatten",
+];
 
 fn constant(node: &PlanNode) -> Option<CelValue<'static>> {
     match node {
@@ -385,7 +471,9 @@ fn choices(list: &ListValue<'static>) -> Option<BTreeSet<CelMapKey<'static>>> {
                 | CelValue::String(_)
         )
     };
-    list.iter().map(|item| item.ok().filter(is_simple).and_then(CelMapKey::new)).collect()
+    list.iter()
+        .map(|item| item.ok().filter(is_simple).and_then(CelMapKey::new))
+        .collect()
 }
 
 /// The error for arguments that no overload accepts.
@@ -398,9 +486,9 @@ pub(crate) fn no_overload(function: &str, arguments: &[CelValue<'_>]) -> EvalErr
 pub(crate) fn fits(parameter: &CelType, value: &CelValue<'_>) -> bool {
     match (parameter, value) {
         (CelType::Dyn | CelType::Parameter(_), _) => true,
-        (CelType::List(item), CelValue::List(list)) => {
-            list.get(0).is_none_or(|first| first.is_ok_and(|first| fits(item, &first)))
-        }
+        (CelType::List(item), CelValue::List(list)) => list
+            .get(0)
+            .is_none_or(|first| first.is_ok_and(|first| fits(item, &first))),
         (CelType::Map(entry), CelValue::Map(map)) => map.entries().next().is_none_or(|(key, value)| {
             fits(&entry.0, &key) && value.is_ok_and(|value| fits(&entry.1, &value))
         }),

@@ -117,10 +117,17 @@ impl Program {
     pub fn evaluate<'a>(&self, variables: &Variables<'a>, cost_limit: u64) -> EvalOutcome<'a> {
         let plan = &self.0.plan;
         let value = |used: &String| {
-            variables.0.iter().find(|(name, _)| *name == used.as_str()).map(|(_, value)| value.clone())
+            variables
+                .0
+                .iter()
+                .find(|(name, _)| *name == used.as_str())
+                .map(|(_, value)| value.clone())
         };
         let mut machine = Interpreter::new(plan, plan.variables.iter().map(value).collect(), cost_limit);
         let result = machine.run();
-        EvalOutcome { result, cost: machine.cost }
+        EvalOutcome {
+            result,
+            cost: machine.cost,
+        }
     }
 }

@@ -45,7 +45,10 @@ impl ReadCounter {
             .saturating_mul(VALUES_PER_COST)
             .saturating_add(FREE)
             .min(NO_EVALUATION - 1);
-        Self { allowed, enclosing: LEFT.replace(allowed) }
+        Self {
+            allowed,
+            enclosing: LEFT.replace(allowed),
+        }
     }
 
     /// The least cost of the evaluation so far. It exceeds the cost limit if [`values`] has failed.
@@ -79,7 +82,11 @@ pub(crate) fn search<T>(
 ) -> Result<T, EvalError> {
     let before = work::spent();
     let result = work::search(LEFT.get().saturating_mul(STEPS_PER_VALUE as u64), searches);
-    take(if result.is_ok() { (work::spent() - before) / STEPS_PER_VALUE as u64 } else { u64::MAX })?;
+    take(if result.is_ok() {
+        (work::spent() - before) / STEPS_PER_VALUE as u64
+    } else {
+        u64::MAX
+    })?;
     result.map_err(|_| EvalError::COST)
 }
 

@@ -157,7 +157,13 @@ impl CelType {
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, label: bool) -> fmt::Result {
-        let shown = |of: &Self| if label { of.label().to_string() } else { of.to_string() };
+        let shown = |of: &Self| {
+            if label {
+                of.label().to_string()
+            } else {
+                of.to_string()
+            }
+        };
         let fixed = match self {
             Self::List(item) => return write!(f, "list({})", shown(item)),
             Self::Map(entry) => return write!(f, "map({}, {})", shown(&entry.0), shown(&entry.1)),

@@ -12,7 +12,10 @@ use crate::types::CelType;
 
 /// Reports literals that would always fail.
 pub(crate) fn validate(checked: &CheckedExpr) -> CompileIssues {
-    let mut validator = LiteralValidator { checked, issues: CompileIssues::default() };
+    let mut validator = LiteralValidator {
+        checked,
+        issues: CompileIssues::default(),
+    };
     validator.visit(&checked.root, false);
     validator.issues
 }
@@ -26,12 +29,23 @@ impl LiteralValidator<'_> {
     /// `is_formatted` tells whether the part belongs to a call of `format`, whose lists may be mixed.
     fn visit(&mut self, expr: &Expr, mut is_formatted: bool) {
         match &expr.kind {
-            ExprKind::Call { target, function, arguments } => {
+            ExprKind::Call {
+                target,
+                function,
+                arguments,
+            } => {
                 self.check_literal_argument(function, arguments);
                 if function == "format" {
                     is_formatted = true;
-                    if let (Some(target), [Expr { kind: ExprKind::List(items), .. }]) =
-                        (target, &arguments[..])
+                    if let (
+                        Some(target),
+                        [
+                            Expr {
+                                kind: ExprKind::List(items),
+                                ..
+                            },
+                        ],
+                    ) = (target, &arguments[..])
                         && let ExprKind::Literal(Literal::String(template)) = &target.kind
                     {
                         self.check_placeholders(expr, template, items);
@@ -39,8 +53,9 @@ impl LiteralValidator<'_> {
                 }
             }
             ExprKind::List(items) if !is_formatted => {
-                let mut elements =
-                    items.iter().map(|item| (&item.value, self.element_type(&item.value, item.optional)));
+                let mut elements = items
+                    .iter()
+                    .map(|item| (&item.value, self.element_type(&item.value, item.optional)));
                 if let Some((_, first)) = elements.next()
                     && let Some((element, of)) = elements.find(|(_, of)| *of != first)
                 {
@@ -84,12 +99,23 @@ impl LiteralValidator<'_> {
     fn report_mixed(&mut self, element: &Expr, expected: &CelType, found: &CelType) {
         self.report(
             element.id,
-            format!("expected type '{}' but found '{}'", expected.label(), found.label()),
+            format!(
+                "expected type '{}' but found '{}'",
+                expected.label(),
+                found.label()
+            ),
         );
     }
 
     fn check_literal_argument(&mut self, function: &str, arguments: &[Expr]) {
-        let Some(Expr { id, kind: ExprKind::Literal(value), .. }) = arguments.first() else { return };
+        let Some(Expr {
+            id,
+            kind: ExprKind::Literal(value),
+            ..
+        }) = arguments.first()
+        else {
+            return;
+        };
         let is_valid = match (function, value) {
             ("duration", _) => conversions::call("duration", &[literal(value)]).is_ok(),
             ("timestamp", _) => conversions::call("timestamp", &[literal(value)]).is_ok(),
@@ -121,7 +147,10 @@ impl LiteralValidator<'_> {
                 Err(message) => return self.report(call.id, message),
             };
             if let Some((part, of)) = self.find_unfit(placeholder.letter, &item.value) {
-                let message = format!("error during formatting: {}", format::unfit(placeholder.letter, &of));
+                let message = format!(
+                    "error during formatting: {}",
+                    format::unfit(placeholder.letter, &of)
+                );
                 return self.report(part, message);
             }
             rest = &rest[length..];

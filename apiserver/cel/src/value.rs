@@ -118,7 +118,9 @@ impl<'a> CelValue<'a> {
             return if schema.nullable {
                 Ok(CelValue::Null)
             } else {
-                Err(EvalError::new("invalid data, got null for schema with nullable=false"))
+                Err(EvalError::new(
+                    "invalid data, got null for schema with nullable=false",
+                ))
             };
         }
         let value = match (&schema.shape, tree) {
@@ -131,16 +133,17 @@ impl<'a> CelValue<'a> {
             }
             (DeclShape::Double, Tree::Number(number)) => number.as_f64().map(CelValue::Double),
             (DeclShape::Bool, Tree::Bool(value)) => Some(CelValue::Bool(*value)),
-            (DeclShape::Bytes, Tree::String(text)) => {
-                STANDARD.decode(text).ok().map(|bytes| CelValue::Bytes(Arc::from(bytes)))
-            }
+            (DeclShape::Bytes, Tree::String(text)) => STANDARD
+                .decode(text)
+                .ok()
+                .map(|bytes| CelValue::Bytes(Arc::from(bytes))),
             (DeclShape::Duration, Tree::String(text)) => parse_duration(text).map(CelValue::Duration),
             (DeclShape::Date, Tree::String(text)) => {
                 TimestampValue::parse_date(text).map(CelValue::Timestamp)
             }
-            (DeclShape::DateTime, Tree::String(text)) => {
-                TimestampValue::parse(text).and_then(Result::ok).map(CelValue::Timestamp)
-            }
+            (DeclShape::DateTime, Tree::String(text)) => TimestampValue::parse(text)
+                .and_then(Result::ok)
+                .map(CelValue::Timestamp),
             (DeclShape::List(item, kind), Tree::Array(items)) => {
                 Some(CelValue::List(ListValue::json(items, Some((item, kind)))))
             }
@@ -150,7 +153,10 @@ impl<'a> CelValue<'a> {
             _ => None,
         };
         value.ok_or_else(|| {
-            EvalError::new(format!("invalid data, expected a value of type {}", schema.of.name()))
+            EvalError::new(format!(
+                "invalid data, expected a value of type {}",
+                schema.of.name()
+            ))
         })
     }
 
@@ -221,7 +227,10 @@ impl<'a> CelValue<'a> {
         match self {
             Self::String(text) => text.len() as u64 / 10,
             Self::Bytes(bytes) => bytes.len() as u64 / 10,
-            Self::List(list) => list.iter().map(|item| item.map_or(1, |item| item.traversal_cost())).sum(),
+            Self::List(list) => list
+                .iter()
+                .map(|item| item.map_or(1, |item| item.traversal_cost()))
+                .sum(),
             Self::Map(map) => map
                 .entries()
                 .map(|(key, value)| key.traversal_cost() + value.map_or(1, |value| value.traversal_cost()))
@@ -341,7 +350,9 @@ impl StructValue<'_> {
             return Ok(false);
         }
         for (name, value) in &self.fields {
-            let Some(other) = other.fields.get(name) else { return Ok(false) };
+            let Some(other) = other.fields.get(name) else {
+                return Ok(false);
+            };
             if !value.equals(other)? {
                 return Ok(false);
             }

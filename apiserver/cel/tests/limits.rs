@@ -12,7 +12,10 @@ use json_tree::json;
 const STACK: usize = 2 << 20;
 
 fn on_small_stack(run: impl FnOnce() + Send + 'static) {
-    let thread = std::thread::Builder::new().stack_size(STACK).spawn(run).expect("a thread");
+    let thread = std::thread::Builder::new()
+        .stack_size(STACK)
+        .spawn(run)
+        .expect("a thread");
     thread.join().expect("no stack overflow");
 }
 
@@ -48,7 +51,9 @@ fn nested_expressions_fit_on_the_stack() {
             ("'%s'.format([", "1", "])"),
         ] {
             for count in [100, 124, 248, 400, 5000] {
-                let Ok(program) = compile(&repeated(before, inner, after, count)) else { continue };
+                let Ok(program) = compile(&repeated(before, inner, after, count)) else {
+                    continue;
+                };
                 assert!(count < 400, "{before} {count}");
                 let variables = Variables::new().with("any", CelValue::json(&object));
                 assert!(program.evaluate(&variables, limits::EXPRESSION).cost <= limits::EXPRESSION + 1);
@@ -60,9 +65,15 @@ fn nested_expressions_fit_on_the_stack() {
 #[test]
 fn refuses_what_upstream_refuses() {
     for (source, expected) in [
-        (repeated("(", "1", ")", 250), "expression recursion limit exceeded: 250"),
+        (
+            repeated("(", "1", ")", 250),
+            "expression recursion limit exceeded: 250",
+        ),
         (repeated("1 + ", "1", "", 251), "max recursion depth exceeded"),
-        ("1".repeat(100_001), "expression code point size exceeds limit: size: 100001, limit 100000"),
+        (
+            "1".repeat(100_001),
+            "expression code point size exceeds limit: size: 100001, limit 100000",
+        ),
     ] {
         let expected = format!("compilation failed: ERROR: <input>:-1:0: {expected}");
         assert_eq!(compile(&source).unwrap_err().to_string(), expected);
@@ -72,7 +83,12 @@ fn refuses_what_upstream_refuses() {
 #[test]
 fn macros_cannot_multiply_an_expression() {
     let error = compile(&repeated("", "any", ".optMap(x, x)", 60)).unwrap_err();
-    assert!(error.to_string().ends_with("the expression has more than 200000 parts"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .ends_with("the expression has more than 200000 parts"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -98,10 +114,16 @@ fn expensive_evaluations_end() {
 #[test]
 fn loops_do_not_copy_their_result() {
     // With a copy in every step, this would take minutes.
-    for source in ["lists.range(60000).map(x, x).size()", "lists.range(60000).transformMap(i, v, v).size()"] {
+    for source in [
+        "lists.range(60000).map(x, x).size()",
+        "lists.range(60000).transformMap(i, v, v).size()",
+    ] {
         let program = compile(source).unwrap();
         let result = program.evaluate(&Variables::new(), limits::EXPRESSION).result;
-        assert!(matches!(result, Ok(CelValue::Int(60_000))), "{source}: {result:?}");
+        assert!(
+            matches!(result, Ok(CelValue::Int(60_000))),
+            "{source}: {result:?}"
+        );
     }
 }
 
@@ -118,15 +140,27 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
     }
     let of = CelType::object(
         "variables",
-        [("count".to_owned(), CelType::Int), ("broken".to_owned(), CelType::Bool)],
+        [
+            ("count".to_owned(), CelType::Int),
+            ("broken".to_owned(), CelType::Bool),
+        ],
     );
     let environment = CelEnvironment::for_admission().with("variables", of);
     let run = |source: &str| {
         let variables = Variables::new().with("variables", CelValue::Map(MapValue::Computed(&Composed)));
-        let result = environment.compile(source).unwrap().evaluate(&variables, limits::EXPRESSION).result;
-        result.map(|value| value.to_string()).map_err(|error| error.to_string())
+        let result = environment
+            .compile(source)
+            .unwrap()
+            .evaluate(&variables, limits::EXPRESSION)
+            .result;
+        result
+            .map(|value| value.to_string())
+            .map_err(|error| error.to_string())
     };
-    assert_eq!(run("variables.count > 2 || variables.broken"), Ok("true".to_owned()));
+    assert_eq!(
+        run("variables.count > 2 || variables.broken"),
+        Ok("true".to_owned())
+    );
     assert_eq!(run("variables.broken"), Err("failed".to_owned()));
     assert!(environment.compile("variables.other").is_err());
 }
@@ -135,7 +169,9 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
 fn programs_are_shared_between_threads() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
     let schema = Arc::new(DeclType::from_openapi(&schema, true).unwrap());
-    let program = CelEnvironment::for_rules(schema.clone(), false).compile("self.n > 1").unwrap();
+    let program = CelEnvironment::for_rules(schema.clone(), false)
+        .compile("self.n > 1")
+        .unwrap();
     std::thread::scope(|scope| {
         for number in 0..4 {
             let (program, schema) = (&program, &schema);
@@ -172,7 +208,10 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
         };
         assert!(matches!(run(2).result, Ok(CelValue::Bool(true))), "{step}");
         let often = run(100);
-        assert!(often.result.is_err_and(|error| error.is_cost_exceeded()) && often.cost > 10_000, "{step}");
+        assert!(
+            often.result.is_err_and(|error| error.is_cost_exceeded()) && often.cost > 10_000,
+            "{step}"
+        );
     }
 }
 
@@ -190,8 +229,14 @@ fn work_that_upstream_does_not_count_has_a_cost() {
     ] {
         let before = values::work::spent();
         let evaluation = compile(source).expect(source).evaluate(&variables, 6_000);
-        assert!(evaluation.result.is_err_and(|error| error.is_cost_exceeded()), "{source}");
-        assert!(evaluation.cost > 6_000 && values::work::spent() - before < 10_000_000, "{source}");
+        assert!(
+            evaluation.result.is_err_and(|error| error.is_cost_exceeded()),
+            "{source}"
+        );
+        assert!(
+            evaluation.cost > 6_000 && values::work::spent() - before < 10_000_000,
+            "{source}"
+        );
     }
 }
 
@@ -199,9 +244,10 @@ fn work_that_upstream_does_not_count_has_a_cost() {
 fn ordinary_patterns_on_long_texts_have_the_cost_of_upstream() {
     let text = json!("word 1234 ".repeat(100_000));
     let variables = Variables::new().with("any", CelValue::json(&text));
-    for (source, cost) in
-        [("any.matches('^[a-z0-9 ]+$')", 300_004), ("any.findAll('[0-9]+').size() == 100000", 200_005)]
-    {
+    for (source, cost) in [
+        ("any.matches('^[a-z0-9 ]+$')", 300_004),
+        ("any.findAll('[0-9]+').size() == 100000", 200_005),
+    ] {
         let evaluation = compile(source).unwrap().evaluate(&variables, limits::EXPRESSION);
         assert!(matches!(evaluation.result, Ok(CelValue::Bool(true))), "{source}");
         assert_eq!(evaluation.cost, cost, "{source}");
@@ -211,7 +257,12 @@ fn ordinary_patterns_on_long_texts_have_the_cost_of_upstream() {
 #[test]
 fn a_caller_can_stop_an_evaluation() {
     let program = compile("lists.range(50000).all(i, i >= 0)").unwrap();
-    let run = || program.evaluate(&Variables::new(), limits::EXPRESSION).result.is_ok();
+    let run = || {
+        program
+            .evaluate(&Variables::new(), limits::EXPRESSION)
+            .result
+            .is_ok()
+    };
     let before = values::work::spent();
     assert!(values::work::limited(200_000, run).is_err());
     assert!(values::work::spent() - before < 201_000);

@@ -23,8 +23,10 @@ fn expressions_have_the_outcomes_of_upstream() {
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once('\t'))
         .collect();
-    let mut fixtures =
-        BTreeMap::from([(String::new(), Fixture::new(&json!({"schema": {"type": "object"}})))]);
+    let mut fixtures = BTreeMap::from([(
+        String::new(),
+        Fixture::new(&json!({"schema": {"type": "object"}})),
+    )]);
     let (mut wrong, mut total, mut different) = (Vec::new(), 0, Vec::new());
     for line in VECTORS.lines().filter(|line| !line.starts_with('#')) {
         let vector: Tree = serde_json::from_str(line).expect("a well-formed vector");
@@ -56,7 +58,12 @@ fn expressions_have_the_outcomes_of_upstream() {
             wrong.push(format!("{id}: {}\n{}", vector["expr"], unequal.join("\n")));
         }
     }
-    assert!(wrong.is_empty(), "{} of {total} vectors:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {total} vectors:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     assert!(
         different.len() * 100 <= total * (100 - EQUAL_MIN),
         "{} differences are too many",
@@ -85,7 +92,10 @@ impl Fixture {
             schema,
             variables,
             optional_old_self: fixture["optionalOldSelf"] == true,
-            rules: Rules(fixture["allow"].as_array().cloned().unwrap_or_default(), fixture["vars"].clone()),
+            rules: Rules(
+                fixture["allow"].as_array().cloned().unwrap_or_default(),
+                fixture["vars"].clone(),
+            ),
         }
     }
 
@@ -94,7 +104,9 @@ impl Fixture {
             (Some(schema), Some("crd") | None) => {
                 CelEnvironment::for_rules(schema.clone(), self.optional_old_self)
             }
-            (_, Some("map")) => CelEnvironment::for_admission().with("params", CelType::Dyn).with_mutations(),
+            (_, Some("map")) => CelEnvironment::for_admission()
+                .with("params", CelType::Dyn)
+                .with_mutations(),
             _ => CelEnvironment::for_admission().with("params", CelType::Dyn),
         };
         let program = match environment.compile(vector["expr"].as_str().expect("a well-formed vector")) {
@@ -144,7 +156,10 @@ impl Fixture {
         };
         variables
             .with("authorizer", CelValue::authorizer(&self.rules))
-            .with("authorizer.requestResource", CelValue::request_resource(&self.rules, check))
+            .with(
+                "authorizer.requestResource",
+                CelValue::request_resource(&self.rules, check),
+            )
     }
 }
 
@@ -155,7 +170,10 @@ impl CelAuthorizer for Rules {
     fn authorize(&self, check: &AuthzCheck) -> AuthzDecision {
         let user = match &check.service_account {
             Some((namespace, name)) => format!("system:serviceaccount:{namespace}:{name}"),
-            None => self.1["request"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned(),
+            None => self.1["request"]["userInfo"]["username"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
         };
         let fields = BTreeMap::from([
             ("User", user.as_str()),
@@ -173,13 +191,17 @@ impl CelAuthorizer for Rules {
                 .iter()
                 .all(|(key, value)| fields.get(key.as_str()).is_none_or(|field| value == field))
         };
-        let decision =
-            |allowed, reason: &str| AuthzDecision { allowed, reason: reason.to_owned(), error: None };
+        let decision = |allowed, reason: &str| AuthzDecision {
+            allowed,
+            reason: reason.to_owned(),
+            error: None,
+        };
         match self.0.iter().find(matches) {
             None => decision(false, "no rule"),
-            Some(rule) if rule.get("Error").is_some() => {
-                AuthzDecision { error: rule["Error"].as_str().map(str::to_owned), ..AuthzDecision::default() }
-            }
+            Some(rule) if rule.get("Error").is_some() => AuthzDecision {
+                error: rule["Error"].as_str().map(str::to_owned),
+                ..AuthzDecision::default()
+            },
             Some(rule) => match rule["Deny"].as_str() {
                 Some(reason) => decision(false, reason),
                 None => decision(true, "a rule allows it"),
@@ -209,7 +231,10 @@ fn shown(value: &CelValue<'_>) -> Tree {
         CelValue::Url(_) => json!({"$url": value.to_json().expect("a well-formed vector")}),
         CelValue::Semver(_) => json!({"$semver": value.to_json().expect("a well-formed vector")}),
         CelValue::Format(format) => json!({"$format": format.title}),
-        CelValue::List(list) => list.iter().map(|item| shown(&item.expect("a well-formed vector"))).collect(),
+        CelValue::List(list) => list
+            .iter()
+            .map(|item| shown(&item.expect("a well-formed vector")))
+            .collect(),
         CelValue::Map(map) => shown_map(map),
         CelValue::Struct(object) if &*object.name == "JSONPatch" => {
             json!({"$patch": value.to_json().expect("a well-formed vector")})
@@ -246,13 +271,18 @@ fn is_equal(found: &Tree, expected: &Tree) -> bool {
         }
         (Tree::Array(found), Tree::Array(expected)) => {
             found.len() == expected.len()
-                && found.iter().zip(expected).all(|(found, expected)| is_equal(found, expected))
+                && found
+                    .iter()
+                    .zip(expected)
+                    .all(|(found, expected)| is_equal(found, expected))
         }
         (Tree::Object(found), Tree::Object(expected)) => {
             found.len() == expected.len()
-                && found
-                    .iter()
-                    .all(|(key, found)| expected.get(key).is_some_and(|expected| is_equal(found, expected)))
+                && found.iter().all(|(key, found)| {
+                    expected
+                        .get(key)
+                        .is_some_and(|expected| is_equal(found, expected))
+                })
         }
         _ => found == expected,
     }

@@ -9,7 +9,10 @@ use crate::tree::{at, entries_at, list_at, map_at, str_at, strings_at};
 
 /// One column of a Table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are those of the API's TableColumnDefinition")]
+#[allow(
+    missing_docs,
+    reason = "the names are those of the API's TableColumnDefinition"
+)]
 pub struct TableColumn {
     pub name: &'static str,
     /// `string`, `integer`, `boolean`, `number` or `date`.
@@ -24,17 +27,35 @@ pub struct TableColumn {
 impl TableColumn {
     /// A column of strings.
     pub const fn text(name: &'static str, description: &'static str) -> TableColumn {
-        TableColumn { name, r#type: "string", format: "", description, priority: 0 }
+        TableColumn {
+            name,
+            r#type: "string",
+            format: "",
+            description,
+            priority: 0,
+        }
     }
 
     /// A column of integers.
     pub const fn integer(name: &'static str, description: &'static str) -> TableColumn {
-        TableColumn { name, r#type: "integer", format: "", description, priority: 0 }
+        TableColumn {
+            name,
+            r#type: "integer",
+            format: "",
+            description,
+            priority: 0,
+        }
     }
 
     /// A column of booleans.
     pub const fn boolean(name: &'static str, description: &'static str) -> TableColumn {
-        TableColumn { name, r#type: "boolean", format: "", description, priority: 0 }
+        TableColumn {
+            name,
+            r#type: "boolean",
+            format: "",
+            description,
+            priority: 0,
+        }
     }
 
     /// The same column, shown in wide output only.
@@ -99,7 +120,9 @@ pub fn fill(cells: &[u8], now: Timestamp, out: &mut Vec<u8>) {
     while let Some((before, hole)) = cut(rest) {
         out.extend_from_slice(before);
         let Some((digits, after)) = cut(hole) else { return };
-        let then = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<i128>().ok());
+        let then = std::str::from_utf8(digits)
+            .ok()
+            .and_then(|digits| digits.parse::<i128>().ok());
         let age = then.map_or(i64::MAX, |then| nanoseconds(now.as_nanosecond() - then));
         out.extend_from_slice(human_duration(age).as_bytes());
         rest = after;
@@ -108,7 +131,9 @@ pub fn fill(cells: &[u8], now: Timestamp, out: &mut Vec<u8>) {
 }
 
 fn cut(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = text.windows(HOLE_JSON.len()).position(|window| window == HOLE_JSON)?;
+    let at = text
+        .windows(HOLE_JSON.len())
+        .position(|window| window == HOLE_JSON)?;
     Some((&text[..at], &text[at + HOLE_JSON.len()..]))
 }
 
@@ -173,19 +198,27 @@ pub(crate) fn some_of(texts: &[String], count: usize, separator: &str) -> String
 
 /// A text cell, `<none>` when empty.
 pub(crate) fn or_none(text: &str) -> String {
-    if text.is_empty() { "<none>".to_owned() } else { text.to_owned() }
+    if text.is_empty() {
+        "<none>".to_owned()
+    } else {
+        text.to_owned()
+    }
 }
 
 /// The string map at a path as `key=value,key=value`, `<none>` when empty.
 pub(crate) fn labels(obj: &Value, path: &str) -> String {
-    let pairs: Vec<String> =
-        entries_at(obj, path).into_iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs: Vec<String> = entries_at(obj, path)
+        .into_iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     or_none(&pairs.join(","))
 }
 
 /// The label selector at a path in selector syntax, `<none>` when empty, `<error>` when it is malformed.
 pub(crate) fn label_selector(obj: &Value, path: &str) -> String {
-    let Some(selector) = at(obj, path) else { return "<none>".to_owned() };
+    let Some(selector) = at(obj, path) else {
+        return "<none>".to_owned();
+    };
     let mut terms: Vec<(String, String)> = map_at(selector, "matchLabels")
         .into_iter()
         .flatten()
@@ -258,7 +291,13 @@ mod tests {
     #[test]
     fn filling_a_hole_yields_the_same_text_as_a_known_time() {
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().expect("a time");
-        for then in ["2026-01-02T03:04:05Z", "2026-01-01T00:00:00.25Z", "2026-01-03T00:00:00Z", "", "x"] {
+        for then in [
+            "2026-01-02T03:04:05Z",
+            "2026-01-01T00:00:00.25Z",
+            "2026-01-03T00:00:00Z",
+            "",
+            "x",
+        ] {
             let cell = |now| serde_json::to_vec(&json!([format!("3 ({} ago)", since(then, now)), "b"]));
             let mut filled = Vec::new();
             fill(&cell(OPEN).expect("cells encode into memory"), now, &mut filled);
@@ -273,7 +312,10 @@ mod tests {
         assert_eq!(label_selector(&obj, "s"), "a in (x,y),b=2,!c");
         assert_eq!(label_selector(&obj, "t"), "<none>");
         assert_eq!(
-            label_selector(&json!({"s": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}), "s"),
+            label_selector(
+                &json!({"s": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}),
+                "s"
+            ),
             "<error>"
         );
         assert_eq!(labels(&json!({"s": {"a": "1", "b": ""}}), "s"), "a=1,b=");

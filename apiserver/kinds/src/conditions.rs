@@ -16,7 +16,13 @@ const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 const REASON: &str = "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?";
 const REASON_TEXT: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'";
-const REASON_EXAMPLES: [&str; 5] = ["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"];
+const REASON_EXAMPLES: [&str; 5] = [
+    "my_name",
+    "MY_NAME",
+    "MyName",
+    "ReasonA,ReasonB",
+    "ReasonA:ReasonB",
+];
 
 /// Validates the conditions of `status`.
 pub(crate) fn validate(status: &Value, path: &FieldPath) -> FieldErrors {
@@ -43,7 +49,11 @@ fn validate_one(condition: &Value, path: &FieldPath) -> FieldErrors {
     let generation = int_at(condition, "observedGeneration").unwrap_or(0);
     if generation < 0 {
         let text = "must be greater than or equal to zero";
-        errors.push(field::invalid(&path.child("observedGeneration"), generation, text));
+        errors.push(field::invalid(
+            &path.child("observedGeneration"),
+            generation,
+            text,
+        ));
     }
     if str_at(condition, "lastTransitionTime").is_empty() {
         errors.push(field::required(&path.child("lastTransitionTime"), ""));
@@ -65,7 +75,11 @@ fn reason_errors(reason: &str, path: &FieldPath) -> FieldErrors {
         && reason.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && reason.chars().all(inside);
     if !is_reason {
-        errors.push(field::invalid(path, reason, pattern(REASON_TEXT, REASON, &REASON_EXAMPLES)));
+        errors.push(field::invalid(
+            path,
+            reason,
+            pattern(REASON_TEXT, REASON, &REASON_EXAMPLES),
+        ));
     }
     if reason.len() > REASON_BYTES_MAX {
         errors.push(field::too_long(path, REASON_BYTES_MAX));
@@ -90,7 +104,12 @@ mod tests {
         assert_eq!(fields(json!([good, good])), ["c[1].type"]);
         assert_eq!(
             fields(json!([{"type": "a b", "status": "x", "reason": "1"}])),
-            ["c[0].type", "c[0].status", "c[0].lastTransitionTime", "c[0].reason"]
+            [
+                "c[0].type",
+                "c[0].status",
+                "c[0].lastTransitionTime",
+                "c[0].reason"
+            ]
         );
     }
 }

@@ -50,7 +50,9 @@ pub enum DeleteAction {
 /// Decides what deleting `obj` with `options` does at `now`.
 pub fn plan(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions, now: Timestamp) -> DeleteAction {
     let mut obj = obj.clone();
-    let requested = options.grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
+    let requested = options
+        .grace_period_seconds
+        .map(|seconds| if seconds < 0 { 1 } else { seconds });
     let graceful = match begin(strategy, &mut obj, requested, now) {
         GracePeriod::Pending => return DeleteAction::Pending,
         GracePeriod::None => None,
@@ -90,7 +92,9 @@ enum GracePeriod {
 }
 
 fn begin(strategy: &dyn Strategy, obj: &mut Value, requested: Option<i64>, now: Timestamp) -> GracePeriod {
-    let Some(period) = strategy.graceful_period(obj, requested) else { return GracePeriod::None };
+    let Some(period) = strategy.graceful_period(obj, requested) else {
+        return GracePeriod::None;
+    };
     if at(obj, "metadata.deletionTimestamp").is_some() {
         return shorten(obj, requested, now);
     }
@@ -107,9 +111,15 @@ fn shorten(obj: &mut Value, requested: Option<i64>, now: Timestamp) -> GracePeri
     if current == 0 {
         return GracePeriod::None;
     }
-    let Some(mut period) = requested.filter(|period| *period < current) else { return GracePeriod::Pending };
-    let until = str_at(obj, "metadata.deletionTimestamp").parse::<Timestamp>().unwrap_or(now);
-    let mut until = until.saturating_sub(SignedDuration::from_secs(current - period)).unwrap_or(now);
+    let Some(mut period) = requested.filter(|period| *period < current) else {
+        return GracePeriod::Pending;
+    };
+    let until = str_at(obj, "metadata.deletionTimestamp")
+        .parse::<Timestamp>()
+        .unwrap_or(now);
+    let mut until = until
+        .saturating_sub(SignedDuration::from_secs(current - period))
+        .unwrap_or(now);
     if until < now {
         until = now;
         // If the shortened period has already ended, the component that stops the object still gets one
@@ -125,7 +135,10 @@ fn mark_without_grace(obj: &mut Value, now: Timestamp) {
     if at(obj, "metadata.deletionTimestamp").is_none() {
         count_generation(obj);
         set(obj, "metadata.deletionTimestamp", timestamp(now, 0));
-    } else if str_at(obj, "metadata.deletionTimestamp").parse::<Timestamp>().is_ok_and(|until| until > now) {
+    } else if str_at(obj, "metadata.deletionTimestamp")
+        .parse::<Timestamp>()
+        .is_ok_and(|until| until > now)
+    {
         set(obj, "metadata.deletionTimestamp", timestamp(now, 0));
     }
     set(obj, "metadata.deletionGracePeriodSeconds", 0);
@@ -147,8 +160,11 @@ fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: DeletionO
     } else {
         None
     };
-    let mut after: Vec<&str> =
-        before.iter().copied().filter(|finalizer| *finalizer != ORPHAN && *finalizer != FOREGROUND).collect();
+    let mut after: Vec<&str> = before
+        .iter()
+        .copied()
+        .filter(|finalizer| *finalizer != ORPHAN && *finalizer != FOREGROUND)
+        .collect();
     after.extend(wanted);
 
     let changed = after.len() != before.len() || wanted.is_some_and(|wanted| !before.contains(&wanted));
@@ -181,7 +197,9 @@ fn collector_finalizer(
 }
 
 fn timestamp(start: Timestamp, seconds: i64) -> String {
-    let end = start.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(start);
+    let end = start
+        .saturating_add(SignedDuration::from_secs(seconds))
+        .unwrap_or(start);
     meta::print_time(end)
 }
 
@@ -229,17 +247,33 @@ mod tests {
     }
 
     fn grace(seconds: i64) -> DeletionOptions {
-        DeletionOptions { grace_period_seconds: Some(seconds), ..DeletionOptions::default() }
+        DeletionOptions {
+            grace_period_seconds: Some(seconds),
+            ..DeletionOptions::default()
+        }
     }
 
     fn propagate(propagation: PropagationPolicy) -> DeletionOptions {
-        DeletionOptions { propagation: Some(propagation), ..DeletionOptions::default() }
+        DeletionOptions {
+            propagation: Some(propagation),
+            ..DeletionOptions::default()
+        }
     }
 
     #[test]
     fn an_object_without_finalizers_is_removed_immediately() {
-        check(plain(), json!({"name": "a"}), DeletionOptions::default(), ("remove", json!({"name": "a"})));
-        check(plain(), json!({"name": "a"}), grace(30), ("remove", json!({"name": "a"})));
+        check(
+            plain(),
+            json!({"name": "a"}),
+            DeletionOptions::default(),
+            ("remove", json!({"name": "a"})),
+        );
+        check(
+            plain(),
+            json!({"name": "a"}),
+            grace(30),
+            ("remove", json!({"name": "a"})),
+        );
         check(
             plain(),
             json!({"finalizers": ["orphan"]}),
@@ -258,7 +292,12 @@ mod tests {
             ("mark", marked.clone()),
         );
         // A second DELETE leaves the mark as it is and does not increment the generation.
-        check(plain(), marked.clone(), DeletionOptions::default(), ("mark", marked));
+        check(
+            plain(),
+            marked.clone(),
+            DeletionOptions::default(),
+            ("mark", marked),
+        );
         check(
             plain(),
             json!({}),
@@ -273,24 +312,54 @@ mod tests {
     #[test]
     fn events_get_no_garbage_collector_finalizers() {
         let events = crate::strategy("", "v1", "events").expect("registered");
-        check(events, json!({}), propagate(PropagationPolicy::Foreground), ("remove", json!({})));
+        check(
+            events,
+            json!({}),
+            propagate(PropagationPolicy::Foreground),
+            ("remove", json!({})),
+        );
     }
 
     #[test]
     fn a_second_delete_can_only_shorten_the_grace_period() {
         let at = |until: &str, seconds: i64| json!({"deletionTimestamp": until, "deletionGracePeriodSeconds": seconds});
-        check(&Graceful, json!({}), DeletionOptions::default(), ("mark", at("2024-01-01T00:00:40Z", 10)));
+        check(
+            &Graceful,
+            json!({}),
+            DeletionOptions::default(),
+            ("mark", at("2024-01-01T00:00:40Z", 10)),
+        );
         check(&Graceful, json!({}), grace(0), ("remove", at(NOW, 0)));
-        check(&Graceful, json!({}), grace(-5), ("mark", at("2024-01-01T00:00:31Z", 1)));
+        check(
+            &Graceful,
+            json!({}),
+            grace(-5),
+            ("mark", at("2024-01-01T00:00:31Z", 1)),
+        );
 
         let waiting = at("2024-01-01T00:01:00Z", 30);
-        check(&Graceful, waiting.clone(), DeletionOptions::default(), ("pending", Value::Null));
+        check(
+            &Graceful,
+            waiting.clone(),
+            DeletionOptions::default(),
+            ("pending", Value::Null),
+        );
         check(&Graceful, waiting.clone(), grace(60), ("pending", Value::Null));
-        check(&Graceful, waiting.clone(), grace(20), ("mark", at("2024-01-01T00:00:50Z", 20)));
+        check(
+            &Graceful,
+            waiting.clone(),
+            grace(20),
+            ("mark", at("2024-01-01T00:00:50Z", 20)),
+        );
         check(&Graceful, waiting, grace(0), ("remove", at(NOW, 0)));
 
         // The shortened period would have ended already, so one second is left.
-        check(&Graceful, at("2024-01-01T00:00:31Z", 30), grace(20), ("mark", at(NOW, 1)));
+        check(
+            &Graceful,
+            at("2024-01-01T00:00:31Z", 30),
+            grace(20),
+            ("mark", at(NOW, 1)),
+        );
         check(
             &Graceful,
             at("2024-01-01T00:00:20Z", 0),

@@ -35,7 +35,10 @@ mod tests {
     fn a_name_needs_a_domain_and_a_path() {
         let details = |value: &str| {
             let errors = validate(value, &FieldPath::new("x"));
-            errors.into_iter().map(|error| error.to_string()).collect::<Vec<_>>()
+            errors
+                .into_iter()
+                .map(|error| error.to_string())
+                .collect::<Vec<_>>()
         };
         assert!(details("acme.io/foo/bar").is_empty());
         assert_eq!(details(""), ["x: Required value"]);

@@ -17,6 +17,10 @@ pub(crate) fn driver_name(name: &str, path: &FieldPath) -> FieldErrors {
     if name.len() > DRIVER_BYTES_MAX {
         errors.push(field::too_long(path, DRIVER_BYTES_MAX));
     }
-    errors.extend(field::invalid_each(path, name, dns_subdomain(&name.to_lowercase())));
+    errors.extend(field::invalid_each(
+        path,
+        name,
+        dns_subdomain(&name.to_lowercase()),
+    ));
     errors
 }

@@ -226,8 +226,11 @@ impl std::error::Error for FieldError {}
 /// The texts of several errors in one, as they follow `... is invalid: `. A repeated text is printed once.
 pub fn summary(errors: &[FieldError]) -> String {
     let mut seen = BTreeSet::new();
-    let texts: Vec<String> =
-        errors.iter().map(FieldError::to_string).filter(|text| seen.insert(text.clone())).collect();
+    let texts: Vec<String> = errors
+        .iter()
+        .map(FieldError::to_string)
+        .filter(|text| seen.insert(text.clone()))
+        .collect();
     match texts.as_slice() {
         [] => String::new(),
         [single] => single.clone(),
@@ -242,7 +245,12 @@ fn error(
     bad_value: BadValue,
     detail: impl Into<String>,
 ) -> FieldError {
-    FieldError { ty, field: field.text(), bad_value, detail: detail.into() }
+    FieldError {
+        ty,
+        field: field.text(),
+        bad_value,
+        detail: detail.into(),
+    }
 }
 
 /// The value names something that does not exist.
@@ -297,13 +305,23 @@ pub fn forbidden(field: &FieldPath, detail: impl Into<String>) -> FieldError {
 
 /// The value has more than `max` bytes.
 pub fn too_long(field: &FieldPath, max: usize) -> FieldError {
-    error(FieldErrorType::TooLong, field, BadValue::Omitted, at_most(max, "byte"))
+    error(
+        FieldErrorType::TooLong,
+        field,
+        BadValue::Omitted,
+        at_most(max, "byte"),
+    )
 }
 
 /// The list has `actual` items, more than `max`.
 pub(crate) fn too_many(field: &FieldPath, actual: usize, max: usize) -> FieldError {
     let unit = if max == 1 { "item" } else { "items" };
-    error(FieldErrorType::TooMany, field, actual.into(), format!("must have at most {max} {unit}"))
+    error(
+        FieldErrorType::TooMany,
+        field,
+        actual.into(),
+        format!("must have at most {max} {unit}"),
+    )
 }
 
 /// The server failed to check the value.
@@ -312,7 +330,10 @@ pub fn internal(field: &FieldPath, detail: impl Into<String>) -> FieldError {
 }
 
 fn at_most(max: usize, unit: &str) -> String {
-    format!("may not be more than {max} {unit}{}", if max == 1 { "" } else { "s" })
+    format!(
+        "may not be more than {max} {unit}{}",
+        if max == 1 { "" } else { "s" }
+    )
 }
 
 #[cfg(test)]
@@ -332,7 +353,10 @@ mod tests {
             invalid(&at, -1i64, "must be greater than or equal to 0"),
             "spec.x: Invalid value: -1: must be greater than or equal to 0",
         );
-        check(invalid(&at, "a\"b\n", "no"), r#"spec.x: Invalid value: "a\"b\n": no"#);
+        check(
+            invalid(&at, "a\"b\n", "no"),
+            r#"spec.x: Invalid value: "a\"b\n": no"#,
+        );
         check(
             invalid(&at, json!({"b": [1, "<"], "a": null}), "no"),
             r#"spec.x: Invalid value: {"a":null,"b":[1,"\u003c"]}: no"#,
@@ -347,15 +371,27 @@ mod tests {
             r#"spec.x: Unsupported value: "x": supported values: "A", "B""#,
         );
         check(forbidden(&at, "no"), "spec.x: Forbidden: no");
-        check(too_long(&at, 63), "spec.x: Too long: may not be more than 63 bytes");
-        check(too_many(&at, 12, 10), "spec.x: Too many: 12: must have at most 10 items");
+        check(
+            too_long(&at, 63),
+            "spec.x: Too long: may not be more than 63 bytes",
+        );
+        check(
+            too_many(&at, 12, 10),
+            "spec.x: Too many: 12: must have at most 10 items",
+        );
         check(internal(&at, "boom"), "spec.x: Internal error: boom");
     }
 
     #[test]
     fn a_summary_joins_errors_and_drops_repeated_ones() {
-        let (a, b) = (required(&FieldPath::new("a"), ""), required(&FieldPath::new("b"), ""));
+        let (a, b) = (
+            required(&FieldPath::new("a"), ""),
+            required(&FieldPath::new("b"), ""),
+        );
         assert_eq!(summary(std::slice::from_ref(&a)), "a: Required value");
-        assert_eq!(summary(&[a.clone(), b, a]), "[a: Required value, b: Required value]");
+        assert_eq!(
+            summary(&[a.clone(), b, a]),
+            "[a: Required value, b: Required value]"
+        );
     }
 }

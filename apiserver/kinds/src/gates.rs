@@ -29,14 +29,20 @@ pub struct FeatureGates {
 /// The gate of a built-in resource, with the version in which its objects are stored.
 pub fn gate_of(group: &str, plural: &str) -> Option<(&'static FeatureGate, &'static str)> {
     GATES.iter().find_map(|gate| {
-        let (_, version, _) = gate.resources.iter().find(|own| (own.0, own.2) == (group, plural))?;
+        let (_, version, _) = gate
+            .resources
+            .iter()
+            .find(|own| (own.0, own.2) == (group, plural))?;
         Some((gate, *version))
     })
 }
 
 impl FeatureGates {
     /// All gates enabled.
-    pub const ALL: FeatureGates = FeatureGates { listed: [Some(true); GATES.len()], is_preview: true };
+    pub const ALL: FeatureGates = FeatureGates {
+        listed: [Some(true); GATES.len()],
+        is_preview: true,
+    };
 
     /// Replaces the listed gates by a list such as `A=true,B=false`.
     ///
@@ -46,10 +52,13 @@ impl FeatureGates {
         let mut gates = FeatureGates::default();
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-            let index = GATES.iter().position(|gate| gate.name == name.trim()).ok_or_else(|| {
-                let names = Vec::from_iter(GATES.iter().map(|gate| gate.name));
-                format!("the gate {name} cannot be set; there are {}", names.join(", "))
-            })?;
+            let index = GATES
+                .iter()
+                .position(|gate| gate.name == name.trim())
+                .ok_or_else(|| {
+                    let names = Vec::from_iter(GATES.iter().map(|gate| gate.name));
+                    format!("the gate {name} cannot be set; there are {}", names.join(", "))
+                })?;
             let value = value.trim().parse();
             gates.listed[index] = Some(value.map_err(|_| format!("must be {name}=true or {name}=false"))?);
         }
@@ -58,7 +67,10 @@ impl FeatureGates {
                 return Err(format!("{} and {needed} must be enabled together", gate.name));
             }
         }
-        Ok(FeatureGates { listed: gates.listed, ..self })
+        Ok(FeatureGates {
+            listed: gates.listed,
+            ..self
+        })
     }
 
     fn is_set(self, name: &str) -> bool {
@@ -77,12 +89,17 @@ impl FeatureGates {
 
     /// Whether an enabled gate brings this behavior.
     pub fn enables(self, behavior: GatedBehavior) -> bool {
-        GATES.iter().any(|gate| gate.behavior == Some(behavior) && self.has(gate))
+        GATES
+            .iter()
+            .any(|gate| gate.behavior == Some(behavior) && self.has(gate))
     }
 
     /// Whether the list names a gate that servers from before the preview do not know.
     pub fn lists_newer(self) -> bool {
-        GATES.iter().zip(self.listed).any(|(gate, listed)| listed.is_some() && !gate.is_older)
+        GATES
+            .iter()
+            .zip(self.listed)
+            .any(|(gate, listed)| listed.is_some() && !gate.is_older)
     }
 
     /// Whether a built-in resource is served.
@@ -151,7 +168,9 @@ impl FeatureGates {
 fn fields_of(
     resource: &ResourceDescriptor,
 ) -> impl Iterator<Item = (&'static FeatureGate, &'static GatedField)> {
-    let all = GATES.iter().flat_map(|gate| gate.fields.iter().map(move |field| (gate, field)));
+    let all = GATES
+        .iter()
+        .flat_map(|gate| gate.fields.iter().map(move |field| (gate, field)));
     all.filter(move |(_, field)| field.stored_as == resource.stored_as)
 }
 
@@ -172,7 +191,8 @@ fn pod_spec(resource: &ResourceDescriptor) -> Option<&'static str> {
 
 /// The path of the first list in a path, and the path in its items.
 fn split_at_list(path: &str) -> Option<(&str, &str)> {
-    path.split_once('*').map(|(list, rest)| (list.trim_end_matches('.'), rest.trim_start_matches('.')))
+    path.split_once('*')
+        .map(|(list, rest)| (list.trim_end_matches('.'), rest.trim_start_matches('.')))
 }
 
 fn has_field(owner: &Value, path: &str) -> bool {
@@ -196,19 +216,31 @@ mod tests {
 
     #[test]
     fn lists_are_checked() {
-        assert_eq!(FeatureGates::default().with_list(" "), Ok(FeatureGates::default()));
+        assert_eq!(
+            FeatureGates::default().with_list(" "),
+            Ok(FeatureGates::default())
+        );
         let all = Vec::from_iter(GATES.iter().map(|gate| format!("{} = true,", gate.name))).concat();
         assert_eq!(
-            FeatureGates { is_preview: true, ..FeatureGates::default() }.with_list(&all),
+            FeatureGates {
+                is_preview: true,
+                ..FeatureGates::default()
+            }
+            .with_list(&all),
             Ok(FeatureGates::ALL)
         );
         for (text, error) in [
             ("MemoryQoS=true", "the gate MemoryQoS cannot be set"),
             ("StorageVersionMigrator", "must be StorageVersionMigrator=true or"),
-            ("GenericWorkload=true", "GenericWorkload and GangScheduling must be enabled together"),
+            (
+                "GenericWorkload=true",
+                "GenericWorkload and GangScheduling must be enabled together",
+            ),
         ] {
             assert!(
-                FeatureGates::default().with_list(text).is_err_and(|why| why.starts_with(error)),
+                FeatureGates::default()
+                    .with_list(text)
+                    .is_err_and(|why| why.starts_with(error)),
                 "{text}"
             );
         }
@@ -216,20 +248,35 @@ mod tests {
 
     #[test]
     fn the_list_takes_precedence_over_the_preview() {
-        let preview = FeatureGates { is_preview: true, ..FeatureGates::default() };
+        let preview = FeatureGates {
+            is_preview: true,
+            ..FeatureGates::default()
+        };
         let served = |gates: FeatureGates| {
             ["v1beta1", "v1"].map(|version| {
-                gates.serves(ResourceDescriptor::known("certificates.k8s.io", version, "clustertrustbundles"))
+                gates.serves(ResourceDescriptor::known(
+                    "certificates.k8s.io",
+                    version,
+                    "clustertrustbundles",
+                ))
             })
         };
         assert_eq!(served(preview), [true, true]);
         assert_eq!(
-            served(FeatureGates::default().with_list("ClusterTrustBundle=true").unwrap()),
+            served(
+                FeatureGates::default()
+                    .with_list("ClusterTrustBundle=true")
+                    .unwrap()
+            ),
             [true, false]
         );
         let without = preview.with_list("ClusterTrustBundle=false").unwrap();
         assert_eq!(served(without), [false, false]);
-        assert!(without.enabled().all(|gate| !gate.name.starts_with("ClusterTrustBundle")));
+        assert!(
+            without
+                .enabled()
+                .all(|gate| !gate.name.starts_with("ClusterTrustBundle"))
+        );
     }
 
     #[test]
@@ -241,7 +288,11 @@ mod tests {
         let bare = json!({"spec": {"updateStrategy": {"rollingUpdate": {}}, "template": {"spec": {}}}});
         let applied = |gates: FeatureGates, new: &Value, old| {
             let mut new = new.clone();
-            gates.apply(ResourceDescriptor::known("apps", "v1", "statefulsets"), &mut new, old);
+            gates.apply(
+                ResourceDescriptor::known("apps", "v1", "statefulsets"),
+                &mut new,
+                old,
+            );
             new
         };
         assert_eq!(applied(FeatureGates::default(), &whole, None), bare);
@@ -249,6 +300,9 @@ mod tests {
         assert_eq!(applied(FeatureGates::ALL, &whole, Some(&bare)), whole);
         assert_eq!(applied(FeatureGates::ALL, &bare, Some(&bare)), bare);
         let created = applied(FeatureGates::ALL, &bare, None);
-        assert_eq!(created["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"], 1);
+        assert_eq!(
+            created["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"],
+            1
+        );
     }
 }

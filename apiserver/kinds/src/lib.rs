@@ -231,7 +231,10 @@ pub trait Strategy: Send + Sync {
 /// The strategy of a resource, by its plural name without subresource.
 pub fn strategy(group: &str, version: &str, plural: &str) -> Option<&'static dyn Strategy> {
     let key = (group.to_owned(), version.to_owned(), plural.to_owned());
-    REGISTRY.by_resource.get(&key).map(|&index| REGISTRY.strategies[index])
+    REGISTRY
+        .by_resource
+        .get(&key)
+        .map(|&index| REGISTRY.strategies[index])
 }
 
 /// Every strategy, in the order of the resource table.
@@ -276,11 +279,25 @@ static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
         .enumerate()
         .map(|(index, strategy)| {
             let resource = strategy.resource();
-            ((resource.group.clone(), resource.version.clone(), resource.plural.clone()), index)
+            (
+                (
+                    resource.group.clone(),
+                    resource.version.clone(),
+                    resource.plural.clone(),
+                ),
+                index,
+            )
         })
         .collect::<HashMap<_, _>>();
-    assert_eq!(by_resource.len(), strategies.len(), "two strategies claim one resource");
-    StrategyRegistry { strategies, by_resource }
+    assert_eq!(
+        by_resource.len(),
+        strategies.len(),
+        "two strategies claim one resource"
+    );
+    StrategyRegistry {
+        strategies,
+        by_resource,
+    }
 });
 
 #[cfg(test)]

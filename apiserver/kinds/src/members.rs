@@ -77,7 +77,9 @@ impl<'a> OptionalValue<'a> {
 /// The members of a map that are not null.
 pub(crate) fn present(owner: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let members = owner.as_object().into_iter().flatten();
-    members.filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.as_str(), value))
+    members
+        .filter(|(_, value)| !value.is_null())
+        .map(|(key, value)| (key.as_str(), value))
 }
 
 /// Runs rules that can find errors or warnings only if `applies` is true.
@@ -89,13 +91,19 @@ pub(crate) fn only_if<T: Default + IntoIterator>(applies: bool, rules: impl FnOn
     if applies {
         return rules();
     }
-    debug_assert!(rules().into_iter().next().is_none(), "skipped rules have a finding");
+    debug_assert!(
+        rules().into_iter().next().is_none(),
+        "skipped rules have a finding"
+    );
     T::default()
 }
 
 /// Whether both trees have the same unchanged map under a name. The map is not read.
 pub(crate) fn shares(new: &Value, old: &Value, name: &str) -> bool {
-    new[name].as_object().zip(old[name].as_object()).is_some_and(|(new, old)| new.is_shared_with(old))
+    new[name]
+        .as_object()
+        .zip(old[name].as_object())
+        .is_some_and(|(new, old)| new.is_shared_with(old))
 }
 
 /// Calls `change` for the map at a path. If it changes nothing, all maps on the path stay shared and keep their text.
@@ -108,8 +116,9 @@ pub(crate) fn change_at(owner: &mut Value, path: &str, change: impl FnOnce(&mut 
 /// Like [`change_at`], for each map in the list at a path.
 pub(crate) fn change_items(owner: &mut Value, path: &str, mut change: impl FnMut(&mut Value)) {
     let items = list_at(owner, path).iter().enumerate();
-    let changes: Vec<_> =
-        items.filter_map(|(index, item)| Some((index, changed(item, &mut change)?))).collect();
+    let changes: Vec<_> = items
+        .filter_map(|(index, item)| Some((index, changed(item, &mut change)?)))
+        .collect();
     if !changes.is_empty() {
         let items = list_at_mut(owner, path);
         changes.into_iter().for_each(|(index, item)| items[index] = item);
@@ -132,7 +141,11 @@ pub(crate) struct SeenSet<T> {
 
 impl<T: Copy + Default + Ord> SeenSet<T> {
     pub(crate) fn new() -> Self {
-        Self { few: [T::default(); FEW_MAX], used: 0, more: BTreeSet::new() }
+        Self {
+            few: [T::default(); FEW_MAX],
+            used: 0,
+            more: BTreeSet::new(),
+        }
     }
 
     /// Adds a value, and returns whether it is new.
@@ -140,7 +153,9 @@ impl<T: Copy + Default + Ord> SeenSet<T> {
         if self.few[..self.used].contains(&value) {
             return false;
         }
-        let Some(place) = self.few.get_mut(self.used) else { return self.more.insert(value) };
+        let Some(place) = self.few.get_mut(self.used) else {
+            return self.more.insert(value);
+        };
         *place = value;
         self.used += 1;
         true
@@ -168,9 +183,16 @@ mod tests {
         let old =
             json!({"spec": {"ports": [{"protocol": "UDP"}, {"name": "a"}]}, "status": {"phase": "Pending"}});
         let mut new = old.clone();
-        change_at(&mut new, "status", |status| set_default(status, "phase", "Running"));
-        change_items(&mut new, "spec.ports", |port| set_default(port, "protocol", "TCP"));
+        change_at(&mut new, "status", |status| {
+            set_default(status, "phase", "Running")
+        });
+        change_items(&mut new, "spec.ports", |port| {
+            set_default(port, "protocol", "TCP")
+        });
         assert!(shares(&new, &old, "status") && !shares(&new, &old, "spec"));
-        assert_eq!(new["spec"]["ports"], json!([{"protocol": "UDP"}, {"name": "a", "protocol": "TCP"}]));
+        assert_eq!(
+            new["spec"]["ports"],
+            json!([{"protocol": "UDP"}, {"name": "a", "protocol": "TCP"}])
+        );
     }
 }

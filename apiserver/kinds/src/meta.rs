@@ -83,7 +83,10 @@ members! {
 pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     let mut errors = validate_plain(obj, namespaced, name_rule);
     let path = FieldPath::new("metadata.finalizers");
-    let finalizers = list_at(obj, "metadata.finalizers").iter().filter_map(Value::as_str).enumerate();
+    let finalizers = list_at(obj, "metadata.finalizers")
+        .iter()
+        .filter_map(Value::as_str)
+        .enumerate();
     errors.extend(finalizers.filter_map(|(index, name)| validate_legacy_finalizer(name, &path.index(index))));
     errors
 }
@@ -93,7 +96,11 @@ pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErro
 pub(crate) fn validate_legacy_finalizer(name: &str, path: &FieldPath) -> Option<FieldError> {
     let is_known = name.contains('/') || ["kubernetes", ORPHAN, FOREGROUND].contains(&name);
     (!is_known).then(|| {
-        field::invalid(path, name, "name is neither a standard finalizer name nor is it fully qualified")
+        field::invalid(
+            path,
+            name,
+            "name is neither a standard finalizer name nor is it fully qualified",
+        )
     })
 }
 
@@ -108,25 +115,40 @@ pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: 
     let (has, path) = (ObjectMeta::of(meta), FieldPath::new(path));
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
-    errors.extend(only_if(!valid::is_accepted(meta), || validate_content(&has, &path)));
+    errors.extend(only_if(!valid::is_accepted(meta), || {
+        validate_content(&has, &path)
+    }));
     errors
 }
 
 fn validate_content(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if has.generation.int() < 0 {
-        errors.push(field::invalid(&path.child("generation"), has.generation.int(), NOT_NEGATIVE));
+        errors.push(field::invalid(
+            &path.child("generation"),
+            has.generation.int(),
+            NOT_NEGATIVE,
+        ));
     }
     errors.extend(validate_labels_and_owners(has, path));
     errors.extend(validate_finalizers(has.finalizers, &path.child("finalizers")));
-    errors.extend(validate_managed_fields(has.managed_fields.items(), &path.child("managedFields")));
+    errors.extend(validate_managed_fields(
+        has.managed_fields.items(),
+        &path.child("managedFields"),
+    ));
     errors
 }
 
 fn validate_labels_and_owners(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = label_errors(has.labels.map(), &path.child("labels"));
-    errors.extend(annotation_errors(has.annotations.map(), &path.child("annotations")));
-    errors.extend(validate_owners(has.owners.items(), &path.child("ownerReferences")));
+    errors.extend(annotation_errors(
+        has.annotations.map(),
+        &path.child("annotations"),
+    ));
+    errors.extend(validate_owners(
+        has.owners.items(),
+        &path.child("ownerReferences"),
+    ));
     errors
 }
 
@@ -135,7 +157,11 @@ fn validate_names(has: &ObjectMeta<'_>, path: &FieldPath, name_rule: NameRule) -
     let (name, generate_name) = (has.name.text(), has.generate_name.text());
     if !generate_name.is_empty() {
         let at = path.child("generateName");
-        errors.extend(field::invalid_each(&at, generate_name, name_rule(generate_name, true)));
+        errors.extend(field::invalid_each(
+            &at,
+            generate_name,
+            name_rule(generate_name, true),
+        ));
     }
     let at = path.child("name");
     if name.is_empty() {
@@ -184,12 +210,18 @@ pub(crate) fn validate_annotations(meta: &Value, path: &FieldPath) -> FieldError
 
 fn annotation_errors(annotations: Option<&Map>, path: &FieldPath) -> FieldErrors {
     let (mut errors, mut bytes) = (FieldErrors::new(), 0);
-    let Some(annotations) = annotations else { return errors };
+    let Some(annotations) = annotations else {
+        return errors;
+    };
     for (key, value) in annotations {
         bytes += key.len() + value.as_str().map_or(0, str::len);
         // A key that is valid as it is, is also valid in lower case.
         if !qualified_name(key).is_empty() {
-            errors.extend(field::invalid_each(path, key, qualified_name(&key.to_lowercase())));
+            errors.extend(field::invalid_each(
+                path,
+                key,
+                qualified_name(&key.to_lowercase()),
+            ));
         }
     }
     if bytes > ANNOTATIONS_BYTES_MAX {
@@ -228,7 +260,11 @@ fn validate_owner(owner: &Value, has: &OwnerReference<'_>, path: &FieldPath) -> 
     // Either `group/version` or `version`. With more than one slash, upstream reads no version.
     let slashes = api_version.bytes().filter(|byte| *byte == b'/').count();
     if api_version.is_empty() || api_version.ends_with('/') || slashes > 1 {
-        errors.push(field::invalid(&path.child("apiVersion"), api_version, "version must not be empty"));
+        errors.push(field::invalid(
+            &path.child("apiVersion"),
+            api_version,
+            "version must not be empty",
+        ));
     }
     for (name, member) in [("kind", has.kind), ("name", has.name), ("uid", has.uid)] {
         if member.text().is_empty() {
@@ -246,7 +282,10 @@ fn validate_owner(owner: &Value, has: &OwnerReference<'_>, path: &FieldPath) -> 
 fn print_owner(owner: &Value) -> String {
     let mut fields = Vec::new();
     for name in ["apiVersion", "kind", "name", "uid"] {
-        fields.push(format!("\"{name}\":{}", field::go_json(&str_at(owner, name).into())));
+        fields.push(format!(
+            "\"{name}\":{}",
+            field::go_json(&str_at(owner, name).into())
+        ));
     }
     for name in ["controller", "blockOwnerDeletion"] {
         if let Some(value) = bool_at(owner, name) {
@@ -282,15 +321,29 @@ fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
         let path = path.index(index);
         let operation = entry.operation.text();
         if operation != "Apply" && operation != "Update" {
-            errors.push(field::invalid(&path.child("operation"), operation, "must be `Apply` or `Update`"));
+            errors.push(field::invalid(
+                &path.child("operation"),
+                operation,
+                "must be `Apply` or `Update`",
+            ));
         }
         let fields_type = entry.fields_type.text();
         if !fields_type.is_empty() && fields_type != "FieldsV1" {
-            errors.push(field::invalid(&path.child("fieldsType"), fields_type, "must be `FieldsV1`"));
+            errors.push(field::invalid(
+                &path.child("fieldsType"),
+                fields_type,
+                "must be `FieldsV1`",
+            ));
         }
-        errors.extend(validate_field_manager(entry.manager.text(), &path.child("manager")));
+        errors.extend(validate_field_manager(
+            entry.manager.text(),
+            &path.child("manager"),
+        ));
         if entry.subresource.text().len() > MANAGED_SUBRESOURCE_BYTES_MAX {
-            errors.push(field::too_long(&path.child("subresource"), MANAGED_SUBRESOURCE_BYTES_MAX));
+            errors.push(field::too_long(
+                &path.child("subresource"),
+                MANAGED_SUBRESOURCE_BYTES_MAX,
+            ));
         }
     }
     errors
@@ -357,7 +410,10 @@ pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
         let (has, path) = (ObjectMeta::of(new), FieldPath::new("metadata"));
         let mut errors = validate_changes(&has, &ObjectMeta::of(old), &path);
         errors.extend(validate_labels_and_owners(&has, &path));
-        errors.extend(validate_managed_fields(has.managed_fields.items(), &path.child("managedFields")));
+        errors.extend(validate_managed_fields(
+            has.managed_fields.items(),
+            &path.child("managedFields"),
+        ));
         errors
     })
 }
@@ -383,10 +439,18 @@ pub(crate) fn validate_plain_update(
 fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if old.deleted.is_set() {
-        errors.extend(validate_no_new_finalizers(new.finalizers, old.finalizers, &path.child("finalizers")));
+        errors.extend(validate_no_new_finalizers(
+            new.finalizers,
+            old.finalizers,
+            &path.child("finalizers"),
+        ));
     }
     if new.resource_version.text().is_empty() {
-        errors.push(field::invalid(&path.child("resourceVersion"), "", "must be specified for an update"));
+        errors.push(field::invalid(
+            &path.child("resourceVersion"),
+            "",
+            "must be specified for an update",
+        ));
     }
     if new.generation.int() < old.generation.int() {
         errors.push(field::invalid(
@@ -395,9 +459,11 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             "must not be decremented",
         ));
     }
-    for (name, new, old) in
-        [("name", new.name, old.name), ("namespace", new.namespace, old.namespace), ("uid", new.uid, old.uid)]
-    {
+    for (name, new, old) in [
+        ("name", new.name, old.name),
+        ("namespace", new.namespace, old.namespace),
+        ("uid", new.uid, old.uid),
+    ] {
         if new.text() != old.text() {
             errors.push(field::invalid(&path.child(name), new.text(), IMMUTABLE));
         }
@@ -473,8 +539,15 @@ pub(crate) fn print(obj: &Value) -> String {
         "finalizers",
         "managedFields",
     ];
-    const ENTRY_ORDER: &[&str] =
-        &["manager", "operation", "apiVersion", "time", "fieldsType", "fieldsV1", "subresource"];
+    const ENTRY_ORDER: &[&str] = &[
+        "manager",
+        "operation",
+        "apiVersion",
+        "time",
+        "fieldsType",
+        "fieldsV1",
+        "subresource",
+    ];
     let empty = Value::Null;
     let metadata = at(obj, "metadata").unwrap_or(&empty);
     print_fields(metadata, ORDER, |name, value| match (name, value) {
@@ -492,9 +565,12 @@ pub(crate) fn print(obj: &Value) -> String {
 }
 
 fn print_fields(obj: &Value, order: &[&str], print_value: impl Fn(&str, &Value) -> String) -> String {
-    let present = order.iter().filter_map(|name| at(obj, name).map(|value| (*name, value)));
-    let fields: Vec<String> =
-        present.map(|(name, value)| format!("\"{name}\":{}", print_value(name, value))).collect();
+    let present = order
+        .iter()
+        .filter_map(|name| at(obj, name).map(|value| (*name, value)));
+    let fields: Vec<String> = present
+        .map(|(name, value)| format!("\"{name}\":{}", print_value(name, value)))
+        .collect();
     format!("{{{}}}", fields.join(","))
 }
 
@@ -517,8 +593,12 @@ pub fn generation(obj: &Value) -> i64 {
 
 /// Restores from `old` the metadata that a status update of some kinds may not change.
 pub(crate) fn keep_for_status(new: &mut Value, old: &Value) {
-    for path in ["metadata.labels", "metadata.annotations", "metadata.finalizers", "metadata.ownerReferences"]
-    {
+    for path in [
+        "metadata.labels",
+        "metadata.annotations",
+        "metadata.finalizers",
+        "metadata.ownerReferences",
+    ] {
         carry_over(new, old, path);
     }
 }

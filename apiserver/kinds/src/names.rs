@@ -50,7 +50,11 @@ pub(crate) fn dns_1035_label(value: &str) -> Vec<String> {
         errors.push(max_characters(63));
     }
     if !is_label(value) || !value.starts_with(|first: char| first.is_ascii_lowercase()) {
-        errors.push(pattern(LABEL_1035_TEXT, "[a-z]([-a-z0-9]*[a-z0-9])?", &["my-name", "abc-123"]));
+        errors.push(pattern(
+            LABEL_1035_TEXT,
+            "[a-z]([-a-z0-9]*[a-z0-9])?",
+            &["my-name", "abc-123"],
+        ));
     }
     errors
 }
@@ -74,7 +78,11 @@ pub(crate) fn wildcard_subdomain(value: &str) -> Vec<String> {
         errors.push(max_characters(253));
     }
     if !value.strip_prefix("*.").is_some_and(is_subdomain) {
-        errors.push(pattern(WILDCARD_TEXT, &format!(r"\*\.{SUBDOMAIN}"), &["*.example.com"]));
+        errors.push(pattern(
+            WILDCARD_TEXT,
+            &format!(r"\*\.{SUBDOMAIN}"),
+            &["*.example.com"],
+        ));
     }
     errors
 }
@@ -87,7 +95,11 @@ pub(crate) fn config_key(value: &str) -> Vec<String> {
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if value.is_empty() || !value.bytes().all(allowed) {
-        errors.push(pattern(CONFIG_KEY_TEXT, CONFIG_KEY, &["key.name", "KEY_NAME", "key-name"]));
+        errors.push(pattern(
+            CONFIG_KEY_TEXT,
+            CONFIG_KEY,
+            &["key.name", "KEY_NAME", "key-name"],
+        ));
     }
     errors.extend(parent_directory(value));
     errors
@@ -108,7 +120,10 @@ pub(crate) fn environment_variable(value: &str) -> Vec<String> {
     if value.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
     }
-    if value.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'=') {
+    if value
+        .bytes()
+        .all(|byte| matches!(byte, b' '..=b'~') && byte != b'=')
+    {
         return Vec::new();
     }
     vec![
@@ -156,7 +171,11 @@ pub(crate) fn percent(value: &str) -> Vec<String> {
 
 /// An HTTP header's name.
 pub(crate) fn http_header(value: &str) -> Vec<String> {
-    if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+    if !value.is_empty()
+        && value
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
         return Vec::new();
     }
     let text = "a valid HTTP header must consist of alphanumeric characters or '-'";
@@ -178,7 +197,9 @@ pub(crate) fn long_name_rule(name: &str, prefix: bool) -> Vec<String> {
     let characters = || max_characters(SUBDOMAIN_BYTES_MAX);
     let bytes = || format!("must be no more than {SUBDOMAIN_BYTES_MAX} bytes");
     let texts = subdomain_rule(name, prefix).into_iter();
-    texts.map(|text| if text == characters() { bytes() } else { text }).collect()
+    texts
+        .map(|text| if text == characters() { bytes() } else { text })
+        .collect()
 }
 
 /// [`NameRule`] for labels.
@@ -207,7 +228,10 @@ fn masked(name: &str, prefix: bool) -> Cow<'_, str> {
         // As upstream, this replaces the last two characters by one. `a--` is therefore a valid prefix and
         // `-` is not.
         Some(rest) if prefix && !rest.is_empty() => {
-            let kept = rest.char_indices().next_back().map_or("", |(last, _)| &rest[..last]);
+            let kept = rest
+                .char_indices()
+                .next_back()
+                .map_or("", |(last, _)| &rest[..last]);
             format!("{kept}a").into()
         }
         _ => name.into(),
@@ -220,7 +244,10 @@ pub(crate) fn pattern(text: &str, pattern: &str, examples: &[&str]) -> String {
         return format!("{text} (regex used for validation is '{pattern}')");
     }
     let examples: Vec<String> = examples.iter().map(|example| format!("'{example}', ")).collect();
-    format!("{text} (e.g. {}regex used for validation is '{pattern}')", examples.join(" or "))
+    format!(
+        "{text} (e.g. {}regex used for validation is '{pattern}')",
+        examples.join(" or ")
+    )
 }
 
 /// The error text for a number that is out of range.
@@ -249,12 +276,28 @@ mod tests {
     #[test]
     fn syntax() {
         let long = "a".repeat(64);
-        check(dns_label, &["a", "a-b", "1"], &["", "A", "-a", "a-", "a.b", &long]);
-        check(dns_subdomain, &["a", "a.b", "1.2.3.4"], &["", "a..b", "a_b", "a.B", "a.-b"]);
-        check(qualified_name, &["a", "A_b.c", "x.y/z"], &["", "/a", "a/", "a/b/c", "X/y", "-a", &long]);
+        check(
+            dns_label,
+            &["a", "a-b", "1"],
+            &["", "A", "-a", "a-", "a.b", &long],
+        );
+        check(
+            dns_subdomain,
+            &["a", "a.b", "1.2.3.4"],
+            &["", "a..b", "a_b", "a.B", "a.-b"],
+        );
+        check(
+            qualified_name,
+            &["a", "A_b.c", "x.y/z"],
+            &["", "/a", "a/", "a/b/c", "X/y", "-a", &long],
+        );
         check(label_value, &["", "a", "A.b_c"], &["-", "a b", &long]);
         check(config_key, &["a", ".a", "A_b-c"], &["", ".", "..", "..a", "a/b"]);
-        check(port_name, &["http", "a-1"], &["", "1", "a--b", "-a", "A", "abcdefghijklmnop"]);
+        check(
+            port_name,
+            &["http", "a-1"],
+            &["", "1", "a--b", "-a", "A", "abcdefghijklmnop"],
+        );
         check(percent, &["0%", "100%"], &["", "%", "1", "-1%"]);
     }
 
@@ -269,7 +312,10 @@ mod tests {
             ]
         );
         assert_eq!(dns_label("a.b"), ["must not contain dots"]);
-        assert_eq!(path_segment_rule("a/b%", false), ["may not contain '/'", "may not contain '%'"]);
+        assert_eq!(
+            path_segment_rule("a/b%", false),
+            ["may not contain '/'", "may not contain '%'"]
+        );
         assert_eq!(path_segment_rule("..", false), ["may not be '..'"]);
     }
 

@@ -48,7 +48,11 @@ fn parse_ip(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (Op
         match value.parse::<IpAddr>() {
             Err(_) => errors.push(field::invalid(path, value, "must not have leading 0s")),
             Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
-                errors.push(field::invalid(path, value, "must not be an IPv4-mapped IPv6 address"));
+                errors.push(field::invalid(
+                    path,
+                    value,
+                    "must not be an IPv4-mapped IPv6 address",
+                ));
             }
             Ok(_) => {}
         }
@@ -63,7 +67,11 @@ pub(crate) fn validate_legacy_ip(
     strictness: AddressStrictness,
     stored: &BTreeSet<&str>,
 ) -> FieldErrors {
-    if stored.contains(value) { FieldErrors::new() } else { parse_ip(path, value, strictness).1 }
+    if stored.contains(value) {
+        FieldErrors::new()
+    } else {
+        parse_ip(path, value, strictness).1
+    }
 }
 
 /// Validates an address in a newer field, which requires the canonical notation.
@@ -72,7 +80,11 @@ pub(crate) fn validate_ip(path: &FieldPath, value: &str) -> FieldErrors {
     if let (Some(ip), true) = (ip, errors.is_empty())
         && ip.to_string() != value
     {
-        errors.push(field::invalid(path, value, format!("must be in canonical form (\"{ip}\")")));
+        errors.push(field::invalid(
+            path,
+            value,
+            format!("must be in canonical form (\"{ip}\")"),
+        ));
     }
     errors
 }
@@ -107,7 +119,11 @@ pub(crate) fn validate_legacy_cidr(
     strictness: AddressStrictness,
     stored: &BTreeSet<&str>,
 ) -> FieldErrors {
-    if stored.contains(value) { FieldErrors::new() } else { parse_cidr(path, value, strictness).1 }
+    if stored.contains(value) {
+        FieldErrors::new()
+    } else {
+        parse_cidr(path, value, strictness).1
+    }
 }
 
 /// Validates a CIDR in a newer field, which requires the canonical notation.
@@ -156,7 +172,10 @@ pub(crate) fn validate_port(port: Option<&Value>, path: &FieldPath) -> FieldErro
         Some(name) => field::invalid_each(path, name, port_name(name)),
         None => {
             let number = port.and_then(Value::as_i64).unwrap_or(0);
-            port_number(number).map(|text| field::invalid(path, number, text)).into_iter().collect()
+            port_number(number)
+                .map(|text| field::invalid(path, number, text))
+                .into_iter()
+                .collect()
         }
     }
 }
@@ -179,7 +198,9 @@ pub(crate) fn ip_warning(path: &FieldPath, value: &str) -> Option<String> {
 
 /// The warnings for a CIDR that is ambiguous or not in the canonical notation.
 pub(crate) fn cidr_warnings(path: &FieldPath, value: &str) -> Vec<String> {
-    let Some(range) = parse_sloppy(value) else { return Vec::new() };
+    let Some(range) = parse_sloppy(value) else {
+        return Vec::new();
+    };
     let (ip, network, length) = (range.addr(), range.network(), range.prefix_len());
     let mut warnings = Vec::new();
     if network != ip {
@@ -220,15 +241,29 @@ mod tests {
         let path = FieldPath::new("ip");
         assert!(validate_ip(&path, "10.0.0.1").is_empty());
         assert_eq!(texts(validate_ip(&path, "10.0.0")), [IP_TEXT]);
-        assert_eq!(texts(validate_ip(&path, "010.0.0.1")), ["must not have leading 0s"]);
-        assert_eq!(texts(validate_ip(&path, "::ffff:1.2.3.4")), ["must not be an IPv4-mapped IPv6 address"]);
-        assert_eq!(texts(validate_ip(&path, "FE80::1")), ["must be in canonical form (\"fe80::1\")"]);
+        assert_eq!(
+            texts(validate_ip(&path, "010.0.0.1")),
+            ["must not have leading 0s"]
+        );
+        assert_eq!(
+            texts(validate_ip(&path, "::ffff:1.2.3.4")),
+            ["must not be an IPv4-mapped IPv6 address"]
+        );
+        assert_eq!(
+            texts(validate_ip(&path, "FE80::1")),
+            ["must be in canonical form (\"fe80::1\")"]
+        );
         assert!(
             validate_legacy_ip(&path, "010.0.0.1", AddressStrictness::Sloppy, &BTreeSet::new()).is_empty()
         );
         assert!(
-            validate_legacy_ip(&path, "rubbish", AddressStrictness::Strict, &BTreeSet::from(["rubbish"]))
-                .is_empty()
+            validate_legacy_ip(
+                &path,
+                "rubbish",
+                AddressStrictness::Strict,
+                &BTreeSet::from(["rubbish"])
+            )
+            .is_empty()
         );
     }
 

@@ -27,7 +27,11 @@ pub(crate) fn is_plainly_milli(value: &Value) -> bool {
 
 /// The amount rounded up to a whole number.
 pub(crate) fn rounded_to_whole(quantity: &Quantity) -> Quantity {
-    if is_whole(quantity) { quantity.clone() } else { Quantity::new(quantity.value(), quantity.format()) }
+    if is_whole(quantity) {
+        quantity.clone()
+    } else {
+        Quantity::new(quantity.value(), quantity.format())
+    }
 }
 
 /// Whether the amount is below zero.
@@ -61,9 +65,12 @@ mod tests {
 
     #[test]
     fn amounts_round_up_to_thousandths() {
-        for (text, rounded, whole) in
-            [("1u", "1m", false), ("1500m", "1500m", false), ("2k", "2k", true), ("-1", "-1", true)]
-        {
+        for (text, rounded, whole) in [
+            ("1u", "1m", false),
+            ("1500m", "1500m", false),
+            ("2k", "2k", true),
+            ("-1", "-1", true),
+        ] {
             let quantity = of(&json!(text));
             assert_eq!(rounded_to_milli(&quantity).to_string(), rounded, "{text}");
             assert_eq!(is_whole(&quantity), whole, "{text}");
@@ -74,10 +81,17 @@ mod tests {
 
     #[test]
     fn rounding_keeps_large_amounts() {
-        for (text, expected) in
-            [("100u", "1m"), ("1Pi", "1Pi"), ("10Pi", "10Pi"), ("-1E", "-1E"), ("1000E", "1e21")]
-        {
-            assert_eq!(rounded_to_milli(&Quantity::parse(text).unwrap()).to_string(), expected);
+        for (text, expected) in [
+            ("100u", "1m"),
+            ("1Pi", "1Pi"),
+            ("10Pi", "10Pi"),
+            ("-1E", "-1E"),
+            ("1000E", "1e21"),
+        ] {
+            assert_eq!(
+                rounded_to_milli(&Quantity::parse(text).unwrap()).to_string(),
+                expected
+            );
         }
     }
 
@@ -105,10 +119,12 @@ mod tests {
             "9223372036854775807",
             "99999999999999999999999",
         ];
-        let suffixes =
-            ["", "n", "u", "m", "k", "Ki", "M", "Mi", "Gi", "T", "Ti", "E", "Ei", "mi", "mm", "m1"];
-        let values =
-            numbers.iter().flat_map(|number| suffixes.map(|suffix| Value::from(format!("{number}{suffix}"))));
+        let suffixes = [
+            "", "n", "u", "m", "k", "Ki", "M", "Mi", "Gi", "T", "Ti", "E", "Ei", "mi", "mm", "m1",
+        ];
+        let values = numbers
+            .iter()
+            .flat_map(|number| suffixes.map(|suffix| Value::from(format!("{number}{suffix}"))));
         let plain: Vec<Value> = values.filter(is_plainly_milli).collect();
         assert!(plain.len() > 50);
         for value in plain {

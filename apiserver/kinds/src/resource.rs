@@ -65,25 +65,42 @@ impl ResourceDescriptor {
 
     /// `group/version`, or the version alone in the core group: the objects' `apiVersion`.
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
+        if self.group.is_empty() {
+            self.version.clone()
+        } else {
+            format!("{}/{}", self.group, self.version)
+        }
     }
 
     /// `plural.group`, or the plural alone in the core group: the name in error texts.
     pub fn qualified(&self) -> String {
-        if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group.is_empty() {
+            self.plural.clone()
+        } else {
+            format!("{}.{}", self.plural, self.group)
+        }
     }
 }
 
 /// The resources without their subresources, in discovery order.
 pub fn catalogue() -> &'static [ResourceDescriptor] {
-    static CATALOGUE: LazyLock<Vec<ResourceDescriptor>> =
-        LazyLock::new(|| k8s::tables::resources().iter().enumerate().map(from_table).collect());
+    static CATALOGUE: LazyLock<Vec<ResourceDescriptor>> = LazyLock::new(|| {
+        k8s::tables::resources()
+            .iter()
+            .enumerate()
+            .map(from_table)
+            .collect()
+    });
     &CATALOGUE
 }
 
 fn from_table((position, row): (usize, &k8s::tables::ResourceRow)) -> ResourceDescriptor {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let stored_as = if row.plural == "events" { row.plural.to_owned() } else { row.qualified() };
+    let stored_as = if row.plural == "events" {
+        row.plural.to_owned()
+    } else {
+        row.qualified()
+    };
     ResourceDescriptor {
         group: row.group.to_owned(),
         version: row.version.to_owned(),
@@ -103,7 +120,9 @@ fn from_table((position, row): (usize, &k8s::tables::ResourceRow)) -> ResourceDe
 /// The sort key of a version within its group: stable versions before beta and alpha versions, then later
 /// versions first. The highest one is preferred.
 pub fn version_rank(version: &str) -> (u8, u32, u32) {
-    let Some(rest) = version.strip_prefix('v') else { return (0, 0, 0) };
+    let Some(rest) = version.strip_prefix('v') else {
+        return (0, 0, 0);
+    };
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     let (major, stage) = rest.split_at(digits);
     let major = major.parse().unwrap_or(0);
@@ -190,14 +209,24 @@ mod tests {
         let roles = ResourceDescriptor::known("rbac.authorization.k8s.io", "v1", "clusterroles");
         assert!(!roles.namespaced);
         assert_eq!(roles.stored_as, "clusterroles.rbac.authorization.k8s.io");
-        assert_eq!(ResourceDescriptor::known("events.k8s.io", "v1", "events").stored_as, "events");
+        assert_eq!(
+            ResourceDescriptor::known("events.k8s.io", "v1", "events").stored_as,
+            "events"
+        );
     }
 
     #[test]
     fn subresources_survive_their_names() {
-        for segment in
-            ["", "status", "scale", "finalize", "ephemeralcontainers", "resize", "approval", "binding"]
-        {
+        for segment in [
+            "",
+            "status",
+            "scale",
+            "finalize",
+            "ephemeralcontainers",
+            "resize",
+            "approval",
+            "binding",
+        ] {
             assert_eq!(Subresource::parse(segment).expect(segment).as_str(), segment);
         }
         assert_eq!(Subresource::parse("log"), None);

@@ -26,7 +26,9 @@ pub(crate) fn validate_label_selector(
     leniency: SelectorValidationOptions,
     path: &FieldPath,
 ) -> FieldErrors {
-    let Some(selector) = at(parent, name) else { return FieldErrors::new() };
+    let Some(selector) = at(parent, name) else {
+        return FieldErrors::new();
+    };
     let mut errors = validate_labels(selector, "matchLabels", &path.child("matchLabels"));
     for (index, requirement) in list_at(selector, "matchExpressions").iter().enumerate() {
         let path = path.item("matchExpressions", index);
@@ -41,8 +43,13 @@ pub(crate) fn validate_label_requirement(
     leniency: SelectorValidationOptions,
     path: &FieldPath,
 ) -> FieldErrors {
-    let mut errors: FieldErrors = validate_operator(requirement, leniency, path).into_iter().collect();
-    errors.extend(validate_label_name(str_at(requirement, "key"), &path.child("key")));
+    let mut errors: FieldErrors = validate_operator(requirement, leniency, path)
+        .into_iter()
+        .collect();
+    errors.extend(validate_label_name(
+        str_at(requirement, "key"),
+        &path.child("key"),
+    ));
     if !leniency.any_values {
         for (index, value) in strings_at(requirement, "values").into_iter().enumerate() {
             let path = path.item("values", index);
@@ -68,7 +75,9 @@ pub(crate) fn validate_field_requirement(
 
 /// Whether the selector at `name` of `parent` already contains an invalid label value.
 pub(crate) fn has_invalid_value(parent: &Value, name: &str) -> bool {
-    let Some(selector) = at(parent, name) else { return false };
+    let Some(selector) = at(parent, name) else {
+        return false;
+    };
     list_at(selector, "matchExpressions")
         .iter()
         .flat_map(|requirement| strings_at(requirement, "values"))
@@ -87,7 +96,10 @@ fn validate_operator(
         "In" | "NotIn" => no_values
             .then(|| field::required(&values, "must be specified when `operator` is 'In' or 'NotIn'")),
         "Exists" | "DoesNotExist" => (!no_values).then(|| {
-            field::forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+            field::forbidden(
+                &values,
+                "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+            )
         }),
         _ => (!leniency.any_operator)
             .then(|| field::invalid(&path.child("operator"), operator, "not a valid selector operator")),
@@ -106,8 +118,12 @@ mod tests {
             {"key": "k", "operator": "In"},
             {"key": "k", "operator": "Exists", "values": ["x"]},
             {"key": "k", "operator": "Near", "values": ["a b"]}]}});
-        let errors =
-            validate_label_selector(&obj, "s", SelectorValidationOptions::default(), &FieldPath::new("s"));
+        let errors = validate_label_selector(
+            &obj,
+            "s",
+            SelectorValidationOptions::default(),
+            &FieldPath::new("s"),
+        );
         let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
         assert_eq!(
             fields,

@@ -33,7 +33,11 @@ pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
 
 /// Prepares a decoded object for validation as a new object.
 pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Value) {
-    for path in ["metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.selfLink"] {
+    for path in [
+        "metadata.deletionTimestamp",
+        "metadata.deletionGracePeriodSeconds",
+        "metadata.selfLink",
+    ] {
         remove(obj, path);
     }
     gates.apply(strategy.resource(), obj, None);
@@ -43,7 +47,9 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Va
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
 /// error.
 pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> FieldErrors {
-    let (resource, validate) = (strategy.resource(), || compiling(strategy, || strategy.validate(obj)));
+    let (resource, validate) = (strategy.resource(), || {
+        compiling(strategy, || strategy.validate(obj))
+    });
     if !resource.is_stored() {
         return validate();
     }
@@ -74,8 +80,14 @@ pub fn prepare_update(
     let restored = [
         ("metadata.uid", has.uid.text().is_empty()),
         ("metadata.resourceVersion", has.resource_version.text().is_empty()),
-        ("metadata.creationTimestamp", had.created.is_set() && has.created != had.created),
-        ("metadata.deletionTimestamp", had.deleted.is_set() && has.deleted != had.deleted),
+        (
+            "metadata.creationTimestamp",
+            had.created.is_set() && has.created != had.created,
+        ),
+        (
+            "metadata.deletionTimestamp",
+            had.deleted.is_set() && has.deleted != had.deleted,
+        ),
         ("metadata.deletionGracePeriodSeconds", !has.grace.is_set()),
     ];
     for (path, _) in restored.into_iter().filter(|(_, is_restored)| *is_restored) {
@@ -100,8 +112,11 @@ pub fn review_update(
 ) -> (FieldErrors, Vec<String>) {
     let mut errors = meta::validate_plain_update(new, old, strategy.resource().namespaced, path_segment_rule);
     let review = || compiling(strategy, || strategy.review_update(sub, new, old));
-    let (found, warnings) =
-        if errors.is_empty() { meta::with_accepted(new, Some(old), review) } else { review() };
+    let (found, warnings) = if errors.is_empty() {
+        meta::with_accepted(new, Some(old), review)
+    } else {
+        review()
+    };
     errors.extend(found);
     (errors, warnings)
 }

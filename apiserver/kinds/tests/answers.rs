@@ -11,7 +11,13 @@ use kinds::{Strategy, Subresource, Tree, meta, tree, write};
 const NOW: &str = "2020-01-01T00:05:00Z";
 
 /// Metadata that the server sets outside of the strategy.
-const SERVER_FIELDS: &[&str] = &["uid", "resourceVersion", "creationTimestamp", "managedFields", "namespace"];
+const SERVER_FIELDS: &[&str] = &[
+    "uid",
+    "resourceVersion",
+    "creationTimestamp",
+    "managedFields",
+    "namespace",
+];
 
 #[test]
 fn strategies_match_upstream() {
@@ -24,7 +30,12 @@ fn strategies_match_upstream() {
             failures.push(format!("{}: {difference}", tree::str_at(&case, "case")));
         }
     }
-    assert!(failures.is_empty(), "{} of {count} differ:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{} of {count} differ:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 fn replay(case: &Value) -> Result<(), String> {
@@ -53,7 +64,10 @@ fn replay(case: &Value) -> Result<(), String> {
             }
             all_warnings.extend(warnings);
             if json!(all_warnings) != case["warnings"] {
-                return Err(format!("warnings {all_warnings:?} but upstream {}", case["warnings"]));
+                return Err(format!(
+                    "warnings {all_warnings:?} but upstream {}",
+                    case["warnings"]
+                ));
             }
             check_answer(strategy, &object, &case["answer"])
         }
@@ -110,7 +124,11 @@ fn allocate(
     }
     if let Some(requested) = needs.health_check {
         let shown = answer.and_then(|answer| tree::int_at(answer, "spec.healthCheckNodePort"));
-        tree::set(object, "spec.healthCheckNodePort", requested.or(shown).unwrap_or(30_998));
+        tree::set(
+            object,
+            "spec.healthCheckNodePort",
+            requested.or(shown).unwrap_or(30_998),
+        );
     }
     Ok(())
 }
@@ -122,7 +140,10 @@ fn check_errors(
     expected: &Value,
 ) -> Result<(), String> {
     if json!(errors) != *expected {
-        return Err(format!("errors\n  ours     {}\n  upstream {expected}", json!(errors)));
+        return Err(format!(
+            "errors\n  ours     {}\n  upstream {expected}",
+            json!(errors)
+        ));
     }
     let kind = strategy.error_kind();
     let upstream = tree::strings_at(case, "kind");
@@ -160,11 +181,13 @@ fn matches(ours: &Value, upstream: &Value) -> bool {
     match (ours, upstream) {
         (_, Value::String(mask)) if mask == "<any>" || mask == "<time>" => true,
         (Value::Object(left), Value::Object(right)) => {
-            left.keys().chain(right.keys()).all(|key| match (left.get(key), right.get(key)) {
-                (Some(left), Some(right)) => matches(left, right),
-                (Some(only), None) | (None, Some(only)) => is_nothing(only),
-                (None, None) => true,
-            })
+            left.keys()
+                .chain(right.keys())
+                .all(|key| match (left.get(key), right.get(key)) {
+                    (Some(left), Some(right)) => matches(left, right),
+                    (Some(only), None) | (None, Some(only)) => is_nothing(only),
+                    (None, None) => true,
+                })
         }
         (Value::Array(left), Value::Array(right)) => {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| matches(left, right))
@@ -195,10 +218,18 @@ fn check_row(strategy: &dyn Strategy, case: &Value, row: &Value) -> Result<(), S
         .map(|column| json!([column.name, column.r#type, column.format, column.priority]))
         .collect();
     if json!(columns) != case["columns"] {
-        return Err(format!("columns {} but upstream {}", json!(columns), case["columns"]));
+        return Err(format!(
+            "columns {} but upstream {}",
+            json!(columns),
+            case["columns"]
+        ));
     }
     let now = NOW.parse().expect("a timestamp");
     let cells = strategy.row(&strategy.to_stored(case["old"].clone()), now);
     let same = matches(&json!(cells), row);
-    if same { Ok(()) } else { Err(format!("cells {} but upstream {row}", json!(cells))) }
+    if same {
+        Ok(())
+    } else {
+        Err(format!("cells {} but upstream {row}", json!(cells)))
+    }
 }

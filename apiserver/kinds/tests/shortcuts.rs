@@ -9,8 +9,10 @@ use json_tree::{Value, json};
 use kinds::field::FieldError;
 use kinds::{FeatureGates, Strategy, Subresource, tree, write};
 
-const RECORDINGS: [&str; 2] =
-    [include_str!("../testdata/workloads.jsonl"), include_str!("../testdata/answers.jsonl")];
+const RECORDINGS: [&str; 2] = [
+    include_str!("../testdata/workloads.jsonl"),
+    include_str!("../testdata/answers.jsonl"),
+];
 
 /// The maps whose members are exchanged. A number is a position in a list.
 const PLACES: [&str; 7] = [
@@ -28,16 +30,25 @@ fn a_pod_with_any_recorded_field_gets_the_answer_of_all_rules() {
     let pods = kinds::strategy("", "v1", "pods").expect("pods are served");
     let (members, mut seed) = (recorded_members(), 61u64);
     let mut random = |bound: usize| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        seed = seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) as usize % bound
     };
     let old = created(pods, plain_pod());
     let (mut refused, mut warned) = (0, 0);
-    let rounds = if std::env::var_os("KONTIKI_FULL").is_some() { 100 } else { 2 };
+    let rounds = if std::env::var_os("KONTIKI_FULL").is_some() {
+        100
+    } else {
+        2
+    };
     for round in 0..rounds * members.len() {
         let mut pod = plain_pod();
         let others = if round < members.len() { 0 } else { 1 + random(4) };
-        for index in (0..others).map(|_| random(members.len())).chain([round % members.len()]) {
+        for index in (0..others)
+            .map(|_| random(members.len()))
+            .chain([round % members.len()])
+        {
             let (place, name, value) = &members[index];
             if let Some(owner) = pod.pointer_mut(place).filter(|owner| owner.is_object()) {
                 owner[name] = value.clone();
@@ -51,7 +62,10 @@ fn a_pod_with_any_recorded_field_gets_the_answer_of_all_rules() {
         write::prepare_update(pods, FeatureGates::default(), sub, &mut pod, &old);
         check_update(pods, sub, &pod, &old);
     }
-    assert!(refused > 100 && refused < rounds * members.len() - 100 && warned > 10, "{refused}, {warned}");
+    assert!(
+        refused > 100 && refused < rounds * members.len() - 100 && warned > 10,
+        "{refused}, {warned}"
+    );
 }
 
 #[test]
@@ -60,9 +74,16 @@ fn accepted_metadata_hides_no_error_of_any_kind() {
         ("metadata.labels", json!({"a b": "c"})),
         ("metadata.name", json!("Upper_Case")),
         ("metadata.finalizers", json!(["unqualified"])),
-        ("metadata.managedFields", json!([{"manager": "a\n", "operation": "Update"}])),
+        (
+            "metadata.managedFields",
+            json!([{"manager": "a\n", "operation": "Update"}]),
+        ),
     ];
-    for strategy in kinds::all().iter().copied().filter(|strategy| strategy.resource().is_stored()) {
+    for strategy in kinds::all()
+        .iter()
+        .copied()
+        .filter(|strategy| strategy.resource().is_stored())
+    {
         for (path, value) in &invalid {
             let mut old = json!({"metadata": {"name": "a", "resourceVersion": "1"}});
             if strategy.resource().namespaced {
@@ -72,8 +93,14 @@ fn accepted_metadata_hides_no_error_of_any_kind() {
             check_create(strategy, &old);
             // An unchanged object is refused for the errors that it was stored with.
             let errors = check_update(strategy, Subresource::None, &old.clone(), &old);
-            let repeated = errors.iter().filter(|error| error.field.starts_with(path)).count();
-            assert!(repeated >= 2 || matches!(*path, "metadata.name" | "metadata.finalizers"), "{errors:?}");
+            let repeated = errors
+                .iter()
+                .filter(|error| error.field.starts_with(path))
+                .count();
+            assert!(
+                repeated >= 2 || matches!(*path, "metadata.name" | "metadata.finalizers"),
+                "{errors:?}"
+            );
         }
     }
 }
@@ -98,7 +125,11 @@ fn defaults_and_preparation_leave_an_unchanged_spec_shared() {
             strategy.default(&mut new);
             write::prepare_update(strategy, FeatureGates::default(), sub, &mut new, &old);
             let specs = new["spec"].as_object().zip(old["spec"].as_object());
-            assert!(specs.is_some_and(|(new, old)| new.is_shared_with(old)), "{}", case["case"]);
+            assert!(
+                specs.is_some_and(|(new, old)| new.is_shared_with(old)),
+                "{}",
+                case["case"]
+            );
             checked += 1;
         }
     }
@@ -133,15 +164,26 @@ fn recorded_members() -> Vec<(&'static str, String, Value)> {
     let mut members = BTreeMap::new();
     for case in cases() {
         let object = &case["object"];
-        let pod = if case["resource"][2] == "pods" { object } else { &object["spec"]["template"] };
+        let pod = if case["resource"][2] == "pods" {
+            object
+        } else {
+            &object["spec"]["template"]
+        };
         for place in PLACES {
-            let own = pod.pointer(place).and_then(Value::as_object).into_iter().flatten();
+            let own = pod
+                .pointer(place)
+                .and_then(Value::as_object)
+                .into_iter()
+                .flatten();
             for (name, value) in own.filter(|(name, _)| *name != "name") {
                 members.insert((place, name.clone(), value.to_string()), value.clone());
             }
         }
     }
-    members.into_iter().map(|((place, name, _), value)| (place, name, value)).collect()
+    members
+        .into_iter()
+        .map(|((place, name, _), value)| (place, name, value))
+        .collect()
 }
 
 fn plain_pod() -> Value {
@@ -165,13 +207,19 @@ fn created(strategy: &dyn Strategy, mut object: Value) -> Value {
 
 /// A strategy that is called directly has no note about accepted metadata.
 fn check_create(strategy: &dyn Strategy, object: &Value) -> Vec<FieldError> {
-    let (errors, own) = (write::validate_create(strategy, object), strategy.validate(object));
+    let (errors, own) = (
+        write::validate_create(strategy, object),
+        strategy.validate(object),
+    );
     assert!(own.is_empty() || errors == own, "{object}");
     errors.to_vec()
 }
 
 fn check_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Vec<FieldError> {
     let errors = write::validate_update(strategy, sub, new, old);
-    assert!(errors.ends_with(&strategy.validate_update(sub, new, old)), "{new}");
+    assert!(
+        errors.ends_with(&strategy.validate_update(sub, new, old)),
+        "{new}"
+    );
     errors.to_vec()
 }

@@ -32,7 +32,12 @@ fn strategies_match_upstream() {
             failures.push(format!("{}: {difference}", tree::str_at(&case, "case")));
         }
     }
-    assert!(failures.is_empty(), "{} of {count} differ:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{} of {count} differ:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), String> {
@@ -42,8 +47,16 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
     if tree::at(case, "row").is_some() {
         return check_row(strategy, case);
     }
-    let file = tree::str_at(case, "case").split('/').next().unwrap_or("").to_owned();
-    let key = format!("{file}/{}/{}", resource[2], tree::str_at(&object, "metadata.name"));
+    let file = tree::str_at(case, "case")
+        .split('/')
+        .next()
+        .unwrap_or("")
+        .to_owned();
+    let key = format!(
+        "{file}/{}/{}",
+        resource[2],
+        tree::str_at(&object, "metadata.name")
+    );
     let old = match tree::at(case, "old") {
         Some(old) => Some(old.clone()),
         None if tree::bool_at(case, "update") == Some(true) => stored.get(&key).cloned(),
@@ -55,7 +68,10 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
         Ok(outcome) => outcome,
         Err(text) => {
             let name = tree::str_at(&object, "metadata.name");
-            return same(&format!("pods \"{name}\" is forbidden: {text}"), tree::str_at(case, "forbidden"));
+            return same(
+                &format!("pods \"{name}\" is forbidden: {text}"),
+                tree::str_at(case, "forbidden"),
+            );
         }
     };
     if tree::at(case, "message").is_some() {
@@ -65,7 +81,11 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
         return Err(format!("refused: {}", field::summary(&errors)));
     }
     if json!(warnings) != case["warnings"] {
-        return Err(format!("warnings\n  ours     {}\n  upstream {}", json!(warnings), case["warnings"]));
+        return Err(format!(
+            "warnings\n  ours     {}\n  upstream {}",
+            json!(warnings),
+            case["warnings"]
+        ));
     }
     if tree::at(case, "dry").is_none() {
         stored.insert(key, object.clone());
@@ -74,7 +94,10 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
     if matches(&object, &case["answer"]) {
         Ok(())
     } else {
-        Err(format!("object\n  ours     {object}\n  upstream {}", case["answer"]))
+        Err(format!(
+            "object\n  ours     {object}\n  upstream {}",
+            case["answer"]
+        ))
     }
 }
 
@@ -127,7 +150,9 @@ fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {
 fn conform(strategy: &dyn Strategy, object: &mut Value) -> Result<(), String> {
     let resource = strategy.resource();
     let schema = schema::kind(&resource.group, &resource.version, &resource.kind).ok_or("no schema")?;
-    schema::decode::conform(schema, object).map(drop).map_err(|error| error.to_string())
+    schema::decode::conform(schema, object)
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 fn check_errors(
@@ -154,11 +179,16 @@ fn check_errors(
 
 /// Masks uids as the recording does.
 fn masked(text: &str) -> String {
-    text.replace("11111111-1111-1111-1111-111111111111", "<uuid>").replace(UID, "<uuid>")
+    text.replace("11111111-1111-1111-1111-111111111111", "<uuid>")
+        .replace(UID, "<uuid>")
 }
 
 fn same(ours: &str, upstream: &str) -> Result<(), String> {
-    if ours == upstream { Ok(()) } else { Err(format!("text\n  ours     {ours}\n  upstream {upstream}")) }
+    if ours == upstream {
+        Ok(())
+    } else {
+        Err(format!("text\n  ours     {ours}\n  upstream {upstream}"))
+    }
 }
 
 /// Compares two values. Masked values match everything. Fields that the server sets outside of the strategy
@@ -168,13 +198,14 @@ fn matches(ours: &Value, upstream: &Value) -> bool {
         (_, Value::String(mask)) if mask == "<any>" => true,
         (Value::Object(left), Value::Object(right)) => {
             let header = ["kind", "apiVersion", "resourceVersion", "lastTransitionTime"];
-            left.keys().chain(right.keys()).filter(|key| !header.contains(&key.as_str())).all(|key| {
-                match (left.get(key), right.get(key)) {
+            left.keys()
+                .chain(right.keys())
+                .filter(|key| !header.contains(&key.as_str()))
+                .all(|key| match (left.get(key), right.get(key)) {
                     (Some(left), Some(right)) => matches(left, right),
                     (None, Some(Value::String(mask))) => mask == "<any>",
                     _ => false,
-                }
-            })
+                })
         }
         (Value::Array(left), Value::Array(right)) => {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| matches(left, right))

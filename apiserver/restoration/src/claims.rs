@@ -23,21 +23,30 @@ const RETAINING: [(&str, &str); 3] = [
 /// with empty ones.
 pub fn is_claim_of(set: &Value, claim: &str) -> bool {
     list_at(set, "spec.volumeClaimTemplates").iter().any(|template| {
-        let prefix = format!("{}-{}-", str_at(template, "metadata.name"), str_at(set, "metadata.name"));
-        claim.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+        let prefix = format!(
+            "{}-{}-",
+            str_at(template, "metadata.name"),
+            str_at(set, "metadata.name")
+        );
+        claim
+            .strip_prefix(&prefix)
+            .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     })
 }
 
 /// The paths of the policies by which an object keeps the data of volumes.
 pub(crate) fn retained<'a>(resource: &'a str, object: &'a Value) -> impl Iterator<Item = &'static str> + 'a {
     let own = RETAINING.into_iter().filter(move |(name, _)| *name == resource);
-    own.map(|(_, path)| path).filter(move |path| str_at(object, path) == "Retain")
+    own.map(|(_, path)| path)
+        .filter(move |path| str_at(object, path) == "Retain")
 }
 
 impl RestorationPlanner<'_> {
     pub(crate) fn spare_claims(
         &mut self,
-        ObjectDraft { key, object, present, .. }: &ObjectDraft<'_>,
+        ObjectDraft {
+            key, object, present, ..
+        }: &ObjectDraft<'_>,
         earlier: &Value,
     ) {
         let Some(present) = present else { return };
@@ -58,8 +67,10 @@ impl RestorationPlanner<'_> {
         let Some((name, ordinal)) = key.name.rsplit_once('-').filter(|_| &*key.resource == PODS) else {
             return Ok(());
         };
-        let (owner, ordinal) =
-            (Key::new(STATEFUL_SETS, key.namespace.clone(), name), ordinal.parse::<u64>().ok());
+        let (owner, ordinal) = (
+            Key::new(STATEFUL_SETS, key.namespace.clone(), name),
+            ordinal.parse::<u64>().ok(),
+        );
         let deletes = self.after(&owner).zip(ordinal).is_some_and(|(set, ordinal)| {
             has_claims(&owner, &set)
                 && str_at(&set, WHEN_SCALED) == "Delete"
@@ -85,8 +96,11 @@ impl RestorationPlanner<'_> {
         }
         let (kept, prefix) = (ordinals(&draft.object), format!("{}-", key.name));
         let has_surplus = self.request.now.objects(PODS, Some(&key.namespace)).any(|pod| {
-            let ordinal =
-                pod.key.name.strip_prefix(prefix.as_str()).and_then(|rest| rest.parse::<u64>().ok());
+            let ordinal = pod
+                .key
+                .name
+                .strip_prefix(prefix.as_str())
+                .and_then(|rest| rest.parse::<u64>().ok());
             pod.owners.is_empty() && ordinal.is_some_and(|ordinal| !kept.contains(&ordinal))
         });
         if has_surplus {
@@ -104,7 +118,10 @@ impl RestorationPlanner<'_> {
             .flatten()
             .is_some_and(|set| has_claims(key, &set) && str_at(&set, WHEN_DELETED) == "Delete")
         {
-            self.warn(key, "is deleted, and its policy deletes its claims that did not exist then");
+            self.warn(
+                key,
+                "is deleted, and its policy deletes its claims that did not exist then",
+            );
         }
     }
 }
@@ -116,7 +133,9 @@ fn has_claims(key: &Key, set: &Value) -> bool {
 /// Pods of an unfinished scale-down count too.
 fn loses_pods(present: &Value, earlier: &Value) -> bool {
     let (mut own, kept) = (ordinals(present), ordinals(earlier));
-    own.end = own.end.max(own.start + present["status"]["replicas"].as_u64().unwrap_or(0));
+    own.end = own
+        .end
+        .max(own.start + present["status"]["replicas"].as_u64().unwrap_or(0));
     !own.is_empty() && (own.start < kept.start || own.end > kept.end)
 }
 

@@ -29,8 +29,14 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
         new_uid: &String::new,
         may_list: &|_, _| true,
     });
-    for resource in state.view.resources().filter(|resource| versions::is_custom(resource)) {
-        state.objects(resource, None).for_each(|object| planner.import_version(object));
+    for resource in state
+        .view
+        .resources()
+        .filter(|resource| versions::is_custom(resource))
+    {
+        state
+            .objects(resource, None)
+            .for_each(|object| planner.import_version(object));
     }
     let objects = || state.view.entries().map(|entry| &entry.object);
     let uids: BTreeSet<&str> = objects()
@@ -42,8 +48,10 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
     }
     for (key, job) in state.list(JOBS, None) {
         if !runs::has_finished(&job) && job["spec"]["suspend"] != true {
-            planner
-                .warn(key, "has not finished, and runs again if the source completes it after it was read");
+            planner.warn(
+                key,
+                "has not finished, and runs again if the source completes it after it was read",
+            );
         }
     }
     planner.finish()
@@ -56,7 +64,9 @@ impl RestorationPlanner<'_> {
         if defined.is_none_or(|it| it.definition.versions.iter().any(|known| known.name == name)) {
             return;
         }
-        let Some(mut object) = self.request.then.get(key) else { return };
+        let Some(mut object) = self.request.then.get(key) else {
+            return;
+        };
         let decision = match self.fit_version(key, &mut object) {
             Ok(()) => ObjectDecision::Write(Some(object)),
             Err(RestorationObstacle { why, fix }) => {
@@ -74,12 +84,21 @@ impl RestorationPlanner<'_> {
         }
         // The source was deleting them. Pods that lost their owners would run forever.
         if DERIVED.contains(&&*key.resource) || &*key.resource == LEASES {
-            return self
-                .warn(key, "is deleted by the garbage collector, because the import lacks its owners");
+            return self.warn(
+                key,
+                "is deleted by the garbage collector, because the import lacks its owners",
+            );
         }
-        let mut draft = ObjectDraft { key, object: object.clone(), present: None, is_continued: false };
+        let mut draft = ObjectDraft {
+            key,
+            object: object.clone(),
+            present: None,
+            is_continued: false,
+        };
         self.keep_owners(&mut draft, &object);
-        self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
+        self.plan
+            .decisions
+            .insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
     }
 }
 
@@ -89,7 +108,11 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
         [ACCOUNTS, SECRETS, NODES, JOBS, CRON_JOBS, PODS].contains(&resource)
             || permissions::concerns(resource)
     };
-    let resources = then.view.resources().chain(later.view.resources()).filter(|resource| is_known(resource));
+    let resources = then
+        .view
+        .resources()
+        .chain(later.view.resources())
+        .filter(|resource| is_known(resource));
     let objects =
         resources.flat_map(|resource| then.objects(resource, None).chain(later.objects(resource, None)));
     let keys: BTreeSet<&Key> = objects.map(|object| &object.key).collect();
@@ -99,15 +122,28 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
             _ if permissions::concerns(&key.resource) => {
                 permissions::loosening(&key.resource, restored.as_ref(), last.as_ref())?
             }
-            Some(restored) => {
-                revival(key, restored, last.filter(|_| later.uid(key) == then.uid(key)).as_ref())?.to_owned()
-            }
+            Some(restored) => revival(
+                key,
+                restored,
+                last.filter(|_| later.uid(key) == then.uid(key)).as_ref(),
+            )?
+            .to_owned(),
             None => return None,
         };
-        let place = if key.namespace.is_empty() { String::new() } else { format!("in {} ", key.namespace) };
-        Some(RestorationWarning { key: key.clone(), text: place + &text })
+        let place = if key.namespace.is_empty() {
+            String::new()
+        } else {
+            format!("in {} ", key.namespace)
+        };
+        Some(RestorationWarning {
+            key: key.clone(),
+            text: place + &text,
+        })
     };
-    keys.into_iter().filter(|key| then.object(key) != later.object(key)).filter_map(warning).collect()
+    keys.into_iter()
+        .filter(|key| then.object(key) != later.object(key))
+        .filter_map(warning)
+        .collect()
 }
 
 /// `later` is the same object in the later state, unless it was deleted.

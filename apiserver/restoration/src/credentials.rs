@@ -39,19 +39,32 @@ pub fn forget_token(key: &Key, object: &mut Value) -> bool {
 }
 
 fn account(key: &Key, secret: &Value) -> Key {
-    Key::new(ACCOUNTS, key.namespace.clone(), annotation(secret, ACCOUNT_NAME).unwrap_or_default())
+    Key::new(
+        ACCOUNTS,
+        key.namespace.clone(),
+        annotation(secret, ACCOUNT_NAME).unwrap_or_default(),
+    )
 }
 
 impl RestorationPlanner<'_> {
     /// Chooses the uids of the restored objects that tokens can be bound to.
     pub(crate) fn choose_uids(&mut self) {
-        let RestorationRequest { now, then, way, new_uid, .. } = self.request;
+        let RestorationRequest {
+            now,
+            then,
+            way,
+            new_uid,
+            ..
+        } = self.request;
         for key in self.written() {
             if way != RestoreMode::Restore || now.uid(&key) == then.uid(&key) {
                 continue;
             }
-            let has_same_type =
-                || now.get(&key).zip(then.get(&key)).is_some_and(|(a, b)| a["type"] == b["type"]);
+            let has_same_type = || {
+                now.get(&key)
+                    .zip(then.get(&key))
+                    .is_some_and(|(a, b)| a["type"] == b["type"])
+            };
             let uid = match (&*key.resource, now.uid(&key)) {
                 (ACCOUNTS, Some(present)) => present.to_owned(),
                 (SECRETS, Some(present)) if has_same_type() => present.to_owned(),
@@ -81,7 +94,12 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn keep_revoked(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
-        let ObjectDraft { key, object, present, is_continued } = draft;
+        let ObjectDraft {
+            key,
+            object,
+            present,
+            is_continued,
+        } = draft;
         if &*key.resource == NODES && present.is_none() {
             self.warn(key, "comes back, so its host may join again with the key that it had; delete the node if that was revoked");
         }
@@ -99,12 +117,16 @@ impl RestorationPlanner<'_> {
         for (path, name) in OF_TOKEN {
             retain(object, path, |entry| entry != name);
             if let Some(value) = valid.and_then(|present| api_objects::tree::at(present, path)?.get(name)) {
-                path.split('.').fold(&mut *object, |parent, part| &mut parent[part])[name] = value.clone();
+                path.split('.')
+                    .fold(&mut *object, |parent, part| &mut parent[part])[name] = value.clone();
             }
         }
         if valid.is_none() {
             if remove(object, "immutable").is_some_and(|was| was == true) {
-                self.warn(key, "is no longer immutable, because the controller must write its token");
+                self.warn(
+                    key,
+                    "is no longer immutable, because the controller must write its token",
+                );
             }
             object["metadata"]["annotations"][TOKEN_ID] = (self.request.new_uid)().into();
             self.warn(
@@ -112,7 +134,10 @@ impl RestorationPlanner<'_> {
                 "gets a new token, and the earlier one stays invalid; give the new one to its users",
             );
         } else if !["", str_at(object, "data.token")].contains(&str_at(earlier, "data.token")) {
-            self.warn(key, "keeps its present token, so that the earlier one stays invalid");
+            self.warn(
+                key,
+                "keeps its present token, so that the earlier one stays invalid",
+            );
         }
     }
 }

@@ -21,8 +21,10 @@ const STORAGE_CLASSES: &str = "storageclasses.storage.k8s.io";
 const INGRESS_CLASSES: &str = "ingressclasses.networking.k8s.io";
 const PRIORITY_CLASSES: &str = "priorityclasses.scheduling.k8s.io";
 /// The classes without which admission refuses a pod, by the fields that name them.
-const OF_PODS: [(&str, &str); 2] =
-    [("priorityClassName", PRIORITY_CLASSES), ("runtimeClassName", "runtimeclasses.node.k8s.io")];
+const OF_PODS: [(&str, &str); 2] = [
+    ("priorityClassName", PRIORITY_CLASSES),
+    ("runtimeClassName", "runtimeclasses.node.k8s.io"),
+];
 /// The annotations that make a class the default one, by resource.
 const DEFAULTS: [(&str, &str); 2] = [
     (STORAGE_CLASSES, "storageclass.kubernetes.io/is-default-class"),
@@ -35,7 +37,10 @@ const MISSING_MAX: usize = 10;
 pub fn missing_class(now: &View, claim: &Value) -> Option<String> {
     let class = Key::new(STORAGE_CLASSES, "", str_at(claim, "spec.storageClassName"));
     (!class.name.is_empty() && now.entry(&class).is_none()).then(|| {
-        format!("needs {}, which does not exist; create it, or the claim gets no new volume", shown(&class))
+        format!(
+            "needs {}, which does not exist; create it, or the claim gets no new volume",
+            shown(&class)
+        )
     })
 }
 
@@ -52,7 +57,9 @@ pub(crate) fn pod_spec<'a>(resource: &str, object: &'a Value) -> Option<&'a Valu
 }
 
 pub(crate) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
-    list_at(spec, "initContainers").iter().chain(list_at(spec, "containers"))
+    list_at(spec, "initContainers")
+        .iter()
+        .chain(list_at(spec, "containers"))
 }
 
 impl RestorationPlanner<'_> {
@@ -72,9 +79,14 @@ impl RestorationPlanner<'_> {
     /// A second default class would take the new claims, Ingresses or pods of the whole cluster.
     pub(crate) fn keep_default_class(
         &mut self,
-        ObjectDraft { key, object, present, .. }: &mut ObjectDraft<'_>,
+        ObjectDraft {
+            key, object, present, ..
+        }: &mut ObjectDraft<'_>,
     ) {
-        let mark = DEFAULTS.iter().find(|(resource, _)| **resource == *key.resource).map(|(_, mark)| *mark);
+        let mark = DEFAULTS
+            .iter()
+            .find(|(resource, _)| **resource == *key.resource)
+            .map(|(_, mark)| *mark);
         let is_default = |class: &Value| match mark {
             Some(mark) => annotation(class, mark) == Some("true"),
             None => &*key.resource == PRIORITY_CLASSES && bool_at(class, "globalDefault") == Some(true),
@@ -101,7 +113,9 @@ impl RestorationPlanner<'_> {
         let is_workload =
             [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS].contains(&&*key.resource);
         let is_checked = self.is_written(key) || is_kept_pod || is_workload;
-        let Some(object) = is_checked.then(|| self.after(key)).flatten() else { return };
+        let Some(object) = is_checked.then(|| self.after(key)).flatten() else {
+            return;
+        };
         if [PODS, REPLICA_SETS, JOBS].contains(&&*key.resource)
             && (controller(&object).is_some() || runs::has_finished(&object))
         {
@@ -120,7 +134,11 @@ impl RestorationPlanner<'_> {
         for needed in missing.iter().take(MISSING_MAX) {
             self.warn(
                 key,
-                format!("needs {}, which does not exist; {}", shown(needed), self.retrieval(needed)),
+                format!(
+                    "needs {}, which does not exist; {}",
+                    shown(needed),
+                    self.retrieval(needed)
+                ),
             );
         }
         if let Some(rest) = listed(missing.iter().skip(MISSING_MAX).map(shown)) {
@@ -146,14 +164,19 @@ impl RestorationPlanner<'_> {
     /// A claim that is written has its own warnings.
     fn announce_unusable_claims(&mut self, key: &Key, object: &Value, needed: &BTreeSet<Key>) {
         let now = self.request.now;
-        let mut claims: Vec<&Key> = needed.iter().filter(|needed| &*needed.resource == CLAIMS).collect();
+        let mut claims: Vec<&Key> = needed
+            .iter()
+            .filter(|needed| &*needed.resource == CLAIMS)
+            .collect();
         if &*key.resource == STATEFUL_SETS {
             for claim in now.objects(CLAIMS, Some(&key.namespace)) {
                 claims.extend(crate::is_claim_of(object, &claim.key.name).then_some(&claim.key));
             }
         }
         for name in claims {
-            let Some(claim) = (!self.is_written(name)).then(|| self.after(name)).flatten() else { continue };
+            let Some(claim) = (!self.is_written(name)).then(|| self.after(name)).flatten() else {
+                continue;
+            };
             let has_volume = !str_at(&claim, "spec.volumeName").is_empty();
             let problem = match str_at(&claim, "status.phase") {
                 _ if is_ending(&claim) => {
@@ -172,9 +195,12 @@ impl RestorationPlanner<'_> {
 
     fn missing_node<'v>(&self, spec: &'v Value) -> Option<&'v str> {
         let now = self.request.now;
-        let named = spec["nodeName"].as_str().filter(|name| !now.has(&Key::new(NODES, "", *name)));
+        let named = spec["nodeName"]
+            .as_str()
+            .filter(|name| !now.has(&Key::new(NODES, "", *name)));
         named.or(spec["nodeSelector"][HOSTNAME].as_str().filter(|host| {
-            now.objects(NODES, None).all(|node| node.label(HOSTNAME).is_none_or(|label| **label != **host))
+            now.objects(NODES, None)
+                .all(|node| node.label(HOSTNAME).is_none_or(|label| **label != **host))
         }))
     }
 }
@@ -187,7 +213,9 @@ fn needs(key: &Key, object: &Value) -> BTreeSet<Key> {
     };
     let namespace = &*key.namespace;
     if let Some(spec) = pod_spec(&key.resource, object) {
-        OF_PODS.iter().for_each(|(field, resource)| add(resource, "", str_at(spec, field)));
+        OF_PODS
+            .iter()
+            .for_each(|(field, resource)| add(resource, "", str_at(spec, field)));
         used_by_pod(spec, &mut |resource, name| add(resource, namespace, name));
     }
     let mut add_service = |it: &Value| add(SERVICES, str_at(it, "namespace"), str_at(it, "name"));
@@ -196,7 +224,9 @@ fn needs(key: &Key, object: &Value) -> BTreeSet<Key> {
         "apiservices.apiregistration.k8s.io" => add_service(&object["spec"]["service"]),
         "validatingwebhookconfigurations.admissionregistration.k8s.io"
         | "mutatingwebhookconfigurations.admissionregistration.k8s.io" => {
-            list_at(object, "webhooks").iter().for_each(|hook| add_service(&hook["clientConfig"]["service"]));
+            list_at(object, "webhooks")
+                .iter()
+                .for_each(|hook| add_service(&hook["clientConfig"]["service"]));
         }
         STATEFUL_SETS => {
             for template in list_at(object, "spec.volumeClaimTemplates") {
@@ -205,8 +235,15 @@ fn needs(key: &Key, object: &Value) -> BTreeSet<Key> {
         }
         "ingresses.networking.k8s.io" => {
             add(INGRESS_CLASSES, "", str_at(object, "spec.ingressClassName"));
-            add(SERVICES, namespace, str_at(object, "spec.defaultBackend.service.name"));
-            for path in list_at(object, "spec.rules").iter().flat_map(|rule| list_at(rule, "http.paths")) {
+            add(
+                SERVICES,
+                namespace,
+                str_at(object, "spec.defaultBackend.service.name"),
+            );
+            for path in list_at(object, "spec.rules")
+                .iter()
+                .flat_map(|rule| list_at(rule, "http.paths"))
+            {
                 add(SERVICES, namespace, str_at(path, "backend.service.name"));
             }
         }
@@ -232,7 +269,9 @@ fn used_by_pod(spec: &Value, visit: &mut dyn FnMut(&str, &str)) {
         }
     };
     require(ACCOUNTS, spec, "serviceAccountName");
-    list_at(spec, "imagePullSecrets").iter().for_each(|secret| require(SECRETS, secret, "name"));
+    list_at(spec, "imagePullSecrets")
+        .iter()
+        .for_each(|secret| require(SECRETS, secret, "name"));
     for volume in list_at(spec, "volumes") {
         require(CLAIMS, &volume["persistentVolumeClaim"], "claimName");
         require(SECRETS, &volume["secret"], "secretName");

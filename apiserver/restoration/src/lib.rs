@@ -184,7 +184,10 @@ struct RestorationObstacle {
 
 impl RestorationPlanner<'_> {
     fn warn(&mut self, key: &Key, text: impl Into<String>) {
-        self.plan.warnings.push(RestorationWarning { key: key.clone(), text: text.into() });
+        self.plan.warnings.push(RestorationWarning {
+            key: key.clone(),
+            text: text.into(),
+        });
     }
 
     fn remark(&mut self, key: &Key, text: impl Into<String>) {
@@ -200,7 +203,12 @@ impl RestorationPlanner<'_> {
     }
 
     fn written(&self) -> Vec<Key> {
-        self.plan.decisions.keys().filter(|key| self.is_written(key)).cloned().collect()
+        self.plan
+            .decisions
+            .keys()
+            .filter(|key| self.is_written(key))
+            .cloned()
+            .collect()
     }
 
     /// The object as it is once the plan is written.
@@ -215,9 +223,11 @@ impl RestorationPlanner<'_> {
     /// The uid that the object has once the plan is written. An undeleted object counts with its earlier one.
     fn uid_after(&self, key: &Key) -> Option<&str> {
         match self.plan.decisions.get(key) {
-            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => {
-                self.uids.get(key).map(String::as_str).or_else(|| self.request.then.uid(key))
-            }
+            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => self
+                .uids
+                .get(key)
+                .map(String::as_str)
+                .or_else(|| self.request.then.uid(key)),
             Some(ObjectDecision::Delete | ObjectDecision::Collect) => None,
             _ => self.request.now.uid(key),
         }
@@ -225,7 +235,10 @@ impl RestorationPlanner<'_> {
 
     /// Whether the present object is deleted, or replaced by one with another uid.
     fn goes(&self, key: &Key) -> bool {
-        self.request.now.uid(key).is_some_and(|uid| self.uid_after(key) != Some(uid))
+        self.request
+            .now
+            .uid(key)
+            .is_some_and(|uid| self.uid_after(key) != Some(uid))
     }
 
     /// A step, and how an object that was left out comes back afterwards. A namespace cannot be undeleted twice.
@@ -243,7 +256,10 @@ impl RestorationPlanner<'_> {
         let (RestorationRequest { way, then, .. }, arguments) = (self.request, state::arguments(key));
         match way {
             RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
-                format!("restore it with: kontiki restore {arguments} --at rev:{}", then.view.revision())
+                format!(
+                    "restore it with: kontiki restore {arguments} --at rev:{}",
+                    then.view.revision()
+                )
             }
             RestoreMode::Restore | RestoreMode::Import => "create it".to_owned(),
             RestoreMode::Undelete | RestoreMode::Revert => {
@@ -255,7 +271,10 @@ impl RestorationPlanner<'_> {
 
 impl RestorationObstacle {
     fn new(why: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { why: why.into(), fix: fix.into() }
+        Self {
+            why: why.into(),
+            fix: fix.into(),
+        }
     }
 }
 

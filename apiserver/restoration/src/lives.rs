@@ -26,9 +26,19 @@ const OF_ONE_LIFE: [&str; 7] = [
 const ASSIGNED: [(&str, &[&str]); 5] = [
     (NAMESPACES, &["spec.finalizers"]),
     (NODES, &["spec.podCIDR", "spec.podCIDRs", "spec.providerID"]),
-    ("persistentvolumeclaims", &["spec.volumeName", "spec.storageClassName"]),
+    (
+        "persistentvolumeclaims",
+        &["spec.volumeName", "spec.storageClassName"],
+    ),
     ("persistentvolumes", &["spec.claimRef"]),
-    (PODS, &["spec.nodeName", "spec.ephemeralContainers", "spec.schedulingGates"]),
+    (
+        PODS,
+        &[
+            "spec.nodeName",
+            "spec.ephemeralContainers",
+            "spec.schedulingGates",
+        ],
+    ),
 ];
 /// The beginnings of the annotations in which controllers and node agents keep their records.
 const RECORDS: [&str; 7] = [
@@ -44,7 +54,15 @@ const RECORDS: [&str; 7] = [
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 /// The counters that the status of a workload always has, by resource.
 const COUNTERS: [(&str, &[&str]); 5] = [
-    (DAEMON_SETS, &["currentNumberScheduled", "desiredNumberScheduled", "numberMisscheduled", "numberReady"]),
+    (
+        DAEMON_SETS,
+        &[
+            "currentNumberScheduled",
+            "desiredNumberScheduled",
+            "numberMisscheduled",
+            "numberReady",
+        ],
+    ),
     (DEPLOYMENTS, &[]),
     (REPLICA_SETS, &["replicas"]),
     ("replicationcontrollers", &["replicas"]),
@@ -61,7 +79,9 @@ fn renew_job(job: &mut Value) {
     if bool_at(job, "spec.manualSelector") != Some(true) {
         remove(job, "spec.selector");
         for labels in ["metadata.labels", "spec.template.metadata.labels"] {
-            retain(job, labels, |name| name.rsplit('/').next() != Some("controller-uid"));
+            retain(job, labels, |name| {
+                name.rsplit('/').next() != Some("controller-uid")
+            });
         }
     }
 }
@@ -69,8 +89,16 @@ fn renew_job(job: &mut Value) {
 /// The earlier version of an object, with everything that stays as it is at present.
 pub fn continued(resource: &str, present: &Value, earlier: &Value) -> Value {
     let mut object = earlier.clone();
-    let assigned = ASSIGNED.iter().filter(|(name, _)| *name == resource).flat_map(|(_, paths)| *paths);
-    for path in ["metadata", "status"].iter().chain(assigned).copied().chain(retained(resource, present)) {
+    let assigned = ASSIGNED
+        .iter()
+        .filter(|(name, _)| *name == resource)
+        .flat_map(|(_, paths)| *paths);
+    for path in ["metadata", "status"]
+        .iter()
+        .chain(assigned)
+        .copied()
+        .chain(retained(resource, present))
+    {
         carry_over(&mut object, present, path);
     }
     carry_over(&mut object, earlier, "metadata.labels");
@@ -107,7 +135,11 @@ fn keep_conditions(node: &mut Value, present: &Value, earlier: &Value) {
     let own = before.filter(|taint| !is_condition(taint));
     carry_over(node, present, "spec.taints");
     if own.clone().ne(now.clone().filter(|taint| !is_condition(taint))) {
-        set(node, "spec.taints", own.chain(now.filter(is_condition)).cloned().collect::<Value>());
+        set(
+            node,
+            "spec.taints",
+            own.chain(now.filter(is_condition)).cloned().collect::<Value>(),
+        );
     }
 }
 
@@ -117,9 +149,14 @@ impl RestorationPlanner<'_> {
         if draft.is_continued || &*draft.key.resource != DAEMON_SETS {
             return;
         }
-        let pods =
-            self.request.now.objects(PODS, Some(&draft.key.namespace)).filter(|pod| pod.owners.is_empty());
-        let highest = pods.filter_map(|pod| pod.label("pod-template-generation")?.parse::<u32>().ok()).max();
+        let pods = self
+            .request
+            .now
+            .objects(PODS, Some(&draft.key.namespace))
+            .filter(|pod| pod.owners.is_empty());
+        let highest = pods
+            .filter_map(|pod| pod.label("pod-template-generation")?.parse::<u32>().ok())
+            .max();
         if let Some(highest) = highest {
             draft.object["metadata"]["annotations"][TEMPLATE_GENERATION] =
                 (u64::from(highest) + 1).to_string().into();
@@ -135,7 +172,9 @@ impl RestorationPlanner<'_> {
             Some(present) if is_continued => {
                 object = continued(resource, present, earlier);
                 let is_converted = present["apiVersion"] != earlier["apiVersion"]
-                    && self.defined(&key.resource).is_some_and(|one| one.definition.converted_by_webhook);
+                    && self
+                        .defined(&key.resource)
+                        .is_some_and(|one| one.definition.converted_by_webhook);
                 if is_converted {
                     carry_over(&mut object, earlier, "status");
                 }
@@ -160,7 +199,12 @@ impl RestorationPlanner<'_> {
                 paths.for_each(|path| set(&mut object, path, "Retain"));
             }
         }
-        ObjectDraft { key, object, present, is_continued }
+        ObjectDraft {
+            key,
+            object,
+            present,
+            is_continued,
+        }
     }
 }
 
@@ -168,7 +212,10 @@ impl RestorationPlanner<'_> {
 fn restore_managers(object: &mut Value, present: &Value, earlier: &Value) {
     let of = |source: &Value, is_of_status: bool| {
         let all = list_at(source, "metadata.managedFields").iter();
-        Vec::from_iter(all.filter(|manager| (manager["subresource"] == "status") == is_of_status).cloned())
+        Vec::from_iter(
+            all.filter(|manager| (manager["subresource"] == "status") == is_of_status)
+                .cloned(),
+        )
     };
     let managers = [of(earlier, false), of(present, true)].concat();
     remove(object, "metadata.managedFields");
@@ -206,16 +253,27 @@ fn forget_status(resource: &str, object: &mut Value) {
 
 /// Counts the generation as an update through the API would. Returns whether the object differs from the present one.
 pub(crate) fn count_generation(
-    ObjectDraft { key, object, present, is_continued }: &mut ObjectDraft<'_>,
+    ObjectDraft {
+        key,
+        object,
+        present,
+        is_continued,
+    }: &mut ObjectDraft<'_>,
 ) -> bool {
-    let Some(present) = present.as_ref().filter(|_| *is_continued) else { return true };
+    let Some(present) = present.as_ref().filter(|_| *is_continued) else {
+        return true;
+    };
     let differs = [&*object, present]
         .into_iter()
         .filter_map(Value::as_object)
         .flat_map(|map| map.keys())
         .filter(|name| !["apiVersion", "metadata", "status"].contains(&name.as_str()))
         .any(|name| object.get(name) != present.get(name));
-    let metadata = ["metadata.labels", "metadata.annotations", "metadata.ownerReferences"];
+    let metadata = [
+        "metadata.labels",
+        "metadata.annotations",
+        "metadata.ownerReferences",
+    ];
     if !differs && metadata.iter().all(|path| same_at(object, present, path)) {
         return false;
     }
@@ -224,7 +282,10 @@ pub(crate) fn count_generation(
     }
     if &*key.resource == DAEMON_SETS && !same_at(object, present, "spec.template") {
         let last = present["metadata"]["annotations"][TEMPLATE_GENERATION].as_str();
-        let next = last.and_then(|last| last.parse::<u64>().ok()).unwrap_or(0).saturating_add(1);
+        let next = last
+            .and_then(|last| last.parse::<u64>().ok())
+            .unwrap_or(0)
+            .saturating_add(1);
         object["metadata"]["annotations"][TEMPLATE_GENERATION] = next.to_string().into();
     }
     true

@@ -36,11 +36,17 @@ impl RestorationPlanner<'_> {
         let key = draft.key;
         if self.request.way == RestoreMode::Revert {
             if controller(&draft.object).is_some() {
-                self.warn(key, "has a controller, which may change it again; consider a revert of its owner");
+                self.warn(
+                    key,
+                    "has a controller, which may change it again; consider a revert of its owner",
+                );
             }
             return;
         }
-        let present = draft.present.as_ref().map_or(&[][..], |present| list_at(present, REFERENCES));
+        let present = draft
+            .present
+            .as_ref()
+            .map_or(&[][..], |present| list_at(present, REFERENCES));
         let (mut kept, mut gone) = (Vec::<Value>::new(), Vec::new());
         for reference in list_at(earlier, REFERENCES) {
             // An owner that has replaced the earlier one may have adopted the object.
@@ -49,14 +55,25 @@ impl RestorationPlanner<'_> {
             let mut candidates = [reference].into_iter().chain(present.iter().filter(is_successor));
             match candidates.find_map(|candidate| self.corrected(candidate, &key.namespace)) {
                 Some(reference) => kept.push(reference),
-                None => gone.push(format!("{} {}", str_at(reference, "kind"), str_at(reference, "name"))),
+                None => gone.push(format!(
+                    "{} {}",
+                    str_at(reference, "kind"),
+                    str_at(reference, "name")
+                )),
             }
         }
         if kept.is_empty() && !gone.is_empty() {
-            kept.extend(present.iter().filter_map(|reference| self.corrected(reference, &key.namespace)));
+            kept.extend(
+                present
+                    .iter()
+                    .filter_map(|reference| self.corrected(reference, &key.namespace)),
+            );
         }
         if !gone.is_empty() {
-            self.remark(key, format!("comes back without its owners that are gone: {}", gone.join(", ")));
+            self.remark(
+                key,
+                format!("comes back without its owners that are gone: {}", gone.join(", ")),
+            );
         }
         remove(&mut draft.object, REFERENCES);
         if !kept.is_empty() {
@@ -113,20 +130,32 @@ impl RestorationPlanner<'_> {
         while let Some(owner) = open.pop() {
             for entry in now.view.by_owner(now.uid(&owner).unwrap_or_default()) {
                 let key = &entry.object.key;
-                let is_open =
-                    self.plan.decisions.get(key).is_none_or(|decision| *decision == ObjectDecision::Keep);
+                let is_open = self
+                    .plan
+                    .decisions
+                    .get(key)
+                    .is_none_or(|decision| *decision == ObjectDecision::Keep);
                 let present = is_open.then(|| now.get(key)).flatten();
                 let Some(present) = present.filter(|now| !is_ending(now) && self.is_orphan(key, now)) else {
                     continue;
                 };
                 let is_derived = DERIVED.contains(&&*key.resource) && &*key.resource != JOBS;
                 // One that was created again since then stands for the earlier one. An undeleted claim even has its data.
-                let earlier = then.get(key).filter(|_| !is_derived || then.uid(key) == now.uid(key));
+                let earlier = then
+                    .get(key)
+                    .filter(|_| !is_derived || then.uid(key) == now.uid(key));
                 // The object was adopted since then, so it gets its earlier owners back.
                 if let Some(earlier) = earlier.filter(|then| !is_derived || !self.is_orphan(key, then)) {
-                    let mut draft = ObjectDraft { key, object: present, present: None, is_continued: true };
+                    let mut draft = ObjectDraft {
+                        key,
+                        object: present,
+                        present: None,
+                        is_continued: true,
+                    };
                     self.keep_owners(&mut draft, &earlier);
-                    self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
+                    self.plan
+                        .decisions
+                        .insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
                     if then.uid(key) != now.uid(key) {
                         self.uids.insert(key.clone(), entry.object.uid.to_string());
                         self.warn(key, "was created again since then; it keeps its present content, and only gets its earlier owners");
@@ -148,14 +177,26 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn owner_key(&mut self, reference: &Value, namespace: &str) -> Option<Key> {
-        let OwnerKind::Stored { resource, is_namespaced, .. } = self.owner_kind(reference) else {
+        let OwnerKind::Stored {
+            resource,
+            is_namespaced,
+            ..
+        } = self.owner_kind(reference)
+        else {
             return None;
         };
-        Some(Key::new(resource, if is_namespaced { namespace } else { "" }, str_at(reference, "name")))
+        Some(Key::new(
+            resource,
+            if is_namespaced { namespace } else { "" },
+            str_at(reference, "name"),
+        ))
     }
 
     fn owner_kind(&mut self, reference: &Value) -> OwnerKind {
-        let id = (str_at(reference, "apiVersion").to_owned(), str_at(reference, "kind").to_owned());
+        let id = (
+            str_at(reference, "apiVersion").to_owned(),
+            str_at(reference, "kind").to_owned(),
+        );
         if let Some(known) = self.owner_kinds.0.get(&id) {
             return known.clone();
         }
@@ -167,23 +208,38 @@ impl RestorationPlanner<'_> {
     fn custom_kind(&mut self, api_version: &str, kind: &str) -> OwnerKind {
         let (now, (group, version)) = (self.request.now, api_version.split_once('/').unwrap_or_default());
         let is_in_group = |key: &&Key| key.name.split_once('.').is_some_and(|(_, own)| own == group);
-        for key in now.objects(DEFINITIONS, None).map(|object| &object.key).filter(is_in_group) {
+        for key in now
+            .objects(DEFINITIONS, None)
+            .map(|object| &object.key)
+            .filter(is_in_group)
+        {
             let Some(defined) = self.defined(&key.name).filter(|one| one.definition.kind == kind) else {
                 continue;
             };
             let definition = &defined.definition;
-            let mut served =
-                definition.versions.iter().filter(|known| known.served).map(|known| &*known.name);
-            let version = served.clone().find(|name| *name == version).or(served.next()).unwrap_or(version);
+            let mut served = definition
+                .versions
+                .iter()
+                .filter(|known| known.served)
+                .map(|known| &*known.name);
+            let version = served
+                .clone()
+                .find(|name| *name == version)
+                .or(served.next())
+                .unwrap_or(version);
             return OwnerKind::Stored {
                 resource: key.name.clone(),
                 is_namespaced: definition.namespaced,
                 api_version: format!("{group}/{version}"),
             };
         }
-        let mut services = now.objects("apiservices.apiregistration.k8s.io", None).map(|object| &object.key);
-        let is_remote =
-            |key: &Key| now.get(key).is_some_and(|service| at(&service, "spec.service").is_some());
+        let mut services = now
+            .objects("apiservices.apiregistration.k8s.io", None)
+            .map(|object| &object.key);
+        let is_remote = |key: &Key| {
+            now.get(key)
+                .is_some_and(|service| at(&service, "spec.service").is_some())
+        };
         match services.any(|key| is_in_group(&key) && is_remote(key)) {
             true => OwnerKind::Aggregated,
             false => OwnerKind::Gone,
@@ -196,7 +252,10 @@ fn built_in(api_version: &str, kind: &str) -> Option<OwnerKind> {
     let all = kinds::all().iter().map(|strategy| strategy.resource());
     // The kinds of the group `extensions` have moved to others.
     let mut own = all.filter(|known| known.kind == kind && (known.group == group || group == "extensions"));
-    let resource = own.clone().find(|known| known.api_version() == api_version).or(own.next())?;
+    let resource = own
+        .clone()
+        .find(|known| known.api_version() == api_version)
+        .or(own.next())?;
     Some(OwnerKind::Stored {
         resource: resource.stored_as.as_str().into(),
         is_namespaced: resource.namespaced,

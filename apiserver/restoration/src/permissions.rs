@@ -8,9 +8,14 @@ use mvcc::Key;
 use crate::state::NAMESPACES;
 use crate::{ObjectDecision, RestorationPlanner};
 
-const BINDINGS: [&str; 2] =
-    ["rolebindings.rbac.authorization.k8s.io", "clusterrolebindings.rbac.authorization.k8s.io"];
-const ROLES: [&str; 2] = ["roles.rbac.authorization.k8s.io", "clusterroles.rbac.authorization.k8s.io"];
+const BINDINGS: [&str; 2] = [
+    "rolebindings.rbac.authorization.k8s.io",
+    "clusterrolebindings.rbac.authorization.k8s.io",
+];
+const ROLES: [&str; 2] = [
+    "roles.rbac.authorization.k8s.io",
+    "clusterroles.rbac.authorization.k8s.io",
+];
 const POLICIES: &str = "networkpolicies.networking.k8s.io";
 /// The resources whose objects restrict something, with what that is.
 const RESTRICTIONS: [(&str, &str); 8] = [
@@ -18,10 +23,22 @@ const RESTRICTIONS: [(&str, &str); 8] = [
     ("resourcequotas", "the use of resources"),
     ("limitranges", "the use of resources"),
     ("poddisruptionbudgets.policy", "evictions"),
-    ("validatingadmissionpolicies.admissionregistration.k8s.io", "writes"),
-    ("validatingadmissionpolicybindings.admissionregistration.k8s.io", "writes"),
-    ("validatingwebhookconfigurations.admissionregistration.k8s.io", "writes"),
-    ("mutatingwebhookconfigurations.admissionregistration.k8s.io", "writes"),
+    (
+        "validatingadmissionpolicies.admissionregistration.k8s.io",
+        "writes",
+    ),
+    (
+        "validatingadmissionpolicybindings.admissionregistration.k8s.io",
+        "writes",
+    ),
+    (
+        "validatingwebhookconfigurations.admissionregistration.k8s.io",
+        "writes",
+    ),
+    (
+        "mutatingwebhookconfigurations.admissionregistration.k8s.io",
+        "writes",
+    ),
 ];
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 /// The number of subjects or permissions that a warning names.
@@ -37,9 +54,11 @@ impl RestorationPlanner<'_> {
         {
             return;
         }
-        if let Some(text) =
-            loosening(&key.resource, self.after(key).as_ref(), self.request.now.get(key).as_ref())
-        {
+        if let Some(text) = loosening(
+            &key.resource,
+            self.after(key).as_ref(),
+            self.request.now.get(key).as_ref(),
+        ) {
             self.warn(key, text);
         }
     }
@@ -58,9 +77,12 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
     const CHECK: &str = "remove that again if it was revoked";
     if BINDINGS.contains(&resource) {
         let (restored, role) = (restored?, &restored?["roleRef"]);
-        let kept =
-            later.filter(|later| later["roleRef"] == *role).map_or(&[][..], |it| list_at(it, "subjects"));
-        let gained = list_at(restored, "subjects").iter().filter(|subject| !kept.contains(subject));
+        let kept = later
+            .filter(|later| later["roleRef"] == *role)
+            .map_or(&[][..], |it| list_at(it, "subjects"));
+        let gained = list_at(restored, "subjects")
+            .iter()
+            .filter(|subject| !kept.contains(subject));
         let names = listed(gained.map(|one| format!("{} {}", str_at(one, "kind"), str_at(one, "name"))))?;
         return Some(format!(
             "grants the {} {} to {names} again; {CHECK}",
@@ -69,17 +91,27 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
         ));
     }
     if ROLES.contains(&resource) {
-        let (rules, kept) =
-            (list_at(restored?, "rules"), later.map_or(&[][..], |later| list_at(later, "rules")));
+        let (rules, kept) = (
+            list_at(restored?, "rules"),
+            later.map_or(&[][..], |later| list_at(later, "rules")),
+        );
         let is_small = rules.len() * kept.len() <= COMPARISONS_MAX;
         let is_kept = |(at, rule): &(usize, &Value)| {
             kept.get(*at) == Some(rule) || (is_small && kept.iter().any(|other| includes(other, rule)))
         };
-        let gained = rules.iter().enumerate().filter(|rule| !is_kept(rule)).map(|(_, rule)| described(rule));
+        let gained = rules
+            .iter()
+            .enumerate()
+            .filter(|rule| !is_kept(rule))
+            .map(|(_, rule)| described(rule));
         return Some(format!("grants {} again; {CHECK}", listed(gained)?));
     }
     if resource == NAMESPACES {
-        let level = |namespace: &Value| namespace["metadata"]["labels"][ENFORCE].as_str().map(str::to_owned);
+        let level = |namespace: &Value| {
+            namespace["metadata"]["labels"][ENFORCE]
+                .as_str()
+                .map(str::to_owned)
+        };
         let (restored, later) = (level(restored?), level(later?)?);
         let is_as_strict = restored.is_some_and(|level| level == later || level == "restricted");
         return (!is_as_strict && later != "privileged").then(|| {
@@ -90,17 +122,23 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
     }
     let (_, what) = RESTRICTIONS.iter().find(|(name, _)| *name == resource)?;
     match (restored, later) {
-        (None, Some(_)) => {
-            Some(format!("goes, and no longer restricts {what}; create it again to keep that"))
-        }
+        (None, Some(_)) => Some(format!(
+            "goes, and no longer restricts {what}; create it again to keep that"
+        )),
         (Some(restored), Some(later))
-            if ["spec", "webhooks"].iter().any(|path| !same_at(restored, later, path)) =>
+            if ["spec", "webhooks"]
+                .iter()
+                .any(|path| !same_at(restored, later, path)) =>
         {
-            Some(format!("restricts {what} as it did then, which may allow more; check that"))
+            Some(format!(
+                "restricts {what} as it did then, which may allow more; check that"
+            ))
         }
         // Policies add up, so one that returns can open a connection.
         (Some(policy), None) if resource == POLICIES => {
-            let allows = ["spec.ingress", "spec.egress"].iter().any(|path| !list_at(policy, path).is_empty());
+            let allows = ["spec.ingress", "spec.egress"]
+                .iter()
+                .any(|path| !list_at(policy, path).is_empty());
             allows
                 .then(|| format!("allows its traffic again, also where other policies restrict it; {CHECK}"))
         }
@@ -116,9 +154,14 @@ fn includes(rule: &Value, other: &Value) -> bool {
     };
     let has_names = |rule: &Value| !list_at(rule, "resourceNames").is_empty();
     let names = std::collections::BTreeSet::from_iter(strings_at(rule, "resourceNames"));
-    ["verbs", "apiGroups", "resources", "nonResourceURLs"].into_iter().all(covers)
+    ["verbs", "apiGroups", "resources", "nonResourceURLs"]
+        .into_iter()
+        .all(covers)
         && (!has_names(rule)
-            || has_names(other) && strings_at(other, "resourceNames").iter().all(|name| names.contains(name)))
+            || has_names(other)
+                && strings_at(other, "resourceNames")
+                    .iter()
+                    .all(|name| names.contains(name)))
 }
 
 fn described(rule: &Value) -> String {

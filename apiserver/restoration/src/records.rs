@@ -11,8 +11,14 @@ use crate::{ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlanner
 
 const SYSTEM: &str = "kube-system";
 /// The ConfigMaps of the servers, after `kontiki-`.
-const MAPS: [&str; 6] =
-    ["backup", "encryption", "encryption-removal", "server-token", "servers", "signing-keys"];
+const MAPS: [&str; 6] = [
+    "backup",
+    "encryption",
+    "encryption-removal",
+    "server-token",
+    "servers",
+    "signing-keys",
+];
 const SETTINGS: &str = "kontiki-settings";
 const INVITATION: &str = "kontiki-invitation-";
 /// The Leases that count the uses of a join token.
@@ -61,7 +67,10 @@ pub(crate) fn obstacle(key: &Key, object: &Value, is_named: bool) -> Option<Rest
         ));
     }
     (is_of_servers(key) && !(is_named && &*key.name == "kontiki-backup")).then(|| {
-        RestorationObstacle::new("it is a record of the servers", "use the command of kontiki that writes it")
+        RestorationObstacle::new(
+            "it is a record of the servers",
+            "use the command of kontiki that writes it",
+        )
     })
 }
 
@@ -92,7 +101,10 @@ pub(crate) fn needs_confinement(request: crate::RestorationRequest<'_>) -> bool 
 impl RestorationPlanner<'_> {
     pub(crate) fn check_copy(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let is_confined = self.is_copy && !rehearsal::is_allowed(object);
-        match is_confined.then(|| rehearsal::refusal(&key.resource, object)).flatten() {
+        match is_confined
+            .then(|| rehearsal::refusal(&key.resource, object))
+            .flatten()
+        {
             Some(why) => Err(RestorationObstacle::new(
                 format!("this cluster is a copy, and it {why}"),
                 "see docs/operate/rehearsal.md for exceptions",
@@ -116,7 +128,9 @@ impl RestorationPlanner<'_> {
         {
             return;
         }
-        let Some(record) = self.request.now.object(key) else { return };
+        let Some(record) = self.request.now.object(key) else {
+            return;
+        };
         let label = |name| record.label(name).map_or("", |value| &**value);
         if label("owner") == "helm" {
             let (release, revision) = (label("name"), label("version"));

@@ -43,7 +43,10 @@ impl RestorationPlanner<'_> {
         }
         let ended = ending(object).and_then(|condition| time_at(condition, "lastTransitionTime"));
         let ttl = int_at(object, TTL).map(SignedDuration::from_secs);
-        if ended.zip(ttl).is_none_or(|(ended, ttl)| ttl > time.duration_since(ended) + TTL_MIN) {
+        if ended
+            .zip(ttl)
+            .is_none_or(|(ended, ttl)| ttl > time.duration_since(ended) + TTL_MIN)
+        {
             return Ok(());
         }
         if !self.is_named(key) {
@@ -53,7 +56,10 @@ impl RestorationPlanner<'_> {
             ));
         }
         remove(object, TTL);
-        self.remark(key, "comes back without its ttlSecondsAfterFinished, which would delete it again");
+        self.remark(
+            key,
+            "comes back without its ttlSecondsAfterFinished, which would delete it again",
+        );
         Ok(())
     }
 
@@ -68,13 +74,21 @@ impl RestorationPlanner<'_> {
 
     fn limit_job(
         &mut self,
-        ObjectDraft { key, object, present, is_continued }: &ObjectDraft<'_>,
+        ObjectDraft {
+            key,
+            object,
+            present,
+            is_continued,
+        }: &ObjectDraft<'_>,
         earlier: &Value,
     ) {
         let is_suspended = |job: &Value| bool_at(job, "spec.suspend") == Some(true);
         if let Some(present) = present.as_ref().filter(|_| *is_continued) {
             if has_finished(present) && at(object, TTL).is_some() && !same_at(object, present, TTL) {
-                self.warn(key, "has finished, and its earlier ttlSecondsAfterFinished may delete it at once");
+                self.warn(
+                    key,
+                    "has finished, and its earlier ttlSecondsAfterFinished may delete it at once",
+                );
             } else if is_suspended(present) && !is_suspended(object) && !has_finished(present) {
                 self.warn(key, "is resumed, and starts its pods");
             }
@@ -84,7 +98,10 @@ impl RestorationPlanner<'_> {
             self.warn(key, "runs again");
         } else if !has_finished(earlier) {
             let step = format!("kubectl delete {}", arguments(key));
-            self.warn(key, format!("runs again, because it had not finished then; to stop it: {step}"));
+            self.warn(
+                key,
+                format!("runs again, because it had not finished then; to stop it: {step}"),
+            );
         }
     }
 
@@ -94,7 +111,9 @@ impl RestorationPlanner<'_> {
         if way == RestoreMode::Undelete {
             return;
         }
-        let Some(since) = missed_since(&draft.object, time) else { return };
+        let Some(since) = missed_since(&draft.object, time) else {
+            return;
+        };
         let is_suspended = |cron_job: &Value| bool_at(cron_job, "spec.suspend") == Some(true);
         match draft.present.as_ref().filter(|_| draft.is_continued) {
             Some(present) => {
@@ -129,7 +148,10 @@ impl RestorationPlanner<'_> {
             remove(object, "spec.nodeName");
         }
         if is_pinned && !now.has(&node) {
-            self.warn(key, format!("is scheduled anew, because the node {} is gone", node.name));
+            self.warn(
+                key,
+                format!("is scheduled anew, because the node {} is gone", node.name),
+            );
         }
         if way == RestoreMode::Restore {
             set(object, "status", json!({"phase": "Pending"}));
@@ -151,5 +173,8 @@ fn missed_since(cron_job: &Value, now: Timestamp) -> Option<Timestamp> {
     let since = time_at(cron_job, LAST_RUN).or_else(|| time_at(cron_job, "metadata.creationTimestamp"))?;
     let zone = cron::zone(cron_job["spec"]["timeZone"].as_str().unwrap_or("UTC")).ok()?;
     let schedule = cron::CronSchedule::parse(str_at(cron_job, "spec.schedule")).ok()?;
-    schedule.next_after(since, &zone).is_some_and(|due| due <= now).then_some(since)
+    schedule
+        .next_after(since, &zone)
+        .is_some_and(|due| due <= now)
+        .then_some(since)
 }

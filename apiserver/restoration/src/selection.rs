@@ -81,8 +81,11 @@ impl RestorationPlanner<'_> {
         } else if way == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
             self.keep(key);
         } else {
-            let decision =
-                if earlier.is_some() { ObjectDecision::Write(None) } else { ObjectDecision::Delete };
+            let decision = if earlier.is_some() {
+                ObjectDecision::Write(None)
+            } else {
+                ObjectDecision::Delete
+            };
             self.plan.decisions.insert(key.clone(), decision);
         }
         Ok(())
@@ -105,7 +108,11 @@ impl RestorationPlanner<'_> {
             let mut has_changed = false;
             for key in keys {
                 if !self.is_named(key)
-                    && self.plan.decisions.get(key).is_some_and(|decision| *decision != ObjectDecision::Keep)
+                    && self
+                        .plan
+                        .decisions
+                        .get(key)
+                        .is_some_and(|decision| *decision != ObjectDecision::Keep)
                     && self.is_left_to_controller(key)
                 {
                     self.keep(key);
@@ -120,23 +127,35 @@ impl RestorationPlanner<'_> {
 
     fn is_left_to_controller(&mut self, key: &Key) -> bool {
         let RestorationRequest { now, then, way, .. } = self.request;
-        let Some(stored) = then.object(key).or_else(|| now.object(key)) else { return false };
+        let Some(stored) = then.object(key).or_else(|| now.object(key)) else {
+            return false;
+        };
         // These Endpoints name no owner. The earlier ones would lead to addresses that other pods have now.
         if &*key.resource == "endpoints" && stored.label("endpoints.kubernetes.io/managed-by").is_some() {
             return then.has(key)
-                || self.uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone())).is_some();
+                || self
+                    .uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone()))
+                    .is_some();
         }
-        let object = (!stored.owners.is_empty()).then(|| (then.open)(stored)).flatten().unwrap_or_default();
+        let object = (!stored.owners.is_empty())
+            .then(|| (then.open)(stored))
+            .flatten()
+            .unwrap_or_default();
         // The claim or the lock of a pod ends with that pod. Without its owner, it would block the next one.
         let references = list_at(&object, "metadata.ownerReferences");
         if !references.is_empty() && references.iter().all(|owner| owner["kind"] == "Pod") && then.has(key) {
             return self.is_orphan(key, &object);
         }
-        let Some(reference) = controller(&object) else { return false };
+        let Some(reference) = controller(&object) else {
+            return false;
+        };
         let owner = self.living_owner(reference, &key.namespace);
-        let survives = owner.as_ref().is_some_and(|owner| now.has(owner) && !self.goes(owner));
-        let is_held =
-            owner.as_ref().is_some_and(|owner| self.plan.decisions.get(owner) == Some(&ObjectDecision::Keep));
+        let survives = owner
+            .as_ref()
+            .is_some_and(|owner| now.has(owner) && !self.goes(owner));
+        let is_held = owner
+            .as_ref()
+            .is_some_and(|owner| self.plan.decisions.get(owner) == Some(&ObjectDecision::Keep));
         let resource = &*key.resource;
         match way {
             RestoreMode::Undelete => is_recreated(resource, &object),
@@ -159,12 +178,18 @@ impl RestorationPlanner<'_> {
     fn check_needs(&mut self, keys: &[Key]) -> Result<(), RestorationRefusal> {
         for key in keys {
             let earlier = self.is_written(key).then(|| self.request.then.get(key));
-            let Some(earlier) = earlier.flatten() else { continue };
+            let Some(earlier) = earlier.flatten() else {
+                continue;
+            };
             let mut object = earlier.clone();
             match self.check_one(key, &mut object) {
                 Err(obstacle) => self.leave_out(key, obstacle)?,
                 Ok(()) if object == earlier => {}
-                Ok(()) => drop(self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(object)))),
+                Ok(()) => drop(
+                    self.plan
+                        .decisions
+                        .insert(key.clone(), ObjectDecision::Write(Some(object))),
+                ),
             }
         }
         Ok(())

@@ -27,7 +27,9 @@ impl<'a> RestorationPlanner<'a> {
     }
 
     pub(crate) fn adapt(&mut self, key: &Key) -> Result<(), RestorationRefusal> {
-        let Some(earlier) = self.after(key) else { return Ok(()) };
+        let Some(earlier) = self.after(key) else {
+            return Ok(());
+        };
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
         self.keep_owners(&mut draft, &earlier);
@@ -44,9 +46,10 @@ impl<'a> RestorationPlanner<'a> {
             return Ok(());
         }
         let is_as_it_was = self.plan.decisions[key] == ObjectDecision::Write(None) && draft.object == earlier;
-        self.plan
-            .decisions
-            .insert(key.clone(), ObjectDecision::Write((!is_as_it_was).then_some(draft.object)));
+        self.plan.decisions.insert(
+            key.clone(),
+            ObjectDecision::Write((!is_as_it_was).then_some(draft.object)),
+        );
         Ok(())
     }
 

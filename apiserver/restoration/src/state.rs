@@ -56,7 +56,9 @@ impl<'a> StateAtRevision<'a> {
         resource: &str,
         namespace: Option<&str>,
     ) -> impl Iterator<Item = &'a StoredObject> + use<'a> {
-        self.view.list(resource, namespace, None).map(|entry| &entry.object)
+        self.view
+            .list(resource, namespace, None)
+            .map(|entry| &entry.object)
     }
 
     /// The decoded objects of a resource.
@@ -65,7 +67,8 @@ impl<'a> StateAtRevision<'a> {
         resource: &str,
         namespace: Option<&str>,
     ) -> impl Iterator<Item = (&'a Key, Value)> + use<'a> {
-        self.objects(resource, namespace).filter_map(move |object| Some((&object.key, (self.open)(object)?)))
+        self.objects(resource, namespace)
+            .filter_map(move |object| Some((&object.key, (self.open)(object)?)))
     }
 }
 
@@ -88,18 +91,28 @@ pub(crate) fn is_ending(object: &Value) -> bool {
 
 /// The reference to the controller of an object.
 pub(crate) fn controller(object: &Value) -> Option<&Value> {
-    list_at(object, "metadata.ownerReferences").iter().find(|owner| owner["controller"] == true)
+    list_at(object, "metadata.ownerReferences")
+        .iter()
+        .find(|owner| owner["controller"] == true)
 }
 
 /// Whether a client has set a field of this name. Without field managers that is unknown, and assumed.
 pub(crate) fn is_chosen(object: &Value, field: &str) -> bool {
-    let (managers, name) = (list_at(object, "metadata.managedFields"), format!("\"f:{field}\""));
-    managers.is_empty() || managers.iter().any(|manager| manager["fieldsV1"].to_string().contains(&name))
+    let (managers, name) = (
+        list_at(object, "metadata.managedFields"),
+        format!("\"f:{field}\""),
+    );
+    managers.is_empty()
+        || managers
+            .iter()
+            .any(|manager| manager["fieldsV1"].to_string().contains(&name))
 }
 
 /// Keeps some entries of a map, and removes it if none is left.
 pub(crate) fn retain(object: &mut Value, path: &str, keeps: impl Fn(&str) -> bool) {
-    let Some(map) = at_mut(object, path).and_then(Value::as_object_mut) else { return };
+    let Some(map) = at_mut(object, path).and_then(Value::as_object_mut) else {
+        return;
+    };
     map.retain(|name, _| keeps(name));
     if map.is_empty() {
         remove(object, path);

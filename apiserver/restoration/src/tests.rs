@@ -20,9 +20,16 @@ const NOW: &str = "2026-01-01T12:00:00Z";
 
 fn key(name: &str) -> Key {
     let (short, name) = name.split_once('/').expect("RESOURCE/NAME");
-    let known = kinds::all().iter().map(|strategy| strategy.resource()).find(|known| known.plural == short);
+    let known = kinds::all()
+        .iter()
+        .map(|strategy| strategy.resource())
+        .find(|known| known.plural == short);
     match known {
-        Some(known) => Key::new(&*known.stored_as, if known.namespaced { "shop" } else { "" }, name),
+        Some(known) => Key::new(
+            &*known.stored_as,
+            if known.namespaced { "shop" } else { "" },
+            name,
+        ),
         None => Key::new(format!("{short}.example.com"), "shop", name),
     }
 }
@@ -56,20 +63,27 @@ fn view(objects: &[Stored]) -> View {
     let entry = |(key, tree): &Stored| {
         let owners = list_at(tree, "metadata.ownerReferences").iter();
         let labels = entries_at(tree, "metadata.labels").into_iter();
-        let ports = list_at(tree, "spec.ports").iter().filter_map(|port| port["nodePort"].as_i64());
+        let ports = list_at(tree, "spec.ports")
+            .iter()
+            .filter_map(|port| port["nodePort"].as_i64());
         let object = StoredObject {
             key: key.clone(),
             uid: str_at(tree, "metadata.uid").into(),
             version: str_at(tree, "apiVersion").into(),
             sealing: None,
             labels: labels.map(|(name, value)| (name.into(), value.into())).collect(),
-            attributes: ports.map(|port| (format!("held.port.{port}").into(), "1".into())).collect(),
+            attributes: ports
+                .map(|port| (format!("held.port.{port}").into(), "1".into()))
+                .collect(),
             owners: owners.map(|owner| str_at(owner, "uid").into()).collect(),
             metadata: 0..0,
             revision_at: 0,
             bytes: tree.to_string().into(),
         };
-        (key.clone(), Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))))
+        (
+            key.clone(),
+            Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))),
+        )
     };
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
@@ -87,15 +101,26 @@ struct Outcome {
 /// Brings back one object, or with `*` all objects that have a namespace.
 fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
     let (named, count) = ((selection != "*").then(|| key(selection)), Cell::new(0));
-    let all =
-        then.iter().chain(now.iter().filter(|_| way == RestoreMode::Restore)).map(|(key, _)| key.clone());
-    let is_selected =
-        |key: &Key| named.as_ref().map_or(!["", "other"].contains(&&*key.namespace), |it| it == key);
+    let all = then
+        .iter()
+        .chain(now.iter().filter(|_| way == RestoreMode::Restore))
+        .map(|(key, _)| key.clone());
+    let is_selected = |key: &Key| {
+        named
+            .as_ref()
+            .map_or(!["", "other"].contains(&&*key.namespace), |it| it == key)
+    };
     let (keys, then, now) = (all.filter(is_selected).collect(), view(then), view(now));
     let planned = plan(RestorationRequest {
         way,
-        now: StateAtRevision { view: &now, open: &open },
-        then: StateAtRevision { view: &then, open: &open },
+        now: StateAtRevision {
+            view: &now,
+            open: &open,
+        },
+        then: StateAtRevision {
+            view: &then,
+            open: &open,
+        },
         keys: &keys,
         named: named.as_ref(),
         is_last_state: false,
@@ -106,21 +131,30 @@ fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Ou
     });
     match planned {
         Ok(plan) => Outcome::of(plan, &then, &now),
-        Err(RestorationRefusal { what, fix }) => {
-            Outcome { text: format!("refused: {what}; {fix}"), written: BTreeMap::new() }
-        }
+        Err(RestorationRefusal { what, fix }) => Outcome {
+            text: format!("refused: {what}; {fix}"),
+            written: BTreeMap::new(),
+        },
     }
 }
 
 impl Outcome {
     fn of(plan: RestorationPlan, then: &View, now: &View) -> Self {
-        let short =
-            |key: &Key| format!("{}/{}", key.resource.split('.').next().unwrap_or_default(), key.name);
+        let short = |key: &Key| {
+            format!(
+                "{}/{}",
+                key.resource.split('.').next().unwrap_or_default(),
+                key.name
+            )
+        };
         let (mut lines, mut written) = (Vec::new(), BTreeMap::new());
         for (key, decision) in plan.decisions {
             let sign = match decision {
                 ObjectDecision::Write(object) => {
-                    written.insert(key.clone(), object.or_else(|| open(&then.entry(&key)?.object)).unwrap());
+                    written.insert(
+                        key.clone(),
+                        object.or_else(|| open(&then.entry(&key)?.object)).unwrap(),
+                    );
                     if now.entry(&key).is_some() { '~' } else { '+' }
                 }
                 ObjectDecision::Delete => '-',
@@ -130,9 +164,14 @@ impl Outcome {
             lines.push(format!("{sign} {}", short(&key)));
         }
         lines.extend(
-            plan.warnings.iter().map(|warning| format!("! {} {}", short(&warning.key), warning.text)),
+            plan.warnings
+                .iter()
+                .map(|warning| format!("! {} {}", short(&warning.key), warning.text)),
         );
-        Self { text: lines.join("\n"), written }
+        Self {
+            text: lines.join("\n"),
+            written,
+        }
     }
 
     /// Checks all lines of the plan. Each is given by its beginning, and `…` separates further parts of it.
@@ -151,7 +190,11 @@ impl Outcome {
     #[track_caller]
     fn has(self, name: &str, path: &str, expected: Value) -> Self {
         let object = &self.written[&key(name)];
-        assert_eq!(object.pointer(path).unwrap_or(&Value::Null), &expected, "{object}");
+        assert_eq!(
+            object.pointer(path).unwrap_or(&Value::Null),
+            &expected,
+            "{object}"
+        );
         self
     }
 }

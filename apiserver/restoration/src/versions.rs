@@ -20,7 +20,9 @@ use crate::{
 const FIELDS_MAX: usize = 5;
 
 pub(crate) fn is_custom(resource: &str) -> bool {
-    kinds::all().iter().all(|strategy| strategy.resource().stored_as != resource)
+    kinds::all()
+        .iter()
+        .all(|strategy| strategy.resource().stored_as != resource)
 }
 
 fn version_of(api_version: &str) -> &str {
@@ -36,13 +38,23 @@ impl RestorationPlanner<'_> {
             let is_unchanged = way == RestoreMode::Import
                 || way == RestoreMode::Restore
                     && then.get(&key).is_some_and(|then| then["spec"] == tree["spec"]);
-            let stored_versions = strings_at(&tree, "status.storedVersions").into_iter().map(str::to_owned);
+            let stored_versions = strings_at(&tree, "status.storedVersions")
+                .into_iter()
+                .map(str::to_owned);
             let (stored_versions, whole) = (stored_versions.collect(), tree.clone());
             let loader: DefinitionLoader = Arc::new(move || whole.clone());
             let definition = Arc::new(CustomDefinition::read(&tree, &loader)?);
-            Some(Arc::new(PresentDefinition { definition, stored_versions, is_unchanged }))
+            Some(Arc::new(PresentDefinition {
+                definition,
+                stored_versions,
+                is_unchanged,
+            }))
         };
-        self.definitions.0.entry(resource.clone()).or_insert_with(read).clone()
+        self.definitions
+            .0
+            .entry(resource.clone())
+            .or_insert_with(read)
+            .clone()
     }
 
     pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
@@ -69,7 +81,10 @@ impl RestorationPlanner<'_> {
         }
         let is_other = definition.namespaced == key.namespace.is_empty() || object["kind"] != definition.kind;
         if is_other && way != RestoreMode::Import {
-            return Err(RestorationObstacle::new("its definition has another kind or scope now", by_hand));
+            return Err(RestorationObstacle::new(
+                "its definition has another kind or scope now",
+                by_hand,
+            ));
         }
         let from = version_of(str_at(object, "apiVersion")).to_owned();
         let places = self.places(key, &defined, &from);
@@ -82,7 +97,10 @@ impl RestorationPlanner<'_> {
             match self.fitted(key, &defined, *place, object) {
                 Ok(fitted) => {
                     *object = fitted;
-                    if places.iter().all(|place| definition.versions[*place].name != from) {
+                    if places
+                        .iter()
+                        .all(|place| definition.versions[*place].name != from)
+                    {
                         let to = &definition.versions[*place].name;
                         self.remark(
                             key,
@@ -109,12 +127,23 @@ impl RestorationPlanner<'_> {
 
     /// The positions of the versions in which the object can be written, the best first.
     fn places(&self, key: &Key, defined: &PresentDefinition, from: &str) -> Vec<usize> {
-        let (CustomDefinition { versions, storage, converted_by_webhook, .. }, way) =
-            (&*defined.definition, self.request.way);
+        let (
+            CustomDefinition {
+                versions,
+                storage,
+                converted_by_webhook,
+                ..
+            },
+            way,
+        ) = (&*defined.definition, self.request.way);
         // An update mixes the earlier object with the present one, which must therefore have the same form.
         let is_mixed = way == RestoreMode::Revert
             && *converted_by_webhook
-            && self.request.now.object(key).is_some_and(|present| version_of(&present.version) != from);
+            && self
+                .request
+                .now
+                .object(key)
+                .is_some_and(|present| version_of(&present.version) != from);
         let is_usable = |place: &usize| match way {
             RestoreMode::Import => true,
             // An administrator may remove any other version from the definition.
@@ -123,12 +152,18 @@ impl RestorationPlanner<'_> {
             }
             RestoreMode::Undelete | RestoreMode::Revert => versions[*place].served && !is_mixed,
         };
-        let own = versions.iter().position(|version| version.name == from).filter(is_usable);
+        let own = versions
+            .iter()
+            .position(|version| version.name == from)
+            .filter(is_usable);
         if *converted_by_webhook || (way == RestoreMode::Import && own.is_some()) {
             return Vec::from_iter(own);
         }
         let current = [*storage].into_iter().chain(0..versions.len()).find(is_usable);
-        current.into_iter().chain(own.filter(|own| Some(*own) != current)).collect()
+        current
+            .into_iter()
+            .chain(own.filter(|own| Some(*own) != current))
+            .collect()
     }
 
     /// The object in a version, or why that version cannot take it.
@@ -145,7 +180,12 @@ impl RestorationPlanner<'_> {
         let mut object = earlier.clone();
         for manager in list_at_mut(&mut object, "metadata.managedFields") {
             let version = version_of(str_at(manager, "apiVersion"));
-            if defined.definition.versions.iter().all(|known| known.name != version) {
+            if defined
+                .definition
+                .versions
+                .iter()
+                .all(|known| known.name != version)
+            {
                 set(manager, "apiVersion", api_version.as_str());
             }
         }
@@ -158,7 +198,9 @@ impl RestorationPlanner<'_> {
         add_lost(&whole, &object, "", &mut lost);
         let lost = lost.join(", ");
         if is_converted && !lost.is_empty() {
-            return Err(format!("the version {name} of its definition lacks the fields {lost}"));
+            return Err(format!(
+                "the version {name} of its definition lacks the fields {lost}"
+            ));
         }
         let defaulted = strategy.revived(object.clone());
         // The API checks an object that the user has named, with the help of its webhooks.
@@ -168,32 +210,55 @@ impl RestorationPlanner<'_> {
                 remove(&mut checked, "status");
             }
             if let Some(error) = strategy.validate(&checked).first() {
-                return Err(format!("the version {name} of its definition refuses it: {error}"));
+                return Err(format!(
+                    "the version {name} of its definition refuses it: {error}"
+                ));
             }
         }
         if !lost.is_empty() {
-            self.remark(key, format!("loses the fields {lost}, which its definition no longer has"));
+            self.remark(
+                key,
+                format!("loses the fields {lost}, which its definition no longer has"),
+            );
         }
         // The objects of a definition that has never changed are served without a look at its defaults.
-        Ok(if defined.definition.is_original { defaulted } else { object })
+        Ok(if defined.definition.is_original {
+            defaulted
+        } else {
+            object
+        })
     }
 
     /// A definition must keep the versions in which objects are stored.
     pub(crate) fn check_definition(&mut self, draft: &mut ObjectDraft<'_>) -> Result<(), RestorationRefusal> {
-        let ObjectDraft { key, object, present, .. } = draft;
+        let ObjectDraft {
+            key, object, present, ..
+        } = draft;
         if &*key.resource != DEFINITIONS {
             return Ok(());
         }
         let now = self.request.now;
-        let used: BTreeSet<&str> = now.objects(&key.name, None).map(|one| version_of(&one.version)).collect();
+        let used: BTreeSet<&str> = now
+            .objects(&key.name, None)
+            .map(|one| version_of(&one.version))
+            .collect();
         let versions = list_at(object, "spec.versions");
-        if let Some(version) = used.iter().find(|used| versions.iter().all(|known| known["name"] != **used)) {
+        if let Some(version) = used
+            .iter()
+            .find(|used| versions.iter().all(|known| known["name"] != **used))
+        {
             return Err(RestorationRefusal {
-                what: format!("{} had no version {version}, in which objects are stored now", shown(key)),
+                what: format!(
+                    "{} had no version {version}, in which objects are stored now",
+                    shown(key)
+                ),
                 fix: "apply a definition that has both versions".to_owned(),
             });
         }
-        if present.as_ref().is_some_and(|now| !used.is_empty() && list_at(now, "spec.versions") != versions) {
+        if present
+            .as_ref()
+            .is_some_and(|now| !used.is_empty() && list_at(now, "spec.versions") != versions)
+        {
             self.warn(
                 key,
                 "applies its earlier schema to the existing objects, which lose the fields that it lacks when they are written",
@@ -215,8 +280,15 @@ fn add_lost(whole: &Value, kept: &Value, path: &str, lost: &mut Vec<String>) {
     match (whole, kept) {
         _ if whole == kept => {}
         (Value::Object(whole), Value::Object(kept)) => {
-            for (name, value) in whole.iter().filter(|(name, _)| !path.is_empty() || *name != "status") {
-                let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+            for (name, value) in whole
+                .iter()
+                .filter(|(name, _)| !path.is_empty() || *name != "status")
+            {
+                let path = if path.is_empty() {
+                    name.clone()
+                } else {
+                    format!("{path}.{name}")
+                };
                 match kept.get(name) {
                     _ if lost.len() == FIELDS_MAX => return,
                     Some(rest) => add_lost(value, rest, &path, lost),
@@ -226,7 +298,10 @@ fn add_lost(whole: &Value, kept: &Value, path: &str, lost: &mut Vec<String>) {
             }
         }
         (Value::Array(whole), Value::Array(kept)) => {
-            whole.iter().zip(kept).for_each(|(item, rest)| add_lost(item, rest, path, lost));
+            whole
+                .iter()
+                .zip(kept)
+                .for_each(|(item, rest)| add_lost(item, rest, path, lost));
         }
         _ => {}
     }

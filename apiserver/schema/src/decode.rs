@@ -132,7 +132,10 @@ pub fn complete(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<RemovedF
         && let Some(ordinary) = one_pass::tree::read(schema, tree, old, DefaultsMode::Set)
     {
         *tree = ordinary.tree;
-        return Ok(RemovedFields { unknown: Vec::new(), empties: ordinary.empties });
+        return Ok(RemovedFields {
+            unknown: Vec::new(),
+            empties: ordinary.empties,
+        });
     }
     let empties = EmptyCollections::of(schema, tree);
     let unknown = conform_in_place(schema, tree, old)?;
@@ -172,7 +175,10 @@ pub fn typed(schema: &Schema, syntax: BodySyntax, bytes: &[u8]) -> Result<Decode
         return Err(error.into());
     }
     let unknown = conformer.unknown.into_iter().map(|path| unknown_field(&path));
-    Ok(DecodedTree { tree, strict: duplicates.into_iter().chain(unknown).collect() })
+    Ok(DecodedTree {
+        tree,
+        strict: duplicates.into_iter().chain(unknown).collect(),
+    })
 }
 
 /// Reads JSON within [`crate::budget::DOCUMENT`]. Also returns the paths of the first duplicate fields (`data.a`), where the last
@@ -192,7 +198,11 @@ pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
 
 /// The warnings that stand for one error of strict decoding. That of [`yaml`] has a line for each duplicate key.
 pub fn warnings(strict: &str) -> impl Iterator<Item = &str> {
-    strict.strip_prefix(yaml::DUPLICATES).unwrap_or(strict).lines().map(str::trim)
+    strict
+        .strip_prefix(yaml::DUPLICATES)
+        .unwrap_or(strict)
+        .lines()
+        .map(str::trim)
 }
 
 /// Converts a tree to what Go prints after decoding it into a typed object: unknown fields and nulls are removed, zero
@@ -223,8 +233,15 @@ static OBJECT_META: LazyLock<&Schema> =
 /// Converts the metadata of an object whose other fields have no Go type. Returns the paths of the unknown fields
 /// (`metadata.foo`).
 fn metadata(tree: &mut Tree, growth: &mut TreeBudget) -> Result<Vec<String>, TypeError> {
-    let mut conformer = conform::Conformer { growth: growth.clone(), ..Default::default() };
-    let place = position::TypedPath { parent: None, step: scan::PathStep::Key("metadata"), owner: None };
+    let mut conformer = conform::Conformer {
+        growth: growth.clone(),
+        ..Default::default()
+    };
+    let place = position::TypedPath {
+        parent: None,
+        step: scan::PathStep::Key("metadata"),
+        owner: None,
+    };
     conformer.value(&OBJECT_META, tree, Some(&place));
     *growth = conformer.growth;
     match conformer.error {

@@ -60,7 +60,9 @@ fn add(schema: &Schema, tree: &mut Tree, old: Option<&Tree>) {
     match (&schema.shape, tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) => structure(inner, object, old),
         (SchemaShape::Map(map), Tree::Object(object)) => {
-            object.iter_mut().for_each(|(key, value)| add(&map.value, value, old_member(old, key, value)));
+            object
+                .iter_mut()
+                .for_each(|(key, value)| add(&map.value, value, old_member(old, key, value)));
         }
         (SchemaShape::List(list), Tree::Array(items)) => {
             let items = items.iter_mut().enumerate();
@@ -94,7 +96,9 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
         _ if is_shared(tree, old) => false,
         (SchemaShape::Struct(inner), Tree::Object(object)) => {
             let is_missing = |field: &StructField| {
-                object.get(&field.name).is_none_or(|value| counts_as_missing(field, value))
+                object
+                    .get(&field.name)
+                    .is_none_or(|value| counts_as_missing(field, value))
             };
             defaulted(inner).any(is_missing)
                 || object.iter().filter(is_nested).any(|(key, value)| {
@@ -119,8 +123,16 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
 }
 
 fn defaulted(inner: &StructSchema) -> impl Iterator<Item = &StructField> {
-    let find = || (0..inner.fields.len()).filter(|at| meaningful(&inner.fields[*at]).is_some()).collect();
-    inner.defaulted.get_or_init(find).iter().map(|at| &inner.fields[*at])
+    let find = || {
+        (0..inner.fields.len())
+            .filter(|at| meaningful(&inner.fields[*at]).is_some())
+            .collect()
+    };
+    inner
+        .defaulted
+        .get_or_init(find)
+        .iter()
+        .map(|at| &inner.fields[*at])
 }
 
 fn counts_as_missing(field: &StructField, value: &Tree) -> bool {
@@ -166,12 +178,20 @@ mod tests {
             json!({"spec": {"volumes": [{"name": "v", "azureDisk": {
                 "diskName": "d", "diskURI": "u", "kind": "Managed", "cachingMode": "ReadWrite", "fsType": "ext4", "readOnly": false}}]}}),
         );
-        check(("", "ReplicationController"), json!({"spec": {}}), json!({"spec": {"replicas": 1}}));
+        check(
+            ("", "ReplicationController"),
+            json!({"spec": {}}),
+            json!({"spec": {"replicas": 1}}),
+        );
         check(
             ("", "ReplicationController"),
             json!({"spec": {"replicas": 0}}),
             json!({"spec": {"replicas": 0}}),
         );
-        check(("", "ConfigMap"), json!({"data": {"protocol": ""}}), json!({"data": {"protocol": ""}}));
+        check(
+            ("", "ConfigMap"),
+            json!({"data": {"protocol": ""}}),
+            json!({"data": {"protocol": ""}}),
+        );
     }
 }

@@ -9,7 +9,10 @@ const WHOLE_MAX: f64 = 9e15;
 
 /// Returns the value of a double. A whole number becomes an integer: Go prints 2 and not 2.0.
 pub(crate) fn tree(double: f64) -> Tree {
-    #[expect(clippy::cast_possible_truncation, reason = "whole and small enough for an i64")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "whole and small enough for an i64"
+    )]
     if double.fract() == 0.0 && double.abs() < WHOLE_MAX {
         return Tree::from(double as i64);
     }
@@ -19,9 +22,9 @@ pub(crate) fn tree(double: f64) -> Tree {
 /// Returns a tree with its doubles as Go prints them, so that `2.0` is the number 2.
 pub(crate) fn normal(value: &Tree) -> Tree {
     match value {
-        Tree::Object(object) => {
-            Tree::Object(values::object(object.iter().map(|(key, value)| (key.clone(), normal(value)))))
-        }
+        Tree::Object(object) => Tree::Object(values::object(
+            object.iter().map(|(key, value)| (key.clone(), normal(value))),
+        )),
         Tree::Array(items) => Tree::Array(items.iter().map(normal).collect()),
         Tree::Number(number) if number.is_f64() => number.as_f64().map_or_else(|| value.clone(), tree),
         other => other.clone(),

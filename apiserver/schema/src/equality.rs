@@ -31,7 +31,8 @@ fn objects_equal(a: &JsonObject, b: &JsonObject) -> bool {
     };
     a.is_copy_of(b)
         || (a.members().all(is_in_b)
-            && b.members().all(|(key, value)| is_nothing(value) || a.get_key(key).is_some()))
+            && b.members()
+                .all(|(key, value)| is_nothing(value) || a.get_key(key).is_some()))
 }
 
 fn is_nothing(tree: &Tree) -> bool {

@@ -40,9 +40,10 @@ impl IntOrString {
     /// Reads the value from JSON. Returns `None` if it is neither a 32-bit number nor a string.
     pub fn from_tree(tree: &Tree) -> Option<Self> {
         match tree {
-            Tree::Number(number) => {
-                number.as_i64().and_then(|value| i32::try_from(value).ok()).map(Self::Int)
-            }
+            Tree::Number(number) => number
+                .as_i64()
+                .and_then(|value| i32::try_from(value).ok())
+                .map(Self::Int),
             Tree::String(text) => Some(Self::Text(text.clone())),
             _ => None,
         }
@@ -55,7 +56,9 @@ impl IntOrString {
             Self::Text(text) => text,
         };
         let percent = text.strip_suffix('%').ok_or(ScaleError::NotAPercentage)?;
-        let percent: i64 = percent.parse().map_err(|_| ScaleError::NotANumber { text: text.clone() })?;
+        let percent: i64 = percent
+            .parse()
+            .map_err(|_| ScaleError::NotANumber { text: text.clone() })?;
         let product = percent.saturating_mul(i64::from(total));
         let scaled = match rounding {
             Rounding::Up => -(-product).div_euclid(100),

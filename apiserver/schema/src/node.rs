@@ -206,7 +206,9 @@ impl Schema {
     /// Returns the schema below this one for a path of field names. `[]` stands for the items of a list or the values
     /// of a map.
     pub fn at(&self, names: &[&str]) -> Option<&Schema> {
-        let Some((first, rest)) = names.split_first() else { return Some(self) };
+        let Some((first, rest)) = names.split_first() else {
+            return Some(self);
+        };
         let child = match &self.shape {
             SchemaShape::Struct(inner) => &inner.field(first)?.child,
             SchemaShape::Map(map) => &map.value,
@@ -234,7 +236,9 @@ impl StructSchema {
         if self.fields.len() > NAMES_MAX {
             return self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok();
         }
-        let names = self.names.get_or_init(|| NameIndex::new(self.fields.iter().map(|field| &*field.name)));
+        let names = self
+            .names
+            .get_or_init(|| NameIndex::new(self.fields.iter().map(|field| &*field.name)));
         names.find(name.as_bytes(), |at| &self.fields[at].name)
     }
 }

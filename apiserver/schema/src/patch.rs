@@ -62,7 +62,10 @@ fn not_restored((from, to): (&str, &str), go: &str) -> String {
         (_, "struct") => format!("cannot restore struct from: {from}"),
         (_, "map" | "slice") => format!("cannot restore {to} from {from}"),
         ("int64", "string") | ("float64", "int32" | "int64") => format!("cannot convert {from} to {go}"),
-        (_, "encoded") => format!("json: cannot unmarshal {} into Go value of type {go}", json_word(from)),
+        (_, "encoded") => format!(
+            "json: cannot unmarshal {} into Go value of type {go}",
+            json_word(from)
+        ),
         _ => format!("unrecognized type: {to}"),
     }
 }

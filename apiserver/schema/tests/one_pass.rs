@@ -21,9 +21,26 @@ impl Numbers {
     }
 }
 
-const TEXTS: [&str; 7] =
-    ["", "a", "web-1", "TCP", "größe \"x\"\\\n", "\u{1}<😀>", "a text that is longer than sixteen bytes"];
-const KEYS: [&str; 9] = ["a", "b", ".", "f:a", "k:{\"a\":1}", "k:{\\", "k:{#", "fieldsV1", "\n"];
+const TEXTS: [&str; 7] = [
+    "",
+    "a",
+    "web-1",
+    "TCP",
+    "größe \"x\"\\\n",
+    "\u{1}<😀>",
+    "a text that is longer than sixteen bytes",
+];
+const KEYS: [&str; 9] = [
+    "a",
+    "b",
+    ".",
+    "f:a",
+    "k:{\"a\":1}",
+    "k:{\\",
+    "k:{#",
+    "fieldsV1",
+    "\n",
+];
 
 fn untyped(numbers: &mut Numbers, levels: usize) -> Tree {
     match numbers.below(if levels == 0 { 3 } else { 8 }) {
@@ -38,13 +55,19 @@ fn untyped(numbers: &mut Numbers, levels: usize) -> Tree {
             Tree::Null,
         ]),
         2 => json!({}),
-        3 => (0..numbers.below(3)).map(|_| untyped(numbers, levels - 1)).collect(),
+        3 => (0..numbers.below(3))
+            .map(|_| untyped(numbers, levels - 1))
+            .collect(),
         _ => entries(numbers, |numbers| untyped(numbers, levels - 1)),
     }
 }
 
 fn entries(numbers: &mut Numbers, mut value: impl FnMut(&mut Numbers) -> Tree) -> Tree {
-    Tree::Object((0..numbers.below(4)).map(|_| (numbers.pick(&KEYS).to_owned(), value(numbers))).collect())
+    Tree::Object(
+        (0..numbers.below(4))
+            .map(|_| (numbers.pick(&KEYS).to_owned(), value(numbers)))
+            .collect(),
+    )
 }
 
 /// A value that the schema accepts. `room` is the number of fields that may still be set.
@@ -52,20 +75,31 @@ fn typed(schema: &Schema, numbers: &mut Numbers, room: &mut usize) -> Tree {
     match &schema.shape {
         SchemaShape::Any | SchemaShape::Embedded => untyped(numbers, 3),
         SchemaShape::String => numbers.pick(&TEXTS).into(),
-        SchemaShape::Bytes => numbers.pick(&["", "YQ==", "YR==", "YWI=", "YWJj", "YW\nJj"]).into(),
+        SchemaShape::Bytes => numbers
+            .pick(&["", "YQ==", "YR==", "YWI=", "YWJj", "YW\nJj"])
+            .into(),
         SchemaShape::Boolean => numbers.pick(&[true, false]).into(),
         SchemaShape::Integer { .. } => numbers.pick(&[0, 0, 7, -3, 8080, i32::MAX]).into(),
         SchemaShape::Number => numbers.pick(&[json!(0), json!(0.0), json!(2.0), json!(0.5)]),
         SchemaShape::IntOrString => numbers.pick(&[json!(0), json!(80), json!(""), json!("10%")]),
-        SchemaShape::Quantity => {
-            numbers.pick(&[json!("0"), json!("100m"), json!("1000m"), json!("64Mi"), json!(2), json!(0.5)])
-        }
-        SchemaShape::Time => numbers.pick(&["2026-01-31T12:00:00Z", "1969-02-28T23:00:00.5+02:00"]).into(),
-        SchemaShape::MicroTime => {
-            numbers.pick(&["2026-01-31T12:00:00.000001Z", "1969-02-28T23:00:00.500000-01:00"]).into()
-        }
+        SchemaShape::Quantity => numbers.pick(&[
+            json!("0"),
+            json!("100m"),
+            json!("1000m"),
+            json!("64Mi"),
+            json!(2),
+            json!(0.5),
+        ]),
+        SchemaShape::Time => numbers
+            .pick(&["2026-01-31T12:00:00Z", "1969-02-28T23:00:00.5+02:00"])
+            .into(),
+        SchemaShape::MicroTime => numbers
+            .pick(&["2026-01-31T12:00:00.000001Z", "1969-02-28T23:00:00.500000-01:00"])
+            .into(),
         SchemaShape::Map(map) => entries(numbers, |numbers| typed(&map.value, numbers, room)),
-        SchemaShape::List(list) => (0..numbers.below(3)).map(|_| typed(&list.item, numbers, room)).collect(),
+        SchemaShape::List(list) => (0..numbers.below(3))
+            .map(|_| typed(&list.item, numbers, room))
+            .collect(),
         SchemaShape::Either { object, other } => typed(numbers.pick(&[object, other]), numbers, room),
         SchemaShape::Struct(inner) => {
             let mut object = Map::new();
@@ -73,8 +107,11 @@ fn typed(schema: &Schema, numbers: &mut Numbers, room: &mut usize) -> Tree {
                 let Some(rest) = room.checked_sub(1) else { break };
                 *room = rest;
                 let field = &inner.fields[numbers.below(inner.fields.len())];
-                let value =
-                    if numbers.below(12) == 0 { Tree::Null } else { typed(&field.child, numbers, room) };
+                let value = if numbers.below(12) == 0 {
+                    Tree::Null
+                } else {
+                    typed(&field.child, numbers, room)
+                };
                 object.put(field.key.clone(), value);
             }
             Tree::Object(object)
@@ -88,14 +125,25 @@ fn shuffled(tree: &Tree, numbers: &mut Numbers) -> String {
         Tree::Object(object) if numbers.below(4) > 0 => {
             let mut members = Vec::new();
             for (key, value) in object {
-                let text =
-                    format!("{}:{}{}", json!(key), numbers.pick(&["", "", " \n"]), shuffled(value, numbers));
+                let text = format!(
+                    "{}:{}{}",
+                    json!(key),
+                    numbers.pick(&["", "", " \n"]),
+                    shuffled(value, numbers)
+                );
                 members.insert(numbers.below(members.len() + 1), text);
             }
             format!("{{{}}}", members.join(","))
         }
         Tree::Array(items) => {
-            format!("[{}]", items.iter().map(|item| shuffled(item, numbers)).collect::<Vec<_>>().join(", "))
+            format!(
+                "[{}]",
+                items
+                    .iter()
+                    .map(|item| shuffled(item, numbers))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            )
         }
         _ => tree.to_string(),
     }
@@ -154,7 +202,9 @@ fn scanned(text: &[u8]) -> Option<(Tree, Vec<String>)> {
     let deep = [&b"[".repeat(64), text, &b"]".repeat(64)].concat();
     let (mut tree, duplicates) = decode::json(&deep).ok()?;
     for _ in 0..64 {
-        let [only] = &mut tree.as_array_mut()?[..] else { return None };
+        let [only] = &mut tree.as_array_mut()?[..] else {
+            return None;
+        };
         tree = only.take();
     }
     Some((tree, duplicates))
@@ -163,10 +213,16 @@ fn scanned(text: &[u8]) -> Option<(Tree, Vec<String>)> {
 /// Runs a check for generated objects of each kind. The check returns whether the one pass has taken the object, which must
 /// be the rule.
 fn for_objects(seed: u64, mut check: impl FnMut(&'static Schema, Tree, &mut Numbers) -> bool) {
-    let rounds = if std::env::var_os("KONTIKI_FULL").is_some() { 500 } else { 10 };
+    let rounds = if std::env::var_os("KONTIKI_FULL").is_some() {
+        500
+    } else {
+        10
+    };
     let (mut numbers, mut taken, mut all) = (Numbers(seed), 0, 0);
     for resource in k8s::tables::resources() {
-        let Some(schema) = schema::kind(resource.group, resource.version, resource.kind) else { continue };
+        let Some(schema) = schema::kind(resource.group, resource.version, resource.kind) else {
+            continue;
+        };
         for _ in 0..rounds {
             let tree = typed(schema, &mut numbers, &mut 60);
             taken += usize::from(check(schema, tree, &mut numbers));
@@ -181,11 +237,21 @@ fn json_has_the_result_of_the_general_steps() {
     let check = |schema: &Schema, text: &[u8]| {
         let (parsed, lossy) = (scanned(text), String::from_utf8_lossy(text));
         let printed = |(tree, duplicates): (Tree, Vec<String>)| (tree.to_string(), duplicates.len());
-        assert_eq!(decode::json(text).ok().map(printed), parsed.clone().map(printed), "{lossy}");
-        let Some(ConformedObject { tree, empties }) = decode::ordinary(schema, text) else { return false };
+        assert_eq!(
+            decode::json(text).ok().map(printed),
+            parsed.clone().map(printed),
+            "{lossy}"
+        );
+        let Some(ConformedObject { tree, empties }) = decode::ordinary(schema, text) else {
+            return false;
+        };
         let (parsed, duplicates) = parsed.expect("JSON");
         assert_eq!(duplicates, [""; 0], "{lossy}");
-        assert_eq!(Ok((shown(&tree, &empties), Vec::new())), general(schema, parsed), "{lossy}");
+        assert_eq!(
+            Ok((shown(&tree, &empties), Vec::new())),
+            general(schema, parsed),
+            "{lossy}"
+        );
         true
     };
     for_objects(1, |schema, tree, numbers| {
@@ -204,7 +270,11 @@ fn protobuf_has_the_result_of_the_general_steps() {
             return false;
         };
         let decoded = protobuf::decode(&schema.name, message).expect("a message");
-        assert_eq!(Ok((shown(&tree, &empties), Vec::new())), general(schema, decoded), "{message:?}");
+        assert_eq!(
+            Ok((shown(&tree, &empties), Vec::new())),
+            general(schema, decoded),
+            "{message:?}"
+        );
         true
     };
     for_objects(2, |schema, tree, numbers| {
@@ -222,10 +292,16 @@ fn change(schema: &Schema, tree: &mut Tree, numbers: &mut Numbers) {
     match (&schema.shape, &mut *tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
             for _ in 0..2 {
-                let present =
-                    object.keys().nth(numbers.below(object.len() + 1)).and_then(|key| inner.field(key));
+                let present = object
+                    .keys()
+                    .nth(numbers.below(object.len() + 1))
+                    .and_then(|key| inner.field(key));
                 let field = present.unwrap_or(&inner.fields[numbers.below(inner.fields.len())]);
-                change(&field.child, object.entry(&*field.name).or_insert(Tree::Null), numbers);
+                change(
+                    &field.child,
+                    object.entry(&*field.name).or_insert(Tree::Null),
+                    numbers,
+                );
             }
             if numbers.below(40) == 0 {
                 object.insert("unknown".to_owned(), Tree::Null);
@@ -252,7 +328,11 @@ fn a_changed_object_has_the_result_of_the_general_steps() {
 
         let mut tree = new.clone();
         let completed = decode::complete(schema, &mut tree, &old).map_err(|error| error.to_string());
-        assert_eq!(completed.map(|done| (shown(&tree, &done.empties), done.unknown)), expected, "{new}");
+        assert_eq!(
+            completed.map(|done| (shown(&tree, &done.empties), done.unknown)),
+            expected,
+            "{new}"
+        );
 
         let (mut stepwise, mut conformed) = (new.clone(), new.clone());
         let unknown = decode::conform_changes(schema, &mut stepwise, &old);
@@ -280,14 +360,20 @@ fn unchanged_maps_stay_shared() {
     let is_shared =
         |new: &Tree, old: &Tree| new.as_object().unwrap().is_shared_with(old.as_object().unwrap());
     assert!(is_shared(&new["metadata"], &old["metadata"]));
-    assert!(is_shared(&new["spec"]["containers"][1], &old["spec"]["containers"][0]));
+    assert!(is_shared(
+        &new["spec"]["containers"][1],
+        &old["spec"]["containers"][0]
+    ));
 }
 
 #[test]
 fn a_stored_empty_list_is_removed_from_an_unchanged_map() {
     let schema = schema::kind("", "v1", "ConfigMap").expect("a kind");
     let stored = json!({"metadata": {"finalizers": [], "name": "a"}});
-    for old in [json_tree::parse_lazily(stored.to_string().into_bytes().into()).expect("JSON"), stored] {
+    for old in [
+        json_tree::parse_lazily(stored.to_string().into_bytes().into()).expect("JSON"),
+        stored,
+    ] {
         let mut new = old.clone();
         let completed = decode::complete(schema, &mut new, &old).expect("a ConfigMap");
         assert_eq!(new, json!({"metadata": {"name": "a"}}));

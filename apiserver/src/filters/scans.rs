@@ -40,13 +40,21 @@ pub(crate) struct ScanBudget {
 
 impl ScanLimiter {
     pub(crate) fn new(memory_bytes: usize) -> Self {
-        Self { tenants: FairSlots::new(TENANT_SCANS_MAX), administrators: FairSlots::new(1), memory_bytes }
+        Self {
+            tenants: FairSlots::new(TENANT_SCANS_MAX),
+            administrators: FairSlots::new(1),
+            memory_bytes,
+        }
     }
 
     /// Waits for a thread, and runs `work` on it. Returns `None` after a panic.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        ScanRequester { party, is_administrator, memory }: ScanRequester<'_>,
+        ScanRequester {
+            party,
+            is_administrator,
+            memory,
+        }: ScanRequester<'_>,
         work: impl FnOnce(Arc<ScanBudget>) -> ApiResult<T> + Send + 'static,
     ) -> Option<ApiResult<T>> {
         let (slots, divisor) = match is_administrator {
@@ -74,7 +82,8 @@ impl ScanLimiter {
 impl ScanBudget {
     /// Fails if the scan has to stop. `kept_bytes` is the memory that it adds to its result.
     pub(crate) fn spend(&self, kept_bytes: usize) -> ApiResult<()> {
-        self.check(kept_bytes).map_err(|refusal| self.refusal.get_or_init(|| refusal).clone())
+        self.check(kept_bytes)
+            .map_err(|refusal| self.refusal.get_or_init(|| refusal).clone())
     }
 
     fn check(&self, more: usize) -> ApiResult<()> {
@@ -88,7 +97,10 @@ impl ScanBudget {
                 self.kept_bytes_max >> 20
             )));
         }
-        self.memory.as_ref().filter(|_| more > 0).map_or(Ok(()), |memory| memory.keep(kept_bytes))
+        self.memory
+            .as_ref()
+            .filter(|_| more > 0)
+            .map_or(Ok(()), |memory| memory.keep(kept_bytes))
     }
 }
 
@@ -99,7 +111,11 @@ mod tests {
     use tokio::sync::mpsc;
 
     fn scanner(party: &str) -> ScanRequester<'_> {
-        ScanRequester { party, is_administrator: party == "admin", memory: None }
+        ScanRequester {
+            party,
+            is_administrator: party == "admin",
+            memory: None,
+        }
     }
 
     #[tokio::test]
@@ -120,10 +136,19 @@ mod tests {
         };
         let quick = async |party| scans.run(scanner(party), |_| Ok(())).await;
         let of_eve = ["eve"; 8].map(endless);
-        assert_eq!((beginnings.recv().await, quick("ann").await), (Some("eve"), Some(Ok(()))));
+        assert_eq!(
+            (beginnings.recv().await, quick("ann").await),
+            (Some("eve"), Some(Ok(())))
+        );
         let of_bob = endless("bob");
-        assert_eq!((beginnings.recv().await, quick("admin").await), (Some("bob"), Some(Ok(()))));
+        assert_eq!(
+            (beginnings.recv().await, quick("admin").await),
+            (Some("bob"), Some(Ok(())))
+        );
         drop((of_eve, of_bob));
-        assert_eq!([quick("eve").await, quick("bob").await], [Some(Ok(())), Some(Ok(()))]);
+        assert_eq!(
+            [quick("eve").await, quick("bob").await],
+            [Some(Ok(())), Some(Ok(()))]
+        );
     }
 }

@@ -32,8 +32,16 @@ const SESSIONS_MAX: usize = 16_384;
 /// Number of sessions that a party can begin however many the others have.
 const OF_PARTY_MIN: usize = 10;
 /// Neither can be used as the other.
-const CODE: AssociatedData<'_> = AssociatedData { resource: "code", namespace: "", name: "", uid: "" };
-const TOKEN: AssociatedData<'_> = AssociatedData { resource: "token", ..CODE };
+const CODE: AssociatedData<'_> = AssociatedData {
+    resource: "code",
+    namespace: "",
+    name: "",
+    uid: "",
+};
+const TOKEN: AssociatedData<'_> = AssociatedData {
+    resource: "token",
+    ..CODE
+};
 
 pub(crate) struct WebSessions {
     signer: ServiceAccountSigner,
@@ -80,7 +88,11 @@ pub(crate) enum SignInError {
 
 impl WebSessions {
     pub(crate) fn new(signer: ServiceAccountSigner) -> Self {
-        Self { signer, retired: AtomicUsize::new(0), known: Mutex::default() }
+        Self {
+            signer,
+            retired: AtomicUsize::new(0),
+            known: Mutex::default(),
+        }
     }
 
     /// Returns a new code for the sender of a request; `None` while the server has no key. `token` is `None` for a client
@@ -108,7 +120,10 @@ impl WebSessions {
     /// Uses up a code on this server.
     pub(crate) fn begin(&self, code: &[u8], now: Timestamp) -> Result<WebSession, SignInError> {
         let coded = self.opened(CODE, code, now).ok_or(SignInError::Invalid)?;
-        let session = WebSession { ends: until(now + SESSION_LIFE, coded.expiry), ..coded };
+        let session = WebSession {
+            ends: until(now + SESSION_LIFE, coded.expiry),
+            ..coded
+        };
         let mut known = self.known();
         known.sweep(now);
         if known.get(&session).is_some() {
@@ -123,7 +138,11 @@ impl WebSessions {
 
     /// The token of a session that [`Self::begin`] or [`Self::resume`] has returned.
     pub(crate) fn token(&self, session: &WebSession) -> String {
-        format!("{PREFIX}{}", self.sealed(TOKEN, session).expect("the key has opened the session"))
+        format!(
+            "{PREFIX}{}",
+            self.sealed(TOKEN, session)
+                .expect("the key has opened the session")
+        )
     }
 
     /// If a request has the token of a session, replaces it with the credential of that session.
@@ -141,12 +160,23 @@ impl WebSessions {
         if !headers.get(AUTHORIZATION).is_some_and(is_own) && !headers.contains_key(UPGRADE) {
             return None;
         }
-        let Ok(BearerCredential::Token(token)) = authn::bearer(headers) else { return None };
+        let Ok(BearerCredential::Token(token)) = authn::bearer(headers) else {
+            return None;
+        };
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX)?.as_bytes(), now)?;
-        if self.known().get(&session).is_some_and(|known| known.is_signed_out) {
+        if self
+            .known()
+            .get(&session)
+            .is_some_and(|known| known.is_signed_out)
+        {
             return None;
         }
-        let original = session.authorization.as_deref().map(HeaderValue::from_str).transpose().ok()?;
+        let original = session
+            .authorization
+            .as_deref()
+            .map(HeaderValue::from_str)
+            .transpose()
+            .ok()?;
         authn::strip(headers);
         *caller = match original {
             Some(original) => {
@@ -173,7 +203,10 @@ impl WebSessions {
             0 => "kontiki web session".to_owned(),
             retired => format!("kontiki web session {retired}"),
         };
-        Some(Keyring::derived(self.signer.key()?.to_pem().ok()?.as_bytes(), &purpose))
+        Some(Keyring::derived(
+            self.signer.key()?.to_pem().ok()?.as_bytes(),
+            &purpose,
+        ))
     }
 
     fn sealed(&self, bond: AssociatedData<'_>, session: &WebSession) -> Option<String> {
@@ -183,7 +216,9 @@ impl WebSessions {
 
     fn opened(&self, bond: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<WebSession> {
         let plain = self.key()?.open(bond, &URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
-        serde_json::from_slice(&plain).ok().filter(|session: &WebSession| session.ends > now)
+        serde_json::from_slice(&plain)
+            .ok()
+            .filter(|session: &WebSession| session.ends > now)
     }
 
     fn known(&self) -> MutexGuard<'_, KnownSessions> {
@@ -202,14 +237,24 @@ impl KnownSessions {
     }
 
     fn has_room(&self, user: &UserInfo) -> bool {
-        let Some(own) = self.parties.get(party(user)) else { return true };
-        let of_party_max = if self.count < SESSIONS_MAX { OF_PARTY_MAX } else { OF_PARTY_MIN };
+        let Some(own) = self.parties.get(party(user)) else {
+            return true;
+        };
+        let of_party_max = if self.count < SESSIONS_MAX {
+            OF_PARTY_MAX
+        } else {
+            OF_PARTY_MIN
+        };
         own.len() < of_party_max && own.values().filter(|known| known.user == user.name).count() < OF_USER_MAX
     }
 
     fn insert(&mut self, session: &WebSession, is_signed_out: bool, now: Timestamp) {
         self.sweep(now);
-        let state = SessionState { user: session.user.name.clone(), ends: session.ends, is_signed_out };
+        let state = SessionState {
+            user: session.user.name.clone(),
+            ends: session.ends,
+            is_signed_out,
+        };
         let own = self.parties.entry(party(&session.user).to_owned()).or_default();
         self.count += usize::from(own.insert(session.id.clone(), state).is_none());
     }
@@ -219,7 +264,9 @@ impl KnownSessions {
         if now.duration_since(self.swept).abs() < SignedDuration::from_mins(1) {
             return;
         }
-        self.parties.values_mut().for_each(|own| own.retain(|_, known| known.ends > now));
+        self.parties
+            .values_mut()
+            .for_each(|own| own.retain(|_, known| known.ends > now));
         self.parties.retain(|_, own| !own.is_empty());
         (self.count, self.swept) = (self.parties.values().map(HashMap::len).sum(), now);
     }
@@ -234,9 +281,16 @@ mod tests {
         let signer = || ServiceAccountSigner::with_key(access::tokens::TokenSigningKey::generate().unwrap());
         let (shared, start) = (signer(), Timestamp::UNIX_EPOCH);
         let [first, second, stranger] = [shared.clone(), shared, signer()].map(WebSessions::new);
-        let code = || first.code(&UserInfo::authenticated("ann", &[]), None, None, start).unwrap();
+        let code = || {
+            first
+                .code(&UserInfo::authenticated("ann", &[]), None, None, start)
+                .unwrap()
+        };
         let refusal = |server: &WebSessions, code: &str, now| server.begin(code.as_bytes(), now).err();
-        assert_eq!(refusal(&second, &code(), start + CODE_LIFE), Some(SignInError::Invalid));
+        assert_eq!(
+            refusal(&second, &code(), start + CODE_LIFE),
+            Some(SignInError::Invalid)
+        );
         assert_eq!(refusal(&stranger, &code(), start), Some(SignInError::Invalid));
         let once = code();
         let session = second.begin(once.as_bytes(), start).unwrap();
@@ -251,12 +305,16 @@ mod tests {
         let resumes = |token: &str, now| {
             let mut headers =
                 HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
-            first.resume(&mut TransportIdentity::Unknown, &mut headers, now).is_some()
+            first
+                .resume(&mut TransportIdentity::Unknown, &mut headers, now)
+                .is_some()
         };
         assert!(resumes(&token, start));
         assert!(!resumes(&token, start + SESSION_LIFE) && !resumes(&format!("{PREFIX}{}", code()), start));
         let expiry = start + SignedDuration::from_mins(1);
-        let short = first.code(&UserInfo::authenticated("bob", &[]), None, Some(expiry), start).unwrap();
+        let short = first
+            .code(&UserInfo::authenticated("bob", &[]), None, Some(expiry), start)
+            .unwrap();
         assert_eq!(refusal(&second, &short, expiry), Some(SignInError::Invalid));
         let short = second.token(&second.begin(short.as_bytes(), start).unwrap());
         assert_eq!([start, expiry].map(|now| resumes(&short, now)), [true, false]);
@@ -281,7 +339,10 @@ mod tests {
                 expiry: None,
                 may_edit: false,
             };
-            known.has_room(&session.user).then(|| known.insert(&session, false, now)).is_some()
+            known
+                .has_room(&session.user)
+                .then(|| known.insert(&session, false, now))
+                .is_some()
         };
         let mut fill = |namespace: usize| {
             (0..)

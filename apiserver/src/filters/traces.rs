@@ -67,8 +67,11 @@ impl std::str::FromStr for TraceCollector {
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let url =
             url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
-        let https =
-            if url.scheme_str() == Some("https") { HttpsClient::new("", None) } else { HttpsClient::plain() };
+        let https = if url.scheme_str() == Some("https") {
+            HttpsClient::new("", None)
+        } else {
+            HttpsClient::plain()
+        };
         Ok(Self {
             url,
             https: https.map_err(|error| error.to_string())?,
@@ -87,19 +90,25 @@ impl TraceCollector {
         attributes: &[(&str, &str)],
         host: &str,
     ) {
-        let Ok(permit) = self.sending.clone().try_acquire_owned() else { return };
+        let Ok(permit) = self.sending.clone().try_acquire_owned() else {
+            return;
+        };
         let mut whole = trace.described(name, trace.began, &trace.own, &trace.parent);
         let code_attribute =
             json!({"key": "http.response.status_code", "value": {"intValue": code.to_string()}});
-        (whole["kind"], whole["attributes"]) =
-            (json!(SERVER), attributes.iter().map(attribute).chain([code_attribute]).collect());
+        (whole["kind"], whole["attributes"]) = (
+            json!(SERVER),
+            attributes.iter().map(attribute).chain([code_attribute]).collect(),
+        );
         if code >= 500 {
             whole["status"] = json!({"code": ERROR});
         }
         let mut spans = std::mem::take(&mut *trace.spans.lock().expect("no panic while the lock is held"));
         spans.insert(0, whole);
-        let resource =
-            [("service.name", "kube-apiserver"), ("host.name", host)].iter().map(attribute).collect::<Tree>();
+        let resource = [("service.name", "kube-apiserver"), ("host.name", host)]
+            .iter()
+            .map(attribute)
+            .collect::<Tree>();
         let scope = json!({"scope": {"name": "kontiki"}, "spans": spans});
         let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
         let collector = self.clone();
@@ -113,7 +122,11 @@ impl TraceCollector {
     }
 
     async fn post(&self, body: Bytes) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
-        Ok(self.https.post(&self.url.to_string(), body, SEND_MAX).await?.status)
+        Ok(self
+            .https
+            .post(&self.url.to_string(), body, SEND_MAX)
+            .await?
+            .status)
     }
 }
 
@@ -137,7 +150,11 @@ impl RequestTrace {
     }
 
     pub(crate) fn span(self: &Arc<Self>, name: &'static str) -> TraceSpan {
-        TraceSpan { trace: self.clone(), name, began: self.seams.clock.now() }
+        TraceSpan {
+            trace: self.clone(),
+            name,
+            began: self.seams.clock.now(),
+        }
     }
 
     fn described(&self, name: &str, began: Duration, id: &str, parent: &str) -> Tree {
@@ -170,7 +187,9 @@ fn sampled(header: &str) -> Option<(&str, &str)> {
             && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
             && id.contains(|digit| digit != '0')
     };
-    let ["00", id, parent, flags] = header.split('-').collect::<Vec<_>>()[..] else { return None };
+    let ["00", id, parent, flags] = header.split('-').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     (is_id(id, 32) && is_id(parent, 16) && u8::from_str_radix(flags, 16).ok()? & 1 == 1)
         .then_some((id, parent))
 }

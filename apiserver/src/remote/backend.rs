@@ -46,7 +46,11 @@ impl BackendClient {
             }
         };
         let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
-        Ok(Self { connector: TlsConnector::from(Arc::new(config)), name, idle: Arc::default() })
+        Ok(Self {
+            connector: TlsConnector::from(Arc::new(config)),
+            name,
+            idle: Arc::default(),
+        })
     }
 
     /// Sends a request and returns the head of the response; its body follows as the server sends it.
@@ -73,7 +77,10 @@ impl BackendClient {
         }
         let connecting = tokio::time::timeout(CONNECT_MAX, self.connect(address));
         let mut sender = connecting.await.map_err(|_| "i/o timeout".to_owned())??;
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| error.to_string())?;
         if returns {
             self.keep(address, sender);
         }
@@ -81,10 +88,14 @@ impl BackendClient {
     }
 
     async fn connect(&self, address: &BackendAddress) -> Result<SendRequest<Body>, String> {
-        let stream = super::proxy::dial(&address.0, address.1).await.map_err(|error| error.to_string())?;
+        let stream = super::proxy::dial(&address.0, address.1)
+            .await
+            .map_err(|error| error.to_string())?;
         let secured = self.connector.connect(self.name.clone(), stream).await;
         let secured = secured.map_err(|error| connect_error(&error))?;
-        let handshake = dialer::http1().handshake(TokioIo::new(dialer::LenientTlsStream(secured))).await;
+        let handshake = dialer::http1()
+            .handshake(TokioIo::new(dialer::LenientTlsStream(secured)))
+            .await;
         let (sender, connection) = handshake.map_err(|error| error.to_string())?;
         // The task ends when the connection is closed, or its sender is dropped.
         tokio::spawn(connection.with_upgrades());
@@ -95,7 +106,9 @@ impl BackendClient {
     fn kept(&self, address: &BackendAddress) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(_, sender)| !sender.is_closed());
-        let at = idle.iter().rposition(|(known, sender)| known == address && sender.is_ready())?;
+        let at = idle
+            .iter()
+            .rposition(|(known, sender)| known == address && sender.is_ready())?;
         Some(idle.swap_remove(at).1)
     }
 

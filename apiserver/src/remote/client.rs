@@ -36,8 +36,13 @@ impl RemoteApiClient {
     /// # Errors
     /// The name is invalid.
     pub fn new(url: &str, server_name: &str, tls: ClientConfig) -> Result<Self, String> {
-        let https = HttpsClient::of(tls).with_server_name(server_name).map_err(|error| error.to_string())?;
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
+        let https = HttpsClient::of(tls)
+            .with_server_name(server_name)
+            .map_err(|error| error.to_string())?;
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            https: https.keeping_connections(),
+        })
     }
 
     /// A client of the server at a URL that begins with `http://`.
@@ -46,13 +51,19 @@ impl RemoteApiClient {
     /// TLS cannot be initialized.
     pub fn plain(url: &str) -> Result<Self, String> {
         let https = HttpsClient::plain().map_err(|error| error.to_string())?;
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            https: https.keeping_connections(),
+        })
     }
 
     /// Reaches the server this way instead of directly.
     #[must_use]
     pub fn with_route(self, route: EgressRoute) -> Self {
-        Self { https: self.https.with_route(route), ..self }
+        Self {
+            https: self.https.with_route(route),
+            ..self
+        }
     }
 
     /// Posts a JSON document to a path, and reads an answer of at most `bytes_max`. It has no time limit.
@@ -62,9 +73,15 @@ impl RemoteApiClient {
         body: Bytes,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<(StatusCode, Bytes), String>> {
-        let (url, https) = (format!("{}{path}", self.url), self.https.clone().with_answer_max(bytes_max));
+        let (url, https) = (
+            format!("{}{path}", self.url),
+            self.https.clone().with_answer_max(bytes_max),
+        );
         Box::pin(async move {
-            let answer = https.post(&url, body, Duration::MAX).await.map_err(|error| error.to_string())?;
+            let answer = https
+                .post(&url, body, Duration::MAX)
+                .await
+                .map_err(|error| error.to_string())?;
             Ok((answer.status, answer.body))
         })
     }
@@ -79,7 +96,10 @@ impl RemoteApiClient {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
             *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
-            self.https.stream(request).await.map_err(|error| format!("{}: {error}", self.url))
+            self.https
+                .stream(request)
+                .await
+                .map_err(|error| format!("{}: {error}", self.url))
         })
     }
 
@@ -91,7 +111,10 @@ impl RemoteApiClient {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
             *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
-            self.https.upload(request).await.map_err(|error| format!("{}: {error}", self.url))
+            self.https
+                .upload(request)
+                .await
+                .map_err(|error| format!("{}: {error}", self.url))
         })
     }
 
@@ -107,6 +130,10 @@ impl RemoteApiClient {
 
     /// The texts of the warnings in an answer.
     pub fn warnings(headers: &HeaderMap) -> Vec<String> {
-        headers.get_all(WARNING).iter().map(crate::resources::encoding::reply::warning_text).collect()
+        headers
+            .get_all(WARNING)
+            .iter()
+            .map(crate::resources::encoding::reply::warning_text)
+            .collect()
     }
 }

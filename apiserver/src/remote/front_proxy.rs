@@ -19,16 +19,31 @@ impl FrontProxyCertificate {
     /// Issues a certificate. `None` if the authority cannot be used.
     pub(crate) fn new(lineage: &KeyLineage, now: Timestamp) -> Option<Self> {
         let client = lineage.signing.authority().ok()?.client(NAME, None, now).ok()?;
-        Some(Self { authority_pem: lineage.bundle(), client, issuers: lineage.client_issuers() })
+        Some(Self {
+            authority_pem: lineage.bundle(),
+            client,
+            issuers: lineage.client_issuers(),
+        })
     }
 
     /// A certificate of an authority that this server does not know.
     pub(crate) fn given(client: IssuedCertificate) -> Self {
-        Self { authority_pem: String::new(), client, issuers: Vec::new() }
+        Self {
+            authority_pem: String::new(),
+            client,
+            issuers: Vec::new(),
+        }
     }
 
     /// The certificate with its key.
     pub(crate) fn identity(&self) -> ClientIdentity {
-        ([&self.client.certificate].into_iter().chain(&self.issuers).cloned().collect(), self.client.key())
+        (
+            [&self.client.certificate]
+                .into_iter()
+                .chain(&self.issuers)
+                .cloned()
+                .collect(),
+            self.client.key(),
+        )
     }
 }

@@ -24,12 +24,18 @@ pub(super) fn read() -> Vec<CertificateDer<'static>> {
 
 fn read_from(bundle: Option<PathBuf>, folders: &OsString) -> Vec<CertificateDer<'static>> {
     let bundle = bundle.or_else(|| std::env::split_paths(BUNDLES).find(|path| path.is_file()));
-    let entries = std::env::split_paths(folders).filter_map(|folder| folder.read_dir().ok()).flatten();
+    let entries = std::env::split_paths(folders)
+        .filter_map(|folder| folder.read_dir().ok())
+        .flatten();
     // Most entries are links to the same files.
     let files = entries.flatten().map(|entry| entry.path()).chain(bundle);
     let files = std::collections::BTreeSet::from_iter(files.filter_map(|path| path.canonicalize().ok()));
     let mut roots = Vec::new();
-    for pem in files.iter().filter(|path| path.is_file()).filter_map(|path| std::fs::read(path).ok()) {
+    for pem in files
+        .iter()
+        .filter(|path| path.is_file())
+        .filter_map(|path| std::fs::read(path).ok())
+    {
         roots.extend(CertificateDer::pem_slice_iter(&pem).flatten());
     }
     roots.sort_unstable_by(|left, right| left[..].cmp(&right[..]));
@@ -46,9 +52,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         std::fs::create_dir_all(path("more/below")).unwrap();
-        for (name, content) in
-            [("bundle", "AQ=="), ("more/same", "AQ=="), ("more/own", "Ag=="), ("other", "Aw==")]
-        {
+        for (name, content) in [
+            ("bundle", "AQ=="),
+            ("more/same", "AQ=="),
+            ("more/own", "Ag=="),
+            ("other", "Aw=="),
+        ] {
             let pem = format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n");
             std::fs::write(path(name), pem).unwrap();
         }

@@ -126,7 +126,10 @@ impl HttpsClient {
     /// A client for a server without TLS, which it reaches directly. It trusts no authority.
     pub(crate) fn plain() -> Result<Self, HttpsError> {
         let config = trusting([], None).map_err(|error| HttpsError::Certificates(error.to_string()))?;
-        Ok(Self { allows_plain: true, ..Self::of(config) })
+        Ok(Self {
+            allows_plain: true,
+            ..Self::of(config)
+        })
     }
 
     /// A client that uses no proxy.
@@ -168,7 +171,9 @@ impl HttpsClient {
 
     /// Expects this name in the server's certificate. The empty name stands for the host of the URL.
     pub(super) fn with_server_name(mut self, name: &str) -> Result<Self, HttpsError> {
-        let name = (!name.is_empty()).then(|| ServerName::try_from(name.to_owned())).transpose();
+        let name = (!name.is_empty())
+            .then(|| ServerName::try_from(name.to_owned()))
+            .transpose();
         self.connections.server_name = name.map_err(|error| HttpsError::Certificates(error.to_string()))?;
         Ok(self)
     }
@@ -178,7 +183,14 @@ impl HttpsClient {
         let bearer = (!token.is_empty()).then(|| credential::bearer(token)).transpose();
         let bearer = bearer.map_err(|error| failed(&error))?;
         let may_leave = self.is_anonymous();
-        let call = HttpsCall { url, address: None, body: None, bearer, may_leave, may_get: true };
+        let call = HttpsCall {
+            url,
+            address: None,
+            body: None,
+            bearer,
+            may_leave,
+            may_get: true,
+        };
         within(Duration::from_secs(ANSWER_SECONDS_MAX), self.ask(&call)).await
     }
 
@@ -203,7 +215,10 @@ impl HttpsClient {
             loop {
                 let answer = self.ask(&call).await?;
                 let left = timeout.saturating_sub(began.elapsed());
-                match answer.retry_after.filter(|pause| retries < RETRIES_MAX && *pause < left) {
+                match answer
+                    .retry_after
+                    .filter(|pause| retries < RETRIES_MAX && *pause < left)
+                {
                     Some(pause) => tokio::time::sleep(pause).await,
                     None => return Ok(answer),
                 }
@@ -222,7 +237,15 @@ impl HttpsClient {
         body: Bytes,
     ) -> Result<HttpsResponse, HttpsError> {
         let may_leave = self.is_anonymous();
-        self.ask(&HttpsCall { url, address, body: Some(body), bearer: None, may_leave, may_get: true }).await
+        self.ask(&HttpsCall {
+            url,
+            address,
+            body: Some(body),
+            bearer: None,
+            may_leave,
+            may_get: true,
+        })
+        .await
     }
 
     /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.
@@ -246,20 +269,29 @@ impl HttpsClient {
     async fn ask(&self, call: &HttpsCall<'_>) -> Result<HttpsResponse, HttpsError> {
         let (mut url, mut body, mut bearer) = (call.url.to_owned(), call.body.clone(), call.bearer.clone());
         for _ in 0..REQUESTS_MAX {
-            let address = call.address.clone().filter(|_| url::is_same_origin(call.url, &url));
+            let address = call
+                .address
+                .clone()
+                .filter(|_| url::is_same_origin(call.url, &url));
             let request = self.request(&url, body.clone(), bearer.clone()).await?;
             let answer = self.read(self.send(address, request).await?).await?;
-            let Some(location) = &answer.location else { return Ok(answer) };
+            let Some(location) = &answer.location else {
+                return Ok(answer);
+            };
             url = url::redirected(&url, location);
-            let repeats =
-                matches!(answer.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+            let repeats = matches!(
+                answer.status,
+                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
+            );
             if !((repeats || call.may_get) && (call.may_leave || url::is_same_origin(call.url, &url))) {
                 return Ok(answer);
             }
             body = body.filter(|_| repeats);
             bearer = bearer.filter(|_| url::is_within_domain(call.url, &url));
         }
-        Err(HttpsError::Transport(format!("stopped after {REQUESTS_MAX} redirects")))
+        Err(HttpsError::Transport(format!(
+            "stopped after {REQUESTS_MAX} redirects"
+        )))
     }
 
     async fn request(
@@ -268,13 +300,17 @@ impl HttpsClient {
         body: Option<Bytes>,
         bearer: Option<HeaderValue>,
     ) -> Result<Request<Bytes>, HttpsError> {
-        let uri: Uri = url.parse().map_err(|_| HttpsError::Url(url::without_login(url)))?;
+        let uri: Uri = url
+            .parse()
+            .map_err(|_| HttpsError::Url(url::without_login(url)))?;
         let mut request = Request::builder()
             .uri(uri)
             .header(ACCEPT, "application/json, */*")
             .header(ACCEPT_ENCODING, "gzip");
         if body.is_some() {
-            request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");
+            request = request
+                .method(Method::POST)
+                .header(CONTENT_TYPE, "application/json");
         }
         let authorization = match &self.credential {
             Some(credential) => Some(credential.value().await.map_err(HttpsError::Transport)?),
@@ -283,7 +319,9 @@ impl HttpsClient {
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        request.body(body.unwrap_or_default()).map_err(|error| failed(&error))
+        request
+            .body(body.unwrap_or_default())
+            .map_err(|error| failed(&error))
     }
 
     async fn send(
@@ -300,65 +338,108 @@ impl HttpsClient {
     fn prepare<B>(&self, request: &mut Request<B>) -> Result<DialTarget, HttpsError> {
         let uri = std::mem::take(request.uri_mut());
         let is_plain = self.allows_plain && uri.scheme_str() == Some("http");
-        let authority = uri.authority().filter(|_| is_plain || uri.scheme_str() == Some("https"));
+        let authority = uri
+            .authority()
+            .filter(|_| is_plain || uri.scheme_str() == Some("https"));
         let authority = authority.ok_or_else(|| HttpsError::Url(url::without_login(&uri.to_string())))?;
         let (login, shown) = url::split_login(authority.as_str());
-        let target =
-            format!("{}{}", uri.path(), uri.query().map_or(String::new(), |query| format!("?{query}")));
+        let target = format!(
+            "{}{}",
+            uri.path(),
+            uri.query().map_or(String::new(), |query| format!("?{query}"))
+        );
         *request.uri_mut() = Uri::try_from(target).map_err(|error| failed(&error))?;
         let headers = request.headers_mut();
-        headers.insert(HOST, HeaderValue::from_str(shown).map_err(|error| failed(&error))?);
-        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(self.user_agent));
+        headers.insert(
+            HOST,
+            HeaderValue::from_str(shown).map_err(|error| failed(&error))?,
+        );
+        headers
+            .entry(USER_AGENT)
+            .or_insert(HeaderValue::from_static(self.user_agent));
         if let Some([user, password]) = login {
-            headers.entry(AUTHORIZATION).or_insert(credential::basic(&user, &password));
+            headers
+                .entry(AUTHORIZATION)
+                .or_insert(credential::basic(&user, &password));
         }
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let port = authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        Ok(DialTarget { secured_host: (!is_plain).then(|| host.clone()), address: (host, port) })
+        Ok(DialTarget {
+            secured_host: (!is_plain).then(|| host.clone()),
+            address: (host, port),
+        })
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<HttpsResponse, HttpsError> {
         let (head, body) = response.into_parts();
-        let header =
-            |name: HeaderName| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let header = |name: HeaderName| {
+            head.headers
+                .get(name)
+                .map(|value| String::from_utf8_lossy(value.as_bytes()))
+        };
         let status = head.status;
         let is_redirect = matches!(status.as_u16(), 301..=303 | 307 | 308);
         if let Some(location) = header(LOCATION).filter(|location| is_redirect && !location.is_empty()) {
             // A failure costs only the connection.
             let _ = Limited::new(body, REDIRECT_BYTES_MAX).collect().await;
             let location = Some(location.into_owned());
-            return Ok(HttpsResponse { status, body: Bytes::new(), location, retry_after: None });
+            return Ok(HttpsResponse {
+                status,
+                body: Bytes::new(),
+                location,
+                retry_after: None,
+            });
         }
-        let body = Limited::new(body, self.answer_max).collect().await.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                HttpsError::TooLarge(self.answer_max)
-            } else {
-                error.downcast_ref::<hyper::Error>().map_or_else(|| failed(&error), connections::unanswered)
-            }
-        });
+        let body = Limited::new(body, self.answer_max)
+            .collect()
+            .await
+            .map_err(|error| {
+                if error.is::<LengthLimitError>() {
+                    HttpsError::TooLarge(self.answer_max)
+                } else {
+                    error
+                        .downcast_ref::<hyper::Error>()
+                        .map_or_else(|| failed(&error), connections::unanswered)
+                }
+            });
         let mut body = body?.to_bytes();
         if !body.is_empty() && header(CONTENT_ENCODING).is_some_and(|name| name.eq_ignore_ascii_case("gzip"))
         {
             body = decompressed(&body, self.answer_max)?;
         }
         let may_pass = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
-        let seconds = header(RETRY_AFTER).filter(|_| may_pass).and_then(|seconds| seconds.parse().ok());
-        Ok(HttpsResponse { status, body, location: None, retry_after: seconds.map(Duration::from_secs) })
+        let seconds = header(RETRY_AFTER)
+            .filter(|_| may_pass)
+            .and_then(|seconds| seconds.parse().ok());
+        Ok(HttpsResponse {
+            status,
+            body,
+            location: None,
+            retry_after: seconds.map(Duration::from_secs),
+        })
     }
 }
 
 fn decompressed(body: &[u8], bytes_max: usize) -> Result<Bytes, HttpsError> {
     let mut plain = Vec::new();
-    let read = flate2::bufread::MultiGzDecoder::new(body).take(bytes_max as u64 + 1).read_to_end(&mut plain);
+    let read = flate2::bufread::MultiGzDecoder::new(body)
+        .take(bytes_max as u64 + 1)
+        .read_to_end(&mut plain);
     read.map_err(|error| failed(&format!("cannot decompress the response: {error}")))?;
-    if plain.len() > bytes_max { Err(HttpsError::TooLarge(bytes_max)) } else { Ok(plain.into()) }
+    if plain.len() > bytes_max {
+        Err(HttpsError::TooLarge(bytes_max))
+    } else {
+        Ok(plain.into())
+    }
 }
 
 async fn within<T>(
     timeout: Duration,
     call: impl Future<Output = Result<T, HttpsError>>,
 ) -> Result<T, HttpsError> {
-    tokio::time::timeout(timeout, call).await.unwrap_or(Err(HttpsError::TimedOut(timeout)))
+    tokio::time::timeout(timeout, call)
+        .await
+        .unwrap_or(Err(HttpsError::TimedOut(timeout)))
 }
 
 fn failed(error: &dyn std::fmt::Display) -> HttpsError {
@@ -369,7 +450,9 @@ pub(super) fn authorities(roots: &str) -> Result<Vec<CertificateDer<'static>>, H
     if roots.is_empty() {
         return Ok(host_roots::read());
     }
-    let found: Vec<_> = CertificateDer::pem_slice_iter(roots.as_bytes()).flatten().collect();
+    let found: Vec<_> = CertificateDer::pem_slice_iter(roots.as_bytes())
+        .flatten()
+        .collect();
     if found.is_empty() {
         return Err(HttpsError::Certificates(
             "data does not contain any valid RSA or ECDSA certificates".into(),

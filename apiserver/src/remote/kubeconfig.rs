@@ -20,8 +20,14 @@ use std::path::{Path, PathBuf};
 
 /// Fields of a cluster and of a user that are not supported.
 const UNSUPPORTED_OF_CLUSTER: [&str; 1] = ["insecure-skip-tls-verify"];
-const UNSUPPORTED_OF_USER: [&str; 6] =
-    ["exec", "auth-provider", "as", "as-uid", "as-groups", "as-user-extra"];
+const UNSUPPORTED_OF_USER: [&str; 6] = [
+    "exec",
+    "auth-provider",
+    "as",
+    "as-uid",
+    "as-groups",
+    "as-user-extra",
+];
 
 /// The address of a webhook and a client for it.
 #[derive(Clone)]
@@ -32,7 +38,10 @@ pub(crate) struct RemoteWebhook {
 
 /// Reads a kubeconfig.
 pub(crate) fn read(path: &Path) -> Result<RemoteWebhook, ConfigFileError> {
-    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
+    let content = |why: String| ConfigFileError::Content {
+        path: path.to_owned(),
+        why,
+    };
     let tree = read_yaml(path)?;
     let file = KubeconfigFile { path, tree: &tree };
     let name = text(&tree, "current-context");
@@ -44,28 +53,42 @@ pub(crate) fn read(path: &Path) -> Result<RemoteWebhook, ConfigFileError> {
     cluster.refuse(&UNSUPPORTED_OF_CLUSTER)?;
     let url = cluster.url()?;
     let roots = cluster.material("certificate-authority")?;
-    let KubeconfigUser { certificate, credential } = match text(context.tree, "user") {
+    let KubeconfigUser {
+        certificate,
+        credential,
+    } = match text(context.tree, "user") {
         "" => KubeconfigUser::default(),
         name => file.entry("users", name, "user")?.user()?,
     };
     let wrong = |error: HttpsError| content(error.to_string());
-    let client = certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
-    let https =
-        if url.starts_with("http://") { HttpsClient::plain() } else { HttpsClient::new(&roots, client) };
-    let mut https =
-        https.map_err(wrong)?.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
+    let client = certificate
+        .as_ref()
+        .map(|(chain, key)| (chain.as_str(), key.as_str()));
+    let https = if url.starts_with("http://") {
+        HttpsClient::plain()
+    } else {
+        HttpsClient::new(&roots, client)
+    };
+    let mut https = https
+        .map_err(wrong)?
+        .with_server_name(text(cluster.tree, "tls-server-name"))
+        .map_err(wrong)?;
     match text(cluster.tree, "proxy-url") {
         "" => {}
         _ if url.starts_with("http://") => {
             return Err(cluster.wrong("proxy-url", "needs a server with https://"));
         }
         proxy => {
-            let proxy =
-                proxy.parse().map_err(|why| cluster.wrong("proxy-url", &format!("is invalid: {why}")))?;
+            let proxy = proxy
+                .parse()
+                .map_err(|why| cluster.wrong("proxy-url", &format!("is invalid: {why}")))?;
             https = https.with_route(EgressRoute::Through(proxy));
         }
     }
-    Ok(RemoteWebhook { url, https: https.with_credential(credential).keeping_connections() })
+    Ok(RemoteWebhook {
+        url,
+        https: https.with_credential(credential).keeping_connections(),
+    })
 }
 
 /// The credentials that a server presents to admission webhooks.
@@ -81,9 +104,15 @@ impl WebhookCredentials {
     /// # Errors
     /// One of them cannot be read or is invalid.
     pub fn read(file: &AdmissionFile) -> Result<Self, ConfigFileError> {
-        let read =
-            |path: Option<&Path>| path.map(KubeconfigUsers::read).transpose().map(Option::unwrap_or_default);
-        Ok(Self { mutating: read(file.mutating.as_deref())?, validating: read(file.validating.as_deref())? })
+        let read = |path: Option<&Path>| {
+            path.map(KubeconfigUsers::read)
+                .transpose()
+                .map(Option::unwrap_or_default)
+        };
+        Ok(Self {
+            mutating: read(file.mutating.as_deref())?,
+            validating: read(file.validating.as_deref())?,
+        })
     }
 }
 
@@ -107,8 +136,13 @@ impl KubeconfigUsers {
     fn read(path: &Path) -> Result<Self, ConfigFileError> {
         let tree = read_yaml(path)?;
         let (file, mut users) = (KubeconfigFile { path, tree: &tree }, Self::default());
-        for name in kinds::tree::list_at(&tree, "users").iter().map(|user| text(user, "name")) {
-            users.named.insert(name.to_owned(), file.entry("users", name, "user")?.user()?);
+        for name in kinds::tree::list_at(&tree, "users")
+            .iter()
+            .map(|user| text(user, "name"))
+        {
+            users
+                .named
+                .insert(name.to_owned(), file.entry("users", name, "user")?.user()?);
         }
         if let Ok(context) = file.entry("contexts", text(&tree, "current-context"), "context") {
             text(context.tree, "user").clone_into(&mut users.current);
@@ -127,9 +161,14 @@ impl KubeconfigUsers {
             let wider = name.match_indices('.').map(|(at, _)| format!("*{}", &name[at..]));
             std::iter::once(name.to_owned()).chain(wider).collect()
         };
-        let names = [server].into_iter().chain(server.strip_suffix(":443")).flat_map(patterns);
+        let names = [server]
+            .into_iter()
+            .chain(server.strip_suffix(":443"))
+            .flat_map(patterns);
         let last = ["*".to_owned(), self.current.clone()];
-        names.chain(last).find(|name| !name.is_empty() && self.named.contains_key(name))
+        names
+            .chain(last)
+            .find(|name| !name.is_empty() && self.named.contains_key(name))
     }
 }
 
@@ -152,15 +191,20 @@ impl<'a> KubeconfigFile<'a> {
         let entries = self.tree[list].as_array().map(Vec::as_slice).unwrap_or_default();
         let found = entries.iter().find(|entry| text(entry, "name") == name);
         match found.and_then(|entry| entry.get(field)) {
-            Some(tree) => {
-                Ok(KubeconfigEntry { file: self, place: format!("{list}[{name:?}].{field}"), tree })
-            }
+            Some(tree) => Ok(KubeconfigEntry {
+                file: self,
+                place: format!("{list}[{name:?}].{field}"),
+                tree,
+            }),
             None => Err(self.wrong(format!("{field} {name:?} does not exist"))),
         }
     }
 
     fn wrong(self, why: String) -> ConfigFileError {
-        ConfigFileError::Content { path: self.path.to_owned(), why }
+        ConfigFileError::Content {
+            path: self.path.to_owned(),
+            why,
+        }
     }
 
     /// The path of another file, which is relative to this one.
@@ -175,8 +219,12 @@ impl KubeconfigEntry<'_> {
     }
 
     fn refuse(&self, fields: &[&str]) -> Result<(), ConfigFileError> {
-        let is_set =
-            |field: &&&str| !matches!(self.tree.get(**field), None | Some(Tree::Null | Tree::Bool(false)));
+        let is_set = |field: &&&str| {
+            !matches!(
+                self.tree.get(**field),
+                None | Some(Tree::Null | Tree::Bool(false))
+            )
+        };
         match fields.iter().find(is_set) {
             Some(field) => Err(self.wrong(field, "is not supported")),
             None => Ok(()),
@@ -188,9 +236,14 @@ impl KubeconfigEntry<'_> {
         let (chain, key) = (self.material("client-certificate")?, self.material("client-key")?);
         let credential = self.credential()?;
         if chain.is_empty() != key.is_empty() {
-            return Err(self.file.wrong("client-certificate and client-key must be set together".to_owned()));
+            return Err(self
+                .file
+                .wrong("client-certificate and client-key must be set together".to_owned()));
         }
-        Ok(KubeconfigUser { certificate: (!chain.is_empty()).then_some((chain, key)), credential })
+        Ok(KubeconfigUser {
+            certificate: (!chain.is_empty()).then_some((chain, key)),
+            credential,
+        })
     }
 
     /// The address of the server. Credentials are sent there, so it has to use TLS unless it is on this host.
@@ -206,7 +259,10 @@ impl KubeconfigEntry<'_> {
             return Ok(url.to_owned());
         }
         let shown = url::without_login(url);
-        Err(self.wrong("server", &format!("is {shown:?}, but must be a URL that starts with https://")))
+        Err(self.wrong(
+            "server",
+            &format!("is {shown:?}, but must be a URL that starts with https://"),
+        ))
     }
 
     /// PEM from the kubeconfig (`NAME-data`) or from another file (`NAME`).
@@ -214,7 +270,9 @@ impl KubeconfigEntry<'_> {
         let field = format!("{name}-data");
         let inline = text(self.tree, &field);
         if !inline.is_empty() {
-            let decoded = STANDARD.decode(inline.split_whitespace().collect::<String>()).ok();
+            let decoded = STANDARD
+                .decode(inline.split_whitespace().collect::<String>())
+                .ok();
             let pem = decoded.and_then(|bytes| text_file::decode(&bytes).ok());
             return pem.ok_or_else(|| self.wrong(&field, "is not PEM encoded as base64"));
         }
@@ -271,16 +329,27 @@ mod tests {
         });
         std::fs::write(&path, file.to_string()).expect("written");
         std::fs::write(folder.path().join("token"), "abc\r\n").expect("written");
-        let got = read(&path).err().map(|error| error.to_string()).unwrap_or_default();
-        let said = got.strip_prefix(&format!("invalid file {}: ", path.display())).unwrap_or(&got);
+        let got = read(&path)
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default();
+        let said = got
+            .strip_prefix(&format!("invalid file {}: ", path.display()))
+            .unwrap_or(&got);
         assert_eq!(said, want);
     }
 
     #[test]
     fn a_webhook_gets_the_user_with_the_most_specific_name() {
         let names = ["a.b.svc:8443", "a.b.svc", "*.b.svc", "*.svc:443", "me"];
-        let named = names.into_iter().map(|name| (name.to_owned(), KubeconfigUser::default())).collect();
-        let mut users = KubeconfigUsers { named, current: String::new() };
+        let named = names
+            .into_iter()
+            .map(|name| (name.to_owned(), KubeconfigUser::default()))
+            .collect();
+        let mut users = KubeconfigUsers {
+            named,
+            current: String::new(),
+        };
         for (server, expected) in [
             ("a.b.svc:8443", Some("a.b.svc:8443")),
             ("a.b.svc:443", Some("*.svc:443")),
@@ -311,18 +380,42 @@ mod tests {
         check(&good, &json!({"username": "a", "password": "b"}), "");
         check(&good, &json!({"tokenFile": "token"}), "");
         check(&good, &json!({"exec": {"command": "x"}}), &of_user("exec"));
-        check(&good, &json!({"auth-provider": {"name": "x"}}), &of_user("auth-provider"));
-        check(&json!({"server": "http://hook"}), &json!({}), &wrong_url("http://hook"));
+        check(
+            &good,
+            &json!({"auth-provider": {"name": "x"}}),
+            &of_user("auth-provider"),
+        );
+        check(
+            &json!({"server": "http://hook"}),
+            &json!({}),
+            &wrong_url("http://hook"),
+        );
         check(&json!({"server": "hook:443"}), &json!({}), &wrong_url("hook:443"));
         check(&json!({}), &json!({}), &wrong_url(""));
-        check(&json!({"server": "http://me:hidden@hook"}), &json!({}), &wrong_url("http://hook"));
+        check(
+            &json!({"server": "http://me:hidden@hook"}),
+            &json!({}),
+            &wrong_url("http://hook"),
+        );
         check(&json!({"server": "http://[::1]:9765/k8s-audit"}), &json!({}), "");
         let proxy = json!({"server": "https://hook", "proxy-url": "ftp://me:hidden@p"});
         let why = "is invalid: the URL must begin with http://, https:// or socks5://";
-        check(&proxy, &json!({}), &format!("clusters[\"hook\"].cluster.proxy-url {why}"));
+        check(
+            &proxy,
+            &json!({}),
+            &format!("clusters[\"hook\"].cluster.proxy-url {why}"),
+        );
         let skip = json!({"server": "https://hook", "insecure-skip-tls-verify": true});
-        check(&skip, &json!({}), "clusters[\"hook\"].cluster.insecure-skip-tls-verify is not supported");
+        check(
+            &skip,
+            &json!({}),
+            "clusters[\"hook\"].cluster.insecure-skip-tls-verify is not supported",
+        );
         let certificate = json!({"client-certificate-data": STANDARD.encode("x")});
-        check(&good, &certificate, "client-certificate and client-key must be set together");
+        check(
+            &good,
+            &certificate,
+            "client-certificate and client-key must be set together",
+        );
     }
 }

@@ -13,5 +13,9 @@ pub(crate) static OF_SERVER: ArcSwapOption<EgressProxy> = ArcSwapOption::const_e
 
 /// The proxy for a host, if it needs one.
 fn for_host(host: &str, port: u16) -> Option<EgressProxy> {
-    OF_SERVER.load().as_deref().filter(|_| !is_direct(host, port)).cloned()
+    OF_SERVER
+        .load()
+        .as_deref()
+        .filter(|_| !is_direct(host, port))
+        .cloned()
 }

@@ -67,7 +67,9 @@ impl RegisteredApiServices {
         }
         let mut parts = path.strip_prefix("/apis/")?.split('/');
         let (group, version) = (parts.next()?, parts.next()?);
-        self.remotes.iter().find(|service| service.group == group && service.version == version)
+        self.remotes
+            .iter()
+            .find(|service| service.group == group && service.version == version)
     }
 }
 

@@ -36,11 +36,17 @@ impl EndpointResolver<'_> {
             return Some(why);
         }
         let view = self.store.view();
-        let objects = StoredObjectView { codec: self.codec, catalog: self.catalog, view: &view };
+        let objects = StoredObjectView {
+            codec: self.codec,
+            catalog: self.catalog,
+            view: &view,
+        };
         let service = objects.core("services", namespace, name)?;
         let has_pod = |port: &Tree| {
             let serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
-            serving.iter().any(|endpoint| is_pod(&objects, namespace, endpoint))
+            serving
+                .iter()
+                .any(|endpoint| is_pod(&objects, namespace, endpoint))
         };
         let is_inside = tree::str_at(&service, "spec.type") != "ExternalName"
             && (!tree::entries_at(&service, "spec.selector").is_empty()
@@ -50,7 +56,8 @@ impl EndpointResolver<'_> {
 
     /// The address behind a port of a Service: its external name, or one of its endpoints.
     pub(crate) fn address(&self, namespace: &str, name: &str, port: i64) -> Result<(String, u16), String> {
-        self.addresses(namespace, name, port).map(|mut addresses| addresses.swap_remove(0))
+        self.addresses(namespace, name, port)
+            .map(|mut addresses| addresses.swap_remove(0))
     }
 
     /// The same with some further endpoints. The list is not empty.
@@ -64,16 +71,25 @@ impl EndpointResolver<'_> {
             return Err(why.to_owned());
         }
         let view = self.store.view();
-        let objects = StoredObjectView { codec: self.codec, catalog: self.catalog, view: &view };
+        let objects = StoredObjectView {
+            codec: self.codec,
+            catalog: self.catalog,
+            view: &view,
+        };
         let service = objects.core("services", namespace, name);
         let service = service.ok_or_else(|| format!("service {} not found", quote(name)))?;
         let no_port = || format!("no service port {port} found for service {}", quote(name));
         if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == EgressScope::Anywhere {
             let number = u16::try_from(port).map_err(|_| no_port())?;
-            return Ok(vec![(tree::str_at(&service, "spec.externalName").to_owned(), number)]);
+            return Ok(vec![(
+                tree::str_at(&service, "spec.externalName").to_owned(),
+                number,
+            )]);
         }
         let mut ports = tree::list_at(&service, "spec.ports").iter();
-        let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
+        let found = ports
+            .find(|own| tree::int_at(own, "port") == Some(port))
+            .ok_or_else(no_port)?;
         let mut serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(found, "name"));
         serving
             .retain(|endpoint| self.reach == EgressScope::Anywhere || is_pod(&objects, namespace, endpoint));
@@ -90,7 +106,10 @@ impl EndpointResolver<'_> {
         serving.retain(|endpoint| simulation(endpoint).is_none());
         match refusal.filter(|_| serving.is_empty()) {
             Some(why) => Err(why),
-            None => Ok(serving.into_iter().map(|endpoint| (endpoint.host, endpoint.port)).collect()),
+            None => Ok(serving
+                .into_iter()
+                .map(|endpoint| (endpoint.host, endpoint.port))
+                .collect()),
         }
     }
 }
@@ -123,7 +142,9 @@ fn serving_endpoints(
     port_name: &str,
 ) -> Vec<ResolvedEndpoint> {
     let ready = ready_endpoints(objects, slices, service, port_name).filter(|ready| !ready.is_empty());
-    ready.or_else(|| endpoints(objects, slices, service, port_name, is_draining)).unwrap_or_default()
+    ready
+        .or_else(|| endpoints(objects, slices, service, port_name, is_draining))
+        .unwrap_or_default()
 }
 
 /// An endpoint without the condition counts as ready.
@@ -145,17 +166,29 @@ fn endpoints(
     let [namespace, name, uid] =
         ["metadata.namespace", "metadata.name", "metadata.uid"].map(|path| tree::str_at(service, path));
     let kind = objects.catalog.find("discovery.k8s.io", "v1", "endpointslices")?;
-    let family = tree::strings_at(service, "spec.ipFamilies").first().copied().unwrap_or_default();
+    let family = tree::strings_at(service, "spec.ipFamilies")
+        .first()
+        .copied()
+        .unwrap_or_default();
     let read = |entries: &[&Arc<Entry>]| {
-        let slices = entries.iter().filter_map(|entry| objects.codec.tree(kind, entry, entry.revision).ok());
+        let slices = entries
+            .iter()
+            .filter_map(|entry| objects.codec.tree(kind, entry, entry.revision).ok());
         let (first, others): (Vec<Tree>, Vec<Tree>) =
             slices.partition(|slice| slice["addressType"] == family);
         let ready = of_slices(&first, port_name, is_wanted);
-        if ready.is_empty() { of_slices(&others, port_name, is_wanted) } else { ready }
+        if ready.is_empty() {
+            of_slices(&others, port_name, is_wanted)
+        } else {
+            ready
+        }
     };
     // The slices of the controller are tried first, because the index of owners needs no lock.
-    let owned: Vec<_> =
-        objects.view.by_owner(uid).filter(|entry| is_slice_of(entry, namespace, name)).collect();
+    let owned: Vec<_> = objects
+        .view
+        .by_owner(uid)
+        .filter(|entry| is_slice_of(entry, namespace, name))
+        .collect();
     let ready = read(&owned);
     if !ready.is_empty() {
         return Some(ready);
@@ -163,7 +196,9 @@ fn endpoints(
     let all = slices.of(objects.view, namespace, name);
     if all.is_empty() {
         // No controller has mirrored them yet, or they ask not to be mirrored.
-        return objects.core("endpoints", namespace, name).map(|endpoints| of_subsets(&endpoints, port_name));
+        return objects
+            .core("endpoints", namespace, name)
+            .map(|endpoints| of_subsets(&endpoints, port_name));
     }
     Some(read(&all))
 }
@@ -176,14 +211,18 @@ pub(crate) fn is_pod(objects: &StoredObjectView<'_>, namespace: &str, endpoint: 
     }
     let pod = objects.core("pods", namespace, tree::str_at(&endpoint.target, "name"));
     pod.is_some_and(|pod| {
-        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == endpoint.host)
+        tree::list_at(&pod, "status.podIPs")
+            .iter()
+            .any(|own| tree::str_at(own, "ip") == endpoint.host)
     })
 }
 
 fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
     for slice in slices {
-        let Some(port) = number_of(slice, port_name) else { continue };
+        let Some(port) = number_of(slice, port_name) else {
+            continue;
+        };
         for endpoint in tree::list_at(slice, "endpoints") {
             if let Some(host) = endpoint["addresses"][0].as_str()
                 && is_wanted(endpoint)
@@ -203,19 +242,27 @@ fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> 
 pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
     for subset in tree::list_at(endpoints, "subsets") {
-        let Some(port) = number_of(subset, port_name) else { continue };
-        ready.extend(tree::list_at(subset, "addresses").iter().map(|address| ResolvedEndpoint {
-            host: tree::str_at(address, "ip").to_owned(),
-            port,
-            target: address["targetRef"].clone(),
-        }));
+        let Some(port) = number_of(subset, port_name) else {
+            continue;
+        };
+        ready.extend(
+            tree::list_at(subset, "addresses")
+                .iter()
+                .map(|address| ResolvedEndpoint {
+                    host: tree::str_at(address, "ip").to_owned(),
+                    port,
+                    target: address["targetRef"].clone(),
+                }),
+        );
     }
     ready
 }
 
 /// The number of a port of a slice or a subset.
 fn number_of(owner: &Tree, port_name: &str) -> Option<u16> {
-    let port = tree::list_at(owner, "ports").iter().find(|port| tree::str_at(port, "name") == port_name)?;
+    let port = tree::list_at(owner, "ports")
+        .iter()
+        .find(|port| tree::str_at(port, "name") == port_name)?;
     u16::try_from(tree::int_at(port, "port")?).ok()
 }
 
@@ -225,7 +272,10 @@ mod tests {
     use json_tree::json;
 
     fn shown(ready: Vec<ResolvedEndpoint>) -> Vec<String> {
-        ready.into_iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port)).collect()
+        ready
+            .into_iter()
+            .map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port))
+            .collect()
     }
 
     #[test]
@@ -244,7 +294,10 @@ mod tests {
                 {"addresses": ["10.0.0.4"], "conditions": {"ready": true}},
             ]}),
         ];
-        assert_eq!(shown(of_slices(&slices, "web", is_ready)), ["10.0.0.2:8443", "10.0.0.4:8443"]);
+        assert_eq!(
+            shown(of_slices(&slices, "web", is_ready)),
+            ["10.0.0.2:8443", "10.0.0.4:8443"]
+        );
         assert!(of_slices(&slices, "other", is_ready).is_empty());
     }
 }

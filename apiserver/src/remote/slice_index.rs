@@ -30,23 +30,37 @@ struct SliceNames {
 
 impl EndpointSliceIndex {
     pub(crate) fn new(store: Store) -> Self {
-        Self { store, names: Mutex::default() }
+        Self {
+            store,
+            names: Mutex::default(),
+        }
     }
 
     /// The slices of a Service in a recent view.
     pub(crate) fn of<'a>(&self, view: &'a View, namespace: &str, service: &str) -> Vec<&'a Arc<Entry>> {
         let mut kept = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        let current = kept.take().and_then(|names| names.updated(&self.store, view.revision()));
+        let current = kept
+            .take()
+            .and_then(|names| names.updated(&self.store, view.revision()));
         let names = kept.insert(current.unwrap_or_else(|| SliceNames::of(view)));
-        let names = names.of_service.get(&(namespace.into(), service.into())).into_iter().flatten();
+        let names = names
+            .of_service
+            .get(&(namespace.into(), service.into()))
+            .into_iter()
+            .flatten();
         let entries = names.filter_map(|name| view.find(SLICES, namespace, name));
-        entries.filter(|entry| is_slice_of(entry, namespace, service)).collect()
+        entries
+            .filter(|entry| is_slice_of(entry, namespace, service))
+            .collect()
     }
 }
 
 impl SliceNames {
     fn of(view: &View) -> Self {
-        let mut names = Self { revision: view.revision(), of_service: BTreeMap::new() };
+        let mut names = Self {
+            revision: view.revision(),
+            of_service: BTreeMap::new(),
+        };
         view.list(SLICES, None, None).for_each(|entry| names.add(entry));
         names
     }
@@ -56,7 +70,9 @@ impl SliceNames {
         if self.revision >= wanted {
             return Some(self);
         }
-        let mut watcher = store.watch(Interest::Resource(SLICES.into()), self.revision).ok()?;
+        let mut watcher = store
+            .watch(Interest::Resource(SLICES.into()), self.revision)
+            .ok()?;
         loop {
             let changes = watcher.try_next().ok()?;
             if changes.is_empty() {
@@ -74,13 +90,18 @@ impl SliceNames {
 
     fn add(&mut self, slice: &Entry) {
         if let Some(service) = service_of(slice) {
-            self.of_service.entry(service).or_default().insert(slice.object.key.name.clone());
+            self.of_service
+                .entry(service)
+                .or_default()
+                .insert(slice.object.key.name.clone());
         }
     }
 
     fn remove(&mut self, slice: &Entry) {
         let Some(service) = service_of(slice) else { return };
-        let Some(names) = self.of_service.get_mut(&service) else { return };
+        let Some(names) = self.of_service.get_mut(&service) else {
+            return;
+        };
         names.remove(&slice.object.key.name);
         if names.is_empty() {
             self.of_service.remove(&service);
@@ -89,7 +110,10 @@ impl SliceNames {
 }
 
 fn service_of(slice: &Entry) -> Option<ServiceKey> {
-    Some((slice.object.key.namespace.clone(), slice.object.label(SERVICE_NAME)?.clone()))
+    Some((
+        slice.object.key.namespace.clone(),
+        slice.object.label(SERVICE_NAME)?.clone(),
+    ))
 }
 
 /// Whether a stored object is a slice of a Service.
@@ -97,5 +121,8 @@ pub(super) fn is_slice_of(entry: &Entry, namespace: &str, service: &str) -> bool
     let key = &entry.object.key;
     &*key.resource == SLICES
         && &*key.namespace == namespace
-        && entry.object.label(SERVICE_NAME).is_some_and(|value| &**value == service)
+        && entry
+            .object
+            .label(SERVICE_NAME)
+            .is_some_and(|value| &**value == service)
 }

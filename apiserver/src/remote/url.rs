@@ -7,14 +7,21 @@ const OF_URL: &percent::AsciiSet = &percent::keeping(b"!$%&'()*+,-./:;=?@[]_~");
 
 /// Host and port as a URL has them.
 pub(crate) fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 /// Splits an authority into its decoded user and password, and its host with the port.
 pub(super) fn split_login(authority: &str) -> (Option<[Vec<u8>; 2]>, &str) {
     let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    ((!login.is_empty()).then(|| [user, password].map(|part| percent::decode(part).into_owned())), host)
+    (
+        (!login.is_empty()).then(|| [user, password].map(|part| percent::decode(part).into_owned())),
+        host,
+    )
 }
 
 /// A URL as it may be shown.
@@ -27,7 +34,11 @@ pub(crate) fn without_login(url: &str) -> String {
 /// Splits a URL into its scheme with the authority, and the rest.
 pub(super) fn split(url: &str) -> (&str, &str) {
     let start = url.find("://").map_or(0, |at| at + "://".len());
-    url.split_at(url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at))
+    url.split_at(
+        url[start..]
+            .find(['/', '?', '#'])
+            .map_or(url.len(), |at| start + at),
+    )
 }
 
 /// An absolute path without empty segments, `.`, `..` and a slash at the end, as upstream's client requests it. Characters
@@ -74,7 +85,11 @@ pub(super) fn redirected(from: &str, location: &str) -> String {
         let (relative, query) = location.split_at(location.find('?').unwrap_or(location.len()));
         let folder = own.rsplit_once('/').map_or("", |(folder, _)| folder);
         let joined = clean(&format!("{folder}/{relative}"));
-        let end = if relative.ends_with('/') && joined != "/" { "/" } else { "" };
+        let end = if relative.ends_with('/') && joined != "/" {
+            "/"
+        } else {
+            ""
+        };
         format!("{origin}{joined}{end}{query}")
     };
     match split(&url) {
@@ -90,9 +105,12 @@ pub(super) fn is_same_origin(left: &str, right: &str) -> bool {
 
 /// Whether a URL names the host of the first one, or a subdomain. Go passes a token on to these.
 pub(super) fn is_within_domain(first: &str, url: &str) -> bool {
-    server(first).zip(server(url)).is_some_and(|((_, domain, _), (_, host, _))| {
-        host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    })
+    server(first)
+        .zip(server(url))
+        .is_some_and(|((_, domain, _), (_, host, _))| {
+            host.strip_suffix(&domain)
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        })
 }
 
 /// Whether a URL has TLS, its host in lower case, and its port.
@@ -122,9 +140,12 @@ mod tests {
 
     #[test]
     fn a_token_stays_within_its_domain() {
-        for (host, expected) in
-            [("A.example:1", true), ("b.a.example", true), ("ba.example", false), ("example", false)]
-        {
+        for (host, expected) in [
+            ("A.example:1", true),
+            ("b.a.example", true),
+            ("ba.example", false),
+            ("example", false),
+        ] {
             assert_eq!(
                 is_within_domain("https://a.example/x", &format!("https://{host}/")),
                 expected,

@@ -47,7 +47,12 @@ pub(crate) struct WebhookClient {
 
 enum WebhookDestination {
     Url(String),
-    Service { namespace: String, name: String, port: i64, path: String },
+    Service {
+        namespace: String,
+        name: String,
+        port: i64,
+        path: String,
+    },
 }
 
 impl WebhookClient {
@@ -77,15 +82,29 @@ impl WebhookClient {
     /// Presents the credentials that a kubeconfig has for its server.
     pub(crate) fn with_credentials(self, users: &KubeconfigUsers) -> Self {
         let server = match &self.place {
-            WebhookDestination::Service { namespace, name, port, .. } => {
+            WebhookDestination::Service {
+                namespace,
+                name,
+                port,
+                ..
+            } => {
                 format!("{name}.{namespace}.svc:{port}")
             }
             WebhookDestination::Url(url) => {
-                let Ok(origin) = url::split(url).0.parse::<http::Uri>() else { return self };
-                format!("{}:{}", origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443))
+                let Ok(origin) = url::split(url).0.parse::<http::Uri>() else {
+                    return self;
+                };
+                format!(
+                    "{}:{}",
+                    origin.host().unwrap_or_default(),
+                    origin.port_u16().unwrap_or(443)
+                )
             }
         };
-        Self { user: users.of(&server).cloned().unwrap_or_default(), ..self }
+        Self {
+            user: users.of(&server).cloned().unwrap_or_default(),
+            ..self
+        }
     }
 
     /// Namespace and name of the Service, if the webhook has one.
@@ -98,7 +117,10 @@ impl WebhookClient {
 
     /// Why a copy of a cluster does not call the webhook, if it does not.
     pub(crate) fn refusal(&self, services: EndpointResolver<'_>) -> Option<&'static str> {
-        self.service().map_or(services.reach.refusal(), |(namespace, name)| services.refusal(namespace, name))
+        self.service()
+            .map_or(services.reach.refusal(), |(namespace, name)| {
+                services.refusal(namespace, name)
+            })
     }
 
     /// Posts a review and returns the body of the answer.
@@ -111,13 +133,26 @@ impl WebhookClient {
         if let Some(why) = self.refusal(services) {
             return Err(WebhookError::Call(why.to_owned()));
         }
-        let https = self.https.get_or_init(|| self.connector()).as_ref().map_err(Clone::clone)?;
+        let https = self
+            .https
+            .get_or_init(|| self.connector())
+            .as_ref()
+            .map_err(Clone::clone)?;
         let seconds = timeout.as_secs();
         let url = match &self.place {
             WebhookDestination::Url(url) => {
-                format!("{}{}?timeout={seconds}s", url::split(url).0, url::clean(url::path(url)))
+                format!(
+                    "{}{}?timeout={seconds}s",
+                    url::split(url).0,
+                    url::clean(url::path(url))
+                )
             }
-            WebhookDestination::Service { namespace, name, port, path } => {
+            WebhookDestination::Service {
+                namespace,
+                name,
+                port,
+                path,
+            } => {
                 let path = url::clean(path);
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
             }
@@ -127,7 +162,10 @@ impl WebhookClient {
         let attempts = async {
             let mut retries = 0;
             loop {
-                let answer = self.ask(services, https, &url, &review).await.map_err(|why| failed(&why))?;
+                let answer = self
+                    .ask(services, https, &url, &review)
+                    .await
+                    .map_err(|why| failed(&why))?;
                 let Some(pause) = answer.retry_after.filter(|_| retries < RETRIES_MAX) else {
                     return Ok(answer);
                 };
@@ -135,7 +173,9 @@ impl WebhookClient {
                 tokio::time::sleep(pause).await;
             }
         };
-        let answer = tokio::time::timeout(timeout, attempts).await.unwrap_or_else(|_| Err(late()))?;
+        let answer = tokio::time::timeout(timeout, attempts)
+            .await
+            .unwrap_or_else(|_| Err(late()))?;
         if !answer.status.is_success() {
             return Err(WebhookError::Call(refusal(answer.status, &answer.body)));
         }
@@ -144,10 +184,17 @@ impl WebhookClient {
 
     fn connector(&self) -> Result<HttpsClient, WebhookError> {
         let failed = |error: HttpsError| WebhookError::Configuration(error.to_string());
-        let client = self.user.certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
+        let client = self
+            .user
+            .certificate
+            .as_ref()
+            .map(|(chain, key)| (chain.as_str(), key.as_str()));
         let https = HttpsClient::new(&self.authorities, client).map_err(failed)?;
         let https = https.with_credential(self.user.credential.clone());
-        let https = https.keeping_connections().with_answer_max(self.answer_max).with_user_agent(USER_AGENT);
+        let https = https
+            .keeping_connections()
+            .with_answer_max(self.answer_max)
+            .with_user_agent(USER_AGENT);
         match &self.place {
             WebhookDestination::Url(_) => Ok(https),
             WebhookDestination::Service { namespace, name, .. } => https
@@ -168,9 +215,16 @@ impl WebhookClient {
     ) -> Result<HttpsResponse, String> {
         let addresses = match &self.place {
             WebhookDestination::Url(_) => vec![None],
-            WebhookDestination::Service { namespace, name, port, .. } => {
-                services.addresses(namespace, name, *port)?.into_iter().map(Some).collect()
-            }
+            WebhookDestination::Service {
+                namespace,
+                name,
+                port,
+                ..
+            } => services
+                .addresses(namespace, name, *port)?
+                .into_iter()
+                .map(Some)
+                .collect(),
         };
         let mut failure = String::new();
         for address in addresses {
@@ -200,7 +254,9 @@ pub(crate) fn decode_review(body: &[u8], kind: &str, group: &str, version: &str)
     }
     if api_version != format!("{group}/{version}") {
         let got = api_version.rsplit('/').next().unwrap_or_default();
-        return Err(format!("converting ({got}.{kind}) to ({version}.{kind}): unknown conversion"));
+        return Err(format!(
+            "converting ({got}.{kind}) to ({version}.{kind}): unknown conversion"
+        ));
     }
     Ok(review)
 }

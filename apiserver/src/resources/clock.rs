@@ -48,8 +48,11 @@ pub fn write_microseconds(time: Timestamp, out: &mut Vec<u8>) {
 fn with_second<T>(second: i64, read: impl FnOnce(&str) -> T) -> T {
     LAST_SECOND.with_borrow_mut(|last| {
         last.take_if(|(known, _)| *known != second);
-        let print =
-            || Timestamp::from_second(second).expect("whole seconds of a timestamp are valid").to_string();
+        let print = || {
+            Timestamp::from_second(second)
+                .expect("whole seconds of a timestamp are valid")
+                .to_string()
+        };
         read(&last.get_or_insert_with(|| (second, print())).1)
     })
 }
@@ -71,7 +74,9 @@ pub fn suffix(seams: &Env, length: usize) -> String {
     let mut out = String::with_capacity(length);
     for _ in 0..length {
         let size = SUFFIX.len() as u64;
-        out.push(char::from(SUFFIX[usize::try_from(bits % size).expect("below the alphabet's size")]));
+        out.push(char::from(
+            SUFFIX[usize::try_from(bits % size).expect("below the alphabet's size")],
+        ));
         bits /= size;
     }
     out

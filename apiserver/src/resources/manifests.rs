@@ -42,7 +42,9 @@ pub fn support(api_version: &str, plural: &str) -> VersionSupport {
 pub fn documents(text: &str) -> Result<Vec<Tree>, String> {
     let mut texts = vec![(1, String::new())];
     for (line, number) in text.lines().zip(1..) {
-        let rest = line.strip_prefix("---").filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t']));
+        let rest = line
+            .strip_prefix("---")
+            .filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t']));
         if rest.is_some() {
             texts.push((number, String::new()));
         }

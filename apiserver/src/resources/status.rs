@@ -21,7 +21,10 @@ pub struct GroupResource {
 
 impl GroupResource {
     pub fn new(group: impl Into<String>, resource: impl Into<String>) -> Self {
-        Self { group: group.into(), resource: resource.into() }
+        Self {
+            group: group.into(),
+            resource: resource.into(),
+        }
     }
 }
 
@@ -61,7 +64,12 @@ pub struct StatusDetails {
 
 /// Details that name an object, or objects of a resource.
 fn about(group: &str, kind: &str, name: &str) -> StatusDetails {
-    StatusDetails { name: name.into(), group: group.into(), kind: kind.into(), ..StatusDetails::default() }
+    StatusDetails {
+        name: name.into(),
+        group: group.into(),
+        kind: kind.into(),
+        ..StatusDetails::default()
+    }
 }
 
 /// Why a request failed.
@@ -228,9 +236,17 @@ pub fn aggregate(texts: &[String]) -> String {
 
 /// The fields of the first causes. kubectl shows only the message of an error.
 fn listed(causes: &[StatusCause]) -> String {
-    let fields: Vec<&str> = causes.iter().map(|cause| cause.field.as_str()).take(LISTED_MAX).collect();
+    let fields: Vec<&str> = causes
+        .iter()
+        .map(|cause| cause.field.as_str())
+        .take(LISTED_MAX)
+        .collect();
     let rest = causes.len().saturating_sub(LISTED_MAX);
-    let rest = if rest > 0 { format!(" and {rest} more") } else { String::new() };
+    let rest = if rest > 0 {
+        format!(" and {rest} more")
+    } else {
+        String::new()
+    };
     format!("{}{rest}", fields.join(", "))
 }
 
@@ -269,7 +285,10 @@ impl From<DefaultsError> for ApiError {
 impl ApiError {
     /// The object does not exist.
     pub fn not_found(resource: &GroupResource, name: &str) -> Self {
-        Self::NotFound { resource: resource.clone(), name: name.to_owned() }
+        Self::NotFound {
+            resource: resource.clone(),
+            name: name.to_owned(),
+        }
     }
 
     /// An admission plugin refused the request.
@@ -284,7 +303,11 @@ impl ApiError {
 
     /// A precondition failed.
     pub fn conflict(resource: &GroupResource, name: &str, text: impl Into<String>) -> Self {
-        Self::Conflict { resource: resource.clone(), name: name.to_owned(), text: text.into() }
+        Self::Conflict {
+            resource: resource.clone(),
+            name: name.to_owned(),
+            text: text.into(),
+        }
     }
 
     /// The object or the options are invalid.
@@ -300,7 +323,9 @@ impl ApiError {
 
     /// The object exceeds a limit of stored objects.
     pub fn too_large(excess: TreeLimitError) -> Self {
-        Self::TooLarge(format!("Request entity too large: the object with its managedFields has {excess}"))
+        Self::TooLarge(format!(
+            "Request entity too large: the object with its managedFields has {excess}"
+        ))
     }
 
     /// The HTTP status code.
@@ -323,9 +348,10 @@ impl ApiError {
             Self::Invalid { .. } | Self::Unprocessable(_) => 422,
             Self::TooManyRequests { .. } => 429,
             Self::Internal(_) | Self::Unreadable { .. } | Self::Plain(_) => 500,
-            Self::Refused(status) => {
-                status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(400)
-            }
+            Self::Refused(status) => status["code"]
+                .as_u64()
+                .and_then(|code| u16::try_from(code).ok())
+                .unwrap_or(400),
             Self::Unavailable(_) | Self::NoLeader => 503,
             Self::Timeout(_) | Self::RevisionTooLarge { .. } => 504,
             Self::NoRoom(_) => 507,
@@ -371,7 +397,12 @@ impl ApiError {
 
     fn details(&self) -> Option<StatusDetails> {
         match self {
-            Self::Forbidden { resource, name, causes, .. } => Some(StatusDetails {
+            Self::Forbidden {
+                resource,
+                name,
+                causes,
+                ..
+            } => Some(StatusDetails {
                 causes: causes.clone(),
                 ..about(&resource.group, &resource.resource, name)
             }),
@@ -380,19 +411,28 @@ impl ApiError {
             | Self::AlreadyExists { resource, name }
             | Self::BeingDeleted { resource, name }
             | Self::Conflict { resource, name, .. } => Some(about(&resource.group, &resource.resource, name)),
-            Self::ApplyConflict { causes, .. } => {
-                Some(StatusDetails { causes: causes.clone(), ..StatusDetails::default() })
-            }
+            Self::ApplyConflict { causes, .. } => Some(StatusDetails {
+                causes: causes.clone(),
+                ..StatusDetails::default()
+            }),
             Self::Unreadable { resource, causes } => Some(StatusDetails {
                 causes: causes.clone(),
                 ..about(&resource.group, &resource.resource, "list")
             }),
-            Self::NoFreeName { resource, name } => {
-                Some(StatusDetails { retry_after: 1, ..about(&resource.group, &resource.resource, name) })
-            }
-            Self::Invalid { group, kind, name, causes, .. } => {
-                Some(StatusDetails { causes: causes.clone(), ..about(group, kind, name) })
-            }
+            Self::NoFreeName { resource, name } => Some(StatusDetails {
+                retry_after: 1,
+                ..about(&resource.group, &resource.resource, name)
+            }),
+            Self::Invalid {
+                group,
+                kind,
+                name,
+                causes,
+                ..
+            } => Some(StatusDetails {
+                causes: causes.clone(),
+                ..about(group, kind, name)
+            }),
             Self::RevisionTooLarge { .. } => Some(StatusDetails {
                 causes: vec![StatusCause {
                     reason: "ResourceVersionTooLarge".into(),
@@ -402,8 +442,13 @@ impl ApiError {
                 retry_after: 1,
                 ..StatusDetails::default()
             }),
-            Self::NoLeader => Some(StatusDetails { retry_after: 1, ..StatusDetails::default() }),
-            Self::TooManyRequests { causes, retry_after, .. } => Some(StatusDetails {
+            Self::NoLeader => Some(StatusDetails {
+                retry_after: 1,
+                ..StatusDetails::default()
+            }),
+            Self::TooManyRequests {
+                causes, retry_after, ..
+            } => Some(StatusDetails {
                 causes: causes.clone(),
                 retry_after: *retry_after,
                 ..StatusDetails::default()
@@ -428,10 +473,14 @@ impl ApiError {
 
     fn message(&self) -> String {
         match self {
-            Self::Forbidden { resource, name, text, .. } if name.is_empty() => {
+            Self::Forbidden {
+                resource, name, text, ..
+            } if name.is_empty() => {
                 format!("{resource} is forbidden: {text}")
             }
-            Self::Forbidden { resource, name, text, .. } => {
+            Self::Forbidden {
+                resource, name, text, ..
+            } => {
                 format!("{resource} {} is forbidden: {text}", quote(name))
             }
             Self::NotFound { resource, name } => format!("{resource} {} not found", quote(name)),
@@ -453,7 +502,10 @@ impl ApiError {
             &self.message(),
             self.details().map(|details| details.tree()),
         );
-        if let Self::Expired { resume: Some(resume), .. } = self {
+        if let Self::Expired {
+            resume: Some(resume), ..
+        } = self
+        {
             status["metadata"]["continue"] = json!(resume);
         }
         status
@@ -464,15 +516,21 @@ impl StatusDetails {
     /// The JSON representation, without empty fields.
     pub fn tree(&self) -> Tree {
         let mut map = Map::new();
-        for (key, value) in
-            [("name", &self.name), ("group", &self.group), ("kind", &self.kind), ("uid", &self.uid)]
-        {
+        for (key, value) in [
+            ("name", &self.name),
+            ("group", &self.group),
+            ("kind", &self.kind),
+            ("uid", &self.uid),
+        ] {
             if !value.is_empty() {
                 map.insert(key.into(), json!(value));
             }
         }
         if !self.causes.is_empty() {
-            map.insert("causes".into(), Tree::Array(self.causes.iter().map(StatusCause::tree).collect()));
+            map.insert(
+                "causes".into(),
+                Tree::Array(self.causes.iter().map(StatusCause::tree).collect()),
+            );
         }
         if self.retry_after > 0 {
             map.insert("retryAfterSeconds".into(), json!(self.retry_after));
@@ -484,7 +542,11 @@ impl StatusDetails {
 impl StatusCause {
     fn tree(&self) -> Tree {
         let mut map = Map::new();
-        for (key, value) in [("reason", &self.reason), ("message", &self.message), ("field", &self.field)] {
+        for (key, value) in [
+            ("reason", &self.reason),
+            ("message", &self.message),
+            ("field", &self.field),
+        ] {
             if !value.is_empty() {
                 map.insert(key.into(), json!(value));
             }
@@ -513,7 +575,11 @@ pub fn success(details: &StatusDetails) -> Tree {
 
 /// Converts a validation error to a cause.
 pub fn cause(error: &kinds::field::FieldError) -> StatusCause {
-    StatusCause { reason: error.ty.reason().to_owned(), message: error.body(), field: error.field.clone() }
+    StatusCause {
+        reason: error.ty.reason().to_owned(),
+        message: error.body(),
+        field: error.field.clone(),
+    }
 }
 
 #[cfg(test)]
@@ -525,7 +591,10 @@ mod tests {
         let error = ApiError::not_found(&GroupResource::new("apps", "deployments"), "web");
         let status = error.status();
         assert_eq!(status["message"], "deployments.apps \"web\" not found");
-        assert_eq!(status["details"], json!({"name": "web", "group": "apps", "kind": "deployments"}));
+        assert_eq!(
+            status["details"],
+            json!({"name": "web", "group": "apps", "kind": "deployments"})
+        );
         assert_eq!(status["code"], 404);
     }
 
@@ -543,6 +612,9 @@ mod tests {
             causes: vec![cause("a"), cause("b"), cause("a")],
             joined: None,
         };
-        assert_eq!(error.status()["message"], "Pod \"x\" is invalid: [a: Required value, b: Required value]");
+        assert_eq!(
+            error.status()["message"],
+            "Pod \"x\" is invalid: [a: Required value, b: Required value]"
+        );
     }
 }

@@ -40,29 +40,50 @@ impl ApiServer {
             crate::handlers::custom::load_once(&self.inner);
             let (catalog, mut census, mut listed) =
                 (self.inner.catalog(), ObjectCensus::default(), BTreeSet::new());
-            for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.has_verb("list")) {
-                if view.list(&kind.stored_as, None, None).any(|entry| kind.is_foreign(&entry.object)) {
+            for kind in catalog
+                .kinds()
+                .iter()
+                .filter(|kind| kind.is_stored() && kind.has_verb("list"))
+            {
+                if view
+                    .list(&kind.stored_as, None, None)
+                    .any(|entry| kind.is_foreign(&entry.object))
+                {
                     continue;
                 }
                 let is_lost = view
                     .list(&kind.stored_as, None, None)
                     .any(|entry| self.inner.codec.is_lost(&entry.object));
-                let accept = if is_lost { METADATA_ONLY } else { "application/json" };
+                let accept = if is_lost {
+                    METADATA_ONLY
+                } else {
+                    "application/json"
+                };
                 let (found, stored) = (self.count(kind, accept).await?, view.count(&kind.stored_as, None));
                 if found < stored {
                     return Err(format!("{} lists {found} of {stored} objects", path(kind)));
                 }
                 census.kinds += 1;
-                census.objects += if listed.insert(kind.stored_as.clone()) { stored } else { 0 };
+                census.objects += if listed.insert(kind.stored_as.clone()) {
+                    stored
+                } else {
+                    0
+                };
             }
-            census.skipped =
-                view.resources().filter(|name| !listed.contains(*name)).map(ToString::to_string).collect();
+            census.skipped = view
+                .resources()
+                .filter(|name| !listed.contains(*name))
+                .map(ToString::to_string)
+                .collect();
             Ok(census)
         })
     }
 
     async fn count(&self, kind: &ServedKind, accept: &str) -> Result<usize, String> {
-        let mut client = self.local(UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]), "kontiki");
+        let mut client = self.local(
+            UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]),
+            "kontiki",
+        );
         let (path, mut token, mut count) = (path(kind), String::new(), 0);
         let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
         loop {
@@ -80,7 +101,10 @@ impl ApiServer {
                 return Err(failed(&page["message"].as_str().unwrap_or(status.as_str())));
             }
             count += page["items"].as_array().map_or(0, Vec::len);
-            match page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()) {
+            match page["metadata"]["continue"]
+                .as_str()
+                .filter(|next| !next.is_empty())
+            {
                 Some(next) => token = percent::encode(next, percent::EVERYTHING),
                 None => return Ok(count),
             }
@@ -89,6 +113,10 @@ impl ApiServer {
 }
 
 fn path(kind: &ServedKind) -> String {
-    let root = if kind.resource.group.is_empty() { "api" } else { "apis" };
+    let root = if kind.resource.group.is_empty() {
+        "api"
+    } else {
+        "apis"
+    };
     format!("/{root}/{}/{}", kind.api_version, kind.resource.plural)
 }

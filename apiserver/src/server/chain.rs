@@ -114,14 +114,25 @@ async fn answer(
 ) -> Result<ApiResponse, Infallible> {
     let (parts, body) = request.into_parts();
     let version = parts.version;
-    let mut arrival = IncomingRequest { origin, link, parts, body: Some(body) };
+    let mut arrival = IncomingRequest {
+        origin,
+        link,
+        parts,
+        body: Some(body),
+    };
     let mut reply = recorded(&server, &mut arrival).await;
     // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
-    if let Some(body) = arrival.body.take().filter(|body| !http_body::Body::is_end_stream(body))
+    if let Some(body) = arrival
+        .body
+        .take()
+        .filter(|body| !http_body::Body::is_end_stream(body))
         && !Box::pin(bodies::drain(body)).await
         && version < Version::HTTP_2
     {
-        reply.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+        reply
+            .headers_mut()
+            .entry(CONNECTION)
+            .or_insert(HeaderValue::from_static("close"));
     }
     Ok(reply)
 }
@@ -141,7 +152,11 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
         let page = Box::pin(endpoints::web::page(server, &arrival.parts, arrival.origin.peer));
         match panics::contained("request", path, page).await {
             Some(None) => {}
-            page => return page.flatten().unwrap_or_else(|| reply::failure(&context::panicked(), "")),
+            page => {
+                return page
+                    .flatten()
+                    .unwrap_or_else(|| reply::failure(&context::panicked(), ""));
+            }
         }
     }
     // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
@@ -157,7 +172,9 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
         Err(error) => (reply::failure(&error, &accept), Some(error.status())),
     };
     let headers = reply.headers_mut();
-    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-cache, private") });
+    headers
+        .entry(CACHE_CONTROL)
+        .or_insert(const { HeaderValue::from_static("no-cache, private") });
     // Different in every answer, so HTTP/2 must not keep it in the table that compresses repeated headers.
     audit_id.set_sensitive(true);
     headers.insert(AUDIT_ID.clone(), audit_id);
@@ -178,7 +195,9 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
 /// it costs other requests.
 fn own_page(
     server: &Arc<ApiServerState>,
-    IncomingRequest { origin, link, parts, .. }: &mut IncomingRequest,
+    IncomingRequest {
+        origin, link, parts, ..
+    }: &mut IncomingRequest,
 ) -> Option<OwnPage> {
     parts.uri.path().strip_prefix(OWN_PAGES)?;
     if let Some(link) = link {
@@ -188,7 +207,10 @@ fn own_page(
         .or_else(|| connect::scheduling::page(server, parts))
         .or_else(|| {
             let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
-            Some(page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user)).boxed())
+            Some(
+                page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user))
+                    .boxed(),
+            )
         });
     parts.extensions.remove::<ConnectionInfo>();
     page
@@ -206,8 +228,18 @@ async fn answer_own(
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
     let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
-    let info = Arc::new(info::parse(parts.method.as_str(), parts.uri.path(), &QueryParams::default()));
-    record.set_user(&Arc::new(user.unwrap_or_default()), &info, &parts.uri, &parts.headers, origin.peer);
+    let info = Arc::new(info::parse(
+        parts.method.as_str(),
+        parts.uri.path(),
+        &QueryParams::default(),
+    ));
+    record.set_user(
+        &Arc::new(user.unwrap_or_default()),
+        &info,
+        &parts.uri,
+        &parts.headers,
+        origin.peer,
+    );
     record.finish(reply, None, panicked).await
 }
 
@@ -226,7 +258,12 @@ fn audit_id(server: &ApiServerState, headers: &HeaderMap) -> HeaderValue {
 
 async fn checked(
     server: &Arc<ApiServerState>,
-    IncomingRequest { origin, link, parts, body }: &mut IncomingRequest,
+    IncomingRequest {
+        origin,
+        link,
+        parts,
+        body,
+    }: &mut IncomingRequest,
     record: &mut RequestRecord,
     accept: &Arc<str>,
     warnings: &ResponseWarnings,
@@ -236,8 +273,11 @@ async fn checked(
         Some(path) => Arc::new(info::parse(parts.method.as_str(), &path, &query)),
         None => return Ok(reply::text(400, "400 Bad Request")),
     };
-    let trace =
-        server.config.collector.as_ref().and_then(|_| RequestTrace::of(&parts.headers, &server.seams));
+    let trace = server
+        .config
+        .collector
+        .as_ref()
+        .and_then(|_| RequestTrace::of(&parts.headers, &server.seams));
     let epoch = super::epochs::enter(server, origin, parts).await?;
     let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
@@ -245,23 +285,38 @@ async fn checked(
     let limit = deadline(&query, info.is_long_running())?;
 
     warn_of_spaces(&parts.headers, warnings);
-    let (span, now) = (trace.as_ref().map(|trace| trace.span("authenticate")), clock::now(&server.seams));
+    let (span, now) = (
+        trace.as_ref().map(|trace| trace.span("authenticate")),
+        clock::now(&server.seams),
+    );
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
-    let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
-    let credentials = RequestCredentials { certificate: None, headers: &parts.headers, path: &info.path };
+    let visit = server
+        .sessions
+        .resume(&mut origin.caller, &mut parts.headers, now);
+    let credentials = RequestCredentials {
+        certificate: None,
+        headers: &parts.headers,
+        path: &info.path,
+    };
     let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
     drop(span);
-    let claimed = user.as_ref().map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
+    let claimed = user
+        .as_ref()
+        .map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
     let (user, link) = (user?, link.take());
-    link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
+    link.iter()
+        .for_each(|link| bind(link, &user, visit.as_deref(), now));
     let expiry = link.as_ref().and_then(|link| link.expiry);
     record.connection = link.map(|link| link.connection);
     may_answer(server, &info, &query)?;
     super::notice::announce(server, origin, &info, warnings)?;
     let headers = std::mem::take(&mut parts.headers);
-    let upgrade =
-        parts.extensions.get::<OnUpgrade>().filter(|_| registry::socket::is_asked(&headers)).cloned();
+    let upgrade = parts
+        .extensions
+        .get::<OnUpgrade>()
+        .filter(|_| registry::socket::is_asked(&headers))
+        .cloned();
     let mut context = RequestContext {
         server: server.clone(),
         catalog,
@@ -271,7 +326,12 @@ async fn checked(
         accept: accept.clone(),
         content_type: context::content_type(&headers),
         headers,
-        sender: Requester { user: Some(user.clone()), peer: origin.peer, expiry, proof },
+        sender: Requester {
+            user: Some(user.clone()),
+            peer: origin.peer,
+            expiry,
+            proof,
+        },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
         epoch,
@@ -322,7 +382,10 @@ async fn admitted(
     if context.trace.is_some() && context.check(&RequestAttributes::path("post", TRACES)).is_err() {
         context.trace = None;
     }
-    context.trace.iter().for_each(|trace| record.set_trace(trace, &context.info, &context.user));
+    context
+        .trace
+        .iter()
+        .for_each(|trace| record.set_trace(trace, &context.info, &context.user));
     if let Some(wanted) = authentication::wanted(&context.headers)? {
         Box::pin(impersonate(context, &wanted)).await?;
         record.set_impersonated(&context.user);
@@ -330,13 +393,26 @@ async fn admitted(
     record.share = context.share();
     if let Some(connection) = record.connection.clone() {
         let shape = costs::shape(context, parts, body.as_ref(), || other_server(context).is_some());
-        context.memory = Some(context.server.bodies.open.add(party(&context.user), connection, &shape)?);
+        context.memory = Some(
+            context
+                .server
+                .bodies
+                .open
+                .add(party(&context.user), connection, &shape)?,
+        );
         record.memory.clone_from(&context.memory);
     }
     if takes_seats(context)
         && let Err(RejectedRequest { flows, retry_after }) = take_seats(context, kind, limit, record).await
     {
-        flows.iter().for_each(|flows| context.server.metrics.activity.throttled.count(&[flows.level_name()]));
+        flows.iter().for_each(|flows| {
+            context
+                .server
+                .metrics
+                .activity
+                .throttled
+                .count(&[flows.level_name()])
+        });
         record.set_flows(flows);
         record.set_refused();
         return Ok(reply::too_many(retry_after));
@@ -347,21 +423,31 @@ async fn admitted(
         return operation.await;
     }
     if context.staging.is_some() {
-        context.annotations.add(vec![(STAGED.to_owned(), "true".to_owned())]);
+        context
+            .annotations
+            .add(vec![(STAGED.to_owned(), "true".to_owned())]);
     }
     let outcome = {
         let serving = pin!(dispatch(context, kind, parts, body, record));
         match limit {
             None => serving.await,
             Some(limit) => before(Instant::now() + limit, serving).await.unwrap_or_else(|| {
-                Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
+                Err(ApiError::Timeout(
+                    "request did not complete within the allotted timeout".into(),
+                ))
             }),
         }
     };
     record.set_annotations(context.annotations.take());
-    record.set_object(context.sent.take(), context.created.take().filter(|_| outcome.is_ok()));
+    record.set_object(
+        context.sent.take(),
+        context.created.take().filter(|_| outcome.is_ok()),
+    );
     if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
-        context.server.bodies.check_response(&record.share, reply.body())?;
+        context
+            .server
+            .bodies
+            .check_response(&record.share, reply.body())?;
     }
     outcome
 }
@@ -375,9 +461,15 @@ async fn authenticate(
     now: jiff::Timestamp,
     warnings: &ResponseWarnings,
 ) -> (ApiResult<Arc<UserInfo>>, AuthenticationMethod) {
-    let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
-    let AuthenticatedUser { user, secret, proof } =
-        server.identities.authenticate(origin, credentials, now, stored).await;
+    let stored = authentication::TokenObjects {
+        store: &server.store,
+        codec: &server.codec,
+        catalog,
+    };
+    let AuthenticatedUser { user, secret, proof } = server
+        .identities
+        .authenticate(origin, credentials, now, stored)
+        .await;
     // Boxed, so that this rare case does not enlarge the future of every request.
     match &secret {
         Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,
@@ -423,8 +515,13 @@ async fn take_seats(
     }
     let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
     let stored = || kind.map(|kind| flow_control::stored(&server.store.view(), kind));
-    let sender = (&context.user, context.memory.as_ref().map(|memory| &*memory.party));
-    let asked = server.flow.admit(sender, &context.info, &context.query, wait_max, stored);
+    let sender = (
+        &context.user,
+        context.memory.as_ref().map(|memory| &*memory.party),
+    );
+    let asked = server
+        .flow
+        .admit(sender, &context.info, &context.query, wait_max, stored);
     let mut granted = asked.await?;
     record.set_flows(Some(granted.flows().clone()));
     record.set_watched(granted.take_watched());
@@ -440,7 +537,10 @@ async fn take_seats(
 async fn impersonate(context: &mut RequestContext, wanted: &UserInfo) -> ApiResult<()> {
     let server = context.server.clone();
     let snapshot = server.permissions();
-    let user = server.identities.impersonate(&context.user, wanted, &snapshot, &attributes(context)).await?;
+    let user = server
+        .identities
+        .impersonate(&context.user, wanted, &snapshot, &attributes(context))
+        .await?;
     context.user = Arc::new(user);
     Ok(())
 }
@@ -458,10 +558,15 @@ async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiR
     let server = &context.server;
     let snapshot = server.permissions();
     let attributes = attributes(context);
-    let decision = snapshot.decide(|authorizer| authorizer.authorize(&context.user, &attributes)).await;
+    let decision = snapshot
+        .decide(|authorizer| authorizer.authorize(&context.user, &attributes))
+        .await;
     // A webhook can also close an endpoint that needs no permission.
-    let decision =
-        if is_open && !decision.is_denied() { AuthorizationDecision::Allow(None) } else { decision };
+    let decision = if is_open && !decision.is_denied() {
+        AuthorizationDecision::Allow(None)
+    } else {
+        decision
+    };
     let refusal = match decision.error() {
         Some(error) => Err(ApiError::Internal(error.to_owned())),
         None => decision.demand(&context.user, &attributes).map_err(escaped),
@@ -472,13 +577,19 @@ async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiR
 
 /// Escapes HTML characters in the error message, as in upstream, because browsers may show it.
 fn escaped(mut refusal: rbac::Forbidden) -> ApiError {
-    refusal.message = refusal.message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    refusal.message = refusal
+        .message
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;");
     ApiError::Denied(refusal)
 }
 
 /// Warns about a token after two blanks, which is ignored.
 fn warn_of_spaces(headers: &HeaderMap, warnings: &ResponseWarnings) {
-    let Some(value) = headers.get(http::header::AUTHORIZATION) else { return };
+    let Some(value) = headers.get(http::header::AUTHORIZATION) else {
+        return;
+    };
     let start = value.as_bytes().trim_ascii_start().get(..8);
     if start.is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  ")) && value.to_str().is_ok() {
         warnings.add(

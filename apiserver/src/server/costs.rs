@@ -21,11 +21,18 @@ pub(super) fn shape(
     body: Option<&Body>,
     is_aggregated: impl FnOnce() -> bool,
 ) -> RequestShape {
-    let headers =
-        context.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
-    let target_bytes = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = context
+        .headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
+    let target_bytes = parts
+        .uri
+        .path_and_query()
+        .map_or(0, |target| target.as_str().len());
     let unread = body.filter(|body| parts.version == Version::HTTP_2 && !body.is_end_stream());
-    let buffered = unread.map_or(0, |body| body.size_hint().upper().unwrap_or(u64::MAX).min(WINDOW_BYTES));
+    let buffered = unread.map_or(0, |body| {
+        body.size_hint().upper().unwrap_or(u64::MAX).min(WINDOW_BYTES)
+    });
     let is_own_watch =
         context.info.verb == "watch" && context.info.subresource.is_empty() && !is_aggregated();
     RequestShape {
@@ -66,8 +73,11 @@ pub(super) fn weigh(context: &RequestContext, kind: &ServedKind, body: &[u8]) ->
     let view = context.server.store.view();
     let stored = match &*context.info.verb {
         "deletecollection" => {
-            let all =
-                view.list(&kind.stored_as, Some(context.namespace()).filter(|name| !name.is_empty()), None);
+            let all = view.list(
+                &kind.stored_as,
+                Some(context.namespace()).filter(|name| !name.is_empty()),
+                None,
+            );
             all.max_by_key(|entry| entry.object.bytes.len())
         }
         _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),

@@ -23,7 +23,9 @@ use std::sync::Arc;
 pub(super) fn other_server(context: &RequestContext) -> Option<Arc<ApiService>> {
     let registered = context.server.registered.load();
     let path = context.info.path.as_str();
-    registered.remote(path.strip_prefix("/openapi/v3").unwrap_or(path)).cloned()
+    registered
+        .remote(path.strip_prefix("/openapi/v3").unwrap_or(path))
+        .cloned()
 }
 
 /// Answers a request. The futures of rare handlers are boxed, so that they do not enlarge that of every request.
@@ -41,10 +43,14 @@ pub(super) async fn dispatch(
     }
     if endpoints::images::endpoint(context).is_some() {
         let body = body.take().unwrap_or_default();
-        return endpoints::images::serve(context, body, &mut record.node_stream).boxed().await;
+        return endpoints::images::serve(context, body, &mut record.node_stream)
+            .boxed()
+            .await;
     }
     if endpoints::name(context).is_some() {
-        return endpoints::serve(context, body.get_or_insert_default()).boxed().await;
+        return endpoints::serve(context, body.get_or_insert_default())
+            .boxed()
+            .await;
     }
     // Only pages that are no resource go through an axum router. The request info already says which resource a path names;
     // a router would match the path again and box two more futures for every request.
@@ -64,13 +70,22 @@ pub(super) async fn dispatch(
     let route = registry::route::find(kind, context)?;
     if let RequestRoute::Connect(stream) = route {
         admission::ask_to_connect(context, kind).boxed().await?;
-        let serving =
-            connect::serve(context, stream, forwarded(context, parts, body), &mut record.node_stream).boxed();
+        let serving = connect::serve(
+            context,
+            stream,
+            forwarded(context, parts, body),
+            &mut record.node_stream,
+        )
+        .boxed();
         return serving.await;
     }
     let bodies = &context.server.bodies;
-    let bytes = bodies.receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX).await?;
-    bodies.admit(&mut record.share, costs::weigh(context, kind, &bytes)).await?;
+    let bytes = bodies
+        .receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX)
+        .await?;
+    bodies
+        .admit(&mut record.share, costs::weigh(context, kind, &bytes))
+        .await?;
     if costs::is_converted(context, kind) || context.query.has_long_selectors() {
         record.share.set_heavy();
     } else if info.verb != "get" {

@@ -16,12 +16,23 @@ pub(super) async fn enter(
     origin: &RequestOrigin,
     parts: &Parts,
 ) -> ApiResult<Option<RewindEpoch>> {
-    let Some(saved) = &server.saved else { return Ok(None) };
+    let Some(saved) = &server.saved else {
+        return Ok(None);
+    };
     if let Some(pinned) = parts.extensions.get::<RewindEpoch>() {
-        return if server.store.is_in(*pinned) { Ok(Some(*pinned)) } else { Err(abandoned()) };
+        return if server.store.is_in(*pinned) {
+            Ok(Some(*pinned))
+        } else {
+            Err(abandoned())
+        };
     }
     if origin.peer.is_some() && parts.method != Method::GET {
-        saved.keep_start(|| SavedState { view: server.store.view(), time: clock::now(&server.seams) }).await;
+        saved
+            .keep_start(|| SavedState {
+                view: server.store.view(),
+                time: clock::now(&server.seams),
+            })
+            .await;
     }
     Ok(Some(server.store.epoch().await))
 }

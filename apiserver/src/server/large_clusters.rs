@@ -11,7 +11,10 @@ use std::time::Duration;
 async fn store_copies(server: &MeasuredServer, plural: &str, object: &Value, count: usize) {
     let state = &server.0.inner;
     let kind = state.catalog().find("", "v1", plural).unwrap().clone();
-    let object = state.codec.object(&kind, Key::new(plural, "default", ""), object).unwrap();
+    let object = state
+        .codec
+        .object(&kind, Key::new(plural, "default", ""), object)
+        .unwrap();
     let put = |number: usize| {
         WriteOperation::Put(mvcc::StoredObject {
             key: Key::new(plural, "default", &*number.to_string()),
@@ -20,7 +23,10 @@ async fn store_copies(server: &MeasuredServer, plural: &str, object: &Value, cou
     };
     state
         .store
-        .propose(Transaction { operations: (0..count).map(put).collect(), ..Transaction::default() })
+        .propose(Transaction {
+            operations: (0..count).map(put).collect(),
+            ..Transaction::default()
+        })
         .await
         .unwrap();
 }
@@ -37,15 +43,32 @@ async fn an_idle_watch_gets_a_bookmark_before_its_position_leaves_the_history() 
         async || json_tree::parse(&watch.frame().await.unwrap().unwrap().into_data().unwrap()).unwrap();
     drop(
         server
-            .send("POST", CONFIG_MAPS, JSON, json!({"metadata": {"name": "a", "labels": {"a": "b"}}}))
+            .send(
+                "POST",
+                CONFIG_MAPS,
+                JSON,
+                json!({"metadata": {"name": "a", "labels": {"a": "b"}}}),
+            )
             .await,
     );
     assert_eq!(next().await["type"], "ADDED");
     let before = server.0.inner.store.revision();
-    store_copies(&server, "podtemplates", &json!({"metadata": {}, "filler": "x".repeat(100_000)}), 90).await;
+    store_copies(
+        &server,
+        "podtemplates",
+        &json!({"metadata": {}, "filler": "x".repeat(100_000)}),
+        90,
+    )
+    .await;
     tokio::time::pause();
-    let bookmark = tokio::time::timeout(Duration::from_secs(1), next()).await.expect("a bookmark");
-    let revision = bookmark["object"]["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    let bookmark = tokio::time::timeout(Duration::from_secs(1), next())
+        .await
+        .expect("a bookmark");
+    let revision = bookmark["object"]["metadata"]["resourceVersion"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(Revision(revision) >= Revision(before.0 + 90), "{bookmark}");
 }
 
@@ -67,8 +90,13 @@ async fn no_task_keeps_the_objects_with_which_the_server_started() {
 async fn expired_events_are_deleted_in_one_go() {
     let first = MeasuredServer::start().await;
     let store = first.0.inner.store.clone();
-    store_copies(&first, "events", &json!({"metadata": {"creationTimestamp": "2001-01-01T00:00:00Z"}}), 4000)
-        .await;
+    store_copies(
+        &first,
+        "events",
+        &json!({"metadata": {"creationTimestamp": "2001-01-01T00:00:00Z"}}),
+        4000,
+    )
+    .await;
     let _second = MeasuredServer::on(store.clone()).await;
     until(|| store.view().count("events", None) == 0).await;
 }

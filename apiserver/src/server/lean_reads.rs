@@ -14,9 +14,17 @@ const PARTIAL: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s
 const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
 async fn lean(server: &MeasuredServer, path: &str, accept: &str) -> Body {
-    let request = Request::get(path).header("accept", accept).header(HEADER, "true").body(Body::empty());
-    let client = server.0.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
-    let reply = client.oneshot(request.expect("a request")).await.expect("never fails");
+    let request = Request::get(path)
+        .header("accept", accept)
+        .header(HEADER, "true")
+        .body(Body::empty());
+    let client = server
+        .0
+        .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let reply = client
+        .oneshot(request.expect("a request"))
+        .await
+        .expect("never fails");
     assert!(reply.headers().contains_key(HEADER), "{path}: {}", reply.status());
     reply.into_body()
 }
@@ -41,10 +49,16 @@ fn make_lean(object: &mut Value, path: &str) {
 #[tokio::test]
 async fn lean_responses_lack_only_the_managed_fields() {
     let server = MeasuredServer::start().await;
-    for (path, count, bytes) in
-        [(CONFIG_MAPS, 0, 0), (SECRETS, 2, 4), (CONFIG_MAPS, 2, 4), (CONFIG_MAPS, 12, 100_000)]
-    {
-        let watch = format!("{path}?watch=true&resourceVersion={}", server.0.inner.store.revision());
+    for (path, count, bytes) in [
+        (CONFIG_MAPS, 0, 0),
+        (SECRETS, 2, 4),
+        (CONFIG_MAPS, 2, 4),
+        (CONFIG_MAPS, 12, 100_000),
+    ] {
+        let watch = format!(
+            "{path}?watch=true&resourceVersion={}",
+            server.0.inner.store.revision()
+        );
         let mut watches = Vec::new();
         for accept in [JSON, PARTIAL] {
             watches.push((
@@ -58,7 +72,12 @@ async fn lean_responses_lack_only_the_managed_fields() {
                 json!({"generateName": "a-", "finalizers": ["a.example/b"], "ownerReferences": owners});
             drop(
                 server
-                    .send("POST", path, JSON, json!({"metadata": metadata, "data": {"k": "v".repeat(bytes)}}))
+                    .send(
+                        "POST",
+                        path,
+                        JSON,
+                        json!({"metadata": metadata, "data": {"k": "v".repeat(bytes)}}),
+                    )
                     .await,
             );
         }
@@ -72,13 +91,23 @@ async fn lean_responses_lack_only_the_managed_fields() {
         for accept in [JSON, PARTIAL_LIST] {
             let usual = text(server.send("GET", path, accept, Value::Null).await).await;
             let mut expected = json_tree::parse(usual.as_bytes()).expect("a list");
-            expected["items"].as_array_mut().into_iter().flatten().for_each(|item| make_lean(item, path));
+            expected["items"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(|item| make_lean(item, path));
             let lean = text(lean(&server, path, accept).await).await;
-            assert_eq!(json_tree::parse(lean.as_bytes()).expect("a list")["items"], expected["items"]);
+            assert_eq!(
+                json_tree::parse(lean.as_bytes()).expect("a list")["items"],
+                expected["items"]
+            );
             let lines = lean.lines().skip(1).filter(|line| line.starts_with('{'));
             let items =
                 lines.map(|line| json_tree::parse(line.trim_end_matches(',').as_bytes()).expect("an item"));
-            assert_eq!(Vec::from_iter(items), expected["items"].as_array().cloned().unwrap_or_default());
+            assert_eq!(
+                Vec::from_iter(items),
+                expected["items"].as_array().cloned().unwrap_or_default()
+            );
         }
     }
 }
@@ -90,7 +119,11 @@ async fn a_watch_that_its_reader_runs_ends_at_its_time_and_selects_by_name() {
     let mut body = lean(&server, path, JSON).await;
     assert!(futures::poll!(body.frame()).is_pending());
     for name in ["a", "b", "c"] {
-        drop(server.send("POST", CONFIG_MAPS, JSON, json!({"metadata": {"name": name}})).await);
+        drop(
+            server
+                .send("POST", CONFIG_MAPS, JSON, json!({"metadata": {"name": name}}))
+                .await,
+        );
     }
     assert_eq!(event(&mut body).await["object"]["metadata"]["name"], "b");
     tokio::time::pause();

@@ -111,8 +111,13 @@ impl ApiServer {
     pub fn with_seams(config: ApiServerConfig, store: Store, seams: Env) -> Self {
         let mut state = ApiServerState::new(config, store, seams, chain::boxed);
         state.reviewers.push(Arc::new(AdmissionPolicies::default()));
-        state.reviewers.push(Arc::new(AdmissionWebhooks::new(&state.config.webhook_credentials)));
-        Self { inner: Arc::new(state), epoch: None }
+        state.reviewers.push(Arc::new(AdmissionWebhooks::new(
+            &state.config.webhook_credentials,
+        )));
+        Self {
+            inner: Arc::new(state),
+            epoch: None,
+        }
     }
 
     /// Creates the objects of every cluster (system namespaces, bootstrap roles, the `kubernetes` Service) and starts the
@@ -137,7 +142,11 @@ impl ApiServer {
     /// # Errors
     /// The store does not accept the writes, or an object cannot be decrypted.
     pub fn reseal(&self) -> BoxFuture<'_, Result<usize, String>> {
-        Box::pin(async move { background::reseal::all(&self.inner).await.map_err(|error| error.to_string()) })
+        Box::pin(async move {
+            background::reseal::all(&self.inner)
+                .await
+                .map_err(|error| error.to_string())
+        })
     }
 
     /// Trusts the authorities of `cluster` for clients and node agents, in place of those of the configuration, and shows
@@ -158,7 +167,9 @@ impl ApiServer {
 
     /// An in-memory client of this server that acts as `identity`.
     pub fn local(&self, identity: UserInfo, user_agent: &str) -> LoopbackClient {
-        self.inner.client(identity, user_agent).pinned(self.epoch.filter(|_| self.inner.saved.is_some()))
+        self.inner
+            .client(identity, user_agent)
+            .pinned(self.epoch.filter(|_| self.inner.saved.is_some()))
     }
 
     /// Upgrades a request for a path of a node's agent to a protocol, directly or through the tunnel of the node.
@@ -202,7 +213,13 @@ impl ApiServer {
         let flushing = tokio::task::spawn_blocking(move || inner.flush_audit());
         // A panic in the task has been logged by the panic hook.
         let _ = flushing.await;
-        if let Some(webhook) = self.inner.config.audit.as_ref().and_then(|audit| audit.webhook.as_ref()) {
+        if let Some(webhook) = self
+            .inner
+            .config
+            .audit
+            .as_ref()
+            .and_then(|audit| audit.webhook.as_ref())
+        {
             webhook.flush().await;
         }
     }
@@ -214,11 +231,18 @@ impl ApiServer {
             let fitting = self.inner.config.memory_bytes / MEMORY_BYTES_A_CONNECTION;
             let anonymous = share_of_files(ANONYMOUS_MAX.min(fitting / 2), 4);
             let authenticated = share_of_files(AUTHENTICATED_MAX.min(fitting), 2);
-            let (connections, tasks) =
-                (ConnectionTracker::authenticating("API", anonymous, authenticated), TaskTracker::new());
-            let accepting =
-                panics::retrying("listener", || accept(&self.inner, &listener, &connections, &tasks));
-            self.inner.stopping.run_until_cancelled(accepting).await.transpose()?;
+            let (connections, tasks) = (
+                ConnectionTracker::authenticating("API", anonymous, authenticated),
+                TaskTracker::new(),
+            );
+            let accepting = panics::retrying("listener", || {
+                accept(&self.inner, &listener, &connections, &tasks)
+            });
+            self.inner
+                .stopping
+                .run_until_cancelled(accepting)
+                .await
+                .transpose()?;
             // New clients get a refused connection at once and can try another server.
             drop(listener);
             tasks.close();
@@ -239,7 +263,9 @@ async fn accept(
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                let Some(connection) = connections.admit(from.ip()) else { continue };
+                let Some(connection) = connections.admit(from.ip()) else {
+                    continue;
+                };
                 if handshakes.trusted.has_changed().unwrap_or(false) {
                     handshakes = HandshakeConfig::new(server)?;
                 }
@@ -268,14 +294,24 @@ impl HandshakeConfig {
     fn new(server: &ApiServerState) -> Result<Self, ApiServeError> {
         let tls = server.config.tls.as_ref().ok_or(ApiServeError::NoCertificate)?;
         let mut trusted = server.trusted.subscribe();
-        let rotated = trusted.borrow_and_update().as_ref().map(|trusted| certificates(&trusted.pem));
+        let rotated = trusted
+            .borrow_and_update()
+            .as_ref()
+            .map(|trusted| certificates(&trusted.pem));
         let users = rotated.as_ref().unwrap_or(&tls.client_roots);
         let request_header = server.config.request_header.clone();
-        let proxies = request_header.as_ref().map_or(&[][..], |settings| &settings.authorities);
+        let proxies = request_header
+            .as_ref()
+            .map_or(&[][..], |settings| &settings.authorities);
         let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, users.iter().chain(proxies))?));
-        let front_proxies =
-            request_header.map(|settings| FrontProxyVerifier::new(users, settings)).transpose()?;
-        Ok(Self { acceptor, front_proxies: front_proxies.map(Arc::new), trusted })
+        let front_proxies = request_header
+            .map(|settings| FrontProxyVerifier::new(users, settings))
+            .transpose()?;
+        Ok(Self {
+            acceptor,
+            front_proxies: front_proxies.map(Arc::new),
+            trusted,
+        })
     }
 }
 
@@ -284,10 +320,17 @@ async fn converse(
     server: Arc<ApiServerState>,
     socket: TrackedStream,
     (connection, peer): (TrackedConnection, IpAddr),
-    HandshakeConfig { acceptor, front_proxies, trusted }: HandshakeConfig,
+    HandshakeConfig {
+        acceptor,
+        front_proxies,
+        trusted,
+    }: HandshakeConfig,
 ) {
     // The state of TLS is boxed, because each future that owns it would have room for a copy as long as the connection is open.
-    let handshake = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(socket));
+    let handshake = tokio::time::timeout(
+        Duration::from_secs(HANDSHAKE_SECONDS_MAX),
+        acceptor.accept(socket),
+    );
     let Ok(Ok(mut stream)) = Box::pin(handshake.map_ok(|accepted| accepted.map(Box::new))).await else {
         return;
     };
@@ -310,11 +353,18 @@ async fn converse(
     };
     let stopping = server.stopping.clone();
     let answer = move |request: http::Request<hyper::body::Incoming>| {
-        following.iter().for_each(|following| following.request(request.uri().path()));
-        let mut origin = RequestOrigin { caller: caller.clone(), peer: Some(peer) };
+        following
+            .iter()
+            .for_each(|following| following.request(request.uri().path()));
+        let mut origin = RequestOrigin {
+            caller: caller.clone(),
+            peer: Some(peer),
+        };
         if let Some(expiry) = link.expiry {
             let left = expiry.duration_since(clock::now(&server.seams));
-            server.metrics.certificate(Duration::try_from(left).unwrap_or_default());
+            server
+                .metrics
+                .certificate(Duration::try_from(left).unwrap_or_default());
             // The connection closes a little later if the date has jumped.
             if !left.is_positive() {
                 origin.caller = TransportIdentity::Unreadable;
@@ -328,7 +378,9 @@ async fn converse(
 
 /// Whether a chain is the one for node agents. The handshake alone also accepts the authorities of front proxies.
 fn is_of_server(server: &ApiServerState, chain: &[CertificateDer<'_>]) -> bool {
-    let user = chain.first().and_then(|leaf| access::authn::user_of_certificate(leaf));
+    let user = chain
+        .first()
+        .and_then(|leaf| access::authn::user_of_certificate(leaf));
     user.is_some_and(|user| user.name == access::users::KUBELET_CLIENT)
         && server.agents.roots.accepts_client(chain)
 }

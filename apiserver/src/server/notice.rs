@@ -17,7 +17,13 @@ pub(super) fn announce(
     info: &RequestInfo,
     warnings: &ResponseWarnings,
 ) -> ApiResult<()> {
-    let Some(notice) = server.config.switches.notice.as_ref().filter(|_| origin.peer.is_some()) else {
+    let Some(notice) = server
+        .config
+        .switches
+        .notice
+        .as_ref()
+        .filter(|_| origin.peer.is_some())
+    else {
         return Ok(());
     };
     let is_first_read = &*info.verb == "get" && &*info.path == "/api/v1/namespaces/default";

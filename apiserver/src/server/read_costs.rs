@@ -30,8 +30,12 @@ pub(super) struct MeasuredServer(pub(super) ApiServer);
 
 impl MeasuredServer {
     pub(super) async fn start() -> Self {
-        Self::on(Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens"))
-            .await
+        Self::on(
+            Store::open(StoreOptions::in_memory(), Env::system())
+                .await
+                .expect("a memory store opens"),
+        )
+        .await
     }
 
     pub(super) async fn on(store: Store) -> Self {
@@ -40,18 +44,34 @@ impl MeasuredServer {
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
         // APIServices are created and read in the background, that of the core group last.
-        while api.inner.registered.load().services.iter().all(|service| &*service.name != "v1.") {
+        while api
+            .inner
+            .registered
+            .load()
+            .services
+            .iter()
+            .all(|service| &*service.name != "v1.")
+        {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         Self(api)
     }
 
     pub(super) async fn send(&self, method: &str, path: &str, accept: &str, body: Value) -> Body {
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+        let body = if body.is_null() {
+            Body::empty()
+        } else {
+            Body::from(body.to_string())
+        };
         let request = Request::builder().method(method).uri(path);
         let request = request.header("content-type", JSON).header("accept", accept);
-        let client = self.0.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
-        let reply = client.oneshot(request.body(body).expect("a request")).await.expect("never fails");
+        let client = self
+            .0
+            .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+        let reply = client
+            .oneshot(request.body(body).expect("a request"))
+            .await
+            .expect("never fails");
         assert!(reply.status().is_success(), "{method} {path}: {}", reply.status());
         reply.into_body()
     }
@@ -65,7 +85,12 @@ impl MeasuredServer {
     async fn frame(&self, path: &str, accept: &str, after: u64) -> Bytes {
         let path = format!("{path}?watch=true&resourceVersion={after}");
         let mut body = self.send("GET", &path, accept, Value::Null).await;
-        body.frame().await.expect("a frame").expect("frames do not fail").into_data().expect("data")
+        body.frame()
+            .await
+            .expect("a frame")
+            .expect("frames do not fail")
+            .into_data()
+            .expect("data")
     }
 
     fn decodes(&self) -> usize {
@@ -100,7 +125,11 @@ async fn stored_bytes_are_served_without_decoding() {
         for accept in [JSON, PARTIAL] {
             server.get(&one, accept).await;
         }
-        for path in [CONFIG_MAPS, "/api/v1/configmaps", &format!("{CONFIG_MAPS}?limit=1")] {
+        for path in [
+            CONFIG_MAPS,
+            "/api/v1/configmaps",
+            &format!("{CONFIG_MAPS}?limit=1"),
+        ] {
             server.get(path, JSON).await;
             server.get(path, PARTIAL_LIST).await;
         }
@@ -120,7 +149,12 @@ async fn other_representations_are_made_once() {
             "action": "a", "reason": "r", "type": "Normal", "eventTime": "2026-01-01T00:00:00.000000Z"})
     };
     create_three(&server, CONFIG_MAPS, |name| json!({"metadata": {"name": name}})).await;
-    create_three(&server, SECRETS, |name| json!({"metadata": {"name": name}, "data": {"k": "dg=="}})).await;
+    create_three(
+        &server,
+        SECRETS,
+        |name| json!({"metadata": {"name": name}, "data": {"k": "dg=="}}),
+    )
+    .await;
     create_three(&server, EVENTS, event).await;
     let protobuf = MediaFormat::Protobuf.media_type();
     // The number is that of objects decoded again after one of the three was changed.
@@ -142,8 +176,17 @@ async fn other_representations_are_made_once() {
         });
         assert_eq!(again.await, 0, "{path} as {accept} is cached");
         let label = format!("{}-{}", accept.len(), path.len());
-        patched(&server, &format!("{path}/a"), json!({"metadata": {"labels": {"for": label}}})).await;
-        assert_eq!(server.counted(server.get(path, accept)).await, anew, "{path} as {accept} after a change");
+        patched(
+            &server,
+            &format!("{path}/a"),
+            json!({"metadata": {"labels": {"for": label}}}),
+        )
+        .await;
+        assert_eq!(
+            server.counted(server.get(path, accept)).await,
+            anew,
+            "{path} as {accept} after a change"
+        );
     }
 }
 
@@ -151,7 +194,9 @@ async fn patched(server: &MeasuredServer, path: &str, patch: Value) {
     let request = Request::builder().method("PATCH").uri(path);
     let request = request.header("content-type", "application/merge-patch+json");
     let request = request.body(Body::from(patch.to_string())).expect("a request");
-    let client = server.0.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let client = server
+        .0
+        .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let reply = client.oneshot(request).await.expect("never fails");
     assert!(reply.status().is_success(), "{path}: {}", reply.status());
 }
@@ -162,12 +207,20 @@ async fn watches_with_the_same_format_share_events() {
     let body = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "v"}});
     let before = create_three(&server, CONFIG_MAPS, body).await;
     let protobuf_partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
-    for accept in [JSON, PARTIAL, MediaFormat::Protobuf.media_type(), protobuf_partial] {
+    for accept in [
+        JSON,
+        PARTIAL,
+        MediaFormat::Protobuf.media_type(),
+        protobuf_partial,
+    ] {
         let (one, other) = tokio::join!(
             server.frame(CONFIG_MAPS, accept, before),
             server.frame(CONFIG_MAPS, accept, before)
         );
-        assert!(std::ptr::eq(one.as_ptr(), other.as_ptr()), "{accept}: one encoding for both");
+        assert!(
+            std::ptr::eq(one.as_ptr(), other.as_ptr()),
+            "{accept}: one encoding for both"
+        );
     }
 }
 
@@ -176,7 +229,11 @@ async fn a_token_is_verified_without_a_decode() {
     let server = MeasuredServer::start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let pods = "/api/v1/namespaces/default/pods";
-    drop(server.send("POST", accounts, JSON, json!({"metadata": {"name": "robot"}})).await);
+    drop(
+        server
+            .send("POST", accounts, JSON, json!({"metadata": {"name": "robot"}}))
+            .await,
+    );
     let pod = json!({"metadata": {"name": "p"}, "spec": {"serviceAccountName": "robot",
         "containers": [{"name": "c", "image": "i"}]}});
     drop(server.send("POST", pods, JSON, pod).await);
@@ -184,15 +241,26 @@ async fn a_token_is_verified_without_a_decode() {
     let uid = serde_json::from_slice::<Value>(&uid).expect("JSON")["metadata"]["uid"].clone();
     let bound = json!({"spec": {"audiences": [], "boundObjectRef":
         {"kind": "Pod", "apiVersion": "v1", "name": "p", "uid": uid}}});
-    let token = server.send("POST", &format!("{accounts}/robot/token"), JSON, bound).await;
+    let token = server
+        .send("POST", &format!("{accounts}/robot/token"), JSON, bound)
+        .await;
     let token = token.collect().await.expect("a whole body").to_bytes();
     let token = serde_json::from_slice::<Value>(&token).expect("JSON")["status"]["token"].clone();
     let ask = async || {
         let request = Request::get(format!("{CONFIG_MAPS}/x"));
         let header = format!("Bearer {}", token.as_str().expect("a token"));
-        let request = request.header("authorization", header).body(Body::empty()).expect("a request");
-        let origin = RequestOrigin { caller: TransportIdentity::Unknown, peer: None };
-        chain::boxed(server.0.inner.clone(), origin, request).await.expect("never fails").status()
+        let request = request
+            .header("authorization", header)
+            .body(Body::empty())
+            .expect("a request");
+        let origin = RequestOrigin {
+            caller: TransportIdentity::Unknown,
+            peer: None,
+        };
+        chain::boxed(server.0.inner.clone(), origin, request)
+            .await
+            .expect("never fails")
+            .status()
     };
     // The user is authenticated, but has no permission.
     assert_eq!(ask().await, 403);
@@ -207,17 +275,44 @@ async fn the_permissions_of_a_node_follow_its_pods_and_read_no_others() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     let server = MeasuredServer::start().await;
     let account = json!({"metadata": {"name": "app"}});
-    drop(server.send("POST", "/api/v1/namespaces/default/serviceaccounts", JSON, account).await);
+    drop(
+        server
+            .send(
+                "POST",
+                "/api/v1/namespaces/default/serviceaccounts",
+                JSON,
+                account,
+            )
+            .await,
+    );
     // A pod needs the Secret of its own name.
     let create = async |name: &str, node: &str| {
         let spec = json!({
             "nodeName": node, "serviceAccountName": "app", "imagePullSecrets": [{"name": name}],
             "containers": [{"name": "c", "image": "i"}],
         });
-        drop(server.send("POST", PODS, JSON, json!({"metadata": {"name": name}, "spec": spec})).await);
+        drop(
+            server
+                .send(
+                    "POST",
+                    PODS,
+                    JSON,
+                    json!({"metadata": {"name": name}, "spec": spec}),
+                )
+                .await,
+        );
     };
     let delete = async |name: &str| {
-        drop(server.send("DELETE", &format!("{PODS}/{name}?gracePeriodSeconds=0"), JSON, Value::Null).await);
+        drop(
+            server
+                .send(
+                    "DELETE",
+                    &format!("{PODS}/{name}?gracePeriodSeconds=0"),
+                    JSON,
+                    Value::Null,
+                )
+                .await,
+        );
     };
     let readable = async |node: &str| {
         let mut names = String::new();
@@ -226,8 +321,13 @@ async fn the_permissions_of_a_node_follow_its_pods_and_read_no_others() {
                 UserInfo::authenticated(format!("system:node:{node}").as_str(), &[groups::NODES]),
                 "test",
             );
-            let reply =
-                client.oneshot(Request::get(format!("{SECRETS}/{name}")).body(Body::empty()).unwrap()).await;
+            let reply = client
+                .oneshot(
+                    Request::get(format!("{SECRETS}/{name}"))
+                        .body(Body::empty())
+                        .unwrap(),
+                )
+                .await;
             names.extend((reply.unwrap().status() == 404).then_some(name));
         }
         names

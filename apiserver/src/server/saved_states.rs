@@ -5,7 +5,10 @@ use super::ApiServer;
 impl ApiServer {
     /// This server, with in-memory clients that are refused after the next reset. During a reset, it waits for the end.
     pub async fn pinned(&self) -> Self {
-        Self { inner: self.inner.clone(), epoch: Some(self.inner.store.epoch().await) }
+        Self {
+            inner: self.inner.clone(),
+            epoch: Some(self.inner.store.epoch().await),
+        }
     }
 
     /// Returns when a reset has ended the clients of a [pinned](Self::pinned) server.
@@ -24,6 +27,9 @@ impl ApiServer {
     /// Reports that the components have written what a new cluster has. Until then, a server that saves states holds back the
     /// writes of clients, because the state `start` is saved before the first one.
     pub fn set_settled(&self) {
-        self.inner.saved.iter().for_each(|saved| _ = saved.is_settled.send_replace(true));
+        self.inner
+            .saved
+            .iter()
+            .for_each(|saved| _ = saved.is_settled.send_replace(true));
     }
 }

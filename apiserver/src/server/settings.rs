@@ -29,7 +29,10 @@ impl ApiServer {
     /// # Errors
     /// The settings are refused.
     pub async fn change_settings(&self, data: &Tree) -> Result<bool, String> {
-        let client = self.local(UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]), "kontiki");
+        let client = self.local(
+            UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]),
+            "kontiki",
+        );
         let request = match self.inner.store.view().entry(&settings::key()) {
             Some(_) => {
                 Request::patch(format!("{MAPS}/{NAME}")).header(CONTENT_TYPE, "application/merge-patch+json")
@@ -38,18 +41,29 @@ impl ApiServer {
         };
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
-        let request = request.body(Body::from(object.to_string())).map_err(|error| error.to_string())?;
+        let request = request
+            .body(Body::from(object.to_string()))
+            .map_err(|error| error.to_string())?;
         let Ok(reply) = client.oneshot(request).await;
         let status = reply.status();
         if status.is_success() {
             self.inner.apply_settings(&self.inner.store.view());
             return Ok(true);
         }
-        let passing = [StatusCode::NOT_FOUND, StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS];
+        let passing = [
+            StatusCode::NOT_FOUND,
+            StatusCode::CONFLICT,
+            StatusCode::TOO_MANY_REQUESTS,
+        ];
         if status.is_server_error() || passing.contains(&status) {
             return Ok(false);
         }
-        let body = reply.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
+        let body = reply
+            .into_body()
+            .collect()
+            .await
+            .map_err(|error| error.to_string())?
+            .to_bytes();
         let refusal: Tree = serde_json::from_slice(&body).unwrap_or_default();
         Err(refusal["message"].as_str().unwrap_or(status.as_str()).to_owned())
     }

@@ -21,7 +21,12 @@ const SIGHTING_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy: &KeyLineage) {
     let (pem, roots) = (cluster.bundle(), cluster.roots());
-    if server.trusted.borrow().as_ref().is_some_and(|trusted| trusted.pem == pem) {
+    if server
+        .trusted
+        .borrow()
+        .as_ref()
+        .is_some_and(|trusted| trusted.pem == pem)
+    {
         return;
     }
     match FrontProxyCertificate::new(front_proxy, clock::now(&server.seams)) {
@@ -50,10 +55,17 @@ impl CertificateWatch {
     /// Records the first request that is not a health check. A load balancer checks the health from the address that all
     /// its clients share, so its new certificate says nothing about theirs.
     pub(super) fn request(&self, path: &str) {
-        let is_health = || ["/readyz", "/livez", "/healthz"].iter().any(|start| path.starts_with(start));
+        let is_health = || {
+            ["/readyz", "/livez", "/healthz"]
+                .iter()
+                .any(|start| path.starts_with(start))
+        };
         if !self.first_use.is_completed() && !is_health() {
-            self.first_use
-                .call_once(|| self.sighting.iter().for_each(|own| self.sightings.note(own.clone())));
+            self.first_use.call_once(|| {
+                self.sighting
+                    .iter()
+                    .for_each(|own| self.sightings.note(own.clone()))
+            });
         }
     }
 }
@@ -70,7 +82,9 @@ pub(super) fn follow(
         TransportIdentity::FrontProxy(own) => &**own,
         _ => caller,
     };
-    let (TransportIdentity::Known(user), Some(leaf)) = (user, chain.first()) else { return None };
+    let (TransportIdentity::Known(user), Some(leaf)) = (user, chain.first()) else {
+        return None;
+    };
     // A node reports its certificates in its Node object.
     let sighting = (!user.name.starts_with("system:node:")).then(|| CredentialUse {
         client: format!("user {} at {}", user.name, peer.to_canonical()),
@@ -80,11 +94,18 @@ pub(super) fn follow(
     });
     let (sightings, chain, connection) = (server.sightings.clone(), chain.to_vec(), connection.clone());
     let shown = sighting.clone();
-    let note = move || shown.iter().for_each(|sighting| sightings.note_connected(sighting.clone()));
+    let note = move || {
+        shown
+            .iter()
+            .for_each(|sighting| sightings.note_connected(sighting.clone()))
+    };
     note();
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
-            let is_rotating = trusted.borrow().as_ref().is_some_and(|trusted| trusted.is_rotating);
+            let is_rotating = trusted
+                .borrow()
+                .as_ref()
+                .is_some_and(|trusted| trusted.is_rotating);
             tokio::select! {
                 () = tokio::time::sleep(SIGHTING_EVERY), if is_rotating => note(),
                 changed = trusted.changed() => {

@@ -71,7 +71,11 @@ impl ResponseWarnings {
     pub(crate) fn add(&self, text: impl Into<String>) {
         let text: String = text.into().chars().take(WARNING_CHARS_MAX + 1).collect();
         let mut list = self.0.lock().expect("no panic while the lock is held");
-        let short = || list.iter().map(|text| text.chars().take(WARNING_SHORT).count()).sum::<usize>();
+        let short = || {
+            list.iter()
+                .map(|text| text.chars().take(WARNING_SHORT).count())
+                .sum::<usize>()
+        };
         if !text.is_empty() && !list.contains(&text) && short() < WARNING_CHARS_MAX {
             list.push(text);
         }
@@ -85,7 +89,13 @@ impl ResponseWarnings {
         }
         let long = list.iter().map(|text| text.chars().count()).sum::<usize>() > WARNING_CHARS_MAX;
         list.iter()
-            .map(|text| if long { text.chars().take(WARNING_SHORT).collect() } else { text.clone() })
+            .map(|text| {
+                if long {
+                    text.chars().take(WARNING_SHORT).collect()
+                } else {
+                    text.clone()
+                }
+            })
             .map(|text| format!("299 - \"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
             .collect()
     }
@@ -174,18 +184,25 @@ pub(crate) fn panicked() -> ApiError {
 
 /// Joins the values of all `Accept` headers.
 pub(crate) fn accept(headers: &HeaderMap) -> Arc<str> {
-    let mut values = headers.get_all(ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+    let mut values = headers
+        .get_all(ACCEPT)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
     match (values.next(), values.next()) {
         (None, _) => Arc::default(),
         (Some(only), None) => only.into(),
-        (Some(first), Some(second)) => {
-            Vec::from_iter([first, second].into_iter().chain(values)).join(",").into()
-        }
+        (Some(first), Some(second)) => Vec::from_iter([first, second].into_iter().chain(values))
+            .join(",")
+            .into(),
     }
 }
 
 pub(crate) fn content_type(headers: &HeaderMap) -> Box<str> {
-    headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default().into()
+    headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .into()
 }
 
 /// The name of the program in a user agent, without control characters.
@@ -217,7 +234,10 @@ impl RequestContext {
             accept: Arc::default(),
             content_type: Box::default(),
             headers,
-            user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
+            user: Arc::new(UserInfo::authenticated(
+                access::users::APISERVER,
+                &[access::groups::MASTERS],
+            )),
             sender: Requester::default(),
             fence: None,
             epoch: None,
@@ -240,7 +260,10 @@ impl RequestContext {
     }
 
     pub(crate) fn header(&self, name: http::HeaderName) -> &str {
-        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+        self.headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
     }
 
     /// The values of all `Accept` headers.
@@ -250,7 +273,12 @@ impl RequestContext {
 
     /// The signing key of service account tokens. It is generated while the server starts; a request waits for it.
     pub(crate) async fn signing_key(&self) -> ApiResult<Arc<TokenSigningKey>> {
-        self.server.config.signer.wait().await.map_err(|error| ApiError::Unavailable(error.to_string()))
+        self.server
+            .config
+            .signer
+            .wait()
+            .await
+            .map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 
     /// Notes the identity of the object in the body for the audit log.
@@ -285,7 +313,10 @@ impl RequestContext {
 
     /// Runs the validation of an object, which stored schemas and rules can make long, without delaying other requests.
     pub(crate) fn validating<T>(&self, kind: &ServedKind, validate: impl Fn() -> T) -> ApiResult<T> {
-        self.server.bodies.processors.repeatable(party(&self.user), kind.id, validate)
+        self.server
+            .bodies
+            .processors
+            .repeatable(party(&self.user), kind.id, validate)
     }
 
     /// Adds a step to the trace, which lasts until the result is dropped.
@@ -296,7 +327,10 @@ impl RequestContext {
     /// Fails unless the user has a permission.
     pub(crate) fn check(&self, attributes: &RequestAttributes) -> ApiResult<()> {
         if !self.user.is_privileged() {
-            self.server.permissions().authorizer().check(&self.user, attributes)?;
+            self.server
+                .permissions()
+                .authorizer()
+                .check(&self.user, attributes)?;
         }
         Ok(())
     }
@@ -323,7 +357,11 @@ impl RequestContext {
         mvcc::WriteOrigin {
             time_us: clock::now(&self.server.seams).as_microsecond(),
             user: clipped(&self.user.name),
-            client: if manager.is_empty() { self.user_agent_manager().into() } else { clipped(manager) },
+            client: if manager.is_empty() {
+                self.user_agent_manager().into()
+            } else {
+                clipped(manager)
+            },
             request: if info.subresource.is_empty() {
                 verb.into()
             } else {
@@ -338,24 +376,35 @@ impl RequestContext {
         work: impl FnOnce(&RequestContext) -> ApiResult<T> + Send + 'static,
     ) -> ApiResult<T> {
         let is_administrator = self.check_administrator().is_ok();
-        let scanner =
-            ScanRequester { party: party(&self.user), is_administrator, memory: self.memory.clone() };
+        let scanner = ScanRequester {
+            party: party(&self.user),
+            is_administrator,
+            memory: self.memory.clone(),
+        };
         let context = self.clone();
-        let scanning = self
-            .server
-            .scans
-            .run(scanner, move |budget| work(&Self { scan_budget: Some(budget), ..context }));
+        let scanning = self.server.scans.run(scanner, move |budget| {
+            work(&Self {
+                scan_budget: Some(budget),
+                ..context
+            })
+        });
         scanning.await.unwrap_or_else(|| Err(panicked()))
     }
 
     /// Fails if the scan has to stop. `kept_bytes` is the memory that it adds to its result.
     pub(crate) fn spend(&self, kept_bytes: usize) -> ApiResult<()> {
-        self.scan_budget.as_ref().map_or(Ok(()), |budget| budget.spend(kept_bytes))
+        self.scan_budget
+            .as_ref()
+            .map_or(Ok(()), |budget| budget.spend(kept_bytes))
     }
 
     /// Objects of a view.
     pub(crate) fn objects<'a>(&'a self, view: &'a View) -> StoredObjectView<'a> {
-        StoredObjectView { codec: &self.server.codec, catalog: &self.catalog, view }
+        StoredObjectView {
+            codec: &self.server.codec,
+            catalog: &self.catalog,
+            view,
+        }
     }
 
     /// The media type of the request body.
@@ -365,7 +414,12 @@ impl RequestContext {
 
     /// The manager that is recorded in managedFields if the client names none.
     pub(crate) fn user_agent_manager(&self) -> Cow<'_, str> {
-        manager(self.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default())
+        manager(
+            self.headers
+                .get(USER_AGENT)
+                .map(HeaderValue::as_bytes)
+                .unwrap_or_default(),
+        )
     }
 
     /// Whether the client accepts gzip.
@@ -399,7 +453,9 @@ impl RequestContext {
 
     /// Whether the target is a custom resource.
     fn is_about_custom(&self) -> bool {
-        let found = self.catalog.find(&self.info.group, &self.info.version, &self.info.resource);
+        let found = self
+            .catalog
+            .find(&self.info.group, &self.info.version, &self.info.resource);
         found.is_some_and(|kind| kind.custom.is_some()) && self.info.subresource != "scale"
     }
 
@@ -408,7 +464,9 @@ impl RequestContext {
         if self.query.first("pretty").is_some() {
             return self.query.flag("pretty");
         }
-        let Some(agent) = self.headers.get(USER_AGENT) else { return false };
+        let Some(agent) = self.headers.get(USER_AGENT) else {
+            return false;
+        };
         let name = agent.as_bytes();
         (name.starts_with(b"curl") || name.starts_with(b"Wget") || name.starts_with(b"Mozilla/5.0"))
             && agent.to_str().is_ok()
@@ -424,7 +482,10 @@ mod tests {
         assert_eq!(manager(b"kubectl/v1.36 (linux/amd64)"), "kubectl");
         assert_eq!(manager(b"a\tb \xc3\xa4\xc3/c"), "ab \u{e4}\u{fffd}");
         assert_eq!([manager(b""), manager(b"\t/a")], ["unknown"; 2]);
-        assert_eq!([manager(&[b'a'; 128]).len(), manager(&[b'a'; 129]).len()], [128; 2]);
+        assert_eq!(
+            [manager(&[b'a'; 128]).len(), manager(&[b'a'; 129]).len()],
+            [128; 2]
+        );
     }
 
     #[test]

@@ -42,6 +42,9 @@ pub(crate) struct ImageService {
 
 impl Default for ImageService {
     fn default() -> Self {
-        Self { endpoints: OnceLock::new(), transfers: PartyShares::new(TRANSFERS_MAX) }
+        Self {
+            endpoints: OnceLock::new(),
+            transfers: PartyShares::new(TRANSFERS_MAX),
+        }
     }
 }

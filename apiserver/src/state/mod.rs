@@ -202,7 +202,12 @@ impl ApiServerState {
     pub(crate) fn client(self: &Arc<Self>, identity: UserInfo, user_agent: &str) -> LoopbackClient {
         let server = self.clone();
         let handler = move |origin, request| (server.chain)(server.clone(), origin, request);
-        LoopbackClient::new(Arc::new(handler), self.metrics.clients.of(user_agent), identity, user_agent)
+        LoopbackClient::new(
+            Arc::new(handler),
+            self.metrics.clients.of(user_agent),
+            identity,
+            user_agent,
+        )
     }
 
     /// Uses the settings in a view from now on.
@@ -222,7 +227,10 @@ impl ApiServerState {
 
     /// Replaces the catalog by one that is derived from it.
     pub(crate) fn change_catalog(&self, change: impl FnOnce(&Catalog) -> Catalog) {
-        let _one = self.changing_catalog.lock().expect("no panic while the lock is held");
+        let _one = self
+            .changing_catalog
+            .lock()
+            .expect("no panic while the lock is held");
         self.catalog.store(Arc::new(change(&self.catalog())));
         self.metrics.retire(&self.catalog());
     }

@@ -68,7 +68,8 @@ pub(crate) struct AdmissionContext<'a> {
 impl<'a> AdmissionContext<'a> {
     /// The objects as the reviewed write finds them.
     pub(crate) fn view(&self) -> mvcc::View {
-        self.staging.map_or_else(|| self.store.view(), |staging| staging.view())
+        self.staging
+            .map_or_else(|| self.store.view(), |staging| staging.view())
     }
 
     /// The permissions after all writes applied so far.
@@ -90,7 +91,11 @@ impl<'a> AdmissionContext<'a> {
 
     /// The objects of a view.
     pub(crate) fn objects(&self, view: &'a View) -> StoredObjectView<'a> {
-        StoredObjectView { codec: self.codec, catalog: self.catalog, view }
+        StoredObjectView {
+            codec: self.codec,
+            catalog: self.catalog,
+            view,
+        }
     }
 }
 
@@ -133,7 +138,10 @@ pub(crate) struct ReviewedWrite<'a> {
 impl ReviewedWrite<'_> {
     /// Evaluates stored expressions without delaying other requests. The function may run twice, so it must have no effects.
     pub(crate) fn evaluate<T>(&self, expressions: impl Fn() -> T) -> ApiResult<T> {
-        self.target.cluster.processors.repeatable(party(self.user), self.target.kind.id, expressions)
+        self.target
+            .cluster
+            .processors
+            .repeatable(party(self.user), self.target.kind.id, expressions)
     }
 }
 
@@ -150,7 +158,11 @@ pub(crate) struct NoteLists {
 
 impl ReviewNotes {
     pub(crate) fn warn(&self, text: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).warnings.push(text.to_owned());
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .warnings
+            .push(text.to_owned());
     }
 
     /// Adds an audit annotation. An invalid key is ignored with a log line.
@@ -275,7 +287,10 @@ async fn change(
             break;
         }
         // The plugins see the changes, and their own changes are shown to reviewers too.
-        let before = all.iter().any(|rounds| !rounds.ran.is_empty()).then(|| object.clone());
+        let before = all
+            .iter()
+            .any(|rounds| !rounds.ran.is_empty())
+            .then(|| object.clone());
         (write.plugins)(&mut object)?;
         if before.is_some_and(|before| before != object) {
             all.iter_mut().for_each(ReinvocationContext::repeat);
@@ -302,7 +317,10 @@ struct ReviewedObjects {
 
 impl ReviewedObjects {
     fn new(object: &Tree, old: Option<&Tree>) -> Self {
-        Self { object: object.clone(), old: old.cloned() }
+        Self {
+            object: object.clone(),
+            old: old.cloned(),
+        }
     }
 
     fn is(&self, object: &Tree, old: Option<&Tree>) -> bool {

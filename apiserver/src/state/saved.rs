@@ -57,7 +57,12 @@ impl SavedStates {
 
     /// Saves [`START`] unless it exists, once the cluster has settled. Called before a client can change anything.
     pub(crate) async fn keep_start(&self, present: impl FnOnce() -> SavedState) {
-        self.is_settled.subscribe().wait_for(|is| *is).await.map(drop).expect("this value has the sender");
+        self.is_settled
+            .subscribe()
+            .wait_for(|is| *is)
+            .await
+            .map(drop)
+            .expect("this value has the sender");
         let mut states = self.lock();
         if !states.contains_key(START) {
             states.insert(START.to_owned(), present());
@@ -81,11 +86,16 @@ impl SavedStates {
 
     pub(crate) fn forget(&self, name: &str) -> ApiResult<SavedState> {
         check_changeable(name)?;
-        self.lock().remove(name).ok_or_else(|| ApiError::not_found(&resource(), name))
+        self.lock()
+            .remove(name)
+            .ok_or_else(|| ApiError::not_found(&resource(), name))
     }
 
     pub(crate) fn get(&self, name: &str) -> ApiResult<SavedState> {
-        self.lock().get(name).cloned().ok_or_else(|| ApiError::not_found(&resource(), name))
+        self.lock()
+            .get(name)
+            .cloned()
+            .ok_or_else(|| ApiError::not_found(&resource(), name))
     }
 
     pub(crate) fn all(&self) -> BTreeMap<String, SavedState> {
@@ -95,8 +105,10 @@ impl SavedStates {
     /// Records a reset from the view `from` of a state to the view `to`. They have the same content, and the next reset has fewer
     /// changes to compare with the newer one.
     pub(crate) fn renew(&self, name: &str, from: &View, to: View) {
-        if let Some(state) =
-            self.lock().get_mut(name).filter(|state| state.view.revision() == from.revision())
+        if let Some(state) = self
+            .lock()
+            .get_mut(name)
+            .filter(|state| state.view.revision() == from.revision())
         {
             state.view = to;
         }

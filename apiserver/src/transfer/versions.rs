@@ -26,13 +26,33 @@ const SAME_FIELDS: [(&str, &[&str]); 13] = [
     ("apiregistration.k8s.io/v1beta1", &["APIService"]),
     ("batch/v1beta1", &["CronJob"]),
     ("coordination.k8s.io/v1beta1", &["Lease"]),
-    ("flowcontrol.apiserver.k8s.io/v1beta1", &["FlowSchema", "PriorityLevelConfiguration"]),
-    ("flowcontrol.apiserver.k8s.io/v1beta2", &["FlowSchema", "PriorityLevelConfiguration"]),
-    ("flowcontrol.apiserver.k8s.io/v1beta3", &["FlowSchema", "PriorityLevelConfiguration"]),
-    ("networking.k8s.io/v1beta1", &["IPAddress", "IngressClass", "ServiceCIDR"]),
+    (
+        "flowcontrol.apiserver.k8s.io/v1beta1",
+        &["FlowSchema", "PriorityLevelConfiguration"],
+    ),
+    (
+        "flowcontrol.apiserver.k8s.io/v1beta2",
+        &["FlowSchema", "PriorityLevelConfiguration"],
+    ),
+    (
+        "flowcontrol.apiserver.k8s.io/v1beta3",
+        &["FlowSchema", "PriorityLevelConfiguration"],
+    ),
+    (
+        "networking.k8s.io/v1beta1",
+        &["IPAddress", "IngressClass", "ServiceCIDR"],
+    ),
     ("node.k8s.io/v1beta1", &["RuntimeClass"]),
     ("resource.k8s.io/v1beta1", &["DeviceClass"]),
-    ("resource.k8s.io/v1beta2", &["DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"]),
+    (
+        "resource.k8s.io/v1beta2",
+        &[
+            "DeviceClass",
+            "ResourceClaim",
+            "ResourceClaimTemplate",
+            "ResourceSlice",
+        ],
+    ),
     ("scheduling.k8s.io/v1beta1", &["PriorityClass"]),
     (
         "storage.k8s.io/v1beta1",
@@ -57,7 +77,9 @@ const SHARED: [(&str, &str); 4] = [
 
 pub(super) fn is_readable(api_version: &str, kind: &str) -> bool {
     api_version == OLD_SLICES
-        || SAME_FIELDS.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&kind))
+        || SAME_FIELDS
+            .iter()
+            .any(|(version, kinds)| *version == api_version && kinds.contains(&kind))
 }
 
 /// A message with the field numbers of the served version.
@@ -81,7 +103,9 @@ pub(super) fn upgrade_slice(tree: &mut Tree) {
     }
     for endpoint in list_at_mut(tree, "endpoints") {
         rename(endpoint, "topology", "deprecatedTopology");
-        let Some(Tree::Object(mut topology)) = remove(endpoint, "deprecatedTopology") else { continue };
+        let Some(Tree::Object(mut topology)) = remove(endpoint, "deprecatedTopology") else {
+            continue;
+        };
         if let Some(zone) = topology.remove("topology.kubernetes.io/zone") {
             endpoint["zone"] = zone;
         }
@@ -106,8 +130,13 @@ pub(super) fn upgrade_definition(tree: &mut Tree) {
     }
     set_default(spec, "preserveUnknownFields", true);
     for (shared, own) in SHARED {
-        let Some(value) = remove(spec, shared) else { continue };
-        for version in list_at_mut(spec, "versions").iter_mut().filter(|version| version.is_object()) {
+        let Some(value) = remove(spec, shared) else {
+            continue;
+        };
+        for version in list_at_mut(spec, "versions")
+            .iter_mut()
+            .filter(|version| version.is_object())
+        {
             set_default(version, own, value.clone());
         }
     }
@@ -118,7 +147,11 @@ pub(super) fn upgrade_definition(tree: &mut Tree) {
     }
     if let Some(conversion) = spec.get_mut("conversion") {
         rename(conversion, "webhookClientConfig", "webhook.clientConfig");
-        rename(conversion, "conversionReviewVersions", "webhook.conversionReviewVersions");
+        rename(
+            conversion,
+            "conversionReviewVersions",
+            "webhook.conversionReviewVersions",
+        );
     }
 }
 
@@ -129,7 +162,11 @@ pub(super) fn upgrade_service(service: &mut Tree) {
         return;
     }
     set(service, "spec.clusterIPs", json!([address]));
-    set_default(service, "spec.ipFamilies", json!([if address.contains(':') { "IPv6" } else { "IPv4" }]));
+    set_default(
+        service,
+        "spec.ipFamilies",
+        json!([if address.contains(':') { "IPv6" } else { "IPv4" }]),
+    );
     set_default(service, "spec.ipFamilyPolicy", "SingleStack");
 }
 

@@ -67,7 +67,9 @@ impl Loopback {
                 counted.fetch_add(1, Ordering::Relaxed);
                 let (acceptor, seen) = (acceptor.clone(), seen.clone());
                 tokio::spawn(async move {
-                    let Ok(stream) = acceptor.accept(stream).await else { return };
+                    let Ok(stream) = acceptor.accept(stream).await else {
+                        return;
+                    };
                     let service =
                         hyper::service::service_fn(move |request| respond(request, answer, seen.clone()));
                     // The client decides how long the connection is open.
@@ -77,7 +79,12 @@ impl Loopback {
                 });
             }
         });
-        Self { port, bundle: STANDARD.encode(authority.certificate_pem()), connections, requests }
+        Self {
+            port,
+            bundle: STANDARD.encode(authority.certificate_pem()),
+            connections,
+            requests,
+        }
     }
 
     /// Number of requests so far.
@@ -96,7 +103,9 @@ async fn respond(
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let (code, reply) = answer(&parts, &body);
     seen.lock().expect("no panic").push(body);
-    let head = Response::builder().status(code).header("content-type", "application/json");
+    let head = Response::builder()
+        .status(code)
+        .header("content-type", "application/json");
     let head = match code {
         302 => head.header("location", "/elsewhere"),
         307 => head.header("location", reply.as_str().unwrap_or_default()),
@@ -113,7 +122,9 @@ pub async fn client() -> LoopbackClient {
 
 /// The same with other settings.
 pub async fn client_of(config: ApiServerConfig) -> LoopbackClient {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
@@ -127,12 +138,31 @@ pub async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Valu
         _ => "application/json",
     };
     let method = if method == "APPLY" { "PATCH" } else { method };
-    let request = Request::builder().method(method).uri(path).header("content-type", media);
-    let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-    let reply = client.clone().oneshot(request.body(body).expect("a request")).await.expect("never fails");
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("content-type", media);
+    let body = if body.is_null() {
+        Body::empty()
+    } else {
+        Body::from(body.to_string())
+    };
+    let reply = client
+        .clone()
+        .oneshot(request.body(body).expect("a request"))
+        .await
+        .expect("never fails");
     let code = reply.status().as_u16();
-    let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
-    (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
+    let bytes = reply
+        .into_body()
+        .collect()
+        .await
+        .expect("a whole body")
+        .to_bytes();
+    (
+        code,
+        serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()),
+    )
 }
 
 /// Like [`send`], for requests that must have this status code.

@@ -20,19 +20,39 @@ async fn bind_costly_policy(wire: &NetworkedServer) {
     let policy = json!({"metadata": {"name": "costly"}, "spec": {
         "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}],
     }});
-    must(&wire.admin, 201, "POST", &format!("{base}/validatingadmissionpolicies"), &policy).await;
+    must(
+        &wire.admin,
+        201,
+        "POST",
+        &format!("{base}/validatingadmissionpolicies"),
+        &policy,
+    )
+    .await;
     for number in 0..BINDINGS {
         let spec = json!({"policyName": "costly", "validationActions": ["Warn"]});
         let binding = json!({"metadata": {"name": format!("b{number}")}, "spec": spec});
-        must(&wire.admin, 201, "POST", &format!("{base}/validatingadmissionpolicybindings"), &binding).await;
+        must(
+            &wire.admin,
+            201,
+            "POST",
+            &format!("{base}/validatingadmissionpolicybindings"),
+            &binding,
+        )
+        .await;
     }
 }
 
 /// The sum of the metrics whose lines begin with this text.
 async fn sum(wire: &NetworkedServer, beginning: &str) -> usize {
     let page = must(&wire.admin, 200, "GET", "/metrics", NONE).await;
-    let lines = page.as_str().expect("text").lines().filter(|line| line.starts_with(beginning));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum()
+    let lines = page
+        .as_str()
+        .expect("text")
+        .lines()
+        .filter(|line| line.starts_with(beginning));
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok())
+        .sum()
 }
 
 /// The policies ran to their end, and the first of them on the only thread that serves requests.
@@ -42,16 +62,24 @@ async fn policies_stop_when_their_client_has_gone() {
     let token = wire.account("shop").await;
     bind_costly_policy(&wire).await;
     let evaluations = async || sum(&wire, "apiserver_validating_admission_policy_check_total").await;
-    let writes = async || sum(&wire, "apiserver_current_inflight_requests{request_kind=\"mutating\"}").await;
+    let writes = async || {
+        sum(
+            &wire,
+            "apiserver_current_inflight_requests{request_kind=\"mutating\"}",
+        )
+        .await
+    };
     let create = || {
         let head = request("POST", &token, MAPS).header("content-type", "application/json");
-        head.body(Body::from(r#"{"metadata":{"name":"a"}}"#)).expect("a request")
+        head.body(Body::from(r#"{"metadata":{"name":"a"}}"#))
+            .expect("a request")
     };
     let mut second = wire.http2().await;
     for version in [1, 2] {
         let before = evaluations().await;
-        let (mut first, connection) =
-            http1::handshake(TokioIo::new(wire.connect().await)).await.expect("HTTP/1");
+        let (mut first, connection) = http1::handshake(TokioIo::new(wire.connect().await))
+            .await
+            .expect("HTTP/1");
         tokio::spawn(connection);
         // Dropping the response closes the connection of HTTP/1, and resets only the stream of HTTP/2.
         let response = async {

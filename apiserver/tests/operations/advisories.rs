@@ -16,7 +16,14 @@ async fn define(admin: &LoopbackClient, kind: &str, scope: &str, path: &str) {
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let spec = json!({"group": "example.com", "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]});
     let definition = json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": spec});
-    must(admin, 201, "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    must(
+        admin,
+        201,
+        "POST",
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        &definition,
+    )
+    .await;
     let private = json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "private"}});
     until(async || send(admin, "POST", &format!("{GROUP}/{path}"), &private).await.0 == 201).await;
 }
@@ -27,13 +34,23 @@ async fn a_path_reaches_no_other_scope_or_kind() {
     define(&admin, "Global", "Cluster", "globals").await;
     define(&admin, "Hidden", "Namespaced", "namespaces/default/hiddens").await;
     define(&admin, "Open", "Namespaced", "namespaces/kube-system/opens").await;
-    for path in ["namespaces/default/globals", "namespaces/default/globals/private", "hiddens/private"] {
+    for path in [
+        "namespaces/default/globals",
+        "namespaces/default/globals/private",
+        "hiddens/private",
+    ] {
         for method in ["GET", "DELETE"] {
             must(&admin, 404, method, &format!("{GROUP}/{path}"), NONE).await;
         }
     }
     for namespace in ["..", "%2e%2e", ".", "..%2fhiddens", "default%2f..%2fkube-system"] {
-        let (_, answer) = send(&admin, "GET", &format!("{GROUP}/namespaces/{namespace}/opens"), NONE).await;
+        let (_, answer) = send(
+            &admin,
+            "GET",
+            &format!("{GROUP}/namespaces/{namespace}/opens"),
+            NONE,
+        )
+        .await;
         assert!(!answer.to_string().contains("private"), "{namespace}: {answer}");
     }
     for name in ["..", "../other", "a%2fb"] {
@@ -45,16 +62,25 @@ async fn a_path_reaches_no_other_scope_or_kind() {
 #[tokio::test]
 async fn endpoints_lead_to_no_local_address_and_tenants_cannot_write_them() {
     let (_, admin) = server().await;
-    for (family, address) in
-        [("IPv4", "127.0.0.1"), ("IPv4", "169.254.1.1"), ("IPv6", "::1"), ("IPv6", "fe80::1")]
-    {
+    for (family, address) in [
+        ("IPv4", "127.0.0.1"),
+        ("IPv4", "169.254.1.1"),
+        ("IPv6", "::1"),
+        ("IPv6", "fe80::1"),
+    ] {
         let slice = json!({"metadata": {"name": "s"}, "addressType": family, "endpoints": [{"addresses": [address]}]});
         let endpoints = json!({"metadata": {"name": "s"}, "subsets": [{"addresses": [{"ip": address}], "ports": [{"port": 80}]}]});
         for (path, body) in [
-            ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
+            (
+                "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
+                slice,
+            ),
             ("/api/v1/namespaces/default/endpoints", endpoints),
         ] {
-            assert_says(&must(&admin, 422, "POST", path, &body).await, "may not be in the l");
+            assert_says(
+                &must(&admin, 422, "POST", path, &body).await,
+                "may not be in the l",
+            );
         }
     }
     for role in ["system:aggregate-to-edit", "system:aggregate-to-admin"] {
@@ -75,13 +101,22 @@ async fn every_container_is_limited_to_the_secrets_of_its_account() {
     must(&admin, 201, "POST", PODS, &plain).await;
     for (secret, is_allowed) in [("other", false), ("listed", true)] {
         let key = json!([{"name": "A", "valueFrom": {"secretKeyRef": {"name": secret, "key": "k"}}}]);
-        for (field, value) in [("env", key), ("envFrom", json!([{"secretRef": {"name": secret}}]))] {
+        for (field, value) in [
+            ("env", key),
+            ("envFrom", json!([{"secretRef": {"name": secret}}])),
+        ] {
             let containers = json!([{"name": "added", "image": "i", field: value}]);
             for list in ["containers", "initContainers"] {
                 let mut pod = plain.clone();
                 (pod["metadata"]["name"], pod["spec"][list]) = (json!("q"), containers.clone());
-                must(&admin, if is_allowed { 201 } else { 403 }, "POST", &format!("{PODS}?dryRun=All"), &pod)
-                    .await;
+                must(
+                    &admin,
+                    if is_allowed { 201 } else { 403 },
+                    "POST",
+                    &format!("{PODS}?dryRun=All"),
+                    &pod,
+                )
+                .await;
             }
             let (path, patch) = (
                 format!("{PODS}/p/ephemeralcontainers?dryRun=All"),
@@ -99,7 +134,10 @@ async fn a_webhook_sees_a_patched_node_as_it_was_and_as_it_will_be() {
     must(&admin, 201, "POST", "/api/v1/nodes", &node).await;
     let hooks = Loopback::start(|_, review| {
         let response = json!({"uid": review["request"]["uid"], "allowed": true});
-        (200, json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
+        (
+            200,
+            json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}),
+        )
     })
     .await;
     let hook = json!({
@@ -108,7 +146,14 @@ async fn a_webhook_sees_a_patched_node_as_it_was_and_as_it_will_be() {
         "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["nodes"]}],
     });
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-    must(&admin, 201, "POST", path, &json!({"metadata": {"name": "nodes"}, "webhooks": [hook]})).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        path,
+        &json!({"metadata": {"name": "nodes"}, "webhooks": [hook]}),
+    )
+    .await;
     let patch = json!({"metadata": {"labels": {"zone": "new"}}, "spec": {"unschedulable": null}});
     must(&admin, 200, "PATCH", "/api/v1/nodes/n", &patch).await;
 
@@ -152,18 +197,34 @@ async fn what_a_client_chooses_becomes_no_label_of_a_metric() {
         send(&client, "GET", path, NONE).await;
     }
     send(&client, "CHOSEN", MAPS, NONE).await;
-    send(&client, "POST", &format!("{MAPS}?dryRun=chosen&fieldValidation=chosen"), &json!({})).await;
-    let Value::String(metrics) = must(&admin, 200, "GET", "/metrics", NONE).await else { panic!("text") };
+    send(
+        &client,
+        "POST",
+        &format!("{MAPS}?dryRun=chosen&fieldValidation=chosen"),
+        &json!({}),
+    )
+    .await;
+    let Value::String(metrics) = must(&admin, 200, "GET", "/metrics", NONE).await else {
+        panic!("text")
+    };
     assert!(metrics.contains("apiserver_request_total{"));
-    assert_eq!(metrics.lines().find(|line| line.to_lowercase().contains("chosen")), None);
+    assert_eq!(
+        metrics
+            .lines()
+            .find(|line| line.to_lowercase().contains("chosen")),
+        None
+    );
 }
 
 #[tokio::test]
 async fn the_policy_of_the_security_page_refuses_external_addresses() {
     let (_, admin) = server().await;
     let page = include_str!("../../../docs/operate/security.md");
-    let manifest =
-        page.split("```yaml").nth(1).and_then(|rest| rest.split("```").next()).expect("a manifest");
+    let manifest = page
+        .split("```yaml")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next())
+        .expect("a manifest");
     let items: Value = apiserver::documents(manifest)
         .expect("YAML")
         .into_iter()
@@ -174,5 +235,8 @@ async fn the_policy_of_the_security_page_refuses_external_addresses() {
     let mut service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 443}]}});
     must(&admin, 201, "POST", path, &service).await;
     service["spec"]["externalIPs"] = json!(["192.0.2.1"]);
-    assert_says(&must(&admin, 422, "POST", path, &service).await, "externalIPs are not allowed");
+    assert_says(
+        &must(&admin, 422, "POST", path, &service).await,
+        "externalIPs are not allowed",
+    );
 }

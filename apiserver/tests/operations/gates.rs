@@ -20,11 +20,24 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
         must(&admin, 201, "POST", TEMPLATES, &template).await["template"]["spec"]["schedulingGroup"]
             .is_object()
     };
-    assert_eq!((send(&admin, "GET", GROUPS, NONE).await.0, has_field().await), (404, false));
+    assert_eq!(
+        (send(&admin, "GET", GROUPS, NONE).await.0, has_field().await),
+        (404, false)
+    );
     let refused = must(&admin, 422, "POST", SETTINGS, &settings("Unknown=true")).await;
-    assert_says(&refused, "the gate Unknown cannot be set; there are ClusterTrustBundle, ");
+    assert_says(
+        &refused,
+        "the gate Unknown cannot be set; there are ClusterTrustBundle, ",
+    );
 
-    must(&admin, 201, "POST", SETTINGS, &settings("GenericWorkload=true,GangScheduling=true")).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        SETTINGS,
+        &settings("GenericWorkload=true,GangScheduling=true"),
+    )
+    .await;
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 200).await;
     assert!(has_field().await);
     let group = async || must(&admin, 200, "GET", "/apis/scheduling.k8s.io", NONE).await;
@@ -44,11 +57,17 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
     let mut without = settings("");
     for _ in 0..2 {
         let refused = must(&admin, 422, "PUT", &one, &without).await;
-        assert_says(&refused, "delete all workloads.scheduling.k8s.io before their gate is disabled");
+        assert_says(
+            &refused,
+            "delete all workloads.scheduling.k8s.io before their gate is disabled",
+        );
         without["data"] = json!({});
     }
     must(&admin, 200, "DELETE", &format!("{GROUPS}/w"), NONE).await;
     must(&admin, 200, "PUT", &one, &without).await;
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 404).await;
-    assert_eq!((send(&admin, "GET", GROUPS, NONE).await.0, has_field().await), (404, false));
+    assert_eq!(
+        (send(&admin, "GET", GROUPS, NONE).await.0, has_field().await),
+        (404, false)
+    );
 }

@@ -22,8 +22,14 @@ async fn limited_to(admin: &LoopbackClient, bytes: u64) {
 #[tokio::test]
 async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
     let (_, admin) = server().await;
-    assert_says(&set(&admin, 422, json!({"memory-limit": "lots"})).await, "memory-limit");
-    assert_says(&set(&admin, 422, json!({"memory-limt": "1Mi"})).await, "memory-limt");
+    assert_says(
+        &set(&admin, 422, json!({"memory-limit": "lots"})).await,
+        "memory-limit",
+    );
+    assert_says(
+        &set(&admin, 422, json!({"memory-limt": "1Mi"})).await,
+        "memory-limt",
+    );
     set(&admin, 201, json!({"memory-limit": "1Mi"})).await;
     limited_to(&admin, 1 << 20).await;
     let event =
@@ -33,12 +39,23 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
     let mut count = 0;
     for size in [50_000, 1000, 0] {
         let (code, refusal) = loop {
-            match send(&admin, "POST", MAPS, &map(&format!("m{count}"), &"x".repeat(size))).await {
+            match send(
+                &admin,
+                "POST",
+                MAPS,
+                &map(&format!("m{count}"), &"x".repeat(size)),
+            )
+            .await
+            {
                 (201, _) => count += 1,
                 other => break other,
             }
         };
-        assert_eq!((code, &refusal["reason"]), (507, &json!("InsufficientStorage")), "{refusal}");
+        assert_eq!(
+            (code, &refusal["reason"]),
+            (507, &json!("InsufficientStorage")),
+            "{refusal}"
+        );
         assert_says(&refusal, "kontiki top objects");
         if size == 1000 {
             until(async || must(&admin, 200, "GET", EVENTS, NONE).await["items"] == json!([])).await;
@@ -46,7 +63,10 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
     }
     let usage = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await;
     assert_eq!(
-        column(&json!([usage["resources"][0], usage["namespaces"][0], usage["writers"][0]]), "/name"),
+        column(
+            &json!([usage["resources"][0], usage["namespaces"][0], usage["writers"][0]]),
+            "/name"
+        ),
         json!(["configmaps", "default", "test"])
     );
     assert!(usage["bytes"].as_u64() <= Some(1 << 20), "{usage}");
@@ -60,7 +80,10 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
         &json!({"metadata": {"name": "lock"}, "spec": {"holderIdentity": "x".repeat(5000)}}),
     )
     .await;
-    let (first, value) = (format!("{MAPS}/m0"), |size| json!({"data": {"value": "y".repeat(size)}}));
+    let (first, value) = (
+        format!("{MAPS}/m0"),
+        |size| json!({"data": {"value": "y".repeat(size)}}),
+    );
     must(&admin, 507, "PATCH", &first, &value(60_000)).await;
     must(&admin, 200, "PATCH", &first, &value(49_000)).await;
     must(&admin, 200, "DELETE", &first, NONE).await;
@@ -90,7 +113,14 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
     let (api, admin) = server().await;
     set(&admin, 201, json!({"memory-limit": "8Mi"})).await;
     limited_to(&admin, 8 << 20).await;
-    must(&admin, 201, "POST", "/api/v1/namespaces", &object("Namespace", "shop")).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        "/api/v1/namespaces",
+        &object("Namespace", "shop"),
+    )
+    .await;
     let binding = json!({
         "metadata": {"name": "eve"}, "subjects": [{"kind": "User", "name": "eve"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
@@ -105,22 +135,60 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
         let (_, refusal) = fill(&eve, MAPS, map("", &"x".repeat(size))).await;
         assert_says(
             &refusal,
-            if size == 0 { "kept for namespaces that hold less" } else { "kontiki top objects" },
+            if size == 0 {
+                "kept for namespaces that hold less"
+            } else {
+                "kontiki top objects"
+            },
         );
     }
-    let used = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await["bytes"].as_u64().expect("a size");
+    let used = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await["bytes"]
+        .as_u64()
+        .expect("a size");
     assert_eq!(used * 100 / (8 << 20), 95, "a single tenant gets nearly all");
 
     // The writes that need no room are no way around it.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let lease = |size| json!({"spec": {"holderIdentity": "x".repeat(size)}});
-    assert_eq!((fill(&eve, leases, lease(50_000)).await.0, fill(&eve, leases, lease(1)).await.0), (0, 256));
+    assert_eq!(
+        (
+            fill(&eve, leases, lease(50_000)).await.0,
+            fill(&eve, leases, lease(1)).await.0
+        ),
+        (0, 256)
+    );
     let held = format!("{MAPS}/held");
     must(&eve, 200, "DELETE", &held, NONE).await;
-    must(&eve, 507, "PATCH", &held, &json!({"data": {"value": "x".repeat(50_000)}})).await;
-    must(&eve, 200, "PATCH", &held, &json!({"metadata": {"finalizers": null}})).await;
+    must(
+        &eve,
+        507,
+        "PATCH",
+        &held,
+        &json!({"data": {"value": "x".repeat(50_000)}}),
+    )
+    .await;
+    must(
+        &eve,
+        200,
+        "PATCH",
+        &held,
+        &json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
 
-    let (count, _) = fill(&admin, "/api/v1/namespaces/shop/configmaps", map("", &"x".repeat(2000))).await;
+    let (count, _) = fill(
+        &admin,
+        "/api/v1/namespaces/shop/configmaps",
+        map("", &"x".repeat(2000)),
+    )
+    .await;
     assert!(count > 50, "{count}");
-    must(&admin, 201, "POST", "/api/v1/namespaces/kube-public/configmaps", &map("a", "b")).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        "/api/v1/namespaces/kube-public/configmaps",
+        &map("a", "b"),
+    )
+    .await;
 }

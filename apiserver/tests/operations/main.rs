@@ -38,7 +38,9 @@ const NONE: &Value = &Value::Null;
 
 /// A new server, and a client with every permission.
 async fn server() -> (ApiServer, LoopbackClient) {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -47,10 +49,19 @@ async fn server() -> (ApiServer, LoopbackClient) {
 
 /// A client with these verbs for the ConfigMaps of the namespace `default`, and no others.
 async fn limited(api: &ApiServer, admin: &LoopbackClient, verbs: &[&str]) -> LoopbackClient {
-    let (base, name) = ("/apis/rbac.authorization.k8s.io/v1/namespaces/default", verbs.join("-"));
+    let (base, name) = (
+        "/apis/rbac.authorization.k8s.io/v1/namespaces/default",
+        verbs.join("-"),
+    );
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
-    must(admin, 201, "POST", &format!("{base}/roles"), &json!({"metadata": {"name": name}, "rules": rules}))
-        .await;
+    must(
+        admin,
+        201,
+        "POST",
+        &format!("{base}/roles"),
+        &json!({"metadata": {"name": name}, "rules": rules}),
+    )
+    .await;
     let binding = json!({
         "metadata": {"name": name}, "subjects": [{"kind": "User", "name": name}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
@@ -84,7 +95,10 @@ fn map(name: &str, value: &str) -> Value {
 }
 
 fn revision(object: &Value) -> u64 {
-    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).expect("a revision")
+    object["metadata"]["resourceVersion"]
+        .as_str()
+        .and_then(|text| text.parse().ok())
+        .expect("a revision")
 }
 
 /// One field of each item, such as `/metadata/name`.

@@ -58,26 +58,45 @@ impl Server {
                 .expect("an audit log"),
         );
         config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
-            "/kontiki/keys" => {
-                Some(async { OwnPageResponse { status: 200, text: "\"t0p\"".into(), user: None } }.boxed())
-            }
+            "/kontiki/keys" => Some(
+                async {
+                    OwnPageResponse {
+                        status: 200,
+                        text: "\"t0p\"".into(),
+                        user: None,
+                    }
+                }
+                .boxed(),
+            ),
             "/kontiki/fault" => Some(async { panic!("on purpose") }.boxed()),
             _ => None,
         }));
         config.signer.wait().await.expect("a key");
         let api = ApiServer::new(
             config,
-            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store"),
+            Store::open(StoreOptions::in_memory(), Env::system())
+                .await
+                .expect("a store"),
         );
         api.bootstrap().await;
-        let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), api.clone());
+        let (listener, server) = (
+            TcpListener::bind("127.0.0.1:0").await.expect("a port"),
+            api.clone(),
+        );
         let port = listener.local_addr().expect("an address").port();
         tokio::spawn(async move { server.serve(listener).await });
-        Self { api, authority, port, folder }
+        Self {
+            api,
+            authority,
+            port,
+            folder,
+        }
     }
 
     fn master(&self, name: &str, now: Timestamp) -> IssuedCertificate {
-        self.authority.client(name, Some(groups::MASTERS), now).expect("a certificate")
+        self.authority
+            .client(name, Some(groups::MASTERS), now)
+            .expect("a certificate")
     }
 
     fn connector(&self, issued: Option<&IssuedCertificate>) -> TlsConnector {
@@ -88,19 +107,26 @@ impl Server {
     }
 
     async fn connect(&self, connector: &TlsConnector) -> Option<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("the server listens");
+        let stream = TcpStream::connect(("127.0.0.1", self.port))
+            .await
+            .expect("the server listens");
         Self::begin(connector, stream).await
     }
 
     async fn begin(connector: &TlsConnector, stream: TcpStream) -> Option<Client> {
-        let stream = connector.connect("127.0.0.1".try_into().expect("a name"), stream).await.ok()?;
+        let stream = connector
+            .connect("127.0.0.1".try_into().expect("a name"), stream)
+            .await
+            .ok()?;
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);
         Some(Client(sender))
     }
 
     async fn client(&self, name: &str) -> Client {
-        self.connect(&self.connector(Some(&self.master(name, Timestamp::now())))).await.expect("a connection")
+        self.connect(&self.connector(Some(&self.master(name, Timestamp::now()))))
+            .await
+            .expect("a connection")
     }
 
     async fn audit_log(&self) -> String {
@@ -118,10 +144,19 @@ impl Client {
         body: String,
     ) -> Option<Response<Incoming>> {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        let request = Request::builder().method(method).uri(format!("https://127.0.0.1{path}"));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("https://127.0.0.1{path}"));
+        let request = headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, *value));
         self.0
-            .send_request(request.header("content-type", "application/json").body(body).expect("a request"))
+            .send_request(
+                request
+                    .header("content-type", "application/json")
+                    .body(body)
+                    .expect("a request"),
+            )
             .await
             .ok()
     }
@@ -135,13 +170,20 @@ impl Client {
         let (head, body) = self.begin(line, headers, body.to_string()).await?.into_parts();
         let bytes = body.collect().await.ok()?.to_bytes();
         let text = || String::from_utf8_lossy(&bytes).into();
-        Some((head.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_else(|_| text())))
+        Some((
+            head.status.as_u16(),
+            serde_json::from_slice(&bytes).unwrap_or_else(|_| text()),
+        ))
     }
 
     /// The code of a sign-in, and the header with the token of its session.
     async fn sign_in(&mut self) -> Option<(String, String)> {
-        let code = self.send("POST /kontiki/v1/sign-in", &[], "").await?.1["code"].as_str()?.to_owned();
-        let (_, session) = self.send("POST /ui/session", &[("kontiki-code", &code)], "").await?;
+        let code = self.send("POST /kontiki/v1/sign-in", &[], "").await?.1["code"]
+            .as_str()?
+            .to_owned();
+        let (_, session) = self
+            .send("POST /ui/session", &[("kontiki-code", &code)], "")
+            .await?;
         Some((code, format!("Bearer {}", session["token"].as_str()?)))
     }
 }
@@ -154,16 +196,25 @@ async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
         .duration_since(now);
     let (watch, list) = (format!("GET {MAPS}?watch=1"), format!("GET {MAPS}"));
     let begin = async |seconds| {
-        let issued = server.master("ann", Timestamp::now() - lifetime + SignedDuration::from_secs(seconds));
-        let (connector, mut page) =
-            (server.connector(Some(&issued)), server.connect(&server.connector(None)).await?);
+        let issued = server.master(
+            "ann",
+            Timestamp::now() - lifetime + SignedDuration::from_secs(seconds),
+        );
+        let (connector, mut page) = (
+            server.connector(Some(&issued)),
+            server.connect(&server.connector(None)).await?,
+        );
         let mut own = server.connect(&connector).await?;
         let (_, session) = own.sign_in().await?;
         let watches = [
             own.begin(&watch, &[], String::new()).await?,
-            page.begin(&watch, &[("authorization", &session)], String::new()).await?,
+            page.begin(&watch, &[("authorization", &session)], String::new())
+                .await?,
         ];
-        watches.iter().all(|watch| watch.status() == 200).then_some((connector, own, session, watches))
+        watches
+            .iter()
+            .all(|watch| watch.status() == 200)
+            .then_some((connector, own, session, watches))
     };
     // On a busy machine, the first certificate can expire too early.
     let (connector, mut own, session, watches) = match begin(2).await {
@@ -176,7 +227,13 @@ async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
     }
     assert_eq!(own.send(&list, &[], "").await, None);
     let mut page = server.connect(&server.connector(None)).await.unwrap();
-    assert_eq!(page.send(&list, &[("authorization", &session)], "").await.unwrap().0, 401);
+    assert_eq!(
+        page.send(&list, &[("authorization", &session)], "")
+            .await
+            .unwrap()
+            .0,
+        401
+    );
     // This client would resume its TLS session.
     let again = async { server.connect(&connector).await?.send(&list, &[], "").await };
     assert_eq!(again.await, None);
@@ -185,15 +242,26 @@ async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
 #[tokio::test]
 async fn the_certificate_for_agents_is_no_credential_of_the_api() {
     let (server, list) = (Server::start().await, format!("GET {MAPS}"));
-    assert_eq!(server.client("admin").await.send(&list, &[], "").await.unwrap().0, 200);
-    let (code, _) = server.client(users::KUBELET_CLIENT).await.send(&list, &[], "").await.unwrap();
+    assert_eq!(
+        server.client("admin").await.send(&list, &[], "").await.unwrap().0,
+        200
+    );
+    let (code, _) = server
+        .client(users::KUBELET_CLIENT)
+        .await
+        .send(&list, &[], "")
+        .await
+        .unwrap();
     assert!(matches!(code, 401 | 403), "{code}");
 }
 
 #[tokio::test]
 async fn a_large_list_reaches_its_client_whole_and_the_audit_log_without_its_content() {
     let server = Server::start().await;
-    let (mut admin, maps) = (server.client("admin").await, "/api/v1/namespaces/default/configmaps");
+    let (mut admin, maps) = (
+        server.client("admin").await,
+        "/api/v1/namespaces/default/configmaps",
+    );
     for number in 0..6 {
         let map = json!({"metadata": {"name": format!("m{number}"), "labels": {"a": "b"}}, "data": {"a": "x".repeat(800_000)}});
         admin.send(&format!("POST {maps}"), &[], map).await.unwrap();
@@ -204,32 +272,73 @@ async fn a_large_list_reaches_its_client_whole_and_the_audit_log_without_its_con
         let (_, list) = admin.send(&format!("GET {path}"), &[], "").await.unwrap();
         assert_eq!(list["items"].as_array().unwrap().len(), limit);
         let log = server.audit_log().await;
-        let event = log.lines().find(|line| line.contains(&format!("limit={limit}\""))).unwrap();
+        let event = log
+            .lines()
+            .find(|line| line.contains(&format!("limit={limit}\"")))
+            .unwrap();
         assert_eq!(event.contains("\"responseObject\""), is_recorded);
-        assert_eq!(event.contains("\"audit.k8s.io/truncated\":\"true\""), !is_recorded);
+        assert_eq!(
+            event.contains("\"audit.k8s.io/truncated\":\"true\""),
+            !is_recorded
+        );
     }
 }
 
 #[tokio::test]
 async fn the_audit_log_has_no_code_and_no_token() {
     let server = Server::start().await;
-    let (mut admin, accounts) = (server.client("admin").await, "/api/v1/namespaces/default/serviceaccounts");
+    let (mut admin, accounts) = (
+        server.client("admin").await,
+        "/api/v1/namespaces/default/serviceaccounts",
+    );
     let (code, session) = admin.sign_in().await.unwrap();
-    let (_, edit) =
-        admin.send("PUT /kontiki/v1/session?edit=true", &[("authorization", &session)], "").await.unwrap();
-    admin.send(&format!("POST {accounts}"), &[], json!({"metadata": {"name": "robot"}})).await.unwrap();
-    let (_, issued) = admin.send(&format!("POST {accounts}/robot/token"), &[], "{}").await.unwrap();
+    let (_, edit) = admin
+        .send(
+            "PUT /kontiki/v1/session?edit=true",
+            &[("authorization", &session)],
+            "",
+        )
+        .await
+        .unwrap();
+    admin
+        .send(
+            &format!("POST {accounts}"),
+            &[],
+            json!({"metadata": {"name": "robot"}}),
+        )
+        .await
+        .unwrap();
+    let (_, issued) = admin
+        .send(&format!("POST {accounts}/robot/token"), &[], "{}")
+        .await
+        .unwrap();
     let token = issued["status"]["token"].as_str().unwrap();
     let review = json!({"spec": {"token": token}});
-    admin.send("POST /apis/authentication.k8s.io/v1/tokenreviews", &[], review).await.unwrap();
-    admin.send(&format!("GET /version?access_token={token}"), &[], "").await.unwrap();
+    admin
+        .send("POST /apis/authentication.k8s.io/v1/tokenreviews", &[], review)
+        .await
+        .unwrap();
+    admin
+        .send(&format!("GET /version?access_token={token}"), &[], "")
+        .await
+        .unwrap();
     assert_eq!(admin.send("POST /kontiki/keys", &[], "").await.unwrap().1, "t0p");
 
     let log = server.audit_log().await;
-    for secret in [&code, &session["Bearer ".len()..], edit["token"].as_str().unwrap(), token, "\"t0p"] {
+    for secret in [
+        &code,
+        &session["Bearer ".len()..],
+        edit["token"].as_str().unwrap(),
+        token,
+        "\"t0p",
+    ] {
         assert!(!log.contains(secret), "{secret}");
     }
-    for part in ["/kontiki/v1/sign-in", "/kontiki/keys", "system:serviceaccount:default:robot"] {
+    for part in [
+        "/kontiki/v1/sign-in",
+        "/kontiki/keys",
+        "system:serviceaccount:default:robot",
+    ] {
         assert!(log.contains(part), "{part}");
     }
 }
@@ -239,25 +348,38 @@ async fn the_items_of_a_transaction_keep_impersonator_and_source() {
     let server = Server::start().await;
     limited(
         &server.api,
-        &server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test"),
+        &server
+            .api
+            .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test"),
         &["create"],
     )
     .await;
     let (mut admin, line) = (server.client("admin").await, format!("POST {TRANSACTIONS}"));
     let headers = [("impersonate-user", "create"), ("x-forwarded-for", "192.0.2.7")];
-    let (code, _) =
-        admin.send(&line, &headers, json!({"items": [{"create": map("one", "1")}]})).await.unwrap();
+    let (code, _) = admin
+        .send(&line, &headers, json!({"items": [{"create": map("one", "1")}]}))
+        .await
+        .unwrap();
     assert_eq!(code, 200);
     let log = server.audit_log().await;
-    let event: Value =
-        serde_json::from_str(log.lines().find(|line| line.contains("kontiki.local/staged")).unwrap())
-            .unwrap();
+    let event: Value = serde_json::from_str(
+        log.lines()
+            .find(|line| line.contains("kontiki.local/staged"))
+            .unwrap(),
+    )
+    .unwrap();
     assert_eq!(
-        json!([event["user"]["username"], event["impersonatedUser"]["username"], event["sourceIPs"]]),
+        json!([
+            event["user"]["username"],
+            event["impersonatedUser"]["username"],
+            event["sourceIPs"]
+        ]),
         json!(["admin", "create", ["192.0.2.7", "127.0.0.1"]])
     );
-    let (_, refused) =
-        admin.send(&line, &headers, json!({"items": [{"delete": map("one", "")}]})).await.unwrap();
+    let (_, refused) = admin
+        .send(&line, &headers, json!({"items": [{"delete": map("one", "")}]}))
+        .await
+        .unwrap();
     assert_says(&refused, "User \"create\" cannot delete");
 }
 
@@ -270,12 +392,22 @@ async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
         let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a"}},{rest}}}"#);
         format!(r#"{{"items":[{{"{verb}":{object}}}]}}"#)
     };
-    let deep = |levels| items("create", &format!(r#""x":{}{}"#, "[".repeat(levels), "]".repeat(levels)));
+    let deep = |levels| {
+        items(
+            "create",
+            &format!(r#""x":{}{}"#, "[".repeat(levels), "]".repeat(levels)),
+        )
+    };
     let stranger = [("impersonate-user", "stranger")];
     for (headers, body, code, text) in [
         (&stranger[..], deep(1000), 403, "cannot create"),
         (&[], deep(2 << 20), 413, "items[0] has more than 3145728 bytes"),
-        (&[], items("create", r#""metadata":{"name":"b"}"#), 400, "duplicate field `metadata`"),
+        (
+            &[],
+            items("create", r#""metadata":{"name":"b"}"#),
+            400,
+            "duplicate field `metadata`",
+        ),
     ] {
         let (got, status) = admin.send(&line, headers, body).await.unwrap();
         assert_eq!(got, code, "{status}");
@@ -284,10 +416,16 @@ async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
     // JSON that some readers of YAML refuse.
     let escaped = items("apply", "\n\t\"data\":\t{\"a\"\n:\"\\ud83d\\ude00\\/\"}");
     assert_eq!(
-        admin.send(&line, &[], escaped).await.map(|(code, status)| (code, status["message"].clone())),
+        admin
+            .send(&line, &[], escaped)
+            .await
+            .map(|(code, status)| (code, status["message"].clone())),
         Some((200, Value::Null))
     );
-    assert_eq!(admin.send(&format!("GET {MAPS}/a"), &[], "").await.unwrap().1["data"]["a"], "\u{1f600}/");
+    assert_eq!(
+        admin.send(&format!("GET {MAPS}/a"), &[], "").await.unwrap().1["data"]["a"],
+        "\u{1f600}/"
+    );
 }
 
 #[tokio::test]
@@ -295,10 +433,14 @@ async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
     let server =
         Server::start_with("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").await;
     let (mut ann, large) = (server.client("ann").await, format!("GET {MAPS}/large"));
-    ann.send(&format!("POST {MAPS}"), &[], map("large", &"x".repeat(1_000_000))).await.unwrap();
+    ann.send(&format!("POST {MAPS}"), &[], map("large", &"x".repeat(1_000_000)))
+        .await
+        .unwrap();
     let mut unread = Vec::new();
-    while let Some(response) =
-        ann.begin(&large, &[], String::new()).await.filter(|response| response.status() == 200)
+    while let Some(response) = ann
+        .begin(&large, &[], String::new())
+        .await
+        .filter(|response| response.status() == 200)
     {
         unread.push(response);
         assert!(unread.len() < 100);
@@ -307,7 +449,10 @@ async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
     let code = async |user, line: &str, body: Value| {
         server.client(user).await.send(line, &[], body).await.unwrap().0
     };
-    assert_eq!(code("ann", &format!("PUT {MAPS}/large"), map("large", "")).await, 429);
+    assert_eq!(
+        code("ann", &format!("PUT {MAPS}/large"), map("large", "")).await,
+        429
+    );
     assert_eq!(code("ann", &format!("POST {MAPS}"), map("small", "")).await, 201);
     assert_eq!(code("bob", &large, Value::Null).await, 200);
     drop(unread);
@@ -320,5 +465,9 @@ async fn a_panic_is_answered_and_counted() {
     let mut admin = server.client("admin").await;
     assert_eq!(admin.send("GET /kontiki/fault", &[], "").await.unwrap().0, 500);
     let (_, page) = admin.send("GET /metrics", &[], "").await.unwrap();
-    assert!(page.as_str().unwrap().contains("kontiki_panics_total{component=\"request\"} 1\n"));
+    assert!(
+        page.as_str()
+            .unwrap()
+            .contains("kontiki_panics_total{component=\"request\"} 1\n")
+    );
 }

@@ -26,8 +26,12 @@ fn kubeconfig(folder: &Path, hook: &Loopback) -> PathBuf {
 }
 
 async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
-    let api =
-        ApiServer::new(config, Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store"));
+    let api = ApiServer::new(
+        config,
+        Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a store"),
+    );
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     (api, admin)
@@ -36,8 +40,10 @@ async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
 /// Allows `guest` everything in the namespace `default` except `escalate`, and `builder` also that. Denies `staff` the
 /// namespace `kube-system`, and `banned` everything. Fails for the ConfigMap `broken`.
 fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
-    let (user, asked) =
-        (review["spec"]["user"].as_str().unwrap_or_default(), &review["spec"]["resourceAttributes"]);
+    let (user, asked) = (
+        review["spec"]["user"].as_str().unwrap_or_default(),
+        &review["spec"]["resourceAttributes"],
+    );
     let status = match (user, asked["namespace"].as_str().unwrap_or_default()) {
         _ if asked["name"] == "broken" => return (503, Value::Null),
         ("guest", "default") => json!({"allowed": asked["verb"] != "escalate"}),
@@ -53,7 +59,10 @@ fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
 
 /// A server that asks the webhook before RBAC, which allows `staff`, `banned` and `skipped` everything.
 async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&str) -> LoopbackClient) {
-    let (hook, folder) = (Loopback::start(decide).await, tempfile::tempdir().expect("a folder"));
+    let (hook, folder) = (
+        Loopback::start(decide).await,
+        tempfile::tempdir().expect("a folder"),
+    );
     let webhook = json!({
         "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
         "authorizedTTL": "1h", "unauthorizedTTL": "1h", "cacheAuthorizedRequests": is_cached,
@@ -78,7 +87,14 @@ async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&s
         "metadata": {"name": "all"}, "subjects": subjects,
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
     });
-    must(&admin, 201, "POST", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+        &binding,
+    )
+    .await;
     let client = move |name: &str| api.local(UserInfo::authenticated(name, &[]), "test");
     until(async || send(&client("skipped"), "GET", MAPS, NONE).await.0 == 200).await;
     (hook, client)
@@ -87,8 +103,11 @@ async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&s
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_webhook_allows_and_denies_before_roles() {
     let (hook, client) = guarded("Deny", true).await;
-    let (guest, staff, system) =
-        (client("guest"), client("staff"), "/api/v1/namespaces/kube-system/configmaps");
+    let (guest, staff, system) = (
+        client("guest"),
+        client("staff"),
+        "/api/v1/namespaces/kube-system/configmaps",
+    );
     must(&client("skipped"), 200, "GET", system, NONE).await;
     assert_eq!(hook.count(), 0, "the match condition excludes this user");
     for _ in 0..2 {
@@ -98,14 +117,34 @@ async fn a_webhook_allows_and_denies_before_roles() {
     assert_eq!(hook.count(), 2, "both answers are cached");
     must(&staff, 200, "GET", MAPS, NONE).await;
     assert_says(&must(&staff, 403, "GET", system, NONE).await, "not here");
-    assert_says(&must(&staff, 500, "GET", &format!("{MAPS}/broken"), NONE).await, "status 503");
+    assert_says(
+        &must(&staff, 500, "GET", &format!("{MAPS}/broken"), NONE).await,
+        "status 503",
+    );
 
     let reviews = "/apis/authorization.k8s.io/v1";
     let review = json!({"spec": {"user": "banned", "nonResourceAttributes": {"verb": "get", "path": "/"}}});
-    let answer = must(&staff, 201, "POST", &format!("{reviews}/subjectaccessreviews"), &review).await;
-    assert_eq!(answer["status"], json!({"allowed": false, "denied": true, "reason": "not here"}));
+    let answer = must(
+        &staff,
+        201,
+        "POST",
+        &format!("{reviews}/subjectaccessreviews"),
+        &review,
+    )
+    .await;
+    assert_eq!(
+        answer["status"],
+        json!({"allowed": false, "denied": true, "reason": "not here"})
+    );
     let review = json!({"spec": {"namespace": "default"}});
-    let answer = must(&staff, 201, "POST", &format!("{reviews}/selfsubjectrulesreviews"), &review).await;
+    let answer = must(
+        &staff,
+        201,
+        "POST",
+        &format!("{reviews}/selfsubjectrulesreviews"),
+        &review,
+    )
+    .await;
     assert_eq!(answer["status"]["incomplete"], true);
 }
 
@@ -125,9 +164,13 @@ async fn every_check_of_a_request_asks_the_webhook() {
     must(&guest, 403, "POST", ROLES, &role).await;
     must(&builder, 201, "POST", ROLES, &role).await;
     for (user, expected) in [(&builder, 200), (&guest, 403)] {
-        let request =
-            http::Request::get("/api/v1/nodes").header("impersonate-user", "staff").body(Body::empty());
-        assert_eq!(user.clone().oneshot(request.unwrap()).await.unwrap().status(), expected);
+        let request = http::Request::get("/api/v1/nodes")
+            .header("impersonate-user", "staff")
+            .body(Body::empty());
+        assert_eq!(
+            user.clone().oneshot(request.unwrap()).await.unwrap().status(),
+            expected
+        );
     }
 
     let mut hidden = map("hidden", "1");
@@ -137,7 +180,10 @@ async fn every_check_of_a_request_asks_the_webhook() {
     must(&client("banned"), 403, "GET", "/kontiki/v1/changes", NONE).await;
     must(&client("skipped"), 200, "POST", TRANSACTIONS, &transaction).await;
     let sees = async |user: &LoopbackClient| {
-        must(user, 200, "GET", "/kontiki/v1/changes", NONE).await.to_string().contains("hidden")
+        must(user, 200, "GET", "/kontiki/v1/changes", NONE)
+            .await
+            .to_string()
+            .contains("hidden")
     };
     until(async || sees(&client("skipped")).await).await;
     assert!(!sees(&staff).await, "the history shows what the webhook denies");
@@ -149,11 +195,22 @@ async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClie
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
         rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
     let (kubeconfig, wait_max) = (kubeconfig(folder.path(), hook), Duration::from_secs(3600));
-    let settings = AuditWebhook { kubeconfig, buffer_max: 3, batch_max: 2, wait_max, backoff };
-    let audit =
-        Auditor::without_file(Some(policy)).expect("a policy").with_webhook(settings).expect("a kubeconfig");
-    start(ApiServerConfig { audit: Some(audit), ..ApiServerConfig::new(ServiceAccountSigner::generate()) })
-        .await
+    let settings = AuditWebhook {
+        kubeconfig,
+        buffer_max: 3,
+        batch_max: 2,
+        wait_max,
+        backoff,
+    };
+    let audit = Auditor::without_file(Some(policy))
+        .expect("a policy")
+        .with_webhook(settings)
+        .expect("a kubeconfig");
+    start(ApiServerConfig {
+        audit: Some(audit),
+        ..ApiServerConfig::new(ServiceAccountSigner::generate())
+    })
+    .await
 }
 
 async fn dropped(admin: &LoopbackClient) -> String {
@@ -177,8 +234,10 @@ async fn audit_events_are_sent_in_batches_and_at_the_end() {
     api.flush_audit().await;
     let requests = hook.requests.lock().unwrap();
     assert_eq!(requests[0]["kind"], "EventList");
-    let mut names: Vec<Value> =
-        requests.iter().map(|list| super::column(&list["items"], "/objectRef/name")).collect();
+    let mut names: Vec<Value> = requests
+        .iter()
+        .map(|list| super::column(&list["items"], "/objectRef/name"))
+        .collect();
     // The first batch is sent again if the server stopped before the answer.
     names.dedup();
     assert_eq!(json!(names), json!([["a", "b"], ["c"]]));
@@ -192,8 +251,14 @@ async fn a_failing_audit_webhook_costs_events_and_no_requests() {
         must(&admin, 200, "GET", MAPS, NONE).await;
     }
     until(async || dropped(&admin).await == "2").await;
-    must(&api.local(UserInfo::authenticated("ann", &[groups::MASTERS]), "test"), 200, "GET", MAPS, NONE)
-        .await;
+    must(
+        &api.local(UserInfo::authenticated("ann", &[groups::MASTERS]), "test"),
+        200,
+        "GET",
+        MAPS,
+        NONE,
+    )
+    .await;
     must(&admin, 200, "GET", MAPS, NONE).await;
     assert_eq!(dropped(&admin).await, "3", "the event of another party has room");
 

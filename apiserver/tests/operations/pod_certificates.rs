@@ -20,7 +20,14 @@ async fn with_preview() -> (ApiServer, LoopbackClient) {
     let (api, admin) = server().await;
     must(&admin, 404, "GET", BUNDLES, NONE).await;
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": "1.37"}});
-    must(&admin, 201, "POST", "/api/v1/namespaces/kube-system/configmaps", &settings).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        "/api/v1/namespaces/kube-system/configmaps",
+        &settings,
+    )
+    .await;
     let account = api.local(UserInfo::service_account("default", "default", ""), "test");
     until(async || send(&account, "GET", BUNDLES, NONE).await.0 == 200).await;
     (api, admin)
@@ -28,8 +35,10 @@ async fn with_preview() -> (ApiServer, LoopbackClient) {
 
 /// A client who may write both kinds, and use one signer.
 async fn signer(api: &ApiServer, admin: &LoopbackClient, name: &str) -> LoopbackClient {
-    let (groups, resources) =
-        (["certificates.k8s.io"], ["clustertrustbundles", "podcertificaterequests/status"]);
+    let (groups, resources) = (
+        ["certificates.k8s.io"],
+        ["clustertrustbundles", "podcertificaterequests/status"],
+    );
     let rules = json!([
         {"apiGroups": groups, "resources": resources, "verbs": ["*"]},
         {"apiGroups": groups, "resources": ["signers"], "resourceNames": [format!("example.com/{name}")], "verbs": ["sign", "attest"]},
@@ -43,7 +52,14 @@ async fn signer(api: &ApiServer, admin: &LoopbackClient, name: &str) -> Loopback
     )
     .await;
     let binding = json!({"metadata": {"name": name}, "subjects": [{"kind": "User", "name": name}], "roleRef": {"kind": "ClusterRole", "name": name}});
-    must(admin, 201, "POST", &format!("{RBAC}/clusterrolebindings"), &binding).await;
+    must(
+        admin,
+        201,
+        "POST",
+        &format!("{RBAC}/clusterrolebindings"),
+        &binding,
+    )
+    .await;
     let user = api.local(UserInfo::authenticated(name, &[]), "test");
     until(async || send(&user, "GET", BUNDLES, NONE).await.0 == 200).await;
     user
@@ -52,7 +68,15 @@ async fn signer(api: &ApiServer, admin: &LoopbackClient, name: &str) -> Loopback
 /// Creates a node, an account and a pod of this name, and returns the request that the node would send.
 async fn request_of(admin: &LoopbackClient, name: &str, key: &KeyPair) -> Value {
     let create = async |path: &str, spec: Value| {
-        must(admin, 201, "POST", path, &json!({"metadata": {"name": name}, "spec": spec})).await["metadata"]["uid"].clone()
+        must(
+            admin,
+            201,
+            "POST",
+            path,
+            &json!({"metadata": {"name": name}, "spec": spec}),
+        )
+        .await["metadata"]["uid"]
+            .clone()
     };
     let source = json!({"podCertificate": {"signerName": "example.com/right", "keyType": "ECDSAP256", "keyPath": "k"}});
     let pod = json!({
@@ -62,7 +86,9 @@ async fn request_of(admin: &LoopbackClient, name: &str, key: &KeyPair) -> Value 
     let node = create("/api/v1/nodes", json!({})).await;
     let account = create(&format!("{CORE}/serviceaccounts"), Value::Null).await;
     let pod = create(&format!("{CORE}/pods"), pod).await;
-    let stub = CertificateParams::default().serialize_request(key).expect("a request");
+    let stub = CertificateParams::default()
+        .serialize_request(key)
+        .expect("a request");
     json!({"metadata": {"name": name}, "spec": {
         "signerName": "example.com/right", "nodeName": name, "nodeUID": node, "podName": name, "podUID": pod,
         "serviceAccountName": name, "serviceAccountUID": account,
@@ -76,7 +102,11 @@ fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
     let date = |minutes: i64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((now + 60 * minutes).unsigned_abs())
     };
-    let text = |minutes: i64| Timestamp::from_second(now + 60 * minutes).expect("a time").to_string();
+    let text = |minutes: i64| {
+        Timestamp::from_second(now + 60 * minutes)
+            .expect("a time")
+            .to_string()
+    };
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (date(start), date(end));
     json!({"status": {
@@ -89,37 +119,77 @@ fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
 #[tokio::test]
 async fn a_node_requests_and_reads_only_the_certificates_that_its_pods_mount() {
     let ((api, admin), key) = (with_preview().await, KeyPair::generate().unwrap());
-    let (own, foreign) = (request_of(&admin, "east", &key).await, request_of(&admin, "west", &key).await);
-    let node = api.local(UserInfo::authenticated("system:node:east", &["system:nodes"]), "test");
+    let (own, foreign) = (
+        request_of(&admin, "east", &key).await,
+        request_of(&admin, "west", &key).await,
+    );
+    let node = api.local(
+        UserInfo::authenticated("system:node:east", &["system:nodes"]),
+        "test",
+    );
     for (fields, why) in [
         (&["nodeName", "nodeUID"][..], "not the requesting node"),
         (&["nodeUID"], "spec.nodeUID"),
-        (&["podName", "podUID", "serviceAccountName", "serviceAccountUID"], "does not run on the node"),
+        (
+            &["podName", "podUID", "serviceAccountName", "serviceAccountUID"],
+            "does not run on the node",
+        ),
         (&["podUID"], "spec.podUID"),
-        (&["serviceAccountName", "serviceAccountUID"], "another service account"),
+        (
+            &["serviceAccountName", "serviceAccountUID"],
+            "another service account",
+        ),
         (&["serviceAccountUID"], "spec.serviceAccountUID"),
     ] {
         let mut request = own.clone();
-        fields.iter().for_each(|field| request["spec"][*field] = foreign["spec"][*field].clone());
+        fields
+            .iter()
+            .for_each(|field| request["spec"][*field] = foreign["spec"][*field].clone());
         assert_says(&must(&node, 403, "POST", REQUESTS, &request).await, why);
     }
     let mut request = own.clone();
     set(&mut request, "spec.signerName", "example.com/wrong");
-    assert_says(&must(&node, 403, "POST", REQUESTS, &request).await, "no volume with a certificate");
+    assert_says(
+        &must(&node, 403, "POST", REQUESTS, &request).await,
+        "no volume with a certificate",
+    );
     must(&node, 201, "POST", REQUESTS, &own).await;
     must(&admin, 201, "POST", REQUESTS, &foreign).await;
     let of = |name: &str| format!("?fieldSelector=spec.nodeName%3D{name}");
-    for (end, code) in [("/east", 200), ("/west", 403), ("", 403), (&of("east"), 200), (&of("west"), 403)] {
+    for (end, code) in [
+        ("/east", 200),
+        ("/west", 403),
+        ("", 403),
+        (&of("east"), 200),
+        (&of("west"), 403),
+    ] {
         must(&node, code, "GET", &format!("{REQUESTS}{end}"), NONE).await;
     }
-    must(&node, 403, "PATCH", &format!("{REQUESTS}/east/status"), &issued(&key, [0, 30, 60])).await;
+    must(
+        &node,
+        403,
+        "PATCH",
+        &format!("{REQUESTS}/east/status"),
+        &issued(&key, [0, 30, 60]),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn only_the_signer_answers_and_only_once_with_a_certificate_that_fits() {
     let ((api, admin), key) = (with_preview().await, KeyPair::generate().unwrap());
-    let (right, wrong) = (signer(&api, &admin, "right").await, signer(&api, &admin, "wrong").await);
-    must(&admin, 201, "POST", REQUESTS, &request_of(&admin, "east", &key).await).await;
+    let (right, wrong) = (
+        signer(&api, &admin, "right").await,
+        signer(&api, &admin, "wrong").await,
+    );
+    must(
+        &admin,
+        201,
+        "POST",
+        REQUESTS,
+        &request_of(&admin, "east", &key).await,
+    )
+    .await;
     let status = format!("{REQUESTS}/east/status");
     for (user, answer, why) in [
         (&wrong, issued(&key, [0, 30, 60]), "is not permitted to"),
@@ -130,27 +200,43 @@ async fn only_the_signer_answers_and_only_once_with_a_certificate_that_fits() {
         ),
         (&right, issued(&key, [-6, 30, 60]), "within 5 minutes"),
         (&right, issued(&key, [0, 30, 59]), ">= 1 hour"),
-        (&right, issued(&key, [0, 30, 1441]), "<= spec.maxExpirationSeconds (86400)"),
+        (
+            &right,
+            issued(&key, [0, 30, 1441]),
+            "<= spec.maxExpirationSeconds (86400)",
+        ),
         (&right, issued(&key, [0, 9, 60]), "after status.notBefore"),
         (&right, issued(&key, [0, 51, 60]), "before status.notAfter"),
     ] {
         assert_says(&must(user, 422, "PATCH", &status, &answer).await, why);
     }
     let stable = must(&right, 200, "PATCH", &status, &issued(&key, [0, 30, 60])).await;
-    assert_says(&must(&right, 422, "PATCH", &status, &issued(&key, [0, 30, 70])).await, "immutable after");
+    assert_says(
+        &must(&right, 422, "PATCH", &status, &issued(&key, [0, 30, 70])).await,
+        "immutable after",
+    );
     let beta = must(&admin, 200, "GET", &status.replace("/v1/", "/v1beta1/"), NONE).await;
     assert_eq!(
         [&stable["apiVersion"], &beta["apiVersion"]],
         ["certificates.k8s.io/v1", "certificates.k8s.io/v1beta1"]
     );
-    assert_eq!([&stable, &beta].map(|one| one["spec"].get("pkixPublicKey").is_some()), [false, true]);
-    assert_eq!((&stable["metadata"], &stable["status"]), (&beta["metadata"], &beta["status"]));
+    assert_eq!(
+        [&stable, &beta].map(|one| one["spec"].get("pkixPublicKey").is_some()),
+        [false, true]
+    );
+    assert_eq!(
+        (&stable["metadata"], &stable["status"]),
+        (&beta["metadata"], &beta["status"])
+    );
 }
 
 #[tokio::test]
 async fn a_bundle_has_only_cas_and_needs_the_permission_of_its_signer() {
     let (api, admin) = with_preview().await;
-    let (right, wrong) = (signer(&api, &admin, "right").await, signer(&api, &admin, "wrong").await);
+    let (right, wrong) = (
+        signer(&api, &admin, "right").await,
+        signer(&api, &admin, "wrong").await,
+    );
     let [ca, leaf] = [IsCa::Ca(BasicConstraints::Unconstrained), IsCa::NoCa].map(|is_ca| {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
@@ -161,18 +247,48 @@ async fn a_bundle_has_only_cas_and_needs_the_permission_of_its_signer() {
         (403, "example.com/right", ca.clone(), "not permitted to attest"),
         (422, "example.com/wrong", ca.clone(), "must be named with prefix"),
         (422, "", ca.clone(), "without signer name"),
-        (422, "example.com/right", format!("{ca}{leaf}"), "entry 1 does not have the CA bit"),
-        (422, "example.com/right", ca.repeat(2), "duplicate trust anchor (indices [0 1])"),
-        (422, "example.com/right", "-----BEGIN A-----\n".repeat(50_000), "at least one trust anchor"),
+        (
+            422,
+            "example.com/right",
+            format!("{ca}{leaf}"),
+            "entry 1 does not have the CA bit",
+        ),
+        (
+            422,
+            "example.com/right",
+            ca.repeat(2),
+            "duplicate trust anchor (indices [0 1])",
+        ),
+        (
+            422,
+            "example.com/right",
+            "-----BEGIN A-----\n".repeat(50_000),
+            "at least one trust anchor",
+        ),
     ] {
-        assert_says(&must(&wrong, code, "POST", BUNDLES, &bundle(signer, &text)).await, why);
+        assert_says(
+            &must(&wrong, code, "POST", BUNDLES, &bundle(signer, &text)).await,
+            why,
+        );
     }
     must(&right, 201, "POST", BUNDLES, &bundle("example.com/right", &ca)).await;
     let one = format!("{BUNDLES}/example.com:right:a");
-    must(&wrong, 403, "PATCH", &one, &json!({"metadata": {"labels": {"live": "true"}}})).await;
-    let (settings, off) =
-        ("/api/v1/namespaces/kube-system/configmaps/kontiki-settings", json!({"data": null}));
-    assert_says(&must(&admin, 422, "PATCH", settings, &off).await, "delete all clustertrustbundles");
+    must(
+        &wrong,
+        403,
+        "PATCH",
+        &one,
+        &json!({"metadata": {"labels": {"live": "true"}}}),
+    )
+    .await;
+    let (settings, off) = (
+        "/api/v1/namespaces/kube-system/configmaps/kontiki-settings",
+        json!({"data": null}),
+    );
+    assert_says(
+        &must(&admin, 422, "PATCH", settings, &off).await,
+        "delete all clustertrustbundles",
+    );
     must(&admin, 200, "DELETE", &one, NONE).await;
     must(&admin, 200, "PATCH", settings, &off).await;
 }

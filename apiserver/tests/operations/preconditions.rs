@@ -9,7 +9,14 @@ const BASE: &str = "/api/v1/namespaces/default";
 #[tokio::test]
 async fn a_binding_names_its_pod_by_uid_and_version() {
     let (_api, admin) = server().await;
-    must(&admin, 201, "POST", &format!("{BASE}/serviceaccounts"), &object("ServiceAccount", "default")).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        &format!("{BASE}/serviceaccounts"),
+        &object("ServiceAccount", "default"),
+    )
+    .await;
     let pod = json!({"metadata": {"name": "db"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let own = must(&admin, 201, "POST", &format!("{BASE}/pods"), &pod).await["metadata"].clone();
     let binding = |metadata| json!({"metadata": metadata, "target": {"name": "n"}});
@@ -18,7 +25,10 @@ async fn a_binding_names_its_pod_by_uid_and_version() {
             let other = binding(json!({"name": "db", field: "1"}));
             let refusal = must(&admin, 409, "POST", &format!("{BASE}/{path}"), &other).await;
             assert_says(&refusal, "Key: /registry/pods/default/db,");
-            assert_says(&refusal, &format!("Precondition failed: {word} in precondition: 1,"));
+            assert_says(
+                &refusal,
+                &format!("Precondition failed: {word} in precondition: 1,"),
+            );
         }
     }
     let right = binding(json!({"name": "db", "uid": own["uid"], "resourceVersion": own["resourceVersion"]}));
@@ -41,5 +51,8 @@ async fn a_scale_names_its_object_by_uid() {
         assert_says(&refusal, "UID in precondition: other,");
     }
     assert_eq!(must(&admin, 200, "GET", &path, NONE).await["spec"]["replicas"], 1);
-    assert_eq!(must(&admin, 200, "PUT", &path, &scale(own)).await["spec"]["replicas"], 2);
+    assert_eq!(
+        must(&admin, 200, "PUT", &path, &scale(own)).await["spec"]["replicas"],
+        2
+    );
 }

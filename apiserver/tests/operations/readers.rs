@@ -18,9 +18,13 @@ async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
     let mut last = 0;
     for number in 0..count {
         let path = format!("{MAPS}/m{number:02}?fieldManager=test");
-        let (_, written) =
-            super::send(admin, "APPLY", &path, &map(&format!("m{number:02}"), &letter.repeat(1_000_000)))
-                .await;
+        let (_, written) = super::send(
+            admin,
+            "APPLY",
+            &path,
+            &map(&format!("m{number:02}"), &letter.repeat(1_000_000)),
+        )
+        .await;
         last = revision(&written);
     }
     last
@@ -30,8 +34,13 @@ async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
 async fn events(body: &mut Incoming, count: usize) -> String {
     let (mut bytes, mut lines) = (Vec::new(), 0);
     while lines < count {
-        let piece =
-            body.frame().await.expect("the watch goes on").expect("a piece").into_data().expect("data");
+        let piece = body
+            .frame()
+            .await
+            .expect("the watch goes on")
+            .expect("a piece")
+            .into_data()
+            .expect("data");
         lines += usize::from(piece.ends_with(b"\n"));
         bytes.extend_from_slice(&piece);
     }
@@ -41,7 +50,11 @@ async fn events(body: &mut Incoming, count: usize) -> String {
             .map(|text| text.as_str().unwrap_or_default());
         format!("{} {name}", &word[..1])
     };
-    serde_json::Deserializer::from_slice(&bytes).into_iter().map(short).collect::<Vec<_>>().join(", ")
+    serde_json::Deserializer::from_slice(&bytes)
+        .into_iter()
+        .map(short)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Each watch held several encoded objects, and its seats.
@@ -53,18 +66,29 @@ async fn watches_that_are_not_read_hold_a_position() {
     let (mut client, mut unread) = (wire.http2().await, Vec::new());
     for number in 0..100 {
         let from = if number % 10 == 0 { 0 } else { last };
-        let opened =
-            send(&mut client, request("GET", &eve, &format!("{MAPS}?watch=true&resourceVersion={from}")))
-                .await;
+        let opened = send(
+            &mut client,
+            request("GET", &eve, &format!("{MAPS}?watch=true&resourceVersion={from}")),
+        )
+        .await;
         assert_eq!(opened.status(), 200);
         unread.push(opened.into_body());
     }
     write(&wire.admin, 2, "b").await;
     until(async || wire.metric("kontiki_watch_lag_seconds").await >= 2).await;
     assert!((30 * MIB..34 * MIB).contains(&wire.metric(QUEUED).await));
-    assert_eq!(send(&mut client, request("GET", &eve, &format!("{MAPS}/m00"))).await.status(), 429);
-    let mut other =
-        send(&mut wire.http2().await, request("GET", &ann, &format!("{MAPS}?watch=true"))).await.into_body();
+    assert_eq!(
+        send(&mut client, request("GET", &eve, &format!("{MAPS}/m00")))
+            .await
+            .status(),
+        429
+    );
+    let mut other = send(
+        &mut wire.http2().await,
+        request("GET", &ann, &format!("{MAPS}?watch=true")),
+    )
+    .await
+    .into_body();
     assert_eq!(events(&mut other, 2).await, "A m00, A m01");
 
     must(&wire.admin, 200, "DELETE", &format!("{MAPS}/m00"), NONE).await;
@@ -116,15 +140,29 @@ async fn versions_that_only_a_list_keeps_count_for_its_party() {
     // The lists are counted at the same moments, a second apart.
     tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
     let read = futures::future::join_all(lists.into_iter().map(|list| list.collect())).await;
-    assert!(read.iter().any(Result::is_err), "a list that is ended does not look complete");
+    assert!(
+        read.iter().any(Result::is_err),
+        "a list that is ended does not look complete"
+    );
     assert!(read.iter().any(Result::is_ok), "one list fits");
 }
 
 async fn fetch(admin: &LoopbackClient, query: &str, accept: &str) -> (bool, Vec<u8>) {
-    let request = http::Request::get(format!("{MAPS}?{query}")).header("accept", accept).body(Body::empty());
+    let request = http::Request::get(format!("{MAPS}?{query}"))
+        .header("accept", accept)
+        .body(Body::empty());
     let Ok(reply) = admin.clone().oneshot(request.expect("a request")).await;
     let is_chunked = http_body::Body::size_hint(reply.body()).exact().is_none();
-    (is_chunked, reply.into_body().collect().await.expect("a whole body").to_bytes().into())
+    (
+        is_chunked,
+        reply
+            .into_body()
+            .collect()
+            .await
+            .expect("a whole body")
+            .to_bytes()
+            .into(),
+    )
 }
 
 /// Only compact JSON was sent in chunks. The other formats took several times the size of the list.
@@ -137,11 +175,18 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
             201,
             "POST",
             MAPS,
-            &map(&format!("s{number}"), &"\"placeholder\"\n- placeholder\n".repeat(1300)),
+            &map(
+                &format!("s{number}"),
+                &"\"placeholder\"\n- placeholder\n".repeat(1300),
+            ),
         )
         .await;
     }
-    for shape in ["", ";as=Table;g=meta.k8s.io;v=v1", ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"] {
+    for shape in [
+        "",
+        ";as=Table;g=meta.k8s.io;v=v1",
+        ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
+    ] {
         let without_ages = |text: Vec<u8>| {
             let is_age = |line: &&str| {
                 line.trim_matches([' ', '-', '"', ','])
@@ -158,14 +203,25 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
         let tree: Value =
             serde_json::from_slice(&fetch(&admin, "", &format!("application/json{shape}")).await.1).unwrap();
         for (query, media, expected) in [
-            ("pretty=true", "application/json", serde_json::to_vec_pretty(&tree).unwrap()),
-            ("", "application/yaml", apiserver::untrusted::yaml_of(&tree).into_bytes()),
+            (
+                "pretty=true",
+                "application/json",
+                serde_json::to_vec_pretty(&tree).unwrap(),
+            ),
+            (
+                "",
+                "application/yaml",
+                apiserver::untrusted::yaml_of(&tree).into_bytes(),
+            ),
         ] {
             // The server renews its lease meanwhile, which would change the revision of the list.
             let revision = tree["metadata"]["resourceVersion"].as_str().unwrap();
             let query = format!("{query}&resourceVersion={revision}&resourceVersionMatch=Exact");
             let (is_chunked, text) = fetch(&admin, &query, &format!("{media}{shape}")).await;
-            assert!(is_chunked && without_ages(text) == without_ages(expected), "{media}{shape}");
+            assert!(
+                is_chunked && without_ages(text) == without_ages(expected),
+                "{media}{shape}"
+            );
         }
     }
     write(&admin, 17, "a").await;
@@ -185,8 +241,10 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
     let (mut rest, mut fields) = (envelope.raw, 0);
     while let [_, after @ ..] = rest {
         let (digits, content) = after.split_at(after.iter().position(|byte| *byte < 0x80).unwrap() + 1);
-        rest =
-            &content[digits.iter().rev().fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f))..];
+        rest = &content[digits
+            .iter()
+            .rev()
+            .fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f))..];
         fields += 1;
     }
     assert_eq!(fields, 1 + 30 + 17);

@@ -17,7 +17,11 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
         URL_SAFE_NO_PAD.encode(&token)
     );
     let sign_in = || Request::post("/kontiki/v1/sign-in");
-    let socket = || sign_in().header("upgrade", "websocket").header("sec-websocket-protocol", &protocols);
+    let socket = || {
+        sign_in()
+            .header("upgrade", "websocket")
+            .header("sec-websocket-protocol", &protocols)
+    };
     let mut sessions = Vec::new();
     for signing_in in [
         sign_in().header("authorization", format!("Bearer {token}")),
@@ -27,13 +31,29 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
     ] {
         let (_, signed) = wire.http1(signing_in).await;
         let beginning = Request::post("/ui/session").header("kontiki-code", signed["code"].as_str().unwrap());
-        sessions.push(wire.http1(beginning).await.1["token"].as_str().unwrap().to_owned());
+        sessions.push(
+            wire.http1(beginning).await.1["token"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        );
     }
     for expected in [200, 401] {
         for (at, session) in sessions.iter().enumerate() {
-            assert_eq!(wire.http1(request("GET", session, MAPS)).await.0, expected, "session {at}");
+            assert_eq!(
+                wire.http1(request("GET", session, MAPS)).await.0,
+                expected,
+                "session {at}"
+            );
         }
         let code = if expected == 200 { 200 } else { 404 };
-        must(&wire.admin, code, "DELETE", "/api/v1/namespaces/shop/serviceaccounts/robot", NONE).await;
+        must(
+            &wire.admin,
+            code,
+            "DELETE",
+            "/api/v1/namespaces/shop/serviceaccounts/robot",
+            NONE,
+        )
+        .await;
     }
 }

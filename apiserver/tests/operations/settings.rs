@@ -14,7 +14,11 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 
 async fn set(api: &ApiServer, name: &str, value: &str) {
-    assert_eq!(api.change_settings(&json!({name: value})).await, Ok(true), "{name}={value}");
+    assert_eq!(
+        api.change_settings(&json!({name: value})).await,
+        Ok(true),
+        "{name}={value}"
+    );
 }
 
 fn service(name: &str, node_port: u16) -> Value {
@@ -32,33 +36,65 @@ async fn services_get_ports_of_the_range_and_keep_earlier_ones() {
     assert_says(&refused, "the nodes need this port themselves");
     let created = must(&admin, 201, "POST", SERVICES, &service("new", 0)).await;
     assert_eq!(created["spec"]["ports"][0]["nodePort"], 10_251);
-    assert_says(&must(&admin, 500, "POST", SERVICES, &service("third", 0)).await, "range is full");
+    assert_says(
+        &must(&admin, 500, "POST", SERVICES, &service("third", 0)).await,
+        "range is full",
+    );
 
     let old = format!("{SERVICES}/old");
-    let changed = must(&admin, 200, "PATCH", &old, &json!({"spec": {"type": "LoadBalancer"}})).await;
+    let changed = must(
+        &admin,
+        200,
+        "PATCH",
+        &old,
+        &json!({"spec": {"type": "LoadBalancer"}}),
+    )
+    .await;
     assert_eq!(changed["spec"]["ports"][0]["nodePort"], 30_080);
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "Proxy"}]}}});
     must(&admin, 200, "PATCH", &format!("{old}/status"), &status).await;
-    let why = api.change_settings(&json!({"service-node-port-range": "8000-9000"})).await.unwrap_err();
-    assert!(why.contains("the load balancer default/old has port 8080"), "{why}");
+    let why = api
+        .change_settings(&json!({"service-node-port-range": "8000-9000"}))
+        .await
+        .unwrap_err();
+    assert!(
+        why.contains("the load balancer default/old has port 8080"),
+        "{why}"
+    );
 }
 
 #[tokio::test]
 async fn tokens_of_an_earlier_issuer_are_valid_while_it_is_listed() {
     let (api, admin) = server().await;
     must(&admin, 201, "POST", ACCOUNTS, &json!({"metadata": {"name": "a"}})).await;
-    let issue =
-        async || must(&admin, 201, "POST", &format!("{ACCOUNTS}/a/token"), &json!({"spec": {}})).await;
+    let issue = async || {
+        must(
+            &admin,
+            201,
+            "POST",
+            &format!("{ACCOUNTS}/a/token"),
+            &json!({"spec": {}}),
+        )
+        .await
+    };
     let is_valid = async |issued: &Value| {
         let review = json!({"spec": {"token": issued["status"]["token"]}});
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
         must(&admin, 201, "POST", path, &review).await["status"]["authenticated"] == true
     };
     let old = issue().await;
-    set(&api, "service-account-issuer", &format!("https://id.example,{DEFAULT_ISSUER}")).await;
+    set(
+        &api,
+        "service-account-issuer",
+        &format!("https://id.example,{DEFAULT_ISSUER}"),
+    )
+    .await;
     set(&api, "service-account-jwks-uri", "https://id.example/keys").await;
     let new = issue().await;
-    assert_eq!(new["spec"]["audiences"], json!(["https://id.example", DEFAULT_ISSUER]));
+    assert_eq!(
+        new["spec"]["audiences"],
+        json!(["https://id.example", DEFAULT_ISSUER])
+    );
     assert_eq!((is_valid(&old).await, is_valid(&new).await), (true, true));
     let document = must(&admin, 200, "GET", "/.well-known/openid-configuration", NONE).await;
     assert_eq!(document["issuer"], "https://id.example");
@@ -96,12 +132,19 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
-    let why = apiserver::read_admission(&folder.path().join("other.yaml")).unwrap_err().to_string();
-    assert!(why.contains("the plugin \"EventRateLimit\" cannot be configured"), "{why}");
+    let why = apiserver::read_admission(&folder.path().join("other.yaml"))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        why.contains("the plugin \"EventRateLimit\" cannot be configured"),
+        "{why}"
+    );
     set(
         &api,
         "pod-security",
-        &apiserver::read_admission(&folder.path().join("admission.yaml")).unwrap().settings["pod-security"],
+        &apiserver::read_admission(&folder.path().join("admission.yaml"))
+            .unwrap()
+            .settings["pod-security"],
     )
     .await;
 
@@ -116,11 +159,21 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
         )
         .await;
         let account = json!({"metadata": {"name": "default"}});
-        must(&admin, 201, "POST", &format!("/api/v1/namespaces/{name}/serviceaccounts"), &account).await;
+        must(
+            &admin,
+            201,
+            "POST",
+            &format!("/api/v1/namespaces/{name}/serviceaccounts"),
+            &account,
+        )
+        .await;
     }
     let class = json!({"metadata": {"name": "vm"}, "handler": "vm"});
     must(&admin, 201, "POST", "/apis/node.k8s.io/v1/runtimeclasses", &class).await;
-    let root = api.local(UserInfo::authenticated("root", &[access::groups::MASTERS]), "test");
+    let root = api.local(
+        UserInfo::authenticated("root", &[access::groups::MASTERS]),
+        "test",
+    );
     for (client, namespace, class, expected) in [
         (&admin, "plain", None, 403),
         (&admin, "open", None, 201),
@@ -154,7 +207,9 @@ impl EmbeddingProgram for Member {
 
 #[tokio::test]
 async fn the_settings_wait_until_no_earlier_version_can_run() {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .unwrap();
     let api = ApiServer::new(
         ApiServerConfig {
             host: Some(Arc::new(Member)),

@@ -39,35 +39,68 @@ async fn bound(
 
 /// Creates the namespace for a tenant.
 async fn move_in(api: &ApiServer, admin: &LoopbackClient, tenant: &str) -> LoopbackClient {
-    must(admin, 201, "POST", "/api/v1/namespaces", &object("Namespace", "shop")).await;
-    bound(api, admin, "namespaces/shop/rolebindings", tenant, "cluster-admin").await
+    must(
+        admin,
+        201,
+        "POST",
+        "/api/v1/namespaces",
+        &object("Namespace", "shop"),
+    )
+    .await;
+    bound(
+        api,
+        admin,
+        "namespaces/shop/rolebindings",
+        tenant,
+        "cluster-admin",
+    )
+    .await
 }
 
 /// Deletes the namespace, and does the work of its controller.
 async fn move_out(admin: &LoopbackClient) {
     let mut namespace = must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", MAPS, NONE).await;
-    must(admin, 200, "DELETE", &format!("{RBAC}/namespaces/shop/rolebindings"), NONE).await;
+    must(
+        admin,
+        200,
+        "DELETE",
+        &format!("{RBAC}/namespaces/shop/rolebindings"),
+        NONE,
+    )
+    .await;
     namespace["spec"]["finalizers"] = json!([]);
     must(admin, 200, "PUT", &format!("{SHOP}/finalize"), &namespace).await;
     must(admin, 404, "GET", SHOP, NONE).await;
 }
 
 async fn write(client: &LoopbackClient, value: &str) -> u64 {
-    let (code, written) =
-        send(client, "APPLY", &format!("{ONE}?fieldManager={value}&force=true"), &map("one", value)).await;
+    let (code, written) = send(
+        client,
+        "APPLY",
+        &format!("{ONE}?fieldManager={value}&force=true"),
+        &map("one", value),
+    )
+    .await;
     assert!(code < 300, "{written}");
     revision(&written)
 }
 
 async fn open(client: &LoopbackClient, path: &str) -> Body {
     let request = http::Request::get(path).body(Body::empty()).expect("a request");
-    client.clone().oneshot(request).await.expect("never fails").into_body()
+    client
+        .clone()
+        .oneshot(request)
+        .await
+        .expect("never fails")
+        .into_body()
 }
 
 /// The next event of a watch; null at its end.
 async fn next(body: &mut Body) -> Value {
-    let Some(frame) = body.frame().await else { return Value::Null };
+    let Some(frame) = body.frame().await else {
+        return Value::Null;
+    };
     serde_json::from_slice(&frame.expect("a frame").into_data().expect("data")).expect("an event")
 }
 
@@ -81,17 +114,34 @@ async fn ways_to(client: &LoopbackClient, at: u64, text: &str) -> Vec<&'static s
         ("get", "GET", format!("{ONE}?at=rev:{at}")),
         ("list", "GET", format!("{list}&at=rev:{at}")),
         ("versions", "GET", format!("{ONE}?history=versions")),
-        ("diff", "GET", format!("{ONE}?history=diff&from=rev:{at}&to=rev:{}", at - 1)),
+        (
+            "diff",
+            "GET",
+            format!("{ONE}?history=diff&from=rev:{at}&to=rev:{}", at - 1),
+        ),
         ("changes", "GET", "/kontiki/v1/changes".to_owned()),
         ("exact", "GET", exact.clone()),
         ("page", "GET", format!("{list}&resourceVersion={at}&limit=5")),
         ("continue", "GET", format!("{list}&continue={token}")),
         ("deletecollection", "DELETE", format!("{exact}&dryRun=All")),
     ] {
-        found.extend(send(client, method, &path, NONE).await.1.to_string().contains(text).then_some(way));
+        found.extend(
+            send(client, method, &path, NONE)
+                .await
+                .1
+                .to_string()
+                .contains(text)
+                .then_some(way),
+        );
     }
     let mut watch = open(client, &format!("{list}&watch=true&resourceVersion={}", at - 1)).await;
-    found.extend(next(&mut watch).await.to_string().contains(text).then_some("watch"));
+    found.extend(
+        next(&mut watch)
+            .await
+            .to_string()
+            .contains(text)
+            .then_some("watch"),
+    );
     found
 }
 
@@ -99,7 +149,11 @@ const HISTORY: [&str; 5] = ["get", "list", "versions", "diff", "changes"];
 const NO_WAY: [&str; 0] = [];
 
 fn all_ways() -> Vec<&'static str> {
-    [HISTORY, ["exact", "page", "continue", "deletecollection", "watch"]].concat()
+    [
+        HISTORY,
+        ["exact", "page", "continue", "deletecollection", "watch"],
+    ]
+    .concat()
 }
 
 #[tokio::test]
@@ -115,7 +169,14 @@ async fn a_tenant_cannot_read_what_an_earlier_namespace_held() {
     must(&second, 404, "POST", UNDELETE_ONE, NONE).await;
     must(&second, 404, "POST", &format!("{UNDELETE_ONE}&at=rev:{at}"), NONE).await;
     must(&second, 404, "GET", &format!("{SHOP}?at=rev:{at}"), NONE).await;
-    must(&second, 410, "GET", &format!("{MAPS}?resourceVersion={at}&limit=1"), NONE).await;
+    must(
+        &second,
+        410,
+        "GET",
+        &format!("{MAPS}?resourceVersion={at}&limit=1"),
+        NONE,
+    )
+    .await;
     let versions = must(&second, 200, "GET", &format!("{SHOP}?history=versions"), NONE).await;
     assert_eq!(column(&versions["versions"], "/change"), json!(["created"]));
     let auditor = bound(&api, &admin, "clusterrolebindings", "auditor", "cluster-admin").await;
@@ -160,14 +221,25 @@ async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
         assert_eq!(versions["versions"][0]["request"], "undelete");
         move_out(&admin).await;
     }
-    assert_eq!(ways_to(&move_in(&api, &admin, "third").await, old, "early").await, NO_WAY);
+    assert_eq!(
+        ways_to(&move_in(&api, &admin, "third").await, old, "early").await,
+        NO_WAY
+    );
 }
 
 #[tokio::test]
 async fn the_right_to_create_namespaces_does_not_open_their_past() {
     let (api, admin) = server().await;
-    let empty =
-        revision(&must(&admin, 201, "POST", "/api/v1/namespaces", &object("Namespace", "shop")).await);
+    let empty = revision(
+        &must(
+            &admin,
+            201,
+            "POST",
+            "/api/v1/namespaces",
+            &object("Namespace", "shop"),
+        )
+        .await,
+    );
     let at = write(&admin, "private").await;
     move_out(&admin).await;
     let rules = json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "create"]}]);
@@ -176,9 +248,26 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
     let founder = bound(&api, &admin, "clusterrolebindings", "founder", "founder").await;
 
     must(&founder, 403, "POST", UNDELETE_SHOP, NONE).await;
-    let report = must(&founder, 200, "POST", &format!("{UNDELETE_SHOP}&at=rev:{empty}"), NONE).await;
-    assert!(report["warnings"].to_string().contains("without its history"), "{report}");
-    bound(&api, &admin, "namespaces/shop/rolebindings", "founder", "cluster-admin").await;
+    let report = must(
+        &founder,
+        200,
+        "POST",
+        &format!("{UNDELETE_SHOP}&at=rev:{empty}"),
+        NONE,
+    )
+    .await;
+    assert!(
+        report["warnings"].to_string().contains("without its history"),
+        "{report}"
+    );
+    bound(
+        &api,
+        &admin,
+        "namespaces/shop/rolebindings",
+        "founder",
+        "cluster-admin",
+    )
+    .await;
     assert_eq!(ways_to(&founder, at, "private").await, NO_WAY);
 }
 
@@ -187,7 +276,14 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     let (api, admin) = server().await;
     move_in(&api, &admin, "tenant").await;
     let (old, present) = (write(&admin, "private").await, write(&admin, "needed").await);
-    must(&admin, 201, "POST", &format!("{SHOP}/serviceaccounts"), &object("ServiceAccount", "default")).await;
+    must(
+        &admin,
+        201,
+        "POST",
+        &format!("{SHOP}/serviceaccounts"),
+        &object("ServiceAccount", "default"),
+    )
+    .await;
     let container = json!({"name": "c", "image": "i", "envFrom": [{"configMapRef": {"name": "one"}}]});
     let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [container]}});
     must(&admin, 201, "POST", &format!("{SHOP}/pods"), &pod).await;
@@ -195,10 +291,14 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
 
     must(&node, 200, "GET", ONE, NONE).await;
     assert_eq!(ways_to(&node, old, "private").await, NO_WAY);
-    for path in
-        [format!("{ONE}?history=blame"), format!("/api/v1/pods?fieldSelector=spec.nodeName=n&at=rev:{old}")]
-    {
-        assert_says(&must(&node, 403, "GET", &path, NONE).await, "a node cannot read earlier versions");
+    for path in [
+        format!("{ONE}?history=blame"),
+        format!("/api/v1/pods?fieldSelector=spec.nodeName=n&at=rev:{old}"),
+    ] {
+        assert_says(
+            &must(&node, 403, "GET", &path, NONE).await,
+            "a node cannot read earlier versions",
+        );
     }
     let after = |at: u64| format!("watch=true&resourceVersion={at}&fieldSelector");
     let mut pods = open(&node, &format!("/api/v1/pods?{}=spec.nodeName=n", after(old))).await;
@@ -207,7 +307,14 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     let mut watch = open(&node, &format!("{MAPS}?{}=metadata.name=one", after(present))).await;
     write(&admin, "rotated").await;
     assert_eq!(next(&mut watch).await["object"]["data"]["value"], "rotated");
-    must(&admin, 200, "DELETE", &format!("{SHOP}/pods/p?gracePeriodSeconds=0"), NONE).await;
+    must(
+        &admin,
+        200,
+        "DELETE",
+        &format!("{SHOP}/pods/p?gracePeriodSeconds=0"),
+        NONE,
+    )
+    .await;
     write(&admin, "private").await;
     assert_eq!(next(&mut watch).await, Value::Null);
 }
@@ -236,14 +343,27 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
     use api_objects::images::{PushedImageRecord, prefix};
     let (api, admin) = server().await;
     let uid = async || {
-        must(&admin, 200, "GET", SHOP, NONE).await["metadata"]["uid"].as_str().expect("a uid").to_owned()
+        must(&admin, 200, "GET", SHOP, NONE).await["metadata"]["uid"]
+            .as_str()
+            .expect("a uid")
+            .to_owned()
     };
     move_in(&api, &admin, "first").await;
     let first = uid().await;
     let (maps, name) = ("/api/v1/namespaces/kube-system/configmaps", prefix("shop") + "a");
-    let record =
-        json!(PushedImageRecord { namespace_uid: first.clone(), ..PushedImageRecord::default() }).to_string();
-    must(&admin, 201, "POST", maps, &json!({"metadata": {"name": name}, "data": {"record": record}})).await;
+    let record = json!(PushedImageRecord {
+        namespace_uid: first.clone(),
+        ..PushedImageRecord::default()
+    })
+    .to_string();
+    must(
+        &admin,
+        201,
+        "POST",
+        maps,
+        &json!({"metadata": {"name": name}, "data": {"record": record}}),
+    )
+    .await;
     for is_own in [true, false] {
         move_out(&admin).await;
         if !is_own {
@@ -254,6 +374,9 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
         let record = PushedImageRecord::of(&must(&admin, 200, "GET", &format!("{maps}/{name}"), NONE).await)
             .expect("a record");
         assert_eq!(record.belongs_to(&uid().await), is_own);
-        assert!(record.belongs_to(&first), "a restore can bring the first uid back");
+        assert!(
+            record.belongs_to(&first),
+            "a restore can bring the first uid back"
+        );
     }
 }

@@ -17,12 +17,18 @@ const PARENT: &str = "00f067aa0ba902b7";
 async fn only_a_request_that_asks_for_it_is_traced() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
-    config.collector = Some(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
+    config.collector = Some(
+        format!("http://{}", listener.local_addr().unwrap())
+            .parse()
+            .unwrap(),
+    );
     let client = client_of(config).await;
     for (name, flags) in [("quiet", "00"), ("traced", "01")] {
         let request = Request::post(MAPS).header("content-type", "application/json");
         let request = request.header("traceparent", format!("00-{TRACE}-{PARENT}-{flags}"));
-        let reply = client.clone().oneshot(request.body(Body::from(map(name, "").to_string())).unwrap());
+        let reply = client
+            .clone()
+            .oneshot(request.body(Body::from(map(name, "").to_string())).unwrap());
         assert_eq!(reply.await.unwrap().status(), 201);
     }
 
@@ -54,7 +60,9 @@ async fn only_a_request_that_asks_for_it_is_traced() {
     ];
     assert_eq!(column(spans, "/name"), json_tree::json!(steps));
     assert!(
-        tokio::time::timeout(std::time::Duration::ZERO, listener.accept()).await.is_err(),
+        tokio::time::timeout(std::time::Duration::ZERO, listener.accept())
+            .await
+            .is_err(),
         "a second trace"
     );
 }

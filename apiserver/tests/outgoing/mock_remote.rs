@@ -35,14 +35,19 @@ impl MockRemote {
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("far", now).expect("an authority");
         let issued = authority
-            .server("far", &["127.0.0.1", "localhost", "far.invalid"].map(str::to_owned), now)
+            .server(
+                "far",
+                &["127.0.0.1", "localhost", "far.invalid"].map(str::to_owned),
+                now,
+            )
             .expect("a certificate");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions");
-        let config =
-            config.with_no_client_auth().with_single_cert(vec![issued.certificate.clone()], issued.key());
+        let config = config
+            .with_no_client_auth()
+            .with_single_cert(vec![issued.certificate.clone()], issued.key());
         let (tls, listener) = (
             TlsAcceptor::from(Arc::new(config.expect("TLS and a port"))),
             TcpListener::bind("127.0.0.1:0").await.expect("TLS and a port"),
@@ -73,10 +78,15 @@ impl MockRemote {
         loop {
             let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {
-                stream.read_line(&mut head).await.ok().filter(|length| *length > 0)?;
+                stream
+                    .read_line(&mut head)
+                    .await
+                    .ok()
+                    .filter(|length| *length > 0)?;
             }
-            let length =
-                head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse::<usize>().ok());
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("Content-Length: ")?.parse::<usize>().ok());
             let mut body = vec![0; length.unwrap_or(0)];
             stream.read_exact(&mut body).await.ok()?;
             let asked = Asked::new(head, serde_json::from_slice(&body).unwrap_or_default());
@@ -90,14 +100,32 @@ impl MockRemote {
     }
 
     fn response(&self, asked: &Asked, is_reused: bool) -> Option<Vec<u8>> {
-        let Asked { head, fault, rest, first: [first, uid], body } = asked;
+        let Asked {
+            head,
+            fault,
+            rest,
+            first: [first, uid],
+            body,
+        } = asked;
         let framed = |head: &str, body: &[u8]| {
-            [format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
+            [
+                format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(),
+                body,
+            ]
+            .concat()
         };
         let moved = |code: &str, to: &str| {
-            framed(&format!("{code} Moved\r\nLocation: {to}{rest}?{first}&{uid}"), b"moved")
+            framed(
+                &format!("{code} Moved\r\nLocation: {to}{rest}?{first}&{uid}"),
+                b"moved",
+            )
         };
-        let is_first = || self.happened.lock().expect("no panic").insert(format!("{fault} {body}"));
+        let is_first = || {
+            self.happened
+                .lock()
+                .expect("no panic")
+                .insert(format!("{fault} {body}"))
+        };
         let document = self.document(asked).into_bytes();
         Some(match &**fault {
             "301" | "302" | "303" | "307" | "308" => moved(fault, "/plain"),
@@ -105,9 +133,10 @@ impl MockRemote {
             "downgrade" => moved("307", &format!("http://127.0.0.1:{}/plain", self.port)),
             "circle" => moved("307", "/circle"),
             "gzip" => framed("200 OK\r\nContent-Encoding: gzip", &compressed(&document)),
-            "bomb" => {
-                framed("200 OK\r\nContent-Encoding: gzip", &compressed(&vec![b' '; 64 << 10]).repeat(257))
-            }
+            "bomb" => framed(
+                "200 OK\r\nContent-Encoding: gzip",
+                &compressed(&vec![b' '; 64 << 10]).repeat(257),
+            ),
             "unframed" => [&b"HTTP/1.0 200 OK\r\n\r\n"[..], &document].concat(),
             "truncated" => [&b"HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n"[..], &document].concat(),
             "folded" => framed("200 OK\r\nFolded: a\r\n b\r\nSpaced : c", &document),
@@ -120,7 +149,16 @@ impl MockRemote {
         })
     }
 
-    fn document(&self, Asked { head, fault, rest, first: [first, uid], body }: &Asked) -> String {
+    fn document(
+        &self,
+        Asked {
+            head,
+            fault,
+            rest,
+            first: [first, uid],
+            body,
+        }: &Asked,
+    ) -> String {
         let document = match &**rest {
             "/.well-known/openid-configuration" => {
                 json!({"issuer": self.url(&format!("/{first}")), "jwks_uri": self.url(&format!("/301/keys-{first}"))})
@@ -134,8 +172,11 @@ impl MockRemote {
                     "misdirected" => (0, "/302", "another"),
                     _ => (0, "/302", "kontiki"),
                 };
-                let group =
-                    if head.contains("\r\nAuthorization: Bearer access\r\n") { "ok" } else { "anonymous" };
+                let group = if head.contains("\r\nAuthorization: Bearer access\r\n") {
+                    "ok"
+                } else {
+                    "anonymous"
+                };
                 let expires = jiff::Timestamp::now().as_second() + 600;
                 let claims =
                     json!({"iss": self.url(issuer), "aud": audience, "exp": expires, "groups": [group]});
@@ -146,7 +187,9 @@ impl MockRemote {
                 json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": {"uid": uid, "allowed": true}})
             }
             "/review" => {
-                let is_known = body["spec"]["token"].as_str().is_some_and(|token| !token.contains('.'));
+                let is_known = body["spec"]["token"]
+                    .as_str()
+                    .is_some_and(|token| !token.contains('.'));
                 json!({"kind": "TokenReview", "status": {"authenticated": is_known, "user": {"username": "ok"}}})
             }
             _ => return body.as_str().map_or("nothing was posted", |_| "ok").to_owned(),
@@ -164,7 +207,13 @@ impl Asked {
         let fault = token.unwrap_or(fault).to_owned();
         let uid = body["request"]["uid"].as_str().unwrap_or_default();
         let first = <[&str; 2]>::from(query.split_once('&').unwrap_or((&fault, uid))).map(str::to_owned);
-        Self { head, fault, rest: rest.to_owned(), first, body }
+        Self {
+            head,
+            fault,
+            rest: rest.to_owned(),
+            first,
+            body,
+        }
     }
 }
 

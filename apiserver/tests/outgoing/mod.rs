@@ -60,7 +60,11 @@ async fn server(far: &MockRemote, fields: &Value) -> TlsApiServer {
     let folder = tempfile::tempdir().expect("a folder");
     let kubeconfig = folder.path().join("hook");
     std::fs::write(&kubeconfig, file.to_string()).expect("written");
-    let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::ZERO };
+    let webhook = TokenWebhook {
+        kubeconfig,
+        version: "v1".to_owned(),
+        cache_ttl: Duration::ZERO,
+    };
     let remotes =
         ExternalAuthenticators::new(&issuer_file(&far.url("/302"), &far.authority).jwt, Some(&webhook))
             .expect("usable");
@@ -73,7 +77,9 @@ async fn claims(server: &TlsApiServer, far: &MockRemote, fault: &str) -> String 
     let claims = json!({"iss": far.url("/302"), "aud": "kontiki", "sub": "jane", "exp": jiff::Timestamp::now().as_second() + 600,
         "_claim_names": {"groups": "far"}, "_claim_sources": {"far": source}});
     let status = server.review(&far.keys[0].token(&claims)).await;
-    let group = status["user"]["groups"][0].as_str().and_then(|group| group.strip_prefix("oidc:"));
+    let group = status["user"]["groups"][0]
+        .as_str()
+        .and_then(|group| group.strip_prefix("oidc:"));
     group.map_or_else(|| status["error"].to_string(), str::to_owned)
 }
 
@@ -85,8 +91,14 @@ async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> St
         "objectSelector": {"matchLabels": {"fault": fault}},
     });
     let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-    must(client, 201, "POST", configurations, &json!({"metadata": {"name": fault}, "webhooks": [hook]}))
-        .await;
+    must(
+        client,
+        201,
+        "POST",
+        configurations,
+        &json!({"metadata": {"name": fault}, "webhooks": [hook]}),
+    )
+    .await;
     let map = json!({"metadata": {"name": fault, "labels": {"fault": fault}}});
     let (_, answer) = send(client, "POST", "/api/v1/namespaces/default/configmaps", &map).await;
     answer["message"].as_str().unwrap_or("ok").to_owned()
@@ -94,7 +106,9 @@ async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> St
 
 async fn token(server: &TlsApiServer, fault: &str) -> String {
     let status = server.review(fault).await;
-    status["user"]["username"].as_str().map_or_else(|| status["error"].to_string(), str::to_owned)
+    status["user"]["username"]
+        .as_str()
+        .map_or_else(|| status["error"].to_string(), str::to_owned)
 }
 
 fn client(far: &MockRemote, url: &str) -> RemoteApiClient {
@@ -115,28 +129,51 @@ async fn post(client: &RemoteApiClient, path: &str) -> String {
 }
 
 fn expect(found: &str, expected: &str, case: &str) {
-    assert!(if expected == "ok" { found == "ok" } else { found.contains(expected) }, "{case}: {found}");
+    assert!(
+        if expected == "ok" {
+            found == "ok"
+        } else {
+            found.contains(expected)
+        },
+        "{case}: {found}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_client_gives_the_answers_of_the_table() {
     let far = MockRemote::start().await;
     let (server, extender) = (server(&far, &Value::Null).await, client(&far, &far.url("")));
-    let admin = server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let admin = server
+        .api
+        .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     eventually(async || claims(&server, &far, "plain").await == "ok").await;
     for (fault, expected) in ANSWERS {
-        expect(&claims(&server, &far, fault).await, expected[0], &format!("issuer, {fault}"));
-        expect(&admission(&admin, &far, fault).await, expected[1], &format!("admission, {fault}"));
-        expect(&token(&server, fault).await, expected[2], &format!("token, {fault}"));
+        expect(
+            &claims(&server, &far, fault).await,
+            expected[0],
+            &format!("issuer, {fault}"),
+        );
+        expect(
+            &admission(&admin, &far, fault).await,
+            expected[1],
+            &format!("admission, {fault}"),
+        );
+        expect(
+            &token(&server, fault).await,
+            expected[2],
+            &format!("token, {fault}"),
+        );
         expect(
             &post(&extender, &format!("/{fault}/filter")).await,
             expected[3],
             &format!("extender, {fault}"),
         );
     }
-    for (signer, expected) in
-        [("foreign", "ok"), ("forged", "failed to verify signature"), ("misdirected", "expected audience")]
-    {
+    for (signer, expected) in [
+        ("foreign", "ok"),
+        ("forged", "failed to verify signature"),
+        ("misdirected", "expected audience"),
+    ] {
         expect(&claims(&server, &far, signer).await, expected, signer);
     }
     server.stop().await;
@@ -148,7 +185,14 @@ async fn a_read_is_sent_again_if_the_server_closes_a_used_connection() {
     let client = client(&far, &far.url(""));
     eventually(async || {
         let request = http::Request::get("/stale/head").body(Bytes::new()).unwrap();
-        client.stream(request).await.unwrap().into_body().collect().await.unwrap();
+        client
+            .stream(request)
+            .await
+            .unwrap()
+            .into_body()
+            .collect()
+            .await
+            .unwrap();
         !far.happened.lock().unwrap().is_empty()
     })
     .await;
@@ -160,21 +204,37 @@ async fn the_login_of_a_url_becomes_a_header() {
     let far = MockRemote::start().await;
     let client = client(&far, &far.url("").replace("//", "//me:a%40b@"));
     let head = post(&client, "/307/head").await;
-    assert!(head.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", far.port)), "{head}");
-    assert!(head.contains(&format!("\r\nAuthorization: Basic {}\r\n", STANDARD.encode("me:a@b"))), "{head}");
+    assert!(
+        head.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", far.port)),
+        "{head}"
+    );
+    assert!(
+        head.contains(&format!(
+            "\r\nAuthorization: Basic {}\r\n",
+            STANDARD.encode("me:a@b")
+        )),
+        "{head}"
+    );
 }
 
 /// Starts a proxy for HTTP and SOCKS5 that connects the login `me:secret` and the host `far.invalid` to a port of loopback.
 /// Returns its address, and the number of its connections.
 async fn proxy_to(port: u16) -> (String, Arc<AtomicUsize>) {
-    let (listener, count) =
-        (TcpListener::bind("127.0.0.1:0").await.expect("a port"), Arc::new(AtomicUsize::new(0)));
-    let (address, counted) = (listener.local_addr().expect("an address").to_string(), count.clone());
+    let (listener, count) = (
+        TcpListener::bind("127.0.0.1:0").await.expect("a port"),
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let (address, counted) = (
+        listener.local_addr().expect("an address").to_string(),
+        count.clone(),
+    );
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             counted.fetch_add(1, Ordering::Relaxed);
             if admits(&mut client).await.unwrap_or(false) {
-                let mut server = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
+                let mut server = TcpStream::connect(("127.0.0.1", port))
+                    .await
+                    .expect("a connection");
                 tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
             }
         }
@@ -188,7 +248,10 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
         let steps: [(&[u8], &[u8]); 3] = [
             (b"\x01\x02", b"\x05\x02"),
             (b"\x01\x02me\x06secret", b"\x01\x00"),
-            (b"\x05\x01\x00\x03\x0bfar.invalid\x01\xbb", b"\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00"),
+            (
+                b"\x05\x01\x00\x03\x0bfar.invalid\x01\xbb",
+                b"\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00",
+            ),
         ];
         for (expected, answer) in steps {
             let mut sent = vec![0; expected.len()];
@@ -206,7 +269,13 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
     let head = String::from_utf8_lossy(&head).into_owned();
     let is_admitted =
         head.starts_with("CONNECT far.invalid:443 ") && head.contains(&STANDARD.encode("me:secret"));
-    client.write_all(if is_admitted { b"HTTP/1.0 200 OK\n\n" } else { b"HTTP/1.0 407 No\n\n" }).await?;
+    client
+        .write_all(if is_admitted {
+            b"HTTP/1.0 200 OK\n\n"
+        } else {
+            b"HTTP/1.0 407 No\n\n"
+        })
+        .await?;
     Ok(is_admitted)
 }
 
@@ -223,7 +292,11 @@ async fn proxies_speak_http_or_socks() {
         ("socks5://me:hidden@PROXY", "SOCKS error"),
     ] {
         let route = EgressRoute::Through(url.replace("PROXY", &proxy).parse().unwrap());
-        let found = post(&client(&far, "https://far.invalid").with_route(route), "/plain/filter").await;
+        let found = post(
+            &client(&far, "https://far.invalid").with_route(route),
+            "/plain/filter",
+        )
+        .await;
         expect(&found, expected, url);
         assert!(!found.contains("hidden"), "{found}");
     }

@@ -49,7 +49,14 @@ pub(super) async fn deployments(subject: &ServerUnderTest, table: &mut ResultTab
                 objects::deployment_status_patch(clients),
             )
         });
-        row(subject, table, "patch_deployment_status", clients, calls.collect()).await?;
+        row(
+            subject,
+            table,
+            "patch_deployment_status",
+            clients,
+            calls.collect(),
+        )
+        .await?;
     }
     Ok(())
 }

@@ -30,15 +30,23 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         table.skipped(ROWS[0], &why);
         return Ok(());
     }
-    let (disk, image) = (LoopDisk::make(DISK_MEBIBYTES)?, tests::local::images()?.join("busybox.tar"));
-    let (cluster, _) =
-        StartedCluster::create_in(&disk.root(), &options.kontiki, &["--image", &image.to_string_lossy()])?;
+    let (disk, image) = (
+        LoopDisk::make(DISK_MEBIBYTES)?,
+        tests::local::images()?.join("busybox.tar"),
+    );
+    let (cluster, _) = StartedCluster::create_in(
+        &disk.root(),
+        &options.kontiki,
+        &["--image", &image.to_string_lossy()],
+    )?;
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
     let target = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?;
     create_pods(&target).await?;
     tokio::time::sleep(if options.quick { QUICK } else { SETTLE }).await;
     ensure!(running_pods(&target).await? == PODS, "the pods do not run");
-    let pid = std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?.trim().parse()?;
+    let pid = std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
+        .trim()
+        .parse()?;
     let written = || Ok::<_, anyhow::Error>([disk.written_bytes()?, tests::meter::written_bytes(pid)?]);
     let (before, began) = (written()?, Instant::now());
     tokio::time::sleep(if options.quick { QUICK } else { WATCHED }).await;
@@ -63,7 +71,10 @@ async fn create_pods(target: &LoadTarget) -> Result<()> {
 }
 
 async fn running_pods(target: &LoadTarget) -> Result<usize> {
-    let path = format!("{}?fieldSelector=status.phase%3DRunning", objects::collection("default", "pods"));
+    let path = format!(
+        "{}?fieldSelector=status.phase%3DRunning",
+        objects::collection("default", "pods")
+    );
     let (_, body) = target.connect().await?.fetch(&EncodedRequest::get(path)).await?;
     let list: serde_json::Value = serde_json::from_slice(&body)?;
     Ok(list["items"].as_array().map_or(0, Vec::len))

@@ -34,7 +34,10 @@ const IDLE_PERIODS_MAX: usize = 12;
 /// Measures all rows, in thousands of instructions per request.
 pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if !callgrind::is_installed() {
-        anyhow::ensure!(!options.check, "valgrind is missing: as root, `.ci/deps count` installs it");
+        anyhow::ensure!(
+            !options.check,
+            "valgrind is missing: as root, `.ci/deps count` installs it"
+        );
         table.skipped(CASE, "valgrind is missing");
         return Ok(());
     }
@@ -96,7 +99,11 @@ async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<InstructionCount>
     for _ in 1..IDLE_PERIODS_MAX {
         let period = counter.count("idle", wait(IDLE)).await?;
         if (0.5..2.0).contains(&(period.instructions / before.instructions)) {
-            return Ok(if period.instructions < before.instructions { period } else { before });
+            return Ok(if period.instructions < before.instructions {
+                period
+            } else {
+                before
+            });
         }
         before = period;
     }
@@ -105,7 +112,8 @@ async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<InstructionCount>
 
 fn changed(counts: &[f64]) -> Vec<String> {
     let rows = requests::ROWS.iter().zip(counts);
-    rows.filter_map(|((name, _, recorded), count)| change(name, *count, *recorded)).collect()
+    rows.filter_map(|((name, _, recorded), count)| change(name, *count, *recorded))
+        .collect()
 }
 
 async fn wait(time: Duration) -> anyhow::Result<()> {

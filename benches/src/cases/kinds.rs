@@ -54,11 +54,18 @@ pub(super) async fn kinds(
 ) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     for (collection, bodies) in recorded::created() {
-        let Collection { group, version, plural } = &collection;
+        let Collection {
+            group,
+            version,
+            plural,
+        } = &collection;
         if !options.wants_kind(plural) {
             continue;
         }
-        let name = format!("{plural} {group}{}{version}", if group.is_empty() { "" } else { "/" });
+        let name = format!(
+            "{plural} {group}{}{version}",
+            if group.is_empty() { "" } else { "/" }
+        );
         subject.turn.next_case().await;
         match specimen(&mut connection, &collection, &bodies).await {
             Ok(specimen) if subject.turn.is_shared() => match in_rounds(subject, &specimen).await {
@@ -101,8 +108,13 @@ async fn measure(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::
 async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::Result<(f64, f64)> {
     let count = subject.scaled(OPERATIONS);
     let mut connection = subject.target.connect().await?;
-    let mut revision =
-        async || anyhow::Ok(revision(&mut connection, "/api/v1/namespaces").await?.parse::<f64>()?);
+    let mut revision = async || {
+        anyhow::Ok(
+            revision(&mut connection, "/api/v1/namespaces")
+                .await?
+                .parse::<f64>()?,
+        )
+    };
     let mut clients = LoadClients::connect(&subject.target, CLIENTS).await?;
     let (mut cpu_ms, mut writes) = (0.0, 0.0);
     for round in 0..ROUNDS {
@@ -115,7 +127,9 @@ async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow
         cpu_ms += meter.read()?.cpu_ms;
         writes += revision().await? - before;
         if specimen.is_kept {
-            clients.send(indexes.map(|index| specimen.delete(index)).collect()).await?;
+            clients
+                .send(indexes.map(|index| specimen.delete(index)).collect())
+                .await?;
         }
     }
     subject.hand_over().await?;
@@ -163,12 +177,23 @@ async fn try_out(connection: &mut LoadConnection, specimen: &mut SampleObject) -
 }
 
 async fn own_namespace(connection: &mut LoadConnection, collection: &Collection) -> anyhow::Result<String> {
-    let name = format!("bench-{}-{}", collection.plural, collection.group.replace('.', "-"));
+    let name = format!(
+        "bench-{}-{}",
+        collection.plural,
+        collection.group.replace('.', "-")
+    );
     let name = name.trim_end_matches('-').to_owned();
     let path = format!("/api/v1/namespaces/{name}");
     if connection.send(&EncodedRequest::get(path)).await.is_err() {
         let body = objects::namespace(&name);
-        connection.send(&EncodedRequest::with_body(Method::POST, "/api/v1/namespaces", JSON, body)).await?;
+        connection
+            .send(&EncodedRequest::with_body(
+                Method::POST,
+                "/api/v1/namespaces",
+                JSON,
+                body,
+            ))
+            .await?;
         account(connection, &name).await?;
     }
     Ok(name)
@@ -191,7 +216,12 @@ impl SampleObject {
         if let Some(metadata) = metadata.as_object_mut() {
             metadata.remove("generateName");
         }
-        Ok(Self { path: collection.path(namespace), body, names, is_kept: true })
+        Ok(Self {
+            path: collection.path(namespace),
+            body,
+            names,
+            is_kept: true,
+        })
     }
 
     fn name(&self, index: usize) -> String {
@@ -216,6 +246,9 @@ impl SampleObject {
     /// Deletes without a grace period, which a pod would have otherwise.
     fn delete(&self, index: usize) -> EncodedRequest {
         let path = format!("{}/{}?gracePeriodSeconds=0", self.path, self.name(index));
-        EncodedRequest { method: Method::DELETE, ..EncodedRequest::get(path) }
+        EncodedRequest {
+            method: Method::DELETE,
+            ..EncodedRequest::get(path)
+        }
     }
 }

@@ -24,9 +24,27 @@ pub(super) async fn pods(subject: &ServerUnderTest, table: &mut ResultTable) -> 
     let plain = EncodedRequest::get(collection(NAMESPACE, "pods"));
     let forms = [
         ("list_pods", plain.clone()),
-        ("list_pods_gzip", EncodedRequest { gzip: true, ..plain.clone() }),
-        ("list_pods_table", EncodedRequest { accept: TABLE, ..plain.clone() }),
-        ("list_pods_protobuf", EncodedRequest { accept: PROTOBUF, ..plain.clone() }),
+        (
+            "list_pods_gzip",
+            EncodedRequest {
+                gzip: true,
+                ..plain.clone()
+            },
+        ),
+        (
+            "list_pods_table",
+            EncodedRequest {
+                accept: TABLE,
+                ..plain.clone()
+            },
+        ),
+        (
+            "list_pods_protobuf",
+            EncodedRequest {
+                accept: PROTOBUF,
+                ..plain.clone()
+            },
+        ),
     ];
     let count = if subject.quick { LISTS_QUICK } else { LISTS };
     for (case, call) in forms {
@@ -62,7 +80,11 @@ async fn in_pages(subject: &ServerUnderTest, path: &str, count: usize) -> anyhow
     }
     let reading = subject.last_reading(&meter).await?;
     delays.sort_unstable();
-    Ok(LoadResult { reading, delays, bytes })
+    Ok(LoadResult {
+        reading,
+        delays,
+        bytes,
+    })
 }
 
 async fn all_pages(connection: &mut LoadConnection, path: &str) -> anyhow::Result<usize> {
@@ -72,7 +94,9 @@ async fn all_pages(connection: &mut LoadConnection, path: &str) -> anyhow::Resul
         let answer = connection.send(&call).await?;
         bytes += answer.bytes;
         let head = String::from_utf8_lossy(&answer.head);
-        let Some(token) = continue_of(&head) else { return Ok(bytes) };
+        let Some(token) = continue_of(&head) else {
+            return Ok(bytes);
+        };
         ensure!(!token.is_empty(), "an empty continue token");
         call.path = format!("{path}?limit=500&continue={token}");
     }
@@ -82,7 +106,12 @@ async fn all_pages(connection: &mut LoadConnection, path: &str) -> anyhow::Resul
 /// The continue token in the metadata of a list, which precedes its items.
 fn continue_of(head: &str) -> Option<&str> {
     let metadata = &head[..head.find("\"items\"").unwrap_or(head.len())];
-    metadata.split_once("\"continue\":\"")?.1.split('"').next().filter(|token| !token.is_empty())
+    metadata
+        .split_once("\"continue\":\"")?
+        .1
+        .split('"')
+        .next()
+        .filter(|token| !token.is_empty())
 }
 
 #[cfg(test)]
@@ -95,6 +124,9 @@ mod tests {
             continue_of(r#"{"metadata":{"resourceVersion":"7","continue":"abc"},"items":["#),
             Some("abc")
         );
-        assert_eq!(continue_of(r#"{"metadata":{},"items":[{"x":{"continue":"abc"}"#), None);
+        assert_eq!(
+            continue_of(r#"{"metadata":{},"items":[{"x":{"continue":"abc"}"#),
+            None
+        );
     }
 }

@@ -62,20 +62,32 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         &folder.join("backend"),
         &format!("server {{ listen 8000; return 200 {}; }}", "x".repeat(1024)),
     )?;
-    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?
+        .connect()
+        .await?;
     create_objects(&mut api, &folder).await?;
     let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
-    let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?.trim().parse()?];
+    let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
+        .trim()
+        .parse()?];
     let (other, turns) = ([nginx.0.id()], if options.quick { 1 } else { 5 });
     create_ingresses(&mut api, 0..10).await?;
-    let protocols =
-        [("wrk", "http", [80, 8080]), ("wrk", "https", [443, 8443]), ("h2load", "https", [443, 8443])];
+    let protocols = [
+        ("wrk", "http", [80, 8080]),
+        ("wrk", "https", [443, 8443]),
+        ("h2load", "https", [443, 8443]),
+    ];
     for (cases, (client, scheme, ports)) in CASES.chunks(2).zip(protocols) {
         let urls = ports.map(|port| format!("{scheme}://172.30.0.1:{port}/p1"));
-        let sides = [(cases[0], &own, &*urls[0], SHARED_HOST), (cases[1], &other, &*urls[1], SHARED_HOST)];
+        let sides = [
+            (cases[0], &own, &*urls[0], SHARED_HOST),
+            (cases[1], &other, &*urls[1], SHARED_HOST),
+        ];
         compare(table, (&outside, client), &sides, turns)?;
     }
-    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?
+        .connect()
+        .await?;
     create_ingresses(&mut api, 10..if options.quick { 100 } else { 10_000 }).await?;
     until_quiet(&own).await?;
     let sides = [
@@ -84,7 +96,10 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         (CASES[8], &other, "http://172.30.0.1:8080/p1", SHARED_HOST),
     ];
     compare(table, (&outside, "wrk"), &sides, turns)?;
-    for (case, name) in [(CASES[9], "web.default.svc.cluster.local"), (CASES[10], "www.corp.example")] {
+    for (case, name) in [
+        (CASES[9], "web.default.svc.cluster.local"),
+        (CASES[10], "www.corp.example"),
+    ] {
         let asked =
             std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, turns * 40_000)).join());
         show(table, case, asked.expect("no panic")?);
@@ -99,23 +114,44 @@ fn compare(
     sides: &[(&str, &[u32; 1], &str, &str)],
     turns: u32,
 ) -> Result<()> {
-    let mut sums = vec![(MeterReading { cpu_ms: 0.0, wall: Duration::ZERO }, 0); sides.len()];
+    let mut sums = vec![
+        (
+            MeterReading {
+                cpu_ms: 0.0,
+                wall: Duration::ZERO
+            },
+            0
+        );
+        sides.len()
+    ];
     for _ in 0..turns {
         for ((_, pids, url, host), (sum, total)) in sides.iter().zip(&mut sums) {
             let (reading, count) = load(network, *pids, client, (url, host))?;
-            *sum = MeterReading { cpu_ms: sum.cpu_ms + reading.cpu_ms, wall: sum.wall + reading.wall };
+            *sum = MeterReading {
+                cpu_ms: sum.cpu_ms + reading.cpu_ms,
+                wall: sum.wall + reading.wall,
+            };
             *total += count;
         }
     }
-    sides.iter().zip(sums).for_each(|(side, sum)| show(table, side.0, sum));
+    sides
+        .iter()
+        .zip(sums)
+        .for_each(|(side, sum)| show(table, side.0, sum));
     Ok(())
 }
 
 /// Sends requests for two seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
 fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) -> Result<(MeterReading, u32)> {
     let header = format!("Host: {host}");
-    let mut ready = inside(network, "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H");
-    ensure!(ready.args([&header, url]).output()?.stdout.len() == 1024, "{url} does not answer");
+    let mut ready = inside(
+        network,
+        "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H",
+    );
+    ensure!(
+        ready.args([&header, url]).output()?.stdout.len() == 1024,
+        "{url} does not answer"
+    );
     let (words, header, counted) = match client {
         "wrk" => (format!("wrk -t1 -c{CLIENTS} -d2 -H"), header, " requests in"),
         _ => (
@@ -130,9 +166,16 @@ fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) ->
         "wrk" => !report.contains("Non-2xx") && !report.contains("errors"),
         _ => report.contains("protocol: h2") && report.contains(" 0 failed"),
     };
-    let count =
-        report.split_once(counted).and_then(|(before, _)| before.rsplit(' ').next()).filter(|_| is_clean);
-    Ok((meter.read()?, count.with_context(|| format!("requests failed: {report}"))?.parse()?))
+    let count = report
+        .split_once(counted)
+        .and_then(|(before, _)| before.rsplit(' ').next())
+        .filter(|_| is_clean);
+    Ok((
+        meter.read()?,
+        count
+            .with_context(|| format!("requests failed: {report}"))?
+            .parse()?,
+    ))
 }
 
 /// The controller runs in the measured process, and must have compiled all Ingresses.
@@ -149,17 +192,28 @@ async fn until_quiet(pids: &[u32]) -> Result<()> {
 
 fn show(table: &mut ResultTable, case: &str, (reading, count): (MeterReading, u32)) {
     table.value(case, reading.cpu_ms * 1e3 / f64::from(count), "µs");
-    table.note(&format!("{:.0} a second", f64::from(count) / reading.wall.as_secs_f64()));
+    table.note(&format!(
+        "{:.0} a second",
+        f64::from(count) / reading.wall.as_secs_f64()
+    ));
 }
 
 async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=web";
     ensure!(
-        Command::new("openssl").args(words.split(' ')).current_dir(folder).output()?.status.success(),
+        Command::new("openssl")
+            .args(words.split(' '))
+            .current_dir(folder)
+            .output()?
+            .status
+            .success(),
         "openssl failed"
     );
     let [chain, key] = ["crt", "key"].map(|name| std::fs::read_to_string(folder.join(name)));
-    let (web, pair) = (json!({"name": "web"}), json!({"tls.crt": chain?, "tls.key": key?}));
+    let (web, pair) = (
+        json!({"name": "web"}),
+        json!({"tls.crt": chain?, "tls.key": key?}),
+    );
     let subsets = json!([{"addresses": [{"ip": "172.30.0.254"}], "ports": [{"port": 8000}]}]);
     let stubs = json!({"stubDomains": json!({"corp.example": [STUB]}).to_string()});
     for (path, object) in [
@@ -167,8 +221,14 @@ async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
             "/api/v1/namespaces/kube-system/configmaps",
             json!({"metadata": {"name": "kube-dns"}, "data": stubs}),
         ),
-        ("/api/v1/namespaces/default/services", json!({"metadata": web, "spec": {"ports": [{"port": 80}]}})),
-        ("/api/v1/namespaces/default/endpoints", json!({"metadata": web, "subsets": subsets})),
+        (
+            "/api/v1/namespaces/default/services",
+            json!({"metadata": web, "spec": {"ports": [{"port": 80}]}}),
+        ),
+        (
+            "/api/v1/namespaces/default/endpoints",
+            json!({"metadata": web, "subsets": subsets}),
+        ),
         (
             "/api/v1/namespaces/default/secrets",
             json!({"metadata": web, "type": "kubernetes.io/tls", "stringData": pair}),
@@ -190,7 +250,12 @@ async fn create_ingresses(api: &mut LoadConnection, numbers: std::ops::Range<u32
         let tls = Vec::from_iter((number == 0).then(|| json!({"secretName": "web"})));
         let ingress =
             json!({"metadata": {"name": format!("i{number}")}, "spec": {"rules": rules, "tls": tls}});
-        create(api, "/apis/networking.k8s.io/v1/namespaces/default/ingresses", &ingress).await?;
+        create(
+            api,
+            "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
+            &ingress,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -212,7 +277,9 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterRea
     // The resolver recognizes loopback as quickly as the address of a pod.
     let (client, stub, mut packet) = (UdpSocket::bind("127.0.0.1:0")?, UdpSocket::bind(STUB)?, [0; 512]);
     client.connect("172.30.0.1:10053")?;
-    [&client, &stub].iter().try_for_each(|socket| socket.set_read_timeout(Some(Duration::from_secs(1))))?;
+    [&client, &stub]
+        .iter()
+        .try_for_each(|socket| socket.set_read_timeout(Some(Duration::from_secs(1))))?;
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         query.push(label.len().try_into()?);
@@ -224,7 +291,11 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterRea
         // A reply with one record, which is valid for a minute.
         (packet[2], packet[7]) = (0x81, 1);
         stub.send_to(
-            &[&packet[..length], &[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 1]].concat(),
+            &[
+                &packet[..length],
+                &[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 1],
+            ]
+            .concat(),
             from,
         )?;
     }
@@ -232,7 +303,10 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterRea
     let meter = CpuMeter::start(pids)?;
     for sent in 0..count + CLIENTS {
         client.send(&query)?;
-        ensure!(sent < CLIENTS || client.recv(&mut packet)? > query.len(), "{name} has no address");
+        ensure!(
+            sent < CLIENTS || client.recv(&mut packet)? > query.len(),
+            "{name} has no address"
+        );
     }
     Ok((meter.read()?, count))
 }
@@ -248,7 +322,10 @@ struct Nginx(Child);
 
 impl Nginx {
     fn start(network: &str, file: &Path, servers: &str) -> Result<Self> {
-        let process = format!("daemon off; master_process off; pid {}.pid; events {{}}", file.display());
+        let process = format!(
+            "daemon off; master_process off; pid {}.pid; events {{}}",
+            file.display()
+        );
         // The default folders exist only if the package is installed.
         let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {}.{name};", file.display()))

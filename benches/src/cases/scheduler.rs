@@ -63,7 +63,10 @@ async fn measure(
         closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
     }
     subject.settle().await?;
-    let (pods, count) = (objects::collection(objects::NAMESPACE, "pods"), workload.awaited());
+    let (pods, count) = (
+        objects::collection(objects::NAMESPACE, "pods"),
+        workload.awaited(),
+    );
     let watch = EncodedRequest::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));
@@ -75,7 +78,10 @@ async fn measure(
             if now_seen > seen {
                 (seen, progressed) = (now_seen, Instant::now());
             }
-            ensure!(progressed.elapsed() < STALL_MAX, "only {seen} of {count} pods were bound");
+            ensure!(
+                progressed.elapsed() < STALL_MAX,
+                "only {seen} of {count} pods were bound"
+            );
         }
         anyhow::Ok(())
     };
@@ -91,14 +97,22 @@ async fn measure(
 async fn added(subject: &ServerUnderTest, watch: &EncodedRequest, count: usize) -> Result<usize> {
     let mut connection = subject.target.connect().await?;
     let answer = connection.open(watch).await?;
-    ensure!(answer.status().is_success(), "the watch of pods was answered with {}", answer.status());
+    ensure!(
+        answer.status().is_success(),
+        "the watch of pods was answered with {}",
+        answer.status()
+    );
     let (mut body, mut text, mut added) = (answer.into_body(), String::new(), 0);
     while added < count
         && let Ok(Some(frame)) = tokio::time::timeout(STALL_MAX, body.frame()).await
     {
         text.push_str(std::str::from_utf8(&frame?.into_data().unwrap_or_default())?);
         let lines = text.drain(..text.rfind('\n').map_or(0, |end| end + 1));
-        added += lines.as_str().lines().filter(|line| line.starts_with(r#"{"type":"ADDED""#)).count();
+        added += lines
+            .as_str()
+            .lines()
+            .filter(|line| line.starts_with(r#"{"type":"ADDED""#))
+            .count();
     }
     Ok(added)
 }

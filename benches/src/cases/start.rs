@@ -23,9 +23,15 @@ pub(super) async fn dev_ready(options: &BenchArgs, table: &mut ResultTable) -> a
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
         let kontiki = KontikiProcess::dev(&options.kontiki, &[])?;
-        let mut connection = LoadTarget::new(&kubeconfig::read(&kontiki.kubeconfig)?)?.connect().await?;
+        let mut connection = LoadTarget::new(&kubeconfig::read(&kontiki.kubeconfig)?)?
+            .connect()
+            .await?;
         let answer = connection.send(&EncodedRequest::get("/readyz")).await?;
-        ensure!(answer.head == b"ok", "/readyz answers {}", String::from_utf8_lossy(&answer.head));
+        ensure!(
+            answer.head == b"ok",
+            "/readyz answers {}",
+            String::from_utf8_lossy(&answer.head)
+        );
         seconds.push(kontiki.began.elapsed().as_secs_f64());
     }
     table.value("dev_ready", median(seconds), "s");
@@ -59,7 +65,10 @@ pub(super) async fn cluster(options: &BenchArgs, table: &mut ResultTable) -> any
     for (role, count) in [("server", 3), ("agent", 2)] {
         let mut largest = (0.0, 0);
         for index in 0..count {
-            let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/{role}-{index}/kontiki.pid"));
+            let file = cluster
+                .data
+                .path()
+                .join(format!("kontiki/{CLUSTER}/{role}-{index}/kontiki.pid"));
             let pid = std::fs::read_to_string(file)?.trim().parse()?;
             let size = tests::meter::rss_mb(&[pid])?;
             if size > largest.0 {
@@ -79,7 +88,10 @@ pub(super) async fn witness(options: &BenchArgs, table: &mut ResultTable) -> any
     }
     let (cluster, _) = StartedCluster::create(&options.kontiki, &["--servers=2", "--witness"])?;
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
-    let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
+    let file = cluster
+        .data
+        .path()
+        .join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
     let pid = std::fs::read_to_string(file)?.trim().parse()?;
     table.memory("witness_rss", &[pid])
 }
@@ -97,7 +109,13 @@ impl<'a> StartedCluster<'a> {
     }
 
     pub(super) fn create_in(folder: &Path, kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
-        let (cluster, began) = (Self { kontiki, data: tempfile::tempdir_in(folder)? }, Instant::now());
+        let (cluster, began) = (
+            Self {
+                kontiki,
+                data: tempfile::tempdir_in(folder)?,
+            },
+            Instant::now(),
+        );
         cluster.run("create", flags)?;
         Ok((cluster, began.elapsed().as_secs_f64()))
     }
@@ -105,9 +123,15 @@ impl<'a> StartedCluster<'a> {
     fn run(&self, verb: &str, flags: &[&str]) -> anyhow::Result<()> {
         let mut command = Command::new(self.kontiki);
         command.args(["local", verb, CLUSTER]).args(flags);
-        command.env("KONTIKI_OFFLINE", "true").env("XDG_DATA_HOME", self.data.path());
+        command
+            .env("KONTIKI_OFFLINE", "true")
+            .env("XDG_DATA_HOME", self.data.path());
         let ended = command.stdin(Stdio::null()).stdout(Stdio::null()).output()?;
-        ensure!(ended.status.success(), "local {verb}: {}", String::from_utf8_lossy(&ended.stderr).trim());
+        ensure!(
+            ended.status.success(),
+            "local {verb}: {}",
+            String::from_utf8_lossy(&ended.stderr).trim()
+        );
         Ok(())
     }
 }
@@ -129,5 +153,8 @@ pub(super) fn unfit() -> Option<&'static str> {
             .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(name).exists()))
             || Path::new("/usr/sbin").join(name).exists()
     };
-    ["containerd", "runc"].iter().any(|name| !there(name)).then_some("containerd or runc is missing")
+    ["containerd", "runc"]
+        .iter()
+        .any(|name| !there(name))
+        .then_some("containerd or runc is missing")
 }

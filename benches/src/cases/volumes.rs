@@ -53,19 +53,28 @@ pub(super) async fn backups(
     let (volume, theirs) = (directory.path().join("volume"), directory.path().join("restic"));
     let restic = |verb: &str| {
         let mut command = tokio::process::Command::new("restic");
-        command.env("RESTIC_PASSWORD", PASSWORD).env("RESTIC_CACHE_DIR", directory.path().join("cache"));
-        command.args([verb, "--quiet", "--repo"]).arg(&theirs).stdout(Stdio::null());
+        command
+            .env("RESTIC_PASSWORD", PASSWORD)
+            .env("RESTIC_CACHE_DIR", directory.path().join("cache"));
+        command
+            .args([verb, "--quiet", "--repo"])
+            .arg(&theirs)
+            .stdout(Stdio::null());
         command
     };
     if restic("init").status().await.is_err() {
         table.skipped(name, "restic is not installed");
         return Ok(());
     }
-    let (storage, key) =
-        ([Arc::new(Directory(directory.path().join("kontiki"))) as _], RepositoryKey::derive(PASSWORD, name));
+    let (storage, key) = (
+        [Arc::new(Directory(directory.path().join("kontiki"))) as _],
+        RepositoryKey::derive(PASSWORD, name),
+    );
     let init = WorkerJob::Maintain {
         key: key.clone(),
-        task: RepositoryTask::Init { password: PASSWORD.to_owned() },
+        task: RepositoryTask::Init {
+            password: PASSWORD.to_owned(),
+        },
     };
     serve_worker(
         VolumeWorker::spawn_program(&options.kontiki, &init).await?,
@@ -74,10 +83,20 @@ pub(super) async fn backups(
         |_| {},
     )
     .await?;
-    let source = SourceVolume { files: volume.clone(), reflinks: None };
-    let scratch = ScratchSpace { directory: directory.path().to_owned(), bytes_max: 0 };
+    let source = SourceVolume {
+        files: volume.clone(),
+        reflinks: None,
+    };
+    let scratch = ScratchSpace {
+        directory: directory.path().to_owned(),
+        bytes_max: 0,
+    };
     let job = WorkerJob::Backup {
-        volumes: vec![BackupVolume { source, key, tags: Vec::new() }],
+        volumes: vec![BackupVolume {
+            source,
+            key,
+            tags: Vec::new(),
+        }],
         scratch,
         host: name.to_owned(),
     };
@@ -87,12 +106,19 @@ pub(super) async fn backups(
         tokio::time::sleep(COOLING).await;
         let worker = VolumeWorker::spawn_program(&options.kontiki, &job).await?;
         let pid = worker.process.id();
-        let (outcome, ours) =
-            measure(pid, serve_worker(worker, &storage, RepositoryAccess::Append, |_| {})).await?;
+        let (outcome, ours) = measure(
+            pid,
+            serve_worker(worker, &storage, RepositoryAccess::Append, |_| {}),
+        )
+        .await?;
         let mut child = restic("backup").arg(&volume).spawn()?;
         let (status, peer) = measure(child.id(), child.wait()).await?;
         anyhow::ensure!(status?.success(), "restic failed");
-        table.value(&format!("{name}_{round}"), ours.cpu_seconds / peer.cpu_seconds, "x");
+        table.value(
+            &format!("{name}_{round}"),
+            ours.cpu_seconds / peer.cpu_seconds,
+            "x",
+        );
         table.note(&format!(
             "CPU time: {} s, restic {} s with {} MB; files: {files}; pause: {} ms",
             rounded(ours.cpu_seconds),
@@ -108,18 +134,28 @@ pub(super) async fn backups(
 /// The cost of a child process and of this one, until the work is done and the child is gone.
 async fn measure<T>(pid: Option<u32>, work: impl Future<Output = T>) -> anyhow::Result<(T, ProcessCost)> {
     const INTERVAL: Duration = Duration::from_millis(50);
-    let (path, before) = (format!("/proc/{}/status", pid.context("the process has ended")?), cpu_seconds()?);
+    let (path, before) = (
+        format!("/proc/{}/status", pid.context("the process has ended")?),
+        cpu_seconds()?,
+    );
     let mut peak_kib = 0.0;
     let watch = async {
         while let Ok(status) = fs::read_to_string(&path) {
-            let field =
-                status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+            let field = status
+                .lines()
+                .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
             peak_kib = field.and_then(|kib| kib.parse().ok()).unwrap_or(peak_kib);
             tokio::time::sleep(INTERVAL).await;
         }
     };
     let (result, ()) = tokio::join!(work, watch);
-    Ok((result, ProcessCost { cpu_seconds: cpu_seconds()? - before, peak_mb: peak_kib * 1024.0 / 1e6 }))
+    Ok((
+        result,
+        ProcessCost {
+            cpu_seconds: cpu_seconds()? - before,
+            peak_mb: peak_kib * 1024.0 / 1e6,
+        },
+    ))
 }
 
 fn cpu_seconds() -> nix::Result<f64> {
@@ -172,7 +208,9 @@ impl RepositoryStorage for Directory {
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        let Some(range) = range else { return fs::read(self.0.join(path)).map(Bytes::from) };
+        let Some(range) = range else {
+            return fs::read(self.0.join(path)).map(Bytes::from);
+        };
         let mut content = vec![0; (range.end - range.start) as usize];
         File::open(self.0.join(path))?.read_exact_at(&mut content, range.start)?;
         Ok(content.into())

@@ -33,25 +33,48 @@ pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) 
     let mut writer = subject.target.connect().await?;
     for index in 0..OBJECTS {
         let body = objects::config_map(&format!("w-{index}"), 0);
-        writer.send(&EncodedRequest::with_body(Method::POST, &maps, JSON, body)).await?;
+        writer
+            .send(&EncodedRequest::with_body(Method::POST, &maps, JSON, body))
+            .await?;
     }
     let revision = revision(&mut writer, &maps).await?;
     let writes = subject.scaled(WRITES);
     let streams = open(subject, &format!("{maps}?watch=true&resourceVersion={revision}")).await?;
     let watchers = streams.len();
     let meter = CpuMeter::start(&subject.pids)?;
-    let tasks: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(arrivals(stream, writes))).collect();
+    let tasks: Vec<_> = streams
+        .into_iter()
+        .map(|stream| tokio::spawn(arrivals(stream, writes)))
+        .collect();
     let sent = write(subject, &mut writer, &maps, writes).await?;
     let mut delays = Vec::with_capacity(watchers * writes);
     for task in tasks {
         let arrived = tokio::time::timeout(DRAIN_MAX, task).await???;
-        ensure!(arrived.len() == writes, "a watcher received {} of {writes} writes", arrived.len());
-        delays.extend(arrived.iter().zip(&sent).map(|(arrived, sent)| arrived.duration_since(*sent)));
+        ensure!(
+            arrived.len() == writes,
+            "a watcher received {} of {writes} writes",
+            arrived.len()
+        );
+        delays.extend(
+            arrived
+                .iter()
+                .zip(&sent)
+                .map(|(arrived, sent)| arrived.duration_since(*sent)),
+        );
     }
     let reading = meter.read()?;
     delays.sort_unstable();
     let events = delays.len();
-    table.load("watch_event_500", 1, &LoadResult { reading, delays, bytes: 0 }, events);
+    table.load(
+        "watch_event_500",
+        1,
+        &LoadResult {
+            reading,
+            delays,
+            bytes: 0,
+        },
+        events,
+    );
     Ok(())
 }
 
@@ -69,7 +92,11 @@ async fn open(subject: &ServerUnderTest, path: &str) -> anyhow::Result<Vec<Incom
 
 async fn stream(connection: &mut LoadConnection, path: &str) -> anyhow::Result<Incoming> {
     let response = connection.open(&EncodedRequest::get(path)).await?;
-    ensure!(response.status() == http::StatusCode::OK, "a watch answers {}", response.status());
+    ensure!(
+        response.status() == http::StatusCode::OK,
+        "a watch answers {}",
+        response.status()
+    );
     Ok(response.into_body())
 }
 
@@ -112,8 +139,14 @@ async fn arrivals(mut stream: Incoming, count: usize) -> anyhow::Result<Vec<Inst
 
 /// The current revision of a collection.
 pub(super) async fn revision(connection: &mut LoadConnection, path: &str) -> anyhow::Result<String> {
-    let answer = connection.send(&EncodedRequest::get(format!("{path}?limit=1"))).await?;
+    let answer = connection
+        .send(&EncodedRequest::get(format!("{path}?limit=1")))
+        .await?;
     let head = String::from_utf8_lossy(&answer.head).into_owned();
-    let found = head.split_once("\"resourceVersion\":\"").and_then(|(_, rest)| rest.split('"').next());
-    Ok(found.ok_or_else(|| anyhow::anyhow!("a list without resourceVersion: {head}"))?.to_owned())
+    let found = head
+        .split_once("\"resourceVersion\":\"")
+        .and_then(|(_, rest)| rest.split('"').next());
+    Ok(found
+        .ok_or_else(|| anyhow::anyhow!("a list without resourceVersion: {head}"))?
+        .to_owned())
 }

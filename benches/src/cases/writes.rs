@@ -46,7 +46,12 @@ pub(super) async fn config_maps(subject: &ServerUnderTest, table: &mut ResultTab
 pub(super) async fn create_pods(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let pods = collection(NAMESPACE, "pods");
     let calls = (0..subject.scaled(OPERATIONS)).map(|index| {
-        EncodedRequest::with_body(Method::POST, &pods, JSON, objects::pod(&format!("pod-{index:05}")))
+        EncodedRequest::with_body(
+            Method::POST,
+            &pods,
+            JSON,
+            objects::pod(&format!("pod-{index:05}")),
+        )
     });
     row(subject, table, "create_pod", 16, calls.collect()).await
 }

@@ -54,20 +54,41 @@ impl SimulatedCluster {
         let nodes = load.nodes;
         let applications = workload::applications(nodes * load.pods);
         let namespaces = applications.chunk_by(|one, next| one.namespace == next.namespace);
-        let changing = namespaces.take(load.namespaces.map_or(usize::MAX, usize::from)).map(<[_]>::len).sum();
-        let mut cluster =
-            Self { admin, tally: Arc::default(), nodes: JoinSet::new(), applications, changing };
+        let changing = namespaces
+            .take(load.namespaces.map_or(usize::MAX, usize::from))
+            .map(<[_]>::len)
+            .sum();
+        let mut cluster = Self {
+            admin,
+            tally: Arc::default(),
+            nodes: JoinSet::new(),
+            applications,
+            changing,
+        };
         for number in 0..nodes {
-            cluster.nodes.spawn(HollowNode::new(number, cluster.tally.clone()).run(servers.clone()));
+            cluster
+                .nodes
+                .spawn(HollowNode::new(number, cluster.tally.clone()).run(servers.clone()));
             if (nodes - 1 - number).is_multiple_of(JOINING_MAX) {
                 cluster.watches_open().await?;
             }
         }
-        for name in cluster.applications.iter().map(|one| &one.namespace).collect::<BTreeSet<_>>() {
-            retry(&cluster.admin, &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } })))
-                .await?;
-            retry(&cluster.admin, &EncodedRequest::get(objects::collection(name, "serviceaccounts/default")))
-                .await?;
+        for name in cluster
+            .applications
+            .iter()
+            .map(|one| &one.namespace)
+            .collect::<BTreeSet<_>>()
+        {
+            retry(
+                &cluster.admin,
+                &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } })),
+            )
+            .await?;
+            retry(
+                &cluster.admin,
+                &EncodedRequest::get(objects::collection(name, "serviceaccounts/default")),
+            )
+            .await?;
         }
         Ok(cluster)
     }
@@ -77,33 +98,55 @@ impl SimulatedCluster {
     }
 
     pub(super) async fn watches_open(&self) -> Result<()> {
-        until("open watches", self.nodes.len() * WATCHES_A_NODE, || self.tally.watching.load(Relaxed)).await
+        until("open watches", self.nodes.len() * WATCHES_A_NODE, || {
+            self.tally.watching.load(Relaxed)
+        })
+        .await
     }
 
     /// Creates all Deployments and Services at once, and waits until their pods run. Returns their number.
     pub(super) async fn deploy(&self) -> Result<usize> {
-        self.send(self.applications.iter().flat_map(ScaleApplication::create).collect()).await?;
+        self.send(
+            self.applications
+                .iter()
+                .flat_map(ScaleApplication::create)
+                .collect(),
+        )
+        .await?;
         until("running pods", [self.pods(), 0], || self.running()).await?;
         Ok(self.pods())
     }
 
     /// Replaces pods, and returns their number.
     pub(super) async fn roll_out(&self) -> Result<usize> {
-        self.send(self.applications[..self.changing].iter().map(ScaleApplication::roll_out).collect())
-            .await?;
+        self.send(
+            self.applications[..self.changing]
+                .iter()
+                .map(ScaleApplication::roll_out)
+                .collect(),
+        )
+        .await?;
         let replaced = self.pods() - self.lasting_pods();
-        until("old and new pods", [self.lasting_pods(), replaced], || self.running()).await?;
+        until("old and new pods", [self.lasting_pods(), replaced], || {
+            self.running()
+        })
+        .await?;
         Ok(replaced)
     }
 
     fn lasting_pods(&self) -> usize {
-        self.applications[self.changing..].iter().map(|one| one.replicas).sum()
+        self.applications[self.changing..]
+            .iter()
+            .map(|one| one.replicas)
+            .sum()
     }
 
     /// Deletes the namespaces of the replaced pods, and waits until they are gone.
     pub(super) async fn delete(&self) -> Result<()> {
-        let names: BTreeSet<_> =
-            self.applications[..self.changing].iter().map(|one| &one.namespace).collect();
+        let names: BTreeSet<_> = self.applications[..self.changing]
+            .iter()
+            .map(|one| &one.namespace)
+            .collect();
         let paths = Vec::from_iter(names.into_iter().map(|name| format!("/api/v1/namespaces/{name}")));
         let delete =
             |path: &String| EncodedRequest::with_body(http::Method::DELETE, path, "application/json", "{}");
@@ -130,12 +173,16 @@ impl SimulatedCluster {
     /// Waits until the controllers have reported all pods: for a second, neither a status nor endpoints are written.
     pub(super) async fn settle(&self) -> Result<()> {
         let mut connection = self.connect().await?;
-        for resource in
-            ["apis/apps/v1/deployments", "apis/discovery.k8s.io/v1/endpointslices", "api/v1/endpoints"]
-        {
+        for resource in [
+            "apis/apps/v1/deployments",
+            "apis/discovery.k8s.io/v1/endpointslices",
+            "api/v1/endpoints",
+        ] {
             let from_now = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
-            let mut changes =
-                connection.open(&EncodedRequest::get(format!("/{resource}?{from_now}"))).await?.into_body();
+            let mut changes = connection
+                .open(&EncodedRequest::get(format!("/{resource}?{from_now}")))
+                .await?
+                .into_body();
             while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_secs(1), changes.frame()).await {
                 frame?;
             }
@@ -157,7 +204,11 @@ impl SimulatedCluster {
             {
                 return Ok(());
             }
-            ensure!(began.elapsed() < STALL_MAX, "{} is incomplete: {status} {subsets}", first.name);
+            ensure!(
+                began.elapsed() < STALL_MAX,
+                "{} is incomplete: {status} {subsets}",
+                first.name
+            );
             tokio::time::sleep(POLL_EVERY).await;
         }
     }
@@ -165,7 +216,10 @@ impl SimulatedCluster {
     /// The number of writes so far.
     pub(super) async fn revision(&self) -> Result<f64> {
         let list = get(&self.admin, "/api/v1/namespaces?limit=1").await?;
-        Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
+        Ok(list["metadata"]["resourceVersion"]
+            .as_str()
+            .unwrap_or_default()
+            .parse()?)
     }
 
     fn running(&self) -> [usize; 2] {
@@ -174,7 +228,9 @@ impl SimulatedCluster {
 
     /// A connection that has shown its credentials. Until then, a server may close it to make room for those of returning nodes.
     async fn connect(&self) -> Result<LoadConnection> {
-        Ok(until_answered(&self.admin, &EncodedRequest::get("/version")).await?.0)
+        Ok(until_answered(&self.admin, &EncodedRequest::get("/version"))
+            .await?
+            .0)
     }
 
     async fn send(&self, calls: Vec<EncodedRequest>) -> Result<()> {
@@ -194,7 +250,9 @@ impl SimulatedCluster {
 }
 
 pub(super) async fn get(server: &LoadTarget, path: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&retry(server, &EncodedRequest::get(path)).await?)?)
+    Ok(serde_json::from_slice(
+        &retry(server, &EncodedRequest::get(path)).await?,
+    )?)
 }
 
 /// Repeats a request until it succeeds, and returns the body of the answer.
@@ -211,12 +269,21 @@ async fn until_answered(
         let attempt = async {
             let mut connection = server.connect().await?;
             let (status, body) = connection.fetch(call).await?;
-            ensure!((200..300).contains(&status), "{status}: {}", String::from_utf8_lossy(&body));
+            ensure!(
+                (200..300).contains(&status),
+                "{status}: {}",
+                String::from_utf8_lossy(&body)
+            );
             Ok((connection, body))
         };
         match attempt.await {
             Ok(answered) => return Ok(answered),
-            Err(error) => ensure!(began.elapsed() < STALL_MAX, "{} {}: {error:#}", call.method, call.path),
+            Err(error) => ensure!(
+                began.elapsed() < STALL_MAX,
+                "{} {}: {error:#}",
+                call.method,
+                call.path
+            ),
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
@@ -230,7 +297,10 @@ pub(super) async fn until<T: PartialEq + std::fmt::Debug>(
 ) -> Result<()> {
     let (mut last, mut changed) = (read(), Instant::now());
     while last != wanted {
-        ensure!(changed.elapsed() < STALL_MAX, "{what}: {last:?} instead of {wanted:?}");
+        ensure!(
+            changed.elapsed() < STALL_MAX,
+            "{what}: {last:?} instead of {wanted:?}"
+        );
         tokio::time::sleep(POLL_EVERY).await;
         let now = read();
         if now != last {

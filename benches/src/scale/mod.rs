@@ -61,7 +61,10 @@ impl ScaleResults {
     }
 
     fn get(&self, name: &str) -> Option<f64> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
+        self.0
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| *value)
     }
 }
 
@@ -87,18 +90,37 @@ pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -
         namespaces: size.namespaces,
     };
     for nodes in &size.nodes {
-        columns.push((format!("{nodes} nodes"), of_kontiki(program, size.servers.parse()?, load(nodes))?));
+        columns.push((
+            format!("{nodes} nodes"),
+            of_kontiki(program, size.servers.parse()?, load(nodes))?,
+        ));
     }
     if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
-        columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, load(nodes))?));
+        columns.push((
+            format!("Upstream, {nodes} nodes"),
+            of_upstream(binaries, load(nodes))?,
+        ));
     }
     let (titles, figures): (Vec<String>, Vec<ScaleResults>) = columns.into_iter().unzip();
     let mut out = std::io::stdout();
-    writeln!(out, "| | {} |\n|---|{}", titles.join(" | "), "--:|".repeat(titles.len()))?;
+    writeln!(
+        out,
+        "| | {} |\n|---|{}",
+        titles.join(" | "),
+        "--:|".repeat(titles.len())
+    )?;
     for (name, _) in &figures[0].0 {
-        let cell =
-            |column: &ScaleResults| column.get(name).map(|value| format!("{value:.1}")).unwrap_or_default();
-        writeln!(out, "| {name} | {} |", figures.iter().map(cell).collect::<Vec<_>>().join(" | "))?;
+        let cell = |column: &ScaleResults| {
+            column
+                .get(name)
+                .map(|value| format!("{value:.1}"))
+                .unwrap_or_default()
+        };
+        writeln!(
+            out,
+            "| {name} | {} |",
+            figures.iter().map(cell).collect::<Vec<_>>().join(" | ")
+        )?;
     }
     Ok(())
 }
@@ -107,10 +129,26 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
     let upstream = UpstreamControlPlane::for_scale(binaries, &node::token_file(load.nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
     runtime()?.block_on(async {
-        let (cluster, mut figures) =
-            (SimulatedCluster::start(admin, [anonymous].into(), load).await?, ScaleResults::default());
-        measure(&cluster, &upstream.processes(), "deployment", cluster.deploy(), &mut figures).await?;
-        measure(&cluster, &upstream.processes(), "rollout", cluster.roll_out(), &mut figures).await?;
+        let (cluster, mut figures) = (
+            SimulatedCluster::start(admin, [anonymous].into(), load).await?,
+            ScaleResults::default(),
+        );
+        measure(
+            &cluster,
+            &upstream.processes(),
+            "deployment",
+            cluster.deploy(),
+            &mut figures,
+        )
+        .await?;
+        measure(
+            &cluster,
+            &upstream.processes(),
+            "rollout",
+            cluster.roll_out(),
+            &mut figures,
+        )
+        .await?;
         add_tally(&cluster, &mut figures);
         Ok(figures)
     })
@@ -121,14 +159,23 @@ fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResu
     // A thread of its own, because it stays in the network of the clients.
     let played = std::thread::scope(|scope| {
         scope
-            .spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, load))))
+            .spawn(|| {
+                servers
+                    .enter()
+                    .and_then(|()| runtime()?.block_on(play(&mut servers, count, load)))
+            })
             .join()
     });
-    played.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).with_context(|| {
-        let logs = servers.logs();
-        let lines: Vec<&str> = logs.lines().collect();
-        format!("the log ends with:\n{}", lines[lines.len().saturating_sub(20)..].join("\n"))
-    })
+    played
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        .with_context(|| {
+            let logs = servers.logs();
+            let lines: Vec<&str> = logs.lines().collect();
+            format!(
+                "the log ends with:\n{}",
+                lines[lines.len().saturating_sub(20)..].join("\n")
+            )
+        })
 }
 
 async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
@@ -147,11 +194,17 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
         figures.add(IDLE, used.cpu_ms / used.wall.as_secs_f64());
     }
     measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
-    figures
-        .add("deployment: stored kB per pod", (stored_kb(&cluster).await? - stored) / real(cluster.pods()));
+    figures.add(
+        "deployment: stored kB per pod",
+        (stored_kb(&cluster).await? - stored) / real(cluster.pods()),
+    );
     let joining = async {
         let began = Instant::now();
-        if count > 1 { start(servers, count).await.map(|()| Some(began.elapsed())) } else { Ok(None) }
+        if count > 1 {
+            start(servers, count).await.map(|()| Some(began.elapsed()))
+        } else {
+            Ok(None)
+        }
     };
     let rollout = measure(&cluster, &pids, "rollout", cluster.roll_out(), &mut figures);
     if let ((), Some(took)) = tokio::try_join!(rollout, joining)? {
@@ -177,7 +230,9 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
 async fn start(servers: &mut ServerProcesses, host: usize) -> Result<()> {
     servers.start(host)?;
     until("the kubeconfig exists", true, || servers.targets(host).is_ok()).await?;
-    retry(&servers.targets(host)?.0, &EncodedRequest::get("/readyz")).await.map(drop)
+    retry(&servers.targets(host)?.0, &EncodedRequest::get("/readyz"))
+        .await
+        .map(drop)
 }
 
 async fn measure(
@@ -193,14 +248,20 @@ async fn measure(
     cluster.settle().await?;
     cluster.verify().await?;
     figures.add(&format!("{name}: CPU-ms per pod"), meter.read()?.cpu_ms / pods);
-    figures.add(&format!("{name}: writes per pod"), (cluster.revision().await? - revision) / pods);
+    figures.add(
+        &format!("{name}: writes per pod"),
+        (cluster.revision().await? - revision) / pods,
+    );
     figures.add(&format!("{name}: memory, MB"), rss_mb(pids)?);
     figures.add(&format!("{name}: of that mapped, MB"), mapped_mb(pids)?);
     Ok(())
 }
 
 async fn stored_kb(cluster: &SimulatedCluster) -> Result<f64> {
-    Ok(get(&cluster.admin, STORE).await?["bytes"].as_f64().context("the size of the store")? / 1e3)
+    Ok(get(&cluster.admin, STORE).await?["bytes"]
+        .as_f64()
+        .context("the size of the store")?
+        / 1e3)
 }
 
 async fn leader(servers: &ServerProcesses) -> Result<usize> {
@@ -216,18 +277,27 @@ async fn leader(servers: &ServerProcesses) -> Result<usize> {
 async fn add_one_pod(cluster: &SimulatedCluster, figures: &mut ScaleResults) -> Result<()> {
     let visited = async || {
         let page = retry(&cluster.admin, &EncodedRequest::get(CONTROLLER_METRICS)).await?;
-        let sample =
-            |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
+        let sample = |line: &str| {
+            line.strip_prefix("kontiki_cache_visited_objects_total ")?
+                .parse::<f64>()
+                .ok()
+        };
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
     };
     // The metrics of the address ranges visit each node, so reading the counter increases it.
     let (earlier, before, began) = (visited().await?, visited().await?, Instant::now());
     cluster.add_pod("single").await?;
-    figures.add("one more pod: ms until it runs", began.elapsed().as_secs_f64() * 1e3);
+    figures.add(
+        "one more pod: ms until it runs",
+        began.elapsed().as_secs_f64() * 1e3,
+    );
     cluster.settle().await?;
     // Earlier releases lack the metric.
     if let (Some(earlier), Some(before), Some(after)) = (earlier, before, visited().await?) {
-        figures.add("one more pod: objects visited", (after - before) - (before - earlier));
+        figures.add(
+            "one more pod: objects visited",
+            (after - before) - (before - earlier),
+        );
     }
     Ok(())
 }
@@ -246,10 +316,17 @@ async fn kill(
         servers.start(leader)?;
     }
     let object = json!({ "metadata": { "generateName": "first-" } });
-    retry(&cluster.admin, &workload::post(objects::collection("default", "configmaps"), &object)).await?;
+    retry(
+        &cluster.admin,
+        &workload::post(objects::collection("default", "configmaps"), &object),
+    )
+    .await?;
     figures.add("kill -9: seconds until a write", began.elapsed().as_secs_f64());
     cluster.add_pod("after-kill").await?;
-    figures.add("kill -9: seconds until a new pod runs", began.elapsed().as_secs_f64());
+    figures.add(
+        "kill -9: seconds until a new pod runs",
+        began.elapsed().as_secs_f64(),
+    );
     cluster.watches_open().await?;
     // A watch that cannot resume learns it just after it has opened.
     cluster.settle().await?;
@@ -258,8 +335,14 @@ async fn kill(
 }
 
 fn add_tally(cluster: &SimulatedCluster, figures: &mut ScaleResults) {
-    figures.add("watches that listed again", real(cluster.tally.relists.load(Relaxed)));
-    figures.add("lease renewals refused with 429", real(cluster.tally.refused_renewals.load(Relaxed)));
+    figures.add(
+        "watches that listed again",
+        real(cluster.tally.relists.load(Relaxed)),
+    );
+    figures.add(
+        "lease renewals refused with 429",
+        real(cluster.tally.refused_renewals.load(Relaxed)),
+    );
     figures.add("nodes marked as lost", real(cluster.tally.lost.load(Relaxed)));
 }
 
@@ -267,13 +350,19 @@ fn add_tally(cluster: &SimulatedCluster, figures: &mut ScaleResults) {
 fn targets(access: KubeconfigAccess) -> Result<(LoadTarget, LoadTarget)> {
     Ok((
         LoadTarget::new(&access)?,
-        LoadTarget::new(&KubeconfigAccess { client: None, token: None, ..access })?,
+        LoadTarget::new(&KubeconfigAccess {
+            client: None,
+            token: None,
+            ..access
+        })?,
     ))
 }
 
 /// One thread, so that the other cores belong to the servers.
 fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+    Ok(tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?)
 }
 
 fn real(count: usize) -> f64 {
@@ -287,8 +376,15 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let figures =
-        of_kontiki(&tests::cluster::kontiki()?, 1, ScaleLoad { nodes: 3, pods: 30, namespaces: None })?;
+    let figures = of_kontiki(
+        &tests::cluster::kontiki()?,
+        1,
+        ScaleLoad {
+            nodes: 3,
+            pods: 30,
+            namespaces: None,
+        },
+    )?;
     let bounds = [
         ("deployment: writes per pod", 14.0),
         // More than in a large cluster, because all Deployments have only five pods.

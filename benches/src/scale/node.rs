@@ -56,7 +56,9 @@ struct PodCondition {
 
 impl PodStatus {
     fn is_ready(&self) -> bool {
-        self.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True")
+        self.conditions
+            .iter()
+            .any(|condition| condition.r#type == "Ready" && condition.status == "True")
     }
 }
 
@@ -78,7 +80,11 @@ pub(super) fn token_file(nodes: usize) -> String {
 
 impl HollowNode {
     pub(super) fn new(number: usize, tally: Arc<NodeCounters>) -> Self {
-        Self { number, name: format!("node-{number}"), tally }
+        Self {
+            number,
+            name: format!("node-{number}"),
+            tally,
+        }
     }
 
     /// Runs until it is dropped. After a failure, the node connects to the next server.
@@ -86,8 +92,10 @@ impl HollowNode {
         let watch = |selection| {
             ResumingWatch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone())
         };
-        let (mut of_pods, mut of_node) =
-            (watch("pods?fieldSelector=spec.nodeName"), watch("nodes?fieldSelector=metadata.name"));
+        let (mut of_pods, mut of_node) = (
+            watch("pods?fieldSelector=spec.nodeName"),
+            watch("nodes?fieldSelector=metadata.name"),
+        );
         let (mut pods, mut is_registered) = (RunningPods::default(), false);
         for server in servers.iter().cycle().skip(self.number % servers.len()) {
             // A failure that lasts stops the progress of the test, which reports it.
@@ -166,10 +174,17 @@ impl HollowNode {
             let is_ready = watch.next::<PodOrNode>(&mut connection).await?.status.is_ready();
             if was_ready && !is_ready {
                 self.tally.lost.fetch_add(1, Relaxed);
-                let (path, patch) =
-                    (format!("/api/v1/nodes/{}/status", self.name), json!({ "status": node_status() }));
+                let (path, patch) = (
+                    format!("/api/v1/nodes/{}/status", self.name),
+                    json!({ "status": node_status() }),
+                );
                 connection
-                    .settle(&EncodedRequest::with_body(Method::PATCH, path, STRATEGIC, patch.to_string()))
+                    .settle(&EncodedRequest::with_body(
+                        Method::PATCH,
+                        path,
+                        STRATEGIC,
+                        patch.to_string(),
+                    ))
                     .await?;
             }
             was_ready = is_ready;
@@ -186,13 +201,24 @@ impl HollowNode {
         let report = String::from_utf8(objects::pod_status_patch(0))?;
         loop {
             let PodOrNode { metadata, status } = watch.next(&mut connection).await?;
-            let ObjectMeta { namespace, name, uid, labels, deletion_timestamp } = metadata;
+            let ObjectMeta {
+                namespace,
+                name,
+                uid,
+                labels,
+                deletion_timestamp,
+            } = metadata;
             let path = format!("{}/{name}", objects::collection(&namespace, "pods"));
             let count = &self.tally.running[usize::from(labels.get(ROUND).is_some_and(|round| round == "1"))];
             if deletion_timestamp.is_some() {
                 let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } }).to_string();
                 connection
-                    .settle(&EncodedRequest::with_body(Method::DELETE, path, "application/json", options))
+                    .settle(&EncodedRequest::with_body(
+                        Method::DELETE,
+                        path,
+                        "application/json",
+                        options,
+                    ))
                     .await?;
                 count.fetch_sub(usize::from(running.remove(&uid)), Relaxed);
                 continue;
@@ -205,7 +231,12 @@ impl HollowNode {
                 // The pods of a node that was marked as lost keep their addresses. A second one would be refused.
                 let address = status.pod_ip.unwrap_or_else(|| {
                     *addresses += 1;
-                    format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250)
+                    format!(
+                        "10.{}.{}.{}",
+                        128 + self.number / 256,
+                        self.number % 256,
+                        2 + *addresses % 250
+                    )
                 });
                 let patch = report.replace("10.244.0.9", &address);
                 connection

@@ -27,26 +27,55 @@ impl ServerProcesses {
         let folder = TempDir::new()?;
         std::fs::write(folder.path().join("tokens"), tokens)?;
         let (processes, hosts) = ((0..count).map(|_| None).collect(), Hosts::make(count + 1)?);
-        Ok(Self { program: program.to_owned(), processes, hosts, folder })
+        Ok(Self {
+            program: program.to_owned(),
+            processes,
+            hosts,
+            folder,
+        })
     }
 
     /// Moves this thread, and those that it starts, to the host of the clients.
     pub(super) fn enter(&self) -> Result<()> {
         let namespace = std::fs::File::open(self.hosts.entrance(self.processes.len()))?;
-        Ok(nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?)
+        Ok(nix::sched::setns(
+            namespace,
+            nix::sched::CloneFlags::CLONE_NEWNET,
+        )?)
     }
 
     pub(super) fn start(&mut self, host: usize) -> Result<()> {
         let mut command = self.hosts.command(host, &self.program);
-        command.args(["server", "--no-agent", CLUSTER_CIDR, "--advertise-address", &Hosts::address(host)]);
-        command.args(["--name", &format!("server-{host}"), "--data-dir"]).arg(self.path(host, "data"));
+        command.args([
+            "server",
+            "--no-agent",
+            CLUSTER_CIDR,
+            "--advertise-address",
+            &Hosts::address(host),
+        ]);
+        command
+            .args(["--name", &format!("server-{host}"), "--data-dir"])
+            .arg(self.path(host, "data"));
         command.arg("--kubeconfig").arg(self.path(host, "kubeconfig"));
-        command.arg("--token-auth-file").arg(self.folder.path().join("tokens"));
+        command
+            .arg("--token-auth-file")
+            .arg(self.folder.path().join("tokens"));
         if host > 0 {
-            command.args(["--join", &url(0), "--token-file"]).arg(self.path(0, "data/server/join-token"));
+            command
+                .args(["--join", &url(0), "--token-file"])
+                .arg(self.path(0, "data/server/join-token"));
         }
-        let log = std::fs::File::options().create(true).append(true).open(self.path(host, "log"))?;
-        self.processes[host] = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?);
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.path(host, "log"))?;
+        self.processes[host] = Some(
+            command
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(log)
+                .spawn()?,
+        );
         Ok(())
     }
 
@@ -70,9 +99,15 @@ impl ServerProcesses {
 
     /// The size of the first server's data directory in MB.
     pub(super) fn disk_mb(&self) -> Result<f64> {
-        let printed =
-            std::process::Command::new("du").args(["-s", "-B1000000"]).arg(self.path(0, "data")).output()?;
-        Ok(String::from_utf8(printed.stdout)?.split_whitespace().next().unwrap_or_default().parse()?)
+        let printed = std::process::Command::new("du")
+            .args(["-s", "-B1000000"])
+            .arg(self.path(0, "data"))
+            .output()?;
+        Ok(String::from_utf8(printed.stdout)?
+            .split_whitespace()
+            .next()
+            .unwrap_or_default()
+            .parse()?)
     }
 
     /// The logs of all servers.

@@ -47,7 +47,14 @@ struct VersionMeta {
 
 impl ResumingWatch {
     pub(super) fn new(path: String, tally: Arc<NodeCounters>) -> Self {
-        Self { path, tally, version: None, unconfirmed: None, body: None, unread: Vec::new() }
+        Self {
+            path,
+            tally,
+            version: None,
+            unconfirmed: None,
+            body: None,
+            unread: Vec::new(),
+        }
     }
 
     /// The next object that was added or changed.
@@ -81,9 +88,10 @@ impl ResumingWatch {
     }
 
     pub(super) fn close(&mut self) {
-        self.tally
-            .watching
-            .fetch_sub(usize::from(self.body.take().is_some() && self.version.is_some()), Relaxed);
+        self.tally.watching.fetch_sub(
+            usize::from(self.body.take().is_some() && self.version.is_some()),
+            Relaxed,
+        );
         self.unconfirmed = None;
         self.unread.clear();
     }
@@ -96,7 +104,9 @@ impl ResumingWatch {
             match &mut self.body {
                 None => self.open(connection).await?,
                 Some(body) => match body.frame().await {
-                    Some(frame) => self.unread.extend_from_slice(&frame?.into_data().unwrap_or_default()),
+                    Some(frame) => self
+                        .unread
+                        .extend_from_slice(&frame?.into_data().unwrap_or_default()),
                     None => self.close(),
                 },
             }
@@ -108,7 +118,10 @@ impl ResumingWatch {
             Some(version) => format!("resourceVersion={version}"),
             None => "sendInitialEvents=true&resourceVersionMatch=NotOlderThan".to_owned(),
         };
-        let call = EncodedRequest::get(format!("{}&watch=true&allowWatchBookmarks=true&{start}", self.path));
+        let call = EncodedRequest::get(format!(
+            "{}&watch=true&allowWatchBookmarks=true&{start}",
+            self.path
+        ));
         let answer = connection.open(&call).await?;
         if answer.status() == 429 {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -116,7 +129,9 @@ impl ResumingWatch {
         }
         ensure!(answer.status().is_success(), "{}: {}", call.path, answer.status());
         self.body = Some(answer.into_body());
-        self.tally.watching.fetch_add(usize::from(self.version.is_some()), Relaxed);
+        self.tally
+            .watching
+            .fetch_add(usize::from(self.version.is_some()), Relaxed);
         Ok(())
     }
 }

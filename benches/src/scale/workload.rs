@@ -27,12 +27,17 @@ pub(super) fn applications(pods: usize) -> Vec<ScaleApplication> {
         let pods = PODS_A_NAMESPACE.min(pods - first);
         let mut sizes = [vec![250; pods / 4 / 250], vec![30; pods / 4 / 30]].concat();
         sizes.extend(vec![5; (pods - sizes.iter().sum::<usize>()) / 5]);
-        all.extend(sizes.into_iter().enumerate().map(|(index, replicas)| ScaleApplication {
-            namespace: format!("scale-{number}"),
-            name: format!("app-{index}"),
-            replicas,
-            has_service: index % 2 == 0,
-        }));
+        all.extend(
+            sizes
+                .into_iter()
+                .enumerate()
+                .map(|(index, replicas)| ScaleApplication {
+                    namespace: format!("scale-{number}"),
+                    name: format!("app-{index}"),
+                    replicas,
+                    has_service: index % 2 == 0,
+                }),
+        );
     }
     all
 }
@@ -40,7 +45,12 @@ pub(super) fn applications(pods: usize) -> Vec<ScaleApplication> {
 impl ScaleApplication {
     /// One pod with a Service, in the fullest namespace.
     pub(super) fn single(name: &str) -> Self {
-        Self { namespace: "scale-0".to_owned(), name: name.to_owned(), replicas: 1, has_service: true }
+        Self {
+            namespace: "scale-0".to_owned(),
+            name: name.to_owned(),
+            replicas: 1,
+            has_service: true,
+        }
     }
 
     pub(super) fn create(&self) -> Vec<EncodedRequest> {
@@ -51,11 +61,17 @@ impl ScaleApplication {
             "spec": { "containers": pod["spec"]["containers"] },
         });
         let spec = json!({ "replicas": self.replicas, "selector": { "matchLabels": selector }, "template": template });
-        let mut calls = vec![post(self.collection(), &json!({ "metadata": { "name": name }, "spec": spec }))];
+        let mut calls = vec![post(
+            self.collection(),
+            &json!({ "metadata": { "name": name }, "spec": spec }),
+        )];
         if self.has_service {
             let spec = json!({ "selector": selector, "ports": [{ "port": 80, "targetPort": "http" }] });
             let services = objects::collection(&self.namespace, "services");
-            calls.push(post(services, &json!({ "metadata": { "name": name }, "spec": spec })));
+            calls.push(post(
+                services,
+                &json!({ "metadata": { "name": name }, "spec": spec }),
+            ));
         }
         calls
     }
@@ -83,6 +99,9 @@ pub(super) fn post(path: impl Into<String>, object: &Value) -> EncodedRequest {
 fn all_pods_belong_to_a_deployment() {
     for nodes in [1, 4, 100, 133, 5000] {
         let all = applications(nodes * 30);
-        assert_eq!(all.iter().map(|application| application.replicas).sum::<usize>(), nodes * 30);
+        assert_eq!(
+            all.iter().map(|application| application.replicas).sum::<usize>(),
+            nodes * 30
+        );
     }
 }

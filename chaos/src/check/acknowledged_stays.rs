@@ -28,11 +28,22 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
                     continue;
                 }
                 evidence.examined();
-                let found = items.iter().find(|(at, _)| at == key).map(|(_, version)| *version);
-                if !stays(timeline, key, matches!(step, WriteStep::Delete(_)), revision, found) {
+                let found = items
+                    .iter()
+                    .find(|(at, _)| at == key)
+                    .map(|(_, version)| *version);
+                if !stays(
+                    timeline,
+                    key,
+                    matches!(step, WriteStep::Delete(_)),
+                    revision,
+                    found,
+                ) {
                     let found = found.map_or("nothing".into(), |found| found.to_string());
-                    let text =
-                        format!("#{} wrote {key} at {revision}, but the final list has {found}", call.number);
+                    let text = format!(
+                        "#{} wrote {key} at {revision}, but the final list has {found}",
+                        call.number
+                    );
                     findings.push((listed, text));
                 }
             }

@@ -7,7 +7,11 @@ use super::watches::{WatchReport, WatchSegment};
 use super::{Evidence, TraceFinding};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    evidence.segments.iter().flat_map(|segment| watched(evidence, segment)).collect()
+    evidence
+        .segments
+        .iter()
+        .flat_map(|segment| watched(evidence, segment))
+        .collect()
 }
 
 fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding> {
@@ -20,24 +24,34 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
             WatchReport::Changes(changes) => {
                 delivered.extend(changes.iter().map(|seen| seen.revision));
                 if let Some(late) = changes.iter().find(|seen| seen.revision <= progress) {
-                    let text =
-                        format!("{} reported {progress} and then delivers {}", segment.name(), late.revision);
+                    let text = format!(
+                        "{} reported {progress} and then delivers {}",
+                        segment.name(),
+                        late.revision
+                    );
                     findings.push((*index, text));
                 }
             }
             WatchReport::Progress(revision) if *revision < progress => {
-                findings.push((*index, format!("{} reported {progress}, then {revision}", segment.name())));
+                findings.push((
+                    *index,
+                    format!("{} reported {progress}, then {revision}", segment.name()),
+                ));
             }
             WatchReport::Progress(revision) => {
                 evidence.examined();
-                let missing =
-                    timeline.facts.range(progress + 1..=(*revision).max(progress + 1)).find(|(at, fact)| {
+                let missing = timeline
+                    .facts
+                    .range(progress + 1..=(*revision).max(progress + 1))
+                    .find(|(at, fact)| {
                         let due = **at <= *revision && !delivered.contains(*at);
                         due && timeline.concerns(&segment.scope, **at, fact) == Some(true)
                     });
                 if let Some((missing, _)) = missing {
-                    let text =
-                        format!("{} reports {revision} without having delivered {missing}", segment.name());
+                    let text = format!(
+                        "{} reports {revision} without having delivered {missing}",
+                        segment.name()
+                    );
                     findings.push((*index, text));
                 }
                 progress = *revision;

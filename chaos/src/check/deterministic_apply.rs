@@ -9,7 +9,15 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut hashes: BTreeMap<u64, (usize, &str)> = BTreeMap::new();
     let mut findings = Vec::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
-        let TraceEvent::State { computer, revision, hash, .. } = &timed.event else { continue };
+        let TraceEvent::State {
+            computer,
+            revision,
+            hash,
+            ..
+        } = &timed.event
+        else {
+            continue;
+        };
         let (other, expected) = *hashes.entry(*revision).or_insert((*computer, hash));
         if other != *computer {
             evidence.examined();

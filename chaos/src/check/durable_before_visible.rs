@@ -16,16 +16,25 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 }
 
 fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    let boots = evidence.trace.iter().enumerate().filter_map(|(index, timed)| match timed.event {
-        TraceEvent::Booted { revision, .. } => {
-            evidence.examined();
-            Some((index, revision))
-        }
-        _ => None,
-    });
+    let boots = evidence
+        .trace
+        .iter()
+        .enumerate()
+        .filter_map(|(index, timed)| match timed.event {
+            TraceEvent::Booted { revision, .. } => {
+                evidence.examined();
+                Some((index, revision))
+            }
+            _ => None,
+        });
     let lost = boots.filter_map(|(index, revision)| {
         let seen = evidence.timeline.observed_before(index);
-        (revision < seen).then(|| (index, format!("booted at {revision} although {seen} was read before")))
+        (revision < seen).then(|| {
+            (
+                index,
+                format!("booted at {revision} although {seen} was read before"),
+            )
+        })
     });
     lost.collect()
 }
@@ -36,15 +45,23 @@ fn lost(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = Vec::new();
     let lists = acknowledged_stays::last_lists(timeline);
     for (revision, fact) in &timeline.facts {
-        let Some((listed, items)) = lists.get(fact.key.resource).filter(|(index, _)| fact.seen < *index)
+        let Some((listed, items)) = lists
+            .get(fact.key.resource)
+            .filter(|(index, _)| fact.seen < *index)
         else {
             continue;
         };
         evidence.examined();
-        let found = items.iter().find(|(key, _)| *key == fact.key).map(|(_, version)| *version);
+        let found = items
+            .iter()
+            .find(|(key, _)| *key == fact.key)
+            .map(|(_, version)| *version);
         if !acknowledged_stays::stays(timeline, &fact.key, fact.deleted, *revision, found) {
             let found = found.map_or("nothing".into(), |found| found.to_string());
-            let text = format!("{} was read at {revision}, but the final list has {found}", fact.key);
+            let text = format!(
+                "{} was read at {revision}, but the final list has {found}",
+                fact.key
+            );
             findings.push((*listed, text));
         }
     }

@@ -14,7 +14,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     // What automatic compaction may have removed by the end of the run.
-    let mut allowed = timeline.newest().saturating_sub(evidence.plan.limits.history_changes_max as u64);
+    let mut allowed = timeline
+        .newest()
+        .saturating_sub(evidence.plan.limits.history_changes_max as u64);
     // The oldest revision that each computer has reported.
     let mut reported: BTreeMap<usize, u64> = BTreeMap::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
@@ -31,26 +33,37 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
                 allowed = allowed.max(timeline.observed_before(index));
                 continue;
             }
-            TraceEvent::Called { action: SimRequest::Compact(at), .. } => {
+            TraceEvent::Called {
+                action: SimRequest::Compact(at),
+                ..
+            } => {
                 allowed = allowed.max(*at);
                 continue;
             }
             // The event reports the oldest revision, so a request for the one below it would be refused.
             TraceEvent::State { oldest: 0, .. } => continue,
             TraceEvent::State { computer, oldest, .. } => (*computer, *oldest - 1, *oldest),
-            TraceEvent::WatchRefused { computer, after, oldest, .. } => (*computer, *after, *oldest),
-            TraceEvent::Answered { call, answer: SimResponse::Compacted { oldest } } => {
-                match timeline.calls.get(call).map(|call| (call.computer, &call.action)) {
-                    Some((computer, SimRequest::ListAt(_, at))) => (computer, *at, *oldest),
-                    _ => continue,
-                }
-            }
+            TraceEvent::WatchRefused {
+                computer,
+                after,
+                oldest,
+                ..
+            } => (*computer, *after, *oldest),
+            TraceEvent::Answered {
+                call,
+                answer: SimResponse::Compacted { oldest },
+            } => match timeline.calls.get(call).map(|call| (call.computer, &call.action)) {
+                Some((computer, SimRequest::ListAt(_, at))) => (computer, *at, *oldest),
+                _ => continue,
+            },
             _ => continue,
         };
         evidence.examined();
         if requested >= oldest {
-            findings
-                .push((index, format!("revision {requested} is refused although the oldest is {oldest}")));
+            findings.push((
+                index,
+                format!("revision {requested} is refused although the oldest is {oldest}"),
+            ));
         }
         if oldest >= allowed + STEPS_MAX {
             findings.push((
@@ -60,7 +73,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
         }
         let before = reported.insert(computer, oldest).unwrap_or(0);
         if oldest < before {
-            findings.push((index, format!("the oldest revision is {oldest}, but it was {before} before")));
+            findings.push((
+                index,
+                format!("the oldest revision is {oldest}, but it was {before} before"),
+            ));
         }
     }
     findings

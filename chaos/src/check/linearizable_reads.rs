@@ -5,12 +5,19 @@ use super::{Evidence, TraceFinding, TracedCall};
 use crate::types::{SimKey, SimRequest, SimResponse};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    evidence.timeline.calls.values().flat_map(|call| read(evidence, call)).collect()
+    evidence
+        .timeline
+        .calls
+        .values()
+        .flat_map(|call| read(evidence, call))
+        .collect()
 }
 
 fn read(evidence: &Evidence<'_>, call: &TracedCall) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
-    let Some((index, answer)) = &call.answer else { return Vec::new() };
+    let Some((index, answer)) = &call.answer else {
+        return Vec::new();
+    };
     let mut findings = Vec::new();
     let mut old = |at: u64| {
         evidence.examined();
@@ -18,7 +25,10 @@ fn read(evidence: &Evidence<'_>, call: &TracedCall) -> Vec<TraceFinding> {
         if at < seen {
             findings.push((
                 *index,
-                format!("#{} reads at {at} although {seen} was known before it", call.number),
+                format!(
+                    "#{} reads at {at} although {seen} was known before it",
+                    call.number
+                ),
             ));
         }
     };
@@ -33,7 +43,10 @@ fn read(evidence: &Evidence<'_>, call: &TracedCall) -> Vec<TraceFinding> {
             let unsorted = (!sorted).then(|| format!("#{} is not in order", call.number));
             let keys = SimKey::all().into_iter().filter(|key| key.resource == *resource);
             let disagreements = keys.filter_map(|key| {
-                let found = items.iter().find(|(here, _)| *here == key).map(|(_, version)| *version);
+                let found = items
+                    .iter()
+                    .find(|(here, _)| *here == key)
+                    .map(|(_, version)| *version);
                 timeline.agrees(&key, *at, found).err()
             });
             unsorted.into_iter().chain(disagreements).collect()

@@ -46,7 +46,8 @@ pub struct TraceViolation {
 impl fmt::Display for TraceViolation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}", self.promise, self.text)?;
-        self.at.map_or(Ok(()), |at| write!(formatter, " (line {})", at + 1))
+        self.at
+            .map_or(Ok(()), |at| write!(formatter, " (line {})", at + 1))
     }
 }
 
@@ -84,7 +85,10 @@ const CHECKS: [(&str, TraceCheck); 16] = [
     ("prefix", prefix::check),
     ("one revision per change", one_revision_per_change::check),
     ("no half transaction", no_half_transaction::check),
-    ("preconditions decide at apply", preconditions_decide_at_apply::check),
+    (
+        "preconditions decide at apply",
+        preconditions_decide_at_apply::check,
+    ),
     ("fenced", fenced::check),
     ("deterministic apply", deterministic_apply::check),
     ("watch loses nothing", watch_loses_nothing::check),
@@ -105,11 +109,21 @@ pub fn promises() -> impl Iterator<Item = &'static str> {
 /// Runs all checks on a trace.
 pub fn all(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) -> Vec<TraceViolation> {
     let (timeline, segments) = (Timeline::of(trace), segments(trace));
-    let evidence = Evidence { trace, timeline, plan, segments, looked_at: Cell::new(0) };
+    let evidence = Evidence {
+        trace,
+        timeline,
+        plan,
+        segments,
+        looked_at: Cell::new(0),
+    };
     let mut violations = Vec::new();
     for (promise, check) in &CHECKS {
         let findings = check(&evidence).into_iter();
-        violations.extend(findings.map(|(at, text)| TraceViolation { promise, at: Some(at), text }));
+        violations.extend(findings.map(|(at, text)| TraceViolation {
+            promise,
+            at: Some(at),
+            text,
+        }));
         tally.add(TABLE, promise, LOOKED_AT, evidence.looked_at.take());
     }
     violations

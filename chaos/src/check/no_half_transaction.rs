@@ -15,7 +15,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
         .collect();
     let cut = |index: usize, revision: u64, what: &str| {
         evidence.examined();
-        let range = ranges.iter().find(|(first, last)| *first <= revision && revision < *last);
+        let range = ranges
+            .iter()
+            .find(|(first, last)| *first <= revision && revision < *last);
         range.map(|(first, last)| (index, format!("{what} {revision} lies inside {first}..{last}")))
     };
     let mut findings: Vec<TraceFinding> = Vec::new();
@@ -48,10 +50,16 @@ fn old_list(timeline: &Timeline, call: &TracedCall) -> Vec<TraceFinding> {
     };
     let mut findings = Vec::new();
     if at < wanted && *at < timeline.observed_before(call.called) {
-        findings.push((*index, format!("#{} asked for {wanted} and got {at}", call.number)));
+        findings.push((
+            *index,
+            format!("#{} asked for {wanted} and got {at}", call.number),
+        ));
     }
     for key in SimKey::all().into_iter().filter(|key| key.resource == *resource) {
-        let found = items.iter().find(|(here, _)| *here == key).map(|(_, version)| *version);
+        let found = items
+            .iter()
+            .find(|(here, _)| *here == key)
+            .map(|(_, version)| *version);
         findings.extend(timeline.agrees(&key, *at, found).err().map(|text| (*index, text)));
     }
     findings

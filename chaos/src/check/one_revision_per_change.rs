@@ -7,14 +7,26 @@ use crate::types::{RESOURCES, SimResponse, SimScope};
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = timeline.conflicts.clone();
-    findings.extend(timeline.calls.values().filter_map(|call| acknowledged(evidence, call)));
+    findings.extend(
+        timeline
+            .calls
+            .values()
+            .filter_map(|call| acknowledged(evidence, call)),
+    );
     findings.extend(gaps(evidence));
     findings
 }
 
 fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
     let (write, (index, answer)) = (call.write()?, call.answer.as_ref()?);
-    let SimResponse::Applied { first, last, versions } = answer else { return None };
+    let SimResponse::Applied {
+        first,
+        last,
+        versions,
+    } = answer
+    else {
+        return None;
+    };
     let (number, steps) = (call.number, write.steps.len() as u64);
     evidence.examined();
     let before = evidence.timeline.observed_before(call.called);
@@ -25,7 +37,10 @@ fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFindi
         ));
     }
     if last + 1 - first != steps || versions.len() as u64 != steps {
-        return Some((*index, format!("#{number} has {steps} steps and revisions {first}..{last}")));
+        return Some((
+            *index,
+            format!("#{number} has {steps} steps and revisions {first}..{last}"),
+        ));
     }
     None
 }
@@ -43,5 +58,6 @@ fn gaps(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let blind = evidence.timeline.blind().iter();
     let gaps = blind.filter(|revision| RESOURCES.iter().all(|resource| passed(resource, **revision)));
     let end = evidence.trace.len() - 1;
-    gaps.map(|revision| (end, format!("revision {revision} changed nothing"))).collect()
+    gaps.map(|revision| (end, format!("revision {revision} changed nothing")))
+        .collect()
 }

@@ -5,7 +5,12 @@ use super::{Evidence, Timeline, TraceFinding, TracedCall, TracedObjectState};
 use crate::types::{NAMES, RESOURCES, SimKey, SimPrecondition, SimResponse, SimTransaction, WriteStep};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    evidence.timeline.calls.values().filter_map(|call| decided(evidence, call)).collect()
+    evidence
+        .timeline
+        .calls
+        .values()
+        .filter_map(|call| decided(evidence, call))
+        .collect()
 }
 
 fn decided(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
@@ -19,9 +24,18 @@ fn decided(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
     // It was applied, even if its client got no answer.
     let before = timeline.range(call)?.0.checked_sub(1)?;
     evidence.examined();
-    let broken = write.guards.iter().find(|guard| holds(timeline, guard, before) == Some(false));
+    let broken = write
+        .guards
+        .iter()
+        .find(|guard| holds(timeline, guard, before) == Some(false));
     if let Some(guard) = broken {
-        return Some((end, format!("#{} was applied at {before}, but `{guard}` did not hold", call.number)));
+        return Some((
+            end,
+            format!(
+                "#{} was applied at {before}, but `{guard}` did not hold",
+                call.number
+            ),
+        ));
     }
     None
 }
@@ -50,7 +64,9 @@ fn wrongly_refused(
         });
     }
     // An index beyond the preconditions is a deletion of an object that does not exist. The fence has a separate check.
-    let step = index.checked_sub(write.guards.len()).and_then(|step| Some((step, write.steps.get(step)?)));
+    let step = index
+        .checked_sub(write.guards.len())
+        .and_then(|step| Some((step, write.steps.get(step)?)));
     let (step, WriteStep::Delete(key)) = step? else {
         return (index != usize::MAX)
             .then(|| format!("#{number} was refused by precondition {index}, which it does not have"));
@@ -80,7 +96,9 @@ fn holds(timeline: &Timeline, guard: &SimPrecondition, at: u64) -> Option<bool> 
             present(key).map(|version| version.is_some_and(|version| version.content.tag == *tag))
         }
         SimPrecondition::NamespaceEmpty(namespace) => {
-            let empty = RESOURCES[1..].iter().map(|resource| is_empty(timeline, resource, namespace, at));
+            let empty = RESOURCES[1..]
+                .iter()
+                .map(|resource| is_empty(timeline, resource, namespace, at));
             empty.reduce(both)?
         }
         SimPrecondition::RangeEmpty(resource, namespace) => is_empty(timeline, resource, namespace, at),
@@ -99,10 +117,19 @@ fn holds(timeline: &Timeline, guard: &SimPrecondition, at: u64) -> Option<bool> 
 }
 
 fn is_empty(timeline: &Timeline, resource: &'static str, namespace: &'static str, at: u64) -> Option<bool> {
-    let empty = NAMES.iter().map(|name| match timeline.state(&SimKey { resource, namespace, name }, at) {
-        TracedObjectState::Present(_) => Some(false),
-        TracedObjectState::Absent => Some(true),
-        TracedObjectState::Unclear => None,
+    let empty = NAMES.iter().map(|name| {
+        match timeline.state(
+            &SimKey {
+                resource,
+                namespace,
+                name,
+            },
+            at,
+        ) {
+            TracedObjectState::Present(_) => Some(false),
+            TracedObjectState::Absent => Some(true),
+            TracedObjectState::Unclear => None,
+        }
     });
     empty.reduce(both)?
 }

@@ -9,15 +9,20 @@ use crate::trace::TraceEvent;
 use crate::types::BootError;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    let damaged = evidence.trace.iter().enumerate().filter_map(|(index, timed)| match &timed.event {
-        TraceEvent::Booted { .. } => {
-            evidence.examined();
-            None
-        }
-        TraceEvent::BootFailed { why: BootError::Damaged, .. } => {
-            Some((index, "the log is damaged".to_owned()))
-        }
-        _ => None,
-    });
+    let damaged = evidence
+        .trace
+        .iter()
+        .enumerate()
+        .filter_map(|(index, timed)| match &timed.event {
+            TraceEvent::Booted { .. } => {
+                evidence.examined();
+                None
+            }
+            TraceEvent::BootFailed {
+                why: BootError::Damaged,
+                ..
+            } => Some((index, "the log is damaged".to_owned())),
+            _ => None,
+        });
     damaged.collect()
 }

@@ -10,15 +10,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
         return Vec::new();
     }
     let reads = evidence.timeline.calls.values().filter(|call| {
-        matches!(call.action, SimRequest::Read(_) | SimRequest::List(_) | SimRequest::ListAt(..))
+        matches!(
+            call.action,
+            SimRequest::Read(_) | SimRequest::List(_) | SimRequest::ListAt(..)
+        )
     });
-    let failed = reads.inspect(|_| evidence.examined()).filter_map(|call| match call.answer.as_ref()? {
-        (index, SimResponse::Failed(why))
-            if !matches!(why, SimCallError::PowerLost | SimCallError::Stopped) =>
-        {
-            Some((*index, format!("#{} is not answered: {why}", call.number)))
-        }
-        _ => None,
-    });
+    let failed = reads
+        .inspect(|_| evidence.examined())
+        .filter_map(|call| match call.answer.as_ref()? {
+            (index, SimResponse::Failed(why))
+                if !matches!(why, SimCallError::PowerLost | SimCallError::Stopped) =>
+            {
+                Some((*index, format!("#{} is not answered: {why}", call.number)))
+            }
+            _ => None,
+        });
     failed.collect()
 }

@@ -5,13 +5,17 @@ use super::{Evidence, TraceFinding};
 use crate::trace::TraceEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    let overdue = evidence.trace.iter().enumerate().filter_map(|(index, timed)| match &timed.event {
-        TraceEvent::Calm => {
-            evidence.examined();
-            None
-        }
-        TraceEvent::Overdue(what) => Some((index, what.clone())),
-        _ => None,
-    });
+    let overdue = evidence
+        .trace
+        .iter()
+        .enumerate()
+        .filter_map(|(index, timed)| match &timed.event {
+            TraceEvent::Calm => {
+                evidence.examined();
+                None
+            }
+            TraceEvent::Overdue(what) => Some((index, what.clone())),
+            _ => None,
+        });
     overdue.collect()
 }

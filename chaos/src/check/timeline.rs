@@ -133,7 +133,10 @@ impl Timeline {
 
     /// Checks that a reader may have found this version at a revision. Fails with a description of the difference.
     pub fn agrees(&self, key: &SimKey, at: u64, found: Option<SimVersion>) -> Result<(), String> {
-        let (known, shown) = (self.state(key, at), found.map_or("nothing".into(), |found| found.to_string()));
+        let (known, shown) = (
+            self.state(key, at),
+            found.map_or("nothing".into(), |found| found.to_string()),
+        );
         match (known, found) {
             (TracedObjectState::Unclear, _) | (TracedObjectState::Absent, None) => Ok(()),
             (TracedObjectState::Present(known), Some(found)) if known == found => Ok(()),
@@ -160,9 +163,15 @@ impl Timeline {
         if let Some((_, SimResponse::Applied { first, last, .. })) = &call.answer {
             return Some((*first, *last));
         }
-        let mut ids = self
-            .applied
-            .range(WriteId { call: call.number, step: 0 }..WriteId { call: call.number + 1, step: 0 });
+        let mut ids = self.applied.range(
+            WriteId {
+                call: call.number,
+                step: 0,
+            }..WriteId {
+                call: call.number + 1,
+                step: 0,
+            },
+        );
         let (id, revisions) = ids.next()?;
         let first = revisions.first()?.checked_sub(u64::from(id.step))?;
         Some((first, first + steps - 1))
@@ -170,10 +179,23 @@ impl Timeline {
 
     fn take_call(&mut self, index: usize, event: &TraceEvent) {
         match event {
-            TraceEvent::Called { call, computer, action, .. } => {
+            TraceEvent::Called {
+                call,
+                computer,
+                action,
+                ..
+            } => {
                 let (number, computer, action) = (*call, *computer, action.clone());
-                self.calls
-                    .insert(number, TracedCall { number, computer, action, called: index, answer: None });
+                self.calls.insert(
+                    number,
+                    TracedCall {
+                        number,
+                        computer,
+                        action,
+                        called: index,
+                        answer: None,
+                    },
+                );
             }
             TraceEvent::Answered { call, answer } => {
                 if let Some(call) = self.calls.get_mut(call) {
@@ -201,7 +223,11 @@ impl Timeline {
 
     fn take_answer(&mut self, index: usize, call: u32, answer: &SimResponse) -> u64 {
         match answer {
-            SimResponse::Applied { first, last, versions } => {
+            SimResponse::Applied {
+                first,
+                last,
+                versions,
+            } => {
                 let write = self.calls.get(&call).and_then(TracedCall::write).cloned();
                 let steps = write.map(|write| write.steps).unwrap_or_default();
                 for ((step, version), revision) in steps.iter().zip(versions).zip(*first..) {
@@ -250,7 +276,12 @@ impl Timeline {
                 self.conflicts.push((index, text));
             }
         }
-        let fact = RevisionChange { key, deleted, version, seen: index };
+        let fact = RevisionChange {
+            key,
+            deleted,
+            version,
+            seen: index,
+        };
         let known = self.facts.entry(revision).or_insert(fact);
         if (known.key, known.deleted, known.version) != (key, deleted, version) {
             let text = format!(
@@ -270,7 +301,10 @@ impl Timeline {
         let written =
             matches!(step, Some(WriteStep::Put(at, content)) if at == key && *content == version.content);
         if !written {
-            self.conflicts.push((index, format!("no call has written {key} {version} with this content")));
+            self.conflicts.push((
+                index,
+                format!("no call has written {key} {version} with this content"),
+            ));
         }
     }
 
@@ -278,8 +312,13 @@ impl Timeline {
         for (revision, fact) in &self.facts {
             self.by_key.entry(fact.key).or_default().push(*revision);
         }
-        self.blind = (1..=newest).filter(|revision| !self.facts.contains_key(revision)).collect();
-        let firsts = self.calls.values().filter_map(|call| Some((call.called, self.range(call)?.0)));
+        self.blind = (1..=newest)
+            .filter(|revision| !self.facts.contains_key(revision))
+            .collect();
+        let firsts = self
+            .calls
+            .values()
+            .filter_map(|call| Some((call.called, self.range(call)?.0)));
         self.firsts = firsts.filter(|(_, first)| *first > 0).collect();
     }
 }

@@ -6,9 +6,13 @@ use crate::types::{SimResponse, SimTransaction, WriteId, WriteStep};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
-    let writes = timeline.calls.values().filter_map(|call| Some((call, call.write()?)));
-    let mut findings: Vec<TraceFinding> =
-        writes.flat_map(|(call, write)| resolved(evidence, call, write)).collect();
+    let writes = timeline
+        .calls
+        .values()
+        .filter_map(|call| Some((call, call.write()?)));
+    let mut findings: Vec<TraceFinding> = writes
+        .flat_map(|(call, write)| resolved(evidence, call, write))
+        .collect();
     let deletions = timeline.facts.iter().filter(|(_, fact)| fact.deleted);
     let unexplained = deletions.filter(|(revision, fact)| !explained(timeline, **revision, fact));
     findings.extend(
@@ -25,12 +29,20 @@ fn resolved(evidence: &Evidence<'_>, call: &TracedCall, write: &SimTransaction) 
     }
     let mut findings = Vec::new();
     let end = call.answer.as_ref().map_or(call.called, |(index, _)| *index);
-    let Some((first, last)) = timeline.range(call) else { return findings };
+    let Some((first, last)) = timeline.range(call) else {
+        return findings;
+    };
     if let Some((_, SimResponse::Refused { .. } | SimResponse::NotAppended(_))) = &call.answer {
-        findings.push((end, format!("#{} failed but took effect at {first}..{last}", call.number)));
+        findings.push((
+            end,
+            format!("#{} failed but took effect at {first}..{last}", call.number),
+        ));
     }
     for ((step, number), revision) in write.steps.iter().zip(0..).zip(first..) {
-        let id = WriteId { call: call.number, step: number };
+        let id = WriteId {
+            call: call.number,
+            step: number,
+        };
         let seen = timeline.applied.get(&id).map_or(&[][..], Vec::as_slice);
         if let Some(other) = seen.iter().find(|seen| **seen != revision) {
             findings.push((end, format!("{id} took effect at {revision} and at {other}")));
@@ -41,7 +53,10 @@ fn resolved(evidence: &Evidence<'_>, call: &TracedCall, write: &SimTransaction) 
             fact.key == *step.key() && fact.deleted == matches!(step, WriteStep::Delete(_))
         });
         if !fits {
-            findings.push((end, format!("#{} took effect without its step {number}", call.number)));
+            findings.push((
+                end,
+                format!("#{} took effect without its step {number}", call.number),
+            ));
         }
     }
     findings
@@ -59,6 +74,9 @@ fn explained(timeline: &Timeline, revision: u64, fact: &RevisionChange) -> bool 
     };
     timeline.calls.values().any(|call| {
         let steps = call.write().map_or(&[][..], |write| write.steps.as_slice());
-        steps.iter().zip(0..).any(|(step, number)| deletes(call, step, number))
+        steps
+            .iter()
+            .zip(0..)
+            .any(|(step, number)| deletes(call, step, number))
     })
 }

@@ -8,7 +8,11 @@ use super::{Evidence, TraceFinding};
 use crate::types::SimWatchEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
-    evidence.segments.iter().flat_map(|segment| watched(evidence, segment)).collect()
+    evidence
+        .segments
+        .iter()
+        .flat_map(|segment| watched(evidence, segment))
+        .collect()
 }
 
 fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding> {
@@ -17,7 +21,9 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
     let (mut last, mut end) = (segment.after, 0);
     let mut delivered = BTreeSet::new();
     for (index, report) in &segment.reports {
-        let WatchReport::Changes(changes) = report else { continue };
+        let WatchReport::Changes(changes) = report else {
+            continue;
+        };
         end = *index;
         for seen in changes {
             evidence.examined();
@@ -32,7 +38,10 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
             delivered.insert(seen.revision);
         }
     }
-    for (revision, fact) in timeline.facts.range(segment.after + 1..=last.max(segment.after + 1)) {
+    for (revision, fact) in timeline
+        .facts
+        .range(segment.after + 1..=last.max(segment.after + 1))
+    {
         let due = *revision <= last && timeline.concerns(&segment.scope, *revision, fact) == Some(true);
         if due && !delivered.contains(revision) {
             findings.push((end, format!("{} misses {revision} {}", segment.name(), fact.key)));

@@ -40,9 +40,19 @@ pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
     let mut segments: BTreeMap<u32, WatchSegment> = BTreeMap::new();
     for (index, timed) in trace.iter().enumerate() {
         let (watch, report) = match &timed.event {
-            TraceEvent::WatchOpened { watch, scope, after, .. } => {
+            TraceEvent::WatchOpened {
+                watch, scope, after, ..
+            } => {
                 let (watch, scope, after) = (*watch, *scope, *after);
-                segments.insert(watch, WatchSegment { watch, scope, after, reports: Vec::new() });
+                segments.insert(
+                    watch,
+                    WatchSegment {
+                        watch,
+                        scope,
+                        after,
+                        reports: Vec::new(),
+                    },
+                );
                 continue;
             }
             TraceEvent::Delivered { watch, changes } => (watch, WatchReport::Changes(changes.clone())),

@@ -44,8 +44,15 @@ impl ControlPlaneRun {
 /// Runs a seed, optionally with a deliberate bug.
 pub fn run(seed: u64, bug: Option<ClusterBug>) -> ControlPlaneRun {
     let (history, mut failures) = sim::simulate(seed, simulate(seed, bug));
-    let history = history.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
-    ControlPlaneRun { seed, verdicts: check::all(&history), history, failures }
+    let history = history
+        .map_err(|error| failures.push(error.to_string()))
+        .unwrap_or_default();
+    ControlPlaneRun {
+        seed,
+        verdicts: check::all(&history),
+        history,
+        failures,
+    }
 }
 
 async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry>> {
@@ -55,8 +62,11 @@ async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry
     let recorder = trace::TraceRecorder::begin();
     let cluster = SimCluster::new(&recorder, &plan, &stream, None);
     cluster.start();
-    let mut client =
-        first_client(SimApiServers::start(&cluster, bug != Some(ClusterBug::FenceIgnored)), seed, bug);
+    let mut client = first_client(
+        SimApiServers::start(&cluster, bug != Some(ClusterBug::FenceIgnored)),
+        seed,
+        bug,
+    );
     client.pause_min_ms = PAUSE_MIN_MS;
     let nodes = FakeNodes::start(client.fork(), controller_runtime::clock::now);
     let (mut workloads, mut draw) = (ChaosWorkload::all(), stream.named("workloads", 0));
@@ -74,7 +84,11 @@ async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry
 }
 
 fn plan(stream: &RandomStream, bug: Option<ClusterBug>) -> SimPlan {
-    let mut plan = if bug.is_some() { SimPlan::of(stream) } else { SimPlan::for_run(stream, None) };
+    let mut plan = if bug.is_some() {
+        SimPlan::of(stream)
+    } else {
+        SimPlan::for_run(stream, None)
+    };
     plan.storm_ms *= STRETCH;
     plan.faults.iter_mut().for_each(|(at_ms, _)| *at_ms *= STRETCH);
     // The objects of an empty cluster alone would exceed the limit many times.

@@ -55,10 +55,13 @@ impl SimApiServers {
     ) -> Result<(http::Response<Body>, CancellationToken), NoReplyError> {
         sleep(LATENCY).await;
         let serving = self.0[server].borrow().clone();
-        let (api, power) = serving.filter(|(_, power)| !power.is_cancelled()).ok_or(NoReplyError::NotSent)?;
+        let (api, power) = serving
+            .filter(|(_, power)| !power.is_cancelled())
+            .ok_or(NoReplyError::NotSent)?;
         let administrator = UserInfo::authenticated("chaos", &[access::groups::MASTERS]);
-        let answer =
-            power.run_until_cancelled(api.local(administrator, "chaos").oneshot(request.to_http())).await;
+        let answer = power
+            .run_until_cancelled(api.local(administrator, "chaos").oneshot(request.to_http()))
+            .await;
         match answer {
             Some(Ok(response)) if !power.is_cancelled() => Ok((response, power)),
             _ => Err(NoReplyError::Unanswered),
@@ -74,8 +77,13 @@ impl ApiServers for SimApiServers {
     fn send(&self, server: usize, request: WorkloadRequest) -> BoxFuture<'_, ServerReply> {
         Box::pin(async move {
             let (parts, body) = self.call(server, request).await?.0.into_parts();
-            let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| NoReplyError::Unanswered)?;
-            Ok((parts.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
+            let bytes = axum::body::to_bytes(body, usize::MAX)
+                .await
+                .map_err(|_| NoReplyError::Unanswered)?;
+            Ok((
+                parts.status.as_u16(),
+                serde_json::from_slice(&bytes).unwrap_or_default(),
+            ))
         })
     }
 
@@ -83,8 +91,12 @@ impl ApiServers for SimApiServers {
         Box::pin(async move {
             let answer = self.call(server, WorkloadRequest::get(&path)).await.ok();
             let (response, power) = answer.filter(|(response, _)| response.status().is_success())?;
-            let bytes =
-                StreamReader::new(response.into_body().into_data_stream().map_err(std::io::Error::other));
+            let bytes = StreamReader::new(
+                response
+                    .into_body()
+                    .into_data_stream()
+                    .map_err(std::io::Error::other),
+            );
             let lines = FramedRead::new(bytes, LinesCodec::new()).filter_map(|line| ready(line.ok()));
             let events = lines.map(|line| serde_json::from_str(&line).expect("an event is JSON"));
             Some(events.take_until(power.cancelled_owned()).boxed())
@@ -145,7 +157,16 @@ fn lead(api: &ApiServer, term: u64, is_fenced: bool, until: &CancellationToken) 
         term: Some(term),
         ..controllers::ControllerOptions::new("authority".to_owned())
     };
-    let (config, metrics) = (controllers::scheduler::SchedulerConfig::default(), options.metrics.clone());
+    let (config, metrics) = (
+        controllers::scheduler::SchedulerConfig::default(),
+        options.metrics.clone(),
+    );
     tokio::spawn(controllers::run(client, options, until.clone()));
-    tokio::spawn(controllers::scheduler::run(client, config, term, metrics, until.clone()));
+    tokio::spawn(controllers::scheduler::run(
+        client,
+        config,
+        term,
+        metrics,
+        until.clone(),
+    ));
 }

@@ -110,7 +110,12 @@ pub struct BuggyServers {
 
 impl BuggyServers {
     pub fn new(inner: Arc<dyn ApiServers>, bug: ClusterBug) -> Self {
-        Self { inner, bug, requests: AtomicU64::new(1), cached: OnceLock::new() }
+        Self {
+            inner,
+            bug,
+            requests: AtomicU64::new(1),
+            cached: OnceLock::new(),
+        }
     }
 
     fn affects(&self, path: &str) -> bool {
@@ -157,7 +162,10 @@ impl BuggyServers {
             }
             (ClusterBug::FinalizerIgnored, &Method::DELETE) => {
                 self.inner
-                    .send(server, WorkloadRequest::patch(path, json!({"metadata": {"finalizers": []}})))
+                    .send(
+                        server,
+                        WorkloadRequest::patch(path, json!({"metadata": {"finalizers": []}})),
+                    )
                     .await?;
             }
             (ClusterBug::RetainIgnored, &Method::PATCH) => {
@@ -208,8 +216,11 @@ impl ApiServers for BuggyServers {
         };
         Box::pin(async move {
             // A bookmark after a dropped event would break a second promise.
-            let changes =
-                self.inner.watch(server, path).await?.filter(|event| ready(event["type"] != "BOOKMARK"));
+            let changes = self
+                .inner
+                .watch(server, path)
+                .await?
+                .filter(|event| ready(event["type"] != "BOOKMARK"));
             Some(changes.enumerate().flat_map(spoil).boxed())
         })
     }
@@ -230,20 +241,29 @@ impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
                     if rest.contains(&"pvc/second") =>
                 {
                     self.inner
-                        .run(server, &["backup", "create", &self.shared(DESTINATION).to_string_lossy()])
+                        .run(
+                            server,
+                            &["backup", "create", &self.shared(DESTINATION).to_string_lossy()],
+                        )
                         .await;
                     self.inner.run(server, &[&latest, rest].concat()).await
                 }
                 (Some(ClusterBug::MoveFromBackup), ["volume", "move", ..]) => {
                     let exit = self.inner.run(server, words).await;
                     self.inner
-                        .run(server, &[&latest[..], &["-n", &ChaosWorkload::Records.name()]].concat())
+                        .run(
+                            server,
+                            &[&latest[..], &["-n", &ChaosWorkload::Records.name()]].concat(),
+                        )
                         .await;
                     exit
                 }
                 (Some(ClusterBug::OthersLeftOut), ["status", ..]) => {
                     let exit = self.inner.run(server, words).await;
-                    CommandExit { json: without_others(exit.json, server), ..exit }
+                    CommandExit {
+                        json: without_others(exit.json, server),
+                        ..exit
+                    }
                 }
                 _ => self.inner.run(server, words).await,
             }
@@ -258,9 +278,13 @@ impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
 /// The status with only the findings about the whole cluster and about the host of the asked server.
 fn without_others(mut status: Value, server: usize) -> Value {
     let own = format!("/server-{server}");
-    let Some(findings) = status.get_mut("findings").and_then(Value::as_array_mut) else { return status };
+    let Some(findings) = status.get_mut("findings").and_then(Value::as_array_mut) else {
+        return status;
+    };
     findings.retain(|finding| {
-        finding["subject"].as_str().is_none_or(|subject| subject.is_empty() || subject.ends_with(&own))
+        finding["subject"]
+            .as_str()
+            .is_none_or(|subject| subject.is_empty() || subject.ends_with(&own))
     });
     if findings.is_empty() {
         status["health"] = "healthy".into();

@@ -73,7 +73,10 @@ impl WorkloadClient {
     /// Pauses for about this time. Returns false when the load is over.
     pub async fn goes_on(&mut self, pause_ms: u64) -> bool {
         let pause = 1 + self.random.below(2 * pause_ms.max(self.pause_min_ms));
-        self.over.run_until_cancelled(sleep(Duration::from_millis(pause))).await.is_some()
+        self.over
+            .run_until_cancelled(sleep(Duration::from_millis(pause)))
+            .await
+            .is_some()
     }
 
     /// A value that no other operation writes.
@@ -87,8 +90,9 @@ impl WorkloadClient {
 
     async fn send_within(&mut self, request: WorkloadRequest, limit: Duration) -> RecordedResponse {
         let (began, server) = (self.history.now(), self.server);
-        let reply =
-            timeout(limit, self.servers.send(server, request)).await.unwrap_or(Err(NoReplyError::Unanswered));
+        let reply = timeout(limit, self.servers.send(server, request))
+            .await
+            .unwrap_or(Err(NoReplyError::Unanswered));
         let outcome = match reply {
             Ok((200..300, _)) => EntryOutcome::Ok,
             Ok((400..500 | 503, _)) | Err(NoReplyError::NotSent) => EntryOutcome::Failed,
@@ -98,7 +102,14 @@ impl WorkloadClient {
         if !(200..500).contains(&code) || self.random.below(100) < MOVE_PERCENT {
             self.move_on();
         }
-        RecordedResponse { began, ended: self.history.now(), server, outcome, code, body }
+        RecordedResponse {
+            began,
+            ended: self.history.now(),
+            server,
+            outcome,
+            code,
+            body,
+        }
     }
 
     /// Selects another server.
@@ -108,8 +119,20 @@ impl WorkloadClient {
     }
 
     pub fn record(&self, answer: &RecordedResponse, fact: HistoryFact) {
-        let RecordedResponse { began, ended, server, outcome, .. } = *answer;
-        self.history.record(HistoryEntry { began, ended, server: Some(server), outcome, fact });
+        let RecordedResponse {
+            began,
+            ended,
+            server,
+            outcome,
+            ..
+        } = *answer;
+        self.history.record(HistoryEntry {
+            began,
+            ended,
+            server: Some(server),
+            outcome,
+            fact,
+        });
     }
 
     /// Sends and records a request that no check looks at.
@@ -131,8 +154,10 @@ impl WorkloadClient {
             if answer.is_ok() || answer.body["reason"] == "AlreadyExists" {
                 return answer;
             }
-            let text =
-                format!("{} {}: {} {}", request.method, request.path, answer.code, answer.body["message"]);
+            let text = format!(
+                "{} {}: {} {}",
+                request.method, request.path, answer.code, answer.body["message"]
+            );
             self.record(&answer, HistoryFact::Request(text));
             sleep(RETRY).await;
         }
@@ -156,8 +181,10 @@ impl WorkloadClient {
     /// Watches a collection for some seconds. Has no events if the server does not answer.
     pub async fn watch(&mut self, collection: &str, after: Revision) -> BoxStream<'static, Value> {
         let options = format!("watch=1&allowWatchBookmarks=true&timeoutSeconds={WATCH_SECONDS}");
-        let opening =
-            self.servers.watch(self.server, format!("{collection}?{options}&resourceVersion={after}"));
+        let opening = self.servers.watch(
+            self.server,
+            format!("{collection}?{options}&resourceVersion={after}"),
+        );
         let events = timeout(ANSWER_MAX, opening).await.ok().flatten();
         let limit = sleep(Duration::from_secs(WATCH_SECONDS + 1));
         futures::stream::iter(events).flatten().take_until(limit).boxed()
@@ -167,8 +194,10 @@ impl WorkloadClient {
     pub async fn follow(mut self, collection: &str, mut see: impl FnMut(&ObjectsByName)) {
         loop {
             let list = self.insist(WorkloadRequest::get(collection), None).await.body;
-            let mut objects: ObjectsByName =
-                items(&list).iter().map(|item| (name(item).to_owned(), item.clone())).collect();
+            let mut objects: ObjectsByName = items(&list)
+                .iter()
+                .map(|item| (name(item).to_owned(), item.clone()))
+                .collect();
             let mut after = revision(&list);
             see(&objects);
             'resumable: loop {
@@ -193,7 +222,9 @@ impl WorkloadClient {
 
 /// The number in a text of JSON, or 0.
 pub fn number(text: &Value) -> u64 {
-    text.as_str().and_then(|text| text.parse().ok()).unwrap_or_default()
+    text.as_str()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
 }
 
 pub fn revision(object: &Value) -> Revision {
@@ -210,7 +241,10 @@ pub fn items(list: &Value) -> &[Value] {
 
 /// The numbers in the names of a list that consist of a prefix and a number.
 pub fn numbered(list: &Value, prefix: &str) -> Vec<u64> {
-    items(list).iter().filter_map(|item| name(item).strip_prefix(prefix)?.parse().ok()).collect()
+    items(list)
+        .iter()
+        .filter_map(|item| name(item).strip_prefix(prefix)?.parse().ok())
+        .collect()
 }
 
 /// A ConfigMap with one value.

@@ -21,32 +21,61 @@ pub struct WorkloadRequest {
 
 impl WorkloadRequest {
     pub fn get(path: &str) -> Self {
-        Self { method: Method::GET, path: path.to_owned(), body: Value::Null }
+        Self {
+            method: Method::GET,
+            path: path.to_owned(),
+            body: Value::Null,
+        }
     }
 
     pub fn post(path: &str, body: Value) -> Self {
-        Self { method: Method::POST, body, ..Self::get(path) }
+        Self {
+            method: Method::POST,
+            body,
+            ..Self::get(path)
+        }
     }
 
     pub fn put(path: &str, body: Value) -> Self {
-        Self { method: Method::PUT, body, ..Self::get(path) }
+        Self {
+            method: Method::PUT,
+            body,
+            ..Self::get(path)
+        }
     }
 
     /// A merge patch.
     pub fn patch(path: &str, body: Value) -> Self {
-        Self { method: Method::PATCH, body, ..Self::get(path) }
+        Self {
+            method: Method::PATCH,
+            body,
+            ..Self::get(path)
+        }
     }
 
     pub fn delete(path: &str) -> Self {
-        Self { method: Method::DELETE, ..Self::get(path) }
+        Self {
+            method: Method::DELETE,
+            ..Self::get(path)
+        }
     }
 
     pub fn to_http(&self) -> http::Request<Full<Bytes>> {
-        let format =
-            if self.method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let body = if self.body.is_null() { String::new() } else { self.body.to_string() };
+        let format = if self.method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let body = if self.body.is_null() {
+            String::new()
+        } else {
+            self.body.to_string()
+        };
         let request = http::Request::builder().method(&self.method).uri(&self.path);
-        request.header(header::CONTENT_TYPE, format).body(body.into()).expect("the workloads use valid paths")
+        request
+            .header(header::CONTENT_TYPE, format)
+            .body(body.into())
+            .expect("the workloads use valid paths")
     }
 }
 
@@ -122,6 +151,10 @@ pub struct CommandExit {
 impl CommandExit {
     /// An operation can continue after its command has failed.
     pub fn outcome(&self) -> EntryOutcome {
-        if self.code == Some(0) { EntryOutcome::Ok } else { EntryOutcome::Unknown }
+        if self.code == Some(0) {
+            EntryOutcome::Ok
+        } else {
+            EntryOutcome::Unknown
+        }
     }
 }

@@ -35,14 +35,17 @@ pub struct FakeNodes {
 impl FakeNodes {
     /// Starts the nodes. They run until the runtime ends.
     pub fn start(mut client: WorkloadClient, now: fn() -> Timestamp) -> Arc<Self> {
-        let nodes = Arc::new(Self { containers: Mutex::default(), client: Mutex::new(client.fork()) });
+        let nodes = Arc::new(Self {
+            containers: Mutex::default(),
+            client: Mutex::new(client.fork()),
+        });
         for node in NODES {
             tokio::spawn(beat(client.fork(), node, now));
         }
         let (sender, pods) = watch::channel(Arc::default());
-        tokio::spawn(
-            client.fork().follow("/api/v1/pods", move |all| drop(sender.send(Arc::new(all.clone())))),
-        );
+        tokio::spawn(client.fork().follow("/api/v1/pods", move |all| {
+            drop(sender.send(Arc::new(all.clone())))
+        }));
         tokio::spawn(nodes.clone().run(client, pods, now));
         nodes
     }
@@ -63,7 +66,9 @@ impl FakeNodes {
             sleep(SYNC_INTERVAL).await;
             let pods = pods.borrow().clone();
             for (uid, container) in &mut *self.containers() {
-                let pod = pods.get(&container.pod).filter(|pod| pod["metadata"]["uid"] == **uid);
+                let pod = pods
+                    .get(&container.pod)
+                    .filter(|pod| pod["metadata"]["uid"] == **uid);
                 if pod.is_none_or(is_deleted) {
                     container.ends.get_or_insert(Instant::now() + ENDING);
                 }
@@ -79,15 +84,23 @@ impl FakeNodes {
     /// Starts the container of a pod, and returns what the API has to learn.
     fn sync(&self, pod: &Value, now: Timestamp) -> Option<WorkloadRequest> {
         pod["spec"]["nodeName"].as_str()?;
-        let (uid, namespace) = (pod["metadata"]["uid"].as_str()?, pod["metadata"]["namespace"].as_str()?);
+        let (uid, namespace) = (
+            pod["metadata"]["uid"].as_str()?,
+            pod["metadata"]["namespace"].as_str()?,
+        );
         let path = format!("/api/v1/namespaces/{namespace}/pods/{}", name(pod));
         if is_deleted(pod) {
             let body = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
-            return (!self.containers().contains_key(uid))
-                .then(|| WorkloadRequest { body, ..WorkloadRequest::delete(&path) });
+            return (!self.containers().contains_key(uid)).then(|| WorkloadRequest {
+                body,
+                ..WorkloadRequest::delete(&path)
+            });
         }
-        let container =
-            FakeNodeContainer { pod: name(pod).to_owned(), namespace: namespace.to_owned(), ends: None };
+        let container = FakeNodeContainer {
+            pod: name(pod).to_owned(),
+            namespace: namespace.to_owned(),
+            ends: None,
+        };
         self.containers().insert(uid.to_owned(), container);
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
@@ -110,13 +123,19 @@ fn is_deleted(pod: &Value) -> bool {
 }
 
 async fn beat(mut client: WorkloadClient, node: &str, now: fn() -> Timestamp) {
-    client.create("/api/v1/nodes", json!({"metadata": {"name": node}})).await;
+    client
+        .create("/api/v1/nodes", json!({"metadata": {"name": node}}))
+        .await;
     let room = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
     loop {
         let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", now())});
         let patch = json!({"status": {"capacity": room, "allocatable": room, "conditions": [ready]}});
-        let answer =
-            client.send(WorkloadRequest::patch(&format!("/api/v1/nodes/{node}/status"), patch)).await;
+        let answer = client
+            .send(WorkloadRequest::patch(
+                &format!("/api/v1/nodes/{node}/status"),
+                patch,
+            ))
+            .await;
         sleep(if answer.is_ok() { HEARTBEAT } else { SYNC_INTERVAL }).await;
     }
 }
@@ -124,7 +143,9 @@ async fn beat(mut client: WorkloadClient, node: &str, now: fn() -> Timestamp) {
 impl NodeObserver for FakeNodes {
     fn identities(&self) -> Vec<String> {
         let containers = self.containers();
-        let members = containers.values().filter(|container| container.namespace == "statefulset");
+        let members = containers
+            .values()
+            .filter(|container| container.namespace == "statefulset");
         let mut names: Vec<String> = members.map(|container| container.pod.clone()).collect();
         names.sort();
         names
@@ -132,7 +153,11 @@ impl NodeObserver for FakeNodes {
 
     /// Succeeds if the Service has a serving endpoint whose container runs.
     fn visit(&self, _: u64) -> BoxFuture<'_, EntryOutcome> {
-        let mut client = self.client.lock().expect("no panic while the lock is held").fork();
+        let mut client = self
+            .client
+            .lock()
+            .expect("no panic while the lock is held")
+            .fork();
         Box::pin(async move {
             let path = "/apis/discovery.k8s.io/v1/namespaces/service/endpointslices";
             let answer = client.send(WorkloadRequest::get(path)).await;
@@ -140,14 +165,21 @@ impl NodeObserver for FakeNodes {
                 return EntryOutcome::Unknown;
             }
             let containers = self.containers();
-            let mut endpoints =
-                items(&answer.body).iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
+            let mut endpoints = items(&answer.body)
+                .iter()
+                .filter_map(|slice| slice["endpoints"].as_array())
+                .flatten();
             let serves = |endpoint: &Value| {
-                let runs =
-                    endpoint["targetRef"]["uid"].as_str().is_some_and(|uid| containers.contains_key(uid));
+                let runs = endpoint["targetRef"]["uid"]
+                    .as_str()
+                    .is_some_and(|uid| containers.contains_key(uid));
                 runs && endpoint["conditions"]["serving"] == true
             };
-            if endpoints.any(serves) { EntryOutcome::Ok } else { EntryOutcome::Failed }
+            if endpoints.any(serves) {
+                EntryOutcome::Ok
+            } else {
+                EntryOutcome::Failed
+            }
         })
     }
 }

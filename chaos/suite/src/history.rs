@@ -249,7 +249,10 @@ pub struct HistoryRecorder {
 
 impl HistoryRecorder {
     pub fn begin() -> Self {
-        Self { began: Instant::now(), state: Arc::default() }
+        Self {
+            began: Instant::now(),
+            state: Arc::default(),
+        }
     }
 
     pub fn now(&self) -> RunMicros {
@@ -264,7 +267,13 @@ impl HistoryRecorder {
 
     /// Records something that is no request and lasted until now.
     pub fn since(&self, began: RunMicros, outcome: EntryOutcome, fact: HistoryFact) {
-        self.record(HistoryEntry { began, ended: self.now(), server: None, outcome, fact });
+        self.record(HistoryEntry {
+            began,
+            ended: self.now(),
+            server: None,
+            outcome,
+            fact,
+        });
     }
 
     pub fn observe(&self, fact: HistoryFact) {

@@ -102,13 +102,18 @@ pub enum Scenario {
 
 impl ClusterFault {
     pub fn name(self) -> String {
-        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+        self.to_possible_value()
+            .expect("no variant is skipped")
+            .get_name()
+            .to_owned()
     }
 
     /// Faults run in two lanes at the same time. Mild ones leave all servers running and connected.
     pub fn is_mild(self) -> bool {
-        matches!(self, Self::PartitionClients | Self::SlowDisk | Self::PacketLoss | Self::PacketDelay)
-            || matches!(self, Self::FullVolumeDisk | Self::FullDestination)
+        matches!(
+            self,
+            Self::PartitionClients | Self::SlowDisk | Self::PacketLoss | Self::PacketDelay
+        ) || matches!(self, Self::FullVolumeDisk | Self::FullDestination)
             || matches!(self.scenario(), Scenario::Clocks | Scenario::Nodes)
     }
 
@@ -143,7 +148,11 @@ impl Scenario {
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
             (_, other) => self == other,
         };
-        ClusterFault::value_variants().iter().copied().filter(belongs).collect()
+        ClusterFault::value_variants()
+            .iter()
+            .copied()
+            .filter(belongs)
+            .collect()
     }
 }
 
@@ -202,8 +211,11 @@ pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<Schedul
     let (mut random, mut steps) = (Random(seed), Vec::new());
     let (mild, severe): (Vec<ClusterFault>, Vec<ClusterFault>) =
         faults.iter().partition(|fault| fault.is_mild());
-    let interval_ms =
-        if faults.iter().any(|fault| fault.stops_a_host()) { VOLUMES_INTERVAL_MS } else { INTERVAL_MS };
+    let interval_ms = if faults.iter().any(|fault| fault.stops_a_host()) {
+        VOLUMES_INTERVAL_MS
+    } else {
+        INTERVAL_MS
+    };
     for lane in [severe, mild].iter().filter(|lane| !lane.is_empty()) {
         let mut round = Vec::new();
         for slot_ms in (CALM_MAX_MS.min(time_ms / 10)..time_ms).step_by(interval_ms as usize) {
@@ -212,8 +224,12 @@ pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<Schedul
             }
             let fault = round.swap_remove(random.below(round.len() as u64) as usize);
             // Some outlast the time limits of the servers, which are 5 and 8 seconds.
-            let for_ms =
-                FOR_MIN_MS + if random.below(6) == 0 { random.below(12_000) } else { random.below(3_000) };
+            let for_ms = FOR_MIN_MS
+                + if random.below(6) == 0 {
+                    random.below(12_000)
+                } else {
+                    random.below(3_000)
+                };
             steps.push(ScheduledFault {
                 at_ms: slot_ms + random.below(2_000),
                 for_ms,
@@ -234,7 +250,11 @@ mod tests {
     fn half_an_hour_has_every_fault_ten_times() {
         let faults = Scenario::Mixed.faults();
         let steps = schedule(&faults, 1_800_000, 7);
-        assert!(faults.iter().all(|fault| steps.iter().filter(|step| step.fault == *fault).count() >= 10));
+        assert!(
+            faults
+                .iter()
+                .all(|fault| steps.iter().filter(|step| step.fault == *fault).count() >= 10)
+        );
         assert_eq!(steps, schedule(&faults, 1_800_000, 7));
         assert_ne!(steps, schedule(&faults, 1_800_000, 8));
     }
@@ -244,7 +264,11 @@ mod tests {
         let steps = in_turn(&Scenario::Status.faults(), 7);
         let count = |fault: &ClusterFault| steps.iter().filter(|step| step.fault == *fault).count();
         let expected = |fault: &ClusterFault| usize::from(fault.scenario() != Scenario::Witness);
-        assert!(ClusterFault::value_variants().iter().all(|fault| count(fault) == expected(fault)));
+        assert!(
+            ClusterFault::value_variants()
+                .iter()
+                .all(|fault| count(fault) == expected(fault))
+        );
         assert_eq!(steps.last().map(|step| step.fault), Some(ClusterFault::HostLost));
     }
 }

@@ -52,9 +52,16 @@ pub fn run(plan: &ChaosPlan, upstream: Option<&Path>, out: &Path) -> Result<(Vec
     let stop = CancellationToken::new();
     let interrupted = stop.clone();
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
-    let bed = Arc::new(Testbed::create(plan.servers, plan.has_witness, plan.agents, upstream)?);
+    let bed = Arc::new(Testbed::create(
+        plan.servers,
+        plan.has_witness,
+        plan.agents,
+        upstream,
+    )?);
     let with_records = bed.kontiki().filter(|_| has(ChaosWorkload::Records));
-    let with_volumes = bed.kontiki().filter(|_| has(ChaosWorkload::Records) || plan.is_in_turn());
+    let with_volumes = bed
+        .kontiki()
+        .filter(|_| has(ChaosWorkload::Records) || plan.is_in_turn());
     let equipped = with_volumes.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
     let history = equipped.and_then(|()| runtime.block_on(load(&bed, plan, &stop)));
     drop(runtime);
@@ -71,10 +78,16 @@ pub fn run(plan: &ChaosPlan, upstream: Option<&Path>, out: &Path) -> Result<(Vec
         out.join("report.html"),
         report::html(&format!("Seed {}", plan.seed), &history, &verdicts),
     )?;
-    ensure!(!stop.is_cancelled(), "interrupted; the results so far are in {}", out.display());
+    ensure!(
+        !stop.is_cancelled(),
+        "interrupted; the results so far are in {}",
+        out.display()
+    );
     if with_records.is_some() && !plan.steps.is_empty() && check::broken(&verdicts).is_empty() {
-        let missing =
-            report::volume_operations(&history).into_iter().take(3).find(|(_, completed, _)| *completed == 0);
+        let missing = report::volume_operations(&history)
+            .into_iter()
+            .take(3)
+            .find(|(_, completed, _)| *completed == 0);
         missing.map_or(Ok(()), |(name, ..)| Err(anyhow::Error::msg(NotExercised(name))))?;
     }
     let summary = report::text(&history, &verdicts);
@@ -102,7 +115,11 @@ fn check_plan(plan: &ChaosPlan, is_upstream: bool) -> Result<()> {
         "a run with a witness can neither test upstream nor have the workload status or outages"
     );
     ensure!(
-        has(ChaosWorkload::Set) || plan.steps.iter().all(|step| step.fault != ClusterFault::WitnessAhead),
+        has(ChaosWorkload::Set)
+            || plan
+                .steps
+                .iter()
+                .all(|step| step.fault != ClusterFault::WitnessAhead),
         "the fault witness-ahead needs the workload set, whose final reads look for its write"
     );
     Ok(())
@@ -116,7 +133,10 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
             cluster: kontiki.name().to_owned(),
             client: bed.clients[0].clone(),
             nodes: bed.nodes().cloned().collect(),
-            commands: Arc::new(BuggyCommands { inner: bed.console(), bug: plan.bug }),
+            commands: Arc::new(BuggyCommands {
+                inner: bed.console(),
+                bug: plan.bug,
+            }),
         }),
         None => FakeNodes::start(client.fork(), jiff::Timestamp::now),
     };
@@ -124,11 +144,24 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
     tokio::spawn(show(client.history.clone(), active.clone()));
     let mut workloads = plan.workloads.clone();
     workloads.retain(|workload| bed.kontiki().is_some() || !workload.needs_hosts());
-    let backed_up = bed.kontiki().filter(|_| workloads.contains(&ChaosWorkload::Backup));
-    backed_up.map(|kontiki| disaster::prepare(bed, kontiki)).transpose()?;
+    let backed_up = bed
+        .kontiki()
+        .filter(|_| workloads.contains(&ChaosWorkload::Backup));
+    backed_up
+        .map(|kontiki| disaster::prepare(bed, kontiki))
+        .transpose()?;
     let nemesis = {
         let (bed, plan, history, stop) = (bed.clone(), plan.clone(), client.history.clone(), stop.clone());
-        move || Nemesis { bed: &bed, plan: &plan, history: &history, active: &active, stop: &stop }.run()
+        move || {
+            Nemesis {
+                bed: &bed,
+                plan: &plan,
+                history: &history,
+                active: &active,
+                stop: &stop,
+            }
+            .run()
+        }
     };
     let (history, last) = (client.history.clone(), client.fork());
     let installing = tokio::sync::Mutex::new(());
@@ -154,14 +187,21 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
 
 /// Shows the recent operations and the present faults: in place on a terminal, otherwise as a line every ten seconds.
 async fn show(history: HistoryRecorder, active: Arc<Mutex<Vec<ClusterFault>>>) {
-    let (seconds, end) = if std::io::stderr().is_terminal() { (1, "\x1b[K\r") } else { (10, "\n") };
+    let (seconds, end) = if std::io::stderr().is_terminal() {
+        (1, "\x1b[K\r")
+    } else {
+        (10, "\n")
+    };
     let mut known = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         let new = history.after(known);
         known += new.len();
-        let count =
-            |outcome| new.iter().filter(|entry| entry.server.is_some() && entry.outcome == outcome).count();
+        let count = |outcome| {
+            new.iter()
+                .filter(|entry| entry.server.is_some() && entry.outcome == outcome)
+                .count()
+        };
         let [ok, failed, unknown] =
             [EntryOutcome::Ok, EntryOutcome::Failed, EntryOutcome::Unknown].map(count);
         let faults: Vec<String> = active

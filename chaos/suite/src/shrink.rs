@@ -72,14 +72,19 @@ mod tests {
         };
         let faults = |plan: &ChaosPlan| plan.steps.iter().map(|step| step.fault).collect::<Vec<_>>();
         let mut fails = |plan: &ChaosPlan| {
-            let mut after_kill = faults(plan).into_iter().skip_while(|fault| *fault != ClusterFault::Kill);
+            let mut after_kill = faults(plan)
+                .into_iter()
+                .skip_while(|fault| *fault != ClusterFault::Kill);
             Ok(plan.workloads.contains(&ChaosWorkload::Quota)
                 && after_kill.any(|fault| fault == ClusterFault::SlowDisk))
         };
         let small = shrink(plan, &mut fails).unwrap();
         assert_eq!(
             (faults(&small), &small.workloads[..]),
-            (vec![ClusterFault::Kill, ClusterFault::SlowDisk], &[ChaosWorkload::Quota][..])
+            (
+                vec![ClusterFault::Kill, ClusterFault::SlowDisk],
+                &[ChaosWorkload::Quota][..]
+            )
         );
         assert!(small.time_ms < 50_000);
     }

@@ -21,21 +21,36 @@ const IDLE: Duration = Duration::from_secs(5);
 fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
     let ((), panics) = sim::simulate(1, async {
         let (seed, recorder) = (RandomStream::new(1), TraceRecorder::begin());
-        let plan = Arc::new(SimPlan { members: 3, network_ms: 0, faults: Vec::new(), ..SimPlan::of(&seed) });
+        let plan = Arc::new(SimPlan {
+            members: 3,
+            network_ms: 0,
+            faults: Vec::new(),
+            ..SimPlan::of(&seed)
+        });
         let cluster = SimCluster::new(&recorder, &plan, &seed, None);
         cluster.start();
         sleep(IDLE).await;
         assert!(cluster.is_settled());
         let term = cluster.term();
-        cluster
-            .network()
-            .spoil((0..3).map(|computer| NetworkFault::Slow { computer, delay_ms: 120 }).collect());
+        cluster.network().spoil(
+            (0..3)
+                .map(|computer| NetworkFault::Slow {
+                    computer,
+                    delay_ms: 120,
+                })
+                .collect(),
+        );
         let mut draw = seed.named("writes", 0);
         for (call, computer) in (1..).zip(cluster.computers()) {
             sleep(IDLE).await;
             let api = computer.running().expect("no fault stops it");
-            let written =
-                api.call(call, &SimRequest::Write(workload::plain_write(&mut draw, call)), IDLE).await;
+            let written = api
+                .call(
+                    call,
+                    &SimRequest::Write(workload::plain_write(&mut draw, call)),
+                    IDLE,
+                )
+                .await;
             assert!(matches!(written, SimResponse::Applied { .. }), "{written:?}");
             let listed = api.call(call, &SimRequest::List(RESOURCES[0]), IDLE).await;
             assert!(matches!(listed, SimResponse::Listed { .. }), "{listed:?}");

@@ -17,21 +17,42 @@ pub(super) const NAMES: &str = "kontiki.local/disk";
 pub(super) fn names(volume: &Value) -> Vec<String> {
     let spec = &volume["spec"];
     if spec["csi"].is_object() {
-        return vec![csi::unique_name(str_at(spec, "csi.driver"), str_at(spec, "csi.volumeHandle"))];
+        return vec![csi::unique_name(
+            str_at(spec, "csi.driver"),
+            str_at(spec, "csi.volumeHandle"),
+        )];
     }
     let address = |kind: &str, target: &str| {
-        format!("{kind}/{}/{}", target.to_lowercase(), int_at(&spec[kind], "lun").unwrap_or(0))
+        format!(
+            "{kind}/{}/{}",
+            target.to_lowercase(),
+            int_at(&spec[kind], "lun").unwrap_or(0)
+        )
     };
     let mut names = vec![csi::unique_name(csi::DISKS, str_at(volume, "metadata.name"))];
-    names.extend(spec["iscsi"]["iqn"].as_str().map(|target| address("iscsi", target)));
-    names.extend(strings_at(spec, "fc.targetWWNs").into_iter().map(|port| address("fc", port)));
-    names.extend(strings_at(spec, "fc.wwids").into_iter().map(|id| format!("wwid/{}", id.to_lowercase())));
+    names.extend(
+        spec["iscsi"]["iqn"]
+            .as_str()
+            .map(|target| address("iscsi", target)),
+    );
+    names.extend(
+        strings_at(spec, "fc.targetWWNs")
+            .into_iter()
+            .map(|port| address("fc", port)),
+    );
+    names.extend(
+        strings_at(spec, "fc.wwids")
+            .into_iter()
+            .map(|id| format!("wwid/{}", id.to_lowercase())),
+    );
     if names.len() == 1 { Vec::new() } else { names }
 }
 
 /// The names that an attachment has recorded. Those of earlier versions have none.
 pub(super) fn recorded(attachment: &Value) -> Vec<String> {
-    let names = attachment["metadata"]["annotations"][NAMES].as_str().unwrap_or_default();
+    let names = attachment["metadata"]["annotations"][NAMES]
+        .as_str()
+        .unwrap_or_default();
     names.lines().map(str::to_owned).collect()
 }
 
@@ -42,7 +63,9 @@ pub(super) fn ends(id: &str) -> Option<(&str, &str)> {
 
 /// Whether only one node at a time may have the volume.
 pub(super) fn is_exclusive(volume: &Value) -> bool {
-    !strings_at(volume, "spec.accessModes").iter().any(|mode| mode.ends_with("Many"))
+    !strings_at(volume, "spec.accessModes")
+        .iter()
+        .any(|mode| mode.ends_with("Many"))
 }
 
 /// What is known by the names of disks. Clones share it.
@@ -75,7 +98,11 @@ impl DiskRegistry {
         }
         if let Some(new) = new {
             for name in names(new) {
-                state.volumes.entry(name).or_default().insert(str_at(new, "metadata.name").to_owned());
+                state
+                    .volumes
+                    .entry(name)
+                    .or_default()
+                    .insert(str_at(new, "metadata.name").to_owned());
             }
         }
     }
@@ -86,20 +113,29 @@ impl DiskRegistry {
         for id in old.difference(new) {
             state.listed.remove(&(id.clone(), node.to_owned()));
         }
-        state.listed.extend(new.difference(old).map(|id| (id.clone(), node.to_owned())));
+        state
+            .listed
+            .extend(new.difference(old).map(|id| (id.clone(), node.to_owned())));
     }
 
     /// The nodes that list a disk as attached.
     pub(super) fn listing(&self, id: &str) -> Vec<String> {
         let state = self.lock();
         let from = state.listed.range((id.to_owned(), String::new())..);
-        from.take_while(|(listed, _)| listed == id).map(|(_, node)| node.clone()).collect()
+        from.take_while(|(listed, _)| listed == id)
+            .map(|(_, node)| node.clone())
+            .collect()
     }
 
     /// The volumes whose disk has one of these names.
     pub(super) fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
         let state = self.lock();
-        names.into_iter().filter_map(|name| state.volumes.get(name)).flatten().cloned().collect()
+        names
+            .into_iter()
+            .filter_map(|name| state.volumes.get(name))
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// `None` while another worker has the turn for one of the names.

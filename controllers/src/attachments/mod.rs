@@ -40,8 +40,15 @@ struct AttachmentIndex;
 
 impl TreeIndexer for AttachmentIndex {
     fn groups(tree: &Value) -> Vec<String> {
-        let ends = [format!("volume={}", str_at(tree, VOLUME)), format!("node={}", node_of(tree))];
-        disk::recorded(tree).iter().map(|name| format!("disk={name}")).chain(ends).collect()
+        let ends = [
+            format!("volume={}", str_at(tree, VOLUME)),
+            format!("node={}", node_of(tree)),
+        ];
+        disk::recorded(tree)
+            .iter()
+            .map(|name| format!("disk={name}"))
+            .chain(ends)
+            .collect()
     }
 }
 
@@ -115,13 +122,21 @@ pub(crate) fn start(
     let timers = Arc::clone(&unneeded);
     caches.attachments.on_change(move |change| {
         if change.new.is_none() {
-            timers.lock().unwrap_or_else(PoisonError::into_inner).remove(&change.latest().metadata.uid);
+            timers
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .remove(&change.latest().metadata.uid);
         }
     });
     caches.listen(&queue);
     starter.follow(&caches.drivers, WatchSource::all(&CSI_DRIVERS));
     starter.follow(&caches.attachments, WatchSource::all(&ATTACHMENTS));
-    let mut ready = vec![pods.synced(), nodes.synced(), storage.claims.synced(), storage.volumes.synced()];
+    let mut ready = vec![
+        pods.synced(),
+        nodes.synced(),
+        storage.claims.synced(),
+        storage.volumes.synced(),
+    ];
     ready.extend([caches.drivers.synced(), caches.attachments.synced()]);
     let attacher = AttachDetachController {
         recorder: starter.recorder(&client, "attachdetach-controller"),
@@ -143,18 +158,24 @@ impl Reconcile for AttachDetachController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let caches = &self.caches;
         let volumes = caches.volumes([&key.name]);
-        let mut names: BTreeSet<String> =
-            volumes.iter().flat_map(|volume| disk::names(&volume.tree)).collect();
-        names.insert(key.name.clone());
-        let Some(_turn) = caches.disks.turn(&names) else { return Ok(Action::Retry) };
-        let now = controller_runtime::clock::now();
-        if !names
+        let mut names: BTreeSet<String> = volumes
             .iter()
-            .all(|name| self.created.satisfied(&ObjectKey::new("", name), &caches.attachments, now))
-        {
+            .flat_map(|volume| disk::names(&volume.tree))
+            .collect();
+        names.insert(key.name.clone());
+        let Some(_turn) = caches.disks.turn(&names) else {
+            return Ok(Action::Retry);
+        };
+        let now = controller_runtime::clock::now();
+        if !names.iter().all(|name| {
+            self.created
+                .satisfied(&ObjectKey::new("", name), &caches.attachments, now)
+        }) {
             return Ok(Action::Retry);
         }
-        let Some(disk) = caches.disk(&key.name, &names) else { return Ok(Action::AwaitChange) };
+        let Some(disk) = caches.disk(&key.name, &names) else {
+            return Ok(Action::AwaitChange);
+        };
         let pods = disk.volumes.iter().flat_map(|(_, pods)| pods);
         let mut nodes: BTreeSet<&str> = pods.map(|pod| pod.spec.node_name.as_str()).collect();
         let outdated = caches.listing_without_attachment(&disk);
@@ -181,7 +202,11 @@ impl Reconcile for AttachDetachController {
             }
         }
         result.map(|()| {
-            if retries { Action::Retry } else { wait.map_or(Action::AwaitChange, Action::RequeueAfter) }
+            if retries {
+                Action::Retry
+            } else {
+                wait.map_or(Action::AwaitChange, Action::RequeueAfter)
+            }
         })
     }
 }
@@ -190,24 +215,34 @@ impl AttachDetachCaches {
     fn listen(&self, queue: &WorkQueue) {
         let (all, due) = (self.clone(), queue.clone());
         self.storage.volumes.on_change(move |change| {
-            all.disks.update(change.old.map(|old| &old.tree), change.new.map(|new| &new.tree));
+            all.disks
+                .update(change.old.map(|old| &old.tree), change.new.map(|new| &new.tree));
             for volume in change.old.iter().chain(&change.new) {
                 all.queue_disk(&due, &disk::names(&volume.tree));
             }
         });
         let (all, due) = (self.clone(), queue.clone());
         self.pods.on_change(move |change| {
-            change.old.iter().chain(&change.new).for_each(|pod| all.queue_pod(&due, pod));
+            change
+                .old
+                .iter()
+                .chain(&change.new)
+                .for_each(|pod| all.queue_pod(&due, pod));
         });
         let (all, due) = (self.clone(), queue.clone());
         self.storage.claims.on_change(move |change| {
             all.queue_volume(&due, str_at(&change.latest().tree, "spec.volumeName"));
         });
         let (all, due) = (self.clone(), queue.clone());
-        self.attachments.on_change(move |change| all.queue_attachment(&due, &change.latest().tree));
+        self.attachments
+            .on_change(move |change| all.queue_attachment(&due, &change.latest().tree));
         let (all, due) = (self.clone(), queue.clone());
         self.drivers.on_change(move |_| {
-            all.storage.volumes.all().iter().for_each(|volume| all.queue_volume(&due, &volume.metadata.name));
+            all.storage
+                .volumes
+                .all()
+                .iter()
+                .for_each(|volume| all.queue_volume(&due, &volume.metadata.name));
         });
         let (all, due) = (self.clone(), queue.clone());
         self.nodes.on_change(move |change| {
@@ -218,19 +253,27 @@ impl AttachDetachCaches {
             let [old, new] =
                 [change.old, change.new].map(|node| node.map(|node| listed(node)).unwrap_or_default());
             all.disks.update_listed(name, &old, &new);
-            new.difference(&old).for_each(|id| due.add(ObjectKey::new("", id.as_str())));
+            new.difference(&old)
+                .for_each(|id| due.add(ObjectKey::new("", id.as_str())));
             let state = |node: Option<&Arc<Node>>| node.map(|node| (is_managed(node), node.is_ready()));
             if state(change.old) != state(change.new) {
-                all.pods.group(&on_node(name)).iter().for_each(|pod| all.queue_pod(&due, pod));
+                all.pods
+                    .group(&on_node(name))
+                    .iter()
+                    .for_each(|pod| all.queue_pod(&due, pod));
             }
         });
     }
 
     /// Queues all keys of a disk.
     fn queue_disk(&self, queue: &WorkQueue, names: &[String]) {
-        let others =
-            self.volumes(names).into_iter().filter_map(|one| disk::names(&one.tree).into_iter().next());
-        others.chain(names.first().cloned()).for_each(|id| queue.add(ObjectKey::new("", id)));
+        let others = self
+            .volumes(names)
+            .into_iter()
+            .filter_map(|one| disk::names(&one.tree).into_iter().next());
+        others
+            .chain(names.first().cloned())
+            .for_each(|id| queue.add(ObjectKey::new("", id)));
     }
 
     fn queue_volume(&self, queue: &WorkQueue, name: &str) {
@@ -246,8 +289,10 @@ impl AttachDetachCaches {
 
     fn queue_pod(&self, queue: &WorkQueue, pod: &Pod) {
         for name in pod.claims().filter(|_| !pod.spec.node_name.is_empty()) {
-            if let Some(claim) =
-                self.storage.claims.get(&ObjectKey::new(pod.metadata.namespace.as_str(), name))
+            if let Some(claim) = self
+                .storage
+                .claims
+                .get(&ObjectKey::new(pod.metadata.namespace.as_str(), name))
             {
                 self.queue_volume(queue, str_at(&claim.tree, "spec.volumeName"));
             }
@@ -256,20 +301,35 @@ impl AttachDetachCaches {
 
     fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> Vec<CachedVolume> {
         let volumes = self.disks.volumes(names).into_iter();
-        volumes.filter_map(|name| self.storage.volumes.get(&ObjectKey::new("", name))).collect()
+        volumes
+            .filter_map(|name| self.storage.volumes.get(&ObjectKey::new("", name)))
+            .collect()
     }
 
     fn disk<'a>(&self, id: &'a str, names: &'a BTreeSet<String>) -> Option<CsiDisk<'a>> {
         let (driver, handle) = disk::ends(id)?;
         let (volumes, attachments, holders) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        let mut disk =
-            CsiDisk { id, driver, handle, names, volumes, attachments, holders, is_exclusive: false };
-        let mut found: Vec<_> =
-            names.iter().flat_map(|name| self.attachments.group(&format!("disk={name}"))).collect();
+        let mut disk = CsiDisk {
+            id,
+            driver,
+            handle,
+            names,
+            volumes,
+            attachments,
+            holders,
+            is_exclusive: false,
+        };
+        let mut found: Vec<_> = names
+            .iter()
+            .flat_map(|name| self.attachments.group(&format!("disk={name}")))
+            .collect();
         let mut running = BTreeSet::new();
         for volume in self.volumes(names) {
-            let (pods, attachments) =
-                (self.users(&volume), self.attachments.group(&format!("volume={}", volume.metadata.name)));
+            let (pods, attachments) = (
+                self.users(&volume),
+                self.attachments
+                    .group(&format!("volume={}", volume.metadata.name)),
+            );
             disk.is_exclusive |=
                 disk::is_exclusive(&volume.tree) && !(pods.is_empty() && attachments.is_empty());
             let own = disk::names(&volume.tree).into_iter().next().unwrap_or_default();
@@ -278,10 +338,15 @@ impl AttachDetachCaches {
                 disk::ends(&own)
                     .is_some_and(|(driver, handle)| name == csi::attachment_name(driver, handle, node))
             };
-            found
-                .extend(attachments.into_iter().filter(|one| is_its(&one.metadata.name, node_of(&one.tree))));
+            found.extend(
+                attachments
+                    .into_iter()
+                    .filter(|one| is_its(&one.metadata.name, node_of(&one.tree))),
+            );
             running.extend(
-                pods.iter().filter(|pod| pod.status.phase == "Running").map(|pod| pod.spec.node_name.clone()),
+                pods.iter()
+                    .filter(|pod| pod.status.phase == "Running")
+                    .map(|pod| pod.spec.node_name.clone()),
             );
             if own == id {
                 let named = |pod: &Arc<Pod>| {
@@ -300,8 +365,11 @@ impl AttachDetachCaches {
         }
         // A disk stays mounted when its attachment is deleted.
         if disk.holders.is_empty() {
-            running
-                .retain(|name| self.nodes.get(&ObjectKey::new("", name)).is_some_and(|node| node.is_ready()));
+            running.retain(|name| {
+                self.nodes
+                    .get(&ObjectKey::new("", name))
+                    .is_some_and(|node| node.is_ready())
+            });
             disk.holders.extend(running.pop_first());
         }
         Some(disk)
@@ -319,7 +387,9 @@ impl AttachDetachCaches {
 
     /// The pods for which the volume must be attached.
     fn users(&self, volume: &WithTree<StorageBinding>) -> Vec<Arc<Pod>> {
-        let driver = self.drivers.get(&ObjectKey::new("", str_at(&volume.tree, "spec.csi.driver")));
+        let driver = self
+            .drivers
+            .get(&ObjectKey::new("", str_at(&volume.tree, "spec.csi.driver")));
         let key = claim_of(volume);
         let is_bound = self
             .storage
@@ -335,15 +405,26 @@ impl AttachDetachCaches {
     }
 
     fn place<'a>(&self, disk: &'a CsiDisk<'a>, name: &'a str) -> DiskOnNode<'a> {
-        let (node, attachment) = (self.nodes.get(&ObjectKey::new("", name)), disk.attachments.get(name));
+        let (node, attachment) = (
+            self.nodes.get(&ObjectKey::new("", name)),
+            disk.attachments.get(name),
+        );
         // Pods keep their attachment, and continue to run, when the Node object is deleted.
         let counts = attachment.is_some() || node.as_deref().is_some_and(is_managed);
-        let pods = disk
-            .volumes
-            .iter()
-            .flat_map(|(volume, pods)| pods.iter().map(move |pod| (&**pod, volume.metadata.name.as_str())));
-        let pods = pods.filter(|(pod, _)| counts && pod.spec.node_name == name).collect();
-        DiskOnNode { disk, name, node, attachment: attachment.map(|one| &***one), pods }
+        let pods = disk.volumes.iter().flat_map(|(volume, pods)| {
+            pods.iter()
+                .map(move |pod| (&**pod, volume.metadata.name.as_str()))
+        });
+        let pods = pods
+            .filter(|(pod, _)| counts && pod.spec.node_name == name)
+            .collect();
+        DiskOnNode {
+            disk,
+            name,
+            node,
+            attachment: attachment.map(|one| &***one),
+            pods,
+        }
     }
 
     /// Whether the disk may only seem unused, because its node, a volume, a claim or a pod cannot be decoded.
@@ -351,11 +432,17 @@ impl AttachDetachCaches {
         let is_unreadable = |claim: ObjectKey| {
             self.storage.claims.is_unreadable(&claim) || self.pods.has_unreadable(&claim.namespace)
         };
-        let source = place.attachment.map(|one| ObjectKey::new("", str_at(&one.tree, VOLUME)));
+        let source = place
+            .attachment
+            .map(|one| ObjectKey::new("", str_at(&one.tree, VOLUME)));
         place.pods.is_empty()
             && (self.nodes.is_unreadable(&ObjectKey::new("", place.name))
                 || source.is_some_and(|volume| self.storage.volumes.is_unreadable(&volume))
-                || place.disk.volumes.iter().any(|(volume, _)| is_unreadable(claim_of(volume))))
+                || place
+                    .disk
+                    .volumes
+                    .iter()
+                    .any(|(volume, _)| is_unreadable(claim_of(volume))))
     }
 }
 
@@ -400,7 +487,9 @@ impl AttachDetachController {
                     (step == AttachmentAction::List).then(|| json!({ "name": id, "devicePath": "" })),
                 );
                 let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": listed } });
-                self.client.patch(&NODES, ("", place.name, "status"), PatchKind::Merge, &patch).await?;
+                self.client
+                    .patch(&NODES, ("", place.name, "status"), PatchKind::Merge, &patch)
+                    .await?;
                 if step == AttachmentAction::List {
                     let text = |name: &str| format!("AttachVolume.Attach succeeded for volume {name:?} ");
                     self.tell(place, EventType::Normal, "SuccessfulAttachVolume", &text);
@@ -408,7 +497,12 @@ impl AttachDetachController {
             }
             (AttachmentAction::Detach, _, Some(one)) => {
                 self.client
-                    .delete(&ATTACHMENTS, "", &one.metadata.name, &DeleteOptions::of(&one.metadata.uid))
+                    .delete(
+                        &ATTACHMENTS,
+                        "",
+                        &one.metadata.name,
+                        &DeleteOptions::of(&one.metadata.uid),
+                    )
                     .await?
             }
             _ => {}
@@ -417,8 +511,15 @@ impl AttachDetachController {
     }
 
     async fn attach(&self, place: &DiskOnNode<'_>) -> Result<(), kube::Error> {
-        let (disk, (_, volume)) = (place.disk, place.pods.first().expect("only a needed disk is attached"));
-        let others = disk.names.iter().map(String::as_str).filter(|name| *name != disk.id);
+        let (disk, (_, volume)) = (
+            place.disk,
+            place.pods.first().expect("only a needed disk is attached"),
+        );
+        let others = disk
+            .names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| *name != disk.id);
         let names: Vec<&str> = [disk.id].into_iter().chain(others).collect();
         let attachment = json!({
             "apiVersion": ATTACHMENTS.api_version(),
@@ -429,7 +530,10 @@ impl AttachDetachController {
             },
             "spec": { "attacher": disk.driver, "nodeName": place.name, "source": { "persistentVolumeName": volume } },
         });
-        let created = self.client.create(&ATTACHMENTS, ("", "", ""), &attachment).await?;
+        let created = self
+            .client
+            .create(&ATTACHMENTS, ("", "", ""), &attachment)
+            .await?;
         for name in names {
             self.created.wrote(
                 &ObjectKey::new("", name),
@@ -445,20 +549,24 @@ impl AttachDetachController {
         let mut users: Vec<&Arc<Pod>> = place.disk.volumes.iter().flat_map(|(_, pods)| pods).collect();
         users.retain(|user| user.spec.node_name != place.name && holders.contains(&user.spec.node_name));
         for (pod, volume) in &place.pods {
-            let near = users.iter().filter(|user| user.metadata.namespace == pod.metadata.namespace);
+            let near = users
+                .iter()
+                .filter(|user| user.metadata.namespace == pod.metadata.namespace);
             let names: Vec<&str> = near.map(|user| user.metadata.name.as_str()).collect();
             let why = plan::refusal(&names, users.len() - names.len());
             let (regarding, text) = (
                 ObjectReference::new(&PODS, &pod.metadata),
                 format!("Multi-Attach error for volume {volume:?} {why}"),
             );
-            self.recorder.event(regarding, EventType::Warning, "FailedAttachVolume", text);
+            self.recorder
+                .event(regarding, EventType::Warning, "FailedAttachVolume", text);
         }
     }
 
     fn report_failure(&self, place: &DiskOnNode<'_>) {
-        if let Some(why) =
-            place.attachment.and_then(|one| one.tree["status"]["attachError"]["message"].as_str())
+        if let Some(why) = place
+            .attachment
+            .and_then(|one| one.tree["status"]["attachError"]["message"].as_str())
         {
             let text = |name: &str| format!("AttachVolume.Attach failed for volume {name:?} : {why}");
             self.tell(place, EventType::Warning, "FailedAttachVolume", &text);
@@ -468,7 +576,12 @@ impl AttachDetachController {
     /// Records an event for each pod. `text` gets the name of its volume.
     fn tell(&self, place: &DiskOnNode<'_>, severity: EventType, reason: &str, text: &dyn Fn(&str) -> String) {
         for (pod, volume) in &place.pods {
-            self.recorder.event(ObjectReference::new(&PODS, &pod.metadata), severity, reason, text(volume));
+            self.recorder.event(
+                ObjectReference::new(&PODS, &pod.metadata),
+                severity,
+                reason,
+                text(volume),
+            );
         }
     }
 }
@@ -480,7 +593,9 @@ fn is_managed(node: &Node) -> bool {
 /// The disks that this controller has listed as attached in a Node object.
 fn listed(node: &Node) -> BTreeSet<String> {
     let all = node.status.volumes_attached.iter().filter(|_| is_managed(node));
-    all.filter_map(|one| one["name"].as_str()).map(str::to_owned).collect()
+    all.filter_map(|one| one["name"].as_str())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn node_of(attachment: &Value) -> &str {

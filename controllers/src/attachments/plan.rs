@@ -51,9 +51,11 @@ pub(super) fn plan(view: &AttachmentView) -> Option<AttachmentAction> {
         (AttachmentState::Missing | AttachmentState::Deleting, _) if view.is_listed => {
             Some(AttachmentAction::Unlist)
         }
-        (AttachmentState::Missing, None) => {
-            Some(if view.is_taken { AttachmentAction::Refuse } else { AttachmentAction::Attach })
-        }
+        (AttachmentState::Missing, None) => Some(if view.is_taken {
+            AttachmentAction::Refuse
+        } else {
+            AttachmentAction::Attach
+        }),
         (AttachmentState::Attached, None) => (!view.is_listed).then_some(AttachmentAction::List),
         (AttachmentState::Missing | AttachmentState::Deleting, _) | (AttachmentState::Requested, None) => {
             None
@@ -62,9 +64,11 @@ pub(super) fn plan(view: &AttachmentView) -> Option<AttachmentAction> {
         (_, Some(time)) if view.is_in_use && time < UNMOUNT_MAX => {
             Some(AttachmentAction::Wait(UNMOUNT_MAX - time))
         }
-        (_, Some(_)) => {
-            Some(if view.is_listed { AttachmentAction::Unlist } else { AttachmentAction::Detach })
-        }
+        (_, Some(_)) => Some(if view.is_listed {
+            AttachmentAction::Unlist
+        } else {
+            AttachmentAction::Detach
+        }),
     }
 }
 
@@ -101,7 +105,12 @@ mod tests {
 
     #[test]
     fn a_volume_is_attached_to_one_node_and_detached_after_it_is_unmounted() {
-        check(AttachmentState::Missing, None, "taken", Some(AttachmentAction::Refuse));
+        check(
+            AttachmentState::Missing,
+            None,
+            "taken",
+            Some(AttachmentAction::Refuse),
+        );
         check(AttachmentState::Missing, None, "", Some(AttachmentAction::Attach));
         check(AttachmentState::Requested, None, "", None);
         check(AttachmentState::Attached, None, "", Some(AttachmentAction::List));
@@ -112,18 +121,46 @@ mod tests {
             "listed mounted silent",
             Some(AttachmentAction::Wait(Duration::from_mins(5))),
         );
-        check(AttachmentState::Attached, Some(6), "listed mounted silent", Some(AttachmentAction::Unlist));
-        check(AttachmentState::Attached, Some(60), "listed mounted silent patient", None);
-        check(AttachmentState::Attached, Some(0), "listed silent patient", Some(AttachmentAction::Unlist));
-        check(AttachmentState::Attached, Some(0), "listed", Some(AttachmentAction::Unlist));
-        check(AttachmentState::Attached, Some(0), "", Some(AttachmentAction::Detach));
+        check(
+            AttachmentState::Attached,
+            Some(6),
+            "listed mounted silent",
+            Some(AttachmentAction::Unlist),
+        );
+        check(
+            AttachmentState::Attached,
+            Some(60),
+            "listed mounted silent patient",
+            None,
+        );
+        check(
+            AttachmentState::Attached,
+            Some(0),
+            "listed silent patient",
+            Some(AttachmentAction::Unlist),
+        );
+        check(
+            AttachmentState::Attached,
+            Some(0),
+            "listed",
+            Some(AttachmentAction::Unlist),
+        );
+        check(
+            AttachmentState::Attached,
+            Some(0),
+            "",
+            Some(AttachmentAction::Detach),
+        );
         check(AttachmentState::Deleting, None, "", None);
     }
 
     #[test]
     fn pods_of_other_namespaces_are_only_counted() {
         assert!(refusal(&[], 0).contains("exclusively attached to one node"));
-        assert_eq!(refusal(&[], 2), "Volume is already used by 2 pod(s) in different namespaces");
+        assert_eq!(
+            refusal(&[], 2),
+            "Volume is already used by 2 pod(s) in different namespaces"
+        );
         assert!(refusal(&["a", "b"], 1).ends_with("by pod(s) a, b and 1 pod(s) in different namespaces"));
     }
 }

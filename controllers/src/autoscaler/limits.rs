@@ -26,15 +26,26 @@ pub(super) struct LimitedReplicas {
     pub(super) limited: ScalingCondition,
 }
 
-const WITHIN: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_MANY: (&str, &str) =
-    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: (&str, &str) =
-    ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const TOO_FAST: (&str, &str) =
-    ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: (&str, &str) =
-    ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
+const WITHIN: (&str, &str) = (
+    "DesiredWithinRange",
+    "the desired count is within the acceptable range",
+);
+const TOO_MANY: (&str, &str) = (
+    "TooManyReplicas",
+    "the desired replica count is more than the maximum replica count",
+);
+const TOO_FEW: (&str, &str) = (
+    "TooFewReplicas",
+    "the desired replica count is less than the minimum replica count",
+);
+const TOO_FAST: (&str, &str) = (
+    "ScaleUpLimit",
+    "the desired replica count is increasing faster than the maximum scale rate",
+);
+const TOO_FAST_DOWN: (&str, &str) = (
+    "ScaleDownLimit",
+    "the desired replica count is decreasing faster than the maximum scale rate",
+);
 
 impl ScalingHistory {
     /// Starts with the number of replicas that the target has, so that a new autoscaler does not remove any at
@@ -48,10 +59,14 @@ impl ScalingHistory {
     /// Records that the number of replicas was changed by `by`.
     pub(super) fn changed(&mut self, by: i32, behavior: Option<&ScalingBehavior>, now: Timestamp) {
         let policies = |rules: &ScalingRules| rules.policies.iter().map(|policy| policy.period_seconds).max();
-        let longest = behavior
-            .map(|behavior| policies(&behavior.scale_up).max(policies(&behavior.scale_down)).unwrap_or(0));
+        let longest = behavior.map(|behavior| {
+            policies(&behavior.scale_up)
+                .max(policies(&behavior.scale_down))
+                .unwrap_or(0)
+        });
         let Some(longest) = longest else { return };
-        self.changes.retain(|(at, _)| now.duration_since(*at) <= SignedDuration::from_secs(longest));
+        self.changes
+            .retain(|(at, _)| now.duration_since(*at) <= SignedDuration::from_secs(longest));
         self.changes.push((now, by));
     }
 
@@ -77,25 +92,45 @@ impl ScalingHistory {
             None => by_default(spec, current, stable),
             Some(behavior) => self.by_policies(spec, behavior, (current, stable), now),
         };
-        LimitedReplicas { replicas, able, limited: (replicas != stable, reason, message) }
+        LimitedReplicas {
+            replicas,
+            able,
+            limited: (replicas != stable, reason, message),
+        }
     }
 
     fn stabilize(&mut self, spec: &AutoscalerSpec, current: i32, proposed: i32, now: Timestamp) -> i32 {
         let window = |rules: &ScalingRules, default| {
-            rules.stabilization_window_seconds.map_or(default, SignedDuration::from_secs)
+            rules
+                .stabilization_window_seconds
+                .map_or(default, SignedDuration::from_secs)
         };
-        let (up, down) = spec.behavior.as_ref().map_or((SignedDuration::ZERO, STABILIZATION), |behavior| {
-            (window(&behavior.scale_up, SignedDuration::ZERO), window(&behavior.scale_down, STABILIZATION))
-        });
-        self.recommendations.retain(|(at, _)| now.duration_since(*at) < up.max(down));
+        let (up, down) = spec
+            .behavior
+            .as_ref()
+            .map_or((SignedDuration::ZERO, STABILIZATION), |behavior| {
+                (
+                    window(&behavior.scale_up, SignedDuration::ZERO),
+                    window(&behavior.scale_down, STABILIZATION),
+                )
+            });
+        self.recommendations
+            .retain(|(at, _)| now.duration_since(*at) < up.max(down));
         let within = |window: SignedDuration| {
-            let recent = self.recommendations.iter().filter(move |(at, _)| now.duration_since(*at) < window);
+            let recent = self
+                .recommendations
+                .iter()
+                .filter(move |(at, _)| now.duration_since(*at) < window);
             recent.map(|(_, replicas)| *replicas)
         };
         let highest = within(down).fold(proposed, i32::max);
         let lowest = within(up).fold(proposed, i32::min);
         self.recommendations.push((now, proposed));
-        if spec.behavior.is_none() { highest } else { current.max(lowest).min(highest) }
+        if spec.behavior.is_none() {
+            highest
+        } else {
+            current.max(lowest).min(highest)
+        }
     }
 
     fn by_policies(
@@ -108,16 +143,22 @@ impl ScalingHistory {
         let fastest = |rules, grows| self.fastest(rules, (current, grows), now);
         if wanted > current {
             let fastest = fastest(&behavior.scale_up, true).max(current);
-            let (most, reason) =
-                if spec.max_replicas > fastest { (fastest, TOO_FAST) } else { (spec.max_replicas, TOO_MANY) };
+            let (most, reason) = if spec.max_replicas > fastest {
+                (fastest, TOO_FAST)
+            } else {
+                (spec.max_replicas, TOO_MANY)
+            };
             if wanted > most {
                 return (most, reason);
             }
         } else if wanted < current {
             let fastest = fastest(&behavior.scale_down, false).min(current);
             let minimum = minimum(spec);
-            let (least, reason) =
-                if minimum < fastest { (fastest, TOO_FAST_DOWN) } else { (minimum, TOO_FEW) };
+            let (least, reason) = if minimum < fastest {
+                (fastest, TOO_FAST_DOWN)
+            } else {
+                (minimum, TOO_FEW)
+            };
             if wanted < least {
                 return (least, reason);
             }
@@ -129,7 +170,10 @@ impl ScalingHistory {
     fn fastest(&self, rules: &ScalingRules, (current, grows): (i32, bool), now: Timestamp) -> i32 {
         let bound = |policy: &ScalingPolicy| {
             let period = SignedDuration::from_secs(policy.period_seconds);
-            let recent = self.changes.iter().filter(|(at, _)| now.duration_since(*at) < period);
+            let recent = self
+                .changes
+                .iter()
+                .filter(|(at, _)| now.duration_since(*at) < period);
             let start = current - recent.map(|(_, by)| by).sum::<i32>();
             match (policy.r#type.as_str(), grows) {
                 ("Pods", true) => start.saturating_add(policy.value),
@@ -162,8 +206,11 @@ pub(super) fn minimum(spec: &AutoscalerSpec) -> i32 {
 /// Without a behavior, replicas at most double, or grow to four.
 fn by_default(spec: &AutoscalerSpec, current: i32, wanted: i32) -> (i32, (&'static str, &'static str)) {
     let fastest = current.saturating_mul(2).max(4);
-    let (most, reason) =
-        if spec.max_replicas > fastest { (fastest, TOO_FAST) } else { (spec.max_replicas, TOO_MANY) };
+    let (most, reason) = if spec.max_replicas > fastest {
+        (fastest, TOO_FAST)
+    } else {
+        (spec.max_replicas, TOO_MANY)
+    };
     if wanted < minimum(spec) {
         (minimum(spec), TOO_FEW)
     } else if wanted > most {

@@ -64,28 +64,49 @@ pub(super) async fn resource_of(
     client: &Client,
     target: &CrossVersionObjectReference,
 ) -> Result<ResourceType, String> {
-    Ok(ownership::resource_of(client, &target.api_version, &target.kind).await?.0)
+    Ok(ownership::resource_of(client, &target.api_version, &target.kind)
+        .await?
+        .0)
 }
 
 impl MetricQuery<'_> {
     pub(super) async fn ask(&self, metric: &MetricSpec) -> MetricResult {
         match metric {
-            MetricSpec { resource: Some(source), .. } => self.resource(source, "resource").await,
-            MetricSpec { container_resource: Some(source), .. } => {
-                self.resource(source, "containerResource").await
-            }
-            MetricSpec { pods: Some(source), .. } => self.pods(source).await,
-            MetricSpec { object: Some(source), .. } => self.object(source).await,
-            MetricSpec { external: Some(source), .. } => self.external(source).await,
+            MetricSpec {
+                resource: Some(source),
+                ..
+            } => self.resource(source, "resource").await,
+            MetricSpec {
+                container_resource: Some(source),
+                ..
+            } => self.resource(source, "containerResource").await,
+            MetricSpec {
+                pods: Some(source), ..
+            } => self.pods(source).await,
+            MetricSpec {
+                object: Some(source), ..
+            } => self.object(source).await,
+            MetricSpec {
+                external: Some(source),
+                ..
+            } => self.external(source).await,
             MetricSpec { r#type, .. } => {
                 let why = format!("unknown metric source type {type:?}");
-                Err(MetricError { reason: "InvalidMetricSourceType", whole: why.clone(), why })
+                Err(MetricError {
+                    reason: "InvalidMetricSourceType",
+                    whole: why.clone(),
+                    why,
+                })
             }
         }
     }
 
     async fn resource(&self, source: &ResourceMetricSource, field: &str) -> MetricResult {
-        let ResourceMetricSource { name, container, target } = source;
+        let ResourceMetricSource {
+            name,
+            container,
+            target,
+        } = source;
         let is_average = target.average_value.is_some();
         let proposal = self.usage(source).await.map_err(|why| {
             let kind = if is_average { "usage" } else { "utilization" };
@@ -93,17 +114,31 @@ impl MetricQuery<'_> {
             let (reason, what) = if container.is_empty() {
                 ("FailedGetResourceMetric", format!("{name} resource"))
             } else {
-                ("FailedGetContainerResourceMetric", format!("{container} container"))
+                (
+                    "FailedGetContainerResourceMetric",
+                    format!("{container} container"),
+                )
             };
-            MetricError { reason, whole: format!("failed to get {what} metric value: {why}"), why }
+            MetricError {
+                reason,
+                whole: format!("failed to get {what} metric value: {why}"),
+                why,
+            }
         })?;
-        let format = if name == "memory" { QuantityFormat::BinarySi } else { QuantityFormat::DecimalSi };
+        let format = if name == "memory" {
+            QuantityFormat::BinarySi
+        } else {
+            QuantityFormat::DecimalSi
+        };
         let mut now = json!({ "averageValue": Quantity::new_milli(proposal.average, format).to_string() });
         if let Some(utilization) = proposal.utilization {
             now["averageUtilization"] = json!(utilization);
         }
         let (kind, text) = match (container.is_empty(), is_average) {
-            (true, false) => ("Resource", format!("{name} resource utilization (percentage of request)")),
+            (true, false) => (
+                "Resource",
+                format!("{name} resource utilization (percentage of request)"),
+            ),
             (false, false) => {
                 let text = format!("{name} container resource utilization (percentage of request)");
                 ("ContainerResource", text)
@@ -115,12 +150,19 @@ impl MetricQuery<'_> {
         if !container.is_empty() {
             status[field]["container"] = json!(container);
         }
-        Ok(MetricProposal { replicas: proposal.replicas, metric: text, status })
+        Ok(MetricProposal {
+            replicas: proposal.replicas,
+            metric: text,
+            status,
+        })
     }
 
     async fn usage(&self, source: &ResourceMetricSource) -> Result<ReplicaProposal, String> {
         let selector = [("labelSelector", self.selector)];
-        let usage = self.client.list::<PodMetrics>(&resources::POD_METRICS, self.namespace, &selector).await;
+        let usage = self
+            .client
+            .list::<PodMetrics>(&resources::POD_METRICS, self.namespace, &selector)
+            .await;
         let missing = |why: &str| format!("unable to get metrics for resource {}: {why}", source.name);
         let usage = usage.map_err(|error| {
             let why = if failure::is_not_found(&error) {
@@ -128,7 +170,9 @@ impl MetricQuery<'_> {
             } else {
                 failure::message(&error)
             };
-            missing(&format!("unable to fetch metrics from resource metrics API: {why}"))
+            missing(&format!(
+                "unable to fetch metrics from resource metrics API: {why}"
+            ))
         })?;
         if usage.items.is_empty() {
             return Err(missing("no metrics returned from resource metrics API"));
@@ -151,7 +195,12 @@ impl MetricQuery<'_> {
                 .iter()
                 .filter_map(|one| Some((one.described_object.name.as_str(), measured(&one.value)?)));
             let target = source.target.average_value.as_deref().map_or(0, thousandths);
-            propose_average(target, self.wanted, (self.pods, &values.collect()), self.tolerance)
+            propose_average(
+                target,
+                self.wanted,
+                (self.pods, &values.collect()),
+                self.tolerance,
+            )
         };
         let proposal = proposed.await.map_err(|why| MetricError {
             reason: "FailedGetPodsMetric",
@@ -159,7 +208,11 @@ impl MetricQuery<'_> {
             why,
         })?;
         let status = status("pods", &source.metric, "averageValue", proposal.average);
-        Ok(MetricProposal { replicas: proposal.replicas, metric: format!("pods metric {name}"), status })
+        Ok(MetricProposal {
+            replicas: proposal.replicas,
+            metric: format!("pods metric {name}"),
+            status,
+        })
     }
 
     async fn object(&self, source: &CustomMetricSource) -> MetricResult {
@@ -175,7 +228,11 @@ impl MetricQuery<'_> {
             let value = self.object_value(source).await.map_err(|why| failed(why, ""))?;
             let replicas = propose_total(value, thousandths(wanted), self.wanted, self.pods, self.tolerance);
             let replicas = replicas.map_err(|why| failed(why, ""))?;
-            ("value", (replicas, value), format!("{} metric {name}", source.described_object.kind))
+            (
+                "value",
+                (replicas, value),
+                format!("{} metric {name}", source.described_object.kind),
+            )
         } else if let Some(wanted) = &target.average_value {
             let value = self.object_value(source).await;
             let value = value.map_err(|why| failed(why, &format!("failed to get {name} object metric: ")))?;
@@ -185,10 +242,18 @@ impl MetricQuery<'_> {
             return Err(failed(without_target("object"), ""));
         };
         let mut status = status("object", &source.metric, field, value);
-        let CrossVersionObjectReference { api_version, kind, name } = &source.described_object;
+        let CrossVersionObjectReference {
+            api_version,
+            kind,
+            name,
+        } = &source.described_object;
         status["object"]["describedObject"] =
             json!({ "kind": kind, "name": name, "apiVersion": api_version });
-        Ok(MetricProposal { replicas, metric, status })
+        Ok(MetricProposal {
+            replicas,
+            metric,
+            status,
+        })
     }
 
     async fn external(&self, source: &CustomMetricSource) -> MetricResult {
@@ -202,7 +267,10 @@ impl MetricQuery<'_> {
             let value = self.external_value(&source.metric).await;
             let value =
                 value.map_err(|why| failed(why, &format!("failed to get {name} external metric: ")))?;
-            ("averageValue", propose_share(value, thousandths(wanted), self.current, self.tolerance))
+            (
+                "averageValue",
+                propose_share(value, thousandths(wanted), self.current, self.tolerance),
+            )
         } else if let Some(wanted) = &target.value {
             let failed = |why| failed(why, &format!("failed to get external metric {name}: "));
             let value = self.external_value(&source.metric).await.map_err(failed)?;
@@ -212,7 +280,11 @@ impl MetricQuery<'_> {
             return Err(failed(without_target("external"), ""));
         };
         let status = status("external", &source.metric, field, value);
-        Ok(MetricProposal { replicas, metric: external_name(&source.metric), status })
+        Ok(MetricProposal {
+            replicas,
+            metric: external_name(&source.metric),
+            status,
+        })
     }
 
     async fn object_value(&self, source: &CustomMetricSource) -> Result<i64, String> {
@@ -227,7 +299,12 @@ impl MetricQuery<'_> {
                     resource.map_err(|why| format!("unable to map kind {} to resource: {why}", object.kind));
                 let resource = resource.map_err(from_custom)?;
                 let dot = if resource.group.is_empty() { "" } else { "." };
-                format!("{}{dot}{}/{}", resource.plural, resource.group, segment(&object.name))
+                format!(
+                    "{}{dot}{}/{}",
+                    resource.plural,
+                    resource.group,
+                    segment(&object.name)
+                )
             };
             match self.custom(&place, &source.metric, "").await?.as_slice() {
                 [one] => value_of(one).map_err(from_custom),
@@ -241,8 +318,12 @@ impl MetricQuery<'_> {
             }
         };
         let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
-        let failed =
-            |why| format!("unable to get metric {metric}: {why} on {kind} {}/{name}", self.namespace);
+        let failed = |why| {
+            format!(
+                "unable to get metric {metric}: {why} on {kind} {}/{name}",
+                self.namespace
+            )
+        };
         value.await.map_err(failed)
     }
 
@@ -258,7 +339,10 @@ impl MetricQuery<'_> {
         let labels = label_selector(metric).map_err(from_custom)?;
         let query = [("labelSelector", pods), ("metricLabelSelector", labels.as_str())];
         let what = format!("{}.{CUSTOM}", place.split('/').next().unwrap_or_default());
-        let values = self.values((CUSTOM, version, plural), &query, &what).await.map_err(from_custom)?;
+        let values = self
+            .values((CUSTOM, version, plural), &query, &what)
+            .await
+            .map_err(from_custom)?;
         if values.is_empty() && !pods.is_empty() {
             return Err("no metrics returned from custom metrics API".to_owned());
         }
@@ -278,7 +362,9 @@ impl MetricQuery<'_> {
             if values.is_empty() {
                 return Err("no metrics returned from external metrics API".to_owned());
             }
-            values.iter().try_fold(0_i64, |sum, one| value_of(one).map(|value| sum.saturating_add(value)))
+            values.iter().try_fold(0_i64, |sum, one| {
+                value_of(one).map(|value| sum.saturating_add(value))
+            })
         };
         let (namespace, selector) = (self.namespace, go_selector(metric.selector.as_ref()));
         let failed = |why| format!("unable to get external metric {namespace}/{name}/{selector}: {why}");
@@ -298,12 +384,16 @@ impl MetricQuery<'_> {
             kind: "MetricValue".into(),
             namespaced: true,
         };
-        let query: Vec<_> = query.iter().copied().filter(|(_, value)| !value.is_empty()).collect();
+        let query: Vec<_> = query
+            .iter()
+            .copied()
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
         match self.client.list(&resource, self.namespace, &query).await {
             Ok(list) => Ok(list.items),
-            Err(error) if failure::is_unserved(&error) => {
-                Err(format!("the server could not find the requested resource (get {what})"))
-            }
+            Err(error) if failure::is_unserved(&error) => Err(format!(
+                "the server could not find the requested resource (get {what})"
+            )),
             Err(error) => Err(failure::message(&error)),
         }
     }
@@ -323,13 +413,24 @@ fn without_target(kind: &str) -> String {
 
 /// The version of the custom metrics API that the server prefers, of those that this client knows.
 async fn custom_version(client: &Client) -> Result<String, String> {
-    let groups: Value = client.get_path("/apis").await.map_err(|error| failure::message(&error))?;
-    let group = list_at(&groups, "groups").iter().find(|group| str_at(group, "name") == CUSTOM);
+    let groups: Value = client
+        .get_path("/apis")
+        .await
+        .map_err(|error| failure::message(&error))?;
+    let group = list_at(&groups, "groups")
+        .iter()
+        .find(|group| str_at(group, "name") == CUSTOM);
     let group = group.ok_or_else(|| format!("no custom metrics API ({CUSTOM}) registered"))?;
     let preferred = at(group, "preferredVersion").into_iter();
-    let versions = preferred.chain(list_at(group, "versions")).map(|version| str_at(version, "version"));
-    let version = versions.into_iter().find(|version| ["v1beta1", "v1beta2"].contains(version));
-    version.map(str::to_owned).ok_or_else(|| "no known available metric versions found".to_owned())
+    let versions = preferred
+        .chain(list_at(group, "versions"))
+        .map(|version| str_at(version, "version"));
+    let version = versions
+        .into_iter()
+        .find(|version| ["v1beta1", "v1beta2"].contains(version));
+    version
+        .map(str::to_owned)
+        .ok_or_else(|| "no known available metric versions found".to_owned())
 }
 
 fn segment(text: &str) -> String {
@@ -340,11 +441,17 @@ fn segment(text: &str) -> String {
 
 fn label_selector(metric: &MetricIdentifier) -> Result<String, String> {
     let selector = ParsedLabelSelector::from_tree(metric.selector.as_ref());
-    selector.map(|selector| selector.to_string()).map_err(|error| error.to_string())
+    selector
+        .map(|selector| selector.to_string())
+        .map_err(|error| error.to_string())
 }
 
 fn external_name(metric: &MetricIdentifier) -> String {
-    format!("external metric {}({})", metric.name, go_selector(metric.selector.as_ref()))
+    format!(
+        "external metric {}({})",
+        metric.name,
+        go_selector(metric.selector.as_ref())
+    )
 }
 
 /// The part of the status for a metric that is not a resource. The value is in thousandths.
@@ -360,16 +467,25 @@ fn status(field: &str, metric: &MetricIdentifier, kind: &str, value: i64) -> Val
 
 /// A selector as Go prints it.
 fn go_selector(selector: Option<&Value>) -> String {
-    let Some(selector) = selector else { return "nil".to_owned() };
-    let labels: BTreeMap<&str, &str> =
-        api_objects::tree::entries_at(selector, "matchLabels").into_iter().collect();
-    let labels: String = labels.iter().map(|(key, value)| format!("{key}: {value},")).collect();
+    let Some(selector) = selector else {
+        return "nil".to_owned();
+    };
+    let labels: BTreeMap<&str, &str> = api_objects::tree::entries_at(selector, "matchLabels")
+        .into_iter()
+        .collect();
+    let labels: String = labels
+        .iter()
+        .map(|(key, value)| format!("{key}: {value},"))
+        .collect();
     let expression = |one: &Value| {
         let values = strings_at(one, "values").join(" ");
         let (key, operator) = (str_at(one, "key"), str_at(one, "operator"));
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     };
-    let expressions: String = list_at(selector, "matchExpressions").iter().map(expression).collect();
+    let expressions: String = list_at(selector, "matchExpressions")
+        .iter()
+        .map(expression)
+        .collect();
     format!(
         "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
     )

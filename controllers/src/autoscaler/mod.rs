@@ -55,7 +55,10 @@ struct AutoscalerController {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>) {
-    let (scalers, queue) = (Cache::<CachedAutoscaler>::new(), WorkQueue::with_retry_max(PERIOD));
+    let (scalers, queue) = (
+        Cache::<CachedAutoscaler>::new(),
+        WorkQueue::with_retry_max(PERIOD),
+    );
     let changed = queue.clone();
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.
@@ -85,8 +88,14 @@ impl Reconcile for AutoscalerController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(scaler) = self.scalers.get(key) else {
-            self.histories.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
-            self.selectors.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+            self.histories
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .remove(key);
+            self.selectors
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .remove(key);
             return Ok(Action::AwaitChange);
         };
         let mut status = AutoscalerStatus::of(&scaler.tree);
@@ -97,7 +106,12 @@ impl Reconcile for AutoscalerController {
                 Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
                 Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
                 Err(error) => {
-                    self.event(&scaler, EventType::Warning, "FailedUpdateStatus", failure::message(&error));
+                    self.event(
+                        &scaler,
+                        EventType::Warning,
+                        "FailedUpdateStatus",
+                        failure::message(&error),
+                    );
                     return Err(error);
                 }
                 Ok(_) => {}
@@ -124,7 +138,11 @@ struct CombinedProposal {
 
 impl CombinedProposal {
     fn failed(failure: ScalingFailure) -> CombinedProposal {
-        CombinedProposal { replicas: None, metric: String::new(), failure: Some(failure) }
+        CombinedProposal {
+            replicas: None,
+            metric: String::new(),
+            failure: Some(failure),
+        }
     }
 }
 
@@ -154,9 +172,17 @@ impl AutoscalerController {
             return Ok(());
         }
         let (wanted, reason, failure) = if current > spec.max_replicas {
-            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned(), None)
+            (
+                spec.max_replicas,
+                "Current number of replicas above Spec.MaxReplicas".to_owned(),
+                None,
+            )
         } else if current < minimum(spec) {
-            (minimum(spec), "Current number of replicas below Spec.MinReplicas".to_owned(), None)
+            (
+                minimum(spec),
+                "Current number of replicas below Spec.MinReplicas".to_owned(),
+                None,
+            )
         } else {
             let proposed = self.propose(scaler, &scale, status).await;
             let Some(replicas) = proposed.replicas else {
@@ -174,8 +200,11 @@ impl AutoscalerController {
             (limited.replicas, reason, proposed.failure)
         };
         if wanted != current && (wanted > 0 || zero::is_intended(&scaler.tree)) {
-            self.rescale(scaler, (&resource, &scale), (wanted, &reason), status).await?;
-            self.history(scaler, |history| history.changed(wanted - current, spec.behavior.as_ref(), now));
+            self.rescale(scaler, (&resource, &scale), (wanted, &reason), status)
+                .await?;
+            self.history(scaler, |history| {
+                history.changed(wanted - current, spec.behavior.as_ref(), now)
+            });
         }
         zero::note(&scaler.tree, wanted, status);
         status.counts(current, wanted);
@@ -194,7 +223,10 @@ impl AutoscalerController {
         target: &CrossVersionObjectReference,
     ) -> Result<(ResourceType, Value), String> {
         let resource = resource_of(&self.client, target).await?;
-        let scale = self.client.get_path(&resource.path(namespace, &target.name, "scale")).await;
+        let scale = self
+            .client
+            .get_path(&resource.path(namespace, &target.name, "scale"))
+            .await;
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
     }
 
@@ -209,7 +241,10 @@ impl AutoscalerController {
             let why = failure::message(&error);
             let text = format!("the HPA controller was unable to update the target scale: {why}");
             status.set("AbleToScale", false, "FailedUpdateScale", &text);
-            return Err(("FailedRescale", format!("New size: {replicas}; reason: {reason}; error: {why}")));
+            return Err((
+                "FailedRescale",
+                format!("New size: {replicas}; reason: {reason}; error: {why}"),
+            ));
         }
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         status.set("AbleToScale", true, "SucceededRescale", &text);
@@ -227,14 +262,23 @@ impl AutoscalerController {
         (resource, scale): (&ResourceType, &Value),
         replicas: i32,
     ) -> Result<(), kube::Error> {
-        let (namespace, name) =
-            (scaler.metadata.namespace.as_str(), scaler.spec.scale_target_ref.name.as_str());
+        let (namespace, name) = (
+            scaler.metadata.namespace.as_str(),
+            scaler.spec.scale_target_ref.name.as_str(),
+        );
         let mut scale = scale.clone();
         for attempt in 1.. {
             scale["spec"]["replicas"] = json!(replicas);
-            match self.client.update(resource, (namespace, name, "scale"), &scale).await {
+            match self
+                .client
+                .update(resource, (namespace, name, "scale"), &scale)
+                .await
+            {
                 Err(error) if failure::is_conflict(&error) && attempt < WRITES_MAX => {
-                    scale = self.client.get_path(&resource.path(namespace, name, "scale")).await?;
+                    scale = self
+                        .client
+                        .get_path(&resource.path(namespace, name, "scale"))
+                        .await?;
                 }
                 written => return written.map(drop),
             }
@@ -292,11 +336,19 @@ impl AutoscalerController {
                 let text = format!("the HPA was unable to compute the replica count: {why}");
                 status.set("ScalingActive", false, reason, &text);
             }
-            return CombinedProposal { replicas: None, metric: String::new(), failure };
+            return CombinedProposal {
+                replicas: None,
+                metric: String::new(),
+                failure,
+            };
         };
         let text = format!("the HPA was able to successfully calculate a replica count from {metric}");
         status.set("ScalingActive", true, "ValidMetricFound", &text);
-        CombinedProposal { replicas: Some(replicas), metric, failure }
+        CombinedProposal {
+            replicas: Some(replicas),
+            metric,
+            failure,
+        }
     }
 
     /// The pods of the target. An error if another autoscaler has one of them too.
@@ -324,14 +376,22 @@ impl AutoscalerController {
             refuse("InvalidSelector", format!("{what}: {error}"))
         })?;
         let namespace = &scaler.metadata.namespace;
-        let pods = self.client.list::<Pod>(&resources::PODS, namespace, &[("labelSelector", text)]).await;
+        let pods = self
+            .client
+            .list::<Pod>(&resources::PODS, namespace, &[("labelSelector", text)])
+            .await;
         let pods = pods.map_err(|error| {
-            format!("unable to get pods while calculating replica count: {}", failure::message(&error))
+            format!(
+                "unable to get pods while calculating replica count: {}",
+                failure::message(&error)
+            )
         })?;
         let users = self.select(scaler.metadata.key(), selector, &pods.items);
         if users.len() > 1 {
-            let users: Vec<String> =
-                users.iter().map(|user| format!("{{{} {}}}", user.name, user.namespace)).collect();
+            let users: Vec<String> = users
+                .iter()
+                .map(|user| format!("{{{} {}}}", user.name, user.namespace))
+                .collect();
             let users = users.join(" ");
             let why = format!("pods by selector {text} are controlled by multiple HPAs: [{users}]");
             return Err(refuse("AmbiguousSelector", why));
@@ -350,7 +410,9 @@ impl AutoscalerController {
             pods.iter().any(matches)
         };
         let mine = selectors.iter().filter(|(key, _)| key.namespace == namespace);
-        mine.filter(|(_, selector)| selects(selector)).map(|(key, _)| key.clone()).collect()
+        mine.filter(|(_, selector)| selects(selector))
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
     fn event(&self, scaler: &CachedAutoscaler, severity: EventType, reason: &str, message: String) {
@@ -361,7 +423,10 @@ impl AutoscalerController {
 
 /// The number of replicas in a part of the scale.
 fn replicas(scale: &Value, part: &str) -> i32 {
-    scale[part]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0)
+    scale[part]["replicas"]
+        .as_i64()
+        .and_then(|count| i32::try_from(count).ok())
+        .unwrap_or(0)
 }
 
 fn tolerance(spec: &AutoscalerSpec) -> ScalingTolerance {

@@ -75,7 +75,14 @@ pub(super) fn propose(
         UsageTarget::Utilization(_) => requests(pods, metric),
         UsageTarget::Average(_) => Ok(BTreeMap::new()),
     };
-    compare(samples(metric, usage), (target, &metric.name), current, (pods, &requests), tolerance, now)
+    compare(
+        samples(metric, usage),
+        (target, &metric.name),
+        current,
+        (pods, &requests),
+        tolerance,
+        now,
+    )
 }
 
 /// The proposal for a metric of which each pod has a value. `target` and the values are in thousandths.
@@ -85,10 +92,24 @@ pub(super) fn propose_average(
     (pods, values): (&[Pod], &BTreeMap<&str, i64>),
     tolerance: ScalingTolerance,
 ) -> Result<ReplicaProposal, String> {
-    let sample = |value| PodSample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO };
-    let samples = values.iter().map(|(name, value)| (*name, sample(*value))).collect();
+    let sample = |value| PodSample {
+        value,
+        timestamp: Timestamp::MIN,
+        window: SignedDuration::ZERO,
+    };
+    let samples = values
+        .iter()
+        .map(|(name, value)| (*name, sample(*value)))
+        .collect();
     let none = || Ok(BTreeMap::new());
-    compare(samples, (UsageTarget::Average(target), ""), current, (pods, &none), tolerance, Timestamp::MIN)
+    compare(
+        samples,
+        (UsageTarget::Average(target), ""),
+        current,
+        (pods, &none),
+        tolerance,
+        Timestamp::MIN,
+    )
 }
 
 /// The number of replicas for a value that all pods share.
@@ -126,7 +147,14 @@ pub(super) fn propose_share(
     let share = share + i64::from(value.rem_euclid(i64::from(replicas.max(1))) > 0);
     let all = target.saturating_mul(i64::from(replicas));
     let same = replicas > 0 && tolerance.covers(ratio(value, all));
-    (if same { replicas } else { scaled(ratio(value, target), 1) }, share)
+    (
+        if same {
+            replicas
+        } else {
+            scaled(ratio(value, target), 1)
+        },
+        share,
+    )
 }
 
 type RequestsByPod<'a> = BTreeMap<&'a str, i64>;
@@ -150,19 +178,30 @@ fn compare<'a>(
     }
     let requests = requests()?;
     let usage = MetricUsage::of(&samples, &requests, target)?;
-    let proposal =
-        |replicas| ReplicaProposal { replicas, utilization: usage.utilization, average: usage.average };
+    let proposal = |replicas| ReplicaProposal {
+        replicas,
+        utilization: usage.utilization,
+        average: usage.average,
+    };
     let grows_with_unready = !groups.unready.is_empty() && usage.ratio > 1.0;
     if !grows_with_unready && groups.missing.is_empty() {
         let same = tolerance.covers(usage.ratio);
-        return Ok(proposal(if same { current } else { scaled(usage.ratio, groups.ready) }));
+        return Ok(proposal(if same {
+            current
+        } else {
+            scaled(usage.ratio, groups.ready)
+        }));
     }
     groups.assume(&mut samples, usage.ratio, &requests, target);
     let assumed = MetricUsage::of(&samples, &requests, target)?.ratio;
     let turns = (usage.ratio < 1.0 && assumed > 1.0) || (usage.ratio > 1.0 && assumed < 1.0);
     let replicas = scaled(assumed, samples.len());
     let contradicts = (assumed < 1.0 && replicas > current) || (assumed > 1.0 && replicas < current);
-    Ok(proposal(if tolerance.covers(assumed) || turns || contradicts { current } else { replicas }))
+    Ok(proposal(if tolerance.covers(assumed) || turns || contradicts {
+        current
+    } else {
+        replicas
+    }))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a ratio needs few digits")]
@@ -184,7 +223,11 @@ fn saturated(value: i128) -> i64 {
     i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "saturates, as wanted")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    reason = "saturates, as wanted"
+)]
 fn scaled(ratio: f64, pods: usize) -> i32 {
     (ratio * pods as f64).ceil() as i32
 }
@@ -193,11 +236,23 @@ fn samples<'a>(metric: &ResourceMetricSource, usage: &'a [PodMetrics]) -> PodSam
     let sample = |pod: &'a PodMetrics| {
         let counted = pod.containers.iter();
         let counted = counted.filter(|one| metric.container.is_empty() || one.name == metric.container);
-        let values: Option<Vec<i64>> = counted.map(|one| measured(one.usage.get(&metric.name)?)).collect();
-        let value = values.filter(|values| !values.is_empty())?.into_iter().fold(0, i64::saturating_add);
+        let values: Option<Vec<i64>> = counted
+            .map(|one| measured(one.usage.get(&metric.name)?))
+            .collect();
+        let value = values
+            .filter(|values| !values.is_empty())?
+            .into_iter()
+            .fold(0, i64::saturating_add);
         let window = pod.window.parse().unwrap_or(SignedDuration::ZERO);
         let timestamp = pod.timestamp.unwrap_or(Timestamp::MIN);
-        Some((pod.metadata.name.as_str(), PodSample { value, timestamp, window }))
+        Some((
+            pod.metadata.name.as_str(),
+            PodSample {
+                value,
+                timestamp,
+                window,
+            },
+        ))
     };
     usage.iter().filter_map(sample).collect()
 }
@@ -244,13 +299,24 @@ impl<'a> GroupedPods<'a> {
     ) {
         let full = |name: &str| match target {
             UsageTarget::Utilization(percent) => {
-                requests.get(name).copied().unwrap_or(0).saturating_mul(percent.max(100)) / 100
+                requests
+                    .get(name)
+                    .copied()
+                    .unwrap_or(0)
+                    .saturating_mul(percent.max(100))
+                    / 100
             }
             UsageTarget::Average(value) => value,
         };
         let mut add = |name: &'a str, value| {
-            samples
-                .insert(name, PodSample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO });
+            samples.insert(
+                name,
+                PodSample {
+                    value,
+                    timestamp: Timestamp::MIN,
+                    window: SignedDuration::ZERO,
+                },
+            );
         };
         for name in &self.missing {
             if ratio < 1.0 {
@@ -267,7 +333,9 @@ impl<'a> GroupedPods<'a> {
 
 /// Whether the CPU usage of a pod may still be that of its start.
 fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
-    let (Some(ready), Some(started)) = (pod.ready_condition(), pod.status.start_time) else { return true };
+    let (Some(ready), Some(started)) = (pod.ready_condition(), pod.status.start_time) else {
+        return true;
+    };
     let changed = ready.last_transition_time.unwrap_or(Timestamp::MIN);
     if now.duration_since(started) < INITIALIZATION {
         ready.status == "False" || sample.timestamp.duration_since(changed) < sample.window
@@ -289,7 +357,10 @@ impl MetricUsage {
         requests: &RequestsByPod<'_>,
         target: UsageTarget,
     ) -> Result<MetricUsage, String> {
-        let counted: Vec<(&&str, i64)> = samples.iter().map(|(name, sample)| (name, sample.value)).collect();
+        let counted: Vec<(&&str, i64)> = samples
+            .iter()
+            .map(|(name, sample)| (name, sample.value))
+            .collect();
         let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| i128::from(*value)).sum::<i128>();
         let mean = |values: &[(&&str, i64)]| {
             saturated(sum(values) / i128::try_from(values.len()).unwrap_or(1).max(1))
@@ -297,11 +368,17 @@ impl MetricUsage {
         match target {
             UsageTarget::Average(value) => {
                 let average = mean(&counted);
-                Ok(MetricUsage { ratio: ratio(average, value), utilization: None, average })
+                Ok(MetricUsage {
+                    ratio: ratio(average, value),
+                    utilization: None,
+                    average,
+                })
             }
             UsageTarget::Utilization(percent) => {
-                let known: Vec<_> =
-                    counted.into_iter().filter(|(name, _)| requests.contains_key(**name)).collect();
+                let known: Vec<_> = counted
+                    .into_iter()
+                    .filter(|(name, _)| requests.contains_key(**name))
+                    .collect();
                 let requested: i128 = known.iter().map(|(name, _)| i128::from(requests[**name])).sum();
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
@@ -309,7 +386,11 @@ impl MetricUsage {
                 let utilization = saturated(sum(&known) * 100 / requested).min(i64::from(i32::MAX));
                 let average = mean(&known);
                 let ratio = ratio(utilization, percent);
-                Ok(MetricUsage { ratio, utilization: Some(utilization), average })
+                Ok(MetricUsage {
+                    ratio,
+                    utilization: Some(utilization),
+                    average,
+                })
             }
         }
     }
@@ -320,15 +401,28 @@ fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetricSource) -> Result<Reques
     let mut all = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_str();
-        let sidecars = pod.spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
+        let sidecars = pod
+            .spec
+            .init_containers
+            .iter()
+            .filter(|one| one.restart_policy == "Always");
         let containers = pod.spec.containers.iter().chain(sidecars);
         let whole = &pod.spec.resources.requests;
         if metric.container.is_empty() && !whole.is_empty() {
             // Without a request of the pod for this resource, those of its containers count.
             let parts = containers.filter_map(|one| one.resources.requests.get(&metric.name));
-            let parts = parts.map(|request| thousandths(request)).reduce(i64::saturating_add);
-            let request = whole.get(&metric.name).map(|request| thousandths(request)).or(parts);
-            let overhead = pod.spec.overhead.get(&metric.name).map(|overhead| thousandths(overhead));
+            let parts = parts
+                .map(|request| thousandths(request))
+                .reduce(i64::saturating_add);
+            let request = whole
+                .get(&metric.name)
+                .map(|request| thousandths(request))
+                .or(parts);
+            let overhead = pod
+                .spec
+                .overhead
+                .get(&metric.name)
+                .map(|overhead| thousandths(overhead));
             let request = request.into_iter().chain(overhead).reduce(i64::saturating_add);
             let missing = || format!("missing pod-level request for {} in Pod {name}", metric.name);
             all.insert(name, request.ok_or_else(missing)?);
@@ -339,7 +433,10 @@ fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetricSource) -> Result<Reques
         {
             found = true;
             let request = container.resources.requests.get(&metric.name).ok_or_else(|| {
-                format!("missing request for {} in container {} of Pod {name}", metric.name, container.name)
+                format!(
+                    "missing request for {} in container {} of Pod {name}",
+                    metric.name, container.name
+                )
             })?;
             let total = all.entry(name).or_insert(0_i64);
             *total = total.saturating_add(thousandths(request));

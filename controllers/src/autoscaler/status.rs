@@ -21,7 +21,9 @@ impl AutoscalerStatus {
 
     pub(super) fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
-        let conditions = self.0["conditions"].as_array_mut().expect("a list since the start");
+        let conditions = self.0["conditions"]
+            .as_array_mut()
+            .expect("a list since the start");
         let old = conditions.iter().position(|condition| condition["type"] == kind);
         let changed = match old.map(|at| &conditions[at]) {
             Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
@@ -50,7 +52,10 @@ impl AutoscalerStatus {
     }
 
     pub(super) fn desired(&self) -> i32 {
-        self.0["desiredReplicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0)
+        self.0["desiredReplicas"]
+            .as_i64()
+            .and_then(|count| i32::try_from(count).ok())
+            .unwrap_or(0)
     }
 
     pub(super) fn metrics(&mut self, current: Vec<Value>) {

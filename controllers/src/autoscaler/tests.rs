@@ -42,7 +42,11 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
         from(json!({ "name": "cpu", "target": { "averageUtilization": percent } }));
     let current = i32::try_from(all.len()).unwrap();
     let proposal = propose(&metric, current, (&all, &usage), TOLERANCE, at(3600)).unwrap();
-    let ReplicaProposal { replicas, utilization, .. } = proposal;
+    let ReplicaProposal {
+        replicas,
+        utilization,
+        ..
+    } = proposal;
     assert_eq!((replicas, utilization.unwrap()), expect, "{pods}");
 }
 
@@ -79,10 +83,18 @@ fn the_request_of_a_pod_counts_before_those_of_its_containers() {
         let pods: [Pod; 1] = [from(json!({ "spec": spec }))];
         let usage: [PodMetrics; 1] = [from(json!({ "containers": [{ "usage": { "memory": "10" } }] }))];
         let metric = from(json!({ "name": "memory", "target": { "averageUtilization": 50 } }));
-        propose(&metric, 1, (&pods, &usage), TOLERANCE, at(0)).ok().and_then(|proposal| proposal.utilization)
+        propose(&metric, 1, (&pods, &usage), TOLERANCE, at(0))
+            .ok()
+            .and_then(|proposal| proposal.utilization)
     };
-    assert_eq!(utilization(json!({ "memory": "100" }), json!({ "memory": "20" })), Some(10));
-    assert_eq!(utilization(json!({ "cpu": "1" }), json!({ "memory": "20" })), Some(50));
+    assert_eq!(
+        utilization(json!({ "memory": "100" }), json!({ "memory": "20" })),
+        Some(10)
+    );
+    assert_eq!(
+        utilization(json!({ "cpu": "1" }), json!({ "memory": "20" })),
+        Some(50)
+    );
     assert_eq!(utilization(json!({ "cpu": "1" }), json!({})), None);
     assert_eq!(utilization(json!({}), json!({})), None);
 }
@@ -97,7 +109,10 @@ fn beside(other: Value, container: &str) -> Option<i64> {
     let pod = |name: &str| json!({ "metadata": { "name": name }, "spec": { "containers": containers }, "status": status });
     let mut second = pod("b");
     for (part, fields) in other.as_object().unwrap() {
-        second[part].as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        second[part]
+            .as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
     }
     let usage = |name: &str, cpu: &str| -> PodMetrics {
         let containers =
@@ -109,7 +124,9 @@ fn beside(other: Value, container: &str) -> Option<i64> {
     let (pods, usage): ([Pod; 2], _) = ([from(pod("a")), from(second)], [usage("a", "1"), usage("b", "3")]);
     let metric =
         from(json!({ "name": "cpu", "container": container, "target": { "averageUtilization": 50 } }));
-    propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600)).ok()?.utilization
+    propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600))
+        .ok()?
+        .utilization
 }
 
 #[test]
@@ -127,14 +144,20 @@ fn failed_terminating_and_starting_pods_do_not_count() {
 
 #[test]
 fn a_metric_can_be_that_of_one_container() {
-    assert_eq!(["app", "side", "gone"].map(|name| beside(json!({}), name)), [Some(200), Some(0), None]);
+    assert_eq!(
+        ["app", "side", "gone"].map(|name| beside(json!({}), name)),
+        [Some(200), Some(0), None]
+    );
 }
 
 #[test]
 fn the_overhead_is_added_only_to_the_request_of_a_pod() {
     let whole = json!({ "resources": { "requests": { "cpu": "2" } }, "overhead": { "cpu": "4" } });
     assert_eq!(beside(json!({ "spec": whole }), ""), Some(50));
-    assert_eq!(beside(json!({ "spec": { "overhead": { "cpu": "4" } } }), ""), Some(100));
+    assert_eq!(
+        beside(json!({ "spec": { "overhead": { "cpu": "4" } } }), ""),
+        Some(100)
+    );
 }
 
 /// Proposals at given seconds, each with the number of replicas that results. The number of replicas follows.
@@ -144,7 +167,11 @@ fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
     history.begin(current, at(0));
     for (second, proposed, expect, reason) in steps {
         let limited = history.limit(&spec, current, *proposed, at(*second));
-        assert_eq!((limited.replicas, limited.limited.1), (*expect, *reason), "at {second}: {proposed}");
+        assert_eq!(
+            (limited.replicas, limited.limited.1),
+            (*expect, *reason),
+            "at {second}: {proposed}"
+        );
         if limited.replicas != current {
             history.changed(limited.replicas - current, spec.behavior.as_ref(), at(*second));
             current = limited.replicas;
@@ -191,7 +218,10 @@ fn a_new_history_waits_before_it_scales_down() {
     limits(
         json!({ "maxReplicas": 10 }),
         8,
-        &[(299, 2, 8, "DesiredWithinRange"), (301, 2, 2, "DesiredWithinRange")],
+        &[
+            (299, 2, 8, "DesiredWithinRange"),
+            (301, 2, 2, "DesiredWithinRange"),
+        ],
     );
 }
 
@@ -208,7 +238,14 @@ fn percentages_the_choice_of_a_policy_and_the_window_for_scaling_up_apply() {
         limits(spec(select, 0), 9, &[(1, 40, up, "ScaleUpLimit")]);
         limits(spec(select, 0), 9, &[(1, 1, down, "ScaleDownLimit")]);
     }
-    limits(spec("Max", 60), 9, &[(30, 12, 9, "DesiredWithinRange"), (61, 13, 12, "DesiredWithinRange")]);
+    limits(
+        spec("Max", 60),
+        9,
+        &[
+            (30, 12, 9, "DesiredWithinRange"),
+            (61, 13, 12, "DesiredWithinRange"),
+        ],
+    );
 }
 
 #[test]
@@ -252,7 +289,10 @@ const ANSWERS: [(&str, &str); 9] = [
         "/apis/external.metrics.k8s.io/v1beta1/namespaces/a/queue?labelSelector=name%20in%20%28x%2Cy%29",
         r#"{"metadata": {}, "items": [{"value": "10"}, {"value": "21"}]}"#,
     ),
-    ("/apis/external.metrics.k8s.io/v1beta1/namespaces/a/empty", r#"{"metadata": {}, "items": []}"#),
+    (
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/a/empty",
+        r#"{"metadata": {}, "items": []}"#,
+    ),
 ];
 
 /// Asks a metric of two ready pods. The result is the number of replicas, the name of the metric and its present value,
@@ -281,7 +321,10 @@ async fn ask(metric: Value) -> String {
     match question.ask(&from(metric)).await {
         Ok(answer) => {
             let kind = answer.status["type"].as_str().unwrap().to_lowercase();
-            format!("{} by {}: {}", answer.replicas, answer.metric, answer.status[kind]["current"])
+            format!(
+                "{} by {}: {}",
+                answer.replicas, answer.metric, answer.status[kind]["current"]
+            )
         }
         Err(problem) => {
             assert!(problem.whole.ends_with(&problem.why), "{problem:?}");
@@ -294,7 +337,10 @@ async fn ask(metric: Value) -> String {
 async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     let pods =
         |name: &str| json!({ "pods": { "metric": { "name": name }, "target": { "averageValue": "35" } } });
-    assert_eq!(ask(pods("hits")).await, r#"4 by pods metric hits: {"averageValue":"70"}"#);
+    assert_eq!(
+        ask(pods("hits")).await,
+        r#"4 by pods metric hits: {"averageValue":"70"}"#
+    );
     let missing = "FailedGetPodsMetric: failed to get pods metric value: unable to get metric lost: unable to fetch metrics from custom metrics API: the server could not find the requested resource (get pods.custom.metrics.k8s.io)";
     assert_eq!(ask(pods("lost")).await, missing);
     let ingress = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main" });
@@ -306,9 +352,16 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     let answer = object(&ingress, get.clone(), json!({ "value": "500m" })).await;
     assert_eq!(answer, r#"6 by Ingress metric hits: {"value":"1500m"}"#);
     let retired = json!({ "apiVersion": "networking.k8s.io/v1beta1", "kind": "Ingress", "name": "main" });
-    assert_eq!(object(&retired, get.clone(), json!({ "value": "500m" })).await, answer);
+    assert_eq!(
+        object(&retired, get.clone(), json!({ "value": "500m" })).await,
+        answer
+    );
     let both = |ty: &str| {
-        object(&ingress, get.clone(), json!({ "type": ty, "value": "500m", "averageValue": "500m" }))
+        object(
+            &ingress,
+            get.clone(),
+            json!({ "type": ty, "value": "500m", "averageValue": "500m" }),
+        )
     };
     assert_eq!(both("Value").await, answer);
     assert!(both("AverageValue").await.starts_with("3 by "));
@@ -320,7 +373,10 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     assert_eq!(answer, r#"2 by Namespace metric hits: {"value":"7"}"#);
     let rocket = json!({ "apiVersion": "v7", "kind": "Rocket", "name": "r" });
     let unknown = r#"FailedGetObjectMetric: failed to get object metric value: unable to get metric hits: unable to fetch metrics from custom metrics API: unable to map kind Rocket to resource: no matches for kind "Rocket" in group "" on Rocket a/r"#;
-    assert_eq!(object(&rocket, Value::Null, json!({ "value": "7" })).await, unknown);
+    assert_eq!(
+        object(&rocket, Value::Null, json!({ "value": "7" })).await,
+        unknown
+    );
 }
 
 #[tokio::test]
@@ -340,7 +396,10 @@ async fn external_metrics_are_summed() {
         )
     };
     let answer = external("empty", Value::Null, json!({ "averageValue": "10" })).await;
-    assert_eq!(answer, failed("empty", "no metrics returned from external metrics API"));
+    assert_eq!(
+        answer,
+        failed("empty", "no metrics returned from external metrics API")
+    );
     let answer = external("broken", Value::Null, json!({ "averageValue": "10" })).await;
     assert_eq!(answer, failed("broken", r#"the value "NaN" is not a quantity"#));
     let answer = external("lost", Value::Null, json!({ "averageValue": "10" })).await;

@@ -22,8 +22,10 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, secrets: &Cache<Bootstr
             changed.add(secret.metadata().key());
         }
     });
-    let controller =
-        Arc::new(BootstrapTokenCleaner { client: starter.client("token-cleaner"), secrets: secrets.clone() });
+    let controller = Arc::new(BootstrapTokenCleaner {
+        client: starter.client("token-cleaner"),
+        secrets: secrets.clone(),
+    });
     starter.work(controller, queue, 1, vec![secrets.synced()]);
 }
 
@@ -33,14 +35,18 @@ impl Reconcile for BootstrapTokenCleaner {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(secret) = self.secrets.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(secret) = self.secrets.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         match secret.expiry(controller_runtime::clock::now()) {
             TokenExpiry::Never => Ok(Action::AwaitChange),
             TokenExpiry::In(left) => Ok(Action::RequeueAfter(left)),
             TokenExpiry::Expired => {
                 let options = DeleteOptions::of(&secret.metadata.uid);
-                let deleted =
-                    self.client.delete(&resources::SECRETS, &key.namespace, &key.name, &options).await;
+                let deleted = self
+                    .client
+                    .delete(&resources::SECRETS, &key.namespace, &key.name, &options)
+                    .await;
                 match deleted {
                     Err(error) if !failure::is_overtaken(&error) && !failure::is_not_found(&error) => {
                         Err(error)

@@ -29,7 +29,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, parts: BootstrapControl
     if parts.signer {
         let maps = Cache::<WithTree<crate::views::ConfigMap>>::new();
         signer::start(starter, &secrets, &maps);
-        starter.follow(&maps, WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"));
+        starter.follow(
+            &maps,
+            WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"),
+        );
     }
     if parts.cleaner {
         cleaner::start(starter, &secrets);

@@ -43,14 +43,22 @@ pub(crate) enum TokenExpiry {
 impl BootstrapTokenSecret {
     /// A decoded value, or an empty text if it is missing.
     fn value(&self, key: &str) -> String {
-        let decoded = self.data.get(key).and_then(|encoded| STANDARD.decode(encoded).ok());
-        decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
+        let decoded = self
+            .data
+            .get(key)
+            .and_then(|encoded| STANDARD.decode(encoded).ok());
+        decoded
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .unwrap_or_default()
     }
 
     pub(crate) fn expiry(&self, now: Timestamp) -> TokenExpiry {
         match self.value("expiration").as_str() {
             "" => TokenExpiry::Never,
-            text => match text.parse::<Timestamp>().map(|at| Duration::try_from(at.duration_since(now))) {
+            text => match text
+                .parse::<Timestamp>()
+                .map(|at| Duration::try_from(at.duration_since(now)))
+            {
                 Ok(Ok(left)) if !left.is_zero() => TokenExpiry::In(left),
                 _ => TokenExpiry::Expired,
             },
@@ -61,7 +69,9 @@ impl BootstrapTokenSecret {
     pub(crate) fn signing(&self, now: Timestamp) -> Option<(String, String)> {
         let named = self.metadata.name.strip_prefix(NAME_PREFIX)?;
         let is_id = named.len() == ID_BYTES
-            && named.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+            && named
+                .bytes()
+                .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
         let (id, secret) = (self.value("token-id"), self.value("token-secret"));
         let is_allowed =
             self.value("usage-bootstrap-signing") == "true" && self.expiry(now) != TokenExpiry::Expired;
@@ -93,7 +103,11 @@ pub(super) mod tests {
     #[test]
     fn a_token_expires_at_its_expiration() {
         let check = |value: &str, want: TokenExpiry| {
-            assert_eq!(secret(&format!("x expiration={value}")).expiry(now()), want, "{value}");
+            assert_eq!(
+                secret(&format!("x expiration={value}")).expiry(now()),
+                want,
+                "{value}"
+            );
         };
         check("", TokenExpiry::Never);
         check("2026-01-02T03:04:15Z", TokenExpiry::In(Duration::from_secs(10)));
@@ -110,8 +124,17 @@ pub(super) mod tests {
         check(format!("bootstrap-token-abcdef {whole}"), true);
         check(format!("bootstrap-token-abcdeg {whole}"), false);
         check(format!("token-abcdef {whole}"), false);
-        check(format!("bootstrap-token-abcdef {whole} expiration=2020-01-01T00:00:00Z"), false);
-        check(format!("bootstrap-token-abcdef {whole} usage-bootstrap-signing=no"), false);
-        check("bootstrap-token-abcdef token-id=abcdef usage-bootstrap-signing=true".to_owned(), false);
+        check(
+            format!("bootstrap-token-abcdef {whole} expiration=2020-01-01T00:00:00Z"),
+            false,
+        );
+        check(
+            format!("bootstrap-token-abcdef {whole} usage-bootstrap-signing=no"),
+            false,
+        );
+        check(
+            "bootstrap-token-abcdef token-id=abcdef usage-bootstrap-signing=true".to_owned(),
+            false,
+        );
     }
 }

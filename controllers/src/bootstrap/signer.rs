@@ -54,14 +54,20 @@ impl Reconcile for BootstrapSigner {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(map) = self.maps.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(map) = self.maps.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let secrets = self.secrets.in_namespace(NAMESPACE);
         let Some(data) = plan(&map.data, &secrets, controller_runtime::clock::now()) else {
             return Ok(Action::AwaitChange);
         };
         let mut tree = map.tree.clone();
         tree["data"] = json!(data);
-        match self.client.update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree).await {
+        match self
+            .client
+            .update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree)
+            .await
+        {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }
@@ -81,7 +87,10 @@ fn plan(
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     for (id, secret) in secrets.iter().filter_map(|secret| secret.signing(now)) {
-        wanted.insert(format!("{SIGNATURE_PREFIX}{id}"), signature(content, &id, &secret));
+        wanted.insert(
+            format!("{SIGNATURE_PREFIX}{id}"),
+            signature(content, &id, &secret),
+        );
     }
     (wanted != *data).then_some(wanted)
 }
@@ -91,7 +100,10 @@ fn signature(content: &str, id: &str, secret: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(format!("{{\"alg\":\"HS256\",\"kid\":{}}}", json!(id)));
     let input = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    format!("{header}..{}", URL_SAFE_NO_PAD.encode(hmac::sign(&key, input.as_bytes())))
+    format!(
+        "{header}..{}",
+        URL_SAFE_NO_PAD.encode(hmac::sign(&key, input.as_bytes()))
+    )
 }
 
 #[cfg(test)]
@@ -100,7 +112,10 @@ mod tests {
     use super::*;
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     /// The expected value comes from another implementation of RFC 7515.
@@ -118,9 +133,16 @@ mod tests {
         let good = Arc::new(secret(&format!("bootstrap-token-abcdef token-id=abcdef {token}")));
         let unsigned = map(&[("kubeconfig", "x"), ("other", "y")]);
         let signed = plan(&unsigned, std::slice::from_ref(&good), now()).expect("a signature is missing");
-        assert_eq!(signed.keys().collect::<Vec<_>>(), ["jws-kubeconfig-abcdef", "kubeconfig", "other"]);
+        assert_eq!(
+            signed.keys().collect::<Vec<_>>(),
+            ["jws-kubeconfig-abcdef", "kubeconfig", "other"]
+        );
         assert_eq!(plan(&signed, std::slice::from_ref(&good), now()), None);
-        assert_eq!(plan(&signed, &[], now()), Some(unsigned.clone()), "the token was deleted");
+        assert_eq!(
+            plan(&signed, &[], now()),
+            Some(unsigned.clone()),
+            "the token was deleted"
+        );
         assert_eq!(plan(&unsigned, &[], now()), None);
         assert_eq!(
             plan(&map(&[("other", "y")]), std::slice::from_ref(&good), now()),

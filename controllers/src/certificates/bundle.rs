@@ -32,12 +32,23 @@ struct TrustBundlePublisher {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pem: String) {
-    let hash =
-        Vec::from_iter(Sha256::digest(&pem).iter().take(12).map(|byte| format!("{byte:02x}"))).concat();
+    let hash = Vec::from_iter(
+        Sha256::digest(&pem)
+            .iter()
+            .take(12)
+            .map(|byte| format!("{byte:02x}")),
+    )
+    .concat();
     let (queue, bundles) = (WorkQueue::new(), Cache::new());
-    let (changed, key) = (queue.clone(), ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))));
+    let (changed, key) = (
+        queue.clone(),
+        ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))),
+    );
     let check = move || changed.add(key.clone());
-    let (first, listed) = (check.clone(), starter.cancel.clone().run_until_cancelled_owned(bundles.synced()));
+    let (first, listed) = (
+        check.clone(),
+        starter.cancel.clone().run_until_cancelled_owned(bundles.synced()),
+    );
     bundles.on_change(move |_| check());
     // Without the gate, a key in the queue would look like work that is stuck.
     starter.spawn(Box::pin(async move {
@@ -46,7 +57,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources,
     }));
     gated.follow(starter, &bundles, &TRUST_BUNDLES);
     let client = starter.client("kube-apiserver-serving-clustertrustbundle-publisher");
-    starter.work(Arc::new(TrustBundlePublisher { client, bundles, pem }), queue, 1, Vec::new());
+    starter.work(
+        Arc::new(TrustBundlePublisher { client, bundles, pem }),
+        queue,
+        1,
+        Vec::new(),
+    );
 }
 
 impl Reconcile for TrustBundlePublisher {
@@ -61,7 +77,9 @@ impl Reconcile for TrustBundlePublisher {
             Some(known) if known.tree["spec"] == spec => {}
             Some(known) => {
                 let object = json!({ "metadata": known.tree["metadata"], "spec": spec });
-                self.client.update(&TRUST_BUNDLES, ("", &key.name, ""), &object).await?;
+                self.client
+                    .update(&TRUST_BUNDLES, ("", &key.name, ""), &object)
+                    .await?;
             }
             None => {
                 let object = json!({ "metadata": { "name": key.name }, "spec": spec });
@@ -71,7 +89,9 @@ impl Reconcile for TrustBundlePublisher {
         for other in self.bundles.group(SIGNER) {
             let other = &other.metadata;
             if other.name != key.name && !other.deleting() {
-                self.client.delete(&TRUST_BUNDLES, "", &other.name, &DeleteOptions::of(&other.uid)).await?;
+                self.client
+                    .delete(&TRUST_BUNDLES, "", &other.name, &DeleteOptions::of(&other.uid))
+                    .await?;
             }
         }
         Ok(Action::AwaitChange)

@@ -68,9 +68,15 @@ impl Reconcile for CsrController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(csr) = self.requests.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(csr) = self.requests.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let now = controller_runtime::clock::now();
-        let facts = if csr.is_open() { self.authority.read(&csr.tree).ok() } else { None };
+        let facts = if csr.is_open() {
+            self.authority.read(&csr.tree).ok()
+        } else {
+            None
+        };
         match plan(&csr, facts.as_ref(), now) {
             CsrAction::Wait(None) => Ok(Action::AwaitChange),
             CsrAction::Wait(Some(until)) => Ok(Action::RequeueAfter(pause(now, until))),
@@ -102,7 +108,11 @@ fn add_condition(tree: &mut Value, name: &str, reason: &str, message: &str) {
 
 impl CsrController {
     async fn write(&self, key: &ObjectKey, part: &str, tree: &Value) -> Result<Action, kube::Error> {
-        match self.client.update(&resources::SIGNING_REQUESTS, ("", &key.name, part), tree).await {
+        match self
+            .client
+            .update(&resources::SIGNING_REQUESTS, ("", &key.name, part), tree)
+            .await
+        {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }
@@ -110,7 +120,11 @@ impl CsrController {
 
     async fn delete(&self, csr: &CertificateSigningRequest) -> Result<Action, kube::Error> {
         let options = DeleteOptions::of(&csr.metadata.uid);
-        match self.client.delete(&resources::SIGNING_REQUESTS, "", &csr.metadata.name, &options).await {
+        match self
+            .client
+            .delete(&resources::SIGNING_REQUESTS, "", &csr.metadata.name, &options)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }
@@ -149,8 +163,10 @@ impl CsrController {
                 },
             },
         });
-        let answer =
-            self.client.create_whole(&resources::SUBJECT_ACCESS_REVIEWS, ("", "", ""), &review).await?;
+        let answer = self
+            .client
+            .create_whole(&resources::SUBJECT_ACCESS_REVIEWS, ("", "", ""), &review)
+            .await?;
         Ok(answer["status"]["allowed"] == true)
     }
 

@@ -93,7 +93,10 @@ pub(crate) enum CsrAction {
 
 impl CertificateSigningRequest {
     fn condition(&self, name: &str) -> Option<&CsrCondition> {
-        self.status.conditions.iter().find(|condition| condition.r#type == name)
+        self.status
+            .conditions
+            .iter()
+            .find(|condition| condition.r#type == name)
     }
 
     fn has(&self, name: &str) -> bool {
@@ -122,7 +125,9 @@ pub(crate) fn plan(
         return CsrAction::Delete;
     }
     let wait = CsrAction::Wait(expiry);
-    let (true, Some(facts)) = (csr.is_open(), facts) else { return wait };
+    let (true, Some(facts)) = (csr.is_open(), facts) else {
+        return wait;
+    };
     if csr.has("Approved") {
         return match &facts.refusal {
             _ if !SIGNERS.contains(&csr.spec.signer_name.as_str()) => wait,
@@ -142,11 +147,20 @@ fn expiry(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |name: &str, stay: SignedDuration| Some(csr.condition(name)?.last_update_time? + stay);
     let approved = if csr.issued() { DECIDED } else { UNDECIDED };
     let unhandled = csr.status.conditions.is_empty();
-    let created = csr.metadata.creation_timestamp.filter(|_| unhandled).map(|at| at + UNDECIDED);
-    [since("Denied", DECIDED), since("Failed", DECIDED), since("Approved", approved), created]
-        .into_iter()
-        .flatten()
-        .min()
+    let created = csr
+        .metadata
+        .creation_timestamp
+        .filter(|_| unhandled)
+        .map(|at| at + UNDECIDED);
+    [
+        since("Denied", DECIDED),
+        since("Failed", DECIDED),
+        since("Approved", approved),
+        created,
+    ]
+    .into_iter()
+    .flatten()
+    .min()
 }
 
 #[cfg(test)]
@@ -180,7 +194,11 @@ mod tests {
     }
 
     fn node(name: &str) -> Option<CsrContents> {
-        Some(CsrContents { common_name: name.to_owned(), is_kubelet_client: true, refusal: None })
+        Some(CsrContents {
+            common_name: name.to_owned(),
+            is_kubelet_client: true,
+            refusal: None,
+        })
     }
 
     fn other() -> Option<CsrContents> {
@@ -194,19 +212,40 @@ mod tests {
 
     #[test]
     fn only_client_certificates_of_node_agents_are_approved() {
-        check("kube-apiserver-client-kubelet -", node("system:node:a"), CsrAction::Approve(vec![OWN, ANY]));
-        check("kube-apiserver-client-kubelet -", node("system:node:b"), CsrAction::Approve(vec![ANY]));
+        check(
+            "kube-apiserver-client-kubelet -",
+            node("system:node:a"),
+            CsrAction::Approve(vec![OWN, ANY]),
+        );
+        check(
+            "kube-apiserver-client-kubelet -",
+            node("system:node:b"),
+            CsrAction::Approve(vec![ANY]),
+        );
         check("kubelet-serving -", other(), after(12, 0));
         check("kube-apiserver-client-kubelet -", None, after(12, 0));
-        check("kube-apiserver-client-kubelet Denied@5", node("system:node:a"), after(1, 5));
+        check(
+            "kube-apiserver-client-kubelet Denied@5",
+            node("system:node:a"),
+            after(1, 5),
+        );
     }
 
     #[test]
     fn approved_requests_are_signed_or_fail() {
-        let refused = || Some(CsrContents { refusal: Some("no".to_owned()), ..CsrContents::default() });
+        let refused = || {
+            Some(CsrContents {
+                refusal: Some("no".to_owned()),
+                ..CsrContents::default()
+            })
+        };
         check("kube-apiserver-client Approved@5", other(), CsrAction::Sign);
         check("legacy-unknown Approved@5", other(), CsrAction::Sign);
-        check("kubelet-serving Approved@5", refused(), CsrAction::Fail("no".to_owned()));
+        check(
+            "kubelet-serving Approved@5",
+            refused(),
+            CsrAction::Fail("no".to_owned()),
+        );
         check("kubelet-serving Approved@5,Failed@5", refused(), after(1, 5));
         check("kubelet-serving Approved@5 cert", other(), after(1, 5));
         check("other-signer Approved@5", refused(), after(24, 5));

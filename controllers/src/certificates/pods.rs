@@ -26,7 +26,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources)
     requests.on_change(move |change| changed.add(change.latest().metadata.key()));
     gated.follow(starter, &requests, &POD_CERTIFICATE_REQUESTS);
     let client = starter.client("podcertificaterequestcleaner");
-    starter.work(Arc::new(PodCertificateCleaner { client, requests }), queue, 1, Vec::new());
+    starter.work(
+        Arc::new(PodCertificateCleaner { client, requests }),
+        queue,
+        1,
+        Vec::new(),
+    );
 }
 
 impl Reconcile for PodCertificateCleaner {
@@ -35,7 +40,11 @@ impl Reconcile for PodCertificateCleaner {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(request) = self.requests.get(key).filter(|request| !request.metadata.deleting()) else {
+        let Some(request) = self
+            .requests
+            .get(key)
+            .filter(|request| !request.metadata.deleting())
+        else {
             return Ok(Action::AwaitChange);
         };
         let now = controller_runtime::clock::now();
@@ -44,7 +53,9 @@ impl Reconcile for PodCertificateCleaner {
             return Ok(Action::RequeueAfter(left.unsigned_abs()));
         }
         let options = DeleteOptions::of(&request.metadata.uid);
-        self.client.delete(&POD_CERTIFICATE_REQUESTS, &key.namespace, &key.name, &options).await?;
+        self.client
+            .delete(&POD_CERTIFICATE_REQUESTS, &key.namespace, &key.name, &options)
+            .await?;
         Ok(Action::AwaitChange)
     }
 }

@@ -26,7 +26,11 @@ impl TreeIndexer for ResourceClaimIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let results = list_at(tree, "status.allocation.devices.results").iter();
         let pools = results.map(|result| pool(str_at(result, "driver"), str_at(result, "pool")));
-        users(tree).chain(owner(tree)).map(|pod| str_at(pod, "uid").to_owned()).chain(pools).collect()
+        users(tree)
+            .chain(owner(tree))
+            .map(|pod| str_at(pod, "uid").to_owned())
+            .chain(pools)
+            .collect()
     }
 }
 
@@ -57,7 +61,10 @@ pub(crate) fn generated_name(pod: &str, claim: &str) -> String {
 
 /// The owners of a claim that is created for a pod. It does not delay the deletion of the pod, which must end first.
 pub(crate) fn owned_by(pod: &ObjectMetadata) -> Value {
-    json!([OwnerReference { block_owner_deletion: None, ..OwnerReference::controlled_by("v1", "Pod", pod) }])
+    json!([OwnerReference {
+        block_owner_deletion: None,
+        ..OwnerReference::controlled_by("v1", "Pod", pod)
+    }])
 }
 
 pub(super) fn from_template(template: &Value, pod: &ObjectMetadata, name: &str) -> Value {
@@ -81,10 +88,15 @@ pub(super) enum ClaimReleaseAction {
 /// `ended` has the uids of the claim's pods that will not run any more.
 pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<ClaimReleaseAction> {
     let reserved = list_at(claim, "status.reservedFor");
-    let remaining: Vec<Value> =
-        reserved.iter().filter(|user| !ended.contains(&str_at(user, "uid"))).cloned().collect();
-    let (has_shrunk, is_deleted) =
-        (remaining.len() < reserved.len(), at(claim, "metadata.deletionTimestamp").is_some());
+    let remaining: Vec<Value> = reserved
+        .iter()
+        .filter(|user| !ended.contains(&str_at(user, "uid")))
+        .cloned()
+        .collect();
+    let (has_shrunk, is_deleted) = (
+        remaining.len() < reserved.len(),
+        at(claim, "metadata.deletionTimestamp").is_some(),
+    );
     // An allocation without the finalizer was not made by a scheduler.
     let is_protected = strings_at(claim, "metadata.finalizers").contains(&FINALIZER);
     if remaining.is_empty() && is_protected && (has_shrunk || is_deleted) {
@@ -108,13 +120,18 @@ pub(super) fn device<'a>(result: &Value, slices: &[&'a Value]) -> Option<&'a Val
     let generation = |slice: &Value| slice["spec"]["pool"]["generation"].as_i64().unwrap_or(0);
     let latest = slices.iter().copied().map(generation).max()?;
     let current = slices.iter().copied().filter(|slice| generation(slice) == latest);
-    current.flat_map(|slice| list_at(slice, "spec.devices")).find(|device| device["name"] == result["device"])
+    current
+        .flat_map(|slice| list_at(slice, "spec.devices"))
+        .find(|device| device["name"] == result["device"])
 }
 
 /// When the taints of a device evict the pods that use it with this allocation. `None` if they may stay.
 /// A toleration begins again when an outage has ended.
 pub(super) fn evict_at(result: &Value, device: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
-    list_at(device, "taints").iter().filter_map(|taint| taint_evicts_at(result, taint, outage_ended)).min()
+    list_at(device, "taints")
+        .iter()
+        .filter_map(|taint| taint_evicts_at(result, taint, outage_ended))
+        .min()
 }
 
 /// Like [`evict_at`], for one taint.
@@ -122,15 +139,22 @@ pub(super) fn taint_evicts_at(result: &Value, taint: &Value, outage_ended: Times
     if taint["effect"] != "NoExecute" {
         return None;
     }
-    let added: Timestamp = str_at(taint, "timeAdded").parse().unwrap_or(Timestamp::UNIX_EPOCH);
+    let added: Timestamp = str_at(taint, "timeAdded")
+        .parse()
+        .unwrap_or(Timestamp::UNIX_EPOCH);
     let mut limits = Vec::new();
-    for toleration in
-        list_at(result, "tolerations").iter().filter(|toleration| tolerates_device(toleration, taint))
+    for toleration in list_at(result, "tolerations")
+        .iter()
+        .filter(|toleration| tolerates_device(toleration, taint))
     {
         limits.push(toleration["tolerationSeconds"].as_i64()?);
     }
     let shortest = limits.into_iter().min().unwrap_or(0).max(0);
-    let start = if shortest > 0 { added.max(outage_ended) } else { added };
+    let start = if shortest > 0 {
+        added.max(outage_ended)
+    } else {
+        added
+    };
     start.checked_add(SignedDuration::from_secs(shortest)).ok()
 }
 
@@ -166,14 +190,22 @@ mod tests {
         let check = |effect: &str, tolerations: Value, second: Option<i64>| {
             let device = json!({ "taints": [{ "key": "hot", "effect": effect, "timeAdded": "1970-01-01T00:01:00Z" }] });
             assert_eq!(
-                evict_at(&json!({ "tolerations": tolerations }), &device, Timestamp::UNIX_EPOCH)
-                    .map(Timestamp::as_second),
+                evict_at(
+                    &json!({ "tolerations": tolerations }),
+                    &device,
+                    Timestamp::UNIX_EPOCH
+                )
+                .map(Timestamp::as_second),
                 second
             );
         };
         check("NoSchedule", json!([]), None);
         check("NoExecute", json!([{ "key": "cold" }]), Some(60));
-        check("NoExecute", json!([{ "key": "hot", "tolerationSeconds": 5 }]), Some(65));
+        check(
+            "NoExecute",
+            json!([{ "key": "hot", "tolerationSeconds": 5 }]),
+            Some(65),
+        );
         check("NoExecute", json!([{ "operator": "Exists" }]), None);
         let during = |seconds: i64| json!({ "key": "hot", "tolerationSeconds": seconds });
         check("NoExecute", json!([during(9), during(5)]), Some(65));
@@ -192,7 +224,10 @@ mod tests {
         let (result, old) = (json!({ "device": "d" }), slice(1, &tainted));
         assert_eq!(device(&result, &[&old]), Some(&tainted));
         assert_eq!(device(&result, &[&old, &slice(2, &repaired)]), Some(&repaired));
-        assert_eq!(device(&result, &[&old, &slice(2, &json!({ "name": "other" }))]), None);
+        assert_eq!(
+            device(&result, &[&old, &slice(2, &json!({ "name": "other" }))]),
+            None
+        );
     }
 
     #[test]
@@ -200,7 +235,9 @@ mod tests {
         let mut claim = json!({ "status": { "allocation": {}, "reservedFor": [{ "uid": "a" }] } });
         assert_eq!(
             release(&claim, &["a"]),
-            Some(ClaimReleaseAction::WriteStatus(json!({ "allocation": {}, "reservedFor": [] })))
+            Some(ClaimReleaseAction::WriteStatus(
+                json!({ "allocation": {}, "reservedFor": [] })
+            ))
         );
         claim["metadata"] = json!({ "finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z" });
         assert_eq!(release(&claim, &[]), None);

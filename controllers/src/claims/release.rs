@@ -28,8 +28,13 @@ pub(super) fn start(
     let (changed, all) = (queue.clone(), claims.clone());
     pods.on_change(move |change| {
         let uid = &change.old.unwrap_or(change.latest()).metadata.uid;
-        if change.new.is_none_or(|new| is_done(new) || new.metadata.uid != *uid) {
-            all.group(uid).iter().for_each(|claim| changed.add(claim.metadata.key()));
+        if change
+            .new
+            .is_none_or(|new| is_done(new) || new.metadata.uid != *uid)
+        {
+            all.group(uid)
+                .iter()
+                .for_each(|claim| changed.add(claim.metadata.key()));
         }
     });
     let changed = queue.clone();
@@ -39,7 +44,12 @@ pub(super) fn start(
         pods: pods.clone(),
         claims: claims.clone(),
     };
-    starter.work(Arc::new(controller), queue, WORKERS, vec![pods.synced(), claims.synced()]);
+    starter.work(
+        Arc::new(controller),
+        queue,
+        WORKERS,
+        vec![pods.synced(), claims.synced()],
+    );
 }
 
 fn is_done(pod: &Pod) -> bool {
@@ -52,17 +62,29 @@ impl Reconcile for ClaimReleaseController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(Action::AwaitChange) };
-        let (mut ended, pods): (_, Vec<&Value>) =
-            (Vec::new(), plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect());
+        let Some(claim) = self.claims.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
+        let (mut ended, pods): (_, Vec<&Value>) = (
+            Vec::new(),
+            plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect(),
+        );
         for pod in pods {
             let uid = str_at(pod, "uid");
-            if self.has_ended(&ObjectKey::new(key.namespace.as_str(), str_at(pod, "name")), uid).await? {
+            if self
+                .has_ended(&ObjectKey::new(key.namespace.as_str(), str_at(pod, "name")), uid)
+                .await?
+            {
                 ended.push(uid);
             }
         }
-        let Some(step) = plan::release(&claim.tree, &ended) else { return Ok(Action::AwaitChange) };
-        let (mut tree, status) = (claim.tree.clone(), (key.namespace.as_str(), key.name.as_str(), "status"));
+        let Some(step) = plan::release(&claim.tree, &ended) else {
+            return Ok(Action::AwaitChange);
+        };
+        let (mut tree, status) = (
+            claim.tree.clone(),
+            (key.namespace.as_str(), key.name.as_str(), "status"),
+        );
         match step {
             ClaimReleaseAction::WriteStatus(new) => {
                 tree["status"] = new;
@@ -70,7 +92,11 @@ impl Reconcile for ClaimReleaseController {
             }
             ClaimReleaseAction::Deallocate => {
                 tree["status"] = json!({});
-                self.unprotect(key, self.client.update_whole(&RESOURCE_CLAIMS, status, &tree).await?).await?;
+                self.unprotect(
+                    key,
+                    self.client.update_whole(&RESOURCE_CLAIMS, status, &tree).await?,
+                )
+                .await?;
             }
             ClaimReleaseAction::RemoveFinalizer => self.unprotect(key, tree).await?,
             ClaimReleaseAction::Delete => {
@@ -78,7 +104,9 @@ impl Reconcile for ClaimReleaseController {
                 let mut options = DeleteOptions::of(&claim.metadata.uid);
                 options.preconditions.get_or_insert_default().resource_version =
                     Some(claim.metadata.resource_version.clone());
-                self.client.delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &options).await?
+                self.client
+                    .delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &options)
+                    .await?
             }
         }
         Ok(Action::AwaitChange)
@@ -98,8 +126,13 @@ impl ClaimReleaseController {
     }
 
     async fn unprotect(&self, key: &ObjectKey, mut claim: Value) -> Result<(), kube::Error> {
-        let others = strings_at(&claim, "metadata.finalizers").into_iter().filter(|name| *name != FINALIZER);
+        let others = strings_at(&claim, "metadata.finalizers")
+            .into_iter()
+            .filter(|name| *name != FINALIZER);
         claim["metadata"]["finalizers"] = others.collect();
-        self.client.update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim).await.map(drop)
+        self.client
+            .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim)
+            .await
+            .map(drop)
     }
 }

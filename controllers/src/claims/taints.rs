@@ -30,7 +30,10 @@ struct ResourceSliceIndex;
 
 impl TreeIndexer for ResourceSliceIndex {
     fn groups(slice: &Value) -> Vec<String> {
-        vec![plan::pool(str_at(slice, "spec.driver"), str_at(slice, "spec.pool.name"))]
+        vec![plan::pool(
+            str_at(slice, "spec.driver"),
+            str_at(slice, "spec.pool.name"),
+        )]
     }
 }
 
@@ -58,12 +61,17 @@ pub(super) fn start(
 ) {
     let (queue, slices) = (WorkQueue::new(), Cache::<IndexedTree<ResourceSliceIndex>>::new());
     let (changed, all) = (queue.clone(), claims.clone());
-    let on_pool =
-        move |group: &String| all.group(group).iter().for_each(|claim| changed.add(claim.metadata.key()));
+    let on_pool = move |group: &String| {
+        all.group(group)
+            .iter()
+            .for_each(|claim| changed.add(claim.metadata.key()))
+    };
     let on_pod = on_pool.clone();
     slices.on_change(move |change| {
         let slice = &change.latest().tree;
-        let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
+        let is_tainted = list_at(slice, "spec.devices")
+            .iter()
+            .any(|device| device.get("taints").is_some());
         // Without a deleted slice, an earlier generation may be the latest one.
         if is_tainted || change.new.is_none() {
             ResourceSliceIndex::groups(slice).iter().for_each(&on_pool);
@@ -91,8 +99,12 @@ pub(super) fn start(
         }
     });
     gated.follow(starter, &rules, &TAINT_RULES);
-    let (pods, claims, uptime, evicted) =
-        (pods.clone(), claims.clone(), starter.uptime.clone(), Mutex::default());
+    let (pods, claims, uptime, evicted) = (
+        pods.clone(),
+        claims.clone(),
+        starter.uptime.clone(),
+        Mutex::default(),
+    );
     let taints = Arc::new(DeviceTaintController {
         client,
         recorder,
@@ -104,7 +116,13 @@ pub(super) fn start(
         progress,
         evicted,
     });
-    let ready = || vec![taints.pods.synced(), taints.claims.synced(), taints.slices.synced()];
+    let ready = || {
+        vec![
+            taints.pods.synced(),
+            taints.claims.synced(),
+            taints.slices.synced(),
+        ]
+    };
     starter.work(taints.clone(), queue, 1, ready());
     starter.work(
         Arc::new(progress::TaintProgressController(taints.clone())),
@@ -132,7 +150,9 @@ impl Reconcile for DeviceTaintController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(claim) = self.claims.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let now = controller_runtime::clock::now();
         let outage_ended = now - self.uptime.began().elapsed();
         let (mut times, mut causes) = (Vec::new(), BTreeSet::new());
@@ -148,7 +168,9 @@ impl Reconcile for DeviceTaintController {
                 times.push(at);
             }
         }
-        let Some(at) = times.into_iter().min() else { return Ok(Action::AwaitChange) };
+        let Some(at) = times.into_iter().min() else {
+            return Ok(Action::AwaitChange);
+        };
         if at > now {
             return Ok(Action::RequeueAfter(at.duration_since(now).unsigned_abs()));
         }
@@ -163,7 +185,9 @@ impl Reconcile for DeviceTaintController {
 
 impl DeviceTaintController {
     fn evict_at(&self, result: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
-        let slices = self.slices.group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
+        let slices = self
+            .slices
+            .group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
         let slices: Vec<&Value> = slices.iter().map(|slice| &slice.tree).collect();
         plan::evict_at(result, plan::device(result, &slices)?, outage_ended)
     }
@@ -171,7 +195,10 @@ impl DeviceTaintController {
     /// The pods that run with the devices of a claim.
     fn users(&self, claim: &IndexedResourceClaim) -> Vec<Arc<Pod>> {
         let users = plan::users(&claim.tree).filter_map(|user| {
-            let pod = self.pods.get(&ObjectKey::new(claim.metadata.namespace.as_str(), str_at(user, "name")));
+            let pod = self.pods.get(&ObjectKey::new(
+                claim.metadata.namespace.as_str(),
+                str_at(user, "name"),
+            ));
             pod.filter(|pod| {
                 user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
             })
@@ -181,9 +208,14 @@ impl DeviceTaintController {
 
     fn count_eviction(&self, rules: &BTreeSet<(String, String)>) {
         for (name, uid) in rules {
-            let before = self.evicted().get(name).filter(|known| known.0 == *uid).map_or(0, |known| known.1);
+            let before = self
+                .evicted()
+                .get(name)
+                .filter(|known| known.0 == *uid)
+                .map_or(0, |known| known.1);
             self.evicted().insert(name.clone(), (uid.clone(), before + 1));
-            self.progress.add_after(ObjectKey::new("", name), progress::PERIOD);
+            self.progress
+                .add_after(ObjectKey::new("", name), progress::PERIOD);
         }
     }
 
@@ -201,13 +233,22 @@ impl DeviceTaintController {
             "lastTransitionTime": values::time::format(controller_runtime::clock::now()),
         });
         let patch = json!({ "metadata": { "uid": pod.uid }, "status": { "conditions": [condition] } });
-        self.client.patch(&PODS, (&pod.namespace, &pod.name, "status"), PatchKind::Strategic, &patch).await?;
+        self.client
+            .patch(
+                &PODS,
+                (&pod.namespace, &pod.name, "status"),
+                PatchKind::Strategic,
+                &patch,
+            )
+            .await?;
         self.recorder.event(
             ObjectReference::new(&PODS, pod),
             EventType::Normal,
             "DeviceTaintManagerEviction",
             "Marking for deletion".to_owned(),
         );
-        self.client.delete(&PODS, &pod.namespace, &pod.name, &DeleteOptions::of(&pod.uid)).await
+        self.client
+            .delete(&PODS, &pod.namespace, &pod.name, &DeleteOptions::of(&pod.uid))
+            .await
     }
 }

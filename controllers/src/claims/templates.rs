@@ -72,7 +72,10 @@ impl Reconcile for ClaimTemplateController {
             self.created.forget(key);
             return Ok(Action::AwaitChange);
         };
-        if !self.created.satisfied(key, &self.claims, controller_runtime::clock::now()) {
+        if !self
+            .created
+            .satisfied(key, &self.claims, controller_runtime::clock::now())
+        {
             return Ok(Action::Retry);
         }
         // The claims of a pod are independent: one that fails does not delay the others.
@@ -81,8 +84,10 @@ impl Reconcile for ClaimTemplateController {
             if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses) {
                 let is_generated = wanted.resource_claim_name.is_empty();
                 if let Some(claim) = self.claims.get(&ObjectKey::new(key.namespace.as_str(), name)) {
-                    let is_own =
-                        claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
+                    let is_own = claim
+                        .metadata
+                        .controller()
+                        .is_some_and(|owner| owner.uid == pod.metadata.uid);
                     if (is_own || !is_generated)
                         && let Err(error) = self.reserve(&pod, &claim).await
                     {
@@ -111,7 +116,12 @@ impl Reconcile for ClaimTemplateController {
         if !statuses.is_empty() {
             let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "resourceClaimStatuses": statuses } });
             self.client
-                .patch(&PODS, (&key.namespace, &key.name, "status"), PatchKind::Strategic, &patch)
+                .patch(
+                    &PODS,
+                    (&key.namespace, &key.name, "status"),
+                    PatchKind::Strategic,
+                    &patch,
+                )
                 .await?;
         }
         next
@@ -124,7 +134,10 @@ impl ClaimTemplateController {
         let pod = &pod.metadata;
         let is_it = |claim: &Arc<IndexedResourceClaim>| {
             claim.metadata.annotations.get(NAME_IN_POD) == Some(&wanted.name)
-                && claim.metadata.controller().is_some_and(|owner| owner.uid == pod.uid)
+                && claim
+                    .metadata
+                    .controller()
+                    .is_some_and(|owner| owner.uid == pod.uid)
         };
         if let Some(claim) = self.claims.group(&pod.uid).into_iter().find(is_it) {
             return Ok(claim.metadata.name.clone());
@@ -136,10 +149,15 @@ impl ClaimTemplateController {
             )
         })?;
         let claim = plan::from_template(&template.tree, pod, &wanted.name);
-        let created = self.client.create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim).await;
-        let created =
-            created.map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?.metadata;
-        self.created.wrote(&pod.key(), created.position(), controller_runtime::clock::now());
+        let created = self
+            .client
+            .create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim)
+            .await;
+        let created = created
+            .map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?
+            .metadata;
+        self.created
+            .wrote(&pod.key(), created.position(), controller_runtime::clock::now());
         Ok(created.name)
     }
 

@@ -47,7 +47,11 @@ pub(crate) fn start(
     cronjobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     jobs.on_change(move |change| {
-        for metadata in [change.old, change.new].into_iter().flatten().map(|job| job.metadata()) {
+        for metadata in [change.old, change.new]
+            .into_iter()
+            .flatten()
+            .map(|job| job.metadata())
+        {
             if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "CronJob") {
                 touched.add(ObjectKey::new(metadata.namespace.clone(), owner.name.clone()));
             }
@@ -94,7 +98,10 @@ impl Reconcile for CronJobController {
         let step = plan::plan(&view);
         // The next scheduled time does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
-            self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
+            self.queue.add_after(
+                key.clone(),
+                Duration::try_from(at.duration_since(now)).unwrap_or_default(),
+            );
         }
         self.execute(&cronjob, step).await.map(|()| Action::AwaitChange)
     }
@@ -104,8 +111,10 @@ impl CronJobController {
     /// The active jobs that have lost their owner. They still run, so the concurrency policy applies to them.
     fn released(&self, cronjob: &CronJob, owned: &[Arc<WithText<Job>>]) -> Vec<Arc<WithText<Job>>> {
         let find = |active: &JobReference| {
-            let job =
-                self.jobs.get(&ObjectKey::new(cronjob.metadata.namespace.clone(), active.name.clone()))?;
+            let job = self.jobs.get(&ObjectKey::new(
+                cronjob.metadata.namespace.clone(),
+                active.name.clone(),
+            ))?;
             let is_owned = owned.iter().any(|owned| owned.metadata.uid == active.uid);
             (job.metadata.uid == active.uid && !is_owned).then_some(job)
         };
@@ -124,13 +133,18 @@ impl CronJobController {
         }
         let mut status = step.status;
         if let Some(at) = step.create {
-            failed = self.run(cronjob, at, step.replace, &mut status).await.err().or(failed);
+            failed = self
+                .run(cronjob, at, step.replace, &mut status)
+                .await
+                .err()
+                .or(failed);
         }
         if status != cronjob.status {
             let written =
                 write_status(&self.client, &resources::CRON_JOBS, cronjob.tree(), json!(status)).await?;
             if let Some(position) = written {
-                self.cronjob_written.wrote(&key, position, controller_runtime::clock::now());
+                self.cronjob_written
+                    .wrote(&key, position, controller_runtime::clock::now());
             }
         }
         failed.map_or(Ok(()), Err)
@@ -155,17 +169,30 @@ impl CronJobController {
 
     async fn delete(&self, cronjob: &WithText<CronJob>, name: &str, uid: String) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
-        let options = DeleteOptions { propagation_policy: Some("Background"), ..DeleteOptions::of(&uid) };
-        match self.client.delete(&resources::JOBS, &key.namespace, name, &options).await {
+        let options = DeleteOptions {
+            propagation_policy: Some("Background"),
+            ..DeleteOptions::of(&uid)
+        };
+        match self
+            .client
+            .delete(&resources::JOBS, &key.namespace, name, &options)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => {
                 let message = format!("Deleted job: {}", failure::message(&error));
                 self.event(cronjob, EventType::Warning, "FailedDelete", message);
                 Err(error)
             }
             _ => {
-                self.event(cronjob, EventType::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
+                self.event(
+                    cronjob,
+                    EventType::Normal,
+                    "SuccessfulDelete",
+                    format!("Deleted job {name}"),
+                );
                 let job = ObjectKey::new(key.namespace.clone(), name);
-                self.jobs_written.deleted(&key, job, uid, controller_runtime::clock::now());
+                self.jobs_written
+                    .deleted(&key, job, uid, controller_runtime::clock::now());
                 Ok(())
             }
         }
@@ -179,7 +206,11 @@ impl CronJobController {
     ) -> Result<Option<JobReference>, kube::Error> {
         let key = cronjob.metadata().key();
         let job = job_of(cronjob, at);
-        let written = match self.client.create(&resources::JOBS, (&key.namespace, "", ""), &job).await {
+        let written = match self
+            .client
+            .create(&resources::JOBS, (&key.namespace, "", ""), &job)
+            .await
+        {
             Ok(written) => written,
             Err(error) if failure::is_overtaken(&error) => return Ok(None),
             Err(error) => {
@@ -189,8 +220,14 @@ impl CronJobController {
             }
         };
         let metadata = written.metadata;
-        self.jobs_written.wrote(&key, metadata.position(), controller_runtime::clock::now());
-        self.event(cronjob, EventType::Normal, "SuccessfulCreate", format!("Created job {}", metadata.name));
+        self.jobs_written
+            .wrote(&key, metadata.position(), controller_runtime::clock::now());
+        self.event(
+            cronjob,
+            EventType::Normal,
+            "SuccessfulCreate",
+            format!("Created job {}", metadata.name),
+        );
         Ok(Some(JobReference {
             kind: "Job".to_owned(),
             namespace: metadata.namespace,
@@ -218,7 +255,10 @@ fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
         }
         _ => values::time::format(at),
     };
-    let mut annotations = template["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    let mut annotations = template["metadata"]["annotations"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     annotations.insert(SCHEDULED.to_owned(), json!(scheduled));
     let mut job = json!({
         "apiVersion": "batch/v1",

@@ -42,7 +42,10 @@ pub(super) struct CronJobPlan {
 
 pub(super) fn plan(view: &CronJobView<'_>) -> CronJobPlan {
     let cronjob = view.cronjob;
-    let mut step = CronJobPlan { status: cronjob.status.clone(), ..CronJobPlan::default() };
+    let mut step = CronJobPlan {
+        status: cronjob.status.clone(),
+        ..CronJobPlan::default()
+    };
     review_jobs(view, &mut step);
     if cronjob.metadata.deleting() || cronjob.spec.suspend {
         return step;
@@ -52,7 +55,8 @@ pub(super) fn plan(view: &CronJobView<'_>) -> CronJobPlan {
             "CRON_TZ or TZ used in schedule {:?} is not officially supported, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
             cronjob.spec.schedule
         );
-        step.events.push(CronJobEvent(EventType::Warning, "UnsupportedSchedule", message));
+        step.events
+            .push(CronJobEvent(EventType::Warning, "UnsupportedSchedule", message));
     }
     match due(view) {
         Ok((schedule, zone)) => start(view, &schedule, &zone, &mut step),
@@ -72,38 +76,61 @@ fn review_jobs(view: &CronJobView<'_>, step: &mut CronJobPlan) {
         {
             step.status.active.push(reference(job));
         } else {
-            let message =
-                format!("Saw a job that the controller did not create or forgot: {}", job.metadata.name);
-            step.events.push(CronJobEvent(EventType::Warning, "UnexpectedJob", message));
+            let message = format!(
+                "Saw a job that the controller did not create or forgot: {}",
+                job.metadata.name
+            );
+            step.events
+                .push(CronJobEvent(EventType::Warning, "UnexpectedJob", message));
         }
     }
-    step.status.active.sort_by(|left, right| left.name.cmp(&right.name));
+    step.status
+        .active
+        .sort_by(|left, right| left.name.cmp(&right.name));
     for old in &before {
         let job = known().find(|job| job.metadata.uid == old.uid);
         match job.and_then(|job| job.finished()) {
             Some(condition) => {
                 let message = format!("Saw completed job: {}, condition: {}", old.name, condition.r#type);
-                step.events.push(CronJobEvent(EventType::Normal, "SawCompletedJob", message));
+                step.events
+                    .push(CronJobEvent(EventType::Normal, "SawCompletedJob", message));
             }
             None if job.is_none() => {
                 let message = format!("Active job went missing: {}", old.name);
-                step.events.push(CronJobEvent(EventType::Normal, "MissingJob", message));
+                step.events
+                    .push(CronJobEvent(EventType::Normal, "MissingJob", message));
             }
             None => {}
         }
     }
-    let last_success = view.jobs.iter().filter_map(|job| job.status.completion_time).max();
+    let last_success = view
+        .jobs
+        .iter()
+        .filter_map(|job| job.status.completion_time)
+        .max();
     step.status.last_successful_time = step.status.last_successful_time.max(last_success);
     let spec = &view.cronjob.spec;
-    for (ty, limit) in
-        [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)]
-    {
-        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
-        let mut finished: Vec<&&Job> = view.jobs.iter().filter(|job| job.condition(ty).is_some()).collect();
-        finished
-            .sort_by_key(|job| (job.status.start_time.unwrap_or(Timestamp::MAX), job.metadata.name.clone()));
+    for (ty, limit) in [
+        ("Complete", spec.successful_jobs_history_limit),
+        ("Failed", spec.failed_jobs_history_limit),
+    ] {
+        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else {
+            continue;
+        };
+        let mut finished: Vec<&&Job> = view
+            .jobs
+            .iter()
+            .filter(|job| job.condition(ty).is_some())
+            .collect();
+        finished.sort_by_key(|job| {
+            (
+                job.status.start_time.unwrap_or(Timestamp::MAX),
+                job.metadata.name.clone(),
+            )
+        });
         let surplus = finished.len().saturating_sub(limit);
-        step.delete.extend(finished[..surplus].iter().map(|job| named(job)));
+        step.delete
+            .extend(finished[..surplus].iter().map(|job| named(job)));
     }
 }
 
@@ -147,15 +174,21 @@ fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step:
     if step.wake_at.is_none() {
         let why = "time difference between two schedules is less than 1 second";
         let message = format!("invalid schedule: {} : {why}", cronjob.spec.schedule);
-        step.events.push(CronJobEvent(EventType::Warning, "InvalidSchedule", message));
+        step.events
+            .push(CronJobEvent(EventType::Warning, "InvalidSchedule", message));
     }
     let created = cronjob.metadata.creation_timestamp.unwrap_or(view.now);
     let mut since = cronjob.status.last_schedule_time.unwrap_or(created);
-    let deadline = cronjob.spec.starting_deadline_seconds.map(SignedDuration::from_secs);
+    let deadline = cronjob
+        .spec
+        .starting_deadline_seconds
+        .map(SignedDuration::from_secs);
     if let Some(earliest) = deadline.and_then(|deadline| view.now.checked_sub(deadline).ok()) {
         since = since.max(earliest);
     }
-    let Some(at) = latest(schedule, zone, since, view.now) else { return };
+    let Some(at) = latest(schedule, zone, since, view.now) else {
+        return;
+    };
     let name = job_name(cronjob, at);
     if view.jobs.iter().any(|job| job.metadata.name == name) {
         // An earlier step has created the job and could not write the status.
@@ -165,18 +198,31 @@ fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step:
     if too_many_missed(schedule, zone, since, view.now) {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        step.events.push(CronJobEvent(EventType::Warning, "TooManyMissedTimes", message.to_owned()));
+        step.events.push(CronJobEvent(
+            EventType::Warning,
+            "TooManyMissedTimes",
+            message.to_owned(),
+        ));
     }
     let is_running = !step.status.active.is_empty();
     match cronjob.spec.concurrency_policy.as_str() {
         "Forbid" if is_running => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
-            step.events.push(CronJobEvent(EventType::Normal, "JobAlreadyActive", message.to_owned()));
+            step.events.push(CronJobEvent(
+                EventType::Normal,
+                "JobAlreadyActive",
+                message.to_owned(),
+            ));
             return;
         }
         "Replace" if is_running => {
-            step.replace = step.status.active.iter().map(|job| (job.name.clone(), job.uid.clone())).collect();
+            step.replace = step
+                .status
+                .active
+                .iter()
+                .map(|job| (job.name.clone(), job.uid.clone()))
+                .collect();
         }
         _ => {}
     }
@@ -202,8 +248,9 @@ fn latest(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, now: Times
 }
 
 fn too_many_missed(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> bool {
-    let times =
-        std::iter::successors(schedule.next_after(since, zone), |due| schedule.next_after(*due, zone));
+    let times = std::iter::successors(schedule.next_after(since, zone), |due| {
+        schedule.next_after(*due, zone)
+    });
     times.take_while(|due| *due <= now).take(MISSED_MAX + 1).count() > MISSED_MAX
 }
 
@@ -217,7 +264,10 @@ mod tests {
     fn step(spec: Value, jobs: Value, now: &str) -> CronJobPlan {
         let mut whole = json!({"schedule": "*/10 * * * *", "concurrencyPolicy": "Allow",
             "successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
-        whole.as_object_mut().expect("an object").extend(spec.as_object().expect("an object").clone());
+        whole
+            .as_object_mut()
+            .expect("an object")
+            .extend(spec.as_object().expect("an object").clone());
         let cronjob: CronJob = json_tree::from_value(json!({
             "metadata": {"name": "c", "namespace": "n", "creationTimestamp": "2025-12-31T00:00:00Z"},
             "spec": whole, "status": {"lastScheduleTime": "2026-01-01T00:00:00Z"}}))
@@ -252,10 +302,16 @@ mod tests {
 
     #[test]
     fn suspended_and_late_times_are_skipped() {
-        assert_eq!(step(json!({"suspend": true}), json!([]), "2026-01-01T00:35:00Z").create, None);
+        assert_eq!(
+            step(json!({"suspend": true}), json!([]), "2026-01-01T00:35:00Z").create,
+            None
+        );
         let spec = json!({"startingDeadlineSeconds": 60});
         assert_eq!(step(spec.clone(), json!([]), "2026-01-01T00:35:00Z").create, None);
-        assert_eq!(step(spec, json!([]), "2026-01-01T00:30:30Z").create, time("2026-01-01T00:30:00Z"));
+        assert_eq!(
+            step(spec, json!([]), "2026-01-01T00:30:30Z").create,
+            time("2026-01-01T00:30:00Z")
+        );
         let unknown = step(json!({"timeZone": "Nope/X"}), json!([]), "2026-01-01T00:35:00Z");
         assert_eq!((unknown.create, unknown.events[0].1), (None, "UnknownTimeZone"));
     }
@@ -292,17 +348,30 @@ mod tests {
 
     #[test]
     fn a_schedule_that_never_fires_is_reported() {
-        let never = step(json!({"schedule": "59 23 31 2 *"}), json!([]), "2026-01-01T00:35:00Z");
-        assert_eq!((never.create, never.wake_at, never.events[0].1), (None, None, "InvalidSchedule"));
+        let never = step(
+            json!({"schedule": "59 23 31 2 *"}),
+            json!([]),
+            "2026-01-01T00:35:00Z",
+        );
+        assert_eq!(
+            (never.create, never.wake_at, never.events[0].1),
+            (None, None, "InvalidSchedule")
+        );
     }
 
     #[test]
     fn a_job_of_a_user_is_neither_replaced_nor_awaited() {
         let at = "2026-01-01T00:10:00Z";
         for policy in ["Forbid", "Replace"] {
-            let step =
-                step(json!({"concurrencyPolicy": policy}), json!([{"metadata": {"name": "manual"}}]), at);
-            assert_eq!((step.create, step.replace.len(), step.events[0].1), (time(at), 0, "UnexpectedJob"));
+            let step = step(
+                json!({"concurrencyPolicy": policy}),
+                json!([{"metadata": {"name": "manual"}}]),
+                at,
+            );
+            assert_eq!(
+                (step.create, step.replace.len(), step.events[0].1),
+                (time(at), 0, "UnexpectedJob")
+            );
         }
     }
 
@@ -312,6 +381,9 @@ mod tests {
         jobs[0]["metadata"]["name"] = "c-29453770".into();
         let step = step(json!({"concurrencyPolicy": "Replace"}), jobs, at);
         assert_eq!((step.create, step.replace.len()), (None, 0));
-        assert_eq!((step.status.last_schedule_time, step.status.active.len()), (time(at), 1));
+        assert_eq!(
+            (step.status.last_schedule_time, step.status.active.len()),
+            (time(at), 1)
+        );
     }
 }

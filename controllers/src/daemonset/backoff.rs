@@ -34,10 +34,18 @@ impl FailureBackoff {
     pub(super) fn begin(&self, set: &ObjectMetadata, node: &str, now: Timestamp) {
         let mut pauses = self.lock();
         pauses.retain(|_, pause| now.duration_since(pause.since) <= MAX * 2);
-        let next = ReplacementPause { since: now, length: FIRST };
+        let next = ReplacementPause {
+            since: now,
+            length: FIRST,
+        };
         pauses
             .entry((set.uid.clone(), set.generation, node.to_owned()))
-            .and_modify(|pause| *pause = ReplacementPause { since: now, length: (pause.length * 2).min(MAX) })
+            .and_modify(|pause| {
+                *pause = ReplacementPause {
+                    since: now,
+                    length: (pause.length * 2).min(MAX),
+                }
+            })
             .or_insert(next);
     }
 

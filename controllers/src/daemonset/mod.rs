@@ -75,7 +75,9 @@ pub(crate) fn start(
     let (moved, placed, running) = (queue.clone(), sets.clone(), pods.clone());
     nodes.on_change(move |change| {
         if has_moved(change) {
-            concerned(change, &placed, &running).into_iter().for_each(|key| moved.add(key));
+            concerned(change, &placed, &running)
+                .into_iter()
+                .for_each(|key| moved.add(key));
         }
     });
     history::queue_on_loss(revisions, "DaemonSet", queue.clone());
@@ -122,12 +124,18 @@ fn concerned(
     let mut sets = sets.all();
     if let Some(node) = change.new {
         let running = pods.group(&on_node(&node.metadata.name));
-        let owners: BTreeSet<&str> =
-            running.iter().filter_map(|pod| Some(pod.metadata.controller()?.uid.as_str())).collect();
+        let owners: BTreeSet<&str> = running
+            .iter()
+            .filter_map(|pod| Some(pod.metadata.controller()?.uid.as_str()))
+            .collect();
         sets.retain(|set| {
             let fit = placement::fit(&set.spec.template.spec, node);
             let has_pod = owners.contains(set.metadata().uid.as_str());
-            if has_pod { !fit.stays || set.status.number_misscheduled > 0 } else { fit.runs }
+            if has_pod {
+                !fit.stays || set.status.number_misscheduled > 0
+            } else {
+                fit.runs
+            }
         });
     }
     sets.iter().map(|set| set.metadata().key()).collect()
@@ -150,7 +158,8 @@ impl Reconcile for DaemonSetController {
         let metadata = set.metadata();
         let Some(selector) = set.spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
-            self.control.event(metadata, EventType::Warning, "SelectingAll", text.to_owned());
+            self.control
+                .event(metadata, EventType::Warning, "SelectingAll", text.to_owned());
             return Ok(Action::AwaitChange);
         };
         // The garbage collector may have deleted the revisions of a set that is being deleted.
@@ -169,7 +178,9 @@ impl Reconcile for DaemonSetController {
         self.pace.wrote(key, self.nodes.count() / NODES_A_PAUSE);
         let (client, kind) = (&self.control.client, &resources::DAEMON_SETS);
         let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
+        let Some((owned, unclaimed)) = claimed else {
+            return Ok(Action::AwaitChange);
+        };
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, metadata, selector, collisions).await?;
@@ -186,7 +197,8 @@ impl Reconcile for DaemonSetController {
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;
             if let Some(position) = written {
-                self.set_written.wrote(key, position, controller_runtime::clock::now());
+                self.set_written
+                    .wrote(key, position, controller_runtime::clock::now());
             }
         }
         self.truncate_history(&set, &owned, &revisions).await?;
@@ -202,7 +214,11 @@ impl Reconcile for DaemonSetController {
 
 /// A revision without the label has its name as the hash, as upstream.
 fn hash_of(revision: &ControllerRevision) -> &str {
-    revision.metadata.labels.get(HASH).unwrap_or(&revision.metadata.name)
+    revision
+        .metadata
+        .labels
+        .get(HASH)
+        .unwrap_or(&revision.metadata.name)
 }
 
 /// Whether a revision has the same template as the newest one.
@@ -225,11 +241,18 @@ impl DaemonSetController {
         let others: Vec<&str> = duplicates.map(hash_of).filter(|other| *other != hash).collect();
         let mut has_written = false;
         for pod in owned {
-            if pod.labels().get(HASH).is_some_and(|own| others.contains(&own.as_str())) {
+            if pod
+                .labels()
+                .get(HASH)
+                .is_some_and(|own| others.contains(&own.as_str()))
+            {
                 let patch = json!({ "metadata": { "uid": pod.metadata.uid, "labels": { HASH: hash } } });
                 let path = (key.namespace.as_str(), pod.metadata.name.as_str(), "");
-                let written =
-                    self.control.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
+                let written = self
+                    .control
+                    .client
+                    .patch(&resources::PODS, path, PatchKind::Merge, &patch)
+                    .await?;
                 self.control.wrote(key, &written.metadata);
                 has_written = true;
             }
@@ -264,10 +287,16 @@ impl DaemonSetController {
         plan: &DaemonSetPlan,
     ) -> Result<(), kube::Error> {
         let metadata = set.metadata();
-        for EndedPod { node, pod, has_failed } in &plan.ended {
+        for EndedPod {
+            node,
+            pod,
+            has_failed,
+        } in &plan.ended
+        {
             let pod = format!("{}/{pod}", metadata.namespace);
             let (severity, reason, text) = if *has_failed {
-                self.pauses.begin(metadata, node, controller_runtime::clock::now());
+                self.pauses
+                    .begin(metadata, node, controller_runtime::clock::now());
                 let text = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
                 (EventType::Warning, "FailedDaemonPod", text)
             } else {
@@ -276,9 +305,16 @@ impl DaemonSetController {
             };
             self.control.event(metadata, severity, reason, text);
         }
-        let pods = podcontrol::burst(plan.create.iter().map(|node| placement::pod(set, tree, hash, node)));
+        let pods = podcontrol::burst(
+            plan.create
+                .iter()
+                .map(|node| placement::pod(set, tree, hash, node)),
+        );
         let created = self.control.create_distinct(metadata, &pods).await;
-        self.control.delete_all(metadata, plan.delete.clone()).await.and(created)
+        self.control
+            .delete_all(metadata, plan.delete.clone())
+            .await
+            .and(created)
     }
 
     /// Deletes duplicates, and in the next step old revisions. As upstream, those that pods still have count towards the limit.
@@ -290,16 +326,27 @@ impl DaemonSetController {
     ) -> Result<(), kube::Error> {
         if revisions.old().any(|old| is_duplicate(old, revisions)) {
             let is_distinct = |revision: &ControllerRevision| !is_duplicate(revision, revisions);
-            return self.history.truncate(set.metadata(), revisions, &is_distinct, 0).await;
+            return self
+                .history
+                .truncate(set.metadata(), revisions, &is_distinct, 0)
+                .await;
         }
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
-        let Ok(limit) = usize::try_from(limit) else { return Ok(()) };
+        let Ok(limit) = usize::try_from(limit) else {
+            return Ok(());
+        };
         let has_pods = |revision: &ControllerRevision| {
-            owned.iter().any(|pod| pod.labels().get(HASH).is_some_and(|hash| hash == hash_of(revision)))
+            owned.iter().any(|pod| {
+                pod.labels()
+                    .get(HASH)
+                    .is_some_and(|hash| hash == hash_of(revision))
+            })
         };
         let newest = &revisions.newest().metadata.name;
         let in_use = |revision: &ControllerRevision| revision.metadata.name == *newest || has_pods(revision);
         let limit = limit.saturating_sub(revisions.old().filter(|revision| has_pods(revision)).count());
-        self.history.truncate(set.metadata(), revisions, &in_use, limit).await
+        self.history
+            .truncate(set.metadata(), revisions, &in_use, limit)
+            .await
     }
 }

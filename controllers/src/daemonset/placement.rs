@@ -39,22 +39,38 @@ pub(super) struct NodeFit {
 
 pub(super) fn fit(pod: &DaemonPodSpec, node: &Node) -> NodeFit {
     let is_named = pod.node_name.is_empty() || pod.node_name == node.metadata.name;
-    let identity = NodeIdentity { name: &node.metadata.name, labels: &node.metadata.labels };
+    let identity = NodeIdentity {
+        name: &node.metadata.name,
+        labels: &node.metadata.labels,
+    };
     let is_selected = pod.affinity.node_affinity.allows(&pod.node_selector, identity);
     if !is_named || !is_selected {
-        return NodeFit { runs: false, stays: false };
+        return NodeFit {
+            runs: false,
+            stays: false,
+        };
     }
-    let repels =
-        |effect: &str| node.spec.taints.iter().any(|taint| taint.effect == effect && !tolerates(pod, taint));
+    let repels = |effect: &str| {
+        node.spec
+            .taints
+            .iter()
+            .any(|taint| taint.effect == effect && !tolerates(pod, taint))
+    };
     let stays = !repels("NoExecute");
-    NodeFit { runs: stays && !repels("NoSchedule"), stays }
+    NodeFit {
+        runs: stays && !repels("NoSchedule"),
+        stays,
+    }
 }
 
 fn tolerates(pod: &DaemonPodSpec, taint: &Taint) -> bool {
     let is_default =
         tolerated(pod.host_network).any(|known| known == (taint.key.as_str(), taint.effect.as_str()));
     let own = &pod.tolerations;
-    is_default || own.iter().any(|toleration| toleration.tolerates(&taint.key, &taint.value, &taint.effect))
+    is_default
+        || own
+            .iter()
+            .any(|toleration| toleration.tolerates(&taint.key, &taint.value, &taint.effect))
 }
 
 fn tolerated(host_network: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -81,7 +97,9 @@ pub(super) fn pod(set: &DaemonSet, tree: &Value, hash: &str, node: &str) -> Valu
     for (key, effect) in tolerated(set.spec.template.spec.host_network) {
         let toleration = json!({ "key": key, "operator": "Exists", "effect": effect });
         let is_same = |other: &Value| {
-            ["key", "operator", "effect"].iter().all(|field| other[field] == toleration[field])
+            ["key", "operator", "effect"]
+                .iter()
+                .all(|field| other[field] == toleration[field])
         };
         match tolerations.iter_mut().find(|other| is_same(other)) {
             Some(other) => *other = toleration,

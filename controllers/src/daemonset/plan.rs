@@ -50,8 +50,11 @@ pub(super) struct DaemonSetPlan {
 
 pub(super) fn plan(view: &DaemonSetView<'_>) -> DaemonSetPlan {
     let nodes = NodePods::of(view);
-    let mut plan =
-        DaemonSetPlan { status: status(view, &nodes), wake_at: wake_at(view), ..DaemonSetPlan::default() };
+    let mut plan = DaemonSetPlan {
+        status: status(view, &nodes),
+        wake_at: wake_at(view),
+        ..DaemonSetPlan::default()
+    };
     for (name, node) in &nodes {
         plan_node(view, name, node, &mut plan);
     }
@@ -76,18 +79,35 @@ impl<'a> NodePods<'a> {
     fn of(view: &DaemonSetView<'a>) -> BTreeMap<&'a str, NodePods<'a>> {
         let template = &view.set.spec.template.spec;
         let known = view.nodes.iter().map(|node| {
-            (node.metadata.name.as_str(), NodePods { fit: Some(fit(template, node)), pods: Vec::new() })
+            (
+                node.metadata.name.as_str(),
+                NodePods {
+                    fit: Some(fit(template, node)),
+                    pods: Vec::new(),
+                },
+            )
         });
         let mut nodes: BTreeMap<&str, NodePods<'_>> = known.collect();
         let mut pods = view.pods.clone();
         pods.retain(|pod| !(pod.terminal() && pod.metadata.deleting()));
         pods.sort_by_key(|pod| {
-            (pod.spec.node_name.is_empty(), pod.metadata.creation_timestamp, &pod.metadata.name)
+            (
+                pod.spec.node_name.is_empty(),
+                pod.metadata.creation_timestamp,
+                &pod.metadata.name,
+            )
         });
         for pod in pods {
             let bound = Some(pod.spec.node_name.as_str()).filter(|name| !name.is_empty());
             if let Some(name) = bound.or(pod.spec.affinity.single_node()) {
-                nodes.entry(name).or_insert_with(|| NodePods { fit: None, pods: Vec::new() }).pods.push(pod);
+                nodes
+                    .entry(name)
+                    .or_insert_with(|| NodePods {
+                        fit: None,
+                        pods: Vec::new(),
+                    })
+                    .pods
+                    .push(pod);
             }
         }
         nodes
@@ -100,7 +120,8 @@ impl<'a> NodePods<'a> {
 
 impl DaemonSetView<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
-        pod.available_at(self.set.spec.min_ready_seconds).is_some_and(|at| at <= self.now)
+        pod.available_at(self.set.spec.min_ready_seconds)
+            .is_some_and(|at| at <= self.now)
     }
 
     /// Whether a pod has the current template.
@@ -113,14 +134,22 @@ impl DaemonSetView<'_> {
     /// The number of additional pods during an update if `total` nodes have a pod.
     fn surge(&self, total: i32) -> i32 {
         let strategy = &self.set.spec.update_strategy;
-        let rolling = strategy.rolling_update.as_ref().filter(|_| strategy.r#type == "RollingUpdate");
-        share_of(rolling.and_then(|rolling| rolling.max_surge.as_ref()), total, true)
+        let rolling = strategy
+            .rolling_update
+            .as_ref()
+            .filter(|_| strategy.r#type == "RollingUpdate");
+        share_of(
+            rolling.and_then(|rolling| rolling.max_surge.as_ref()),
+            total,
+            true,
+        )
     }
 }
 
 impl DaemonSetPlan {
     fn delete(&mut self, pod: &Pod) {
-        self.delete.push((pod.metadata.name.clone(), pod.metadata.uid.clone()));
+        self.delete
+            .push((pod.metadata.name.clone(), pod.metadata.uid.clone()));
     }
 }
 
@@ -128,7 +157,9 @@ fn plan_node(view: &DaemonSetView<'_>, name: &str, node: &NodePods<'_>, plan: &m
     let pods = node.pods.iter().copied().filter(|pod| !pod.metadata.deleting());
     match node.fit {
         // The scheduler never places these pods. Others are deleted by the pod garbage collector.
-        None => pods.filter(|pod| pod.spec.node_name.is_empty()).for_each(|pod| plan.delete(pod)),
+        None => pods
+            .filter(|pod| pod.spec.node_name.is_empty())
+            .for_each(|pod| plan.delete(pod)),
         Some(NodeFit { runs: true, .. }) if node.pods.is_empty() => plan.create.push(name.to_owned()),
         Some(NodeFit { stays: false, .. }) => pods.for_each(|pod| plan.delete(pod)),
         Some(NodeFit { runs, .. }) => {
@@ -153,7 +184,11 @@ fn replace_ended(view: &DaemonSetView<'_>, node: &str, pod: &Pod, plan: &mut Dae
         return true;
     }
     if pod.terminal() {
-        plan.ended.push(EndedPod { node: node.to_owned(), pod: pod.metadata.name.clone(), has_failed });
+        plan.ended.push(EndedPod {
+            node: node.to_owned(),
+            pod: pod.metadata.name.clone(),
+            has_failed,
+        });
         plan.delete(pod);
     }
     pod.terminal()
@@ -166,7 +201,10 @@ fn prune(view: &DaemonSetView<'_>, running: &[&Pod], plan: &mut DaemonSetPlan) {
     }
     let has_hash = |pod: &Pod| pod.labels().get(HASH).is_some_and(|hash| hash == view.hash);
     let (new, old): (Vec<&Pod>, Vec<&Pod>) = running.iter().copied().partition(|pod| has_hash(pod));
-    new.iter().skip(1).chain(old.iter().skip(1)).for_each(|pod| plan.delete(pod));
+    new.iter()
+        .skip(1)
+        .chain(old.iter().skip(1))
+        .for_each(|pod| plan.delete(pod));
     if let (Some(new), Some(old)) = (new.first(), old.first())
         && (!old.ready() || view.is_available(new))
     {
@@ -176,8 +214,13 @@ fn prune(view: &DaemonSetView<'_>, running: &[&Pod], plan: &mut DaemonSetPlan) {
 
 fn status(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> DaemonSetStatus {
     let count = |fits: &dyn Fn(&NodePods<'_>) -> bool| {
-        i32::try_from(nodes.values().filter(|node| node.fit.is_some() && fits(node)).count())
-            .unwrap_or(i32::MAX)
+        i32::try_from(
+            nodes
+                .values()
+                .filter(|node| node.fit.is_some() && fits(node))
+                .count(),
+        )
+        .unwrap_or(i32::MAX)
     };
     let oldest = |fits: &dyn Fn(&Pod) -> bool| {
         count(&|node| node.runs() && node.pods.first().is_some_and(|pod| fits(pod)))
@@ -201,5 +244,9 @@ fn status(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> Dae
 /// The time at which the next ready pod becomes available.
 fn wake_at(view: &DaemonSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
-    view.pods.iter().filter_map(|pod| pod.available_at(seconds)).filter(|at| *at > view.now).min()
+    view.pods
+        .iter()
+        .filter_map(|pod| pod.available_at(seconds))
+        .filter(|at| *at > view.now)
+        .min()
 }

@@ -40,7 +40,11 @@ fn set(words: &str) -> DaemonSet {
 /// A node from its name and the effect of a taint, as in `a:NoSchedule`.
 fn node(word: &str) -> Arc<Node> {
     let (name, effect) = word.split_once(':').unwrap_or((word, ""));
-    let taints = if effect.is_empty() { json!([]) } else { json!([{ "key": "only", "effect": effect }]) };
+    let taints = if effect.is_empty() {
+        json!([])
+    } else {
+        json!([{ "key": "only", "effect": effect }])
+    };
     let node = json!({ "metadata": { "name": name }, "spec": { "taints": taints } });
     Arc::new(json_tree::from_value(node).expect("a node"))
 }
@@ -84,7 +88,11 @@ fn planned(given: &str) -> DaemonSetPlan {
     let parts: Vec<&str> = given.split('|').collect();
     let set = set(parts[0]);
     let nodes: Vec<Arc<Node>> = parts[1].split_whitespace().map(node).collect();
-    let pods: Vec<Pod> = parts[2].split_whitespace().enumerate().map(|(at, word)| pod(at, word)).collect();
+    let pods: Vec<Pod> = parts[2]
+        .split_whitespace()
+        .enumerate()
+        .map(|(at, word)| pod(at, word))
+        .collect();
     plan(&DaemonSetView {
         set: &set,
         nodes: &nodes,
@@ -101,7 +109,11 @@ fn check(given: &str, expect: &str) {
     let plan = planned(given);
     let created = plan.create.iter().map(|node| format!("+{node}"));
     let deleted = plan.delete.iter().map(|(pod, _)| format!("-{pod}"));
-    assert_eq!(created.chain(deleted).collect::<Vec<_>>().join(" "), expect, "{given}");
+    assert_eq!(
+        created.chain(deleted).collect::<Vec<_>>().join(" "),
+        expect,
+        "{given}"
+    );
 }
 
 #[test]
@@ -122,7 +134,10 @@ fn ended_pods_are_replaced_after_a_pause() {
     check("| w | wx'", "");
     assert_eq!(planned("| w | wx'").wake_at, Some(time(NOW + 5)));
     let ended = planned("| a b | ax b.").ended;
-    let shown: Vec<_> = ended.iter().map(|ended| (ended.pod.as_str(), ended.has_failed)).collect();
+    let shown: Vec<_> = ended
+        .iter()
+        .map(|ended| (ended.pod.as_str(), ended.has_failed))
+        .collect();
     assert_eq!(shown, [("ax", true), ("b", false)]);
 }
 
@@ -153,9 +168,22 @@ fn a_surge_adds_a_pod_before_the_old_one_is_deleted() {
 #[test]
 fn the_status_counts_nodes() {
     let status = planned("| a b c d:NoSchedule e | a'! b! c d'!").status;
-    assert_eq!((status.desired_number_scheduled, status.current_number_scheduled), (4, 3));
-    assert_eq!((status.number_ready, status.number_available, status.number_unavailable), (2, 2, 2));
-    assert_eq!((status.updated_number_scheduled, status.number_misscheduled), (1, 1));
+    assert_eq!(
+        (status.desired_number_scheduled, status.current_number_scheduled),
+        (4, 3)
+    );
+    assert_eq!(
+        (
+            status.number_ready,
+            status.number_available,
+            status.number_unavailable
+        ),
+        (2, 2, 2)
+    );
+    assert_eq!(
+        (status.updated_number_scheduled, status.number_misscheduled),
+        (1, 1)
+    );
     assert_eq!(status.observed_generation, 7);
 }
 
@@ -171,8 +199,18 @@ fn placement_follows_selectors_and_tolerations() {
         );
     };
     let labelled = json!({ "metadata": { "name": "a", "labels": { "disk": "ssd" } } });
-    check(json!({ "nodeSelector": { "disk": "ssd" } }), labelled.clone(), true, true);
-    check(json!({ "nodeSelector": { "disk": "hdd" } }), labelled.clone(), false, false);
+    check(
+        json!({ "nodeSelector": { "disk": "ssd" } }),
+        labelled.clone(),
+        true,
+        true,
+    );
+    check(
+        json!({ "nodeSelector": { "disk": "hdd" } }),
+        labelled.clone(),
+        false,
+        false,
+    );
     check(json!({ "nodeName": "b" }), labelled.clone(), false, false);
     let affinity = |operator: &str| {
         let terms = json!({ "nodeSelectorTerms": [{ "matchExpressions": [{ "key": "disk", "operator": operator }] }] });
@@ -181,8 +219,18 @@ fn placement_follows_selectors_and_tolerations() {
     check(affinity("Exists"), labelled.clone(), true, true);
     check(affinity("DoesNotExist"), labelled, false, false);
     let tainted = |key: &str, effect: &str| json!({ "metadata": { "name": "a" }, "spec": { "taints": [{ "key": key, "effect": effect }] } });
-    check(json!({}), tainted("node.kubernetes.io/unreachable", "NoExecute"), true, true);
-    check(json!({}), tainted("node.kubernetes.io/unschedulable", "NoSchedule"), true, true);
+    check(
+        json!({}),
+        tainted("node.kubernetes.io/unreachable", "NoExecute"),
+        true,
+        true,
+    );
+    check(
+        json!({}),
+        tainted("node.kubernetes.io/unschedulable", "NoSchedule"),
+        true,
+        true,
+    );
     let network = tainted("node.kubernetes.io/network-unavailable", "NoSchedule");
     check(json!({}), network.clone(), false, true);
     check(json!({ "hostNetwork": true }), network, true, true);
@@ -193,17 +241,26 @@ fn placement_follows_selectors_and_tolerations() {
 #[test]
 fn a_pod_is_bound_to_its_node() {
     let mut set = set("");
-    set.metadata.annotations.insert("deprecated.daemonset.template.generation".into(), "3".into());
+    set.metadata
+        .annotations
+        .insert("deprecated.daemonset.template.generation".into(), "3".into());
     let own = json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5 });
     let tree = json!({ "spec": { "template": {
         "metadata": { "labels": { "app": "agent" } },
         "spec": { "tolerations": [own], "affinity": { "podAffinity": {} } },
     } } });
     let pod = placement::pod(&set, &tree, "abc", "a");
-    assert_eq!(pod["metadata"]["labels"], json!({ "app": "agent", HASH: "abc", GENERATION: "3" }));
+    assert_eq!(
+        pod["metadata"]["labels"],
+        json!({ "app": "agent", HASH: "abc", GENERATION: "3" })
+    );
     let tolerations = pod["spec"]["tolerations"].as_array().expect("a list");
     assert_eq!(tolerations.len(), 6);
-    assert!(tolerations.iter().all(|toleration| toleration.get("tolerationSeconds").is_none()));
+    assert!(
+        tolerations
+            .iter()
+            .all(|toleration| toleration.get("tolerationSeconds").is_none())
+    );
     assert!(pod["spec"]["affinity"].get("podAffinity").is_some());
     let view: Pod = json_tree::from_value(pod).expect("a pod");
     assert_eq!(view.spec.affinity.single_node(), Some("a"));

@@ -15,18 +15,31 @@ pub(super) struct RolloutBounds {
 /// start otherwise.
 pub(super) fn bounds(spec: &DeploymentSpec) -> RolloutBounds {
     if spec.strategy.r#type != "RollingUpdate" {
-        return RolloutBounds { max_surge: 0, max_unavailable: 0 };
+        return RolloutBounds {
+            max_surge: 0,
+            max_unavailable: 0,
+        };
     }
     let rolling = spec.strategy.rolling_update.as_ref();
-    let max_surge = share_of(rolling.and_then(|rolling| rolling.max_surge.as_ref()), spec.replicas, true);
-    let mut max_unavailable =
-        share_of(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()), spec.replicas, false);
+    let max_surge = share_of(
+        rolling.and_then(|rolling| rolling.max_surge.as_ref()),
+        spec.replicas,
+        true,
+    );
+    let mut max_unavailable = share_of(
+        rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
+        spec.replicas,
+        false,
+    );
     if max_surge == 0 && max_unavailable == 0 {
         max_unavailable = 1;
     }
     // Any number is a valid surge, and callers add the replicas to it.
     let max_surge = max_surge.min(i32::MAX.saturating_sub(spec.replicas));
-    RolloutBounds { max_surge, max_unavailable: max_unavailable.min(spec.replicas) }
+    RolloutBounds {
+        max_surge,
+        max_unavailable: max_unavailable.min(spec.replicas),
+    }
 }
 
 /// Replicas of the new set. `total` is the number of replicas of all sets, and `new` that of the new set
@@ -36,7 +49,11 @@ pub(super) fn new_set_replicas(spec: &DeploymentSpec, total: i32, new: i32) -> i
         return spec.replicas;
     }
     let room = spec.replicas + bounds(spec).max_surge - total;
-    if room <= 0 { new } else { new + room.min(spec.replicas - new) }
+    if room <= 0 {
+        new
+    } else {
+        new + room.min(spec.replicas - new)
+    }
 }
 
 /// A set in proportional scaling.
@@ -66,7 +83,11 @@ pub(super) fn proportional(
         } else {
             let fraction = fraction(spec, max_now, status_replicas, *set);
             let rest = to_add - added;
-            if to_add > 0 { fraction.min(rest) } else { fraction.max(rest) }
+            if to_add > 0 {
+                fraction.min(rest)
+            } else {
+                fraction.max(rest)
+            }
         };
         added += share;
         sizes.push(set.replicas + share);
@@ -77,12 +98,19 @@ pub(super) fn proportional(
     sizes
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "replicas are small and the quotient is rounded")]
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "replicas are small and the quotient is rounded"
+)]
 fn fraction(spec: &DeploymentSpec, max_now: i32, status_replicas: i32, set: ReplicaSetShare) -> i32 {
     if spec.replicas == 0 {
         return -set.replicas;
     }
-    let before = if set.max_before == 0 { status_replicas } else { set.max_before };
+    let before = if set.max_before == 0 {
+        status_replicas
+    } else {
+        set.max_before
+    };
     if before == 0 {
         return 0;
     }
@@ -130,14 +158,19 @@ mod tests {
         assert_eq!(new_set_replicas(&spec, 13, 5), 5);
         assert_eq!(new_set_replicas(&spec, 4, 0), 9);
         assert_eq!(new_set_replicas(&spec, 0, 0), 10);
-        assert_eq!(new_set_replicas(&self::spec(10, i32::MAX.into(), 0.into()), 10, 0), 10);
+        assert_eq!(
+            new_set_replicas(&self::spec(10, i32::MAX.into(), 0.into()), 10, 0),
+            10
+        );
     }
 
     #[test]
     fn scaling_keeps_proportions_and_the_first_set_gets_the_remainder() {
         let check = |replicas, sets: &[(i32, i32)], expect: &[i32]| {
-            let shares: Vec<ReplicaSetShare> =
-                sets.iter().map(|&(replicas, max_before)| ReplicaSetShare { replicas, max_before }).collect();
+            let shares: Vec<ReplicaSetShare> = sets
+                .iter()
+                .map(|&(replicas, max_before)| ReplicaSetShare { replicas, max_before })
+                .collect();
             assert_eq!(
                 proportional(&spec(replicas, 3.into(), 2.into()), 13, &shares),
                 expect,

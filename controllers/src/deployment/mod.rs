@@ -73,7 +73,12 @@ pub(crate) fn start(
         sets_written: Expectations::default(),
         deployment_written: Expectations::default(),
     });
-    starter.work(controller, queue, WORKERS, vec![deployments.synced(), sets.synced(), pods.synced()]);
+    starter.work(
+        controller,
+        queue,
+        WORKERS,
+        vec![deployments.synced(), sets.synced(), pods.synced()],
+    );
 }
 
 fn owners_of(
@@ -85,7 +90,9 @@ fn owners_of(
         let metadata = set.metadata();
         if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "Deployment") {
             let key = ObjectKey::new(metadata.namespace.clone(), owner.name.clone());
-            let same = deployments.get(&key).is_some_and(|owned| owned.metadata().uid == owner.uid);
+            let same = deployments
+                .get(&key)
+                .is_some_and(|owned| owned.metadata().uid == owner.uid);
             if same && !keys.contains(&key) {
                 keys.push(key);
             }
@@ -114,12 +121,19 @@ fn waiting_for_pod(
     let set = sets.get(&ObjectKey::new(pod.metadata.namespace.clone(), set.name.clone()))?;
     let owner = set.metadata().controller()?;
     let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
-    deployments.get(&key).filter(|owner| owner.spec.strategy.r#type == "Recreate").map(|_| key)
+    deployments
+        .get(&key)
+        .filter(|owner| owner.spec.strategy.r#type == "Recreate")
+        .map(|_| key)
 }
 
 /// The selector of a deployment. An empty selector is ignored, because it would select all pods.
 fn selector(deployment: &Deployment) -> Option<&LabelSelector> {
-    deployment.spec.selector.as_ref().filter(|selector| !selector.is_empty())
+    deployment
+        .spec
+        .selector
+        .as_ref()
+        .filter(|selector| !selector.is_empty())
 }
 
 impl Reconcile for DeploymentController {
@@ -142,19 +156,33 @@ impl Reconcile for DeploymentController {
         let Some(selector) = selector(&deployment) else {
             return self.selects_everything(key, &deployment).await;
         };
-        let Some(sets) = self.claim(&deployment, selector).await? else { return Ok(Action::AwaitChange) };
-        if let Some(rollback::Rollback { tree, event: (severity, reason, text) }) =
-            rollback::plan(&deployment, &sets)
+        let Some(sets) = self.claim(&deployment, selector).await? else {
+            return Ok(Action::AwaitChange);
+        };
+        if let Some(rollback::Rollback {
+            tree,
+            event: (severity, reason, text),
+        }) = rollback::plan(&deployment, &sets)
         {
             let path = (key.namespace.as_str(), key.name.as_str(), "");
             let written = self.client.update(&resources::DEPLOYMENTS, path, &tree).await?;
-            self.deployment_written.wrote(key, written.metadata.position(), controller_runtime::clock::now());
+            self.deployment_written
+                .wrote(key, written.metadata.position(), controller_runtime::clock::now());
             self.event(&deployment, severity, reason, text);
             return Ok(Action::AwaitChange);
         }
         // Only the strategy Recreate waits for the end of pods.
-        let pods = self.running_pods(if deployment.spec.strategy.r#type == "Recreate" { &sets } else { &[] });
-        let view = DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now };
+        let pods = self.running_pods(if deployment.spec.strategy.r#type == "Recreate" {
+            &sets
+        } else {
+            &[]
+        });
+        let view = DeploymentView {
+            deployment: &deployment,
+            sets: &sets,
+            pods: &pods,
+            now,
+        };
         let plan = plan::plan(&view);
         let mut undeleted = None;
         for action in &plan.actions {
@@ -233,9 +261,16 @@ impl DeploymentController {
     }
 
     fn running_pods(&self, sets: &[Arc<WithText<ReplicaSet>>]) -> BTreeMap<String, usize> {
-        let count =
-            |uid: &str| self.pods.group(&controlled_by(uid)).iter().filter(|pod| !pod.terminal()).count();
-        sets.iter().map(|set| (set.metadata().uid.clone(), count(&set.metadata().uid))).collect()
+        let count = |uid: &str| {
+            self.pods
+                .group(&controlled_by(uid))
+                .iter()
+                .filter(|pod| !pod.terminal())
+                .count()
+        };
+        sets.iter()
+            .map(|set| (set.metadata().uid.clone(), count(&set.metadata().uid)))
+            .collect()
     }
 
     /// Executes one action. Returns false if the rest of the plan is outdated, so that the key must be
@@ -254,22 +289,25 @@ impl DeploymentController {
                     answer => (answer, event),
                 }
             }
-            DeploymentAction::Update { name, tree, event } => {
-                (self.client.update(sets, (&key.namespace, name, ""), tree).await, event)
-            }
+            DeploymentAction::Update { name, tree, event } => (
+                self.client.update(sets, (&key.namespace, name, ""), tree).await,
+                event,
+            ),
             DeploymentAction::Delete { name, uid } => {
                 let options = DeleteOptions::of(uid);
                 return match self.client.delete(sets, &key.namespace, name, &options).await {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => {
                         let set = ObjectKey::new(key.namespace.clone(), name.clone());
-                        self.sets_written.deleted(key, set, uid.clone(), controller_runtime::clock::now());
+                        self.sets_written
+                            .deleted(key, set, uid.clone(), controller_runtime::clock::now());
                         Ok(true)
                     }
                 };
             }
         };
-        self.sets_written.wrote(key, answer?.metadata.position(), controller_runtime::clock::now());
+        self.sets_written
+            .wrote(key, answer?.metadata.position(), controller_runtime::clock::now());
         if let Some(event) = event {
             self.event(deployment, EventType::Normal, "ScalingReplicaSet", event.clone());
         }
@@ -288,11 +326,14 @@ impl DeploymentController {
             return Ok(false);
         }
         if failure::is_already_exists(&error) {
-            let taken: WithText<ReplicaSet> =
-                self.client.get(&resources::REPLICA_SETS, &key.namespace, name).await?;
+            let taken: WithText<ReplicaSet> = self
+                .client
+                .get(&resources::REPLICA_SETS, &key.namespace, name)
+                .await?;
             return match plan::name_taken(deployment, &taken) {
                 NameConflict::NewSet => {
-                    self.sets_written.wrote(key, taken.metadata.position(), controller_runtime::clock::now());
+                    self.sets_written
+                        .wrote(key, taken.metadata.position(), controller_runtime::clock::now());
                     Ok(false)
                 }
                 NameConflict::Collision(status) => {
@@ -301,7 +342,10 @@ impl DeploymentController {
                 }
             };
         }
-        let text = format!("Failed to create new replica set \"{name}\": {}", failure::message(&error));
+        let text = format!(
+            "Failed to create new replica set \"{name}\": {}",
+            failure::message(&error)
+        );
         if let Some(status) = plan::creation_failed(deployment, &text, controller_runtime::clock::now()) {
             self.put_status(key, deployment, &status, None).await?;
         }
@@ -320,7 +364,8 @@ impl DeploymentController {
         if deployment.status == plan.status && revised.is_none() {
             return Ok(());
         }
-        self.put_status(key, deployment, &plan.status, revised.map(String::as_str)).await
+        self.put_status(key, deployment, &plan.status, revised.map(String::as_str))
+            .await
     }
 
     /// Updates the status, and the annotation with the revision in the same request, as upstream does.

@@ -40,9 +40,17 @@ pub(crate) struct DeploymentView<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum DeploymentAction {
     /// Create the new set.
-    Create { name: String, tree: Value, event: Option<String> },
+    Create {
+        name: String,
+        tree: Value,
+        event: Option<String>,
+    },
     /// Update a set.
-    Update { name: String, tree: Value, event: Option<String> },
+    Update {
+        name: String,
+        tree: Value,
+        event: Option<String>,
+    },
     /// Delete an old set.
     Delete { name: String, uid: String },
 }
@@ -102,7 +110,8 @@ impl<'a> ReplicaSetDraft<'a> {
 
     /// Whether the status belongs to the current spec of the set.
     fn is_status_current(&self) -> bool {
-        self.from.is_none_or(|set| set.status.observed_generation >= set.metadata.generation)
+        self.from
+            .is_none_or(|set| set.status.observed_generation >= set.metadata.generation)
     }
 
     fn uid(&self) -> &str {
@@ -110,7 +119,10 @@ impl<'a> ReplicaSetDraft<'a> {
     }
 
     fn age_order(&self) -> (Option<Timestamp>, &str) {
-        (self.from.and_then(|set| set.metadata.creation_timestamp), &self.name)
+        (
+            self.from.and_then(|set| set.metadata.creation_timestamp),
+            &self.name,
+        )
     }
 
     fn action(&self) -> Option<DeploymentAction> {
@@ -120,7 +132,11 @@ impl<'a> ReplicaSetDraft<'a> {
             let mut tree = self.tree.clone();
             tree["metadata"]["annotations"] = json!(self.annotations);
             tree["spec"]["replicas"] = self.replicas.into();
-            return Some(DeploymentAction::Create { name: self.name.clone(), tree, event });
+            return Some(DeploymentAction::Create {
+                name: self.name.clone(),
+                tree,
+                event,
+            });
         };
         let unchanged = from.spec.replicas == self.replicas
             && from.metadata.annotations == self.annotations
@@ -137,9 +153,16 @@ impl<'a> ReplicaSetDraft<'a> {
         let before = from.spec.replicas;
         let direction = if before < self.replicas { "up" } else { "down" };
         let event = (before != self.replicas).then(|| {
-            format!("Scaled {direction} replica set {} from {before} to {}", self.name, self.replicas)
+            format!(
+                "Scaled {direction} replica set {} from {before} to {}",
+                self.name, self.replicas
+            )
         });
-        Some(DeploymentAction::Update { name: self.name.clone(), tree, event })
+        Some(DeploymentAction::Update {
+            name: self.name.clone(),
+            tree,
+            event,
+        })
     }
 }
 
@@ -189,10 +212,15 @@ impl<'a> RolloutDraft<'a> {
             view.sets.iter().map(|set| ReplicaSetDraft::of(set)).collect();
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
         // The text of the deployment is parsed only if there are sets to compare with.
-        let template = if sets.is_empty() { Value::Null } else { template_of(view.deployment) };
+        let template = if sets.is_empty() {
+            Value::Null
+        } else {
+            template_of(view.deployment)
+        };
         // If two sets have the template, the older one is the new set.
         let find = |fits: fn(&Value, &Value) -> bool| {
-            sets.iter().position(|set| set.from.is_some_and(|from| fits(&template_of(from), &template)))
+            sets.iter()
+                .position(|set| set.from.is_some_and(|from| fits(&template_of(from), &template)))
         };
         let at = find(same_template).or_else(|| find(equivalent_template));
         let new = at.map(|at| sets.remove(at));
@@ -211,7 +239,12 @@ impl<'a> RolloutDraft<'a> {
     }
 
     fn next_revision(&self) -> i64 {
-        self.old.iter().map(|set| revision(&set.annotations)).max().unwrap_or(0).saturating_add(1)
+        self.old
+            .iter()
+            .map(|set| revision(&set.annotations))
+            .max()
+            .unwrap_or(0)
+            .saturating_add(1)
     }
 
     /// Updates the annotations of the new set, if it exists.
@@ -234,7 +267,11 @@ impl<'a> RolloutDraft<'a> {
         let replicas = new_set_replicas(self.spec(), total, 0);
         let mut new = new_set(self.view.deployment, self.status.collision_count);
         let next = self.next_revision();
-        inherit(&mut new.annotations, &self.view.deployment.metadata.annotations, next);
+        inherit(
+            &mut new.annotations,
+            &self.view.deployment.metadata.annotations,
+            next,
+        );
         new.replicas = replicas;
         self.set_size_on(&mut new);
         self.revision = Some(next.to_string());
@@ -248,7 +285,11 @@ impl<'a> RolloutDraft<'a> {
 
     fn set_size_on(&self, set: &mut ReplicaSetDraft<'_>) {
         let spec = self.spec();
-        set_size(&mut set.annotations, spec.replicas, spec.replicas + bounds(spec).max_surge);
+        set_size(
+            &mut set.annotations,
+            spec.replicas,
+            spec.replicas + bounds(spec).max_surge,
+        );
     }
 
     fn all(&self) -> impl Iterator<Item = &ReplicaSetDraft<'a>> {
@@ -272,7 +313,9 @@ impl<'a> RolloutDraft<'a> {
     }
 
     fn set_new(&mut self, replicas: i32) -> bool {
-        let Some(mut new) = self.new.take() else { return false };
+        let Some(mut new) = self.new.take() else {
+            return false;
+        };
         let changed = new.replicas != replicas;
         if changed {
             new.replicas = replicas;
@@ -295,7 +338,9 @@ impl<'a> RolloutDraft<'a> {
     fn scale(&mut self) {
         let desired = self.spec().replicas;
         let new_active = self.new.as_ref().is_some_and(|set| set.replicas > 0);
-        let active: Vec<usize> = (0..self.old.len()).filter(|at| self.old[*at].replicas > 0).collect();
+        let active: Vec<usize> = (0..self.old.len())
+            .filter(|at| self.old[*at].replicas > 0)
+            .collect();
         match (new_active, active.as_slice()) {
             (true, []) => self.resize_new(desired),
             (false, [only]) => self.resize_old(*only, desired),
@@ -344,7 +389,11 @@ impl<'a> RolloutDraft<'a> {
 
     fn scale_in_proportion(&mut self) {
         let spec = self.spec();
-        let allowed = if spec.replicas > 0 { spec.replicas + bounds(spec).max_surge } else { 0 };
+        let allowed = if spec.replicas > 0 {
+            spec.replicas + bounds(spec).max_surge
+        } else {
+            0
+        };
         let mut sets: Vec<ReplicaSetDraft<'a>> = self.all().filter(|set| set.replicas > 0).cloned().collect();
         // Larger sets come first. Of equal ones, the newer grows first and the older shrinks first.
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
@@ -375,7 +424,11 @@ impl<'a> RolloutDraft<'a> {
         self.add_new_set();
         let desired = self.spec().replicas;
         let new = self.new.as_ref().map_or(0, |set| set.replicas);
-        let target = if new > desired { desired } else { new_set_replicas(self.spec(), self.total(), new) };
+        let target = if new > desired {
+            desired
+        } else {
+            new_set_replicas(self.spec(), self.total(), new)
+        };
         if self.set_new(target) || self.shrink_old() {
             return;
         }
@@ -443,35 +496,55 @@ impl<'a> RolloutDraft<'a> {
 
     fn has_old_pods(&self) -> bool {
         // A set whose controller has not seen the scale-down may be creating pods.
-        let counted = self.old.iter().any(|set| set.status().replicas > 0 || !set.is_status_current());
+        let counted = self
+            .old
+            .iter()
+            .any(|set| set.status().replicas > 0 || !set.is_status_current());
         let new = self.new.as_ref().map_or("", |set| set.uid());
         counted || self.view.pods.iter().any(|(uid, pods)| uid != new && *pods > 0)
     }
 
     /// Deletes the oldest empty sets beyond the history limit.
     fn clean_up(&mut self) {
-        let Some(limit) = self.spec().revision_history_limit.filter(|limit| *limit != i32::MAX) else {
+        let Some(limit) = self
+            .spec()
+            .revision_history_limit
+            .filter(|limit| *limit != i32::MAX)
+        else {
             return;
         };
-        let mut existing: Vec<&ReplicaSetDraft<'a>> =
-            self.old.iter().filter(|set| set.from.is_some_and(|from| !from.metadata.deleting())).collect();
+        let mut existing: Vec<&ReplicaSetDraft<'a>> = self
+            .old
+            .iter()
+            .filter(|set| set.from.is_some_and(|from| !from.metadata.deleting()))
+            .collect();
         let surplus = existing.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         existing.sort_by_key(|set| revision(&set.annotations));
         existing.truncate(surplus);
         let empty = existing.into_iter().filter(|set| {
-            let is_current =
-                set.from.is_some_and(|from| from.metadata.generation <= from.status.observed_generation);
+            let is_current = set
+                .from
+                .is_some_and(|from| from.metadata.generation <= from.status.observed_generation);
             set.status().replicas == 0 && set.replicas == 0 && is_current
         });
         let deletions: Vec<DeploymentAction> = empty
-            .map(|set| DeploymentAction::Delete { name: set.name.clone(), uid: set.uid().to_owned() })
+            .map(|set| DeploymentAction::Delete {
+                name: set.name.clone(),
+                uid: set.uid().to_owned(),
+            })
             .collect();
         self.deletions = deletions;
     }
 
     fn counted(&self) -> DeploymentStatus {
         let all: Vec<&ReplicaSetDraft<'_>> = self.all().collect();
-        status::counted(self.view.deployment, &self.status, &all, self.new.as_ref(), self.view.now)
+        status::counted(
+            self.view.deployment,
+            &self.status,
+            &all,
+            self.new.as_ref(),
+            self.view.now,
+        )
     }
 
     fn finish_counting(self) -> DeploymentPlan {
@@ -503,7 +576,12 @@ impl<'a> RolloutDraft<'a> {
             .filter_map(ReplicaSetDraft::action);
         let actions: Vec<DeploymentAction> = writes.chain(self.deletions.iter().cloned()).collect();
         let wake_at = status::wake_at(self.view.deployment, &status);
-        DeploymentPlan { actions, status, revision: self.revision, wake_at }
+        DeploymentPlan {
+            actions,
+            status,
+            revision: self.revision,
+            wake_at,
+        }
     }
 }
 
@@ -538,7 +616,14 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Re
     if min_ready_seconds != 0 {
         tree["spec"]["minReadySeconds"] = min_ready_seconds.into();
     }
-    ReplicaSetDraft { from: None, name, tree, annotations: BTreeMap::new(), replicas: 0, min_ready_seconds }
+    ReplicaSetDraft {
+        from: None,
+        name,
+        tree,
+        annotations: BTreeMap::new(),
+        replicas: 0,
+        min_ready_seconds,
+    }
 }
 
 /// The kind of a set that already has the name of the new one.
@@ -552,7 +637,10 @@ pub(crate) enum NameConflict {
 
 /// Compares the deployment with the set that has the name of the new one.
 pub(crate) fn name_taken(deployment: &WithText<Deployment>, taken: &WithText<ReplicaSet>) -> NameConflict {
-    let is_owned = taken.metadata.controller().is_some_and(|owner| owner.uid == deployment.metadata.uid);
+    let is_owned = taken
+        .metadata
+        .controller()
+        .is_some_and(|owner| owner.uid == deployment.metadata.uid);
     if is_owned && same_template(&template_of(taken), &template_of(deployment)) {
         return NameConflict::NewSet;
     }

@@ -17,8 +17,14 @@ pub(super) const ROLLBACK: &str = "deprecated.deployment.rollback.to";
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Annotations of a deployment that are not copied to its sets.
-pub(super) const OWN: [&str; 6] =
-    ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAX, ROLLBACK];
+pub(super) const OWN: [&str; 6] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    REVISION,
+    HISTORY,
+    DESIRED,
+    MAX,
+    ROLLBACK,
+];
 /// Length limit of the history in characters.
 const HISTORY_MAX: usize = 2000;
 
@@ -36,7 +42,10 @@ pub(super) fn equivalent_template(left: &Value, right: &Value) -> bool {
 pub(super) fn without_hash(template: &Value) -> Value {
     let mut template = template.clone();
     let is_set = |value: &Value| !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty());
-    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+    if let Some(labels) = template
+        .pointer_mut("/metadata/labels")
+        .and_then(Value::as_object_mut)
+    {
         labels.remove(HASH_LABEL);
     }
     for pointer in ["/metadata", ""] {
@@ -59,7 +68,12 @@ fn by_amount(mut template: Value) -> Value {
         }
     };
     for pointer in ["/spec/containers", "/spec/initContainers"] {
-        template.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten().for_each(convert);
+        template
+            .pointer_mut(pointer)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+            .for_each(convert);
     }
     template.get_mut("spec").into_iter().for_each(convert);
     template
@@ -67,7 +81,10 @@ fn by_amount(mut template: Value) -> Value {
 
 /// The revision in an annotation, or 0 if it is missing or not a number.
 pub(super) fn revision(annotations: &BTreeMap<String, String>) -> i64 {
-    annotations.get(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
+    annotations
+        .get(REVISION)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Copies the annotations of a deployment to a set, and increases the set's revision if it is lower than
@@ -137,11 +154,16 @@ mod tests {
 
     #[test]
     fn a_set_that_is_used_again_keeps_its_old_revisions() {
-        let deployment =
-            BTreeMap::from([("team".to_owned(), "a".to_owned()), (REVISION.to_owned(), "9".to_owned())]);
+        let deployment = BTreeMap::from([
+            ("team".to_owned(), "a".to_owned()),
+            (REVISION.to_owned(), "9".to_owned()),
+        ]);
         let mut set = BTreeMap::new();
         inherit(&mut set, &deployment, 1);
-        assert_eq!((set["team"].as_str(), set[REVISION].as_str(), set.get(HISTORY)), ("a", "1", None));
+        assert_eq!(
+            (set["team"].as_str(), set[REVISION].as_str(), set.get(HISTORY)),
+            ("a", "1", None)
+        );
         inherit(&mut set, &deployment, 3);
         inherit(&mut set, &deployment, 3);
         inherit(&mut set, &deployment, 7);

@@ -33,7 +33,9 @@ pub(super) fn plan(
     };
     let number_of = |set: &WithText<ReplicaSet>| revision(&set.metadata.annotations);
     let set = if number == 0 {
-        sets.iter().filter(|set| !is_current(set) && number_of(set) > 0).max_by_key(|set| number_of(set))
+        sets.iter()
+            .filter(|set| !is_current(set) && number_of(set) > 0)
+            .max_by_key(|set| number_of(set))
     } else {
         sets.iter().find(|set| number_of(set) == number)
     };
@@ -42,8 +44,16 @@ pub(super) fn plan(
     annotations.retain(|key, _| key.as_str() != ROLLBACK);
     let event = match set {
         None => {
-            let what = if number == 0 { "last revision" } else { "the revision to rollback to" };
-            (EventType::Warning, "DeploymentRollbackRevisionNotFound", format!("Unable to find {what}."))
+            let what = if number == 0 {
+                "last revision"
+            } else {
+                "the revision to rollback to"
+            };
+            (
+                EventType::Warning,
+                "DeploymentRollbackRevisionNotFound",
+                format!("Unable to find {what}."),
+            )
         }
         Some(set) if is_current(set) => {
             let text =
@@ -53,8 +63,12 @@ pub(super) fn plan(
         Some(set) => {
             // The set would inherit the annotations of the later revision otherwise, such as its change cause.
             annotations.retain(|key, _| OWN.contains(&key.as_str()));
-            annotations
-                .extend(set.metadata.annotations.iter().filter(|(key, _)| !OWN.contains(&key.as_str())));
+            annotations.extend(
+                set.metadata
+                    .annotations
+                    .iter()
+                    .filter(|(key, _)| !OWN.contains(&key.as_str())),
+            );
             let text = format!("Rolled back deployment {name:?} to revision {}", number_of(set));
             tree["spec"]["template"] = without_hash(&set.tree()["spec"]["template"]);
             (EventType::Normal, "DeploymentRollback", text)

@@ -56,7 +56,12 @@ fn check(given: &str, expect: &str) {
         .collect();
     let pods: BTreeMap<String, usize> = sets
         .iter()
-        .map(|set| (set.metadata.uid.clone(), usize::try_from(set.status.replicas).unwrap()))
+        .map(|set| {
+            (
+                set.metadata.uid.clone(),
+                usize::try_from(set.status.replicas).unwrap(),
+            )
+        })
         .collect();
     let sum = |of: &dyn Fn(&ReplicaSet) -> i32| sets.iter().map(|set| of(set)).sum::<i32>();
     tree["status"] = json!({
@@ -68,10 +73,22 @@ fn check(given: &str, expect: &str) {
     });
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
-    let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now });
+    let plan = plan(&DeploymentView {
+        deployment: &deployment,
+        sets: &sets,
+        pods: &pods,
+        now,
+    });
     let mut done: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
-    let progress = plan.status.conditions.iter().find(|condition| condition.r#type == "Progressing");
-    done.push(format!("; {}", progress.map_or("-", |condition| condition.reason.as_str())));
+    let progress = plan
+        .status
+        .conditions
+        .iter()
+        .find(|condition| condition.r#type == "Progressing");
+    done.push(format!(
+        "; {}",
+        progress.map_or("-", |condition| condition.reason.as_str())
+    ));
     assert_eq!(done.join(" "), expect, "{given}");
 }
 
@@ -82,7 +99,10 @@ fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
     };
     let (image, counts) = text.split_once(' ').unwrap();
     let (replicas, available) = counts.split_once('/').unwrap();
-    let (replicas, available) = (replicas.parse::<i32>().unwrap(), available.parse::<i32>().unwrap());
+    let (replicas, available) = (
+        replicas.parse::<i32>().unwrap(),
+        available.parse::<i32>().unwrap(),
+    );
     let owner = json!([{ "apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "dep", "controller": true }]);
     json!({
         "metadata": {
@@ -108,7 +128,12 @@ fn word(action: &DeploymentAction, sets: &[Arc<WithText<ReplicaSet>>]) -> String
     match action {
         DeploymentAction::Create { tree, .. } => format!("new={}", tree["spec"]["replicas"]),
         DeploymentAction::Update { name, tree, .. } => {
-            let before = sets.iter().find(|set| set.metadata.name == *name).unwrap().spec.replicas;
+            let before = sets
+                .iter()
+                .find(|set| set.metadata.name == *name)
+                .unwrap()
+                .spec
+                .replicas;
             format!("{name}:{before}>{}", tree["spec"]["replicas"])
         }
         DeploymentAction::Delete { name, .. } => format!("{name}:deleted"),
@@ -130,7 +155,10 @@ fn a_rollout_scales_up_the_new_set_and_then_scales_down_the_old_ones() {
 #[test]
 fn recreate_waits_for_the_old_pods() {
     check("3 +0 -0 recreate | a 3/3", "a:3>0 ; -");
-    check("3 +0 -0 recreate | a 2/2@2, z 1/0@2", "a:2>0 ; FoundNewReplicaSet");
+    check(
+        "3 +0 -0 recreate | a 2/2@2, z 1/0@2",
+        "a:2>0 ; FoundNewReplicaSet",
+    );
     check("3 +0 -0 recreate | a 0/0", "new=3 ; NewReplicaSetCreated");
 }
 
@@ -158,7 +186,10 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
 
 #[test]
 fn scaling_is_proportional_during_a_rollout() {
-    check("20 +3 -2 | a 8/8@10, z 5/3@10", "z:5>9 a:8>14 ; FoundNewReplicaSet");
+    check(
+        "20 +3 -2 | a 8/8@10, z 5/3@10",
+        "z:5>9 a:8>14 ; FoundNewReplicaSet",
+    );
     check("5 +3 -2 | z 3/3@3", "z:3>5 ; FoundNewReplicaSet");
     check("5 +3 -2 paused | a 3/3@5, z 1/1@5", "a:3>7 ; DeploymentPaused");
 }
@@ -176,7 +207,12 @@ fn sets_beyond_the_history_limit_are_deleted() {
         .collect();
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
-    let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now });
+    let plan = plan(&DeploymentView {
+        deployment: &deployment,
+        sets: &sets,
+        pods: &BTreeMap::new(),
+        now,
+    });
     let words: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
     assert_eq!(words, ["a:deleted", "b:deleted"]);
 }
@@ -192,24 +228,49 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
     let sets = [Arc::new(json_tree::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
     let at = |second| {
         let now = Timestamp::from_second(second).unwrap();
-        plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
+        plan(&DeploymentView {
+            deployment: &deployment,
+            sets: &sets,
+            pods: &BTreeMap::new(),
+            now,
+        })
     };
     let early = at(100);
     assert_eq!(early.wake_at, Some(Timestamp::from_second(601).unwrap()));
     let late = at(601);
-    let condition =
-        late.status.conditions.iter().find(|condition| condition.r#type == "Progressing").unwrap();
+    let condition = late
+        .status
+        .conditions
+        .iter()
+        .find(|condition| condition.r#type == "Progressing")
+        .unwrap();
     assert_eq!(
-        (condition.status.as_str(), condition.reason.as_str(), condition.message.as_str()),
-        ("False", "ProgressDeadlineExceeded", "ReplicaSet \"z\" has timed out progressing.")
+        (
+            condition.status.as_str(),
+            condition.reason.as_str(),
+            condition.message.as_str()
+        ),
+        (
+            "False",
+            "ProgressDeadlineExceeded",
+            "ReplicaSet \"z\" has timed out progressing."
+        )
     );
 }
 
 fn planned(deployment: &Value, sets: &[Value], second: i64) -> DeploymentPlan {
     let deployment: WithText<Deployment> = json_tree::from_value(deployment.clone()).unwrap();
-    let sets: Vec<_> = sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
+    let sets: Vec<_> = sets
+        .iter()
+        .map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap()))
+        .collect();
     let now = Timestamp::from_second(second).unwrap();
-    plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
+    plan(&DeploymentView {
+        deployment: &deployment,
+        sets: &sets,
+        pods: &BTreeMap::new(),
+        now,
+    })
 }
 
 /// The set that the first action writes.
@@ -232,7 +293,13 @@ fn a_pause_does_not_count_towards_the_deadline() {
     ] {
         tree["spec"]["paused"] = is_paused.into();
         let status = planned(&tree, &sets, second).status;
-        assert!(status.conditions.iter().any(|condition| condition.reason == reason), "{second}: {status:?}");
+        assert!(
+            status
+                .conditions
+                .iter()
+                .any(|condition| condition.reason == reason),
+            "{second}: {status:?}"
+        );
         tree["status"] = json!(status);
     }
 }
@@ -245,15 +312,26 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     let created = written(&planned(&tree, &[], 0));
     assert_eq!(created["metadata"]["name"].as_str().unwrap().len(), 253);
     let updated = written(&planned(&tree, &[set_of("z 3/3", 0, 3, 1)], 0));
-    assert_eq!([&created["spec"]["minReadySeconds"], &updated["spec"]["minReadySeconds"]], [7, 7]);
+    assert_eq!(
+        [
+            &created["spec"]["minReadySeconds"],
+            &updated["spec"]["minReadySeconds"]
+        ],
+        [7, 7]
+    );
 
     let deployment: WithText<Deployment> = json_tree::from_value(tree.clone()).unwrap();
     let taken = |set: Value| name_taken(&deployment, &json_tree::from_value(set).unwrap());
     assert_eq!(taken(created.clone()), NameConflict::NewSet);
-    let NameConflict::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else { panic!("no collision") };
+    let NameConflict::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else {
+        panic!("no collision")
+    };
     assert_eq!(status.collision_count, Some(1));
     tree["status"] = json!(status);
-    assert_ne!(written(&planned(&tree, &[], 0))["metadata"]["name"], created["metadata"]["name"]);
+    assert_ne!(
+        written(&planned(&tree, &[], 0))["metadata"]["name"],
+        created["metadata"]["name"]
+    );
 }
 
 #[test]
@@ -265,7 +343,11 @@ fn a_set_is_recognized_without_labels_and_by_the_amounts_of_its_resources() {
     for (memory, is_new) in [("1Ki", false), ("1024", false), ("1k", true)] {
         tree["spec"]["template"] = container(memory);
         let creates = |action: &DeploymentAction| matches!(action, DeploymentAction::Create { .. });
-        assert_eq!(planned(&tree, &sets, 0).actions.iter().any(creates), is_new, "{memory}");
+        assert_eq!(
+            planned(&tree, &sets, 0).actions.iter().any(creates),
+            is_new,
+            "{memory}"
+        );
     }
 }
 
@@ -280,7 +362,10 @@ fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
         let status = planned(&tree, sets, 0).status;
         tree["status"] = json!(status);
         (
-            status.conditions.iter().any(|condition| condition.reason == "FailedCreate"),
+            status
+                .conditions
+                .iter()
+                .any(|condition| condition.reason == "FailedCreate"),
             status.terminating_replicas,
         )
     };
@@ -301,17 +386,34 @@ struct Cluster {
 impl Cluster {
     fn new(replicas: i32, surge: i32, unavailable: i32) -> Cluster {
         let deployment = deployment(replicas, surge, unavailable, "t0");
-        Cluster { deployment, sets: Vec::new(), pods: BTreeMap::new(), clock: 1000 }
+        Cluster {
+            deployment,
+            sets: Vec::new(),
+            pods: BTreeMap::new(),
+            clock: 1000,
+        }
     }
 
     fn sync_deployment(&mut self) -> bool {
         self.clock += 1;
         let deployment: WithText<Deployment> = json_tree::from_value(self.deployment.clone()).unwrap();
-        let sets: Vec<Arc<WithText<ReplicaSet>>> =
-            self.sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
-        let pods = self.pods.iter().map(|(uid, pods)| (uid.clone(), pods.len())).collect();
+        let sets: Vec<Arc<WithText<ReplicaSet>>> = self
+            .sets
+            .iter()
+            .map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap()))
+            .collect();
+        let pods = self
+            .pods
+            .iter()
+            .map(|(uid, pods)| (uid.clone(), pods.len()))
+            .collect();
         let now = Timestamp::from_second(self.clock).unwrap();
-        let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now });
+        let plan = plan(&DeploymentView {
+            deployment: &deployment,
+            sets: &sets,
+            pods: &pods,
+            now,
+        });
         for action in &plan.actions {
             self.apply(action);
         }
@@ -325,7 +427,9 @@ impl Cluster {
             DeploymentAction::Create { name, tree, .. } => {
                 let mut tree = tree.clone();
                 assert!(
-                    self.sets.iter().all(|set| set["metadata"]["name"] != name.as_str()),
+                    self.sets
+                        .iter()
+                        .all(|set| set["metadata"]["name"] != name.as_str()),
                     "created twice"
                 );
                 tree["metadata"]["uid"] = name.as_str().into();
@@ -337,7 +441,11 @@ impl Cluster {
                 self.pods.insert(name.clone(), Vec::new());
             }
             DeploymentAction::Update { name, tree, .. } => {
-                let set = self.sets.iter_mut().find(|set| set["metadata"]["name"] == name.as_str()).unwrap();
+                let set = self
+                    .sets
+                    .iter_mut()
+                    .find(|set| set["metadata"]["name"] == name.as_str())
+                    .unwrap();
                 let generation = set["metadata"]["generation"].as_i64().unwrap();
                 let moved = i64::from(set["spec"] != tree["spec"]);
                 *set = tree.clone();
@@ -353,9 +461,14 @@ impl Cluster {
 
     /// Creates or deletes one pod of a set.
     fn sync_set(&mut self, at: usize) -> bool {
-        let Some(set) = self.sets.get(at) else { return false };
+        let Some(set) = self.sets.get(at) else {
+            return false;
+        };
         let want = usize::try_from(set["spec"]["replicas"].as_i64().unwrap()).unwrap();
-        let pods = self.pods.get_mut(set["metadata"]["uid"].as_str().unwrap()).unwrap();
+        let pods = self
+            .pods
+            .get_mut(set["metadata"]["uid"].as_str().unwrap())
+            .unwrap();
         if pods.len() < want {
             pods.push(false);
         } else if pods.len() > want {
@@ -368,7 +481,9 @@ impl Cluster {
     }
 
     fn report_set(&mut self, at: usize) -> bool {
-        let Some(set) = self.sets.get_mut(at) else { return false };
+        let Some(set) = self.sets.get_mut(at) else {
+            return false;
+        };
         let pods = &self.pods[set["metadata"]["uid"].as_str().unwrap()];
         let ready = pods.iter().filter(|ready| **ready).count();
         let status = json!({
@@ -381,7 +496,12 @@ impl Cluster {
     }
 
     fn ready_pod(&mut self, pick: usize) -> bool {
-        let mut waiting: Vec<&mut bool> = self.pods.values_mut().flatten().filter(|ready| !**ready).collect();
+        let mut waiting: Vec<&mut bool> = self
+            .pods
+            .values_mut()
+            .flatten()
+            .filter(|ready| !**ready)
+            .collect();
         if waiting.is_empty() {
             return false;
         }
@@ -410,7 +530,10 @@ impl Cluster {
     }
 
     fn pods_wanted(&self) -> i64 {
-        self.sets.iter().map(|set| set["spec"]["replicas"].as_i64().unwrap()).sum()
+        self.sets
+            .iter()
+            .map(|set| set["spec"]["replicas"].as_i64().unwrap())
+            .sum()
     }
 
     fn roll_to(&mut self, template: usize) {
@@ -421,12 +544,25 @@ impl Cluster {
 
     fn assert_done(&self, replicas: i32) {
         let status = &self.deployment["status"];
-        for field in ["replicas", "updatedReplicas", "availableReplicas", "readyReplicas"] {
-            assert_eq!(status[field].as_i64().unwrap_or(0), i64::from(replicas), "{field}");
+        for field in [
+            "replicas",
+            "updatedReplicas",
+            "availableReplicas",
+            "readyReplicas",
+        ] {
+            assert_eq!(
+                status[field].as_i64().unwrap_or(0),
+                i64::from(replicas),
+                "{field}"
+            );
         }
         assert_eq!(self.pods_wanted(), i64::from(replicas));
         let progress = status["conditions"].as_array().unwrap();
-        assert!(progress.iter().any(|condition| condition["reason"] == "NewReplicaSetAvailable"));
+        assert!(
+            progress
+                .iter()
+                .any(|condition| condition["reason"] == "NewReplicaSetAvailable")
+        );
         assert!(self.sets.len() <= 3, "the new set and two of history");
     }
 }

@@ -48,8 +48,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
     let client = starter.client("disruption-controller");
     stale::start(starter, client.clone(), pods);
     let recorder = starter.recorder(&client, "controllermanager");
-    let controller =
-        Arc::new(DisruptionController { client, recorder, budgets: budgets.clone(), pods: pods.clone() });
+    let controller = Arc::new(DisruptionController {
+        client,
+        recorder,
+        budgets: budgets.clone(),
+        pods: pods.clone(),
+    });
     starter.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
     starter.follow(&budgets, WatchSource::all(&resources::BUDGETS));
 }
@@ -61,14 +65,29 @@ impl Reconcile for DisruptionController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
-        let Some(budget) = self.budgets.get(key) else { return Ok(Action::AwaitChange) };
-        let pods = budget.selector().map_or_else(Vec::new, |own| self.pods.matching(&key.namespace, own));
-        let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).filter(|pod| budget.selects(pod)).collect();
-        let scale = if budget.needs_scale() { scale::total(&self.client, &pods).await } else { Ok(0) };
+        let Some(budget) = self.budgets.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
+        let pods = budget
+            .selector()
+            .map_or_else(Vec::new, |own| self.pods.matching(&key.namespace, own));
+        let pods: Vec<&Pod> = pods
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|pod| budget.selects(pod))
+            .collect();
+        let scale = if budget.needs_scale() {
+            scale::total(&self.client, &pods).await
+        } else {
+            Ok(0)
+        };
         let (status, wake_at) = match &scale {
-            Ok(scale) => {
-                plan::plan(&DisruptionBudgetView { budget: &budget, pods: pods.clone(), scale: *scale, now })
-            }
+            Ok(scale) => plan::plan(&DisruptionBudgetView {
+                budget: &budget,
+                pods: pods.clone(),
+                scale: *scale,
+                now,
+            }),
             Err(why) => (plan::failed(&budget, why, now), None),
         };
         if status != budget.status {
@@ -90,7 +109,11 @@ impl Reconcile for DisruptionController {
         }
         let expiry = wake_at.map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
         let period = (budget.needs_scale() && !pods.is_empty()).then_some(SCALE_PERIOD);
-        Ok(expiry.into_iter().chain(period).min().map_or(Action::AwaitChange, Action::RequeueAfter))
+        Ok(expiry
+            .into_iter()
+            .chain(period)
+            .min()
+            .map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
 
@@ -103,7 +126,8 @@ impl DisruptionController {
                 let ObjectKey { namespace, name } = budget.metadata.key();
                 let text = format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
                 let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
-                self.recorder.event(regarding, EventType::Warning, "NotDeleted", text);
+                self.recorder
+                    .event(regarding, EventType::Warning, "NotDeleted", text);
             }
         }
     }
@@ -113,7 +137,12 @@ impl DisruptionController {
         let regarding = ObjectReference::new(&resources::BUDGETS, budget.metadata());
         if let Some(why) = failure {
             let text = format!("Failed to calculate the number of expected pods: {why}");
-            self.recorder.event(regarding, EventType::Warning, "CalculateExpectedPodCountFailed", text);
+            self.recorder.event(
+                regarding,
+                EventType::Warning,
+                "CalculateExpectedPodCountFailed",
+                text,
+            );
         } else if pods.is_empty() {
             let text = "No matching pods found".to_owned();
             self.recorder.event(regarding, EventType::Normal, "NoPods", text);
@@ -122,19 +151,28 @@ impl DisruptionController {
                 "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.",
                 shown(budget.selector()),
             );
-            self.recorder.event(regarding, EventType::Warning, "UnmanagedPods", text);
+            self.recorder
+                .event(regarding, EventType::Warning, "UnmanagedPods", text);
         }
     }
 }
 
 /// A selector as upstream's messages show it.
 fn shown(selector: Option<&LabelSelector>) -> String {
-    let Some(selector) = selector else { return "nil".to_owned() };
-    let labels: String =
-        selector.match_labels.iter().map(|(key, value)| format!("{key}: {value},")).collect();
+    let Some(selector) = selector else {
+        return "nil".to_owned();
+    };
+    let labels: String = selector
+        .match_labels
+        .iter()
+        .map(|(key, value)| format!("{key}: {value},"))
+        .collect();
     let expressions = selector.match_expressions.iter().map(|one| {
         let values = one.values.join(" ");
-        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", one.key, one.operator)
+        format!(
+            "LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},",
+            one.key, one.operator
+        )
     });
     let expressions: String = expressions.collect();
     format!(

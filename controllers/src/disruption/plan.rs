@@ -73,7 +73,10 @@ impl ObjectView for PodDisruptionBudget {
 
 impl PodDisruptionBudget {
     pub(super) fn selects(&self, pod: &Pod) -> bool {
-        self.spec.selector.as_ref().is_some_and(|selector| selector.matches(pod.labels()))
+        self.spec
+            .selector
+            .as_ref()
+            .is_some_and(|selector| selector.matches(pod.labels()))
     }
 
     pub(super) fn selector(&self) -> Option<&LabelSelector> {
@@ -108,10 +111,20 @@ pub(super) fn plan(view: &DisruptionBudgetView<'_>) -> (DisruptionBudgetStatus, 
         .count();
     let current = i32::try_from(healthy).unwrap_or(i32::MAX);
     let (expected, desired) = expectation(view);
-    let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
-    let wake_at = evictions.values().min().and_then(|at| at.checked_add(EVICTION_AGE_MAX).ok());
-    let (state, reason) =
-        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+    let allowed = if expected > 0 {
+        (current - desired).max(0)
+    } else {
+        0
+    };
+    let wake_at = evictions
+        .values()
+        .min()
+        .and_then(|at| at.checked_add(EVICTION_AGE_MAX).ok());
+    let (state, reason) = if allowed > 0 {
+        ("True", "SufficientPods")
+    } else {
+        ("False", "InsufficientPods")
+    };
     let status = DisruptionBudgetStatus {
         observed_generation: budget.metadata.generation,
         disrupted_pods: evictions,
@@ -126,18 +139,37 @@ pub(super) fn plan(view: &DisruptionBudgetView<'_>) -> (DisruptionBudgetStatus, 
 
 /// The status of a budget whose expected pods cannot be counted. It allows no eviction and keeps its other numbers.
 pub(super) fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> DisruptionBudgetStatus {
-    let conditions = conditions(budget, budget.status.observed_generation, ["False", "SyncFailed", why], now);
-    DisruptionBudgetStatus { disruptions_allowed: 0, conditions, ..budget.status.clone() }
+    let conditions = conditions(
+        budget,
+        budget.status.observed_generation,
+        ["False", "SyncFailed", why],
+        now,
+    );
+    DisruptionBudgetStatus {
+        disruptions_allowed: 0,
+        conditions,
+        ..budget.status.clone()
+    }
 }
 
 /// The allowed evictions that have not expired and whose pods are not being deleted yet.
 fn pending_evictions(view: &DisruptionBudgetView<'_>) -> BTreeMap<String, Timestamp> {
     let is_pending = |name: &str, at: &Timestamp| {
-        let exists = view.pods.iter().any(|pod| pod.metadata.name == name && !pod.metadata.deleting());
-        exists && at.checked_add(EVICTION_AGE_MAX).is_ok_and(|until| until > view.now)
+        let exists = view
+            .pods
+            .iter()
+            .any(|pod| pod.metadata.name == name && !pod.metadata.deleting());
+        exists
+            && at
+                .checked_add(EVICTION_AGE_MAX)
+                .is_ok_and(|until| until > view.now)
     };
     let evictions = &view.budget.status.disrupted_pods;
-    evictions.iter().filter(|(name, at)| is_pending(name, at)).map(|(name, at)| (name.clone(), *at)).collect()
+    evictions
+        .iter()
+        .filter(|(name, at)| is_pending(name, at))
+        .map(|(name, at)| (name.clone(), *at))
+        .collect()
 }
 
 /// The expected number of pods, and how many of them must be healthy.
@@ -212,8 +244,12 @@ mod tests {
             json_tree::from_value(json!({"spec": spec, "status": {"disruptedPods": evictions}}))
                 .expect("a budget");
         let now = "2026-01-01T00:01:00Z".parse().expect("a time");
-        let (status, _) =
-            plan(&DisruptionBudgetView { budget: &budget, pods: pods.iter().collect(), scale, now });
+        let (status, _) = plan(&DisruptionBudgetView {
+            budget: &budget,
+            pods: pods.iter().collect(),
+            scale,
+            now,
+        });
         let numbers = [
             status.disruptions_allowed,
             status.current_healthy,
@@ -228,9 +264,27 @@ mod tests {
         check(json!({"minAvailable": 2}), 0, "a! b! c", json!({}), [0, 2, 2, 3]);
         check(json!({"minAvailable": 1}), 0, "a! b! c", json!({}), [1, 2, 1, 3]);
         check(json!({"minAvailable": 1}), 0, "a!~ b! c", json!({}), [0, 1, 1, 3]);
-        check(json!({"maxUnavailable": 1}), 3, "a! b! c!", json!({}), [1, 3, 2, 3]);
-        check(json!({"maxUnavailable": "30%"}), 4, "a! b! c! d!", json!({}), [2, 4, 2, 4]);
-        check(json!({"minAvailable": "50%"}), 3, "a! b! c!", json!({}), [1, 3, 2, 3]);
+        check(
+            json!({"maxUnavailable": 1}),
+            3,
+            "a! b! c!",
+            json!({}),
+            [1, 3, 2, 3],
+        );
+        check(
+            json!({"maxUnavailable": "30%"}),
+            4,
+            "a! b! c! d!",
+            json!({}),
+            [2, 4, 2, 4],
+        );
+        check(
+            json!({"minAvailable": "50%"}),
+            3,
+            "a! b! c!",
+            json!({}),
+            [1, 3, 2, 3],
+        );
         check(json!({"maxUnavailable": 1}), 0, "a!", json!({}), [0, 1, 0, 0]);
         check(json!({}), 0, "a!", json!({}), [0, 1, 0, 0]);
     }
@@ -238,8 +292,26 @@ mod tests {
     #[test]
     fn an_allowed_eviction_counts_until_the_deletion_or_its_expiry() {
         let one = || json!({"minAvailable": 1});
-        check(one(), 0, "a! b!", json!({"a": "2026-01-01T00:00:30Z"}), [0, 1, 1, 2]);
-        check(one(), 0, "a! b!", json!({"a": "2025-12-31T23:00:00Z"}), [1, 2, 1, 2]);
-        check(one(), 0, "a!~ b!", json!({"a": "2026-01-01T00:00:30Z"}), [0, 1, 1, 2]);
+        check(
+            one(),
+            0,
+            "a! b!",
+            json!({"a": "2026-01-01T00:00:30Z"}),
+            [0, 1, 1, 2],
+        );
+        check(
+            one(),
+            0,
+            "a! b!",
+            json!({"a": "2025-12-31T23:00:00Z"}),
+            [1, 2, 1, 2],
+        );
+        check(
+            one(),
+            0,
+            "a!~ b!",
+            json!({"a": "2026-01-01T00:00:30Z"}),
+            [0, 1, 1, 2],
+        );
     }
 }

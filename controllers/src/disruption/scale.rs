@@ -28,7 +28,9 @@ struct WorkloadSpec {
 pub(super) async fn total(client: &Client, pods: &[&Pod]) -> Result<i32, String> {
     let (mut seen, mut replicas) = (BTreeSet::new(), BTreeMap::new());
     for pod in pods {
-        let Some(owner) = pod.metadata.controller() else { continue };
+        let Some(owner) = pod.metadata.controller() else {
+            continue;
+        };
         if !seen.insert(owner.uid.as_str()) {
             continue;
         }
@@ -50,7 +52,10 @@ async fn workload(
         let Some(set) = read(client, (&resources::REPLICA_SETS, ""), namespace, owner).await? else {
             return Ok(None);
         };
-        let deployment = match set.metadata.controller().filter(|above| names(above, &resources::DEPLOYMENTS))
+        let deployment = match set
+            .metadata
+            .controller()
+            .filter(|above| names(above, &resources::DEPLOYMENTS))
         {
             Some(above) => read(client, (&resources::DEPLOYMENTS, ""), namespace, above).await?,
             None => None,
@@ -65,7 +70,10 @@ async fn workload(
     let (resource, has_scale) = resource_of(client, &owner.api_version, &owner.kind).await?;
     if !has_scale {
         let name = format!("{}.{}", resource.plural, resource.group);
-        return Err(format!("{} does not implement the scale subresource", name.trim_end_matches('.')));
+        return Err(format!(
+            "{} does not implement the scale subresource",
+            name.trim_end_matches('.')
+        ));
     }
     read(client, (&resource, "scale"), namespace, owner).await
 }
@@ -82,7 +90,10 @@ async fn read(
     namespace: &str,
     owner: &OwnerReference,
 ) -> Result<Option<ScalableWorkload>, String> {
-    match client.get_path::<ScalableWorkload>(&resource.path(namespace, &owner.name, subresource)).await {
+    match client
+        .get_path::<ScalableWorkload>(&resource.path(namespace, &owner.name, subresource))
+        .await
+    {
         Ok(workload) => Ok((workload.metadata.uid == owner.uid).then_some(workload)),
         Err(error) if failure::is_not_found(&error) => Ok(None),
         Err(error) => Err(failure::message(&error)),

@@ -29,7 +29,10 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &
         }
     });
     starter.work(
-        Arc::new(StaleDisruptionController { client, pods: pods.clone() }),
+        Arc::new(StaleDisruptionController {
+            client,
+            pods: pods.clone(),
+        }),
         queue,
         1,
         vec![pods.synced()],
@@ -40,7 +43,11 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let condition = pod.condition(CONDITION).filter(|_| pod.active())?;
     let expires = condition.status == "True" && condition.reason != "TerminationByKubelet";
-    condition.last_transition_time.filter(|_| expires)?.checked_add(AGE_MAX).ok()
+    condition
+        .last_transition_time
+        .filter(|_| expires)?
+        .checked_add(AGE_MAX)
+        .ok()
 }
 
 impl Reconcile for StaleDisruptionController {
@@ -50,10 +57,16 @@ impl Reconcile for StaleDisruptionController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
-        let Some(pod) = self.pods.get(key) else { return Ok(Action::AwaitChange) };
-        let Some(at) = stale_at(&pod) else { return Ok(Action::AwaitChange) };
+        let Some(pod) = self.pods.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
+        let Some(at) = stale_at(&pod) else {
+            return Ok(Action::AwaitChange);
+        };
         if at > now {
-            return Ok(Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
+            return Ok(Action::RequeueAfter(
+                Duration::try_from(at.duration_since(now)).unwrap_or_default(),
+            ));
         }
         let condition = json!({
             "type": CONDITION, "status": "False", "reason": null, "message": null,
@@ -64,7 +77,11 @@ impl Reconcile for StaleDisruptionController {
             "status": { "conditions": [condition] },
         });
         let path = (key.namespace.as_str(), key.name.as_str(), "status");
-        match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }

@@ -16,7 +16,10 @@ use crate::views::Node;
 
 /// The traffic of an endpoint at most, as a multiple of the average.
 const OVERLOAD_MAX: f64 = 1.2;
-const CONTROL_PLANE: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
+const CONTROL_PLANE: [&str; 2] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/master",
+];
 
 /// The CPUs of the ready nodes, counted as the nodes change.
 #[derive(Debug, Default)]
@@ -53,7 +56,10 @@ impl ZoneCpus {
             return ZoneShares::new();
         }
         let total: i128 = self.zones.values().sum();
-        self.zones.iter().map(|(zone, millis)| (zone.clone(), *millis as f64 / total as f64)).collect()
+        self.zones
+            .iter()
+            .map(|(zone, millis)| (zone.clone(), *millis as f64 / total as f64))
+            .collect()
     }
 }
 
@@ -63,7 +69,11 @@ fn cpus(node: &Node) -> Option<(String, i128)> {
         return None;
     }
     let millis = Quantity::from_tree(&node.status.allocatable.cpu).map_or(0, |cpu| cpu.milli_value());
-    let zone = labels.get(ZONE).filter(|_| millis > 0).cloned().unwrap_or_default();
+    let zone = labels
+        .get(ZONE)
+        .filter(|_| millis > 0)
+        .cloned()
+        .unwrap_or_default();
     Some((zone, millis.max(1).into()))
 }
 
@@ -78,8 +88,10 @@ pub(super) fn assign(
     before: &BTreeMap<&str, &str>,
 ) -> Result<(), String> {
     let targets = targets(shares, ready.len())?;
-    let own: Option<Vec<String>> =
-        ready.iter().map(|(_, endpoint)| endpoint["zone"].as_str().map(str::to_owned)).collect();
+    let own: Option<Vec<String>> = ready
+        .iter()
+        .map(|(_, endpoint)| endpoint["zone"].as_str().map(str::to_owned))
+        .collect();
     let own = own.ok_or("One or more endpoints do not have a zone specified")?;
     let mut moves = moves(targets, &own);
     let mut served: Vec<Option<&str>> = vec![None; own.len()];
@@ -116,7 +128,10 @@ fn targets(shares: &ZoneShares, endpoints: usize) -> Result<BTreeMap<&str, f64>,
         ));
     }
     let target = |share: f64| least(share).max(share * real(endpoints));
-    Ok(shares.iter().map(|(zone, share)| (zone.as_str(), target(*share))).collect())
+    Ok(shares
+        .iter()
+        .map(|(zone, share)| (zone.as_str(), target(*share)))
+        .collect())
 }
 
 /// For each endpoint that serves another zone, its own zone and that one. `zones` has the zone of each endpoint.
@@ -151,7 +166,11 @@ mod tests {
         let mut cpus = ZoneCpus::default();
         for (number, word) in nodes.split(' ').enumerate() {
             let (zone, cpu) = word.trim_end_matches(['?', '*']).split_once('=').unwrap();
-            let role = if word.contains('*') { CONTROL_PLANE[0] } else { "other" };
+            let role = if word.contains('*') {
+                CONTROL_PLANE[0]
+            } else {
+                "other"
+            };
             let ready =
                 json!({ "type": "Ready", "status": if word.contains('?') { "False" } else { "True" } });
             let node = json!({
@@ -169,13 +188,26 @@ mod tests {
 
     /// Each letter is the zone of an endpoint, and in the result the zone that it serves. `_` is no zone.
     fn served(nodes: &str, zones: &str, before: &[(&str, &str)]) -> String {
-        let endpoint = |zone: char| if zone == '_' { json!({}) } else { json!({ "zone": zone }) };
-        let mut endpoints: BTreeMap<String, Value> =
-            zones.chars().enumerate().map(|(uid, zone)| (uid.to_string(), endpoint(zone))).collect();
-        let outcome =
-            assign(&shares(nodes), endpoints.iter_mut().collect(), &before.iter().copied().collect());
-        let hints =
-            endpoints.values().filter_map(|endpoint| endpoint["hints"]["forZones"][0]["name"].as_str());
+        let endpoint = |zone: char| {
+            if zone == '_' {
+                json!({})
+            } else {
+                json!({ "zone": zone })
+            }
+        };
+        let mut endpoints: BTreeMap<String, Value> = zones
+            .chars()
+            .enumerate()
+            .map(|(uid, zone)| (uid.to_string(), endpoint(zone)))
+            .collect();
+        let outcome = assign(
+            &shares(nodes),
+            endpoints.iter_mut().collect(),
+            &before.iter().copied().collect(),
+        );
+        let hints = endpoints
+            .values()
+            .filter_map(|endpoint| endpoint["hints"]["forZones"][0]["name"].as_str());
         hints.collect::<String>() + &outcome.err().unwrap_or_default()
     }
 
@@ -200,7 +232,11 @@ mod tests {
             ("a=1 a=1", "aa", "Insufficient Node information"),
             ("a=1 b=1 =1", "ab", "Insufficient Node information"),
             ("a=1 b=1 b=0", "ab", "Insufficient Node information"),
-            ("a=1 b=1 c=1", "ab", "Insufficient number of endpoints (2 endpoints, 3 zones)"),
+            (
+                "a=1 b=1 c=1",
+                "ab",
+                "Insufficient number of endpoints (2 endpoints, 3 zones)",
+            ),
             ("a=1 b=1", "aab", "Unable to allocate minimum required endpoints"),
             ("a=1 b=1", "a_", "One or more endpoints do not have a zone"),
         ] {

@@ -39,7 +39,10 @@ pub(super) struct MirrorPlan {
 
 /// Whether this controller manages a slice.
 pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
-    slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+    slice
+        .labels
+        .get(MANAGED_BY)
+        .is_some_and(|manager| manager == MANAGER)
 }
 
 /// The writes that copy the Endpoints object to slices.
@@ -73,11 +76,13 @@ pub(super) fn plan(
         let family = wanted.family;
         // A slice that is no longer needed is updated, which saves a deletion and a creation.
         let reused = spare.iter().position(|slice| slice.address_type == family);
-        let old = kept
-            .get(&key)
-            .copied()
-            .or_else(|| reused.filter(|_| !kept.contains_key(&key)).map(|index| spare.swap_remove(index)));
-        plan.actions.extend(write(endpoints, &wanted, old.map(Arc::as_ref)));
+        let old = kept.get(&key).copied().or_else(|| {
+            reused
+                .filter(|_| !kept.contains_key(&key))
+                .map(|index| spare.swap_remove(index))
+        });
+        plan.actions
+            .extend(write(endpoints, &wanted, old.map(Arc::as_ref)));
     }
     plan.actions.extend(spare.into_iter().map(|slice| delete(slice)));
     plan
@@ -117,7 +122,11 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut MirrorPlan) -> BTreeMap<Strin
             if !slices.contains_key(key) {
                 slices.insert(
                     key.clone(),
-                    DesiredSlice { family, ports: ports.clone(), endpoints: BTreeMap::new() },
+                    DesiredSlice {
+                        family,
+                        ports: ports.clone(),
+                        endpoints: BTreeMap::new(),
+                    },
                 );
             }
             let slice = slices.get_mut(key).expect("inserted above");
@@ -139,17 +148,27 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Valu
     let mut by_port = BTreeMap::<String, (Option<Value>, Vec<usize>)>::new();
     for at in 0..all.len() {
         let ports = list(at, "ports");
-        for port in ports.iter().map(|port| Some(slice_port(port))).chain(ports.is_empty().then_some(None)) {
+        for port in ports
+            .iter()
+            .map(|port| Some(slice_port(port)))
+            .chain(ports.is_empty().then_some(None))
+        {
             let key = port.as_ref().map(port_key).unwrap_or_default();
-            by_port.entry(key).or_insert_with(|| (port, Vec::new())).1.push(at);
+            by_port
+                .entry(key)
+                .or_insert_with(|| (port, Vec::new()))
+                .1
+                .push(at);
         }
     }
     let mut by_subsets = BTreeMap::<Vec<usize>, Vec<Value>>::new();
     for (port, subsets) in by_port.into_values() {
         by_subsets.entry(subsets).or_default().extend(port);
     }
-    let (mut by_addresses, mut room) =
-        (BTreeMap::<String, (Vec<Value>, MirroredAddresses<'a>)>::new(), MERGED_MAX);
+    let (mut by_addresses, mut room) = (
+        BTreeMap::<String, (Vec<Value>, MirroredAddresses<'a>)>::new(),
+        MERGED_MAX,
+    );
     for (subsets, ports) in by_subsets {
         let mut addresses = BTreeMap::new();
         for (at, (field, ready)) in subsets
@@ -160,17 +179,24 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Valu
             (room, plan.skipped) = (room - taken.len(), plan.skipped + skipped.len());
             for address in taken {
                 let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
-                addresses.entry(format!("{}|{target}", text(address, "ip"))).or_insert((address, ready)).1 &=
-                    ready;
+                addresses
+                    .entry(format!("{}|{target}", text(address, "ip")))
+                    .or_insert((address, ready))
+                    .1 &= ready;
             }
         }
-        let key: Vec<String> = addresses.iter().map(|(key, (_, ready))| format!("{key}={ready}")).collect();
+        let key: Vec<String> = addresses
+            .iter()
+            .map(|(key, (_, ready))| format!("{key}={ready}"))
+            .collect();
         let group = by_addresses
             .entry(key.join(","))
             .or_insert_with(|| (Vec::new(), addresses.into_values().collect()));
         group.0.extend(ports);
     }
-    by_addresses.values_mut().for_each(|(ports, _)| ports.sort_by_cached_key(port_key));
+    by_addresses
+        .values_mut()
+        .for_each(|(ports, _)| ports.sort_by_cached_key(port_key));
     by_addresses.into_values().collect()
 }
 
@@ -235,9 +261,17 @@ fn write(
     let (labels, annotations) = labels_and_annotations(endpoints);
     let owner = OwnerReference::controlled_by("v1", "Endpoints", &endpoints.metadata);
     if let Some(old) = old {
-        let have: BTreeMap<String, Value> =
-            old.endpoints.iter().flatten().map(|endpoint| (identity(endpoint), endpoint.clone())).collect();
-        let is_owned = old.metadata.owner_references.iter().all(|have| have.uid == endpoints.metadata.uid);
+        let have: BTreeMap<String, Value> = old
+            .endpoints
+            .iter()
+            .flatten()
+            .map(|endpoint| (identity(endpoint), endpoint.clone()))
+            .collect();
+        let is_owned = old
+            .metadata
+            .owner_references
+            .iter()
+            .all(|have| have.uid == endpoints.metadata.uid);
         let same_ports = key_of(&old.address_type, old.ports.as_deref().unwrap_or_default())
             == key_of(wanted.family, &wanted.ports);
         if have == wanted.endpoints
@@ -267,17 +301,27 @@ fn write(
     tree["endpoints"] = wanted.endpoints.values().cloned().collect();
     tree["ports"] = json!(wanted.ports);
     Some(match old {
-        Some(old) => EndpointSliceAction::Update { name: old.metadata.name.clone(), tree },
+        Some(old) => EndpointSliceAction::Update {
+            name: old.metadata.name.clone(),
+            tree,
+        },
         None => EndpointSliceAction::Create(tree),
     })
 }
 
 fn prefix(name: &str) -> String {
-    if name.len() > PREFIX_MAX { name.to_owned() } else { format!("{name}-") }
+    if name.len() > PREFIX_MAX {
+        name.to_owned()
+    } else {
+        format!("{name}-")
+    }
 }
 
 fn delete(slice: &WithTree<EndpointSlice>) -> EndpointSliceAction {
-    EndpointSliceAction::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
+    EndpointSliceAction::Delete {
+        name: slice.metadata.name.clone(),
+        uid: slice.metadata.uid.clone(),
+    }
 }
 
 #[cfg(test)]
@@ -336,16 +380,25 @@ mod tests {
         assert_eq!(trees[0]["metadata"]["labels"]["a"], "b");
         assert_eq!(trees[0]["metadata"]["generateName"], "s-");
         let slices = [stored(trees[0], "x"), stored(trees[1], "y")];
-        assert_eq!(plan(Some(&endpoints), Some(&plain()), &slices), MirrorPlan::default());
+        assert_eq!(
+            plan(Some(&endpoints), Some(&plain()), &slices),
+            MirrorPlan::default()
+        );
         assert!(is_managed(&slices[0].metadata));
     }
 
     #[test]
     fn services_with_a_selector_and_skipped_objects_are_not_mirrored() {
-        let (some, skipped) = (endpoints(json!({}), subset()), endpoints(json!({ SKIP: "true" }), subset()));
+        let (some, skipped) = (
+            endpoints(json!({}), subset()),
+            endpoints(json!({ SKIP: "true" }), subset()),
+        );
         let tree = created(&plan(Some(&some), Some(&plain()), &[]))[0].clone();
         let slices = [stored(&tree, "x")];
-        let deleted = vec![EndpointSliceAction::Delete { name: "x".to_owned(), uid: "x".to_owned() }];
+        let deleted = vec![EndpointSliceAction::Delete {
+            name: "x".to_owned(),
+            uid: "x".to_owned(),
+        }];
         let selecting = service(json!({ "a": "b" }));
         for (endpoints, service) in [
             (Some(&some), Some(&selecting)),
@@ -370,10 +423,14 @@ mod tests {
     #[test]
     fn the_annotations_of_users_are_copied() {
         let mut endpoints = endpoints(json!({}), subset());
-        endpoints.metadata.annotations =
-            ["own", TRIGGER_TIME, LAST_APPLIED].map(|name| (name.to_owned(), "x".to_owned())).into();
+        endpoints.metadata.annotations = ["own", TRIGGER_TIME, LAST_APPLIED]
+            .map(|name| (name.to_owned(), "x".to_owned()))
+            .into();
         let plan = plan(Some(&endpoints), Some(&plain()), &[]);
-        assert_eq!(created(&plan)[0]["metadata"]["annotations"], json!({ "own": "x" }));
+        assert_eq!(
+            created(&plan)[0]["metadata"]["annotations"],
+            json!({ "own": "x" })
+        );
     }
 
     #[test]
@@ -389,7 +446,9 @@ mod tests {
         let first = plan(Some(&old), Some(&plain()), &[]);
         let slices = [stored(created(&first)[0], "x")];
         let second = plan(Some(&new), Some(&plain()), &slices);
-        let [EndpointSliceAction::Update { name, tree }] = &second.actions[..] else { panic!("{second:?}") };
+        let [EndpointSliceAction::Update { name, tree }] = &second.actions[..] else {
+            panic!("{second:?}")
+        };
         assert_eq!((name.as_str(), &tree["ports"][0]["port"]), ("x", &json!(81)));
     }
 
@@ -420,6 +479,9 @@ mod tests {
         let plan = plan(Some(&endpoints(json!({}), json!([subset]))), Some(&plain()), &[]);
         assert_eq!(plan.skipped, 6);
         assert_eq!(created(&plan)[0]["endpoints"][0]["conditions"]["ready"], true);
-        assert_eq!(created(&plan)[0]["endpoints"].as_array().map(Vec::len), Some(ADDRESSES_MAX));
+        assert_eq!(
+            created(&plan)[0]["endpoints"].as_array().map(Vec::len),
+            Some(ADDRESSES_MAX)
+        );
     }
 }

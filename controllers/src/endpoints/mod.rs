@@ -46,7 +46,11 @@ struct EndpointCaches {
 }
 
 pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let sources = EndpointCaches { services: Cache::new(), pods: pods.clone(), nodes: nodes.clone() };
+    let sources = EndpointCaches {
+        services: Cache::new(),
+        pods: pods.clone(),
+        nodes: nodes.clone(),
+    };
     let slices = Cache::<WithText<SliceMetadata>>::new();
     let endpoints = Cache::<WithText<MetadataOnly>>::new();
     start_slices(starter, &sources, &slices);
@@ -66,12 +70,18 @@ fn start_slices(
     let pace = sources.feed(&queue);
     let touched = queue.clone();
     slices.on_change(move |change| {
-        for slice in
-            [change.old, change.new].into_iter().flatten().filter(|slice| slices::is_managed(&slice.metadata))
+        for slice in [change.old, change.new]
+            .into_iter()
+            .flatten()
+            .filter(|slice| slices::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 let is_copy = change.old.is_none() && slice.metadata.owner_references.is_empty();
-                add(&touched, ObjectKey::new(slice.metadata.namespace.clone(), service.clone()), is_copy);
+                add(
+                    &touched,
+                    ObjectKey::new(slice.metadata.namespace.clone(), service.clone()),
+                    is_copy,
+                );
             }
         }
     });
@@ -79,7 +89,11 @@ fn start_slices(
     let (shifted, counted, services) = (queue.clone(), Arc::clone(&cpus), sources.services.clone());
     sources.nodes.on_change(move |change| {
         let (name, new) = (&change.latest().metadata.name, change.new.map(Arc::as_ref));
-        if counted.lock().unwrap_or_else(PoisonError::into_inner).observe(name, new) {
+        if counted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .observe(name, new)
+        {
             services
                 .group(Service::ZONE_HINTS)
                 .iter()
@@ -89,7 +103,10 @@ fn start_slices(
     let client = starter.client("endpointslice-controller");
     let recorder = starter.recorder(&client, "endpoint-slice-controller");
     let controller = Arc::new(EndpointSliceController {
-        writer: SliceWriter { client, written: Expectations::default() },
+        writer: SliceWriter {
+            client,
+            written: Expectations::default(),
+        },
         triggers: TriggerTimeTracker::default(),
         pace,
         reporter: SliceReporter::new(starter.metrics.clone(), recorder, slices.clone()),
@@ -134,7 +151,11 @@ fn start_endpoints(
 /// Velero restores copies of our objects, and patches each right after it has created it. If the copy were deleted at once, every
 /// restore would warn of each Service. Upstream waits a second for slices, and leaves such Endpoints until it restarts.
 fn add(queue: &WorkQueue, key: ObjectKey, is_copy: bool) {
-    if is_copy { queue.add_after(key, LAG_PAUSE) } else { queue.add(key) }
+    if is_copy {
+        queue.add_after(key, LAG_PAUSE)
+    } else {
+        queue.add(key)
+    }
 }
 
 fn start_mirror(
@@ -145,13 +166,17 @@ fn start_mirror(
 ) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
-    sources.services.on_change(move |change| changed.add(change.latest().metadata().key()));
+    sources
+        .services
+        .on_change(move |change| changed.add(change.latest().metadata().key()));
     let changed = queue.clone();
     endpoints.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     slices.on_change(move |change| {
-        for slice in
-            [change.old, change.new].into_iter().flatten().filter(|slice| mirror::is_managed(&slice.metadata))
+        for slice in [change.old, change.new]
+            .into_iter()
+            .flatten()
+            .filter(|slice| mirror::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 touched.add(ObjectKey::new(slice.metadata.namespace.clone(), service.clone()));
@@ -161,7 +186,10 @@ fn start_mirror(
     let client = starter.client("endpointslicemirroring-controller");
     let recorder = starter.recorder(&client, "endpointslice-mirroring-controller");
     let controller = Arc::new(MirrorController {
-        writer: SliceWriter { client, written: Expectations::default() },
+        writer: SliceWriter {
+            client,
+            written: Expectations::default(),
+        },
         recorder,
         services: sources.services.clone(),
         slices: slices.clone(),
@@ -177,7 +205,12 @@ fn start_mirror(
 
 impl EndpointCaches {
     fn synced_and(&self, written: BoxFuture<'static, ()>) -> Vec<BoxFuture<'static, ()>> {
-        vec![self.services.synced(), self.pods.synced(), self.nodes.synced(), written]
+        vec![
+            self.services.synced(),
+            self.pods.synced(),
+            self.nodes.synced(),
+            written,
+        ]
     }
 
     /// Queues the Services whose endpoints a change may affect. Returns the pace of their writes, which delays neither a change
@@ -215,28 +248,52 @@ impl EndpointCaches {
     }
 
     fn selected_pods(&self, service: &Service) -> Vec<Arc<Pod>> {
-        self.pods.labelled(&service.metadata.namespace, &service.spec.selector)
+        self.pods
+            .labelled(&service.metadata.namespace, &service.spec.selector)
     }
 
     fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
-        let zone =
-            |name: &str| Some(self.nodes.get(&ObjectKey::new("", name))?.metadata.labels.get(ZONE)?.clone());
+        let zone = |name: &str| {
+            Some(
+                self.nodes
+                    .get(&ObjectKey::new("", name))?
+                    .metadata
+                    .labels
+                    .get(ZONE)?
+                    .clone(),
+            )
+        };
         let names = pods.iter().map(|pod| pod.spec.node_name.clone());
         names
-            .filter_map(|name| zone(&name).filter(|zone| !zone.is_empty()).map(|zone| (name, zone)))
+            .filter_map(|name| {
+                zone(&name)
+                    .filter(|zone| !zone.is_empty())
+                    .map(|zone| (name, zone))
+            })
             .collect()
     }
 }
 
 fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<ObjectKey> {
     let selecting = services.selecting(&pod.metadata.namespace, pod.labels());
-    selecting.iter().filter(|service| service.selects()).map(|service| service.metadata().key()).collect()
+    selecting
+        .iter()
+        .filter(|service| service.selects())
+        .map(|service| service.metadata().key())
+        .collect()
 }
 
 fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<ObjectKey> {
     fn shown(pod: &Pod) -> impl PartialEq {
         let (spec, life) = (&pod.spec, (pod.ready(), pod.metadata.deleting(), pod.terminal()));
-        (pod.addresses(), life, &spec.node_name, &spec.hostname, &spec.subdomain, pod.labels())
+        (
+            pod.addresses(),
+            life,
+            &spec.node_name,
+            &spec.hostname,
+            &spec.subdomain,
+            pod.labels(),
+        )
     }
     if let (Some(old), Some(new)) = (change.old, change.new)
         // A new list can replace a pod with its successor in one change.
@@ -245,7 +302,10 @@ fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<
     {
         return Vec::new();
     }
-    let endpoints = [change.old, change.new].into_iter().flatten().filter(|pod| !pod.addresses().is_empty());
+    let endpoints = [change.old, change.new]
+        .into_iter()
+        .flatten()
+        .filter(|pod| !pod.addresses().is_empty());
     endpoints.flat_map(|pod| selecting(services, pod)).collect()
 }
 
@@ -289,7 +349,11 @@ impl Reconcile for EndpointSliceController {
             self.reporter.forget(key);
             return Ok(Action::AwaitChange);
         }
-        if !self.writer.written.satisfied(key, &self.slices, controller_runtime::clock::now()) {
+        if !self
+            .writer
+            .written
+            .satisfied(key, &self.slices, controller_runtime::clock::now())
+        {
             self.reporter.synced("stale");
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
@@ -322,9 +386,12 @@ impl Reconcile for EndpointSliceController {
             Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Action::AwaitChange)),
             Err(error) if is_outdated(&error) => ("stale", Ok(Action::Retry)),
             Err(error) => {
-                let text =
-                    format!("Error updating Endpoint Slices for Service {key}: {}", failure::message(&error));
-                self.reporter.event(&service, EventType::Warning, "FailedToUpdateEndpointSlices", text);
+                let text = format!(
+                    "Error updating Endpoint Slices for Service {key}: {}",
+                    failure::message(&error)
+                );
+                self.reporter
+                    .event(&service, EventType::Warning, "FailedToUpdateEndpointSlices", text);
                 ("error", Err(error))
             }
         };
@@ -369,23 +436,31 @@ impl SliceWriter {
         let resource = &resources::ENDPOINT_SLICES;
         let answer = match action {
             slices::EndpointSliceAction::Create(tree) => {
-                self.client.create(resource, (&key.namespace, "", ""), tree).await?
+                self.client
+                    .create(resource, (&key.namespace, "", ""), tree)
+                    .await?
             }
             slices::EndpointSliceAction::Update { name, tree } => {
-                self.client.update(resource, (&key.namespace, name, ""), tree).await?
+                self.client
+                    .update(resource, (&key.namespace, name, ""), tree)
+                    .await?
             }
             slices::EndpointSliceAction::Delete { name, uid } => {
-                let answer =
-                    self.client.delete(resource, &key.namespace, name, &DeleteOptions::of(uid)).await;
+                let answer = self
+                    .client
+                    .delete(resource, &key.namespace, name, &DeleteOptions::of(uid))
+                    .await;
                 let slice = ObjectKey::new(key.namespace.clone(), name.clone());
-                self.written.deleted(key, slice, uid.clone(), controller_runtime::clock::now());
+                self.written
+                    .deleted(key, slice, uid.clone(), controller_runtime::clock::now());
                 return match answer {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => Ok(()),
                 };
             }
         };
-        self.written.wrote(key, answer.metadata.position(), controller_runtime::clock::now());
+        self.written
+            .wrote(key, answer.metadata.position(), controller_runtime::clock::now());
         Ok(())
     }
 }
@@ -413,12 +488,20 @@ impl Reconcile for MirrorController {
             self.writer.written.forget(key);
             return Ok(Action::AwaitChange);
         }
-        if !self.writer.written.satisfied(key, &self.slices, controller_runtime::clock::now()) {
+        if !self
+            .writer
+            .written
+            .satisfied(key, &self.slices, controller_runtime::clock::now())
+        {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         // Most Services have a selector, and their Endpoints need not be parsed.
-        let may_be_mirrored = service.as_ref().is_some_and(|service| service.spec.selector.is_empty());
-        let endpoints = endpoints.filter(|_| may_be_mirrored).map(|cached| Endpoints::of(&cached));
+        let may_be_mirrored = service
+            .as_ref()
+            .is_some_and(|service| service.spec.selector.is_empty());
+        let endpoints = endpoints
+            .filter(|_| may_be_mirrored)
+            .map(|cached| Endpoints::of(&cached));
         let plan = mirror::plan(endpoints.as_deref(), service.as_deref(), &slices);
         if let Some(endpoints) = &endpoints {
             self.record_events(endpoints, &plan);
@@ -493,7 +576,10 @@ impl Reconcile for EndpointsController {
         if !service.selects() {
             return Ok(Action::AwaitChange);
         }
-        if !self.written.satisfied(key, &self.endpoints, controller_runtime::clock::now()) {
+        if !self
+            .written
+            .satisfied(key, &self.endpoints, controller_runtime::clock::now())
+        {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         if let Some(pause) = self.pace.pause(key) {
@@ -501,22 +587,40 @@ impl Reconcile for EndpointsController {
         }
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
-        let (resource, current) = (&resources::ENDPOINTS, current.map(|cached| Endpoints::of(&cached)));
+        let (resource, current) = (
+            &resources::ENDPOINTS,
+            current.map(|cached| Endpoints::of(&cached)),
+        );
         let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
             None => return Ok(Action::AwaitChange),
             Some(subsets::EndpointsAction::Create(tree)) => {
-                let answer = self.client.create(resource, (&key.namespace, "", ""), &tree).await;
-                (answer, "FailedToCreateEndpoint", format!("Failed to create endpoint for service {key}"))
+                let answer = self
+                    .client
+                    .create(resource, (&key.namespace, "", ""), &tree)
+                    .await;
+                (
+                    answer,
+                    "FailedToCreateEndpoint",
+                    format!("Failed to create endpoint for service {key}"),
+                )
             }
             Some(subsets::EndpointsAction::Update(tree)) => {
-                let answer = self.client.update(resource, (&key.namespace, &key.name, ""), &tree).await;
-                (answer, "FailedToUpdateEndpoint", format!("Failed to update endpoint {key}"))
+                let answer = self
+                    .client
+                    .update(resource, (&key.namespace, &key.name, ""), &tree)
+                    .await;
+                (
+                    answer,
+                    "FailedToUpdateEndpoint",
+                    format!("Failed to update endpoint {key}"),
+                )
             }
         };
         match answer.inspect_err(|_| self.pace.hurry(key)) {
             Ok(written) => {
                 self.pace.wrote(key, pods.len());
-                self.written.wrote(key, written.metadata.position(), controller_runtime::clock::now());
+                self.written
+                    .wrote(key, written.metadata.position(), controller_runtime::clock::now());
                 Ok(Action::AwaitChange)
             }
             Err(error) if failure::is_namespace_terminating(&error) => Ok(Action::AwaitChange),
@@ -541,9 +645,15 @@ impl EndpointsController {
         key: &ObjectKey,
         current: Option<&WithText<MetadataOnly>>,
     ) -> Result<Action, kube::Error> {
-        let Some(current) = current else { return Ok(Action::AwaitChange) };
+        let Some(current) = current else {
+            return Ok(Action::AwaitChange);
+        };
         let options = DeleteOptions::of(&current.metadata.uid);
-        match self.client.delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options).await {
+        match self
+            .client
+            .delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }

@@ -14,11 +14,22 @@ pub(super) const PORTS_MAX: usize = 100_000;
 /// The number of each port of a Service on a pod. `None` if the port has a name that the pod does not define.
 pub(super) fn numbers(service: &Service, pod: &Pod) -> Vec<Option<i32>> {
     let named = LazyCell::new(|| {
-        let sidecars =
-            pod.spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
+        let sidecars = pod
+            .spec
+            .init_containers
+            .iter()
+            .filter(|container| container.restart_policy == "Always");
         let mut named = BTreeMap::new();
-        for port in pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports) {
-            named.entry((port.name.as_str(), port.protocol.as_str())).or_insert(port.container_port);
+        for port in pod
+            .spec
+            .containers
+            .iter()
+            .chain(sidecars)
+            .flat_map(|container| &container.ports)
+        {
+            named
+                .entry((port.name.as_str(), port.protocol.as_str()))
+                .or_insert(port.container_port);
         }
         named
     });
@@ -43,8 +54,14 @@ pub(super) fn is_endpoint(pod: &Pod, with_terminating: bool) -> bool {
 
 /// The pod's first address of an IP family.
 pub(super) fn address_of(pod: &Pod, ipv6: bool) -> Option<String> {
-    let parsed = pod.addresses().into_iter().filter_map(|text| text.parse::<IpAddr>().ok());
-    parsed.filter(|address| address.is_ipv6() == ipv6).map(|address| address.to_string()).next()
+    let parsed = pod
+        .addresses()
+        .into_iter()
+        .filter_map(|text| text.parse::<IpAddr>().ok());
+    parsed
+        .filter(|address| address.is_ipv6() == ipv6)
+        .map(|address| address.to_string())
+        .next()
 }
 
 /// Whether the endpoints of a Service contain the pod's host name.

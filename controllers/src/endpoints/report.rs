@@ -33,8 +33,9 @@ const REMOVED: MetricDescriptor = MetricDescriptor {
     help: "Number of endpoints that a Service lost at once.",
     labels: &[],
 };
-const ENDPOINT_BOUNDS: [f64; 15] =
-    [2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0];
+const ENDPOINT_BOUNDS: [f64; 15] = [
+    2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0,
+];
 const ENDPOINTS: MetricDescriptor = MetricDescriptor {
     name: "endpoint_slice_controller_endpoints_desired",
     help: "Number of endpoints that all Services should have.",
@@ -85,13 +86,21 @@ impl SliceReporter {
     ) -> SliceReporter {
         let summaries = Arc::<SliceSummaries>::default();
         let all = Arc::clone(&summaries);
-        metrics.gauge(&ENDPOINTS, move || single(lock(&all).values().map(|one| one.endpoints).sum()));
+        metrics.gauge(&ENDPOINTS, move || {
+            single(lock(&all).values().map(|one| one.endpoints).sum())
+        });
         let all = Arc::clone(&summaries);
-        metrics.gauge(&SLICES_NEEDED, move || single(lock(&all).values().map(|one| one.slices_needed).sum()));
+        metrics.gauge(&SLICES_NEEDED, move || {
+            single(lock(&all).values().map(|one| one.slices_needed).sum())
+        });
         metrics.gauge(&SLICES, move || {
             single(slices.count_group(&crate::views::service::managed_by(slices::MANAGER)))
         });
-        SliceReporter { metrics, recorder, summaries }
+        SliceReporter {
+            metrics,
+            recorder,
+            summaries,
+        }
     }
 
     /// Counts a plan, and records an event if the Service gets or loses its hints, or lacks them for another reason.
@@ -100,11 +109,17 @@ impl SliceReporter {
         for plan in plans {
             summary.endpoints += plan.endpoints;
             summary.slices_needed += plan.slices_needed;
-            summary.hints.extend(plan.hints.clone().map(|outcome| (plan.family, outcome)));
-            self.metrics.observe(&ADDED, &ENDPOINT_BOUNDS, &[], real(plan.added));
-            self.metrics.observe(&REMOVED, &ENDPOINT_BOUNDS, &[], real(plan.removed));
+            summary
+                .hints
+                .extend(plan.hints.clone().map(|outcome| (plan.family, outcome)));
+            self.metrics
+                .observe(&ADDED, &ENDPOINT_BOUNDS, &[], real(plan.added));
+            self.metrics
+                .observe(&REMOVED, &ENDPOINT_BOUNDS, &[], real(plan.removed));
         }
-        let before = lock(&self.summaries).insert(service.metadata.key(), summary).unwrap_or_default();
+        let before = lock(&self.summaries)
+            .insert(service.metadata.key(), summary)
+            .unwrap_or_default();
         for plan in plans {
             let (severity, text) = match (before.hints.get(plan.family), plan.hints.as_ref()) {
                 (old, new) if old == new => continue,
@@ -117,7 +132,12 @@ impl SliceReporter {
                 EventType::Normal => "TopologyAwareHintsEnabled",
                 EventType::Warning => "TopologyAwareHintsDisabled",
             };
-            self.event(service, severity, reason, format!("{text}, addressType: {}", plan.family));
+            self.event(
+                service,
+                severity,
+                reason,
+                format!("{text}, addressType: {}", plan.family),
+            );
         }
     }
 

@@ -71,14 +71,20 @@ type DesiredEndpoints = BTreeMap<String, Value>;
 
 /// Whether this controller manages a slice.
 pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
-    slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+    slice
+        .labels
+        .get(MANAGED_BY)
+        .is_some_and(|manager| manager == MANAGER)
 }
 
 /// The writes that update the slices.
 pub(crate) fn plan(view: &EndpointSliceView<'_>) -> Vec<FamilyPlan> {
     let is_wanted = |family: &str| view.service.spec.ip_families.iter().any(|have| have == family);
-    let mut plans: Vec<FamilyPlan> =
-        ["IPv4", "IPv6"].into_iter().filter(|one| is_wanted(one)).map(|one| plan_family(view, one)).collect();
+    let mut plans: Vec<FamilyPlan> = ["IPv4", "IPv6"]
+        .into_iter()
+        .filter(|one| is_wanted(one))
+        .map(|one| plan_family(view, one))
+        .collect();
     // The slices of other families go after those of the last one are written.
     let others = view.slices.iter().filter(|slice| !is_wanted(&slice.address_type));
     if let Some(last) = plans.last_mut() {
@@ -89,23 +95,40 @@ pub(crate) fn plan(view: &EndpointSliceView<'_>) -> Vec<FamilyPlan> {
 
 /// Whether the Service owns a slice. The garbage collector deletes those of an earlier Service with this name.
 fn is_own(view: &EndpointSliceView<'_>, slice: &EndpointSlice) -> bool {
-    slice.metadata.owner_references.iter().any(|owner| owner.uid == view.service.metadata.uid)
+    slice
+        .metadata
+        .owner_references
+        .iter()
+        .any(|owner| owner.uid == view.service.metadata.uid)
 }
 
 /// Makes one update of each pair of a creation and a deletion. No client then sees the old slice beside the new one.
 fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Vec<EndpointSliceAction> {
-    let (mut deletions, mut writes): (Vec<EndpointSliceAction>, Vec<EndpointSliceAction>) =
-        actions.into_iter().partition(|action| matches!(action, EndpointSliceAction::Delete { .. }));
-    let mut creations = writes.iter_mut().filter(|action| matches!(action, EndpointSliceAction::Create(_)));
+    let (mut deletions, mut writes): (Vec<EndpointSliceAction>, Vec<EndpointSliceAction>) = actions
+        .into_iter()
+        .partition(|action| matches!(action, EndpointSliceAction::Delete { .. }));
+    let mut creations = writes
+        .iter_mut()
+        .filter(|action| matches!(action, EndpointSliceAction::Create(_)));
     deletions.retain(|deletion| {
-        let old = view.slices.iter().find(|slice| is_own(view, slice) && delete(slice) == *deletion);
-        let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else { return true };
-        let EndpointSliceAction::Create(new) = creation else { return true };
+        let old = view
+            .slices
+            .iter()
+            .find(|slice| is_own(view, slice) && delete(slice) == *deletion);
+        let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else {
+            return true;
+        };
+        let EndpointSliceAction::Create(new) = creation else {
+            return true;
+        };
         let mut tree = old.tree.clone();
         tree["metadata"]["labels"] = new["metadata"]["labels"].take();
         (tree["endpoints"], tree["ports"]) = (new["endpoints"].take(), new["ports"].take());
         set_trigger(view, &mut tree);
-        *creation = EndpointSliceAction::Update { name: old.metadata.name.clone(), tree };
+        *creation = EndpointSliceAction::Update {
+            name: old.metadata.name.clone(),
+            tree,
+        };
         false
     });
     writes.append(&mut deletions);
@@ -122,17 +145,31 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
         .collect();
     let before = served_zones(&slices);
     let hints = view.service.wants_zone_hints().then(|| {
-        let all = groups.values_mut().flat_map(|(_, endpoints)| endpoints.iter_mut());
+        let all = groups
+            .values_mut()
+            .flat_map(|(_, endpoints)| endpoints.iter_mut());
         let ready = all.filter(|(_, endpoint)| endpoint["conditions"]["ready"] == true);
         hints::assign(view.shares, ready.collect(), &before)
     });
     let uids = || groups.values().flat_map(|(_, endpoints)| endpoints.keys());
-    let (endpoints, kept) = (uids().count(), uids().filter(|uid| before.contains_key(uid.as_str())).count());
-    let slices_needed: usize = groups.values().map(|(_, all)| all.len().div_ceil(ENDPOINTS_MAX)).sum();
+    let (endpoints, kept) = (
+        uids().count(),
+        uids().filter(|uid| before.contains_key(uid.as_str())).count(),
+    );
+    let slices_needed: usize = groups
+        .values()
+        .map(|(_, all)| all.len().div_ceil(ENDPOINTS_MAX))
+        .sum();
     if groups.is_empty() {
         // A Service without endpoints has one empty slice.
-        let ports = slices.iter().map(|slice| slice.ports.clone().unwrap_or_default()).find(Vec::is_empty);
-        groups.insert(key_of(&ports.unwrap_or_default()), (Vec::new(), DesiredEndpoints::new()));
+        let ports = slices
+            .iter()
+            .map(|slice| slice.ports.clone().unwrap_or_default())
+            .find(Vec::is_empty);
+        groups.insert(
+            key_of(&ports.unwrap_or_default()),
+            (Vec::new(), DesiredEndpoints::new()),
+        );
     }
     let mut used = BTreeSet::new();
     for (key, (ports, endpoints)) in groups {
@@ -146,7 +183,10 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
         plan_group(view, family, &ports, endpoints, &own, &mut actions);
     }
     actions.extend(
-        slices.iter().filter(|slice| !used.contains(&slice.metadata.name)).map(|slice| delete(slice)),
+        slices
+            .iter()
+            .filter(|slice| !used.contains(&slice.metadata.name))
+            .map(|slice| delete(slice)),
     );
     let mut actions = reused(view, actions);
     // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
@@ -154,15 +194,31 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
         !(view.service.metadata.deleting() && matches!(action, EndpointSliceAction::Create(_)))
     });
     let (added, removed) = (endpoints - kept, before.len().saturating_sub(kept));
-    FamilyPlan { family, actions, hints, endpoints, added, removed, slices_needed: slices_needed.max(1) }
+    FamilyPlan {
+        family,
+        actions,
+        hints,
+        endpoints,
+        added,
+        removed,
+        slices_needed: slices_needed.max(1),
+    }
 }
 
 /// The zone in the hint of each endpoint, by pod uid. It is empty for an endpoint without a hint.
 fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str, &'a str> {
-    let endpoints = slices.iter().copied().flat_map(|slice| slice.endpoints.iter().flatten());
+    let endpoints = slices
+        .iter()
+        .copied()
+        .flat_map(|slice| slice.endpoints.iter().flatten());
     let text = |value: &'a Value| value.as_str().unwrap_or_default();
     endpoints
-        .map(|one| (text(&one["targetRef"]["uid"]), text(&one["hints"]["forZones"][0]["name"])))
+        .map(|one| {
+            (
+                text(&one["targetRef"]["uid"]),
+                text(&one["hints"]["forZones"][0]["name"]),
+            )
+        })
         .collect()
 }
 
@@ -171,24 +227,38 @@ fn wanted(view: &EndpointSliceView<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Val
     let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
     let (service, mut is_complete) = (view.service, true);
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
-        let Some(address) = address_of(pod, ipv6) else { continue };
+        let Some(address) = address_of(pod, ipv6) else {
+            continue;
+        };
         // A pod that defines none of the named ports stays, so that its name resolves.
         let numbers = numbers(service, pod);
         if groups.len() * numbers.len() >= PORTS_MAX && !groups.contains_key(&numbers) {
             is_complete = false;
             continue;
         }
-        groups.entry(numbers).or_default().insert(pod.metadata.uid.clone(), endpoint(view, pod, &address));
+        groups
+            .entry(numbers)
+            .or_default()
+            .insert(pod.metadata.uid.clone(), endpoint(view, pod, &address));
     }
     if !is_complete {
         report_excess(service);
     }
-    let with_ports = groups.into_iter().map(|(numbers, wanted)| (ports_of(service, &numbers), wanted));
-    with_ports.map(|(ports, wanted)| (key_of(&ports), (ports, wanted))).collect()
+    let with_ports = groups
+        .into_iter()
+        .map(|(numbers, wanted)| (ports_of(service, &numbers), wanted));
+    with_ports
+        .map(|(ports, wanted)| (key_of(&ports), (ports, wanted)))
+        .collect()
 }
 
 fn ports_of(service: &Service, numbers: &[Option<i32>]) -> Vec<Value> {
-    let found = service.spec.ports.iter().zip(numbers).filter_map(|(port, number)| Some((port, (*number)?)));
+    let found = service
+        .spec
+        .ports
+        .iter()
+        .zip(numbers)
+        .filter_map(|(port, number)| Some((port, (*number)?)));
     found
         .map(|(port, number)| {
             let mut tree = json!({ "name": port.name, "port": number, "protocol": port.protocol });
@@ -206,7 +276,13 @@ fn key_of(ports: &[Value]) -> String {
         .iter()
         .map(|port| {
             let text = |field: &str| port[field].as_str().unwrap_or_default();
-            format!("{}|{}|{}|{}", text("name"), port["port"], text("protocol"), text("appProtocol"))
+            format!(
+                "{}|{}|{}|{}",
+                text("name"),
+                port["port"],
+                text("protocol"),
+                text("appProtocol")
+            )
         })
         .collect();
     keys.sort();
@@ -259,8 +335,10 @@ fn plan_group(
     slices: &[&WithTree<EndpointSlice>],
     actions: &mut Vec<EndpointSliceAction>,
 ) {
-    let mut drafts: Vec<SliceDraft<'_>> =
-        slices.iter().map(|slice| draft(view, slice, &mut wanted)).collect();
+    let mut drafts: Vec<SliceDraft<'_>> = slices
+        .iter()
+        .map(|slice| draft(view, slice, &mut wanted))
+        .collect();
     // Slices that must be written anyway are filled first, beginning with the fullest.
     drafts.sort_by_key(|draft| (!draft.changed, usize::MAX - draft.endpoints.len()));
     let mut rest: Vec<Value> = wanted.into_values().collect();
@@ -309,7 +387,11 @@ fn draft<'a>(
             None => changed = true,
         }
     }
-    SliceDraft { slice, endpoints, changed }
+    SliceDraft {
+        slice,
+        endpoints,
+        changed,
+    }
 }
 
 fn labels(service: &Service) -> BTreeMap<String, String> {
@@ -352,17 +434,26 @@ fn update(view: &EndpointSliceView<'_>, draft: &SliceDraft<'_>) -> EndpointSlice
     tree["metadata"]["labels"] = json!(labels(view.service));
     tree["endpoints"] = draft.endpoints.clone().into();
     set_trigger(view, &mut tree);
-    EndpointSliceAction::Update { name: draft.slice.metadata.name.clone(), tree }
+    EndpointSliceAction::Update {
+        name: draft.slice.metadata.name.clone(),
+        tree,
+    }
 }
 
 fn set_trigger(view: &EndpointSliceView<'_>, tree: &mut Value) {
     if let Some(trigger) = view.trigger {
         tree["metadata"]["annotations"][TRIGGER_TIME] = values::time::format(trigger).into();
-    } else if let Some(annotations) = tree["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+    } else if let Some(annotations) = tree["metadata"]
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+    {
         annotations.remove(TRIGGER_TIME);
     }
 }
 
 fn delete(slice: &WithTree<EndpointSlice>) -> EndpointSliceAction {
-    EndpointSliceAction::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
+    EndpointSliceAction::Delete {
+        name: slice.metadata.name.clone(),
+        uid: slice.metadata.uid.clone(),
+    }
 }

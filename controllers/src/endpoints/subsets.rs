@@ -30,7 +30,10 @@ pub(crate) enum EndpointsAction {
 
 /// Whether this controller manages an object.
 pub(super) fn is_managed(endpoints: &ObjectMetadata) -> bool {
-    endpoints.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+    endpoints
+        .labels
+        .get(MANAGED_BY)
+        .is_some_and(|manager| manager == MANAGER)
 }
 
 /// The write that updates the object, if one is needed.
@@ -60,18 +63,28 @@ pub(crate) fn plan(
     tree["metadata"]["labels"] = json!(labels);
     tree["subsets"] = subsets.into();
     annotate(&mut tree, truncated, trigger);
-    Some(if current.is_some() { EndpointsAction::Update(tree) } else { EndpointsAction::Create(tree) })
+    Some(if current.is_some() {
+        EndpointsAction::Update(tree)
+    } else {
+        EndpointsAction::Create(tree)
+    })
 }
 
 fn annotate(tree: &mut Value, truncated: bool, trigger: Option<Timestamp>) {
     if let Some(trigger) = trigger {
         tree["metadata"]["annotations"][TRIGGER_TIME] = values::time::format(trigger).into();
-    } else if let Some(annotations) = tree["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+    } else if let Some(annotations) = tree["metadata"]
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+    {
         annotations.remove(TRIGGER_TIME);
     }
     if truncated {
         tree["metadata"]["annotations"][OVER_CAPACITY] = "truncated".into();
-    } else if let Some(annotations) = tree["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+    } else if let Some(annotations) = tree["metadata"]
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+    {
         annotations.remove(OVER_CAPACITY);
     }
 }
@@ -114,7 +127,11 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<SubsetPort>, Vec<us
         let place = *places.entry(&by_port[&port]).or_insert_with(|| {
             merged.push((
                 Vec::new(),
-                by_port[&port].iter().flat_map(|group| &groups[*group]).copied().collect(),
+                by_port[&port]
+                    .iter()
+                    .flat_map(|group| &groups[*group])
+                    .copied()
+                    .collect(),
             ));
             merged.len() - 1
         });
@@ -125,7 +142,11 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<SubsetPort>, Vec<us
 
 fn ports_of(service: &Service, pod: &Pod) -> Vec<SubsetPort> {
     if service.spec.ports.is_empty() {
-        return if service.headless() { vec![None] } else { Vec::new() };
+        return if service.headless() {
+            vec![None]
+        } else {
+            Vec::new()
+        };
     }
     numbers(service, pod)
         .into_iter()
@@ -164,12 +185,17 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
 /// each subset keeps its share, so that no port loses all of its addresses to another.
 fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let (ipv6, publishes) = (
-        service.spec.ip_families.first().is_some_and(|family| family == "IPv6"),
+        service
+            .spec
+            .ip_families
+            .first()
+            .is_some_and(|family| family == "IPv6"),
         service.spec.publish_not_ready_addresses,
     );
     let located = pods.iter().filter(|pod| is_endpoint(pod, publishes));
-    let (ips, pods): (Vec<String>, Vec<Arc<Pod>>) =
-        located.filter_map(|pod| Some((address_of(pod, ipv6)?, Arc::clone(pod)))).unzip();
+    let (ips, pods): (Vec<String>, Vec<Arc<Pod>>) = located
+        .filter_map(|pod| Some((address_of(pod, ipv6)?, Arc::clone(pod))))
+        .unzip();
     let mut subsets = subsets(service, &pods);
     subsets
         .iter_mut()
@@ -178,7 +204,10 @@ fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     for (field, is_ready) in [("addresses", true), ("notReadyAddresses", false)] {
         let fits = |at: &&usize| (pods[**at].ready() || publishes) == is_ready;
         let count = |members: &[usize]| members.iter().filter(fits).count();
-        let (total, shared) = (subsets.iter().map(|(_, members)| count(members)).sum::<usize>(), room);
+        let (total, shared) = (
+            subsets.iter().map(|(_, members)| count(members)).sum::<usize>(),
+            room,
+        );
         for ((_, members), tree) in subsets.iter().zip(&mut trees) {
             let share = (count(members) * shared).div_ceil(total.max(1)).min(room);
             let list: Vec<Value> = members
@@ -194,8 +223,11 @@ fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let is_truncated = subsets.iter().map(|(_, members)| members.len()).sum::<usize>() > ADDRESSES_MAX;
     let used = subsets.iter().zip(trees).filter(|(_, tree)| !tree.is_empty());
     let trees = used.map(|((ports, _), mut tree)| {
-        let ports: Vec<Value> =
-            ports.iter().flatten().map(|(at, number)| port(&service.spec.ports[*at], *number)).collect();
+        let ports: Vec<Value> = ports
+            .iter()
+            .flatten()
+            .map(|(at, number)| port(&service.spec.ports[*at], *number))
+            .collect();
         tree.extend((!ports.is_empty()).then(|| ("ports".to_owned(), ports.into())));
         tree.into()
     });

@@ -26,7 +26,9 @@ fn service(spec: Value) -> Service {
 fn pod(word: &str) -> Arc<Pod> {
     let name: String = word.chars().take_while(char::is_ascii_digit).collect();
     let has = |mark: char| word.contains(mark);
-    let http: i32 = word.split_once(':').map_or(8080, |(_, port)| port.parse().unwrap());
+    let http: i32 = word
+        .split_once(':')
+        .map_or(8080, |(_, port)| port.parse().unwrap());
     let mut tree = json!({
         "metadata": { "name": format!("p{name}"), "namespace": "a", "uid": format!("u{name}") },
         "spec": { "nodeName": "n", "containers": [{ "ports": [{ "name": "http", "protocol": "TCP", "containerPort": http }] }] },
@@ -56,7 +58,10 @@ fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -
     for action in actions {
         match action {
             slices::EndpointSliceAction::Create(mut tree) => {
-                let name = (0..).map(|n| format!("s{n:03}")).find(|name| !slices.contains_key(name)).unwrap();
+                let name = (0..)
+                    .map(|n| format!("s{n:03}"))
+                    .find(|name| !slices.contains_key(name))
+                    .unwrap();
                 tree["metadata"]["name"] = name.as_str().into();
                 slices.insert(name, tree);
             }
@@ -73,8 +78,10 @@ fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -
 
 fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> usize {
     let pods = pods(words);
-    let old: Vec<Arc<WithTree<EndpointSlice>>> =
-        slices.values().map(|tree| Arc::new(json_tree::from_value(tree.clone()).unwrap())).collect();
+    let old: Vec<Arc<WithTree<EndpointSlice>>> = slices
+        .values()
+        .map(|tree| Arc::new(json_tree::from_value(tree.clone()).unwrap()))
+        .collect();
     let view = slices::EndpointSliceView {
         service,
         pods: &pods,
@@ -89,14 +96,28 @@ fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> 
 /// Each slice as its ports and endpoints, with the marks `!` ready, `~` serving and `-` terminating.
 fn print(slices: &BTreeMap<String, Value>) -> String {
     let lines = slices.values().map(|slice| {
-        let ports: Vec<String> =
-            slice["ports"].as_array().unwrap().iter().map(|port| port["port"].to_string()).collect();
+        let ports: Vec<String> = slice["ports"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|port| port["port"].to_string())
+            .collect();
         let mut words = vec![format!("{}:", ports.join(","))];
         for endpoint in slice["endpoints"].as_array().unwrap() {
-            let on =
-                |name: &str, mark: &'static str| if endpoint["conditions"][name] == true { mark } else { "" };
+            let on = |name: &str, mark: &'static str| {
+                if endpoint["conditions"][name] == true {
+                    mark
+                } else {
+                    ""
+                }
+            };
             let name = endpoint["targetRef"]["name"].as_str().unwrap();
-            words.push(format!("{name}{}{}{}", on("ready", "!"), on("serving", "~"), on("terminating", "-")));
+            words.push(format!(
+                "{name}{}{}{}",
+                on("ready", "!"),
+                on("serving", "~"),
+                on("terminating", "-")
+            ));
         }
         words.join(" ")
     });
@@ -127,7 +148,10 @@ fn a_slice_has_at_most_a_hundred_endpoints() {
     let words = |range: std::ops::Range<usize>| range.map(|n| format!("{n}! ")).collect::<String>();
     run(&web, &words(0..150), &mut slices);
     let sizes = |slices: &BTreeMap<String, Value>| -> Vec<usize> {
-        slices.values().map(|slice| slice["endpoints"].as_array().unwrap().len()).collect()
+        slices
+            .values()
+            .map(|slice| slice["endpoints"].as_array().unwrap().len())
+            .collect()
     };
     assert_eq!(sizes(&slices), [100, 50]);
     assert_eq!(run(&web, &words(0..180), &mut slices), 1);
@@ -155,8 +179,10 @@ fn pods_with_different_ports_have_separate_slices() {
 fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
     for address in ["None", "10.96.0.9"] {
         let port = json!({ "port": 7000, "protocol": "TCP", "targetPort": "gossip" });
-        let (peers, mut slices) =
-            (service(json!({ "clusterIP": address, "ports": [port] })), BTreeMap::new());
+        let (peers, mut slices) = (
+            service(json!({ "clusterIP": address, "ports": [port] })),
+            BTreeMap::new(),
+        );
         run(&peers, "", &mut slices);
         assert_eq!(run(&peers, "1!", &mut slices), 1);
         assert_eq!(print(&slices), ": p1!~");
@@ -181,7 +207,9 @@ fn the_slices_of_an_earlier_service_are_replaced() {
         run(&web, pods, &mut slices);
         web.metadata.uid = "later".to_owned();
         assert_eq!(run(&web, pods, &mut slices), 2);
-        let owners = slices.values().map(|slice| slice["metadata"]["ownerReferences"][0]["uid"].as_str());
+        let owners = slices
+            .values()
+            .map(|slice| slice["metadata"]["ownerReferences"][0]["uid"].as_str());
         assert_eq!(Vec::from_iter(owners), [Some("later")]);
         assert_eq!(run(&web, pods, &mut slices), 0);
     }
@@ -189,7 +217,10 @@ fn the_slices_of_an_earlier_service_are_replaced() {
 
 #[test]
 fn each_family_has_its_slice_and_a_slice_that_is_being_deleted_is_replaced() {
-    let (mut web, mut slices) = (service(json!({ "ipFamilies": ["IPv4", "IPv6"] })), BTreeMap::new());
+    let (mut web, mut slices) = (
+        service(json!({ "ipFamilies": ["IPv4", "IPv6"] })),
+        BTreeMap::new(),
+    );
     run(&web, "1!", &mut slices);
     assert_eq!(print(&slices), "8080: p1!~ | :");
     web.spec.ip_families.pop();
@@ -222,7 +253,10 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             panic!("no object")
         };
         let address = &tree["subsets"][0]["notReadyAddresses"][0];
-        assert_eq!((&address["ip"], &address["hostname"]), (&json!("fd00::1"), &hostname));
+        assert_eq!(
+            (&address["ip"], &address["hostname"]),
+            (&json!("fd00::1"), &hostname)
+        );
         assert_eq!(tree["subsets"][0]["ports"][0]["port"], 3);
         let view = slices::EndpointSliceView {
             service: &service,
@@ -241,7 +275,9 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
 #[test]
 fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
-    let words: String = (0..1250).map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 })).collect();
+    let words: String = (0..1250)
+        .map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 }))
+        .collect();
     let Some(subsets::EndpointsAction::Create(tree)) =
         subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
     else {
@@ -250,7 +286,10 @@ fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let sizes = [0, 1].map(|at| tree["subsets"][at]["addresses"].as_array().unwrap().len());
     assert_eq!(sizes, [800, 200]);
     assert!(tree["subsets"][0]["notReadyAddresses"].is_null());
-    assert_eq!(tree["metadata"]["annotations"]["endpoints.kubernetes.io/over-capacity"], "truncated");
+    assert_eq!(
+        tree["metadata"]["annotations"]["endpoints.kubernetes.io/over-capacity"],
+        "truncated"
+    );
 }
 
 #[test]
@@ -289,11 +328,19 @@ fn subsets_group_ports_with_the_same_addresses() {
         { "name": "b", "port": 90, "protocol": "TCP", "targetPort": "http" },
     ] }));
     check(&two, "", json!([]));
-    check(&two, "1! 2 3!-", json!([[["10.1.0.1"], ["10.1.0.2"], [8080, 8080]]]));
+    check(
+        &two,
+        "1! 2 3!-",
+        json!([[["10.1.0.1"], ["10.1.0.2"], [8080, 8080]]]),
+    );
     check(
         &two,
         "1!:81 2!:82",
-        json!([[["10.1.0.1", "10.1.0.2"], [], [8080]], [["10.1.0.1"], [], [81]], [["10.1.0.2"], [], [82]],]),
+        json!([
+            [["10.1.0.1", "10.1.0.2"], [], [8080]],
+            [["10.1.0.1"], [], [81]],
+            [["10.1.0.2"], [], [82]],
+        ]),
     );
 }
 
@@ -305,10 +352,15 @@ fn ports_and_pods_do_not_multiply() {
     );
     let service = service(json!({ "ports": ports.collect::<Vec<_>>() }));
     let count = |trees: &[Value], field: &str| {
-        trees.iter().map(|tree| tree[field].as_array().unwrap().len()).sum::<usize>()
+        trees
+            .iter()
+            .map(|tree| tree[field].as_array().unwrap().len())
+            .sum::<usize>()
     };
     for (numbers, expected) in [(1, (5000, 25)), (25, (100_000, 20))] {
-        let pods: Vec<_> = (0..25).map(|at| pod(&format!("{at}!:{}", 1 + at % numbers))).collect();
+        let pods: Vec<_> = (0..25)
+            .map(|at| pod(&format!("{at}!:{}", 1 + at % numbers)))
+            .collect();
         let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("a new object")
         };

@@ -33,9 +33,17 @@ impl TriggerTimeTracker {
         };
         let changes: BTreeMap<String, Timestamp> = pods.iter().filter_map(changed).collect();
         let created = service.metadata.creation_timestamp;
-        let new = changes.iter().filter(|(name, at)| seen.pods.get(*name).is_none_or(|old| *at > old));
-        let first = new.map(|(_, at)| *at).chain(created.filter(|_| created > seen.service)).min();
-        *seen = ChangeTimes { service: created, pods: changes };
+        let new = changes
+            .iter()
+            .filter(|(name, at)| seen.pods.get(*name).is_none_or(|old| *at > old));
+        let first = new
+            .map(|(_, at)| *at)
+            .chain(created.filter(|_| created > seen.service))
+            .min();
+        *seen = ChangeTimes {
+            service: created,
+            pods: changes,
+        };
         first
     }
 

@@ -60,7 +60,10 @@ pub(crate) struct GraphNode {
 
 impl GraphNode {
     pub(crate) fn new(kind: &Arc<VersionedKind>, object: &Arc<OwnershipMetadata>) -> GraphNode {
-        GraphNode { kind: Arc::clone(kind), object: Arc::clone(object) }
+        GraphNode {
+            kind: Arc::clone(kind),
+            object: Arc::clone(object),
+        }
     }
 
     pub(crate) fn identity(&self) -> GcObjectId {
@@ -96,7 +99,9 @@ impl GraphNode {
 
     /// Whether the object waits for the deletion of its blocking dependents.
     pub(crate) fn foreground(&self) -> bool {
-        self.object.deletion.is_some_and(|deletion| deletion.is_foreground)
+        self.object
+            .deletion
+            .is_some_and(|deletion| deletion.is_foreground)
     }
 
     /// Whether the object waits until its dependents no longer refer to it.
@@ -204,7 +209,10 @@ impl OwnerGraph {
     /// The observed dependents of an orphaning owner. Those that are observed later get it in [`OwnerGraph::late_owners`].
     pub(crate) fn start_orphaning(&mut self, owner: &GraphNode) -> Vec<GcObjectId> {
         self.late.orphaning(owner.uid(), owner.position());
-        self.dependents(owner.uid()).iter().map(|item| item.identity()).collect()
+        self.dependents(owner.uid())
+            .iter()
+            .map(|item| item.identity())
+            .collect()
     }
 
     /// The uids of the owners that would have orphaned an object if it had been observed in time.
@@ -214,7 +222,10 @@ impl OwnerGraph {
 
     /// The dependents that must be deleted before the owner in a foreground deletion.
     pub(crate) fn blocking(&self, owner: &str) -> Vec<&GraphNode> {
-        self.dependents(owner).into_iter().filter(|item| item.blocks(owner)).collect()
+        self.dependents(owner)
+            .into_iter()
+            .filter(|item| item.blocks(owner))
+            .collect()
     }
 
     /// The references of an object, if each matches an observed owner that is not being deleted. The removal of one of them
@@ -236,7 +247,10 @@ impl OwnerGraph {
 
     /// Whether a dependent of this owner was set aside.
     pub(crate) fn has_set_aside(&self, owner: &str) -> bool {
-        self.aside.iter().flat_map(GraphNode::owners).any(|reference| reference.uid == owner)
+        self.aside
+            .iter()
+            .flat_map(GraphNode::owners)
+            .any(|reference| reference.uid == owner)
     }
 
     /// Records an object that was created or changed.
@@ -256,9 +270,15 @@ impl OwnerGraph {
             self.unlink(&reference.uid, uid);
         }
         for reference in item.owners() {
-            self.dependents.entry(reference.uid.clone()).or_default().insert(uid.to_owned());
+            self.dependents
+                .entry(reference.uid.clone())
+                .or_default()
+                .insert(uid.to_owned());
         }
-        let added = item.owners().iter().filter(|reference| !old_owners.contains(reference));
+        let added = item
+            .owners()
+            .iter()
+            .filter(|reference| !old_owners.contains(reference));
         let mut is_doubtful = self.late.observe(uid, item.position(), item.owners());
         for reference in added {
             is_doubtful |= self.is_doubtful(&item, reference, &mut found);
@@ -278,7 +298,9 @@ impl OwnerGraph {
         let mut found = GraphEffects::default();
         self.aside.remove(uid);
         self.late.remove(uid);
-        let Some(item) = self.items.take(uid) else { return found };
+        let Some(item) = self.items.take(uid) else {
+            return found;
+        };
         for reference in item.owners() {
             self.unlink(&reference.uid, uid);
             if self.get(&reference.uid).is_some_and(GraphNode::foreground) {
@@ -322,7 +344,9 @@ impl OwnerGraph {
         reference: &OwnerReference,
         found: &mut GraphEffects,
     ) -> bool {
-        let Some(owner) = self.get(&reference.uid).filter(|owner| *owner != dependent) else { return true };
+        let Some(owner) = self.get(&reference.uid).filter(|owner| *owner != dependent) else {
+            return true;
+        };
         if owner.is_in_other_namespace(dependent) {
             let (dependent, reference) = (dependent.identity(), reference.clone());
             found.wrong.push(CrossNamespaceOwner { dependent, reference });
@@ -334,8 +358,15 @@ impl OwnerGraph {
 
     /// Checks the references to an owner that was observed after its dependents.
     fn check_dependents(&self, owner: &GraphNode, found: &mut GraphEffects) {
-        for dependent in self.dependents(owner.uid()).into_iter().filter(|dependent| *dependent != owner) {
-            let references = dependent.owners().iter().filter(|reference| reference.uid == owner.uid());
+        for dependent in self
+            .dependents(owner.uid())
+            .into_iter()
+            .filter(|dependent| *dependent != owner)
+        {
+            let references = dependent
+                .owners()
+                .iter()
+                .filter(|reference| reference.uid == owner.uid());
             for reference in references {
                 let is_invalid = owner.is_in_other_namespace(dependent);
                 if is_invalid {
@@ -351,7 +382,10 @@ impl OwnerGraph {
 
     /// Adds the owners that no longer have to wait for this dependent.
     fn unblock(&self, old_owners: &[OwnerReference], item: &GraphNode, found: &mut GraphEffects) {
-        for reference in old_owners.iter().filter(|reference| reference.block_owner_deletion == Some(true)) {
+        for reference in old_owners
+            .iter()
+            .filter(|reference| reference.block_owner_deletion == Some(true))
+        {
             let known = reference.uid != item.uid() && self.items.contains(reference.uid.as_str());
             if known && !item.blocks(&reference.uid) {
                 found.work.push(GcTask::Collect(reference.uid.clone()));
@@ -417,15 +451,21 @@ mod tests {
                     GcTask::Orphan(uid) => format!("orphan:{uid}"),
                 })
                 .collect();
-            words.extend(found.wrong.iter().map(|wrong| format!("wrong:{}", wrong.dependent.uid)));
+            words.extend(
+                found
+                    .wrong
+                    .iter()
+                    .map(|wrong| format!("wrong:{}", wrong.dependent.uid)),
+            );
             assert_eq!(words.join(" "), *expect, "after {step}");
         }
     }
 
     fn item(step: &str) -> GraphNode {
         let (step, namespace) = step.split_once('@').unwrap_or((step, "a"));
-        let deleting_with =
-            [('?', FOREGROUND), ('~', ORPHAN)].into_iter().find(|(mark, _)| step.ends_with(*mark));
+        let deleting_with = [('?', FOREGROUND), ('~', ORPHAN)]
+            .into_iter()
+            .find(|(mark, _)| step.ends_with(*mark));
         let step = step.trim_end_matches(['?', '~']);
         let mut parts = step.split('<');
         let uid = parts.next().unwrap_or_default();
@@ -437,8 +477,14 @@ mod tests {
             "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
             "ownerReferences": Vec::from_iter(parts.map(reference)),
         }});
-        let kind = VersionedKind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };
-        GraphNode::new(&Arc::new(kind), &Arc::new(json_tree::from_value(object).expect("an object")))
+        let kind = VersionedKind {
+            api_version: "v1".to_owned(),
+            kind: "Thing".to_owned(),
+        };
+        GraphNode::new(
+            &Arc::new(kind),
+            &Arc::new(json_tree::from_value(object).expect("an object")),
+        )
     }
 
     fn reference(part: &str) -> OwnerReference {
@@ -460,14 +506,32 @@ mod tests {
             graph.observe(item(owner));
         }
         graph.add_absent(&reference("gone"), "a");
-        let steps = ["d<o", "d<o<!p", "d<o?", "d", "d<o<unseen", "d<going", "d<far", "d<gone"];
-        let solid = steps.into_iter().filter(|step| graph.solid_owners(&item(step)).is_some());
+        let steps = [
+            "d<o",
+            "d<o<!p",
+            "d<o?",
+            "d",
+            "d<o<unseen",
+            "d<going",
+            "d<far",
+            "d<gone",
+        ];
+        let solid = steps
+            .into_iter()
+            .filter(|step| graph.solid_owners(&item(step)).is_some());
         assert_eq!(Vec::from_iter(solid), ["d<o", "d<o<!p"]);
     }
 
     #[test]
     fn dependents_are_checked_when_the_owner_is_deleted() {
-        check(&[("o", ""), ("d<o", ""), ("e<o", ""), ("-o", "d e"), ("-d", ""), ("-e", "")]);
+        check(&[
+            ("o", ""),
+            ("d<o", ""),
+            ("e<o", ""),
+            ("-o", "d e"),
+            ("-d", ""),
+            ("-e", ""),
+        ]);
     }
 
     #[test]

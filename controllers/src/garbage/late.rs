@@ -36,10 +36,18 @@ impl LateDependents {
     pub(super) fn observe(&mut self, uid: &str, position: u64, references: &[OwnerReference]) -> bool {
         let earlier = self.dependents.remove(uid).unwrap_or_default();
         let is_late = |owner: &&String| {
-            earlier.contains(owner) || self.owners.get(*owner).is_some_and(|deleted| position <= *deleted)
+            earlier.contains(owner)
+                || self
+                    .owners
+                    .get(*owner)
+                    .is_some_and(|deleted| position <= *deleted)
         };
-        let owners: Vec<String> =
-            references.iter().map(|reference| &reference.uid).filter(is_late).cloned().collect();
+        let owners: Vec<String> = references
+            .iter()
+            .map(|reference| &reference.uid)
+            .filter(is_late)
+            .cloned()
+            .collect();
         if owners.is_empty() {
             return false;
         }
@@ -63,7 +71,10 @@ mod tests {
 
     #[test]
     fn a_dependent_is_late_until_it_loses_a_reference_from_before_the_deletion() {
-        let to = |uid: &str| OwnerReference { uid: uid.to_owned(), ..OwnerReference::default() };
+        let to = |uid: &str| OwnerReference {
+            uid: uid.to_owned(),
+            ..OwnerReference::default()
+        };
         let mut late = LateDependents::default();
         late.orphaning("gone", 5);
         assert!(!late.observe("after", 6, &[to("gone")]));

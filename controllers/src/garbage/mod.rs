@@ -82,12 +82,18 @@ pub(crate) fn start(
             quarantine: quarantine.clone(),
             attempt: attempt.clone(),
         };
-        let listeners =
-            MonitorListeners { known: known.clone(), emptied: emptied.clone(), freed: freed.clone() };
+        let listeners = MonitorListeners {
+            known: known.clone(),
+            emptied: emptied.clone(),
+            freed: freed.clone(),
+        };
         let monitors = ResourceMonitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
         let (ready, queue) = (Arc::clone(&monitors).synced(), known.queue.clone());
-        let collector =
-            Arc::new(GarbageCollector { client: client.clone(), known, monitors: Arc::clone(&monitors) });
+        let collector = Arc::new(GarbageCollector {
+            client: client.clone(),
+            known,
+            monitors: Arc::clone(&monitors),
+        });
         metrics.remove(NAME);
         metrics.add(NAME, &queue);
         futures::future::join(
@@ -95,7 +101,11 @@ pub(crate) fn start(
             controller_runtime::controller::run(collector, queue, WORKERS, vec![ready], attempt),
         )
     };
-    starter.spawn(panics::restarting(NAME, starter.cancel.clone(), start).map(drop).boxed());
+    starter.spawn(
+        panics::restarting(NAME, starter.cancel.clone(), start)
+            .map(drop)
+            .boxed(),
+    );
 }
 
 impl SharedGraph {
@@ -129,7 +139,10 @@ impl SharedGraph {
             GcTask::Collect(uid) => (COLLECT, uid),
             GcTask::Orphan(uid) => (ORPHAN, uid),
         };
-        let key = self.lock().get(uid).map(|item| ObjectKey::new(item.namespace(), format!("{kind}/{uid}")));
+        let key = self
+            .lock()
+            .get(uid)
+            .map(|item| ObjectKey::new(item.namespace(), format!("{kind}/{uid}")));
         key.into_iter().for_each(|key| self.queue.add(key));
     }
 
@@ -176,7 +189,11 @@ impl Reconcile for GarbageCollector {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let (kind, uid) = key.name.split_once('/').expect("a key has the kind of its work");
-        if kind == ORPHAN { self.orphan(uid).await } else { self.collect(uid).await }
+        if kind == ORPHAN {
+            self.orphan(uid).await
+        } else {
+            self.collect(uid).await
+        }
     }
 }
 
@@ -191,7 +208,9 @@ enum OwnerLookup {
 
 impl GarbageCollector {
     async fn collect(&self, uid: &str) -> Result<Action, kube::Error> {
-        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Action::AwaitChange) };
+        let Some(item) = self.known.lock().get(uid).cloned() else {
+            return Ok(Action::AwaitChange);
+        };
         // Nothing can stop the deletion, and its end queues the dependents.
         if item.deleting() && !item.foreground() {
             return Ok(Action::AwaitChange);
@@ -202,7 +221,9 @@ impl GarbageCollector {
             return Ok(Action::AwaitChange);
         }
         let identity = item.identity();
-        let Some(resource) = self.resource(&identity) else { return Ok(Action::Retry) };
+        let Some(resource) = self.resource(&identity) else {
+            return Ok(Action::Retry);
+        };
         let late_owners = self.known.lock().late_owners(uid);
         if !late_owners.is_empty() {
             self.remove_owners(&resource, &identity, &late_owners).await?;
@@ -249,7 +270,10 @@ impl GarbageCollector {
         }
         let dependents = self.dependents(&identity.uid);
         let has = |name: &str| latest.finalizers.iter().any(|finalizer| finalizer == name);
-        let finalizers = GcFinalizers { orphan: has(ORPHAN), foreground: has(FOREGROUND) };
+        let finalizers = GcFinalizers {
+            orphan: has(ORPHAN),
+            foreground: has(FOREGROUND),
+        };
         match plan::plan(&owners, finalizers, dependents) {
             GcDecision::Keep => return Ok(next),
             GcDecision::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
@@ -275,7 +299,10 @@ impl GarbageCollector {
         let find_blocking = || -> Vec<(String, bool)> {
             let graph = self.known.lock();
             let items = graph.blocking(&identity.uid);
-            items.iter().map(|item| (item.uid().to_owned(), item.foreground())).collect()
+            items
+                .iter()
+                .map(|item| (item.uid().to_owned(), item.foreground()))
+                .collect()
         };
         let mut blocking = find_blocking();
         if blocking.is_empty() {
@@ -295,16 +322,24 @@ impl GarbageCollector {
 
     async fn orphan(&self, uid: &str) -> Result<Action, kube::Error> {
         self.monitors.caught_up().await;
-        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Action::AwaitChange) };
+        let Some(item) = self.known.lock().get(uid).cloned() else {
+            return Ok(Action::AwaitChange);
+        };
         let identity = item.identity();
-        let Some(resource) = self.resource(&identity) else { return Ok(Action::Retry) };
+        let Some(resource) = self.resource(&identity) else {
+            return Ok(Action::Retry);
+        };
         let dependents = self.known.lock().start_orphaning(&item);
         let owner = [uid.to_owned()];
         let each = futures::stream::iter(dependents).map(|dependent| {
             let owner = &owner;
             async move {
-                let Some(resource) = self.resource(&dependent) else { return Ok(false) };
-                self.remove_owners(&resource, &dependent, owner).await.map(|()| true)
+                let Some(resource) = self.resource(&dependent) else {
+                    return Ok(false);
+                };
+                self.remove_owners(&resource, &dependent, owner)
+                    .await
+                    .map(|()| true)
             }
         });
         let answers: Vec<Result<bool, kube::Error>> =
@@ -327,7 +362,9 @@ impl GarbageCollector {
         if self.known.lock().has_set_aside(&identity.uid) {
             return Ok(Action::RequeueAfter(OBSERVE_PAUSE));
         }
-        self.remove_finalizer(resource, identity, finalizer).await.map(|()| Action::AwaitChange)
+        self.remove_finalizer(resource, identity, finalizer)
+            .await
+            .map(|()| Action::AwaitChange)
     }
 
     async fn owner(&self, reference: &OwnerReference, namespace: &str) -> Result<OwnerLookup, kube::Error> {
@@ -343,7 +380,11 @@ impl GarbageCollector {
             return Ok(OwnerLookup::Invalid);
         }
         let namespace = if resource.namespaced { namespace } else { "" };
-        let owner = match self.client.get_metadata(&resource, namespace, &reference.name).await {
+        let owner = match self
+            .client
+            .get_metadata(&resource, namespace, &reference.name)
+            .await
+        {
             Ok(owner) if owner.metadata.uid == reference.uid => owner.metadata,
             Err(error) if !failure::is_not_found(&error) => return Err(error),
             // A version that is no longer served says nothing about an owner whose deletion no watch has reported.
@@ -357,7 +398,11 @@ impl GarbageCollector {
             }
         };
         let waiting = owner.deleting() && owner.finalizers.iter().any(|name| name == FOREGROUND);
-        let state = if waiting { OwnerState::Waiting } else { OwnerState::Solid };
+        let state = if waiting {
+            OwnerState::Waiting
+        } else {
+            OwnerState::Solid
+        };
         let followed = self.monitors.follows(&resource);
         let observed = !followed || self.known.lock().get(&reference.uid).is_some();
         Ok(OwnerLookup::State(state, observed))
@@ -382,7 +427,11 @@ impl GarbageCollector {
         resource: &ResourceType,
         identity: &GcObjectId,
     ) -> Result<Option<PartialObject>, kube::Error> {
-        match self.client.get_metadata(resource, &identity.namespace, &identity.name).await {
+        match self
+            .client
+            .get_metadata(resource, &identity.namespace, &identity.name)
+            .await
+        {
             Ok(object) if object.metadata.uid == identity.uid => Ok(Some(object)),
             Ok(_) => Ok(None),
             Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => Ok(None),
@@ -407,15 +456,23 @@ impl GarbageCollector {
             }),
             ..DeleteOptions::default()
         };
-        let mut answer = self.client.delete(resource, &identity.namespace, &identity.name, &options).await;
+        let mut answer = self
+            .client
+            .delete(resource, &identity.namespace, &identity.name, &options)
+            .await;
         if let (Err(error), Some(checked)) = (&answer, checked)
             && failure::is_conflict(error)
             && let Some(now) = self.read(resource, identity).await?
             && now.metadata.owner_references == checked.owner_references
         {
-            options.preconditions =
-                Some(Preconditions { uid: Some(identity.uid.clone()), resource_version: None });
-            answer = self.client.delete(resource, &identity.namespace, &identity.name, &options).await;
+            options.preconditions = Some(Preconditions {
+                uid: Some(identity.uid.clone()),
+                resource_version: None,
+            });
+            answer = self
+                .client
+                .delete(resource, &identity.namespace, &identity.name, &options)
+                .await;
         }
         match answer {
             Err(error) if failure::is_not_found(&error) => {
@@ -434,8 +491,10 @@ impl GarbageCollector {
         identity: &GcObjectId,
         owners: &[String],
     ) -> Result<(), kube::Error> {
-        let removed: Vec<Value> =
-            owners.iter().map(|uid| json!({ "$patch": "delete", "uid": uid })).collect();
+        let removed: Vec<Value> = owners
+            .iter()
+            .map(|uid| json!({ "$patch": "delete", "uid": uid }))
+            .collect();
         let patch = json!({ "metadata": { "ownerReferences": removed, "uid": identity.uid } });
         let owners: BTreeSet<&String> = owners.iter().collect();
         self.patch_owners(resource, identity, &patch, |references| {
@@ -450,9 +509,16 @@ impl GarbageCollector {
         identity: &GcObjectId,
         references: &[OwnerReference],
     ) -> Result<(), kube::Error> {
-        let blocking = references.iter().filter(|reference| reference.block_owner_deletion == Some(true));
+        let blocking = references
+            .iter()
+            .filter(|reference| reference.block_owner_deletion == Some(true));
         let unblocked: Vec<Value> = blocking
-            .map(|reference| json!(OwnerReference { block_owner_deletion: Some(false), ..reference.clone() }))
+            .map(|reference| {
+                json!(OwnerReference {
+                    block_owner_deletion: Some(false),
+                    ..reference.clone()
+                })
+            })
             .collect();
         let patch = json!({ "metadata": { "ownerReferences": unblocked, "uid": identity.uid } });
         self.patch_owners(resource, identity, &patch, |references| {
@@ -473,20 +539,29 @@ impl GarbageCollector {
         change: impl FnOnce(&mut Vec<OwnerReference>),
     ) -> Result<(), kube::Error> {
         let path = (identity.namespace.as_str(), identity.name.as_str(), "");
-        match self.client.patch(resource, path, PatchKind::Strategic, strategic).await {
+        match self
+            .client
+            .patch(resource, path, PatchKind::Strategic, strategic)
+            .await
+        {
             // A dependent that keeps its reference to an orphaning owner would be deleted after it.
             Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => return Ok(()),
             Err(error) if !failure::is_unsupported_media_type(&error) => return Err(error),
             Ok(_) => return Ok(()),
             Err(_) => {}
         }
-        let Some(mut latest) = self.read(resource, identity).await? else { return Ok(()) };
+        let Some(mut latest) = self.read(resource, identity).await? else {
+            return Ok(());
+        };
         change(&mut latest.metadata.owner_references);
         let patch = json!({ "metadata": {
             "resourceVersion": latest.metadata.resource_version,
             "ownerReferences": latest.metadata.owner_references,
         } });
-        self.client.patch(resource, path, PatchKind::Merge, &patch).await.map(|_| ())
+        self.client
+            .patch(resource, path, PatchKind::Merge, &patch)
+            .await
+            .map(|_| ())
     }
 
     async fn remove_finalizer(
@@ -495,9 +570,15 @@ impl GarbageCollector {
         identity: &GcObjectId,
         finalizer: &str,
     ) -> Result<(), kube::Error> {
-        let Some(latest) = self.read(resource, identity).await? else { return Ok(()) };
-        let rest: Vec<&String> =
-            latest.metadata.finalizers.iter().filter(|name| *name != finalizer).collect();
+        let Some(latest) = self.read(resource, identity).await? else {
+            return Ok(());
+        };
+        let rest: Vec<&String> = latest
+            .metadata
+            .finalizers
+            .iter()
+            .filter(|name| *name != finalizer)
+            .collect();
         if rest.len() == latest.metadata.finalizers.len() {
             return Ok(());
         }

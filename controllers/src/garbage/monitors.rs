@@ -131,7 +131,11 @@ impl ResourceMonitors {
     /// Waits for a discovery that covers so many changes, and for the lists of its resources. Returns whether all have come.
     async fn listed_after(&self, changes: u64) -> bool {
         // The sender lives as long as `self`.
-        let _ = self.covered.subscribe().wait_for(|covered| *covered >= Some(changes)).await;
+        let _ = self
+            .covered
+            .subscribe()
+            .wait_for(|covered| *covered >= Some(changes))
+            .await;
         let lists: Vec<_> = self
             .lock()
             .values()
@@ -151,7 +155,11 @@ impl ResourceMonitors {
 
     /// The resource of a kind.
     pub(super) fn find(&self, api_version: &str, kind: &str) -> Option<ResourceType> {
-        self.catalog.read().unwrap_or_else(PoisonError::into_inner).find(api_version, kind).cloned()
+        self.catalog
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .find(api_version, kind)
+            .cloned()
     }
 
     /// Whether the graph contains the objects of a resource.
@@ -177,8 +185,11 @@ impl ResourceMonitors {
             })
             .map(|served| served.resource.clone())
             .collect();
-        let unreadable: Vec<String> =
-            catalog.failed.iter().map(|(group_version, _)| group_version.clone()).collect();
+        let unreadable: Vec<String> = catalog
+            .failed
+            .iter()
+            .map(|(group_version, _)| group_version.clone())
+            .collect();
         *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
         let mut followed = self.lock();
         followed.retain(|resource, monitor| {
@@ -190,7 +201,9 @@ impl ResourceMonitors {
             keep
         });
         for resource in wanted {
-            followed.entry(resource.clone()).or_insert_with(|| self.follow(resource));
+            followed
+                .entry(resource.clone())
+                .or_insert_with(|| self.follow(resource));
         }
     }
 
@@ -201,12 +214,16 @@ impl ResourceMonitors {
         let (group, plural) = (resource.group.to_string(), resource.plural.to_string());
         // Updates of these resources can reduce the usage that quotas count.
         let varies = group.is_empty() && ["services", "persistentvolumeclaims"].contains(&plural.as_str());
-        let kind =
-            Arc::new(VersionedKind { api_version: resource.api_version(), kind: resource.kind.to_string() });
+        let kind = Arc::new(VersionedKind {
+            api_version: resource.api_version(),
+            kind: resource.kind.to_string(),
+        });
         let defines = DEFINITIONS.contains(&&*resource.plural);
         cache.on_change(move |change| {
             // Another uid under the same name means that the old object was deleted between two lists.
-            let replaced = change.old.filter(|old| change.new.is_none_or(|new| new.uid() != old.uid()));
+            let replaced = change
+                .old
+                .filter(|old| change.new.is_none_or(|new| new.uid() != old.uid()));
             if let Some(old) = replaced {
                 listeners.known.remove(old.uid());
                 listeners.emptied.object_deleted(old.namespace());
@@ -223,8 +240,16 @@ impl ResourceMonitors {
             }
         });
         let cancel = self.cancel.child_token();
-        tokio::spawn(cache.follow(self.reader.clone(), WatchSource::metadata(&resource), cancel.clone()));
-        ResourceMonitor { cache, cancel, started: Instant::now() }
+        tokio::spawn(cache.follow(
+            self.reader.clone(),
+            WatchSource::metadata(&resource),
+            cancel.clone(),
+        ));
+        ResourceMonitor {
+            cache,
+            cancel,
+            started: Instant::now(),
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ResourceType, ResourceMonitor>> {

@@ -63,13 +63,19 @@ impl<'de> Deserialize<'de> for OwnershipMetadata {
             deletion_timestamp,
         } = OwnershipFields::deserialize(deserializer)?.metadata;
         let has = |wanted: &str| finalizers.iter().any(|finalizer| finalizer == wanted);
-        let ends = [uid.len(), uid.len() + namespace.len(), uid.len() + namespace.len() + name.len()];
+        let ends = [
+            uid.len(),
+            uid.len() + namespace.len(),
+            uid.len() + namespace.len() + name.len(),
+        ];
         Ok(OwnershipMetadata {
             texts: [&*uid, &namespace, &name, &resource_version].concat().into(),
             ends: ends.map(|end| u32::try_from(end).expect("objects are small")),
             owners: owner_references,
-            deletion: deletion_timestamp
-                .map(|_| PendingDeletion { is_foreground: has(FOREGROUND), is_orphaning: has(ORPHAN) }),
+            deletion: deletion_timestamp.map(|_| PendingDeletion {
+                is_foreground: has(FOREGROUND),
+                is_orphaning: has(ORPHAN),
+            }),
         })
     }
 }

@@ -57,10 +57,16 @@ pub(crate) fn plan(
     if has(OwnerState::Solid) {
         let lost = owners.iter().filter(|(_, state)| *state != OwnerState::Solid);
         let uids: Vec<String> = lost.map(|(reference, _)| reference.uid.clone()).collect();
-        return if uids.is_empty() { GcDecision::Keep } else { GcDecision::RemoveOwners(uids) };
+        return if uids.is_empty() {
+            GcDecision::Keep
+        } else {
+            GcDecision::RemoveOwners(uids)
+        };
     }
     if has(OwnerState::Waiting) && dependents != DependentsState::None {
-        return GcDecision::DeleteForeground { unblock: dependents == DependentsState::SomeWaiting };
+        return GcDecision::DeleteForeground {
+            unblock: dependents == DependentsState::SomeWaiting,
+        };
     }
     match finalizers {
         GcFinalizers { orphan: true, .. } => GcDecision::Delete("Orphan"),
@@ -77,7 +83,10 @@ mod tests {
     /// index.
     fn check(owners: &str, dependents: DependentsState, finalizers: GcFinalizers, expect: &GcDecision) {
         let references: Vec<OwnerReference> = (0..owners.len())
-            .map(|at| OwnerReference { uid: at.to_string(), ..OwnerReference::default() })
+            .map(|at| OwnerReference {
+                uid: at.to_string(),
+                ..OwnerReference::default()
+            })
             .collect();
         let states: Vec<(&OwnerReference, OwnerState)> = references
             .iter()
@@ -96,19 +105,53 @@ mod tests {
 
     #[test]
     fn live_owners_keep_an_object() {
-        let (none, orphan) = (GcFinalizers::default(), GcFinalizers { orphan: true, foreground: true });
+        let (none, orphan) = (
+            GcFinalizers::default(),
+            GcFinalizers {
+                orphan: true,
+                foreground: true,
+            },
+        );
         check("", DependentsState::None, none, &GcDecision::Keep);
         check("ss", DependentsState::Some, none, &GcDecision::Keep);
-        check("sdw", DependentsState::Some, none, &GcDecision::RemoveOwners(vec!["1".into(), "2".into()]));
-        check("dw", DependentsState::Some, none, &GcDecision::DeleteForeground { unblock: false });
-        check("w", DependentsState::SomeWaiting, none, &GcDecision::DeleteForeground { unblock: true });
-        check("w", DependentsState::None, none, &GcDecision::Delete("Background"));
-        check("dd", DependentsState::SomeWaiting, none, &GcDecision::Delete("Background"));
+        check(
+            "sdw",
+            DependentsState::Some,
+            none,
+            &GcDecision::RemoveOwners(vec!["1".into(), "2".into()]),
+        );
+        check(
+            "dw",
+            DependentsState::Some,
+            none,
+            &GcDecision::DeleteForeground { unblock: false },
+        );
+        check(
+            "w",
+            DependentsState::SomeWaiting,
+            none,
+            &GcDecision::DeleteForeground { unblock: true },
+        );
+        check(
+            "w",
+            DependentsState::None,
+            none,
+            &GcDecision::Delete("Background"),
+        );
+        check(
+            "dd",
+            DependentsState::SomeWaiting,
+            none,
+            &GcDecision::Delete("Background"),
+        );
         check("d", DependentsState::None, orphan, &GcDecision::Delete("Orphan"));
         check(
             "d",
             DependentsState::None,
-            GcFinalizers { orphan: false, foreground: true },
+            GcFinalizers {
+                orphan: false,
+                foreground: true,
+            },
             &GcDecision::Delete("Foreground"),
         );
     }

@@ -39,16 +39,27 @@ impl CompletionIndexes {
     }
 
     pub(super) fn contains(&self, index: i32) -> bool {
-        self.0.range(..=index).next_back().is_some_and(|(_, last)| index <= *last)
+        self.0
+            .range(..=index)
+            .next_back()
+            .is_some_and(|(_, last)| index <= *last)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.iter().map(|(first, last)| last.abs_diff(*first) as usize + 1).sum()
+        self.0
+            .iter()
+            .map(|(first, last)| last.abs_diff(*first) as usize + 1)
+            .sum()
     }
 
     /// The indexes below `end`.
     pub(super) fn below(&self, end: i32) -> CompletionIndexes {
-        CompletionIndexes(self.0.range(..end).map(|(first, last)| (*first, (*last).min(end - 1))).collect())
+        CompletionIndexes(
+            self.0
+                .range(..end)
+                .map(|(first, last)| (*first, (*last).min(end - 1)))
+                .collect(),
+        )
     }
 
     /// The indexes that `other` lacks.
@@ -120,7 +131,10 @@ mod tests {
         for one in 0..64 {
             assert!(set(one).iter().eq(members(one)));
             assert!((0..7).filter(|index| set(one).contains(*index)).eq(members(one)));
-            assert_eq!((set(one).len(), set(one).below(3)), (members(one).count(), set(one & 7)));
+            assert_eq!(
+                (set(one).len(), set(one).below(3)),
+                (members(one).count(), set(one & 7))
+            );
             (0..64).for_each(|other| assert_eq!(set(one).without(&set(other)), set(one & !other)));
         }
     }

@@ -57,7 +57,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), jobs.clone());
     pods.on_change(move |change| {
-        for key in owners_of(change, &resources::JOBS.kind, &owners, |job| job.spec.selector.as_ref()) {
+        for key in owners_of(change, &resources::JOBS.kind, &owners, |job| {
+            job.spec.selector.as_ref()
+        }) {
             touched.add(key);
         }
     });
@@ -105,15 +107,29 @@ impl Reconcile for JobController {
         let selector = job.spec.selector.as_ref().unwrap_or(&none);
         let client = &self.control.client;
         let claimed = claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
-        let before = self.backoffs().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
+        let Some((owned, unclaimed)) = claimed else {
+            return Ok(Action::AwaitChange);
+        };
+        let before = self
+            .backoffs()
+            .remove(key)
+            .filter(|(uid, _)| *uid == job.metadata.uid);
         let backoff = before.unwrap_or_default().1;
-        let view = JobView { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), backoff, now };
+        let view = JobView {
+            job: &job,
+            pods: owned.iter().map(Arc::as_ref).collect(),
+            backoff,
+            now,
+        };
         let step = plan::plan(&view);
-        self.backoffs().insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
+        self.backoffs()
+            .insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
         // The deadline of the job does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at {
-            self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
+            self.queue.add_after(
+                key.clone(),
+                Duration::try_from(at.duration_since(now)).unwrap_or_default(),
+            );
         }
         self.execute(&job, step).await?;
         unclaimed.map_or(Ok(Action::AwaitChange), Err)
@@ -130,14 +146,21 @@ impl JobController {
     async fn execute(&self, job: &JobWithText, step: plan::JobPlan) -> Result<(), kube::Error> {
         let key = job.metadata().key();
         if step.status != job.status {
-            let written =
-                write_status(&self.control.client, &resources::JOBS, job.tree(), json!(step.status)).await?;
+            let written = write_status(
+                &self.control.client,
+                &resources::JOBS,
+                job.tree(),
+                json!(step.status),
+            )
+            .await?;
             if let Some(position) = written {
-                self.job_written.wrote(&key, position, controller_runtime::clock::now());
+                self.job_written
+                    .wrote(&key, position, controller_runtime::clock::now());
             }
         }
         for event in step.events {
-            self.control.event(job.metadata(), event.severity, &event.reason, event.message);
+            self.control
+                .event(job.metadata(), event.severity, &event.reason, event.message);
         }
         let releases = step.release.iter().map(|name| self.release(&key, name));
         let answers = futures::future::join_all(releases).await;
@@ -162,14 +185,22 @@ impl JobController {
         if plan::is_indexed(job) {
             return self.control.create_distinct(job.metadata(), &pods).await;
         }
-        self.control.create_all(job.metadata(), &pods.iter().collect::<Vec<_>>()).await.map(drop)
+        self.control
+            .create_all(job.metadata(), &pods.iter().collect::<Vec<_>>())
+            .await
+            .map(drop)
     }
 
     /// Removes the finalizer of a pod that has been counted.
     async fn release(&self, key: &ObjectKey, name: &str) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
         let path = (key.namespace.as_str(), name, "");
-        match self.control.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+        match self
+            .control
+            .client
+            .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
+            .await
+        {
             Ok(written) => {
                 self.control.wrote(key, &written.metadata);
                 Ok(())
@@ -186,13 +217,20 @@ impl JobController {
         finished: Option<Timestamp>,
         now: Timestamp,
     ) -> Result<Action, kube::Error> {
-        let seconds = job.spec.ttl_seconds_after_finished.filter(|_| !job.metadata().deleting());
+        let seconds = job
+            .spec
+            .ttl_seconds_after_finished
+            .filter(|_| !job.metadata().deleting());
         let (Some(seconds), Some(finished)) = (seconds, finished) else {
             return Ok(Action::AwaitChange);
         };
-        let at = finished.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX);
+        let at = finished
+            .saturating_add(SignedDuration::from_secs(seconds))
+            .unwrap_or(Timestamp::MAX);
         if at > now {
-            return Ok(Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
+            return Ok(Action::RequeueAfter(
+                Duration::try_from(at.duration_since(now)).unwrap_or_default(),
+            ));
         }
         let ObjectKey { namespace, name } = job.metadata().key();
         // The time to live may have been extended since the job was cached.
@@ -205,7 +243,11 @@ impl JobController {
             preconditions,
             ..DeleteOptions::default()
         };
-        match self.cleaner.delete(&resources::JOBS, &namespace, &name, &options).await {
+        match self
+            .cleaner
+            .delete(&resources::JOBS, &namespace, &name, &options)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
         }
@@ -215,7 +257,10 @@ impl JobController {
 /// The pod that a job's template describes.
 fn common_pod(job: &JobWithText) -> Value {
     let mut pod = pod_of(&job.tree(), &resources::JOBS, job.metadata());
-    let mut finalizers = pod["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let mut finalizers = pod["metadata"]["finalizers"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     finalizers.retain(|other| *other != FINALIZER);
     finalizers.push(json!(FINALIZER));
     pod["metadata"]["finalizers"] = Value::Array(finalizers);

@@ -152,7 +152,11 @@ impl<'a> JobPodCounts<'a> {
         };
         let mut tally = JobPodCounts {
             active: view.pods.iter().copied().filter(|pod| pod.active()).collect(),
-            terminating: view.pods.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count(),
+            terminating: view
+                .pods
+                .iter()
+                .filter(|pod| pod.metadata.deleting() && !pod.terminal())
+                .count(),
             newly_failed,
             succeeded,
             failed,
@@ -171,8 +175,12 @@ impl<'a> JobPodCounts<'a> {
 
     /// Advances the count of each terminal pod by one of the three writes.
     fn count(&self, view: &JobView<'_>, outcome: Option<&end::JobOutcome>, step: &mut JobPlan) {
-        let tracked_uids: BTreeSet<&str> =
-            view.pods.iter().filter(|pod| tracked(pod)).map(|pod| pod.metadata.uid.as_str()).collect();
+        let tracked_uids: BTreeSet<&str> = view
+            .pods
+            .iter()
+            .filter(|pod| tracked(pod))
+            .map(|pod| pod.metadata.uid.as_str())
+            .collect();
         let status = &mut step.status;
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
         let settle = |list: &mut Vec<String>| {
@@ -230,7 +238,12 @@ fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
         return release_deleted(view, step);
     }
     let waits_for_end = job.spec.pod_replacement_policy == "Failed";
-    let occupied = active + if waits_for_end { number(tally.terminating) } else { 0 };
+    let occupied = active
+        + if waits_for_end {
+            number(tally.terminating)
+        } else {
+            0
+        };
     let lacking = usize::try_from(wanted - occupied).unwrap_or(0).min(BURST_MAX);
     if lacking == 0 {
         return;
@@ -249,19 +262,32 @@ fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
             .filter_map(|pod| index_of(pod))
             .collect();
         let all = CompletionIndexes::all(job.spec.completions.unwrap_or(0));
-        let left = all.without(&tally.succeeded_indexes).without(&tally.failed_indexes);
+        let left = all
+            .without(&tally.succeeded_indexes)
+            .without(&tally.failed_indexes);
         let open = left.iter().filter(|index| !occupied.contains(index));
         open_indexes(view, tally, open, lacking, &mut step.wake_at)
     } else {
-        vec![NewJobPod { index: None, failures: None, ignored: None }; lacking]
+        vec![
+            NewJobPod {
+                index: None,
+                failures: None,
+                ignored: None
+            };
+            lacking
+        ]
     };
 }
 
 /// Removes the finalizers of the pods that the job no longer wants, so that they do not count as failed.
 fn release_deleted(view: &JobView<'_>, step: &mut JobPlan) {
     let unwanted = |pod: &&&Pod| step.delete.iter().any(|(_, uid)| *uid == pod.metadata.uid) && tracked(pod);
-    let released: Vec<String> =
-        view.pods.iter().filter(unwanted).map(|pod| pod.metadata.name.clone()).collect();
+    let released: Vec<String> = view
+        .pods
+        .iter()
+        .filter(unwanted)
+        .map(|pod| pod.metadata.name.clone())
+        .collect();
     step.release.extend(released);
 }
 
@@ -274,7 +300,11 @@ fn open_indexes(
     wake_at: &mut Option<Timestamp>,
 ) -> Vec<NewJobPod> {
     let Some(limits) = &tally.limits else {
-        let plain = |index| NewJobPod { index: Some(index), failures: None, ignored: None };
+        let plain = |index| NewJobPod {
+            index: Some(index),
+            failures: None,
+            ignored: None,
+        };
         return open.take(lacking).map(plain).collect();
     };
     let mut ready = Vec::new();
@@ -317,18 +347,31 @@ fn surplus(job: &Job, tally: &JobPodCounts<'_>, count: usize) -> Vec<(String, St
     }
     ranked.sort_by_key(|(is_needed, pod)| (*is_needed, progress(pod)));
     let count = count.max(ranked.iter().filter(|(is_needed, ..)| !is_needed).count());
-    all(&ranked.into_iter().take(count.min(BURST_MAX)).map(|(.., pod)| pod).collect::<Vec<_>>())
+    all(&ranked
+        .into_iter()
+        .take(count.min(BURST_MAX))
+        .map(|(.., pod)| pod)
+        .collect::<Vec<_>>())
 }
 
 /// Orders pods by the work that their deletion loses.
 fn progress(pod: &Pod) -> impl Ord + use<> {
-    let state = (!pod.spec.node_name.is_empty(), pod.status.phase == "Running", pod.ready());
-    (state, Reverse((pod.ready_since(), pod.restarts(), pod.metadata.creation_timestamp)))
+    let state = (
+        !pod.spec.node_name.is_empty(),
+        pod.status.phase == "Running",
+        pod.ready(),
+    );
+    (
+        state,
+        Reverse((pod.ready_since(), pod.restarts(), pod.metadata.creation_timestamp)),
+    )
 }
 
 /// The pause after a number of failures, which is at least one.
 pub(super) fn pause(failures: usize) -> SignedDuration {
-    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(10);
+    let doublings = u32::try_from(failures.saturating_sub(1))
+        .unwrap_or(u32::MAX)
+        .min(10);
     (BACKOFF * 2_i32.pow(doublings)).min(BACKOFF_MAX)
 }
 
@@ -336,12 +379,15 @@ pub(super) fn pause(failures: usize) -> SignedDuration {
 /// ended when it was last reported as not ready.
 pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
     let statuses = pod.status.container_statuses.iter();
-    let ends: Option<Vec<Timestamp>> =
-        statuses.map(|status| status.state.terminated.as_ref()?.finished_at).collect();
+    let ends: Option<Vec<Timestamp>> = statuses
+        .map(|status| status.state.terminated.as_ref()?.finished_at)
+        .collect();
     let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
     let unready = unready.and_then(|ready| ready.last_transition_time);
     let ended = ends.into_iter().flatten().max().or(unready);
-    ended.or(pod.metadata.deletion_timestamp).or(pod.metadata.creation_timestamp)
+    ended
+        .or(pod.metadata.deletion_timestamp)
+        .or(pod.metadata.creation_timestamp)
 }
 
 fn write_numbers(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
@@ -364,11 +410,16 @@ fn write_numbers(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPla
 }
 
 fn all(pods: &[&Pod]) -> Vec<(String, String)> {
-    pods.iter().map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone())).collect()
+    pods.iter()
+        .map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone()))
+        .collect()
 }
 
 pub(super) fn tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().any(|finalizer| finalizer == FINALIZER)
+    pod.metadata
+        .finalizers
+        .iter()
+        .any(|finalizer| finalizer == FINALIZER)
 }
 
 /// Whether a pod has failed. A pod that is being deleted counts as failed immediately, unless the job waits
@@ -383,7 +434,10 @@ pub(super) fn has_failed(job: &Job, pod: &Pod) -> bool {
 
 /// Whether another controller runs the job.
 pub(super) fn is_external(job: &Job) -> bool {
-    job.spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER)
+    job.spec
+        .managed_by
+        .as_deref()
+        .is_some_and(|manager| manager != MANAGER)
 }
 
 pub(super) fn is_indexed(job: &Job) -> bool {
@@ -391,7 +445,10 @@ pub(super) fn is_indexed(job: &Job) -> bool {
 }
 
 pub(super) fn index_of(pod: &Pod) -> Option<i32> {
-    pod.metadata.annotations.get(INDEX).and_then(|index| index.parse().ok())
+    pod.metadata
+        .annotations
+        .get(INDEX)
+        .and_then(|index| index.parse().ok())
 }
 
 /// Whether the index of a pod is one of the job's indexes.

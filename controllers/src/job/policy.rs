@@ -20,7 +20,11 @@ pub(super) enum PodFailureAction {
 
 /// Applies the first matching rule. Without one, the failure counts.
 pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
-    let rules = job.spec.pod_failure_policy.as_ref().map_or(&[][..], |policy| &policy.rules);
+    let rules = job
+        .spec
+        .pod_failure_policy
+        .as_ref()
+        .map_or(&[][..], |policy| &policy.rules);
     for (index, rule) in rules.iter().enumerate() {
         let cause = match &rule.on_exit_codes {
             Some(codes) => on_exit_codes(codes, pod),
@@ -41,12 +45,25 @@ pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
 
 /// Describes the container that matches a rule about exit codes, if there is one.
 fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
-    let statuses = pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses);
+    let statuses = pod
+        .status
+        .container_statuses
+        .iter()
+        .chain(&pod.status.init_container_statuses);
     for status in statuses {
-        if codes.container_name.as_ref().is_some_and(|name| *name != status.name) {
+        if codes
+            .container_name
+            .as_ref()
+            .is_some_and(|name| *name != status.name)
+        {
             continue;
         }
-        let Some(code) = status.state.terminated.as_ref().map(|end| end.exit_code).filter(|code| *code != 0)
+        let Some(code) = status
+            .state
+            .terminated
+            .as_ref()
+            .map(|end| end.exit_code)
+            .filter(|code| *code != 0)
         else {
             continue;
         };
@@ -63,11 +80,15 @@ fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
 
 fn on_conditions(patterns: &[ConditionPattern], pod: &Pod) -> Option<String> {
     let has = |pattern: &&ConditionPattern| {
-        pod.condition(&pattern.r#type).is_some_and(|condition| condition.status == pattern.status)
+        pod.condition(&pattern.r#type)
+            .is_some_and(|condition| condition.status == pattern.status)
     };
     let pattern = patterns.iter().find(has)?;
     let metadata = &pod.metadata;
-    Some(format!("Pod {}/{} has condition {}", metadata.namespace, metadata.name, pattern.r#type))
+    Some(format!(
+        "Pod {}/{} has condition {}",
+        metadata.namespace, metadata.name, pattern.r#type
+    ))
 }
 
 /// The message about the first rule that the succeeded indexes fulfill, if there is one.

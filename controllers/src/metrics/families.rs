@@ -22,7 +22,11 @@ pub(crate) struct MetricDescriptor {
 impl MetricDescriptor {
     fn series(&self, values: &[impl AsRef<str>]) -> String {
         debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
-        let pairs = self.labels.iter().zip(values).map(|(name, value)| label(name, value.as_ref()));
+        let pairs = self
+            .labels
+            .iter()
+            .zip(values)
+            .map(|(name, value)| label(name, value.as_ref()));
         pairs.collect::<Vec<String>>().join(",")
     }
 }
@@ -30,7 +34,10 @@ impl MetricDescriptor {
 /// The values of the labels, and the value, of each series of a gauge.
 pub(crate) type GaugeSamples = Vec<(Vec<String>, f64)>;
 
-type GaugeSampler = (&'static MetricDescriptor, Arc<dyn Fn() -> GaugeSamples + Send + Sync>);
+type GaugeSampler = (
+    &'static MetricDescriptor,
+    Arc<dyn Fn() -> GaugeSamples + Send + Sync>,
+);
 
 /// The counters, histograms and gauges of all controllers.
 #[derive(Default)]
@@ -63,7 +70,11 @@ impl MetricFamilies {
         value: f64,
     ) {
         let (labels, mut counted) = (family.series(labels), lock(&self.counted));
-        let new = || CumulativeFamily { help: family.help, bounds, series: BTreeMap::new() };
+        let new = || CumulativeFamily {
+            help: family.help,
+            bounds,
+            series: BTreeMap::new(),
+        };
         let all = &mut counted.entry(family.name).or_insert_with(new).series;
         if all.len() >= SERIES_MAX && !all.contains_key(&labels) {
             return;
@@ -106,7 +117,9 @@ impl CumulativeFamily {
     fn write(&self, name: &str, out: &mut MetricsPage) {
         if self.bounds.is_empty() {
             out.family(name, "counter", self.help);
-            self.series.iter().for_each(|(labels, series)| out.sample(name, labels, series.sum));
+            self.series
+                .iter()
+                .for_each(|(labels, series)| out.sample(name, labels, series.sum));
             return;
         }
         out.family(name, "histogram", self.help);
@@ -126,21 +139,38 @@ mod tests {
     use super::*;
     use crate::ControllerMetrics;
 
-    const COUNTER: MetricDescriptor = MetricDescriptor { name: "c", help: "C.", labels: &["a", "b"] };
-    const HISTOGRAM: MetricDescriptor = MetricDescriptor { name: "h", help: "H.", labels: &[] };
-    const GAUGE: MetricDescriptor = MetricDescriptor { name: "g", help: "G.", labels: &["a"] };
+    const COUNTER: MetricDescriptor = MetricDescriptor {
+        name: "c",
+        help: "C.",
+        labels: &["a", "b"],
+    };
+    const HISTOGRAM: MetricDescriptor = MetricDescriptor {
+        name: "h",
+        help: "H.",
+        labels: &[],
+    };
+    const GAUGE: MetricDescriptor = MetricDescriptor {
+        name: "g",
+        help: "G.",
+        labels: &["a"],
+    };
 
     #[test]
     fn counters_are_bounded_and_outlive_the_gauges_of_a_term() {
         let metrics = ControllerMetrics::default();
         (0..=SERIES_MAX).for_each(|number| metrics.count(&COUNTER, &["\"", &number.to_string()], 1));
         metrics.count(&COUNTER, &["\"", "0"], 2);
-        [1.0, 3.0].into_iter().for_each(|value| metrics.observe(&HISTOGRAM, &[1.0, 2.5], &[], value));
+        [1.0, 3.0]
+            .into_iter()
+            .for_each(|value| metrics.observe(&HISTOGRAM, &[1.0, 2.5], &[], value));
         metrics.gauge(&GAUGE, || vec![(vec!["x".to_owned()], 0.5)]);
         assert!(metrics.page().contains("# TYPE g gauge\ng{a=\"x\"} 0.5\n"));
         metrics.clear();
         let page = metrics.page();
-        assert!(page.contains("c{a=\"\\\"\",b=\"0\"} 3\n") && !page.contains("g{"), "{page}");
+        assert!(
+            page.contains("c{a=\"\\\"\",b=\"0\"} 3\n") && !page.contains("g{"),
+            "{page}"
+        );
         assert_eq!(page.matches("\nc{").count(), SERIES_MAX);
         let buckets = "h_bucket{le=\"1\"} 1\nh_bucket{le=\"2.5\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
         assert!(page.contains(&format!("{buckets}h_sum 4\nh_count 2\n")), "{page}");

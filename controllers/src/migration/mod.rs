@@ -38,7 +38,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources)
     });
     gated.follow(starter, &migrations, &resources::MIGRATIONS);
     let client = starter.client("storage-version-migrator-controller");
-    starter.work(Arc::new(StorageVersionMigrator { client, migrations }), queue, 1, Vec::new());
+    starter.work(
+        Arc::new(StorageVersionMigrator { client, migrations }),
+        queue,
+        1,
+        Vec::new(),
+    );
 }
 
 struct StorageVersionMigrator {
@@ -52,16 +57,24 @@ impl Reconcile for StorageVersionMigrator {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(known) = self.migrations.get(key).filter(|known| !plan::has_ended(&known.tree)) else {
+        let Some(known) = self
+            .migrations
+            .get(key)
+            .filter(|known| !plan::has_ended(&known.tree))
+        else {
             return Ok(Action::AwaitChange);
         };
         let mut migration = known.tree.clone();
         let name = resource_of(&migration);
         let catalog = ResourceCatalog::read(&self.client).await?;
-        let (group, plural) =
-            (str_at(&known.tree, "spec.resource.group"), &known.tree["spec"]["resource"]["resource"]);
-        let served =
-            catalog.served.iter().find(|one| one.resource.group == group && *plural == *one.resource.plural);
+        let (group, plural) = (
+            str_at(&known.tree, "spec.resource.group"),
+            &known.tree["spec"]["resource"]["resource"],
+        );
+        let served = catalog
+            .served
+            .iter()
+            .find(|one| one.resource.group == group && *plural == *one.resource.plural);
         let created = known.metadata().creation_timestamp;
         if served.is_none() && created.is_some_and(|created| clock::now() < created + UNKNOWN_MAX) {
             return Ok(Action::Retry);
@@ -82,8 +95,10 @@ impl Reconcile for StorageVersionMigrator {
                 served.resource.version, served.resource.plural
             )),
         };
-        self.change_definition(&name, &|one| plan::end_definition(one, failure.is_some(), clock::now()))
-            .await?;
+        self.change_definition(&name, &|one| {
+            plan::end_definition(one, failure.is_some(), clock::now())
+        })
+        .await?;
         plan::end(&mut migration, failure.as_deref(), clock::now());
         self.write(key, &migration).await.map(|_| Action::AwaitChange)
     }
@@ -91,7 +106,9 @@ impl Reconcile for StorageVersionMigrator {
 
 impl StorageVersionMigrator {
     async fn write(&self, key: &ObjectKey, migration: &Value) -> Result<Value, kube::Error> {
-        self.client.update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration).await
+        self.client
+            .update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration)
+            .await
     }
 
     /// Rewrites all objects. Returns the reason for a permanent failure, or an error if a retry may succeed.
@@ -109,7 +126,9 @@ impl StorageVersionMigrator {
             let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
             self.client.patch(resource, place, PatchKind::Merge, &json!({}))
         };
-        let mut answers = futures::stream::iter(list.items).map(patch).buffer_unordered(PATCHES_MAX);
+        let mut answers = futures::stream::iter(list.items)
+            .map(patch)
+            .buffer_unordered(PATCHES_MAX);
         while let Some(answer) = answers.next().await {
             match answer {
                 Err(error) if failure::is_not_found(&error) => {}
@@ -139,7 +158,12 @@ impl StorageVersionMigrator {
         let version = &definition["metadata"]["resourceVersion"];
         let patch = json!({"metadata": {"resourceVersion": version}, "status": definition["status"]});
         self.client
-            .patch(&resources::DEFINITIONS, ("", name, "status"), PatchKind::Merge, &patch)
+            .patch(
+                &resources::DEFINITIONS,
+                ("", name, "status"),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map(drop)
     }

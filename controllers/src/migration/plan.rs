@@ -24,27 +24,54 @@ fn put(object: &mut Value, (name, status): (&str, &str), (reason, message): (&st
 }
 
 pub(super) fn begin(migration: &mut Value, now: Timestamp) {
-    put(migration, ("Running", "True"), ("MigrationRunning", "The migration is running"), now);
+    put(
+        migration,
+        ("Running", "True"),
+        ("MigrationRunning", "The migration is running"),
+        now,
+    );
 }
 
 pub(super) fn end(migration: &mut Value, failure: Option<&str>, now: Timestamp) {
-    put(migration, ("Running", "False"), ("MigrationCompleted", "Migration completed"), now);
+    put(
+        migration,
+        ("Running", "False"),
+        ("MigrationCompleted", "Migration completed"),
+        now,
+    );
     match failure {
-        Some(why) => put(migration, ("Failed", "True"), ("StorageVersionMigrationFailed", why), now),
-        None => put(migration, ("Succeeded", "True"), ("StorageVersionMigrationSucceeded", ""), now),
+        Some(why) => put(
+            migration,
+            ("Failed", "True"),
+            ("StorageVersionMigrationFailed", why),
+            now,
+        ),
+        None => put(
+            migration,
+            ("Succeeded", "True"),
+            ("StorageVersionMigrationSucceeded", ""),
+            now,
+        ),
     }
 }
 
 /// Records the generation of the definition at which a migration begins.
 pub(super) fn begin_definition(definition: &mut Value, migration: &str, now: Timestamp) {
     let message = format!("Migration {migration} is running");
-    put(definition, (MIGRATING, "True"), ("MigrationRunning", &message), now);
+    put(
+        definition,
+        (MIGRATING, "True"),
+        ("MigrationRunning", &message),
+        now,
+    );
 }
 
 /// Leaves only the storage version in `storedVersions`, if all objects were written and the definition has not changed
 /// since the migration began.
 pub(super) fn end_definition(definition: &mut Value, has_failed: bool, now: Timestamp) {
-    let began = list_at(definition, "status.conditions").iter().find(|one| one["type"] == MIGRATING);
+    let began = list_at(definition, "status.conditions")
+        .iter()
+        .find(|one| one["type"] == MIGRATING);
     if began.is_none_or(|began| began["status"] != "True") {
         return;
     }
@@ -53,10 +80,14 @@ pub(super) fn end_definition(definition: &mut Value, has_failed: bool, now: Time
     let why = if has_failed {
         ("MigrationFailed", "The migration has failed")
     } else if is_same {
-        let storage =
-            list_at(definition, "spec.versions").iter().filter(|version| version["storage"] == true);
+        let storage = list_at(definition, "spec.versions")
+            .iter()
+            .filter(|version| version["storage"] == true);
         definition["status"]["storedVersions"] = storage.map(|version| version["name"].clone()).collect();
-        ("MigrationSucceeded", "The migration has succeeded and the stored versions have been updated")
+        (
+            "MigrationSucceeded",
+            "The migration has succeeded and the stored versions have been updated",
+        )
     } else {
         (
             "MigrationSucceeded",

@@ -47,7 +47,11 @@ pub(crate) struct DeletionListener {
 impl DeletionListener {
     pub(crate) fn object_deleted(&self, namespace: &str) {
         let key = ObjectKey::new("", namespace);
-        if self.namespaces.get(&key).is_some_and(|namespace| namespace.metadata.deleting()) {
+        if self
+            .namespaces
+            .get(&key)
+            .is_some_and(|namespace| namespace.metadata.deleting())
+        {
             self.queue.add_after(key, SETTLE);
         }
     }
@@ -59,7 +63,10 @@ pub(crate) fn start(
     enabled: bool,
 ) -> DeletionListener {
     let queue = WorkQueue::with_retry_max(RETRY_MAX);
-    let emptied = DeletionListener { queue: queue.clone(), namespaces: namespaces.clone() };
+    let emptied = DeletionListener {
+        queue: queue.clone(),
+        namespaces: namespaces.clone(),
+    };
     if !enabled {
         return emptied;
     }
@@ -98,23 +105,33 @@ impl Reconcile for NamespaceController {
 impl NamespaceController {
     async fn terminate(&self, name: &str) -> Result<Action, kube::Error> {
         let mut namespace: Value = self.client.get(&resources::NAMESPACES, "", name).await?;
-        let deleted_at =
-            namespace["metadata"]["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
-        let Some(deleted_at) = deleted_at else { return Ok(Action::AwaitChange) };
+        let deleted_at = namespace["metadata"]["deletionTimestamp"]
+            .as_str()
+            .and_then(|text| text.parse().ok());
+        let Some(deleted_at) = deleted_at else {
+            return Ok(Action::AwaitChange);
+        };
         if namespace["status"]["phase"] != "Terminating" {
             namespace["status"]["phase"] = "Terminating".into();
-            namespace =
-                self.client.update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace).await?;
+            namespace = self
+                .client
+                .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
+                .await?;
         }
         if !finalizers(&namespace).contains(&FINALIZER.to_owned()) {
             return Ok(Action::AwaitChange);
         }
         let round = self.empty(name, deleted_at).await?;
-        let old = namespace["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let old = namespace["status"]["conditions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         if let Some(conditions) = plan::conditions(&old, &round, controller_runtime::clock::now()) {
             namespace["status"]["conditions"] = conditions.into();
-            namespace =
-                self.client.update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace).await?;
+            namespace = self
+                .client
+                .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
+                .await?;
         }
         match plan::next_step(&round) {
             NamespaceAction::Wait(seconds) => {
@@ -122,10 +139,14 @@ impl NamespaceController {
             }
             NamespaceAction::Retry => Ok(Action::Retry),
             NamespaceAction::Finalize => {
-                let rest: Vec<String> =
-                    finalizers(&namespace).into_iter().filter(|name| name != FINALIZER).collect();
+                let rest: Vec<String> = finalizers(&namespace)
+                    .into_iter()
+                    .filter(|name| name != FINALIZER)
+                    .collect();
                 namespace["spec"] = json!({ "finalizers": rest });
-                self.client.update(&resources::NAMESPACES, ("", name, "finalize"), &namespace).await?;
+                self.client
+                    .update(&resources::NAMESPACES, ("", name, "finalize"), &namespace)
+                    .await?;
                 Ok(Action::AwaitChange)
             }
         }
@@ -134,8 +155,10 @@ impl NamespaceController {
     /// Deletes the pods, and everything else if none of them is left.
     async fn empty(&self, namespace: &str, deleted_at: Timestamp) -> Result<DeletionAttempt, kube::Error> {
         let catalog = ResourceCatalog::read(&self.client).await?;
-        let mut round =
-            DeletionAttempt { discovery_error: discovery_error(&catalog), ..DeletionAttempt::default() };
+        let mut round = DeletionAttempt {
+            discovery_error: discovery_error(&catalog),
+            ..DeletionAttempt::default()
+        };
         let served = catalog
             .served
             .into_iter()
@@ -186,9 +209,16 @@ impl NamespaceController {
         if *resource == resources::PODS {
             left.estimate = self.pods_estimate(namespace, deleted_at).await?;
         }
-        let background = DeleteOptions { propagation_policy: Some("Background"), ..DeleteOptions::default() };
+        let background = DeleteOptions {
+            propagation_policy: Some("Background"),
+            ..DeleteOptions::default()
+        };
         let is_deleted = served.can("deletecollection")
-            && match self.client.delete_collection(resource, namespace, &background).await {
+            && match self
+                .client
+                .delete_collection(resource, namespace, &background)
+                .await
+            {
                 // An aggregated server may announce more verbs than it has.
                 Err(error) if failure::is_method_not_allowed(&error) => false,
                 answer => answer.map(|_| true)?,
@@ -218,8 +248,10 @@ impl NamespaceController {
             return Ok(());
         }
         for object in self.list(&served.resource, namespace).await? {
-            let answer =
-                self.client.delete(&served.resource, namespace, &object.metadata.name, options).await;
+            let answer = self
+                .client
+                .delete(&served.resource, namespace, &object.metadata.name, options)
+                .await;
             match answer {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
                 Err(error) => return Err(error),
@@ -240,9 +272,14 @@ impl NamespaceController {
     /// The longest grace period of the running pods in seconds, or 0 if it is over.
     async fn pods_estimate(&self, namespace: &str, deleted_at: Timestamp) -> Result<i64, kube::Error> {
         let pods: ObjectList<GracefulPod> = self.client.list(&resources::PODS, namespace, &[]).await?;
-        let running =
-            pods.items.iter().filter(|pod| pod.status.phase != "Succeeded" && pod.status.phase != "Failed");
-        let grace = running.filter_map(|pod| pod.spec.termination_grace_period_seconds).max().unwrap_or(0);
+        let running = pods
+            .items
+            .iter()
+            .filter(|pod| pod.status.phase != "Succeeded" && pod.status.phase != "Failed");
+        let grace = running
+            .filter_map(|pod| pod.spec.termination_grace_period_seconds)
+            .max()
+            .unwrap_or(0);
         let over =
             controller_runtime::clock::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
         Ok(if over { 0 } else { grace })
@@ -251,15 +288,22 @@ impl NamespaceController {
 
 fn finalizers(namespace: &Value) -> Vec<String> {
     let listed = namespace["spec"]["finalizers"].as_array();
-    listed.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
+    listed
+        .into_iter()
+        .flatten()
+        .filter_map(|name| name.as_str().map(str::to_owned))
+        .collect()
 }
 
 fn discovery_error(catalog: &ResourceCatalog) -> Option<String> {
     if catalog.failed.is_empty() {
         return None;
     }
-    let mut list: Vec<String> =
-        catalog.failed.iter().map(|(group, error)| format!("{group}: {error}")).collect();
+    let mut list: Vec<String> = catalog
+        .failed
+        .iter()
+        .map(|(group, error)| format!("{group}: {error}"))
+        .collect();
     list.sort();
     let count = list.len();
     Some(format!(

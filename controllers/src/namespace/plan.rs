@@ -78,7 +78,13 @@ pub(crate) fn next_step(round: &DeletionAttempt) -> NamespaceAction {
     if !round.delete_errors.is_empty() || round.discovery_error.is_some() {
         return NamespaceAction::Retry;
     }
-    match round.left.iter().map(|(_, left)| left.estimate).max().unwrap_or(0) {
+    match round
+        .left
+        .iter()
+        .map(|(_, left)| left.estimate)
+        .max()
+        .unwrap_or(0)
+    {
         0 if round.stopped_at_pods => NamespaceAction::Retry,
         0 => NamespaceAction::Finalize,
         seconds => NamespaceAction::Wait(seconds / 2 + 1),
@@ -128,36 +134,63 @@ struct DeletionCondition {
 
 fn state(failing: Option<(&'static str, String)>, fine: (&'static str, &str)) -> DeletionCondition {
     match failing {
-        Some((reason, message)) => DeletionCondition { failing: true, reason, message },
-        None => DeletionCondition { failing: false, reason: fine.0, message: fine.1.to_owned() },
+        Some((reason, message)) => DeletionCondition {
+            failing: true,
+            reason,
+            message,
+        },
+        None => DeletionCondition {
+            failing: false,
+            reason: fine.0,
+            message: fine.1.to_owned(),
+        },
     }
 }
 
 fn states(round: &DeletionAttempt) -> [(&'static str, DeletionCondition); 5] {
-    let discovery = round.discovery_error.clone().map(|error| ("DiscoveryFailed", error));
+    let discovery = round
+        .discovery_error
+        .clone()
+        .map(|error| ("DiscoveryFailed", error));
     let mut errors = round.delete_errors.clone();
     errors.sort();
     let content = (!errors.is_empty()).then(|| {
         let count = errors.len();
-        let text = format!("Failed to delete all resource types, {count} remaining: {}", errors.join(", "));
+        let text = format!(
+            "Failed to delete all resource types, {count} remaining: {}",
+            errors.join(", ")
+        );
         ("ContentDeletionFailed", text)
     });
     // Remaining pods are not reported, as upstream.
-    let (remaining, finalizers) = if round.stopped_at_pods { (None, None) } else { totals(round) };
+    let (remaining, finalizers) = if round.stopped_at_pods {
+        (None, None)
+    } else {
+        totals(round)
+    };
     [
         (
             "NamespaceDeletionDiscoveryFailure",
-            state(discovery, ("ResourcesDiscovered", "All resources successfully discovered")),
+            state(
+                discovery,
+                ("ResourcesDiscovered", "All resources successfully discovered"),
+            ),
         ),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
-            state(None, ("ParsedGroupVersions", "All legacy kube types successfully parsed")),
+            state(
+                None,
+                ("ParsedGroupVersions", "All legacy kube types successfully parsed"),
+            ),
         ),
         (
             "NamespaceDeletionContentFailure",
             state(
                 content,
-                ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+                (
+                    "ContentDeleted",
+                    "All content successfully deleted, may be waiting on finalization",
+                ),
             ),
         ),
         (
@@ -171,7 +204,10 @@ fn states(round: &DeletionAttempt) -> [(&'static str, DeletionCondition); 5] {
             "NamespaceFinalizersRemaining",
             state(
                 finalizers.map(|text| ("SomeFinalizersRemain", text)),
-                ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
+                (
+                    "ContentHasNoFinalizers",
+                    "All content-preserving finalizers finished",
+                ),
             ),
         ),
     ]
@@ -182,19 +218,28 @@ fn totals(round: &DeletionAttempt) -> (Option<String>, Option<String>) {
     let mut finalizers = BTreeMap::<&str, usize>::new();
     for (resource, left) in round.left.iter().filter(|(_, left)| left.remaining > 0) {
         let ResourceType { plural, group, .. } = resource;
-        remaining.push(format!("{plural}.{group} has {} resource instances", left.remaining));
+        remaining.push(format!(
+            "{plural}.{group} has {} resource instances",
+            left.remaining
+        ));
         for (finalizer, count) in &left.finalizers {
             *finalizers.entry(finalizer).or_default() += count;
         }
     }
     remaining.sort();
-    let mut held: Vec<String> =
-        finalizers.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
+    let mut held: Vec<String> = finalizers
+        .iter()
+        .map(|(name, count)| format!("{name} in {count} resource instances"))
+        .collect();
     held.sort();
     let remaining =
         (!remaining.is_empty()).then(|| format!("Some resources are remaining: {}", remaining.join(", ")));
-    let held = (!held.is_empty())
-        .then(|| format!("Some content in the namespace has finalizers remaining: {}", held.join(", ")));
+    let held = (!held.is_empty()).then(|| {
+        format!(
+            "Some content in the namespace has finalizers remaining: {}",
+            held.join(", ")
+        )
+    });
     (remaining, held)
 }
 
@@ -207,7 +252,11 @@ mod tests {
 
     fn left(remaining: usize, finalizers: &[&str]) -> RemainingObjects {
         let finalizers = finalizers.iter().map(|name| ((*name).to_owned(), 1)).collect();
-        RemainingObjects { remaining, finalizers, estimate: 0 }
+        RemainingObjects {
+            remaining,
+            finalizers,
+            estimate: 0,
+        }
     }
 
     /// Compares the estimate or error for one resource.
@@ -240,7 +289,8 @@ mod tests {
     fn conditions_name_the_remaining_objects_and_finalizers() {
         let now = Timestamp::UNIX_EPOCH;
         let mut held = DeletionAttempt::default();
-        held.left.push((MAPS.clone(), check(&MAPS, "a", left(1, &["example.com/hold"])).0));
+        held.left
+            .push((MAPS.clone(), check(&MAPS, "a", left(1, &["example.com/hold"])).0));
         assert_eq!(next_step(&held), NamespaceAction::Wait(8));
         let first = conditions(&[], &held, now).expect("conditions are new");
         let lines: Vec<String> = first

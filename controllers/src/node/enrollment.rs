@@ -9,24 +9,42 @@ use controller_runtime::ObjectMetadata;
 use json_tree::{Map, Value, json};
 
 /// Labels with their old names.
-const LABELS: [(&str, &str); 2] =
-    [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
+const LABELS: [(&str, &str); 2] = [
+    ("kubernetes.io/os", "beta.kubernetes.io/os"),
+    ("kubernetes.io/arch", "beta.kubernetes.io/arch"),
+];
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// Seconds with the numbers of nodes for which they apply. These overlap, so that a cluster that grows and shrinks by a few
 /// nodes causes no writes.
-const TTLS: [(&str, RangeInclusive<usize>); 5] =
-    [("0", 0..=100), ("15", 90..=500), ("30", 450..=1000), ("60", 900..=2000), ("300", 1800..=usize::MAX)];
+const TTLS: [(&str, RangeInclusive<usize>); 5] = [
+    ("0", 0..=100),
+    ("15", 90..=500),
+    ("30", 450..=1000),
+    ("60", 900..=2000),
+    ("300", 1800..=usize::MAX),
+];
 
 /// The patch for a node in a cluster of this size. `None` if it needs none.
 pub(super) fn patch(node: &ObjectMetadata, nodes: usize) -> Option<Value> {
     let mut labels = Map::new();
     for (name, old) in LABELS {
-        if let Some(value) = node.labels.get(name).filter(|value| node.labels.get(old) != Some(value)) {
+        if let Some(value) = node
+            .labels
+            .get(name)
+            .filter(|value| node.labels.get(old) != Some(value))
+        {
             labels.insert(old.to_owned(), json!(value));
         }
     }
-    let fitting = || TTLS.into_iter().filter(|(_, sizes)| sizes.contains(&nodes)).map(|(ttl, _)| ttl);
-    let has_ttl = node.annotations.get(TTL).is_some_and(|present| fitting().any(|ttl| ttl == present));
+    let fitting = || {
+        TTLS.into_iter()
+            .filter(|(_, sizes)| sizes.contains(&nodes))
+            .map(|(ttl, _)| ttl)
+    };
+    let has_ttl = node
+        .annotations
+        .get(TTL)
+        .is_some_and(|present| fitting().any(|ttl| ttl == present));
     if labels.is_empty() && has_ttl {
         return None;
     }
@@ -66,7 +84,11 @@ mod tests {
             let node: ObjectMetadata =
                 json_tree::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
             let written = patch(&node, nodes).unwrap_or_default();
-            assert_eq!(written["metadata"]["annotations"][TTL].as_str(), expect, "{present} {nodes}");
+            assert_eq!(
+                written["metadata"]["annotations"][TTL].as_str(),
+                expect,
+                "{present} {nodes}"
+            );
         }
     }
 }

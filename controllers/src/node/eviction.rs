@@ -51,14 +51,23 @@ impl TolerationTimers {
         now: Instant,
     ) -> Option<Instant> {
         let evicting = taints.iter().filter(|taint| taint.effect == "NoExecute");
-        let limit = evicting.filter_map(|taint| limit(taint, &pod.spec.tolerations)).min()?;
-        let new = Timer { start: now, limit, generation: pod.metadata.generation, is_done: false };
+        let limit = evicting
+            .filter_map(|taint| limit(taint, &pod.spec.tolerations))
+            .min()?;
+        let new = Timer {
+            start: now,
+            limit,
+            generation: pod.metadata.generation,
+            is_done: false,
+        };
         let end = new.end()?;
         let timer = match before.0.get(&pod.metadata.uid) {
             // A toleration can be edited.
-            Some(old) if old.generation != new.generation => {
-                Timer { start: old.start, is_done: old.is_done, ..new }
-            }
+            Some(old) if old.generation != new.generation => Timer {
+                start: old.start,
+                is_done: old.is_done,
+                ..new
+            },
             Some(old) if old.end().is_some_and(|planned| planned <= end) => *old,
             _ => new,
         };
@@ -68,7 +77,9 @@ impl TolerationTimers {
 
     /// Lets the timers begin again that began before an outage ended.
     pub(crate) fn begin_after(&mut self, outage_ended: Instant) {
-        self.0.values_mut().for_each(|timer| timer.start = outage_ended.max(timer.start));
+        self.0
+            .values_mut()
+            .for_each(|timer| timer.start = outage_ended.max(timer.start));
     }
 
     /// Notes that the pod has been evicted.
@@ -80,7 +91,9 @@ impl TolerationTimers {
 
     /// Whether the pod has been evicted and is being deleted. Its condition tells so after a change of the leader.
     pub(crate) fn is_finished(&self, pod: &Pod) -> bool {
-        let is_marked = pod.condition("DisruptionTarget").is_some_and(|condition| condition.reason == REASON);
+        let is_marked = pod
+            .condition("DisruptionTarget")
+            .is_some_and(|condition| condition.reason == REASON);
         pod.metadata.deleting()
             && (is_marked || self.0.get(&pod.metadata.uid).is_some_and(|timer| timer.is_done))
     }
@@ -97,7 +110,9 @@ impl TolerationTimers {
 
 /// How long a pod may stay beside a taint; `None` if there is no limit. The first toleration that matches decides.
 fn limit(taint: &Taint, tolerations: &[Toleration]) -> Option<Duration> {
-    let first = tolerations.iter().find(|one| one.tolerates(&taint.key, &taint.value, &taint.effect));
+    let first = tolerations
+        .iter()
+        .find(|one| one.tolerates(&taint.key, &taint.value, &taint.effect));
     let seconds = first.map_or(Some(0), |toleration| toleration.toleration_seconds)?;
     Some(Duration::from_secs(seconds.max(0).unsigned_abs()))
 }
@@ -141,7 +156,11 @@ mod tests {
                 &pod(tolerated),
                 now,
             );
-            assert_eq!(at.map(|at| (at - now).as_secs()), expect, "{on_node:?} {tolerated:?}");
+            assert_eq!(
+                at.map(|at| (at - now).as_secs()),
+                expect,
+                "{on_node:?} {tolerated:?}"
+            );
         };
         check(&[], &[], None);
         check(&["a"], &[], Some(0));
@@ -161,7 +180,9 @@ mod tests {
         let mut before = TolerationTimers::default();
         let mut end = |pod: &Pod, now: u64, on_node: &[&str]| {
             let (old, now) = (std::mem::take(&mut before), zero + Duration::from_secs(now));
-            before.evict_at(&old, &taints(on_node), pod, now).map(|at| (at - zero).as_secs())
+            before
+                .evict_at(&old, &taints(on_node), pod, now)
+                .map(|at| (at - zero).as_secs())
         };
         assert_eq!(end(&pod, 0, &["a"]), Some(30));
         assert_eq!(end(&pod, 10, &["b"]), Some(30));
@@ -169,7 +190,10 @@ mod tests {
         assert_eq!(end(&pod, 15, &["b", "c"]), Some(25));
         assert_eq!(end(&pod, 20, &["d"]), None);
         assert_eq!(end(&pod, 40, &["a"]), Some(70));
-        (pod.metadata.generation, pod.spec.tolerations[0].toleration_seconds) = (2, Some(100));
+        (
+            pod.metadata.generation,
+            pod.spec.tolerations[0].toleration_seconds,
+        ) = (2, Some(100));
         assert_eq!(end(&pod, 50, &["a"]), Some(140));
     }
 
@@ -182,7 +206,11 @@ mod tests {
         for (now, outage_ended, expect) in [(0, 0, 30), (10, 0, 30), (31, 0, 30), (90, 80, 110)] {
             let mut waits = TolerationTimers::default();
             before.begin_after(second(outage_ended));
-            assert_eq!(waits.evict_at(&before, &taints, &pod, second(now)), Some(second(expect)), "at {now}");
+            assert_eq!(
+                waits.evict_at(&before, &taints, &pod, second(now)),
+                Some(second(expect)),
+                "at {now}"
+            );
             before = waits;
         }
         // Without the taint, nothing remains of the wait.

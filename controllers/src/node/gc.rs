@@ -60,7 +60,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
             deleted.add(change.latest().metadata().key());
         }
         if let Some(node) = change.new.filter(|node| node.is_out_of_service()) {
-            all.group(&on_node(&node.metadata.name)).iter().for_each(|pod| deleted.add(pod.metadata.key()));
+            all.group(&on_node(&node.metadata.name))
+                .iter()
+                .for_each(|pod| deleted.add(pod.metadata.key()));
         }
     });
     let (changed, known) = (queue.clone(), nodes.clone());
@@ -68,7 +70,11 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
         let Some(pod) = change.new else { return };
         let node = ObjectKey::new("", pod.spec.node_name.clone());
         if is_stranded(pod, &known) {
-            let pause = if node.name.is_empty() { COUNT_PAUSE } else { Duration::ZERO };
+            let pause = if node.name.is_empty() {
+                COUNT_PAUSE
+            } else {
+                Duration::ZERO
+            };
             changed.add_after(pod.metadata.key(), pause);
         } else if !node.name.is_empty() && known.get(&node).is_none() {
             changed.add(node);
@@ -98,9 +104,17 @@ fn is_stranded(pod: &Pod, nodes: &Cache<Node>) -> bool {
 
 /// The terminal pods beyond the limit: those that their node has evicted first, and then the oldest.
 fn surplus(pods: &[Arc<Pod>], max: usize) -> Vec<&Arc<Pod>> {
-    let mut terminal: Vec<&Arc<Pod>> =
-        pods.iter().filter(|pod| pod.terminal() && !pod.metadata.deleting()).collect();
-    terminal.sort_by_key(|pod| (!is_evicted(pod), pod.metadata.creation_timestamp, pod.metadata.key()));
+    let mut terminal: Vec<&Arc<Pod>> = pods
+        .iter()
+        .filter(|pod| pod.terminal() && !pod.metadata.deleting())
+        .collect();
+    terminal.sort_by_key(|pod| {
+        (
+            !is_evicted(pod),
+            pod.metadata.creation_timestamp,
+            pod.metadata.key(),
+        )
+    });
     let surplus = terminal.len().saturating_sub(max);
     terminal.truncate(surplus);
     terminal
@@ -131,7 +145,11 @@ impl Reconcile for PodGcController {
         } else if let Some(pod) = self.pods.get(key)
             && is_stranded(&pod, &self.nodes)
         {
-            let reason = if pod.spec.node_name.is_empty() { "unscheduled" } else { "out-of-service" };
+            let reason = if pod.spec.node_name.is_empty() {
+                "unscheduled"
+            } else {
+                "out-of-service"
+            };
             self.collect(&pod, reason, None).await?;
         }
         Ok(Action::AwaitChange)
@@ -145,7 +163,9 @@ impl PodGcController {
             lock(&self.missing).remove(&node.name);
             return Ok(Action::AwaitChange);
         }
-        let since = *lock(&self.missing).entry(node.name.clone()).or_insert_with(Instant::now);
+        let since = *lock(&self.missing)
+            .entry(node.name.clone())
+            .or_insert_with(Instant::now);
         let left = QUARANTINE.saturating_sub(self.uptime.elapsed(since));
         if !left.is_zero() {
             return Ok(Action::RequeueAfter(left));
@@ -157,7 +177,10 @@ impl PodGcController {
         }
         let mut outcome = Ok(());
         for pod in &pods {
-            outcome = outcome.and(self.collect(pod, "orphaned", Some("PodGC: node no longer exists")).await);
+            outcome = outcome.and(
+                self.collect(pod, "orphaned", Some("PodGC: node no longer exists"))
+                    .await,
+            );
         }
         outcome?;
         // The next pass forgets the node if it has no pods left.
@@ -166,14 +189,17 @@ impl PodGcController {
 
     /// Deletes a pod, and counts the attempt with a reason.
     async fn collect(&self, pod: &Pod, reason: &str, disruption: Option<&str>) -> Result<(), kube::Error> {
-        let (outcome, labels) =
-            (self.delete(pod, disruption).await, [pod.metadata.namespace.as_str(), reason]);
+        let (outcome, labels) = (
+            self.delete(pod, disruption).await,
+            [pod.metadata.namespace.as_str(), reason],
+        );
         // The cache may still have a pod that an earlier pass has deleted.
         if outcome.as_ref().is_err_and(failure::is_not_found) {
             return Ok(());
         }
         self.metrics.count(&GC_DELETIONS, &labels, 1);
-        self.metrics.count(&GC_ERRORS, &labels, usize::from(outcome.is_err()));
+        self.metrics
+            .count(&GC_ERRORS, &labels, usize::from(outcome.is_err()));
         outcome
     }
 
@@ -195,10 +221,17 @@ impl PodGcController {
                 }]);
             }
             let path = (namespace, name, "status");
-            self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await?;
+            self.client
+                .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
+                .await?;
         }
-        let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&metadata.uid) };
-        self.client.delete(&resources::PODS, namespace, name, &options).await
+        let options = DeleteOptions {
+            grace_period_seconds: Some(0),
+            ..DeleteOptions::of(&metadata.uid)
+        };
+        self.client
+            .delete(&resources::PODS, namespace, name, &options)
+            .await
     }
 }
 
@@ -222,8 +255,12 @@ mod tests {
             pod("b", "Running", "2026-01-01T00:00:00Z"),
             pod("c", "Failed", "2026-01-02T00:00:00Z"),
         ];
-        let names =
-            |max| surplus(&pods, max).iter().map(|pod| pod.metadata.name.clone()).collect::<Vec<String>>();
+        let names = |max| {
+            surplus(&pods, max)
+                .iter()
+                .map(|pod| pod.metadata.name.clone())
+                .collect::<Vec<String>>()
+        };
         assert_eq!(names(1), ["c"]);
         assert_eq!(names(0), ["c", "a"]);
         assert!(names(2).is_empty());

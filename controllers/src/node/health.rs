@@ -48,12 +48,24 @@ pub(crate) struct NodeHealthPlan {
 /// Decides the conditions and taints of one node.
 pub(crate) fn plan(view: &NodeHealthView<'_>) -> NodeHealthPlan {
     let node = view.node;
-    let grace = if node.condition("Ready").is_some() { view.grace } else { view.startup_grace };
+    let grace = if node.condition("Ready").is_some() {
+        view.grace
+    } else {
+        view.startup_grace
+    };
     let deadline = view.reported + grace;
     let is_silent = view.now >= deadline;
-    let readiness = if is_silent { ReadyStatus::Unknown } else { readiness(node) };
+    let readiness = if is_silent {
+        ReadyStatus::Unknown
+    } else {
+        readiness(node)
+    };
     NodeHealthPlan {
-        conditions: if is_silent { unknown_conditions(view) } else { Vec::new() },
+        conditions: if is_silent {
+            unknown_conditions(view)
+        } else {
+            Vec::new()
+        },
         taints: taints(view, readiness),
         readiness,
         wake_at: (!is_silent).then_some(deadline),
@@ -156,7 +168,11 @@ fn wanted(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Vec<Taint> {
         ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
     ];
     for (kind, key) in pressures {
-        if view.node.condition(kind).is_some_and(|condition| condition.status == "True") {
+        if view
+            .node
+            .condition(kind)
+            .is_some_and(|condition| condition.status == "True")
+        {
             wanted.push(taint(key, "NoSchedule"));
         }
     }
@@ -168,7 +184,9 @@ fn wanted(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Vec<Taint> {
 
 /// Whether one of the taints is of this controller and evicts pods.
 pub(crate) fn is_evicting(taints: &[Taint]) -> bool {
-    taints.iter().any(|taint| taint.effect == "NoExecute" && is_managed(taint))
+    taints
+        .iter()
+        .any(|taint| taint.effect == "NoExecute" && is_managed(taint))
 }
 
 #[cfg(test)]
@@ -176,8 +194,11 @@ mod tests {
     use super::*;
 
     fn node(ready: &str, taints: Value) -> Node {
-        let conditions =
-            if ready.is_empty() { json!([]) } else { json!([{ "type": "Ready", "status": ready }]) };
+        let conditions = if ready.is_empty() {
+            json!([])
+        } else {
+            json!([{ "type": "Ready", "status": ready }])
+        };
         json_tree::from_value(json!({ "metadata": { "name": "n" }, "spec": { "taints": taints }, "status": { "conditions": conditions } }))
             .unwrap()
     }
@@ -200,7 +221,11 @@ mod tests {
             now,
         };
         let plan = plan(&view);
-        let conditions: Vec<&str> = plan.conditions.iter().map(|c| c["type"].as_str().unwrap()).collect();
+        let conditions: Vec<&str> = plan
+            .conditions
+            .iter()
+            .map(|c| c["type"].as_str().unwrap())
+            .collect();
         let taints = plan.taints.map_or("same".to_owned(), |taints| {
             let words = taints
                 .iter()
@@ -227,7 +252,13 @@ mod tests {
             &[],
             "Ready MemoryPressure DiskPressure PIDPressure | unreachable:NoSchedule",
         );
-        check("", 55, true, &[], " | unreachable:NoSchedule unreachable:NoExecute");
+        check(
+            "",
+            55,
+            true,
+            &[],
+            " | unreachable:NoSchedule unreachable:NoExecute",
+        );
         check(
             "",
             60,
@@ -235,7 +266,13 @@ mod tests {
             &["unreachable:NoSchedule", "unreachable:NoExecute"],
             "Ready MemoryPressure DiskPressure PIDPressure | same",
         );
-        check("False", 10, true, &["unreachable:NoExecute"], " | not-ready:NoSchedule not-ready:NoExecute");
+        check(
+            "False",
+            10,
+            true,
+            &["unreachable:NoExecute"],
+            " | not-ready:NoSchedule not-ready:NoExecute",
+        );
         check(
             "True",
             10,

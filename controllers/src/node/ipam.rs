@@ -52,15 +52,26 @@ impl CidrPool {
             IpAddr::V6(address) => (address.to_bits(), true),
         };
         let prefix = range.prefix_len().into();
-        CidrPool { base, prefix, ipv6, node_prefix: prefix }
+        CidrPool {
+            base,
+            prefix,
+            ipv6,
+            node_prefix: prefix,
+        }
     }
 
     /// A pool that is divided into ranges of the size in the settings.
     fn divided(cidr: &str, settings: &ControllerSettings) -> Option<CidrPool> {
         let pool = CidrPool::parse(cidr)?;
-        let length =
-            if pool.ipv6 { settings.node_prefix_v6.min(128) } else { settings.node_prefix_v4.min(32) };
-        Some(CidrPool { node_prefix: length.max(pool.prefix), ..pool })
+        let length = if pool.ipv6 {
+            settings.node_prefix_v6.min(128)
+        } else {
+            settings.node_prefix_v4.min(32)
+        };
+        Some(CidrPool {
+            node_prefix: length.max(pool.prefix),
+            ..pool
+        })
     }
 
     /// Whether `other` is a part of this range.
@@ -80,9 +91,16 @@ impl CidrPool {
     /// The range for a node that contains this address of a pod. `None` if the address is not in this pool.
     fn range_of(self, address: &str) -> Option<String> {
         let bits = if self.ipv6 { 128 } else { 32 };
-        let address = address.parse::<IpAddr>().ok().map(|address| CidrPool::of(address.into()));
+        let address = address
+            .parse::<IpAddr>()
+            .ok()
+            .map(|address| CidrPool::of(address.into()));
         let address = address.filter(|address| self.contains(*address))?;
-        let at = address.base.checked_sub(self.base)?.checked_shr(bits - self.node_prefix).unwrap_or(0);
+        let at = address
+            .base
+            .checked_sub(self.base)?
+            .checked_shr(bits - self.node_prefix)
+            .unwrap_or(0);
         self.range_at(at)
     }
 
@@ -136,12 +154,18 @@ impl AssignedRanges {
             let from = self.searched.entry(number).or_default();
             let overlapping = |range: &str| {
                 let range = CidrPool::parse(range)?;
-                self.odd.values().flatten().find(|odd| odd.contains(range) || range.contains(**odd))
+                self.odd
+                    .values()
+                    .flatten()
+                    .find(|odd| odd.contains(range) || range.contains(**odd))
             };
             let is_free = |range: &str| {
                 !self.ranges.contains(range) && !is_taken(range) && overlapping(range).is_none()
             };
-            if let Some(used) = addresses.iter().filter_map(|one| pool.range_of(one)).find(|one| is_free(one))
+            if let Some(used) = addresses
+                .iter()
+                .filter_map(|one| pool.range_of(one))
+                .find(|one| is_free(one))
             {
                 ranges.push(used);
                 continue;
@@ -166,8 +190,9 @@ impl AssignedRanges {
     /// Records the ranges that a node has now.
     fn observe(&mut self, node: &str, pools: &[CidrPool], ranges: &[String]) {
         let ranges = ranges.iter().filter_map(|range| CidrPool::parse(range));
-        let odd: Vec<CidrPool> =
-            ranges.filter(|range| pools.iter().any(|pool| pool.is_odd(*range))).collect();
+        let odd: Vec<CidrPool> = ranges
+            .filter(|range| pools.iter().any(|pool| pool.is_odd(*range)))
+            .collect();
         if odd.is_empty() {
             self.odd.remove(node);
         } else {
@@ -218,7 +243,11 @@ pub(crate) fn start(
         .collect();
     let pools: Vec<CidrPool> = named.iter().map(|(_, pool)| *pool).collect();
     export(&starter.metrics, named, nodes.clone());
-    let pause = if has_lifecycle { LIFECYCLE_PAUSE } else { Duration::ZERO };
+    let pause = if has_lifecycle {
+        LIFECYCLE_PAUSE
+    } else {
+        Duration::ZERO
+    };
     let assigned = Arc::<Mutex<AssignedRanges>>::default();
     let (changed, known, observed) = (queue.clone(), pools.clone(), assigned.clone());
     nodes.on_change(move |change| {
@@ -251,25 +280,39 @@ pub(crate) fn start(
         pools,
         assigned,
     });
-    starter.work(Arc::clone(&controller), queue, 1, vec![nodes.synced(), pods.synced()]);
+    starter.work(
+        Arc::clone(&controller),
+        queue,
+        1,
+        vec![nodes.synced(), pods.synced()],
+    );
     controller
 }
 
 fn export(metrics: &ControllerMetrics, pools: Vec<(String, CidrPool)>, nodes: Cache<Node>) {
     // The number of ranges with this prefix in the pool.
     let parts = |pool: &CidrPool, prefix: u32| (f64::from(prefix) - f64::from(pool.prefix)).exp2();
-    let sizes: Vec<_> =
-        pools.iter().map(|(name, pool)| (vec![name.clone()], parts(pool, pool.node_prefix))).collect();
+    let sizes: Vec<_> = pools
+        .iter()
+        .map(|(name, pool)| (vec![name.clone()], parts(pool, pool.node_prefix)))
+        .collect();
     metrics.gauge(&RANGES_MAX, move || sizes.clone());
     metrics.gauge(&RANGES_USED, move || {
         let nodes = nodes.all();
-        let ranges =
-            || nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(|one| CidrPool::parse(one));
+        let ranges = || {
+            nodes
+                .iter()
+                .flat_map(|node| &node.spec.pod_cidrs)
+                .filter_map(|one| CidrPool::parse(one))
+        };
         let used = |pool: &CidrPool| {
             let within = ranges().filter(|range| pool.contains(*range));
             within.fold(0.0, |sum, range| sum + parts(pool, range.prefix).recip())
         };
-        pools.iter().map(|(name, pool)| (vec![name.clone()], used(pool))).collect()
+        pools
+            .iter()
+            .map(|(name, pool)| (vec![name.clone()], used(pool)))
+            .collect()
     });
 }
 
@@ -298,7 +341,16 @@ impl Reconcile for NodeIpamController {
             return Ok(Action::RequeueAfter(FULL_PAUSE));
         };
         let patch = json!({ "metadata": { "uid": node.metadata.uid }, "spec": spec });
-        match self.client.patch(&resources::NODES, ("", &key.name, ""), PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(
+                &resources::NODES,
+                ("", &key.name, ""),
+                PatchKind::Strategic,
+                &patch,
+            )
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => {
                 self.event(&node, "CIDRAssignmentFailed");
                 Err(error)
@@ -330,9 +382,17 @@ impl NodeIpamController {
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
         let name = node.metadata.name.as_str();
         let pods = self.pods.group(&on_node(name));
-        let addresses: Vec<&str> =
-            pods.iter().filter(|pod| !pod.terminal()).flat_map(|pod| pod.addresses()).collect();
-        let is_taken = |range: &str| self.nodes.group(range).iter().any(|other| other.metadata.name != name);
+        let addresses: Vec<&str> = pods
+            .iter()
+            .filter(|pod| !pod.terminal())
+            .flat_map(|pod| pod.addresses())
+            .collect();
+        let is_taken = |range: &str| {
+            self.nodes
+                .group(range)
+                .iter()
+                .any(|other| other.metadata.name != name)
+        };
         lock(&self.assigned).allocate((name, &addresses), &self.pools, &is_taken)
     }
 }
@@ -351,10 +411,18 @@ mod tests {
 
     fn check(cidrs: &[&str], taken: &[&str], expect: Option<&[&str]>) {
         let pools: Vec<CidrPool> = cidrs.iter().map(|cidr| pool(cidr)).collect();
-        let expect =
-            expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
+        let expect = expect.map(|ranges| {
+            ranges
+                .iter()
+                .map(|range| (*range).to_owned())
+                .collect::<Vec<String>>()
+        });
         let (mut assigned, is_taken) = (AssignedRanges::default(), |range: &str| taken.contains(&range));
-        assigned.observe("other", &pools, &Vec::from_iter(taken.iter().map(|range| (*range).to_owned())));
+        assigned.observe(
+            "other",
+            &pools,
+            &Vec::from_iter(taken.iter().map(|range| (*range).to_owned())),
+        );
         assert_eq!(assigned.allocate(("a", &[]), &pools, &is_taken), expect);
         assert!(expect.is_none() || assigned.allocate(("b", &[]), &pools, &is_taken) != expect);
         assigned.release("a");
@@ -364,7 +432,11 @@ mod tests {
     #[test]
     fn a_node_gets_the_first_free_range_of_each_family() {
         check(&["10.244.0.0/16"], &[], Some(&["10.244.0.0/24"]));
-        check(&["10.244.0.0/16"], &["10.244.0.0/24", "10.244.2.0/24"], Some(&["10.244.1.0/24"]));
+        check(
+            &["10.244.0.0/16"],
+            &["10.244.0.0/24", "10.244.2.0/24"],
+            Some(&["10.244.1.0/24"]),
+        );
         check(
             &["10.244.0.0/16", "fd00:10:244::/56"],
             &["fd00:10:244::/64"],
@@ -375,11 +447,18 @@ mod tests {
 
     #[test]
     fn the_size_of_a_range_is_a_setting_that_can_change() {
-        let settings =
-            ControllerSettings { node_prefix_v4: 23, node_prefix_v6: 112, ..ControllerSettings::default() };
+        let settings = ControllerSettings {
+            node_prefix_v4: 23,
+            node_prefix_v6: 112,
+            ..ControllerSettings::default()
+        };
         let pools = ["10.244.0.0/16", "fd00::/56"].map(|cidr| CidrPool::divided(cidr, &settings).unwrap());
         let mut assigned = AssignedRanges::default();
-        assigned.observe("old", &pools, &["10.244.1.0/24".to_owned(), "fd00::/64".to_owned()]);
+        assigned.observe(
+            "old",
+            &pools,
+            &["10.244.1.0/24".to_owned(), "fd00::/64".to_owned()],
+        );
         let ranges = assigned.allocate(("a", &[]), &pools, &|_| false);
         assert_eq!(ranges.unwrap(), ["10.244.2.0/23", "fd00:0:0:1::/112"]);
     }
@@ -392,15 +471,30 @@ mod tests {
             AssignedRanges::default().allocate(("a", &addresses), &pools, &|range| range == taken)
         };
         assert_eq!(ranges("").unwrap(), ["10.244.7.0/24", "fd00:10:244:3::/64"]);
-        assert_eq!(ranges("10.244.7.0/24").unwrap(), ["10.244.0.0/24", "fd00:10:244:3::/64"]);
+        assert_eq!(
+            ranges("10.244.7.0/24").unwrap(),
+            ["10.244.0.0/24", "fd00:10:244:3::/64"]
+        );
     }
 
     #[test]
     fn a_range_overlaps_none_that_a_node_has_from_elsewhere() {
-        check(&["10.244.0.0/16"], &["10.244.0.128/25", "10.244.1.7/24"], Some(&["10.244.2.0/24"]));
+        check(
+            &["10.244.0.0/16"],
+            &["10.244.0.128/25", "10.244.1.7/24"],
+            Some(&["10.244.2.0/24"]),
+        );
         check(&["10.244.0.0/16"], &["10.244.0.0/22"], Some(&["10.244.4.0/24"]));
-        check(&["fd00:10:244::/56"], &["fd00:10:244::/63"], Some(&["fd00:10:244:2::/64"]));
+        check(
+            &["fd00:10:244::/56"],
+            &["fd00:10:244::/63"],
+            Some(&["fd00:10:244:2::/64"]),
+        );
         // No host sets routes for these.
-        check(&["10.244.0.0/16"], &["0.0.0.0/0", "::/0"], Some(&["10.244.0.0/24"]));
+        check(
+            &["10.244.0.0/16"],
+            &["0.0.0.0/0", "::/0"],
+            Some(&["10.244.0.0/24"]),
+        );
     }
 }

@@ -109,7 +109,10 @@ pub(crate) fn start(
     let (others, counted) = (nodes.clone(), Arc::clone(&zones));
     nodes.on_change(move |change| {
         let (key, new) = (change.latest().metadata().key(), change.new.map(Arc::as_ref));
-        let has_new_pace = counted.lock().unwrap_or_else(PoisonError::into_inner).observe(&key.name, new);
+        let has_new_pace = counted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .observe(&key.name, new);
         changed.add(key);
         if has_new_pace {
             for node in others.group(Node::NOT_READY) {
@@ -121,7 +124,9 @@ pub(crate) fn start(
     leases.on_change(move |change| renewed.add(ObjectKey::new("", change.latest().metadata.name.clone())));
     let (placed, tainted) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
-        let Some(pod) = change.new.filter(|pod| !pod.spec.node_name.is_empty()) else { return };
+        let Some(pod) = change.new.filter(|pod| !pod.spec.node_name.is_empty()) else {
+            return;
+        };
         let key = ObjectKey::new("", pod.spec.node_name.clone());
         let executes = tainted
             .get(&key)
@@ -152,7 +157,12 @@ pub(crate) fn start(
         metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
     });
-    starter.work(controller, queue, 4, vec![nodes.synced(), pods.synced(), leases.synced()]);
+    starter.work(
+        controller,
+        queue,
+        4,
+        vec![nodes.synced(), pods.synced(), leases.synced()],
+    );
 }
 
 fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
@@ -160,12 +170,18 @@ fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
         let zones = Arc::clone(zones);
         metrics.gauge(family, move || {
             let zones = zones.lock().unwrap_or_else(PoisonError::into_inner);
-            zones.counts().iter().map(|(zone, count)| (vec![zone.clone()], value(*count))).collect()
+            zones
+                .counts()
+                .iter()
+                .map(|(zone, count)| (vec![zone.clone()], value(*count)))
+                .collect()
         });
     };
     gauge(&metrics::ZONE_SIZE, |count| real(count.total));
     gauge(&metrics::ZONE_UNHEALTHY, |count| real(count.down));
-    gauge(&metrics::ZONE_HEALTH, |count| 100.0 * real(count.total - count.down) / real(count.total));
+    gauge(&metrics::ZONE_HEALTH, |count| {
+        100.0 * real(count.total - count.down) / real(count.total)
+    });
     metrics.count(&metrics::TAINT_DELETIONS, &[], 0);
 }
 
@@ -185,7 +201,8 @@ impl Reconcile for NodeLifecycleController {
                 let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
                 self.node_event(&node, "RegisteredNode", text);
             }
-            self.metrics.count(&metrics::NODE_EVICTIONS, &[&zones::zone(&node)], 0);
+            self.metrics
+                .count(&metrics::NODE_EVICTIONS, &[&zones::zone(&node)], 0);
         }
         let report = self.report(&node, now);
         // A plan from the state before the last write would repeat that write, and end in a conflict.
@@ -213,14 +230,19 @@ impl Reconcile for NodeLifecycleController {
         let (tainted, enrolled) = self.write_node(&node, &plan, &version).await;
         let marked = self.mark_pods(&node, &plan, &report).await;
         tainted?;
-        let evicted = self.evict(&key.name, plan.taints.as_deref().unwrap_or(&node.spec.taints)).await;
+        let evicted = self
+            .evict(&key.name, plan.taints.as_deref().unwrap_or(&node.spec.taints))
+            .await;
         enrolled.and(marked)?;
         let turn = match hold {
             EvictionHold::Until(at) => Some(at - Instant::now()),
             EvictionHold::No | EvictionHold::ForCluster => None,
         };
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default();
-        let pause = [plan.wake_at.map(until), evicted?, turn].into_iter().flatten().min();
+        let pause = [plan.wake_at.map(until), evicted?, turn]
+            .into_iter()
+            .flatten()
+            .min();
         Ok(pause.map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
@@ -228,12 +250,22 @@ impl Reconcile for NodeLifecycleController {
 impl NodeLifecycleController {
     /// Forgets a deleted node.
     fn forget(&self, name: &str) {
-        self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
-        let Some(report) = self.lock().remove(name) else { return };
-        let metadata = ObjectMetadata { name: name.to_owned(), uid: report.uid, ..ObjectMetadata::default() };
+        self.waits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(name);
+        let Some(report) = self.lock().remove(name) else {
+            return;
+        };
+        let metadata = ObjectMetadata {
+            name: name.to_owned(),
+            uid: report.uid,
+            ..ObjectMetadata::default()
+        };
         let text = format!("Node {name} event: Removing Node {name} from Controller");
         let regarding = ObjectReference::new(&resources::NODES, &metadata);
-        self.recorder.event(regarding, EventType::Normal, "RemovingNode", text);
+        self.recorder
+            .event(regarding, EventType::Normal, "RemovingNode", text);
     }
 
     fn node_event(&self, node: &Node, reason: &'static str, text: String) {
@@ -244,7 +276,9 @@ impl NodeLifecycleController {
     /// Updates the time of the node's last report. It is the time of this process, because the node's clock
     /// may be wrong.
     fn report(&self, node: &Node, now: Timestamp) -> LastHeartbeat {
-        let lease = self.leases.get(&ObjectKey::new(LEASE_NAMESPACE, node.metadata.name.clone()));
+        let lease = self
+            .leases
+            .get(&ObjectKey::new(LEASE_NAMESPACE, node.metadata.name.clone()));
         let ready = node.condition("Ready");
         // Conditions that this controller writes keep the heartbeat, so that they do not count as a report.
         let times = (
@@ -252,15 +286,17 @@ impl NodeLifecycleController {
             ready.and_then(|ready| ready.last_heartbeat_time),
         );
         let mut all = self.lock();
-        let report = all.entry(node.metadata.name.clone()).or_insert_with(|| LastHeartbeat {
-            uid: node.metadata.uid.clone(),
-            times,
-            arrived: Instant::now(),
-            at: now,
-            are_pods_marked: false,
-            evictable_since: None,
-            written: None,
-        });
+        let report = all
+            .entry(node.metadata.name.clone())
+            .or_insert_with(|| LastHeartbeat {
+                uid: node.metadata.uid.clone(),
+                times,
+                arrived: Instant::now(),
+                at: now,
+                are_pods_marked: false,
+                evictable_since: None,
+                written: None,
+            });
         // The deletion of the lease is no sign of life.
         let is_new = |new: Option<Timestamp>, old| new.is_some() && new != old;
         if is_new(times.0, report.times.0) || is_new(times.1, report.times.1) {
@@ -282,7 +318,11 @@ impl NodeLifecycleController {
         let selector = format!("metadata.name={node}");
         let leases = self
             .reader
-            .list::<Lease>(&resources::LEASES, LEASE_NAMESPACE, &[("fieldSelector", &selector)])
+            .list::<Lease>(
+                &resources::LEASES,
+                LEASE_NAMESPACE,
+                &[("fieldSelector", &selector)],
+            )
             .await?;
         let renewed = leases
             .items
@@ -299,9 +339,15 @@ impl NodeLifecycleController {
             return Ok(version.clone());
         }
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": { "conditions": plan.conditions } });
-        let written = self.patch_node(name, "status", PatchKind::Strategic, &patch).await?;
+        let written = self
+            .patch_node(name, "status", PatchKind::Strategic, &patch)
+            .await?;
         if node.is_ready() {
-            self.node_event(node, "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+            self.node_event(
+                node,
+                "NodeNotReady",
+                format!("Node {name} status is now: NodeNotReady"),
+            );
         }
         Ok(written)
     }
@@ -347,10 +393,12 @@ impl NodeLifecycleController {
             patch["metadata"]["resourceVersion"] = version.into();
             patch["spec"]["taints"] = json!(taints);
         }
-        self.patch_node(&node.metadata.name, "", PatchKind::Merge, &patch).await?;
+        self.patch_node(&node.metadata.name, "", PatchKind::Merge, &patch)
+            .await?;
         if plan.taints.as_deref().is_some_and(health::is_evicting) && !health::is_evicting(&node.spec.taints)
         {
-            self.metrics.count(&metrics::NODE_EVICTIONS, &[&zones::zone(node)], 1);
+            self.metrics
+                .count(&metrics::NODE_EVICTIONS, &[&zones::zone(node)], 1);
         }
         Ok(())
     }
@@ -363,7 +411,11 @@ impl NodeLifecycleController {
         kind: PatchKind,
         patch: &Value,
     ) -> Result<String, kube::Error> {
-        let written = self.client.patch(&resources::NODES, ("", name, part), kind, patch).await?.metadata;
+        let written = self
+            .client
+            .patch(&resources::NODES, ("", name, part), kind, patch)
+            .await?
+            .metadata;
         if let Some(report) = self.lock().get_mut(name) {
             report.written = Some((written.position(), Instant::now()));
         }
@@ -375,11 +427,17 @@ impl NodeLifecycleController {
     fn hold(&self, node: &Node) -> EvictionHold {
         // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
         let has_failed = node.condition("Ready").is_some() && !node.is_ready();
-        let zone = if has_failed { zones::zone(node) } else { String::new() };
+        let zone = if has_failed {
+            zones::zone(node)
+        } else {
+            String::new()
+        };
         let pace = has_failed.then(|| self.zones().pace(&zone));
         let (name, now) = (node.metadata.name.as_str(), Instant::now());
         let mut reports = self.lock();
-        let Some(report) = reports.get_mut(name) else { return EvictionHold::ForCluster };
+        let Some(report) = reports.get_mut(name) else {
+            return EvictionHold::ForCluster;
+        };
         let since = report.evictable_since.take().unwrap_or(now);
         let pause = match pace {
             None | Some(EvictionRate::Cancelled) => return EvictionHold::ForCluster,
@@ -392,8 +450,10 @@ impl NodeLifecycleController {
         let longest = self.zones().longest_pause();
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         // A node keeps its turn if the write of its taint fails.
-        let turn =
-            turns.get(&zone).filter(|(other, _)| other != name).map_or(now, |(_, began)| *began + pause);
+        let turn = turns
+            .get(&zone)
+            .filter(|(other, _)| other != name)
+            .map_or(now, |(_, began)| *began + pause);
         let at = turn.max(since + JUDGEMENT_PAUSE);
         if now < at {
             return EvictionHold::Until(at);
@@ -438,7 +498,12 @@ impl NodeLifecycleController {
         let unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
         self.patch_pod(pod, unchanged, condition).await?;
         let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
-        self.recorder.event(regarding, EventType::Warning, "NodeNotReady", "Node is not ready".to_owned());
+        self.recorder.event(
+            regarding,
+            EventType::Warning,
+            "NodeNotReady",
+            "Node is not ready".to_owned(),
+        );
         Ok(())
     }
 
@@ -446,8 +511,12 @@ impl NodeLifecycleController {
     ///
     /// A pod that is already being deleted also gets the condition, by which the failure policy of a Job excuses it.
     async fn evict(&self, node: &str, taints: &[Taint]) -> Result<Option<Duration>, kube::Error> {
-        let mut before =
-            self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(node).unwrap_or_default();
+        let mut before = self
+            .waits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(node)
+            .unwrap_or_default();
         if before.is_empty() && !taints.iter().any(|taint| taint.effect == "NoExecute") {
             return Ok(None);
         }
@@ -472,9 +541,16 @@ impl NodeLifecycleController {
         for (pod, due) in ends.iter().filter(|(_, at)| *at <= now) {
             outcome = outcome.and(self.evict_one(pod, *due).await.map(|()| waits.finish(pod)));
         }
-        self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
+        self.waits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node.to_owned(), waits);
         outcome?;
-        Ok(ends.into_iter().filter(|(_, at)| *at > now).map(|(_, at)| at - now).min())
+        Ok(ends
+            .into_iter()
+            .filter(|(_, at)| *at > now)
+            .map(|(_, at)| at - now)
+            .min())
     }
 
     async fn evict_one(&self, pod: &Pod, due: Instant) -> Result<(), kube::Error> {
@@ -488,31 +564,42 @@ impl NodeLifecycleController {
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
-        self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition).await?;
+        self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition)
+            .await?;
         if pod.metadata.deleting() {
             return Ok(());
         }
         let options = DeleteOptions::of(&pod.metadata.uid);
-        match self.client.delete(&resources::PODS, &key.namespace, &key.name, &options).await {
+        match self
+            .client
+            .delete(&resources::PODS, &key.namespace, &key.name, &options)
+            .await
+        {
             Err(error) if failure::is_not_found(&error) => return Ok(()),
             answer => answer?,
         }
         self.metrics.count(&metrics::TAINT_DELETIONS, &[], 1);
         let delay = due.elapsed().as_secs_f64();
-        self.metrics.observe(&metrics::TAINT_DELAY, &metrics::TAINT_DELAY_BOUNDS, &[], delay);
+        self.metrics
+            .observe(&metrics::TAINT_DELAY, &metrics::TAINT_DELAY_BOUNDS, &[], delay);
         Ok(())
     }
 
     fn taint_event(&self, pod: &Pod, text: String) {
         let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
-        self.evictions.event(regarding, EventType::Normal, "TaintManagerEviction", text);
+        self.evictions
+            .event(regarding, EventType::Normal, "TaintManagerEviction", text);
     }
 
     async fn patch_pod(&self, pod: &Pod, precondition: Value, condition: Value) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
         let patch = json!({ "metadata": precondition, "status": { "conditions": [condition] } });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
-        match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(()),
         }

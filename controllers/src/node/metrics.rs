@@ -36,8 +36,9 @@ pub(super) const TAINT_DELAY: MetricDescriptor = MetricDescriptor {
     help: "Time from the end of a pod's toleration to its deletion.",
     labels: &[],
 };
-pub(super) const TAINT_DELAY_BOUNDS: [f64; 12] =
-    [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0];
+pub(super) const TAINT_DELAY_BOUNDS: [f64; 12] = [
+    0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0,
+];
 
 pub(super) const GC_DELETIONS: MetricDescriptor = MetricDescriptor {
     name: "pod_gc_collector_force_delete_pods_total",

@@ -45,7 +45,10 @@ pub(super) struct ZoneHealth {
 
 impl ZoneHealth {
     pub(super) fn new(settings: ControllerSettings) -> ZoneHealth {
-        ZoneHealth { settings, ..ZoneHealth::default() }
+        ZoneHealth {
+            settings,
+            ..ZoneHealth::default()
+        }
     }
 
     /// Records the state of a node, or its deletion. Returns whether the pace of a zone has changed.
@@ -96,7 +99,10 @@ impl ZoneHealth {
 
     /// The time for which the begin of an eviction can delay another one.
     pub(super) fn longest_pause(&self) -> Duration {
-        let rates = [self.settings.node_eviction_rate, self.settings.secondary_node_eviction_rate];
+        let rates = [
+            self.settings.node_eviction_rate,
+            self.settings.secondary_node_eviction_rate,
+        ];
         rates.into_iter().filter_map(pause).max().unwrap_or_default()
     }
 
@@ -106,17 +112,30 @@ impl ZoneHealth {
 }
 
 fn pause(rate: f64) -> Option<Duration> {
-    Duration::try_from_secs_f64(rate.recip()).ok().filter(|pause| *pause <= PAUSE_MAX)
+    Duration::try_from_secs_f64(rate.recip())
+        .ok()
+        .filter(|pause| *pause <= PAUSE_MAX)
 }
 
 /// The region and the zone of a node in one text, as in the label of upstream's metrics. The old names of the node's
 /// labels have precedence, as upstream.
 pub(super) fn zone(node: &Node) -> String {
     let labels = &node.metadata.labels;
-    let label = |old: &str, new: &str| labels.get(old).or_else(|| labels.get(new)).map_or("", String::as_str);
+    let label = |old: &str, new: &str| {
+        labels
+            .get(old)
+            .or_else(|| labels.get(new))
+            .map_or("", String::as_str)
+    };
     match (
-        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
-        label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+        label(
+            "failure-domain.beta.kubernetes.io/region",
+            "topology.kubernetes.io/region",
+        ),
+        label(
+            "failure-domain.beta.kubernetes.io/zone",
+            "topology.kubernetes.io/zone",
+        ),
     ) {
         ("", "") => String::new(),
         (region, zone) => format!("{region}:\0:{zone}"),
@@ -159,30 +178,70 @@ mod tests {
         check(&[(2, "False", ""), (1, "True", "")], NORMAL);
         check(&[(3, "Unknown", ""), (2, "True", "")], EvictionRate::Stopped);
         check(&[(11, "Unknown", ""), (9, "True", "")], EvictionRate::Stopped);
-        check(&[(60, "Unknown", ""), (40, "True", "")], EvictionRate::Every(Duration::from_secs(100)));
-        for zone in ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"] {
+        check(
+            &[(60, "Unknown", ""), (40, "True", "")],
+            EvictionRate::Every(Duration::from_secs(100)),
+        );
+        for zone in [
+            "topology.kubernetes.io/zone",
+            "failure-domain.beta.kubernetes.io/zone",
+        ] {
             check(&[(3, "Unknown", zone), (1, "True", "")], NORMAL);
-            check(&[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")], EvictionRate::Stopped);
+            check(
+                &[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")],
+                EvictionRate::Stopped,
+            );
         }
-        check(&[(2, "Unknown", ""), (1, "True", EXCLUDED)], EvictionRate::Cancelled);
-        check(&[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")], NORMAL);
+        check(
+            &[(2, "Unknown", ""), (1, "True", EXCLUDED)],
+            EvictionRate::Cancelled,
+        );
+        check(
+            &[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")],
+            NORMAL,
+        );
         check(&[(1, "Unknown", EXCLUDED)], NORMAL);
     }
 
     #[test]
     fn the_rates_and_thresholds_are_settings() {
-        let (default, groups) = (ControllerSettings::default(), [(3, "Unknown", ""), (2, "True", "")]);
-        let healthy = ControllerSettings { unhealthy_zone_share: 0.7, ..default };
-        let large = ControllerSettings { large_zone_size: 4, secondary_node_eviction_rate: 0.5, ..default };
+        let (default, groups) = (
+            ControllerSettings::default(),
+            [(3, "Unknown", ""), (2, "True", "")],
+        );
+        let healthy = ControllerSettings {
+            unhealthy_zone_share: 0.7,
+            ..default
+        };
+        let large = ControllerSettings {
+            large_zone_size: 4,
+            secondary_node_eviction_rate: 0.5,
+            ..default
+        };
         for (settings, expect) in [
             (healthy, NORMAL),
             (
-                ControllerSettings { node_eviction_rate: 4.0, ..healthy },
+                ControllerSettings {
+                    node_eviction_rate: 4.0,
+                    ..healthy
+                },
                 EvictionRate::Every(Duration::from_millis(250)),
             ),
-            (ControllerSettings { node_eviction_rate: 0.0, ..healthy }, EvictionRate::Stopped),
+            (
+                ControllerSettings {
+                    node_eviction_rate: 0.0,
+                    ..healthy
+                },
+                EvictionRate::Stopped,
+            ),
             (large, EvictionRate::Every(Duration::from_secs(2))),
-            (ControllerSettings { secondary_node_eviction_rate: 1e-18, ..large }, EvictionRate::Stopped),
+            (
+                ControllerSettings {
+                    secondary_node_eviction_rate: 1e-18,
+                    ..large
+                },
+                EvictionRate::Stopped,
+            ),
         ] {
             assert_eq!(pace(settings, &groups), expect, "{settings:?}");
         }
@@ -191,9 +250,18 @@ mod tests {
     #[test]
     fn the_failure_of_a_thousand_nodes_changes_the_pace_twice() {
         let mut zones = ZoneHealth::default();
-        let mut changes =
-            |node: Option<&Node>| (0..1000).filter(|number| zones.observe(&number.to_string(), node)).count();
-        assert_eq!([changes(Some(&node("True", ""))), changes(Some(&node("False", "")))], [0, 2]);
+        let mut changes = |node: Option<&Node>| {
+            (0..1000)
+                .filter(|number| zones.observe(&number.to_string(), node))
+                .count()
+        };
+        assert_eq!(
+            [
+                changes(Some(&node("True", ""))),
+                changes(Some(&node("False", "")))
+            ],
+            [0, 2]
+        );
         assert_eq!(changes(None), 1);
         assert!(zones.counts().is_empty() && zones.nodes.is_empty());
     }

@@ -55,7 +55,9 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
     let known = deleted.clone();
     storage.claims.on_change(move |change| {
         let (key, mut known) = (change.latest().metadata().key(), known.lock());
-        match change.new.filter(|new| plan::need(&new.tree, plan::CLAIM_FINALIZER) == FinalizerChange::Remove)
+        match change
+            .new
+            .filter(|new| plan::need(&new.tree, plan::CLAIM_FINALIZER) == FinalizerChange::Remove)
         {
             Some(claim) => known.insert(key, Arc::clone(claim)),
             None => known.remove(&key),
@@ -66,7 +68,9 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
     pods.on_change(move |change| {
         // The old pod is another one if a new list has replaced it.
         for pod in change.old.iter().chain(&change.new) {
-            let used = pod.claims().map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
+            let used = pod
+                .claims()
+                .map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
             let deleting =
                 used.filter(|key| claims.get(key).is_some_and(|claim| claim.metadata().deleting()));
             deleting.for_each(|key| touched.add(key));
@@ -78,7 +82,11 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
     };
-    let claims = ClaimProtectionController { protection, pods: pods.clone(), deleted };
+    let claims = ClaimProtectionController {
+        protection,
+        pods: pods.clone(),
+        deleted,
+    };
     starter.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
 }
 
@@ -91,7 +99,12 @@ fn start_volumes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
         finalizer: plan::VOLUME_FINALIZER,
         objects: storage.volumes.clone(),
     };
-    starter.work(Arc::new(VolumeProtectionController(protection)), queue, 1, vec![storage.volumes.synced()]);
+    starter.work(
+        Arc::new(VolumeProtectionController(protection)),
+        queue,
+        1,
+        vec![storage.volumes.synced()],
+    );
 }
 
 fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
@@ -101,7 +114,10 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     for users in [&storage.claims, &storage.volumes] {
         let (touched, classes) = (queue.clone(), classes.clone());
         users.on_change(move |_| {
-            let deleting = classes.all().into_iter().filter(|class| class.metadata().deleting());
+            let deleting = classes
+                .all()
+                .into_iter()
+                .filter(|class| class.metadata().deleting());
             deleting.for_each(|class| touched.add(class.metadata().key()));
         });
     }
@@ -112,9 +128,16 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
         finalizer: plan::CLASS_FINALIZER,
         objects: classes.clone(),
     };
-    let ready = vec![classes.synced(), storage.claims.synced(), storage.volumes.synced()];
+    let ready = vec![
+        classes.synced(),
+        storage.claims.synced(),
+        storage.volumes.synced(),
+    ];
     starter.work(
-        Arc::new(ClassProtectionController { protection, storage: storage.clone() }),
+        Arc::new(ClassProtectionController {
+            protection,
+            storage: storage.clone(),
+        }),
         queue,
         1,
         ready,
@@ -134,16 +157,26 @@ pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedRes
     });
     gated.follow(starter, &groups, &resources::POD_GROUPS);
     let client = starter.client("podgroup-protection-controller");
-    let protection =
-        ProtectionFinalizer { client, resource: &resources::POD_GROUPS, finalizer, objects: groups };
-    starter.work(Arc::new(PodGroupProtectionController(protection, pods.clone())), queue, 1, Vec::new());
+    let protection = ProtectionFinalizer {
+        client,
+        resource: &resources::POD_GROUPS,
+        finalizer,
+        objects: groups,
+    };
+    starter.work(
+        Arc::new(PodGroupProtectionController(protection, pods.clone())),
+        queue,
+        1,
+        Vec::new(),
+    );
 }
 
 fn queue_on_change(objects: &Cache<ProtectedObject>, queue: &WorkQueue, finalizer: &'static str) {
     let queue = queue.clone();
     objects.on_change(move |change| {
-        if let Some(object) =
-            change.new.filter(|object| plan::need(&object.tree, finalizer) != FinalizerChange::Nothing)
+        if let Some(object) = change
+            .new
+            .filter(|object| plan::need(&object.tree, finalizer) != FinalizerChange::Nothing)
         {
             queue.add(object.metadata().key());
         }
@@ -172,12 +205,15 @@ impl ProtectionFinalizer {
     /// Returns the object if it is being deleted and has the finalizer. Adds the finalizer to an object that
     /// lacks it.
     async fn candidate(&self, key: &ObjectKey) -> Result<Option<Arc<ProtectedObject>>, kube::Error> {
-        let Some(object) = self.objects.get(key) else { return Ok(None) };
+        let Some(object) = self.objects.get(key) else {
+            return Ok(None);
+        };
         match plan::need(&object.tree, self.finalizer) {
             FinalizerChange::Nothing => Ok(None),
-            FinalizerChange::Add => {
-                self.write(key, plan::with_finalizer(&object.tree, self.finalizer)).await.map(|()| None)
-            }
+            FinalizerChange::Add => self
+                .write(key, plan::with_finalizer(&object.tree, self.finalizer))
+                .await
+                .map(|()| None),
             FinalizerChange::Remove => Ok(Some(object)),
         }
     }
@@ -214,8 +250,9 @@ impl TerminatingClaims {
 
     fn of(&self, namespace: &str) -> Vec<(ObjectKey, Arc<ProtectedObject>)> {
         let all = self.lock();
-        let own =
-            all.range(ObjectKey::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
+        let own = all
+            .range(ObjectKey::new(namespace, "")..)
+            .take_while(|(key, _)| key.namespace == namespace);
         own.map(|(key, claim)| (key.clone(), Arc::clone(claim))).collect()
     }
 }
@@ -223,12 +260,19 @@ impl TerminatingClaims {
 impl ClaimProtectionController {
     /// Whether the cache has a pod that certainly uses the claim. A change of that pod queues the claim.
     fn has_cached_user(&self, key: &ObjectKey, claim: &ProtectedObject) -> bool {
-        self.pods.group(&using_claim(&key.namespace, &key.name)).iter().any(|pod| {
-            let names_it = |(claim, is_ephemeral): (ObjectKey, bool)| !is_ephemeral && claim.name == key.name;
-            let owns_it = claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
-            !pod.spec.node_name.is_empty()
-                && (pod.volume_claims().any(names_it) || (owns_it && !pod.metadata.deleting()))
-        })
+        self.pods
+            .group(&using_claim(&key.namespace, &key.name))
+            .iter()
+            .any(|pod| {
+                let names_it =
+                    |(claim, is_ephemeral): (ObjectKey, bool)| !is_ephemeral && claim.name == key.name;
+                let owns_it = claim
+                    .metadata
+                    .controller()
+                    .is_some_and(|owner| owner.uid == pod.metadata.uid);
+                !pod.spec.node_name.is_empty()
+                    && (pod.volume_claims().any(names_it) || (owns_it && !pod.metadata.deleting()))
+            })
     }
 
     async fn release(&self, key: &ObjectKey, claim: &Arc<ProtectedObject>) -> Result<(), kube::Error> {
@@ -247,18 +291,24 @@ impl Reconcile for ClaimProtectionController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(claim) = self.protection.candidate(key).await? else { return Ok(Action::AwaitChange) };
+        let Some(claim) = self.protection.candidate(key).await? else {
+            return Ok(Action::AwaitChange);
+        };
         if !self.deleted.lock().contains_key(key) || self.has_cached_user(key, &claim) {
             return Ok(Action::AwaitChange);
         }
         // The server is asked, because a pod that the cache does not contain yet would lose its volume. Its answer holds
         // for all claims of the namespace that were deleted before.
         let claims = self.deleted.of(&key.namespace);
-        let pods: ObjectList<Value> =
-            self.protection.client.list(&resources::PODS, &key.namespace, &[]).await?;
+        let pods: ObjectList<Value> = self
+            .protection
+            .client
+            .list(&resources::PODS, &key.namespace, &[])
+            .await?;
         let mut result = Ok(Action::AwaitChange);
-        for (other, claim) in
-            claims.iter().filter(|(other, claim)| other == key || !self.has_cached_user(other, claim))
+        for (other, claim) in claims
+            .iter()
+            .filter(|(other, claim)| other == key || !self.has_cached_user(other, claim))
         {
             let next = match pods.items.iter().find(|pod| plan::pod_uses(pod, &claim.tree)) {
                 Some(user) => Ok(await_end(&self.pods, other, str_at(user, "metadata.name"))),
@@ -281,10 +331,16 @@ impl Reconcile for PodGroupProtectionController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(group) = self.0.candidate(key).await? else { return Ok(Action::AwaitChange) };
+        let Some(group) = self.0.candidate(key).await? else {
+            return Ok(Action::AwaitChange);
+        };
         let pods: ObjectList<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
-        let is_member =
-            |pod: &Pod| pod.spec.scheduling_group.as_ref().is_some_and(|own| own.key(&pod.metadata) == *key);
+        let is_member = |pod: &Pod| {
+            pod.spec
+                .scheduling_group
+                .as_ref()
+                .is_some_and(|own| own.key(&pod.metadata) == *key)
+        };
         if let Some(member) = pods.items.iter().find(|pod| is_member(pod) && !pod.terminal()) {
             return Ok(await_end(&self.1, key, &member.metadata.name));
         }
@@ -330,9 +386,15 @@ impl Reconcile for ClassProtectionController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(class) = self.protection.candidate(key).await? else { return Ok(Action::AwaitChange) };
+        let Some(class) = self.protection.candidate(key).await? else {
+            return Ok(Action::AwaitChange);
+        };
         let users = [self.storage.claims.all(), self.storage.volumes.all()];
-        if users.iter().flatten().any(|user| plan::has_class(&user.tree, &key.name)) {
+        if users
+            .iter()
+            .flatten()
+            .any(|user| plan::has_class(&user.tree, &key.name))
+        {
             return Ok(Action::AwaitChange);
         }
         self.protection.release(key, &class).await

@@ -29,21 +29,30 @@ pub(super) fn need(object: &Value, finalizer: &str) -> FinalizerChange {
 
 pub(super) fn with_finalizer(object: &Value, finalizer: &str) -> Value {
     let mut object = object.clone();
-    let all: Vec<String> = finalizers(&object).chain([finalizer]).map(str::to_owned).collect();
+    let all: Vec<String> = finalizers(&object)
+        .chain([finalizer])
+        .map(str::to_owned)
+        .collect();
     object["metadata"]["finalizers"] = json!(all);
     object
 }
 
 pub(super) fn without_finalizer(object: &Value, finalizer: &str) -> Value {
     let mut object = object.clone();
-    let rest: Vec<String> =
-        finalizers(&object).filter(|have| *have != finalizer).map(str::to_owned).collect();
+    let rest: Vec<String> = finalizers(&object)
+        .filter(|have| *have != finalizer)
+        .map(str::to_owned)
+        .collect();
     object["metadata"]["finalizers"] = json!(rest);
     object
 }
 
 fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
-    object["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str)
+    object["metadata"]["finalizers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 /// Whether a pod has mounted the claim or may still mount it. A pod without a node cannot, because it does
@@ -64,7 +73,10 @@ pub(super) fn pod_uses(pod: &Value, claim: &Value) -> bool {
 fn is_created_for(pod: &Value, volume: &Value, claim: &Value) -> bool {
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let name = format!("{}-{}", text(&pod["metadata"]["name"]), text(&volume["name"]));
-    let owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let owners = claim["metadata"]["ownerReferences"]
+        .as_array()
+        .into_iter()
+        .flatten();
     claim["metadata"]["name"] == name
         && owners
             .into_iter()
@@ -111,7 +123,11 @@ mod tests {
             (true, json!(["other", "f"]), FinalizerChange::Remove),
             (true, json!(["other"]), FinalizerChange::Nothing),
         ] {
-            assert_eq!(need(&object(deleting, finalizers.clone()), "f"), wanted, "{deleting} {finalizers}");
+            assert_eq!(
+                need(&object(deleting, finalizers.clone()), "f"),
+                wanted,
+                "{deleting} {finalizers}"
+            );
         }
         assert_eq!(
             without_finalizer(&object(true, json!(["other", "f"])), "f")["metadata"]["finalizers"],
@@ -152,6 +168,9 @@ mod tests {
         check(json!({}), false);
         check(json!({"spec": {"volumeAttributesClassName": "c"}}), true);
         check(json!({"status": {"currentVolumeAttributesClassName": "c"}}), true);
-        check(json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "c"}}}), true);
+        check(
+            json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "c"}}}),
+            true,
+        );
     }
 }

@@ -28,16 +28,28 @@ struct UnusedClaimController {
 pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<ProtectedObject>, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
-    claims.on_change(move |change| change.new.iter().for_each(|claim| changed.add(claim.metadata.key())));
+    claims.on_change(move |change| {
+        change
+            .new
+            .iter()
+            .for_each(|claim| changed.add(claim.metadata.key()))
+    });
     let touched = queue.clone();
     pods.on_change(move |change| {
         let [old, new] = [change.old, change.new].map(|pod| pod.filter(|pod| may_use_claims(pod)));
         if old.map(|pod| &pod.metadata.uid) != new.map(|pod| &pod.metadata.uid) {
-            old.iter().chain(&new).flat_map(|pod| pod.claim_keys()).for_each(|key| touched.add(key));
+            old.iter()
+                .chain(&new)
+                .flat_map(|pod| pod.claim_keys())
+                .for_each(|key| touched.add(key));
         }
     });
     let client = starter.client("pvc-protection-controller");
-    let reporter = UnusedClaimController { client, claims: claims.clone(), pods: pods.clone() };
+    let reporter = UnusedClaimController {
+        client,
+        claims: claims.clone(),
+        pods: pods.clone(),
+    };
     starter.work(Arc::new(reporter), queue, 1, vec![claims.synced(), pods.synced()]);
 }
 
@@ -66,8 +78,11 @@ impl Reconcile for UnusedClaimController {
 
 /// A pod counts from its creation, also without a node, until it has ended or is deleted without a running container.
 fn may_use_claims(pod: &Pod) -> bool {
-    let mut containers =
-        pod.status.init_container_statuses.iter().chain(pod.status.container_statuses.iter());
+    let mut containers = pod
+        .status
+        .init_container_statuses
+        .iter()
+        .chain(pod.status.container_statuses.iter());
     !pod.terminal()
         && (!pod.metadata.deleting() || containers.any(|container| container.state.running.is_some()))
 }
@@ -85,17 +100,28 @@ fn with_condition(claim: &Value, is_used: bool, now: Timestamp) -> Option<Value>
     let (status, reason, message) = if is_used {
         ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
     } else {
-        ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
+        (
+            "True",
+            "NoPodsUsingPVC",
+            "No pods are currently referencing this PVC",
+        )
     };
     let mut conditions = list_at(claim, "status.conditions").to_vec();
     let time = format!("{now:.0}");
     let new = json!({ "type": CONDITION, "status": status, "reason": reason, "message": message, "lastTransitionTime": time });
-    match conditions.iter_mut().find(|condition| condition["type"] == CONDITION) {
+    match conditions
+        .iter_mut()
+        .find(|condition| condition["type"] == CONDITION)
+    {
         Some(old) if old["status"] == status => return None,
         Some(old) => *old = new,
         None => conditions.push(new),
     }
     let mut claim = claim.clone();
-    set(&mut claim, "status.conditions", conditions.into_iter().collect::<Value>());
+    set(
+        &mut claim,
+        "status.conditions",
+        conditions.into_iter().collect::<Value>(),
+    );
     Some(claim)
 }

@@ -28,24 +28,37 @@ pub(super) fn start(
     let queue = WorkQueue::new();
     let started = queue.clone();
     pods.on_change(move |change| {
-        let Some(pod) = change.new.filter(|pod| pod.claims().next().is_some() && has_run(pod)) else {
+        let Some(pod) = change
+            .new
+            .filter(|pod| pod.claims().next().is_some() && has_run(pod))
+        else {
             return;
         };
-        if !change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid && has_run(old)) {
+        if !change
+            .old
+            .is_some_and(|old| old.metadata.uid == pod.metadata.uid && has_run(old))
+        {
             started.add(pod.metadata.key());
         }
     });
     let client = starter.client("pv-protection-controller");
     let ready = vec![claims.synced(), volumes.synced()];
-    let marker =
-        UsedVolumeController { client, pods: pods.clone(), claims: claims.clone(), volumes: volumes.clone() };
+    let marker = UsedVolumeController {
+        client,
+        pods: pods.clone(),
+        claims: claims.clone(),
+        volumes: volumes.clone(),
+    };
     starter.work(Arc::new(marker), queue, 1, ready);
 }
 
 /// A pod can fail without having had its volumes. A container that never started reports the Unix epoch or no time.
 fn has_run(pod: &Pod) -> bool {
-    let mut containers =
-        pod.status.init_container_statuses.iter().chain(pod.status.container_statuses.iter());
+    let mut containers = pod
+        .status
+        .init_container_statuses
+        .iter()
+        .chain(pod.status.container_statuses.iter());
     matches!(pod.status.phase.as_str(), "Running" | "Succeeded")
         || containers.any(|container| {
             let started = container.state.terminated.as_ref().and_then(|end| end.started_at);
@@ -59,14 +72,19 @@ impl Reconcile for UsedVolumeController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else { return Ok(Action::AwaitChange) };
-        let claims: Vec<ObjectKey> =
-            pod.claims().map(|name| ObjectKey::new(key.namespace.as_str(), name)).collect();
+        let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else {
+            return Ok(Action::AwaitChange);
+        };
+        let claims: Vec<ObjectKey> = pod
+            .claims()
+            .map(|name| ObjectKey::new(key.namespace.as_str(), name))
+            .collect();
         let (mut next, mut result) = (Action::AwaitChange, Ok(()));
         for key in claims {
             let claim = self.claims.get(&key);
             let volume = claim.as_ref().and_then(|claim| {
-                self.volumes.get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName")))
+                self.volumes
+                    .get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName")))
             });
             let Some((claim, volume)) = claim.zip(volume) else {
                 // These caches may lag behind that of the pods, and only the start of a pod queues it.
@@ -84,7 +102,11 @@ impl Reconcile for UsedVolumeController {
             let mut marked = volume.tree.clone();
             marked["metadata"]["annotations"][USED] = "yes".into();
             directories::record_owner(&mut marked, &claim.metadata.uid);
-            match self.client.update(&resources::VOLUMES, ("", name, ""), &marked).await {
+            match self
+                .client
+                .update(&resources::VOLUMES, ("", name, ""), &marked)
+                .await
+            {
                 Err(error) if failure::is_conflict(&error) => next = Action::Retry,
                 Err(error) if !failure::is_not_found(&error) => result = Err(error),
                 _ => {}
@@ -105,14 +127,21 @@ mod tests {
         for (state, expected) in [
             (json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}), true),
             (json!({"terminated": {"startedAt": "2026-01-01T00:00:00Z"}}), true),
-            (json!({"terminated": {"startedAt": "1970-01-01T00:00:00Z"}}), false),
+            (
+                json!({"terminated": {"startedAt": "1970-01-01T00:00:00Z"}}),
+                false,
+            ),
             (json!({"terminated": {"startedAt": null}}), false),
             (json!({"waiting": {}}), false),
         ] {
             for list in ["containerStatuses", "initContainerStatuses"] {
                 let mut pod = json!({"metadata": {"name": "p"}, "status": {"phase": "Failed"}});
                 pod["status"][list] = json!([{"state": state}]);
-                assert_eq!(has_run(&json_tree::from_value(pod).expect("a pod")), expected, "{state}");
+                assert_eq!(
+                    has_run(&json_tree::from_value(pod).expect("a pod")),
+                    expected,
+                    "{state}"
+                );
             }
         }
     }

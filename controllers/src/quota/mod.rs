@@ -47,7 +47,10 @@ impl QuotaUsageListener {
         }
         for quota in self.quotas.in_namespace(namespace) {
             let hard = quota.tree["spec"]["hard"].as_object().into_iter().flatten();
-            if hard.into_iter().any(|(name, _)| quota::tracks(group, plural, name)) {
+            if hard
+                .into_iter()
+                .any(|(name, _)| quota::tracks(group, plural, name))
+            {
                 self.queue.add_after(quota.metadata().key(), SETTLE);
             }
         }
@@ -73,13 +76,19 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
         let Some(quota) = change.new else { return };
         // Other changes come from admission or from this controller.
         if change.old.is_none() || quota.tree["spec"]["hard"] != quota.tree["status"]["hard"] {
-            let queue = if is_counted(&quota.tree) { &counted } else { &uncounted };
+            let queue = if is_counted(&quota.tree) {
+                &counted
+            } else {
+                &uncounted
+            };
             queue.add(quota.metadata().key());
         }
     });
     let ended = freed.clone();
     pods.on_change(move |change| {
-        let (Some(old), Some(new)) = (change.old, change.new) else { return };
+        let (Some(old), Some(new)) = (change.old, change.new) else {
+            return;
+        };
         // A forced deletion ends the grace period of a pod that a finalizer keeps.
         let changed = old.metadata.generation != new.metadata.generation
             || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp;
@@ -90,10 +99,20 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
         }
     });
     starter.follow(&freed.quotas, WatchSource::all(&resources::RESOURCE_QUOTAS));
-    let controller = Arc::new(QuotaController { client: starter.client("resourcequota-controller") });
-    let first = Arc::new(UncountedQuotaController { quotas: controller.clone(), later: freed.queue.clone() });
+    let controller = Arc::new(QuotaController {
+        client: starter.client("resourcequota-controller"),
+    });
+    let first = Arc::new(UncountedQuotaController {
+        quotas: controller.clone(),
+        later: freed.queue.clone(),
+    });
     starter.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
-    starter.work(controller, freed.queue.clone(), WORKERS, vec![freed.quotas.synced()]);
+    starter.work(
+        controller,
+        freed.queue.clone(),
+        WORKERS,
+        vec![freed.quotas.synced()],
+    );
     freed
 }
 
@@ -101,7 +120,11 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
 fn is_counted(quota: &Value) -> bool {
     let (hard, status) = (&quota["spec"]["hard"], &quota["status"]);
     *hard == status["hard"]
-        && hard.as_object().into_iter().flatten().all(|(name, _)| !status["used"][name].is_null())
+        && hard
+            .as_object()
+            .into_iter()
+            .flatten()
+            .all(|(name, _)| !status["used"][name].is_null())
 }
 
 impl Reconcile for UncountedQuotaController {
@@ -126,20 +149,33 @@ impl Reconcile for QuotaController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(mut quota) = self.read(key).await? else { return Ok(Action::AwaitChange) };
+        let Some(mut quota) = self.read(key).await? else {
+            return Ok(Action::AwaitChange);
+        };
         let found = self.count_all(key, &quota).await;
         let status = quota::recount(&quota, &found, controller_runtime::clock::now());
         if status != quota["status"] {
             quota["status"] = status;
             let place = (key.namespace.as_str(), key.name.as_str(), "status");
-            match self.client.update(&resources::RESOURCE_QUOTAS, place, &quota).await {
+            match self
+                .client
+                .update(&resources::RESOURCE_QUOTAS, place, &quota)
+                .await
+            {
                 Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
                 Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
                 answer => answer.map(drop)?,
             }
         }
         let is_complete = found.counts.iter().all(|(_, count)| count.is_some());
-        found.error.map_or(Ok(Action::RequeueAfter(if is_complete { RESYNC } else { RESYNC_UNKNOWN })), Err)
+        found.error.map_or(
+            Ok(Action::RequeueAfter(if is_complete {
+                RESYNC
+            } else {
+                RESYNC_UNKNOWN
+            })),
+            Err,
+        )
     }
 }
 
@@ -148,8 +184,10 @@ impl QuotaController {
     async fn read(&self, key: &ObjectKey) -> Result<Option<Value>, kube::Error> {
         let selector = format!("metadata.name={}", key.name);
         let query = [("fieldSelector", selector.as_str())];
-        let list: ObjectList<Value> =
-            self.client.list(&resources::RESOURCE_QUOTAS, &key.namespace, &query).await?;
+        let list: ObjectList<Value> = self
+            .client
+            .list(&resources::RESOURCE_QUOTAS, &key.namespace, &query)
+            .await?;
         Ok(list.items.into_iter().next())
     }
 
@@ -157,8 +195,12 @@ impl QuotaController {
     /// not stop the count of the others.
     async fn count_all(&self, key: &ObjectKey, quota: &Value) -> NamespaceObjects {
         let mut found = NamespaceObjects::default();
-        let names: Vec<&String> =
-            quota["spec"]["hard"].as_object().into_iter().flatten().map(|(name, _)| name).collect();
+        let names: Vec<&String> = quota["spec"]["hard"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name)
+            .collect();
         for (group, plural) in quota::measured() {
             if names.iter().any(|name| quota::tracks(group, plural, name)) {
                 let resource = ResourceType::namespaced(group, "v1", plural, "");
@@ -187,7 +229,9 @@ impl QuotaController {
         let list: ObjectList<Value> = self.client.list(resource, &key.namespace, &[]).await?;
         if !list.items.is_empty() && name(resource) == name(&resources::RESOURCE_CLAIMS) {
             let classes: ObjectList<Value> = self.client.list(&resources::DEVICE_CLASSES, "", &[]).await?;
-            found.objects.push((name(&resources::DEVICE_CLASSES), classes.items));
+            found
+                .objects
+                .push((name(&resources::DEVICE_CLASSES), classes.items));
         }
         found.objects.push((name(resource), list.items));
         Ok(())
@@ -204,8 +248,10 @@ impl QuotaController {
                 kind: "".into(),
                 namespaced: true,
             };
-            let list: Result<ObjectList<PartialObject>, kube::Error> =
-                self.client.list(&resource, &key.namespace, &[("limit", "1")]).await;
+            let list: Result<ObjectList<PartialObject>, kube::Error> = self
+                .client
+                .list(&resource, &key.namespace, &[("limit", "1")])
+                .await;
             match list {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
                 Err(error) => return Err(error),
@@ -229,7 +275,11 @@ impl QuotaController {
             return Ok(vec!["v1".to_owned()]);
         }
         match self.client.get_path::<ApiGroup>(&format!("/apis/{group}")).await {
-            Ok(group) => Ok(group.versions.into_iter().map(|version| version.version).collect()),
+            Ok(group) => Ok(group
+                .versions
+                .into_iter()
+                .map(|version| version.version)
+                .collect()),
             Err(error) if failure::is_not_found(&error) => Ok(Vec::new()),
             Err(error) => Err(error),
         }

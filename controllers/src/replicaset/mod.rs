@@ -108,7 +108,9 @@ impl Reconcile for ReplicaSetController {
             self.pace.forget(key);
             return Ok(Action::AwaitChange);
         };
-        let Some(selector) = selector(&set) else { return Ok(Action::AwaitChange) };
+        let Some(selector) = selector(&set) else {
+            return Ok(Action::AwaitChange);
+        };
         // The deployment controller relies on the status, so nothing is counted while the cache lacks writes
         // of this controller.
         let fresh =
@@ -116,14 +118,34 @@ impl Reconcile for ReplicaSetController {
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
-        let claimed =
-            claim_pods(&self.control.client, self.kind.resource, set.metadata(), selector, &self.pods);
-        let Some((owned, unclaimed)) = claimed.await? else { return Ok(Action::AwaitChange) };
-        let terminating = owned.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count();
+        let claimed = claim_pods(
+            &self.control.client,
+            self.kind.resource,
+            set.metadata(),
+            selector,
+            &self.pods,
+        );
+        let Some((owned, unclaimed)) = claimed.await? else {
+            return Ok(Action::AwaitChange);
+        };
+        let terminating = owned
+            .iter()
+            .filter(|pod| pod.metadata.deleting() && !pod.terminal())
+            .count();
         let active: Vec<&Pod> = owned.iter().filter(|pod| pod.active()).map(Arc::as_ref).collect();
         let has_surplus = active.len() > usize::try_from(set.spec.replicas).unwrap_or(0);
-        let related_on_node = if has_surplus { self.related_on_node(&set) } else { BTreeMap::new() };
-        let view = ReplicaSetView { set: &set, active, terminating, related_on_node, now };
+        let related_on_node = if has_surplus {
+            self.related_on_node(&set)
+        } else {
+            BTreeMap::new()
+        };
+        let view = ReplicaSetView {
+            set: &set,
+            active,
+            terminating,
+            related_on_node,
+            now,
+        };
         let created = match plan::plan(&view) {
             Some(ReplicaSetAction::Create(_))
                 if terminating > 0
@@ -137,7 +159,9 @@ impl Reconcile for ReplicaSetController {
         let (created, failure) = (*created.as_ref().unwrap_or(&0), created.err());
         let words = failure.as_ref().map(failure::message);
         let mut status = plan::with_created(plan::status(&view, words.as_deref()), created);
-        status.terminating_replicas = status.terminating_replicas.filter(|_| self.kind.counts_terminating);
+        status.terminating_replicas = status
+            .terminating_replicas
+            .filter(|_| self.kind.counts_terminating);
         let pause = self.pace.pause(key).filter(|_| plan::may_wait(&set, &status));
         if pause.is_none() && set.status != status {
             self.write_status(key, &set, &status).await?;
@@ -158,7 +182,10 @@ impl ReplicaSetController {
             Some(owner) => self.sets.group(&controlled_by(&owner.uid)),
             None => Vec::new(),
         };
-        let mut uids: Vec<String> = siblings.iter().map(|sibling| sibling.metadata().uid.clone()).collect();
+        let mut uids: Vec<String> = siblings
+            .iter()
+            .map(|sibling| sibling.metadata().uid.clone())
+            .collect();
         if uids.is_empty() {
             uids.push(set.metadata().uid.clone());
         }
@@ -177,7 +204,9 @@ impl ReplicaSetController {
         match action {
             ReplicaSetAction::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
-                self.control.create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count))).await
+                self.control
+                    .create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count)))
+                    .await
             }
             ReplicaSetAction::Delete(pods) => self.control.delete_all(metadata, pods).await.map(|()| 0),
         }
@@ -189,10 +218,16 @@ impl ReplicaSetController {
         set: &CachedReplicaSet,
         status: &ReplicaSetStatus,
     ) -> Result<(), kube::Error> {
-        let written =
-            write_status(&self.control.client, self.kind.resource, set.tree(), json!(status)).await?;
+        let written = write_status(
+            &self.control.client,
+            self.kind.resource,
+            set.tree(),
+            json!(status),
+        )
+        .await?;
         if let Some(position) = written {
-            self.set_written.wrote(key, position, controller_runtime::clock::now());
+            self.set_written
+                .wrote(key, position, controller_runtime::clock::now());
         }
         Ok(())
     }

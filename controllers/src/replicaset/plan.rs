@@ -48,7 +48,9 @@ pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     let mut victims = view.active.clone();
     victims.sort_by_cached_key(|pod| rank(view, pod));
     victims.truncate((have - want).min(BURST_MAX));
-    let named = victims.iter().map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone()));
+    let named = victims
+        .iter()
+        .map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone()));
     Some(ReplicaSetAction::Delete(named.collect()))
 }
 
@@ -59,14 +61,35 @@ fn rank(view: &ReplicaSetView<'_>, pod: &Pod) -> impl Ord + use<> {
         "Running" => 2,
         _ => 1,
     };
-    let cost: i32 =
-        pod.metadata.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0);
-    let related = view.related_on_node.get(&pod.spec.node_name).copied().unwrap_or(0);
+    let cost: i32 = pod
+        .metadata
+        .annotations
+        .get(DELETION_COST)
+        .and_then(|cost| cost.parse().ok())
+        .unwrap_or(0);
+    let related = view
+        .related_on_node
+        .get(&pod.spec.node_name)
+        .copied()
+        .unwrap_or(0);
     let (restarts, sidecar_restarts) = pod.restarts();
     (
-        (!pod.spec.node_name.is_empty(), phase, pod.ready(), cost, Reverse(related)),
-        (age_class(view, pod.ready_since()), Reverse(restarts), Reverse(sidecar_restarts)),
-        (age_class(view, pod.metadata.creation_timestamp), pod.metadata.uid.clone()),
+        (
+            !pod.spec.node_name.is_empty(),
+            phase,
+            pod.ready(),
+            cost,
+            Reverse(related),
+        ),
+        (
+            age_class(view, pod.ready_since()),
+            Reverse(restarts),
+            Reverse(sidecar_restarts),
+        ),
+        (
+            age_class(view, pod.metadata.creation_timestamp),
+            pod.metadata.uid.clone(),
+        ),
     )
 }
 
@@ -82,10 +105,14 @@ fn age_class(view: &ReplicaSetView<'_>, since: Option<Timestamp>) -> i64 {
 pub(crate) fn status(view: &ReplicaSetView<'_>, failure: Option<&str>) -> ReplicaSetStatus {
     let set = view.set;
     let ready = view.active.iter().filter(|pod| pod.ready());
-    let available = ready
-        .clone()
-        .filter(|pod| pod.available_at(set.spec.min_ready_seconds).is_some_and(|at| at <= view.now));
-    let labeled = view.active.iter().filter(|pod| includes(pod.labels(), &set.spec.template.metadata.labels));
+    let available = ready.clone().filter(|pod| {
+        pod.available_at(set.spec.min_ready_seconds)
+            .is_some_and(|at| at <= view.now)
+    });
+    let labeled = view
+        .active
+        .iter()
+        .filter(|pod| includes(pod.labels(), &set.spec.template.metadata.labels));
     ReplicaSetStatus {
         replicas: count(view.active.len()),
         fully_labeled_replicas: count(labeled.count()),
@@ -131,7 +158,12 @@ fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadC
                 status: "True".to_owned(),
                 last_update_time: None,
                 last_transition_time: Some(view.now),
-                reason: if is_creating { "FailedCreate" } else { "FailedDelete" }.to_owned(),
+                reason: if is_creating {
+                    "FailedCreate"
+                } else {
+                    "FailedDelete"
+                }
+                .to_owned(),
                 message: message.to_owned(),
             });
         }
@@ -143,7 +175,11 @@ fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadC
 /// The time at which the next ready pod becomes available.
 pub(crate) fn wake_at(view: &ReplicaSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
-    view.active.iter().filter_map(|pod| pod.available_at(seconds)).filter(|at| *at > view.now).min()
+    view.active
+        .iter()
+        .filter_map(|pod| pod.available_at(seconds))
+        .filter(|at| *at > view.now)
+        .min()
 }
 
 fn count(number: usize) -> i32 {
@@ -163,7 +199,11 @@ mod tests {
         let ready = if has('!') { "True" } else { "False" };
         let after = |mark: char| -> Option<String> {
             let rest = word.split_once(mark)?.1;
-            Some(rest.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').collect())
+            Some(
+                rest.chars()
+                    .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
+                    .collect(),
+            )
         };
         let created = Timestamp::from_second(1000 - i64::try_from(at).unwrap()).unwrap();
         json_tree::from_value(json!({
@@ -188,7 +228,11 @@ mod tests {
     /// Expected: `+N` pods created, or `-NAME` for each deleted one in order.
     fn check(given: &str, expect: &str) {
         let (replicas, pods) = given.split_once('|').unwrap();
-        let pods: Vec<Pod> = pods.split_whitespace().enumerate().map(|(at, word)| pod(word, at)).collect();
+        let pods: Vec<Pod> = pods
+            .split_whitespace()
+            .enumerate()
+            .map(|(at, word)| pod(word, at))
+            .collect();
         let set: ReplicaSet =
             json_tree::from_value(json!({ "spec": { "replicas": replicas.trim().parse::<i32>().unwrap() } }))
                 .unwrap();
@@ -206,9 +250,11 @@ mod tests {
         let done = match plan(&view) {
             None => String::new(),
             Some(ReplicaSetAction::Create(count)) => format!("+{count}"),
-            Some(ReplicaSetAction::Delete(victims)) => {
-                victims.iter().map(|(name, _)| format!("-{name}")).collect::<Vec<_>>().join(" ")
-            }
+            Some(ReplicaSetAction::Delete(victims)) => victims
+                .iter()
+                .map(|(name, _)| format!("-{name}"))
+                .collect::<Vec<_>>()
+                .join(" "),
         };
         assert_eq!(done, expect, "{given}");
     }
@@ -296,9 +342,16 @@ mod tests {
             terminating_replicas: Some(terminating),
             ..ReplicaSetStatus::default()
         };
-        let mut set = ReplicaSet { status: status([1, 9, 5, 2]), ..ReplicaSet::default() };
+        let mut set = ReplicaSet {
+            status: status([1, 9, 5, 2]),
+            ..ReplicaSet::default()
+        };
         set.spec.replicas = 9;
-        assert!([[1, 9, 6, 2], [1, 9, 5, 1]].into_iter().all(|new| may_wait(&set, &status(new))));
+        assert!(
+            [[1, 9, 6, 2], [1, 9, 5, 1]]
+                .into_iter()
+                .all(|new| may_wait(&set, &status(new)))
+        );
         for new in [[2, 9, 6, 2], [1, 8, 5, 2], [1, 9, 4, 2], [1, 9, 9, 2]] {
             assert!(!may_wait(&set, &status(new)), "{new:?}");
         }

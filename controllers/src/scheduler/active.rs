@@ -56,7 +56,9 @@ impl ActiveQueue {
     /// Counts work that was done for a namespace.
     pub(crate) fn charge(&mut self, namespace: &str, steps: usize) {
         let clock = self.clock;
-        self.change(namespace, |share| share.steps = share.steps.max(clock) + steps as u64);
+        self.change(namespace, |share| {
+            share.steps = share.steps.max(clock) + steps as u64
+        });
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -64,7 +66,10 @@ impl ActiveQueue {
     }
 
     fn change(&mut self, namespace: &str, change: impl FnOnce(&mut NamespaceQueue)) {
-        let new = || NamespaceQueue { pods: BTreeSet::new(), steps: self.clock };
+        let new = || NamespaceQueue {
+            pods: BTreeSet::new(),
+            steps: self.clock,
+        };
         let share = self.shares.entry(namespace.to_owned()).or_insert_with(new);
         match share.rank(namespace) {
             Some(rank) => self.ranks.remove(&rank),
@@ -82,6 +87,8 @@ impl ActiveQueue {
 
 impl NamespaceQueue {
     fn rank(&self, namespace: &str) -> Option<NamespaceRank> {
-        self.pods.first().map(|(priority, queued, _)| (*priority, self.steps, *queued, namespace.to_owned()))
+        self.pods
+            .first()
+            .map(|(priority, queued, _)| (*priority, self.steps, *queued, namespace.to_owned()))
     }
 }

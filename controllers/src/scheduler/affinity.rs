@@ -31,12 +31,20 @@ pub(crate) struct AffinityFilterState {
 impl AffinityFilterState {
     pub(crate) fn of(incoming: &IncomingPod, snapshot: &SchedulerSnapshot) -> AffinityFilterState {
         let rules = &incoming.rules;
-        let may_be_first =
-            rules.affinity.iter().all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
-        let mut all = AffinityFilterState { may_be_first, ..AffinityFilterState::default() };
+        let may_be_first = rules
+            .affinity
+            .iter()
+            .all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
+        let mut all = AffinityFilterState {
+            may_be_first,
+            ..AffinityFilterState::default()
+        };
         let count = |other| all.shift(incoming, snapshot, other, 1);
         snapshot
-            .related(&incoming.pod, incoming.affordable(rules.affinity.iter().chain(&*rules.anti), snapshot))
+            .related(
+                &incoming.pod,
+                incoming.affordable(rules.affinity.iter().chain(&*rules.anti), snapshot),
+            )
             .for_each(count);
         if incoming.profile.filters.has(SchedulerPlugin::PodTopologySpread) {
             all.spread = TopologySpread::all(incoming, snapshot, true);
@@ -53,11 +61,17 @@ impl AffinityFilterState {
         by: i64,
     ) {
         let (other, rules, namespaces) = (&*placed.pod, &incoming.rules, snapshot.namespaces());
-        if !incoming.meter.spend(rules.affinity.steps + rules.anti.steps + incoming.marks.steps()) {
+        if !incoming
+            .meter
+            .spend(rules.affinity.steps + rules.anti.steps + incoming.marks.steps())
+        {
             return;
         }
         if rules.affinity.iter().all(|term| term.selects(other, namespaces)) {
-            rules.affinity.iter().for_each(|term| self.near.add(&term.key, node, by));
+            rules
+                .affinity
+                .iter()
+                .for_each(|term| self.near.add(&term.key, node, by));
         }
         for term in rules.anti.iter().filter(|term| term.selects(other, namespaces)) {
             self.avoided.add(&term.key, node, by);
@@ -65,7 +79,9 @@ impl AffinityFilterState {
         if let Some(theirs) = &placed.rules {
             let avoid = |term: &AffinityTerm| self.avoiding.add(&term.key, node, by);
             if let Err(TooManyTerms(keys)) =
-                theirs.anti.selecting((&incoming.pod, &incoming.marks), namespaces, avoid)
+                theirs
+                    .anti
+                    .selecting((&incoming.pod, &incoming.marks), namespaces, avoid)
             {
                 // A term that is not compared counts as one that selects the pod.
                 let keys = node.metadata.labels.keys().filter(|key| keys.contains(*key));
@@ -88,18 +104,30 @@ impl AffinityFilterState {
         for spread in &self.spread {
             let Some(domain) = spread.domain(node) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
-                return Some(NodeRejection::new(SchedulerPlugin::PodTopologySpread, reason, true));
+                return Some(NodeRejection::new(
+                    SchedulerPlugin::PodTopologySpread,
+                    reason,
+                    true,
+                ));
             };
             if spread.skew(domain) > spread.constraint.max_skew {
                 let reason = "node(s) didn't match pod topology spread constraints";
-                return Some(NodeRejection::new(SchedulerPlugin::PodTopologySpread, reason, false));
+                return Some(NodeRejection::new(
+                    SchedulerPlugin::PodTopologySpread,
+                    reason,
+                    false,
+                ));
             }
         }
         let is_first = self.may_be_first && self.near.is_empty();
         let mut terms = incoming.rules.affinity.iter();
         let (reason, unresolvable) = if !incoming.profile.filters.has(SchedulerPlugin::InterPodAffinity) {
             return None;
-        } else if !terms.all(|term| self.near.get(&term.key, node).is_some_and(|pods| pods > 0 || is_first)) {
+        } else if !terms.all(|term| {
+            self.near
+                .get(&term.key, node)
+                .is_some_and(|pods| pods > 0 || is_first)
+        }) {
             ("node(s) didn't match pod affinity rules", true)
         } else if self.avoided.sum(node) > 0 {
             ("node(s) didn't match pod anti-affinity rules", false)
@@ -108,6 +136,10 @@ impl AffinityFilterState {
         } else {
             return None;
         };
-        Some(NodeRejection::new(SchedulerPlugin::InterPodAffinity, reason, unresolvable))
+        Some(NodeRejection::new(
+            SchedulerPlugin::InterPodAffinity,
+            reason,
+            unresolvable,
+        ))
     }
 }

@@ -36,19 +36,30 @@ impl<'a> SchedulingAttempt<'a> {
         let devices = DeviceClaims::of(pod, &class.incoming.by_devices, &snapshot.devices);
         let devices = devices.map_err(|why| (SchedulerPlugin::DynamicResources, why))?;
         let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.incoming);
-        Ok(SchedulingAttempt { pod, snapshot, class, claims, devices, is_local })
+        Ok(SchedulingAttempt {
+            pod,
+            snapshot,
+            class,
+            claims,
+            devices,
+            is_local,
+        })
     }
 
     /// Adds a pod to a copy of the state of a node.
     pub(crate) fn with(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.put(placed.clone());
-        self.class.affinities.shift(&self.class.incoming, self.snapshot, (placed, node), 1);
+        self.class
+            .affinities
+            .shift(&self.class.incoming, self.snapshot, (placed, node), 1);
     }
 
     /// Removes a pod from a copy of the state of a node.
     pub(crate) fn without(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.take(placed.uid());
-        self.class.affinities.shift(&self.class.incoming, self.snapshot, (placed, node), -1);
+        self.class
+            .affinities
+            .shift(&self.class.incoming, self.snapshot, (placed, node), -1);
     }
 
     /// Whether the results of the class for this node hold for this pod.
@@ -65,7 +76,11 @@ impl<'a> SchedulingAttempt<'a> {
     pub(crate) fn reject(&mut self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         if self.snapshot.has_uncounted(&node.metadata.name) {
             let reason = "node(s) had a pod that the scheduler has set aside";
-            return Some(NodeRejection::new(SchedulerPlugin::NodeUnschedulable, reason, true));
+            return Some(NodeRejection::new(
+                SchedulerPlugin::NodeUnschedulable,
+                reason,
+                true,
+            ));
         }
         if !self.shares(state) {
             return self.reject_changed(node, state);
@@ -122,7 +137,10 @@ impl<'a> SchedulingAttempt<'a> {
             return Some(NodeRejection::unexamined());
         }
         let filters = self.class.incoming.profile.filters;
-        let original = self.snapshot.slot(state.slot).map_or(state, |(_, original)| original);
+        let original = self
+            .snapshot
+            .slot(state.slot)
+            .map_or(state, |(_, original)| original);
         self.claims
             .reject(filters, node, state, original)
             .or_else(|| self.class.affinities.reject(&self.class.incoming, node))
@@ -135,13 +153,20 @@ impl<'a> SchedulingAttempt<'a> {
 
     /// The weighted score of each node, in the order of `fitting`.
     pub(crate) fn score(&mut self, fitting: &[(&Node, &NodeState)]) -> Vec<i64> {
-        let EquivalenceClass { incoming, preferences, rows, .. } = &mut *self.class;
+        let EquivalenceClass {
+            incoming,
+            preferences,
+            rows,
+            ..
+        } = &mut *self.class;
         if !fitting.iter().all(|(node, _)| incoming.spend_on(node)) {
             return vec![0; fitting.len()];
         }
         if incoming.scores_devices() {
             // The journal of the snapshot does not record the use of devices.
-            fitting.iter().for_each(|(_, state)| rows.of(state.slot).score = None);
+            fitting
+                .iter()
+                .for_each(|(_, state)| rows.of(state.slot).score = None);
         }
         let locals: Vec<NodeScores> = fitting
             .iter()
@@ -164,18 +189,26 @@ impl<'a> SchedulingAttempt<'a> {
             .map(|(node, _)| self.claims.score(node, shape));
         let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
         for (plugin, scores) in [
-            (SchedulerPlugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
+            (
+                SchedulerPlugin::TaintToleration,
+                taints.into_iter().map(|score| MAX - score).collect(),
+            ),
             (
                 SchedulerPlugin::NodeAffinity,
                 normalized(locals.iter().map(|local| local.preference).collect()),
             ),
             (SchedulerPlugin::InterPodAffinity, preferences.neighbors(fitting)),
-            (SchedulerPlugin::PodTopologySpread, preferences.spread(incoming, self.snapshot, fitting)),
+            (
+                SchedulerPlugin::PodTopologySpread,
+                preferences.spread(incoming, self.snapshot, fitting),
+            ),
             (SchedulerPlugin::DynamicResources, normalized(devices.collect())),
             (SchedulerPlugin::VolumeBinding, storage.collect()),
         ] {
             let weight = incoming.profile.weight(plugin);
-            sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += weight * score);
+            sums.iter_mut()
+                .zip(scores)
+                .for_each(|(sum, score)| *sum += weight * score);
         }
         sums
     }

@@ -36,7 +36,9 @@ impl BindingBatcher {
     }
 
     pub(super) async fn bind(&self, binding: Value) -> Result<(), kube::Error> {
-        let Some(waiting) = &self.waiting else { return single(&self.client, &binding).await };
+        let Some(waiting) = &self.waiting else {
+            return single(&self.client, &binding).await;
+        };
         let (sender, answer) = oneshot::channel();
         // Both fail only if the task has panicked, or was cancelled with the runtime.
         let _ = waiting.send((binding, sender)).await;
@@ -57,8 +59,14 @@ async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
             let _ = sender.send(Ok(single(client, &binding).await));
             continue;
         }
-        let items: Vec<Value> = batch.iter().map(|(binding, _)| json!({ "bind": binding })).collect();
-        let is_bound = client.post_path(TRANSACTIONS, &json!({ "items": items })).await.is_ok();
+        let items: Vec<Value> = batch
+            .iter()
+            .map(|(binding, _)| json!({ "bind": binding }))
+            .collect();
+        let is_bound = client
+            .post_path(TRANSACTIONS, &json!({ "items": items }))
+            .await
+            .is_ok();
         for (binding, sender) in batch.drain(..) {
             let _ = sender.send(if is_bound { Ok(Ok(())) } else { Err(binding) });
         }
@@ -66,6 +74,10 @@ async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
 }
 
 async fn single(client: &Client, binding: &Value) -> Result<(), kube::Error> {
-    let place = (str_at(binding, "metadata.namespace"), str_at(binding, "metadata.name"), "binding");
+    let place = (
+        str_at(binding, "metadata.namespace"),
+        str_at(binding, "metadata.name"),
+        "binding",
+    );
     client.submit(&resources::PODS, place, binding).await
 }

@@ -27,8 +27,10 @@ impl Scheduler {
     ) -> Result<(), String> {
         let mut requested = Vec::new();
         for choice in choices {
-            let position =
-                self.request_volume(node, choice).await.map_err(|error| failure::message(&error))?;
+            let position = self
+                .request_volume(node, choice)
+                .await
+                .map_err(|error| failure::message(&error))?;
             requested.push((choice, position));
         }
         let mut changes = self.claims_changed.subscribe();
@@ -46,9 +48,17 @@ impl Scheduler {
     /// Returns the position of the version of the claim that has the request.
     async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<u64, kube::Error> {
         let claim = &choice.claim;
-        let Some(volume) = &choice.volume else { return self.select_node(node, claim).await };
+        let Some(volume) = &choice.volume else {
+            return self.select_node(node, claim).await;
+        };
         if let Some(bound) = plan::volume_side(&volume.tree, &claim.tree) {
-            self.client.update(&resources::VOLUMES, ("", volume.metadata.name.as_str(), ""), &bound).await?;
+            self.client
+                .update(
+                    &resources::VOLUMES,
+                    ("", volume.metadata.name.as_str(), ""),
+                    &bound,
+                )
+                .await?;
         }
         Ok(claim.metadata.position())
     }
@@ -61,11 +71,22 @@ impl Scheduler {
         };
         // Another pod of a shared claim may have made the same request. And a new pod changes the condition `Unused` of its
         // claim at this very moment, which does not affect the choice.
-        let present: StorageObject =
-            self.client.get(&resources::CLAIMS, &claim.metadata.namespace, &claim.metadata.name).await?;
-        let is_same = ["spec", "metadata.uid", "metadata.annotations", "metadata.deletionTimestamp"]
-            .iter()
-            .all(|path| at(&present.tree, path) == at(&claim.tree, path));
+        let present: StorageObject = self
+            .client
+            .get(
+                &resources::CLAIMS,
+                &claim.metadata.namespace,
+                &claim.metadata.name,
+            )
+            .await?;
+        let is_same = [
+            "spec",
+            "metadata.uid",
+            "metadata.annotations",
+            "metadata.deletionTimestamp",
+        ]
+        .iter()
+        .all(|path| at(&present.tree, path) == at(&claim.tree, path));
         if is_same || selected_node(&present) == Some(node) {
             self.annotate(node, &present).await
         } else {
@@ -79,8 +100,17 @@ impl Scheduler {
         }
         let mut wanted = claim.tree.clone();
         plan::annotate(&mut wanted, SELECTED_NODE, node);
-        let place = (claim.metadata.namespace.as_str(), claim.metadata.name.as_str(), "");
-        Ok(self.client.update(&resources::CLAIMS, place, &wanted).await?.metadata.position())
+        let place = (
+            claim.metadata.namespace.as_str(),
+            claim.metadata.name.as_str(),
+            "",
+        );
+        Ok(self
+            .client
+            .update(&resources::CLAIMS, place, &wanted)
+            .await?
+            .metadata
+            .position())
     }
 
     /// An error if a claim cannot be bound any more, or has got a volume that the node cannot use. The pod then needs another
@@ -88,7 +118,10 @@ impl Scheduler {
     fn are_bound(&self, pod: &Pod, name: &str, requested: &[(&VolumeChoice, u64)]) -> Result<bool, String> {
         let state = self.lock();
         state.check_preparing(pod)?;
-        let (node, _) = state.snapshot.node(name).ok_or_else(|| format!("node {name:?} was deleted"))?;
+        let (node, _) = state
+            .snapshot
+            .node(name)
+            .ok_or_else(|| format!("node {name:?} was deleted"))?;
         let mut all = true;
         for (choice, position) in requested {
             let old = choice.claim.metadata();

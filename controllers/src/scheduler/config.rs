@@ -21,7 +21,14 @@ use super::queue::SchedulingBackoff;
 /// Settings of upstream's process. Here, the scheduler runs in the leading server.
 const OF_PROCESS: &str = "leaderElection clientConnection parallelism enableProfiling enableContentionProfiling delayCacheUntilActive";
 /// The extension points at which plugins can be switched. The plugins prepare their filters and scores by themselves.
-const POINTS: [&str; 6] = ["multiPoint", "filter", "postFilter", "score", "preFilter", "preScore"];
+const POINTS: [&str; 6] = [
+    "multiPoint",
+    "filter",
+    "postFilter",
+    "score",
+    "preFilter",
+    "preScore",
+];
 const EXTENDERS: &str =
     "extenders{urlPrefix filterVerb prioritizeVerb preemptVerb bindVerb weight enableHTTPS httpTimeout
     nodeCacheCapable ignorable managedResources{name ignoredByScheduler}
@@ -64,21 +71,41 @@ impl SchedulerConfig {
             let head = "apiVersion: kubescheduler.config.k8s.io/v1 and kind: KubeSchedulerConfiguration";
             return Err(format!("it must begin with {head}"));
         }
-        let file = ConfigField { path: String::new(), tree };
+        let file = ConfigField {
+            path: String::new(),
+            tree,
+        };
         check_keys(&file)?;
         let first = file.get("podInitialBackoffSeconds").number(1..=86_400, 1)?;
-        let max = file.get("podMaxBackoffSeconds").number(first..=86_400, first.max(10))?;
+        let max = file
+            .get("podMaxBackoffSeconds")
+            .number(first..=86_400, first.max(10))?;
         let backoff = SchedulingBackoff {
             first: SignedDuration::from_secs(first),
             max: SignedDuration::from_secs(max),
         };
         let sample_percent = file.get("percentageOfNodesToScore").count(100, 0)?;
-        let mut base = SchedulerProfile { sample_percent, ..SchedulerProfile::default() };
-        let mut config = SchedulerConfig { profiles: Vec::new(), backoff, ..SchedulerConfig::default() };
+        let mut base = SchedulerProfile {
+            sample_percent,
+            ..SchedulerProfile::default()
+        };
+        let mut config = SchedulerConfig {
+            profiles: Vec::new(),
+            backoff,
+            ..SchedulerConfig::default()
+        };
         for field in file.get("extenders").items()? {
-            config.extenders.push(extender(&field, connect, &mut base.ignored)?);
+            config
+                .extenders
+                .push(extender(&field, connect, &mut base.ignored)?);
         }
-        if config.extenders.iter().filter(|extender| !extender.bind.is_empty()).count() > 1 {
+        if config
+            .extenders
+            .iter()
+            .filter(|extender| !extender.bind.is_empty())
+            .count()
+            > 1
+        {
             return Err("extenders: only one can have a bindVerb".to_owned());
         }
         for field in file.get("profiles").items()? {
@@ -108,8 +135,9 @@ impl SchedulerConfig {
 
 /// Fails with all keys that are unknown or not supported.
 fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
-    let points =
-        POINTS.map(|point| format!("{point}{{enabled{{name weight}} disabled{{name weight}}}}")).join(" ");
+    let points = POINTS
+        .map(|point| format!("{point}{{enabled{{name weight}} disabled{{name weight}}}}"))
+        .join(" ");
     let shape = format!(
         "apiVersion kind percentageOfNodesToScore podInitialBackoffSeconds podMaxBackoffSeconds {OF_PROCESS}
         profiles{{schedulerName percentageOfNodesToScore plugins{{{points}}} pluginConfig{{name args}}}} {EXTENDERS}"
@@ -119,7 +147,11 @@ fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
         for entry in profile.get("pluginConfig").items()? {
             let (args, known) = (
                 entry.get("args"),
-                entry.get("name").required::<SchedulerPlugin>().ok().and_then(shape_of_arguments),
+                entry
+                    .get("name")
+                    .required::<SchedulerPlugin>()
+                    .ok()
+                    .and_then(shape_of_arguments),
             );
             if let Some(known) = known {
                 unknown.extend(values::keys::unknown(
@@ -130,7 +162,11 @@ fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
             }
         }
     }
-    if unknown.is_empty() { Ok(()) } else { Err(unknown.join("; ")) }
+    if unknown.is_empty() {
+        Ok(())
+    } else {
+        Err(unknown.join("; "))
+    }
 }
 
 fn shape_of_arguments(plugin: SchedulerPlugin) -> Option<&'static str> {
@@ -157,7 +193,9 @@ fn shape_of_arguments(plugin: SchedulerPlugin) -> Option<&'static str> {
 fn profile(field: &ConfigField<'_>, mut profile: SchedulerProfile) -> Result<SchedulerProfile, String> {
     field.expect_object()?;
     profile.name = field.get("schedulerName").or(profile.name)?;
-    profile.sample_percent = field.get("percentageOfNodesToScore").count(100, profile.sample_percent)?;
+    profile.sample_percent = field
+        .get("percentageOfNodesToScore")
+        .count(100, profile.sample_percent)?;
     let points = field.get("plugins");
     points.expect_object()?;
     for point in POINTS {
@@ -185,8 +223,11 @@ fn switch(
 ) -> Result<(), String> {
     entry.expect_object()?;
     let name = entry.get("name");
-    let plugin: Option<SchedulerPlugin> =
-        if name.tree == "*" && !is_on { None } else { Some(name.required()?) };
+    let plugin: Option<SchedulerPlugin> = if name.tree == "*" && !is_on {
+        None
+    } else {
+        Some(name.required()?)
+    };
     if !is_on
         && matches!(
             plugin,
@@ -211,8 +252,12 @@ fn switch(
     }
     if is_at("score") {
         let weight = entry.get("weight").number(WEIGHTS, 1)?.max(1);
-        profile.weights.retain(|other, _| plugin.is_some_and(|plugin| plugin != *other));
-        profile.weights.extend(plugin.filter(|_| is_on).map(|plugin| (plugin, weight)));
+        profile
+            .weights
+            .retain(|other, _| plugin.is_some_and(|plugin| plugin != *other));
+        profile
+            .weights
+            .extend(plugin.filter(|_| is_on).map(|plugin| (plugin, weight)));
     }
     Ok(())
 }
@@ -263,7 +308,10 @@ fn arguments(
 }
 
 fn default_spread(profile: &mut SchedulerProfile, args: &ConfigField<'_>) -> Result<(), String> {
-    let (kind, constraints) = (args.get("defaultingType"), args.get("defaultConstraints").items()?);
+    let (kind, constraints) = (
+        args.get("defaultingType"),
+        args.get("defaultConstraints").items()?,
+    );
     match kind.or("System".to_owned())?.as_str() {
         "System" if constraints.is_empty() => return Ok(()),
         "List" => (profile.default_spread, profile.is_system_spread) = (Vec::new(), false),
@@ -319,7 +367,10 @@ fn resources(field: &ConfigField<'_>, into: &mut Vec<(String, i64)>) -> Result<(
     for (at, resource) in field.items()?.iter().enumerate() {
         resource.expect_object()?;
         into.truncate(at);
-        into.push((resource.get("name").required()?, resource.get("weight").number(1..=100, 1)?));
+        into.push((
+            resource.get("name").required()?,
+            resource.get("weight").number(1..=100, 1)?,
+        ));
     }
     Ok(())
 }
@@ -335,7 +386,12 @@ fn extender(
     for resource in field.get("managedResources").items()? {
         resource.expect_object()?;
         let name: String = resource.get("name").required()?;
-        ignored.extend(resource.get("ignoredByScheduler").or(false)?.then(|| name.clone()));
+        ignored.extend(
+            resource
+                .get("ignoredByScheduler")
+                .or(false)?
+                .then(|| name.clone()),
+        );
         resources.push(name);
     }
     let verb = |name: &str| field.get(name).or(String::new());
@@ -357,7 +413,11 @@ fn extender(
 /// The URL of an extender appears in the events and conditions of pods.
 fn without_login(mut url: String) -> String {
     let start = url.find("://").map_or(0, |at| at + "://".len());
-    if let Some(length) = url[start..].split('/').next().and_then(|authority| authority.rfind('@')) {
+    if let Some(length) = url[start..]
+        .split('/')
+        .next()
+        .and_then(|authority| authority.rfind('@'))
+    {
         url.replace_range(start..=start + length, "");
     }
     url
@@ -371,7 +431,10 @@ struct ConfigField<'a> {
 
 impl<'a> ConfigField<'a> {
     fn get(&self, name: &str) -> ConfigField<'a> {
-        ConfigField { path: format!("{}.{name}", self.path), tree: &self.tree[name] }
+        ConfigField {
+            path: format!("{}.{name}", self.path),
+            tree: &self.tree[name],
+        }
     }
 
     fn wrong(&self, why: &str) -> String {
@@ -395,7 +458,10 @@ impl<'a> ConfigField<'a> {
         Ok(items
             .iter()
             .enumerate()
-            .map(|(at, tree)| ConfigField { path: format!("{}[{at}]", self.path), tree })
+            .map(|(at, tree)| ConfigField {
+                path: format!("{}[{at}]", self.path),
+                tree,
+            })
             .collect())
     }
 
@@ -407,13 +473,22 @@ impl<'a> ConfigField<'a> {
     }
 
     fn or<T: DeserializeOwned>(&self, default: T) -> Result<T, String> {
-        if self.tree.is_null() { Ok(default) } else { self.required() }
+        if self.tree.is_null() {
+            Ok(default)
+        } else {
+            self.required()
+        }
     }
 
     fn number(&self, valid: RangeInclusive<i64>, default: i64) -> Result<i64, String> {
         let number = self.or(default).ok().filter(|number| valid.contains(number));
-        number
-            .ok_or_else(|| self.wrong(&format!("must be a number from {} to {}", valid.start(), valid.end())))
+        number.ok_or_else(|| {
+            self.wrong(&format!(
+                "must be a number from {} to {}",
+                valid.start(),
+                valid.end()
+            ))
+        })
     }
 
     fn count(&self, max: i64, default: usize) -> Result<usize, String> {

@@ -79,8 +79,16 @@ pub(crate) fn schedule(
     if !class.incoming.meter.is_exceeded() {
         return decision;
     }
-    let (message, preemption) = (class.incoming.meter.refusal(), PreemptionResult::NotHelpful(String::new()));
-    ScheduleResult::Unschedulable { message, plugins: BTreeSet::new(), preemption, misplaced: None }
+    let (message, preemption) = (
+        class.incoming.meter.refusal(),
+        PreemptionResult::NotHelpful(String::new()),
+    );
+    ScheduleResult::Unschedulable {
+        message,
+        plugins: BTreeSet::new(),
+        preemption,
+        misplaced: None,
+    }
 }
 
 fn decide(
@@ -137,9 +145,14 @@ pub(crate) fn survey(
         return CandidateNodes::default();
     };
     let FilteredNodes { fitting, rejected } = filtered(&mut attempt, None, tie);
-    let victims = fitting.is_empty().then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
+    let victims = fitting
+        .is_empty()
+        .then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
     CandidateNodes {
-        nodes: fitting.iter().map(|(node, _)| node.metadata.name.clone()).collect(),
+        nodes: fitting
+            .iter()
+            .map(|(node, _)| node.metadata.name.clone())
+            .collect(),
         victims: victims.unwrap_or_default(),
     }
 }
@@ -179,7 +192,11 @@ impl ExtenderResults {
             None if self.scores.contains_key(name) => return None,
             None => RejectionReasons::Fixed("node(s) were not in the sample for the extenders"),
         };
-        Some(NodeRejection { plugin: SchedulerPlugin::Extender, reasons, unresolvable: true })
+        Some(NodeRejection {
+            plugin: SchedulerPlugin::Extender,
+            reasons,
+            unresolvable: true,
+        })
     }
 }
 
@@ -188,7 +205,10 @@ fn assigned(attempt: &SchedulingAttempt<'_>, node: &Node, state: &NodeState) -> 
     ScheduleResult::Node(NodeAssignment {
         node: node.metadata.name.clone(),
         volumes: attempt.claims.choose(node).unwrap_or_default(),
-        devices: attempt.devices.choose(node, &state.allocatable).unwrap_or_default(),
+        devices: attempt
+            .devices
+            .choose(node, &state.allocatable)
+            .unwrap_or_default(),
     })
 }
 
@@ -233,13 +253,19 @@ fn unschedulable(
     let total = attempt.snapshot.count();
     if total == 0 {
         // Without plugins the pod waits for a new node, and only that can help.
-        return without_eviction("no nodes available to schedule pods".to_owned(), BTreeSet::new(), None);
+        return without_eviction(
+            "no nodes available to schedule pods".to_owned(),
+            BTreeSet::new(),
+            None,
+        );
     }
     let mut plugins = BTreeSet::new();
     plugins.extend(rejected.iter().map(|(_, _, rejection)| rejection.plugin));
     plugins.extend((total > rejected.len()).then_some(SchedulerPlugin::NodeAffinity));
-    let reasons: Vec<&RejectionReasons> =
-        rejected.iter().map(|(_, _, rejection)| &rejection.reasons).collect();
+    let reasons: Vec<&RejectionReasons> = rejected
+        .iter()
+        .map(|(_, _, rejection)| &rejection.reasons)
+        .collect();
     let available = available(total, &reasons, "node(s) didn't satisfy plugin(s) [NodeAffinity]");
     if let Some(claim) = attempt.devices.misplaced.take() {
         return without_eviction(
@@ -248,16 +274,24 @@ fn unschedulable(
             Some(claim),
         );
     }
-    let devices =
-        if attempt.devices.is_empty() { "no new claims to deallocate" } else { "still not schedulable" };
-    let of_volumes = attempt.claims.advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
+    let devices = if attempt.devices.is_empty() {
+        "no new claims to deallocate"
+    } else {
+        "still not schedulable"
+    };
+    let of_volumes = attempt
+        .claims
+        .advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
     plugins.extend(of_volumes.is_some().then_some(SchedulerPlugin::VolumeBinding));
     let end = of_volumes.map(|text| format!(" {text}")).unwrap_or_default();
     if !attempt.class.incoming.profile.preempts {
         return without_eviction(format!("{available} {devices}{end}"), plugins, None);
     }
     let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
-        let best = advice.map_or(&all, |advice| &advice.victims).iter().min_by_key(|victims| victims.cost());
+        let best = advice
+            .map_or(&all, |advice| &advice.victims)
+            .iter()
+            .min_by_key(|victims| victims.cost());
         best.map_or_else(
             || PreemptionResult::NotEligible("no candidate node for preemption".to_owned()),
             |best| PreemptionResult::Evict(Arc::clone(best)),
@@ -269,5 +303,10 @@ fn unschedulable(
             format!("{available} {devices}, preemption: {why}{end}")
         }
     };
-    ScheduleResult::Unschedulable { message, plugins, preemption, misplaced: None }
+    ScheduleResult::Unschedulable {
+        message,
+        plugins,
+        preemption,
+        misplaced: None,
+    }
 }

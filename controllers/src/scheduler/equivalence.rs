@@ -71,8 +71,11 @@ impl EquivalenceCache {
         profile: &Arc<SchedulerProfile>,
         snapshot: &SchedulerSnapshot,
     ) -> &mut EquivalenceClass {
-        let known =
-            self.0.iter().rposition(|class| class.incoming.pod.is_like(pod)).map(|at| self.0.remove(at));
+        let known = self
+            .0
+            .iter()
+            .rposition(|class| class.incoming.pod.is_like(pod))
+            .map(|at| self.0.remove(at));
         let class = known
             .and_then(|class| class.updated(snapshot))
             .unwrap_or_else(|| EquivalenceClass::new(pod, profile, snapshot));
@@ -100,7 +103,10 @@ impl EquivalenceClass {
             affinities: AffinityFilterState::of(&incoming, snapshot),
             preferences: AffinityScoreState::of(&incoming, snapshot),
             incoming,
-            rows: NodeResultTable { places: vec![0; snapshot.slots()], results: Vec::new() },
+            rows: NodeResultTable {
+                places: vec![0; snapshot.slots()],
+                results: Vec::new(),
+            },
             position: snapshot.position(),
         }
     }
@@ -113,11 +119,17 @@ impl EquivalenceClass {
         for moved in snapshot.since(self.position)? {
             self.rows.forget(moved.slot);
             if let Some((node, _)) = snapshot.slot(moved.slot) {
-                self.affinities.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
-                self.preferences.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
+                self.affinities
+                    .shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
+                self.preferences
+                    .shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
             }
         }
-        assert_eq!(self.rows.places.len(), snapshot.slots(), "a change of the slots ends the journal");
+        assert_eq!(
+            self.rows.places.len(),
+            snapshot.slots(),
+            "a change of the slots ends the journal"
+        );
         self.position = snapshot.position();
         Some(self)
     }

@@ -35,7 +35,10 @@ impl Scheduler {
             let patch = json!({ "status": { "nominatedNodeName": Value::Null } });
             self.patch_status(&pod, patch).await;
         }
-        let evictions = victims.pods.iter().map(|pod| self.evict(preemptor, pod, &victims.node));
+        let evictions = victims
+            .pods
+            .iter()
+            .map(|pod| self.evict(preemptor, pod, &victims.node));
         futures::future::join_all(evictions).await.into_iter().collect()
     }
 
@@ -55,7 +58,8 @@ impl Scheduler {
         };
         if is_returned {
             let text = format!("{text} (in kube-scheduler memory).");
-            self.single_event(preemptor, pod, ("Preempted", "Preempting"), text).await;
+            self.single_event(preemptor, pod, ("Preempted", "Preempting"), text)
+                .await;
             return Ok(());
         }
         let condition = json!({
@@ -67,17 +71,21 @@ impl Scheduler {
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
         // Without the condition, the Job of the pod would count the eviction as a failure of the program.
-        self.try_patch_status(pod, json!({ "status": { "conditions": [condition] } })).await?;
+        self.try_patch_status(pod, json!({ "status": { "conditions": [condition] } }))
+            .await?;
         let options = DeleteOptions::of(&metadata.uid);
-        let deleted =
-            self.client.delete(&resources::PODS, &metadata.namespace, &metadata.name, &options).await;
+        let deleted = self
+            .client
+            .delete(&resources::PODS, &metadata.namespace, &metadata.name, &options)
+            .await;
         if let Err(error) = deleted
             && !failure::is_not_found(&error)
             && !failure::is_conflict(&error)
         {
             return Err(error);
         }
-        self.single_event(preemptor, pod, ("Preempted", "Preempting"), text).await;
+        self.single_event(preemptor, pod, ("Preempted", "Preempting"), text)
+            .await;
         Ok(())
     }
 
@@ -93,7 +101,11 @@ impl Scheduler {
         let metadata = &pod.metadata;
         patch["metadata"] = json!({ "uid": metadata.uid });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
-        match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+        match self
+            .client
+            .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
+            .await
+        {
             Err(error) if failure::is_not_found(&error) => Ok(()),
             patched => patched.map(drop),
         }

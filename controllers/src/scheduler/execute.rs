@@ -47,11 +47,19 @@ impl Scheduler {
         decision: ScheduleResult,
         attempt: AttemptContext,
     ) {
-        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
+        let permit = Arc::clone(&self.bindings)
+            .acquire_owned()
+            .await
+            .expect("never closed");
         let scheduler = Arc::clone(self);
         let key = pod.metadata.key();
         let executing = async move {
-            let ended = |result| scheduler.metrics.scheduling().ended(result, attempt.began.elapsed());
+            let ended = |result| {
+                scheduler
+                    .metrics
+                    .scheduling()
+                    .ended(result, attempt.began.elapsed())
+            };
             match decision {
                 ScheduleResult::Node(assignment) => {
                     // Provisioners and drivers may take minutes, in which other pods are bound.
@@ -60,7 +68,12 @@ impl Scheduler {
                     }
                     scheduler.assign(&pod, &assignment, &attempt).await;
                 }
-                ScheduleResult::Unschedulable { message, preemption, misplaced, .. } => {
+                ScheduleResult::Unschedulable {
+                    message,
+                    preemption,
+                    misplaced,
+                    ..
+                } => {
                     ended(AttemptResult::Unschedulable);
                     let acts = misplaced.is_some() || matches!(preemption, PreemptionResult::Evict(_));
                     if let Some(claim) = misplaced {
@@ -83,7 +96,9 @@ impl Scheduler {
                 ScheduleResult::Failed(why) => {
                     ended(AttemptResult::Error);
                     scheduler.warn(&pod, &why);
-                    scheduler.write_condition(&pod, ("SchedulerError", &why), None).await;
+                    scheduler
+                        .write_condition(&pod, ("SchedulerError", &why), None)
+                        .await;
                 }
                 ScheduleResult::Wait => {}
             }
@@ -109,7 +124,11 @@ impl Scheduler {
         let scheduler = Arc::clone(self);
         tokio::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
             tokio::time::sleep(WATCH_LAG).await;
-            if scheduler.lock().pending.waits_since_first_attempt(&pod.metadata.uid) {
+            if scheduler
+                .lock()
+                .pending
+                .waits_since_first_attempt(&pod.metadata.uid)
+            {
                 scheduler.warn(&pod, &message);
             }
         }));
@@ -128,7 +147,9 @@ impl Scheduler {
         if self.is_schedulable(pod) {
             let (scheduler, pod) = (Arc::clone(self), Arc::clone(pod));
             tokio::spawn(async move {
-                scheduler.write_condition(&pod, ("SchedulerError", SET_ASIDE), None).await
+                scheduler
+                    .write_condition(&pod, ("SchedulerError", SET_ASIDE), None)
+                    .await
             });
         }
     }
@@ -140,7 +161,8 @@ impl Scheduler {
             PreemptionResult::NotHelpful(_) => Some(""),
             PreemptionResult::NotEligible(_) => None,
         };
-        self.write_condition(pod, ("Unschedulable", message), nominated).await;
+        self.write_condition(pod, ("Unschedulable", message), nominated)
+            .await;
         if let PreemptionResult::Evict(victims) = preemption
             && let Err(error) = self.evict_all(pod, victims).await
         {
@@ -156,20 +178,34 @@ impl Scheduler {
         let may_wait = !(assignment.volumes.is_empty() && assignment.devices.is_empty());
         if may_wait && pod.status.nominated_node_name != assignment.node {
             // Node autoscalers and the next leader see the choice while the pod waits.
-            self.patch_status(pod, json!({ "status": { "nominatedNodeName": assignment.node } })).await;
+            self.patch_status(pod, json!({ "status": { "nominatedNodeName": assignment.node } }))
+                .await;
         }
-        let prepared = contained(pod, self.prepare(pod, assignment, &attempt.profile, &mut reserved)).await;
-        let mut bound = prepared.flatten().and_then(|()| self.end_preparing(pod)).map_err(BindError::Failed);
+        let prepared = contained(
+            pod,
+            self.prepare(pod, assignment, &attempt.profile, &mut reserved),
+        )
+        .await;
+        let mut bound = prepared
+            .flatten()
+            .and_then(|()| self.end_preparing(pod))
+            .map_err(BindError::Failed);
         if bound.is_ok() {
             self.release(assignment, has_device_with(assignment, "shareID"));
-            bound =
-                contained(pod, self.bind(pod, &assignment.node)).await.map_err(BindError::Failed).flatten();
+            bound = contained(pod, self.bind(pod, &assignment.node))
+                .await
+                .map_err(BindError::Failed)
+                .flatten();
         } else {
             self.release(assignment, true);
         }
         let scheduling = self.metrics.scheduling();
         scheduling.ended(
-            if bound.is_ok() { AttemptResult::Scheduled } else { AttemptResult::Error },
+            if bound.is_ok() {
+                AttemptResult::Scheduled
+            } else {
+                AttemptResult::Error
+            },
             attempt.began.elapsed(),
         );
         if let Err(error) = bound {
@@ -178,13 +214,18 @@ impl Scheduler {
             }
             if may_wait {
                 // The next attempt would otherwise prefer the node on which this one has failed.
-                self.patch_status(pod, json!({ "status": { "nominatedNodeName": Value::Null } })).await;
+                self.patch_status(pod, json!({ "status": { "nominatedNodeName": Value::Null } }))
+                    .await;
             }
             return self.unbind(pod, error).await;
         }
         let waited = controller_runtime::clock::now().duration_since(attempt.queued);
         scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
-        let text = format!("Successfully assigned {} to {}", pod.metadata.key(), assignment.node);
+        let text = format!(
+            "Successfully assigned {} to {}",
+            pod.metadata.key(),
+            assignment.node
+        );
         self.single_event(pod, pod, ("Scheduled", "Binding"), text).await;
     }
 
@@ -205,12 +246,15 @@ impl Scheduler {
         reserved: &mut Vec<Value>,
     ) -> Result<(), String> {
         if !assignment.volumes.is_empty() {
-            let bound =
-                self.bind_volumes(pod, &assignment.node, &assignment.volumes, profile.volumes_max).await;
+            let bound = self
+                .bind_volumes(pod, &assignment.node, &assignment.volumes, profile.volumes_max)
+                .await;
             bound
                 .map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))?;
         }
-        let written = self.reserve(pod, &assignment.devices, reserved, profile.devices_max).await;
+        let written = self
+            .reserve(pod, &assignment.devices, reserved, profile.devices_max)
+            .await;
         written.map_err(|why| format!("running PreBind plugin \"DynamicResources\": {why}"))
     }
 
@@ -238,8 +282,10 @@ impl Scheduler {
     }
 
     async fn bind(&self, pod: &Pod, node: &str) -> Result<(), BindError> {
-        if let Some(extender) =
-            self.extenders.iter().find(|one| !one.bind.is_empty() && one.is_interested(pod))
+        if let Some(extender) = self
+            .extenders
+            .iter()
+            .find(|one| !one.bind.is_empty() && one.is_interested(pod))
         {
             return extender.bind(pod, node).await.map_err(BindError::Failed);
         }
@@ -254,7 +300,10 @@ impl Scheduler {
             if failure::is_not_found(&error) {
                 return BindError::PodDeleted;
             }
-            BindError::Failed(format!("running Bind plugin \"DefaultBinder\": {}", failure::message(&error)))
+            BindError::Failed(format!(
+                "running Bind plugin \"DefaultBinder\": {}",
+                failure::message(&error)
+            ))
         })
     }
 
@@ -315,7 +364,9 @@ impl Scheduler {
     }
 
     fn warn(&self, pod: &Pod, message: &str) {
-        let Some((_, recorder)) = self.profile(pod) else { return };
+        let Some((_, recorder)) = self.profile(pod) else {
+            return;
+        };
         let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
         recorder.event_of_action(
             regarding,
@@ -328,21 +379,32 @@ impl Scheduler {
     /// Writes an event about `pod` in the name of the scheduler of `scheduled`.
     pub(super) async fn single_event(&self, scheduled: &Pod, pod: &Pod, why: (&str, &str), message: String) {
         if let Some((_, recorder)) = self.profile(scheduled) {
-            recorder.write_single(ObjectReference::new(&resources::PODS, &pod.metadata), why, message).await;
+            recorder
+                .write_single(
+                    ObjectReference::new(&resources::PODS, &pod.metadata),
+                    why,
+                    message,
+                )
+                .await;
         }
     }
 }
 
 /// Whether the allocation of one of the devices has this field.
 fn has_device_with(assignment: &NodeAssignment, field: &str) -> bool {
-    let mut allocations = assignment.devices.iter().map(|reservation| match &reservation.claim {
-        ReservedClaim::Existing(claim) if reservation.allocation.is_null() => {
-            &claim.tree["status"]["allocation"]
-        }
-        _ => &reservation.allocation,
-    });
+    let mut allocations = assignment
+        .devices
+        .iter()
+        .map(|reservation| match &reservation.claim {
+            ReservedClaim::Existing(claim) if reservation.allocation.is_null() => {
+                &claim.tree["status"]["allocation"]
+            }
+            _ => &reservation.allocation,
+        });
     allocations.any(|allocation| {
-        list_at(allocation, "devices.results").iter().any(|result| result.get(field).is_some())
+        list_at(allocation, "devices.results")
+            .iter()
+            .any(|result| result.get(field).is_some())
     })
 }
 

@@ -73,7 +73,11 @@ pub(super) async fn advise(
     }
     for extender in extenders {
         if let Err(error) = extender.score(client, &pod, &mut advice).await {
-            tracing::warn!(url = extender.url, error, "ignoring the scores of a failed extender");
+            tracing::warn!(
+                url = extender.url,
+                error,
+                "ignoring the scores of a failed extender"
+            );
         }
     }
     Ok(advice)
@@ -84,7 +88,9 @@ impl SchedulerExtender {
         let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
         self.resources.is_empty()
             || containers.any(|container| {
-                self.resources.iter().any(|name| container.resources.requests.contains_key(name))
+                self.resources
+                    .iter()
+                    .any(|name| container.resources.requests.contains_key(name))
             })
     }
 
@@ -99,16 +105,26 @@ impl SchedulerExtender {
         if self.filter.is_empty() {
             return Ok(());
         }
-        let answer = self.post(&self.filter, &self.arguments(client, pod, advice).await?).await?;
+        let answer = self
+            .post(&self.filter, &self.arguments(client, pod, advice).await?)
+            .await?;
         let names = items(field(&answer, "NodeNames")).filter_map(Value::as_str);
         let objects =
             items(field(field(&answer, "Nodes"), "items")).map(|node| str_at(node, "metadata.name"));
         let kept: std::collections::BTreeSet<&str> = names.chain(objects).collect();
-        for (node, _) in advice.scores.extract_if(.., |node, _| !kept.contains(node.as_str())) {
+        for (node, _) in advice
+            .scores
+            .extract_if(.., |node, _| !kept.contains(node.as_str()))
+        {
             let reason = ["FailedAndUnresolvableNodes", "FailedNodes"]
                 .iter()
                 .find_map(|list| field(&answer, list)[&node].as_str());
-            advice.rejected.insert(node, reason.unwrap_or("node(s) were rejected by an extender").to_owned());
+            advice.rejected.insert(
+                node,
+                reason
+                    .unwrap_or("node(s) were rejected by an extender")
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -117,9 +133,14 @@ impl SchedulerExtender {
         if self.prioritize.is_empty() || advice.scores.len() < 2 {
             return Ok(());
         }
-        let answer = self.post(&self.prioritize, &self.arguments(client, pod, advice).await?).await?;
+        let answer = self
+            .post(&self.prioritize, &self.arguments(client, pod, advice).await?)
+            .await?;
         for entry in items(&answer) {
-            if let Some(sum) = field(entry, "Host").as_str().and_then(|node| advice.scores.get_mut(node)) {
+            if let Some(sum) = field(entry, "Host")
+                .as_str()
+                .and_then(|node| advice.scores.get_mut(node))
+            {
                 let score = field(entry, "Score").as_i64().unwrap_or(0);
                 *sum = sum.saturating_add(score.saturating_mul(self.weight * (100 / SCORE_MAX)));
             }
@@ -138,7 +159,11 @@ impl SchedulerExtender {
             return Ok(());
         }
         let mut body = json!({ "Pod": pod });
-        let list = if self.knows_nodes { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
+        let list = if self.knows_nodes {
+            "NodeNameToMetaVictims"
+        } else {
+            "NodeNameToVictims"
+        };
         for victims in candidates.iter() {
             let mut pods = Vec::new();
             for pod in &victims.pods {
@@ -173,7 +198,10 @@ impl SchedulerExtender {
         let mut nodes = Vec::<Value>::new();
         for name in advice.scores.keys() {
             nodes.push(
-                client.get(&resources::NODES, "", name).await.map_err(|error| failure::message(&error))?,
+                client
+                    .get(&resources::NODES, "", name)
+                    .await
+                    .map_err(|error| failure::message(&error))?,
             );
         }
         Ok(json!({ "Pod": pod, "Nodes": { "metadata": {}, "items": nodes } }))
@@ -193,14 +221,18 @@ impl SchedulerExtender {
 
 /// The snapshot has only the fields that the scheduler reads.
 async fn whole(client: &Client, pod: &Pod) -> Result<Value, String> {
-    let read = client.get(&resources::PODS, &pod.metadata.namespace, &pod.metadata.name).await;
+    let read = client
+        .get(&resources::PODS, &pod.metadata.namespace, &pod.metadata.name)
+        .await;
     read.map_err(|error| failure::message(&error))
 }
 
 /// Go reads the names of fields in any case, and extenders rely on that.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
-    fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)
+    fields
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map_or(&Value::Null, |(_, value)| value)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -75,7 +75,8 @@ impl IncomingPod {
 
     /// Counts the examination of a node. Returns false if it must not be done.
     pub(crate) fn spend_on(&self, node: &Node) -> bool {
-        self.meter.spend(self.node_steps + self.pod.spec.tolerations.len() * (1 + node.spec.taints.len()))
+        self.meter
+            .spend(self.node_steps + self.pod.spec.tolerations.len() * (1 + node.spec.taints.len()))
     }
 
     /// The terms for which the nodes with selected pods may still be searched.
@@ -96,16 +97,28 @@ impl IncomingPod {
 
 /// See [`IncomingPod::images`].
 fn present_images(pod: &Pod, snapshot: &SchedulerSnapshot) -> Vec<(String, usize)> {
-    let of_containers =
-        pod.spec.init_containers.iter().chain(&pod.spec.containers).map(|container| &container.image);
+    let of_containers = pod
+        .spec
+        .init_containers
+        .iter()
+        .chain(&pod.spec.containers)
+        .map(|container| &container.image);
     let counted = |image: &String| (tagged(image), snapshot.nodes_with_image(&tagged(image)));
-    of_containers.chain(pod.volume_images()).map(counted).filter(|(_, nodes)| *nodes > 0).collect()
+    of_containers
+        .chain(pod.volume_images())
+        .map(counted)
+        .filter(|(_, nodes)| *nodes > 0)
+        .collect()
 }
 
 /// The image name with its tag, which is `latest` by default.
 fn tagged(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
-    if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
+    if last.contains(':') || image.contains('@') {
+        image.to_owned()
+    } else {
+        format!("{image}:latest")
+    }
 }
 
 /// Returns the first reason against a node that depends only on the node and its pods.
@@ -121,45 +134,70 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
     let is_cordoned =
         node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule");
     let is_other = !pod.spec.node_name.is_empty() && pod.spec.node_name != node.metadata.name;
-    let is_excluded =
-        profile.added_affinity.required.as_ref().is_some_and(|selector| !selector.matches(node.identity()));
-    let mut taken = state.pods.values().map(|placed| &placed.ports).filter(|ports| !ports.is_empty());
+    let is_excluded = profile
+        .added_affinity
+        .required
+        .as_ref()
+        .is_some_and(|selector| !selector.matches(node.identity()));
+    let mut taken = state
+        .pods
+        .values()
+        .map(|placed| &placed.ports)
+        .filter(|ports| !ports.is_empty());
     let collides = !incoming.ports.is_empty()
         && taken.any(|taken| {
             !incoming.meter.spend(incoming.ports.len())
                 || incoming.ports.iter().any(|port| port.collides(taken))
         });
-    check(SchedulerPlugin::NodeUnschedulable, is_cordoned, "node(s) were unschedulable")
-        .or_else(|| {
-            check(SchedulerPlugin::NodeName, is_other, "node(s) didn't match the requested node name")
-        })
-        .or_else(|| {
-            check(
-                SchedulerPlugin::TaintToleration,
-                untolerated(pod, node).is_some(),
-                "node(s) had untolerated taint(s)",
-            )
-        })
-        .or_else(|| {
-            check(
-                SchedulerPlugin::NodeAffinity,
-                is_excluded,
-                "node(s) didn't match scheduler-enforced node affinity",
-            )
-        })
-        .or_else(|| check(SchedulerPlugin::NodeAffinity, !node_matches(pod, node), NODE_AFFINITY))
-        .or_else(|| {
-            check(
-                SchedulerPlugin::NodePorts,
-                collides,
-                "node(s) didn't have free ports for the requested pod ports",
-            )
-        })
-        .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(SchedulerPlugin::NodeResourcesFit)))
-        .or_else(|| {
-            let reason = "node(s) didn't match Pod's required features";
-            check(SchedulerPlugin::NodeDeclaredFeatures, lacks_feature(pod, node), reason)
-        })
+    check(
+        SchedulerPlugin::NodeUnschedulable,
+        is_cordoned,
+        "node(s) were unschedulable",
+    )
+    .or_else(|| {
+        check(
+            SchedulerPlugin::NodeName,
+            is_other,
+            "node(s) didn't match the requested node name",
+        )
+    })
+    .or_else(|| {
+        check(
+            SchedulerPlugin::TaintToleration,
+            untolerated(pod, node).is_some(),
+            "node(s) had untolerated taint(s)",
+        )
+    })
+    .or_else(|| {
+        check(
+            SchedulerPlugin::NodeAffinity,
+            is_excluded,
+            "node(s) didn't match scheduler-enforced node affinity",
+        )
+    })
+    .or_else(|| {
+        check(
+            SchedulerPlugin::NodeAffinity,
+            !node_matches(pod, node),
+            NODE_AFFINITY,
+        )
+    })
+    .or_else(|| {
+        check(
+            SchedulerPlugin::NodePorts,
+            collides,
+            "node(s) didn't have free ports for the requested pod ports",
+        )
+    })
+    .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(SchedulerPlugin::NodeResourcesFit)))
+    .or_else(|| {
+        let reason = "node(s) didn't match Pod's required features";
+        check(
+            SchedulerPlugin::NodeDeclaredFeatures,
+            lacks_feature(pod, node),
+            reason,
+        )
+    })
 }
 
 /// Earlier node agents declare nothing and can restart all containers, so that only a declaration can exclude a node.
@@ -167,7 +205,9 @@ fn lacks_feature(pod: &Pod, node: &Node) -> bool {
     let declared = &node.status.declared_features;
     pod.restarts_all()
         && !declared.is_empty()
-        && !declared.iter().any(|feature| feature == "RestartAllContainersOnContainerExits")
+        && !declared
+            .iter()
+            .any(|feature| feature == "RestartAllContainersOnContainerExits")
 }
 
 fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
@@ -177,7 +217,12 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
     if pods + 1 > state.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
-    for (name, requested) in incoming.request.exact.iter().filter(|(_, requested)| *requested > 0) {
+    for (name, requested) in incoming
+        .request
+        .exact
+        .iter()
+        .filter(|(_, requested)| *requested > 0)
+    {
         let allocatable = state.allocatable.get(name);
         let is_device = allocatable == 0 && incoming.by_devices.iter().any(|other| other == name);
         if !is_device
@@ -196,29 +241,46 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
 }
 
 fn tolerated(pod: &Pod, key: &str, value: &str, effect: &str) -> bool {
-    pod.spec.tolerations.iter().any(|toleration| toleration.tolerates(key, value, effect))
+    pod.spec
+        .tolerations
+        .iter()
+        .any(|toleration| toleration.tolerates(key, value, effect))
 }
 
 /// The first taint that the pod does not tolerate.
 pub(crate) fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
-    let mut taints =
-        node.spec.taints.iter().filter(|taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute");
+    let mut taints = node
+        .spec
+        .taints
+        .iter()
+        .filter(|taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute");
     taints.find(|taint| !tolerated(pod, &taint.key, &taint.value, &taint.effect))
 }
 
 /// Whether the node matches the pod's node selector and required node affinity.
 pub(crate) fn node_matches(pod: &Pod, node: &Node) -> bool {
-    pod.spec.affinity.node_affinity.allows(&pod.spec.node_selector, node.identity())
+    pod.spec
+        .affinity
+        .node_affinity
+        .allows(&pod.spec.node_selector, node.identity())
 }
 
 /// The names of the nodes that the pod's affinity allows, if every term selects nodes by name.
 pub(crate) fn named_nodes(pod: &Pod) -> Option<BTreeSet<&str>> {
-    let terms = &pod.spec.affinity.node_affinity.required.as_ref()?.node_selector_terms;
+    let terms = &pod
+        .spec
+        .affinity
+        .node_affinity
+        .required
+        .as_ref()?
+        .node_selector_terms;
     let mut all = BTreeSet::new();
     for term in terms {
         let mut named: Option<BTreeSet<&str>> = None;
-        for field in
-            term.match_fields.iter().filter(|field| field.key == NAME_FIELD && field.operator == "In")
+        for field in term
+            .match_fields
+            .iter()
+            .filter(|field| field.key == NAME_FIELD && field.operator == "In")
         {
             let values: BTreeSet<&str> = field.values.iter().map(String::as_str).collect();
             named = Some(match named {

@@ -28,7 +28,9 @@ type GangMember = (Arc<Pod>, AttemptContext);
 impl Scheduler {
     /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.
     pub(super) async fn schedule_group(self: &Arc<Self>, group: ObjectKey, first: GangMember) {
-        let Some((missing, pods)) = self.gather(&group, first) else { return };
+        let Some((missing, pods)) = self.gather(&group, first) else {
+            return;
+        };
         let (mut tried, mut spent) = (Vec::new(), 0_usize);
         let steps_max = ATTEMPTS_MAX * self.lock().snapshot.meter().max();
         for (pod, attempt) in pods {
@@ -41,7 +43,9 @@ impl Scheduler {
             };
             let steps = {
                 let state = &mut *self.lock();
-                let Some(decision) = self.choose(state, &pod, &attempt, advice) else { continue };
+                let Some(decision) = self.choose(state, &pod, &attempt, advice) else {
+                    continue;
+                };
                 state.hold(&pod, &decision);
                 tried.push((pod, decision, attempt));
                 state.memo.spent()
@@ -57,30 +61,48 @@ impl Scheduler {
             tried.retain(|(pod, decision, _)| state.let_go(pod, decision));
             let mut decisions: Vec<_> = tried.iter_mut().map(|(_, decision, _)| decision).collect();
             let refusal = settle(&mut decisions, missing);
-            tried.iter().for_each(|(pod, decision, _)| state.assume(pod, decision, now));
+            tried
+                .iter()
+                .for_each(|(pod, decision, _)| state.assume(pod, decision, now));
             refusal
         };
-        let is_placed = tried.iter().any(|(_, decision, _)| matches!(decision, ScheduleResult::Node(_)));
+        let is_placed = tried
+            .iter()
+            .any(|(_, decision, _)| matches!(decision, ScheduleResult::Node(_)));
         for (pod, decision, attempt) in tried {
             self.execute(pod, decision, attempt).await;
         }
-        self.report_group(&group, refusal.or_else(|| (!is_placed).then(|| UNSCHEDULABLE.to_owned()))).await;
+        self.report_group(
+            &group,
+            refusal.or_else(|| (!is_placed).then(|| UNSCHEDULABLE.to_owned())),
+        )
+        .await;
     }
 
     /// Returns the number of pods that must get a node in this cycle, and the pods to try. `None` if the group waits.
     fn gather(&self, group: &ObjectKey, first: GangMember) -> Option<(usize, Vec<GangMember>)> {
         let (state, now) = (&mut *self.lock(), controller_runtime::clock::now());
         let Some(quorum) = state.groups.quorum(group) else {
-            state.pending.unschedulable(&first.0.metadata.uid, [SchedulerPlugin::GangScheduling].into(), now);
+            state.pending.unschedulable(
+                &first.0.metadata.uid,
+                [SchedulerPlugin::GangScheduling].into(),
+                now,
+            );
             return None;
         };
-        let placed = state.groups.members(group).filter(|uid| state.snapshot.placed(uid).is_some());
+        let placed = state
+            .groups
+            .members(group)
+            .filter(|uid| state.snapshot.placed(uid).is_some());
         let missing = quorum - placed.take(quorum).count();
         if missing <= 1 {
             return Some((0, vec![first]));
         }
         // A pod that is being bound is still in the queue.
-        let others = state.groups.members(group).filter(|uid| !state.assumed.contains(*uid));
+        let others = state
+            .groups
+            .members(group)
+            .filter(|uid| !state.assumed.contains(*uid));
         let others = others.filter(|uid| **uid != first.0.metadata.uid);
         let others: Vec<Arc<Pod>> = others.filter_map(|uid| state.pending.begin(uid, now)).collect();
         let mut pods = vec![first];
@@ -91,14 +113,20 @@ impl Scheduler {
 
     /// Writes the condition `PodGroupScheduled`, which stays true once it is.
     async fn report_group(&self, group: &ObjectKey, refusal: Option<String>) {
-        let Some(object) = self.lock().groups.objects.get(group).cloned() else { return };
-        let old =
-            list_at(&object.tree, "status.conditions").iter().find(|one| one["type"] == "PodGroupScheduled");
+        let Some(object) = self.lock().groups.objects.get(group).cloned() else {
+            return;
+        };
+        let old = list_at(&object.tree, "status.conditions")
+            .iter()
+            .find(|one| one["type"] == "PodGroupScheduled");
         if old.is_some_and(|old| old["status"] == "True" || old["message"].as_str() == refusal.as_deref()) {
             return;
         }
-        let (status, reason) =
-            if refusal.is_some() { ("False", "Unschedulable") } else { ("True", "Scheduled") };
+        let (status, reason) = if refusal.is_some() {
+            ("False", "Unschedulable")
+        } else {
+            ("True", "Scheduled")
+        };
         let condition = json!({
             "type": "PodGroupScheduled", "status": status, "reason": reason, "message": refusal.unwrap_or_default(),
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
@@ -109,13 +137,19 @@ impl Scheduler {
             // The cache may not have an earlier success yet.
             patch["metadata"]["resourceVersion"] = object.metadata.resource_version.as_str().into();
         }
-        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
+        let permit = Arc::clone(&self.bindings)
+            .acquire_owned()
+            .await
+            .expect("never closed");
         let (client, group) = (self.client.clone(), group.clone());
         tokio::spawn(async move {
             let status = (group.namespace.as_str(), group.name.as_str(), "status");
-            let written = client.patch(&resources::POD_GROUPS, status, PatchKind::Strategic, &patch).await;
-            if let Some(error) =
-                written.err().filter(|error| !failure::is_not_found(error) && !failure::is_conflict(error))
+            let written = client
+                .patch(&resources::POD_GROUPS, status, PatchKind::Strategic, &patch)
+                .await;
+            if let Some(error) = written
+                .err()
+                .filter(|error| !failure::is_not_found(error) && !failure::is_conflict(error))
             {
                 tracing::warn!(%group, error = %failure::message(&error), "failed to write the status of a pod group");
             }
@@ -129,7 +163,10 @@ impl SchedulerState {
     fn hold(&mut self, pod: &Arc<Pod>, decision: &ScheduleResult) {
         match decision {
             ScheduleResult::Node(assignment) => self.place(pod, assignment),
-            ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(victims), .. } => {
+            ScheduleResult::Unschedulable {
+                preemption: PreemptionResult::Evict(victims),
+                ..
+            } => {
                 self.snapshot.nominate(pod, &victims.node);
             }
             _ => {}
@@ -141,7 +178,10 @@ impl SchedulerState {
         let is_pending = self.pending.history(&pod.metadata.uid).is_some();
         if let ScheduleResult::Node(assignment) = decision {
             self.snapshot.storage.release(&assignment.volumes);
-            assignment.devices.iter().for_each(|reservation| reservation.release(&mut self.snapshot.devices));
+            assignment
+                .devices
+                .iter()
+                .for_each(|reservation| reservation.release(&mut self.snapshot.devices));
             let placed = self.snapshot.placed(&pod.metadata.uid);
             if placed.is_some_and(|placed| placed.pod.spec.node_name.is_empty()) {
                 self.snapshot.unplace(&pod.metadata.uid);

@@ -29,11 +29,18 @@ pub(crate) struct PodGroups {
 
 impl PodGroups {
     pub(crate) fn add(&mut self, group: ObjectKey, pod: &Pod) {
-        self.members.entry(group).or_default().insert(pod.metadata.uid.clone());
+        self.members
+            .entry(group)
+            .or_default()
+            .insert(pod.metadata.uid.clone());
     }
 
     pub(crate) fn remove(&mut self, group: &ObjectKey, pod: &Pod) {
-        if self.members.get_mut(group).is_some_and(|all| all.remove(&pod.metadata.uid) && all.is_empty()) {
+        if self
+            .members
+            .get_mut(group)
+            .is_some_and(|all| all.remove(&pod.metadata.uid) && all.is_empty())
+        {
             self.members.remove(group);
         }
     }
@@ -44,7 +51,10 @@ impl PodGroups {
 
     /// The number of pods that must get a node together. `None` until the group and that many pods exist.
     pub(crate) fn quorum(&self, group: &ObjectKey) -> Option<usize> {
-        let count = int_at(&self.objects.get(group)?.tree, "spec.schedulingPolicy.gang.minCount");
+        let count = int_at(
+            &self.objects.get(group)?.tree,
+            "spec.schedulingPolicy.gang.minCount",
+        );
         usize::try_from(count.unwrap_or(1))
             .ok()
             .filter(|count| *count <= self.members.get(group).map_or(0, BTreeSet::len))
@@ -60,7 +70,13 @@ pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> O
         return None;
     }
     let evicting = count(|one| {
-        matches!(one, ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(_), .. })
+        matches!(
+            one,
+            ScheduleResult::Unschedulable {
+                preemption: PreemptionResult::Evict(_),
+                ..
+            }
+        )
     });
     let evicts = fitting + evicting >= missing;
     // What helps one of the pods may help the gang.
@@ -80,13 +96,15 @@ pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> O
     for decision in decisions {
         match &**decision {
             ScheduleResult::Node(assignment) if evicts => {
-                **decision =
-                    waits(PreemptionResult::Evict(Arc::new(PreemptionVictims::none(&assignment.node))))
+                **decision = waits(PreemptionResult::Evict(Arc::new(PreemptionVictims::none(
+                    &assignment.node,
+                ))))
             }
             ScheduleResult::Node(_)
-            | ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(_), .. }
-                if !evicts =>
-            {
+            | ScheduleResult::Unschedulable {
+                preemption: PreemptionResult::Evict(_),
+                ..
+            } if !evicts => {
                 **decision = waits(PreemptionResult::NotHelpful(String::new()));
             }
             _ => {}

@@ -37,7 +37,11 @@ impl PodLabelIndex {
     /// In an index of labels, the nodes that may have selected pods. `None` if any node may.
     pub(crate) fn selected(&self, selection: PodSelection<'_>) -> Option<BTreeSet<usize>> {
         let size = |marks: &Vec<LabelHash>| {
-            marks.iter().filter_map(|mark| self.0.get(mark)).map(BTreeMap::len).sum::<usize>()
+            marks
+                .iter()
+                .filter_map(|mark| self.0.get(mark))
+                .map(BTreeMap::len)
+                .sum::<usize>()
         };
         Some(self.slots(selection.requirements().into_iter().min_by_key(size)?))
     }
@@ -48,7 +52,12 @@ impl PodLabelIndex {
     }
 
     fn slots(&self, marks: impl IntoIterator<Item = LabelHash>) -> BTreeSet<usize> {
-        marks.into_iter().filter_map(|mark| self.0.get(&mark)).flat_map(BTreeMap::keys).copied().collect()
+        marks
+            .into_iter()
+            .filter_map(|mark| self.0.get(&mark))
+            .flat_map(BTreeMap::keys)
+            .copied()
+            .collect()
     }
 
     fn count(&mut self, mark: LabelHash, slot: usize, by: i64) {
@@ -67,12 +76,24 @@ impl PodLabelIndex {
 impl PodSelection<'_> {
     /// A selected pod has one mark of each list.
     fn requirements(self) -> Vec<Vec<LabelHash>> {
-        let Some(selector) = self.selector else { return vec![Vec::new()] };
-        let Some(namespaces) = self.namespaces else { return Vec::new() };
-        let equal = selector.match_labels.iter().map(|(key, value)| (key, std::slice::from_ref(value)));
-        let among = selector.match_expressions.iter().filter(|one| one.operator == "In");
+        let Some(selector) = self.selector else {
+            return vec![Vec::new()];
+        };
+        let Some(namespaces) = self.namespaces else {
+            return Vec::new();
+        };
+        let equal = selector
+            .match_labels
+            .iter()
+            .map(|(key, value)| (key, std::slice::from_ref(value)));
+        let among = selector
+            .match_expressions
+            .iter()
+            .filter(|one| one.operator == "In");
         // Long lists of both would cost their product.
-        let among = among.map(|one| (&one.key, &one.values[..])).filter(|_| namespaces.len() == 1);
+        let among = among
+            .map(|one| (&one.key, &one.values[..]))
+            .filter(|_| namespaces.len() == 1);
         let all = |(key, values): (&String, &[String])| {
             namespaces
                 .iter()
@@ -84,7 +105,10 @@ impl PodSelection<'_> {
 }
 
 fn marks(pod: &Pod) -> impl Iterator<Item = LabelHash> {
-    pod.metadata.labels.iter().map(|(key, value)| mark(&pod.metadata.namespace, key, value))
+    pod.metadata
+        .labels
+        .iter()
+        .map(|(key, value)| mark(&pod.metadata.namespace, key, value))
 }
 
 fn mark(namespace: &str, key: &str, value: &str) -> LabelHash {

@@ -25,7 +25,10 @@ pub(crate) struct StepMeter {
 
 impl StepMeter {
     pub(crate) fn new(nodes: usize, pods: usize) -> StepMeter {
-        StepMeter { max: STEPS_MIN + nodes * STEPS_A_NODE + pods * STEPS_A_POD, spent: Cell::new(0) }
+        StepMeter {
+            max: STEPS_MIN + nodes * STEPS_A_NODE + pods * STEPS_A_POD,
+            spent: Cell::new(0),
+        }
     }
 
     /// Returns false if the work must not be done. Every result of the attempt is then void.
@@ -61,7 +64,10 @@ impl StepMeter {
 /// The steps to match the node selector and the node affinity of a pod with one node.
 pub(crate) fn of_node_affinity(pod: &Pod) -> usize {
     let affinity = &pod.spec.affinity.node_affinity;
-    let required = affinity.required.iter().flat_map(|required| &required.node_selector_terms);
+    let required = affinity
+        .required
+        .iter()
+        .flat_map(|required| &required.node_selector_terms);
     let terms = required.chain(affinity.preferred.iter().map(|term| &term.preference));
     let steps = |term: &NodeSelectorTerm| {
         1 + of_requirements(&term.match_expressions) + of_requirements(&term.match_fields)
@@ -71,7 +77,9 @@ pub(crate) fn of_node_affinity(pod: &Pod) -> usize {
 
 /// The steps to match a selector with one object.
 pub(crate) fn of_selector(selector: Option<&LabelSelector>) -> usize {
-    selector.map_or(0, |selector| selector.match_labels.len() + of_requirements(&selector.match_expressions))
+    selector.map_or(0, |selector| {
+        selector.match_labels.len() + of_requirements(&selector.match_expressions)
+    })
 }
 
 /// The steps to search a list of texts.
@@ -80,5 +88,8 @@ pub(crate) fn of_texts(texts: &[String]) -> usize {
 }
 
 fn of_requirements(requirements: &[LabelSelectorRequirement]) -> usize {
-    requirements.iter().map(|requirement| of_texts(&requirement.values)).sum()
+    requirements
+        .iter()
+        .map(|requirement| of_texts(&requirement.values))
+        .sum()
 }

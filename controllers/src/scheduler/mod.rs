@@ -165,15 +165,27 @@ fn start(
 ) -> BoxFuture<'static, ()> {
     let holder = lease::holder();
     let profiles = config.profiles.into_iter().map(|profile| {
-        let style = EventApi::Series { instance: format!("{}-{holder}", profile.name) };
+        let style = EventApi::Series {
+            instance: format!("{}-{holder}", profile.name),
+        };
         let recorder = EventRecorder::start(client.clone(), &profile.name, style, cancel.clone());
         (profile, recorder)
     });
     let profiles = profiles.collect();
-    let mut state = SchedulerState { decisions: seed, ..SchedulerState::default() };
+    let mut state = SchedulerState {
+        decisions: seed,
+        ..SchedulerState::default()
+    };
     state.pending.backoff = config.backoff;
-    let lease = (!config.is_elected)
-        .then(|| tokio::spawn(lease::keep(client.clone(), "kube-scheduler", None, None, cancel.clone())));
+    let lease = (!config.is_elected).then(|| {
+        tokio::spawn(lease::keep(
+            client.clone(),
+            "kube-scheduler",
+            None,
+            None,
+            cancel.clone(),
+        ))
+    });
     let scheduler = Arc::new(Scheduler {
         profiles,
         extenders: config.extenders,
@@ -212,7 +224,9 @@ fn start(
 impl Scheduler {
     /// The profile that the pod names, with its recorder. `None` if the pod is for another scheduler.
     fn profile(&self, pod: &Pod) -> Option<&(Arc<SchedulerProfile>, EventRecorder)> {
-        self.profiles.iter().find(|(profile, _)| profile.name == pod.spec.scheduler_name)
+        self.profiles
+            .iter()
+            .find(|(profile, _)| profile.name == pod.spec.scheduler_name)
     }
 
     /// Whether this scheduler should assign the pod now.
@@ -227,12 +241,21 @@ impl Scheduler {
 
     fn pod_changed(self: &Arc<Self>, change: &CacheChange<'_, Pod>) {
         let (metadata, mut state) = (&change.latest().metadata, self.lock());
-        let aside = change.new.filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
-        let change = CacheChange { old: change.old, new: change.new.filter(|_| aside.is_none()) };
+        let aside = change
+            .new
+            .filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
+        let change = CacheChange {
+            old: change.old,
+            new: change.new.filter(|_| aside.is_none()),
+        };
         let name = format_args!("{}/{}", metadata.namespace, metadata.name);
-        self.quarantine.blaming(&metadata.uid, name, || self.count_pod(&mut state, &change));
+        self.quarantine
+            .blaming(&metadata.uid, name, || self.count_pod(&mut state, &change));
         if let Some(pod) = aside {
-            state.snapshot.uncounted.insert(pod.metadata.uid.clone(), pod.spec.node_name.clone());
+            state
+                .snapshot
+                .uncounted
+                .insert(pod.metadata.uid.clone(), pod.spec.node_name.clone());
             self.report_set_aside(pod);
         }
         drop(state);
@@ -242,13 +265,18 @@ impl Scheduler {
     fn count_pod(&self, state: &mut SchedulerState, change: &CacheChange<'_, Pod>) {
         let now = controller_runtime::clock::now();
         #[cfg(test)]
-        assert!(change.new.is_none_or(|new| new.metadata.name != "panicking"), "an injected fault");
+        assert!(
+            change.new.is_none_or(|new| new.metadata.name != "panicking"),
+            "an injected fault"
+        );
         if let Some(old) = change.old {
             let uid = &old.metadata.uid;
             if state.snapshot.uncounted.remove(uid).is_some() {
                 state.pending.on_event(ClusterEvent::NodeTaints, now);
             }
-            let same = change.new.filter(|new| new.metadata.uid == *uid && !new.terminal());
+            let same = change
+                .new
+                .filter(|new| new.metadata.uid == *uid && !new.terminal());
             let staying = same.filter(|new| !new.metadata.deleting());
             if staying.is_none() {
                 self.interrupt(state, uid, "pod does not exist any more");
@@ -281,8 +309,11 @@ impl Scheduler {
             } else if !state.assumed.contains(uid) {
                 let nominated = |pod: &Arc<Pod>| !pod.status.nominated_node_name.is_empty();
                 if nominated(new) || change.old.is_some_and(nominated) {
-                    let node =
-                        if new.metadata.deleting() { "" } else { new.status.nominated_node_name.as_str() };
+                    let node = if new.metadata.deleting() {
+                        ""
+                    } else {
+                        new.status.nominated_node_name.as_str()
+                    };
                     state.snapshot.nominate(new, node);
                 }
                 if self.is_schedulable(new) {
@@ -315,7 +346,9 @@ impl Scheduler {
 
     /// Ends the wait of a pod for its volumes and devices. Returns false if the pod does not wait for them.
     fn interrupt(&self, state: &mut SchedulerState, uid: &str, reason: &'static str) -> bool {
-        let Some(interrupted) = state.preparing.get_mut(uid) else { return false };
+        let Some(interrupted) = state.preparing.get_mut(uid) else {
+            return false;
+        };
         *interrupted = Some(reason);
         self.claims_changed.send_replace(());
         true
@@ -357,10 +390,22 @@ impl Scheduler {
 
     fn attempt(&self, state: &mut SchedulerState, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
-        state.decisions = state.decisions.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state.decisions = state
+            .decisions
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
         let profile = Arc::clone(&self.profile(&pod).expect("only pods with a profile are queued").0);
-        Some((pod, AttemptContext { began: Instant::now(), queued, attempts, profile, tie }))
+        Some((
+            pod,
+            AttemptContext {
+                began: Instant::now(),
+                queued,
+                attempts,
+                profile,
+                tie,
+            },
+        ))
     }
 
     /// Asks the extenders that are interested in the pod. Returns `None` if none is.
@@ -369,18 +414,28 @@ impl Scheduler {
         pod: &Arc<Pod>,
         attempt: &AttemptContext,
     ) -> Result<Option<ExtenderResults>, String> {
-        let extenders: Vec<&SchedulerExtender> =
-            self.extenders.iter().filter(|extender| extender.is_interested(pod)).collect();
+        let extenders: Vec<&SchedulerExtender> = self
+            .extenders
+            .iter()
+            .filter(|extender| extender.is_interested(pod))
+            .collect();
         if extenders.is_empty() {
             return Ok(None);
         }
         let survey = {
             let SchedulerState { memo, snapshot, .. } = &mut *self.lock();
             with_memo(pod, memo, |memo| {
-                survey(pod, memo.class(pod, &attempt.profile, snapshot), snapshot, attempt.tie)
+                survey(
+                    pod,
+                    memo.class(pod, &attempt.profile, snapshot),
+                    snapshot,
+                    attempt.tie,
+                )
             })?
         };
-        contained(pod, extender::advise(&extenders, &self.client, pod, survey)).await?.map(Some)
+        contained(pod, extender::advise(&extenders, &self.client, pod, survey))
+            .await?
+            .map(Some)
     }
 
     /// Decides where the pod goes. Returns `None` if it was deleted or bound since it was taken from the queue.
@@ -393,7 +448,8 @@ impl Scheduler {
         let state = &mut *self.lock();
         let decision = self.choose(state, pod, attempt, advice)?;
         let assume = || state.assume(pod, &decision, controller_runtime::clock::now());
-        self.quarantine.blaming(&pod.metadata.uid, &pod.metadata.name, assume);
+        self.quarantine
+            .blaming(&pod.metadata.uid, &pod.metadata.name, assume);
         Some(decision)
     }
 
@@ -405,7 +461,12 @@ impl Scheduler {
         advice: Result<Option<ExtenderResults>, String>,
     ) -> Option<ScheduleResult> {
         state.pending.history(&pod.metadata.uid)?;
-        let SchedulerState { memo, snapshot, pending, .. } = state;
+        let SchedulerState {
+            memo,
+            snapshot,
+            pending,
+            ..
+        } = state;
         let decision = advice.and_then(|advice| {
             with_memo(pod, memo, |memo| {
                 schedule(
@@ -457,14 +518,18 @@ impl SchedulerState {
         let before = request(&self.snapshot);
         if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
             self.pending.on_event(ClusterEvent::PodPlaced, now);
-            if request(&self.snapshot).zip(before).is_some_and(|(after, before)| after.is_below(&before)) {
+            if request(&self.snapshot)
+                .zip(before)
+                .is_some_and(|(after, before)| after.is_below(&before))
+            {
                 self.room_was_freed(&pod.spec.node_name, now);
             }
         }
     }
 
     fn room_was_freed(&mut self, node: &str, now: Timestamp) {
-        self.pending.on_removal(self.snapshot.node(node).map(|(_, state)| state), now);
+        self.pending
+            .on_removal(self.snapshot.node(node).map(|(_, state)| state), now);
     }
 
     /// An error if the pod should no longer wait for its volumes and devices.
@@ -474,11 +539,21 @@ impl SchedulerState {
     }
 
     /// Counts a pod on its node, with its volumes and devices.
-    fn place(&mut self, pod: &Arc<Pod>, NodeAssignment { node, volumes, devices }: &NodeAssignment) {
+    fn place(
+        &mut self,
+        pod: &Arc<Pod>,
+        NodeAssignment {
+            node,
+            volumes,
+            devices,
+        }: &NodeAssignment,
+    ) {
         self.snapshot.nominate(pod, "");
         self.snapshot.place(Arc::clone(pod), node);
         self.snapshot.storage.reserve(volumes);
-        devices.iter().for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
+        devices
+            .iter()
+            .for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
     }
 
     /// Acts on a decision before the server knows about it.
@@ -493,7 +568,9 @@ impl SchedulerState {
                 // Affinity to this pod may help others before the cache has its binding.
                 self.pending.on_event(ClusterEvent::PodPlaced, now);
             }
-            ScheduleResult::Unschedulable { preemption, plugins, .. } => {
+            ScheduleResult::Unschedulable {
+                preemption, plugins, ..
+            } => {
                 match preemption {
                     PreemptionResult::Evict(victims) => {
                         self.snapshot.nominate(pod, &victims.node);
@@ -502,10 +579,12 @@ impl SchedulerState {
                     PreemptionResult::NotHelpful(_) => self.snapshot.nominate(pod, ""),
                     PreemptionResult::NotEligible(_) => {}
                 }
-                self.pending.unschedulable(&pod.metadata.uid, plugins.clone(), now);
+                self.pending
+                    .unschedulable(&pod.metadata.uid, plugins.clone(), now);
             }
             ScheduleResult::Wait => {
-                self.pending.unschedulable(&pod.metadata.uid, [SchedulerPlugin::DynamicResources].into(), now)
+                self.pending
+                    .unschedulable(&pod.metadata.uid, [SchedulerPlugin::DynamicResources].into(), now)
             }
             ScheduleResult::Failed(_) => self.pending.failed(&pod.metadata.uid),
         }
@@ -527,12 +606,16 @@ fn with_memo<T>(
 
 /// Turns a panic in the requests for a pod into a failure of its attempt.
 async fn contained<T>(pod: &Pod, work: impl Future<Output = T>) -> Result<T, String> {
-    panics::contained(COMPONENT, pod.metadata.key(), work).await.ok_or_else(|| PANICKED.to_owned())
+    panics::contained(COMPONENT, pod.metadata.key(), work)
+        .await
+        .ok_or_else(|| PANICKED.to_owned())
 }
 
 /// The events for waiting pods that a change of a node stands for.
 fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
-    let Some(old) = old else { return vec![ClusterEvent::NodeAdded] };
+    let Some(old) = old else {
+        return vec![ClusterEvent::NodeAdded];
+    };
     let mut list = Vec::new();
     if old.metadata.labels != new.metadata.labels {
         list.push(ClusterEvent::NodeLabels);

@@ -32,8 +32,17 @@ impl HostPort {
 
 /// The ports that a pod needs on its node, sorted.
 pub(crate) fn host_ports(pod: &Pod) -> Arc<[HostPort]> {
-    let sidecars = pod.spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
-    let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
+    let sidecars = pod
+        .spec
+        .init_containers
+        .iter()
+        .filter(|container| container.restart_policy == "Always");
+    let ports = pod
+        .spec
+        .containers
+        .iter()
+        .chain(sidecars)
+        .flat_map(|container| &container.ports);
     let ports = ports.filter(|port| port.host_port > 0).map(|port| HostPort {
         port: port.host_port,
         protocol: port.protocol.clone(),
@@ -41,7 +50,11 @@ pub(crate) fn host_ports(pod: &Pod) -> Arc<[HostPort]> {
     });
     let mut ports: Vec<HostPort> = ports.collect();
     ports.sort();
-    if ports.is_empty() { Arc::default() } else { ports.into() }
+    if ports.is_empty() {
+        Arc::default()
+    } else {
+        ports.into()
+    }
 }
 
 /// A pod that is counted on a node.
@@ -56,9 +69,16 @@ pub(crate) struct PlacedPod {
 impl PlacedPod {
     /// The `similar` pods spare the computation of the request if one has the same.
     pub(crate) fn new<'a>(pod: Arc<Pod>, similar: impl IntoIterator<Item = &'a PlacedPod>) -> PlacedPod {
-        let like = similar.into_iter().find(|other| PodRequests::has_same_causes(&other.pod, &pod));
+        let like = similar
+            .into_iter()
+            .find(|other| PodRequests::has_same_causes(&other.pod, &pod));
         let request = like.map_or_else(|| PodRequests::of(&pod).into(), |like| like.request.clone());
-        PlacedPod { request, ports: host_ports(&pod), rules: AffinityRules::of(&pod), pod }
+        PlacedPod {
+            request,
+            ports: host_ports(&pod),
+            rules: AffinityRules::of(&pod),
+            pod,
+        }
     }
 
     pub(crate) fn uid(&self) -> &str {
@@ -94,7 +114,10 @@ impl NodeState {
 
     /// Whether a pod fits if pods of a lower priority are evicted.
     pub(crate) fn has_room(&self, priority: i32, request: &PodRequests) -> bool {
-        let lower = self.pods.values().filter(|placed| placed.pod.spec.priority < priority);
+        let lower = self
+            .pods
+            .values()
+            .filter(|placed| placed.pod.spec.priority < priority);
         let mut used = self.requested.clone();
         lower.for_each(|placed| used.subtract(&placed.request.exact));
         let fits = |(name, amount): (&str, i64)| {

@@ -70,7 +70,11 @@ pub(crate) enum RejectionReasons {
 
 impl NodeRejection {
     pub(crate) fn new(plugin: SchedulerPlugin, reason: &'static str, unresolvable: bool) -> NodeRejection {
-        NodeRejection { plugin, reasons: RejectionReasons::Fixed(reason), unresolvable }
+        NodeRejection {
+            plugin,
+            reasons: RejectionReasons::Fixed(reason),
+            unresolvable,
+        }
     }
 
     /// For the nodes that are left when a pod has exceeded its steps.
@@ -102,7 +106,10 @@ pub(crate) fn available(total: usize, reasons: &[&RejectionReasons], rest: &str)
     if total > reasons.len() {
         counts.insert(rest, total - reasons.len());
     }
-    let mut parts: Vec<String> = counts.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    let mut parts: Vec<String> = counts
+        .iter()
+        .map(|(reason, count)| format!("{count} {reason}"))
+        .collect();
     parts.sort();
     format!("0/{total} nodes are available: {}.", parts.join(", "))
 }

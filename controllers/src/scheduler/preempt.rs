@@ -47,7 +47,10 @@ pub(crate) fn candidates(
     if let Some(reason) = ineligible(attempt, rejected) {
         return Err(PreemptionResult::NotEligible(reason.to_owned()));
     }
-    let helpful: Vec<_> = rejected.iter().filter(|(_, _, rejection)| !rejection.unresolvable).collect();
+    let helpful: Vec<_> = rejected
+        .iter()
+        .filter(|(_, _, rejection)| !rejection.unresolvable)
+        .collect();
     let profile = &attempt.class.incoming.profile;
     let enough = (helpful.len() * profile.candidates_percent / 100).max(profile.candidates_min);
     let (before, after) = helpful.split_at(random % helpful.len().max(1));
@@ -63,7 +66,11 @@ pub(crate) fn candidates(
     }
     if candidates.is_empty() {
         let reasons: Vec<&RejectionReasons> = reasons.iter().collect();
-        return Err(PreemptionResult::NotHelpful(available(attempt.snapshot.count(), &reasons, NOT_HELPFUL)));
+        return Err(PreemptionResult::NotHelpful(available(
+            attempt.snapshot.count(),
+            &reasons,
+            NOT_HELPFUL,
+        )));
     }
     Ok(candidates)
 }
@@ -78,7 +85,9 @@ fn ineligible(
         return Some("not eligible due to preemptionPolicy=Never.");
     }
     let nominated = &pod.status.nominated_node_name;
-    let (_, state, rejection) = rejected.iter().find(|(node, _, _)| node.metadata.name == *nominated)?;
+    let (_, state, rejection) = rejected
+        .iter()
+        .find(|(node, _, _)| node.metadata.name == *nominated)?;
     let leaving = |placed: &PlacedPod| {
         let condition = placed.pod.condition("DisruptionTarget");
         placed.pod.spec.priority < pod.spec.priority
@@ -98,8 +107,13 @@ fn shared_victims(
     if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.has_budgets() {
         return victims(attempt, node, state);
     }
-    let known =
-        attempt.class.rows.of(state.slot).victims.take().unwrap_or_else(|| victims(attempt, node, state));
+    let known = attempt
+        .class
+        .rows
+        .of(state.slot)
+        .victims
+        .take()
+        .unwrap_or_else(|| victims(attempt, node, state));
     attempt.class.rows.of(state.slot).victims.insert(known).clone()
 }
 
@@ -110,10 +124,15 @@ fn victims(
     state: &NodeState,
 ) -> Result<Arc<PreemptionVictims>, RejectionReasons> {
     let priority = attempt.pod.spec.priority;
-    let mut lower: Vec<&PlacedPod> =
-        state.pods.values().filter(|placed| placed.pod.spec.priority < priority).collect();
+    let mut lower: Vec<&PlacedPod> = state
+        .pods
+        .values()
+        .filter(|placed| placed.pod.spec.priority < priority)
+        .collect();
     if lower.is_empty() {
-        return Err(RejectionReasons::Fixed("No preemption victims found for incoming pod"));
+        return Err(RejectionReasons::Fixed(
+            "No preemption victims found for incoming pod",
+        ));
     }
     let mut left = state.clone();
     for placed in &lower {
@@ -141,13 +160,24 @@ fn victims(
         attempt.with(placed, node, &mut left);
     }
     victims.sort_by_key(|placed| importance(&placed.pod));
-    let pods = victims.into_iter().map(|placed| Arc::clone(&placed.pod)).collect();
-    Ok(Arc::new(PreemptionVictims { node: node.metadata.name.clone(), pods, violations }))
+    let pods = victims
+        .into_iter()
+        .map(|placed| Arc::clone(&placed.pod))
+        .collect();
+    Ok(Arc::new(PreemptionVictims {
+        node: node.metadata.name.clone(),
+        pods,
+        violations,
+    }))
 }
 
 /// The most important pod is the smallest. Of equal priorities, it is the one that has run the longest.
 fn importance(pod: &Pod) -> (Reverse<i32>, bool, Option<Timestamp>) {
-    (Reverse(pod.spec.priority), pod.status.start_time.is_none(), pod.status.start_time)
+    (
+        Reverse(pod.spec.priority),
+        pod.status.start_time.is_none(),
+        pod.status.start_time,
+    )
 }
 
 /// Separates the pods whose eviction a disruption budget does not allow.
@@ -165,7 +195,11 @@ fn by_budget<'a>(
         let Some(budgets) = budgets else { return true };
         let mut violates = false;
         for (budget, allowed) in budgets {
-            let selector = budget.spec.selector.as_ref().filter(|selector| !selector.is_empty());
+            let selector = budget
+                .spec
+                .selector
+                .as_ref()
+                .filter(|selector| !selector.is_empty());
             if !pod.labels.is_empty()
                 && selector.is_some_and(|selector| selector.matches(&pod.labels))
                 && !budget.status.disrupted_pods.contains_key(&pod.name)

@@ -21,12 +21,21 @@ pub(crate) struct AffinityScoreState {
 
 impl AffinityScoreState {
     pub(crate) fn of(incoming: &IncomingPod, snapshot: &SchedulerSnapshot) -> AffinityScoreState {
-        let mut all = AffinityScoreState { points: DomainCounts::default(), spread: Vec::new() };
+        let mut all = AffinityScoreState {
+            points: DomainCounts::default(),
+            spread: Vec::new(),
+        };
         let count = |other| all.shift(incoming, snapshot, other, 1);
         snapshot
-            .related(&incoming.pod, incoming.affordable(incoming.rules.preferred.iter(), snapshot))
+            .related(
+                &incoming.pod,
+                incoming.affordable(incoming.rules.preferred.iter(), snapshot),
+            )
             .for_each(count);
-        AffinityScoreState { spread: TopologySpread::all(incoming, snapshot, false), ..all }
+        AffinityScoreState {
+            spread: TopologySpread::all(incoming, snapshot, false),
+            ..all
+        }
     }
 
     /// Counts a pod of a node `by` times more.
@@ -42,15 +51,22 @@ impl AffinityScoreState {
             return;
         }
         TopologySpread::shift_all(&mut self.spread, incoming, (&placed.pod, node), by);
-        for term in own.iter().filter(|term| term.selects(&placed.pod, snapshot.namespaces())) {
+        for term in own
+            .iter()
+            .filter(|term| term.selects(&placed.pod, snapshot.namespaces()))
+        {
             self.points.add(&term.key, node, by * term.weight);
         }
         let is_ignored = own.is_empty() && incoming.profile.ignores_preferences_of_others;
-        let Some(theirs) = placed.rules.as_ref().filter(|_| !is_ignored) else { return };
+        let Some(theirs) = placed.rules.as_ref().filter(|_| !is_ignored) else {
+            return;
+        };
         let required = (&theirs.affinity, Some(incoming.profile.hard_affinity_weight));
         for (terms, weight) in [required, (&theirs.preferred, None)] {
-            let add =
-                |term: &AffinityTerm| self.points.add(&term.key, node, by * weight.unwrap_or(term.weight));
+            let add = |term: &AffinityTerm| {
+                self.points
+                    .add(&term.key, node, by * weight.unwrap_or(term.weight))
+            };
             // These terms restrict no other pod, so too many of them only lose their effect on the scores.
             let _ = terms.selecting((&incoming.pod, &incoming.marks), snapshot.namespaces(), add);
         }
@@ -62,10 +78,18 @@ impl AffinityScoreState {
             return Vec::new();
         }
         let sums: Vec<i64> = nodes.iter().map(|(node, _)| self.points.sum(node)).collect();
-        let (least, most) =
-            (sums.iter().min().copied().unwrap_or(0), sums.iter().max().copied().unwrap_or(0));
+        let (least, most) = (
+            sums.iter().min().copied().unwrap_or(0),
+            sums.iter().max().copied().unwrap_or(0),
+        );
         sums.into_iter()
-            .map(|sum| if most == least { 0 } else { (sum - least) * MAX / (most - least) })
+            .map(|sum| {
+                if most == least {
+                    0
+                } else {
+                    (sum - least) * MAX / (most - least)
+                }
+            })
             .collect()
     }
 
@@ -88,8 +112,10 @@ impl AffinityScoreState {
         let is_lenient =
             incoming.pod.spec.topology_spread_constraints.is_empty() && incoming.profile.is_system_spread;
         let is_scored = |node: &Node| is_lenient || self.spread.iter().all(|one| one.domain(node).is_some());
-        let mut costs: Vec<Option<f64>> =
-            nodes.iter().map(|(node, _)| is_scored(node).then_some(0.0)).collect();
+        let mut costs: Vec<Option<f64>> = nodes
+            .iter()
+            .map(|(node, _)| is_scored(node).then_some(0.0))
+            .collect();
         for spread in &self.spread {
             let domains = spread.counts_near(snapshot, nodes);
             let scored = domains.iter().zip(&costs).filter(|(_, cost)| cost.is_some());
@@ -97,7 +123,9 @@ impl AffinityScoreState {
                 scored.count()
             } else {
                 let mut seen = vec![false; domains.iter().map(|(number, _)| number + 1).max().unwrap_or(0)];
-                scored.filter(|((number, _), _)| !std::mem::replace(&mut seen[*number], true)).count()
+                scored
+                    .filter(|((number, _), _)| !std::mem::replace(&mut seen[*number], true))
+                    .count()
             };
             // Few domains differ more in their counts than many, so that they weigh less.
             let weight = ((distinct + 2) as f64).ln();
@@ -109,7 +137,13 @@ impl AffinityScoreState {
         let sums: Vec<Option<i64>> = costs.into_iter().map(|cost| Some(cost?.round() as i64)).collect();
         let known = || sums.iter().flatten().copied();
         let (least, most) = (known().min().unwrap_or(0), known().max().unwrap_or(0));
-        let score = |sum: i64| if most == 0 { MAX } else { MAX * (most + least - sum) / most };
+        let score = |sum: i64| {
+            if most == 0 {
+                MAX
+            } else {
+                MAX * (most + least - sum) / most
+            }
+        };
         sums.into_iter().map(|sum| sum.map_or(0, score)).collect()
     }
 }

@@ -114,7 +114,11 @@ impl SchedulerProfile {
     }
 
     pub(crate) fn ignores(&self, resource: &str) -> bool {
-        let Some((domain, _)) = resource.split_once('/') else { return false };
-        self.ignored.iter().any(|ignored| ignored == resource || ignored == domain)
+        let Some((domain, _)) = resource.split_once('/') else {
+            return false;
+        };
+        self.ignored
+            .iter()
+            .any(|ignored| ignored == resource || ignored == domain)
     }
 }

@@ -31,7 +31,10 @@ pub(crate) struct SchedulingBackoff {
 
 impl Default for SchedulingBackoff {
     fn default() -> Self {
-        SchedulingBackoff { first: SignedDuration::from_secs(1), max: SignedDuration::from_secs(10) }
+        SchedulingBackoff {
+            first: SignedDuration::from_secs(1),
+            max: SignedDuration::from_secs(10),
+        }
     }
 }
 
@@ -98,7 +101,10 @@ impl ClusterEvent {
             }
             ClusterEvent::NodeCapacity if plugin == SchedulerPlugin::VolumeBinding => true,
             ClusterEvent::NodeCapacity | ClusterEvent::DeviceClass => {
-                matches!(plugin, SchedulerPlugin::NodeResourcesFit | SchedulerPlugin::DynamicResources)
+                matches!(
+                    plugin,
+                    SchedulerPlugin::NodeResourcesFit | SchedulerPlugin::DynamicResources
+                )
             }
             ClusterEvent::PodRemoved => matches!(
                 plugin,
@@ -110,7 +116,10 @@ impl ClusterEvent {
                     | SchedulerPlugin::InterPodAffinity
             ),
             ClusterEvent::PodPlaced | ClusterEvent::NodeRemoved => {
-                matches!(plugin, SchedulerPlugin::PodTopologySpread | SchedulerPlugin::InterPodAffinity)
+                matches!(
+                    plugin,
+                    SchedulerPlugin::PodTopologySpread | SchedulerPlugin::InterPodAffinity
+                )
             }
             ClusterEvent::Claim => {
                 matches!(
@@ -121,7 +130,10 @@ impl ClusterEvent {
                 )
             }
             ClusterEvent::Volume => {
-                matches!(plugin, SchedulerPlugin::VolumeBinding | SchedulerPlugin::VolumeZone)
+                matches!(
+                    plugin,
+                    SchedulerPlugin::VolumeBinding | SchedulerPlugin::VolumeZone
+                )
             }
             ClusterEvent::Drivers => plugin == SchedulerPlugin::NodeVolumeLimits,
             ClusterEvent::Namespace => plugin == SchedulerPlugin::InterPodAffinity,
@@ -136,7 +148,10 @@ enum QueuedPodState {
     /// Ready at this time.
     Backoff(Timestamp),
     /// Unschedulable until an event helps one of the plugins that rejected nodes.
-    Unschedulable { plugins: BTreeSet<SchedulerPlugin>, since: Timestamp },
+    Unschedulable {
+        plugins: BTreeSet<SchedulerPlugin>,
+        since: Timestamp,
+    },
     /// Being scheduled. `changed` is set if an event occurred in the meantime.
     InFlight { changed: bool },
 }
@@ -220,7 +235,10 @@ impl SchedulingQueue {
 
     /// Retries the pods that use a claim.
     pub(crate) fn on_claim(&mut self, claim: &ObjectKey, now: Timestamp) {
-        let users = self.claiming.range((claim.clone(), String::new())..).take_while(|(key, _)| key == claim);
+        let users = self
+            .claiming
+            .range((claim.clone(), String::new())..)
+            .take_while(|(key, _)| key == claim);
         let retried: Vec<String> = users.map(|(_, uid)| uid).chain(&self.trying).cloned().collect();
         for uid in retried {
             self.change(&uid, |entry| entry.retry(now));
@@ -238,12 +256,16 @@ impl SchedulingQueue {
             Some(plugin) => event.helps(*plugin),
         };
         let entries = &self.entries;
-        let waiting = self.waiting.iter().filter(|(plugin, _)| helped(plugin)).flat_map(|(plugin, uids)| {
-            uids.iter().filter(move |uid| {
-                let entry = entries.get(*uid);
-                plugin.is_none_or(|plugin| entry.is_some_and(|entry| may(entry, plugin)))
-            })
-        });
+        let waiting = self
+            .waiting
+            .iter()
+            .filter(|(plugin, _)| helped(plugin))
+            .flat_map(|(plugin, uids)| {
+                uids.iter().filter(move |uid| {
+                    let entry = entries.get(*uid);
+                    plugin.is_none_or(|plugin| entry.is_some_and(|entry| may(entry, plugin)))
+                })
+            });
         let retried: BTreeSet<String> = waiting.chain(&self.trying).cloned().collect();
         for uid in retried {
             self.change(&uid, |entry| entry.retry(now));
@@ -345,7 +367,8 @@ impl SchedulingQueue {
         let entry = self.entries.remove(uid)?;
         match &entry.place {
             QueuedPodState::Active => {
-                self.active.remove(&entry.pod.metadata.namespace, &entry.turn(uid));
+                self.active
+                    .remove(&entry.pod.metadata.namespace, &entry.turn(uid));
             }
             QueuedPodState::InFlight { .. } => {
                 self.trying.remove(uid);
@@ -372,14 +395,16 @@ impl SchedulingQueue {
     fn keep(&mut self, uid: String, entry: QueuedPod) {
         match &entry.place {
             QueuedPodState::Active => {
-                self.active.insert(&entry.pod.metadata.namespace, entry.turn(&uid));
+                self.active
+                    .insert(&entry.pod.metadata.namespace, entry.turn(&uid));
             }
             QueuedPodState::InFlight { changed: false } => {
                 self.trying.insert(uid.clone());
             }
             QueuedPodState::Unschedulable { .. } => {
                 self.unschedulable += 1;
-                self.claiming.extend(entry.claims().map(|claim| (claim, uid.clone())));
+                self.claiming
+                    .extend(entry.claims().map(|claim| (claim, uid.clone())));
             }
             QueuedPodState::Backoff(_) | QueuedPodState::InFlight { changed: true } => {}
         }
@@ -409,7 +434,9 @@ impl QueuedPod {
     }
 
     fn claims(&self) -> impl Iterator<Item = ObjectKey> {
-        self.pod.claim_keys().chain(self.pod.device_claims().map(|(claim, _)| claim))
+        self.pod
+            .claim_keys()
+            .chain(self.pod.device_claims().map(|(claim, _)| claim))
     }
 
     /// Makes the pod ready as soon as the pause after its last attempt is over.
@@ -417,7 +444,11 @@ impl QueuedPod {
         match self.place {
             QueuedPodState::Unschedulable { .. } => {
                 let at = self.rested;
-                self.place = if at > now { QueuedPodState::Backoff(at) } else { QueuedPodState::Active };
+                self.place = if at > now {
+                    QueuedPodState::Backoff(at)
+                } else {
+                    QueuedPodState::Active
+                };
             }
             QueuedPodState::InFlight { .. } => self.place = QueuedPodState::InFlight { changed: true },
             QueuedPodState::Active | QueuedPodState::Backoff(_) => {}
@@ -456,8 +487,9 @@ mod tests {
         pending.put(pod("a", 0), at(0));
         pending.put(pod("b", 5), at(1));
         pending.put(pod("c", 0), at(2));
-        let order: Vec<String> =
-            std::iter::from_fn(|| pending.next(at(3))).map(|pod| pod.metadata.uid.clone()).collect();
+        let order: Vec<String> = std::iter::from_fn(|| pending.next(at(3)))
+            .map(|pod| pod.metadata.uid.clone())
+            .collect();
         assert_eq!(order, ["b", "a", "c"]);
     }
 
@@ -466,17 +498,29 @@ mod tests {
         let mut pending = SchedulingQueue::default();
         let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a!".split(' ');
         for (uid, second) in pods.zip(0..) {
-            let (metadata, priority) =
-                (json!({ "uid": uid, "namespace": &uid[..1] }), i32::from(uid == "a!"));
+            let (metadata, priority) = (
+                json!({ "uid": uid, "namespace": &uid[..1] }),
+                i32::from(uid == "a!"),
+            );
             let pod = json!({ "metadata": metadata, "spec": { "priority": priority } });
             pending.put(json_tree::from_value(pod).unwrap(), at(second));
         }
         let order = std::iter::from_fn(|| {
             let pod = pending.next(at(20))?;
-            pending.charge(&pod, if pod.metadata.uid == "a1" { 10 * ATTEMPT_STEPS } else { 0 });
+            pending.charge(
+                &pod,
+                if pod.metadata.uid == "a1" {
+                    10 * ATTEMPT_STEPS
+                } else {
+                    0
+                },
+            );
             Some(pod.metadata.uid.clone())
         });
-        assert_eq!(order.collect::<Vec<_>>().join(" "), "a! b1 c1 a1 b2 b3 b4 b5 a2 a3 a4");
+        assert_eq!(
+            order.collect::<Vec<_>>().join(" "),
+            "a! b1 c1 a1 b2 b3 b4 b5 a2 a3 a4"
+        );
     }
 
     #[test]
@@ -485,7 +529,13 @@ mod tests {
         pending.put(pod("a", 0), at(0));
         assert!(pending.next(at(0)).is_some());
         pending.unschedulable("a", [SchedulerPlugin::NodeResourcesFit].into(), at(0));
-        assert_eq!(pending.waiting(), PendingPodCounts { unschedulable: 1, ..PendingPodCounts::default() });
+        assert_eq!(
+            pending.waiting(),
+            PendingPodCounts {
+                unschedulable: 1,
+                ..PendingPodCounts::default()
+            }
+        );
         assert_eq!(pending.history("a"), Some((at(0), 1)));
         pending.on_event(ClusterEvent::NodeTaints, at(0));
         assert_eq!(pending.wake_at(), Some(at(300)));
@@ -520,20 +570,47 @@ mod tests {
             (SchedulerPlugin::NodeAffinity, &[NodeLabels]),
             (SchedulerPlugin::NodePorts, &[PodRemoved]),
             (SchedulerPlugin::NodeDeclaredFeatures, &[NodeFeatures]),
-            (SchedulerPlugin::NodeResourcesFit, &[NodeCapacity, PodRemoved, DeviceClass]),
+            (
+                SchedulerPlugin::NodeResourcesFit,
+                &[NodeCapacity, PodRemoved, DeviceClass],
+            ),
             (SchedulerPlugin::VolumeRestrictions, &[PodRemoved]),
             (SchedulerPlugin::NodeVolumeLimits, &[PodRemoved, Drivers]),
-            (SchedulerPlugin::VolumeBinding, &[NodeLabels, NodeCapacity, Volume]),
+            (
+                SchedulerPlugin::VolumeBinding,
+                &[NodeLabels, NodeCapacity, Volume],
+            ),
             (SchedulerPlugin::VolumeZone, &[NodeLabels, Volume]),
             (
                 SchedulerPlugin::PodTopologySpread,
                 &[NodeRemoved, NodeLabels, NodeTaints, PodRemoved, PodPlaced],
             ),
-            (SchedulerPlugin::InterPodAffinity, &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace]),
-            (SchedulerPlugin::DynamicResources, &[NodeLabels, NodeCapacity, Devices, DeviceClass]),
+            (
+                SchedulerPlugin::InterPodAffinity,
+                &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace],
+            ),
+            (
+                SchedulerPlugin::DynamicResources,
+                &[NodeLabels, NodeCapacity, Devices, DeviceClass],
+            ),
         ] {
-            let of_nodes = [NodeAdded, NodeRemoved, NodeLabels, NodeTaints, NodeCapacity, NodeFeatures];
-            let others = [PodRemoved, PodPlaced, Volume, Drivers, Namespace, Devices, DeviceClass];
+            let of_nodes = [
+                NodeAdded,
+                NodeRemoved,
+                NodeLabels,
+                NodeTaints,
+                NodeCapacity,
+                NodeFeatures,
+            ];
+            let others = [
+                PodRemoved,
+                PodPlaced,
+                Volume,
+                Drivers,
+                Namespace,
+                Devices,
+                DeviceClass,
+            ];
             for event in of_nodes.into_iter().chain(others) {
                 let mut pending = rejected_by(plugin);
                 pending.on_event(event, at(110));

@@ -34,17 +34,27 @@ impl PodRelocation {
             return BTreeMap::new();
         };
         let mut changed = self.anticipate(&mut attempt, snapshot);
-        let earlier =
-            Vec::from_iter(self.pods[..index].iter().map(|pod| PlacedPod::new(Arc::clone(pod), [])));
+        let earlier = Vec::from_iter(
+            self.pods[..index]
+                .iter()
+                .map(|pod| PlacedPod::new(Arc::clone(pod), [])),
+        );
         let mut rejections = BTreeMap::new();
         for (node, state) in snapshot.nodes() {
             let name = &node.metadata.name;
-            let rejection = match changed.remove(name).or_else(|| (index > 0).then(|| state.clone())) {
+            let rejection = match changed
+                .remove(name)
+                .or_else(|| (index > 0).then(|| state.clone()))
+            {
                 None => attempt.reject_changed(node, state),
                 Some(mut state) => {
-                    earlier.iter().for_each(|placed| attempt.with(placed, node, &mut state));
+                    earlier
+                        .iter()
+                        .for_each(|placed| attempt.with(placed, node, &mut state));
                     let rejection = attempt.reject_changed(node, &state);
-                    earlier.iter().for_each(|placed| attempt.without(placed, node, &mut state));
+                    earlier
+                        .iter()
+                        .for_each(|placed| attempt.without(placed, node, &mut state));
                     rejection
                 }
             };
@@ -52,7 +62,10 @@ impl PodRelocation {
                 let reasons = Vec::from_iter(rejection.reasons.iter()).join(", ");
                 rejections.insert(
                     name.clone(),
-                    format!("the scheduler rejects it for the pod {} ({reasons})", pod.metadata.name),
+                    format!(
+                        "the scheduler rejects it for the pod {} ({reasons})",
+                        pod.metadata.name
+                    ),
                 );
             }
         }
@@ -73,7 +86,9 @@ impl PodRelocation {
                 attempt.without(
                     placed,
                     node,
-                    changed.entry(node.metadata.name.clone()).or_insert_with(|| state.clone()),
+                    changed
+                        .entry(node.metadata.name.clone())
+                        .or_insert_with(|| state.clone()),
                 );
             }
         }

@@ -32,7 +32,10 @@ impl From<AmountsByName> for ResourceAmounts {
     fn from(mut all: AmountsByName) -> ResourceAmounts {
         let common = COMMON.map(|name| all.remove(name).unwrap_or(0));
         // A map keeps its memory after the last removal.
-        ResourceAmounts { common, others: if all.is_empty() { AmountsByName::new() } else { all } }
+        ResourceAmounts {
+            common,
+            others: if all.is_empty() { AmountsByName::new() } else { all },
+        }
     }
 }
 
@@ -97,7 +100,10 @@ impl controller_runtime::Internable for PodRequests {
 impl PodRequests {
     /// During a resize, the node holds the old amounts until its status has the new ones. The larger ones count.
     pub(crate) fn of(pod: &Pod) -> PodRequests {
-        PodRequests { exact: total(pod, std::convert::identity), nonzero: total(pod, with_defaults) }
+        PodRequests {
+            exact: total(pod, std::convert::identity),
+            nonzero: total(pod, with_defaults),
+        }
     }
 
     /// Whether two pods have the same request because they agree in all that it depends on. Their parts are mostly shared, so this
@@ -107,15 +113,29 @@ impl PodRequests {
             let (spec, status) = (&pod.spec, &pod.status);
             let statuses = [&status.container_statuses, &status.init_container_statuses]
                 .map(|all| all.iter().any(|one| one.resources.is_some()).then_some(all));
-            let held = (statuses, &status.resources, &status.allocated_resources, is_infeasible(pod));
-            (&spec.containers, &spec.init_containers, &spec.resources, &spec.overhead, held)
+            let held = (
+                statuses,
+                &status.resources,
+                &status.allocated_resources,
+                is_infeasible(pod),
+            );
+            (
+                &spec.containers,
+                &spec.init_containers,
+                &spec.resources,
+                &spec.overhead,
+                held,
+            )
         }
         causes(one) == causes(other)
     }
 
     /// Whether any amount is less than in `other`.
     pub(crate) fn is_below(&self, other: &PodRequests) -> bool {
-        other.exact.iter().any(|(name, amount)| self.exact.get(name) < amount)
+        other
+            .exact
+            .iter()
+            .any(|(name, amount)| self.exact.get(name) < amount)
     }
 }
 
@@ -129,12 +149,17 @@ fn amount(name: &str, text: &str) -> i64 {
 }
 
 fn by_name(list: &ResourceList) -> AmountsByName {
-    list.iter().map(|(name, text)| (name.clone(), amount(name, text))).collect()
+    list.iter()
+        .map(|(name, text)| (name.clone(), amount(name, text)))
+        .collect()
 }
 
 fn with_defaults(requests: AmountsByName) -> AmountsByName {
     let or = |name: &str, default| requests.get(name).copied().unwrap_or(default);
-    let pair = [("cpu", or("cpu", DEFAULT_CPU)), ("memory", or("memory", DEFAULT_MEMORY))];
+    let pair = [
+        ("cpu", or("cpu", DEFAULT_CPU)),
+        ("memory", or("memory", DEFAULT_MEMORY)),
+    ];
     pair.map(|(name, amount)| (name.to_owned(), amount)).into()
 }
 
@@ -146,19 +171,37 @@ fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmo
         if let Some(status) = statuses.iter().find(|status| status.name == container.name)
             && let Some(applied) = &status.resources
         {
-            raise_to_held(&mut requests, pod, [&applied.requests, &status.allocated_resources]);
+            raise_to_held(
+                &mut requests,
+                pod,
+                [&applied.requests, &status.allocated_resources],
+            );
         }
         adjusted(requests)
     };
-    let containers = spec.containers.iter().map(|container| requests(container, &status.container_statuses));
+    let containers = spec
+        .containers
+        .iter()
+        .map(|container| requests(container, &status.container_statuses));
     let init_containers = spec.init_containers.iter().map(|container| {
         let is_sidecar = container.restart_policy == "Always";
-        let statuses = if is_sidecar { status.init_container_statuses.as_slice() } else { &[] };
-        InitContainerResources { amounts: requests(container, statuses), is_sidecar }
+        let statuses = if is_sidecar {
+            status.init_container_statuses.as_slice()
+        } else {
+            &[]
+        };
+        InitContainerResources {
+            amounts: requests(container, statuses),
+            is_sidecar,
+        }
     });
     let mut pod_level = by_name(&spec.resources.requests);
     if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.is_empty()) {
-        raise_to_held(&mut pod_level, pod, [&applied.requests, &status.allocated_resources]);
+        raise_to_held(
+            &mut pod_level,
+            pod,
+            [&applied.requests, &status.allocated_resources],
+        );
         // The status also has the sums of the containers.
         pod_level.retain(|name, _| spec.resources.requests.contains_key(name));
     }
@@ -167,14 +210,18 @@ fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmo
         pod_level,
         &by_name(&spec.overhead),
     );
-    total.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
+    total
+        .values_mut()
+        .for_each(|amount| *amount = REQUEST_MAX.min(*amount));
     total.into()
 }
 
 /// Raises requests to the amounts that the node reports. Only those count if the node has refused the resize for good.
 fn raise_to_held(requests: &mut AmountsByName, pod: &Pod, reported: [&ResizableResources; 2]) {
-    for (name, texts) in [("cpu", reported.map(|one| &one.cpu)), ("memory", reported.map(|one| &one.memory))]
-    {
+    for (name, texts) in [
+        ("cpu", reported.map(|one| &one.cpu)),
+        ("memory", reported.map(|one| &one.memory)),
+    ] {
         let wanted = requests.remove(name).filter(|_| !is_infeasible(pod));
         let held = texts.into_iter().flatten().map(|text| amount(name, text));
         requests.extend(held.chain(wanted).max().map(|most| (name.to_owned(), most)));
@@ -182,7 +229,8 @@ fn raise_to_held(requests: &mut AmountsByName, pod: &Pod, reported: [&ResizableR
 }
 
 fn is_infeasible(pod: &Pod) -> bool {
-    pod.condition("PodResizePending").is_some_and(|one| one.reason == "Infeasible")
+    pod.condition("PodResizePending")
+        .is_some_and(|one| one.reason == "Infeasible")
 }
 
 #[cfg(test)]
@@ -201,11 +249,26 @@ mod tests {
         let asks = |cpu: &str| json!({ "resources": { "requests": { "cpu": cpu } } });
         let sidecar = json!({ "restartPolicy": "Always", "resources": { "requests": { "cpu": "100m" } } });
         check(json!({ "containers": [asks("1"), asks("500m")] }), 1500);
-        check(json!({ "containers": [asks("1")], "initContainers": [asks("3"), asks("2")] }), 3000);
-        check(json!({ "containers": [asks("1")], "initContainers": [sidecar, asks("3")] }), 3100);
-        check(json!({ "containers": [asks("1")], "initContainers": [asks("3"), sidecar] }), 3000);
-        check(json!({ "containers": [asks("1")], "overhead": { "cpu": "250m" } }), 1250);
-        check(json!({ "containers": [asks("1")], "resources": { "requests": { "cpu": "4" } } }), 4000);
+        check(
+            json!({ "containers": [asks("1")], "initContainers": [asks("3"), asks("2")] }),
+            3000,
+        );
+        check(
+            json!({ "containers": [asks("1")], "initContainers": [sidecar, asks("3")] }),
+            3100,
+        );
+        check(
+            json!({ "containers": [asks("1")], "initContainers": [asks("3"), sidecar] }),
+            3000,
+        );
+        check(
+            json!({ "containers": [asks("1")], "overhead": { "cpu": "250m" } }),
+            1250,
+        );
+        check(
+            json!({ "containers": [asks("1")], "resources": { "requests": { "cpu": "4" } } }),
+            4000,
+        );
     }
 
     #[test]

@@ -44,7 +44,12 @@ impl Scheduler {
                     .map_err(|error| failure::message(&error))?,
             };
             written.push(claim);
-            self.write_claim(pod, written.last_mut().expect("pushed above"), &reservation.allocation).await?;
+            self.write_claim(
+                pod,
+                written.last_mut().expect("pushed above"),
+                &reservation.allocation,
+            )
+            .await?;
         }
         let mut changes = self.claims_changed.subscribe();
         let ready = async {
@@ -68,7 +73,9 @@ impl Scheduler {
                 || !claim["metadata"]["deletionTimestamp"].is_null()
                 || claim["status"]["allocation"].is_null() == allocation.is_null();
             if is_changed {
-                return Err(format!("claim {key} was deleted, allocated or deallocated in the meantime"));
+                return Err(format!(
+                    "claim {key} was deleted, allocated or deallocated in the meantime"
+                ));
             }
             let read = match self.write_once(pod, claim, allocation).await {
                 Ok(()) => return Ok(()),
@@ -80,7 +87,9 @@ impl Scheduler {
             *claim = read
                 .map_err(|error| format!("add reservation to claim {key}: {}", failure::message(&error)))?;
         }
-        Err(format!("add reservation to claim {key}: other clients keep changing it"))
+        Err(format!(
+            "add reservation to claim {key}: other clients keep changing it"
+        ))
     }
 
     async fn write_once(&self, pod: &Pod, claim: &mut Value, allocation: &Value) -> Result<(), kube::Error> {
@@ -88,8 +97,10 @@ impl Scheduler {
         let finalizers = strings_at(claim, "metadata.finalizers");
         if !allocation.is_null() && !finalizers.contains(&FINALIZER) {
             claim["metadata"]["finalizers"] = [&finalizers[..], &[FINALIZER]].concat().into();
-            let written =
-                self.client.update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), claim).await?;
+            let written = self
+                .client
+                .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), claim)
+                .await?;
             claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
         }
         if !allocation.is_null() {
@@ -100,8 +111,10 @@ impl Scheduler {
         let mut users = other_users(claim, pod);
         users.push(json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid }));
         claim["status"]["reservedFor"] = users.into();
-        let written =
-            self.client.update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), claim).await?;
+        let written = self
+            .client
+            .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), claim)
+            .await?;
         claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
         Ok(())
     }
@@ -123,10 +136,15 @@ impl Scheduler {
             },
             "spec": { "devices": { "requests": requests } },
         });
-        let claim = self.client.create_whole(&RESOURCE_CLAIMS, (namespace, "", ""), &claim).await?;
+        let claim = self
+            .client
+            .create_whole(&RESOURCE_CLAIMS, (namespace, "", ""), &claim)
+            .await?;
         let status = json!({ "resourceClaimName": claim["metadata"]["name"], "requestMappings": mappings });
         let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "extendedResourceClaimStatus": status } });
-        self.client.patch(&PODS, (namespace, name, "status"), PatchKind::Merge, &patch).await?;
+        self.client
+            .patch(&PODS, (namespace, name, "status"), PatchKind::Merge, &patch)
+            .await?;
         Ok(claim)
     }
 
@@ -139,15 +157,21 @@ impl Scheduler {
         {
             return Ok(false);
         }
-        let claim =
-            state.snapshot.devices.claim(&key).filter(|claim| !claim.tree["status"]["allocation"].is_null());
-        let claim =
-            &claim.ok_or_else(|| format!("claim {key} was deleted or deallocated in the meantime"))?.tree;
+        let claim = state
+            .snapshot
+            .devices
+            .claim(&key)
+            .filter(|claim| !claim.tree["status"]["allocation"].is_null());
+        let claim = &claim
+            .ok_or_else(|| format!("claim {key} was deleted or deallocated in the meantime"))?
+            .tree;
         let mut is_ready = true;
         for result in list_at(claim, "status.allocation.devices.results") {
             let mut statuses = list_at(claim, "status.devices").iter();
             let status = statuses.find(|status| {
-                ["driver", "pool", "device"].iter().all(|field| status[field] == result[field])
+                ["driver", "pool", "device"]
+                    .iter()
+                    .all(|field| status[field] == result[field])
             });
             let conditions = status.map_or(&[][..], |status| list_at(status, "conditions"));
             let met = |kind: &Value| {
@@ -162,7 +186,9 @@ impl Scheduler {
                     key.name
                 ));
             }
-            is_ready &= list_at(result, "bindingConditions").iter().all(|kind| met(kind).is_some());
+            is_ready &= list_at(result, "bindingConditions")
+                .iter()
+                .all(|kind| met(kind).is_some());
         }
         Ok(is_ready)
     }
@@ -176,7 +202,10 @@ impl Scheduler {
             if !str_at(&live, "spec.nodeName").is_empty() {
                 return Ok(());
             }
-            let mut claim: Value = self.client.get(&RESOURCE_CLAIMS, &key.namespace, &key.name).await?;
+            let mut claim: Value = self
+                .client
+                .get(&RESOURCE_CLAIMS, &key.namespace, &key.name)
+                .await?;
             if claim["metadata"]["uid"] != *uid {
                 return Ok(());
             }
@@ -193,7 +222,12 @@ impl Scheduler {
                 .metadata;
             if written.annotations.contains_key(EXTENDED) {
                 self.client
-                    .delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &DeleteOptions::of(&written.uid))
+                    .delete(
+                        &RESOURCE_CLAIMS,
+                        &key.namespace,
+                        &key.name,
+                        &DeleteOptions::of(&written.uid),
+                    )
                     .await?;
             }
             Ok::<(), kube::Error>(())
@@ -207,7 +241,10 @@ impl Scheduler {
 }
 
 fn key_of(claim: &Value) -> ObjectKey {
-    ObjectKey::new(str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"))
+    ObjectKey::new(
+        str_at(claim, "metadata.namespace"),
+        str_at(claim, "metadata.name"),
+    )
 }
 
 fn other_users(claim: &Value, pod: &Pod) -> Vec<Value> {

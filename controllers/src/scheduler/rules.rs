@@ -55,7 +55,10 @@ impl AffinityTerm {
 
     pub(crate) fn selection(&self) -> PodSelection<'_> {
         let namespaces = self.namespace_selector.is_none().then_some(&self.namespaces[..]);
-        PodSelection { namespaces, selector: self.selector.as_ref() }
+        PodSelection {
+            namespaces,
+            selector: self.selector.as_ref(),
+        }
     }
 
     /// The steps of [`AffinityTerm::selects`].
@@ -70,9 +73,15 @@ impl AffinityTerm {
         let applies = self.namespaces.contains(namespace)
             || self.namespace_selector.as_ref().is_some_and(|selector| {
                 selector.is_empty()
-                    || namespaces.get(namespace).is_some_and(|labels| selector.matches(labels))
+                    || namespaces
+                        .get(namespace)
+                        .is_some_and(|labels| selector.matches(labels))
             });
-        applies && self.selector.as_ref().is_some_and(|selector| selector.matches(&other.metadata.labels))
+        applies
+            && self
+                .selector
+                .as_ref()
+                .is_some_and(|selector| selector.matches(&other.metadata.labels))
     }
 }
 
@@ -91,7 +100,10 @@ impl AffinityRules {
 
     /// `None` if the pod has no rules, as most pods.
     pub(crate) fn of(pod: &Pod) -> Option<Arc<AffinityRules>> {
-        let (near, apart) = (&pod.spec.affinity.pod_affinity, &pod.spec.affinity.pod_anti_affinity);
+        let (near, apart) = (
+            &pod.spec.affinity.pod_affinity,
+            &pod.spec.affinity.pod_anti_affinity,
+        );
         let required =
             |terms: &[PodAffinityTerm]| terms.iter().map(|term| AffinityTerm::of(term, pod, 0)).collect();
         let liked = near.preferred.iter().map(|term| (term, 1));
@@ -138,11 +150,17 @@ pub(crate) struct DomainCounts(Vec<(String, HashMap<String, i64>)>);
 
 impl DomainCounts {
     pub(crate) fn add(&mut self, key: &str, node: &Node, by: i64) {
-        let Some(value) = node.metadata.labels.get(key) else { return };
-        let at = self.0.iter().position(|(known, _)| known == key).unwrap_or_else(|| {
-            self.0.push((key.to_owned(), HashMap::new()));
-            self.0.len() - 1
-        });
+        let Some(value) = node.metadata.labels.get(key) else {
+            return;
+        };
+        let at = self
+            .0
+            .iter()
+            .position(|(known, _)| known == key)
+            .unwrap_or_else(|| {
+                self.0.push((key.to_owned(), HashMap::new()));
+                self.0.len() - 1
+            });
         let domains = &mut self.0[at].1;
         let number = domains.entry(value.clone()).or_default();
         *number += by;
@@ -158,12 +176,20 @@ impl DomainCounts {
     pub(crate) fn get(&self, key: &str, node: &Node) -> Option<i64> {
         let value = node.metadata.labels.get(key)?;
         let domains = self.0.iter().find(|(known, _)| known == key);
-        Some(domains.and_then(|(_, domains)| domains.get(value)).copied().unwrap_or(0))
+        Some(
+            domains
+                .and_then(|(_, domains)| domains.get(value))
+                .copied()
+                .unwrap_or(0),
+        )
     }
 
     /// The sum over all domains of a node.
     pub(crate) fn sum(&self, node: &Node) -> i64 {
-        self.0.iter().filter_map(|(key, domains)| domains.get(node.metadata.labels.get(key)?)).sum()
+        self.0
+            .iter()
+            .filter_map(|(key, domains)| domains.get(node.metadata.labels.get(key)?))
+            .sum()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

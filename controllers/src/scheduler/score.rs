@@ -75,7 +75,11 @@ impl NodeResourceUsage {
             0 => supply(&snapshot.devices, name, node)?,
             allocatable => (allocatable, state.requested.get(name)),
         };
-        (allocatable > 0).then_some(NodeResourceUsage { allocatable, before, added })
+        (allocatable > 0).then_some(NodeResourceUsage {
+            allocatable,
+            before,
+            added,
+        })
     }
 }
 
@@ -111,7 +115,14 @@ fn allocated(
 ) -> i64 {
     let (profile, mut sum, mut weights) = (&incoming.profile, 0, 0);
     for (name, weight) in &profile.scored {
-        let Some(NodeResourceUsage { allocatable, before, added }) = usage(name) else { continue };
+        let Some(NodeResourceUsage {
+            allocatable,
+            before,
+            added,
+        }) = usage(name)
+        else {
+            continue;
+        };
         let requested = match name.as_str() {
             "cpu" | "memory" => state.nonzero.get(name) + incoming.request.nonzero.get(name),
             _ => before + added,
@@ -131,7 +142,10 @@ fn allocated(
 
 /// Higher if the pod makes the usage of the resources more balanced.
 fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<NodeResourceUsage>) -> i64 {
-    let (exact, names) = (&incoming.request.exact, incoming.profile.balanced.iter().map(|(name, _)| name));
+    let (exact, names) = (
+        &incoming.request.exact,
+        incoming.profile.balanced.iter().map(|(name, _)| name),
+    );
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }

@@ -13,7 +13,10 @@ pub(super) fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
     if let (Ok(rise), Ok(run @ 1..)) = (i64::try_from(rise), i64::try_from(run)) {
         return low + rise.div_euclid(run);
     }
-    low + rise.checked_div_euclid(run).and_then(|rise| i64::try_from(rise).ok()).unwrap_or(0)
+    low + rise
+        .checked_div_euclid(run)
+        .and_then(|rise| i64::try_from(rise).ok())
+        .unwrap_or(0)
 }
 
 /// Like [`shaped`], at a whole percentage and rounded towards the value of the point before it.
@@ -21,5 +24,7 @@ pub(super) fn stepped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
     let at = i64::try_from(i128::from(part.clamp(0, whole)) * 100 / i128::from(whole)).unwrap_or(100);
     let next = points.partition_point(|(percent, _)| *percent < at);
     let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
-    low + ((high - low) * (at - left)).checked_div(right - left).unwrap_or(0)
+    low + ((high - low) * (at - left))
+        .checked_div(right - left)
+        .unwrap_or(0)
 }

@@ -74,7 +74,9 @@ impl SchedulerSnapshot {
     pub(crate) fn scattered(&self, first: usize) -> impl Iterator<Item = (&Node, &NodeState)> {
         // Steps in the golden ratio cover a circle most evenly. Without a common divisor, they reach every slot.
         let slots = self.states.len().max(1);
-        let step = (slots * 618 / 1000..).find(|step| common_divisor(*step, slots) == 1).unwrap_or(1);
+        let step = (slots * 618 / 1000..)
+            .find(|step| common_divisor(*step, slots) == 1)
+            .unwrap_or(1);
         (0..slots).filter_map(move |at| self.slot((first % slots + at * step) % slots))
     }
 
@@ -111,7 +113,10 @@ impl SchedulerSnapshot {
 
     /// The moves after a position. `None` if they are not all that has changed.
     pub(crate) fn since(&self, position: u64) -> Option<impl Iterator<Item = &PlacementChange>> {
-        let first = self.journal.len().checked_sub(usize::try_from(self.position - position).ok()?)?;
+        let first = self
+            .journal
+            .len()
+            .checked_sub(usize::try_from(self.position - position).ok()?)?;
         Some(self.journal.range(first..))
     }
 
@@ -153,11 +158,16 @@ impl SchedulerSnapshot {
         let index = self.by_labels.get_or_init(|| {
             let mut index = PodLabelIndex::default();
             for state in &self.states {
-                state.pods.values().for_each(|placed| index.count_labels(&placed.pod, state.slot, 1));
+                state
+                    .pods
+                    .values()
+                    .for_each(|placed| index.count_labels(&placed.pod, state.slot, 1));
             }
             index
         });
-        index.selected(selection).unwrap_or_else(|| (0..self.slots()).collect())
+        index
+            .selected(selection)
+            .unwrap_or_else(|| (0..self.slots()).collect())
     }
 
     fn pods_in(&self, slots: BTreeSet<usize>) -> impl Iterator<Item = (&PlacedPod, &Node)> {
@@ -173,7 +183,9 @@ impl SchedulerSnapshot {
 
     /// The waiting pods that are nominated for a node.
     pub(crate) fn nominated(&self, node: &str) -> impl Iterator<Item = &PlacedPod> {
-        self.node(node).into_iter().flat_map(|(_, state)| &state.nominated)
+        self.node(node)
+            .into_iter()
+            .flat_map(|(_, state)| &state.nominated)
     }
 
     /// Keeps a node for a waiting pod. An empty name ends that.
@@ -181,8 +193,15 @@ impl SchedulerSnapshot {
         let uid = &pod.metadata.uid;
         if let Some(before) = self.nominated.remove(uid) {
             let slot = self.slots[&before];
-            let placed = self.states[slot].nominated.extract_if(.., |other| other.uid() == uid).next();
-            self.record(placed.expect("a nominated pod is in the list of its node"), slot, 0);
+            let placed = self.states[slot]
+                .nominated
+                .extract_if(.., |other| other.uid() == uid)
+                .next();
+            self.record(
+                placed.expect("a nominated pod is in the list of its node"),
+                slot,
+                0,
+            );
             self.drop_if_empty(&before);
         }
         if !node.is_empty() {
@@ -198,7 +217,8 @@ impl SchedulerSnapshot {
         if self.services.remove(&key).unwrap_or_default() != selector {
             self.invalidate();
         }
-        self.services.extend((!selector.is_empty()).then_some((key, selector)));
+        self.services
+            .extend((!selector.is_empty()).then_some((key, selector)));
     }
 
     /// Selects the pods that are endpoints of all Services of this pod. `None` if it has no Service.
@@ -234,7 +254,9 @@ impl SchedulerSnapshot {
 
     pub(crate) fn budgets_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a PodDisruptionBudget> {
         let from_first = self.budgets.range(ObjectKey::new(namespace, "")..);
-        from_first.take_while(move |(key, _)| key.namespace == namespace).map(|(_, budget)| &**budget)
+        from_first
+            .take_while(move |(key, _)| key.namespace == namespace)
+            .map(|(_, budget)| &**budget)
     }
 
     /// Replaces a disruption budget, or removes it.
@@ -258,7 +280,10 @@ impl SchedulerSnapshot {
         if !self.node(&name).is_some_and(|(old, _)| is_same(old)) {
             self.invalidate();
         }
-        if self.node(&name).is_none_or(|(old, _)| old.metadata.labels != node.metadata.labels) {
+        if self
+            .node(&name)
+            .is_none_or(|(old, _)| old.metadata.labels != node.metadata.labels)
+        {
             self.topologies = TopologyIndex::default();
         }
         self.count_node(&name, false);
@@ -284,8 +309,12 @@ impl SchedulerSnapshot {
         }
         self.invalidate();
         let slot = self.free.pop().unwrap_or(self.states.len());
-        self.states.resize_with(self.states.len().max(slot + 1), NodeState::default);
-        self.states[slot] = NodeState { slot, ..NodeState::default() };
+        self.states
+            .resize_with(self.states.len().max(slot + 1), NodeState::default);
+        self.states[slot] = NodeState {
+            slot,
+            ..NodeState::default()
+        };
         self.slots.insert(name.to_owned(), slot);
         slot
     }
@@ -304,7 +333,10 @@ impl SchedulerSnapshot {
             )
         }
         let uid = pod.metadata.uid.clone();
-        let known = self.slots.get(node).and_then(|slot| self.states[*slot].pods.get_mut(&uid));
+        let known = self
+            .slots
+            .get(node)
+            .and_then(|slot| self.states[*slot].pods.get_mut(&uid));
         if let Some(known) = known
             && compared(&known.pod) == compared(&pod)
             && (PodRequests::has_same_causes(&known.pod, &pod) || *known.request == PodRequests::of(&pod))
@@ -333,7 +365,9 @@ impl SchedulerSnapshot {
     pub(crate) fn unplace(&mut self, uid: &str) -> Option<String> {
         let node = self.placed.remove(uid)?;
         let slot = self.slots[&node];
-        let placed = self.states[slot].take(uid).expect("a placed pod is counted on its node");
+        let placed = self.states[slot]
+            .take(uid)
+            .expect("a placed pod is counted on its node");
         self.count_owned(&placed, &node, -1);
         self.storage.use_claims(&placed.pod, false);
         self.record(placed, slot, -1);
@@ -343,7 +377,9 @@ impl SchedulerSnapshot {
 
     fn count_owned(&mut self, placed: &PlacedPod, node: &str, by: i64) {
         let metadata = &placed.pod.metadata;
-        let Some(owner) = metadata.controller().filter(|_| !metadata.deleting()) else { return };
+        let Some(owner) = metadata.controller().filter(|_| !metadata.deleting()) else {
+            return;
+        };
         let nodes = self.owned.entry(owner.uid.clone()).or_default();
         let count = nodes.entry(node.to_owned()).or_default();
         *count += by;
@@ -366,7 +402,9 @@ impl SchedulerSnapshot {
 
     /// Counts a node and its images, or stops counting them.
     fn count_node(&mut self, name: &str, add: bool) {
-        let Some(node) = self.node(name).and_then(|(_, state)| state.node.clone()) else { return };
+        let Some(node) = self.node(name).and_then(|(_, state)| state.node.clone()) else {
+            return;
+        };
         self.count = if add { self.count + 1 } else { self.count - 1 };
         for image in node.status.images.iter().flat_map(|image| &image.names) {
             let count = self.images.entry(image.clone()).or_default();
@@ -379,5 +417,9 @@ impl SchedulerSnapshot {
 }
 
 fn common_divisor(one: usize, other: usize) -> usize {
-    if other == 0 { one } else { common_divisor(other, one % other) }
+    if other == 0 {
+        one
+    } else {
+        common_divisor(other, one % other)
+    }
 }

@@ -31,11 +31,31 @@ impl<'a> AllocatedSpace<'a> {
     /// The room that is left. Without sized volumes, and for an agent of an earlier version, that is the disk of the ephemeral
     /// storage. `None` if that is unknown too.
     pub(super) fn free(&self, node: &Node) -> Option<u64> {
-        let reported = node.metadata.annotations.get(SPACE).and_then(|text| VolumeSpace::parse(text));
-        let disk = || u64::try_from(quantity::whole(node.status.allocatable.get("ephemeral-storage")?)?).ok();
-        let total = reported.filter(|space| !space.is_advisory).map(|space| space.bytes).or_else(disk)?;
-        let taken = [self.by_host.get(hostname(node)), self.by_node.get(node.metadata.name.as_str())];
-        Some(taken.into_iter().flatten().fold(total, |free, taken| free.saturating_sub(*taken)))
+        let reported = node
+            .metadata
+            .annotations
+            .get(SPACE)
+            .and_then(|text| VolumeSpace::parse(text));
+        let disk = || {
+            u64::try_from(quantity::whole(
+                node.status.allocatable.get("ephemeral-storage")?,
+            )?)
+            .ok()
+        };
+        let total = reported
+            .filter(|space| !space.is_advisory)
+            .map(|space| space.bytes)
+            .or_else(disk)?;
+        let taken = [
+            self.by_host.get(hostname(node)),
+            self.by_node.get(node.metadata.name.as_str()),
+        ];
+        Some(
+            taken
+                .into_iter()
+                .flatten()
+                .fold(total, |free, taken| free.saturating_sub(*taken)),
+        )
     }
 }
 
@@ -53,12 +73,20 @@ mod tests {
     #[test]
     fn directories_need_not_fit_the_reported_room() {
         for (is_advisory, expected) in [(false, 10), (true, 100)] {
-            let space = json!(VolumeSpace { bytes: 10, has_images: true, is_advisory }).to_string();
+            let space = json!(VolumeSpace {
+                bytes: 10,
+                has_images: true,
+                is_advisory
+            })
+            .to_string();
             let node = json!({
                 "metadata": {"name": "n", "annotations": {SPACE: space}},
                 "status": {"allocatable": {"ephemeral-storage": "100"}},
             });
-            assert_eq!(AllocatedSpace::default().free(&json_tree::from_value(node).unwrap()), Some(expected));
+            assert_eq!(
+                AllocatedSpace::default().free(&json_tree::from_value(node).unwrap()),
+                Some(expected)
+            );
         }
     }
 }

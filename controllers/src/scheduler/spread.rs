@@ -53,19 +53,38 @@ impl TopologySpread {
                 let selector = constraint.label_selector.as_ref();
                 let selector = with_label_keys(selector, &constraint.match_label_keys, &[], pod);
                 // Unlike elsewhere in the API, an empty selector selects no pod here.
-                return Some(SpreadPods::Selected(selector.filter(|selector| !selector.is_empty())));
+                return Some(SpreadPods::Selected(
+                    selector.filter(|selector| !selector.is_empty()),
+                ));
             }
-            match pod.metadata.controller().filter(|owner| OWNERS.contains(&owner.kind.as_str())) {
+            match pod
+                .metadata
+                .controller()
+                .filter(|owner| OWNERS.contains(&owner.kind.as_str()))
+            {
                 Some(owner) => Some(SpreadPods::Owned(owner.uid.clone())),
-                None => snapshot.services_selector(pod).map(|selector| SpreadPods::Selected(Some(selector))),
+                None => snapshot
+                    .services_selector(pod)
+                    .map(|selector| SpreadPods::Selected(Some(selector))),
             }
         };
-        let constraints = if own.is_empty() { &incoming.profile.default_spread } else { own };
-        let constraints = constraints.iter().filter(|constraint| constraint.is_hard() == hard);
+        let constraints = if own.is_empty() {
+            &incoming.profile.default_spread
+        } else {
+            own
+        };
+        let constraints = constraints
+            .iter()
+            .filter(|constraint| constraint.is_hard() == hard);
         constraints
             .take_while(|_| incoming.meter.spend(snapshot.count()))
             .filter_map(|constraint| {
-                Some(TopologySpread::new(constraint, members(constraint)?, incoming, snapshot))
+                Some(TopologySpread::new(
+                    constraint,
+                    members(constraint)?,
+                    incoming,
+                    snapshot,
+                ))
             })
             .collect()
     }
@@ -89,16 +108,21 @@ impl TopologySpread {
             levels: BTreeMap::new(),
         };
         if constraint.is_hard() {
-            snapshot.nodes().for_each(|(node, _)| spread.add(incoming, node, 0));
+            snapshot
+                .nodes()
+                .for_each(|(node, _)| spread.add(incoming, node, 0));
         }
         match members {
-            SpreadPods::Owned(uid) => {
-                snapshot.owned(&uid).for_each(|(node, pods)| spread.add(incoming, node, pods))
-            }
+            SpreadPods::Owned(uid) => snapshot
+                .owned(&uid)
+                .for_each(|(node, pods)| spread.add(incoming, node, pods)),
             SpreadPods::Selected(selector) => {
                 let namespaces = Some(std::slice::from_ref(&pod.metadata.namespace));
                 snapshot
-                    .selected(PodSelection { namespaces, selector: selector.as_ref() })
+                    .selected(PodSelection {
+                        namespaces,
+                        selector: selector.as_ref(),
+                    })
                     .for_each(|(placed, node)| spread.shift(incoming, &placed.pod, node, 1))
             }
         }
@@ -124,7 +148,9 @@ impl TopologySpread {
 
     fn add(&mut self, incoming: &IncomingPod, node: &Node, by: i64) {
         let is_counted = || incoming.spend_on(node) && eligible(&self.constraint, &incoming.pod, node);
-        let Some(domain) = self.domain(node).filter(|_| is_counted()) else { return };
+        let Some(domain) = self.domain(node).filter(|_| is_counted()) else {
+            return;
+        };
         let before = self.counts.get(domain).copied();
         if let Some(before) = before {
             let level = self.levels.remove(&before).expect("each count has a level");
@@ -136,7 +162,10 @@ impl TopologySpread {
     }
 
     pub(crate) fn domain<'a>(&self, node: &'a Node) -> Option<&'a str> {
-        node.metadata.labels.get(&self.constraint.topology_key).map(String::as_str)
+        node.metadata
+            .labels
+            .get(&self.constraint.topology_key)
+            .map(String::as_str)
     }
 
     pub(crate) fn count(&self, domain: &str) -> i64 {
@@ -150,29 +179,39 @@ impl TopologySpread {
         nodes: &[(&Node, &NodeState)],
     ) -> Vec<(usize, i64)> {
         let slots = nodes.iter().map(|(node, state)| (*node, state.slot));
-        snapshot.topologies.read(&self.constraint.topology_key, slots, |numbers, domains| {
-            if self.counts.len() > nodes.len() {
-                let count = |node| self.domain(node).map_or(0, |domain| self.count(domain));
-                return numbers
+        snapshot
+            .topologies
+            .read(&self.constraint.topology_key, slots, |numbers, domains| {
+                if self.counts.len() > nodes.len() {
+                    let count = |node| self.domain(node).map_or(0, |domain| self.count(domain));
+                    return numbers
+                        .into_iter()
+                        .zip(nodes)
+                        .map(|(number, (node, _))| (number, count(node)))
+                        .collect();
+                }
+                let mut counts = vec![0; domains.bound()];
+                for (domain, count) in &self.counts {
+                    domains
+                        .number(domain)
+                        .into_iter()
+                        .for_each(|number| counts[number] = *count);
+                }
+                debug_assert_eq!(counts[NONE], 0);
+                numbers
                     .into_iter()
-                    .zip(nodes)
-                    .map(|(number, (node, _))| (number, count(node)))
-                    .collect();
-            }
-            let mut counts = vec![0; domains.bound()];
-            for (domain, count) in &self.counts {
-                domains.number(domain).into_iter().for_each(|number| counts[number] = *count);
-            }
-            debug_assert_eq!(counts[NONE], 0);
-            numbers.into_iter().map(|number| (number, counts[number])).collect()
-        })
+                    .map(|number| (number, counts[number]))
+                    .collect()
+            })
     }
 
     /// How many more pods than the emptiest domain this one would have with the pod.
     pub(crate) fn skew(&self, domain: &str) -> i64 {
         let domains = i64::try_from(self.counts.len()).unwrap_or(i64::MAX);
-        let least =
-            self.levels.first_key_value().filter(|_| domains >= self.constraint.min_domains.unwrap_or(1));
+        let least = self
+            .levels
+            .first_key_value()
+            .filter(|_| domains >= self.constraint.min_domains.unwrap_or(1));
         self.count(domain) + i64::from(self.selects_itself) - least.map_or(0, |(count, _)| *count)
     }
 }
@@ -185,7 +224,9 @@ impl SpreadPods {
                 SpreadPods::Owned(uid) => other.controller().is_some_and(|owner| owner.uid == *uid),
                 SpreadPods::Selected(selector) => {
                     other.namespace == pod.metadata.namespace
-                        && selector.as_ref().is_some_and(|selector| selector.matches(&other.labels))
+                        && selector
+                            .as_ref()
+                            .is_some_and(|selector| selector.matches(&other.labels))
                 }
             }
     }

@@ -70,48 +70,79 @@ impl StorageInventory {
     /// Replaces or removes the CSINode of a node.
     pub(crate) fn set_limits(&mut self, node: String, object: Option<&StorageObject>) {
         self.limits.remove(&node);
-        let drivers = object.into_iter().flat_map(|object| list_at(&object.tree, "spec.drivers"));
+        let drivers = object
+            .into_iter()
+            .flat_map(|object| list_at(&object.tree, "spec.drivers"));
         for driver in drivers {
             let count = at(driver, "allocatable.count").and_then(Value::as_u64);
-            let limit = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
-            self.limits.entry(node.clone()).or_default().push((str_at(driver, "name").to_owned(), limit));
+            let limit = count
+                .and_then(|count| usize::try_from(count).ok())
+                .unwrap_or(usize::MAX);
+            self.limits
+                .entry(node.clone())
+                .or_default()
+                .push((str_at(driver, "name").to_owned(), limit));
         }
     }
 
     /// Replaces or removes a VolumeAttachment.
     pub(crate) fn set_attachment(&mut self, name: String, attachment: Option<&VolumeAttachment>) {
         if let Some(node) = self.attachments.remove(&name)
-            && self.attached.get_mut(&node).is_some_and(|all| all.remove(&name).is_some() && all.is_empty())
+            && self
+                .attached
+                .get_mut(&node)
+                .is_some_and(|all| all.remove(&name).is_some() && all.is_empty())
         {
             self.attached.remove(&node);
         }
         if let Some(VolumeAttachment { spec, .. }) = attachment {
             self.attachments.insert(name.clone(), spec.node_name.clone());
             let volume = spec.source.persistent_volume_name.clone();
-            self.attached.entry(spec.node_name.clone()).or_default().insert(name, volume);
+            self.attached
+                .entry(spec.node_name.clone())
+                .or_default()
+                .insert(name, volume);
         }
     }
 
     /// The driver of a claim's volume and the name of the volume. A volume that is not known yet has the claim's uid.
     fn handle<'a>(&'a self, claim: &'a StorageObject) -> Option<(&'a str, &'a str)> {
-        match self.volumes.get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName"))) {
+        match self
+            .volumes
+            .get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName")))
+        {
             Some(volume) => handle_of(volume),
-            None => Some((str_at(&self.class(claim)?.tree, "provisioner"), &claim.metadata.uid)),
+            None => Some((
+                str_at(&self.class(claim)?.tree, "provisioner"),
+                &claim.metadata.uid,
+            )),
         }
     }
 
     /// The nodes on which the driver has room for a claim, with their free bytes. `None` if the driver does not report that.
     fn room(&self, claim: &StorageObject) -> Option<Vec<(LabelSelector, i64)>> {
         let class = self.class(claim)?;
-        let driver = self.drivers.get(&ObjectKey::new("", str_at(&class.tree, "provisioner")))?;
+        let driver = self
+            .drivers
+            .get(&ObjectKey::new("", str_at(&class.tree, "provisioner")))?;
         let size = bytes(&claim.tree, "spec.resources.requests.storage");
-        let enough = self.capacities.values().map(|capacity| &capacity.tree).filter(|capacity| {
-            let field =
-                if capacity["maximumVolumeSize"].is_null() { "capacity" } else { "maximumVolumeSize" };
-            capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
-        });
+        let enough = self
+            .capacities
+            .values()
+            .map(|capacity| &capacity.tree)
+            .filter(|capacity| {
+                let field = if capacity["maximumVolumeSize"].is_null() {
+                    "capacity"
+                } else {
+                    "maximumVolumeSize"
+                };
+                capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
+            });
         let nodes = enough.filter_map(|capacity| {
-            Some((json_tree::from_value(capacity["nodeTopology"].clone()).ok()?, bytes(capacity, "capacity")))
+            Some((
+                json_tree::from_value(capacity["nodeTopology"].clone()).ok()?,
+                bytes(capacity, "capacity"),
+            ))
         });
         (driver.tree["spec"]["storageCapacity"] == true).then(|| nodes.collect())
     }
@@ -156,7 +187,11 @@ impl StorageInventory {
         let is_local = self.class(claim).is_some_and(|class| {
             class.tree["provisioner"] == PROVISIONER && refusal(&claim.tree, &class.tree).is_none()
         });
-        if !is_local || self.volumes.contains_key(&ObjectKey::new("", volume_name(&claim.tree))) {
+        if !is_local
+            || self
+                .volumes
+                .contains_key(&ObjectKey::new("", volume_name(&claim.tree)))
+        {
             return 0;
         }
         u64::try_from(bytes(&claim.tree, "spec.resources.requests.storage")).unwrap_or(0)
@@ -165,12 +200,21 @@ impl StorageInventory {
     /// What the built-in volumes take, without those that are yet to be created for the claims `own`.
     fn taken<'a>(&'a self, own: &[UnboundClaim<'_>]) -> AllocatedSpace<'a> {
         let mut taken = AllocatedSpace::default();
-        for volume in self.volumes.values().filter(|volume| directories::is_own(&volume.tree)) {
+        for volume in self
+            .volumes
+            .values()
+            .filter(|volume| directories::is_own(&volume.tree))
+        {
             taken.add_volume(directories::hostname(&volume.tree), datasets::bytes(&volume.tree));
         }
-        let waiting = self.claims.values().filter(|claim| str_at(&claim.tree, "spec.volumeName").is_empty());
+        let waiting = self
+            .claims
+            .values()
+            .filter(|claim| str_at(&claim.tree, "spec.volumeName").is_empty());
         for claim in waiting.filter(|claim| !own.iter().any(|unbound| Arc::ptr_eq(unbound.claim, claim))) {
-            self.selected(claim).into_iter().for_each(|node| taken.add_claim(node, self.needed(claim)));
+            self.selected(claim)
+                .into_iter()
+                .for_each(|node| taken.add_claim(node, self.needed(claim)));
         }
         taken
     }
@@ -229,7 +273,9 @@ impl CandidateVolume<'_> {
 
     /// Upstream ignores `matchFields` here, and so starts a pod on a node that does not have its data.
     fn usable(&self, node: &Node) -> bool {
-        self.nodes.as_ref().is_none_or(|nodes| nodes.matches(node.identity()))
+        self.nodes
+            .as_ref()
+            .is_none_or(|nodes| nodes.matches(node.identity()))
     }
 }
 
@@ -288,7 +334,12 @@ impl<'a> PodVolumeClaims<'a> {
             is_lost: false,
             unbound: Vec::new(),
             exclusive: Vec::new(),
-            disks: pod.spec.volumes.iter().filter(|volume| volume.is_disk()).collect(),
+            disks: pod
+                .spec
+                .volumes
+                .iter()
+                .filter(|volume| volume.is_disk())
+                .collect(),
             handles: Vec::new(),
             required_drivers: BTreeSet::new(),
             taken: AllocatedSpace::default(),
@@ -326,19 +377,31 @@ impl<'a> PodVolumeClaims<'a> {
             let driver = storage.drivers.get(&ObjectKey::new("", *name));
             driver.is_some_and(|driver| driver.tree["spec"]["preventPodSchedulingIfMissing"] == true)
         };
-        all.required_drivers = all.handles.iter().map(|(driver, _)| *driver).filter(is_required).collect();
-        all.unbound.sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
+        all.required_drivers = all
+            .handles
+            .iter()
+            .map(|(driver, _)| *driver)
+            .filter(is_required)
+            .collect();
+        all.unbound
+            .sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
         if all.unbound.iter().any(|unbound| unbound.needed > 0) {
             all.taken = storage.taken(&all.unbound);
         }
-        all.locked =
-            all.bound.iter().find_map(|one| Some((&**one.volume, annotation(&one.volume.tree, LOCK)?)));
+        all.locked = all
+            .bound
+            .iter()
+            .find_map(|one| Some((&**one.volume, annotation(&one.volume.tree, LOCK)?)));
         Ok(all)
     }
 
     /// Whether the node has too little storage for the volumes that it would have to provide.
     fn is_full(&self, node: &Node, choices: &[VolumeChoice]) -> bool {
-        let created = self.unbound.iter().zip(choices).filter(|(_, choice)| choice.volume.is_none());
+        let created = self
+            .unbound
+            .iter()
+            .zip(choices)
+            .filter(|(_, choice)| choice.volume.is_none());
         let created = created.map(|(unbound, _)| unbound);
         let mut rooms = created.clone().filter_map(|unbound| unbound.room.as_ref());
         if rooms.any(|room| !room.iter().any(|(nodes, _)| nodes.matches(&node.metadata.labels))) {
@@ -366,11 +429,16 @@ impl<'a> PodVolumeClaims<'a> {
         let (reserved, selected) = (&self.storage.reserved, self.storage.selected(claim));
         let free = self.storage.volumes.values().filter(|volume| {
             selected.is_none()
-                && reserved.get(&volume.metadata.name).is_none_or(|owner| *owner == claim.metadata().key())
+                && reserved
+                    .get(&volume.metadata.name)
+                    .is_none_or(|owner| *owner == claim.metadata().key())
         });
         let mut matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
         // A volume that refers to the claim comes first. The claim must not get a second one.
-        if matching.first().is_some_and(|volume| at(&volume.tree, "spec.claimRef").is_some()) {
+        if matching
+            .first()
+            .is_some_and(|volume| at(&volume.tree, "spec.claimRef").is_some())
+        {
             matching.truncate(1);
         }
         let candidates = matching.into_iter().map(CandidateVolume::of).collect();
@@ -403,7 +471,10 @@ impl<'a> PodVolumeClaims<'a> {
         }
         let taken = || state.pods.values().flat_map(|placed| &placed.pod.spec.volumes);
         if filters.has(SchedulerPlugin::VolumeRestrictions)
-            && self.disks.iter().any(|disk| taken().any(|other| disk.conflicts(other)))
+            && self
+                .disks
+                .iter()
+                .any(|disk| taken().any(|other| disk.conflicts(other)))
         {
             return Some(NodeRejection::new(
                 SchedulerPlugin::VolumeRestrictions,
@@ -412,13 +483,21 @@ impl<'a> PodVolumeClaims<'a> {
             ));
         }
         if filters.has(SchedulerPlugin::VolumeRestrictions)
-            && self.exclusive.iter().any(|claim| self.in_use(claim, state, original))
+            && self
+                .exclusive
+                .iter()
+                .any(|claim| self.in_use(claim, state, original))
         {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
-            return Some(NodeRejection::new(SchedulerPlugin::VolumeRestrictions, reason, false));
+            return Some(NodeRejection::new(
+                SchedulerPlugin::VolumeRestrictions,
+                reason,
+                false,
+            ));
         }
-        if let Some(driver) =
-            self.missing_driver(node).filter(|_| filters.has(SchedulerPlugin::NodeVolumeLimits))
+        if let Some(driver) = self
+            .missing_driver(node)
+            .filter(|_| filters.has(SchedulerPlugin::NodeVolumeLimits))
         {
             let reasons = RejectionReasons::Written(
                 [format!("{driver} CSI driver is not installed on the node")].into(),
@@ -436,7 +515,10 @@ impl<'a> PodVolumeClaims<'a> {
                 false,
             ));
         }
-        if let Some(reason) = self.cannot_bind(node).filter(|_| filters.has(SchedulerPlugin::VolumeBinding)) {
+        if let Some(reason) = self
+            .cannot_bind(node)
+            .filter(|_| filters.has(SchedulerPlugin::VolumeBinding))
+        {
             return Some(NodeRejection::new(SchedulerPlugin::VolumeBinding, reason, true));
         }
         if filters.has(SchedulerPlugin::VolumeZone)
@@ -479,12 +561,18 @@ impl<'a> PodVolumeClaims<'a> {
                 "The operation {operation} has locked the volume of the claim {claim}; see: kontiki volume list"
             ));
         }
-        let own: Vec<&StorageObject> =
-            self.bound.iter().map(|one| &**one.volume).filter(|one| directories::is_own(&one.tree)).collect();
+        let own: Vec<&StorageObject> = self
+            .bound
+            .iter()
+            .map(|one| &**one.volume)
+            .filter(|one| directories::is_own(&one.tree))
+            .collect();
         let mut largest = None;
         for (node, rejection) in rejected.filter(|_| !self.is_empty()) {
             let name = &node.metadata.name;
-            let mut here = own.iter().filter(|one| directories::hostname(&one.tree) == space::hostname(node));
+            let mut here = own
+                .iter()
+                .filter(|one| directories::hostname(&one.tree) == space::hostname(node));
             if node.spec.unschedulable
                 && rejection.plugin == SchedulerPlugin::NodeUnschedulable
                 && let Some(volume) = here.next()
@@ -498,7 +586,11 @@ impl<'a> PodVolumeClaims<'a> {
                 largest = largest.max(self.taken.free(node).map(|free| (free, name)));
             }
         }
-        let needed = self.unbound.iter().map(|unbound| unbound.needed).fold(0, u64::saturating_add);
+        let needed = self
+            .unbound
+            .iter()
+            .map(|unbound| unbound.needed)
+            .fold(0, u64::saturating_add);
         let (free, node) = largest.filter(|(free, _)| *free < needed)?;
         let [needed, free] = [needed, free].map(datasets::quantity);
         Some(format!(
@@ -508,7 +600,11 @@ impl<'a> PodVolumeClaims<'a> {
 
     fn in_use(&self, claim: &ObjectKey, state: &NodeState, original: &NodeState) -> bool {
         let on = |state: &NodeState| {
-            state.pods.values().filter(|placed| placed.pod.claim_keys().any(|used| used == *claim)).count()
+            state
+                .pods
+                .values()
+                .filter(|placed| placed.pod.claim_keys().any(|used| used == *claim))
+                .count()
         };
         let everywhere = self.storage.users.get(claim).copied().unwrap_or(0);
         everywhere != 0 && everywhere + on(state) > on(original)
@@ -517,7 +613,10 @@ impl<'a> PodVolumeClaims<'a> {
     /// A driver that has not registered on the node, and wants its pods to wait for that.
     fn missing_driver(&self, node: &Node) -> Option<&str> {
         let installed = || self.storage.limits.get(&node.metadata.name).into_iter().flatten();
-        self.required_drivers.iter().copied().find(|driver| !installed().any(|(name, _)| name == driver))
+        self.required_drivers
+            .iter()
+            .copied()
+            .find(|driver| !installed().any(|(name, _)| name == driver))
     }
 
     /// Whether the node would have more volumes of a driver than the driver allows. The volume of a deleted pod counts
@@ -526,21 +625,26 @@ impl<'a> PodVolumeClaims<'a> {
         let storage = self.storage;
         let attached = storage.attached.get(&node.metadata.name);
         let at_most = state.volumes + attached.map_or(0, BTreeMap::len) + self.handles.len();
-        storage.limits.get(&node.metadata.name).into_iter().flatten().any(|(driver, limit)| {
-            let new = self.handles.iter().copied().filter(|(name, _)| name == driver);
-            if new.clone().next().is_none() || at_most <= *limit {
-                return false;
-            }
-            let claims = state.pods.values().flat_map(|placed| placed.pod.claim_keys());
-            let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
-            let volumes = attached.into_iter().flat_map(BTreeMap::values);
-            let volumes = volumes
-                .filter_map(|name| handle_of(storage.volumes.get(&ObjectKey::new("", name.as_str()))?));
-            let mut all: BTreeSet<_> = used.chain(volumes).filter(|(name, _)| name == driver).collect();
-            let before = all.len();
-            all.extend(new);
-            all.len() > before.max(*limit)
-        })
+        storage
+            .limits
+            .get(&node.metadata.name)
+            .into_iter()
+            .flatten()
+            .any(|(driver, limit)| {
+                let new = self.handles.iter().copied().filter(|(name, _)| name == driver);
+                if new.clone().next().is_none() || at_most <= *limit {
+                    return false;
+                }
+                let claims = state.pods.values().flat_map(|placed| placed.pod.claim_keys());
+                let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
+                let volumes = attached.into_iter().flat_map(BTreeMap::values);
+                let volumes = volumes
+                    .filter_map(|name| handle_of(storage.volumes.get(&ObjectKey::new("", name.as_str()))?));
+                let mut all: BTreeSet<_> = used.chain(volumes).filter(|(name, _)| name == driver).collect();
+                let before = all.len();
+                all.extend(new);
+                all.len() > before.max(*limit)
+            })
     }
 
     /// A volume for each unbound claim on a node. `None` if there is none for one of them.
@@ -585,8 +689,10 @@ fn provisions(class: &Value, node: &Node) -> bool {
     let provisioner = str_at(class, "provisioner");
     let terms = at(class, "allowedTopologies").and_then(Value::as_array);
     let allowed = |term: &Value| {
-        let mut expressions =
-            at(term, "matchLabelExpressions").and_then(Value::as_array).into_iter().flatten();
+        let mut expressions = at(term, "matchLabelExpressions")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         expressions.all(|expression| {
             let value = node.metadata.labels.get(str_at(expression, "key"));
             value.is_some_and(|value| strings_at(expression, "values").contains(&value.as_str()))

@@ -81,11 +81,24 @@ fn result_with(
     pod: &Pod,
     snapshot: &SchedulerSnapshot,
 ) -> String {
-    match schedule(pod, memo.class(&Arc::new(pod.clone()), profile, snapshot), snapshot, None, 0) {
+    match schedule(
+        pod,
+        memo.class(&Arc::new(pod.clone()), profile, snapshot),
+        snapshot,
+        None,
+        0,
+    ) {
         ScheduleResult::Node(assignment) => assignment.node,
         ScheduleResult::Wait => "waits".to_owned(),
-        ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(victims), .. } => {
-            let names: Vec<&str> = victims.pods.iter().map(|pod| pod.metadata.name.as_str()).collect();
+        ScheduleResult::Unschedulable {
+            preemption: PreemptionResult::Evict(victims),
+            ..
+        } => {
+            let names: Vec<&str> = victims
+                .pods
+                .iter()
+                .map(|pod| pod.metadata.name.as_str())
+                .collect();
             format!("{}: -{}", victims.node, names.join(" -"))
         }
         ScheduleResult::Unschedulable { message, .. } | ScheduleResult::Failed(message) => message,
@@ -100,18 +113,28 @@ fn scores_with(
     snapshot: &SchedulerSnapshot,
 ) -> Vec<i64> {
     let nodes: Vec<_> = snapshot.nodes().collect();
-    SchedulingAttempt::new(pod, memo.class(pod, profile, snapshot), snapshot).unwrap().score(&nodes)
+    SchedulingAttempt::new(pod, memo.class(pod, profile, snapshot), snapshot)
+        .unwrap()
+        .score(&nodes)
 }
 
 /// A profile in which one plugin scores.
 fn only(plugin: SchedulerPlugin) -> SchedulerProfile {
-    SchedulerProfile { weights: [(plugin, 1)].into(), ..SchedulerProfile::default() }
+    SchedulerProfile {
+        weights: [(plugin, 1)].into(),
+        ..SchedulerProfile::default()
+    }
 }
 
 #[test]
 fn resources_must_suffice() {
     let plain = || json!({});
-    check(&[], &[], &pod("w", plain()), "no nodes available to schedule pods");
+    check(
+        &[],
+        &[],
+        &pod("w", plain()),
+        "no nodes available to schedule pods",
+    );
     check(&[node("a1", plain())], &[], &pod("w", cpu("3")), "a1");
     check(
         &[node("a1", plain())],
@@ -120,7 +143,10 @@ fn resources_must_suffice() {
         "0/1 nodes are available: 1 Insufficient cpu. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
     check(
-        &[node("a1", plain()), node("a2", json!({ "spec": { "unschedulable": true } }))],
+        &[
+            node("a1", plain()),
+            node("a2", json!({ "spec": { "unschedulable": true } })),
+        ],
         &[],
         &pod("w", cpu("5")),
         "0/2 nodes are available: 1 Insufficient cpu, 1 node(s) were unschedulable. no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.",
@@ -142,8 +168,10 @@ fn resources_must_suffice() {
 
 #[test]
 fn taints_selectors_and_ports() {
-    let tainted =
-        node("a1", json!({ "spec": { "taints": [{ "key": "k", "value": "v", "effect": "NoSchedule" }] } }));
+    let tainted = node(
+        "a1",
+        json!({ "spec": { "taints": [{ "key": "k", "value": "v", "effect": "NoSchedule" }] } }),
+    );
     let tolerant = json!({ "tolerations": [{ "key": "k", "operator": "Exists" }] });
     check(
         &[Arc::clone(&tainted)],
@@ -152,10 +180,18 @@ fn taints_selectors_and_ports() {
         "0/1 nodes are available: 1 node(s) had untolerated taint(s). no new claims to deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
     check(&[tainted], &[], &pod("w", tolerant), "a1");
-    let avoided = node("a1", json!({ "spec": { "taints": [{ "key": "k", "effect": "PreferNoSchedule" }] } }));
+    let avoided = node(
+        "a1",
+        json!({ "spec": { "taints": [{ "key": "k", "effect": "PreferNoSchedule" }] } }),
+    );
     check(&[avoided, node("a2", json!({}))], &[], &pod("w", json!({})), "a2");
     let zone = |zone: &str| json!({ "nodeSelector": { "zone": zone } });
-    check(&[node("a1", json!({})), node("b1", json!({}))], &[], &pod("w", zone("b")), "b1");
+    check(
+        &[node("a1", json!({})), node("b1", json!({}))],
+        &[],
+        &pod("w", zone("b")),
+        "b1",
+    );
     check(
         &[node("a1", json!({}))],
         &[],
@@ -169,7 +205,12 @@ fn taints_selectors_and_ports() {
         &pod("w", port("10.0.0.1")),
         "0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
-    check(&[node("a1", json!({}))], &[(pod("x", port("10.0.0.2")), "a1")], &pod("w", port("10.0.0.1")), "a1");
+    check(
+        &[node("a1", json!({}))],
+        &[(pod("x", port("10.0.0.2")), "a1")],
+        &pod("w", port("10.0.0.1")),
+        "a1",
+    );
 }
 
 #[test]
@@ -178,7 +219,12 @@ fn node_affinity() {
     let named = required(
         json!([{ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": ["a2"] }] }]),
     );
-    check(&[node("a1", json!({})), node("a2", json!({}))], &[], &pod("w", named.clone()), "a2");
+    check(
+        &[node("a1", json!({})), node("a2", json!({}))],
+        &[],
+        &pod("w", named.clone()),
+        "a2",
+    );
     check(
         &[node("a1", json!({}))],
         &[],
@@ -188,7 +234,12 @@ fn node_affinity() {
     let preferred = json!({ "affinity": { "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [
         { "weight": 10, "preference": { "matchExpressions": [{ "key": "zone", "operator": "In", "values": ["b"] }] } },
     ] } } });
-    check(&[node("a1", json!({})), node("b1", json!({}))], &[], &pod("w", preferred), "b1");
+    check(
+        &[node("a1", json!({})), node("b1", json!({}))],
+        &[],
+        &pod("w", preferred),
+        "b1",
+    );
 }
 
 #[test]
@@ -198,11 +249,20 @@ fn pod_affinity_and_topology_spread() {
             { "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key },
         ] } } })
     };
-    let nodes = [node("a1", json!({})), node("a2", json!({})), node("b1", json!({}))];
+    let nodes = [
+        node("a1", json!({})),
+        node("a2", json!({})),
+        node("b1", json!({})),
+    ];
     let x = || (pod("x", json!({})), "b1");
     check(&nodes, &[x()], &pod("w", rule("podAffinity", "x", "zone")), "b1");
     // A pod that matches its own affinity may be the first one.
-    check(&nodes[..1], &[], &pod("w", rule("podAffinity", "w", "zone")), "a1");
+    check(
+        &nodes[..1],
+        &[],
+        &pod("w", rule("podAffinity", "w", "zone")),
+        "a1",
+    );
     check(
         &nodes[..1],
         &[],
@@ -225,9 +285,17 @@ fn pod_affinity_and_topology_spread() {
         "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": { "matchLabels": { "app": "w" } },
     }] });
-    check(&nodes, &[(pod("w1", json!({})), "a1")], &pod("w2", spread.clone()), "b1");
     check(
-        &[node("a1", json!({})), node("b1", json!({ "status": { "allocatable": { "cpu": "0" } } }))],
+        &nodes,
+        &[(pod("w1", json!({})), "a1")],
+        &pod("w2", spread.clone()),
+        "b1",
+    );
+    check(
+        &[
+            node("a1", json!({})),
+            node("b1", json!({ "status": { "allocatable": { "cpu": "0" } } })),
+        ],
         &[(pod("w1", json!({})), "a1")],
         &pod("w2", {
             let mut spec = spread;
@@ -248,7 +316,11 @@ fn ranked(name: &str, priority: i32, cores: i64) -> Arc<Pod> {
 #[test]
 fn the_fewest_and_least_important_pods_make_room() {
     let nodes = [node("a1", json!({})), node("b1", json!({}))];
-    let placed = [(ranked("x", 5, 2), "a1"), (ranked("y", 1, 2), "a1"), (ranked("z", 5, 4), "b1")];
+    let placed = [
+        (ranked("x", 5, 2), "a1"),
+        (ranked("y", 1, 2), "a1"),
+        (ranked("z", 5, 4), "b1"),
+    ];
     check(&nodes, &placed, &ranked("w", 9, 2), "a1: -y");
     check(&nodes, &placed, &ranked("w", 9, 4), "b1: -z");
     check(&nodes, &placed, &ranked("w", 3, 2), "a1: -y");
@@ -299,7 +371,11 @@ fn room_is_kept_for_a_nominated_pod() {
 
 #[test]
 fn preferences_for_pods_and_domains() {
-    let nodes = [node("a1", json!({})), node("a2", json!({})), node("b1", json!({}))];
+    let nodes = [
+        node("a1", json!({})),
+        node("a2", json!({})),
+        node("b1", json!({})),
+    ];
     let rule = |kind: &str| {
         json!({ "affinity": { kind: { "preferredDuringSchedulingIgnoredDuringExecution": [
             { "weight": 50, "podAffinityTerm": {
@@ -342,11 +418,15 @@ fn affinity_selects_namespaces_by_their_labels() {
 fn claims_choose_the_node_of_their_volume() {
     let mut snapshot = SchedulerSnapshot::default();
     for name in ["a1", "b1"] {
-        snapshot
-            .put_node(node(name, json!({ "status": { "allocatable": { "ephemeral-storage": "10Gi" } } })));
+        snapshot.put_node(node(
+            name,
+            json!({ "status": { "allocatable": { "ephemeral-storage": "10Gi" } } }),
+        ));
     }
-    let waiting =
-        pod("w", json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }] }));
+    let waiting = pod(
+        "w",
+        json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }] }),
+    );
     assert_eq!(
         result(&waiting, &snapshot),
         "0/2 nodes are available: persistentvolumeclaim \"c\" not found. not found"
@@ -363,7 +443,9 @@ fn claims_choose_the_node_of_their_volume() {
         }))
     };
     let storage = &mut snapshot.storage;
-    storage.claims.insert(controller_runtime::ObjectKey::new("a", "c"), claim("1Gi"));
+    storage
+        .claims
+        .insert(controller_runtime::ObjectKey::new("a", "c"), claim("1Gi"));
     let class = |provisioner: &str| {
         object(json!({
             "metadata": { "name": "s" },
@@ -371,7 +453,9 @@ fn claims_choose_the_node_of_their_volume() {
             "volumeBindingMode": "WaitForFirstConsumer",
         }))
     };
-    storage.classes.insert(key("s"), class("kubernetes.io/no-provisioner"));
+    storage
+        .classes
+        .insert(key("s"), class("kubernetes.io/no-provisioner"));
     let in_b = json!({ "key": "zone", "operator": "In", "values": ["b"] });
     let volume = object(json!({
         "metadata": { "name": "v" },
@@ -387,9 +471,15 @@ fn claims_choose_the_node_of_their_volume() {
     assert!(
         result(&waiting, &snapshot).contains("2 node(s) didn't find available persistent volumes to bind")
     );
-    snapshot.storage.classes.insert(key("s"), class(api_objects::directories::PROVISIONER));
+    snapshot
+        .storage
+        .classes
+        .insert(key("s"), class(api_objects::directories::PROVISIONER));
     assert_eq!(result(&waiting, &snapshot), "a1");
-    snapshot.storage.claims.insert(controller_runtime::ObjectKey::new("a", "c"), claim("11Gi"));
+    snapshot
+        .storage
+        .claims
+        .insert(controller_runtime::ObjectKey::new("a", "c"), claim("11Gi"));
     assert!(result(&waiting, &snapshot).contains("2 node(s) did not have enough free storage"));
 }
 
@@ -397,7 +487,10 @@ fn claims_choose_the_node_of_their_volume() {
 #[test]
 fn huge_requests_do_not_overflow() {
     let container = json!({ "image": "web", "resources": { "requests": { "memory": "5E", "cpu": "5E" } } });
-    let (huge, nodes) = (pod("h", json!({ "containers": [container, container] })), [node("a1", json!({}))]);
+    let (huge, nodes) = (
+        pod("h", json!({ "containers": [container, container] })),
+        [node("a1", json!({}))],
+    );
     let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(Arc::clone(&nodes[0]));
     assert!(result(&huge, &snapshot).contains("1 Insufficient cpu, 1 Insufficient memory"));

@@ -16,7 +16,10 @@ pub(crate) use crate::views::pod::volume::Volume;
 impl Pod {
     /// The key of the pod's PodGroup.
     pub(crate) fn group(&self) -> Option<ObjectKey> {
-        self.spec.scheduling_group.as_ref().map(|group| group.key(&self.metadata))
+        self.spec
+            .scheduling_group
+            .as_ref()
+            .map(|group| group.key(&self.metadata))
     }
 
     /// Whether filters and scores treat two waiting pods equally, apart from their volumes and devices.
@@ -50,7 +53,13 @@ impl Pod {
                 scheduler_name,
                 priority,
             );
-            let places = (node_name, node_selector, affinity, tolerations, topology_spread_constraints);
+            let places = (
+                node_name,
+                node_selector,
+                affinity,
+                tolerations,
+                topology_spread_constraints,
+            );
             (identity, places, containers, init_containers, overhead, resources)
         }
         compared(self) == compared(other) && self.volume_images().eq(other.volume_images())
@@ -67,7 +76,9 @@ impl Pod {
     /// The ResourceClaims of the pod, and whether each was created for it.
     pub(crate) fn device_claims(&self) -> impl Iterator<Item = (ObjectKey, bool)> {
         self.spec.resource_claims.iter().filter_map(|claim| {
-            let name = claim.resolve(&self.status.resource_claim_statuses).filter(|name| !name.is_empty())?;
+            let name = claim
+                .resolve(&self.status.resource_claim_statuses)
+                .filter(|name| !name.is_empty())?;
             Some((
                 ObjectKey::new(self.metadata.namespace.as_str(), name),
                 claim.resource_claim_name.is_empty(),
@@ -164,7 +175,10 @@ pub(crate) struct ContainerImage {
 impl Node {
     /// The parts that node selectors read.
     pub(crate) fn identity(&self) -> NodeIdentity<'_> {
-        NodeIdentity { name: &self.metadata.name, labels: &self.metadata.labels }
+        NodeIdentity {
+            name: &self.metadata.name,
+            labels: &self.metadata.labels,
+        }
     }
 }
 

@@ -42,7 +42,12 @@ pub(super) fn start(
     client: &Client,
     cancel: &CancellationToken,
 ) -> StartedWatches {
-    let mut all = SchedulerWatches { scheduler, client, cancel, started: (Vec::new(), Vec::new()) };
+    let mut all = SchedulerWatches {
+        scheduler,
+        client,
+        cancel,
+        started: (Vec::new(), Vec::new()),
+    };
     let on_pod = Arc::downgrade(scheduler);
     scheduler.pods.on_change(move |change| {
         if let Some(scheduler) = on_pod.upgrade() {
@@ -60,40 +65,72 @@ pub(super) fn start(
     all.put::<MetadataOnly>(&resources::NAMESPACES, |state, key, namespace| {
         let labels = namespace.map(|namespace| (*namespace.metadata.labels).clone());
         state.snapshot.set_namespace(&key.name, labels);
-        state.pending.on_event(ClusterEvent::Namespace, controller_runtime::clock::now());
+        state
+            .pending
+            .on_event(ClusterEvent::Namespace, controller_runtime::clock::now());
     });
     all.put::<PodDisruptionBudget>(&resources::BUDGETS, |state, key, budget| {
         state.snapshot.set_budget(key, budget)
     });
-    all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| &mut storage.claims);
-    all.storage(&resources::VOLUMES, ClusterEvent::Volume, |storage| &mut storage.volumes);
-    all.storage(&resources::STORAGE_CLASSES, ClusterEvent::Volume, |storage| &mut storage.classes);
+    all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| {
+        &mut storage.claims
+    });
+    all.storage(&resources::VOLUMES, ClusterEvent::Volume, |storage| {
+        &mut storage.volumes
+    });
+    all.storage(&resources::STORAGE_CLASSES, ClusterEvent::Volume, |storage| {
+        &mut storage.classes
+    });
     all.put::<storage::StorageObject>(&resources::CSI_DRIVERS, |state, key, driver| {
         state.snapshot.storage.drivers.remove(&key);
-        state.snapshot.storage.drivers.extend(driver.map(|driver| (key, driver)));
+        state
+            .snapshot
+            .storage
+            .drivers
+            .extend(driver.map(|driver| (key, driver)));
         // A driver says whether its capacity counts, and whether pods wait for its registration.
-        state.pending.on_event(ClusterEvent::Volume, controller_runtime::clock::now());
-        state.pending.on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
+        state
+            .pending
+            .on_event(ClusterEvent::Volume, controller_runtime::clock::now());
+        state
+            .pending
+            .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
     });
-    all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| &mut storage.capacities);
+    all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| {
+        &mut storage.capacities
+    });
     all.put::<storage::StorageObject>(&resources::CSI_NODES, |state, key, object| {
         state.snapshot.storage.set_limits(key.name, object.as_deref());
-        state.pending.on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
+        state
+            .pending
+            .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
     });
     all.put::<VolumeAttachment>(&resources::ATTACHMENTS, |state, key, attachment| {
-        state.snapshot.storage.set_attachment(key.name, attachment.as_deref());
+        state
+            .snapshot
+            .storage
+            .set_attachment(key.name, attachment.as_deref());
         if attachment.is_none() {
-            state.pending.on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
+            state
+                .pending
+                .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
         }
     });
     all.put::<Service>(&resources::SERVICES, |state, key, service| {
-        state
-            .snapshot
-            .set_service(key, service.map(|service| service.spec.selector.clone()).unwrap_or_default());
+        state.snapshot.set_service(
+            key,
+            service
+                .map(|service| service.spec.selector.clone())
+                .unwrap_or_default(),
+        );
     });
     all.devices();
     all.groups();
-    all.started.0.push(tokio::spawn(pods.follow(&scheduler.pods, client.clone(), cancel.clone())));
+    all.started.0.push(tokio::spawn(pods.follow(
+        &scheduler.pods,
+        client.clone(),
+        cancel.clone(),
+    )));
     all.started.1.push(scheduler.pods.synced());
     all.follow(&nodes, &resources::NODES);
     all.started
@@ -107,7 +144,11 @@ impl SchedulerWatches<'_> {
     ) {
         let (tasks, synced) = &mut self.started;
         synced.push(cache.synced());
-        let follow = cache.follow(self.client.clone(), WatchSource::all(resource), self.cancel.clone());
+        let follow = cache.follow(
+            self.client.clone(),
+            WatchSource::all(resource),
+            self.cancel.clone(),
+        );
         tasks.push(tokio::spawn(follow));
     }
 
@@ -143,9 +184,16 @@ impl SchedulerWatches<'_> {
     /// PodGroups need a feature gate, so they are followed from the first pod on that names one.
     fn groups(&mut self) {
         let cache = self.cache::<storage::StorageObject>(|state, key, group| {
-            let Some(group) = group else { return drop(state.groups.objects.remove(&key)) };
+            let Some(group) = group else {
+                return drop(state.groups.objects.remove(&key));
+            };
             let uid = group.metadata.uid.clone();
-            if state.groups.objects.insert(key.clone(), group).is_none_or(|old| old.metadata.uid != uid) {
+            if state
+                .groups
+                .objects
+                .insert(key.clone(), group)
+                .is_none_or(|old| old.metadata.uid != uid)
+            {
                 state
                     .groups
                     .members(&key)
@@ -153,8 +201,11 @@ impl SchedulerWatches<'_> {
             }
         });
         let (wanted, cancel) = (Arc::clone(&self.scheduler.has_groups), self.cancel.clone());
-        let follow =
-            cache.follow(self.client.clone(), WatchSource::all(&resources::POD_GROUPS), cancel.clone());
+        let follow = cache.follow(
+            self.client.clone(),
+            WatchSource::all(&resources::POD_GROUPS),
+            cancel.clone(),
+        );
         self.started.0.push(tokio::spawn(async move {
             if cancel.run_until_cancelled(wanted.notified()).await.is_some() {
                 follow.await;
@@ -164,18 +215,26 @@ impl SchedulerWatches<'_> {
 
     fn taint_rules(&mut self, has_devices: Arc<Notify>) {
         let retry = |state: &mut SchedulerState| {
-            state.pending.on_event(ClusterEvent::Devices, controller_runtime::clock::now())
+            state
+                .pending
+                .on_event(ClusterEvent::Devices, controller_runtime::clock::now())
         };
         let cache = self.cache::<DeviceTaintRule>(move |state, _, _| retry(state));
-        self.scheduler.lock().snapshot.devices.rules =
-            rules::DeviceTaintRules { cache: cache.clone(), are_unknown: true };
+        self.scheduler.lock().snapshot.devices.rules = rules::DeviceTaintRules {
+            cache: cache.clone(),
+            are_unknown: true,
+        };
         let (scheduler, known) = (Arc::downgrade(self.scheduler), CancellationToken::new());
         let first = known.clone().cancelled_owned();
         self.started.1.push(Box::pin(async move {
-            tokio::time::timeout(RULES_WAIT_MAX, first).await.unwrap_or_default()
+            tokio::time::timeout(RULES_WAIT_MAX, first)
+                .await
+                .unwrap_or_default()
         }));
         let set_known = move |are_known: bool| {
-            let Some(scheduler) = scheduler.upgrade() else { return };
+            let Some(scheduler) = scheduler.upgrade() else {
+                return;
+            };
             let mut state = scheduler.lock();
             if std::mem::replace(&mut state.snapshot.devices.rules.are_unknown, !are_known) && are_known {
                 retry(&mut state);
@@ -185,7 +244,9 @@ impl SchedulerWatches<'_> {
         };
         let (client, cancel) = (self.client.clone(), self.cancel.clone());
         self.started.0.push(tokio::spawn(async move {
-            cancel.run_until_cancelled(rules::follow(cache, client, &has_devices, set_known)).await;
+            cancel
+                .run_until_cancelled(rules::follow(cache, client, &has_devices, set_known))
+                .await;
         }));
     }
 
@@ -195,20 +256,30 @@ impl SchedulerWatches<'_> {
         self.put::<ResourceSlice>(&resources::RESOURCE_SLICES, move |state, key, slice| {
             has_devices.notify_one();
             state.snapshot.devices.set_slice(&key.name, slice);
-            state.pending.on_event(ClusterEvent::Devices, controller_runtime::clock::now());
+            state
+                .pending
+                .on_event(ClusterEvent::Devices, controller_runtime::clock::now());
         });
         self.put::<storage::StorageObject>(&resources::DEVICE_CLASSES, |state, key, class| {
             state.snapshot.devices.classes.remove(&key);
-            state.snapshot.devices.classes.extend(class.map(|class| (key, class)));
+            state
+                .snapshot
+                .devices
+                .classes
+                .extend(class.map(|class| (key, class)));
             state.snapshot.invalidate();
-            state.pending.on_event(ClusterEvent::DeviceClass, controller_runtime::clock::now());
+            state
+                .pending
+                .on_event(ClusterEvent::DeviceClass, controller_runtime::clock::now());
         });
         self.put::<storage::StorageObject>(&resources::RESOURCE_CLAIMS, |state, key, claim| {
             let position = claim.as_ref().map_or(0, |claim| claim.metadata.position());
             state.claims_position = state.claims_position.max(position);
             state.pending.on_claim(&key, controller_runtime::clock::now());
             if state.snapshot.devices.set_claim(key, claim) {
-                state.pending.on_event(ClusterEvent::Devices, controller_runtime::clock::now());
+                state
+                    .pending
+                    .on_event(ClusterEvent::Devices, controller_runtime::clock::now());
             }
         });
     }
@@ -232,7 +303,9 @@ impl SchedulerWatches<'_> {
                 && old
                     .is_some_and(|old| plan::is_waiting(&old.tree) && storage::selected_node(&old).is_some())
             {
-                state.pending.on_event(ClusterEvent::Volume, controller_runtime::clock::now());
+                state
+                    .pending
+                    .on_event(ClusterEvent::Volume, controller_runtime::clock::now());
             }
             if event == ClusterEvent::Claim {
                 state.pending.on_claim(&key, controller_runtime::clock::now());

@@ -74,16 +74,31 @@ impl Reconcile for ServiceCidrController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(range) = self.ranges.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(range) = self.ranges.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let now = controller_runtime::clock::now();
         let all = self.ranges.all();
-        let others: Vec<&ServiceCidr> =
-            all.iter().map(Arc::as_ref).filter(|other| other.metadata.name != key.name).collect();
+        let others: Vec<&ServiceCidr> = all
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|other| other.metadata.name != key.name)
+            .collect();
         // The plan needs the addresses only for a range that is being deleted.
-        let addresses = if range.metadata.deleting() { self.addresses.all() } else { Vec::new() };
+        let addresses = if range.metadata.deleting() {
+            self.addresses.all()
+        } else {
+            Vec::new()
+        };
         let assigned = addresses
             .iter()
-            .filter(|address| address.metadata.labels.get(MANAGED_BY).is_some_and(|by| by == ALLOCATOR))
+            .filter(|address| {
+                address
+                    .metadata
+                    .labels
+                    .get(MANAGED_BY)
+                    .is_some_and(|by| by == ALLOCATOR)
+            })
             .map(|address| address.metadata.name.clone());
         for action in plan(&range, &others, assigned, now) {
             if let ServiceCidrAction::WaitUntil(until) = action {
@@ -130,6 +145,9 @@ impl ServiceCidrController {
                 ("status", PatchKind::Merge, patch)
             }
         };
-        self.client.patch(&resources::SERVICE_CIDRS, ("", name, part), kind, &patch).await.map(drop)
+        self.client
+            .patch(&resources::SERVICE_CIDRS, ("", name, part), kind, &patch)
+            .await
+            .map(drop)
     }
 }

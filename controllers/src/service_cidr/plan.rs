@@ -82,7 +82,9 @@ pub(super) fn plan(
         return actions;
     };
     if is_needed(range, others, addresses) {
-        return condition(range, ("False", "Terminating", STILL_USED), now).into_iter().collect();
+        return condition(range, ("False", "Terminating", STILL_USED), now)
+            .into_iter()
+            .collect();
     }
     match since + GRACE {
         until if until > now => vec![ServiceCidrAction::WaitUntil(until)],
@@ -103,8 +105,12 @@ fn is_needed(
         return false;
     }
     let within = |prefixes: &[IpNet], address| prefixes.iter().any(|prefix| offers(prefix, address));
-    let assigned = addresses.into_iter().filter_map(|address| address.parse::<IpAddr>().ok());
-    assigned.into_iter().any(|address| within(&own, address) && !within(&rest, address))
+    let assigned = addresses
+        .into_iter()
+        .filter_map(|address| address.parse::<IpAddr>().ok());
+    assigned
+        .into_iter()
+        .any(|address| within(&own, address) && !within(&rest, address))
 }
 
 fn has_ready(range: &ServiceCidr, status: &str) -> bool {
@@ -127,8 +133,13 @@ fn condition(
     if old.is_some() && text("status") == status && text("reason") == reason && text("message") == message {
         return None;
     }
-    let mut conditions: Vec<Value> =
-        range.status.conditions.iter().filter(|condition| !is_ready(condition)).cloned().collect();
+    let mut conditions: Vec<Value> = range
+        .status
+        .conditions
+        .iter()
+        .filter(|condition| !is_ready(condition))
+        .cloned()
+        .collect();
     conditions.push(json!({
         "type": "Ready", "status": status, "reason": reason, "message": message,
         "lastTransitionTime": values::time::format(now),
@@ -195,7 +206,12 @@ mod tests {
         check(deleted, &[], &["10.0.1.7", "fd00::7"], "release");
         check(deleted, &["b 10.0.0.0/16"], &["10.0.0.7"], "release");
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.7"], "release");
-        check(deleted, &["b 10.0.0.0/28"], &["10.0.0.7", "10.0.0.77"], "Ready=False");
+        check(
+            deleted,
+            &["b 10.0.0.0/28"],
+            &["10.0.0.7", "10.0.0.77"],
+            "Ready=False",
+        );
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.15"], "Ready=False");
         check(deleted, &["b 10.0.0.16/28"], &["10.0.0.16"], "Ready=False");
         check(
@@ -204,7 +220,12 @@ mod tests {
             &["fd00::7"],
             "Ready=False",
         );
-        check("a 10.0.0.0/24 protected deleted@55", &[], &[], "wait 2026-01-01T00:01:05Z");
+        check(
+            "a 10.0.0.0/24 protected deleted@55",
+            &[],
+            &[],
+            "wait 2026-01-01T00:01:05Z",
+        );
         check("a 10.0.0.0/24 deleted@00", &[], &[], "");
     }
 }

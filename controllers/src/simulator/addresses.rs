@@ -30,17 +30,25 @@ impl PodAddressAllocator {
             return Some(addresses.clone());
         }
         self.release(&key);
-        let addresses: Vec<String> =
-            ranges.iter().map(|range| self.free(pods, *range)).collect::<Option<_>>()?;
+        let addresses: Vec<String> = ranges
+            .iter()
+            .map(|range| self.free(pods, *range))
+            .collect::<Option<_>>()?;
         self.turn = self.turn.wrapping_add(1);
         self.reserved.extend(addresses.iter().cloned());
-        self.by_pod.insert(key, (pod.metadata.uid.clone(), addresses.clone()));
+        self.by_pod
+            .insert(key, (pod.metadata.uid.clone(), addresses.clone()));
         Some(addresses)
     }
 
     /// Called when the cache shows the addresses of a pod, or that it is gone.
     pub(super) fn release(&mut self, pod: &ObjectKey) {
-        for address in self.by_pod.remove(pod).into_iter().flat_map(|(_, addresses)| addresses) {
+        for address in self
+            .by_pod
+            .remove(pod)
+            .into_iter()
+            .flat_map(|(_, addresses)| addresses)
+        {
             self.reserved.remove(&address);
         }
     }

@@ -30,7 +30,10 @@ struct SimulatedLeaseController {
 }
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
-    let (queue, leases) = (WorkQueue::with_retry_max(Duration::from_secs(5)), Cache::<Lease>::new());
+    let (queue, leases) = (
+        WorkQueue::with_retry_max(Duration::from_secs(5)),
+        Cache::<Lease>::new(),
+    );
     let due = queue.clone();
     nodes.on_change(move |change| {
         if let Some(node) = change.new.filter(|node| is_simulated(node)) {
@@ -88,9 +91,20 @@ impl Reconcile for SimulatedLeaseController {
         });
         let written = match stored {
             Some(_) => {
-                self.client.patch(&resources::LEASES, (NAMESPACE, name, ""), PatchKind::Merge, &lease).await
+                self.client
+                    .patch(
+                        &resources::LEASES,
+                        (NAMESPACE, name, ""),
+                        PatchKind::Merge,
+                        &lease,
+                    )
+                    .await
             }
-            None => self.client.create(&resources::LEASES, (NAMESPACE, "", ""), &lease).await,
+            None => {
+                self.client
+                    .create(&resources::LEASES, (NAMESPACE, "", ""), &lease)
+                    .await
+            }
         };
         match written {
             Err(error) if !failure::is_already_exists(&error) => Err(error),

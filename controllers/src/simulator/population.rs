@@ -51,21 +51,30 @@ pub fn populate(
 }
 
 async fn resize(client: &Client, count: u32, cluster_cidrs: &[String]) -> Result<(), kube::Error> {
-    let cluster: Vec<_> = cluster_cidrs.iter().filter_map(|range| values::cidr::parse(range).ok()).collect();
+    let cluster: Vec<_> = cluster_cidrs
+        .iter()
+        .filter_map(|range| values::cidr::parse(range).ok())
+        .collect();
     let present = client.list_metadata(&resources::NODES, "").await?.items;
     let wanted: BTreeSet<String> = (0..count).map(plan::name).collect();
     for node in present.iter().map(|node| &node.metadata) {
         if node.labels.get(LABEL).is_some_and(|value| value == GENERATED) && !wanted.contains(&node.name) {
-            client.delete(&resources::NODES, "", &node.name, &DeleteOptions::of(&node.uid)).await?;
+            client
+                .delete(&resources::NODES, "", &node.name, &DeleteOptions::of(&node.uid))
+                .await?;
         }
     }
     let names: BTreeSet<String> = present.into_iter().map(|node| node.metadata.name).collect();
-    let missing: Vec<u32> = (0..count).filter(|number| !names.contains(&plan::name(*number))).collect();
+    let missing: Vec<u32> = (0..count)
+        .filter(|number| !names.contains(&plan::name(*number)))
+        .collect();
     let create = |number| {
         let node = plan::generated(number, &cluster, controller_runtime::clock::now());
         client.create(&resources::NODES, ("", "", ""), &node)
     };
-    let created = futures::stream::iter(missing).map(create).buffer_unordered(WORKERS);
+    let created = futures::stream::iter(missing)
+        .map(create)
+        .buffer_unordered(WORKERS);
     created.try_for_each(|_| std::future::ready(Ok(()))).await
 }
 
@@ -86,7 +95,8 @@ async fn until_ready(nodes: &Cache<Node>, leases: &Cache<MetadataOnly>) {
 fn is_starting(node: &Node) -> bool {
     let mut conditions = list_at(&node.tree, "status.conditions").iter();
     let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-    let is_tainted =
-        list_at(&node.tree, "spec.taints").iter().any(|taint| TAINTS.contains(&str_at(taint, "key")));
+    let is_tainted = list_at(&node.tree, "spec.taints")
+        .iter()
+        .any(|taint| TAINTS.contains(&str_at(taint, "key")));
     (is_ready && is_tainted) || plan::status(&node.tree, controller_runtime::clock::now()).is_some()
 }

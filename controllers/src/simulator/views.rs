@@ -11,11 +11,24 @@ use crate::views::pod::on_node;
 use crate::views::{MetadataOnly, WithTree};
 
 /// The field managers that write the status of pods in a cluster. The statuses in a copy of a cluster are those of its agents.
-const COMPONENTS: [&str; 4] = [super::USER_AGENT, "kube-controller-manager", "kube-scheduler", "kubelet"];
+const COMPONENTS: [&str; 4] = [
+    super::USER_AGENT,
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+];
 /// A client that sets one of these fields of a status, or one of these conditions, takes the status over.
-const FIELDS: [&str; 4] = ["f:phase", "f:podIP", "f:containerStatuses", "f:initContainerStatuses"];
-const CONDITIONS: [&str; 3] =
-    [r#"k:{"type":"Ready"}"#, r#"k:{"type":"ContainersReady"}"#, r#"k:{"type":"Initialized"}"#];
+const FIELDS: [&str; 4] = [
+    "f:phase",
+    "f:podIP",
+    "f:containerStatuses",
+    "f:initContainerStatuses",
+];
+const CONDITIONS: [&str; 3] = [
+    r#"k:{"type":"Ready"}"#,
+    r#"k:{"type":"ContainersReady"}"#,
+    r#"k:{"type":"Initialized"}"#,
+];
 /// The fields of a container that its status depends on.
 const OF_CONTAINER: [&str; 5] = ["name", "image", "resources", "resizePolicy", "restartPolicy"];
 
@@ -45,7 +58,10 @@ impl Pod {
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        list_at(&self.status, "podIPs").iter().map(|one| str_at(one, "ip").to_owned()).collect()
+        list_at(&self.status, "podIPs")
+            .iter()
+            .map(|one| str_at(one, "ip").to_owned())
+            .collect()
     }
 
     /// The group of the pods that have an address, or had it and have ended.
@@ -60,7 +76,10 @@ impl ObjectView for Pod {
     }
 
     fn groups(&self) -> Vec<String> {
-        let addresses = self.addresses().into_iter().map(|one| Self::with_address(&one, self.is_terminal()));
+        let addresses = self
+            .addresses()
+            .into_iter()
+            .map(|one| Self::with_address(&one, self.is_terminal()));
         addresses.chain([on_node(self.node())]).collect()
     }
 }
@@ -69,7 +88,10 @@ impl<'de> Deserialize<'de> for Pod {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut tree = Value::deserialize(deserializer)?;
         for list in ["spec.initContainers", "spec.containers"] {
-            for container in list_at_mut(&mut tree, list).iter_mut().filter_map(Value::as_object_mut) {
+            for container in list_at_mut(&mut tree, list)
+                .iter_mut()
+                .filter_map(Value::as_object_mut)
+            {
                 container.retain(|field, _| OF_CONTAINER.iter().any(|kept| field == *kept));
             }
         }
@@ -84,8 +106,12 @@ impl<'de> Deserialize<'de> for Pod {
 }
 
 fn takes_over(entry: &Value) -> bool {
-    let Some(owned) = at(entry, "fieldsV1.f:status") else { return false };
+    let Some(owned) = at(entry, "fieldsV1.f:status") else {
+        return false;
+    };
     !COMPONENTS.contains(&str_at(entry, "manager"))
         && (FIELDS.iter().any(|field| owned.get(*field).is_some())
-            || CONDITIONS.iter().any(|key| owned["f:conditions"][*key].get("f:status").is_some()))
+            || CONDITIONS
+                .iter()
+                .any(|key| owned["f:conditions"][*key].get("f:status").is_some()))
 }

@@ -34,9 +34,13 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
     if classes.iter().any(|class| class.metadata.name == "simulated") {
         return Ok(());
     }
-    let has_default = classes
-        .iter()
-        .any(|class| class.metadata.annotations.get(DEFAULT_CLASS).is_some_and(|is| is == "true"));
+    let has_default = classes.iter().any(|class| {
+        class
+            .metadata
+            .annotations
+            .get(DEFAULT_CLASS)
+            .is_some_and(|is| is == "true")
+    });
     let class = json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
@@ -44,20 +48,28 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
         "provisioner": PROVISIONER,
         "allowVolumeExpansion": true,
     });
-    client.create(&resources::STORAGE_CLASSES, ("", "", ""), &class).await.map(drop)
+    client
+        .create(&resources::STORAGE_CLASSES, ("", "", ""), &class)
+        .await
+        .map(drop)
 }
 
 pub(super) fn start(starter: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
-    let provisioner =
-        SimulatedProvisioner { client: starter.reader.clone(), claims: Cache::new(), volumes: Cache::new() };
+    let provisioner = SimulatedProvisioner {
+        client: starter.reader.clone(),
+        claims: Cache::new(),
+        volumes: Cache::new(),
+    };
     for (cache, resource, mark) in [
         (&provisioner.claims, &resources::CLAIMS, AWAITED),
         (&provisioner.volumes, &resources::VOLUMES, PROVISIONED_BY),
     ] {
         let due = queue.clone();
         cache.on_change(move |change| {
-            if let Some(own) = change.new.filter(|object| annotation(&object.tree, mark) == Some(PROVISIONER))
+            if let Some(own) = change
+                .new
+                .filter(|object| annotation(&object.tree, mark) == Some(PROVISIONER))
             {
                 due.add(own.metadata.key());
             }
@@ -109,21 +121,31 @@ impl SimulatedProvisioner {
                 "hostPath": {"path": format!("/simulated/{name}")},
             },
         });
-        self.client.create(&resources::VOLUMES, ("", "", ""), &volume).await.map(drop)
+        self.client
+            .create(&resources::VOLUMES, ("", "", ""), &volume)
+            .await
+            .map(drop)
     }
 
     async fn enlarge(&self, key: &ObjectKey, claim: &Value) -> Result<(), kube::Error> {
-        let (wanted, name) =
-            (str_at(claim, "spec.resources.requests.storage"), str_at(claim, "spec.volumeName"));
+        let (wanted, name) = (
+            str_at(claim, "spec.resources.requests.storage"),
+            str_at(claim, "spec.volumeName"),
+        );
         let present = quantity::whole(str_at(claim, "status.capacity.storage"));
         if present.is_none() || quantity::whole(wanted) <= present {
             return Ok(());
         }
         let patch = json!({"spec": {"capacity": {"storage": wanted}}});
-        self.client.patch(&resources::VOLUMES, ("", name, ""), PatchKind::Merge, &patch).await?;
+        self.client
+            .patch(&resources::VOLUMES, ("", name, ""), PatchKind::Merge, &patch)
+            .await?;
         let patch = json!({"metadata": {"uid": claim["metadata"]["uid"]}, "status": {"capacity": {"storage": wanted}}});
         let place = (key.namespace.as_str(), key.name.as_str(), "status");
-        self.client.patch(&resources::CLAIMS, place, PatchKind::Merge, &patch).await.map(drop)
+        self.client
+            .patch(&resources::CLAIMS, place, PatchKind::Merge, &patch)
+            .await
+            .map(drop)
     }
 
     async fn reclaim(&self, volume: &WithTree<MetadataOnly>) -> Result<(), kube::Error> {
@@ -135,6 +157,8 @@ impl SimulatedProvisioner {
         let mut options = DeleteOptions::of(&volume.metadata.uid);
         options.preconditions.get_or_insert_default().resource_version =
             Some(volume.metadata.resource_version.clone());
-        self.client.delete(&resources::VOLUMES, "", &volume.metadata.name, &options).await
+        self.client
+            .delete(&resources::VOLUMES, "", &volume.metadata.name, &options)
+            .await
     }
 }

@@ -17,7 +17,10 @@ pub(super) const REVISION: &str = "controller-revision-hash";
 /// The ordinal of a pod of this set, from its name.
 pub(super) fn ordinal(set: &str, pod: &str) -> Option<i64> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
-    let ordinal: i32 = digits.parse().ok().filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()))?;
+    let ordinal: i32 = digits
+        .parse()
+        .ok()
+        .filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()))?;
     Some(i64::from(ordinal))
 }
 
@@ -31,7 +34,9 @@ pub(super) fn claim_name(template: &str, set: &str, ordinal: i64) -> String {
 
 /// The names of all sets that could have a claim of this name. Templates and sets may both contain hyphens.
 pub(super) fn sets_of_claim(claim: &str) -> impl Iterator<Item = &str> {
-    let numbered = claim.rsplit_once('-').filter(|(_, ordinal)| ordinal.parse::<u32>().is_ok());
+    let numbered = claim
+        .rsplit_once('-')
+        .filter(|(_, ordinal)| ordinal.parse::<u32>().is_ok());
     let prefix = numbered.map_or("", |(prefix, _)| prefix);
     prefix.match_indices('-').map(move |(at, _)| &prefix[at + 1..])
 }
@@ -47,16 +52,27 @@ pub(super) fn pod(set: &StatefulSet, tree: &Value, revision: &str, ordinal: i64)
     let mut pod = pod_of(tree, &resources::STATEFUL_SETS, &set.metadata);
     // `generateName` stays, as upstream: tools such as service meshes find the workload of a pod by it.
     pod["metadata"]["name"] = name.clone().into();
-    for (label, value) in labels(&set.metadata.name, ordinal).as_object().into_iter().flatten() {
+    for (label, value) in labels(&set.metadata.name, ordinal)
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
         pod["metadata"]["labels"][label] = value.clone();
     }
     pod["metadata"]["labels"][REVISION] = revision.into();
     pod["spec"]["hostname"] = name.into();
-    if let Some(service) = tree["spec"]["serviceName"].as_str().filter(|service| !service.is_empty()) {
+    if let Some(service) = tree["spec"]["serviceName"]
+        .as_str()
+        .filter(|service| !service.is_empty())
+    {
         pod["spec"]["subdomain"] = service.into();
     }
-    let templates: Vec<&str> =
-        set.spec.volume_claim_templates.iter().map(|claim| claim.metadata.name.as_str()).collect();
+    let templates: Vec<&str> = set
+        .spec
+        .volume_claim_templates
+        .iter()
+        .map(|claim| claim.metadata.name.as_str())
+        .collect();
     if !templates.is_empty() {
         let own = templates.iter().map(|template| {
             let claim = claim_name(template, &set.metadata.name, ordinal);
@@ -77,8 +93,16 @@ pub(super) fn claim(set: &StatefulSet, template: &Value, ordinal: i64) -> Value 
     let name = template["metadata"]["name"].as_str().unwrap_or_default();
     claim["metadata"]["name"] = claim_name(name, &set.metadata.name, ordinal).into();
     claim["metadata"]["namespace"] = set.metadata.namespace.clone().into();
-    let mut labels = template["metadata"]["labels"].as_object().cloned().unwrap_or_else(Map::new);
-    for (label, value) in set.spec.selector.iter().flat_map(|selector| &selector.match_labels) {
+    let mut labels = template["metadata"]["labels"]
+        .as_object()
+        .cloned()
+        .unwrap_or_else(Map::new);
+    for (label, value) in set
+        .spec
+        .selector
+        .iter()
+        .flat_map(|selector| &selector.match_labels)
+    {
         labels.insert(label.clone(), value.clone().into());
     }
     claim["metadata"]["labels"] = labels.into();
@@ -107,14 +131,25 @@ pub(super) fn claim_owners(
     if owners.iter().any(is_stale) {
         return None;
     }
-    let mut wanted: Vec<OwnerReference> =
-        owners.iter().filter(|owner| !is_set(owner) && !is_pod(owner)).cloned().collect();
+    let mut wanted: Vec<OwnerReference> = owners
+        .iter()
+        .filter(|owner| !is_set(owner) && !is_pod(owner))
+        .cloned()
+        .collect();
     let is_managed = wanted.iter().any(|owner| owner.controller == Some(true));
     let goes_with_pod = set.spec.retention.when_scaled == "Delete" && is_condemned;
     if !is_managed && goes_with_pod {
-        wanted.push(OwnerReference::controlled_by(&pods.api_version(), &pods.kind, pod));
+        wanted.push(OwnerReference::controlled_by(
+            &pods.api_version(),
+            &pods.kind,
+            pod,
+        ));
     } else if !is_managed && set.spec.retention.when_deleted == "Delete" {
-        wanted.push(OwnerReference::controlled_by(&sets.api_version(), &sets.kind, &set.metadata));
+        wanted.push(OwnerReference::controlled_by(
+            &sets.api_version(),
+            &sets.kind,
+            &set.metadata,
+        ));
     }
     let sorted = |owners: &[OwnerReference]| {
         let mut owners = owners.to_vec();

@@ -75,7 +75,8 @@ pub(crate) fn start(
         let claim = change.latest().metadata();
         let keys =
             identity::sets_of_claim(&claim.name).map(|set| ObjectKey::new(claim.namespace.clone(), set));
-        keys.filter(|key| owners.get(key).is_some()).for_each(|key| affected.add(key));
+        keys.filter(|key| owners.get(key).is_some())
+            .for_each(|key| affected.add(key));
     });
     history::queue_on_loss(revisions, "StatefulSet", queue.clone());
     let client = starter.client(NAME);
@@ -113,7 +114,9 @@ impl Reconcile for StatefulSetController {
             return Ok(Action::AwaitChange);
         };
         let selector = set.spec.selector.as_ref().filter(|selector| !selector.is_empty());
-        let Some(selector) = selector else { return Ok(Action::AwaitChange) };
+        let Some(selector) = selector else {
+            return Ok(Action::AwaitChange);
+        };
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
@@ -124,23 +127,32 @@ impl Reconcile for StatefulSetController {
         let kind = &resources::STATEFUL_SETS;
         let client = &self.control.client;
         let claimed = claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
+        let Some((owned, unclaimed)) = claimed else {
+            return Ok(Action::AwaitChange);
+        };
         let collisions = set.status.collision_count.unwrap_or(0);
         if set.metadata().deleting() {
             // The garbage collector may have deleted the revisions, and reading the history would create them again.
-            let names = (set.status.current_revision.as_str(), set.status.update_revision.as_str());
+            let names = (
+                set.status.current_revision.as_str(),
+                set.status.update_revision.as_str(),
+            );
             let plan = self.plan(&set, &owned, names, collisions, now);
             self.report(&set, &plan).await?;
             return Ok(next(&plan, now));
         }
         let tree = set.tree();
-        let revisions = self.history.of(&tree, set.metadata(), selector, collisions).await?;
+        let revisions = self
+            .history
+            .of(&tree, set.metadata(), selector, collisions)
+            .await?;
         let update = revisions.newest();
         let current = revisions.named(&set.status.current_revision).unwrap_or(update);
         let names = (current.metadata.name.as_str(), update.metadata.name.as_str());
         let mut plan = self.plan(&set, &owned, names, revisions.collisions, now);
         for (reason, text) in &plan.warnings {
-            self.control.event(set.metadata(), EventType::Warning, reason, text.clone());
+            self.control
+                .event(set.metadata(), EventType::Warning, reason, text.clone());
         }
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
         if failed.is_some() {
@@ -195,7 +207,8 @@ impl StatefulSetController {
         }
         let (client, kind) = (&self.control.client, &resources::STATEFUL_SETS);
         if let Some(position) = write_status(client, kind, set.tree(), json!(plan.status)).await? {
-            self.set_written.wrote(&set.metadata().key(), position, controller_runtime::clock::now());
+            self.set_written
+                .wrote(&set.metadata().key(), position, controller_runtime::clock::now());
         }
         Ok(())
     }
@@ -221,7 +234,11 @@ impl StatefulSetController {
                 StatefulSetAction::DeleteEnded { ordinal, .. } if unowned.contains(ordinal) => {}
                 StatefulSetAction::DeleteEnded { name, uid, .. } => ended.push((name.clone(), uid.clone())),
                 StatefulSetAction::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
-                StatefulSetAction::SetClaimOwners { ordinal, claim, owners } => {
+                StatefulSetAction::SetClaimOwners {
+                    ordinal,
+                    claim,
+                    owners,
+                } => {
                     match self.own(set, claim, owners).await {
                         Ok(true) => {}
                         // The cache is about to get the present set, which is planned for then.
@@ -270,7 +287,8 @@ impl StatefulSetController {
         pod: Option<&Value>,
     ) -> Result<(), kube::Error> {
         for template in templates {
-            self.create_claim(set, ordinal, &tree["spec"]["volumeClaimTemplates"][template]).await?;
+            self.create_claim(set, ordinal, &tree["spec"]["volumeClaimTemplates"][template])
+                .await?;
         }
         match pod {
             Some(pod) => self.control.create(set.metadata(), pod).await,
@@ -281,7 +299,11 @@ impl StatefulSetController {
     async fn label(&self, set: &CachedStatefulSet, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "labels": identity::labels(&set.metadata().name, ordinal) } });
         let path = (set.metadata().namespace.as_str(), pod, "");
-        let written = self.control.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
+        let written = self
+            .control
+            .client
+            .patch(&resources::PODS, path, PatchKind::Merge, &patch)
+            .await?;
         self.control.wrote(&set.metadata().key(), &written.metadata);
         Ok(())
     }
@@ -297,11 +319,19 @@ impl StatefulSetController {
         let place = (metadata.namespace.as_str(), "", "");
         let claim_name = claim["metadata"]["name"].as_str().unwrap_or_default();
         let pod = identity::pod_name(&metadata.name, ordinal);
-        match self.control.client.create(&resources::CLAIMS, place, &claim).await {
+        match self
+            .control
+            .client
+            .create(&resources::CLAIMS, place, &claim)
+            .await
+        {
             Ok(_) => {
-                let text =
-                    format!("Create Claim {claim_name} Pod {pod} in StatefulSet {} success", metadata.name);
-                self.control.event(metadata, EventType::Normal, "SuccessfulCreate", text);
+                let text = format!(
+                    "Create Claim {claim_name} Pod {pod} in StatefulSet {} success",
+                    metadata.name
+                );
+                self.control
+                    .event(metadata, EventType::Normal, "SuccessfulCreate", text);
                 Ok(())
             }
             Err(error) if failure::is_overtaken(&error) => Ok(()),
@@ -311,7 +341,8 @@ impl StatefulSetController {
                     metadata.name,
                     failure::message(&error)
                 );
-                self.control.event(metadata, EventType::Warning, "FailedCreate", text);
+                self.control
+                    .event(metadata, EventType::Warning, "FailedCreate", text);
                 Err(error)
             }
         }
@@ -333,7 +364,10 @@ impl StatefulSetController {
             return Ok(true);
         };
         if !owners.is_empty() {
-            match client.get_metadata(&resources::STATEFUL_SETS, namespace, &planned.name).await {
+            match client
+                .get_metadata(&resources::STATEFUL_SETS, namespace, &planned.name)
+                .await
+            {
                 Ok(live)
                     if live.metadata.uid == planned.uid && live.metadata.generation == planned.generation => {
                 }
@@ -343,7 +377,10 @@ impl StatefulSetController {
         }
         let mut tree = cached.tree.clone();
         tree["metadata"]["ownerReferences"] = json!(owners);
-        match client.update(&resources::CLAIMS, (namespace, claim, ""), &tree).await {
+        match client
+            .update(&resources::CLAIMS, (namespace, claim, ""), &tree)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(true),
         }
@@ -357,14 +394,23 @@ impl StatefulSetController {
         plan: &StatefulSetPlan,
     ) -> Result<(), kube::Error> {
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
-        let Ok(limit) = usize::try_from(limit) else { return Ok(()) };
-        let status =
-            [&set.status.current_revision, &plan.status.current_revision, &plan.status.update_revision];
+        let Ok(limit) = usize::try_from(limit) else {
+            return Ok(());
+        };
+        let status = [
+            &set.status.current_revision,
+            &plan.status.current_revision,
+            &plan.status.update_revision,
+        ];
         let in_use = |revision: &ControllerRevision| {
             let name = &revision.metadata.name;
             status.contains(&name)
-                || owned.iter().any(|pod| pod.labels().get(identity::REVISION) == Some(name))
+                || owned
+                    .iter()
+                    .any(|pod| pod.labels().get(identity::REVISION) == Some(name))
         };
-        self.history.truncate(set.metadata(), revisions, &in_use, limit).await
+        self.history
+            .truncate(set.metadata(), revisions, &in_use, limit)
+            .await
     }
 }

@@ -36,7 +36,11 @@ pub(super) enum StatefulSetAction {
     /// Create the claim of the template with this index for a pod.
     CreateClaim { ordinal: i64, template: usize },
     /// Replace the owners of a claim.
-    SetClaimOwners { ordinal: i64, claim: String, owners: Vec<OwnerReference> },
+    SetClaimOwners {
+        ordinal: i64,
+        claim: String,
+        owners: Vec<OwnerReference>,
+    },
     /// Restore the labels with the identity of a pod.
     Label { pod: String, ordinal: i64 },
     /// Create a pod of this revision.
@@ -104,7 +108,8 @@ impl<'a> StatefulSetPlanner<'a> {
     fn by_ordinal(&self) -> BTreeMap<i64, &'a Pod> {
         let set = &self.view.set.metadata.name;
         let pods = self.view.pods.iter().copied();
-        pods.filter_map(|pod| Some((ordinal(set, &pod.metadata.name)?, pod))).collect()
+        pods.filter_map(|pod| Some((ordinal(set, &pod.metadata.name)?, pod)))
+            .collect()
     }
 
     fn is_healthy(&self, pod: &Pod) -> bool {
@@ -113,7 +118,11 @@ impl<'a> StatefulSetPlanner<'a> {
 
     /// Ends the step if pods are handled one after the other.
     fn wait(&self) -> ControlFlow<()> {
-        if self.is_ordered { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if self.is_ordered {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
     /// Creates missing pods and deletes those that are too many.
@@ -155,7 +164,9 @@ impl<'a> StatefulSetPlanner<'a> {
         if pod.terminal() {
             if !pod.metadata.deleting() {
                 let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
-                self.plan.actions.push(StatefulSetAction::DeleteEnded { ordinal, name, uid });
+                self.plan
+                    .actions
+                    .push(StatefulSetAction::DeleteEnded { ordinal, name, uid });
             }
             return self.wait();
         }
@@ -166,7 +177,10 @@ impl<'a> StatefulSetPlanner<'a> {
             return ControlFlow::Break(());
         }
         if pod.labels().get(POD_NAME) != Some(&pod.metadata.name) {
-            self.plan.actions.push(StatefulSetAction::Label { pod: pod.metadata.name.clone(), ordinal });
+            self.plan.actions.push(StatefulSetAction::Label {
+                pod: pod.metadata.name.clone(),
+                ordinal,
+            });
         }
         ControlFlow::Continue(())
     }
@@ -182,7 +196,9 @@ impl<'a> StatefulSetPlanner<'a> {
         }
         self.created += 1;
         let revision = self.revision_of_new(ordinal).to_owned();
-        self.plan.actions.push(StatefulSetAction::Create { ordinal, revision });
+        self.plan
+            .actions
+            .push(StatefulSetAction::Create { ordinal, revision });
         self.wait()
     }
 
@@ -195,7 +211,11 @@ impl<'a> StatefulSetPlanner<'a> {
             None => 0,
         };
         let is_kept = ordinal < self.ordinals().start + i64::from(kept);
-        if is_kept { self.view.current } else { self.view.update }
+        if is_kept {
+            self.view.current
+        } else {
+            self.view.update
+        }
     }
 
     /// Creates the missing claims of a pod. Returns false if the claim of its predecessor is still being deleted.
@@ -255,10 +275,16 @@ impl<'a> StatefulSetPlanner<'a> {
         let set = self.view.set;
         for template in &set.spec.volume_claim_templates {
             let name = claim_name(&template.metadata.name, &set.metadata.name, ordinal);
-            let Some(claim) = (self.view.claim)(&name) else { continue };
+            let Some(claim) = (self.view.claim)(&name) else {
+                continue;
+            };
             if let Some(owners) = claim_owners(set, &pod.metadata, is_condemned, &claim) {
                 self.warn_of_controller(ordinal, &name, &claim);
-                self.plan.actions.push(StatefulSetAction::SetClaimOwners { ordinal, claim: name, owners });
+                self.plan.actions.push(StatefulSetAction::SetClaimOwners {
+                    ordinal,
+                    claim: name,
+                    owners,
+                });
             }
         }
     }
@@ -280,11 +306,19 @@ impl<'a> StatefulSetPlanner<'a> {
         let Some(bound) = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()) else {
             return self.update_next(first..ordinals.end, &pods);
         };
-        let healthy = pods.range(ordinals.clone()).filter(|(_, pod)| self.is_healthy(pod)).count();
+        let healthy = pods
+            .range(ordinals.clone())
+            .filter(|(_, pod)| self.is_healthy(pod))
+            .count();
         let replicas = self.view.set.spec.replicas;
         let unavailable = usize::try_from(replicas).unwrap_or(0).saturating_sub(healthy);
-        let bound = usize::try_from(share_of(Some(bound), replicas, false)).unwrap_or(0).max(1);
-        let old = pods.range(first..ordinals.end.max(first)).rev().map(|(_, pod)| *pod);
+        let bound = usize::try_from(share_of(Some(bound), replicas, false))
+            .unwrap_or(0)
+            .max(1);
+        let old = pods
+            .range(first..ordinals.end.max(first))
+            .rev()
+            .map(|(_, pod)| *pod);
         let old: Vec<&Pod> = old.filter(|pod| self.is_outdated(pod)).collect();
         for pod in old.into_iter().take(bound.saturating_sub(unavailable)) {
             self.replace(pod);
@@ -319,7 +353,8 @@ fn revision(pod: &Pod) -> &str {
 }
 
 fn is_available(view: &StatefulSetView<'_>, pod: &Pod) -> bool {
-    pod.available_at(view.set.spec.min_ready_seconds).is_some_and(|at| at <= view.now)
+    pod.available_at(view.set.spec.min_ready_seconds)
+        .is_some_and(|at| at <= view.now)
 }
 
 fn status(view: &StatefulSetView<'_>) -> StatefulSetStatus {

@@ -139,7 +139,13 @@ fn parallel_pods_do_not_wait() {
     check("3 parallel |", "+0' +1' +2'");
     check("3 parallel | 1'", "+0' +2'");
     check("1 parallel | 0' 1' 2'! 3'~", "-2 -1");
-    check("600 parallel | 0'!", &(1..=500).map(|at| format!("+{at}'")).collect::<Vec<_>>().join(" "));
+    check(
+        "600 parallel | 0'!",
+        &(1..=500)
+            .map(|at| format!("+{at}'"))
+            .collect::<Vec<_>>()
+            .join(" "),
+    );
 }
 
 #[test]
@@ -194,20 +200,64 @@ fn claims_are_created_and_deleted_with_their_owners() {
     check("1 claims |", json!({}), "claim 0 +0'");
     check("1 claims |", json!({ "data-web-0": {} }), "+0'");
     check("1 claims | 0'?", json!({}), "claim 0");
-    check("1 claims |", json!({ "data-web-0": { "deletionTimestamp": time(NOW) } }), "");
+    check(
+        "1 claims |",
+        json!({ "data-web-0": { "deletionTimestamp": time(NOW) } }),
+        "",
+    );
     check("1 claims | 0'!", json!({ "data-web-0": {} }), "");
-    check("1 claims deleted | 0'!", json!({ "data-web-0": {} }), "data-web-0 of set");
-    check("1 claims deleted | 0'!", json!({ "data-web-0": owned("StatefulSet", "web", "set") }), "");
-    check("1 claims | 0'!", json!({ "data-web-0": owned("StatefulSet", "web", "set") }), "data-web-0 of ");
-    check("1 claims deleted | 0'!", json!({ "data-web-0": owned("StatefulSet", "web", "earlier") }), "");
-    check("0 claims scaled | 0'!", json!({ "data-web-0": {} }), "data-web-0 of pod-0 -0");
-    check("0 claims scaled | 0'!", json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }), "-0");
+    check(
+        "1 claims deleted | 0'!",
+        json!({ "data-web-0": {} }),
+        "data-web-0 of set",
+    );
+    check(
+        "1 claims deleted | 0'!",
+        json!({ "data-web-0": owned("StatefulSet", "web", "set") }),
+        "",
+    );
+    check(
+        "1 claims | 0'!",
+        json!({ "data-web-0": owned("StatefulSet", "web", "set") }),
+        "data-web-0 of ",
+    );
+    check(
+        "1 claims deleted | 0'!",
+        json!({ "data-web-0": owned("StatefulSet", "web", "earlier") }),
+        "",
+    );
+    check(
+        "0 claims scaled | 0'!",
+        json!({ "data-web-0": {} }),
+        "data-web-0 of pod-0 -0",
+    );
+    check(
+        "0 claims scaled | 0'!",
+        json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
+        "-0",
+    );
     // The claim of the deleted pod must be gone before the next pod of this name uses it.
-    check("1 claims scaled |", json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }), "");
-    check("1 claims deleted | 0'!", json!({ "data-web-0": owned("Volume", "x", "x") }), "");
+    check(
+        "1 claims scaled |",
+        json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
+        "",
+    );
+    check(
+        "1 claims deleted | 0'!",
+        json!({ "data-web-0": owned("Volume", "x", "x") }),
+        "",
+    );
     // The policy does not wait for the pod or its predecessors to be ready.
-    check("1 claims deleted | 0'?", json!({ "data-web-0": {} }), "data-web-0 of set");
-    check("2 claims | 0' 1'!", json!({ "data-web-1": owned("StatefulSet", "web", "set") }), "data-web-1 of ");
+    check(
+        "1 claims deleted | 0'?",
+        json!({ "data-web-0": {} }),
+        "data-web-0 of set",
+    );
+    check(
+        "2 claims | 0' 1'!",
+        json!({ "data-web-1": owned("StatefulSet", "web", "set") }),
+        "data-web-1 of ",
+    );
     // A pod that is wanted again gives up its claim before it is replaced.
     check(
         "1 claims scaled | 0'x",
@@ -233,7 +283,10 @@ fn the_status_follows_the_update() {
     assert_eq!(status("3 | 0! 1! 2'"), ([3, 2, 2, 2, 1], "old".to_owned()));
     // The deletion of an old pod counts at once.
     assert_eq!(status("3 | 0! 1! 2!"), ([3, 3, 3, 2, 0], "old".to_owned()));
-    assert_eq!(status("2 ready=60 | 0'! 1'!"), ([2, 2, 0, 2, 2], "new".to_owned()));
+    assert_eq!(
+        status("2 ready=60 | 0'! 1'!"),
+        ([2, 2, 0, 2, 2], "new".to_owned())
+    );
     assert_eq!(status("2 | 0'! 1'!"), ([2, 2, 2, 2, 2], "new".to_owned()));
     let plan = planned("1 ready=60", "0'!", &json!({}));
     assert_eq!(plan.wake_at, Timestamp::from_second(NOW + 50).ok());
@@ -253,21 +306,42 @@ fn a_pod_has_a_stable_identity() {
         pod["metadata"]["labels"],
         json!({ "app": "web", POD_NAME: "web-3", identity::POD_INDEX: "3", REVISION: "web-abc" })
     );
-    assert_eq!((&pod["spec"]["hostname"], &pod["spec"]["subdomain"]), (&json!("web-3"), &json!("db")));
+    assert_eq!(
+        (&pod["spec"]["hostname"], &pod["spec"]["subdomain"]),
+        (&json!("web-3"), &json!("db"))
+    );
     assert_eq!(
         pod["spec"]["volumes"],
         json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "data-web-3" } }, { "name": "tmp", "emptyDir": {} }])
     );
     assert_eq!(identity::ordinal("web", "web-12"), Some(12));
-    for other in ["web", "web-", "web-x", "web-+1", "web-1-2", "other-1", "web-99999999999"] {
+    for other in [
+        "web",
+        "web-",
+        "web-x",
+        "web-+1",
+        "web-1-2",
+        "other-1",
+        "web-99999999999",
+    ] {
         assert_eq!(identity::ordinal("web", other), None, "{other}");
     }
 }
 
 #[test]
 fn a_step_is_small_however_large_the_set_is() {
-    assert_eq!(planned("2147483647 parallel start=2147483647", "", &json!({})).actions.len(), 500);
-    assert_eq!(planned("2147483647 parallel templates=2000", "", &json!({})).actions.len(), 3 * 2001);
+    assert_eq!(
+        planned("2147483647 parallel start=2147483647", "", &json!({}))
+            .actions
+            .len(),
+        500
+    );
+    assert_eq!(
+        planned("2147483647 parallel templates=2000", "", &json!({}))
+            .actions
+            .len(),
+        3 * 2001
+    );
 }
 
 #[test]
@@ -286,9 +360,15 @@ fn a_claim_that_is_being_deleted_or_has_another_controller_is_reported() {
             .map(|(reason, _)| *reason)
             .collect()
     };
-    assert_eq!(reasons("1 claims", json!({ "deletionTimestamp": time(NOW) })), ["FailedCreate"]);
+    assert_eq!(
+        reasons("1 claims", json!({ "deletionTimestamp": time(NOW) })),
+        ["FailedCreate"]
+    );
     let owned = |uid: &str| json!({ "ownerReferences": [{ "apiVersion": "v1", "kind": "K", "name": "k", "uid": uid, "controller": true }] });
-    assert_eq!(reasons("1 claims deleted", owned("other")), ["ConflictingController"]);
+    assert_eq!(
+        reasons("1 claims deleted", owned("other")),
+        ["ConflictingController"]
+    );
     assert!(
         reasons("1 claims", owned("other")).is_empty()
             && reasons("1 claims deleted", owned("set")).is_empty()

@@ -35,7 +35,9 @@ impl FakeApi {
             let api = api.clone();
             async move {
                 let (code, text) = api.answer(request).await;
-                let response = Response::builder().status(code).body(Body::from(text.into_bytes()));
+                let response = Response::builder()
+                    .status(code)
+                    .body(Body::from(text.into_bytes()));
                 Ok::<_, Infallible>(response.unwrap())
             }
         });
@@ -49,12 +51,22 @@ impl FakeApi {
 
     /// Null if the object does not exist.
     pub(super) fn get(&self, resource: &str, name: &str) -> Value {
-        self.0.borrow().objects.get(&(resource.to_owned(), name.to_owned())).cloned().unwrap_or_default()
+        self.0
+            .borrow()
+            .objects
+            .get(&(resource.to_owned(), name.to_owned()))
+            .cloned()
+            .unwrap_or_default()
     }
 
     pub(super) fn all(&self, resource: &str) -> Vec<Value> {
         let state = self.0.borrow();
-        state.objects.iter().filter(|((kind, _), _)| kind == resource).map(|(_, one)| one.clone()).collect()
+        state
+            .objects
+            .iter()
+            .filter(|((kind, _), _)| kind == resource)
+            .map(|(_, one)| one.clone())
+            .collect()
     }
 
     /// Changes an object, or creates it. Pods and claims are in the namespace `a`.
@@ -62,14 +74,23 @@ impl FakeApi {
         let mut object = self.get(resource, name);
         let version = (self.0.borrow().changes.len() + 1).to_string();
         if object.is_null() {
-            let namespace = if ["pods", "persistentvolumeclaims"].contains(&resource) { "a" } else { "" };
+            let namespace = if ["pods", "persistentvolumeclaims"].contains(&resource) {
+                "a"
+            } else {
+                ""
+            };
             object = json!({ "metadata": { "name": name, "namespace": namespace, "uid": version } });
         }
         merge(&mut object, patch);
         object["metadata"]["resourceVersion"] = version.into();
         self.0.send_modify(|state| {
-            state.objects.insert((resource.to_owned(), name.to_owned()), object.clone());
-            state.changes.push((resource.to_owned(), json!({ "type": "MODIFIED", "object": object })));
+            state
+                .objects
+                .insert((resource.to_owned(), name.to_owned()), object.clone());
+            state.changes.push((
+                resource.to_owned(),
+                json!({ "type": "MODIFIED", "object": object }),
+            ));
         });
         object
     }
@@ -78,7 +99,10 @@ impl FakeApi {
         self.0.send_modify(|state| {
             if let Some(mut object) = state.objects.remove(&(resource.to_owned(), name.to_owned())) {
                 object["metadata"]["resourceVersion"] = (state.changes.len() + 1).to_string().into();
-                state.changes.push((resource.to_owned(), json!({ "type": "DELETED", "object": object })));
+                state.changes.push((
+                    resource.to_owned(),
+                    json!({ "type": "DELETED", "object": object }),
+                ));
             }
         });
     }
@@ -86,18 +110,31 @@ impl FakeApi {
     async fn answer(&self, request: Request<Body>) -> (u16, String) {
         let (parts, body) = request.into_parts();
         let body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-        let mut words: Vec<&str> =
-            parts.uri.path().split('/').skip_while(|word| !word.starts_with('v')).skip(1).collect();
+        let mut words: Vec<&str> = parts
+            .uri
+            .path()
+            .split('/')
+            .skip_while(|word| !word.starts_with('v'))
+            .skip(1)
+            .collect();
         if words.len() > 2 && words[0] == "namespaces" {
             words.drain(..2);
         }
         if words.is_empty() {
             // Discovery lists the resources that have objects.
-            let resources =
-                Vec::from_iter(self.0.borrow().objects.keys().map(|(name, _)| json!({ "name": name })));
+            let resources = Vec::from_iter(
+                self.0
+                    .borrow()
+                    .objects
+                    .keys()
+                    .map(|(name, _)| json!({ "name": name })),
+            );
             return (200, json!({ "resources": resources }).to_string());
         }
-        let (resource, name) = (words[0], words.get(1).copied().unwrap_or(str_at(&body, "metadata.name")));
+        let (resource, name) = (
+            words[0],
+            words.get(1).copied().unwrap_or(str_at(&body, "metadata.name")),
+        );
         let mut query = parts.uri.query().unwrap_or_default().split('&');
         if let Some(from) = query.find_map(|part| part.strip_prefix("resourceVersion=")) {
             return (200, self.watch(resource, from.parse().unwrap()).await);
@@ -109,8 +146,10 @@ impl FakeApi {
             )
         };
         let (stored, version) = (self.get(resource, name), &body["metadata"]["resourceVersion"]);
-        let (has_no_quorum, position) =
-            (self.0.borrow().has_no_quorum, self.0.borrow().changes.len().to_string());
+        let (has_no_quorum, position) = (
+            self.0.borrow().has_no_quorum,
+            self.0.borrow().changes.len().to_string(),
+        );
         let answer = match parts.method {
             Method::GET if name.is_empty() => {
                 json!({ "metadata": { "resourceVersion": position }, "items": self.all(resource) })
@@ -123,9 +162,11 @@ impl FakeApi {
                 return failure(409, "Conflict");
             }
             Method::GET => stored,
-            Method::POST => {
-                self.merge(resource, name, json!({ "spec": { "nodeName": body["target"]["name"] } }))
-            }
+            Method::POST => self.merge(
+                resource,
+                name,
+                json!({ "spec": { "nodeName": body["target"]["name"] } }),
+            ),
             Method::DELETE => {
                 self.delete(resource, name);
                 stored
@@ -142,7 +183,14 @@ impl FakeApi {
             let changes = state.changes[from..].iter().filter(|(kind, _)| kind == resource);
             changes.map(|(_, event)| event.to_string() + "\n").collect()
         };
-        lines(&self.0.subscribe().wait_for(|state| !lines(state).is_empty()).await.unwrap())
+        lines(
+            &self
+                .0
+                .subscribe()
+                .wait_for(|state| !lines(state).is_empty())
+                .await
+                .unwrap(),
+        )
     }
 }
 

@@ -19,7 +19,11 @@ fn add_user(api: &FakeApi, name: &str, node: &str, source: Value) {
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "claimRef": { "namespace": "a", "name": name } });
     api.merge("persistentvolumes", name, json!({ "spec": spec }));
     api.merge("persistentvolumes", name, json!({ "spec": source }));
-    api.merge("persistentvolumeclaims", name, json!({ "spec": { "volumeName": name } }));
+    api.merge(
+        "persistentvolumeclaims",
+        name,
+        json!({ "spec": { "volumeName": name } }),
+    );
     let mut spec = using(name);
     spec["nodeName"] = node.into();
     api.merge("pods", name, json!({ "spec": spec }));
@@ -33,8 +37,11 @@ fn cluster() -> FakeApi {
 
 /// The nodes of all attachments.
 fn attached(api: &FakeApi) -> String {
-    let mut nodes: Vec<String> =
-        api.all("volumeattachments").iter().map(|one| str_at(one, "spec.nodeName").to_owned()).collect();
+    let mut nodes: Vec<String> = api
+        .all("volumeattachments")
+        .iter()
+        .map(|one| str_at(one, "spec.nodeName").to_owned())
+        .collect();
     nodes.sort();
     nodes.join(" ")
 }
@@ -45,7 +52,11 @@ async fn mount(api: &FakeApi, node: &str) -> String {
     pass(2).await;
     let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
     api.merge("nodes", node, json!({ "status": { "volumesInUse": [ID] } }));
-    api.merge("volumeattachments", &name, json!({ "status": { "attached": true } }));
+    api.merge(
+        "volumeattachments",
+        &name,
+        json!({ "status": { "attached": true } }),
+    );
     api.merge("pods", "db", json!({ "status": { "phase": "Running" } }));
     pass(2).await;
     assert_eq!(api.get("nodes", node)["status"]["volumesAttached"][0]["name"], ID);
@@ -63,7 +74,10 @@ async fn a_node_that_registers_again_keeps_its_disk() {
     add_node(&api, "one");
     pass(3600).await;
     assert_eq!(api.get("volumeattachments", &name), before);
-    assert_eq!(api.get("nodes", "one")["status"]["volumesAttached"][0]["name"], ID);
+    assert_eq!(
+        api.get("nodes", "one")["status"]["volumesAttached"][0]["name"],
+        ID
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,13 +139,21 @@ async fn volumes_of_one_disk_take_turns() {
         assert_eq!(api.all("volumeattachments").len(), expect, "{first}");
         if expect == 1 {
             assert!(
-                api.all("events").iter().any(|event| str_at(event, "message").starts_with("Multi-Attach"))
+                api.all("events")
+                    .iter()
+                    .any(|event| str_at(event, "message").starts_with("Multi-Attach"))
             );
             // The attachment outlives its volume.
             let holder = attached(&api);
-            ["persistentvolumes", "pods"].into_iter().for_each(|resource| api.delete(resource, &holder));
+            ["persistentvolumes", "pods"]
+                .into_iter()
+                .for_each(|resource| api.delete(resource, &holder));
             pass(60).await;
-            assert_eq!(attached(&api), if holder == "one" { "two" } else { "one" }, "{first}");
+            assert_eq!(
+                attached(&api),
+                if holder == "one" { "two" } else { "one" },
+                "{first}"
+            );
         }
     }
 }
@@ -142,7 +164,11 @@ async fn volumes_of_one_disk_share_the_attachment_of_a_node() {
     let _leading = lead(&api, &CONTROLLERS);
     let name = mount(&api, "one").await;
     // An earlier version has created it.
-    let before = api.merge("volumeattachments", &name, json!({ "metadata": { "annotations": null } }));
+    let before = api.merge(
+        "volumeattachments",
+        &name,
+        json!({ "metadata": { "annotations": null } }),
+    );
     add_user(&api, "copy", "one", of_driver());
     add_user(&api, "far", "two", of_driver());
     pass(2).await;
@@ -171,7 +197,9 @@ async fn a_node_stops_listing_a_disk_whose_attachment_is_gone() {
     let name = mount(&api, "one").await;
     drop(leading);
     pass(1).await;
-    ["pods", "persistentvolumes"].into_iter().for_each(|resource| api.delete(resource, "db"));
+    ["pods", "persistentvolumes"]
+        .into_iter()
+        .for_each(|resource| api.delete(resource, "db"));
     api.delete("volumeattachments", &name);
     let _leading = lead(&api, &CONTROLLERS);
     pass(60).await;
@@ -196,15 +224,28 @@ async fn a_waiting_pod_learns_who_has_the_disk_and_gets_it_when_that_pod_has_end
     pass(60).await;
     assert_eq!(attached(&api), "two");
     let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
-    api.merge("volumeattachments", &name, json!({ "status": { "attachError": { "message": "no room" } } }));
+    api.merge(
+        "volumeattachments",
+        &name,
+        json!({ "status": { "attachError": { "message": "no room" } } }),
+    );
     pass(2).await;
-    assert!(has_event(&api, "far", r#"AttachVolume.Attach failed for volume "db" : no room"#));
+    assert!(has_event(
+        &api,
+        "far",
+        r#"AttachVolume.Attach failed for volume "db" : no room"#
+    ));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_disk_reaches_each_node_although_one_fails() {
     let (api, faults) = (cluster(), Faults::default());
-    add_user(&api, "db", "one", json!({ "accessModes": ["ReadWriteMany"], "fc": { "wwids": ["a"] } }));
+    add_user(
+        &api,
+        "db",
+        "one",
+        json!({ "accessModes": ["ReadWriteMany"], "fc": { "wwids": ["a"] } }),
+    );
     add_pod(&api, "far", "two", using("db"));
     faults.refuse(Some("PATCH /api/v1/nodes/one/status"));
     let _leading = faults.lead(&api, ControllerName::AttachDetach);
@@ -217,7 +258,11 @@ async fn a_shared_disk_reaches_each_node_although_one_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_driver_or_a_node_may_do_without_attachments() {
     let api = cluster();
-    api.merge("csidrivers", "disks.example", json!({ "spec": { "attachRequired": false } }));
+    api.merge(
+        "csidrivers",
+        "disks.example",
+        json!({ "spec": { "attachRequired": false } }),
+    );
     add_user(&api, "db", "one", of_driver());
     api.merge("nodes", "two", json!({ "metadata": { "annotations": null } }));
     add_user(&api, "far", "two", json!({ "fc": { "wwids": ["a"] } }));

@@ -38,14 +38,24 @@ fn start_scheduler(api: &FakeApi) -> DropGuard {
 
 fn start_with(client: &kube::Client, config: SchedulerConfig) -> DropGuard {
     let cancel = CancellationToken::new();
-    tokio::spawn(run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), cancel.clone()));
+    tokio::spawn(run(
+        |_| client.clone(),
+        config,
+        0,
+        crate::ControllerMetrics::default(),
+        cancel.clone(),
+    ));
     cancel.drop_guard()
 }
 
 /// Binds the claim to a volume in a zone. The scheduler sees the claim first.
 async fn provision(api: &FakeApi, zone: &str) {
     let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
-    api.merge(CLAIMS, "data", json!({ "metadata": bound, "spec": { "volumeName": "made" } }));
+    api.merge(
+        CLAIMS,
+        "data",
+        json!({ "metadata": bound, "spec": { "volumeName": "made" } }),
+    );
     pass(2).await;
     let term = json!({ "matchExpressions": [{ "key": "zone", "operator": "In", "values": [zone] }] });
     let spec = json!({ "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } });
@@ -71,7 +81,10 @@ async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({}));
     pass(5).await;
-    let other = match api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].as_str().unwrap() {
+    let other = match api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE]
+        .as_str()
+        .unwrap()
+    {
         "east" => "west",
         _ => "east",
     };
@@ -84,10 +97,16 @@ async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
-    assert_eq!(api.get("pods", "db")["status"], json!({ "nominatedNodeName": "east" }));
+    assert_eq!(
+        api.get("pods", "db")["status"],
+        json!({ "nominatedNodeName": "east" })
+    );
     api.delete("nodes", "east");
     pass(30).await;
-    assert_eq!(api.get("pods", "db")["status"]["conditions"][0]["status"], "False");
+    assert_eq!(
+        api.get("pods", "db")["status"]["conditions"][0]["status"],
+        "False"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,7 +137,11 @@ async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
 
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
-    for (seconds, expected) in [(5, "was deleted"), (5, "provisioning failed"), (600, "timed out waiting")] {
+    for (seconds, expected) in [
+        (5, "was deleted"),
+        (5, "provisioning failed"),
+        (600, "timed out waiting"),
+    ] {
         let api = FakeApi::new();
         add_waiting_pod(&api, json!({}));
         let proxy = Proxy::to(&api);
@@ -149,7 +172,11 @@ async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
-    api.merge("pods", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    api.merge(
+        "pods",
+        "db",
+        json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+    );
     pass(5).await;
     provision(&api, "east").await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], Value::Null);

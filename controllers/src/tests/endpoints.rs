@@ -15,7 +15,11 @@ fn start(api: &FakeApi) -> Spy {
         "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": { "app": "web" },
         "ports": [{ "port": 80, "protocol": "TCP", "targetPort": 80 }],
     });
-    api.merge("services", "web", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
+    api.merge(
+        "services",
+        "web",
+        json!({ "metadata": { "namespace": "a" }, "spec": spec }),
+    );
     Spy::lead(api, only(&[ControllerName::Endpoints]))
 }
 
@@ -50,7 +54,10 @@ async fn what_another_client_changes_or_deletes_is_restored() {
     let spy = start(&api);
     pass(5).await;
     let (first, subsets) = (slice(&api), api.get("endpoints", "web")["subsets"].clone());
-    assert_eq!((list_at(&first, "endpoints").len(), subsets.is_array()), (1, true));
+    assert_eq!(
+        (list_at(&first, "endpoints").len(), subsets.is_array()),
+        (1, true)
+    );
     let name = str_at(&first, "metadata.name");
     api.merge("endpointslices", name, json!({ "endpoints": [] }));
     // Without its label, only the name says that the object was the controller's.
@@ -98,7 +105,10 @@ async fn a_failed_write_causes_an_event_unless_the_namespace_terminates() {
         pass(1).await;
         for reason in ["FailedToUpdateEndpointSlices", "FailedToCreateEndpoint"] {
             // While time stands still, two events get one name, and the second is sent again.
-            let stored = api.all("events").into_iter().filter(|event| event["reason"] == reason);
+            let stored = api
+                .all("events")
+                .into_iter()
+                .filter(|event| event["reason"] == reason);
             assert_eq!(stored.count(), expect, "{cause} {reason}");
         }
     }
@@ -109,7 +119,11 @@ async fn a_failure_in_one_family_does_not_hold_back_the_other() {
     let api = FakeApi::new();
     add_pod(&api, 1, "n");
     let spy = start(&api);
-    api.merge("services", "web", json!({ "spec": { "ipFamilies": ["IPv4", "IPv6"] } }));
+    api.merge(
+        "services",
+        "web",
+        json!({ "spec": { "ipFamilies": ["IPv4", "IPv6"] } }),
+    );
     spy.answer(|call| (call.body["addressType"] == "IPv4").then(|| refusal(403, "Forbidden")));
     pass(1).await;
     assert_eq!(slice(&api)["addressType"], "IPv6");
@@ -118,14 +132,23 @@ async fn a_failure_in_one_family_does_not_hold_back_the_other() {
 #[tokio::test(start_paused = true)]
 async fn addresses_that_are_not_mirrored_cause_events() {
     let api = FakeApi::new();
-    let ips = (0..=1000).map(|number| format!("fd00::{number}")).chain(["none".to_owned()]);
+    let ips = (0..=1000)
+        .map(|number| format!("fd00::{number}"))
+        .chain(["none".to_owned()]);
     let subset = json!({ "addresses": Vec::from_iter(ips.map(|ip| json!({ "ip": ip }))) });
     api.merge("services", "db", json!({ "metadata": { "namespace": "a" } }));
-    api.merge("endpoints", "db", json!({ "metadata": { "namespace": "a" }, "subsets": [subset] }));
+    api.merge(
+        "endpoints",
+        "db",
+        json!({ "metadata": { "namespace": "a" }, "subsets": [subset] }),
+    );
     let spy = Spy::lead(&api, only(&[ControllerName::Endpoints]));
     pass(1).await;
     let invalid = spy.events("InvalidIPAddress");
-    assert_eq!(invalid, ["Skipped 1 invalid IP addresses when mirroring to EndpointSlices"]);
+    assert_eq!(
+        invalid,
+        ["Skipped 1 invalid IP addresses when mirroring to EndpointSlices"]
+    );
     assert!(spy.events("TooManyAddressesToMirror")[0].ends_with(" 2 addresses were skipped"));
 }
 
@@ -141,15 +164,23 @@ async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
     let served = async || {
         pass(5).await;
         let slice = slice(&api);
-        let hints = list_at(&slice, "endpoints").iter().map(|one| &one["hints"]["forZones"][0]["name"]);
+        let hints = list_at(&slice, "endpoints")
+            .iter()
+            .map(|one| &one["hints"]["forZones"][0]["name"]);
         hints.map(|zone| zone.as_str().unwrap_or("-")).collect::<String>()
     };
     let annotate = |mode: &str| {
         let spec = json!({ "trafficDistribution": "PreferSameZone" });
-        api.merge("services", "web", json!({ "metadata": { "annotations": { MODE: mode } }, "spec": spec }));
+        api.merge(
+            "services",
+            "web",
+            json!({ "metadata": { "annotations": { MODE: mode } }, "spec": spec }),
+        );
     };
     ["a", "b"].into_iter().for_each(|name| set_node(name, "2"));
-    (1..).zip(["a", "a", "a", "b"]).for_each(|(number, node)| add_pod(&api, number, node));
+    (1..)
+        .zip(["a", "a", "a", "b"])
+        .for_each(|(number, node)| add_pod(&api, number, node));
     let spy = start(&api);
     annotate("Auto");
     assert_eq!(served().await, "baab");
@@ -165,8 +196,14 @@ async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
     annotate("Disabled");
     assert_eq!(served().await, "aaab");
     let warnings = spy.events("TopologyAwareHintsDisabled");
-    assert!(warnings[0].starts_with("Insufficient Node information"), "{warnings:?}");
-    assert_eq!(warnings[1..], ["Topology Aware Hints has been disabled, addressType: IPv4"]);
+    assert!(
+        warnings[0].starts_with("Insufficient Node information"),
+        "{warnings:?}"
+    );
+    assert_eq!(
+        warnings[1..],
+        ["Topology Aware Hints has been disabled, addressType: IPv4"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,7 +215,10 @@ async fn a_burst_of_new_pods_is_combined_and_a_lost_pod_is_not() {
         tokio::time::sleep(std::time::Duration::from_millis(220)).await;
         let subsets = api.get("endpoints", "web")["subsets"].take();
         [
-            api.all("endpointslices").iter().map(|slice| list_at(slice, "endpoints").len()).sum(),
+            api.all("endpointslices")
+                .iter()
+                .map(|slice| list_at(slice, "endpoints").len())
+                .sum(),
             list_at(&subsets[0], "addresses").len(),
         ]
     };

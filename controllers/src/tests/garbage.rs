@@ -49,7 +49,11 @@ async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_delete
     pass(40).await;
     assert!(api.get("events", "stray").is_null());
     let owners = [reference("absent", "unknown"), reference("owner", "known")];
-    api.merge("events", "dependent", json!({ "metadata": { "ownerReferences": owners } }));
+    api.merge(
+        "events",
+        "dependent",
+        json!({ "metadata": { "ownerReferences": owners } }),
+    );
     pass(10).await;
     assert!(!api.get("events", "dependent").is_null());
 }
@@ -73,7 +77,10 @@ async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
     });
     pass(30).await;
     assert!(api.get("pots", "stray").is_null() && !api.get("pots", "panicking").is_null());
-    assert_eq!(api.get("pots", "owner")["metadata"]["finalizers"], json!(["orphan"]));
+    assert_eq!(
+        api.get("pots", "owner")["metadata"]["finalizers"],
+        json!(["orphan"])
+    );
     assert_eq!(api.all("events")[0]["reason"], "SetAside");
 }
 
@@ -84,8 +91,13 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
     let (has_lids, now_has_lids) = watch::channel(false);
     let _leading = collect(&api, move |path| match path {
         VERSION => {
-            let names = [DEFINITIONS, "pots"].into_iter().chain(now_has_lids.borrow().then_some("lids"));
-            Some((200, json!({ "resources": names.map(resource).collect::<Vec<_>>() })))
+            let names = [DEFINITIONS, "pots"]
+                .into_iter()
+                .chain(now_has_lids.borrow().then_some("lids"));
+            Some((
+                200,
+                json!({ "resources": names.map(resource).collect::<Vec<_>>() }),
+            ))
         }
         _ => path.ends_with("/lids").then(|| failure(500)),
     });
@@ -102,7 +114,12 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
         let leaving = json!({ "deletionTimestamp": "2020-01-01T00:00:00Z", "finalizers": [finalizer] });
         api.merge("pots", finalizer, json!({ "metadata": leaving }));
     };
-    let waiting = || api.all("pots").iter().filter(|pot| pot["metadata"]["finalizers"].is_array()).count();
+    let waiting = || {
+        api.all("pots")
+            .iter()
+            .filter(|pot| pot["metadata"]["finalizers"].is_array())
+            .count()
+    };
 
     has_lids.send_replace(true);
     define(1).await;
@@ -148,6 +165,9 @@ async fn a_dependent_is_orphaned_although_its_watch_reports_it_after_the_owner_h
 
     is_stalled.send_replace(false);
     pass(60).await;
-    assert_eq!(api.get("lids", "before")["metadata"]["ownerReferences"], json!([]));
+    assert_eq!(
+        api.get("lids", "before")["metadata"]["ownerReferences"],
+        json!([])
+    );
     assert!(api.get("lids", "after").is_null());
 }

@@ -21,7 +21,11 @@ impl TokenGenerator for Signer {
 
 impl CsrAuthority for Signer {
     fn read(&self, _: &Value) -> Result<CsrContents, String> {
-        Ok(CsrContents { common_name: "system:node:n".to_owned(), is_kubelet_client: true, refusal: None })
+        Ok(CsrContents {
+            common_name: "system:node:n".to_owned(),
+            is_kubelet_client: true,
+            refusal: None,
+        })
     }
 
     fn sign(&self, _: &Value, _: jiff::Timestamp) -> Result<String, String> {
@@ -32,7 +36,11 @@ impl CsrAuthority for Signer {
 /// Runs the controller for tokens with an account that lists the old tokens `guarded` and `plain`.
 fn lead_tokens(api: &FakeApi) -> Spy {
     let secrets = json!([{ "name": "guarded" }, { "name": "plain" }]);
-    api.merge("serviceaccounts", "robot", json!({ "metadata": { "namespace": "a" }, "secrets": secrets }));
+    api.merge(
+        "serviceaccounts",
+        "robot",
+        json!({ "metadata": { "namespace": "a" }, "secrets": secrets }),
+    );
     for name in ["guarded", "plain"] {
         let metadata = json!({
             "namespace": "a", "creationTimestamp": "2020-01-01T00:00:00Z",
@@ -43,7 +51,10 @@ fn lead_tokens(api: &FakeApi) -> Spy {
     }
     Spy::lead(
         api,
-        ControllerOptions { tokens: Some(Arc::new(Signer)), ..only(&[ControllerName::ServiceAccountToken]) },
+        ControllerOptions {
+            tokens: Some(Arc::new(Signer)),
+            ..only(&[ControllerName::ServiceAccountToken])
+        },
     )
 }
 
@@ -54,7 +65,10 @@ async fn a_deleted_token_is_removed_from_its_account() {
     pass(1).await;
     api.delete("secrets", "plain");
     pass(1).await;
-    assert_eq!(api.get("serviceaccounts", "robot")["secrets"], json!([{ "name": "guarded" }]));
+    assert_eq!(
+        api.get("serviceaccounts", "robot")["secrets"],
+        json!([{ "name": "guarded" }])
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,7 +81,10 @@ async fn each_unused_token_is_marked_after_a_year_of_records() {
         spy.answer(|call| call.path.ends_with("/guarded").then(|| refusal(403, "Forbidden")));
         pass(1).await;
         let labels = &api.get("secrets", "plain")["metadata"]["labels"];
-        assert_eq!(labels["kubernetes.io/legacy-token-invalid-since"], expect, "{since}");
+        assert_eq!(
+            labels["kubernetes.io/legacy-token-invalid-since"], expect,
+            "{since}"
+        );
     }
 }
 
@@ -76,7 +93,11 @@ async fn a_bootstrap_token_is_deleted_when_it_expires() {
     let api = FakeApi::new();
     let data = json!({ "expiration": STANDARD.encode("2026-01-01T00:00:30Z") });
     for name in ["kube-system", "other"] {
-        api.merge("secrets", name, json!({ "metadata": { "namespace": name }, "data": data }));
+        api.merge(
+            "secrets",
+            name,
+            json!({ "metadata": { "namespace": name }, "data": data }),
+        );
     }
     let _spy = Spy::lead(&api, only(&[ControllerName::TokenCleaner]));
     pass(25).await;
@@ -92,12 +113,16 @@ async fn a_request_of_a_node_is_approved_when_its_requester_has_the_permission()
     for (name, user) in [("first", "bootstrap"), ("renewal", "system:node:n")] {
         api.merge(REQUESTS, name, json!({ "spec": { "username": user } }));
     }
-    let options =
-        ControllerOptions { certificates: Some(Arc::new(Signer)), ..only(&[ControllerName::Certificates]) };
+    let options = ControllerOptions {
+        certificates: Some(Arc::new(Signer)),
+        ..only(&[ControllerName::Certificates])
+    };
     let spy = Spy::lead(&api, options);
-    for (seconds, permission, expect) in
-        [(1, "", [false, false]), (4, "selfnodeclient", [false, true]), (20, "nodeclient", [true, true])]
-    {
+    for (seconds, permission, expect) in [
+        (1, "", [false, false]),
+        (4, "selfnodeclient", [false, true]),
+        (20, "nodeclient", [true, true]),
+    ] {
         spy.answer(move |call| {
             let is_allowed = call.body["spec"]["resourceAttributes"]["subresource"] == permission;
             let is_review = call.path.ends_with("/subjectaccessreviews");
@@ -113,7 +138,11 @@ async fn a_request_of_a_node_is_approved_when_its_requester_has_the_permission()
 async fn the_rules_of_each_aggregated_role_are_applied_by_force() {
     let api = FakeApi::new();
     let rules = json!([{ "verbs": ["get"] }]);
-    api.merge("clusterroles", "part", json!({ "metadata": { "labels": { "a": "b" } }, "rules": rules }));
+    api.merge(
+        "clusterroles",
+        "part",
+        json!({ "metadata": { "labels": { "a": "b" } }, "rules": rules }),
+    );
     for name in ["guarded", "plain"] {
         let rule = json!({ "clusterRoleSelectors": [{ "matchLabels": { "a": "b" } }] });
         api.merge("clusterroles", name, json!({ "aggregationRule": rule }));
@@ -122,7 +151,10 @@ async fn the_rules_of_each_aggregated_role_are_applied_by_force() {
     spy.answer(|call| call.path.ends_with("/guarded").then(|| refusal(403, "Forbidden")));
     pass(1).await;
     let call = &spy.writes("/plain")[0];
-    assert!(call.content_type.contains("apply-patch") && call.query.contains("force=true"), "{call:?}");
+    assert!(
+        call.content_type.contains("apply-patch") && call.query.contains("force=true"),
+        "{call:?}"
+    );
     let expect = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": { "name": "plain" }, "rules": rules,
@@ -146,7 +178,11 @@ async fn a_deleted_range_is_released_when_no_service_needs_it() {
         );
         for (address, manager) in [("10.0.0.5", "ipallocator.k8s.io"), ("10.0.0.200", "another")] {
             let labels = json!({ "ipaddress.kubernetes.io/managed-by": manager });
-            api.merge("ipaddresses", address, json!({ "metadata": { "labels": labels } }));
+            api.merge(
+                "ipaddresses",
+                address,
+                json!({ "metadata": { "labels": labels } }),
+            );
         }
         let spy = Spy::lead(&api, only(&[ControllerName::ServiceCidr]));
         // The API in memory has no strategic merge patch.
@@ -159,7 +195,11 @@ async fn a_deleted_range_is_released_when_no_service_needs_it() {
         if is_address_freed {
             api.delete("ipaddresses", "10.0.0.5");
         } else {
-            api.merge("servicecidrs", "new", json!({ "spec": { "cidrs": ["10.0.0.0/25"] } }));
+            api.merge(
+                "servicecidrs",
+                "new",
+                json!({ "spec": { "cidrs": ["10.0.0.0/25"] } }),
+            );
         }
         pass(2).await;
         assert!(spy.writes("/old").iter().any(is_release), "{is_address_freed}");
@@ -169,7 +209,11 @@ async fn a_deleted_range_is_released_when_no_service_needs_it() {
 #[tokio::test(start_paused = true)]
 async fn a_range_that_cannot_become_ready_gets_an_event() {
     let api = FakeApi::new();
-    api.merge("servicecidrs", "new", json!({ "spec": { "cidrs": ["10.0.0.0/24"] } }));
+    api.merge(
+        "servicecidrs",
+        "new",
+        json!({ "spec": { "cidrs": ["10.0.0.0/24"] } }),
+    );
     let spy = Spy::lead(&api, only(&[ControllerName::ServiceCidr]));
     spy.answer(|call| call.path.ends_with("/status").then(|| refusal(403, "Forbidden")));
     pass(1).await;

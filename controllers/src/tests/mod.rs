@@ -26,7 +26,10 @@ use crate::{ControllerName, ControllerOptions};
 /// Runs controllers until the result is dropped.
 fn lead(api: &FakeApi, controllers: &[ControllerName]) -> DropGuard {
     let (options, cancel) = (
-        ControllerOptions { controllers: controllers.to_vec(), ..ControllerOptions::new(String::new()) },
+        ControllerOptions {
+            controllers: controllers.to_vec(),
+            ..ControllerOptions::new(String::new())
+        },
         CancellationToken::new(),
     );
     tokio::spawn(crate::run(|_| api.client(), options, cancel.clone()));

@@ -28,7 +28,11 @@ fn register(api: &FakeApi, name: &str) {
     add_node(api, name);
     let taints = json!([{ "key": "node.kubernetes.io/not-ready", "effect": "NoSchedule" }]);
     let labels = json!({ "kubernetes.io/os": "linux" });
-    api.merge("nodes", name, json!({ "metadata": { "labels": labels }, "spec": { "taints": taints } }));
+    api.merge(
+        "nodes",
+        name,
+        json!({ "metadata": { "labels": labels }, "spec": { "taints": taints } }),
+    );
 }
 
 const PAST: &str = "2001-01-01T00:00:00Z";
@@ -47,9 +51,15 @@ async fn a_new_node_costs_one_write() {
     pass(10).await;
     assert_eq!(spy.writes("/nodes").len(), 1, "{:?}", spy.writes("/nodes"));
     let node = api.get("nodes", "n");
-    assert_eq!((&node["spec"]["taints"], &node["spec"]["podCIDR"]), (&json!([]), &json!("10.244.0.0/24")));
+    assert_eq!(
+        (&node["spec"]["taints"], &node["spec"]["podCIDR"]),
+        (&json!([]), &json!("10.244.0.0/24"))
+    );
     assert_eq!(node["metadata"]["labels"]["beta.kubernetes.io/os"], "linux");
-    assert_eq!(node["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"], "0");
+    assert_eq!(
+        node["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"],
+        "0"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +73,10 @@ async fn refused_labels_hold_back_neither_the_taints_nor_the_range() {
     });
     pass(5).await;
     let spec = &api.get("nodes", "n")["spec"];
-    assert_eq!((&spec["taints"], &spec["podCIDR"]), (&json!([]), &json!("10.244.0.0/24")));
+    assert_eq!(
+        (&spec["taints"], &spec["podCIDR"]),
+        (&json!([]), &json!("10.244.0.0/24"))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +92,12 @@ async fn the_work_for_a_failed_node_does_not_grow_with_the_failed_nodes() {
     pass(1).await;
     let page = spy.metrics.page();
     let prefix = "workqueue_work_duration_seconds_count{name=\"node_lifecycle_controller\"} ";
-    let passes: usize = page.lines().find_map(|line| line.strip_prefix(prefix)).unwrap().parse().unwrap();
+    let passes: usize = page
+        .lines()
+        .find_map(|line| line.strip_prefix(prefix))
+        .unwrap()
+        .parse()
+        .unwrap();
     // A pass over all failed nodes for each failure would add 30 for each node.
     assert!(passes < 12 * NODES, "{passes}");
     spy.assert_metrics(&["node_collector_unhealthy_nodes_in_zone{zone=\"\"} 60"]);
@@ -94,10 +112,16 @@ async fn neither_the_clock_of_a_node_nor_the_deletion_of_its_lease_changes_its_g
     }
     let _spy = Spy::lead(&api, only(&[NodeLifecycle]));
     pass(30).await;
-    assert_eq!([readiness(&api, "behind"), readiness(&api, "ahead")], ["True", "True"]);
+    assert_eq!(
+        [readiness(&api, "behind"), readiness(&api, "ahead")],
+        ["True", "True"]
+    );
     api.delete("leases", "behind");
     pass(15).await;
-    assert_eq!([readiness(&api, "behind"), readiness(&api, "ahead")], ["Unknown", "Unknown"]);
+    assert_eq!(
+        [readiness(&api, "behind"), readiness(&api, "ahead")],
+        ["Unknown", "Unknown"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +141,11 @@ async fn a_report_that_the_cache_lacks_saves_a_node() {
 async fn a_pod_that_is_bound_to_a_tainted_node_is_evicted_and_counted() {
     let api = FakeApi::new();
     add_node(&api, "n");
-    api.merge("nodes", "n", json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }));
+    api.merge(
+        "nodes",
+        "n",
+        json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }),
+    );
     let spy = Spy::lead(&api, only(&[NodeLifecycle]));
     pass(10).await;
     api.merge("pods", "p", json!({ "spec": { "nodeName": "n" } }));
@@ -133,8 +161,16 @@ async fn a_pod_that_is_bound_to_a_tainted_node_is_evicted_and_counted() {
 async fn a_terminating_pod_on_a_tainted_node_is_marked_once() {
     let api = FakeApi::new();
     add_node(&api, "n");
-    api.merge("nodes", "n", json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }));
-    api.merge("pods", "p", json!({ "metadata": { "deletionTimestamp": PAST }, "spec": { "nodeName": "n" } }));
+    api.merge(
+        "nodes",
+        "n",
+        json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }),
+    );
+    api.merge(
+        "pods",
+        "p",
+        json!({ "metadata": { "deletionTimestamp": PAST }, "spec": { "nodeName": "n" } }),
+    );
     let _spy = Spy::lead(&api, only(&[NodeLifecycle]));
     pass(5).await;
     let reason = || api.get("pods", "p")["status"]["conditions"][0]["reason"].clone();
@@ -154,7 +190,13 @@ async fn the_health_of_zones_and_the_removal_of_a_node_are_reported() {
         node_startup_grace: jiff::SignedDuration::from_secs(5),
         ..ControllerSettings::default()
     };
-    let spy = Spy::lead(&api, ControllerOptions { settings, ..only(&[NodeLifecycle]) });
+    let spy = Spy::lead(
+        &api,
+        ControllerOptions {
+            settings,
+            ..only(&[NodeLifecycle])
+        },
+    );
     pass(15).await;
     spy.assert_metrics(&[
         "node_collector_zone_size{zone=\"\"} 2",
@@ -164,7 +206,10 @@ async fn the_health_of_zones_and_the_removal_of_a_node_are_reported() {
     api.delete("nodes", "new");
     pass(1).await;
     spy.assert_metrics(&["node_collector_zone_health{zone=\"\"} 100"]);
-    assert_eq!(spy.events("RemovingNode"), ["Node new event: Removing Node new from Controller"]);
+    assert_eq!(
+        spy.events("RemovingNode"),
+        ["Node new event: Removing Node new from Controller"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,8 +233,17 @@ async fn the_number_of_terminal_pods_is_a_setting() {
         for name in ["a", "b", "c"] {
             api.merge("pods", name, json!({ "status": { "phase": "Succeeded" } }));
         }
-        let settings = ControllerSettings { terminal_pods_max, ..ControllerSettings::default() };
-        let _spy = Spy::lead(&api, ControllerOptions { settings, ..only(&[PodGc]) });
+        let settings = ControllerSettings {
+            terminal_pods_max,
+            ..ControllerSettings::default()
+        };
+        let _spy = Spy::lead(
+            &api,
+            ControllerOptions {
+                settings,
+                ..only(&[PodGc])
+            },
+        );
         pass(25).await;
         assert_eq!(api.all("pods").len(), expect);
     }
@@ -198,20 +252,43 @@ async fn the_number_of_terminal_pods_is_a_setting() {
 #[tokio::test(start_paused = true)]
 async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_waits() {
     let api = FakeApi::new();
-    let settings = ControllerSettings { node_prefix_v4: 25, ..ControllerSettings::default() };
+    let settings = ControllerSettings {
+        node_prefix_v4: 25,
+        ..ControllerSettings::default()
+    };
     let cluster_cidrs = vec!["10.0.0.0/24".to_owned()];
-    let spy = Spy::lead(&api, ControllerOptions { settings, cluster_cidrs, ..only(&[NodeIpam]) });
+    let spy = Spy::lead(
+        &api,
+        ControllerOptions {
+            settings,
+            cluster_cidrs,
+            ..only(&[NodeIpam])
+        },
+    );
     spy.answer(|call| call.path.ends_with("/nodes/a").then(|| refusal(504, "Timeout")));
-    api.merge("nodes", "leaving", json!({ "metadata": { "deletionTimestamp": PAST } }));
+    api.merge(
+        "nodes",
+        "leaving",
+        json!({ "metadata": { "deletionTimestamp": PAST } }),
+    );
     for name in ["a", "b", "c"] {
         pass(1).await;
         add_node(&api, name);
     }
     pass(1).await;
     let range = |name: &str| api.get("nodes", name)["spec"]["podCIDR"].clone();
-    assert_eq!(["leaving", "b", "c"].map(range), [Value::Null, json!("10.0.0.128/25"), Value::Null]);
-    assert_eq!(spy.events("CIDRAssignmentFailed"), ["Node a status is now: CIDRAssignmentFailed"]);
-    assert_eq!(spy.events("CIDRNotAvailable"), ["Node c status is now: CIDRNotAvailable"]);
+    assert_eq!(
+        ["leaving", "b", "c"].map(range),
+        [Value::Null, json!("10.0.0.128/25"), Value::Null]
+    );
+    assert_eq!(
+        spy.events("CIDRAssignmentFailed"),
+        ["Node a status is now: CIDRAssignmentFailed"]
+    );
+    assert_eq!(
+        spy.events("CIDRNotAvailable"),
+        ["Node c status is now: CIDRNotAvailable"]
+    );
     spy.assert_metrics(&[
         "node_ipam_controller_cirdset_max_cidrs{clusterCIDR=\"10.0.0.0/24\"} 2",
         "node_ipam_controller_cidrset_usage_cidrs{clusterCIDR=\"10.0.0.0/24\"} 0.5",
@@ -220,7 +297,11 @@ async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_wait
     pass(100).await;
     assert_eq!(range("c"), "10.0.0.128/25");
     // The reserved range is free again when another client gives its node a different one.
-    api.merge("nodes", "a", json!({ "spec": { "podCIDR": "10.9.0.0/24", "podCIDRs": ["10.9.0.0/24"] } }));
+    api.merge(
+        "nodes",
+        "a",
+        json!({ "spec": { "podCIDR": "10.9.0.0/24", "podCIDRs": ["10.9.0.0/24"] } }),
+    );
     add_node(&api, "d");
     pass(1).await;
     assert_eq!(range("d"), "10.0.0.0/25");

@@ -27,8 +27,10 @@ async fn pass_reporting(api: &FakeApi, seconds: u64) {
 
 /// Creates a ready pod. It tolerates no taint, or every taint for some seconds.
 fn add_pod(api: &FakeApi, name: &str, node: &str, seconds: Option<u64>) {
-    let tolerations: Vec<Value> =
-        seconds.iter().map(|seconds| json!({ "operator": "Exists", "tolerationSeconds": seconds })).collect();
+    let tolerations: Vec<Value> = seconds
+        .iter()
+        .map(|seconds| json!({ "operator": "Exists", "tolerationSeconds": seconds }))
+        .collect();
     let status = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
     api.merge(
         "pods",
@@ -51,25 +53,37 @@ pub(super) fn lead_with(
     let service = tower::service_fn(move |request: Request<Body>| {
         let (client, answer) = (client.clone(), answer(request.uri().path()));
         async move {
-            let Some((code, body)) = answer else { return client.send(request).await };
-            Ok(Response::builder().status(code).body(Body::from(body.to_string().into_bytes())).unwrap())
+            let Some((code, body)) = answer else {
+                return client.send(request).await;
+            };
+            Ok(Response::builder()
+                .status(code)
+                .body(Body::from(body.to_string().into_bytes()))
+                .unwrap())
         }
     });
     let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
-    let options =
-        ControllerOptions { controllers: vec![controller], ..ControllerOptions::new(String::new()) };
+    let options = ControllerOptions {
+        controllers: vec![controller],
+        ..ControllerOptions::new(String::new())
+    };
     tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
     cancel.drop_guard()
 }
 
 /// The answer for a request that has failed.
 pub(super) fn failure(code: u16) -> (u16, Value) {
-    (code, json!({ "kind": "Status", "status": "Failure", "code": code }))
+    (
+        code,
+        json!({ "kind": "Status", "status": "Failure", "code": code }),
+    )
 }
 
 /// Runs a controller with a server that refuses the requests whose path contains `refused`.
 fn lead_refused(api: &FakeApi, controller: ControllerName, refused: &'static str) -> DropGuard {
-    lead_with(api, controller, move |path| path.contains(refused).then(|| failure(403)))
+    lead_with(api, controller, move |path| {
+        path.contains(refused).then(|| failure(403))
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +109,10 @@ async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
         pass(20).await;
         report(&api, "a0", "True");
         let pods = api.all("pods");
-        assert_eq!(Vec::from_iter(pods.iter().map(|pod| &pod["metadata"]["name"])), ["a0", "a2", "a3"]);
+        assert_eq!(
+            Vec::from_iter(pods.iter().map(|pod| &pod["metadata"]["name"])),
+            ["a0", "a2", "a3"]
+        );
     }
 }
 
@@ -164,7 +181,10 @@ async fn a_new_node_keeps_its_pods_until_its_first_report_is_overdue() {
     for is_there in [true, true, false] {
         report(&api, "good", "True");
         pass(25).await;
-        assert_eq!((is_ready(&api, "p"), api.all("pods").len()), (is_there, usize::from(is_there)));
+        assert_eq!(
+            (is_ready(&api, "p"), api.all("pods").len()),
+            (is_there, usize::from(is_there))
+        );
     }
 }
 
@@ -200,7 +220,9 @@ async fn pods_stay_ready_while_their_node_reports_that_it_is_not() {
 async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
     for controller in [ControllerName::NodeLifecycle, ControllerName::PodGc] {
         let api = FakeApi::new();
-        ["guarded", "plain"].into_iter().for_each(|name| add_pod(&api, name, "n", None));
+        ["guarded", "plain"]
+            .into_iter()
+            .for_each(|name| add_pod(&api, name, "n", None));
         if controller == ControllerName::NodeLifecycle {
             report(&api, "n", "Unknown");
         }
@@ -209,7 +231,10 @@ async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
             report(&api, "good", "True");
             pass(25).await;
         }
-        assert!(api.get("pods", "plain").is_null() && is_ready(&api, "guarded"), "{controller:?}");
+        assert!(
+            api.get("pods", "plain").is_null() && is_ready(&api, "guarded"),
+            "{controller:?}"
+        );
     }
 }
 
@@ -223,7 +248,11 @@ async fn a_deleted_pod_that_no_agent_ends_is_failed_and_removed() {
     }
     for (name, node) in [("unscheduled", ""), ("off", "off"), ("on", "on")] {
         let deleted = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" });
-        api.merge("pods", name, json!({ "metadata": deleted, "spec": { "nodeName": node } }));
+        api.merge(
+            "pods",
+            name,
+            json!({ "metadata": deleted, "spec": { "nodeName": node } }),
+        );
     }
     // The status is written first, so a refusal of it keeps the pods.
     let leading = lead_refused(&api, ControllerName::PodGc, "/status");
@@ -241,9 +270,16 @@ async fn the_old_labels_of_a_node_follow_the_new_ones() {
     add_node(&api, "n");
     let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for arch in ["amd64", "arm64"] {
-        api.merge("nodes", "n", json!({ "metadata": { "labels": { "kubernetes.io/arch": arch } } }));
+        api.merge(
+            "nodes",
+            "n",
+            json!({ "metadata": { "labels": { "kubernetes.io/arch": arch } } }),
+        );
         pass(1).await;
-        assert_eq!(api.get("nodes", "n")["metadata"]["labels"]["beta.kubernetes.io/arch"], arch);
+        assert_eq!(
+            api.get("nodes", "n")["metadata"]["labels"]["beta.kubernetes.io/arch"],
+            arch
+        );
     }
 }
 
@@ -252,7 +288,11 @@ async fn a_toleration_begins_again_after_an_outage() {
     for outage in ["stopped", "paused", "without a quorum"] {
         let api = FakeApi::new();
         let toleration = json!({ "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 60 });
-        api.merge("pods", "p", json!({ "spec": { "nodeName": "bad", "tolerations": [toleration] } }));
+        api.merge(
+            "pods",
+            "p",
+            json!({ "spec": { "nodeName": "bad", "tolerations": [toleration] } }),
+        );
         // With this annotation, the first write of the controller is the taint.
         api.merge(
             "nodes",
@@ -261,7 +301,10 @@ async fn a_toleration_begins_again_after_an_outage() {
         );
         let mut leading = vec![lead(&api, &[ControllerName::NodeLifecycle])];
         pass_reporting(&api, 30).await;
-        assert_eq!(api.get("nodes", "bad")["spec"]["taints"][1]["effect"], "NoExecute");
+        assert_eq!(
+            api.get("nodes", "bad")["spec"]["taints"][1]["effect"],
+            "NoExecute"
+        );
         match outage {
             "stopped" => {
                 leading.clear();
@@ -277,7 +320,11 @@ async fn a_toleration_begins_again_after_an_outage() {
         }
         // The nodes need a moment to find the server, and do not count as silent.
         pass(20).await;
-        assert_eq!(api.get("nodes", "good")["status"]["conditions"][0]["status"], "True", "{outage}");
+        assert_eq!(
+            api.get("nodes", "good")["status"]["conditions"][0]["status"],
+            "True",
+            "{outage}"
+        );
         pass_reporting(&api, 35).await;
         assert!(!api.get("pods", "p").is_null(), "{outage}");
         pass_reporting(&api, 15).await;
@@ -314,16 +361,28 @@ async fn a_node_that_registers_again_gets_the_range_of_its_pods() {
         api.get("nodes", name)["spec"]["podCIDR"].clone()
     };
     let leading = lead(&api, &[ControllerName::NodeIpam]);
-    assert_eq!([register("a").await, register("b").await], ["10.244.0.0/24", "10.244.1.0/24"]);
+    assert_eq!(
+        [register("a").await, register("b").await],
+        ["10.244.0.0/24", "10.244.1.0/24"]
+    );
     ["a", "b"].into_iter().for_each(|name| api.delete("nodes", name));
     pass(30).await;
-    assert_eq!([register("new").await, register("b").await], ["10.244.2.0/24", "10.244.1.0/24"]);
+    assert_eq!(
+        [register("new").await, register("b").await],
+        ["10.244.2.0/24", "10.244.1.0/24"]
+    );
     pass(60).await;
     assert_eq!(register("later").await, "10.244.0.0/24");
     // Another leader knows only the addresses of the pods.
     drop(leading);
-    api.merge("pods", "p", json!({ "spec": { "nodeName": "new" }, "status": { "podIP": "10.244.2.7" } }));
-    ["later", "new"].into_iter().for_each(|name| api.delete("nodes", name));
+    api.merge(
+        "pods",
+        "p",
+        json!({ "spec": { "nodeName": "new" }, "status": { "podIP": "10.244.2.7" } }),
+    );
+    ["later", "new"]
+        .into_iter()
+        .for_each(|name| api.delete("nodes", name));
     let _leading = lead(&api, &[ControllerName::NodeIpam]);
     assert_eq!(register("new").await, "10.244.2.0/24");
 }

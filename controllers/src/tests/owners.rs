@@ -52,7 +52,10 @@ fn delete_with(api: &FakeApi, secret: &str, finalizer: &str) {
 }
 
 fn names(api: &FakeApi, resource: &str) -> Vec<Value> {
-    api.all(resource).iter().map(|object| object["metadata"]["name"].clone()).collect()
+    api.all(resource)
+        .iter()
+        .map(|object| object["metadata"]["name"].clone())
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,7 +63,11 @@ async fn the_server_decides_about_an_object_and_its_owners() {
     let api = FakeApi::new();
     put(&api, "secrets", "leaving", &[]);
     put(&api, "configmaps", "released", &[secret("leaving")]);
-    api.merge("secrets", "replaced", json!({ "metadata": { "namespace": "a", "uid": "another" } }));
+    api.merge(
+        "secrets",
+        "replaced",
+        json!({ "metadata": { "namespace": "a", "uid": "another" } }),
+    );
     put(&api, "configmaps", "stale", &[secret("replaced")]);
     let spy = collect(&api);
     pass(2).await;
@@ -79,14 +86,18 @@ async fn the_server_decides_about_an_object_and_its_owners() {
 async fn only_a_change_of_its_owners_saves_an_object_after_the_check() {
     let api = FakeApi::new();
     put(&api, "secrets", "living", &[]);
-    ["adopted", "busy"].into_iter().for_each(|name| put(&api, "configmaps", name, &[secret("gone")]));
+    ["adopted", "busy"]
+        .into_iter()
+        .for_each(|name| put(&api, "configmaps", name, &[secret("gone")]));
     let (spy, writer) = (collect(&api), api.clone());
     spy.answer(move |call| {
         if call.method == "DELETE" && call.path.ends_with("/adopted") {
             put(&writer, "configmaps", "adopted", &[secret("living")]);
         }
         let is_conditional = call.body["preconditions"]["resourceVersion"].is_string();
-        is_conditional.then(|| refusal(409, "Conflict")).or_else(|| discovery(call))
+        is_conditional
+            .then(|| refusal(409, "Conflict"))
+            .or_else(|| discovery(call))
     });
     pass(5).await;
     assert_eq!(names(&api, "configmaps"), ["adopted"]);
@@ -100,7 +111,10 @@ async fn an_owner_that_cannot_be_looked_up_keeps_its_dependent() {
     put(&api, "nodes", "n", &[secret("gone")]);
     let _spy = collect(&api);
     pass(10).await;
-    assert_eq!([names(&api, "configmaps"), names(&api, "nodes")], [["kept"], ["n"]]);
+    assert_eq!(
+        [names(&api, "configmaps"), names(&api, "nodes")],
+        [["kept"], ["n"]]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,26 +134,45 @@ async fn a_dependent_that_cannot_be_orphaned_keeps_the_owner_and_no_other_depend
     pass(2).await;
     delete_with(&api, "owner", "orphan");
     pass(5).await;
-    assert_eq!(api.get("widgets", "widget")["metadata"]["ownerReferences"], json!([]));
-    assert_eq!(api.get("secrets", "owner")["metadata"]["finalizers"], json!(["orphan"]));
+    assert_eq!(
+        api.get("widgets", "widget")["metadata"]["ownerReferences"],
+        json!([])
+    );
+    assert_eq!(
+        api.get("secrets", "owner")["metadata"]["finalizers"],
+        json!(["orphan"])
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_dependents_in_a_group_whose_discovery_fails_still_block_their_owner() {
     let api = FakeApi::new();
-    ["blocked", "free"].into_iter().for_each(|name| put(&api, "secrets", name, &[]));
+    ["blocked", "free"]
+        .into_iter()
+        .for_each(|name| put(&api, "secrets", name, &[]));
     let spy = collect(&api);
     pass(2).await;
-    spy.answer(|call| if call.path == GROUP { Some(refusal(503, "")) } else { discovery(call) });
+    spy.answer(|call| {
+        if call.path == GROUP {
+            Some(refusal(503, ""))
+        } else {
+            discovery(call)
+        }
+    });
     // An unknown kind causes a discovery.
     put(&api, "configmaps", "other", &[unknown_kind()]);
     pass(5).await;
     put(&api, "widgets", "widget", &[secret("blocked")]);
     pass(1).await;
-    ["blocked", "free"].into_iter().for_each(|name| delete_with(&api, name, "foregroundDeletion"));
+    ["blocked", "free"]
+        .into_iter()
+        .for_each(|name| delete_with(&api, name, "foregroundDeletion"));
     pass(5).await;
     let finalizers = |name: &str| api.get("secrets", name)["metadata"]["finalizers"].clone();
-    assert_eq!(["blocked", "free"].map(finalizers), [json!(["foregroundDeletion"]), Value::Null]);
+    assert_eq!(
+        ["blocked", "free"].map(finalizers),
+        [json!(["foregroundDeletion"]), Value::Null]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +180,13 @@ async fn collection_waits_thirty_seconds_for_a_resource_that_cannot_be_listed() 
     let api = FakeApi::new();
     put(&api, "configmaps", "stray", &[secret("gone")]);
     let spy = collect(&api);
-    spy.answer(|call| if call.path.ends_with("/widgets") { Some(refusal(500, "")) } else { discovery(call) });
+    spy.answer(|call| {
+        if call.path.ends_with("/widgets") {
+            Some(refusal(500, ""))
+        } else {
+            discovery(call)
+        }
+    });
     for left in [1, 0] {
         pass(25).await;
         assert_eq!(api.all("configmaps").len(), left);
@@ -158,7 +197,10 @@ async fn collection_waits_thirty_seconds_for_a_resource_that_cannot_be_listed() 
 async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
     for (failing, condition) in [
         (GROUP, "NamespaceDeletionDiscoveryFailure"),
-        ("/apis/example.com/v1/namespaces/a/widgets/widget", "NamespaceDeletionContentFailure"),
+        (
+            "/apis/example.com/v1/namespaces/a/widgets/widget",
+            "NamespaceDeletionContentFailure",
+        ),
     ] {
         let api = FakeApi::new();
         let namespace = json!({
@@ -171,9 +213,17 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
         let spy = Spy::lead(&api, only(&[ControllerName::Namespace]));
         let echo = |call: &Call| {
             let is_of_namespace = call.method == "PUT" && call.path.contains("/namespaces/a/");
-            is_of_namespace.then(|| (200, call.body.clone())).or_else(|| discovery(call))
+            is_of_namespace
+                .then(|| (200, call.body.clone()))
+                .or_else(|| discovery(call))
         };
-        spy.answer(move |call| if call.path == failing { Some(refusal(503, "")) } else { echo(call) });
+        spy.answer(move |call| {
+            if call.path == failing {
+                Some(refusal(503, ""))
+            } else {
+                echo(call)
+            }
+        });
         pass(2).await;
         assert_eq!((api.all("configmaps").len(), api.all("widgets").len()), (0, 1));
         assert!(spy.writes("/finalize").is_empty());
@@ -185,7 +235,10 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
         spy.answer(echo);
         pass(10).await;
         assert!(api.all("widgets").is_empty());
-        assert_eq!(spy.writes("/finalize")[0].body["spec"]["finalizers"], json!(["example.com/own"]));
+        assert_eq!(
+            spy.writes("/finalize")[0].body["spec"]["finalizers"],
+            json!(["example.com/own"])
+        );
     }
 }
 
@@ -193,7 +246,11 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
 async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
     let (api, labels) = (FakeApi::new(), json!({ "app": "web" }));
     let spec = json!({ "replicas": 1, "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels } } });
-    api.merge("replicasets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
+    api.merge(
+        "replicasets",
+        "web",
+        json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }),
+    );
     let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "web", "controller": true });
     api.merge(
         "pods",
@@ -224,10 +281,16 @@ async fn a_pod_that_is_deleted_with_its_surging_daemon_set_is_not_replaced() {
         "template": { "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "c" }] } },
         "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 0 } },
     });
-    api.merge("daemonsets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
+    api.merge(
+        "daemonsets",
+        "web",
+        json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }),
+    );
     let spy = Spy::lead(&api, only(&[ControllerName::DaemonSet]));
     pass(2).await;
-    let [pod] = &names(&api, "pods")[..] else { panic!("the node has one pod") };
+    let [pod] = &names(&api, "pods")[..] else {
+        panic!("the node has one pod")
+    };
     spy.freeze(&["daemonsets"]);
     let deleted = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["a"] } });
     api.merge("daemonsets", "web", deleted.clone());

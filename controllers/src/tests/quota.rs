@@ -16,7 +16,11 @@ use crate::{ControllerName, ControllerOptions};
 const QUOTAS: &str = "resourcequotas";
 
 fn limit(api: &FakeApi, hard: &Value) {
-    api.merge(QUOTAS, "q", json!({ "metadata": { "namespace": "a" }, "spec": { "hard": hard } }));
+    api.merge(
+        QUOTAS,
+        "q",
+        json!({ "metadata": { "namespace": "a" }, "spec": { "hard": hard } }),
+    );
 }
 
 fn used(api: &FakeApi) -> Value {
@@ -44,7 +48,10 @@ fn lead_with_collector(api: &FakeApi) -> DropGuard {
     });
     let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
     let controllers = vec![ControllerName::ResourceQuota, ControllerName::GarbageCollector];
-    let options = ControllerOptions { controllers, ..ControllerOptions::new(String::new()) };
+    let options = ControllerOptions {
+        controllers,
+        ..ControllerOptions::new(String::new())
+    };
     tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
     cancel.drop_guard()
 }
@@ -59,7 +66,10 @@ async fn limits_are_copied_and_a_periodic_count_writes_only_differences() {
     limit(&api, &json!({ "pods": "0" }));
     pass(5).await;
     let counted = api.get(QUOTAS, "q");
-    assert_eq!(counted["status"], json!({ "hard": { "pods": "0" }, "used": { "pods": "1" } }));
+    assert_eq!(
+        counted["status"],
+        json!({ "hard": { "pods": "0" }, "used": { "pods": "1" } })
+    );
     pass(310).await;
     assert_eq!(api.get(QUOTAS, "q"), counted);
     // As after a write that was charged by an earlier version, and then failed.
@@ -85,9 +95,21 @@ async fn a_pod_releases_usage_when_it_shrinks_leaves_the_scope_or_ends() {
     let _leading = lead(&api, &[ControllerName::ResourceQuota]);
     pass(5).await;
     for (name, patch, expected) in [
-        ("resized", json!({ "metadata": { "generation": 2 }, "spec": { "containers": cpu("1") } }), "6"),
-        ("resized", json!({ "status": { "containerStatuses": cpu("1") } }), "5"),
-        ("limited", json!({ "metadata": { "generation": 2 }, "spec": { "activeDeadlineSeconds": 9 } }), "3"),
+        (
+            "resized",
+            json!({ "metadata": { "generation": 2 }, "spec": { "containers": cpu("1") } }),
+            "6",
+        ),
+        (
+            "resized",
+            json!({ "status": { "containerStatuses": cpu("1") } }),
+            "5",
+        ),
+        (
+            "limited",
+            json!({ "metadata": { "generation": 2 }, "spec": { "activeDeadlineSeconds": 9 } }),
+            "3",
+        ),
         ("ended", json!({ "status": { "phase": "Succeeded" } }), "1"),
     ] {
         api.merge("pods", name, patch);
@@ -106,10 +128,16 @@ async fn a_changed_service_or_claim_releases_usage() {
         json!({ "metadata": { "namespace": "a" }, "spec": { "type": "LoadBalancer" } }),
     );
     api.merge("persistentvolumeclaims", "c", storage("2"));
-    limit(&api, &json!({ "services.loadbalancers": "1", "requests.storage": "9" }));
+    limit(
+        &api,
+        &json!({ "services.loadbalancers": "1", "requests.storage": "9" }),
+    );
     let _leading = lead_with_collector(&api);
     pass(10).await;
-    assert_eq!(used(&api), json!({ "services.loadbalancers": "1", "requests.storage": "2" }));
+    assert_eq!(
+        used(&api),
+        json!({ "services.loadbalancers": "1", "requests.storage": "2" })
+    );
     api.merge("services", "s", json!({ "spec": { "type": "ClusterIP" } }));
     pass(5).await;
     assert_eq!(used(&api)["services.loadbalancers"], "0");

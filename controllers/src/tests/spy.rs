@@ -40,12 +40,18 @@ struct SpyState {
 
 /// The default options for these controllers.
 pub(super) fn only(controllers: &[ControllerName]) -> ControllerOptions {
-    ControllerOptions { controllers: controllers.to_vec(), ..ControllerOptions::new(String::new()) }
+    ControllerOptions {
+        controllers: controllers.to_vec(),
+        ..ControllerOptions::new(String::new())
+    }
 }
 
 /// The answer for a request that has failed.
 pub(super) fn refusal(code: u16, reason: &str) -> (u16, Value) {
-    (code, json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason }))
+    (
+        code,
+        json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason }),
+    )
 }
 
 impl Spy {
@@ -59,7 +65,11 @@ impl Spy {
         let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
         let metrics = options.metrics.clone();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
-        Spy { metrics, state, _leading: cancel.drop_guard() }
+        Spy {
+            metrics,
+            state,
+            _leading: cancel.drop_guard(),
+        }
     }
 
     /// From now on, the server does not get the requests for which `answer` has a code and a body.
@@ -75,13 +85,22 @@ impl Spy {
     /// The requests, other than reads, whose path contains `part`.
     pub(super) fn writes(&self, part: &str) -> Vec<Call> {
         let calls = self.state.calls.lock().unwrap();
-        calls.iter().filter(|call| call.method != "GET" && call.path.contains(part)).cloned().collect()
+        calls
+            .iter()
+            .filter(|call| call.method != "GET" && call.path.contains(part))
+            .cloned()
+            .collect()
     }
 
     /// The messages of the events with this reason.
     pub(super) fn events(&self, reason: &str) -> Vec<String> {
-        let events = self.writes("/events").into_iter().filter(|call| call.body["reason"] == reason);
-        events.map(|call| str_at(&call.body, "message").to_owned()).collect()
+        let events = self
+            .writes("/events")
+            .into_iter()
+            .filter(|call| call.body["reason"] == reason);
+        events
+            .map(|call| str_at(&call.body, "message").to_owned())
+            .collect()
     }
 
     #[track_caller]
@@ -96,7 +115,10 @@ impl Spy {
 impl SpyState {
     async fn pass_on(&self, server: &kube::Client, request: Request<Body>) -> kube::Result<Response<Body>> {
         let (parts, body) = request.into_parts();
-        let content_type = parts.headers.get("content-type").map_or("", |value| value.to_str().unwrap());
+        let content_type = parts
+            .headers
+            .get("content-type")
+            .map_or("", |value| value.to_str().unwrap());
         let mut call = Call {
             method: parts.method.to_string(),
             path: parts.uri.path().to_owned(),
@@ -106,18 +128,29 @@ impl SpyState {
         };
         let number = self.record(&call);
         let body = |tree: &Value| Body::from(tree.to_string().into_bytes());
-        let answer = self.answer.lock().unwrap().as_ref().and_then(|answer| answer(&call));
+        let answer = self
+            .answer
+            .lock()
+            .unwrap()
+            .as_ref()
+            .and_then(|answer| answer(&call));
         if let Some((code, tree)) = answer {
             return Ok(Response::builder().status(code).body(body(&tree)).unwrap());
         }
-        if let Some(prefix) = call.body["metadata"]["generateName"].as_str().filter(|_| call.method == "POST")
+        if let Some(prefix) = call.body["metadata"]["generateName"]
+            .as_str()
+            .filter(|_| call.method == "POST")
         {
             call.body["metadata"]["name"] = format!("{prefix}{number}").into();
         }
         let response = server.send(Request::from_parts(parts, body(&call.body))).await;
         if call.query.contains("watch=true") {
             let resource = call.path.rsplit('/').next().unwrap_or_default();
-            self.frozen.subscribe().wait_for(|frozen| !frozen.contains(&resource)).await.unwrap();
+            self.frozen
+                .subscribe()
+                .wait_for(|frozen| !frozen.contains(&resource))
+                .await
+                .unwrap();
         }
         response
     }

@@ -33,20 +33,36 @@ impl Faults {
     }
 
     fn stalling(request: &'static str) -> Faults {
-        Faults(Arc::new(Mutex::new(FaultState { stalled: Some(request), ..FaultState::default() })))
+        Faults(Arc::new(Mutex::new(FaultState {
+            stalled: Some(request),
+            ..FaultState::default()
+        })))
     }
 
     fn count(&self, request: &str) -> usize {
-        self.0.lock().unwrap().requests.iter().filter(|one| *one == request).count()
+        self.0
+            .lock()
+            .unwrap()
+            .requests
+            .iter()
+            .filter(|one| *one == request)
+            .count()
     }
 
     pub(super) fn lead(&self, api: &FakeApi, controller: ControllerName) -> DropGuard {
         let (client, faults, cancel) = (api.client(), self.clone(), CancellationToken::new());
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
+            let is_watch = request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("watch=true"));
             let name = format!(
                 "{} {}",
-                if is_watch { "WATCH" } else { request.method().as_str() },
+                if is_watch {
+                    "WATCH"
+                } else {
+                    request.method().as_str()
+                },
                 request.uri().path()
             );
             let (client, mut state) = (client.clone(), faults.0.lock().unwrap());
@@ -67,11 +83,16 @@ impl Faults {
                     .unwrap())
             }
         });
-        let (client, options) =
-            (kube::Client::new(service, "default"), ControllerOptions::new(String::new()));
+        let (client, options) = (
+            kube::Client::new(service, "default"),
+            ControllerOptions::new(String::new()),
+        );
         tokio::spawn(crate::run(
             |_| client.clone(),
-            ControllerOptions { controllers: vec![controller], ..options },
+            ControllerOptions {
+                controllers: vec![controller],
+                ..options
+            },
             cancel.clone(),
         ));
         cancel.drop_guard()
@@ -86,11 +107,19 @@ pub(super) fn has_event(api: &FakeApi, name: &str, text: &str) -> bool {
 }
 
 fn add_claim(api: &FakeApi, name: &str) {
-    api.merge(CLAIMS, name, json!({ "spec": { "resources": { "requests": { "storage": "1Gi" } } } }));
+    api.merge(
+        CLAIMS,
+        name,
+        json!({ "spec": { "resources": { "requests": { "storage": "1Gi" } } } }),
+    );
 }
 
 fn add_volume(api: &FakeApi, name: &str) {
-    api.merge(VOLUMES, name, json!({ "spec": { "capacity": { "storage": "1Gi" } } }));
+    api.merge(
+        VOLUMES,
+        name,
+        json!({ "spec": { "capacity": { "storage": "1Gi" } } }),
+    );
 }
 
 fn phase(api: &FakeApi, resource: &str, name: &str) -> Value {
@@ -118,7 +147,11 @@ async fn a_bound_claim_notices_every_change_of_its_volume() {
     pass(10).await;
     assert_eq!([owner(), phase(&api, CLAIMS, "data")], ["data", "Bound"]);
 
-    api.merge(VOLUMES, "disk", json!({ "spec": { "claimRef": { "name": "gone", "uid": "x" } } }));
+    api.merge(
+        VOLUMES,
+        "disk",
+        json!({ "spec": { "claimRef": { "name": "gone", "uid": "x" } } }),
+    );
     pass(10).await;
     assert_eq!(phase(&api, CLAIMS, "data"), "Lost");
 }
@@ -146,12 +179,22 @@ async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete
 async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
     let api = FakeApi::new();
     let _leading = lead(&api, &[ControllerName::StorageProtection]);
-    api.merge("pods", "db", json!({ "spec": using("data"), "status": { "phase": "Running" } }));
+    api.merge(
+        "pods",
+        "db",
+        json!({ "spec": using("data"), "status": { "phase": "Running" } }),
+    );
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "disk" } }));
-    let (metadata, uid) =
-        (json!({ "annotations": { PROVISIONED_BY: PROVISIONER } }), &claim["metadata"]["uid"]);
-    api.merge(VOLUMES, "disk", json!({ "metadata": metadata, "spec": { "claimRef": { "uid": uid } } }));
+    let (metadata, uid) = (
+        json!({ "annotations": { PROVISIONED_BY: PROVISIONER } }),
+        &claim["metadata"]["uid"],
+    );
+    api.merge(
+        VOLUMES,
+        "disk",
+        json!({ "metadata": metadata, "spec": { "claimRef": { "uid": uid } } }),
+    );
     pass(60).await;
     assert_eq!(api.get(VOLUMES, "disk")["metadata"]["annotations"][USED], "yes");
 }
@@ -163,7 +206,10 @@ async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
         Faults::stalling("WATCH /api/v1/persistentvolumeclaims").lead(&api, ControllerName::VolumeBinder);
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "kept" } }));
-    for (name, uid) in [("kept", claim["metadata"]["uid"].clone()), ("old", json!("earlier"))] {
+    for (name, uid) in [
+        ("kept", claim["metadata"]["uid"].clone()),
+        ("old", json!("earlier")),
+    ] {
         api.merge(
             VOLUMES,
             name,
@@ -171,13 +217,20 @@ async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
         );
     }
     pass(5).await;
-    assert_eq!([phase(&api, VOLUMES, "kept"), phase(&api, VOLUMES, "old")], ["Bound", "Released"]);
+    assert_eq!(
+        [phase(&api, VOLUMES, "kept"), phase(&api, VOLUMES, "old")],
+        ["Bound", "Released"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
     let api = FakeApi::new();
-    api.merge("storageclasses", "late", json!({ "volumeBindingMode": "WaitForFirstConsumer" }));
+    api.merge(
+        "storageclasses",
+        "late",
+        json!({ "volumeBindingMode": "WaitForFirstConsumer" }),
+    );
     api.merge(CLAIMS, "data", json!({ "spec": { "storageClassName": "late" } }));
     let claim = api.merge(CLAIMS, "raw", json!({ "spec": { "volumeMode": "Block" } }));
     let reference = json!({ "namespace": "a", "name": "raw", "uid": claim["metadata"]["uid"] });
@@ -185,12 +238,20 @@ async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     pass(2).await;
     let metadata = json!({ "creationTimestamp": controller_runtime::clock::now() });
-    api.merge("pods", "db", json!({ "metadata": metadata, "spec": using("data") }));
+    api.merge(
+        "pods",
+        "db",
+        json!({ "metadata": metadata, "spec": using("data") }),
+    );
     pass(10).await;
     assert!(has_event(&api, "data", "first consumer") && !has_event(&api, "data", "pod db"));
     pass(10).await;
     assert!(has_event(&api, "data", "waiting for pod db to be scheduled"));
-    assert!(["raw", "disk"].iter().all(|name| has_event(&api, name, "due to incompatible volumeMode")));
+    assert!(
+        ["raw", "disk"]
+            .iter()
+            .all(|name| has_event(&api, name, "due to incompatible volumeMode"))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,7 +259,11 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     let api = FakeApi::new();
     let offer = |gibibytes: u64| {
         let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
-        api.merge("nodes", "n", json!({ "metadata": { "annotations": { datasets::SPACE: space } } }));
+        api.merge(
+            "nodes",
+            "n",
+            json!({ "metadata": { "annotations": { datasets::SPACE: space } } }),
+        );
     };
     let request = |name: &str, size: &str| {
         let spec = json!({ "storageClassName": "local", "resources": { "requests": { "storage": size } } });
@@ -215,9 +280,14 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
         json!({ "metadata": { "namespace": "kube-system" }, "data": { datasets::SETTING.0: "true" } });
     api.merge("configmaps", "kontiki-settings", settings);
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
-    ["data", "other"].into_iter().for_each(|name| request(name, "2Gi"));
+    ["data", "other"]
+        .into_iter()
+        .for_each(|name| request(name, "2Gi"));
     pass(10).await;
-    assert_eq!(Dataset::of(&volume()).and_then(|place| place.copy).as_deref(), Some(datasets::FIRST));
+    assert_eq!(
+        Dataset::of(&volume()).and_then(|place| place.copy).as_deref(),
+        Some(datasets::FIRST)
+    );
 
     request("data", "3Gi");
     pass(10).await;
@@ -280,7 +350,11 @@ async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used()
     assert!(is_protected(&api, "used") && !free.iter().any(|name| is_protected(&api, name)));
     assert_eq!(faults.count(LIST_PODS), 1);
     // The cache sees another pod of the same name, and no deletion.
-    api.merge("pods", "db", json!({ "metadata": { "uid": "next" }, "spec": using("other") }));
+    api.merge(
+        "pods",
+        "db",
+        json!({ "metadata": { "uid": "next" }, "spec": using("other") }),
+    );
     pass(2).await;
     assert!(!is_protected(&api, "used"));
 }
@@ -301,7 +375,11 @@ async fn an_ephemeral_claim_exists_for_as_long_as_its_pod_is_not_deleted() {
     api.delete(CLAIMS, "db-v");
     pass(2).await;
     assert!(exists());
-    api.merge("pods", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    api.merge(
+        "pods",
+        "db",
+        json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+    );
     pass(2).await;
     api.delete(CLAIMS, "db-v");
     pass(60).await;

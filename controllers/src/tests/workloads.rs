@@ -55,11 +55,18 @@ impl Cluster {
         };
         let service = tower::service_fn(move |request: Request<Body>| server.clone().answer(request));
         let client = kube::Client::new(service, "a");
-        let options =
-            ControllerOptions { controllers: vec![controller], ..ControllerOptions::new(String::new()) };
+        let options = ControllerOptions {
+            controllers: vec![controller],
+            ..ControllerOptions::new(String::new())
+        };
         let cancel = CancellationToken::new();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
-        Cluster { api, refused, requests, _running: cancel.drop_guard() }
+        Cluster {
+            api,
+            refused,
+            requests,
+            _running: cancel.drop_guard(),
+        }
     }
 
     /// Replaces the refused requests.
@@ -68,7 +75,12 @@ impl Cluster {
     }
 
     fn count(&self, request: &str) -> usize {
-        self.requests.lock().unwrap().iter().filter(|sent| *sent == request).count()
+        self.requests
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|sent| *sent == request)
+            .count()
     }
 
     fn has_event(&self, reason: &str) -> bool {
@@ -89,7 +101,10 @@ impl Cluster {
 
     fn names(&self, resource: &str) -> String {
         let all = self.api.all(resource);
-        all.iter().map(|one| one["metadata"]["name"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+        all.iter()
+            .map(|one| one["metadata"]["name"].as_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Adds a ready pod with the label `app`.
@@ -122,13 +137,19 @@ impl Server {
         };
         let (code, document) = if path == "/apis/example.com/v1" {
             let served = [("herds", "Herd"), ("herds/scale", "Scale"), ("flocks", "Flock")];
-            (200, json!({ "resources": served.map(|(name, kind)| json!({ "name": name, "kind": kind })) }))
+            (
+                200,
+                json!({ "resources": served.map(|(name, kind)| json!({ "name": name, "kind": kind })) }),
+            )
         } else if self.has(&format!("{method} {name}")) || self.has(&format!("{method} {last}")) {
             failure(403, "Forbidden", "Test")
         } else if method == "POST" && last == "pods" && self.has("TERMINATING") {
             failure(403, "Forbidden", "NamespaceTerminating")
         } else if method == "PUT" && self.has(&format!("CONFLICT {name}")) {
-            self.refused.lock().unwrap().retain(|rule| !rule.starts_with("CONFLICT"));
+            self.refused
+                .lock()
+                .unwrap()
+                .retain(|rule| !rule.starts_with("CONFLICT"));
             failure(409, "Conflict", "Test")
         } else {
             parts.uri = parts.uri.to_string().replace("/v2/", "/v1/").parse().unwrap();
@@ -139,7 +160,10 @@ impl Server {
             }
             return response;
         };
-        Ok(Response::builder().status(code).body(Body::from(document.to_string().into_bytes())).unwrap())
+        Ok(Response::builder()
+            .status(code)
+            .body(Body::from(document.to_string().into_bytes()))
+            .unwrap())
     }
 
     fn has(&self, rule: &str) -> bool {
@@ -152,7 +176,10 @@ impl Server {
         if method == "POST" {
             object["metadata"]["namespace"] = "a".into();
         }
-        if let Some(prefix) = metadata["generateName"].as_str().filter(|_| metadata["name"].is_null()) {
+        if let Some(prefix) = metadata["generateName"]
+            .as_str()
+            .filter(|_| metadata["name"].is_null())
+        {
             object["metadata"]["name"] = format!("{prefix}{}", self.requests.lock().unwrap().len()).into();
         }
         if let Some(version) = object.pointer("/preconditions/resourceVersion").cloned() {
@@ -164,8 +191,14 @@ impl Server {
         if metadata["$deleteFromPrimitiveList/finalizers"].is_array() {
             *object = json!({ "metadata": { "finalizers": null } });
         }
-        if let Some(resource) = path.split('/').find(|word| method == "PUT" && REPLACED.contains(word)) {
-            remove_others(object, &self.api.get(resource, metadata["name"].as_str().unwrap()));
+        if let Some(resource) = path
+            .split('/')
+            .find(|word| method == "PUT" && REPLACED.contains(word))
+        {
+            remove_others(
+                object,
+                &self.api.get(resource, metadata["name"].as_str().unwrap()),
+            );
         }
     }
 }
@@ -208,10 +241,15 @@ async fn a_refused_claim_or_pod_delays_no_other_ordinal() {
     pass(3).await;
     assert_eq!(cluster.names("pods"), "db-0 db-3");
     cluster.api.delete("pods", "db-0");
-    cluster.api.merge("pods", "db-3", json!({ "status": { "phase": "Failed" } }));
+    cluster
+        .api
+        .merge("pods", "db-3", json!({ "status": { "phase": "Failed" } }));
     pass(3).await;
     assert_eq!(cluster.names("pods"), "db-0 db-3");
-    assert!(cluster.api.get("pods", "db-3")["status"].is_null(), "the failed pod is replaced");
+    assert!(
+        cluster.api.get("pods", "db-3")["status"].is_null(),
+        "the failed pod is replaced"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,7 +264,10 @@ async fn a_pod_is_not_scaled_away_before_its_claim_has_the_right_owner() {
     cluster.refused.lock().unwrap().clear();
     pass(30).await;
     assert_eq!(cluster.names("pods"), "");
-    assert_eq!(cluster.api.get(CLAIMS, "data-db-0")["metadata"]["ownerReferences"][0]["name"], "db-0");
+    assert_eq!(
+        cluster.api.get(CLAIMS, "data-db-0")["metadata"]["ownerReferences"][0]["name"],
+        "db-0"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,7 +275,9 @@ async fn a_lost_claim_of_a_pending_pod_and_a_lost_revision_return() {
     let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put("statefulsets", "db", parallel_set(1));
     pass(2).await;
-    cluster.api.merge("pods", "db-0", json!({ "status": { "phase": "Pending" } }));
+    cluster
+        .api
+        .merge("pods", "db-0", json!({ "status": { "phase": "Pending" } }));
     for resource in [CLAIMS, "controllerrevisions"] {
         pass(5).await;
         let name = cluster.names(resource);
@@ -256,7 +299,10 @@ async fn an_ended_orphan_does_not_block_its_ordinal() {
     cluster.put("statefulsets", "db", workload(1));
     pass(5).await;
     let pod = cluster.api.get("pods", "db-0");
-    assert!(pod["status"].is_null() && pod["metadata"]["ownerReferences"][0]["uid"] == "db", "{pod}");
+    assert!(
+        pod["status"].is_null() && pod["metadata"]["ownerReferences"][0]["uid"] == "db",
+        "{pod}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -268,7 +314,10 @@ async fn a_pod_that_cannot_be_adopted_is_not_replaced() {
     assert_eq!(cluster.api.all("pods").len(), 1);
     cluster.refused.lock().unwrap().clear();
     pass(30).await;
-    assert_eq!(cluster.api.get("pods", "alone")["metadata"]["ownerReferences"][0]["uid"], "db");
+    assert_eq!(
+        cluster.api.get("pods", "alone")["metadata"]["ownerReferences"][0]["uid"],
+        "db"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,10 +332,17 @@ async fn an_old_set_that_cannot_be_deleted_does_not_hide_the_status() {
     }
     cluster.put("deployments", "web", workload(0));
     let spec = json!({ "paused": true, "revisionHistoryLimit": 0 });
-    cluster.put("deployments", "web", json!({ "metadata": { "generation": 3 }, "spec": spec }));
+    cluster.put(
+        "deployments",
+        "web",
+        json!({ "metadata": { "generation": 3 }, "spec": spec }),
+    );
     pass(5).await;
     assert_eq!(cluster.names("replicasets"), "old");
-    assert_eq!(cluster.api.get("deployments", "web")["status"]["observedGeneration"], 3);
+    assert_eq!(
+        cluster.api.get("deployments", "web")["status"]["observedGeneration"],
+        3
+    );
 }
 
 /// The allowed evictions, the expected pods, and the reason and message of the condition.
@@ -294,7 +350,10 @@ fn budget(cluster: &Cluster) -> String {
     let status = &cluster.api.get(BUDGETS, "one")["status"];
     let [reason, message] =
         ["reason", "message"].map(|field| status["conditions"][0][field].as_str().unwrap());
-    format!("{} of {} {reason} {message}", status["disruptionsAllowed"], status["expectedPods"])
+    format!(
+        "{} of {} {reason} {message}",
+        status["disruptionsAllowed"], status["expectedPods"]
+    )
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,7 +365,11 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
     for name in ["old", "new"] {
         cluster.put("replicasets", name, set.clone());
         cluster.add_pod(&format!("web-{name}"), "db", owner("apps/v1", "ReplicaSet", name));
-        cluster.add_pod(&format!("herd-{name}"), "db", owner("example.com/v1", "Herd", "herd"));
+        cluster.add_pod(
+            &format!("herd-{name}"),
+            "db",
+            owner("example.com/v1", "Herd", "herd"),
+        );
     }
     let spec = json!({ "maxUnavailable": 2, "selector": { "matchLabels": { "app": "db" } } });
     cluster.put(BUDGETS, "one", json!({ "spec": spec }));
@@ -323,7 +386,10 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
             owner("example.com/v1", "Flock", "flock"),
             "flocks.example.com does not implement the scale subresource",
         ),
-        (owner("apps/v1", "StatefulSet", "gone"), r#"found no controllers for pod "other""#),
+        (
+            owner("apps/v1", "StatefulSet", "gone"),
+            r#"found no controllers for pod "other""#,
+        ),
         (earlier, r#"found no controllers for pod "other""#),
     ] {
         cluster.add_pod("other", "db", owners);
@@ -361,7 +427,11 @@ fn complete() -> Value {
 async fn history_that_cannot_be_deleted_does_not_stop_a_schedule() {
     let cluster = Cluster::start(ControllerName::CronJob, &["DELETE old"]);
     let metadata = json!({ "ownerReferences": owner("batch/v1", "CronJob", "tick") });
-    cluster.put("jobs", "old", json!({ "metadata": metadata, "status": complete() }));
+    cluster.put(
+        "jobs",
+        "old",
+        json!({ "metadata": metadata, "status": complete() }),
+    );
     let spec =
         json!({ "schedule": "* * * * *", "successfulJobsHistoryLimit": 0, "jobTemplate": { "spec": {} } });
     cluster.put(
@@ -370,8 +440,14 @@ async fn history_that_cannot_be_deleted_does_not_stop_a_schedule() {
         json!({ "metadata": { "creationTimestamp": "2026-01-01T00:00:00Z" }, "spec": spec }),
     );
     pass(190).await;
-    assert_eq!(cluster.names("jobs"), "old tick-29453761 tick-29453762 tick-29453763");
-    assert_eq!(cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"], "2026-01-01T00:03:00Z");
+    assert_eq!(
+        cluster.names("jobs"),
+        "old tick-29453761 tick-29453762 tick-29453763"
+    );
+    assert_eq!(
+        cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"],
+        "2026-01-01T00:03:00Z"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,9 +462,15 @@ async fn a_finished_job_of_any_manager_expires_and_its_pods_lose_their_finalizer
     }
     let finalizers = || cluster.api.get("pods", "second")["metadata"]["finalizers"].clone();
     pass(5).await;
-    assert_eq!((cluster.names("jobs"), finalizers()), ("work".to_owned(), json!([JOB_TRACKING, "other"])));
+    assert_eq!(
+        (cluster.names("jobs"), finalizers()),
+        ("work".to_owned(), json!([JOB_TRACKING, "other"]))
+    );
     pass(10).await;
-    assert_eq!((cluster.names("jobs"), finalizers()), (String::new(), json!(["other"])));
+    assert_eq!(
+        (cluster.names("jobs"), finalizers()),
+        (String::new(), json!(["other"]))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -398,7 +480,10 @@ async fn a_job_adopts_with_its_finalizer_and_ends_although_the_finalizer_stays()
     let spec = json!({ "parallelism": 1, "activeDeadlineSeconds": 10, "selector": { "matchLabels": { "app": "db" } } });
     cluster.put("jobs", "work", json!({ "spec": spec }));
     pass(5).await;
-    assert_eq!(cluster.api.get("pods", "alone")["metadata"]["finalizers"], json!([JOB_TRACKING]));
+    assert_eq!(
+        cluster.api.get("pods", "alone")["metadata"]["finalizers"],
+        json!([JOB_TRACKING])
+    );
     cluster.refused.lock().unwrap().push("PATCH alone");
     pass(10).await;
     assert_eq!(cluster.names("pods"), "");

@@ -29,11 +29,17 @@ struct LegacyTokenCleaner {
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, caches: &TokenCaches) {
     let client = starter.client("legacy-service-account-token-cleaner");
-    let cleaner = LegacyTokenCleaner { client, reader: starter.reader.clone(), caches: caches.clone() };
+    let cleaner = LegacyTokenCleaner {
+        client,
+        reader: starter.reader.clone(),
+        caches: caches.clone(),
+    };
     let cancel = starter.cancel.clone();
     starter.spawn(Box::pin(async move {
         cancel
-            .run_until_cancelled(controller_runtime::panics::retrying("token-cleaner", || cleaner.run()))
+            .run_until_cancelled(controller_runtime::panics::retrying("token-cleaner", || {
+                cleaner.run()
+            }))
             .await;
     }));
 }
@@ -51,8 +57,14 @@ impl LegacyTokenCleaner {
     }
 
     async fn clean(&self, now: Timestamp) -> Result<(), kube::Error> {
-        let tracking: ConfigMap = self.client.get(&resources::CONFIG_MAPS, "kube-system", TRACKING).await?;
-        let since = tracking.data.get("since").and_then(|day| plan::tracked_since(day));
+        let tracking: ConfigMap = self
+            .client
+            .get(&resources::CONFIG_MAPS, "kube-system", TRACKING)
+            .await?;
+        let since = tracking
+            .data
+            .get("since")
+            .and_then(|day| plan::tracked_since(day));
         // Without records of a whole year it is unknown which tokens are unused.
         if since.is_none_or(|since| now < since + UNUSED_MAX) {
             return Ok(());
@@ -66,7 +78,10 @@ impl LegacyTokenCleaner {
 
     async fn clean_one(&self, secret: &Secret, now: Timestamp) -> Result<(), kube::Error> {
         let metadata = secret.metadata();
-        let account = self.caches.accounts.get(&ObjectKey::new(metadata.namespace.clone(), secret.account()));
+        let account = self
+            .caches
+            .accounts
+            .get(&ObjectKey::new(metadata.namespace.clone(), secret.account()));
         let account = account.as_ref().map(|account| &***account);
         // The pods are listed only if the token would be marked or deleted otherwise.
         let mut fate = plan::fate(secret, account, false, now, UNUSED_MAX);
@@ -78,7 +93,10 @@ impl LegacyTokenCleaner {
             TokenCleanupAction::Mark(day) => {
                 let label = json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
                 let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-                let answer = self.client.patch(&resources::SECRETS, place, PatchKind::Merge, &label).await;
+                let answer = self
+                    .client
+                    .patch(&resources::SECRETS, place, PatchKind::Merge, &label)
+                    .await;
                 ignore_outdated(answer.map(drop))?;
             }
             TokenCleanupAction::Delete => {
@@ -87,7 +105,11 @@ impl LegacyTokenCleaner {
                     preconditions.resource_version = Some(metadata.resource_version.clone());
                 }
                 let (namespace, name) = (&metadata.namespace, &metadata.name);
-                ignore_outdated(self.client.delete(&resources::SECRETS, namespace, name, &options).await)?;
+                ignore_outdated(
+                    self.client
+                        .delete(&resources::SECRETS, namespace, name, &options)
+                        .await,
+                )?;
             }
         }
         Ok(())
@@ -96,7 +118,10 @@ impl LegacyTokenCleaner {
     /// Whether a pod of the namespace uses the Secret.
     async fn is_mounted(&self, namespace: &str, secret: &str) -> Result<bool, kube::Error> {
         let pods: ObjectList<Value> = self.reader.list(&resources::PODS, namespace, &[]).await?;
-        Ok(pods.items.iter().any(|pod| plan::names_secret(&pod["spec"], secret)))
+        Ok(pods
+            .items
+            .iter()
+            .any(|pod| plan::names_secret(&pod["spec"], secret)))
     }
 }
 

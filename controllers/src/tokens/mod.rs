@@ -90,9 +90,17 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
         signer,
         root_ca,
     });
-    starter.work(controller, queue, WORKERS, vec![caches.secrets.synced(), caches.accounts.synced()]);
+    starter.work(
+        controller,
+        queue,
+        WORKERS,
+        vec![caches.secrets.synced(), caches.accounts.synced()],
+    );
     let selector = format!("type={}", plan::TYPE);
-    starter.follow(&caches.secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
+    starter.follow(
+        &caches.secrets,
+        WatchSource::all(&resources::SECRETS).fields(&selector),
+    );
     starter.follow(&caches.accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS));
 }
 
@@ -107,7 +115,10 @@ impl Reconcile for TokenController {
             lock(&self.deleted).remove(key);
             return Ok(Action::AwaitChange);
         };
-        let account = self.caches.accounts.get(&ObjectKey::new(key.namespace.clone(), secret.account()));
+        let account = self
+            .caches
+            .accounts
+            .get(&ObjectKey::new(key.namespace.clone(), secret.account()));
         match plan::plan(&secret, account.as_deref(), &self.root_ca) {
             TokenAction::Nothing if self.is_retired(&secret) => self.fill(&secret, account.as_deref()).await,
             TokenAction::Nothing => Ok(Action::AwaitChange),
@@ -121,13 +132,22 @@ impl TokenController {
     /// Removes the name of a deleted Secret from its account. A later Secret with this name would otherwise count as
     /// created automatically, and be cleaned up.
     async fn unlist(&self, key: &ObjectKey) -> Result<(), kube::Error> {
-        let Some(secret) = lock(&self.deleted).get(key).cloned() else { return Ok(()) };
-        let account = self.caches.accounts.get(&ObjectKey::new(key.namespace.clone(), secret.account()));
+        let Some(secret) = lock(&self.deleted).get(key).cloned() else {
+            return Ok(());
+        };
+        let account = self
+            .caches
+            .accounts
+            .get(&ObjectKey::new(key.namespace.clone(), secret.account()));
         let Some(account) = account.filter(|account| secret.is_of(account) && account.lists(&key.name))
         else {
             return Ok(());
         };
-        match self.client.get_metadata(&resources::SECRETS, &key.namespace, &key.name).await {
+        match self
+            .client
+            .get_metadata(&resources::SECRETS, &key.namespace, &key.name)
+            .await
+        {
             Err(error) if failure::is_not_found(&error) => {}
             answer => return answer.map(drop),
         }
@@ -136,7 +156,11 @@ impl TokenController {
             listed.retain(|reference| reference["name"] != key.name);
         }
         let path = (key.namespace.as_str(), secret.account(), "");
-        match self.client.update(&resources::SERVICE_ACCOUNTS, path, &tree).await {
+        match self
+            .client
+            .update(&resources::SERVICE_ACCOUNTS, path, &tree)
+            .await
+        {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(()),
         }
@@ -150,8 +174,14 @@ impl TokenController {
     /// behind.
     async fn check_account(&self, secret: &WithTree<Secret>) -> Result<Action, kube::Error> {
         let metadata = secret.metadata();
-        let read: Result<WithTree<ServiceAccount>, _> =
-            self.client.get(&resources::SERVICE_ACCOUNTS, &metadata.namespace, secret.account()).await;
+        let read: Result<WithTree<ServiceAccount>, _> = self
+            .client
+            .get(
+                &resources::SERVICE_ACCOUNTS,
+                &metadata.namespace,
+                secret.account(),
+            )
+            .await;
         match read {
             Ok(account) if secret.is_of(&account) => self.fill(secret, Some(&account)).await,
             Err(error) if !failure::is_not_found(&error) => Err(error),
@@ -171,18 +201,31 @@ impl TokenController {
         secret: &WithTree<Secret>,
         account: Option<&WithTree<ServiceAccount>>,
     ) -> Result<Action, kube::Error> {
-        let Some(account) = account else { return Ok(Action::AwaitChange) };
+        let Some(account) = account else {
+            return Ok(Action::AwaitChange);
+        };
         let metadata = secret.metadata();
         let named = (account.metadata().name.as_str(), account.metadata().uid.as_str());
-        let token = || self.signer.token(&metadata.namespace, named, &metadata.name, secret.token_id());
+        let token = || {
+            self.signer
+                .token(&metadata.namespace, named, &metadata.name, secret.token_id())
+        };
         // The servers refuse the token of a retired key, so no client loses anything with it.
-        let emptied = self.is_retired(secret).then(|| plan::without_token(secret)).flatten();
+        let emptied = self
+            .is_retired(secret)
+            .then(|| plan::without_token(secret))
+            .flatten();
         let Some(filled) = plan::filled(emptied.as_ref().unwrap_or(secret), account, &self.root_ca, token)
         else {
             return Ok(Action::Retry);
         };
         let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-        ignore_outdated(self.client.update(&resources::SECRETS, place, &filled).await.map(drop))
+        ignore_outdated(
+            self.client
+                .update(&resources::SECRETS, place, &filled)
+                .await
+                .map(drop),
+        )
     }
 }
 

@@ -99,7 +99,11 @@ impl Secret {
     }
 
     fn has_ca(&self, root_ca: &str) -> bool {
-        root_ca.is_empty() || self.data.get(CA).is_some_and(|value| *value == STANDARD.encode(root_ca))
+        root_ca.is_empty()
+            || self
+                .data
+                .get(CA)
+                .is_some_and(|value| *value == STANDARD.encode(root_ca))
     }
 }
 
@@ -182,7 +186,10 @@ pub(super) fn fate(
     let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     let edge = day(now - unused_max);
     let label = |name: &str| secret.metadata.labels.get(name).map(String::as_str);
-    let is_old = secret.metadata.creation_timestamp.is_some_and(|created| created < now - unused_max);
+    let is_old = secret
+        .metadata
+        .creation_timestamp
+        .is_some_and(|created| created < now - unused_max);
     let is_used = label(LAST_USED).is_some_and(|used| !is_day(used) || used >= edge.as_str());
     // If the account does not refer to the Secret, a user created it and may still need it.
     let is_listed =
@@ -204,7 +211,9 @@ fn is_day(text: &str) -> bool {
 /// The earliest time at which recording had certainly begun, which is the end of its first day.
 pub(super) fn tracked_since(day: &str) -> Option<Timestamp> {
     let next = Date::strptime("%Y-%m-%d", day).ok()?.tomorrow().ok()?;
-    next.to_zoned(jiff::tz::TimeZone::UTC).ok().map(|zoned| zoned.timestamp())
+    next.to_zoned(jiff::tz::TimeZone::UTC)
+        .ok()
+        .map(|zoned| zoned.timestamp())
 }
 
 /// Whether a pod's spec refers to a Secret anywhere. Similar fields count as well, because deleting a token
@@ -217,9 +226,9 @@ pub(super) fn names_secret(spec: &Value, secret: &str) -> bool {
             "secretRef" | "secretKeyRef" | "secret" | "nodePublishSecretRef" => {
                 value["name"] == secret || value["secretName"] == secret
             }
-            "imagePullSecrets" => {
-                value.as_array().is_some_and(|list| list.iter().any(|reference| reference["name"] == secret))
-            }
+            "imagePullSecrets" => value
+                .as_array()
+                .is_some_and(|list| list.iter().any(|reference| reference["name"] == secret)),
             _ => names_secret(value, secret),
         }),
         _ => false,
@@ -246,9 +255,15 @@ mod tests {
         let bare = secret(json!({ACCOUNT_NAME: "a"}), json!({}));
         assert_eq!(plan(&bare, Some(&account("1")), "CA"), TokenAction::Fill);
         assert_eq!(plan(&bare, None, "CA"), TokenAction::CheckAccount);
-        assert_eq!(plan(&secret(json!({}), json!({})), None, "CA"), TokenAction::Nothing);
+        assert_eq!(
+            plan(&secret(json!({}), json!({})), None, "CA"),
+            TokenAction::Nothing
+        );
         let filled = filled(&bare, &account("1"), "CA", || Some("T".to_owned())).expect("a token");
-        assert_eq!(filled["data"], json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="}));
+        assert_eq!(
+            filled["data"],
+            json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="})
+        );
         let done: WithTree<Secret> = json_tree::from_value(filled).expect("a Secret");
         assert_eq!(plan(&done, Some(&account("1")), "CA"), TokenAction::Nothing);
         assert_eq!(plan(&done, Some(&account("1")), "other"), TokenAction::Fill);
@@ -257,7 +272,10 @@ mod tests {
             TokenAction::CheckAccount,
             "another account of the same name"
         );
-        assert_eq!(super::filled(&done, &account("1"), "CA", || None).as_ref(), Some(&done.tree));
+        assert_eq!(
+            super::filled(&done, &account("1"), "CA", || None).as_ref(),
+            Some(&done.tree)
+        );
         assert_eq!(super::filled(&bare, &account("1"), "CA", || None), None);
     }
 
@@ -273,7 +291,11 @@ mod tests {
             let secret: Secret = json_tree::from_value(json!({"metadata": metadata})).expect("a Secret");
             let account = account("1");
             let account = listed.then_some(&*account);
-            assert_eq!(fate(&secret, account, mounted, now, year), want, "{labels} {created}");
+            assert_eq!(
+                fate(&secret, account, mounted, now, year),
+                want,
+                "{labels} {created}"
+            );
         };
         let (old, new) = ("2024-01-01T00:00:00Z", "2025-07-01T00:00:00Z");
         let marked = TokenCleanupAction::Mark("2026-06-15".to_owned());
@@ -281,12 +303,36 @@ mod tests {
         check(json!({}), new, true, false, TokenCleanupAction::Keep);
         check(json!({}), old, false, false, TokenCleanupAction::Keep);
         check(json!({}), old, true, true, TokenCleanupAction::Keep);
-        check(json!({LAST_USED: "2025-06-15"}), old, true, false, TokenCleanupAction::Keep);
+        check(
+            json!({LAST_USED: "2025-06-15"}),
+            old,
+            true,
+            false,
+            TokenCleanupAction::Keep,
+        );
         check(json!({LAST_USED: "2025-06-14"}), old, true, false, marked.clone());
-        check(json!({LAST_USED: "lately"}), old, true, false, TokenCleanupAction::Keep);
+        check(
+            json!({LAST_USED: "lately"}),
+            old,
+            true,
+            false,
+            TokenCleanupAction::Keep,
+        );
         check(json!({INVALID_SINCE: "whenever"}), old, true, false, marked);
-        check(json!({INVALID_SINCE: "2025-06-15"}), old, true, false, TokenCleanupAction::Keep);
-        check(json!({INVALID_SINCE: "2025-06-14"}), old, true, false, TokenCleanupAction::Delete);
+        check(
+            json!({INVALID_SINCE: "2025-06-15"}),
+            old,
+            true,
+            false,
+            TokenCleanupAction::Keep,
+        );
+        check(
+            json!({INVALID_SINCE: "2025-06-14"}),
+            old,
+            true,
+            false,
+            TokenCleanupAction::Delete,
+        );
     }
 
     #[test]

@@ -139,7 +139,10 @@ pub(crate) struct JobCondition {
 impl Job {
     /// The condition of a type, if its status is true.
     pub(crate) fn condition(&self, ty: &str) -> Option<&JobCondition> {
-        self.status.conditions.iter().find(|condition| condition.r#type == ty && condition.status == "True")
+        self.status
+            .conditions
+            .iter()
+            .find(|condition| condition.r#type == ty && condition.status == "True")
     }
 
     /// The condition that marks the job as finished.
@@ -204,7 +207,11 @@ impl ObjectView for Job {
     }
 
     fn groups(&self) -> Vec<String> {
-        self.metadata.controller().map(|owner| controlled_by(&owner.uid)).into_iter().collect()
+        self.metadata
+            .controller()
+            .map(|owner| controlled_by(&owner.uid))
+            .into_iter()
+            .collect()
     }
 }
 

@@ -64,12 +64,16 @@ impl Node {
     pub(crate) const NOT_READY: &str = "not-ready";
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.condition("Ready").is_some_and(|ready| ready.status == "True")
+        self.condition("Ready")
+            .is_some_and(|ready| ready.status == "True")
     }
 
     /// Whether an administrator has declared that the node is switched off.
     pub(crate) fn is_out_of_service(&self) -> bool {
-        self.spec.taints.iter().any(|taint| taint.key == "node.kubernetes.io/out-of-service")
+        self.spec
+            .taints
+            .iter()
+            .any(|taint| taint.key == "node.kubernetes.io/out-of-service")
     }
 
     pub(crate) fn condition(&self, kind: &str) -> Option<&Condition> {

@@ -166,7 +166,11 @@ impl Pod {
 
     /// Whether the exit of a container can restart all containers.
     pub(crate) fn restarts_all(&self) -> bool {
-        self.spec.init_containers.iter().chain(&self.spec.containers).any(Container::restarts_all)
+        self.spec
+            .init_containers
+            .iter()
+            .chain(&self.spec.containers)
+            .any(Container::restarts_all)
     }
 
     /// Neither terminal nor being deleted.
@@ -184,12 +188,15 @@ impl Pod {
     }
 
     pub(crate) fn ready(&self) -> bool {
-        self.condition("Ready").is_some_and(|condition| condition.status == "True")
+        self.condition("Ready")
+            .is_some_and(|condition| condition.status == "True")
     }
 
     /// The time since which the pod has been ready.
     pub(crate) fn ready_since(&self) -> Option<Timestamp> {
-        let ready = self.condition("Ready").filter(|condition| condition.status == "True")?;
+        let ready = self
+            .condition("Ready")
+            .filter(|condition| condition.status == "True")?;
         ready.last_transition_time
     }
 
@@ -198,16 +205,32 @@ impl Pod {
         if min_ready_seconds == 0 {
             return self.ready().then_some(Timestamp::MIN);
         }
-        self.ready_since()?.checked_add(SignedDuration::from_secs(min_ready_seconds)).ok()
+        self.ready_since()?
+            .checked_add(SignedDuration::from_secs(min_ready_seconds))
+            .ok()
     }
 
     /// The highest number of restarts among the containers, and among the sidecars. Nodes report init containers in the
     /// order of the specification.
     pub(crate) fn restarts(&self) -> (i32, i32) {
-        let containers = self.status.container_statuses.iter().map(|status| status.restart_count);
-        let init = self.spec.init_containers.iter().zip(&self.status.init_container_statuses);
+        let containers = self
+            .status
+            .container_statuses
+            .iter()
+            .map(|status| status.restart_count);
+        let init = self
+            .spec
+            .init_containers
+            .iter()
+            .zip(&self.status.init_container_statuses);
         let sidecars = init.filter(|(container, _)| container.restart_policy == "Always");
-        (containers.max().unwrap_or(0), sidecars.map(|(_, status)| status.restart_count).max().unwrap_or(0))
+        (
+            containers.max().unwrap_or(0),
+            sidecars
+                .map(|(_, status)| status.restart_count)
+                .max()
+                .unwrap_or(0),
+        )
     }
 
     /// The pod's addresses, the primary one first.
@@ -215,7 +238,11 @@ impl Pod {
         if self.status.pod_ips.is_empty() && !self.status.pod_ip.is_empty() {
             return vec![&self.status.pod_ip];
         }
-        self.status.pod_ips.iter().map(|address| address.ip.as_str()).collect()
+        self.status
+            .pod_ips
+            .iter()
+            .map(|address| address.ip.as_str())
+            .collect()
     }
 
     pub(crate) fn labels(&self) -> &BTreeMap<String, String> {
@@ -230,7 +257,10 @@ pub(crate) fn is_terminal(phase: &str) -> bool {
 
 /// The condition of a type.
 pub(crate) fn condition<'a>(conditions: &'a [Interned<Condition>], kind: &str) -> Option<&'a Condition> {
-    conditions.iter().map(|condition| &**condition).find(|condition| condition.r#type == kind)
+    conditions
+        .iter()
+        .map(|condition| &**condition)
+        .find(|condition| condition.r#type == kind)
 }
 
 /// Cache group of the objects that a controller owns, by its uid.
@@ -247,7 +277,14 @@ pub(crate) fn orphans_of(namespace: &str) -> String {
 pub(crate) fn tolerates_device(toleration: &Value, taint: &Value) -> bool {
     let [key, operator, value, effect] =
         ["key", "operator", "value", "effect"].map(|field| str_at(toleration, field).to_owned());
-    Toleration { key, operator, value, effect, toleration_seconds: None }.tolerates(
+    Toleration {
+        key,
+        operator,
+        value,
+        effect,
+        toleration_seconds: None,
+    }
+    .tolerates(
         str_at(taint, "key"),
         str_at(taint, "value"),
         str_at(taint, "effect"),
@@ -287,7 +324,10 @@ impl ObjectView for Pod {
         groups.extend(self.claims().map(|claim| using_claim(namespace, &claim)));
         for claim in &self.spec.resource_claims {
             let name = claim.resolve(&self.status.resource_claim_statuses);
-            groups.push(naming_devices(namespace, name.unwrap_or(&claim.resource_claim_template_name)));
+            groups.push(naming_devices(
+                namespace,
+                name.unwrap_or(&claim.resource_claim_template_name),
+            ));
         }
         groups
     }

@@ -45,8 +45,13 @@ impl Service {
 
     /// Whether the endpoints are shared among the zones by their CPUs. The old annotation has precedence, as upstream.
     pub(crate) fn wants_zone_hints(&self) -> bool {
-        let names = ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
-        let mode = names.into_iter().find_map(|name| self.metadata.annotations.get(name));
+        let names = [
+            "service.kubernetes.io/topology-aware-hints",
+            "service.kubernetes.io/topology-mode",
+        ];
+        let mode = names
+            .into_iter()
+            .find_map(|name| self.metadata.annotations.get(name));
         mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
     }
 
@@ -66,7 +71,10 @@ impl ObjectView for Service {
     }
 
     fn groups(&self) -> Vec<String> {
-        self.wants_zone_hints().then(|| Service::ZONE_HINTS.to_owned()).into_iter().collect()
+        self.wants_zone_hints()
+            .then(|| Service::ZONE_HINTS.to_owned())
+            .into_iter()
+            .collect()
     }
 
     fn metadata(&self) -> &ObjectMetadata {
@@ -124,9 +132,16 @@ impl ObjectView for SliceMetadata {
 
     fn groups(&self) -> Vec<String> {
         let service = self.metadata.labels.get(SERVICE_NAME);
-        let manager =
-            self.metadata.labels.get("endpointslice.kubernetes.io/managed-by").map(|name| managed_by(name));
-        service.map(|name| slices_of(&self.metadata.namespace, name)).into_iter().chain(manager).collect()
+        let manager = self
+            .metadata
+            .labels
+            .get("endpointslice.kubernetes.io/managed-by")
+            .map(|name| managed_by(name));
+        service
+            .map(|name| slices_of(&self.metadata.namespace, name))
+            .into_iter()
+            .chain(manager)
+            .collect()
     }
 }
 
@@ -141,8 +156,10 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     pub(crate) fn of(cached: &WithText<MetadataOnly>) -> WithTree<Endpoints> {
         let tree = cached.tree();
-        let endpoints =
-            Endpoints { metadata: cached.metadata.clone(), subsets: tree["subsets"].as_array().cloned() };
+        let endpoints = Endpoints {
+            metadata: cached.metadata.clone(),
+            subsets: tree["subsets"].as_array().cloned(),
+        };
         WithTree::new(tree, endpoints)
     }
 }

@@ -27,7 +27,9 @@ impl TreeIndexer for TaintRuleIndex {
 /// An empty selector selects all devices, and a missing one none.
 fn selector(rule: &Value) -> Option<DeviceId<'_>> {
     let selector = &rule["spec"]["deviceSelector"];
-    selector.is_object().then(|| PARTS.map(|part| selector[part].as_str().unwrap_or(ANY)))
+    selector
+        .is_object()
+        .then(|| PARTS.map(|part| selector[part].as_str().unwrap_or(ANY)))
 }
 
 /// The device in the result of an allocation.
@@ -36,8 +38,12 @@ pub(crate) fn allocated(result: &Value) -> DeviceId<'_> {
 }
 
 pub(crate) fn selects(rule: &Value, device: DeviceId<'_>) -> bool {
-    selector(rule)
-        .is_some_and(|parts| parts.into_iter().zip(device).all(|(part, own)| part == ANY || part == own))
+    selector(rule).is_some_and(|parts| {
+        parts
+            .into_iter()
+            .zip(device)
+            .all(|(part, own)| part == ANY || part == own)
+    })
 }
 
 /// The rules that select a device.
@@ -47,7 +53,9 @@ pub(crate) fn of_device(rules: &Cache<DeviceTaintRule>, device: DeviceId<'_>) ->
     }
     let selectors =
         (0..8_u8).map(|mask| [0, 1, 2].map(|at: usize| if mask >> at & 1 == 1 { ANY } else { device[at] }));
-    selectors.flat_map(|parts| rules.group(&parts.join(" "))).collect()
+    selectors
+        .flat_map(|parts| rules.group(&parts.join(" ")))
+        .collect()
 }
 
 #[test]
@@ -61,8 +69,10 @@ fn a_rule_selects_the_devices_that_have_all_its_names() {
         (json!({ "driver": "d", "pool": "p", "device": "a" }), true),
         (json!({ "driver": "d", "device": "b" }), false),
     ] {
-        let (rule, rules) =
-            (json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } }), Cache::new());
+        let (rule, rules) = (
+            json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } }),
+            Cache::new(),
+        );
         rules.insert(controller_runtime::client::decode::<DeviceTaintRule>(&rule.to_string()).unwrap());
         let device = ["d", "p", "a"];
         assert_eq!(

@@ -93,7 +93,10 @@ mod tests {
             panic!("an event");
         };
         assert_eq!((read.metadata().name.as_str(), read.spec.replicas), ("web", 3));
-        assert_eq!(read.tree(), json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "x": 1.5}}));
+        assert_eq!(
+            read.tree(),
+            json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "x": 1.5}})
+        );
         let from_tree: WithText<Deployment> = json_tree::from_value(read.tree()).expect("a Deployment");
         assert_eq!(from_tree.tree(), read.tree());
     }

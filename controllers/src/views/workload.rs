@@ -38,7 +38,10 @@ fn selector_or_labels<'de, D: serde::Deserializer<'de>>(
         Selector(LabelSelector),
     }
     Ok(Option::deserialize(deserializer)?.map(|form| match form {
-        SelectorForm::Labels(match_labels) => LabelSelector { match_labels, ..LabelSelector::default() },
+        SelectorForm::Labels(match_labels) => LabelSelector {
+            match_labels,
+            ..LabelSelector::default()
+        },
         SelectorForm::Selector(selector) => selector,
     }))
 }
@@ -122,9 +125,16 @@ pub(crate) fn share_of(value: Option<&IntOrPercent>, total: i32, round_up: bool)
         None => 0,
         Some(IntOrPercent::Int(number)) => *number,
         Some(IntOrPercent::Percent(text)) => {
-            let share: i64 = text.strip_suffix('%').and_then(|digits| digits.parse().ok()).unwrap_or(0);
+            let share: i64 = text
+                .strip_suffix('%')
+                .and_then(|digits| digits.parse().ok())
+                .unwrap_or(0);
             let product = share * i64::from(total);
-            let rounded = if round_up { (product + 99) / 100 } else { product / 100 };
+            let rounded = if round_up {
+                (product + 99) / 100
+            } else {
+                product / 100
+            };
             i32::try_from(rounded).unwrap_or(i32::MAX)
         }
     }

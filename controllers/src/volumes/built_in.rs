@@ -25,13 +25,19 @@ impl VolumeBinder {
     /// Creates the volume of a claim on a node. The claim is bound when the cache has the volume.
     pub(super) async fn provision(&self, claim: &ClaimOrVolume, node: &str) -> Result<Action, kube::Error> {
         let class = self.classes.get(&ObjectKey::new("", plan::class_of(&claim.tree)));
-        let node = self.node(&format!("metadata.name={node}"), "fieldSelector").await?;
-        let Some(class) = class else { return Ok(Action::AwaitChange) };
+        let node = self
+            .node(&format!("metadata.name={node}"), "fieldSelector")
+            .await?;
+        let Some(class) = class else {
+            return Ok(Action::AwaitChange);
+        };
         let (own, source) = (provisioning::volume_name(&claim.tree), self.source(claim));
         let facts = ProvisionView {
             class: &class.tree,
             node: node.as_ref(),
-            taken: node.as_ref().map_or(0, |node| self.taken(provisioning::hostname(node), &own)),
+            taken: node
+                .as_ref()
+                .map_or(0, |node| self.taken(provisioning::hostname(node), &own)),
             is_sized: self.is_sized(),
             source: source.as_ref(),
         };
@@ -44,7 +50,9 @@ impl VolumeBinder {
             }
             ProvisionAction::Reschedule(note) => {
                 let mut free = claim.tree.clone();
-                free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(SELECTED_NODE));
+                free["metadata"]["annotations"]
+                    .as_object_mut()
+                    .map(|all| all.remove(SELECTED_NODE));
                 self.write(&resources::CLAIMS, &free, "").await?;
                 self.event(&resources::CLAIMS, claim, note.as_ref());
             }
@@ -57,13 +65,21 @@ impl VolumeBinder {
     }
 
     async fn create(&self, claim: &ClaimOrVolume, volume: &Value) -> Result<(), kube::Error> {
-        match self.client.create(&resources::VOLUMES, ("", "", ""), volume).await {
+        match self
+            .client
+            .create(&resources::VOLUMES, ("", "", ""), volume)
+            .await
+        {
             Err(error) if failure::is_already_exists(&error) => return Ok(()),
             created => created?,
         };
-        let text = format!("Successfully provisioned volume {}", str_at(volume, "metadata.name"));
+        let text = format!(
+            "Successfully provisioned volume {}",
+            str_at(volume, "metadata.name")
+        );
         let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
-        self.recorder.event(regarding, EventType::Normal, "ProvisioningSucceeded", text);
+        self.recorder
+            .event(regarding, EventType::Normal, "ProvisioningSucceeded", text);
         Ok(())
     }
 
@@ -109,16 +125,19 @@ impl VolumeBinder {
                 }
                 self.write(&resources::CLAIMS, &claim, "status").await?;
                 let text = "Require file system resize of volume on node".to_owned();
-                self.expander.event(regarding, EventType::Normal, "FileSystemResizeRequired", text);
+                self.expander
+                    .event(regarding, EventType::Normal, "FileSystemResizeRequired", text);
                 if let Some(node) = node {
-                    self.announce(&node, name, str_at(&claim, "status.allocatedResources.storage")).await;
+                    self.announce(&node, name, str_at(&claim, "status.allocatedResources.storage"))
+                        .await;
                 }
                 Ok(Action::AwaitChange)
             }
             ExpansionAction::Refuse { claim, message } => {
                 if let Some(claim) = claim {
                     self.write(&resources::CLAIMS, &claim, "status").await?;
-                    self.expander.event(regarding, EventType::Warning, "VolumeResizeFailed", message);
+                    self.expander
+                        .event(regarding, EventType::Warning, "VolumeResizeFailed", message);
                 }
                 Ok(Action::RequeueAfter(RETRY_PAUSE))
             }
@@ -131,7 +150,11 @@ impl VolumeBinder {
         let patch =
             json!({ "metadata": { "annotations": { datasets::RESIZED: format!("{volume}/{bytes}") } } });
         let place = ("", str_at(node, "metadata.name"), "");
-        if let Err(error) = self.nodes.patch(&resources::NODES, place, PatchKind::Merge, &patch).await {
+        if let Err(error) = self
+            .nodes
+            .patch(&resources::NODES, place, PatchKind::Merge, &patch)
+            .await
+        {
             tracing::warn!(volume, error = %failure::message(&error), "cannot tell a node about an enlarged volume");
         }
     }
@@ -139,17 +162,25 @@ impl VolumeBinder {
     /// The size of the built-in volumes of a host, apart from one.
     fn taken(&self, host: &str, except: &str) -> u64 {
         let volumes = self.storage.volumes.group(&StorageBinding::on_host(host));
-        let others =
-            volumes.iter().filter(|one| one.metadata.name != except && directories::is_own(&one.tree));
-        others.map(|volume| datasets::bytes(&volume.tree)).fold(0, u64::saturating_add)
+        let others = volumes
+            .iter()
+            .filter(|one| one.metadata.name != except && directories::is_own(&one.tree));
+        others
+            .map(|volume| datasets::bytes(&volume.tree))
+            .fold(0, u64::saturating_add)
     }
 
     /// The volume of the claim that a claim wants to clone.
     fn source(&self, claim: &ClaimOrVolume) -> Option<Value> {
         let name = provisioning::clone_source(&claim.tree)?;
-        let source = self.storage.claims.get(&ObjectKey::new(claim.metadata.namespace.as_str(), name))?;
-        let volume =
-            self.storage.volumes.get(&ObjectKey::new("", str_at(&source.tree, "spec.volumeName")))?;
+        let source = self
+            .storage
+            .claims
+            .get(&ObjectKey::new(claim.metadata.namespace.as_str(), name))?;
+        let volume = self
+            .storage
+            .volumes
+            .get(&ObjectKey::new("", str_at(&source.tree, "spec.volumeName")))?;
         (directories::claim_uid(&volume.tree) == source.metadata.uid).then(|| volume.tree.clone())
     }
 

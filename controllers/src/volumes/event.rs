@@ -11,9 +11,17 @@ pub(super) struct VolumeEvent {
 }
 
 pub(super) fn normal(reason: &'static str, message: impl Into<String>) -> VolumeEvent {
-    VolumeEvent { severity: EventType::Normal, reason, message: message.into() }
+    VolumeEvent {
+        severity: EventType::Normal,
+        reason,
+        message: message.into(),
+    }
 }
 
 pub(super) fn warning(reason: &'static str, message: impl Into<String>) -> VolumeEvent {
-    VolumeEvent { severity: EventType::Warning, reason, message: message.into() }
+    VolumeEvent {
+        severity: EventType::Warning,
+        reason,
+        message: message.into(),
+    }
 }

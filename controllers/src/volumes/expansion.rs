@@ -49,7 +49,10 @@ pub(super) fn step(
     now: Timestamp,
 ) -> ExpansionAction {
     let (requested, capacity) = (bytes(claim, REQUESTED), datasets::bytes(volume));
-    if let Some(message) = (requested > capacity).then(|| shortage(claim, volume, node, taken)).flatten() {
+    if let Some(message) = (requested > capacity)
+        .then(|| shortage(claim, volume, node, taken))
+        .flatten()
+    {
         let is_known = has(claim, ERROR).is_some_and(|condition| condition["message"] == message);
         let claim = (!is_known).then(|| with_condition(claim, (ERROR, &message), now));
         return ExpansionAction::Refuse { claim, message };
@@ -65,7 +68,10 @@ pub(super) fn step(
     let mut claim = with_condition(claim, (PENDING, text), now);
     set(&mut claim, ALLOCATED, str_at(&resized, CAPACITY));
     set(&mut claim, PHASE, "NodeResizePending");
-    ExpansionAction::Begin { volume: is_changed.then_some(resized), claim }
+    ExpansionAction::Begin {
+        volume: is_changed.then_some(resized),
+        claim,
+    }
 }
 
 fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> Option<String> {
@@ -85,7 +91,9 @@ fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> 
 }
 
 fn has<'a>(claim: &'a Value, kind: &str) -> Option<&'a Value> {
-    list_at(claim, "status.conditions").iter().find(|condition| condition["type"] == kind)
+    list_at(claim, "status.conditions")
+        .iter()
+        .find(|condition| condition["type"] == kind)
 }
 
 /// The claim with a condition in place of the errors of earlier attempts.
@@ -93,15 +101,21 @@ fn with_condition(claim: &Value, (kind, message): (&str, &str), now: Timestamp) 
     let is_kept = |condition: &&Value| ![kind, ERROR, "NodeResizeError"].contains(&str_at(condition, "type"));
     let time = format!("{now:.0}");
     let new = json!({ "type": kind, "status": "True", "lastTransitionTime": time, "message": message });
-    let conditions: Value =
-        list_at(claim, "status.conditions").iter().filter(is_kept).cloned().chain([new]).collect();
+    let conditions: Value = list_at(claim, "status.conditions")
+        .iter()
+        .filter(is_kept)
+        .cloned()
+        .chain([new])
+        .collect();
     let mut claim = claim.clone();
     set(&mut claim, "status.conditions", conditions);
     claim
 }
 
 fn bytes(claim: &Value, path: &str) -> u64 {
-    quantity::whole(str_at(claim, path)).and_then(|size| u64::try_from(size).ok()).unwrap_or(0)
+    quantity::whole(str_at(claim, path))
+        .and_then(|size| u64::try_from(size).ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -125,7 +139,10 @@ mod tests {
         }
         let next = |claim: &Value| step(claim, &volume, Some(&node), 4, Timestamp::UNIX_EPOCH);
         match next(&claim) {
-            ExpansionAction::Begin { volume: resized, claim } => {
+            ExpansionAction::Begin {
+                volume: resized,
+                claim,
+            } => {
                 assert!(!is_due(&claim, resized.as_ref().unwrap_or(&volume)), "{text}");
                 let capacity = resized.as_ref().map_or("-", |volume| str_at(volume, CAPACITY));
                 format!("volume {capacity}, claim {}", str_at(&claim, ALLOCATED))
@@ -133,7 +150,10 @@ mod tests {
             ExpansionAction::Refuse { claim, message } => {
                 assert_eq!(
                     next(&claim.expect("new")),
-                    ExpansionAction::Refuse { claim: None, message: message.clone() }
+                    ExpansionAction::Refuse {
+                        claim: None,
+                        message: message.clone()
+                    }
                 );
                 message
             }
@@ -156,6 +176,9 @@ mod tests {
         ] {
             assert!(outcome(text).contains(expected), "{text}: {}", outcome(text));
         }
-        assert!(!is_due(&json!({}), &json!({"metadata": {"annotations": {LOCK: "a1"}}})));
+        assert!(!is_due(
+            &json!({}),
+            &json!({"metadata": {"annotations": {LOCK: "a1"}}})
+        ));
     }
 }

@@ -64,10 +64,15 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
     listen(storage, &classes, &queue);
     let (due, claims) = (queue.clone(), storage.claims.clone());
     pods.on_change(move |change| {
-        let Some(pod) = change.new.filter(|pod| change.old.is_none() && pod.spec.node_name.is_empty()) else {
+        let Some(pod) = change
+            .new
+            .filter(|pod| change.old.is_none() && pod.spec.node_name.is_empty())
+        else {
             return;
         };
-        let keys = pod.claims().map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
+        let keys = pod
+            .claims()
+            .map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
         for key in keys.filter(|key| claims.get(key).is_none_or(|claim| plan::is_waiting(&claim.tree))) {
             due.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
         }
@@ -75,10 +80,18 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
     starter.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
     let settings = Cache::<WithTree<MetadataOnly>>::new();
     let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
-    starter.follow(&settings, WatchSource::all(&resources::CONFIG_MAPS).fields(&selector));
+    starter.follow(
+        &settings,
+        WatchSource::all(&resources::CONFIG_MAPS).fields(&selector),
+    );
     let client = starter.client("persistent-volume-binder");
     let recorder = starter.recorder(&client, "persistentvolume-controller");
-    let ready = vec![storage.claims.synced(), storage.volumes.synced(), classes.synced(), settings.synced()];
+    let ready = vec![
+        storage.claims.synced(),
+        storage.volumes.synced(),
+        classes.synced(),
+        settings.synced(),
+    ];
     let expander = starter.recorder(&client, "volume_expand");
     let nodes = starter.client("node-controller");
     let binder = VolumeBinder {
@@ -119,7 +132,10 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
             Some(ObjectKey::new(namespace, name))
         });
         // A claim whose volume has lost the reference takes it back before another claim can have it.
-        old.clone().filter(|_| old != new).into_iter().for_each(|claim| changed.add(claim));
+        old.clone()
+            .filter(|_| old != new)
+            .into_iter()
+            .for_each(|claim| changed.add(claim));
         changed.add(volume.metadata().key());
         match new {
             Some(claim) => changed.add(claim),
@@ -137,7 +153,11 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
 fn queue_waiting(claims: &Cache<ClaimOrVolume>, queue: &WorkQueue, volume: Option<&str>) {
     let naming = volume.map(|name| claims.group(&StorageBinding::referring_to(&ObjectKey::new("", name))));
     let waiting = claims.group(StorageBinding::UNBOUND);
-    naming.iter().flatten().chain(&waiting).for_each(|claim| queue.add(claim.metadata().key()));
+    naming
+        .iter()
+        .flatten()
+        .chain(&waiting)
+        .for_each(|claim| queue.add(claim.metadata().key()));
 }
 
 impl Reconcile for VolumeBinder {
@@ -146,7 +166,11 @@ impl Reconcile for VolumeBinder {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let outcome = if key.namespace.is_empty() { self.volume(key).await } else { self.claim(key).await };
+        let outcome = if key.namespace.is_empty() {
+            self.volume(key).await
+        } else {
+            self.claim(key).await
+        };
         match outcome {
             // The cache lags behind, or another client changed or deleted an object.
             Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Action::Retry),
@@ -157,7 +181,9 @@ impl Reconcile for VolumeBinder {
 
 impl VolumeBinder {
     async fn claim(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(claim) = self.storage.claims.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(claim) = self.storage.claims.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         if claim.metadata().deleting() && plan::is_waiting(&claim.tree) {
             return Ok(Action::AwaitChange);
         }
@@ -167,14 +193,34 @@ impl VolumeBinder {
             name if self.storage.volumes.is_unreadable(&ObjectKey::new("", name)) => {
                 return Ok(Action::AwaitChange);
             }
-            name => self.storage.volumes.get(&ObjectKey::new("", name)).into_iter().collect(),
+            name => self
+                .storage
+                .volumes
+                .get(&ObjectKey::new("", name))
+                .into_iter()
+                .collect(),
         };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
-        let classes: Vec<Value> = self.classes.all().iter().map(|class| class.tree.clone()).collect();
+        let classes: Vec<Value> = self
+            .classes
+            .all()
+            .iter()
+            .map(|class| class.tree.clone())
+            .collect();
         let unscheduled = &self.unscheduled(key);
-        match plan::claim_step(&claim.tree, &ClaimView { volumes: &trees, classes: &classes, unscheduled }) {
+        match plan::claim_step(
+            &claim.tree,
+            &ClaimView {
+                volumes: &trees,
+                classes: &classes,
+                unscheduled,
+            },
+        ) {
             ClaimSyncAction::Bind(name) => {
-                if let Some(volume) = trees.iter().find(|volume| str_at(volume, "metadata.name") == name) {
+                if let Some(volume) = trees
+                    .iter()
+                    .find(|volume| str_at(volume, "metadata.name") == name)
+                {
                     return self.bind(&claim, volume).await;
                 }
             }
@@ -206,7 +252,11 @@ impl VolumeBinder {
     fn candidates(&self, claim: &ObjectKey) -> Vec<Arc<ClaimOrVolume>> {
         let mut free = self.storage.volumes.group(StorageBinding::UNBOUND);
         let mut referring = self.storage.volumes.group(&StorageBinding::referring_to(claim));
-        free.retain(|volume| referring.iter().all(|other| other.metadata.name != volume.metadata.name));
+        free.retain(|volume| {
+            referring
+                .iter()
+                .all(|other| other.metadata.name != volume.metadata.name)
+        });
         referring.append(&mut free);
         referring
     }
@@ -226,7 +276,11 @@ impl VolumeBinder {
     /// Reads from the server, because a claim and its volume that are restored together reach their caches one after the other.
     async fn has_volume(&self, claim: &ClaimOrVolume) -> Result<bool, kube::Error> {
         let name = str_at(&claim.tree, "spec.volumeName");
-        let volume = if name.is_empty() { None } else { self.read(&resources::VOLUMES, "", name).await? };
+        let volume = if name.is_empty() {
+            None
+        } else {
+            self.read(&resources::VOLUMES, "", name).await?
+        };
         Ok(volume.is_some_and(|volume| directories::claim_uid(&volume) == claim.metadata.uid))
     }
 
@@ -248,19 +302,25 @@ impl VolumeBinder {
         if let Some(status) = plan::claim_status(&tree, "Bound", Some(&volume)) {
             tree = self.write(&resources::CLAIMS, &status, "status").await?;
         }
-        let Some(size) = plan::growth(&tree) else { return Ok(Action::AwaitChange) };
+        let Some(size) = plan::growth(&tree) else {
+            return Ok(Action::AwaitChange);
+        };
         if directories::is_own(&volume) {
             return self.enlarge(claim, (tree, volume), &size).await;
         }
         let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
         let text = "waiting for an external controller to expand this PVC".to_owned();
-        self.expander.event(regarding, EventType::Normal, "ExternalExpanding", text);
+        self.expander
+            .event(regarding, EventType::Normal, "ExternalExpanding", text);
         Ok(Action::AwaitChange)
     }
 
     /// The node that a selector finds.
     async fn node(&self, selector: &str, kind: &str) -> Result<Option<Value>, kube::Error> {
-        let found = self.client.list::<Value>(&resources::NODES, "", &[(kind, selector)]).await?;
+        let found = self
+            .client
+            .list::<Value>(&resources::NODES, "", &[(kind, selector)])
+            .await?;
         Ok(found.items.into_iter().next())
     }
 
@@ -279,7 +339,9 @@ impl VolumeBinder {
             ReclaimAction::Write { node: patch, volume } => {
                 if let Some((patch, node)) = patch.zip(node) {
                     let place = ("", str_at(&node, "metadata.name"), "");
-                    self.nodes.patch(&resources::NODES, place, PatchKind::Merge, &patch).await?;
+                    self.nodes
+                        .patch(&resources::NODES, place, PatchKind::Merge, &patch)
+                        .await?;
                 }
                 self.write(&resources::VOLUMES, &volume, "").await?;
             }
@@ -301,11 +363,20 @@ impl VolumeBinder {
         let mut options = DeleteOptions::of(str_at(&volume, "metadata.uid"));
         options.preconditions.get_or_insert_default().resource_version =
             Some(str_at(&volume, "metadata.resourceVersion").to_owned());
-        self.client.delete(&resources::VOLUMES, "", str_at(&volume, "metadata.name"), &options).await
+        self.client
+            .delete(
+                &resources::VOLUMES,
+                "",
+                str_at(&volume, "metadata.name"),
+                &options,
+            )
+            .await
     }
 
     async fn volume(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(volume) = self.storage.volumes.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(volume) = self.storage.volumes.get(key) else {
+            return Ok(Action::AwaitChange);
+        };
         let claim = self.claim_of(&volume.tree).await?;
         if directories::is_marked(&volume.tree) || reclaim::is_unused(&volume.tree, claim.as_ref()) {
             return self.reclaim(&key.name).await;
@@ -345,9 +416,14 @@ impl VolumeBinder {
     /// The claim that a volume refers to. The cache may lack it, so the server is asked before a volume is
     /// released.
     async fn claim_of(&self, volume: &Value) -> Result<Option<Value>, kube::Error> {
-        let Some((namespace, name)) = plan::claim_key(volume) else { return Ok(None) };
+        let Some((namespace, name)) = plan::claim_key(volume) else {
+            return Ok(None);
+        };
         let uid = str_at(volume, "spec.claimRef.uid");
-        let known = self.storage.claims.get(&ObjectKey::new(namespace.as_str(), name.as_str()));
+        let known = self
+            .storage
+            .claims
+            .get(&ObjectKey::new(namespace.as_str(), name.as_str()));
         if let Some(claim) = known.filter(|claim| claim.metadata.uid == uid) {
             return Ok(Some(claim.tree.clone()));
         }
@@ -376,14 +452,19 @@ impl VolumeBinder {
         tree: &Value,
         subresource: &str,
     ) -> Result<Value, kube::Error> {
-        let place = (str_at(tree, "metadata.namespace"), str_at(tree, "metadata.name"), subresource);
+        let place = (
+            str_at(tree, "metadata.namespace"),
+            str_at(tree, "metadata.name"),
+            subresource,
+        );
         self.client.update_whole(resource, place, tree).await
     }
 
     fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, note: Option<&VolumeEvent>) {
         if let Some(note) = note {
             let regarding = ObjectReference::new(resource, object.metadata());
-            self.recorder.event(regarding, note.severity, note.reason, note.message.clone());
+            self.recorder
+                .event(regarding, note.severity, note.reason, note.message.clone());
         }
     }
 }

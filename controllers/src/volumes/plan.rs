@@ -20,8 +20,10 @@ use crate::views::binding::COMPLETED;
 /// Annotation of either: the controller chose the other side, not the author of the object.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// Annotations of a claim: the provisioner that is to create the volume.
-const PROVISIONERS: [&str; 2] =
-    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+const PROVISIONERS: [&str; 2] = [
+    "volume.kubernetes.io/storage-provisioner",
+    "volume.beta.kubernetes.io/storage-provisioner",
+];
 
 /// The next step for a claim.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,11 +50,16 @@ pub(super) struct ClaimView<'a> {
 
 impl ClaimView<'_> {
     fn volume(&self, name: &str) -> Option<&Value> {
-        self.volumes.iter().copied().find(|volume| str_at(volume, "metadata.name") == name)
+        self.volumes
+            .iter()
+            .copied()
+            .find(|volume| str_at(volume, "metadata.name") == name)
     }
 
     fn class(&self, name: &str) -> Option<&Value> {
-        self.classes.iter().find(|class| str_at(class, "metadata.name") == name)
+        self.classes
+            .iter()
+            .find(|class| str_at(class, "metadata.name") == name)
     }
 }
 
@@ -85,7 +92,9 @@ fn bound_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
 
 /// A claim whose author chose the volume.
 fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimSyncAction {
-    let Some(volume) = volume else { return ClaimSyncAction::Wait(None) };
+    let Some(volume) = volume else {
+        return ClaimSyncAction::Wait(None);
+    };
     let name = str_at(volume, "metadata.name");
     if is_bound_to(volume, claim) {
         return ClaimSyncAction::Bind(name.to_owned());
@@ -105,16 +114,31 @@ fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimSyncAction {
 
 fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
     if at(volume, "metadata.deletionTimestamp").is_some() {
-        return Some(format!("the volume is marked for deletion {:?}", str_at(volume, "metadata.name")));
+        return Some(format!(
+            "the volume is marked for deletion {:?}",
+            str_at(volume, "metadata.name")
+        ));
     }
     let reasons = [
-        (size(volume) < claims::requested(claim), "requested PV is too small"),
-        (class_of(volume) != class_of(claim), "storageClassName does not match"),
-        (attributes_class(volume) != attributes_class(claim), "volumeAttributesClassName does not match"),
+        (
+            size(volume) < claims::requested(claim),
+            "requested PV is too small",
+        ),
+        (
+            class_of(volume) != class_of(claim),
+            "storageClassName does not match",
+        ),
+        (
+            attributes_class(volume) != attributes_class(claim),
+            "volumeAttributesClassName does not match",
+        ),
         (mode(volume) != mode(claim), "incompatible volumeMode"),
         (!allows(volume, claim), "incompatible accessMode"),
     ];
-    reasons.into_iter().find(|(wrong, _)| *wrong).map(|(_, text)| text.to_owned())
+    reasons
+        .into_iter()
+        .find(|(wrong, _)| *wrong)
+        .map(|(_, text)| text.to_owned())
 }
 
 /// A claim that accepts any matching volume.
@@ -125,20 +149,32 @@ fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     if let Some(volume) = best_match(claim, objects.volumes, waits_for_pod) {
         return ClaimSyncAction::Bind(str_at(volume, "metadata.name").to_owned());
     }
-    if let (None, Some(default)) =
-        (claims::class(claim), kinds::storage::storageclass::choose_default(objects.classes))
-    {
+    if let (None, Some(default)) = (
+        claims::class(claim),
+        kinds::storage::storageclass::choose_default(objects.classes),
+    ) {
         let mut claim = claim.clone();
-        set(&mut claim, "spec.storageClassName", str_at(default, "metadata.name"));
+        set(
+            &mut claim,
+            "spec.storageClassName",
+            str_at(default, "metadata.name"),
+        );
         return ClaimSyncAction::Write(claim, None);
     }
     if waits_for_pod && annotation(claim, SELECTED_NODE).is_none() {
         return ClaimSyncAction::Wait(Some(match objects.unscheduled {
-            [] => normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
-            [pod] => normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
-            pods => {
-                normal("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(",")))
-            }
+            [] => normal(
+                "WaitForFirstConsumer",
+                "waiting for first consumer to be created before binding",
+            ),
+            [pod] => normal(
+                "WaitForPodScheduled",
+                format!("waiting for pod {pod} to be scheduled"),
+            ),
+            pods => normal(
+                "WaitForPodScheduled",
+                format!("waiting for pods {} to be scheduled", pods.join(",")),
+            ),
         }));
     }
     match class_of(claim) {
@@ -155,12 +191,18 @@ fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
 fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimSyncAction {
     let failed = |text: String| ClaimSyncAction::Wait(Some(warning("ProvisioningFailed", text)));
     let Some(class) = class else {
-        let fix = if name == "local-path" { "; `kontiki config set k3s-classes=true` adds it" } else { "" };
+        let fix = if name == "local-path" {
+            "; `kontiki config set k3s-classes=true` adds it"
+        } else {
+            ""
+        };
         return failed(format!("storageclass.storage.k8s.io {name:?} not found{fix}"));
     };
     if let Some(node) = provision::node_of(claim, class) {
         return match provisioning::refusal(claim, class) {
-            Some(why) => failed(format!("failed to provision volume with StorageClass {name:?}: {why}")),
+            Some(why) => failed(format!(
+                "failed to provision volume with StorageClass {name:?}: {why}"
+            )),
             None => ClaimSyncAction::Provision(node.to_owned()),
         };
     }
@@ -174,18 +216,25 @@ fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimSyncActio
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         ),
     );
-    if PROVISIONERS.iter().all(|key| annotation(claim, key) == Some(provisioner)) {
+    if PROVISIONERS
+        .iter()
+        .all(|key| annotation(claim, key) == Some(provisioner))
+    {
         return ClaimSyncAction::Wait(Some(note));
     }
     let mut claim = claim.clone();
-    PROVISIONERS.iter().for_each(|key| annotate(&mut claim, key, provisioner));
+    PROVISIONERS
+        .iter()
+        .for_each(|key| annotate(&mut claim, key, provisioner));
     ClaimSyncAction::Write(claim, Some(note))
 }
 
 /// The volume that refers to the claim, or else the best free one: it has the fewest access modes, and then
 /// the smallest size.
 fn best_match<'a>(claim: &Value, volumes: &[&'a Value], waits_for_pod: bool) -> Option<&'a Value> {
-    let best = matching(claim, volumes.iter().copied(), |volume| volume).into_iter().next()?;
+    let best = matching(claim, volumes.iter().copied(), |volume| volume)
+        .into_iter()
+        .next()?;
     (!waits_for_pod || is_bound_to(best, claim)).then_some(best)
 }
 
@@ -210,7 +259,9 @@ pub(crate) fn matching<'a, V: ?Sized>(
             && !wants_data(claim)
             && str_at(volume, "status.phase") == "Available"
             && class_of(volume) == class_of(claim)
-            && selector.as_ref().is_none_or(|selector| selector.matches(&labels(volume)))
+            && selector
+                .as_ref()
+                .is_none_or(|selector| selector.matches(&labels(volume)))
     };
     let mut found: Vec<&V> = volumes
         .filter(|&volume| {
@@ -229,7 +280,9 @@ pub(crate) fn matching<'a, V: ?Sized>(
 
 fn labels(object: &Value) -> std::collections::BTreeMap<String, String> {
     let entries = map_at(object, "metadata.labels").into_iter().flatten();
-    entries.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").to_owned())).collect()
+    entries
+        .map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").to_owned()))
+        .collect()
 }
 
 fn size(volume: &Value) -> kinds::quota::QuotaAmount {
@@ -245,12 +298,16 @@ fn attributes_class(object: &Value) -> &str {
 }
 
 fn mode(object: &Value) -> &str {
-    at(object, "spec.volumeMode").and_then(Value::as_str).unwrap_or("Filesystem")
+    at(object, "spec.volumeMode")
+        .and_then(Value::as_str)
+        .unwrap_or("Filesystem")
 }
 
 fn allows(volume: &Value, claim: &Value) -> bool {
     let modes: BTreeSet<&str> = strings_at(volume, "spec.accessModes").into_iter().collect();
-    strings_at(claim, "spec.accessModes").iter().all(|mode| modes.contains(mode))
+    strings_at(claim, "spec.accessModes")
+        .iter()
+        .all(|mode| modes.contains(mode))
 }
 
 /// Whether the volume refers to this claim. A reference without a uid matches by name.
@@ -310,13 +367,25 @@ pub(super) fn claim_status(claim: &Value, phase: &str, volume: Option<&Value>) -
             }
         }
         Some(volume) => {
-            set(&mut wanted, "status.accessModes", json!(strings_at(volume, "spec.accessModes")));
+            set(
+                &mut wanted,
+                "status.accessModes",
+                json!(strings_at(volume, "spec.accessModes")),
+            );
             // The capacity of a bound claim changes only when the volume is resized.
             if before != phase {
-                set(&mut wanted, "status.capacity", at(volume, "spec.capacity").cloned().unwrap_or_default());
+                set(
+                    &mut wanted,
+                    "status.capacity",
+                    at(volume, "spec.capacity").cloned().unwrap_or_default(),
+                );
             }
             if before == "Pending" && phase == "Bound" && !attributes_class(volume).is_empty() {
-                set(&mut wanted, "status.currentVolumeAttributesClassName", attributes_class(volume));
+                set(
+                    &mut wanted,
+                    "status.currentVolumeAttributesClassName",
+                    attributes_class(volume),
+                );
             }
         }
     }
@@ -362,7 +431,10 @@ pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeSyncAc
                 format!("PersistentVolume {name:?} to requested PersistentVolumeClaim"),
             ];
             let event = |ends| {
-                warning("VolumeMismatch", format!("Cannot bind {ends} due to incompatible volumeMode."))
+                warning(
+                    "VolumeMismatch",
+                    format!("Cannot bind {ends} due to incompatible volumeMode."),
+                )
             };
             VolumeSyncAction::Mismatch(ends.map(event))
         }
@@ -396,14 +468,20 @@ fn released(volume: &Value) -> VolumeSyncAction {
         }
         _ => return VolumeSyncAction::Nothing,
     };
-    if was == "Failed" { VolumeSyncAction::Nothing } else { VolumeSyncAction::Phase("Failed", Some(note)) }
+    if was == "Failed" {
+        VolumeSyncAction::Nothing
+    } else {
+        VolumeSyncAction::Phase("Failed", Some(note))
+    }
 }
 
 fn unbound(volume: &Value) -> Value {
     let mut free = volume.clone();
     if annotation(volume, BY_CONTROLLER).is_some() {
         remove(&mut free, "spec.claimRef");
-        free["metadata"]["annotations"].as_object_mut().map(|map| map.remove(BY_CONTROLLER));
+        free["metadata"]["annotations"]
+            .as_object_mut()
+            .map(|map| map.remove(BY_CONTROLLER));
     } else {
         remove(&mut free, "spec.claimRef.uid");
     }
@@ -436,7 +514,10 @@ pub(crate) fn annotate(object: &mut Value, key: &str, value: &str) {
 /// Namespace and name of the claim that a volume refers to.
 pub(super) fn claim_key(volume: &Value) -> Option<(String, String)> {
     let reference = at(volume, "spec.claimRef")?;
-    Some((str_at(reference, "namespace").to_owned(), str_at(reference, "name").to_owned()))
+    Some((
+        str_at(reference, "namespace").to_owned(),
+        str_at(reference, "name").to_owned(),
+    ))
 }
 
 /// Whether a claim waits for a volume.

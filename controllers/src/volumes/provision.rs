@@ -55,13 +55,16 @@ pub(super) fn node_of<'a>(claim: &'a Value, class: &Value) -> Option<&'a str> {
 }
 
 pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction {
-    let Some(node) = facts.node else { return ProvisionAction::Reschedule(None) };
+    let Some(node) = facts.node else {
+        return ProvisionAction::Reschedule(None);
+    };
     let space = VolumeSpace::of(node).filter(|_| facts.is_sized);
     let copy = space.map(|_| datasets::FIRST);
     let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
     // Also for a claim that waits for data: the scheduler keeps its size free as long as it names the node.
-    if let Some(free) =
-        space.map(|space| space.free(facts.taken)).filter(|free| *free < datasets::bytes(&volume))
+    if let Some(free) = space
+        .map(|space| space.free(facts.taken))
+        .filter(|free| *free < datasets::bytes(&volume))
     {
         let (node, free) = (str_at(node, "metadata.name"), datasets::quantity(free));
         let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
@@ -83,7 +86,10 @@ fn of_clone(name: &str, source: Option<&Value>) -> VolumeEvent {
         Some(None) => "its volume is not a built-in one; use its storage class, or copy the files",
         None => "it does not exist or is not bound yet",
     };
-    warning("ProvisioningFailed", format!("cannot clone the claim {name}: {why}"))
+    warning(
+        "ProvisioningFailed",
+        format!("cannot clone the claim {name}: {why}"),
+    )
 }
 
 #[cfg(test)]
@@ -109,20 +115,36 @@ mod tests {
     #[test]
     fn a_copy_needs_the_setting_and_a_node_with_room() {
         let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
-        let (old, new) =
-            (json!({}), json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}}));
+        let (old, new) = (
+            json!({}),
+            json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}}),
+        );
         for (node, is_sized, taken, expected) in [
             (Some(&new), true, 1 << 30, "create pvc-u_first"),
-            (Some(&new), true, 2 << 30, "again: the node n has only 1Gi for volumes"),
+            (
+                Some(&new),
+                true,
+                2 << 30,
+                "again: the node n has only 1Gi for volumes",
+            ),
             (Some(&new), false, 2 << 30, "create pvc-u"),
             (Some(&old), true, 0, "create pvc-u"),
             (None, true, 0, "again: "),
         ] {
-            let facts = ProvisionView { class: &storage_class(), node, taken, is_sized, source: None };
+            let facts = ProvisionView {
+                class: &storage_class(),
+                node,
+                taken,
+                is_sized,
+                source: None,
+            };
             assert_eq!(outcome(&claim(), &facts).split(';').next(), Some(expected));
             let mut waiting = claim();
             waiting["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
-            assert_eq!(outcome(&waiting, &facts).starts_with("again"), expected.starts_with("again"));
+            assert_eq!(
+                outcome(&waiting, &facts).starts_with("again"),
+                expected.starts_with("again")
+            );
         }
     }
 
@@ -134,12 +156,25 @@ mod tests {
         let (own, foreign) = (provisioning::volume(&claim(), &class, "n", None), json!({}));
         for (claim, source, expected) in [
             (&clone, Some(&own), "wait: waiting for a copy of the claim old"),
-            (&clone, Some(&foreign), "wait: cannot clone the claim old: its volume is not a built-in one"),
-            (&clone, None, "wait: cannot clone the claim old: it does not exist"),
+            (
+                &clone,
+                Some(&foreign),
+                "wait: cannot clone the claim old: its volume is not a built-in one",
+            ),
+            (
+                &clone,
+                None,
+                "wait: cannot clone the claim old: it does not exist",
+            ),
             (&restored, None, "wait: waiting for the operation a1"),
         ] {
-            let facts =
-                ProvisionView { class: &class, node: Some(&foreign), taken: 0, is_sized: true, source };
+            let facts = ProvisionView {
+                class: &class,
+                node: Some(&foreign),
+                taken: 0,
+                is_sized: true,
+                source,
+            };
             assert!(outcome(claim, &facts).starts_with(expected), "{expected}");
         }
     }

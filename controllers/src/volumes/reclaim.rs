@@ -56,7 +56,11 @@ pub(super) fn step(
     let Some(node) = node else {
         let released = str_at(volume, "status.lastPhaseTransitionTime").parse();
         let is_recent = released.is_ok_and(|at| now.duration_since(at).abs() < NODE_PATIENCE);
-        return if is_recent { ReclaimAction::Wait } else { ReclaimAction::Delete };
+        return if is_recent {
+            ReclaimAction::Wait
+        } else {
+            ReclaimAction::Delete
+        };
     };
     // A volume with another name or path has no directory that the node would delete.
     if Dataset::of(volume).is_none() {
@@ -66,19 +70,32 @@ pub(super) fn step(
     next["metadata"]["annotations"][RELEASED] = release.as_str().into();
     if annotation(volume, RELEASED) != Some(release.as_str()) {
         directories::record_owner(&mut next, directories::claim_uid(volume));
-        return ReclaimAction::Write { node: None, volume: next };
+        return ReclaimAction::Write {
+            node: None,
+            volume: next,
+        };
     }
     // A Node object that was created again has lost the list.
     let uid = str_at(node, "metadata.uid");
     if annotation(volume, RECLAIMING) != Some(uid) {
         next["metadata"]["annotations"][RECLAIMING] = uid.into();
-        return ReclaimAction::Write { node: listed(node, name, true), volume: next };
+        return ReclaimAction::Write {
+            node: listed(node, name, true),
+            volume: next,
+        };
     }
-    if unused(node).any(|listed| listed == name) { ReclaimAction::Wait } else { ReclaimAction::Delete }
+    if unused(node).any(|listed| listed == name) {
+        ReclaimAction::Wait
+    } else {
+        ReclaimAction::Delete
+    }
 }
 
 fn unused(node: &Value) -> impl Iterator<Item = &str> {
-    annotation(node, UNUSED).unwrap_or("").split(',').filter(|name| !name.is_empty())
+    annotation(node, UNUSED)
+        .unwrap_or("")
+        .split(',')
+        .filter(|name| !name.is_empty())
 }
 
 /// The patch that adds a volume to the list of a node, or removes it. `None` if the list is right.
@@ -86,8 +103,10 @@ fn listed(node: &Value, name: &str, is_wanted: bool) -> Option<Value> {
     if unused(node).any(|listed| listed == name) == is_wanted {
         return None;
     }
-    let names: Vec<&str> =
-        unused(node).filter(|listed| *listed != name).chain(is_wanted.then_some(name)).collect();
+    let names: Vec<&str> = unused(node)
+        .filter(|listed| *listed != name)
+        .chain(is_wanted.then_some(name))
+        .collect();
     let annotations = json!({ UNUSED: (!names.is_empty()).then(|| names.join(",")) });
     let version = str_at(node, "metadata.resourceVersion");
     Some(json!({ "metadata": { "resourceVersion": version, "annotations": annotations } }))
@@ -118,8 +137,14 @@ mod tests {
     fn written(volume: &Value, claim: Option<&Value>, node: &Value) -> (Option<Value>, Value) {
         match step(volume, claim, Some(node)) {
             ReclaimAction::Write { node, volume } => {
-                assert!(node.iter().all(|patch| patch["metadata"]["resourceVersion"] == "7"));
-                (node.map(|patch| patch["metadata"]["annotations"][UNUSED].clone()), volume)
+                assert!(
+                    node.iter()
+                        .all(|patch| patch["metadata"]["resourceVersion"] == "7")
+                );
+                (
+                    node.map(|patch| patch["metadata"]["annotations"][UNUSED].clone()),
+                    volume,
+                )
             }
             other => panic!("{other:?}"),
         }
@@ -127,7 +152,10 @@ mod tests {
 
     fn told() -> Value {
         let (list, marked) = written(&released(), None, &node("1", "pvc-b"));
-        assert_eq!(list, None, "the node is told only after a write has confirmed the policy");
+        assert_eq!(
+            list, None,
+            "the node is told only after a write has confirmed the policy"
+        );
         let (list, told) = written(&marked, None, &node("1", "pvc-b"));
         assert_eq!(list, Some(json!("pvc-b,pvc-a")));
         told
@@ -139,12 +167,16 @@ mod tests {
         assert!(directories::is_released(&volume, "n"));
         assert!(!directories::is_released(&volume, "other"));
         set(&mut volume, "metadata.deletionTimestamp", "2026-01-01T00:00:00Z");
-        assert_eq!(step(&volume, None, Some(&node("1", "pvc-b,pvc-a"))), ReclaimAction::Wait);
+        assert_eq!(
+            step(&volume, None, Some(&node("1", "pvc-b,pvc-a"))),
+            ReclaimAction::Wait
+        );
         assert_eq!(step(&volume, None, Some(&node("1", ""))), ReclaimAction::Delete);
         assert_eq!(written(&volume, None, &node("2", "")).0, Some(json!("pvc-a")));
-        for (released, wanted) in
-            [("1970-01-01T00:00:31Z", ReclaimAction::Wait), ("1970-01-01T00:00:30Z", ReclaimAction::Delete)]
-        {
+        for (released, wanted) in [
+            ("1970-01-01T00:00:31Z", ReclaimAction::Wait),
+            ("1970-01-01T00:00:30Z", ReclaimAction::Delete),
+        ] {
             set(&mut volume, "status.lastPhaseTransitionTime", released);
             assert_eq!(step(&volume, None, None), wanted);
         }
@@ -170,14 +202,26 @@ mod tests {
             ("spec.claimRef.uid", json!("b"), claim("b")),
         ] {
             let [mut fresh, mut told] = [released(), told()];
-            [&mut fresh, &mut told].into_iter().for_each(|volume| set(volume, path, value.clone()));
-            assert_eq!(step(&fresh, claim.as_ref(), Some(&node("1", ""))), ReclaimAction::Nothing, "{path}");
+            [&mut fresh, &mut told]
+                .into_iter()
+                .for_each(|volume| set(volume, path, value.clone()));
+            assert_eq!(
+                step(&fresh, claim.as_ref(), Some(&node("1", ""))),
+                ReclaimAction::Nothing,
+                "{path}"
+            );
             assert!(!directories::is_released(&told, "n"), "{path}");
             let (list, spared) = written(&told, claim.as_ref(), &node("1", "pvc-a"));
             assert_eq!(list, Some(Value::Null), "{path}");
-            assert!(!directories::is_marked(&spared) && directories::may_have(&spared, "a"), "{path}");
+            assert!(
+                !directories::is_marked(&spared) && directories::may_have(&spared, "a"),
+                "{path}"
+            );
         }
-        assert!(!is_unused(&told(), claim("a").as_ref()), "a restored claim keeps its volume");
+        assert!(
+            !is_unused(&told(), claim("a").as_ref()),
+            "a restored claim keeps its volume"
+        );
         assert!(is_unused(&told(), claim("later").as_ref()));
     }
 }

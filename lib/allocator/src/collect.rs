@@ -35,7 +35,11 @@ pub(crate) fn count() {
 #[cold]
 fn collect_if_due() {
     READINGS.set(READINGS.get().saturating_add(1));
-    LEFT.set(if READINGS.get() < READINGS_OF_BUSY { ALLOCATIONS } else { u8::MAX });
+    LEFT.set(if READINGS.get() < READINGS_OF_BUSY {
+        ALLOCATIONS
+    } else {
+        u8::MAX
+    });
     let now = seconds();
     match DUE.get() {
         Some(due) if now < due => return,
@@ -48,7 +52,10 @@ fn collect_if_due() {
 
 /// The coarse clock needs no system call and no hardware, whatever the kernel's clock source is.
 fn seconds() -> libc::time_t {
-    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut now = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: the call only writes `now`.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now) };
     now.tv_sec
@@ -72,7 +79,10 @@ mod tests {
             (0..=ALLOCATIONS).for_each(|number| drop(black_box(Box::new(number))));
             let (page, mut resident) = (middle.map_addr(|address| address & !(PAGE_BYTES - 1)), 0_u8);
             // SAFETY: the call only writes one byte for the page.
-            assert_eq!(unsafe { libc::mincore(page.cast_mut().cast(), PAGE_BYTES, &raw mut resident) }, 0);
+            assert_eq!(
+                unsafe { libc::mincore(page.cast_mut().cast(), PAGE_BYTES, &raw mut resident) },
+                0
+            );
             resident & 1 == 0
         };
         // Another test may take the page at once.

@@ -36,7 +36,10 @@ pub struct Mimalloc;
 /// Whether the kernel limits the memory that this process reserves. It is read once, because it decides how a block is freed.
 static IS_CAPPED: LazyLock<bool> = LazyLock::new(|| {
     [libc::RLIMIT_DATA, libc::RLIMIT_AS].into_iter().any(|resource| {
-        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+        let mut limit = libc::rlimit {
+            rlim_cur: libc::RLIM_INFINITY,
+            rlim_max: libc::RLIM_INFINITY,
+        };
         // SAFETY: the call only writes `limit`.
         unsafe { libc::getrlimit(resource, &raw mut limit) };
         limit.rlim_cur != libc::RLIM_INFINITY
@@ -52,7 +55,10 @@ fn is_table(size: usize, align: usize) -> bool {
 
 /// Returns a zeroed table, or null.
 fn map(size: usize) -> *mut u8 {
-    let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let (access, flags) = (
+        libc::PROT_READ | libc::PROT_WRITE,
+        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
+    );
     // SAFETY: a new mapping at an address that the kernel chooses replaces no memory, and the advice changes no content.
     unsafe {
         let block = libc::mmap(std::ptr::null_mut(), size, access, flags, -1, 0);
@@ -70,7 +76,11 @@ fn map(size: usize) -> *mut u8 {
 fn table_inside(size: usize) -> *mut u8 {
     // SAFETY: the call has no precondition but that the alignment is a power of two.
     let block = unsafe { mi::mi_zalloc_aligned(size + INSIDE_OFFSET, PAGE_BYTES) }.cast::<u8>();
-    if block.is_null() { block } else { block.wrapping_add(INSIDE_OFFSET) }
+    if block.is_null() {
+        block
+    } else {
+        block.wrapping_add(INSIDE_OFFSET)
+    }
 }
 
 /// Resizes a table without a copy, so that the old and the new one never count together. Returns null if that is not possible.
@@ -83,7 +93,11 @@ unsafe fn remap(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         return std::ptr::null_mut();
     }
     let moved = unsafe { libc::mremap(block.cast(), layout.size(), size, libc::MREMAP_MAYMOVE) };
-    if moved == libc::MAP_FAILED { std::ptr::null_mut() } else { moved.cast() }
+    if moved == libc::MAP_FAILED {
+        std::ptr::null_mut()
+    } else {
+        moved.cast()
+    }
 }
 
 // SAFETY: each function returns null or a block that is aligned as requested. The callers pass only blocks of this allocator with
@@ -170,10 +184,20 @@ mod tests {
         const THREADS: usize = 16;
         if !*super::IS_CAPPED {
             let mut capped = std::process::Command::new("sh");
-            capped.args(["-c", r#"ulimit -c 0 && ulimit -d 300000 && exec "$0" under_a_cap blocks_keep"#]);
-            let ended = capped.arg(std::env::current_exe().expect("this program")).output().expect("a shell");
+            capped.args([
+                "-c",
+                r#"ulimit -c 0 && ulimit -d 300000 && exec "$0" under_a_cap blocks_keep"#,
+            ]);
+            let ended = capped
+                .arg(std::env::current_exe().expect("this program"))
+                .output()
+                .expect("a shell");
             let said = String::from_utf8_lossy(&ended.stdout);
-            assert!(said.contains(" 2 passed"), "{said}{}", String::from_utf8_lossy(&ended.stderr));
+            assert!(
+                said.contains(" 2 passed"),
+                "{said}{}",
+                String::from_utf8_lossy(&ended.stderr)
+            );
             return;
         }
         let all_allocated = std::sync::Barrier::new(THREADS);
@@ -208,7 +232,17 @@ mod tests {
     fn blocks_keep_their_content_when_they_become_tables_and_cease_to_be() {
         let table = super::TABLE_BYTES_MIN / size_of::<u64>();
         let mut numbers = Vec::<u64>::new();
-        for length in [9, table / 4, table - 1, table, 3 * table + 1, table + 1, table - 1, table / 4, 1] {
+        for length in [
+            9,
+            table / 4,
+            table - 1,
+            table,
+            3 * table + 1,
+            table + 1,
+            table - 1,
+            table / 4,
+            1,
+        ] {
             numbers.reserve_exact(length.saturating_sub(numbers.len()));
             numbers.extend(numbers.len() as u64..length as u64);
             numbers.truncate(length);
@@ -226,7 +260,10 @@ mod tests {
             let mut table = vec![0_u64; BYTES / size_of::<u64>()];
             let mut pages = [0_u8; BYTES / super::PAGE_BYTES];
             // SAFETY: `pages` has a byte for each page of the table.
-            assert_eq!(unsafe { libc::mincore(table.as_mut_ptr().cast(), BYTES, pages.as_mut_ptr()) }, 0);
+            assert_eq!(
+                unsafe { libc::mincore(table.as_mut_ptr().cast(), BYTES, pages.as_mut_ptr()) },
+                0
+            );
             assert_eq!(pages.iter().filter(|page| *page & 1 == 1).count(), 0);
             assert!(table.iter().all(|entry| *entry == 0));
             table.fill(1);

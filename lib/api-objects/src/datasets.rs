@@ -73,17 +73,28 @@ impl Dataset {
     pub fn of(volume: &Value) -> Option<Self> {
         let name = str_at(volume, "metadata.name");
         if directories::directory(volume).is_some() {
-            return Some(Self { volume: VolumeName::new(name), copy: None });
+            return Some(Self {
+                volume: VolumeName::new(name),
+                copy: None,
+            });
         }
-        let below = str_at(volume, "spec.local.path").strip_prefix(ROOT)?.strip_prefix('/')?;
+        let below = str_at(volume, "spec.local.path")
+            .strip_prefix(ROOT)?
+            .strip_prefix('/')?;
         let place = Self::parse(below.strip_suffix(FILES)?.strip_suffix('/')?)?;
         (directories::is_own(volume) && *place.volume == *name && place.copy.is_some()).then_some(place)
     }
 
     /// Reads a result of [`Self::directory`].
     pub fn parse(directory: &str) -> Option<Self> {
-        let (volume, copy) = directory.split_once('_').map_or((directory, None), |(a, b)| (a, Some(b)));
-        Some(Self { volume: VolumeName::new(volume), copy: copy.map(DatasetId::new) }).filter(Self::is_valid)
+        let (volume, copy) = directory
+            .split_once('_')
+            .map_or((directory, None), |(a, b)| (a, Some(b)));
+        Some(Self {
+            volume: VolumeName::new(volume),
+            copy: copy.map(DatasetId::new),
+        })
+        .filter(Self::is_valid)
     }
 
     /// Whether [`Self::directory`] is one plain file name.
@@ -93,12 +104,19 @@ impl Dataset {
 
     /// The name of its directory in [`ROOT`].
     pub fn directory(&self) -> String {
-        self.copy.as_ref().map_or_else(|| self.volume.to_string(), |copy| format!("{}_{copy}", self.volume))
+        self.copy.as_ref().map_or_else(
+            || self.volume.to_string(),
+            |copy| format!("{}_{copy}", self.volume),
+        )
     }
 
     /// The directory that pods see, relative to [`ROOT`].
     pub fn files(&self) -> String {
-        if self.copy.is_some() { format!("{}/{FILES}", self.directory()) } else { self.directory() }
+        if self.copy.is_some() {
+            format!("{}/{FILES}", self.directory())
+        } else {
+            self.directory()
+        }
     }
 
     /// Makes a volume name this copy on the node with this value of the host name label.
@@ -106,7 +124,11 @@ impl Dataset {
         let path = format!("{ROOT}/{}", self.files());
         let (other, field, source) = match self.copy {
             Some(_) => ("spec.hostPath", "spec.local", json!({ "path": path })),
-            None => ("spec.local", "spec.hostPath", json!({ "path": path, "type": "DirectoryOrCreate" })),
+            None => (
+                "spec.local",
+                "spec.hostPath",
+                json!({ "path": path, "type": "DirectoryOrCreate" }),
+            ),
         };
         remove(volume, other);
         set(volume, field, source);
@@ -142,7 +164,11 @@ pub fn bytes(volume: &Value) -> u64 {
 /// A size for a message, as a claim could request it. It is rounded down to whole mebibytes, unless it has none.
 pub fn quantity(bytes: u64) -> String {
     let rounded = if bytes < 1 << 20 { bytes } else { bytes >> 20 << 20 };
-    Quantity::new(i64::try_from(rounded).unwrap_or(i64::MAX), QuantityFormat::BinarySi).to_string()
+    Quantity::new(
+        i64::try_from(rounded).unwrap_or(i64::MAX),
+        QuantityFormat::BinarySi,
+    )
+    .to_string()
 }
 
 #[cfg(test)]
@@ -154,7 +180,10 @@ mod tests {
     fn a_volume_names_the_copy_that_it_was_assigned() {
         let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
         for copy in [None, Some("first"), Some("a1"), None] {
-            let place = Dataset { volume: VolumeName::new("pvc-u"), copy: copy.map(DatasetId::new) };
+            let place = Dataset {
+                volume: VolumeName::new("pvc-u"),
+                copy: copy.map(DatasetId::new),
+            };
             place.assign(&mut volume, "host");
             assert_eq!(Dataset::of(&volume), Some(place));
             assert_eq!(directories::hostname(&volume), "host");

@@ -72,7 +72,9 @@ pub fn is_own(volume: &Value) -> bool {
 /// Whether a text can be a part of the name of a file in [`ROOT`].
 pub fn is_plain(text: &str) -> bool {
     (1..=WORD_BYTES_MAX).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 }
 
 /// Whether this can be the name of a volume's directory.
@@ -115,12 +117,17 @@ pub fn goes_with_claim(volume: &Value) -> bool {
 
 /// Whether the controller has begun to delete the volume, for the present claim or an earlier one.
 pub fn is_marked(volume: &Value) -> bool {
-    [RELEASED, RECLAIMING].iter().any(|key| annotation(volume, key).is_some())
+    [RELEASED, RECLAIMING]
+        .iter()
+        .any(|key| annotation(volume, key).is_some())
 }
 
 /// Removes the annotations [`RELEASED`] and [`RECLAIMING`].
 pub fn unmark(volume: &mut Value) {
-    if let Some(all) = volume.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+    if let Some(all) = volume
+        .pointer_mut("/metadata/annotations")
+        .and_then(Value::as_object_mut)
+    {
         all.retain(|key, _| key != RELEASED && key != RECLAIMING);
     }
 }
@@ -141,7 +148,9 @@ pub fn is_released(volume: &Value, node: &str) -> bool {
 /// Identifies the claim that the data belongs to: its uid, or the uid that it had before it was first undeleted.
 pub fn owner(volume: &Value) -> &str {
     let present = claim_uid(volume);
-    recorded_owner(volume).filter(|(_, last)| *last == present).map_or(present, |(first, _)| first)
+    recorded_owner(volume)
+        .filter(|(_, last)| *last == present)
+        .map_or(present, |(first, _)| first)
 }
 
 fn recorded_owner(volume: &Value) -> Option<(&str, &str)> {
@@ -182,11 +191,17 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Str
 
 /// Returns whether a node still has the data of a deleted volume.
 pub fn data(node: &Value, volume: &Value) -> DeletedDataState {
-    let (listed, name) = (annotation(node, KEPT).unwrap_or(""), str_at(volume, "metadata.name"));
+    let (listed, name) = (
+        annotation(node, KEPT).unwrap_or(""),
+        str_at(volume, "metadata.name"),
+    );
     let pairs = listed
         .split(',')
         .filter_map(|item| item.split_once('/').or(Some(item).zip(item.strip_prefix("pvc-"))));
-    let owners: Vec<&str> = pairs.filter(|(listed, _)| *listed == name).map(|(_, owner)| owner).collect();
+    let owners: Vec<&str> = pairs
+        .filter(|(listed, _)| *listed == name)
+        .map(|(_, owner)| owner)
+        .collect();
     match owners.iter().any(|owner| may_have(volume, owner)) {
         true => DeletedDataState::Kept,
         false if !owners.is_empty() => DeletedDataState::Overwritten,
@@ -197,6 +212,13 @@ pub fn data(node: &Value, volume: &Value) -> DeletedDataState {
 
 /// Reads a value of [`SETTING`].
 pub fn age(text: &str) -> Option<Duration> {
-    let span = if text.trim() == "0" { Span::new() } else { text.trim().parse().ok()? };
-    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+    let span = if text.trim() == "0" {
+        Span::new()
+    } else {
+        text.trim().parse().ok()?
+    };
+    span.to_duration(SpanRelativeTo::days_are_24_hours())
+        .ok()?
+        .try_into()
+        .ok()
 }

@@ -163,15 +163,24 @@ impl PushedImageRecord {
     pub fn config_map(&self, name: &str) -> Value {
         // A directory whose name is no UTF-8 cannot come from JSON.
         let text = serde_json::to_string(self).expect("a record is plain data");
-        let label = if self.orphaned.is_some() { ORPHANED } else { "pushed" };
+        let label = if self.orphaned.is_some() {
+            ORPHANED
+        } else {
+            "pushed"
+        };
         let metadata = json!({"namespace": "kube-system", "name": name, "labels": {LABEL: label}});
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"record": text}})
     }
 
     /// The images that nodes keep for this record, each as its digest and these nodes.
     pub fn kept(&self) -> impl Iterator<Item = (&str, &[String])> {
-        let replaced = self.replaced.iter().map(|one| (one.digest.as_str(), one.nodes.as_slice()));
-        [(self.image.digest.as_str(), self.image.nodes.as_slice())].into_iter().chain(replaced)
+        let replaced = self
+            .replaced
+            .iter()
+            .map(|one| (one.digest.as_str(), one.nodes.as_slice()));
+        [(self.image.digest.as_str(), self.image.nodes.as_slice())]
+            .into_iter()
+            .chain(replaced)
     }
 
     /// Whether the namespace with this uid gets the image.
@@ -195,14 +204,18 @@ impl PushedImageRecord {
     /// Gives the image to the undeleted form of its namespace.
     pub fn pass_to(&mut self, uid: &str) {
         if self.namespace_uid != uid {
-            self.former_uids.insert(0, std::mem::replace(&mut self.namespace_uid, uid.to_owned()));
+            self.former_uids
+                .insert(0, std::mem::replace(&mut self.namespace_uid, uid.to_owned()));
             self.former_uids.truncate(FORMER_UIDS_MAX);
         }
     }
 
     /// Gives the record in a ConfigMap to the undeleted form of its namespace. `None` if it is no record.
     pub fn pass_on(map: &mut Value, uid: &str) -> Option<()> {
-        let mut record = Self { orphaned: None, ..Self::of(map)? };
+        let mut record = Self {
+            orphaned: None,
+            ..Self::of(map)?
+        };
         record.pass_to(uid);
         map["data"]["record"] = serde_json::to_string(&record).ok()?.into();
         map["metadata"]["labels"][LABEL] = "pushed".into();
@@ -212,7 +225,11 @@ impl PushedImageRecord {
 
 /// The beginning of the names of the records of a namespace, or of those for all namespaces if the name is empty.
 pub fn prefix(namespace: &str) -> String {
-    if namespace.is_empty() { format!("{PUSHED}all.") } else { format!("{PUSHED}in-{namespace}.") }
+    if namespace.is_empty() {
+        format!("{PUSHED}all.")
+    } else {
+        format!("{PUSHED}in-{namespace}.")
+    }
 }
 
 /// The name with which containerd stores an image: with its registry and its tag.
@@ -233,7 +250,12 @@ pub fn complete(name: &str) -> String {
 pub fn named_in(object: &Value) -> BTreeSet<String> {
     let (mut names, mut open) = (BTreeSet::new(), vec![&object["spec"]]);
     while let Some(value) = open.pop() {
-        names.extend(value["image"].as_str().or(value["image"]["reference"].as_str()).map(complete));
+        names.extend(
+            value["image"]
+                .as_str()
+                .or(value["image"]["reference"].as_str())
+                .map(complete),
+        );
         open.extend(value.as_array().into_iter().flatten());
         open.extend(value.as_object().into_iter().flatten().map(|(_, inner)| inner));
     }
@@ -243,7 +265,8 @@ pub fn named_in(object: &Value) -> BTreeSet<String> {
 /// Whether a text is a digest in the only form that is accepted.
 pub fn is_digest(text: &str) -> bool {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    text.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_digit))
+    text.strip_prefix("sha256:")
+        .is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_digit))
 }
 
 /// Reads a value of [`SIZE`].

@@ -60,9 +60,14 @@ pub struct FormerDataset {
 impl DatasetLineage {
     /// `None` if the volume is no built-in one.
     pub fn of(volume: &Value) -> Option<Self> {
-        let named =
-            HostDataset { host: directories::hostname(volume).to_owned(), copy: Dataset::of(volume)?.copy };
-        Some(Self { named, former: former(volume) })
+        let named = HostDataset {
+            host: directories::hostname(volume).to_owned(),
+            copy: Dataset::of(volume)?.copy,
+        };
+        Some(Self {
+            named,
+            former: former(volume),
+        })
     }
 }
 
@@ -73,7 +78,9 @@ pub fn record_former(volume: &mut Value, newest: FormerDataset) {
 }
 
 fn former(volume: &Value) -> Vec<FormerDataset> {
-    annotation(volume, FORMER).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    annotation(volume, FORMER)
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
 }
 
 /// The value of [`COPIES`] for copies with the times of their last changes, the newest first.
@@ -88,7 +95,9 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
 /// The time after which no file of a copy has changed; `None` if the node does not list it.
 pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
-    let milliseconds = annotation(node, COPIES)?.split(',').find_map(|item| item.strip_prefix(&prefix))?;
+    let milliseconds = annotation(node, COPIES)?
+        .split(',')
+        .find_map(|item| item.strip_prefix(&prefix))?;
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 

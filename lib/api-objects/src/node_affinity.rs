@@ -62,12 +62,19 @@ impl NodeAffinity {
     /// Whether a pod with this affinity and this `spec.nodeSelector` may run on the node.
     pub fn allows(&self, node_selector: &BTreeMap<String, String>, node: NodeIdentity<'_>) -> bool {
         includes(node.labels, node_selector)
-            && self.required.as_ref().is_none_or(|required| required.matches(node))
+            && self
+                .required
+                .as_ref()
+                .is_none_or(|required| required.matches(node))
     }
 
     /// Returns the sum of the weights of the preferred terms that the node matches.
     pub fn score(&self, node: NodeIdentity<'_>) -> i64 {
-        self.preferred.iter().filter(|term| term.preference.matches(node)).map(|term| term.weight).sum()
+        self.preferred
+            .iter()
+            .filter(|term| term.preference.matches(node))
+            .map(|term| term.weight)
+            .sum()
     }
 }
 
@@ -84,7 +91,10 @@ impl NodeSelectorTerm {
         let has_field =
             |field: &LabelSelectorRequirement| field.accepts((field.key == NAME_FIELD).then_some(node.name));
         !(self.match_expressions.is_empty() && self.match_fields.is_empty())
-            && self.match_expressions.iter().all(|requirement| requirement.matches(node.labels))
+            && self
+                .match_expressions
+                .iter()
+                .all(|requirement| requirement.matches(node.labels))
             && self.match_fields.iter().all(has_field)
     }
 }
@@ -137,7 +147,14 @@ mod tests {
             (json!([label("rack", "Like", &["r1"])]), false),
         ] {
             let selector: NodeSelector = from_value(json!({ "nodeSelectorTerms": terms })).unwrap();
-            assert_eq!(selector.matches(NodeIdentity { name: "a", labels: &labels() }), expected, "{terms}");
+            assert_eq!(
+                selector.matches(NodeIdentity {
+                    name: "a",
+                    labels: &labels()
+                }),
+                expected,
+                "{terms}"
+            );
         }
     }
 
@@ -151,9 +168,15 @@ mod tests {
             ("r2", only("a"), false),
             ("r1", only("b"), false),
         ] {
-            let affinity = NodeAffinity { required: from_value(required).unwrap(), preferred: Vec::new() };
+            let affinity = NodeAffinity {
+                required: from_value(required).unwrap(),
+                preferred: Vec::new(),
+            };
             let selector = [("rack".to_owned(), rack.to_owned())].into();
-            let node = NodeIdentity { name: "a", labels: &labels() };
+            let node = NodeIdentity {
+                name: "a",
+                labels: &labels(),
+            };
             assert_eq!(affinity.allows(&selector, node), expected, "{rack} {affinity:?}");
         }
     }
@@ -166,7 +189,16 @@ mod tests {
             { "weight": 4, "preference": label("rack", "Exists", &[]) },
             { "weight": 8, "preference": {} },
         ]);
-        let affinity = NodeAffinity { required: None, preferred: from_value(preferred).unwrap() };
-        assert_eq!(affinity.score(NodeIdentity { name: "a", labels: &labels() }), 5);
+        let affinity = NodeAffinity {
+            required: None,
+            preferred: from_value(preferred).unwrap(),
+        };
+        assert_eq!(
+            affinity.score(NodeIdentity {
+                name: "a",
+                labels: &labels()
+            }),
+            5
+        );
     }
 }

@@ -51,7 +51,11 @@ pub fn aggregate<A: ResourceAmount>(
         add(&mut total, &amounts);
     }
     let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
-    for InitContainerResources { mut amounts, is_sidecar } in init_containers {
+    for InitContainerResources {
+        mut amounts,
+        is_sidecar,
+    } in init_containers
+    {
         if is_sidecar {
             add(&mut total, &amounts);
             add(&mut sidecars, &amounts);

@@ -11,8 +11,17 @@ use crate::ids::{DatasetId, VolumeName};
 use crate::tree::{at, entries_at, set, str_at, strings_at};
 
 /// The options that belong to a mount and not to its file system, so that a node can give them to each pod.
-pub const MOUNT_OPTIONS: [&str; 9] =
-    ["ro", "nosuid", "nodev", "noexec", "noatime", "nodiratime", "relatime", "strictatime", "nosymfollow"];
+pub const MOUNT_OPTIONS: [&str; 9] = [
+    "ro",
+    "nosuid",
+    "nodev",
+    "noexec",
+    "noatime",
+    "nodiratime",
+    "relatime",
+    "strictatime",
+    "nosymfollow",
+];
 
 /// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -22,8 +31,10 @@ pub const FILLED_BY: &str = "kontiki.local/filled-by";
 pub const RECOVERS: &str = "kontiki.local/recover-from-backup";
 
 /// The parameters of a class, with their values.
-const PARAMETERS: [(&str, &[&str]); 2] =
-    [(FILE_SYSTEM.0, &["ext4", "xfs", "directory"]), (RECOVER, &["true", "false"])];
+const PARAMETERS: [(&str, &[&str]); 2] = [
+    (FILE_SYSTEM.0, &["ext4", "xfs", "directory"]),
+    (RECOVER, &["true", "false"]),
+];
 
 /// The name of the claim in the same namespace whose data a claim asks for.
 pub fn clone_source(claim: &Value) -> Option<&str> {
@@ -59,12 +70,17 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
                 .to_owned(),
         );
     }
-    entries_at(class, "parameters").into_iter().find_map(|(name, value)| {
-        let (_, values) =
-            PARAMETERS.iter().find(|(known, values)| *known == name && !values.contains(&value))?;
-        let problem = format!("is {value:?}, and must be one of {}", values.join(", "));
-        Some(format!("the parameter {name} {problem}; create the class again with correct parameters"))
-    })
+    entries_at(class, "parameters")
+        .into_iter()
+        .find_map(|(name, value)| {
+            let (_, values) = PARAMETERS
+                .iter()
+                .find(|(known, values)| *known == name && !values.contains(&value))?;
+            let problem = format!("is {value:?}, and must be one of {}", values.join(", "));
+            Some(format!(
+                "the parameter {name} {problem}; create the class again with correct parameters"
+            ))
+        })
 }
 
 /// A warning about a parameter or a mount option that has no effect on a new volume. It is no reason to refuse, because earlier
@@ -77,7 +93,9 @@ pub fn ignored_parameter(class: &Value, volume: &Value) -> Option<String> {
             FILE_SYSTEM.0
         ));
     }
-    let mut options = strings_at(class, "mountOptions").into_iter().flat_map(|option| option.split(','));
+    let mut options = strings_at(class, "mountOptions")
+        .into_iter()
+        .flat_map(|option| option.split(','));
     if volume["spec"]["hostPath"].is_object() {
         return options.next().map(|option| {
             format!("the mount option {option} of the class has no effect without the setting sized-volumes")
@@ -97,7 +115,9 @@ pub fn recovers(class: &Value) -> bool {
 
 /// The value with which volumes name a node.
 pub fn hostname(node: &Value) -> &str {
-    node["metadata"]["labels"][HOSTNAME].as_str().unwrap_or(str_at(node, "metadata.name"))
+    node["metadata"]["labels"][HOSTNAME]
+        .as_str()
+        .unwrap_or(str_at(node, "metadata.name"))
 }
 
 /// Gives a claim that comes back the size of its built-in volume, if that was enlarged later. Quotas count only claims. Returns
@@ -132,8 +152,13 @@ pub fn volume_name(claim: &Value) -> String {
 
 /// The volume for a claim. Without a copy, it is a directory of the type hostPath.
 pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
-    let place = Dataset { volume: VolumeName::new(volume_name(claim)), copy: copy.map(DatasetId::new) };
-    let policy = at(class, "reclaimPolicy").and_then(Value::as_str).unwrap_or("Delete");
+    let place = Dataset {
+        volume: VolumeName::new(volume_name(claim)),
+        copy: copy.map(DatasetId::new),
+    };
+    let policy = at(class, "reclaimPolicy")
+        .and_then(Value::as_str)
+        .unwrap_or("Delete");
     let mut volume = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -168,11 +193,18 @@ mod tests {
         let class = json!({"metadata": {"name": "local"}, "parameters": {"fsType": "xfs"}});
         for (copy, field, path) in [
             (None, "spec.hostPath.path", "/var/lib/kontiki/volumes/pvc-u"),
-            (Some("first"), "spec.local.path", "/var/lib/kontiki/volumes/pvc-u_first/mount/data"),
+            (
+                Some("first"),
+                "spec.local.path",
+                "/var/lib/kontiki/volumes/pvc-u_first/mount/data",
+            ),
         ] {
             let volume = volume(&claim, &class, "h", copy);
             assert_eq!(str_at(&volume, field), path);
-            assert_eq!((directories::claim_uid(&volume), directories::hostname(&volume)), ("u", "h"));
+            assert_eq!(
+                (directories::claim_uid(&volume), directories::hostname(&volume)),
+                ("u", "h")
+            );
             assert_eq!(annotation(&volume, FILE_SYSTEM.1), Some("xfs"));
         }
     }
@@ -187,13 +219,21 @@ mod tests {
                 2,
                 "discard of the class has no effect; there are",
             ),
-            (json!(["noexec"]), None, 0, "noexec of the class has no effect without"),
+            (
+                json!(["noexec"]),
+                None,
+                0,
+                "noexec of the class has no effect without",
+            ),
         ] {
             let class = json!({"mountOptions": options});
             let volume = volume(&json!({"metadata": {"uid": "u"}}), &class, "h", copy);
             assert_eq!(strings_at(&volume, "spec.mountOptions").len(), applied, "{class}");
             let found = ignored_parameter(&class, &volume).unwrap_or_default();
-            assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{found}");
+            assert!(
+                found.contains(warning) && found.is_empty() == warning.is_empty(),
+                "{found}"
+            );
         }
     }
 
@@ -203,18 +243,29 @@ mod tests {
         let far = json!({"kind": "PersistentVolumeClaim", "name": "old", "namespace": "b"});
         let custom = json!({"apiGroup": "example.com", "kind": "PersistentVolumeClaim", "name": "old"});
         for (spec, parameters, expected) in [
-            (json!({"accessModes": ["ReadWriteMany"]}), json!({"fsType": "ext4", RECOVER: "true"}), ""),
+            (
+                json!({"accessModes": ["ReadWriteMany"]}),
+                json!({"fsType": "ext4", RECOVER: "true"}),
+                "",
+            ),
             (json!({"dataSource": of_claim}), json!({}), ""),
             (json!({"dataSourceRef": far}), json!({}), "in the same namespace"),
             (json!({"dataSource": custom}), json!({}), "in the same namespace"),
             (json!({"volumeMode": "Block"}), json!({}), "block devices"),
-            (json!({}), json!({"fsType": "zfs"}), "fsType is \"zfs\", and must be one of ext4, xfs"),
+            (
+                json!({}),
+                json!({"fsType": "zfs"}),
+                "fsType is \"zfs\", and must be one of ext4, xfs",
+            ),
             (json!({}), json!({RECOVER: "yes"}), "must be one of true, false"),
             (json!({}), json!({"fstype": "xfs"}), ""),
         ] {
             let claim = json!({"metadata": {"namespace": "a"}, "spec": spec});
             let found = refusal(&claim, &json!({"parameters": parameters})).unwrap_or_default();
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{claim}: {found}");
+            assert!(
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
+                "{claim}: {found}"
+            );
         }
         let warning = |name: &str| ignored_parameter(&json!({"parameters": {name: "xfs"}}), &json!({}));
         assert!(warning("fstype").is_some_and(|text| text.contains("fstype of the class is unknown")));

@@ -80,7 +80,10 @@ fn refusal_of_pod(pod: &Value) -> Option<String> {
     if bool_at(pod, "spec.hostNetwork") == Some(true) {
         return Some("uses the network of its host".to_owned());
     }
-    let mut fields = list_at(pod, "spec.volumes").iter().filter_map(Value::as_object).flatten();
+    let mut fields = list_at(pod, "spec.volumes")
+        .iter()
+        .filter_map(Value::as_object)
+        .flatten();
     let (source, _) =
         fields.find(|(name, value)| !value.is_null() && !OWN_VOLUME_FIELDS.contains(&name.as_str()))?;
     Some(format!("mounts a volume of the type {}", source.as_str()))
@@ -115,17 +118,25 @@ fn confine_class(class: &mut Value) -> Option<String> {
     for field in ["parameters", "mountOptions", "allowedTopologies"] {
         remove(class, field);
     }
-    Some(format!("provides built-in volumes instead of those of {provisioner}"))
+    Some(format!(
+        "provides built-in volumes instead of those of {provisioner}"
+    ))
 }
 
 /// Keeps the addresses of pods and nodes. Those of the API servers have no reference.
 fn confine_endpoints(object: &mut Value) -> Option<String> {
-    if (str_at(object, "metadata.namespace"), str_at(object, "metadata.name")) == ("default", "kubernetes") {
+    if (
+        str_at(object, "metadata.namespace"),
+        str_at(object, "metadata.name"),
+    ) == ("default", "kubernetes")
+    {
         return None;
     }
     let mut removed = 0;
     let mut filter = |owner: &mut Value, field: &str| {
-        let Some(list) = owner.get_mut(field).and_then(Value::as_array_mut) else { return };
+        let Some(list) = owner.get_mut(field).and_then(Value::as_array_mut) else {
+            return;
+        };
         let before = list.len();
         list.retain(|one| matches!(str_at(one, "targetRef.kind"), "Pod" | "Node"));
         removed += before - list.len();

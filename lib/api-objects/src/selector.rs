@@ -35,7 +35,10 @@ impl LabelSelector {
     /// Whether the labels fulfill all requirements.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         includes(labels, &self.match_labels)
-            && self.match_expressions.iter().all(|requirement| requirement.matches(labels))
+            && self
+                .match_expressions
+                .iter()
+                .all(|requirement| requirement.matches(labels))
     }
 }
 

@@ -40,7 +40,9 @@ pub fn bool_at(tree: &Value, path: &str) -> Option<bool> {
 
 /// The list at a path; empty when absent.
 pub fn list_at<'a>(tree: &'a Value, path: &str) -> &'a [Value] {
-    at(tree, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    at(tree, path)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The strings of the list at a path.
@@ -96,12 +98,16 @@ fn descend<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
 
 /// The list at a path as a mutable slice; empty when absent.
 pub fn list_at_mut<'a>(tree: &'a mut Value, path: &str) -> &'a mut [Value] {
-    at_mut(tree, path).and_then(Value::as_array_mut).map_or(&mut [], Vec::as_mut_slice)
+    at_mut(tree, path)
+        .and_then(Value::as_array_mut)
+        .map_or(&mut [], Vec::as_mut_slice)
 }
 
 /// Copies the value at `path` from `old` to `new`, or removes it from `new` when `old` has none.
 pub fn carry_over(new: &mut Value, old: &Value, path: &str) {
-    let Some(value) = at(old, path) else { return drop(remove(new, path)) };
+    let Some(value) = at(old, path) else {
+        return drop(remove(new, path));
+    };
     let is_there = match (value, at(new, path)) {
         // An equal map is replaced too: later steps then skip it, because it is shared.
         (Value::Object(old), Some(Value::Object(own))) => old.is_copy_of(own),
@@ -135,11 +141,16 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
             };
             left.is_copy_of(right)
                 || (left.members().all(same_in_right)
-                    && right.members().all(|(key, right)| is_empty(right) || left.get_key(key).is_some()))
+                    && right
+                        .members()
+                        .all(|(key, right)| is_empty(right) || left.get_key(key).is_some()))
         }
         (Some(Value::Array(left)), Some(Value::Array(right))) => {
             left.len() == right.len()
-                && left.iter().zip(right).all(|(left, right)| same(Some(left), Some(right)))
+                && left
+                    .iter()
+                    .zip(right)
+                    .all(|(left, right)| same(Some(left), Some(right)))
         }
         (Some(left), Some(right)) => left == right || (is_empty(left) && is_empty(right)),
     }
@@ -161,7 +172,9 @@ fn holds_quantities(name: &str) -> bool {
 }
 
 fn same_quantities(left: Option<&Value>, right: Option<&Value>) -> bool {
-    let (Some(Value::Object(left)), Some(Value::Object(right))) = (left, right) else { return false };
+    let (Some(Value::Object(left)), Some(Value::Object(right))) = (left, right) else {
+        return false;
+    };
     let quantity = |value: Option<&Value>| values::quantity::Quantity::from_tree(value?).ok();
     left.keys().chain(right.keys()).all(|key| {
         let (left, right) = (left.get(key), right.get(key));
@@ -184,7 +197,11 @@ fn slot<'a>(tree: &'a mut Value, path: &str) -> &'a mut Value {
         if !slot.is_object() {
             *slot = Value::Object(Map::new());
         }
-        slot = slot.as_object_mut().expect("made an object above").entry(name).or_insert(Value::Null);
+        slot = slot
+            .as_object_mut()
+            .expect("made an object above")
+            .entry(name)
+            .or_insert(Value::Null);
     }
     slot
 }
@@ -236,8 +253,11 @@ mod tests {
     #[test]
     fn maps_stay_shared_unless_they_change() {
         let old = json!({"spec": {"a": {"b": 1}, "none": null}});
-        let is_shared =
-            |new: &Value, path| map_at(new, path).unwrap().is_shared_with(map_at(&old, path).unwrap());
+        let is_shared = |new: &Value, path| {
+            map_at(new, path)
+                .unwrap()
+                .is_shared_with(map_at(&old, path).unwrap())
+        };
         let mut new = old.clone();
         assert_eq!(remove(&mut new, "spec.a.missing"), None);
         assert_eq!(at_mut(&mut new, "spec.none"), None);
@@ -276,8 +296,20 @@ mod tests {
         check(limits("1.500"), limits("1500m"), true);
         check(limits("1e3"), limits("1k"), true);
         check(limits("1"), limits("1m"), false);
-        check(limits("1"), json!({"resources": {"limits": {"memory": "1"}}}), false);
-        check(json!({"emptyDir": {"sizeLimit": "1024Mi"}}), json!({"emptyDir": {"sizeLimit": "1Gi"}}), true);
-        check(json!({"annotations": {"cpu": "1e3"}}), json!({"annotations": {"cpu": "1k"}}), false);
+        check(
+            limits("1"),
+            json!({"resources": {"limits": {"memory": "1"}}}),
+            false,
+        );
+        check(
+            json!({"emptyDir": {"sizeLimit": "1024Mi"}}),
+            json!({"emptyDir": {"sizeLimit": "1Gi"}}),
+            true,
+        );
+        check(
+            json!({"annotations": {"cpu": "1e3"}}),
+            json!({"annotations": {"cpu": "1k"}}),
+            false,
+        );
     }
 }

@@ -46,10 +46,16 @@ mod tests {
     #[test]
     fn a_message_names_its_obstacles() {
         for (message, expected) in [
-            ("1 Insufficient cpu, 2 node(s) had untolerated taint(s).", &[Resources, Taints][..]),
+            (
+                "1 Insufficient cpu, 2 node(s) had untolerated taint(s).",
+                &[Resources, Taints][..],
+            ),
             ("pod has unbound immediate PersistentVolumeClaims.", &[Claim]),
             (r#"persistentvolumeclaim "tainted" not found"#, &[Claim]),
-            (r#"running PreBind plugin "VolumeBinding": binding volumes: timed out"#, &[VolumeAffinity]),
+            (
+                r#"running PreBind plugin "VolumeBinding": binding volumes: timed out"#,
+                &[VolumeAffinity],
+            ),
             (super::VOLUME_AFFINITY, &[VolumeAffinity]),
             (super::NODE_AFFINITY, &[Labels]),
         ] {

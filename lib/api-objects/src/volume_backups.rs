@@ -76,12 +76,15 @@ pub struct CompletedBackup {
 impl VolumeBackupStatus {
     /// The status in a volume; empty if it has none.
     pub fn of(volume: &Value) -> Self {
-        annotation(volume, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        annotation(volume, STATUS)
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
     }
 
     /// The backup that runs at this time.
     pub fn progress(&self, now: Timestamp) -> Option<BackupProgress> {
-        self.running.filter(|running| now.duration_since(running.updated).unsigned_abs() < 3 * PROGRESS_EVERY)
+        self.running
+            .filter(|running| now.duration_since(running.updated).unsigned_abs() < 3 * PROGRESS_EVERY)
     }
 }
 
@@ -89,7 +92,11 @@ impl VolumeBackupStatus {
 /// of an ephemeral volume, which ends with its pod.
 pub fn interval_of(claim: &Value, setting: &str) -> Option<Duration> {
     let setting = if is_ephemeral(claim) { NEVER } else { setting };
-    annotation(claim, INTERVAL).into_iter().chain([setting]).find_map(|text| interval(text).ok()).flatten()
+    annotation(claim, INTERVAL)
+        .into_iter()
+        .chain([setting])
+        .find_map(|text| interval(text).ok())
+        .flatten()
 }
 
 /// Whether a claim is that of a generic ephemeral volume.
@@ -107,5 +114,6 @@ pub fn interval(text: &str) -> Result<Option<Duration>, &'static str> {
         return Ok(None);
     }
     let read = directories::age(text).filter(|interval| *interval >= INTERVAL_MIN);
-    read.map(Some).ok_or("expected a time of at least 1m, such as 15m or 6h, or never")
+    read.map(Some)
+        .ok_or("expected a time of at least 1m, such as 15m or 6h, or never")
 }

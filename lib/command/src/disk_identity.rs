@@ -52,7 +52,9 @@ struct MarkRecord {
 /// # Errors
 /// The directory cannot be written.
 pub fn consent(directory: &Path) -> Result<(), Failure> {
-    File::create(directory.join(CONSENT)).map(drop).step(&format!("cannot write to {}", directory.display()))
+    File::create(directory.join(CONSENT))
+        .map(drop)
+        .step(&format!("cannot write to {}", directory.display()))
 }
 
 impl GuardedDirectory {
@@ -61,9 +63,13 @@ impl GuardedDirectory {
     /// # Errors
     /// The directory is not the recorded one.
     pub fn check(&self) -> Result<(), Failure> {
-        let Some(MarkRecord { mark, mount, .. }) = self.read() else { return Ok(()) };
+        let Some(MarkRecord { mark, mount, .. }) = self.read() else {
+            return Ok(());
+        };
         // This comes first, because it triggers an automount.
-        let found = self.reach(&self.directory.join(&mark)).and_then(|path| path.metadata());
+        let found = self
+            .reach(&self.directory.join(&mark))
+            .and_then(|path| path.metadata());
         let (directory, is_mounted) = (self.directory.display(), self.is_mount(&mount));
         if (found.is_ok() && is_mounted) || self.has(CONSENT) {
             return Ok(());
@@ -80,9 +86,14 @@ impl GuardedDirectory {
             quoted(&directory.to_string()),
             quoted(&self.directory.join(CONSENT).to_string_lossy())
         );
-        Err(Failure::new(FailureCode::Unavailable, format!("{} {directory} is missing", self.purpose))
-            .why(why)
-            .fix(format!("mount its disk; to start anew with what is there now: {anew}")))
+        Err(Failure::new(
+            FailureCode::Unavailable,
+            format!("{} {directory} is missing", self.purpose),
+        )
+        .why(why)
+        .fix(format!(
+            "mount its disk; to start anew with what is there now: {anew}"
+        )))
     }
 
     /// Marks and records a directory that has passed [`Self::check`], unless that is done. It creates the directory.
@@ -94,8 +105,13 @@ impl GuardedDirectory {
         let _held = ADOPTING.lock().unwrap_or_else(PoisonError::into_inner);
         let (before, has_consent) = (self.read(), self.has(CONSENT));
         // The mark stays the same, so that a user can alternate between two disks after one consent for each.
-        let unique =
-            || format!("{MARK}{:x}-{:x}", jiff::Timestamp::now().as_microsecond(), std::process::id());
+        let unique = || {
+            format!(
+                "{MARK}{:x}-{:x}",
+                jiff::Timestamp::now().as_microsecond(),
+                std::process::id()
+            )
+        };
         let mark = before.as_ref().map_or_else(unique, |record| record.mark.clone());
         let directory = self.reach(&self.directory)?;
         if before.is_none() || has_consent {
@@ -114,13 +130,22 @@ impl GuardedDirectory {
             Some(before) if !has_consent && !self.is_mount(&before.mount) => return Ok(()),
             _ => self.mount(),
         };
-        let record = MarkRecord { directory: self.directory.clone(), mark, mount, parent: self.parent() };
+        let record = MarkRecord {
+            directory: self.directory.clone(),
+            mark,
+            mount,
+            parent: self.parent(),
+        };
         if before.as_ref() != Some(&record) {
             let written =
                 private_file::write_private(&self.record, &(serde_json::to_string(&record)? + "\n"));
             written.map_err(|failure| io::Error::other(failure.summary()))?;
         }
-        if has_consent { fs::remove_file(directory.join(CONSENT)) } else { Ok(()) }
+        if has_consent {
+            fs::remove_file(directory.join(CONSENT))
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the directory was deleted, as opposed to being on a missing disk. An absent disk leaves its mount point behind.
@@ -128,12 +153,24 @@ impl GuardedDirectory {
     pub fn was_deleted(&self) -> bool {
         let found = self.reach(&self.directory).and_then(fs::symlink_metadata);
         let is_absent = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        let Some(record) = self.read().filter(|record| is_absent && self.is_mount(&record.mount)) else {
+        let Some(record) = self
+            .read()
+            .filter(|record| is_absent && self.is_mount(&record.mount))
+        else {
             return false;
         };
-        let device = |path: &Path| self.reach(path).and_then(fs::metadata).ok().map(|found| found.dev());
+        let device = |path: &Path| {
+            self.reach(path)
+                .and_then(fs::metadata)
+                .ok()
+                .map(|found| found.dev())
+        };
         (record.parent.is_some() && record.parent == self.parent())
-            || self.directory.parent().and_then(device).is_some_and(|own| Some(own) == device(&self.record))
+            || self
+                .directory
+                .parent()
+                .and_then(device)
+                .is_some_and(|own| Some(own) == device(&self.record))
     }
 
     /// The id of the file system, and the time at which the folder above the directory was created, if that is known. Neither
@@ -141,7 +178,12 @@ impl GuardedDirectory {
     fn parent(&self) -> Option<(u64, SystemTime)> {
         let parent = self.reach(self.directory.parent()?).ok()?;
         // Some file servers report a time of 1970 or before for "unknown".
-        let created = parent.metadata().ok()?.created().ok().filter(|time| *time > SystemTime::UNIX_EPOCH)?;
+        let created = parent
+            .metadata()
+            .ok()?
+            .created()
+            .ok()
+            .filter(|time| *time > SystemTime::UNIX_EPOCH)?;
         Some((rustix::fs::statvfs(&*parent).ok()?.f_fsid, created))
     }
 
@@ -159,7 +201,10 @@ impl GuardedDirectory {
             _ => None,
         };
         let mut folders = resolved.as_ref().unwrap_or(&self.directory).ancestors();
-        folders.find(|folder| self.is_mount(folder)).unwrap_or(Path::new("/")).to_owned()
+        folders
+            .find(|folder| self.is_mount(folder))
+            .unwrap_or(Path::new("/"))
+            .to_owned()
     }
 
     fn read(&self) -> Option<MarkRecord> {
@@ -168,7 +213,8 @@ impl GuardedDirectory {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.reach(&self.directory.join(name)).is_ok_and(|path| path.exists())
+        self.reach(&self.directory.join(name))
+            .is_ok_and(|path| path.exists())
     }
 
     fn is_mount(&self, path: &Path) -> bool {
@@ -183,7 +229,11 @@ impl GuardedDirectory {
     }
 
     fn reach<'a>(&self, path: &'a Path) -> io::Result<Cow<'a, Path>> {
-        if self.is_of_machine { machine::path(path) } else { Ok(Cow::Borrowed(path)) }
+        if self.is_of_machine {
+            machine::path(path)
+        } else {
+            Ok(Cow::Borrowed(path))
+        }
     }
 }
 
@@ -227,18 +277,29 @@ mod tests {
 
     #[test]
     fn a_deletion_is_told_from_another_disk_also_if_the_record_is_on_another_file_system() {
-        let (top, records) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let data =
-            GuardedDirectory { record: records.path().join("record"), ..guarded(top.path(), "disk/data") };
+        let (top, records) = (
+            tempfile::tempdir().unwrap(),
+            tempfile::tempdir_in("/dev/shm").unwrap(),
+        );
+        let data = GuardedDirectory {
+            record: records.path().join("record"),
+            ..guarded(top.path(), "disk/data")
+        };
         data.adopt().unwrap();
         assert!(!data.was_deleted());
         fs::remove_dir_all(&data.directory).unwrap();
-        let has_birth_times =
-            top.path().metadata().unwrap().created().is_ok_and(|time| time > SystemTime::UNIX_EPOCH);
+        let has_birth_times = top
+            .path()
+            .metadata()
+            .unwrap()
+            .created()
+            .is_ok_and(|time| time > SystemTime::UNIX_EPOCH);
         assert_eq!(data.was_deleted(), has_birth_times);
 
         let mut record = data.read().unwrap();
-        record.parent = record.parent.map(|(file_system, _)| (file_system, SystemTime::UNIX_EPOCH));
+        record.parent = record
+            .parent
+            .map(|(file_system, _)| (file_system, SystemTime::UNIX_EPOCH));
         fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
         assert!(!data.was_deleted());
     }
@@ -248,7 +309,10 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let data = guarded(top.path(), "data");
         data.adopt().unwrap();
-        let record = MarkRecord { mount: data.directory.clone(), ..data.read().unwrap() };
+        let record = MarkRecord {
+            mount: data.directory.clone(),
+            ..data.read().unwrap()
+        };
         fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
         data.adopt().unwrap();
         let expected = format!("nothing is mounted at {}", data.directory.display());

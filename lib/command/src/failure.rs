@@ -52,7 +52,12 @@ pub struct Failure {
 impl Failure {
     /// `what` names the failed operation, in lower case and without a full stop.
     pub fn new(code: FailureCode, what: impl Into<String>) -> Self {
-        Self { code, what: what.into(), why: None, fix: None }
+        Self {
+            code,
+            what: what.into(),
+            why: None,
+            fix: None,
+        }
     }
 
     /// Adds the cause.
@@ -92,7 +97,9 @@ impl Failure {
 
     /// What failed and why, in one line.
     pub fn summary(&self) -> String {
-        self.why.as_ref().map_or_else(|| self.what.clone(), |why| format!("{}: {why}", self.what))
+        self.why
+            .as_ref()
+            .map_or_else(|| self.what.clone(), |why| format!("{}: {why}", self.what))
     }
 
     /// What the user can do, if that is known.
@@ -159,7 +166,9 @@ mod tests {
 
     #[test]
     fn what_a_server_has_answered_is_shown_as_text() {
-        let failure = Failure::new(FailureCode::Other, "a\x1b[2J\nerror: b").why("c\rd").fix("e\u{9b}");
+        let failure = Failure::new(FailureCode::Other, "a\x1b[2J\nerror: b")
+            .why("c\rd")
+            .fix("e\u{9b}");
         assert_eq!(
             failure.to_string(),
             "error: a\\u001b[2J\n        error: b\n  why   c\\u000dd\n  fix   e\\u009b"

@@ -47,10 +47,15 @@ pub fn remember(cluster: &Path, shared: Vec<PathBuf>) -> io::Result<()> {
 /// # Errors
 /// The path contains a circle of links.
 pub fn path(path: &Path) -> io::Result<Cow<'_, Path>> {
-    match MACHINE.get().filter(|machine| !machine.shared.iter().any(|target| path.starts_with(target))) {
-        Some(machine) => {
-            below(format!("/proc/self/fd/{}", machine.root.as_raw_fd()).as_ref(), path).map(Cow::Owned)
-        }
+    match MACHINE
+        .get()
+        .filter(|machine| !machine.shared.iter().any(|target| path.starts_with(target)))
+    {
+        Some(machine) => below(
+            format!("/proc/self/fd/{}", machine.root.as_raw_fd()).as_ref(),
+            path,
+        )
+        .map(Cow::Owned),
         None => Ok(Cow::Borrowed(path)),
     }
 }
@@ -68,7 +73,10 @@ pub fn create_directory(dir: &Path) -> io::Result<()> {
 
 /// Gives a new file to the owner of the cluster, who can then read it without sudo.
 pub fn give(path: &Path) {
-    if let Some(UserMachine { owner: (user, group), .. }) = MACHINE.get() {
+    if let Some(UserMachine {
+        owner: (user, group), ..
+    }) = MACHINE.get()
+    {
         // Some file systems have no owners.
         let _ = lchown(path, Some(*user), Some(*group));
     }
@@ -85,7 +93,9 @@ fn below(root: &Path, path: &Path) -> io::Result<PathBuf> {
     let (mut done, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
     loop {
         let mut parts = rest.components();
-        let Some(part) = parts.next() else { return Ok(root.join(done)) };
+        let Some(part) = parts.next() else {
+            return Ok(root.join(done));
+        };
         let mut next = parts.as_path().to_owned();
         match part {
             Component::RootDir => done.clear(),
@@ -109,7 +119,11 @@ mod tests {
     fn links_do_not_leave_the_root() {
         let root = std::env::temp_dir().join(format!("kontiki-machine-{}", std::process::id()));
         std::fs::create_dir_all(root.join("data/ann")).expect("a temporary folder");
-        for (link, target) in [("home", "/data"), ("data/ann/up", "../../../disk"), ("circle", "/circle")] {
+        for (link, target) in [
+            ("home", "/data"),
+            ("data/ann/up", "../../../disk"),
+            ("circle", "/circle"),
+        ] {
             std::os::unix::fs::symlink(target, root.join(link)).expect("a new link");
         }
         for (path, found) in [
@@ -118,7 +132,11 @@ mod tests {
             ("/home/ann/../bob", Some("data/bob")),
             ("/circle/file", None),
         ] {
-            assert_eq!(below(&root, path.as_ref()).ok(), found.map(|found| root.join(found)), "{path}");
+            assert_eq!(
+                below(&root, path.as_ref()).ok(),
+                found.map(|found| root.join(found)),
+                "{path}"
+            );
         }
         std::fs::remove_dir_all(&root).expect("our own folder");
     }

@@ -15,11 +15,18 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
     // The directory may be the user's, so the name must differ from those of the user's files.
     let temporary = path.with_added_extension("kontiki-unfinished");
     let written = || -> std::io::Result<()> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let folder = path
+            .parent()
+            .filter(|folder| !folder.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         std::fs::create_dir_all(folder)?;
         // A file that a crash left may belong to another user.
         let _ = std::fs::remove_file(&temporary);
-        let mut file = std::fs::File::options().create_new(true).write(true).mode(0o600).open(&temporary)?;
+        let mut file = std::fs::File::options()
+            .create_new(true)
+            .write(true)
+            .mode(0o600)
+            .open(&temporary)?;
         let owner = std::fs::metadata(folder)?;
         // Only root may do this, and root can read the file in any case.
         let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
@@ -34,9 +41,13 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
             return Ok(());
         }
         let folder = path.parent().unwrap_or(path).display();
-        Err(Failure::new(FailureCode::Other, format!("cannot write {}", path.display())).why(error).fix(
-            format!("see the free space and the owner of its directory: df -h {folder}; ls -ld {folder}"),
-        ))
+        Err(
+            Failure::new(FailureCode::Other, format!("cannot write {}", path.display()))
+                .why(error)
+                .fix(format!(
+                    "see the free space and the owner of its directory: df -h {folder}; ls -ld {folder}"
+                )),
+        )
     })
 }
 
@@ -53,7 +64,11 @@ mod tests {
         }
         write_private(&dir.path().join("config.yaml"), "text").unwrap();
         assert_eq!(std::fs::read(dir.path().join("config.yaml")).unwrap(), b"text");
-        assert!(others.iter().all(|other| std::fs::read(other).is_ok_and(|text| text == b"mine")));
+        assert!(
+            others
+                .iter()
+                .all(|other| std::fs::read(other).is_ok_and(|text| text == b"mine"))
+        );
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), others.len() + 1);
     }
 }

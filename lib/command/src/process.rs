@@ -15,8 +15,10 @@ const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// # Errors
 /// The runtime cannot start, or the future fails.
 pub fn run<T>(server: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().thread_keep_alive(KEEP_ALIVE).build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_keep_alive(KEEP_ALIVE)
+        .build();
     let runtime = runtime.step("cannot start the runtime")?;
     let ended = runtime.block_on(server);
     // After a panic in one component, another one may wait for it forever.

@@ -34,7 +34,11 @@ pub struct RunningStep<'a> {
 impl ProgressReporter {
     /// Starts the clock. If `quiet` is set, nothing is printed.
     pub fn new(quiet: bool) -> Self {
-        Self { started: Instant::now(), terminal: std::io::stderr().is_terminal(), quiet }
+        Self {
+            started: Instant::now(),
+            terminal: std::io::stderr().is_terminal(),
+            quiet,
+        }
     }
 
     /// Begins a step; `name` is shown while it runs.
@@ -48,7 +52,13 @@ impl ProgressReporter {
             bar
         });
         let began = Instant::now();
-        RunningStep { progress: self, name: name.to_owned(), began, printed: (began, String::new()), bar }
+        RunningStep {
+            progress: self,
+            name: name.to_owned(),
+            began,
+            printed: (began, String::new()),
+            bar,
+        }
     }
 
     fn print(&self, mark: char, text: &str, took: Duration) {
@@ -59,7 +69,11 @@ impl ProgressReporter {
         let line = if self.terminal {
             format!(" {mark} {text:<60} {:>9}", human(took))
         } else {
-            format!("[{:5.1}s] {mark} {text} ({})", self.started.elapsed().as_secs_f64(), human(took))
+            format!(
+                "[{:5.1}s] {mark} {text} ({})",
+                self.started.elapsed().as_secs_f64(),
+                human(took)
+            )
         };
         // A closed stderr must not fail the command.
         let _ = writeln!(std::io::stderr(), "{line}");

@@ -58,7 +58,10 @@ pub fn ip_batch(namespace: &str, commands: &[&str]) -> Result<(), Failure> {
     // A pipe holds at least one page, so this does not wait for the reader.
     writeln!(writer, "{}", commands.join("\n")).step("cannot write to a pipe")?;
     drop(writer);
-    let what = format!("`ip -n {namespace}` failed in one of these commands: {}", commands.join("; "));
+    let what = format!(
+        "`ip -n {namespace}` failed in one of these commands: {}",
+        commands.join("; ")
+    );
     run_with(&what, &["ip", "-n", namespace, "-batch", "-"], input.into()).map(drop)
 }
 
@@ -71,13 +74,20 @@ pub fn path() -> String {
 
 /// The path of `program`, if it is on the search path.
 pub fn find(program: &str) -> Option<std::path::PathBuf> {
-    path().split(':').map(|dir| std::path::Path::new(dir).join(program)).find(|file| file.is_file())
+    path()
+        .split(':')
+        .map(|dir| std::path::Path::new(dir).join(program))
+        .find(|file| file.is_file())
 }
 
 /// Quotes a word for a command line that a user may copy into a shell.
 pub fn quoted(word: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%,".contains(&byte);
-    if word.bytes().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    if word.bytes().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }
 
 #[cfg(test)]
@@ -86,7 +96,10 @@ mod tests {
 
     #[test]
     fn words_are_quoted_for_the_shell() {
-        assert_eq!(quoted("/home/ann/.local/share/kontiki"), "/home/ann/.local/share/kontiki");
+        assert_eq!(
+            quoted("/home/ann/.local/share/kontiki"),
+            "/home/ann/.local/share/kontiki"
+        );
         assert_eq!(quoted("/home/ann lee/a'b"), r"'/home/ann lee/a'\''b'");
     }
 }

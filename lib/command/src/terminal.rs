@@ -47,6 +47,9 @@ mod tests {
         let value = json_tree::json!({"name\u{9b}": "\x1b\x7f\u{85}\\\u{9b}\n"});
         let printed = lines(&format!("{value:#}")).into_owned();
         assert!(printed.is_ascii() && !printed.contains('\x7f'), "{printed}");
-        assert_eq!(serde_json::from_str::<json_tree::Value>(&printed).expect("JSON"), value);
+        assert_eq!(
+            serde_json::from_str::<json_tree::Value>(&printed).expect("JSON"),
+            value
+        );
     }
 }

@@ -59,7 +59,10 @@ pub struct Cache<T> {
 
 impl<T> Clone for Cache<T> {
     fn clone(&self) -> Self {
-        Cache { store: Arc::clone(&self.store), object: PhantomData }
+        Cache {
+            store: Arc::clone(&self.store),
+            object: PhantomData,
+        }
     }
 }
 
@@ -72,7 +75,10 @@ impl<T> Default for Cache<T> {
 impl<T> Cache<T> {
     /// An empty copy. [`Cache::follow`] fills it.
     pub fn new() -> Cache<T> {
-        Cache { store: Arc::default(), object: PhantomData }
+        Cache {
+            store: Arc::default(),
+            object: PhantomData,
+        }
     }
 
     /// Waits until the first list has been read.
@@ -156,7 +162,10 @@ impl<T: ReflectedObject> Cache<T> {
         self.store.listeners.add(Box::new(move |old, new| {
             let old = old.map(|old| typed(Arc::clone(old)));
             let new = new.map(|new| typed(Arc::clone(new)));
-            listener(&CacheChange { old: old.as_ref(), new: new.as_ref() });
+            listener(&CacheChange {
+                old: old.as_ref(),
+                new: new.as_ref(),
+            });
         }));
     }
 
@@ -199,7 +208,8 @@ impl<T: ReflectedObject> Cache<T> {
 
     fn select(&self, selection: CacheQuery<'_>) -> Vec<Arc<T>> {
         let mut selected = Vec::new();
-        self.store.select(selection, &mut |object| selected.push(typed(object)));
+        self.store
+            .select(selection, &mut |object| selected.push(typed(object)));
         selected
     }
 }
@@ -295,10 +305,19 @@ impl UntypedCache {
         incoming.sort_by(|(one, _), (other, _)| one.cmp(other));
         let is_deleted = |old: &&ObjectSlot| {
             incoming.binary_search_by(|(key, _)| key.cmp(old.key())).is_err()
-                && unreadable.get(old.key()).is_none_or(|uid| uid != old.object().uid())
+                && unreadable
+                    .get(old.key())
+                    .is_none_or(|uid| uid != old.object().uid())
         };
-        let deleted: Vec<ObjectKey> =
-            self.read().objects.all().iter().filter(is_deleted).map(ObjectSlot::key).cloned().collect();
+        let deleted: Vec<ObjectKey> = self
+            .read()
+            .objects
+            .all()
+            .iter()
+            .filter(is_deleted)
+            .map(ObjectSlot::key)
+            .cloned()
+            .collect();
         for key in deleted {
             self.remove(&key, 0);
         }
@@ -355,9 +374,13 @@ impl UntypedCache {
             return false;
         }
         let rests = state.unreadable.range(owner..).map_while(|(key, _)| {
-            key.name.strip_prefix(&owner.name).filter(|_| key.namespace == owner.namespace)
+            key.name
+                .strip_prefix(&owner.name)
+                .filter(|_| key.namespace == owner.namespace)
         });
-        rests.into_iter().any(|rest| rest.is_empty() || rest.starts_with('-'))
+        rests
+            .into_iter()
+            .any(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<dyn ReflectedObject>> {
@@ -411,14 +434,18 @@ impl CacheQuery<'_> {
             CacheQuery::All | CacheQuery::Namespace(_) | CacheQuery::Group(_) => true,
             CacheQuery::Labelled(namespace, required) => {
                 key.namespace == namespace
-                    && object.labels().map_or(required.is_empty(), |own| includes(own, required))
+                    && object
+                        .labels()
+                        .map_or(required.is_empty(), |own| includes(own, required))
             }
             CacheQuery::Matching(namespace, selector) => {
                 key.namespace == namespace && selector.matches(object.labels().unwrap_or(&Labels::new()))
             }
             CacheQuery::Selecting(namespace, labels) => {
                 key.namespace == namespace
-                    && object.required_labels().is_none_or(|required| includes(labels, required))
+                    && object
+                        .required_labels()
+                        .is_none_or(|required| includes(labels, required))
             }
         }
     }

@@ -80,7 +80,10 @@ impl DeleteOptions {
     /// Deletes the object only if it has this uid.
     pub fn of(uid: &str) -> DeleteOptions {
         DeleteOptions {
-            preconditions: Some(Preconditions { uid: Some(uid.to_owned()), resource_version: None }),
+            preconditions: Some(Preconditions {
+                uid: Some(uid.to_owned()),
+                resource_version: None,
+            }),
             ..DeleteOptions::default()
         }
     }
@@ -113,7 +116,11 @@ impl Client {
 
     /// Reads any path, for discovery.
     pub async fn get_path<T: DeserializeOwned>(&self, path: &str) -> Result<T, kube::Error> {
-        decode(text(&self.bytes(request("GET", path.to_owned(), None, Vec::new())).await?)?)
+        decode(text(
+            &self
+                .bytes(request("GET", path.to_owned(), None, Vec::new()))
+                .await?,
+        )?)
     }
 
     /// Sends a document to a path that is no resource.
@@ -139,7 +146,12 @@ impl Client {
         namespace: &str,
         name: &str,
     ) -> ResponseFuture<'_, PartialObject> {
-        self.metadata(request("GET", resource.path(namespace, name, ""), Some(METADATA_ONLY), Vec::new()))
+        self.metadata(request(
+            "GET",
+            resource.path(namespace, name, ""),
+            Some(METADATA_ONLY),
+            Vec::new(),
+        ))
     }
 
     /// Lists the metadata of a collection.
@@ -174,7 +186,12 @@ impl Client {
         // For a whole event, the server would convert it from the stored version and keep the result in its cache.
         let (namespace, name, subresource) = object_path;
         let accept = subresource.is_empty().then_some(METADATA_ONLY);
-        self.done(request("POST", resource.path(namespace, name, subresource), accept, encode(object)))
+        self.done(request(
+            "POST",
+            resource.path(namespace, name, subresource),
+            accept,
+            encode(object),
+        ))
     }
 
     /// Creates an object or a review and returns it as the server answers it.
@@ -219,7 +236,11 @@ impl Client {
             PatchKind::Merge => "application/merge-patch+json",
             PatchKind::Strategic => "application/strategic-merge-patch+json",
         };
-        self.metadata(patch_request(resource.path(namespace, name, subresource), content_type, patch))
+        self.metadata(patch_request(
+            resource.path(namespace, name, subresource),
+            content_type,
+            patch,
+        ))
     }
 
     /// Applies the fields that `manager` wants in an object, and takes them over from other managers.
@@ -297,7 +318,9 @@ impl Client {
         let text = String::from_utf8_lossy(&body);
         // A proxy, and a server for a path that it does not have, respond with plain text.
         let plain = |_| Status::failure(text.trim(), "Failed to parse error data").with_code(code.as_u16());
-        Err(kube::Error::Api(serde_json::from_str(&text).unwrap_or_else(plain).boxed()))
+        Err(kube::Error::Api(
+            serde_json::from_str(&text).unwrap_or_else(plain).boxed(),
+        ))
     }
 }
 
@@ -311,7 +334,9 @@ pub type ObjectPath<'a> = (&'a str, &'a str, &'a str);
 /// Decodes an object from JSON. Use it for large types also outside of requests: each other way to decode a type compiles its
 /// decoder again.
 pub fn decode<T: DeserializeOwned>(text: &str) -> Result<T, kube::Error> {
-    json::object(text).map(|(object, _)| object).map_err(kube::Error::SerdeError)
+    json::object(text)
+        .map(|(object, _)| object)
+        .map_err(kube::Error::SerdeError)
 }
 
 fn decode_list<T: DeserializeOwned>(text: &str) -> Result<ObjectList<T>, kube::Error> {
@@ -321,7 +346,10 @@ fn decode_list<T: DeserializeOwned>(text: &str) -> Result<ObjectList<T>, kube::E
         items.push(item);
         Ok(length)
     });
-    Ok(ObjectList { metadata: metadata.map_err(kube::Error::SerdeError)?, items })
+    Ok(ObjectList {
+        metadata: metadata.map_err(kube::Error::SerdeError)?,
+        items,
+    })
 }
 
 /// Appends a query string to a path.
@@ -345,7 +373,10 @@ pub(crate) fn request(
     let mut request = Request::new(body);
     *request.method_mut() = Method::from_bytes(method.as_bytes()).expect("a method");
     *request.uri_mut() = path.try_into().expect("an escaped path is well-formed");
-    request.headers_mut().insert(http::header::ACCEPT, accept.map_or(JSON, HeaderValue::from_static));
+    request.headers_mut().insert(
+        http::header::ACCEPT,
+        accept.map_or(JSON, HeaderValue::from_static),
+    );
     if !request.body().is_empty() {
         request.headers_mut().insert(http::header::CONTENT_TYPE, JSON);
     }
@@ -358,7 +389,12 @@ fn write(
     (namespace, name, subresource): ObjectPath<'_>,
     object: &Value,
 ) -> Request<Vec<u8>> {
-    request(method, resource.path(namespace, name, subresource), None, encode(object))
+    request(
+        method,
+        resource.path(namespace, name, subresource),
+        None,
+        encode(object),
+    )
 }
 
 fn patch_request(path: String, content_type: &'static str, patch: &Value) -> Request<Vec<u8>> {

@@ -12,7 +12,9 @@ thread_local! {
 
 /// The current time.
 pub fn now() -> Timestamp {
-    SIMULATED.get().map_or_else(Timestamp::now, |(time, instant)| time + instant.elapsed())
+    SIMULATED
+        .get()
+        .map_or_else(Timestamp::now, |(time, instant)| time + instant.elapsed())
 }
 
 /// Sets the time of this thread. From now on it advances with tokio's clock, which may be virtual.

@@ -25,7 +25,10 @@ pub(crate) struct DecodedVersions {
 
 impl Default for DecodedVersions {
     fn default() -> Self {
-        Self { table: Mutex::default(), listing: Semaphore::new(1) }
+        Self {
+            table: Mutex::default(),
+            listing: Semaphore::new(1),
+        }
     }
 }
 
@@ -42,7 +45,9 @@ impl DecodedVersions {
         text: &str,
         decode: DecodeFn,
     ) -> Result<Arc<dyn ReflectedObject>, serde_json::Error> {
-        let Some(position) = json::position(text) else { return decode(text) };
+        let Some(position) = json::position(text) else {
+            return decode(text);
+        };
         let mut table = self.lock();
         if let Some(known) = table.by_position.get(&position).and_then(Weak::upgrade) {
             drop(table);
@@ -79,7 +84,9 @@ fn a_version_is_decoded_once_and_forgotten_when_no_cache_has_it() {
         let text = format!(
             r#"{{"metadata":{{"resourceVersion":"{version}","ownerReferences":{owners},"uid":"{uid}"}}}}"#
         );
-        versions.decode(&text, crate::object::decode::<crate::TypedObject<ConfigMap>>).unwrap()
+        versions
+            .decode(&text, crate::object::decode::<crate::TypedObject<ConfigMap>>)
+            .unwrap()
     };
     let first = read("a", 1);
     assert!((2..1000).all(|version| read("a", version).resource_version() == version.to_string()));

@@ -86,7 +86,10 @@ impl ObjectReference {
     fn tree(&self) -> Value {
         let mut tree =
             json!({ "kind": self.kind, "name": self.name, "uid": self.uid, "apiVersion": self.api_version });
-        for (field, value) in [("namespace", &self.namespace), ("resourceVersion", &self.resource_version)] {
+        for (field, value) in [
+            ("namespace", &self.namespace),
+            ("resourceVersion", &self.resource_version),
+        ] {
             if !value.is_empty() {
                 tree[field] = value.as_str().into();
             }
@@ -191,9 +194,15 @@ impl EventRecorder {
             at: crate::clock::now(),
         };
         let mut recent = self.source.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.plan(&self.source.style, note).is_some_and(|write| !self.send(write)) {
+        if recent
+            .plan(&self.source.style, note)
+            .is_some_and(|write| !self.send(write))
+        {
             recent.dropped += 1;
-            if recent.drops_logged.is_none_or(|at| at.elapsed() >= DROPS_LOGGED_EVERY) {
+            if recent
+                .drops_logged
+                .is_none_or(|at| at.elapsed() >= DROPS_LOGGED_EVERY)
+            {
                 recent.drops_logged = Some(tokio::time::Instant::now());
                 tracing::warn!(reason, total = recent.dropped, "events dropped, backlog full");
             }
@@ -207,8 +216,21 @@ impl EventRecorder {
         let (name, severity) = (format!("{}.{hash:x}", regarding.name), EventType::Warning);
         let identity = (regarding.clone(), severity, reason.to_owned(), message.clone());
         let (reason, action, at) = (reason.to_owned(), String::new(), crate::clock::now());
-        let note = PendingEvent { regarding, severity, reason, action, message, at };
-        self.send(EventWrite { identity, note, name, count: 1, patch: None });
+        let note = PendingEvent {
+            regarding,
+            severity,
+            reason,
+            action,
+            message,
+            at,
+        };
+        self.send(EventWrite {
+            identity,
+            note,
+            name,
+            count: 1,
+            patch: None,
+        });
     }
 
     fn send(&self, write: EventWrite) -> bool {
@@ -280,7 +302,10 @@ impl RecentEvents {
             self.order.retain(|identity| self.known.contains_key(identity));
             self.correlator.forget_before(oldest);
         }
-        let regarding = ObjectReference { resource_version: String::new(), ..note.regarding.clone() };
+        let regarding = ObjectReference {
+            resource_version: String::new(),
+            ..note.regarding.clone()
+        };
         let (message, text) = match style {
             EventApi::Count => {
                 let kind = (&regarding, note.severity, note.reason.as_str());
@@ -294,7 +319,9 @@ impl RecentEvents {
         let is_allowed = *style != EventApi::Count || self.correlator.allows(&identity.0, note.at);
         let note = PendingEvent { message, ..note };
         if let Some(known) = self.known.get_mut(&identity) {
-            let patch = known.repeat(style, &note.message, note.at).filter(|_| is_allowed)?;
+            let patch = known
+                .repeat(style, &note.message, note.at)
+                .filter(|_| is_allowed)?;
             return Some(EventWrite {
                 identity,
                 note,
@@ -304,8 +331,21 @@ impl RecentEvents {
             });
         }
         let name = is_allowed.then(|| new_name(&note))?;
-        self.remember(identity.clone(), WrittenEvent { name: name.clone(), count: 1, written: note.at });
-        Some(EventWrite { identity, note, name, count: 1, patch: None })
+        self.remember(
+            identity.clone(),
+            WrittenEvent {
+                name: name.clone(),
+                count: 1,
+                written: note.at,
+            },
+        );
+        Some(EventWrite {
+            identity,
+            note,
+            name,
+            count: 1,
+            patch: None,
+        })
     }
 
     fn remember(&mut self, identity: EventKey, known: WrittenEvent) {
@@ -330,7 +370,11 @@ async fn logged<T>(note: &PendingEvent, write: impl Future<Output = Result<T, ku
         // The server has logged it once.
         Ok(Err(error)) if failure::is_out_of_space(&error) => {}
         Ok(Err(error)) => {
-            tracing::warn!(reason = note.reason, error = failure::message(&error), "failed to write event")
+            tracing::warn!(
+                reason = note.reason,
+                error = failure::message(&error),
+                "failed to write event"
+            )
         }
         Err(_) => tracing::warn!(reason = note.reason, "failed to write event in time"),
     }
@@ -349,18 +393,32 @@ impl EventSource {
 
     async fn write_in_order(&self, writes: Vec<EventWrite>) {
         for write in &writes {
-            panics::contained("events", &write.note.regarding.name, logged(&write.note, self.write(write)))
-                .await;
+            panics::contained(
+                "events",
+                &write.note.regarding.name,
+                logged(&write.note, self.write(write)),
+            )
+            .await;
         }
     }
 
     async fn write(
         &self,
-        EventWrite { identity, note, name, count, patch }: &EventWrite,
+        EventWrite {
+            identity,
+            note,
+            name,
+            count,
+            patch,
+        }: &EventWrite,
     ) -> Result<(), kube::Error> {
         if let Some(patch) = patch {
             let path = (event_namespace(note), name.as_str(), "");
-            match self.client.patch(self.resource(), path, PatchKind::Strategic, patch).await {
+            match self
+                .client
+                .patch(self.resource(), path, PatchKind::Strategic, patch)
+                .await
+            {
                 // The event has expired, or its creation has failed.
                 Err(error) if failure::is_not_found(&error) => {}
                 answer => return answer.map(drop),
@@ -369,14 +427,20 @@ impl EventSource {
         let created = self.create(note, name, *count).await;
         if created.as_ref().is_err_and(failure::is_already_exists) {
             // Another event of the same moment has the name, and a repetition must not count for that one.
-            self.recent.lock().unwrap_or_else(PoisonError::into_inner).known.remove(identity);
+            self.recent
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .known
+                .remove(identity);
         }
         created
     }
 
     async fn create(&self, note: &PendingEvent, name: &str, count: i64) -> Result<(), kube::Error> {
         let path = (event_namespace(note), "", "");
-        self.client.submit(self.resource(), path, &self.tree(note, name, count)).await
+        self.client
+            .submit(self.resource(), path, &self.tree(note, name, count))
+            .await
     }
 
     fn resource(&self) -> &'static ResourceType {
@@ -443,14 +507,21 @@ fn new_name(note: &PendingEvent) -> String {
 
 fn event_namespace(note: &PendingEvent) -> &str {
     // Events about cluster-scoped objects belong to the namespace `default`.
-    if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace }
+    if note.regarding.namespace.is_empty() {
+        "default"
+    } else {
+        &note.regarding.namespace
+    }
 }
 
 #[test]
 fn a_burst_of_events_needs_few_writes() {
     let mut recent = RecentEvents::default();
     let writes = (0..5000).filter_map(|number| {
-        let owner = ObjectMetadata { uid: (number % 10).to_string(), ..ObjectMetadata::default() };
+        let owner = ObjectMetadata {
+            uid: (number % 10).to_string(),
+            ..ObjectMetadata::default()
+        };
         let note = PendingEvent {
             regarding: ObjectReference::new(&EVENTS, &owner),
             severity: EventType::Normal,
@@ -468,7 +539,12 @@ fn a_burst_of_events_needs_few_writes() {
             writes.iter().map(|write| write.count).collect::<Vec<_>>(),
             [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 16]
         );
-        assert!(writes[10].note.message.starts_with("(combined from similar events): Created pod: 24"));
+        assert!(
+            writes[10]
+                .note
+                .message
+                .starts_with("(combined from similar events): Created pod: 24")
+        );
     }
 }
 
@@ -480,7 +556,10 @@ fn only_events_that_are_repeated_stay_in_memory() {
             let note = PendingEvent {
                 regarding: ObjectReference::new(
                     &EVENTS,
-                    &ObjectMetadata { uid, ..ObjectMetadata::default() },
+                    &ObjectMetadata {
+                        uid,
+                        ..ObjectMetadata::default()
+                    },
                 ),
                 severity: EventType::Warning,
                 reason: "Failed".to_owned(),

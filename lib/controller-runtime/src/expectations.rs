@@ -66,12 +66,18 @@ impl Expectations {
             return false;
         }
         let mut keys = self.lock();
-        let Some(expected) = keys.get_mut(key) else { return true };
+        let Some(expected) = keys.get_mut(key) else {
+            return true;
+        };
         expected.deleted.retain(|(object, uid)| {
-            store.get(object).is_some_and(|object| object.uid() == uid && !object.deleting())
+            store
+                .get(object)
+                .is_some_and(|object| object.uid() == uid && !object.deleting())
         });
         let complete = expected.deleted.is_empty() && store.position() >= expected.position;
-        let expired = expected.since.is_some_and(|since| now.duration_since(since) > TRUST_AFTER);
+        let expired = expected
+            .since
+            .is_some_and(|since| now.duration_since(since) > TRUST_AFTER);
         if complete || expired {
             keys.remove(key);
         }
@@ -79,6 +85,8 @@ impl Expectations {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, PendingWrites>> {
-        self.keys.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.keys
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

@@ -23,7 +23,12 @@ pub fn is_not_found(error: &Error) -> bool {
 
 /// The server has no such path. Unlike for a missing object, the answer is not a `Status`, or has no name.
 pub fn is_unserved(error: &Error) -> bool {
-    let named = |status: &Status| status.details.as_ref().is_some_and(|details| !details.name.is_empty());
+    let named = |status: &Status| {
+        status
+            .details
+            .as_ref()
+            .is_some_and(|details| !details.name.is_empty())
+    };
     is_not_found(error) && !status(error).is_some_and(named)
 }
 
@@ -66,7 +71,12 @@ pub fn is_expired(error: &Error) -> bool {
 pub fn is_namespace_terminating(error: &Error) -> bool {
     status(error)
         .and_then(|status| status.details.as_ref())
-        .is_some_and(|details| details.causes.iter().any(|cause| cause.reason == "NamespaceTerminating"))
+        .is_some_and(|details| {
+            details
+                .causes
+                .iter()
+                .any(|cause| cause.reason == "NamespaceTerminating")
+        })
 }
 
 /// The server refused a write because its disk is full. Only the message tells this from other failures of the server.

@@ -36,12 +36,26 @@ pub struct FairReceiver<T> {
 /// A channel for `max` items that may be lost. If it is full, the namespace with the most items loses its newest one.
 pub fn channel<T>(max: usize) -> (FairSender<T>, FairReceiver<T>) {
     let (items, (sender, receiver)) = (Arc::default(), mpsc::channel(1));
-    (FairSender { items: Arc::clone(&items), max, added: sender }, FairReceiver { items, added: receiver })
+    (
+        FairSender {
+            items: Arc::clone(&items),
+            max,
+            added: sender,
+        },
+        FairReceiver {
+            items,
+            added: receiver,
+        },
+    )
 }
 
 impl<T, Owner> Default for FairQueue<T, Owner> {
     fn default() -> Self {
-        Self { queues: BTreeMap::new(), order: VecDeque::new(), count: 0 }
+        Self {
+            queues: BTreeMap::new(),
+            order: VecDeque::new(),
+            count: 0,
+        }
     }
 }
 
@@ -66,7 +80,10 @@ impl<T, Owner: Ord + Clone> FairQueue<T, Owner> {
         let mut owners = self.order.iter().enumerate();
         let (turn, index) =
             owners.find_map(|(turn, owner)| Some((turn, choose(owner, &self.queues[owner])?)))?;
-        let queue = self.queues.get_mut(&self.order[turn]).expect("each owner in the order has a queue");
+        let queue = self
+            .queues
+            .get_mut(&self.order[turn])
+            .expect("each owner in the order has a queue");
         let item = queue.remove(index)?;
         let owner = self.order.remove(turn).expect("found above");
         if queue.is_empty() {
@@ -106,7 +123,10 @@ impl<T> FairQueue<T> {
     fn make_room(&mut self, namespace: &str) -> bool {
         let own = self.count_of(namespace);
         let largest = self.queues.values_mut().max_by_key(|queue| queue.len());
-        let is_dropped = largest.filter(|queue| queue.len() > own + 1).and_then(VecDeque::pop_back).is_some();
+        let is_dropped = largest
+            .filter(|queue| queue.len() > own + 1)
+            .and_then(VecDeque::pop_back)
+            .is_some();
         self.count -= usize::from(is_dropped);
         is_dropped
     }
@@ -114,7 +134,11 @@ impl<T> FairQueue<T> {
 
 impl<T> Clone for FairSender<T> {
     fn clone(&self) -> Self {
-        Self { items: Arc::clone(&self.items), max: self.max, added: self.added.clone() }
+        Self {
+            items: Arc::clone(&self.items),
+            max: self.max,
+            added: self.added.clone(),
+        }
     }
 }
 
@@ -169,9 +193,17 @@ async fn a_namespace_that_fills_the_channel_loses_its_own_items() {
 #[test]
 fn an_owner_that_is_passed_over_keeps_its_turn() {
     let mut turns = FairQueue::default();
-    "a1 a2 b1 b2 b3 c1".split(' ').for_each(|item| turns.push(&item[..1], item));
-    assert_eq!(turns.pop_chosen(|_, items| items.iter().position(|item| *item == "b2")), Some("b2"));
+    "a1 a2 b1 b2 b3 c1"
+        .split(' ')
+        .for_each(|item| turns.push(&item[..1], item));
+    assert_eq!(
+        turns.pop_chosen(|_, items| items.iter().position(|item| *item == "b2")),
+        Some("b2")
+    );
     assert_eq!(turns.pop_chosen(|_, _| None), None);
     assert_eq!((turns.count(), turns.count_of("b")), (5, 2));
-    assert_eq!(Vec::from_iter(std::iter::from_fn(|| turns.pop())).join(" "), "a1 c1 b1 a2 b3");
+    assert_eq!(
+        Vec::from_iter(std::iter::from_fn(|| turns.pop())).join(" "),
+        "a1 c1 b1 a2 b3"
+    );
 }

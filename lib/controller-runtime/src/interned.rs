@@ -51,13 +51,20 @@ impl Internable for BTreeMap<String, String> {
 impl<T: Internable> From<T> for Interned<T> {
     fn from(value: T) -> Self {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), &value));
-        let mut place = RECENT[hash as usize % PLACES].lock().unwrap_or_else(PoisonError::into_inner);
-        let known = place.as_ref().and_then(Weak::upgrade).and_then(|known| known.downcast::<T>().ok());
-        Self(Some(known.filter(|known| **known == value).unwrap_or_else(|| {
-            let new = Arc::new(value);
-            *place = Some(Arc::<T>::downgrade(&new));
-            new
-        })))
+        let mut place = RECENT[hash as usize % PLACES]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let known = place
+            .as_ref()
+            .and_then(Weak::upgrade)
+            .and_then(|known| known.downcast::<T>().ok());
+        Self(Some(known.filter(|known| **known == value).unwrap_or_else(
+            || {
+                let new = Arc::new(value);
+                *place = Some(Arc::<T>::downgrade(&new));
+                new
+            },
+        )))
     }
 }
 
@@ -84,9 +91,15 @@ impl<'de, T: DeserializeOwned + Internable> Visitor<'de> for InternedVisitor<T> 
 
     fn visit_borrowed_str<E: serde::de::Error>(self, text: &str) -> Result<Interned<T>, E> {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), text));
-        let place = || DECODED[hash as usize % TEXTS].lock().unwrap_or_else(PoisonError::into_inner);
-        let known =
-            place().as_ref().filter(|(known, _)| **known == *text).and_then(|(_, value)| value.upgrade());
+        let place = || {
+            DECODED[hash as usize % TEXTS]
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let known = place()
+            .as_ref()
+            .filter(|(known, _)| **known == *text)
+            .and_then(|(_, value)| value.upgrade());
         if let Some(known) = known.and_then(|known| known.downcast().ok()) {
             return Ok(Interned(Some(known)));
         }
@@ -153,14 +166,25 @@ impl<'a, T: Hash + PartialEq + Send + Sync + 'static> IntoIterator for &'a Inter
 
 #[test]
 fn equal_values_are_kept_once_and_only_while_they_are_used() {
-    let pairs: Vec<[Interned<Vec<usize>>; 2]> =
-        (0..2 * PLACES).map(|number| [(); 2].map(|()| vec![number].into())).collect();
-    assert!(pairs.iter().enumerate().all(|(number, pair)| pair.iter().all(|one| **one == [number])));
+    let pairs: Vec<[Interned<Vec<usize>>; 2]> = (0..2 * PLACES)
+        .map(|number| [(); 2].map(|()| vec![number].into()))
+        .collect();
+    assert!(
+        pairs
+            .iter()
+            .enumerate()
+            .all(|(number, pair)| pair.iter().all(|one| **one == [number]))
+    );
     // Another test may use the same place between the two.
-    let [mut one, other] =
-        pairs.into_iter().rfind(|[one, other]| std::ptr::eq(&**one, &**other)).expect("a shared value");
+    let [mut one, other] = pairs
+        .into_iter()
+        .rfind(|[one, other]| std::ptr::eq(&**one, &**other))
+        .expect("a shared value");
     one.clear();
-    assert_eq!((one.len(), other.len(), other.0.as_ref().map(Arc::strong_count)), (0, 1, Some(1)));
+    assert_eq!(
+        (one.len(), other.len(), other.0.as_ref().map(Arc::strong_count)),
+        (0, 1, Some(1))
+    );
     assert!(one == Interned::default() && other != Interned::default());
 }
 

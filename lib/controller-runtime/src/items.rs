@@ -11,7 +11,12 @@ const BETWEEN_ITEMS: isize = 2;
 /// How each byte outside of a string changes the depth.
 const NESTING: [i8; 256] = {
     let mut all = [0; 256];
-    [all[b'{' as usize], all[b'[' as usize], all[b'}' as usize], all[b']' as usize]] = [1, 1, -1, -1];
+    [
+        all[b'{' as usize],
+        all[b'[' as usize],
+        all[b'}' as usize],
+        all[b']' as usize],
+    ] = [1, 1, -1, -1];
     all
 };
 
@@ -31,7 +36,9 @@ impl ListSplitter {
     pub(crate) fn read(&mut self, chunk: &[u8]) -> Result<(usize, Option<&str>), Error> {
         let mut at = 0;
         while !self.is_in_item() {
-            let Some(&byte) = chunk.get(at) else { return Ok((at, None)) };
+            let Some(&byte) = chunk.get(at) else {
+                return Ok((at, None));
+            };
             at += self.scan(&[byte]);
             if self.is_in_item() {
                 self.item.clear();
@@ -56,7 +63,9 @@ impl ListSplitter {
     /// The list was cut off, or has an item that was not returned.
     pub(crate) fn finish(self) -> Result<ListMetadata, Error> {
         let envelope = str::from_utf8(&self.envelope).map_err(Error::custom)?;
-        json::list(envelope, &mut |_| Err(Error::custom("the items of a list are incomplete or malformed")))
+        json::list(envelope, &mut |_| {
+            Err(Error::custom("the items of a list are incomplete or malformed"))
+        })
     }
 
     /// Follows the nesting up to the end of an item, and returns the number of bytes read. Quotes and brackets cause no branch,

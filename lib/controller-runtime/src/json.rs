@@ -34,7 +34,9 @@ pub struct RawJson(pub Box<str>);
 
 impl<'de> Deserialize<'de> for RawJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_newtype_struct(TEXT, RawJsonVisitor).map(RawJson)
+        deserializer
+            .deserialize_newtype_struct(TEXT, RawJsonVisitor)
+            .map(RawJson)
     }
 }
 
@@ -81,8 +83,12 @@ pub(crate) fn first<'a, T: Deserialize<'a>>(text: &'a str) -> Result<(T, usize),
 /// `text` does not start with such an object.
 pub(crate) fn object<T: DeserializeOwned>(text: &str) -> Result<(T, usize), Error> {
     first::<T>(text).or_else(|error| {
-        let Some((text, length)) = without_nulls(text) else { return Err(error) };
-        first(&text).map(|(object, _)| (object, length)).map_err(|_| error)
+        let Some((text, length)) = without_nulls(text) else {
+            return Err(error);
+        };
+        first(&text)
+            .map(|(object, _)| (object, length))
+            .map_err(|_| error)
     })
 }
 
@@ -121,7 +127,11 @@ pub(crate) fn from_field<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
 pub(crate) fn without_managed_fields(text: &str) -> Option<String> {
     let rest = from_field(text, &["metadata", "managedFields"])?;
     let (_, length) = first::<IgnoredAny>(rest).ok()?;
-    Some(format!("{}null{}", &text[..text.len() - rest.len()], &rest[length..]))
+    Some(format!(
+        "{}null{}",
+        &text[..text.len() - rest.len()],
+        &rest[length..]
+    ))
 }
 
 fn remove_nulls(value: &mut Value) {
@@ -193,7 +203,9 @@ pub(crate) fn event(line: &str) -> Result<RawWatchEvent<'_>, Error> {
     }
     match (kind, object) {
         (Some(kind), Some(object)) => Ok(RawWatchEvent { kind, object }),
-        _ => Err(Error::custom("a watch event needs the fields `type` and `object`")),
+        _ => Err(Error::custom(
+            "a watch event needs the fields `type` and `object`",
+        )),
     }
 }
 
@@ -230,7 +242,10 @@ mod tests {
         let deep = format!("{}1{}", r#"{"f:a":"#.repeat(200), "}".repeat(200));
         let service = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
         let (decoded, length) = object::<Service>(&format!("{service}, {{")).expect("a Service");
-        assert_eq!((decoded.metadata.name.as_deref(), length), (Some("a"), service.len()));
+        assert_eq!(
+            (decoded.metadata.name.as_deref(), length),
+            (Some("a"), service.len())
+        );
         assert!(object::<Value>(&format!(r#"{{"metadata":{{}},"spec":{deep}}}"#)).is_err());
     }
 
@@ -250,9 +265,15 @@ mod tests {
         let spaced = "{ \"items\" : [ [1 , 2] ,\n [3] ] , \"metadata\" : { \"resourceVersion\" : \"7\" } }";
         assert_eq!(read(compact).expect("a list"), expected);
         assert_eq!(read(spaced).expect("a list"), expected);
-        assert_eq!(read(r#"{"items":null}"#).expect("a list"), (String::new(), Vec::new()));
+        assert_eq!(
+            read(r#"{"items":null}"#).expect("a list"),
+            (String::new(), Vec::new())
+        );
         assert!(read("[1]").is_err());
-        assert!(read(&compact[..compact.len() - 2]).is_err(), "a response that was cut off");
+        assert!(
+            read(&compact[..compact.len() - 2]).is_err(),
+            "a response that was cut off"
+        );
     }
 
     #[test]
@@ -263,9 +284,18 @@ mod tests {
             Ok::<_, Error>((event.kind.into_owned(), object))
         };
         let expected = ("ADDED".to_owned(), vec![1]);
-        assert_eq!(split(r#"{"type":"ADDED","object":[1]}"#).expect("an event"), expected);
-        assert_eq!(split(r#"{"object":[1],"x":{},"type":"ADDED"}"#).expect("an event"), expected);
+        assert_eq!(
+            split(r#"{"type":"ADDED","object":[1]}"#).expect("an event"),
+            expected
+        );
+        assert_eq!(
+            split(r#"{"object":[1],"x":{},"type":"ADDED"}"#).expect("an event"),
+            expected
+        );
         assert!(split(r#"{"type":"ADDED"}"#).is_err());
-        assert!(split(r#"{"type":"ADDED","object":[1"#).is_err(), "a line that was cut off");
+        assert!(
+            split(r#"{"type":"ADDED","object":[1"#).is_err(),
+            "a line that was cut off"
+        );
     }
 }

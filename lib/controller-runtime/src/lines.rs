@@ -16,7 +16,12 @@ pub(crate) struct LineSplitter {
 
 impl LineSplitter {
     pub(crate) fn new(body: Body) -> Self {
-        Self { body, piece: Bytes::new(), returned: 0, joined: Vec::new() }
+        Self {
+            body,
+            piece: Bytes::new(),
+            returned: 0,
+            joined: Vec::new(),
+        }
     }
 
     /// The next line, with its line feed. A call that is dropped may lose a line.
@@ -42,7 +47,11 @@ impl LineSplitter {
 }
 
 pub(crate) async fn next_piece(body: &mut Body) -> Result<Option<Bytes>, kube::Error> {
-    Ok(body.frame().await.transpose()?.map(|frame| frame.into_data().unwrap_or_default()))
+    Ok(body
+        .frame()
+        .await
+        .transpose()?
+        .map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -57,8 +66,13 @@ async fn lines_do_not_depend_on_the_pieces() {
             Ok::<_, kube::Error>(http::Response::new(http_body_util::StreamBody::new(frames)))
         };
         let client = kube::Client::new(tower::service_fn(respond), "a");
-        let mut lines =
-            LineSplitter::new(client.send(http::Request::new(Body::empty())).await.unwrap().into_body());
+        let mut lines = LineSplitter::new(
+            client
+                .send(http::Request::new(Body::empty()))
+                .await
+                .unwrap()
+                .into_body(),
+        );
         for expected in TEXT.split_inclusive(|byte| *byte == b'\n') {
             assert_eq!(lines.next().await.unwrap(), Some(expected));
         }

@@ -29,7 +29,10 @@ struct MissedCall {
 
 impl CacheListeners {
     pub(crate) fn add(&self, listener: CacheListener) {
-        self.all.write().unwrap_or_else(PoisonError::into_inner).push(listener);
+        self.all
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(listener);
     }
 
     pub(crate) fn clear(&self) {
@@ -40,16 +43,31 @@ impl CacheListeners {
 
     pub(crate) fn notify(&self, key: &ObjectKey, old: MaybeObject<'_>, new: MaybeObject<'_>) {
         let has_missed = !self.missed().is_empty();
-        for (index, listener) in self.all.read().unwrap_or_else(PoisonError::into_inner).iter().enumerate() {
-            let missed = if has_missed { self.missed().remove(&(key.clone(), index)) } else { None };
+        for (index, listener) in self
+            .all
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .enumerate()
+        {
+            let missed = if has_missed {
+                self.missed().remove(&(key.clone(), index))
+            } else {
+                None
+            };
             match missed {
                 // If the listener has never accepted the object, it may know a part of its last state.
-                Some(MissedCall { old: known, failures, .. }) if known.is_some() || new.is_some() => {
+                Some(MissedCall {
+                    old: known, failures, ..
+                }) if known.is_some() || new.is_some() => {
                     self.call((key, index, listener), known.as_ref(), new, failures);
                 }
-                missed => {
-                    self.call((key, index, listener), old, new, missed.map_or(0, |missed| missed.failures))
-                }
+                missed => self.call(
+                    (key, index, listener),
+                    old,
+                    new,
+                    missed.map_or(0, |missed| missed.failures),
+                ),
             }
         }
     }
@@ -61,9 +79,21 @@ impl CacheListeners {
 
     /// Repeats the calls that are due.
     pub(crate) fn repeat(&self) {
-        let (all, now) = (self.all.read().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let due: Vec<_> = self.missed().extract_if(.., |_, missed| missed.due <= now).collect();
-        for ((key, index), MissedCall { old, new, failures, .. }) in due {
+        let (all, now) = (
+            self.all.read().unwrap_or_else(PoisonError::into_inner),
+            Instant::now(),
+        );
+        let due: Vec<_> = self
+            .missed()
+            .extract_if(.., |_, missed| missed.due <= now)
+            .collect();
+        for (
+            (key, index),
+            MissedCall {
+                old, new, failures, ..
+            },
+        ) in due
+        {
             self.call((&key, index, &all[index]), old.as_ref(), new.as_ref(), failures);
         }
     }
@@ -80,7 +110,12 @@ impl CacheListeners {
             let due = Instant::now() + panics::pause(failures);
             self.missed().insert(
                 (key.clone(), index),
-                MissedCall { old: old.cloned(), new: new.cloned(), failures, due },
+                MissedCall {
+                    old: old.cloned(),
+                    new: new.cloned(),
+                    failures,
+                    due,
+                },
             );
         }
     }

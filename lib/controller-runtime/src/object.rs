@@ -137,5 +137,7 @@ pub(crate) fn decode<T: ReflectedObject + DeserializeOwned>(
 /// Gives an object its type back.
 pub(crate) fn typed<T: ReflectedObject>(object: Arc<dyn ReflectedObject>) -> Arc<T> {
     let object: Arc<dyn Any + Send + Sync> = object;
-    object.downcast().expect("a cache or a watch decodes all its objects as one type")
+    object
+        .downcast()
+        .expect("a cache or a watch decodes all its objects as one type")
 }

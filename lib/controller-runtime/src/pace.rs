@@ -42,8 +42,11 @@ impl WritePacer {
     pub fn wrote(&self, key: &ObjectKey, pods: usize) {
         let (now, mut all) = (Instant::now(), self.lock());
         let pause = (PAUSE_A_POD * u32::try_from(pods).unwrap_or(u32::MAX)).min(PAUSE_MAX);
-        let writes =
-            all.entry(key.clone()).or_insert(PacedWrites { paced_until: now, next: now, is_urgent: false });
+        let writes = all.entry(key.clone()).or_insert(PacedWrites {
+            paced_until: now,
+            next: now,
+            is_urgent: false,
+        });
         let ahead = (writes.paced_until.saturating_duration_since(now) + pause).min(pause * BURST);
         (writes.paced_until, writes.next) = (now + ahead, now + ahead.saturating_sub(pause * (BURST - 1)));
     }

@@ -89,7 +89,9 @@ impl WorkQueue {
             waited: Histogram::new(&NANOSECONDS),
             worked: Histogram::new(&NANOSECONDS),
         };
-        WorkQueue { shared: Arc::new(shared) }
+        WorkQueue {
+            shared: Arc::new(shared),
+        }
     }
 
     /// Makes a key due now.
@@ -106,7 +108,8 @@ impl WorkQueue {
             return self.add(key);
         }
         self.shared.retries.fetch_add(1, Ordering::Relaxed);
-        self.lock().postpone(key, Instant::now() + after.min(POSTPONED_MAX));
+        self.lock()
+            .postpone(key, Instant::now() + after.min(POSTPONED_MAX));
         self.shared.changed.notify_one();
     }
 
@@ -197,8 +200,21 @@ impl WorkQueue {
             (depth, (running().sum(), running().max().unwrap_or_default()))
         };
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let WorkQueueInner { adds, retries, waited, worked, .. } = &*self.shared;
-        WorkQueueMetrics { adds: count(adds), retries: count(retries), depth, waited, worked, working }
+        let WorkQueueInner {
+            adds,
+            retries,
+            waited,
+            worked,
+            ..
+        } = &*self.shared;
+        WorkQueueMetrics {
+            adds: count(adds),
+            retries: count(retries),
+            depth,
+            waited,
+            worked,
+            working,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkQueueState> {
@@ -321,7 +337,10 @@ mod tests {
         queue.counts().waited.write("waited", "", &mut out);
         queue.counts().worked.write("worked", "", &mut out);
         let text = out.into_string();
-        assert!(text.contains("waited_sum 2\n") && text.contains("worked_sum 3\n"), "{text}");
+        assert!(
+            text.contains("waited_sum 2\n") && text.contains("worked_sum 3\n"),
+            "{text}"
+        );
         assert_eq!(queue.counts().working.0, Duration::ZERO);
     }
 

@@ -63,40 +63,64 @@ impl WatchSource {
 
     /// The metadata of all objects of a resource.
     pub fn metadata(resource: &ResourceType) -> WatchSource {
-        WatchSource { metadata_only: true, ..WatchSource::all(resource) }
+        WatchSource {
+            metadata_only: true,
+            ..WatchSource::all(resource)
+        }
     }
 
     /// Only the objects of one namespace.
     pub fn namespace(self, namespace: &str) -> WatchSource {
-        WatchSource { namespace: namespace.to_owned(), ..self }
+        WatchSource {
+            namespace: namespace.to_owned(),
+            ..self
+        }
     }
 
     /// Only the objects that match a field selector, such as `spec.nodeName=a`.
     pub fn fields(self, selector: &str) -> WatchSource {
-        WatchSource { fields: selector.to_owned(), ..self }
+        WatchSource {
+            fields: selector.to_owned(),
+            ..self
+        }
     }
 
     /// Only the objects that match a label selector, such as `app=web`.
     pub fn labels(self, selector: &str) -> WatchSource {
-        WatchSource { labels: selector.to_owned(), ..self }
+        WatchSource {
+            labels: selector.to_owned(),
+            ..self
+        }
     }
 
     /// Keeps `metadata.managedFields`, which are otherwise left out.
     pub fn with_managed_fields(self) -> WatchSource {
-        WatchSource { needs_managed_fields: true, ..self }
+        WatchSource {
+            needs_managed_fields: true,
+            ..self
+        }
     }
 
     fn request(&self, query: &[(&str, &str)], metadata: &'static str) -> http::Request<Vec<u8>> {
-        let mut request =
-            request("GET", self.path(query), self.metadata_only.then_some(metadata), Vec::new());
+        let mut request = request(
+            "GET",
+            self.path(query),
+            self.metadata_only.then_some(metadata),
+            Vec::new(),
+        );
         if !self.needs_managed_fields {
-            request.headers_mut().insert(api_objects::lean::HEADER, HeaderValue::from_static("true"));
+            request
+                .headers_mut()
+                .insert(api_objects::lean::HEADER, HeaderValue::from_static("true"));
         }
         request
     }
 
     pub(crate) fn path(&self, query: &[(&str, &str)]) -> String {
-        let selectors = [("fieldSelector", self.fields.as_str()), ("labelSelector", self.labels.as_str())];
+        let selectors = [
+            ("fieldSelector", self.fields.as_str()),
+            ("labelSelector", self.labels.as_str()),
+        ];
         let selectors = selectors.into_iter().filter(|(_, selector)| !selector.is_empty());
         let query: Vec<(&str, &str)> = query.iter().copied().chain(selectors).collect();
         with_query(self.resource.path(&self.namespace, "", ""), &query)
@@ -127,9 +151,20 @@ pub(crate) fn follow(
     source: WatchSource,
     decode: DecodeFn,
 ) -> BoxStream<'static, ReflectorEvent> {
-    let decoder = Decoder { source, decode, is_lean: false, reported: UnreadableObjects::new() };
+    let decoder = Decoder {
+        source,
+        decode,
+        is_lean: false,
+        reported: UnreadableObjects::new(),
+    };
     // Boxed, because the stream moves it in each step.
-    let follower = Box::new(Reflector { client, decoder, from: None, watch: None, pause: BACKOFF_MIN });
+    let follower = Box::new(Reflector {
+        client,
+        decoder,
+        from: None,
+        watch: None,
+        pause: BACKOFF_MIN,
+    });
     futures::stream::unfold(follower, |mut follower| async move {
         let update = follower.next().await;
         Some((update, follower))
@@ -209,7 +244,9 @@ impl Reflector {
 
     /// The futures of requests are boxed, so that the one for each event is small.
     async fn step(&mut self) -> Result<Option<ReflectorEvent>, kube::Error> {
-        let Some(from) = &mut self.from else { return Box::pin(self.list()).await.map(Some) };
+        let Some(from) = &mut self.from else {
+            return Box::pin(self.list()).await.map(Some);
+        };
         let Some(watch) = &mut self.watch else {
             let from = from.clone();
             self.watch = Some(Box::pin(self.open(&from)).await?);
@@ -252,11 +289,16 @@ impl Reflector {
             Some(versions) => versions.listing.acquire().await.ok(),
             None => None,
         };
-        let response = self.client.send(self.decoder.source.request(&[], METADATA_ONLY_LIST)).await?;
+        let response = self
+            .client
+            .send(self.decoder.source.request(&[], METADATA_ONLY_LIST))
+            .await?;
         let mut listed = ListedObjects::default();
         self.decoder.is_lean = response.headers().contains_key(api_objects::lean::HEADER);
         let from = if self.decoder.is_lean {
-            self.decoder.list_of_lines(response.into_body(), &mut listed).await?
+            self.decoder
+                .list_of_lines(response.into_body(), &mut listed)
+                .await?
         } else {
             self.decoder.list(response.into_body(), &mut listed).await?
         };
@@ -278,8 +320,14 @@ impl Reflector {
         let mut request = self.decoder.source.request(&query, METADATA_ONLY);
         // Some servers compress each event as a gzip member of its own, and most clients read only the first
         // member.
-        request.headers_mut().insert(http::header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        Ok(OpenWatch { lines: LineSplitter::new(self.client.send(request).await?.into_body()), begin })
+        request.headers_mut().insert(
+            http::header::ACCEPT_ENCODING,
+            HeaderValue::from_static("identity"),
+        );
+        Ok(OpenWatch {
+            lines: LineSplitter::new(self.client.send(request).await?.into_body()),
+            begin,
+        })
     }
 }
 
@@ -310,14 +358,18 @@ impl Decoder {
             }
         }
         let misplaced = &mut |_: &str| Err(serde_json::Error::custom("an item does not begin a line"));
-        Ok(json::list(&envelope, misplaced).map_err(kube::Error::SerdeError)?.resource_version)
+        Ok(json::list(&envelope, misplaced)
+            .map_err(kube::Error::SerdeError)?
+            .resource_version)
     }
 
     async fn item(&mut self, text: &str, listed: &mut ListedObjects) -> Result<(), kube::Error> {
         match self.decode(text) {
             Ok(object) => listed.objects.push(object),
             Err(error) => {
-                let MinimalMetadata { namespace, name, uid, .. } = self.report(text, &error)?;
+                let MinimalMetadata {
+                    namespace, name, uid, ..
+                } = self.report(text, &error)?;
                 listed.unreadable.insert(ObjectKey::new(namespace, name), uid);
             }
         }
@@ -355,8 +407,12 @@ impl Decoder {
                 }
                 // One object must not stop the whole collection.
                 Err(error) => {
-                    let MinimalMetadata { namespace, name, uid, resource_version } =
-                        self.report(event.object, &error)?;
+                    let MinimalMetadata {
+                        namespace,
+                        name,
+                        uid,
+                        resource_version,
+                    } = self.report(event.object, &error)?;
                     if kind == "DELETED" {
                         // An earlier state may have been passed on. A new list shows that the object is gone.
                         return Ok(None);
@@ -373,13 +429,18 @@ impl Decoder {
     fn decode(&self, text: &str) -> Result<Arc<dyn ReflectedObject>, serde_json::Error> {
         // In the types of `k8s-openapi`, the managed fields of a pod take more memory than the rest of it.
         let is_wanted_whole = self.is_lean || self.source.needs_managed_fields;
-        let shorter = if is_wanted_whole { None } else { json::without_managed_fields(text) };
+        let shorter = if is_wanted_whole {
+            None
+        } else {
+            json::without_managed_fields(text)
+        };
         let text = shorter.as_deref().unwrap_or(text);
-        let decoded =
-            panics::contain("decoder", &self.source.resource.plural, || match &self.source.versions {
+        let decoded = panics::contain("decoder", &self.source.resource.plural, || {
+            match &self.source.versions {
                 Some(versions) => versions.decode(text, self.decode),
                 None => (self.decode)(text),
-            });
+            }
+        });
         decoded.unwrap_or_else(|| Err(serde_json::Error::custom("the decoder panicked")))
     }
 
@@ -389,9 +450,16 @@ impl Decoder {
     /// The text does not start with a complete object, for example because the connection broke.
     fn report(&mut self, text: &str, error: &serde_json::Error) -> Result<MinimalMetadata, kube::Error> {
         let (MinimalObject { metadata }, _) = json::object(text).map_err(kube::Error::SerdeError)?;
-        let (resource, object) =
-            (&self.source.resource.plural, ObjectKey::new(&metadata.namespace, &metadata.name));
-        if self.reported.insert(object.clone(), metadata.uid.clone()).as_ref() != Some(&metadata.uid) {
+        let (resource, object) = (
+            &self.source.resource.plural,
+            ObjectKey::new(&metadata.namespace, &metadata.name),
+        );
+        if self
+            .reported
+            .insert(object.clone(), metadata.uid.clone())
+            .as_ref()
+            != Some(&metadata.uid)
+        {
             tracing::warn!(%resource, %object, %error, "cannot decode an object, keeping its last readable state");
         }
         crate::undecoded::note(crate::undecoded::UndecodedObject {
@@ -412,9 +480,17 @@ fn managed_fields_from_the_network_are_decoded_only_on_request() {
     let all = WatchSource::all(&ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"));
     for (source, is_kept) in [(all.clone(), false), (all.with_managed_fields(), true)] {
         let decode = crate::object::decode::<Map>;
-        let decoder = Decoder { source, decode, is_lean: false, reported: UnreadableObjects::new() };
+        let decoder = Decoder {
+            source,
+            decode,
+            is_lean: false,
+            reported: UnreadableObjects::new(),
+        };
         let map = crate::object::typed::<Map>(decoder.decode(text).unwrap());
         assert_eq!(map.metadata.managed_fields.is_some(), is_kept);
-        assert_eq!((map.key().name.as_str(), map.data.as_ref().map(BTreeMap::len)), ("a", Some(1)));
+        assert_eq!(
+            (map.key().name.as_str(), map.data.as_ref().map(BTreeMap::len)),
+            ("a", Some(1))
+        );
     }
 }

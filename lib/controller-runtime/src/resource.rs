@@ -107,13 +107,19 @@ mod tests {
     fn paths_follow_scope_and_group() {
         let pods = ResourceType::namespaced("", "v1", "pods", "Pod");
         let roles = ResourceType::cluster("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole");
-        assert_eq!(pods.path("a", "b", "status"), "/api/v1/namespaces/a/pods/b/status");
+        assert_eq!(
+            pods.path("a", "b", "status"),
+            "/api/v1/namespaces/a/pods/b/status"
+        );
         assert_eq!(pods.path("", "", ""), "/api/v1/pods");
         assert_eq!(ResourceType::of::<k8s_openapi::api::core::v1::Pod>(), pods);
         assert_eq!(
             roles.path("ignored", "system:a b", ""),
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:a%20b"
         );
-        assert_eq!(ResourceType::of::<k8s_openapi::api::rbac::v1::ClusterRole>(), roles);
+        assert_eq!(
+            ResourceType::of::<k8s_openapi::api::rbac::v1::ClusterRole>(),
+            roles
+        );
     }
 }

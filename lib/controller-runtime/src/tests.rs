@@ -75,7 +75,9 @@ fn answer(script: &str) -> Response<Body> {
         Some("watch") => words.map(|word| format!("{}\n", event(word))).collect(),
         _ => {
             let body = json!({ "kind": "Status", "status": "Failure", "code": 500, "message": "no", "reason": "InternalError" });
-            let response = Response::builder().status(500).body(Body::from(body.to_string().into_bytes()));
+            let response = Response::builder()
+                .status(500)
+                .body(Body::from(body.to_string().into_bytes()));
             return response.expect("a response");
         }
     };
@@ -107,7 +109,9 @@ fn scripted(script: &[&'static str], stop: CancellationToken) -> (Client, Arc<Mu
     let service = tower::service_fn(move |request: Request<Body>| {
         let mut log = log.lock().expect("no panic");
         let query = request.uri().query().unwrap_or_default();
-        let from = query.split('&').find_map(|part| part.strip_prefix("resourceVersion="));
+        let from = query
+            .split('&')
+            .find_map(|part| part.strip_prefix("resourceVersion="));
         log.push(from.map_or("list".to_owned(), |from| format!("watch {from}")));
         let next = answers.get(log.len() - 1).copied();
         let stop = stop.clone();
@@ -137,7 +141,9 @@ async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thi
             (_, None) => '-',
             _ => '~',
         };
-        log.lock().expect("no panic").push(format!("{mark}{}", change.latest().metadata.name));
+        log.lock()
+            .expect("no panic")
+            .push(format!("{mark}{}", change.latest().metadata.name));
     });
     cache.follow(client, WatchSource::all(&THINGS), cancel).await;
     let requests = requests.lock().expect("no panic").clone();
@@ -156,10 +162,19 @@ async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
         "list 30 y@20 z@11",
     ];
     let (requests, changes, cache) = follow(&script).await;
-    assert_eq!(requests, ["list", "watch 10", "watch 15", "watch 15", "watch 16", "list", "watch 30"]);
+    assert_eq!(
+        requests,
+        [
+            "list", "watch 10", "watch 15", "watch 15", "watch 16", "list", "watch 30"
+        ]
+    );
     assert_eq!(changes, ["+x", "+y", "+z", "-x", "~y"]);
     assert_eq!(cache.position(), 30);
-    let names: Vec<String> = cache.all().iter().map(|thing| thing.metadata.name.clone()).collect();
+    let names: Vec<String> = cache
+        .all()
+        .iter()
+        .map(|thing| thing.metadata.name.clone())
+        .collect();
     assert_eq!(names, ["y", "z"]);
     assert!(cache.group("g").is_empty());
     assert_eq!(cache.group("none").len(), 2);
@@ -182,7 +197,12 @@ async fn a_listener_that_owns_its_cache_does_not_keep_the_objects() {
 /// One object that cannot be decoded must not stop the changes of all others.
 #[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_ignored() {
-    let script = ["list 10 x@5 y@6!", "watch +x@11! +z@12 -x@13!", "list 13 z@12", "watch +y@14"];
+    let script = [
+        "list 10 x@5 y@6!",
+        "watch +x@11! +z@12 -x@13!",
+        "list 13 z@12",
+        "watch +y@14",
+    ];
     let (requests, changes, cache) = follow(&script).await;
     assert_eq!(requests, ["list", "watch 10", "list", "watch 13", "watch 14"]);
     assert_eq!(changes, ["+x", "+z", "-x", "+y"]);
@@ -192,34 +212,65 @@ async fn an_unreadable_object_is_ignored() {
 /// A new list without the object made controllers act as if it had been deleted.
 #[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_not_absent() {
-    let script = ["list 10 w@4 x@5 y@6?", "watch +z@11! gone", "list 20 x@15? y@6? z@11!", "watch +z@21"];
+    let script = [
+        "list 10 w@4 x@5 y@6?",
+        "watch +z@11! gone",
+        "list 20 x@15? y@6? z@11!",
+        "watch +z@21",
+    ];
     let (_, changes, cache) = follow(&script).await;
     assert_eq!(changes, ["+w", "+x", "-w", "+z"]);
-    assert_eq!(cache.get(&ObjectKey::new("a", "x")).expect("the last state").metadata.resource_version, "5");
+    assert_eq!(
+        cache
+            .get(&ObjectKey::new("a", "x"))
+            .expect("the last state")
+            .metadata
+            .resource_version,
+        "5"
+    );
     assert_eq!(
         ["w", "x", "y", "z"].map(|name| cache.is_unreadable(&ObjectKey::new("a", name))),
         [false, true, true, false]
     );
-    assert_eq!(["", "a", "b"].map(|namespace| cache.has_unreadable(namespace)), [false, true, false]);
+    assert_eq!(
+        ["", "a", "b"].map(|namespace| cache.has_unreadable(namespace)),
+        [false, true, false]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
-    let (client, _) = scripted(&["list 10 x@5 y@6", "watch +x@11 +y@12"], CancellationToken::new());
-    let (cache, calls, began) =
-        (Cache::<Thing>::new(), Arc::new(Mutex::new(Vec::new())), tokio::time::Instant::now());
+    let (client, _) = scripted(
+        &["list 10 x@5 y@6", "watch +x@11 +y@12"],
+        CancellationToken::new(),
+    );
+    let (cache, calls, began) = (
+        Cache::<Thing>::new(),
+        Arc::new(Mutex::new(Vec::new())),
+        tokio::time::Instant::now(),
+    );
     for listener in ["faulty", "sound"] {
         let calls = Arc::clone(&calls);
         cache.on_change(move |change| {
             let (name, second) = (&change.latest().metadata.name, began.elapsed().as_secs());
-            assert!(listener == "sound" || name == "y" || second > 2, "an injected fault");
+            assert!(
+                listener == "sound" || name == "y" || second > 2,
+                "an injected fault"
+            );
             let [old, new] =
                 [change.old, change.new].map(|side| side.map_or(0, |thing| thing.metadata.position()));
-            calls.lock().expect("no panic").push(format!("{second}s {listener} {name} {old}>{new}"));
+            calls
+                .lock()
+                .expect("no panic")
+                .push(format!("{second}s {listener} {name} {old}>{new}"));
         });
     }
     let following = cache.follow(client, WatchSource::all(&THINGS), CancellationToken::new());
-    assert!(tokio::time::timeout(Duration::from_secs(600), following).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_secs(600), following)
+            .await
+            .is_err()
+    );
     let expected = "0s sound x 0>5, 0s faulty y 0>6, 0s sound y 0>6, 0s sound x 5>11, 0s faulty y 6>12, \
                     0s sound y 6>12, 6s faulty x 0>11";
     assert_eq!(calls.lock().expect("no panic").join(", "), expected);
@@ -241,12 +292,28 @@ async fn a_key_that_panics_is_retried_and_stops_no_other() {
             Ok(Action::AwaitChange)
         }
     }
-    let (faulty, queue) = (Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default())), WorkQueue::new());
+    let (faulty, queue) = (
+        Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default())),
+        WorkQueue::new(),
+    );
     queue.add(ObjectKey::new("", "bad"));
     queue.add(ObjectKey::new("", "good"));
-    let working = crate::controller::run(Arc::clone(&faulty), queue, 1, Vec::new(), CancellationToken::new());
-    assert!(tokio::time::timeout(Duration::from_secs(600), working).await.is_err());
-    assert_eq!(*faulty.1.lock().expect("no panic"), ["0s bad", "0s good", "1s bad", "3s bad", "7s bad"]);
+    let working = crate::controller::run(
+        Arc::clone(&faulty),
+        queue,
+        1,
+        Vec::new(),
+        CancellationToken::new(),
+    );
+    assert!(
+        tokio::time::timeout(Duration::from_secs(600), working)
+            .await
+            .is_err()
+    );
+    assert_eq!(
+        *faulty.1.lock().expect("no panic"),
+        ["0s bad", "0s good", "1s bad", "3s bad", "7s bad"]
+    );
     assert_eq!(panics::count("faulty"), 3);
 }
 
@@ -262,15 +329,30 @@ async fn a_pause_of_zero_lets_the_time_pass() {
             let mut calls = self.1.lock().expect("no panic");
             *calls += 1;
             let waits = self.0.elapsed().is_zero() && *calls < 100;
-            Ok(if waits { Action::RequeueAfter(Duration::ZERO) } else { Action::AwaitChange })
+            Ok(if waits {
+                Action::RequeueAfter(Duration::ZERO)
+            } else {
+                Action::AwaitChange
+            })
         }
     }
-    let (deadline, queue) =
-        (Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default())), WorkQueue::new());
+    let (deadline, queue) = (
+        Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default())),
+        WorkQueue::new(),
+    );
     queue.add(ObjectKey::new("", "a"));
-    let working =
-        crate::controller::run(Arc::clone(&deadline), queue, 1, Vec::new(), CancellationToken::new());
-    assert!(tokio::time::timeout(Duration::from_secs(1), working).await.is_err());
+    let working = crate::controller::run(
+        Arc::clone(&deadline),
+        queue,
+        1,
+        Vec::new(),
+        CancellationToken::new(),
+    );
+    assert!(
+        tokio::time::timeout(Duration::from_secs(1), working)
+            .await
+            .is_err()
+    );
     assert_eq!(*deadline.1.lock().expect("no panic"), 2);
 }
 
@@ -283,7 +365,13 @@ async fn failed_requests_are_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_whole_lists_and_single_changes() {
-    let script = ["list 10 x@5 y@6", "watch +z@11 bookmark@15", "watch -x@16", "watch gone", "list 30 y@20"];
+    let script = [
+        "list 10 x@5 y@6",
+        "watch +z@11 bookmark@15",
+        "watch -x@16",
+        "watch gone",
+        "list 30 y@20",
+    ];
     let cancel = CancellationToken::new();
     let (client, requests) = scripted(&script, cancel.clone());
     let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields("metadata.name!=a");
@@ -309,7 +397,9 @@ async fn a_watch_reports_whole_lists_and_single_changes() {
 
 #[test]
 fn selectors_are_part_of_the_path() {
-    let source = WatchSource::all(&THINGS).fields("spec.nodeName=a").labels("b in (c)");
+    let source = WatchSource::all(&THINGS)
+        .fields("spec.nodeName=a")
+        .labels("b in (c)");
     let path = "/api/v1/things?watch=true&fieldSelector=spec.nodeName%3Da&labelSelector=b%20in%20%28c%29";
     assert_eq!(source.path(&[("watch", "true")]), path);
     assert_eq!(WatchSource::all(&THINGS).path(&[]), "/api/v1/things");
@@ -320,7 +410,9 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
     let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
     let key = ObjectKey::new("a", "owner");
     let at = |second| Timestamp::from_second(second).expect("in range");
-    cache.store().apply(ReflectorEvent::Replace(vec![thing("x@5")], Default::default(), 5));
+    cache
+        .store()
+        .apply(ReflectorEvent::Replace(vec![thing("x@5")], Default::default(), 5));
     assert!(expectations.satisfied(&key, &cache, at(0)));
     expectations.wrote(&key, 7, at(0));
     expectations.deleted(&key, ObjectKey::new("a", "x"), "u-x".to_owned(), at(0));
@@ -337,7 +429,11 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
 fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
     let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
     let acts = |name: &str| expectations.satisfied(&ObjectKey::new("a", name), &cache, Timestamp::UNIX_EPOCH);
-    cache.store().apply(ReflectorEvent::Unreadable(ObjectKey::new("a", "web-0"), "u-web-0".to_owned(), 5));
+    cache.store().apply(ReflectorEvent::Unreadable(
+        ObjectKey::new("a", "web-0"),
+        "u-web-0".to_owned(),
+        5,
+    ));
     assert_eq!(["web", "web-0", "we", "db"].map(acts), [false, false, true, true]);
     cache.store().apply(ReflectorEvent::Put(thing("web-0@6")));
     assert!(acts("web"));

@@ -27,7 +27,12 @@ pub struct UndecodedObject {
 
 /// The objects, oldest first.
 pub fn all() -> Vec<UndecodedObject> {
-    OBJECTS.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    OBJECTS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .iter()
+        .cloned()
+        .collect()
 }
 
 pub(crate) fn note(object: UndecodedObject) {

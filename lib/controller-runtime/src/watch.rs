@@ -56,7 +56,12 @@ impl<K: Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static> Ty
     /// change.
     pub async fn next(&mut self) -> WatcherEvent<K> {
         loop {
-            match self.updates.next().await.expect("the stream of updates does not end") {
+            match self
+                .updates
+                .next()
+                .await
+                .expect("the stream of updates does not end")
+            {
                 ReflectorEvent::Replace(objects, unreadable, _) => {
                     self.unreadable = unreadable;
                     return WatcherEvent::Listed(objects.into_iter().map(object).collect());

@@ -11,16 +11,33 @@ pub(crate) struct FieldBounds {
     names: &'static [&'static str],
 }
 
-pub(crate) const MINUTES: FieldBounds = FieldBounds { min: 0, max: 59, names: &[] };
-pub(crate) const HOURS: FieldBounds = FieldBounds { min: 0, max: 23, names: &[] };
-pub(crate) const DAYS: FieldBounds = FieldBounds { min: 1, max: 31, names: &[] };
+pub(crate) const MINUTES: FieldBounds = FieldBounds {
+    min: 0,
+    max: 59,
+    names: &[],
+};
+pub(crate) const HOURS: FieldBounds = FieldBounds {
+    min: 0,
+    max: 23,
+    names: &[],
+};
+pub(crate) const DAYS: FieldBounds = FieldBounds {
+    min: 1,
+    max: 31,
+    names: &[],
+};
 pub(crate) const MONTHS: FieldBounds = FieldBounds {
     min: 1,
     max: 12,
-    names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
+    names: &[
+        "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+    ],
 };
-pub(crate) const WEEKDAYS: FieldBounds =
-    FieldBounds { min: 0, max: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
+pub(crate) const WEEKDAYS: FieldBounds = FieldBounds {
+    min: 0,
+    max: 6,
+    names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"],
+};
 
 impl FieldBounds {
     /// Returns all numbers, as for `*`.
@@ -70,13 +87,21 @@ impl FieldBounds {
             _ => return Err(format!("too many slashes: {text}")),
         };
         if start < self.min {
-            return Err(format!("beginning of range ({start}) below minimum ({}): {text}", self.min));
+            return Err(format!(
+                "beginning of range ({start}) below minimum ({}): {text}",
+                self.min
+            ));
         }
         if end > self.max {
-            return Err(format!("end of range ({end}) above maximum ({}): {text}", self.max));
+            return Err(format!(
+                "end of range ({end}) above maximum ({}): {text}",
+                self.max
+            ));
         }
         if start > end {
-            return Err(format!("beginning of range ({start}) beyond end of range ({end}): {text}"));
+            return Err(format!(
+                "beginning of range ({start}) beyond end of range ({end}): {text}"
+            ));
         }
         if step == 0 {
             return Err(format!("step of range should be a positive number: {text}"));

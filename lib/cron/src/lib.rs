@@ -96,7 +96,11 @@ impl CronFields {
     fn has_day(&self, date: Date) -> bool {
         let day = has(self.days, date.day());
         let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
-        if (self.days | self.weekdays) & field::STAR != 0 { day && weekday } else { day || weekday }
+        if (self.days | self.weekdays) & field::STAR != 0 {
+            day && weekday
+        } else {
+            day || weekday
+        }
     }
 }
 

@@ -11,7 +11,11 @@ pub(crate) fn schedule(text: &str) -> Result<CronSchedule, String> {
         return Err("empty spec string".to_owned());
     }
     let (zone, rest) = leading_zone(text)?;
-    let due = if rest.starts_with('@') { word(rest)? } else { Recurrence::Fields(fields(rest)?) };
+    let due = if rest.starts_with('@') {
+        word(rest)?
+    } else {
+        Recurrence::Fields(fields(rest)?)
+    };
     Ok(CronSchedule { due, zone })
 }
 
@@ -37,8 +41,12 @@ pub fn zone(name: &str) -> Result<TimeZone, String> {
     if name == "Local" {
         return Ok(TimeZone::system());
     }
-    let known = TimeZone::get(name).ok().filter(|zone| zone.iana_name() == Some(name));
-    known.or_else(|| built_in(name)).ok_or_else(|| format!("unknown time zone {name}"))
+    let known = TimeZone::get(name)
+        .ok()
+        .filter(|zone| zone.iana_name() == Some(name));
+    known
+        .or_else(|| built_in(name))
+        .ok_or_else(|| format!("unknown time zone {name}"))
 }
 
 /// Returns a time zone from the built-in database. It is used if the host has no database, which would be more recent.
@@ -51,7 +59,10 @@ fn fields(text: &str) -> Result<CronFields, String> {
     let parts: Vec<&str> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = parts.as_slice() else {
         let count = parts.len();
-        return Err(format!("expected exactly 5 fields, found {count}: [{}]", parts.join(" ")));
+        return Err(format!(
+            "expected exactly 5 fields, found {count}: [{}]",
+            parts.join(" ")
+        ));
     };
     Ok(CronFields {
         minutes: MINUTES.parse(minute)?,
@@ -70,11 +81,24 @@ fn word(text: &str) -> Result<Recurrence, String> {
         months: MONTHS.all(),
         weekdays: WEEKDAYS.all(),
     };
-    let daily = CronFields { hours: HOURS.first(), ..hourly };
+    let daily = CronFields {
+        hours: HOURS.first(),
+        ..hourly
+    };
     Ok(Recurrence::Fields(match text {
-        "@yearly" | "@annually" => CronFields { days: DAYS.first(), months: MONTHS.first(), ..daily },
-        "@monthly" => CronFields { days: DAYS.first(), ..daily },
-        "@weekly" => CronFields { weekdays: WEEKDAYS.first(), ..daily },
+        "@yearly" | "@annually" => CronFields {
+            days: DAYS.first(),
+            months: MONTHS.first(),
+            ..daily
+        },
+        "@monthly" => CronFields {
+            days: DAYS.first(),
+            ..daily
+        },
+        "@weekly" => CronFields {
+            weekdays: WEEKDAYS.first(),
+            ..daily
+        },
         "@daily" | "@midnight" => daily,
         "@hourly" => hourly,
         _ => return every(text),
@@ -88,7 +112,9 @@ fn every(text: &str) -> Result<Recurrence, String> {
     let delay =
         duration::parse(delay).map_err(|error| format!("failed to parse duration {text}: {error}"))?;
     // The interval is rounded down to whole seconds and is at least one second.
-    Ok(Recurrence::Every(jiff::SignedDuration::from_secs(delay.as_secs().max(1))))
+    Ok(Recurrence::Every(jiff::SignedDuration::from_secs(
+        delay.as_secs().max(1),
+    )))
 }
 
 #[cfg(test)]

@@ -44,7 +44,10 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
     attempt: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     // A host often lacks the route for a whole family, so the other one comes second.
-    if let Some(other) = addresses.iter().position(|address| address.is_ipv4() != addresses[0].is_ipv4()) {
+    if let Some(other) = addresses
+        .iter()
+        .position(|address| address.is_ipv4() != addresses[0].is_ipv4())
+    {
         addresses[1..=other].rotate_right(1);
     }
     addresses.truncate(ADDRESSES_MAX);
@@ -71,7 +74,10 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
 /// accepts the outdated forms of headers that Go accepts.
 pub fn http1() -> Builder {
     let mut builder = Builder::new();
-    builder.max_headers(HEADERS_MAX).max_buf_size(BUFFER_BYTES_MAX).title_case_headers(true);
+    builder
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .title_case_headers(true);
     builder.allow_obsolete_multiline_headers_in_responses(true);
     builder.allow_spaces_after_header_name_in_responses(true);
     builder
@@ -87,10 +93,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for LenientTlsStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer).map(|read| match read {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            other => other,
-        })
+        Pin::new(&mut self.0)
+            .poll_read(context, buffer)
+            .map(|read| match read {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+                other => other,
+            })
     }
 }
 
@@ -137,7 +145,11 @@ mod tests {
                 "4" => IpAddr::from(Ipv4Addr::LOCALHOST),
                 _ => IpAddr::from(Ipv6Addr::LOCALHOST),
             };
-            let all = words.iter().zip(0..).map(|(word, at)| SocketAddr::new(ip(word), at)).collect();
+            let all = words
+                .iter()
+                .zip(0..)
+                .map(|(word, at)| SocketAddr::new(ip(word), at))
+                .collect();
             let attempt = |address: SocketAddr| {
                 let (at, word) = (address.port(), words[usize::from(address.port())]);
                 async move {
@@ -152,7 +164,11 @@ mod tests {
             };
             let began = tokio::time::Instant::now();
             let result = race(all, attempt).await.unwrap_or_else(|error| error.to_string());
-            assert_eq!(format!("{result} after {}", began.elapsed().as_millis()), expected, "{addresses}");
+            assert_eq!(
+                format!("{result} after {}", began.elapsed().as_millis()),
+                expected,
+                "{addresses}"
+            );
         }
     }
 }

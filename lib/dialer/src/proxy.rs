@@ -65,7 +65,11 @@ impl NoProxy {
 impl Proxies {
     /// Reads `HTTP_PROXY` and `HTTPS_PROXY`.
     pub fn of_environment() -> Self {
-        Self { http: variable(HTTP_PROXY), https: variable(HTTPS_PROXY), exceptions: String::new() }
+        Self {
+            http: variable(HTTP_PROXY),
+            https: variable(HTTPS_PROXY),
+            exceptions: String::new(),
+        }
     }
 
     /// Also reaches the hosts in a list like `NO_PROXY` directly.
@@ -78,7 +82,11 @@ impl Proxies {
     #[must_use]
     pub fn only_for(self, url: &reqwest::Url) -> Self {
         let needed = self.choose(url).map(str::to_owned);
-        let (http, https) = if url.scheme() == "http" { (needed, None) } else { (None, needed) };
+        let (http, https) = if url.scheme() == "http" {
+            (needed, None)
+        } else {
+            (None, needed)
+        };
         Self { http, https, ..self }
     }
 
@@ -99,7 +107,10 @@ impl Proxies {
     /// A proxy is not a URL.
     pub fn apply(&self, builder: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder, InvalidProxy> {
         for (name, url) in [(HTTP_PROXY, &self.http), (HTTPS_PROXY, &self.https)] {
-            url.as_ref().map(reqwest::Proxy::all).transpose().map_err(|_| InvalidProxy(name))?;
+            url.as_ref()
+                .map(reqwest::Proxy::all)
+                .transpose()
+                .map_err(|_| InvalidProxy(name))?;
         }
         let proxies = self.clone();
         let choose = move |target: &reqwest::Url| proxies.choose(target).map(str::to_owned);
@@ -107,7 +118,12 @@ impl Proxies {
     }
 
     fn choose(&self, target: &reqwest::Url) -> Option<&str> {
-        let proxy = if target.scheme() == "http" { &self.http } else { &self.https }.as_deref()?;
+        let proxy = if target.scheme() == "http" {
+            &self.http
+        } else {
+            &self.https
+        }
+        .as_deref()?;
         let (host, port) = (target.host_str()?, target.port_or_known_default()?);
         (!is_direct(host, port) && !is_listed(&self.exceptions, &canonical(host), port)).then_some(proxy)
     }
@@ -137,8 +153,12 @@ pub fn is_direct(host: &str, port: u16) -> bool {
 }
 
 fn canonical(host: &str) -> String {
-    let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-    host.parse::<IpAddr>().map_or(host, |address| address.to_canonical().to_string())
+    let host = host
+        .trim_matches(['[', ']'])
+        .trim_end_matches('.')
+        .to_ascii_lowercase();
+    host.parse::<IpAddr>()
+        .map_or(host, |address| address.to_canonical().to_string())
 }
 
 fn is_listed(list: &str, host: &str, port: u16) -> bool {
@@ -149,7 +169,10 @@ fn is_listed(list: &str, host: &str, port: u16) -> bool {
 fn covers(rule: &str, host: &str, port: u16) -> bool {
     let address = host.parse::<IpAddr>().ok();
     if rule.contains('/') {
-        return cidr::parse(rule).ok().zip(address).is_some_and(|(range, address)| range.contains(&address));
+        return cidr::parse(rule)
+            .ok()
+            .zip(address)
+            .is_some_and(|(range, address)| range.contains(&address));
     }
     let name = match rule.rsplit_once(':').filter(|_| rule.parse::<IpAddr>().is_err()) {
         Some((name, wanted)) if wanted.is_empty() || wanted.parse() == Ok(port) => {
@@ -161,7 +184,10 @@ fn covers(rule: &str, host: &str, port: u16) -> bool {
     if name == "*" || address.is_some() {
         return name == "*" || name.parse().ok() == address;
     }
-    let name = name.trim_start_matches('*').trim_end_matches('.').to_ascii_lowercase();
+    let name = name
+        .trim_start_matches('*')
+        .trim_end_matches('.')
+        .to_ascii_lowercase();
     let below = |rest: &str| name.starts_with('.') || rest.is_empty() || rest.ends_with('.');
     !name.is_empty() && host.strip_suffix(&name).is_some_and(below)
 }
@@ -216,10 +242,22 @@ mod tests {
             ("*", "a.example 10.0.0.1", ""),
             ("", "", "a.example 10.0.0.1"),
         ] {
-            assert!(covered.split_whitespace().all(|host| covers(rule, host, 443)), "{rule}");
-            assert!(!other.split_whitespace().any(|host| covers(rule, host, 443)), "{rule}");
+            assert!(
+                covered.split_whitespace().all(|host| covers(rule, host, 443)),
+                "{rule}"
+            );
+            assert!(
+                !other.split_whitespace().any(|host| covers(rule, host, 443)),
+                "{rule}"
+            );
         }
-        for host in ["LOCALHOST.", "127.0.0.2", "[::1]", "::ffff:127.0.0.1", "169.254.0.1"] {
+        for host in [
+            "LOCALHOST.",
+            "127.0.0.2",
+            "[::1]",
+            "::ffff:127.0.0.1",
+            "169.254.0.1",
+        ] {
             assert!(is_direct(host, 1), "{host}");
         }
     }

@@ -11,7 +11,11 @@ pub fn nested_length(text: &[u8]) -> Option<usize> {
     let mut level = 0_usize;
     let visit = |at: usize, opens| {
         level = if opens { level + 1 } else { level.saturating_sub(1) };
-        if level == 0 { ControlFlow::Break(at + 1) } else { ControlFlow::Continue(()) }
+        if level == 0 {
+            ControlFlow::Break(at + 1)
+        } else {
+            ControlFlow::Continue(())
+        }
     };
     text.first().filter(|byte| matches!(byte, b'{' | b'['))?;
     follow(text, visit).break_value()
@@ -22,7 +26,11 @@ pub fn is_deeper_than(text: &[u8], levels: usize) -> bool {
     let mut level = 0_usize;
     let visit = |_, opens| {
         level = if opens { level + 1 } else { level.saturating_sub(1) };
-        if level > levels { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if level > levels {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     };
     depth_max(text) > levels && follow(text, visit).is_break()
 }
@@ -74,13 +82,20 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
         }
         let quotes = bits(block, |bytes| is(bytes, b'"')) & !escaped;
         // A byte is in a string if the number of quotes up to it is odd.
-        let strings = [1, 2, 4, 8, 16, 32].iter().fold(quotes, |odd, shift| odd ^ odd << shift) ^ in_string;
+        let strings = [1, 2, 4, 8, 16, 32]
+            .iter()
+            .fold(quotes, |odd, shift| odd ^ odd << shift)
+            ^ in_string;
         (in_string, escaped) = ((strings >> 63).wrapping_neg(), last_escapes);
         let mut marks = !strings
             & bits(block, |bytes| {
                 let curly = bytes | u8x16::new([0x20; 16]);
                 let brackets = is(curly, b'{') | is(curly, b'}');
-                if COMMAS { brackets | is(bytes, b',') } else { brackets }
+                if COMMAS {
+                    brackets | is(bytes, b',')
+                } else {
+                    brackets
+                }
             });
         while marks != 0 {
             let at = marks.trailing_zeros() as usize;
@@ -95,5 +110,10 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 #[inline]
 fn bits(block: &[u8; BLOCK], test: impl Fn(u8x16) -> u8x16) -> u64 {
     let part = |bytes: &[u8; 16]| u64::from(test(u8x16::new(*bytes)).move_mask().cast_unsigned());
-    block.as_chunks().0.iter().rev().fold(0, |bits, bytes| bits << 16 | part(bytes))
+    block
+        .as_chunks()
+        .0
+        .iter()
+        .rev()
+        .fold(0, |bits, bytes| bits << 16 | part(bytes))
 }

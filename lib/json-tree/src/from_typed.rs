@@ -16,7 +16,9 @@ pub fn to_value<T: Serialize>(typed: T) -> Result<Value> {
 impl Value {
     /// Like [`to_value`], for types that cannot fail.
     pub fn of<T: Serialize + ?Sized>(typed: &T) -> Value {
-        typed.serialize(ValueSerializer).expect("the type has a form in JSON")
+        typed
+            .serialize(ValueSerializer)
+            .expect("the type has a form in JSON")
     }
 }
 
@@ -32,7 +34,10 @@ type SeqSerializer = CompoundSerializer<Value>;
 type MapSerializer = CompoundSerializer<(JsonKey, Value)>;
 
 fn parts<T>(variant: Option<&'static str>, length: usize) -> Result<CompoundSerializer<T>> {
-    Ok(CompoundSerializer { variant, parts: Vec::with_capacity(length) })
+    Ok(CompoundSerializer {
+        variant,
+        parts: Vec::with_capacity(length),
+    })
 }
 
 fn tagged(variant: Option<&str>, content: Value) -> Result<Value> {

@@ -23,7 +23,11 @@ const PROBES: usize = 6;
 const PRINTED_BYTES: usize = 32;
 
 static NAMES: [OnceLock<Box<KeyText>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
-static NO_NAME: KeyText = KeyText { text: String::new(), head: KeyPrefix(0), printed: [0; PRINTED_BYTES] };
+static NO_NAME: KeyText = KeyText {
+    text: String::new(),
+    head: KeyPrefix(0),
+    printed: [0; PRINTED_BYTES],
+};
 
 /// A key of a [`Map`](crate::Map).
 #[derive(Clone)]
@@ -51,7 +55,10 @@ pub(crate) struct KeyPrefix(u32);
 impl KeyText {
     #[inline]
     fn key(&'static self) -> JsonKey {
-        JsonKey(KeyRepr::Interned { head: self.head, name: self })
+        JsonKey(KeyRepr::Interned {
+            head: self.head,
+            name: self,
+        })
     }
 }
 
@@ -87,7 +94,10 @@ impl KeyPrefix {
 
 impl JsonKey {
     /// The key of a free place in a map. It is never compared or printed.
-    pub(crate) const NONE: Self = Self(KeyRepr::Interned { head: KeyPrefix(0), name: &NO_NAME });
+    pub(crate) const NONE: Self = Self(KeyRepr::Interned {
+        head: KeyPrefix(0),
+        name: &NO_NAME,
+    });
 
     /// Appends the key as a string of JSON, and a colon.
     #[inline]
@@ -111,7 +121,10 @@ impl JsonKey {
         let KeyRepr::Interned { name, .. } = self.0 else {
             return None;
         };
-        let (block, length) = (text.get(at..)?.first_chunk::<PRINTED_BYTES>()?, name.text.len() + 3);
+        let (block, length) = (
+            text.get(at..)?.first_chunk::<PRINTED_BYTES>()?,
+            name.text.len() + 3,
+        );
         let half = |half: usize| {
             let [own, other] = [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
             own.cmp_eq(other).move_mask()
@@ -154,7 +167,10 @@ impl JsonKey {
     }
 
     fn allocated(text: String) -> Self {
-        Self(KeyRepr::Allocated { head: KeyPrefix::of(text.as_bytes()), text: Arc::new(text) })
+        Self(KeyRepr::Allocated {
+            head: KeyPrefix::of(text.as_bytes()),
+            text: Arc::new(text),
+        })
     }
 }
 
@@ -216,8 +232,15 @@ fn intern(text: &str) -> Option<JsonKey> {
     }
     let new = || {
         let mut printed = [0; PRINTED_BYTES];
-        printed.iter_mut().zip(format!("\"{text}\":").bytes()).for_each(|(place, byte)| *place = byte);
-        Box::new(KeyText { text: text.to_owned(), head: KeyPrefix::of(text.as_bytes()), printed })
+        printed
+            .iter_mut()
+            .zip(format!("\"{text}\":").bytes())
+            .for_each(|(place, byte)| *place = byte);
+        Box::new(KeyText {
+            text: text.to_owned(),
+            head: KeyPrefix::of(text.as_bytes()),
+            printed,
+        })
     };
     let first = first_place(text.as_bytes());
     let mut names = (first..first + PROBES).map(|place| NAMES[place % NAMES_MAX].get_or_init(new));
@@ -227,7 +250,11 @@ fn intern(text: &str) -> Option<JsonKey> {
 /// Keys with digits or punctuation are mostly data, such as uids and names of files, and would fill the table.
 fn is_field_name(text: &str) -> bool {
     matches!(text, "." | "fieldsV1")
-        || text.strip_prefix("f:").unwrap_or(text).bytes().all(|byte| byte.is_ascii_alphabetic())
+        || text
+            .strip_prefix("f:")
+            .unwrap_or(text)
+            .bytes()
+            .all(|byte| byte.is_ascii_alphabetic())
 }
 
 impl From<&str> for JsonKey {
@@ -302,10 +329,18 @@ impl Eq for JsonKey {}
 impl Ord for JsonKey {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head().0.swap_bytes().cmp(&other.head().0.swap_bytes()).then_with(|| {
-            let (one, other): (&String, &String) = (self, other);
-            if std::ptr::eq(one, other) { Ordering::Equal } else { one.cmp(other) }
-        })
+        self.head()
+            .0
+            .swap_bytes()
+            .cmp(&other.head().0.swap_bytes())
+            .then_with(|| {
+                let (one, other): (&String, &String) = (self, other);
+                if std::ptr::eq(one, other) {
+                    Ordering::Equal
+                } else {
+                    one.cmp(other)
+                }
+            })
     }
 }
 
@@ -337,13 +372,22 @@ impl fmt::Display for JsonKey {
 #[test]
 fn names_are_interned_until_the_table_is_full() {
     let is_interned = |key: &JsonKey| matches!(key.0, KeyRepr::Interned { .. });
-    assert!(std::ptr::eq::<String>(&*JsonKey::from("f:metadata"), &*JsonKey::from("f:metadata".to_owned())));
-    assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !is_interned(&text.into())));
+    assert!(std::ptr::eq::<String>(
+        &*JsonKey::from("f:metadata"),
+        &*JsonKey::from("f:metadata".to_owned())
+    ));
+    assert!(
+        ["pod-1", "a\"b", &"a".repeat(100)]
+            .into_iter()
+            .all(|text| !is_interned(&text.into()))
+    );
     let name =
         |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
     let keys: Vec<JsonKey> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
     assert!(
-        keys.iter().enumerate().all(|(number, key)| **key == name(number) && *key == name(number).into())
+        keys.iter()
+            .enumerate()
+            .all(|(number, key)| **key == name(number) && *key == name(number).into())
     );
     assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
     assert_eq!(size_of::<JsonKey>(), 16);

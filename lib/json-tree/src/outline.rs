@@ -33,11 +33,20 @@ pub(crate) struct ContainerSpan {
 pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>, TreeOutline)> {
     u32::try_from(text.len()).ok()?;
     let spans = room_for_spans(text);
-    let mut checker =
-        OutlineScanner { text, spans, depth_max, level_max: 0, has_empty_list: false, disorders: 0 };
+    let mut checker = OutlineScanner {
+        text,
+        spans,
+        depth_max,
+        level_max: 0,
+        has_empty_list: false,
+        disorders: 0,
+    };
     let end = checker.value(text.as_bytes(), 0, 0)?;
     // The last level may contain empty maps and lists.
-    let outline = TreeOutline { depth: checker.level_max + 1, has_empty_list: checker.has_empty_list };
+    let outline = TreeOutline {
+        depth: checker.level_max + 1,
+        has_empty_list: checker.has_empty_list,
+    };
     matches!(&text.as_bytes()[end..], [] | [b'\n']).then_some((checker.spans, outline))
 }
 
@@ -45,22 +54,37 @@ pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>,
 pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
     assert!(u32::try_from(text.len()).is_ok(), "the text is too long");
     let (mut spans, text) = (room_for_spans(text), text.as_bytes());
-    let (mut open, mut count, mut level, mut outline) =
-        (0, 0, 1, TreeOutline { depth: 1, has_empty_list: false });
+    let (mut open, mut count, mut level, mut outline) = (
+        0,
+        0,
+        1,
+        TreeOutline {
+            depth: 1,
+            has_empty_list: false,
+        },
+    );
     let _ = punctuation::<true, ()>(text, |at, byte| {
         if byte == b',' {
             count += 1;
         } else if byte | 0x20 == b'{' {
             if text[at + 1] | 0x20 != b'}' {
                 // Until it is closed, a span keeps the state of the one around it.
-                spans.push(ContainerSpan { end: 0, next: open, count });
+                spans.push(ContainerSpan {
+                    end: 0,
+                    next: open,
+                    count,
+                });
                 (open, count, level) = (spans.len() as u32 - 1, 1, level + 1);
                 outline.depth = outline.depth.max(level);
             }
         } else if text[at - 1] | 0x20 == b'{' {
             outline.has_empty_list |= byte == b']';
         } else {
-            let span = ContainerSpan { end: at as u32 + 1, next: spans.len() as u32, count };
+            let span = ContainerSpan {
+                end: at as u32 + 1,
+                next: spans.len() as u32,
+                count,
+            };
             let around = std::mem::replace(&mut spans[open as usize], span);
             (open, count, level) = (around.next, around.count, level - 1);
         }
@@ -166,7 +190,11 @@ impl OutlineScanner<'_> {
 
     #[inline]
     fn close(&mut self, index: usize, bracket: usize, count: u32) -> usize {
-        self.spans[index] = ContainerSpan { end: bracket as u32 + 1, next: self.spans.len() as u32, count };
+        self.spans[index] = ContainerSpan {
+            end: bracket as u32 + 1,
+            next: self.spans.len() as u32,
+            count,
+        };
         bracket + 1
     }
 }
@@ -187,7 +215,13 @@ fn starts_later(text: &[u8], one: usize, next: usize) -> bool {
 #[inline(never)]
 fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
     let bytes = text.as_bytes();
-    let word = |at: usize| bytes.get(at..at + 8)?.first_chunk().copied().map(u64::from_le_bytes);
+    let word = |at: usize| {
+        bytes
+            .get(at..at + 8)?
+            .first_chunk()
+            .copied()
+            .map(u64::from_le_bytes)
+    };
     let (one_length, next_length, mut same) = (one.end - one.start, next.end - next.start, 0);
     while let (Some(left), Some(right)) = (word(one.start + same), word(next.start + same)) {
         let equal_bits = (left ^ right).trailing_zeros() & !7;

@@ -35,7 +35,11 @@ impl<'a> JsonPrinter<'a> {
     /// A printer that has printed nothing.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, outline: TreeOutline::default(), has_negative_zero: false }
+        Self {
+            out,
+            outline: TreeOutline::default(),
+            has_negative_zero: false,
+        }
     }
 
     /// Prints a key, a colon and a value.

@@ -24,8 +24,10 @@ const PRINTED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
     // One check of the whole text is faster than one for each string.
     let text = std::str::from_utf8(text).map_err(Error::custom)?;
-    check(text, DEPTH_MAX)
-        .map_or_else(|| serde_json::from_str(text), |(spans, _)| Ok(whole_tree(text, &spans)))
+    check(text, DEPTH_MAX).map_or_else(
+        || serde_json::from_str(text),
+        |(spans, _)| Ok(whole_tree(text, &spans)),
+    )
 }
 
 /// Like [`parse`], but a map that is in the form in which it would be printed keeps its text, and parses its members at the first
@@ -83,7 +85,9 @@ impl Map {
         let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
         let (spans, outline) = trust(&text);
         debug_assert!(check(&text, PRINTED_DEPTH_MAX).is_some_and(|(own, _)| own == spans));
-        let Value::Object(members) = lazy_tree(text, spans, outline) else { panic!("the text is no map") };
+        let Value::Object(members) = lazy_tree(text, spans, outline) else {
+            panic!("the text is no map")
+        };
         members
     }
 }

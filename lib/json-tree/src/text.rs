@@ -4,8 +4,15 @@ use serde_json::Number;
 use wide::u8x16;
 
 /// The characters that have a short escape, each with the letter after its backslash.
-const SHORT_ESCAPES: [(u8, u8); 7] =
-    [(b'"', b'"'), (b'\\', b'\\'), (b'\n', b'n'), (b'\t', b't'), (b'\r', b'r'), (8, b'b'), (12, b'f')];
+const SHORT_ESCAPES: [(u8, u8); 7] = [
+    (b'"', b'"'),
+    (b'\\', b'\\'),
+    (b'\n', b'n'),
+    (b'\t', b't'),
+    (b'\r', b'r'),
+    (8, b'b'),
+    (12, b'f'),
+];
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Any number with this many digits fits into 63 bits.
 const DIGITS_MAX: usize = 18;
@@ -33,7 +40,12 @@ fn plain_end_of_tail(text: &[u8], at: usize) -> usize {
     let rest = text.len() - at;
     match text.last_chunk() {
         Some(block) => at + (specials(*block) >> (16 - rest) | 1 << rest).trailing_zeros() as usize,
-        None => at + text[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count(),
+        None => {
+            at + text[at..]
+                .iter()
+                .take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20))
+                .count()
+        }
     }
 }
 
@@ -100,7 +112,11 @@ fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
 #[inline]
 pub(crate) fn string_end(text: &[u8], at: usize) -> Option<usize> {
     let end = plain_end(text, at);
-    if *text.get(end)? == b'"' { Some(end) } else { escaped_string_end(text, end) }
+    if *text.get(end)? == b'"' {
+        Some(end)
+    } else {
+        escaped_string_end(text, end)
+    }
 }
 
 #[inline(never)]
@@ -114,7 +130,11 @@ fn escaped_string_end(text: &[u8], mut at: usize) -> Option<usize> {
 /// The character and the length of the escape with which a text starts.
 #[inline]
 fn escape(text: &[u8]) -> Option<(u8, usize)> {
-    if text.starts_with(b"\\\"") { Some((b'"', 2)) } else { rare_escape(text) }
+    if text.starts_with(b"\\\"") {
+        Some((b'"', 2))
+    } else {
+        rare_escape(text)
+    }
 }
 
 #[inline(never)]
@@ -122,11 +142,15 @@ fn rare_escape(text: &[u8]) -> Option<(u8, usize)> {
     match *text {
         [b'\\', b'u', b'0', b'0', high @ (b'0' | b'1'), low, ..] => {
             let byte = (high - b'0') << 4 | HEX.iter().position(|digit| *digit == low)? as u8;
-            SHORT_ESCAPES.iter().all(|(plain, _)| *plain != byte).then_some((byte, 6))
+            SHORT_ESCAPES
+                .iter()
+                .all(|(plain, _)| *plain != byte)
+                .then_some((byte, 6))
         }
-        [b'\\', letter, ..] => {
-            SHORT_ESCAPES.iter().find(|(_, own)| *own == letter).map(|(plain, _)| (*plain, 2))
-        }
+        [b'\\', letter, ..] => SHORT_ESCAPES
+            .iter()
+            .find(|(_, own)| *own == letter)
+            .map(|(plain, _)| (*plain, 2)),
         _ => None,
     }
 }
@@ -135,7 +159,11 @@ fn rare_escape(text: &[u8]) -> Option<(u8, usize)> {
 #[inline]
 pub(crate) fn plain_string(text: &str, at: usize) -> Option<&str> {
     let end = plain_end(text.as_bytes(), at);
-    if *text.as_bytes().get(end)? == b'"' { text.get(at..end) } else { None }
+    if *text.as_bytes().get(end)? == b'"' {
+        text.get(at..end)
+    } else {
+        None
+    }
 }
 
 /// The content of any string that [`string_end`] accepts, and the position after its last quote.

@@ -69,13 +69,21 @@ impl Value {
     /// The items of a list, for changes.
     #[inline]
     pub fn as_array_mut(&mut self) -> Option<&mut Vec<Value>> {
-        if let Self::Array(items) = self { Some(items) } else { None }
+        if let Self::Array(items) = self {
+            Some(items)
+        } else {
+            None
+        }
     }
 
     /// The members of a map, for changes.
     #[inline]
     pub fn as_object_mut(&mut self) -> Option<&mut Map> {
-        if let Self::Object(members) = self { Some(members) } else { None }
+        if let Self::Object(members) = self {
+            Some(members)
+        } else {
+            None
+        }
     }
 
     /// A copy that shares no map and keeps no text. A small part of a [lazy](crate::parse_lazily) tree then needs little memory.

@@ -15,7 +15,9 @@ const STRINGS: &str = "[a\"\\\\{}\\[\\],:\n\\x01\\x7fé]{0,3}|[a-z]{0,70}[\"\\\\
 
 /// A pattern that is compiled once, and not for each value.
 fn texts(pattern: &str) -> SBoxedStrategy<String> {
-    proptest::string::string_regex(pattern).expect("the pattern is valid").sboxed()
+    proptest::string::string_regex(pattern)
+        .expect("the pattern is valid")
+        .sboxed()
 }
 
 fn model() -> impl Strategy<Value = Model> {
@@ -51,12 +53,19 @@ fn depth(model: &Model) -> usize {
 /// The pointers to all values.
 fn pointers(model: &Model) -> Vec<String> {
     let parts: Vec<(String, &Model)> = match model {
-        Model::Array(items) => items.iter().enumerate().map(|(at, item)| (at.to_string(), item)).collect(),
+        Model::Array(items) => items
+            .iter()
+            .enumerate()
+            .map(|(at, item)| (at.to_string(), item))
+            .collect(),
         Model::Object(members) => members.iter().map(|(key, value)| (key.clone(), value)).collect(),
         _ => Vec::new(),
     };
-    let below =
-        |(step, part): (String, _)| pointers(part).into_iter().map(move |rest| format!("/{step}{rest}"));
+    let below = |(step, part): (String, _)| {
+        pointers(part)
+            .into_iter()
+            .map(move |rest| format!("/{step}{rest}"))
+    };
     parts.into_iter().flat_map(below).chain([String::new()]).collect()
 }
 
@@ -64,20 +73,26 @@ fn pointers(model: &Model) -> Vec<String> {
 fn disordered(model: &Model, pointer: &str, exchanged: [Index; 2], repeats: bool) -> String {
     let mut marked = model.clone();
     let part = std::mem::replace(
-        marked.pointer_mut(pointer).expect("the pointer is one of the model"),
+        marked
+            .pointer_mut(pointer)
+            .expect("the pointer is one of the model"),
         "MARK".into(),
     );
     let Some(members) = part.as_object().filter(|members| !members.is_empty()) else {
         return model.to_string();
     };
-    let mut members: Vec<_> =
-        members.iter().map(|(key, value)| format!("{}:{value}", Model::from(&**key))).collect();
+    let mut members: Vec<_> = members
+        .iter()
+        .map(|(key, value)| format!("{}:{value}", Model::from(&**key)))
+        .collect();
     let [one, other] = exchanged.map(|index| index.index(members.len()));
     members.swap(one, other);
     if repeats {
         members.insert(one, members[one].clone());
     }
-    marked.to_string().replace("\"MARK\"", &format!("{{{}}}", members.join(",")))
+    marked
+        .to_string()
+        .replace("\"MARK\"", &format!("{{{}}}", members.join(",")))
 }
 
 proptest! {
@@ -199,11 +214,16 @@ proptest! {
 fn the_limit_of_the_depth_is_that_of_serde_json() {
     for (levels, inner) in (125..130).flat_map(|levels| ["1", "{}", "[]"].map(|inner| (levels, inner))) {
         let text = format!("{}{inner}{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
-        let expected = serde_json::from_str::<Model>(&text).map(drop).map_err(|error| error.to_string());
+        let expected = serde_json::from_str::<Model>(&text)
+            .map(drop)
+            .map_err(|error| error.to_string());
         for tree in [parse(text.as_bytes()), parse_lazily(text.clone().into())] {
             assert_eq!(tree.map(drop).map_err(|error| error.to_string()), expected);
         }
-        assert_eq!(serde_json::to_string(&Map::from_text(text.clone().into())).unwrap(), text);
+        assert_eq!(
+            serde_json::to_string(&Map::from_text(text.clone().into())).unwrap(),
+            text
+        );
         assert!(is_deeper_than(text.as_bytes(), levels - 1));
         assert_eq!(is_deeper_than(text.as_bytes(), levels), inner != "1");
     }
@@ -214,12 +234,21 @@ fn a_change_drops_only_the_texts_on_its_path() {
     let old = lazy(r#"{"kind":"A","apiVersion":"v1","spec":{"a":{"b":1}},"status":{"c":{"d":1},"e":1}}"#);
     let mut new = old.clone();
     new["status"]["e"] = json!(2);
-    assert_eq!((new["spec"].get_mut("missing"), old["spec"]["a"]["b"].as_u64()), (None, Some(1)));
+    assert_eq!(
+        (new["spec"].get_mut("missing"), old["spec"]["a"]["b"].as_u64()),
+        (None, Some(1))
+    );
     let state = |path| {
         let [old, new] = [&old, &new].map(|tree| tree.at(path).and_then(Value::as_object).unwrap());
         (old.is_shared_with(new), new.text().is_some())
     };
-    assert_eq!(["spec", "status", "status.c"].map(state), [(true, true), (false, false), (true, true)]);
+    assert_eq!(
+        ["spec", "status", "status.c"].map(state),
+        [(true, true), (false, false), (true, true)]
+    );
     let detached = old.detached();
-    assert_eq!((&detached, detached["spec"]["a"].as_object().unwrap().text()), (&old, None));
+    assert_eq!(
+        (&detached, detached["spec"]["a"].as_object().unwrap().text()),
+        (&old, None)
+    );
 }

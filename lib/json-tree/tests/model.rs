@@ -78,7 +78,10 @@ fn a_change_copies_only_its_path() {
         let [old, new] = [&old, &new].map(|tree| tree.pointer(pointer).and_then(Value::as_object).unwrap());
         old.is_shared_with(new)
     };
-    assert_eq!(["", "/spec", "/status", "/status/c"].map(is_shared), [false, true, false, true]);
+    assert_eq!(
+        ["", "/spec", "/status", "/status/c"].map(is_shared),
+        [false, true, false, true]
+    );
     assert_eq!(old["status"]["e"], 1);
     assert_eq!(size_of::<Value>(), 32);
 }
@@ -93,15 +96,28 @@ fn typed_values_have_the_same_trees_and_errors() {
         Named { z: (), a: bool },
     }
     type Typed = (BTreeMap<u64, Vec<Variant>>, Option<String>);
-    let variants =
-        vec![Variant::Unit, Variant::One(Some(7)), Variant::Two('x', 0.1), Variant::Named { z: (), a: true }];
+    let variants = vec![
+        Variant::Unit,
+        Variant::One(Some(7)),
+        Variant::Two('x', 0.1),
+        Variant::Named { z: (), a: true },
+    ];
     let typed: Typed = ([(9, variants), (10, Vec::new())].into(), None);
     assert_eq!(json!(typed).to_string(), serde_json::json!(typed).to_string());
     assert_eq!(from_value::<Typed>(json!(typed)).unwrap(), typed);
-    for wrong in ["null", "[{}]", "[{},1]", "[[],null]", r#"[{"1":["Other"]},null]"#, r#"[{"1":1.5},null]"#] {
+    for wrong in [
+        "null",
+        "[{}]",
+        "[{},1]",
+        "[[],null]",
+        r#"[{"1":["Other"]},null]"#,
+        r#"[{"1":1.5},null]"#,
+    ] {
         let expected = serde_json::from_value::<Typed>(wrong.parse().unwrap()).unwrap_err();
         assert_eq!(
-            from_value::<Typed>(parse(wrong.as_bytes()).unwrap()).unwrap_err().to_string(),
+            from_value::<Typed>(parse(wrong.as_bytes()).unwrap())
+                .unwrap_err()
+                .to_string(),
             expected.to_string()
         );
     }

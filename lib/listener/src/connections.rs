@@ -75,7 +75,9 @@ pub(crate) struct ConnectionActivity {
 
 /// The smaller of `count_max` and one of `parts` equal parts of the files that the process may open.
 pub fn share_of_files(count_max: usize, parts: usize) -> usize {
-    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+    let files = getrlimit(Resource::Nofile)
+        .current
+        .and_then(|files| usize::try_from(files).ok());
     count_max.min(files.unwrap_or(usize::MAX) / parts)
 }
 
@@ -107,13 +109,18 @@ impl ConnectionTracker {
 
     /// Counts a new connection, and closes another one if the limit is reached. `None` if the new one has to be closed.
     pub fn admit(&self, from: IpAddr) -> Option<TrackedConnection> {
-        let (owner, activity, mut pools) =
-            (ConnectionOwner::of(from), Arc::new(ConnectionActivity::new()), locked(&self.0));
+        let (owner, activity, mut pools) = (
+            ConnectionOwner::of(from),
+            Arc::new(ConnectionActivity::new()),
+            locked(&self.0),
+        );
         let spares_busy = pools.authenticated.is_none();
         let mut room = pools.protected.make_room(&owner, |other| other.is_beginning());
         let is_protected = !matches!(room, PoolAdmission::Refused);
         if !is_protected {
-            let Pools { anonymous, protected, .. } = &mut *pools;
+            let Pools {
+                anonymous, protected, ..
+            } = &mut *pools;
             room = anonymous.make_room_beside(protected, &owner, |other| spares_busy && other.is_busy());
         }
         if !pools.clear(room, &owner) {
@@ -121,7 +128,11 @@ impl ConnectionTracker {
         }
         pools.accepted += 1;
         let number = pools.accepted;
-        let pool = if is_protected { &mut pools.protected } else { &mut pools.anonymous };
+        let pool = if is_protected {
+            &mut pools.protected
+        } else {
+            &mut pools.anonymous
+        };
         pool.insert(owner.clone(), number, activity.clone());
         Some(TrackedConnection(Arc::new(ConnectionRegistration {
             connections: self.clone(),
@@ -140,7 +151,11 @@ impl Pools {
         if !matches!(room, PoolAdmission::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE)
         {
             self.warned = Some(Instant::now());
-            tracing::warn!(listener = self.purpose, ?client, "too many connections, closing some");
+            tracing::warn!(
+                listener = self.purpose,
+                ?client,
+                "too many connections, closing some"
+            );
         }
         if let PoolAdmission::Evicted(other) = &room {
             other.close();
@@ -154,7 +169,10 @@ impl Pools {
 
     /// Counts a connection among those with a large head, or closes it. An anonymous one makes room even if it is busy.
     fn add_large_head(&mut self, owner: &ConnectionOwner, number: u64, activity: Arc<ConnectionActivity>) {
-        let (pool, spares_busy) = (self.with_large_head(owner), matches!(owner, ConnectionOwner::User(_)));
+        let (pool, spares_busy) = (
+            self.with_large_head(owner),
+            matches!(owner, ConnectionOwner::User(_)),
+        );
         let room = pool.make_room(owner, |other| spares_busy && other.is_busy());
         match room {
             PoolAdmission::Refused => activity.close(),
@@ -174,9 +192,13 @@ impl TrackedConnection {
         }
         let (user, mut guard) = (ConnectionOwner::User(user.into()), locked(&place.connections.0));
         let (pools, mut owner) = (&mut *guard, locked(&place.owner));
-        let Some(authenticated) = &mut pools.authenticated else { return };
+        let Some(authenticated) = &mut pools.authenticated else {
+            return;
+        };
         let found = pools.protected.remove(&owner, place.number);
-        let Some(activity) = found.or_else(|| pools.anonymous.remove(&owner, place.number)) else { return };
+        let Some(activity) = found.or_else(|| pools.anonymous.remove(&owner, place.number)) else {
+            return;
+        };
         let room = authenticated.make_room(&user, |other| other.is_busy());
         match room {
             PoolAdmission::Refused => activity.close(),
@@ -252,7 +274,10 @@ impl ConnectionActivity {
 
     /// When the latest request ended.
     pub(crate) fn used(&self) -> Option<Instant> {
-        self.used_ms.load(SeqCst).checked_sub(1).map(|used_ms| self.opened + Duration::from_millis(used_ms))
+        self.used_ms
+            .load(SeqCst)
+            .checked_sub(1)
+            .map(|used_ms| self.opened + Duration::from_millis(used_ms))
     }
 
     pub(crate) fn close(&self) {

@@ -59,7 +59,12 @@ impl<S> MeteredStream<S> {
     /// `bytes_max` is the size of the largest head that the listener accepts.
     pub(crate) fn new(stream: S, connection: &TrackedConnection, bytes_max: usize) -> Self {
         let meter = (bytes_max > LARGE_BYTES).then(HeadMeter::default);
-        Self { stream, connection: connection.clone(), meter, is_counted: false }
+        Self {
+            stream,
+            connection: connection.clone(),
+            meter,
+            is_counted: false,
+        }
     }
 }
 
@@ -75,8 +80,16 @@ impl HeadMeter {
                 // What arrives during a request is its body, or belongs to a tunnel.
                 StreamPosition::Http1(used) => {
                     let activity = connection.activity();
-                    let earlier = if *used == activity.used() { self.head_bytes } else { 0 };
-                    self.head_bytes = if activity.is_busy() { 0 } else { earlier + bytes.len() };
+                    let earlier = if *used == activity.used() {
+                        self.head_bytes
+                    } else {
+                        0
+                    };
+                    self.head_bytes = if activity.is_busy() {
+                        0
+                    } else {
+                        earlier + bytes.len()
+                    };
                     *used = activity.used();
                     return;
                 }
@@ -117,8 +130,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, connection, meter, is_counted } = self.get_mut();
-        let Some(meter) = meter else { return Pin::new(stream).poll_read(context, buffer) };
+        let Self {
+            stream,
+            connection,
+            meter,
+            is_counted,
+        } = self.get_mut();
+        let Some(meter) = meter else {
+            return Pin::new(stream).poll_read(context, buffer);
+        };
         if meter.burst_bytes > BURST_BYTES {
             meter.burst_bytes = 0;
             context.waker().wake_by_ref();

@@ -48,7 +48,12 @@ impl ConnectionOwner {
 
 impl<T> ConnectionPool<T> {
     pub(crate) fn new(count_max: usize) -> Self {
-        Self { count_max, count: 0, owned: BTreeMap::new(), ranking: BTreeMap::new() }
+        Self {
+            count_max,
+            count: 0,
+            owned: BTreeMap::new(),
+            ranking: BTreeMap::new(),
+        }
     }
 
     /// Makes room for a connection of `owner` at the expense of the owner that has the most: its oldest connection that is
@@ -72,7 +77,11 @@ impl<T> ConnectionPool<T> {
             return PoolAdmission::Free;
         }
         let count = |owner: &ConnectionOwner| {
-            [&*self, other].iter().filter_map(|pool| pool.owned.get(owner)).map(BTreeMap::len).sum::<usize>()
+            [&*self, other]
+                .iter()
+                .filter_map(|pool| pool.owned.get(owner))
+                .map(BTreeMap::len)
+                .sum::<usize>()
         };
         // The last of several with the same count makes room.
         let candidates = [other, &*self]
@@ -80,12 +89,17 @@ impl<T> ConnectionPool<T> {
             .into_iter()
             .flatten()
             .chain([owner]);
-        let largest =
-            candidates.filter(|owner| self.owned.contains_key(owner)).max_by_key(|owner| count(owner));
-        let Some(largest) = largest.cloned() else { return PoolAdmission::Refused };
+        let largest = candidates
+            .filter(|owner| self.owned.contains_key(owner))
+            .max_by_key(|owner| count(owner));
+        let Some(largest) = largest.cloned() else {
+            return PoolAdmission::Refused;
+        };
         let (theirs, most, own) = (&self.owned[&largest], count(&largest), count(owner));
         let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
-        let number = idle.or(theirs.first_key_value().filter(|_| own + 1 < most)).map(|(number, _)| *number);
+        let number = idle
+            .or(theirs.first_key_value().filter(|_| own + 1 < most))
+            .map(|(number, _)| *number);
         number
             .and_then(|number| self.remove(&largest, number))
             .map_or(PoolAdmission::Refused, PoolAdmission::Evicted)
@@ -115,7 +129,10 @@ impl<T> ConnectionPool<T> {
 }
 
 fn rank<T>(own: &BTreeMap<u64, T>) -> OwnerRank {
-    (own.len(), Reverse(own.first_key_value().map_or(0, |(number, _)| *number)))
+    (
+        own.len(),
+        Reverse(own.first_key_value().map_or(0, |(number, _)| *number)),
+    )
 }
 
 #[cfg(test)]
@@ -125,9 +142,12 @@ mod tests {
     /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
     #[track_caller]
     fn check(open: &'static str, new: &str, expected: &PoolAdmission<&str>) {
-        let (mut pool, owner) =
-            (ConnectionPool::new(4), |word: &str| ConnectionOwner::User(word[..1].into()));
-        (0..).zip(open.split(' ')).for_each(|(number, word)| pool.insert(owner(word), number, word));
+        let (mut pool, owner) = (ConnectionPool::new(4), |word: &str| {
+            ConnectionOwner::User(word[..1].into())
+        });
+        (0..)
+            .zip(open.split(' '))
+            .for_each(|(number, word)| pool.insert(owner(word), number, word));
         assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
     }
 

@@ -74,7 +74,15 @@ pub async fn serve<S, F, B>(
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    serve_with(auto::Builder::new(TokioExecutor::new()), stream, connection, limits, stop, answer).await;
+    serve_with(
+        auto::Builder::new(TokioExecutor::new()),
+        stream,
+        connection,
+        limits,
+        stop,
+        answer,
+    )
+    .await;
 }
 
 /// Like [`serve`], with further options of the protocols.
@@ -91,13 +99,29 @@ pub async fn serve_with<S, F, B>(
     B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
     let requests = RequestCounter::of(connection);
-    let stream =
-        MeteredStream::new(stream, connection, limits.head_bytes.max(limits.http2_head_bytes as usize));
-    builder.http1().max_buf_size(limits.head_bytes).max_headers(limits.headers());
-    builder.http2().max_concurrent_streams(limits.streams).max_header_list_size(limits.http2_head_bytes);
+    let stream = MeteredStream::new(
+        stream,
+        connection,
+        limits.head_bytes.max(limits.http2_head_bytes as usize),
+    );
+    builder
+        .http1()
+        .max_buf_size(limits.head_bytes)
+        .max_headers(limits.headers());
+    builder
+        .http2()
+        .max_concurrent_streams(limits.streams)
+        .max_header_list_size(limits.http2_head_bytes);
     let service = service_fn(move |request| requests.count(answer(request)));
     let serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    supervise(serving, |serving| serving.graceful_shutdown(), connection.activity(), limits, stop).await;
+    supervise(
+        serving,
+        |serving| serving.graceful_shutdown(),
+        connection.activity(),
+        limits,
+        stop,
+    )
+    .await;
 }
 
 /// Like [`serve`], for HTTP/1 only.
@@ -114,10 +138,23 @@ pub async fn serve_http1<S, F, B>(
 {
     let (mut builder, requests) = (http1::Builder::new(), RequestCounter::of(connection));
     let stream = MeteredStream::new(stream, connection, limits.head_bytes);
-    builder.max_buf_size(limits.head_bytes).max_headers(limits.headers());
+    builder
+        .max_buf_size(limits.head_bytes)
+        .max_headers(limits.headers());
     let service = service_fn(move |request| requests.count(answer(request)));
-    let serving = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
-    supervise(serving, |serving| serving.graceful_shutdown(), connection.activity(), limits, stop).await;
+    let serving = pin!(
+        builder
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades()
+    );
+    supervise(
+        serving,
+        |serving| serving.graceful_shutdown(),
+        connection.activity(),
+        limits,
+        stop,
+    )
+    .await;
 }
 
 async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
@@ -200,7 +237,10 @@ struct BusyBody<B> {
 
 impl RequestCounter {
     fn of(connection: &TrackedConnection) -> Arc<Self> {
-        Arc::new(Self { connection: connection.clone(), resets: Mutex::new((Instant::now(), 0)) })
+        Arc::new(Self {
+            connection: connection.clone(),
+            resets: Mutex::new((Instant::now(), 0)),
+        })
     }
 
     fn count<F: Future<Output = Response<B>>, B>(

@@ -52,15 +52,23 @@ impl TrackedStream {
         connection: &TrackedConnection,
         within: Duration,
     ) -> io::Result<Self> {
-        let waiting = connection.activity().closing.run_until_cancelled(stream.readable());
-        tokio::time::timeout(within, waiting).await?.ok_or(io::ErrorKind::ConnectionAborted)??;
+        let waiting = connection
+            .activity()
+            .closing
+            .run_until_cancelled(stream.readable());
+        tokio::time::timeout(within, waiting)
+            .await?
+            .ok_or(io::ErrorKind::ConnectionAborted)??;
         Ok(Self::new(stream, connection))
     }
 }
 
 impl<S> TrackedStream<S> {
     pub(crate) fn over(stream: S, connection: &TrackedConnection) -> Self {
-        Self { stream, connection: connection.clone() }
+        Self {
+            stream,
+            connection: connection.clone(),
+        }
     }
 
     /// Fails if the connection is closed. Otherwise closing it wakes the task.

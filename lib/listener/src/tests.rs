@@ -43,7 +43,9 @@ async fn answer(mut request: Request<Incoming>) -> Response<String> {
 }
 
 fn admit(connections: &ConnectionTracker, host: u8) -> TrackedConnection {
-    connections.admit(IpAddr::from([192, 0, 2, host])).expect("there is room")
+    connections
+        .admit(IpAddr::from([192, 0, 2, host]))
+        .expect("there is room")
 }
 
 fn is_closed(connection: &TrackedConnection) -> bool {
@@ -70,7 +72,10 @@ async fn until_closed(mut stream: DuplexStream, sent: &[u8]) -> (u64, String) {
     let (began, mut received) = (Instant::now(), Vec::new());
     stream.write_all(sent).await.unwrap();
     stream.read_to_end(&mut received).await.unwrap();
-    (began.elapsed().as_secs(), String::from_utf8_lossy(&received).chars().take(12).collect())
+    (
+        began.elapsed().as_secs(),
+        String::from_utf8_lossy(&received).chars().take(12).collect(),
+    )
 }
 
 #[tokio::test(start_paused = true)]
@@ -83,8 +88,14 @@ async fn a_connection_without_a_request_ends_in_every_protocol() {
 #[tokio::test(start_paused = true)]
 async fn idleness_counts_from_the_end_of_the_last_response() {
     let ok = "HTTP/1.1 200".to_owned();
-    assert_eq!(until_closed(connect(), b"GET / HTTP/1.1\r\n\r\n").await, (90, ok.clone()));
-    assert_eq!(until_closed(connect(), b"GET /slow HTTP/1.1\r\n\r\n").await, (3690, ok));
+    assert_eq!(
+        until_closed(connect(), b"GET / HTTP/1.1\r\n\r\n").await,
+        (90, ok.clone())
+    );
+    assert_eq!(
+        until_closed(connect(), b"GET /slow HTTP/1.1\r\n\r\n").await,
+        (3690, ok)
+    );
     let (half, _) = until_closed(connect(), b"GET / HTTP/1.1\r\n\r\nGET / HT").await;
     assert!((90..=150).contains(&half), "{half}");
     // A GET of `/` from a client that ignores the server's GOAWAY.
@@ -106,7 +117,10 @@ async fn a_slow_reader_gets_the_end_of_its_response() {
 #[tokio::test(start_paused = true)]
 async fn a_head_has_a_size_limit() {
     let head = format!("GET / HTTP/1.1\r\na: {}", "x".repeat(40 << 10));
-    assert_eq!(until_closed(connect(), head.as_bytes()).await, (0, "HTTP/1.1 431".to_owned()));
+    assert_eq!(
+        until_closed(connect(), head.as_bytes()).await,
+        (0, "HTTP/1.1 431".to_owned())
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +156,10 @@ async fn anonymous_clients_displace_only_each_other() {
     let connections = ConnectionTracker::authenticating("test", 3, 2);
     let (ann, arriving) = (admit(&connections, 1), admit(&connections, 2));
     ann.authenticate("ann");
-    let flood: Vec<_> = (0..10).map(|_| admit(&connections, 1)).map(|one| (one.busy(), one)).collect();
+    let flood: Vec<_> = (0..10)
+        .map(|_| admit(&connections, 1))
+        .map(|one| (one.busy(), one))
+        .collect();
     assert_eq!(flood.iter().filter(|(_, one)| !is_closed(one)).count(), 2);
     assert!(!is_closed(&ann));
     assert!(!is_closed(&arriving));
@@ -153,7 +170,10 @@ async fn anonymous_clients_displace_only_each_other() {
     assert_eq!([&ann, &second, &arriving].map(is_closed), [true, false, false]);
     drop(second);
     admit(&connections, 3).authenticate("eve");
-    assert!(!is_closed(&arriving), "a connection that has ended no longer counts");
+    assert!(
+        !is_closed(&arriving),
+        "a connection that has ended no longer counts"
+    );
 }
 
 /// Each new connection closed the oldest, so no handshake ended while enough clients retried.
@@ -173,22 +193,43 @@ async fn some_handshakes_end_however_fast_clients_retry_and_a_new_client_is_neve
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_head_says_that_the_connection_closes() {
-    let head = |count| format!("GET / HTTP/1.1\r\nconnection: close\r\n{}\r\n", "a: b\r\n".repeat(count));
-    assert_eq!(until_closed(connect(), head(250).as_bytes()).await.1, "HTTP/1.1 200");
+    let head = |count| {
+        format!(
+            "GET / HTTP/1.1\r\nconnection: close\r\n{}\r\n",
+            "a: b\r\n".repeat(count)
+        )
+    };
+    assert_eq!(
+        until_closed(connect(), head(250).as_bytes()).await.1,
+        "HTTP/1.1 200"
+    );
     let (mut stream, mut received) = (connect(), String::new());
-    stream.write_all(head(300).replace("connection: close\r\n", "").as_bytes()).await.unwrap();
+    stream
+        .write_all(head(300).replace("connection: close\r\n", "").as_bytes())
+        .await
+        .unwrap();
     stream.read_to_string(&mut received).await.unwrap();
-    assert!(received.starts_with("HTTP/1.1 431") && received.contains("connection: close"), "{received}");
+    assert!(
+        received.starts_with("HTTP/1.1 431") && received.contains("connection: close"),
+        "{received}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn few_connections_hold_a_large_head() {
-    let limits = ConnectionLimits { head_bytes: 1 << 20, http2_head_bytes: 1 << 20, ..LIMITS };
+    let limits = ConnectionLimits {
+        head_bytes: 1 << 20,
+        http2_head_bytes: 1 << 20,
+        ..LIMITS
+    };
     // A frame of 16 KiB that does not end the head of stream 1. It has 4,096 headers `a` with an empty value.
     let frame = |kind: u8| [&[0, 64, 0, kind, 0, 0, 0, 0, 1][..], &b"\0\x01a\0".repeat(4096)].concat();
     let http2 = [PREFACE.to_vec(), frame(1), frame(9).repeat(4)].concat();
     let http1 = format!("GET / HTTP/1.1\r\na: {}", "x".repeat(80 << 10)).into_bytes();
-    let body = format!("POST /slow HTTP/1.1\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(60_000));
+    let body = format!(
+        "POST /slow HTTP/1.1\r\ncontent-length: 100000\r\n\r\n{}",
+        "x".repeat(60_000)
+    );
     for (sent, expected) in [(http1, 33), (http2, 33), (body.into_bytes(), 41)] {
         let (connections, mut all) = (ConnectionTracker::authenticating("test", 100, 100), Vec::new());
         for number in 0..41 {
@@ -201,7 +242,12 @@ async fn few_connections_hold_a_large_head() {
             sleep(Duration::from_millis(1)).await;
             all.push((connection, stream));
         }
-        assert_eq!(all.iter().filter(|(connection, _)| !is_closed(connection)).count(), expected);
+        assert_eq!(
+            all.iter()
+                .filter(|(connection, _)| !is_closed(connection))
+                .count(),
+            expected
+        );
         assert!(!is_closed(&all[0].0) && !is_closed(&all[40].0));
     }
 }

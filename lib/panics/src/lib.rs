@@ -47,7 +47,10 @@ pub struct PanicBackoff {
 impl PanicBackoff {
     /// A task that has not failed yet.
     pub fn of(component: &'static str) -> Self {
-        Self { component, failures: 0 }
+        Self {
+            component,
+            failures: 0,
+        }
     }
 
     /// Runs one attempt. After a panic, it waits until the next attempt is due and returns `None`.
@@ -61,7 +64,11 @@ impl PanicBackoff {
     }
 
     async fn back_off(&mut self, began: Instant) {
-        self.failures = if began.elapsed() < STABLE { self.failures.saturating_add(1) } else { 1 };
+        self.failures = if began.elapsed() < STABLE {
+            self.failures.saturating_add(1)
+        } else {
+            1
+        };
         tokio::time::sleep(pause(self.failures)).await;
     }
 }
@@ -141,13 +148,19 @@ pub fn count(component: &str) -> u64 {
 pub fn series() -> Vec<(&'static str, u64)> {
     let all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
     let lasting = all.iter().filter(|(_, (_, last))| last.elapsed() < 2 * PAUSE_MAX);
-    lasting.map(|(component, (count, _))| (*component, *count)).collect()
+    lasting
+        .map(|(component, (count, _))| (*component, *count))
+        .collect()
 }
 
 /// Writes the metric with the panics of this process.
 pub fn write(out: &mut MetricsPage) {
     let name = "kontiki_panics_total";
-    out.family(name, "counter", "Panics that ended a piece of work in this process.");
+    out.family(
+        name,
+        "counter",
+        "Panics that ended a piece of work in this process.",
+    );
     for (component, count) in counts().iter() {
         out.sample(name, &label("component", component), count);
     }
@@ -166,14 +179,23 @@ fn report(component: &'static str, subject: &dyn Display, panic: &(dyn Any + Sen
     }
     *counts().entry(component).or_default() += 1;
     let mut all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
-    let before =
-        all.get(component).filter(|(_, last)| last.elapsed() < 2 * PAUSE_MAX).map_or(0, |last| last.0);
+    let before = all
+        .get(component)
+        .filter(|(_, last)| last.elapsed() < 2 * PAUSE_MAX)
+        .map_or(0, |last| last.0);
     all.insert(component, (before + 1, Instant::now()));
     drop(all);
-    let message =
-        panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+    let message = panic
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or(panic.downcast_ref::<&str>().copied());
     let object = Some(subject.to_string()).filter(|object| !object.is_empty());
-    tracing::error!(component, object, panic = message, "a panic ended a piece of work; please report it");
+    tracing::error!(
+        component,
+        object,
+        panic = message,
+        "a panic ended a piece of work; please report it"
+    );
 }
 
 #[cfg(test)]
@@ -198,7 +220,10 @@ mod tests {
         assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 123, 183, 784]);
         let mut page = MetricsPage::default();
         write(&mut page);
-        assert!(page.into_string().contains("kontiki_panics_total{component=\"doubling\"} 9\n"));
+        assert!(
+            page.into_string()
+                .contains("kontiki_panics_total{component=\"doubling\"} 9\n")
+        );
     }
 
     #[tokio::test(start_paused = true)]

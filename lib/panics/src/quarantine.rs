@@ -37,7 +37,9 @@ pub fn set_aside() -> BTreeMap<String, String> {
     for quarantine in in_use.iter().filter_map(Weak::upgrade).map(Quarantine) {
         let objects = quarantine.lock();
         found.extend(
-            objects.iter().filter_map(|(uid, panics)| Some((uid.clone(), panics.set_aside.clone()?))),
+            objects
+                .iter()
+                .filter_map(|(uid, panics)| Some((uid.clone(), panics.set_aside.clone()?))),
         );
     }
     found
@@ -68,16 +70,28 @@ impl Quarantine {
         let (mut all, last) = (self.lock(), Instant::now());
         let count = all.remove(uid).map_or(1, |before| before.count.saturating_add(1));
         if all.len() == OBJECTS_MAX
-            && let Some(oldest) = all.iter().min_by_key(|(_, panics)| panics.last).map(|(uid, _)| uid.clone())
+            && let Some(oldest) = all
+                .iter()
+                .min_by_key(|(_, panics)| panics.last)
+                .map(|(uid, _)| uid.clone())
         {
             all.remove(&oldest);
         }
         let set_aside = (count >= PANICS_MAX).then(|| subject.to_string());
-        all.insert(uid.to_owned(), Panics { count, last, set_aside });
+        all.insert(
+            uid.to_owned(),
+            Panics {
+                count,
+                last,
+                set_aside,
+            },
+        );
         drop(all);
         if count >= PANICS_MAX {
-            let (mut in_use, own) =
-                (IN_USE.lock().unwrap_or_else(PoisonError::into_inner), Arc::downgrade(&self.0));
+            let (mut in_use, own) = (
+                IN_USE.lock().unwrap_or_else(PoisonError::into_inner),
+                Arc::downgrade(&self.0),
+            );
             in_use.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&own));
             in_use.push(own);
             tracing::error!(object = %subject, uid, "setting aside an object that causes panics");
@@ -92,8 +106,11 @@ impl Quarantine {
 #[tokio::test(start_paused = true)]
 async fn an_object_is_set_aside_after_its_second_panic_and_tried_again_later() {
     let quarantine = Quarantine::default();
-    let fail =
-        || crate::contain("quarantine", "", || quarantine.blaming("a", "", || panic!("an injected fault")));
+    let fail = || {
+        crate::contain("quarantine", "", || {
+            quarantine.blaming("a", "", || panic!("an injected fault"))
+        })
+    };
     assert!(fail().is_none() && !quarantine.has("a"));
     // An object may be accepted in a list, and fail at each change.
     quarantine.blaming("a", "", || ());

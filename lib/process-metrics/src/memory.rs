@@ -31,9 +31,15 @@ fn lowest_limit(file: &dyn Fn(&str) -> Option<String>) -> Option<u64> {
             _ => continue,
         };
         let limit = |group: &Path| {
-            file(&format!("/sys/fs/cgroup{mount}{}", group.join(name).display()))?.trim().parse().ok()
+            file(&format!("/sys/fs/cgroup{mount}{}", group.join(name).display()))?
+                .trim()
+                .parse()
+                .ok()
         };
-        host_bytes = Path::new(own).ancestors().filter_map(limit).fold(host_bytes, u64::min);
+        host_bytes = Path::new(own)
+            .ancestors()
+            .filter_map(limit)
+            .fold(host_bytes, u64::min);
     }
     Some(host_bytes)
 }
@@ -50,5 +56,8 @@ fn the_lowest_limit_counts() {
         ];
         lowest_limit(&|path| Some(files.iter().find(|(name, _)| *name == path)?.1.to_owned())).unwrap()
     };
-    assert_eq!(["0::/c", "0::/a/b", "5:cpu:/a\n4:memory:/c"].map(read), [4_096_000, 1_300_000, 1_400_000]);
+    assert_eq!(
+        ["0::/c", "0::/a/b", "5:cpu:/a\n4:memory:/c"].map(read),
+        [4_096_000, 1_300_000, 1_400_000]
+    );
 }

@@ -59,17 +59,34 @@ pub enum ImageObstacle {
 }
 
 pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageChoice {
-    let ImageStates { then, now, nodes, backup } = states;
-    let is_restore = matches!(request.command, RestoreCommand::RestoreObjects | RestoreCommand::RestoreData);
+    let ImageStates {
+        then,
+        now,
+        nodes,
+        backup,
+    } = states;
+    let is_restore = matches!(
+        request.command,
+        RestoreCommand::RestoreObjects | RestoreCommand::RestoreData
+    );
     let source = match backup {
         _ if !nodes.is_empty() => BlobLocation::Nodes(nodes.clone()),
         Some(destination) => BlobLocation::Backup(destination.clone()),
         None => BlobLocation::Lost,
     };
-    let mut choice =
-        ImageChoice { name: then.image.name.clone(), record: None, source, replaces: None, obstacle: None };
-    let mut record =
-        PushedImageRecord { orphaned: None, backup: backup.clone(), replaced: Vec::new(), ..then.clone() };
+    let mut choice = ImageChoice {
+        name: then.image.name.clone(),
+        record: None,
+        source,
+        replaces: None,
+        obstacle: None,
+    };
+    let mut record = PushedImageRecord {
+        orphaned: None,
+        backup: backup.clone(),
+        replaced: Vec::new(),
+        ..then.clone()
+    };
     // The leader finds out whether the earlier nodes of a lost image have not removed it yet.
     if choice.source != BlobLocation::Lost {
         record.image.nodes.clone_from(nodes);
@@ -78,7 +95,11 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
         Some(now) if now.image.digest == then.image.digest => {
             // The note of an image that nodes keep belongs to the schedule.
             let backup = record.backup.filter(|_| nodes.is_empty()).or(now.backup.clone());
-            record = PushedImageRecord { backup, orphaned: None, ..now.clone() };
+            record = PushedImageRecord {
+                backup,
+                orphaned: None,
+                ..now.clone()
+            };
             if record.image.nodes.is_empty() {
                 record.image.nodes.clone_from(nodes);
             }
@@ -92,11 +113,17 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
             choice.replaces = Some(now.clone());
         }
         None if !is_restore && request.scope == RestoreScope::Object => {
-            return ImageChoice { obstacle: Some(ImageObstacle::Command), ..choice };
+            return ImageChoice {
+                obstacle: Some(ImageObstacle::Command),
+                ..choice
+            };
         }
         None => {}
     }
-    ImageChoice { record: Some(record), ..choice }
+    ImageChoice {
+        record: Some(record),
+        ..choice
+    }
 }
 
 impl ImageStates {
@@ -109,7 +136,12 @@ impl ImageStates {
     ) -> Self {
         let mut kept = all.flat_map(PushedImageRecord::kept);
         let found = kept.find(|(digest, nodes)| *digest == then.image.digest && !nodes.is_empty());
-        Self { nodes: found.map(|(_, nodes)| nodes.to_vec()).unwrap_or_default(), then, now, backup }
+        Self {
+            nodes: found.map(|(_, nodes)| nodes.to_vec()).unwrap_or_default(),
+            then,
+            now,
+            backup,
+        }
     }
 }
 
@@ -118,9 +150,15 @@ impl ImageChoice {
     pub fn record_at(&self, time: Timestamp) -> Option<PushedImageRecord> {
         let mut record = self.record.clone()?;
         if let Some(PushedImageRecord { image, replaced, .. }) = &self.replaces {
-            let newest =
-                ReplacedImage { digest: image.digest.clone(), nodes: image.nodes.clone(), since: time };
-            let earlier = replaced.iter().filter(|one| one.digest != record.image.digest).cloned();
+            let newest = ReplacedImage {
+                digest: image.digest.clone(),
+                nodes: image.nodes.clone(),
+                since: time,
+            };
+            let earlier = replaced
+                .iter()
+                .filter(|one| one.digest != record.image.digest)
+                .cloned();
             record.replaced = [newest].into_iter().chain(earlier).take(REPLACED_MAX).collect();
         }
         Some(record)
@@ -132,6 +170,11 @@ impl ImageChoice {
             Some(destination) => BlobLocation::Backup(destination.clone()),
             None => BlobLocation::Lost,
         };
-        Self { record: Some(now.clone()), source, obstacle: Some(obstacle), ..self }
+        Self {
+            record: Some(now.clone()),
+            source,
+            obstacle: Some(obstacle),
+            ..self
+        }
     }
 }

@@ -111,7 +111,11 @@ pub struct RestorePlan {
 /// Chooses the latest state that is not after the moment, for the objects, each volume and each image.
 pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePlan {
     let is_undo = request.command == RestoreCommand::RestoreData
-        && inventory.volumes.iter().flatten().any(|volume| volume.undone(request.moment).is_some());
+        && inventory
+            .volumes
+            .iter()
+            .flatten()
+            .any(|volume| volume.undone(request.moment).is_some());
     let of_group = |group: &Vec<VolumeStates>| {
         let chosen = volumes::choose(request, group, is_undo);
         assert_eq!(chosen.len(), group.len(), "each volume has one choice");
@@ -120,7 +124,11 @@ pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePl
     RestorePlan {
         objects: objects::choose(&inventory.objects),
         volumes: inventory.volumes.iter().flat_map(of_group).collect(),
-        images: inventory.images.iter().map(|image| images::choose(request, image)).collect(),
+        images: inventory
+            .images
+            .iter()
+            .map(|image| images::choose(request, image))
+            .collect(),
         is_undo,
     }
 }

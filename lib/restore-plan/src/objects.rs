@@ -23,5 +23,8 @@ pub enum ObjectSource {
 }
 
 pub(crate) fn choose(states: &[ObjectsAtRevision]) -> Option<ObjectsAtRevision> {
-    states.iter().copied().max_by_key(|state| (state.revision, state.source))
+    states
+        .iter()
+        .copied()
+        .max_by_key(|state| (state.revision, state.source))
 }

@@ -56,13 +56,26 @@ impl DataChoice {
             Self::Nothing => ("none".to_owned(), None),
             Self::Undecided => ("backup, to be chosen".to_owned(), None),
         };
-        let replaces = present.filter(|_| self.time().is_some()).map(|node| format!("its data on {node}"));
-        RestoreReportRow { part: format!("volume {namespace}/{claim}"), source, time, replaces }
+        let replaces = present
+            .filter(|_| self.time().is_some())
+            .map(|node| format!("its data on {node}"));
+        RestoreReportRow {
+            part: format!("volume {namespace}/{claim}"),
+            source,
+            time,
+            replaces,
+        }
     }
 
     /// The rest of a sentence about a claim that comes back with later data than that of `at`.
     pub fn later_than(&self, at: Timestamp, namespace: &str, claim: &str) -> Option<String> {
-        let Self::Left { changed: Some(changed), .. } = self else { return None };
+        let Self::Left {
+            changed: Some(changed),
+            ..
+        } = self
+        else {
+            return None;
+        };
         (*changed > at).then(|| format!(
             "has the data of its deletion, which may have changed as late as {changed:.0}; an administrator gets earlier data with: kontiki restore --volumes -n {namespace} pvc/{claim} --at {at}"
         ))
@@ -79,10 +92,17 @@ impl ImageChoice {
             BlobLocation::Lost => "none".to_owned(),
         };
         let digest = |record: &PushedImageRecord| {
-            format!("sha256:{:.DIGEST_DIGITS$}", record.image.digest.trim_start_matches("sha256:"))
+            format!(
+                "sha256:{:.DIGEST_DIGITS$}",
+                record.image.digest.trim_start_matches("sha256:")
+            )
         };
         RestoreReportRow {
-            part: format!("image {}/{}", if namespace.is_empty() { "*" } else { namespace }, self.name),
+            part: format!(
+                "image {}/{}",
+                if namespace.is_empty() { "*" } else { namespace },
+                self.name
+            ),
             source,
             time: self.record.as_ref().map(|record| record.image.pushed),
             replaces: self.replaces.as_ref().map(digest),
@@ -91,9 +111,15 @@ impl ImageChoice {
 
     /// What the user must know or do, given the revision of the moment.
     pub fn warning(&self, namespace: &str, revision: u64) -> Option<String> {
-        let owner =
-            if namespace.is_empty() { "namespaces/*".to_owned() } else { format!("namespaces/{namespace}") };
-        let (name, restore) = (&self.name, format!("kontiki restore -n {namespace} --at rev:{revision}"));
+        let owner = if namespace.is_empty() {
+            "namespaces/*".to_owned()
+        } else {
+            format!("namespaces/{namespace}")
+        };
+        let (name, restore) = (
+            &self.name,
+            format!("kontiki restore -n {namespace} --at rev:{revision}"),
+        );
         Some(match (self.obstacle, &self.record) {
             (Some(ImageObstacle::Command), None) => format!(
                 "{owner} no longer has the pushed image {name}, so pods ask a registry for it; an administrator gets it back with: {restore}"

@@ -13,7 +13,10 @@ fn second(second: i64) -> Timestamp {
 }
 
 fn copy(id: &str) -> HostDataset {
-    HostDataset { host: "n".to_owned(), copy: Some(DatasetId::new(id)) }
+    HostDataset {
+        host: "n".to_owned(),
+        copy: Some(DatasetId::new(id)),
+    }
 }
 
 /// The volume `a` or `b`, which had the copy `first` at the moment. Each word of its description is one of these:
@@ -25,18 +28,31 @@ fn copy(id: &str) -> HostDataset {
 /// | `deleted`, `moved` | what has become of the volume since |
 /// | `replaced` | a restore has given it another copy, and revision 7 undoes that |
 fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
-    let then = DatasetLineage { named: copy("first"), former: Vec::new() };
+    let then = DatasetLineage {
+        named: copy("first"),
+        former: Vec::new(),
+    };
     let (mut present, mut held, mut backups) = (CurrentVolume::Same(then.clone()), Vec::new(), Vec::new());
     for word in description.split_whitespace() {
         let undo_revision = (word == "replaced").then_some(7);
-        let former =
-            vec![FormerDataset { at: copy("first"), until: second(8), rewound_to: None, undo_revision }];
+        let former = vec![FormerDataset {
+            at: copy("first"),
+            until: second(8),
+            rewound_to: None,
+            undo_revision,
+        }];
         match (word, word.trim_matches(['~', '+']).parse().map(second)) {
             ("deleted", _) => present = CurrentVolume::Deleted(then.clone()),
-            (_, Err(_)) => present = CurrentVolume::Same(DatasetLineage { named: copy("next"), former }),
-            (_, Ok(time)) if word.starts_with('~') => {
-                held.push(HeldDataset { at: copy("first"), changed: Some(time) })
+            (_, Err(_)) => {
+                present = CurrentVolume::Same(DatasetLineage {
+                    named: copy("next"),
+                    former,
+                })
             }
+            (_, Ok(time)) if word.starts_with('~') => held.push(HeldDataset {
+                at: copy("first"),
+                changed: Some(time),
+            }),
             (_, Ok(time)) => {
                 let partners = Vec::from_iter(word.ends_with('+').then(|| VolumeName::new(other)));
                 backups.push(BackupCandidate {
@@ -60,12 +76,25 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
 }
 
 fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
-    let request = RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment };
+    let request = RestoreRequest {
+        command: RestoreCommand::RestoreData,
+        scope: RestoreScope::Whole,
+        moment,
+    };
     let word = |(_, data)| match data {
         DataChoice::Backup { snapshot, .. } => snapshot.to_string(),
-        other => format!("{other:?}").chars().take_while(char::is_ascii_alphabetic).collect(),
+        other => format!("{other:?}")
+            .chars()
+            .take_while(char::is_ascii_alphabetic)
+            .collect(),
     };
-    let plan = plan(&request, &RestoreInventory { volumes: vec![group], ..RestoreInventory::default() });
+    let plan = plan(
+        &request,
+        &RestoreInventory {
+            volumes: vec![group],
+            ..RestoreInventory::default()
+        },
+    );
     Vec::from_iter(plan.volumes.into_iter().map(word)).join(" ")
 }
 
@@ -77,21 +106,74 @@ fn the_volumes_of_a_pod_show_one_instant() {
         ("half of a backup", "1+ 2+", "1+", "1 1"),
         ("a later backup alone", "1+ 5", "1+", "5 1"),
         ("one has no backup", "2+", "6", "2 Nothing"),
-        ("deleted without a later write", "1+ deleted ~5", "1+ deleted ~1", "Unchanged Unchanged"),
-        ("one of them was written later", "1+ deleted ~6", "1+ deleted ~2", "1 1"),
+        (
+            "deleted without a later write",
+            "1+ deleted ~5",
+            "1+ deleted ~1",
+            "Unchanged Unchanged",
+        ),
+        (
+            "one of them was written later",
+            "1+ deleted ~6",
+            "1+ deleted ~2",
+            "1 1",
+        ),
         ("one of them has expired", "1+ deleted ~2", "1+ deleted", "1 1"),
-        ("in use, and written between the backup and the moment", "2+ ~3", "2+ ~1", "Unchanged Unchanged"),
-        ("in use, and equal to the backup, which repairs damage", "2+ ~1", "2+ ~1", "2 2"),
-        ("moved without a later write", "1+ moved ~2", "1+ moved ~2", "Kept Kept"),
+        (
+            "in use, and written between the backup and the moment",
+            "2+ ~3",
+            "2+ ~1",
+            "Unchanged Unchanged",
+        ),
+        (
+            "in use, and equal to the backup, which repairs damage",
+            "2+ ~1",
+            "2+ ~1",
+            "2 2",
+        ),
+        (
+            "moved without a later write",
+            "1+ moved ~2",
+            "1+ moved ~2",
+            "Kept Kept",
+        ),
         ("moved after a later write", "1+ moved ~6", "1+ moved ~2", "1 1"),
-        ("the stopping pod would write to one", "1+ moved ~2", "1+ ~2", "1 1"),
-        ("kept data is better than none", "moved ~2", "1 moved ~6", "Kept 1"),
-        ("an undo has the last writes", "1+ replaced ~6", "1+ replaced ~6", "Kept Kept"),
-        ("an undo leaves other claims alone", "1+ replaced ~6", "1+ ~6", "Kept Left"),
+        (
+            "the stopping pod would write to one",
+            "1+ moved ~2",
+            "1+ ~2",
+            "1 1",
+        ),
+        (
+            "kept data is better than none",
+            "moved ~2",
+            "1 moved ~6",
+            "Kept 1",
+        ),
+        (
+            "an undo has the last writes",
+            "1+ replaced ~6",
+            "1+ replaced ~6",
+            "Kept Kept",
+        ),
+        (
+            "an undo leaves other claims alone",
+            "1+ replaced ~6",
+            "1+ ~6",
+            "Kept Left",
+        ),
         ("an undo comes too late", "1+ replaced ~6", "1+ replaced", "1 1"),
     ] {
-        let moment = RestorePoint { at: Some(second(5)), revision: Some(7), named: None };
-        assert_eq!(chosen(moment, vec![volume("a", "b", a), volume("b", "a", b)]), expected, "{case}");
+        let moment = RestorePoint {
+            at: Some(second(5)),
+            revision: Some(7),
+            named: None,
+        };
+        assert_eq!(
+            chosen(moment, vec![volume("a", "b", a), volume("b", "a", b)]),
+            expected,
+            "{case}"
+        );
     }
 }
 
@@ -102,7 +184,16 @@ fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
         for (backup, id) in states.backups.iter_mut().flatten().zip(["first", "trial"]) {
             backup.copy = Some(DatasetId::new(id));
         }
-        assert_eq!(chosen(RestorePoint { at, ..RestorePoint::default() }, vec![states]), expected);
+        assert_eq!(
+            chosen(
+                RestorePoint {
+                    at,
+                    ..RestorePoint::default()
+                },
+                vec![states]
+            ),
+            expected
+        );
     }
 }
 
@@ -135,10 +226,17 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
     ] {
         let (all, named) = (
             Vec::from_iter(all.split(' ').map(backup)),
-            NamedBackup { end: time("3"), manual_until: time(manual_until) },
+            NamedBackup {
+                end: time("3"),
+                manual_until: time(manual_until),
+            },
         );
         let found = backups::eligible(&all, None, Some(named));
-        assert_eq!(Vec::from_iter(found.iter().map(|one| one.id.as_str())).join(" "), expected, "{case}");
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|one| one.id.as_str())).join(" "),
+            expected,
+            "{case}"
+        );
     }
 }
 
@@ -146,5 +244,8 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
 fn claims_that_share_pods_form_a_group() {
     let names = |letters: &str| Vec::from_iter(letters.chars().map(String::from));
     let found = groups(&["ab", "cb", "dx", "xe"].map(names), &names("abcde"));
-    assert_eq!(Vec::from_iter(found.iter().map(|group| group.concat())), ["abc", "d", "e"]);
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|group| group.concat())),
+        ["abc", "d", "e"]
+    );
 }

@@ -101,15 +101,27 @@ pub enum DataChoice {
 struct DiscardedIntervals(Vec<(Timestamp, Timestamp)>);
 
 pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: bool) -> Vec<DataChoice> {
-    if !matches!(request.command, RestoreCommand::RestoreData | RestoreCommand::Recover) {
+    if !matches!(
+        request.command,
+        RestoreCommand::RestoreData | RestoreCommand::Recover
+    ) {
         return group.iter().map(VolumeStates::left).collect();
     }
-    if is_undo && let Some(undone) = group.iter().map(|one| one.before_restore(request.moment)).collect() {
+    if is_undo
+        && let Some(undone) = group
+            .iter()
+            .map(|one| one.before_restore(request.moment))
+            .collect()
+    {
         return undone;
     }
     let bound = request.bound_on_nodes();
     let on_nodes = Vec::from_iter(group.iter().map(|volume| volume.on_nodes(bound?)));
-    let all = on_nodes.iter().cloned().collect::<Option<Vec<DataChoice>>>().filter(|all| is_one_instant(all));
+    let all = on_nodes
+        .iter()
+        .cloned()
+        .collect::<Option<Vec<DataChoice>>>()
+        .filter(|all| is_one_instant(all));
     // Nothing can be later than the moment itself. Only a volume in use is compared with its backup, as it may be damaged.
     let is_exact = |(data, volume): (&DataChoice, &VolumeStates)| match data {
         DataChoice::Kept { time, .. } => Some(*time) == bound,
@@ -127,7 +139,9 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
     }
     let saved = Vec::from_iter(group.iter().map(|volume| volume.best_backup(request, group)));
     let gains = |((data, backup), volume): ((&DataChoice, &Option<&BackupCandidate>), &VolumeStates)| {
-        let time = backup.map(|backup| backup.time).filter(|time| !volume.discarded().contains(*time));
+        let time = backup
+            .map(|backup| backup.time)
+            .filter(|time| !volume.discarded().contains(*time));
         match data {
             DataChoice::Unchanged { changed, .. } => {
                 backup.is_some() && time.is_none_or(|time| *changed > time)
@@ -139,9 +153,10 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
         return all;
     }
     let each = |(backup, on_node): (Option<&BackupCandidate>, Option<DataChoice>)| match (backup, on_node) {
-        (Some(BackupCandidate { id, time, .. }), _) => {
-            DataChoice::Backup { snapshot: id.clone(), time: *time }
-        }
+        (Some(BackupCandidate { id, time, .. }), _) => DataChoice::Backup {
+            snapshot: id.clone(),
+            time: *time,
+        },
         (None, Some(kept @ DataChoice::Kept { .. })) => kept,
         (None, _) => DataChoice::Nothing,
     };
@@ -153,7 +168,10 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
 fn is_one_instant(all: &[DataChoice]) -> bool {
     all.windows(2).all(|pair| match pair {
         [DataChoice::Unchanged { .. }, DataChoice::Unchanged { .. }] => true,
-        [DataChoice::Kept { time: one, .. }, DataChoice::Kept { time: other, .. }] => one == other,
+        [
+            DataChoice::Kept { time: one, .. },
+            DataChoice::Kept { time: other, .. },
+        ] => one == other,
         _ => false,
     })
 }
@@ -180,12 +198,20 @@ impl VolumeStates {
         // A pod may write to the copy of an existing volume while its node still lists it.
         copies.retain(|at| Some(at) != self.in_use());
         for of_host in copies.chunk_by(|one, other| one.host == other.host) {
-            let Some(node) = node_of(&of_host[0].host).filter(is_ready) else { continue };
+            let Some(node) = node_of(&of_host[0].host).filter(is_ready) else {
+                continue;
+            };
             for at in of_host {
-                let place = Dataset { volume: self.name.clone(), copy: at.copy.clone() };
+                let place = Dataset {
+                    volume: self.name.clone(),
+                    copy: at.copy.clone(),
+                };
                 let changed = kept::last_change(&node, &place);
                 if changed.is_some() || kept::is_stray(&node, &place) {
-                    self.held.push(HeldDataset { at: at.clone(), changed });
+                    self.held.push(HeldDataset {
+                        at: at.clone(),
+                        changed,
+                    });
                 }
             }
         }
@@ -195,12 +221,16 @@ impl VolumeStates {
     /// The copy in use, if it would be chosen unless it has changed since the moment. Only its node can tell.
     pub fn candidate_in_use(&self) -> Option<&HostDataset> {
         let DatasetLineage { named, former } = self.then.as_ref()?;
-        self.in_use().filter(|at| named == *at || former.iter().any(|former| former.at == **at))
+        self.in_use()
+            .filter(|at| named == *at || former.iter().any(|former| former.at == **at))
     }
 
     pub(crate) fn undone(&self, moment: RestorePoint) -> Option<&FormerDataset> {
         let revision = moment.revision.filter(|_| moment.named.is_none())?;
-        self.lineage()?.former.iter().find(|former| former.undo_revision == Some(revision))
+        self.lineage()?
+            .former
+            .iter()
+            .find(|former| former.undo_revision == Some(revision))
     }
 
     fn lineage(&self) -> Option<&DatasetLineage> {
@@ -224,15 +254,22 @@ impl VolumeStates {
 
     /// An earlier version of a volume would name the copy from before a move, so the last one counts.
     fn left(&self) -> DataChoice {
-        let Some(DatasetLineage { named, .. }) = self.lineage() else { return DataChoice::Nothing };
-        DataChoice::Left { at: named.clone(), changed: self.held(named).and_then(|held| held.changed) }
+        let Some(DatasetLineage { named, .. }) = self.lineage() else {
+            return DataChoice::Nothing;
+        };
+        DataChoice::Left {
+            at: named.clone(),
+            changed: self.held(named).and_then(|held| held.changed),
+        }
     }
 
     /// An undo takes the replaced copy with all its changes, because the pods kept writing to it until they were stopped.
     /// `None` if its node no longer has it.
     fn before_restore(&self, moment: RestorePoint) -> Option<DataChoice> {
         let is_replaced = |former: &&FormerDataset| self.lineage().is_some_and(|now| now.named != former.at);
-        let Some(former) = self.undone(moment).filter(is_replaced) else { return Some(self.left()) };
+        let Some(former) = self.undone(moment).filter(is_replaced) else {
+            return Some(self.left());
+        };
         // After an earlier undo, the volume has had this copy again.
         let last = self.lineage()?.former.iter().find(|last| last.at == former.at)?;
         Some(DataChoice::Kept {
@@ -246,28 +283,48 @@ impl VolumeStates {
     fn on_nodes(&self, bound: Timestamp) -> Option<DataChoice> {
         let (then, discarded) = (self.then.as_ref()?, self.discarded());
         let former = then.former.iter().map(|former| (&former.at, former.until));
-        let beginnings = then.former.iter().map(|former| former.until).chain([Timestamp::MIN]);
+        let beginnings = then
+            .former
+            .iter()
+            .map(|former| former.until)
+            .chain([Timestamp::MIN]);
         let mut uses = [(&then.named, bound)].into_iter().chain(former).zip(beginnings);
         uses.find_map(|((at, time), since)| {
             // A copy that has changed after the volume left it was named again, and has the data of that later time.
             let changed = self.held(at)?.changed.filter(|changed| *changed <= bound)?;
             // A restore may have returned to the middle of this use.
-            let returned = discarded.start_before(time).filter(|start| since < *start && changed <= *start);
+            let returned = discarded
+                .start_before(time)
+                .filter(|start| since < *start && changed <= *start);
             let is_latest_use = then.named != *at
-                && then.former.iter().find(|former| former.at == *at).is_some_and(|last| last.until == time);
+                && then
+                    .former
+                    .iter()
+                    .find(|former| former.at == *at)
+                    .is_some_and(|last| last.until == time);
             let is_same_data = time == bound || is_latest_use || changed <= time;
             let time = returned.unwrap_or(time);
             match self.lineage().is_some_and(|now| now.named == *at) {
                 _ if discarded.contains(time) || !is_same_data => None,
-                true => Some(DataChoice::Unchanged { at: at.clone(), changed }),
-                false => Some(DataChoice::Kept { at: at.clone(), changed: Some(changed), time }),
+                true => Some(DataChoice::Unchanged {
+                    at: at.clone(),
+                    changed,
+                }),
+                false => Some(DataChoice::Kept {
+                    at: at.clone(),
+                    changed: Some(changed),
+                    time,
+                }),
             }
         })
     }
 
     fn discarded(&self) -> DiscardedIntervals {
         let mut times: Vec<(Timestamp, Timestamp)> = Vec::new();
-        for FormerDataset { until, rewound_to, .. } in self.then.iter().flat_map(|then| &then.former) {
+        for FormerDataset {
+            until, rewound_to, ..
+        } in self.then.iter().flat_map(|then| &then.former)
+        {
             // A restore that was itself discarded has no effect on the present data.
             if times.last().is_none_or(|(start, _)| until < start) {
                 times.extend(rewound_to.map(|start| (start, *until)));
@@ -286,14 +343,27 @@ impl VolumeStates {
         let RestorePoint { at, named, .. } = request.moment;
         let is_whole = |backup: &BackupCandidate| {
             let mut partners = group.iter().filter(|other| backup.partners.contains(&other.name));
-            partners.all(|other| other.backups.iter().flatten().any(|part| part.time == backup.time))
+            partners.all(|other| {
+                other
+                    .backups
+                    .iter()
+                    .flatten()
+                    .any(|part| part.time == backup.time)
+            })
         };
         let present = self.in_use().filter(|_| at.is_none() && named.is_none());
         let discarded = self.discarded();
-        backups::eligible(self.backups.as_ref()?, at, named).into_iter().max_by_key(|backup| {
-            let is_present = present.is_some_and(|present| present.copy == backup.copy);
-            (is_whole(backup), is_present, !discarded.contains(backup.time), backup.time)
-        })
+        backups::eligible(self.backups.as_ref()?, at, named)
+            .into_iter()
+            .max_by_key(|backup| {
+                let is_present = present.is_some_and(|present| present.copy == backup.copy);
+                (
+                    is_whole(backup),
+                    is_present,
+                    !discarded.contains(backup.time),
+                    backup.time,
+                )
+            })
     }
 }
 
@@ -304,10 +374,15 @@ impl DiscardedIntervals {
 
     /// The instant to which the restore returned that has discarded this time.
     fn start_before(&self, time: Timestamp) -> Option<Timestamp> {
-        self.0.iter().find(|(start, end)| *start < time && time <= *end).map(|(start, _)| *start)
+        self.0
+            .iter()
+            .find(|(start, end)| *start < time && time <= *end)
+            .map(|(start, _)| *start)
     }
 }
 
 fn is_ready(node: &Value) -> bool {
-    list_at(node, "status.conditions").iter().any(|one| one["type"] == "Ready" && one["status"] == "True")
+    list_at(node, "status.conditions")
+        .iter()
+        .any(|one| one["type"] == "Ready" && one["status"] == "True")
 }

@@ -31,14 +31,25 @@ pub struct TreeSize {
 /// Any document that is decoded. The depth is the greatest that `serde_json` reads.
 /// Every pass over a tree is recursive on a stack of 2 MiB, and a list of small maps takes 80 times its length in memory; the
 /// largest published CRDs have about 40 levels and 250,000 values.
-pub const DOCUMENT: TreeSize = TreeSize { depth: 127, values: 1_000_000, bytes: 16 << 20 };
+pub const DOCUMENT: TreeSize = TreeSize {
+    depth: 127,
+    values: 1_000_000,
+    bytes: 16 << 20,
+};
 /// Levels that a message may put around a stored object. The row of a Table in a watch event has the most.
 const ENVELOPE: usize = 4;
 /// A stored object, with its managedFields. Every reader of documents can read it, also inside of a list or a review.
-pub const OBJECT: TreeSize = TreeSize { depth: DOCUMENT.depth - ENVELOPE, ..DOCUMENT };
+pub const OBJECT: TreeSize = TreeSize {
+    depth: DOCUMENT.depth - ENVELOPE,
+    ..DOCUMENT
+};
 /// What one step may add to its input: aliases, copies, defaults, the result of an expression. The bytes are upstream's limit for
 /// the copies of a JSON patch.
-pub const GROWTH: TreeSize = TreeSize { values: 250_000, bytes: 3 << 20, ..DOCUMENT };
+pub const GROWTH: TreeSize = TreeSize {
+    values: 250_000,
+    bytes: 3 << 20,
+    ..DOCUMENT
+};
 
 /// The limit that a tree exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +75,11 @@ pub struct TreeBudget {
 impl TreeSize {
     /// Measures a tree that has been built within a budget, or by `serde_json`.
     pub fn of(tree: &Tree) -> Self {
-        let mut budget = TreeBudget::new(Self { depth: usize::MAX, values: usize::MAX, bytes: usize::MAX });
+        let mut budget = TreeBudget::new(Self {
+            depth: usize::MAX,
+            values: usize::MAX,
+            bytes: usize::MAX,
+        });
         budget.tree(tree, 0).expect("there is no limit");
         budget.spent
     }
@@ -72,7 +87,8 @@ impl TreeSize {
     /// Checks a tree against this limit. A map that has its text is parsed only if the tree is near the limit.
     pub fn check(self, tree: &Tree) -> Result<(), TreeLimitError> {
         let mut left = self;
-        left.take_at_most(tree, 0).map_or_else(|| TreeBudget::new(self).tree(tree, 0), Ok)
+        left.take_at_most(tree, 0)
+            .map_or_else(|| TreeBudget::new(self).tree(tree, 0), Ok)
     }
 
     /// Subtracts at least what [`TreeBudget::tree`] spends. Returns `None` if too little is left.
@@ -104,7 +120,9 @@ impl TreeSize {
             },
             _ => {
                 self.take(1, level)?;
-                tree.as_array()?.iter().try_for_each(|item| self.take_at_most(item, level + 1))
+                tree.as_array()?
+                    .iter()
+                    .try_for_each(|item| self.take_at_most(item, level + 1))
             }
         }
     }
@@ -129,7 +147,10 @@ impl TreeSize {
 impl TreeBudget {
     /// A budget of which nothing is spent.
     pub fn new(limit: TreeSize) -> Self {
-        Self { limit, spent: TreeSize::default() }
+        Self {
+            limit,
+            spent: TreeSize::default(),
+        }
     }
 
     /// Spends values and bytes.
@@ -200,7 +221,10 @@ pub fn abridged<'a>(text: impl Into<Cow<'a, str>>, bytes_max: usize) -> Cow<'a, 
         return text;
     }
     let half = bytes_max.saturating_sub(GAP.len()) / 2;
-    let (head, tail) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
+    let (head, tail) = (
+        text.floor_char_boundary(half),
+        text.ceil_char_boundary(text.len() - half),
+    );
     Cow::Owned([&text[..head], GAP, &text[tail..]].concat())
 }
 
@@ -220,11 +244,29 @@ mod tests {
 
     #[test]
     fn maps_with_members_count_more() {
-        assert_eq!(TreeSize::of(&json!("abc")), TreeSize { depth: 0, values: 1, bytes: 3 });
-        assert_eq!(TreeSize::of(&json!([{}, 1])), TreeSize { depth: 2, values: 3, bytes: 2 });
+        assert_eq!(
+            TreeSize::of(&json!("abc")),
+            TreeSize {
+                depth: 0,
+                values: 1,
+                bytes: 3
+            }
+        );
+        assert_eq!(
+            TreeSize::of(&json!([{}, 1])),
+            TreeSize {
+                depth: 2,
+                values: 3,
+                bytes: 2
+            }
+        );
         assert_eq!(
             TreeSize::of(&json!({"ab": {"c": "d"}})),
-            TreeSize { depth: 2, values: 2 * MAP + 1, bytes: 7 }
+            TreeSize {
+                depth: 2,
+                values: 2 * MAP + 1,
+                bytes: 7
+            }
         );
     }
 
@@ -233,10 +275,20 @@ mod tests {
         let tree = json!({"a": ["text", {"b": 1}]});
         let size = TreeSize::of(&tree);
         assert_eq!(size.check(&tree), Ok(()));
-        assert_eq!(TreeSize { depth: 2, ..size }.check(&tree), Err(TreeLimitError::Depth(2)));
-        assert_eq!(TreeSize { values: 22, ..size }.check(&tree), Err(TreeLimitError::Values(22)));
         assert_eq!(
-            TreeSize { bytes: size.bytes - 1, ..size }.check(&tree),
+            TreeSize { depth: 2, ..size }.check(&tree),
+            Err(TreeLimitError::Depth(2))
+        );
+        assert_eq!(
+            TreeSize { values: 22, ..size }.check(&tree),
+            Err(TreeLimitError::Values(22))
+        );
+        assert_eq!(
+            TreeSize {
+                bytes: size.bytes - 1,
+                ..size
+            }
+            .check(&tree),
             Err(TreeLimitError::Bytes(size.bytes - 1))
         );
     }
@@ -248,23 +300,37 @@ mod tests {
         let items = format!("[{}]", ["1"; 200].join(","));
         let long = format!("{:?}", "a".repeat(300));
         for inner in ["1", "{}", "[]", &items, &long] {
-            for text in
-                [around(r#"{"":"#, inner, "}"), around(r#"[{"":"#, inner, "}]"), format!(r#"{{"":{inner}}}"#)]
-            {
+            for text in [
+                around(r#"{"":"#, inner, "}"),
+                around(r#"[{"":"#, inner, "}]"),
+                format!(r#"{{"":{inner}}}"#),
+            ] {
                 let lazy = || json_tree::parse_lazily(text.clone().into()).unwrap();
                 let size = TreeSize::of(&serde_json::from_str(&text).unwrap());
                 let TreeSize { depth, values, bytes } = size;
                 assert_eq!(size.check(&lazy()), Ok(()));
                 assert_eq!(
-                    TreeSize { depth: depth - 1, ..DOCUMENT }.check(&lazy()),
+                    TreeSize {
+                        depth: depth - 1,
+                        ..DOCUMENT
+                    }
+                    .check(&lazy()),
                     Err(TreeLimitError::Depth(depth - 1))
                 );
                 assert_eq!(
-                    TreeSize { values: values - 1, ..DOCUMENT }.check(&lazy()),
+                    TreeSize {
+                        values: values - 1,
+                        ..DOCUMENT
+                    }
+                    .check(&lazy()),
                     Err(TreeLimitError::Values(values - 1))
                 );
                 assert_eq!(
-                    TreeSize { bytes: bytes - 1, ..DOCUMENT }.check(&lazy()),
+                    TreeSize {
+                        bytes: bytes - 1,
+                        ..DOCUMENT
+                    }
+                    .check(&lazy()),
                     Err(TreeLimitError::Bytes(bytes - 1))
                 );
             }

@@ -31,8 +31,13 @@ pub enum CidrError {
 pub fn parse(text: &str) -> Result<IpNet, CidrError> {
     let (address, length) = text.split_once('/').ok_or(CidrError::NoLength)?;
     let address: IpAddr = address.parse().map_err(|_| CidrError::Address)?;
-    let range = length.parse().ok().and_then(|length| IpNet::new(address, length).ok());
-    range.ok_or(CidrError::Length { bits_max: IpNet::from(address).max_prefix_len() })
+    let range = length
+        .parse()
+        .ok()
+        .and_then(|length| IpNet::new(address, length).ok());
+    range.ok_or(CidrError::Length {
+        bits_max: IpNet::from(address).max_prefix_len(),
+    })
 }
 
 /// Parses a range in any notation that the older fields of the API accept. See [`parse_address_sloppy`].
@@ -42,12 +47,22 @@ pub fn parse_sloppy(text: &str) -> Option<IpNet> {
     let length: u8 = digits(length).filter(|digits| digits.len() <= 5)?.parse().ok()?;
     // The prefix length of an IPv4-mapped address counts the bits of the IPv6 address.
     let is_mapped = written.contains(':') && address.is_ipv4();
-    IpNet::new(address, if is_mapped { length.checked_sub(96)? } else { length }).ok()
+    IpNet::new(
+        address,
+        if is_mapped {
+            length.checked_sub(96)?
+        } else {
+            length
+        },
+    )
+    .ok()
 }
 
 /// Parses an address in any notation, leading zeros included. An IPv4-mapped address is returned as IPv4.
 pub fn parse_address_sloppy(text: &str) -> Option<IpAddr> {
-    let Some((head, tail)) = text.rsplit_once(':') else { return parse_v4_sloppy(text).map(IpAddr::V4) };
+    let Some((head, tail)) = text.rsplit_once(':') else {
+        return parse_v4_sloppy(text).map(IpAddr::V4);
+    };
     let address: Ipv6Addr = match text.parse() {
         Ok(address) => address,
         // An embedded IPv4 part may have leading zeros.
@@ -99,7 +114,11 @@ mod tests {
             ("10.0.0.0/33", Err(CidrError::Length { bits_max: 32 })),
             ("fd00::/129", Err(CidrError::Length { bits_max: 128 })),
         ] {
-            assert_eq!(parse(text).map(|range| range.to_string()), expected.map(str::to_owned), "{text}");
+            assert_eq!(
+                parse(text).map(|range| range.to_string()),
+                expected.map(str::to_owned),
+                "{text}"
+            );
         }
     }
 
@@ -122,7 +141,11 @@ mod tests {
             ("10.0.0.0.0/8", None),
             ("fe80::1%eth0/64", None),
         ] {
-            assert_eq!(parse_sloppy(text).map(|range| range.to_string()).as_deref(), expected, "{text}");
+            assert_eq!(
+                parse_sloppy(text).map(|range| range.to_string()).as_deref(),
+                expected,
+                "{text}"
+            );
         }
     }
 

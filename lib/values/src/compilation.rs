@@ -46,20 +46,32 @@ pub fn spend(bytes: usize) -> Result<(), CompileBudgetExhausted> {
     SPENT.with_borrow_mut(|spent| {
         let Some(spent) = spent else { return Ok(()) };
         spent.bytes = spent.bytes.saturating_add(bytes);
-        if spent.bytes > BYTES_MAX { Err(CompileBudgetExhausted) } else { Ok(()) }
+        if spent.bytes > BYTES_MAX {
+            Err(CompileBudgetExhausted)
+        } else {
+            Ok(())
+        }
     })
 }
 
 /// Like [`spend`], for a result that all uses of the same source share.
 pub(crate) fn spend_once(language: u8, source: &str, bytes: usize) -> Result<(), CompileBudgetExhausted> {
     let is_new = |spent: &mut CompileUsage| spent.sources.insert((language, source.into()));
-    spend(if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) { bytes } else { 0 })
+    spend(
+        if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) {
+            bytes
+        } else {
+            0
+        },
+    )
 }
 
 /// Whether [`spend_once`] has counted a source in the present budget.
 pub(crate) fn has_counted(language: u8, source: &str) -> bool {
     SPENT.with_borrow(|spent| {
-        spent.as_ref().is_some_and(|spent| spent.sources.contains(&(language, source.into())))
+        spent
+            .as_ref()
+            .is_some_and(|spent| spent.sources.contains(&(language, source.into())))
     })
 }
 
@@ -75,7 +87,11 @@ mod tests {
             assert_eq!(spend_once(0, "b", 1), Err(CompileBudgetExhausted));
             assert_eq!(spend(0), Err(CompileBudgetExhausted));
         });
-        assert_eq!(spend(usize::MAX), Ok(()), "there is no budget outside of a validation");
+        assert_eq!(
+            spend(usize::MAX),
+            Ok(()),
+            "there is no budget outside of a validation"
+        );
         assert_eq!(within(|| spend(1)), Ok(()));
     }
 }

@@ -46,7 +46,9 @@ pub enum DurationError {
 
 /// Reads a duration like Go's `time.ParseDuration`.
 pub fn parse(text: &str) -> Result<SignedDuration, DurationError> {
-    let invalid = || DurationError::Invalid { text: text.to_owned() };
+    let invalid = || DurationError::Invalid {
+        text: text.to_owned(),
+    };
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(SignedDuration::ZERO);
@@ -61,13 +63,20 @@ pub fn parse(text: &str) -> Result<SignedDuration, DurationError> {
         if whole.is_empty() && fraction.is_empty() {
             return Err(invalid());
         }
-        let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c == '.' || c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
         if unit.is_empty() {
-            return Err(DurationError::MissingUnit { text: text.to_owned() });
+            return Err(DurationError::MissingUnit {
+                text: text.to_owned(),
+            });
         }
         let Some((_, size)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-            return Err(DurationError::UnknownUnit { unit: unit.to_owned(), text: text.to_owned() });
+            return Err(DurationError::UnknownUnit {
+                unit: unit.to_owned(),
+                text: text.to_owned(),
+            });
         };
         nanoseconds += amount(whole, fraction, *size).ok_or_else(invalid)?;
         if nanoseconds > i128::from(i64::MAX) + 1 {
@@ -75,8 +84,14 @@ pub fn parse(text: &str) -> Result<SignedDuration, DurationError> {
         }
         rest = after;
     }
-    let signed = if text.starts_with('-') { -nanoseconds } else { nanoseconds };
-    i64::try_from(signed).map(SignedDuration::from_nanos).map_err(|_| invalid())
+    let signed = if text.starts_with('-') {
+        -nanoseconds
+    } else {
+        nanoseconds
+    };
+    i64::try_from(signed)
+        .map(SignedDuration::from_nanos)
+        .map_err(|_| invalid())
 }
 
 fn split_digits(text: &str) -> (&str, &str) {
@@ -87,7 +102,11 @@ fn split_digits(text: &str) -> (&str, &str) {
 fn amount(whole: &str, fraction: &str, unit: i64) -> Option<i128> {
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let digits = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
-    let below: i128 = if digits.is_empty() { 0 } else { digits.parse().ok()? };
+    let below: i128 = if digits.is_empty() {
+        0
+    } else {
+        digits.parse().ok()?
+    };
     let divisor = 10_i128.pow(u32::try_from(digits.len()).ok()?);
     Some(whole.checked_mul(unit.into())? + below * i128::from(unit) / divisor)
 }
@@ -95,7 +114,9 @@ fn amount(whole: &str, fraction: &str, unit: i64) -> Option<i128> {
 /// Prints a duration like Go's `Duration.String`: `1h0m2.5s`, `62.5ms`, `0s`. Accepts jiff's and the standard library's
 /// durations. Those of more than 292 years are printed as Go's longest duration.
 pub fn format(duration: impl TryInto<SignedDuration>) -> String {
-    let nanoseconds = duration.try_into().map_or(i128::MAX, |duration| duration.as_nanos());
+    let nanoseconds = duration
+        .try_into()
+        .map_or(i128::MAX, |duration| duration.as_nanos());
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let limit = i128::from(i64::MAX) + i128::from(nanoseconds < 0);
     let nanoseconds = nanoseconds.unsigned_abs().min(limit.unsigned_abs());

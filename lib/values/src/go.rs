@@ -150,12 +150,23 @@ mod tests {
 
     #[test]
     fn quotes_and_backslashes_are_printable() {
-        assert!(['"', '\\', '\'', ' ', '~', 'é', '\u{301}'].into_iter().all(is_printable));
-        assert!(!['\n', '\u{7f}', '\u{a0}', '\u{200b}'].into_iter().any(is_printable));
+        assert!(
+            ['"', '\\', '\'', ' ', '~', 'é', '\u{301}']
+                .into_iter()
+                .all(is_printable)
+        );
+        assert!(
+            !['\n', '\u{7f}', '\u{a0}', '\u{200b}']
+                .into_iter()
+                .any(is_printable)
+        );
     }
 
     #[test]
     fn json_escapes_html_characters() {
-        assert_eq!(json(&json_tree::json!({"a": "<&>\u{2028}"})), r#"{"a":"\u003c\u0026\u003e\u2028"}"#);
+        assert_eq!(
+            json(&json_tree::json!({"a": "<&>\u{2028}"})),
+            r#"{"a":"\u003c\u0026\u003e\u2028"}"#
+        );
     }
 }

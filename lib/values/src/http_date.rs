@@ -21,7 +21,12 @@ pub fn dated<B>(mut response: Response<B>, now: Timestamp) -> Response<B> {
 fn text(now: Timestamp) -> HeaderValue {
     LAST.with_borrow_mut(|last| {
         last.take_if(|(second, _)| *second != now.as_second());
-        let format = || now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string().try_into().expect("ASCII");
+        let format = || {
+            now.strftime("%a, %d %b %Y %H:%M:%S GMT")
+                .to_string()
+                .try_into()
+                .expect("ASCII")
+        };
         last.get_or_insert_with(|| (now.as_second(), format())).1.clone()
     })
 }
@@ -38,13 +43,19 @@ mod tests {
             ("2030-01-01T11:00:00Z", "Tue, 01 Jan 2030 11:00:00 GMT"),
             ("2030-01-01T10:00:01Z", "Tue, 01 Jan 2030 10:00:01 GMT"),
         ] {
-            assert_eq!(dated(Response::new(()), now.parse().expect("a time")).headers()[DATE], expected);
+            assert_eq!(
+                dated(Response::new(()), now.parse().expect("a time")).headers()[DATE],
+                expected
+            );
         }
     }
 
     #[test]
     fn the_date_of_a_backend_is_kept() {
-        let response = Response::builder().header(DATE, "earlier").body(()).expect("valid");
+        let response = Response::builder()
+            .header(DATE, "earlier")
+            .body(())
+            .expect("valid");
         assert_eq!(dated(response, Timestamp::UNIX_EPOCH).headers()[DATE], "earlier");
     }
 }

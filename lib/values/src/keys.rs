@@ -14,7 +14,11 @@ const COMPARED_MAX: usize = 100;
 /// The tree has keys that the shape lacks.
 pub fn check(tree: &Value, shape: &str) -> Result<(), String> {
     let found = unknown(tree, shape, "");
-    if found.is_empty() { Ok(()) } else { Err(found.join("; ")) }
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(found.join("; "))
+    }
 }
 
 /// Returns a message for each unknown key. `path` is the place of the tree in its file, or empty.
@@ -29,7 +33,11 @@ pub fn unknown(tree: &Value, shape: &str, path: &str) -> Vec<String> {
     };
     let (known, mut found) = (fields(shape), Vec::new());
     for (key, value) in object {
-        let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+        let path = if path.is_empty() {
+            key.clone()
+        } else {
+            format!("{path}.{key}")
+        };
         match known.iter().find(|(name, _)| name == key || *name == "*") {
             Some((_, Some(inner))) => found.extend(unknown(value, inner, &path)),
             Some((_, None)) => {}
@@ -48,7 +56,11 @@ pub fn nearest<'a>(wrong: &str, known: impl IntoIterator<Item = &'a str>) -> Opt
     known.into_iter().min_by_key(|name| {
         let name = letters(name);
         let distance = distance(&wrong, &name);
-        let (short, long) = if wrong.len() < name.len() { (&wrong, &name) } else { (&name, &wrong) };
+        let (short, long) = if wrong.len() < name.len() {
+            (&wrong, &name)
+        } else {
+            (&name, &wrong)
+        };
         // A name with a word more or less is nearer than an unrelated one of the same length.
         let is_part = short.len() >= 4 && long.windows(short.len()).any(|part| part == short.as_slice());
         (if is_part { distance.min(2) } else { distance }, distance)
@@ -76,7 +88,9 @@ fn fields(shape: &str) -> Vec<(&str, Option<&str>)> {
 
 fn letters(name: &str) -> Vec<char> {
     let kept = name.chars().filter(|letter| !matches!(letter, '-' | '_'));
-    kept.take(COMPARED_MAX).map(|letter| letter.to_ascii_lowercase()).collect()
+    kept.take(COMPARED_MAX)
+        .map(|letter| letter.to_ascii_lowercase())
+        .collect()
 }
 
 /// The number of letters that are added, removed, replaced, or exchanged with their neighbour.
@@ -123,7 +137,15 @@ mod tests {
 
     #[test]
     fn the_nearest_name_is_found() {
-        let known = ["bind", "data-dir", "kubeconfig", "name", "node-label", "peer-port", "port"];
+        let known = [
+            "bind",
+            "data-dir",
+            "kubeconfig",
+            "name",
+            "node-label",
+            "peer-port",
+            "port",
+        ];
         for (wrong, right) in [
             ("prot", "port"),
             ("dataDir", "data-dir"),

@@ -59,9 +59,14 @@ impl MetricsPage {
         }
         let comma = if labels.is_empty() { "" } else { "," };
         for (bound, below) in buckets {
-            self.push(format_args!("{name}_bucket{{{labels}{comma}le=\"{}\"}} {below}\n", number(bound)));
+            self.push(format_args!(
+                "{name}_bucket{{{labels}{comma}le=\"{}\"}} {below}\n",
+                number(bound)
+            ));
         }
-        self.push(format_args!("{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n"));
+        self.push(format_args!(
+            "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n"
+        ));
         self.sample(&format!("{name}_sum"), labels, sum);
         self.sample(&format!("{name}_count"), labels, count);
     }
@@ -78,7 +83,13 @@ impl MetricsPage {
 
 /// A label whose value may be any text.
 pub fn label(name: &str, value: &str) -> String {
-    format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+    format!(
+        "{name}=\"{}\"",
+        value
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+    )
 }
 
 /// A histogram of durations. An observation costs two atomic additions.
@@ -95,7 +106,11 @@ impl Histogram {
     /// An empty histogram with these upper bounds in seconds.
     pub fn new(bounds: &'static [f64]) -> Self {
         let buckets = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
-        Self { bounds, buckets, nanoseconds: AtomicU64::new(0) }
+        Self {
+            bounds,
+            buckets,
+            nanoseconds: AtomicU64::new(0),
+        }
     }
 
     /// Counts a duration.
@@ -109,7 +124,10 @@ impl Histogram {
 
     /// Number of observations.
     pub fn count(&self) -> u64 {
-        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
+        self.buckets
+            .iter()
+            .map(|bucket| bucket.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// The upper bound in seconds of the bucket that contains a share of the observations, such as 0.99.
@@ -124,7 +142,11 @@ impl Histogram {
 
     /// Adds the values to a page, unless nothing was counted.
     pub fn write(&self, name: &str, labels: &str, out: &mut MetricsPage) {
-        let counts: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
+        let counts: Vec<u64> = self
+            .buckets
+            .iter()
+            .map(|bucket| bucket.load(Ordering::Relaxed))
+            .collect();
         let sum = Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed));
         let buckets = self.bounds.iter().copied().zip(cumulative(&counts));
         out.histogram(name, labels, buckets, sum.as_secs_f64(), counts.iter().sum());

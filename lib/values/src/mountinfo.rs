@@ -43,7 +43,10 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
     let (point, mount_options) = (fields.nth(4)?, fields.next()?);
     // The optional fields end with a hyphen. The type of the file system follows, and then the source.
-    let (kind, source) = (fields.by_ref().skip_while(|field| *field != b"-").nth(1)?, fields.next()?);
+    let (kind, source) = (
+        fields.by_ref().skip_while(|field| *field != b"-").nth(1)?,
+        fields.next()?,
+    );
     let options = [mount_options, fields.next_back().unwrap_or_default()].join(&b',');
     Some(MountEntry {
         point: OsString::from_vec(unescape(point)).into(),
@@ -58,9 +61,13 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     loop {
         let (byte, rest) = match field {
-            [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
-                ((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'), rest)
-            }
+            [
+                b'\\',
+                high @ b'0'..=b'3',
+                middle @ b'0'..=b'7',
+                low @ b'0'..=b'7',
+                rest @ ..,
+            ] => ((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'), rest),
             [byte, rest @ ..] => (*byte, rest),
             [] => return bytes,
         };
@@ -81,8 +88,9 @@ mod tests {
 
     #[test]
     fn escapes_are_replaced_once_and_other_bytes_remain() {
-        let points: Vec<Vec<u8>> =
-            parse(TABLE).map(|mount| mount.point.into_os_string().into_vec()).collect();
+        let points: Vec<Vec<u8>> = parse(TABLE)
+            .map(|mount| mount.point.into_os_string().into_vec())
+            .collect();
         assert_eq!(points, [&b"/"[..], b"/my data", b"/my data", b"/a\\040\xff"]);
     }
 

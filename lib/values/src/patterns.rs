@@ -136,7 +136,11 @@ impl PatternSyntax {
 
     /// Also returns the memory of the parser, and that of the program.
     fn read(self, source: &str) -> (Result<Nfa, PatternError>, usize, usize) {
-        let mut builder = NfaBuilder::new(if self == Self::Go { GO_BYTES_MAX } else { RUST_BYTES_MAX });
+        let mut builder = NfaBuilder::new(if self == Self::Go {
+            GO_BYTES_MAX
+        } else {
+            RUST_BYTES_MAX
+        });
         let (parsed, read) = match self {
             Self::Go => (0, go_syntax::read(source, &mut builder)),
             Self::Rust => rust_syntax::read(source, &mut builder),
@@ -148,7 +152,13 @@ impl PatternSyntax {
     fn pattern(self, source: Arc<str>, program: Nfa, program_bytes: usize) -> Pattern {
         let (alphabet, alphabet_bytes) = Alphabet::of(&program);
         let bytes = program_bytes + alphabet_bytes + source.len() + size_of::<Pattern>();
-        Pattern { source: (self, source), program, alphabet, table: None, bytes }
+        Pattern {
+            source: (self, source),
+            program,
+            alphabet,
+            table: None,
+            bytes,
+        }
     }
 }
 
@@ -168,7 +178,9 @@ impl Pattern {
         text: &'t str,
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<Captures<'t>>, SearchStopped> {
-        let Some(from) = self.scan(&mut None, text, 0, budget)?.earliest_start(0) else { return Ok(None) };
+        let Some(from) = self.scan(&mut None, text, 0, budget)?.earliest_start(0) else {
+            return Ok(None);
+        };
         let slots = PikeVm::new(&self.program, budget)?.groups(text, from, budget)?;
         Ok(slots.map(|slots| Captures { text, slots }))
     }
@@ -184,13 +196,17 @@ impl Pattern {
         let (mut lazy, mut simulation) = (None, PikeVm::new(&self.program, budget)?);
         let (mut at, mut last_end) = (0, None);
         while let Some(from) = self.scan(&mut lazy, text, at, budget)?.earliest_start(at) {
-            let Some(found) = simulation.find(text, from, budget)? else { break };
+            let Some(found) = simulation.find(text, from, budget)? else {
+                break;
+            };
             if (!found.is_empty() || last_end != Some(found.end)) && !next(&text[found.clone()]) {
                 break;
             }
             (at, last_end) = (found.end, Some(found.end));
             if found.is_empty() {
-                let Some(letter) = text[at..].chars().next() else { break };
+                let Some(letter) = text[at..].chars().next() else {
+                    break;
+                };
                 at += letter.len_utf8();
             }
         }
@@ -209,9 +225,9 @@ impl Pattern {
             (Some(table), _) => table.scan(&self.program, &self.alphabet, text, at, budget)?,
             (None, _) if text.len() < LAZY_DFA_BYTES_MIN => return Ok(ScanResult::Undecided),
             (None, Some(lazy)) => lazy.scan(text, at, budget)?,
-            (None, lazy) => {
-                lazy.insert(LazyDfa::new(&self.program, &self.alphabet, budget)?).scan(text, at, budget)?
-            }
+            (None, lazy) => lazy
+                .insert(LazyDfa::new(&self.program, &self.alphabet, budget)?)
+                .scan(text, at, budget)?,
         };
         Ok(found.map_or(ScanResult::NoMatch, ScanResult::MatchFrom))
     }
@@ -221,7 +237,10 @@ impl Drop for Pattern {
     fn drop(&mut self) {
         let mut shared = shared();
         // Another thread may have compiled the same source meanwhile.
-        if shared.get(&self.source).is_some_and(|pattern| pattern.strong_count() == 0) {
+        if shared
+            .get(&self.source)
+            .is_some_and(|pattern| pattern.strong_count() == 0)
+        {
             shared.remove(&self.source);
         }
     }

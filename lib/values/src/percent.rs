@@ -78,16 +78,17 @@ pub fn decode_only(text: &str, is_wanted: fn(u8) -> bool) -> String {
 /// The first sequence for which that is not so.
 pub fn decode_strict(text: &str, is_allowed: fn(u8) -> bool) -> Result<Cow<'_, [u8]>, InvalidEscape> {
     match sequences(text).find(|(_, sequence)| !byte_of(sequence).is_some_and(is_allowed)) {
-        Some((_, sequence)) => {
-            Err(InvalidEscape { sequence: String::from_utf8_lossy(sequence).into_owned() })
-        }
+        Some((_, sequence)) => Err(InvalidEscape {
+            sequence: String::from_utf8_lossy(sequence).into_owned(),
+        }),
         None => Ok(decode(text)),
     }
 }
 
 /// The position of each percent sign, and the sign with up to two bytes after it.
 fn sequences(text: &str) -> impl Iterator<Item = (usize, &[u8])> {
-    text.match_indices('%').map(|(at, _)| (at, &text.as_bytes()[at..text.len().min(at + 3)]))
+    text.match_indices('%')
+        .map(|(at, _)| (at, &text.as_bytes()[at..text.len().min(at + 3)]))
 }
 
 fn byte_of(sequence: &[u8]) -> Option<u8> {
@@ -115,16 +116,23 @@ mod tests {
 
     #[test]
     fn unwanted_sequences_remain() {
-        assert_eq!(decode_only("%41%2f%%42%+1%4", |byte| byte.is_ascii_alphabetic()), "A%2f%B%+1%4");
+        assert_eq!(
+            decode_only("%41%2f%%42%+1%4", |byte| byte.is_ascii_alphabetic()),
+            "A%2f%B%+1%4"
+        );
     }
 
     #[test]
     fn the_strict_decoder_names_the_first_invalid_sequence() {
         let check = |text| decode_strict(text, |byte| byte != 0).map_err(|error| error.to_string());
         assert_eq!(check("a%2Fb+").as_deref(), Ok(&b"a/b+"[..]));
-        for (text, sequence) in
-            [("%41%zz%", "%zz"), ("a%4", "%4"), ("%", "%"), ("%+1", "%+1"), ("%00", "%00")]
-        {
+        for (text, sequence) in [
+            ("%41%zz%", "%zz"),
+            ("a%4", "%4"),
+            ("%", "%"),
+            ("%+1", "%+1"),
+            ("%00", "%00"),
+        ] {
             assert_eq!(check(text), Err(format!("invalid URL escape \"{sequence}\"")));
         }
     }

@@ -66,16 +66,28 @@ pub fn whole(text: &str) -> Option<i64> {
 
 impl Quantity {
     /// Zero, with decimal suffixes.
-    pub const ZERO: Self = Self { amount: Decimal::ZERO, format: QuantityFormat::DecimalSi, text: None };
+    pub const ZERO: Self = Self {
+        amount: Decimal::ZERO,
+        format: QuantityFormat::DecimalSi,
+        text: None,
+    };
 
     /// Returns the quantity of a whole number.
     pub fn new(value: i64, format: QuantityFormat) -> Self {
-        Self { amount: Decimal::new(value.into(), 0), format, text: None }
+        Self {
+            amount: Decimal::new(value.into(), 0),
+            format,
+            text: None,
+        }
     }
 
     /// Returns the quantity of a number of thousandths.
     pub fn new_milli(value: i64, format: QuantityFormat) -> Self {
-        Self { amount: Decimal::new(value.into(), -3), format, text: None }
+        Self {
+            amount: Decimal::new(value.into(), -3),
+            format,
+            text: None,
+        }
     }
 
     /// Reads a quantity.
@@ -90,14 +102,21 @@ impl Quantity {
         if !(1..=DIGITS_MAX as usize).contains(&digits.len()) || digits.starts_with('0') {
             return None;
         }
-        let value = digits.bytes().fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
+        let value = digits
+            .bytes()
+            .fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
         let (amount, format) = match letters(suffix)? {
-            (_, bits, QuantityFormat::BinarySi) => {
-                (Decimal::new(value.checked_mul(1 << bits)?.into(), 0), QuantityFormat::BinarySi)
-            }
+            (_, bits, QuantityFormat::BinarySi) => (
+                Decimal::new(value.checked_mul(1 << bits)?.into(), 0),
+                QuantityFormat::BinarySi,
+            ),
             (_, scale, format) => (Decimal::new(value.into(), scale), format),
         };
-        Some(Self { amount, format, text: None })
+        Some(Self {
+            amount,
+            format,
+            text: None,
+        })
     }
 
     fn parse_any(text: &str) -> Result<Self, QuantityError> {
@@ -152,7 +171,9 @@ impl Quantity {
             return None;
         }
         let shifted = format!("{}{}", parts.whole, parts.fraction);
-        let Ok(value) = shifted.parse::<i64>() else { return Some(Err(QuantityError::Numeric)) };
+        let Ok(value) = shifted.parse::<i64>() else {
+            return Some(Err(QuantityError::Numeric));
+        };
         let result = value.checked_mul(mantissa)?;
         let result = if parts.negative { -result } else { result };
         let canonical = match format {
@@ -178,8 +199,13 @@ impl Quantity {
         if base == 10 {
             amount = Decimal::new(amount.mantissa, amount.scale + exponent);
         } else {
-            let factor = 1_i128.checked_shl(exponent as u32).ok_or(QuantityError::Numeric)?;
-            amount.mantissa = amount.mantissa.checked_mul(factor).ok_or(QuantityError::Numeric)?;
+            let factor = 1_i128
+                .checked_shl(exponent as u32)
+                .ok_or(QuantityError::Numeric)?;
+            amount.mantissa = amount
+                .mantissa
+                .checked_mul(factor)
+                .ok_or(QuantityError::Numeric)?;
         }
         // An amount below a billionth becomes a billionth, so that a small request does not turn into no request.
         amount = amount.rounded_up(NANO).0;
@@ -195,7 +221,11 @@ impl Quantity {
         if parts.negative {
             amount.mantissa = -amount.mantissa;
         }
-        Ok(Self { amount, format, text: None })
+        Ok(Self {
+            amount,
+            format,
+            text: None,
+        })
     }
 
     /// Returns whether the number is zero.
@@ -237,14 +267,22 @@ impl Quantity {
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let format = if self.is_zero() { other.format } else { self.format };
-        Self { amount: self.amount.plus(&other.amount), format, text: None }
+        Self {
+            amount: self.amount.plus(&other.amount),
+            format,
+            text: None,
+        }
     }
 
     /// Multiplies by a whole number.
     #[must_use]
     pub fn times(&self, factor: i64) -> Self {
         let mantissa = self.amount.mantissa.saturating_mul(factor.into());
-        Self { amount: Decimal::new(mantissa, self.amount.scale), format: self.format, text: None }
+        Self {
+            amount: Decimal::new(mantissa, self.amount.scale),
+            format: self.format,
+            text: None,
+        }
     }
 
     fn write_canonical(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -344,7 +382,12 @@ impl<'a> QuantityParts<'a> {
         if !tail.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(QuantityError::Format);
         }
-        Ok(Self { negative, whole, fraction, suffix })
+        Ok(Self {
+            negative,
+            whole,
+            fraction,
+            suffix,
+        })
     }
 }
 
@@ -357,7 +400,9 @@ fn interpret(suffix: &str) -> Result<(i32, i32, QuantityFormat), QuantityError> 
     if let Some(known) = letters(suffix) {
         return Ok(known);
     }
-    let exponent = suffix.strip_prefix(['e', 'E']).and_then(|digits| digits.parse::<i64>().ok());
+    let exponent = suffix
+        .strip_prefix(['e', 'E'])
+        .and_then(|digits| digits.parse::<i64>().ok());
     match exponent.and_then(|exponent| i32::try_from(exponent).ok()) {
         Some(exponent) if exponent.abs() < 1_000_000 => Ok((10, exponent, QuantityFormat::DecimalExponent)),
         _ => Err(QuantityError::Suffix),
@@ -366,12 +411,18 @@ fn interpret(suffix: &str) -> Result<(i32, i32, QuantityFormat), QuantityError> 
 
 /// The same for a suffix without digits.
 fn letters(suffix: &str) -> Option<(i32, i32, QuantityFormat)> {
-    let step =
-        |letter: u8, letters: &[u8]| letters.iter().position(|own| *own == letter).map(|at| at as i32 + 1);
+    let step = |letter: u8, letters: &[u8]| {
+        letters
+            .iter()
+            .position(|own| *own == letter)
+            .map(|at| at as i32 + 1)
+    };
     match *suffix.as_bytes() {
         [] => Some((10, 0, QuantityFormat::DecimalSi)),
         [letter] => {
-            let thousands = step(letter, b"mun").map(|step| -step).or_else(|| step(letter, b"kMGTPE"))?;
+            let thousands = step(letter, b"mun")
+                .map(|step| -step)
+                .or_else(|| step(letter, b"kMGTPE"))?;
             Some((10, 3 * thousands, QuantityFormat::DecimalSi))
         }
         [letter, b'i'] => Some((2, 10 * step(letter, b"KMGTPE")?, QuantityFormat::BinarySi)),
@@ -409,11 +460,18 @@ mod tests {
 
     #[test]
     fn whole_numbers_are_read_like_all_others() {
-        let suffixes = ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+        let suffixes = [
+            "", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei",
+        ];
         let large = (3..18).flat_map(|power| [1, 7, 8].map(|digit| digit * 10_i64.pow(power)));
-        let numbers = (1..130).chain(large).chain((8..59).flat_map(|bits| [1 << bits, (1 << bits) + 1]));
+        let numbers = (1..130)
+            .chain(large)
+            .chain((8..59).flat_map(|bits| [1 << bits, (1 << bits) + 1]));
         for text in numbers.flat_map(|number| suffixes.map(|suffix| format!("{number}{suffix}"))) {
-            let (short, general) = (Quantity::parse(&text).unwrap(), Quantity::parse_any(&text).unwrap());
+            let (short, general) = (
+                Quantity::parse(&text).unwrap(),
+                Quantity::parse_any(&text).unwrap(),
+            );
             let facts = |of: &Quantity| (of.amount.mantissa, of.amount.scale, of.format, of.to_string());
             assert_eq!(facts(&short), facts(&general), "{text}");
         }
@@ -473,7 +531,13 @@ mod tests {
         check("1000E", "1e21");
         check("-10000E", "-10e21");
         check("1000000000000000000000", "1e21");
-        assert_eq!(Quantity::parse("1Ei").expect("a quantity").times(1024).to_string(), "1024Ei");
+        assert_eq!(
+            Quantity::parse("1Ei")
+                .expect("a quantity")
+                .times(1024)
+                .to_string(),
+            "1024Ei"
+        );
     }
 
     #[test]

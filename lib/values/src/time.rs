@@ -17,7 +17,12 @@ pub fn parse(text: &str, micro: bool) -> Result<Timestamp, String> {
 }
 
 fn parse_any(text: &str, micro: bool) -> Result<Timestamp, String> {
-    TimeParser { whole: text, rest: text, layout: if micro { LAYOUT_MICRO } else { LAYOUT } }.time(micro)
+    TimeParser {
+        whole: text,
+        rest: text,
+        layout: if micro { LAYOUT_MICRO } else { LAYOUT },
+    }
+    .time(micro)
 }
 
 /// Reads a valid time in the form in which the API server prints it.
@@ -56,20 +61,35 @@ fn print(time: Timestamp, micro: bool) -> Option<String> {
     let civil = jiff::tz::Offset::UTC.to_datetime(time);
     let year = u32::try_from(civil.year()).ok()?;
     let micros = civil.subsec_nanosecond().unsigned_abs() / 1000;
-    let [month, day, hour, minute, second] =
-        [civil.month(), civil.day(), civil.hour(), civil.minute(), civil.second()]
-            .map(|part| part.unsigned_abs().into());
+    let [month, day, hour, minute, second] = [
+        civil.month(),
+        civil.day(),
+        civil.hour(),
+        civil.minute(),
+        civil.second(),
+    ]
+    .map(|part| part.unsigned_abs().into());
     let mut text = *b"0000-00-00T00:00:00.000000Z";
     let mut put = |at: usize, pair: u32| {
         [text[at], text[at + 1]] = [pair / 10, pair % 10].map(|digit| b'0' + digit as u8)
     };
-    for (at, pair) in
-        [(0, year / 100), (2, year % 100), (5, month), (8, day), (11, hour), (14, minute), (17, second)]
-    {
+    for (at, pair) in [
+        (0, year / 100),
+        (2, year % 100),
+        (5, month),
+        (8, day),
+        (11, hour),
+        (14, minute),
+        (17, second),
+    ] {
         put(at, pair);
     }
     if micro {
-        for (at, pair) in [(20, micros / 10_000), (22, micros / 100 % 100), (24, micros % 100)] {
+        for (at, pair) in [
+            (20, micros / 10_000),
+            (22, micros / 100 % 100),
+            (24, micros % 100),
+        ] {
             put(at, pair);
         }
         return String::from_utf8(text.to_vec()).ok();
@@ -130,7 +150,11 @@ impl TimeParser<'_> {
         let minute = self.ranged(0..=59, "04", "minute")?;
         self.literal(":")?;
         let second = self.ranged(0..=59, "05", "second")?;
-        let nanosecond = if micro { self.microseconds()? } else { self.fraction() };
+        let nanosecond = if micro {
+            self.microseconds()?
+        } else {
+            self.fraction()
+        };
         let offset = self.offset()?;
         if !self.rest.is_empty() {
             let (whole, rest) = (quote(self.whole), quote(self.rest));
@@ -148,13 +172,21 @@ impl TimeParser<'_> {
             narrow(second),
             nanosecond,
         );
-        let utc = jiff::tz::Offset::UTC.to_timestamp(local).map_err(|_| self.out_of_range("year"))?;
-        utc.checked_sub(jiff::SignedDuration::from_secs(offset)).map_err(|_| self.out_of_range("year"))
+        let utc = jiff::tz::Offset::UTC
+            .to_timestamp(local)
+            .map_err(|_| self.out_of_range("year"))?;
+        utc.checked_sub(jiff::SignedDuration::from_secs(offset))
+            .map_err(|_| self.out_of_range("year"))
     }
 
     fn digits(&mut self, count: usize, part: &str) -> Result<i32, String> {
-        let digits = self.rest.get(..count).filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-        let Some(digits) = digits else { return Err(self.cannot_parse(part)) };
+        let digits = self
+            .rest
+            .get(..count)
+            .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+        let Some(digits) = digits else {
+            return Err(self.cannot_parse(part));
+        };
         self.rest = &self.rest[count..];
         Ok(digits.parse().expect("a few digits fit"))
     }
@@ -166,7 +198,11 @@ impl TimeParser<'_> {
         name: &str,
     ) -> Result<i32, String> {
         let number = self.digits(2, part)?;
-        if range.contains(&number) { Ok(number) } else { Err(self.out_of_range(name)) }
+        if range.contains(&number) {
+            Ok(number)
+        } else {
+            Err(self.out_of_range(name))
+        }
     }
 
     fn literal(&mut self, text: &str) -> Result<(), String> {
@@ -181,13 +217,19 @@ impl TimeParser<'_> {
 
     /// Reads the nanoseconds after the seconds, which Go accepts although the layout has none.
     fn fraction(&mut self) -> i32 {
-        let Some(rest) = self.rest.strip_prefix(['.', ',']) else { return 0 };
+        let Some(rest) = self.rest.strip_prefix(['.', ',']) else {
+            return 0;
+        };
         let length = rest.bytes().take_while(u8::is_ascii_digit).count();
         if length == 0 {
             return 0;
         }
         self.rest = &rest[length..];
-        let nine: String = rest[..length].chars().chain("000000000".chars()).take(9).collect();
+        let nine: String = rest[..length]
+            .chars()
+            .chain("000000000".chars())
+            .take(9)
+            .collect();
         nine.parse().expect("nine digits fit")
     }
 
@@ -211,8 +253,12 @@ impl TimeParser<'_> {
         }
         let zone = self.rest;
         let east = zone.starts_with('+');
-        let form = zone.get(..6).filter(|form| (east || form.starts_with('-')) && form.as_bytes()[3] == b':');
-        let Some(form) = form else { return Err(self.cannot_parse("Z07:00")) };
+        let form = zone
+            .get(..6)
+            .filter(|form| (east || form.starts_with('-')) && form.as_bytes()[3] == b':');
+        let Some(form) = form else {
+            return Err(self.cannot_parse("Z07:00"));
+        };
         let (Ok(hours), Ok(minutes)) = (form[1..3].parse::<u8>(), form[4..6].parse::<u8>()) else {
             return Err(self.cannot_parse("Z07:00"));
         };
@@ -229,7 +275,10 @@ impl TimeParser<'_> {
 
     fn cannot_parse(&self, part: &str) -> String {
         let (whole, rest) = (quote(self.whole), quote(self.rest));
-        format!("parsing time {whole} as \"{}\": cannot parse {rest} as \"{part}\"", self.layout)
+        format!(
+            "parsing time {whole} as \"{}\": cannot parse {rest} as \"{part}\"",
+            self.layout
+        )
     }
 
     fn out_of_range(&self, name: &str) -> String {
@@ -244,7 +293,9 @@ mod tests {
     #[test]
     fn times_are_converted_to_the_printed_form_or_refused_with_go_s_message() {
         let check = |text: &str, micro: bool, expected: &str| {
-            let got = canonical(text, micro).unwrap_or_else(Some).unwrap_or_else(|| "same".to_owned());
+            let got = canonical(text, micro)
+                .unwrap_or_else(Some)
+                .unwrap_or_else(|| "same".to_owned());
             assert_eq!(got, expected, "{text:?}");
         };
         check("2025-01-31T12:00:00Z", false, "same");
@@ -262,10 +313,26 @@ mod tests {
             false,
             "parsing time \"yesterday\" as \"2006-01-02T15:04:05Z07:00\": cannot parse \"yesterday\" as \"2006\"",
         );
-        check("", false, "parsing time \"\" as \"2006-01-02T15:04:05Z07:00\": cannot parse \"\" as \"2006\"");
-        check("2025-13-01T00:00:00Z", false, "parsing time \"2025-13-01T00:00:00Z\": month out of range");
-        check("2025-02-30T00:00:00Z", false, "parsing time \"2025-02-30T00:00:00Z\": day out of range");
-        check("2025-02-28T00:00:00Zx", false, "parsing time \"2025-02-28T00:00:00Zx\": extra text: \"x\"");
+        check(
+            "",
+            false,
+            "parsing time \"\" as \"2006-01-02T15:04:05Z07:00\": cannot parse \"\" as \"2006\"",
+        );
+        check(
+            "2025-13-01T00:00:00Z",
+            false,
+            "parsing time \"2025-13-01T00:00:00Z\": month out of range",
+        );
+        check(
+            "2025-02-30T00:00:00Z",
+            false,
+            "parsing time \"2025-02-30T00:00:00Z\": day out of range",
+        );
+        check(
+            "2025-02-28T00:00:00Zx",
+            false,
+            "parsing time \"2025-02-28T00:00:00Zx\": extra text: \"x\"",
+        );
         check(
             "gestern\u{e4}\n\"",
             false,
@@ -291,13 +358,22 @@ mod tests {
         for (index, nanoseconds) in spread.chain([-1, 0, 951_782_400_000_000_999]).enumerate() {
             let time = Timestamp::from_nanosecond(nanoseconds).unwrap();
             assert_eq!(format(time), time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-            assert_eq!(format_micro(time), time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string());
+            assert_eq!(
+                format_micro(time),
+                time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+            );
             for (text, micro) in [(format(time), false), (format_micro(time), true)] {
-                assert_eq!(parse_printed(&text, micro), parse_any(&text, micro).ok(), "{text}");
+                assert_eq!(
+                    parse_printed(&text, micro),
+                    parse_any(&text, micro).ok(),
+                    "{text}"
+                );
                 for other in ["0", "3", "6", "9", ":", "/", ",", "z", "é", ""] {
                     let (mut text, at) = (text.clone(), index % text.len());
                     text.replace_range(at..=at, other);
-                    let Some(time) = parse_printed(&text, micro) else { continue };
+                    let Some(time) = parse_printed(&text, micro) else {
+                        continue;
+                    };
                     assert_eq!(parse_any(&text, micro), Ok(time));
                     assert_eq!(if micro { format_micro(time) } else { format(time) }, text);
                 }

@@ -50,7 +50,11 @@ pub fn spend(steps: usize) -> Result<(), SearchStopped> {
     if CANCELLED.with_borrow(|flag| flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))) {
         return Err(SearchStopped::Cancelled);
     }
-    if SPENT.get() > LIMIT.get() { Err(SearchStopped::Exceeded) } else { Ok(()) }
+    if SPENT.get() > LIMIT.get() {
+        Err(SearchStopped::Exceeded)
+    } else {
+        Ok(())
+    }
 }
 
 /// Uses up the innermost limit, if there is one.
@@ -108,8 +112,14 @@ mod tests {
             Err(SearchStopped::Exceeded),
             "the error cannot be ignored"
         );
-        assert_eq!(limited(10, || limited(100, || spend(11))), Err(SearchStopped::Exceeded));
-        assert_eq!(limited(10, || limited(1, || spend(2))), Ok(Err(SearchStopped::Exceeded)));
+        assert_eq!(
+            limited(10, || limited(100, || spend(11))),
+            Err(SearchStopped::Exceeded)
+        );
+        assert_eq!(
+            limited(10, || limited(1, || spend(2))),
+            Ok(Err(SearchStopped::Exceeded))
+        );
         assert_eq!(limited(10, exhaust), Err(SearchStopped::Exceeded));
         let kept = limited(1, || assert_eq!(uninterrupted(|| spend(2)), Ok(())));
         assert_eq!(kept, Err(SearchStopped::Exceeded));

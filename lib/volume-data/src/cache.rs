@@ -36,7 +36,12 @@ pub struct CachedStorage {
 impl CachedStorage {
     /// The directory belongs to one repository, and need not exist.
     pub fn new(storage: Arc<dyn RepositoryStorage>, directory: PathBuf, has_room: HasRoom) -> Self {
-        Self { storage, directory, has_room, used: Mutex::default() }
+        Self {
+            storage,
+            directory,
+            has_room,
+            used: Mutex::default(),
+        }
     }
 
     /// Removes the files that this backup has not needed. It blocks.
@@ -57,7 +62,10 @@ impl CachedStorage {
     fn keep(&self, id: Id, content: &[u8]) {
         let (mut used, bytes) = (lock(&self.used), content.len() as u64);
         if used.values().sum::<u64>() + bytes <= BYTES_MAX && (self.has_room)(bytes) && hash(content) == id {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
+            let created = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.directory);
             if created.and_then(|()| fs::write(self.path(id), content)).is_ok() {
                 used.insert(id, bytes);
             }
@@ -72,12 +80,16 @@ impl RepositoryStorage for CachedStorage {
 
     /// A backup reads only the packs of directories as a whole.
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        let Some(id) = id_of(path).filter(|_| range.is_none()) else { return self.storage.read(path, range) };
+        let Some(id) = id_of(path).filter(|_| range.is_none()) else {
+            return self.storage.read(path, range);
+        };
         if let Some(content) = fs::read(self.path(id)).ok().filter(|content| hash(content) == id) {
             lock(&self.used).insert(id, content.len() as u64);
             return Ok(content.into());
         }
-        self.storage.read(path, None).inspect(|content| self.keep(id, content))
+        self.storage
+            .read(path, None)
+            .inspect(|content| self.keep(id, content))
     }
 
     /// The server cannot tell the packs of directories from the others. The next backup downloads them once.

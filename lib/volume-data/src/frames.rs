@@ -52,7 +52,11 @@ impl VolumeFrame {
 
     pub(crate) fn length([_, length @ ..]: [u8; 5]) -> io::Result<usize> {
         let length = u32::from_be_bytes(length) as usize;
-        if length > BYTES_MAX { Err(invalid("a frame is too large")) } else { Ok(length) }
+        if length > BYTES_MAX {
+            Err(invalid("a frame is too large"))
+        } else {
+            Ok(length)
+        }
     }
 
     pub(crate) fn decode([kind, ..]: [u8; 5], content: Vec<u8>) -> io::Result<Self> {

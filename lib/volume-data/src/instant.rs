@@ -79,7 +79,12 @@ struct PrecopiedVolume {
 impl Default for PassThresholds {
     fn default() -> Self {
         let (margin, quick_pass) = (Duration::from_secs(2), Duration::from_secs(1));
-        Self { margin, quick_pass, repeat_bytes: 64 << 20, pause_max: PAUSE_MAX }
+        Self {
+            margin,
+            quick_pass,
+            repeat_bytes: 64 << 20,
+            pause_max: PAUSE_MAX,
+        }
     }
 }
 
@@ -102,13 +107,17 @@ impl PointInTimeCopy<'_> {
         let views = self.still_views(&lives, capture, began)?;
         let pause = began.elapsed();
         let mut finish = || {
-            let mut changed = views.iter().zip(&mut *copiers).filter(|(view, _)| view.summary.differs);
+            let mut changed = views
+                .iter()
+                .zip(&mut *copiers)
+                .filter(|(view, _)| view.summary.differs);
             changed.try_for_each(|(view, copier)| view.check(copier.copy(view)))
         };
         match self.stillness {
-            QuiesceMode::Paused => {
-                self.link.say(ControlMessage::Release).and_then(|()| priority::lowered(finish))?
-            }
+            QuiesceMode::Paused => self
+                .link
+                .say(ControlMessage::Release)
+                .and_then(|()| priority::lowered(finish))?,
             QuiesceMode::Stopped => finish()?,
         }
         Ok(CopiedInstant {
@@ -128,15 +137,25 @@ impl PointInTimeCopy<'_> {
             let began = Instant::now();
             let view = self.live_view(&Arc::new(TreeRoot::open(&source.files)?), None)?;
             copier.copy(&view)?;
-            lives.push(PrecopiedVolume { changed_bytes: view.summary.hot_bytes, view, began });
+            lives.push(PrecopiedVolume {
+                changed_bytes: view.summary.hot_bytes,
+                view,
+                began,
+            });
         }
         for pass in 1..=LIVE_PASSES_MAX {
             let mut is_repeated = false;
             for (live, copier) in lives.iter_mut().zip(&mut *copiers) {
                 if let Some((view, began)) = self.survey(live)?.filter(|_| pass < LIVE_PASSES_MAX) {
                     copier.copy(&view)?;
-                    (*live, is_repeated) =
-                        (PrecopiedVolume { changed_bytes: view.summary.hot_bytes, view, began }, true);
+                    (*live, is_repeated) = (
+                        PrecopiedVolume {
+                            changed_bytes: view.summary.hot_bytes,
+                            view,
+                            began,
+                        },
+                        true,
+                    );
                 }
             }
             if !is_repeated {
@@ -173,14 +192,20 @@ impl PointInTimeCopy<'_> {
             root,
             &self.scratch.directory,
             previous,
-            ScanMode::Live { hot_since, margin: self.tuning.margin },
+            ScanMode::Live {
+                hot_since,
+                margin: self.tuning.margin,
+            },
         )
     }
 
     /// Fails before the pause if the capture is known to be too large.
     fn prepare_capture(&self, sources: &[&SourceVolume], lives: &[PrecopiedVolume]) -> Result<JobCapture> {
         let capture = JobCapture::new(self.scratch, sources)?;
-        let copied = lives.iter().enumerate().filter(|(volume, _)| !capture.can_clone(*volume));
+        let copied = lives
+            .iter()
+            .enumerate()
+            .filter(|(volume, _)| !capture.can_clone(*volume));
         capture.check_room(copied.map(|(_, live)| live.changed_bytes).sum())?;
         Ok(capture)
     }
@@ -197,7 +222,12 @@ impl PointInTimeCopy<'_> {
                 Some(capture) => ScanMode::Paused(capture.of_volume(volume, began, self.tuning.pause_max)),
                 None => ScanMode::Stopped,
             };
-            views.push(scan::scan(&live.view.root, &self.scratch.directory, Some(&live.view), mode)?);
+            views.push(scan::scan(
+                &live.view.root,
+                &self.scratch.directory,
+                Some(&live.view),
+                mode,
+            )?);
         }
         Ok(views)
     }

@@ -56,7 +56,8 @@ impl WorkerPipes {
     }
 
     pub fn say(&self, message: ControlMessage) -> Result<()> {
-        self.write(&VolumeFrame::Control(message)).cannot("write to the server")
+        self.write(&VolumeFrame::Control(message))
+            .cannot("write to the server")
     }
 
     /// Returns when the files no longer change.
@@ -83,8 +84,14 @@ impl WorkerPipes {
     }
 
     pub fn progress(&self) -> CommandProgress {
-        let (bytes, total) = (self.bytes.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed));
-        CommandProgress { bytes: if total == 0 { bytes } else { bytes.min(total) }, total }
+        let (bytes, total) = (
+            self.bytes.load(Ordering::Relaxed),
+            self.total.load(Ordering::Relaxed),
+        );
+        CommandProgress {
+            bytes: if total == 0 { bytes } else { bytes.min(total) },
+            total,
+        }
     }
 
     /// Sends a request, and returns the content of the reply. `None` is a missing file. `operation` describes it in an error.
@@ -97,14 +104,20 @@ impl WorkerPipes {
     ) -> Result<Option<Bytes>> {
         // The lock lets one thread at a time have a request under way.
         let data = lock(&self.data);
-        let request = StorageRequest { repository, action, bytes: content.iter().map(Bytes::len).sum() };
-        self.write_request(&request, content).map_err(|_| WorkerError::Closed)?;
+        let request = StorageRequest {
+            repository,
+            action,
+            bytes: content.iter().map(Bytes::len).sum(),
+        };
+        self.write_request(&request, content)
+            .map_err(|_| WorkerError::Closed)?;
         let head = data.recv().map_err(|_| WorkerError::Closed)?;
         match serde_json::from_slice(&head).cannot("read the reply of the server")? {
             StorageReply::Missing => Ok(None),
-            StorageReply::Failed(reason) => {
-                Err(WorkerError::Destination { operation: operation.to_owned(), reason })
-            }
+            StorageReply::Failed(reason) => Err(WorkerError::Destination {
+                operation: operation.to_owned(),
+                reason,
+            }),
             StorageReply::Content(bytes) => {
                 let mut content = Vec::with_capacity(bytes);
                 while content.len() < bytes {
@@ -116,7 +129,10 @@ impl WorkerPipes {
     }
 
     pub fn stream(&self) -> DataStream<'_> {
-        DataStream { link: self, unread: Bytes::new() }
+        DataStream {
+            link: self,
+            unread: Bytes::new(),
+        }
     }
 
     fn write_request(&self, request: &StorageRequest, content: &[Bytes]) -> io::Result<()> {
@@ -143,7 +159,9 @@ impl WorkerPipes {
 impl Read for DataStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(WorkerError::Closed))?;
+            self.unread = lock(&self.link.data)
+                .recv()
+                .map_err(|_| io::Error::other(WorkerError::Closed))?;
         }
         let part = self.unread.split_to(self.unread.len().min(buffer.len()));
         buffer[..part.len()].copy_from_slice(&part);
@@ -154,7 +172,9 @@ impl Read for DataStream<'_> {
 impl Write for DataStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = &bytes[..bytes.len().min(frames::BYTES_MAX)];
-        self.link.write_parts(VolumeFrame::data_head(part.len())?, part).map(|()| part.len())
+        self.link
+            .write_parts(VolumeFrame::data_head(part.len())?, part)
+            .map(|()| part.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

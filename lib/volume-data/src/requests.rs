@@ -98,5 +98,8 @@ pub(crate) fn hash(content: &[u8]) -> Id {
 }
 
 pub(crate) fn sha256(content: &[u8]) -> [u8; 32] {
-    digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    digest(&SHA256, content)
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }

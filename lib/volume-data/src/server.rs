@@ -102,9 +102,12 @@ pub async fn run(
     task: RepositoryTask,
     progress: impl FnMut(CommandProgress) + Send,
 ) -> Result<VolumeCommandOutcome, SessionError> {
-    let worker = VolumeWorker::spawn(&WorkerJob::Maintain { key: key.clone(), task })
-        .await
-        .map_err(SessionError::Start)?;
+    let worker = VolumeWorker::spawn(&WorkerJob::Maintain {
+        key: key.clone(),
+        task,
+    })
+    .await
+    .map_err(SessionError::Start)?;
     serve_worker(worker, &[storage], RepositoryAccess::Full, progress).await
 }
 
@@ -118,9 +121,21 @@ pub async fn serve_worker(
     rights: RepositoryAccess,
     mut progress: impl FnMut(CommandProgress) + Send,
 ) -> Result<VolumeCommandOutcome, SessionError> {
-    let VolumeWorker { mut input, mut output, mut process } = worker;
+    let VolumeWorker {
+        mut input,
+        mut output,
+        mut process,
+    } = worker;
     let session = RepositorySession::new(repositories, rights);
-    match converse(&mut output, &mut input, session, HoldPolicy::Granted, &mut progress).await {
+    match converse(
+        &mut output,
+        &mut input,
+        session,
+        HoldPolicy::Granted,
+        &mut progress,
+    )
+    .await
+    {
         Err(SessionError::Closed) => Err(SessionError::Failed(process.failure().await)),
         result => result,
     }
@@ -153,7 +168,13 @@ async fn converse(
     progress: &mut (dyn FnMut(CommandProgress) + Send),
 ) -> Result<VolumeCommandOutcome, SessionError> {
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
-    let answer = SessionPeer { from, queue, holds, progress }.answer(session);
+    let answer = SessionPeer {
+        from,
+        queue,
+        holds,
+        progress,
+    }
+    .answer(session);
     tokio::pin!(answer);
     tokio::select! {
         result = &mut answer => result,
@@ -164,7 +185,10 @@ async fn converse(
 
 async fn write(mut to: &mut (dyn AsyncWrite + Send + Unpin), mut queued: mpsc::Receiver<VolumeFrame>) {
     let alive = Some(VolumeFrame::Control(ControlMessage::Alive));
-    while let Some(frame) = timeout(ALIVE_INTERVAL, queued.recv()).await.unwrap_or_else(|_| alive.clone()) {
+    while let Some(frame) = timeout(ALIVE_INTERVAL, queued.recv())
+        .await
+        .unwrap_or_else(|_| alive.clone())
+    {
         if frame.write(&mut to).await.is_err() {
             return;
         }
@@ -195,7 +219,11 @@ impl SessionPeer<'_> {
                 ReceivedFrame::Data(part) if part.len() <= bytes - content.len() => {
                     content.extend_from_slice(&part)
                 }
-                _ => return Err(SessionError::Refused("its content does not have the announced length")),
+                _ => {
+                    return Err(SessionError::Refused(
+                        "its content does not have the announced length",
+                    ));
+                }
             }
         }
         Ok(content.into())
@@ -239,20 +267,31 @@ impl SessionPeer<'_> {
             Ok(None) => (StorageReply::Missing, Bytes::new()),
             Err(error) => (StorageReply::Failed(error.to_string()), Bytes::new()),
         };
-        self.send(VolumeFrame::Data(serde_json::to_vec(&reply).expect("a reply is JSON").into())).await?;
+        self.send(VolumeFrame::Data(
+            serde_json::to_vec(&reply).expect("a reply is JSON").into(),
+        ))
+        .await?;
         while !content.is_empty() {
-            self.send(VolumeFrame::Data(content.split_to(content.len().min(frames::BYTES_MAX)))).await?;
+            self.send(VolumeFrame::Data(
+                content.split_to(content.len().min(frames::BYTES_MAX)),
+            ))
+            .await?;
         }
         Ok(())
     }
 
     /// If the stream is broken, the next read reports it.
     async fn send(&mut self, frame: VolumeFrame) -> Result<(), SessionError> {
-        timeout(SILENCE_MAX, self.queue.send(frame)).await.map(drop).map_err(|_| SessionError::Silent)
+        timeout(SILENCE_MAX, self.queue.send(frame))
+            .await
+            .map(drop)
+            .map_err(|_| SessionError::Silent)
     }
 }
 
 /// The work goes on to its end if the future is dropped.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SessionError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| SessionError::Stream(error.into()))
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| SessionError::Stream(error.into()))
 }

@@ -39,7 +39,10 @@ const TUNING: PassThresholds = PassThresholds {
     pause_max: PAUSE_MAX,
 };
 /// As many live passes as possible.
-const REPEATING: PassThresholds = PassThresholds { quick_pass: Duration::ZERO, ..TUNING };
+const REPEATING: PassThresholds = PassThresholds {
+    quick_pass: Duration::ZERO,
+    ..TUNING
+};
 
 type Files = std::collections::BTreeMap<String, Bytes>;
 type Hook = Box<dyn FnMut(&str, &str) -> io::Result<()> + Send>;
@@ -60,7 +63,10 @@ struct Site {
 
 impl Memory {
     fn with(files: Files) -> Arc<Self> {
-        Arc::new(Self { files: Mutex::new(files), ..Self::default() })
+        Arc::new(Self {
+            files: Mutex::new(files),
+            ..Self::default()
+        })
     }
 
     fn files(&self) -> Files {
@@ -68,7 +74,10 @@ impl Memory {
     }
 
     fn count(&self, directory: &str) -> usize {
-        self.files().keys().filter(|path| path.starts_with(directory)).count()
+        self.files()
+            .keys()
+            .filter(|path| path.starts_with(directory))
+            .count()
     }
 
     fn bytes(&self) -> usize {
@@ -80,22 +89,39 @@ impl Memory {
     }
 
     fn call(&self, operation: &str, path: &str) -> io::Result<()> {
-        self.hook.lock().unwrap().as_mut().map_or(Ok(()), |hook| hook(operation, path))
+        self.hook
+            .lock()
+            .unwrap()
+            .as_mut()
+            .map_or(Ok(()), |hook| hook(operation, path))
     }
 }
 
 impl RepositoryStorage for Memory {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         self.call("list", directory)?;
-        let files = self.files().into_iter().filter(|(path, _)| path.starts_with(directory));
-        Ok(files.map(|(path, content)| (path, content.len() as u64)).collect())
+        let files = self
+            .files()
+            .into_iter()
+            .filter(|(path, _)| path.starts_with(directory));
+        Ok(files
+            .map(|(path, content)| (path, content.len() as u64))
+            .collect())
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         self.call("read", path)?;
-        let content = self.files.lock().unwrap().get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let content = self
+            .files
+            .lock()
+            .unwrap()
+            .get(path)
+            .cloned()
+            .ok_or(io::ErrorKind::NotFound)?;
         let bounded = |offset: u64| content.len().min(offset as usize);
-        Ok(range.map_or(content.clone(), |range| content.slice(bounded(range.start)..bounded(range.end))))
+        Ok(range.map_or(content.clone(), |range| {
+            content.slice(bounded(range.start)..bounded(range.end))
+        }))
     }
 
     fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
@@ -116,13 +142,23 @@ impl Site {
         // The key file takes half a second.
         static EMPTY: LazyLock<Files> = LazyLock::new(|| {
             let repository = Memory::with(Files::new());
-            maintain(&repository, RepositoryTask::Init { password: PASSWORD.to_owned() }).unwrap();
+            maintain(
+                &repository,
+                RepositoryTask::Init {
+                    password: PASSWORD.to_owned(),
+                },
+            )
+            .unwrap();
             repository.files()
         });
         let directory = tempfile::tempdir().unwrap();
         let files = directory.path().join("volume");
         fs::create_dir(&files).unwrap();
-        Self { directory, files, repository: Memory::with(EMPTY.clone()) }
+        Self {
+            directory,
+            files,
+            repository: Memory::with(EMPTY.clone()),
+        }
     }
 
     fn write(&self, path: &str, content: impl AsRef<[u8]>) {
@@ -135,11 +171,17 @@ impl Site {
     }
 
     fn scratch(&self) -> ScratchSpace {
-        ScratchSpace { directory: self.directory.path().to_owned(), bytes_max: 1 << 30 }
+        ScratchSpace {
+            directory: self.directory.path().to_owned(),
+            bytes_max: 1 << 30,
+        }
     }
 
     fn source(&self) -> SourceVolume {
-        SourceVolume { files: self.files.clone(), reflinks: self.files.parent().map(Path::to_owned) }
+        SourceVolume {
+            files: self.files.clone(),
+            reflinks: self.files.parent().map(Path::to_owned),
+        }
     }
 
     fn job(&self) -> WorkerJob {
@@ -155,8 +197,11 @@ impl Site {
 
     fn restore(&self, snapshot: &str) -> Result<Description, SessionError> {
         let files = self.empty_directory();
-        let job =
-            WorkerJob::Restore { files: files.clone(), key: key(), snapshot: SnapshotId::new(snapshot) };
+        let job = WorkerJob::Restore {
+            files: files.clone(),
+            key: key(),
+            snapshot: SnapshotId::new(snapshot),
+        };
         order(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
     }
 
@@ -178,7 +223,10 @@ impl Site {
             return false;
         };
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success() && !said.contains("ignoring error"), "{said}");
+        assert!(
+            output.status.success() && !said.contains("ignoring error"),
+            "{said}"
+        );
         true
     }
 }
@@ -193,22 +241,38 @@ fn cool_down() {
 }
 
 fn backup_job(sites: &[&Site], scratch: ScratchSpace) -> WorkerJob {
-    let volume =
-        |site: &&Site| BackupVolume { source: site.source(), key: key(), tags: vec!["claim=a".to_owned()] };
-    WorkerJob::Backup { volumes: sites.iter().map(volume).collect(), scratch, host: "node".to_owned() }
+    let volume = |site: &&Site| BackupVolume {
+        source: site.source(),
+        key: key(),
+        tags: vec!["claim=a".to_owned()],
+    };
+    WorkerJob::Backup {
+        volumes: sites.iter().map(volume).collect(),
+        scratch,
+        host: "node".to_owned(),
+    }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 fn storages(repositories: &[&Arc<Memory>]) -> Vec<Arc<dyn RepositoryStorage>> {
-    repositories.iter().map(|memory| Arc::clone(memory) as Arc<dyn RepositoryStorage>).collect()
+    repositories
+        .iter()
+        .map(|memory| Arc::clone(memory) as Arc<dyn RepositoryStorage>)
+        .collect()
 }
 
 fn maintain(repository: &Arc<Memory>, task: RepositoryTask) -> Result<VolumeCommandOutcome, SessionError> {
     block_on(async {
-        let worker = VolumeWorker::in_process(&WorkerJob::Maintain { key: key(), task }).await.unwrap();
+        let worker = VolumeWorker::in_process(&WorkerJob::Maintain { key: key(), task })
+            .await
+            .unwrap();
         server::serve_worker(worker, &storages(&[repository]), RepositoryAccess::Full, |_| {}).await
     })
 }
@@ -237,7 +301,11 @@ fn order_with(
     block_on(async {
         let (server_end, node_end) = tokio::io::duplex(1 << 20);
         let worker = VolumeWorker::tuned(job, tuning).await.unwrap();
-        tokio::join!(server::serve(server_end, storages, rights, |_| {}), relay(worker, node_end, on)).0
+        tokio::join!(
+            server::serve(server_end, storages, rights, |_| {}),
+            relay(worker, node_end, on)
+        )
+        .0
     })
 }
 
@@ -246,7 +314,12 @@ async fn relay(
     stream: impl AsyncRead + AsyncWrite,
     mut on: impl FnMut(&ControlMessage),
 ) {
-    let (VolumeWorker { input, mut output, .. }, (mut from, mut to)) = (worker, tokio::io::split(stream));
+    let (
+        VolumeWorker {
+            input, mut output, ..
+        },
+        (mut from, mut to),
+    ) = (worker, tokio::io::split(stream));
     let input = tokio::sync::Mutex::new(input);
     let down = async {
         while let Ok(Some(frame)) = VolumeFrame::read(&mut from).await {
@@ -260,7 +333,9 @@ async fn relay(
             }
             let _ = match frame {
                 VolumeFrame::Control(ControlMessage::Hold) => {
-                    VolumeFrame::Control(ControlMessage::Held).write(&mut *input.lock().await).await
+                    VolumeFrame::Control(ControlMessage::Held)
+                        .write(&mut *input.lock().await)
+                        .await
                 }
                 frame => frame.write(&mut to).await,
             };
@@ -271,5 +346,9 @@ async fn relay(
 
 /// The seeds of the random tests.
 fn seeds() -> Range<u64> {
-    0..if std::env::var_os("KONTIKI_FULL").is_some_and(|value| !value.is_empty()) { 100 } else { 4 }
+    0..if std::env::var_os("KONTIKI_FULL").is_some_and(|value| !value.is_empty()) {
+        100
+    } else {
+        4
+    }
 }

@@ -26,7 +26,13 @@ pub(crate) fn send(
     stillness: QuiesceMode,
 ) -> Result<VolumeCommandOutcome> {
     let mut senders = [VolumeSender::new(link, &scratch.directory, VERSION)?];
-    let taken = PointInTimeCopy { link, tuning, scratch, stillness }.run(&[source], &mut senders)?;
+    let taken = PointInTimeCopy {
+        link,
+        tuning,
+        scratch,
+        stillness,
+    }
+    .run(&[source], &mut senders)?;
     let [sender] = senders;
     sender.finish()?;
     Ok(VolumeCommandOutcome {

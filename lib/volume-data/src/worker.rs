@@ -46,15 +46,23 @@ pub struct WorkerProcess(Option<tokio::process::Child>);
 
 /// Executes the job on standard input. The program must not have started any thread.
 pub fn main() -> ExitCode {
-    let pipes =
-        || Ok((io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?));
+    let pipes = || {
+        Ok((
+            io::stdin().as_fd().try_clone_to_owned()?,
+            io::stdout().as_fd().try_clone_to_owned()?,
+        ))
+    };
     limits::apply();
     let Ok((job, link)) = pipes().and_then(|(input, output)| accept(input, output)) else {
         eprintln!("{COMMAND} is an internal command, and has not received a job");
         return ExitCode::FAILURE;
     };
     limits::watch(&link);
-    if execute(&job, &link, PassThresholds::default()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if execute(&job, &link, PassThresholds::default()) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 impl VolumeWorker {
@@ -75,7 +83,12 @@ impl VolumeWorker {
             let mut command = tokio::process::Command::new(program);
             // Times in a repository have the offset of the local zone, and must not differ between hosts.
             command.arg0("kontiki").arg(COMMAND).env("TZ", "UTC0");
-            command.stdin(input).stdout(output).kill_on_drop(true).spawn().map(Some)
+            command
+                .stdin(input)
+                .stdout(output)
+                .kill_on_drop(true)
+                .spawn()
+                .map(Some)
         })
         .await
     }
@@ -106,10 +119,19 @@ impl VolumeWorker {
             // A small pipe only costs more switches between the processes.
             let _ = rustix::pipe::fcntl_setpipe_size(pipe, frames::BYTES_MAX);
         }
-        let process = WorkerProcess(launch(its_input.into_blocking_fd()?, its_output.into_blocking_fd()?)?);
-        input.write_u32(job.len().try_into().map_err(io::Error::other)?).await?;
+        let process = WorkerProcess(launch(
+            its_input.into_blocking_fd()?,
+            its_output.into_blocking_fd()?,
+        )?);
+        input
+            .write_u32(job.len().try_into().map_err(io::Error::other)?)
+            .await?;
         input.write_all(&job).await?;
-        Ok(Self { input, output, process })
+        Ok(Self {
+            input,
+            output,
+            process,
+        })
     }
 }
 
@@ -124,7 +146,9 @@ impl WorkerProcess {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);
         const TEXT: &str = "the helper process ended without a result";
-        let Some(child) = &mut self.0 else { return TEXT.to_owned() };
+        let Some(child) = &mut self.0 else {
+            return TEXT.to_owned();
+        };
         match tokio::time::timeout(WAIT_MAX, child.wait()).await {
             Ok(Ok(status)) => format!("{TEXT} ({status})"),
             _ => TEXT.to_owned(),
@@ -137,8 +161,13 @@ fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(WorkerJob, Arc<WorkerP
     let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let mut job = Vec::new();
-    (&mut input).take(u32::from_be_bytes(length).min(JOB_BYTES_MAX).into()).read_to_end(&mut job)?;
-    Ok((serde_json::from_slice(&job)?, WorkerPipes::new(input, output.into())))
+    (&mut input)
+        .take(u32::from_be_bytes(length).min(JOB_BYTES_MAX).into())
+        .read_to_end(&mut job)?;
+    Ok((
+        serde_json::from_slice(&job)?,
+        WorkerPipes::new(input, output.into()),
+    ))
 }
 
 /// Returns whether the job has succeeded.
@@ -154,11 +183,22 @@ fn execute(job: &WorkerJob, link: &Arc<WorkerPipes>, tuning: PassThresholds) -> 
         std::panic::catch_unwind(AssertUnwindSafe(|| dispatch(job, link, tuning)))
     });
     match result.unwrap_or(Err(WorkerError::Crashed)) {
-        Ok(outcome) => report().and_then(|()| link.say(ControlMessage::Done(outcome))).is_ok(),
+        Ok(outcome) => report()
+            .and_then(|()| link.say(ControlMessage::Done(outcome)))
+            .is_ok(),
         Err(error) => {
-            let is_damage = matches!(job, WorkerJob::Maintain { task: RepositoryTask::Verify(_), .. })
-                && error.shows_damage();
-            let message = if is_damage { ControlMessage::Damaged } else { ControlMessage::Failed };
+            let is_damage = matches!(
+                job,
+                WorkerJob::Maintain {
+                    task: RepositoryTask::Verify(_),
+                    ..
+                }
+            ) && error.shows_damage();
+            let message = if is_damage {
+                ControlMessage::Damaged
+            } else {
+                ControlMessage::Failed
+            };
             // If the parent is gone, no other process wants the reason.
             let _ = link.say(message(error.to_string()));
             false
@@ -173,13 +213,17 @@ fn dispatch(
     tuning: PassThresholds,
 ) -> Result<VolumeCommandOutcome> {
     match job {
-        WorkerJob::Backup { volumes, scratch, host } => {
-            repository::back_up(link, tuning, volumes, scratch, host)
-        }
+        WorkerJob::Backup {
+            volumes,
+            scratch,
+            host,
+        } => repository::back_up(link, tuning, volumes, scratch, host),
         WorkerJob::Restore { files, key, snapshot } => repository::restore(link, files, key, snapshot),
-        WorkerJob::Send { source, scratch, stillness } => {
-            transfer::send(link, tuning, source, scratch, *stillness)
-        }
+        WorkerJob::Send {
+            source,
+            scratch,
+            stillness,
+        } => transfer::send(link, tuning, source, scratch, *stillness),
         WorkerJob::Receive { files } => transfer::receive(link, files),
         WorkerJob::Maintain { key, task } => priority::lowered(|| repository::maintain(link, key, task)),
     }

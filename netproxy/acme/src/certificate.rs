@@ -44,10 +44,17 @@ impl PemKeyPair {
 impl LeafCertificate {
     /// The certificate of a Secret and the directory of its authority, if this controller has stored it.
     pub fn stored_in(secret: &UntypedObject) -> Option<(Self, &str)> {
-        let (chain, annotations) =
-            (STANDARD.decode(secret.data.get("tls.crt")?).ok()?, &secret.metadata.annotations);
-        annotations.get(DIGEST).filter(|stored| **stored == digest(&chain))?;
-        Some((Self::parse(&chain)?, annotations.get(DIRECTORY).map_or("", String::as_str)))
+        let (chain, annotations) = (
+            STANDARD.decode(secret.data.get("tls.crt")?).ok()?,
+            &secret.metadata.annotations,
+        );
+        annotations
+            .get(DIGEST)
+            .filter(|stored| **stored == digest(&chain))?;
+        Some((
+            Self::parse(&chain)?,
+            annotations.get(DIRECTORY).map_or("", String::as_str),
+        ))
     }
 
     pub fn parse(chain: &[u8]) -> Option<Self> {
@@ -58,10 +65,17 @@ impl LeafCertificate {
             GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
             _ => None,
         });
-        let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+        let (start, end) = (
+            leaf.validity().not_before.timestamp(),
+            leaf.validity().not_after.timestamp(),
+        );
         let [renewal, expiry] =
             [end - (end - start) / 3, end].map(|second| Timestamp::from_second(second).ok());
-        Some(Self { hosts: hosts.collect(), renewal: renewal?, expiry: expiry? })
+        Some(Self {
+            hosts: hosts.collect(),
+            renewal: renewal?,
+            expiry: expiry?,
+        })
     }
 }
 

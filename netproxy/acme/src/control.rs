@@ -35,14 +35,23 @@ const WRITES_MAX: usize = 10;
 
 /// Runs the controller until `stop`. It must run only once in a cluster.
 pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(stop.clone().run_until_cancelled_owned(run(client, stop)).map(drop))
+    Box::pin(
+        stop.clone()
+            .run_until_cancelled_owned(run(client, stop))
+            .map(drop),
+    )
 }
 
 async fn run(client: Client, stop: CancellationToken) {
     let (mut caches, queue) = (CacheGroup::new(client.clone()), WorkQueue::with_retry_max(RETRY));
     let inputs = AcmeInputs::follow(&mut caches, &queue).await;
     let recorder = EventRecorder::start(client.clone(), "acme", EventApi::Count, stop.clone());
-    let controller = AcmeController { client, recorder, inputs, outage: Mutex::default() };
+    let controller = AcmeController {
+        client,
+        recorder,
+        inputs,
+        outage: Mutex::default(),
+    };
     controller_runtime::controller::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
 }
 
@@ -72,7 +81,11 @@ impl Reconcile for AcmeController {
             return Ok(Action::AwaitChange);
         }
         if self.inputs.is_copy() {
-            self.warn(key, "CertificateRefused", "this cluster is a copy, and orders no certificates");
+            self.warn(
+                key,
+                "CertificateRefused",
+                "this cluster is a copy, and orders no certificates",
+            );
             return Ok(Action::RequeueAfter(RECHECK));
         }
         let Some(authority) = self.inputs.authority() else {
@@ -102,11 +115,14 @@ impl Reconcile for AcmeController {
                 .map_or(Action::RequeueAfter(RECHECK), next_at));
         }
         let is_renewal = plan.renewal.is_some_and(|renewal| renewal <= now);
-        Ok(self.order(&view, &authority, &plan.order, is_renewal).await.unwrap_or_else(|why| {
-            tracing::warn!(secret = %key, why, "failed to get a certificate by ACME");
-            self.warn(key, "CertificateFailed", &why);
-            Action::RequeueAfter(RETRY)
-        }))
+        Ok(self
+            .order(&view, &authority, &plan.order, is_renewal)
+            .await
+            .unwrap_or_else(|why| {
+                tracing::warn!(secret = %key, why, "failed to get a certificate by ACME");
+                self.warn(key, "CertificateFailed", &why);
+                Action::RequeueAfter(RETRY)
+            }))
     }
 }
 
@@ -123,14 +139,20 @@ impl AcmeController {
         let mut state = AcmeState::load(&self.client, directory).await?;
         let mut entry = OrderRecord::new(&key.namespace, hosts, Timestamp::now());
         if let Some((until, why)) = state.ledger.delay(&entry, is_renewal) {
-            self.warn(key, "CertificateDelayed", &format!("{why}; the next order is at {until:.0}"));
+            self.warn(
+                key,
+                "CertificateDelayed",
+                &format!("{why}; the next order is at {until:.0}"),
+            );
             return Ok(next_at(until));
         }
         if view.secret.is_none() {
             // A quota or a policy that refuses the Secret would waste the certificate. A webhook may dislike only the empty pair.
             let path = format!("{}?dryRun=All", SECRETS.path(&key.namespace, "", ""));
-            if let Err(kube::Error::Api(status)) =
-                self.client.post_path(&path, &PemKeyPair::default().secret(&key.name, directory)).await
+            if let Err(kube::Error::Api(status)) = self
+                .client
+                .post_path(&path, &PemKeyPair::default().secret(&key.name, directory))
+                .await
                 && status.code == 403
             {
                 return Err(format!("it cannot be created: {}", status.message));
@@ -170,10 +192,19 @@ impl AcmeController {
             Ok(account) => return Ok((account, transport)),
             Err(error) => error,
         };
-        let why =
-            format!("cannot open an account at the authority of the setting acme: {:.600}", causes(&error));
-        let until = transport.retry().unwrap_or_default().max(Timestamp::now() + RETRY);
-        let outage = AccountOutage { authority: authority.clone(), until, why: why.clone() };
+        let why = format!(
+            "cannot open an account at the authority of the setting acme: {:.600}",
+            causes(&error)
+        );
+        let until = transport
+            .retry()
+            .unwrap_or_default()
+            .max(Timestamp::now() + RETRY);
+        let outage = AccountOutage {
+            authority: authority.clone(),
+            until,
+            why: why.clone(),
+        };
         *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = Some(outage);
         Err(why)
     }
@@ -234,7 +265,9 @@ impl AcmeController {
             None => self.client.create(&SECRETS, (namespace, "", ""), &secret).await?,
             Some(present) if LeafCertificate::stored_in(&present).is_some() => {
                 secret["metadata"]["resourceVersion"] = present.metadata.resource_version.into();
-                self.client.patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret).await?
+                self.client
+                    .patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret)
+                    .await?
             }
             Some(_) => return Ok(false),
         };
@@ -251,8 +284,12 @@ impl AcmeController {
     }
 
     fn report(&self, key: &ObjectKey, severity: EventType, reason: &str, message: &str) {
-        for ingress in
-            self.inputs.ingresses.group(&key.to_string()).iter().filter(|ingress| ingress.request.is_some())
+        for ingress in self
+            .inputs
+            .ingresses
+            .group(&key.to_string())
+            .iter()
+            .filter(|ingress| ingress.request.is_some())
         {
             self.recorder.event(
                 ObjectReference::new(&INGRESSES, &ingress.metadata),
@@ -266,6 +303,8 @@ impl AcmeController {
 
 fn next_at(time: Timestamp) -> Action {
     Action::RequeueAfter(
-        Duration::try_from(time.duration_since(Timestamp::now())).unwrap_or_default().min(RECHECK),
+        Duration::try_from(time.duration_since(Timestamp::now()))
+            .unwrap_or_default()
+            .min(RECHECK),
     )
 }

@@ -62,7 +62,9 @@ impl AcmeInputs {
         let due = queue.clone();
         let ingresses = caches.follow::<Ingress>(WatchSource::all(&INGRESSES), move |change| {
             let versions = change.old.into_iter().chain(change.new);
-            versions.filter(|ingress| ingress.request.is_some()).for_each(|ingress| ingress.enqueue(&due));
+            versions
+                .filter(|ingress| ingress.request.is_some())
+                .for_each(|ingress| ingress.enqueue(&due));
             change.latest().request.is_some()
         });
         caches.changed().await;
@@ -70,7 +72,10 @@ impl AcmeInputs {
         let held = caches.follow::<HeldHosts>(
             WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
             move |change| {
-                known.get(&change.latest().ingress).iter().for_each(|ingress| ingress.enqueue(&due));
+                known
+                    .get(&change.latest().ingress)
+                    .iter()
+                    .for_each(|ingress| ingress.enqueue(&due));
                 false
             },
         );
@@ -90,26 +95,47 @@ impl AcmeInputs {
             })
         });
         caches.listed().await;
-        Self { ingresses, held, settings, roots }
+        Self {
+            ingresses,
+            held,
+            settings,
+            roots,
+        }
     }
 
     /// Whether the cluster is a copy of another one, whose hosts and rate limits the orders would use.
     pub fn is_copy(&self) -> bool {
-        self.settings.all().iter().any(|own| own.data.get("copy-of").is_some_and(|of| !of.trim().is_empty()))
+        self.settings
+            .all()
+            .iter()
+            .any(|own| own.data.get("copy-of").is_some_and(|of| !of.trim().is_empty()))
     }
 
     pub fn authority(&self) -> Option<AcmeAuthority> {
         let value = |cache: &Cache<UntypedObject>, key: &str| {
-            Some(cache.all().first()?.data.get(key).map_or("", |value| value.trim()).to_owned())
+            Some(
+                cache
+                    .all()
+                    .first()?
+                    .data
+                    .get(key)
+                    .map_or("", |value| value.trim())
+                    .to_owned(),
+            )
         };
         let directory = value(&self.settings, "acme").filter(|url| !url.is_empty())?;
-        Some(AcmeAuthority { directory, roots: value(&self.roots, "ca.crt") })
+        Some(AcmeAuthority {
+            directory,
+            roots: value(&self.roots, "ca.crt"),
+        })
     }
 }
 
 impl Ingress {
     fn secret_keys(&self) -> impl Iterator<Item = ObjectKey> {
-        self.secrets.keys().map(|name| ObjectKey::new(&self.metadata.namespace, name))
+        self.secrets
+            .keys()
+            .map(|name| ObjectKey::new(&self.metadata.namespace, name))
     }
 
     fn enqueue(&self, queue: &WorkQueue) {
@@ -118,23 +144,41 @@ impl Ingress {
 }
 
 impl From<UntypedObject> for Ingress {
-    fn from(UntypedObject { mut metadata, spec, .. }: UntypedObject) -> Self {
+    fn from(
+        UntypedObject {
+            mut metadata, spec, ..
+        }: UntypedObject,
+    ) -> Self {
         let mut annotations = std::mem::take(&mut metadata.annotations);
-        let request = annotations.remove(ANNOTATION).filter(|value| value != "false" && !metadata.deleting());
+        let request = annotations
+            .remove(ANNOTATION)
+            .filter(|value| value != "false" && !metadata.deleting());
         let uses_cert_manager = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
         let mut secrets = BTreeMap::<String, BTreeSet<String>>::new();
-        for tls in items(&spec["tls"]).iter().filter(|_| request.is_some() || uses_cert_manager) {
+        for tls in items(&spec["tls"])
+            .iter()
+            .filter(|_| request.is_some() || uses_cert_manager)
+        {
             let hosts = items(&tls["hosts"]).iter().map(|host| text(host).to_owned());
             // The name becomes a part of a path, and an imported Ingress can have any.
             let name = tls["secretName"].as_str().filter(|name| {
-                name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+                name.bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
             });
-            secrets.entry(name.unwrap_or_default().to_owned()).or_default().extend(hosts);
+            secrets
+                .entry(name.unwrap_or_default().to_owned())
+                .or_default()
+                .extend(hosts);
         }
         if request.is_some() && secrets.is_empty() {
             secrets.insert(String::new(), BTreeSet::new());
         }
-        Self { metadata, request, uses_cert_manager, secrets }
+        Self {
+            metadata,
+            request,
+            uses_cert_manager,
+            secrets,
+        }
     }
 }
 
@@ -151,7 +195,11 @@ impl ObjectView for Ingress {
 impl From<UntypedObject> for HeldHosts {
     fn from(secret: UntypedObject) -> Self {
         let (ingress, hosts) = ingress::held_hosts(&secret).unwrap_or_default();
-        Self { metadata: secret.metadata, ingress, hosts }
+        Self {
+            metadata: secret.metadata,
+            ingress,
+            hosts,
+        }
     }
 }
 
@@ -161,6 +209,10 @@ impl ObjectView for HeldHosts {
     }
 
     fn groups(&self) -> Vec<String> {
-        self.hosts.iter().cloned().chain([self.ingress.to_string()]).collect()
+        self.hosts
+            .iter()
+            .cloned()
+            .chain([self.ingress.to_string()])
+            .collect()
     }
 }

@@ -40,8 +40,17 @@ pub struct OrderRecord {
 
 impl OrderRecord {
     pub fn new(namespace: &str, hosts: &BTreeSet<String>, time: Timestamp) -> Self {
-        let hosts = digest(Vec::from_iter(hosts.iter().map(String::as_str)).join(" ").as_bytes());
-        Self { time, namespace: namespace.to_owned(), hosts: format!("{hosts:.16}"), ..Self::default() }
+        let hosts = digest(
+            Vec::from_iter(hosts.iter().map(String::as_str))
+                .join(" ")
+                .as_bytes(),
+        );
+        Self {
+            time,
+            namespace: namespace.to_owned(),
+            hosts: format!("{hosts:.16}"),
+            ..Self::default()
+        }
     }
 }
 
@@ -49,7 +58,12 @@ impl OrderLedger {
     /// Until when an order has to wait, and why.
     pub fn delay(&self, order: &OrderRecord, is_renewal: bool) -> Option<(Timestamp, &'static str)> {
         // An entry from a leader whose clock was far ahead must not stop the renewals.
-        let newest = || self.0.iter().rev().filter(|entry| entry.time < order.time + WINDOW);
+        let newest = || {
+            self.0
+                .iter()
+                .rev()
+                .filter(|entry| entry.time < order.time + WINDOW)
+        };
         let same = || newest().filter(|entry| entry.hosts == order.hosts);
         let failures = same().take_while(|entry| !entry.has_succeeded).count();
         let (of_cluster, of_namespace) = if is_renewal { RENEWALS_MAX } else { ORDERS_MAX };
@@ -58,11 +72,20 @@ impl OrderLedger {
         let mut duplicates = same().filter_map(|entry| Some(entry.renewal?.min(entry.time + WEEK)));
         let delays = [
             (
-                same().next().filter(|_| failures > 0).map(|last| last.time + pause(failures)),
+                same()
+                    .next()
+                    .filter(|_| failures > 0)
+                    .map(|last| last.time + pause(failures)),
                 "the last order has failed",
             ),
-            (same().next().and_then(|last| last.retry), "the authority has asked for a pause"),
-            (duplicates.nth(DUPLICATES_MAX - 1), "these hosts have got too many certificates in a week"),
+            (
+                same().next().and_then(|last| last.retry),
+                "the authority has asked for a pause",
+            ),
+            (
+                duplicates.nth(DUPLICATES_MAX - 1),
+                "these hosts have got too many certificates in a week",
+            ),
             (
                 own.nth(of_namespace - 1).map(|entry| entry.time + WINDOW),
                 "this namespace has sent too many orders",
@@ -80,8 +103,10 @@ impl OrderLedger {
 
     /// Adds an order, or replaces the last one by its outcome.
     pub fn record(&mut self, order: &OrderRecord) {
-        self.0.pop_if(|last| last.time == order.time && last.hosts == order.hosts);
-        self.0.retain(|entry| entry.time.duration_since(order.time).abs() < WEEK);
+        self.0
+            .pop_if(|last| last.time == order.time && last.hosts == order.hosts);
+        self.0
+            .retain(|entry| entry.time.duration_since(order.time).abs() < WEEK);
         while self.0.len() >= ENTRIES_MAX {
             self.0.remove(self.dispensable(order.time));
         }
@@ -91,10 +116,18 @@ impl OrderLedger {
     /// The position of the oldest entry of the namespace that has the most. The entries of the current window still count.
     fn dispensable(&self, now: Timestamp) -> usize {
         let mut namespaces = BTreeMap::new();
-        for (at, entry) in self.0.iter().enumerate().filter(|(_, entry)| entry.time + WINDOW <= now) {
+        for (at, entry) in self
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| entry.time + WINDOW <= now)
+        {
             namespaces.entry(&entry.namespace).or_insert((0, at)).0 += 1;
         }
-        namespaces.into_values().max_by_key(|(count, _)| *count).map_or(0, |(_, at)| at)
+        namespaces
+            .into_values()
+            .max_by_key(|(count, _)| *count)
+            .map_or(0, |(_, at)| at)
     }
 }
 
@@ -114,7 +147,11 @@ mod tests {
     use super::*;
 
     fn order(namespace: &str, host: impl ToString, minute: i64) -> OrderRecord {
-        OrderRecord::new(namespace, &[host.to_string()].into(), Timestamp::from_second(minute * 60).unwrap())
+        OrderRecord::new(
+            namespace,
+            &[host.to_string()].into(),
+            Timestamp::from_second(minute * 60).unwrap(),
+        )
     }
 
     /// The minutes of the first orders for a host that is ordered as often as the ledger allows.
@@ -136,7 +173,10 @@ mod tests {
     #[test]
     fn orders_for_the_same_hosts_are_spaced() {
         assert_eq!(minutes(|_| ()), [0, 1, 6, 21, 81, 141]);
-        assert_eq!(minutes(|order| order.retry = Some(order.time + WINDOW)), [0, 180, 360, 540, 720, 900]);
+        assert_eq!(
+            minutes(|order| order.retry = Some(order.time + WINDOW)),
+            [0, 180, 360, 540, 720, 900]
+        );
         let issued = |due: SignedDuration| {
             minutes(|order| (order.has_succeeded, order.renewal) = (true, Some(order.time + due)))
         };
@@ -149,20 +189,29 @@ mod tests {
         let (mut ledger, mut host) = (OrderLedger::default(), 0);
         let mut sent = |namespace: &str, minute, is_renewal| {
             let first = host;
-            while ledger.delay(&order(namespace, host, minute), is_renewal).is_none() {
+            while ledger
+                .delay(&order(namespace, host, minute), is_renewal)
+                .is_none()
+            {
                 ledger.record(&order(namespace, host, minute));
                 host += 1;
             }
             host - first
         };
-        assert_eq!(["a", "b", "c", "d", "e"].map(|name| sent(name, 0, false)), [50, 50, 50, 50, 0]);
+        assert_eq!(
+            ["a", "b", "c", "d", "e"].map(|name| sent(name, 0, false)),
+            [50, 50, 50, 50, 0]
+        );
         assert_eq!(["a", "e"].map(|name| sent(name, 0, true)), [50, 30]);
         assert_eq!([179, 180].map(|minute| sent("a", minute, false)), [0, 50]);
     }
 
     #[test]
     fn a_namespace_cannot_make_the_ledger_forget_the_orders_of_another() {
-        let paused = OrderRecord { retry: Some(Timestamp::UNIX_EPOCH + WEEK), ..order("shop", "a", 0) };
+        let paused = OrderRecord {
+            retry: Some(Timestamp::UNIX_EPOCH + WEEK),
+            ..order("shop", "a", 0)
+        };
         let mut ledger = OrderLedger([vec![paused], vec![order("busy", "b", 1); ENTRIES_MAX - 1]].concat());
         ledger.record(&order("busy", "c", 600));
         assert!(ledger.delay(&order("shop", "a", 601), false).is_some());
@@ -171,11 +220,14 @@ mod tests {
     #[test]
     fn a_full_ledger_fits_into_a_secret() {
         let time = Some(Timestamp::MAX);
-        let mut ledger =
-            OrderLedger(vec![
-                OrderRecord { renewal: time, retry: time, ..order(&"n".repeat(63), "a", 0) };
-                ENTRIES_MAX
-            ]);
+        let mut ledger = OrderLedger(vec![
+            OrderRecord {
+                renewal: time,
+                retry: time,
+                ..order(&"n".repeat(63), "a", 0)
+            };
+            ENTRIES_MAX
+        ]);
         ledger.record(&order("shop", "b", 1));
         assert_eq!(ledger.0.len(), ENTRIES_MAX);
         assert!(serde_json::to_vec(&ledger).unwrap().len() < 600_000);

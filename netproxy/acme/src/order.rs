@@ -59,7 +59,11 @@ pub async fn account(
     if let Some(credentials) = credentials {
         return builder.from_credentials(serde_json::from_str(credentials)?).await;
     }
-    let new = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
+    let new = NewAccount {
+        contact: &[],
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
     let (account, created) = builder.create(&new, directory.to_owned(), None).await?;
     *credentials = Some(serde_json::to_string(&created)?);
     Ok(account)
@@ -74,12 +78,19 @@ pub async fn certificate(
     let identifiers = Vec::from_iter(hosts.iter().cloned().map(Identifier::Dns));
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
     let completing = async {
-        solver::publish(client, &challenges(&mut order).await?).await.map_err(Box::new)?;
+        solver::publish(client, &challenges(&mut order).await?)
+            .await
+            .map_err(Box::new)?;
         validate(&mut order).await?;
         let key = order.finalize().await?;
-        Ok(PemKeyPair { chain: order.poll_certificate(&POLLING).await?, key })
+        Ok(PemKeyPair {
+            chain: order.poll_certificate(&POLLING).await?,
+            key,
+        })
     };
-    let outcome = tokio::time::timeout(ORDER_MAX, completing).await.unwrap_or(Err(AcmeOrderError::Timeout));
+    let outcome = tokio::time::timeout(ORDER_MAX, completing)
+        .await
+        .unwrap_or(Err(AcmeOrderError::Timeout));
     solver::withdraw(client).await;
     // The next order refuses and deactivates an authorization that remains.
     let _ = tokio::time::timeout(CLEANUP_MAX, deactivate(&mut order)).await;
@@ -92,7 +103,9 @@ async fn challenges(order: &mut Order) -> Result<Vec<AcmeChallenge>, AcmeOrderEr
         if authorization.status == AuthorizationStatus::Valid {
             return Err(AcmeOrderError::Reused);
         }
-        let challenge = authorization.challenge(ChallengeType::Http01).ok_or(AcmeOrderError::NoChallenge)?;
+        let challenge = authorization
+            .challenge(ChallengeType::Http01)
+            .ok_or(AcmeOrderError::NoChallenge)?;
         open.push(AcmeChallenge {
             host: challenge.identifier().to_string(),
             token: challenge.token.clone(),
@@ -120,10 +133,15 @@ async fn validate(order: &mut Order) -> Result<(), AcmeOrderError> {
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         let state = authorization.refresh().await?;
-        if let Some(detail) =
-            state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone())
+        if let Some(detail) = state
+            .challenges
+            .iter()
+            .find_map(|challenge| challenge.error.as_ref()?.detail.clone())
         {
-            return Err(AcmeOrderError::Validation { host: state.identifier().to_string(), detail });
+            return Err(AcmeOrderError::Validation {
+                host: state.identifier().to_string(),
+                detail,
+            });
         }
     }
     Err(failure)

@@ -34,7 +34,10 @@ pub struct CertificatePlan {
 }
 
 pub fn plan(view: &SecretView<'_>, now: Timestamp) -> CertificatePlan {
-    let refused = |why: &str| CertificatePlan { refusal: Some(why.to_owned()), ..CertificatePlan::default() };
+    let refused = |why: &str| CertificatePlan {
+        refusal: Some(why.to_owned()),
+        ..CertificatePlan::default()
+    };
     if view.ingresses.iter().any(|ingress| ingress.uses_cert_manager) {
         return refused("an Ingress also asks cert-manager for it; remove one of the two annotations");
     }
@@ -50,17 +53,27 @@ pub fn plan(view: &SecretView<'_>, now: Timestamp) -> CertificatePlan {
         *directory == view.directory && hosts.is_subset(&certificate.hosts)
     });
     if hosts.len() > HOSTS_MAX {
-        refusal = Some(format!("it has more than {HOSTS_MAX} hosts; divide them between several Secrets"));
+        refusal = Some(format!(
+            "it has more than {HOSTS_MAX} hosts; divide them between several Secrets"
+        ));
     }
     // A refused host may be one that is not compiled yet, so an order without it would be wasted. But it must not let the
     // certificate of the other hosts expire.
     if refusal.is_some() {
-        hosts.retain(|host| stored.as_ref().is_some_and(|(certificate, _)| certificate.hosts.contains(host)));
+        hosts.retain(|host| {
+            stored
+                .as_ref()
+                .is_some_and(|(certificate, _)| certificate.hosts.contains(host))
+        });
     }
     if renewal.is_none_or(|renewal| now < renewal) && (is_current || refusal.is_some()) {
         hosts.clear();
     }
-    CertificatePlan { order: hosts, renewal, refusal }
+    CertificatePlan {
+        order: hosts,
+        renewal,
+        refusal,
+    }
 }
 
 /// The hosts that the certificate may have, and the first reason why another one is left out.
@@ -73,7 +86,9 @@ pub fn hosts(view: &SecretView<'_>) -> (BTreeSet<String>, Option<String>) {
         }
     }
     hosts.retain(|host| {
-        let Some(why) = obstacle(view, host) else { return true };
+        let Some(why) = obstacle(view, host) else {
+            return true;
+        };
         refusal.get_or_insert_with(|| format!("the host {host} {why}"));
         false
     });
@@ -82,10 +97,14 @@ pub fn hosts(view: &SecretView<'_>) -> (BTreeSet<String>, Option<String>) {
 
 fn requested<'a>(view: &SecretView<'_>, ingress: &'a Ingress) -> Result<&'a BTreeSet<String>, String> {
     if ingress.request.as_deref() != Some("true") {
-        return Err(format!("must have \"true\" or \"false\" in the annotation {ANNOTATION}"));
+        return Err(format!(
+            "must have \"true\" or \"false\" in the annotation {ANNOTATION}"
+        ));
     }
-    let hosts =
-        ingress.secrets.get(&view.key.name).filter(|hosts| !hosts.is_empty() && !view.key.name.is_empty());
+    let hosts = ingress
+        .secrets
+        .get(&view.key.name)
+        .filter(|hosts| !hosts.is_empty() && !view.key.name.is_empty());
     let hosts = hosts.ok_or("needs hosts and a secretName in each entry of spec.tls")?;
     if view.held.group(&ingress.metadata.key().to_string()).is_empty() {
         return Err("is not served by Kontiki; check its class and its other events".to_owned());
@@ -101,13 +120,20 @@ fn obstacle(view: &SecretView<'_>, host: &str) -> Option<&'static str> {
     }
     let mut holders = view.held.group(host);
     holders.extend(
-        host.split_once('.').into_iter().flat_map(|(_, domain)| view.held.group(&format!("*.{domain}"))),
+        host.split_once('.')
+            .into_iter()
+            .flat_map(|(_, domain)| view.held.group(&format!("*.{domain}"))),
     );
     // Two namespaces that name a host at the same time both hold it for a moment.
-    if holders.iter().any(|holder| holder.ingress.namespace != view.key.namespace) {
+    if holders
+        .iter()
+        .any(|holder| holder.ingress.namespace != view.key.namespace)
+    {
         return Some("belongs to another namespace; choose another host");
     }
-    holders.is_empty().then_some("has no rule in this namespace; add one, or remove the host from spec.tls")
+    holders
+        .is_empty()
+        .then_some("has no rule in this namespace; add one, or remove the host from spec.tls")
 }
 
 #[cfg(test)]

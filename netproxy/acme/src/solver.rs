@@ -18,8 +18,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Replaces the open challenges, and waits until the proxies answer. A failed validation counts against a rate limit.
 pub async fn publish(client: &Client, open: &[AcmeChallenge]) -> Result<(), kube::Error> {
-    client.apply(&SECRETS, (INGRESS_NAMESPACE, SECRET), "kontiki-acme", &challenges::secret(open)).await?;
-    let Some(challenge) = open.first() else { return Ok(()) };
+    client
+        .apply(
+            &SECRETS,
+            (INGRESS_NAMESPACE, SECRET),
+            "kontiki-acme",
+            &challenges::secret(open),
+        )
+        .await?;
+    let Some(challenge) = open.first() else {
+        return Ok(());
+    };
     let waiting = async {
         // The first pause is for nodes that no probe reaches, such as the holder of an address from the pool.
         tokio::time::sleep(PAUSE).await;
@@ -38,7 +47,9 @@ pub async fn publish(client: &Client, open: &[AcmeChallenge]) -> Result<(), kube
 
 /// Removes the challenges. If that fails, the next order replaces them.
 pub async fn withdraw(client: &Client) {
-    if let Err(error) = client.delete(&SECRETS, INGRESS_NAMESPACE, SECRET, &DeleteOptions::default()).await
+    if let Err(error) = client
+        .delete(&SECRETS, INGRESS_NAMESPACE, SECRET, &DeleteOptions::default())
+        .await
         && !failure::is_not_found(&error)
     {
         tracing::debug!(%error, "failed to remove the ACME challenges");
@@ -48,8 +59,10 @@ pub async fn withdraw(client: &Client) {
 /// Succeeds if all addresses of the Ingresses answer. The host is not resolved, because a user could point it anywhere.
 async fn probe(client: &Client, challenge: &AcmeChallenge) -> Option<()> {
     let entrance: UntypedObject = client.get(&SERVICES, INGRESS_NAMESPACE, "ingress").await.ok()?;
-    let http =
-        reqwest::Client::builder().no_proxy().tls_certs_only([]).redirect(reqwest::redirect::Policy::none());
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .redirect(reqwest::redirect::Policy::none());
     let http = http.timeout(PROBE_MAX).build().ok()?;
     let mut requests = Vec::new();
     for entry in items(&entrance.status["loadBalancer"]["ingress"]) {
@@ -59,6 +72,9 @@ async fn probe(client: &Client, challenge: &AcmeChallenge) -> Option<()> {
         requests.push(async move { request.send().await.ok()?.chunk().await.ok()? });
     }
     let bodies = join_all(requests).await;
-    (!bodies.is_empty() && bodies.iter().all(|body| body.as_deref() == Some(challenge.answer.as_bytes())))
-        .then_some(())
+    (!bodies.is_empty()
+        && bodies
+            .iter()
+            .all(|body| body.as_deref() == Some(challenge.answer.as_bytes())))
+    .then_some(())
 }

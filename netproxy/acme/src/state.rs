@@ -30,16 +30,27 @@ impl AcmeState {
         let secret = read_secret(client, &key).await;
         let secret =
             secret.map_err(|error| format!("cannot read the Secret {key}: {}", failure::message(&error)))?;
-        let Some(secret) = secret else { return Ok(Self::default()) };
-        let bytes = secret.data.get(KEY).and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
+        let Some(secret) = secret else {
+            return Ok(Self::default());
+        };
+        let bytes = secret
+            .data
+            .get(KEY)
+            .and_then(|text| STANDARD.decode(text).ok())
+            .unwrap_or_default();
         serde_json::from_slice(&bytes)
             .map_err(|_| format!("the Secret {key} is damaged; delete it to get a new account"))
     }
 
     pub async fn save(&self, client: &Client, directory: &str) -> Result<(), String> {
-        let (key, encoded) = (key(directory), STANDARD.encode(serde_json::to_vec(self).expect("plain data")));
+        let (key, encoded) = (
+            key(directory),
+            STANDARD.encode(serde_json::to_vec(self).expect("plain data")),
+        );
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": key.name}, "data": {KEY: encoded}});
-        let applied = client.apply(&SECRETS, (NAMESPACE, &key.name), "kontiki-acme", &secret).await;
+        let applied = client
+            .apply(&SECRETS, (NAMESPACE, &key.name), "kontiki-acme", &secret)
+            .await;
         applied
             .map(drop)
             .map_err(|error| format!("cannot write the Secret {key}: {}", failure::message(&error)))
@@ -58,5 +69,8 @@ pub async fn read_secret(client: &Client, key: &ObjectKey) -> Result<Option<Unty
 }
 
 fn key(directory: &str) -> ObjectKey {
-    ObjectKey::new(NAMESPACE, format!("kontiki-acme-{:.12}", digest(directory.as_bytes())))
+    ObjectKey::new(
+        NAMESPACE,
+        format!("kontiki-acme-{:.12}", digest(directory.as_bytes())),
+    )
 }

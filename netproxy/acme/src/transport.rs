@@ -40,7 +40,10 @@ impl AcmeTransport {
             .only_https()
             .apply(builder)
             .map_err(|error| error.to_string())?;
-        Ok(Self { client: builder.build().map_err(|error| causes(&error))?, retry: Arc::default() })
+        Ok(Self {
+            client: builder.build().map_err(|error| causes(&error))?,
+            retry: Arc::default(),
+        })
     }
 
     /// The time that the authority has named with a refusal.
@@ -56,7 +59,10 @@ impl AcmeTransport {
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let request = reqwest::Request::try_from(request)?;
         let response = Response::<reqwest::Body>::from(self.client.execute(request).await?);
-        let header = response.headers().get(RETRY_AFTER).filter(|_| !response.status().is_success());
+        let header = response
+            .headers()
+            .get(RETRY_AFTER)
+            .filter(|_| !response.status().is_success());
         if let Some(time) = header.and_then(|header| retry_time(header.to_str().ok()?, Timestamp::now())) {
             self.retry.get_or_init(|| time);
         }
@@ -87,7 +93,9 @@ pub fn causes(error: &(dyn Error + 'static)) -> String {
 fn retry_time(header: &str, now: Timestamp) -> Option<Timestamp> {
     let time = match header.parse::<u32>() {
         Ok(seconds) => now + SignedDuration::from_secs(seconds.into()),
-        Err(_) => jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(header).ok()?,
+        Err(_) => jiff::fmt::rfc2822::DateTimeParser::new()
+            .parse_timestamp(header)
+            .ok()?,
     };
     Some(time.min(now + WEEK))
 }
@@ -102,25 +110,49 @@ mod tests {
     fn a_pause_has_seconds_or_a_date_and_lasts_a_week_at_most() {
         let seconds = |header| retry_time(header, Timestamp::UNIX_EPOCH).map(Timestamp::as_second);
         let headers = ["90", "Thu, 01 Jan 1970 01:00:00 GMT", "4000000000", "soon"];
-        assert_eq!(headers.map(seconds), [Some(90), Some(3600), Some(WEEK.as_secs()), None]);
+        assert_eq!(
+            headers.map(seconds),
+            [Some(90), Some(3600), Some(WEEK.as_secs()), None]
+        );
     }
 
     #[tokio::test]
     async fn only_a_refusal_asks_for_a_pause_and_responses_are_limited() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-        let transport = AcmeTransport { client, retry: Arc::default() };
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_certs_only([])
+            .build()
+            .unwrap();
+        let transport = AcmeTransport {
+            client,
+            retry: Arc::default(),
+        };
         for (status, size) in [(200, RESPONSE_BYTES_MAX + 1), (429, 2)] {
             let serving = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
                 let head = format!("HTTP/1.0 {status} X\r\nretry-after: 60\r\n\r\n");
-                stream.write_all((head + &" ".repeat(size)).as_bytes()).await.unwrap();
+                stream
+                    .write_all((head + &" ".repeat(size)).as_bytes())
+                    .await
+                    .unwrap();
             };
             let request = Request::get(format!("http://{}", listener.local_addr().unwrap()))
                 .body(BodyWrapper::default());
-            let asking = async { transport.request(request.unwrap()).await.unwrap().body.into_bytes().await };
-            assert_eq!(tokio::join!(serving, asking).1.is_ok(), size <= RESPONSE_BYTES_MAX);
+            let asking = async {
+                transport
+                    .request(request.unwrap())
+                    .await
+                    .unwrap()
+                    .body
+                    .into_bytes()
+                    .await
+            };
+            assert_eq!(
+                tokio::join!(serving, asking).1.is_ok(),
+                size <= RESPONSE_BYTES_MAX
+            );
             assert_eq!(transport.retry().is_some(), status == 429);
         }
     }

@@ -207,8 +207,14 @@ pub struct BackendConfig {
 impl RouteMatch {
     /// The sources of its patterns.
     pub fn patterns(&self) -> impl Iterator<Item = &String> {
-        let pairs = self.headers.iter().chain(&self.query).filter(|pair| pair.is_pattern);
-        pairs.map(|pair| &pair.value).chain(self.pattern.iter().map(|(source, _)| source))
+        let pairs = self
+            .headers
+            .iter()
+            .chain(&self.query)
+            .filter(|pair| pair.is_pattern);
+        pairs
+            .map(|pair| &pair.value)
+            .chain(self.pattern.iter().map(|(source, _)| source))
     }
 }
 
@@ -216,8 +222,14 @@ impl RouteRule {
     /// Whether a node that ignores unknown fields would send requests that must not be sent.
     pub fn needs_this_version(&self) -> bool {
         self.is_closed
-            || self.matches.iter().any(|wanted| wanted.patterns().next().is_some())
-            || self.backends.iter().any(|backend| backend.tls.is_some() || backend.external.is_some())
+            || self
+                .matches
+                .iter()
+                .any(|wanted| wanted.patterns().next().is_some())
+            || self
+                .backends
+                .iter()
+                .any(|backend| backend.tls.is_some() || backend.external.is_some())
     }
 
     /// Hides the backends from nodes of earlier versions. These still select the rule, so that no wider one takes its requests,
@@ -225,7 +237,10 @@ impl RouteRule {
     pub fn withhold(&mut self) {
         let backends = std::mem::replace(
             &mut self.backends,
-            vec![BackendConfig { weight: 1, ..BackendConfig::default() }],
+            vec![BackendConfig {
+                weight: 1,
+                ..BackendConfig::default()
+            }],
         );
         self.withheld.get_or_insert(backends);
     }
@@ -233,9 +248,15 @@ impl RouteRule {
 
 impl CompiledConfig {
     pub fn of(object: &UntypedObject) -> Self {
-        let age =
-            format!("{} {}", object.metadata.creation_timestamp.unwrap_or_default(), object.metadata.key());
-        Self { age, ..Self::default() }
+        let age = format!(
+            "{} {}",
+            object.metadata.creation_timestamp.unwrap_or_default(),
+            object.metadata.key()
+        );
+        Self {
+            age,
+            ..Self::default()
+        }
     }
 
     /// The namespace of its object.
@@ -246,15 +267,25 @@ impl CompiledConfig {
     /// The number of entries that its rules take in the table of a proxy: one for each listener, host and match.
     pub fn matches(&self) -> usize {
         let of_route = |route: &RouteConfig| {
-            route.places.len().saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
+            route
+                .places
+                .len()
+                .saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
         };
-        self.routes.iter().chain(&self.streams).map(of_route).fold(0, usize::saturating_add)
+        self.routes
+            .iter()
+            .chain(&self.streams)
+            .map(of_route)
+            .fold(0, usize::saturating_add)
     }
 
     /// Makes all rules answer 503.
     pub fn closed(mut self) -> Self {
         for rule in self.routes.iter_mut().flat_map(|route| &mut route.rules) {
-            let backends = vec![BackendConfig { weight: 1, ..BackendConfig::default() }];
+            let backends = vec![BackendConfig {
+                weight: 1,
+                ..BackendConfig::default()
+            }];
             *rule = RouteRule {
                 matches: std::mem::take(&mut rule.matches),
                 backends,
@@ -262,7 +293,12 @@ impl CompiledConfig {
                 ..RouteRule::default()
             };
         }
-        Self { streams: Vec::new(), policy: IngressPolicy::default(), is_unprotected: false, ..self }
+        Self {
+            streams: Vec::new(),
+            policy: IngressPolicy::default(),
+            is_unprotected: false,
+            ..self
+        }
     }
 
     pub fn encode(&self) -> String {

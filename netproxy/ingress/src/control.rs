@@ -72,7 +72,11 @@ pub fn ingress_class() -> Value {
 
 /// Runs the controller until `stop`. It must run only once in a cluster.
 pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(stop.clone().run_until_cancelled_owned(run(client, stop)).map(drop))
+    Box::pin(
+        stop.clone()
+            .run_until_cancelled_owned(run(client, stop))
+            .map(drop),
+    )
 }
 
 /// Deletes the entrances and the IngressClass, so that another controller can have their ports. The objects that were served
@@ -82,15 +86,19 @@ pub async fn remove(client: Client, stop: CancellationToken) {
         tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying");
         tokio::time::sleep(RETRY).await;
     }
-    for (resource, name) in [(NAMESPACES, INGRESS_NAMESPACE), (PlanInputKind::IngressClass.resource(), CLASS)]
-    {
+    for (resource, name) in [
+        (NAMESPACES, INGRESS_NAMESPACE),
+        (PlanInputKind::IngressClass.resource(), CLASS),
+    ] {
         while let Err(error) = write::delete(&client, &resource, name).await {
             tracing::debug!(%error, name, "failed to delete an object of the ingress controller, retrying");
             tokio::time::sleep(RETRY).await;
         }
     }
-    let (recorder, mut pause) =
-        (EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop), RETRY);
+    let (recorder, mut pause) = (
+        EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop),
+        RETRY,
+    );
     while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
         tokio::time::sleep(pause).await;
@@ -112,7 +120,10 @@ async fn remove_class_of_k3s(client: &Client) -> Result<(), kube::Error> {
 
 /// The Ingress of a stored configuration, and its hosts that no other namespace has.
 pub fn held_hosts(secret: &UntypedObject) -> Option<(ObjectKey, BTreeSet<String>)> {
-    Some((ingress_of(&secret.metadata)?, claims::held(&CompiledConfig::decode(secret)?)))
+    Some((
+        ingress_of(&secret.metadata)?,
+        claims::held(&CompiledConfig::decode(secret)?),
+    ))
 }
 
 /// What the metadata of a stored configuration says about an Ingress.
@@ -144,7 +155,11 @@ pub async fn compiled(client: &Client) -> Result<Vec<CompiledIngress>, kube::Err
 }
 
 fn ingress_of(secret: &ObjectMetadata) -> Option<ObjectKey> {
-    let (namespace, name) = secret.annotations.get(SOURCE)?.strip_prefix("Ingress/")?.split_once('/')?;
+    let (namespace, name) = secret
+        .annotations
+        .get(SOURCE)?
+        .strip_prefix("Ingress/")?
+        .split_once('/')?;
     Some(ObjectKey::new(namespace, name))
 }
 
@@ -172,10 +187,17 @@ async fn run(client: Client, stop: CancellationToken) {
     .await;
     let queue = WorkQueue::with_retry_max(RETRY * 5);
     let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop.clone());
-    let undefined = PlanInputKind::OPTIONAL.map(|kind| (kind, AtomicBool::new(false))).into();
+    let undefined = PlanInputKind::OPTIONAL
+        .map(|kind| (kind, AtomicBool::new(false)))
+        .into();
     let (planner, turns) = (Arc::new(IngressPlanner::new(&queue)), FairSemaphore::new(1, 1));
-    let controller =
-        Arc::new(IngressController { client: client.clone(), recorder, planner, turns, undefined });
+    let controller = Arc::new(IngressController {
+        client: client.clone(),
+        recorder,
+        planner,
+        turns,
+        undefined,
+    });
     let follow = |kind: PlanInputKind| {
         controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone())
     };
@@ -252,7 +274,12 @@ impl IngressController {
         if !cause.was_compiled && !has_addresses(object) {
             return Ok(());
         }
-        let ObjectMetadata { namespace, name, resource_version, .. } = &object.metadata;
+        let ObjectMetadata {
+            namespace,
+            name,
+            resource_version,
+            ..
+        } = &object.metadata;
         let whole: Value = self.client.get(&kind.resource(), namespace, name).await?;
         // A later version may have a class of Kontiki again. If it has not, its plan comes here too.
         if whole["metadata"]["resourceVersion"] != *resource_version {
@@ -263,7 +290,12 @@ impl IngressController {
 
     /// Removes [`NOT_SERVED_SINCE`] from an Ingress that Kontiki or another controller serves again.
     async fn unmark(&self, plan: &plan::ConfigPlan, ingress: &UntypedObject) -> Result<(), kube::Error> {
-        let ObjectMetadata { namespace, name, annotations, .. } = &ingress.metadata;
+        let ObjectMetadata {
+            namespace,
+            name,
+            annotations,
+            ..
+        } = &ingress.metadata;
         if !annotations.contains_key(NOT_SERVED_SINCE) || (plan.disowned.is_some() && !has_addresses(ingress))
         {
             return Ok(());
@@ -272,17 +304,32 @@ impl IngressController {
         let patch =
             json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
         let resource = PlanInputKind::Ingress.resource();
-        self.client.patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch).await.map(drop)
+        self.client
+            .patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch)
+            .await
+            .map(drop)
     }
 
     async fn plan(&self, queued: &ObjectKey) -> Option<ObjectPlan> {
-        let turn = self.turns.take(&queued.namespace.as_str().into(), [0; 4].into()).await;
+        let turn = self
+            .turns
+            .take(&queued.namespace.as_str().into(), [0; 4].into())
+            .await;
         let is_filled = |(kind, cache): (&PlanInputKind, &Cache<CachedObject>)| {
             cache.synced().now_or_never().map(|()| *kind)
         };
-        let undefined = self.undefined.iter().filter(|(_, is)| is.load(SeqCst)).map(|(kind, _)| *kind);
-        let filled: Vec<PlanInputKind> =
-            self.planner.caches.iter().filter_map(is_filled).chain(undefined).collect();
+        let undefined = self
+            .undefined
+            .iter()
+            .filter(|(_, is)| is.load(SeqCst))
+            .map(|(kind, _)| *kind);
+        let filled: Vec<PlanInputKind> = self
+            .planner
+            .caches
+            .iter()
+            .filter_map(is_filled)
+            .chain(undefined)
+            .collect();
         let (planner, queued) = (self.planner.clone(), queued.clone());
         let planning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -297,7 +344,9 @@ impl IngressController {
 
 /// Whether the status of an Ingress or a Gateway has addresses.
 fn has_addresses(UntypedObject { status, .. }: &UntypedObject) -> bool {
-    [&status["loadBalancer"]["ingress"], &status["addresses"]].iter().any(|list| !items(list).is_empty())
+    [&status["loadBalancer"]["ingress"], &status["addresses"]]
+        .iter()
+        .any(|list| !items(list).is_empty())
 }
 
 impl Reconcile for IngressController {
@@ -306,7 +355,14 @@ impl Reconcile for IngressController {
     }
 
     async fn reconcile(&self, queued: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(ObjectPlan { kind, name, plan, present, is_complete, lacks_room }) = self.plan(queued).await
+        let Some(ObjectPlan {
+            kind,
+            name,
+            plan,
+            present,
+            is_complete,
+            lacks_room,
+        }) = self.plan(queued).await
         else {
             return Ok(Action::AwaitChange);
         };
@@ -314,13 +370,24 @@ impl Reconcile for IngressController {
             return Ok(Action::Retry);
         }
         let (source, resource) = (queued.name.clone(), kind.resource());
-        let [object, entrance, config] =
-            present.each_ref().map(|found| found.as_deref().map(std::ops::Deref::deref));
-        let writer = PlanWriter { client: &self.client, name: &name, source: &source };
-        let written = writer.entrance(&plan, entrance).await.and(writer.config(&plan, config).await);
+        let [object, entrance, config] = present
+            .each_ref()
+            .map(|found| found.as_deref().map(std::ops::Deref::deref));
+        let writer = PlanWriter {
+            client: &self.client,
+            name: &name,
+            source: &source,
+        };
+        let written = writer
+            .entrance(&plan, entrance)
+            .await
+            .and(writer.config(&plan, config).await);
         if let Some(object) = object {
             // The namespace is missing until the first entrance is created.
-            let refused = written.as_ref().err().filter(|error| !failure::is_not_found(error));
+            let refused = written
+                .as_ref()
+                .err()
+                .filter(|error| !failure::is_not_found(error));
             for (reason, message) in plan
                 .warnings
                 .iter()
@@ -335,13 +402,27 @@ impl Reconcile for IngressController {
                 );
             }
             if let Some(why) = &plan.disowned {
-                self.withdraw(kind, object, WithdrawalCause { why, was_compiled: config.is_some() }).await?;
+                self.withdraw(
+                    kind,
+                    object,
+                    WithdrawalCause {
+                        why,
+                        was_compiled: config.is_some(),
+                    },
+                )
+                .await?;
             }
             writer.status(&plan, &resource, object).await?;
             if kind == PlanInputKind::Ingress {
                 self.unmark(&plan, object).await?;
             }
         }
-        written.map(|()| if lacks_room { Action::RequeueAfter(CROWDED_RETRY) } else { Action::AwaitChange })
+        written.map(|()| {
+            if lacks_room {
+                Action::RequeueAfter(CROWDED_RETRY)
+            } else {
+                Action::AwaitChange
+            }
+        })
     }
 }

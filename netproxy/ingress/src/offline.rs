@@ -81,37 +81,56 @@ impl OfflineIngress {
         let filled: Vec<PlanInputKind> = self.planner.caches.keys().copied().collect();
         while self.queue.depth() > 0 {
             let key = self.queue.next().now_or_never().expect("a key is due");
-            let ObjectPlan { name, plan, present: [.., old], .. } =
-                self.planner.plan(&key, &filled).expect("a kind with plans");
+            let ObjectPlan {
+                name,
+                plan,
+                present: [.., old],
+                ..
+            } = self.planner.plan(&key, &filled).expect("a kind with plans");
             if !plan.keeps_config {
                 self.store(&name, old.as_deref(), plan.config.as_ref());
             }
-            self.outcomes
-                .insert(key.name.clone(), ReportedStatus { status: plan.status, warnings: plan.warnings });
+            self.outcomes.insert(
+                key.name.clone(),
+                ReportedStatus {
+                    status: plan.status,
+                    warnings: plan.warnings,
+                },
+            );
             self.plans += 1;
             self.queue.done(&key);
         }
-        let sizes = self.planner.caches[&PlanInputKind::CompiledConfig].all().into_iter().map(|secret| {
-            let config = CompiledConfig::decode(&secret).expect("it was read before");
-            (
-                config.matches(),
-                config
-                    .certificates
-                    .iter()
-                    .map(|certificate| certificate.hosts.len() + certificate.names.len())
-                    .sum::<usize>(),
-            )
-        });
-        assert_eq!(self.table.size(), sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)));
+        let sizes = self.planner.caches[&PlanInputKind::CompiledConfig]
+            .all()
+            .into_iter()
+            .map(|secret| {
+                let config = CompiledConfig::decode(&secret).expect("it was read before");
+                (
+                    config.matches(),
+                    config
+                        .certificates
+                        .iter()
+                        .map(|certificate| certificate.hosts.len() + certificate.names.len())
+                        .sum::<usize>(),
+                )
+            });
+        assert_eq!(
+            self.table.size(),
+            sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
+        );
     }
 
     /// The Service that a request to the entrance of the Ingresses goes to, as `NAMESPACE/NAME`. A request that exceeds its
     /// budget has none.
     pub fn backend(&self, host: &str, path: &str) -> Option<String> {
         let (request, ()) = http::Request::get(path).body(()).ok()?.into_parts();
-        let (address, mut budget) = ((INGRESS.to_owned(), 80), MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1));
-        let found =
-            self.table.with_hosts(&address, host, |hosts| table::select(hosts, path, &request, &mut budget));
+        let (address, mut budget) = (
+            (INGRESS.to_owned(), 80),
+            MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1),
+        );
+        let found = self.table.with_hosts(&address, host, |hosts| {
+            table::select(hosts, path, &request, &mut budget)
+        });
         let (rule, _) = found.ok()??;
         Some(rule.backends.first()?.config.service.clone())
     }
@@ -128,7 +147,9 @@ impl OfflineIngress {
         if encoded.as_ref() == old.and_then(|secret| secret.data.get(KEY)) {
             return;
         }
-        let old = old.and_then(|secret| CompiledConfig::decode(secret)).unwrap_or_default();
+        let old = old
+            .and_then(|secret| CompiledConfig::decode(secret))
+            .unwrap_or_default();
         let metadata = ObjectMetadata {
             namespace: INGRESS_NAMESPACE.to_owned(),
             name: name.to_owned(),
@@ -138,19 +159,27 @@ impl OfflineIngress {
             self.table.replace(name, &old, CompiledConfig::default());
             return self.planner.caches[&PlanInputKind::CompiledConfig].remove(&metadata.key());
         };
-        assert!(encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX, "a part fits into a Secret");
+        assert!(
+            encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX,
+            "a part fits into a Secret"
+        );
         let secret = UntypedObject {
             metadata,
             data: BTreeMap::from([(KEY.to_owned(), encoded)]),
             ..UntypedObject::default()
         };
         let read = CompiledConfig::decode(&secret).expect("a part can be read back");
-        assert!(read.encode() == secret.data[KEY], "a part is read as it was written");
+        assert!(
+            read.encode() == secret.data[KEY],
+            "a part is read as it was written"
+        );
         self.table.replace(name, &old, read);
         self.insert(PlanInputKind::CompiledConfig, secret);
     }
 }
 
 fn kind(name: &str) -> PlanInputKind {
-    PlanInputKind::all().find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
+    PlanInputKind::all()
+        .find(|kind| kind.resource().kind == name)
+        .expect("a kind that the controller reads")
 }

@@ -34,7 +34,10 @@ impl<'a> PasswordHash<'a> {
                 .filter(|bytes| bytes.len() >= SHA1_OUTPUT_LEN)
                 .map(Self::Sha1);
         }
-        if let Some(magic) = ["$apr1$", "$1$"].into_iter().find(|magic| text.starts_with(magic)) {
+        if let Some(magic) = ["$apr1$", "$1$"]
+            .into_iter()
+            .find(|magic| text.starts_with(magic))
+        {
             let (salt, sum) = text[magic.len()..].split_once('$')?;
             return (salt.len() <= 8 && sum.len() == 22).then_some(Self::Md5 { magic, salt, sum });
         }
@@ -47,11 +50,15 @@ impl<'a> PasswordHash<'a> {
             Self::Plain(known) => are_equal(known.as_bytes(), password),
             Self::Sha1(bytes) => {
                 let (sum, salt) = bytes.split_at(SHA1_OUTPUT_LEN);
-                are_equal(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(), sum)
+                are_equal(
+                    digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(),
+                    sum,
+                )
             }
-            Self::Md5 { magic, salt, sum } => {
-                are_equal(&md5_crypt(password, magic.as_bytes(), salt.as_bytes()), sum.as_bytes())
-            }
+            Self::Md5 { magic, salt, sum } => are_equal(
+                &md5_crypt(password, magic.as_bytes(), salt.as_bytes()),
+                sum.as_bytes(),
+            ),
             Self::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
         }
     }
@@ -61,17 +68,30 @@ impl<'a> PasswordHash<'a> {
 fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> Vec<u8> {
     const DIGITS: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let mut first = [password, magic, salt].concat();
-    first.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
-    let bits = (0..usize::BITS).map(|shift| password.len() >> shift).take_while(|rest| *rest > 0);
+    first.extend(
+        Md5::digest([password, salt, password].concat())
+            .iter()
+            .cycle()
+            .take(password.len()),
+    );
+    let bits = (0..usize::BITS)
+        .map(|shift| password.len() >> shift)
+        .take_while(|rest| *rest > 0);
     first.extend(bits.map(|rest| if rest % 2 == 1 { 0 } else { password[0] }));
     let mut sum = Md5::digest(first);
     for round in 0..1000 {
-        let (front, back) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
+        let (front, back) = if round % 2 == 1 {
+            (password, &sum[..])
+        } else {
+            (&sum[..], password)
+        };
         let [salt, password] =
             [(salt, 3), (password, 7)].map(|(part, each)| if round % each == 0 { &[] } else { part });
         sum = Md5::digest([front, salt, password, back].concat());
     }
     let order = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
     let number = u128::from_le_bytes(order.map(|at: usize| sum[at]));
-    (0..22).map(|digit| DIGITS[(number >> (6 * digit)) as usize % 64]).collect()
+    (0..22)
+        .map(|digit| DIGITS[(number >> (6 * digit)) as usize % 64])
+        .collect()
 }

@@ -84,9 +84,12 @@ pub fn serve(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (proxy, mut serving) =
-            (Arc::new(IngressProxy::new(Arc::default(), options.logs_requests)), ProxyTasks::default());
-        stop.run_until_cancelled(run(client, options, &proxy, &mut serving)).await;
+        let (proxy, mut serving) = (
+            Arc::new(IngressProxy::new(Arc::default(), options.logs_requests)),
+            ProxyTasks::default(),
+        );
+        stop.run_until_cancelled(run(client, options, &proxy, &mut serving))
+            .await;
         proxy.drain.run(serving.listeners, drain::DRAIN_MAX).await;
         drop(serving.workers);
     })
@@ -105,14 +108,19 @@ async fn run(
     caches.changed().await;
     let workers = serving.workers.insert(start_workers().await);
     let (counted, configured, located) = (proxy.clone(), proxy.clone(), proxy.clone());
-    options.metrics.include(Box::new(move |out| counted.counts.write(out)));
+    options
+        .metrics
+        .include(Box::new(move |out| counted.counts.write(out)));
     let loader = Arc::new(ConfigLoader::default());
     let loading = loader.clone();
-    caches.follow::<UntypedObject>(WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
-        configured.challenges.on_change(change);
-        loading.on_change(change);
-        false
-    });
+    caches.follow::<UntypedObject>(
+        WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
+        move |change| {
+            configured.challenges.on_change(change);
+            loading.on_change(change);
+            false
+        },
+    );
     caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         located.endpoints.replace(
             change.old.map(Arc::as_ref),
@@ -126,13 +134,18 @@ async fn run(
     let _loading = AbortOnDropHandle::new(tokio::spawn(loader.run(proxy.table.clone())));
     let (open, mut sweeps) = (&mut serving.listeners, tokio::time::interval(pool::SWEEP));
     loop {
-        let wanted: BTreeSet<(u16, ListenerAddress)> =
-            entrances.all().iter().flat_map(|service| listener_addresses(service)).collect();
+        let wanted: BTreeSet<(u16, ListenerAddress)> = entrances
+            .all()
+            .iter()
+            .flat_map(|service| listener_addresses(service))
+            .collect();
         // A task that has ended with a panic starts again.
         open.retain(|address, task| wanted.contains(address) && !task.is_finished());
         for (node_port, address) in wanted {
-            let (shared, entry) =
-                ((proxy.clone(), workers.clone()), open.entry((node_port, address.clone())));
+            let (shared, entry) = (
+                (proxy.clone(), workers.clone()),
+                open.entry((node_port, address.clone())),
+            );
             let ranges = options.node_ports.clone();
             let serving =
                 async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };
@@ -173,10 +186,15 @@ async fn start_workers() -> Arc<ProxyWorkers> {
 
 /// The ports of an entrance with their node ports.
 fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
-    let ports = items(&service.spec["ports"]).iter().filter(|_| service.spec["selector"].is_null());
+    let ports = items(&service.spec["ports"])
+        .iter()
+        .filter(|_| service.spec["selector"].is_null());
     ports
         .filter_map(|entry| {
-            Some((port(&entry["nodePort"])?, (service.metadata.name.clone(), port(&entry["port"])?)))
+            Some((
+                port(&entry["nodePort"])?,
+                (service.metadata.name.clone(), port(&entry["port"])?),
+            ))
         })
         .collect()
 }

@@ -23,16 +23,19 @@ const EXPANDED_BYTES_MAX: usize = 200 << 10;
 /// Checks that a template is fit for a URL, and has only known variables.
 pub fn checked(template: &str) -> Result<String, String> {
     if template.len() > BYTES_MAX || template.matches('$').count() > VARIABLES_MAX {
-        return Err(format!("use at most {BYTES_MAX} bytes and {VARIABLES_MAX} variables"));
+        return Err(format!(
+            "use at most {BYTES_MAX} bytes and {VARIABLES_MAX} variables"
+        ));
     }
     if !template.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("write spaces and characters outside ASCII as %XX".to_owned());
     }
     let mut names = template.split('$').skip(1).map(|piece| variable(piece).0);
     match names.find(|name| !VARIABLES.contains(name) && name.parse::<u8>().is_err()) {
-        Some(name) => {
-            Err(format!("the variable ${name} is unknown; there are $1 to $9, ${}", VARIABLES.join(", $")))
-        }
+        Some(name) => Err(format!(
+            "the variable ${name} is unknown; there are $1 to $9, ${}",
+            VARIABLES.join(", $")
+        )),
         None => Ok(template.to_owned()),
     }
 }
@@ -68,7 +71,11 @@ fn variable(piece: &str) -> (&str, &str) {
     }
     match piece.starts_with(|first: char| first.is_ascii_digit()) {
         true => piece.split_at(1),
-        false => piece
-            .split_at(piece.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count()),
+        false => piece.split_at(
+            piece
+                .bytes()
+                .take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+                .count(),
+        ),
     }
 }

@@ -44,10 +44,11 @@ pub struct ServiceExposures {
 
 impl ServiceExposures {
     pub fn set(&self, id: &ServiceId, exposure: ServiceExposure) {
-        self.announced.send_if_modified(|all| match exposure.announced.is_empty() {
-            true => all.remove(id).is_some(),
-            false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
-        });
+        self.announced
+            .send_if_modified(|all| match exposure.announced.is_empty() {
+                true => all.remove(id).is_some(),
+                false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
+            });
     }
 }
 
@@ -110,7 +111,10 @@ impl Announcer<'_> {
         let mut ticks = tokio::time::interval(HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_stale, mut packet) = (true, [0; 1]);
-        let (family, mut table) = (IpFamily::of(self.own), TableMonitor::of(TABLE, IpFamily::of(self.own)));
+        let (family, mut table) = (
+            IpFamily::of(self.own),
+            TableMonitor::of(TABLE, IpFamily::of(self.own)),
+        );
         loop {
             tokio::select! {
                 () = caches.changed() => is_stale = true,
@@ -142,13 +146,20 @@ impl Announcer<'_> {
         exposed: &BTreeMap<ServiceId, ServiceExposure>,
         nodes: &[Arc<Node>],
     ) -> io::Result<String> {
-        let (mut former, heard) = (std::mem::take(&mut self.candidacies), std::mem::take(&mut self.heard));
+        let (mut former, heard) = (
+            std::mem::take(&mut self.candidacies),
+            std::mem::take(&mut self.heard),
+        );
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
         // Services that share an address have their backends on the same nodes. The last one counts, in all versions.
         let mut planned = BTreeSet::new();
         for exposure in exposed.values().rev() {
-            for address in exposure.announced.iter().filter(|address| planned.insert(**address)) {
+            for address in exposure
+                .announced
+                .iter()
+                .filter(|address| planned.insert(**address))
+            {
                 let candidates = candidates(*address, exposure, nodes);
                 let Some(place) = candidates.iter().position(|node| node.metadata.name == self.name) else {
                     continue;
@@ -168,20 +179,30 @@ impl Announcer<'_> {
                         .iter()
                         .map(|node| (*node, heard.get(node).copied().unwrap_or_else(Instant::now))),
                 );
-                self.successors.extend(candidates[place + 1..].iter().map(|node| node.addresses[0]));
+                self.successors
+                    .extend(candidates[place + 1..].iter().map(|node| node.addresses[0]));
                 self.candidacies.insert(*address, candidacy);
             }
         }
-        former.values().try_for_each(|candidacy| candidacy.vip.release())?;
+        former
+            .values()
+            .try_for_each(|candidacy| candidacy.vip.release())?;
         let after = self.candidacies.keys().copied().collect();
-        let families: BTreeSet<IpFamily> =
-            before.symmetric_difference(&after).copied().map(IpFamily::of).collect();
+        let families: BTreeSet<IpFamily> = before
+            .symmetric_difference(&after)
+            .copied()
+            .map(IpFamily::of)
+            .collect();
         Ok(families.into_iter().map(|family| rules(family, &after)).collect())
     }
 
     fn hold(&mut self) -> io::Result<()> {
         for (address, candidacy) in &mut self.candidacies {
-            if candidacy.predecessors.iter().any(|node| self.heard[node].elapsed() < SILENCE_MAX) {
+            if candidacy
+                .predecessors
+                .iter()
+                .any(|node| self.heard[node].elapsed() < SILENCE_MAX)
+            {
                 if std::mem::take(&mut candidacy.held) > 0 {
                     candidacy.vip.release()?;
                 }
@@ -205,17 +226,33 @@ impl Announcer<'_> {
 /// Nodes in the network of the address come first. The rest of the order is a hash, which spreads the addresses and moves
 /// few of them when nodes come and go. All versions have to compute the same one.
 fn candidates<'a>(address: IpAddr, exposure: &ServiceExposure, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
-    let has_backends =
-        |node: &Node| exposure.nodes.as_ref().is_none_or(|nodes| nodes.contains_key(&node.metadata.name));
-    let mut found: Vec<_> =
-        nodes.iter().filter(|node| !node.addresses.is_empty() && has_backends(node)).collect();
+    let has_backends = |node: &Node| {
+        exposure
+            .nodes
+            .as_ref()
+            .is_none_or(|nodes| nodes.contains_key(&node.metadata.name))
+    };
+    let mut found: Vec<_> = nodes
+        .iter()
+        .filter(|node| !node.addresses.is_empty() && has_backends(node))
+        .collect();
     found.sort_by_cached_key(|node| {
-        let networks = node.metadata.annotations.get(NETWORKS).into_iter().flat_map(|text| text.split(','));
-        let is_near = networks.filter_map(IpRange::parse).any(|network| network.contains(address));
+        let networks = node
+            .metadata
+            .annotations
+            .get(NETWORKS)
+            .into_iter()
+            .flat_map(|text| text.split(','));
+        let is_near = networks
+            .filter_map(IpRange::parse)
+            .any(|network| network.contains(address));
         let mix = |hash: u64, byte: u8| {
             (hash.rotate_left(23) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         };
-        (!is_near, format!("{} {address}", node.metadata.name).bytes().fold(0, mix))
+        (
+            !is_near,
+            format!("{} {address}", node.metadata.name).bytes().fold(0, mix),
+        )
     });
     found.truncate(CANDIDATES_MAX);
     found
@@ -223,7 +260,9 @@ fn candidates<'a>(address: IpAddr, exposure: &ServiceExposure, nodes: &'a [Arc<N
 
 /// Rejects what neither IPVS nor the rules of a Service have taken.
 fn rules(family: IpFamily, addresses: &BTreeSet<IpAddr>) -> String {
-    let FamilySyntax { ip, address: kind, .. } = syntax(family);
+    let FamilySyntax {
+        ip, address: kind, ..
+    } = syntax(family);
     let table = format!(
         "add table {ip} {TABLE}
 delete table {ip} {TABLE}
@@ -233,7 +272,10 @@ table {ip} {TABLE} {{
 }}
 "
     );
-    let addresses = addresses.iter().filter(|address| IpFamily::of(**address) == family);
-    addresses
-        .fold(table, |script, address| script + &format!("add element {ip} {TABLE} held {{ {address} }}\n"))
+    let addresses = addresses
+        .iter()
+        .filter(|address| IpFamily::of(**address) == family);
+    addresses.fold(table, |script, address| {
+        script + &format!("add element {ip} {TABLE} held {{ {address} }}\n")
+    })
 }

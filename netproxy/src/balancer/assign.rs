@@ -31,9 +31,14 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Assigns addresses until `stop`. It must run only once in a cluster. No Service gets the `server_ports` of a node.
 pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let recorder =
-            EventRecorder::start(client.clone(), "service-controller", EventApi::Count, stop.clone());
-        stop.run_until_cancelled(run(client, &server_ports, recorder)).await;
+        let recorder = EventRecorder::start(
+            client.clone(),
+            "service-controller",
+            EventApi::Count,
+            stop.clone(),
+        );
+        stop.run_until_cancelled(run(client, &server_ports, recorder))
+            .await;
     })
 }
 
@@ -41,11 +46,14 @@ pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -
 /// nothing beside it.
 pub async fn withdraw(client: Client) {
     loop {
-        let listed =
-            client.list::<UntypedObject>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")]).await;
+        let listed = client
+            .list::<UntypedObject>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")])
+            .await;
         let mut is_done = listed.is_ok();
         for service in listed.iter().flat_map(|list| &list.items) {
-            let Some(patch) = withdrawal(service) else { continue };
+            let Some(patch) = withdrawal(service) else {
+                continue;
+            };
             let (key, addresses) = (service.metadata.key(), Vec::from_iter(plan::present(service)));
             tracing::info!(service = %key, ?addresses, "the built-in load balancer is disabled and leaves a Service");
             is_done &= write(&client, &key, &patch).await.is_some();
@@ -68,13 +76,18 @@ fn withdrawal(service: &UntypedObject) -> Option<Value> {
 
 async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
     let mut caches = CacheGroup::new(client.clone());
-    let services = caches
-        .follow::<UntypedObject>(WatchSource::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
+    let services = caches.follow::<UntypedObject>(
+        WatchSource::all(&SERVICES).fields("spec.type=LoadBalancer"),
+        |_| true,
+    );
     // A cluster without load balancers does not pay for the other caches.
     caches.changed().await;
     let settings = caches.follow::<UntypedObject>(views::settings("load-balancer"), |_| true);
     let of_cluster = caches.follow::<UntypedObject>(views::settings("kontiki-settings"), |_| true);
-    let (nodes, owners) = (caches.follow(WatchSource::all(&NODES), Node::matters), services.clone());
+    let (nodes, owners) = (
+        caches.follow(WatchSource::all(&NODES), Node::matters),
+        services.clone(),
+    );
     let slices = caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         owners
             .get(&change.latest().service())
@@ -85,14 +98,19 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
     let mut survey = PoolSurvey::default();
     loop {
         let all = services.all();
-        let reserved: Vec<u16> =
-            server_ports.iter().copied().chain(node_ports(&of_cluster).into_iter().flatten()).collect();
+        let reserved: Vec<u16> = server_ports
+            .iter()
+            .copied()
+            .chain(node_ports(&of_cluster).into_iter().flatten())
+            .collect();
         let plan = |occupied: &_| outcomes(&all, &reserved, occupied, &settings, &nodes, &slices);
         let mut outcomes = survey.settle(assigned(&all), plan).await;
         contests.refuse(&all, &mut outcomes, Instant::now());
         let (mut written, mut has_failed) = (0, false);
-        let current =
-            all.iter().filter(|service| plan::is_ours(service)).map(|service| service.metadata.key());
+        let current = all
+            .iter()
+            .filter(|service| plan::is_ours(service))
+            .map(|service| service.metadata.key());
         let mut former = std::mem::replace(&mut ours, current.collect());
         former.extend(
             all.iter()
@@ -105,10 +123,17 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
         }
         for service in &all {
             let key = service.metadata.key();
-            let Some(outcome) = outcomes.get(&key) else { continue };
-            let Some(patch) = patch(service, outcome) else { continue };
+            let Some(outcome) = outcomes.get(&key) else {
+                continue;
+            };
+            let Some(patch) = patch(service, outcome) else {
+                continue;
+            };
             let position = write(&client, &key, &patch).await;
-            (written, has_failed) = (written.max(position.unwrap_or(0)), has_failed || position.is_none());
+            (written, has_failed) = (
+                written.max(position.unwrap_or(0)),
+                has_failed || position.is_none(),
+            );
             if let Some((reason, message)) = position.and_then(|_| warning(service, outcome)) {
                 recorder.event(
                     ObjectReference::new(&SERVICES, &service.metadata),
@@ -120,7 +145,12 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
         }
         if has_failed {
             tokio::time::sleep(RETRY).await
-        } else if let Some(end) = contests.next_attempt().into_iter().chain(survey.next_attempt()).min() {
+        } else if let Some(end) = contests
+            .next_attempt()
+            .into_iter()
+            .chain(survey.next_attempt())
+            .min()
+        {
             drop(tokio::time::timeout_at(end, caches.changed()).await);
         } else {
             caches.changed().await
@@ -141,7 +171,12 @@ fn assigned(services: &[Arc<UntypedObject>]) -> BTreeSet<IpAddr> {
 /// The range of node ports, if the cluster has another one than the default. Services may still have ports of both.
 fn node_ports(settings: &Cache<UntypedObject>) -> Option<std::ops::RangeInclusive<u16>> {
     let settings = settings.all();
-    let (first, last) = settings.first()?.data.get("service-node-port-range")?.trim().split_once('-')?;
+    let (first, last) = settings
+        .first()?
+        .data
+        .get("service-node-port-range")?
+        .trim()
+        .split_once('-')?;
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
@@ -161,11 +196,20 @@ fn outcomes(
             .map(|endpoint| endpoint.node_name.clone())
             .collect()
     };
-    let pool = settings.all().first().map_or(Ok(AddressPool::default()), |settings| pool_of(settings));
+    let pool = settings
+        .all()
+        .first()
+        .map_or(Ok(AddressPool::default()), |settings| pool_of(settings));
     match pool {
         Ok(pool) => plan::plan(
             services,
-            &BalancerInputs { pool: &pool, occupied, server_ports, nodes: &nodes.all(), backends: &backends },
+            &BalancerInputs {
+                pool: &pool,
+                occupied,
+                server_ports,
+                nodes: &nodes.all(),
+                backends: &backends,
+            },
         ),
         // A mistake in the pool takes no address away.
         Err(why) => {
@@ -174,7 +218,9 @@ fn outcomes(
             let pending = services
                 .iter()
                 .filter(|service| plan::is_ours(service) && plan::present(service).next().is_none());
-            pending.map(|service| (service.metadata.key(), Err(("InvalidPool", message.clone())))).collect()
+            pending
+                .map(|service| (service.metadata.key(), Err(("InvalidPool", message.clone()))))
+                .collect()
         }
     }
 }
@@ -188,25 +234,45 @@ pub fn check_pool(settings: &UntypedObject) -> Result<(), String> {
 }
 
 fn pool_of(settings: &UntypedObject) -> Result<AddressPool, String> {
-    AddressPool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
+    AddressPool::parse(
+        settings
+            .data
+            .get("addresses")
+            .ok_or("the key addresses is missing")?,
+    )
 }
 
 /// The reason and the message of the event for an outcome that changes the status.
 fn warning(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<(&'static str, String)> {
-    let Ok(addresses) = outcome else { return outcome.clone().err() };
-    let is_kept = |entry: &Value| addresses.iter().any(|(address, _)| entry["ip"] == address.to_string());
+    let Ok(addresses) = outcome else {
+        return outcome.clone().err();
+    };
+    let is_kept = |entry: &Value| {
+        addresses
+            .iter()
+            .any(|(address, _)| entry["ip"] == address.to_string())
+    };
     let mut entries = items(&service.status["loadBalancer"]["ingress"]).iter();
     let lost = views::text(&entries.find(|entry| entry["ipMode"] == "VIP" && !is_kept(entry))?["ip"]);
     let assigned = plan::message(addresses.iter().map(|(address, _)| *address));
-    Some(("AddressChanged", format!("this Service no longer has the address {lost} of the pool; {assigned}")))
+    Some((
+        "AddressChanged",
+        format!("this Service no longer has the address {lost} of the pool; {assigned}"),
+    ))
 }
 
 /// Returns the patch for a status that does not show the outcome yet.
 fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value> {
-    let ingress: Vec<Value> =
-        outcome.iter().flatten().map(|(ip, mode)| json!({"ip": ip, "ipMode": mode})).collect();
+    let ingress: Vec<Value> = outcome
+        .iter()
+        .flatten()
+        .map(|(ip, mode)| json!({"ip": ip, "ipMode": mode}))
+        .collect();
     let (reason, message) = match outcome {
-        Ok(addresses) => ("Assigned", plan::message(addresses.iter().map(|(address, _)| *address))),
+        Ok(addresses) => (
+            "Assigned",
+            plan::message(addresses.iter().map(|(address, _)| *address)),
+        ),
         Err((reason, why)) if has_had_address(service) => (*reason, format!("{ADDRESS_LOST}{why}")),
         Err(why) => why.clone(),
     };
@@ -233,7 +299,12 @@ fn has_had_address(service: &UntypedObject) -> bool {
 /// Returns the position of the write, or `None` if it has to be repeated.
 async fn write(client: &Client, service: &ObjectKey, patch: &Value) -> Option<u64> {
     match client
-        .patch(&SERVICES, (&service.namespace, &service.name, "status"), PatchKind::Strategic, patch)
+        .patch(
+            &SERVICES,
+            (&service.namespace, &service.name, "status"),
+            PatchKind::Strategic,
+            patch,
+        )
         .await
     {
         Ok(written) => Some(written.metadata.position()),
@@ -255,10 +326,16 @@ mod tests {
         assert_eq!(withdrawal(&service), None);
         let outcome = Ok(vec![([192, 0, 2, 1].into(), "VIP")]);
         service.status = patch(&service, &outcome).expect("a change")["status"].clone();
-        assert_eq!(withdrawal(&service).expect("a change")["status"]["loadBalancer"], json!({"ingress": []}));
+        assert_eq!(
+            withdrawal(&service).expect("a change")["status"]["loadBalancer"],
+            json!({"ingress": []})
+        );
         service.status["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.2"}]});
         let status = withdrawal(&service).expect("a change")["status"].clone();
-        assert_eq!(status, json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]}));
+        assert_eq!(
+            status,
+            json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]})
+        );
     }
 
     #[test]

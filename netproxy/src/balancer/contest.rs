@@ -30,9 +30,12 @@ impl AddressContests {
         outcomes: &mut BTreeMap<ObjectKey, BalancerAssignment>,
         now: Instant,
     ) {
-        self.0.retain(|key, (_, last)| outcomes.contains_key(key) && now < *last + 2 * PAUSE);
+        self.0
+            .retain(|key, (_, last)| outcomes.contains_key(key) && now < *last + 2 * PAUSE);
         for service in services {
-            let Some(outcome) = outcomes.get_mut(&service.metadata.key()) else { continue };
+            let Some(outcome) = outcomes.get_mut(&service.metadata.key()) else {
+                continue;
+            };
             let was_served = plan::own_condition(service).is_some_and(|own| own["status"] == "True");
             if was_served && plan::present(service).next().is_none() {
                 let (count, last) = self.0.entry(service.metadata.key()).or_insert((0, now));
@@ -47,7 +50,11 @@ impl AddressContests {
 
     /// When the next of the refused Services is to be tried again.
     pub fn next_attempt(&self) -> Option<Instant> {
-        let ends = self.0.values().filter(|(count, _)| *count >= REMOVALS_MAX).map(|(_, last)| *last + PAUSE);
+        let ends = self
+            .0
+            .values()
+            .filter(|(count, _)| *count >= REMOVALS_MAX)
+            .map(|(_, last)| *last + PAUSE);
         // An end that has just passed may have been after the last plan.
         ends.min().map(|end| end.max(Instant::now() + PAUSE / 10))
     }
@@ -65,7 +72,10 @@ mod tests {
         let (mut contests, start) = (AddressContests::default(), Instant::now());
         let mut is_served = |condition: &str, seconds: u64| {
             let status = json!({"conditions": [{"type": BALANCER_CONDITION, "status": condition}]});
-            let service = Arc::new(UntypedObject { status, ..UntypedObject::default() });
+            let service = Arc::new(UntypedObject {
+                status,
+                ..UntypedObject::default()
+            });
             let mut outcomes = BTreeMap::from([(service.metadata.key(), Ok(Vec::new()))]);
             contests.refuse(&[service], &mut outcomes, start + Duration::from_secs(seconds));
             outcomes.values().all(Result::is_ok)

@@ -43,11 +43,19 @@ pub struct BalancerInputs<'a> {
 
 /// The message of the condition of a Service that has these addresses.
 pub fn message(addresses: impl Iterator<Item = IpAddr>) -> String {
-    format!("assigned {}", addresses.map(|address| address.to_string()).collect::<Vec<_>>().join(", "))
+    format!(
+        "assigned {}",
+        addresses
+            .map(|address| address.to_string())
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
 }
 
 pub fn own_condition(service: &UntypedObject) -> Option<&Value> {
-    items(&service.status["conditions"]).iter().find(|condition| condition["type"] == BALANCER_CONDITION)
+    items(&service.status["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == BALANCER_CONDITION)
 }
 
 pub fn present(service: &UntypedObject) -> impl Iterator<Item = IpAddr> {
@@ -71,13 +79,25 @@ pub fn plan(
 ) -> BTreeMap<ObjectKey, BalancerAssignment> {
     let mut services: Vec<&Arc<UntypedObject>> = services.iter().collect();
     services.sort_by_cached_key(|service| {
-        (present(service).next().is_none(), service.metadata.creation_timestamp)
+        (
+            present(service).next().is_none(),
+            service.metadata.creation_timestamp,
+        )
     });
     let (services, foreign): (Vec<_>, Vec<_>) = services.into_iter().partition(|service| is_ours(service));
-    let of_nodes = inputs.nodes.iter().flat_map(|node| node.addresses.iter().copied());
-    let reserved = of_nodes.chain(foreign.iter().flat_map(|service| present(service))).collect();
-    let mut taken =
-        BalancerAllocations { inputs, reserved, holders: BTreeMap::new(), ports: BTreeMap::new() };
+    let of_nodes = inputs
+        .nodes
+        .iter()
+        .flat_map(|node| node.addresses.iter().copied());
+    let reserved = of_nodes
+        .chain(foreign.iter().flat_map(|service| present(service)))
+        .collect();
+    let mut taken = BalancerAllocations {
+        inputs,
+        reserved,
+        holders: BTreeMap::new(),
+        ports: BTreeMap::new(),
+    };
     for service in services.iter().copied() {
         for address in present(service) {
             if taken.obstacle(service, address).is_none() {
@@ -85,7 +105,10 @@ pub fn plan(
             }
         }
     }
-    services.into_iter().map(|service| (service.metadata.key(), taken.assign(service))).collect()
+    services
+        .into_iter()
+        .map(|service| (service.metadata.key(), taken.assign(service)))
+        .collect()
 }
 
 struct BalancerAllocations<'a> {
@@ -100,7 +123,11 @@ impl<'a> BalancerAllocations<'a> {
     fn assign(&mut self, service: &'a UntypedObject) -> BalancerAssignment {
         let mut all = Vec::new();
         for family in items(&service.spec["ipFamilies"]) {
-            let family = if family == "IPv6" { IpFamily::V6 } else { IpFamily::V4 };
+            let family = if family == "IPv6" {
+                IpFamily::V6
+            } else {
+                IpFamily::V4
+            };
             let has_pool = self.inputs.pool.addresses(family).next().is_some();
             all.extend(if has_pool {
                 self.of_pool(service, family)
@@ -146,16 +173,23 @@ impl<'a> BalancerAllocations<'a> {
         if self.inputs.occupied.contains(&address) {
             return Some("another machine answers at it");
         }
-        let holders =
-            self.holders.get(&address).filter(|holders| !holders.contains_key(&service.metadata.key()))?;
+        let holders = self
+            .holders
+            .get(&address)
+            .filter(|holders| !holders.contains_key(&service.metadata.key()))?;
         if holders.len() >= HOLDERS_MAX {
             return Some("too many Services share it");
         }
-        holders.values().find_map(|holder| sharing::obstacle(service, holder, address))
+        holders
+            .values()
+            .find_map(|holder| sharing::obstacle(service, holder, address))
     }
 
     fn hold(&mut self, service: &'a UntypedObject, address: IpAddr) {
-        self.holders.entry(address).or_default().insert(service.metadata.key(), service);
+        self.holders
+            .entry(address)
+            .or_default()
+            .insert(service.metadata.key(), service);
     }
 
     /// The mode `Proxy` keeps other nodes from treating the address of a node as their own.
@@ -177,26 +211,40 @@ impl<'a> BalancerAllocations<'a> {
                 ));
             }
             if let Some(owner) = self.ports.get(wanted) {
-                let other = if owner.namespace == INGRESS_NAMESPACE { INGRESS_ADVICE } else { "" };
+                let other = if owner.namespace == INGRESS_NAMESPACE {
+                    INGRESS_ADVICE
+                } else {
+                    ""
+                };
                 return Err((
                     "PortUnavailable",
                     format!("the Service {owner} has port {number} of the nodes; {POOL_ADVICE}{other}"),
                 ));
             }
         }
-        self.ports.extend(ports.into_iter().map(|port| (port, key.clone())));
+        self.ports
+            .extend(ports.into_iter().map(|port| (port, key.clone())));
         let local = if service.spec["externalTrafficPolicy"] == "Local" {
             (self.inputs.backends)(&key)
         } else {
             BTreeSet::new()
         };
         // Without backends a Service keeps addresses, and with them its ports.
-        let nodes =
-            self.inputs.nodes.iter().filter(|node| local.is_empty() || local.contains(&node.metadata.name));
+        let nodes = self
+            .inputs
+            .nodes
+            .iter()
+            .filter(|node| local.is_empty() || local.contains(&node.metadata.name));
         let addresses = nodes.filter_map(|node| node.balancer_address(family));
-        let addresses: Vec<_> = addresses.take(NODES_MAX).map(|address| (address, "Proxy")).collect();
+        let addresses: Vec<_> = addresses
+            .take(NODES_MAX)
+            .map(|address| (address, "Proxy"))
+            .collect();
         if addresses.is_empty() {
-            return Err(("NoNodes", "no Ready node can receive connections for this Service".to_owned()));
+            return Err((
+                "NoNodes",
+                "no Ready node can receive connections for this Service".to_owned(),
+            ));
         }
         Ok(addresses)
     }
@@ -227,7 +275,10 @@ mod tests {
             options.split_terminator('+').for_each(|option| set(&mut service, option));
             Arc::new(service)
         });
-        let nodes = [Arc::new(Node { addresses: vec![[192, 0, 2, 1].into()], ..Node::default() })];
+        let nodes = [Arc::new(Node {
+            addresses: vec![[192, 0, 2, 1].into()],
+            ..Node::default()
+        })];
         let inputs = BalancerInputs {
             pool: &AddressPool::parse(pool).expect("a pool"),
             occupied: &BTreeSet::new(),
@@ -243,9 +294,11 @@ mod tests {
 
     fn set(UntypedObject { metadata, spec, .. }: &mut UntypedObject, option: &str) {
         match option.split_once(':') {
-            Some(("key", key)) => {
-                drop(metadata.annotations.insert("metallb.io/allow-shared-ip".into(), key.into()))
-            }
+            Some(("key", key)) => drop(
+                metadata
+                    .annotations
+                    .insert("metallb.io/allow-shared-ip".into(), key.into()),
+            ),
             Some(("in", namespace)) => metadata.namespace = namespace.into(),
             Some(("local", app)) => {
                 spec["externalTrafficPolicy"] = "Local".into();
@@ -263,28 +316,53 @@ mod tests {
             ("53?@6 53?@6+UDP 53?@6+UDP", "@6 @6 AddressUnavailable"),
             ("53=@6 53?@6+UDP", "@6 AddressUnavailable"),
             ("53?@6 54?@6+in:other", "@6 AddressUnavailable"),
-            ("53?@6+in:kontiki-ingress 54?@6+in:kontiki-ingress", "@6 AddressUnavailable"),
-            ("53=@6+key:a 53+UDP+key:a 54+key:b 55+key:a+in:other", "@6 @6 @4 @5"),
+            (
+                "53?@6+in:kontiki-ingress 54?@6+in:kontiki-ingress",
+                "@6 AddressUnavailable",
+            ),
+            (
+                "53=@6+key:a 53+UDP+key:a 54+key:b 55+key:a+in:other",
+                "@6 @6 @4 @5",
+            ),
             ("53=@6+key:a 54=@6+key:a 53=@6+key:a 55=@7+key:a", "@6 @6 @7 @7"),
             ("53!@4+key:a 54+key:a", "@5"),
-            ("53+key:a+local:x 54+key:a+local:x 55+key:a+local:y 56+key:a", "@4 @4 @5 @6"),
+            (
+                "53+key:a+local:x 54+key:a+local:x 55+key:a+local:y 56+key:a",
+                "@4 @4 @5 @6",
+            ),
         ] {
-            check("192.0.2.4/30", &services.replace('@', "192.0.2."), &right.replace('@', "192.0.2."));
+            check(
+                "192.0.2.4/30",
+                &services.replace('@', "192.0.2."),
+                &right.replace('@', "192.0.2."),
+            );
         }
     }
 
     #[test]
     fn a_port_of_the_nodes_has_one_user() {
-        check("", "80 81 80 22", "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable");
+        check(
+            "",
+            "80 81 80 22",
+            "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable",
+        );
         check("", "443", "PortUnavailable");
         check("2001:db8::/64", "80 80=192.0.2.1", "PortUnavailable 192.0.2.1");
     }
 
     #[test]
     fn an_address_of_the_pool_has_one_user() {
-        check("192.0.2.0/30", "22 22=192.0.2.2 22", "192.0.2.3 192.0.2.2 PoolExhausted");
+        check(
+            "192.0.2.0/30",
+            "22 22=192.0.2.2 22",
+            "192.0.2.3 192.0.2.2 PoolExhausted",
+        );
         check("192.0.2.5 - 192.0.2.6\r\n", "80 80!192.0.2.5", "192.0.2.6");
-        check("192.0.2.5,192.0.2.6", "80=192.0.2.5 80=192.0.2.5", "192.0.2.5 192.0.2.6");
+        check(
+            "192.0.2.5,192.0.2.6",
+            "80=192.0.2.5 80=192.0.2.5",
+            "192.0.2.5 192.0.2.6",
+        );
         check(
             "192.0.2.4/30",
             "80?192.0.2.7 80?192.0.2.7 80=192.0.2.99",

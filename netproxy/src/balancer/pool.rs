@@ -20,7 +20,10 @@ impl AddressPool {
         let invalid = |part: &str| {
             format!("\"{part:.100}\" is not an address, a CIDR or a range such as 192.0.2.10-192.0.2.20")
         };
-        parts.map(|part| range(part).ok_or_else(|| invalid(part))).collect::<Result<_, _>>().map(Self)
+        parts
+            .map(|part| range(part).ok_or_else(|| invalid(part)))
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
     pub fn contains(&self, address: IpAddr) -> bool {
@@ -29,7 +32,10 @@ impl AddressPool {
 
     /// All addresses of a family. In most IPv4 networks, those that end with 0 or 255 cannot belong to a host.
     pub fn addresses(&self, family: IpFamily) -> impl Iterator<Item = IpAddr> {
-        let ranges = self.0.iter().filter(move |range| IpFamily::of(*range.start()) == family);
+        let ranges = self
+            .0
+            .iter()
+            .filter(move |range| IpFamily::of(*range.start()) == family);
         let all = ranges.flat_map(|range| {
             std::iter::successors(Some(*range.start()), |at| (at < range.end()).then(|| after(*at)))
         });

@@ -9,7 +9,10 @@ use crate::model::INGRESS_NAMESPACE;
 use crate::views::{UntypedObject, items, port, text};
 
 /// The annotations with a sharing key. Charts set those of MetalLB.
-const KEYS: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
+const KEYS: [&str; 2] = [
+    "metallb.io/allow-shared-ip",
+    "metallb.universe.tf/allow-shared-ip",
+];
 
 /// Returns why a Service cannot join another one at its address.
 pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr) -> Option<&'static str> {
@@ -19,7 +22,9 @@ pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr
         return Some("only the Services of one namespace can share an address, and Gateways cannot");
     }
     let agree = match both.map(key) {
-        [None, None] => both.iter().all(|one| text(&one.spec["loadBalancerIP"]).parse() == Ok(address)),
+        [None, None] => both
+            .iter()
+            .all(|one| text(&one.spec["loadBalancerIP"]).parse() == Ok(address)),
         [one, other] => one == other,
     };
     if !agree {
@@ -40,7 +45,9 @@ pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr
 }
 
 fn key(service: &UntypedObject) -> Option<&String> {
-    KEYS.iter().find_map(|name| service.metadata.annotations.get(*name)).filter(|key| !key.is_empty())
+    KEYS.iter()
+        .find_map(|name| service.metadata.annotations.get(*name))
+        .filter(|key| !key.is_empty())
 }
 
 fn ports(service: &UntypedObject) -> BTreeSet<(&str, Option<u16>)> {

@@ -38,8 +38,10 @@ impl PoolSurvey {
 
         loop {
             let mut outcomes = plan(&self.occupied);
-            let unchecked: BTreeSet<IpAddr> =
-                outcomes.values().flat_map(|outcome| self.unchecked(outcome)).collect();
+            let unchecked: BTreeSet<IpAddr> = outcomes
+                .values()
+                .flat_map(|outcome| self.unchecked(outcome))
+                .collect();
 
             if unchecked.is_empty() || self.occupied.len() >= OCCUPIED_MAX {
                 self.refuse_unchecked(&mut outcomes);
@@ -64,7 +66,8 @@ impl PoolSurvey {
 
     fn begin(&mut self, assigned: BTreeSet<IpAddr>, now: Instant) {
         self.free.retain(|_, checked| now < *checked + VALIDITY);
-        self.free.extend(self.assigned.union(&assigned).map(|address| (*address, now)));
+        self.free
+            .extend(self.assigned.union(&assigned).map(|address| (*address, now)));
 
         if self.occupied_until.take_if(|end| *end <= now).is_some() {
             self.occupied.clear();
@@ -75,7 +78,9 @@ impl PoolSurvey {
 
     fn unchecked(&self, outcome: &BalancerAssignment) -> impl Iterator<Item = IpAddr> {
         let of_pool = outcome.iter().flatten().filter(|(_, mode)| *mode == "VIP");
-        of_pool.map(|(address, _)| *address).filter(|address| !self.free.contains_key(address))
+        of_pool
+            .map(|(address, _)| *address)
+            .filter(|address| !self.free.contains_key(address))
     }
 
     fn refuse_unchecked(&self, outcomes: &mut BTreeMap<ObjectKey, BalancerAssignment>) {

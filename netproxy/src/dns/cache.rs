@@ -36,12 +36,18 @@ struct CachedReply {
 }
 
 fn key(query: &Message) -> Option<ReplyKey> {
-    let (asked, wants_signatures) =
-        (query.queries.first()?, query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok));
+    let (asked, wants_signatures) = (
+        query.queries.first()?,
+        query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+    );
     Some((
         asked.name.clone(),
         asked.query_type,
-        [wants_signatures, query.metadata.checking_disabled, query.metadata.recursion_desired],
+        [
+            wants_signatures,
+            query.metadata.checking_disabled,
+            query.metadata.recursion_desired,
+        ],
     ))
 }
 
@@ -53,7 +59,10 @@ impl DnsCache {
     /// Returns the reply to a query, with the time that remains in its records.
     pub fn get(&self, query: &Message) -> Option<Message> {
         let key = key(query)?;
-        let entry = self.generations.iter().find_map(|generation| generation.get(&key))?;
+        let entry = self
+            .generations
+            .iter()
+            .find_map(|generation| generation.get(&key))?;
         let left = entry
             .ttl
             .checked_sub(entry.stored.elapsed().as_secs().try_into().ok()?)
@@ -64,7 +73,12 @@ impl DnsCache {
             stored.metadata.authentic_data && (query.metadata.authentic_data || key.2[0]);
         (reply.answers, reply.authorities, reply.additionals) =
             (stored.answers, stored.authorities, stored.additionals);
-        for record in reply.answers.iter_mut().chain(&mut reply.authorities).chain(&mut reply.additionals) {
+        for record in reply
+            .answers
+            .iter_mut()
+            .chain(&mut reply.authorities)
+            .chain(&mut reply.additionals)
+        {
             record.ttl = left;
         }
         Some(reply)
@@ -74,7 +88,10 @@ impl DnsCache {
     /// added fewer than are free.
     pub fn put(&mut self, client: IpAddr, query: &Message, bytes: &[u8]) -> Option<()> {
         let reply = Message::from_vec(bytes).ok()?;
-        let is_final = matches!(reply.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
+        let is_final = matches!(
+            reply.metadata.response_code,
+            ResponseCode::NoError | ResponseCode::NXDomain
+        );
         if !is_final
             || reply.metadata.truncation
             || reply.queries != query.queries
@@ -92,7 +109,10 @@ impl DnsCache {
             .map(|record| record.ttl)
             .chain(reply.authorities.iter().filter_map(denial))
             .min()?;
-        if self.began.is_none_or(|began| began.elapsed().as_secs() >= TTL_MAX.into()) {
+        if self
+            .began
+            .is_none_or(|began| began.elapsed().as_secs() >= TTL_MAX.into())
+        {
             self.generations[1] = std::mem::take(&mut self.generations[0]);
             (self.began, self.added) = (Some(Instant::now()), HashMap::new());
         }
@@ -104,7 +124,14 @@ impl DnsCache {
             }
             self.added.insert(client, added + 1);
         }
-        newer.insert(key, CachedReply { reply: bytes.into(), stored: Instant::now(), ttl: ttl.min(TTL_MAX) });
+        newer.insert(
+            key,
+            CachedReply {
+                reply: bytes.into(),
+                stored: Instant::now(),
+                ttl: ttl.min(TTL_MAX),
+            },
+        );
         Some(())
     }
 }

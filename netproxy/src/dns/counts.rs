@@ -45,7 +45,15 @@ pub struct DnsMetrics {
 impl Default for DnsMetrics {
     fn default() -> Self {
         let (requests, responses, hits, misses, entries, rejects) = Default::default();
-        Self { requests, responses, durations: Histogram::new(&SECONDS), hits, misses, entries, rejects }
+        Self {
+            requests,
+            responses,
+            durations: Histogram::new(&SECONDS),
+            hits,
+            misses,
+            entries,
+            rejects,
+        }
     }
 }
 
@@ -56,7 +64,10 @@ fn type_of(message: &[u8]) -> Option<&'static str> {
         at += usize::from(length) + 1;
     }
     let number = u16::from_be_bytes([*message.get(at + 1)?, *message.get(at + 2)?]);
-    TYPES.iter().find(|(known, _)| *known == number).map(|(_, name)| *name)
+    TYPES
+        .iter()
+        .find(|(known, _)| *known == number)
+        .map(|(_, name)| *name)
 }
 
 impl DnsMetrics {
@@ -66,8 +77,16 @@ impl DnsMetrics {
             if datagram { "udp" } else { "tcp" },
             type_of(reply).unwrap_or("other"),
         );
-        *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default() += 1;
-        if let Some(count) = reply.get(3).and_then(|flags| self.responses.get(usize::from(flags & 15))) {
+        *self
+            .requests
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(key)
+            .or_default() += 1;
+        if let Some(count) = reply
+            .get(3)
+            .and_then(|flags| self.responses.get(usize::from(flags & 15)))
+        {
             count.fetch_add(1, Relaxed);
         }
         self.durations.observe(took);
@@ -76,8 +95,11 @@ impl DnsMetrics {
     pub fn write(&self, out: &mut MetricsPage) {
         let name = "coredns_dns_requests_total";
         out.family(name, "counter", "DNS queries.");
-        for ((family, protocol, kind), count) in
-            self.requests.lock().unwrap_or_else(PoisonError::into_inner).iter()
+        for ((family, protocol, kind), count) in self
+            .requests
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
         {
             out.sample(
                 name,
@@ -86,7 +108,13 @@ impl DnsMetrics {
             );
         }
         for (name, help, label, values, counts) in [
-            ("coredns_dns_responses_total", "DNS replies.", "rcode", &CODES[..], &self.responses[..]),
+            (
+                "coredns_dns_responses_total",
+                "DNS replies.",
+                "rcode",
+                &CODES[..],
+                &self.responses[..],
+            ),
             (
                 "coredns_cache_hits_total",
                 "Replies from the cache.",
@@ -97,14 +125,20 @@ impl DnsMetrics {
         ] {
             out.family(name, "counter", help);
             for (value, count) in values.iter().zip(counts) {
-                out.sample(name, &format!(r#"{SERVER},{label}="{value}""#), count.load(Relaxed));
+                out.sample(
+                    name,
+                    &format!(r#"{SERVER},{label}="{value}""#),
+                    count.load(Relaxed),
+                );
             }
         }
         let name = "coredns_dns_request_duration_seconds";
         out.family(name, "histogram", "Time to answer a query.");
         self.durations.write(name, SERVER, out);
-        let (hits, misses) =
-            (self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>(), self.misses.load(Relaxed));
+        let (hits, misses) = (
+            self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>(),
+            self.misses.load(Relaxed),
+        );
         for (name, kind, help, value) in [
             (
                 "coredns_cache_requests_total",
@@ -112,8 +146,18 @@ impl DnsMetrics {
                 "Queries for names outside the cluster.",
                 hits + misses,
             ),
-            ("coredns_cache_misses_total", "counter", "Queries that were forwarded.", misses),
-            ("coredns_cache_entries", "gauge", "Replies in the cache.", self.entries.load(Relaxed)),
+            (
+                "coredns_cache_misses_total",
+                "counter",
+                "Queries that were forwarded.",
+                misses,
+            ),
+            (
+                "coredns_cache_entries",
+                "gauge",
+                "Replies in the cache.",
+                self.entries.load(Relaxed),
+            ),
             (
                 "coredns_forward_max_concurrent_rejects_total",
                 "counter",

@@ -7,10 +7,25 @@ use std::net::SocketAddr;
 use hickory_proto::rr::Name;
 
 /// Directives that do not change which answer a client gets.
-const HARMLESS: [&str; 8] =
-    ["cache", "debug", "errors", "loadbalance", "log", "loop", "prometheus", "reload"];
+const HARMLESS: [&str; 8] = [
+    "cache",
+    "debug",
+    "errors",
+    "loadbalance",
+    "log",
+    "loop",
+    "prometheus",
+    "reload",
+];
 /// Options of `forward` that only tune how the resolvers are asked.
-const TUNING: [&str; 6] = ["expire", "health_check", "max_concurrent", "max_fails", "policy", "prefer_udp"];
+const TUNING: [&str; 6] = [
+    "expire",
+    "health_check",
+    "max_concurrent",
+    "max_fails",
+    "policy",
+    "prefer_udp",
+];
 
 /// What the ConfigMap asks for.
 #[derive(Debug, Default)]
@@ -38,9 +53,9 @@ impl CustomCorefile {
             let (is_server, lines) = (key.ends_with(".server"), lines(text));
             let Some(directives) = directives(&lines).filter(|_| is_server || key.ends_with(".override"))
             else {
-                custom
-                    .unused
-                    .push(format!("{key} has unbalanced braces, or ends in neither .server nor .override"));
+                custom.unused.push(format!(
+                    "{key} has unbalanced braces, or ends in neither .server nor .override"
+                ));
                 continue;
             };
             for directive in directives {
@@ -49,9 +64,10 @@ impl CustomCorefile {
                     false => custom.add_override(&directive, &domain),
                 };
                 if let Err(why) = added {
-                    custom
-                        .unused
-                        .push(format!("{key}: `{:.80}` has no effect: {why}", directive.words.join(" ")));
+                    custom.unused.push(format!(
+                        "{key}: `{:.80}` has no effect: {why}",
+                        directive.words.join(" ")
+                    ));
                 }
             }
         }
@@ -69,16 +85,25 @@ impl CustomCorefile {
             }
         }
         let servers = servers.ok_or("it forwards to no resolver")?;
-        let zones = server.words.iter().flat_map(|word| word.split(',')).filter(|zone| !zone.is_empty());
+        let zones = server
+            .words
+            .iter()
+            .flat_map(|word| word.split(','))
+            .filter(|zone| !zone.is_empty());
         let zones =
             zones.map(|zone| outside(zone.trim_start_matches("dns://").trim_end_matches(":53"), domain));
         let zones = zones.collect::<Result<Vec<_>, _>>()?;
-        self.routes.extend(zones.into_iter().map(|zone| (zone, servers.clone())));
+        self.routes
+            .extend(zones.into_iter().map(|zone| (zone, servers.clone())));
         Ok(())
     }
 
     fn add_override(&mut self, directive: &Directive<'_>, domain: &Name) -> Result<(), String> {
-        let words = directive.words.iter().copied().filter(|word| !["stop", "exact"].contains(word));
+        let words = directive
+            .words
+            .iter()
+            .copied()
+            .filter(|word| !["stop", "exact"].contains(word));
         match words.collect::<Vec<_>>()[..] {
             ["forward", zone, ..] => self.routes.push((outside(zone, domain)?, resolvers(directive)?)),
             ["rewrite", "name", from, to] if directive.block.is_empty() => {
@@ -98,21 +123,40 @@ fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
     }
     let resolver = |word: &&str| {
         let word = word.trim_start_matches("dns://");
-        let parsed = word.parse().or_else(|_| word.parse().map(|address| SocketAddr::new(address, 53)));
+        let parsed = word
+            .parse()
+            .or_else(|_| word.parse().map(|address| SocketAddr::new(address, 53)));
         parsed.map_err(|_| format!("{word:.80} is neither an IP address nor ADDRESS:PORT"))
     };
-    let resolvers: Vec<SocketAddr> = forward.words.iter().skip(2).map(resolver).collect::<Result<_, _>>()?;
-    if resolvers.is_empty() { Err("it names no resolver".to_owned()) } else { Ok(resolvers) }
+    let resolvers: Vec<SocketAddr> = forward
+        .words
+        .iter()
+        .skip(2)
+        .map(resolver)
+        .collect::<Result<_, _>>()?;
+    if resolvers.is_empty() {
+        Err("it names no resolver".to_owned())
+    } else {
+        Ok(resolvers)
+    }
 }
 
 fn outside(text: &str, domain: &Name) -> Result<Name, String> {
     let name = name(text)?;
-    if domain.zone_of(&name) { Err(format!("{text:.80} belongs to the cluster")) } else { Ok(name) }
+    if domain.zone_of(&name) {
+        Err(format!("{text:.80} belongs to the cluster"))
+    } else {
+        Ok(name)
+    }
 }
 
 fn name(text: &str) -> Result<Name, String> {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    let name = Name::from_ascii(format!("{}.", text.trim_end_matches('.'))).ok().filter(|_| is_plain);
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let name = Name::from_ascii(format!("{}.", text.trim_end_matches('.')))
+        .ok()
+        .filter(|_| is_plain);
     name.ok_or_else(|| format!("{text:.80} is not a domain name"))
 }
 
@@ -120,9 +164,18 @@ fn name(text: &str) -> Result<Name, String> {
 fn lines(text: &str) -> Vec<Vec<&str>> {
     let mut lines = Vec::new();
     for line in text.lines() {
-        let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
+        let words: Vec<&str> = line
+            .split('#')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
         let is_brace = |word: &str| word == "{" || word == "}";
-        lines.extend(words.chunk_by(|one, next| !is_brace(one) && !is_brace(next)).map(<[_]>::to_vec));
+        lines.extend(
+            words
+                .chunk_by(|one, next| !is_brace(one) && !is_brace(next))
+                .map(<[_]>::to_vec),
+        );
     }
     lines
 }
@@ -138,7 +191,10 @@ fn directives<'a>(lines: &[Vec<&'a str>]) -> Option<Vec<Directive<'a>>> {
             _ => depth,
         };
         match (before, depth) {
-            (0, 0) => found.push(Directive { words: line.clone(), block: Vec::new() }),
+            (0, 0) => found.push(Directive {
+                words: line.clone(),
+                block: Vec::new(),
+            }),
             (0, _) | (_, 0) => drop(found.last()?),
             _ => found.last_mut()?.block.push(line.clone()),
         }
@@ -168,26 +224,58 @@ mod tests {
                 "a.test {\n forward . tls://192.0.2.1\n}",
                 "tls://192.0.2.1 is neither an IP address nor ADDRESS:PORT",
             ),
-            ("a.server", "a.test {\n acl { block }\n forward . 192.0.2.1\n}", "`acl` is not supported"),
-            ("a.server", "a.test:54 { forward . 192.0.2.1 }", "a.test:54 is not a domain name"),
-            ("a.override", "forward . 192.0.2.1 {\n except a.test\n}", "the option except is not supported"),
-            ("a.override", "rewrite name regex (.*) b.test", "only `rewrite name FROM TO` is supported"),
-            ("a.override", "rewrite name a.cluster.local b.test", "a.cluster.local belongs to the cluster"),
-            ("a.override", "hosts {\n 192.0.2.1 a.test\n}", "it is not supported"),
+            (
+                "a.server",
+                "a.test {\n acl { block }\n forward . 192.0.2.1\n}",
+                "`acl` is not supported",
+            ),
+            (
+                "a.server",
+                "a.test:54 { forward . 192.0.2.1 }",
+                "a.test:54 is not a domain name",
+            ),
+            (
+                "a.override",
+                "forward . 192.0.2.1 {\n except a.test\n}",
+                "the option except is not supported",
+            ),
+            (
+                "a.override",
+                "rewrite name regex (.*) b.test",
+                "only `rewrite name FROM TO` is supported",
+            ),
+            (
+                "a.override",
+                "rewrite name a.cluster.local b.test",
+                "a.cluster.local belongs to the cluster",
+            ),
+            (
+                "a.override",
+                "hosts {\n 192.0.2.1 a.test\n}",
+                "it is not supported",
+            ),
             (
                 "a.server",
                 "a.test {",
                 "a.server has unbalanced braces, or ends in neither .server nor .override",
             ),
         ] {
-            let custom =
-                CustomCorefile::parse(&BTreeMap::from([(key.to_owned(), text.to_owned())]), "cluster.local");
-            let routes =
-                custom.routes.iter().map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
-            let rewrites =
-                custom.rewrites.iter().map(|(from, to)| format!("{} {}", from.to_ascii(), to.to_ascii()));
-            let unused =
-                custom.unused.iter().filter_map(|why| Some(why.rsplit("effect: ").next()?.to_owned()));
+            let custom = CustomCorefile::parse(
+                &BTreeMap::from([(key.to_owned(), text.to_owned())]),
+                "cluster.local",
+            );
+            let routes = custom
+                .routes
+                .iter()
+                .map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
+            let rewrites = custom
+                .rewrites
+                .iter()
+                .map(|(from, to)| format!("{} {}", from.to_ascii(), to.to_ascii()));
+            let unused = custom
+                .unused
+                .iter()
+                .filter_map(|why| Some(why.rsplit("effect: ").next()?.to_owned()));
             assert_eq!(
                 routes.chain(rewrites).chain(unused).collect::<Vec<_>>().join("|"),
                 expected,

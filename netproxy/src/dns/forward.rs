@@ -49,7 +49,9 @@ impl DnsRoutes {
             .map_err(|error| format!(r#"upstreamNameservers must look like ["192.0.2.53"]: {error}"#))?;
         domains.entry(".".to_owned()).or_insert(others);
         let server = |text: &String| {
-            let parsed = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+            let parsed = text
+                .parse()
+                .or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
             parsed.map_err(|_| format!("{text:?} is neither an IP address nor ADDRESS:PORT"))
         };
         let mut routes = Vec::new();
@@ -58,13 +60,19 @@ impl DnsRoutes {
                 .map_err(|error| format!("{domain:?}: {error}"))?;
             routes.push((name, servers.iter().map(server).collect::<Result<_, _>>()?));
         }
-        Ok(Self { resolvers: routes, rewrites: BTreeMap::new() })
+        Ok(Self {
+            resolvers: routes,
+            rewrites: BTreeMap::new(),
+        })
     }
 
     /// Adds the settings of coredns-custom, which do not replace the resolvers of a domain.
     pub(super) fn with(self, custom: CustomCorefile) -> Self {
         let resolvers = custom.routes.into_iter().rev().chain(self.resolvers).collect();
-        Self { resolvers, rewrites: custom.rewrites }
+        Self {
+            resolvers,
+            rewrites: custom.rewrites,
+        }
     }
 
     /// Whether these are the resolvers of a domain.
@@ -75,7 +83,9 @@ impl DnsRoutes {
     /// The resolvers of the longest domain that contains a name.
     pub fn of(&self, name: &Name) -> Option<Vec<SocketAddr>> {
         let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
-        containing.max_by_key(|(domain, _)| domain.num_labels()).map(|(_, servers)| servers.clone())
+        containing
+            .max_by_key(|(domain, _)| domain.num_labels())
+            .map(|(_, servers)| servers.clone())
     }
 }
 
@@ -88,8 +98,11 @@ impl DnsForwarder {
     pub async fn ask(&self, servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
         // All pods share the cache, so a client must not know the id that a forged reply would need.
         let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0).to_ne_bytes();
-        let (sent, servers, began) =
-            ([&id[..2], &query[2..]].concat(), self.ordered(servers), Instant::now());
+        let (sent, servers, began) = (
+            [&id[..2], &query[2..]].concat(),
+            self.ordered(servers),
+            Instant::now(),
+        );
         for (attempt, server) in servers.iter().chain(&servers).enumerate() {
             if attempt >= servers.len() && began.elapsed() >= REPEATS_MAX {
                 break;
@@ -122,11 +135,18 @@ pub(super) async fn exchange(server: SocketAddr, query: &[u8], datagram: bool) -
     if !datagram && let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_tcp(server, query)).await {
         return Some(reply);
     }
-    tokio::time::timeout(REPLY_MAX, over_udp(server, query)).await.ok()?.ok()
+    tokio::time::timeout(REPLY_MAX, over_udp(server, query))
+        .await
+        .ok()?
+        .ok()
 }
 
 async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
+    let any: SocketAddr = if server.is_ipv4() {
+        ([0, 0, 0, 0], 0).into()
+    } else {
+        ([0u16; 8], 0).into()
+    };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
@@ -147,7 +167,11 @@ async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let mut reply = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut reply).await?;
-    if answers(&reply, query) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if answers(&reply, query) {
+        Ok(reply)
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
+    }
 }
 
 fn answers(reply: &[u8], query: &[u8]) -> bool {

@@ -11,9 +11,14 @@ use crate::model::{Protocol, protocol};
 
 /// Returns the records of a Service.
 pub fn records_of_service(service: &Service) -> ServiceRecords {
-    let Some(spec) = &service.spec else { return ServiceRecords::default() };
+    let Some(spec) = &service.spec else {
+        return ServiceRecords::default();
+    };
     if spec.type_.as_deref() == Some("ExternalName") {
-        return ServiceRecords { external_name: spec.external_name.clone(), ..ServiceRecords::default() };
+        return ServiceRecords {
+            external_name: spec.external_name.clone(),
+            ..ServiceRecords::default()
+        };
     }
     let addresses = spec.cluster_ips.iter().flatten().chain(spec.cluster_ip.iter());
     let mut addresses: Vec<IpAddr> = addresses.filter_map(|text| text.parse().ok()).collect();
@@ -21,7 +26,11 @@ pub fn records_of_service(service: &Service) -> ServiceRecords {
     addresses.dedup();
     let ports = spec.ports.iter().flatten().filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
-        Some((port.name.clone().unwrap_or_default(), protocol(port.protocol.as_deref())?, number))
+        Some((
+            port.name.clone().unwrap_or_default(),
+            protocol(port.protocol.as_deref())?,
+            number,
+        ))
     });
     ServiceRecords {
         addresses,
@@ -39,11 +48,19 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
         .flatten()
         .filter_map(|port| {
             let number = u16::try_from(port.port?).ok()?;
-            Some((port.name.clone().unwrap_or_default(), protocol(port.protocol.as_deref())?, number))
+            Some((
+                port.name.clone().unwrap_or_default(),
+                protocol(port.protocol.as_deref())?,
+                number,
+            ))
         })
         .collect();
     let endpoints = slice.endpoints.iter().flatten().flat_map(|endpoint| {
-        let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
+        let ready = endpoint
+            .conditions
+            .as_ref()
+            .and_then(|conditions| conditions.ready)
+            != Some(false);
         endpoint
             .addresses
             .iter()
@@ -62,7 +79,11 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
 /// The hostname of an endpoint that has none: its address with dashes. A name cannot end with a dash.
 fn hostname_of(address: IpAddr) -> String {
     let dashed = address.to_string().replace(['.', ':'], "-");
-    if dashed.ends_with('-') { dashed + "0" } else { dashed }
+    if dashed.ends_with('-') {
+        dashed + "0"
+    } else {
+        dashed
+    }
 }
 
 #[cfg(test)]

@@ -43,7 +43,10 @@ impl AliasReply {
     pub fn lookup(&self) -> Option<Vec<u8>> {
         let mut lookup = Message::new(self.query.metadata.id, MessageType::Query, OpCode::Query);
         lookup.metadata.recursion_desired = true;
-        lookup.add_query(Query::query(self.target.clone(), self.query.queries[0].query_type));
+        lookup.add_query(Query::query(
+            self.target.clone(),
+            self.query.queries[0].query_type,
+        ));
         lookup.edns = self.query.edns.as_ref().map(|_| edns());
         lookup.to_vec().ok()
     }
@@ -51,7 +54,11 @@ impl AliasReply {
     /// Completes the reply with the result of the lookup; `None` if it failed.
     pub fn resolved(mut self, found: Option<&[u8]>, datagram: bool) -> QueryOutcome {
         let Some(found) = found.and_then(|bytes| Message::from_vec(bytes).ok()) else {
-            return encoded(failure(&self.query, ResponseCode::ServFail), &self.query, datagram);
+            return encoded(
+                failure(&self.query, ResponseCode::ServFail),
+                &self.query,
+                datagram,
+            );
         };
         self.reply.metadata.response_code = found.metadata.response_code;
         self.reply.metadata.truncation = found.metadata.truncation;
@@ -63,7 +70,9 @@ impl AliasReply {
 
 /// Answers a query from the zone. If `datagram` is set, the reply is truncated to the size that the client accepts.
 pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
-    let Ok(query) = Message::from_vec(query) else { return QueryOutcome::Ignore };
+    let Ok(query) = Message::from_vec(query) else {
+        return QueryOutcome::Ignore;
+    };
     if query.metadata.message_type != MessageType::Query {
         return QueryOutcome::Ignore;
     }
@@ -78,7 +87,11 @@ pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
         match zone.answer(text_of(&owner).trim_end_matches('.'), requested) {
             ZoneAnswer::NotInZone if reply.answers.is_empty() => return QueryOutcome::Forward(query),
             ZoneAnswer::NotInZone => {
-                return QueryOutcome::Alias(Box::new(AliasReply { query, reply, target: owner }));
+                return QueryOutcome::Alias(Box::new(AliasReply {
+                    query,
+                    reply,
+                    target: owner,
+                }));
             }
             ZoneAnswer::Unknown => break,
             ZoneAnswer::NoSuchName => {
@@ -141,13 +154,21 @@ fn add_records(
     }
     let first = usize::from(reply.metadata.id) % records.len();
     records.rotate_left(first);
-    records.truncate(if datagram { DATAGRAM_RECORDS_MAX } else { usize::MAX });
+    records.truncate(if datagram {
+        DATAGRAM_RECORDS_MAX
+    } else {
+        usize::MAX
+    });
     for data in records {
-        if let RecordData::Srv { target, addresses, .. } = &data
+        if let RecordData::Srv {
+            target, addresses, ..
+        } = &data
             && let Some(target) = name(target)
         {
             let addresses = addresses.iter().map(|address| RecordData::Address(*address));
-            reply.additionals.extend(addresses.filter_map(|address| record(zone, &target, &address)));
+            reply
+                .additionals
+                .extend(addresses.filter_map(|address| record(zone, &target, &address)));
         }
         reply.answers.extend(record(zone, owner, &data));
     }
@@ -244,9 +265,9 @@ fn record(zone: &DnsZone, owner: &Name, data: &RecordData) -> Option<Record> {
     let rdata = match data {
         RecordData::Address(IpAddr::V4(address)) => RData::A((*address).into()),
         RecordData::Address(IpAddr::V6(address)) => RData::AAAA((*address).into()),
-        RecordData::Srv { port, weight, target, .. } => {
-            RData::SRV(SRV::new(0, *weight, *port, name(target)?))
-        }
+        RecordData::Srv {
+            port, weight, target, ..
+        } => RData::SRV(SRV::new(0, *weight, *port, name(target)?)),
         RecordData::Ptr(target) => RData::PTR(PTR(name(target)?)),
         RecordData::Txt(text) => RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).ok()?),
         RecordData::Cname(target) => RData::CNAME(CNAME(name(target)?)),

@@ -66,14 +66,19 @@ impl DnsSockets {
     /// The address is in use, or does not belong to this host.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let bind = || {
-            let sockets =
-                Self { udp: std::net::UdpSocket::bind(address)?, tcp: std::net::TcpListener::bind(address)? };
+            let sockets = Self {
+                udp: std::net::UdpSocket::bind(address)?,
+                tcp: std::net::TcpListener::bind(address)?,
+            };
             sockets.udp.set_nonblocking(true)?;
             sockets.tcp.set_nonblocking(true)?;
             Ok(sockets)
         };
         bind().map_err(|error: io::Error| {
-            io::Error::new(error.kind(), format!("cannot listen for DNS queries on {address}: {error}"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot listen for DNS queries on {address}: {error}"),
+            )
         })
     }
 }
@@ -101,9 +106,14 @@ impl DnsResolver {
 
     /// Sets the resolvers of domains, which precede the upstreams.
     pub(super) fn route(&self, routes: DnsRoutes) {
-        let upstreams = self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let upstreams = self
+            .upstreams
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let has_root = routes.of(&Name::root()).is_some();
-        self.silence.retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
+        self.silence
+            .retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
         *self.cache.write().unwrap_or_else(PoisonError::into_inner) = DnsCache::default();
     }
@@ -137,9 +147,17 @@ impl DnsResolver {
 
     async fn resolve(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
         let began = Instant::now();
-        let turn = if datagram { None } else { Some(self.answering.take(&Arc::default(), client).await) };
+        let turn = if datagram {
+            None
+        } else {
+            Some(self.answering.take(&Arc::default(), client).await)
+        };
         let outcome = if self.clients.include(client) {
-            message::answer(&self.zone.read().unwrap_or_else(PoisonError::into_inner), query, datagram)
+            message::answer(
+                &self.zone.read().unwrap_or_else(PoisonError::into_inner),
+                query,
+                datagram,
+            )
         } else {
             message::refused(query, datagram)
         };
@@ -149,7 +167,10 @@ impl DnsResolver {
         let reply = match outcome {
             QueryOutcome::Forward(request) => match self.rewrite(&request) {
                 Some(target) => Box::pin(self.rewritten(client, &request, target, datagram)).await,
-                None => self.complete(client, QueryOutcome::Forward(request), query, datagram).await,
+                None => {
+                    self.complete(client, QueryOutcome::Forward(request), query, datagram)
+                        .await
+                }
             },
             outcome => self.complete(client, outcome, query, datagram).await,
         }?;
@@ -173,8 +194,11 @@ impl DnsResolver {
         let mut lookup = request.clone();
         let asked = std::mem::replace(&mut lookup.queries.first_mut()?.name, target.clone());
         let lookup = lookup.to_vec().ok()?;
-        let outcome =
-            message::answer(&self.zone.read().unwrap_or_else(PoisonError::into_inner), &lookup, datagram);
+        let outcome = message::answer(
+            &self.zone.read().unwrap_or_else(PoisonError::into_inner),
+            &lookup,
+            datagram,
+        );
         let mut reply = Message::from_vec(&self.complete(client, outcome, &lookup, datagram).await?).ok()?;
         reply.queries.clone_from(&request.queries);
         for record in reply.answers.iter_mut().filter(|record| record.name == target) {
@@ -202,7 +226,9 @@ impl DnsResolver {
             },
             QueryOutcome::Alias(alias) => {
                 let lookup = alias.lookup()?;
-                let found = self.forward(client, &Message::from_vec(&lookup).ok()?, &lookup, datagram).await;
+                let found = self
+                    .forward(client, &Message::from_vec(&lookup).ok()?, &lookup, datagram)
+                    .await;
                 bytes(alias.resolved(found.as_deref(), datagram))
             }
             outcome => bytes(outcome),
@@ -210,8 +236,17 @@ impl DnsResolver {
     }
 
     fn resolvers_of(&self, name: &Name) -> Vec<SocketAddr> {
-        let routed = self.routes.read().unwrap_or_else(PoisonError::into_inner).of(name);
-        routed.unwrap_or_else(|| self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone())
+        let routed = self
+            .routes
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .of(name);
+        routed.unwrap_or_else(|| {
+            self.upstreams
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+        })
     }
 
     async fn forward(
@@ -221,7 +256,11 @@ impl DnsResolver {
         encoded: &[u8],
         datagram: bool,
     ) -> Option<Vec<u8>> {
-        let cached = self.cache.read().unwrap_or_else(PoisonError::into_inner).get(query);
+        let cached = self
+            .cache
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(query);
         if let Some(reply) = cached {
             self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
             return bytes(message::encoded(reply, query, datagram));
@@ -248,7 +287,11 @@ impl DnsResolver {
         drop(cache);
         // A reply that fills the buffer may have lost its end.
         let fits = reply.len() <= usize::from(query.max_payload()) && reply.len() < PACKET_MAX;
-        if fits || !datagram { Some(reply) } else { bytes(message::shortened(&reply, query)) }
+        if fits || !datagram {
+            Some(reply)
+        } else {
+            bytes(message::shortened(&reply, query))
+        }
     }
 }
 
@@ -268,7 +311,10 @@ pub async fn serve(
     sockets: DnsSockets,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let (udp, tcp) = (Arc::new(UdpSocket::from_std(sockets.udp)?), TcpListener::from_std(sockets.tcp)?);
+    let (udp, tcp) = (
+        Arc::new(UdpSocket::from_std(sockets.udp)?),
+        TcpListener::from_std(sockets.tcp)?,
+    );
     let datagrams = serve_udp(resolver.clone(), udp);
     let streams = serve_tcp(resolver, tcp);
     tokio::select! {
@@ -282,16 +328,26 @@ pub async fn serve(
 /// Returns the resolvers in /etc/resolv.conf, except for `own`.
 pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let addresses =
-        text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
-    addresses.filter(|address| *address != own).map(|address| SocketAddr::new(address, 53)).collect()
+    let addresses = text.lines().filter_map(|line| {
+        line.trim()
+            .strip_prefix("nameserver")?
+            .trim()
+            .parse::<IpAddr>()
+            .ok()
+    });
+    addresses
+        .filter(|address| *address != own)
+        .map(|address| SocketAddr::new(address, 53))
+        .collect()
 }
 
 async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
     let (mut packet, mut backlog) = (vec![0; PACKET_MAX], QueryBacklog::default());
     loop {
         for _ in 0..RECEIVED_MAX {
-            let Ok((length, from)) = socket.try_recv_from(&mut packet) else { break };
+            let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
+                break;
+            };
             backlog.push(from, &packet[..length]);
         }
         let Some((from, query)) = backlog.pop() else {
@@ -322,7 +378,9 @@ async fn serve_tcp(resolver: Arc<DnsResolver>, listener: TcpListener) {
     let connections = ConnectionTracker::public("DNS", share_of_files(CONNECTIONS_MAX, 8));
     loop {
         let (stream, from) = crate::listen::accept(&listener).await;
-        let Some(connection) = connections.admit(from.ip()) else { continue };
+        let Some(connection) = connections.admit(from.ip()) else {
+            continue;
+        };
         let (resolver, socket) = (resolver.clone(), TrackedStream::new(stream, &connection));
         // An error ends only this connection.
         tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
@@ -336,14 +394,21 @@ async fn serve_connection(
     client: IpAddr,
 ) -> io::Result<()> {
     loop {
-        let Ok(length) = tokio::time::timeout(IDLE_MAX, stream.read_u16()).await else { return Ok(()) };
+        let Ok(length) = tokio::time::timeout(IDLE_MAX, stream.read_u16()).await else {
+            return Ok(());
+        };
         let mut query = vec![0; usize::from(length?)];
         tokio::time::timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
         let _busy = connection.busy();
-        let Some(reply) = resolver.reply(&query, client, false).await else { return Ok(()) };
+        let Some(reply) = resolver.reply(&query, client, false).await else {
+            return Ok(());
+        };
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
-        tokio::time::timeout(IDLE_MAX, stream.write_all(&[&length.to_be_bytes()[..], &reply].concat()))
-            .await??;
+        tokio::time::timeout(
+            IDLE_MAX,
+            stream.write_all(&[&length.to_be_bytes()[..], &reply].concat()),
+        )
+        .await??;
     }
 }
 

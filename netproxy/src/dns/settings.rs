@@ -31,7 +31,11 @@ pub async fn follow_settings(client: Client, resolver: Arc<DnsResolver>, domain:
         let custom = CustomCorefile::parse(&custom.all().pop().unwrap_or_default().data, domain);
         if let Some(first) = custom.unused.first() {
             let count = custom.unused.len();
-            tracing::warn!(count, first, "parts of the ConfigMap kube-system/coredns-custom have no effect");
+            tracing::warn!(
+                count,
+                first,
+                "parts of the ConfigMap kube-system/coredns-custom have no effect"
+            );
         }
         resolver.route(valid.clone().with(custom));
     }

@@ -60,7 +60,12 @@ impl NameserverHealth {
                 self.suspected.notified().await;
                 continue;
             }
-            join_all(suspects.iter().map(|(servers, is_known)| self.ask(servers, *is_known))).await;
+            join_all(
+                suspects
+                    .iter()
+                    .map(|(servers, is_known)| self.ask(servers, *is_known)),
+            )
+            .await;
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -70,9 +75,15 @@ impl NameserverHealth {
         if replies.iter().any(Option::is_some) {
             return self.note(servers, true);
         }
-        let trouble =
-            if is_known { NetworkProblem::NameserversLost } else { NetworkProblem::NameserversSilent };
-        problems::note(trouble, Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "));
+        let trouble = if is_known {
+            NetworkProblem::NameserversLost
+        } else {
+            NetworkProblem::NameserversSilent
+        };
+        problems::note(
+            trouble,
+            Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "),
+        );
     }
 
     fn lists(&self) -> MutexGuard<'_, NameserverLists> {

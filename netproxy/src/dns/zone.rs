@@ -34,7 +34,10 @@ pub struct EndpointRecord {
 }
 
 /// The record types that the zone distinguishes.
-#[allow(missing_docs, reason = "the names of the variants are those of the record types")]
+#[allow(
+    missing_docs,
+    reason = "the names of the variants are those of the record types"
+)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueryType {
     A,
@@ -166,7 +169,11 @@ impl DnsZone {
 
     /// Adds or replaces the records of a Service; `None` removes them.
     pub fn set_service(&mut self, id: &ServiceId, records: Option<ServiceRecords>) {
-        let owner = AddressOwner { service: id.clone(), hostname: None, ready: true };
+        let owner = AddressOwner {
+            service: id.clone(),
+            hostname: None,
+            ready: true,
+        };
         if let Some(old) = self.services.remove(id) {
             for address in old.addresses {
                 self.remove_owner(address, &owner);
@@ -174,7 +181,10 @@ impl DnsZone {
         }
         if let Some(records) = records {
             for address in &records.addresses {
-                self.names_of_address.entry(*address).or_default().insert(owner.clone());
+                self.names_of_address
+                    .entry(*address)
+                    .or_default()
+                    .insert(owner.clone());
             }
             self.services.insert(id.clone(), records);
         }
@@ -189,13 +199,24 @@ impl DnsZone {
             removed.insert(endpoint.address);
         }
         // An endpoint that moves to another slice is in both for a moment.
-        let others = self.endpoints.get(id).into_iter().flat_map(BTreeMap::values).flatten();
-        for endpoint in others.filter(|other| removed.contains(&other.address)).chain(&endpoints) {
+        let others = self
+            .endpoints
+            .get(id)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .flatten();
+        for endpoint in others
+            .filter(|other| removed.contains(&other.address))
+            .chain(&endpoints)
+        {
             let owners = self.names_of_address.entry(endpoint.address).or_default();
             owners.insert(owner_of(id, endpoint));
         }
         if !endpoints.is_empty() {
-            self.endpoints.entry(id.clone()).or_default().insert(slice.to_owned(), endpoints);
+            self.endpoints
+                .entry(id.clone())
+                .or_default()
+                .insert(slice.to_owned(), endpoints);
         } else if self.endpoints.get(id).is_some_and(BTreeMap::is_empty) {
             self.endpoints.remove(id);
         }
@@ -216,12 +237,17 @@ impl DnsZone {
         if let Some(address) = reverse(&name) {
             return self.reverse_names(address, question);
         }
-        let Some(inside) = name.strip_suffix(&self.domain) else { return ZoneAnswer::NotInZone };
+        let Some(inside) = name.strip_suffix(&self.domain) else {
+            return ZoneAnswer::NotInZone;
+        };
         if !inside.is_empty() && !inside.ends_with('.') {
             return ZoneAnswer::NotInZone;
         }
-        let labels: Vec<&str> =
-            inside.trim_end_matches('.').rsplit('.').filter(|label| !label.is_empty()).collect();
+        let labels: Vec<&str> = inside
+            .trim_end_matches('.')
+            .rsplit('.')
+            .filter(|label| !label.is_empty())
+            .collect();
         match labels.as_slice() {
             [] => ZoneAnswer::Records(match question {
                 QueryType::Ns => vec![RecordData::Ns(self.server_name())],
@@ -230,14 +256,17 @@ impl DnsZone {
             }),
             ["svc" | "pod" | "dns"] => ZoneAnswer::Records(Vec::new()),
             ["dns", "ns"] => ZoneAnswer::Records(of_family(self.servers.iter().copied(), question)),
-            ["dns-version"] => {
-                records(question == QueryType::Txt, || vec![RecordData::Txt(SCHEMA_VERSION.to_owned())])
-            }
+            ["dns-version"] => records(question == QueryType::Txt, || {
+                vec![RecordData::Txt(SCHEMA_VERSION.to_owned())]
+            }),
             ["svc" | "pod", ..] if !self.is_complete => ZoneAnswer::Unknown,
             ["pod", namespace, address] => self.pod(namespace, address, question),
             ["pod" | "svc", namespace] => self.namespace(namespace),
             ["svc", namespace, service, rest @ ..] => {
-                let id = ServiceId { namespace: (*namespace).to_owned(), name: (*service).to_owned() };
+                let id = ServiceId {
+                    namespace: (*namespace).to_owned(),
+                    name: (*service).to_owned(),
+                };
                 match self.services.get(&id) {
                     Some(records) => self.service(&id, records, rest, question),
                     None => ZoneAnswer::NoSuchName,
@@ -253,8 +282,15 @@ impl DnsZone {
     }
 
     fn namespace(&self, namespace: &str) -> ZoneAnswer {
-        let first = ServiceId { namespace: namespace.to_owned(), name: String::new() };
-        let known = self.services.range(first..).next().is_some_and(|(id, _)| id.namespace == namespace);
+        let first = ServiceId {
+            namespace: namespace.to_owned(),
+            name: String::new(),
+        };
+        let known = self
+            .services
+            .range(first..)
+            .next()
+            .is_some_and(|(id, _)| id.namespace == namespace);
         if known || self.namespaces.contains(namespace) {
             ZoneAnswer::Records(Vec::new())
         } else {
@@ -263,8 +299,10 @@ impl DnsZone {
     }
 
     fn pod(&self, namespace: &str, dashed: &str, question: QueryType) -> ZoneAnswer {
-        let address =
-            dashed.replace('-', ".").parse().or_else(|_| dashed.replace('-', ":").parse::<IpAddr>());
+        let address = dashed
+            .replace('-', ".")
+            .parse()
+            .or_else(|_| dashed.replace('-', ":").parse::<IpAddr>());
         match address {
             Ok(address) if self.namespace(namespace) != ZoneAnswer::NoSuchName => {
                 ZoneAnswer::Records(of_family([address].into_iter(), question))
@@ -284,7 +322,11 @@ impl DnsZone {
             let shown =
                 matches!(question, QueryType::A | QueryType::Aaaa | QueryType::Cname) && rest.is_empty();
             return if rest.is_empty() {
-                ZoneAnswer::Records(if shown { vec![RecordData::Cname(target.clone())] } else { Vec::new() })
+                ZoneAnswer::Records(if shown {
+                    vec![RecordData::Cname(target.clone())]
+                } else {
+                    Vec::new()
+                })
             } else {
                 ZoneAnswer::NoSuchName
             };
@@ -316,26 +358,43 @@ impl DnsZone {
     ) -> impl Iterator<Item = ServiceAddress<'a>> {
         let is_of_endpoints = records.addresses.is_empty() || hostname.is_some();
         let own = records.addresses.iter().filter(move |_| !is_of_endpoints);
-        let own =
-            own.map(|address| ServiceAddress { hostname: None, address: *address, ports: &records.ports });
+        let own = own.map(|address| ServiceAddress {
+            hostname: None,
+            address: *address,
+            ports: &records.ports,
+        });
         let endpoints = self
             .published(id, records)
             .take_while(move |_| is_of_endpoints)
             .filter(move |endpoint| hostname.is_none_or(|hostname| hostname == endpoint.hostname))
-            .map(|EndpointRecord { hostname, address, ports, .. }| ServiceAddress {
-                hostname: Some(hostname),
-                address: *address,
-                ports,
-            });
+            .map(
+                |EndpointRecord {
+                     hostname,
+                     address,
+                     ports,
+                     ..
+                 }| ServiceAddress {
+                    hostname: Some(hostname),
+                    address: *address,
+                    ports,
+                },
+            );
         // Each list of ports is searched once, however many endpoints share it.
         let (mut searched, mut found): (&[_], _) = (&[], None);
         own.chain(endpoints).filter_map(move |target| {
-            let Some((name, protocol)) = wanted else { return Some(target) };
+            let Some((name, protocol)) = wanted else {
+                return Some(target);
+            };
             if !std::ptr::eq(searched, target.ports) {
                 searched = target.ports;
-                found = searched.iter().find(|port| port.0 == name && port.1.name() == protocol);
+                found = searched
+                    .iter()
+                    .find(|port| port.0 == name && port.1.name() == protocol);
             }
-            Some(ServiceAddress { ports: std::slice::from_ref(found?), ..target })
+            Some(ServiceAddress {
+                ports: std::slice::from_ref(found?),
+                ..target
+            })
         })
     }
 
@@ -344,16 +403,25 @@ impl DnsZone {
         id: &ServiceId,
         records: &'a ServiceRecords,
     ) -> impl Iterator<Item = &'a EndpointRecord> {
-        let slices = self.endpoints.get(id).into_iter().flat_map(BTreeMap::values).flatten();
+        let slices = self
+            .endpoints
+            .get(id)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .flatten();
         slices.filter(|endpoint| endpoint.ready || records.publish_not_ready)
     }
 
     /// Returns the names of a cluster IP, or else of an endpoint.
     fn reverse_names(&self, address: IpAddr, question: QueryType) -> ZoneAnswer {
         // The machine's resolvers may know the names of other addresses.
-        let Some(owners) = self.names_of_address.get(&address) else { return ZoneAnswer::NotInZone };
+        let Some(owners) = self.names_of_address.get(&address) else {
+            return ZoneAnswer::NotInZone;
+        };
         let names = |of_services: bool| {
-            let shown = owners.iter().filter(move |owner| owner.hostname.is_none() == of_services);
+            let shown = owners
+                .iter()
+                .filter(move |owner| owner.hostname.is_none() == of_services);
             let shown = shown.filter(|owner| owner.ready || self.publishes_unready(&owner.service));
             let names = shown.map(|owner| match &owner.hostname {
                 None => self.name_of(&owner.service),
@@ -368,11 +436,17 @@ impl DnsZone {
         if shown.is_empty() {
             return ZoneAnswer::NotInZone;
         }
-        ZoneAnswer::Records(if question == QueryType::Ptr { shown } else { Vec::new() })
+        ZoneAnswer::Records(if question == QueryType::Ptr {
+            shown
+        } else {
+            Vec::new()
+        })
     }
 
     fn publishes_unready(&self, id: &ServiceId) -> bool {
-        self.services.get(id).is_some_and(|records| records.publish_not_ready)
+        self.services
+            .get(id)
+            .is_some_and(|records| records.publish_not_ready)
     }
 
     fn name_of(&self, id: &ServiceId) -> String {
@@ -390,20 +464,26 @@ struct ServiceAddress<'a> {
 
 /// Returns one SRV record for each name and port.
 fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>) -> Vec<RecordData> {
-    let sockets = targets
-        .flat_map(|target| target.ports.iter().map(move |port| (target.hostname, port.2, target.address)));
+    let sockets = targets.flat_map(|target| {
+        target
+            .ports
+            .iter()
+            .map(move |port| (target.hostname, port.2, target.address))
+    });
     let (mut addresses, mut count) = (BTreeMap::<_, BTreeSet<IpAddr>>::new(), 0);
     for (hostname, port, address) in sockets.take(RECORDS_MAX) {
         addresses.entry((hostname, port)).or_default().insert(address);
         count += 1;
     }
     let weight = u16::try_from(WEIGHT_SUM / count.max(1)).unwrap_or(1).max(1);
-    let records = addresses.into_iter().map(|((hostname, port), addresses)| RecordData::Srv {
-        port,
-        weight,
-        target: hostname.map_or_else(|| service.to_owned(), |hostname| format!("{hostname}.{service}")),
-        addresses: addresses.into_iter().collect(),
-    });
+    let records = addresses
+        .into_iter()
+        .map(|((hostname, port), addresses)| RecordData::Srv {
+            port,
+            weight,
+            target: hostname.map_or_else(|| service.to_owned(), |hostname| format!("{hostname}.{service}")),
+            addresses: addresses.into_iter().collect(),
+        });
     records.collect()
 }
 
@@ -412,7 +492,11 @@ fn unprefixed(label: &str) -> &str {
 }
 
 fn owner_of(id: &ServiceId, endpoint: &EndpointRecord) -> AddressOwner {
-    AddressOwner { service: id.clone(), hostname: Some(endpoint.hostname.clone()), ready: endpoint.ready }
+    AddressOwner {
+        service: id.clone(),
+        hostname: Some(endpoint.hostname.clone()),
+        ready: endpoint.ready,
+    }
 }
 
 fn records(shown: bool, data: impl Fn() -> Vec<RecordData>) -> ZoneAnswer {

@@ -78,29 +78,46 @@ impl PodBridge {
     fn try_repair(&self, pods: &[IpRange]) -> io::Result<bool> {
         let configuration = read(&self.configuration);
         // Other programs may have put their plugins before it.
-        let own = items(&configuration["plugins"]).iter().find(|plugin| plugin["ipam"].is_object());
-        let subnets = own.into_iter().flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
-        let ranges: Vec<IpRange> =
-            subnets.filter_map(|range| IpRange::parse(text(&range[0]["subnet"]))).collect();
+        let own = items(&configuration["plugins"])
+            .iter()
+            .find(|plugin| plugin["ipam"].is_object());
+        let subnets = own
+            .into_iter()
+            .flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
+        let ranges: Vec<IpRange> = subnets
+            .filter_map(|range| IpRange::parse(text(&range[0]["subnet"])))
+            .collect();
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let links = links(&mut route)?;
         let (bridge, mut is_repaired) = (links.iter().find(|link| link.name == DEVICE), false);
-        let present = bridge.map(|bridge| addresses::list_of(bridge.device)).transpose()?.unwrap_or_default();
+        let present = bridge
+            .map(|bridge| addresses::list_of(bridge.device))
+            .transpose()?
+            .unwrap_or_default();
         // After a change of the node's range, the plugin replaces the address when the next pod starts.
         let is_assigned = |range: &IpRange| {
             let cluster = pods.iter().copied().filter(|all| all.family() == range.family());
-            cluster.chain([*range]).any(|all| present.iter().any(|address| all.contains(*address)))
+            cluster
+                .chain([*range])
+                .any(|all| present.iter().any(|address| all.contains(*address)))
         };
         if let Some(bridge) = bridge.filter(|bridge| bridge.is_up) {
             for range in ranges.iter().filter(|range| present.contains(&gateway(**range))) {
                 is_repaired |= create(&mut route, subnet_route(bridge.device, *range))?;
             }
         }
-        let mut ports: Vec<&BridgeLink> = links.iter().filter(|link| link.name.starts_with("veth")).collect();
+        let mut ports: Vec<&BridgeLink> = links
+            .iter()
+            .filter(|link| link.name.starts_with("veth"))
+            .collect();
         let is_whole = bridge.is_some_and(|bridge| bridge.is_up) && ranges.iter().all(is_assigned);
         let is_loose = |port: &&BridgeLink| port.master.is_none() || !port.is_up;
         ports.retain(|port| !is_whole || is_loose(port));
-        let results = if ports.is_empty() { Vec::new() } else { self.results(text(&configuration["name"])) };
+        let results = if ports.is_empty() {
+            Vec::new()
+        } else {
+            self.results(text(&configuration["name"]))
+        };
         let recorded = |name: &str| results.iter().find(|device| device["name"] == name);
         ports.retain(|port| recorded(&port.name).is_some());
         if ports.is_empty() {
@@ -115,7 +132,10 @@ impl PodBridge {
             )?;
             let hairpin =
                 NetlinkBody::default().nested(INFO_PORT, &NetlinkBody::default().with(PORT_HAIRPIN, &[1]));
-            send_one(&mut route, change(NetlinkBody::new(&header(port.device)).nested(LINK_INFO, &hairpin)))?;
+            send_one(
+                &mut route,
+                change(NetlinkBody::new(&header(port.device)).nested(LINK_INFO, &hairpin)),
+            )?;
         }
         for range in ranges.iter().filter(|range| !is_assigned(range)) {
             create(&mut route, address(bridge, *range))?;
@@ -126,8 +146,12 @@ impl PodBridge {
     /// The devices that the plugin has reported for the pods of a network.
     fn results(&self, network: &str) -> Vec<Value> {
         let files = std::fs::read_dir(&self.results).into_iter().flatten().flatten();
-        let results = files.map(|file| read(&file.path())).filter(|result| result["networkName"] == network);
-        results.flat_map(|result| items(&result["result"]["interfaces"]).to_vec()).collect()
+        let results = files
+            .map(|file| read(&file.path()))
+            .filter(|result| result["networkName"] == network);
+        results
+            .flat_map(|result| items(&result["result"]["interfaces"]).to_vec())
+            .collect()
     }
 }
 
@@ -137,13 +161,20 @@ fn read(path: &std::path::Path) -> Value {
 }
 
 fn links(route: &mut Netlink) -> io::Result<Vec<BridgeLink>> {
-    let answers =
-        route.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: vec![0; LINK_HEADER] }, true)?;
+    let answers = route.query(
+        &NetlinkRequest {
+            kind: GET_LINK,
+            flags: 0,
+            body: vec![0; LINK_HEADER],
+        },
+        true,
+    )?;
     let decode = |answer: &Vec<u8>| {
         let (header, attributes) = answer.split_at_checked(LINK_HEADER)?;
         let word = |at: usize| header[at..at + 4].try_into().ok().map(u32::from_ne_bytes);
-        let name =
-            String::from_utf8_lossy(attribute(attributes, LINK_NAME)?).trim_end_matches('\0').to_owned();
+        let name = String::from_utf8_lossy(attribute(attributes, LINK_NAME)?)
+            .trim_end_matches('\0')
+            .to_owned();
         Some(BridgeLink {
             name,
             device: DeviceIndex(word(4)?),
@@ -157,13 +188,22 @@ fn links(route: &mut Netlink) -> io::Result<Vec<BridgeLink>> {
 /// Enables the bridge. A new one gets the hardware address that the pods know.
 fn enable(route: &mut Netlink, hardware: &str) -> io::Result<DeviceIndex> {
     let mut body = NetlinkBody::new(&header(DeviceIndex(0))).text(LINK_NAME, DEVICE);
-    let hardware: Vec<u8> =
-        hardware.split(':').filter_map(|byte| u8::from_str_radix(byte, 16).ok()).collect();
+    let hardware: Vec<u8> = hardware
+        .split(':')
+        .filter_map(|byte| u8::from_str_radix(byte, 16).ok())
+        .collect();
     if hardware.len() == 6 {
         body = body.with(LINK_ADDRESS, &hardware);
     }
     let body = body.nested(LINK_INFO, &NetlinkBody::default().text(INFO_KIND, "bridge"));
-    create(route, NetlinkRequest { kind: NEW_LINK, flags: CREATE, body: body.0 })?;
+    create(
+        route,
+        NetlinkRequest {
+            kind: NEW_LINK,
+            flags: CREATE,
+            body: body.0,
+        },
+    )?;
     let bridge = addresses::find_device(route, DEVICE)?
         .ok_or_else(|| io::Error::from_raw_os_error(nix::libc::ENODEV))?;
     send_one(route, change(NetlinkBody::new(&header(bridge)))).map(|()| bridge)
@@ -178,7 +218,11 @@ fn create(route: &mut Netlink, request: NetlinkRequest) -> io::Result<bool> {
 }
 
 fn change(body: NetlinkBody) -> NetlinkRequest {
-    NetlinkRequest { kind: NEW_LINK, flags: 0, body: body.0 }
+    NetlinkRequest {
+        kind: NEW_LINK,
+        flags: 0,
+        body: body.0,
+    }
 }
 
 /// The header of a request for an enabled device.
@@ -205,7 +249,11 @@ fn encode(address: IpAddr) -> (u8, Vec<u8>) {
 fn address(bridge: DeviceIndex, range: IpRange) -> NetlinkRequest {
     const NO_DUPLICATE_DETECTION: u8 = 2;
     let (family, bytes) = encode(gateway(range));
-    let header = [[family, range.bits(), NO_DUPLICATE_DETECTION, 0], bridge.0.to_ne_bytes()].concat();
+    let header = [
+        [family, range.bits(), NO_DUPLICATE_DETECTION, 0],
+        bridge.0.to_ne_bytes(),
+    ]
+    .concat();
     NetlinkRequest {
         kind: NEW_ADDRESS,
         flags: CREATE,
@@ -220,11 +268,30 @@ fn subnet_route(bridge: DeviceIndex, range: IpRange) -> NetlinkRequest {
     const ON_LINK: u8 = 253;
     const UNICAST: u8 = 1;
     let (family, bytes) = encode(range.first());
-    let header = [family, range.bits(), 0, 0, MAIN, OF_KERNEL, ON_LINK, UNICAST, 0, 0, 0, 0];
-    let body = NetlinkBody::new(&header).with(ROUTE_TO, &bytes).number(ROUTE_DEVICE, bridge.0);
+    let header = [
+        family,
+        range.bits(),
+        0,
+        0,
+        MAIN,
+        OF_KERNEL,
+        ON_LINK,
+        UNICAST,
+        0,
+        0,
+        0,
+        0,
+    ];
+    let body = NetlinkBody::new(&header)
+        .with(ROUTE_TO, &bytes)
+        .number(ROUTE_DEVICE, bridge.0);
     let body = match gateway(range) {
         IpAddr::V4(source) => body.with(ROUTE_SOURCE, &source.octets()),
         IpAddr::V6(_) => body.number(ROUTE_PRIORITY, 256),
     };
-    NetlinkRequest { kind: NEW_ROUTE, flags: CREATE, body: body.0 }
+    NetlinkRequest {
+        kind: NEW_ROUTE,
+        flags: CREATE,
+        body: body.0,
+    }
 }

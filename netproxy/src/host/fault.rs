@@ -22,7 +22,12 @@ impl HostFault {
     pub(super) fn new(cause: impl fmt::Display, fix: impl Into<String>) -> Self {
         // Programs print several lines, and the message of a condition has one.
         let cause = cause.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
-        Self { check: "network", cause, fix: fix.into(), is_fatal: true }
+        Self {
+            check: "network",
+            cause,
+            fix: fix.into(),
+            is_fatal: true,
+        }
     }
 
     /// The fault for a failed probe of the kernel, with the fix that its error suggests.
@@ -39,7 +44,14 @@ impl HostFault {
                 "run `kontiki check` on this host, look for errors with `dmesg`, and restart the host if its kernel was upgraded"
             }
         };
-        Self::new(error.to_string().chars().take(CAUSE_CHARS_MAX).collect::<String>(), fix)
+        Self::new(
+            error
+                .to_string()
+                .chars()
+                .take(CAUSE_CHARS_MAX)
+                .collect::<String>(),
+            fix,
+        )
     }
 
     pub(super) fn of(self, check: &'static str) -> Self {

@@ -39,12 +39,18 @@ pub(super) struct IptablesFirewall {
 
 impl IptablesFirewall {
     pub(super) fn both(pods: &IpRange) -> [Self; 2] {
-        let of = |backend| Self { table: IptablesTable(backend, pods.family()), pods: *pods, checked: None };
+        let of = |backend| Self {
+            table: IptablesTable(backend, pods.family()),
+            pods: *pods,
+            checked: None,
+        };
         [IptablesBackend::Nft, IptablesBackend::Legacy].map(of)
     }
 
     pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<FilterPolicy, HostFault> {
-        let Some(generation) = self.table.generation() else { return Ok(FilterPolicy::Open) };
+        let Some(generation) = self.table.generation() else {
+            return Ok(FilterPolicy::Open);
+        };
         if let Some((checked, with, found)) = &self.checked
             && Some(*checked) == generation
             && with == allowed
@@ -60,7 +66,10 @@ impl IptablesFirewall {
         };
         if let Some(script) = script {
             let is_open = rules::opening(&listed, &self.pods, None).is_none();
-            let refused = |error| self.fault(&error).fatal_if(found == FilterPolicy::Closed && !is_open);
+            let refused = |error| {
+                self.fault(&error)
+                    .fatal_if(found == FilterPolicy::Closed && !is_open)
+            };
             self.table.change(&script).await.map_err(refused)?;
             tracing::info!(program = self.table.program(), pods = %self.pods, "changed the firewall for the cluster");
         }
@@ -111,8 +120,10 @@ fn found(listed: &str) -> FilterPolicy {
 pub(super) async fn remove() -> io::Result<Option<String>> {
     let mut of_firewalld = None;
     for family in [IpFamily::V4, IpFamily::V6] {
-        let tables =
-            [IptablesTable(IptablesBackend::Nft, family), IptablesTable(IptablesBackend::Legacy, family)];
+        let tables = [
+            IptablesTable(IptablesBackend::Nft, family),
+            IptablesTable(IptablesBackend::Legacy, family),
+        ];
         for table in tables.into_iter().filter(|table| table.generation().is_some()) {
             // We have changed no table that cannot be listed.
             let Ok(listed) = table.list().await else { continue };
@@ -158,6 +169,8 @@ impl IptablesTable {
     async fn change(self, script: &str) -> io::Result<()> {
         let program = format!("{}-restore", self.program());
         let changed = feed(tool(&program).args(["-w", "5", "--noflush"]), script).await;
-        changed.map(drop).map_err(|error| io::Error::other(format!("{program} rejected the rules: {error}")))
+        changed
+            .map(drop)
+            .map_err(|error| io::Error::other(format!("{program} rejected the rules: {error}")))
     }
 }

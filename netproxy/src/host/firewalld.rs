@@ -41,14 +41,20 @@ impl Firewalld {
         in_iptables: Option<String>,
         allowed: &AllowedSources,
     ) -> Result<bool, HostFault> {
-        let Some(kernel) = self.rules(in_iptables).await else { return Ok(false) };
+        let Some(kernel) = self.rules(in_iptables).await else {
+            return Ok(false);
+        };
         let failed = |error| fault(&error).fatal_if(!has_policies(&kernel));
         let known = || policies::hosts(&std::fs::read_to_string(path(POLICIES[0].0)).unwrap_or_default());
         let rules = policies::rules(&allowed.pods, &allowed.hosts.clone().unwrap_or_else(known));
         for ((name, egress), rules) in POLICIES.iter().zip(&rules) {
             files::write(&path(name), &policies::file(egress, rules)).map_err(failed)?;
         }
-        if self.checked.as_ref().is_some_and(|(checked, with)| (checked, with) == (&kernel, allowed)) {
+        if self
+            .checked
+            .as_ref()
+            .is_some_and(|(checked, with)| (checked, with) == (&kernel, allowed))
+        {
             return Ok(true);
         }
         if let Some((with, at, fault)) = &self.refused
@@ -71,7 +77,11 @@ impl Firewalld {
 
     /// Fails as [`Self::open`] would.
     pub(super) async fn examine(&mut self, in_iptables: Option<String>) -> Result<(), HostFault> {
-        if self.rules(in_iptables).await.is_none_or(|kernel| has_policies(&kernel)) {
+        if self
+            .rules(in_iptables)
+            .await
+            .is_none_or(|kernel| has_policies(&kernel))
+        {
             return Ok(());
         }
         match compare().await.map_err(|error| fault(&error))? {
@@ -82,12 +92,22 @@ impl Firewalld {
 
     /// The rules that firewalld has in the kernel.
     async fn rules(&mut self, in_iptables: Option<String>) -> Option<String> {
-        let Some(generation) = generation_with("inet", "firewalld") else { return in_iptables };
+        let Some(generation) = generation_with("inet", "firewalld") else {
+            return in_iptables;
+        };
         if self.table.as_ref().is_none_or(|(read, _)| *read != generation) {
             let words = ["--stateless", "--terse", "list", "table", "inet", "firewalld"];
-            self.table = feed(tool("nft").args(words), "").await.ok().map(|listed| (generation, listed));
+            self.table = feed(tool("nft").args(words), "")
+                .await
+                .ok()
+                .map(|listed| (generation, listed));
         }
-        Some(self.table.as_ref().map(|(_, listed)| listed.clone()).unwrap_or_default())
+        Some(
+            self.table
+                .as_ref()
+                .map(|(_, listed)| listed.clone())
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -98,7 +118,10 @@ pub(super) async fn remove(in_iptables: Option<String>) -> io::Result<()> {
         // firewalld keeps this copy of a file that it replaces.
         files::remove(&format!("{}.old", path(name)))?;
     }
-    let is_loaded = Firewalld::default().rules(in_iptables).await.is_some_and(|kernel| has_policies(&kernel));
+    let is_loaded = Firewalld::default()
+        .rules(in_iptables)
+        .await
+        .is_some_and(|kernel| has_policies(&kernel));
     if is_loaded && call(&["--state"]).await.is_ok() && reload().await?.is_some() {
         set_rules(&[Vec::new(), Vec::new()]).await?;
     }
@@ -138,9 +161,10 @@ async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
         let wanted: Vec<String> = rules.iter().map(RichRule::text).collect();
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
         let present: BTreeSet<&str> = listed.lines().filter(|line| !line.is_empty()).collect();
-        for (option, rules) in
-            [("--add-rich-rule", &wanted - &present), ("--remove-rich-rule", &present - &wanted)]
-        {
+        for (option, rules) in [
+            ("--add-rich-rule", &wanted - &present),
+            ("--remove-rich-rule", &present - &wanted),
+        ] {
             if !rules.is_empty() {
                 let words = rules.iter().flat_map(|rule| [option, *rule]);
                 call(&["--policy", *name].into_iter().chain(words).collect::<Vec<_>>()).await?;
@@ -176,7 +200,10 @@ async fn compare_once() -> io::Result<(String, Option<String>)> {
     let difference = policies::difference(&zones.0, &zones.1)
         .or_else(|| policies::difference(&others.0, &others.1))
         .or_else(|| {
-            running.symmetric_difference(&permanent).next().map(|rule| format!("direct rule {rule}"))
+            running
+                .symmetric_difference(&permanent)
+                .next()
+                .map(|rule| format!("direct rule {rule}"))
         });
     Ok((zones.0, difference))
 }

@@ -13,8 +13,13 @@ const RELOAD_MAX: Duration = Duration::from_secs(20);
 const HEAD: &str = "# Written by Kontiki. `kontiki uninstall` removes this file.\n";
 const PROXY_DEVICES: [&str; 1] = [crate::compile::ipvs::DEVICE];
 /// The last two match the names that the plugins bridge and bandwidth give to the devices of pods.
-const POD_DEVICES: [&str; 5] =
-    [super::bridge::DEVICE, "kontiki-vxlan", "kontiki-wg", "veth????????", "bwp????????????"];
+const POD_DEVICES: [&str; 5] = [
+    super::bridge::DEVICE,
+    "kontiki-vxlan",
+    "kontiki-wg",
+    "veth????????",
+    "bwp????????????",
+];
 
 struct NetworkDaemon {
     /// Exists once the manager has run.
@@ -31,26 +36,42 @@ const NETWORK_MANAGER: NetworkDaemon = NetworkDaemon {
 };
 const NETWORKD: NetworkDaemon = NetworkDaemon {
     sign: "/run/systemd/netif/state",
-    files: &["/etc/systemd/network/00-kontiki.network", "/etc/systemd/networkd.conf.d/kontiki.conf"],
+    files: &[
+        "/etc/systemd/network/00-kontiki.network",
+        "/etc/systemd/networkd.conf.d/kontiki.conf",
+    ],
     reload: &["networkctl", "reload"],
 };
 
 /// Writes the settings for the managers that run. Without `connects_pods`, the node has only the device of IPVS.
 pub(super) async fn keep_away(connects_pods: bool) -> Result<(), HostFault> {
-    let devices: Vec<&str> =
-        PROXY_DEVICES.into_iter().chain(POD_DEVICES.into_iter().filter(|_| connects_pods)).collect();
+    let devices: Vec<&str> = PROXY_DEVICES
+        .into_iter()
+        .chain(POD_DEVICES.into_iter().filter(|_| connects_pods))
+        .collect();
     // The file is read last, and adds to the devices that the others name.
-    let unmanaged =
-        format!("[keyfile]\nunmanaged-devices+=interface-name:{}\n", devices.join(";interface-name:"));
-    let mut networkd = vec![format!("[Match]\nName={}\n\n[Link]\nUnmanaged=yes\n", devices.join(" "))];
+    let unmanaged = format!(
+        "[keyfile]\nunmanaged-devices+=interface-name:{}\n",
+        devices.join(";interface-name:")
+    );
+    let mut networkd = vec![format!(
+        "[Match]\nName={}\n\n[Link]\nUnmanaged=yes\n",
+        devices.join(" ")
+    )];
     networkd.extend(
         connects_pods
             .then(|| "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n".to_owned()),
     );
-    let written = NETWORK_MANAGER.configure(&[unmanaged]).await.and(NETWORKD.configure(&networkd).await);
+    let written = NETWORK_MANAGER
+        .configure(&[unmanaged])
+        .await
+        .and(NETWORKD.configure(&networkd).await);
     written.map_err(|error| {
-        HostFault::new(error, format!("mark these devices as unmanaged yourself: {}", devices.join(" ")))
-            .fatal_if(false)
+        HostFault::new(
+            error,
+            format!("mark these devices as unmanaged yourself: {}", devices.join(" ")),
+        )
+        .fatal_if(false)
     })
 }
 
@@ -73,7 +94,12 @@ pub(super) async fn remove() -> io::Result<()> {
 impl NetworkDaemon {
     async fn configure(&self, texts: &[String]) -> io::Result<()> {
         let mut has_changed = false;
-        for (file, text) in self.files.iter().zip(texts).filter(|_| Path::new(self.sign).exists()) {
+        for (file, text) in self
+            .files
+            .iter()
+            .zip(texts)
+            .filter(|_| Path::new(self.sign).exists())
+        {
             has_changed |= files::write(file, &format!("{HEAD}{text}"))?;
         }
         if has_changed {

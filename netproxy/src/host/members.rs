@@ -24,7 +24,14 @@ pub(super) struct AllowedSources {
 
 impl AllowedSources {
     pub(super) fn hosts_in(&self, family: IpFamily) -> Option<BTreeSet<IpAddr>> {
-        Some(self.hosts.as_ref()?.iter().copied().filter(|host| IpFamily::of(*host) == family).collect())
+        Some(
+            self.hosts
+                .as_ref()?
+                .iter()
+                .copied()
+                .filter(|host| IpFamily::of(*host) == family)
+                .collect(),
+        )
     }
 }
 
@@ -45,12 +52,28 @@ struct ClusterHostFields {
 }
 
 impl From<ClusterHostFields> for ClusterHost {
-    fn from(ClusterHostFields { metadata, status, subsets }: ClusterHostFields) -> Self {
+    fn from(
+        ClusterHostFields {
+            metadata,
+            status,
+            subsets,
+        }: ClusterHostFields,
+    ) -> Self {
         // A node writes its own status, and has at most one address of each family.
-        let internal = items(&status["addresses"]).iter().filter(|found| found["type"] == "InternalIP");
-        let servers = items(&subsets).iter().flat_map(|subset| items(&subset["addresses"]));
-        let all = internal.take(2).map(|found| &found["address"]).chain(servers.map(|found| &found["ip"]));
-        Self { metadata, addresses: all.filter_map(|address| text(address).parse().ok()).collect() }
+        let internal = items(&status["addresses"])
+            .iter()
+            .filter(|found| found["type"] == "InternalIP");
+        let servers = items(&subsets)
+            .iter()
+            .flat_map(|subset| items(&subset["addresses"]));
+        let all = internal
+            .take(2)
+            .map(|found| &found["address"])
+            .chain(servers.map(|found| &found["ip"]));
+        Self {
+            metadata,
+            addresses: all.filter_map(|address| text(address).parse().ok()).collect(),
+        }
     }
 }
 
@@ -77,7 +100,11 @@ impl ClusterHostWatch {
                 change.old.map(|old| &old.addresses) != change.new.map(|new| &new.addresses)
             })
         });
-        Self { caches, followed, is_listed: false }
+        Self {
+            caches,
+            followed,
+            is_listed: false,
+        }
     }
 
     /// Waits until the addresses may have changed. The future can be dropped at any time.
@@ -91,6 +118,7 @@ impl ClusterHostWatch {
 
     pub(super) fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         let members = self.followed.iter().flat_map(Cache::all);
-        self.is_listed.then(|| members.flat_map(|member| member.addresses.clone()).collect())
+        self.is_listed
+            .then(|| members.flat_map(|member| member.addresses.clone()).collect())
     }
 }

@@ -42,7 +42,10 @@ pub struct NetworkRequirements {
 
 /// Whether the kernel has a module, or `modprobe` can load it.
 pub async fn has_module(name: &str) -> bool {
-    let found = tool("modprobe").args(["--dry-run", "--quiet", name]).output().await;
+    let found = tool("modprobe")
+        .args(["--dry-run", "--quiet", name])
+        .output()
+        .await;
     found.is_ok_and(|output| output.status.success())
 }
 
@@ -96,7 +99,12 @@ impl NetworkRequirements {
     /// What the kernel and the host's programs cannot do.
     pub(super) async fn missing(&self, filters_bridges: bool) -> Vec<HostFault> {
         let mut faults = Vec::from_iter((!filters_bridges).then(|| self.no_bridge_filter()));
-        faults.extend(self.check_nftables().await.err().map(|fault| fault.of("nftables")));
+        faults.extend(
+            self.check_nftables()
+                .await
+                .err()
+                .map(|fault| fault.of("nftables")),
+        );
         if !self.connects_pods {
             return faults;
         }
@@ -125,13 +133,17 @@ impl NetworkRequirements {
 
     fn no_bridge_filter(&self) -> HostFault {
         let cause = "the kernel module br_netfilter is not available, so pods reach no Service with a pod on their own node";
-        HostFault::new(cause, INSTALL_MODULES).of("bridge").fatal_if(self.connects_pods)
+        HostFault::new(cause, INSTALL_MODULES)
+            .of("bridge")
+            .fatal_if(self.connects_pods)
     }
 
     /// Lets the kernel check a rule of each kind that the node writes. It keeps none of them.
     async fn check_nftables(&self) -> Result<(), HostFault> {
         let script: String = self.pods.iter().map(|range| sample(*range)).collect();
-        let Err(error) = feed(tool("nft").args(["--check", "-f", "-"]), &script).await else { return Ok(()) };
+        let Err(error) = feed(tool("nft").args(["--check", "-f", "-"]), &script).await else {
+            return Ok(());
+        };
         Err(if error.kind() == io::ErrorKind::NotFound {
             HostFault::new(
                 "the program nft is missing, so Services and DNS do not work",
@@ -177,12 +189,20 @@ async fn unsupported(mut kinds: Vec<&'static str>) -> Vec<&'static str> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let route = unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
-        let Ok(mut route) = route.and_then(|()| Netlink::open(NETLINK_ROUTE)) else { return };
+        let Ok(mut route) = route.and_then(|()| Netlink::open(NETLINK_ROUTE)) else {
+            return;
+        };
         kinds.retain(|kind| {
             let body =
                 NetlinkBody::new(&[0; 16]).nested(LINK_INFO, &NetlinkBody::default().text(INFO_KIND, kind));
-            let created =
-                send_one(&mut route, NetlinkRequest { kind: NEW_LINK, flags: CREATE, body: body.0 });
+            let created = send_one(
+                &mut route,
+                NetlinkRequest {
+                    kind: NEW_LINK,
+                    flags: CREATE,
+                    body: body.0,
+                },
+            );
             // Other errors are about missing attributes of a known kind.
             created.is_err_and(|error| error.raw_os_error() == Some(nix::libc::EOPNOTSUPP))
         });
@@ -208,12 +228,19 @@ mod tests {
             NetworkRequirements::default().modules().join(" "),
             "overlay br_netfilter nf_conntrack nf_nat nf_tables"
         );
-        assert_eq!(all.modules()[5..].join(" "), "bridge veth vxlan ip_vs ip_vs_rr dummy wireguard");
+        assert_eq!(
+            all.modules()[5..].join(" "),
+            "bridge veth vxlan ip_vs ip_vs_rr dummy wireguard"
+        );
     }
 
     #[tokio::test]
     async fn a_kind_of_device_is_checked_by_creating_one() {
-        let wanted: &[&str] = if nix::unistd::geteuid().is_root() { &["unknown"] } else { &[] };
+        let wanted: &[&str] = if nix::unistd::geteuid().is_root() {
+            &["unknown"]
+        } else {
+            &[]
+        };
         assert_eq!(unsupported(vec!["veth", "unknown"]).await, wanted);
     }
 }

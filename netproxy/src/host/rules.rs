@@ -20,10 +20,16 @@ const HOSTS: &str = "KONTIKI-HOSTS";
 /// the present ones stay.
 pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAddr>>) -> Option<String> {
     let mut script = String::new();
-    for (chain, own) in CHAINS.into_iter().filter(|(chain, own)| refuses(listed, chain, own)) {
+    for (chain, own) in CHAINS
+        .into_iter()
+        .filter(|(chain, own)| refuses(listed, chain, own))
+    {
         let (jump, present, wanted) = (format!("-j {own}"), rules(listed, chain), accepted(chain, pods));
         let others: Vec<&str> = present.iter().copied().filter(|rule| *rule != jump).collect();
-        let place = others.iter().position(|rule| takes_the_rest(rule)).unwrap_or(others.len());
+        let place = others
+            .iter()
+            .position(|rule| takes_the_rest(rule))
+            .unwrap_or(others.len());
         let jumps = present.len() - others.len();
         if chain == "INPUT" {
             script += &host_rules(listed, hosts);
@@ -45,14 +51,20 @@ fn host_rules(listed: &str, hosts: Option<&BTreeSet<IpAddr>>) -> String {
     if has_chain(listed, HOSTS) && hosts.is_none_or(|hosts| *hosts == present) {
         return String::new();
     }
-    let rules = hosts.into_iter().flatten().map(|host| format!("-A {HOSTS} -s {host} -j ACCEPT\n"));
+    let rules = hosts
+        .into_iter()
+        .flatten()
+        .map(|host| format!("-A {HOSTS} -s {host} -j ACCEPT\n"));
     [format!(":{HOSTS} - [0:0]\n")].into_iter().chain(rules).collect()
 }
 
 /// The input that removes our chains; `None` if there are none.
 pub(super) fn closing(listed: &str) -> Option<String> {
     let mut script = String::new();
-    for (chain, own) in CHAINS.into_iter().chain([("INPUT", HOSTS)]).filter(|(_, own)| has_chain(listed, own))
+    for (chain, own) in CHAINS
+        .into_iter()
+        .chain([("INPUT", HOSTS)])
+        .filter(|(_, own)| has_chain(listed, own))
     {
         let jump = format!("-j {own}");
         let jumps = rules(listed, chain).into_iter().filter(|rule| *rule == jump);
@@ -76,7 +88,9 @@ pub(super) fn is_of_firewalld(listed: &str) -> bool {
 fn refuses(listed: &str, chain: &str, own: &str) -> bool {
     let (policy, jump) = (format!("-P {chain} DROP"), format!("-j {own}"));
     listed.lines().any(|line| line == policy)
-        || rules(listed, chain).iter().any(|rule| *rule == jump || takes_the_rest(rule))
+        || rules(listed, chain)
+            .iter()
+            .any(|rule| *rule == jump || takes_the_rest(rule))
 }
 
 fn has_chain(listed: &str, chain: &str) -> bool {
@@ -103,7 +117,10 @@ fn accepted(chain: &str, pods: &IpRange) -> Vec<String> {
 
 fn rules<'a>(listed: &'a str, chain: &str) -> Vec<&'a str> {
     let prefix = format!("-A {chain} ");
-    listed.lines().filter_map(|line| line.strip_prefix(&prefix)).collect()
+    listed
+        .lines()
+        .filter_map(|line| line.strip_prefix(&prefix))
+        .collect()
 }
 
 /// Whether a rule refuses all remaining packets, or begins the part in which ufw logs and refuses them.
@@ -113,7 +130,10 @@ fn takes_the_rest(rule: &str) -> bool {
         Some(word) => word.split_once(' ').map_or("", |(_, rest)| rest),
         None => rule,
     };
-    let target = rule.strip_prefix("-j ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+    let target = rule
+        .strip_prefix("-j ")
+        .and_then(|rest| rest.split(' ').next())
+        .unwrap_or_default();
     matches!(target, "DROP" | "REJECT")
         || target.starts_with("ufw-after-")
         || target.starts_with("ufw6-after-")
@@ -131,12 +151,21 @@ mod tests {
     fn check(policy: &str, rules: &[&str], place: Option<usize>) {
         let listed: String = rules.iter().map(|rule| format!("-A INPUT {rule}\n")).collect();
         let pods = IpRange::parse("10.244.0.0/16").expect("a range");
-        let own: String =
-            accepted("INPUT", &pods).iter().map(|rule| format!("-A KONTIKI-INPUT {rule}\n")).collect();
+        let own: String = accepted("INPUT", &pods)
+            .iter()
+            .map(|rule| format!("-A KONTIKI-INPUT {rule}\n"))
+            .collect();
         let listed = format!("-P INPUT {policy}\n{listed}{own}");
         let script = opening(&listed, &pods, None).unwrap_or_default();
-        let inserted = script.lines().find(|line| line.starts_with("-I")).map(str::to_owned);
-        assert_eq!(inserted, place.map(|place| format!("-I INPUT {place} -j KONTIKI-INPUT")), "{listed}");
+        let inserted = script
+            .lines()
+            .find(|line| line.starts_with("-I"))
+            .map(str::to_owned);
+        assert_eq!(
+            inserted,
+            place.map(|place| format!("-I INPUT {place} -j KONTIKI-INPUT")),
+            "{listed}"
+        );
     }
 
     #[test]
@@ -146,9 +175,25 @@ mod tests {
         check("DROP", &[ssh], Some(2));
         check("DROP", &[ssh, own], None);
         check("DROP", &[own, ssh], Some(2));
-        check("ACCEPT", &[ssh, "-j REJECT --reject-with icmp-host-prohibited", own], Some(2));
-        check("ACCEPT", &["-m comment --comment \"999 drop -j all\" -j DROP"], Some(1));
-        check("ACCEPT", &["-m comment --comment old -m conntrack --ctstate INVALID -j DROP"], None);
-        check("DROP", &["-j ufw-before-input", "-j ufw-after-input", "-j ufw-reject-input"], Some(2));
+        check(
+            "ACCEPT",
+            &[ssh, "-j REJECT --reject-with icmp-host-prohibited", own],
+            Some(2),
+        );
+        check(
+            "ACCEPT",
+            &["-m comment --comment \"999 drop -j all\" -j DROP"],
+            Some(1),
+        );
+        check(
+            "ACCEPT",
+            &["-m comment --comment old -m conntrack --ctstate INVALID -j DROP"],
+            None,
+        );
+        check(
+            "DROP",
+            &["-j ufw-before-input", "-j ufw-after-input", "-j ufw-reject-input"],
+            Some(2),
+        );
     }
 }

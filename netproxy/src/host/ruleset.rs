@@ -12,8 +12,12 @@ use crate::kernel::{Nft, feed, generation_with, tool};
 use crate::model::IpRange;
 
 /// The tables of Debian and Ubuntu, and that of RHEL.
-const TABLES: [(&str, &str); 4] =
-    [("inet", "filter"), ("ip", "filter"), ("ip6", "filter"), ("inet", "nftables_svc")];
+const TABLES: [(&str, &str); 4] = [
+    ("inet", "filter"),
+    ("ip", "filter"),
+    ("ip6", "filter"),
+    ("inet", "nftables_svc"),
+];
 /// The beginning of the comment of our rules. A hash of them follows, because `nft` prints rules in its own way.
 const COMMENT: &str = "comment \"kontiki-";
 
@@ -39,12 +43,20 @@ struct Chain<'a> {
 
 impl NftablesFirewall {
     pub(super) fn all() -> Vec<Self> {
-        TABLES.map(|(family, table)| Self { family, table, checked: None }).into()
+        TABLES
+            .map(|(family, table)| Self {
+                family,
+                table,
+                checked: None,
+            })
+            .into()
     }
 
     /// Returns whether the table refuses packets that no rule selects.
     pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<bool, HostFault> {
-        let Some(generation) = generation_with(self.family, self.table) else { return Ok(false) };
+        let Some(generation) = generation_with(self.family, self.table) else {
+            return Ok(false);
+        };
         if let Some((checked, with, is_closed)) = &self.checked
             && (*checked, with) == (generation, allowed)
         {
@@ -53,9 +65,14 @@ impl NftablesFirewall {
         let (family, table) = (self.family, self.table);
         let fault = |error: io::Error| {
             let fix = "accept packets from and to the range of pods in its chains for input and forward";
-            HostFault::new(format!("cannot open the nftables table {family} {table} for pods: {error}"), fix)
+            HostFault::new(
+                format!("cannot open the nftables table {family} {table} for pods: {error}"),
+                fix,
+            )
         };
-        let listed = list(family, table).await.map_err(|error| fault(error).fatal_if(false))?;
+        let listed = list(family, table)
+            .await
+            .map_err(|error| fault(error).fatal_if(false))?;
         let mut closed = chains(&listed);
         closed.retain(|chain| chain.refuses() && !chain.is_of_iptables());
         let script: String = closed.iter().map(|chain| chain.opening(allowed)).collect();
@@ -70,8 +87,9 @@ impl NftablesFirewall {
 
 /// Removes our rules from all tables.
 pub(super) async fn remove() -> io::Result<()> {
-    for (family, table) in
-        TABLES.into_iter().filter(|(family, table)| generation_with(family, table).is_some())
+    for (family, table) in TABLES
+        .into_iter()
+        .filter(|(family, table)| generation_with(family, table).is_some())
     {
         // We have changed no table that cannot be listed.
         let listed = list(family, table).await.unwrap_or_default();
@@ -87,28 +105,55 @@ pub(super) async fn remove() -> io::Result<()> {
 pub(super) async fn iptables_refuses(pods: IpRange) -> bool {
     let listed = list(syntax(pods.family()).ip, "filter").await.unwrap_or_default();
     !listed.contains(&pods.to_string())
-        && chains(&listed).iter().any(|chain| chain.is_of_iptables() && chain.refuses())
+        && chains(&listed)
+            .iter()
+            .any(|chain| chain.is_of_iptables() && chain.refuses())
 }
 
 /// Warns of the tables of other programs that drop packets by default.
 pub(super) async fn others(pods: &[IpRange]) -> Vec<HostFault> {
-    let listed = feed(tool("nft").args(["list", "chains"]), "").await.unwrap_or_default();
+    let listed = feed(tool("nft").args(["list", "chains"]), "")
+        .await
+        .unwrap_or_default();
     let is_known = |table: &str| {
         table.contains(" kontiki")
             || table.contains(" firewalld")
             || table.split_once(' ').is_some_and(|table| TABLES.contains(&table))
     };
-    let closed = chains(&listed).into_iter().filter(|chain| chain.drops && !is_known(chain.table));
-    let ranges = pods.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+    let closed = chains(&listed)
+        .into_iter()
+        .filter(|chain| chain.drops && !is_known(chain.table));
+    let ranges = pods
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(" and ");
     let warning = |table| {
         let cause = format!("the nftables table {table} drops the packets that it does not select");
         HostFault::new(cause, format!("accept packets from and to {ranges} there")).fatal_if(false)
     };
-    closed.map(|chain| chain.table).collect::<BTreeSet<_>>().into_iter().map(warning).collect()
+    closed
+        .map(|chain| chain.table)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .map(warning)
+        .collect()
 }
 
 async fn list(family: &str, table: &str) -> io::Result<String> {
-    feed(tool("nft").args(["--handle", "--stateless", "--terse", "list", "table", family, table]), "").await
+    feed(
+        tool("nft").args([
+            "--handle",
+            "--stateless",
+            "--terse",
+            "list",
+            "table",
+            family,
+            table,
+        ]),
+        "",
+    )
+    .await
 }
 
 fn chains(listed: &str) -> Vec<Chain<'_>> {
@@ -119,13 +164,23 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
         if let Some(name) = opens("table ") {
             table = name;
         } else if let Some(name) = opens("chain ") {
-            current = Some(Chain { table, name, ..Chain::default() });
+            current = Some(Chain {
+                table,
+                name,
+                ..Chain::default()
+            });
         } else if text == "}" {
-            chains.extend(current.take().filter(|chain| matches!(chain.hook, "input" | "forward")));
+            chains.extend(
+                current
+                    .take()
+                    .filter(|chain| matches!(chain.hook, "input" | "forward")),
+            );
         } else if let Some(chain) = &mut current {
             if let Some(rest) = text.strip_prefix("type filter hook ") {
-                (chain.hook, chain.drops) =
-                    (rest.split(' ').next().unwrap_or_default(), rest.contains("policy drop"));
+                (chain.hook, chain.drops) = (
+                    rest.split(' ').next().unwrap_or_default(),
+                    rest.contains("policy drop"),
+                );
             } else if !handle.is_empty() {
                 chain.rules.push((text, handle));
             }
@@ -137,9 +192,15 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
 /// Whether a rule refuses all remaining packets.
 fn takes_the_rest(rule: &str) -> bool {
     // nft prints this condition before a reset that was written without one.
-    let rule =
-        rule.strip_prefix("meta l4proto tcp ").filter(|rest| rest.contains("tcp reset")).unwrap_or(rule);
-    let mut words = rule.split('"').step_by(2).flat_map(str::split_whitespace).peekable();
+    let rule = rule
+        .strip_prefix("meta l4proto tcp ")
+        .filter(|rest| rest.contains("tcp reset"))
+        .unwrap_or(rule);
+    let mut words = rule
+        .split('"')
+        .step_by(2)
+        .flat_map(str::split_whitespace)
+        .peekable();
     matches!(words.peek(), Some(&("drop" | "reject" | "counter" | "log")))
         && words.any(|word| matches!(word, "drop" | "reject"))
 }
@@ -156,14 +217,22 @@ impl Chain<'_> {
 
     fn accepted(&self, allowed: &AllowedSources) -> Vec<String> {
         let (family, mut matches) = (self.table.split(' ').next().unwrap_or_default(), Vec::new());
-        for pods in allowed.pods.iter().filter(|pods| [syntax(pods.family()).ip, "inet"].contains(&family)) {
+        for pods in allowed
+            .pods
+            .iter()
+            .filter(|pods| [syntax(pods.family()).ip, "inet"].contains(&family))
+        {
             let ip = syntax(pods.family()).ip;
             matches.push(format!("{ip} saddr {pods}"));
             let hosts = allowed.hosts_in(pods.family()).unwrap_or_default();
             if self.hook == "forward" {
                 matches.push(format!("{ip} daddr {pods}"));
             } else if !hosts.is_empty() {
-                let hosts = hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                let hosts = hosts
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(", ");
                 matches.extend(
                     PORTS.map(|(protocol, port)| format!("{protocol} dport {port} {ip} saddr {{ {hosts} }}")),
                 );
@@ -181,13 +250,27 @@ impl Chain<'_> {
 
     /// The commands that let the packets of the cluster pass; none if they do.
     fn opening(&self, allowed: &AllowedSources) -> String {
-        let (Self { table, name, rules, .. }, wanted, mut hash) =
-            (self, self.accepted(allowed), DefaultHasher::new());
+        let (
+            Self {
+                table, name, rules, ..
+            },
+            wanted,
+            mut hash,
+        ) = (self, self.accepted(allowed), DefaultHasher::new());
         wanted.hash(&mut hash);
         let comment = format!("{COMMENT}{:08x}\"", hash.finish() >> 32);
-        let place = rules.iter().position(|(rule, _)| takes_the_rest(rule)).unwrap_or(rules.len());
-        let last = rules[..place].iter().rev().take_while(|(rule, _)| rule.contains(COMMENT));
-        let (all, right) = (last.clone().count(), last.filter(|(rule, _)| rule.ends_with(&comment)).count());
+        let place = rules
+            .iter()
+            .position(|(rule, _)| takes_the_rest(rule))
+            .unwrap_or(rules.len());
+        let last = rules[..place]
+            .iter()
+            .rev()
+            .take_while(|(rule, _)| rule.contains(COMMENT));
+        let (all, right) = (
+            last.clone().count(),
+            last.filter(|(rule, _)| rule.ends_with(&comment)).count(),
+        );
         // While the hosts are unknown, the rules for those of the last run stay.
         if right == wanted.len() || (allowed.hosts.is_none() && all > wanted.len()) {
             return String::new();
@@ -196,13 +279,16 @@ impl Chain<'_> {
             Some((_, handle)) => format!("insert rule {table} {name} position {handle}"),
             None => format!("add rule {table} {name}"),
         };
-        let added = wanted.iter().map(|selected| format!("{command} {selected} accept {comment}\n"));
+        let added = wanted
+            .iter()
+            .map(|selected| format!("{command} {selected} accept {comment}\n"));
         added.chain([self.closing()]).collect()
     }
 
     fn closing(&self) -> String {
         let own = self.rules.iter().filter(|(rule, _)| rule.contains(COMMENT));
-        own.map(|(_, handle)| format!("delete rule {} {} handle {handle}\n", self.table, self.name)).collect()
+        own.map(|(_, handle)| format!("delete rule {} {} handle {handle}\n", self.table, self.name))
+            .collect()
     }
 }
 

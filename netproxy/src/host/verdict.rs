@@ -62,7 +62,10 @@ impl NetworkReadiness {
             is_lasting: false,
             failing: BTreeMap::new(),
         };
-        let verdict = Self { state: Arc::new(Mutex::new(state)), records };
+        let verdict = Self {
+            state: Arc::new(Mutex::new(state)),
+            records,
+        };
         if !is_inherited {
             verdict.mark();
         }
@@ -78,8 +81,14 @@ impl NetworkReadiness {
     /// Why the node must not be Ready. `is_ready` says whether it is now.
     pub fn complaint(&self, is_ready: bool) -> Option<String> {
         let state = self.state.lock().expect("no holder panics");
-        let of_host = state.complaint.iter().map(|complaint| (complaint, state.is_lasting));
-        let of_mechanisms = state.failing.values().map(|failures| (&failures.complaint, failures.is_lasting));
+        let of_host = state
+            .complaint
+            .iter()
+            .map(|complaint| (complaint, state.is_lasting));
+        let of_mechanisms = state
+            .failing
+            .values()
+            .map(|failures| (&failures.complaint, failures.is_lasting));
         let counts = |is_lasting: bool| !state.is_inherited && (is_lasting || !is_ready);
         of_host
             .chain(of_mechanisms)
@@ -91,27 +100,41 @@ impl NetworkReadiness {
     pub(crate) fn report_attempt(&self, mechanism: NetworkMechanism, fault: Option<HostFault>, now: Instant) {
         let mut state = self.state.lock().expect("no holder panics");
         let earlier = state.failing.remove(&mechanism);
-        let Some(HostFault { cause, fix, .. }) = fault else { return };
-        let (since, count) =
-            earlier.map_or((now, 1), |earlier| (earlier.since, earlier.count.saturating_add(1)));
+        let Some(HostFault { cause, fix, .. }) = fault else {
+            return;
+        };
+        let (since, count) = earlier.map_or((now, 1), |earlier| {
+            (earlier.since, earlier.count.saturating_add(1))
+        });
         let operation = match mechanism {
             NetworkMechanism::Routes => "cannot set the routes to the pods of other nodes",
             NetworkMechanism::Services => "cannot apply the rules of Services",
         };
         let complaint = format!("{operation}: {cause} (fix: {fix})");
         let is_lasting = count >= ATTEMPTS_MIN && now.duration_since(since) >= GRACE;
-        state.failing.insert(mechanism, MechanismFailures { complaint, since, count, is_lasting });
+        state.failing.insert(
+            mechanism,
+            MechanismFailures {
+                complaint,
+                since,
+                count,
+                is_lasting,
+            },
+        );
     }
 
     pub(super) fn report(&self, faults: &[HostFault], now: Instant) {
         let fatal = faults.iter().filter(|fault| fault.is_fatal);
-        let texts: Vec<String> =
-            fatal.map(|HostFault { cause, fix, .. }| format!("{cause} (fix: {fix})")).collect();
+        let texts: Vec<String> = fatal
+            .map(|HostFault { cause, fix, .. }| format!("{cause} (fix: {fix})"))
+            .collect();
         let mut state = self.state.lock().expect("no holder panics");
         state.complaint =
             (!texts.is_empty()).then(|| format!("cannot prepare the host for pods: {}", texts.join("; ")));
         state.since = (!texts.is_empty()).then(|| state.since.unwrap_or(now));
-        state.is_lasting = state.since.is_some_and(|since| now.duration_since(since) >= GRACE);
+        state.is_lasting = state
+            .since
+            .is_some_and(|since| now.duration_since(since) >= GRACE);
         if texts.is_empty() && std::mem::take(&mut state.is_inherited) {
             self.mark();
         }
@@ -122,8 +145,10 @@ impl NetworkReadiness {
         if mark.exists() {
             return;
         }
-        let written =
-            mark.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(&mark, ""));
+        let written = mark
+            .parent()
+            .map_or(Ok(()), std::fs::create_dir_all)
+            .and_then(|()| std::fs::write(&mark, ""));
         if let Err(error) = written {
             tracing::warn!(%error, file = %mark.display(), "cannot record that this node checks its host");
         }
@@ -135,7 +160,9 @@ mod tests {
     use super::*;
 
     fn folder(name: &str) -> PathBuf {
-        std::env::temp_dir().join(format!("netproxy-verdict-{}-{name}", std::process::id())).join("agent")
+        std::env::temp_dir()
+            .join(format!("netproxy-verdict-{}-{name}", std::process::id()))
+            .join("agent")
     }
 
     /// Whether a node that is NotReady, and one that is Ready, may be Ready.
@@ -145,13 +172,23 @@ mod tests {
 
     #[test]
     fn a_fault_keeps_a_node_from_becoming_ready_and_ends_its_readiness_if_it_lasts() {
-        let (records, now, fault) =
-            (folder("new"), Instant::now(), [HostFault::new("no\nnft", "install it")]);
+        let (records, now, fault) = (
+            folder("new"),
+            Instant::now(),
+            [HostFault::new("no\nnft", "install it")],
+        );
         let verdict = NetworkReadiness::new(records.clone());
-        assert_eq!(permits(&verdict), [false, true], "a restart does not end the readiness");
+        assert_eq!(
+            permits(&verdict),
+            [false, true],
+            "a restart does not end the readiness"
+        );
         verdict.report(&fault, now);
         let complaint = verdict.complaint(false);
-        assert_eq!(complaint.as_deref(), Some("cannot prepare the host for pods: no nft (fix: install it)"));
+        assert_eq!(
+            complaint.as_deref(),
+            Some("cannot prepare the host for pods: no nft (fix: install it)")
+        );
         assert_eq!(permits(&verdict), [false, true]);
         verdict.report(&fault, now + GRACE);
         assert_eq!(permits(&verdict), [false, false]);
@@ -187,7 +224,10 @@ mod tests {
             }
         }
         let expected = "cannot set the routes to the pods of other nodes: no wg (fix: install it)";
-        assert_eq!(verdict.complaint(false).as_deref(), attempts.ends_with('x').then_some(expected));
+        assert_eq!(
+            verdict.complaint(false).as_deref(),
+            attempts.ends_with('x').then_some(expected)
+        );
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
         permits(&verdict)
     }
@@ -197,13 +237,21 @@ mod tests {
         assert_eq!(after("x"), [false, true]);
         assert_eq!(after("x - - x"), [false, true], "too few attempts");
         assert_eq!(after("x x x"), [false, false]);
-        assert_eq!(after("x x x o"), [true, true], "the first success clears the fault");
+        assert_eq!(
+            after("x x x o"),
+            [true, true],
+            "the first success clears the fault"
+        );
         assert_eq!(after("x x o x x"), [false, true], "the count begins again");
     }
 
     #[test]
     fn an_upgraded_node_stays_ready_with_the_faults_that_it_had() {
-        let (records, now, fault) = (folder("old"), Instant::now(), [HostFault::new("no nft", "install it")]);
+        let (records, now, fault) = (
+            folder("old"),
+            Instant::now(),
+            [HostFault::new("no nft", "install it")],
+        );
         std::fs::create_dir_all(&records).expect("creates");
         for _start in 0..2 {
             let verdict = NetworkReadiness::new(records.clone());
@@ -212,7 +260,11 @@ mod tests {
             assert_eq!(permits(&verdict), [true, true]);
         }
         NetworkReadiness::new(records.clone()).report(&[], now);
-        assert_eq!(permits(&NetworkReadiness::new(records.clone())), [false, true], "later faults count");
+        assert_eq!(
+            permits(&NetworkReadiness::new(records.clone())),
+            [false, true],
+            "later faults count"
+        );
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
     }
 }

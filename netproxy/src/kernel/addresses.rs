@@ -75,8 +75,14 @@ pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Devic
         return Ok(device);
     }
     let kind = NetlinkBody::default().text(INFO_KIND, "dummy");
-    let body = NetlinkBody::new(&link_header(0)).text(LINK_NAME, name).nested(LINK_INFO, &kind);
-    let request = NetlinkRequest { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 };
+    let body = NetlinkBody::new(&link_header(0))
+        .text(LINK_NAME, name)
+        .nested(LINK_INFO, &kind);
+    let request = NetlinkRequest {
+        kind: NEW_LINK,
+        flags: CREATE | EXCLUSIVE,
+        body: body.0,
+    };
     send_one(route, request)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot create a dummy device: {error}")))?;
     find_device(route, name)?
@@ -89,8 +95,18 @@ pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Devic
 /// The kernel rejected the request.
 pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<DeviceIndex>> {
     let body = NetlinkBody::new(&[0; LINK_HEADER]).text(LINK_NAME, name);
-    match route.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: body.0 }, false) {
-        Ok(answers) => Ok(answers.first().and_then(|answer| read_u32(answer, 4)).map(DeviceIndex)),
+    match route.query(
+        &NetlinkRequest {
+            kind: GET_LINK,
+            flags: 0,
+            body: body.0,
+        },
+        false,
+    ) {
+        Ok(answers) => Ok(answers
+            .first()
+            .and_then(|answer| read_u32(answer, 4))
+            .map(DeviceIndex)),
         Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
     }
@@ -98,22 +114,40 @@ pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<DeviceI
 
 /// Deletes a device.
 pub(crate) fn remove_device(route: &mut Netlink, device: DeviceIndex) -> io::Result<()> {
-    send_one(route, NetlinkRequest { kind: DEL_LINK, flags: 0, body: link_header(device.0).to_vec() })
+    send_one(
+        route,
+        NetlinkRequest {
+            kind: DEL_LINK,
+            flags: 0,
+            body: link_header(device.0).to_vec(),
+        },
+    )
 }
 
 /// The request that assigns an address to a device.
 pub(crate) fn add(device: DeviceIndex, address: IpAddr) -> NetlinkRequest {
-    NetlinkRequest { kind: NEW_ADDRESS, flags: CREATE | EXCLUSIVE, body: address_body(device, address) }
+    NetlinkRequest {
+        kind: NEW_ADDRESS,
+        flags: CREATE | EXCLUSIVE,
+        body: address_body(device, address),
+    }
 }
 
 /// The request that removes an address from a device.
 pub(crate) fn remove(device: DeviceIndex, address: IpAddr) -> NetlinkRequest {
-    NetlinkRequest { kind: DEL_ADDRESS, flags: 0, body: address_body(device, address) }
+    NetlinkRequest {
+        kind: DEL_ADDRESS,
+        flags: 0,
+        body: address_body(device, address),
+    }
 }
 
 /// Lists all addresses of this network namespace.
 pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(DeviceIndex, IpAddr)>> {
-    Ok(assignments(route)?.iter().map(|own| (own.device, own.address)).collect())
+    Ok(assignments(route)?
+        .iter()
+        .map(|own| (own.device, own.address))
+        .collect())
 }
 
 /// Lists the addresses of one device. Since Linux 4.20, the kernel skips those of the others, such as of all Services.
@@ -121,14 +155,31 @@ pub(crate) fn list_of(device: DeviceIndex) -> io::Result<Vec<IpAddr>> {
     let mut route = Netlink::open(NETLINK_ROUTE)?;
     route.filter_lists();
     let body = [0, device.0].map(u32::to_ne_bytes).concat();
-    let answers = route.query(&NetlinkRequest { kind: GET_ADDRESS, flags: 0, body }, true)?;
+    let answers = route.query(
+        &NetlinkRequest {
+            kind: GET_ADDRESS,
+            flags: 0,
+            body,
+        },
+        true,
+    )?;
     let all = answers.iter().filter_map(|answer| decode(answer));
-    Ok(all.filter(|(owner, _)| *owner == device).map(|(_, address)| address).collect())
+    Ok(all
+        .filter(|(owner, _)| *owner == device)
+        .map(|(_, address)| address)
+        .collect())
 }
 
 /// Enables a dummy device.
 pub(super) fn enable(route: &mut Netlink, device: DeviceIndex) -> io::Result<()> {
-    send_one(route, NetlinkRequest { kind: NEW_LINK, flags: 0, body: link_header(device.0).to_vec() })
+    send_one(
+        route,
+        NetlinkRequest {
+            kind: NEW_LINK,
+            flags: 0,
+            body: link_header(device.0).to_vec(),
+        },
+    )
 }
 
 /// Whether this network namespace has an address without a time limit, on another device than `ignored`.
@@ -138,14 +189,23 @@ pub(crate) fn is_permanent(
     ignored: Option<DeviceIndex>,
 ) -> io::Result<bool> {
     let all = assignments(route)?;
-    Ok(all.iter().any(|own| own.address == address && own.is_permanent && Some(own.device) != ignored))
+    Ok(all
+        .iter()
+        .any(|own| own.address == address && own.is_permanent && Some(own.device) != ignored))
 }
 
 /// Lists all addresses of this network namespace with their properties.
 pub(crate) fn assignments(route: &mut Netlink) -> io::Result<Vec<AssignedAddress>> {
-    let request = NetlinkRequest { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
+    let request = NetlinkRequest {
+        kind: GET_ADDRESS,
+        flags: 0,
+        body: vec![0; ADDRESS_HEADER],
+    };
     let answers = route.query(&request, true)?;
-    Ok(answers.iter().filter_map(|answer| decode_assignment(answer)).collect())
+    Ok(answers
+        .iter()
+        .filter_map(|answer| decode_assignment(answer))
+        .collect())
 }
 
 pub(crate) fn is_link_local(address: IpAddr) -> bool {
@@ -182,7 +242,11 @@ fn decode(message: &[u8]) -> Option<(DeviceIndex, IpAddr)> {
 
 /// Sends a request and returns its result.
 pub(crate) fn send_one(route: &mut Netlink, request: NetlinkRequest) -> io::Result<()> {
-    route.send_requests(&[request])?.into_iter().next().unwrap_or(Ok(()))
+    route
+        .send_requests(&[request])?
+        .into_iter()
+        .next()
+        .unwrap_or(Ok(()))
 }
 
 /// The header of a link message: the device's index, and the flags for an enabled device without ARP.
@@ -200,7 +264,11 @@ pub(crate) fn lend(device: DeviceIndex, address: IpAddr, seconds: u32) -> Netlin
     // Deprecated from the beginning, so that this host does not choose it as its source address.
     let times = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
     let body = NetlinkBody(address_body(device, address)).with(CACHE_INFO, &times);
-    NetlinkRequest { kind: NEW_ADDRESS, flags: CREATE | REPLACE, body: body.0 }
+    NetlinkRequest {
+        kind: NEW_ADDRESS,
+        flags: CREATE | REPLACE,
+        body: body.0,
+    }
 }
 
 fn address_body(device: DeviceIndex, address: IpAddr) -> Vec<u8> {
@@ -239,7 +307,13 @@ impl AddressWatch {
         for group in GROUPS {
             socket.socket_mut().add_membership(group)?;
         }
-        Ok(Self { socket, filter: AddressFilter { ignored, known: BTreeSet::new() } })
+        Ok(Self {
+            socket,
+            filter: AddressFilter {
+                ignored,
+                known: BTreeSet::new(),
+            },
+        })
     }
 
     /// Waits until an address was added or removed. It also returns after an overflow of the socket's buffer, because
@@ -302,14 +376,20 @@ mod tests {
     fn addresses_are_decoded_as_they_were_encoded() {
         for text in ["10.96.0.7", "fd00::7"] {
             let address: IpAddr = text.parse().expect("an address");
-            assert_eq!(decode(&add(DeviceIndex(7), address).body), Some((DeviceIndex(7), address)));
+            assert_eq!(
+                decode(&add(DeviceIndex(7), address).body),
+                Some((DeviceIndex(7), address))
+            );
         }
     }
 
     #[test]
     fn the_renewal_of_an_address_is_no_change() {
         let (card, dummy) = (DeviceIndex(2), DeviceIndex(7));
-        let mut filter = AddressFilter { ignored: Some(dummy), known: BTreeSet::new() };
+        let mut filter = AddressFilter {
+            ignored: Some(dummy),
+            known: BTreeSet::new(),
+        };
         let [held, cluster] = [[192, 0, 2, 240], [10, 96, 0, 7]].map(IpAddr::from);
         let story = [
             (lend(card, held, 1), true),
@@ -322,7 +402,11 @@ mod tests {
             (lend(card, held, 1), true),
         ];
         for (step, (message, is_news)) in story.into_iter().enumerate() {
-            assert_eq!(filter.is_news(message.kind, &message.body), is_news, "step {step}");
+            assert_eq!(
+                filter.is_news(message.kind, &message.body),
+                is_news,
+                "step {step}"
+            );
         }
     }
 
@@ -330,7 +414,10 @@ mod tests {
     fn this_machine_has_a_loopback_address() {
         let mut route = Netlink::open(NETLINK_ROUTE).expect("every kernel supports rtnetlink");
         let addresses = list(&mut route).expect("listing addresses needs no permission");
-        assert!(addresses.iter().any(|(_, address)| address.is_loopback()), "{addresses:?}");
+        assert!(
+            addresses.iter().any(|(_, address)| address.is_loopback()),
+            "{addresses:?}"
+        );
         assert_eq!(find_device(&mut route, "no-such-device").expect("no error"), None);
     }
 }

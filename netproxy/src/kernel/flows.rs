@@ -53,15 +53,35 @@ fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
     for family in FAMILIES {
         let udp = NetlinkBody::default().nested(TRANSPORT, &NetlinkBody::default().with(PROTOCOL, &[UDP]));
         let filter = NetlinkBody::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
-        let NetlinkBody(body) =
-            NetlinkBody::new(&[family, 0, 0, 0]).nested(ORIGINAL, &udp).nested(FILTER, &filter);
-        let flows = netfilter.query(&NetlinkRequest { kind: GET, flags: 0, body }, true)?;
-        let selected = flows.into_iter().filter(|flow| is_stale(flow, valid).unwrap_or(false));
-        let requests: Vec<NetlinkRequest> =
-            selected.map(|body| NetlinkRequest { kind: DELETE, flags: 0, body }).collect();
-        let mut errors = netfilter.send_requests(&requests)?.into_iter().filter_map(Result::err);
+        let NetlinkBody(body) = NetlinkBody::new(&[family, 0, 0, 0])
+            .nested(ORIGINAL, &udp)
+            .nested(FILTER, &filter);
+        let flows = netfilter.query(
+            &NetlinkRequest {
+                kind: GET,
+                flags: 0,
+                body,
+            },
+            true,
+        )?;
+        let selected = flows
+            .into_iter()
+            .filter(|flow| is_stale(flow, valid).unwrap_or(false));
+        let requests: Vec<NetlinkRequest> = selected
+            .map(|body| NetlinkRequest {
+                kind: DELETE,
+                flags: 0,
+                body,
+            })
+            .collect();
+        let mut errors = netfilter
+            .send_requests(&requests)?
+            .into_iter()
+            .filter_map(Result::err);
         // A flow may have ended since it was listed.
-        errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)?;
+        errors
+            .find(|error| error.kind() != io::ErrorKind::NotFound)
+            .map_or(Ok(()), Err)?;
     }
     Ok(())
 }
@@ -92,5 +112,8 @@ fn udp_end(direction: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {
         Some(bytes) => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         None => IpAddr::from(<[u8; 16]>::try_from(attribute(addresses, v6)?).ok()?),
     };
-    Some(SocketAddr::new(address, u16::from_be_bytes(attribute(transport, port)?.try_into().ok()?)))
+    Some(SocketAddr::new(
+        address,
+        u16::from_be_bytes(attribute(transport, port)?.try_into().ok()?),
+    ))
 }

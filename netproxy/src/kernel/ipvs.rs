@@ -51,7 +51,10 @@ impl Ipvs {
         let mut generic = Netlink::open(NETLINK_GENERIC)?;
         let family = IpvsFamilyId::find(&mut generic)?;
         family.change(&mut generic, &audit::trial()).map_err(|error| {
-            io::Error::new(error.kind(), format!("the kernel module ip_vs_rr is not available: {error}"))
+            io::Error::new(
+                error.kind(),
+                format!("the kernel module ip_vs_rr is not available: {error}"),
+            )
         })?;
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let device = addresses::ensure_device(&mut route, DEVICE)?;
@@ -82,7 +85,8 @@ impl Ipvs {
     /// Lets IPVS remember an idle connection for as long as connection tracking does, on which nftables mode relies. By itself,
     /// IPVS forgets it after 15 minutes, long before the first keepalive of TCP.
     pub(crate) fn keep_idle_connections(&mut self) -> io::Result<()> {
-        self.family.raise_timeouts(&mut self.generic, settings::tracking_timeouts())
+        self.family
+            .raise_timeouts(&mut self.generic, settings::tracking_timeouts())
     }
 
     /// Returns the number of bytes sent.
@@ -102,12 +106,19 @@ impl Ipvs {
     pub fn node_addresses(&mut self) -> io::Result<BTreeSet<IpAddr>> {
         let all = addresses::list(&mut self.route)?;
         // The node that holds the address of a load balancer has it on its network card too.
-        let of_services: BTreeSet<IpAddr> =
-            all.iter().filter(|(device, _)| *device == self.device).map(|(_, address)| *address).collect();
+        let of_services: BTreeSet<IpAddr> = all
+            .iter()
+            .filter(|(device, _)| *device == self.device)
+            .map(|(_, address)| *address)
+            .collect();
         let is_usable = |address: &IpAddr| {
             !of_services.contains(address) && !address.is_loopback() && !is_link_local(*address)
         };
-        Ok(all.into_iter().map(|(_, address)| address).filter(is_usable).collect())
+        Ok(all
+            .into_iter()
+            .map(|(_, address)| address)
+            .filter(is_usable)
+            .collect())
     }
 
     /// Returns the objects of an earlier run: the addresses of the dummy device, and the virtual servers with the mark of the
@@ -117,8 +128,9 @@ impl Ipvs {
     /// The kernel rejected a request.
     pub fn found(&mut self, node: &BTreeSet<IpAddr>) -> io::Result<InstalledObjects> {
         let all = addresses::list(&mut self.route)?;
-        let own =
-            all.into_iter().filter(|(device, address)| *device == self.device && !is_link_local(*address));
+        let own = all
+            .into_iter()
+            .filter(|(device, address)| *device == self.device && !is_link_local(*address));
         let mut found = InstalledObjects {
             addresses: own.map(|(_, address)| address).collect(),
             ..InstalledObjects::default()
@@ -129,10 +141,17 @@ impl Ipvs {
             if !is_marked && !found.addresses.contains(&at.ip()) && !node_port {
                 continue;
             }
-            let mut server = crate::compile::ipvs::VirtualServer { affinity, ..Default::default() };
+            let mut server = crate::compile::ipvs::VirtualServer {
+                affinity,
+                ..Default::default()
+            };
             let mut draining = BTreeSet::new();
             for backend in self.family.backends(&mut self.generic, key)? {
-                let kept = if backend.weight == 0 { &mut draining } else { &mut server.backends };
+                let kept = if backend.weight == 0 {
+                    &mut draining
+                } else {
+                    &mut server.backends
+                };
                 kept.insert(backend.address);
             }
             found.servers.insert(key, (server, draining));
@@ -187,8 +206,11 @@ impl Ipvs {
         backends: &BTreeSet<SocketAddr>,
     ) -> io::Result<BTreeSet<SocketAddr>> {
         let present = self.family.backends(&mut self.generic, key)?;
-        let busy: BTreeSet<SocketAddr> =
-            present.iter().filter(|backend| backend.connections > 0).map(|backend| backend.address).collect();
+        let busy: BTreeSet<SocketAddr> = present
+            .iter()
+            .filter(|backend| backend.connections > 0)
+            .map(|backend| backend.address)
+            .collect();
         Ok(backends.difference(&busy).copied().collect())
     }
 
@@ -214,7 +236,9 @@ impl Ipvs {
             })
             .collect();
         let outcomes = self.route.send_requests(&requests)?;
-        check(commands, outcomes, |_| &[nix::libc::EEXIST, nix::libc::EADDRNOTAVAIL])
+        check(commands, outcomes, |_| {
+            &[nix::libc::EEXIST, nix::libc::EADDRNOTAVAIL]
+        })
     }
 }
 
@@ -252,12 +276,21 @@ fn check(
     outcomes: Vec<io::Result<()>>,
     expected_errors: fn(&IpvsCommand) -> &'static [i32],
 ) -> io::Result<()> {
-    assert_eq!(commands.len(), outcomes.len(), "the kernel's response to every command is known");
+    assert_eq!(
+        commands.len(),
+        outcomes.len(),
+        "the kernel's response to every command is known"
+    );
     for (command, outcome) in commands.iter().zip(outcomes) {
         if let Err(error) = outcome
-            && error.raw_os_error().is_none_or(|code| !expected_errors(command).contains(&code))
+            && error
+                .raw_os_error()
+                .is_none_or(|code| !expected_errors(command).contains(&code))
         {
-            return Err(io::Error::new(error.kind(), format!("the kernel rejected {command:?}: {error}")));
+            return Err(io::Error::new(
+                error.kind(),
+                format!("the kernel rejected {command:?}: {error}"),
+            ));
         }
     }
     Ok(())

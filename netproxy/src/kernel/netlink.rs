@@ -46,7 +46,11 @@ impl Netlink {
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_cap_ack(true)?;
         socket.set_non_blocking(true)?;
-        Ok(Self { socket, sequence: 0, sent_bytes: 0 })
+        Ok(Self {
+            socket,
+            sequence: 0,
+            sent_bytes: 0,
+        })
     }
 
     /// Asks the kernel to list only the objects that match the header of a request. An old one lists all.
@@ -158,7 +162,10 @@ impl Netlink {
         let mut header = NetlinkHeader::default();
         header.sequence_number = self.sequence;
         header.flags = NLM_F_REQUEST | request.flags | flags;
-        let raw = RawMessage { kind: request.kind, body: request.body.clone() };
+        let raw = RawMessage {
+            kind: request.kind,
+            body: request.body.clone(),
+        };
         let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(raw));
         message.finalize();
         let start = bytes.len();
@@ -199,7 +206,9 @@ pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<
             return None;
         }
         let message = NetlinkMessage::<RawMessage>::deserialize(rest).map_err(io::Error::other);
-        let length = message.as_ref().map_or(rest.len(), |message| message.header.length as usize);
+        let length = message
+            .as_ref()
+            .map_or(rest.len(), |message| message.header.length as usize);
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
     })
@@ -231,7 +240,10 @@ impl NetlinkDeserializable for RawMessage {
     type Error = std::convert::Infallible;
 
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, Self::Error> {
-        Ok(Self { kind: header.message_type, body: payload.to_vec() })
+        Ok(Self {
+            kind: header.message_type,
+            body: payload.to_vec(),
+        })
     }
 }
 
@@ -277,7 +289,9 @@ impl NetlinkBody {
 
 /// Returns the value of the first attribute with the type `kind`.
 pub fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let mut found = NlasIterator::new(attributes).flatten().filter(|attribute| attribute.kind() == kind);
+    let mut found = NlasIterator::new(attributes)
+        .flatten()
+        .filter(|attribute| attribute.kind() == kind);
     let attribute = found.next()?;
     let inner: &[u8] = attribute.into_inner();
     let length = usize::from(u16::from_ne_bytes([inner[0], inner[1]]));
@@ -286,12 +300,18 @@ pub fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
 
 /// Returns the value of an attribute that is a 32-bit number in the byte order of the machine.
 pub fn number(attributes: &[u8], kind: u16) -> Option<u32> {
-    attribute(attributes, kind)?.try_into().ok().map(u32::from_ne_bytes)
+    attribute(attributes, kind)?
+        .try_into()
+        .ok()
+        .map(u32::from_ne_bytes)
 }
 
 /// Returns the value of an attribute that is a 16-bit number in the byte order of the machine.
 pub fn short(attributes: &[u8], kind: u16) -> Option<u16> {
-    attribute(attributes, kind)?.try_into().ok().map(u16::from_ne_bytes)
+    attribute(attributes, kind)?
+        .try_into()
+        .ok()
+        .map(u16::from_ne_bytes)
 }
 
 #[cfg(test)]
@@ -315,12 +335,28 @@ mod tests {
         let mut netlink =
             Netlink::open(netlink_sys::protocols::NETLINK_ROUTE).expect("every kernel supports rtnetlink");
         const GET_LINK: u16 = 18;
-        let request = NetlinkRequest { kind: GET_LINK, flags: 0, body: vec![0; 16] };
-        let links = netlink.query(&request, true).expect("listing devices needs no permission");
+        let request = NetlinkRequest {
+            kind: GET_LINK,
+            flags: 0,
+            body: vec![0; 16],
+        };
+        let links = netlink
+            .query(&request, true)
+            .expect("listing devices needs no permission");
         assert!(!links.is_empty(), "there is always a loopback device");
         let missing = NetlinkBody::new(&[0; 16]).text(3, "no-such-device");
-        let rejection = netlink.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: missing.0 }, false);
-        assert_eq!(rejection.expect_err("no such device").raw_os_error(), Some(nix::libc::ENODEV));
+        let rejection = netlink.query(
+            &NetlinkRequest {
+                kind: GET_LINK,
+                flags: 0,
+                body: missing.0,
+            },
+            false,
+        );
+        assert_eq!(
+            rejection.expect_err("no such device").raw_os_error(),
+            Some(nix::libc::ENODEV)
+        );
         assert!(netlink.sent_bytes() > 64);
     }
 }

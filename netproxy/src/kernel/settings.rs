@@ -20,8 +20,14 @@ const BUCKETS: &str = "sys/module/nf_conntrack/parameters/hashsize";
 /// The least seconds until an idle connection is forgotten; the kernel's own five days stay. An application that does not close
 /// its side for a while must not lose the connection, so the second one is longer than the kernel's minute.
 const TIMEOUTS: [(&str, u64); 2] = [
-    ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established", 86_400),
-    ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait", 3_600),
+    (
+        "proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established",
+        86_400,
+    ),
+    (
+        "proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait",
+        3_600,
+    ),
 ];
 /// Otherwise a packet outside the TCP window is not translated, and its receiver resets the connection.
 const LIBERAL: &str = "proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
@@ -31,7 +37,11 @@ const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
 pub fn tune_connection_tracking() {
     // The table serves the whole host, whichever CPUs this process may use.
     let online = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let cpus = online.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+    let cpus = online
+        .lines()
+        .skip(1)
+        .take_while(|line| line.starts_with("cpu"))
+        .count();
 
     tune(Path::new("/"), cpus as u64);
 }
@@ -51,7 +61,10 @@ pub fn tune_connection_reuse() {
 
 /// Lets nftables see packets between the pods of this node, which a bridge forwards.
 pub fn filter_bridges() {
-    for error in [IpFamily::V4, IpFamily::V6].into_iter().filter_map(|family| filter_bridge(family).err()) {
+    for error in [IpFamily::V4, IpFamily::V6]
+        .into_iter()
+        .filter_map(|family| filter_bridge(family).err())
+    {
         tracing::error!(%error, "NetworkPolicies do not apply between the pods of this node; run: modprobe br_netfilter");
     }
 }
@@ -73,7 +86,11 @@ pub(crate) fn forward(family: IpFamily) -> io::Result<()> {
     // With forwarding, the kernel drops the default routes that routers have advertised, unless the device has this value.
     if current(Path::new("/"), IPV6)? == 0 {
         for device in advertised(&fs::read_to_string("/proc/thread-self/net/ipv6_route")?) {
-            set(Path::new("/"), &format!("proc/sys/net/ipv6/conf/{device}/accept_ra"), 2)?;
+            set(
+                Path::new("/"),
+                &format!("proc/sys/net/ipv6/conf/{device}/accept_ra"),
+                2,
+            )?;
         }
     }
     switch_on(IPV6)
@@ -100,9 +117,10 @@ fn switch_on(name: &str) -> io::Result<()> {
 
 /// Keeps the addresses of IPVS's dummy device out of ARP. Otherwise every node would answer for a load balancer.
 pub fn hide_dummy_addresses() {
-    for (name, value) in
-        [("proc/sys/net/ipv4/conf/all/arp_ignore", 1), ("proc/sys/net/ipv4/conf/all/arp_announce", 2)]
-    {
+    for (name, value) in [
+        ("proc/sys/net/ipv4/conf/all/arp_ignore", 1),
+        ("proc/sys/net/ipv4/conf/all/arp_announce", 2),
+    ] {
         report(name, raise(Path::new("/"), name, value));
     }
 }
@@ -120,14 +138,20 @@ fn tune(root: &Path, cpus: u64) {
 /// From Linux 4.1 to 5.8, IPVS delays a connection from a port that the client has used before by a second, or sends it to
 /// a removed backend, depending on this setting. The second is avoided, as upstream does.
 fn needs_connection_reuse(release: &str) -> bool {
-    let mut parts = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
+    let mut parts = release
+        .split(['.', '-'])
+        .map_while(|part| part.parse::<u32>().ok());
     let version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
     ((4, 1)..(5, 9)).contains(&version)
 }
 
 /// Changes a setting that is lower. The administrator may have chosen a larger value.
 fn raise(root: &Path, name: &str, value: u64) -> io::Result<bool> {
-    if current(root, name)? >= value { Ok(false) } else { set(root, name, value) }
+    if current(root, name)? >= value {
+        Ok(false)
+    } else {
+        set(root, name, value)
+    }
 }
 
 /// Returns whether the setting had another value.
@@ -140,7 +164,10 @@ fn set(root: &Path, name: &str, value: u64) -> io::Result<bool> {
 }
 
 fn current(root: &Path, name: &str) -> io::Result<u64> {
-    fs::read_to_string(root.join(name))?.trim().parse().map_err(io::Error::other)
+    fs::read_to_string(root.join(name))?
+        .trim()
+        .parse()
+        .map_err(io::Error::other)
 }
 
 fn report(name: &str, result: io::Result<bool>) {
@@ -167,20 +194,32 @@ mod tests {
             fs::write(path, format!("{value}\n")).expect("writes");
         }
         tune(&root, cpus);
-        let found: Vec<u64> =
-            before.iter().map(|(setting, _)| current(&root, setting).expect("a value")).collect();
+        let found: Vec<u64> = before
+            .iter()
+            .map(|(setting, _)| current(&root, setting).expect("a value"))
+            .collect();
         fs::remove_dir_all(&root).expect("removes");
         assert_eq!(found, after, "{name}");
     }
 
     #[test]
     fn the_table_grows_with_the_machine() {
-        let fresh = [(TABLE, 65_536), (BUCKETS, 65_536), (TIMEOUTS[0].0, 432_000), (TIMEOUTS[1].0, 60)];
+        let fresh = [
+            (TABLE, 65_536),
+            (BUCKETS, 65_536),
+            (TIMEOUTS[0].0, 432_000),
+            (TIMEOUTS[1].0, 60),
+        ];
         check("small", 2, &fresh, &[131_072, 65_536, 432_000, 3_600]);
         check("medium", 16, &fresh, &[524_288, 131_072, 432_000, 3_600]);
         check("large", 128, &fresh, &[1_048_576, 262_144, 432_000, 3_600]);
         check("short", 2, &[(TIMEOUTS[0].0, 600)], &[86_400]);
-        check("chosen", 2, &[(TABLE, 2_000_000), (BUCKETS, 500_000)], &[2_000_000, 500_000]);
+        check(
+            "chosen",
+            2,
+            &[(TABLE, 2_000_000), (BUCKETS, 500_000)],
+            &[2_000_000, 500_000],
+        );
         // Without the size of the table, the other settings are still changed.
         check("restricted", 2, &fresh[2..], &[432_000, 3_600]);
     }
@@ -196,9 +235,13 @@ mod tests {
 
     #[test]
     fn only_some_kernels_need_connection_reuse() {
-        for (release, needed) in
-            [("4.0.9", false), ("4.19.0-25-amd64", true), ("5.8.0", true), ("5.9.0", false), ("6.1.0", false)]
-        {
+        for (release, needed) in [
+            ("4.0.9", false),
+            ("4.19.0-25-amd64", true),
+            ("5.8.0", true),
+            ("5.9.0", false),
+            ("6.1.0", false),
+        ] {
             assert_eq!(needs_connection_reuse(release), needed, "{release}");
         }
     }

@@ -48,7 +48,10 @@ impl NftTables {
     /// # Errors
     /// The kernel does not support netfilter.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { netfilter: Netlink::open(NETLINK_NETFILTER)?, script_bytes: 0 })
+        Ok(Self {
+            netfilter: Netlink::open(NETLINK_NETFILTER)?,
+            script_bytes: 0,
+        })
     }
 
     /// Returns the number of bytes sent.
@@ -61,7 +64,12 @@ impl NftTables {
     /// # Errors
     /// The kernel rejected a change.
     pub async fn commit(&mut self, transaction: &NftTransaction) -> io::Result<()> {
-        let NftTransaction { table, before, elements, after } = transaction;
+        let NftTransaction {
+            table,
+            before,
+            elements,
+            after,
+        } = transaction;
         if before.is_empty() && after.is_empty() && elements.len() <= ELEMENTS_MAX {
             return self.change_elements(table, elements);
         }
@@ -75,11 +83,14 @@ impl NftTables {
             return Ok(());
         }
         let requests: Vec<NetlinkRequest> = changes.iter().map(|change| request(table, change)).collect();
-        self.netfilter.send_transaction(&batch_message(BEGIN), &requests, &batch_message(END)).map_err(
-            |error| {
-                io::Error::new(error.kind(), format!("nftables rejected changes of set elements: {error}"))
-            },
-        )
+        self.netfilter
+            .send_transaction(&batch_message(BEGIN), &requests, &batch_message(END))
+            .map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("nftables rejected changes of set elements: {error}"),
+                )
+            })
     }
 }
 
@@ -97,7 +108,12 @@ impl TableMonitor {
     pub(crate) fn of(table: &'static str, family: IpFamily) -> Self {
         let mut checks = tokio::time::interval(std::time::Duration::from_secs(2));
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        Self { table, family, had_rules: [false; 2], checks }
+        Self {
+            table,
+            family,
+            had_rules: [false; 2],
+            checks,
+        }
     }
 
     /// Waits until the table is missing or has lost its rules. The future can be dropped at any time.
@@ -114,11 +130,19 @@ impl TableMonitor {
     }
 
     fn is_lost(&mut self) -> io::Result<bool> {
-        let request = NetlinkRequest { kind: GET_TABLE, flags: 0, body: in_table(self.family, self.table).0 };
+        let request = NetlinkRequest {
+            kind: GET_TABLE,
+            flags: 0,
+            body: in_table(self.family, self.table).0,
+        };
         let found = Netlink::open(NETLINK_NETFILTER)?.query(&request, false);
         let mut is_lost = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         for (family, had_rules) in [IpFamily::V4, IpFamily::V6].into_iter().zip(&mut self.had_rules) {
-            let request = NetlinkRequest { kind: GET_RULE, flags: 0, body: in_table(family, self.table).0 };
+            let request = NetlinkRequest {
+                kind: GET_RULE,
+                flags: 0,
+                body: in_table(family, self.table).0,
+            };
             let has_rules = Netlink::open(NETLINK_NETFILTER)?.has_any(&request)?;
             is_lost |= std::mem::replace(had_rules, has_rules) && !has_rules;
         }
@@ -136,10 +160,30 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
     };
     let mut netfilter = Netlink::open(NETLINK_NETFILTER).ok()?;
     let body = NetlinkBody::new(&[family, 0, 0, 0]).text(LIST_TABLE, table);
-    netfilter.query(&NetlinkRequest { kind: GET_TABLE, flags: 0, body: body.0 }, false).ok()?;
-    let answers =
-        netfilter.query(&NetlinkRequest { kind: GET_GENERATION, flags: 0, body: vec![0; 4] }, false).ok()?;
-    attribute(answers.first()?.get(4..)?, FIRST)?.try_into().ok().map(u32::from_be_bytes)
+    netfilter
+        .query(
+            &NetlinkRequest {
+                kind: GET_TABLE,
+                flags: 0,
+                body: body.0,
+            },
+            false,
+        )
+        .ok()?;
+    let answers = netfilter
+        .query(
+            &NetlinkRequest {
+                kind: GET_GENERATION,
+                flags: 0,
+                body: vec![0; 4],
+            },
+            false,
+        )
+        .ok()?;
+    attribute(answers.first()?.get(4..)?, FIRST)?
+        .try_into()
+        .ok()
+        .map(u32::from_be_bytes)
 }
 
 fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
@@ -148,10 +192,21 @@ fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
 
 fn batch_message(kind: u16) -> NetlinkRequest {
     let [high, low] = SUBSYSTEM.to_be_bytes();
-    NetlinkRequest { kind, flags: 0, body: vec![0, 0, high, low] }
+    NetlinkRequest {
+        kind,
+        flags: 0,
+        body: vec![0, 0, high, low],
+    }
 }
 
-fn request(table: &str, ElementChange { family, is_added, element }: &ElementChange) -> NetlinkRequest {
+fn request(
+    table: &str,
+    ElementChange {
+        family,
+        is_added,
+        element,
+    }: &ElementChange,
+) -> NetlinkRequest {
     let data = |fields: &[NftField]| NetlinkBody::default().with(FIRST, &bytes(fields));
     let mut entry = NetlinkBody::default().nested(FIRST, &data(&element.key));
     if *is_added && !element.value.is_empty() {
@@ -160,8 +215,16 @@ fn request(table: &str, ElementChange { family, is_added, element }: &ElementCha
     let body = in_table(*family, table)
         .text(LIST_SET, &element.set)
         .nested(LIST_ELEMENTS, &NetlinkBody::default().nested(FIRST, &entry));
-    let (kind, flags) = if *is_added { (NEW_ELEMENT, CREATE) } else { (DELETE_ELEMENT, 0) };
-    NetlinkRequest { kind, flags, body: body.0 }
+    let (kind, flags) = if *is_added {
+        (NEW_ELEMENT, CREATE)
+    } else {
+        (DELETE_ELEMENT, 0)
+    };
+    NetlinkRequest {
+        kind,
+        flags,
+        body: body.0,
+    }
 }
 
 #[cfg(test)]
@@ -179,15 +242,28 @@ mod tests {
                 return;
             }
             let mut presence = TableMonitor::of("t", IpFamily::V4);
-            for damage in ["flush table ip t", "flush table ip6 t", "delete table ip6 t", "flush ruleset"] {
-                Nft.apply(&(fill("ip") + &fill("ip6") + "add table ip other")).await.expect("valid rules");
+            for damage in [
+                "flush table ip t",
+                "flush table ip6 t",
+                "delete table ip6 t",
+                "flush ruleset",
+            ] {
+                Nft.apply(&(fill("ip") + &fill("ip6") + "add table ip other"))
+                    .await
+                    .expect("valid rules");
                 assert!(!presence.is_lost().expect("an answer"), "before {damage}");
                 Nft.apply(damage).await.expect("a valid command");
                 assert!(presence.is_lost().expect("an answer"), "{damage}");
             }
         };
-        let runtime =
-            || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        std::thread::spawn(move || runtime().block_on(checks)).join().expect("the checks hold");
+        let runtime = || {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .expect("a runtime")
+        };
+        std::thread::spawn(move || runtime().block_on(checks))
+            .join()
+            .expect("the checks hold");
     }
 }

@@ -29,7 +29,9 @@ impl NamespaceBudgets {
     pub fn set(&mut self, namespace: &str, name: &str, weight: Option<usize>) -> BTreeSet<String> {
         let budget = self.0.entry(namespace.to_owned()).or_default();
         budget.remove(name);
-        weight.into_iter().for_each(|weight| budget.insert(name, weight.min(WEIGHT_MAX / 2)));
+        weight
+            .into_iter()
+            .for_each(|weight| budget.insert(name, weight.min(WEIGHT_MAX / 2)));
         let mut changed = budget.balance();
         changed.insert(name.to_owned());
         if budget.weights.is_empty() {
@@ -40,15 +42,25 @@ impl NamespaceBudgets {
 
     /// Whether an object has no place.
     pub fn is_left_out(&self, namespace: &str, name: &str) -> bool {
-        let Some(NamespaceBudget { weights, left_out, .. }) = self.0.get(namespace) else { return false };
+        let Some(NamespaceBudget {
+            weights, left_out, ..
+        }) = self.0.get(namespace)
+        else {
+            return false;
+        };
         let first = left_out.first().map(|(weight, name)| (*weight, name.as_str()));
-        weights.get(name).zip(first).is_some_and(|(weight, first)| (*weight, name) >= first)
+        weights
+            .get(name)
+            .zip(first)
+            .is_some_and(|(weight, first)| (*weight, name) >= first)
     }
 }
 
 impl NamespaceBudget {
     fn remove(&mut self, name: &str) {
-        let Some((name, weight)) = self.weights.remove_entry(name) else { return };
+        let Some((name, weight)) = self.weights.remove_entry(name) else {
+            return;
+        };
         let entry = (weight, name);
         if self.served.remove(&entry) {
             self.total -= weight;
@@ -76,7 +88,10 @@ impl NamespaceBudget {
             moved.insert(largest.1.clone());
             self.left_out.insert(largest);
         }
-        while self.left_out.first().is_some_and(|(weight, _)| self.total + weight <= WEIGHT_MAX)
+        while self
+            .left_out
+            .first()
+            .is_some_and(|(weight, _)| self.total + weight <= WEIGHT_MAX)
             && let Some(smallest) = self.left_out.pop_first()
         {
             self.total += smallest.0;

@@ -107,7 +107,10 @@ impl ClusterHosts {
             *self.node_counts.entry(*address).or_default() += 1;
         }
         for address in former.difference(&addresses) {
-            let count = self.node_counts.get_mut(address).expect("an address is counted while a node has it");
+            let count = self
+                .node_counts
+                .get_mut(address)
+                .expect("an address is counted while a node has it");
             *count -= 1;
             if *count == 0 {
                 self.node_counts.remove(address);

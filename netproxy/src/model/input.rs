@@ -65,16 +65,30 @@ pub struct SliceEndpoints {
 /// Returns the fields that the proxy uses, or `None` for a Service that it does not handle: headless, of type
 /// ExternalName, or assigned to another proxy.
 pub fn service(service: &core::Service) -> Option<Service> {
-    let id = id_of(service.metadata.namespace.as_ref()?, service.metadata.name.as_ref()?);
-    if service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)) {
+    let id = id_of(
+        service.metadata.namespace.as_ref()?,
+        service.metadata.name.as_ref()?,
+    );
+    if service
+        .metadata
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL))
+    {
         return None;
     }
     let spec = service.spec.as_ref()?;
-    let headless = spec.cluster_ip.as_deref().is_none_or(|address| address.is_empty() || address == HEADLESS);
+    let headless = spec
+        .cluster_ip
+        .as_deref()
+        .is_none_or(|address| address.is_empty() || address == HEADLESS);
     if headless || spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
-    let cluster = spec.cluster_ips.clone().unwrap_or_else(|| spec.cluster_ip.iter().cloned().collect());
+    let cluster = spec
+        .cluster_ips
+        .clone()
+        .unwrap_or_else(|| spec.cluster_ip.iter().cloned().collect());
     let balancer = balancer_addresses(service, false);
     let condition = balancer_condition(service);
     let hosted = balancer_addresses(service, true);
@@ -105,13 +119,18 @@ pub fn service(service: &core::Service) -> Option<Service> {
 /// The condition of a Service to which the built-in load balancer has given addresses.
 fn balancer_condition(service: &core::Service) -> Option<&Condition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True")
+    conditions
+        .iter()
+        .find(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True")
 }
 
 /// Whether the message of the condition, such as `assigned 192.0.2.1, 192.0.2.2`, has all these addresses.
 fn names_all<'a>(condition: &Condition, mut addresses: impl Iterator<Item = &'a IpAddr>) -> bool {
-    let named: BTreeSet<IpAddr> =
-        condition.message.split([' ', ',']).filter_map(|word| word.parse().ok()).collect();
+    let named: BTreeSet<IpAddr> = condition
+        .message
+        .split([' ', ','])
+        .filter_map(|word| word.parse().ok())
+        .collect();
     addresses.all(|address| named.contains(address))
 }
 
@@ -120,12 +139,23 @@ fn names_all<'a>(condition: &Condition, mut addresses: impl Iterator<Item = &'a 
 /// For another load balancer, only the field counts and only within each family, as in upstream's proxy. The built-in one
 /// has no other component that enforces the rest.
 fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in: bool) -> Vec<IpRange> {
-    let mut texts: Vec<&str> =
-        spec.load_balancer_source_ranges.iter().flatten().map(String::as_str).collect();
+    let mut texts: Vec<&str> = spec
+        .load_balancer_source_ranges
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .collect();
     if texts.is_empty() && is_built_in {
-        let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(RANGES_ANNOTATION));
+        let annotation = service
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(RANGES_ANNOTATION));
         texts.extend(
-            annotation.filter(|text| !text.trim().is_empty()).into_iter().flat_map(|text| text.split(',')),
+            annotation
+                .filter(|text| !text.trim().is_empty())
+                .into_iter()
+                .flat_map(|text| text.split(',')),
         );
     }
     let mut ranges: Vec<IpRange> = texts.iter().filter_map(|text| IpRange::parse(text)).collect();
@@ -144,8 +174,14 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
 }
 
 fn balancer_addresses(service: &core::Service, is_proxy: bool) -> Vec<IpAddr> {
-    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    let ingress = balancer.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
+    let balancer = service
+        .status
+        .as_ref()
+        .and_then(|status| status.load_balancer.as_ref());
+    let ingress = balancer
+        .and_then(|balancer| balancer.ingress.as_ref())
+        .into_iter()
+        .flatten();
     // A load balancer in proxy mode terminates connections itself, so the node must not bypass it.
     let selected = ingress
         .filter(|ingress| (ingress.ip_mode.as_deref() == Some("Proxy")) == is_proxy)
@@ -161,8 +197,13 @@ fn affinity(spec: &core::ServiceSpec) -> Option<Duration> {
     if spec.session_affinity.as_deref() != Some("ClientIP") {
         return None;
     }
-    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
-    let seconds = config.and_then(|config| config.timeout_seconds).unwrap_or(AFFINITY_SECONDS);
+    let config = spec
+        .session_affinity_config
+        .as_ref()
+        .and_then(|config| config.client_ip.as_ref());
+    let seconds = config
+        .and_then(|config| config.timeout_seconds)
+        .unwrap_or(AFFINITY_SECONDS);
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
 }
 
@@ -171,7 +212,10 @@ fn port(port: &core::ServicePort) -> Option<ServicePort> {
         name: port.name.clone().unwrap_or_default(),
         protocol: protocol(port.protocol.as_deref())?,
         port: u16::try_from(port.port).ok()?,
-        node_port: port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0),
+        node_port: port
+            .node_port
+            .and_then(|port| u16::try_from(port).ok())
+            .filter(|port| *port != 0),
     })
 }
 
@@ -192,15 +236,24 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
     let mut endpoints = Vec::new();
     // The API does not check the addresses of the type FQDN, so they could be loopback or link-local ones.
     let is_only_for_dns = labels.contains_key(HEADLESS_LABEL) || slice.address_type == "FQDN";
-    let ports = if is_only_for_dns { &[] } else { slice.ports.as_deref().unwrap_or_default() };
+    let ports = if is_only_for_dns {
+        &[]
+    } else {
+        slice.ports.as_deref().unwrap_or_default()
+    };
 
     for port in ports {
         let (Some(protocol), Some(number)) = (protocol(port.protocol.as_deref()), port.port) else {
             continue;
         };
-        let Ok(number) = u16::try_from(number) else { continue };
+        let Ok(number) = u16::try_from(number) else {
+            continue;
+        };
         for endpoint in slice.endpoints.iter().flatten() {
-            let Some(address) = endpoint.addresses.first().and_then(|text| text.parse::<IpAddr>().ok())
+            let Some(address) = endpoint
+                .addresses
+                .first()
+                .and_then(|text| text.parse::<IpAddr>().ok())
             else {
                 continue;
             };
@@ -217,18 +270,35 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
             });
         }
     }
-    Some(SliceEndpoints { service, name: slice.metadata.name.clone()?, endpoints })
+    Some(SliceEndpoints {
+        service,
+        name: slice.metadata.name.clone()?,
+        endpoints,
+    })
 }
 
 fn hints(hints: &discovery::EndpointHints) -> EndpointHints {
     EndpointHints {
-        nodes: hints.for_nodes.iter().flatten().map(|node| node.name.clone()).collect(),
-        zones: hints.for_zones.iter().flatten().map(|zone| zone.name.clone()).collect(),
+        nodes: hints
+            .for_nodes
+            .iter()
+            .flatten()
+            .map(|node| node.name.clone())
+            .collect(),
+        zones: hints
+            .for_zones
+            .iter()
+            .flatten()
+            .map(|zone| zone.name.clone())
+            .collect(),
     }
 }
 
 fn id_of(namespace: &str, name: &str) -> ServiceId {
-    ServiceId { namespace: namespace.to_owned(), name: name.to_owned() }
+    ServiceId {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -250,7 +320,9 @@ mod tests {
                 "spec": { "clusterIP": "10.96.0.9", "loadBalancerSourceRanges": field },
                 "status": { "conditions": [condition] },
             });
-            let ranges = service(&json_tree::from_value(tree).unwrap()).unwrap().source_ranges;
+            let ranges = service(&json_tree::from_value(tree).unwrap())
+                .unwrap()
+                .source_ranges;
             assert_eq!(
                 Vec::from_iter(ranges.iter().map(IpRange::to_string)).join(" "),
                 expect,
@@ -258,8 +330,18 @@ mod tests {
             );
         };
         check("True", &[], " ", "");
-        check("True", &[], " 192.0.2.0/24, 2001:db8::/32", "192.0.2.0/24 2001:db8::/32");
-        check("True", &["198.51.100.0/24 "], "192.0.2.0/24", "198.51.100.0/24 ::/128");
+        check(
+            "True",
+            &[],
+            " 192.0.2.0/24, 2001:db8::/32",
+            "192.0.2.0/24 2001:db8::/32",
+        );
+        check(
+            "True",
+            &["198.51.100.0/24 "],
+            "192.0.2.0/24",
+            "198.51.100.0/24 ::/128",
+        );
         check("True", &["2001:db8::/32"], "", "2001:db8::/32 0.0.0.0/32");
         check("True", &[], "office", "0.0.0.0/32 ::/128");
         check("False", &["192.000.2.0/24"], "", "0.0.0.0/32 ::/128");

@@ -37,8 +37,10 @@ pub struct BalancerAddress {
 impl OpenRanges {
     /// Leaves out the ranges that others contain, because nftables refuses a set whose elements overlap.
     pub fn new(ranges: impl IntoIterator<Item = IpRange>) -> Self {
-        let mut ranges: Vec<IpRange> =
-            ranges.into_iter().map(|range| IpRange::around(range.first(), range.bits())).collect();
+        let mut ranges: Vec<IpRange> = ranges
+            .into_iter()
+            .map(|range| IpRange::around(range.first(), range.bits()))
+            .collect();
         ranges.sort_unstable();
         ranges.dedup_by(|later, earlier| earlier.contains(later.first()));
         Self(ranges)
@@ -51,8 +53,13 @@ impl OpenRanges {
 
     /// The ranges of a family; `None` if ports are open at all addresses.
     pub fn of(&self, family: IpFamily) -> Option<Vec<IpRange>> {
-        (!self.0.is_empty())
-            .then(|| self.0.iter().copied().filter(|range| range.family() == family).collect())
+        (!self.0.is_empty()).then(|| {
+            self.0
+                .iter()
+                .copied()
+                .filter(|range| range.family() == family)
+                .collect()
+        })
     }
 }
 
@@ -66,19 +73,30 @@ impl NodeExposure {
             let on_host = external.filter(|external| host.contains(external));
             let mut candidates = on_host.into_iter().chain([*own]).chain(host.iter().copied());
             let served = candidates.find(|address| is_of_family(address) && ranges.contains(*address))?;
-            Some(BalancerAddress { shown: external.filter(|_| on_host.is_none()).unwrap_or(served), served })
+            Some(BalancerAddress {
+                shown: external.filter(|_| on_host.is_none()).unwrap_or(served),
+                served,
+            })
         };
         let balancers: Vec<BalancerAddress> = node.iter().filter_map(choose).collect();
         let is_default = balancers
             .iter()
             .map(|chosen| (chosen.shown, chosen.served))
             .eq(node.iter().map(|own| (*own, *own)));
-        Self { ranges, balancers: (!is_default).then_some(balancers), server: None }
+        Self {
+            ranges,
+            balancers: (!is_default).then_some(balancers),
+            server: None,
+        }
     }
 
     /// The value of [`BALANCER_ADDRESSES`], if the node needs one.
     pub fn annotation(&self) -> Option<String> {
-        let shown = self.balancers.as_ref()?.iter().map(|address| address.shown.to_string());
+        let shown = self
+            .balancers
+            .as_ref()?
+            .iter()
+            .map(|address| address.shown.to_string());
         Some(shown.collect::<Vec<_>>().join(","))
     }
 
@@ -86,11 +104,17 @@ impl NodeExposure {
     /// version lists those of the node.
     pub(super) fn served(&self, node: &[IpAddr], listed: &[IpAddr]) -> Vec<IpAddr> {
         let Some(balancers) = &self.balancers else {
-            return listed.iter().copied().filter(|address| node.contains(address)).collect();
+            return listed
+                .iter()
+                .copied()
+                .filter(|address| node.contains(address))
+                .collect();
         };
         let is_listed = |own: &&BalancerAddress| {
             let is_own = |address: &IpAddr| *address == own.shown || node.contains(address);
-            listed.iter().any(|address| IpFamily::of(*address) == IpFamily::of(own.served) && is_own(address))
+            listed
+                .iter()
+                .any(|address| IpFamily::of(*address) == IpFamily::of(own.served) && is_own(address))
         };
         balancers.iter().filter(is_listed).map(|own| own.served).collect()
     }
@@ -101,8 +125,14 @@ impl NodeExposure {
             return;
         }
 
-        let Some((advertised, own)) = self.server else { return };
-        for endpoint in slice.endpoints.iter_mut().filter(|endpoint| endpoint.address.ip() == advertised) {
+        let Some((advertised, own)) = self.server else {
+            return;
+        };
+        for endpoint in slice
+            .endpoints
+            .iter_mut()
+            .filter(|endpoint| endpoint.address.ip() == advertised)
+        {
             endpoint.address.set_ip(own);
         }
     }
@@ -113,17 +143,25 @@ mod tests {
     use super::*;
 
     fn addresses(text: &str) -> Vec<IpAddr> {
-        text.split_whitespace().map(|address| address.parse().expect("an address")).collect()
+        text.split_whitespace()
+            .map(|address| address.parse().expect("an address"))
+            .collect()
     }
 
     fn ranges(text: &str) -> OpenRanges {
-        OpenRanges::new(text.split_whitespace().map(|range| IpRange::parse(range).expect("a range")))
+        OpenRanges::new(
+            text.split_whitespace()
+                .map(|range| IpRange::parse(range).expect("a range")),
+        )
     }
 
     /// The node has 10.0.0.5 and fd00::5, and its host also 192.0.2.5. The result is `SHOWN@SERVED` for each family.
     #[track_caller]
     fn check(open: &str, external: &str, expected: &str) {
-        let (node, host) = (addresses("10.0.0.5 fd00::5"), addresses("192.0.2.5 10.0.0.5 fd00::5"));
+        let (node, host) = (
+            addresses("10.0.0.5 fd00::5"),
+            addresses("192.0.2.5 10.0.0.5 fd00::5"),
+        );
         let chosen = NodeExposure::new(ranges(open), &node, &addresses(external), &host).balancers;
         let shown =
             chosen.map(|all| Vec::from_iter(all.iter().map(|one| format!("{}@{}", one.shown, one.served))));
@@ -149,7 +187,9 @@ mod tests {
         assert_eq!(
             merged,
             OpenRanges(
-                ["10.0.0.0/8", "192.0.2.1/32", "::/0"].map(|range| IpRange::parse(range).unwrap()).into()
+                ["10.0.0.0/8", "192.0.2.1/32", "::/0"]
+                    .map(|range| IpRange::parse(range).unwrap())
+                    .into()
             )
         );
     }

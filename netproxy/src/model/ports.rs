@@ -17,10 +17,16 @@ pub(super) struct PortIndex {
 impl PortIndex {
     pub(super) fn add(&mut self, service: &Service) {
         for port in node_ports(service) {
-            self.node_ports.entry(port).or_default().insert(service.id.clone());
+            self.node_ports
+                .entry(port)
+                .or_default()
+                .insert(service.id.clone());
         }
         for port in external_ports(service) {
-            self.external_ports.entry(port).or_default().insert(service.id.clone());
+            self.external_ports
+                .entry(port)
+                .or_default()
+                .insert(service.id.clone());
         }
     }
 
@@ -39,17 +45,27 @@ impl PortIndex {
 
     /// The Services that may have to give way to the node ports of this one.
     pub(super) fn rivals(&self, service: &Service) -> impl Iterator<Item = ServiceId> {
-        node_ports(service).filter_map(|port| self.external_ports.get(&port)).flatten().cloned()
+        node_ports(service)
+            .filter_map(|port| self.external_ports.get(&port))
+            .flatten()
+            .cloned()
     }
 }
 
 fn node_ports(service: &Service) -> impl Iterator<Item = PortKey> {
-    let of_ports = service.ports.iter().filter_map(|port| Some((port.protocol, port.node_port?)));
+    let of_ports = service
+        .ports
+        .iter()
+        .filter_map(|port| Some((port.protocol, port.node_port?)));
     of_ports.chain(service.health_port.map(|port| (Protocol::Tcp, port)))
 }
 
 fn external_ports(service: &Service) -> impl Iterator<Item = PortKey> {
-    let ports = if service.external.is_empty() { &[] } else { service.ports.as_slice() };
+    let ports = if service.external.is_empty() {
+        &[]
+    } else {
+        service.ports.as_slice()
+    };
     ports.iter().map(|port| (port.protocol, port.port))
 }
 

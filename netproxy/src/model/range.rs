@@ -90,7 +90,9 @@ mod tests {
     #[test]
     fn a_range_contains_the_addresses_with_its_leading_bits() {
         let contains = |range, address: &str| {
-            IpRange::parse(range).expect("a range").contains(address.parse().expect("an address"))
+            IpRange::parse(range)
+                .expect("a range")
+                .contains(address.parse().expect("an address"))
         };
         assert!(contains("10.244.0.0/16", "10.244.255.1"));
         assert!(!contains("10.244.0.0/16", "10.245.0.1"));

@@ -83,7 +83,8 @@ impl ServiceModel {
             service.hosted = self.openings.served(&self.addresses, &service.hosted);
             service.external.extend(&service.hosted);
             service.balancer.extend(&service.hosted);
-            self.shortened.extend(limit_addresses(&mut service).then(|| id.clone()));
+            self.shortened
+                .extend(limit_addresses(&mut service).then(|| id.clone()));
             self.left_out.insert(id.clone(), service);
         }
         changed.append(&mut self.weigh(&id));
@@ -93,10 +94,17 @@ impl ServiceModel {
     /// Serves the Services that fit after the change of one. Returns those whose frontends may have changed.
     fn weigh(&mut self, id: &ServiceId) -> BTreeSet<ServiceId> {
         let backends = self.backend_counts.get(id).copied().unwrap_or(0);
-        let weight = self.services.get(id).or(self.left_out.get(id)).map(|service| weight(service, backends));
+        let weight = self
+            .services
+            .get(id)
+            .or(self.left_out.get(id))
+            .map(|service| weight(service, backends));
         let mut changed = BTreeSet::new();
         for name in self.budgets.set(&id.namespace, &id.name, weight) {
-            let id = ServiceId { namespace: id.namespace.clone(), name };
+            let id = ServiceId {
+                namespace: id.namespace.clone(),
+                name,
+            };
             if self.budgets.is_left_out(&id.namespace, &id.name) {
                 self.withdraw(&id, &mut changed);
             } else {
@@ -108,7 +116,9 @@ impl ServiceModel {
     }
 
     fn serve(&mut self, id: &ServiceId, changed: &mut BTreeSet<ServiceId>) {
-        let Some((id, service)) = self.left_out.remove_entry(id) else { return };
+        let Some((id, service)) = self.left_out.remove_entry(id) else {
+            return;
+        };
         for (socket, claim) in claims(&service) {
             let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
             changed.extend(all.first().map(|(_, owner)| owner.clone()));
@@ -121,7 +131,9 @@ impl ServiceModel {
     }
 
     fn withdraw(&mut self, id: &ServiceId, changed: &mut BTreeSet<ServiceId>) {
-        let Some((id, service)) = self.services.remove_entry(id) else { return };
+        let Some((id, service)) = self.services.remove_entry(id) else {
+            return;
+        };
         for (socket, _) in claims(&service) {
             let all = self.claims.entry(socket).or_default();
             all.retain(|(_, owner)| *owner != id);
@@ -137,27 +149,41 @@ impl ServiceModel {
 
     /// Returns what load balancers need to know about a Service.
     pub fn exposure(&self, id: &ServiceId) -> ServiceExposure {
-        let Some(service) = self.services.get(id) else { return ServiceExposure::default() };
+        let Some(service) = self.services.get(id) else {
+            return ServiceExposure::default();
+        };
         let nodes = service.external_local.then(|| {
-            let endpoints =
-                self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints);
+            let endpoints = self
+                .slices
+                .get(id)
+                .into_iter()
+                .flat_map(BTreeMap::values)
+                .flat_map(|slice| &slice.endpoints);
             let family = service.cluster.first().copied().map(IpFamily::of);
             let ready = endpoints
                 .filter(|endpoint| endpoint.ready && Some(IpFamily::of(endpoint.address.ip())) == family);
-            let pods: BTreeSet<_> =
-                ready.filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip()))).collect();
+            let pods: BTreeSet<_> = ready
+                .filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip())))
+                .collect();
             let mut nodes = BTreeMap::new();
-            pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
+            pods.into_iter()
+                .for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        ServiceExposure { announced: self.announced(service), nodes, health_port: service.health_port }
+        ServiceExposure {
+            announced: self.announced(service),
+            nodes,
+            health_port: service.health_port,
+        }
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
     pub fn set_slice(&mut self, mut slice: SliceEndpoints) -> BTreeSet<ServiceId> {
         let mut changed = BTreeSet::new();
         if slice.service.is_of_api() {
-            let added = self.hosts.add_servers(slice.endpoints.iter().map(|endpoint| endpoint.address));
+            let added = self
+                .hosts
+                .add_servers(slice.endpoints.iter().map(|endpoint| endpoint.address));
             changed = self.services_at(added);
         }
 
@@ -165,7 +191,11 @@ impl ServiceModel {
         let service = slice.service.clone();
         let count = self.backend_counts.entry(service.clone()).or_default();
         *count += slice.endpoints.len();
-        let before = self.slices.entry(service.clone()).or_default().insert(slice.name.clone(), slice);
+        let before = self
+            .slices
+            .entry(service.clone())
+            .or_default()
+            .insert(slice.name.clone(), slice);
         *count -= before.map_or(0, |slice| slice.endpoints.len());
 
         changed.append(&mut self.weigh(&service));
@@ -176,7 +206,9 @@ impl ServiceModel {
     pub fn remove_slice(&mut self, service: &ServiceId, name: &str) -> BTreeSet<ServiceId> {
         if let Some(slices) = self.slices.get_mut(service) {
             let removed = slices.remove(name).map_or(0, |slice| slice.endpoints.len());
-            self.backend_counts.entry(service.clone()).and_modify(|count| *count -= removed);
+            self.backend_counts
+                .entry(service.clone())
+                .and_modify(|count| *count -= removed);
             if slices.is_empty() {
                 self.slices.remove(service);
                 self.backend_counts.remove(service);
@@ -192,13 +224,16 @@ impl ServiceModel {
 
     /// Returns the frontends of one Service on `node`, one per port and address family. An unknown Service has none.
     pub fn frontends(&self, id: &ServiceId, node: &str) -> Vec<Frontend> {
-        let Some(service) = self.services.get(id) else { return Vec::new() };
+        let Some(service) = self.services.get(id) else {
+            return Vec::new();
+        };
         let by_port = self.by_port(id);
         let mut frontends = Vec::new();
         for port in &service.ports {
             for family in [IpFamily::V4, IpFamily::V6] {
-                let endpoints =
-                    by_port.get(&(port.name.as_str(), port.protocol, family)).map_or(&[][..], Vec::as_slice);
+                let endpoints = by_port
+                    .get(&(port.name.as_str(), port.protocol, family))
+                    .map_or(&[][..], Vec::as_slice);
                 frontends.extend(self.frontend(service, (port, family), endpoints, node));
             }
         }
@@ -218,19 +253,32 @@ impl ServiceModel {
                 "only {addresses} external addresses are served; use fewer addresses, ports or source ranges"
             )
         });
-        let backends =
-            self.by_port(id).values().any(|endpoints| endpoints.len() > backends).then(|| {
-                format!("only {backends} backends of each port are used; use fewer addresses or ports")
-            });
-        addresses.into_iter().chain(backends).chain(self.first_conflict(service)).collect()
+        let backends = self
+            .by_port(id)
+            .values()
+            .any(|endpoints| endpoints.len() > backends)
+            .then(|| format!("only {backends} backends of each port are used; use fewer addresses or ports"));
+        addresses
+            .into_iter()
+            .chain(backends)
+            .chain(self.first_conflict(service))
+            .collect()
     }
 
     fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, IpFamily), Vec<&PortEndpoint>> {
         let mut by_port = BTreeMap::<_, Vec<&PortEndpoint>>::new();
-        for endpoint in
-            self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints)
+        for endpoint in self
+            .slices
+            .get(id)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .flat_map(|slice| &slice.endpoints)
         {
-            let key = (endpoint.port_name.as_str(), endpoint.protocol, IpFamily::of(endpoint.address.ip()));
+            let key = (
+                endpoint.port_name.as_str(),
+                endpoint.protocol,
+                IpFamily::of(endpoint.address.ip()),
+            );
             by_port.entry(key).or_default().push(endpoint);
         }
         by_port
@@ -246,7 +294,10 @@ impl ServiceModel {
         let owned = |addresses: &[IpAddr], wanted: &[AddressClaim]| {
             self.owned(service, (port, family), addresses, wanted)
         };
-        service.cluster.iter().find(|address| IpFamily::of(**address) == family)?;
+        service
+            .cluster
+            .iter()
+            .find(|address| IpFamily::of(**address) == family)?;
         let (all, local) = self.backends(service, (port, family), endpoints, node);
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
             (_, true, _) => FrontendBackends::Reject,
@@ -255,28 +306,46 @@ impl ServiceModel {
             (true, false, false) => FrontendBackends::To(local.clone()),
         };
 
-        let mut external = owned(&service.external, &[AddressClaim::Balancer, AddressClaim::External]);
+        let mut external = owned(
+            &service.external,
+            &[AddressClaim::Balancer, AddressClaim::External],
+        );
         // A rule that rejects would close the port for a program on the host. Without such a program, the host itself rejects.
         if all.is_empty() {
             external.retain(|address| !self.hosts.is_in_use(*address));
         }
 
-        let node_port =
-            port.node_port.filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
+        let node_port = port
+            .node_port
+            .filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
 
         let announced = owned(&self.announced(service), &[AddressClaim::Balancer]);
-        let mut guard = guard(service, owned(&service.balancer, &[AddressClaim::Balancer]), family);
+        let mut guard = guard(
+            service,
+            owned(&service.balancer, &[AddressClaim::Balancer]),
+            family,
+        );
         // A host that has the destination address also sends from it.
         if let Some(guard) = &mut guard
             && self.addresses.iter().any(|own| guard.admits(*own))
         {
             let is_local = |address: &IpAddr| announced.contains(address) || self.hosts.local.has(*address);
-            guard.sources.extend(guard.addresses.iter().copied().filter(is_local).map(IpRange::single));
+            guard.sources.extend(
+                guard
+                    .addresses
+                    .iter()
+                    .copied()
+                    .filter(is_local)
+                    .map(IpRange::single),
+            );
         }
 
         Some(Frontend {
             service: service.id.clone(),
-            port: ServicePort { node_port, ..port.clone() },
+            port: ServicePort {
+                node_port,
+                ..port.clone()
+            },
             family,
             cluster: owned(&service.cluster, &[AddressClaim::Cluster]),
             external,
@@ -307,7 +376,12 @@ impl ServiceModel {
             wanted.contains(claim) && *owner == service.id && conflict.is_none()
         };
 
-        addresses.iter().copied().filter(|address| IpFamily::of(*address) == family).filter(owns).collect()
+        addresses
+            .iter()
+            .copied()
+            .filter(|address| IpFamily::of(*address) == family)
+            .filter(owns)
+            .collect()
     }
 
     /// Returns the backends for the traffic policies `Cluster` and `Local`.
@@ -319,16 +393,27 @@ impl ServiceModel {
         node: &str,
     ) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         if service.is_ingress {
-            let own = self.addresses.iter().copied().find(|address| IpFamily::of(*address) == family);
+            let own = self
+                .addresses
+                .iter()
+                .copied()
+                .find(|address| IpFamily::of(*address) == family);
             let own = Vec::from_iter(own.zip(port.node_port).map(SocketAddr::from));
             return (own.clone(), own);
         }
-        let local: Vec<&PortEndpoint> =
-            endpoints.iter().copied().filter(|endpoint| endpoint.node.as_deref() == Some(node)).collect();
+        let local: Vec<&PortEndpoint> = endpoints
+            .iter()
+            .copied()
+            .filter(|endpoint| endpoint.node.as_deref() == Some(node))
+            .collect();
         let near = hinted(endpoints, node, |hints| &hints.nodes)
             .or_else(|| hinted(endpoints, &self.zone, |hints| &hints.zones));
         let limited = |endpoints| {
-            usable(endpoints).into_iter().take(backends_max(service)).collect::<Box<[_]>>().into_vec()
+            usable(endpoints)
+                .into_iter()
+                .take(backends_max(service))
+                .collect::<Box<[_]>>()
+                .into_vec()
         };
         (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
     }
@@ -343,7 +428,11 @@ fn claims(service: &Service) -> Vec<(ServiceSocket, AddressClaim)> {
     let mut claims = Vec::new();
     for (addresses, claim) in lists {
         for port in &service.ports {
-            claims.extend(addresses.iter().map(|address| ((*address, port.protocol, port.port), claim)));
+            claims.extend(
+                addresses
+                    .iter()
+                    .map(|address| ((*address, port.protocol, port.port), claim)),
+            );
         }
     }
     claims
@@ -359,15 +448,20 @@ fn hinted<'a>(
     if ready().any(|endpoint| names(&endpoint.hints).is_empty()) {
         return None;
     }
-    let near: Vec<_> =
-        ready().filter(|endpoint| names(&endpoint.hints).iter().any(|name| name == own)).collect();
+    let near: Vec<_> = ready()
+        .filter(|endpoint| names(&endpoint.hints).iter().any(|name| name == own))
+        .collect();
     (!near.is_empty()).then_some(near)
 }
 
 /// Source ranges of the other address family restrict nothing here, as in upstream's proxy.
 fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<SourceRestriction> {
-    let sources: Vec<_> =
-        service.source_ranges.iter().copied().filter(|range| range.family() == family).collect();
+    let sources: Vec<_> = service
+        .source_ranges
+        .iter()
+        .copied()
+        .filter(|range| range.family() == family)
+        .collect();
     (!sources.is_empty() && !addresses.is_empty()).then_some(SourceRestriction { addresses, sources })
 }
 
@@ -375,14 +469,21 @@ fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<
 /// that a Service keeps working while its last pod terminates.
 fn usable(endpoints: &[&PortEndpoint]) -> Vec<SocketAddr> {
     let addresses = |wanted: fn(&PortEndpoint) -> bool| {
-        let mut found: Vec<SocketAddr> =
-            endpoints.iter().filter(|endpoint| wanted(endpoint)).map(|endpoint| endpoint.address).collect();
+        let mut found: Vec<SocketAddr> = endpoints
+            .iter()
+            .filter(|endpoint| wanted(endpoint))
+            .map(|endpoint| endpoint.address)
+            .collect();
         found.sort();
         found.dedup();
         found
     };
     let ready = addresses(|endpoint| endpoint.ready);
-    if ready.is_empty() { addresses(|endpoint| endpoint.serving_while_terminating) } else { ready }
+    if ready.is_empty() {
+        addresses(|endpoint| endpoint.serving_while_terminating)
+    } else {
+        ready
+    }
 }
 
 #[cfg(test)]
@@ -393,9 +494,16 @@ mod tests {
     /// address, followed by `!` if it is not ready, or by `~` if it is terminating and still serving. The expected
     /// result lists last octets, or is `reject` or `drop`.
     fn check(endpoints: &str, local: bool, wanted: &str) {
-        let id = ServiceId { namespace: "ns".into(), name: "web".into() };
-        let port =
-            ServicePort { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: Some(30080) };
+        let id = ServiceId {
+            namespace: "ns".into(),
+            name: "web".into(),
+        };
+        let port = ServicePort {
+            name: "http".into(),
+            protocol: Protocol::Tcp,
+            port: 80,
+            node_port: Some(30080),
+        };
         let mut state = ServiceModel::default();
         let service = Service {
             id: id.clone(),
@@ -435,7 +543,14 @@ mod tests {
             FrontendBackends::To(to) => {
                 let octets: Vec<String> = to
                     .iter()
-                    .map(|to| to.ip().to_string().rsplit('.').next().unwrap_or_default().to_owned())
+                    .map(|to| {
+                        to.ip()
+                            .to_string()
+                            .rsplit('.')
+                            .next()
+                            .unwrap_or_default()
+                            .to_owned()
+                    })
                     .collect();
                 octets.join(" ")
             }

@@ -21,7 +21,11 @@ const HOP_LIMIT: i32 = 255;
 /// # Errors
 /// The connection failed.
 pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     match address {
         SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Ttl, &HOP_LIMIT),
         SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6Ttl, &HOP_LIMIT),
@@ -32,12 +36,21 @@ pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
 /// Whether a peer selects the proxy, whose namespace has these labels.
 pub(super) fn is_selected(peer: &NetworkPolicyPeer, namespace: &Labels) -> bool {
     let labels = Labels::from([("app.kubernetes.io/name".to_owned(), INGRESS_NAMESPACE.to_owned())]);
-    peer.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespace))
-        && peer.pod_selector.as_ref().is_none_or(|selector| selector.matches(&labels))
+    peer.namespace_selector
+        .as_ref()
+        .is_some_and(|selector| selector.matches(namespace))
+        && peer
+            .pod_selector
+            .as_ref()
+            .is_none_or(|selector| selector.matches(&labels))
 }
 
 /// Matches the proxy's packets among those from other nodes, after this node has forwarded them.
 pub(super) fn packets(family: IpFamily) -> String {
-    let field = if family == IpFamily::V4 { "ip ttl" } else { "ip6 hoplimit" };
+    let field = if family == IpFamily::V4 {
+        "ip ttl"
+    } else {
+        "ip6 hoplimit"
+    };
     format!("{field} {}", HOP_LIMIT - 1)
 }

@@ -64,10 +64,18 @@ pub struct Pod {
 }
 
 impl From<UntypedObject> for Pod {
-    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
+    fn from(
+        UntypedObject {
+            mut metadata,
+            spec,
+            status,
+            ..
+        }: UntypedObject,
+    ) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
-        let sidecars =
-            items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
+        let sidecars = items(&spec["initContainers"])
+            .iter()
+            .filter(|container| container["restartPolicy"] == "Always");
         let ports = items(&spec["containers"])
             .iter()
             .chain(sidecars)
@@ -96,8 +104,15 @@ impl From<UntypedObject> for Pod {
 impl Pod {
     /// Whether both states of a pod lead to the same rules.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let [one, other] = [self, other]
-            .map(|pod| (&pod.metadata.uid, &pod.metadata.labels, &pod.node, pod.has_network, &pod.addresses));
+        let [one, other] = [self, other].map(|pod| {
+            (
+                &pod.metadata.uid,
+                &pod.metadata.labels,
+                &pod.node,
+                pod.has_network,
+                &pod.addresses,
+            )
+        });
         one == other
     }
 }
@@ -112,13 +127,26 @@ pub(super) struct Node {
 }
 
 impl From<UntypedObject> for Node {
-    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
+    fn from(
+        UntypedObject {
+            mut metadata,
+            spec,
+            status,
+            ..
+        }: UntypedObject,
+    ) -> Self {
         (metadata.annotations, metadata.labels) = Default::default();
-        let tunnels =
-            items(&spec["podCIDRs"]).iter().filter_map(|range| Some(IpRange::parse(text(range))?.first()));
-        let internal = items(&status["addresses"]).iter().filter(|found| found["type"] == "InternalIP");
+        let tunnels = items(&spec["podCIDRs"])
+            .iter()
+            .filter_map(|range| Some(IpRange::parse(text(range))?.first()));
+        let internal = items(&status["addresses"])
+            .iter()
+            .filter(|found| found["type"] == "InternalIP");
         let internal = internal.filter_map(|found| text(&found["address"]).parse().ok());
-        Self { metadata, sources: tunnels.chain(internal).take(SOURCES_MAX).collect() }
+        Self {
+            metadata,
+            sources: tunnels.chain(internal).take(SOURCES_MAX).collect(),
+        }
     }
 }
 

@@ -43,14 +43,21 @@ pub enum PeerGroup {
 impl PeerGroup {
     /// The definition of its set.
     pub fn definition(&self, family: IpFamily) -> String {
-        let rest = if matches!(self, Self::Port(..)) { " . inet_service" } else { "" };
+        let rest = if matches!(self, Self::Port(..)) {
+            " . inet_service"
+        } else {
+            ""
+        };
         format!("type {}{rest};", syntax(family).address)
     }
 }
 
 /// Returns a script that removes the table, if it exists.
 pub fn removal(family: IpFamily) -> String {
-    format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax(family).ip)
+    format!(
+        "add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n",
+        ip = syntax(family).ip
+    )
 }
 
 /// Returns a script that replaces the table by one that isolates no pod.
@@ -86,27 +93,42 @@ pub fn base(family: IpFamily) -> String {
 
 /// Returns the rules of a policy for a direction, if it isolates pods in it.
 fn rules_of<'a>(policy: &'a NetworkPolicy, direction: &str) -> Option<&'a [NetworkPolicyRule]> {
-    policy.spec.policy_types.iter().find(|kind| kind.eq_ignore_ascii_case(direction))?;
-    Some(if direction == "ingress" { &policy.spec.ingress } else { &policy.spec.egress })
+    policy
+        .spec
+        .policy_types
+        .iter()
+        .find(|kind| kind.eq_ignore_ascii_case(direction))?;
+    Some(if direction == "ingress" {
+        &policy.spec.ingress
+    } else {
+        &policy.spec.egress
+    })
 }
 
 /// The number makes the name unique. The API allows only characters in names that `nft` accepts.
 fn chain_of(policy: &NetworkPolicy, number: u64, direction: &str) -> String {
-    format!("{direction}-{number}-{:.40}/{:.50}", policy.metadata.namespace, policy.metadata.name)
+    format!(
+        "{direction}-{number}-{:.40}/{:.50}",
+        policy.metadata.namespace, policy.metadata.name
+    )
 }
 
 /// Compiles a pod that these policies select. It can always reach itself through a Service.
 pub fn pod(address: IpAddr, policies: &[(&NetworkPolicy, u64)]) -> TableObjects {
     let (ip, mut objects) = (syntax(IpFamily::of(address)).ip, TableObjects::default());
     for (direction, peer) in DIRECTIONS {
-        let isolating = policies.iter().filter(|(policy, _)| rules_of(policy, direction).is_some());
+        let isolating = policies
+            .iter()
+            .filter(|(policy, _)| rules_of(policy, direction).is_some());
         let mut rules: Vec<String> = isolating
             .map(|(policy, number)| format!("jump {}", chain_of(policy, *number, direction)))
             .collect();
         if !rules.is_empty() {
             rules.push(format!("{ip} {peer} != {address} counter drop"));
             let chain = format!("{direction}-{address}").replace(':', "_");
-            objects.verdicts.insert((direction, address.to_string()), format!("jump {chain}"));
+            objects
+                .verdicts
+                .insert((direction, address.to_string()), format!("jump {chain}"));
             objects.chains.insert(chain, rules);
         }
     }
@@ -131,12 +153,20 @@ pub fn policy(
         fits.then(|| set_of(group))
     };
     for (direction, field) in DIRECTIONS {
-        let Some(rules) = rules_of(policy, direction) else { continue };
-        let (chain, field, mut compiled) =
-            (chain_of(policy, number, direction), format!("{ip} {field}"), Vec::new());
+        let Some(rules) = rules_of(policy, direction) else {
+            continue;
+        };
+        let (chain, field, mut compiled) = (
+            chain_of(policy, number, direction),
+            format!("{ip} {field}"),
+            Vec::new(),
+        );
         for (index, rule) in rules.iter().enumerate() {
-            let allowed: Vec<String> =
-                rule.ports.iter().filter_map(|port| ports(port, ip, &mut set_of)).collect();
+            let allowed: Vec<String> = rule
+                .ports
+                .iter()
+                .filter_map(|port| ports(port, ip, &mut set_of))
+                .collect();
             let verdict = match allowed.as_slice() {
                 [] if rule.ports.is_empty() => "accept".to_owned(),
                 [one] => one.clone(),
@@ -186,12 +216,21 @@ fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
         let range = IpRange::parse(text(value)).filter(|range| range.family() == family)?;
         Some(IpRange::around(range.first(), range.bits()))
     };
-    let mut except = items(&block["except"]).iter().map(range).collect::<Option<Vec<_>>>()?;
+    let mut except = items(&block["except"])
+        .iter()
+        .map(range)
+        .collect::<Option<Vec<_>>>()?;
     // The ranges in a set must not overlap.
     except.sort();
     except.dedup_by(|next, kept| kept.contains(next.first()));
-    let (within, except) =
-        (range(&block["cidr"])?, except.iter().map(IpRange::to_string).collect::<Vec<_>>().join(", "));
+    let (within, except) = (
+        range(&block["cidr"])?,
+        except
+            .iter()
+            .map(IpRange::to_string)
+            .collect::<Vec<_>>()
+            .join(", "),
+    );
     Some(if except.is_empty() {
         format!("{field} {within}")
     } else {
@@ -205,7 +244,10 @@ fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(PeerGroup) -> Option<St
     let numbers = match &entry["port"] {
         Value::Null => String::new(),
         Value::String(name) => {
-            format!("{ip} daddr . th dport @{}", set_of(PeerGroup::Port(name.clone(), protocol))?)
+            format!(
+                "{ip} daddr . th dport @{}",
+                set_of(PeerGroup::Port(name.clone(), protocol))?
+            )
         }
         first => match (port(first)?, port(&entry["endPort"])) {
             (first, Some(last)) if last > first => format!("th dport {first}-{last}"),
@@ -232,7 +274,11 @@ mod tests {
             groups.insert(group);
             "set".to_owned()
         });
-        let accepting = objects.chains.values().flatten().filter(|rule| rule.ends_with("accept"));
+        let accepting = objects
+            .chains
+            .values()
+            .flatten()
+            .filter(|rule| rule.ends_with("accept"));
         let accepting: Vec<&str> = accepting.map(String::as_str).collect();
         assert_eq!(groups.len(), GROUPS_MAX);
         assert_eq!(accepting, ["ip saddr @set accept"; GROUPS_MAX + 1]);

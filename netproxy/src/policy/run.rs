@@ -31,11 +31,20 @@ pub fn enforce(
     families: Vec<IpFamily>,
 ) -> (PolicyGate, BoxFuture<'static, ()>) {
     let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-    let gate = PolicyGate { client: client.clone(), arrivals: sender };
+    let gate = PolicyGate {
+        client: client.clone(),
+        arrivals: sender,
+    };
     if families.is_empty() {
         return (gate, Box::pin(remove_tables()));
     }
-    let mut enforcer = Enforcer { client, node, families, arrivals, started: BTreeMap::new() };
+    let mut enforcer = Enforcer {
+        client,
+        node,
+        families,
+        arrivals,
+        started: BTreeMap::new(),
+    };
     let running = async move {
         let mut attempts = controller_runtime::panics::PanicBackoff::of("network-policy");
         loop {
@@ -50,7 +59,10 @@ pub fn enforce(
 }
 
 async fn remove_tables() {
-    if let Err(error) = Nft.apply(&[IpFamily::V4, IpFamily::V6].map(rules::removal).concat()).await {
+    if let Err(error) = Nft
+        .apply(&[IpFamily::V4, IpFamily::V6].map(rules::removal).concat())
+        .await
+    {
         tracing::warn!(%error, "failed to remove the rules of earlier NetworkPolicies");
     }
 }
@@ -66,8 +78,14 @@ impl<T: ObjectView> TrackedCache<T> {
         let changed = Arc::new(Mutex::new(BTreeSet::new()));
         let keys = changed.clone();
         let cache = caches.follow(source, move |change: &CacheChange<'_, T>| {
-            !change.old.zip(change.new).is_some_and(|(old, new)| is_like(old, new))
-                && keys.lock().expect("no holder panics").insert(change.latest().metadata().key())
+            !change
+                .old
+                .zip(change.new)
+                .is_some_and(|(old, new)| is_like(old, new))
+                && keys
+                    .lock()
+                    .expect("no holder panics")
+                    .insert(change.latest().metadata().key())
         });
         Self { cache, changed }
     }
@@ -114,40 +132,63 @@ impl Enforcer {
         });
         caches.listed().await;
         let (mut tables, mut transaction) = (NftTables::open()?, self.prepare().await);
-        let mut states: Vec<PolicyState> =
-            self.families.iter().map(|family| PolicyState::new(&self.node, *family)).collect();
+        let mut states: Vec<PolicyState> = self
+            .families
+            .iter()
+            .map(|family| PolicyState::new(&self.node, *family))
+            .collect();
         let (mut arrivals, mut position) = (Vec::<StartingPod>::new(), 0);
         let mut table = TableMonitor::of(TABLE, self.families[0]);
         while policies.cache.count() > 0 {
             // A cache reports a change a moment after its position shows it, so the position is that of the last round.
             arrivals.retain(|arrival| {
                 arrival.position <= position
-                    && pods.cache.get(&arrival.pod).is_some_and(|pod| pod.metadata.uid == arrival.uid)
+                    && pods
+                        .cache
+                        .get(&arrival.pod)
+                        .is_some_and(|pod| pod.metadata.uid == arrival.uid)
             });
             position = policies.cache.position();
             for key in namespaces.take() {
                 let namespace = namespaces.cache.get(&key);
                 let labels = namespace.as_ref().map(|namespace| &*namespace.metadata.labels);
-                states.iter_mut().for_each(|state| state.set_namespace(&key.name, labels));
+                states
+                    .iter_mut()
+                    .for_each(|state| state.set_namespace(&key.name, labels));
             }
             for key in nodes.take() {
-                let sources = nodes.cache.get(&key).map(|node| node.sources.clone()).unwrap_or_default();
-                states.iter_mut().for_each(|state| state.set_node(&key.name, &sources));
+                let sources = nodes
+                    .cache
+                    .get(&key)
+                    .map(|node| node.sources.clone())
+                    .unwrap_or_default();
+                states
+                    .iter_mut()
+                    .for_each(|state| state.set_node(&key.name, &sources));
             }
             for key in policies.take() {
-                states.iter_mut().for_each(|state| state.set_policy(&key, policies.cache.get(&key)));
+                states
+                    .iter_mut()
+                    .for_each(|state| state.set_policy(&key, policies.cache.get(&key)));
             }
             let mut changed = pods.take();
             for arrival in &arrivals {
-                self.started.insert(arrival.pod.clone(), (arrival.uid.clone(), arrival.addresses.clone()));
+                self.started.insert(
+                    arrival.pod.clone(),
+                    (arrival.uid.clone(), arrival.addresses.clone()),
+                );
                 changed.insert(arrival.pod.clone());
             }
             for key in changed {
                 let pod = self.with_addresses(&key, pods.cache.get(&key));
-                states.iter_mut().for_each(|state| state.set_pod(&key, pod.clone()));
+                states
+                    .iter_mut()
+                    .for_each(|state| state.set_pod(&key, pod.clone()));
             }
             states.iter_mut().for_each(|state| state.flush(&mut transaction));
-            tables.commit(&std::mem::replace(&mut transaction, NftTransaction::new(TABLE))).await?;
+            tables
+                .commit(&std::mem::replace(&mut transaction, NftTransaction::new(TABLE)))
+                .await?;
             finish(arrivals.into_iter());
             arrivals = tokio::select! {
                 arrivals = self.wait(&mut caches) => arrivals,
@@ -186,7 +227,10 @@ impl Enforcer {
             (Some((uid, addresses)), Some(pod))
                 if *uid == pod.metadata.uid && *addresses != pod.addresses =>
             {
-                Some(Arc::new(Pod { addresses: addresses.clone(), ..Pod::clone(&pod) }))
+                Some(Arc::new(Pod {
+                    addresses: addresses.clone(),
+                    ..Pod::clone(&pod)
+                }))
             }
             (_, pod) => {
                 self.started.remove(key);

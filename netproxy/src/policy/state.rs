@@ -98,11 +98,16 @@ impl PeerIndex {
             PeerGroup::Port(..) => self.namespaces.keys().collect(),
             PeerGroup::Nodes => {
                 let nodes = self.node_addresses.keys();
-                return nodes.filter_map(|address| Some((*address, self.member(group, *address)?))).collect();
+                return nodes
+                    .filter_map(|address| Some((*address, self.member(group, *address)?)))
+                    .collect();
             }
         };
-        let pods = namespaces.into_iter().flat_map(|namespace| within(&self.addresses, namespace));
-        pods.filter_map(|(_, address)| Some((*address, self.member(group, *address)?))).collect()
+        let pods = namespaces
+            .into_iter()
+            .flat_map(|namespace| within(&self.addresses, namespace));
+        pods.filter_map(|(_, address)| Some((*address, self.member(group, *address)?)))
+            .collect()
     }
 }
 
@@ -110,7 +115,8 @@ fn within<'a, T>(
     all: &'a BTreeMap<ObjectKey, T>,
     namespace: &'a str,
 ) -> impl Iterator<Item = (&'a ObjectKey, &'a T)> {
-    all.range(ObjectKey::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace)
+    all.range(ObjectKey::new(namespace, "")..)
+        .take_while(move |(key, _)| key.namespace == namespace)
 }
 
 impl PolicyState {
@@ -137,7 +143,8 @@ impl PolicyState {
             None => self.cluster.namespaces.remove(name),
         };
         if old.as_ref() != labels {
-            self.changed_addresses.extend(within(&self.cluster.addresses, name).map(|(_, address)| address));
+            self.changed_addresses
+                .extend(within(&self.cluster.addresses, name).map(|(_, address)| address));
             if name == INGRESS_NAMESPACE {
                 self.changed_policies.extend(self.active.keys().cloned());
             }
@@ -146,16 +153,27 @@ impl PolicyState {
 
     /// Sets the addresses from which a node connects to pods. A removed node has none.
     pub fn set_node(&mut self, name: &str, sources: &[IpAddr]) {
-        let new: BTreeSet<IpAddr> =
-            sources.iter().copied().filter(|address| IpFamily::of(*address) == self.family).collect();
+        let new: BTreeSet<IpAddr> = sources
+            .iter()
+            .copied()
+            .filter(|address| IpFamily::of(*address) == self.family)
+            .collect();
         let old = self.cluster.nodes.remove(name).unwrap_or_default();
         for address in old.symmetric_difference(&new) {
             let count = self.cluster.node_addresses.remove(address).unwrap_or(0);
-            let count = if new.contains(address) { count + 1 } else { count - 1 };
-            self.cluster.node_addresses.extend((count > 0).then_some((*address, count)));
+            let count = if new.contains(address) {
+                count + 1
+            } else {
+                count - 1
+            };
+            self.cluster
+                .node_addresses
+                .extend((count > 0).then_some((*address, count)));
             self.changed_addresses.insert(*address);
         }
-        self.cluster.nodes.extend((!new.is_empty()).then(|| (name.to_owned(), new)));
+        self.cluster
+            .nodes
+            .extend((!new.is_empty()).then(|| (name.to_owned(), new)));
     }
 
     /// Adds or replaces a pod; `None` removes it.
@@ -168,9 +186,14 @@ impl PolicyState {
             }
             self.changed_addresses.insert(address);
         }
-        let Some(pod) = pod.filter(|pod| pod.has_network) else { return };
-        let Some(address) =
-            pod.addresses.iter().copied().find(|address| IpFamily::of(*address) == self.family)
+        let Some(pod) = pod.filter(|pod| pod.has_network) else {
+            return;
+        };
+        let Some(address) = pod
+            .addresses
+            .iter()
+            .copied()
+            .find(|address| IpFamily::of(*address) == self.family)
         else {
             return;
         };
@@ -184,9 +207,15 @@ impl PolicyState {
     /// Adds or replaces a policy; `None` removes it.
     pub fn set_policy(&mut self, key: &ObjectKey, policy: Option<Arc<NetworkPolicy>>) {
         self.last_number += 1;
-        let number = self.policies.remove(key).map_or(self.last_number, |(_, number)| number);
+        let number = self
+            .policies
+            .remove(key)
+            .map_or(self.last_number, |(_, number)| number);
         for (address, (selecting, _)) in &self.local {
-            let pod = self.cluster.pod(*address).filter(|pod| pod.metadata.namespace == key.namespace);
+            let pod = self
+                .cluster
+                .pod(*address)
+                .filter(|pod| pod.metadata.namespace == key.namespace);
             let selects = policy
                 .as_ref()
                 .zip(pod)
@@ -195,7 +224,8 @@ impl PolicyState {
                 self.changed_addresses.insert(*address);
             }
         }
-        self.policies.extend(policy.map(|policy| (key.clone(), (policy, number))));
+        self.policies
+            .extend(policy.map(|policy| (key.clone(), (policy, number))));
         self.changed_policies.insert(key.clone());
     }
 
@@ -208,7 +238,9 @@ impl PolicyState {
         }
         let mut released = Vec::new();
         for key in std::mem::take(&mut self.changed_policies) {
-            let Some(before) = self.active.remove(&key) else { continue };
+            let Some(before) = self.active.remove(&key) else {
+                continue;
+            };
             old.merge(before.objects);
             released.extend(before.groups);
             if before.pods > 0 {
@@ -216,7 +248,10 @@ impl PolicyState {
             }
         }
         for group in released {
-            let set = self.sets.get_mut(&group).expect("a set exists while a policy uses it");
+            let set = self
+                .sets
+                .get_mut(&group)
+                .expect("a set exists while a policy uses it");
             set.users -= 1;
             if set.users == 0 {
                 old.sets.insert(set.name.clone(), group.definition(self.family));
@@ -230,9 +265,13 @@ impl PolicyState {
         for (group, set) in &mut self.sets {
             let member = self.cluster.member(group, address);
             if set.members.get(&address) != member.as_ref() {
-                old.elements
-                    .extend(set.members.remove(&address).map(|key| NftElement::of(set.name.clone(), &key)));
-                new.elements.extend(member.as_ref().map(|key| NftElement::of(set.name.clone(), key)));
+                old.elements.extend(
+                    set.members
+                        .remove(&address)
+                        .map(|key| NftElement::of(set.name.clone(), &key)),
+                );
+                new.elements
+                    .extend(member.as_ref().map(|key| NftElement::of(set.name.clone(), key)));
                 set.members.extend(member.map(|key| (address, key)));
             }
         }
@@ -255,7 +294,11 @@ impl PolicyState {
         }
         for key in before.symmetric_difference(&after) {
             let active = self.active.entry(key.clone()).or_default();
-            active.pods = if after.contains(key) { active.pods + 1 } else { active.pods - 1 };
+            active.pods = if after.contains(key) {
+                active.pods + 1
+            } else {
+                active.pods - 1
+            };
             self.changed_policies.insert(key.clone());
         }
     }
@@ -267,16 +310,31 @@ impl PolicyState {
         let objects = rules::policy(policy, *number, self.family, ingress_namespace, &mut |group| {
             let set = self.sets.entry(group.clone()).or_insert_with(|| {
                 self.last_number += 1;
-                let (name, members) = (format!("group-{}", self.last_number), self.cluster.members(&group));
+                let (name, members) = (
+                    format!("group-{}", self.last_number),
+                    self.cluster.members(&group),
+                );
                 new.sets.insert(name.clone(), group.definition(self.family));
-                new.elements.extend(members.values().map(|key| NftElement::of(name.clone(), key)));
-                PeerSet { name, users: 0, members }
+                new.elements
+                    .extend(members.values().map(|key| NftElement::of(name.clone(), key)));
+                PeerSet {
+                    name,
+                    users: 0,
+                    members,
+                }
             });
             set.users += 1;
             groups.push(group);
             set.name.clone()
         });
         new.merge(objects.clone());
-        self.active.insert(key, InstalledPolicy { pods, groups, objects });
+        self.active.insert(
+            key,
+            InstalledPolicy {
+                pods,
+                groups,
+                objects,
+            },
+        );
     }
 }

@@ -101,15 +101,22 @@ impl IpvsProxier {
 
     /// Returns those addresses of the host at which node ports open.
     fn with_node_ports(&self, mut addresses: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-        addresses
-            .retain(|address| self.networks.iter().all(|networks| networks.node_ports.contains(*address)));
+        addresses.retain(|address| {
+            self.networks
+                .iter()
+                .all(|networks| networks.node_ports.contains(*address))
+        });
         addresses
     }
 
     /// Returns the frontends of the address families that pods have.
     fn served(&self, frontends: &[Frontend]) -> Vec<Frontend> {
         let families: BTreeSet<_> = self.networks.iter().map(|networks| networks.family).collect();
-        frontends.iter().filter(|frontend| families.contains(&frontend.family)).cloned().collect()
+        frontends
+            .iter()
+            .filter(|frontend| families.contains(&frontend.family))
+            .cloned()
+            .collect()
     }
 
     /// Records changes in the ledger, and returns their commands.
@@ -119,21 +126,32 @@ impl IpvsProxier {
         for change in changes {
             let mut old = self.objects(change.old.as_slice());
             let servers = std::mem::take(&mut old.servers);
-            former_servers.extend(servers.into_iter().map(|(key, server)| ((&change.service, key), server)));
+            former_servers.extend(
+                servers
+                    .into_iter()
+                    .map(|(key, server)| ((&change.service, key), server)),
+            );
             transitions.push((&change.service, old, self.objects(change.new.as_slice())));
         }
 
         // A node port passes to another frontend when the Service's port changes. It keeps its connections.
         for (service, old, new) in &mut transitions {
             for key in new.servers.keys() {
-                old.servers.extend(former_servers.remove(&(*service, *key)).map(|server| (*key, server)));
+                old.servers.extend(
+                    former_servers
+                        .remove(&(*service, *key))
+                        .map(|server| (*key, server)),
+                );
             }
         }
 
         // All other virtual servers are released before any is taken, because one can pass to another Service.
         let mut commands = Vec::new();
         for ((service, key), server) in former_servers {
-            let released = IpvsObjects { servers: [(key, server)].into(), ..IpvsObjects::default() };
+            let released = IpvsObjects {
+                servers: [(key, server)].into(),
+                ..IpvsObjects::default()
+            };
             commands.extend(self.ledger.change(service, &released, &IpvsObjects::default()));
         }
 
@@ -158,9 +176,15 @@ impl IpvsProxier {
         transaction
     }
 
-    fn record_node_ports(&mut self, FrontendChange { service, key, new, .. }: &FrontendChange) {
+    fn record_node_ports(
+        &mut self,
+        FrontendChange {
+            service, key, new, ..
+        }: &FrontendChange,
+    ) {
         if new.iter().any(|frontend| frontend.port.node_port.is_some()) {
-            self.node_port_services.insert((service.clone(), *key), self.served(new.as_slice()));
+            self.node_port_services
+                .insert((service.clone(), *key), self.served(new.as_slice()));
         } else {
             self.node_port_services.remove(&(service.clone(), *key));
         }
@@ -171,7 +195,8 @@ impl IpvsProxier {
         if self.ledger.draining().is_empty() {
             self.next_drain_check = None;
         } else {
-            self.next_drain_check.get_or_insert_with(|| Instant::now() + DRAIN_CHECK_INTERVAL);
+            self.next_drain_check
+                .get_or_insert_with(|| Instant::now() + DRAIN_CHECK_INTERVAL);
         }
         Ok(())
     }
@@ -216,25 +241,34 @@ impl Proxier for IpvsProxier {
         // An earlier run may have opened node ports at other addresses.
         let found = self.kernel.found(&self.node)?;
         self.node = self.with_node_ports(self.node.clone());
-        let wanted: Vec<Frontend> =
-            fixed.iter().chain(changes.iter().flat_map(|change| &change.new)).cloned().collect();
+        let wanted: Vec<Frontend> = fixed
+            .iter()
+            .chain(changes.iter().flat_map(|change| &change.new))
+            .cloned()
+            .collect();
         // The ledger counts the users of shared objects by frontend, as they are changed later.
         let compile = |one: &Frontend| (one.service.clone(), self.objects(std::slice::from_ref(one)));
         let compiled: Vec<(ServiceId, IpvsObjects)> = wanted.iter().map(compile).collect();
         let (ledger, commands) = IpvsLedger::new(found, &compiled);
         self.ledger = ledger;
         // The set elements are part of the script that creates the table, so that the rules never see empty sets.
-        let (elements, commands): (Vec<IpvsCommand>, Vec<IpvsCommand>) =
-            commands.into_iter().partition(|command| matches!(command, IpvsCommand::AddElement(_)));
+        let (elements, commands): (Vec<IpvsCommand>, Vec<IpvsCommand>) = commands
+            .into_iter()
+            .partition(|command| matches!(command, IpvsCommand::AddElement(_)));
         let mut transaction = NftTransaction::new(TABLE);
         transaction.elements.extend(
-            elements.iter().filter_map(IpvsCommand::added_element).map(|element| element.change(true)),
+            elements
+                .iter()
+                .filter_map(IpvsCommand::added_element)
+                .map(|element| element.change(true)),
         );
         for networks in &self.networks {
             transaction.before.push_str(&base(networks));
             let new = ipvs_exceptions(&wanted, networks);
             transaction.change(networks.family, &TableObjects::default(), &new);
-            transaction.after.push_str(&Nft.affinities(networks.family, &new).await?);
+            transaction
+                .after
+                .push_str(&Nft.affinities(networks.family, &new).await?);
         }
         self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
@@ -301,7 +335,9 @@ impl Proxier for IpvsProxier {
 /// IPVS ends the flows to its own removed backends, but not those that nftables has translated.
 async fn delete_translated_flows(changes: &[FrontendChange]) {
     let is_translated = |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
-    let translated = changes.iter().filter(|change| change.old.iter().chain(&change.new).any(is_translated));
+    let translated = changes
+        .iter()
+        .filter(|change| change.old.iter().chain(&change.new).any(is_translated));
 
     let backends = udp_backends(translated);
     delete_flows(backends).await;

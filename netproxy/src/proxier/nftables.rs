@@ -29,7 +29,10 @@ impl SharedElements {
     /// Counts the objects of one frontend, and returns them without those that another frontend needs too.
     fn count(&mut self, mut objects: TableObjects, is_added: bool) -> TableObjects {
         objects.elements.retain(|NftElement { set, key, .. }| {
-            let Some(index) = [LOOPS, ANNOUNCED, CLUSTER_IPS].iter().position(|shared| set == shared) else {
+            let Some(index) = [LOOPS, ANNOUNCED, CLUSTER_IPS]
+                .iter()
+                .position(|shared| set == shared)
+            else {
                 return true;
             };
             let counts = &mut self.0[index];
@@ -38,7 +41,9 @@ impl SharedElements {
                 *users += 1;
                 return *users == 1;
             }
-            *users = users.checked_sub(1).expect("an element is counted while a Service needs it");
+            *users = users
+                .checked_sub(1)
+                .expect("an element is counted while a Service needs it");
             *users == 0 && counts.remove(&key[0]).is_some()
         });
         objects
@@ -66,15 +71,23 @@ impl NftablesProxier {
             // All Services are compared at once, because an address or a port can pass from one to another.
             let [mut old, mut new]: [TableObjects; 2] = Default::default();
             for change in changes {
-                old.merge(self.shared.count(table_objects(change.old.as_slice(), networks), false));
+                old.merge(
+                    self.shared
+                        .count(table_objects(change.old.as_slice(), networks), false),
+                );
             }
             for change in changes {
-                new.merge(self.shared.count(table_objects(change.new.as_slice(), networks), true));
+                new.merge(
+                    self.shared
+                        .count(table_objects(change.new.as_slice(), networks), true),
+                );
             }
             if let Some(fixed) = fixed {
                 new.merge(self.shared.count(table_objects(fixed, networks), true));
                 transaction.before.push_str(&base(networks));
-                transaction.after.push_str(&Nft.affinities(networks.family, &new).await?);
+                transaction
+                    .after
+                    .push_str(&Nft.affinities(networks.family, &new).await?);
             }
             transaction.change(networks.family, &old, &new);
         }
@@ -163,11 +176,23 @@ mod tests {
     #[test]
     fn an_address_from_the_pool_has_no_node_ports() {
         assert_eq!(announced(&objects(true)), [NftField::Address(IpAddr::from(POOL))]);
-        assert_eq!(announced(&objects(false)), [], "another load balancer may have the address of a node");
+        assert_eq!(
+            announced(&objects(false)),
+            [],
+            "another load balancer may have the address of a node"
+        );
         let script = base(&networks());
-        let rules: Vec<&str> = script.lines().filter(|rule| rule.contains("fib daddr type local")).collect();
+        let rules: Vec<&str> = script
+            .lines()
+            .filter(|rule| rule.contains("fib daddr type local"))
+            .collect();
         assert_eq!(rules.len(), 5);
-        assert!(rules.iter().all(|rule| rule.contains("ip daddr != @announced-ips")), "{rules:?}");
+        assert!(
+            rules
+                .iter()
+                .all(|rule| rule.contains("ip daddr != @announced-ips")),
+            "{rules:?}"
+        );
     }
 
     #[test]

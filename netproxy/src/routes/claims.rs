@@ -27,15 +27,24 @@ pub(super) struct NodeNetworkClaim {
 impl NodeNetworkClaim {
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         let overlaps = |one: &IpRange| {
-            other.pods.iter().any(|two| one.contains(two.first()) || two.contains(one.first()))
+            other
+                .pods
+                .iter()
+                .any(|two| one.contains(two.first()) || two.contains(one.first()))
         };
         self.pods.iter().any(overlaps) || (self.key.is_some() && self.key == other.key)
     }
 
     /// The lowest one wins. A range of the assigned size precedes an older one, which could cover many nodes.
     fn rank(&self) -> (bool, bool, Option<Timestamp>) {
-        let is_odd =
-            |range: &IpRange| range.bits() != if range.first().is_ipv4() { ASSIGNED_V4 } else { ASSIGNED_V6 };
+        let is_odd = |range: &IpRange| {
+            range.bits()
+                != if range.first().is_ipv4() {
+                    ASSIGNED_V4
+                } else {
+                    ASSIGNED_V6
+                }
+        };
         (!self.is_own, self.pods.iter().any(is_odd), self.created)
     }
 }
@@ -55,7 +64,12 @@ pub(super) fn losers<'a>(
             let (_, (taken, holder)) = ranges.range(..=range.last()).next_back()?;
             (taken.last() >= range.first()).then_some(*holder)
         };
-        match claim.pods.iter().find_map(holder).or_else(|| keys.get(claim.key.as_deref()?).copied()) {
+        match claim
+            .pods
+            .iter()
+            .find_map(holder)
+            .or_else(|| keys.get(claim.key.as_deref()?).copied())
+        {
             Some(winner) => drop(losers.insert(name.to_owned(), winner.to_owned())),
             None => {
                 ranges.extend(claim.pods.iter().map(|range| (range.first(), (*range, name))));
@@ -72,7 +86,11 @@ pub(super) fn unused<'a, T: Ord + Copy + 'a>(
     after: &BTreeSet<T>,
     all: impl Iterator<Item = &'a BTreeSet<T>> + Clone,
 ) -> BTreeSet<T> {
-    before.difference(after).filter(|item| !all.clone().any(|used| used.contains(item))).copied().collect()
+    before
+        .difference(after)
+        .filter(|item| !all.clone().any(|used| used.contains(item)))
+        .copied()
+        .collect()
 }
 
 #[cfg(test)]
@@ -88,25 +106,44 @@ mod tests {
                 is_own: name == "own",
                 created: Timestamp::from_second(second).ok(),
                 pods: rest.split(' ').filter_map(IpRange::parse).collect(),
-                key: rest.split(' ').find(|word| !word.contains('/')).map(str::to_owned),
+                key: rest
+                    .split(' ')
+                    .find(|word| !word.contains('/'))
+                    .map(str::to_owned),
             };
             (name, claim)
         };
         let claims: BTreeMap<&str, NodeNetworkClaim> = (0..).zip(nodes).map(claim).collect();
         let found = losers(claims.iter().map(|(name, claim)| (*name, claim)));
-        assert!(found.iter().all(|(loser, winner)| claims[&**loser].conflicts_with(&claims[&**winner])));
-        let found: Vec<String> = found.iter().map(|(loser, winner)| format!("{loser}>{winner}")).collect();
+        assert!(
+            found
+                .iter()
+                .all(|(loser, winner)| claims[&**loser].conflicts_with(&claims[&**winner]))
+        );
+        let found: Vec<String> = found
+            .iter()
+            .map(|(loser, winner)| format!("{loser}>{winner}"))
+            .collect();
         assert_eq!(found.join(" "), expected);
     }
 
     #[test]
     fn one_node_keeps_a_range_or_a_key() {
-        check(&["a 10.244.0.0/24 fd00::/64 k", "b 10.244.1.0/24 fd00:0:0:1::/64 l"], "");
+        check(
+            &["a 10.244.0.0/24 fd00::/64 k", "b 10.244.1.0/24 fd00:0:0:1::/64 l"],
+            "",
+        );
         check(&["b 10.244.0.0/24", "a 10.244.0.0/24"], "a>b");
         check(&["a 10.244.0.0/24", "b 10.244.0.128/25"], "b>a");
         check(&["a 10.244.0.0/24 fd00::/64", "b 10.244.1.0/24 fd00::/64"], "b>a");
-        check(&["wide 10.244.0.0/16", "a 10.244.1.0/24", "b 10.244.2.0/24"], "wide>b");
+        check(
+            &["wide 10.244.0.0/16", "a 10.244.1.0/24", "b 10.244.2.0/24"],
+            "wide>b",
+        );
         check(&["a 10.244.0.0/24", "own 10.244.0.0/25"], "a>own");
-        check(&["a 10.244.0.0/24 k", "b 10.244.1.0/24 k", "c 10.244.1.0/24 l"], "b>a");
+        check(
+            &["a 10.244.0.0/24 k", "b 10.244.1.0/24 k", "c 10.244.1.0/24 l"],
+            "b>a",
+        );
     }
 }

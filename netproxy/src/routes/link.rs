@@ -46,11 +46,26 @@ impl TunnelLink {
         for (attribute, value) in attributes {
             body = body.with(*attribute, value);
         }
-        let body = body.nested(INFO, &NetlinkBody::default().text(INFO_KIND, kind).nested(INFO_DATA, data));
-        send_one(&mut route, NetlinkRequest { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 })
-            .map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot create the {kind} device {name}: {error}"))
-            })?;
+        let body = body.nested(
+            INFO,
+            &NetlinkBody::default()
+                .text(INFO_KIND, kind)
+                .nested(INFO_DATA, data),
+        );
+        send_one(
+            &mut route,
+            NetlinkRequest {
+                kind: NEW_LINK,
+                flags: CREATE | EXCLUSIVE,
+                body: body.0,
+            },
+        )
+        .map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot create the {kind} device {name}: {error}"),
+            )
+        })?;
         Self::find(name)?.ok_or_else(|| io::Error::other(format!("{name} was deleted again")))
     }
 
@@ -59,7 +74,14 @@ impl TunnelLink {
     pub(super) fn set_up(&mut self, mtu: u32, overhead: u32, own: &[IpAddr]) -> io::Result<()> {
         let mtu = mtu.saturating_sub(overhead).max(MTU_MIN);
         let body = NetlinkBody::new(&header(self.device.0)).number(MTU, mtu);
-        send_one(&mut self.route, NetlinkRequest { kind: NEW_LINK, flags: 0, body: body.0 })?;
+        send_one(
+            &mut self.route,
+            NetlinkRequest {
+                kind: NEW_LINK,
+                flags: 0,
+                body: body.0,
+            },
+        )?;
         let is_local = |address: &IpAddr| match address {
             IpAddr::V4(_) => false,
             IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -70,8 +92,9 @@ impl TunnelLink {
             .map(|(_, address)| address)
             .collect();
         let stale = present.iter().filter(|address| !own.contains(address));
-        let mut requests: Vec<NetlinkRequest> =
-            stale.map(|address| addresses::remove(self.device, *address)).collect();
+        let mut requests: Vec<NetlinkRequest> = stale
+            .map(|address| addresses::remove(self.device, *address))
+            .collect();
         let missing = own.iter().filter(|address| !present.contains(address));
         requests.extend(missing.map(|address| addresses::add(self.device, *address)));
         self.route.send_requests(&requests)?.into_iter().collect()

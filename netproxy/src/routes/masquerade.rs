@@ -21,7 +21,11 @@ pub(super) fn table(pods: &[IpRange], nodes: &BTreeSet<IpAddr>) -> String {
         let family = range.family();
         let syntax = syntax(family);
         let (ip, kind) = (syntax.ip, syntax.address);
-        let multicast = if family == IpFamily::V4 { "224.0.0.0/4" } else { "ff00::/8" };
+        let multicast = if family == IpFamily::V4 {
+            "224.0.0.0/4"
+        } else {
+            "ff00::/8"
+        };
         let _ = write!(
             script,
             "add table {ip} {TABLE}
@@ -60,7 +64,10 @@ table {ip} {TABLE} {{
 /// A script that replaces the addresses of one node, if they differ.
 pub(super) fn change(before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) -> Option<String> {
     let mut script = String::new();
-    for (action, addresses) in [("delete", before.difference(after)), ("add", after.difference(before))] {
+    for (action, addresses) in [
+        ("delete", before.difference(after)),
+        ("add", after.difference(before)),
+    ] {
         for address in addresses {
             let ip = syntax(IpFamily::of(*address)).ip;
             let _ = writeln!(script, "{action} element {ip} {TABLE} nodes {{ {address} }}");

@@ -64,7 +64,10 @@ impl VxlanEntry {
     /// The entries for a gateway on the node with the address `remote`.
     pub(super) fn of_tunnel(gateway: IpAddr, remote: IpAddr) -> [Self; 2] {
         let hardware = hardware(remote);
-        [Self::Neighbour(gateway, hardware), Self::Forwarding(hardware, remote)]
+        [
+            Self::Neighbour(gateway, hardware),
+            Self::Forwarding(hardware, remote),
+        ]
     }
 }
 
@@ -107,15 +110,24 @@ impl VxlanOverlay {
             None => Self::create(underlay)?,
         };
         let address = if underlay.address.is_ipv4() { 20 } else { 40 };
-        overlay.0.set_up(underlay.mtu, OVERHEAD + address, own).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot enable {DEVICE} on UDP port {PORT}: {error}"))
-        })?;
+        overlay
+            .0
+            .set_up(underlay.mtu, OVERHEAD + address, own)
+            .map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot enable {DEVICE} on UDP port {PORT}: {error}"),
+                )
+            })?;
         overlay.accept_any_source();
         Ok(overlay)
     }
 
     fn create(underlay: &Underlay) -> io::Result<Self> {
-        let is_own = underlay.interface.iter().any(|(address, _)| *address == underlay.address);
+        let is_own = underlay
+            .interface
+            .iter()
+            .any(|(address, _)| *address == underlay.address);
         let data = NetlinkBody::default()
             .number(VXLAN_ID, NETWORK)
             .with(VXLAN_LEARNING, &[0])
@@ -136,7 +148,11 @@ impl VxlanOverlay {
     }
 
     fn hardware(&mut self) -> io::Result<Option<MacAddress>> {
-        let request = NetlinkRequest { kind: GET_LINK, flags: 0, body: link::header(self.index()).to_vec() };
+        let request = NetlinkRequest {
+            kind: GET_LINK,
+            flags: 0,
+            body: link::header(self.index()).to_vec(),
+        };
         let answers = self.0.route.query(&request, false)?;
         let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
         Ok(attributes.and_then(|attributes| attribute(attributes, LINK_ADDRESS)?.try_into().ok()))
@@ -157,7 +173,11 @@ impl VxlanOverlay {
         for family in [AF_UNSPEC, AF_BRIDGE] {
             let mut header = vec![0; NEIGHBOUR_HEADER];
             header[0] = family;
-            let request = NetlinkRequest { kind: GET_NEIGHBOUR, flags: 0, body: header };
+            let request = NetlinkRequest {
+                kind: GET_NEIGHBOUR,
+                flags: 0,
+                body: header,
+            };
             let answers = self.0.route.query(&request, true)?;
             entries.extend(answers.iter().filter_map(|answer| decode(answer, self.0.device)));
         }
@@ -167,16 +187,20 @@ impl VxlanOverlay {
     /// Removes and adds entries.
     pub(super) fn change(&mut self, removed: &[VxlanEntry], added: &[VxlanEntry]) -> io::Result<()> {
         let device = self.0.device;
-        let removals: Vec<NetlinkRequest> =
-            removed.iter().map(|entry| request(DELETE_NEIGHBOUR, 0, device, entry)).collect();
+        let removals: Vec<NetlinkRequest> = removed
+            .iter()
+            .map(|entry| request(DELETE_NEIGHBOUR, 0, device, entry))
+            .collect();
         for outcome in self.0.route.send_requests(&removals)? {
             match outcome {
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => {}
                 outcome => outcome?,
             }
         }
-        let additions: Vec<NetlinkRequest> =
-            added.iter().map(|entry| request(NEW_NEIGHBOUR, CREATE | REPLACE, device, entry)).collect();
+        let additions: Vec<NetlinkRequest> = added
+            .iter()
+            .map(|entry| request(NEW_NEIGHBOUR, CREATE | REPLACE, device, entry))
+            .collect();
         let outcomes = self.0.route.send_requests(&additions)?;
         for (entry, outcome) in added.iter().zip(outcomes) {
             outcome
@@ -206,8 +230,14 @@ fn request(kind: u16, flags: u16, device: DeviceIndex, entry: &VxlanEntry) -> Ne
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    let body = NetlinkBody::new(&header).with(NEIGHBOUR_ADDRESS, &address).with(NEIGHBOUR_HARDWARE, hardware);
-    NetlinkRequest { kind, flags, body: body.0 }
+    let body = NetlinkBody::new(&header)
+        .with(NEIGHBOUR_ADDRESS, &address)
+        .with(NEIGHBOUR_HARDWARE, hardware);
+    NetlinkRequest {
+        kind,
+        flags,
+        body: body.0,
+    }
 }
 
 /// Returns a permanent entry of this device.
@@ -246,10 +276,22 @@ mod tests {
 
     #[test]
     fn nodes_have_different_hardware_addresses() {
-        let nodes = ["10.0.0.1", "10.0.1.0", "fd00::1", "fd00::2", "fd00::1:0", "fd01::1"];
-        let mut found: Vec<MacAddress> =
-            nodes.iter().map(|node| hardware(node.parse().expect("an address"))).collect();
-        assert!(found.iter().all(|hardware| hardware[0] & 3 == 2), "locally administered, for one host");
+        let nodes = [
+            "10.0.0.1",
+            "10.0.1.0",
+            "fd00::1",
+            "fd00::2",
+            "fd00::1:0",
+            "fd01::1",
+        ];
+        let mut found: Vec<MacAddress> = nodes
+            .iter()
+            .map(|node| hardware(node.parse().expect("an address")))
+            .collect();
+        assert!(
+            found.iter().all(|hardware| hardware[0] & 3 == 2),
+            "locally administered, for one host"
+        );
         found.sort_unstable();
         found.dedup();
         assert_eq!(found.len(), nodes.len());

@@ -62,12 +62,17 @@ impl PodRoutes {
             WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
             WireGuard::listen().await?;
         }
-        Nft.check(&masquerade::table(&self.ranges, &Default::default())).await
+        Nft.check(&masquerade::table(&self.ranges, &Default::default()))
+            .await
     }
 }
 
 fn report(own: &OwnNodeHandle, error: Option<&io::Error>) {
     if let Some(verdict) = &own.verdict {
-        verdict.report_attempt(NetworkMechanism::Routes, error.map(HostFault::of_probe), Instant::now());
+        verdict.report_attempt(
+            NetworkMechanism::Routes,
+            error.map(HostFault::of_probe),
+            Instant::now(),
+        );
     }
 }

@@ -91,26 +91,46 @@ impl RoutingView<'_> {
             pods: ranges.clone(),
             key: key.cloned(),
         };
-        let is_used = |address: &IpAddr| self.pods.iter().any(|pods| pods.family() == IpFamily::of(*address));
+        let is_used = |address: &IpAddr| {
+            self.pods
+                .iter()
+                .any(|pods| pods.family() == IpFamily::of(*address))
+        };
         if claim.is_own {
-            let published =
-                [NETWORKS, KEY].into_iter().filter_map(|name| Some((name, annotation(name)?.clone())));
+            let published = [NETWORKS, KEY]
+                .into_iter()
+                .filter_map(|name| Some((name, annotation(name)?.clone())));
             let own = OwnNodeNetwork {
                 first: ranges.iter().map(|range| range.first()).collect(),
                 published: published.collect(),
             };
             let addresses = addresses.into_iter().filter(is_used).collect();
-            return NodeRouting { addresses, own: Some(own), claim, ..NodeRouting::default() };
+            return NodeRouting {
+                addresses,
+                own: Some(own),
+                claim,
+                ..NodeRouting::default()
+            };
         }
         // A server without a node can share its host with a kubelet. The route would take the place of that to the pods.
-        if self.underlay.interface.iter().any(|(own, _)| addresses.contains(own)) {
-            return NodeRouting { claim, ..NodeRouting::default() };
+        if self
+            .underlay
+            .interface
+            .iter()
+            .any(|(own, _)| addresses.contains(own))
+        {
+            return NodeRouting {
+                claim,
+                ..NodeRouting::default()
+            };
         }
         let networks: Option<Vec<IpRange>> =
             annotation(NETWORKS).map(|text| text.split(',').filter_map(IpRange::parse).collect());
         let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
         let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
-        let far = addresses.iter().find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
+        let far = addresses
+            .iter()
+            .find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
         let mut reach = NodeRouting {
             addresses: near.iter().copied().filter(is_used).collect(),
             claim,
@@ -129,10 +149,20 @@ impl RoutingView<'_> {
         for range in ranges {
             let (to, prefix) = (range.first(), range.bits());
             if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
-                reach.routes.push(PodRoute { to, prefix, via: Some(*via), transport: PodTransport::Direct });
+                reach.routes.push(PodRoute {
+                    to,
+                    prefix,
+                    via: Some(*via),
+                    transport: PodTransport::Direct,
+                });
             } else if let Some(remote) = far {
                 // The first address of the range belongs to the VXLAN device of the node.
-                reach.routes.push(PodRoute { to, prefix, via: Some(to), transport: PodTransport::Vxlan });
+                reach.routes.push(PodRoute {
+                    to,
+                    prefix,
+                    via: Some(to),
+                    transport: PodTransport::Vxlan,
+                });
                 reach.entries.extend(VxlanEntry::of_tunnel(to, *remote));
             }
         }
@@ -147,7 +177,11 @@ impl RoutingView<'_> {
     /// Whether the address is in a network of this host, and this host in one of the networks of the address's node. A node
     /// that has published none is judged by its address alone.
     fn shares_network(&self, address: IpAddr, networks: Option<&[IpRange]>) -> bool {
-        let is_here = self.underlay.networks().iter().any(|network| network.contains(address));
+        let is_here = self
+            .underlay
+            .networks()
+            .iter()
+            .any(|network| network.contains(address));
         let mut own = self.underlay.interface.iter().map(|(address, _)| *address);
         is_here
             && networks
@@ -156,8 +190,11 @@ impl RoutingView<'_> {
 
     fn ranges(&self, node: &Node) -> Vec<IpRange> {
         let spec = node.spec.as_ref();
-        let mut ranges: Vec<&String> =
-            spec.and_then(|spec| spec.pod_cidrs.as_ref()).into_iter().flatten().collect();
+        let mut ranges: Vec<&String> = spec
+            .and_then(|spec| spec.pod_cidrs.as_ref())
+            .into_iter()
+            .flatten()
+            .collect();
         if ranges.is_empty() {
             ranges.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()));
         }
@@ -166,14 +203,19 @@ impl RoutingView<'_> {
         let ranges = ranges.map(|range| IpRange::around(range.first(), range.bits()));
         let is_inside =
             |range: &IpRange, pods: &IpRange| pods.contains(range.first()) && pods.contains(range.last());
-        ranges.filter(|range| self.pods.iter().any(|pods| is_inside(range, pods))).collect()
+        ranges
+            .filter(|range| self.pods.iter().any(|pods| is_inside(range, pods)))
+            .collect()
     }
 }
 
 /// The addresses of a node that packets can be sent to.
 fn addresses(node: &Node) -> Vec<IpAddr> {
     let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-    let listed = status.into_iter().flatten().filter(|address| address.type_ == "InternalIP");
+    let listed = status
+        .into_iter()
+        .flatten()
+        .filter(|address| address.type_ == "InternalIP");
     let parsed = listed.filter_map(|address| Some(address.address.parse::<IpAddr>().ok()?.to_canonical()));
     let is_of_a_host = |address: &IpAddr| {
         let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
@@ -189,8 +231,10 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     fn node(ranges: &[&str], addresses: &[&str], networks: Option<&str>) -> Node {
-        let address =
-            |text: &&str| NodeAddress { type_: "InternalIP".to_owned(), address: (*text).to_owned() };
+        let address = |text: &&str| NodeAddress {
+            type_: "InternalIP".to_owned(),
+            address: (*text).to_owned(),
+        };
         Node {
             metadata: ObjectMeta {
                 name: Some("other".to_owned()),
@@ -211,8 +255,10 @@ mod tests {
     /// Computes the routes from a host with the addresses 10.0.0.1/24 and fd00::1/64. A route through the VXLAN device has the
     /// address of the node in brackets.
     fn check(ranges: &[&str], addresses: &[&str], networks: Option<&str>, expected: &[&str]) {
-        let pods: Vec<IpRange> =
-            ["10.244.0.0/16", "fd00:1::/56"].iter().filter_map(|range| IpRange::parse(range)).collect();
+        let pods: Vec<IpRange> = ["10.244.0.0/16", "fd00:1::/56"]
+            .iter()
+            .filter_map(|range| IpRange::parse(range))
+            .collect();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let underlay = Underlay {
             address: address("10.0.0.1"),
@@ -220,7 +266,12 @@ mod tests {
             mtu: 1500,
         };
         let node = node(ranges, addresses, networks);
-        let view = RoutingView { own: Some("own"), pods: &pods, underlay: &underlay, encrypts: false };
+        let view = RoutingView {
+            own: Some("own"),
+            pods: &pods,
+            underlay: &underlay,
+            encrypts: false,
+        };
         let reach = view.reach(&node);
         let remote = |gateway: IpAddr| {
             let [neighbour, forwarding] = VxlanEntry::of_tunnel(gateway, address(addresses[0]));
@@ -230,11 +281,20 @@ mod tests {
         };
         let show = |route: &PodRoute| match route.transport {
             PodTransport::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
-            _ => format!("{}/{} via {}", route.to, route.prefix, route.via.expect("a gateway")),
+            _ => format!(
+                "{}/{} via {}",
+                route.to,
+                route.prefix,
+                route.via.expect("a gateway")
+            ),
         };
         let routes: Vec<String> = reach.routes.iter().map(show).collect();
         assert_eq!(routes, expected, "{ranges:?} {addresses:?} {networks:?}");
-        let own = RoutingView { own: Some("other"), ..view }.reach(&node);
+        let own = RoutingView {
+            own: Some("other"),
+            ..view
+        }
+        .reach(&node);
         assert!(own.routes.is_empty(), "own pods");
     }
 
@@ -245,8 +305,18 @@ mod tests {
 
     #[test]
     fn pods_in_the_same_network_are_behind_the_addresses_of_their_nodes() {
-        check(&["10.244.1.0/24"], &["10.0.0.2"], None, &["10.244.1.0/24 via 10.0.0.2"]);
-        check(&["10.244.1.0/24"], &["10.0.0.2"], Some("10.0.0.0/24"), &["10.244.1.0/24 via 10.0.0.2"]);
+        check(
+            &["10.244.1.0/24"],
+            &["10.0.0.2"],
+            None,
+            &["10.244.1.0/24 via 10.0.0.2"],
+        );
+        check(
+            &["10.244.1.0/24"],
+            &["10.0.0.2"],
+            Some("10.0.0.0/24"),
+            &["10.244.1.0/24 via 10.0.0.2"],
+        );
         check(
             &["10.244.1.0/24", "fd00:1:0:1::/64"],
             &["10.0.0.2", "fd00::2"],
@@ -257,10 +327,25 @@ mod tests {
 
     #[test]
     fn pods_in_another_network_are_behind_a_tunnel() {
-        check(&["10.244.1.0/24"], &["10.0.9.2"], None, &["10.244.1.0/24 [10.0.9.2]"]);
+        check(
+            &["10.244.1.0/24"],
+            &["10.0.9.2"],
+            None,
+            &["10.244.1.0/24 [10.0.9.2]"],
+        );
         // The node does not see this host in its network, so it would not answer directly.
-        check(&["10.244.1.0/24"], &["10.0.0.2"], Some("10.0.0.2/31"), &["10.244.1.0/24 [10.0.0.2]"]);
-        check(&["10.244.1.0/24"], &["10.0.0.2"], Some(""), &["10.244.1.0/24 [10.0.0.2]"]);
+        check(
+            &["10.244.1.0/24"],
+            &["10.0.0.2"],
+            Some("10.0.0.2/31"),
+            &["10.244.1.0/24 [10.0.0.2]"],
+        );
+        check(
+            &["10.244.1.0/24"],
+            &["10.0.0.2"],
+            Some(""),
+            &["10.244.1.0/24 [10.0.0.2]"],
+        );
         // Without an address of this family, the tunnel carries the packets.
         check(
             &["10.244.1.0/24", "fd00:1:0:1::/64"],
@@ -280,26 +365,55 @@ mod tests {
 
     #[test]
     fn ranges_and_addresses_are_used_in_the_form_that_the_kernel_accepts() {
-        check(&["10.244.1.7/24"], &["::ffff:10.0.0.2"], None, &["10.244.1.0/24 via 10.0.0.2"]);
-        check(&["10.244.1.0/24"], &["0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255"], None, &[]);
+        check(
+            &["10.244.1.7/24"],
+            &["::ffff:10.0.0.2"],
+            None,
+            &["10.244.1.0/24 via 10.0.0.2"],
+        );
+        check(
+            &["10.244.1.0/24"],
+            &["0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255"],
+            None,
+            &[],
+        );
     }
 
     #[test]
     fn packets_are_encrypted_with_the_published_key() {
         let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let underlay =
-            Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
-        let view = RoutingView { own: None, pods: &pods, underlay: &underlay, encrypts: true };
-        let mut node = node(&["10.244.1.0/24", "192.168.0.0/16"], &["10.0.0.2"], Some("10.0.0.0/24"));
+        let underlay = Underlay {
+            address: address("10.0.0.1"),
+            interface: vec![(address("10.0.0.1"), 24)],
+            mtu: 1500,
+        };
+        let view = RoutingView {
+            own: None,
+            pods: &pods,
+            underlay: &underlay,
+            encrypts: true,
+        };
+        let mut node = node(
+            &["10.244.1.0/24", "192.168.0.0/16"],
+            &["10.0.0.2"],
+            Some("10.0.0.0/24"),
+        );
         assert_eq!(view.reach(&node).peer, None, "no key yet");
         let key = "sLsG6XK63O8ztIQaIGXfXuYUTmKS0ukXUHwpycjVFjs=";
-        node.metadata.annotations.get_or_insert_default().insert(KEY.to_owned(), key.to_owned());
+        node.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(KEY.to_owned(), key.to_owned());
         let reach = view.reach(&node);
         let pods = vec![IpRange::parse("10.244.1.0/24").expect("a range")];
         assert_eq!(
             reach.peer,
-            Some(WireGuardPeer { key: key.to_owned(), address: address("10.0.0.2"), pods })
+            Some(WireGuardPeer {
+                key: key.to_owned(),
+                address: address("10.0.0.2"),
+                pods
+            })
         );
         assert_eq!(reach.routes, [], "nothing leaves this host in plain text");
         node.spec = None;
@@ -310,9 +424,17 @@ mod tests {
     fn packets_to_a_node_in_another_network_get_the_address_of_their_own() {
         let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let underlay =
-            Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
-        let view = RoutingView { own: None, pods: &pods, underlay: &underlay, encrypts: false };
+        let underlay = Underlay {
+            address: address("10.0.0.1"),
+            interface: vec![(address("10.0.0.1"), 24)],
+            mtu: 1500,
+        };
+        let view = RoutingView {
+            own: None,
+            pods: &pods,
+            underlay: &underlay,
+            encrypts: false,
+        };
         assert_eq!(view.reach(&node(&[], &["10.0.0.2"], None)).addresses.len(), 1);
         assert_eq!(view.reach(&node(&[], &["10.0.9.2"], None)).addresses.len(), 0);
     }

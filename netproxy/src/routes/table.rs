@@ -70,12 +70,20 @@ impl KernelRouteTable {
 
     /// Opens the table with this number.
     pub(super) fn open_as(number: u8, devices: TunnelDevices) -> io::Result<Self> {
-        Ok(Self { route: Netlink::open(NETLINK_ROUTE)?, number, devices, shared: Vec::new() })
+        Ok(Self {
+            route: Netlink::open(NETLINK_ROUTE)?,
+            number,
+            devices,
+            shared: Vec::new(),
+        })
     }
 
     /// Keeps the routes that other programs have within these ranges.
     pub(super) fn sharing(self, ranges: &[IpRange]) -> Self {
-        Self { shared: ranges.to_vec(), ..self }
+        Self {
+            shared: ranges.to_vec(),
+            ..self
+        }
     }
 
     /// Leaves out the routes that would replace or hide one of another program in the shared ranges.
@@ -84,8 +92,10 @@ impl KernelRouteTable {
             return Ok(routes);
         }
         let mut taken = BTreeSet::new();
-        for (range, leads_somewhere) in
-            self.dump()?.iter().filter_map(|message| foreign(message, self.number))
+        for (range, leads_somewhere) in self
+            .dump()?
+            .iter()
+            .filter_map(|message| foreign(message, self.number))
         {
             if !self
                 .shared
@@ -102,42 +112,70 @@ impl KernelRouteTable {
             };
             let covered = routes.range(first..).take_while(|route| range.contains(route.to));
             // A wider route that drops packets is meant for the addresses that have no other route.
-            taken.extend(covered.filter(|route| leads_somewhere || route.prefix == range.bits()).copied());
+            taken.extend(
+                covered
+                    .filter(|route| leads_somewhere || route.prefix == range.bits())
+                    .copied(),
+            );
         }
         routes.retain(|route| !taken.contains(route));
         Ok(routes)
     }
 
     fn dump(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        self.route.query(&NetlinkRequest { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] }, true)
+        self.route.query(
+            &NetlinkRequest {
+                kind: GET_ROUTE,
+                flags: 0,
+                body: vec![0; HEADER],
+            },
+            true,
+        )
     }
 
     /// The routes that this module has created.
     pub(super) fn list(&mut self) -> io::Result<Vec<PodRoute>> {
-        Ok(self.dump()?.iter().filter_map(|answer| decode(answer, self.number, self.devices)).collect())
+        Ok(self
+            .dump()?
+            .iter()
+            .filter_map(|answer| decode(answer, self.number, self.devices))
+            .collect())
     }
 
     /// Removes and adds routes. All of them are tried, also after a failure.
     pub(super) fn change(&mut self, removed: &[PodRoute], added: &[PodRoute]) -> io::Result<()> {
         // Another program may have added its route since the last look at the table.
-        let mode = if self.shared.is_empty() { REPLACE } else { EXCLUSIVE };
+        let mode = if self.shared.is_empty() {
+            REPLACE
+        } else {
+            EXCLUSIVE
+        };
         let mut requests: Vec<NetlinkRequest> = removed
             .iter()
             .map(|route| request(DELETE_ROUTE, 0, route, (self.number, self.devices)))
             .collect();
         requests.extend(
-            added.iter().map(|route| request(NEW_ROUTE, CREATE | mode, route, (self.number, self.devices))),
+            added
+                .iter()
+                .map(|route| request(NEW_ROUTE, CREATE | mode, route, (self.number, self.devices))),
         );
         let outcomes = self.route.send_requests(&requests)?;
-        let failed =
-            removed.iter().map(|route| (route, true)).chain(added.iter().map(|route| (route, false)));
+        let failed = removed
+            .iter()
+            .map(|route| (route, true))
+            .chain(added.iter().map(|route| (route, false)));
         for ((route, is_removed), outcome) in failed.zip(outcomes) {
             match outcome {
                 // The interface was removed, and its routes with it.
                 Err(error) if is_removed && error.raw_os_error() == Some(nix::libc::ESRCH) => {}
                 Err(error) if mode == EXCLUSIVE && error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => {
-                    let PodRoute { to, prefix, transport, via } = route;
+                    let PodRoute {
+                        to,
+                        prefix,
+                        transport,
+                        via,
+                    } = route;
                     let via = via.map_or_else(|| format!("{transport:?}"), |via| via.to_string());
                     return Err(io::Error::new(
                         error.kind(),
@@ -173,7 +211,11 @@ fn request(kind: u16, flags: u16, route: &PodRoute, (table, devices): (u8, Tunne
     if route.transport == PodTransport::Nowhere {
         body = body.number(PRIORITY, LAST);
     }
-    NetlinkRequest { kind, flags, body: body.0 }
+    NetlinkRequest {
+        kind,
+        flags,
+        body: body.0,
+    }
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {
@@ -194,7 +236,10 @@ fn address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
 fn foreign(message: &[u8], table: u8) -> Option<(IpRange, bool)> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
     let to = address(attributes, TO).filter(|_| header[4] == table && header[5] != PROTOCOL)?;
-    Some((IpRange::parse(&format!("{to}/{}", header[1]))?, header[7] == UNICAST))
+    Some((
+        IpRange::parse(&format!("{to}/{}", header[1]))?,
+        header[7] == UNICAST,
+    ))
 }
 
 fn decode(message: &[u8], table: u8, devices: TunnelDevices) -> Option<PodRoute> {
@@ -225,7 +270,10 @@ mod tests {
 
     #[test]
     fn routes_are_decoded_as_they_were_encoded() {
-        let devices = TunnelDevices { vxlan: Some(7), wireguard: Some(8) };
+        let devices = TunnelDevices {
+            vxlan: Some(7),
+            wireguard: Some(8),
+        };
         for (to, via, transport) in [
             ("10.244.1.0", Some("10.0.0.2"), PodTransport::Direct),
             ("fd00:1::", Some("fd00::2"), PodTransport::Direct),
@@ -234,7 +282,12 @@ mod tests {
             ("10.244.0.0", None, PodTransport::Nowhere),
         ] {
             let via = via.map(|via| via.parse().expect("valid"));
-            let route = PodRoute { to: to.parse().expect("valid"), prefix: 24, via, transport };
+            let route = PodRoute {
+                to: to.parse().expect("valid"),
+                prefix: 24,
+                via,
+                transport,
+            };
             let mut body = request(NEW_ROUTE, 0, &route, (MAIN, devices)).body;
             assert_eq!(decode(&body, MAIN, devices), Some(route));
             assert_eq!(decode(&body, REPLIES, devices), None, "a route of another table");

@@ -45,11 +45,23 @@ impl Underlay {
     /// The kernel rejected a request.
     pub(super) fn read(address: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
-        let request = NetlinkRequest { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
-        let all: Vec<DeviceAddress> =
-            route.query(&request, true)?.iter().filter_map(|answer| decode(answer)).collect();
-        let device = all.iter().find(|assigned| assigned.address == address).map(|assigned| assigned.device);
-        let near = all.iter().filter(|assigned| device.is_none_or(|device| assigned.device == device));
+        let request = NetlinkRequest {
+            kind: GET_ADDRESS,
+            flags: 0,
+            body: vec![0; ADDRESS_HEADER],
+        };
+        let all: Vec<DeviceAddress> = route
+            .query(&request, true)?
+            .iter()
+            .filter_map(|answer| decode(answer))
+            .collect();
+        let device = all
+            .iter()
+            .find(|assigned| assigned.address == address)
+            .map(|assigned| assigned.device);
+        let near = all
+            .iter()
+            .filter(|assigned| device.is_none_or(|device| assigned.device == device));
         let mut interface: Vec<(IpAddr, u8)> =
             near.map(|assigned| (assigned.address, assigned.prefix)).collect();
         interface.sort_unstable();
@@ -57,16 +69,24 @@ impl Underlay {
             Some(device) => mtu_of(&mut route, device)?,
             None => MTU,
         };
-        Ok(Self { address, interface, mtu })
+        Ok(Self {
+            address,
+            interface,
+            mtu,
+        })
     }
 
     /// The networks that hosts share with this one. An address without a network, such as one that moves between hosts, is no
     /// part of them.
     pub(super) fn networks(&self) -> Vec<IpRange> {
         let full = |address: &IpAddr| if address.is_ipv4() { 32 } else { 128 };
-        let shared = self.interface.iter().filter(|(address, prefix)| *prefix < full(address));
-        let mut networks: Vec<IpRange> =
-            shared.map(|(address, prefix)| IpRange::around(*address, *prefix)).collect();
+        let shared = self
+            .interface
+            .iter()
+            .filter(|(address, prefix)| *prefix < full(address));
+        let mut networks: Vec<IpRange> = shared
+            .map(|(address, prefix)| IpRange::around(*address, *prefix))
+            .collect();
         networks.sort_unstable();
         networks.dedup();
         networks
@@ -76,9 +96,18 @@ impl Underlay {
 fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
     let mut header = vec![0; LINK_HEADER];
     header[4..8].copy_from_slice(&device.to_ne_bytes());
-    let answers = route.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: header }, false)?;
+    let answers = route.query(
+        &NetlinkRequest {
+            kind: GET_LINK,
+            flags: 0,
+            body: header,
+        },
+        false,
+    )?;
     let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
-    Ok(attributes.and_then(|attributes| number(attributes, LINK_MTU)).unwrap_or(MTU))
+    Ok(attributes
+        .and_then(|attributes| number(attributes, LINK_MTU))
+        .unwrap_or(MTU))
 }
 
 fn decode(message: &[u8]) -> Option<DeviceAddress> {
@@ -91,7 +120,11 @@ fn decode(message: &[u8]) -> Option<DeviceAddress> {
         bytes => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
     };
     let device = u32::from_ne_bytes(header[4..8].try_into().ok()?);
-    Some(DeviceAddress { device, address, prefix: header[1] })
+    Some(DeviceAddress {
+        device,
+        address,
+        prefix: header[1],
+    })
 }
 
 #[cfg(test)]

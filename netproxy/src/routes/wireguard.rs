@@ -44,7 +44,9 @@ pub(super) struct WireGuard {
 /// Whether the text is 32 bytes in base64, in the only spelling that `wg` accepts, and not the key that means "none". One
 /// other text would make `wg` refuse the configuration of all peers.
 pub(super) fn is_key(text: &str) -> bool {
-    let [digits @ .., last, b'='] = text.as_bytes() else { return false };
+    let [digits @ .., last, b'='] = text.as_bytes() else {
+        return false;
+    };
     text.len() == KEY_LENGTH
         && digits.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte))
         // The last digit has two bits of padding.
@@ -59,7 +61,10 @@ pub(super) fn exists() -> io::Result<bool> {
 
 /// Removes the device, if it exists.
 pub(super) fn remove() -> io::Result<()> {
-    TunnelLink::find(DEVICE)?.map(TunnelLink::remove).transpose().map(drop)
+    TunnelLink::find(DEVICE)?
+        .map(TunnelLink::remove)
+        .transpose()
+        .map(drop)
 }
 
 impl WireGuard {
@@ -70,15 +75,25 @@ impl WireGuard {
             None => create().await?,
         };
         let present = wg(&["show", DEVICE, "private-key"], "").await?;
-        let private_key = if is_key(&present) { present } else { wg(&["genkey"], "").await? };
+        let private_key = if is_key(&present) {
+            present
+        } else {
+            wg(&["genkey"], "").await?
+        };
         let public_key = wg(&["pubkey"], &private_key).await?;
         link.set_up(underlay.mtu, OVERHEAD, own)?;
-        Ok(Self { index: link.device.0, private_key, public_key })
+        Ok(Self {
+            index: link.device.0,
+            private_key,
+            public_key,
+        })
     }
 
     /// Lets the device receive packets on its port, and leaves its peers as they are.
     pub(super) async fn listen() -> io::Result<()> {
-        wg(&["set", DEVICE, "listen-port", &PORT.to_string()], "").await.map(drop)
+        wg(&["set", DEVICE, "listen-port", &PORT.to_string()], "")
+            .await
+            .map(drop)
     }
 
     /// The index of the device.
@@ -89,7 +104,9 @@ impl WireGuard {
     /// Replaces the peers. Connections to those that stay are not interrupted.
     pub(super) async fn set_peers(&self, peers: impl Iterator<Item = &WireGuardPeer>) -> io::Result<()> {
         let configuration = configuration(&self.private_key, peers);
-        wg(&["syncconf", DEVICE, "/dev/stdin"], &configuration).await.map(drop)
+        wg(&["syncconf", DEVICE, "/dev/stdin"], &configuration)
+            .await
+            .map(drop)
     }
 }
 
@@ -100,14 +117,22 @@ async fn create() -> io::Result<TunnelLink> {
     };
     // The program goes on in the background until the device is removed. It must not keep a pipe to this process open.
     let mut program = tool("wireguard-go");
-    program.arg(DEVICE).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(false);
+    program
+        .arg(DEVICE)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(false);
     let status = program.status().await.map_err(|error| {
         io::Error::new(
             error.kind(),
             format!("{refused}; cannot run wireguard-go instead: {error}; load the module wireguard, or install wireguard-go"),
         )
     })?;
-    let created = if status.success() { TunnelLink::find(DEVICE)? } else { None };
+    let created = if status.success() {
+        TunnelLink::find(DEVICE)?
+    } else {
+        None
+    };
     created.ok_or_else(|| io::Error::other(format!("{refused}; wireguard-go ended with {status}")))
 }
 
@@ -128,9 +153,16 @@ fn configuration<'a>(private_key: &str, peers: impl Iterator<Item = &'a WireGuar
 /// Runs `wg` and returns what it prints.
 async fn wg(arguments: &[&str], input: &str) -> io::Result<String> {
     let missing = |error: io::Error| {
-        io::Error::new(error.kind(), format!("cannot run wg: {error}; install the package wireguard-tools"))
+        io::Error::new(
+            error.kind(),
+            format!("cannot run wg: {error}; install the package wireguard-tools"),
+        )
     };
-    let mut child = tool("wg").args(arguments).stdin(Stdio::piped()).spawn().map_err(missing)?;
+    let mut child = tool("wg")
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .spawn()
+        .map_err(missing)?;
     let mut stdin = child.stdin.take().expect("a piped stdin");
     // A program that needs no input may have ended already. Its exit code tells whether it failed.
     let _ = stdin.write_all(input.as_bytes()).await;
@@ -172,7 +204,12 @@ mod tests {
             assert!(!is_key(text), "{text:?}");
         }
         let zero = "A".repeat(43) + "=";
-        for text in [KEY.replace('=', "A"), KEY.replace("s=", "t="), KEY.replace('G', "="), zero] {
+        for text in [
+            KEY.replace('=', "A"),
+            KEY.replace("s=", "t="),
+            KEY.replace('G', "="),
+            zero,
+        ] {
             assert!(!is_key(&text), "{text:?}");
         }
     }

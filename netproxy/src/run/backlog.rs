@@ -73,7 +73,9 @@ impl SyncBacklog {
             rejection.due = rejection.at + panics::pause(rejection.count);
         }
         changes.into_iter().for_each(|change| self.put(change));
-        self.waiting.entry(id.clone()).and_modify(|waiting| waiting.next = before.next);
+        self.waiting
+            .entry(id.clone())
+            .and_modify(|waiting| waiting.next = before.next);
     }
 
     pub(super) fn has(&self, id: &ServiceId) -> bool {
@@ -96,13 +98,18 @@ impl SyncBacklog {
     /// Takes the next step, which may be empty. The caller passes it to [`SyncBacklog::accept`] or [`SyncBacklog::reject`].
     pub(super) fn next(&mut self, now: Instant) -> SyncBatch {
         if self.trials.is_empty()
-            && let Some((id, rejection)) =
-                self.rejected.iter_mut().find(|(_, rejection)| rejection.due <= now)
+            && let Some((id, rejection)) = self
+                .rejected
+                .iter_mut()
+                .find(|(_, rejection)| rejection.due <= now)
         {
             rejection.due = now + REJECTED_PAUSE;
             self.trials.push_back(vec![id.clone()]);
         }
-        let mut step = SyncBatch { tried: self.trials.pop_front(), ..SyncBatch::default() };
+        let mut step = SyncBatch {
+            tried: self.trials.pop_front(),
+            ..SyncBatch::default()
+        };
         if let Some(tried) = step.tried.clone() {
             tried.iter().for_each(|id| self.take_of(id, &mut step));
             return step;
@@ -143,17 +150,36 @@ impl SyncBacklog {
             // The next step begins with the same changes.
             let (id, key) = (change.service.clone(), change.key);
             self.put(change);
-            self.waiting.entry(id).and_modify(|waiting| waiting.next = Some(key));
+            self.waiting
+                .entry(id)
+                .and_modify(|waiting| waiting.next = Some(key));
         }
         if let Some([id]) = tried.as_deref() {
-            let count = self.rejected.get(id).map_or(1, |before| before.count.saturating_add(1));
-            self.rejected.insert(id.clone(), RejectionBackoff { count, at: now, due: now + REJECTED_PAUSE });
+            let count = self
+                .rejected
+                .get(id)
+                .map_or(1, |before| before.count.saturating_add(1));
+            self.rejected.insert(
+                id.clone(),
+                RejectionBackoff {
+                    count,
+                    at: now,
+                    due: now + REJECTED_PAUSE,
+                },
+            );
             return Some(id.clone());
         }
         // A single Service is tried once more, because the cause may have been another program.
-        let suspects =
-            tried.unwrap_or_else(|| ids.into_iter().filter(|id| !self.rejected.contains_key(id)).collect());
-        self.trials.extend(suspects.chunks(suspects.len().div_ceil(2).max(1)).map(<[_]>::to_vec));
+        let suspects = tried.unwrap_or_else(|| {
+            ids.into_iter()
+                .filter(|id| !self.rejected.contains_key(id))
+                .collect()
+        });
+        self.trials.extend(
+            suspects
+                .chunks(suspects.len().div_ceil(2).max(1))
+                .map(<[_]>::to_vec),
+        );
         None
     }
 
@@ -161,9 +187,14 @@ impl SyncBacklog {
     fn take_of(&mut self, id: &ServiceId, step: &mut SyncBatch) {
         while let Some(PendingChanges { changes, next }) = self.waiting.get(id) {
             let after = next.and_then(|next| changes.range(next..).next());
-            let key = *after.or(changes.first_key_value()).expect("a waiting Service has a change").0;
+            let key = *after
+                .or(changes.first_key_value())
+                .expect("a waiting Service has a change")
+                .0;
             let mut needed = Vec::from_iter(self.take(id, key));
-            self.waiting.entry(id.clone()).and_modify(|waiting| waiting.next = Some(key));
+            self.waiting
+                .entry(id.clone())
+                .and_modify(|waiting| waiting.next = Some(key));
             while let Some(change) = needed.pop() {
                 step.size += size(&change);
                 for socket in change.new.iter().flat_map(sockets) {
@@ -181,20 +212,39 @@ impl SyncBacklog {
     fn take_holder(&mut self, socket: FrontendSocket, step: &SyncBatch) -> Option<FrontendChange> {
         let (id, key) = self.released.get(&socket)?.clone();
         let change = self.take(&id, key)?;
-        let is_wanted =
-            step.tried.as_ref().map_or(!self.rejected.contains_key(&id), |tried| tried.contains(&id));
+        let is_wanted = step
+            .tried
+            .as_ref()
+            .map_or(!self.rejected.contains_key(&id), |tried| tried.contains(&id));
         if change.new.is_none() || (is_wanted && step.size < 4 * STEP_SIZE) {
             return Some(change);
         }
-        let FrontendChange { service, old, new, .. } = change;
-        self.put(FrontendChange { service: id, key, old: None, new });
-        Some(FrontendChange { service, key, old, new: None })
+        let FrontendChange {
+            service, old, new, ..
+        } = change;
+        self.put(FrontendChange {
+            service: id,
+            key,
+            old: None,
+            new,
+        });
+        Some(FrontendChange {
+            service,
+            key,
+            old,
+            new: None,
+        })
     }
 
     fn put(&mut self, change: FrontendChange) {
         let id = change.service.clone();
-        self.released.extend(released(&change).map(|socket| (socket, (id.clone(), change.key))));
-        self.waiting.entry(id.clone()).or_default().changes.insert(change.key, change);
+        self.released
+            .extend(released(&change).map(|socket| (socket, (id.clone(), change.key))));
+        self.waiting
+            .entry(id.clone())
+            .or_default()
+            .changes
+            .insert(change.key, change);
         self.queue(&id);
     }
 
@@ -216,25 +266,49 @@ impl SyncBacklog {
 }
 
 fn sockets(
-    Frontend { cluster, external, port, family, .. }: &Frontend,
+    Frontend {
+        cluster,
+        external,
+        port,
+        family,
+        ..
+    }: &Frontend,
 ) -> impl Iterator<Item = FrontendSocket> {
-    let addresses = cluster.iter().chain(external).map(|address| (Some(*address), port.port));
+    let addresses = cluster
+        .iter()
+        .chain(external)
+        .map(|address| (Some(*address), port.port));
     let all = addresses.chain(port.node_port.map(|number| (None, number)));
     all.map(|(address, number)| (address, (*family, port.protocol, number)))
 }
 
 fn released(change: &FrontendChange) -> impl Iterator<Item = FrontendSocket> {
-    let kept: BTreeSet<FrontendSocket> =
-        change.old.iter().flat_map(|_| &change.new).flat_map(sockets).collect();
-    change.old.iter().flat_map(sockets).filter(move |socket| !kept.contains(socket))
+    let kept: BTreeSet<FrontendSocket> = change
+        .old
+        .iter()
+        .flat_map(|_| &change.new)
+        .flat_map(sockets)
+        .collect();
+    change
+        .old
+        .iter()
+        .flat_map(sockets)
+        .filter(move |socket| !kept.contains(socket))
 }
 
 /// Estimates the work for a change, in the proxy and in the kernel.
 pub(super) fn size(change: &FrontendChange) -> usize {
     let of = |frontend: &Frontend| {
-        let backends =
-            if let FrontendBackends::To(backends) = &frontend.anywhere { backends.len() } else { 0 };
-        let chains = if frontend.affinity.is_some() || frontend.external_local { backends } else { 0 };
+        let backends = if let FrontendBackends::To(backends) = &frontend.anywhere {
+            backends.len()
+        } else {
+            0
+        };
+        let chains = if frontend.affinity.is_some() || frontend.external_local {
+            backends
+        } else {
+            0
+        };
         let sources = frontend.guard.as_ref().map_or(0, |guard| guard.sources.len());
         sockets(frontend).count() * (backends + 2) + chains * CHAIN_SIZE + sources
     };

@@ -26,19 +26,32 @@ impl ServiceReporter {
     pub(super) fn new(client: Client, node: &str) -> Self {
         // The task of the recorder ends when it is dropped.
         let recorder = EventRecorder::start(client, "kube-proxy", EventApi::Count, CancellationToken::new());
-        Self { recorder, node: node.to_owned(), written: BTreeMap::new() }
+        Self {
+            recorder,
+            node: node.to_owned(),
+            written: BTreeMap::new(),
+        }
     }
 
     /// Reports the parts of a changed Service that no node serves.
     pub(super) fn omissions(&mut self, inputs: &ProxyInputs, id: &ServiceId) {
         let (omissions, before) = (inputs.omissions(id), self.written.remove(id));
-        let Some(regarding) = regarding(inputs, id).filter(|_| !omissions.is_empty()) else { return };
+        let Some(regarding) = regarding(inputs, id).filter(|_| !omissions.is_empty()) else {
+            return;
+        };
         let recent = before.filter(|(said, at)| *said == omissions && at.elapsed() < REPEAT_AFTER);
         for why in omissions.iter().filter(|_| recent.is_none()) {
-            tracing::warn!(namespace = id.namespace, name = id.name, why, "leaving out a part of a Service");
-            self.recorder.common_warning(regarding.clone(), "PartlyServed", why.clone());
+            tracing::warn!(
+                namespace = id.namespace,
+                name = id.name,
+                why,
+                "leaving out a part of a Service"
+            );
+            self.recorder
+                .common_warning(regarding.clone(), "PartlyServed", why.clone());
         }
-        self.written.insert(id.clone(), recent.unwrap_or((omissions, Instant::now())));
+        self.written
+            .insert(id.clone(), recent.unwrap_or((omissions, Instant::now())));
     }
 
     pub(super) fn rejection(&self, inputs: &ProxyInputs, id: &ServiceId, error: &std::io::Error) {
@@ -50,7 +63,8 @@ impl ServiceReporter {
             self.node
         );
         if let Some(regarding) = regarding(inputs, id) {
-            self.recorder.event(regarding, EventType::Warning, "RulesRejected", message);
+            self.recorder
+                .event(regarding, EventType::Warning, "RulesRejected", message);
         }
     }
 }
@@ -59,6 +73,11 @@ fn regarding(inputs: &ProxyInputs, id: &ServiceId) -> Option<ObjectReference> {
     let (ServiceId { namespace, name }, uid) = (id.clone(), inputs.uid(id)?.to_owned());
     Some(ObjectReference::new(
         &SERVICES,
-        &ObjectMetadata { namespace, name, uid, ..ObjectMetadata::default() },
+        &ObjectMetadata {
+            namespace,
+            name,
+            uid,
+            ..ObjectMetadata::default()
+        },
     ))
 }

@@ -85,7 +85,10 @@ impl<P: Proxier> ServiceProxy<P> {
     pub(super) async fn follow(mut self, mut watched: InputChanges) {
         let mut table = TableMonitor::of(TABLE, self.family);
         loop {
-            let rejected = self.backlog.first_rejected().map(|id| format!("{}/{}", id.namespace, id.name));
+            let rejected = self
+                .backlog
+                .first_rejected()
+                .map(|id| format!("{}/{}", id.namespace, id.name));
             problems::set(NetworkProblem::RejectedService, rejected);
             let due = self.backlog.due(Instant::now());
             let result = tokio::select! {
@@ -126,8 +129,17 @@ impl<P: Proxier> ServiceProxy<P> {
             problems::note(NetworkProblem::ServiceRules, &error);
             let was_applied = std::mem::take(&mut self.is_applied);
             self.metrics.failed();
-            let fault = self.plane.probe().await.err().map(|error| HostFault::of_probe(&error));
-            rejections = if fault.is_some() || was_applied { 0 } else { rejections + 1 };
+            let fault = self
+                .plane
+                .probe()
+                .await
+                .err()
+                .map(|error| HostFault::of_probe(&error));
+            rejections = if fault.is_some() || was_applied {
+                0
+            } else {
+                rejections + 1
+            };
             if let Some(verdict) = &self.verdict {
                 verdict.report_attempt(NetworkMechanism::Services, fault, std::time::Instant::now());
             }
@@ -196,7 +208,10 @@ impl<P: Proxier> ServiceProxy<P> {
         self.applied.record(step.changes);
         self.metrics.synced(began.elapsed(), changed.len());
         self.publish(&changed);
-        self.inputs.take_ages().into_iter().for_each(|age| self.metrics.changed(age));
+        self.inputs
+            .take_ages()
+            .into_iter()
+            .for_each(|age| self.metrics.changed(age));
         Ok(())
     }
 
@@ -218,13 +233,20 @@ impl<P: Proxier> ServiceProxy<P> {
             self.applied.changes_of(id, self.inputs.frontends(id, &self.node))
         };
         let name = format_args!("{}/{}", id.namespace, id.name);
-        self.has_services.then(|| panics::contain(COMPONENT, name, computed)).flatten().unwrap_or_default()
+        self.has_services
+            .then(|| panics::contain(COMPONENT, name, computed))
+            .flatten()
+            .unwrap_or_default()
     }
 
     /// Tells load balancers about the backends of these Services.
     fn publish(&mut self, changed: &BTreeSet<ServiceId>) {
-        let SyncOutputs { health, exposures, .. } = &mut self.outputs;
-        health.iter().for_each(|health| health.set_leaving(self.inputs.is_leaving));
+        let SyncOutputs {
+            health, exposures, ..
+        } = &mut self.outputs;
+        health
+            .iter()
+            .for_each(|health| health.set_leaving(self.inputs.is_leaving));
         for id in changed {
             let name = format_args!("{}/{}", id.namespace, id.name);
             let Some(exposure) = panics::contain(COMPONENT, name, || self.inputs.exposure(id)) else {
@@ -239,7 +261,9 @@ impl<P: Proxier> ServiceProxy<P> {
     }
 
     async fn apply_pods(&mut self) -> io::Result<()> {
-        OptionFuture::from(self.pod_set.as_mut().map(PodSet::apply)).await.unwrap_or(Ok(()))
+        OptionFuture::from(self.pod_set.as_mut().map(PodSet::apply))
+            .await
+            .unwrap_or(Ok(()))
     }
 }
 

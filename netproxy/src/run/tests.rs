@@ -36,7 +36,12 @@ struct Rig<F> {
 
 impl Simulated {
     fn apply(&self, is_reset: bool, changes: &[FrontendChange]) -> io::Result<()> {
-        let has = |port| changes.iter().flat_map(|change| &change.new).any(|new| new.port.port == port);
+        let has = |port| {
+            changes
+                .iter()
+                .flat_map(|change| &change.new)
+                .any(|new| new.port.port == port)
+        };
         assert!(!has(667), "an injected fault");
         let mut host = self.0.lock().unwrap();
         host.resets += usize::from(is_reset);
@@ -45,7 +50,12 @@ impl Simulated {
         }
         host.sockets.retain(|_, _| !is_reset);
         let sockets = |one: &Frontend| {
-            Vec::from_iter(one.cluster.iter().chain(&one.external).map(|ip| (*ip, one.port.port)))
+            Vec::from_iter(
+                one.cluster
+                    .iter()
+                    .chain(&one.external)
+                    .map(|ip| (*ip, one.port.port)),
+            )
         };
         for old in changes.iter().flat_map(|change| &change.old) {
             sockets(old)
@@ -76,7 +86,11 @@ impl Proxier for Simulated {
     }
 
     async fn probe(&mut self) -> io::Result<()> {
-        if self.0.lock().unwrap().is_broken { Err(io::Error::other("broken")) } else { Ok(()) }
+        if self.0.lock().unwrap().is_broken {
+            Err(io::Error::other("broken"))
+        } else {
+            Ok(())
+        }
     }
 
     fn sent_bytes(&self) -> u64 {
@@ -107,27 +121,42 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         let seen = seen.clone();
         async move {
             let body = request.into_body().collect_bytes().await.unwrap();
-            seen.lock().unwrap().events.push(serde_json::from_slice(&body).unwrap());
+            seen.lock()
+                .unwrap()
+                .events
+                .push(serde_json::from_slice(&body).unwrap());
             Ok::<_, Infallible>(http::Response::new(Body::from(b"{}".to_vec())))
         }
     });
     let reports = ServiceReporter::new(controller_runtime::Client::new(Client::new(api, "default")), "a");
     let resolver = Arc::new(DnsResolver::new(empty_zone(&options), Vec::new()));
     let inputs = ProxyInputs::new(empty_state(&options), resolver, Quarantine::default());
-    let outputs = SyncOutputs { health: None, exposures: ServiceExposures::default(), reports };
+    let outputs = SyncOutputs {
+        health: None,
+        exposures: ServiceExposures::default(),
+        reports,
+    };
     let (watched, send) = InputChanges::of_services();
     let running =
         tokio::spawn(ServiceProxy::new(&options, inputs, Simulated(host.clone()), outputs).follow(watched));
-    Rig { host, send, _running: AbortOnDropHandle::new(running) }
+    Rig {
+        host,
+        send,
+        _running: AbortOnDropHandle::new(running),
+    }
 }
 
 impl<F: Fn(&str, Option<Service>)> Rig<F> {
     /// Writes the Service `NAMESPACE/NAME` with the cluster IP 10.96.0.`number`, and the first external addresses.
     fn set(&self, key: &str, number: u8, ports: impl IntoIterator<Item = u16>, external: u16) {
         let (namespace, name) = key.split_once('/').unwrap();
-        let ports: Value =
-            ports.into_iter().map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
-        let external: Value = (0..external).map(|at| format!("192.0.{}.{}", at / 256, at % 256)).collect();
+        let ports: Value = ports
+            .into_iter()
+            .map(|port| json!({"name": format!("p{port}"), "port": port}))
+            .collect();
+        let external: Value = (0..external)
+            .map(|at| format!("192.0.{}.{}", at / 256, at % 256))
+            .collect();
         let spec = json!({"clusterIP": format!("10.96.0.{number}"), "ports": ports, "externalIPs": external});
         let service = json!({"metadata": {"namespace": namespace, "name": name, "uid": name}, "spec": spec});
         (self.send)(key, Some(json_tree::from_value(service).unwrap()));
@@ -135,13 +164,19 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
 
     fn sockets_of(&self, name: &str) -> Vec<u16> {
         let host = self.host.lock().unwrap();
-        host.sockets.iter().filter(|(_, owner)| *owner == name).map(|((_, port), _)| *port).collect()
+        host.sockets
+            .iter()
+            .filter(|(_, owner)| *owner == name)
+            .map(|((_, port), _)| *port)
+            .collect()
     }
 
     fn reported(&self, reason: &str) -> Vec<Value> {
         let host = self.host.lock().unwrap();
         let events = host.events.iter().filter(|event| event["reason"] == reason);
-        events.map(|event| event["involvedObject"]["uid"].clone()).collect()
+        events
+            .map(|event| event["involvedObject"]["uid"].clone())
+            .collect()
     }
 }
 
@@ -181,7 +216,10 @@ async fn what_is_left_out_is_reported_once() {
         rig.set("a/wide", 1, [port], 5001);
         pass(1000).await;
     }
-    assert_eq!((rig.sockets_of("wide").len(), rig.reported("PartlyServed")), (5001, vec![json!("wide")]));
+    assert_eq!(
+        (rig.sockets_of("wide").len(), rig.reported("PartlyServed")),
+        (5001, vec![json!("wide")])
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,7 +239,10 @@ async fn a_service_that_the_kernel_rejects_keeps_its_rules_and_stops_no_other() 
         let resets = rig.host.lock().unwrap().resets;
         rig.set("a/good-0", 0, [80], 1);
         pass(60_000).await;
-        assert_eq!((rig.sockets_of("good-0").len(), rig.host.lock().unwrap().resets), (2, resets));
+        assert_eq!(
+            (rig.sockets_of("good-0").len(), rig.host.lock().unwrap().resets),
+            (2, resets)
+        );
         rig.set("a/bad", 99, [443], 0);
         pass(1000).await;
         assert_eq!(rig.sockets_of("bad"), [443]);
@@ -220,9 +261,17 @@ async fn a_fault_of_the_host_is_blamed_on_no_service() {
     }
     rig.host.lock().unwrap().is_broken = false;
     pass(2000).await;
-    assert_eq!((rig.sockets_of("web"), rig.reported("RulesRejected")), (vec![89], vec![]));
+    assert_eq!(
+        (rig.sockets_of("web"), rig.reported("RulesRejected")),
+        (vec![89], vec![])
+    );
     assert!(
-        rig.host.lock().unwrap().steps.iter().all(|(_, names)| !names.is_empty()),
+        rig.host
+            .lock()
+            .unwrap()
+            .steps
+            .iter()
+            .all(|(_, names)| !names.is_empty()),
         "the rules had no gap"
     );
 }

@@ -86,7 +86,9 @@ impl CapacityPool {
             number: self.0.entered.fetch_add(1, SeqCst),
             client,
             state: Mutex::default(),
-            eviction: connection.as_ref().map_or_else(CancellationToken::new, CancellationToken::child_token),
+            eviction: connection
+                .as_ref()
+                .map_or_else(CancellationToken::new, CancellationToken::child_token),
             connection,
             is_stalled: AtomicBool::new(false),
         });
@@ -96,7 +98,10 @@ impl CapacityPool {
 
     /// Ends the connections of the holders that were evicted before the previous call and have not left since.
     pub fn expel(&self) {
-        for holder in locked(&self.0.holders).values().filter(|holder| locked(&holder.state).is_evicted) {
+        for holder in locked(&self.0.holders)
+            .values()
+            .filter(|holder| locked(&holder.state).is_evicted)
+        {
             if holder.is_stalled.swap(true, SeqCst) {
                 holder.connection.iter().for_each(CancellationToken::cancel);
             }
@@ -104,7 +109,9 @@ impl CapacityPool {
     }
 
     fn make_room(&self, measure: usize) {
-        let (limit, used) = (self.0.limits[measure].load(SeqCst), || self.0.used[measure].load(SeqCst));
+        let (limit, used) = (self.0.limits[measure].load(SeqCst), || {
+            self.0.used[measure].load(SeqCst)
+        });
         if used() <= limit {
             return;
         }
@@ -116,7 +123,9 @@ impl CapacityPool {
             if used() <= limit - limit / PARTS {
                 break;
             }
-            self.0.evicted_bytes.store(locked(&holder.state).amounts[BYTES], SeqCst);
+            self.0
+                .evicted_bytes
+                .store(locked(&holder.state).amounts[BYTES], SeqCst);
             self.evict(holder);
         }
     }
@@ -158,7 +167,11 @@ fn in_order_of_eviction<'a>(
         if amount > 0 && !state.is_evicted {
             *of_client.entry(holder.client).or_insert(0) += amount;
             *of_namespace.entry(state.namespace.clone()).or_insert(0) += amount;
-            let rank = if state.amounts[SLOTS] > 0 { holder.number } else { u64::MAX - holder.number };
+            let rank = if state.amounts[SLOTS] > 0 {
+                holder.number
+            } else {
+                u64::MAX - holder.number
+            };
             all.push((amount, rank, state.namespace.clone(), &**holder));
         }
     }
@@ -273,9 +286,16 @@ mod tests {
         };
         let holds: Vec<_> = words.split(' ').map(enter).collect();
         let shown = |(word, hold): (String, CapacityHold)| {
-            if hold.eviction().is_cancelled() { word + "!" } else { word }
+            if hold.eviction().is_cancelled() {
+                word + "!"
+            } else {
+                word
+            }
         };
-        assert_eq!(holds.into_iter().map(shown).collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(
+            holds.into_iter().map(shown).collect::<Vec<_>>().join(" "),
+            expected
+        );
         assert_eq!(room.used(), [0, 0]);
     }
 

@@ -48,7 +48,11 @@ struct WaiterGuard<'a>(&'a FairSemaphore, &'a Arc<str>, (IpAddr, u64));
 impl FairSemaphore {
     /// Allows this number of turns at a time in all, and for one namespace.
     pub fn new(count: usize, of_namespace_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(FairSchedule { free: count, of_namespace_max, ..FairSchedule::default() })))
+        Self(Arc::new(Mutex::new(FairSchedule {
+            free: count,
+            of_namespace_max,
+            ..FairSchedule::default()
+        })))
     }
 
     /// Waits for a turn.
@@ -64,12 +68,18 @@ impl FairSemaphore {
             schedule.grant(self);
             WaiterGuard(self, namespace, key)
         };
-        receiver.await.expect("only the ticket removes a waiter without a turn")
+        receiver
+            .await
+            .expect("only the ticket removes a waiter without a turn")
     }
 
     /// The number of turns that are taken or waited for.
     pub fn count(&self) -> usize {
-        locked(&self.0).namespaces.values().map(|waiting| waiting.running + waiting.waiters.len()).sum()
+        locked(&self.0)
+            .namespaces
+            .values()
+            .map(|waiting| waiting.running + waiting.waiters.len())
+            .sum()
     }
 }
 
@@ -100,15 +110,21 @@ impl FairSchedule {
         // A namespace that has used more than the others is remembered while they are busy.
         let is_busy = |waiting: &NamespaceWaiters| waiting.running > 0 || !waiting.waiters.is_empty();
         let has_work = self.namespaces.values().any(is_busy);
-        self.namespaces.retain(|_, waiting| is_busy(waiting) || (has_work && waiting.used > self.clock));
+        self.namespaces
+            .retain(|_, waiting| is_busy(waiting) || (has_work && waiting.used > self.clock));
     }
 }
 
 impl NamespaceWaiters {
     /// Takes the oldest waiter of the client that follows the latest one.
     fn next(&mut self) -> oneshot::Sender<FairPermit> {
-        let following = self.latest.and_then(|latest| self.waiters.range((latest, u64::MAX)..).next());
-        let key = *following.or(self.waiters.first_key_value()).expect("there is a waiter").0;
+        let following = self
+            .latest
+            .and_then(|latest| self.waiters.range((latest, u64::MAX)..).next());
+        let key = *following
+            .or(self.waiters.first_key_value())
+            .expect("there is a waiter")
+            .0;
         self.latest = Some(key.0);
         self.waiters.remove(&key).expect("found above")
     }
@@ -145,7 +161,9 @@ mod tests {
     async fn order(jobs: &str) -> String {
         let (turns, done) = (FairSemaphore::new(1, 1), Mutex::new(Vec::new()));
         let run = async |job: &str| {
-            let _turn = turns.take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into()).await;
+            let _turn = turns
+                .take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into())
+                .await;
             locked(&done).push(job.to_owned());
             tokio::time::sleep(Duration::from_secs(job[2..].parse().unwrap())).await;
         };
@@ -163,9 +181,16 @@ mod tests {
     #[tokio::test]
     async fn a_namespace_leaves_turns_to_the_others_and_a_dropped_waiter_is_forgotten() {
         let turns = FairSemaphore::new(3, 2);
-        let take = |namespace: &str| turns.take(&namespace.into(), [127, 0, 0, 1].into()).now_or_never();
+        let take = |namespace: &str| {
+            turns
+                .take(&namespace.into(), [127, 0, 0, 1].into())
+                .now_or_never()
+        };
         let taken = ["a", "a", "a", "b", "c"].map(take);
-        assert_eq!(taken.each_ref().map(Option::is_some), [true, true, false, true, false]);
+        assert_eq!(
+            taken.each_ref().map(Option::is_some),
+            [true, true, false, true, false]
+        );
         assert_eq!(turns.count(), 3);
         drop(taken);
         assert_eq!(turns.count(), 0);

@@ -28,24 +28,40 @@ type ProbeAnswer = ([u8; 6], IpAddr);
 /// # Errors
 /// This process may not send such packets.
 pub fn is_answered(address: IpAddr) -> io::Result<bool> {
-    let Some((device, own)) = attached_network(address)? else { return Ok(false) };
-    let Some((link, hardware)) = link_of(&device)? else { return Ok(false) };
+    let Some((device, own)) = attached_network(address)? else {
+        return Ok(false);
+    };
+    let Some((link, hardware)) = link_of(&device)? else {
+        return Ok(false);
+    };
     if own == address {
         return Ok(true);
     }
 
     let protocol = if address.is_ipv4() { eth::ARP } else { eth::IPV6 };
-    let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
+    let socket = socket_with(
+        AddressFamily::PACKET,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(protocol),
+    )?;
     let mut answers = BTreeSet::new();
 
     for _ in 0..QUESTIONS {
         for target in [own, address] {
-            sendto(socket.as_raw_fd(), &question(hardware, target), &link, MsgFlags::empty())?;
+            sendto(
+                socket.as_raw_fd(),
+                &question(hardware, target),
+                &link,
+                MsgFlags::empty(),
+            )?;
         }
         receive(&socket, &mut answers)?;
 
         // A router or a hypervisor that answers even for the address of this host answers for all.
-        if answers.iter().any(|(sender, answered)| *answered == address && !answers.contains(&(*sender, own)))
+        if answers
+            .iter()
+            .any(|(sender, answered)| *answered == address && !answers.contains(&(*sender, own)))
         {
             return Ok(true);
         }
@@ -57,7 +73,10 @@ fn receive(socket: &OwnedFd, answers: &mut BTreeSet<ProbeAnswer>) -> io::Result<
     let end = Instant::now() + ANSWER_WAIT;
     let mut frame = [0; 128];
 
-    while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+    while let Some(left) = end
+        .checked_duration_since(Instant::now())
+        .filter(|left| !left.is_zero())
+    {
         set_socket_timeout(socket, Timeout::Recv, Some(left))?;
         match rustix::io::read(socket, &mut frame) {
             Ok(length) => answers.extend(answer(&frame[..length])),
@@ -75,7 +94,11 @@ fn question(hardware: [u8; 6], target: IpAddr) -> Vec<u8> {
         IpAddr::V6(target) => {
             let [.., high, low] = target.segments();
             let solicited_node = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low);
-            let message = [&[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets()].concat();
+            let message = [
+                &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
+                &target.octets(),
+            ]
+            .concat();
 
             icmpv6(hardware, Ipv6Addr::UNSPECIFIED, solicited_node, message)
         }

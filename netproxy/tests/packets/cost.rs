@@ -19,7 +19,10 @@ const CHANGES: u32 = 20;
 /// The numbers of Services to measure; `KONTIKI_TEST_SERVICES` overrides them, for example with `10,1000,10000`.
 pub fn sizes() -> Vec<u32> {
     let wanted = std::env::var("KONTIKI_TEST_SERVICES").unwrap_or_else(|_| "10,300".to_owned());
-    wanted.split(',').map(|size| size.trim().parse().expect("a number of services")).collect()
+    wanted
+        .split(',')
+        .map(|size| size.trim().parse().expect("a number of services"))
+        .collect()
 }
 
 /// Returns the bytes that the change of one Service takes, for each number of Services, and prints all measurements.
@@ -65,15 +68,20 @@ fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs
     let mut applied = AppliedFrontends::default();
     let all: BTreeSet<ServiceId> = state.services().cloned().collect();
     let changes = applied.changes(&all, |id| state.frontends(id, "here"));
-    let begin =
-        cost(plane, |plane| runtime.block_on(plane.reset(&[], &changes)).expect("the kernel takes them"));
+    let begin = cost(plane, |plane| {
+        runtime
+            .block_on(plane.reset(&[], &changes))
+            .expect("the kernel takes them")
+    });
     applied.record(changes);
     let mut change = cost(plane, |plane| {
         for round in 0..CHANGES {
             let (service, slice) = objects(size / 2, 2 + round % 2);
             state.set_slice(slice);
             let changes = applied.changes(&BTreeSet::from([service.id]), |id| state.frontends(id, "here"));
-            runtime.block_on(plane.change(&changes)).expect("the kernel takes the change");
+            runtime
+                .block_on(plane.change(&changes))
+                .expect("the kernel takes the change");
             applied.record(changes);
         }
     });
@@ -87,7 +95,11 @@ fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
     let (bytes, cpu, began) = (plane.sent_bytes(), cpu(), Instant::now());
     act(plane);
     let wall = began.elapsed();
-    Cost { bytes: plane.sent_bytes() - bytes, cpu: self::cpu() - cpu, wall }
+    Cost {
+        bytes: plane.sent_bytes() - bytes,
+        cpu: self::cpu() - cpu,
+        wall,
+    }
 }
 
 /// The CPU time of this process and the programs that it ran.
@@ -107,8 +119,16 @@ pub fn ms(time: Duration) -> f64 {
 
 /// Returns a Service with its own address and its own backends.
 fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
-    let id = ServiceId { namespace: "default".into(), name: format!("service-{number:05}") };
-    let port = ServicePort { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: None };
+    let id = ServiceId {
+        namespace: "default".into(),
+        name: format!("service-{number:05}"),
+    };
+    let port = ServicePort {
+        name: "http".into(),
+        protocol: Protocol::Tcp,
+        port: 80,
+        node_port: None,
+    };
     let address = |network: u32, number: u32| IpAddr::from(Ipv4Addr::from_bits((network << 24) + number));
     let service = Service {
         id: id.clone(),
@@ -131,6 +151,10 @@ fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
         hints: Default::default(),
         serving_while_terminating: false,
     });
-    let slice = SliceEndpoints { service: id, name: "slice".into(), endpoints: endpoints.collect() };
+    let slice = SliceEndpoints {
+        service: id,
+        name: "slice".into(),
+        endpoints: endpoints.collect(),
+    };
     (service, slice)
 }

@@ -22,21 +22,30 @@ use proxiers::ProxierFixture;
 
 #[test]
 fn nftables_handles_every_case() {
-    let Some(net) = Net::new("nft", &["ip", "nft", "conntrack"]) else { return };
-    net.inside("node", || drop(run_all(&net, ProxierFixture::new(&net, proxiers::nftables(true)))));
+    let Some(net) = Net::new("nft", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
+    net.inside("node", || {
+        drop(run_all(&net, ProxierFixture::new(&net, proxiers::nftables(true))))
+    });
 }
 
 #[test]
 fn the_rules_for_an_old_nft_handle_every_case() {
-    let Some(net) = Net::new("old", &["ip", "nft", "conntrack"]) else { return };
-    let wrong =
-        net.inside("node", || cases::run(&net, &mut ProxierFixture::new(&net, proxiers::nftables(false))));
+    let Some(net) = Net::new("old", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
+    let wrong = net.inside("node", || {
+        cases::run(&net, &mut ProxierFixture::new(&net, proxiers::nftables(false)))
+    });
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
 #[test]
 fn ipvs_handles_every_case() {
-    let Some(net) = Net::new("ipvs", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("ipvs", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || match proxiers::ipvs() {
         Ok(plane) => {
             run_all(&net, ProxierFixture::new(&net, plane))
@@ -51,11 +60,15 @@ fn ipvs_handles_every_case() {
 
 #[test]
 fn ipvs_and_nftables_open_ports_only_at_the_chosen_addresses() {
-    let Some(net) = Net::new("open", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("open", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || {
         let mut wrong = openings::run(&net, |ranges| proxiers::nftables_at(true, ranges));
         match proxiers::ipvs() {
-            Ok(_) => wrong.extend(openings::run(&net, |ranges| proxiers::ipvs_at(ranges).expect("IPVS"))),
+            Ok(_) => wrong.extend(openings::run(&net, |ranges| {
+                proxiers::ipvs_at(ranges).expect("IPVS")
+            })),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
         }
         assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -64,7 +77,9 @@ fn ipvs_and_nftables_open_ports_only_at_the_chosen_addresses() {
 
 #[test]
 fn cost_with_nftables_depends_only_on_the_change() {
-    let Some(net) = Net::new("cost", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("cost", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || {
         let (runtime, mut plane) = proxiers::nftables(true);
         assert_constant(&cost::measure("nftables", &runtime, &mut plane));
@@ -73,7 +88,9 @@ fn cost_with_nftables_depends_only_on_the_change() {
 
 #[test]
 fn cost_with_ipvs_depends_only_on_the_change() {
-    let Some(net) = Net::new("costi", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("costi", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || match proxiers::ipvs() {
         Ok((runtime, mut plane)) => assert_constant(&cost::measure("ipvs", &runtime, &mut plane)),
         Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
@@ -82,7 +99,9 @@ fn cost_with_ipvs_depends_only_on_the_change() {
 
 #[test]
 fn ipvs_and_nftables_forward_sctp() {
-    let Some(net) = Net::new("sctp", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("sctp", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     if let Err(error) = net.inside("a", sctp::serve) {
         return net::skip(&format!("the kernel does not support SCTP: {error}"));
     }
@@ -97,20 +116,29 @@ fn ipvs_and_nftables_forward_sctp() {
 
 #[test]
 fn a_policy_selects_the_ingress_proxy_of_another_node() {
-    let Some(net) = Net::new("front", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("front", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || policies::check_ingress(&net));
 }
 
 #[test]
 fn cost_of_a_policy_depends_only_on_the_change() {
-    let Some(net) = Net::new("costp", &["ip", "nft"]) else { return };
+    let Some(net) = Net::new("costp", &["ip", "nft"]) else {
+        return;
+    };
     let [few, many] = [10, 1000].map(|size| net.inside("node", || policies::measure(size)));
-    few.into_iter().zip(many).for_each(|(few, many)| assert_constant(&[few, many]));
+    few.into_iter()
+        .zip(many)
+        .for_each(|(few, many)| assert_constant(&[few, many]));
 }
 
 /// Allows for a few more digits in names and numbers.
 fn assert_constant(bytes: &[u64]) {
-    let (least, most) = (bytes.iter().min().expect("a size"), bytes.iter().max().expect("a size"));
+    let (least, most) = (
+        bytes.iter().min().expect("a size"),
+        bytes.iter().max().expect("a size"),
+    );
     assert!(most - least <= least / 10, "{bytes:?}");
 }
 

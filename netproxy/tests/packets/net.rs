@@ -68,10 +68,14 @@ impl Net {
         let root = std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("Uid:\t0"));
         let missing: Vec<_> = tools.iter().filter(|tool| !in_path(tool)).collect();
         if !root || !missing.is_empty() {
-            skip(&format!("it needs root and these programs, of which {missing:?} are missing"));
+            skip(&format!(
+                "it needs root and these programs, of which {missing:?} are missing"
+            ));
             return None;
         }
-        let net = Self { prefix: format!("np{}{name}", std::process::id()) };
+        let net = Self {
+            prefix: format!("np{}{name}", std::process::id()),
+        };
         net.wire();
         for (host, letter) in [("a", "a"), ("b", "b"), ("c", "c"), ("node", "n")] {
             let addresses = FAMILIES.map(|family| net.address(host, family));
@@ -91,7 +95,10 @@ impl Net {
         if HOSTS.iter().any(|(host, ..)| *host == to) {
             return (self.address(to, family), PORT).into();
         }
-        let (_, v4, v6, port) = DESTINATIONS.iter().find(|(name, ..)| *name == to).expect("a destination");
+        let (_, v4, v6, port) = DESTINATIONS
+            .iter()
+            .find(|(name, ..)| *name == to)
+            .expect("a destination");
         (pick(family, v4, v6), *port).into()
     }
 
@@ -101,18 +108,28 @@ impl Net {
         std::thread::scope(|scope| {
             // Panics and reports of skipped parts name the thread.
             let test = std::thread::current().name().unwrap_or_default().to_owned();
-            let thread = std::thread::Builder::new().name(test).spawn_scoped(scope, move || {
-                setns(namespace, CloneFlags::CLONE_NEWNET).expect("root enters a namespace");
-                act()
-            });
-            thread.expect("a new thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            let thread = std::thread::Builder::new()
+                .name(test)
+                .spawn_scoped(scope, move || {
+                    setns(namespace, CloneFlags::CLONE_NEWNET).expect("root enters a namespace");
+                    act()
+                });
+            thread
+                .expect("a new thread")
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
     /// Clears connection tracking, so that earlier cases do not influence the next one.
     pub fn clear_flows(&self) {
         // conntrack exits with status 1 if the table is empty.
-        self.inside("node", || Command::new("conntrack").arg("-F").output().expect("conntrack runs"));
+        self.inside("node", || {
+            Command::new("conntrack")
+                .arg("-F")
+                .output()
+                .expect("conntrack runs")
+        });
     }
 
     /// Adds an address to the node, in the network that connects it to the client.
@@ -123,9 +140,16 @@ impl Net {
     /// Runs a program on the node and returns its output.
     pub fn on_node(&self, program: &str, words: &str) -> String {
         let output = self.inside("node", || {
-            Command::new(program).args(words.split_whitespace()).output().expect("the program runs")
+            Command::new(program)
+                .args(words.split_whitespace())
+                .output()
+                .expect("the program runs")
         });
-        assert!(output.status.success(), "{program} {words}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{program} {words}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -137,7 +161,9 @@ impl Net {
         for setting in SETTINGS {
             let (name, value) = setting.split_once('=').expect("a value");
             let file = format!("/proc/sys/{}", name.replace('.', "/"));
-            self.inside("node", || std::fs::write(&file, value).expect("a setting of the namespace"));
+            self.inside("node", || {
+                std::fs::write(&file, value).expect("a setting of the namespace")
+            });
         }
         self.ip("node", "link add cni0 type bridge");
         self.ip("node", "link set cni0 up");
@@ -167,7 +193,10 @@ impl Net {
 
     fn connect(&self, host: &str) {
         let name = self.name(host);
-        self.ip("node", &format!("link add to-{host} type veth peer name eth0 netns {name}"));
+        self.ip(
+            "node",
+            &format!("link add to-{host} type veth peer name eth0 netns {name}"),
+        );
         self.ip("node", &format!("link set to-{host} up"));
         self.ip(host, "link set eth0 up");
         let (v4, v6) = (self.address(host, IpFamily::V4), self.address(host, IpFamily::V6));
@@ -191,7 +220,9 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for (host, ..) in HOSTS {
-            let _ = Command::new("ip").args(["netns", "del", &self.name(host)]).status();
+            let _ = Command::new("ip")
+                .args(["netns", "del", &self.name(host)])
+                .status();
         }
     }
 }
@@ -243,11 +274,20 @@ fn answer(letter: &str, peer: SocketAddr) -> String {
 }
 
 fn ip(words: &str) {
-    let output = Command::new("ip").args(words.split_whitespace()).output().expect("ip runs");
-    assert!(output.status.success(), "ip {words}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("ip")
+        .args(words.split_whitespace())
+        .output()
+        .expect("ip runs");
+    assert!(
+        output.status.success(),
+        "ip {words}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 fn in_path(tool: &str) -> bool {
-    std::env::var("PATH")
-        .is_ok_and(|path| path.split(':').any(|folder| std::path::Path::new(folder).join(tool).exists()))
+    std::env::var("PATH").is_ok_and(|path| {
+        path.split(':')
+            .any(|folder| std::path::Path::new(folder).join(tool).exists())
+    })
 }

@@ -44,21 +44,34 @@ const NODES: &[(&str, &str, &[Case])] = &[
     (
         "",
         "198.51.100.1 2001:db8:100::1",
-        &[("ab outer", "client", "hosted", "ab node"), ("ab", "client", "hosted", "refused")],
+        &[
+            ("ab outer", "client", "hosted", "ab node"),
+            ("ab", "client", "hosted", "refused"),
+        ],
     ),
 ];
 
 /// Tests every row, each node with a new plane, and returns the differences.
 pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime, P)) -> Vec<String> {
     let proxy = |ranges: &str, external: &str| {
-        let ranges =
-            OpenRanges::new(ranges.split_whitespace().map(|range| IpRange::parse(range).expect("a range")));
-        let external: Vec<IpAddr> =
-            external.split_whitespace().map(|ip| ip.parse().expect("an address")).collect();
+        let ranges = OpenRanges::new(
+            ranges
+                .split_whitespace()
+                .map(|range| IpRange::parse(range).expect("a range")),
+        );
+        let external: Vec<IpAddr> = external
+            .split_whitespace()
+            .map(|ip| ip.parse().expect("an address"))
+            .collect();
         let [node, bridge] =
             ["nodeport", "bridge"].map(|to| FAMILIES.map(|family| net.destination(to, family).ip()));
         let mut proxied = ProxierFixture::new(net, plane(&ranges));
-        proxied.set_openings(NodeExposure::new(ranges, &node, &external, &[node, bridge].concat()));
+        proxied.set_openings(NodeExposure::new(
+            ranges,
+            &node,
+            &external,
+            &[node, bridge].concat(),
+        ));
         proxied
     };
     let mut wrong = Vec::new();
@@ -78,7 +91,13 @@ pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime,
     proxy("192.0.2.0/24", "").set("ab");
     net.clear_flows();
     for (family, answer) in [(IpFamily::V4, "ab node"), (IpFamily::V6, "refused")] {
-        let seen = request(net, Flow::Tcp, "client", net.destination("nodeport", family), answer);
+        let seen = request(
+            net,
+            Flow::Tcp,
+            "client",
+            net.destination("nodeport", family),
+            answer,
+        );
         wrong.extend(
             (seen != answer)
                 .then(|| format!("ranges of IPv4 only, {family:?}: expected {answer}, got {seen}")),

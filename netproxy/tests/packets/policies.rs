@@ -20,10 +20,22 @@ use crate::request::Connection;
 
 /// The direction, its rules, and checks: `FROM>TO:ANSWER`, or `FROM>TO:TCP/UDP`. `-` is silence.
 const CASES: &[(&str, &str, &str)] = &[
-    ("Ingress", "", "b>a:- b>cluster:- client>nodeport:- node>a:a a>b:b"),
+    (
+        "Ingress",
+        "",
+        "b>a:- b>cluster:- client>nodeport:- node>a:a a>b:b",
+    ),
     ("Ingress", "{}", "c>a:a"),
-    ("Ingress", "{'from': [{'podSelector': {}}]}", "b>a:a b>cluster:a c>cluster:-"),
-    ("Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'y'}}}]}", "c>cluster:a b>a:-"),
+    (
+        "Ingress",
+        "{'from': [{'podSelector': {}}]}",
+        "b>a:a b>cluster:a c>cluster:-",
+    ),
+    (
+        "Ingress",
+        "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'y'}}}]}",
+        "c>cluster:a b>a:-",
+    ),
     (
         "Ingress",
         "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}",
@@ -59,8 +71,10 @@ struct Enforced {
 
 impl Enforced {
     fn new() -> Self {
-        let transaction =
-            NftTransaction { before: FAMILIES.map(base).concat(), ..NftTransaction::new(TABLE) };
+        let transaction = NftTransaction {
+            before: FAMILIES.map(base).concat(),
+            ..NftTransaction::new(TABLE)
+        };
         let states = FAMILIES.map(|family| PolicyState::new("here", family));
         Self {
             runtime: proxiers::runtime(),
@@ -83,7 +97,9 @@ impl Enforced {
             "status": {"podIPs": addresses},
         });
         let pod = Arc::new(json_tree::from_value(pod).expect("a pod"));
-        self.states.iter_mut().for_each(|state| state.set_pod(key, Some(Arc::clone(&pod))));
+        self.states
+            .iter_mut()
+            .for_each(|state| state.set_pod(key, Some(Arc::clone(&pod))));
     }
 
     /// Sets the policy of the pods with a label. Without a direction, it is deleted.
@@ -94,12 +110,18 @@ impl Enforced {
             json_tree::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
                 .expect("a policy");
         let policy = (!direction.is_empty()).then(|| Arc::new(policy));
-        self.states.iter_mut().for_each(|state| state.set_policy(&ObjectKey::new("x", app), policy.clone()));
+        self.states
+            .iter_mut()
+            .for_each(|state| state.set_policy(&ObjectKey::new("x", app), policy.clone()));
     }
 
     fn commit(&mut self) {
-        self.states.iter_mut().for_each(|state| state.flush(&mut self.transaction));
-        self.runtime.block_on(self.tables.commit(&self.transaction)).expect("the kernel takes the change");
+        self.states
+            .iter_mut()
+            .for_each(|state| state.flush(&mut self.transaction));
+        self.runtime
+            .block_on(self.tables.commit(&self.transaction))
+            .expect("the kernel takes the change");
         self.transaction = NftTransaction::new(TABLE);
     }
 }
@@ -110,18 +132,29 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
     let addresses = |host| json!(FAMILIES.map(|family| json!({"ip": net.address(host, family)})));
     for (namespace, name) in [("x", "a"), ("x", "b"), ("y", "c")] {
         enforced.namespace(namespace, namespace);
-        enforced.pod(&ObjectKey::new(namespace, name), name, name != "c", &addresses(name));
+        enforced.pod(
+            &ObjectKey::new(namespace, name),
+            name,
+            name != "c",
+            &addresses(name),
+        );
     }
     let mut check = |enforced: &mut Enforced, title: &str, checks: &str| {
         enforced.commit();
         for check in checks.replace('-', "silence").split(' ') {
             let words: Vec<&str> = check.split(['>', ':', '/']).collect();
             proxied.set(if words[0] == "a" { "b" } else { "a" });
-            wrong.extend(differences(net, title, (words[0], words[1]), [words[2], words[words.len() - 1]]));
+            wrong.extend(differences(
+                net,
+                title,
+                (words[0], words[1]),
+                [words[2], words[words.len() - 1]],
+            ));
         }
     };
-    let mut earlier =
-        net.inside("b", || Connection::open(net.destination("a", FAMILIES[0]))).expect("no policy yet");
+    let mut earlier = net
+        .inside("b", || Connection::open(net.destination("a", FAMILIES[0])))
+        .expect("no policy yet");
     enforced.policy("a", "Ingress", "");
     enforced.commit();
     earlier.exchange().expect("an established connection goes on");
@@ -138,12 +171,19 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
     enforced.pod(&ObjectKey::new("y", "newer"), "c", false, &addresses("c"));
     check(&mut enforced, "an address that is used again", "c>a:-");
     enforced.pod(&ObjectKey::new("y", "forged"), "c", false, &addresses("a"));
-    check(&mut enforced, "another node reports the address of the pod", "c>a:- b>a:a");
+    check(
+        &mut enforced,
+        "another node reports the address of the pod",
+        "c>a:- b>a:a",
+    );
     enforced.policy("a", "", "");
     check(&mut enforced, "no policy", "c>a:a");
     let table = net.on_node("nft", &format!("list table ip {TABLE}"));
     wrong.extend(
-        table.lines().filter(|line| line.contains("group-") || line.contains("gress-")).map(str::to_owned),
+        table
+            .lines()
+            .filter(|line| line.contains("group-") || line.contains("gress-"))
+            .map(str::to_owned),
     );
     wrong
 }
@@ -158,8 +198,9 @@ pub fn check_ingress(net: &Net) {
             let connecting = connect_as_ingress(net.destination("a", family));
             matches!(tokio::time::timeout(patience, connecting).await, Ok(Ok(_)))
         };
-        let seen = net
-            .inside(from, || proxiers::runtime().block_on(futures::future::join_all(FAMILIES.map(connects))));
+        let seen = net.inside(from, || {
+            proxiers::runtime().block_on(futures::future::join_all(FAMILIES.map(connects)))
+        });
         assert_eq!(seen, [is_allowed; 2], "{title}");
     };
     let addresses = json!(FAMILIES.map(|family| json!({"ip": net.address("a", family)})));
@@ -168,30 +209,57 @@ pub fn check_ingress(net: &Net) {
     check(&mut enforced, "no policy", "c", true);
     let sources = FAMILIES.map(|family| net.address("client", family));
     for node in ["one", "two"] {
-        enforced.states.iter_mut().for_each(|state| state.set_node(node, &sources));
+        enforced
+            .states
+            .iter_mut()
+            .for_each(|state| state.set_node(node, &sources));
     }
-    enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'front'}}}]}");
+    enforced.policy(
+        "a",
+        "Ingress",
+        "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'front'}}}]}",
+    );
     for (label, is_allowed) in [("front", true), ("other", false)] {
         enforced.namespace("kontiki-ingress", label);
         check(&mut enforced, label, "client", is_allowed);
     }
     for (rule, is_allowed) in [
         ("{'from': [{'podSelector': {}}]}", false),
-        ("{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 81}]}", false),
-        ("{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}", false),
+        (
+            "{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 81}]}",
+            false,
+        ),
+        (
+            "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}",
+            false,
+        ),
         (
             "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app.kubernetes.io/name': 'kontiki-ingress'}}}]}",
             true,
         ),
-        ("{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 'web'}]}", true),
+        (
+            "{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 'web'}]}",
+            true,
+        ),
     ] {
         enforced.policy("a", "Ingress", rule);
         check(&mut enforced, rule, "client", is_allowed);
     }
     check(&mut enforced, "a sender that is not a node", "c", false);
-    assert_eq!(differences(net, "another program of the node", ("client", "a"), ["silence"; 2]), [""; 0]);
+    assert_eq!(
+        differences(
+            net,
+            "another program of the node",
+            ("client", "a"),
+            ["silence"; 2]
+        ),
+        [""; 0]
+    );
     for (node, is_allowed) in [("one", true), ("two", false)] {
-        enforced.states.iter_mut().for_each(|state| state.set_node(node, &[]));
+        enforced
+            .states
+            .iter_mut()
+            .for_each(|state| state.set_node(node, &[]));
         check(&mut enforced, "a removed node", "client", is_allowed);
     }
 }

@@ -74,7 +74,10 @@ pub fn nftables(wants_slots: bool) -> (Runtime, NftablesProxier) {
 /// Like [`nftables`], with node ports only in these ranges.
 pub fn nftables_at(wants_slots: bool, node_ports: &OpenRanges) -> (Runtime, NftablesProxier) {
     let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
-    (runtime(), NftablesProxier::open(networks(has_slots, node_ports)).expect("netfilter"))
+    (
+        runtime(),
+        NftablesProxier::open(networks(has_slots, node_ports)).expect("netfilter"),
+    )
 }
 
 /// Returns a plane with IPVS and a runtime for it.
@@ -99,11 +102,19 @@ pub fn ipvs_at(node_ports: &OpenRanges) -> io::Result<(Runtime, IpvsProxier)> {
 impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
     /// Starts with no Services.
     pub fn new(net: &'a Net, (runtime, mut plane): (Runtime, P)) -> Self {
-        runtime.block_on(plane.reset(&[], &[])).expect("the kernel is made ready");
+        runtime
+            .block_on(plane.reset(&[], &[]))
+            .expect("the kernel is made ready");
         let mut state = ServiceModel::default();
         state.addresses = FAMILIES.map(|family| net.address("node", family)).into();
         "near".clone_into(&mut state.zone);
-        Self { net, plane, state, applied: AppliedFrontends::default(), runtime }
+        Self {
+            net,
+            plane,
+            state,
+            applied: AppliedFrontends::default(),
+            runtime,
+        }
     }
 
     /// Sets where load balancers open. Must be called before the first Service.
@@ -134,16 +145,24 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let (mut service, mut slice) = service::objects(self.net, words);
         "rival".clone_into(&mut service.id.name);
         slice.service = service.id.clone();
-        service.cluster = ["10.96.0.8", "fd00:10:96::8"].map(|text| text.parse().expect("an address")).into();
+        service.cluster = ["10.96.0.8", "fd00:10:96::8"]
+            .map(|text| text.parse().expect("an address"))
+            .into();
         service.ports.iter_mut().for_each(|port| port.node_port = None);
         self.state.set_slice(slice);
-        let changed = self.state.set_service(service.id.clone(), (!words.is_empty()).then_some(service));
+        let changed = self
+            .state
+            .set_service(service.id.clone(), (!words.is_empty()).then_some(service));
         self.apply(&changed);
     }
 
     fn apply(&mut self, changed: &BTreeSet<ServiceId>) {
-        let changes = self.applied.changes(changed, |id| self.state.frontends(id, "here"));
-        self.runtime.block_on(self.plane.change(&changes)).expect("the kernel takes the change");
+        let changes = self
+            .applied
+            .changes(changed, |id| self.state.frontends(id, "here"));
+        self.runtime
+            .block_on(self.plane.change(&changes))
+            .expect("the kernel takes the change");
         self.applied.record(changes);
     }
 
@@ -156,8 +175,14 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
 
     fn maintain_once(&mut self, timeout: Duration) {
         self.runtime.block_on(async {
-            if tokio::time::timeout(timeout, self.plane.wait_for_work()).await.is_ok() {
-                self.plane.maintain().await.expect("the kernel accepts the commands");
+            if tokio::time::timeout(timeout, self.plane.wait_for_work())
+                .await
+                .is_ok()
+            {
+                self.plane
+                    .maintain()
+                    .await
+                    .expect("the kernel accepts the commands");
             }
         });
     }
@@ -167,7 +192,9 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let all: BTreeSet<_> = self.state.services().cloned().collect();
         self.applied = AppliedFrontends::default();
         let changes = self.applied.changes(&all, |id| self.state.frontends(id, "here"));
-        self.runtime.block_on(self.plane.reset(&[], &changes)).expect("the kernel is made ready");
+        self.runtime
+            .block_on(self.plane.reset(&[], &changes))
+            .expect("the kernel is made ready");
         self.applied.record(changes);
     }
 
@@ -194,7 +221,10 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let end = Instant::now() + DRAIN_MAX;
         while self.plane.draining() > 0 {
             if Instant::now() > end {
-                return Err(format!("{} backends are still being drained", self.plane.draining()));
+                return Err(format!(
+                    "{} backends are still being drained",
+                    self.plane.draining()
+                ));
             }
             self.maintain_once(Duration::from_secs(5));
         }
@@ -207,20 +237,34 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         for family in ["ip", "ip6"] {
             let table = self.net.on_node("nft", &format!("list table {family} kontiki"));
             let of_it = |line: &&str| {
-                ["default/web", "10.96.0.7", "fd00:10:96::7", "203.0.113.9", "10.244.0.5"]
-                    .iter()
-                    .any(|word| line.contains(word))
+                [
+                    "default/web",
+                    "10.96.0.7",
+                    "fd00:10:96::7",
+                    "203.0.113.9",
+                    "10.244.0.5",
+                ]
+                .iter()
+                .any(|word| line.contains(word))
             };
             left.extend(table.lines().filter(of_it).map(str::to_owned));
         }
         let addresses = self.net.on_node("ip", "-o addr show");
-        left.extend(addresses.lines().filter(|line| line.contains("10.96.0.7")).map(str::to_owned));
+        left.extend(
+            addresses
+                .lines()
+                .filter(|line| line.contains("10.96.0.7"))
+                .map(str::to_owned),
+        );
         left
     }
 }
 
 pub fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 /// The families differ in how their rules recognize pods, so that each case covers both ways.

@@ -10,17 +10,24 @@ use crate::request::{Flow, request};
 
 #[test]
 fn ipvs_objects_that_are_removed_come_back() {
-    let Some(net) = Net::new("audit", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("audit", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
             Ok((runtime, mut plane)) => {
-                assert!(!plane.repair().expect("the kernel answers"), "nothing is missing at first");
+                assert!(
+                    !plane.repair().expect("the kernel answers"),
+                    "nothing is missing at first"
+                );
                 ProxierFixture::new(&net, (runtime, plane))
             }
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
-        let key =
-            VirtualServerKey { protocol: Protocol::Tcp, address: net.destination("cluster", IpFamily::V4) };
+        let key = VirtualServerKey {
+            protocol: Protocol::Tcp,
+            address: net.destination("cluster", IpFamily::V4),
+        };
         let backend = net.destination("b", IpFamily::V4);
         let other = || Ipvs::open().expect("the kernel has IPVS");
         let execute = |command| other().execute(&[command]).expect("the kernel accepts it");
@@ -31,12 +38,23 @@ fn ipvs_objects_that_are_removed_come_back() {
             ("a weight", &|| execute(IpvsCommand::DrainBackend(key, backend))),
             ("the addresses", &|| ip("addr flush dev kube-ipvs0")),
             ("the link", &|| ip("link set kube-ipvs0 down")),
-            ("a setting", &|| std::fs::write("/proc/sys/net/ipv4/vs/conntrack", "0").expect("a setting")),
-            ("everything", &|| other().remove_all().expect("the kernel accepts it")),
+            ("a setting", &|| {
+                std::fs::write("/proc/sys/net/ipv4/vs/conntrack", "0").expect("a setting")
+            }),
+            ("everything", &|| {
+                other().remove_all().expect("the kernel accepts it")
+            }),
         ];
         let answers = |wanted| {
-            FAMILIES
-                .map(|family| request(&net, Flow::Tcp, "client", net.destination("cluster", family), wanted))
+            FAMILIES.map(|family| {
+                request(
+                    &net,
+                    Flow::Tcp,
+                    "client",
+                    net.destination("cluster", family),
+                    wanted,
+                )
+            })
         };
         proxied.set("ab");
         for (what, damage) in damages {
@@ -49,14 +67,20 @@ fn ipvs_objects_that_are_removed_come_back() {
         ip("link del kube-ipvs0");
         proxied.change_while_stopped("c");
         proxied.restart();
-        assert_eq!(answers("c node"), ["c node"; 2], "after a reset without the device");
+        assert_eq!(
+            answers("c node"),
+            ["c node"; 2],
+            "after a reset without the device"
+        );
     });
 }
 
 /// Version 0.4.0 assigned the address in the status of any load balancer to the dummy device, also that of the host.
 #[test]
 fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
-    let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else { return };
+    let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else {
+        return;
+    };
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
             Ok(plane) => ProxierFixture::new(&net, plane),
@@ -79,7 +103,10 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
 
         for (family, ip) in [(IpFamily::V4, "ip"), (IpFamily::V6, "ip6")] {
             let own = net.address("node", family);
-            let commands = [IpvsCommand::AddElement(SetElement::Service(own)), IpvsCommand::AddAddress(own)];
+            let commands = [
+                IpvsCommand::AddElement(SetElement::Service(own)),
+                IpvsCommand::AddAddress(own),
+            ];
             Ipvs::open().unwrap().execute(&commands).unwrap();
             net.on_node(
                 "nft",

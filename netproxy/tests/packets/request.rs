@@ -53,9 +53,21 @@ pub fn request(net: &Net, flow: Flow, from: &str, to: SocketAddr, answer: &str) 
         let mut sources = BTreeSet::new();
         let mut more = EXTRA_ATTEMPTS;
         for _ in 0..ATTEMPTS_MAX {
-            match attempt(flow, to, if letters == "silence" { SILENCE_MIN } else { REPLY_MAX }) {
+            match attempt(
+                flow,
+                to,
+                if letters == "silence" {
+                    SILENCE_MIN
+                } else {
+                    REPLY_MAX
+                },
+            ) {
                 Ok(answer) => {
-                    sources.insert(if Some(answer.source) == own { "kept" } else { "node" });
+                    sources.insert(if Some(answer.source) == own {
+                        "kept"
+                    } else {
+                        "node"
+                    });
                     seen.insert(answer.letter);
                 }
                 Err(outcome) => return outcome,
@@ -71,7 +83,11 @@ pub fn request(net: &Net, flow: Flow, from: &str, to: SocketAddr, answer: &str) 
         if letters == "one" && outcome.len() == 1 {
             outcome = "one".to_owned();
         }
-        if source.is_empty() { outcome } else { format!("{outcome} {}", Vec::from_iter(sources).join("+")) }
+        if source.is_empty() {
+            outcome
+        } else {
+            format!("{outcome} {}", Vec::from_iter(sources).join("+"))
+        }
     })
 }
 
@@ -179,7 +195,10 @@ impl Datagrams {
 /// take the replies of a direct connection to its backend for replies of the Service.
 pub fn next_port() -> u16 {
     static USED: AtomicUsize = AtomicUsize::new(0);
-    PORTS.clone().nth(USED.fetch_add(1, Ordering::Relaxed) % PORTS.len()).expect("a port of the range")
+    PORTS
+        .clone()
+        .nth(USED.fetch_add(1, Ordering::Relaxed) % PORTS.len())
+        .expect("a port of the range")
 }
 
 /// A socket with this port, in the address family of `to`.
@@ -190,7 +209,10 @@ fn bound(kind: SockType, port: u16, to: SocketAddr) -> io::Result<OwnedFd> {
     };
     let bound = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
     socket::setsockopt(&bound, sockopt::ReuseAddr, &true)?;
-    socket::bind(bound.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    socket::bind(
+        bound.as_raw_fd(),
+        &SockaddrStorage::from(SocketAddr::new(any, port)),
+    )?;
     Ok(bound)
 }
 
@@ -206,12 +228,20 @@ pub fn outcome(error: &io::Error) -> String {
 fn seen(bytes: &[u8]) -> io::Result<Reply> {
     let text = String::from_utf8_lossy(bytes);
     let read = text.split_once(' ').and_then(|(letter, source)| {
-        Some(Reply { letter: letter.to_owned(), source: source.trim().parse().ok()? })
+        Some(Reply {
+            letter: letter.to_owned(),
+            source: source.trim().parse().ok()?,
+        })
     });
     read.ok_or_else(|| io::Error::other(format!("unexpected reply of a backend: {text:?}")))
 }
 
 /// The source address of packets from this host to `to`.
 fn local_address(to: SocketAddr) -> Option<IpAddr> {
-    Datagrams::open(to).ok()?.0.local_addr().ok().map(|address| address.ip())
+    Datagrams::open(to)
+        .ok()?
+        .0
+        .local_addr()
+        .ok()
+        .map(|address| address.ip())
 }

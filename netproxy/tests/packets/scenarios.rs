@@ -25,18 +25,39 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
                 "a removed backend keeps its connections",
                 a_removed_backend_keeps_connections(net, proxied, family),
             ),
-            ("datagrams reach new backends", datagrams_reach_new_backends(net, proxied, family)),
-            ("datagrams keep a backend", datagrams_keep_a_remaining_backend(net, proxied, family)),
-            ("datagrams follow a missed change", datagrams_follow_a_missed_change(net, proxied, family)),
+            (
+                "datagrams reach new backends",
+                datagrams_reach_new_backends(net, proxied, family),
+            ),
+            (
+                "datagrams keep a backend",
+                datagrams_keep_a_remaining_backend(net, proxied, family),
+            ),
+            (
+                "datagrams follow a missed change",
+                datagrams_follow_a_missed_change(net, proxied, family),
+            ),
             (
                 "a node port keeps connections",
                 a_node_port_outlasts_a_change_of_the_port(net, proxied, family),
             ),
-            ("two Services want one address", one_service_gets_an_address(net, proxied, family)),
-            ("a port is used again", a_port_reaches_a_service_and_then_its_backend(net, proxied, family)),
+            (
+                "two Services want one address",
+                one_service_gets_an_address(net, proxied, family),
+            ),
+            (
+                "a port is used again",
+                a_port_reaches_a_service_and_then_its_backend(net, proxied, family),
+            ),
             ("affinity ends", affinity_ends(net, proxied, family)),
-            ("a restart interrupts nothing", a_restart_interrupts_nothing(net, proxied, family)),
-            ("a restart finds every node port", a_restart_finds_every_node_port(net, proxied, family)),
+            (
+                "a restart interrupts nothing",
+                a_restart_interrupts_nothing(net, proxied, family),
+            ),
+            (
+                "a restart finds every node port",
+                a_restart_finds_every_node_port(net, proxied, family),
+            ),
         ];
         for (title, result) in stories {
             wrong.extend(result.err().map(|why| format!("{title} over {family:?}: {why}")));
@@ -58,7 +79,9 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
             .map(|why| format!("a held address has no node ports: {why}")),
     );
     wrong.extend(
-        a_probe_changes_nothing(net, proxied).err().map(|why| format!("a probe changes nothing: {why}")),
+        a_probe_changes_nothing(net, proxied)
+            .err()
+            .map(|why| format!("a probe changes nothing: {why}")),
     );
     wrong.extend(loopback_is_private(net).err());
     wrong.extend(packets_for_the_node_have_no_mark(net).err());
@@ -71,14 +94,26 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
 fn packets_for_the_node_have_no_mark(net: &Net) -> Result<(), String> {
     let chain = "add chain ip marks input { type filter hook input priority 200; meta mark != 0 drop; }";
     net.on_node("nft", &format!("add table ip marks; {chain}"));
-    let answer = request(net, Flow::Udp, "client", net.destination("node", IpFamily::V4), "n kept");
+    let answer = request(
+        net,
+        Flow::Udp,
+        "client",
+        net.destination("node", IpFamily::V4),
+        "n kept",
+    );
     net.on_node("nft", "delete table ip marks");
-    if answer == "n kept" { Ok(()) } else { Err(format!("a packet for the node keeps its mark: {answer}")) }
+    if answer == "n kept" {
+        Ok(())
+    } else {
+        Err(format!("a packet for the node keeps its mark: {answer}"))
+    }
 }
 
 /// With `route_localnet`, which host ports switch on, the kernel accepts packets of pods for the node's loopback addresses.
 fn loopback_is_private(net: &Net) -> Result<(), String> {
-    let socket = net.inside("node", || UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+    let socket = net
+        .inside("node", || UdpSocket::bind("0.0.0.0:0"))
+        .expect("a socket");
     let port = socket.local_addr().expect("an address").port();
     let shell = |host: &str, script: &str| {
         let status = net.inside(host, || Command::new("sh").args(["-ec", script]).status());
@@ -86,7 +121,10 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
     };
     let accept = |device: &str, on: u8| format!("echo {on} >/proc/sys/net/ipv4/conf/{device}/route_localnet");
     let send = |host: &str, to: &str| {
-        net.inside(host, || UdpSocket::bind("0.0.0.0:0")?.send_to(to.as_bytes(), (to, port))).expect("sent");
+        net.inside(host, || {
+            UdpSocket::bind("0.0.0.0:0")?.send_to(to.as_bytes(), (to, port))
+        })
+        .expect("sent");
     };
     shell("node", &accept("cni0", 1));
     shell(
@@ -99,13 +137,21 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
     // The datagrams take one way, so the second one arrives after the first.
     let sent = [("a", "127.0.0.2"), ("a", "10.244.0.1"), ("node", "127.0.0.3")];
     sent.iter().for_each(|(host, to)| send(host, to));
-    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    socket
+        .set_read_timeout(Some(Duration::from_secs(10)))
+        .expect("a timeout");
     let mut arrived = [(); 2].map(|()| {
         let mut bytes = [0; 16];
         let length = socket.recv(&mut bytes).unwrap_or(0);
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     });
-    shell("a", &format!("ip route del 127.0.0.0/8; ip addr add 127.0.0.1/8 dev lo; {}", accept("eth0", 0)));
+    shell(
+        "a",
+        &format!(
+            "ip route del 127.0.0.0/8; ip addr add 127.0.0.1/8 dev lo; {}",
+            accept("eth0", 0)
+        ),
+    );
     shell("node", &accept("cni0", 0));
     arrived.sort();
     if arrived == ["10.244.0.1", "127.0.0.3"] {
@@ -123,11 +169,15 @@ fn a_removed_backend_keeps_connections<P: TestedProxier>(
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
-    let mut connection = net.inside("client", || Connection::open(to)).map_err(|error| outcome(&error))?;
+    let mut connection = net
+        .inside("client", || Connection::open(to))
+        .map_err(|error| outcome(&error))?;
     for (service, answer) in [("b", "b node"), ("-", "refused"), ("bc", "bc node")] {
         proxied.set(service);
         expect(&request(net, Flow::Tcp, "client", to, answer), answer)?;
-        let seen = connection.exchange().map_err(|error| format!("while {service:?}: {error}"))?;
+        let seen = connection
+            .exchange()
+            .map_err(|error| format!("while {service:?}: {error}"))?;
         expect(&seen.letter, "a")?;
     }
     drop(connection);
@@ -146,8 +196,15 @@ fn a_port_reaches_a_service_and_then_its_backend<P: TestedProxier>(
     proxied.set("a");
     let port = next_port();
     for to in ["cluster", "a"] {
-        let reply = net.inside("b", || Connection::open_from(port, net.destination(to, family))?.exchange());
-        expect(&reply.map_err(|error| format!("to {to}: {}", outcome(&error)))?.letter, "a")?;
+        let reply = net.inside("b", || {
+            Connection::open_from(port, net.destination(to, family))?.exchange()
+        });
+        expect(
+            &reply
+                .map_err(|error| format!("to {to}: {}", outcome(&error)))?
+                .letter,
+            "a",
+        )?;
     }
     Ok(())
 }
@@ -161,12 +218,22 @@ fn datagrams_reach_new_backends<P: TestedProxier>(
     for to in ["cluster", "nodeport", "external"] {
         let to = net.destination(to, family);
         proxied.set("-");
-        let flow = net.inside("client", || Datagrams::open(to)).map_err(|error| outcome(&error))?;
-        for (service, answer) in [("-", "refused"), ("a", "a"), ("b", "b"), ("-", "refused"), ("c", "c")] {
+        let flow = net
+            .inside("client", || Datagrams::open(to))
+            .map_err(|error| outcome(&error))?;
+        for (service, answer) in [
+            ("-", "refused"),
+            ("a", "a"),
+            ("b", "b"),
+            ("-", "refused"),
+            ("c", "c"),
+        ] {
             proxied.set(service);
             let mut seen = String::new();
             for _ in 0..DATAGRAMS_LOST_MAX {
-                seen = flow.exchange().map_or_else(|error| outcome(&error), |seen| seen.letter);
+                seen = flow
+                    .exchange()
+                    .map_or_else(|error| outcome(&error), |seen| seen.letter);
                 if seen == answer {
                     break;
                 }
@@ -186,10 +253,14 @@ fn datagrams_keep_a_remaining_backend<P: TestedProxier>(
     for to in ["cluster", "nodeport"] {
         let to = net.destination(to, family);
         proxied.set("a");
-        let flow = net.inside("client", || Datagrams::open(to)).map_err(|error| outcome(&error))?;
+        let flow = net
+            .inside("client", || Datagrams::open(to))
+            .map_err(|error| outcome(&error))?;
         for service in ["a"].into_iter().chain(["ab", "ac"].repeat(4)) {
             proxied.set(service);
-            let seen = flow.exchange().map_or_else(|error| outcome(&error), |seen| seen.letter);
+            let seen = flow
+                .exchange()
+                .map_or_else(|error| outcome(&error), |seen| seen.letter);
             expect(&seen, "a").map_err(|why| format!("{to}, {service:?}: {why}"))?;
         }
     }
@@ -230,11 +301,16 @@ fn a_node_port_outlasts_a_change_of_the_port<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("a");
     let to = net.destination("nodeport", family);
-    let mut connection = net.inside("client", || Connection::open(to)).map_err(|error| outcome(&error))?;
+    let mut connection = net
+        .inside("client", || Connection::open(to))
+        .map_err(|error| outcome(&error))?;
 
     proxied.set("b other-port");
 
-    expect(&connection.exchange().map_err(|error| outcome(&error))?.letter, "a")
+    expect(
+        &connection.exchange().map_err(|error| outcome(&error))?.letter,
+        "a",
+    )
 }
 
 /// Client affinity ends after the timeout of the Service.
@@ -263,7 +339,9 @@ fn a_restart_interrupts_nothing<P: TestedProxier>(
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
-    let mut connection = net.inside("client", || Connection::open(to)).map_err(|error| outcome(&error))?;
+    let mut connection = net
+        .inside("client", || Connection::open(to))
+        .map_err(|error| outcome(&error))?;
     proxied.restart();
     let seen = connection.exchange().map_err(|error| outcome(&error))?;
     expect(&seen.letter, "a")?;
@@ -311,9 +389,16 @@ fn a_held_address_has_no_node_ports<P: TestedProxier>(
     proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("ab announced");
-    let (held, own) = (net.destination("balancer", IpFamily::V4), net.destination("nodeport", IpFamily::V4));
+    let (held, own) = (
+        net.destination("balancer", IpFamily::V4),
+        net.destination("nodeport", IpFamily::V4),
+    );
     net.add_node_address(&format!("{}/32", held.ip()));
-    let cases = [(held, "ab node"), (own, "ab node"), ((held.ip(), NODE_PORT).into(), "refused")];
+    let cases = [
+        (held, "ab node"),
+        (own, "ab node"),
+        ((held.ip(), NODE_PORT).into(), "refused"),
+    ];
     let result = cases
         .into_iter()
         .try_for_each(|(to, answer)| expect(&request(net, Flow::Tcp, "client", to, answer), answer));
@@ -328,7 +413,16 @@ fn a_probe_changes_nothing<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("ab");
     proxied.probe().map_err(|error| error.to_string())?;
-    expect(&request(net, Flow::Tcp, "client", net.destination("cluster", IpFamily::V4), "ab node"), "ab node")
+    expect(
+        &request(
+            net,
+            Flow::Tcp,
+            "client",
+            net.destination("cluster", IpFamily::V4),
+            "ab node",
+        ),
+        "ab node",
+    )
 }
 
 /// The first of two Services with the same external address gets it, and the other one gets it back.
@@ -340,10 +434,22 @@ fn one_service_gets_an_address<P: TestedProxier>(
     proxied.set("a");
     for (rival, answer) in [("b", "b"), ("ab", "ab"), ("", "a")] {
         proxied.set_rival(rival);
-        expect(&request(net, Flow::Tcp, "client", net.destination("external", family), answer), answer)?;
+        expect(
+            &request(
+                net,
+                Flow::Tcp,
+                "client",
+                net.destination("external", family),
+                answer,
+            ),
+            answer,
+        )?;
     }
     // Both had `a` as a backend, and its connections to itself still work.
-    expect(&request(net, Flow::Tcp, "a", net.destination("cluster", family), "a node"), "a node")
+    expect(
+        &request(net, Flow::Tcp, "a", net.destination("cluster", family), "a node"),
+        "a node",
+    )
 }
 
 fn affinity_outlasts_a_restart<P: TestedProxier>(
@@ -352,7 +458,8 @@ fn affinity_outlasts_a_restart<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("abc long-affinity");
     let ask = |from, family| {
-        net.inside(from, || once(Flow::Tcp, net.destination("cluster", family))).map(|reply| reply.letter)
+        net.inside(from, || once(Flow::Tcp, net.destination("cluster", family)))
+            .map(|reply| reply.letter)
     };
     let backends = || {
         ["client", "a", "b", "c"]
@@ -366,5 +473,9 @@ fn affinity_outlasts_a_restart<P: TestedProxier>(
 }
 
 fn expect(seen: &str, wanted: &str) -> Result<(), String> {
-    if seen == wanted { Ok(()) } else { Err(format!("expected {wanted}, got {seen}")) }
+    if seen == wanted {
+        Ok(())
+    } else {
+        Err(format!("expected {wanted}, got {seen}"))
+    }
 }

@@ -11,8 +11,17 @@ use crate::net::{FAMILIES, Net, PORT, answer_stream};
 use crate::proxiers::{ProxierFixture, TestedProxier};
 
 fn bound(address: SocketAddr) -> nix::Result<OwnedFd> {
-    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let bound = socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, SockProtocol::Sctp)?;
+    let family = if address.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let bound = socket::socket(
+        family,
+        SockType::Stream,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::Sctp,
+    )?;
     socket::bind(bound.as_raw_fd(), &SockaddrStorage::from(address)).map(|()| bound)
 }
 
@@ -21,7 +30,10 @@ pub fn serve() -> nix::Result<()> {
     let listener = bound((Ipv6Addr::UNSPECIFIED, PORT).into())?;
     socket::listen(&listener, Backlog::MAXCONN)?;
     std::thread::spawn(move || {
-        TcpListener::from(listener).incoming().flatten().for_each(|stream| answer_stream("a", stream))
+        TcpListener::from(listener)
+            .incoming()
+            .flatten()
+            .for_each(|stream| answer_stream("a", stream))
     });
     Ok(())
 }
@@ -31,11 +43,16 @@ pub fn check<P: TestedProxier>(net: &Net, mut proxied: ProxierFixture<'_, P>) {
     for family in FAMILIES {
         for (from, to) in [("c", "cluster"), ("client", "nodeport")] {
             let ask = || -> std::io::Result<[u8; 1]> {
-                let (mut stream, mut reply) =
-                    (TcpStream::from(bound((net.address(from, family), 0).into())?), [0; 100]);
+                let (mut stream, mut reply) = (
+                    TcpStream::from(bound((net.address(from, family), 0).into())?),
+                    [0; 100],
+                );
                 stream.set_write_timeout(Some(Duration::from_secs(20)))?;
                 stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-                socket::connect(stream.as_raw_fd(), &SockaddrStorage::from(net.destination(to, family)))?;
+                socket::connect(
+                    stream.as_raw_fd(),
+                    &SockaddrStorage::from(net.destination(to, family)),
+                )?;
                 stream.write_all(b"?")?;
                 stream.read(&mut reply).map(|_| [reply[0]])
             };

@@ -19,7 +19,10 @@ pub const AFFINITY: Duration = Duration::from_secs(1);
 
 /// The id of the Service that all cases use.
 pub fn id() -> ServiceId {
-    ServiceId { namespace: "default".into(), name: "web".into() }
+    ServiceId {
+        namespace: "default".into(),
+        name: "web".into(),
+    }
 }
 
 /// Returns the Service and the EndpointSlice that `words` describe; see `cases` for the notation.
@@ -56,7 +59,11 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
         balancer: balancer.to_vec(),
         source_ranges,
         ports: ports(
-            if has("other-port") { SERVICE_PORT + 1 } else { SERVICE_PORT },
+            if has("other-port") {
+                SERVICE_PORT + 1
+            } else {
+                SERVICE_PORT
+            },
             match () {
                 () if has("ingress") => PORT,
                 () if has("low-port") => LOW_NODE_PORT,
@@ -64,7 +71,10 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
             },
         ),
         hosted: if has("hosted") {
-            to("hosted").into_iter().chain(FAMILIES.map(|family| net.address("client", family))).collect()
+            to("hosted")
+                .into_iter()
+                .chain(FAMILIES.map(|family| net.address("client", family)))
+                .collect()
         } else if has("outer") {
             to("outer").to_vec()
         } else {
@@ -73,24 +83,36 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
         is_announced: has("announced"),
         is_ingress: has("ingress"),
         health_port: None,
-        affinity: has("affinity").then_some(AFFINITY).or(has("long-affinity").then_some(AFFINITY * 3600)),
+        affinity: has("affinity")
+            .then_some(AFFINITY)
+            .or(has("long-affinity").then_some(AFFINITY * 3600)),
         internal_local: has("internal-local"),
         external_local: has("external-local"),
     };
-    let endpoints = letters.chars().filter(|letter| *letter != '-').flat_map(|letter| {
-        let hint = |policy, is_near: bool, near: &str| {
-            Vec::from_iter(has(policy).then(|| if is_near { near } else { "far" }.to_owned()))
-        };
-        endpoints(
-            net,
-            letter,
-            &EndpointHints {
-                nodes: hint("same-node", letter == 'a', "here"),
-                zones: hint("same-zone", letter != 'c', "near"),
-            },
-        )
-    });
-    (service, SliceEndpoints { service: id(), name: "web-1".into(), endpoints: endpoints.collect() })
+    let endpoints = letters
+        .chars()
+        .filter(|letter| *letter != '-')
+        .flat_map(|letter| {
+            let hint = |policy, is_near: bool, near: &str| {
+                Vec::from_iter(has(policy).then(|| if is_near { near } else { "far" }.to_owned()))
+            };
+            endpoints(
+                net,
+                letter,
+                &EndpointHints {
+                    nodes: hint("same-node", letter == 'a', "here"),
+                    zones: hint("same-zone", letter != 'c', "near"),
+                },
+            )
+        });
+    (
+        service,
+        SliceEndpoints {
+            service: id(),
+            name: "web-1".into(),
+            endpoints: endpoints.collect(),
+        },
+    )
 }
 
 fn ports(number: u16, node_port: u16) -> Vec<ServicePort> {
@@ -104,7 +126,11 @@ fn ports(number: u16, node_port: u16) -> Vec<ServicePort> {
 }
 
 fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint> {
-    let host = if letter == 'n' { "node".to_owned() } else { letter.to_string() };
+    let host = if letter == 'n' {
+        "node".to_owned()
+    } else {
+        letter.to_string()
+    };
     let mut found = Vec::new();
     for family in FAMILIES {
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {

@@ -79,15 +79,26 @@ impl Net {
     /// Connects the hosts. Returns `None` if root or a program is missing.
     pub fn new(name: &str, underlay: Underlay) -> Option<Self> {
         let root = std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("Uid:\t0"));
-        let missing = ["ip", "nft"].into_iter().find(|tool| Command::new(tool).arg("-V").output().is_err());
+        let missing = ["ip", "nft"]
+            .into_iter()
+            .find(|tool| Command::new(tool).arg("-V").output().is_err());
         if !root || missing.is_some() {
             skip(&format!("it needs root, ip and nft ({missing:?} is missing)"));
             return None;
         }
-        let api = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let api = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .build()
+            .expect("a runtime");
         let prefix = format!("nr{}{name}", std::process::id());
         let sockets = std::env::temp_dir().join(&prefix);
-        let net = Self { prefix, underlay, published: Arc::default(), api, sockets };
+        let net = Self {
+            prefix,
+            underlay,
+            published: Arc::default(),
+            api,
+            sockets,
+        };
         for host in net.hosts() {
             ip(&format!("netns add {}", net.name(&host)));
             net.ip(&host, "link set lo up");
@@ -106,7 +117,9 @@ impl Net {
     }
 
     fn hosts(&self) -> Vec<String> {
-        let nodes = NODES.iter().flat_map(|(node, ..)| [(*node).to_owned(), format!("pod-{node}")]);
+        let nodes = NODES
+            .iter()
+            .flat_map(|(node, ..)| [(*node).to_owned(), format!("pod-{node}")]);
         nodes.chain(["router".to_owned()]).collect()
     }
 
@@ -116,7 +129,10 @@ impl Net {
         self.assign("router", "switch", "10.0.1.254/24", "fd00:1::fe/64");
         for (node, number, v4, v6) in NODES {
             let router = self.name("router");
-            self.ip(node, &format!("link add eth0 type veth peer name to-{node} netns {router}"));
+            self.ip(
+                node,
+                &format!("link add eth0 type veth peer name to-{node} netns {router}"),
+            );
             self.ip("router", &format!("link set to-{node} up"));
             self.ip(node, "link set eth0 up");
             self.assign(node, "eth0", &format!("{v4}/24"), &format!("{v6}/64"));
@@ -130,7 +146,10 @@ impl Net {
             self.ip(node, &format!("route add default via {}", gateways.0));
             self.ip(node, &format!("-6 route add default via {}", gateways.1));
             let pod = format!("pod-{node}");
-            self.ip(node, &format!("link add cni0 type veth peer name eth0 netns {}", self.name(&pod)));
+            self.ip(
+                node,
+                &format!("link add cni0 type veth peer name eth0 netns {}", self.name(&pod)),
+            );
             self.ip(node, "link set cni0 up");
             self.ip(&pod, "link set eth0 up");
             let (v4, v6) = (format!("10.244.{number}"), format!("fd00:244:0:{number}:"));
@@ -148,7 +167,10 @@ impl Net {
     /// The address of a node or pod.
     pub fn address(&self, host: &str, is_v4: bool) -> IpAddr {
         let name = host.trim_start_matches("pod-");
-        let (_, number, v4, v6) = NODES.into_iter().find(|(node, ..)| *node == name).expect("a node");
+        let (_, number, v4, v6) = NODES
+            .into_iter()
+            .find(|(node, ..)| *node == name)
+            .expect("a node");
         match (host == name, is_v4) {
             (true, true) => v4.parse().expect("an address"),
             (true, false) => v6.parse().expect("an address"),
@@ -159,15 +181,25 @@ impl Net {
 
     /// The object of a node, as the cluster has it.
     pub fn node(&self, name: &str) -> Node {
-        let (_, number, v4, v6) = NODES.into_iter().find(|(node, ..)| *node == name).expect("a node");
+        let (_, number, v4, v6) = NODES
+            .into_iter()
+            .find(|(node, ..)| *node == name)
+            .expect("a node");
         let addresses = match self.underlay {
             Underlay::V4 | Underlay::Encrypted | Underlay::Filtered => vec![v4],
             Underlay::V6 => vec![v6],
             Underlay::Both => vec![v4, v6],
         };
-        let addresses: Vec<Value> =
-            addresses.iter().map(|address| json!({"type": "InternalIP", "address": address})).collect();
-        let annotations = self.published.lock().expect("no panic while the lock is held").get(name).cloned();
+        let addresses: Vec<Value> = addresses
+            .iter()
+            .map(|address| json!({"type": "InternalIP", "address": address}))
+            .collect();
+        let annotations = self
+            .published
+            .lock()
+            .expect("no panic while the lock is held")
+            .get(name)
+            .cloned();
         let node = json!({
             "metadata": {"name": name, "annotations": annotations},
             "spec": {"podCIDRs": [format!("10.244.{number}.0/24"), format!("fd00:244:0:{number}::/64")]},
@@ -200,8 +232,11 @@ impl Net {
         });
         // The client has a task of its own.
         let _entered = self.api.enter();
-        let own =
-            OwnNodeHandle { name: name.to_owned(), client: kube::Client::new(api, "default"), verdict: None };
+        let own = OwnNodeHandle {
+            name: name.to_owned(),
+            client: kube::Client::new(api, "default"),
+            verdict: None,
+        };
         let options = RouteOptions {
             address: self.address(name, self.underlay != Underlay::V6),
             pod_cidrs: POD_CIDRS.map(str::to_owned).to_vec(),
@@ -229,16 +264,26 @@ impl Net {
             let mut text = String::new();
             stream.read_to_string(&mut text).ok()?;
             let segment = getsockopt(&stream, sockopt::TcpMaxSeg).ok()?;
-            Some(PodReply { source: text.parse().ok()?, segment })
+            Some(PodReply {
+                source: text.parse().ok()?,
+                segment,
+            })
         })
     }
 
     /// Runs a program on a host and returns its output.
     pub fn run(&self, host: &str, program: &str, words: &str) -> String {
         let output = self.inside(host, || {
-            Command::new(program).args(words.split_whitespace()).output().expect("the program runs")
+            Command::new(program)
+                .args(words.split_whitespace())
+                .output()
+                .expect("the program runs")
         });
-        assert!(output.status.success(), "{program} {words}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{program} {words}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -253,7 +298,9 @@ impl Net {
                 }
                 act()
             });
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
@@ -290,7 +337,9 @@ impl Drop for Net {
         for host in self.hosts() {
             let name = self.name(&host);
             // Ends wireguard-go, which would keep the namespace.
-            let _ = Command::new("ip").args(["-n", &name, "link", "del", "kontiki-wg"]).output();
+            let _ = Command::new("ip")
+                .args(["-n", &name, "link", "del", "kontiki-wg"])
+                .output();
             let _ = Command::new("ip").args(["netns", "del", &name]).status();
         }
         let _ = std::fs::remove_dir_all(&self.sockets);
@@ -304,7 +353,10 @@ pub fn skip(why: &str) {
 
 /// A runtime for the current thread, whose programs and sockets belong to its network namespace.
 pub fn local_runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 /// Reads each request to its end and answers with the address of the client, for as long as the test runs.
@@ -325,6 +377,13 @@ pub fn serve() {
 }
 
 fn ip(words: &str) {
-    let output = Command::new("ip").args(words.split_whitespace()).output().expect("ip runs");
-    assert!(output.status.success(), "ip {words}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("ip")
+        .args(words.split_whitespace())
+        .output()
+        .expect("ip runs");
+    assert!(
+        output.status.success(),
+        "ip {words}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -25,7 +25,9 @@ struct Figure {
 
 #[test]
 fn throughput_between_nodes() {
-    let Some(net) = Net::new("fast", Underlay::V4) else { return };
+    let Some(net) = Net::new("fast", Underlay::V4) else {
+        return;
+    };
     let _routes = crate::start(&net);
     let mut lines = Vec::new();
     for (what, from, to) in [
@@ -36,7 +38,10 @@ fn throughput_between_nodes() {
     ] {
         let rounds: Vec<Figure> = (0..ROUNDS).map(|_| measure(&net, from, to)).collect();
         let gigabits = rounds.iter().map(|figure| figure.gigabits).fold(0.0, f64::max);
-        let cost = rounds.iter().map(|figure| figure.cost).fold(f64::INFINITY, f64::min);
+        let cost = rounds
+            .iter()
+            .map(|figure| figure.cost)
+            .fold(f64::INFINITY, f64::min);
         lines.push(format!("{what:28} {gigabits:6.2} Gbit/s {cost:6.0} CPU-ns/kB"));
         assert!(gigabits > 0.0, "{what}: nothing arrived");
     }
@@ -59,11 +64,16 @@ fn measure(net: &Net, from: &str, to: &str) -> Figure {
     net.inside(from, || send(address));
     let received = receiving.join().expect("the receiver ends with the connection") as f64;
     let (seconds, used) = (began.elapsed().as_secs_f64(), cpu().saturating_sub(used));
-    Figure { gigabits: received * 8.0 / seconds / 1e9, cost: used.as_nanos() as f64 / (received / 1e3) }
+    Figure {
+        gigabits: received * 8.0 / seconds / 1e9,
+        cost: used.as_nanos() as f64 / (received / 1e3),
+    }
 }
 
 fn send(to: SocketAddr) {
-    let seconds = std::env::var("KONTIKI_SECONDS").ok().and_then(|text| text.parse().ok());
+    let seconds = std::env::var("KONTIKI_SECONDS")
+        .ok()
+        .and_then(|text| text.parse().ok());
     let duration = Duration::from_secs_f64(seconds.unwrap_or(SECONDS));
     let mut stream = TcpStream::connect(to).expect("the receiver listens");
     let (buffer, began) = (vec![0; 1 << 18], Instant::now());

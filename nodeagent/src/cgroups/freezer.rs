@@ -13,7 +13,11 @@ pub struct Freezer {
 impl Freezer {
     /// The file that controls the freezer, and the value that thaws it.
     pub fn switch(&self) -> (PathBuf, &'static str) {
-        let (file, thawed) = if self.is_v2 { ("cgroup.freeze", "0") } else { ("freezer.state", "THAWED") };
+        let (file, thawed) = if self.is_v2 {
+            ("cgroup.freeze", "0")
+        } else {
+            ("freezer.state", "THAWED")
+        };
         (self.directory.join(file), thawed)
     }
 
@@ -21,8 +25,11 @@ impl Freezer {
     /// that cannot be interrupted. Version 1 may miss a new process, so the caller repeats this until it is true.
     pub fn freeze(&self) -> io::Result<bool> {
         self.write(if self.is_v2 { "1" } else { "FROZEN" })?;
-        let (file, frozen) =
-            if self.is_v2 { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
+        let (file, frozen) = if self.is_v2 {
+            ("cgroup.events", "frozen 1")
+        } else {
+            ("freezer.state", "FROZEN")
+        };
         let state = unless_removed(std::fs::read_to_string(self.directory.join(file)))?;
         Ok(state.is_none_or(|state| state.lines().any(|line| line == frozen)))
     }
@@ -38,7 +45,10 @@ impl Freezer {
     }
 
     fn write(&self, value: &str) -> io::Result<()> {
-        let file = std::fs::File::options().write(true).truncate(true).open(self.switch().0);
+        let file = std::fs::File::options()
+            .write(true)
+            .truncate(true)
+            .open(self.switch().0);
         unless_removed(file.and_then(|mut file| file.write_all(value.as_bytes()))).map(drop)
     }
 }

@@ -33,7 +33,11 @@ impl CgroupNames {
 
     /// Returns a pod's cgroup for the runtime. It is a path with both drivers: runtimes and NRI plugins read the files there.
     pub fn for_runtime(&self, class: QosClass, uid: &str) -> String {
-        if self.root.is_empty() { String::new() } else { self.pod(class, uid) }
+        if self.root.is_empty() {
+            String::new()
+        } else {
+            self.pod(class, uid)
+        }
     }
 
     fn path(&self, class: QosClass, pod: Option<String>) -> String {
@@ -42,7 +46,11 @@ impl CgroupNames {
             QosClass::Burstable => Some("burstable".to_owned()),
             QosClass::BestEffort => Some("besteffort".to_owned()),
         };
-        let root = self.root.split('/').filter(|part| !part.is_empty()).map(str::to_owned);
+        let root = self
+            .root
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .map(str::to_owned);
         let mut parts = root.chain(level).chain(pod);
         match self.driver {
             CgroupDriver::Cgroupfs => parts.map(|part| format!("/{part}")).collect(),
@@ -76,25 +84,46 @@ mod tests {
 
     #[test]
     fn names_follow_the_driver() {
-        let names = |driver| CgroupNames { root: "/kubepods".into(), driver };
+        let names = |driver| CgroupNames {
+            root: "/kubepods".into(),
+            driver,
+        };
         let files = names(CgroupDriver::Cgroupfs);
         assert_eq!(files.level(QosClass::Guaranteed), "/kubepods");
-        assert_eq!(files.pod(QosClass::Burstable, "a-1"), "/kubepods/burstable/poda-1");
-        assert_eq!(files.container(QosClass::Guaranteed, "a-1", "x"), "/kubepods/poda-1/x");
-        assert_eq!(files.for_runtime(QosClass::BestEffort, "a-1"), "/kubepods/besteffort/poda-1");
+        assert_eq!(
+            files.pod(QosClass::Burstable, "a-1"),
+            "/kubepods/burstable/poda-1"
+        );
+        assert_eq!(
+            files.container(QosClass::Guaranteed, "a-1", "x"),
+            "/kubepods/poda-1/x"
+        );
+        assert_eq!(
+            files.for_runtime(QosClass::BestEffort, "a-1"),
+            "/kubepods/besteffort/poda-1"
+        );
 
         let slices = names(CgroupDriver::Systemd);
         assert_eq!(slices.level(QosClass::Guaranteed), "/kubepods.slice");
-        assert_eq!(slices.level(QosClass::BestEffort), "/kubepods.slice/kubepods-besteffort.slice");
+        assert_eq!(
+            slices.level(QosClass::BestEffort),
+            "/kubepods.slice/kubepods-besteffort.slice"
+        );
         let burstable = "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-poda_1.slice";
         assert_eq!(slices.pod(QosClass::Burstable, "a-1"), burstable);
         assert_eq!(
             slices.container(QosClass::Burstable, "a-1", "x"),
             format!("{burstable}/cri-containerd-x.scope")
         );
-        assert_eq!(slices.for_runtime(QosClass::Guaranteed, "a-1"), "/kubepods.slice/kubepods-poda_1.slice");
+        assert_eq!(
+            slices.for_runtime(QosClass::Guaranteed, "a-1"),
+            "/kubepods.slice/kubepods-poda_1.slice"
+        );
 
-        let none = CgroupNames { root: String::new(), driver: CgroupDriver::Systemd };
+        let none = CgroupNames {
+            root: String::new(),
+            driver: CgroupDriver::Systemd,
+        };
         assert_eq!(none.for_runtime(QosClass::Guaranteed, "a"), "");
     }
 }

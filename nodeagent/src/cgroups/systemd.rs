@@ -11,7 +11,9 @@ use crate::model::limits::{CPU_PERIOD_US, CgroupLimits};
 /// Creates a slice, or changes the limits of an existing one until the next boot.
 pub(super) async fn set(unit: &str, limits: &CgroupLimits, is_v2: bool) -> io::Result<()> {
     let properties = properties(limits, is_v2);
-    let Err(error) = call(&start(unit, &properties)).await else { return Ok(()) };
+    let Err(error) = call(&start(unit, &properties)).await else {
+        return Ok(());
+    };
     // A slice that exists cannot be created again. If it does not exist, the first error says why.
     call(&update(unit, &properties)).await.map_err(|_| error)
 }
@@ -21,8 +23,13 @@ pub(super) async fn set(unit: &str, limits: &CgroupLimits, is_v2: bool) -> io::R
 pub(super) fn storable(limits: &CgroupLimits) -> CgroupLimits {
     const PERCENT_US: i64 = CPU_PERIOD_US / 100;
 
-    let cpu_quota = limits.cpu_quota.map(|quota| quota + (-quota).rem_euclid(PERCENT_US));
-    CgroupLimits { cpu_quota, ..limits.clone() }
+    let cpu_quota = limits
+        .cpu_quota
+        .map(|quota| quota + (-quota).rem_euclid(PERCENT_US));
+    CgroupLimits {
+        cpu_quota,
+        ..limits.clone()
+    }
 }
 
 /// Removes a slice.
@@ -39,14 +46,22 @@ async fn call(arguments: &[String]) -> io::Result<()> {
         "/org/freedesktop/systemd1",
         "org.freedesktop.systemd1.Manager",
     ];
-    let output = Command::new("busctl").args(MANAGER).args(arguments).kill_on_drop(true).output().await;
+    let output = Command::new("busctl")
+        .args(MANAGER)
+        .args(arguments)
+        .kill_on_drop(true)
+        .output()
+        .await;
     let output =
         output.map_err(|error| io::Error::new(error.kind(), format!("cannot run busctl: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
     let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(io::Error::other(format!("systemd refused {}: {why}", arguments[0])))
+    Err(io::Error::other(format!(
+        "systemd refused {}: {why}",
+        arguments[0]
+    )))
 }
 
 /// A property: its name, the D-Bus type and the value.
@@ -61,14 +76,18 @@ fn start(unit: &str, properties: &[Property]) -> Vec<String> {
         ("MemoryAccounting", "b", "true".to_owned()),
         ("TasksAccounting", "b", "true".to_owned()),
     ];
-    let mut words = ["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace"].map(str::to_owned).to_vec();
+    let mut words = ["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace"]
+        .map(str::to_owned)
+        .to_vec();
     words.extend(list(fixed.iter().chain(properties)));
     words.push("0".to_owned());
     words
 }
 
 fn update(unit: &str, properties: &[Property]) -> Vec<String> {
-    let mut words = ["SetUnitProperties", "sba(sv)", unit, "true"].map(str::to_owned).to_vec();
+    let mut words = ["SetUnitProperties", "sba(sv)", unit, "true"]
+        .map(str::to_owned)
+        .to_vec();
     words.extend(list(properties.iter()));
     words
 }
@@ -77,17 +96,25 @@ fn list<'a>(properties: impl Iterator<Item = &'a Property> + Clone) -> Vec<Strin
     let words = properties
         .clone()
         .flat_map(|(name, kind, value)| [(*name).to_owned(), (*kind).to_owned(), value.clone()]);
-    std::iter::once(properties.count().to_string()).chain(words).collect()
+    std::iter::once(properties.count().to_string())
+        .chain(words)
+        .collect()
 }
 
 /// Returns the properties for the limits that systemd knows. It has none for huge pages.
 fn properties(limits: &CgroupLimits, is_v2: bool) -> Vec<Property> {
     let number = |name, value: i64| (name, "t", value.to_string());
-    let (weight, memory) = if is_v2 { ("CPUWeight", "MemoryMax") } else { ("CPUShares", "MemoryLimit") };
+    let (weight, memory) = if is_v2 {
+        ("CPUWeight", "MemoryMax")
+    } else {
+        ("CPUShares", "MemoryLimit")
+    };
     let shares = |shares| if is_v2 { tree::cpu_weight(shares) } else { shares };
     [
         limits.cpu_shares.map(|value| number(weight, shares(value))),
-        limits.cpu_quota.map(|quota| number("CPUQuotaPerSecUSec", quota * (1_000_000 / CPU_PERIOD_US))),
+        limits
+            .cpu_quota
+            .map(|quota| number("CPUQuotaPerSecUSec", quota * (1_000_000 / CPU_PERIOD_US))),
         limits.memory.map(|value| number(memory, value)),
         limits.pids.map(|value| number("TasksMax", value)),
     ]
@@ -121,14 +148,20 @@ mod tests {
              MemoryLimit t 1048576 TasksMax t 100"
         );
         let words = start("kubepods.slice", &properties(&CgroupLimits::default(), true));
-        assert_eq!(words[..5].join(" "), "StartTransientUnit ssa(sv)a(sa(sv)) kubepods.slice replace 5");
+        assert_eq!(
+            words[..5].join(" "),
+            "StartTransientUnit ssa(sv)a(sa(sv)) kubepods.slice replace 5"
+        );
         assert_eq!(words.len(), 5 + 5 * 3 + 1);
     }
 
     #[test]
     fn a_quota_is_rounded_up_to_a_percent_of_a_cpu() {
         for (quota, stored) in [(1_400, 2_000), (50_000, 50_000)] {
-            let limits = CgroupLimits { cpu_quota: Some(quota), ..CgroupLimits::default() };
+            let limits = CgroupLimits {
+                cpu_quota: Some(quota),
+                ..CgroupLimits::default()
+            };
 
             assert_eq!(storable(&limits).cpu_quota, Some(stored));
         }

@@ -73,7 +73,11 @@ impl CgroupHierarchy {
             CgroupHierarchy::V1(all) => all.iter().try_for_each(|hierarchy| {
                 let directory = below(hierarchy, path);
                 std::fs::create_dir_all(&directory).map_err(|error| named(&directory, &error))?;
-                if hierarchy.ends_with("cpuset") { inherit_cpuset(hierarchy, &directory) } else { Ok(()) }
+                if hierarchy.ends_with("cpuset") {
+                    inherit_cpuset(hierarchy, &directory)
+                } else {
+                    Ok(())
+                }
             }),
         }
     }
@@ -81,7 +85,9 @@ impl CgroupHierarchy {
     /// Writes the limits of a cgroup.
     pub fn write(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         for (controller, file, value) in files(limits, self.is_v2()) {
-            let Some(directory) = self.directory(controller, path) else { continue };
+            let Some(directory) = self.directory(controller, path) else {
+                continue;
+            };
             // Kernels without a controller for processes or huge pages cannot limit them.
             if matches!(controller, "pids" | "hugetlb") && !self.has(controller) {
                 continue;
@@ -99,7 +105,9 @@ impl CgroupHierarchy {
     /// Returns those limits that are higher than the present ones.
     pub fn raised(&self, path: &str, limits: &CgroupLimits) -> CgroupLimits {
         let present = |controller, v1: &str, v2: &str| {
-            let file = self.directory(controller, path)?.join(if self.is_v2() { v2 } else { v1 });
+            let file = self
+                .directory(controller, path)?
+                .join(if self.is_v2() { v2 } else { v1 });
             let text = std::fs::read_to_string(file).ok()?;
             // `max` and -1 stand for no limit.
             let number = text.split_whitespace().next()?.parse().unwrap_or(i64::MAX);
@@ -110,7 +118,10 @@ impl CgroupHierarchy {
         };
         CgroupLimits {
             cpu_quota: higher(limits.cpu_quota, present("cpu", "cpu.cfs_quota_us", "cpu.max")),
-            memory: higher(limits.memory, present("memory", "memory.limit_in_bytes", "memory.max")),
+            memory: higher(
+                limits.memory,
+                present("memory", "memory.limit_in_bytes", "memory.max"),
+            ),
             ..CgroupLimits::default()
         }
     }
@@ -128,7 +139,9 @@ impl CgroupHierarchy {
 
     /// Removes a cgroup with those below it.
     pub fn remove(&self, path: &str) {
-        self.directories(path).iter().for_each(|directory| remove_tree(directory));
+        self.directories(path)
+            .iter()
+            .for_each(|directory| remove_tree(directory));
         // The runtime also uses the hierarchy of version 2 that may be mounted beside those of version 1.
         if let CgroupHierarchy::V1(all) = self
             && let Some(mount) = all.first().and_then(|hierarchy| hierarchy.parent())
@@ -140,13 +153,16 @@ impl CgroupHierarchy {
     /// Whether the kernel limits swap by cgroup.
     pub fn limits_swap(&self) -> bool {
         match self {
-            CgroupHierarchy::V1(_) => {
-                self.directory("memory", "memory.memsw.limit_in_bytes").is_some_and(|file| file.exists())
-            }
+            CgroupHierarchy::V1(_) => self
+                .directory("memory", "memory.memsw.limit_in_bytes")
+                .is_some_and(|file| file.exists()),
             // The root has no limits, so the file is in the cgroup of this process.
             CgroupHierarchy::V2(mount) => {
                 let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-                let own = own.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
+                let own = own
+                    .lines()
+                    .find_map(|line| line.strip_prefix("0::"))
+                    .unwrap_or_default();
                 below(mount, own).join("memory.swap.max").exists()
             }
         }
@@ -156,7 +172,11 @@ impl CgroupHierarchy {
 /// Returns how many processes and threads the kernel permits.
 pub(super) fn pids_max() -> Option<i64> {
     let read = |name: &str| {
-        std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<i64>().ok()
+        std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
+            .ok()?
+            .trim()
+            .parse::<i64>()
+            .ok()
     };
     [read("pid_max"), read("threads-max")].into_iter().flatten().min()
 }
@@ -180,7 +200,12 @@ fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, Strin
         }
     }
     if let Some(memory) = limits.memory {
-        add("memory", "memory.limit_in_bytes", "memory.max", memory.to_string());
+        add(
+            "memory",
+            "memory.limit_in_bytes",
+            "memory.max",
+            memory.to_string(),
+        );
     }
     if let Some(pids) = limits.pids {
         add("pids", "pids.max", "pids.max", pids.to_string());
@@ -213,7 +238,9 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
 
 /// Copies the CPUs and memory nodes of the parent at every level. A new v1 cpuset has none, and no process can join it.
 fn inherit_cpuset(hierarchy: &Path, dir: &Path) -> io::Result<()> {
-    let Ok(relative) = dir.strip_prefix(hierarchy) else { return Ok(()) };
+    let Ok(relative) = dir.strip_prefix(hierarchy) else {
+        return Ok(());
+    };
     let mut level = hierarchy.to_owned();
     for part in relative.components() {
         let above = level.clone();

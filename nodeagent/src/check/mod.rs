@@ -109,11 +109,18 @@ pub fn steps_to(service: &Value, peer: Option<&str>) -> Vec<NetworkCheckStep> {
     let [name, namespace] =
         ["name", "namespace"].map(|key| service["metadata"][key].as_str().unwrap_or_default());
     let listed = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
-    let addresses: Vec<IpAddr> = listed.filter_map(|address| address.as_str()?.parse().ok()).collect();
-    let port =
-        service["spec"]["ports"][0]["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(PORT);
-    let (kind, word) =
-        if peer.is_some() { (NetworkCheckKind::Service, name) } else { (NetworkCheckKind::Api, "") };
+    let addresses: Vec<IpAddr> = listed
+        .filter_map(|address| address.as_str()?.parse().ok())
+        .collect();
+    let port = service["spec"]["ports"][0]["port"]
+        .as_u64()
+        .and_then(|port| port.try_into().ok())
+        .unwrap_or(PORT);
+    let (kind, word) = if peer.is_some() {
+        (NetworkCheckKind::Service, name)
+    } else {
+        (NetworkCheckKind::Api, "")
+    };
     let step = |kind, target, expected| NetworkCheckStep {
         kind,
         peer: peer.unwrap_or_default().to_owned(),
@@ -121,23 +128,44 @@ pub fn steps_to(service: &Value, peer: Option<&str>) -> Vec<NetworkCheckStep> {
         expected,
     };
     let connect = |address: &IpAddr| step(kind, SocketAddr::new(*address, port).to_string(), word.to_owned());
-    let all = addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(",");
+    let all = addresses
+        .iter()
+        .map(IpAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(",");
     // The search domains of the pod complete the name.
     addresses
         .iter()
         .map(connect)
-        .chain([step(NetworkCheckKind::Name, format!("{name}.{namespace}.svc"), all)])
+        .chain([step(
+            NetworkCheckKind::Name,
+            format!("{name}.{namespace}.svc"),
+            all,
+        )])
         .collect()
 }
 
 /// The specification of a pod that repeats each step until it succeeds, for `time` at most.
 pub fn asking(steps: &[NetworkCheckStep], time: Duration) -> Value {
     let step = |step: &NetworkCheckStep| {
-        let verb = if step.kind == NetworkCheckKind::Name { "resolve" } else { "connect" };
+        let verb = if step.kind == NetworkCheckKind::Name {
+            "resolve"
+        } else {
+            "connect"
+        };
         format!("{verb}={}={}", step.target, step.expected)
     };
-    let start = ["ask".to_owned(), "/dev/termination-log".to_owned(), time.as_secs().to_string()];
-    specification(&start.into_iter().chain(steps.iter().map(step)).collect::<Vec<_>>())
+    let start = [
+        "ask".to_owned(),
+        "/dev/termination-log".to_owned(),
+        time.as_secs().to_string(),
+    ];
+    specification(
+        &start
+            .into_iter()
+            .chain(steps.iter().map(step))
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// The specification of a pod that answers each connection with a word.
@@ -172,7 +200,9 @@ fn specification(arguments: &[String]) -> Value {
 /// Returns why a node, given as an object, is not Ready; `None` if it is.
 pub fn unready(node: &Value) -> Option<String> {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
+    let ready = conditions
+        .find(|condition| condition["type"] == "Ready")
+        .unwrap_or(&Value::Null);
     (ready["status"] != "True").then(|| ready["message"].as_str().unwrap_or("no status yet").to_owned())
 }
 
@@ -182,14 +212,18 @@ mod tests {
 
     fn steps() -> Vec<NetworkCheckStep> {
         let spec = json!({"clusterIPs": ["10.96.0.1", "fd00::1"], "ports": [{"port": 443}]});
-        steps_to(&json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec}), None)
+        steps_to(
+            &json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec}),
+            None,
+        )
     }
 
     #[test]
     fn a_service_is_tested_in_each_family() {
         assert_eq!(
-            asking(&steps(), Duration::from_secs(5))["containers"][0]["args"].as_array().expect("a list")
-                [2..],
+            asking(&steps(), Duration::from_secs(5))["containers"][0]["args"]
+                .as_array()
+                .expect("a list")[2..],
             [
                 "5",
                 "connect=10.96.0.1:443=",
@@ -215,10 +249,19 @@ mod tests {
         }
         assert_eq!(of(Value::Null), CheckPodState::Starting(String::new()));
         let waiting = |reason: &str| of(json!({"waiting": {"reason": reason, "message": "why"}}));
-        assert_eq!(waiting("ErrImageImport"), CheckPodState::Starting("ErrImageImport: why".into()));
-        assert!(matches!(waiting("ErrImageNeverPull"), CheckPodState::Unchecked(_)));
+        assert_eq!(
+            waiting("ErrImageImport"),
+            CheckPodState::Starting("ErrImageImport: why".into())
+        );
+        assert!(matches!(
+            waiting("ErrImageNeverPull"),
+            CheckPodState::Unchecked(_)
+        ));
         let refused = |reason: &str| {
-            CheckPodState::of(&json!({"phase": "Failed", "reason": reason, "message": "why"}), &[])
+            CheckPodState::of(
+                &json!({"phase": "Failed", "reason": reason, "message": "why"}),
+                &[],
+            )
         };
         assert_eq!(refused("Evicted"), CheckPodState::Broken("Evicted: why".into()));
         assert!(matches!(refused("OutOfpods"), CheckPodState::Unchecked(_)));

@@ -58,7 +58,13 @@ pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sende
             continue;
         };
         let (mut reader, client) = stream.into_split();
-        let mut session = CheckSession { shared, pods, wanted, client, sent: None };
+        let mut session = CheckSession {
+            shared,
+            pods,
+            wanted,
+            client,
+            sent: None,
+        };
         tokio::select! {
             _ = reader.read_u8() => {}
             () = session.run() => {}
@@ -78,8 +84,9 @@ impl CheckSession<'_> {
         };
         self.pods.listed().await;
         // A static pod would preempt another one.
-        let room =
-            node["status"]["allocatable"]["pods"].as_str().and_then(|count| count.parse::<usize>().ok());
+        let room = node["status"]["allocatable"]["pods"]
+            .as_str()
+            .and_then(|count| count.parse::<usize>().ok());
         let state = match self.pods.active().len() < room.unwrap_or(0) {
             true => self.ask(&steps).await,
             false => CheckPodState::Unchecked("it runs its highest number of pods".to_owned()),
@@ -105,13 +112,22 @@ impl CheckSession<'_> {
         if let Some(why) = unready(&node) {
             return Err(why);
         }
-        let service = client.get(&ResourceType::of::<Service>(), "default", "kubernetes").await;
-        Ok((node, steps_to(&service.map_err(|error| failure::message(&error))?, None)))
+        let service = client
+            .get(&ResourceType::of::<Service>(), "default", "kubernetes")
+            .await;
+        Ok((
+            node,
+            steps_to(&service.map_err(|error| failure::message(&error))?, None),
+        ))
     }
 
     async fn has_policies(&self) -> bool {
-        let listed =
-            self.shared.objects.client().list_metadata(&ResourceType::of::<NetworkPolicy>(), NAMESPACE).await;
+        let listed = self
+            .shared
+            .objects
+            .client()
+            .list_metadata(&ResourceType::of::<NetworkPolicy>(), NAMESPACE)
+            .await;
         listed.is_ok_and(|policies| !policies.items.is_empty())
     }
 
@@ -132,8 +148,11 @@ impl CheckSession<'_> {
             Ok(manifest) => std::sync::Arc::new(manifest.pod),
             Err(why) => return CheckPodState::Broken(why),
         };
-        let (uid, mut warnings, mut warning) =
-            (spec::uid(&pod).to_owned(), self.shared.recorder.warnings(), String::new());
+        let (uid, mut warnings, mut warning) = (
+            spec::uid(&pod).to_owned(),
+            self.shared.recorder.warnings(),
+            String::new(),
+        );
         self.wanted.send_replace([(uid.clone(), pod.clone())].into());
         let state = loop {
             tokio::time::sleep(POLL_PAUSE).await;
@@ -142,7 +161,9 @@ impl CheckSession<'_> {
             }
             let entry = self.pods.find(NAMESPACE, spec::name(&pod));
             let entry = entry.filter(|entry| spec::uid(&entry.desired.borrow().pod) == uid);
-            let status = entry.map(|entry| json!(*entry.observation.borrow().status)).unwrap_or_default();
+            let status = entry
+                .map(|entry| json!(*entry.observation.borrow().status))
+                .unwrap_or_default();
             let waits_for = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
             match CheckPodState::of(&status, steps) {
                 state if state.is_final() => break state,
@@ -174,7 +195,10 @@ impl CheckSession<'_> {
     async fn send(&mut self, state: CheckPodState) {
         if self.sent.as_ref() != Some(&state) {
             // `serve` notices a client that has gone.
-            let _ = self.client.write_all(format!("{}\n", json!(state)).as_bytes()).await;
+            let _ = self
+                .client
+                .write_all(format!("{}\n", json!(state)).as_bytes())
+                .await;
             self.sent = Some(state);
         }
     }

@@ -40,10 +40,10 @@ pub fn config(
     config_inputs: ContainerConfigInputs<'_>,
 ) -> Result<ContainerConfig, String> {
     let lookup = |name: &str| config_inputs.environment.get(name).map(str::to_owned);
-    let envs = config_inputs
-        .environment
-        .iter()
-        .map(|(key, value)| KeyValue { key: key.clone(), value: value.clone().into_bytes() });
+    let envs = config_inputs.environment.iter().map(|(key, value)| KeyValue {
+        key: key.clone(),
+        value: value.clone().into_bytes(),
+    });
     let (image, isolation) = (Some(config_inputs.image), config_inputs.isolation);
     let mut security_context =
         security::of_container(pod, container, image, config_inputs.security, isolation)?;
@@ -57,7 +57,10 @@ pub fn config(
         annotations.insert(labels::RECURSIVE_MOUNTS.to_owned(), "true".to_owned());
     }
     Ok(ContainerConfig {
-        metadata: Some(ContainerMetadata { name: container.name.clone(), attempt: config_inputs.attempt }),
+        metadata: Some(ContainerMetadata {
+            name: container.name.clone(),
+            attempt: config_inputs.attempt,
+        }),
         image: Some(ImageSpec {
             image: config_inputs.image.id.clone(),
             user_specified_image: container.image.clone().unwrap_or_default(),
@@ -85,7 +88,10 @@ pub fn config(
 
 /// Lets the users of the pod's user namespace own the files of its volumes.
 fn mapped(mut mounts: Vec<Mount>, context: &LinuxContainerSecurityContext) -> Vec<Mount> {
-    let users = context.namespace_options.as_ref().and_then(|namespaces| namespaces.userns_options.as_ref());
+    let users = context
+        .namespace_options
+        .as_ref()
+        .and_then(|namespaces| namespaces.userns_options.as_ref());
     for (mount, users) in mounts.iter_mut().zip(std::iter::repeat(users)) {
         mount.uid_mappings = users.map(|users| users.uids.clone()).unwrap_or_default();
         mount.gid_mappings = users.map(|users| users.gids.clone()).unwrap_or_default();
@@ -100,12 +106,18 @@ pub fn recursive_read_only(mount: &VolumeMount, isolation: &PodIsolation) -> Res
         Some(mode) => mode,
     };
     let refused = |why: &str| {
-        Err(format!("volume {:?} requested recursive read-only mode, but it is {why}", mount.name))
+        Err(format!(
+            "volume {:?} requested recursive read-only mode, but it is {why}",
+            mount.name
+        ))
     };
     if mount.read_only != Some(true) {
         return refused("not read-only");
     }
-    if let Some(propagation) = mount.mount_propagation.as_deref().filter(|propagation| *propagation != "None")
+    if let Some(propagation) = mount
+        .mount_propagation
+        .as_deref()
+        .filter(|propagation| *propagation != "None")
     {
         return refused(&format!("not compatible with propagation {propagation:?}"));
     }
@@ -125,7 +137,10 @@ fn labels(pod: &Pod, container: &Container, node_name: &str) -> HashMap<String, 
         (labels::CONTAINER_NAME, container.name.as_str()),
         (NODE_LABEL, node_name),
     ];
-    pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    pairs
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }
 
 fn annotations(container: &Container, attempt: u32) -> HashMap<String, String> {
@@ -144,21 +159,48 @@ fn annotations(container: &Container, attempt: u32) -> HashMap<String, String> {
 
 /// The annotations that [`recorded`] reads.
 fn for_stopping(pod: &Pod, container: &Container) -> Vec<(String, String)> {
-    let mut all = vec![(labels::GRACE_PERIOD.to_owned(), spec::grace_seconds(pod).to_string())];
-    if let Some(hook) = container.lifecycle.as_ref().and_then(|hooks| hooks.pre_stop.as_ref()) {
+    let mut all = vec![(
+        labels::GRACE_PERIOD.to_owned(),
+        spec::grace_seconds(pod).to_string(),
+    )];
+    if let Some(hook) = container
+        .lifecycle
+        .as_ref()
+        .and_then(|hooks| hooks.pre_stop.as_ref())
+    {
         all.push((labels::PRE_STOP.to_owned(), json_tree::json!(hook).to_string()));
-        all.push((labels::PORTS.to_owned(), json_tree::json!(container.ports).to_string()));
+        all.push((
+            labels::PORTS.to_owned(),
+            json_tree::json!(container.ports).to_string(),
+        ));
     }
     all
 }
 
 /// Returns what a container has recorded about its end: its hook and ports, and the grace period of its pod.
 pub fn recorded(name: String, annotations: &HashMap<String, String>) -> (Container, Option<i64>) {
-    let pre_stop = annotations.get(labels::PRE_STOP).and_then(|text| serde_json::from_str(text).ok());
-    let ports = annotations.get(labels::PORTS).and_then(|text| serde_json::from_str(text).ok());
-    let lifecycle = Some(Lifecycle { pre_stop, ..Lifecycle::default() });
-    let grace = annotations.get(labels::GRACE_PERIOD).and_then(|text| text.parse().ok());
-    (Container { name, lifecycle, ports, ..Container::default() }, grace)
+    let pre_stop = annotations
+        .get(labels::PRE_STOP)
+        .and_then(|text| serde_json::from_str(text).ok());
+    let ports = annotations
+        .get(labels::PORTS)
+        .and_then(|text| serde_json::from_str(text).ok());
+    let lifecycle = Some(Lifecycle {
+        pre_stop,
+        ..Lifecycle::default()
+    });
+    let grace = annotations
+        .get(labels::GRACE_PERIOD)
+        .and_then(|text| text.parse().ok());
+    (
+        Container {
+            name,
+            lifecycle,
+            ports,
+            ..Container::default()
+        },
+        grace,
+    )
 }
 
 /// The path of a container's log in the log directory of its pod.
@@ -175,9 +217,15 @@ mod tests {
     fn recursive_read_only_mounts_need_the_runtime() {
         let check = |fields: Value, supported: bool, expected: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v", "readOnly": true});
-            mount.as_object_mut().expect("a map").extend(fields.as_object().expect("a map").clone());
+            mount
+                .as_object_mut()
+                .expect("a map")
+                .extend(fields.as_object().expect("a map").clone());
             let mount: VolumeMount = json_tree::from_value(mount).expect("a mount");
-            let isolation = PodIsolation { recursive_read_only: supported, ..PodIsolation::default() };
+            let isolation = PodIsolation {
+                recursive_read_only: supported,
+                ..PodIsolation::default()
+            };
             let expected = expected
                 .map_err(|why| format!("volume \"v\" requested recursive read-only mode, but it is {why}"));
             assert_eq!(recursive_read_only(&mount, &isolation), expected);
@@ -185,10 +233,22 @@ mod tests {
         check(json!({}), true, Ok(false));
         check(json!({"recursiveReadOnly": "Disabled"}), true, Ok(false));
         for supported in [true, false] {
-            check(json!({"recursiveReadOnly": "IfPossible"}), supported, Ok(supported));
+            check(
+                json!({"recursiveReadOnly": "IfPossible"}),
+                supported,
+                Ok(supported),
+            );
         }
         check(json!({"recursiveReadOnly": "Enabled"}), true, Ok(true));
-        check(json!({"recursiveReadOnly": "Enabled"}), false, Err("not supported by the runtime"));
-        check(json!({"recursiveReadOnly": "Enabled", "readOnly": false}), true, Err("not read-only"));
+        check(
+            json!({"recursiveReadOnly": "Enabled"}),
+            false,
+            Err("not supported by the runtime"),
+        );
+        check(
+            json!({"recursiveReadOnly": "Enabled", "readOnly": false}),
+            true,
+            Err("not read-only"),
+        );
     }
 }

@@ -96,10 +96,16 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
         },
     };
     if let Some(extra) = &spec::spec(pod).dns_config {
-        dns.config.servers.extend(extra.nameservers.clone().unwrap_or_default());
-        dns.config.searches.extend(extra.searches.clone().unwrap_or_default());
+        dns.config
+            .servers
+            .extend(extra.nameservers.clone().unwrap_or_default());
+        dns.config
+            .searches
+            .extend(extra.searches.clone().unwrap_or_default());
         for option in extra.options.iter().flatten() {
-            let Some(name) = option.name.as_deref() else { continue };
+            let Some(name) = option.name.as_deref() else {
+                continue;
+            };
             let value = option.value.as_deref().filter(|value| !value.is_empty());
             let text = value.map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
             set_option(&mut dns.config.options, text);
@@ -113,7 +119,11 @@ fn cluster_searches(pod: &Pod, domain: &str) -> Vec<String> {
     match domain {
         "" => Vec::new(),
         domain => {
-            vec![format!("{}.svc.{domain}", spec::namespace(pod)), format!("svc.{domain}"), domain.to_owned()]
+            vec![
+                format!("{}.svc.{domain}", spec::namespace(pod)),
+                format!("svc.{domain}"),
+                domain.to_owned(),
+            ]
         }
     }
 }
@@ -128,7 +138,9 @@ fn set_option(options: &mut Vec<String>, option: String) {
 
 /// Removes duplicates, and what resolvers do not accept.
 fn limit(dns: &mut PodDns) {
-    let DnsConfig { servers, searches, .. } = &mut dns.config;
+    let DnsConfig {
+        servers, searches, ..
+    } = &mut dns.config;
     remove_duplicates(servers);
     remove_duplicates(searches);
     if servers.len() > SERVERS_MAX {
@@ -206,10 +218,18 @@ mod tests {
         let dns = of(servers, "", &[]);
         assert_eq!(dns.config.servers, ["1", "2", "3"]);
         assert_eq!(dns.warnings[0].0, "DNSConfigForming");
-        assert!(dns.warnings[0].1.ends_with("the applied nameserver line is: 1 2 3"), "{:?}", dns.warnings);
+        assert!(
+            dns.warnings[0]
+                .1
+                .ends_with("the applied nameserver line is: 1 2 3"),
+            "{:?}",
+            dns.warnings
+        );
 
         let many: Vec<String> = (0..40).map(|number| format!("{number}.example")).collect();
-        let long: Vec<String> = (0..10).map(|number| format!("{number}{}", "a".repeat(249))).collect();
+        let long: Vec<String> = (0..10)
+            .map(|number| format!("{number}{}", "a".repeat(249)))
+            .collect();
         let too_long = ["a".repeat(254), "b".to_owned()];
         for (searches, kept) in [(&many[..], 32), (&long, 8), (&too_long, 1)] {
             let dns = of(

@@ -32,7 +32,11 @@ pub fn field(pod: &Pod, downward_values: &DownwardValues, path: &str) -> Result<
             "metadata.annotations" => &meta.annotations,
             _ => return Err(unsupported(path)),
         };
-        return Ok(map.as_ref().and_then(|map| map.get(key)).cloned().unwrap_or_default());
+        return Ok(map
+            .as_ref()
+            .and_then(|map| map.get(key))
+            .cloned()
+            .unwrap_or_default());
     }
     Ok(match path {
         "metadata.name" => spec::name(pod).to_owned(),
@@ -62,8 +66,11 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Returns `key="value"` lines in the order of the keys, with the values quoted like Go's `%q`.
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines: Vec<String> =
-        map.into_iter().flatten().map(|(key, value)| format!("{key}={}", go::quote(value))).collect();
+    let lines: Vec<String> = map
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}={}", go::quote(value)))
+        .collect();
     lines.join("\n")
 }
 
@@ -79,7 +86,10 @@ pub fn resource(
         None => own.map(std::borrow::Cow::Borrowed),
     };
     let container = container.ok_or_else(|| {
-        format!("container {:?} not found", selector.container_name.as_deref().unwrap_or_default())
+        format!(
+            "container {:?} not found",
+            selector.container_name.as_deref().unwrap_or_default()
+        )
     })?;
     let (list, name) = selector
         .resource
@@ -96,13 +106,23 @@ pub fn resource(
         _ => 0,
     };
     let limit = |list: &Option<BTreeMap<String, Quantity>>| from(list).filter(|limit| *limit != 0);
-    let of_pod = spec::spec(pod).resources.as_ref().filter(|_| matches!(name, "cpu" | "memory"));
+    let of_pod = spec::spec(pod)
+        .resources
+        .as_ref()
+        .filter(|_| matches!(name, "cpu" | "memory"));
     let value = match list {
-        "limits" => limit(&requirements.limits).or_else(|| limit(&of_pod?.limits)).unwrap_or_else(fallback),
+        "limits" => limit(&requirements.limits)
+            .or_else(|| limit(&of_pod?.limits))
+            .unwrap_or_else(fallback),
         "requests" => from(&requirements.requests).unwrap_or(0),
         _ => return Err(format!("unsupported container resource : {}", selector.resource)),
     };
-    let divisor = selector.divisor.as_ref().and_then(millis).filter(|divisor| *divisor > 0).unwrap_or(1000);
+    let divisor = selector
+        .divisor
+        .as_ref()
+        .and_then(millis)
+        .filter(|divisor| *divisor > 0)
+        .unwrap_or(1000);
     Ok(((value + divisor - 1) / divisor).to_string())
 }
 
@@ -127,7 +147,12 @@ mod tests {
         for (own, of_pod, name, expected) in [
             (json!({"cpu": "1"}), json!({"cpu": "2"}), "limits.cpu", "1"),
             (json!({}), json!({"cpu": "1250m"}), "limits.cpu", "2"),
-            (json!({"memory": "0"}), json!({"memory": "64"}), "limits.memory", "64"),
+            (
+                json!({"memory": "0"}),
+                json!({"memory": "64"}),
+                "limits.memory",
+                "64",
+            ),
             (json!({}), json!({"cpu": "2"}), "limits.memory", "900"),
             (json!({}), json!({}), "limits.ephemeral-storage", "7000"),
             (json!({}), json!({"cpu": "2"}), "requests.cpu", "0"),

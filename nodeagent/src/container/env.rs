@@ -30,10 +30,16 @@ impl EnvSources {
     /// Fails if the sources are too large to read another one.
     pub fn check_size(&self) -> Result<(), String> {
         let maps = self.config_maps.values().flatten();
-        let texts =
-            maps.clone().flat_map(|map| map.data.iter().flatten()).map(|(key, text)| key.len() + text.len());
+        let texts = maps
+            .clone()
+            .flat_map(|map| map.data.iter().flatten())
+            .map(|(key, text)| key.len() + text.len());
         let secrets = self.secrets.values().flatten().map(|secret| &secret.data);
-        let binary = maps.map(|map| &map.binary_data).chain(secrets).flatten().flatten();
+        let binary = maps
+            .map(|map| &map.binary_data)
+            .chain(secrets)
+            .flatten()
+            .flatten();
         let values = texts.chain(binary.map(|(key, bytes)| key.len() + bytes.0.len()));
         let sizes = values.chain(self.files.values().flatten().map(String::len));
         check_sources(sizes.map(|bytes| bytes + VARIABLE_BYTES).sum())
@@ -42,7 +48,10 @@ impl EnvSources {
 
 fn check_sources(bytes: usize) -> Result<(), String> {
     match bytes > SOURCE_BYTES_MAX {
-        true => Err(format!("the sources of the environment exceed {} MiB", SOURCE_BYTES_MAX >> 20)),
+        true => Err(format!(
+            "the sources of the environment exceed {} MiB",
+            SOURCE_BYTES_MAX >> 20
+        )),
         false => Ok(()),
     }
 }
@@ -60,14 +69,32 @@ pub struct EnvReferences {
 pub fn references(container: &Container) -> EnvReferences {
     let mut found = EnvReferences::default();
     for source in container.env_from.iter().flatten() {
-        found.config_maps.extend(source.config_map_ref.as_ref().map(|source| source.name.clone()));
-        found.secrets.extend(source.secret_ref.as_ref().map(|source| source.name.clone()));
+        found
+            .config_maps
+            .extend(source.config_map_ref.as_ref().map(|source| source.name.clone()));
+        found
+            .secrets
+            .extend(source.secret_ref.as_ref().map(|source| source.name.clone()));
     }
-    for source in container.env.iter().flatten().filter_map(|var| var.value_from.as_ref()) {
-        found.config_maps.extend(source.config_map_key_ref.as_ref().map(|source| source.name.clone()));
-        found.secrets.extend(source.secret_key_ref.as_ref().map(|source| source.name.clone()));
+    for source in container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|var| var.value_from.as_ref())
+    {
+        found.config_maps.extend(
+            source
+                .config_map_key_ref
+                .as_ref()
+                .map(|source| source.name.clone()),
+        );
+        found
+            .secrets
+            .extend(source.secret_key_ref.as_ref().map(|source| source.name.clone()));
         let file = source.file_key_ref.as_ref();
-        found.files.extend(file.map(|file| (file.volume_name.clone(), file.path.clone())));
+        found
+            .files
+            .extend(file.map(|file| (file.volume_name.clone(), file.path.clone())));
     }
     found
 }
@@ -100,7 +127,9 @@ impl ContainerEnv {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.positions.get(name).map(|position| self.variables[*position].1.as_str())
+        self.positions
+            .get(name)
+            .map(|position| self.variables[*position].1.as_str())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &(String, String)> {
@@ -109,7 +138,10 @@ impl ContainerEnv {
 }
 
 fn too_large(name: &str) -> String {
-    format!("the environment exceeds {} MiB at the variable {name:.100}", BYTES_MAX >> 20)
+    format!(
+        "the environment exceeds {} MiB at the variable {name:.100}",
+        BYTES_MAX >> 20
+    )
 }
 
 /// Returns the environment, or an error that names the missing object or key.
@@ -122,17 +154,27 @@ pub fn environment(
 ) -> Result<ContainerEnv, String> {
     let service_env = service_environment(pod, services);
     let mut env = ContainerEnv::default();
-    let files =
-        container.env.iter().flatten().filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
-    let texts =
-        files.filter_map(|file| sources.files.get(&(file.volume_name.clone(), file.path.clone()))?.as_ref());
+    let files = container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
+    let texts = files.filter_map(|file| {
+        sources
+            .files
+            .get(&(file.volume_name.clone(), file.path.clone()))?
+            .as_ref()
+    });
     check_sources(texts.map(String::len).sum())?;
     add_env_from(container, sources, &mut env)?;
     for var in container.env.iter().flatten() {
         let value = match &var.value_from {
             None => {
-                let lookup =
-                    |name: &str| env.get(name).map(str::to_owned).or_else(|| service_env.get(name).cloned());
+                let lookup = |name: &str| {
+                    env.get(name)
+                        .map(str::to_owned)
+                        .or_else(|| service_env.get(name).cloned())
+                };
                 let value = expand(var.value.as_deref().unwrap_or_default(), BYTES_MAX, lookup);
                 Some(value.ok_or_else(|| too_large(&var.name))?)
             }
@@ -180,7 +222,10 @@ fn add_env_from(container: &Container, sources: &EnvSources, env: &mut Container
 
 /// Whether the name is valid: printable ASCII without `=`, as the API server requires for names in `env`.
 fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| (0x20..0x7f).contains(&byte) && byte != b'=')
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| (0x20..0x7f).contains(&byte) && byte != b'=')
 }
 
 fn config_map<'a>(sources: &'a EnvSources, name: &str) -> Option<&'a ConfigMap> {
@@ -213,10 +258,15 @@ fn from_source(
     let namespace = spec::namespace(pod);
     if let Some(reference) = &source.config_map_key_ref {
         let map = config_map(sources, &reference.name);
-        let value = map.and_then(|map| map.data.as_ref()?.get(&reference.key)).cloned();
+        let value = map
+            .and_then(|map| map.data.as_ref()?.get(&reference.key))
+            .cloned();
         let missing = match map {
             Some(_) => {
-                format!("couldn't find key {} in ConfigMap {namespace}/{}", reference.key, reference.name)
+                format!(
+                    "couldn't find key {} in ConfigMap {namespace}/{}",
+                    reference.key, reference.name
+                )
             }
             None => format!("configmap {:?} not found", reference.name),
         };
@@ -228,21 +278,29 @@ fn from_source(
         let value = value.map(|value| String::from_utf8_lossy(&value.0).into_owned());
         let missing = match secret {
             Some(_) => {
-                format!("couldn't find key {} in Secret {namespace}/{}", reference.key, reference.name)
+                format!(
+                    "couldn't find key {} in Secret {namespace}/{}",
+                    reference.key, reference.name
+                )
             }
             None => format!("secret {:?} not found", reference.name),
         };
         return optional(value, reference.optional, missing);
     }
     if let Some(reference) = &source.file_key_ref {
-        let file = sources.files.get(&(reference.volume_name.clone(), reference.path.clone()));
+        let file = sources
+            .files
+            .get(&(reference.volume_name.clone(), reference.path.clone()));
         let origin = format!("file {:?} of volume {:?}", reference.path, reference.volume_name);
         let Some(text) = file.and_then(Option::as_ref) else {
             return optional(None, reference.optional, format!("{origin} not found"));
         };
         let value = env_file::value(text, &reference.key)
             .map_err(|problem| format!("couldn't parse env file: {origin}, {problem}"))?;
-        let missing = format!("environment variable key {:?} is missing or empty in {origin}", reference.key);
+        let missing = format!(
+            "environment variable key {:?} is missing or empty in {origin}",
+            reference.key
+        );
         return optional(value, reference.optional, missing);
     }
     Err("unsupported source of an environment variable".into())
@@ -277,7 +335,10 @@ pub fn service_environment(pod: &Pod, services: &[&Service]) -> BTreeMap<String,
             _ => {}
         }
     }
-    chosen.into_iter().flat_map(|(name, service)| service_variables(name, service)).collect()
+    chosen
+        .into_iter()
+        .flat_map(|(name, service)| service_variables(name, service))
+        .collect()
 }
 
 fn cluster_ip(service: &Service) -> Option<&str> {
@@ -286,10 +347,20 @@ fn cluster_ip(service: &Service) -> Option<&str> {
 }
 
 fn service_variables(name: &str, service: &Service) -> Vec<(String, String)> {
-    let Some(ip) = cluster_ip(service) else { return Vec::new() };
-    let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+    let Some(ip) = cluster_ip(service) else {
+        return Vec::new();
+    };
+    let ports = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ports.as_deref())
+        .unwrap_or_default();
     let prefix = variable_name(name);
-    let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+    let host = if ip.contains(':') {
+        format!("[{ip}]")
+    } else {
+        ip.to_owned()
+    };
     let mut variables = vec![(format!("{prefix}_SERVICE_HOST"), ip.to_owned())];
     for (index, port) in ports.iter().enumerate() {
         let number = port.port;
@@ -297,7 +368,10 @@ fn service_variables(name: &str, service: &Service) -> Vec<(String, String)> {
             variables.push((format!("{prefix}_SERVICE_PORT"), number.to_string()));
         }
         if let Some(name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-            variables.push((format!("{prefix}_SERVICE_PORT_{}", variable_name(name)), number.to_string()));
+            variables.push((
+                format!("{prefix}_SERVICE_PORT_{}", variable_name(name)),
+                number.to_string(),
+            ));
         }
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let lower = protocol.to_lowercase();
@@ -362,9 +436,11 @@ mod tests {
         };
         let container = &spec::main_containers(&pod)[0];
         let text = match environment(&pod, container, &downward_values, &sources(), &[]) {
-            Ok(env) => {
-                env.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("\n")
-            }
+            Ok(env) => env
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect::<Vec<_>>()
+                .join("\n"),
             Err(error) => format!("error: {error}"),
         };
         assert_eq!(text, expected);
@@ -392,7 +468,10 @@ mod tests {
     #[test]
     fn errors_name_the_missing_object_or_key() {
         let reference = |kind: &str, name: &str, key: &str, optional: bool| json!({"name": "c", "env": [{"name": "X", "valueFrom": {kind: {"name": name, "key": key, "optional": optional}}}]});
-        check(reference("configMapKeyRef", "gone", "a", false), "error: configmap \"gone\" not found");
+        check(
+            reference("configMapKeyRef", "gone", "a", false),
+            "error: configmap \"gone\" not found",
+        );
         check(
             reference("configMapKeyRef", "settings", "a", false),
             "error: couldn't find key a in ConfigMap shop/settings",
@@ -415,7 +494,12 @@ mod tests {
         };
         check("env", "A", false, "X=1");
         check("gone", "A", true, "");
-        check("gone", "A", false, "error: file \"gone\" of volume \"work\" not found");
+        check(
+            "gone",
+            "A",
+            false,
+            "error: file \"gone\" of volume \"work\" not found",
+        );
         let problem = "line 2: the value must be in single quotes";
         let expected = format!("error: couldn't parse env file: file \"env\" of volume \"work\", {problem}");
         check("env", "C", true, &expected);
@@ -479,18 +563,31 @@ mod tests {
         );
 
         let large: ConfigMap = of(json!({"metadata": {}, "data": {"k": "x".repeat(1 << 20)}}));
-        let mut sources =
-            EnvSources { config_maps: [("m".into(), Some(large.clone()))].into(), ..EnvSources::default() };
+        let mut sources = EnvSources {
+            config_maps: [("m".into(), Some(large.clone()))].into(),
+            ..EnvSources::default()
+        };
         let repeated = |count| {
             let from =
                 (0..count).map(|at| json!({"prefix": format!("P{at}"), "configMapRef": {"name": "m"}}));
             let pod = pod(json!({"name": "c", "envFrom": from.collect::<Vec<_>>()}));
-            environment(&pod, &spec::main_containers(&pod)[0], &DownwardValues::default(), &sources, &[])
-                .is_ok()
+            environment(
+                &pod,
+                &spec::main_containers(&pod)[0],
+                &DownwardValues::default(),
+                &sources,
+                &[],
+            )
+            .is_ok()
         };
         assert_eq!([repeated(15), repeated(10_000)], [true, false]);
         assert_eq!(sources.check_size(), Ok(()));
-        sources.config_maps.extend((0..64).map(|at| (at.to_string(), Some(large.clone()))));
-        assert_eq!(sources.check_size(), Err("the sources of the environment exceed 64 MiB".into()));
+        sources
+            .config_maps
+            .extend((0..64).map(|at| (at.to_string(), Some(large.clone()))));
+        assert_eq!(
+            sources.check_size(),
+            Err("the sources of the environment exceed 64 MiB".into())
+        );
     }
 }

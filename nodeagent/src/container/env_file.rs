@@ -68,11 +68,16 @@ mod tests {
     #[test]
     fn the_format_of_env_files() {
         let check = |text: &str, expected: Result<Option<&str>, &str>| {
-            let expected = expected.map(|value| value.map(str::to_owned)).map_err(str::to_owned);
+            let expected = expected
+                .map(|value| value.map(str::to_owned))
+                .map_err(str::to_owned);
             assert_eq!(value(text, "K"), expected, "{text:?}");
         };
         check("K='v'", Ok(Some("v")));
-        check("# K='no'\n\n  A='1'\r\nK='a=b # c' # comment\r\n", Ok(Some("a=b # c")));
+        check(
+            "# K='no'\n\n  A='1'\r\nK='a=b # c' # comment\r\n",
+            Ok(Some("a=b # c")),
+        );
         check("A='x\nK=\nz'\nK='two\nlines'\nbroken", Ok(Some("two\nlines")));
         check("K='first'\nK='second'", Ok(Some("first")));
         check("", Ok(None));
@@ -84,7 +89,10 @@ mod tests {
         check("='v'", Err("line 1: empty variable name"));
         check("K ='v'", Err("line 1: whitespace before '=' is not allowed"));
         check("K=v", Err("line 1: the value must be in single quotes"));
-        check("A='x\ny'\nK=\"v\"", Err("line 3: the value must be in single quotes"));
+        check(
+            "A='x\ny'\nK=\"v\"",
+            Err("line 3: the value must be in single quotes"),
+        );
         check("\nK='v", Err("line 2: the single quote is not closed"));
         check("K='v'x", Err("line 1: unexpected text behind the closing quote"));
     }

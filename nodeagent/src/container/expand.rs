@@ -45,7 +45,10 @@ pub fn expand_words(
     let word = |word: &String| expand(word, left, &lookup).inspect(|word| left -= word.len());
     let words: Option<Vec<String>> = words.unwrap_or_default().iter().map(word).collect();
     words.ok_or_else(|| {
-        format!("the command exceeds {} MiB after its variables are expanded", BYTES_MAX >> 20)
+        format!(
+            "the command exceeds {} MiB after its variables are expanded",
+            BYTES_MAX >> 20
+        )
     })
 }
 
@@ -64,7 +67,10 @@ pub fn expand_path(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Resul
     if missing.is_empty() {
         return expanded.ok_or_else(|| format!("the expanded path is longer than {PATH_BYTES_MAX} bytes"));
     }
-    Err(format!("missing value for {}", missing.into_iter().collect::<Vec<_>>().join(", ")))
+    Err(format!(
+        "missing value for {}",
+        missing.into_iter().collect::<Vec<_>>().join(", ")
+    ))
 }
 
 #[cfg(test)]
@@ -83,10 +89,17 @@ mod tests {
             ("logs/$(POD)/$$(POD)", Ok("logs/web-0/$(POD)")),
             ("plain", Ok("plain")),
             ("$(EMPTY)", Err("missing value for EMPTY")),
-            ("$(NOPE)/$(POD)/$(EMPTY)/$(NOPE)", Err("missing value for EMPTY, NOPE")),
+            (
+                "$(NOPE)/$(POD)/$(EMPTY)/$(NOPE)",
+                Err("missing value for EMPTY, NOPE"),
+            ),
         ];
         for (text, expected) in cases {
-            assert_eq!(expand_path(text, lookup).as_deref().map_err(String::as_str), expected, "{text}");
+            assert_eq!(
+                expand_path(text, lookup).as_deref().map_err(String::as_str),
+                expected,
+                "{text}"
+            );
         }
     }
 
@@ -117,7 +130,11 @@ mod tests {
             ("$(A)$(A$$", "1$(A$"),
         ];
         for (text, expected) in cases {
-            assert_eq!(expand(text, BYTES_MAX, lookup).as_deref(), Some(expected), "{text}");
+            assert_eq!(
+                expand(text, BYTES_MAX, lookup).as_deref(),
+                Some(expected),
+                "{text}"
+            );
         }
     }
 
@@ -130,6 +147,9 @@ mod tests {
         assert_eq!(words("$(A)", 16), Ok(16));
         assert!(words("$(A)", 100_000).is_err() && words(&"$(A)".repeat(100_000), 1).is_err());
         assert_eq!(words(&"$(".repeat(500_000), 1), Ok(1));
-        assert_eq!(expand_path("$(A)", lookup), Err("the expanded path is longer than 4096 bytes".into()));
+        assert_eq!(
+            expand_path("$(A)", lookup),
+            Err("the expanded path is longer than 4096 bytes".into())
+        );
     }
 }

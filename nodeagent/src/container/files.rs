@@ -16,7 +16,10 @@ pub fn hostname(pod: &Pod, cluster_domain: &str) -> String {
 }
 
 fn short_hostname(pod: &Pod) -> String {
-    let given = spec::spec(pod).hostname.as_deref().filter(|name| !name.is_empty());
+    let given = spec::spec(pod)
+        .hostname
+        .as_deref()
+        .filter(|name| !name.is_empty());
     let name = overriding(pod).or(given).unwrap_or_else(|| spec::name(pod));
     // A DNS label has at most 63 bytes and may end in neither a dash nor a dot.
     let cut: String = name.chars().take(63).collect();
@@ -24,14 +27,23 @@ fn short_hostname(pod: &Pod) -> String {
 }
 
 fn overriding(pod: &Pod) -> Option<&str> {
-    spec::spec(pod).hostname_override.as_deref().filter(|name| !name.is_empty())
+    spec::spec(pod)
+        .hostname_override
+        .as_deref()
+        .filter(|name| !name.is_empty())
 }
 
 /// Returns the pod's name in the cluster's DNS. Only pods with a subdomain have one, and `hostnameOverride` hides it.
 fn fqdn(pod: &Pod, cluster_domain: &str) -> Option<String> {
-    let subdomain =
-        spec::spec(pod).subdomain.as_deref().filter(|name| !name.is_empty() && overriding(pod).is_none())?;
-    Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", short_hostname(pod), spec::namespace(pod)))
+    let subdomain = spec::spec(pod)
+        .subdomain
+        .as_deref()
+        .filter(|name| !name.is_empty() && overriding(pod).is_none())?;
+    Some(format!(
+        "{}.{subdomain}.{}.svc.{cluster_domain}",
+        short_hostname(pod),
+        spec::namespace(pod)
+    ))
 }
 
 /// Returns the pod's /etc/hosts. A pod in the node's network gets the node's file (`node_hosts`) and its own aliases.

@@ -23,8 +23,13 @@ pub fn config(
     options: &AgentOptions,
 ) -> PodSandboxConfig {
     let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
-    let mut labels: HashMap<String, String> =
-        pod.metadata.labels.clone().unwrap_or_default().into_iter().collect();
+    let mut labels: HashMap<String, String> = pod
+        .metadata
+        .labels
+        .clone()
+        .unwrap_or_default()
+        .into_iter()
+        .collect();
     labels.extend([
         (labels::POD_NAME.to_owned(), name.to_owned()),
         (labels::POD_NAMESPACE.to_owned(), namespace.to_owned()),
@@ -32,9 +37,15 @@ pub fn config(
         (NODE_LABEL.to_owned(), options.node_name.clone()),
     ]);
     // In the node's network, the runtime uses the node's host name and rejects any other.
-    let hostname =
-        if spec::host_network(pod) { String::new() } else { files::hostname(pod, &options.cluster_domain) };
-    let sysctls = spec::spec(pod).security_context.as_ref().and_then(|context| context.sysctls.clone());
+    let hostname = if spec::host_network(pod) {
+        String::new()
+    } else {
+        files::hostname(pod, &options.cluster_domain)
+    };
+    let sysctls = spec::spec(pod)
+        .security_context
+        .as_ref()
+        .and_then(|context| context.sysctls.clone());
     let [overhead, resources] = resources::sandbox_resources(pod).map(Some);
     PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
@@ -44,11 +55,20 @@ pub fn config(
             attempt,
         }),
         hostname,
-        log_directory: options.pod_log_dir(namespace, name, uid).to_string_lossy().into_owned(),
+        log_directory: options
+            .pod_log_dir(namespace, name, uid)
+            .to_string_lossy()
+            .into_owned(),
         dns_config: Some(dns),
         port_mappings: port_mappings(pod),
         labels,
-        annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
+        annotations: pod
+            .metadata
+            .annotations
+            .clone()
+            .unwrap_or_default()
+            .into_iter()
+            .collect(),
         linux: Some(LinuxPodSandboxConfig {
             cgroup_parent,
             security_context: Some(security::of_sandbox(pod, isolation)),

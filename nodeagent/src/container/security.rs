@@ -37,7 +37,13 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/devices/virtual/powercap",
 ];
 /// Paths that an unprivileged container can read but not write.
-const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const READONLY_PATHS: [&str; 5] = [
+    "/proc/bus",
+    "/proc/fs",
+    "/proc/irq",
+    "/proc/sys",
+    "/proc/sysrq-trigger",
+];
 
 /// What the node adds to the security context of a container.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +67,13 @@ fn own_context(container: &Container) -> SecurityContext {
 /// Returns which namespaces the pod's containers share with each other and with the node.
 pub fn namespaces(pod: &Pod, isolation: &PodIsolation) -> NamespaceOption {
     let pod_spec = spec::spec(pod);
-    let mode = |host: Option<bool>| if host == Some(true) { NamespaceMode::Node } else { NamespaceMode::Pod };
+    let mode = |host: Option<bool>| {
+        if host == Some(true) {
+            NamespaceMode::Node
+        } else {
+            NamespaceMode::Pod
+        }
+    };
     let pid = match (pod_spec.host_pid, pod_spec.share_process_namespace) {
         (Some(true), _) => NamespaceMode::Node,
         (_, Some(true)) => NamespaceMode::Pod,
@@ -79,10 +91,21 @@ pub fn namespaces(pod: &Pod, isolation: &PodIsolation) -> NamespaceOption {
 /// Returns the user namespace: that of the node, or one in which root has no rights on the node.
 fn users(isolation: &PodIsolation) -> UserNamespace {
     let Some(host_id) = isolation.first_user else {
-        return UserNamespace { mode: NamespaceMode::Node.into(), ..UserNamespace::default() };
+        return UserNamespace {
+            mode: NamespaceMode::Node.into(),
+            ..UserNamespace::default()
+        };
     };
-    let ids = vec![IdMapping { host_id, container_id: 0, length: IDS_PER_POD }];
-    UserNamespace { mode: NamespaceMode::Pod.into(), uids: ids.clone(), gids: ids }
+    let ids = vec![IdMapping {
+        host_id,
+        container_id: 0,
+        length: IDS_PER_POD,
+    }];
+    UserNamespace {
+        mode: NamespaceMode::Pod.into(),
+        uids: ids.clone(),
+        gids: ids,
+    }
 }
 
 /// Lets a container see the processes of the container `target`. Does nothing if it sees more than those already.
@@ -95,7 +118,11 @@ pub fn join(namespaces: &mut NamespaceOption, target: String) {
 
 /// Returns the groups that every process of the pod belongs to.
 fn supplemental_groups(context: &PodSecurityContext) -> Vec<i64> {
-    context.fs_group.into_iter().chain(context.supplemental_groups.clone().unwrap_or_default()).collect()
+    context
+        .fs_group
+        .into_iter()
+        .chain(context.supplemental_groups.clone().unwrap_or_default())
+        .collect()
 }
 
 fn groups_policy(context: &PodSecurityContext) -> SupplementalGroupsPolicy {
@@ -131,18 +158,29 @@ pub fn app_armor_profile(pod: &Pod, container: &Container) -> Option<AppArmorPro
             _ => None,
         }
     };
-    own_context(container).app_armor_profile.or_else(annotated).or_else(|| pod_context(pod).app_armor_profile)
+    own_context(container)
+        .app_armor_profile
+        .or_else(annotated)
+        .or_else(|| pod_context(pod).app_armor_profile)
 }
 
 /// Returns the profile in both forms of CRI. Runtimes before the second one know only the text.
 fn app_armor(pod: &Pod, container: &Container) -> Result<(Option<SecurityProfile>, String), String> {
-    let Some(wanted) = app_armor_profile(pod, container) else { return Ok((None, String::new())) };
+    let Some(wanted) = app_armor_profile(pod, container) else {
+        return Ok((None, String::new()));
+    };
     let (found, text) = match (wanted.type_.as_str(), wanted.localhost_profile) {
         ("RuntimeDefault", _) => (profile(ProfileType::RuntimeDefault), "runtime/default".to_owned()),
         ("Unconfined", _) => (profile(ProfileType::Unconfined), "unconfined".to_owned()),
         ("Localhost", Some(name)) => {
             let text = format!("localhost/{name}");
-            (SecurityProfile { profile_type: ProfileType::Localhost.into(), localhost_ref: name }, text)
+            (
+                SecurityProfile {
+                    profile_type: ProfileType::Localhost.into(),
+                    localhost_ref: name,
+                },
+                text,
+            )
         }
         ("Localhost", None) => return Err("missing localhost apparmor profile name".to_owned()),
         (other, _) => return Err(format!("unknown apparmor profile type: {other:?}")),
@@ -182,7 +220,10 @@ pub fn of_sandbox(pod: &Pod, isolation: &PodIsolation) -> LinuxSandboxSecurityCo
 }
 
 fn profile(profile_type: ProfileType) -> SecurityProfile {
-    SecurityProfile { profile_type: profile_type.into(), localhost_ref: String::new() }
+    SecurityProfile {
+        profile_type: profile_type.into(),
+        localhost_ref: String::new(),
+    }
 }
 
 /// Returns the security context of a container. `image` supplies the user if the pod names none.
@@ -216,7 +257,11 @@ pub fn of_container(
         namespace_options: Some(namespaces(pod, isolation)),
         selinux_options: labels.map(selinux),
         run_as_user: run_as_user.map(|value| Int64Value { value }),
-        run_as_username: if user.is_none() { image_name.clone() } else { String::new() },
+        run_as_username: if user.is_none() {
+            image_name.clone()
+        } else {
+            String::new()
+        },
         run_as_group: group
             .filter(|_| run_as_user.is_some() || !image_name.is_empty())
             .map(|value| Int64Value { value }),
@@ -227,7 +272,11 @@ pub fn of_container(
         apparmor_profile,
         no_new_privs: own.allow_privilege_escalation == Some(false),
         masked_paths: if unmasked { Vec::new() } else { masked_paths(node) },
-        readonly_paths: if unmasked { Vec::new() } else { READONLY_PATHS.map(str::to_owned).into() },
+        readonly_paths: if unmasked {
+            Vec::new()
+        } else {
+            READONLY_PATHS.map(str::to_owned).into()
+        },
         seccomp: Some(seccomp(
             own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()),
             privileged,
@@ -238,7 +287,10 @@ pub fn of_container(
 
 fn masked_paths(node: NodeSecurity<'_>) -> Vec<String> {
     let everywhere = MASKED_PATHS.map(str::to_owned);
-    everywhere.into_iter().chain(node.masked_paths.iter().cloned()).collect()
+    everywhere
+        .into_iter()
+        .chain(node.masked_paths.iter().cloned())
+        .collect()
 }
 
 fn check_non_root(
@@ -264,9 +316,10 @@ fn check_non_root(
     let name = image.map(|image| image.username.as_str()).unwrap_or_default();
     let uid = image.and_then(|image| image.uid.as_ref()).map(|uid| uid.value);
     match (uid, name) {
-        (Some(0), _) | (None, "" | "root") => {
-            Err(format!("container has runAsNonRoot and image will run as root {}", who()))
-        }
+        (Some(0), _) | (None, "" | "root") => Err(format!(
+            "container has runAsNonRoot and image will run as root {}",
+            who()
+        )),
         (Some(1..=0x7fff_ffff), _) => Ok(()),
         // A runtime that keeps 32 bits could make root of it.
         (Some(uid), _) => Err(format!(
@@ -319,14 +372,20 @@ mod tests {
 
     #[test]
     fn the_default_of_the_node_applies_to_containers_without_a_seccomp_profile() {
-        let unconfined = SeccompProfile { type_: "Unconfined".into(), localhost_profile: None };
+        let unconfined = SeccompProfile {
+            type_: "Unconfined".into(),
+            localhost_profile: None,
+        };
         for (wanted, privileged, is_default, expected) in [
             (None, false, true, ProfileType::RuntimeDefault),
             (None, false, false, ProfileType::Unconfined),
             (None, true, true, ProfileType::Unconfined),
             (Some(&unconfined), false, true, ProfileType::Unconfined),
         ] {
-            assert_eq!(seccomp(wanted, privileged, node(is_default)), Ok(profile(expected)));
+            assert_eq!(
+                seccomp(wanted, privileged, node(is_default)),
+                Ok(profile(expected))
+            );
         }
     }
 
@@ -341,11 +400,19 @@ mod tests {
     fn app_armor_profiles_reach_the_runtime_in_both_forms() {
         let profile = |kind: &str, name: Option<&str>| json!({"type": kind, "localhostProfile": name});
         let annotation = |value: &str| json!({"container.apparmor.security.beta.kubernetes.io/c": value});
-        let (own, pods) = (profile("Localhost", Some("mine")), profile("RuntimeDefault", None));
+        let (own, pods) = (
+            profile("Localhost", Some("mine")),
+            profile("RuntimeDefault", None),
+        );
         for (own, annotations, pods, expected) in [
             (&own, annotation("unconfined"), &pods, "localhost/mine"),
             (&Value::Null, annotation("unconfined"), &pods, "unconfined"),
-            (&Value::Null, annotation("localhost/x"), &Value::Null, "localhost/x"),
+            (
+                &Value::Null,
+                annotation("localhost/x"),
+                &Value::Null,
+                "localhost/x",
+            ),
             (&Value::Null, json!({}), &pods, "runtime/default"),
             (&Value::Null, json!({}), &Value::Null, ""),
         ] {
@@ -356,7 +423,10 @@ mod tests {
             let context = of(pod, &PodIsolation::default());
             assert_eq!(context.apparmor_profile, expected);
             assert_eq!(context.apparmor.is_some(), !expected.is_empty());
-            let name = context.apparmor.map(|profile| profile.localhost_ref).unwrap_or_default();
+            let name = context
+                .apparmor
+                .map(|profile| profile.localhost_ref)
+                .unwrap_or_default();
             assert_eq!(name, expected.strip_prefix("localhost/").unwrap_or_default());
         }
     }
@@ -367,26 +437,41 @@ mod tests {
             "securityContext": {"seLinuxOptions": {"type": "a"}, "supplementalGroupsPolicy": "Strict"},
             "containers": [{"name": "c", "securityContext": {"seLinuxOptions": {"type": "b", "level": "s0"}}}],
         }});
-        let isolation = PodIsolation { first_user: Some(IDS_PER_POD), ..PodIsolation::default() };
+        let isolation = PodIsolation {
+            first_user: Some(IDS_PER_POD),
+            ..PodIsolation::default()
+        };
         let context = of(pod.clone(), &isolation);
         let labels = context.selinux_options.expect("labels");
         assert_eq!((labels.r#type.as_str(), labels.level.as_str()), ("b", "s0"));
-        assert_eq!(context.supplemental_groups_policy, i32::from(SupplementalGroupsPolicy::Strict));
+        assert_eq!(
+            context.supplemental_groups_policy,
+            i32::from(SupplementalGroupsPolicy::Strict)
+        );
         let users = |context: LinuxContainerSecurityContext| {
-            context.namespace_options.and_then(|options| options.userns_options).expect("users")
+            context
+                .namespace_options
+                .and_then(|options| options.userns_options)
+                .expect("users")
         };
         let own = users(of(pod.clone(), &isolation));
         assert_eq!(
             (own.mode(), own.uids[0].host_id, &own.uids),
             (NamespaceMode::Pod, IDS_PER_POD, &own.gids)
         );
-        assert_eq!(users(of(pod, &PodIsolation::default())).mode(), NamespaceMode::Node);
+        assert_eq!(
+            users(of(pod, &PodIsolation::default())).mode(),
+            NamespaceMode::Node
+        );
     }
 
     fn with_image(security: Value, uid: Option<i64>) -> Result<LinuxContainerSecurityContext, String> {
         let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": security}]}});
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
-        let image = Image { uid: uid.map(|value| Int64Value { value }), ..Image::default() };
+        let image = Image {
+            uid: uid.map(|value| Int64Value { value }),
+            ..Image::default()
+        };
         let (container, profiles) = (&spec::main_containers(&pod)[0], node(false));
         of_container(&pod, container, Some(&image), profiles, &PodIsolation::default())
     }
@@ -407,8 +492,10 @@ mod tests {
     #[test]
     fn a_local_seccomp_profile_needs_a_name() {
         for name in [Value::Null, json!("")] {
-            let refused =
-                with_image(json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}}), None);
+            let refused = with_image(
+                json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}}),
+                None,
+            );
             assert_eq!(
                 refused,
                 Err("localhostProfile must be set if seccompProfile type is Localhost.".into())
@@ -420,7 +507,10 @@ mod tests {
     fn only_a_pause_process_that_confines_itself_out_of_reach_goes_without_a_profile() {
         let has_profile = |is_pause_confined, field: &str| {
             let pod = json_tree::json!({"spec": {"containers": [], field: true}});
-            let isolation = PodIsolation { is_pause_confined, ..PodIsolation::default() };
+            let isolation = PodIsolation {
+                is_pause_confined,
+                ..PodIsolation::default()
+            };
             let context = of_sandbox(&json_tree::from_value(pod).expect("a pod"), &isolation);
             context.seccomp == Some(profile(ProfileType::RuntimeDefault))
         };
@@ -439,7 +529,11 @@ mod tests {
                 json!({"allowPrivilegeEscalation": allowed, "capabilities": {"add": ["SYS_ADMIN"]}});
             let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": context}]}});
 
-            assert_eq!(of(pod, &PodIsolation::default()).no_new_privs, no_new_privs, "{allowed:?}");
+            assert_eq!(
+                of(pod, &PodIsolation::default()).no_new_privs,
+                no_new_privs,
+                "{allowed:?}"
+            );
         }
     }
 
@@ -447,10 +541,18 @@ mod tests {
     fn the_masked_paths_include_those_of_the_node() {
         let pod: Pod = json_tree::from_value(json!({"spec": {"containers": [{"name": "c"}]}})).unwrap();
         let counters = ["/sys/devices/system/cpu/cpu0/thermal_throttle".to_owned()];
-        let node = NodeSecurity { masked_paths: &counters, ..node(false) };
+        let node = NodeSecurity {
+            masked_paths: &counters,
+            ..node(false)
+        };
 
-        let context =
-            of_container(&pod, &spec::main_containers(&pod)[0], None, node, &PodIsolation::default());
+        let context = of_container(
+            &pod,
+            &spec::main_containers(&pod)[0],
+            None,
+            node,
+            &PodIsolation::default(),
+        );
 
         assert_eq!(context.unwrap().masked_paths[MASKED_PATHS.len()..], counters);
     }
@@ -461,9 +563,14 @@ mod tests {
         let pod: Pod = json_tree::from_value(pod).unwrap();
         let container = &spec::main_containers(&pod)[0];
 
-        let context =
-            of_container(&pod, container, Some(&Image::default()), node(false), &PodIsolation::default())
-                .unwrap();
+        let context = of_container(
+            &pod,
+            container,
+            Some(&Image::default()),
+            node(false),
+            &PodIsolation::default(),
+        )
+        .unwrap();
 
         assert_eq!(context.run_as_user, Some(Int64Value { value: 0 }));
         assert_eq!(context.run_as_group, Some(Int64Value { value: 3000 }));

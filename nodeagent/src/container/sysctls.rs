@@ -27,7 +27,10 @@ const SAFE: [(&str, bool); 12] = [
 /// Returns the name with dots as separators, as the runtime expects it. In a name with slashes as separators, a dot belongs to
 /// a part of the name, for example of a network interface, and becomes a slash.
 pub fn with_dots(name: &str) -> String {
-    if name.find(['.', '/']).is_none_or(|first| name[first..].starts_with('.')) {
+    if name
+        .find(['.', '/'])
+        .is_none_or(|first| name[first..].starts_with('.'))
+    {
         return name.to_owned();
     }
     let swap = |letter| match letter {
@@ -41,7 +44,10 @@ pub fn with_dots(name: &str) -> String {
 /// Returns the reason why the pod may not set one of its kernel parameters. `allowed` are the patterns of further ones.
 pub fn forbidden(pod: &Pod, allowed: &[String]) -> Option<String> {
     let spec = spec::spec(pod);
-    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    let sysctls = spec
+        .security_context
+        .iter()
+        .flat_map(|context| context.sysctls.iter().flatten());
     sysctls.into_iter().find_map(|sysctl| {
         let name = with_dots(&sysctl.name);
         let is_allowed = allowed.iter().any(|pattern| includes(&with_dots(pattern), &name));
@@ -74,13 +80,21 @@ mod tests {
         check("kernel/shm_rmid_forced", "hostNetwork", None);
         check("net.core.somaxconn", "hostIPC", None);
         check("kernel.sem", "hostNetwork", None);
-        check("kernel.sem", "hostIPC", Some("\"kernel.sem\" not allowed with host IPC enabled"));
+        check(
+            "kernel.sem",
+            "hostIPC",
+            Some("\"kernel.sem\" not allowed with host IPC enabled"),
+        );
         check(
             "net.core.somaxconn",
             "hostNetwork",
             Some("\"net.core.somaxconn\" not allowed with host Net enabled"),
         );
-        check("kernel.msgmax", "hostPID", Some("\"kernel.msgmax\" not allowlisted"));
+        check(
+            "kernel.msgmax",
+            "hostPID",
+            Some("\"kernel.msgmax\" not allowlisted"),
+        );
         let problem = "\"kernel.shm_rmid_forced\" not allowed with host IPC enabled";
         check("kernel/shm_rmid_forced", "hostIPC", Some(problem));
         let problem = "\"net.ipv4.tcp_rmem\" not allowed with host Net enabled";
@@ -89,8 +103,14 @@ mod tests {
 
     #[test]
     fn names_with_slashes() {
-        assert_eq!(with_dots("net/ipv4/conf/eth0.1/forwarding"), "net.ipv4.conf.eth0/1.forwarding");
-        assert_eq!(with_dots("net.ipv4.conf.eth0/1.forwarding"), "net.ipv4.conf.eth0/1.forwarding");
+        assert_eq!(
+            with_dots("net/ipv4/conf/eth0.1/forwarding"),
+            "net.ipv4.conf.eth0/1.forwarding"
+        );
+        assert_eq!(
+            with_dots("net.ipv4.conf.eth0/1.forwarding"),
+            "net.ipv4.conf.eth0/1.forwarding"
+        );
         assert_eq!(with_dots("plain"), "plain");
     }
 }

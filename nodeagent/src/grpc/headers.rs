@@ -26,8 +26,11 @@ const STATIC_ENTRIES: usize = 61;
 /// Entries that fit into the client's dynamic table of 4,096 bytes. The client never names one that it has evicted.
 const DYNAMIC_ENTRIES_MAX: usize = 128;
 /// The characters whose Huffman codes have 5, 6 and 7 bits, in the order of their codes. Paths of methods have no others.
-const SHORT_CODES: [(u32, &[u8]); 3] =
-    [(5, b"012aceiost"), (6, b" %-./3456789=A_bdfghlmnpru"), (7, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz")];
+const SHORT_CODES: [(u32, &[u8]); 3] = [
+    (5, b"012aceiost"),
+    (6, b" %-./3456789=A_bdfghlmnpru"),
+    (7, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
+];
 
 /// The client's dynamic table, newest first: the value of each `:path`, and `None` for other fields.
 #[derive(Default)]
@@ -56,7 +59,9 @@ pub(super) async fn rewrite(
                 flags = next[4];
             }
             payload = request(&table.path(&block).ok_or_else(malformed)?);
-            let length = u16::try_from(payload.len()).expect("a path is short").to_be_bytes();
+            let length = u16::try_from(payload.len())
+                .expect("a path is short")
+                .to_be_bytes();
             (head[1], head[2], head[4]) = (length[0], length[1], head[4] & END_STREAM | END_HEADERS);
         }
         server.write_all(&[&head[..], &payload].concat()).await?;
@@ -68,7 +73,10 @@ async fn frame(client: &mut (impl AsyncRead + Unpin)) -> io::Result<([u8; 9], Ve
     client.read_exact(&mut head).await?;
     let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
     if head[0] != 0 || length > BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the frame is too large"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the frame is too large",
+        ));
     }
     let mut payload = vec![0; length];
     client.read_exact(&mut payload).await?;
@@ -77,7 +85,11 @@ async fn frame(client: &mut (impl AsyncRead + Unpin)) -> io::Result<([u8; 9], Ve
 
 /// Returns the payload of a frame of headers without its padding and priority.
 fn fragment(flags: u8, mut payload: &[u8]) -> Option<&[u8]> {
-    let padding = if flags & PADDED == 0 { 0 } else { *payload.split_off_first()? };
+    let padding = if flags & PADDED == 0 {
+        0
+    } else {
+        *payload.split_off_first()?
+    };
     let start = if flags & PRIORITY == 0 { 0 } else { 5 };
     payload.get(start..payload.len().checked_sub(padding.into())?)
 }
@@ -85,7 +97,12 @@ fn fragment(flags: u8, mut payload: &[u8]) -> Option<&[u8]> {
 /// Returns the block for a call of a method. It adds nothing to the server's table.
 fn request(path: &[u8]) -> Vec<u8> {
     // The static entries for POST and http, and the name `:path`.
-    let start = [0x83, 0x86, 0x04, u8::try_from(path.len()).expect("a path is short")];
+    let start = [
+        0x83,
+        0x86,
+        0x04,
+        u8::try_from(path.len()).expect("a path is short"),
+    ];
     [&start[..], path, b"\x0f\x10\x10application/grpc"].concat()
 }
 
@@ -111,7 +128,10 @@ impl HpackTable {
         Some(path)
     }
 
-    #[expect(clippy::option_option, reason = "the outer one means malformed, as in the other functions")]
+    #[expect(
+        clippy::option_option,
+        reason = "the outer one means malformed, as in the other functions"
+    )]
     fn entry(&self, index: usize) -> Option<Option<&[u8]>> {
         match index {
             0 => None,
@@ -121,7 +141,10 @@ impl HpackTable {
         }
     }
 
-    #[expect(clippy::option_option, reason = "the outer one means malformed, as in the other functions")]
+    #[expect(
+        clippy::option_option,
+        reason = "the outer one means malformed, as in the other functions"
+    )]
     fn literal(&self, block: &mut &[u8], bits: u32) -> Option<Option<Vec<u8>>> {
         let is_path = match integer(block, bits)? {
             0 => text(block)? == b":path",
@@ -153,14 +176,24 @@ fn text(block: &mut &[u8]) -> Option<Vec<u8>> {
     let is_compressed = *block.first()? >= 0x80;
     let length = integer(block, 7)?;
     let bytes = block.split_off(..length)?;
-    let text = if is_compressed { decompress(bytes) } else { Some(bytes.to_vec()) };
-    Some(text.filter(|text| text.len() <= PATH_BYTES_MAX.into()).unwrap_or_default())
+    let text = if is_compressed {
+        decompress(bytes)
+    } else {
+        Some(bytes.to_vec())
+    };
+    Some(
+        text.filter(|text| text.len() <= PATH_BYTES_MAX.into())
+            .unwrap_or_default(),
+    )
 }
 
 /// Returns `None` for a text with a long code.
 fn decompress(bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut text, mut code, mut length) = (Vec::new(), 0, 0);
-    for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| usize::from(byte >> at & 1))) {
+    for bit in bytes
+        .iter()
+        .flat_map(|byte| (0..8).rev().map(move |at| usize::from(byte >> at & 1)))
+    {
         (code, length) = (code << 1 | bit, length + 1);
         // The codes of one length follow those of the shorter ones.
         let mut first = 0;
@@ -185,7 +218,11 @@ mod tests {
     #[test]
     fn the_path_is_found_in_each_form_and_beside_any_authority() {
         let mut table = HpackTable::default();
-        let mut path = |block: &[u8]| table.path(block).map(|path| String::from_utf8(path).expect("text"));
+        let mut path = |block: &[u8]| {
+            table
+                .path(block)
+                .map(|path| String::from_utf8(path).expect("text"))
+        };
         let found = |path: &str| Some(path.to_owned());
         // Both fields enter the table, and the next request names them by their indexes.
         assert_eq!(path(b"\x83\x44\x04/a/B\x41\x09/k/k.sock"), found("/a/B"));
@@ -195,7 +232,12 @@ mod tests {
         assert_eq!(path(b"\xbe"), found("/a/e"));
         assert_eq!(path(b"\x20\x00\x05:path\x02/c\x10\x01x\x02/d"), found("/c"));
         assert_eq!(path(b"\x04\x82\xff\xff"), found("/"));
-        for malformed in [&b"\x80"[..], b"\xfe", b"\x04\x05/a", b"\x04\x7f\xff\xff\xff\xff\xff"] {
+        for malformed in [
+            &b"\x80"[..],
+            b"\xfe",
+            b"\x04\x05/a",
+            b"\x04\x7f\xff\xff\xff\xff\xff",
+        ] {
             assert_eq!(path(malformed), None, "{malformed:?}");
         }
     }
@@ -203,14 +245,39 @@ mod tests {
     #[tokio::test]
     async fn padding_priority_and_continuations_are_removed() {
         let frame = |kind, flags, payload: &[u8]| {
-            [&[0, 0, u8::try_from(payload.len()).expect("short"), kind, flags, 0, 0, 0, 1], payload].concat()
+            [
+                &[
+                    0,
+                    0,
+                    u8::try_from(payload.len()).expect("short"),
+                    kind,
+                    flags,
+                    0,
+                    0,
+                    0,
+                    1,
+                ],
+                payload,
+            ]
+            .concat()
         };
         let (preface, data) = (vec![b'P'; PREFACE_BYTES], frame(0, END_STREAM, b"data"));
         let first = frame(HEADERS, PADDED | PRIORITY, b"\x02\0\0\0\0\0\x04\x04/a\0\0");
-        let sent = [preface.clone(), first, frame(CONTINUATION, END_HEADERS, b"/B"), data.clone()].concat();
+        let sent = [
+            preface.clone(),
+            first,
+            frame(CONTINUATION, END_HEADERS, b"/B"),
+            data.clone(),
+        ]
+        .concat();
         let mut passed = Vec::new();
-        let end = rewrite(&sent[..], &mut passed).await.expect_err("the connection ends");
+        let end = rewrite(&sent[..], &mut passed)
+            .await
+            .expect_err("the connection ends");
         assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
-        assert_eq!(passed, [preface, frame(HEADERS, END_HEADERS, &request(b"/a/B")), data].concat());
+        assert_eq!(
+            passed,
+            [preface, frame(HEADERS, END_HEADERS, &request(b"/a/B")), data].concat()
+        );
     }
 }

@@ -35,7 +35,10 @@ pub(crate) async fn serve(stream: UnixStream, methods: UnaryService) {
         ended = connection => ended.map_err(io::Error::other),
         ended = headers::rewrite(from_client, to_server) => ended,
     };
-    if let Some(error) = ended.err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
+    if let Some(error) = ended
+        .err()
+        .filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
+    {
         tracing::debug!(%error, "a gRPC connection has failed");
     }
 }
@@ -84,11 +87,19 @@ mod tests {
         let channel = unix(path);
         let call = |method, request| unary(channel.clone(), method, request, Duration::from_secs(100));
         for _ in 0..2 {
-            assert_eq!(call("/v1.Test/Repeat", vec![7; 3]).await.expect("a response").len(), 3 << 20);
+            assert_eq!(
+                call("/v1.Test/Repeat", vec![7; 3])
+                    .await
+                    .expect("a response")
+                    .len(),
+                3 << 20
+            );
             let refused = call("/v1.Test/Other", Vec::new()).await.expect_err("unknown");
             assert_eq!(refused.message(), "unknown method /v1.Test/Other");
         }
-        let refused = call("/v1.Test/Repeat", vec![0; REQUEST_BYTES_MAX + 1]).await.expect_err("too large");
+        let refused = call("/v1.Test/Repeat", vec![0; REQUEST_BYTES_MAX + 1])
+            .await
+            .expect_err("too large");
         assert_eq!(refused.code(), tonic::Code::OutOfRange);
     }
 }

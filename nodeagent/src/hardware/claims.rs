@@ -93,13 +93,21 @@ impl ClaimRecord {
     async fn driver(&self, shared: &AgentContext) -> Result<(PluginSocket, [&'static str; 2]), String> {
         let plugin = shared.plugins.find(CLAIMS, &self.driver).await;
         let plugin = plugin.ok_or_else(|| format!("DRA driver {} is not registered", self.driver))?;
-        let is_current = plugin.identity.versions.iter().any(|version| version == "v1.DRAPlugin");
+        let is_current = plugin
+            .identity
+            .versions
+            .iter()
+            .any(|version| version == "v1.DRAPlugin");
         Ok((plugin.socket, if is_current { V1 } else { V1_BETA }))
     }
 
     /// The health of the devices for a request, by their first name for the runtime.
     fn health(&self, names: &[DeviceName], request: &str, health: &DeviceHealthCache) -> Vec<ResourceHealth> {
-        let devices = self.devices.iter().zip(names).filter(|((requests, _), _)| serves(requests, request));
+        let devices = self
+            .devices
+            .iter()
+            .zip(names)
+            .filter(|((requests, _), _)| serves(requests, request));
         let describe = |((_, cdi), name): (&(Vec<String>, Vec<String>), &DeviceName)| {
             let (health, message) = health.of(&self.driver, name);
             ResourceHealth {
@@ -129,7 +137,10 @@ impl ClaimRecord {
     fn check(&self, error: Option<&str>) -> Result<(), String> {
         match error.unwrap_or("the answer does not mention it") {
             "" => Ok(()),
-            why => Err(format!("DRA driver {} failed for ResourceClaim {}: {why}", self.driver, self.name)),
+            why => Err(format!(
+                "DRA driver {} failed for ResourceClaim {}: {why}",
+                self.driver, self.name
+            )),
         }
     }
 }
@@ -143,16 +154,29 @@ pub fn has_any(pod: &Pod) -> bool {
 fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
     let mut all = Vec::new();
     for claim in spec::spec(pod).resource_claims.iter().flatten() {
-        let mut created =
-            pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-        let name = match (&claim.resource_claim_name, created.find(|status| status.name == claim.name)) {
+        let mut created = pod
+            .status
+            .iter()
+            .flat_map(|status| status.resource_claim_statuses.iter().flatten());
+        let name = match (
+            &claim.resource_claim_name,
+            created.find(|status| status.name == claim.name),
+        ) {
             (Some(name), _) => Some(name),
             (None, Some(status)) => status.resource_claim_name.as_ref(),
-            (None, None) => return Err(format!("the ResourceClaim for {:?} is not created yet", claim.name)),
+            (None, None) => {
+                return Err(format!(
+                    "the ResourceClaim for {:?} is not created yet",
+                    claim.name
+                ));
+            }
         };
         all.extend(name.map(|name| (claim.name.as_str(), name.as_str())));
     }
-    let extended = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
+    let extended = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.extended_resource_claim_status);
     all.extend(extended.map(|claim| ("", claim.resource_claim_name.as_str())));
     Ok(all)
 }
@@ -161,8 +185,14 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
 pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
     let (namespace, pod_uid) = (spec::namespace(pod), spec::uid(pod));
     for (_, name) in names(pod)? {
-        let claim = shared.objects.required(&ResourceType::of::<ResourceClaim>(), namespace, name).await?;
-        if !list_at(&claim, "status.reservedFor").iter().any(|user| user["uid"] == pod_uid) {
+        let claim = shared
+            .objects
+            .required(&ResourceType::of::<ResourceClaim>(), namespace, name)
+            .await?;
+        if !list_at(&claim, "status.reservedFor")
+            .iter()
+            .any(|user| user["uid"] == pod_uid)
+        {
             return Err(format!("the ResourceClaim {name} is not reserved for this pod"));
         }
         let uid = str_at(&claim, "metadata.uid");
@@ -172,7 +202,9 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
             .collect();
         let guard = shared.locks.lock(uid).await;
         let known = shared.state.all::<ClaimRecord>("")?;
-        known.iter().try_for_each(|(_, record)| record.check_replaced(namespace, name, uid))?;
+        known
+            .iter()
+            .try_for_each(|(_, record)| record.check_replaced(namespace, name, uid))?;
         for driver in drivers {
             let key = format!("{pod_uid}/{name}/{driver}");
             let mut record = ClaimRecord {
@@ -188,14 +220,18 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
                 shared.state.put(&key, Some(&record)).await?;
             }
             let request = record.request();
-            let preparing =
-                async move { socket.call::<NodePrepareResourcesResponse>(method, &request).await };
+            let preparing = async move {
+                socket
+                    .call::<NodePrepareResourcesResponse>(method, &request)
+                    .await
+            };
             let outcome = guard.run_to_end(preparing).await?.claims.remove(uid);
             record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
             let devices = outcome.unwrap_or_default().devices.into_iter();
             let mut names = NamesRecord::default();
-            (record.devices, names.0) =
-                devices.map(|device| ((device.requests, device.cdi), (device.pool, device.name))).unzip();
+            (record.devices, names.0) = devices
+                .map(|device| ((device.requests, device.cdi), (device.pool, device.name)))
+                .unzip();
             shared.state.put(&key, Some(&names)).await?;
             shared.state.put(&key, Some(&record)).await?;
         }
@@ -215,8 +251,10 @@ pub(super) struct UsedDevice {
 /// The names for the runtime of the prepared devices that a container uses.
 pub fn devices(shared: &AgentContext, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
     names(pod)?;
-    let all: BTreeSet<String> =
-        used_by(shared, pod, container)?.into_iter().flat_map(|used| used.cdi).collect();
+    let all: BTreeSet<String> = used_by(shared, pod, container)?
+        .into_iter()
+        .flat_map(|used| used.cdi)
+        .collect();
     Ok(all.into_iter().map(|name| CdiDevice { name }).collect())
 }
 
@@ -226,9 +264,13 @@ pub(super) fn used_by(
     pod: &Pod,
     container: &Container,
 ) -> Result<Vec<UsedDevice>, String> {
-    let own = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
-    let mut wanted: Vec<(&str, &str)> =
-        own.map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default())).collect();
+    let own = container
+        .resources
+        .iter()
+        .flat_map(|resources| resources.claims.iter().flatten());
+    let mut wanted: Vec<(&str, &str)> = own
+        .map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default()))
+        .collect();
     let extended = pod
         .status
         .iter()
@@ -241,11 +283,19 @@ pub(super) fn used_by(
     );
     let mut all = Vec::new();
     for (in_pod, claim) in names(pod).unwrap_or_default() {
-        for (key, record) in shared.state.all::<ClaimRecord>(&format!("{}/{claim}/", spec::uid(pod)))? {
+        for (key, record) in shared
+            .state
+            .all::<ClaimRecord>(&format!("{}/{claim}/", spec::uid(pod)))?
+        {
             let NamesRecord(names) = shared.state.get(&key)?.unwrap_or_default();
-            let names = names.into_iter().chain(std::iter::repeat_with(DeviceName::default));
+            let names = names
+                .into_iter()
+                .chain(std::iter::repeat_with(DeviceName::default));
             for ((requests, cdi), name) in record.devices.into_iter().zip(names) {
-                if wanted.iter().any(|(named, request)| *named == in_pod && serves(&requests, request)) {
+                if wanted
+                    .iter()
+                    .any(|(named, request)| *named == in_pod && serves(&requests, request))
+                {
                     all.push(UsedDevice {
                         claim: claim.to_owned(),
                         driver: record.driver.clone(),
@@ -269,11 +319,19 @@ fn serves(requests: &[String], request: &str) -> bool {
 /// The health of the prepared devices, for each claim that a container names.
 pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
     let (names, mut all) = (names(pod).unwrap_or_default(), Vec::new());
-    for claim in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
-        let Some((_, name)) = names.iter().find(|(in_pod, _)| *in_pod == claim.name) else { continue };
+    for claim in container
+        .resources
+        .iter()
+        .flat_map(|resources| resources.claims.iter().flatten())
+    {
+        let Some((_, name)) = names.iter().find(|(in_pod, _)| *in_pod == claim.name) else {
+            continue;
+        };
         let request = claim.request.as_deref().unwrap_or_default();
-        let records =
-            shared.state.all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod))).unwrap_or_default();
+        let records = shared
+            .state
+            .all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))
+            .unwrap_or_default();
         let mut devices = Vec::new();
         for (key, record) in records {
             let NamesRecord(names) = shared.state.get(&key).ok().flatten().unwrap_or_default();
@@ -283,8 +341,15 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
         let mut seen = BTreeSet::new();
         devices.retain(|device| seen.insert(device.resource_id.clone()));
         if !devices.is_empty() {
-            let name = format!("claim:{}{}{request}", claim.name, if request.is_empty() { "" } else { "/" });
-            all.push(ResourceStatus { name, resources: Some(devices) });
+            let name = format!(
+                "claim:{}{}{request}",
+                claim.name,
+                if request.is_empty() { "" } else { "/" }
+            );
+            all.push(ResourceStatus {
+                name,
+                resources: Some(devices),
+            });
         }
     }
     all
@@ -303,10 +368,20 @@ pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String>
 async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> Result<(), String> {
     let _guard = shared.locks.lock(&record.uid).await;
     let all = shared.state.all::<ClaimRecord>("")?;
-    if all.iter().filter(|(_, other)| other.uid == record.uid && other.driver == record.driver).count() == 1 {
+    if all
+        .iter()
+        .filter(|(_, other)| other.uid == record.uid && other.driver == record.driver)
+        .count()
+        == 1
+    {
         let (socket, [_, method]) = record.driver(shared).await?;
         let answer: Unprepared = socket.call(method, &record.request()).await?;
-        record.check(answer.claims.get(&record.uid).map(|outcome| outcome.error.as_str()))?;
+        record.check(
+            answer
+                .claims
+                .get(&record.uid)
+                .map(|outcome| outcome.error.as_str()),
+        )?;
     }
     shared.state.put::<NamesRecord>(key, None).await?;
     shared.state.put::<ClaimRecord>(key, None).await?;
@@ -337,10 +412,15 @@ mod tests {
 
     #[test]
     fn a_container_sees_the_health_of_the_devices_of_its_request() {
-        let names = [("p".to_owned(), "d0".to_owned()), ("p".to_owned(), "d1".to_owned())];
+        let names = [
+            ("p".to_owned(), "d0".to_owned()),
+            ("p".to_owned(), "d1".to_owned()),
+        ];
         let health = DeviceHealthCache::default();
         let reports = [(names[0].clone(), ("Unhealthy", "hot".to_owned()))].into();
-        health.reports.send_replace([(("x.io".to_owned(), 0), reports)].into());
+        health
+            .reports
+            .send_replace([(("x.io".to_owned(), 0), reports)].into());
         let record = record();
         let first = json!({ "resourceID": "x.io/gpu=0", "health": "Unhealthy", "message": "hot" });
         let second = json!({ "resourceID": "x.io/p/d1", "health": "Unknown" });

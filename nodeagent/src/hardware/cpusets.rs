@@ -25,8 +25,14 @@ pub fn confine(
 ) -> Result<(), String> {
     let own = shared.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
     let list = |resource: &str| {
-        let shares = own.0.iter().filter(|share| share.container == container && share.resource == resource);
-        shares.flat_map(|share| share.units.keys().cloned()).collect::<Vec<_>>().join(",")
+        let shares = own
+            .0
+            .iter()
+            .filter(|share| share.container == container && share.resource == resource);
+        shares
+            .flat_map(|share| share.units.keys().cloned())
+            .collect::<Vec<_>>()
+            .join(",")
     };
     (limits.cpuset_cpus, limits.cpuset_mems) = (list(CPU), list(MEMORY));
     if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
@@ -50,15 +56,27 @@ pub async fn run(shared: &AgentContext) {
     let mut applied = BTreeMap::new();
     loop {
         let before = std::mem::take(&mut applied);
-        let inventory =
-            shared.runtime.inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone())).await;
+        let inventory = shared
+            .runtime
+            .inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
+            .await;
         for container in inventory.unwrap_or_default().containers {
             let label = |name: &str| container.labels.get(name).map_or("", String::as_str);
             // The runtime keeps the limits that are zero here.
             let mut limits = LinuxContainerResources::default();
-            if confine(shared, label(labels::POD_UID), label(labels::CONTAINER_NAME), &mut limits).is_ok()
+            if confine(
+                shared,
+                label(labels::POD_UID),
+                label(labels::CONTAINER_NAME),
+                &mut limits,
+            )
+            .is_ok()
                 && (before.get(&container.id) == Some(&limits.cpuset_cpus)
-                    || shared.runtime.resize_container(container.id.clone(), limits.clone()).await.is_ok())
+                    || shared
+                        .runtime
+                        .resize_container(container.id.clone(), limits.clone())
+                        .await
+                        .is_ok())
             {
                 applied.insert(container.id, limits.cpuset_cpus);
             }

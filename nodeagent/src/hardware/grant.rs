@@ -95,11 +95,17 @@ fn is_device(resource: &str) -> bool {
 fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
     let settings = &shared.options.kubelet;
     let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && spec::spec(pod).resources.is_none();
-    let claimed = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    let claimed = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.extended_resource_claim_status.as_ref());
     let is_claimed = |name: &str| {
         claimed.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name))
     };
-    let limits = container.resources.iter().flat_map(|own| own.limits.iter().flatten());
+    let limits = container
+        .resources
+        .iter()
+        .flat_map(|own| own.limits.iter().flatten());
     let whole = limits.filter_map(|(name, amount)| {
         let is_managed = match name.as_str() {
             CPU => is_guaranteed && settings.cpu_manager_policy == CpuPolicy::Static,
@@ -119,14 +125,24 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         .map(|(role, one)| (role == ContainerType::Init, &one.name, demand(shared, pod, one)))
         .collect();
     let total = |name: &String| {
-        peak(demands.iter().map(|(is_brief, _, demand)| (*is_brief, demand.get(name).copied().unwrap_or(0))))
+        peak(
+            demands
+                .iter()
+                .map(|(is_brief, _, demand)| (*is_brief, demand.get(name).copied().unwrap_or(0))),
+        )
     };
     let total: HardwareDemand = demands
         .iter()
         .flat_map(|(_, _, demand)| demand.keys())
         .map(|name| (name.clone(), total(name)))
         .collect();
-    if total.is_empty() || shared.state.get::<PodHardware>(spec::uid(pod)).map_err(String::from)?.is_some() {
+    if total.is_empty()
+        || shared
+            .state
+            .get::<PodHardware>(spec::uid(pod))
+            .map_err(String::from)?
+            .is_some()
+    {
         return Ok(());
     }
     let _guard = shared.locks.lock(PodHardware::KIND).await;
@@ -143,13 +159,22 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         TopologyScope::Container => None,
     };
     for (is_brief, container, demand) in &demands {
-        let near = of_pod.clone().map_or_else(|| plan::locate(demand, &supply, &all, policy), Ok)?;
+        let near = of_pod
+            .clone()
+            .map_or_else(|| plan::locate(demand, &supply, &all, policy), Ok)?;
         for (resource, amount) in demand {
             let units = supply.get_mut(resource).expect("read above");
             // Without a policy, the plugin chooses from all its devices.
-            let nodes = if is_device(resource) && policy == TopologyPolicy::None { &all } else { &near };
+            let nodes = if is_device(resource) && policy == TopologyPolicy::None {
+                &all
+            } else {
+                &near
+            };
             let share = share(shared, resource, units, (*amount, nodes)).await?;
-            for unit in units.iter_mut().filter(|unit| *is_brief && share.units.contains_key(&unit.id)) {
+            for unit in units
+                .iter_mut()
+                .filter(|unit| *is_brief && share.units.contains_key(&unit.id))
+            {
                 (unit.free, unit.is_reusable) = (unit.free + share.units[&unit.id], true);
             }
             grant.0.push(ContainerAssignment {
@@ -159,7 +184,11 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
             });
         }
     }
-    shared.state.put(spec::uid(pod), Some(&grant)).await.map_err(String::from)?;
+    shared
+        .state
+        .put(spec::uid(pod), Some(&grant))
+        .await
+        .map_err(String::from)?;
     shared.cpus_changed.notify_one();
     Ok(())
 }
@@ -213,7 +242,8 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
                 .filter_map(|node| u32::try_from(node.value).ok());
             all.push(unit(
                 device.id.clone(),
-                numa.filter(|node| facts.machine.memory.contains_key(node)).collect(),
+                numa.filter(|node| facts.machine.memory.contains_key(node))
+                    .collect(),
                 1,
                 0,
             ));
@@ -228,11 +258,17 @@ async fn share(
     units: &mut [HardwareUnit],
     (amount, nodes): (u64, &NumaNodeSet),
 ) -> Result<ContainerAssignment, String> {
-    let offer = if is_device(resource) { Some(shared.devices.offer(resource).await?) } else { None };
+    let offer = if is_device(resource) {
+        Some(shared.devices.offer(resource).await?)
+    } else {
+        None
+    };
     let mut preferred = Vec::new();
     if let Some(offer) = offer.as_ref().filter(|offer| offer.wishes.has_preferences) {
-        let free: Vec<&HardwareUnit> =
-            units.iter().filter(|unit| unit.free > 0 && unit.is_in(nodes)).collect();
+        let free: Vec<&HardwareUnit> = units
+            .iter()
+            .filter(|unit| unit.free > 0 && unit.is_in(nodes))
+            .collect();
         let choice = choices::Choice {
             available: free.iter().map(|unit| unit.id.clone()).collect(),
             required: free
@@ -245,14 +281,26 @@ async fn share(
         };
         let mut chosen: Chosen = offer
             .socket
-            .call("/v1beta1.DevicePlugin/GetPreferredAllocation", &Choices { containers: vec![choice] })
+            .call(
+                "/v1beta1.DevicePlugin/GetPreferredAllocation",
+                &Choices {
+                    containers: vec![choice],
+                },
+            )
             .await?;
         preferred = chosen.containers.pop().unwrap_or_default().ids;
     }
     let (units, mut edits) = (plan::take(units, amount, nodes, &preferred), Edits::default());
     if let Some(offer) = &offer {
-        let chosen = Chosen { containers: vec![Ids { ids: units.keys().cloned().collect() }] };
-        edits = offer.socket.call("/v1beta1.DevicePlugin/Allocate", &chosen).await?;
+        let chosen = Chosen {
+            containers: vec![Ids {
+                ids: units.keys().cloned().collect(),
+            }],
+        };
+        edits = offer
+            .socket
+            .call("/v1beta1.DevicePlugin/Allocate", &chosen)
+            .await?;
     }
     let prepares_starts = offer.is_some_and(|offer| offer.wishes.prepares_starts);
     Ok(ContainerAssignment {
@@ -278,15 +326,26 @@ pub async fn apply(
         if share.prepares_starts {
             let (offer, ids) = (
                 shared.devices.offer(&share.resource).await?,
-                Ids { ids: share.units.into_keys().collect() },
+                Ids {
+                    ids: share.units.into_keys().collect(),
+                },
             );
-            offer.socket.call::<()>("/v1beta1.DevicePlugin/PreStartContainer", &ids).await?;
+            offer
+                .socket
+                .call::<()>("/v1beta1.DevicePlugin/PreStartContainer", &ids)
+                .await?;
         }
-        for edit in Edits::decode(&share.edits[..]).map_err(|error| error.to_string())?.containers {
+        for edit in Edits::decode(&share.edits[..])
+            .map_err(|error| error.to_string())?
+            .containers
+        {
             // The container's own variables come later and take precedence.
             config.envs.splice(
                 ..0,
-                edit.variables.into_iter().map(|(key, value)| KeyValue { key, value: value.into_bytes() }),
+                edit.variables.into_iter().map(|(key, value)| KeyValue {
+                    key,
+                    value: value.into_bytes(),
+                }),
             );
             for mount in edit.mounts {
                 config.mounts.push(Mount {
@@ -304,7 +363,9 @@ pub async fn apply(
                 });
             }
             config.annotations.extend(edit.annotations);
-            config.cdi_devices.extend(edit.cdi.into_iter().map(|device| CdiDevice { name: device.name }));
+            config
+                .cdi_devices
+                .extend(edit.cdi.into_iter().map(|device| CdiDevice { name: device.name }));
         }
     }
     Ok(())

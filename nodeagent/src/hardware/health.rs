@@ -19,22 +19,34 @@ type PluginsByResource = BTreeMap<String, Option<DevicePlugin>>;
 
 /// The reports of drivers and device plugins. `None` for a pod that requests no devices.
 pub struct DeviceHealthWatch(
-    Option<(watch::Receiver<DeviceHealthReports>, watch::Receiver<PluginsByResource>)>,
+    Option<(
+        watch::Receiver<DeviceHealthReports>,
+        watch::Receiver<PluginsByResource>,
+    )>,
 );
 
 impl DeviceHealthWatch {
     pub fn new(shared: &AgentContext, pod: &Pod) -> DeviceHealthWatch {
-        let mut resources = spec::main_containers(pod).iter().flat_map(|container| &container.resources);
+        let mut resources = spec::main_containers(pod)
+            .iter()
+            .flat_map(|container| &container.resources);
         let has_devices = resources.any(|own| {
             own.claims.is_some() || own.limits.iter().flatten().any(|(name, _)| name.contains('/'))
         });
-        let subscribe = || (shared.plugins.health().reports.subscribe(), shared.devices.offers.subscribe());
+        let subscribe = || {
+            (
+                shared.plugins.health().reports.subscribe(),
+                shared.devices.offers.subscribe(),
+            )
+        };
         DeviceHealthWatch(has_devices.then(subscribe))
     }
 
     /// Returns when the health of a device may have changed.
     pub async fn changed(&mut self) {
-        let Some((drivers, plugins)) = &mut self.0 else { return std::future::pending().await };
+        let Some((drivers, plugins)) = &mut self.0 else {
+            return std::future::pending().await;
+        };
         tokio::select! {
             Ok(()) = drivers.changed() => {}
             Ok(()) = plugins.changed() => {}
@@ -45,9 +57,16 @@ impl DeviceHealthWatch {
     /// Sets the health in the statuses of the main containers.
     pub fn report(&self, shared: &AgentContext, pod: &Pod, status: &mut PodStatus) {
         let Some((_, plugins)) = &self.0 else { return };
-        let PodHardware(shares) = shared.state.get(spec::uid(pod)).ok().flatten().unwrap_or_default();
+        let PodHardware(shares) = shared
+            .state
+            .get(spec::uid(pod))
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         for status in status.container_statuses.iter_mut().flatten() {
-            let Some(container) = spec::main_containers(pod).iter().find(|one| one.name == status.name)
+            let Some(container) = spec::main_containers(pod)
+                .iter()
+                .find(|one| one.name == status.name)
             else {
                 continue;
             };
@@ -70,9 +89,16 @@ fn of_plugin(share: &ContainerAssignment, stock: Option<&Stock>) -> ResourceStat
             Some(_) => "Unhealthy",
             None => "Unknown",
         };
-        ResourceHealth { resource_id: id.clone(), health: Some(health.to_owned()), message: None }
+        ResourceHealth {
+            resource_id: id.clone(),
+            health: Some(health.to_owned()),
+            message: None,
+        }
     });
-    ResourceStatus { name: share.resource.clone(), resources: Some(resources.collect()) }
+    ResourceStatus {
+        name: share.resource.clone(),
+        resources: Some(resources.collect()),
+    }
 }
 
 #[cfg(test)]
@@ -88,11 +114,21 @@ mod tests {
             "container": "c", "resource": "x.io/gpu", "units": { "a": 1, "b": 1, "c": 1 },
             "is_brief": false, "edits": [], "prepares_starts": false,
         });
-        let item = |id: &str, health: &str| Item { id: id.into(), health: health.into(), place: None };
-        let stock = Stock { devices: vec![item("a", "Healthy"), item("b", "broken")] };
+        let item = |id: &str, health: &str| Item {
+            id: id.into(),
+            health: health.into(),
+            place: None,
+        };
+        let stock = Stock {
+            devices: vec![item("a", "Healthy"), item("b", "broken")],
+        };
         let status = of_plugin(&json_tree::from_value(share).unwrap(), Some(&stock));
-        let healths: Vec<String> =
-            status.resources.into_iter().flatten().filter_map(|one| one.health).collect();
+        let healths: Vec<String> = status
+            .resources
+            .into_iter()
+            .flatten()
+            .filter_map(|one| one.health)
+            .collect();
         assert_eq!(healths, ["Healthy", "Unhealthy", "Unknown"]);
     }
 }

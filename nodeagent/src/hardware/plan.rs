@@ -52,7 +52,11 @@ pub(super) fn locate(
 ) -> Result<NumaNodeSet, HardwareShortage> {
     let lacking = |nodes: &NumaNodeSet, amount: fn(&HardwareUnit) -> u64| {
         let has = |resource: &String| {
-            supply[resource].iter().filter(|unit| unit.is_in(nodes)).map(amount).sum::<u64>()
+            supply[resource]
+                .iter()
+                .filter(|unit| unit.is_in(nodes))
+                .map(amount)
+                .sum::<u64>()
         };
         demand
             .iter()
@@ -63,14 +67,22 @@ pub(super) fn locate(
         return Err(HardwareShortage::Of(resource));
     }
     let sets = combinations(all);
-    let fewest = |amount| sets.iter().find(|nodes| lacking(nodes, amount).is_none()).unwrap_or(all);
+    let fewest = |amount| {
+        sets.iter()
+            .find(|nodes| lacking(nodes, amount).is_none())
+            .unwrap_or(all)
+    };
     let found = fewest(|unit| unit.free);
     let allowed = match policy {
         TopologyPolicy::None | TopologyPolicy::BestEffort => all.len(),
         TopologyPolicy::Restricted => fewest(|unit| unit.size).len(),
         TopologyPolicy::SingleNumaNode => 1,
     };
-    if found.len() <= allowed { Ok(found.clone()) } else { Err(HardwareShortage::Locality) }
+    if found.len() <= allowed {
+        Ok(found.clone())
+    } else {
+        Err(HardwareShortage::Locality)
+    }
 }
 
 /// Sets of nodes, the smaller ones first.
@@ -81,7 +93,11 @@ fn combinations(all: &NumaNodeSet) -> Vec<NumaNodeSet> {
     let mut masks: Vec<u32> = (1..1 << all.len()).collect();
     masks.sort_unstable_by_key(|mask| (mask.count_ones(), *mask));
     let nodes = |mask: u32| {
-        all.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1).map(|(_, node)| *node).collect()
+        all.iter()
+            .enumerate()
+            .filter(|(at, _)| mask >> at & 1 == 1)
+            .map(|(_, node)| *node)
+            .collect()
     };
     masks.into_iter().map(nodes).collect()
 }
@@ -106,10 +122,17 @@ pub(super) fn take(
                 .core
                 .map(|core| cores[&core])
                 .is_some_and(|(size, free)| (free == size) != (wanted >= size));
-            (!unit.is_reusable, !preferred.contains(&unit.id), unit.core != begun, splits)
+            (
+                !unit.is_reusable,
+                !preferred.contains(&unit.id),
+                unit.core != begun,
+                splits,
+            )
         };
-        let Some(unit) =
-            units.iter_mut().filter(|unit| unit.free > 0 && unit.is_in(nodes)).min_by_key(|unit| cost(unit))
+        let Some(unit) = units
+            .iter_mut()
+            .filter(|unit| unit.free > 0 && unit.is_in(nodes))
+            .min_by_key(|unit| cost(unit))
         else {
             break;
         };
@@ -141,15 +164,21 @@ mod tests {
             is_reusable: false,
         };
         let mut cpus: Vec<HardwareUnit> = (0..).zip(cpus.replace(' ', "").chars()).map(unit).collect();
-        let supply =
-            HardwareSupply::from([(CPU.to_owned(), cpus.clone()), ("gpu".to_owned(), vec![unit((4, '.'))])]);
+        let supply = HardwareSupply::from([
+            (CPU.to_owned(), cpus.clone()),
+            ("gpu".to_owned(), vec![unit((4, '.'))]),
+        ]);
         let nodes = locate(
             &[(CPU.to_owned(), count), ("gpu".to_owned(), gpus)].into(),
             &supply,
             &[0, 1].into(),
             policy,
         );
-        let taken = nodes.map(|nodes| take(&mut cpus, count, &nodes, &[]).into_keys().collect::<String>());
+        let taken = nodes.map(|nodes| {
+            take(&mut cpus, count, &nodes, &[])
+                .into_keys()
+                .collect::<String>()
+        });
         assert_eq!(taken, expected.map(str::to_owned));
     }
 
@@ -158,15 +187,30 @@ mod tests {
         check("x... ....", (2, 0), TopologyPolicy::None, Ok("23"));
         check("..x. ....", (1, 0), TopologyPolicy::None, Ok("3"));
         check("x... ....", (4, 0), TopologyPolicy::None, Ok("4567"));
-        check("x... ....", (8, 0), TopologyPolicy::None, Err(HardwareShortage::Of(CPU.to_owned())));
+        check(
+            "x... ....",
+            (8, 0),
+            TopologyPolicy::None,
+            Err(HardwareShortage::Of(CPU.to_owned())),
+        );
     }
 
     #[test]
     fn the_policy_says_how_far_apart_resources_may_be() {
         check(".... ....", (2, 1), TopologyPolicy::SingleNumaNode, Ok("45"));
         check(".... xxxx", (2, 1), TopologyPolicy::BestEffort, Ok("01"));
-        check(".... xxxx", (2, 1), TopologyPolicy::Restricted, Err(HardwareShortage::Locality));
+        check(
+            ".... xxxx",
+            (2, 1),
+            TopologyPolicy::Restricted,
+            Err(HardwareShortage::Locality),
+        );
         check(".... ....", (6, 0), TopologyPolicy::Restricted, Ok("012345"));
-        check(".... ....", (6, 0), TopologyPolicy::SingleNumaNode, Err(HardwareShortage::Locality));
+        check(
+            ".... ....",
+            (6, 0),
+            TopologyPolicy::SingleNumaNode,
+            Err(HardwareShortage::Locality),
+        );
     }
 }

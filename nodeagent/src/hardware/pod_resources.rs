@@ -92,7 +92,10 @@ async fn call(
         _ => return Err(server::unknown(&method)),
     };
     let described: Result<_, String> = selected.iter().map(|pod| of_pod(&shared, pod)).collect();
-    Ok(ListPodResourcesResponse { pods: described.map_err(Status::internal)? }.encode_to_vec())
+    Ok(ListPodResourcesResponse {
+        pods: described.map_err(Status::internal)?,
+    }
+    .encode_to_vec())
 }
 
 /// Init containers are left out, because later containers may have their hardware.
@@ -114,7 +117,10 @@ fn of_container(
     container: &Container,
     grant: &PodHardware,
 ) -> Result<ContainerResources, String> {
-    let mut own = ContainerResources { name: container.name.clone(), ..ContainerResources::default() };
+    let mut own = ContainerResources {
+        name: container.name.clone(),
+        ..ContainerResources::default()
+    };
     let offers = shared.devices.offers.borrow();
     for share in grant.0.iter().filter(|share| share.container == container.name) {
         let numbers = share.units.keys().filter_map(|id| id.parse().ok());
@@ -123,10 +129,15 @@ fn of_container(
             MEMORY => own.memory.push(memory(share.units.values().sum(), numbers)),
             resource => {
                 // The NUMA nodes of a device are unknown while its plugin is absent.
-                let stock = offers.get(resource).into_iter().flatten().flat_map(|offer| &offer.stock.devices);
+                let stock = offers
+                    .get(resource)
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|offer| &offer.stock.devices);
                 let known: BTreeMap<&String, &Item> = stock.map(|item| (&item.id, item)).collect();
                 let ids = share.units.keys();
-                own.devices.extend(ids.map(|id| device(resource, id, known.get(id).copied())));
+                own.devices
+                    .extend(ids.map(|id| device(resource, id, known.get(id).copied())));
             }
         }
     }
@@ -134,26 +145,41 @@ fn of_container(
     for used in claims::used_by(shared, pod, container)? {
         let cdi = used.cdi.into_iter().map(|name| CdiDevice { name }).collect();
         let (pool, name) = used.name;
-        by_claim.entry(used.claim).or_default().push(ClaimedDevice { cdi, driver: used.driver, pool, name });
+        by_claim.entry(used.claim).or_default().push(ClaimedDevice {
+            cdi,
+            driver: used.driver,
+            pool,
+            name,
+        });
     }
-    let claim =
-        |(name, devices)| DynamicResource { name, namespace: spec::namespace(pod).to_owned(), devices };
+    let claim = |(name, devices)| DynamicResource {
+        name,
+        namespace: spec::namespace(pod).to_owned(),
+        devices,
+    };
     own.claims = by_claim.into_iter().map(claim).collect();
     Ok(own)
 }
 
 /// Returns what the node can assign, including what containers have now.
 fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
-    let (settings, facts, mut all) =
-        (&shared.options.kubelet, &shared.facts, AllocatableResourcesResponse::default());
+    let (settings, facts, mut all) = (
+        &shared.options.kubelet,
+        &shared.facts,
+        AllocatableResourcesResponse::default(),
+    );
     for (resource, offer) in shared.devices.offers.borrow().iter() {
-        let healthy =
-            offer.iter().flat_map(|offer| &offer.stock.devices).filter(|item| item.health == HEALTHY);
-        all.devices.extend(healthy.map(|item| device(resource, &item.id, Some(item))));
+        let healthy = offer
+            .iter()
+            .flat_map(|offer| &offer.stock.devices)
+            .filter(|item| item.health == HEALTHY);
+        all.devices
+            .extend(healthy.map(|item| device(resource, &item.id, Some(item))));
     }
     if settings.cpu_manager_policy == CpuPolicy::Static {
         let ids = facts.machine.cpus.iter().map(|cpu| cpu.id);
-        all.cpus.extend(ids.filter(|id| !facts.reserved_cpus.contains(id)).map(i64::from));
+        all.cpus
+            .extend(ids.filter(|id| !facts.reserved_cpus.contains(id)).map(i64::from));
     }
     if settings.memory_manager_policy == MemoryPolicy::Static {
         for (node, bytes) in &facts.machine.memory {
@@ -167,13 +193,23 @@ fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
 fn device(resource: &str, id: &str, item: Option<&Item>) -> ContainerDevices {
     let place = item.and_then(|item| item.place.as_ref());
     let topology = place.map(|place| topology(place.numa.iter().map(|node| node.value.into())));
-    ContainerDevices { resource: resource.to_owned(), ids: vec![id.to_owned()], topology }
+    ContainerDevices {
+        resource: resource.to_owned(),
+        ids: vec![id.to_owned()],
+        topology,
+    }
 }
 
 fn memory(bytes: u64, nodes: impl Iterator<Item = i64>) -> ContainerMemory {
-    ContainerMemory { resource: MEMORY.to_owned(), bytes, topology: Some(topology(nodes)) }
+    ContainerMemory {
+        resource: MEMORY.to_owned(),
+        bytes,
+        topology: Some(topology(nodes)),
+    }
 }
 
 fn topology(nodes: impl Iterator<Item = i64>) -> TopologyInfo {
-    TopologyInfo { nodes: nodes.map(|id| NumaNode { id }).collect() }
+    TopologyInfo {
+        nodes: nodes.map(|id| NumaNode { id }).collect(),
+    }
 }

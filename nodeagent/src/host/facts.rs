@@ -46,19 +46,31 @@ impl HostFacts {
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
         let uname = rustix::system::uname();
-        let (memory_bytes, disk_bytes) =
-            (options.capacity.memory_bytes.unwrap_or_else(memory), disk(&options.pods_dir));
+        let (memory_bytes, disk_bytes) = (
+            options.capacity.memory_bytes.unwrap_or_else(memory),
+            disk(&options.pods_dir),
+        );
         let margin = |signal, capacity| {
-            options.kubelet.eviction_hard.get(&signal).map_or(0, |amount| amount.of(capacity))
+            options
+                .kubelet
+                .eviction_hard
+                .get(&signal)
+                .map_or(0, |amount| amount.of(capacity))
         };
         let machine = MachineTopology::read(memory_bytes);
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
         HostFacts {
-            cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * machine.cpu_count() as u64),
+            cpu_millis: options
+                .capacity
+                .cpu_millis
+                .unwrap_or(1000 * machine.cpu_count() as u64),
             memory_bytes,
             disk_bytes,
-            reserved: ReservedResources { cpu_millis: reserved_millis, ..options.reserved },
+            reserved: ReservedResources {
+                cpu_millis: reserved_millis,
+                ..options.reserved
+            },
             margin: ReservedResources {
                 cpu_millis: 0,
                 memory_bytes: margin(EvictionSignal::Memory, memory_bytes),
@@ -91,7 +103,9 @@ impl HostFacts {
 
     /// Returns the space of the file system with the pods' volumes that pods may request, in bytes.
     pub fn allocatable_disk(&self) -> u64 {
-        self.disk_bytes.saturating_sub(self.margin.disk_bytes).saturating_sub(self.reserved.disk_bytes)
+        self.disk_bytes
+            .saturating_sub(self.margin.disk_bytes)
+            .saturating_sub(self.reserved.disk_bytes)
     }
 
     /// Returns what the cgroups of the pods depend on.
@@ -112,38 +126,61 @@ fn thermal_counters(cpu_directory: &Path) -> Vec<String> {
     let cpus = std::fs::read_dir(cpu_directory).into_iter().flatten().flatten();
     let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle"));
 
-    counters.filter(|path| path.exists()).map(|path| path.display().to_string()).collect()
+    counters
+        .filter(|path| path.exists())
+        .map(|path| path.display().to_string())
+        .collect()
 }
 
 /// The static policy keeps at least one CPU for the containers that share CPUs.
 fn reserved_cpus(options: &AgentOptions, machine: &MachineTopology) -> BTreeSet<u32> {
     let all = machine.cpus.iter().map(|cpu| cpu.id);
-    let named: BTreeSet<u32> =
-        all.clone().filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu)).collect();
+    let named: BTreeSet<u32> = all
+        .clone()
+        .filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu))
+        .collect();
     if named.len() < options.kubelet.reserved_cpus.0.len() {
         tracing::warn!(reserved = ?named, "reservedSystemCPUs names CPUs that this host does not have");
     }
     if !named.is_empty() || options.kubelet.cpu_manager_policy == CpuPolicy::None {
         return named;
     }
-    all.zip(0..options.reserved.cpu_millis.div_ceil(1000).max(1)).map(|(cpu, _)| cpu).collect()
+    all.zip(0..options.reserved.cpu_millis.div_ceil(1000).max(1))
+        .map(|(cpu, _)| cpu)
+        .collect()
 }
 
 fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
     let read = |entry: std::fs::DirEntry| {
-        let kib: u32 =
-            entry.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        let kib: u32 = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix("hugepages-")?
+            .strip_suffix("kB")?
+            .parse()
+            .ok()?;
         let pages: u64 = line(entry.path().join("nr_hugepages").to_str()?).parse().ok()?;
         Some((
-            format!("hugepages-{}", Quantity::new(i64::from(kib) * 1024, QuantityFormat::BinarySi)),
+            format!(
+                "hugepages-{}",
+                Quantity::new(i64::from(kib) * 1024, QuantityFormat::BinarySi)
+            ),
             pages * u64::from(kib) * 1024,
         ))
     };
-    std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(read).collect()
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(read)
+        .collect()
 }
 
 fn line(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+    std::fs::read_to_string(path)
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }
 
 fn memory() -> u64 {
@@ -155,12 +192,17 @@ fn memory() -> u64 {
 
 /// Returns the size of the file system that contains the path, which may not exist yet.
 fn disk(path: &Path) -> u64 {
-    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
+    let existing = path
+        .ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(Path::new("/"));
     rustix::fs::statvfs(existing).map_or(0, |stat| stat.f_blocks * stat.f_frsize)
 }
 
 fn os_image(os_release: &str) -> String {
-    let name = os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    let name = os_release
+        .lines()
+        .find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
@@ -198,9 +240,17 @@ mod tests {
         let unpinned = HostFacts::read(&options).cpu_millis;
 
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        let field = |name| {
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix(name))
+                .unwrap()
+                .trim()
+        };
         let first_cpu = field("Cpus_allowed_list:").split([',', '-']).next().unwrap();
-        let pinning = std::process::Command::new("taskset").args(["-cp", first_cpu, field("Pid:")]).output();
+        let pinning = std::process::Command::new("taskset")
+            .args(["-cp", first_cpu, field("Pid:")])
+            .output();
         assert!(pinning.unwrap().status.success());
 
         assert_eq!(HostFacts::read(&options).cpu_millis, unpinned);

@@ -32,10 +32,18 @@ impl MachineTopology {
             .into_iter()
             .map(|node| (node, list(&format!("node/node{node}/cpulist"))))
             .collect();
-        let mut machine = MachineTopology { cpus: BTreeSet::new(), memory: BTreeMap::new() };
+        let mut machine = MachineTopology {
+            cpus: BTreeSet::new(),
+            memory: BTreeMap::new(),
+        };
         for id in list("cpu/online") {
-            let numa = nodes.iter().find(|(_, cpus)| cpus.contains(&id)).map_or(0, |(node, _)| *node);
-            let core = list(&format!("cpu/cpu{id}/topology/thread_siblings_list")).pop_first().unwrap_or(id);
+            let numa = nodes
+                .iter()
+                .find(|(_, cpus)| cpus.contains(&id))
+                .map_or(0, |(node, _)| *node);
+            let core = list(&format!("cpu/cpu{id}/topology/thread_siblings_list"))
+                .pop_first()
+                .unwrap_or(id);
             machine.cpus.insert(LogicalCpu { numa, core, id });
         }
         for (node, _) in nodes {

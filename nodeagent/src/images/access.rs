@@ -70,7 +70,10 @@ pub struct PullInProgress(String);
 impl PullRecords {
     /// Continues with the records of an earlier agent.
     pub async fn new(state: StateDb, runtime: &dyn ContainerRuntime) -> Self {
-        let ledger = PullRecords { state, next: std::sync::Arc::default() };
+        let ledger = PullRecords {
+            state,
+            next: std::sync::Arc::default(),
+        };
         if let Err(error) = ledger.recover(runtime).await {
             tracing::warn!(error, "failed to check the records of pulled images");
         }
@@ -80,28 +83,46 @@ impl PullRecords {
     /// An agent that was killed after a pull did not record who may use the image. No pod may use it before it has
     /// pulled it again.
     async fn recover(&self, runtime: &dyn ContainerRuntime) -> Result<(), String> {
-        let interrupted = self.state.all::<PullIntent>("").map_err(|error| error.to_string())?;
+        let interrupted = self
+            .state
+            .all::<PullIntent>("")
+            .map_err(|error| error.to_string())?;
         let images = runtime.images().await.map_err(|error| error.to_string())?;
         for (key, _) in interrupted {
             let name = key.rsplit_once('#').map_or(key.as_str(), |(name, _)| name);
-            let is_it =
-                |image: &&Image| image.repo_tags.iter().chain(&image.repo_digests).any(|tag| tag == name);
+            let is_it = |image: &&Image| {
+                image
+                    .repo_tags
+                    .iter()
+                    .chain(&image.repo_digests)
+                    .any(|tag| tag == name)
+            };
             if let Some(image) = images.iter().find(is_it) {
                 let key = record_key(&image.id, &reference::repository(name));
                 let keep = |old: Option<&PullRecord>| Some(old.cloned().unwrap_or_default());
-                self.state.update(&key, keep).await.map_err(|error| error.to_string())?;
+                self.state
+                    .update(&key, keep)
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
-            self.state.update::<PullIntent>(&key, |_| None).await.map_err(|error| error.to_string())?;
+            self.state
+                .update::<PullIntent>(&key, |_| None)
+                .await
+                .map_err(|error| error.to_string())?;
         }
-        self.prune(&images, Timestamp::now()).await.map_err(|error| error.to_string())
+        self.prune(&images, Timestamp::now())
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Removes the records of images that the runtime did not have at `listed_at`.
     async fn prune(&self, images: &[Image], listed_at: Timestamp) -> Result<(), StateError> {
         let listed_at = listed_at.as_second();
         for (key, _) in self.state.all::<PullRecord>("")? {
-            let belongs_to =
-                |image: &Image| key.strip_prefix(&image.id).is_some_and(|rest| rest.starts_with('/'));
+            let belongs_to = |image: &Image| {
+                key.strip_prefix(&image.id)
+                    .is_some_and(|rest| rest.starts_with('/'))
+            };
             if images.iter().any(belongs_to) {
                 continue;
             }
@@ -114,8 +135,9 @@ impl PullRecords {
     /// Returns who may use an image under a name. Asks the registry if the records cannot be read.
     pub fn access(&self, image: &Image, full: &str) -> ImageAccess {
         let read = || -> Result<ImageAccess, StateError> {
-            if let Some(pulled) =
-                self.state.get::<PullRecord>(&record_key(&image.id, &reference::repository(full)))?
+            if let Some(pulled) = self
+                .state
+                .get::<PullRecord>(&record_key(&image.id, &reference::repository(full)))?
             {
                 return Ok(match pulled {
                     PullRecord { everyone: true, .. } => ImageAccess::Everyone,
@@ -132,10 +154,22 @@ impl PullRecords {
                 name == listed || (by_digest && reference::repository(name) == repository)
             };
             // Without a name of its own, the pod has used the id of the image, which reaches it in every repository.
-            let has_name = image.repo_tags.iter().chain(&image.repo_digests).any(|name| *name == listed);
+            let has_name = image
+                .repo_tags
+                .iter()
+                .chain(&image.repo_digests)
+                .any(|name| *name == listed);
             let is_pulled = self.state.all::<PullIntent>(&repository)?.iter().any(creates_it)
-                || (!has_name && !self.state.all::<PullRecord>(&format!("{}/", image.id))?.is_empty());
-            Ok(if is_pulled { ImageAccess::AskRegistry } else { ImageAccess::Everyone })
+                || (!has_name
+                    && !self
+                        .state
+                        .all::<PullRecord>(&format!("{}/", image.id))?
+                        .is_empty());
+            Ok(if is_pulled {
+                ImageAccess::AskRegistry
+            } else {
+                ImageAccess::Everyone
+            })
         };
         read().unwrap_or_else(|error| {
             tracing::warn!(%error, image = full, "asking the registry who may use an image");
@@ -146,12 +180,16 @@ impl PullRecords {
     /// Whether one of the credentials gives access to the image. Remembers it if it is new.
     pub async fn admits(&self, image: &Image, full: &str, credentials: &[PullCredential]) -> bool {
         let key = record_key(&image.id, &reference::repository(full));
-        let Ok(Some(pulled)) = self.state.get::<PullRecord>(&key) else { return false };
+        let Ok(Some(pulled)) = self.state.get::<PullRecord>(&key) else {
+            return false;
+        };
         let is_known = |credential: &&PullCredential| {
             let mut hashes = pulled.secrets.values();
             pulled.secrets.contains_key(&credential.source) || hashes.any(|hash| *hash == credential.hash)
         };
-        let Some(credential) = credentials.iter().find(is_known).cloned() else { return false };
+        let Some(credential) = credentials.iter().find(is_known).cloned() else {
+            return false;
+        };
         if pulled.secrets.len() < SECRETS_MAX || pulled.secrets.contains_key(&credential.source) {
             let remember = move |old: Option<&PullRecord>| {
                 let mut pulled = old?.clone();
@@ -248,21 +286,36 @@ mod tests {
     #[tokio::test]
     async fn a_loaded_name_stays_open_after_a_pull_of_the_same_image() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = PullRecords { state: StateDb::open(dir.path()).await, next: std::sync::Arc::default() };
+        let ledger = PullRecords {
+            state: StateDb::open(dir.path()).await,
+            next: std::sync::Arc::default(),
+        };
         let image = Image {
             id: "sha256:1".to_owned(),
-            repo_tags: ["a.io/loaded:1", "b.io/private:1", "c.io/running:1"].map(str::to_owned).into(),
+            repo_tags: ["a.io/loaded:1", "b.io/private:1", "c.io/running:1"]
+                .map(str::to_owned)
+                .into(),
             repo_digests: vec!["c.io/running@sha256:2".to_owned()],
             ..Image::default()
         };
         let record = PullRecord::default();
-        ledger.state.put(&record_key(&image.id, "b.io/private"), Some(&record)).await.unwrap();
-        let _running =
-            [ledger.begin("c.io/running:1").await.unwrap(), ledger.begin("a.io/loaded:2").await.unwrap()];
+        ledger
+            .state
+            .put(&record_key(&image.id, "b.io/private"), Some(&record))
+            .await
+            .unwrap();
+        let _running = [
+            ledger.begin("c.io/running:1").await.unwrap(),
+            ledger.begin("a.io/loaded:2").await.unwrap(),
+        ];
         assert_eq!(ledger.access(&image, "a.io/loaded:1"), ImageAccess::Everyone);
-        for name in
-            ["b.io/private:1", "c.io/running:1", "c.io/running@sha256:2", "sha256:1", "d.io/other@sha256:2"]
-        {
+        for name in [
+            "b.io/private:1",
+            "c.io/running:1",
+            "c.io/running@sha256:2",
+            "sha256:1",
+            "d.io/other@sha256:2",
+        ] {
             assert_eq!(ledger.access(&image, name), ImageAccess::AskRegistry, "{name}");
         }
     }

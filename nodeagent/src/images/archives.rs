@@ -52,7 +52,12 @@ pub struct ImageArchives {
 
 impl ImageArchives {
     pub fn new(folder: Option<PathBuf>, socket: PathBuf, state: StateDb) -> Self {
-        Self { folder, socket, state, outcome: Arc::default() }
+        Self {
+            folder,
+            socket,
+            state,
+            outcome: Arc::default(),
+        }
     }
 
     /// `None` until [`ImageArchives::import`] has ended.
@@ -71,7 +76,11 @@ impl ImageArchives {
         }
         // An archive that cannot be read now keeps the images of its last import.
         let records = self.state.all::<ImportedArchive>("").unwrap_or_default();
-        outcome.ids.extend(records.into_iter().flat_map(|(_, record)| record.images.into_values()));
+        outcome.ids.extend(
+            records
+                .into_iter()
+                .flat_map(|(_, record)| record.images.into_values()),
+        );
         let _ = self.outcome.set(outcome);
     }
 
@@ -102,7 +111,10 @@ impl ImageArchives {
     async fn import_one(&self, path: &Path, key: &str, runtime: &dyn ContainerRuntime) -> Result<(), String> {
         let file = std::fs::metadata(path).map_err(|error| error.to_string())?;
         let version = (file.len(), file.ctime(), file.ctime_nsec());
-        if let Some(known) = self.state.get::<ImportedArchive>(key)?.filter(|known| known.version == version)
+        if let Some(known) = self
+            .state
+            .get::<ImportedArchive>(key)?
+            .filter(|known| known.version == version)
             && has_all(runtime, &known.images).await
         {
             return Ok(());
@@ -111,14 +123,20 @@ impl ImageArchives {
         let mut images = BTreeMap::new();
         let names = ImageNameStore::new(&self.socket);
         for name in self.send(path).await? {
-            let image = names.current(runtime, &name).await.map_err(|error| format!("{name}: {error}"))?;
+            let image = names
+                .current(runtime, &name)
+                .await
+                .map_err(|error| format!("{name}: {error}"))?;
             images.insert(name, image.id);
         }
         if images.is_empty() {
             return Err("it contains no image with a name; create it with `docker save NAME`".to_owned());
         }
         tracing::info!(file = %path.display(), images = ?images.keys(), "imported an image archive");
-        Ok(self.state.put(key, Some(&ImportedArchive { version, images })).await?)
+        Ok(self
+            .state
+            .put(key, Some(&ImportedArchive { version, images }))
+            .await?)
     }
 
     /// Passes an archive to `ctr`, and returns the names of its images.
@@ -135,7 +153,10 @@ impl ImageArchives {
             .spawn()
             .map_err(|error| format!("cannot run ctr: {error}"))?;
         let copying = tokio::task::spawn_blocking(move || stream::copy(archive, &mut pipe));
-        let output = child.wait_with_output().await.map_err(|error| format!("cannot run ctr: {error}"))?;
+        let output = child
+            .wait_with_output()
+            .await
+            .map_err(|error| format!("cannot run ctr: {error}"))?;
         match copying.await.map_err(|error| error.to_string())? {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot read it: {error}")),
             Ok(names) if output.status.success() => Ok(names),

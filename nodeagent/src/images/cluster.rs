@@ -31,8 +31,14 @@ impl EnsureImageRequest<'_> {
     /// Finds the origin. Ends the request if the node has the pushed image, or if the origin is unknown.
     pub(super) async fn find_origin(&self, now: Timestamp) -> ControlFlow<ImageAvailability, ImageOrigin> {
         // A static pod has to start without a server.
-        let peers = self.images.peers.as_ref().filter(|_| !spec::is_static(self.wanted.pod));
-        let Some(peers) = peers else { return ControlFlow::Continue(ImageOrigin::Registry) };
+        let peers = self
+            .images
+            .peers
+            .as_ref()
+            .filter(|_| !spec::is_static(self.wanted.pod));
+        let Some(peers) = peers else {
+            return ControlFlow::Continue(ImageOrigin::Registry);
+        };
         let (name, runtime) = (self.pushed_name(), &self.images.runtime);
         let last = || async { runtime.image(name.clone()).await.ok().flatten() };
         let present = match peers.lookup(&self.pod_image()).await {
@@ -83,7 +89,9 @@ impl EnsureImageRequest<'_> {
             let (parts, _) = peers.download(&self.pod_image(), offer).await?;
             peers.install(&self.pushed_name(), &parts).await
         };
-        pulling.await.map_err(|error| format!("it was pushed to the cluster, but {error}"))
+        pulling
+            .await
+            .map_err(|error| format!("it was pushed to the cluster, but {error}"))
     }
 
     /// Takes the layers from other nodes, and pulls. If that fails, the answer of the server replaces that of the registry.
@@ -92,7 +100,9 @@ impl EnsureImageRequest<'_> {
         peers: &Arc<ImagePeers>,
     ) -> Result<(String, Option<PullCredential>), String> {
         let wanted = self.pod_image();
-        let Some(offer) = peers.resolve(&wanted).await else { return self.pull_with_any().await };
+        let Some(offer) = peers.resolve(&wanted).await else {
+            return self.pull_with_any().await;
+        };
         let (runtime, name) = (&self.images.runtime, reference::listed(&self.full));
         let by_digest = format!("{}@{}", reference::repository(&name), offer.digest);
         let downloaded = match runtime.image(by_digest).await {
@@ -100,7 +110,10 @@ impl EnsureImageRequest<'_> {
             _ => Some(peers.download(&wanted, &offer).await),
         };
         if let Some(Ok((_, bytes @ 1..))) = &downloaded {
-            let message = format!("Got {bytes} bytes of image {:?} from other nodes", self.wanted.image);
+            let message = format!(
+                "Got {bytes} bytes of image {:?} from other nodes",
+                self.wanted.image
+            );
             self.record(EventType::Normal, "SharedImage", &message);
         }
         let pulled = match self.pull_with_any().await {
@@ -146,7 +159,11 @@ impl EnsureImageRequest<'_> {
     }
 
     async fn credential(&self, hash: &str) -> Option<PullCredential> {
-        self.credentials().await.iter().find(|credential| credential.hash == hash).cloned()
+        self.credentials()
+            .await
+            .iter()
+            .find(|credential| credential.hash == hash)
+            .cloned()
     }
 
     /// Whether the container has run with this image before. The node would then have the image if it were a pushed one.

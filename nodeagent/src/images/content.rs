@@ -94,17 +94,27 @@ impl ContentStore {
 
     /// The size and the labels of a blob, if the node has it.
     pub async fn info(&self, digest: &str) -> Result<Option<ContentInfo>, RuntimeError> {
-        let request = IdRequest { id: digest.to_owned() };
-        let found =
-            self.call::<ContentInfoMessage>("/containerd.services.content.v1.Content/Info", request).await;
+        let request = IdRequest {
+            id: digest.to_owned(),
+        };
+        let found = self
+            .call::<ContentInfoMessage>("/containerd.services.content.v1.Content/Info", request)
+            .await;
         Ok(unless(Code::NotFound, found)?.and_then(|found| found.info))
     }
 
     /// Adds labels to a blob.
     pub async fn label(&self, digest: &str, labels: ContentLabels) -> Result<(), RuntimeError> {
         let items = labels.keys().map(|key| format!("labels.{key}")).collect();
-        let info = ContentInfo { digest: digest.to_owned(), size: 0, labels };
-        let request = ContentInfoMessage { info: Some(info), update_mask: Some(StringList { items }) };
+        let info = ContentInfo {
+            digest: digest.to_owned(),
+            size: 0,
+            labels,
+        };
+        let request = ContentInfoMessage {
+            info: Some(info),
+            update_mask: Some(StringList { items }),
+        };
         self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Update", request)
             .await
             .map(drop)
@@ -112,13 +122,27 @@ impl ContentStore {
 
     /// Returns the size and the bytes of a blob. A damaged blob ends with an error and is deleted, so that it can be replaced.
     pub async fn read(&self, digest: &str) -> Result<(u64, BlobStream), ContentStoreError> {
-        let size =
-            self.info(digest).await?.ok_or_else(|| ContentStoreError::Missing(digest.to_owned()))?.size;
+        let size = self
+            .info(digest)
+            .await?
+            .ok_or_else(|| ContentStoreError::Missing(digest.to_owned()))?
+            .size;
         let method = "/containerd.services.content.v1.Content/Read";
-        let (_, requests) = requests(&IdRequest { id: digest.to_owned() });
+        let (_, requests) = requests(&IdRequest {
+            id: digest.to_owned(),
+        });
         let messages = self.open(method, "", requests).await?;
-        let blob = ImageBlob { digest: digest.to_owned(), size };
-        let reading = BlobRead { store: self.clone(), blob, messages, hash: Sha256::new(), read: 0 };
+        let blob = ImageBlob {
+            digest: digest.to_owned(),
+            size,
+        };
+        let reading = BlobRead {
+            store: self.clone(),
+            blob,
+            messages,
+            hash: Sha256::new(),
+            read: 0,
+        };
         Ok((size, futures::stream::try_unfold(reading, BlobRead::next).boxed()))
     }
 
@@ -127,7 +151,10 @@ impl ContentStore {
         let (size, mut chunks) = self.read(digest).await?;
         if size > manifest::BYTES_MAX {
             let why = format!("it has more than {} MiB", manifest::BYTES_MAX >> 20);
-            return Err(ContentStoreError::Invalid { digest: digest.to_owned(), why });
+            return Err(ContentStoreError::Invalid {
+                digest: digest.to_owned(),
+                why,
+            });
         }
         let mut bytes = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
@@ -144,25 +171,36 @@ impl ContentStore {
         mut chunks: BlobStream,
     ) -> Result<TemporaryLease, ContentStoreError> {
         let lease = self.temporary_lease().await?;
-        let first =
-            WriteRequest { action: messages::STAT, reference: lease.id.clone(), ..Default::default() };
+        let first = WriteRequest {
+            action: messages::STAT,
+            reference: lease.id.clone(),
+            ..Default::default()
+        };
         let (requests, sent) = requests(&first);
-        let mut responses =
-            self.open("/containerd.services.content.v1.Content/Write", &lease.id, sent).await?;
+        let mut responses = self
+            .open("/containerd.services.content.v1.Content/Write", &lease.id, sent)
+            .await?;
         next_message(&mut responses).await?;
         let (mut hash, mut offset) = (Sha256::new(), 0_u64);
         loop {
             let late = |_| {
                 ContentStoreError::Transfer(format!("less than {PIECE_BYTES} bytes in {PIECE_TIME_MAX:?}"))
             };
-            let data = timeout(PIECE_TIME_MAX, piece(&mut chunks)).await.map_err(late)??;
+            let data = timeout(PIECE_TIME_MAX, piece(&mut chunks))
+                .await
+                .map_err(late)??;
             let end = offset + data.len() as u64;
             if end == offset || end > blob.size {
                 offset = end;
                 break;
             }
             hash.update(&data);
-            let request = WriteRequest { action: messages::WRITE, offset, data, ..Default::default() };
+            let request = WriteRequest {
+                action: messages::WRITE,
+                offset,
+                data,
+                ..Default::default()
+            };
             // If the call has ended, its response has the reason.
             let _ = requests.send(request.encode_to_vec()).await;
             next_message(&mut responses).await?;
@@ -172,7 +210,13 @@ impl ContentStore {
             return Err(ContentStoreError::Mismatch(blob.clone()));
         }
         let (total, expected) = (blob.size, blob.digest.clone());
-        let commit = WriteRequest { action: messages::COMMIT, offset, total, expected, ..Default::default() };
+        let commit = WriteRequest {
+            action: messages::COMMIT,
+            offset,
+            total,
+            expected,
+            ..Default::default()
+        };
         self.hold(&lease.id, CONTENT, &blob.digest).await?;
         let _ = requests.send(commit.encode_to_vec()).await;
         unless(Code::AlreadyExists, next_message(&mut responses).await)?;
@@ -183,26 +227,43 @@ impl ContentStore {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let (now, number) = (Timestamp::now(), NEXT.fetch_add(1, Ordering::Relaxed));
         let id = format!("kontiki-temporary-{}-{number}", now.as_microsecond());
-        let lease = TemporaryLease { id, store: self.clone() };
-        self.create_lease(&lease.id, [(EXPIRY.to_owned(), (now + TEMPORARY_FOR).to_string())].into()).await?;
+        let lease = TemporaryLease {
+            id,
+            store: self.clone(),
+        };
+        self.create_lease(
+            &lease.id,
+            [(EXPIRY.to_owned(), (now + TEMPORARY_FOR).to_string())].into(),
+        )
+        .await?;
         Ok(lease)
     }
 
     /// Creates a lease unless it exists.
     pub async fn create_lease(&self, id: &str, labels: ContentLabels) -> Result<(), RuntimeError> {
-        let request = ContainerdLease { id: id.to_owned(), labels };
-        let created =
-            self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Create", request).await;
+        let request = ContainerdLease {
+            id: id.to_owned(),
+            labels,
+        };
+        let created = self
+            .call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Create", request)
+            .await;
         unless(Code::AlreadyExists, created).map(drop)
     }
 
     pub async fn delete_lease(&self, id: &str) -> Result<(), RuntimeError> {
-        self.end_lease(DeleteLeaseRequest { id: id.to_owned(), sync: false }).await
+        self.end_lease(DeleteLeaseRequest {
+            id: id.to_owned(),
+            sync: false,
+        })
+        .await
     }
 
     /// The leases that have a label.
     pub async fn leases(&self, label: &str) -> Result<Vec<ContainerdLease>, RuntimeError> {
-        let request = StringList { items: vec![format!("labels.{label:?}")] };
+        let request = StringList {
+            items: vec![format!("labels.{label:?}")],
+        };
         Ok(self
             .call::<ListLeasesResponse>("/containerd.services.leases.v1.Leases/List", request)
             .await?
@@ -211,8 +272,14 @@ impl ContentStore {
 
     /// Adds a blob or a snapshot to a lease. It need not exist yet.
     pub async fn hold(&self, lease: &str, kind: &str, id: &str) -> Result<(), RuntimeError> {
-        let resource = Some(LeaseResource { id: id.to_owned(), kind: kind.to_owned() });
-        let request = AddResourceRequest { id: lease.to_owned(), resource };
+        let resource = Some(LeaseResource {
+            id: id.to_owned(),
+            kind: kind.to_owned(),
+        });
+        let request = AddResourceRequest {
+            id: lease.to_owned(),
+            resource,
+        };
         self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/AddResource", request)
             .await
             .map(drop)
@@ -223,7 +290,8 @@ impl ContentStore {
         let method = "/containerd.services.leases.v1.Leases/ListResources";
         let held = unless(
             Code::NotFound,
-            self.call::<ListResourcesResponse>(method, IdRequest { id: lease.to_owned() }).await,
+            self.call::<ListResourcesResponse>(method, IdRequest { id: lease.to_owned() })
+                .await,
         )?;
         Ok(held.map(|held| held.resources.into_iter().map(|resource| resource.id).collect()))
     }
@@ -236,7 +304,9 @@ impl ContentStore {
         request: impl Message,
     ) -> Result<A, RuntimeError> {
         let request = in_namespace(request.encode_to_vec(), lease);
-        Ok(grpc::decode(grpc::unary_request(self.0.clone(), method, request, limit).await?)?)
+        Ok(grpc::decode(
+            grpc::unary_request(self.0.clone(), method, request, limit).await?,
+        )?)
     }
 
     async fn call<A: Message + Default>(
@@ -258,18 +328,26 @@ impl ContentStore {
     }
 
     async fn end_lease(&self, request: DeleteLeaseRequest) -> Result<(), RuntimeError> {
-        let deleted =
-            self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Delete", request).await;
+        let deleted = self
+            .call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Delete", request)
+            .await;
         unless(Code::NotFound, deleted).map(drop)
     }
 
     /// containerd removes the file in its next garbage collection, and would use it again for a write before that.
     async fn delete_damaged(&self, digest: &str) -> Result<(), RuntimeError> {
         tracing::error!(digest, "deleting a damaged blob from the content store");
-        let request = IdRequest { id: digest.to_owned() };
-        self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Delete", request).await?;
+        let request = IdRequest {
+            id: digest.to_owned(),
+        };
+        self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Delete", request)
+            .await?;
         let lease = self.temporary_lease().await?;
-        self.end_lease(DeleteLeaseRequest { id: lease.id.clone(), sync: true }).await
+        self.end_lease(DeleteLeaseRequest {
+            id: lease.id.clone(),
+            sync: true,
+        })
+        .await
     }
 }
 
@@ -279,8 +357,13 @@ impl BlobRead {
         if self.read == self.blob.size {
             return Ok(None);
         }
-        let message = timeout(CALL_MAX, self.messages.message()).await.map_err(|_| silent())??;
-        let data = message.map(grpc::decode::<ReadResponse>).transpose()?.map(|response| response.data);
+        let message = timeout(CALL_MAX, self.messages.message())
+            .await
+            .map_err(|_| silent())??;
+        let data = message
+            .map(grpc::decode::<ReadResponse>)
+            .transpose()?
+            .map(|response| response.data);
         let is_cut = data.is_none();
         let data = data.unwrap_or_default();
         self.hash.update(&data);
@@ -312,7 +395,9 @@ pub fn digest(hash: Sha256) -> String {
 
 /// Turns an error with this code into `None`.
 pub fn unless<T>(code: Code, result: Result<T, RuntimeError>) -> Result<Option<T>, RuntimeError> {
-    result.map(Some).or_else(|error| if error.code == code { Ok(None) } else { Err(error) })
+    result
+        .map(Some)
+        .or_else(|error| if error.code == code { Ok(None) } else { Err(error) })
 }
 
 /// The next piece of a blob; empty at its end.
@@ -331,24 +416,33 @@ async fn piece(chunks: &mut BlobStream) -> Result<Vec<u8>, ContentStoreError> {
 /// The requests of a call, which end when the sender is dropped.
 fn requests(first: &impl Message) -> (mpsc::Sender<Vec<u8>>, ReceiverStream<Vec<u8>>) {
     let (sender, receiver) = mpsc::channel(1);
-    sender.try_send(first.encode_to_vec()).expect("a new channel has room");
+    sender
+        .try_send(first.encode_to_vec())
+        .expect("a new channel has room");
     (sender, ReceiverStream::new(receiver))
 }
 
 async fn next_message(responses: &mut Streaming<Bytes>) -> Result<Bytes, RuntimeError> {
-    let message = timeout(CALL_MAX, responses.message()).await.map_err(|_| silent())??;
+    let message = timeout(CALL_MAX, responses.message())
+        .await
+        .map_err(|_| silent())??;
     Ok(message.ok_or_else(|| tonic::Status::aborted("the call has ended early"))?)
 }
 
 fn silent() -> RuntimeError {
-    RuntimeError { code: Code::DeadlineExceeded, message: format!("no response within {CALL_MAX:?}") }
+    RuntimeError {
+        code: Code::DeadlineExceeded,
+        message: format!("no response within {CALL_MAX:?}"),
+    }
 }
 
 fn in_namespace<T>(message: T, lease: &str) -> Request<T> {
     let mut request = Request::new(message);
     let headers = [("containerd-namespace", "k8s.io"), ("containerd-lease", lease)];
     for (name, value) in headers.into_iter().filter(|(_, value)| !value.is_empty()) {
-        request.metadata_mut().insert(name, value.parse().expect("the agent's own names are ASCII"));
+        request
+            .metadata_mut()
+            .insert(name, value.parse().expect("the agent's own names are ASCII"));
     }
     request
 }

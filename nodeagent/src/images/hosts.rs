@@ -17,15 +17,29 @@ pub const PROBE_PATH: &str = "/read-by-the-runtime";
 
 /// Writes the files of these hosts, and removes those of others that the agent has written.
 pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Result<()> {
-    let name = |host: &str| if host == ANY { "_default".to_owned() } else { host.to_owned() };
-    let mut files: BTreeMap<_, _> =
-        hosts.iter().map(|(host, settings)| (name(host), toml(settings))).collect();
+    let name = |host: &str| {
+        if host == ANY {
+            "_default".to_owned()
+        } else {
+            host.to_owned()
+        }
+    };
+    let mut files: BTreeMap<_, _> = hosts
+        .iter()
+        .map(|(host, settings)| (name(host), toml(settings)))
+        .collect();
     for host in files.keys() {
         refuse_foreign(folder, host)?;
     }
     if !files.is_empty() {
         let server = Some(format!("http://{PROBE}{PROBE_PATH}"));
-        files.insert(PROBE.to_owned(), toml(&RegistryHost { server, ..RegistryHost::default() }));
+        files.insert(
+            PROBE.to_owned(),
+            toml(&RegistryHost {
+                server,
+                ..RegistryHost::default()
+            }),
+        );
     }
     for (host, text) in &files {
         let (own, next) = (folder.join(host), folder.join(host).join(".hosts.toml.next"));
@@ -51,15 +65,24 @@ fn is_own(host: &Path) -> bool {
 /// Fails if the administrator has settings for the host: a hosts.toml, or certificates that such a file would hide.
 fn refuse_foreign(folder: &Path, host: &str) -> io::Result<()> {
     // containerd prefers this form of a name with a port.
-    let preferred = host.rsplit_once(':').map(|(name, port)| format!("{name}_{port}_"));
-    for path in [Some(host.to_owned()), preferred.clone()].into_iter().flatten().map(|name| folder.join(name))
+    let preferred = host
+        .rsplit_once(':')
+        .map(|(name, port)| format!("{name}_{port}_"));
+    for path in [Some(host.to_owned()), preferred.clone()]
+        .into_iter()
+        .flatten()
+        .map(|name| folder.join(name))
     {
         let mut entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
         let is_used = entries.any(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-        let hides = preferred.as_ref().is_some_and(|name| path.ends_with(name) && path.exists());
+        let hides = preferred
+            .as_ref()
+            .is_some_and(|name| path.ends_with(name) && path.exists());
         if hides || (is_used && !is_own(&path)) {
-            let why =
-                format!("{} has other settings for this registry; remove one of the two", path.display());
+            let why = format!(
+                "{} has other settings for this registry; remove one of the two",
+                path.display()
+            );
             return Err(io::Error::new(ErrorKind::AlreadyExists, why));
         }
     }
@@ -83,10 +106,18 @@ fn toml(host: &RegistryHost) -> String {
 
 fn settings(tls: &RegistryTls) -> String {
     let quoted = |path: &Path| json!(path.to_string_lossy());
-    let authority = tls.authority.iter().map(|file| format!("ca = {}\n", quoted(file)));
-    let client =
-        tls.client.iter().map(|(chain, key)| format!("client = [[{}, {}]]\n", quoted(chain), quoted(key)));
-    authority.chain(client).chain(tls.skips_verification.then(|| "skip_verify = true\n".to_owned())).collect()
+    let authority = tls
+        .authority
+        .iter()
+        .map(|file| format!("ca = {}\n", quoted(file)));
+    let client = tls
+        .client
+        .iter()
+        .map(|(chain, key)| format!("client = [[{}, {}]]\n", quoted(chain), quoted(key)));
+    authority
+        .chain(client)
+        .chain(tls.skips_verification.then(|| "skip_verify = true\n".to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -97,8 +128,12 @@ mod tests {
     fn the_files_of_the_administrator_stay() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
-        let hosts =
-            |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), RegistryHost::default())).collect();
+        let hosts = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| ((*name).to_owned(), RegistryHost::default()))
+                .collect()
+        };
         let listed = || {
             let entries = std::fs::read_dir(folder).unwrap();
             let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
@@ -119,6 +154,9 @@ mod tests {
         assert_eq!(listed(), [PROBE, "_default", "a", "b", "c_5000_", "e"]);
         write(folder, &hosts(&[])).unwrap();
         assert_eq!(listed(), ["a", "b", "c_5000_"]);
-        assert_eq!(std::fs::read_to_string(folder.join("a").join(FILE)).unwrap(), "theirs");
+        assert_eq!(
+            std::fs::read_to_string(folder.join("a").join(FILE)).unwrap(),
+            "theirs"
+        );
     }
 }

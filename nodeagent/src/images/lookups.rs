@@ -29,7 +29,10 @@ pub struct PushedImageLookups {
 
 impl PushedImageLookups {
     pub fn new(state: StateDb) -> Self {
-        Self { state, paused_until: Mutex::default() }
+        Self {
+            state,
+            paused_until: Mutex::default(),
+        }
     }
 
     /// Whether the node knows of no pushed image. A record that cannot be read still exists.

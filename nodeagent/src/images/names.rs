@@ -77,7 +77,11 @@ impl ImageNameStore {
         let TargetDescriptor { digest } = grpc::decode(image.target.clone().into())?;
         let by_digest = |name: &str| format!("{}@{digest}", reference::repository(name));
         for name in [by_digest(full), reference::listed(full)] {
-            self.set(ImageRecord { name, ..image.clone() }).await?;
+            self.set(ImageRecord {
+                name,
+                ..image.clone()
+            })
+            .await?;
         }
         self.remove(by_digest(alias)).await?;
         self.remove(alias.to_owned()).await
@@ -85,7 +89,12 @@ impl ImageNameStore {
 
     /// Makes a name mean the manifest or index of an encoded descriptor.
     pub async fn point(&self, name: &str, target: Vec<u8>) -> Result<(), RuntimeError> {
-        self.set(ImageRecord { name: name.to_owned(), labels: HashMap::new(), target }).await
+        self.set(ImageRecord {
+            name: name.to_owned(),
+            labels: HashMap::new(),
+            target,
+        })
+        .await
     }
 
     /// Gives an image another name.
@@ -111,7 +120,11 @@ impl ImageNameStore {
         for _ in 0..LOOKS_MAX {
             if let Some(image) = runtime.image(name.to_owned()).await? {
                 // The id is a name, too, and CRI points it to the manifest that it has seen last.
-                let seen = self.get(&image.id).await.map(|named| named.target).unwrap_or_default();
+                let seen = self
+                    .get(&image.id)
+                    .await
+                    .map(|named| named.target)
+                    .unwrap_or_default();
                 if TargetDescriptor::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
                     return Ok(image);
                 }
@@ -122,23 +135,45 @@ impl ImageNameStore {
     }
 
     async fn get(&self, name: &str) -> Result<ImageRecord, RuntimeError> {
-        let request = ImageNameRequest { name: name.to_owned() };
-        Ok(self.call("/containerd.services.images.v1.Images/Get", request).await?.image.unwrap_or_default())
+        let request = ImageNameRequest {
+            name: name.to_owned(),
+        };
+        Ok(self
+            .call("/containerd.services.images.v1.Images/Get", request)
+            .await?
+            .image
+            .unwrap_or_default())
     }
 
     async fn set(&self, image: ImageRecord) -> Result<(), RuntimeError> {
-        let mut request = ImageMessage { image: Some(image), update_mask: None };
-        match self.call("/containerd.services.images.v1.Images/Create", request.clone()).await {
+        let mut request = ImageMessage {
+            image: Some(image),
+            update_mask: None,
+        };
+        match self
+            .call("/containerd.services.images.v1.Images/Create", request.clone())
+            .await
+        {
             Err(error) if error.code == Code::AlreadyExists => {
-                request.update_mask = Some(FieldMask { paths: vec!["target".to_owned()] });
-                self.call("/containerd.services.images.v1.Images/Update", request).await.map(drop)
+                request.update_mask = Some(FieldMask {
+                    paths: vec!["target".to_owned()],
+                });
+                self.call("/containerd.services.images.v1.Images/Update", request)
+                    .await
+                    .map(drop)
             }
             created => created.map(drop),
         }
     }
 
     pub async fn remove(&self, name: String) -> Result<(), RuntimeError> {
-        match self.call("/containerd.services.images.v1.Images/Delete", ImageNameRequest { name }).await {
+        match self
+            .call(
+                "/containerd.services.images.v1.Images/Delete",
+                ImageNameRequest { name },
+            )
+            .await
+        {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -146,10 +181,13 @@ impl ImageNameStore {
 
     async fn call(&self, method: &'static str, request: impl Message) -> Result<ImageMessage, RuntimeError> {
         let mut request = Request::new(request.encode_to_vec());
-        request
-            .metadata_mut()
-            .insert("containerd-namespace", NAMESPACE.parse().expect("a constant in ASCII"));
-        Ok(grpc::decode(grpc::unary_request(self.0.clone(), method, request, TIMEOUT).await?)?)
+        request.metadata_mut().insert(
+            "containerd-namespace",
+            NAMESPACE.parse().expect("a constant in ASCII"),
+        );
+        Ok(grpc::decode(
+            grpc::unary_request(self.0.clone(), method, request, TIMEOUT).await?,
+        )?)
     }
 }
 
@@ -168,7 +206,10 @@ pub async fn reported(
         }
     };
     let message = format!("the runtime does not report the image {name}");
-    let late = RuntimeError { code: Code::DeadlineExceeded, message };
+    let late = RuntimeError {
+        code: Code::DeadlineExceeded,
+        message,
+    };
     tokio::time::timeout(TIMEOUT, looking).await.unwrap_or(Err(late))
 }
 

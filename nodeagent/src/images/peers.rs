@@ -135,25 +135,32 @@ impl ImagePeers {
         if self.lookups.is_paused(began) {
             return Ok(ImageLookup::default());
         }
-        let lookup =
-            match self.ask::<ImageLookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX).await {
-                Ok(lookup) => lookup,
-                // The server is of an earlier version, or distributes no images.
-                Err(PeerError::Refused {
-                    status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
+        let lookup = match self
+            .ask::<ImageLookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX)
+            .await
+        {
+            Ok(lookup) => lookup,
+            // The server is of an earlier version, or distributes no images.
+            Err(PeerError::Refused {
+                status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
+                ..
+            }) => ImageLookup::default(),
+            // A server looks for the pod only if the cluster has pushed images.
+            Err(
+                error @ PeerError::Refused {
+                    status: StatusCode::CONFLICT,
                     ..
-                }) => ImageLookup::default(),
-                // A server looks for the pod only if the cluster has pushed images.
-                Err(error @ PeerError::Refused { status: StatusCode::CONFLICT, .. }) => {
-                    self.lookups.answered(true).await;
-                    return Err(error);
-                }
-                Err(_) if self.lookups.has_none() => {
-                    self.lookups.failed(began, Instant::now());
-                    return Ok(ImageLookup::default());
-                }
-                Err(error) => return Err(error),
-            };
+                },
+            ) => {
+                self.lookups.answered(true).await;
+                return Err(error);
+            }
+            Err(_) if self.lookups.has_none() => {
+                self.lookups.failed(began, Instant::now());
+                return Ok(ImageLookup::default());
+            }
+            Err(error) => return Err(error),
+        };
         self.lookups.answered(lookup.has_pushed).await;
         Ok(lookup)
     }
@@ -163,12 +170,18 @@ impl ImagePeers {
         let offer = self
             .ask::<Option<ImageOffer>>(Method::POST, &format!("resolve?{}", wanted.0), RESPONSE_MAX)
             .await;
-        offer.inspect_err(|error| tracing::warn!(%error, "failed to ask for a shared image")).ok().flatten()
+        offer
+            .inspect_err(|error| tracing::warn!(%error, "failed to ask for a shared image"))
+            .ok()
+            .flatten()
     }
 
     /// Tells the servers that this node has the offered image, if `image` is that one.
     pub async fn announce(&self, wanted: &PodImage, offer: &ImageOffer, image: &Image) {
-        let has_it = image.repo_digests.iter().any(|name| name.ends_with(&offer.digest));
+        let has_it = image
+            .repo_digests
+            .iter()
+            .any(|name| name.ends_with(&offer.digest));
         if has_it && !offer.nodes.contains(&self.node) {
             // containerd does not fetch a layer whose files it has from a blob in another compression.
             if let Err(error) = self.download(wanted, offer).await {
@@ -177,7 +190,10 @@ impl ImagePeers {
                 return;
             }
             let target = format!("announce?{}&digest={}", wanted.0, offer.digest);
-            if let Err(error) = self.ask::<serde::de::IgnoredAny>(Method::POST, &target, RESPONSE_MAX).await {
+            if let Err(error) = self
+                .ask::<serde::de::IgnoredAny>(Method::POST, &target, RESPONSE_MAX)
+                .await
+            {
                 tracing::warn!(%error, "failed to announce an image to the other nodes");
             }
         }
@@ -185,7 +201,10 @@ impl ImagePeers {
 
     /// Announces an image that needed no pull, once, and without delaying the pod.
     pub fn announce_later(self: &Arc<Self>, wanted: PodImage, full: &str, image: &Image) {
-        let (key, by_digest) = (format!("{} {full}", image.id), format!("{}@", reference::repository(full)));
+        let (key, by_digest) = (
+            format!("{} {full}", image.id),
+            format!("{}@", reference::repository(full)),
+        );
         let mut announced = self.announced.lock().expect("no panic while held");
         if announced.len() >= ANNOUNCED_MAX {
             announced.clear();
@@ -211,20 +230,43 @@ impl ImagePeers {
         offer: &ImageOffer,
     ) -> Result<(ImageParts, u64), PeerError> {
         let _only = self.receiving.lock(&offer.digest).await;
-        let nodes = offer.nodes.iter().map(String::as_str).filter(|node| *node != self.node).collect();
+        let nodes = offer
+            .nodes
+            .iter()
+            .map(String::as_str)
+            .filter(|node| *node != self.node)
+            .collect();
         let lease = self.store.temporary_lease().await?;
         let offered = offer.blobs.as_deref();
-        PeerDownload { peers: self, wanted, offered, nodes, lease, received_bytes: 0 }.image(offer).await
+        PeerDownload {
+            peers: self,
+            wanted,
+            offered,
+            nodes,
+            lease,
+            received_bytes: 0,
+        }
+        .image(offer)
+        .await
     }
 
     /// Returns the image if the runtime has this digest in the repository of `name`, and makes `name` mean it.
     pub async fn adopt(&self, name: &str, digest: &str) -> Result<Option<Image>, RuntimeError> {
         let by_digest = format!("{}@{digest}", reference::repository(name));
-        let Some(image) = self.runtime.image(by_digest.clone()).await? else { return Ok(None) };
-        if self.runtime.image(name.to_owned()).await?.is_none_or(|named| named.id != image.id) {
+        let Some(image) = self.runtime.image(by_digest.clone()).await? else {
+            return Ok(None);
+        };
+        if self
+            .runtime
+            .image(name.to_owned())
+            .await?
+            .is_none_or(|named| named.id != image.id)
+        {
             self.names.copy(&by_digest, name).await?;
         }
-        names::reported(self.runtime.as_ref(), name, |named| named.id == image.id).await.map(Some)
+        names::reported(self.runtime.as_ref(), name, |named| named.id == image.id)
+            .await
+            .map(Some)
     }
 
     /// Unpacks an image, and gives it a name.
@@ -271,7 +313,13 @@ impl ImagePeers {
         limit: Duration,
     ) -> Result<T, PeerError> {
         let asking = async {
-            let body = self.send(method, target).await?.into_body().collect_bytes().await.map_err(silent)?;
+            let body = self
+                .send(method, target)
+                .await?
+                .into_body()
+                .collect_bytes()
+                .await
+                .map_err(silent)?;
             serde_json::from_slice(&body).map_err(silent)
         };
         timeout(limit, asking).await.map_err(silent)?
@@ -279,15 +327,20 @@ impl ImagePeers {
 
     async fn send(&self, method: Method, target: &str) -> Result<Response<Body>, PeerError> {
         let request = Request::builder().method(method).uri(format!("{PATH}/{target}"));
-        let response =
-            self.client.send(request.body(Body::from(Vec::new())).map_err(silent)?).await.map_err(silent)?;
+        let response = self
+            .client
+            .send(request.body(Body::from(Vec::new())).map_err(silent)?)
+            .await
+            .map_err(silent)?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
         let body = response.into_body().collect_bytes().await.unwrap_or_default();
         let refusal: json_tree::Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = refusal["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
+        let message = refusal["message"]
+            .as_str()
+            .map_or_else(|| status.to_string(), str::to_owned);
         Err(PeerError::Refused { status, message })
     }
 }
@@ -296,18 +349,28 @@ impl PeerDownload<'_> {
     async fn image(mut self, offer: &ImageOffer) -> Result<(ImageParts, u64), PeerError> {
         let (mut manifest, size) = self.manifest(&offer.digest).await?;
         let media_type = manifest.media_type.clone();
-        let root = OciDescriptor { media_type, digest: offer.digest.clone(), size, platform: None };
+        let root = OciDescriptor {
+            media_type,
+            digest: offer.digest.clone(),
+            size,
+            platform: None,
+        };
         let mut chosen = (offer.digest.clone(), None);
         if manifest.config.is_none() {
             let architecture = &self.peers.architecture;
-            let entry =
-                manifest.for_architecture(architecture).filter(|entry| self.is_offered(&entry.digest));
+            let entry = manifest
+                .for_architecture(architecture)
+                .filter(|entry| self.is_offered(&entry.digest));
             let entry = entry.ok_or_else(|| PeerError::Platform(architecture.clone()))?;
-            chosen = (entry.digest.clone(), manifest.parts.iter().position(|part| part == entry));
+            chosen = (
+                entry.digest.clone(),
+                manifest.parts.iter().position(|part| part == entry),
+            );
             (manifest, _) = self.manifest(&chosen.0).await?;
         }
-        let config =
-            manifest.config.ok_or_else(|| invalid(&chosen.0, "it is an index in an index".to_owned()))?;
+        let config = manifest
+            .config
+            .ok_or_else(|| invalid(&chosen.0, "it is an index in an index".to_owned()))?;
         self.blob(&config.digest, None).await?;
         let bytes = self.peers.store.read_small(&config.digest).await?;
         let ImageConfig { diff_ids, .. } =
@@ -316,7 +379,13 @@ impl PeerDownload<'_> {
             self.blob(&layer.digest, Some(layer.size)).await?;
         }
         let layers = manifest.parts.into_iter().zip(diff_ids).collect();
-        let parts = ImageParts { lease: self.lease, root, manifest: chosen, config: config.digest, layers };
+        let parts = ImageParts {
+            lease: self.lease,
+            root,
+            manifest: chosen,
+            config: config.digest,
+            layers,
+        };
         Ok((parts, self.received_bytes))
     }
 
@@ -327,7 +396,10 @@ impl PeerDownload<'_> {
         }
         self.blob(digest, None).await?;
         let bytes = self.peers.store.read_small(digest).await?;
-        Ok((ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why))?, bytes.len() as u64))
+        Ok((
+            ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why))?,
+            bytes.len() as u64,
+        ))
     }
 
     /// Makes sure that the content store has a blob. One without a size may be as large as a manifest.
@@ -357,25 +429,46 @@ impl PeerDownload<'_> {
         Err(if errors.is_empty() {
             PeerError::NoNode
         } else {
-            PeerError::NotSent { digest: digest.to_owned(), errors }
+            PeerError::NotSent {
+                digest: digest.to_owned(),
+                errors,
+            }
         })
     }
 
     fn is_offered(&self, digest: &str) -> bool {
-        self.offered.is_none_or(|all| all.iter().any(|offered| offered == digest))
+        self.offered
+            .is_none_or(|all| all.iter().any(|offered| offered == digest))
     }
 
     async fn receive(&self, node: &str, digest: &str, size: Option<u64>) -> Result<u64, PeerError> {
-        let _turn = self.peers.transfers.acquire().await.expect("the semaphore is never closed");
+        let _turn = self
+            .peers
+            .transfers
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let target = format!("blob?{}&node={}&digest={digest}", self.wanted.0, component(node));
-        let response =
-            timeout(RESPONSE_MAX, self.peers.send(Method::GET, &target)).await.map_err(silent)??;
+        let response = timeout(RESPONSE_MAX, self.peers.send(Method::GET, &target))
+            .await
+            .map_err(silent)??;
         let length = response.headers().get(http::header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let size = size.unwrap_or(length.unwrap_or_default().min(manifest::BYTES_MAX));
         let chunks = response.into_body().into_data_stream();
-        let chunks = chunks.map_err(|error| ContentStoreError::Transfer(error.to_string())).boxed();
-        self.peers.store.write(&ImageBlob { digest: digest.to_owned(), size }, chunks).await?;
+        let chunks = chunks
+            .map_err(|error| ContentStoreError::Transfer(error.to_string()))
+            .boxed();
+        self.peers
+            .store
+            .write(
+                &ImageBlob {
+                    digest: digest.to_owned(),
+                    size,
+                },
+                chunks,
+            )
+            .await?;
         Ok(size)
     }
 }
@@ -385,5 +478,9 @@ fn silent(error: impl std::fmt::Display) -> PeerError {
 }
 
 fn invalid(digest: &str, why: String) -> PeerError {
-    ContentStoreError::Invalid { digest: digest.to_owned(), why }.into()
+    ContentStoreError::Invalid {
+        digest: digest.to_owned(),
+        why,
+    }
+    .into()
 }

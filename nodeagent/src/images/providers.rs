@@ -80,7 +80,10 @@ struct ProviderAccount {
 impl CredentialProviders {
     /// Reads a configuration. `programs` is the folder of the providers.
     pub fn read(path: &Path, programs: &Path) -> Result<Self, String> {
-        Ok(Self { all: config::read(path, programs)?, ..Self::default() })
+        Ok(Self {
+            all: config::read(path, programs)?,
+            ..Self::default()
+        })
     }
 
     /// Returns the logins for a repository, and the names of the providers that have failed.
@@ -92,15 +95,23 @@ impl CredentialProviders {
     ) -> (Vec<PullAuth>, Vec<&str>) {
         let (mut logins, mut failed) = (Vec::new(), Vec::new());
         for provider in &self.all {
-            if !provider.match_images.iter().any(|pattern| keyring::covers(pattern, repository)) {
+            if !provider
+                .match_images
+                .iter()
+                .any(|pattern| keyring::covers(pattern, repository))
+            {
                 continue;
             }
             let provided = match account(provider, pod, objects, &self.accounts).await {
                 Ok(Some(account)) => {
-                    self.provide(provider, repository, Some(account), Timestamp::now()).await
+                    self.provide(provider, repository, Some(account), Timestamp::now())
+                        .await
                 }
                 Ok(None)
-                    if provider.token_attributes.as_ref().is_some_and(|it| it.require_service_account) =>
+                    if provider
+                        .token_attributes
+                        .as_ref()
+                        .is_some_and(|it| it.require_service_account) =>
                 {
                     continue;
                 }
@@ -110,7 +121,12 @@ impl CredentialProviders {
             match provided {
                 Ok(provided) => logins.extend(provided),
                 Err(error) => {
-                    tracing::warn!(provider = provider.name, repository, error, "credential provider failed");
+                    tracing::warn!(
+                        provider = provider.name,
+                        repository,
+                        error,
+                        "credential provider failed"
+                    );
                     failed.push(provider.name.as_str());
                 }
             }
@@ -126,11 +142,22 @@ impl CredentialProviders {
         now: Timestamp,
     ) -> Result<Vec<PullAuth>, String> {
         let mut keyring = PullKeyring::default();
-        let source = account.as_ref().map(|account| account.id.clone()).unwrap_or_default();
+        let source = account
+            .as_ref()
+            .map(|account| account.id.clone())
+            .unwrap_or_default();
         for (pattern, AuthEntry { username, password }) in
             self.answer(provider, repository, account.as_ref(), now).await?
         {
-            keyring.insert(&pattern, AuthConfig { username, password, ..AuthConfig::default() }, &source);
+            keyring.insert(
+                &pattern,
+                AuthConfig {
+                    username,
+                    password,
+                    ..AuthConfig::default()
+                },
+                &source,
+            );
         }
         // What the node may pull without the identity of a pod is available to all pods.
         let login = |found: keyring::PullCredential| PullAuth {
@@ -138,7 +165,9 @@ impl CredentialProviders {
             owner: account.is_some().then_some(found),
         };
         let found = keyring.matching(repository).into_iter();
-        Ok(found.map(|found| only_for(registry(repository), login(found))).collect())
+        Ok(found
+            .map(|found| only_for(registry(repository), login(found)))
+            .collect())
     }
 
     /// Returns an earlier answer, or runs the provider. Pods that start together share one run.
@@ -149,11 +178,19 @@ impl CredentialProviders {
         account: Option<&ProviderAccount>,
         now: Timestamp,
     ) -> Result<Auths, String> {
-        let per_token =
-            provider.token_attributes.as_ref().is_some_and(|it| it.cache_type == TokenCacheType::Token);
+        let per_token = provider
+            .token_attributes
+            .as_ref()
+            .is_some_and(|it| it.cache_type == TokenCacheType::Token);
         let who =
             account.map(|it| json!([it.id, it.annotations, per_token.then_some(&it.token)]).to_string());
-        let key = |images: &str| (provider.name.clone(), images.to_owned(), who.clone().unwrap_or_default());
+        let key = |images: &str| {
+            (
+                provider.name.clone(),
+                images.to_owned(),
+                who.clone().unwrap_or_default(),
+            )
+        };
         let _guard = self.locks.lock(&format!("{:?}", key(repository))).await;
         {
             let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -170,7 +207,7 @@ impl CredentialProviders {
             && account.is_some_and(|account| auths.values().any(|pair| pair.password == account.token))
         {
             return Err(
-                "it returned the token of the pod as a password, which needs cacheType: Token".to_owned()
+                "it returned the token of the pod as a password, which needs cacheType: Token".to_owned(),
             );
         }
         let images = match &*response.cache_key_type {
@@ -179,9 +216,13 @@ impl CredentialProviders {
             "Global" => "",
             _ => return Err("cacheKeyType must be Image, Registry or Global".to_owned()),
         };
-        let lifetime =
-            response.cache_duration.as_deref().map_or(Ok(provider.lifetime), values::duration::parse);
-        let until = now.checked_add(lifetime.map_err(|_| "cacheDuration is not a duration")?).unwrap_or(now);
+        let lifetime = response
+            .cache_duration
+            .as_deref()
+            .map_or(Ok(provider.lifetime), values::duration::parse);
+        let until = now
+            .checked_add(lifetime.map_err(|_| "cacheDuration is not a duration")?)
+            .unwrap_or(now);
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         if answers.len() < ANSWERS_MAX {
             answers.insert(key(images), (until, auths.clone()));
@@ -223,17 +264,27 @@ async fn account(
     objects: &PodObjectCache,
     known: &ServiceAccountCache,
 ) -> Result<Option<ProviderAccount>, String> {
-    let name = spec::spec(pod).service_account_name.clone().filter(|name| !name.is_empty());
-    let (Some(wanted), Some(name)) = (&provider.token_attributes, name) else { return Ok(None) };
+    let name = spec::spec(pod)
+        .service_account_name
+        .clone()
+        .filter(|name| !name.is_empty());
+    let (Some(wanted), Some(name)) = (&provider.token_attributes, name) else {
+        return Ok(None);
+    };
     let namespace = spec::namespace(pod).to_owned();
-    let read = objects.tree(&ResourceType::of::<ServiceAccount>(), &namespace, &name).await;
+    let read = objects
+        .tree(&ResourceType::of::<ServiceAccount>(), &namespace, &name)
+        .await;
     let object = or_last(
         known,
         spec::uid(pod),
         read.map_err(|error| ::controller_runtime::failure::message(&error).to_string()),
     )
     .map_err(|why| format!("cannot read the ServiceAccount {name:?}: {why}"))?;
-    let mut annotations = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    let mut annotations = object["metadata"]["annotations"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     if !wanted.required.iter().all(|key| annotations.contains_key(key)) {
         return Ok(None);
     }
@@ -247,12 +298,20 @@ async fn account(
         expiration_seconds: TOKEN_SECONDS,
     };
     let token = objects.for_pulls().token(key, Timestamp::now()).await;
-    let token = token
-        .map_err(|error| format!("cannot get a token: {}", ::controller_runtime::failure::message(&error)))?;
+    let token = token.map_err(|error| {
+        format!(
+            "cannot get a token: {}",
+            ::controller_runtime::failure::message(&error)
+        )
+    })?;
     let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     // No Secret can have this name.
     Ok(Some(ProviderAccount {
-        id: SecretId { namespace, name: format!("serviceaccount:{name}"), uid },
+        id: SecretId {
+            namespace,
+            name: format!("serviceaccount:{name}"),
+            uid,
+        },
         token,
         annotations,
     }))
@@ -271,7 +330,13 @@ async fn run(
     }
     let mut child = tokio::process::Command::new(&provider.program)
         .args(provider.args.iter().flatten())
-        .envs(provider.env.iter().flatten().map(|variable| (&variable.name, &variable.value)))
+        .envs(
+            provider
+                .env
+                .iter()
+                .flatten()
+                .map(|variable| (&variable.name, &variable.value)),
+        )
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -285,7 +350,11 @@ async fn run(
         tokio::join!(writing, output(child.stdout.take()), output(child.stderr.take()));
     let status = child.wait().await.map_err(|error| error.to_string())?;
     if !status.success() {
-        let errors: String = String::from_utf8_lossy(&errors).trim().chars().take(1000).collect();
+        let errors: String = String::from_utf8_lossy(&errors)
+            .trim()
+            .chars()
+            .take(1000)
+            .collect();
         return Err(format!("{status}: {errors}"));
     }
     // The error of the parser could quote a password.
@@ -294,12 +363,21 @@ async fn run(
         .filter(|response| {
             response.kind == "CredentialProviderResponse" && response.api_version == provider.api_version
         })
-        .ok_or_else(|| format!("its output is not a CredentialProviderResponse of {}", provider.api_version))
+        .ok_or_else(|| {
+            format!(
+                "its output is not a CredentialProviderResponse of {}",
+                provider.api_version
+            )
+        })
 }
 
 async fn output(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let mut bytes = Vec::new();
     // An incomplete answer fails when it is parsed.
-    let _ = pipe.expect("a piped output").take(OUTPUT_MAX).read_to_end(&mut bytes).await;
+    let _ = pipe
+        .expect("a piped output")
+        .take(OUTPUT_MAX)
+        .read_to_end(&mut bytes)
+        .await;
     bytes
 }

@@ -10,13 +10,19 @@ pub fn with_tag(image: &str) -> Option<String> {
     let rest = image.rsplit('/').next().unwrap_or(image);
     let valid = !image.is_empty()
         && !rest.is_empty()
-        && image.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"./:@_-+[]".contains(&byte));
+        && image
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"./:@_-+[]".contains(&byte));
     // Only the repository must be in lower case; tag and host may contain capitals.
     let repository = rest.split([':', '@']).next().unwrap_or(rest);
     if !valid || repository.is_empty() || repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }
-    Some(if rest.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") })
+    Some(if rest.contains([':', '@']) {
+        image.to_owned()
+    } else {
+        format!("{image}:latest")
+    })
 }
 
 /// Returns the repository with its registry, without tag and digest: `docker.io/library/busybox` for `busybox:1`.
@@ -32,7 +38,11 @@ pub fn repository(image: &str) -> String {
 }
 
 fn official(path: &str) -> String {
-    if path.contains('/') { format!("docker.io/{path}") } else { format!("docker.io/library/{path}") }
+    if path.contains('/') {
+        format!("docker.io/{path}")
+    } else {
+        format!("docker.io/library/{path}")
+    }
 }
 
 /// Returns the name under which runtimes list an image: the repository with the digest, or else with the tag.
@@ -49,7 +59,9 @@ pub fn listed(full: &str) -> String {
 /// Returns the runtime's name for a pushed image. Two namespaces can have different images of one name.
 pub fn pushed(namespace: &str, full: &str) -> String {
     let listed = listed(full);
-    let (registry, rest) = listed.split_once('/').expect("a repository begins with its registry");
+    let (registry, rest) = listed
+        .split_once('/')
+        .expect("a repository begins with its registry");
     format!("{PUSHED}{namespace}/{}/{rest}", registry.replace(':', "__"))
 }
 
@@ -59,9 +71,13 @@ pub fn is_pushed(name: &str) -> bool {
 
 /// Turns a name of the runtime into the one that users know.
 pub fn shown(name: &str) -> String {
-    let parts = name.strip_prefix(PUSHED).and_then(|rest| rest.split_once('/')?.1.split_once('/'));
-    parts
-        .map_or_else(|| name.to_owned(), |(registry, rest)| format!("{}/{rest}", registry.replace("__", ":")))
+    let parts = name
+        .strip_prefix(PUSHED)
+        .and_then(|rest| rest.split_once('/')?.1.split_once('/'));
+    parts.map_or_else(
+        || name.to_owned(),
+        |(registry, rest)| format!("{}/{rest}", registry.replace("__", ":")),
+    )
 }
 
 #[cfg(test)]
@@ -88,12 +104,32 @@ mod tests {
     #[test]
     fn short_names_are_completed() {
         let cases = [
-            ("busybox:1", "docker.io/library/busybox", "docker.io/library/busybox:1"),
-            ("index.docker.io/me/app:1", "docker.io/me/app", "docker.io/me/app:1"),
-            ("me/app:1@sha256:00", "docker.io/me/app", "docker.io/me/app@sha256:00"),
+            (
+                "busybox:1",
+                "docker.io/library/busybox",
+                "docker.io/library/busybox:1",
+            ),
+            (
+                "index.docker.io/me/app:1",
+                "docker.io/me/app",
+                "docker.io/me/app:1",
+            ),
+            (
+                "me/app:1@sha256:00",
+                "docker.io/me/app",
+                "docker.io/me/app@sha256:00",
+            ),
             ("localhost/app:1", "localhost/app", "localhost/app:1"),
-            ("r.example:5000/a/b:2", "r.example:5000/a/b", "r.example:5000/a/b:2"),
-            ("r.example:5000/a/b", "r.example:5000/a/b", "r.example:5000/a/b:latest"),
+            (
+                "r.example:5000/a/b:2",
+                "r.example:5000/a/b",
+                "r.example:5000/a/b:2",
+            ),
+            (
+                "r.example:5000/a/b",
+                "r.example:5000/a/b",
+                "r.example:5000/a/b:latest",
+            ),
         ];
         for (image, expected, name) in cases {
             assert_eq!(repository(image), expected, "{image}");

@@ -93,11 +93,19 @@ impl RegistriesConfig {
     /// Returns the pulls that are tried for an image, in order. `logins` are those of the pod for the image's registry.
     pub fn attempts(&self, full: &str, logins: &[PullAuth]) -> Vec<PullAttempt> {
         let (repository, listed) = (reference::repository(full), reference::listed(full));
-        let (registry, path) = repository.split_once('/').expect("a repository begins with its registry");
+        let (registry, path) = repository
+            .split_once('/')
+            .expect("a repository begins with its registry");
         let logins_at = |host: &str| {
             let of_pod = logins.iter().filter(|_| host == registry).cloned();
-            let of_node = self.logins(host).iter().map(|auth| PullAuth { auth: auth.clone(), owner: None });
-            of_pod.chain(of_node).map(|login| only_for(host, login)).collect::<Vec<_>>()
+            let of_node = self.logins(host).iter().map(|auth| PullAuth {
+                auth: auth.clone(),
+                owner: None,
+            });
+            of_pod
+                .chain(of_node)
+                .map(|login| only_for(host, login))
+                .collect::<Vec<_>>()
         };
         let (mut attempts, mut hosts) = (Vec::new(), Vec::new());
         if let Some(mirrors) = self.mirrors_of(registry) {
@@ -105,13 +113,23 @@ impl RegistriesConfig {
                 if self.needs_aliases(mirrors) {
                     let version = &listed[repository.len()..];
                     let name = format!("{}/{}{version}", endpoint.alias(), mirrors.rewritten(path));
-                    add(&mut attempts, &name, Some(&endpoint.url), logins_at(&endpoint.host));
+                    add(
+                        &mut attempts,
+                        &name,
+                        Some(&endpoint.url),
+                        logins_at(&endpoint.host),
+                    );
                 } else {
                     hosts.push(endpoint.host.as_str());
                 }
             }
         }
-        add(&mut attempts, full, None, hosts.into_iter().chain([registry]).flat_map(logins_at).collect());
+        add(
+            &mut attempts,
+            full,
+            None,
+            hosts.into_iter().chain([registry]).flat_map(logins_at).collect(),
+        );
         attempts
     }
 
@@ -121,19 +139,34 @@ impl RegistriesConfig {
         for name in self.mirrors.keys().chain(self.configs.keys()) {
             let tls = self.tls(name);
             // Without this, containerd speaks HTTP to a registry on the loopback interface.
-            let is_secured =
-                name != ANY && self.configs.get(name).is_some_and(|own| own.tls != RegistryTls::default());
+            let is_secured = name != ANY
+                && self
+                    .configs
+                    .get(name)
+                    .is_some_and(|own| own.tls != RegistryTls::default());
             let server = is_secured.then(|| format!("https://{}/v2", server_of(name)));
-            let mut host = RegistryHost { mirrors: Vec::new(), server, tls };
+            let mut host = RegistryHost {
+                mirrors: Vec::new(),
+                server,
+                tls,
+            };
             if let Some(mirrors) = self.mirrors.get(name) {
                 for endpoint in &mirrors.endpoints {
                     let (url, tls) = (endpoint.url.clone(), self.tls(&endpoint.host));
                     // With TLS settings, containerd would try HTTPS first.
-                    let tls = if url.starts_with("https:") { tls } else { RegistryTls::default() };
+                    let tls = if url.starts_with("https:") {
+                        tls
+                    } else {
+                        RegistryTls::default()
+                    };
                     if self.needs_aliases(mirrors) {
                         hosts.insert(
                             endpoint.alias(),
-                            RegistryHost { mirrors: Vec::new(), server: Some(url), tls },
+                            RegistryHost {
+                                mirrors: Vec::new(),
+                                server: Some(url),
+                                tls,
+                            },
                         );
                     } else {
                         host.mirrors.push((url, tls));
@@ -153,12 +186,17 @@ impl RegistriesConfig {
         let repository = reference::repository(full);
         let registry = repository.split('/').next().unwrap_or_default();
         self.tls(registry) != RegistryTls::default()
-            || self.mirrors_of(registry).is_some_and(|mirrors| !mirrors.endpoints.is_empty())
+            || self
+                .mirrors_of(registry)
+                .is_some_and(|mirrors| !mirrors.endpoints.is_empty())
     }
 
     /// Returns the logins only, for a runtime that does not read the files of [`RegistriesConfig::hosts`].
     pub fn without_mirrors(&self) -> Self {
-        Self { mirrors: BTreeMap::new(), configs: self.configs.clone() }
+        Self {
+            mirrors: BTreeMap::new(),
+            configs: self.configs.clone(),
+        }
     }
 
     fn mirrors_of(&self, registry: &str) -> Option<&Mirrors> {
@@ -195,15 +233,18 @@ impl Mirrors {
 
 impl RegistryEndpoint {
     fn alias(&self) -> String {
-        let hash: String =
-            sha2::Sha256::digest(&self.url)[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash: String = sha2::Sha256::digest(&self.url)[..6]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         format!("mirror-{hash}{ALIAS_DOMAIN}")
     }
 }
 
 /// Whether the name of an image begins with the alias of a mirror.
 pub fn is_alias(name: &str) -> bool {
-    name.split_once('/').is_some_and(|(host, _)| host.ends_with(ALIAS_DOMAIN))
+    name.split_once('/')
+        .is_some_and(|(host, _)| host.ends_with(ALIAS_DOMAIN))
 }
 
 /// Binds a login to a host. containerd otherwise gives it to every mirror, and to every target of a redirect, that asks.
@@ -220,7 +261,11 @@ fn server_of(registry: &str) -> &str {
 fn add(attempts: &mut Vec<PullAttempt>, name: &str, mirror: Option<&String>, logins: Vec<PullAuth>) {
     let anonymous = logins.is_empty().then_some(None);
     for login in logins.into_iter().map(Some).chain(anonymous) {
-        let attempt = PullAttempt { name: name.to_owned(), mirror: mirror.cloned(), login };
+        let attempt = PullAttempt {
+            name: name.to_owned(),
+            mirror: mirror.cloned(),
+            login,
+        };
         if !attempts.contains(&attempt) {
             attempts.push(attempt);
         }

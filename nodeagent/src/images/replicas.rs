@@ -58,7 +58,10 @@ struct IncomingBlobs(Mutex<Vec<Weak<IncomingBlob>>>);
 impl IncomingBlobs {
     /// Also returns the sizes of the earlier transfers: of all, and of those of the same uploader.
     fn begin(&self, uploader: Option<&str>, size: u64) -> (Arc<IncomingBlob>, u64, u64) {
-        let transfer = Arc::new(IncomingBlob { uploader: uploader.map(str::to_owned), size });
+        let transfer = Arc::new(IncomingBlob {
+            uploader: uploader.map(str::to_owned),
+            size,
+        });
         let mut all = self.0.lock().expect("no panic while held");
         all.retain(|other| other.strong_count() > 0);
         let earlier = Vec::from_iter(all.iter().filter_map(Weak::upgrade));
@@ -68,7 +71,12 @@ impl IncomingBlobs {
     }
 
     fn running(&self) -> Vec<Arc<IncomingBlob>> {
-        self.0.lock().expect("no panic while held").iter().filter_map(Weak::upgrade).collect()
+        self.0
+            .lock()
+            .expect("no panic while held")
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 }
 
@@ -79,7 +87,13 @@ impl ImageReplicaStore {
         settings: &KubeletConfiguration,
     ) -> Self {
         let thresholds = thresholds(settings);
-        Self { store, runtime, unlisted: Arc::default(), transfers: Arc::default(), thresholds }
+        Self {
+            store,
+            runtime,
+            unlisted: Arc::default(),
+            transfers: Arc::default(),
+            thresholds,
+        }
     }
 
     /// The blobs that a namespace has uploaded, and that belong to no image yet.
@@ -103,8 +117,11 @@ impl ImageReplicaStore {
         // A transfer is dropped only after its lease exists, so each upload is counted.
         let (_transfer, of_all, of_uploader) = self.transfers.begin(Some(uploader), blob.size);
         let leases = self.upload_leases(uploader).await?.into_iter();
-        let others =
-            BTreeSet::from_iter(leases.map(|(_, other)| other).filter(|other| other.digest != blob.digest));
+        let others = BTreeSet::from_iter(
+            leases
+                .map(|(_, other)| other)
+                .filter(|other| other.digest != blob.digest),
+        );
         let sizes = others.iter().map(|other| other.size).chain([of_uploader]);
         if sizes.fold(blob.size, u64::saturating_add) > bytes_max || others.len() >= UPLOADS_MAX {
             return Err(ContentStoreError::NoRoom(format!(
@@ -117,7 +134,10 @@ impl ImageReplicaStore {
         // The expiry of a lease cannot be changed, and a push beside this one may rely on the lease that exists. An upload in
         // another hour therefore adds a lease.
         let hour = Timestamp::now().as_second() / 3600;
-        let hash = content::digest(Sha256::new_with_prefix(format!("{uploader} {} {hour}", blob.digest)));
+        let hash = content::digest(Sha256::new_with_prefix(format!(
+            "{uploader} {} {hour}",
+            blob.digest
+        )));
         let id = format!("kontiki-upload-{}", &hash[hash.len() - 48..]);
         let labels = [
             (UPLOADER, uploader.to_owned()),
@@ -126,10 +146,15 @@ impl ImageReplicaStore {
             (FLAT, "true".to_owned()),
             (EXPIRY, (Timestamp::now() + UPLOAD_KEPT).to_string()),
         ];
-        self.store.create_lease(&id, labels.map(|(key, value)| (key.to_owned(), value)).into()).await?;
+        self.store
+            .create_lease(&id, labels.map(|(key, value)| (key.to_owned(), value)).into())
+            .await?;
         // If another push has ended the upload meanwhile, its image keeps the blob.
-        Ok(content::unless(tonic::Code::NotFound, self.store.hold(&id, CONTENT, &blob.digest).await)
-            .map(drop)?)
+        Ok(content::unless(
+            tonic::Code::NotFound,
+            self.store.hold(&id, CONTENT, &blob.digest).await,
+        )
+        .map(drop)?)
     }
 
     /// Forgets the uploads that have become parts of an image.
@@ -148,7 +173,10 @@ impl ImageReplicaStore {
         let id = format!("kontiki-{}", image.trim_start_matches("sha256:"));
         let held = self.store.held(&id).await?;
         if held.is_none() {
-            let labels = [(LABEL.to_owned(), image.to_owned()), (FLAT.to_owned(), "true".to_owned())];
+            let labels = [
+                (LABEL.to_owned(), image.to_owned()),
+                (FLAT.to_owned(), "true".to_owned()),
+            ];
             self.store.create_lease(&id, labels.into()).await?;
         }
         let (held, mut missing) = (BTreeSet::from_iter(held.unwrap_or_default()), Vec::new());
@@ -191,9 +219,16 @@ impl ImageReplicaStore {
     }
 
     async fn check_disk(&self, bytes: u64) -> Result<(), ContentStoreError> {
-        let folder =
-            self.runtime.image_disk().await?.and_then(|disk| disk.fs_id).unwrap_or_default().mountpoint;
-        let Some(disk) = crate::usage::disk::file_system(folder.as_ref()) else { return Ok(()) };
+        let folder = self
+            .runtime
+            .image_disk()
+            .await?
+            .and_then(|disk| disk.fs_id)
+            .unwrap_or_default()
+            .mountpoint;
+        let Some(disk) = crate::usage::disk::file_system(folder.as_ref()) else {
+            return Ok(());
+        };
         let reserve = reserve(&self.thresholds, disk.capacity);
         if disk.available >= bytes.saturating_add(reserve) {
             return Ok(());
@@ -222,14 +257,21 @@ impl ImageReplicaStore {
 
     /// Gives up those of `kept` that have not been `listed` for some time.
     pub async fn release(&self, kept: &[String], listed: &[String]) -> Result<(), RuntimeError> {
-        if self.transfers.running().iter().any(|transfer| transfer.uploader.is_none()) {
+        if self
+            .transfers
+            .running()
+            .iter()
+            .any(|transfer| transfer.uploader.is_none())
+        {
             self.unlisted().clear();
         }
         let overdue = overdue(&mut self.unlisted(), (kept, listed), Instant::now());
         for image in overdue {
             // A push may have asked for it again meanwhile.
             if self.unlisted().remove(&image).is_some() {
-                self.store.delete_lease(&format!("kontiki-{}", image.trim_start_matches("sha256:"))).await?;
+                self.store
+                    .delete_lease(&format!("kontiki-{}", image.trim_start_matches("sha256:")))
+                    .await?;
                 tracing::info!(image, "no longer keeping a pushed image");
             }
         }
@@ -238,9 +280,15 @@ impl ImageReplicaStore {
 
     async fn is_part(&self, digest: &str, image: &str) -> Result<bool, ContentStoreError> {
         let names = |manifest: &ImageManifest| {
-            manifest.config.iter().chain(&manifest.parts).any(|part| part.digest == digest)
+            manifest
+                .config
+                .iter()
+                .chain(&manifest.parts)
+                .any(|part| part.digest == digest)
         };
-        let Ok(root) = ImageManifest::parse(&self.store.read_small(image).await?) else { return Ok(false) };
+        let Ok(root) = ImageManifest::parse(&self.store.read_small(image).await?) else {
+            return Ok(false);
+        };
         if digest == image || names(&root) {
             return Ok(true);
         }
@@ -258,10 +306,19 @@ impl ImageReplicaStore {
     async fn upload_leases(&self, uploader: &str) -> Result<Vec<(String, ImageBlob)>, ContentStoreError> {
         let own = |lease: ContainerdLease| {
             let label = |key: &str| lease.labels.get(key);
-            let blob = ImageBlob { digest: label(DIGEST)?.clone(), size: label(SIZE)?.parse().ok()? };
+            let blob = ImageBlob {
+                digest: label(DIGEST)?.clone(),
+                size: label(SIZE)?.parse().ok()?,
+            };
             (label(UPLOADER)? == uploader && !is_expired(&lease)).then(|| (lease.id.clone(), blob))
         };
-        Ok(self.store.leases(UPLOADER).await?.into_iter().filter_map(own).collect())
+        Ok(self
+            .store
+            .leases(UPLOADER)
+            .await?
+            .into_iter()
+            .filter_map(own)
+            .collect())
     }
 
     fn unlisted(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
@@ -270,7 +327,9 @@ impl ImageReplicaStore {
 }
 
 fn total<'a>(transfers: impl Iterator<Item = &'a Arc<IncomingBlob>>) -> u64 {
-    transfers.map(|transfer| transfer.size).fold(0, u64::saturating_add)
+    transfers
+        .map(|transfer| transfer.size)
+        .fold(0, u64::saturating_add)
 }
 
 /// Images and pods usually share a disk, so the thresholds of both count.
@@ -282,11 +341,19 @@ fn thresholds(settings: &KubeletConfiguration) -> Vec<ThresholdValue> {
 }
 
 fn reserve(thresholds: &[ThresholdValue], capacity: u64) -> u64 {
-    thresholds.iter().map(|amount| amount.of(capacity)).max().unwrap_or(0).saturating_add(FREE_BYTES_MIN)
+    thresholds
+        .iter()
+        .map(|amount| amount.of(capacity))
+        .max()
+        .unwrap_or(0)
+        .saturating_add(FREE_BYTES_MIN)
 }
 
 fn is_expired(lease: &ContainerdLease) -> bool {
-    let expiry = lease.labels.get(EXPIRY).and_then(|time| time.parse::<Timestamp>().ok());
+    let expiry = lease
+        .labels
+        .get(EXPIRY)
+        .and_then(|time| time.parse::<Timestamp>().ok());
     expiry.is_some_and(|expiry| expiry < Timestamp::now())
 }
 
@@ -298,8 +365,14 @@ fn overdue(
 ) -> Vec<String> {
     let listed = BTreeSet::from_iter(listed);
     let since = |image: &String| (image.clone(), unlisted.get(image).copied().unwrap_or(now));
-    *unlisted = kept.iter().filter(|image| !listed.contains(image)).map(since).collect();
-    let overdue = unlisted.iter().filter(|(_, since)| now.duration_since(**since) >= UNLISTED_MAX);
+    *unlisted = kept
+        .iter()
+        .filter(|image| !listed.contains(image))
+        .map(since)
+        .collect();
+    let overdue = unlisted
+        .iter()
+        .filter(|(_, since)| now.duration_since(**since) >= UNLISTED_MAX);
     overdue.map(|(image, _)| image.clone()).collect()
 }
 
@@ -325,7 +398,10 @@ mod tests {
     fn the_reserve_exceeds_the_thresholds_for_eviction() {
         let of = |settings: KubeletConfiguration| reserve(&thresholds(&settings), 100 << 30) >> 30;
         assert_eq!(
-            [of(KubeletConfiguration::default()), of(KubeletConfiguration::default().on_shared_disk())],
+            [
+                of(KubeletConfiguration::default()),
+                of(KubeletConfiguration::default().on_shared_disk())
+            ],
             [16, 1]
         );
     }

@@ -43,12 +43,18 @@ impl std::fmt::Debug for ImageSources {
 impl ImageSources {
     /// The registries and mirrors that registries.yaml names, each with its port if it has one.
     pub fn named_hosts(&self) -> Vec<String> {
-        self.registries.as_ref().map(RegistriesConfig::named_hosts).unwrap_or_default()
+        self.registries
+            .as_ref()
+            .map(RegistriesConfig::named_hosts)
+            .unwrap_or_default()
     }
 
     /// The mirrors of an image, and then its registry.
     pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
-        self.registries.as_ref().unwrap_or(&RegistriesConfig::default()).manifest_sources(name)
+        self.registries
+            .as_ref()
+            .unwrap_or(&RegistriesConfig::default())
+            .manifest_sources(name)
     }
 }
 
@@ -58,9 +64,15 @@ impl ImageFiles {
     /// # Errors
     /// A file cannot be read or is invalid.
     pub fn read(&self) -> Result<ImageSources, SettingsError> {
-        let mut sources = ImageSources { files: self.clone(), ..ImageSources::default() };
+        let mut sources = ImageSources {
+            files: self.clone(),
+            ..ImageSources::default()
+        };
         if let Some(path) = &self.registries {
-            let unreadable = |source| SettingsError::Read { path: path.clone(), source };
+            let unreadable = |source| SettingsError::Read {
+                path: path.clone(),
+                source,
+            };
             let text = std::fs::read(path).map_err(unreadable)?;
             let whole = std::path::absolute(path).map_err(unreadable)?;
             let registries = RegistriesConfig::parse(&text, whole.parent().unwrap_or(Path::new("/")));
@@ -80,7 +92,11 @@ impl ImageFiles {
     pub fn apply(&self) -> Result<ImageSources, SettingsError> {
         let sources = self.read()?;
         if let Some(folder) = &self.hosts {
-            let wanted = sources.registries.as_ref().map(RegistriesConfig::hosts).unwrap_or_default();
+            let wanted = sources
+                .registries
+                .as_ref()
+                .map(RegistriesConfig::hosts)
+                .unwrap_or_default();
             hosts::write(folder, &wanted).map_err(|error| invalid(folder, error.to_string()))?;
         }
         Ok(sources)
@@ -88,5 +104,8 @@ impl ImageFiles {
 }
 
 fn invalid(path: &Path, why: String) -> SettingsError {
-    SettingsError::Content { path: path.to_owned(), why }
+    SettingsError::Content {
+        path: path.to_owned(),
+        why,
+    }
 }

@@ -47,18 +47,33 @@ pub async fn unpack(
     runtime: &dyn ContainerRuntime,
     parts: &ImageParts,
 ) -> Result<(), ContentStoreError> {
-    let folder = runtime.image_disk().await?.and_then(|disk| disk.fs_id).unwrap_or_default().mountpoint;
+    let folder = runtime
+        .image_disk()
+        .await?
+        .and_then(|disk| disk.fs_id)
+        .unwrap_or_default()
+        .mountpoint;
     // With a wrong guess, CRI unpacks the image again for its first container.
-    let snapshotter =
-        folder.rsplit_once("/io.containerd.snapshotter.v1.").map_or("overlayfs", |(_, name)| name);
-    let unpacker = Unpacker { store, lease: &parts.lease.id, snapshotter: snapshotter.to_owned() };
+    let snapshotter = folder
+        .rsplit_once("/io.containerd.snapshotter.v1.")
+        .map_or("overlayfs", |(_, name)| name);
+    let unpacker = Unpacker {
+        store,
+        lease: &parts.lease.id,
+        snapshotter: snapshotter.to_owned(),
+    };
     let mut chain = String::new();
     for (layer, diff_id) in &parts.layers {
         chain = unpacker.apply(&chain, layer, diff_id).await?;
     }
     let reference = |name: &str, to: &str| (format!("containerd.io/gc.ref.{name}"), to.to_owned());
     if !chain.is_empty() {
-        store.label(&parts.config, [reference(&format!("snapshot.{snapshotter}"), &chain)].into()).await?;
+        store
+            .label(
+                &parts.config,
+                [reference(&format!("snapshot.{snapshotter}"), &chain)].into(),
+            )
+            .await?;
     }
     let mut of_manifest = ContentLabels::from([reference("content.config", &parts.config)]);
     for (index, (layer, _)) in parts.layers.iter().enumerate() {
@@ -68,7 +83,10 @@ pub async fn unpack(
     store.label(manifest, of_manifest).await?;
     if let Some(position) = position {
         store
-            .label(&parts.root.digest, [reference(&format!("content.m.{position}"), manifest)].into())
+            .label(
+                &parts.root.digest,
+                [reference(&format!("content.m.{position}"), manifest)].into(),
+            )
             .await?;
     }
     Ok(())
@@ -87,7 +105,9 @@ impl Unpacker<'_> {
     ) -> Result<String, ContentStoreError> {
         let (store, within, snapshotter) = (self.store, (self.lease, LAYER_TIME_MAX), &self.snapshotter);
         let chain = chain_id(parent, diff_id);
-        store.hold(self.lease, &format!("snapshots/{snapshotter}"), &chain).await?;
+        store
+            .hold(self.lease, &format!("snapshots/{snapshotter}"), &chain)
+            .await?;
         let labels = store.info(&layer.digest).await?.unwrap_or_default().labels;
         if layer.digest == diff_id || labels.get(UNCOMPRESSED).is_some_and(|known| known == diff_id) {
             let request = PrepareSnapshotRequest {
@@ -96,8 +116,11 @@ impl Unpacker<'_> {
                 parent: String::new(),
             };
             let method = "/containerd.services.snapshots.v1.Snapshots/Stat";
-            if unless(Code::NotFound, store.call_with::<IgnoredResponse>(within, method, request).await)?
-                .is_some()
+            if unless(
+                Code::NotFound,
+                store.call_with::<IgnoredResponse>(within, method, request).await,
+            )?
+            .is_some()
             {
                 return Ok(chain);
             }
@@ -109,9 +132,17 @@ impl Unpacker<'_> {
             key: key.clone(),
             parent: parent.to_owned(),
         };
-        let EncodedMounts { mounts } =
-            store.call_with(within, "/containerd.services.snapshots.v1.Snapshots/Prepare", request).await?;
-        let request = ApplyLayerMessage { layer: Some(layer.into()), mounts };
+        let EncodedMounts { mounts } = store
+            .call_with(
+                within,
+                "/containerd.services.snapshots.v1.Snapshots/Prepare",
+                request,
+            )
+            .await?;
+        let request = ApplyLayerMessage {
+            layer: Some(layer.into()),
+            mounts,
+        };
         let applied = store
             .call_with::<ApplyLayerMessage>(within, "/containerd.services.diff.v1.Diff/Apply", request)
             .await;
@@ -122,12 +153,27 @@ impl Unpacker<'_> {
             while chunks.next().await.transpose()?.is_some() {}
             applied?;
             let why = format!("its files do not have the digest {diff_id}, which the configuration names");
-            return Err(ContentStoreError::Invalid { digest: layer.digest.clone(), why });
+            return Err(ContentStoreError::Invalid {
+                digest: layer.digest.clone(),
+                why,
+            });
         }
-        store.label(&layer.digest, [(UNCOMPRESSED.to_owned(), diff_id.to_owned())].into()).await?;
-        let request = CommitSnapshotRequest { snapshotter: snapshotter.clone(), name: chain.clone(), key };
+        store
+            .label(
+                &layer.digest,
+                [(UNCOMPRESSED.to_owned(), diff_id.to_owned())].into(),
+            )
+            .await?;
+        let request = CommitSnapshotRequest {
+            snapshotter: snapshotter.clone(),
+            name: chain.clone(),
+            key,
+        };
         let method = "/containerd.services.snapshots.v1.Snapshots/Commit";
-        unless(Code::AlreadyExists, store.call_with::<IgnoredResponse>(within, method, request).await)?;
+        unless(
+            Code::AlreadyExists,
+            store.call_with::<IgnoredResponse>(within, method, request).await,
+        )?;
         Ok(chain)
     }
 }

@@ -16,20 +16,28 @@ pub fn attempt(file: &Path) -> Option<u32> {
 
 /// Returns the entries of a directory; none if it cannot be read.
 pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// Removes the files of the earlier runs of a container, except the `existing` ones that the runtime has. The files of the
 /// run before the `newest` stay in any case, because the logs count the restarts when the runtime has no container.
 pub fn remove_runs(options: &AgentOptions, pod: &Pod, container: &str, newest: u32, existing: &[u32]) {
-    let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod)).join(container);
+    let logs = options
+        .pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
+        .join(container);
     let messages = options.pod_dir(spec::uid(pod)).join("containers").join(container);
     let is_obsolete = |file: &Path| {
         attempt(file)
             .is_some_and(|attempt| attempt < newest.saturating_sub(1) && !existing.contains(&attempt))
     };
-    let files: Vec<PathBuf> =
-        entries(&logs).chain(entries(&messages)).filter(|file| is_obsolete(file)).collect();
+    let files: Vec<PathBuf> = entries(&logs)
+        .chain(entries(&messages))
+        .filter(|file| is_obsolete(file))
+        .collect();
     for file in &files {
         // The next restart tries again.
         if let Err(error) = std::fs::remove_file(file) {
@@ -53,14 +61,20 @@ pub fn remove_logs(options: &AgentOptions, uid: &str) {
         }
     }
     // The log of a running container is absent for a moment while it is rotated, but its directory is not.
-    remove_links(options, |log| log.parent().is_some_and(|parent| matches!(parent.try_exists(), Ok(false))));
+    remove_links(options, |log| {
+        log.parent()
+            .is_some_and(|parent| matches!(parent.try_exists(), Ok(false)))
+    });
 }
 
 /// Returns the uids of the pods that have a directory or logs.
 pub fn owners(options: &AgentOptions) -> Vec<String> {
     let name = |directory: PathBuf| Some(directory.file_name()?.to_string_lossy().into_owned());
     let of_logs = entries(&options.logs_dir).filter_map(|directory| owner(&directory).map(str::to_owned));
-    entries(&options.pods_dir.join("pods")).filter_map(name).chain(of_logs).collect()
+    entries(&options.pods_dir.join("pods"))
+        .filter_map(name)
+        .chain(of_logs)
+        .collect()
 }
 
 /// Returns the uid in the name of a pod's log directory, `NAMESPACE_NAME_UID`.
@@ -86,8 +100,9 @@ mod tests {
     use super::*;
 
     fn names(directory: &Path) -> String {
-        let mut names: Vec<_> =
-            entries(directory).filter_map(|path| path.file_name()?.to_str().map(str::to_owned)).collect();
+        let mut names: Vec<_> = entries(directory)
+            .filter_map(|path| path.file_name()?.to_str().map(str::to_owned))
+            .collect();
         names.sort();
         names.join(" ")
     }
@@ -99,7 +114,10 @@ mod tests {
         let links = folder.path().join("links");
         (options.pods_dir, options.logs_dir) = (folder.path().to_owned(), folder.path().join("logs"));
         options.log_links_dir = Some(links.clone());
-        let (logs, messages) = (options.logs_dir.join("x_p_u/c"), options.pod_dir("u").join("containers/c"));
+        let (logs, messages) = (
+            options.logs_dir.join("x_p_u/c"),
+            options.pod_dir("u").join("containers/c"),
+        );
         let others = ["x_q_v/c", "audit", "x_y_.."].map(|name| options.logs_dir.join(name));
         for directory in [&logs, &messages, &links].into_iter().chain(&others) {
             std::fs::create_dir_all(directory).expect("created");
@@ -116,7 +134,13 @@ mod tests {
         link(others[0].join("0.log"), "rotating");
         link(folder.path().join("elsewhere/0.log"), "foreign");
         let pod = json_tree::json!({"metadata": {"namespace": "x", "name": "p", "uid": "u"}});
-        remove_runs(&options, &json_tree::from_value(pod).expect("a pod"), "c", 10, &[2]);
+        remove_runs(
+            &options,
+            &json_tree::from_value(pod).expect("a pod"),
+            "c",
+            10,
+            &[2],
+        );
         assert_eq!(names(&logs), "10.log 10.log.1 2.log 2.log.1 9.log 9.log.1");
         assert_eq!(names(&messages), "10 2 9");
         assert_eq!(names(&links), "10 2 9 foreign rotating");

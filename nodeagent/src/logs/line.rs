@@ -34,7 +34,12 @@ pub fn parse(line: &[u8]) -> Option<CriLogLine<'_>> {
     };
     let tags = parts.next()?;
     let partial = tags.split(|byte| *byte == b':').next() == Some(b"P");
-    Some(CriLogLine { time, stream, partial, text: parts.next().unwrap_or_default() })
+    Some(CriLogLine {
+        time,
+        stream,
+        partial,
+        text: parts.next().unwrap_or_default(),
+    })
 }
 
 #[cfg(test)]

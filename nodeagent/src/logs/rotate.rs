@@ -37,7 +37,11 @@ pub async fn run(
 async fn check(runtime: &dyn ContainerRuntime, settings: &KubeletConfiguration, id: String, path: &Path) {
     let size = std::fs::metadata(path).map(|metadata| metadata.len());
     // The runtime would fill the disk through a file that was deleted, and no log could be read.
-    if size.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && path.is_absolute() {
+    if size
+        .as_ref()
+        .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        && path.is_absolute()
+    {
         if let Err(error) = runtime.reopen_log(id).await {
             tracing::debug!(%error, log = %path.display(), "failed to replace a deleted log");
         }
@@ -70,7 +74,9 @@ fn aside(path: &Path, now: Timestamp) -> PathBuf {
 
 /// `files_max` includes the current file.
 fn remove_oldest(path: &Path, files_max: usize) -> io::Result<()> {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return Ok(());
+    };
     let prefix = format!("{}.", name.to_string_lossy());
     let mut old: Vec<PathBuf> = std::fs::read_dir(dir)?
         .flatten()
@@ -92,14 +98,26 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
         for hour in 0..7 {
-            std::fs::write(aside(&path, Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_hours(hour)), "")
-                .expect("written");
+            std::fs::write(
+                aside(
+                    &path,
+                    Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_hours(hour),
+                ),
+                "",
+            )
+            .expect("written");
         }
         std::fs::write(dir.path().join("1.log"), "").expect("written");
         remove_oldest(&path, 5).expect("removed");
         let mut names: Vec<String> = std::fs::read_dir(dir.path())
             .expect("readable")
-            .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
+            .map(|entry| {
+                entry
+                    .expect("an entry")
+                    .file_name()
+                    .to_string_lossy()
+                    .into_owned()
+            })
             .collect();
         names.sort();
         assert_eq!(
@@ -116,11 +134,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_deleted_log_is_opened_again() {
-        let (dir, runtime) =
-            (tempfile::tempdir().expect("a directory"), crate::runtime::fake::FakeRuntime::default());
+        let (dir, runtime) = (
+            tempfile::tempdir().expect("a directory"),
+            crate::runtime::fake::FakeRuntime::default(),
+        );
         std::fs::write(dir.path().join("present"), "").expect("written");
         for name in ["present", "deleted"] {
-            check(&runtime, &KubeletConfiguration::default(), name.into(), &dir.path().join(name)).await;
+            check(
+                &runtime,
+                &KubeletConfiguration::default(),
+                name.into(),
+                &dir.path().join(name),
+            )
+            .await;
         }
         assert_eq!(runtime.take_calls(), ["reopen deleted"]);
     }

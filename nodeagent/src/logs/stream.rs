@@ -60,7 +60,9 @@ impl LogLineFilter {
 
     /// Appends the requested part of a line. A line in an unknown format is passed on unchanged.
     fn take(&mut self, raw: &[u8], out: &mut Vec<u8>) {
-        let Some(line) = line::parse(raw) else { return self.push(raw, out) };
+        let Some(line) = line::parse(raw) else {
+            return self.push(raw, out);
+        };
         if !self.wants(&line) {
             return;
         }
@@ -78,8 +80,9 @@ impl LogLineFilter {
     }
 
     fn wants(&self, line: &CriLogLine<'_>) -> bool {
-        let old =
-            self.since.is_some_and(|since| line.time.parse::<Timestamp>().is_ok_and(|time| time < since));
+        let old = self
+            .since
+            .is_some_and(|since| line.time.parse::<Timestamp>().is_ok_and(|time| time < since));
         !old && self.stream.is_none_or(|stream| stream == line.stream)
     }
 
@@ -109,16 +112,27 @@ impl LogFileReader {
     fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let inode = file.metadata()?.ino();
-        Ok(LogFileReader { path, file: Some(file), inode, rest: Vec::new() })
+        Ok(LogFileReader {
+            path,
+            file: Some(file),
+            inode,
+            rest: Vec::new(),
+        })
     }
 
     /// Returns more lines with their line feeds; empty if there are none yet.
     fn read(&mut self) -> io::Result<Vec<u8>> {
-        let Some(file) = &mut self.file else { return Ok(Vec::new()) };
+        let Some(file) = &mut self.file else {
+            return Ok(Vec::new());
+        };
         let mut block = vec![0; CHUNK];
         let read = file.read(&mut block)?;
         self.rest.extend_from_slice(&block[..read]);
-        let end = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let end = self
+            .rest
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
         Ok(self.rest.drain(..end).collect())
     }
 
@@ -156,11 +170,20 @@ pub async fn send(
     let mut reader = LogFileReader::open(path)?;
     if let (Some(lines), Some(file)) = (options.tail_lines, reader.file.as_mut()) {
         // The last lines may belong to the other stream, so the whole file is read and filtered.
-        let start = tail::offset(file, if options.stream.is_some() { usize::MAX } else { lines })?;
+        let start = tail::offset(
+            file,
+            if options.stream.is_some() {
+                usize::MAX
+            } else {
+                lines
+            },
+        )?;
         file.seek(SeekFrom::Start(start))?;
     }
-    let mut last =
-        options.stream.and(options.tail_lines).map(|lines| TailBuffer { lines, kept: VecDeque::new() });
+    let mut last = options.stream.and(options.tail_lines).map(|lines| TailBuffer {
+        lines,
+        kept: VecDeque::new(),
+    });
     loop {
         // Checked before reading, so that lines written in between are still read.
         let over = is_over();
@@ -224,7 +247,10 @@ async fn send_all(sender: &mpsc::Sender<io::Result<Bytes>>, out: Vec<u8>) -> io:
     if out.is_empty() {
         return Ok(());
     }
-    sender.send(Ok(out.into())).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    sender
+        .send(Ok(out.into()))
+        .await
+        .map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 
 #[cfg(test)]
@@ -253,18 +279,63 @@ mod tests {
     async fn parts_of_a_log() {
         let plain = LogOptions::default();
         assert_eq!(read(plain.clone()).await, "one\ntwo\nthree\nfour\n");
-        assert_eq!(read(LogOptions { tail_lines: Some(1), ..plain.clone() }).await, "four\n");
-        assert_eq!(read(LogOptions { tail_lines: Some(0), ..plain.clone() }).await, "");
-        assert_eq!(read(LogOptions { limit_bytes: Some(6), ..plain.clone() }).await, "one\ntw");
-        let since = Some("2026-07-01T10:00:03Z".parse().expect("a time"));
-        assert_eq!(read(LogOptions { since, ..plain.clone() }).await, "ee\nfour\n");
         assert_eq!(
-            read(LogOptions { timestamps: true, tail_lines: Some(3), ..plain.clone() }).await,
+            read(LogOptions {
+                tail_lines: Some(1),
+                ..plain.clone()
+            })
+            .await,
+            "four\n"
+        );
+        assert_eq!(
+            read(LogOptions {
+                tail_lines: Some(0),
+                ..plain.clone()
+            })
+            .await,
+            ""
+        );
+        assert_eq!(
+            read(LogOptions {
+                limit_bytes: Some(6),
+                ..plain.clone()
+            })
+            .await,
+            "one\ntw"
+        );
+        let since = Some("2026-07-01T10:00:03Z".parse().expect("a time"));
+        assert_eq!(
+            read(LogOptions {
+                since,
+                ..plain.clone()
+            })
+            .await,
+            "ee\nfour\n"
+        );
+        assert_eq!(
+            read(LogOptions {
+                timestamps: true,
+                tail_lines: Some(3),
+                ..plain.clone()
+            })
+            .await,
             "2026-07-01T10:00:02Z three\n2026-07-01T10:00:04Z four\n"
         );
-        assert_eq!(read(LogOptions { stream: Some(LogStream::Stderr), ..plain.clone() }).await, "two\n");
         assert_eq!(
-            read(LogOptions { stream: Some(LogStream::Stderr), tail_lines: Some(3), ..plain }).await,
+            read(LogOptions {
+                stream: Some(LogStream::Stderr),
+                ..plain.clone()
+            })
+            .await,
+            "two\n"
+        );
+        assert_eq!(
+            read(LogOptions {
+                stream: Some(LogStream::Stderr),
+                tail_lines: Some(3),
+                ..plain
+            })
+            .await,
             "two\n"
         );
     }
@@ -281,7 +352,10 @@ mod tests {
             let over = Arc::clone(&over);
             move || over.load(Ordering::Relaxed)
         };
-        let options = LogOptions { follow: true, ..LogOptions::default() };
+        let options = LogOptions {
+            follow: true,
+            ..LogOptions::default()
+        };
         let task = tokio::spawn(send(path.clone(), options, is_over, sender));
         let mut next = async || receiver.recv().await.map(|chunk| chunk.expect("no error"));
         assert_eq!(next().await.expect("a chunk"), "a\n");

@@ -50,7 +50,10 @@ pub fn last_lines(path: &Path, lines: usize, max: usize) -> String {
     };
     let bytes = read().unwrap_or_default();
     let mut text = Vec::new();
-    for line in bytes.split_inclusive(|byte| *byte == b'\n').filter_map(line::parse) {
+    for line in bytes
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter_map(line::parse)
+    {
         text.extend_from_slice(line.text);
         if !line.partial {
             text.push(b'\n');
@@ -83,7 +86,11 @@ mod tests {
             ("\n\n", 1, 1),
         ];
         for (text, lines, expected) in cases {
-            assert_eq!(offset(&mut file(text), lines).expect("readable"), expected, "{text:?} {lines}");
+            assert_eq!(
+                offset(&mut file(text), lines).expect("readable"),
+                expected,
+                "{text:?} {lines}"
+            );
         }
     }
 

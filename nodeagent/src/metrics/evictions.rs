@@ -23,11 +23,26 @@ pub enum EvictionCause {
 
 /// The values of the label `eviction_signal`.
 const SIGNALS: [(EvictionCause, &str); 9] = [
-    (EvictionCause::Shortage(EvictionSignal::Memory), "memory.available"),
-    (EvictionCause::Shortage(EvictionSignal::NodeSpace), "nodefs.available"),
-    (EvictionCause::Shortage(EvictionSignal::NodeInodes), "nodefs.inodesFree"),
-    (EvictionCause::Shortage(EvictionSignal::ImageSpace), "imagefs.available"),
-    (EvictionCause::Shortage(EvictionSignal::ImageInodes), "imagefs.inodesFree"),
+    (
+        EvictionCause::Shortage(EvictionSignal::Memory),
+        "memory.available",
+    ),
+    (
+        EvictionCause::Shortage(EvictionSignal::NodeSpace),
+        "nodefs.available",
+    ),
+    (
+        EvictionCause::Shortage(EvictionSignal::NodeInodes),
+        "nodefs.inodesFree",
+    ),
+    (
+        EvictionCause::Shortage(EvictionSignal::ImageSpace),
+        "imagefs.available",
+    ),
+    (
+        EvictionCause::Shortage(EvictionSignal::ImageInodes),
+        "imagefs.inodesFree",
+    ),
     (EvictionCause::Shortage(EvictionSignal::Pids), "pid.available"),
     (EvictionCause::VolumeLimit, "emptydirfs.limit"),
     (EvictionCause::ContainerLimit, "ephemeralcontainerfs.limit"),
@@ -50,7 +65,11 @@ impl EvictionCounts {
         let name = "kubelet_evictions";
         out.family(name, "counter", "Number of evicted pods.");
         for ((_, signal), count) in SIGNALS.iter().zip(&self.0) {
-            out.sample(name, &format!("eviction_signal=\"{signal}\""), count.load(Ordering::Relaxed));
+            out.sample(
+                name,
+                &format!("eviction_signal=\"{signal}\""),
+                count.load(Ordering::Relaxed),
+            );
         }
     }
 }

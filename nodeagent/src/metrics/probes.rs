@@ -57,8 +57,9 @@ impl ProbeMetrics {
     ) -> Arc<ProbeCounts> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|(uid, ..), _| uid == spec::uid(pod) || exists(uid));
-        let results =
-            known.entry((spec::uid(pod).to_owned(), container.to_owned(), kind)).or_insert_with(|| {
+        let results = known
+            .entry((spec::uid(pod).to_owned(), container.to_owned(), kind))
+            .or_insert_with(|| {
                 Arc::new(ProbeCounts {
                     pod: (spec::namespace(pod).to_owned(), spec::name(pod).to_owned()),
                     successful: AtomicU64::new(0),
@@ -134,6 +135,9 @@ mod tests {
         counts.of(&pod("v"), "a", ProbeType::Readiness, |uid| uid != "u");
         let mut out = MetricsPage::default();
         counts.write(&mut out);
-        assert!(!out.into_string().contains("pod_uid=\"u\""), "the pod no longer exists");
+        assert!(
+            !out.into_string().contains("pod_uid=\"u\""),
+            "the pod no longer exists"
+        );
     }
 }

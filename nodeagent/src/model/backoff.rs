@@ -33,7 +33,10 @@ impl RetryBackoff {
             Some(backoff) => (backoff.delay * 2).min(LONGEST),
             None => FIRST,
         };
-        assert!((FIRST..=LONGEST).contains(&delay), "the delay stays between its bounds");
+        assert!(
+            (FIRST..=LONGEST).contains(&delay),
+            "the delay stays between its bounds"
+        );
         RetryBackoff { delay, updated: now }
     }
 
@@ -65,7 +68,10 @@ mod tests {
     #[test]
     fn ten_minutes_of_success_reset_the_delay() {
         let start = Timestamp::UNIX_EPOCH;
-        let backoff = Some(RetryBackoff { delay: LONGEST, updated: start });
+        let backoff = Some(RetryBackoff {
+            delay: LONGEST,
+            updated: start,
+        });
         let failed = start + SignedDuration::from_secs(601);
         assert_eq!(RetryBackoff::until(backoff, failed, failed), None);
         assert_eq!(RetryBackoff::next(backoff, failed, failed).delay, FIRST);

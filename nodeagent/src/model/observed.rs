@@ -101,12 +101,17 @@ impl RuntimePod {
 
     /// Returns the newest container with this name in a sandbox.
     pub fn latest_in(&self, sandbox: &str, name: &str) -> Option<&ObservedContainer> {
-        self.containers.iter().find(|container| container.name == name && container.sandbox == sandbox)
+        self.containers
+            .iter()
+            .find(|container| container.name == name && container.sandbox == sandbox)
     }
 
     /// Returns the container before the newest one.
     pub fn previous(&self, name: &str) -> Option<&ObservedContainer> {
-        self.containers.iter().filter(|container| container.name == name).nth(1)
+        self.containers
+            .iter()
+            .filter(|container| container.name == name)
+            .nth(1)
     }
 
     pub fn running(&self) -> impl Iterator<Item = &ObservedContainer> {

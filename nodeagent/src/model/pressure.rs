@@ -33,11 +33,16 @@ impl NodePressure {
         let mut tolerations = spec::spec(pod).tolerations.iter().flatten();
         let bears_memory = resources::qos(pod) != QosClass::BestEffort
             || tolerations.any(|one| {
-                matches!(one.key.as_deref(), None | Some("" | "node.kubernetes.io/memory-pressure"))
-                    && matches!(one.effect.as_deref(), None | Some("" | "NoSchedule"))
+                matches!(
+                    one.key.as_deref(),
+                    None | Some("" | "node.kubernetes.io/memory-pressure")
+                ) && matches!(one.effect.as_deref(), None | Some("" | "NoSchedule"))
             });
         if resources::is_critical(pod)
-            || self.conditions.iter().all(|condition| *condition == MEMORY && bears_memory)
+            || self
+                .conditions
+                .iter()
+                .all(|condition| *condition == MEMORY && bears_memory)
         {
             return None;
         }
@@ -62,12 +67,27 @@ mod tests {
         for (condition, spec, is_refused) in [
             (MEMORY, json!({ "containers": [] }), true),
             (MEMORY, json!({ "containers": burstable }), false),
-            (MEMORY, json!({ "containers": [], "tolerations": tolerating("NoSchedule") }), false),
-            (MEMORY, json!({ "containers": [], "tolerations": tolerating("NoExecute") }), true),
+            (
+                MEMORY,
+                json!({ "containers": [], "tolerations": tolerating("NoSchedule") }),
+                false,
+            ),
+            (
+                MEMORY,
+                json!({ "containers": [], "tolerations": tolerating("NoExecute") }),
+                true,
+            ),
             ("DiskPressure", json!({ "containers": burstable }), true),
-            ("DiskPressure", json!({ "containers": [], "priority": 2_000_000_000 }), false),
+            (
+                "DiskPressure",
+                json!({ "containers": [], "priority": 2_000_000_000 }),
+                false,
+            ),
         ] {
-            let pressure = NodePressure { conditions: [condition].into(), ..NodePressure::default() };
+            let pressure = NodePressure {
+                conditions: [condition].into(),
+                ..NodePressure::default()
+            };
             let pod = from_value(json!({ "spec": spec })).unwrap();
             assert_eq!(pressure.refusal(&pod).is_some(), is_refused, "{condition} {spec}");
         }
@@ -76,7 +96,10 @@ mod tests {
     #[test]
     fn a_node_that_shuts_down_rejects_even_critical_pods() {
         let pod = from_value(json!({"spec": {"containers": [], "priority": 2_000_000_000}})).unwrap();
-        let pressure = NodePressure { is_shutting_down: true, ..NodePressure::default() };
+        let pressure = NodePressure {
+            is_shutting_down: true,
+            ..NodePressure::default()
+        };
         assert_eq!(
             pressure.refusal(&pod).map(|refusal| refusal.reason),
             Some(PodFailureReason::NodeShutdown)

@@ -81,7 +81,11 @@ fn amount(
 /// another class.
 pub fn qos(pod: &Pod) -> QosClass {
     let stored = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
-    let known = stored.and_then(|stored| QosClass::ALL.into_iter().find(|class| class.to_string() == stored));
+    let known = stored.and_then(|stored| {
+        QosClass::ALL
+            .into_iter()
+            .find(|class| class.to_string() == stored)
+    });
     known.unwrap_or_else(|| computed_qos(pod))
 }
 
@@ -89,7 +93,11 @@ pub fn qos(pod: &Pod) -> QosClass {
 fn computed_qos(pod: &Pod) -> QosClass {
     let pod_level = spec::spec(pod).resources.as_ref();
     let of_containers = spec::containers(pod).map(|(_, container)| container.resources.as_ref());
-    let all: Vec<_> = if pod_level.is_some() { vec![pod_level] } else { of_containers.collect() };
+    let all: Vec<_> = if pod_level.is_some() {
+        vec![pod_level]
+    } else {
+        of_containers.collect()
+    };
     let (mut is_declared, mut is_guaranteed) = (false, true);
     for (own, resource) in all.iter().flat_map(|own| [(*own, "cpu"), (*own, "memory")]) {
         let request = amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
@@ -106,21 +114,30 @@ fn computed_qos(pod: &Pod) -> QosClass {
 
 /// Whether the node needs the pod, and never evicts it.
 pub fn is_critical(pod: &Pod) -> bool {
-    spec::is_static(pod) || spec::spec(pod).priority.is_some_and(|priority| priority >= CRITICAL)
+    spec::is_static(pod)
+        || spec::spec(pod)
+            .priority
+            .is_some_and(|priority| priority >= CRITICAL)
 }
 
 /// An amount in whole units, unless it is missing or zero.
 pub fn whole(list: Option<&QuantityMap>, resource: &str) -> Option<u64> {
-    u64::try_from(millis(&list?.get(resource)?.0)? / 1000).ok().filter(|amount| *amount > 0)
+    u64::try_from(millis(&list?.get(resource)?.0)? / 1000)
+        .ok()
+        .filter(|amount| *amount > 0)
 }
 
 /// Converts thousandths of a core to CPU shares.
 pub fn shares(milli_cpu: i128) -> i64 {
-    i64::try_from(milli_cpu * 1024 / 1000).unwrap_or(CPU_SHARES_MAX).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
+    i64::try_from(milli_cpu * 1024 / 1000)
+        .unwrap_or(CPU_SHARES_MAX)
+        .clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
 }
 
 fn quota(milli_cpu: i128) -> i64 {
-    i64::try_from(milli_cpu * i128::from(CPU_PERIOD_US) / 1000).unwrap_or(i64::MAX).max(CPU_QUOTA_MIN_US)
+    i64::try_from(milli_cpu * i128::from(CPU_PERIOD_US) / 1000)
+        .unwrap_or(i64::MAX)
+        .max(CPU_QUOTA_MIN_US)
 }
 
 /// The properties of the host that the limits of containers depend on.
@@ -145,7 +162,11 @@ pub fn container_resources(
     host: &HostProperties,
 ) -> LinuxContainerResources {
     let (own, shared) = (container.resources.as_ref(), spec::spec(pod).resources.as_ref());
-    let ContainerAmounts { cpu_limit, memory_limit, .. } = amounts(pod, own);
+    let ContainerAmounts {
+        cpu_limit,
+        memory_limit,
+        ..
+    } = amounts(pod, own);
     let memory_limit_in_bytes = i64::try_from(memory_limit).unwrap_or(i64::MAX);
     let adjust = oom_score_adj(pod, container, host.memory_bytes);
     let huge_pages = huge_pages([shared, own].into_iter(), ResourceListKind::Limits);
@@ -163,8 +184,16 @@ pub fn container_resources(
         cpu_shares: shares(amount(own, ResourceListKind::Requests, "cpu").unwrap_or(cpu_limit)),
         memory_limit_in_bytes,
         // Version 1 limits the sum of memory and swap.
-        memory_swap_limit_in_bytes: if host.limits_swap && !host.is_v2 { memory_limit_in_bytes } else { 0 },
-        oom_score_adj: if host.restrict_oom_score_adj { adjust.max(0) } else { adjust },
+        memory_swap_limit_in_bytes: if host.limits_swap && !host.is_v2 {
+            memory_limit_in_bytes
+        } else {
+            0
+        },
+        oom_score_adj: if host.restrict_oom_score_adj {
+            adjust.max(0)
+        } else {
+            adjust
+        },
         hugepage_limits: host
             .page_sizes
             .iter()
@@ -195,7 +224,10 @@ fn huge_pages<'a>(
 pub fn page_size(resource: &str) -> Option<String> {
     const UNITS: [(i128, &str); 3] = [(1 << 30, "GB"), (1 << 20, "MB"), (1 << 10, "KB")];
     let bytes = millis(resource.strip_prefix(HUGE_PAGES)?)? / 1000;
-    UNITS.iter().find(|(unit, _)| bytes >= *unit).map(|(unit, name)| format!("{}{name}", bytes / unit))
+    UNITS
+        .iter()
+        .find(|(unit, _)| bytes >= *unit)
+        .map(|(unit, name)| format!("{}{name}", bytes / unit))
 }
 
 /// Returns the overhead of the pod's runtime class, and the needs of the pod without it. Runtimes such as Kata derive the
@@ -216,14 +248,24 @@ pub fn sandbox_resources(pod: &Pod) -> [LinuxContainerResources; 2] {
         total(ResourceListKind::Limits, "memory"),
     );
     match spec::spec(pod).overhead {
-        Some(_) => [convert(overhead(pod, "cpu"), overhead(pod, "cpu"), overhead(pod, "memory")), needs],
+        Some(_) => [
+            convert(
+                overhead(pod, "cpu"),
+                overhead(pod, "cpu"),
+                overhead(pod, "memory"),
+            ),
+            needs,
+        ],
         None => [LinuxContainerResources::default(), needs],
     }
 }
 
 /// Returns the overhead of the pod's runtime class for a resource, in thousandths.
 fn overhead(pod: &Pod, resource: &str) -> i128 {
-    let declared = spec::spec(pod).overhead.as_ref().and_then(|all| all.get(resource));
+    let declared = spec::spec(pod)
+        .overhead
+        .as_ref()
+        .and_then(|all| all.get(resource));
     declared.and_then(|quantity| millis(&quantity.0)).unwrap_or(0)
 }
 
@@ -242,7 +284,8 @@ pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> ContainerAmount
     let request = |resource| amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
     let limit = |resource| {
         let own = amount(own, ResourceListKind::Limits, resource).filter(|limit| *limit != 0);
-        own.or_else(|| amount(shared, ResourceListKind::Limits, resource)).unwrap_or(0)
+        own.or_else(|| amount(shared, ResourceListKind::Limits, resource))
+            .unwrap_or(0)
     };
     ContainerAmounts {
         cpu_request: request("cpu"),
@@ -287,8 +330,12 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
 
 /// Returns the part of each container in the memory that the pod requests beyond the requests of its containers.
 fn unassigned_memory(pod: &Pod) -> i128 {
-    let declared =
-        amount(spec::spec(pod).resources.as_ref(), ResourceListKind::Requests, "memory").unwrap_or(0);
+    let declared = amount(
+        spec::spec(pod).resources.as_ref(),
+        ResourceListKind::Requests,
+        "memory",
+    )
+    .unwrap_or(0);
     let count = spec::containers(pod).count().max(1) as i128;
     (declared - of_containers(pod, ResourceListKind::Requests, "memory")).max(0) / 1000 / count
 }
@@ -312,7 +359,10 @@ fn declared_amounts(
     kind: ResourceListKind,
     names: &[&str],
 ) -> ResourceList<i128> {
-    names.iter().filter_map(|name| Some(((*name).to_owned(), amount(requirements, kind, name)?))).collect()
+    names
+        .iter()
+        .filter_map(|name| Some(((*name).to_owned(), amount(requirements, kind, name)?)))
+        .collect()
 }
 
 /// Returns the most of these resources that the containers need at the same time.
@@ -348,15 +398,22 @@ fn totals_in_thousandths(pod: &Pod) -> PodTotals {
     const NAMES: &[&str] = &["cpu", "memory"];
     let pod_level = spec::spec(pod).resources.as_ref();
     let overhead = spec::spec(pod).overhead.iter().flatten();
-    let overhead: ResourceList<i128> =
-        overhead.filter_map(|(name, quantity)| Some((name.clone(), millis(&quantity.0)?))).collect();
+    let overhead: ResourceList<i128> = overhead
+        .filter_map(|(name, quantity)| Some((name.clone(), millis(&quantity.0)?)))
+        .collect();
     let own_requests = declared_amounts(pod_level, ResourceListKind::Requests, NAMES);
-    let requests =
-        pod_resources::requests(aggregate(pod, ResourceListKind::Requests, NAMES), own_requests, &overhead);
+    let requests = pod_resources::requests(
+        aggregate(pod, ResourceListKind::Requests, NAMES),
+        own_requests,
+        &overhead,
+    );
     let mut own_limits = declared_amounts(pod_level, ResourceListKind::Limits, NAMES);
     own_limits.retain(|_, limit| *limit != 0);
-    let limits =
-        pod_resources::limits(aggregate(pod, ResourceListKind::Limits, NAMES), own_limits.clone(), &overhead);
+    let limits = pod_resources::limits(
+        aggregate(pod, ResourceListKind::Limits, NAMES),
+        own_limits.clone(),
+        &overhead,
+    );
     let request = |resource: &str| requests.get(resource).copied().unwrap_or(0);
     let limit = |resource: &str| {
         let is_limited = |container: &Container| {
@@ -413,8 +470,12 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
 pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> CgroupLimits {
     let totals = totals(pod);
     let pod_level = spec::spec(pod).resources.as_ref();
-    let all = spec::containers(pod).map(|(_, container)| container.resources.as_ref()).chain([pod_level]);
-    let lists = all.map(|own| list(own, ResourceListKind::Limits)).chain([spec::spec(pod).overhead.as_ref()]);
+    let all = spec::containers(pod)
+        .map(|(_, container)| container.resources.as_ref())
+        .chain([pod_level]);
+    let lists = all
+        .map(|own| list(own, ResourceListKind::Limits))
+        .chain([spec::spec(pod).overhead.as_ref()]);
     let mut huge_pages: BTreeMap<String, u64> = page_sizes.iter().map(|size| (size.clone(), 0)).collect();
     for name in lists.flatten().flat_map(BTreeMap::keys) {
         if let Some(limit) = page_size(name).and_then(|size| huge_pages.get_mut(&size)) {

@@ -20,7 +20,10 @@ fn pod(pod_level: &Value, containers: &[Value]) -> Pod {
 }
 
 fn host() -> HostProperties {
-    HostProperties { memory_bytes: 1 << 30, ..HostProperties::default() }
+    HostProperties {
+        memory_bytes: 1 << 30,
+        ..HostProperties::default()
+    }
 }
 
 #[test]
@@ -28,14 +31,26 @@ fn pod_level_resources_decide_the_class() {
     let both = json!({"cpu": "1", "memory": "1Gi"});
     let same = json!({"requests": both, "limits": both});
     let check = |level: &Value, containers: &[Value], expected: &str| {
-        assert_eq!(qos(&pod(level, containers)).to_string(), expected, "{level} {containers:?}");
+        assert_eq!(
+            qos(&pod(level, containers)).to_string(),
+            expected,
+            "{level} {containers:?}"
+        );
     };
     check(&Value::Null, &[json!({})], "BestEffort");
     check(&Value::Null, &[same.clone(), same.clone()], "Guaranteed");
     check(&Value::Null, &[same.clone(), json!({})], "Burstable");
-    check(&Value::Null, &[json!({"limits": both, "requests": {"cpu": "0", "memory": "1Gi"}})], "Burstable");
+    check(
+        &Value::Null,
+        &[json!({"limits": both, "requests": {"cpu": "0", "memory": "1Gi"}})],
+        "Burstable",
+    );
     check(&same, &[json!({})], "Guaranteed");
-    check(&json!({"limits": both, "requests": {"cpu": "1", "memory": "1"}}), &[same], "Burstable");
+    check(
+        &json!({"limits": both, "requests": {"cpu": "1", "memory": "1"}}),
+        &[same],
+        "Burstable",
+    );
     check(&json!({"requests": {"cpu": "1"}}), &[json!({})], "Burstable");
 }
 
@@ -87,7 +102,11 @@ fn huge_pages_and_swap_are_limited_where_the_kernel_can() {
         ..host()
     };
     let v1 = container_resources(&pod, &spec::main_containers(&pod)[0], &on(false));
-    let pages: Vec<_> = v1.hugepage_limits.iter().map(|page| (page.page_size.as_str(), page.limit)).collect();
+    let pages: Vec<_> = v1
+        .hugepage_limits
+        .iter()
+        .map(|page| (page.page_size.as_str(), page.limit))
+        .collect();
     assert_eq!(pages, [("1GB", 0), ("2MB", 4 << 20)]);
     assert_eq!(v1.memory_swap_limit_in_bytes, 1 << 30);
     assert!(v1.unified.is_empty());
@@ -124,7 +143,17 @@ fn containers_that_requested_little_are_killed_first() {
     let all = json!({"cpu": "1", "memory": "1Gi"});
     let guaranteed = json!({"requests": all, "limits": all});
     assert_eq!(score(&guaranteed, json!({}), &host()), -997);
-    assert_eq!(score(&guaranteed, json!({}), &HostProperties { restrict_oom_score_adj: true, ..host() }), 0);
+    assert_eq!(
+        score(
+            &guaranteed,
+            json!({}),
+            &HostProperties {
+                restrict_oom_score_adj: true,
+                ..host()
+            }
+        ),
+        0
+    );
 }
 
 #[test]
@@ -137,9 +166,15 @@ fn the_status_has_the_sums() {
 
 #[test]
 fn a_fraction_of_a_byte_is_a_limit_and_is_reported_as_written() {
-    let pod = pod(&Value::Null, &[json!({"limits": {"memory": "400m"}, "requests": {"memory": "10m"}})]);
+    let pod = pod(
+        &Value::Null,
+        &[json!({"limits": {"memory": "400m"}, "requests": {"memory": "10m"}})],
+    );
     let container = &spec::main_containers(&pod)[0];
-    assert_eq!(container_resources(&pod, container, &host()).memory_limit_in_bytes, 1);
+    assert_eq!(
+        container_resources(&pod, container, &host()).memory_limit_in_bytes,
+        1
+    );
     assert_eq!(totals(&pod).memory_limit, Some(1));
     let expected = json!({"limits": {"memory": "400m"}, "requests": {"memory": "10m"}});
     assert_eq!(json!(resources::summary(&pod)), expected);

@@ -81,24 +81,39 @@ impl ContainerType {
 /// Returns all containers except ephemeral ones, with their roles, in the order of their start.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = (ContainerType, &Container)> {
     let init = init_containers(pod).iter().map(|container| {
-        (if is_sidecar(container) { ContainerType::Sidecar } else { ContainerType::Init }, container)
+        (
+            if is_sidecar(container) {
+                ContainerType::Sidecar
+            } else {
+                ContainerType::Init
+            },
+            container,
+        )
     });
-    init.chain(main_containers(pod).iter().map(|container| (ContainerType::Main, container)))
+    init.chain(
+        main_containers(pod)
+            .iter()
+            .map(|container| (ContainerType::Main, container)),
+    )
 }
 
 /// Finds a container of any role.
 pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(ContainerType, Cow<'a, Container>)> {
     let own = containers(pod).find(|(_, container)| container.name == name);
-    own.map(|(role, container)| (role, Cow::Borrowed(container))).or_else(|| {
-        let added = ephemeral(pod).iter().find(|container| container.name == name)?;
-        Some((ContainerType::Ephemeral, Cow::Owned(as_container(added))))
-    })
+    own.map(|(role, container)| (role, Cow::Borrowed(container)))
+        .or_else(|| {
+            let added = ephemeral(pod).iter().find(|container| container.name == name)?;
+            Some((ContainerType::Ephemeral, Cow::Owned(as_container(added))))
+        })
 }
 
 /// Returns the statuses of the containers of every role.
 pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    let lists =
-        [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
+    let lists = [
+        &status.container_statuses,
+        &status.init_container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
     lists.into_iter().flatten().flatten()
 }
 
@@ -110,7 +125,10 @@ pub fn ephemeral(pod: &Pod) -> &[EphemeralContainer] {
 /// Returns the name of the container whose processes an ephemeral container sees.
 pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let added = ephemeral(pod).iter().find(|container| container.name == name)?;
-    added.target_container_name.as_deref().filter(|target| !target.is_empty())
+    added
+        .target_container_name
+        .as_deref()
+        .filter(|target| !target.is_empty())
 }
 
 /// Converts an ephemeral container. It has all fields of a container, and its target in addition.
@@ -162,13 +180,20 @@ pub fn host_network(pod: &Pod) -> bool {
 
 /// Returns the restart policy that applies to a container: its own, or the pod's.
 pub fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
-    let policy = container.restart_policy.as_deref().or(spec(pod).restart_policy.as_deref());
+    let policy = container
+        .restart_policy
+        .as_deref()
+        .or(spec(pod).restart_policy.as_deref());
     policy.unwrap_or("Always")
 }
 
 /// Returns the first restart rule that applies to a container that exited with `code`.
 pub fn restart_rule(container: &Container, code: i32) -> Option<&ContainerRestartRule> {
-    container.restart_policy_rules.iter().flatten().find(|rule| rule_matches(rule, code))
+    container
+        .restart_policy_rules
+        .iter()
+        .flatten()
+        .find(|rule| rule_matches(rule, code))
 }
 
 /// Whether a container that exited with `code` restarts, according to its own rules and the pod's policy.
@@ -191,7 +216,9 @@ pub fn restarts(pod: &Pod, role: ContainerType, container: &Container, code: i32
 }
 
 fn rule_matches(rule: &ContainerRestartRule, code: i32) -> bool {
-    let Some(codes) = &rule.exit_codes else { return false };
+    let Some(codes) = &rule.exit_codes else {
+        return false;
+    };
     let listed = codes.values.iter().flatten().any(|value| *value == code);
     match codes.operator.as_str() {
         "In" => listed,
@@ -222,13 +249,19 @@ pub fn is_finished(pod: &Pod) -> bool {
 /// Their number grows only with ephemeral containers.
 pub fn needed_volumes(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::Volume> {
     let added = ephemeral(pod).iter().map(|container| &container.volume_mounts);
-    let mounts = containers(pod).map(|(_, container)| &container.volume_mounts).chain(added);
+    let mounts = containers(pod)
+        .map(|(_, container)| &container.volume_mounts)
+        .chain(added);
     let devices = containers(pod).map(|(_, container)| &container.volume_devices);
     let devices = devices.chain(ephemeral(pod).iter().map(|container| &container.volume_devices));
     let mut names: std::collections::BTreeSet<&String> =
         mounts.flatten().flatten().map(|mount| &mount.name).collect();
     names.extend(devices.flatten().flatten().map(|device| &device.name));
-    spec(pod).volumes.iter().flatten().filter(move |volume| names.contains(&volume.name))
+    spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .filter(move |volume| names.contains(&volume.name))
 }
 
 /// Whether the pod has ended and will not run again.
@@ -242,11 +275,19 @@ mod tests {
 
     #[test]
     fn statuses_of_every_role_are_returned() {
-        let named = |name: &str| ContainerStatus { name: name.to_owned(), ..ContainerStatus::default() };
-        let names = |status: &PodStatus| -> Vec<String> {
-            container_statuses(status).map(|status| status.name.clone()).collect()
+        let named = |name: &str| ContainerStatus {
+            name: name.to_owned(),
+            ..ContainerStatus::default()
         };
-        let mut status = PodStatus { container_statuses: Some(vec![named("main")]), ..PodStatus::default() };
+        let names = |status: &PodStatus| -> Vec<String> {
+            container_statuses(status)
+                .map(|status| status.name.clone())
+                .collect()
+        };
+        let mut status = PodStatus {
+            container_statuses: Some(vec![named("main")]),
+            ..PodStatus::default()
+        };
         assert_eq!(names(&status), ["main"]);
         status.init_container_statuses = Some(vec![named("init"), named("sidecar")]);
         status.ephemeral_container_statuses = Some(vec![named("debugger")]);
@@ -271,15 +312,35 @@ mod tests {
             let pod = json_tree::json!({"spec": {"restartPolicy": pod, "containers": [container]}});
             let pod: Pod = json_tree::from_value(pod).expect("a pod");
             let container = &main_containers(&pod)[0];
-            let found: Vec<i32> = (0..4).filter(|code| restarts(&pod, role, container, *code)).collect();
+            let found: Vec<i32> = (0..4)
+                .filter(|code| restarts(&pod, role, container, *code))
+                .collect();
             assert_eq!(found, expected, "{pod:?}");
         };
         check("Always", None, &[], ContainerType::Main, &[0, 1, 2, 3]);
         check("Always", Some("Never"), &[], ContainerType::Main, &[]);
         check("Never", Some("OnFailure"), &[], ContainerType::Main, &[1, 2, 3]);
-        check("Never", Some("Never"), &["Restart In 2"], ContainerType::Main, &[2]);
-        check("Never", Some("Never"), &["Restart NotIn 2"], ContainerType::Main, &[0, 1, 3]);
-        check("Never", Some("Never"), &["Restart NotIn 2"], ContainerType::Init, &[1, 3]);
+        check(
+            "Never",
+            Some("Never"),
+            &["Restart In 2"],
+            ContainerType::Main,
+            &[2],
+        );
+        check(
+            "Never",
+            Some("Never"),
+            &["Restart NotIn 2"],
+            ContainerType::Main,
+            &[0, 1, 3],
+        );
+        check(
+            "Never",
+            Some("Never"),
+            &["Restart NotIn 2"],
+            ContainerType::Init,
+            &[1, 3],
+        );
         check(
             "Never",
             Some("Never"),

@@ -32,7 +32,9 @@ impl PodTermination {
     /// Adds the condition that marks a disruption.
     pub fn mark(&self, status: &mut PodStatus) {
         let conditions = status.conditions.get_or_insert_default();
-        let is_marked = conditions.iter().any(|known| known.type_ == DISRUPTION && known.status == "True");
+        let is_marked = conditions
+            .iter()
+            .any(|known| known.type_ == DISRUPTION && known.status == "True");
         if let Some(at) = self.disrupted.filter(|_| !is_marked) {
             // The controllers set the condition to False after an eviction that did not happen.
             conditions.retain(|known| known.type_ != DISRUPTION);
@@ -74,5 +76,8 @@ pub fn attach_limit(why: &str) -> PodFailure {
 /// The reason of a pod that the topology policy rejects.
 pub fn misplaced() -> PodFailure {
     let message = "Pod was rejected: Resources cannot be allocated with Topology locality".into();
-    PodFailure { reason: PodFailureReason::TopologyAffinityError, message }
+    PodFailure {
+        reason: PodFailureReason::TopologyAffinityError,
+        message,
+    }
 }

@@ -66,7 +66,11 @@ impl CniNetwork<'_> {
     }
 
     fn bridge(&self) -> Value {
-        let ranges: Vec<Value> = self.pod_cidrs.iter().map(|cidr| json!([{ "subnet": cidr }])).collect();
+        let ranges: Vec<Value> = self
+            .pod_cidrs
+            .iter()
+            .map(|cidr| json!([{ "subnet": cidr }]))
+            .collect();
         let mut bridge = json!({
             "type": "bridge",
             "bridge": "cni0",
@@ -89,7 +93,10 @@ impl CniConflist {
     /// Brings the agent's part of the file in `dir` up to date.
     pub async fn sync(&mut self, dir: &Path, network: CniNetwork<'_>) -> io::Result<()> {
         // Other networks keep their addresses there too, so the mode of an existing directory stays.
-        std::fs::DirBuilder::new().recursive(true).mode(0o750).create(network.state_dir)?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(network.state_dir)?;
         let path = dir.join(FILE);
         let seen = read(&path)?;
         let present = seen.as_deref().and_then(parse);
@@ -102,7 +109,10 @@ impl CniConflist {
         if present.as_ref() != Some(&wanted) {
             std::fs::create_dir_all(dir)?;
             let next = dir.join(format!(".{FILE}.next"));
-            write(&next, &serde_json::to_vec_pretty(&wanted).map_err(io::Error::other)?)?;
+            write(
+                &next,
+                &serde_json::to_vec_pretty(&wanted).map_err(io::Error::other)?,
+            )?;
             // The next check starts from what the other program has written.
             if read(&path)? != seen {
                 return std::fs::remove_file(next);
@@ -131,14 +141,20 @@ fn place(plugins: &mut Vec<Value>, at: usize, own: &Value) -> usize {
 
 fn overlay(present: &mut Value, own: &Value) {
     match own.as_object().filter(|_| present.is_object()) {
-        Some(keys) => keys.iter().for_each(|(key, value)| overlay(&mut present[key.as_str()], value)),
+        Some(keys) => keys
+            .iter()
+            .for_each(|(key, value)| overlay(&mut present[key.as_str()], value)),
         None => *present = own.clone(),
     }
 }
 
 fn parse(text: &[u8]) -> Option<Value> {
     let list: Value = serde_json::from_slice(text).ok()?;
-    list["plugins"].as_array()?.iter().all(|plugin| plugin["type"].is_string()).then_some(list)
+    list["plugins"]
+        .as_array()?
+        .iter()
+        .all(|plugin| plugin["type"].is_string())
+        .then_some(list)
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -150,7 +166,12 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// The CIS benchmark asks for this mode. Without the sync, a power cut could lose the plugins of others.
 fn write(path: &Path, text: &[u8]) -> io::Result<()> {
-    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let mut file = std::fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
     file.write_all(text)?;
     file.sync_all()
 }
@@ -162,11 +183,18 @@ mod tests {
     use super::*;
 
     fn network<'a>(pod_cidrs: &'a [String], state_dir: &'a Path) -> CniNetwork<'a> {
-        CniNetwork { pod_cidrs, state_dir, mtu: None, has_bandwidth: Some(true) }
+        CniNetwork {
+            pod_cidrs,
+            state_dir,
+            mtu: None,
+            has_bandwidth: Some(true),
+        }
     }
 
     fn types(list: &Value) -> String {
-        let types = list_at(list, "plugins").iter().map(|plugin| tree::str_at(plugin, "type"));
+        let types = list_at(list, "plugins")
+            .iter()
+            .map(|plugin| tree::str_at(plugin, "type"));
         types.collect::<Vec<_>>().join(" ")
     }
 
@@ -179,34 +207,54 @@ mod tests {
     #[test]
     fn plugins_and_keys_of_others_outlast_changes_of_the_agents_part() {
         let (old, new) = (["10.244.1.0/24".to_owned()], ["10.244.2.0/24".to_owned()]);
-        let first = CniNetwork { mtu: Some(1460), has_bandwidth: None, ..network(&old, Path::new("/s")) };
+        let first = CniNetwork {
+            mtu: Some(1460),
+            has_bandwidth: None,
+            ..network(&old, Path::new("/s"))
+        };
         let istio = json!({"type": "istio-cni", "exclude_namespaces": ["kube-system"]});
         let mut list = chained(&first.merged(None), istio.clone());
         assert_eq!(list["plugins"][0]["mtu"], 1460);
         list["plugins"][0]["promiscMode"] = true.into();
         list["plugins"][0]["bridge"] = "other".into();
         list["cniVersion"] = "1.0.0".into();
-        list["plugins"].as_array_mut().expect("a list").insert(0, json!({"type": "early"}));
+        list["plugins"]
+            .as_array_mut()
+            .expect("a list")
+            .insert(0, json!({"type": "early"}));
 
         let list = network(&new, Path::new("/s")).merged(Some(&list));
         assert_eq!(types(&list), "early bridge portmap bandwidth istio-cni");
         let bridge = &list["plugins"][1];
         assert_eq!(bridge["ipam"]["ranges"], json!([[{"subnet": "10.244.2.0/24"}]]));
         assert_eq!((&bridge["bridge"], bridge.get("mtu")), (&json!("cni0"), None));
-        assert_eq!((&bridge["promiscMode"], &list["cniVersion"]), (&json!(true), &json!("1.0.0")));
+        assert_eq!(
+            (&bridge["promiscMode"], &list["cniVersion"]),
+            (&json!(true), &json!("1.0.0"))
+        );
         assert_eq!(list["plugins"][4], istio);
     }
 
     #[test]
     fn the_plugin_bandwidth_is_listed_once_and_only_if_the_runtime_finds_it() {
         let merged = |has_bandwidth, list: Option<&Value>| {
-            CniNetwork { has_bandwidth, ..network(&[], Path::new("/s")) }.merged(list)
+            CniNetwork {
+                has_bandwidth,
+                ..network(&[], Path::new("/s"))
+            }
+            .merged(list)
         };
         let (with, without) = (merged(Some(true), None), merged(Some(false), None));
-        assert_eq!([types(&with), types(&without)], ["bridge portmap bandwidth", "bridge portmap"]);
+        assert_eq!(
+            [types(&with), types(&without)],
+            ["bridge portmap bandwidth", "bridge portmap"]
+        );
         assert_eq!(merged(Some(false), Some(&with)), without);
         assert_eq!(merged(None, Some(&with)), with);
-        let fixed = chained(&without, json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000}));
+        let fixed = chained(
+            &without,
+            json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000}),
+        );
         for is_found in [true, false] {
             assert_eq!(merged(Some(is_found), Some(&fixed)), fixed);
         }
@@ -217,7 +265,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let (dir, ranges) = (folder.path(), ["10.244.1.0/24".to_owned()]);
         let (path, mut file) = (dir.join(FILE), CniConflist::default());
-        let network = CniNetwork { mtu: Some(1400), ..network(&ranges, dir) };
+        let network = CniNetwork {
+            mtu: Some(1400),
+            ..network(&ranges, dir)
+        };
         let content = || parse(&std::fs::read(&path).expect("a file")).expect("a list");
         file.sync(dir, network).await.expect("written");
         let text = chained(&content(), json!({"type": "linkerd-cni"})).to_string();
@@ -229,17 +280,25 @@ mod tests {
             tokio::time::sleep(WRITER_MAX / 2).await;
             std::fs::write(&path, &text).expect("written");
         };
-        tokio::join!(file.sync(dir, network), completing).0.expect("left alone");
+        tokio::join!(file.sync(dir, network), completing)
+            .0
+            .expect("left alone");
         // Neither this agent nor the next one touches it, which would make an installer start again.
         file.sync(dir, network).await.expect("left alone");
-        CniConflist::default().sync(dir, network).await.expect("left alone");
+        CniConflist::default()
+            .sync(dir, network)
+            .await
+            .expect("left alone");
         assert_eq!(std::fs::read_to_string(&path).expect("a file"), text);
         assert_eq!(path.metadata().expect("a file").ino(), inode);
 
         std::fs::write(&path, "{").expect("written");
         file.sync(dir, network).await.expect("repaired");
         assert_eq!(types(&content()), "bridge portmap bandwidth linkerd-cni");
-        assert_eq!(std::fs::read(dir.join(format!("{FILE}.damaged"))).expect("a copy"), b"{");
+        assert_eq!(
+            std::fs::read(dir.join(format!("{FILE}.damaged"))).expect("a copy"),
+            b"{"
+        );
         std::fs::remove_file(&path).expect("removed");
         file.sync(dir, network).await.expect("written");
         assert_eq!(types(&content()), "bridge portmap bandwidth");

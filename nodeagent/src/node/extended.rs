@@ -10,7 +10,10 @@ pub fn allocatable_patch(node: &Node, has_plugin: impl Fn(&str) -> bool) -> Map 
     let status = node.status.as_ref();
     let capacity = status.and_then(|status| status.capacity.as_ref());
     let allocatable = status.and_then(|status| status.allocatable.as_ref());
-    let names = capacity.into_iter().chain(allocatable).flat_map(|amounts| amounts.keys());
+    let names = capacity
+        .into_iter()
+        .chain(allocatable)
+        .flat_map(|amounts| amounts.keys());
     let is_extended =
         |name: &&String| name.contains('/') && !name.contains("kubernetes.io/") && !has_plugin(name);
     let change = |name: &String| {

@@ -18,7 +18,9 @@ pub fn note_taints(shared: &AgentContext, node: &Node) {
     let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let taints: Vec<_> = all.filter(|taint| taint.effect == "NoExecute").cloned().collect();
     if shared.node_pressure.borrow().taints != taints {
-        shared.node_pressure.send_modify(|node_pressure| node_pressure.taints = taints);
+        shared
+            .node_pressure
+            .send_modify(|node_pressure| node_pressure.taints = taints);
     }
 }
 

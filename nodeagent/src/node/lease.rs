@@ -66,7 +66,9 @@ async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Valu
             if owners.is_null() {
                 *owners = json!([owner(node)]);
             }
-            client.update_whole(&resource, (NAMESPACE, name, ""), &lease).await
+            client
+                .update_whole(&resource, (NAMESPACE, name, ""), &lease)
+                .await
         }
         Err(error) if is_not_found(&error) => {
             let lease = json!({
@@ -114,6 +116,11 @@ mod tests {
         ));
         let first = requests.recv().await.expect("a request");
         let second = tokio::time::timeout(Duration::from_secs(12), requests.recv()).await;
-        assert!(second.ok().flatten().is_some_and(|second| second - first >= request::SHORT));
+        assert!(
+            second
+                .ok()
+                .flatten()
+                .is_some_and(|second| second - first >= request::SHORT)
+        );
     }
 }

@@ -59,18 +59,25 @@ pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String,
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", arch),
     ];
-    let own = own.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let own = own
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
     own.chain(options.node_labels.iter().cloned()).collect()
 }
 
 /// Returns the Node object to register.
 pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObservation) -> Node {
-    let (mut annotations, mut taints) =
-        (BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]), options.node_taints.clone());
+    let (mut annotations, mut taints) = (
+        BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]),
+        options.node_taints.clone(),
+    );
     if options.has_cloud_provider {
         let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
         let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
-        annotations.insert("alpha.kubernetes.io/provided-node-ip".to_owned(), addresses.join(","));
+        annotations.insert(
+            "alpha.kubernetes.io/provided-node-ip".to_owned(),
+            addresses.join(","),
+        );
         taints.push(k8s_openapi::api::core::v1::Taint {
             key: "node.cloudprovider.kubernetes.io/uninitialized".to_owned(),
             value: Some("true".to_owned()),
@@ -85,7 +92,10 @@ pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObserv
             annotations: Some(annotations),
             ..ObjectMeta::default()
         },
-        spec: Some(NodeSpec { taints: (!taints.is_empty()).then_some(taints), ..NodeSpec::default() }),
+        spec: Some(NodeSpec {
+            taints: (!taints.is_empty()).then_some(taints),
+            ..NodeSpec::default()
+        }),
         status: Some(status(options, facts, observation, &NodeStatus::default())),
     }
 }
@@ -108,38 +118,64 @@ pub fn status(
                 ("memory", format!("{}Ki", memory / 1024)),
                 (
                     "ephemeral-storage",
-                    if disk == facts.disk_bytes { format!("{}Ki", disk / 1024) } else { disk.to_string() },
+                    if disk == facts.disk_bytes {
+                        format!("{}Ki", disk / 1024)
+                    } else {
+                        disk.to_string()
+                    },
                 ),
                 ("pods", options.max_pods.to_string()),
             ]
             .into_iter()
             .chain(
-                facts.huge_pages.iter().map(|(name, bytes)| (name.as_str(), format!("{}Ki", bytes / 1024))),
+                facts
+                    .huge_pages
+                    .iter()
+                    .map(|(name, bytes)| (name.as_str(), format!("{}Ki", bytes / 1024))),
             )
             .chain(observation.devices.iter().map(|(name, all, healthy)| {
-                (name.as_str(), if only_healthy { healthy } else { all }.to_string())
+                (
+                    name.as_str(),
+                    if only_healthy { healthy } else { all }.to_string(),
+                )
             }))
             .map(|(key, value)| (key.to_owned(), Quantity(value)))
             .collect()
         };
-    let address = |type_: &str, address: String| NodeAddress { address, type_: type_.to_owned() };
+    let address = |type_: &str, address: String| NodeAddress {
+        address,
+        type_: type_.to_owned(),
+    };
     let ips = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
     let mut addresses: Vec<NodeAddress> = ips.map(|ip| address("InternalIP", ip.to_string())).collect();
-    addresses.extend(options.external_ips.iter().map(|ip| address("ExternalIP", ip.to_string())));
+    addresses.extend(
+        options
+            .external_ips
+            .iter()
+            .map(|ip| address("ExternalIP", ip.to_string())),
+    );
     addresses.push(address("Hostname", options.node_name.clone()));
     NodeStatus {
         addresses: Some(addresses),
-        capacity: Some(quantities(facts.cpu_millis, facts.memory_bytes, facts.disk_bytes, false)),
+        capacity: Some(quantities(
+            facts.cpu_millis,
+            facts.memory_bytes,
+            facts.disk_bytes,
+            false,
+        )),
         allocatable: Some(quantities(
             facts.allocatable_cpu(),
             facts.allocatable_memory(),
             facts.allocatable_disk(),
             true,
         )),
-        conditions: Some(conditions(observation, old.conditions.as_deref().unwrap_or_default())),
-        daemon_endpoints: observation
-            .port
-            .map(|port| NodeDaemonEndpoints { kubelet_endpoint: Some(DaemonEndpoint { port: port.into() }) }),
+        conditions: Some(conditions(
+            observation,
+            old.conditions.as_deref().unwrap_or_default(),
+        )),
+        daemon_endpoints: observation.port.map(|port| NodeDaemonEndpoints {
+            kubelet_endpoint: Some(DaemonEndpoint { port: port.into() }),
+        }),
         images: Some(images(&observation.images)),
         node_info: Some(NodeSystemInfo {
             architecture: facts.architecture.clone(),
@@ -163,29 +199,57 @@ pub fn status(
 
 fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeCondition> {
     let ready = match &observation.not_ready {
-        None => ("Ready", true, "KubeletReady", "kubelet is posting ready status".to_owned()),
+        None => (
+            "Ready",
+            true,
+            "KubeletReady",
+            "kubelet is posting ready status".to_owned(),
+        ),
         Some(why) => ("Ready", false, "KubeletNotReady", why.clone()),
     };
     let fine = [
-        ("MemoryPressure", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
-        ("DiskPressure", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
-        ("PIDPressure", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
+        (
+            "MemoryPressure",
+            "KubeletHasSufficientMemory",
+            "kubelet has sufficient memory available",
+        ),
+        (
+            "DiskPressure",
+            "KubeletHasNoDiskPressure",
+            "kubelet has no disk pressure",
+        ),
+        (
+            "PIDPressure",
+            "KubeletHasSufficientPID",
+            "kubelet has sufficient PID available",
+        ),
     ];
     let short = [
-        ("KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
+        (
+            "KubeletHasInsufficientMemory",
+            "kubelet has insufficient memory available",
+        ),
         ("KubeletHasDiskPressure", "kubelet has disk pressure"),
-        ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
+        (
+            "KubeletHasInsufficientPID",
+            "kubelet has insufficient PID available",
+        ),
     ];
-    let pressure = fine.into_iter().zip(short).map(|((kind, reason, message), short)| {
-        match observation.pressure.contains(kind) {
-            true => (kind, true, short.0, short.1.to_owned()),
-            false => (kind, false, reason, message.to_owned()),
-        }
-    });
+    let pressure = fine
+        .into_iter()
+        .zip(short)
+        .map(
+            |((kind, reason, message), short)| match observation.pressure.contains(kind) {
+                true => (kind, true, short.0, short.1.to_owned()),
+                false => (kind, false, reason, message.to_owned()),
+            },
+        );
     let all = pressure.chain([ready]);
     all.map(|(kind, status, reason, message)| {
         let status = if status { "True" } else { "False" };
-        let before = old.iter().find(|condition| condition.type_ == kind && condition.status == status);
+        let before = old
+            .iter()
+            .find(|condition| condition.type_ == kind && condition.status == status);
         NodeCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
@@ -205,11 +269,17 @@ fn images(images: &[Image]) -> Vec<ContainerImage> {
     let shown = |image: &Image| {
         let all = || image.repo_digests.iter().chain(&image.repo_tags);
         let names = Vec::from_iter(all().filter(|name| !is_pushed(name)).take(NAMES_MAX).cloned());
-        (!names.is_empty() || all().next().is_none())
-            .then(|| ContainerImage { names: Some(names), size_bytes: i64::try_from(image.size).ok() })
+        (!names.is_empty() || all().next().is_none()).then(|| ContainerImage {
+            names: Some(names),
+            size_bytes: i64::try_from(image.size).ok(),
+        })
     };
     let mut listed: Vec<ContainerImage> = images.iter().filter_map(shown).collect();
-    listed.sort_by(|a, b| b.size_bytes.cmp(&a.size_bytes).then_with(|| a.names.cmp(&b.names)));
+    listed.sort_by(|a, b| {
+        b.size_bytes
+            .cmp(&a.size_bytes)
+            .then_with(|| a.names.cmp(&b.names))
+    });
     listed.truncate(IMAGES_MAX);
     listed
 }
@@ -236,8 +306,13 @@ mod tests {
             repo_tags: names.split(' ').map(str::to_owned).collect(),
             ..Image::default()
         };
-        let listed =
-            images(&["pushed.kontiki.invalid/a/r/b:1", "pushed.kontiki.invalid/a/r/c:1 r/c:1"].map(image));
+        let listed = images(
+            &[
+                "pushed.kontiki.invalid/a/r/b:1",
+                "pushed.kontiki.invalid/a/r/c:1 r/c:1",
+            ]
+            .map(image),
+        );
         assert_eq!(
             Vec::from_iter(listed.into_iter().map(|image| image.names)),
             [Some(vec!["r/c:1".to_owned()])]

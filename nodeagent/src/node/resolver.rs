@@ -14,9 +14,17 @@ pub fn read(path: &Path) -> ResolvConf {
 
 /// Reads `path`, or `behind_stub` if `path` names only systemd-resolved. Its address leads a pod to the pod itself.
 fn choose(path: &Path, behind_stub: &Path) -> ResolvConf {
-    let read = |path: &Path| std::fs::read_to_string(path).ok().map(|text| ResolvConf::parse(&text));
+    let read = |path: &Path| {
+        std::fs::read_to_string(path)
+            .ok()
+            .map(|text| ResolvConf::parse(&text))
+    };
     let found = read(path).unwrap_or_default();
-    if found.is_stub() { read(behind_stub).unwrap_or(found) } else { found }
+    if found.is_stub() {
+        read(behind_stub).unwrap_or(found)
+    } else {
+        found
+    }
 }
 
 #[cfg(test)]
@@ -28,7 +36,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (own, behind) = (folder.path().join("own"), folder.path().join("behind"));
         std::fs::write(&own, "nameserver 127.0.0.53\n").expect("written");
-        assert_eq!(choose(&own, &behind).servers, ["127.0.0.53"], "there is nothing better");
+        assert_eq!(
+            choose(&own, &behind).servers,
+            ["127.0.0.53"],
+            "there is nothing better"
+        );
         std::fs::write(&behind, "nameserver 192.0.2.1\n").expect("written");
         assert_eq!(choose(&own, &behind).servers, ["192.0.2.1"]);
         std::fs::write(&own, "nameserver 192.0.2.2\n").expect("written");

@@ -61,16 +61,29 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
     let observation = observe(shared, port, network, false).await;
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
     let space = volumes::reclaim::first_space(shared).await;
-    fresh.metadata.annotations.get_or_insert_default().insert(SPACE.to_owned(), space);
+    fresh
+        .metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(SPACE.to_owned(), space);
     // Without this list, an undelete would give a claim an empty volume although the node has its data.
     if let Ok(Some(kept)) = volumes::datasets::deleted::listing().await {
-        fresh.metadata.annotations.get_or_insert_default().insert(KEPT.to_owned(), kept);
+        fresh
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(KEPT.to_owned(), kept);
     }
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
     let fresh = json_tree::to_value(fresh).map_err(kube::Error::SerdeError)?;
-    match shared.objects.client().create(&ResourceType::of::<Node>(), ("", "", ""), &fresh).await {
+    match shared
+        .objects
+        .client()
+        .create(&ResourceType::of::<Node>(), ("", "", ""), &fresh)
+        .await
+    {
         Ok(_) => {}
         // Another agent registered this name in the meantime; its object is used.
         Err(error) if is_already_exists(&error) => {}
@@ -89,9 +102,16 @@ pub async fn get(shared: &AgentContext) -> Result<Node, kube::Error> {
 async fn relabel(shared: &AgentContext, node: Node) -> Result<Node, kube::Error> {
     let own = object::own_labels(&shared.options, &shared.facts);
     let present = node.metadata.labels.clone().unwrap_or_default();
-    let missing: std::collections::BTreeMap<_, _> =
-        own.into_iter().filter(|(key, value)| present.get(key) != Some(value)).collect();
-    let has = |key: &str| node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(key));
+    let missing: std::collections::BTreeMap<_, _> = own
+        .into_iter()
+        .filter(|(key, value)| present.get(key) != Some(value))
+        .collect();
+    let has = |key: &str| {
+        node.metadata
+            .annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(key))
+    };
     if missing.is_empty() && has(object::MANAGED) {
         return Ok(node);
     }
@@ -124,8 +144,12 @@ struct NodeTasks {
 impl NodeTasks {
     /// Renews the lease. For the successor of a deleted object, also writes again what the agent has added to that.
     fn start(shared: &Arc<AgentContext>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
-        let (uid, shared, node, stop) =
-            (node.metadata.uid.clone(), Arc::clone(shared), node.clone(), stop.clone());
+        let (uid, shared, node, stop) = (
+            node.metadata.uid.clone(),
+            Arc::clone(shared),
+            node.clone(),
+            stop.clone(),
+        );
         let task = tokio::spawn(async move {
             let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
@@ -143,7 +167,10 @@ impl NodeTasks {
             };
             tokio::join!(renewing, restoring);
         });
-        NodeTasks { uid, _task: AbortOnDropHandle::new(task) }
+        NodeTasks {
+            uid,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 }
 
@@ -155,24 +182,35 @@ async fn restore(shared: &AgentContext) -> Result<(), String> {
 
 /// Corrects the list of the volumes in use, which is outdated in an object from a backup or from another client.
 async fn correct_volumes(shared: &AgentContext, node: &Node) {
-    let listed = node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
+    let listed = node
+        .status
+        .as_ref()
+        .and_then(|status| status.volumes_in_use.as_deref())
+        .unwrap_or_default();
     if volumes::in_use(shared).is_ok_and(|used| used != listed)
         && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(shared)).await
     {
-        tracing::debug!(error = error.to_string(), "failed to report the volumes in use, retrying");
+        tracing::debug!(
+            error = error.to_string(),
+            "failed to report the volumes in use, retrying"
+        );
     }
 }
 
 /// Updates the status and the lease until `shutdown`.
 pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
     let mut dependents = NodeTasks::start(&shared, &node, false, &shutdown);
-    shared.recorder.node(&node, EventType::Normal, "Starting", "Starting kubelet.");
+    shared
+        .recorder
+        .node(&node, EventType::Normal, "Starting", "Starting kubelet.");
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
     let (mut accepted, mut conflist) = (NodeStatus::default(), cni::CniConflist::default());
-    let (mut node_pressure, mut devices) =
-        (shared.node_pressure.subscribe(), shared.devices.offers.subscribe());
+    let (mut node_pressure, mut devices) = (
+        shared.node_pressure.subscribe(),
+        shared.devices.offers.subscribe(),
+    );
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
         match get(&shared).await {
@@ -215,7 +253,11 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
                 Err(error) => tracing::debug!(%error, "failed to update node status, retrying"),
             }
         }
-        let pause = if observation.not_ready.is_some() || sent.is_none() { CHECK_EARLY } else { CHECK_EVERY };
+        let pause = if observation.not_ready.is_some() || sent.is_none() {
+            CHECK_EARLY
+        } else {
+            CHECK_EVERY
+        };
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -230,8 +272,13 @@ async fn offer_extended(shared: &AgentContext, node: &Node) {
     let devices = shared.devices.counts();
     let changes = extended::allocatable_patch(node, |name| devices.iter().any(|(known, ..)| known == name));
     if !changes.is_empty()
-        && let Err(error) =
-            patch(shared, "status", PatchKind::Merge, &json!({"status": {"allocatable": changes}})).await
+        && let Err(error) = patch(
+            shared,
+            "status",
+            PatchKind::Merge,
+            &json!({"status": {"allocatable": changes}}),
+        )
+        .await
     {
         tracing::debug!(%error, "failed to update the extended resources of the node, retrying");
     }
@@ -239,11 +286,24 @@ async fn offer_extended(shared: &AgentContext, node: &Node) {
 
 /// Labels the node with the handlers of its runtime, if that names them. A failure is repeated with the next check.
 async fn label_handlers(shared: &AgentContext, node: &Node) {
-    let known = shared.support.read().expect("no panic while held").report.handlers.clone();
-    let changes = known.map(|known| handlers::labels_patch(node, &known)).unwrap_or_default();
+    let known = shared
+        .support
+        .read()
+        .expect("no panic while held")
+        .report
+        .handlers
+        .clone();
+    let changes = known
+        .map(|known| handlers::labels_patch(node, &known))
+        .unwrap_or_default();
     if !changes.is_empty()
-        && let Err(error) =
-            patch(shared, "", PatchKind::Merge, &json!({"metadata": {"labels": changes}})).await
+        && let Err(error) = patch(
+            shared,
+            "",
+            PatchKind::Merge,
+            &json!({"metadata": {"labels": changes}}),
+        )
+        .await
     {
         tracing::debug!(%error, "failed to label the node with its runtime handlers, retrying");
     }
@@ -253,7 +313,11 @@ async fn label_handlers(shared: &AgentContext, node: &Node) {
 fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
     let stored = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     for own in status.conditions.iter_mut().flatten() {
-        if let Some(known) = stored.into_iter().flatten().find(|known| known.type_ == own.type_) {
+        if let Some(known) = stored
+            .into_iter()
+            .flatten()
+            .find(|known| known.type_ == own.type_)
+        {
             own.clone_from(known);
         }
     }
@@ -265,12 +329,36 @@ fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
 fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
     let stored = node.status.clone().unwrap_or_default();
     let is_own = |name: &String| own.capacity.as_ref().is_some_and(|all| all.contains_key(name));
-    let [capacity, allocatable] = [stored.capacity, stored.allocatable]
-        .map(|list| Some(list.into_iter().flatten().filter(|(name, _)| is_own(name)).collect()));
-    let is_stored = |kind: &String| stored.conditions.iter().flatten().any(|known| known.type_ == *kind);
-    let kinds = own.conditions.iter().flatten().map(|condition| condition.type_.clone()).filter(is_stored);
+    let [capacity, allocatable] = [stored.capacity, stored.allocatable].map(|list| {
+        Some(
+            list.into_iter()
+                .flatten()
+                .filter(|(name, _)| is_own(name))
+                .collect(),
+        )
+    });
+    let is_stored = |kind: &String| {
+        stored
+            .conditions
+            .iter()
+            .flatten()
+            .any(|known| known.type_ == *kind)
+    };
+    let kinds = own
+        .conditions
+        .iter()
+        .flatten()
+        .map(|condition| condition.type_.clone())
+        .filter(is_stored);
     NodeStatus {
-        conditions: Some(kinds.map(|type_| NodeCondition { type_, ..NodeCondition::default() }).collect()),
+        conditions: Some(
+            kinds
+                .map(|type_| NodeCondition {
+                    type_,
+                    ..NodeCondition::default()
+                })
+                .collect(),
+        ),
         addresses: stored.addresses,
         daemon_endpoints: stored.daemon_endpoints,
         node_info: stored.node_info,
@@ -286,7 +374,9 @@ fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
         return shared.options.pod_cidrs.clone();
     }
     let spec = node.spec.clone().unwrap_or_default();
-    spec.pod_cidrs.or(spec.pod_cidr.map(|cidr| vec![cidr])).unwrap_or_default()
+    spec.pod_cidrs
+        .or(spec.pod_cidr.map(|cidr| vec![cidr]))
+        .unwrap_or_default()
 }
 
 /// Sends the status. The API server replaces lists and merges conditions by type.
@@ -299,7 +389,13 @@ async fn send(shared: &AgentContext, status: &NodeStatus) -> Result<Node, kube::
     if let Some(Value::Array(addresses)) = status.get_mut("addresses") {
         addresses.insert(0, json!({ "$patch": "replace" }));
     }
-    patch(shared, "status", PatchKind::Strategic, &json!({ "status": status })).await
+    patch(
+        shared,
+        "status",
+        PatchKind::Strategic,
+        &json!({ "status": status }),
+    )
+    .await
 }
 
 fn is_ready(status: &NodeStatus) -> bool {
@@ -323,7 +419,9 @@ fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStat
         }
         (true, false) => {
             let message = format!("Node {name} status is now: NodeNotReady");
-            shared.recorder.node(node, EventType::Normal, "NodeNotReady", message);
+            shared
+                .recorder
+                .node(node, EventType::Normal, "NodeNotReady", message);
         }
         _ => {}
     }
@@ -337,10 +435,23 @@ async fn observe(
     is_ready: bool,
 ) -> NodeObservation {
     let (options, mut not_ready) = (&shared.options, None);
-    let is_found = shared.support.read().expect("no panic while held").report.finds("bandwidth");
-    let has_bandwidth = if shaping::missing_modules().is_empty() { is_found } else { Some(false) };
-    let network =
-        cni::CniNetwork { pod_cidrs, state_dir: &options.cni_state_dir, mtu: options.pod_mtu, has_bandwidth };
+    let is_found = shared
+        .support
+        .read()
+        .expect("no panic while held")
+        .report
+        .finds("bandwidth");
+    let has_bandwidth = if shaping::missing_modules().is_empty() {
+        is_found
+    } else {
+        Some(false)
+    };
+    let network = cni::CniNetwork {
+        pod_cidrs,
+        state_dir: &options.cni_state_dir,
+        mtu: options.pod_mtu,
+        has_bandwidth,
+    };
     if let Some(dir) = options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
         && let Err(error) = conflist.sync(dir, network).await
     {
@@ -361,8 +472,11 @@ async fn observe(
     let version = shared.runtime.version().await.unwrap_or_default();
     let node_pressure = shared.node_pressure.borrow().clone();
     NodeObservation {
-        not_ready: not_ready
-            .or_else(|| node_pressure.is_shutting_down.then(|| "node is shutting down".to_owned())),
+        not_ready: not_ready.or_else(|| {
+            node_pressure
+                .is_shutting_down
+                .then(|| "node is shutting down".to_owned())
+        }),
         devices: shared.devices.counts(),
         pressure: node_pressure.conditions,
         images: shared.runtime.images().await.unwrap_or_default(),
@@ -385,10 +499,18 @@ fn stalled(since_list: Duration) -> Option<String> {
 
 /// Why the runtime cannot run pods. Its other conditions are advice, such as containerd's about deprecated settings.
 fn complaint(conditions: &[proto::cri::RuntimeCondition]) -> Option<String> {
-    let required = [("RuntimeReady", "container runtime"), ("NetworkReady", "container runtime network")];
+    let required = [
+        ("RuntimeReady", "container runtime"),
+        ("NetworkReady", "container runtime network"),
+    ];
     required.into_iter().find_map(|(kind, what)| {
-        let bad = conditions.iter().find(|condition| condition.r#type == kind && !condition.status)?;
-        Some(format!("{what} not ready: {kind}=false reason:{} message:{}", bad.reason, bad.message))
+        let bad = conditions
+            .iter()
+            .find(|condition| condition.r#type == kind && !condition.status)?;
+        Some(format!(
+            "{what} not ready: {kind}=false reason:{} message:{}",
+            bad.reason, bad.message
+        ))
     })
 }
 
@@ -402,7 +524,10 @@ fn explained(
     let Some(written) = written else { return complaint };
     match (report.other_networks(written), complaint) {
         (Some(problem), complaint) => complaint.map(|complaint| format!("{complaint}: {problem}")),
-        (None, complaint) => report.missing_plugins().map(|problem| problem.to_string()).or(complaint),
+        (None, complaint) => report
+            .missing_plugins()
+            .map(|problem| problem.to_string())
+            .or(complaint),
     }
 }
 
@@ -413,7 +538,10 @@ mod tests {
 
     #[test]
     fn only_the_runtime_and_its_network_decide_readiness() {
-        let bad = |kind: &str| RuntimeCondition { r#type: kind.to_owned(), ..RuntimeCondition::default() };
+        let bad = |kind: &str| RuntimeCondition {
+            r#type: kind.to_owned(),
+            ..RuntimeCondition::default()
+        };
         let deprecated = bad("ContainerdHasNoDeprecationWarnings");
         assert_eq!(super::complaint(std::slice::from_ref(&deprecated)), None);
         let complaint = super::complaint(&[deprecated, bad("NetworkReady")]).unwrap_or_default();
@@ -437,7 +565,11 @@ mod tests {
             ("allocatable", json!({"cpu": "0"}), true),
             ("conditions", json!([]), true),
             ("capacity", json!({"cpu": "2", "example.com/dongle": "1"}), false),
-            ("conditions", json!([condition("Ready"), condition("KernelDeadlock")]), false),
+            (
+                "conditions",
+                json!([condition("Ready"), condition("KernelDeadlock")]),
+                false,
+            ),
         ] {
             let mut changed = own.clone();
             changed[field] = value;

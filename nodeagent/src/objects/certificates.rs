@@ -44,7 +44,11 @@ pub enum CertificateError {
     #[error("the signer {signer} has not answered the PodCertificateRequest {name} yet")]
     Pending { signer: String, name: String },
     #[error("the PodCertificateRequest {name} has the condition {outcome}: {why}")]
-    Refused { name: String, outcome: String, why: String },
+    Refused {
+        name: String,
+        outcome: String,
+        why: String,
+    },
 }
 
 impl From<kube::Error> for CertificateError {
@@ -95,7 +99,10 @@ pub struct PodCertificates {
 
 impl PodCertificates {
     pub(super) fn new(client: Client) -> Self {
-        Self { client, sources: Arc::default() }
+        Self {
+            client,
+            sources: Arc::default(),
+        }
     }
 
     /// Returns the newest credentials, and why they could not be renewed.
@@ -104,20 +111,29 @@ impl PodCertificates {
         source: CertificateSource<'_>,
         now: Timestamp,
     ) -> Result<(Arc<CredentialBundle>, Option<CertificateError>), CertificateError> {
-        let id = (spec::uid(source.pod).to_owned(), source.place.0.to_owned(), source.place.1);
+        let id = (
+            spec::uid(source.pod).to_owned(),
+            source.place.0.to_owned(),
+            source.place.1,
+        );
         let mut progress = self.lock().entry(id.clone()).or_default().clone();
         if let Some(issued) = progress.issued.clone().filter(|issued| now < issued.refresh_at) {
             return Ok((issued, None));
         }
-        let result =
-            match (self.obtain(source, &mut progress.open).await.map(Arc::new), progress.issued.clone()) {
-                (Ok(new), _) => {
-                    progress = IssuanceState { issued: Some(new.clone()), open: None };
-                    Ok((new, None))
-                }
-                (Err(error), Some(old)) => Ok((old, Some(error))),
-                (Err(error), None) => Err(error),
-            };
+        let result = match (
+            self.obtain(source, &mut progress.open).await.map(Arc::new),
+            progress.issued.clone(),
+        ) {
+            (Ok(new), _) => {
+                progress = IssuanceState {
+                    issued: Some(new.clone()),
+                    open: None,
+                };
+                Ok((new, None))
+            }
+            (Err(error), Some(old)) => Ok((old, Some(error))),
+            (Err(error), None) => Err(error),
+        };
         // The pod may have been forgotten meanwhile.
         self.lock().entry(id).and_modify(|known| *known = progress);
         result
@@ -158,13 +174,16 @@ impl PodCertificates {
     ) -> Result<Option<Value>, kube::Error> {
         let selector = format!("metadata.name={},spec.nodeName={}", request.name, source.node);
         let query = [("fieldSelector", selector.as_str())];
-        let mut found =
-            match within(SHORT, self.client.list::<Value>(&REQUESTS, spec::namespace(source.pod), &query))
-                .await
-            {
-                Err(error) if is_not_found(&error) => return Ok(None),
-                listed => listed?.items,
-            };
+        let mut found = match within(
+            SHORT,
+            self.client
+                .list::<Value>(&REQUESTS, spec::namespace(source.pod), &query),
+        )
+        .await
+        {
+            Err(error) if is_not_found(&error) => return Ok(None),
+            listed => listed?.items,
+        };
         Ok(found
             .pop()
             .filter(|object| str_at(object, "metadata.uid") == request.uid)
@@ -172,17 +191,32 @@ impl PodCertificates {
     }
 
     async fn create(&self, source: CertificateSource<'_>) -> Result<OpenRequest, CertificateError> {
-        let CertificateSource { node, pod, projection, .. } = source;
-        let (namespace, account) =
-            (spec::namespace(pod), spec::spec(pod).service_account_name.as_deref().unwrap_or("default"));
-        let of_account: Value =
-            within(SHORT, self.client.get(&ResourceType::of::<ServiceAccount>(), namespace, account)).await?;
+        let CertificateSource {
+            node,
+            pod,
+            projection,
+            ..
+        } = source;
+        let (namespace, account) = (
+            spec::namespace(pod),
+            spec::spec(pod)
+                .service_account_name
+                .as_deref()
+                .unwrap_or("default"),
+        );
+        let of_account: Value = within(
+            SHORT,
+            self.client
+                .get(&ResourceType::of::<ServiceAccount>(), namespace, account),
+        )
+        .await?;
         let of_node: Value = within(SHORT, self.client.get(&ResourceType::of::<Node>(), "", node)).await?;
         let key_type = projection.key_type.clone();
         let generated =
             tokio::task::spawn_blocking(move || generate(&key_type).map_err(|error| error.to_string())).await;
-        let (key, stub) =
-            generated.unwrap_or_else(|error| Err(error.to_string())).map_err(CertificateError::Key)?;
+        let (key, stub) = generated
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .map_err(CertificateError::Key)?;
         let owner =
             json!({ "apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod) });
         let object = json!({
@@ -202,9 +236,14 @@ impl PodCertificates {
                 "unverifiedUserAnnotations": projection.user_annotations,
             },
         });
-        let created =
-            within(LONG, self.client.create(&REQUESTS, (namespace, "", ""), &object)).await?.metadata;
-        Ok(OpenRequest { name: created.name, uid: created.uid, key })
+        let created = within(LONG, self.client.create(&REQUESTS, (namespace, "", ""), &object))
+            .await?
+            .metadata;
+        Ok(OpenRequest {
+            name: created.name,
+            uid: created.uid,
+            key,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, IssuanceBySource> {
@@ -220,17 +259,35 @@ fn answer(
 ) -> Result<CredentialBundle, CertificateError> {
     let name = request.name.clone();
     let Some(condition) = list_at(status, "conditions").first() else {
-        return Err(CertificateError::Pending { signer: source.projection.signer_name.clone(), name });
+        return Err(CertificateError::Pending {
+            signer: source.projection.signer_name.clone(),
+            name,
+        });
     };
     if condition["type"] != "Issued" {
-        let why = format!("{}: {}", str_at(condition, "reason"), str_at(condition, "message"));
-        return Err(CertificateError::Refused { name, outcome: str_at(condition, "type").to_owned(), why });
+        let why = format!(
+            "{}: {}",
+            str_at(condition, "reason"),
+            str_at(condition, "message")
+        );
+        return Err(CertificateError::Refused {
+            name,
+            outcome: str_at(condition, "type").to_owned(),
+            why,
+        });
     }
     let [refresh_at, expires_at] =
         ["beginRefreshAt", "notAfter"].map(|name| str_at(status, name).parse().unwrap_or_default());
-    let chain =
-        pem::blocks(str_at(status, "certificateChain").as_bytes()).iter().map(ToString::to_string).collect();
-    Ok(CredentialBundle { key: request.key.clone(), chain, refresh_at, expires_at })
+    let chain = pem::blocks(str_at(status, "certificateChain").as_bytes())
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    Ok(CredentialBundle {
+        key: request.key.clone(),
+        chain,
+        refresh_at,
+        expires_at,
+    })
 }
 
 /// Returns a key in PEM, and in base64 an empty request that it has signed.
@@ -246,7 +303,10 @@ fn generate(key_type: &str) -> Result<(String, String), rcgen::Error> {
     }?;
     let mut empty = CertificateParams::default();
     empty.distinguished_name = DistinguishedName::new();
-    Ok((key.serialize_pem(), STANDARD.encode(empty.serialize_request(&key)?.der())))
+    Ok((
+        key.serialize_pem(),
+        STANDARD.encode(empty.serialize_request(&key)?.der()),
+    ))
 }
 
 /// rcgen would write version 2 of PKCS#8, which OpenSSL 3.0 cannot read.

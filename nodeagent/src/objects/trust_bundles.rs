@@ -15,8 +15,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::request::SHORT;
 
-static BUNDLES: ResourceType =
-    ResourceType::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
+static BUNDLES: ResourceType = ResourceType::cluster(
+    "certificates.k8s.io",
+    "v1beta1",
+    "clustertrustbundles",
+    "ClusterTrustBundle",
+);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustBundleError {
@@ -63,7 +67,11 @@ pub struct TrustBundleCache {
 
 impl TrustBundleCache {
     pub(super) fn new(client: Client, shutdown: CancellationToken) -> Self {
-        Self { client, shutdown, cache: Arc::default() }
+        Self {
+            client,
+            shutdown,
+            cache: Arc::default(),
+        }
     }
 
     /// The content of the file.
@@ -78,7 +86,9 @@ impl TrustBundleCache {
             cache
         });
         // Also for an optional source: an empty file would replace the certificates that a running pod has.
-        tokio::time::timeout(SHORT, cache.synced()).await.map_err(|_| TrustBundleError::Unlisted)?;
+        tokio::time::timeout(SHORT, cache.synced())
+            .await
+            .map_err(|_| TrustBundleError::Unlisted)?;
         selected(cache, source)
     }
 }
@@ -88,7 +98,10 @@ fn selected(
     cache: &Cache<ClusterTrustBundle>,
     source: &ClusterTrustBundleProjection,
 ) -> Result<String, TrustBundleError> {
-    let selector = source.label_selector.as_ref().and_then(|selector| json_tree::to_value(selector).ok());
+    let selector = source
+        .label_selector
+        .as_ref()
+        .and_then(|selector| json_tree::to_value(selector).ok());
     let selector = selector.and_then(|selector| json_tree::from_value::<LabelSelector>(selector).ok());
     let bundles = match (&source.name, &source.signer_name, selector) {
         (Some(name), ..) => Vec::from_iter(cache.get(&ObjectKey::new("", name))),
@@ -100,10 +113,17 @@ fn selected(
         _ => Vec::new(),
     };
     if bundles.is_empty() && source.optional != Some(true) {
-        return Err(source.name.clone().map_or(TrustBundleError::NoMatch, TrustBundleError::NotFound));
+        return Err(source
+            .name
+            .clone()
+            .map_or(TrustBundleError::NoMatch, TrustBundleError::NotFound));
     }
-    let blocks = bundles.iter().flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
-    Ok(BTreeSet::from_iter(blocks.map(|block| block.to_string())).into_iter().collect())
+    let blocks = bundles
+        .iter()
+        .flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
+    Ok(BTreeSet::from_iter(blocks.map(|block| block.to_string()))
+        .into_iter()
+        .collect())
 }
 
 #[test]
@@ -116,16 +136,21 @@ fn a_source_gets_each_selected_certificate_once() {
         Vec::from_iter(blocks).concat()
     };
     let cache = Cache::<ClusterTrustBundle>::new();
-    for (name, signer, contents) in
-        [("a", "s", ["BBBB", "AAAA"]), ("b", "s", ["BBBB", "CCCC"]), ("c", "t", ["DDDD", "EEEE"])]
-    {
+    for (name, signer, contents) in [
+        ("a", "s", ["BBBB", "AAAA"]),
+        ("b", "s", ["BBBB", "CCCC"]),
+        ("c", "t", ["DDDD", "EEEE"]),
+    ] {
         let spec = json!({ "signerName": signer, "trustBundle": format!("a comment\n{}", text(&contents)) });
         let bundle = json!({ "metadata": { "name": name, "labels": { "is": name } }, "spec": spec });
         cache.insert(json_tree::from_value(bundle).unwrap());
     }
     for (source, expected) in [
         (json!({ "name": "c" }), Some(&["DDDD", "EEEE"][..])),
-        (json!({ "signerName": "s", "labelSelector": {} }), Some(&["AAAA", "BBBB", "CCCC"])),
+        (
+            json!({ "signerName": "s", "labelSelector": {} }),
+            Some(&["AAAA", "BBBB", "CCCC"]),
+        ),
         (
             json!({ "signerName": "s", "labelSelector": { "matchLabels": { "is": "b" } } }),
             Some(&["BBBB", "CCCC"]),

@@ -90,9 +90,16 @@ struct CacheLookup<K> {
 
 impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
-        let state =
-            WatchedObjectsState { pods: BTreeMap::new(), entries: BTreeMap::new(), silent_until: None };
-        WatchedObjects { client, state: Arc::new(Mutex::new(state)), shutdown }
+        let state = WatchedObjectsState {
+            pods: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            silent_until: None,
+        };
+        WatchedObjects {
+            client,
+            state: Arc::new(Mutex::new(state)),
+            shutdown,
+        }
     }
 
     /// Keeps the objects that the pod reads from now on, until [`WatchedObjects::forget`].
@@ -112,7 +119,10 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
 
     /// Whether the object is kept for this pod.
     pub fn has(&self, pod_uid: &str, key: &ObjectKey) -> bool {
-        self.lock().entries.get(key).is_some_and(|entry| entry.users.contains_key(pod_uid))
+        self.lock()
+            .entries
+            .get(key)
+            .is_some_and(|entry| entry.users.contains_key(pod_uid))
     }
 
     /// Returns an object for a pod, if it exists. The last known state stands in for an answer of the server.
@@ -132,8 +142,12 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
         }
         let mut state = self.lock();
         let changed = state.pods.get(pod_uid).cloned();
-        let Some(entry) = state.entries.get_mut(key) else { return Ok(known.object.as_deref().cloned()) };
-        entry.users.extend(changed.map(|changed| (pod_uid.to_owned(), changed)));
+        let Some(entry) = state.entries.get_mut(key) else {
+            return Ok(known.object.as_deref().cloned());
+        };
+        entry
+            .users
+            .extend(changed.map(|changed| (pod_uid.to_owned(), changed)));
         Ok(entry.object.as_deref().cloned())
     }
 
@@ -143,13 +157,20 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
         let entry = state.entries.get(key)?;
         let (is_user, is_watched) = (entry.users.contains_key(pod_uid), entry.watch.is_some());
         let is_silent = state.silent_until.is_some_and(|until| Instant::now() < until);
-        let known =
-            CacheLookup { object: entry.object.clone(), is_enough: is_silent || (is_user && is_watched) };
+        let known = CacheLookup {
+            object: entry.object.clone(),
+            is_enough: is_silent || (is_user && is_watched),
+        };
         (is_user || is_watched).then_some(known)
     }
 
     async fn read(&self, key: &ObjectKey) -> Result<Option<Arc<K>>, kube::Error> {
-        match within(SHORT, self.client.get::<K>(&K::resource(), &key.namespace, &key.name)).await {
+        match within(
+            SHORT,
+            self.client.get::<K>(&K::resource(), &key.namespace, &key.name),
+        )
+        .await
+        {
             Err(error) if is_not_found(&error) => Ok(None),
             read => read.map(|object| Some(Arc::new(object))),
         }
@@ -159,9 +180,19 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     /// when the request began.
     fn keep(&self, pod_uid: &str, key: &ObjectKey, read: Option<Arc<K>>, before: Option<u64>) -> Option<K> {
         let mut state = self.lock();
-        let Some(changed) = state.pods.get(pod_uid).cloned() else { return read.as_deref().cloned() };
-        let watches = state.entries.values().filter(|entry| entry.watch.is_some()).count();
-        let new = || WatchedEntry { object: read.clone(), users: BTreeMap::new(), watch: None };
+        let Some(changed) = state.pods.get(pod_uid).cloned() else {
+            return read.as_deref().cloned();
+        };
+        let watches = state
+            .entries
+            .values()
+            .filter(|entry| entry.watch.is_some())
+            .count();
+        let new = || WatchedEntry {
+            object: read.clone(),
+            users: BTreeMap::new(),
+            watch: None,
+        };
         let entry = state.entries.entry(key.clone()).or_insert_with(new);
         let may_watch = entry.watch.is_some() || watches < WATCHES_MAX;
         let present = position(&entry.object);
@@ -183,7 +214,9 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
 
     async fn follow(self, key: ObjectKey, stop: CancellationToken) {
         let selector = format!("metadata.name={}", key.name);
-        let source = WatchSource::all(&K::resource()).namespace(&key.namespace).fields(&selector);
+        let source = WatchSource::all(&K::resource())
+            .namespace(&key.namespace)
+            .fields(&selector);
         let mut watch = TypedWatcher::<K>::new(self.client.clone(), source);
         let is_it = |object: &K| object.metadata().name.as_ref() == Some(&key.name);
         while let Some(event) = stop.run_until_cancelled(watch.next()).await {
@@ -197,7 +230,9 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
             };
             let mut state = self.lock();
             // A watch is replaced under the lock, so an old one cannot write after a newer answer.
-            let Some(entry) = state.entries.get_mut(&key).filter(|_| !stop.is_cancelled()) else { return };
+            let Some(entry) = state.entries.get_mut(&key).filter(|_| !stop.is_cancelled()) else {
+                return;
+            };
             entry.set(object.map(Arc::new));
             if entry.is_immutable() {
                 entry.watch = None;
@@ -228,7 +263,9 @@ impl<K: ConfigMapOrSecret> WatchedEntry<K> {
 
 /// The resource version as a number; zero if the object does not exist.
 fn position<K: ConfigMapOrSecret>(object: &Option<Arc<K>>) -> u64 {
-    let version = object.as_deref().and_then(|object| object.metadata().resource_version.as_deref());
+    let version = object
+        .as_deref()
+        .and_then(|object| object.metadata().resource_version.as_deref());
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 

@@ -5,7 +5,11 @@ use sha2::{Digest as _, Sha256};
 
 /// The user and the group of the process, as in upstream's pause image.
 const USER: &str = "65535:65535";
-const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
+    "arm64"
+} else {
+    "amd64"
+};
 const BLOCK: usize = 512;
 
 /// Returns an image named `name` that contains only `program`.
@@ -60,7 +64,10 @@ fn descriptor(kind: &str, content: &[u8]) -> Value {
 }
 
 fn digest(content: &[u8]) -> String {
-    let hex: String = Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex: String = Sha256::digest(content)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     format!("sha256:{hex}")
 }
 

@@ -22,7 +22,9 @@ pub async fn provide(runtime: &dyn ContainerRuntime) -> Result<(), String> {
         if find().await.map_err(|error| error.message)?.is_some() {
             return Ok(());
         }
-        let archive = tokio::task::spawn_blocking(image).await.map_err(|error| error.to_string())??;
+        let archive = tokio::task::spawn_blocking(image)
+            .await
+            .map_err(|error| error.to_string())??;
         runtime.import(archive).await.map_err(|error| error.message)?;
         // CRI learns of an import through an event.
         while find().await.map_err(|error| error.message)?.is_none() {
@@ -42,7 +44,11 @@ fn image() -> Result<Vec<u8>, String> {
         contents.push((name, read(&path)?));
     }
     let mut files = vec![("probe", 0o755, PROGRAM)];
-    files.extend(contents.iter().map(|(name, content)| (*name, 0o755, content.as_slice())));
+    files.extend(
+        contents
+            .iter()
+            .map(|(name, content)| (*name, 0o755, content.as_slice())),
+    );
     // A static build has no loader.
     let start: &[&str] = match contents.iter().any(|(name, _)| *name == LOADER) {
         true => &["/ld.so", "--library-path", "/", "/probe"],
@@ -53,17 +59,34 @@ fn image() -> Result<Vec<u8>, String> {
 
 /// The libraries of this process that the program needs too: the name in the image, and the file on the host.
 fn libraries(maps: &str) -> Vec<(&'static str, PathBuf)> {
-    let paths = || maps.lines().filter_map(|line| line.split_whitespace().nth(5)).map(Path::new);
-    let find = |(name, start): (&'static str, &str)| {
-        let path = paths()
-            .find(|path| path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(start)))?;
-        // The mapped file may have a version in its name, and an upgrade may have removed it.
-        Some((name, if name == LOADER { path.to_owned() } else { path.with_file_name(name) }))
+    let paths = || {
+        maps.lines()
+            .filter_map(|line| line.split_whitespace().nth(5))
+            .map(Path::new)
     };
-    [(LOADER, "ld-linux"), ("libc.so.6", "libc.so"), ("libgcc_s.so.1", "libgcc_s")]
-        .into_iter()
-        .filter_map(find)
-        .collect()
+    let find = |(name, start): (&'static str, &str)| {
+        let path = paths().find(|path| {
+            path.file_name()
+                .is_some_and(|file| file.to_string_lossy().starts_with(start))
+        })?;
+        // The mapped file may have a version in its name, and an upgrade may have removed it.
+        Some((
+            name,
+            if name == LOADER {
+                path.to_owned()
+            } else {
+                path.with_file_name(name)
+            },
+        ))
+    };
+    [
+        (LOADER, "ld-linux"),
+        ("libc.so.6", "libc.so"),
+        ("libgcc_s.so.1", "libgcc_s"),
+    ]
+    .into_iter()
+    .filter_map(find)
+    .collect()
 }
 
 #[cfg(test)]
@@ -81,14 +104,29 @@ mod tests {
     #[test]
     fn libraries_are_found_in_the_layouts_of_debian_and_rhel() {
         let found = |paths: &[&str]| {
-            let maps: String =
-                paths.iter().map(|path| format!("7f00-7f01 r--p 0 fe:00 1  {path}\n")).collect();
-            libraries(&maps).into_iter().map(|(_, path)| path.display().to_string()).collect::<Vec<_>>()
+            let maps: String = paths
+                .iter()
+                .map(|path| format!("7f00-7f01 r--p 0 fe:00 1  {path}\n"))
+                .collect();
+            libraries(&maps)
+                .into_iter()
+                .map(|(_, path)| path.display().to_string())
+                .collect::<Vec<_>>()
         };
-        let debian = ["/lib/a/ld-linux-aarch64.so.1", "/lib/a/libc.so.6", "/lib/a/libgcc_s.so.1"];
+        let debian = [
+            "/lib/a/ld-linux-aarch64.so.1",
+            "/lib/a/libc.so.6",
+            "/lib/a/libgcc_s.so.1",
+        ];
         assert_eq!(found(&debian), debian);
         assert_eq!(
-            found(&["", "[heap]", "/l/libgcc_s-11-2023.so.1 (deleted)", "/l/libcap.so.2", "/l/libc.so.6"]),
+            found(&[
+                "",
+                "[heap]",
+                "/l/libgcc_s-11-2023.so.1 (deleted)",
+                "/l/libcap.so.2",
+                "/l/libc.so.6"
+            ]),
             ["/l/libc.so.6", "/l/libgcc_s.so.1"]
         );
     }
@@ -101,7 +139,11 @@ mod tests {
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("an executable");
         // A process that another test starts can hold the file open for writing for a moment.
         let mut server = loop {
-            match Command::new(&program).args(["answer", "0", "yes"]).stdout(Stdio::piped()).spawn() {
+            match Command::new(&program)
+                .args(["answer", "0", "yes"])
+                .stdout(Stdio::piped())
+                .spawn()
+            {
                 Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
                     std::thread::yield_now()
                 }
@@ -109,7 +151,9 @@ mod tests {
             }
         };
         let mut port = String::new();
-        BufReader::new(server.stdout.take().expect("a pipe")).read_line(&mut port).expect("the port");
+        BufReader::new(server.stdout.take().expect("a pipe"))
+            .read_line(&mut port)
+            .expect("the port");
         let connect = |word: &str| format!("connect=127.0.0.1:{}={word}", port.trim());
         let ask = |seconds: &str, steps: &[&str]| {
             Command::new(&program)
@@ -121,10 +165,26 @@ mod tests {
                 .expect("it ends");
             std::fs::read_to_string(&report).expect("a report")
         };
-        let good = ask("60", &[&connect("yes"), &connect(""), "resolve=127.0.0.1=127.0.0.1"]);
-        let bad = ask("0", &["resolve=127.0.0.1=127.0.0.1,::1", "connect=127.0.0.1:0=", &connect("yet")]);
-        server.kill().and_then(|()| server.wait()).expect("the server ends");
+        let good = ask(
+            "60",
+            &[&connect("yes"), &connect(""), "resolve=127.0.0.1=127.0.0.1"],
+        );
+        let bad = ask(
+            "0",
+            &[
+                "resolve=127.0.0.1=127.0.0.1,::1",
+                "connect=127.0.0.1:0=",
+                &connect("yet"),
+            ],
+        );
+        server
+            .kill()
+            .and_then(|()| server.wait())
+            .expect("the server ends");
         assert_eq!(good, "done\n");
-        assert_eq!(bad, "0 the answer lacks ::1\n1 connection refused\n2 another program answers\ndone\n");
+        assert_eq!(
+            bad,
+            "0 the answer lacks ::1\n1 connection refused\n2 another program answers\ndone\n"
+        );
     }
 }

@@ -54,9 +54,17 @@ fn filter(machine: u16, calls: [u32; 4]) -> Vec<u8> {
         (RETURN, [0, 0], FAIL_WITH_EPERM),
         (RETURN, [0, 0], ALLOW),
     ];
-    let mut bytes = [instructions.len() as u64, BASE + FILTER + 16].map(u64::to_le_bytes).concat();
+    let mut bytes = [instructions.len() as u64, BASE + FILTER + 16]
+        .map(u64::to_le_bytes)
+        .concat();
     for (operation, skips, operand) in instructions {
-        bytes.extend(operation.to_le_bytes().into_iter().chain(skips).chain(operand.to_le_bytes()));
+        bytes.extend(
+            operation
+                .to_le_bytes()
+                .into_iter()
+                .chain(skips)
+                .chain(operand.to_le_bytes()),
+        );
     }
     bytes
 }
@@ -204,9 +212,14 @@ mod tests {
         std::fs::write(&file, for_machine(std::env::consts::ARCH).expect("a program")).expect("a file");
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("an executable");
         let mut child = Command::new(&file).spawn().expect("the kernel accepts the file");
-        let status = std::path::Path::new("/proc").join(child.id().to_string()).join("status");
+        let status = std::path::Path::new("/proc")
+            .join(child.id().to_string())
+            .join("status");
         // It sleeps only in rt_sigtimedwait.
-        while !std::fs::read_to_string(&status).expect("a running process").contains("\nState:\tS") {
+        while !std::fs::read_to_string(&status)
+            .expect("a running process")
+            .contains("\nState:\tS")
+        {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         let filters = |file: &std::path::Path| -> Option<u32> {
@@ -215,7 +228,10 @@ mod tests {
                 .lines()
                 .find_map(|line| line.strip_prefix("Seccomp_filters:\t")?.parse().ok())
         };
-        assert_eq!(filters(&status), filters("/proc/self/status".as_ref()).map(|inherited| inherited + 1));
+        assert_eq!(
+            filters(&status),
+            filters("/proc/self/status".as_ref()).map(|inherited| inherited + 1)
+        );
         let pid = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal");
         assert_eq!(child.wait().expect("an exit status").code(), Some(0));

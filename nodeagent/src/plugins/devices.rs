@@ -67,7 +67,10 @@ impl DevicePlugins {
             .unwrap_or_default()
             .into_iter()
             .map(|(resource, _)| (resource, None));
-        DevicePlugins { offers: watch::Sender::new(known.collect()), state }
+        DevicePlugins {
+            offers: watch::Sender::new(known.collect()),
+            state,
+        }
     }
 
     /// For each resource, the number of all devices and of the healthy ones.
@@ -87,7 +90,10 @@ impl DevicePlugins {
     pub async fn offer(&self, resource: &str) -> Result<DevicePlugin, String> {
         let mut changes = self.offers.subscribe();
         let arrived = changes.wait_for(|all| all.get(resource).is_some_and(Option::is_some));
-        let all = tokio::time::timeout(ARRIVAL_MAX, arrived).await.ok().and_then(Result::ok);
+        let all = tokio::time::timeout(ARRIVAL_MAX, arrived)
+            .await
+            .ok()
+            .and_then(Result::ok);
         all.and_then(|all| all[resource].clone())
             .ok_or_else(|| format!("the device plugin for {resource} is not running"))
     }
@@ -96,7 +102,10 @@ impl DevicePlugins {
     pub async fn listen(&self, directory: &Path) {
         // Plugins register again when their sockets disappear.
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-            if entry.file_type().is_ok_and(|kind| std::os::unix::fs::FileTypeExt::is_socket(&kind)) {
+            if entry
+                .file_type()
+                .is_ok_and(|kind| std::os::unix::fs::FileTypeExt::is_socket(&kind))
+            {
                 let _ = std::fs::remove_file(entry.path());
             }
         }
@@ -127,7 +136,10 @@ impl DevicePlugins {
 
     /// Offers the devices of a plugin until its connection ends.
     pub(crate) async fn follow(&self, resource: &str, socket: PluginSocket) {
-        let error = RegistrationGuard(self, resource, Arc::new(socket)).watch().await.err();
+        let error = RegistrationGuard(self, resource, Arc::new(socket))
+            .watch()
+            .await
+            .err();
         tracing::warn!(resource, error, "device plugin disconnected");
     }
 }
@@ -137,11 +149,9 @@ fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> 
     if method != "/v1beta1.Registration/Register" {
         return Err(server::unknown(method));
     }
-    let result =
-        Register::decode(request).map_err(|_| "cannot decode the request").and_then(|request| match request
-            .version
-            .as_str()
-        {
+    let result = Register::decode(request)
+        .map_err(|_| "cannot decode the request")
+        .and_then(|request| match request.version.as_str() {
             "v1beta1" if is_resource(&request.resource) => {
                 accepted.try_send(request).map_err(|_| "too many registrations")
             }
@@ -156,7 +166,10 @@ impl RegistrationGuard<'_> {
         let RegistrationGuard(devices, resource, socket) = self;
         let mut attempts = 1..ATTEMPTS.0;
         let wishes: Wishes = loop {
-            match socket.call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &()).await {
+            match socket
+                .call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &())
+                .await
+            {
                 Err(_) if attempts.next().is_some() => tokio::time::sleep(ATTEMPTS.1).await,
                 answer => break answer?,
             }
@@ -174,7 +187,9 @@ impl RegistrationGuard<'_> {
                 wishes,
                 stock: Arc::new(grpc::decode(list).map_err(text)?),
             };
-            devices.offers.send_modify(|all| drop(all.insert((*resource).to_owned(), Some(offer))));
+            devices
+                .offers
+                .send_modify(|all| drop(all.insert((*resource).to_owned(), Some(offer))));
         }
         Ok(())
     }
@@ -183,8 +198,10 @@ impl RegistrationGuard<'_> {
 impl Drop for RegistrationGuard<'_> {
     fn drop(&mut self) {
         let is_own = |offer: &mut DevicePlugin| Arc::ptr_eq(&offer.socket, &self.2);
-        self.0
-            .offers
-            .send_if_modified(|all| all.get_mut(self.1).and_then(|offer| offer.take_if(is_own)).is_some());
+        self.0.offers.send_if_modified(|all| {
+            all.get_mut(self.1)
+                .and_then(|offer| offer.take_if(is_own))
+                .is_some()
+        });
     }
 }

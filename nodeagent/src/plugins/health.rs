@@ -75,7 +75,10 @@ impl DeviceHealthCache {
     pub fn of(&self, driver: &str, device: &DeviceName) -> DeviceHealth {
         let reports = self.reports.borrow();
         let mut streams = reports.iter().rev().filter(|((name, _), _)| name == driver);
-        streams.find_map(|(_, devices)| devices.get(device)).cloned().unwrap_or(("Unknown", String::new()))
+        streams
+            .find_map(|(_, devices)| devices.get(device))
+            .cloned()
+            .unwrap_or(("Unknown", String::new()))
     }
 
     /// Reads the reports of a driver until it is dropped.
@@ -89,7 +92,11 @@ impl DeviceHealthCache {
 
     fn stream(&self, driver: &str) -> HealthStream<'_> {
         let key = (driver.to_owned(), self.streams.fetch_add(1, Ordering::Relaxed));
-        HealthStream { health: self, key, devices: BTreeMap::new() }
+        HealthStream {
+            health: self,
+            key,
+            devices: BTreeMap::new(),
+        }
     }
 }
 
@@ -113,7 +120,13 @@ impl HealthStream<'_> {
 
     /// Adds new reports and removes expired ones. A report that only repeats the last one wakes no pod.
     fn update(&mut self, response: WatchResourcesResponse, now: Instant) {
-        for DeviceHealthMessage { device, health, valid_seconds, mut message } in response.devices {
+        for DeviceHealthMessage {
+            device,
+            health,
+            valid_seconds,
+            mut message,
+        } in response.devices
+        {
             let DeviceIdentifier { pool, name } = device.unwrap_or_default();
             let health = match health {
                 1 => "Healthy",
@@ -121,7 +134,9 @@ impl HealthStream<'_> {
                 _ => "Unknown",
             };
             if message.len() > MESSAGE_MAX {
-                let end = (0..=MESSAGE_MAX - 3).rfind(|end| message.is_char_boundary(*end)).unwrap_or(0);
+                let end = (0..=MESSAGE_MAX - 3)
+                    .rfind(|end| message.is_char_boundary(*end))
+                    .unwrap_or(0);
                 message.replace_range(end.., "...");
             }
             let seconds = if valid_seconds > 0 {
@@ -129,11 +144,17 @@ impl HealthStream<'_> {
             } else {
                 VALID_SECONDS
             };
-            self.devices.insert((pool, name), ((health, message), now + Duration::from_secs(seconds.into())));
+            self.devices.insert(
+                (pool, name),
+                ((health, message), now + Duration::from_secs(seconds.into())),
+            );
         }
         self.devices.retain(|_, (_, until)| now < *until);
-        let valid: BTreeMap<_, _> =
-            self.devices.iter().map(|(name, (health, _))| (name.clone(), health.clone())).collect();
+        let valid: BTreeMap<_, _> = self
+            .devices
+            .iter()
+            .map(|(name, (health, _))| (name.clone(), health.clone()))
+            .collect();
         self.health.reports.send_if_modified(|all| {
             let is_new = all.get(&self.key) != Some(&valid);
             all.insert(self.key.clone(), valid);
@@ -144,7 +165,9 @@ impl HealthStream<'_> {
 
 impl Drop for HealthStream<'_> {
     fn drop(&mut self) {
-        self.health.reports.send_if_modified(|all| all.remove(&self.key).is_some());
+        self.health
+            .reports
+            .send_if_modified(|all| all.remove(&self.key).is_some());
     }
 }
 
@@ -153,16 +176,27 @@ mod tests {
     use super::*;
 
     fn response(health: i32, valid_seconds: i64, message: &str) -> WatchResourcesResponse {
-        let device = Some(DeviceIdentifier { pool: "p".into(), name: "d".into() });
+        let device = Some(DeviceIdentifier {
+            pool: "p".into(),
+            name: "d".into(),
+        });
         WatchResourcesResponse {
-            devices: vec![DeviceHealthMessage { device, health, valid_seconds, message: message.into() }],
+            devices: vec![DeviceHealthMessage {
+                device,
+                health,
+                valid_seconds,
+                message: message.into(),
+            }],
         }
     }
 
     #[test]
     fn a_report_holds_until_it_expires_or_its_stream_ends() {
-        let (health, start, device) =
-            (DeviceHealthCache::default(), Instant::now(), ("p".to_owned(), "d".to_owned()));
+        let (health, start, device) = (
+            DeviceHealthCache::default(),
+            Instant::now(),
+            ("p".to_owned(), "d".to_owned()),
+        );
         let mut stream = health.stream("x.io");
         for (second, response, expected) in [
             (0, response(1, 0, ""), "Healthy"),
@@ -189,7 +223,10 @@ mod tests {
         let (health, now) = (DeviceHealthCache::default(), Instant::now());
         let mut stream = health.stream("x.io");
         stream.update(response(2, 0, &"°".repeat(600)), now);
-        assert_eq!(health.of("x.io", &("p".into(), "d".into())).1, "°".repeat(510) + "...");
+        assert_eq!(
+            health.of("x.io", &("p".into(), "d".into())).1,
+            "°".repeat(510) + "..."
+        );
         let changes = health.reports.subscribe();
         stream.update(response(2, 0, &"°".repeat(600)), now);
         assert!(!changes.has_changed().unwrap());

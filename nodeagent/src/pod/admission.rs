@@ -35,24 +35,34 @@ pub struct NodeCapacity {
 
 /// Rejects a pod that sets kernel parameters which are neither safe nor `allowed`.
 pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
-    sysctls::forbidden(pod, allowed)
-        .map_or(Ok(()), |message| Err(refusal(PodFailureReason::SysctlForbidden, message)))
+    sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| {
+        Err(refusal(PodFailureReason::SysctlForbidden, message))
+    })
 }
 
 /// Rejects a pod whose node selector or required node affinity does not match the node.
 pub fn admit_affinity(pod: &Pod, node: NodeIdentity<'_>) -> Result<(), PodFailure> {
     let spec = spec::spec(pod);
-    let declared = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let affinity: NodeAffinity =
-        json_tree::to_value(declared).and_then(json_tree::from_value).unwrap_or_default();
+    let declared = spec
+        .affinity
+        .as_ref()
+        .and_then(|affinity| affinity.node_affinity.as_ref());
+    let affinity: NodeAffinity = json_tree::to_value(declared)
+        .and_then(json_tree::from_value)
+        .unwrap_or_default();
     let allows = affinity.allows(&spec.node_selector.clone().unwrap_or_default(), node);
     if allows { Ok(()) } else { Err(wrong_node()) }
 }
 
 /// Rejects a pod that does not tolerate one of these NoExecute taints. Static pods need no tolerations.
 pub fn admit_taints(pod: &Pod, taints: &[Taint]) -> Result<(), PodFailure> {
-    let is_tolerated =
-        |taint: &Taint| spec::spec(pod).tolerations.iter().flatten().any(|one| tolerates(one, taint));
+    let is_tolerated = |taint: &Taint| {
+        spec::spec(pod)
+            .tolerations
+            .iter()
+            .flatten()
+            .any(|one| tolerates(one, taint))
+    };
     if spec::is_static(pod) || taints.iter().all(is_tolerated) {
         return Ok(());
     }
@@ -76,8 +86,12 @@ pub fn admit_storage(pod: &Pod, others: &[Arc<Pod>], facts: &HostFacts) -> Resul
     let disk = (facts.disk_bytes > 0).then(|| ("ephemeral-storage", facts.allocatable_disk()));
     let pages = HUGE_PAGES.map(|name| (name, facts.huge_pages.get(name).copied().unwrap_or(0)));
     for (name, capacity) in disk.into_iter().chain(pages) {
-        let Some(wanted) = resources::whole(wanted.as_ref(), name).map(i128::from) else { continue };
-        let used = others.iter().filter_map(|other| resources::whole(requests(other).as_ref(), name));
+        let Some(wanted) = resources::whole(wanted.as_ref(), name).map(i128::from) else {
+            continue;
+        };
+        let used = others
+            .iter()
+            .filter_map(|other| resources::whole(requests(other).as_ref(), name));
         let used: i128 = used.map(i128::from).sum();
         if used + wanted > i128::from(capacity) {
             return Err(out_of(name, wanted, used, capacity.into()));
@@ -99,7 +113,10 @@ pub fn admit<'a>(
     labels: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), PodFailure> {
     let selector = spec::spec(pod).node_selector.iter().flatten();
-    if selector.into_iter().any(|(key, value)| labels.get(key) != Some(value)) {
+    if selector
+        .into_iter()
+        .any(|(key, value)| labels.get(key) != Some(value))
+    {
         return Err(wrong_node());
     }
     let mut used = PodTotals::default();
@@ -120,7 +137,12 @@ pub fn admit<'a>(
         return Err(out_of("cpu", wanted.cpu_request, used.cpu_request, capacity.cpu));
     }
     if wanted.memory_request > 0 && used.memory_request + wanted.memory_request > capacity.memory {
-        return Err(out_of("memory", wanted.memory_request, used.memory_request, capacity.memory));
+        return Err(out_of(
+            "memory",
+            wanted.memory_request,
+            used.memory_request,
+            capacity.memory,
+        ));
     }
     if !has_free_ports {
         let message =
@@ -134,12 +156,18 @@ pub fn admit<'a>(
 type HostPort<'a> = (&'a str, &'a str, i32);
 
 fn host_ports(pod: &Pod) -> impl Iterator<Item = HostPort<'_>> {
-    let sidecars = spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container));
+    let sidecars = spec::init_containers(pod)
+        .iter()
+        .filter(|container| spec::is_sidecar(container));
     let containers = spec::main_containers(pod).iter().chain(sidecars);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     ports.filter_map(|port| {
         let address = port.host_ip.as_deref().unwrap_or_default();
-        Some((address, port.protocol.as_deref().unwrap_or("TCP"), port.host_port.filter(|port| *port > 0)?))
+        Some((
+            address,
+            port.protocol.as_deref().unwrap_or("TCP"),
+            port.host_port.filter(|port| *port > 0)?,
+        ))
     })
 }
 
@@ -172,7 +200,11 @@ mod tests {
 
     #[test]
     fn requests_are_added_up() {
-        let capacity = NodeCapacity { cpu: 2000, memory: 1 << 30, pods: 3 };
+        let capacity = NodeCapacity {
+            cpu: 2000,
+            memory: 1 << 30,
+            pods: 3,
+        };
         let none = std::collections::BTreeMap::new();
         let others = [pod("1"), pod("500m")];
         assert_eq!(admit(&pod("500m"), &others, capacity, &none), Ok(()));
@@ -190,7 +222,10 @@ mod tests {
         assert_eq!(refused.reason.to_string(), "OutOfcpu");
         let three = [pod("0"), pod("0"), pod("0")];
         assert_eq!(
-            admit(&pod("0"), &three, capacity, &none).expect_err("too many").reason.to_string(),
+            admit(&pod("0"), &three, capacity, &none)
+                .expect_err("too many")
+                .reason
+                .to_string(),
             "OutOfpods"
         );
     }
@@ -204,12 +239,24 @@ mod tests {
             .expect("a valid pod")
         };
         let none = std::collections::BTreeMap::new();
-        let capacity = NodeCapacity { cpu: 2000, memory: 1 << 30, pods: 3 };
+        let capacity = NodeCapacity {
+            cpu: 2000,
+            memory: 1 << 30,
+            pods: 3,
+        };
         let others = [pod("127.0.0.1", "TCP", 80), pod("", "UDP", 53)];
-        for accepted in [pod("127.0.0.2", "TCP", 80), pod("127.0.0.1", "UDP", 80), pod("", "TCP", 53)] {
+        for accepted in [
+            pod("127.0.0.2", "TCP", 80),
+            pod("127.0.0.1", "UDP", 80),
+            pod("", "TCP", 53),
+        ] {
             assert_eq!(admit(&accepted, &others, capacity, &none), Ok(()));
         }
-        for rejected in [pod("", "TCP", 80), pod("127.0.0.1", "TCP", 80), pod("127.0.0.1", "UDP", 53)] {
+        for rejected in [
+            pod("", "TCP", 80),
+            pod("127.0.0.1", "TCP", 80),
+            pod("127.0.0.1", "UDP", 53),
+        ] {
             let refused = admit(&rejected, &others, capacity, &none).expect_err("the port is used");
             assert_eq!(refused.reason.to_string(), "NodePorts");
         }
@@ -227,7 +274,11 @@ mod tests {
             huge_pages: [("hugepages-2Mi".into(), 10)].into(),
             ..HostFacts::default()
         };
-        let capacity = NodeCapacity { cpu: 0, memory: 10, pods: 3 };
+        let capacity = NodeCapacity {
+            cpu: 0,
+            memory: 10,
+            pods: 3,
+        };
         for name in ["memory", "ephemeral-storage", "hugepages-2Mi"] {
             let other = Arc::new(requesting(name, "6"));
             let reason = |amount| {
@@ -238,17 +289,27 @@ mod tests {
                     .err()
                     .map(|why| why.reason)
             };
-            assert_eq!((reason("4"), reason("5")), (None, Some(PodFailureReason::OutOf(name))));
+            assert_eq!(
+                (reason("4"), reason("5")),
+                (None, Some(PodFailureReason::OutOf(name)))
+            );
         }
     }
 
     #[test]
     fn no_execute_taints_need_a_toleration() {
-        let taint =
-            Taint { key: "k".into(), value: Some("v".into()), effect: "NoExecute".into(), time_added: None };
+        let taint = Taint {
+            key: "k".into(),
+            value: Some("v".into()),
+            effect: "NoExecute".into(),
+            time_added: None,
+        };
         for (toleration, is_admitted) in [
             (json!({"operator": "Exists"}), true),
-            (json!({"key": "k", "value": "v", "effect": "NoExecute", "tolerationSeconds": 1}), true),
+            (
+                json!({"key": "k", "value": "v", "effect": "NoExecute", "tolerationSeconds": 1}),
+                true,
+            ),
             (json!({"key": "k", "value": "other"}), false),
             (json!({"operator": "Exists", "effect": "NoSchedule"}), false),
         ] {

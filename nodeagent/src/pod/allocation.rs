@@ -41,7 +41,14 @@ impl PendingResizes {
         let held = with_resources(&pod, allocated);
         self.count += 1;
         let age = self.pods.get(uid).map_or(self.count, |before| before.age);
-        self.pods.insert(uid.to_owned(), PendingResize { allocated: held.clone(), age, pod });
+        self.pods.insert(
+            uid.to_owned(),
+            PendingResize {
+                allocated: held.clone(),
+                age,
+                pod,
+            },
+        );
         held
     }
 
@@ -60,11 +67,19 @@ impl PendingResizes {
     pub fn in_order(&self) -> Vec<Pod> {
         let mut all: Vec<&PendingResize> = self.pods.values().collect();
         all.sort_by_key(|wanted| {
-            let (before, after) = (resources::totals(&wanted.allocated), resources::totals(&wanted.pod));
+            let (before, after) = (
+                resources::totals(&wanted.allocated),
+                resources::totals(&wanted.pod),
+            );
             let grows =
                 after.cpu_request > before.cpu_request || after.memory_request > before.memory_request;
             let priority = spec::spec(&wanted.pod).priority.unwrap_or(0);
-            (grows, Reverse(priority), resources::qos(&wanted.pod) != QosClass::Guaranteed, wanted.age)
+            (
+                grows,
+                Reverse(priority),
+                resources::qos(&wanted.pod) != QosClass::Guaranteed,
+                wanted.age,
+            )
         });
         all.into_iter().map(|wanted| wanted.pod.clone()).collect()
     }
@@ -76,8 +91,10 @@ pub fn of_status(pod: &Pod) -> Pod {
     let Some(status) = &pod.status else { return found };
     let Some(spec) = &mut found.spec else { return found };
     if let (Some(own), Some(reported)) = (&mut spec.resources, &status.resources) {
-        for (own, reported) in [(&mut own.requests, &reported.requests), (&mut own.limits, &reported.limits)]
-        {
+        for (own, reported) in [
+            (&mut own.requests, &reported.requests),
+            (&mut own.limits, &reported.limits),
+        ] {
             for (name, quantity) in own.iter_mut().flatten() {
                 if let Some(reported) = reported.as_ref().and_then(|reported| reported.get(name)) {
                     quantity.clone_from(reported);
@@ -87,11 +104,15 @@ pub fn of_status(pod: &Pod) -> Pod {
     }
     for container in resizable(spec) {
         let mut statuses = spec::container_statuses(status);
-        let Some(reported) = statuses.find(|status| status.name == container.name) else { continue };
+        let Some(reported) = statuses.find(|status| status.name == container.name) else {
+            continue;
+        };
         // The node allocates the requests before the limits of the running container follow.
         if let (Some(resources), Some(requests)) = (&reported.resources, &reported.allocated_resources) {
-            container.resources =
-                Some(ResourceRequirements { requests: Some(requests.clone()), ..resources.clone() });
+            container.resources = Some(ResourceRequirements {
+                requests: Some(requests.clone()),
+                ..resources.clone()
+            });
         }
     }
     found
@@ -99,7 +120,10 @@ pub fn of_status(pod: &Pod) -> Pod {
 
 /// Returns the containers whose resources a resize may change.
 fn resizable(spec: &mut k8s_openapi::api::core::v1::PodSpec) -> impl Iterator<Item = &mut Container> {
-    spec.init_containers.iter_mut().flatten().chain(&mut spec.containers)
+    spec.init_containers
+        .iter_mut()
+        .flatten()
+        .chain(&mut spec.containers)
 }
 
 /// Whether both pods have the same CPU and memory.
@@ -117,7 +141,12 @@ fn with_resources(pod: &Pod, from: &Pod) -> Pod {
     let mut pod = pod.clone();
     let Some(spec) = &mut pod.spec else { return pod };
     spec.resources.clone_from(&spec::spec(from).resources);
-    for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
+    for container in spec
+        .init_containers
+        .iter_mut()
+        .flatten()
+        .chain(&mut spec.containers)
+    {
         if let Some((_, allocated)) = spec::container(from, &container.name) {
             container.resources.clone_from(&allocated.resources);
         }
@@ -158,12 +187,19 @@ mod tests {
     #[test]
     fn shrinking_pods_come_first_and_then_important_ones() {
         let mut waiting = PendingResizes::default();
-        for (uid, wanted, priority) in
-            [("old", "2", 0), ("new", "2", 0), ("important", "2", 7), ("less", "500m", 0)]
-        {
+        for (uid, wanted, priority) in [
+            ("old", "2", 0),
+            ("new", "2", 0),
+            ("important", "2", 7),
+            ("less", "500m", 0),
+        ] {
             waiting.hold(pod(uid, wanted, priority), &pod(uid, "1", priority));
         }
-        let order: Vec<String> = waiting.in_order().iter().map(|pod| spec::uid(pod).to_owned()).collect();
+        let order: Vec<String> = waiting
+            .in_order()
+            .iter()
+            .map(|pod| spec::uid(pod).to_owned())
+            .collect();
         assert_eq!(order, ["less", "important", "old", "new"]);
     }
 

@@ -13,13 +13,19 @@ use crate::model::spec;
 use crate::runtime::report::RuntimeReport;
 use crate::runtime::shaping;
 
-const ANNOTATIONS: [&str; 2] = ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"];
+const ANNOTATIONS: [&str; 2] = [
+    "kubernetes.io/ingress-bandwidth",
+    "kubernetes.io/egress-bandwidth",
+];
 /// The bits per second that runtimes accept.
 const RATES: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
 /// Checks the annotations before a sandbox is created. containerd could not remove a sandbox with an invalid one.
 pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
-    let Some(name) = ANNOTATIONS.into_iter().find(|name| spec::annotation(pod, name).is_some()) else {
+    let Some(name) = ANNOTATIONS
+        .into_iter()
+        .find(|name| spec::annotation(pod, name).is_some())
+    else {
         return Ok(());
     };
     let lacking;
@@ -48,7 +54,9 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
         }
     };
     let message = format!("The node cannot guarantee the limit in {name}: {why}");
-    shared.recorder.pod(pod, EventType::Warning, "BandwidthNotLimited", message);
+    shared
+        .recorder
+        .pod(pod, EventType::Warning, "BandwidthNotLimited", message);
     Ok(())
 }
 
@@ -78,6 +86,9 @@ mod tests {
             validate(&json_tree::from_value(pod).expect("a pod")).is_ok()
         };
         assert_eq!(["1k", "10M", "1.5Gi", "1P"].map(is_valid), [true; 4]);
-        assert_eq!(["", "999", "10m", "-1M", "2P", "10Mbit"].map(is_valid), [false; 6]);
+        assert_eq!(
+            ["", "999", "10m", "-1M", "2P", "10Mbit"].map(is_valid),
+            [false; 6]
+        );
     }
 }

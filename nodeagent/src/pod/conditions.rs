@@ -40,11 +40,21 @@ struct ConditionState {
 
 impl ConditionState {
     fn yes(kind: &'static str) -> Self {
-        ConditionState { kind, status: true, reason: "", message: String::new() }
+        ConditionState {
+            kind,
+            status: true,
+            reason: "",
+            message: String::new(),
+        }
     }
 
     fn no(kind: &'static str, reason: &'static str, message: String) -> Self {
-        ConditionState { kind, status: false, reason, message }
+        ConditionState {
+            kind,
+            status: false,
+            reason,
+            message,
+        }
     }
 }
 
@@ -70,7 +80,11 @@ pub fn conditions(
         ConditionState::yes("PodScheduled"),
     ];
     let resetting = reset::is_possible(pod).then(|| resetting(phase, facts.resetting));
-    verdicts.into_iter().chain(resetting).map(|verdict| condition(pod, verdict, old, now)).collect()
+    verdicts
+        .into_iter()
+        .chain(resetting)
+        .map(|verdict| condition(pod, verdict, old, now))
+        .collect()
 }
 
 fn resetting(phase: &str, resetting: bool) -> ConditionState {
@@ -88,7 +102,10 @@ fn resetting(phase: &str, resetting: bool) -> ConditionState {
 }
 
 fn condition(pod: &Pod, verdict: ConditionState, old: &[PodCondition], now: Timestamp) -> PodCondition {
-    assert!(OWNED.contains(&verdict.kind), "the agent sets only conditions that it owns");
+    assert!(
+        OWNED.contains(&verdict.kind),
+        "the agent sets only conditions that it owns"
+    );
     let status = if verdict.status { "True" } else { "False" };
     let before = old.iter().find(|condition| condition.type_ == verdict.kind);
     let unchanged = before
@@ -126,7 +143,10 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Conditio
         }
     }
     if phase == "Succeeded" && unknown.is_empty() {
-        return ConditionState { reason: "PodCompleted", ..ConditionState::yes(KIND) };
+        return ConditionState {
+            reason: "PodCompleted",
+            ..ConditionState::yes(KIND)
+        };
     }
     let any_main_started = spec::main_containers(pod)
         .iter()
@@ -142,12 +162,17 @@ fn has_started_once(status: &ContainerStatus) -> bool {
     let state = status.state.as_ref();
     status.started == Some(true)
         || state.is_some_and(|state| state.running.is_some() || state.terminated.is_some())
-        || status.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
+        || status
+            .last_state
+            .as_ref()
+            .is_some_and(|state| state.terminated.is_some())
 }
 
 fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> ConditionState {
     const KIND: &str = "ContainersReady";
-    let sidecars = spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container));
+    let sidecars = spec::init_containers(pod)
+        .iter()
+        .filter(|container| spec::is_sidecar(container));
     let mut unknown = Vec::new();
     let mut unready = Vec::new();
     for container in sidecars.chain(spec::main_containers(pod)) {
@@ -171,25 +196,34 @@ fn lacking(unknown: &[&str], adjective: &str, names: &[&str]) -> Option<String> 
     let part = |adjective: &str, names: &[&str]| {
         (!names.is_empty()).then(|| format!("containers with {adjective} status: [{}]", names.join(" ")))
     };
-    let parts: Vec<String> =
-        [part("unknown", unknown), part(adjective, names)].into_iter().flatten().collect();
+    let parts: Vec<String> = [part("unknown", unknown), part(adjective, names)]
+        .into_iter()
+        .flatten()
+        .collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
 fn ready(pod: &Pod, containers_ready: &ConditionState) -> ConditionState {
     const KIND: &str = "Ready";
     if !containers_ready.status {
-        return ConditionState { kind: KIND, ..containers_ready.clone() };
+        return ConditionState {
+            kind: KIND,
+            ..containers_ready.clone()
+        };
     }
-    let present = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let present = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_deref())
+        .unwrap_or_default();
     let gates = spec::spec(pod).readiness_gates.iter().flatten();
     let failures: Vec<String> = gates
         .filter_map(|gate| {
             let kind = &gate.condition_type;
             match present.iter().find(|condition| condition.type_ == *kind) {
-                None => {
-                    Some(format!("corresponding condition of pod readiness gate {kind:?} does not exist."))
-                }
+                None => Some(format!(
+                    "corresponding condition of pod readiness gate {kind:?} does not exist."
+                )),
                 Some(condition) if condition.status == "True" => None,
                 Some(condition) => Some(format!(
                     "the status of pod readiness gate {kind:?} is not \"True\", but {}",

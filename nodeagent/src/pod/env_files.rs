@@ -27,8 +27,12 @@ pub fn read(pod: &Pod, pod_dir: &Path, volume: &str, path: &str) -> Result<Optio
 }
 
 fn read_in(root: &PathBuf, path: &str) -> Result<Option<String>, String> {
-    let directory = rustix::fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-        .map_err(|error| error.to_string())?;
+    let directory = rustix::fs::open(
+        root,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .map_err(|error| error.to_string())?;
     // Without NONBLOCK, a named pipe would block the agent.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = match openat2(directory, path, flags, Mode::empty(), ResolveFlags::IN_ROOT) {
@@ -39,11 +43,15 @@ fn read_in(root: &PathBuf, path: &str) -> Result<Option<String>, String> {
         return Err("it is not a regular file".into());
     }
     let mut bytes = Vec::new();
-    file.take(SIZE_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    file.take(SIZE_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| error.to_string())?;
     if bytes.len() as u64 > SIZE_MAX {
         return Err("it is larger than 1 MiB".into());
     }
-    String::from_utf8(bytes).map(Some).map_err(|_| "it is not UTF-8".into())
+    String::from_utf8(bytes)
+        .map(Some)
+        .map_err(|_| "it is not UTF-8".into())
 }
 
 #[cfg(test)]

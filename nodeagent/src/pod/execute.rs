@@ -33,13 +33,24 @@ impl PodSync {
             PodAction::SetUp => self.set_up().await,
             PodAction::RunSandbox { attempt } => self.run_sandbox(attempt).await,
             PodAction::StopSandbox { id } => {
-                self.checked("stop sandbox", self.shared.runtime.stop_sandbox(id)).await
+                self.checked("stop sandbox", self.shared.runtime.stop_sandbox(id))
+                    .await
             }
             PodAction::RemoveSandbox { id } => {
-                self.checked("remove sandbox", self.shared.runtime.remove_sandbox(id)).await
+                self.checked("remove sandbox", self.shared.runtime.remove_sandbox(id))
+                    .await
             }
-            PodAction::Start { sandbox, name, role, attempt } => {
-                let exists = self.observed.sandboxes.iter().any(|observed| observed.id == sandbox);
+            PodAction::Start {
+                sandbox,
+                name,
+                role,
+                attempt,
+            } => {
+                let exists = self
+                    .observed
+                    .sandboxes
+                    .iter()
+                    .any(|observed| observed.id == sandbox);
                 assert!(exists, "containers start only in an observed sandbox");
                 start::start(self, sandbox, &name, role, attempt).await;
                 Ok(())
@@ -49,8 +60,10 @@ impl PodSync {
                 for kill in &kills {
                     self.send(WorkerUpdate::Replaced(kill.id.clone()));
                     // An exit code of zero must not look like the end of the pod.
-                    let waiting =
-                        ContainerWaiting { reason: "ContainerCreating".into(), message: String::new() };
+                    let waiting = ContainerWaiting {
+                        reason: "ContainerCreating".into(),
+                        message: String::new(),
+                    };
                     self.send(WorkerUpdate::Waiting(kill.name.clone(), Some(waiting)));
                 }
                 stop::kill_all(self, &kills).await
@@ -85,7 +98,11 @@ impl PodSync {
     }
 
     fn ips(&self) -> Vec<String> {
-        self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default()
+        self.observed
+            .sandboxes
+            .first()
+            .map(|sandbox| sandbox.ips.clone())
+            .unwrap_or_default()
     }
 
     async fn set_up(&self) -> Result<(), ActionFailed> {
@@ -99,13 +116,18 @@ impl PodSync {
         };
         if let Err(error) = created {
             let message = format!("error making pod data directories: {error}");
-            self.shared.recorder.pod(pod, EventType::Warning, "Failed", message);
-            self.send(WorkerUpdate::Volumes(self.memory.volumes.after_failure(self.now())));
+            self.shared
+                .recorder
+                .pod(pod, EventType::Warning, "Failed", message);
+            self.send(WorkerUpdate::Volumes(
+                self.memory.volumes.after_failure(self.now()),
+            ));
             return Ok(());
         }
         // The handler is recorded now, so that a pod of an earlier agent restarts without the API server.
         if !self.observed.containers.is_empty() {
-            self.unless_cancelled(isolation::handler(&self.shared, pod, &self.observed)).await;
+            self.unless_cancelled(isolation::handler(&self.shared, pod, &self.observed))
+                .await;
         }
         // Running containers have their hardware, also while its driver is absent.
         if self.observed.running().next().is_none()
@@ -125,7 +147,9 @@ impl PodSync {
                 count: spec::needed_volumes(pod).count(),
             })),
             Some(Err(failure)) => {
-                self.shared.recorder.pod(pod, EventType::Warning, "FailedMount", failure.to_string());
+                self.shared
+                    .recorder
+                    .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
                 if failure.is_attach_limit() && self.observed.running().next().is_none() {
                     self.send(WorkerUpdate::AttachLimit(failure.to_string()));
                 }
@@ -144,9 +168,10 @@ impl PodSync {
         let (reason, message) = match grant::assign(&self.shared, &self.pod).await {
             Ok(()) => match claims::prepare(&self.shared, &self.pod).await {
                 Ok(()) => return true,
-                Err(why) => {
-                    ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {why}"))
-                }
+                Err(why) => (
+                    "FailedPrepareDynamicResources",
+                    format!("Failed to prepare dynamic resources: {why}"),
+                ),
             },
             Err(HardwareError::Retry(why)) => {
                 ("FailedAllocation", format!("Failed to allocate resources: {why}"))
@@ -156,8 +181,12 @@ impl PodSync {
                 return false;
             }
         };
-        self.shared.recorder.pod(&self.pod, EventType::Warning, reason, message);
-        self.send(WorkerUpdate::Volumes(self.memory.volumes.after_failure(self.now())));
+        self.shared
+            .recorder
+            .pod(&self.pod, EventType::Warning, reason, message);
+        self.send(WorkerUpdate::Volumes(
+            self.memory.volumes.after_failure(self.now()),
+        ));
         false
     }
 
@@ -165,7 +194,11 @@ impl PodSync {
     async fn create_cgroup(&self) -> std::io::Result<()> {
         let is_new = self.observed.containers.is_empty();
         let cgroups = &self.shared.cgroups;
-        let size = if is_new { resources::totals(&self.pod) } else { PodTotals::default() };
+        let size = if is_new {
+            resources::totals(&self.pod)
+        } else {
+            PodTotals::default()
+        };
         if is_new {
             cgroups.set(&self.pod).await?
         } else {
@@ -180,7 +213,9 @@ impl PodSync {
         options.metrics.user_namespace(pod, false);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
-            self.shared.recorder.pod(pod, EventType::Normal, "SandboxChanged", message);
+            self.shared
+                .recorder
+                .pod(pod, EventType::Normal, "SandboxChanged", message);
         }
         let isolation = match bandwidth::check(&self.shared, pod).await {
             Ok(()) => isolation::of(&self.shared, pod, &self.observed).await,
@@ -205,7 +240,9 @@ impl PodSync {
             Err(error) => {
                 options.metrics.user_namespace(pod, true);
                 let message = format!("Failed to create pod sandbox: {error}");
-                self.shared.recorder.pod(pod, EventType::Warning, "FailedCreatePodSandBox", message);
+                self.shared
+                    .recorder
+                    .pod(pod, EventType::Warning, "FailedCreatePodSandBox", message);
                 self.send(WorkerUpdate::SandboxRetry(Some(self.now() + START_RETRY)));
             }
         }
@@ -218,7 +255,9 @@ impl PodSync {
         let released = Box::pin(async {
             grant::release(shared, uid).await?;
             claims::release(shared, uid).await?;
-            volumes::tear_down(shared, uid).await.map_err(|error| error.to_string())
+            volumes::tear_down(shared, uid)
+                .await
+                .map_err(|error| error.to_string())
         });
         if let Err(error) = released.await {
             tracing::warn!(
@@ -239,7 +278,10 @@ impl PodSync {
 
     fn remove_directories(&self) -> Result<(), ActionFailed> {
         // Deleting through a mount would destroy data that does not belong to the pod.
-        assert!(self.memory.torn_down, "directories are removed only after the volumes are unmounted");
+        assert!(
+            self.memory.torn_down,
+            "directories are removed only after the volumes are unmounted"
+        );
         let (options, pod) = (&self.shared.options, &self.pod);
         cleanup::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
@@ -250,14 +292,28 @@ impl PodSync {
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), ActionFailed> {
-        self.checked("remove container", self.shared.runtime.remove_container(id.to_owned())).await?;
-        let Some(removed) = self.observed.containers.iter().find(|container| container.id == id) else {
+        self.checked(
+            "remove container",
+            self.shared.runtime.remove_container(id.to_owned()),
+        )
+        .await?;
+        let Some(removed) = self
+            .observed
+            .containers
+            .iter()
+            .find(|container| container.id == id)
+        else {
             return Ok(());
         };
         if let Some(link) = self.log_link(&removed.name, id) {
             let _ = std::fs::remove_file(link);
         }
-        let runs = || self.observed.containers.iter().filter(|container| container.name == removed.name);
+        let runs = || {
+            self.observed
+                .containers
+                .iter()
+                .filter(|container| container.name == removed.name)
+        };
         let newest = runs().map(|run| run.attempt).max().unwrap_or(0);
         // The plan removes the runs before this one as well.
         let existing: Vec<u32> = runs()

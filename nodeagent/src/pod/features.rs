@@ -28,10 +28,17 @@ pub fn has_app_armor() -> bool {
 /// Returns upstream's reason and message if the node cannot run the pod as it asks.
 pub fn refusal(pod: &Pod, supported: NodeFeatures) -> Option<PodFailure> {
     let refuse = |reason: PodFailureReason, message: String| Some(PodFailure { reason, message });
-    let of_label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(OS_LABEL));
+    let of_label = pod
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(OS_LABEL));
     if of_label.is_some_and(|name| name != "linux") {
         let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return refuse(PodFailureReason::PodOsSelectorNodeLabelDoesNotMatch, message.to_owned());
+        return refuse(
+            PodFailureReason::PodOsSelectorNodeLabelDoesNotMatch,
+            message.to_owned(),
+        );
     }
     if spec::spec(pod).os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
@@ -41,10 +48,16 @@ pub fn refusal(pod: &Pod, supported: NodeFeatures) -> Option<PodFailure> {
     let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
     if policy == Some("Strict") && !supported.strict_groups {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return refuse(PodFailureReason::SupplementalGroupsPolicyNotSupported, message.to_owned());
+        return refuse(
+            PodFailureReason::SupplementalGroupsPolicyNotSupported,
+            message.to_owned(),
+        );
     }
     if let Some(why) = app_armor(pod, supported.app_armor) {
-        return refuse(PodFailureReason::AppArmor, format!("Cannot enforce AppArmor: {why}"));
+        return refuse(
+            PodFailureReason::AppArmor,
+            format!("Cannot enforce AppArmor: {why}"),
+        );
     }
     None
 }
@@ -62,9 +75,17 @@ fn app_armor(pod: &Pod, is_enabled: bool) -> Option<String> {
     }
     let is_nameless = |profile: &AppArmorProfile| {
         profile.type_ == "Localhost"
-            && profile.localhost_profile.as_deref().unwrap_or_default().trim().is_empty()
+            && profile
+                .localhost_profile
+                .as_deref()
+                .unwrap_or_default()
+                .trim()
+                .is_empty()
     };
-    profiles.iter().any(is_nameless).then(|| "invalid empty AppArmor profile name".to_owned())
+    profiles
+        .iter()
+        .any(is_nameless)
+        .then(|| "invalid empty AppArmor profile name".to_owned())
 }
 
 #[cfg(test)]
@@ -72,12 +93,21 @@ mod tests {
     use super::*;
     use json_tree::{Value, json};
 
-    const ALL: NodeFeatures = NodeFeatures { strict_groups: true, app_armor: true };
-    const NONE: NodeFeatures = NodeFeatures { strict_groups: false, app_armor: false };
+    const ALL: NodeFeatures = NodeFeatures {
+        strict_groups: true,
+        app_armor: true,
+    };
+    const NONE: NodeFeatures = NodeFeatures {
+        strict_groups: false,
+        app_armor: false,
+    };
 
     fn check(supported: NodeFeatures, spec: Value, expected: &str) {
         let mut tree = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
-        tree["spec"].as_object_mut().expect("a map").extend(spec.as_object().expect("a map").clone());
+        tree["spec"]
+            .as_object_mut()
+            .expect("a map")
+            .extend(spec.as_object().expect("a map").clone());
         let pod: Pod = json_tree::from_value(tree).expect("a pod");
         let refused = refusal(&pod, supported).map(|forced| format!("{}: {}", forced.reason, forced.message));
         assert_eq!(refused.unwrap_or_default(), expected, "{spec}");
@@ -100,7 +130,15 @@ mod tests {
         );
         let profile = json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}});
         check(ALL, profile.clone(), "");
-        check(NONE, profile, "AppArmor: Cannot enforce AppArmor: AppArmor is not enabled on the host");
-        check(NONE, json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}), "");
+        check(
+            NONE,
+            profile,
+            "AppArmor: Cannot enforce AppArmor: AppArmor is not enabled on the host",
+        );
+        check(
+            NONE,
+            json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}),
+            "",
+        );
     }
 }

@@ -16,9 +16,13 @@ pub(super) fn has_finished(pod: &Pod, observed: &RuntimePod, memory: &WorkerStat
             && !spec::restarts(pod, role, container, latest.exit_code);
         is_final.then_some(latest.exit_code)
     };
-    let inits = spec::init_containers(pod).iter().filter(|container| !spec::is_sidecar(container));
+    let inits = spec::init_containers(pod)
+        .iter()
+        .filter(|container| !spec::is_sidecar(container));
     let has_failed =
         |container: &Spec| exit_code(ContainerType::Init, container).is_some_and(|code| code != 0);
-    spec::main_containers(pod).iter().all(|container| exit_code(ContainerType::Main, container).is_some())
+    spec::main_containers(pod)
+        .iter()
+        .all(|container| exit_code(ContainerType::Main, container).is_some())
         || inits.into_iter().any(has_failed)
 }

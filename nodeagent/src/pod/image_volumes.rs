@@ -47,7 +47,9 @@ pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMoun
     let mut by_runtime = RuntimeMounts::new();
     let volumes = spec::spec(&round.pod).volumes.iter().flatten();
     for volume in volumes {
-        let Some(pulled) = pulled.get(&volume.name) else { continue };
+        let Some(pulled) = pulled.get(&volume.name) else {
+            continue;
+        };
         let path = volumes::path(&pod_dir, volume).expect("image volumes have a path");
         if !mount_one(round, &volume.name, pulled, &path).await? {
             let reference = volume.image.as_ref().and_then(|source| source.reference.clone());
@@ -68,7 +70,9 @@ async fn mount_one(round: &PodSync, volume: &str, pulled: &Image, path: &Path) -
     let key = image::key(spec::uid(&round.pod), volume);
     let files = round.shared.runtime.image_files(pulled.id.clone(), key).await;
     match files.map_err(|error| failed(error.message))? {
-        Some(files) => image::mount(path, &files).map(|()| true).map_err(|error| failed(error.to_string())),
+        Some(files) => image::mount(path, &files)
+            .map(|()| true)
+            .map_err(|error| failed(error.to_string())),
         None => Ok(false),
     }
 }

@@ -32,7 +32,10 @@ pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Resu
     let handler = handler(shared, pod, observed).await?;
     let (namespaces, recursive_read_only) = {
         let support = shared.support.read().expect("no panic while held");
-        (support.user_namespaces(&handler), support.recursive_read_only(&handler))
+        (
+            support.user_namespaces(&handler),
+            support.recursive_read_only(&handler),
+        )
     };
     let first_user = match spec::spec(pod).host_users {
         Some(false) if !namespaces => return Err(unsupported(&handler)),
@@ -43,7 +46,12 @@ pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Resu
         }
         _ => None,
     };
-    Ok(PodIsolation { handler, first_user, recursive_read_only, is_pause_confined: false })
+    Ok(PodIsolation {
+        handler,
+        first_user,
+        recursive_read_only,
+        is_pause_confined: false,
+    })
 }
 
 fn unsupported(handler: &str) -> String {
@@ -57,21 +65,30 @@ fn unsupported(handler: &str) -> String {
 /// Returns the handler of the pod's runtime class; that of the runtime has an empty name. A pod keeps its handler once it has
 /// a container, and then restarts without the API server. Until then, users can replace a wrong class.
 pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<String, String> {
-    let Some(name) = spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+    let Some(name) = spec::spec(pod)
+        .runtime_class_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+    else {
         return Ok(String::new());
     };
     let file = shared.options.pod_dir(spec::uid(pod)).join(HANDLER_FILE);
     // The line break shows that the file is complete.
     let recorded = std::fs::read_to_string(&file).unwrap_or_default();
-    if let Some(handler) = recorded.strip_suffix('\n').filter(|_| !observed.containers.is_empty()) {
+    if let Some(handler) = recorded
+        .strip_suffix('\n')
+        .filter(|_| !observed.containers.is_empty())
+    {
         return Ok(handler.to_owned());
     }
     let (client, classes) = (shared.objects.client(), ResourceType::of::<RuntimeClass>());
     let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
-    let handler = class.map(|class| class.handler).map_err(|error| match is_not_found(&error) {
-        true => format!("runtimeclass.node.k8s.io {name:?} not found"),
-        false => format!("failed to lookup RuntimeClass {name}: {error}"),
-    })?;
+    let handler = class
+        .map(|class| class.handler)
+        .map_err(|error| match is_not_found(&error) {
+            true => format!("runtimeclass.node.k8s.io {name:?} not found"),
+            false => format!("failed to lookup RuntimeClass {name}: {error}"),
+        })?;
     if let Err(error) = std::fs::write(&file, format!("{handler}\n")) {
         tracing::warn!(file = %file.display(), %error, "failed to record the runtime handler of a pod");
     }
@@ -81,7 +98,9 @@ pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) ->
 /// Returns the first of the ids of the node that a pod's user namespace uses. `pods` contains the directories of all pods.
 /// The ids of a pod never change, because files of its volumes may belong to them.
 fn assign(pods: &Path, uid: &str) -> std::io::Result<u32> {
-    let _one = ASSIGNING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _one = ASSIGNING
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     if let Some(first) = assigned(&pods.join(uid)) {
         return Ok(first);
     }
@@ -128,7 +147,10 @@ mod tests {
     #[test]
     fn the_reason_names_the_handler() {
         let end = "does not support user namespaces";
-        assert_eq!(unsupported(""), format!("can't set `spec.hostUsers: false`, runtime {end}"));
+        assert_eq!(
+            unsupported(""),
+            format!("can't set `spec.hostUsers: false`, runtime {end}")
+        );
         assert_eq!(
             unsupported("kata"),
             format!("can't set `spec.hostUsers: false`, RuntimeClass handler \"kata\" {end}")

@@ -70,11 +70,17 @@ pub fn all(pod: &Pod, observed: &RuntimePod) -> Vec<ContainerToKill> {
 fn predecessors(pod: &Pod, observed: &RuntimePod, container: &ObservedContainer) -> Vec<String> {
     let inits = spec::init_containers(pod);
     let is_this = |init: &Spec| init.name == container.name && spec::is_sidecar(init);
-    let Some(position) = inits.iter().position(is_this) else { return Vec::new() };
+    let Some(position) = inits.iter().position(is_this) else {
+        return Vec::new();
+    };
     let later = inits[position + 1..].iter().filter(|init| spec::is_sidecar(init));
-    let names: BTreeSet<&str> =
-        later.chain(spec::main_containers(pod)).map(|container| container.name.as_str()).collect();
-    let before = observed.running().filter(|other| names.contains(other.name.as_str()));
+    let names: BTreeSet<&str> = later
+        .chain(spec::main_containers(pod))
+        .map(|container| container.name.as_str())
+        .collect();
+    let before = observed
+        .running()
+        .filter(|other| names.contains(other.name.as_str()));
     before.map(|other| other.id.clone()).collect()
 }
 
@@ -83,7 +89,10 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: KillReason) -> SignedDu
     let own = container.and_then(|container| match cause {
         KillReason::Normal => None,
         KillReason::Probe(FailedProbe::Liveness) => {
-            container.liveness_probe.as_ref()?.termination_grace_period_seconds
+            container
+                .liveness_probe
+                .as_ref()?
+                .termination_grace_period_seconds
         }
         KillReason::Probe(FailedProbe::Startup) => {
             container.startup_probe.as_ref()?.termination_grace_period_seconds
@@ -91,7 +100,9 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: KillReason) -> SignedDu
         KillReason::Reset => Some(0),
     });
     let deleting = pod.metadata.deletion_grace_period_seconds.is_some();
-    let seconds = own.filter(|_| !deleting).unwrap_or_else(|| spec::grace_seconds(pod));
+    let seconds = own
+        .filter(|_| !deleting)
+        .unwrap_or_else(|| spec::grace_seconds(pod));
     SignedDuration::from_secs(seconds.clamp(0, GRACE_SECONDS_MAX))
 }
 

@@ -45,30 +45,60 @@ pub async fn observe(
     let inventory = runtime.inventory(label).await?;
     let is_left = !runs_under_kubelet(&inventory);
     let is_ours = |labels: &std::collections::HashMap<String, String>| {
-        labels.get(NODE_LABEL).map_or(is_left, |node| *node == shared.options.node_name)
+        labels
+            .get(NODE_LABEL)
+            .map_or(is_left, |node| *node == shared.options.node_name)
     };
     let mut observed = RuntimePod::default();
-    for item in inventory.sandboxes.into_iter().filter(|item| is_ours(&item.labels)) {
+    for item in inventory
+        .sandboxes
+        .into_iter()
+        .filter(|item| is_ours(&item.labels))
+    {
         observed.sandboxes.extend(sandbox(runtime, item, known).await?);
     }
-    for item in inventory.containers.into_iter().filter(|item| is_ours(&item.labels)) {
-        observed.containers.extend(container(shared, pod, item, known).await?);
+    for item in inventory
+        .containers
+        .into_iter()
+        .filter(|item| is_ours(&item.labels))
+    {
+        observed
+            .containers
+            .extend(container(shared, pod, item, known).await?);
     }
-    observed.sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created, sandbox.attempt)));
-    observed.containers.sort_by_key(|container| std::cmp::Reverse((container.created, container.attempt)));
-    known.sandboxes = observed.sandboxes.iter().map(|item| (item.id.clone(), item.clone())).collect();
-    known.containers = observed.containers.iter().map(|item| (item.id.clone(), item.clone())).collect();
+    observed
+        .sandboxes
+        .sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created, sandbox.attempt)));
+    observed
+        .containers
+        .sort_by_key(|container| std::cmp::Reverse((container.created, container.attempt)));
+    known.sandboxes = observed
+        .sandboxes
+        .iter()
+        .map(|item| (item.id.clone(), item.clone()))
+        .collect();
+    known.containers = observed
+        .containers
+        .iter()
+        .map(|item| (item.id.clone(), item.clone()))
+        .collect();
     Ok(observed)
 }
 
 /// Whether something of the pod still runs that upstream's kubelet has started. Once all of it has stopped, it counts as an
 /// earlier attempt of this agent: the runtime refuses a second sandbox or container with the same number.
 fn runs_under_kubelet(inventory: &RuntimeInventory) -> bool {
-    let sandboxes =
-        inventory.sandboxes.iter().filter(|item| item.state() == cri::PodSandboxState::SandboxReady);
-    let containers =
-        inventory.containers.iter().filter(|item| item.state() != cri::ContainerState::ContainerExited);
-    let mut labels = sandboxes.map(|item| &item.labels).chain(containers.map(|item| &item.labels));
+    let sandboxes = inventory
+        .sandboxes
+        .iter()
+        .filter(|item| item.state() == cri::PodSandboxState::SandboxReady);
+    let containers = inventory
+        .containers
+        .iter()
+        .filter(|item| item.state() != cri::ContainerState::ContainerExited);
+    let mut labels = sandboxes
+        .map(|item| &item.labels)
+        .chain(containers.map(|item| &item.labels));
     labels.any(|labels| !labels.contains_key(NODE_LABEL))
 }
 
@@ -90,7 +120,10 @@ async fn sandbox(
     };
     let network = status.network.unwrap_or_default();
     let further = network.additional_ips.into_iter().map(|ip| ip.ip);
-    let ips = std::iter::once(network.ip).chain(further).filter(|ip| !ip.is_empty()).collect();
+    let ips = std::iter::once(network.ip)
+        .chain(further)
+        .filter(|ip| !ip.is_empty())
+        .collect();
     Ok(Some(ObservedSandbox {
         id: item.id,
         attempt: item.metadata.map_or(0, |metadata| metadata.attempt),
@@ -107,7 +140,11 @@ async fn container(
     known: &RuntimeStatusCache,
 ) -> Result<Option<ObservedContainer>, RuntimeError> {
     let state = state(item.state());
-    if let Some(known) = known.containers.get(&item.id).filter(|known| known.state == state) {
+    if let Some(known) = known
+        .containers
+        .get(&item.id)
+        .filter(|known| known.state == state)
+    {
         return Ok(Some(known.clone()));
     }
     let status = match shared.runtime.container_status(item.id.clone()).await {
@@ -130,21 +167,34 @@ async fn container(
         image: image_name(&status),
         spec_image: status.annotations.get(labels::IMAGE).cloned(),
         image_ref: status.image_ref.clone(),
-        user: status.user.as_ref().and_then(|user| user.linux.as_ref()).map(|user| ObservedUser {
-            uid: user.uid,
-            gid: user.gid,
-            groups: user.supplemental_groups.clone(),
-        }),
+        user: status
+            .user
+            .as_ref()
+            .and_then(|user| user.linux.as_ref())
+            .map(|user| ObservedUser {
+                uid: user.uid,
+                gid: user.gid,
+                groups: user.supplemental_groups.clone(),
+            }),
         log_path: status.log_path.clone(),
         has_recursive_mounts: status.annotations.contains_key(labels::RECURSIVE_MOUNTS),
     };
     if found.state == RuntimeContainerState::Exited {
-        let file =
-            start::termination_log(&shared.options.pod_dir(spec::uid(pod)), &found.name, found.attempt);
+        let file = start::termination_log(
+            &shared.options.pod_dir(spec::uid(pod)),
+            &found.name,
+            found.attempt,
+        );
         let termination_message = termination_message(&file, &status);
         let parts = [found.message.clone(), termination_message];
-        found.message = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ");
-        found.message.truncate(found.message.floor_char_boundary(message_share(pod)));
+        found.message = parts
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect::<Vec<_>>()
+            .join(": ");
+        found
+            .message
+            .truncate(found.message.floor_char_boundary(message_share(pod)));
     }
     Ok(Some(found))
 }
@@ -160,12 +210,18 @@ pub fn state(state: cri::ContainerState) -> RuntimeContainerState {
 
 /// Returns the image name from the pod's specification, if the runtime has stored it.
 fn image_name(status: &cri::ContainerStatus) -> String {
-    status.image.as_ref().map(|image| image.image.clone()).unwrap_or_default()
+    status
+        .image
+        .as_ref()
+        .map(|image| image.image.clone())
+        .unwrap_or_default()
 }
 
 /// Converts CRI's nanoseconds since 1970, where zero stands for no time.
 fn nanoseconds(value: i64) -> Option<Timestamp> {
-    Timestamp::from_nanosecond(value.into()).ok().filter(|_| value != 0)
+    Timestamp::from_nanosecond(value.into())
+        .ok()
+        .filter(|_| value != 0)
 }
 
 /// Returns the termination message that the container wrote, or the end of its log if the policy says so.
@@ -174,12 +230,19 @@ fn termination_message(file: &std::path::Path, status: &cri::ContainerStatus) ->
     if !text.is_empty() {
         return text;
     }
-    let falls_back = status.annotations.get(labels::TERMINATION_MESSAGE_POLICY).map(String::as_str)
+    let falls_back = status
+        .annotations
+        .get(labels::TERMINATION_MESSAGE_POLICY)
+        .map(String::as_str)
         == Some("FallbackToLogsOnError");
     if !falls_back || status.exit_code == 0 {
         return String::new();
     }
-    logs::tail::last_lines(std::path::Path::new(&status.log_path), FALLBACK_LINES, FALLBACK_MAX)
+    logs::tail::last_lines(
+        std::path::Path::new(&status.log_path),
+        FALLBACK_LINES,
+        FALLBACK_MAX,
+    )
 }
 
 /// The bytes that the message of one container may have.
@@ -210,12 +273,21 @@ mod tests {
             let log_path = log.display().to_string();
             termination_message(
                 &file,
-                &cri::ContainerStatus { annotations, exit_code, log_path, ..Default::default() },
+                &cri::ContainerStatus {
+                    annotations,
+                    exit_code,
+                    log_path,
+                    ..Default::default()
+                },
             )
         };
         let falling_back = "FallbackToLogsOnError";
         assert_eq!(
-            [message("File", 1), message(falling_back, 0), message(falling_back, 1)],
+            [
+                message("File", 1),
+                message(falling_back, 0),
+                message(falling_back, 1)
+            ],
             ["", "", "last\n"]
         );
         std::fs::write(&file, format!("first{}", "x".repeat(4096))).expect("written");

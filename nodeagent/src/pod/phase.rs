@@ -56,15 +56,24 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -
         return "Failed";
     }
     let mut tally = ContainerCounts::default();
-    for container in spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container)) {
+    for container in spec::init_containers(pod)
+        .iter()
+        .filter(|container| spec::is_sidecar(container))
+    {
         tally.count_sidecar(find(statuses, &container.name));
     }
     for container in spec::main_containers(pod) {
         let restarts = |end: &_| inputs.restarts(pod, ContainerType::Main, container, end);
         tally.count_main(find(statuses, &container.name), restarts);
     }
-    assert!(tally.succeeded <= tally.stopped, "a container that succeeded has stopped");
-    assert!(tally.stopped_for_good <= tally.stopped, "a container that never restarts has stopped");
+    assert!(
+        tally.succeeded <= tally.stopped,
+        "a container that succeeded has stopped"
+    );
+    assert!(
+        tally.stopped_for_good <= tally.stopped,
+        "a container that never restarts has stopped"
+    );
     let initializing = init.pending || (init.sidecar_pending && !inputs.initialized);
     if initializing || tally.waiting > 0 || tally.unknown > 0 {
         return "Pending";
@@ -159,7 +168,14 @@ fn is_running(status: &ContainerStatus) -> bool {
 fn ended(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     let of =
         |state: &'_ Option<ContainerState>| state.as_ref().is_some_and(|state| state.terminated.is_some());
-    let state = if of(&status.state) { &status.state } else { &status.last_state };
+    let state = if of(&status.state) {
+        &status.state
+    } else {
+        &status.last_state
+    };
     let waits = status.state.as_ref().is_none_or(|state| state.running.is_none());
-    state.as_ref().filter(|_| waits).and_then(|state| state.terminated.as_ref())
+    state
+        .as_ref()
+        .filter(|_| waits)
+        .and_then(|state| state.terminated.as_ref())
 }

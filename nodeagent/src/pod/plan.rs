@@ -61,7 +61,10 @@ pub struct PodSyncPlan {
 
 impl PodSyncPlan {
     fn act(action: PodAction) -> Self {
-        PodSyncPlan { actions: vec![action], ..PodSyncPlan::default() }
+        PodSyncPlan {
+            actions: vec![action],
+            ..PodSyncPlan::default()
+        }
     }
 
     /// Plans again at this time at the latest.
@@ -84,14 +87,24 @@ pub fn plan(view: &PodSyncView<'_>) -> PodSyncPlan {
 fn plan_run(view: &PodSyncView<'_>) -> PodSyncPlan {
     let mut plan = match volume_step(view) {
         NextAction::Do(action) => return PodSyncPlan::act(action),
-        NextAction::Wait(at) => return PodSyncPlan { wake_at: Some(at), ..PodSyncPlan::default() },
+        NextAction::Wait(at) => {
+            return PodSyncPlan {
+                wake_at: Some(at),
+                ..PodSyncPlan::default()
+            };
+        }
         NextAction::Done => PodSyncPlan::default(),
     };
     let sources = reset::sources(view.pod, view.observed);
     if sources.iter().any(|source| back_off(view, source).is_none()) {
-        return PodSyncPlan { actions: reset::actions(view.pod, view.observed), ..plan };
+        return PodSyncPlan {
+            actions: reset::actions(view.pod, view.observed),
+            ..plan
+        };
     }
-    sources.iter().for_each(|source| hold_back(view, source, &mut plan));
+    sources
+        .iter()
+        .for_each(|source| hold_back(view, source, &mut plan));
     if has_finished(view.pod, view.observed, view.memory) {
         // The status becomes final when no container runs, and then the goal becomes Stop.
         plan.actions.extend(kill_all(view));
@@ -146,7 +159,11 @@ fn plan_sandbox(view: &PodSyncView<'_>, mut plan: PodSyncPlan) -> PodSyncPlan {
         _ => {
             // A sandbox whose pause process has died still occupies its network.
             plan.actions.extend(stop_sandboxes(view.observed));
-            let attempt = view.observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt + 1);
+            let attempt = view
+                .observed
+                .sandboxes
+                .first()
+                .map_or(0, |sandbox| sandbox.attempt + 1);
             plan.actions.push(PodAction::RunSandbox { attempt });
             // Sandboxes that die at once would otherwise accumulate.
             plan.actions.extend(remove_surplus(view.observed));
@@ -156,14 +173,21 @@ fn plan_sandbox(view: &PodSyncView<'_>, mut plan: PodSyncPlan) -> PodSyncPlan {
 }
 
 fn stop_sandboxes(observed: &RuntimePod) -> impl Iterator<Item = PodAction> + '_ {
-    observed.sandboxes.iter().map(|sandbox| PodAction::StopSandbox { id: sandbox.id.clone() })
+    observed.sandboxes.iter().map(|sandbox| PodAction::StopSandbox {
+        id: sandbox.id.clone(),
+    })
 }
 
 /// Whether a new sandbox is needed. Not if all containers have ended and none restarts.
 fn wants_sandbox(view: &PodSyncView<'_>) -> bool {
     view.observed.containers.is_empty()
         || spec::main_containers(view.pod).iter().any(|container| {
-            should_start(view.pod, ContainerType::Main, container, view.observed.latest(&container.name))
+            should_start(
+                view.pod,
+                ContainerType::Main,
+                container,
+                view.observed.latest(&container.name),
+            )
         })
 }
 
@@ -216,15 +240,23 @@ fn plan_init(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSy
     // it that restarts does not delay the others.
     let reached = match is_initialized(view, sandbox) {
         true => all.len(),
-        false => all.iter().rposition(|container| latest(container).is_some()).unwrap_or(0),
+        false => all
+            .iter()
+            .rposition(|container| latest(container).is_some())
+            .unwrap_or(0),
     };
-    for sidecar in all[..reached].iter().filter(|container| spec::is_sidecar(container)) {
+    for sidecar in all[..reached]
+        .iter()
+        .filter(|container| spec::is_sidecar(container))
+    {
         plan_sidecar(view, sandbox, sidecar, latest(sidecar), plan);
     }
-    all[reached..].iter().all(|container| match spec::is_sidecar(container) {
-        true => plan_sidecar(view, sandbox, container, latest(container), plan),
-        false => plan_once(view, sandbox, container, latest(container), plan),
-    })
+    all[reached..]
+        .iter()
+        .all(|container| match spec::is_sidecar(container) {
+            true => plan_sidecar(view, sandbox, container, latest(container), plan),
+            false => plan_once(view, sandbox, container, latest(container), plan),
+        })
 }
 
 /// Whether a main container exists in this sandbox, which implies that its init containers have succeeded.
@@ -287,15 +319,26 @@ fn plan_running(
 ) {
     let subject = format!("{} {}", title(role), container.name);
     // A sidecar restarts in any case, so that its message does not say it.
-    let suffix =
-        |restarts: bool| if restarts && role == ContainerType::Main { ", will be restarted" } else { "" };
+    let suffix = |restarts: bool| {
+        if restarts && role == ContainerType::Main {
+            ", will be restarted"
+        } else {
+            ""
+        }
+    };
     if running.is_outdated(container) {
         let message = format!("{subject} definition changed{}", suffix(true));
-        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(running, message, KillReason::Normal)]));
+        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
+            running,
+            message,
+            KillReason::Normal,
+        )]));
         // Planned together, because the new container starts even if the policy is Never.
         return plan.actions.push(start(view, sandbox, role, container));
     }
-    let Some(probe) = view.memory.unhealthy.get(&running.id).copied() else { return };
+    let Some(probe) = view.memory.unhealthy.get(&running.id).copied() else {
+        return;
+    };
     let which = match probe {
         FailedProbe::Liveness => "liveness",
         FailedProbe::Startup => "startup",
@@ -333,7 +376,12 @@ fn plan_start(
     if view.memory.starting.contains(&container.name) {
         return;
     }
-    if let Some(retry_at) = view.memory.retry_at.get(&container.name).filter(|at| view.now < **at) {
+    if let Some(retry_at) = view
+        .memory
+        .retry_at
+        .get(&container.name)
+        .filter(|at| view.now < **at)
+    {
         return plan.wake(*retry_at);
     }
     let exited = view
@@ -349,8 +397,15 @@ fn plan_start(
     }
     if let Some(lost) = latest.filter(|latest| latest.state == RuntimeContainerState::Unknown) {
         // It may still run, and two containers of one name must not run at the same time.
-        let message = format!("{} is in \"unknown\" state, try killing it before restart", title(role));
-        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(lost, message, KillReason::Normal)]));
+        let message = format!(
+            "{} is in \"unknown\" state, try killing it before restart",
+            title(role)
+        );
+        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
+            lost,
+            message,
+            KillReason::Normal,
+        )]));
     }
     plan.actions.push(start(view, sandbox, role, container));
 }
@@ -365,7 +420,10 @@ fn start(
         sandbox: sandbox.id.clone(),
         name: container.name.clone(),
         role,
-        attempt: view.observed.latest(&container.name).map(|latest| latest.attempt + 1),
+        attempt: view
+            .observed
+            .latest(&container.name)
+            .map(|latest| latest.attempt + 1),
     }
 }
 
@@ -379,7 +437,9 @@ fn back_off(view: &PodSyncView<'_>, exited: &ObservedContainer) -> Option<(Times
 
 /// Reports that an exited container waits for its back-off.
 fn hold_back(view: &PodSyncView<'_>, exited: &ObservedContainer, plan: &mut PodSyncPlan) {
-    let Some((until, backoff)) = back_off(view, exited) else { return };
+    let Some((until, backoff)) = back_off(view, exited) else {
+        return;
+    };
     let message = format!(
         "back-off {} restarting failed container={} pod={}",
         duration::format(backoff.delay),
@@ -401,7 +461,9 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
         let count = counts.entry(&container.name).or_default();
         *count += 1;
         if *count > 2 && !container.is_running() {
-            actions.push(PodAction::Remove { id: container.id.clone() });
+            actions.push(PodAction::Remove {
+                id: container.id.clone(),
+            });
         } else {
             kept_sandboxes.insert(container.sandbox.as_str());
         }
@@ -411,7 +473,9 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
             && Some(sandbox.id.as_str()) != newest_sandbox
             && !kept_sandboxes.contains(sandbox.id.as_str())
     });
-    actions.extend(surplus.map(|sandbox| PodAction::RemoveSandbox { id: sandbox.id.clone() }));
+    actions.extend(surplus.map(|sandbox| PodAction::RemoveSandbox {
+        id: sandbox.id.clone(),
+    }));
     actions
 }
 
@@ -423,9 +487,15 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
     let late = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
     if !view.memory.torn_down || late {
         let steps = stop_sandboxes(view.observed).chain([PodAction::TearDown]);
-        return PodSyncPlan { actions: steps.collect(), ..PodSyncPlan::default() };
+        return PodSyncPlan {
+            actions: steps.collect(),
+            ..PodSyncPlan::default()
+        };
     }
-    PodSyncPlan { stopped: true, ..PodSyncPlan::default() }
+    PodSyncPlan {
+        stopped: true,
+        ..PodSyncPlan::default()
+    }
 }
 
 fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
@@ -434,13 +504,19 @@ fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
         return stop;
     }
     let sandboxes = view.observed.sandboxes.iter().map(|sandbox| &sandbox.id);
-    let mut actions: Vec<PodAction> =
-        sandboxes.map(|id| PodAction::RemoveSandbox { id: id.clone() }).collect();
+    let mut actions: Vec<PodAction> = sandboxes
+        .map(|id| PodAction::RemoveSandbox { id: id.clone() })
+        .collect();
     let is_orphan = |container: &&ObservedContainer| {
-        view.observed.sandboxes.iter().all(|sandbox| sandbox.id != container.sandbox)
+        view.observed
+            .sandboxes
+            .iter()
+            .all(|sandbox| sandbox.id != container.sandbox)
     };
     let orphans = view.observed.containers.iter().filter(is_orphan);
-    actions.extend(orphans.map(|container| PodAction::Remove { id: container.id.clone() }));
+    actions.extend(orphans.map(|container| PodAction::Remove {
+        id: container.id.clone(),
+    }));
     if actions.is_empty() {
         return PodSyncPlan {
             actions: vec![PodAction::RemoveDirectories],
@@ -449,5 +525,9 @@ fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
             ..PodSyncPlan::default()
         };
     }
-    PodSyncPlan { actions, stopped: true, ..PodSyncPlan::default() }
+    PodSyncPlan {
+        actions,
+        stopped: true,
+        ..PodSyncPlan::default()
+    }
 }

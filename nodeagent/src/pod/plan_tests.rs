@@ -36,18 +36,33 @@ pub(super) fn situation(text: &str, remembered: &str) -> Situation {
     let pod = parts.next().expect("a pod");
     let sandbox = parts.next().expect("a sandbox");
     let containers = parts.next().unwrap_or_default();
-    let unstarted: Vec<&str> =
-        remembered.split(", ").filter_map(|word| word.strip_prefix("unstarted ")).collect();
-    let mut observed = RuntimePod { sandboxes: sandboxes(sandbox), containers: Vec::new() };
+    let unstarted: Vec<&str> = remembered
+        .split(", ")
+        .filter_map(|word| word.strip_prefix("unstarted "))
+        .collect();
+    let mut observed = RuntimePod {
+        sandboxes: sandboxes(sandbox),
+        containers: Vec::new(),
+    };
     for (index, container) in containers.split(", ").filter(|part| !part.is_empty()).enumerate() {
         observed.containers.insert(0, container_of(container, index));
     }
-    let outdated: Vec<&str> =
-        remembered.split(", ").filter_map(|word| word.strip_prefix("outdated ")).collect();
-    for container in observed.containers.iter_mut().filter(|other| outdated.contains(&other.id.as_str())) {
+    let outdated: Vec<&str> = remembered
+        .split(", ")
+        .filter_map(|word| word.strip_prefix("outdated "))
+        .collect();
+    for container in observed
+        .containers
+        .iter_mut()
+        .filter(|other| outdated.contains(&other.id.as_str()))
+    {
         container.spec_image = Some("box:1".into());
     }
-    Situation { pod: pod_of(pod, &unstarted), observed, memory: memory(remembered) }
+    Situation {
+        pod: pod_of(pod, &unstarted),
+        observed,
+        memory: memory(remembered),
+    }
 }
 
 fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
@@ -100,7 +115,12 @@ fn container_of(text: &str, index: usize) -> ObservedContainer {
     let words: Vec<&str> = text.split(' ').collect();
     let (name, attempt) = words[0].split_once('#').expect("an attempt");
     let (sandbox, name) = name.strip_prefix('~').map_or(("s", name), |name| ("gone", name));
-    let number = |at: usize| words.get(at).and_then(|word| word.parse::<i32>().ok()).unwrap_or(0);
+    let number = |at: usize| {
+        words
+            .get(at)
+            .and_then(|word| word.parse::<i32>().ok())
+            .unwrap_or(0)
+    };
     let state = match words[1] {
         "created" => RuntimeContainerState::Created,
         "running" => RuntimeContainerState::Running,
@@ -130,7 +150,10 @@ fn container_of(text: &str, index: usize) -> ObservedContainer {
 }
 
 fn memory(text: &str) -> WorkerState {
-    let mut memory = WorkerState { volumes: VolumeSetupState::Ready { count: 0 }, ..WorkerState::default() };
+    let mut memory = WorkerState {
+        volumes: VolumeSetupState::Ready { count: 0 },
+        ..WorkerState::default()
+    };
     for word in text.split(", ").filter(|word| !word.is_empty()) {
         match word.split(' ').collect::<Vec<_>>().as_slice() {
             ["novolumes"] => memory.volumes = VolumeSetupState::Unknown,
@@ -138,7 +161,13 @@ fn memory(text: &str) -> WorkerState {
             ["torndown"] => memory.torn_down = true,
             ["backoff", name, seconds] => {
                 let delay = SignedDuration::from_secs(seconds.parse().expect("a number"));
-                memory.restarts.insert((*name).into(), RetryBackoff { delay, updated: now() - delay });
+                memory.restarts.insert(
+                    (*name).into(),
+                    RetryBackoff {
+                        delay,
+                        updated: now() - delay,
+                    },
+                );
             }
             ["liveness", id] => drop(memory.unhealthy.insert((*id).into(), FailedProbe::Liveness)),
             ["starting", name] => drop(memory.starting.insert((*name).into())),
@@ -188,20 +217,42 @@ fn action(action: &PodAction) -> String {
 }
 
 fn planned(goal: PodGoal, text: &str, remembered: &str) -> PodSyncPlan {
-    let Situation { pod, observed, memory } = situation(text, remembered);
-    plan(&PodSyncView { pod: &pod, observed: &observed, memory: &memory, goal, now: now() })
+    let Situation {
+        pod,
+        observed,
+        memory,
+    } = situation(text, remembered);
+    plan(&PodSyncView {
+        pod: &pod,
+        observed: &observed,
+        memory: &memory,
+        goal,
+        now: now(),
+    })
 }
 
 fn check(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(PodGoal::Run, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(
+        print(&planned(PodGoal::Run, text, remembered)),
+        expected,
+        "{text} [{remembered}]"
+    );
 }
 
 fn check_stop(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(PodGoal::Stop, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(
+        print(&planned(PodGoal::Stop, text, remembered)),
+        expected,
+        "{text} [{remembered}]"
+    );
 }
 
 fn check_forget(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(PodGoal::Forget, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(
+        print(&planned(PodGoal::Forget, text, remembered)),
+        expected,
+        "{text} [{remembered}]"
+    );
 }
 
 #[test]
@@ -235,11 +286,18 @@ fn restarts_follow_the_policy() {
 fn restarts_wait_for_their_back_off() {
     check("Always a | ready | a#1 exit 1 3", "backoff a 10", "hold a");
     check("Always a | ready | a#1 exit 1 10", "backoff a 10", "start a#2");
-    check("Always a b | ready | a#1 exit 1 3, b#0 running", "backoff a 10", "hold a");
+    check(
+        "Always a b | ready | a#1 exit 1 3, b#0 running",
+        "backoff a 10",
+        "hold a",
+    );
     // It is being started, which has updated its back-off already.
     check("Always a | ready | a#1 exit 1 3", "backoff a 10, starting a", "");
     let plan = planned(PodGoal::Run, "Always a | ready | a#1 exit 1 3", "backoff a 80");
-    assert_eq!(plan.held_back[0].1, "back-off 1m20s restarting failed container=a pod=p_ns(u)");
+    assert_eq!(
+        plan.held_back[0].1,
+        "back-off 1m20s restarting failed container=a pod=p_ns(u)"
+    );
     assert_eq!(plan.wake_at, Some(now() + SignedDuration::from_secs(77)));
 }
 
@@ -248,7 +306,11 @@ fn init_containers_run_one_by_one() {
     check("Always init:x init:y a | ready", "", "start x");
     check("Always init:x init:y a | ready | x#0 running", "", "");
     check("Always init:x init:y a | ready | x#0 exit 0 1", "", "start y");
-    check("Always init:x init:y a | ready | x#0 exit 0 1, y#0 exit 0 1", "", "start a");
+    check(
+        "Always init:x init:y a | ready | x#0 exit 0 1, y#0 exit 0 1",
+        "",
+        "start a",
+    );
     check("Always init:x a | ready | x#0 exit 1 1", "", "start x#1");
     check("Never init:x a | ready | x#0 exit 1 1", "", "");
     // Init containers do not run again once a main container exists in the sandbox.
@@ -261,23 +323,55 @@ fn sidecars_start_in_order_and_keep_running() {
     check("Always side:s init:x a | ready", "", "start s");
     check("Always side:s init:x a | ready | s#0 running", "", "start x");
     check("Always side:s init:x a | ready | s#0 running", "unstarted s", "");
-    check("Always side:s init:x a | ready | s#0 running", "unstarted s, started s0", "start x");
+    check(
+        "Always side:s init:x a | ready | s#0 running",
+        "unstarted s, started s0",
+        "start x",
+    );
     check("Always side:s a | ready | s#0 running, a#0 running", "", "");
     // A sidecar restarts whatever the pod's policy is, and does not delay other containers.
-    check("Never side:s a b | ready | s#0 exit 1 1, a#0 running", "", "start s#1, start b");
+    check(
+        "Never side:s a b | ready | s#0 exit 1 1, a#0 running",
+        "",
+        "start s#1, start b",
+    );
     check("Never side:s a | ready | s#0 exit 0 1", "", "start s#1");
     // The first sidecar does not delay an init container that has started before.
-    check("Always side:s init:x init:y a | ready | s#0 exit 1 1, x#0 exit 0 1", "", "start s#1, start y");
-    check("Always side:s init:x a | ready | s#0 exit 1 1, x#0 running", "backoff s 10", "hold s");
+    check(
+        "Always side:s init:x init:y a | ready | s#0 exit 1 1, x#0 exit 0 1",
+        "",
+        "start s#1, start y",
+    );
+    check(
+        "Always side:s init:x a | ready | s#0 exit 1 1, x#0 running",
+        "backoff s 10",
+        "hold s",
+    );
 }
 
 #[test]
 fn sidecars_end_with_the_main_containers() {
     check("Never side:s a | ready | s#0 running, a#0 exit 0 1", "", "kill s");
-    check("OnFailure side:s a | ready | s#0 running, a#0 exit 0 1", "", "kill s");
-    check("OnFailure side:s a | ready | s#0 running, a#0 exit 1 1", "", "start a#1");
-    check("Always side:s a | ready | s#0 running, a#0 exit 0 1", "", "start a#1");
-    check("Never side:s a b | ready | s#0 running, a#0 exit 0 1, b#0 running", "", "");
+    check(
+        "OnFailure side:s a | ready | s#0 running, a#0 exit 0 1",
+        "",
+        "kill s",
+    );
+    check(
+        "OnFailure side:s a | ready | s#0 running, a#0 exit 1 1",
+        "",
+        "start a#1",
+    );
+    check(
+        "Always side:s a | ready | s#0 running, a#0 exit 0 1",
+        "",
+        "start a#1",
+    );
+    check(
+        "Never side:s a b | ready | s#0 running, a#0 exit 0 1, b#0 running",
+        "",
+        "",
+    );
     check(
         "Never side:s side:t a | ready | s#0 running, t#0 running, a#0 exit 1 1",
         "",
@@ -286,24 +380,48 @@ fn sidecars_end_with_the_main_containers() {
     // They do not restart.
     check("Never side:s a | ready | s#0 exit 143 1, a#0 exit 0 1", "", "");
     // An init container has failed for good.
-    check("Never side:s init:x a | ready | s#0 running, x#0 exit 1 1", "", "kill s");
-    check("Never side:s look:l a | ready | s#0 running, a#0 exit 0 1, l#0 running", "", "kill l + s");
+    check(
+        "Never side:s init:x a | ready | s#0 running, x#0 exit 1 1",
+        "",
+        "kill s",
+    );
+    check(
+        "Never side:s look:l a | ready | s#0 running, a#0 exit 0 1, l#0 running",
+        "",
+        "kill l + s",
+    );
 }
 
 #[test]
 fn a_lost_container_is_stopped_before_its_replacement_starts() {
     check("Always a | ready | a#0 unknown", "", "kill a, start a#1");
-    check("Always side:s a | ready | s#0 unknown, a#0 running", "", "kill s, start s#1");
+    check(
+        "Always side:s a | ready | s#0 unknown, a#0 running",
+        "",
+        "kill s, start s#1",
+    );
     check("Always init:x a | ready | x#0 unknown", "", "kill x, start x#1");
 }
 
 #[test]
 fn a_new_image_replaces_the_container() {
-    check("Never a | ready | a#0 running", "outdated a0", "kill a, start a#1");
-    check("Never side:s a | ready | s#0 running, a#0 running", "outdated s0", "kill s, start s#1");
+    check(
+        "Never a | ready | a#0 running",
+        "outdated a0",
+        "kill a, start a#1",
+    );
+    check(
+        "Never side:s a | ready | s#0 running, a#0 running",
+        "outdated s0",
+        "kill s, start s#1",
+    );
     check("Never init:x a | ready | x#0 running", "outdated x0", "");
     // It does not wait for the back-off of the earlier image.
-    check("Always a | ready | a#1 exit 1 3", "backoff a 10, outdated a1", "start a#2");
+    check(
+        "Always a | ready | a#1 exit 1 3",
+        "backoff a 10, outdated a1",
+        "start a#2",
+    );
     check("Never a | ready | a#0 exit 1 3", "outdated a0", "");
 }
 
@@ -311,13 +429,21 @@ fn a_new_image_replaces_the_container() {
 fn a_rule_restarts_all_containers() {
     let pod = "Never init:x side:s a! b";
     let all = |text: &str| format!("{pod} | ready | x#0 exit 0 9, s#0 running, {text}");
-    check(&all("a#0 exit 42 1, b#0 running"), "", "kill b + s, remove b0, remove x0, remove s0, remove a0");
+    check(
+        &all("a#0 exit 42 1, b#0 running"),
+        "",
+        "kill b + s, remove b0, remove x0, remove s0, remove a0",
+    );
     check(&all("a#0 exit 1 1, b#0 running"), "", "");
     check(&all("a#0 exit 42 1, b#0 running"), "backoff a 10", "hold a");
     check(&format!("{pod} | ready | a#0 exit 42 1"), "", "remove a0");
     check(&format!("{pod} | ready"), "", "start x");
     check("Never init:x! a | ready | x#0 exit 42 1", "", "remove x0");
-    check("Never side:s! a | ready | s#0 exit 42 1, a#0 running", "", "kill a, remove a0, remove s0");
+    check(
+        "Never side:s! a | ready | s#0 exit 42 1, a#0 running",
+        "",
+        "kill a, remove a0, remove s0",
+    );
     check_stop("Never a! b | ready | a#0 exit 42 1, b#0 running", "", "kill b");
 }
 
@@ -329,51 +455,102 @@ fn ephemeral_containers_start_at_once_and_only_once() {
     check("Always look:l a | ready | a#0 running, l#0 exit 1 9", "", "");
     // Ephemeral containers neither keep the pod alive nor cause a new sandbox.
     check("Never look:l a | dead | a#0 exit 0 1, l#0 exit 137 1", "", "");
-    check_stop("Always look:l a | ready | a#0 exit 0 1, l#0 running", "", "kill l");
+    check_stop(
+        "Always look:l a | ready | a#0 exit 0 1, l#0 running",
+        "",
+        "kill l",
+    );
 }
 
 #[test]
 fn failed_probes_stop_the_container() {
-    check("Always a b | ready | a#0 running, b#0 running", "liveness b0", "kill b");
-    check("OnFailure a | ready | a#0 running", "liveness a0", "kill a, start a#1");
+    check(
+        "Always a b | ready | a#0 running, b#0 running",
+        "liveness b0",
+        "kill b",
+    );
+    check(
+        "OnFailure a | ready | a#0 running",
+        "liveness a0",
+        "kill a, start a#1",
+    );
     let kill = |text: &str| match planned(PodGoal::Run, text, "liveness a0").actions.as_slice() {
         [PodAction::Kill(kills)] => kills[0].message.clone(),
         other => panic!("{other:?}"),
     };
     let message = kill("Always a | ready | a#0 running");
     assert_eq!(message, "Container a failed liveness probe, will be restarted");
-    assert_eq!(kill("Never a | ready | a#0 running"), "Container a failed liveness probe");
+    assert_eq!(
+        kill("Never a | ready | a#0 running"),
+        "Container a failed liveness probe"
+    );
 }
 
 #[test]
 fn a_dead_sandbox_is_replaced() {
-    check("Always a | dead | a#0 exit 137 1", "", "stop sandbox, run sandbox 1");
+    check(
+        "Always a | dead | a#0 exit 137 1",
+        "",
+        "stop sandbox, run sandbox 1",
+    );
     check("Always a | dead | a#0 running", "", "kill a");
     // No container would run in a new sandbox.
     check("Never a | dead | a#0 exit 0 1", "", "");
     check("OnFailure a | dead | a#0 exit 0 1", "", "");
-    check("Never a b | dead | a#0 exit 0 1", "", "stop sandbox, run sandbox 1");
+    check(
+        "Never a b | dead | a#0 exit 0 1",
+        "",
+        "stop sandbox, run sandbox 1",
+    );
     // In a new sandbox all containers start again, including init containers.
-    check("Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9", "", "start x#1");
-    check("Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9, x#1 exit 0 1", "", "start a#1");
+    check(
+        "Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9",
+        "",
+        "start x#1",
+    );
+    check(
+        "Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9, x#1 exit 0 1",
+        "",
+        "start a#1",
+    );
 }
 
 /// An action during the pause would be repeated without a pause.
 #[test]
 fn a_failed_sandbox_is_retried_after_a_pause_and_dead_ones_are_removed() {
-    let Situation { pod, mut observed, mut memory } = situation("Always a | dead", "");
-    observed.sandboxes.push(ObservedSandbox { id: "older".into(), ..observed.sandboxes[0].clone() });
+    let Situation {
+        pod,
+        mut observed,
+        mut memory,
+    } = situation("Always a | dead", "");
+    observed.sandboxes.push(ObservedSandbox {
+        id: "older".into(),
+        ..observed.sandboxes[0].clone()
+    });
     let shown = |memory: &WorkerState| {
-        print(&plan(&PodSyncView { pod: &pod, observed: &observed, memory, goal: PodGoal::Run, now: now() }))
+        print(&plan(&PodSyncView {
+            pod: &pod,
+            observed: &observed,
+            memory,
+            goal: PodGoal::Run,
+            now: now(),
+        }))
     };
-    assert_eq!(shown(&memory), "stop sandbox, stop sandbox, run sandbox 1, remove sandbox");
+    assert_eq!(
+        shown(&memory),
+        "stop sandbox, stop sandbox, run sandbox 1, remove sandbox"
+    );
     memory.sandbox_retry_at = Some(now() + SignedDuration::from_secs(1));
     assert_eq!(shown(&memory), "");
 }
 
 #[test]
 fn the_two_newest_of_each_container_are_kept() {
-    check("Always a | ready | a#0 exit 1 9, a#1 exit 1 9, a#2 running", "", "remove a0");
+    check(
+        "Always a | ready | a#0 exit 1 9, a#1 exit 1 9, a#2 running",
+        "",
+        "remove a0",
+    );
     check("Always a | ready | a#1 exit 1 9, a#2 running", "", "");
 }
 
@@ -401,9 +578,21 @@ fn stopping() {
 #[test]
 fn removing_all_traces() {
     check_forget("Always a | ready | a#0 running", "", "kill a");
-    check_forget("Always a | dead | a#0 exit 143 1", "torndown", "remove sandbox, stopped");
-    check_forget("Always a | none | ~a#0 exit 143 1", "torndown", "remove a0, stopped");
-    check_forget("Always a | none", "torndown", "remove directories, stopped, forgotten");
+    check_forget(
+        "Always a | dead | a#0 exit 143 1",
+        "torndown",
+        "remove sandbox, stopped",
+    );
+    check_forget(
+        "Always a | none | ~a#0 exit 143 1",
+        "torndown",
+        "remove a0, stopped",
+    );
+    check_forget(
+        "Always a | none",
+        "torndown",
+        "remove directories, stopped, forgotten",
+    );
 }
 
 #[test]

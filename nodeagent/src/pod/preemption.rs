@@ -23,15 +23,23 @@ pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: NodeCapacity) -> Option
     let (wanted, all) = (room(pod), [capacity.memory, capacity.cpu, capacity.pods as i128]);
     let missing: ResourceVector = std::array::from_fn(|at| {
         let used: i128 = others.iter().map(|other| room(other)[at]).sum();
-        if wanted[at] > 0 { used + wanted[at] - all[at] } else { 0 }
+        if wanted[at] > 0 {
+            used + wanted[at] - all[at]
+        } else {
+            0
+        }
     });
     let mut candidates: Vec<&Arc<Pod>> = others.iter().filter(|other| may_preempt(pod, other)).collect();
     candidates.sort_by(|a, b| spec::uid(a).cmp(spec::uid(b)));
     let mut victims: Vec<&Arc<Pod>> = Vec::new();
     for class in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
-        let mut of_class: Vec<&Arc<Pod>> =
-            candidates.extract_if(.., |other| resources::qos(other) == class).collect();
-        let mut left = candidates.iter().chain(&victims).fold(missing, |left, other| without(left, other));
+        let mut of_class: Vec<&Arc<Pod>> = candidates
+            .extract_if(.., |other| resources::qos(other) == class)
+            .collect();
+        let mut left = candidates
+            .iter()
+            .chain(&victims)
+            .fold(missing, |left, other| without(left, other));
         while left.iter().any(|amount| *amount > 0) {
             let best =
                 (0..of_class.len()).min_by_key(|at| (distance(left, of_class[*at]), room(of_class[*at])))?;
@@ -60,9 +68,13 @@ fn without(missing: ResourceVector, pod: &Pod) -> ResourceVector {
 
 /// The sum of the squares of the parts that are still missing after the pod has ended.
 fn distance(missing: ResourceVector, pod: &Pod) -> i128 {
-    let parts =
-        without(missing, pod).into_iter().zip(missing).filter(|(left, missing)| *left > 0 && *missing > 0);
-    parts.map(|(left, missing)| (left.saturating_mul(1_000_000) / missing).pow(2)).sum()
+    let parts = without(missing, pod)
+        .into_iter()
+        .zip(missing)
+        .filter(|(left, missing)| *left > 0 && *missing > 0);
+    parts
+        .map(|(left, missing)| (left.saturating_mul(1_000_000) / missing).pow(2))
+        .sum()
 }
 
 #[cfg(test)]
@@ -73,7 +85,10 @@ mod tests {
 
     /// `g500` is a guaranteed pod that requests 500m, `b500` a burstable one, `e0` one without requests, and `c500` a critical one.
     fn pod(name: &str) -> Arc<Pod> {
-        let (kind, amounts) = (&name[..1], json!({"cpu": format!("{}m", &name[1..]), "memory": "1"}));
+        let (kind, amounts) = (
+            &name[..1],
+            json!({"cpu": format!("{}m", &name[1..]), "memory": "1"}),
+        );
         let resources = match kind {
             "g" => json!({"limits": amounts, "requests": amounts}),
             "e" => json!({}),
@@ -88,8 +103,21 @@ mod tests {
     #[track_caller]
     fn check(critical: &str, others: &str, expect: Option<&str>) {
         let others: Vec<Arc<Pod>> = others.split(' ').map(pod).collect();
-        let victims = victims(&pod(critical), &others, NodeCapacity { cpu: 1000, memory: 100, pods: 4 });
-        let names = victims.map(|pods| pods.iter().map(|pod| spec::uid(pod)).collect::<Vec<_>>().join(" "));
+        let victims = victims(
+            &pod(critical),
+            &others,
+            NodeCapacity {
+                cpu: 1000,
+                memory: 100,
+                pods: 4,
+            },
+        );
+        let names = victims.map(|pods| {
+            pods.iter()
+                .map(|pod| spec::uid(pod))
+                .collect::<Vec<_>>()
+                .join(" ")
+        });
         assert_eq!(names.as_deref(), expect);
     }
 

@@ -18,8 +18,15 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
         if wanted.image == probe::IMAGE
             && let Err(message) = probe::provide(round.shared.runtime.as_ref()).await
         {
-            let waiting = ContainerWaiting { reason: probe::IMPORT_FAILED.to_owned(), message };
-            return ImageAvailability::Absent { waiting, pull: None, retry_at: None };
+            let waiting = ContainerWaiting {
+                reason: probe::IMPORT_FAILED.to_owned(),
+                message,
+            };
+            return ImageAvailability::Absent {
+                waiting,
+                pull: None,
+                retry_at: None,
+            };
         }
         round.shared.images.ensure(wanted, known, Timestamp::now()).await
     };
@@ -28,9 +35,16 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
             round.send(WorkerUpdate::Pull(name, None));
             Some(*image)
         }
-        ImageAvailability::Absent { waiting, pull, retry_at } => {
+        ImageAvailability::Absent {
+            waiting,
+            pull,
+            retry_at,
+        } => {
             let event = format!("Error: {}", waiting.reason);
-            round.shared.recorder.container(&round.pod, &container.name, EventType::Warning, "Failed", event);
+            round
+                .shared
+                .recorder
+                .container(&round.pod, &container.name, EventType::Warning, "Failed", event);
             let retry_at = retry_at.unwrap_or_else(|| Timestamp::now() + START_RETRY);
             round.send(WorkerUpdate::Pull(name, pull));
             round.send(WorkerUpdate::Waiting(container.name.clone(), Some(waiting)));

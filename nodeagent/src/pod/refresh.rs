@@ -43,7 +43,11 @@ struct RefreshTask {
 impl VolumeRefresher {
     pub fn new(shared: &Arc<AgentContext>, desired: &watch::Receiver<DesiredPod>) -> Self {
         let changed = shared.objects.register(spec::uid(&desired.borrow().pod));
-        let task = RefreshTask { shared: Arc::clone(shared), desired: desired.clone(), changed };
+        let task = RefreshTask {
+            shared: Arc::clone(shared),
+            desired: desired.clone(),
+            changed,
+        };
         VolumeRefresher { task, running: None }
     }
 
@@ -75,15 +79,22 @@ impl RefreshTask {
         let mut all_at = Instant::now() + PERIOD;
         loop {
             let pod = self.pod();
-            let scope =
-                if Instant::now() < all_at { VolumeUpdateScope::Generated } else { VolumeUpdateScope::All };
+            let scope = if Instant::now() < all_at {
+                VolumeUpdateScope::Generated
+            } else {
+                VolumeUpdateScope::All
+            };
             let is_complete = Box::pin(self.update(&pod, scope, stop)).await;
             if scope == VolumeUpdateScope::All {
                 all_at = Instant::now() + PERIOD;
             }
             Box::pin(self.read_ahead(&pod)).await;
             // A failure is repeated with the next change or period. Each one is an event.
-            let token_at = self.shared.objects.token_refresh_at(spec::uid(&pod)).filter(|_| is_complete);
+            let token_at = self
+                .shared
+                .objects
+                .token_refresh_at(spec::uid(&pod))
+                .filter(|_| is_complete);
             let wait = token_at.map(|at| std_duration(at.duration_since(Timestamp::now())).max(RETRY));
             let due = wait.map_or(all_at, |wait| all_at.min(Instant::now() + wait));
             tokio::time::sleep(PAUSE).await;
@@ -106,15 +117,21 @@ impl RefreshTask {
             downward_values: &downward_values,
             now: Timestamp::now(),
         };
-        let Err(failure) = volumes::update(context, pod, scope, stop).await else { return true };
-        self.shared.recorder.pod(pod, EventType::Warning, "FailedMount", failure.to_string());
+        let Err(failure) = volumes::update(context, pod, scope, stop).await else {
+            return true;
+        };
+        self.shared
+            .recorder
+            .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
         false
     }
 
     /// Reads what the next start of a container needs. After a restart of the agent, no start has read it yet.
     async fn read_ahead(&self, pod: &Pod) {
         let (objects, owner) = (&self.shared.objects, (spec::uid(pod), spec::namespace(pod)));
-        let all: Vec<_> = spec::containers(pod).map(|(_, container)| env::references(container)).collect();
+        let all: Vec<_> = spec::containers(pod)
+            .map(|(_, container)| env::references(container))
+            .collect();
         for references in &all {
             for name in &references.config_maps {
                 objects.keep_config_map(owner, name).await;
@@ -135,7 +152,10 @@ impl RefreshTask {
 
 /// Waits until the pod differs from `old`. Returns false if the supervisor has ended.
 async fn changes(desired: &mut watch::Receiver<DesiredPod>, old: &Pod) -> bool {
-    desired.wait_for(|now| shows_otherwise(old, &now.pod)).await.is_ok()
+    desired
+        .wait_for(|now| shows_otherwise(old, &now.pod))
+        .await
+        .is_ok()
 }
 
 /// Whether the downward API may give other files for the new pod.

@@ -40,7 +40,10 @@ impl PodStatusReport {
     /// Whether this report has the same difference as an earlier one.
     fn repeats(&self, earlier: &PodStatusReport) -> bool {
         (&self.status, &self.stored, self.delete) == (&earlier.status, &earlier.stored, earlier.delete)
-            && self.status.as_ref().is_some_and(|status| patch(&self.stored, status).is_some())
+            && self
+                .status
+                .as_ref()
+                .is_some_and(|status| patch(&self.stored, status).is_some())
     }
 }
 
@@ -69,7 +72,9 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
                     tracing::debug!(pod = spec::full_name(&pod), %error, "failed to update pod status, retrying");
                 }
                 // A newer report that arrives during the pause is sent next.
-                if tokio::time::timeout(RETRY, reports.changed()).await.is_ok_and(|changed| changed.is_err())
+                if tokio::time::timeout(RETRY, reports.changed())
+                    .await
+                    .is_ok_and(|changed| changed.is_err())
                 {
                     return;
                 }
@@ -106,8 +111,13 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
     if !report.delete || spec::is_static(pod) {
         return Ok(SendOutcome::Done);
     }
-    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(spec::uid(pod)) };
-    let result = client.delete(&resource, spec::namespace(pod), spec::name(pod), &options).await;
+    let options = DeleteOptions {
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::of(spec::uid(pod))
+    };
+    let result = client
+        .delete(&resource, spec::namespace(pod), spec::name(pod), &options)
+        .await;
     if is_deleted(&result) {
         return Ok(SendOutcome::Deleted);
     }
@@ -155,7 +165,11 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
     // Other fields (nominatedNodeName, resize, claims) belong to other clients.
     for key in ["reason", "message", "podIP", "podIPs"] {
         if old.contains_key(key) && !new.contains_key(key) {
-            let removal = if key == "podIPs" { replaced_ips(old.get(key), &json!([])) } else { Value::Null };
+            let removal = if key == "podIPs" {
+                replaced_ips(old.get(key), &json!([]))
+            } else {
+                Value::Null
+            };
             patch.insert(key.to_owned(), removal);
         }
     }
@@ -164,14 +178,20 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
 
 /// Returns the changed conditions.
 fn changed_items(before: Option<&Value>, after: &Value) -> Vec<Value> {
-    let old = before.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let old = before
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
     let changed = new.iter().filter(|item| !old.contains(item));
     let is_obsolete = |old: &&Value| {
         resize::CONDITIONS.iter().any(|kind| old["type"] == *kind)
             && new.iter().all(|item| item["type"] != old["type"])
     };
-    let gone = old.iter().filter(is_obsolete).map(|old| json!({ "type": old["type"], "$patch": "delete" }));
+    let gone = old
+        .iter()
+        .filter(is_obsolete)
+        .map(|old| json!({ "type": old["type"], "$patch": "delete" }));
     changed
         .map(|item| {
             let mut item = item.clone();
@@ -190,7 +210,10 @@ fn changed_items(before: Option<&Value>, after: &Value) -> Vec<Value> {
 
 /// Returns the new addresses, and deletions of the old ones. The API server merges the list by address.
 fn replaced_ips(before: Option<&Value>, after: &Value) -> Value {
-    let old = before.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let old = before
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
     let stale = old.iter().filter(|item| !new.contains(item));
     let stale = stale.map(|item| json!({ "ip": item["ip"], "$patch": "delete" }));
@@ -208,7 +231,11 @@ mod tests {
 
     #[test]
     fn only_differences_are_sent() {
-        check(json!({"phase": "Running"}), json!({"phase": "Running"}), Value::Null);
+        check(
+            json!({"phase": "Running"}),
+            json!({"phase": "Running"}),
+            Value::Null,
+        );
         check(
             json!({"phase": "Pending", "reason": "X", "podIPs": [{"ip": "1.1.1.1"}], "nominatedNodeName": "n"}),
             json!({"phase": "Running", "podIPs": [{"ip": "2.2.2.2"}]}),
@@ -240,11 +267,17 @@ mod tests {
             };
             let body = http_body_util::Full::new(bytes::Bytes::from(status.to_string()));
             Ok::<_, std::convert::Infallible>(
-                http::Response::builder().status(code).body(body).expect("a response"),
+                http::Response::builder()
+                    .status(code)
+                    .body(body)
+                    .expect("a response"),
             )
         });
         let client = Client::new(kube::Client::new(service, "default"));
-        let status = Some(PodStatus { phase: Some("Failed".into()), ..PodStatus::default() });
+        let status = Some(PodStatus {
+            phase: Some("Failed".into()),
+            ..PodStatus::default()
+        });
         let object = Some("u".to_owned());
         let report = |delete| PodStatusReport {
             object: object.clone(),
@@ -252,8 +285,14 @@ mod tests {
             delete,
             ..PodStatusReport::default()
         };
-        assert!(send(&client, &Pod::default(), &report(false)).await.is_err(), "it is sent again");
-        assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(SendOutcome::Deleted)));
+        assert!(
+            send(&client, &Pod::default(), &report(false)).await.is_err(),
+            "it is sent again"
+        );
+        assert!(matches!(
+            send(&client, &Pod::default(), &report(true)).await,
+            Ok(SendOutcome::Deleted)
+        ));
     }
 
     #[test]
@@ -300,14 +339,21 @@ mod tests {
                 http::Response::builder().status(code).body(body)
             }
         });
-        let status = PodStatus { phase: Some("Running".into()), ..PodStatus::default() };
+        let status = PodStatus {
+            phase: Some("Running".into()),
+            ..PodStatus::default()
+        };
         let first = PodStatusReport {
             object: Some("u".into()),
             status: Some(status.clone()),
             ..PodStatusReport::default()
         };
         let (reports, receiver) = watch::channel(first);
-        tokio::spawn(run(Client::new(kube::Client::new(service, "default")), Default::default(), receiver));
+        tokio::spawn(run(
+            Client::new(kube::Client::new(service, "default")),
+            Default::default(),
+            receiver,
+        ));
         for (index, code) in CODES.into_iter().enumerate() {
             let request = tokio::time::timeout(request::LONG * 2, requests.recv()).await;
             assert_eq!(request.ok().flatten(), Some(code), "{index}");
@@ -316,7 +362,11 @@ mod tests {
             }
         }
         reports.send_modify(|report| report.stored = status);
-        assert!(tokio::time::timeout(Duration::from_secs(600), requests.recv()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(600), requests.recv())
+                .await
+                .is_err()
+        );
     }
 
     /// The API server refuses a patch that would change the uid.
@@ -324,15 +374,30 @@ mod tests {
     async fn a_status_names_the_uid_of_its_pod() {
         let service = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
             let body = request.into_body().collect_bytes().await.expect("a body");
-            assert_eq!(serde_json::from_slice::<Value>(&body).expect("JSON")["metadata"]["uid"], "u");
+            assert_eq!(
+                serde_json::from_slice::<Value>(&body).expect("JSON")["metadata"]["uid"],
+                "u"
+            );
             let status = json!({"kind": "Status", "status": "Failure", "code": 409, "metadata": {}});
             http::Response::builder()
                 .status(409)
                 .body(http_body_util::Full::new(bytes::Bytes::from(status.to_string())))
         });
-        let status = Some(PodStatus { phase: Some("Running".into()), ..PodStatus::default() });
-        let report = PodStatusReport { object: Some("u".into()), status, ..PodStatusReport::default() };
-        let sent = send(&Client::new(kube::Client::new(service, "default")), &Pod::default(), &report).await;
+        let status = Some(PodStatus {
+            phase: Some("Running".into()),
+            ..PodStatus::default()
+        });
+        let report = PodStatusReport {
+            object: Some("u".into()),
+            status,
+            ..PodStatusReport::default()
+        };
+        let sent = send(
+            &Client::new(kube::Client::new(service, "default")),
+            &Pod::default(),
+            &report,
+        )
+        .await;
         assert!(matches!(sent, Err(kube::Error::Api(status)) if status.code == 409));
     }
 }

@@ -43,19 +43,31 @@ pub fn sources<'a>(pod: &Pod, observed: &'a RuntimePod) -> Vec<&'a ObservedConta
         (latest.state == RuntimeContainerState::Exited && is_triggered(container, latest.exit_code))
             .then_some(latest)
     };
-    spec::containers(pod).filter_map(|(_, container)| exited(container)).collect()
+    spec::containers(pod)
+        .filter_map(|(_, container)| exited(container))
+        .collect()
 }
 
 /// Returns the actions that remove all containers except ephemeral ones: the main containers first, the sources last.
 pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
     let sources = sources(pod, observed);
     let is_source = |container: &ObservedContainer| sources.iter().any(|source| source.id == container.id);
-    let names = spec::main_containers(pod).iter().chain(spec::init_containers(pod));
+    let names = spec::main_containers(pod)
+        .iter()
+        .chain(spec::init_containers(pod));
     let all: Vec<&ObservedContainer> = names
-        .flat_map(|container| observed.containers.iter().filter(|other| other.name == container.name))
+        .flat_map(|container| {
+            observed
+                .containers
+                .iter()
+                .filter(|other| other.name == container.name)
+        })
         .collect();
     let may_run = all.iter().filter(|container| {
-        matches!(container.state, RuntimeContainerState::Running | RuntimeContainerState::Unknown)
+        matches!(
+            container.state,
+            RuntimeContainerState::Running | RuntimeContainerState::Unknown
+        )
     });
     let kills: Vec<ContainerToKill> = may_run
         .map(|container| {
@@ -68,9 +80,14 @@ pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
         .collect();
     let (last, first): (Vec<&ObservedContainer>, Vec<&ObservedContainer>) =
         all.iter().copied().partition(|container| is_source(container));
-    let removals =
-        first.into_iter().chain(last).map(|container| PodAction::Remove { id: container.id.clone() });
-    (!kills.is_empty()).then_some(PodAction::Kill(kills)).into_iter().chain(removals).collect()
+    let removals = first.into_iter().chain(last).map(|container| PodAction::Remove {
+        id: container.id.clone(),
+    });
+    (!kills.is_empty())
+        .then_some(PodAction::Kill(kills))
+        .into_iter()
+        .chain(removals)
+        .collect()
 }
 
 /// Whether containers are about to be removed, or were removed since the status `old`. The exit of a sidecar begins no
@@ -87,10 +104,18 @@ pub fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState, ol
 /// Returns the status of a container that was removed, given its status before; `None` if it did not run before.
 pub fn removed(old: &ContainerStatus) -> Option<ContainerStatus> {
     // While a container waits for its back-off, its end is its last state.
-    let last = old.last_state.as_ref().and_then(|state| state.terminated.as_ref()?.container_id.as_ref());
+    let last = old
+        .last_state
+        .as_ref()
+        .and_then(|state| state.terminated.as_ref()?.container_id.as_ref());
     let is_held_back = last.is_some() && last == old.container_id.as_ref();
-    old.state.as_ref().filter(|state| state.waiting.is_none() || is_held_back)?;
-    let waiting = ContainerStateWaiting { reason: Some(REASON.into()), message: Some(MESSAGE.into()) };
+    old.state
+        .as_ref()
+        .filter(|state| state.waiting.is_none() || is_held_back)?;
+    let waiting = ContainerStateWaiting {
+        reason: Some(REASON.into()),
+        message: Some(MESSAGE.into()),
+    };
     let terminated = ContainerStateTerminated {
         exit_code: 137,
         reason: Some(REASON.into()),
@@ -101,8 +126,14 @@ pub fn removed(old: &ContainerStatus) -> Option<ContainerStatus> {
         name: old.name.clone(),
         image: old.image.clone(),
         restart_count: old.restart_count + 1,
-        state: Some(ContainerState { waiting: Some(waiting), ..Default::default() }),
-        last_state: Some(ContainerState { terminated: Some(terminated), ..Default::default() }),
+        state: Some(ContainerState {
+            waiting: Some(waiting),
+            ..Default::default()
+        }),
+        last_state: Some(ContainerState {
+            terminated: Some(terminated),
+            ..Default::default()
+        }),
         ..ContainerStatus::default()
     })
 }

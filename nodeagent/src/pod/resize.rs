@@ -25,8 +25,14 @@ fn running<'a>(
     observed: &'a RuntimePod,
 ) -> impl Iterator<Item = (&'a Spec, &'a ObservedContainer, ContainerAmounts)> {
     spec::containers(pod).filter_map(move |(_, container)| {
-        let running = observed.latest(&container.name).filter(|latest| latest.is_running())?;
-        Some((container, running, resources::amounts(pod, container.resources.as_ref())))
+        let running = observed
+            .latest(&container.name)
+            .filter(|latest| latest.is_running())?;
+        Some((
+            container,
+            running,
+            resources::amounts(pod, container.resources.as_ref()),
+        ))
     })
 }
 
@@ -89,14 +95,26 @@ pub async fn run(round: &PodSync) {
     match apply(round).await {
         Ok(()) => {
             // After a start of the agent, the limits are written again without a resize.
-            if round.memory.pod_size.is_some_and(|size| size != resources::PodTotals::default()) {
+            if round
+                .memory
+                .pod_size
+                .is_some_and(|size| size != resources::PodTotals::default())
+            {
                 record(EventType::Normal, "ResizeCompleted", "Pod resize completed", None);
             }
             round.send(WorkerUpdate::ResizeFailed(None));
         }
         Err(message) => {
-            record(EventType::Warning, "ResizeError", "Pod resize error", Some(&message));
-            round.send(WorkerUpdate::ResizeFailed(Some((message, Timestamp::now() + RETRY))));
+            record(
+                EventType::Warning,
+                "ResizeError",
+                "Pod resize error",
+                Some(&message),
+            );
+            round.send(WorkerUpdate::ResizeFailed(Some((
+                message,
+                Timestamp::now() + RETRY,
+            ))));
         }
     }
 }
@@ -108,15 +126,29 @@ async fn apply(round: &PodSync) -> Result<(), String> {
         .collect();
     // The kernel would kill processes to reach a limit below the current use.
     for (container, running, wanted) in &outdated {
-        let used = cgroups.container(pod, &running.id).and_then(|path| cgroups.used_memory(&path));
-        fits(&format!("container {:?}", container.name), used, Some(wanted.memory_limit))?;
+        let used = cgroups
+            .container(pod, &running.id)
+            .and_then(|path| cgroups.used_memory(&path));
+        fits(
+            &format!("container {:?}", container.name),
+            used,
+            Some(wanted.memory_limit),
+        )?;
     }
-    fits("pod", cgroups.used_memory_of(pod), resources::totals(pod).memory_limit)?;
+    fits(
+        "pod",
+        cgroups.used_memory_of(pod),
+        resources::totals(pod).memory_limit,
+    )?;
     // A container's limit may not exceed the pod's at any time. The pod therefore grows first and shrinks last.
     cgroups.raise(pod).await.map_err(|error| error.to_string())?;
     for (container, running, wanted) in outdated {
         let limits = resources::container_resources(pod, container, cgroups.host());
-        let resized = round.shared.runtime.resize_container(running.id.clone(), limits).await;
+        let resized = round
+            .shared
+            .runtime
+            .resize_container(running.id.clone(), limits)
+            .await;
         resized.map_err(|error| format!("container {:?}: {}", container.name, error.message))?;
         round.send(WorkerUpdate::Sized(running.id.clone(), wanted));
     }
@@ -127,9 +159,9 @@ async fn apply(round: &PodSync) -> Result<(), String> {
 
 fn fits(what: &str, used: Option<u64>, limit: Option<i128>) -> Result<(), String> {
     match (used, limit.filter(|limit| *limit != 0)) {
-        (Some(used), Some(limit)) if i128::from(used) >= limit => {
-            Err(format!("attempting to set {what} memory limit ({limit}) below current usage ({used})"))
-        }
+        (Some(used), Some(limit)) if i128::from(used) >= limit => Err(format!(
+            "attempting to set {what} memory limit ({limit}) below current usage ({used})"
+        )),
         _ => Ok(()),
     }
 }
@@ -168,8 +200,17 @@ pub struct ResizeStatusInputs<'a> {
 
 /// Adds the resources that the containers have, and the conditions of a resize that is not complete.
 pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
-    let ResizeStatusInputs { pod, old, observed, memory, .. } = progress;
-    let lists = [&mut status.init_container_statuses, &mut status.container_statuses];
+    let ResizeStatusInputs {
+        pod,
+        old,
+        observed,
+        memory,
+        ..
+    } = progress;
+    let lists = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+    ];
     for status in lists.into_iter().flatten().flatten() {
         let outdated = running(pod, observed).any(|(container, running, wanted)| {
             let applied = memory.sizes.get(&running.id);
@@ -191,10 +232,17 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
         return;
     }
     if let Some(message) = progress.deferred {
-        conditions.push(condition(&progress, CONDITIONS[0], Some("Deferred"), Some(message)));
+        conditions.push(condition(
+            &progress,
+            CONDITIONS[0],
+            Some("Deferred"),
+            Some(message),
+        ));
     }
     // The first size after a start of the agent is unknown, which is no resize.
-    let known = memory.pod_size.is_none_or(|size| size != resources::PodTotals::default());
+    let known = memory
+        .pod_size
+        .is_none_or(|size| size != resources::PodTotals::default());
     if known && is_in_progress(pod, observed, memory) {
         let error = memory.resize_error.as_ref().map(|(message, _)| message.as_str());
         conditions.push(condition(&progress, CONDITIONS[1], error.map(|_| "Error"), error));
@@ -211,7 +259,12 @@ fn condition(
     reason: Option<&str>,
     message: Option<&str>,
 ) -> PodCondition {
-    let old = progress.old.conditions.iter().flatten().find(|old| old.type_ == kind);
+    let old = progress
+        .old
+        .conditions
+        .iter()
+        .flatten()
+        .find(|old| old.type_ == kind);
     PodCondition {
         type_: kind.to_owned(),
         status: "True".to_owned(),

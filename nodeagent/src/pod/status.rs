@@ -49,10 +49,20 @@ pub struct PodStatusInputs<'a> {
 /// Returns the status to report.
 pub fn status(view: &PodStatusInputs<'_>) -> PodStatus {
     let ended_before_start = spec::is_final(view.old) && view.old.container_statuses.is_none();
-    let status = if view.refused || ended_before_start { never_started(view) } else { from_containers(view) };
-    assert!(!spec::is_final(view.old) || status.phase == view.old.phase, "a final phase never changes");
+    let status = if view.refused || ended_before_start {
+        never_started(view)
+    } else {
+        from_containers(view)
+    };
+    assert!(
+        !spec::is_final(view.old) || status.phase == view.old.phase,
+        "a final phase never changes"
+    );
     let started = &view.old.start_time;
-    assert!(started.is_none() || status.start_time == *started, "the start time never changes");
+    assert!(
+        started.is_none() || status.start_time == *started,
+        "the start time never changes"
+    );
     status
 }
 
@@ -79,7 +89,11 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
             ContainerType::Ephemeral => {}
         }
     }
-    let old_added = view.old.ephemeral_container_statuses.as_deref().unwrap_or_default();
+    let old_added = view
+        .old
+        .ephemeral_container_statuses
+        .as_deref()
+        .unwrap_or_default();
     let added: Vec<ContainerStatus> = spec::ephemeral(view.pod)
         .iter()
         .map(|added| of(ContainerType::Ephemeral, &spec::as_container(added), old_added))
@@ -99,7 +113,10 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
         view.pod,
         &all,
         &phase.name,
-        ConditionInputs { has_sandbox: sandbox.is_some(), resetting: awaits_removal(view) },
+        ConditionInputs {
+            has_sandbox: sandbox.is_some(),
+            resetting: awaits_removal(view),
+        },
         old_conditions,
         view.now,
     ));
@@ -126,7 +143,9 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
 /// Takes over a final phase that another client has stored, as the controllers do for the pods of a lost node. They may have
 /// replaced the pod already, so it must not run again.
 pub fn adopt_final_phase(own: &mut PodStatus, pod: &Pod) {
-    let Some(stored) = pod.status.as_ref().filter(|stored| spec::is_final(stored)) else { return };
+    let Some(stored) = pod.status.as_ref().filter(|stored| spec::is_final(stored)) else {
+        return;
+    };
     if !spec::is_final(own) && !spec::is_static(pod) {
         own.phase.clone_from(&stored.phase);
         own.reason.clone_from(&stored.reason);
@@ -150,7 +169,11 @@ fn never_started(view: &PodStatusInputs<'_>) -> PodStatus {
 
 /// Returns the conditions that other clients own, unchanged, so that the status is complete.
 fn foreign_conditions(pod: &Pod) -> Vec<k8s_openapi::api::core::v1::PodCondition> {
-    let present = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let present = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_deref())
+        .unwrap_or_default();
     present
         .iter()
         .filter(|condition| !conditions::OWNED.contains(&condition.type_.as_str()))
@@ -201,7 +224,11 @@ fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> Pha
     if computed == old {
         return kept(old);
     }
-    PhaseWithReason { name: computed.to_owned(), reason: None, message: None }
+    PhaseWithReason {
+        name: computed.to_owned(),
+        reason: None,
+        message: None,
+    }
 }
 
 /// Whether all containers are being restarted. A pod that ends restarts none, whatever their exit codes are.
@@ -220,11 +247,16 @@ fn has_running_container(view: &PodStatusInputs<'_>) -> bool {
 
 /// Whether a main container has started in the current sandbox.
 fn has_started_main(view: &PodStatusInputs<'_>) -> bool {
-    let Some(sandbox) = view.observed.sandboxes.first() else { return false };
+    let Some(sandbox) = view.observed.sandboxes.first() else {
+        return false;
+    };
     spec::main_containers(view.pod).iter().any(|container| {
         let latest = view.observed.latest_in(&sandbox.id, &container.name);
         latest.is_some_and(|latest| {
-            matches!(latest.state, RuntimeContainerState::Running | RuntimeContainerState::Exited)
+            matches!(
+                latest.state,
+                RuntimeContainerState::Running | RuntimeContainerState::Exited
+            )
         })
     })
 }
@@ -233,13 +265,22 @@ fn addresses(view: &PodStatusInputs<'_>) -> Vec<String> {
     if spec::host_network(view.pod) {
         return view.node_ips.to_vec();
     }
-    let newest = view.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
+    let newest = view
+        .observed
+        .sandboxes
+        .first()
+        .map(|sandbox| sandbox.ips.clone())
+        .unwrap_or_default();
     if !newest.is_empty() {
         return newest;
     }
     // The status keeps the address after the sandbox is removed, because users may still look for it.
     let old = view.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone());
-    if view.observed.sandboxes.is_empty() || view.ending || view.stopped { old.collect() } else { Vec::new() }
+    if view.observed.sandboxes.is_empty() || view.ending || view.stopped {
+        old.collect()
+    } else {
+        Vec::new()
+    }
 }
 
 fn container_status(
@@ -260,7 +301,10 @@ fn container_status(
         Some(latest) => observed_status(view, container, latest, old),
         None => unobserved_status(view, role, container, old, has_init),
     };
-    status.volume_mounts = volume_mounts(container, latest.is_some_and(|latest| latest.has_recursive_mounts));
+    status.volume_mounts = volume_mounts(
+        container,
+        latest.is_some_and(|latest| latest.has_recursive_mounts),
+    );
     if waits_for_start(view, role, container, latest)
         && let Some(waiting) = view.memory.waiting.get(&container.name)
     {
@@ -282,7 +326,10 @@ fn container_status(
 
 /// Whether the last status shows a container that has ended, and its successor is created but not started.
 pub(super) fn is_before_restart(latest: Option<RuntimeContainerState>, old: &ContainerStatus) -> bool {
-    let has_ended = old.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    let has_ended = old
+        .last_state
+        .as_ref()
+        .is_some_and(|state| state.terminated.is_some());
     latest == Some(RuntimeContainerState::Created) && (is_terminated(old) || (is_waiting(old) && has_ended))
 }
 
@@ -322,10 +369,16 @@ fn observed_status(
     let id = format!("{}://{}", view.runtime_name, latest.id);
     // The runtime may have deleted the previous container, but the last status still describes it.
     let is_earlier = |state: &&ContainerState| {
-        state.terminated.as_ref().is_some_and(|end| end.container_id.as_ref() != Some(&id))
+        state
+            .terminated
+            .as_ref()
+            .is_some_and(|end| end.container_id.as_ref() != Some(&id))
     };
     let remembered = old.and_then(|old| {
-        let replaced = old.state.iter().filter(|_| old.container_id.as_ref() != Some(&id));
+        let replaced = old
+            .state
+            .iter()
+            .filter(|_| old.container_id.as_ref() != Some(&id));
         replaced.chain(&old.last_state).find(is_earlier).cloned()
     });
     // Without this, a pod would be pending again because the runtime has lost one of its containers.
@@ -341,10 +394,17 @@ fn observed_status(
         image_id: images::shown(&latest.image_ref),
         restart_count: restart_count(latest, &id, old),
         container_id: Some(id),
-        state: Some(if lost { end(137, UNKNOWN, DISAPPEARED) } else { state_of(view, latest) }),
+        state: Some(if lost {
+            end(137, UNKNOWN, DISAPPEARED)
+        } else {
+            state_of(view, latest)
+        }),
         last_state: previous.map(|previous| state_of(view, previous)).or(remembered),
         allocated_resources: requirements.requests.clone(),
-        resources: Some(ResourceRequirements { claims: None, ..requirements }),
+        resources: Some(ResourceRequirements {
+            claims: None,
+            ..requirements
+        }),
         user: latest.user.as_ref().map(|user| ContainerUser {
             linux: Some(LinuxContainerUser {
                 uid: user.uid,
@@ -369,7 +429,9 @@ fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> Contai
     let time = |at: Option<Timestamp>| at.map(Time);
     match container.state {
         RuntimeContainerState::Running => ContainerState {
-            running: Some(ContainerStateRunning { started_at: time(container.started) }),
+            running: Some(ContainerStateRunning {
+                started_at: time(container.started),
+            }),
             ..Default::default()
         },
         RuntimeContainerState::Exited => ContainerState {
@@ -388,7 +450,10 @@ fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> Contai
         RuntimeContainerState::Created | RuntimeContainerState::Unknown => {
             let reason = Some(waiting_reason(!spec::init_containers(view.pod).is_empty()).to_owned());
             ContainerState {
-                waiting: Some(ContainerStateWaiting { reason, message: None }),
+                waiting: Some(ContainerStateWaiting {
+                    reason,
+                    message: None,
+                }),
                 ..Default::default()
             }
         }
@@ -397,7 +462,11 @@ fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> Contai
 
 /// The reason of a container that has not been started, whether the runtime has created it or not.
 fn waiting_reason(has_init: bool) -> &'static str {
-    if has_init { "PodInitializing" } else { "ContainerCreating" }
+    if has_init {
+        "PodInitializing"
+    } else {
+        "ContainerCreating"
+    }
 }
 
 /// Returns the status of a container that the runtime does not have: not created yet, or disappeared.
@@ -427,8 +496,9 @@ fn unobserved_status(
     };
     let ran = old.is_some_and(|old| old.state.as_ref().is_some_and(|state| state.running.is_some()));
     let reason = waiting_reason(has_init);
-    let mains_exist =
-        spec::main_containers(view.pod).iter().any(|main| view.observed.latest(&main.name).is_some());
+    let mains_exist = spec::main_containers(view.pod)
+        .iter()
+        .any(|main| view.observed.latest(&main.name).is_some());
     status.state = Some(if view.ending && view.stopped && was_reached(view, container) {
         end(137, UNKNOWN, DISAPPEARED)
     } else if role == ContainerType::Init && mains_exist && !is_resetting {
@@ -439,11 +509,19 @@ fn unobserved_status(
         )
     } else {
         ContainerState {
-            waiting: Some(ContainerStateWaiting { reason: Some(reason.into()), message: None }),
+            waiting: Some(ContainerStateWaiting {
+                reason: Some(reason.into()),
+                message: None,
+            }),
             ..Default::default()
         }
     });
-    if ran && status.last_state.as_ref().is_none_or(|state| state.terminated.is_none()) {
+    if ran
+        && status
+            .last_state
+            .as_ref()
+            .is_none_or(|state| state.terminated.is_none())
+    {
         let text =
             "The container could not be located when the pod was deleted.  The container used to be Running";
         status.last_state = Some(end(137, UNKNOWN, text));
@@ -459,7 +537,11 @@ fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
     let has_run = |container: &Spec| {
         view.observed.latest(&container.name).is_some()
             || old(container).is_some_and(|old| {
-                !is_waiting(old) || old.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
+                !is_waiting(old)
+                    || old
+                        .last_state
+                        .as_ref()
+                        .is_some_and(|state| state.terminated.is_some())
             })
     };
     let inits = spec::init_containers(view.pod);
@@ -467,8 +549,13 @@ fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
         return position == 0 || inits[position..].iter().any(has_run);
     }
     let is_complete = |last: &Spec| {
-        old(last)
-            .is_some_and(|old| if spec::is_sidecar(last) { old.started == Some(true) } else { old.ready })
+        old(last).is_some_and(|old| {
+            if spec::is_sidecar(last) {
+                old.started == Some(true)
+            } else {
+                old.ready
+            }
+        })
     };
     has_run(container)
         || inits.last().is_none_or(is_complete)
@@ -488,11 +575,17 @@ fn end(exit_code: i32, reason: &str, message: &str) -> ContainerState {
 }
 
 fn is_waiting(status: &ContainerStatus) -> bool {
-    status.state.as_ref().is_none_or(|state| state.running.is_none() && state.terminated.is_none())
+    status
+        .state
+        .as_ref()
+        .is_none_or(|state| state.running.is_none() && state.terminated.is_none())
 }
 
 fn is_terminated(status: &ContainerStatus) -> bool {
-    status.state.as_ref().is_some_and(|state| state.terminated.is_some())
+    status
+        .state
+        .as_ref()
+        .is_some_and(|state| state.terminated.is_some())
 }
 
 /// Sets `started` and `ready`.
@@ -515,9 +608,9 @@ fn set_readiness(
         && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
     status.started = Some(started);
     status.ready = match role {
-        ContainerType::Init => {
-            state.and_then(|state| state.terminated.as_ref()).is_some_and(|end| end.exit_code == 0)
-        }
+        ContainerType::Init => state
+            .and_then(|state| state.terminated.as_ref())
+            .is_some_and(|end| end.exit_code == 0),
         ContainerType::Sidecar | ContainerType::Main | ContainerType::Ephemeral => {
             started && (container.readiness_probe.is_none() || view.memory.ready.get(id) == Some(&true))
         }

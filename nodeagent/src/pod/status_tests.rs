@@ -30,7 +30,10 @@ fn pod(text: &str) -> Pod {
 }
 
 fn statuses(text: &str) -> Vec<ContainerStatus> {
-    text.split(", ").filter(|part| !part.is_empty()).map(status).collect()
+    text.split(", ")
+        .filter(|part| !part.is_empty())
+        .map(status)
+        .collect()
 }
 
 fn status(text: &str) -> ContainerStatus {
@@ -42,12 +45,18 @@ fn status(text: &str) -> ContainerStatus {
         "running" => (json!({"running": {}}), json!({}), false),
         "ready" => (json!({"running": {}}), json!({}), true),
         "exit" => (end(code()), json!({}), code() == 0),
-        "again" => (json!({"waiting": {"reason": "CrashLoopBackOff"}}), end(code()), false),
+        "again" => (
+            json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+            end(code()),
+            false,
+        ),
         other => panic!("unknown state {other}"),
     };
     let started = matches!(words[1], "ready" | "running");
-    json_tree::from_value(json!({"name": words[0], "image": "", "imageID": "", "restartCount": 0,
-        "state": state, "lastState": last, "ready": ready, "started": started}))
+    json_tree::from_value(
+        json!({"name": words[0], "image": "", "imageID": "", "restartCount": 0,
+        "state": state, "lastState": last, "ready": ready, "started": started}),
+    )
     .expect("a status")
 }
 
@@ -103,12 +112,22 @@ fn phases_follow_the_policies_of_containers() {
     let of = |inputs| phase::phase(&never, &statuses("a exit 1"), inputs);
     assert_eq!(of(PhaseInputs::default()), "Failed");
     let starting = ["a".to_owned()].into();
-    assert_eq!(of(PhaseInputs { starting: Some(&starting), ..PhaseInputs::default() }), "Running");
+    assert_eq!(
+        of(PhaseInputs {
+            starting: Some(&starting),
+            ..PhaseInputs::default()
+        }),
+        "Running"
+    );
 }
 
 #[test]
 fn no_container_restarts_while_the_pod_ends() {
-    let ending = PhaseInputs { ending: true, initialized: true, ..PhaseInputs::default() };
+    let ending = PhaseInputs {
+        ending: true,
+        initialized: true,
+        ..PhaseInputs::default()
+    };
     let of = |all: &str| phase::phase(&pod("Always a b"), &statuses(all), ending);
     assert_eq!(of("a exit 0, b exit 0"), "Succeeded");
     assert_eq!(of("a exit 137, b exit 0"), "Failed");
@@ -117,12 +136,28 @@ fn no_container_restarts_while_the_pod_ends() {
 
 /// Returns conditions as `Type=Status reason: message`.
 fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
-    let facts = ConditionInputs { has_sandbox, resetting: false };
-    let made = conditions::conditions(&pod(text), &statuses(all), phase, facts, &[], Timestamp::UNIX_EPOCH);
+    let facts = ConditionInputs {
+        has_sandbox,
+        resetting: false,
+    };
+    let made = conditions::conditions(
+        &pod(text),
+        &statuses(all),
+        phase,
+        facts,
+        &[],
+        Timestamp::UNIX_EPOCH,
+    );
     made.into_iter()
         .map(|condition| {
-            let reason = condition.reason.map(|reason| format!(" {reason}")).unwrap_or_default();
-            let message = condition.message.map(|message| format!(": {message}")).unwrap_or_default();
+            let reason = condition
+                .reason
+                .map(|reason| format!(" {reason}"))
+                .unwrap_or_default();
+            let message = condition
+                .message
+                .map(|message| format!(": {message}"))
+                .unwrap_or_default();
             format!("{}={}{reason}{message}", condition.type_, condition.status)
         })
         .collect()
@@ -131,7 +166,12 @@ fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
 #[test]
 fn conditions_of_a_starting_pod() {
     assert_eq!(
-        shown("Always init:x a b", "x running, a waiting, b waiting", "Pending", true),
+        shown(
+            "Always init:x a b",
+            "x running, a waiting, b waiting",
+            "Pending",
+            true
+        ),
         [
             "PodReadyToStartContainers=True",
             "Initialized=False ContainersNotInitialized: containers with incomplete status: [x]",
@@ -164,27 +204,44 @@ fn conditions_of_a_pod_that_ended() {
             "PodScheduled=True",
         ]
     );
-    assert_eq!(shown("Never a", "a exit 1", "Failed", false)[2], "Ready=False PodFailed");
+    assert_eq!(
+        shown("Never a", "a exit 1", "Failed", false)[2],
+        "Ready=False PodFailed"
+    );
 }
 
 #[test]
 fn a_condition_keeps_the_time_of_its_last_change() {
     let later = Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_secs(60);
     let of = |all: &str, old: &[_], now| {
-        let facts = ConditionInputs { has_sandbox: true, resetting: false };
+        let facts = ConditionInputs {
+            has_sandbox: true,
+            resetting: false,
+        };
         conditions::conditions(&pod("Always a"), &statuses(all), "Running", facts, old, now)
     };
     let first = of("a running", &[], Timestamp::UNIX_EPOCH);
     let second = of("a ready", &first, later);
     let times = |index: usize| second[index].last_transition_time.as_ref().map(|time| time.0);
-    assert_eq!(times(1), Some(Timestamp::UNIX_EPOCH), "Initialized did not change");
+    assert_eq!(
+        times(1),
+        Some(Timestamp::UNIX_EPOCH),
+        "Initialized did not change"
+    );
     assert_eq!(times(2), Some(later), "Ready changed");
 }
 
 /// The status after `old` in a situation of the plan tests. `held` waits for its back-off.
 fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodStatus {
-    let Situation { pod, observed, mut memory } = situation(text, "");
-    let waiting = ContainerWaiting { reason: "CrashLoopBackOff".into(), message: String::new() };
+    let Situation {
+        pod,
+        observed,
+        mut memory,
+    } = situation(text, "");
+    let waiting = ContainerWaiting {
+        reason: "CrashLoopBackOff".into(),
+        message: String::new(),
+    };
     memory.waiting.extend(held.map(|name| (name.to_owned(), waiting)));
     super::status::status(&super::status::PodStatusInputs {
         pod: &pod,
@@ -210,24 +267,47 @@ fn containers(status: &PodStatus) -> String {
             (None, Some(_)) => "running".to_owned(),
             (None, None) => "waiting".to_owned(),
         };
-        let last = status.last_state.as_ref().and_then(|last| last.terminated.as_ref());
-        let last = last.map(|end| format!(" after {}", end.exit_code)).unwrap_or_default();
+        let last = status
+            .last_state
+            .as_ref()
+            .and_then(|last| last.terminated.as_ref());
+        let last = last
+            .map(|end| format!(" after {}", end.exit_code))
+            .unwrap_or_default();
         format!("{}#{} {state}{last}", status.name, status.restart_count)
     };
-    spec::container_statuses(status).map(one).collect::<Vec<_>>().join(", ")
+    spec::container_statuses(status)
+        .map(one)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[test]
 fn containers_behind_an_init_container_that_did_not_succeed_keep_waiting() {
     for (text, held, expected) in [
-        ("Never init:x init:y a | dead | x#0 exit 1 1", None, "a#0 waiting, x#0 exit 1, y#0 waiting"),
-        ("Always init:x init:y a | none", None, "a#0 waiting, x#0 exit 137, y#0 waiting"),
-        ("Always init:x a | dead | x#0 exit 0 1", None, "a#0 exit 137, x#0 exit 0"),
+        (
+            "Never init:x init:y a | dead | x#0 exit 1 1",
+            None,
+            "a#0 waiting, x#0 exit 1, y#0 waiting",
+        ),
+        (
+            "Always init:x init:y a | none",
+            None,
+            "a#0 waiting, x#0 exit 137, y#0 waiting",
+        ),
+        (
+            "Always init:x a | dead | x#0 exit 0 1",
+            None,
+            "a#0 exit 137, x#0 exit 0",
+        ),
         ("Always a | dead", Some("a"), "a#0 exit 137"),
     ] {
         let first = next(&PodStatus::default(), text, held, false);
         let ended = next(&first, text, held, true);
-        assert_eq!((ended.phase.as_deref(), containers(&ended).as_str()), (Some("Failed"), expected));
+        assert_eq!(
+            (ended.phase.as_deref(), containers(&ended).as_str()),
+            (Some("Failed"), expected)
+        );
         assert_eq!(next(&ended, text, held, true), ended, "{text}");
     }
 }
@@ -244,9 +324,17 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
         ("", Some("a")),
         ("x#1 exit 0 1, a#1 running, b#1 running", None),
     ] {
-        status = next(&status, &format!("Never init:x a! b | ready | {observed}"), held, false);
+        status = next(
+            &status,
+            &format!("Never init:x a! b | ready | {observed}"),
+            held,
+            false,
+        );
     }
-    assert_eq!(containers(&status), "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137");
+    assert_eq!(
+        containers(&status),
+        "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137"
+    );
 }
 
 #[test]
@@ -260,35 +348,64 @@ fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
         "",
         "s#1 running, a#1 running",
     ] {
-        status = next(&status, &format!("Never side:s! a | ready | {observed}"), None, false);
+        status = next(
+            &status,
+            &format!("Never side:s! a | ready | {observed}"),
+            None,
+            false,
+        );
         assert_eq!(status.phase.as_deref(), Some("Running"), "{observed}");
     }
-    assert_eq!(containers(&status), "a#1 running after 137, s#1 running after 137");
+    assert_eq!(
+        containers(&status),
+        "a#1 running after 137, s#1 running after 137"
+    );
 }
 
 #[test]
 fn a_sidecar_that_the_node_stops_restarts_nothing() {
     let mut status = PodStatus::default();
-    for observed in ["s#0 running, a#0 running", "s#0 running, a#0 exit 0 2", "s#0 exit 42 1, a#0 exit 0 2"] {
-        status = next(&status, &format!("Never side:s! a | ready | {observed}"), None, false);
+    for observed in [
+        "s#0 running, a#0 running",
+        "s#0 running, a#0 exit 0 2",
+        "s#0 exit 42 1, a#0 exit 0 2",
+    ] {
+        status = next(
+            &status,
+            &format!("Never side:s! a | ready | {observed}"),
+            None,
+            false,
+        );
     }
     assert_eq!(status.phase.as_deref(), Some("Succeeded"));
     // The status of a pod that is deleted during a reset comes to rest.
     let text = "Never side:s! a | dead | s#0 exit 42 1";
-    let running =
-        next(&PodStatus::default(), "Never side:s! a | ready | s#0 exit 42 1, a#0 running", None, false);
+    let running = next(
+        &PodStatus::default(),
+        "Never side:s! a | ready | s#0 exit 42 1, a#0 running",
+        None,
+        false,
+    );
     let ended = next(&running, text, None, true);
     assert_eq!(next(&ended, text, None, true), ended);
 }
 
 #[test]
 fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
-    let ended = next(&PodStatus::default(), "Always a | ready | a#0 exit 3 1", None, false);
+    let ended = next(
+        &PodStatus::default(),
+        "Always a | ready | a#0 exit 3 1",
+        None,
+        false,
+    );
     let restarted = next(&ended, "Always a | ready | a#1 running", None, false);
     assert_eq!(containers(&restarted), "a#1 running after 3");
     let held = next(&ended, "Always a | ready | a#0 exit 3 1", Some("a"), false);
     assert_eq!(containers(&held), "a#0 waiting after 3");
-    assert_eq!(containers(&next(&held, "Always a | dead | a#0 exit 3 1", None, true)), "a#0 exit 3");
+    assert_eq!(
+        containers(&next(&held, "Always a | dead | a#0 exit 3 1", None, true)),
+        "a#0 exit 3"
+    );
     let lost = next(&restarted, "Always a | ready | a#1 unknown", None, false);
     assert_eq!(containers(&lost), "a#1 exit 137 after 3");
 }
@@ -296,7 +413,10 @@ fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
 #[test]
 fn a_deadline_counts_from_the_start_of_the_pod() {
     let mut pod = pod("Always a");
-    pod.spec.as_mut().expect("a specification").active_deadline_seconds = Some(5);
+    pod.spec
+        .as_mut()
+        .expect("a specification")
+        .active_deadline_seconds = Some(5);
     let status = next(&PodStatus::default(), "Always a | none", None, false);
     let is_late = |second| termination::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
     assert!(!is_late(4) && is_late(5));
@@ -306,9 +426,18 @@ fn a_deadline_counts_from_the_start_of_the_pod() {
 fn a_disruption_replaces_one_that_was_withdrawn() {
     let conditions = json!([{"type": "DisruptionTarget", "status": "False"}]);
     let mut status: PodStatus = json_tree::from_value(json!({ "conditions": conditions })).expect("a status");
-    PodTermination { why: termination::misplaced(), grace: 1, disrupted: Some(Timestamp::UNIX_EPOCH) }
-        .mark(&mut status);
-    let shown: Vec<&str> = status.conditions.iter().flatten().map(|one| one.status.as_str()).collect();
+    PodTermination {
+        why: termination::misplaced(),
+        grace: 1,
+        disrupted: Some(Timestamp::UNIX_EPOCH),
+    }
+    .mark(&mut status);
+    let shown: Vec<&str> = status
+        .conditions
+        .iter()
+        .flatten()
+        .map(|one| one.status.as_str())
+        .collect();
     assert_eq!(shown, ["True"]);
 }
 
@@ -318,7 +447,9 @@ fn mounts_report_their_recursive_mode() {
     let mounts = ["Enabled", "IfPossible", "Disabled"].map(mount);
     let container = json_tree::from_value(json!({"name": "c", "volumeMounts": mounts})).expect("a container");
     for (is_possible, second) in [(true, "Enabled"), (false, "Disabled")] {
-        let mounts = super::status::volume_mounts(&container, is_possible).into_iter().flatten();
+        let mounts = super::status::volume_mounts(&container, is_possible)
+            .into_iter()
+            .flatten();
         let modes: Vec<String> = mounts.filter_map(|mount| mount.recursive_read_only).collect();
         assert_eq!(modes, ["Enabled", second, "Disabled"]);
     }
@@ -326,10 +457,21 @@ fn mounts_report_their_recursive_mode() {
 
 #[test]
 fn a_phase_is_final_only_when_no_container_runs() {
-    let running = next(&PodStatus::default(), "Never a | ready | a#0 running", None, false);
+    let running = next(
+        &PodStatus::default(),
+        "Never a | ready | a#0 running",
+        None,
+        false,
+    );
     let phase = |text| next(&running, text, None, false).phase.unwrap_or_default();
-    assert_eq!(phase("Never look:l a | ready | a#0 exit 0 1, l#0 running"), "Running");
-    assert_eq!(phase("Never look:l a | ready | a#0 exit 0 1, l#0 exit 0 1"), "Succeeded");
+    assert_eq!(
+        phase("Never look:l a | ready | a#0 exit 0 1, l#0 running"),
+        "Running"
+    );
+    assert_eq!(
+        phase("Never look:l a | ready | a#0 exit 0 1, l#0 exit 0 1"),
+        "Succeeded"
+    );
 }
 
 #[test]
@@ -337,9 +479,11 @@ fn readiness_gates_keep_a_pod_from_being_ready() {
     let mut pod = pod("Always a");
     pod.spec.as_mut().expect("a specification").readiness_gates =
         json_tree::from_value(json!([{"conditionType": "gate"}])).expect("gates");
-    for (kind, state, ready) in
-        [("other", "True", "False"), ("gate", "False", "False"), ("gate", "True", "True")]
-    {
+    for (kind, state, ready) in [
+        ("other", "True", "False"),
+        ("gate", "False", "False"),
+        ("gate", "True", "True"),
+    ] {
         pod.status = json_tree::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
             .expect("a status");
         let (inputs, now) = (ConditionInputs::default(), Timestamp::UNIX_EPOCH);
@@ -351,7 +495,9 @@ fn readiness_gates_keep_a_pod_from_being_ready() {
 #[test]
 fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
     let is_ready = |text, stored: &PodStatus| {
-        let Situation { mut pod, observed, .. } = situation(text, "");
+        let Situation {
+            mut pod, observed, ..
+        } = situation(text, "");
         pod.spec.as_mut().expect("a specification").containers[0].readiness_probe = Some(Default::default());
         let status = super::status::status(&super::status::PodStatusInputs {
             pod: &pod,

@@ -23,8 +23,10 @@ type EndSignals<'a> = BTreeMap<&'a str, CancellationToken>;
 /// Stops containers at the same time. Each gets its stop signal after those that it waits for have ended. Fails if the
 /// runtime cannot stop one of them. A missing container counts as stopped.
 pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), ActionFailed> {
-    let ended: EndSignals<'_> =
-        kills.iter().map(|kill| (kill.id.as_str(), CancellationToken::new())).collect();
+    let ended: EndSignals<'_> = kills
+        .iter()
+        .map(|kill| (kill.id.as_str(), CancellationToken::new()))
+        .collect();
     let ended = &ended;
     let stops = kills.iter().map(|kill| async move {
         stop_one(round, kill, ended).await?;
@@ -62,13 +64,21 @@ async fn stop_one(
     if let (Some(container), None, false) = (container, begun, whole.is_zero()) {
         pre_stop(round, kill, container, whole).await;
     }
-    let turn = join_all(kill.after.iter().filter_map(|id| ended.get(id.as_str())).map(|end| end.cancelled()));
+    let turn = join_all(
+        kill.after
+            .iter()
+            .filter_map(|id| ended.get(id.as_str()))
+            .map(|end| end.cancelled()),
+    );
     // A container that takes too long does not prolong the life of those that wait for it.
     let _ = round.unless_cancelled(tokio::time::timeout(left(), turn)).await;
     if round.cancelled.is_cancelled() {
         return Ok(());
     }
-    let stop = round.shared.runtime.stop_container(kill.id.clone(), left().max(GRACE_MIN));
+    let stop = round
+        .shared
+        .runtime
+        .stop_container(kill.id.clone(), left().max(GRACE_MIN));
     match round.unless_cancelled(stop).await {
         Some(Err(error)) if !error.is_not_found() => {
             tracing::warn!(pod = spec::full_name(&round.pod), %error, "failed to stop container");
@@ -80,10 +90,19 @@ async fn stop_one(
 
 /// Runs the preStop hook of a container, if it has one, for at most `limit`.
 async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container, limit: Duration) {
-    let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref()) else {
+    let Some(hook) = container
+        .lifecycle
+        .as_ref()
+        .and_then(|lifecycle| lifecycle.pre_stop.as_ref())
+    else {
         return;
     };
-    let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
+    let ips = round
+        .observed
+        .sandboxes
+        .first()
+        .map(|sandbox| sandbox.ips.clone())
+        .unwrap_or_default();
     let downward_values = round.shared.downward_values(&round.pod, &ips);
     let subject = ProbedContainer {
         runtime: std::sync::Arc::clone(&round.shared.runtime),
@@ -97,7 +116,13 @@ async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container
         Some(Ok(Err(error))) => {
             tracing::debug!(pod = spec::full_name(&round.pod), error, "preStop hook failed");
             let message = "PreStopHook failed";
-            recorder.container(&round.pod, &kill.name, EventType::Warning, "FailedPreStopHook", message);
+            recorder.container(
+                &round.pod,
+                &kill.name,
+                EventType::Warning,
+                "FailedPreStopHook",
+                message,
+            );
         }
         Some(Ok(Ok(Some(warning)))) => {
             recorder.pod(&round.pod, EventType::Warning, "LifecycleHTTPFallback", warning);

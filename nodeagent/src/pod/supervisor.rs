@@ -141,8 +141,11 @@ impl Supervisor {
             WatcherEvent::Listed(mut pods) => {
                 // New pods are admitted beside those that already run.
                 pods.sort_by_key(|pod| !has_started(pod));
-                let listed: BTreeSet<String> =
-                    pods.iter().map(|pod| spec::uid(pod).to_owned()).chain(self.unreadable.clone()).collect();
+                let listed: BTreeSet<String> = pods
+                    .iter()
+                    .map(|pod| spec::uid(pod).to_owned())
+                    .chain(self.unreadable.clone())
+                    .collect();
                 self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
                 let is_gone = |(uid, handle): &(&String, &PodWorkerHandle)| {
@@ -173,7 +176,12 @@ impl Supervisor {
             return;
         }
         // Only the agent decides which pods are static.
-        if let Some(source) = pod.metadata.annotations.as_mut().and_then(|all| all.get_mut(spec::SOURCE)) {
+        if let Some(source) = pod
+            .metadata
+            .annotations
+            .as_mut()
+            .and_then(|all| all.get_mut(spec::SOURCE))
+        {
             "api".clone_into(source);
         }
         let uid = spec::uid(&pod).to_owned();
@@ -197,7 +205,10 @@ impl Supervisor {
         let admitted = panics::contain("pod-admission", spec::full_name(&pod), || self.admit(&pod))
             .unwrap_or_else(|| {
                 let message = "the admission of the node agent panicked; see its log".to_owned();
-                Err(PodFailure { reason: PodFailureReason::UnexpectedAdmissionError, message })
+                Err(PodFailure {
+                    reason: PodFailureReason::UnexpectedAdmissionError,
+                    message,
+                })
             });
         let (refused, victims) = (admitted.clone().err(), admitted.unwrap_or_default());
         if let Some(refused) = &refused {
@@ -211,7 +222,14 @@ impl Supervisor {
         let object = Some(uid.clone());
         self.assign(
             uid,
-            DesiredPod { pod: Arc::new(pod), object, removed: false, refused, deferred: None, ending: None },
+            DesiredPod {
+                pod: Arc::new(pod),
+                object,
+                removed: false,
+                refused,
+                deferred: None,
+                ending: None,
+            },
             &victims,
         );
     }
@@ -230,7 +248,10 @@ impl Supervisor {
                 || grant::is_pinned(&self.shared, &handle.desired.borrow().pod)
             {
                 let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
-                fits = Err(PodFailure { reason: PodFailureReason::Infeasible, message });
+                fits = Err(PodFailure {
+                    reason: PodFailureReason::Infeasible,
+                    message,
+                });
             }
             match fits {
                 Ok(()) => {
@@ -265,8 +286,16 @@ impl Supervisor {
         if !needs_admission(pod) {
             return Ok(Vec::new());
         }
-        let strict_groups = self.shared.support.read().expect("no panic while held").strict_groups();
-        let supported = features::NodeFeatures { strict_groups, app_armor: features::has_app_armor() };
+        let strict_groups = self
+            .shared
+            .support
+            .read()
+            .expect("no panic while held")
+            .strict_groups();
+        let supported = features::NodeFeatures {
+            strict_groups,
+            app_armor: features::has_app_armor(),
+        };
         if let Some(refusal) =
             features::refusal(pod, supported).or_else(|| self.shared.node_pressure.borrow().refusal(pod))
         {
@@ -274,12 +303,19 @@ impl Supervisor {
         }
         admission::admit_sysctls(pod, &self.shared.options.kubelet.allowed_unsafe_sysctls)?;
         self.admit_affinity(pod)?;
-        self.fits(pod).map(|()| Vec::new()).or_else(|refusal| self.victims(pod, refusal))
+        self.fits(pod)
+            .map(|()| Vec::new())
+            .or_else(|refusal| self.victims(pod, refusal))
     }
 
     /// Checks whether the node has room for the pod beside the others.
     fn fits(&self, pod: &Pod) -> Result<(), PodFailure> {
-        admission::admit(pod, self.others(pod).iter().map(Arc::as_ref), self.capacity(), &self.node_labels())
+        admission::admit(
+            pod,
+            self.others(pod).iter().map(Arc::as_ref),
+            self.capacity(),
+            &self.node_labels(),
+        )
     }
 
     /// The other pods that have room on the node. That of a preempted pod belongs to the critical pod.
@@ -292,7 +328,10 @@ impl Supervisor {
                 !desired.removed && desired.refused.is_none() && !spec::is_finished(&desired.pod)
             })
             .filter(|desired| {
-                desired.ending.as_ref().is_none_or(|ending| ending.why.reason != PodFailureReason::Preempting)
+                desired
+                    .ending
+                    .as_ref()
+                    .is_none_or(|ending| ending.why.reason != PodFailureReason::Preempting)
             })
             .map(|desired| desired.pod)
             .collect()
@@ -307,7 +346,9 @@ impl Supervisor {
     }
 
     fn on_removed(&mut self, uid: &str, last: Option<Pod>) {
-        let Some(handle) = self.handles.get(uid) else { return };
+        let Some(handle) = self.handles.get(uid) else {
+            return;
+        };
         handle.desired.send_modify(|desired| {
             desired.removed = true;
             if let Some(last) = last {
@@ -343,8 +384,15 @@ impl Supervisor {
             predecessor,
             shutdown: self.shutdown.clone(),
         };
-        let entry = PodTableEntry { desired: handle.desired.clone(), observation: shown };
-        self.pods.entries.write().expect("no panic while held").insert(uid.clone(), entry);
+        let entry = PodTableEntry {
+            desired: handle.desired.clone(),
+            observation: shown,
+        };
+        self.pods
+            .entries
+            .write()
+            .expect("no panic while held")
+            .insert(uid.clone(), entry);
         let (done, finished) = (handle.done.clone(), self.finished.0.clone());
         let other = self.handles.insert(uid.clone(), handle);
         assert!(other.is_none(), "a pod has only one worker");
@@ -361,8 +409,13 @@ impl Supervisor {
     fn on_finished(&mut self, uid: &str) {
         let handle = self.handles.remove(uid);
         assert!(handle.is_some(), "a worker ends only once");
-        self.sweep.after_worker(&self.shared.options.pod_dir(uid), Instant::now());
-        self.pods.entries.write().expect("no panic while held").remove(uid);
+        self.sweep
+            .after_worker(&self.shared.options.pod_dir(uid), Instant::now());
+        self.pods
+            .entries
+            .write()
+            .expect("no panic while held")
+            .remove(uid);
     }
 
     /// Wakes the worker that has not seen this end yet. One that has never seen the id is about to look, because it has just
@@ -373,7 +426,10 @@ impl Supervisor {
             changes::seen(&observation.observed)
                 .any(|(other, state)| other == id && state != RuntimeContainerState::Exited)
         };
-        self.handles.values().filter(is_unaware).for_each(|handle| handle.wake.notify_one());
+        self.handles
+            .values()
+            .filter(is_unaware)
+            .for_each(|handle| handle.wake.notify_one());
     }
 
     /// Wakes the workers that have seen something else. Once all pods are known, adopts sandboxes and containers without a
@@ -401,7 +457,11 @@ impl Supervisor {
             return;
         }
         let statics = self.sources.files.pods();
-        let known = listed.iter().map(spec::uid).chain(statics.keys().map(String::as_str)).collect();
+        let known = listed
+            .iter()
+            .map(spec::uid)
+            .chain(statics.keys().map(String::as_str))
+            .collect();
         // After a failure, the next list of the runtime finds them.
         let label = (NODE_LABEL.to_owned(), self.shared.options.node_name.clone());
         if let Ok(inventory) = self.shared.runtime.inventory(label).await {
@@ -422,10 +482,20 @@ impl Supervisor {
         });
         for uid in uids {
             let pod = Arc::new(orphans::remembered(&uid, inventory));
-            tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
+            tracing::info!(
+                pod = spec::full_name(&pod),
+                "pod no longer exists, removing its remains"
+            );
             self.assign(
                 uid,
-                DesiredPod { pod, object: None, removed: true, refused: None, deferred: None, ending: None },
+                DesiredPod {
+                    pod,
+                    object: None,
+                    removed: true,
+                    refused: None,
+                    deferred: None,
+                    ending: None,
+                },
                 &[],
             );
         }
@@ -433,7 +503,9 @@ impl Supervisor {
 }
 
 fn has_started(pod: &Pod) -> bool {
-    pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
+    pod.status
+        .as_ref()
+        .is_some_and(|status| status.start_time.is_some())
 }
 
 fn needs_admission(pod: &Pod) -> bool {

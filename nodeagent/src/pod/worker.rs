@@ -75,8 +75,14 @@ struct PodWorker {
     goal: PodGoal,
     /// Generation of the specification that the last plan was made for.
     generation: Option<i64>,
-    updates: (mpsc::UnboundedSender<WorkerUpdate>, mpsc::UnboundedReceiver<WorkerUpdate>),
-    verdicts: (mpsc::UnboundedSender<ProbeVerdict>, mpsc::UnboundedReceiver<ProbeVerdict>),
+    updates: (
+        mpsc::UnboundedSender<WorkerUpdate>,
+        mpsc::UnboundedReceiver<WorkerUpdate>,
+    ),
+    verdicts: (
+        mpsc::UnboundedSender<ProbeVerdict>,
+        mpsc::UnboundedReceiver<ProbeVerdict>,
+    ),
     probes: BTreeMap<(String, ProbeType), ProbeWorker>,
     refresher: VolumeRefresher,
     device_health: hardware::health::DeviceHealthWatch,
@@ -120,8 +126,14 @@ pub async fn run(inputs: PodWorkerInputs) {
             () = inputs.shutdown.cancelled() => return,
         }
     }
-    let (name, mut attempts) = (spec::full_name(&inputs.desired.borrow().pod), PanicBackoff::of(COMPONENT));
-    while attempts.run(&name, Box::pin(run_worker(inputs.clone()))).await.is_none()
+    let (name, mut attempts) = (
+        spec::full_name(&inputs.desired.borrow().pod),
+        PanicBackoff::of(COMPONENT),
+    );
+    while attempts
+        .run(&name, Box::pin(run_worker(inputs.clone())))
+        .await
+        .is_none()
         && !inputs.shutdown.is_cancelled()
     {}
 }
@@ -130,7 +142,10 @@ async fn run_worker(inputs: PodWorkerInputs) {
     let pod = Arc::clone(&inputs.desired.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
     let memory = worker_state::seed(&pod, &stored);
-    let report = PodStatusReport { stored: stored.clone(), ..PodStatusReport::default() };
+    let report = PodStatusReport {
+        stored: stored.clone(),
+        ..PodStatusReport::default()
+    };
     let (reports, receiver) = watch::channel(report);
     let client = inputs.shared.objects.client().clone();
     tokio::spawn(panics::retrying("pod-status", move || {
@@ -166,7 +181,11 @@ async fn run_worker(inputs: PodWorkerInputs) {
 
 /// Whether a running container has a new image, and no probe decides about the readiness of the pod.
 fn replaces_unprobed(pod: &Pod, observed: &RuntimePod) -> bool {
-    let containers = || spec::main_containers(pod).iter().chain(spec::init_containers(pod));
+    let containers = || {
+        spec::main_containers(pod)
+            .iter()
+            .chain(spec::init_containers(pod))
+    };
     containers().all(|container| container.readiness_probe.is_none())
         && spec::main_containers(pod).iter().any(|container| {
             observed
@@ -208,7 +227,11 @@ impl PodWorker {
                     }
                 }
             }
-            let plan = if stale { PodSyncPlan::default() } else { self.decide() };
+            let plan = if stale {
+                PodSyncPlan::default()
+            } else {
+                self.decide()
+            };
             if plan.forgotten && self.round.is_none() {
                 // Boxed, so that a waiting worker does not hold the memory of all actions.
                 Box::pin(self.finish(plan.actions)).await;
@@ -229,7 +252,10 @@ impl PodWorker {
                 }
                 WakeReason::SyncFinished(result) => {
                     if let Some(round) = self.round.take() {
-                        self.shared.options.metrics.worked(round.work, round.began.elapsed());
+                        self.shared
+                            .options
+                            .metrics
+                            .worked(round.work, round.began.elapsed());
                     }
                     self.memory.starting.clear();
                     stale = true;
@@ -259,7 +285,10 @@ impl PodWorker {
             self.memory.retry_at.clear();
         }
         status::adopt_final_phase(&mut self.status, &desired.pod);
-        let forced = desired.refused.clone().or_else(|| Some(desired.ending.as_ref()?.why.clone()));
+        let forced = desired
+            .refused
+            .clone()
+            .or_else(|| Some(desired.ending.as_ref()?.why.clone()));
         let forced = forced.or_else(|| self.memory.is_misplaced.then(termination::misplaced));
         let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(termination::attach_limit));
         let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
@@ -267,19 +296,25 @@ impl PodWorker {
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let ending = deleting || forced.is_some() || ended(&self.status);
         let first = self.status_now(&desired, forced.as_ref(), ending, false, now);
-        let goal =
-            match (desired.removed, deleting || forced.is_some() || ended(&first) || ended(&self.status)) {
-                (true, _) => PodGoal::Forget,
-                (false, true) => PodGoal::Stop,
-                (false, false) => PodGoal::Run,
-            };
-        assert!(self.goal == PodGoal::Run || goal != PodGoal::Run, "a pod that has to end never runs again");
+        let goal = match (
+            desired.removed,
+            deleting || forced.is_some() || ended(&first) || ended(&self.status),
+        ) {
+            (true, _) => PodGoal::Forget,
+            (false, true) => PodGoal::Stop,
+            (false, false) => PodGoal::Run,
+        };
+        assert!(
+            self.goal == PodGoal::Run || goal != PodGoal::Run,
+            "a pod that has to end never runs again"
+        );
         debug_assert!(
             goal != PodGoal::Run || !self.memory.torn_down,
             "a pod that should run has not been torn down"
         );
         self.goal = goal;
-        self.refresher.set_running(goal == PodGoal::Run && self.memory.volumes.are_ready(&desired.pod));
+        self.refresher
+            .set_running(goal == PodGoal::Run && self.memory.volumes.are_ready(&desired.pod));
         let view = plan::PodSyncView {
             pod: &desired.pod,
             observed: &self.observed,
@@ -349,14 +384,21 @@ impl PodWorker {
     /// Reports containers that wait for their back-off.
     fn note_held_back(&mut self, pod: &Pod, plan: &PodSyncPlan) {
         for (name, message) in &plan.held_back {
-            let waiting = ContainerWaiting { reason: "CrashLoopBackOff".into(), message: message.clone() };
+            let waiting = ContainerWaiting {
+                reason: "CrashLoopBackOff".into(),
+                message: message.clone(),
+            };
             if self.memory.waiting.get(name) == Some(&waiting) {
                 continue;
             }
             self.memory.waiting.insert(name.clone(), waiting);
-            let event =
-                format!("Back-off restarting failed container {name} in pod {}", spec::full_name(pod));
-            self.shared.recorder.container(pod, name, EventType::Warning, "BackOff", event);
+            let event = format!(
+                "Back-off restarting failed container {name} in pod {}",
+                spec::full_name(pod)
+            );
+            self.shared
+                .recorder
+                .container(pod, name, EventType::Warning, "BackOff", event);
         }
     }
 
@@ -381,8 +423,17 @@ impl PodWorker {
             return;
         }
         let stored = desired.pod.status.clone().unwrap_or_default();
-        let (object, version) = (desired.object.clone(), desired.pod.metadata.resource_version.clone());
-        let now = PodStatusReport { object, status: Some(self.status.clone()), delete, stored, version };
+        let (object, version) = (
+            desired.object.clone(),
+            desired.pod.metadata.resource_version.clone(),
+        );
+        let now = PodStatusReport {
+            object,
+            status: Some(self.status.clone()),
+            delete,
+            stored,
+            version,
+        };
         self.reports.send_if_modified(|report| {
             let changed = *report != now;
             *report = now;
@@ -417,7 +468,10 @@ impl PodWorker {
         }
         let DesiredPod { pod, ending, .. } = self.desired.borrow().clone();
         let pod = ending.map(|ending| ending.hurried(&pod)).unwrap_or(pod);
-        assert!(self.memory.starting.is_empty(), "only a running round starts containers");
+        assert!(
+            self.memory.starting.is_empty(),
+            "only a running round starts containers"
+        );
         self.note_starts(&pod, &plan.actions, now);
         let cancelled = CancellationToken::new();
         let round = PodSync {
@@ -441,7 +495,15 @@ impl PodWorker {
             PodGoal::Stop | PodGoal::Forget => SyncPodType::Kill,
         };
         let (grace, began) = (spec::grace_seconds(&pod), Instant::now());
-        self.round = Some(ActiveSync { handle, cancelled, goal, grace, work, began, silent_until });
+        self.round = Some(ActiveSync {
+            handle,
+            cancelled,
+            goal,
+            grace,
+            work,
+            began,
+            silent_until,
+        });
         plan.wake_at
     }
 
@@ -455,7 +517,9 @@ impl PodWorker {
                     let exited = observed.containers.iter().find(|container| {
                         container.name == *name && container.state == RuntimeContainerState::Exited
                     });
-                    exited.into_iter().for_each(|exited| self.note_restart(pod, exited, now));
+                    exited
+                        .into_iter()
+                        .for_each(|exited| self.note_restart(pod, exited, now));
                 }
                 PodAction::Remove { id } => {
                     let sources = reset::sources(pod, &observed);
@@ -474,7 +538,10 @@ impl PodWorker {
         let outdated =
             spec::container(pod, &exited.name).is_some_and(|(_, container)| exited.is_outdated(&container));
         let before = self.memory.restarts.remove(&exited.name).filter(|_| !outdated);
-        self.memory.restarts.insert(exited.name.clone(), RetryBackoff::next(before, exited.ended(), now));
+        self.memory.restarts.insert(
+            exited.name.clone(),
+            RetryBackoff::next(before, exited.ended(), now),
+        );
     }
 
     async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> WakeReason {
@@ -503,7 +570,11 @@ impl PodWorker {
         if result.is_none() {
             self.memory.in_hook.clear();
         }
-        self.panics = if result.is_none() { self.panics.saturating_add(1) } else { 0 };
+        self.panics = if result.is_none() {
+            self.panics.saturating_add(1)
+        } else {
+            0
+        };
         match result {
             Some(Ok(())) => {}
             Some(Err(ActionFailed)) => self.hold_until = Some(Timestamp::now() + PAUSE),

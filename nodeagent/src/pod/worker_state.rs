@@ -101,14 +101,23 @@ impl VolumeSetupState {
             VolumeSetupState::Failed { pause, .. } => *pause,
             VolumeSetupState::Unknown | VolumeSetupState::Ready { .. } => FIRST,
         };
-        assert!((FIRST..=LONGEST).contains(&pause), "the pause stays between its bounds");
-        VolumeSetupState::Failed { retry_at: now + pause, pause: (pause * 2).min(LONGEST) }
+        assert!(
+            (FIRST..=LONGEST).contains(&pause),
+            "the pause stays between its bounds"
+        );
+        VolumeSetupState::Failed {
+            retry_at: now + pause,
+            pause: (pause * 2).min(LONGEST),
+        }
     }
 
     /// Returns the state while an operation has locked a volume. The pause does not grow, because it adds to the downtime.
     pub fn while_locked(now: Timestamp) -> Self {
         const PAUSE: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
-        VolumeSetupState::Failed { retry_at: now + PAUSE, pause: PAUSE }
+        VolumeSetupState::Failed {
+            retry_at: now + PAUSE,
+            pause: PAUSE,
+        }
     }
 }
 
@@ -130,14 +139,19 @@ impl WorkerState {
 pub fn seed(pod: &Pod, stored: &PodStatus) -> WorkerState {
     let mut memory = WorkerState::default();
     for status in spec::container_statuses(stored) {
-        let id =
-            status.container_id.as_deref().and_then(|id| id.split_once("://")).map(|(_, id)| id.to_owned());
+        let id = status
+            .container_id
+            .as_deref()
+            .and_then(|id| id.split_once("://"))
+            .map(|(_, id)| id.to_owned());
         let Some(id) = id else { continue };
         if status.started == Some(true) {
             memory.started.insert(id.clone(), true);
         }
         if status.resources.is_some() {
-            memory.sizes.insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
+            memory
+                .sizes
+                .insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
         }
         if status.ready {
             memory.ready.insert(id, true);

@@ -76,10 +76,15 @@ impl Evictor<'_> {
     async fn collect_by_threshold(&mut self) {
         let disk = self.shared.runtime.image_disk().await.ok().flatten();
         self.images_dir = disk.and_then(|disk| Some(disk.fs_id?.mountpoint.into()));
-        self.images_dir.iter().for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
+        self.images_dir
+            .iter()
+            .for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
         let (settings, disk) = (
             &self.shared.options.kubelet,
-            self.images_dir.as_deref().and_then(file_system).unwrap_or_default(),
+            self.images_dir
+                .as_deref()
+                .and_then(file_system)
+                .unwrap_or_default(),
         );
         let bytes = images::surplus(disk.capacity, disk.available, settings);
         let freed = self.collect(bytes).await;
@@ -90,21 +95,29 @@ impl Evictor<'_> {
 
     /// Returns the bytes that were freed.
     async fn collect(&mut self, bytes: u64) -> u64 {
-        self.images.collect(self.shared, self.pods, bytes).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to remove unused images");
-            0
-        })
+        self.images
+            .collect(self.shared, self.pods, bytes)
+            .await
+            .unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to remove unused images");
+                0
+            })
     }
 
     fn warn(&self, reason: &str, message: String) {
         let mut node = Node::default();
         node.metadata.name = Some(self.shared.options.node_name.clone());
-        self.shared.recorder.node(&node, EventType::Warning, reason, message);
+        self.shared
+            .recorder
+            .node(&node, EventType::Warning, reason, message);
     }
 
     /// The pods end at the same time, so that many of them do not delay the next measurement of the node.
     async fn enforce_limits(&self) {
-        let limited = self.evictable().into_iter().filter(|(pod, _)| storage::is_limited(pod));
+        let limited = self
+            .evictable()
+            .into_iter()
+            .filter(|(pod, _)| storage::is_limited(pod));
         let measured = self.storage(limited.collect()).await;
         let evictions = measured.iter().filter_map(|(pod, (_, excess))| {
             let (cause, message) = excess.clone()?;
@@ -118,14 +131,23 @@ impl Evictor<'_> {
     async fn make_room(&self) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         let is_short = |path: &Path| {
-            let Some(disk) = file_system(path) else { return false };
+            let Some(disk) = file_system(path) else {
+                return false;
+            };
             let (space, inodes) = ((disk.available, disk.capacity), (disk.inodes_free, disk.inodes));
             let mut levels = SignalObservations::from([
                 (EvictionSignal::NodeSpace, space),
                 (EvictionSignal::NodeInodes, inodes),
             ]);
-            if self.images_dir.as_deref().is_some_and(|images| device(images) == device(path)) {
-                levels.extend([(EvictionSignal::ImageSpace, space), (EvictionSignal::ImageInodes, inodes)]);
+            if self
+                .images_dir
+                .as_deref()
+                .is_some_and(|images| device(images) == device(path))
+            {
+                levels.extend([
+                    (EvictionSignal::ImageSpace, space),
+                    (EvictionSignal::ImageInodes, inodes),
+                ]);
             }
             disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.shared.options.kubelet)
         };
@@ -138,7 +160,10 @@ impl Evictor<'_> {
         self.make_room().await;
         let Some(mut breach) = self.measure() else { return };
         let resource = plan::names(breach.signal).1;
-        self.warn("EvictionThresholdMet", format!("Attempting to reclaim {resource}"));
+        self.warn(
+            "EvictionThresholdMet",
+            format!("Attempting to reclaim {resource}"),
+        );
         let (of_images, of_pods) = self.disks(breach.signal);
         if of_images || of_pods {
             self.remove_ended().await;
@@ -156,13 +181,24 @@ impl Evictor<'_> {
         };
         let grace = breach.grace(&self.shared.options.kubelet);
         let cause = EvictionCause::Shortage(breach.signal);
-        self.evict(&pod, cause, breach.explain(&pod, &containers), grace, Some(Timestamp::now())).await;
+        self.evict(
+            &pod,
+            cause,
+            breach.explain(&pod, &containers),
+            grace,
+            Some(Timestamp::now()),
+        )
+        .await;
     }
 
     /// See [`plan::disks`]. Unless the disks are known to be separate, they count as one.
     fn disks(&self, signal: EvictionSignal) -> (bool, bool) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-        let both = self.images_dir.as_deref().and_then(device).zip(device(&self.shared.options.pods_dir));
+        let both = self
+            .images_dir
+            .as_deref()
+            .and_then(device)
+            .zip(device(&self.shared.options.pods_dir));
         plan::disks(signal, both.is_some_and(|(images, pods)| images != pods))
     }
 
@@ -170,15 +206,25 @@ impl Evictor<'_> {
     async fn usage(&self, signal: EvictionSignal) -> Vec<(Arc<Pod>, u64, Vec<(String, u64)>)> {
         let disks = self.disks(signal);
         if disks != (false, false) {
-            let amount =
-                |size: DiskUsage| if plan::names(signal).1 == "inodes" { size.inodes } else { size.bytes };
+            let amount = |size: DiskUsage| {
+                if plan::names(signal).1 == "inodes" {
+                    size.inodes
+                } else {
+                    size.bytes
+                }
+            };
             let sizes = self.storage(self.evictable()).await.into_iter();
-            return sizes.map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers)).collect();
+            return sizes
+                .map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers))
+                .collect();
         }
-        let (cgroups, used) = (&self.shared.cgroups, |path| self.in_cgroup(path, signal).unwrap_or(0));
+        let (cgroups, used) = (&self.shared.cgroups, |path| {
+            self.in_cgroup(path, signal).unwrap_or(0)
+        });
         let of_pod = |(pod, observed): ObservedPod| {
-            let containers =
-                observed.running().map(|one| (one.name.clone(), used(cgroups.container(&pod, &one.id))));
+            let containers = observed
+                .running()
+                .map(|one| (one.name.clone(), used(cgroups.container(&pod, &one.id))));
             (Arc::clone(&pod), used(cgroups.pod(&pod)), containers.collect())
         };
         self.evictable().into_iter().map(of_pod).collect()
@@ -186,11 +232,15 @@ impl Evictor<'_> {
 
     /// Updates the conditions of the node, and returns the threshold that demands an eviction.
     fn measure(&mut self) -> Option<ThresholdBreach> {
-        let breach = self.history.on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
+        let breach = self
+            .history
+            .on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
         let conditions = self.history.conditions();
         if conditions != self.shared.node_pressure.borrow().conditions {
             tracing::warn!(?conditions, "resource pressure on the node changed");
-            self.shared.node_pressure.send_modify(|node_pressure| node_pressure.conditions = conditions);
+            self.shared
+                .node_pressure
+                .send_modify(|node_pressure| node_pressure.conditions = conditions);
         }
         breach
     }
@@ -205,8 +255,16 @@ impl Evictor<'_> {
             levels.insert(EvictionSignal::Pids, (max.saturating_sub(used), max));
         }
         for (path, space, inodes) in [
-            (Some(&self.shared.options.pods_dir), EvictionSignal::NodeSpace, EvictionSignal::NodeInodes),
-            (self.images_dir.as_ref(), EvictionSignal::ImageSpace, EvictionSignal::ImageInodes),
+            (
+                Some(&self.shared.options.pods_dir),
+                EvictionSignal::NodeSpace,
+                EvictionSignal::NodeInodes,
+            ),
+            (
+                self.images_dir.as_ref(),
+                EvictionSignal::ImageSpace,
+                EvictionSignal::ImageInodes,
+            ),
         ] {
             if let Some(disk) = path.and_then(|path| file_system(path)) {
                 levels.extend([
@@ -231,7 +289,11 @@ impl Evictor<'_> {
     }
 
     fn evictable(&self) -> Vec<ObservedPod> {
-        self.pods.active().into_iter().filter(|(pod, _)| !resources::is_critical(pod)).collect()
+        self.pods
+            .active()
+            .into_iter()
+            .filter(|(pod, _)| !resources::is_critical(pod))
+            .collect()
     }
 
     async fn storage(
@@ -242,7 +304,10 @@ impl Evictor<'_> {
             return Vec::new();
         }
         let shared = Arc::clone(self.shared);
-        let written = shared.runtime.written((NODE_LABEL.to_owned(), shared.options.node_name.clone())).await;
+        let written = shared
+            .runtime
+            .written((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
+            .await;
         let written = written.into_iter().flatten().map(|(id, usage)| {
             (
                 id,
@@ -259,7 +324,9 @@ impl Evictor<'_> {
                 written: &written.collect(),
                 sandboxes: sandboxes.as_deref(),
             };
-            pods.iter().map(|(pod, observed)| (Arc::clone(pod), meter.read(pod, observed))).collect()
+            pods.iter()
+                .map(|(pod, observed)| (Arc::clone(pod), meter.read(pod, observed)))
+                .collect()
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
@@ -289,11 +356,20 @@ impl Evictor<'_> {
         grace: i64,
         disrupted: Option<Timestamp>,
     ) {
-        tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
+        tracing::warn!(
+            pod = spec::full_name(pod),
+            reason = message.trim(),
+            "evicting pod"
+        );
         self.shared.options.metrics.evicted(cause);
-        self.shared.recorder.annotated(pod, "Evicted", message.clone(), annotations);
+        self.shared
+            .recorder
+            .annotated(pod, "Evicted", message.clone(), annotations);
         let ending = PodTermination {
-            why: PodFailure { reason: PodFailureReason::Evicted, message },
+            why: PodFailure {
+                reason: PodFailureReason::Evicted,
+                message,
+            },
             grace,
             disrupted,
         };

@@ -66,16 +66,28 @@ impl ImageGarbageCollector {
         let is_old = |last: Timestamp| max.is_positive() && now.duration_since(last) > max;
         let unused = unused.into_iter();
         unused
-            .map(|(used, seen, id, size)| UnusedImage { id, size, is_old: is_old(used.unwrap_or(seen)) })
+            .map(|(used, seen, id, size)| UnusedImage {
+                id,
+                size,
+                is_old: is_old(used.unwrap_or(seen)),
+            })
             .collect()
     }
 }
 
 /// The bytes that have to be freed on the disk of the images.
 pub fn surplus(capacity: u64, available: u64, settings: &KubeletConfiguration) -> u64 {
-    let above = |percent: u64| capacity.saturating_sub(available).saturating_sub(capacity / 100 * percent);
+    let above = |percent: u64| {
+        capacity
+            .saturating_sub(available)
+            .saturating_sub(capacity / 100 * percent)
+    };
     let is_due = settings.image_percent_high < 100 && above(settings.image_percent_high) > 0;
-    if is_due { above(settings.image_percent_low) } else { 0 }
+    if is_due {
+        above(settings.image_percent_low)
+    } else {
+        0
+    }
 }
 
 /// The message for a collection that has freed too little.
@@ -109,7 +121,12 @@ async fn remove<F: Future<Output = Result<(), RuntimeError>>>(
 async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<String>, RuntimeError> {
     let mut names: BTreeSet<String> = shared.runtime.pause_image().await?.into_iter().collect();
     for (pod, observed) in pods.observed() {
-        names.extend(observed.containers.iter().map(|container| container.image_ref.clone()));
+        names.extend(
+            observed
+                .containers
+                .iter()
+                .map(|container| container.image_ref.clone()),
+        );
         if !spec::is_finished(&pod) {
             names.extend(spec::containers(&pod).filter_map(|(_, container)| container.image.clone()));
             names.extend(
@@ -155,7 +172,9 @@ mod tests {
             let needed = needed.iter().map(|id| (*id).to_owned()).collect();
             let unused = collector.unused(images.into(), &needed, &settings, Timestamp::constant(second, 0));
             Vec::from_iter(
-                unused.iter().map(|one| format!("{}{}", one.id, if one.is_old { "!" } else { "" })),
+                unused
+                    .iter()
+                    .map(|one| format!("{}{}", one.id, if one.is_old { "!" } else { "" })),
             )
             .join(" ")
         };
@@ -168,7 +187,11 @@ mod tests {
     #[tokio::test]
     async fn images_are_removed_until_enough_is_free_and_despite_failures() {
         let images = [("busy", 1), ("first", 2), ("spared", 4), ("old", 8)];
-        let unused = images.map(|(id, size)| UnusedImage { id: id.into(), size, is_old: id == "old" });
+        let unused = images.map(|(id, size)| UnusedImage {
+            id: id.into(),
+            size,
+            is_old: id == "old",
+        });
         let answer = |id: String| {
             std::future::ready(if id == "busy" {
                 Err(tonic::Status::internal("in use").into())

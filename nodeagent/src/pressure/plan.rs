@@ -43,7 +43,8 @@ impl ThresholdHistory {
     ) -> Option<ThresholdBreach> {
         let (before, mut urgent) = (std::mem::take(&mut self.since), None);
         let breached = std::mem::take(&mut self.breached);
-        self.last.retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
+        self.last
+            .retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
         for (&signal, &(available, capacity)) in levels {
             for (is_soft, thresholds) in [(false, &settings.eviction_hard), (true, &settings.eviction_soft)] {
                 let Some(threshold) = thresholds.get(&signal).map(|amount| amount.of(capacity)) else {
@@ -62,7 +63,12 @@ impl ThresholdHistory {
                 self.last.insert(names(signal).0, now);
                 if !is_soft || now.duration_since(since) >= settings.eviction_soft_grace_period[&signal].0 {
                     self.breached.insert((signal, is_soft));
-                    urgent.get_or_insert(ThresholdBreach { signal, is_soft, threshold, available });
+                    urgent.get_or_insert(ThresholdBreach {
+                        signal,
+                        is_soft,
+                        threshold,
+                        available,
+                    });
                 }
             }
         }
@@ -76,11 +82,15 @@ impl ThresholdHistory {
 
 /// Whether a level is below its hard or its soft threshold.
 pub fn is_short(levels: &SignalObservations, settings: &KubeletConfiguration) -> bool {
-    settings.eviction_hard.iter().chain(&settings.eviction_soft).any(|(signal, amount)| {
-        levels
-            .get(signal)
-            .is_some_and(|&(available, capacity)| capacity > 0 && available < amount.of(capacity))
-    })
+    settings
+        .eviction_hard
+        .iter()
+        .chain(&settings.eviction_soft)
+        .any(|(signal, amount)| {
+            levels
+                .get(signal)
+                .is_some_and(|&(available, capacity)| capacity > 0 && available < amount.of(capacity))
+        })
 }
 
 /// The condition of the node and the resource that a signal concerns.
@@ -98,7 +108,11 @@ pub fn names(signal: EvictionSignal) -> (&'static str, &'static str) {
 pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) {
     let excess = i128::from(used)
         - i128::from(resources::whole(resources::summary(pod).requests.as_ref(), resource).unwrap_or(0));
-    (excess <= 0, spec::spec(pod).priority.unwrap_or(0), Reverse(excess))
+    (
+        excess <= 0,
+        spec::spec(pod).priority.unwrap_or(0),
+        Reverse(excess),
+    )
 }
 
 pub fn shown(bytes: u64) -> Quantity {
@@ -107,7 +121,11 @@ pub fn shown(bytes: u64) -> Quantity {
 
 /// The memory that is left: on the host, and of what all pods together may use. A missing measurement does not count.
 pub fn memory_left(on_host: Option<u64>, for_pods: u64, used_by_pods: Option<u64>) -> Option<u64> {
-    used_by_pods.map(|used| for_pods.saturating_sub(used)).into_iter().chain(on_host).min()
+    used_by_pods
+        .map(|used| for_pods.saturating_sub(used))
+        .into_iter()
+        .chain(on_host)
+        .min()
 }
 
 /// Whether a signal concerns the disk with the images and the writable layers, and the one with volumes and logs.
@@ -122,7 +140,11 @@ pub fn disks(signal: EvictionSignal, are_separate: bool) -> (bool, bool) {
 impl ThresholdBreach {
     /// The longest grace period of the evicted pod, in seconds.
     pub fn grace(&self, settings: &KubeletConfiguration) -> i64 {
-        if self.is_soft { settings.eviction_max_pod_grace_period.into() } else { 1 }
+        if self.is_soft {
+            settings.eviction_max_pod_grace_period.into()
+        } else {
+            1
+        }
     }
 
     /// The message of an evicted pod whose containers use these amounts, and the annotations of its event.
@@ -133,8 +155,13 @@ impl ThresholdBreach {
             "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
         );
         let (mut offenders, mut amounts) = (Vec::new(), Vec::new());
-        for (name, used) in containers.iter().filter(|_| matches!(resource, "memory" | "ephemeral-storage")) {
-            let Some((_, container)) = spec::container(pod, name) else { continue };
+        for (name, used) in containers
+            .iter()
+            .filter(|_| matches!(resource, "memory" | "ephemeral-storage"))
+        {
+            let Some((_, container)) = spec::container(pod, name) else {
+                continue;
+            };
             let requests = container.resources.as_ref().and_then(|own| own.requests.as_ref());
             let request = resources::whole(requests, resource).unwrap_or(0);
             if *used > request {
@@ -151,7 +178,10 @@ impl ThresholdBreach {
             ("offending_containers_usage", amounts.join(",")),
             ("starved_resource", resource.to_owned()),
         ];
-        (message, annotations.map(|(key, value)| (key.to_owned(), value)).into())
+        (
+            message,
+            annotations.map(|(key, value)| (key.to_owned(), value)).into(),
+        )
     }
 }
 
@@ -191,7 +221,10 @@ mod tests {
                 Timestamp::constant(second, 0),
             );
             assert_eq!(
-                (breach.map(|one| one.threshold), history.conditions().contains(MEMORY)),
+                (
+                    breach.map(|one| one.threshold),
+                    history.conditions().contains(MEMORY)
+                ),
                 (threshold, has_condition),
                 "{second}"
             );
@@ -219,14 +252,25 @@ mod tests {
                 used,
             )
         };
-        assert!([of(0, "1", 50), of(0, "90", 100), of(9, "1", 500), of(-9, "900", 800)].is_sorted());
+        assert!(
+            [
+                of(0, "1", 50),
+                of(0, "90", 100),
+                of(9, "1", 500),
+                of(-9, "900", 800)
+            ]
+            .is_sorted()
+        );
     }
 
     #[test]
     fn the_memory_of_all_pods_is_limited_too() {
         assert_eq!(memory_left(Some(50), 80, Some(70)), Some(10));
         assert_eq!(memory_left(Some(5), 80, Some(70)), Some(5));
-        assert_eq!((memory_left(Some(90), 80, None), memory_left(None, 80, None)), (Some(90), None));
+        assert_eq!(
+            (memory_left(Some(90), 80, None), memory_left(None, 80, None)),
+            (Some(90), None)
+        );
     }
 
     #[test]
@@ -234,7 +278,10 @@ mod tests {
         assert_eq!(disks(EvictionSignal::NodeSpace, true), (false, true));
         assert_eq!(disks(EvictionSignal::ImageInodes, true), (true, false));
         assert_eq!(
-            (disks(EvictionSignal::NodeSpace, false), disks(EvictionSignal::Memory, false)),
+            (
+                disks(EvictionSignal::NodeSpace, false),
+                disks(EvictionSignal::Memory, false)
+            ),
             ((true, true), (false, false))
         );
     }
@@ -249,7 +296,14 @@ mod tests {
             available: 1024,
         };
         assert_eq!(
-            (hard.grace(&settings), ThresholdBreach { is_soft: true, ..hard }.grace(&settings)),
+            (
+                hard.grace(&settings),
+                ThresholdBreach {
+                    is_soft: true,
+                    ..hard
+                }
+                .grace(&settings)
+            ),
             (1, 20)
         );
         let container = |name| json!({"name": name, "resources": {"requests": {"memory": "1Mi"}}});

@@ -45,9 +45,10 @@ impl PodStorageUsage {
         let PodStorageUsage { total, layers, .. } = *self;
         match disks {
             (true, false) => layers,
-            (false, true) => {
-                DiskUsage { bytes: total.bytes - layers.bytes, inodes: total.inodes - layers.inodes }
-            }
+            (false, true) => DiskUsage {
+                bytes: total.bytes - layers.bytes,
+                inodes: total.inodes - layers.inodes,
+            },
             _ => total,
         }
     }
@@ -65,10 +66,14 @@ fn limit(pod: &Pod) -> Option<u64> {
 /// The emptyDir volumes on the node's disk, with their limits.
 fn on_disk(pod: &Pod) -> impl Iterator<Item = (&Volume, Option<u64>)> {
     spec::spec(pod).volumes.iter().flatten().filter_map(|volume| {
-        let source =
-            volume.empty_dir.as_ref().filter(|source| source.medium.as_deref().is_none_or(str::is_empty))?;
-        let limit =
-            source.size_limit.as_ref().and_then(|limit| u64::try_from(quantity::whole(&limit.0)?).ok());
+        let source = volume
+            .empty_dir
+            .as_ref()
+            .filter(|source| source.medium.as_deref().is_none_or(str::is_empty))?;
+        let limit = source
+            .size_limit
+            .as_ref()
+            .and_then(|limit| u64::try_from(quantity::whole(&limit.0)?).ok());
         Some((volume, limit.filter(|limit| *limit > 0)))
     })
 }
@@ -79,7 +84,9 @@ impl StorageMeter<'_> {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
         let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None::<String>);
         for (volume, limit) in on_disk(pod) {
-            let Some(path) = crate::volumes::path(&pod_dir, volume) else { continue };
+            let Some(path) = crate::volumes::path(&pod_dir, volume) else {
+                continue;
+            };
             let used = disk::count(&path, u64::MAX).unwrap_or_else(|(counted, error)| {
                 // Otherwise, the levels below would be storage without a limit.
                 if error.get_ref().is_some_and(|cause| cause.is::<TooDeep>()) {
@@ -100,10 +107,14 @@ impl StorageMeter<'_> {
             }
         }
         let mut excess = excess.map(|message| (EvictionCause::VolumeLimit, message));
-        let logs = self.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+        let logs = self
+            .options
+            .pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
         let mut usage = PodStorageUsage::default();
         for (_, container) in spec::containers(pod) {
-            let written = observed.latest(&container.name).and_then(|latest| self.written.get(&latest.id));
+            let written = observed
+                .latest(&container.name)
+                .and_then(|latest| self.written.get(&latest.id));
             let messages = pod_dir.join("containers").join(&container.name);
             let used = size(&logs.join(&container.name))
                 .plus(size(&messages))
@@ -111,8 +122,10 @@ impl StorageMeter<'_> {
             total = total.plus(used);
             usage.layers = usage.layers.plus(written.copied().unwrap_or_default());
             usage.containers.push((container.name.clone(), used.bytes));
-            let limit =
-                resources::whole(container.resources.as_ref().and_then(|own| own.limits.as_ref()), RESOURCE);
+            let limit = resources::whole(
+                container.resources.as_ref().and_then(|own| own.limits.as_ref()),
+                RESOURCE,
+            );
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
                 let (name, limit) = (&container.name, shown(limit));
                 let message =
@@ -131,8 +144,10 @@ impl StorageMeter<'_> {
 
     /// /etc/hosts, /etc/resolv.conf and /etc/hostname, which all containers of the pod can write.
     fn shared_files(&self, pod_dir: &Path, observed: &RuntimePod) -> DiskUsage {
-        let sandboxes =
-            observed.sandboxes.iter().filter_map(|sandbox| Some(self.sandboxes?.join(&sandbox.id)));
+        let sandboxes = observed
+            .sandboxes
+            .iter()
+            .filter_map(|sandbox| Some(self.sandboxes?.join(&sandbox.id)));
         let files = sandboxes.flat_map(|sandbox| ["resolv.conf", "hostname"].map(|name| sandbox.join(name)));
         files
             .chain([pod_dir.join("etc-hosts")])
@@ -173,11 +188,17 @@ mod tests {
             created: jiff::Timestamp::UNIX_EPOCH,
             ips: Vec::new(),
         };
-        let observed = RuntimePod { sandboxes: vec![sandbox], ..RuntimePod::default() };
+        let observed = RuntimePod {
+            sandboxes: vec![sandbox],
+            ..RuntimePod::default()
+        };
         write(folder.path());
         let sandboxes = folder.path().join("sandboxes");
-        let meter =
-            StorageMeter { options: &options, written: &BTreeMap::new(), sandboxes: Some(&sandboxes) };
+        let meter = StorageMeter {
+            options: &options,
+            written: &BTreeMap::new(),
+            sandboxes: Some(&sandboxes),
+        };
         let excess = meter.read(&pod, &observed).1.map(|(_, message)| message);
         crate::tree::remove(folder.path()).expect("removed");
         excess
@@ -185,13 +206,19 @@ mod tests {
 
     #[test]
     fn every_file_that_a_container_can_write_counts() {
-        for file in
-            ["pods/u/etc-hosts", "pods/u/containers/c/0", "sandboxes/s/resolv.conf", "sandboxes/s/hostname"]
-        {
+        for file in [
+            "pods/u/etc-hosts",
+            "pods/u/containers/c/0",
+            "sandboxes/s/resolv.conf",
+            "sandboxes/s/hostname",
+        ] {
             let with =
                 |bytes| excess(|node| std::fs::write(node.join(file), vec![1; bytes]).expect("written"));
             assert_eq!(with(1 << 20), None, "{file}");
-            assert!(with(6 << 20).is_some_and(|message| message.contains("5Mi")), "{file}");
+            assert!(
+                with(6 << 20).is_some_and(|message| message.contains("5Mi")),
+                "{file}"
+            );
         }
     }
 
@@ -208,7 +235,11 @@ mod tests {
     #[test]
     fn layers_and_volumes_lie_on_different_disks() {
         let size = |bytes| DiskUsage { bytes, inodes: 1 };
-        let usage = PodStorageUsage { total: size(10), layers: size(3), containers: Vec::new() };
+        let usage = PodStorageUsage {
+            total: size(10),
+            layers: size(3),
+            containers: Vec::new(),
+        };
         assert_eq!(
             [(true, false), (false, true), (true, true)].map(|disks| usage.on(disks).bytes),
             [3, 7, 10]

@@ -63,7 +63,11 @@ struct VolumeUsageMonitor<'a> {
 
 /// Runs until it is dropped.
 pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
-    let mut census = VolumeUsageMonitor { shared, pods, measured: BTreeMap::new() };
+    let mut census = VolumeUsageMonitor {
+        shared,
+        pods,
+        measured: BTreeMap::new(),
+    };
     loop {
         census.round(|| false).await;
         if !census.measured.values().any(|last| last.had_writers) || !room::is_shared(shared) {
@@ -83,13 +87,22 @@ pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
 
 impl VolumeUsageMonitor<'_> {
     async fn round(&mut self, is_short: impl Fn() -> bool) {
-        let all = datasets::list().unwrap_or_default().into_iter().filter(|copy| copy.image.is_none());
+        let all = datasets::list()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|copy| copy.image.is_none());
         let directories: Vec<Dataset> = all.map(|copy| copy.place).collect();
         self.measured.retain(|place, _| directories.contains(place));
-        let writers = if directories.is_empty() { BTreeMap::new() } else { self.writers() };
+        let writers = if directories.is_empty() {
+            BTreeMap::new()
+        } else {
+            self.writers()
+        };
         for place in &directories {
             let claim = self.measured.get(place).and_then(|last| last.claim.as_ref());
-            let writers = claim.and_then(|claim| writers.get(claim)).map_or(&[][..], Vec::as_slice);
+            let writers = claim
+                .and_then(|claim| writers.get(claim))
+                .map_or(&[][..], Vec::as_slice);
             let (pause, factor) = match self.measured.get(place) {
                 _ if !writers.is_empty() && is_short() => (MEASURE_SHORT, 3),
                 Some(last) if !last.is_known => (MEASURE_USED, 30),
@@ -97,23 +110,34 @@ impl VolumeUsageMonitor<'_> {
                 Some(last) if !last.had_writers => (Duration::ZERO, 0),
                 _ => (MEASURE_USED, 30),
             };
-            if self.measured.get(place).is_some_and(|last| last.at.elapsed() < pause.max(last.took * factor))
+            if self
+                .measured
+                .get(place)
+                .is_some_and(|last| last.at.elapsed() < pause.max(last.took * factor))
             {
                 continue;
             }
             let has_grown = self.measure(place, !writers.is_empty()).await;
-            let Some(excess) = self.warn(place, writers) else { continue };
+            let Some(excess) = self.warn(place, writers) else {
+                continue;
+            };
             if has_grown && !writers.is_empty() && is_short() {
                 // A failure is logged with the next check for pressure.
                 let _ = deleted::make_room(self.shared, "disk pressure", |_| is_short()).await;
-                writers.iter().filter(|_| is_short()).for_each(|writer| self.evict(writer, &excess));
+                writers
+                    .iter()
+                    .filter(|_| is_short())
+                    .for_each(|writer| self.evict(writer, &excess));
             }
         }
         self.publish();
     }
 
     fn publish(&self) {
-        let uses = self.measured.iter().map(|(place, last)| (place.clone(), last.usage));
+        let uses = self
+            .measured
+            .iter()
+            .map(|(place, last)| (place.clone(), last.usage));
         self.shared.options.metrics.sizes().set_volumes(uses.collect());
     }
 
@@ -122,7 +146,10 @@ impl VolumeUsageMonitor<'_> {
         for (pod, _) in self.pods.active() {
             let is_claim =
                 |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
-            for volume in spec::needed_volumes(&pod).filter(is_claim).filter(|volume| !is_read_only(volume)) {
+            for volume in spec::needed_volumes(&pod)
+                .filter(is_claim)
+                .filter(|volume| !is_read_only(volume))
+            {
                 let claim = (spec::namespace(&pod).to_owned(), claim_name(&pod, volume));
                 writers.entry(claim).or_default().push(Arc::clone(&pod));
             }
@@ -140,11 +167,24 @@ impl VolumeUsageMonitor<'_> {
         let last = self.measured.remove(place);
         let (size, claim) = match answer {
             Ok(volume) => volume.and_then(|volume| size_and_claim(&volume, place)).unzip(),
-            Err(_) => last.as_ref().and_then(|last| last.usage.size.zip(last.claim.clone())).unzip(),
+            Err(_) => last
+                .as_ref()
+                .and_then(|last| last.usage.size.zip(last.claim.clone()))
+                .unzip(),
         };
-        let (usage, warned) = (VolumeUse { used, size }, last.as_ref().and_then(|last| last.warned));
-        let measurement =
-            Measurement { usage, claim, is_known, at: Instant::now(), took, had_writers, warned };
+        let (usage, warned) = (
+            VolumeUse { used, size },
+            last.as_ref().and_then(|last| last.warned),
+        );
+        let measurement = Measurement {
+            usage,
+            claim,
+            is_known,
+            at: Instant::now(),
+            took,
+            had_writers,
+            warned,
+        };
         self.measured.insert(place.clone(), measurement);
         last.is_none_or(|last| used.bytes > last.usage.used.bytes)
     }
@@ -153,15 +193,23 @@ impl VolumeUsageMonitor<'_> {
     fn warn(&mut self, place: &Dataset, writers: &[Arc<Pod>]) -> Option<String> {
         let last = self.measured.get_mut(place)?;
         let size = last.usage.size.filter(|size| last.usage.used.bytes > *size)?;
-        let (claim, used) = (&last.claim.as_ref()?.1, shown(last.usage.used.bytes.next_multiple_of(1 << 20)));
-        let excess = format!("The claim {claim} holds {used}, which exceeds its size of {}.", shown(size));
+        let (claim, used) = (
+            &last.claim.as_ref()?.1,
+            shown(last.usage.used.bytes.next_multiple_of(1 << 20)),
+        );
+        let excess = format!(
+            "The claim {claim} holds {used}, which exceeds its size of {}.",
+            shown(size)
+        );
         if !writers.is_empty() && last.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             last.warned = Some(Instant::now());
             let message = format!(
                 "{excess} Delete files or enlarge the claim; the pod is evicted if the disk runs short."
             );
             for pod in writers {
-                self.shared.recorder.pod(pod, EventType::Warning, "VolumeSizeExceeded", message.clone());
+                self.shared
+                    .recorder
+                    .pod(pod, EventType::Warning, "VolumeSizeExceeded", message.clone());
             }
         }
         Some(excess)
@@ -173,13 +221,30 @@ impl VolumeUsageMonitor<'_> {
             return;
         }
         let message = format!("The node was low on disk space. {excess} ");
-        tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
-        self.shared.options.metrics.evicted(EvictionCause::Shortage(EvictionSignal::NodeSpace));
-        self.shared.recorder.pod(pod, EventType::Warning, "Evicted", message.clone());
-        let why = PodFailure { reason: PodFailureReason::Evicted, message };
-        let ending = self
-            .pods
-            .end(spec::uid(pod), PodTermination { why, grace: 1, disrupted: Some(Timestamp::now()) });
+        tracing::warn!(
+            pod = spec::full_name(pod),
+            reason = message.trim(),
+            "evicting pod"
+        );
+        self.shared
+            .options
+            .metrics
+            .evicted(EvictionCause::Shortage(EvictionSignal::NodeSpace));
+        self.shared
+            .recorder
+            .pod(pod, EventType::Warning, "Evicted", message.clone());
+        let why = PodFailure {
+            reason: PodFailureReason::Evicted,
+            message,
+        };
+        let ending = self.pods.end(
+            spec::uid(pod),
+            PodTermination {
+                why,
+                grace: 1,
+                disrupted: Some(Timestamp::now()),
+            },
+        );
         // The first poll delivers the decision.
         let _ = futures::FutureExt::now_or_never(ending);
     }

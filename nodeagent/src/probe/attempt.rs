@@ -49,13 +49,16 @@ impl ProbedContainer {
 
     /// Runs a probe within its timeout.
     async fn probe_once(&self, probe: &Probe) -> ProbeResult {
-        let seconds = u64::try_from(probe.timeout_seconds.unwrap_or(1)).unwrap_or(1).max(1);
+        let seconds = u64::try_from(probe.timeout_seconds.unwrap_or(1))
+            .unwrap_or(1)
+            .max(1);
         let timeout = Duration::from_secs(seconds);
         if let Some(exec) = &probe.exec {
             // Only variables whose values are in the specification, as upstream.
             let variables = self.container.env.iter().flatten();
-            let values: HashMap<&str, _> =
-                variables.map(|variable| (&*variable.name, &variable.value)).collect();
+            let values: HashMap<&str, _> = variables
+                .map(|variable| (&*variable.name, &variable.value))
+                .collect();
             let lookup = |name: &str| values.get(name).map(|value| (*value).clone().unwrap_or_default());
             return match expand_words(exec.command.as_deref(), lookup) {
                 Ok(command) => self.exec(command, timeout).await,
@@ -104,8 +107,16 @@ impl ProbedContainer {
             Ok(port) => port,
             Err(error) => return ProbeResult::Unknown(error),
         };
-        let host = action.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| self.pod_ip.clone());
-        let shown = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let host = action
+            .host
+            .clone()
+            .filter(|host| !host.is_empty())
+            .unwrap_or_else(|| self.pod_ip.clone());
+        let shown = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
         match tokio::time::timeout(timeout, dialer::connect((host, port))).await {
             Ok(Ok(_)) => ProbeResult::Success,
             Ok(Err(error)) => ProbeResult::Failure(format!("dial tcp {shown}: {}", http::dial_error(&error))),
@@ -148,8 +159,15 @@ async fn http_hook(target: HttpRequest, timeout: Duration) -> Result<Option<Stri
         Err(HttpError::Request(error)) => return Err(error),
         Err(HttpError::NoTls(_)) => {}
     }
-    let headers = target.headers.into_iter().filter(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
-    let plain = HttpRequest { https: false, headers: headers.collect(), ..target };
+    let headers = target
+        .headers
+        .into_iter()
+        .filter(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+    let plain = HttpRequest {
+        https: false,
+        headers: headers.collect(),
+        ..target
+    };
     match http::get(&plain, timeout).await {
         Ok(_) | Err(HttpError::Body(_)) => Ok(Some(format!(
             "request to HTTPS lifecycle hook {}:{} got HTTP response, retry with HTTP succeeded",
@@ -162,9 +180,10 @@ async fn http_hook(target: HttpRequest, timeout: Duration) -> Result<Option<Stri
 async fn http_get(target: &HttpRequest, timeout: Duration) -> ProbeResult {
     match http::get(target, timeout).await {
         Ok(answer) if (200..300).contains(&answer.status) => ProbeResult::Success,
-        Ok(answer) if (300..400).contains(&answer.status) => {
-            ProbeResult::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
-        }
+        Ok(answer) if (300..400).contains(&answer.status) => ProbeResult::Warning(format!(
+            "Probe terminated redirects, Response body: {}",
+            answer.body
+        )),
         Ok(answer) => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {}", answer.status)),
         Err(HttpError::Body(error)) => ProbeResult::Interrupted(error),
         Err(failure) => ProbeResult::Failure(failure.text()),
@@ -173,7 +192,11 @@ async fn http_get(target: &HttpRequest, timeout: Duration) -> ProbeResult {
 
 /// Calls `grpc.health.v1.Health/Check`. Connects repeatedly until the timeout.
 async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> ProbeResult {
-    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    };
     let address = format!("{host}:{port}");
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .and_then(|endpoint| endpoint.user_agent(k8s::version::PROBE_USER_AGENT));
@@ -247,7 +270,13 @@ mod tests {
     ) -> hyper::Response<impl hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static> {
         let agent = request.headers()["user-agent"].to_str().expect("text").to_owned();
         assert!(agent.starts_with(k8s::version::PROBE_USER_AGENT), "{agent}");
-        let message = request.into_body().collect().await.expect("a request").to_bytes().slice(5..);
+        let message = request
+            .into_body()
+            .collect()
+            .await
+            .expect("a request")
+            .to_bytes()
+            .slice(5..);
         let service = HealthCheckRequest::decode(message).expect("a message").service;
         // The status OK, or NOT_FOUND.
         let (status, code) = match service.as_str() {
@@ -264,12 +293,17 @@ mod tests {
             Some(Ok(trailers))
         };
         let body = Full::new(Bytes::from(body)).with_trailers(trailers);
-        hyper::Response::builder().header("content-type", "application/grpc").body(body).expect("a response")
+        hyper::Response::builder()
+            .header("content-type", "application/grpc")
+            .body(body)
+            .expect("a response")
     }
 
     #[tokio::test]
     async fn the_health_of_a_grpc_service() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -295,16 +329,26 @@ mod tests {
             .create_container(String::new(), Default::default(), Default::default())
             .await
             .expect("created");
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
         let ports = [
             json_tree::json!({"name": "web", "containerPort": listener.local_addr().expect("bound").port()}),
         ];
         let container = json_tree::json!({"name": "c", "env": [{"name": "A", "value": "b"}], "ports": ports});
         let container = json_tree::from_value(container).expect("a container");
-        let subject = ProbedContainer { runtime: runtime.clone(), id, container, pod_ip: "127.0.0.1".into() };
+        let subject = ProbedContainer {
+            runtime: runtime.clone(),
+            id,
+            container,
+            pod_ip: "127.0.0.1".into(),
+        };
         let ask = async |text: &str| subject.probe(&serde_json::from_str(text).expect("a probe")).await;
         runtime.take_calls();
-        assert!(matches!(ask(r#"{"exec": {"command": ["broken"]}}"#).await, ProbeResult::Unknown(_)));
+        assert!(matches!(
+            ask(r#"{"exec": {"command": ["broken"]}}"#).await,
+            ProbeResult::Unknown(_)
+        ));
         assert_eq!(runtime.take_calls().len(), 3);
         let timed_out = ProbeResult::Failure(r#"command timed out: "hang b" timed out after 1s"#.into());
         assert_eq!(ask(r#"{"exec": {"command": ["hang", "$(A)"]}}"#).await, timed_out);

@@ -61,21 +61,39 @@ impl HttpRequest {
         let headers = action.http_headers.iter().flatten();
         Ok(HttpRequest {
             purpose,
-            https: action.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
-            host: action.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| pod_ip.to_owned()),
+            https: action
+                .scheme
+                .as_deref()
+                .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
+            host: action
+                .host
+                .clone()
+                .filter(|host| !host.is_empty())
+                .unwrap_or_else(|| pod_ip.to_owned()),
             port: super::port(&action.port, container)?,
             path: location::escaped(action.path.as_deref().unwrap_or_default()),
-            headers: headers.map(|header| (header.name.clone(), header.value.clone())).collect(),
+            headers: headers
+                .map(|header| (header.name.clone(), header.value.clone()))
+                .collect(),
         })
     }
 
     fn authority(&self) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let host = if self.host.contains(':') {
+            format!("[{}]", self.host)
+        } else {
+            self.host.clone()
+        };
         format!("{host}:{}", self.port)
     }
 
     fn url(&self) -> String {
-        format!("{}://{}{}", if self.https { "https" } else { "http" }, self.authority(), self.path)
+        format!(
+            "{}://{}{}",
+            if self.https { "https" } else { "http" },
+            self.authority(),
+            self.path
+        )
     }
 }
 
@@ -111,7 +129,10 @@ impl HttpError {
 #[derive(Debug, thiserror::Error)]
 enum HttpSendError {
     #[error("dial tcp {authority}: {}", dial_error(.error))]
-    Dial { authority: String, error: std::io::Error },
+    Dial {
+        authority: String,
+        error: std::io::Error,
+    },
     #[error("{0}")]
     ServerName(rustls::pki_types::InvalidDnsNameError),
     #[error("http: server gave HTTP response to HTTPS client")]
@@ -137,19 +158,27 @@ pub async fn get(target: &HttpRequest, timeout: Duration) -> Result<HttpResponse
     for _ in 0..REDIRECTS_MAX {
         let (response, _connection) = response(&target, deadline).await?;
         let status = response.status().as_u16();
-        let location = response.headers().get("location").filter(|value| !value.is_empty());
+        let location = response
+            .headers()
+            .get("location")
+            .filter(|value| !value.is_empty());
         match location
             .and_then(|value| location::resolve(&target, &String::from_utf8_lossy(value.as_bytes())))
         {
             Some(next) if matches!(status, 301 | 302 | 303 | 307 | 308) => target = next,
             _ => {
                 let body = tokio::time::timeout_at(deadline, read(response.into_body())).await;
-                let body = body.unwrap_or_else(|_| Err(BODY_TIMEOUT.to_owned())).map_err(HttpError::Body)?;
+                let body = body
+                    .unwrap_or_else(|_| Err(BODY_TIMEOUT.to_owned()))
+                    .map_err(HttpError::Body)?;
                 return Ok(HttpResponse { status, body });
             }
         }
     }
-    Err(HttpError::Request(format!("Get {:?}: stopped after {REDIRECTS_MAX} redirects", target.url())))
+    Err(HttpError::Request(format!(
+        "Get {:?}: stopped after {REDIRECTS_MAX} redirects",
+        target.url()
+    )))
 }
 
 /// A response, and its connection, which ends when it is dropped.
@@ -162,7 +191,11 @@ async fn response(target: &HttpRequest, deadline: Instant) -> Result<OpenRespons
         Err(error) => error,
     };
     let text = format!("Get {:?}: {error}", target.url());
-    Err(if matches!(error, HttpSendError::NoTls) { HttpError::NoTls(text) } else { HttpError::Request(text) })
+    Err(if matches!(error, HttpSendError::NoTls) {
+        HttpError::NoTls(text)
+    } else {
+        HttpError::Request(text)
+    })
 }
 
 async fn get_once(target: &HttpRequest) -> Result<OpenResponse, HttpSendError> {
@@ -181,7 +214,9 @@ async fn get_once(target: &HttpRequest) -> Result<OpenResponse, HttpSendError> {
 }
 
 fn tls_error(error: std::io::Error) -> HttpSendError {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             HttpSendError::NoTls
@@ -205,10 +240,14 @@ async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<OpenResponse, Ht
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) =
-        dialer::http1().handshake(TokioIo::new(stream)).await.map_err(HttpSendError::Protocol)?;
+    let (mut sender, connection) = dialer::http1()
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(HttpSendError::Protocol)?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    let response = sender.send_request(request(target).map_err(HttpSendError::InvalidRequest)?).await;
+    let response = sender
+        .send_request(request(target).map_err(HttpSendError::InvalidRequest)?)
+        .await;
     let response = response.map_err(|error| match error.is_incomplete_message() {
         true => HttpSendError::Closed,
         false => HttpSendError::Protocol(error),
@@ -234,14 +273,17 @@ async fn read(mut body: Incoming) -> Result<String, String> {
 }
 
 fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String> {
-    let mut request =
-        hyper::Request::get(&target.path).body(Empty::new()).map_err(|error| error.to_string())?;
+    let mut request = hyper::Request::get(&target.path)
+        .body(Empty::new())
+        .map_err(|error| error.to_string())?;
     let headers = request.headers_mut();
     let value = |text: &str| HeaderValue::from_str(text).map_err(|error| error.to_string());
     headers.insert("host", value(&target.authority())?);
     headers.insert("connection", HeaderValue::from_static("close"));
     for (name, text) in &target.headers {
-        let name: HeaderName = name.parse().map_err(|_| format!("invalid header name {name:?}"))?;
+        let name: HeaderName = name
+            .parse()
+            .map_err(|_| format!("invalid header name {name:?}"))?;
         match name.as_str() {
             ignored if COMPUTED.contains(&ignored) => {}
             "host" if text.is_empty() => {}
@@ -343,15 +385,28 @@ mod tests {
     }
 
     fn target(port: u16, headers: &[(&str, &str)]) -> HttpRequest {
-        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let headers = headers
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
         let (host, path) = ("127.0.0.1".to_owned(), "/a/b".to_owned());
-        HttpRequest { purpose: RequestPurpose::Probe, https: false, host, port, path, headers }
+        HttpRequest {
+            purpose: RequestPurpose::Probe,
+            https: false,
+            host,
+            port,
+            path,
+            headers,
+        }
     }
 
     const LIMIT: Duration = Duration::from_secs(20);
 
     fn with_body(status: &str, body: &str) -> String {
-        format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
     }
 
     /// A relative redirect was once read as the name of a host, so that a failing page counted as healthy.
@@ -362,13 +417,25 @@ mod tests {
         };
         let (port, requests) = serve(vec![moved("healthz"), with_body("500 Error", "broken")]).await;
         let answer = get(&target(port, &[]), LIMIT).await;
-        assert_eq!(answer, Ok(HttpResponse { status: 500, body: "broken".into() }));
+        assert_eq!(
+            answer,
+            Ok(HttpResponse {
+                status: 500,
+                body: "broken".into()
+            })
+        );
         assert!(requests.await.expect("requests")[1].starts_with("GET /a/healthz HTTP/1.1\r\n"));
         let (port, _) = serve(vec![moved("http://0.0.0.0/")]).await;
-        assert_eq!(get(&target(port, &[]), LIMIT).await.map(|answer| answer.status), Ok(302));
+        assert_eq!(
+            get(&target(port, &[]), LIMIT).await.map(|answer| answer.status),
+            Ok(302)
+        );
         let (port, _) = serve(vec![moved("/"); 10]).await;
         let error = format!("Get \"http://127.0.0.1:{port}/\": stopped after 10 redirects");
-        assert_eq!(get(&target(port, &[]), LIMIT).await, Err(HttpError::Request(error)));
+        assert_eq!(
+            get(&target(port, &[]), LIMIT).await,
+            Err(HttpError::Request(error))
+        );
     }
 
     /// Go's client accepts all of these. Each row has the first response, and the status that the probe gets.
@@ -393,14 +460,21 @@ mod tests {
         let check = async |headers: &[(&str, &str)], expected: &str| {
             let (port, requests) = serve(vec![with_body("200 OK", "")]).await;
             get(&target(port, headers), LIMIT).await.expect("a response");
-            let requests = requests.await.expect("requests").concat().replace(&port.to_string(), "PORT");
+            let requests = requests
+                .await
+                .expect("requests")
+                .concat()
+                .replace(&port.to_string(), "PORT");
             let mut lines: Vec<&str> = requests.lines().skip(1).filter(|line| !line.is_empty()).collect();
             lines.sort_unstable();
             assert_eq!(lines.join(", "), expected);
         };
         let agent = k8s::version::PROBE_USER_AGENT;
-        check(&[], &format!("Accept: */*, Connection: close, Host: 127.0.0.1:PORT, User-Agent: {agent}"))
-            .await;
+        check(
+            &[],
+            &format!("Accept: */*, Connection: close, Host: 127.0.0.1:PORT, User-Agent: {agent}"),
+        )
+        .await;
         check(
             &[
                 ("host", "shop"),
@@ -428,7 +502,14 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_tls_is_recognized() {
         let (port, _) = serve(vec![with_body("400 Bad Request", "")]).await;
-        let failure = get(&HttpRequest { https: true, ..target(port, &[]) }, LIMIT).await;
+        let failure = get(
+            &HttpRequest {
+                https: true,
+                ..target(port, &[])
+            },
+            LIMIT,
+        )
+        .await;
         assert!(matches!(failure, Err(HttpError::NoTls(_))), "{failure:?}");
     }
 }

@@ -76,7 +76,11 @@ pub fn spawn(assignment: ProbeWorkerInputs) -> ProbeWorker {
     let (pod, hurry) = (Arc::clone(&assignment.pod), Arc::new(Notify::new()));
     let hurried = Arc::clone(&hurry);
     let start = move || run(assignment.clone(), Arc::clone(&hurried));
-    ProbeWorker { handle: tokio::spawn(::controller_runtime::panics::retrying("probe", start)), pod, hurry }
+    ProbeWorker {
+        handle: tokio::spawn(::controller_runtime::panics::retrying("probe", start)),
+        pod,
+        hurry,
+    }
 }
 
 /// The time until the first attempt for a container of this age. `inherited` is the id of a container of an earlier agent,
@@ -88,8 +92,13 @@ fn first_wait(
     inherited: Option<&str>,
 ) -> Duration {
     let delay = jiff::SignedDuration::from_secs(probe.initial_delay_seconds.unwrap_or(0).into());
-    let hash = |id: &str| id.bytes().fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 1000);
-    Duration::try_from(delay - age).unwrap_or_default().max(period / 1000 * inherited.map_or(0, hash))
+    let hash = |id: &str| {
+        id.bytes()
+            .fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 1000)
+    };
+    Duration::try_from(delay - age)
+        .unwrap_or_default()
+        .max(period / 1000 * inherited.map_or(0, hash))
 }
 
 /// Rounds up to the next of the moments, one second apart, that the probes of healthy containers share. Waking the agent costs
@@ -119,7 +128,13 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
     };
     let period = Duration::from_secs(u64::from(count(probe.period_seconds, 10)));
     let age = Timestamp::now().duration_since(started);
-    tokio::time::sleep(first_wait(&probe, age, period, is_inherited.then_some(subject.id.as_str()))).await;
+    tokio::time::sleep(first_wait(
+        &probe,
+        age,
+        period,
+        is_inherited.then_some(subject.id.as_str()),
+    ))
+    .await;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let (mut series, mut reported) = (ResultRun::default(), None);
@@ -149,15 +164,23 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
                 false
             }
             ProbeResult::Unknown(why) => {
-                report("Unhealthy", format!("{title} probe errored and resulted in unknown state: {why}"));
+                report(
+                    "Unhealthy",
+                    format!("{title} probe errored and resulted in unknown state: {why}"),
+                );
                 continue;
             }
             ProbeResult::Interrupted(why) => {
-                report("Unhealthy", format!("{title} probe errored and resulted in failure state: {why}"));
+                report(
+                    "Unhealthy",
+                    format!("{title} probe errored and resulted in failure state: {why}"),
+                );
                 continue;
             }
         };
-        let Some(good) = series.on_answer(good, thresholds) else { continue };
+        let Some(good) = series.on_answer(good, thresholds) else {
+            continue;
+        };
         if reported.replace(good) == Some(good) {
             continue;
         }
@@ -165,7 +188,11 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
         if good && probe.exec.is_none() {
             ticks.reset_at(on_beat(tokio::time::Instant::now() + period));
         }
-        let verdict = ProbeVerdict { id: subject.id.clone(), kind, good };
+        let verdict = ProbeVerdict {
+            id: subject.id.clone(),
+            kind,
+            good,
+        };
         if verdicts.send(verdict).is_err() {
             return;
         }
@@ -182,7 +209,10 @@ mod tests {
 
     #[test]
     fn the_delay_counts_from_the_start_and_inherited_probes_are_spread() {
-        let probe = Probe { initial_delay_seconds: Some(30), ..Probe::default() };
+        let probe = Probe {
+            initial_delay_seconds: Some(30),
+            ..Probe::default()
+        };
         let period = Duration::from_secs(10);
         let wait = |age, id| first_wait(&probe, jiff::SignedDuration::from_secs(age), period, id);
         assert_eq!(

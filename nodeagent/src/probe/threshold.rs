@@ -17,9 +17,17 @@ pub struct ProbeThresholds {
 impl ResultRun {
     /// Adds a result. Returns the verdict if enough consecutive results are equal.
     pub fn on_answer(&mut self, good: bool, thresholds: ProbeThresholds) -> Option<bool> {
-        self.run = if self.last == Some(good) { self.run.saturating_add(1) } else { 1 };
+        self.run = if self.last == Some(good) {
+            self.run.saturating_add(1)
+        } else {
+            1
+        };
         self.last = Some(good);
-        let needed = if good { thresholds.success } else { thresholds.failure };
+        let needed = if good {
+            thresholds.success
+        } else {
+            thresholds.failure
+        };
         assert!(needed > 0, "a verdict needs at least one result");
         (self.run >= needed).then_some(good)
     }
@@ -34,11 +42,13 @@ mod tests {
         let mut series = ResultRun::default();
         let verdicts: String = answers
             .chars()
-            .map(|answer| match series.on_answer(answer == '+', ProbeThresholds { success, failure }) {
-                None => '.',
-                Some(true) => '+',
-                Some(false) => '-',
-            })
+            .map(
+                |answer| match series.on_answer(answer == '+', ProbeThresholds { success, failure }) {
+                    None => '.',
+                    Some(true) => '+',
+                    Some(false) => '-',
+                },
+            )
             .collect();
         assert_eq!(verdicts, expected, "{answers}");
     }

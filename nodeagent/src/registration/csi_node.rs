@@ -30,9 +30,18 @@ const LIMITS_EVERY: Duration = Duration::from_secs(2);
 pub async fn follow_limits(shared: &AgentContext) {
     // A node without drivers needs no watch. The sender lives as long as `shared`.
     let has_driver = |all: &Vec<RegisteredPlugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
-    shared.plugins.0.subscribe().wait_for(has_driver).await.map(drop).ok();
-    let (drivers, source) =
-        (Cache::<TypedObject<CSIDriver>>::new(), WatchSource::all(&ResourceType::of::<CSIDriver>()));
+    shared
+        .plugins
+        .0
+        .subscribe()
+        .wait_for(has_driver)
+        .await
+        .map(drop)
+        .ok();
+    let (drivers, source) = (
+        Cache::<TypedObject<CSIDriver>>::new(),
+        WatchSource::all(&ResourceType::of::<CSIDriver>()),
+    );
     let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
     let updates = async {
         let mut asked = BTreeMap::<String, Instant>::new();
@@ -57,31 +66,52 @@ pub async fn follow_limits(shared: &AgentContext) {
 
 /// Asks a driver for its volume limit, and writes it into the CSINode if it has changed.
 pub async fn update_limit(shared: &AgentContext, driver: &str) {
-    let Some(plugin) = shared.plugins.find(STORAGE, driver).await else { return };
+    let Some(plugin) = shared.plugins.find(STORAGE, driver).await else {
+        return;
+    };
     let written = async {
         let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
-        write_limit(shared, driver, &facts).await.map_err(|error| error.to_string())
+        write_limit(shared, driver, &facts)
+            .await
+            .map_err(|error| error.to_string())
     };
     if let Err(error) = written.await {
-        tracing::warn!(driver, error, "failed to update the volume limit of a storage driver");
+        tracing::warn!(
+            driver,
+            error,
+            "failed to update the volume limit of a storage driver"
+        );
     }
 }
 
 async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
     let _guard = shared.locks.lock(IDS).await;
     let (resource, name) = (ResourceType::of::<CSINode>(), shared.options.node_name.as_str());
-    let Some(stored) = shared.objects.tree(&resource, "", name).await? else { return Ok(()) };
-    let (mut drivers, limit) =
-        (list_at(&stored, "spec.drivers").to_vec(), entry(driver, facts)["allocatable"].take());
-    match drivers.iter_mut().find(|entry| entry["name"] == driver && entry["allocatable"] != limit) {
+    let Some(stored) = shared.objects.tree(&resource, "", name).await? else {
+        return Ok(());
+    };
+    let (mut drivers, limit) = (
+        list_at(&stored, "spec.drivers").to_vec(),
+        entry(driver, facts)["allocatable"].take(),
+    );
+    match drivers
+        .iter_mut()
+        .find(|entry| entry["name"] == driver && entry["allocatable"] != limit)
+    {
         Some(outdated) => outdated["allocatable"] = limit,
         None => return Ok(()),
     }
     let version = &stored["metadata"]["resourceVersion"];
     let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "drivers": drivers } });
-    within(LONG, shared.objects.client().patch(&resource, ("", name, ""), PatchKind::Merge, &patch))
-        .await
-        .map(drop)
+    within(
+        LONG,
+        shared
+            .objects
+            .client()
+            .patch(&resource, ("", name, ""), PatchKind::Merge, &patch),
+    )
+    .await
+    .map(drop)
 }
 
 /// Adds all registered drivers again. The CSINode is deleted with the Node object.
@@ -91,7 +121,9 @@ pub async fn restore(shared: &AgentContext) -> Result<(), String> {
     for plugin in plugins.iter().filter(|plugin| plugin.identity.kind == STORAGE) {
         let written = async {
             let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
-            set(shared, &plugin.identity.name, Some(facts)).await.map_err(|error| error.to_string())
+            set(shared, &plugin.identity.name, Some(facts))
+                .await
+                .map_err(|error| error.to_string())
         };
         result = result.and(written.await);
     }
@@ -108,17 +140,34 @@ pub(super) async fn set(
     let (client, name) = (shared.objects.client(), shared.options.node_name.as_str());
     let (nodes, resource) = (ResourceType::of::<Node>(), ResourceType::of::<CSINode>());
     let stored = shared.objects.tree(&resource, "", name).await?;
-    let old = stored.as_ref().map_or(&[][..], |stored| list_at(stored, "spec.drivers"));
-    let others: Vec<Value> = old.iter().filter(|entry| entry["name"] != driver).cloned().collect();
-    let drivers: Vec<Value> =
-        others.iter().cloned().chain(facts.as_ref().map(|facts| entry(driver, facts))).collect();
+    let old = stored
+        .as_ref()
+        .map_or(&[][..], |stored| list_at(stored, "spec.drivers"));
+    let others: Vec<Value> = old
+        .iter()
+        .filter(|entry| entry["name"] != driver)
+        .cloned()
+        .collect();
+    let drivers: Vec<Value> = others
+        .iter()
+        .cloned()
+        .chain(facts.as_ref().map(|facts| entry(driver, facts)))
+        .collect();
     let ids: Value = drivers
         .iter()
-        .map(|entry| (entry["name"].as_str().unwrap_or_default(), entry["nodeID"].clone()))
+        .map(|entry| {
+            (
+                entry["name"].as_str().unwrap_or_default(),
+                entry["nodeID"].clone(),
+            )
+        })
         .collect();
     let labels = facts.and_then(|facts| facts.topology).unwrap_or_default().labels;
     let patch = json!({ "metadata": { "labels": labels, "annotations": { IDS: (!drivers.is_empty()).then(|| ids.to_string()) } } });
-    let node = client.patch(&nodes, ("", name, ""), PatchKind::Merge, &patch).await?.metadata;
+    let node = client
+        .patch(&nodes, ("", name, ""), PatchKind::Merge, &patch)
+        .await?
+        .metadata;
     let owner = OwnerReference {
         controller: None,
         block_owner_deletion: None,
@@ -129,17 +178,29 @@ pub(super) async fn set(
         json!({ "apiVersion": resource.api_version(), "kind": "CSINode", "metadata": metadata, "spec": { "drivers": drivers } })
     };
     if stored.is_none() {
-        return client.create(&resource, ("", "", ""), &object(&drivers)).await.map(drop);
+        return client
+            .create(&resource, ("", "", ""), &object(&drivers))
+            .await
+            .map(drop);
     }
     // An entry cannot be changed, only removed and added.
     if !old.iter().all(|entry| drivers.contains(entry)) {
-        client.patch(&resource, ("", name, ""), PatchKind::Merge, &object(&others)).await?;
+        client
+            .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&others))
+            .await?;
     }
-    client.patch(&resource, ("", name, ""), PatchKind::Merge, &object(&drivers)).await.map(drop)
+    client
+        .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&drivers))
+        .await
+        .map(drop)
 }
 
 fn entry(driver: &str, facts: &StorageNode) -> Value {
-    let mut keys: Vec<&String> = facts.topology.iter().flat_map(|topology| topology.labels.keys()).collect();
+    let mut keys: Vec<&String> = facts
+        .topology
+        .iter()
+        .flat_map(|topology| topology.labels.keys())
+        .collect();
     keys.sort_unstable();
     let mut entry =
         json!({ "name": driver, "nodeID": facts.id, "topologyKeys": (!keys.is_empty()).then_some(keys) });

@@ -42,11 +42,13 @@ pub async fn run(shared: &AgentContext) {
         let found = sockets(&directory);
         known.retain(|socket, _| found.contains(socket));
         for socket in found {
-            known.entry(socket).or_insert_with_key(|(path, _): &(PathBuf, _)| {
-                let removed = CancellationToken::new();
-                followed.push(follow(shared, path.clone(), removed.clone()));
-                removed.drop_guard()
-            });
+            known
+                .entry(socket)
+                .or_insert_with_key(|(path, _): &(PathBuf, _)| {
+                    let removed = CancellationToken::new();
+                    followed.push(follow(shared, path.clone(), removed.clone()));
+                    removed.drop_guard()
+                });
         }
     }
 }
@@ -85,16 +87,27 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
     tracing::info!(kind, name, "plugin registered");
     shared.plugins.0.send_modify(|all| all.push(plugin.clone()));
     if kind == DEVICES {
-        removed.run_until_cancelled(shared.devices.follow(name, plugin.socket.clone())).await;
+        removed
+            .run_until_cancelled(shared.devices.follow(name, plugin.socket.clone()))
+            .await;
     }
-    if kind == CLAIMS && plugin.identity.versions.iter().any(|version| version == health::SERVICE) {
-        removed.run_until_cancelled(shared.plugins.health().follow(name, &plugin.socket.0)).await;
+    if kind == CLAIMS
+        && plugin
+            .identity
+            .versions
+            .iter()
+            .any(|version| version == health::SERVICE)
+    {
+        removed
+            .run_until_cancelled(shared.plugins.health().follow(name, &plugin.socket.0))
+            .await;
     }
     removed.cancelled().await;
-    shared
-        .plugins
-        .0
-        .send_if_modified(|all| all.extract_if(.., |other| other.origin == origin).next().is_some());
+    shared.plugins.0.send_if_modified(|all| {
+        all.extract_if(.., |other| other.origin == origin)
+            .next()
+            .is_some()
+    });
     tracing::info!(kind, name, "plugin removed");
     if kind == CLAIMS {
         tokio::time::sleep(ABSENCE_MAX).await;
@@ -109,20 +122,30 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
 
 async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlugin, String> {
     let registrar = PluginSocket::at(origin);
-    let identity: Identity = registrar.call("/pluginregistration.Registration/GetInfo", &()).await?;
+    let identity: Identity = registrar
+        .call("/pluginregistration.Registration/GetInfo", &())
+        .await?;
     let socket = match identity.endpoint.trim_start_matches("unix://") {
         "" => registrar.clone(),
         path => PluginSocket::at(Path::new(path)),
     };
-    let is_supported = identity.versions.iter().any(|version| match identity.kind.as_str() {
-        STORAGE => version.trim_start_matches('v').starts_with("1."),
-        CLAIMS => version == "v1.DRAPlugin" || version == "v1beta1.DRAPlugin",
-        DEVICES => version == "v1beta1" && devices::is_resource(&identity.name),
-        _ => false,
-    });
-    let mut verdict = Verdict { accepted: is_supported, error: String::new() };
+    let is_supported = identity
+        .versions
+        .iter()
+        .any(|version| match identity.kind.as_str() {
+            STORAGE => version.trim_start_matches('v').starts_with("1."),
+            CLAIMS => version == "v1.DRAPlugin" || version == "v1beta1.DRAPlugin",
+            DEVICES => version == "v1beta1" && devices::is_resource(&identity.name),
+            _ => false,
+        });
+    let mut verdict = Verdict {
+        accepted: is_supported,
+        error: String::new(),
+    };
     if !is_supported {
-        let Identity { kind, name, versions, .. } = &identity;
+        let Identity {
+            kind, name, versions, ..
+        } = &identity;
         verdict.error =
             format!("the plugin {name:?} of type {kind:?} with the versions {versions:?} is not supported");
     } else if identity.kind == STORAGE {
@@ -131,9 +154,18 @@ async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlug
             .await
             .map_err(|error| ::controller_runtime::failure::message(&error))?;
     }
-    registrar.call::<()>("/pluginregistration.Registration/NotifyRegistrationStatus", &verdict).await?;
+    registrar
+        .call::<()>(
+            "/pluginregistration.Registration/NotifyRegistrationStatus",
+            &verdict,
+        )
+        .await?;
     if is_supported {
-        Ok(RegisteredPlugin { identity, socket, origin: origin.to_owned() })
+        Ok(RegisteredPlugin {
+            identity,
+            socket,
+            origin: origin.to_owned(),
+        })
     } else {
         Err(verdict.error)
     }
@@ -147,10 +179,19 @@ async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::
     if plugin.kind == CLAIMS {
         let (client, slices) = (shared.objects.client(), ResourceType::of::<ResourceSlice>());
         let own = format!("spec.nodeName={}", shared.options.node_name);
-        for slice in client.list::<Value>(&slices, "", &[("fieldSelector", &own)]).await?.items {
+        for slice in client
+            .list::<Value>(&slices, "", &[("fieldSelector", &own)])
+            .await?
+            .items
+        {
             if slice["spec"]["driver"] == plugin.name {
                 client
-                    .delete(&slices, "", str_at(&slice, "metadata.name"), &DeleteOptions::default())
+                    .delete(
+                        &slices,
+                        "",
+                        str_at(&slice, "metadata.name"),
+                        &DeleteOptions::default(),
+                    )
                     .await?;
             }
         }

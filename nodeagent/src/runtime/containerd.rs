@@ -17,7 +17,10 @@ pub(super) const NAMESPACE: &str = "k8s.io";
 /// Returns the pause image that containerd 1 reports with its status.
 pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
-    config["sandboxImage"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+    config["sandboxImage"]
+        .as_str()
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
 }
 
 /// Returns the cgroup driver of the default runtime that containerd 1 reports with its status.
@@ -26,8 +29,14 @@ pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<CgroupD
     let containerd = &config["containerd"];
     let name = containerd["defaultRuntimeName"].as_str()?;
     // A runtime without the option uses the driver cgroupfs.
-    let is_systemd = containerd["runtimes"][name]["options"]["SystemdCgroup"].as_bool().unwrap_or(false);
-    Some(if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs })
+    let is_systemd = containerd["runtimes"][name]["options"]["SystemdCgroup"]
+        .as_bool()
+        .unwrap_or(false);
+    Some(if is_systemd {
+        CgroupDriver::Systemd
+    } else {
+        CgroupDriver::Cgroupfs
+    })
 }
 
 /// Returns the pause image of containerd's configuration file. containerd 2 does not report it. The result is `None` if
@@ -42,27 +51,42 @@ pub async fn configured_pause_image(socket: &Path) -> Option<String> {
             command.arg("--config").arg(process.join("cwd").join(file));
         }
     }
-    let output = command.args(["config", "dump"]).kill_on_drop(true).output().await.ok()?;
+    let output = command
+        .args(["config", "dump"])
+        .kill_on_drop(true)
+        .output()
+        .await
+        .ok()?;
     pause_image_of_configuration(&String::from_utf8_lossy(&output.stdout))
 }
 
 /// Returns a command for the `ctr` that belongs to the containerd at a socket, in the namespace of CRI.
 pub async fn ctr(socket: &Path) -> Command {
     let mut command = Command::new(program(process(socket).await.as_deref(), "ctr"));
-    command.arg("--address").arg(socket).args(["--namespace", NAMESPACE]);
+    command
+        .arg("--address")
+        .arg(socket)
+        .args(["--namespace", NAMESPACE]);
     command
 }
 
 /// The directory in /proc of the process that listens on a socket.
 async fn process(socket: &Path) -> Option<PathBuf> {
-    let pid = tokio::net::UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    let pid = tokio::net::UnixStream::connect(socket)
+        .await
+        .ok()?
+        .peer_cred()
+        .ok()?
+        .pid()?;
     Some(format!("/proc/{pid}").into())
 }
 
 /// The program of this name beside that of a process, or else the one on the search path.
 fn program(process: Option<&Path>, name: &str) -> PathBuf {
     let own = process.and_then(|process| process.join("exe").read_link().ok());
-    own.map(|own| own.with_file_name(name)).filter(|file| file.is_file()).unwrap_or_else(|| name.into())
+    own.map(|own| own.with_file_name(name))
+        .filter(|file| file.is_file())
+        .unwrap_or_else(|| name.into())
 }
 
 /// The value of `--config` in a command line of /proc.
@@ -86,7 +110,9 @@ fn pause_image_of_configuration(text: &str) -> Option<String> {
             section = line;
             continue;
         }
-        let Some((key, value)) = line.split_once('=') else { continue };
+        let Some((key, value)) = line.split_once('=') else {
+            continue;
+        };
         let is_pinned = key.trim() == "sandbox" && section.contains("pinned_images");
         if is_pinned || key.trim() == "sandbox_image" {
             return Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|name| !name.is_empty());
@@ -114,7 +140,10 @@ pub async fn import(socket: &Path, archive: Vec<u8>) -> Result<(), RuntimeError>
     // If ctr ends early, its own message says more than the broken pipe.
     let _ = input.write_all(&archive).await;
     drop(input);
-    let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;
+    let output = child
+        .wait_with_output()
+        .await
+        .map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
@@ -135,7 +164,10 @@ mod tests {
             cgroup_driver_of_status(&HashMap::from([("config".to_owned(), config)]))
         };
         assert_eq!(driver(r#"{"SystemdCgroup": true}"#), Some(CgroupDriver::Systemd));
-        assert_eq!(driver(r#"{"SystemdCgroup": false}"#), Some(CgroupDriver::Cgroupfs));
+        assert_eq!(
+            driver(r#"{"SystemdCgroup": false}"#),
+            Some(CgroupDriver::Cgroupfs)
+        );
         assert_eq!(driver("null"), Some(CgroupDriver::Cgroupfs));
         assert_eq!(cgroup_driver_of_status(&HashMap::new()), None);
     }
@@ -143,21 +175,33 @@ mod tests {
     #[test]
     fn the_file_of_the_configuration_is_found_among_the_arguments() {
         for arguments in ["--config\0/a b", "-c\0/a b", "--log-level\0debug\0--config=/a b"] {
-            assert_eq!(configuration_of(&format!("containerd\0{arguments}\0")), Some("/a b"));
+            assert_eq!(
+                configuration_of(&format!("containerd\0{arguments}\0")),
+                Some("/a b")
+            );
         }
         assert_eq!(configuration_of("containerd\0"), None);
     }
 
     #[test]
     fn the_pause_image_is_found_in_each_version_of_the_configuration() {
-        let status = HashMap::from([("config".to_owned(), r#"{"sandboxImage": "r/pause:3.6"}"#.to_owned())]);
+        let status = HashMap::from([(
+            "config".to_owned(),
+            r#"{"sandboxImage": "r/pause:3.6"}"#.to_owned(),
+        )]);
         assert_eq!(pause_image_of_status(&status).as_deref(), Some("r/pause:3.6"));
         assert_eq!(pause_image_of_status(&HashMap::new()), None);
 
         let version_2 = "[plugins.\"io.containerd.grpc.v1.cri\"]\n  sandbox_image = \"r/pause:3.8\"\n";
-        assert_eq!(pause_image_of_configuration(version_2).as_deref(), Some("r/pause:3.8"));
+        assert_eq!(
+            pause_image_of_configuration(version_2).as_deref(),
+            Some("r/pause:3.8")
+        );
         let version_3 = "[plugins.'io.containerd.cri.v1.images'.pinned_images]\n  sandbox = 'r/pause:3.10'\n";
-        assert_eq!(pause_image_of_configuration(version_3).as_deref(), Some("r/pause:3.10"));
+        assert_eq!(
+            pause_image_of_configuration(version_3).as_deref(),
+            Some("r/pause:3.10")
+        );
         assert_eq!(pause_image_of_configuration("[x]\nsandbox = 'y'\n"), None);
     }
 }

@@ -60,7 +60,10 @@ impl CriClient {
         let channel = grpc::unix(socket.clone());
         let events = Arc::new(EventStreamState::default());
         let stop = CancellationToken::new();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))));
+        tokio::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))),
+        );
         CriClient {
             channel,
             socket,
@@ -90,7 +93,11 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(
     let mut panics = 0_u32;
     loop {
         let ended = ::controller_runtime::panics::contained("runtime-events", "", subscribe()).await;
-        panics = if ended.is_some() { 0 } else { panics.saturating_add(1) };
+        panics = if ended.is_some() {
+            0
+        } else {
+            panics.saturating_add(1)
+        };
         if let Some(Err(error)) = ended {
             tracing::debug!(%error, "no event stream from containerd, polling");
         }
@@ -103,8 +110,9 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(
 
 /// Receives events until the stream ends. containerd answers only with the first event, so silence counts as a subscription.
 async fn subscribe(channel: Channel, events: &EventStreamState) -> Result<(), tonic::Status> {
-    let filters =
-        ["exit", "delete"].map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}")).to_vec();
+    let filters = ["exit", "delete"]
+        .map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}"))
+        .to_vec();
     let request = SubscribeRequest { filters }.encode_to_vec();
     let method = "/containerd.services.events.v1.Events/Subscribe";
     let mut stream = grpc::server_streaming(channel, method, request).await?;
@@ -189,10 +197,16 @@ impl ContainerRuntime for CriClient {
             "/runtime.v1.RuntimeService/RuntimeConfig",
             api::RuntimeConfigRequest {},
             |answer: api::RuntimeConfigResponse| {
-                Ok(match answer.linux.ok_or_else(|| missing("configuration for Linux"))?.cgroup_driver() {
-                    api::CgroupDriver::Systemd => CgroupDriver::Systemd,
-                    api::CgroupDriver::Cgroupfs => CgroupDriver::Cgroupfs,
-                })
+                Ok(
+                    match answer
+                        .linux
+                        .ok_or_else(|| missing("configuration for Linux"))?
+                        .cgroup_driver()
+                    {
+                        api::CgroupDriver::Systemd => CgroupDriver::Systemd,
+                        api::CgroupDriver::Cgroupfs => CgroupDriver::Cgroupfs,
+                    },
+                )
             },
         );
         // containerd has this call since version 2, and reported its configuration with its status before.
@@ -214,33 +228,48 @@ impl ContainerRuntime for CriClient {
 
     fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, RuntimeInventory> {
         let labels = std::collections::HashMap::from([label]);
-        let filter = api::PodSandboxFilter { label_selector: labels.clone(), ..Default::default() };
+        let filter = api::PodSandboxFilter {
+            label_selector: labels.clone(),
+            ..Default::default()
+        };
         let sandboxes = self.call(
             "/runtime.v1.RuntimeService/ListPodSandbox",
             api::ListPodSandboxRequest { filter: Some(filter) },
             |answer: api::ListPodSandboxResponse| Ok(answer.items),
         );
-        let filter = api::ContainerFilter { label_selector: labels, ..Default::default() };
+        let filter = api::ContainerFilter {
+            label_selector: labels,
+            ..Default::default()
+        };
         let containers = self.call(
             "/runtime.v1.RuntimeService/ListContainers",
             api::ListContainersRequest { filter: Some(filter) },
             |answer: api::ListContainersResponse| Ok(answer.containers),
         );
         Box::pin(async move {
-            Ok(RuntimeInventory { sandboxes: sandboxes.await?, containers: containers.await? })
+            Ok(RuntimeInventory {
+                sandboxes: sandboxes.await?,
+                containers: containers.await?,
+            })
         })
     }
 
     fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
         self.call(
             "/runtime.v1.RuntimeService/PodSandboxStatus",
-            api::PodSandboxStatusRequest { pod_sandbox_id: id, verbose: false },
+            api::PodSandboxStatusRequest {
+                pod_sandbox_id: id,
+                verbose: false,
+            },
             |answer: api::PodSandboxStatusResponse| answer.status.ok_or_else(|| missing("status")),
         )
     }
 
     fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> RuntimeFuture<'_, String> {
-        let request = api::RunPodSandboxRequest { config: Some(config), runtime_handler: handler };
+        let request = api::RunPodSandboxRequest {
+            config: Some(config),
+            runtime_handler: handler,
+        };
         self.call_within(
             2 * CALL_TIMEOUT,
             "/runtime.v1.RuntimeService/RunPodSandbox",
@@ -251,9 +280,11 @@ impl ContainerRuntime for CriClient {
 
     fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StopPodSandboxRequest { pod_sandbox_id: id };
-        self.call("/runtime.v1.RuntimeService/StopPodSandbox", request, |_: api::StopPodSandboxResponse| {
-            Ok(())
-        })
+        self.call(
+            "/runtime.v1.RuntimeService/StopPodSandbox",
+            request,
+            |_: api::StopPodSandboxResponse| Ok(()),
+        )
     }
 
     fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
@@ -285,14 +316,19 @@ impl ContainerRuntime for CriClient {
 
     fn start_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StartContainerRequest { container_id: id };
-        self.call("/runtime.v1.RuntimeService/StartContainer", request, |_: api::StartContainerResponse| {
-            Ok(())
-        })
+        self.call(
+            "/runtime.v1.RuntimeService/StartContainer",
+            request,
+            |_: api::StartContainerResponse| Ok(()),
+        )
     }
 
     fn stop_container(&self, id: String, grace: Duration) -> RuntimeFuture<'_, ()> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
-        let request = api::StopContainerRequest { container_id: id, timeout };
+        let request = api::StopContainerRequest {
+            container_id: id,
+            timeout,
+        };
         self.call_within(
             grace.saturating_add(CALL_TIMEOUT),
             "/runtime.v1.RuntimeService/StopContainer",
@@ -303,15 +339,20 @@ impl ContainerRuntime for CriClient {
 
     fn remove_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::RemoveContainerRequest { container_id: id };
-        self.call("/runtime.v1.RuntimeService/RemoveContainer", request, |_: api::RemoveContainerResponse| {
-            Ok(())
-        })
+        self.call(
+            "/runtime.v1.RuntimeService/RemoveContainer",
+            request,
+            |_: api::RemoveContainerResponse| Ok(()),
+        )
     }
 
     fn container_status(&self, id: String) -> RuntimeFuture<'_, api::ContainerStatus> {
         self.call(
             "/runtime.v1.RuntimeService/ContainerStatus",
-            api::ContainerStatusRequest { container_id: id, verbose: false },
+            api::ContainerStatusRequest {
+                container_id: id,
+                verbose: false,
+            },
             |answer: api::ContainerStatusResponse| answer.status.ok_or_else(|| missing("status")),
         )
     }
@@ -319,7 +360,10 @@ impl ContainerRuntime for CriClient {
     fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> RuntimeFuture<'_, ()> {
         self.call(
             "/runtime.v1.RuntimeService/UpdateContainerResources",
-            api::UpdateContainerResourcesRequest { container_id: id, linux: Some(limits) },
+            api::UpdateContainerResourcesRequest {
+                container_id: id,
+                linux: Some(limits),
+            },
             |_: api::UpdateContainerResourcesResponse| Ok(()),
         )
     }
@@ -345,50 +389,88 @@ impl ContainerRuntime for CriClient {
             request,
             |answer: api::ExecSyncResponse| {
                 let (stdout, stderr) = (answer.stdout.to_vec(), answer.stderr.to_vec());
-                Ok(ExecOutput { exit_code: answer.exit_code, stdout, stderr })
+                Ok(ExecOutput {
+                    exit_code: answer.exit_code,
+                    stdout,
+                    stderr,
+                })
             },
         )
     }
 
     fn exec_url(&self, request: api::ExecRequest) -> RuntimeFuture<'_, String> {
-        self.call("/runtime.v1.RuntimeService/Exec", request, |answer: api::ExecResponse| Ok(answer.url))
+        self.call(
+            "/runtime.v1.RuntimeService/Exec",
+            request,
+            |answer: api::ExecResponse| Ok(answer.url),
+        )
     }
 
     fn attach_url(&self, request: api::AttachRequest) -> RuntimeFuture<'_, String> {
-        self.call("/runtime.v1.RuntimeService/Attach", request, |answer: api::AttachResponse| Ok(answer.url))
+        self.call(
+            "/runtime.v1.RuntimeService/Attach",
+            request,
+            |answer: api::AttachResponse| Ok(answer.url),
+        )
     }
 
     fn port_forward_url(&self, sandbox: String) -> RuntimeFuture<'_, String> {
-        let request = api::PortForwardRequest { pod_sandbox_id: sandbox, port: Vec::new() };
-        self.call("/runtime.v1.RuntimeService/PortForward", request, |answer: api::PortForwardResponse| {
-            Ok(answer.url)
-        })
+        let request = api::PortForwardRequest {
+            pod_sandbox_id: sandbox,
+            port: Vec::new(),
+        };
+        self.call(
+            "/runtime.v1.RuntimeService/PortForward",
+            request,
+            |answer: api::PortForwardResponse| Ok(answer.url),
+        )
     }
 
     fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()> {
-        let request =
-            api::RemoveImageRequest { image: Some(api::ImageSpec { image: id, ..Default::default() }) };
+        let request = api::RemoveImageRequest {
+            image: Some(api::ImageSpec {
+                image: id,
+                ..Default::default()
+            }),
+        };
         self.call("/runtime.v1.ImageService/RemoveImage", request, |(): ()| Ok(()))
     }
 
     fn images(&self) -> RuntimeFuture<'_, Vec<api::Image>> {
         let request = api::ListImagesRequest {};
-        self.call("/runtime.v1.ImageService/ListImages", request, |answer: api::ListImagesResponse| {
-            Ok(answer.images)
-        })
+        self.call(
+            "/runtime.v1.ImageService/ListImages",
+            request,
+            |answer: api::ListImagesResponse| Ok(answer.images),
+        )
     }
 
     fn image(&self, name: String) -> RuntimeFuture<'_, Option<api::Image>> {
-        let image = api::ImageSpec { image: name, ..Default::default() };
-        let request = api::ImageStatusRequest { image: Some(image), verbose: false };
-        self.call("/runtime.v1.ImageService/ImageStatus", request, |answer: api::ImageStatusResponse| {
-            Ok(answer.image)
-        })
+        let image = api::ImageSpec {
+            image: name,
+            ..Default::default()
+        };
+        let request = api::ImageStatusRequest {
+            image: Some(image),
+            verbose: false,
+        };
+        self.call(
+            "/runtime.v1.ImageService/ImageStatus",
+            request,
+            |answer: api::ImageStatusResponse| Ok(answer.image),
+        )
     }
 
     fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String> {
-        let image = api::ImageSpec { image: name, ..Default::default() };
-        let request = api::PullImageRequest { image: Some(image), auth, sandbox_config: None };
+        let image = api::ImageSpec {
+            image: name,
+            ..Default::default()
+        };
+        let request = api::PullImageRequest {
+            image: Some(image),
+            auth,
+            sandbox_config: None,
+        };
         self.call_within(
             PULL_TIMEOUT,
             "/runtime.v1.ImageService/PullImage",
@@ -401,7 +483,10 @@ impl ContainerRuntime for CriClient {
         let chain = self.call(
             "/runtime.v1.ImageService/ImageStatus",
             api::ImageStatusRequest {
-                image: Some(api::ImageSpec { image, ..Default::default() }),
+                image: Some(api::ImageSpec {
+                    image,
+                    ..Default::default()
+                }),
                 verbose: true,
             },
             |answer: api::ImageStatusResponse| Ok(snapshots::chain(&answer.info)),
@@ -420,20 +505,27 @@ impl ContainerRuntime for CriClient {
 
     fn image_disk(&self) -> RuntimeFuture<'_, Option<api::FilesystemUsage>> {
         let request = api::ImageFsInfoRequest {};
-        self.call("/runtime.v1.ImageService/ImageFsInfo", request, |answer: api::ImageFsInfoResponse| {
-            Ok(answer.image_filesystems.into_iter().next())
-        })
+        self.call(
+            "/runtime.v1.ImageService/ImageFsInfo",
+            request,
+            |answer: api::ImageFsInfoResponse| Ok(answer.image_filesystems.into_iter().next()),
+        )
     }
 
     fn written(&self, label: (String, String)) -> RuntimeFuture<'_, Vec<(String, api::FilesystemUsage)>> {
         let label_selector = std::collections::HashMap::from([label]);
-        let filter = api::ContainerStatsFilter { label_selector, ..Default::default() };
+        let filter = api::ContainerStatsFilter {
+            label_selector,
+            ..Default::default()
+        };
         self.call(
             "/runtime.v1.RuntimeService/ListContainerStats",
             api::ListContainerStatsRequest { filter: Some(filter) },
             |answer: api::ListContainerStatsResponse| {
                 let known = answer.stats.into_iter();
-                Ok(known.filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?))).collect())
+                Ok(known
+                    .filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?)))
+                    .collect())
             },
         )
     }
@@ -446,7 +538,12 @@ impl ContainerRuntime for CriClient {
             |answer: api::StatusResponse| Ok(containerd::pause_image_of_status(&answer.info)),
         );
         Box::pin(async move {
-            let known = || self.events.pause_image.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = || {
+                self.events
+                    .pause_image
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+            };
             if let Some(name) = known().clone() {
                 return Ok(name);
             }
@@ -483,7 +580,10 @@ async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
         }
     });
     let listing = async {
-        while tokio::time::timeout(30 * POLL, events.changed.notified()).await.is_ok() {
+        while tokio::time::timeout(30 * POLL, events.changed.notified())
+            .await
+            .is_ok()
+        {
             lists += 1;
         }
     };

@@ -26,7 +26,12 @@ impl ExitQueue {
 
     pub async fn next(&self) -> String {
         loop {
-            if let Some(id) = self.ids.lock().unwrap_or_else(PoisonError::into_inner).pop_front() {
+            if let Some(id) = self
+                .ids
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .pop_front()
+            {
                 return id;
             }
             self.added.notified().await;

@@ -65,7 +65,10 @@ impl FakeRuntime {
     pub fn with_images(images: &[&str]) -> Self {
         let images = images.iter().map(|&image| image.to_owned()).collect();
         FakeRuntime {
-            state: Mutex::new(FakeRuntimeState { images, ..FakeRuntimeState::default() }),
+            state: Mutex::new(FakeRuntimeState {
+                images,
+                ..FakeRuntimeState::default()
+            }),
             ..FakeRuntime::default()
         }
     }
@@ -80,8 +83,10 @@ impl FakeRuntime {
         let mut state = self.lock();
         let now = state.tick();
         let running = api::ContainerState::ContainerRunning;
-        let held =
-            state.containers.iter_mut().filter(|(_, held)| held.state == running && held.name() == name);
+        let held = state
+            .containers
+            .iter_mut()
+            .filter(|(_, held)| held.state == running && held.name() == name);
         if let Some((id, held)) = held.last() {
             held.end(code, now);
             self.ends.push(id.clone());
@@ -129,7 +134,9 @@ impl FakeRuntime {
     pub fn newest_variables(&self) -> Vec<String> {
         let state = self.lock();
         let newest = state.containers.values().next_back().into_iter();
-        newest.flat_map(|held| held.config.envs.iter().map(|variable| variable.key.clone())).collect()
+        newest
+            .flat_map(|held| held.config.envs.iter().map(|variable| variable.key.clone()))
+            .collect()
     }
 
     /// Returns how often the whole node was listed, and how often one pod.
@@ -141,7 +148,11 @@ impl FakeRuntime {
 
     /// Returns the mounts of all containers.
     pub fn mounts(&self) -> Vec<api::Mount> {
-        self.lock().containers.values().flat_map(|held| held.config.mounts.clone()).collect()
+        self.lock()
+            .containers
+            .values()
+            .flat_map(|held| held.config.mounts.clone())
+            .collect()
     }
 
     /// Returns the calls since the last time that changed something, in order.
@@ -180,9 +191,15 @@ impl FakeRuntime {
 
 impl FakeRuntimeState {
     fn running(&self) -> BTreeSet<String> {
-        let sandboxes = self.sandboxes.iter().filter(|(_, (_, ready, _))| *ready).map(|(id, _)| id);
-        let containers =
-            self.containers.iter().filter(|(_, held)| held.state == api::ContainerState::ContainerRunning);
+        let sandboxes = self
+            .sandboxes
+            .iter()
+            .filter(|(_, (_, ready, _))| *ready)
+            .map(|(id, _)| id);
+        let containers = self
+            .containers
+            .iter()
+            .filter(|(_, held)| held.state == api::ContainerState::ContainerRunning);
         sandboxes.chain(containers.map(|(id, _)| id)).cloned().collect()
     }
 
@@ -202,13 +219,21 @@ impl FakeRuntimeState {
     }
 
     fn image(&self, name: &str) -> Option<api::Image> {
-        self.images.contains(name).then(|| api::Image { id: name.to_owned(), size: 1, ..Default::default() })
+        self.images.contains(name).then(|| api::Image {
+            id: name.to_owned(),
+            size: 1,
+            ..Default::default()
+        })
     }
 }
 
 impl FakeContainer {
     fn name(&self) -> &str {
-        self.config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default()
+        self.config
+            .metadata
+            .as_ref()
+            .map(|metadata| metadata.name.as_str())
+            .unwrap_or_default()
     }
 
     fn end(&mut self, code: i32, now: i64) {
@@ -218,7 +243,11 @@ impl FakeContainer {
     }
 
     fn dump(&self) -> String {
-        let attempt = self.config.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
+        let attempt = self
+            .config
+            .metadata
+            .as_ref()
+            .map_or(0, |metadata| metadata.attempt);
         let state = match self.state {
             api::ContainerState::ContainerCreated => "created".to_owned(),
             api::ContainerState::ContainerRunning => "running".to_owned(),
@@ -243,11 +272,17 @@ impl FakeContainer {
 }
 
 fn not_found(id: &str) -> RuntimeError {
-    RuntimeError { code: tonic::Code::NotFound, message: format!("{id} does not exist") }
+    RuntimeError {
+        code: tonic::Code::NotFound,
+        message: format!("{id} does not exist"),
+    }
 }
 
 fn unimplemented(what: &str) -> RuntimeError {
-    RuntimeError { code: tonic::Code::Unimplemented, message: format!("{what} needs a real runtime") }
+    RuntimeError {
+        code: tonic::Code::Unimplemented,
+        message: format!("{what} needs a real runtime"),
+    }
 }
 
 impl ContainerRuntime for FakeRuntime {
@@ -273,7 +308,10 @@ impl ContainerRuntime for FakeRuntime {
         let mut state = self.lock();
         *state.lists.entry(key.clone()).or_default() += 1;
         let has = |labels: &std::collections::HashMap<String, String>| labels.get(&key) == Some(&value);
-        let sandboxes = state.sandboxes.iter().filter(|(_, (config, ..))| has(&config.labels));
+        let sandboxes = state
+            .sandboxes
+            .iter()
+            .filter(|(_, (config, ..))| has(&config.labels));
         let sandboxes = sandboxes.map(|(id, (config, ready, created))| api::PodSandbox {
             id: id.clone(),
             metadata: config.metadata.clone(),
@@ -282,7 +320,10 @@ impl ContainerRuntime for FakeRuntime {
             labels: config.labels.clone(),
             annotations: Default::default(),
         });
-        let containers = state.containers.iter().filter(|(_, held)| has(&held.config.labels));
+        let containers = state
+            .containers
+            .iter()
+            .filter(|(_, held)| has(&held.config.labels));
         let inventory = RuntimeInventory {
             sandboxes: sandboxes.collect(),
             containers: containers.map(|(id, held)| held.listed(id)).collect(),
@@ -296,14 +337,20 @@ impl ContainerRuntime for FakeRuntime {
 
     fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
         let state = self.lock();
-        let status = state.sandboxes.get(&id).map(|(config, ready, created)| api::PodSandboxStatus {
-            id: id.clone(),
-            metadata: config.metadata.clone(),
-            state: i32::from(!ready),
-            created_at: *created,
-            network: Some(api::PodSandboxNetworkStatus { ip: "10.0.0.1".into(), additional_ips: Vec::new() }),
-            ..Default::default()
-        });
+        let status = state
+            .sandboxes
+            .get(&id)
+            .map(|(config, ready, created)| api::PodSandboxStatus {
+                id: id.clone(),
+                metadata: config.metadata.clone(),
+                state: i32::from(!ready),
+                created_at: *created,
+                network: Some(api::PodSandboxNetworkStatus {
+                    ip: "10.0.0.1".into(),
+                    additional_ips: Vec::new(),
+                }),
+                ..Default::default()
+            });
         Box::pin(std::future::ready(status.ok_or_else(|| not_found(&id))))
     }
 
@@ -323,8 +370,10 @@ impl ContainerRuntime for FakeRuntime {
             state.calls.push("stop sandbox".into());
             state.sandboxes.get_mut(&id).ok_or_else(|| not_found(&id))?.1 = false;
             let running = api::ContainerState::ContainerRunning;
-            let inside =
-                state.containers.values_mut().filter(|held| held.sandbox == id && held.state == running);
+            let inside = state
+                .containers
+                .values_mut()
+                .filter(|held| held.sandbox == id && held.state == running);
             inside.for_each(|held| held.end(137, now));
             Ok(())
         })
@@ -360,7 +409,9 @@ impl ContainerRuntime for FakeRuntime {
                 let image = &mount.image.as_ref()?.image;
                 Some(format!(" with {image} on {}", mount.container_path))
             });
-            state.calls.push(format!("create {}{}", held.name(), images.collect::<String>()));
+            state
+                .calls
+                .push(format!("create {}{}", held.name(), images.collect::<String>()));
             state.containers.insert(id.clone(), held);
             Ok(id)
         })
@@ -431,7 +482,9 @@ impl ContainerRuntime for FakeRuntime {
             let name = state.container(&id)?.name().to_owned();
             let (shares, quota) = (limits.cpu_shares, limits.cpu_quota);
             let memory = limits.memory_limit_in_bytes;
-            state.calls.push(format!("resize {name}: shares {shares}, quota {quota}, memory {memory}"));
+            state.calls.push(format!(
+                "resize {name}: shares {shares}, quota {quota}, memory {memory}"
+            ));
             Ok(())
         })
     }
@@ -453,7 +506,11 @@ impl ContainerRuntime for FakeRuntime {
                 Some("broken") => return Err(unimplemented("this command")),
                 _ => 0,
             };
-            Ok(ExecOutput { exit_code, stdout: Vec::new(), stderr: Vec::new() })
+            Ok(ExecOutput {
+                exit_code,
+                stdout: Vec::new(),
+                stderr: Vec::new(),
+            })
         })
     }
 
@@ -466,7 +523,12 @@ impl ContainerRuntime for FakeRuntime {
     }
 
     fn port_forward_url(&self, _: String) -> RuntimeFuture<'_, String> {
-        self.apply(|state| state.stream_url.clone().ok_or_else(|| unimplemented("port-forward")))
+        self.apply(|state| {
+            state
+                .stream_url
+                .clone()
+                .ok_or_else(|| unimplemented("port-forward"))
+        })
     }
 
     fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()> {

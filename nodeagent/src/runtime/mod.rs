@@ -45,7 +45,10 @@ impl RuntimeError {
 
 impl From<tonic::Status> for RuntimeError {
     fn from(status: tonic::Status) -> Self {
-        RuntimeError { code: status.code(), message: status.message().to_owned() }
+        RuntimeError {
+            code: status.code(),
+            message: status.message().to_owned(),
+        }
     }
 }
 

@@ -15,7 +15,12 @@ use super::{ContainerRuntime as _, RuntimeError};
 /// The CNI plugins that the built-in network of pods needs.
 pub const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 /// Where Kontiki's packages, Debian, the plugins' own archives and RHEL install them.
-pub const PLUGIN_DIRS: [&str; 4] = ["/opt/kontiki/cni", "/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+pub const PLUGIN_DIRS: [&str; 4] = [
+    "/opt/kontiki/cni",
+    "/usr/lib/cni",
+    "/opt/cni/bin",
+    "/usr/libexec/cni",
+];
 /// Where networks and service meshes install their plugins.
 pub const SHARED_PLUGIN_DIR: &str = "/opt/cni/bin";
 /// Where an installed node writes its CNI configuration.
@@ -62,7 +67,11 @@ pub struct RuntimeProblem {
 pub async fn ask(socket: &Path) -> Result<(String, RuntimeReport), RuntimeError> {
     let runtime = CriClient::new(&socket.to_string_lossy());
     let version = runtime.version().await?;
-    let name = format!("{} {}", version.runtime_name, version.runtime_version.trim_start_matches('v'));
+    let name = format!(
+        "{} {}",
+        version.runtime_name,
+        version.runtime_version.trim_start_matches('v')
+    );
     Ok((name, RuntimeReport::of(&runtime.status().await?)))
 }
 
@@ -70,21 +79,38 @@ impl RuntimeReport {
     /// Reads a status with details.
     pub fn of(status: &StatusResponse) -> Self {
         let detail = |key: &str| -> Value {
-            status.info.get(key).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+            status
+                .info
+                .get(key)
+                .and_then(|text| serde_json::from_str(text).ok())
+                .unwrap_or_default()
         };
         let (config, cni) = (detail("config"), detail("cniconfig"));
         // containerd 1 lists its handlers in its configuration only.
         let handlers = match status.runtime_handlers.is_empty() {
-            true => config["containerd"]["runtimes"].as_object().map(|all| all.keys().cloned().collect()),
-            false => Some(status.runtime_handlers.iter().map(|handler| handler.name.clone()).collect()),
+            true => config["containerd"]["runtimes"]
+                .as_object()
+                .map(|all| all.keys().cloned().collect()),
+            false => Some(
+                status
+                    .runtime_handlers
+                    .iter()
+                    .map(|handler| handler.name.clone())
+                    .collect(),
+            ),
         };
         let has_bandwidth = |network: &Value| {
             let mut plugins = list_at(&network["Config"], "Plugins").iter();
             plugins.any(|plugin| plugin["Network"]["capabilities"]["bandwidth"] == true)
         };
         RuntimeReport {
-            limits_bandwidth: cni["Networks"].as_array().map(|networks| networks.iter().any(has_bandwidth)),
-            plugin_dirs: strings_at(&cni, "PluginDirs").into_iter().map(str::to_owned).collect(),
+            limits_bandwidth: cni["Networks"]
+                .as_array()
+                .map(|networks| networks.iter().any(has_bandwidth)),
+            plugin_dirs: strings_at(&cni, "PluginDirs")
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             networks_dir: Some(str_at(&cni, "PluginConfDir").to_owned()).filter(|dir| !dir.is_empty()),
             has_internal_loopback: config["cni"]["useInternalLoopback"] == true,
             handlers,
@@ -112,7 +138,9 @@ impl RuntimeReport {
             return None;
         }
         let folders = self.plugin_dirs.join(", ");
-        let other = PLUGIN_DIRS.into_iter().find(|folder| PLUGINS.iter().all(|plugin| has(folder, plugin)));
+        let other = PLUGIN_DIRS
+            .into_iter()
+            .find(|folder| PLUGINS.iter().all(|plugin| has(folder, plugin)));
         Some(RuntimeProblem {
             what: format!(
                 "the container runtime looks for CNI plugins in {folders}, which lacks {}",
@@ -168,8 +196,14 @@ mod tests {
     use super::*;
 
     fn report(config: &Value, cni: &Value) -> RuntimeReport {
-        let info = [("config".to_owned(), config.to_string()), ("cniconfig".to_owned(), cni.to_string())];
-        RuntimeReport::of(&StatusResponse { info: info.into(), ..StatusResponse::default() })
+        let info = [
+            ("config".to_owned(), config.to_string()),
+            ("cniconfig".to_owned(), cni.to_string()),
+        ];
+        RuntimeReport::of(&StatusResponse {
+            info: info.into(),
+            ..StatusResponse::default()
+        })
     }
 
     #[test]
@@ -190,14 +224,24 @@ mod tests {
         assert!(text.contains("bin_dir = \"/usr/lib/cni\""), "{text}");
         assert_eq!(problem(json!({}), json!(["/opt/cni/bin", "/usr/lib/cni"])), None);
         assert!(problem(json!({}), json!(["/few"])).is_some_and(|text| text.contains("lacks loopback;")));
-        assert_eq!(problem(json!({"cni": {"useInternalLoopback": true}}), json!(["/few"])), None);
+        assert_eq!(
+            problem(json!({"cni": {"useInternalLoopback": true}}), json!(["/few"])),
+            None
+        );
     }
 
     #[test]
     fn what_a_runtime_does_not_say_is_no_problem() {
-        let (silent, ours) = (RuntimeReport::of(&StatusResponse::default()), Path::new("/no/net.d"));
+        let (silent, ours) = (
+            RuntimeReport::of(&StatusResponse::default()),
+            Path::new("/no/net.d"),
+        );
         assert_eq!(
-            (silent.missing_plugins(), silent.other_networks(ours), silent.handlers),
+            (
+                silent.missing_plugins(),
+                silent.other_networks(ours),
+                silent.handlers
+            ),
             (None, None, None)
         );
         let reading =

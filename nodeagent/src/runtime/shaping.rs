@@ -18,7 +18,10 @@ pub fn missing_modules() -> &'static [&'static str] {
 
 /// `None` if the kernel's lists cannot be read.
 fn missing(lists: &Path, loaded: &Path) -> Option<Vec<&'static str>> {
-    let mut missing: Vec<_> = MODULES.into_iter().filter(|name| !loaded.join(name).exists()).collect();
+    let mut missing: Vec<_> = MODULES
+        .into_iter()
+        .filter(|name| !loaded.join(name).exists())
+        .collect();
     for list in ["modules.builtin", "modules.dep"] {
         for line in BufReader::new(File::open(lists.join(list)).ok()?).lines() {
             let line = line.ok()?;
@@ -40,7 +43,10 @@ mod tests {
         let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("written");
         write("modules.builtin", "kernel/net/sched/sch_tbf.ko\n");
         assert_eq!(missing(dir, dir), None);
-        write("modules.dep", "kernel/net/sched/cls_u32.ko.xz: kernel/a.ko.xz\nkernel/video/efifb.ko:\n");
+        write(
+            "modules.dep",
+            "kernel/net/sched/cls_u32.ko.xz: kernel/a.ko.xz\nkernel/video/efifb.ko:\n",
+        );
         write("sch_ingress", "");
         assert_eq!(missing(dir, dir), Some(vec!["act_mirred", "ifb"]));
     }

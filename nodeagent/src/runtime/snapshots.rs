@@ -24,7 +24,10 @@ const KEEP: &str = "containerd.io/gc.root";
 /// Returns the name of an image's files from the verbose status; `None` if the runtime is not containerd.
 pub fn chain(info: &HashMap<String, String>) -> Option<String> {
     let info: json_tree::Value = serde_json::from_str(info.get("info")?).ok()?;
-    info["chainID"].as_str().filter(|chain| !chain.is_empty()).map(str::to_owned)
+    info["chainID"]
+        .as_str()
+        .filter(|chain| !chain.is_empty())
+        .map(str::to_owned)
 }
 
 /// Creates a snapshot of an image, or continues to use the one with this key. Returns how to mount it; `None` if the
@@ -34,9 +37,14 @@ pub async fn view(
     chain: &str,
     key: &str,
 ) -> Result<Option<Vec<FileSystem>>, RuntimeError> {
-    let Some(snapshotters) = snapshotters(channel).await? else { return Ok(None) };
+    let Some(snapshotters) = snapshotters(channel).await? else {
+        return Ok(None);
+    };
     for snapshotter in snapshotters {
-        let request = |key: &str| SnapshotRequest { snapshotter: snapshotter.clone(), key: key.to_owned() };
+        let request = |key: &str| SnapshotRequest {
+            snapshotter: snapshotter.clone(),
+            key: key.to_owned(),
+        };
         let stat = "/containerd.services.snapshots.v1.Snapshots/Stat";
         match call::<Ignored>(channel, stat, request(chain)).await {
             Ok(_) => {}
@@ -52,20 +60,31 @@ pub async fn view(
         let made = call(channel, "/containerd.services.snapshots.v1.Snapshots/View", view).await;
         let answer: MountsResponse = match made {
             Err(error) if error.code == Code::AlreadyExists => {
-                call(channel, "/containerd.services.snapshots.v1.Snapshots/Mounts", request(key)).await?
+                call(
+                    channel,
+                    "/containerd.services.snapshots.v1.Snapshots/Mounts",
+                    request(key),
+                )
+                .await?
             }
             made => made?,
         };
         return Ok(Some(answer.mounts));
     }
     let message = "the image has not been unpacked on this node".to_owned();
-    Err(RuntimeError { code: Code::NotFound, message })
+    Err(RuntimeError {
+        code: Code::NotFound,
+        message,
+    })
 }
 
 /// Removes the snapshot with this key, if there is one.
 pub async fn remove(channel: &Channel, key: &str) -> Result<(), RuntimeError> {
     for snapshotter in snapshotters(channel).await?.unwrap_or_default() {
-        let request = SnapshotRequest { snapshotter, key: key.to_owned() };
+        let request = SnapshotRequest {
+            snapshotter,
+            key: key.to_owned(),
+        };
         let method = "/containerd.services.snapshots.v1.Snapshots/Remove";
         match call::<Ignored>(channel, method, request).await {
             Err(error) if !error.is_not_found() => return Err(error),
@@ -81,7 +100,10 @@ async fn snapshotters(channel: &Channel) -> Result<Option<Vec<String>>, RuntimeE
     let method = "/containerd.services.introspection.v1.Introspection/Plugins";
     match call::<PluginsResponse>(channel, method, PluginsRequest { filters }).await {
         Ok(answer) => {
-            let started = answer.plugins.into_iter().filter(|plugin| plugin.init_err.is_none());
+            let started = answer
+                .plugins
+                .into_iter()
+                .filter(|plugin| plugin.init_err.is_none());
             Ok(Some(started.map(|plugin| plugin.id).collect()))
         }
         Err(error) if error.code == Code::Unimplemented => Ok(None),
@@ -95,6 +117,11 @@ async fn call<A: Message + Default>(
     request: impl Message,
 ) -> Result<A, RuntimeError> {
     let mut request = Request::new(request.encode_to_vec());
-    request.metadata_mut().insert("containerd-namespace", NAMESPACE.parse().expect("a constant in ASCII"));
-    Ok(grpc::decode(grpc::unary_request(channel.clone(), method, request, TIMEOUT).await?)?)
+    request.metadata_mut().insert(
+        "containerd-namespace",
+        NAMESPACE.parse().expect("a constant in ASCII"),
+    );
+    Ok(grpc::decode(
+        grpc::unary_request(channel.clone(), method, request, TIMEOUT).await?,
+    )?)
 }

@@ -24,21 +24,27 @@ impl RuntimeSupport {
 
     /// Whether `supplementalGroupsPolicy: Strict` has an effect.
     pub fn strict_groups(&self) -> bool {
-        self.features.is_some_and(|features| features.supplemental_groups_policy)
+        self.features
+            .is_some_and(|features| features.supplemental_groups_policy)
     }
 
     /// Whether a handler runs pods in a user namespace. The default handler has an empty name.
     pub fn user_namespaces(&self, handler: &str) -> bool {
-        self.handler(handler).is_some_and(|features| features.user_namespaces)
+        self.handler(handler)
+            .is_some_and(|features| features.user_namespaces)
     }
 
     /// Whether a handler can make a mount and everything mounted below it read-only.
     pub fn recursive_read_only(&self, handler: &str) -> bool {
-        self.handler(handler).is_some_and(|features| features.recursive_read_only_mounts)
+        self.handler(handler)
+            .is_some_and(|features| features.recursive_read_only_mounts)
     }
 
     fn handler(&self, name: &str) -> Option<proto::cri::RuntimeHandlerFeatures> {
-        self.handlers.iter().find(|handler| handler.name == name)?.features
+        self.handlers
+            .iter()
+            .find(|handler| handler.name == name)?
+            .features
     }
 
     /// The handlers for the node's status.
@@ -59,6 +65,8 @@ impl RuntimeSupport {
     /// The features for the node's status.
     pub fn node_features(&self) -> Option<NodeFeatures> {
         let features = self.features?;
-        Some(NodeFeatures { supplemental_groups_policy: Some(features.supplemental_groups_policy) })
+        Some(NodeFeatures {
+            supplemental_groups_policy: Some(features.supplemental_groups_policy),
+        })
     }
 }

@@ -21,19 +21,35 @@ const DENIED_KEPT: Duration = Duration::from_secs(30);
 const KEPT_MAX: usize = 1000;
 
 /// The paths with a subresource of their own. Those of the first table are also open to clients that may use `proxy`.
-const FINE: [(&str, &str); 4] =
-    [("/pods", "pods"), ("/healthz", "healthz"), ("/configz", "configz"), ("/runningpods", "pods")];
-const SEPARATE: [(&str, &str); 4] =
-    [("/stats", "stats"), ("/metrics", "metrics"), ("/logs", "log"), ("/checkpoint", "checkpoint")];
+const FINE: [(&str, &str); 4] = [
+    ("/pods", "pods"),
+    ("/healthz", "healthz"),
+    ("/configz", "configz"),
+    ("/runningpods", "pods"),
+];
+const SEPARATE: [(&str, &str); 4] = [
+    ("/stats", "stats"),
+    ("/metrics", "metrics"),
+    ("/logs", "log"),
+    ("/checkpoint", "checkpoint"),
+];
 
 /// Returns the subresources of `nodes`, one of which a client needs for a path.
 pub fn subresources(path: &str) -> Vec<&'static str> {
     let of = |table: &[(&str, &'static str)]| {
-        let is_below =
-            |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        table.iter().find(|(root, _)| is_below(root)).map(|(_, name)| *name)
+        let is_below = |root: &str| {
+            path.strip_prefix(root)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        table
+            .iter()
+            .find(|(root, _)| is_below(root))
+            .map(|(_, name)| *name)
     };
-    of(&FINE).into_iter().chain([of(&SEPARATE).unwrap_or("proxy")]).collect()
+    of(&FINE)
+        .into_iter()
+        .chain([of(&SEPARATE).unwrap_or("proxy")])
+        .collect()
 }
 
 /// Returns the verb of a request in the terms of the API server.
@@ -53,7 +69,10 @@ struct ExpiringCache<T>(Mutex<HashMap<[u8; 32], (Instant, T)>>);
 impl<T: Clone> ExpiringCache<T> {
     fn get(&self, key: &[u8; 32]) -> Option<T> {
         let known = self.0.lock().expect("no panic while held");
-        known.get(key).filter(|(until, _)| Instant::now() < *until).map(|(_, answer)| answer.clone())
+        known
+            .get(key)
+            .filter(|(until, _)| Instant::now() < *until)
+            .map(|(_, answer)| answer.clone())
     }
 
     fn keep(&self, key: [u8; 32], answer: T, time: Duration) {
@@ -81,7 +100,12 @@ pub struct DelegatedAuth {
 impl DelegatedAuth {
     pub fn new(client: Client, node: &str) -> Self {
         let (users, decisions) = (ExpiringCache(Mutex::default()), ExpiringCache(Mutex::default()));
-        DelegatedAuth { client, node: node.to_owned(), users, decisions }
+        DelegatedAuth {
+            client,
+            node: node.to_owned(),
+            users,
+            decisions,
+        }
     }
 
     /// Returns the owner of a token; `None` if the token is not valid.
@@ -91,7 +115,9 @@ impl DelegatedAuth {
         if let Some(known) = self.users.get(&key) {
             return Ok(known);
         }
-        let answer = self.review(&ResourceType::of::<TokenReview>(), &json!({ "token": token })).await?;
+        let answer = self
+            .review(&ResourceType::of::<TokenReview>(), &json!({ "token": token }))
+            .await?;
         let status = &answer["status"];
         let is_valid = status["authenticated"] == true;
         let user = is_valid.then(|| AuthenticatedClient::from_review(&status["user"]));
@@ -119,9 +145,12 @@ impl DelegatedAuth {
             let allowed = match self.decisions.get(&key) {
                 Some(known) => known,
                 None => {
-                    let answer = self.review(&ResourceType::of::<SubjectAccessReview>(), &spec).await?;
+                    let answer = self
+                        .review(&ResourceType::of::<SubjectAccessReview>(), &spec)
+                        .await?;
                     let allowed = answer["status"]["allowed"] == true;
-                    self.decisions.keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
+                    self.decisions
+                        .keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
                     allowed
                 }
             };

@@ -39,9 +39,14 @@ pub async fn serve(
     query: AgentQuery,
     request: Request,
 ) -> Result<Response, HttpRefusal> {
-    let is_server =
-        request.extensions().get::<AuthenticatedClient>().is_some_and(AuthenticatedClient::is_server);
-    let node = request.headers().get(SERVER_HEADER).and_then(|name| name.to_str().ok());
+    let is_server = request
+        .extensions()
+        .get::<AuthenticatedClient>()
+        .is_some_and(AuthenticatedClient::is_server);
+    let node = request
+        .headers()
+        .get(SERVER_HEADER)
+        .and_then(|name| name.to_str().ok());
     let peers = agent.shared.images.peers.as_ref();
     let Some(peers) = peers.filter(|_| is_server && node == Some(&agent.shared.options.node_name)) else {
         return Err(HttpRefusal::new(
@@ -53,14 +58,25 @@ pub async fn serve(
     let invalid =
         |name: &str| HttpRefusal::bad_request(format!("the parameter {name} is missing or invalid"));
     let text = |name: &str| query.get(name).ok_or_else(|| invalid(name));
-    let digest = |name: &str| query.get(name).filter(|text| is_digest(text)).ok_or_else(|| invalid(name));
+    let digest = |name: &str| {
+        query
+            .get(name)
+            .filter(|text| is_digest(text))
+            .ok_or_else(|| invalid(name))
+    };
     let number = |name: &str| text(name)?.parse::<u64>().map_err(|_| invalid(name));
-    let blob =
-        || Ok::<_, HttpRefusal>(ImageBlob { digest: digest("digest")?.to_owned(), size: number("size")? });
+    let blob = || {
+        Ok::<_, HttpRefusal>(ImageBlob {
+            digest: digest("digest")?.to_owned(),
+            size: number("size")?,
+        })
+    };
     match (parts.method.as_str(), endpoint.as_str()) {
         ("GET", "uploads") => return Ok(json(&keeper.uploads(text("uploader")?).await?)),
         ("PUT", "uploads") => {
-            keeper.upload((text("uploader")?, number("limit")?), &blob()?, chunks(body)).await?
+            keeper
+                .upload((text("uploader")?, number("limit")?), &blob()?, chunks(body))
+                .await?
         }
         ("DELETE", "uploads") => keeper.end_uploads(text("uploader")?, &blobs(body).await?).await?,
         ("GET", "room") => keeper.check_room(number("size")?).await?,
@@ -76,13 +92,18 @@ pub async fn serve(
 }
 
 fn chunks(body: Body) -> BlobStream {
-    body.into_data_stream().map_err(|error| ContentStoreError::Transfer(error.to_string())).boxed()
+    body.into_data_stream()
+        .map_err(|error| ContentStoreError::Transfer(error.to_string()))
+        .boxed()
 }
 
 async fn blobs(body: Body) -> Result<Vec<ImageBlob>, HttpRefusal> {
     let bytes = axum::body::to_bytes(body, LIST_BYTES_MAX).await;
-    let list = bytes.ok().and_then(|bytes| serde_json::from_slice::<PushRequest>(&bytes).ok());
-    list.map(|list| list.blobs).ok_or_else(|| HttpRefusal::bad_request("the body is no list of blobs"))
+    let list = bytes
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<PushRequest>(&bytes).ok());
+    list.map(|list| list.blobs)
+        .ok_or_else(|| HttpRefusal::bad_request("the body is no list of blobs"))
 }
 
 fn json(value: &impl serde::Serialize) -> Response {

@@ -56,7 +56,11 @@ impl ChannelProtocol {
     /// The protocol with this name; the oldest one for an empty name.
     pub fn named(name: &str) -> Self {
         ChannelProtocol {
-            form: if name.contains("base64") { ChannelEncoding::Base64 } else { ChannelEncoding::Binary },
+            form: if name.contains("base64") {
+                ChannelEncoding::Base64
+            } else {
+                ChannelEncoding::Binary
+            },
             status: name.starts_with("v4") || name.starts_with("v5"),
             half_close: name.starts_with("v5"),
         }
@@ -70,11 +74,13 @@ impl ChannelProtocol {
             Message::Close(_) => return ClientMessage::End,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return ClientMessage::Nothing,
         };
-        let Some(&first) = payload.first() else { return ClientMessage::Nothing };
+        let Some(&first) = payload.first() else {
+            return ClientMessage::Nothing;
+        };
         match self.form {
-            ChannelEncoding::Binary if first == CLOSE && self.half_close => {
-                payload.get(1).map_or(ClientMessage::Nothing, |channel| ClientMessage::Close(*channel))
-            }
+            ChannelEncoding::Binary if first == CLOSE && self.half_close => payload
+                .get(1)
+                .map_or(ClientMessage::Nothing, |channel| ClientMessage::Close(*channel)),
             ChannelEncoding::Binary => ClientMessage::Data(first, payload.slice(1..)),
             ChannelEncoding::Base64 => match STANDARD.decode(&payload[1..]) {
                 Ok(bytes) => ClientMessage::Data(first.wrapping_sub(b'0'), bytes.into()),
@@ -121,7 +127,10 @@ mod tests {
             v5.read(Message::Binary(Bytes::from_static(b"\x00hi"))),
             ClientMessage::Data(0, Bytes::from_static(b"hi"))
         );
-        assert_eq!(v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))), ClientMessage::Close(0));
+        assert_eq!(
+            v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))),
+            ClientMessage::Close(0)
+        );
         assert_eq!(v5.read(Message::Binary(Bytes::new())), ClientMessage::Nothing);
         assert_eq!(v5.write(1, b"x"), Message::Binary(Bytes::from_static(b"\x01x")));
         let v4 = ChannelProtocol::named("v4.channel.k8s.io");

@@ -65,7 +65,11 @@ async fn connect(
     process: ExecTarget,
     request: Request,
 ) -> Result<Response, HttpRefusal> {
-    let ContainerPath { namespace, pod, container } = path;
+    let ContainerPath {
+        namespace,
+        pod,
+        container,
+    } = path;
     let entry = agent
         .pods
         .find_observed(namespace, pod)
@@ -73,11 +77,15 @@ async fn connect(
         .ok_or_else(|| HttpRefusal::not_found("pod does not exist"))?;
     let target = entry.desired.borrow().pod.clone();
     let Some((_, container_spec)) = spec::container(&target, container) else {
-        return Err(HttpRefusal::not_found(format!("container {container} not found in pod {pod}")));
+        return Err(HttpRefusal::not_found(format!(
+            "container {container} not found in pod {pod}"
+        )));
     };
     let observed = entry.observation.borrow().observed.clone();
     let Some(running) = observed.latest(container).filter(|latest| latest.is_running()) else {
-        return Err(HttpRefusal::not_found(format!("container not found ({container:?})")));
+        return Err(HttpRefusal::not_found(format!(
+            "container not found ({container:?})"
+        )));
     };
     let tty = match process {
         ExecTarget::New { .. } => query.is_set(&["tty"]),
@@ -91,7 +99,9 @@ async fn connect(
         tty,
     };
     if !wanted.stdin && !wanted.stdout && !wanted.stderr {
-        return Err(HttpRefusal::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
+        return Err(HttpRefusal::bad_request(
+            "you must specify at least 1 of stdin, stdout, stderr",
+        ));
     }
     let url = stream_url(agent, running.id.clone(), process, wanted).await?;
     if websocket::is_wanted(request.headers()) {
@@ -108,13 +118,35 @@ async fn stream_url(
     wanted: RequestedStreams,
 ) -> Result<String, RuntimeError> {
     let runtime = &agent.shared.runtime;
-    let RequestedStreams { stdin, stdout, stderr, tty } = wanted;
+    let RequestedStreams {
+        stdin,
+        stdout,
+        stderr,
+        tty,
+    } = wanted;
     match process {
         ExecTarget::New { command: cmd } => {
-            runtime.exec_url(ExecRequest { container_id, cmd, tty, stdin, stdout, stderr }).await
+            runtime
+                .exec_url(ExecRequest {
+                    container_id,
+                    cmd,
+                    tty,
+                    stdin,
+                    stdout,
+                    stderr,
+                })
+                .await
         }
         ExecTarget::Main => {
-            runtime.attach_url(AttachRequest { container_id, stdin, tty, stdout, stderr }).await
+            runtime
+                .attach_url(AttachRequest {
+                    container_id,
+                    stdin,
+                    tty,
+                    stdout,
+                    stderr,
+                })
+                .await
         }
     }
 }
@@ -123,10 +155,23 @@ async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Res
     let name = websocket::choose(request.headers(), &KNOWN)?;
     // Before the handshake, so that an error of the runtime still becomes an HTTP status.
     let upgraded = upstream::upgrade(url, &["v4.channel.k8s.io".to_owned()]).await?;
-    let RequestedStreams { stdin, stdout, stderr, tty } = wanted;
-    let channels = [(ERROR, true), (STDIN, stdin), (STDOUT, stdout), (STDERR, stderr), (RESIZE, tty)];
-    let channels =
-        channels.into_iter().filter_map(|(channel, is_wanted)| is_wanted.then_some(channel)).collect();
+    let RequestedStreams {
+        stdin,
+        stdout,
+        stderr,
+        tty,
+    } = wanted;
+    let channels = [
+        (ERROR, true),
+        (STDIN, stdin),
+        (STDOUT, stdout),
+        (STDERR, stderr),
+        (RESIZE, tty),
+    ];
+    let channels = channels
+        .into_iter()
+        .filter_map(|(channel, is_wanted)| is_wanted.then_some(channel))
+        .collect();
     let serve = move |socket| translation::carry(socket, ChannelProtocol::named(name), upgraded, channels);
     websocket::accept(request, name, Box::new(move |socket| Box::pin(serve(socket))))
 }

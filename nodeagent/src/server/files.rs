@@ -48,7 +48,10 @@ pub async fn files(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(HttpRefusal::not_found("404 page not found\n"))
         }
-        Err(error) => Err(HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
+        Err(error) => Err(HttpRefusal::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            error.to_string(),
+        )),
     }
 }
 
@@ -77,13 +80,23 @@ fn find(root: &FilePath, path: &str) -> io::Result<PathContent> {
 
 /// The links begin at the root, because the server ignores whether the path of a folder ends with a slash.
 fn page(path: &str, names: &[String]) -> String {
-    let folder: String =
-        path.split('/').filter(|part| !part.is_empty()).map(|part| format!("{part}/")).collect();
+    let folder: String = path
+        .split('/')
+        .filter(|part| !part.is_empty())
+        .map(|part| format!("{part}/"))
+        .collect();
     let mut page =
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n".to_owned();
     for name in names {
-        let text = name.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-        let _ = writeln!(page, "<a href=\"/logs/{}\">{text}</a>", escaped(&format!("{folder}{name}")));
+        let text = name
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
+        let _ = writeln!(
+            page,
+            "<a href=\"/logs/{}\">{text}</a>",
+            escaped(&format!("{folder}{name}"))
+        );
     }
     page + "</pre>\n"
 }

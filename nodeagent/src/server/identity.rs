@@ -28,8 +28,15 @@ impl AuthenticatedClient {
         let subject = certificate.subject();
         // The last of several names counts, as in the API server: a certificate must not identify two users.
         let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
-        let groups = subject.iter_organization().filter_map(|group| group.as_str().ok()).map(str::to_owned);
-        Some(AuthenticatedClient { name, groups: groups.collect(), more: Value::Null })
+        let groups = subject
+            .iter_organization()
+            .filter_map(|group| group.as_str().ok())
+            .map(str::to_owned);
+        Some(AuthenticatedClient {
+            name,
+            groups: groups.collect(),
+            more: Value::Null,
+        })
     }
 
     /// Reads the user in the answer of a TokenReview.
@@ -37,7 +44,9 @@ impl AuthenticatedClient {
         let groups = user["groups"].as_array().into_iter().flatten();
         AuthenticatedClient {
             name: user["username"].as_str().unwrap_or_default().to_owned(),
-            groups: groups.filter_map(|group| group.as_str().map(str::to_owned)).collect(),
+            groups: groups
+                .filter_map(|group| group.as_str().map(str::to_owned))
+                .collect(),
             more: json!({ "uid": user["uid"], "extra": user["extra"] }),
         }
     }

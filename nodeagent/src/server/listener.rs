@@ -40,7 +40,10 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
 };
 /// The API server closes its connection when its client has read the response. The end of a log would be lost in a socket
 /// that the agent has closed before a slow client reads it.
-const SERVER_LIMITS: ConnectionLimits = ConnectionLimits { idle: Duration::from_secs(3600), ..LIMITS };
+const SERVER_LIMITS: ConnectionLimits = ConnectionLimits {
+    idle: Duration::from_secs(3600),
+    ..LIMITS
+};
 /// Number of connections that have shown no credential yet, and of the others. Each exec and each log has its own.
 const ANONYMOUS_MAX: usize = 512;
 const AUTHENTICATED_MAX: usize = 8192;
@@ -74,14 +77,25 @@ impl AgentServer {
     /// Binds the port.
     pub async fn bind(address: SocketAddr, tls: &ServerTls) -> Result<Self, AgentServerError> {
         let config = tls_config(tls)?;
-        let listener = TcpListener::bind(address).await.map_err(AgentServerError::Listen)?;
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(AgentServerError::Listen)?;
         let acceptor = TlsAcceptor::from(Arc::new(config));
-        Ok(AgentServer { listener, acceptor, renewed: None, metrics: AgentMetrics::default() })
+        Ok(AgentServer {
+            listener,
+            acceptor,
+            renewed: None,
+            metrics: AgentMetrics::default(),
+        })
     }
 
     /// Uses the latest certificate of `renewed` for new connections.
     pub fn renewing(self, renewed: Option<watch::Receiver<ServerTls>>, metrics: AgentMetrics) -> Self {
-        AgentServer { renewed, metrics, ..self }
+        AgentServer {
+            renewed,
+            metrics,
+            ..self
+        }
     }
 
     /// The bound port, which differs from the requested one if that was 0.
@@ -101,11 +115,16 @@ impl AgentServer {
 
     /// Serves until `shutdown`.
     pub async fn run(mut self, shared: Arc<AgentContext>, pods: PodTable, shutdown: CancellationToken) {
-        let orders =
-            Arc::new(VolumeCommandExecutor::new(Arc::clone(&shared), pods.clone(), shutdown.clone()));
+        let orders = Arc::new(VolumeCommandExecutor::new(
+            Arc::clone(&shared),
+            pods.clone(),
+            shutdown.clone(),
+        ));
         let router = router::router(RunningAgent { shared, pods, orders });
-        let (anonymous, authenticated) =
-            (share_of_files(ANONYMOUS_MAX, 8), share_of_files(AUTHENTICATED_MAX, 4));
+        let (anonymous, authenticated) = (
+            share_of_files(ANONYMOUS_MAX, 8),
+            share_of_files(AUTHENTICATED_MAX, 4),
+        );
         let connections = ConnectionTracker::authenticating("node agent", anonymous, authenticated);
         loop {
             let accepted = tokio::select! {
@@ -118,10 +137,16 @@ impl AgentServer {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    let Some(connection) = connections.admit(from.ip()) else { continue };
+                    let Some(connection) = connections.admit(from.ip()) else {
+                        continue;
+                    };
                     let socket = TrackedStream::new(stream, &connection);
-                    let serving =
-                        serve(socket, (connection, from.ip()), self.acceptor.clone(), router.clone());
+                    let serving = serve(
+                        socket,
+                        (connection, from.ip()),
+                        self.acceptor.clone(),
+                        router.clone(),
+                    );
                     tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
                 }
                 // Usually the process has no free file descriptor. Closing connections will free some.
@@ -174,17 +199,24 @@ async fn serve(
     acceptor: TlsAcceptor,
     router: Router,
 ) {
-    let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(socket)).await else { return };
+    let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(socket)).await else {
+        return;
+    };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let identity = chain.first().and_then(|certificate| AuthenticatedClient::from_certificate(certificate));
+    let identity = chain
+        .first()
+        .and_then(|certificate| AuthenticatedClient::from_certificate(certificate));
     if let Some(identity) = &identity {
         connection.authenticate(&identity.name);
     }
     if let Some(expiry) = listener::expiry(chain) {
         connection.close_at(expiry);
     }
-    let limits =
-        if identity.as_ref().is_some_and(AuthenticatedClient::is_server) { SERVER_LIMITS } else { LIMITS };
+    let limits = if identity.as_ref().is_some_and(AuthenticatedClient::is_server) {
+        SERVER_LIMITS
+    } else {
+        LIMITS
+    };
     let own = connection.clone();
     let answer = move |request| {
         let (answering, connection) = (answer(router.clone(), identity.clone(), request), own.clone());

@@ -25,14 +25,20 @@ const CHUNKS_MAX: usize = 4;
 /// Streams the log of a container.
 pub async fn logs(
     State(agent): State<RunningAgent>,
-    Path(ContainerPath { namespace, pod, container }): Path<ContainerPath>,
+    Path(ContainerPath {
+        namespace,
+        pod,
+        container,
+    }): Path<ContainerPath>,
     query: AgentQuery,
 ) -> Result<Response, HttpRefusal> {
     let Some(entry) = agent.pods.find_observed(&namespace, &pod).await else {
         return Err(HttpRefusal::not_found(format!("pod {pod:?} does not exist\n")));
     };
     if spec::container(&entry.desired.borrow().pod, &container).is_none() {
-        return Err(HttpRefusal::not_found(format!("container {container:?} not found in pod {pod:?}\n")));
+        return Err(HttpRefusal::not_found(format!(
+            "container {container:?} not found in pod {pod:?}\n"
+        )));
     }
     let options = options(&query, Timestamp::now()).map_err(HttpRefusal::bad_request)?;
     let id = {
@@ -52,25 +58,39 @@ pub async fn logs(
             let _ = sender.send(Err(error)).await;
         }
     });
-    let headers =
-        [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::TRANSFER_ENCODING, "chunked")];
+    let headers = [
+        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (header::TRANSFER_ENCODING, "chunked"),
+    ];
     Ok((headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
 }
 
 fn log_path(entry: &PodTableEntry, id: &str) -> Option<PathBuf> {
     let observation = entry.observation.borrow();
-    let container = observation.observed.containers.iter().find(|container| container.id == id)?;
+    let container = observation
+        .observed
+        .containers
+        .iter()
+        .find(|container| container.id == id)?;
     Some(PathBuf::from(&container.log_path)).filter(|path| !path.as_os_str().is_empty())
 }
 
 fn is_running(entry: &PodTableEntry, id: &str) -> bool {
-    entry.observation.borrow().observed.running().any(|container| container.id == id)
+    entry
+        .observation
+        .borrow()
+        .observed
+        .running()
+        .any(|container| container.id == id)
 }
 
 fn options(query: &AgentQuery, now: Timestamp) -> Result<LogOptions, String> {
     fn number<T: std::str::FromStr>(query: &AgentQuery, name: &str) -> Result<Option<T>, String> {
         let value = query.get(name).filter(|value| !value.is_empty());
-        value.map(str::parse).transpose().map_err(|_| format!("invalid value for {name}"))
+        value
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| format!("invalid value for {name}"))
     }
     let since_seconds =
         number::<i64>(query, "sinceSeconds")?.map(|seconds| now - SignedDuration::from_secs(seconds));
@@ -95,10 +115,16 @@ fn choose(
     pod: &str,
     previous: bool,
 ) -> Result<String, String> {
-    let id_of =
-        |id: &Option<String>| id.as_deref().and_then(|id| id.split_once("://")).map(|(_, id)| id.to_owned());
+    let id_of = |id: &Option<String>| {
+        id.as_deref()
+            .and_then(|id| id.split_once("://"))
+            .map(|(_, id)| id.to_owned())
+    };
     let status = status.cloned().unwrap_or_default();
-    let (state, last) = (status.state.unwrap_or_default(), status.last_state.unwrap_or_default());
+    let (state, last) = (
+        status.state.unwrap_or_default(),
+        status.last_state.unwrap_or_default(),
+    );
     let last_id = last.terminated.as_ref().and_then(|end| id_of(&end.container_id));
     if previous {
         return last_id
@@ -121,7 +147,9 @@ fn choose(
         Some(reason) => format!(": {reason}"),
         None => " - no logs yet".to_owned(),
     };
-    Err(format!("container {container:?} in pod {pod:?} is waiting to start{why}"))
+    Err(format!(
+        "container {container:?} in pod {pod:?} is waiting to start{why}"
+    ))
 }
 
 #[cfg(test)]
@@ -134,15 +162,20 @@ mod tests {
     /// containers were not searched.
     #[test]
     fn an_ephemeral_container_has_a_log() {
-        let running =
-            ContainerState { running: Some(ContainerStateRunning::default()), ..Default::default() };
+        let running = ContainerState {
+            running: Some(ContainerStateRunning::default()),
+            ..Default::default()
+        };
         let added = ContainerStatus {
             name: "debugger".to_owned(),
             container_id: Some("containerd://abc".to_owned()),
             state: Some(running),
             ..Default::default()
         };
-        let status = PodStatus { ephemeral_container_statuses: Some(vec![added]), ..Default::default() };
+        let status = PodStatus {
+            ephemeral_container_statuses: Some(vec![added]),
+            ..Default::default()
+        };
         let of = |name: &str| {
             let found = spec::container_statuses(&status).find(|status| status.name == name);
             choose(found, name, "p", false)

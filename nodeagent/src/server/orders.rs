@@ -19,8 +19,10 @@ use super::reply::{self, HttpRefusal};
 pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result<Response, HttpRefusal> {
     let has = |name: &str, value: &str| request.headers().get(name).is_some_and(|given| given == value);
     // Only a certificate puts an identity there.
-    let is_server =
-        request.extensions().get::<AuthenticatedClient>().is_some_and(AuthenticatedClient::is_server);
+    let is_server = request
+        .extensions()
+        .get::<AuthenticatedClient>()
+        .is_some_and(AuthenticatedClient::is_server);
     if !is_server || !has(SERVER_HEADER, &agent.shared.options.node_name) {
         return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
@@ -28,14 +30,23 @@ pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result
         ));
     }
     if !has("upgrade", PROTOCOL) {
-        return Err(HttpRefusal::bad_request(format!("this path needs an upgrade to {PROTOCOL}")));
+        return Err(HttpRefusal::bad_request(format!(
+            "this path needs an upgrade to {PROTOCOL}"
+        )));
     }
     let orders = Arc::clone(&agent.orders);
-    tokio::spawn(::controller_runtime::panics::contained("volume-order", "", async move {
-        match hyper::upgrade::on(request).await {
-            Ok(upgraded) => orders.serve(TokioIo::new(upgraded)).await,
-            Err(error) => tracing::debug!(%error, "server disconnected before the upgrade"),
-        }
-    }));
-    Ok(reply::switching(&[("connection", "Upgrade"), ("upgrade", PROTOCOL)]))
+    tokio::spawn(::controller_runtime::panics::contained(
+        "volume-order",
+        "",
+        async move {
+            match hyper::upgrade::on(request).await {
+                Ok(upgraded) => orders.serve(TokioIo::new(upgraded)).await,
+                Err(error) => tracing::debug!(%error, "server disconnected before the upgrade"),
+            }
+        },
+    ));
+    Ok(reply::switching(&[
+        ("connection", "Upgrade"),
+        ("upgrade", PROTOCOL),
+    ]))
 }

@@ -79,7 +79,10 @@ async fn accept(
 
 /// Values of X-Stream-Protocol-Version, which may repeat or hold a list separated by commas.
 fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
-    let values = headers.get_all("x-stream-protocol-version").iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all("x-stream-protocol-version")
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
         .map(|value| value.trim().to_owned())
@@ -89,10 +92,20 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
 
 async fn carry(client: ClientIo, runtime: UpgradedConnection) {
     let as_status = ChannelProtocol::named(&runtime.protocol).status;
-    let errors = ErrorStream { as_status, has_message: false, has_ended: false };
+    let errors = ErrorStream {
+        as_status,
+        has_message: false,
+        has_ended: false,
+    };
     let link = SpdyConnection::new(runtime.stream, runtime.early);
     let ((mut from, mut to), (pings, unanswered)) = (tokio::io::split(client), mpsc::channel(PINGS_MAX));
-    if link.carry(carry_in(&mut from, &link, pings), carry_out(&link, &mut to, errors, unanswered)).await {
+    if link
+        .carry(
+            carry_in(&mut from, &link, pings),
+            carry_out(&link, &mut to, errors, unanswered),
+        )
+        .await
+    {
         let sent_bytes = link.received_bytes();
         drop(link);
         listener::linger(from.unsplit(to), sent_bytes).await;
@@ -115,7 +128,9 @@ async fn carry_in(client: &mut ReadHalf<ClientIo>, link: &SpdyConnection, pings:
             Some((_, bytes)) => link.send(&bytes).await,
             None => {
                 input.reserve(DATA_MAX);
-                let Ok(1..) = client.read_buf(&mut input).await else { return };
+                let Ok(1..) = client.read_buf(&mut input).await else {
+                    return;
+                };
             }
         }
     }
@@ -153,24 +168,41 @@ impl ErrorStream {
     /// What the client gets for a frame of the runtime.
     fn pass(&mut self, frame: &SpdyFrame, bytes: Bytes) -> Bytes {
         let ends = match frame {
-            SpdyFrame::Accepted { stream: ERROR_STREAM, fin: false } if self.as_status => {
+            SpdyFrame::Accepted {
+                stream: ERROR_STREAM,
+                fin: false,
+            } if self.as_status => {
                 return [bytes, on_error_stream(b" ".into())].concat().into();
             }
-            SpdyFrame::Data { stream: ERROR_STREAM, fin, data } => {
+            SpdyFrame::Data {
+                stream: ERROR_STREAM,
+                fin,
+                data,
+            } => {
                 self.has_message |= !data.is_empty();
                 *fin
             }
-            SpdyFrame::Reset { stream: ERROR_STREAM, .. } => true,
+            SpdyFrame::Reset {
+                stream: ERROR_STREAM, ..
+            } => true,
             _ => false,
         };
         let lacks_status = ends && self.as_status && !self.has_message && !self.has_ended;
         self.has_ended |= ends;
-        if lacks_status { [on_error_stream(link::cut(true)), bytes].concat().into() } else { bytes }
+        if lacks_status {
+            [on_error_stream(link::cut(true)), bytes].concat().into()
+        } else {
+            bytes
+        }
     }
 }
 
 fn on_error_stream(message: Vec<u8>) -> Bytes {
-    encoded(&SpdyFrame::Data { stream: ERROR_STREAM, fin: false, data: message.into() })
+    encoded(&SpdyFrame::Data {
+        stream: ERROR_STREAM,
+        fin: false,
+        data: message.into(),
+    })
 }
 
 fn encoded(frame: &SpdyFrame) -> Bytes {

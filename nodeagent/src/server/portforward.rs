@@ -46,7 +46,9 @@ pub async fn port_forward(
     let host_network = spec::host_network(&entry.desired.borrow().pod);
     let observed = entry.observation.borrow().observed.clone();
     let Some(sandbox) = observed.usable_sandbox(host_network) else {
-        return Err(HttpRefusal::not_found(format!("failed to find sandbox for pod {pod:?}")));
+        return Err(HttpRefusal::not_found(format!(
+            "failed to find sandbox for pod {pod:?}"
+        )));
     };
     let url = agent.shared.runtime.port_forward_url(sandbox.id.clone()).await?;
     if !websocket::is_wanted(request.headers()) {
@@ -72,7 +74,10 @@ pub async fn port_forward(
 
 /// Ports of the query: `ports=80&ports=81` or `ports=80,81`.
 fn ports(query: &AgentQuery) -> Result<Vec<u16>, String> {
-    let values = query.all("ports").chain(query.all("port")).flat_map(|value| value.split(','));
+    let values = query
+        .all("ports")
+        .chain(query.all("port"))
+        .flat_map(|value| value.split(','));
     values
         .filter(|value| !value.is_empty())
         .map(|value| match value.parse() {
@@ -134,8 +139,13 @@ async fn carry(
     for (index, port) in ports.into_iter().enumerate() {
         let channel = u8::try_from(2 * index).map_err(|_| io::Error::other("too many ports"))?;
         let (port_text, request_id) = (port.to_string(), index.to_string());
-        let headers =
-            |kind| [("streamtype", kind), ("port", port_text.as_str()), ("requestid", request_id.as_str())];
+        let headers = |kind| {
+            [
+                ("streamtype", kind),
+                ("port", port_text.as_str()),
+                ("requestid", request_id.as_str()),
+            ]
+        };
         let error = session.open(&headers("error")).await?;
         error.sink.close().await?;
         let data = session.open(&headers("data")).await?;

@@ -26,17 +26,26 @@ impl AgentQuery {
 
     /// The first value of a name.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(other, _)| other == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// All values of a name.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(other, _)| other == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Whether one of the names has a value other than `false`, `0` and the empty one.
     pub fn is_set(&self, names: &[&str]) -> bool {
-        names.iter().any(|name| self.get(name).is_some_and(|value| !matches!(value, "" | "false" | "0")))
+        names.iter().any(|name| {
+            self.get(name)
+                .is_some_and(|value| !matches!(value, "" | "false" | "0"))
+        })
     }
 }
 
@@ -59,7 +68,10 @@ mod tests {
     #[test]
     fn queries() {
         let query = AgentQuery::parse("command=sh&command=-c&command=echo%20a%26b+c&tty=1&stdin=false&x");
-        assert_eq!(query.all("command").collect::<Vec<_>>(), ["sh", "-c", "echo a&b c"]);
+        assert_eq!(
+            query.all("command").collect::<Vec<_>>(),
+            ["sh", "-c", "echo a&b c"]
+        );
         assert!(query.is_set(&["tty"]));
         assert!(!query.is_set(&["stdin", "input"]));
         assert_eq!(query.get("x"), Some(""));

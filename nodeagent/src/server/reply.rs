@@ -16,7 +16,10 @@ pub struct HttpRefusal {
 
 impl HttpRefusal {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        HttpRefusal { status, message: message.into() }
+        HttpRefusal {
+            status,
+            message: message.into(),
+        }
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {
@@ -55,6 +58,10 @@ pub fn json(value: &Value) -> Response {
 /// Switches the connection to another protocol.
 pub fn switching(headers: &[(&str, &str)]) -> Response {
     let builder = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
-    let builder = headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, *value));
-    builder.body(Body::empty()).expect("the values come from valid headers")
+    let builder = headers
+        .iter()
+        .fold(builder, |builder, (name, value)| builder.header(*name, *value));
+    builder
+        .body(Body::empty())
+        .expect("the values come from valid headers")
 }

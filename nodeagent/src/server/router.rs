@@ -43,10 +43,16 @@ pub fn router(agent: RunningAgent) -> Router {
         .route("/attach/{namespace}/{pod}/{container}", any(exec::attach))
         .route("/attach/{namespace}/{pod}/{uid}/{container}", any(exec::attach))
         .route("/portForward/{namespace}/{pod}", any(portforward::port_forward))
-        .route("/portForward/{namespace}/{pod}/{uid}", any(portforward::port_forward))
+        .route(
+            "/portForward/{namespace}/{pod}/{uid}",
+            any(portforward::port_forward),
+        )
         .route("/kontiki/server", post(moved_server))
         .route(volume_data::volume_commands::PATH, post(orders::take))
-        .route(&format!("{}/{{endpoint}}", api_objects::images::AGENT_PATH), any(blobs::serve))
+        .route(
+            &format!("{}/{{endpoint}}", api_objects::images::AGENT_PATH),
+            any(blobs::serve),
+        )
         .fallback((StatusCode::NOT_FOUND, "404 page not found\n"))
         // Also in front of the fallback, so that unknown paths reveal nothing.
         .layer(middleware::from_fn_with_state(access, authorize))
@@ -67,8 +73,13 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
             }
         };
     }
-    let Some(identity) = identity else { return unauthorized() };
-    let (verb, names) = (access::verb(request.method()), access::subresources(request.uri().path()));
+    let Some(identity) = identity else {
+        return unauthorized();
+    };
+    let (verb, names) = (
+        access::verb(request.method()),
+        access::subresources(request.uri().path()),
+    );
     let allowed = identity.has_full_access() || {
         match access.allows(&identity, verb, &names).await {
             Ok(allowed) => allowed,
@@ -95,7 +106,11 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let (scheme, token) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
     Some(token.trim()).filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
 }
 
@@ -145,7 +160,11 @@ async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage
 }
 
 fn page(text: MetricsPage) -> Response {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text.into_string()).into_response()
+    (
+        [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        text.into_string(),
+    )
+        .into_response()
 }
 
 async fn pods(State(agent): State<RunningAgent>) -> Response {

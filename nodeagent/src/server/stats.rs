@@ -29,11 +29,23 @@ type VolumeMetricFn = fn(&FsStats) -> u64;
 
 /// The metrics of a claim: the end of the name, the help, and the value.
 const FAMILIES: [(&str, &str, VolumeMetricFn); 6] = [
-    ("capacity_bytes", "Capacity of the volume in bytes.", |disk| disk.capacity),
-    ("available_bytes", "Bytes that can still be written to the volume.", |disk| disk.available),
-    ("used_bytes", "Bytes that are used in the volume.", |disk| disk.used),
-    ("inodes", "Number of inodes that the volume can have.", |disk| disk.inodes),
-    ("inodes_free", "Number of free inodes in the volume.", |disk| disk.inodes_free),
+    ("capacity_bytes", "Capacity of the volume in bytes.", |disk| {
+        disk.capacity
+    }),
+    (
+        "available_bytes",
+        "Bytes that can still be written to the volume.",
+        |disk| disk.available,
+    ),
+    ("used_bytes", "Bytes that are used in the volume.", |disk| {
+        disk.used
+    }),
+    ("inodes", "Number of inodes that the volume can have.", |disk| {
+        disk.inodes
+    }),
+    ("inodes_free", "Number of free inodes in the volume.", |disk| {
+        disk.inodes_free
+    }),
     ("inodes_used", "Number of used inodes in the volume.", |disk| {
         disk.inodes.saturating_sub(disk.inodes_free)
     }),
@@ -53,31 +65,51 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
     };
     let read = tokio::task::spawn_blocking(move || {
         let (options, memory) = (&shared.options, shared.facts.memory_bytes);
-        let details = images.map(|images| SummaryDetails { images, sizes: options.metrics.sizes() });
+        let details = images.map(|images| SummaryDetails {
+            images,
+            sizes: options.metrics.sizes(),
+        });
         options
             .metrics
             .usage(|source| summary::summary(&source.with_pods(with_pods), options, memory, details.as_ref()))
     });
     let summary = read.await.ok().flatten();
-    let failed =
-        || HttpRefusal::new(http::StatusCode::INTERNAL_SERVER_ERROR, "cannot read the usage of the node");
+    let failed = || {
+        HttpRefusal::new(
+            http::StatusCode::INTERNAL_SERVER_ERROR,
+            "cannot read the usage of the node",
+        )
+    };
     summary.as_ref().map(json).ok_or_else(failed)
 }
 
 /// Writes `kubelet_volume_stats_*` for the claims of the running pods.
 pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
-    let running = agent.pods.active().into_iter().filter(|(_, observed)| observed.running().next().is_some());
-    let (shared, pods) = (Arc::clone(&agent.shared), Vec::from_iter(running.map(|(pod, _)| pod)));
+    let running = agent
+        .pods
+        .active()
+        .into_iter()
+        .filter(|(_, observed)| observed.running().next().is_some());
+    let (shared, pods) = (
+        Arc::clone(&agent.shared),
+        Vec::from_iter(running.map(|(pod, _)| pod)),
+    );
     let read = async {
         // At most one thread waits for a file server.
         let guard = agent.shared.locks.lock("volume-stats").await;
-        guard.run_to_end(async { tokio::task::spawn_blocking(move || claims(&shared, &pods)).await }).await
+        guard
+            .run_to_end(async { tokio::task::spawn_blocking(move || claims(&shared, &pods)).await })
+            .await
     };
-    let Ok(Ok(claims)) = tokio::time::timeout(VOLUMES_MAX, read).await else { return };
+    let Ok(Ok(claims)) = tokio::time::timeout(VOLUMES_MAX, read).await else {
+        return;
+    };
     for (name, help, figure) in FAMILIES.iter().filter(|_| !claims.is_empty()) {
         let name = format!("kubelet_volume_stats_{name}");
         text.family(&name, "gauge", help);
-        claims.iter().for_each(|(labels, disk)| text.sample(&name, labels, figure(disk)));
+        claims
+            .iter()
+            .for_each(|(labels, disk)| text.sample(&name, labels, figure(disk)));
     }
 }
 
@@ -89,16 +121,19 @@ fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats>
         let is_claim =
             |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
         for volume in spec::needed_volumes(pod).filter(is_claim) {
-            let Some(path) = volumes::path(&pod_dir, volume) else { continue };
+            let Some(path) = volumes::path(&pod_dir, volume) else {
+                continue;
+            };
             let metrics = &shared.options.metrics;
             let figures =
                 summary::known_figures((metrics.sizes(), metrics.mounted()), &pod_dir, volume, &path);
             let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
-            claims.extend(
-                figures.map(|figures| {
-                    (format!("{},{claim}", label("namespace", spec::namespace(pod))), figures)
-                }),
-            );
+            claims.extend(figures.map(|figures| {
+                (
+                    format!("{},{claim}", label("namespace", spec::namespace(pod))),
+                    figures,
+                )
+            }));
         }
     }
     claims
@@ -116,6 +151,9 @@ async fn images(shared: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
     Ok(ImageFsStats {
         size: size(&disk),
         directory: disk.fs_id.map(|disk| disk.mountpoint).unwrap_or_default(),
-        written: written.into_iter().map(|(id, usage)| (id, size(&usage))).collect(),
+        written: written
+            .into_iter()
+            .map(|(id, usage)| (id, size(&usage)))
+            .collect(),
     })
 }

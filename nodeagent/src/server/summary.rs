@@ -67,8 +67,11 @@ pub fn summary(
         let (max, current) = machine::tasks();
         node["rlimit"] = json!({ "time": Time(snapshot.at), "maxpid": max, "curproc": current });
     }
-    let pods: Vec<Value> =
-        snapshot.pods.iter().map(|usage| pod(usage, &snapshot, source.cgroups, disks.as_ref())).collect();
+    let pods: Vec<Value> = snapshot
+        .pods
+        .iter()
+        .map(|usage| pod(usage, &snapshot, source.cgroups, disks.as_ref()))
+        .collect();
     let mut summary = json!({ "node": node, "pods": pods });
     remove_nulls(&mut summary);
     summary
@@ -104,7 +107,9 @@ fn pod(
     if let Some(sandbox) = sandbox.filter(|_| !spec::host_network(usage.pod)) {
         let path = cgroups.container(usage.pod, &sandbox.id);
         let directory = path.and_then(|path| cgroups.directory("pids", &path));
-        let traffic = directory.map(|directory| network::of_cgroup(&directory)).unwrap_or_default();
+        let traffic = directory
+            .map(|directory| network::of_cgroup(&directory))
+            .unwrap_or_default();
         pod["network"] = network(&traffic, snapshot.at);
     }
     disks.add_to_pod(usage, &mut pod);
@@ -222,7 +227,10 @@ impl<'a> DiskStats<'a> {
 
     /// The size of a container's logs, of earlier containers as well.
     fn logs(&self, path: &str) -> Option<DiskUsage> {
-        self.details.sizes.of(Path::new(path).parent().filter(|path| path.is_absolute())?, Instant::now())
+        self.details.sizes.of(
+            Path::new(path).parent().filter(|path| path.is_absolute())?,
+            Instant::now(),
+        )
     }
 
     /// Adds the volumes of a pod, and what the pod occupies altogether.
@@ -237,31 +245,54 @@ impl<'a> DiskStats<'a> {
         // The files of a hostPath belong to the node, and those of an image to the runtime.
         let is_own = |volume: &&Volume| volume.host_path.is_none() && volume.image.is_none();
         for volume in spec::spec(usage.pod).volumes.iter().flatten().filter(is_own) {
-            let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let reported =
-                known_figures((self.details.sizes, self.options.metrics.mounted()), &pod_dir, volume, &path);
+            let Some(path) = volumes::path(&pod_dir, volume) else {
+                continue;
+            };
+            let reported = known_figures(
+                (self.details.sizes, self.options.metrics.mounted()),
+                &pod_dir,
+                volume,
+                &path,
+            );
             let is_counted = reported.is_none() && !volumes::is_external(&pod_dir, volume);
-            let size = is_counted.then(|| self.details.sizes.of(&path, Instant::now())).flatten();
-            let mut stats =
-                if is_counted { self.part(file_system(&path), size) } else { self.whole(reported) };
+            let size = is_counted
+                .then(|| self.details.sizes.of(&path, Instant::now()))
+                .flatten();
+            let mut stats = if is_counted {
+                self.part(file_system(&path), size)
+            } else {
+                self.whole(reported)
+            };
             if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
                 let name = volumes::claim_name(usage.pod, volume);
                 stats["pvcRef"] = json!({ "name": name, "namespace": spec::namespace(usage.pod) });
             }
             stats["name"] = json!(volume.name);
             volumes.push(stats);
-            let in_memory =
-                volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() == Some("Memory"));
+            let in_memory = volume
+                .empty_dir
+                .as_ref()
+                .is_some_and(|source| source.medium.as_deref() == Some("Memory"));
             if volume.empty_dir.is_some() && !in_memory {
                 size.into_iter().for_each(&mut add);
             }
         }
         for (container, _) in &usage.containers {
-            self.details.images.written.get(&container.id).copied().into_iter().for_each(&mut add);
+            self.details
+                .images
+                .written
+                .get(&container.id)
+                .copied()
+                .into_iter()
+                .for_each(&mut add);
             self.logs(&container.log_path).into_iter().for_each(&mut add);
         }
         for written in ["etc-hosts", "containers"] {
-            self.details.sizes.of(&pod_dir.join(written), Instant::now()).into_iter().for_each(&mut add);
+            self.details
+                .sizes
+                .of(&pod_dir.join(written), Instant::now())
+                .into_iter()
+                .for_each(&mut add);
         }
         if !volumes.is_empty() {
             pod["volume"] = volumes.into();
@@ -280,7 +311,11 @@ pub fn known_figures(
 ) -> Option<FsStats> {
     let Some(place) = volumes::place(pod_dir, &volume.name) else {
         let now = Instant::now();
-        let asked = || volumes::is_external(pod_dir, volume).then(|| mounted.of(path, now)).flatten();
+        let asked = || {
+            volumes::is_external(pod_dir, volume)
+                .then(|| mounted.of(path, now))
+                .flatten()
+        };
         return sizes.reported(path, now).or_else(asked);
     };
     if volumes::datasets::has_image(&place) {
@@ -317,13 +352,19 @@ mod tests {
 
     #[test]
     fn the_summary_has_upstreams_fields() {
-        let (fixture, folder) =
-            (CgroupFixture::new(CgroupDriver::Cgroupfs), tempfile::tempdir().expect("a temporary directory"));
+        let (fixture, folder) = (
+            CgroupFixture::new(CgroupDriver::Cgroupfs),
+            tempfile::tempdir().expect("a temporary directory"),
+        );
         fixture.add("/", 9_000_000, 3000);
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
         let (pods, rates) = ([pod()], CpuRates::default());
-        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+        let source = UsageSource {
+            cgroups: &fixture.cgroups,
+            pods: &pods,
+            rates: &rates,
+        };
         let mut options = AgentOptions::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
         options.pods_dir = folder.path().to_owned();
         let images = ImageFsStats {
@@ -332,14 +373,25 @@ mod tests {
             written: [("id-a".to_owned(), DiskUsage { bytes: 5, inodes: 1 })].into(),
         };
         let sizes = DiskUsageCache::default();
-        let whole = summary(&source, &options, 10_000, Some(&SummaryDetails { images, sizes: &sizes }));
+        let whole = summary(
+            &source,
+            &options,
+            10_000,
+            Some(&SummaryDetails {
+                images,
+                sizes: &sizes,
+            }),
+        );
         assert_eq!(whole["node"]["nodeName"], "node-a");
         assert_eq!(whole["node"]["cpu"]["usageCoreNanoSeconds"], 9_000_000_000_u64);
         assert_eq!(whole["node"]["memory"]["workingSetBytes"], 2900);
         assert_eq!(whole["node"]["runtime"]["imageFs"]["usedBytes"], 7);
         assert!(whole["node"]["fs"]["capacityBytes"].as_u64() > Some(0));
         let pod = &whole["pods"][0];
-        assert_eq!(pod["podRef"], json!({"name": "web", "namespace": "shop", "uid": "u"}));
+        assert_eq!(
+            pod["podRef"],
+            json!({"name": "web", "namespace": "shop", "uid": "u"})
+        );
         assert_eq!(pod["cpu"]["usageCoreNanoSeconds"], 2_000_000_000_u64);
         assert_eq!(pod["ephemeral-storage"]["usedBytes"], 5);
         let containers = pod["containers"].as_array().expect("a list");
@@ -347,7 +399,10 @@ mod tests {
         assert_eq!(containers[0]["name"], "a");
         assert_eq!(containers[0]["startTime"], "2026-07-01T10:00:00Z");
         let memory = &containers[0]["memory"];
-        assert_eq!((&memory["workingSetBytes"], &memory["availableBytes"]), (&json!(900), &json!(3196)));
+        assert_eq!(
+            (&memory["workingSetBytes"], &memory["availableBytes"]),
+            (&json!(900), &json!(3196))
+        );
         assert_eq!(containers[0]["rootfs"]["usedBytes"], 5);
         assert_eq!(containers[0]["cpu"]["psi"]["some"]["avg10"], 1.5);
 
@@ -364,8 +419,10 @@ mod tests {
 
     #[test]
     fn a_pod_has_the_volumes_that_belong_to_it() {
-        let (fixture, folder) =
-            (CgroupFixture::new(CgroupDriver::Cgroupfs), tempfile::tempdir().expect("a directory"));
+        let (fixture, folder) = (
+            CgroupFixture::new(CgroupDriver::Cgroupfs),
+            tempfile::tempdir().expect("a directory"),
+        );
         let (pod, observed) = pod();
         let mut pod = pod.as_ref().clone();
         let volumes = json!([
@@ -383,12 +440,39 @@ mod tests {
         }
         let disk = volumes::path(&options.pod_dir("u"), &volumes[1]).expect("a path");
         pod.spec.as_mut().expect("a specification").volumes = Some(volumes);
-        let (pods, rates, sizes) = ([(pod.into(), observed)], CpuRates::default(), DiskUsageCache::default());
-        sizes.report(&disk, FsStats { capacity: 9, used: 4, ..FsStats::default() }, Instant::now());
-        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
-        let images =
-            ImageFsStats { directory: String::new(), size: DiskUsage::default(), written: BTreeMap::new() };
-        let whole = summary(&source, &options, 1, Some(&SummaryDetails { images, sizes: &sizes }));
+        let (pods, rates, sizes) = (
+            [(pod.into(), observed)],
+            CpuRates::default(),
+            DiskUsageCache::default(),
+        );
+        sizes.report(
+            &disk,
+            FsStats {
+                capacity: 9,
+                used: 4,
+                ..FsStats::default()
+            },
+            Instant::now(),
+        );
+        let source = UsageSource {
+            cgroups: &fixture.cgroups,
+            pods: &pods,
+            rates: &rates,
+        };
+        let images = ImageFsStats {
+            directory: String::new(),
+            size: DiskUsage::default(),
+            written: BTreeMap::new(),
+        };
+        let whole = summary(
+            &source,
+            &options,
+            1,
+            Some(&SummaryDetails {
+                images,
+                sizes: &sizes,
+            }),
+        );
         let volumes = whole["pods"][0]["volume"].as_array().expect("a list");
         let names: Vec<_> = volumes.iter().map(|volume| &volume["name"]).collect();
         assert_eq!(names, ["own", "disk"]);

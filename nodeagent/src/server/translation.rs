@@ -51,10 +51,19 @@ pub async fn carry(
     channels: Vec<u8>,
 ) {
     let link = SpdyConnection::new(runtime.stream, runtime.early);
-    let session = StreamTranslator { link, protocol, channels, has_passed_input: Notify::new() };
+    let session = StreamTranslator {
+        link,
+        protocol,
+        channels,
+        has_passed_input: Notify::new(),
+    };
     session.open().await;
     let (mut sink, mut source) = socket.split();
-    if session.link.carry(session.carry_in(&mut source), session.carry_out(&mut sink)).await {
+    if session
+        .link
+        .carry(session.carry_in(&mut source), session.carry_out(&mut sink))
+        .await
+    {
         let sent_bytes = session.link.received_bytes();
         drop(session);
         websocket::linger(sink, source, sent_bytes).await;
@@ -75,9 +84,19 @@ impl StreamTranslator {
     async fn open(&self) {
         let mut encoder = SpdyEncoder::default();
         for (stream, channel) in self.streams() {
-            let headers = vec![("streamtype".to_owned(), STREAM_TYPES[usize::from(channel)].to_owned())];
+            let headers = vec![(
+                "streamtype".to_owned(),
+                STREAM_TYPES[usize::from(channel)].to_owned(),
+            )];
             let mut bytes = BytesMut::new();
-            encoder.encode(&SpdyFrame::Open { stream, fin: false, headers }, &mut bytes);
+            encoder.encode(
+                &SpdyFrame::Open {
+                    stream,
+                    fin: false,
+                    headers,
+                },
+                &mut bytes,
+            );
             self.link.send(&bytes).await;
         }
     }
@@ -106,7 +125,9 @@ impl StreamTranslator {
     }
 
     async fn send(&self, channel: u8, data: Bytes, fin: bool) {
-        let Some((stream, _)) = self.streams().find(|(_, own)| *own == channel) else { return };
+        let Some((stream, _)) = self.streams().find(|(_, own)| *own == channel) else {
+            return;
+        };
         let mut bytes = BytesMut::new();
         SpdyEncoder::default().encode(&SpdyFrame::Data { stream, fin, data }, &mut bytes);
         self.link.send(&bytes).await;
@@ -114,7 +135,11 @@ impl StreamTranslator {
 
     /// Sends the output, then the status as one message, and then the close message.
     async fn carry_out(&self, sink: &mut SplitSink<ChannelSocket, Message>) -> io::Result<()> {
-        let channel_of = |stream| self.streams().find(|(own, _)| *own == stream).map(|(_, channel)| channel);
+        let channel_of = |stream| {
+            self.streams()
+                .find(|(own, _)| *own == stream)
+                .map(|(_, channel)| channel)
+        };
         let (mut status, mut unreported) = (Vec::new(), 0);
         loop {
             let next = tokio::select! {
@@ -151,8 +176,16 @@ impl StreamTranslator {
             }
         }
         // A client takes a normal close without a status for success.
-        let status = if status.is_empty() { link::cut(true) } else { status };
-        let status = if self.protocol.status { status } else { channels::status_text(&status).into_bytes() };
+        let status = if status.is_empty() {
+            link::cut(true)
+        } else {
+            status
+        };
+        let status = if self.protocol.status {
+            status
+        } else {
+            channels::status_text(&status).into_bytes()
+        };
         if !status.is_empty() {
             self.deliver(sink, self.protocol.write(ERROR, &status)).await?;
         }
@@ -164,7 +197,10 @@ impl StreamTranslator {
         sink: &mut SplitSink<ChannelSocket, Message>,
         message: Message,
     ) -> io::Result<()> {
-        self.link.deliver(sink.send(message)).await.map_err(io::Error::other)
+        self.link
+            .deliver(sink.send(message))
+            .await
+            .map_err(io::Error::other)
     }
 
     /// Counts bytes. Only clients of the protocol that client-go uses get additional pongs.

@@ -50,14 +50,22 @@ async fn upgrade_now(url: &str, protocols: &[String]) -> io::Result<UpgradedConn
     if status.split(' ').nth(1) != Some("101") {
         let mut body = String::from_utf8_lossy(&early).into_owned();
         body.truncate(1024);
-        return Err(io::Error::other(format!("unable to upgrade connection: {status} {body}")));
+        return Err(io::Error::other(format!(
+            "unable to upgrade connection: {status} {body}"
+        )));
     }
     let header = |name: &str| {
         let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-        headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
+        headers
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim().to_owned())
     };
     let protocol = header("x-stream-protocol-version").unwrap_or_default();
-    Ok(UpgradedConnection { stream, early, protocol })
+    Ok(UpgradedConnection {
+        stream,
+        early,
+        protocol,
+    })
 }
 
 async fn read_head(stream: &mut TcpStream) -> io::Result<(String, BytesMut)> {
@@ -68,7 +76,9 @@ async fn read_head(stream: &mut TcpStream) -> io::Result<(String, BytesMut)> {
             return Ok((String::from_utf8_lossy(&head).into_owned(), input));
         }
         if input.len() > HEAD_MAX {
-            return Err(io::Error::other("the answer of the runtime's streaming server is too long"));
+            return Err(io::Error::other(
+                "the answer of the runtime's streaming server is too long",
+            ));
         }
         if stream.read_buf(&mut input).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

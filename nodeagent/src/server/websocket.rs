@@ -29,7 +29,10 @@ const UNWRITTEN_MAX: usize = 4 << 20;
 
 /// The last message of a successful session. Without this code, clients of the v5 protocol report every stream as failed.
 pub fn normal_close() -> Message {
-    Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
+    Message::Close(Some(CloseFrame {
+        code: CloseCode::Normal,
+        reason: "".into(),
+    }))
 }
 
 /// Sends the bytes of a stream as messages of its channel, until the stream ends or the client disconnects.
@@ -78,7 +81,10 @@ pub fn is_wanted(headers: &HeaderMap) -> bool {
 
 /// The first protocol offered by the client that is in `known`; empty if the client offers none.
 pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static str, HttpRefusal> {
-    let values = headers.get_all("sec-websocket-protocol").iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all("sec-websocket-protocol")
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     let offered: Vec<String> = values
         .flat_map(|value| value.split(','))
         .map(|value| value.trim().to_owned())
@@ -87,7 +93,9 @@ pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static st
     if offered.is_empty() {
         return Ok("");
     }
-    let mut shared = offered.iter().filter_map(|offer| known.iter().find(|known| *known == offer));
+    let mut shared = offered
+        .iter()
+        .filter_map(|offer| known.iter().find(|known| *known == offer));
     shared.next().copied().ok_or_else(|| {
         let message = format!("unable to upgrade: protocol mismatch: none of {offered:?} is supported");
         HttpRefusal::bad_request(message)
@@ -100,7 +108,9 @@ pub type SocketHandler = Box<dyn FnOnce(ChannelSocket) -> BoxFuture<'static, ()>
 /// Answers the handshake and runs `serve` on the socket.
 pub fn accept(request: Request, protocol: &str, serve: SocketHandler) -> Result<Response, HttpRefusal> {
     let headers = request.headers();
-    let version = headers.get("sec-websocket-version").and_then(|value| value.to_str().ok());
+    let version = headers
+        .get("sec-websocket-version")
+        .and_then(|value| value.to_str().ok());
     let Some(key) = headers.get("sec-websocket-key").filter(|_| version == Some("13")) else {
         return Err(HttpRefusal::bad_request("bad WebSocket handshake"));
     };
@@ -117,8 +127,11 @@ pub fn accept(request: Request, protocol: &str, serve: SocketHandler) -> Result<
             Err(error) => tracing::debug!(%error, "client disconnected before the upgrade"),
         }
     });
-    let mut headers =
-        vec![("connection", "Upgrade"), ("upgrade", "websocket"), ("sec-websocket-accept", &answer)];
+    let mut headers = vec![
+        ("connection", "Upgrade"),
+        ("upgrade", "websocket"),
+        ("sec-websocket-accept", &answer),
+    ];
     if !protocol.is_empty() {
         headers.push(("sec-websocket-protocol", protocol));
     }

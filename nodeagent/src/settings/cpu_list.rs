@@ -11,7 +11,13 @@ pub fn parse(text: &str) -> Option<BTreeSet<u32>> {
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let first: u32 = first.parse().ok()?;
-        all.extend(first..=last.parse().ok().filter(|last| (first..=CPU_MAX).contains(last))?);
+        all.extend(
+            first
+                ..=last
+                    .parse()
+                    .ok()
+                    .filter(|last| (first..=CPU_MAX).contains(last))?,
+        );
     }
     Some(all)
 }

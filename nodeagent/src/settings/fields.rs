@@ -48,16 +48,36 @@ const INNER_WITHOUT_EFFECT: [&str; 3] = ["pid", "containerfs.available", "contai
 type ProtectiveField = (&'static str, fn(&Value) -> bool, &'static str);
 
 const PROTECTIONS: [ProtectiveField; 7] = [
-    ("/enableServer", |value| value == false, "the node would still listen on port 10250"),
+    (
+        "/enableServer",
+        |value| value == false,
+        "the node would still listen on port 10250",
+    ),
     (
         "/enableDebuggingHandlers",
         |value| value == false,
         "the node would still serve logs, exec and port-forward",
     ),
-    ("/enableSystemLogHandler", |value| value == false, "the node would still serve the logs of its host"),
-    ("/authentication/webhook/enabled", |value| value == false, "the node would still accept tokens"),
-    ("/tlsMinVersion", |value| value == "VersionTLS13", "the node would still accept TLS 1.2"),
-    ("/registerNode", |value| value == false, "the node would still register itself and get pods"),
+    (
+        "/enableSystemLogHandler",
+        |value| value == false,
+        "the node would still serve the logs of its host",
+    ),
+    (
+        "/authentication/webhook/enabled",
+        |value| value == false,
+        "the node would still accept tokens",
+    ),
+    (
+        "/tlsMinVersion",
+        |value| value == "VersionTLS13",
+        "the node would still accept TLS 1.2",
+    ),
+    (
+        "/registerNode",
+        |value| value == false,
+        "the node would still register itself and get pods",
+    ),
     (
         "/imagePullCredentialsVerificationPolicy",
         |value| value == "AlwaysVerify" || value == "NeverVerifyAllowlistedImages",
@@ -86,7 +106,10 @@ pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
     if !errors.is_empty() {
         return Err(errors.join("; "));
     }
-    let mut sorted = ClassifiedFields { acting: Map::new(), without_effect: Vec::new() };
+    let mut sorted = ClassifiedFields {
+        acting: Map::new(),
+        without_effect: Vec::new(),
+    };
     for (name, value) in tree.as_object().into_iter().flatten() {
         if name == "kind" || name == "apiVersion" || is_unset(tree, name, value) {
             continue;
@@ -97,7 +120,11 @@ pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
         }
         let mut value = value.clone();
         for inner in INNER_WITHOUT_EFFECT {
-            if value.as_object_mut().and_then(|keys| keys.remove(inner)).is_some() {
+            if value
+                .as_object_mut()
+                .and_then(|keys| keys.remove(inner))
+                .is_some()
+            {
                 sorted.without_effect.push(format!("{name}.{inner}"));
             }
         }

@@ -29,5 +29,7 @@ pub(super) fn check(pattern: &str) -> Result<(), String> {
 
 /// Whether a pattern includes a name. Both have dots as separators.
 pub(crate) fn includes(pattern: &str, name: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == name, |start| name.starts_with(start))
 }

@@ -105,7 +105,9 @@ impl TryFrom<Value> for MilliQuantity {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let millis = values::quantity::millis(&text(&value)).and_then(|millis| u64::try_from(millis).ok());
-        millis.map(MilliQuantity).ok_or_else(|| format!("{value} is not a quantity such as 100m"))
+        millis
+            .map(MilliQuantity)
+            .ok_or_else(|| format!("{value} is not a quantity such as 100m"))
     }
 }
 
@@ -147,7 +149,9 @@ impl TryFrom<Value> for ByteQuantity {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let bytes = values::quantity::whole(&text(&value)).and_then(|bytes| u64::try_from(bytes).ok());
-        bytes.map(ByteQuantity).ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
+        bytes
+            .map(ByteQuantity)
+            .ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
     }
 }
 
@@ -155,8 +159,11 @@ impl TryFrom<Value> for DurationSetting {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
-        let time = values::duration::parse(&text(&value)).ok().filter(|time| !time.is_negative());
-        time.map(DurationSetting).ok_or_else(|| format!("{value} is not a duration such as 30s"))
+        let time = values::duration::parse(&text(&value))
+            .ok()
+            .filter(|time| !time.is_negative());
+        time.map(DurationSetting)
+            .ok_or_else(|| format!("{value} is not a duration such as 30s"))
     }
 }
 
@@ -165,6 +172,7 @@ impl TryFrom<Value> for CpuSetSetting {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let cpus = super::cpu_list::parse(&text(&value));
-        cpus.map(CpuSetSetting).ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
+        cpus.map(CpuSetSetting)
+            .ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
     }
 }

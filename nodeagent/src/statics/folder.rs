@@ -31,11 +31,19 @@ pub async fn follow(
     pods: watch::Sender<Option<Pods>>,
     shutdown: CancellationToken,
 ) {
-    let mut folder = ManifestFolder { path, node, rules, files: BTreeMap::new() };
+    let mut folder = ManifestFolder {
+        path,
+        node,
+        rules,
+        files: BTreeMap::new(),
+    };
     loop {
         let work = tokio::task::spawn_blocking(move || {
             let read = ::controller_runtime::panics::contain("static-pods", "", || folder.read());
-            (read.unwrap_or_else(|| Err(std::io::Error::other("the decoder panicked"))), folder)
+            (
+                read.unwrap_or_else(|| Err(std::io::Error::other("the decoder panicked"))),
+                folder,
+            )
         });
         let Ok((read, same)) = work.await else { return };
         folder = same;
@@ -82,7 +90,12 @@ impl ManifestFolder {
                 Ok(metadata) if metadata.is_file() => metadata,
                 _ => continue,
             };
-            let stamp = (metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec());
+            let stamp = (
+                metadata.ino(),
+                metadata.len(),
+                metadata.mtime(),
+                metadata.mtime_nsec(),
+            );
             let known = self.files.remove(&path);
             let file = match known {
                 Some(known) if known.stamp == stamp => known,
@@ -121,9 +134,15 @@ impl ManifestFolder {
     fn pods(&self) -> Pods {
         let mut named = BTreeMap::new();
         for pod in self.files.values().filter_map(|file| file.pod.clone()) {
-            named.insert((spec::namespace(&pod).to_owned(), spec::name(&pod).to_owned()), pod);
+            named.insert(
+                (spec::namespace(&pod).to_owned(), spec::name(&pod).to_owned()),
+                pod,
+            );
         }
-        named.into_values().map(|pod| (spec::uid(&pod).to_owned(), pod)).collect()
+        named
+            .into_values()
+            .map(|pod| (spec::uid(&pod).to_owned(), pod))
+            .collect()
     }
 }
 
@@ -177,8 +196,10 @@ mod tests {
                 })
                 .collect();
             found.sort();
-            let expected: Vec<(String, String)> =
-                expected.iter().map(|(name, image)| ((*name).to_owned(), (*image).to_owned())).collect();
+            let expected: Vec<(String, String)> = expected
+                .iter()
+                .map(|(name, image)| ((*name).to_owned(), (*image).to_owned()))
+                .collect();
             assert_eq!(found, expected);
         };
         let write = |name: &str, text: &str| {

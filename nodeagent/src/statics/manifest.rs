@@ -57,7 +57,13 @@ pub fn read(
     let uid = hash(&tree, source, node);
     schema::default::built_in(schema, &mut tree);
     (rules.default)(&mut tree);
-    complete(&mut tree, &format!("{name}-{}", node.to_lowercase()), &uid, node, now);
+    complete(
+        &mut tree,
+        &format!("{name}-{}", node.to_lowercase()),
+        &uid,
+        node,
+        now,
+    );
     (rules.validate)(&tree).map_err(|errors| format!("invalid pod: {errors}"))?;
     if let Some(kind) = reference(&tree["spec"]) {
         return Err(format!("static pods may not reference {kind}"));
@@ -91,10 +97,13 @@ fn complete(tree: &mut Value, name: &str, uid: &str, node: &str, now: Timestamp)
 
 fn hash(tree: &Value, source: &Path, node: &str) -> String {
     let text = format!("{tree}\nhost:{node}\nfile:{}", source.display());
-    Sha256::digest(text).iter().take(16).fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    Sha256::digest(text)
+        .iter()
+        .take(16)
+        .fold(String::new(), |mut text, byte| {
+            let _ = write!(text, "{byte:02x}");
+            text
+        })
 }
 
 /// Returns the kind of an object that the pod refers to.
@@ -112,8 +121,12 @@ fn reference(spec: &Value) -> Option<&'static str> {
     if let Some((_, kind)) = named.into_iter().find(|(field, _)| is_given(&spec[field])) {
         return Some(kind);
     }
-    let lists = ["initContainers", "containers"].into_iter().filter_map(|list| spec[list].as_array());
-    let environments = lists.flatten().flat_map(|container| [&container["env"], &container["envFrom"]]);
+    let lists = ["initContainers", "containers"]
+        .into_iter()
+        .filter_map(|list| spec[list].as_array());
+    let environments = lists
+        .flatten()
+        .flat_map(|container| [&container["env"], &container["envFrom"]]);
     environments.chain([&spec["volumes"]]).find_map(nested)
 }
 
@@ -122,8 +135,12 @@ fn nested(value: &Value) -> Option<&'static str> {
         Value::Array(items) => items.iter().find_map(nested),
         Value::Object(fields) => {
             let known = |name: &str| REFERENCES.iter().find(|(field, _)| *field == name);
-            let own = fields.iter().filter(|(_, value)| value.is_object()).find_map(|(name, _)| known(name));
-            own.map(|(_, kind)| *kind).or_else(|| fields.values().find_map(nested))
+            let own = fields
+                .iter()
+                .filter(|(_, value)| value.is_object())
+                .find_map(|(name, _)| known(name));
+            own.map(|(_, kind)| *kind)
+                .or_else(|| fields.values().find_map(nested))
         }
         _ => None,
     }
@@ -132,10 +149,20 @@ fn nested(value: &Value) -> Option<&'static str> {
 /// The rules of the real API server.
 #[cfg(test)]
 pub(super) const API_RULES: PodRules = PodRules {
-    default: |pod| kinds::strategy("", "v1", "pods").expect("a built-in kind").default(pod),
+    default: |pod| {
+        kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .default(pod)
+    },
     validate: |pod| {
-        let errors = kinds::strategy("", "v1", "pods").expect("a built-in kind").validate(pod);
-        if errors.is_empty() { Ok(()) } else { Err(kinds::field::summary(&errors)) }
+        let errors = kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .validate(pod);
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(kinds::field::summary(&errors))
+        }
     },
 };
 
@@ -156,18 +183,32 @@ mod tests {
 
     #[test]
     fn a_static_pod_is_complete_without_the_api_server() {
-        let pod = read("{containers: [{name: a, image: 'box:1'}]}").expect("valid").pod;
-        assert_eq!((spec::name(&pod), spec::namespace(&pod)), ("web-node-1", "default"));
+        let pod = read("{containers: [{name: a, image: 'box:1'}]}")
+            .expect("valid")
+            .pod;
+        assert_eq!(
+            (spec::name(&pod), spec::namespace(&pod)),
+            ("web-node-1", "default")
+        );
         assert_eq!(spec::uid(&pod).len(), 32);
         assert_eq!(spec::annotation(&pod, spec::HASH), Some(spec::uid(&pod)));
         assert!(spec::is_static(&pod));
         let given = spec::spec(&pod);
         assert_eq!(given.restart_policy.as_deref(), Some("Always"));
         assert_eq!(given.termination_grace_period_seconds, Some(30));
-        assert_eq!(given.containers[0].termination_message_path.as_deref(), Some("/dev/termination-log"));
+        assert_eq!(
+            given.containers[0].termination_message_path.as_deref(),
+            Some("/dev/termination-log")
+        );
         let tolerations = given.tolerations.as_deref().unwrap_or_default();
-        assert!(tolerations.iter().any(|toleration| toleration.effect.as_deref() == Some("NoExecute")));
-        let other = read("{containers: [{name: a, image: 'box:2'}]}").expect("valid").pod;
+        assert!(
+            tolerations
+                .iter()
+                .any(|toleration| toleration.effect.as_deref() == Some("NoExecute"))
+        );
+        let other = read("{containers: [{name: a, image: 'box:2'}]}")
+            .expect("valid")
+            .pod;
         assert_ne!(spec::uid(&pod), spec::uid(&other));
     }
 
@@ -180,7 +221,10 @@ mod tests {
         check("{containers: []}", "invalid pod: spec.containers: Required value");
         let with = |fields: &str| format!("{{containers: [{{name: a, image: b}}], {fields}}}");
         check(&with("color: red"), "unknown field \"spec.color\"");
-        check(&with("serviceAccountName: x"), "static pods may not reference serviceaccounts");
+        check(
+            &with("serviceAccountName: x"),
+            "static pods may not reference serviceaccounts",
+        );
         check(
             &with("volumes: [{name: v, secret: {secretName: x}}]"),
             "static pods may not reference secrets (via secret volumes)",
@@ -189,7 +233,10 @@ mod tests {
             "{containers: [{name: a, image: b, envFrom: [{configMapRef: {name: x}}]}]}",
             "static pods may not reference configmaps",
         );
-        check(&with("volumes: [{name: v, hostPath: {path: /secret}}], nodeSelector: {secret: x}"), "");
+        check(
+            &with("volumes: [{name: v, hostPath: {path: /secret}}], nodeSelector: {secret: x}"),
+            "",
+        );
         let text = b"apiVersion: apps/v1\nkind: Deployment\n";
         let refused =
             super::read(API_RULES, text, Path::new("/x"), "n", Timestamp::UNIX_EPOCH).expect_err("no pod");

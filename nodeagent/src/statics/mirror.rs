@@ -102,11 +102,19 @@ fn plan(view: &MirrorView) -> Vec<MirrorAction> {
         let pod = first.iter().find(|shown| mirror.has_name_of(&shown.pod));
         !mirror.is_deleting && pod.is_some_and(|shown| spec::uid(&shown.pod) == mirror.of)
     };
-    let wrong = view.mirrors.iter().filter(|mirror| !is_right(mirror)).cloned().map(MirrorAction::Delete);
+    let wrong = view
+        .mirrors
+        .iter()
+        .filter(|mirror| !is_right(mirror))
+        .cloned()
+        .map(MirrorAction::Delete);
     let is_missing = |shown: &&&StaticPod| {
         !shown.ends && !view.mirrors.iter().any(|mirror| mirror.has_name_of(&shown.pod))
     };
-    let missing = first.iter().filter(is_missing).map(|shown| MirrorAction::Create(Arc::clone(&shown.pod)));
+    let missing = first
+        .iter()
+        .filter(is_missing)
+        .map(|shown| MirrorAction::Create(Arc::clone(&shown.pod)));
     wrong.chain(missing).collect()
 }
 
@@ -133,17 +141,28 @@ async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kub
     let (client, pods) = (shared.objects.client(), ResourceType::of::<Pod>());
     match action {
         MirrorAction::Create(pod) => {
-            let node: Node = client.get(&ResourceType::of::<Node>(), "", &shared.options.node_name).await?;
+            let node: Node = client
+                .get(&ResourceType::of::<Node>(), "", &shared.options.node_name)
+                .await?;
             let object = object(pod, &node).map_err(kube::Error::SerdeError)?;
-            match client.create(&pods, (spec::namespace(pod), "", ""), &object).await {
+            match client
+                .create(&pods, (spec::namespace(pod), "", ""), &object)
+                .await
+            {
                 // The watch delivers it.
                 Err(error) if failure::is_already_exists(&error) => Ok(()),
                 result => result.map(drop),
             }
         }
         MirrorAction::Delete(mirror) => {
-            let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&mirror.uid) };
-            match client.delete(&pods, &mirror.namespace, &mirror.name, &options).await {
+            let options = DeleteOptions {
+                grace_period_seconds: Some(0),
+                ..DeleteOptions::of(&mirror.uid)
+            };
+            match client
+                .delete(&pods, &mirror.namespace, &mirror.name, &options)
+                .await
+            {
                 Err(error) if failure::is_not_found(&error) || failure::is_conflict(&error) => Ok(()),
                 result => result.map(drop),
             }
@@ -181,11 +200,20 @@ mod tests {
             let pod: Pod = json_tree::from_value(json!({ "metadata": metadata })).expect("a pod");
             (pod, word.ends_with('!'))
         };
-        let shown =
-            pods.split_whitespace().map(parse).map(|(pod, ends)| StaticPod { pod: Arc::new(pod), ends });
-        let mirror = |(pod, is_deleting)| MirrorPod { is_deleting, ..MirrorPod::of(&pod) };
+        let shown = pods.split_whitespace().map(parse).map(|(pod, ends)| StaticPod {
+            pod: Arc::new(pod),
+            ends,
+        });
+        let mirror = |(pod, is_deleting)| MirrorPod {
+            is_deleting,
+            ..MirrorPod::of(&pod)
+        };
         let mirrors = mirrors.split_whitespace().map(parse).map(mirror).collect();
-        let actions = plan(&MirrorView { is_known: true, pods: shown.collect(), mirrors });
+        let actions = plan(&MirrorView {
+            is_known: true,
+            pods: shown.collect(),
+            mirrors,
+        });
         let found: Vec<String> = actions
             .iter()
             .map(|action| match action {
@@ -193,7 +221,12 @@ mod tests {
                 MirrorAction::Delete(mirror) => format!("-{}", mirror.of),
             })
             .collect();
-        assert_eq!(found.join(" "), expected, "{pods} | {mirrors:?}", mirrors = actions);
+        assert_eq!(
+            found.join(" "),
+            expected,
+            "{pods} | {mirrors:?}",
+            mirrors = actions
+        );
     }
 
     #[test]

@@ -32,7 +32,13 @@ impl Files {
         };
         let (sender, receiver) = watch::channel(None);
         let node = shared.options.node_name.clone();
-        tokio::spawn(folder::follow(path, node, shared.pod_rules, sender, shutdown.clone()));
+        tokio::spawn(folder::follow(
+            path,
+            node,
+            shared.pod_rules,
+            sender,
+            shutdown.clone(),
+        ));
         Files(receiver, added)
     }
 

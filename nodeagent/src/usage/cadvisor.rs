@@ -30,33 +30,95 @@ type CadvisorMetricFn<T> = fn(&T) -> Option<f64>;
 
 /// Name, kind, description and value.
 const OF_CGROUP: [(&str, &str, &str, CadvisorMetricFn<CadvisorRow>); 18] = [
-    ("cpu_cfs_periods_total", "counter", "Periods with a CPU limit.", |row| some(row.cpu.periods)),
-    ("cpu_cfs_throttled_periods_total", "counter", "Periods that reached the CPU limit.", |row| {
-        some(row.cpu.throttled)
+    (
+        "cpu_cfs_periods_total",
+        "counter",
+        "Periods with a CPU limit.",
+        |row| some(row.cpu.periods),
+    ),
+    (
+        "cpu_cfs_throttled_periods_total",
+        "counter",
+        "Periods that reached the CPU limit.",
+        |row| some(row.cpu.throttled),
+    ),
+    (
+        "cpu_cfs_throttled_seconds_total",
+        "counter",
+        "Time that the CPU limit took.",
+        |row| seconds(row.cpu.throttled_time),
+    ),
+    (
+        "cpu_system_seconds_total",
+        "counter",
+        "CPU time in the kernel.",
+        |row| seconds(row.cpu.system),
+    ),
+    (
+        "cpu_user_seconds_total",
+        "counter",
+        "CPU time outside the kernel.",
+        |row| seconds(row.cpu.user),
+    ),
+    ("memory_cache", "gauge", "File cache in bytes.", |row| {
+        some(row.memory.cache)
     }),
-    ("cpu_cfs_throttled_seconds_total", "counter", "Time that the CPU limit took.", |row| {
-        seconds(row.cpu.throttled_time)
+    ("memory_mapped_file", "gauge", "Mapped files in bytes.", |row| {
+        some(row.memory.mapped)
     }),
-    ("cpu_system_seconds_total", "counter", "CPU time in the kernel.", |row| seconds(row.cpu.system)),
-    ("cpu_user_seconds_total", "counter", "CPU time outside the kernel.", |row| seconds(row.cpu.user)),
-    ("memory_cache", "gauge", "File cache in bytes.", |row| some(row.memory.cache)),
-    ("memory_mapped_file", "gauge", "Mapped files in bytes.", |row| some(row.memory.mapped)),
-    ("memory_rss", "gauge", "Anonymous memory in bytes.", |row| some(row.memory.rss)),
-    ("memory_swap", "gauge", "Swap space in bytes.", |row| some(row.memory.swap)),
-    ("memory_usage_bytes", "gauge", "Memory with the file cache.", |row| some(row.memory.used)),
-    ("memory_working_set_bytes", "gauge", "Memory without inactive files.", |row| {
-        some(row.memory.working_set)
+    ("memory_rss", "gauge", "Anonymous memory in bytes.", |row| {
+        some(row.memory.rss)
     }),
-    ("spec_cpu_period", "gauge", "Period of the CPU limit in microseconds.", |row| row.cpu_period.map(whole)),
-    ("spec_cpu_quota", "gauge", "CPU limit in microseconds per period.", |row| row.cpu_quota.map(whole)),
-    ("spec_cpu_shares", "gauge", "CPU weight in the units of cgroup v1.", |row| row.cpu_shares.map(whole)),
-    ("spec_memory_limit_bytes", "gauge", "Memory limit; 0 if there is none.", |row| {
-        some(row.memory.limit.unwrap_or_default())
+    ("memory_swap", "gauge", "Swap space in bytes.", |row| {
+        some(row.memory.swap)
     }),
-    ("start_time_seconds", "gauge", "Start in seconds since 1970.", |row| row.started),
+    (
+        "memory_usage_bytes",
+        "gauge",
+        "Memory with the file cache.",
+        |row| some(row.memory.used),
+    ),
+    (
+        "memory_working_set_bytes",
+        "gauge",
+        "Memory without inactive files.",
+        |row| some(row.memory.working_set),
+    ),
+    (
+        "spec_cpu_period",
+        "gauge",
+        "Period of the CPU limit in microseconds.",
+        |row| row.cpu_period.map(whole),
+    ),
+    (
+        "spec_cpu_quota",
+        "gauge",
+        "CPU limit in microseconds per period.",
+        |row| row.cpu_quota.map(whole),
+    ),
+    (
+        "spec_cpu_shares",
+        "gauge",
+        "CPU weight in the units of cgroup v1.",
+        |row| row.cpu_shares.map(whole),
+    ),
+    (
+        "spec_memory_limit_bytes",
+        "gauge",
+        "Memory limit; 0 if there is none.",
+        |row| some(row.memory.limit.unwrap_or_default()),
+    ),
+    (
+        "start_time_seconds",
+        "gauge",
+        "Start in seconds since 1970.",
+        |row| row.started,
+    ),
     ("threads", "gauge", "Number of tasks.", |row| row.tasks.map(whole)),
     // The other metrics of the CPU have no label `cpu`.
-    ("cpu_usage_seconds_total", "counter", "CPU time.", |row| seconds(row.cpu.total)),
+    ("cpu_usage_seconds_total", "counter", "CPU time.", |row| {
+        seconds(row.cpu.total)
+    }),
 ];
 const OF_DISK: [(&str, CadvisorMetricFn<DiskIoStats>); 4] = [
     ("fs_reads_bytes_total", |disk| some(disk.read_bytes)),
@@ -93,21 +155,41 @@ pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
     let mut networks = Vec::new();
     for usage in &snapshot.pods {
         let Some(path) = &usage.total.path else { continue };
-        rows.push(row(source, &usage.total, labels("", path, "", "", Some(usage.pod))));
+        rows.push(row(
+            source,
+            &usage.total,
+            labels("", path, "", "", Some(usage.pod)),
+        ));
         for (container, measured) in &usage.containers {
             let (name, image, id) = (&container.name, &container.image, &container.id);
             let path = measured.path.as_deref().unwrap_or_default();
             let labels = labels(name, path, image, id, Some(usage.pod));
-            let started = container.started.unwrap_or(container.created).as_duration().as_secs_f64();
-            rows.push(CadvisorRow { started: Some(started), ..row(source, measured, labels) });
+            let started = container
+                .started
+                .unwrap_or(container.created)
+                .as_duration()
+                .as_secs_f64();
+            rows.push(CadvisorRow {
+                started: Some(started),
+                ..row(source, measured, labels)
+            });
         }
         let sandbox = usage.observed.sandboxes.iter().find(|sandbox| sandbox.ready);
         if let Some(sandbox) = sandbox.filter(|_| !spec::host_network(usage.pod)) {
-            let Some(path) = source.cgroups.container(usage.pod, &sandbox.id) else { continue };
+            let Some(path) = source.cgroups.container(usage.pod, &sandbox.id) else {
+                continue;
+            };
             let labels = labels("", &path, "", &sandbox.id, Some(usage.pod));
-            let traffic =
-                source.cgroups.directory("pids", &path).map(|directory| network::of_cgroup(&directory));
-            networks.extend(traffic.into_iter().flatten().map(|traffic| (labels.clone(), traffic)));
+            let traffic = source
+                .cgroups
+                .directory("pids", &path)
+                .map(|directory| network::of_cgroup(&directory));
+            networks.extend(
+                traffic
+                    .into_iter()
+                    .flatten()
+                    .map(|traffic| (labels.clone(), traffic)),
+            );
         }
     }
     write_rows(&rows, out);
@@ -140,7 +222,11 @@ fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: String) -> Cadv
 
 fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
     for (name, kind, help, value) in OF_CGROUP {
-        let first = if name == "cpu_usage_seconds_total" { "cpu=\"total\"," } else { "" };
+        let first = if name == "cpu_usage_seconds_total" {
+            "cpu=\"total\","
+        } else {
+            ""
+        };
         let name = format!("container_{name}");
         out.family(&name, kind, help);
         for row in rows {
@@ -152,7 +238,10 @@ fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
     let name = "container_memory_failures_total";
     out.family(name, "counter", "Page faults.");
     for row in rows {
-        for (kind, value) in [("pgfault", row.memory.faults), ("pgmajfault", row.memory.major_faults)] {
+        for (kind, value) in [
+            ("pgfault", row.memory.faults),
+            ("pgmajfault", row.memory.major_faults),
+        ] {
             let labels = format!("failure_type=\"{kind}\",scope=\"hierarchy\",{}", row.labels);
             out.sample(name, &labels, value);
         }
@@ -202,12 +291,27 @@ mod tests {
         fixture.add(&format!("{path}/id-a"), 1_500_000, 1000);
         let (pods, rates) = ([pod()], CpuRates::default());
         let mut out = MetricsPage::default();
-        write(&UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates }, &mut out);
+        write(
+            &UsageSource {
+                cgroups: &fixture.cgroups,
+                pods: &pods,
+                rates: &rates,
+            },
+            &mut out,
+        );
         let text = out.into_string();
         for name in OF_CGROUP.map(|(name, ..)| name) {
-            assert_eq!(text.matches(&format!("# TYPE container_{name} ")).count(), 1, "{name}");
+            assert_eq!(
+                text.matches(&format!("# TYPE container_{name} ")).count(),
+                1,
+                "{name}"
+            );
         }
-        for name in OF_DISK.map(|(name, _)| name).into_iter().chain(OF_NETWORK.map(|(name, _)| name)) {
+        for name in OF_DISK
+            .map(|(name, _)| name)
+            .into_iter()
+            .chain(OF_NETWORK.map(|(name, _)| name))
+        {
             assert!(text.contains(&format!("# TYPE container_{name} ")), "{name}");
         }
         let pod = "namespace=\"shop\",pod=\"web\"";

@@ -65,7 +65,8 @@ pub struct PsiStats {
 impl CgroupFiles<'_> {
     fn text(&self, controller: &str, file: &str) -> String {
         let path = (self.0)(controller).map(|directory| directory.join(file));
-        path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
+        path.and_then(|path| std::fs::read_to_string(path).ok())
+            .unwrap_or_default()
     }
 
     fn number(&self, controller: &str, file: &str) -> Option<u64> {
@@ -120,7 +121,11 @@ impl CgroupFiles<'_> {
         let text = self.text("memory", "memory.stat");
         // Version 1 has totals that include the cgroups below.
         let of = |v2: &str, v1: &str| {
-            let value = if is_v2 { field(&text, v2) } else { field(&text, &format!("total_{v1}")) };
+            let value = if is_v2 {
+                field(&text, v2)
+            } else {
+                field(&text, &format!("total_{v1}"))
+            };
             value.unwrap_or_default()
         };
         let swap = self.number("memory", "memory.swap.current");
@@ -144,7 +149,9 @@ impl CgroupFiles<'_> {
         let mut disks: Vec<DiskIoStats> = self.text("io", "io.stat").lines().filter_map(disk_v2).collect();
         for (file, is_bytes) in [("io_service_bytes", true), ("io_serviced", false)] {
             let lines = self.text("blkio", &format!("blkio.throttle.{file}"));
-            lines.lines().for_each(|line| add_disk_v1(&mut disks, line, is_bytes));
+            lines
+                .lines()
+                .for_each(|line| add_disk_v1(&mut disks, line, is_bytes));
         }
         disks
     }
@@ -171,29 +178,42 @@ impl CgroupFiles<'_> {
     pub fn pressure(&self, resource: &str) -> Option<PsiStats> {
         let text = self.text(resource, &format!("{resource}.pressure"));
         let stall = |name: &str| text.lines().find_map(|line| stall(line.strip_prefix(name)?));
-        Some(PsiStats { some: stall("some ")?, full: stall("full ").unwrap_or_default() })
+        Some(PsiStats {
+            some: stall("some ")?,
+            full: stall("full ").unwrap_or_default(),
+        })
     }
 }
 
 /// The value of a line `NAME VALUE`.
 pub fn field(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     line.trim().parse().ok()
 }
 
 /// Parses `avg10=0.00 avg60=0.00 avg300=0.00 total=0`.
 fn stall(line: &str) -> Option<PsiLine> {
-    let value = |name: &str| line.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    let value = |name: &str| {
+        line.split(' ')
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    };
     let average = |name: &str| value(name).and_then(|text| text.parse().ok()).unwrap_or_default();
     let total: u64 = value("total")?.parse().ok()?;
-    Some(PsiLine { total: total * 1000, averages: ["avg10", "avg60", "avg300"].map(average) })
+    Some(PsiLine {
+        total: total * 1000,
+        averages: ["avg10", "avg60", "avg300"].map(average),
+    })
 }
 
 /// Parses a line such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4`.
 fn disk_v2(line: &str) -> Option<DiskIoStats> {
     let (device, rest) = line.split_once(' ')?;
     let value = |name: &str| {
-        let found = rest.split_whitespace().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        let found = rest
+            .split_whitespace()
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         found.and_then(|text| text.parse().ok()).unwrap_or_default()
     };
     Some(DiskIoStats {
@@ -213,10 +233,16 @@ fn add_disk_v1(disks: &mut Vec<DiskIoStats>, line: &str, is_bytes: bool) {
     else {
         return;
     };
-    let at = disks.iter().position(|disk| disk.device == device).unwrap_or_else(|| {
-        disks.push(DiskIoStats { device: device.to_owned(), ..DiskIoStats::default() });
-        disks.len() - 1
-    });
+    let at = disks
+        .iter()
+        .position(|disk| disk.device == device)
+        .unwrap_or_else(|| {
+            disks.push(DiskIoStats {
+                device: device.to_owned(),
+                ..DiskIoStats::default()
+            });
+            disks.len() - 1
+        });
     let disk = &mut disks[at];
     match (what, is_bytes) {
         ("Read", true) => disk.read_bytes = value,
@@ -266,7 +292,13 @@ mod tests {
             limit: Some(4096),
             swap_limit: None,
         };
-        let disk = DiskIoStats { device: "8:0".into(), read_bytes: 10, write_bytes: 20, reads: 1, writes: 2 };
+        let disk = DiskIoStats {
+            device: "8:0".into(),
+            read_bytes: 10,
+            write_bytes: 20,
+            reads: 1,
+            writes: 2,
+        };
         let want = (Some(cpu), Some(memory), vec![disk]);
         let v2 = read(&[
             (
@@ -281,7 +313,10 @@ mod tests {
             ),
             ("memory.swap.current", "7\n"),
             ("memory.swap.max", "max\n"),
-            ("io.stat", "8:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n"),
+            (
+                "io.stat",
+                "8:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n",
+            ),
         ]);
         assert_eq!(v2, want);
         let v1 = read(&[
@@ -296,20 +331,35 @@ mod tests {
                 "rss 1\ntotal_rss 300\ntotal_cache 200\ntotal_mapped_file 1\ntotal_inactive_file 100\ntotal_swap 7\n\
                  total_pgfault 5\ntotal_pgmajfault 6\n",
             ),
-            ("blkio.throttle.io_service_bytes", "8:0 Read 10\n8:0 Write 20\n8:0 Total 30\nTotal 30\n"),
+            (
+                "blkio.throttle.io_service_bytes",
+                "8:0 Read 10\n8:0 Write 20\n8:0 Total 30\nTotal 30\n",
+            ),
             ("blkio.throttle.io_serviced", "8:0 Read 1\n8:0 Write 2\n"),
         ]);
         assert_eq!(v1, want);
-        assert_eq!(read(&[]), (None, None, Vec::new()), "a container that ended in the meantime");
-        let unlimited =
-            read(&[("memory.usage_in_bytes", "1\n"), ("memory.limit_in_bytes", "9223372036854771712\n")]);
+        assert_eq!(
+            read(&[]),
+            (None, None, Vec::new()),
+            "a container that ended in the meantime"
+        );
+        let unlimited = read(&[
+            ("memory.usage_in_bytes", "1\n"),
+            ("memory.limit_in_bytes", "9223372036854771712\n"),
+        ]);
         assert_eq!(unlimited.1.expect("memory").limit, None);
     }
 
     #[test]
     fn pressure_has_percentages_and_a_total() {
         let line = "avg10=1.50 avg60=0.25 avg300=0.00 total=3";
-        assert_eq!(stall(line), Some(PsiLine { total: 3000, averages: [1.5, 0.25, 0.0] }));
+        assert_eq!(
+            stall(line),
+            Some(PsiLine {
+                total: 3000,
+                averages: [1.5, 0.25, 0.0]
+            })
+        );
         assert_eq!(stall(""), None);
     }
 }

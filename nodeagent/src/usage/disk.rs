@@ -44,7 +44,10 @@ pub struct VolumeUse {
 
 impl DiskUsage {
     pub fn plus(self, other: DiskUsage) -> DiskUsage {
-        DiskUsage { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
+        DiskUsage {
+            bytes: self.bytes + other.bytes,
+            inodes: self.inodes + other.inodes,
+        }
     }
 }
 
@@ -77,7 +80,10 @@ impl DiskUsageCache {
 
     /// The use of the built-in volumes that are directories; `None` until all have been measured.
     pub fn volumes(&self) -> Option<Arc<BTreeMap<Dataset, VolumeUse>>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.volumes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Stores the figures that a storage driver has given for the volume at `path`.
@@ -89,7 +95,11 @@ impl DiskUsageCache {
 
     /// The recent figures of a storage driver for the volume at `path`.
     pub fn reported(&self, path: &Path, now: Instant) -> Option<FsStats> {
-        let (at, figures) = *self.reported.lock().unwrap_or_else(PoisonError::into_inner).get(path)?;
+        let (at, figures) = *self
+            .reported
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(path)?;
         (now.duration_since(at) < REPORT_KEPT).then_some(figures)
     }
 
@@ -97,7 +107,11 @@ impl DiskUsageCache {
     /// many files.
     pub fn of(&self, directory: &Path, now: Instant) -> Option<DiskUsage> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
-        if let Some((at, size)) = self.counted.lock().unwrap_or_else(PoisonError::into_inner).get(directory)
+        if let Some((at, size)) = self
+            .counted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(directory)
             && is_recent(*at)
         {
             return *size;
@@ -113,9 +127,15 @@ impl DiskUsageCache {
 /// The size of a file or a directory now. The error has what was counted until then; a directory with more than `files_max`
 /// files is one.
 pub fn count(directory: &Path, files_max: u64) -> Result<DiskUsage, (DiskUsage, io::Error)> {
-    let mut counter = DiskUsageCounter { size: DiskUsage::default(), device: None, files_max };
+    let mut counter = DiskUsageCounter {
+        size: DiskUsage::default(),
+        device: None,
+        files_max,
+    };
     let walked = tree::walk(directory, &mut counter);
-    walked.map(|()| counter.size).map_err(|error| (counter.size, error))
+    walked
+        .map(|()| counter.size)
+        .map_err(|error| (counter.size, error))
 }
 
 struct DiskUsageCounter {
@@ -131,8 +151,15 @@ impl WalkVisitor for DiskUsageCounter {
         if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev && is_directory {
             return Ok(false);
         }
-        self.size = self.size.plus(DiskUsage { bytes: found.stat.st_blocks.unsigned_abs() * 512, inodes: 1 });
-        if self.size.inodes > self.files_max { Err(io::Error::other("too many files")) } else { Ok(true) }
+        self.size = self.size.plus(DiskUsage {
+            bytes: found.stat.st_blocks.unsigned_abs() * 512,
+            inodes: 1,
+        });
+        if self.size.inodes > self.files_max {
+            Err(io::Error::other("too many files"))
+        } else {
+            Ok(true)
+        }
     }
 }
 
@@ -149,8 +176,13 @@ mod tests {
         let first = sizes.of(folder.path(), now).expect("a size");
         assert!(first.inodes == 3 && first.bytes >= 5000, "{first:?}");
         std::fs::write(folder.path().join("c"), "").expect("written");
-        assert_eq!(sizes.of(folder.path(), now + Duration::from_secs(59)), Some(first));
-        let later = sizes.of(folder.path(), now + Duration::from_secs(60)).expect("a size");
+        assert_eq!(
+            sizes.of(folder.path(), now + Duration::from_secs(59)),
+            Some(first)
+        );
+        let later = sizes
+            .of(folder.path(), now + Duration::from_secs(60))
+            .expect("a size");
         assert_eq!(later.inodes, 4);
         assert_eq!(sizes.of(&folder.path().join("nope"), now), None);
     }

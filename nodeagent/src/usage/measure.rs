@@ -58,7 +58,10 @@ pub struct UsageSample<'a> {
 impl<'a> UsageSource<'a> {
     /// The same source, or one for the totals of the node only.
     pub fn with_pods(self, with_pods: bool) -> Self {
-        UsageSource { pods: if with_pods { self.pods } else { &[] }, ..self }
+        UsageSource {
+            pods: if with_pods { self.pods } else { &[] },
+            ..self
+        }
     }
 
     /// Reads the usage.
@@ -75,7 +78,12 @@ impl<'a> UsageSource<'a> {
             pod,
             observed,
         });
-        UsageSample { at: now, machine, all: self.cgroup(self.cgroups.all()), pods: pods.collect() }
+        UsageSample {
+            at: now,
+            machine,
+            all: self.cgroup(self.cgroups.all()),
+            pods: pods.collect(),
+        }
     }
 
     /// The CPU times of the cgroups that [`UsageSource::read`] reads.
@@ -84,7 +92,9 @@ impl<'a> UsageSource<'a> {
         paths.extend(self.cgroups.all());
         for (pod, observed) in self.running() {
             paths.extend(
-                observed.running().filter_map(|container| self.cgroups.container(pod, &container.id)),
+                observed
+                    .running()
+                    .filter_map(|container| self.cgroups.container(pod, &container.id)),
             );
             paths.extend(self.cgroups.pod(pod));
         }
@@ -104,12 +114,20 @@ impl<'a> UsageSource<'a> {
     }
 
     fn cgroup(&self, path: Option<String>) -> CgroupUsage {
-        let Some(path) = path else { return CgroupUsage::default() };
+        let Some(path) = path else {
+            return CgroupUsage::default();
+        };
         let locate = |controller: &str| self.cgroups.directory(controller, &path);
         let files = CgroupFiles(&locate);
         let (cpu, memory) = (files.cpu(), files.memory());
         let pressure = ["cpu", "memory", "io"].map(|resource| files.pressure(resource));
-        CgroupUsage { cpu, memory, nano_cores: self.rates.of(&path), pressure, path: Some(path) }
+        CgroupUsage {
+            cpu,
+            memory,
+            nano_cores: self.rates.of(&path),
+            pressure,
+            path: Some(path),
+        }
     }
 }
 
@@ -129,7 +147,12 @@ mod tests {
                 "/kubepods/besteffort/podu",
                 "/kubepods/besteffort/podu/id-a",
             ),
-            (CgroupDriver::Systemd, "/kubepods.slice", slice, &*format!("{slice}/cri-containerd-id-a.scope")),
+            (
+                CgroupDriver::Systemd,
+                "/kubepods.slice",
+                slice,
+                &*format!("{slice}/cri-containerd-id-a.scope"),
+            ),
         ];
         for (driver, all, of_pod, of_container) in cases {
             let fixture = CgroupFixture::new(driver);
@@ -137,14 +160,24 @@ mod tests {
                 fixture.add(path, cpu, 1000);
             }
             let (pods, rates) = ([pod()], CpuRates::default());
-            let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+            let source = UsageSource {
+                cgroups: &fixture.cgroups,
+                pods: &pods,
+                rates: &rates,
+            };
             let snapshot = source.read(Timestamp::UNIX_EPOCH);
-            let [usage] = snapshot.pods.as_slice() else { panic!("one pod") };
+            let [usage] = snapshot.pods.as_slice() else {
+                panic!("one pod")
+            };
             let measured = [&snapshot.all, &usage.total, &usage.containers[0].1];
             let found =
                 measured.map(|measured| (measured.path.as_deref(), measured.cpu.map(|cpu| cpu.total)));
             let expected = [(all, 3000), (of_pod, 2000), (of_container, 1000)];
-            assert_eq!(found, expected.map(|(path, cpu)| (Some(path), Some(cpu))), "{driver:?}");
+            assert_eq!(
+                found,
+                expected.map(|(path, cpu)| (Some(path), Some(cpu))),
+                "{driver:?}"
+            );
             let times = source.cpu_times();
             for (path, cpu) in expected {
                 assert!(times.contains(&(path.to_owned(), cpu)), "{path} in {times:?}");

@@ -54,11 +54,20 @@ pub mod fixture {
             let folder = self.mount.path().join(path.trim_start_matches('/'));
             std::fs::create_dir_all(&folder).expect("created");
             let write = |name: &str, text: String| std::fs::write(folder.join(name), text).expect("written");
-            write("cpu.stat", format!("usage_usec {cpu}\nuser_usec 1\nsystem_usec 2\n"));
+            write(
+                "cpu.stat",
+                format!("usage_usec {cpu}\nuser_usec 1\nsystem_usec 2\n"),
+            );
             write("memory.current", format!("{memory}\n"));
-            write("memory.stat", "anon 300\nfile 200\ninactive_file 100\npgfault 7\npgmajfault 1\n".into());
+            write(
+                "memory.stat",
+                "anon 300\nfile 200\ninactive_file 100\npgfault 7\npgmajfault 1\n".into(),
+            );
             write("memory.max", "4096\n".into());
-            write("cpu.pressure", "some avg10=1.50 avg60=0.00 avg300=0.00 total=3\n".into());
+            write(
+                "cpu.pressure",
+                "some avg10=1.50 avg60=0.00 avg300=0.00 total=3\n".into(),
+            );
         }
     }
 
@@ -86,13 +95,24 @@ pub mod fixture {
             log_path: String::new(),
             has_recursive_mounts: false,
         };
-        let sandbox =
-            ObservedSandbox { id: "s".into(), attempt: 0, ready: true, created: time, ips: Vec::new() };
+        let sandbox = ObservedSandbox {
+            id: "s".into(),
+            attempt: 0,
+            ready: true,
+            created: time,
+            ips: Vec::new(),
+        };
         let containers = vec![
             container("a", RuntimeContainerState::Running),
             container("b", RuntimeContainerState::Exited),
         ];
         let pod = json_tree::from_value(pod).expect("a pod");
-        (Arc::new(pod), Arc::new(RuntimePod { sandboxes: vec![sandbox], containers }))
+        (
+            Arc::new(pod),
+            Arc::new(RuntimePod {
+                sandboxes: vec![sandbox],
+                containers,
+            }),
+        )
     }
 }

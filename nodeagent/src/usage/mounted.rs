@@ -29,7 +29,9 @@ struct MountReading {
 impl MountStatsCache {
     /// The file system of a directory; `None` if the path is no directory, or if it has not answered recently.
     pub fn of(&self, path: &Path, now: Instant) -> Option<FsStats> {
-        self.ask(path, now, WAIT_MAX, |path| file_system(path).filter(|_| path.is_dir()))
+        self.ask(path, now, WAIT_MAX, |path| {
+            file_system(path).filter(|_| path.is_dir())
+        })
     }
 
     fn ask(
@@ -43,11 +45,13 @@ impl MountStatsCache {
             let (sender, ended) = mpsc::channel::<()>();
             let (mounted, own) = (self.clone(), path.to_owned());
             // The process would wait for a thread of the runtime when it stops.
-            let thread = std::thread::Builder::new().name("statfs".to_owned()).spawn(move || {
-                let figures = read(&own);
-                mounted.end(own, figures);
-                drop(sender);
-            });
+            let thread = std::thread::Builder::new()
+                .name("statfs".to_owned())
+                .spawn(move || {
+                    let figures = read(&own);
+                    mounted.end(own, figures);
+                    drop(sender);
+                });
             if thread.is_err() {
                 self.end(path.to_owned(), None);
             }
@@ -65,7 +69,13 @@ impl MountStatsCache {
 
     fn end(&self, path: PathBuf, figures: Option<FsStats>) {
         let last = figures.map(|figures| (Instant::now(), figures));
-        self.readings().insert(path, MountReading { is_pending: false, last });
+        self.readings().insert(
+            path,
+            MountReading {
+                is_pending: false,
+                last,
+            },
+        );
     }
 
     fn readings(&self) -> MutexGuard<'_, BTreeMap<PathBuf, MountReading>> {
@@ -91,7 +101,12 @@ mod tests {
     fn a_volume_that_hangs_takes_one_thread_and_hides_no_other_volume() {
         let (mounted, now) = (MountStatsCache::default(), Instant::now());
         let (dead, other) = (Path::new("/dead"), Path::new("/other"));
-        let figures = |used: u64| Some(FsStats { used, ..FsStats::default() });
+        let figures = |used: u64| {
+            Some(FsStats {
+                used,
+                ..FsStats::default()
+            })
+        };
         assert_eq!(mounted.ask(dead, now, PATIENT, move |_| figures(1)), figures(1));
 
         let (answer, answered) = mpsc::channel::<Option<FsStats>>();
@@ -99,9 +114,16 @@ mod tests {
             mounted.ask(dead, now, Duration::ZERO, move |_| answered.recv().ok().flatten()),
             figures(1)
         );
-        assert_eq!(mounted.ask(dead, now, PATIENT, move |_| figures(2)), figures(1), "asked twice");
+        assert_eq!(
+            mounted.ask(dead, now, PATIENT, move |_| figures(2)),
+            figures(1),
+            "asked twice"
+        );
         assert_eq!(mounted.ask(other, now, PATIENT, move |_| figures(3)), figures(3));
-        assert_eq!(mounted.ask(dead, Instant::now() + KEPT, PATIENT, move |_| figures(4)), None);
+        assert_eq!(
+            mounted.ask(dead, Instant::now() + KEPT, PATIENT, move |_| figures(4)),
+            None
+        );
 
         answer.send(figures(5)).expect("the thread waits");
         while mounted.readings()[dead].is_pending {

@@ -18,7 +18,11 @@ impl InterfaceStats {
 /// The traffic in the network of the first process of a cgroup.
 pub fn of_cgroup(directory: &Path) -> Vec<InterfaceStats> {
     let processes = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    processes.lines().next().map(|process| of_table(&format!("/proc/{process}/net/dev"))).unwrap_or_default()
+    processes
+        .lines()
+        .next()
+        .map(|process| of_table(&format!("/proc/{process}/net/dev")))
+        .unwrap_or_default()
 }
 
 /// The traffic in the network of the node.
@@ -27,14 +31,21 @@ pub fn of_node() -> Vec<InterfaceStats> {
 }
 
 fn of_table(path: &str) -> Vec<InterfaceStats> {
-    std::fs::read_to_string(path).unwrap_or_default().lines().filter_map(traffic).collect()
+    std::fs::read_to_string(path)
+        .unwrap_or_default()
+        .lines()
+        .filter_map(traffic)
+        .collect()
 }
 
 /// Parses a line of the table. The loopback interface is left out.
 fn traffic(line: &str) -> Option<InterfaceStats> {
     let (interface, columns) = line.split_once(':')?;
     let interface = interface.trim().to_owned();
-    let columns = columns.split_whitespace().map(|column| column.parse().unwrap_or_default()).collect();
+    let columns = columns
+        .split_whitespace()
+        .map(|column| column.parse().unwrap_or_default())
+        .collect();
     (interface != "lo").then_some(InterfaceStats { interface, columns })
 }
 

@@ -21,7 +21,9 @@ impl RecentUsageRequests {
     /// Notes a request. Returns how long it has to wait between two readings, unless earlier requests have caused them.
     pub fn note(&self, now: Instant) -> Option<Duration> {
         let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let first = requests.filter(|(_, last)| now - *last < DEMAND_LASTS).map_or(now, |(first, _)| first);
+        let first = requests
+            .filter(|(_, last)| now - *last < DEMAND_LASTS)
+            .map_or(now, |(first, _)| first);
         *requests = Some((first, now));
         (now - first < 2 * WINDOW_MIN).then_some(WINDOW_MIN)
     }
@@ -60,7 +62,11 @@ impl CpuRates {
 
     /// The usage of a cgroup in nanoseconds per second; `None` before its second reading.
     pub fn of(&self, path: &str) -> Option<u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(path).and_then(|reading| reading.rate)
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(path)
+            .and_then(|reading| reading.rate)
     }
 }
 
@@ -98,6 +104,9 @@ mod tests {
             [0, 0, 15, 600, 1200].map(|seconds| demand.note(at(seconds)).is_some()),
             [true, true, false, false, true]
         );
-        assert_eq!([1799, 1800].map(|seconds| demand.lasts(at(seconds))), [true, false]);
+        assert_eq!(
+            [1799, 1800].map(|seconds| demand.lasts(at(seconds))),
+            [true, false]
+        );
     }
 }

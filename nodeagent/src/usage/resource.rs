@@ -14,16 +14,76 @@ type ResourceMetricFn = fn(&CgroupUsage) -> Option<f64>;
 
 /// The metrics that exist for the node, for containers and for pods: prefix, end of the name, kind, description, value.
 const METRICS: [(&str, &str, &str, &str, ResourceMetricFn); 10] = [
-    ("container", "cpu_usage_seconds_total", "counter", "CPU time of a container.", cpu),
-    ("container", "memory_working_set_bytes", "gauge", "Memory that a container needs.", memory),
-    ("container", "swap_limit_bytes", "gauge", "Swap space that a container may use.", swap_limit),
-    ("container", "swap_usage_bytes", "gauge", "Swap space that a container uses.", swap),
-    ("node", "cpu_usage_seconds_total", "counter", "CPU time of the node.", cpu),
-    ("node", "memory_working_set_bytes", "gauge", "Memory that the node needs.", memory),
-    ("node", "swap_usage_bytes", "gauge", "Swap space that the node uses.", swap),
-    ("pod", "cpu_usage_seconds_total", "counter", "CPU time of a pod.", cpu),
-    ("pod", "memory_working_set_bytes", "gauge", "Memory that a pod needs.", memory),
-    ("pod", "swap_usage_bytes", "gauge", "Swap space that a pod uses.", swap),
+    (
+        "container",
+        "cpu_usage_seconds_total",
+        "counter",
+        "CPU time of a container.",
+        cpu,
+    ),
+    (
+        "container",
+        "memory_working_set_bytes",
+        "gauge",
+        "Memory that a container needs.",
+        memory,
+    ),
+    (
+        "container",
+        "swap_limit_bytes",
+        "gauge",
+        "Swap space that a container may use.",
+        swap_limit,
+    ),
+    (
+        "container",
+        "swap_usage_bytes",
+        "gauge",
+        "Swap space that a container uses.",
+        swap,
+    ),
+    (
+        "node",
+        "cpu_usage_seconds_total",
+        "counter",
+        "CPU time of the node.",
+        cpu,
+    ),
+    (
+        "node",
+        "memory_working_set_bytes",
+        "gauge",
+        "Memory that the node needs.",
+        memory,
+    ),
+    (
+        "node",
+        "swap_usage_bytes",
+        "gauge",
+        "Swap space that the node uses.",
+        swap,
+    ),
+    (
+        "pod",
+        "cpu_usage_seconds_total",
+        "counter",
+        "CPU time of a pod.",
+        cpu,
+    ),
+    (
+        "pod",
+        "memory_working_set_bytes",
+        "gauge",
+        "Memory that a pod needs.",
+        memory,
+    ),
+    (
+        "pod",
+        "swap_usage_bytes",
+        "gauge",
+        "Swap space that a pod uses.",
+        swap,
+    ),
 ];
 
 fn cpu(usage: &CgroupUsage) -> Option<f64> {
@@ -31,7 +91,9 @@ fn cpu(usage: &CgroupUsage) -> Option<f64> {
 }
 
 fn memory(usage: &CgroupUsage) -> Option<f64> {
-    usage.memory.map(|MemoryStats { working_set, .. }| whole(working_set))
+    usage
+        .memory
+        .map(|MemoryStats { working_set, .. }| whole(working_set))
 }
 
 fn swap(usage: &CgroupUsage) -> Option<f64> {
@@ -44,16 +106,26 @@ fn swap_limit(usage: &CgroupUsage) -> Option<f64> {
 
 /// Writes the page. Each value has the time at which it was read.
 pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
-    let of_pods: Vec<(String, &CgroupUsage)> =
-        snapshot.pods.iter().map(|usage| (labels(usage.pod), &usage.total)).collect();
+    let of_pods: Vec<(String, &CgroupUsage)> = snapshot
+        .pods
+        .iter()
+        .map(|usage| (labels(usage.pod), &usage.total))
+        .collect();
     let of_containers: Vec<(String, &CgroupUsage, &ObservedContainer)> = snapshot
         .pods
         .iter()
         .flat_map(|usage| {
-            usage.containers.iter().map(|(container, measured)| (usage.pod, *container, measured))
+            usage
+                .containers
+                .iter()
+                .map(|(container, measured)| (usage.pod, *container, measured))
         })
         .map(|(pod, container, measured)| {
-            (format!("container=\"{}\",{}", container.name, labels(pod)), measured, container)
+            (
+                format!("container=\"{}\",{}", container.name, labels(pod)),
+                measured,
+                container,
+            )
         })
         .collect();
     let time = snapshot.at.as_millisecond();
@@ -66,13 +138,19 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
             }
         };
         match prefix {
-            "container" => of_containers.iter().for_each(|(labels, usage, _)| sample(labels, usage)),
+            "container" => of_containers
+                .iter()
+                .for_each(|(labels, usage, _)| sample(labels, usage)),
             "pod" => of_pods.iter().for_each(|(labels, usage)| sample(labels, usage)),
             _ => sample("", &snapshot.machine),
         }
     }
     let name = "container_start_time_seconds";
-    out.family(name, "gauge", "Time at which a container started, in seconds since 1970.");
+    out.family(
+        name,
+        "gauge",
+        "Time at which a container started, in seconds since 1970.",
+    );
     for (labels, _, container) in &of_containers {
         let started = container.started.unwrap_or(container.created);
         out.sample(name, labels, started.as_duration().as_secs_f64());
@@ -85,7 +163,11 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
 }
 
 fn labels(pod: &k8s_openapi::api::core::v1::Pod) -> String {
-    format!("namespace=\"{}\",pod=\"{}\"", spec::namespace(pod), spec::name(pod))
+    format!(
+        "namespace=\"{}\",pod=\"{}\"",
+        spec::namespace(pod),
+        spec::name(pod)
+    )
 }
 
 #[cfg(test)]
@@ -104,9 +186,16 @@ mod tests {
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
         let (pods, rates) = ([pod()], CpuRates::default());
-        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+        let source = UsageSource {
+            cgroups: &fixture.cgroups,
+            pods: &pods,
+            rates: &rates,
+        };
         let mut out = MetricsPage::default();
-        write(&source.read("2026-07-01T10:00:01Z".parse().expect("a time")), &mut out);
+        write(
+            &source.read("2026-07-01T10:00:01Z".parse().expect("a time")),
+            &mut out,
+        );
         let text = out.into_string();
         for line in [
             "node_cpu_usage_seconds_total 9 1782900001000\n",

@@ -27,7 +27,10 @@ pub(super) enum VolumeCommandError {
     #[error(transparent)]
     Read(#[from] ObjectReadError),
     #[error("cannot check whether the volume {volume} needs the data: {}", ::controller_runtime::failure::message(.error))]
-    Unchecked { volume: VolumeName, error: Box<kube::Error> },
+    Unchecked {
+        volume: VolumeName,
+        error: Box<kube::Error>,
+    },
     #[error("{directory} is the present data of its volume, so it stays as it is")]
     Named { directory: String },
     #[error("{directory} is no longer the data of its volume")]

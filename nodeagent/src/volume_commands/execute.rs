@@ -82,7 +82,9 @@ impl VolumeCommandExecutor {
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite) {
         let work = |order: VolumeCommand, mut link: CommandStream| async move {
             let (lost, mut pause) = (link.lost.clone(), None);
-            let result = lost.run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause))).await;
+            let result = lost
+                .run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause)))
+                .await;
             // The `VolumeWorker` has ended. The server learns the result when the pods have continued and their hooks have run.
             let report = match &mut pause {
                 Some(pause) => pause.end().await.map(Some),
@@ -105,25 +107,43 @@ impl VolumeCommandExecutor {
         link: &mut CommandStream,
         pause: &mut Option<VolumePause>,
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
-        let _counted = self
-            .all
-            .try_acquire()
-            .map_err(|_| VolumeCommandError::Busy { limit: ORDERS_MAX, what: "orders" })?;
+        let _counted = self.all.try_acquire().map_err(|_| VolumeCommandError::Busy {
+            limit: ORDERS_MAX,
+            what: "orders",
+        })?;
         let places = places(&order)?;
-        let subject = PauseTarget { shared: Arc::clone(&self.shared), pods: self.pods.clone(), places };
+        let subject = PauseTarget {
+            shared: Arc::clone(&self.shared),
+            pods: self.pods.clone(),
+            places,
+        };
         match order {
             VolumeCommand::Backup(sources) => {
                 let (_turn, _guards) = (self.turn_to_back_up(&subject).await, self.exclude(&subject).await);
-                self.back_up(link, sources, pause.insert(VolumePause::new(subject).await?)).await
+                self.back_up(link, sources, pause.insert(VolumePause::new(subject).await?))
+                    .await
             }
-            VolumeCommand::Restore { target, key, snapshot } => {
+            VolumeCommand::Restore {
+                target,
+                key,
+                snapshot,
+            } => {
                 let (_turn, _guards) = (turn(&self.restores).await, self.exclude(&subject).await);
-                self.fill(link, &subject, &target, |files| WorkerJob::Restore { files, key, snapshot }).await
+                self.fill(link, &subject, &target, |files| WorkerJob::Restore {
+                    files,
+                    key,
+                    snapshot,
+                })
+                .await
             }
             VolumeCommand::Send { place, stillness } => {
                 let turn = turn(&self.senders).await;
                 let opened = self.open(&place).await?;
-                let job = |source| WorkerJob::Send { source, scratch: scratch(&opened), stillness };
+                let job = |source| WorkerJob::Send {
+                    source,
+                    scratch: scratch(&opened),
+                    stillness,
+                };
                 if stillness == QuiesceMode::Stopped {
                     return work(link, &job(source(&opened, None)), PauseOwner::Server(Some(turn))).await;
                 }
@@ -138,8 +158,12 @@ impl VolumeCommandExecutor {
                     scratch: scratch(&opened),
                     stillness: QuiesceMode::Paused,
                 };
-                let sent =
-                    work(link, &job, PauseOwner::Node(pause.insert(VolumePause::new(subject).await?))).await;
+                let sent = work(
+                    link,
+                    &job,
+                    PauseOwner::Node(pause.insert(VolumePause::new(subject).await?)),
+                )
+                .await;
                 drop(opened);
                 if let Err(error) = datasets::lock(&self.shared, &place).await.give_back().await {
                     tracing::debug!(%error, "failed to set kept data aside again, which the sweep repeats");
@@ -148,14 +172,21 @@ impl VolumeCommandExecutor {
             }
             VolumeCommand::LastChange(place) => self.last_change(place).await,
             VolumeCommand::Receive(target) => {
-                let busy = VolumeCommandError::Busy { limit: RECEIVERS_MAX, what: "incoming volumes" };
-                let (_turn, _guards) =
-                    (self.receivers.try_acquire().map_err(|_| busy)?, self.exclude(&subject).await);
-                self.fill(link, &subject, &target, |files| WorkerJob::Receive { files }).await
+                let busy = VolumeCommandError::Busy {
+                    limit: RECEIVERS_MAX,
+                    what: "incoming volumes",
+                };
+                let (_turn, _guards) = (
+                    self.receivers.try_acquire().map_err(|_| busy)?,
+                    self.exclude(&subject).await,
+                );
+                self.fill(link, &subject, &target, |files| WorkerJob::Receive { files })
+                    .await
             }
-            VolumeCommand::AwaitIdle(place) => {
-                self.await_idle(&subject, &place).await.map(|()| VolumeCommandOutcome::default())
-            }
+            VolumeCommand::AwaitIdle(place) => self
+                .await_idle(&subject, &place)
+                .await
+                .map(|()| VolumeCommandOutcome::default()),
             VolumeCommand::Retire(place) => {
                 let _guards = self.exclude(&subject).await;
                 self.unneeded(&subject, &place).await?.retire().await?;
@@ -174,8 +205,11 @@ impl VolumeCommandExecutor {
     }
 
     async fn turn_to_back_up(&self, subject: &PauseTarget) -> SemaphorePermit<'_> {
-        let used: Option<u64> =
-            subject.places.iter().map(|place| datasets::used_bytes(&self.shared, place)).sum();
+        let used: Option<u64> = subject
+            .places
+            .iter()
+            .map(|place| datasets::used_bytes(&self.shared, place))
+            .sum();
         tokio::select! {
             biased;
             turn = turn(&self.backups) => turn,
@@ -196,7 +230,12 @@ impl VolumeCommandExecutor {
     async fn exclude(&self, subject: &PauseTarget) -> Vec<KeyedGuard> {
         let mut guards = Vec::new();
         for place in &subject.places {
-            guards.push(self.shared.locks.lock(&format!("order/{}", place.directory())).await);
+            guards.push(
+                self.shared
+                    .locks
+                    .lock(&format!("order/{}", place.directory()))
+                    .await,
+            );
         }
         guards
     }
@@ -210,11 +249,19 @@ impl VolumeCommandExecutor {
         let (mut volumes, mut all) = (Vec::new(), Vec::new());
         for BackupSource { place, key, tags } in sources {
             let opened = self.open(&place).await?;
-            volumes.push(BackupVolume { source: source(&opened, Some(pause)), key, tags });
+            volumes.push(BackupVolume {
+                source: source(&opened, Some(pause)),
+                key,
+                tags,
+            });
             all.push(opened);
         }
         let scratch = scratch(all.first().ok_or(VolumeCommandError::InvalidVolumes)?);
-        let job = WorkerJob::Backup { volumes, scratch, host: self.shared.options.node_name.clone() };
+        let job = WorkerJob::Backup {
+            volumes,
+            scratch,
+            host: self.shared.options.node_name.clone(),
+        };
         work(link, &job, PauseOwner::Node(pause)).await
     }
 
@@ -227,7 +274,9 @@ impl VolumeCommandExecutor {
         job: impl FnOnce(PathBuf) -> WorkerJob,
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
         let lock = self.unneeded(subject, &target.place).await?;
-        let opened = lock.create(target.bytes, target.file_system.as_deref(), true).await?;
+        let opened = lock
+            .create(target.bytes, target.file_system.as_deref(), true)
+            .await?;
         drop(lock);
         let job = job(opened.files.clone());
         let filled = tokio::select! {
@@ -243,21 +292,31 @@ impl VolumeCommandExecutor {
                 return Err(error.into());
             }
         };
-        datasets::lock(&self.shared, &target.place).await.complete(opened).await?;
+        datasets::lock(&self.shared, &target.place)
+            .await
+            .complete(opened)
+            .await?;
         Ok(outcome)
     }
 
     /// Opens the `Dataset` that a volume names. A volume that no pod has used yet gets an empty one.
     async fn open(&self, place: &Dataset) -> Result<OpenDataset, VolumeCommandError> {
         let lock = datasets::lock(&self.shared, place).await;
-        let volume =
-            self.shared.objects.required(&ResourceType::of::<PersistentVolume>(), "", &place.volume).await?;
+        let volume = self
+            .shared
+            .objects
+            .required(&ResourceType::of::<PersistentVolume>(), "", &place.volume)
+            .await?;
         if Dataset::of(&volume).as_ref() != Some(place) {
-            return Err(VolumeCommandError::NotNamed { directory: place.directory() });
+            return Err(VolumeCommandError::NotNamed {
+                directory: place.directory(),
+            });
         }
         // A `Dataset` that came back now would not be set aside again, and an undelete would not find it.
         if directories::is_released(&volume, &self.shared.options.node_name) {
-            return Err(VolumeCommandError::Deleted { volume: place.volume.clone() });
+            return Err(VolumeCommandError::Deleted {
+                volume: place.volume.clone(),
+            });
         }
         volumes::check_node(&self.shared, &volume["spec"]).await?;
         if let Some(opened) = lock.open().await? {
@@ -265,7 +324,9 @@ impl VolumeCommandExecutor {
         }
         // This brings back the data of an undeleted volume, and fails if the volume has lost its data.
         lock.open_for_pod(&volume, None).await?;
-        lock.open().await?.ok_or_else(|| VolumeCommandError::Missing { volume: place.volume.clone() })
+        lock.open().await?.ok_or_else(|| VolumeCommandError::Missing {
+            volume: place.volume.clone(),
+        })
     }
 
     /// Opens a `Dataset` that no volume names. One that was replaced while this node was away has no time of its last change.
@@ -280,7 +341,9 @@ impl VolumeCommandExecutor {
             Some(changed) => lock.open_kept(changed).await?,
             None => lock.open().await?,
         };
-        opened.ok_or_else(|| VolumeCommandError::NotKept { directory: place.directory() })
+        opened.ok_or_else(|| VolumeCommandError::NotKept {
+            directory: place.directory(),
+        })
     }
 
     /// Locks a `Dataset` that may be replaced or removed: no pod has it, and the server confirms that its volume does not name
@@ -291,7 +354,10 @@ impl VolumeCommandExecutor {
         place: &Dataset,
     ) -> Result<DatasetLock<'_>, VolumeCommandError> {
         let (lock, directory) = (datasets::lock(&self.shared, place).await, place.directory());
-        let (client, volumes) = (self.shared.objects.client(), ResourceType::of::<PersistentVolume>());
+        let (client, volumes) = (
+            self.shared.objects.client(),
+            ResourceType::of::<PersistentVolume>(),
+        );
         match within(SHORT, client.get::<Value>(&volumes, "", &place.volume)).await {
             Ok(volume) if Dataset::of(&volume).as_ref() == Some(place) => {
                 return Err(VolumeCommandError::Named { directory });
@@ -319,7 +385,12 @@ impl VolumeCommandExecutor {
             let is_released = uids.is_empty() && !lock.is_used_by_pods().await?;
             drop(lock);
             seen.extend(uids);
-            if is_released && !hooks::running(&self.shared).await?.keys().any(|uid| seen.contains(uid)) {
+            if is_released
+                && !hooks::running(&self.shared)
+                    .await?
+                    .keys()
+                    .any(|uid| seen.contains(uid))
+            {
                 return Ok(());
             }
             tokio::time::sleep(IDLE_POLL).await;
@@ -342,11 +413,17 @@ fn places(order: &VolumeCommand) -> Result<Vec<Dataset>, VolumeCommandError> {
         }
     };
     if let Some(place) = places.iter().find(|place| !place.is_valid()) {
-        return Err(VolumeCommandError::InvalidPlace { directory: place.directory() });
+        return Err(VolumeCommandError::InvalidPlace {
+            directory: place.directory(),
+        });
     }
     places.sort();
     let is_repeated = places.windows(2).any(|pair| pair[0].volume == pair[1].volume);
-    if places.is_empty() || is_repeated { Err(VolumeCommandError::InvalidVolumes) } else { Ok(places) }
+    if places.is_empty() || is_repeated {
+        Err(VolumeCommandError::InvalidVolumes)
+    } else {
+        Ok(places)
+    }
 }
 
 async fn turn(turns: &Semaphore) -> SemaphorePermit<'_> {
@@ -355,12 +432,21 @@ async fn turn(turns: &Semaphore) -> SemaphorePermit<'_> {
 
 /// A pre hook may freeze the file system, and a reflink would then wait for the post hook.
 fn source(opened: &OpenDataset, pause: Option<&VolumePause>) -> SourceVolume {
-    let reflinks = opened.scratch.clone().filter(|_| !pause.is_some_and(VolumePause::expects_hook));
-    SourceVolume { files: opened.files.clone(), reflinks }
+    let reflinks = opened
+        .scratch
+        .clone()
+        .filter(|_| !pause.is_some_and(VolumePause::expects_hook));
+    SourceVolume {
+        files: opened.files.clone(),
+        reflinks,
+    }
 }
 
 fn scratch(opened: &OpenDataset) -> ScratchSpace {
-    ScratchSpace { directory: opened.host_scratch.clone(), bytes_max: opened.host_scratch_bytes }
+    ScratchSpace {
+        directory: opened.host_scratch.clone(),
+        bytes_max: opened.host_scratch_bytes,
+    }
 }
 
 /// Runs a `VolumeWorker` to its end. Dropping the future kills it.
@@ -369,8 +455,13 @@ async fn work(
     job: &WorkerJob,
     holder: PauseOwner<'_>,
 ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
-    let VolumeWorker { mut input, mut output, mut process } =
-        VolumeWorker::spawn(job).await.map_err(VolumeCommandError::Spawn)?;
+    let VolumeWorker {
+        mut input,
+        mut output,
+        mut process,
+    } = VolumeWorker::spawn(job)
+        .await
+        .map_err(VolumeCommandError::Spawn)?;
     match relay::run(link, (&mut input, &mut output), holder).await? {
         Some(outcome) => Ok(outcome),
         None => Err(VolumeCommandError::Worker(process.failure().await)),

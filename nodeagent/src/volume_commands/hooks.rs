@@ -55,9 +55,12 @@ impl BackupHook {
                 .filter(|text| !text.is_empty())
         };
         let text = value("command")?;
-        let words =
-            Some(text).filter(|text| text.starts_with('[')).and_then(|text| serde_json::from_str(text).ok());
-        let first = spec::main_containers(pod).first().map(|container| container.name.as_str());
+        let words = Some(text)
+            .filter(|text| text.starts_with('['))
+            .and_then(|text| serde_json::from_str(text).ok());
+        let first = spec::main_containers(pod)
+            .first()
+            .map(|container| container.name.as_str());
         let timeout = match value("timeout").and_then(|text| values::duration::parse(text).ok()) {
             Some(given) if !given.is_zero() => Duration::try_from(given).unwrap_or(TIMEOUT_MAX),
             _ => TIMEOUT,
@@ -79,16 +82,29 @@ impl BackupHook {
         if self.command.is_empty() {
             return Err("its command is empty".to_owned());
         }
-        match shared.runtime.exec(id.clone(), self.command.clone(), self.timeout).await {
+        match shared
+            .runtime
+            .exec(id.clone(), self.command.clone(), self.timeout)
+            .await
+        {
             Ok(output) if output.exit_code == 0 => Ok(()),
             Ok(output) => {
-                let printed = if output.stderr.is_empty() { output.stdout } else { output.stderr };
+                let printed = if output.stderr.is_empty() {
+                    output.stdout
+                } else {
+                    output.stderr
+                };
                 let end = String::from_utf8_lossy(&printed[printed.len().saturating_sub(OUTPUT_MAX)..]);
-                Err(format!("its command exited with {} and printed {:?}", output.exit_code, end.trim()))
+                Err(format!(
+                    "its command exited with {} and printed {:?}",
+                    output.exit_code,
+                    end.trim()
+                ))
             }
-            Err(error) if error.code == tonic::Code::DeadlineExceeded => {
-                Err(format!("its command has not ended within {} s", self.timeout.as_secs()))
-            }
+            Err(error) if error.code == tonic::Code::DeadlineExceeded => Err(format!(
+                "its command has not ended within {} s",
+                self.timeout.as_secs()
+            )),
             Err(error) => Err(error.message),
         }
     }
@@ -98,7 +114,10 @@ impl BackupHook {
 pub(super) async fn running(
     shared: &AgentContext,
 ) -> Result<BTreeMap<String, RunningContainers>, VolumeCommandError> {
-    let inventory = shared.runtime.inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone())).await;
+    let inventory = shared
+        .runtime
+        .inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
+        .await;
     let mut pods: BTreeMap<String, RunningContainers> = BTreeMap::new();
     for container in inventory.map_err(VolumeCommandError::Containers)?.containers {
         let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
@@ -125,22 +144,46 @@ mod tests {
         }
         let hook = BackupHook::pre(&json_tree::from_value(pod).expect("a pod"));
         hook.map(|hook| {
-            format!("{} {:?} {:?} {}", hook.container, hook.command, hook.timeout, hook.is_required)
+            format!(
+                "{} {:?} {:?} {}",
+                hook.container, hook.command, hook.timeout, hook.is_required
+            )
         })
         .unwrap_or_default()
     }
 
     #[test]
     fn annotations_have_the_meaning_and_the_defaults_of_velero() {
-        let all =
-            [("command", r#"["a", "b"]"#), ("container", "second"), ("on-error", "Fail"), ("timeout", "1m")];
-        assert_eq!([pre("pre.", &all), pre("", &all)], [r#"second ["a", "b"] 60s true"#; 2]);
-        assert_eq!([pre("post.", &all), pre("pre.", &all[1..]), pre("pre.", &[("command", "")])], [""; 3]);
-        assert_eq!(pre("pre.", &[("command", "a b"), ("on-error", "fail")]), r#"first ["a b"] 30s false"#);
+        let all = [
+            ("command", r#"["a", "b"]"#),
+            ("container", "second"),
+            ("on-error", "Fail"),
+            ("timeout", "1m"),
+        ];
+        assert_eq!(
+            [pre("pre.", &all), pre("", &all)],
+            [r#"second ["a", "b"] 60s true"#; 2]
+        );
+        assert_eq!(
+            [
+                pre("post.", &all),
+                pre("pre.", &all[1..]),
+                pre("pre.", &[("command", "")])
+            ],
+            [""; 3]
+        );
+        assert_eq!(
+            pre("pre.", &[("command", "a b"), ("on-error", "fail")]),
+            r#"first ["a b"] 30s false"#
+        );
         assert_eq!(pre("pre.", &[("command", "[a")]), r#"first ["[a"] 30s false"#);
         for (given, seconds) in [("5", 30), ("0s", 30), ("10ms", 1), ("99h", 600), ("-1s", 600)] {
             let expected = format!(r#"first ["a"] {seconds}s false"#);
-            assert_eq!(pre("pre.", &[("command", "a"), ("timeout", given)]), expected, "{given}");
+            assert_eq!(
+                pre("pre.", &[("command", "a"), ("timeout", given)]),
+                expected,
+                "{given}"
+            );
         }
     }
 }

@@ -93,9 +93,14 @@ impl PauseTarget {
     pub(super) async fn uids(&self) -> Result<BTreeSet<String>, VolumeCommandError> {
         let (shared, places) = (Arc::clone(&self.shared), self.places.clone());
         let search = move || {
-            places.iter().map(|place| volumes::pods_with(&shared, place)).collect::<std::io::Result<Vec<_>>>()
+            places
+                .iter()
+                .map(|place| volumes::pods_with(&shared, place))
+                .collect::<std::io::Result<Vec<_>>>()
         };
-        let found = tokio::task::spawn_blocking(search).await?.map_err(VolumeCommandError::Pods)?;
+        let found = tokio::task::spawn_blocking(search)
+            .await?
+            .map_err(VolumeCommandError::Pods)?;
         Ok(found.into_iter().flatten().collect())
     }
 }
@@ -104,10 +109,19 @@ impl VolumePause {
     /// Prepares a pause. Nothing happens to the pods yet.
     pub(super) async fn new(subject: PauseTarget) -> Result<VolumePause, VolumeCommandError> {
         subject.pods.listed().await;
-        let has_hook =
-            |uid: &String| subject.pods.get(uid).is_some_and(|pod| BackupHook::pre(&pod).is_some());
+        let has_hook = |uid: &String| {
+            subject
+                .pods
+                .get(uid)
+                .is_some_and(|pod| BackupHook::pre(&pod).is_some())
+        };
         let expects_hook = subject.uids().await?.iter().any(has_hook);
-        Ok(VolumePause { subject, expects_hook, released: CancellationToken::new(), task: None })
+        Ok(VolumePause {
+            subject,
+            expects_hook,
+            released: CancellationToken::new(),
+            task: None,
+        })
     }
 
     pub(super) fn expects_hook(&self) -> bool {
@@ -117,8 +131,12 @@ impl VolumePause {
     /// Returns when the pods are frozen.
     pub(super) async fn begin(&mut self) -> Result<(), VolumeCommandError> {
         let (held, is_held) = oneshot::channel();
-        self.task =
-            Some(tokio::spawn(run(self.subject.clone(), self.expects_hook, held, self.released.clone())));
+        self.task = Some(tokio::spawn(run(
+            self.subject.clone(),
+            self.expects_hook,
+            held,
+            self.released.clone(),
+        )));
         match is_held.await {
             Ok(()) => Ok(()),
             Err(_) => self.end().await.and(Err(VolumeCommandError::Lost)),
@@ -133,7 +151,9 @@ impl VolumePause {
     /// Lets the pods continue, and waits for their post hooks. Fails unless they were frozen until their release.
     pub(super) async fn end(&mut self) -> Result<PauseReport, VolumeCommandError> {
         self.release();
-        let Some(task) = &mut self.task else { return Ok(PauseReport::default()) };
+        let Some(task) = &mut self.task else {
+            return Ok(PauseReport::default());
+        };
         let result = task.await;
         self.task = None;
         result?
@@ -148,7 +168,11 @@ impl Drop for VolumePause {
 
 /// Thaws all pods at once. The result runs the post hooks that an earlier agent has left. Call it before the first order.
 pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
-    for pod_dir in std::fs::read_dir(shared.options.pods_dir.join("pods")).into_iter().flatten().flatten() {
+    for pod_dir in std::fs::read_dir(shared.options.pods_dir.join("pods"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         if let Some(freezer) = shared.cgroups.freezer(&pod_dir.file_name().to_string_lossy())
             && !freezer.is_thawed().unwrap_or(false)
         {
@@ -157,11 +181,17 @@ pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
     }
     let due = shared.state.all::<BackupHook>("").unwrap_or_default();
     let is_affected = |place: &Dataset| {
-        due.iter().any(|(uid, _)| volumes::pods_with(shared, place).is_ok_and(|uids| uids.contains(uid)))
+        due.iter()
+            .any(|(uid, _)| volumes::pods_with(shared, place).is_ok_and(|uids| uids.contains(uid)))
     };
-    let places = datasets::list().unwrap_or_default().into_iter().map(|copy| copy.place);
-    let images: Vec<FreezableMount> =
-        places.filter(is_affected).filter_map(|place| FreezableMount::of(&place)).collect();
+    let places = datasets::list()
+        .unwrap_or_default()
+        .into_iter()
+        .map(|copy| copy.place);
+    let images: Vec<FreezableMount> = places
+        .filter(is_affected)
+        .filter_map(|place| FreezableMount::of(&place))
+        .collect();
     let complete = move |(uid, _): (String, BackupHook)| async move {
         let _guard = shared.pauses.lock(&uid).await;
         // A new pause may have come first, and has run the hook.
@@ -184,8 +214,12 @@ async fn run(
     released: CancellationToken,
 ) -> Result<PauseReport, VolumeCommandError> {
     let (shared, mut members, mut report) = (subject.shared.as_ref(), Vec::new(), PauseReport::default());
-    let images: Vec<FreezableMount> =
-        subject.places.iter().filter(|_| expects_hook).filter_map(FreezableMount::of).collect();
+    let images: Vec<FreezableMount> = subject
+        .places
+        .iter()
+        .filter(|_| expects_hook)
+        .filter_map(FreezableMount::of)
+        .collect();
     let preparing = async {
         // No further pod gets the volumes while these are held.
         let mut locks = Vec::new();
@@ -195,9 +229,18 @@ async fn run(
         for uid in subject.uids().await? {
             let (_guard, pod) = (shared.pauses.lock(&uid).await, subject.pods.get(&uid));
             let freezer = shared.cgroups.freezer(&uid);
-            members.push(PausedPod { uid, pod, freezer, is_prepared: false, post: None, _guard });
+            members.push(PausedPod {
+                uid,
+                pod,
+                freezer,
+                is_prepared: false,
+                post: None,
+                _guard,
+            });
         }
-        prepare(shared, &mut members, expects_hook, &mut report.warnings).await.map(|()| locks)
+        prepare(shared, &mut members, expects_hook, &mut report.warnings)
+            .await
+            .map(|()| locks)
     };
     let result = match released.run_until_cancelled(preparing).await {
         Some(Ok(_locks)) => hold(&members, held, &released, &mut report).await,
@@ -208,8 +251,13 @@ async fn run(
         let error = run_post(shared, &member.uid, member.post.as_ref()?).await.err()?;
         Some(member.report(shared, "post", &error))
     });
-    report.warnings.extend(join_all(completions).await.into_iter().flatten());
-    if members.iter().any(|member| member.pod.as_deref().and_then(BackupHook::pre).is_some()) {
+    report
+        .warnings
+        .extend(join_all(completions).await.into_iter().flatten());
+    if members
+        .iter()
+        .any(|member| member.pod.as_deref().and_then(BackupHook::pre).is_some())
+    {
         join_all(images.into_iter().map(FreezableMount::thaw)).await;
     }
     result.map(|()| report)
@@ -223,8 +271,10 @@ async fn prepare(
     warnings: &mut Vec<String>,
 ) -> Result<(), VolumeCommandError> {
     let running = hooks::running(shared).await?;
-    let mut active: Vec<(&mut PausedPod, &RunningContainers)> =
-        members.iter_mut().filter_map(|member| running.get(&member.uid).map(|own| (member, own))).collect();
+    let mut active: Vec<(&mut PausedPod, &RunningContainers)> = members
+        .iter_mut()
+        .filter_map(|member| running.get(&member.uid).map(|own| (member, own)))
+        .collect();
     for (member, _) in &active {
         if member.freezer.is_none() {
             return Err(VolumeCommandError::NoFreezer { pod: member.name() });
@@ -234,7 +284,9 @@ async fn prepare(
         }
     }
     let results = join_all(active.iter_mut().map(|(member, own)| member.run_pre(shared, own))).await;
-    results.into_iter().try_for_each(|result| result.map(|warning| warnings.extend(warning)))
+    results
+        .into_iter()
+        .try_for_each(|result| result.map(|warning| warnings.extend(warning)))
 }
 
 /// Freezes the pods until they are released.
@@ -257,7 +309,10 @@ async fn hold(
         tokio::time::sleep(PAUSE_MAX + MARGIN).await;
         Err(VolumeCommandError::PauseEnded(PAUSE_MAX))
     };
-    let result = released.run_until_cancelled(holding).await.unwrap_or_else(|| frozen.check());
+    let result = released
+        .run_until_cancelled(holding)
+        .await
+        .unwrap_or_else(|| frozen.check());
     frozen.thaw();
     report.frozen_for = began.elapsed();
     // This closes the input of the shell. It must have ended before another order freezes the same pods.
@@ -271,19 +326,26 @@ async fn freeze(members: &[PausedPod], warnings: &mut Vec<String>) -> Result<(),
         let mut late = Vec::new();
         for member in members {
             let is_frozen = member.freezer.as_ref().map_or(Ok(true), Freezer::freeze);
-            if !is_frozen.map_err(|error| VolumeCommandError::Freeze { pod: member.name(), error })? {
+            if !is_frozen.map_err(|error| VolumeCommandError::Freeze {
+                pod: member.name(),
+                error,
+            })? {
                 late.push(member);
             }
         }
         match late.iter().find(|member| !member.is_prepared) {
             Some(member) if began.elapsed() > FREEZE_MAX => {
-                return Err(VolumeCommandError::NotFrozen { pod: member.name(), limit: FREEZE_MAX });
+                return Err(VolumeCommandError::NotFrozen {
+                    pod: member.name(),
+                    limit: FREEZE_MAX,
+                });
             }
             None if late.is_empty() || began.elapsed() > FREEZE_AFTER_HOOK_MAX => {
                 let text =
                     "was still in a system call, which is expected if its pre hook freezes the file system";
                 warnings.extend(
-                    late.iter().map(|member| format!("a process of the pod {} {text}", member.name())),
+                    late.iter()
+                        .map(|member| format!("a process of the pod {} {text}", member.name())),
                 );
                 return Ok(());
             }
@@ -299,7 +361,13 @@ async fn run_post(shared: &AgentContext, uid: &str, hook: &BackupHook) -> Result
         Some(own) => hook.run(shared, own).await,
         None => Ok(()),
     };
-    result.and(shared.state.put::<BackupHook>(uid, None).await.map_err(|error| error.to_string()))
+    result.and(
+        shared
+            .state
+            .put::<BackupHook>(uid, None)
+            .await
+            .map_err(|error| error.to_string()),
+    )
 }
 
 fn thaw(pod: &str, freezer: &Freezer) {
@@ -327,8 +395,14 @@ impl PausedPod {
         {
             tracing::warn!(pod = self.name(), %error, "cannot record a post hook, so a crash would skip it");
         }
-        let Some(hook) = self.pod.as_deref().and_then(BackupHook::pre) else { return Ok(None) };
-        let failure = hook.run(shared, running).await.err().map(|error| self.report(shared, "pre", &error));
+        let Some(hook) = self.pod.as_deref().and_then(BackupHook::pre) else {
+            return Ok(None);
+        };
+        let failure = hook
+            .run(shared, running)
+            .await
+            .err()
+            .map(|error| self.report(shared, "pre", &error));
         self.is_prepared = failure.is_none();
         match failure {
             Some(text) if hook.is_required => Err(VolumeCommandError::Hook(text)),
@@ -340,7 +414,9 @@ impl PausedPod {
     fn report(&self, shared: &AgentContext, phase: &str, error: &str) -> String {
         let text = format!("the {phase} hook of the pod {} failed: {error}", self.name());
         if let Some(pod) = &self.pod {
-            shared.recorder.pod(pod, EventType::Warning, "FailedBackupHook", text.clone());
+            shared
+                .recorder
+                .pod(pod, EventType::Warning, "FailedBackupHook", text.clone());
         }
         text
     }
@@ -349,28 +425,46 @@ impl PausedPod {
 impl FreezeGuard {
     /// Starts the shell for the pods that are about to be frozen; `None` if there are none.
     fn watch(members: &[PausedPod]) -> Result<Option<FreezeGuard>, VolumeCommandError> {
-        let freezers: Vec<(String, Freezer)> =
-            members.iter().filter_map(|member| Some((member.name(), member.freezer.clone()?))).collect();
-        let Some((_, first)) = freezers.first() else { return Ok(None) };
+        let freezers: Vec<(String, Freezer)> = members
+            .iter()
+            .filter_map(|member| Some((member.name(), member.freezer.clone()?)))
+            .collect();
+        let Some((_, first)) = freezers.first() else {
+            return Ok(None);
+        };
         let limit = (FREEZE_MAX + PAUSE_MAX + MARGIN * 2).as_secs().to_string();
         let mut command = Command::new("/bin/sh");
         command.args(["-c", WATCHDOG, "kontiki-thaw", &limit, first.switch().1]);
         command.args(freezers.iter().map(|(_, freezer)| freezer.switch().0));
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        Ok(Some(FreezeGuard { watchdog: command.spawn().map_err(VolumeCommandError::Watchdog)?, freezers }))
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0);
+        Ok(Some(FreezeGuard {
+            watchdog: command.spawn().map_err(VolumeCommandError::Watchdog)?,
+            freezers,
+        }))
     }
 
     /// Fails if the shell or another program has thawed a pod.
     fn check(&self) -> Result<(), VolumeCommandError> {
-        self.freezers.iter().try_for_each(|(pod, freezer)| match freezer.is_thawed() {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(VolumeCommandError::PauseEnded(PAUSE_MAX)),
-            Err(error) => Err(VolumeCommandError::Freeze { pod: pod.clone(), error }),
-        })
+        self.freezers
+            .iter()
+            .try_for_each(|(pod, freezer)| match freezer.is_thawed() {
+                Ok(false) => Ok(()),
+                Ok(true) => Err(VolumeCommandError::PauseEnded(PAUSE_MAX)),
+                Err(error) => Err(VolumeCommandError::Freeze {
+                    pod: pod.clone(),
+                    error,
+                }),
+            })
     }
 
     fn thaw(&mut self) {
-        self.freezers.drain(..).for_each(|(pod, freezer)| thaw(&pod, &freezer));
+        self.freezers
+            .drain(..)
+            .for_each(|(pod, freezer)| thaw(&pod, &freezer));
     }
 }
 

@@ -24,7 +24,12 @@ pub(super) async fn run(
     (input, output): (&mut (impl AsyncWrite + Unpin), &mut (impl AsyncRead + Unpin)),
     mut holder: PauseOwner<'_>,
 ) -> Result<Option<VolumeCommandOutcome>, VolumeCommandError> {
-    let CommandStream { to_server, for_worker, to_worker, .. } = link;
+    let CommandStream {
+        to_server,
+        for_worker,
+        to_worker,
+        ..
+    } = link;
     let down = async {
         while let Some(frame) = for_worker.recv().await {
             // The output of a `Worker` that has ended says why.
@@ -60,7 +65,10 @@ pub(super) async fn run(
                     {
                         drop(turn.take());
                     }
-                    to_server.send(frame).await.map_err(|_| VolumeCommandError::Lost)?;
+                    to_server
+                        .send(frame)
+                        .await
+                        .map_err(|_| VolumeCommandError::Lost)?;
                 }
             }
         }

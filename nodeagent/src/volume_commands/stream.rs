@@ -39,7 +39,9 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
     work: impl FnOnce(VolumeCommand, CommandStream) -> F,
 ) {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let Some(first) = lost.run_until_cancelled(timeout(SILENCE_MAX, VolumeFrame::read(&mut reader))).await
+    let Some(first) = lost
+        .run_until_cancelled(timeout(SILENCE_MAX, VolumeFrame::read(&mut reader)))
+        .await
     else {
         return;
     };
@@ -59,8 +61,10 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
                 Err(VolumeCommandError::Unknown)
             }
         };
-        let last =
-            result.map_or_else(|error| ControlMessage::Failed(error.to_string()), ControlMessage::Done);
+        let last = result.map_or_else(
+            |error| ControlMessage::Failed(error.to_string()),
+            ControlMessage::Done,
+        );
         // The server may be gone.
         let _ = to_server.send(VolumeFrame::Control(last)).await;
     };
@@ -78,7 +82,10 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
 /// Returns when the stream ends, breaks or is silent.
 async fn receive(reader: &mut (impl AsyncRead + Unpin), to_worker: &mpsc::Sender<VolumeFrame>) {
     while let Ok(Ok(Some(frame))) = timeout(SILENCE_MAX, VolumeFrame::read(reader)).await {
-        if matches!(frame, VolumeFrame::Data(_) | VolumeFrame::Control(ControlMessage::Held)) {
+        if matches!(
+            frame,
+            VolumeFrame::Data(_) | VolumeFrame::Control(ControlMessage::Held)
+        ) {
             // The order may be done.
             let _ = to_worker.send(frame).await;
         }

@@ -20,10 +20,16 @@ use crate::pod_table::PodTable;
 use crate::volumes::testing::VolumeFixture;
 
 async fn give(bench: &VolumeFixture, order: VolumeCommand) -> (DuplexStream, JoinHandle<()>) {
-    let orders =
-        VolumeCommandExecutor::new(Arc::clone(&bench.shared), PodTable::default(), CancellationToken::new());
+    let orders = VolumeCommandExecutor::new(
+        Arc::clone(&bench.shared),
+        PodTable::default(),
+        CancellationToken::new(),
+    );
     let (mut server, node) = tokio::io::duplex(1 << 16);
-    VolumeFrame::Control(ControlMessage::Order(order)).write(&mut server).await.unwrap();
+    VolumeFrame::Control(ControlMessage::Order(order))
+        .write(&mut server)
+        .await
+        .unwrap();
     (server, tokio::spawn(async move { orders.serve(node).await }))
 }
 
@@ -53,13 +59,20 @@ async fn check_refused(bench: &VolumeFixture, order: VolumeCommand, expected: &s
 
 /// The orders that replace, remove or set aside a copy.
 fn changes(place: &Dataset) -> [VolumeCommand; 5] {
-    let target = TargetDataset { place: place.clone(), bytes: 1, file_system: None };
+    let target = TargetDataset {
+        place: place.clone(),
+        bytes: 1,
+        file_system: None,
+    };
     let restore = VolumeCommand::Restore {
         target: target.clone(),
         key: RepositoryKey(String::new()),
         snapshot: SnapshotId::new("a"),
     };
-    let send = VolumeCommand::SendKept { place: place.clone(), changed: None };
+    let send = VolumeCommand::SendKept {
+        place: place.clone(),
+        changed: None,
+    };
     [
         restore,
         send,
@@ -72,33 +85,54 @@ fn changes(place: &Dataset) -> [VolumeCommand; 5] {
 #[tokio::test]
 async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     let bench = VolumeFixture::new().await;
-    let (named, used) = (Dataset::parse("pvc-test_named").unwrap(), bench.give_copy("u", "pvc-test_used"));
+    let (named, used) = (
+        Dataset::parse("pvc-test_named").unwrap(),
+        bench.give_copy("u", "pvc-test_used"),
+    );
     let mut volume =
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
     named.assign(&mut volume, "elsewhere");
     bench.api.put("/api/v1/persistentvolumes", volume);
-    let invalid = Dataset { copy: Some(DatasetId::new("../a")), ..named.clone() };
-    for (place, expected) in
-        [(&named, "present data"), (&used, "the uid u still has"), (&invalid, "not a valid name")]
-    {
+    let invalid = Dataset {
+        copy: Some(DatasetId::new("../a")),
+        ..named.clone()
+    };
+    for (place, expected) in [
+        (&named, "present data"),
+        (&used, "the uid u still has"),
+        (&invalid, "not a valid name"),
+    ] {
         for order in changes(place) {
             check_refused(&bench, order, expected).await;
         }
     }
-    let send =
-        |place: &Dataset| VolumeCommand::Send { place: place.clone(), stillness: QuiesceMode::Stopped };
+    let send = |place: &Dataset| VolumeCommand::Send {
+        place: place.clone(),
+        stillness: QuiesceMode::Stopped,
+    };
     check_refused(&bench, send(&used), "no longer the data").await;
     check_refused(&bench, send(&named), "on another node").await;
-    let source = BackupSource { place: named, key: RepositoryKey(String::new()), tags: Vec::new() };
+    let source = BackupSource {
+        place: named,
+        key: RepositoryKey(String::new()),
+        tags: Vec::new(),
+    };
     for count in [0, 2] {
-        check_refused(&bench, VolumeCommand::Backup(vec![source.clone(); count]), "each of its volumes once")
-            .await;
+        check_refused(
+            &bench,
+            VolumeCommand::Backup(vec![source.clone(); count]),
+            "each of its volumes once",
+        )
+        .await;
     }
 }
 
 #[tokio::test]
 async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
-    let (bench, place) = (VolumeFixture::new().await, Dataset::parse("pvc-test_first").unwrap());
+    let (bench, place) = (
+        VolumeFixture::new().await,
+        Dataset::parse("pvc-test_first").unwrap(),
+    );
     let mut volume = json!({
         "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } },
         "spec": { "claimRef": { "uid": "a" }, "persistentVolumeReclaimPolicy": "Delete" },
@@ -107,7 +141,10 @@ async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
     let release = directories::release(&volume, &bench.shared.options.node_name);
     volume["metadata"]["annotations"][RELEASED] = release.into();
     bench.api.put("/api/v1/persistentvolumes", volume.clone());
-    let send = VolumeCommand::Send { place, stillness: QuiesceMode::Stopped };
+    let send = VolumeCommand::Send {
+        place,
+        stillness: QuiesceMode::Stopped,
+    };
     check_refused(&bench, send.clone(), "has been deleted").await;
     // An undeleted claim has another uid, so the order gets as far as the next check.
     directories::pass_on(&mut volume, "b");
@@ -123,11 +160,17 @@ async fn a_copy_is_idle_when_its_last_pod_is_torn_down_and_a_silent_server_ends_
     let (mut silent, serving) = give(&bench, order.clone()).await;
     serving.await.unwrap();
     while let Some(frame) = VolumeFrame::read(&mut silent).await.unwrap() {
-        assert!(matches!(frame, VolumeFrame::Control(ControlMessage::Progress(_))), "{frame:?}");
+        assert!(
+            matches!(frame, VolumeFrame::Control(ControlMessage::Progress(_))),
+            "{frame:?}"
+        );
     }
     let (mut server, _serving) = give(&bench, order).await;
     assert!(matches!(next(&mut server).await, ControlMessage::Progress(_)));
     tokio::time::resume();
     crate::volumes::tear_down(&bench.shared, "u").await.unwrap();
-    assert_eq!(last(&mut server).await, ControlMessage::Done(VolumeCommandOutcome::default()));
+    assert_eq!(
+        last(&mut server).await,
+        ControlMessage::Done(VolumeCommandOutcome::default())
+    );
 }

@@ -70,9 +70,14 @@ pub fn write(
 }
 
 fn check_path(path: &str) -> io::Result<()> {
-    let relative = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+    let relative = Path::new(path)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)));
     if path.is_empty() || !relative || path.starts_with("..") {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid path: {path}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("invalid path: {path}"),
+        ));
     }
     Ok(())
 }
@@ -181,8 +186,15 @@ mod tests {
     }
 
     fn payload(files: &[(&str, &str)]) -> VolumePayload {
-        let file = |data: &str| FileProjection { data: data.as_bytes().to_vec(), mode: 0o644, owner: None };
-        files.iter().map(|(path, data)| ((*path).to_owned(), file(data))).collect()
+        let file = |data: &str| FileProjection {
+            data: data.as_bytes().to_vec(),
+            mode: 0o644,
+            owner: None,
+        };
+        files
+            .iter()
+            .map(|(path, data)| ((*path).to_owned(), file(data)))
+            .collect()
     }
 
     /// Visible names with contents, `name=content`, and how many versions there are.
@@ -190,7 +202,11 @@ mod tests {
         let mut out = Vec::new();
         let mut versions = 0;
         for entry in std::fs::read_dir(dir).expect("the directory is there") {
-            let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
+            let name = entry
+                .expect("an entry")
+                .file_name()
+                .to_string_lossy()
+                .into_owned();
             if name.starts_with("..") {
                 versions += usize::from(name != DATA);
                 continue;
@@ -237,7 +253,10 @@ mod tests {
         let mut text = String::new();
         io::Read::read_to_string(&mut reader, &mut text).expect("readable");
         assert_eq!(text, "old");
-        assert_eq!(std::fs::read_to_string(dir.path().join("a")).expect("readable"), "new");
+        assert_eq!(
+            std::fs::read_to_string(dir.path().join("a")).expect("readable"),
+            "new"
+        );
     }
 
     #[test]
@@ -257,8 +276,14 @@ mod tests {
         write(dir.path(), &payload(&[("a", "old")]), Timestamp::UNIX_EPOCH).expect("written");
         let (later, mut seen) = (Timestamp::constant(1, 0), String::new());
         let prepare = || read().map(|text| seen = text);
-        super::write(dir.path(), &payload(&[("a", "new")]), &BTreeSet::new(), later, prepare)
-            .expect("written");
+        super::write(
+            dir.path(),
+            &payload(&[("a", "new")]),
+            &BTreeSet::new(),
+            later,
+            prepare,
+        )
+        .expect("written");
         assert_eq!([seen, read().expect("readable")], ["old", "new"]);
     }
 }

@@ -22,16 +22,23 @@ pub struct PayloadBudget<'a> {
 
 impl<'a> PayloadBudget<'a> {
     pub fn new(pod: &'a AtomicUsize) -> Self {
-        PayloadBudget { volume: AtomicUsize::new(0), pod }
+        PayloadBudget {
+            volume: AtomicUsize::new(0),
+            pod,
+        }
     }
 
     /// Accounts for a file, before its content is copied.
     pub fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeContentError> {
         let space = bytes + path.split('/').count() * BLOCK_BYTES;
         if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
-            Err(VolumeContentError::VolumeTooLarge { bytes_max: VOLUME_BYTES_MAX })
+            Err(VolumeContentError::VolumeTooLarge {
+                bytes_max: VOLUME_BYTES_MAX,
+            })
         } else if self.pod.fetch_add(space, Relaxed) + space > POD_BYTES_MAX {
-            Err(VolumeContentError::PodTooLarge { bytes_max: POD_BYTES_MAX })
+            Err(VolumeContentError::PodTooLarge {
+                bytes_max: POD_BYTES_MAX,
+            })
         } else {
             Ok(())
         }

@@ -55,7 +55,11 @@ impl VolumePlugin for ClaimVolume {
     }
 
     fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
-        ClaimFiles { pod_dir, name: &volume.name }.path()
+        ClaimFiles {
+            pod_dir,
+            name: &volume.name,
+        }
+        .path()
     }
 
     fn changes(&self) -> bool {
@@ -63,26 +67,43 @@ impl VolumePlugin for ClaimVolume {
     }
 
     fn is_read_only(&self, volume: &Spec) -> bool {
-        volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true))
+        volume
+            .persistent_volume_claim
+            .as_ref()
+            .is_some_and(|source| source.read_only == Some(true))
     }
 }
 
 /// The groups that the persistent volumes of a pod give to its containers.
 pub fn groups(pod_dir: &Path) -> Vec<i64> {
-    let entries = std::fs::read_dir(pod_dir.join(GROUPS)).into_iter().flatten().flatten();
-    let mut groups: Vec<i64> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let entries = std::fs::read_dir(pod_dir.join(GROUPS))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut groups: Vec<i64> = entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect();
     groups.sort_unstable();
     groups
 }
 
 /// The name by which the kubelet knows a volume of a pod: that of the PersistentVolume for a claim, otherwise its own.
 pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
-    ClaimFiles { pod_dir, name: volume }.get(ClaimFact::Volume).unwrap_or_else(|| volume.into())
+    ClaimFiles {
+        pod_dir,
+        name: volume,
+    }
+    .get(ClaimFact::Volume)
+    .unwrap_or_else(|| volume.into())
 }
 
 /// The `Dataset` of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
 pub fn place(pod_dir: &Path, volume: &str) -> Option<Dataset> {
-    ClaimFiles { pod_dir, name: volume }.place()
+    ClaimFiles {
+        pod_dir,
+        name: volume,
+    }
+    .place()
 }
 
 /// The uids of the pods that have a `Dataset` of a built-in volume, whether or not their objects exist.
@@ -95,7 +116,11 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let (pod, files) = (request.pod, files(&request));
     if files.is_mounted()? {
         holders::adopt(&request, &claim_name(pod, request.volume)).await?;
-        return if request.is_update { expand_mounted(request).await } else { Ok(()) };
+        return if request.is_update {
+            expand_mounted(request).await
+        } else {
+            Ok(())
+        };
     }
     files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
@@ -130,8 +155,15 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
             files.set(ClaimFact::HostPath, source.path)
         }
         None => {
-            mounted(VolumeSetupRequest { path: &mount_point(&request, &volume)?, ..request }, &claim, &volume)
-                .await
+            mounted(
+                VolumeSetupRequest {
+                    path: &mount_point(&request, &volume)?,
+                    ..request
+                },
+                &claim,
+                &volume,
+            )
+            .await
         }
     }
 }
@@ -141,7 +173,10 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
 /// An operation locks the volume, and then asks the node which pods have the `Dataset`. That question takes the lock of that
 /// data, so either it finds the record of this pod, or the pod finds the volume locked.
 async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(), VolumeError> {
-    let (files, lock) = (files(&request), datasets::lock(request.context.shared, place).await);
+    let (files, lock) = (
+        files(&request),
+        datasets::lock(request.context.shared, place).await,
+    );
     let (claim, volume) = bound_volume(&request).await?;
     check_copy(&volume, place)?;
     check_node(request.context.shared, &volume["spec"]).await?;
@@ -169,7 +204,10 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
 async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
     let (files, spec, name) = (files(&request), &volume["spec"], str_at(volume, "metadata.name"));
     // The link tells an expansion whether the pod has had the volume before.
-    let request = VolumeSetupRequest { path: &files.file(ClaimFact::Link), ..request };
+    let request = VolumeSetupRequest {
+        path: &files.file(ClaimFact::Link),
+        ..request
+    };
     let target = if spec["csi"].is_object() {
         csi::persistent(request, claim, volume).await?
     } else if disk::source(spec).is_some() {
@@ -256,7 +294,9 @@ async fn expand_local(
         return Ok(());
     }
     let grow = |_| async move {
-        let device = files(&request).get(ClaimFact::Source).filter(|source| !may_hang(|| source.is_dir()));
+        let device = files(&request)
+            .get(ClaimFact::Source)
+            .filter(|source| !may_hang(|| source.is_dir()));
         let Some(device) = device else { return Ok(()) };
         let grown = disk::grow(&device, source, request.path).await;
         grown.map_err(|error| ExpansionError::Failed {
@@ -268,7 +308,10 @@ async fn expand_local(
 }
 
 fn files<'a>(request: &VolumeSetupRequest<'a>) -> ClaimFiles<'a> {
-    ClaimFiles { pod_dir: request.context.pod_dir, name: &request.volume.name }
+    ClaimFiles {
+        pod_dir: request.context.pod_dir,
+        name: &request.volume.name,
+    }
 }
 
 fn mount_point(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
@@ -284,8 +327,10 @@ fn with_claim<'a>(
     request: &VolumeSetupRequest<'_>,
     pod: &'a Pod,
 ) -> impl Iterator<Item = &'a Spec> + use<'a> {
-    let (claim, volumes) =
-        (claim_name(request.pod, request.volume), spec::spec(pod).volumes.iter().flatten());
+    let (claim, volumes) = (
+        claim_name(request.pod, request.volume),
+        spec::spec(pod).volumes.iter().flatten(),
+    );
     volumes.filter(move |volume| ClaimVolume.matches(volume) && claim_name(pod, volume) == claim)
 }
 
@@ -297,26 +342,49 @@ fn only_reads(request: &VolumeSetupRequest<'_>) -> bool {
 /// Whether a pod of the same namespace has set up the claim of the request, and has not released it.
 fn has_mounted(request: &VolumeSetupRequest<'_>, pod: &Pod) -> bool {
     let pod_dir = &request.context.shared.options.pod_dir(spec::uid(pod));
-    with_claim(request, pod).any(|volume| ClaimFiles { pod_dir, name: &volume.name }.is_set_up())
+    with_claim(request, pod).any(|volume| {
+        ClaimFiles {
+            pod_dir,
+            name: &volume.name,
+        }
+        .is_set_up()
+    })
 }
 
 /// The claim and the volume that it is bound to.
 async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value), VolumeError> {
-    let (objects, pod, name) =
-        (&request.context.shared.objects, request.pod, claim_name(request.pod, request.volume));
-    let claim =
-        objects.required(&ResourceType::of::<PersistentVolumeClaim>(), spec::namespace(pod), &name).await?;
-    let (phase, unbound) = (str_at(&claim, "status.phase"), ClaimError::NotBound { claim: name.clone() });
+    let (objects, pod, name) = (
+        &request.context.shared.objects,
+        request.pod,
+        claim_name(request.pod, request.volume),
+    );
+    let claim = objects
+        .required(
+            &ResourceType::of::<PersistentVolumeClaim>(),
+            spec::namespace(pod),
+            &name,
+        )
+        .await?;
+    let (phase, unbound) = (
+        str_at(&claim, "status.phase"),
+        ClaimError::NotBound { claim: name.clone() },
+    );
     if phase == "Lost" || str_at(&claim, "spec.volumeName").is_empty() {
         return Err(unbound.into());
     }
     if request.volume.ephemeral.is_some()
-        && !list_at(&claim, "metadata.ownerReferences").iter().any(|owner| owner["uid"] == spec::uid(pod))
+        && !list_at(&claim, "metadata.ownerReferences")
+            .iter()
+            .any(|owner| owner["uid"] == spec::uid(pod))
     {
         return Err(ClaimError::NotOwned { claim: name }.into());
     }
     let volume = objects
-        .required(&ResourceType::of::<PersistentVolume>(), "", str_at(&claim, "spec.volumeName"))
+        .required(
+            &ResourceType::of::<PersistentVolume>(),
+            "",
+            str_at(&claim, "spec.volumeName"),
+        )
         .await?;
     // The references decide. The phase lags behind them after an undelete, and is outdated after a restore.
     match directories::claim_uid(&volume) {
@@ -330,7 +398,11 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
 pub fn claim_name(pod: &Pod, volume: &Spec) -> String {
     match &volume.persistent_volume_claim {
         Some(source) => source.claim_name.clone(),
-        None => format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), volume.name),
+        None => format!(
+            "{}-{}",
+            pod.metadata.name.as_deref().unwrap_or_default(),
+            volume.name
+        ),
     }
 }
 
@@ -340,15 +412,23 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     if is_protected || str_at(claim, "metadata.deletionTimestamp").is_empty() {
         return Ok(());
     }
-    Err(ClaimError::Deleted { claim: str_at(claim, "metadata.name").to_owned() })
+    Err(ClaimError::Deleted {
+        claim: str_at(claim, "metadata.name").to_owned(),
+    })
 }
 
 /// A further pod gets a `Dataset` only while its volume names it and no operation has stopped the pods of the volume.
 fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
     if let Some(operation) = directories::annotation(volume, LOCK) {
-        return Err(ClaimError::Locked { operation: operation.to_owned() });
+        return Err(ClaimError::Locked {
+            operation: operation.to_owned(),
+        });
     }
-    if Dataset::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
+    if Dataset::of(volume).as_ref() == Some(place) {
+        Ok(())
+    } else {
+        Err(ClaimError::Replaced)
+    }
 }
 
 fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), VolumeError> {
@@ -368,7 +448,12 @@ fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), Vo
             .then_some("volumeDevices"),
     });
     wrong.map_or(Ok(()), |field| {
-        Err(ClaimError::WrongMode { volume: name.clone(), mode: mode.to_owned(), field }.into())
+        Err(ClaimError::WrongMode {
+            volume: name.clone(),
+            mode: mode.to_owned(),
+            field,
+        }
+        .into())
     })
 }
 
@@ -378,7 +463,10 @@ pub async fn check_node(shared: &AgentContext, volume: &Value) -> Result<(), Vol
     if terms.is_empty() {
         return Ok(());
     }
-    let node = shared.objects.required(&ResourceType::of::<Node>(), "", &shared.options.node_name).await?;
+    let node = shared
+        .objects
+        .required(&ResourceType::of::<Node>(), "", &shared.options.node_name)
+        .await?;
     if terms.iter().any(|term| selects(term, &node)) {
         return Ok(());
     }
@@ -388,7 +476,10 @@ pub async fn check_node(shared: &AgentContext, volume: &Value) -> Result<(), Vol
 /// Applies the shared matcher to a term and a node in JSON. A term that cannot be read selects no node.
 fn selects(term: &Value, node: &Value) -> bool {
     let labels = json_tree::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
-    let node = NodeIdentity { name: str_at(node, "metadata.name"), labels: &labels };
+    let node = NodeIdentity {
+        name: str_at(node, "metadata.name"),
+        labels: &labels,
+    };
     NodeSelectorTerm::deserialize(term).is_ok_and(|term| term.matches(node))
 }
 
@@ -401,9 +492,16 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
         "local" if volume["volumeMode"] == "Block" => "BlockDevice",
         "local" => "Directory",
         "hostPath" => str_at(source, "type"),
-        _ => return Err(ClaimError::UnsupportedType { kind: kind.to_owned() }),
+        _ => {
+            return Err(ClaimError::UnsupportedType {
+                kind: kind.to_owned(),
+            });
+        }
     };
-    Ok(HostPathVolumeSource { path: str_at(source, "path").to_owned(), type_: Some(type_.to_owned()) })
+    Ok(HostPathVolumeSource {
+        path: str_at(source, "path").to_owned(),
+        type_: Some(type_.to_owned()),
+    })
 }
 
 fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
@@ -423,7 +521,11 @@ mod tests {
         let node = json!({ "metadata": { "name": "a", "labels": { "rack": "a" } } });
         for (kind, key) in [("matchExpressions", "rack"), ("matchFields", "metadata.name")] {
             let term = |value: &str| json!({ kind: [{ "key": key, "operator": "In", "values": [value] }] });
-            assert_eq!([selects(&term("a"), &node), selects(&term("b"), &node)], [true, false], "{kind}");
+            assert_eq!(
+                [selects(&term("a"), &node), selects(&term("b"), &node)],
+                [true, false],
+                "{kind}"
+            );
         }
         assert!(!selects(&json!({}), &node));
     }
@@ -434,7 +536,12 @@ mod tests {
         let (source, pod_dir) = (bench.folder.path(), bench.shared.options.pod_dir("u"));
         // The first link stands for the mount.
         for record in [ClaimFact::HostPath, ClaimFact::Source] {
-            ClaimFiles { pod_dir: &pod_dir, name: "v" }.set(record, source).expect("a link");
+            ClaimFiles {
+                pod_dir: &pod_dir,
+                name: "v",
+            }
+            .set(record, source)
+            .expect("a link");
         }
         let mut objects = objects(json!({ "local": { "path": source } }));
         objects["volume"]["spec"]["capacity"]["storage"] = "2".into();
@@ -454,15 +561,23 @@ mod tests {
         objects["claim"]["spec"]["volumeName"] = "pvc-test".into();
         objects["volume"]["metadata"] = json!({ "name": "pvc-test", "annotations": { directories::PROVISIONED_BY: directories::PROVISIONER } });
         first.assign(&mut objects["volume"], "a");
-        let (mut locked, mut replaced, mut moved) =
-            (objects["volume"].clone(), objects["volume"].clone(), objects["volume"].clone());
+        let (mut locked, mut replaced, mut moved) = (
+            objects["volume"].clone(),
+            objects["volume"].clone(),
+            objects["volume"].clone(),
+        );
         locked["metadata"]["annotations"][LOCK] = "move-1".into();
         second.assign(&mut replaced, "a");
         first.assign(&mut moved, "b");
-        for (changed, expected) in
-            [(locked, "operation move-1"), (replaced, "just been"), (moved, "another node")]
-        {
-            let files = ClaimFiles { pod_dir: &bench.shared.options.pod_dir("u"), name: "v" };
+        for (changed, expected) in [
+            (locked, "operation move-1"),
+            (replaced, "just been"),
+            (moved, "another node"),
+        ] {
+            let files = ClaimFiles {
+                pod_dir: &bench.shared.options.pod_dir("u"),
+                name: "v",
+            };
             let lock = datasets::lock(&bench.shared, &first).await;
             let operation = async {
                 while files.get(ClaimFact::Volume).is_none() {
@@ -472,7 +587,10 @@ mod tests {
                 drop(lock);
             };
             let (result, ()) = tokio::join!(bench.set_up(&objects), operation);
-            assert!(result.as_ref().is_err_and(|text| text.contains(expected)), "{result:?}");
+            assert!(
+                result.as_ref().is_err_and(|text| text.contains(expected)),
+                "{result:?}"
+            );
             assert_eq!(pods_with(&bench.shared, &first).expect("readable").len(), 0);
             std::fs::remove_file(files.file(ClaimFact::Volume)).expect("removed");
         }
@@ -486,9 +604,15 @@ mod tests {
         objects["pod"]["spec"]["containers"] =
             json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
         assert_eq!(bench.set_up(&objects).await, Ok(()));
-        let link = bench.shared.options.pod_dir("u").join("volumeDevices/kubernetes.io~local-volume/disk");
+        let link = bench
+            .shared
+            .options
+            .pod_dir("u")
+            .join("volumeDevices/kubernetes.io~local-volume/disk");
         assert_eq!(link.read_link().expect("a link"), Path::new("/dev/null"));
-        crate::volumes::tear_down(&bench.shared, "u").await.expect("released");
+        crate::volumes::tear_down(&bench.shared, "u")
+            .await
+            .expect("released");
         assert!(!link.is_symlink());
     }
 
@@ -502,7 +626,10 @@ mod tests {
             assert_eq!(result, expect);
         };
         check(json!({ "local": { "path": "/a" } }), "/a Directory");
-        check(json!({ "local": { "path": "/a" }, "volumeMode": "Block" }), "/a BlockDevice");
+        check(
+            json!({ "local": { "path": "/a" }, "volumeMode": "Block" }),
+            "/a BlockDevice",
+        );
         check(json!({ "hostPath": { "path": "/b", "type": "File" } }), "/b File");
         check(
             json!({ "glusterfs": { "path": "b" }, "nodeAffinity": {} }),
@@ -524,7 +651,10 @@ mod tests {
     #[tokio::test]
     async fn a_claim_is_refused_unless_it_is_bound_and_fits_the_pod() {
         let bench = VolumeFixture::new().await;
-        let (absent, file) = (bench.folder.path().join("absent"), bench.folder.path().join("file"));
+        let (absent, file) = (
+            bench.folder.path().join("absent"),
+            bench.folder.path().join("file"),
+        );
         std::fs::write(&file, "").expect("a file");
         let ephemeral = json!({ "name": "v", "ephemeral": {} });
         let device = json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
@@ -553,11 +683,17 @@ mod tests {
                 "",
             ),
             (
-                vec![("volume.spec.hostPath", Value::Null), ("volume.spec.local.path", json!(absent))],
+                vec![
+                    ("volume.spec.hostPath", Value::Null),
+                    ("volume.spec.local.path", json!(absent)),
+                ],
                 "is not a directory",
             ),
             (
-                vec![("volume.spec.hostPath", Value::Null), ("volume.spec.local.path", json!(file))],
+                vec![
+                    ("volume.spec.hostPath", Value::Null),
+                    ("volume.spec.local.path", json!(file)),
+                ],
                 "is not a directory",
             ),
         ];

@@ -26,7 +26,11 @@ impl VolumePlugin for ConfigMapVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
-            let source = request.volume.config_map.as_ref().expect("the volume matches this type");
+            let source = request
+                .volume
+                .config_map
+                .as_ref()
+                .expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
             let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
             let payload = payload(request, &source.name, items).await?;
@@ -48,11 +52,22 @@ pub async fn payload(
     let owner = (spec::uid(request.pod), spec::namespace(request.pod));
     let found = request.context.shared.objects.pod_config_map(owner, name).await;
     let found = found.map_err(|error| VolumeContentError::Read(Box::new(error)))?;
-    let Some(ConfigMap { data, binary_data, .. }) = found else {
+    let Some(ConfigMap {
+        data, binary_data, ..
+    }) = found
+    else {
         return items.without_object("configmap", name);
     };
-    let mut all: BTreeMap<String, Vec<u8>> =
-        data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes())).collect();
-    all.extend(binary_data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)));
+    let mut all: BTreeMap<String, Vec<u8>> = data
+        .unwrap_or_default()
+        .into_iter()
+        .map(|(key, value)| (key, value.into_bytes()))
+        .collect();
+    all.extend(
+        binary_data
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(key, value)| (key, value.0)),
+    );
     items.of(request.budget, all, "config")
 }

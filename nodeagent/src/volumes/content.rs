@@ -33,7 +33,11 @@ pub struct ProjectedKeys<'a> {
 
 impl<'a> ProjectedKeys<'a> {
     pub fn new(chosen: Option<&'a [KeyToPath]>, optional: Option<bool>, mode: i32) -> Self {
-        ProjectedKeys { chosen, optional: optional == Some(true), mode }
+        ProjectedKeys {
+            chosen,
+            optional: optional == Some(true),
+            mode,
+        }
     }
 
     /// The payload of an object that does not exist.
@@ -45,7 +49,10 @@ impl<'a> ProjectedKeys<'a> {
         if self.optional {
             Ok(VolumePayload::new())
         } else {
-            Err(VolumeContentError::ObjectNotFound { kind, name: name.to_owned() })
+            Err(VolumeContentError::ObjectNotFound {
+                kind,
+                name: name.to_owned(),
+            })
         }
     }
 
@@ -57,18 +64,30 @@ impl<'a> ProjectedKeys<'a> {
         kind: &'static str,
     ) -> Result<VolumePayload, VolumeContentError> {
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
-            all.iter().try_for_each(|(key, data)| budget.spend(key, data.len()))?;
-            return Ok(all.into_iter().map(|(key, data)| (key, file(data, self.mode))).collect());
+            all.iter()
+                .try_for_each(|(key, data)| budget.spend(key, data.len()))?;
+            return Ok(all
+                .into_iter()
+                .map(|(key, data)| (key, file(data, self.mode)))
+                .collect());
         };
         let mut payload = VolumePayload::new();
         for item in chosen {
             match all.get(&item.key) {
                 Some(data) => {
                     budget.spend(&item.path, data.len())?;
-                    payload.insert(item.path.clone(), file(data.clone(), item.mode.unwrap_or(self.mode)));
+                    payload.insert(
+                        item.path.clone(),
+                        file(data.clone(), item.mode.unwrap_or(self.mode)),
+                    );
                 }
                 None if self.optional => {}
-                None => return Err(VolumeContentError::KeyNotFound { kind, key: item.key.clone() }),
+                None => {
+                    return Err(VolumeContentError::KeyNotFound {
+                        kind,
+                        key: item.key.clone(),
+                    });
+                }
             }
         }
         Ok(payload)
@@ -81,7 +100,11 @@ pub fn mode(default_mode: Option<i32>) -> i32 {
 }
 
 pub fn file(data: Vec<u8>, mode: i32) -> FileProjection {
-    FileProjection { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None }
+    FileProjection {
+        data,
+        mode: u32::try_from(mode).unwrap_or(0o644) & 0o777,
+        owner: None,
+    }
 }
 
 /// Makes the volume hold exactly `payload`, readable for the pod's fsGroup.
@@ -101,9 +124,17 @@ pub fn write(
     };
     let (pod, name) = (request.pod, &request.volume.name);
     nested::create(pod, name, path, payload).map_err(VolumeError::io("create the mount points in", path))?;
-    let written = atomic::write(path, payload, &nested::points(pod, name), request.context.now, change_group);
+    let written = atomic::write(
+        path,
+        payload,
+        &nested::points(pod, name),
+        request.context.now,
+        change_group,
+    );
     // The links are created after the files.
-    written.and_then(|_| change_group()).map_err(VolumeError::io("write", path))
+    written
+        .and_then(|_| change_group())
+        .map_err(VolumeError::io("write", path))
 }
 
 #[cfg(test)]
@@ -115,17 +146,28 @@ mod tests {
     #[test]
     fn items_and_volumes_that_repeat_a_key_are_limited() {
         let files = |used: &AtomicUsize, count: usize, path: &str, bytes: usize| {
-            let item = |at| KeyToPath { key: "k".into(), path: format!("{path}{at}"), mode: None };
+            let item = |at| KeyToPath {
+                key: "k".into(),
+                path: format!("{path}{at}"),
+                mode: None,
+            };
             let chosen: Vec<KeyToPath> = (0..count).map(item).collect();
             let all = [("k".to_owned(), vec![0; bytes])].into();
             let payload =
                 ProjectedKeys::new(Some(&chosen), None, 0o644).of(&PayloadBudget::new(used), all, "secret");
-            payload.map(|payload| payload.len()).map_err(|error| error.to_string())
+            payload
+                .map(|payload| payload.len())
+                .map_err(|error| error.to_string())
         };
         let refusal = files(&AtomicUsize::new(0), 50_000, "", 1 << 20);
-        assert_eq!(refusal, Err("the files of the volume exceed 64 MiB; select fewer keys".into()));
+        assert_eq!(
+            refusal,
+            Err("the files of the volume exceed 64 MiB; select fewer keys".into())
+        );
         let used = AtomicUsize::new(0);
-        let volumes = (0..1000).take_while(|_| files(&used, 1, "", 1 << 20) == Ok(1)).count();
+        let volumes = (0..1000)
+            .take_while(|_| files(&used, 1, "", 1 << 20) == Ok(1))
+            .count();
         assert_eq!(volumes, 255);
         let directories = files(&AtomicUsize::new(0), 100, &"a/".repeat(2000), 0);
         assert!(directories.is_err_and(|text| text.contains("exceed 256 MiB")));
@@ -134,8 +176,11 @@ mod tests {
     #[test]
     fn items_select_keys_and_modes_and_only_optional_ones_may_be_missing() {
         let files = |keys: &[&str], optional: bool| {
-            let item =
-                |key: &&str| KeyToPath { key: (*key).into(), path: format!("x/{key}"), mode: Some(0o400) };
+            let item = |key: &&str| KeyToPath {
+                key: (*key).into(),
+                path: format!("x/{key}"),
+                mode: Some(0o400),
+            };
             let chosen: Vec<KeyToPath> = keys.iter().map(item).collect();
             let all = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])].into();
             let items = ProjectedKeys::new(Some(&chosen), Some(optional), 0o644);

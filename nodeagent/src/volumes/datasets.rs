@@ -83,7 +83,10 @@ impl FreezableMount {
     /// `None` for a plain directory, whose file system is that of the host.
     pub fn of(place: &Dataset) -> Option<Self> {
         let path = directory(Path::new(""), place.clone()).path();
-        has_image(place).then(|| Self { _lease: DatasetLease::take(&path), path })
+        has_image(place).then(|| Self {
+            _lease: DatasetLease::take(&path),
+            path,
+        })
     }
 
     /// Thaws the file system if it is frozen. Needs no lock of the `Dataset`.
@@ -98,8 +101,15 @@ impl FreezableMount {
 
 /// Waits for the lock of a `Dataset`. A task must not take it twice.
 pub async fn lock<'a>(shared: &'a AgentContext, place: &Dataset) -> DatasetLock<'a> {
-    let guard = shared.locks.lock(&format!("{ALLOCATION}/{}", place.directory())).await;
-    DatasetLock { shared, directory: directory(&shared.options.pods_dir, place.clone()), guard }
+    let guard = shared
+        .locks
+        .lock(&format!("{ALLOCATION}/{}", place.directory()))
+        .await;
+    DatasetLock {
+        shared,
+        directory: directory(&shared.options.pods_dir, place.clone()),
+        guard,
+    }
 }
 
 impl DatasetLock<'_> {
@@ -111,14 +121,22 @@ impl DatasetLock<'_> {
             self.provide(volume).await?;
         } else {
             let open = move |copy: &DatasetDirectory| {
-                copy.root().open(&copy.place.volume, &own).map_err(VolumeError::io("open", &copy.files()))
+                copy.root()
+                    .open(&copy.place.volume, &own)
+                    .map_err(VolumeError::io("open", &copy.files()))
             };
             self.run(open).await?;
         }
         let is_for_user = writer.is_some_and(ownership::names_user);
         let opened = self.run(move |copy| {
-            let opened = if is_for_user { copy.root().open_to_all(&copy.files()) } else { Ok(()) };
-            opened.and_then(|()| copy.files().metadata()).map_err(VolumeError::io("open", &copy.files()))
+            let opened = if is_for_user {
+                copy.root().open_to_all(&copy.files())
+            } else {
+                Ok(())
+            };
+            opened
+                .and_then(|()| copy.files().metadata())
+                .map_err(VolumeError::io("open", &copy.files()))
         });
         // An application that has restricted its directory may depend on the permissions in it.
         let is_open_to_all = opened.await?.mode() & 0o002 != 0;
@@ -135,14 +153,17 @@ impl DatasetLock<'_> {
         let own = volume.clone();
         let stage = self.run(move |copy| {
             let taken = copy.root().take_back(&copy.place.directory(), &own);
-            taken.map_err(VolumeError::io("open", &copy.path())).and_then(|_| copy.stage())
+            taken
+                .map_err(VolumeError::io("open", &copy.path()))
+                .and_then(|_| copy.stage())
         });
         let (place, bytes) = (&self.directory.place, datasets::bytes(volume));
         match stage.await? {
             DatasetStage::Absent
                 if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() =>
             {
-                self.build(bytes, annotation(volume, FILE_SYSTEM.1), DatasetStage::Served).await?;
+                self.build(bytes, annotation(volume, FILE_SYSTEM.1), DatasetStage::Served)
+                    .await?;
             }
             DatasetStage::Absent | DatasetStage::Incomplete => return Err(missing(place, volume).into()),
             DatasetStage::Unserved | DatasetStage::Served => self.mount().await?,
@@ -152,14 +173,19 @@ impl DatasetLock<'_> {
             self.mount().await?;
         }
         let namespace = str_at(volume, "spec.claimRef.namespace").to_owned();
-        self.run(move |copy| copy.serve().inspect(|()| deleted::note_namespace(&copy.path(), &namespace)))
-            .await
+        self.run(move |copy| {
+            copy.serve()
+                .inspect(|()| deleted::note_namespace(&copy.path(), &namespace))
+        })
+        .await
     }
 
     /// Opens a complete `Dataset` for a `Worker`. `None` if the node does not have it.
     pub async fn open(&self) -> Result<Option<OpenDataset>, VolumeError> {
-        if matches!(self.run(DatasetDirectory::stage).await?, DatasetStage::Absent | DatasetStage::Incomplete)
-        {
+        if matches!(
+            self.run(DatasetDirectory::stage).await?,
+            DatasetStage::Absent | DatasetStage::Incomplete
+        ) {
             return Ok(None);
         }
         self.mount().await?;
@@ -169,7 +195,11 @@ impl DatasetLock<'_> {
     /// Opens a deleted or retired `Dataset` for a `Worker`, if it was last changed at this time. [`Self::give_back`] or else
     /// the sweep sets it aside again.
     pub async fn open_kept(&self, last_change: Timestamp) -> Result<Option<OpenDataset>, VolumeError> {
-        if self.run(move |copy| copy.borrow(last_change)).await? { self.open().await } else { Ok(None) }
+        if self.run(move |copy| copy.borrow(last_change)).await? {
+            self.open().await
+        } else {
+            Ok(None)
+        }
     }
 
     /// Sets aside what [`Self::open_kept`] has opened.
@@ -214,12 +244,15 @@ impl DatasetLock<'_> {
 
     /// Keeps the `Dataset` of a deleted volume, if it exists.
     pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
-        self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second())).await
+        self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second()))
+            .await
     }
 
     /// Enlarges a volume file for a volume of `bytes`. A directory needs nothing.
     pub async fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
-        let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else { return Ok(()) };
+        let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else {
+            return Ok(());
+        };
         self.allocate(length).await?;
         self.run(move |copy| copy.grow(bytes)).await
     }
@@ -228,7 +261,10 @@ impl DatasetLock<'_> {
     pub async fn grows_only_without_its_pods(&self, bytes: u64) -> bool {
         matches!(self.run(move |copy| copy.length_for(bytes)).await, Ok(Some(_)))
             && self.is_used_by_pods().await.unwrap_or(false)
-            && matches!(self.grow(bytes).await, Err(VolumeError::Copy(DatasetError::GrowsLater(_))))
+            && matches!(
+                self.grow(bytes).await,
+                Err(VolumeError::Copy(DatasetError::GrowsLater(_)))
+            )
     }
 
     /// Whether the files are mounted into the directory of a pod.
@@ -243,9 +279,15 @@ impl DatasetLock<'_> {
         stage: DatasetStage,
     ) -> Result<(), VolumeError> {
         let format = geometry::choose(file_system, bytes, volume_file::support(&self.directory.root))?;
-        let blueprint = DatasetSpec { format, is_demanded: file_system.is_some(), bytes, stage };
-        let _room =
-            self.make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity()))).await?;
+        let blueprint = DatasetSpec {
+            format,
+            is_demanded: file_system.is_some(),
+            bytes,
+            stage,
+        };
+        let _room = self
+            .make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity())))
+            .await?;
         self.run(move |copy| copy.build(blueprint)).await
     }
 
@@ -260,7 +302,9 @@ impl DatasetLock<'_> {
 
     /// Gives a volume file at least this length, and fills its holes.
     async fn allocate(&self, length: u64) -> Result<(), VolumeError> {
-        let Some((present, allocated)) = self.directory.extent() else { return Ok(()) };
+        let Some((present, allocated)) = self.directory.extent() else {
+            return Ok(());
+        };
         let missing = length.max(present) - allocated;
         if missing == 0 {
             return Ok(());
@@ -288,7 +332,10 @@ impl DatasetLock<'_> {
             .sum();
         let room = |freed: u64| {
             let room = gauge.read();
-            VolumeDiskSpace { available: (room.available + freed).saturating_sub(holes), ..room }
+            VolumeDiskSpace {
+                available: (room.available + freed).saturating_sub(holes),
+                ..room
+            }
         };
         let is_short = |freed: u64| room(freed).spare() < bytes;
         if is_short(0) {
@@ -302,9 +349,12 @@ impl DatasetLock<'_> {
         }
         let room = room(0);
         if room.spare() < bytes {
-            return Err(
-                DatasetError::NoRoom { needed: bytes, available: room.available, kept: room.kept() }.into()
-            );
+            return Err(DatasetError::NoRoom {
+                needed: bytes,
+                available: room.available,
+                kept: room.kept(),
+            }
+            .into());
         }
         Ok(Some(guard))
     }
@@ -320,21 +370,32 @@ impl DatasetLock<'_> {
     ) -> Result<T, VolumeError> {
         let directory = self.directory.clone();
         if !directory.place.is_valid() {
-            return Err(DatasetError::InvalidName { copy: directory.place.directory() }.into());
+            return Err(DatasetError::InvalidName {
+                copy: directory.place.directory(),
+            }
+            .into());
         }
         let disk = self.shared.options.volume_disk.clone();
         let work = move || {
-            disk.map_or(Ok(()), |disk| disk.0()).map_err(DatasetError::NoDisk)?;
+            disk.map_or(Ok(()), |disk| disk.0())
+                .map_err(DatasetError::NoDisk)?;
             work(&directory)
         };
-        let ended = self.guard.run_to_end(async { tokio::task::spawn_blocking(work).await });
-        ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
+        let ended = self
+            .guard
+            .run_to_end(async { tokio::task::spawn_blocking(work).await });
+        ended
+            .await
+            .map_err(VolumeError::io("change", &self.directory.path()))?
     }
 }
 
 /// The time after which no file of a `Dataset` has changed. `None` if that is unknown.
 pub async fn last_change(opened: OpenDataset) -> Option<Timestamp> {
-    tokio::task::spawn_blocking(move || changed::walk(&opened.files)).await.ok().flatten()
+    tokio::task::spawn_blocking(move || changed::walk(&opened.files))
+        .await
+        .ok()
+        .flatten()
 }
 
 /// Returns when a `Dataset` of `bytes` that is being filled must take no more of the disk. A volume file already has its
@@ -354,22 +415,38 @@ async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> Dat
         tokio::time::sleep(ROOM_POLL).await;
         room = read();
     }
-    let needed = bytes.saturating_sub(first.available.saturating_sub(room.available)).max(1);
-    DatasetError::NoRoom { needed, available: room.available, kept: room.kept() }
+    let needed = bytes
+        .saturating_sub(first.available.saturating_sub(room.available))
+        .max(1);
+    DatasetError::NoRoom {
+        needed,
+        available: room.available,
+        kept: room.kept(),
+    }
 }
 
 /// Removes what interrupted work has left, unmounts idle volume files, and fills the holes of the others. Directories that are
 /// locked are left for the next call.
 pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     let files = deleted::on_disk(|root| root.files()).await?;
-    let places = files.iter().filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)));
+    let places = files
+        .iter()
+        .filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)));
     let places: Vec<Dataset> = places.filter(|place| place.copy.is_some()).collect();
-    let table = if places.is_empty() { Vec::new() } else { tokio::fs::read(mountinfo::PATH).await? };
+    let table = if places.is_empty() {
+        Vec::new()
+    } else {
+        tokio::fs::read(mountinfo::PATH).await?
+    };
     let (mounts, mut result) = (Arc::new(Vec::from_iter(mountinfo::parse(&table))), Ok(()));
     for place in places {
-        let Some(copy) = lock(shared, &place).now_or_never() else { continue };
-        let (mounts, is_unbuilt) =
-            (Arc::clone(&mounts), files.contains(&format!("{NEW}{}", place.directory())));
+        let Some(copy) = lock(shared, &place).now_or_never() else {
+            continue;
+        };
+        let (mounts, is_unbuilt) = (
+            Arc::clone(&mounts),
+            files.contains(&format!("{NEW}{}", place.directory())),
+        );
         let swept = copy.run(move |copy| {
             if is_unbuilt {
                 copy.remove_unbuilt()?;
@@ -382,11 +459,16 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
             result = result.and(copy.allocate(0).await);
         }
     }
-    let is_left = |file: &String| file.strip_prefix(HOST_SCRATCH).is_some_and(|id| !leases::exists(id));
+    let is_left = |file: &String| {
+        file.strip_prefix(HOST_SCRATCH)
+            .is_some_and(|id| !leases::exists(id))
+    };
     let left: Vec<String> = files.into_iter().filter(is_left).collect();
     deleted::on_disk(move |root| {
         freezing::arrange();
-        left.iter().try_for_each(|file| root.remove(file)).and(root.finish())
+        left.iter()
+            .try_for_each(|file| root.remove(file))
+            .and(root.finish())
     })
     .await?;
     result.map_err(io::Error::other)
@@ -396,16 +478,21 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
 pub fn list() -> io::Result<Vec<ListedDataset>> {
     let listed = |place: Dataset| {
         let copy = directory(Path::new(""), place);
-        let image = copy
-            .extent()
-            .map(|(length, allocated)| ListedVolumeFile { size: copy.size(), holes: length - allocated });
+        let image = copy.extent().map(|(length, allocated)| ListedVolumeFile {
+            size: copy.size(),
+            holes: length - allocated,
+        });
         ListedDataset {
             is_complete: !matches!(copy.stage(), Ok(DatasetStage::Incomplete)),
             image,
             place: copy.place,
         }
     };
-    Ok(VolumeRoot(Path::new(ROOT)).places()?.into_iter().map(listed).collect())
+    Ok(VolumeRoot(Path::new(ROOT))
+        .places()?
+        .into_iter()
+        .map(listed)
+        .collect())
 }
 
 /// Whether a `Dataset` has a volume file, and therefore a file system of its own.
@@ -449,8 +536,13 @@ pub fn space(room: VolumeDiskSpace, copies: &[ListedDataset], loose: u64) -> Vol
 
 /// Unmounts all volume files, which frees their loop devices. No agent may run.
 pub fn unmount_all() -> Result<(), VolumeError> {
-    for file in VolumeRoot(Path::new(ROOT)).files().map_err(VolumeError::io("read", ROOT.as_ref()))? {
-        let Some(place) = Dataset::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };
+    for file in VolumeRoot(Path::new(ROOT))
+        .files()
+        .map_err(VolumeError::io("read", ROOT.as_ref()))?
+    {
+        let Some(place) = Dataset::parse(file.strip_prefix(NEW).unwrap_or(&file)) else {
+            continue;
+        };
         let copy = directory(Path::new(""), place);
         copy.remove_unbuilt().and_then(|()| copy.detach())?;
     }
@@ -458,7 +550,11 @@ pub fn unmount_all() -> Result<(), VolumeError> {
 }
 
 fn directory(pods_dir: &Path, place: Dataset) -> DatasetDirectory {
-    DatasetDirectory { root: ROOT.into(), place, pods_dir: pods_dir.to_owned() }
+    DatasetDirectory {
+        root: ROOT.into(),
+        place,
+        pods_dir: pods_dir.to_owned(),
+    }
 }
 
 fn missing(place: &Dataset, volume: &Value) -> DatasetError {
@@ -467,7 +563,13 @@ fn missing(place: &Dataset, volume: &Value) -> DatasetError {
     let mut advice =
         format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
     if place.copy.as_deref() == Some(FIRST) {
-        advice += &format!(", or start with an empty one: kubectl annotate pv {} {USED}-", place.volume);
+        advice += &format!(
+            ", or start with an empty one: kubectl annotate pv {} {USED}-",
+            place.volume
+        );
     }
-    DatasetError::Missing { path: Path::new(ROOT).join(place.directory()), advice }
+    DatasetError::Missing {
+        path: Path::new(ROOT).join(place.directory()),
+        advice,
+    }
 }

@@ -24,8 +24,16 @@ impl VolumePlugin for DownwardApiVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
-            let source = request.volume.downward_api.as_ref().expect("the volume matches this type");
-            let payload = payload(request, source.items.as_deref(), content::mode(source.default_mode))?;
+            let source = request
+                .volume
+                .downward_api
+                .as_ref()
+                .expect("the volume matches this type");
+            let payload = payload(
+                request,
+                source.items.as_deref(),
+                content::mode(source.default_mode),
+            )?;
             content::write(request, VolumeMedium::Disk, &payload)
         })
     }
@@ -51,7 +59,10 @@ pub fn payload(
         };
         let text = text.map_err(VolumeContentError::DownwardApi)?;
         request.budget.spend(&item.path, text.len())?;
-        payload.insert(item.path.clone(), content::file(text.into_bytes(), item.mode.unwrap_or(mode)));
+        payload.insert(
+            item.path.clone(),
+            content::file(text.into_bytes(), item.mode.unwrap_or(mode)),
+        );
     }
     Ok(payload)
 }

@@ -26,7 +26,11 @@ impl VolumePlugin for EmptyDirVolume {
     }
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
-        let source = request.volume.empty_dir.as_ref().expect("the volume matches this type");
+        let source = request
+            .volume
+            .empty_dir
+            .as_ref()
+            .expect("the volume matches this type");
         Box::pin(std::future::ready(create(request, source)))
     }
 }
@@ -49,7 +53,12 @@ fn create(request: VolumeSetupRequest<'_>, source: &EmptyDirVolumeSource) -> Res
             mounts::huge_pages(path, page_size(medium, pod)?)?;
             allow_all(path)?;
         }
-        Some(other) => return Err(MediumError::Unknown { medium: other.to_owned() }.into()),
+        Some(other) => {
+            return Err(MediumError::Unknown {
+                medium: other.to_owned(),
+            }
+            .into());
+        }
     }
     // Only a new directory: later, containers may have changed the ownership of their files on purpose.
     match spec::fs_group(pod).filter(|_| is_new) {
@@ -69,19 +78,35 @@ fn is_new(path: &Path, source: &EmptyDirVolumeSource) -> Result<bool, VolumeErro
 
 /// The least of the volume's limit, the pod's memory limit and the node's allocatable memory, in bytes.
 fn memory_size(source: &EmptyDirVolumeSource, pod: &Pod, allocatable: i128) -> Option<u64> {
-    let own = source.size_limit.as_ref().and_then(|size| quantity::whole(&size.0)).map(i128::from);
+    let own = source
+        .size_limit
+        .as_ref()
+        .and_then(|size| quantity::whole(&size.0))
+        .map(i128::from);
     let limits = [own, resources::totals(pod).memory_limit, Some(allocatable)];
-    limits.into_iter().flatten().filter_map(|size| u64::try_from(size).ok()).filter(|size| *size > 0).min()
+    limits
+        .into_iter()
+        .flatten()
+        .filter_map(|size| u64::try_from(size).ok())
+        .filter(|size| *size > 0)
+        .min()
 }
 
 /// The size in a medium such as `HugePages-2Mi`, or the only one that the pod requests.
 fn page_size(medium: &str, pod: &Pod) -> Result<i64, MediumError> {
     let named = medium.strip_prefix("HugePages-").map(quantity::whole);
     let requests = resources::summary(pod).requests.unwrap_or_default();
-    let sizes = requests.keys().filter_map(|name| quantity::whole(name.strip_prefix("hugepages-")?));
-    match sizes.filter(|size| named.is_none_or(|named| named == Some(*size))).collect::<Vec<_>>()[..] {
+    let sizes = requests
+        .keys()
+        .filter_map(|name| quantity::whole(name.strip_prefix("hugepages-")?));
+    match sizes
+        .filter(|size| named.is_none_or(|named| named == Some(*size)))
+        .collect::<Vec<_>>()[..]
+    {
         [size] => Ok(size),
-        _ => Err(MediumError::PageSize { medium: medium.to_owned() }),
+        _ => Err(MediumError::PageSize {
+            medium: medium.to_owned(),
+        }),
     }
 }
 
@@ -128,13 +153,19 @@ mod tests {
         let path = folder.path().join("a/b");
         let are_new = || {
             ["", "Memory"].map(|medium| {
-                let source = EmptyDirVolumeSource { medium: Some(medium.into()), size_limit: None };
+                let source = EmptyDirVolumeSource {
+                    medium: Some(medium.into()),
+                    size_limit: None,
+                };
                 is_new(&path, &source).expect("readable")
             })
         };
         assert_eq!(are_new(), [true, true]);
         directory(&path).expect("created");
-        assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o777, 0o777);
+        assert_eq!(
+            path.metadata().expect("it exists").permissions().mode() & 0o777,
+            0o777
+        );
         assert_eq!(are_new(), [false, true]);
     }
 

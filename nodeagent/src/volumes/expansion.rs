@@ -28,7 +28,12 @@ use crate::request::{LONG, within};
 const ENDING_MAX: SignedDuration = SignedDuration::from_mins(1);
 const ERROR: &str = "NodeResizeError";
 /// The conditions of a claim that end with the expansion.
-const CONDITIONS: [&str; 4] = ["FileSystemResizePending", "Resizing", "ControllerResizeError", ERROR];
+const CONDITIONS: [&str; 4] = [
+    "FileSystemResizePending",
+    "Resizing",
+    "ControllerResizeError",
+    ERROR,
+];
 /// Annotation of a claim: its driver has nothing to do on the nodes.
 const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 /// The directory of a pod with a file for each volume with ReadWriteMany: the size in bytes that it has on this node.
@@ -51,7 +56,9 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
     let is_shared = strings_at(claim, "spec.accessModes").contains(&"ReadWriteMany");
     let directory = request.context.pod_dir.join(SIZES);
     let file = directory.join(&request.volume.name);
-    let known = std::fs::read_to_string(&file).ok().and_then(|text| text.parse::<i64>().ok());
+    let known = std::fs::read_to_string(&file)
+        .ok()
+        .and_then(|text| text.parse::<i64>().ok());
     let mut size = known.or_else(|| quantity::whole(str_at(claim, "status.capacity.storage")));
     let mut result = Ok(());
     if let Some(due) = due(claim, volume, known.filter(|_| is_shared)) {
@@ -63,13 +70,23 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
         std::fs::write(&file, size.to_string()).map_err(VolumeError::io("write", &file))?;
     }
     let Err(error) = result else { return Ok(()) };
-    let is_in_use = matches!(error, ExpansionError::Failed { kind: VolumeFailureKind::InUse, .. });
+    let is_in_use = matches!(
+        error,
+        ExpansionError::Failed {
+            kind: VolumeFailureKind::InUse,
+            ..
+        }
+    );
     if !is_in_use && request.path.symlink_metadata().is_err() {
         return Err(error.into());
     }
     let name = str_at(claim, "spec.volumeName");
     let text = format!("NodeExpandVolume.NodeExpandVolume failed for volume {name:?} : {error}");
-    request.context.shared.recorder.pod(request.pod, EventType::Warning, "VolumeResizeFailed", text);
+    request
+        .context
+        .shared
+        .recorder
+        .pod(request.pod, EventType::Warning, "VolumeResizeFailed", text);
     Ok(())
 }
 
@@ -79,8 +96,13 @@ pub(super) async fn of_copy(
     claim: &Value,
     volume: &Value,
 ) -> Result<(), VolumeError> {
-    let Some(place) = Dataset::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
-    if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await
+    let Some(place) = Dataset::of(volume).filter(|place| place.copy.is_some()) else {
+        return Ok(());
+    };
+    if_due(request, (claim, volume), |bytes| {
+        grow_copy(request.context.shared, &place, volume, bytes)
+    })
+    .await
 }
 
 /// Some hosts enlarge ext4 only while no pod has it. A new pod therefore does not take the mount over from pods that are ending,
@@ -98,11 +120,18 @@ pub(super) async fn await_ending_pods(
     let shared = request.context.shared;
     let own = format!("spec.nodeName={}", shared.options.node_name);
     let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
-    let listed = shared.objects.client().list::<Pod>(&resource, namespace, &[("fieldSelector", &own)]).await;
+    let listed = shared
+        .objects
+        .client()
+        .list::<Pod>(&resource, namespace, &[("fieldSelector", &own)])
+        .await;
     let Ok(pods) = listed else { return Ok(()) };
     let holders = Vec::from_iter(pods.items.iter().filter(|pod| has_mounted(pod)));
     let is_ending = |pod: &&Pod| {
-        pod.metadata.deletion_timestamp.as_ref().is_some_and(|end| Timestamp::now() - ENDING_MAX < end.0)
+        pod.metadata
+            .deletion_timestamp
+            .as_ref()
+            .is_some_and(|end| Timestamp::now() - ENDING_MAX < end.0)
     };
     if !holders.is_empty() && holders.iter().all(is_ending) {
         Err(DatasetError::AwaitsPods.into())
@@ -119,11 +148,21 @@ pub(super) async fn of_requested(
 ) -> Result<(), VolumeError> {
     let [namespace, name] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
-    let claim =
-        shared.objects.required(&ResourceType::of::<PersistentVolumeClaim>(), namespace, name).await?;
+    let claim = shared
+        .objects
+        .required(&ResourceType::of::<PersistentVolumeClaim>(), namespace, name)
+        .await?;
     let is_bound = str_at(&claim, "metadata.uid") == directories::claim_uid(volume);
-    let Some(due) = due(&claim, volume, None).filter(|_| is_bound) else { return Ok(()) };
-    grow_copy(shared, place, volume, quantity::whole(due.size).unwrap_or_default()).await?;
+    let Some(due) = due(&claim, volume, None).filter(|_| is_bound) else {
+        return Ok(());
+    };
+    grow_copy(
+        shared,
+        place,
+        volume,
+        quantity::whole(due.size).unwrap_or_default(),
+    )
+    .await?;
     Ok(report(shared, &claim, completed(&claim, due)).await.map(drop)?)
 }
 
@@ -134,12 +173,19 @@ async fn grow_copy(
     bytes: i64,
 ) -> Result<(), ExpansionError> {
     // A pod can work with the present size, so no failure keeps it from starting.
-    let failed = |message| ExpansionError::Failed { kind: VolumeFailureKind::InUse, message };
+    let failed = |message| ExpansionError::Failed {
+        kind: VolumeFailureKind::InUse,
+        message,
+    };
     let bytes = u64::try_from(bytes).unwrap_or(0);
     if bytes > api_objects::datasets::bytes(volume) {
         return Err(failed("the volume does not have the new size yet".to_owned()));
     }
-    datasets::lock(shared, place).await.grow(bytes).await.map_err(|error| failed(error.to_string()))
+    datasets::lock(shared, place)
+        .await
+        .grow(bytes)
+        .await
+        .map_err(|error| failed(error.to_string()))
 }
 
 /// `on_node` is the size in bytes that a volume with ReadWriteMany has on this node.
@@ -149,13 +195,22 @@ fn due<'a>(claim: &'a Value, volume: &'a Value, on_node: Option<i64>) -> Option<
     let capacity = str_at(volume, "spec.capacity.storage");
     let size = if allocated.is_empty() { capacity } else { allocated };
     match phase(claim) {
-        "NodeResizePending" | "NodeResizeInProgress" => Some(PendingExpansion { size, is_reported: true }),
+        "NodeResizePending" | "NodeResizeInProgress" => Some(PendingExpansion {
+            size,
+            is_reported: true,
+        }),
         // Earlier resizers, and an administrator who edits a volume, set neither a phase nor an allocated size.
         "" if allocated.is_empty() && quantity::whole(reported)? < quantity::whole(capacity)? => {
-            Some(PendingExpansion { size, is_reported: true })
+            Some(PendingExpansion {
+                size,
+                is_reported: true,
+            })
         }
         "" if on_node? < quantity::whole(reported)? && annotation(claim, NOT_REQUIRED).is_none() => {
-            Some(PendingExpansion { size: reported, is_reported: false })
+            Some(PendingExpansion {
+                size: reported,
+                is_reported: false,
+            })
         }
         _ => None,
     }
@@ -181,9 +236,15 @@ async fn expand<F: Future<Output = Result<(), ExpansionError>>>(
     if due.is_reported {
         report(request.context.shared, &claim, completed(&claim, due)).await?;
     }
-    let text =
-        format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", str_at(&claim, "spec.volumeName"));
-    request.context.shared.recorder.pod(request.pod, EventType::Normal, "FileSystemResizeSuccessful", text);
+    let text = format!(
+        "MountVolume.NodeExpandVolume succeeded for volume {:?}",
+        str_at(&claim, "spec.volumeName")
+    );
+    request
+        .context
+        .shared
+        .recorder
+        .pod(request.pod, EventType::Normal, "FileSystemResizeSuccessful", text);
     Ok(())
 }
 
@@ -194,11 +255,15 @@ fn completed(claim: &Value, due: PendingExpansion<'_>) -> Value {
 
 /// The change of the claim's status after a failure. `None` if it has nothing new to say.
 fn failed(claim: &Value, due: PendingExpansion<'_>, error: &ExpansionError, now: &Time) -> Option<Value> {
-    let ExpansionError::Failed { kind, message } = error else { return None };
+    let ExpansionError::Failed { kind, message } = error else {
+        return None;
+    };
     if *kind == VolumeFailureKind::Uncertain || phase(claim).is_empty() {
         return None;
     }
-    let earlier = list_at(claim, "status.conditions").iter().find(|condition| condition["type"] == ERROR);
+    let earlier = list_at(claim, "status.conditions")
+        .iter()
+        .find(|condition| condition["type"] == ERROR);
     // The resizer takes up a changed request only after the node has given up.
     let is_outdated =
         quantity::whole(str_at(claim, "spec.resources.requests.storage")) != quantity::whole(due.size);
@@ -210,7 +275,11 @@ fn failed(claim: &Value, due: PendingExpansion<'_>, error: &ExpansionError, now:
     let condition = json!({ "type": ERROR, "status": "True", "lastTransitionTime": now, "message": message });
     let mut conditions = conditions_without(claim, &[ERROR]);
     conditions.push(&condition);
-    let phase = if is_infeasible { "NodeResizeInfeasible" } else { "NodeResizeInProgress" };
+    let phase = if is_infeasible {
+        "NodeResizeInfeasible"
+    } else {
+        "NodeResizeInProgress"
+    };
     Some(json!({ "conditions": conditions, "allocatedResourceStatuses": { "storage": phase } }))
 }
 
@@ -219,15 +288,25 @@ fn phase(claim: &Value) -> &str {
 }
 
 fn conditions_without<'a>(claim: &'a Value, kinds: &[&str]) -> Vec<&'a Value> {
-    list_at(claim, "status.conditions").iter().filter(|one| !kinds.contains(&str_at(one, "type"))).collect()
+    list_at(claim, "status.conditions")
+        .iter()
+        .filter(|one| !kinds.contains(&str_at(one, "type")))
+        .collect()
 }
 
 /// Changes the status of a claim unless another client has changed the claim. Returns its new resource version.
 async fn report(shared: &AgentContext, claim: &Value, status: Value) -> Result<String, ExpansionError> {
     let patch =
         json!({ "metadata": { "resourceVersion": claim["metadata"]["resourceVersion"] }, "status": status });
-    let place = (str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"), "status");
-    let (client, claims) = (shared.objects.client(), ResourceType::of::<PersistentVolumeClaim>());
+    let place = (
+        str_at(claim, "metadata.namespace"),
+        str_at(claim, "metadata.name"),
+        "status",
+    );
+    let (client, claims) = (
+        shared.objects.client(),
+        ResourceType::of::<PersistentVolumeClaim>(),
+    );
     let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
     written
         .map(|claim| claim.metadata.resource_version)
@@ -274,10 +353,16 @@ mod tests {
     #[test]
     fn a_final_failure_is_reported_once_and_becomes_infeasible_when_the_request_changes() {
         let status = |claim: &Value, size, kind| {
-            let error = ExpansionError::Failed { kind, message: "no".into() };
+            let error = ExpansionError::Failed {
+                kind,
+                message: "no".into(),
+            };
             failed(
                 claim,
-                PendingExpansion { size, is_reported: true },
+                PendingExpansion {
+                    size,
+                    is_reported: true,
+                },
                 &error,
                 &Time(jiff::Timestamp::UNIX_EPOCH),
             )
@@ -286,12 +371,21 @@ mod tests {
             |status: Option<Value>| status.expect("a change")["allocatedResourceStatuses"]["storage"].take();
         let mut claim = claim("1", "5", "NodeResizeInProgress");
         assert_eq!(status(&claim, "5", VolumeFailureKind::Uncertain), None);
-        assert_eq!(phase(status(&claim, "5", VolumeFailureKind::Infeasible)), "NodeResizeInfeasible");
-        assert_eq!(phase(status(&claim, "9", VolumeFailureKind::Final)), "NodeResizeInProgress");
+        assert_eq!(
+            phase(status(&claim, "5", VolumeFailureKind::Infeasible)),
+            "NodeResizeInfeasible"
+        );
+        assert_eq!(
+            phase(status(&claim, "9", VolumeFailureKind::Final)),
+            "NodeResizeInProgress"
+        );
         claim["status"]["conditions"] =
             status(&claim, "5", VolumeFailureKind::Final).expect("a change")["conditions"].take();
         assert_eq!(claim["status"]["conditions"][0]["type"], ERROR);
         assert_eq!(status(&claim, "5", VolumeFailureKind::Final), None);
-        assert_eq!(phase(status(&claim, "9", VolumeFailureKind::Final)), "NodeResizeInfeasible");
+        assert_eq!(
+            phase(status(&claim, "9", VolumeFailureKind::Final)),
+            "NodeResizeInfeasible"
+        );
     }
 }

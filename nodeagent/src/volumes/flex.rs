@@ -48,7 +48,10 @@ impl VolumePlugin for FlexVolume {
     }
 
     fn is_read_only(&self, volume: &Spec) -> bool {
-        volume.flex_volume.as_ref().is_some_and(|source| source.read_only == Some(true))
+        volume
+            .flex_volume
+            .as_ref()
+            .is_some_and(|source| source.read_only == Some(true))
     }
 }
 
@@ -83,8 +86,17 @@ pub(super) async fn mount(
     }
     let options = options(request, source, name).await?.to_string();
     empty_dir::directory(path)?;
-    let mounted = FlexRecord { driver, path: path.to_string_lossy().into_owned() };
-    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted)).await?;
+    let mounted = FlexRecord {
+        driver,
+        path: path.to_string_lossy().into_owned(),
+    };
+    shared
+        .state
+        .put(
+            &format!("{}/{}", spec::uid(request.pod), request.volume.name),
+            Some(&mounted),
+        )
+        .await?;
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
         let changed = ownership::give_to_pod(&shared.recorder, path, request.pod).await;
@@ -112,10 +124,17 @@ pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), 
 
 /// The program of the driver `VENDOR/NAME`.
 fn location(driver: &str) -> Result<PathBuf, FlexError> {
-    if driver.split('/').any(|part| part.is_empty() || part.starts_with('.')) {
-        return Err(FlexError::InvalidDriver { name: driver.to_owned() });
+    if driver
+        .split('/')
+        .any(|part| part.is_empty() || part.starts_with('.'))
+    {
+        return Err(FlexError::InvalidDriver {
+            name: driver.to_owned(),
+        });
     }
-    Ok(Path::new(DRIVERS).join(driver.replace('/', "~")).join(driver.rsplit('/').next().unwrap_or(driver)))
+    Ok(Path::new(DRIVERS)
+        .join(driver.replace('/', "~"))
+        .join(driver.rsplit('/').next().unwrap_or(driver)))
 }
 
 async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
@@ -126,7 +145,10 @@ async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
     if answer["status"] == "Success" {
         return Ok(answer);
     }
-    let why = answer["message"].as_str().or(answer["status"].as_str()).unwrap_or("its answer is not JSON");
+    let why = answer["message"]
+        .as_str()
+        .or(answer["status"].as_str())
+        .unwrap_or("its answer is not JSON");
     Err(FlexError::Call {
         driver: driver.to_owned(),
         operation: arguments[0].to_owned(),
@@ -153,14 +175,19 @@ async fn options(request: VolumeSetupRequest<'_>, source: &Value, name: &str) ->
     {
         // Without this rule, a driver would get any Secret.
         if secret.type_.as_deref() != Some(str_at(source, "driver")) {
-            return Err(FlexError::SecretType { driver: source["driver"].clone() }.into());
+            return Err(FlexError::SecretType {
+                driver: source["driver"].clone(),
+            }
+            .into());
         }
         for (key, value) in secret.data.into_iter().flatten() {
             all[format!("kubernetes.io/secret/{key}")] =
                 base64::engine::general_purpose::STANDARD.encode(value.0).into();
         }
     }
-    entries_at(source, "options").into_iter().for_each(|(key, value)| all[key] = value.into());
+    entries_at(source, "options")
+        .into_iter()
+        .for_each(|(key, value)| all[key] = value.into());
     Ok(all)
 }
 
@@ -170,7 +197,10 @@ mod tests {
 
     #[test]
     fn a_driver_is_in_the_folder_of_drivers() {
-        assert_eq!(location("example.com/lvm").ok(), Some(Path::new(DRIVERS).join("example.com~lvm/lvm")));
+        assert_eq!(
+            location("example.com/lvm").ok(),
+            Some(Path::new(DRIVERS).join("example.com~lvm/lvm"))
+        );
         for name in ["..", "a/..", "/bin/sh", "a/"] {
             assert!(location(name).is_err(), "{name}");
         }

@@ -50,7 +50,10 @@ pub(super) fn release(directory: &Path) -> MutexGuard<'static, ()> {
 
 /// Usually there is none.
 fn remove(directory: &Path) {
-    let _ = unmount(directory.join(LATEST), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+    let _ = unmount(
+        directory.join(LATEST),
+        UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+    );
     let _ = std::fs::remove_dir(directory.join(LATEST));
 }
 
@@ -61,7 +64,10 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
         return Vec::new();
     };
     let mounts: Vec<MountEntry> = mountinfo::parse(table).collect();
-    let last = mounts.iter().rposition(|mount| mount.source == disk.source).unwrap_or(0);
+    let last = mounts
+        .iter()
+        .rposition(|mount| mount.source == disk.source)
+        .unwrap_or(0);
     let (before, after) = mounts.split_at(last);
     let early = before.iter().filter(|mount| {
         mount.point.ends_with(MOUNT)
@@ -70,9 +76,14 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
     });
     // A `VolumeCopy` that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
     let is_built = |directory: &&Path| {
-        directory.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
+        directory
+            .file_name()
+            .is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
     };
-    early.filter_map(|mount| mount.point.parent().filter(is_built)).map(Path::to_owned).collect()
+    early
+        .filter_map(|mount| mount.point.parent().filter(is_built))
+        .map(Path::to_owned)
+        .collect()
 }
 
 #[cfg(test)]

@@ -29,13 +29,21 @@ impl StateRecord for HoldRecord {
 impl HoldRecord {
     fn of(claim: &Value, volume: &Value) -> HoldRecord {
         let (spec, mut names) = (&volume["spec"], disk::links(&volume["spec"]));
-        names.push(claim_name(str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name")));
+        names.push(claim_name(
+            str_at(claim, "metadata.namespace"),
+            str_at(claim, "metadata.name"),
+        ));
         if spec["csi"].is_object() {
-            names
-                .push(values::csi::unique_name(str_at(spec, "csi.driver"), str_at(spec, "csi.volumeHandle")));
+            names.push(values::csi::unique_name(
+                str_at(spec, "csi.driver"),
+                str_at(spec, "csi.volumeHandle"),
+            ));
         }
         let is_exclusive = |object: &Value| strings_at(object, "spec.accessModes") == ["ReadWriteOncePod"];
-        HoldRecord { names, is_exclusive: is_exclusive(claim) || is_exclusive(volume) }
+        HoldRecord {
+            names,
+            is_exclusive: is_exclusive(claim) || is_exclusive(volume),
+        }
     }
 
     fn excludes(&self, other: &HoldRecord) -> bool {
@@ -59,8 +67,11 @@ pub(super) async fn acquire(
     (claim, volume): (&Value, &Value),
     has_mounted: impl Fn(&Pod) -> bool,
 ) -> Result<(), VolumeError> {
-    let (shared, uid, record) =
-        (request.context.shared, spec::uid(request.pod), HoldRecord::of(claim, volume));
+    let (shared, uid, record) = (
+        request.context.shared,
+        spec::uid(request.pod),
+        HoldRecord::of(claim, volume),
+    );
     if shared.state.get::<HoldRecord>(&key(request))?.is_some() {
         return Ok(());
     }
@@ -70,10 +81,17 @@ pub(super) async fn acquire(
     if record.is_exclusive {
         let own = format!("spec.nodeName={}", shared.options.node_name);
         let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
-        let pods =
-            shared.objects.client().list::<Pod>(&resource, namespace, &[("fieldSelector", &own)]).await;
+        let pods = shared
+            .objects
+            .client()
+            .list::<Pod>(&resource, namespace, &[("fieldSelector", &own)])
+            .await;
         let pods = pods.map_err(|error| VolumeError::ListPods(Box::new(error)))?;
-        if pods.items.iter().any(|pod| !spec::is_finished(pod) && has_mounted(pod)) {
+        if pods
+            .items
+            .iter()
+            .any(|pod| !spec::is_finished(pod) && has_mounted(pod))
+        {
             return Err(VolumeError::InUse);
         }
     }
@@ -95,8 +113,10 @@ pub(super) async fn acquire(
 pub(super) async fn adopt(request: &VolumeSetupRequest<'_>, claim: &str) -> Result<(), VolumeError> {
     let state = &request.context.shared.state;
     if state.get::<HoldRecord>(&key(request))?.is_none() {
-        let record =
-            HoldRecord { names: vec![claim_name(spec::namespace(request.pod), claim)], is_exclusive: false };
+        let record = HoldRecord {
+            names: vec![claim_name(spec::namespace(request.pod), claim)],
+            is_exclusive: false,
+        };
         state.put(&key(request), Some(&record)).await?;
     }
     Ok(())

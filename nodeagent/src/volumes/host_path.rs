@@ -25,11 +25,19 @@ impl VolumePlugin for HostPathVolume {
 
     /// The path of the source: the volume has no directory of its own.
     fn path(&self, _: &Path, volume: &Spec) -> PathBuf {
-        volume.host_path.as_ref().map(|source| PathBuf::from(&source.path)).unwrap_or_default()
+        volume
+            .host_path
+            .as_ref()
+            .map(|source| PathBuf::from(&source.path))
+            .unwrap_or_default()
     }
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
-        let source = request.volume.host_path.as_ref().expect("the volume matches this type");
+        let source = request
+            .volume
+            .host_path
+            .as_ref()
+            .expect("the volume matches this type");
         Box::pin(std::future::ready(check(source)))
     }
 }
@@ -49,7 +57,11 @@ fn check_type(source: &HostPathVolumeSource, wanted: &str) -> Result<(), VolumeE
         if ok {
             return Ok(());
         }
-        Err(HostPathError::WrongType { path: source.path.clone(), expected }.into())
+        Err(HostPathError::WrongType {
+            path: source.path.clone(),
+            expected,
+        }
+        .into())
     };
     match wanted {
         "DirectoryOrCreate" => {
@@ -67,9 +79,15 @@ fn check_type(source: &HostPathVolumeSource, wanted: &str) -> Result<(), VolumeE
         "Directory" => is(kind.is_some_and(|kind| kind.is_dir()), "a directory"),
         "File" => is(kind.is_some_and(|kind| kind.is_file()), "a file"),
         "Socket" => is(kind.is_some_and(|kind| kind.is_socket()), "a socket file"),
-        "CharDevice" => is(kind.is_some_and(|kind| kind.is_char_device()), "a character device"),
+        "CharDevice" => is(
+            kind.is_some_and(|kind| kind.is_char_device()),
+            "a character device",
+        ),
         "BlockDevice" => is(kind.is_some_and(|kind| kind.is_block_device()), "a block device"),
-        other => Err(HostPathError::UnknownType { name: other.to_owned() }.into()),
+        other => Err(HostPathError::UnknownType {
+            name: other.to_owned(),
+        }
+        .into()),
     }
 }
 
@@ -81,7 +99,11 @@ fn create_directory(path: &Path) -> Result<(), VolumeError> {
 
 fn create_file(path: &Path) -> Result<(), VolumeError> {
     // Another pod may have created the file in the meantime.
-    std::fs::File::options().create(true).append(true).open(path).map_err(VolumeError::io("create", path))?;
+    std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .map_err(VolumeError::io("create", path))?;
     std::fs::set_permissions(path, Permissions::from_mode(0o644))
         .map_err(VolumeError::io("change the mode of", path))
 }
@@ -110,7 +132,11 @@ mod tests {
         ] {
             let path = folder.path().join(name).display().to_string();
             assert_eq!(
-                check(&HostPathVolumeSource { path, type_: Some(kind.into()) }).is_ok(),
+                check(&HostPathVolumeSource {
+                    path,
+                    type_: Some(kind.into())
+                })
+                .is_ok(),
                 expected,
                 "{name} {kind}"
             );

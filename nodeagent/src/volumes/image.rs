@@ -30,7 +30,9 @@ impl VolumePlugin for ImageVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let created = std::fs::create_dir_all(request.path);
-        Box::pin(std::future::ready(created.map_err(VolumeError::io("create", request.path))))
+        Box::pin(std::future::ready(
+            created.map_err(VolumeError::io("create", request.path)),
+        ))
     }
 
     fn is_read_only(&self, _volume: &Spec) -> bool {
@@ -62,7 +64,9 @@ pub async fn release(
 ) -> Result<(), RuntimeError> {
     let volumes = std::fs::read_dir(volumes_dir(pod_dir, DIRECTORY));
     for volume in volumes.into_iter().flatten().flatten() {
-        runtime.release_files(key(pod_uid, &volume.file_name().to_string_lossy())).await?;
+        runtime
+            .release_files(key(pod_uid, &volume.file_name().to_string_lossy()))
+            .await?;
     }
     Ok(())
 }

@@ -31,7 +31,12 @@ fn is_of_the_agent(volume: &Spec) -> bool {
 /// Whether the runtime has to relabel a volume that is mounted at `path`. The host has SELinux.
 pub fn is_wanted(pod_dir: &Path, volume: &Spec, path: &Path, is_read_only: bool) -> bool {
     let table = || std::fs::read(mountinfo::PATH).unwrap_or_default();
-    let has_labels = || !is_read_only && path.canonicalize().is_ok_and(|path| takes_labels(&table(), &path));
+    let has_labels = || {
+        !is_read_only
+            && path
+                .canonicalize()
+                .is_ok_and(|path| takes_labels(&table(), &path))
+    };
     is_of_the_agent(volume) || (is_permitted(pod_dir, volume) && has_labels())
 }
 
@@ -54,10 +59,13 @@ pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) 
         return permit(request);
     }
     let own = files.to_owned();
-    let shared =
-        tokio::task::spawn_blocking(
-            move || if crate::selinux::knows_containers() { share(&own) } else { Ok(()) },
-        );
+    let shared = tokio::task::spawn_blocking(move || {
+        if crate::selinux::knows_containers() {
+            share(&own)
+        } else {
+            Ok(())
+        }
+    });
     shared
         .await
         .map_err(io::Error::from)
@@ -66,7 +74,10 @@ pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) 
 }
 
 fn names_level(pod: &Pod) -> bool {
-    let of_pod = spec::spec(pod).security_context.as_ref().map(|context| &context.se_linux_options);
+    let of_pod = spec::spec(pod)
+        .security_context
+        .as_ref()
+        .map(|context| &context.se_linux_options);
     let own = spec::containers(pod)
         .filter_map(|(_, container)| Some(&container.security_context.as_ref()?.se_linux_options));
     own.chain(of_pod)
@@ -135,7 +146,9 @@ mod tests {
         let [volume, file, outside] =
             ["volume", "volume/a/file", "outside"].map(|name| folder.path().join(name));
         std::fs::create_dir_all(volume.join("a")).expect("created");
-        [&file, &outside].into_iter().for_each(|path| std::fs::write(path, "").expect("written"));
+        [&file, &outside]
+            .into_iter()
+            .for_each(|path| std::fs::write(path, "").expect("written"));
         std::os::unix::fs::symlink(&outside, volume.join("link")).expect("linked");
         if lsetxattr(
             &volume,
@@ -152,7 +165,10 @@ mod tests {
             let mut label = [0; 256];
             lgetxattr(path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED)
         };
-        assert_eq!([&volume, &file, &outside].map(|path| is_shared(path)), [true, true, false]);
+        assert_eq!(
+            [&volume, &file, &outside].map(|path| is_shared(path)),
+            [true, true, false]
+        );
         let of_creator = b"system_u:object_r:container_file_t:s0:c3,c4\0";
         lsetxattr(&file, ATTRIBUTE, of_creator, XattrFlags::empty()).expect("labelled");
         share(&volume).expect("labelled");
@@ -167,7 +183,13 @@ mod tests {
                      4 1 8:3 / /v/read\\040only ro - ext4 /dev/sdc rw,seclabel\n\
                      5 1 0:6 / /v/twice rw - fuse a rw\n\
                      6 5 8:4 / /v/twice rw - ext4 /dev/sdd rw,seclabel\n";
-        let paths = ["/v/cifs2", "/v/cifs/below", "/v/fixed", "/v/read only", "/v/twice"];
+        let paths = [
+            "/v/cifs2",
+            "/v/cifs/below",
+            "/v/fixed",
+            "/v/read only",
+            "/v/twice",
+        ];
         assert_eq!(
             paths.map(|path| takes_labels(table.as_bytes(), Path::new(path))),
             [true, false, false, false, true]

@@ -95,7 +95,9 @@ impl ClaimFiles<'_> {
         let recorded = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Mount]
             .into_iter()
             .find_map(|one| self.get(one));
-        recorded.or_else(|| self.earlier().read_link().ok()).unwrap_or_else(|| self.earlier())
+        recorded
+            .or_else(|| self.earlier().read_link().ok())
+            .unwrap_or_else(|| self.earlier())
     }
 
     /// Whether the volume is mounted or is a hostPath, so that setting it up has nothing left to do.
@@ -170,7 +172,9 @@ impl ClaimFiles<'_> {
 
     /// Whether the path is the mount point of any claim of the pod.
     fn is_recorded(self, path: &Path) -> Result<bool, VolumeError> {
-        let all = ClaimFact::Mount.all(self.pod_dir).map_err(VolumeError::io("read", self.pod_dir))?;
+        let all = ClaimFact::Mount
+            .all(self.pod_dir)
+            .map_err(VolumeError::io("read", self.pod_dir))?;
         Ok(all.iter().any(|known| known == path))
     }
 }
@@ -180,7 +184,12 @@ pub(super) fn plugin(volume: &Value) -> String {
     if volume["flexVolume"].is_object() {
         return str_at(volume, "flexVolume.driver").replace('/', "~");
     }
-    let plugins = [("csi", "kubernetes.io~csi"), ("nfs", "kubernetes.io~nfs"), ("iscsi", ISCSI), ("fc", FC)];
+    let plugins = [
+        ("csi", "kubernetes.io~csi"),
+        ("nfs", "kubernetes.io~nfs"),
+        ("iscsi", ISCSI),
+        ("fc", FC),
+    ];
     plugins
         .into_iter()
         .find(|(field, _)| volume[*field].is_object())
@@ -194,13 +203,22 @@ pub(super) fn inline(pod_dir: &Path, earlier: &str, volume: &Value) -> PathBuf {
     let earlier = volumes_dir(pod_dir, earlier);
     // The list of the directory does not touch a file system that has stopped answering.
     let is_earlier = entries(&earlier).is_ok_and(|all| all.contains(&earlier.join(name)));
-    if is_earlier { earlier } else { volumes_dir(pod_dir, &plugin(volume)) }.join(name)
+    if is_earlier {
+        earlier
+    } else {
+        volumes_dir(pod_dir, &plugin(volume))
+    }
+    .join(name)
 }
 
 /// Removes the links that make a pod a user of its volumes, which must be unmounted.
 pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
     let records = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Copy].map(ClaimFact::directory);
-    for directory in records.into_iter().chain([DEVICES]).map(|name| pod_dir.join(name)) {
+    for directory in records
+        .into_iter()
+        .chain([DEVICES])
+        .map(|name| pod_dir.join(name))
+    {
         crate::tree::remove(&directory).map_err(VolumeError::io("remove", &directory))?;
     }
     Ok(())
@@ -209,16 +227,30 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
 /// The uids of the pods below `pods` that have a `Dataset` of a built-in volume, whose files are in `files`.
 pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Result<BTreeSet<String>> {
     // A volume file that has shut down shows no identity. It needs none: each pod with a named `Dataset` has a record.
-    let own = identity(files).or_else(|error| if place.copy.is_some() { Ok(None) } else { Err(error) })?;
+    let own = identity(files).or_else(|error| {
+        if place.copy.is_some() {
+            Ok(None)
+        } else {
+            Err(error)
+        }
+    })?;
     let mut found = BTreeSet::new();
     for pod_dir in entries(pods)? {
         let mut has = ClaimFact::Copy.all(&pod_dir)?.contains(&place.directory().into())
-            || ClaimFact::HostPath.all(&pod_dir)?.iter().any(|path| path.starts_with(files));
+            || ClaimFact::HostPath
+                .all(&pod_dir)?
+                .iter()
+                .any(|path| path.starts_with(files));
         // Earlier versions have no record. The root of a bind mount is the same file as its source.
         for point in entries(&volumes_dir(&pod_dir, LOCAL))? {
             has |= own.is_some() && identity(&point).is_ok_and(|other| other == own);
         }
-        found.extend(pod_dir.file_name().filter(|_| has).map(|uid| uid.to_string_lossy().into_owned()));
+        found.extend(
+            pod_dir
+                .file_name()
+                .filter(|_| has)
+                .map(|uid| uid.to_string_lossy().into_owned()),
+        );
     }
     Ok(found)
 }
@@ -236,7 +268,12 @@ fn identity(path: &Path) -> io::Result<Option<(u32, u32, u64)>> {
 /// The paths in a directory; none if it does not exist.
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match directory.read_dir() {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             Ok(Vec::new())
         }
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
@@ -265,40 +302,75 @@ mod tests {
     #[test]
     fn a_claim_is_mounted_under_the_name_of_its_volume_unless_another_volume_has_that_path() {
         let folder = tempfile::tempdir().expect("a directory");
-        let files = |name| ClaimFiles { pod_dir: folder.path(), name };
+        let files = |name| ClaimFiles {
+            pod_dir: folder.path(),
+            name,
+        };
         let point = |name, source: Value, is_contested| {
-            let path = files(name).mount_point(&plugin(&source), "pv", is_contested).expect("recorded");
+            let path = files(name)
+                .mount_point(&plugin(&source), "pv", is_contested)
+                .expect("recorded");
             assert_eq!(files(name).path(), path);
-            path.strip_prefix(folder.path().join("volumes")).expect("below it").display().to_string()
+            path.strip_prefix(folder.path().join("volumes"))
+                .expect("below it")
+                .display()
+                .to_string()
         };
         for (source, expected) in [
             (json!({ "local": {} }), "kubernetes.io~local-volume/pv"),
             (json!({ "nfs": {} }), "kubernetes.io~nfs/pv"),
             (json!({ "iscsi": {} }), "kubernetes.io~iscsi/pv"),
             (json!({ "fc": {} }), "kubernetes.io~fc/pv"),
-            (json!({ "flexVolume": { "driver": "example.com/lvm" } }), "example.com~lvm/pv"),
+            (
+                json!({ "flexVolume": { "driver": "example.com/lvm" } }),
+                "example.com~lvm/pv",
+            ),
         ] {
-            assert_eq!([point("a", source.clone(), false), point("b", source, false)], [expected; 2]);
+            assert_eq!(
+                [point("a", source.clone(), false), point("b", source, false)],
+                [expected; 2]
+            );
         }
-        assert_eq!(point("a", json!({ "nfs": {} }), true), "kubernetes.io~nfs/pv~claim");
+        assert_eq!(
+            point("a", json!({ "nfs": {} }), true),
+            "kubernetes.io~nfs/pv~claim"
+        );
         link(Path::new("/dev/null"), &files("pv").earlier()).expect("a link");
-        assert_eq!(point("a", json!({ "local": {} }), false), "kubernetes.io~local-volume/pv~claim");
+        assert_eq!(
+            point("a", json!({ "local": {} }), false),
+            "kubernetes.io~local-volume/pv~claim"
+        );
     }
 
     #[test]
     fn the_link_and_the_unused_directories_of_an_earlier_version_give_way() {
         let folder = tempfile::tempdir().expect("a directory");
-        let [linked, unmounted] = ["a", "b"].map(|name| ClaimFiles { pod_dir: folder.path(), name });
+        let [linked, unmounted] = ["a", "b"].map(|name| ClaimFiles {
+            pod_dir: folder.path(),
+            name,
+        });
         link(Path::new("/dev/null"), &linked.earlier()).expect("a link");
         std::fs::create_dir(unmounted.earlier()).expect("a directory");
         for _ in 0..2 {
             assert_eq!((linked.path(), linked.is_set_up()), ("/dev/null".into(), true));
             assert!(!unmounted.is_set_up());
-            [linked, unmounted].map(ClaimFiles::convert).into_iter().for_each(Result::unwrap);
-            assert_eq!(entries(&volumes_dir(folder.path(), LOCAL)).expect("a list").len(), 0);
+            [linked, unmounted]
+                .map(ClaimFiles::convert)
+                .into_iter()
+                .for_each(Result::unwrap);
+            assert_eq!(
+                entries(&volumes_dir(folder.path(), LOCAL)).expect("a list").len(),
+                0
+            );
         }
-        let (disk, earlier) = (json!({ "name": "d", "fc": {} }), volumes_dir(folder.path(), EARLIER_DISKS));
-        assert_eq!(inline(folder.path(), EARLIER_DISKS, &disk), volumes_dir(folder.path(), FC).join("d"));
+        let (disk, earlier) = (
+            json!({ "name": "d", "fc": {} }),
+            volumes_dir(folder.path(), EARLIER_DISKS),
+        );
+        assert_eq!(
+            inline(folder.path(), EARLIER_DISKS, &disk),
+            volumes_dir(folder.path(), FC).join("d")
+        );
         std::fs::create_dir_all(earlier.join("d")).expect("a directory");
         assert_eq!(inline(folder.path(), EARLIER_DISKS, &disk), earlier.join("d"));
     }
@@ -306,14 +378,21 @@ mod tests {
     #[test]
     fn a_pod_has_a_copy_until_it_is_released() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (place, pod_dir) = (Dataset::parse("pvc-a_first").expect("valid"), |uid| folder.path().join(uid));
+        let (place, pod_dir) = (Dataset::parse("pvc-a_first").expect("valid"), |uid| {
+            folder.path().join(uid)
+        });
         // One directory stands for the source and for the bind mount of an earlier version.
         let source = volumes_dir(&pod_dir("earlier"), LOCAL).join("v");
         for directory in [&source, &volumes_dir(&pod_dir("other"), LOCAL).join("v")] {
             std::fs::create_dir_all(directory).expect("a directory");
         }
         for (uid, copy) in [("new", "pvc-a_first"), ("other", "pvc-a_second")] {
-            ClaimFiles { pod_dir: &pod_dir(uid), name: "v" }.set(ClaimFact::Copy, copy).expect("recorded");
+            ClaimFiles {
+                pod_dir: &pod_dir(uid),
+                name: "v",
+            }
+            .set(ClaimFact::Copy, copy)
+            .expect("recorded");
         }
         let found = || Vec::from_iter(pods_with(folder.path(), &place, &source).expect("readable"));
         assert_eq!(found(), ["earlier", "new"]);

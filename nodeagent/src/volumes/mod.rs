@@ -99,7 +99,10 @@ impl MountFailure {
 
     /// Whether the pod only waits for the end of a move or a restore.
     pub fn is_locked(&self) -> bool {
-        matches!(self.error, VolumeError::Claim(ClaimError::Locked { .. } | ClaimError::Replaced))
+        matches!(
+            self.error,
+            VolumeError::Claim(ClaimError::Locked { .. } | ClaimError::Replaced)
+        )
     }
 }
 
@@ -124,8 +127,13 @@ pub async fn set_up(context: VolumeSetupContext<'_>, pod: &Pod) -> Result<(), Mo
     let mut volumes: Vec<&Spec> = spec::needed_volumes(pod).collect();
     volumes.retain(|volume| !claim::ClaimVolume.matches(volume));
     // The source of a claim decides whether it is set up although no container mounts it.
-    volumes
-        .extend(spec::spec(pod).volumes.iter().flatten().filter(|volume| claim::ClaimVolume.matches(volume)));
+    volumes.extend(
+        spec::spec(pod)
+            .volumes
+            .iter()
+            .flatten()
+            .filter(|volume| claim::ClaimVolume.matches(volume)),
+    );
     set_up_each(context, pod, volumes, false).await
 }
 
@@ -145,7 +153,13 @@ pub async fn update(
         type_of(volume).is_some_and(VolumePlugin::changes)
             && (scope == VolumeUpdateScope::All || is_generated(volume))
     };
-    set_up_each(context, pod, spec::needed_volumes(pod).filter(is_due).collect(), true).await
+    set_up_each(
+        context,
+        pod,
+        spec::needed_volumes(pod).filter(is_due).collect(),
+        true,
+    )
+    .await
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
@@ -159,7 +173,11 @@ pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), Volum
     for kind in [layout::ISCSI, layout::FC, layout::EARLIER_DISKS, layout::LOCAL] {
         unmount_in(&volumes_dir(pod_dir, kind))?;
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
-        for point in std::fs::read_dir(volumes_dir(pod_dir, kind)).into_iter().flatten().flatten() {
+        for point in std::fs::read_dir(volumes_dir(pod_dir, kind))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let _ = std::fs::remove_dir(point.path());
         }
     }
@@ -225,23 +243,42 @@ async fn set_up_one(
         Some(kind) => {
             kind.convert(context.pod_dir, volume);
             let path = kind.path(context.pod_dir, volume);
-            kind.set_up(VolumeSetupRequest { context, pod, volume, path: &path, budget, is_update }).await
+            kind.set_up(VolumeSetupRequest {
+                context,
+                pod,
+                volume,
+                path: &path,
+                budget,
+                is_update,
+            })
+            .await
         }
         None => Err(unsupported(volume)),
     };
-    result.map_err(|error| MountFailure { name: volume.name.clone(), error })
+    result.map_err(|error| MountFailure {
+        name: volume.name.clone(),
+        error,
+    })
 }
 
 /// Names the first source of the volume that is set.
 fn unsupported(volume: &Spec) -> VolumeError {
     let tree = json_tree::to_value(volume).unwrap_or_default();
-    let kind = tree.as_object().and_then(|map| map.keys().find(|key| *key != "name").cloned());
-    VolumeError::UnsupportedType { kind: kind.unwrap_or_else(|| "unknown".into()) }
+    let kind = tree
+        .as_object()
+        .and_then(|map| map.keys().find(|key| *key != "name").cloned());
+    VolumeError::UnsupportedType {
+        kind: kind.unwrap_or_else(|| "unknown".into()),
+    }
 }
 
 /// For a directory that is no mount point itself, and that most pods lack. The table of mounts grows with the pods of the node.
 fn unmount_in(dir: &Path) -> Result<(), VolumeError> {
-    if dir.try_exists().is_ok_and(|exists| !exists) { Ok(()) } else { unmount_below(dir) }
+    if dir.try_exists().is_ok_and(|exists| !exists) {
+        Ok(())
+    } else {
+        unmount_below(dir)
+    }
 }
 
 pub fn unmount_below(dir: &Path) -> Result<(), VolumeError> {
@@ -255,7 +292,9 @@ mod tests {
 
     fn volume(source: json_tree::Value) -> Spec {
         let mut tree = json!({"name": "v"});
-        tree.as_object_mut().expect("a map").extend(source.as_object().expect("a map").clone());
+        tree.as_object_mut()
+            .expect("a map")
+            .extend(source.as_object().expect("a map").clone());
         json_tree::from_value(tree).expect("a volume")
     }
 
@@ -265,30 +304,61 @@ mod tests {
         let cases = [
             (json!({"emptyDir": {}}), "/pod/volumes/kubernetes.io~empty-dir/v"),
             (json!({"hostPath": {"path": "/data"}}), "/data"),
-            (json!({"configMap": {"name": "x"}}), "/pod/volumes/kubernetes.io~configmap/v"),
-            (json!({"secret": {"secretName": "x"}}), "/pod/volumes/kubernetes.io~secret/v"),
-            (json!({"downwardAPI": {}}), "/pod/volumes/kubernetes.io~downward-api/v"),
+            (
+                json!({"configMap": {"name": "x"}}),
+                "/pod/volumes/kubernetes.io~configmap/v",
+            ),
+            (
+                json!({"secret": {"secretName": "x"}}),
+                "/pod/volumes/kubernetes.io~secret/v",
+            ),
+            (
+                json!({"downwardAPI": {}}),
+                "/pod/volumes/kubernetes.io~downward-api/v",
+            ),
             (json!({"projected": {}}), "/pod/volumes/kubernetes.io~projected/v"),
-            (json!({"image": {"reference": "x"}}), "/pod/volumes/kubernetes.io~image/v"),
-            (json!({"nfs": {"server": "s", "path": "/"}}), "/pod/volumes/kubernetes.io~nfs/v"),
+            (
+                json!({"image": {"reference": "x"}}),
+                "/pod/volumes/kubernetes.io~image/v",
+            ),
+            (
+                json!({"nfs": {"server": "s", "path": "/"}}),
+                "/pod/volumes/kubernetes.io~nfs/v",
+            ),
             (
                 json!({"iscsi": {"iqn": "i", "lun": 0, "targetPortal": "p"}}),
                 "/pod/volumes/kubernetes.io~iscsi/v",
             ),
             (json!({"fc": {}}), "/pod/volumes/kubernetes.io~fc/v"),
-            (json!({"flexVolume": {"driver": "example.com/lvm"}}), "/pod/volumes/example.com~lvm/v"),
-            (json!({"csi": {"driver": "d"}}), "/pod/volumes/kubernetes.io~csi/v/mount"),
+            (
+                json!({"flexVolume": {"driver": "example.com/lvm"}}),
+                "/pod/volumes/example.com~lvm/v",
+            ),
+            (
+                json!({"csi": {"driver": "d"}}),
+                "/pod/volumes/kubernetes.io~csi/v/mount",
+            ),
         ];
         for (source, expected) in cases {
             let volume = volume(source);
             assert_eq!(path(Path::new("/pod"), &volume), Some(PathBuf::from(expected)));
-            assert_eq!(TYPES.iter().filter(|kind| kind.matches(&volume)).count(), 1, "{volume:?}");
+            assert_eq!(
+                TYPES.iter().filter(|kind| kind.matches(&volume)).count(),
+                1,
+                "{volume:?}"
+            );
         }
     }
 
     #[test]
     fn unsupported_types_are_named() {
-        assert_eq!(path(Path::new("/pod"), &volume(json!({"gitRepo": {"repository": "/r"}}))), None);
+        assert_eq!(
+            path(
+                Path::new("/pod"),
+                &volume(json!({"gitRepo": {"repository": "/r"}}))
+            ),
+            None
+        );
         let volume = volume(json!({"glusterfs": {"endpoints": "a", "path": "b"}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
         assert_eq!(

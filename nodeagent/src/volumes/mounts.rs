@@ -75,7 +75,9 @@ pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
         return Ok(());
     }
     let restricted = may_hang(|| rustix::fs::statvfs(path)).and_then(|system| {
-        let present = RESTRICTIONS.iter().filter(|(_, _, shown)| system.f_flag.contains(*shown));
+        let present = RESTRICTIONS
+            .iter()
+            .filter(|(_, _, shown)| system.f_flag.contains(*shown));
         let flags = present.fold(MountFlags::BIND | wanted, |all, (_, flag, _)| all | *flag);
         // A user namespace cannot change how the times of access are kept.
         let permitted = flags | (preferred & MountFlags::NOSYMFOLLOW);
@@ -92,13 +94,17 @@ fn restrictions(options: &[&str]) -> MountFlags {
 
 fn named<const N: usize>(options: &[&str], table: [(&str, MountFlags); N]) -> MountFlags {
     let words = || options.iter().flat_map(|option| option.split(','));
-    let found = table.into_iter().filter(|(name, _)| words().any(|word| word == *name));
+    let found = table
+        .into_iter()
+        .filter(|(name, _)| words().any(|word| word == *name));
     found.map(|(_, flag)| flag).collect()
 }
 
 /// Whether another file system is mounted on the directory.
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
-    let Some(parent) = path.parent() else { return Ok(true) };
+    let Some(parent) = path.parent() else {
+        return Ok(true);
+    };
     Ok(std::fs::metadata(path)?.dev() != std::fs::metadata(parent)?.dev())
 }
 
@@ -108,12 +114,22 @@ const OPTIONS_MAX: usize = 4095;
 /// Mounts a file system so that nothing in it can be changed or has special rights.
 pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
-    if system.options.iter().any(|option| option == "bind" || option == "rbind") {
+    if system
+        .options
+        .iter()
+        .any(|option| option == "bind" || option == "rbind")
+    {
         mount_bind(&*system.source, path)?;
         return Ok(mount_remount(path, MountFlags::BIND | flags, "")?);
     }
     let is_data = |option: &&String| !matches!(option.as_str(), "ro" | "rw" | "nosuid" | "nodev");
-    let mut data = system.options.iter().filter(is_data).cloned().collect::<Vec<_>>().join(",");
+    let mut data = system
+        .options
+        .iter()
+        .filter(is_data)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(",");
     // Stays open until the file system is mounted.
     let mut directory = None;
     if data.len() > OPTIONS_MAX
@@ -125,14 +141,22 @@ pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
         directory = Some(opened);
     }
     let data = std::ffi::CString::new(data)?;
-    let mounted = mount(&*system.source, path, &*system.r#type, flags, Some(data.as_c_str()));
+    let mounted = mount(
+        &*system.source,
+        path,
+        &*system.r#type,
+        flags,
+        Some(data.as_c_str()),
+    );
     drop(directory);
     Ok(mounted?)
 }
 
 /// Returns the directory of the layers in the options of an overlay: `/s` of `lowerdir=/s/2/fs:/s/1/fs`.
 fn common_directory(options: &str) -> Option<String> {
-    let layers = options.split(',').find_map(|option| option.strip_prefix("lowerdir="))?;
+    let layers = options
+        .split(',')
+        .find_map(|option| option.strip_prefix("lowerdir="))?;
     let directory = Path::new(layers.split(':').next()?).parent()?.parent()?;
     Some(directory.to_string_lossy().into_owned())
 }
@@ -168,11 +192,16 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 /// Mount points on and below `dir` in the order of mounting.
 fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     // The kernel lists paths without links, and the agent's directory may be a link to another disk.
-    let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
+    let real = dir
+        .parent()
+        .and_then(|parent| parent.canonicalize().ok())
+        .zip(dir.file_name());
     let real = real.map_or_else(|| dir.to_owned(), |(parent, name)| parent.join(name));
     let table = std::fs::read(mountinfo::PATH)?;
     let points = mountinfo::parse(&table).map(|mount| mount.point);
-    Ok(points.filter_map(|point| Some(dir.iter().chain(point.strip_prefix(&real).ok()?).collect())).collect())
+    Ok(points
+        .filter_map(|point| Some(dir.iter().chain(point.strip_prefix(&real).ok()?).collect()))
+        .collect())
 }
 
 #[cfg(test)]
@@ -182,12 +211,18 @@ mod tests {
     #[test]
     fn options_that_forbid_something_become_flags() {
         assert_eq!(restrictions(&["noatime", "rw"]), MountFlags::empty());
-        assert_eq!(restrictions(&["ro", "noatime,noexec"]), MountFlags::RDONLY | MountFlags::NOEXEC);
+        assert_eq!(
+            restrictions(&["ro", "noatime,noexec"]),
+            MountFlags::RDONLY | MountFlags::NOEXEC
+        );
     }
 
     #[test]
     fn the_provisioner_warns_of_exactly_the_options_that_a_node_ignores() {
-        let names = RESTRICTIONS.iter().map(|one| one.0).chain(PREFERENCES.iter().map(|one| one.0));
+        let names = RESTRICTIONS
+            .iter()
+            .map(|one| one.0)
+            .chain(PREFERENCES.iter().map(|one| one.0));
         assert_eq!(Vec::from_iter(names), api_objects::provisioning::MOUNT_OPTIONS);
     }
 

@@ -23,7 +23,9 @@ const DEPTH_MAX: usize = 32;
 /// The paths in a volume, relative to it, on which any container of the pod mounts something.
 pub(super) fn points(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
     let of_container = |mounts| {
-        let own = inside(mounts).into_iter().filter(move |(outer, ..)| mounts[*outer].name == volume);
+        let own = inside(mounts)
+            .into_iter()
+            .filter(move |(outer, ..)| mounts[*outer].name == volume);
         own.map(|(.., point)| point)
     };
     mount_lists(pod).flat_map(of_container).collect()
@@ -33,7 +35,11 @@ pub(super) fn points(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
 /// the files, which the next update removes.
 pub(super) fn create(pod: &Pod, volume: &str, path: &Path, payload: &VolumePayload) -> io::Result<()> {
     // A point that replaces a key would hide that key from the other mounts of the volume.
-    let is_shared = mount_lists(pod).flatten().filter(|mount| mount.name == volume).count() > 1;
+    let is_shared = mount_lists(pod)
+        .flatten()
+        .filter(|mount| mount.name == volume)
+        .count()
+        > 1;
     let hides_key =
         |point: &PathBuf| is_shared && point.to_str().is_some_and(|key| payload.contains_key(key));
     points(pod, volume)
@@ -58,7 +64,9 @@ pub fn prepare(pod: &Pod, container: &Container, mounts: &[Mount]) -> Result<(),
 }
 
 fn mount_lists(pod: &Pod) -> impl Iterator<Item = &[VolumeMount]> {
-    let added = spec::ephemeral(pod).iter().map(|container| &container.volume_mounts);
+    let added = spec::ephemeral(pod)
+        .iter()
+        .map(|container| &container.volume_mounts);
     spec::containers(pod)
         .map(|(_, container)| &container.volume_mounts)
         .chain(added)
@@ -139,8 +147,10 @@ mod tests {
     use crate::volumes::atomic::{self, FileProjection};
 
     fn pod(mounts: &[(&str, &str)]) -> Pod {
-        let mounts: Vec<Value> =
-            mounts.iter().map(|(name, at)| json!({ "name": name, "mountPath": at })).collect();
+        let mounts: Vec<Value> = mounts
+            .iter()
+            .map(|(name, at)| json!({ "name": name, "mountPath": at }))
+            .collect();
         let spec = json!({
             "containers": [{ "name": "a", "volumeMounts": mounts }],
             "volumes": [{ "name": "outer", "configMap": { "name": "x" } }],
@@ -149,7 +159,11 @@ mod tests {
     }
 
     fn write(pod: &Pod, dir: &Path, second: i64, keys: &[&str]) {
-        let file = || FileProjection { data: second.to_string().into_bytes(), mode: 0o644, owner: None };
+        let file = || FileProjection {
+            data: second.to_string().into_bytes(),
+            mode: 0o644,
+            owner: None,
+        };
         let payload: VolumePayload = keys.iter().map(|key| ((*key).to_owned(), file())).collect();
         create(pod, "outer", dir, &payload).expect("created");
         let now = Timestamp::from_second(second).expect("a time");
@@ -158,10 +172,25 @@ mod tests {
 
     #[test]
     fn only_mounts_directly_inside_the_volume_need_a_point() {
-        let inner =
-            ["/c/a", "/c/a/twice", "/c/a-b/", "c/./x/y", "/cd", "/c/../out", "/c/z/../w", "/c/..data"];
-        let mounts: Vec<_> = inner.iter().map(|path| ("inner", *path)).chain([("outer", "/c/")]).collect();
-        assert_eq!(points(&pod(&mounts), "outer"), ["a", "a-b", "w", "x/y"].map(PathBuf::from).into());
+        let inner = [
+            "/c/a",
+            "/c/a/twice",
+            "/c/a-b/",
+            "c/./x/y",
+            "/cd",
+            "/c/../out",
+            "/c/z/../w",
+            "/c/..data",
+        ];
+        let mounts: Vec<_> = inner
+            .iter()
+            .map(|path| ("inner", *path))
+            .chain([("outer", "/c/")])
+            .collect();
+        assert_eq!(
+            points(&pod(&mounts), "outer"),
+            ["a", "a-b", "w", "x/y"].map(PathBuf::from).into()
+        );
     }
 
     #[test]
@@ -171,7 +200,10 @@ mod tests {
         let pod = pod(&[("outer", "/c"), ("inner", "/c/sub/dir"), ("inner", "/c/file")]);
         write(&pod, dir, 1, &["file", "sub/gone", "sub/key"]);
         let sources = [dir, Path::new("/"), Path::new("/dev/null")];
-        let mounts = sources.map(|path| Mount { host_path: path.display().to_string(), ..Mount::default() });
+        let mounts = sources.map(|path| Mount {
+            host_path: path.display().to_string(),
+            ..Mount::default()
+        });
         prepare(&pod, &spec::main_containers(&pod)[0], &mounts).expect("prepared");
         let points = || {
             let found = ["sub/dir", "file"].map(|name| dir.join(name).symlink_metadata().expect(name));
@@ -181,16 +213,30 @@ mod tests {
         assert!(before[0].1 && before[1].2, "{before:?}");
         write(&pod, dir, 2, &["sub/key", "sub/new/key"]);
         let read = |name: &str| fs::read_to_string(dir.join(name)).expect(name);
-        assert_eq!((read("sub/key"), read("sub/new/key"), points()), ("2".into(), "2".into(), before));
+        assert_eq!(
+            (read("sub/key"), read("sub/new/key"), points()),
+            ("2".into(), "2".into(), before)
+        );
         assert!(!dir.join("sub/gone").is_symlink());
         write(&pod, dir, 3, &[]);
-        assert_eq!((points(), dir.join("sub").read_dir().expect("a list").count()), (before, 1));
+        assert_eq!(
+            (points(), dir.join("sub").read_dir().expect("a list").count()),
+            (before, 1)
+        );
     }
 
     #[test]
     fn a_point_hides_no_key_from_another_mount() {
         let folder = tempfile::tempdir().expect("a directory");
-        write(&pod(&[("outer", "/c"), ("inner", "/c/key"), ("outer", "/whole")]), folder.path(), 1, &["key"]);
-        assert_eq!(fs::read_to_string(folder.path().join("key")).expect("the key"), "1");
+        write(
+            &pod(&[("outer", "/c"), ("inner", "/c/key"), ("outer", "/whole")]),
+            folder.path(),
+            1,
+            &["key"],
+        );
+        assert_eq!(
+            fs::read_to_string(folder.path().join("key")).expect("the key"),
+            "1"
+        );
     }
 }

@@ -32,7 +32,10 @@ impl VolumePlugin for NfsVolume {
     }
 
     fn is_read_only(&self, volume: &Spec) -> bool {
-        volume.nfs.as_ref().is_some_and(|source| source.read_only == Some(true))
+        volume
+            .nfs
+            .as_ref()
+            .is_some_and(|source| source.read_only == Some(true))
     }
 }
 
@@ -43,7 +46,10 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
     }
     let remote = match (str_at(source, "server"), str_at(source, "path")) {
         (server, _) if server.starts_with('-') => {
-            return Err(NfsError::InvalidServer { server: server.to_owned() }.into());
+            return Err(NfsError::InvalidServer {
+                server: server.to_owned(),
+            }
+            .into());
         }
         (server, export) if server.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{server}]:{export}"),
         (server, export) => format!("{server}:{export}"),
@@ -62,7 +68,11 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
             let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             NfsError::Mount {
                 remote,
-                stderr: if stderr.is_empty() { output.status.to_string() } else { stderr },
+                stderr: if stderr.is_empty() {
+                    output.status.to_string()
+                } else {
+                    stderr
+                },
             }
         }
         Ok(Err(error)) => NfsError::Spawn { remote, error },

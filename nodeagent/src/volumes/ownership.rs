@@ -48,7 +48,9 @@ async fn report_progress(
 ) -> std::convert::Infallible {
     let subject = format!("Setting volume ownership for {}", path.display());
     tokio::time::sleep(FIRST_REPORT).await;
-    report(format!("{subject} is taking longer than expected, consider using OnRootMismatch"));
+    report(format!(
+        "{subject} is taking longer than expected, consider using OnRootMismatch"
+    ));
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
         report(format!("{subject}, processed {} files.", files.load(Relaxed)));
@@ -56,7 +58,9 @@ async fn report_progress(
 }
 
 async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Result<()> {
-    let Some(group) = spec::fs_group(pod) else { return Ok(()) };
+    let Some(group) = spec::fs_group(pod) else {
+        return Ok(());
+    };
     let policy = spec::spec(pod)
         .security_context
         .as_ref()
@@ -65,7 +69,11 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
     let change = move || {
         let top = std::fs::metadata(&path)?;
         let is_done = trusts_top && i64::from(top.gid()) == group && top.mode() & 0o2770 == 0o2770;
-        if is_done { Ok(()) } else { walk(&path, group, GroupAccess::ReadWrite, files) }
+        if is_done {
+            Ok(())
+        } else {
+            walk(&path, group, GroupAccess::ReadWrite, files)
+        }
     };
     tokio::task::spawn_blocking(change).await?
 }
@@ -87,8 +95,17 @@ pub fn change_group(path: &Path, group: i64, access: GroupAccess) -> io::Result<
 }
 
 fn walk(path: &Path, group: i64, access: GroupAccess, files: Arc<AtomicU64>) -> io::Result<()> {
-    let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
-    tree::walk(path, &mut GroupChange { group: Gid::from_raw(group), access, files })
+    let group = i32::try_from(group)
+        .and_then(u32::try_from)
+        .map_err(io::Error::other)?;
+    tree::walk(
+        path,
+        &mut GroupChange {
+            group: Gid::from_raw(group),
+            access,
+            files,
+        },
+    )
 }
 
 struct GroupChange {
@@ -121,7 +138,10 @@ impl WalkVisitor for GroupChange {
         };
         // fchmod does not accept a file that was opened as a path.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        unless_refused(std::fs::set_permissions(path, Permissions::from_mode(mode & 0o7777 | added)))
+        unless_refused(std::fs::set_permissions(
+            path,
+            Permissions::from_mode(mode & 0o7777 | added),
+        ))
     }
 }
 
@@ -168,7 +188,11 @@ mod tests {
         tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");
         let mode = |path: &Path| std::fs::metadata(path).expect("exists").mode() & 0o7777;
         assert_eq!(
-            [mode(&outside), mode(&volume.join("plain")), mode(&volume) & 0o2770],
+            [
+                mode(&outside),
+                mode(&volume.join("plain")),
+                mode(&volume) & 0o2770
+            ],
             [0o600, 0o660, 0o2770]
         );
     }
@@ -187,14 +211,26 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let file = folder.path().join("file");
         std::fs::write(&file, "").expect("written");
-        for (policy, expected) in [("OnRootMismatch", 0o660), ("OnRootMismatch", 0o600), ("Always", 0o660)] {
+        for (policy, expected) in [
+            ("OnRootMismatch", 0o660),
+            ("OnRootMismatch", 0o600),
+            ("Always", 0o660),
+        ] {
             std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("changed");
             let context = json_tree::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
             let pod = json_tree::json!({"spec": {"containers": [], "securityContext": context}});
-            apply_policy(folder.path(), &json_tree::from_value(pod).expect("a pod"), Arc::default())
-                .await
-                .expect("changed");
-            assert_eq!(file.metadata().expect("exists").mode() & 0o7777, expected, "{policy}");
+            apply_policy(
+                folder.path(),
+                &json_tree::from_value(pod).expect("a pod"),
+                Arc::default(),
+            )
+            .await
+            .expect("changed");
+            assert_eq!(
+                file.metadata().expect("exists").mode() & 0o7777,
+                expected,
+                "{policy}"
+            );
         }
     }
 
@@ -208,7 +244,11 @@ mod tests {
         ] {
             let container = format!(r#"{{"name": "a", "securityContext": {own}}}"#);
             let pod = format!(r#"{{"spec": {{"securityContext": {shared}, "containers": [{container}]}}}}"#);
-            assert_eq!(names_user(&serde_json::from_str(&pod).expect("a pod")), expected, "{pod}");
+            assert_eq!(
+                names_user(&serde_json::from_str(&pod).expect("a pod")),
+                expected,
+                "{pod}"
+            );
         }
     }
 
@@ -218,9 +258,16 @@ mod tests {
         for (seconds, count) in [(29, 0), (31, 1), (151, 3)] {
             texts.take();
             let reports = report_progress(Path::new("/v"), &files, |text| texts.borrow_mut().push(text));
-            assert!(tokio::time::timeout(Duration::from_secs(seconds), reports).await.is_err());
+            assert!(
+                tokio::time::timeout(Duration::from_secs(seconds), reports)
+                    .await
+                    .is_err()
+            );
             assert_eq!(texts.borrow().len(), count);
         }
-        assert_eq!(texts.borrow()[2], "Setting volume ownership for /v, processed 7 files.");
+        assert_eq!(
+            texts.borrow()[2],
+            "Setting volume ownership for /v, processed 7 files."
+        );
     }
 }

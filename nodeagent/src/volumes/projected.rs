@@ -35,7 +35,11 @@ impl VolumePlugin for ProjectedVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
-            let source = request.volume.projected.as_ref().expect("the volume matches this type");
+            let source = request
+                .volume
+                .projected
+                .as_ref()
+                .expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
             let mut all = VolumePayload::new();
             for projection in source.sources.iter().flatten().enumerate() {
@@ -70,7 +74,13 @@ async fn payload(
         return token(request, source, mode).await;
     }
     if let Some(source) = &projection.cluster_trust_bundle {
-        let anchors = request.context.shared.objects.trust_bundles.anchors(source).await?;
+        let anchors = request
+            .context
+            .shared
+            .objects
+            .trust_bundles
+            .anchors(source)
+            .await?;
         return Ok([(source.path.clone(), credential_file(request.pod, anchors, mode))].into());
     }
     if let Some(source) = &projection.pod_certificate {
@@ -92,17 +102,30 @@ async fn certificate(
         place: (&request.volume.name, index),
         projection,
     };
-    let (credentials, failure) = shared.objects.certificates.get(source, now).await.map_err(Box::new)?;
+    let (credentials, failure) = shared
+        .objects
+        .certificates
+        .get(source, now)
+        .await
+        .map_err(Box::new)?;
     let is_overdue = now.duration_since(credentials.refresh_at) > OVERDUE;
     if let Some(failure) =
         failure.filter(|failure| is_overdue || matches!(failure, CertificateError::Refused { .. }))
     {
-        let reason =
-            if now > credentials.expires_at { "CertificateExpired" } else { "CertificateOverdueForRefresh" };
-        shared.recorder.pod(pod, EventType::Warning, reason, failure.to_string());
+        let reason = if now > credentials.expires_at {
+            "CertificateExpired"
+        } else {
+            "CertificateOverdueForRefresh"
+        };
+        shared
+            .recorder
+            .pod(pod, EventType::Warning, reason, failure.to_string());
     }
     let files = [
-        (&projection.credential_bundle_path, format!("{}{}", credentials.key, credentials.chain)),
+        (
+            &projection.credential_bundle_path,
+            format!("{}{}", credentials.key, credentials.chain),
+        ),
         (&projection.key_path, credentials.key.clone()),
         (&projection.certificate_chain_path, credentials.chain.clone()),
     ];
@@ -120,13 +143,21 @@ async fn token(
     let pod = request.pod;
     let key = TokenKey {
         namespace: spec::namespace(pod).to_owned(),
-        service_account: spec::spec(pod).service_account_name.clone().unwrap_or_else(|| "default".into()),
+        service_account: spec::spec(pod)
+            .service_account_name
+            .clone()
+            .unwrap_or_else(|| "default".into()),
         pod_name: spec::name(pod).to_owned(),
         pod_uid: spec::uid(pod).to_owned(),
         audience: source.audience.clone().unwrap_or_default(),
         expiration_seconds: source.expiration_seconds.unwrap_or(3600),
     };
-    let token = request.context.shared.objects.token(key, request.context.now).await;
+    let token = request
+        .context
+        .shared
+        .objects
+        .token(key, request.context.now)
+        .await;
     let token = token.map_err(|error| VolumeContentError::Token(Box::new(error)))?;
     Ok([(source.path.clone(), credential_file(pod, token, mode))].into())
 }
@@ -134,17 +165,35 @@ async fn token(
 fn credential_file(pod: &Pod, text: String, mode: i32) -> FileProjection {
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
-    let mode = if owner.is_some() || spec::fs_group(pod).is_some() { 0o600 } else { mode };
-    FileProjection { owner, ..content::file(text.into_bytes(), mode) }
+    let mode = if owner.is_some() || spec::fs_group(pod).is_some() {
+        0o600
+    } else {
+        mode
+    };
+    FileProjection {
+        owner,
+        ..content::file(text.into_bytes(), mode)
+    }
 }
 
 /// The user that all containers run as, if they share one.
 fn common_user(pod: &Pod) -> Option<u32> {
-    let shared = spec::spec(pod).security_context.as_ref().and_then(|context| context.run_as_user);
-    let mut users = spec::containers(pod)
-        .map(|(_, container)| container.security_context.as_ref().and_then(|own| own.run_as_user).or(shared));
+    let shared = spec::spec(pod)
+        .security_context
+        .as_ref()
+        .and_then(|context| context.run_as_user);
+    let mut users = spec::containers(pod).map(|(_, container)| {
+        container
+            .security_context
+            .as_ref()
+            .and_then(|own| own.run_as_user)
+            .or(shared)
+    });
     let first = users.next()??;
-    users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok()).flatten()
+    users
+        .all(|user| user == Some(first))
+        .then(|| u32::try_from(first).ok())
+        .flatten()
 }
 
 #[cfg(test)]

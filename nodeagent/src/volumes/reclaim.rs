@@ -64,7 +64,11 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
     };
     let (mut node, mut has_failed, mut reporter) = (None, false, VolumeDiskReporter::default());
     loop {
-        let pause = if std::mem::take(&mut reclaimer.is_busy) { PAUSE_BUSY } else { PAUSE };
+        let pause = if std::mem::take(&mut reclaimer.is_busy) {
+            PAUSE_BUSY
+        } else {
+            PAUSE
+        };
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -81,7 +85,9 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
         }
         let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
         reclaimer.expand(node).await;
-        let result = result.and(datasets::sweep(&shared).await).and(reporter.sync(&shared, node).await);
+        let result = result
+            .and(datasets::sweep(&shared).await)
+            .and(reporter.sync(&shared, node).await);
         if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
             tracing::warn!(%error, "failed to maintain the data of volumes, retrying");
         }
@@ -108,20 +114,32 @@ impl Reclaimer<'_> {
         {
             let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: copies });
             let version = &node.metadata.resource_version;
-            patch_node(self.shared, json!({ "resourceVersion": version, "annotations": annotations }))
-                .await?;
+            patch_node(
+                self.shared,
+                json!({ "resourceVersion": version, "annotations": annotations }),
+            )
+            .await?;
         }
         result
     }
 
     /// Enlarges the volumes at once. The periodic update of their pods repeats what fails, and reports it.
     async fn expand(&mut self, node: &Node) {
-        let resized = node.metadata.annotations.as_ref().and_then(|all| all.get(RESIZED)).cloned();
+        let resized = node
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(RESIZED))
+            .cloned();
         if std::mem::replace(&mut self.resized, resized.clone()) == resized {
             return;
         }
         // The annotation names only the last of several volumes.
-        for copy in datasets::list().unwrap_or_default().iter().filter(|copy| copy.place.copy.is_some()) {
+        for copy in datasets::list()
+            .unwrap_or_default()
+            .iter()
+            .filter(|copy| copy.place.copy.is_some())
+        {
             if let Ok(Some(volume)) = deleted::volume(self.shared, &copy.place.volume).await
                 && Dataset::of(&volume).as_ref() == Some(&copy.place)
                 && let Err(error) = expansion::of_requested(self.shared, &copy.place, &volume).await
@@ -143,8 +161,10 @@ impl Reclaimer<'_> {
         let (age, now) = (age(self.shared).await?, Timestamp::now().as_second());
         for deleted in all {
             let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(deleted.since)).unwrap_or(0));
-            let (seen, at_first) =
-                *self.first_seen.entry(deleted.clone()).or_insert((Instant::now(), by_date));
+            let (seen, at_first) = *self
+                .first_seen
+                .entry(deleted.clone())
+                .or_insert((Instant::now(), by_date));
             let is_due = has_expired(age, by_date, at_first, seen.elapsed());
             if !is_due && self.gone.contains(&deleted) {
                 continue;
@@ -172,19 +192,33 @@ fn has_expired(age: Duration, by_date: Duration, at_first: Duration, watched: Du
 /// Returns whether the name can leave the list. The controller takes that as the permission to delete a marked volume.
 async fn set_aside(shared: &AgentContext, name: &str) -> io::Result<bool> {
     // The policy that the volume had at its end is unknown.
-    let Some(volume) = deleted::volume(shared, name).await? else { return Ok(true) };
+    let Some(volume) = deleted::volume(shared, name).await? else {
+        return Ok(true);
+    };
     if !rules::is_released(&volume, &shared.options.node_name) {
         let is_next = rules::goes_with_claim(&volume) && str_at(&volume, "status.phase") == "Released";
         return Ok(!rules::is_marked(&volume) && !is_next);
     }
     tracing::info!(volume = name, "setting aside the data of a deleted volume");
-    let place = Dataset::of(&volume).unwrap_or_else(|| Dataset { volume: VolumeName::new(name), copy: None });
-    datasets::lock(shared, &place).await.set_aside(volume).await.map(|()| true).map_err(io::Error::other)
+    let place = Dataset::of(&volume).unwrap_or_else(|| Dataset {
+        volume: VolumeName::new(name),
+        copy: None,
+    });
+    datasets::lock(shared, &place)
+        .await
+        .set_aside(volume)
+        .await
+        .map(|()| true)
+        .map_err(io::Error::other)
 }
 
 /// How long deleted data is kept.
 async fn age(shared: &AgentContext) -> io::Result<Duration> {
-    let settings = shared.objects.config_map("kube-system", SETTINGS).await.map_err(io::Error::other)?;
+    let settings = shared
+        .objects
+        .config_map("kube-system", SETTINGS)
+        .await
+        .map_err(io::Error::other)?;
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     let value = value.as_deref().unwrap_or(SETTING.1);
     rules::age(value)

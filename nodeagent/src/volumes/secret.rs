@@ -24,7 +24,11 @@ impl VolumePlugin for SecretVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
-            let source = request.volume.secret.as_ref().expect("the volume matches this type");
+            let source = request
+                .volume
+                .secret
+                .as_ref()
+                .expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
             let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
             let name = source.secret_name.as_deref().unwrap_or_default();
@@ -52,7 +56,10 @@ pub async fn payload(
     };
     items.of(
         request.budget,
-        data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect(),
+        data.unwrap_or_default()
+            .into_iter()
+            .map(|(key, value)| (key, value.0))
+            .collect(),
         "secret",
     )
 }

@@ -53,8 +53,12 @@ pub fn bind(volume: &Path, sub_path: &str, target: &Path) -> Result<(), VolumeEr
 
 /// Opens a path of a volume. Creates it as a directory if it does not exist.
 fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
-    let root = rustix::fs::open(volume, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-        .map_err(VolumeError::io("open", volume))?;
+    let root = rustix::fs::open(
+        volume,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .map_err(VolumeError::io("open", volume))?;
     let open_or_make = |path: &Path| match open_beneath(&root, path, OFlags::PATH) {
         Err(Errno::NOENT) => make_beneath(&root, path).and_then(|()| open_beneath(&root, path, OFlags::PATH)),
         other => other,
@@ -67,8 +71,14 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
     };
     found.map_err(|error| match error {
         // The same answer whether or not the target of the link exists on the node.
-        Errno::XDEV => SubPathError::LeavesVolume { path: relative.to_owned() }.into(),
-        Errno::ROFS => SubPathError::ReadOnly { path: relative.to_owned() }.into(),
+        Errno::XDEV => SubPathError::LeavesVolume {
+            path: relative.to_owned(),
+        }
+        .into(),
+        Errno::ROFS => SubPathError::ReadOnly {
+            path: relative.to_owned(),
+        }
+        .into(),
         error => VolumeError::io("open", &volume.join(relative))(error),
     })
 }
@@ -76,14 +86,25 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
 /// Resolves the existing part of a path if it ends inside the volume, because the kernel refuses every absolute link. The
 /// result is checked like any other path when it is opened.
 fn without_links(volume: &Path, relative: &Path) -> Option<PathBuf> {
-    let resolve = |part| Some((volume.join(part).canonicalize().ok()?, relative.strip_prefix(part).ok()?));
+    let resolve = |part| {
+        Some((
+            volume.join(part).canonicalize().ok()?,
+            relative.strip_prefix(part).ok()?,
+        ))
+    };
     let (existing, missing) = relative.ancestors().find_map(resolve)?;
     let inside = existing.strip_prefix(volume.canonicalize().ok()?).ok()?;
     Some(Path::new(".").iter().chain(inside).chain(missing).collect())
 }
 
 fn open_beneath(root: &OwnedFd, relative: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
-    openat2(root.as_fd(), relative, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::BENEATH)
+    openat2(
+        root.as_fd(),
+        relative,
+        flags | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::BENEATH,
+    )
 }
 
 /// Creates the missing directories one by one and checks each step. They get the mode of the volume, so that the users
@@ -122,9 +143,16 @@ fn prepare_target(found: &OwnedFd, target: &Path) -> Result<(), VolumeError> {
         std::fs::create_dir_all(parent).map_err(VolumeError::io("create", parent))?;
     }
     // The container may have replaced a file with a directory, or the reverse, before it restarted.
-    let _ = if is_directory { std::fs::remove_file(target) } else { std::fs::remove_dir(target) };
-    let result =
-        if is_directory { std::fs::create_dir_all(target) } else { std::fs::File::create(target).map(drop) };
+    let _ = if is_directory {
+        std::fs::remove_file(target)
+    } else {
+        std::fs::remove_dir(target)
+    };
+    let result = if is_directory {
+        std::fs::create_dir_all(target)
+    } else {
+        std::fs::File::create(target).map(drop)
+    };
     result.map_err(VolumeError::io("create", target))
 }
 
@@ -154,9 +182,18 @@ mod tests {
             (mount("", "logs/$(POD)"), Ok(Some("logs/web-0"))),
             (mount("", "$(EMPTY)"), Err("missing value for EMPTY")),
             (mount("", "$(NOPE)/x"), Err("missing value for NOPE")),
-            (mount("", "$(ROOT)"), Err("error SubPath `/tmp` must not be an absolute path")),
-            (mount("", "a/$(UP)"), Err("unable to provision SubPath `a/..`: must not contain '..'")),
-            (mount("../x", ""), Err("unable to provision SubPath `../x`: must not contain '..'")),
+            (
+                mount("", "$(ROOT)"),
+                Err("error SubPath `/tmp` must not be an absolute path"),
+            ),
+            (
+                mount("", "a/$(UP)"),
+                Err("unable to provision SubPath `a/..`: must not contain '..'"),
+            ),
+            (
+                mount("../x", ""),
+                Err("unable to provision SubPath `../x`: must not contain '..'"),
+            ),
         ];
         for (mount, expected) in cases {
             let found = resolve(&mount, lookup).map_err(|error| error.to_string());
@@ -171,7 +208,10 @@ mod tests {
         std::fs::set_permissions(volume.path(), std::fs::Permissions::from_mode(0o2777)).expect("a mode");
         open(volume.path(), Path::new("a/b")).expect("created");
         for path in ["a", "a/b"] {
-            let mode = std::fs::metadata(volume.path().join(path)).expect("a directory").permissions().mode();
+            let mode = std::fs::metadata(volume.path().join(path))
+                .expect("a directory")
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o7777, 0o2777, "{path}");
         }
     }
@@ -192,7 +232,14 @@ mod tests {
         open(&volume, Path::new("full/new")).expect("an absolute link that stays inside");
         open(&volume, Path::new("full/a/b")).expect("a new path behind such a link");
         assert!(volume.join("inside/a/b").is_dir());
-        for path in ["relative", "relative/new", "dangling", "dangling/new", "absolute", "absolute/new"] {
+        for path in [
+            "relative",
+            "relative/new",
+            "dangling",
+            "dangling/new",
+            "absolute",
+            "absolute/new",
+        ] {
             let error = open(&volume, Path::new(path)).expect_err(path).to_string();
             assert!(error.ends_with("leads out of the volume"), "{error}");
         }

@@ -55,15 +55,29 @@ impl VolumeFixture {
         options.logs_dir = folder.path().join("pods");
         options.cgroup_root = String::new();
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
-        let (client, rules) = (api.client(), PodRules { default: |_| (), validate: |_| Ok(()) });
+        let (client, rules) = (
+            api.client(),
+            PodRules {
+                default: |_| (),
+                validate: |_| Ok(()),
+            },
+        );
         let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
         let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
-        VolumeFixture { api, shared: Arc::new(shared), runtime, folder }
+        VolumeFixture {
+            api,
+            shared: Arc::new(shared),
+            runtime,
+            folder,
+        }
     }
 
     /// Records that a pod has the `Dataset` with this directory.
     pub fn give_copy(&self, uid: &str, directory: &str) -> Dataset {
-        let files = ClaimFiles { pod_dir: &self.shared.options.pod_dir(uid), name: "v" };
+        let files = ClaimFiles {
+            pod_dir: &self.shared.options.pod_dir(uid),
+            name: "v",
+        };
         files.set(ClaimFact::Copy, directory).expect("recorded");
         files.place().expect("the name of a copy")
     }
@@ -80,7 +94,8 @@ impl VolumeFixture {
 
     async fn run(&self, objects: &Value, scope: Option<VolumeUpdateScope>) -> Result<(), String> {
         self.api.put(CLAIMS, objects["claim"].clone());
-        self.api.put("/api/v1/persistentvolumes", objects["volume"].clone());
+        self.api
+            .put("/api/v1/persistentvolumes", objects["volume"].clone());
         let pod: Pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
         let context = VolumeSetupContext {
             shared: &self.shared,

@@ -13,10 +13,15 @@ fn add_claim(bench: &Bench, name: &str, (kind, source): (&str, Value)) {
     let modes = json!(["ReadWriteOncePod"]);
     let claim = json!({"metadata": {"name": name}, "spec": {"volumeName": name, "accessModes": modes},
         "status": {"phase": "Bound"}});
-    let claim = bench.api.put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
+    let claim = bench
+        .api
+        .put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
     let reference = json!({"namespace": "default", "name": name, "uid": claim["metadata"]["uid"]});
     let spec = json!({kind: source, "accessModes": modes, "volumeMode": "Block", "claimRef": reference});
-    bench.api.put("/api/v1/persistentvolumes", json!({"metadata": {"name": name}, "spec": spec}));
+    bench.api.put(
+        "/api/v1/persistentvolumes",
+        json!({"metadata": {"name": name}, "spec": spec}),
+    );
 }
 
 fn add_user(bench: &Bench, name: &str, claim: &str) {
@@ -38,12 +43,22 @@ async fn is_refused(bench: &Bench, name: &str) {
     let says_so = |event: &Value| {
         event["involvedObject"]["name"] == name && event["message"].to_string().contains("ReadWriteOncePod")
     };
-    until(name, || bench.api.all("/api/v1/namespaces/default/events").iter().any(says_so)).await;
+    until(name, || {
+        bench
+            .api
+            .all("/api/v1/namespaces/default/events")
+            .iter()
+            .any(says_so)
+    })
+    .await;
 }
 
 fn uses(bench: &Bench, volume: &str) -> bool {
     let name = format!("kubernetes.io/csi/disks.kontiki.local^{volume}");
-    bench.api.get(NODE).is_some_and(|node| node["status"]["volumesInUse"] == json!([name]))
+    bench
+        .api
+        .get(NODE)
+        .is_some_and(|node| node["status"]["volumesInUse"] == json!([name]))
 }
 
 #[test]
@@ -80,11 +95,20 @@ fn with_selinux_a_disk_may_be_relabelled_and_a_path_of_the_node_may_not() {
         for name in ["disk", "path"] {
             add_user(&bench, name, name);
         }
-        let agent = bench.start_with(nodeagent::AgentOptions { has_selinux: true, ..bench.options() });
+        let agent = bench.start_with(nodeagent::AgentOptions {
+            has_selinux: true,
+            ..bench.options()
+        });
         let is_permitted = |name: &str| {
             let pod = bench.api.get(&format!("{PODS}/{name}")).expect("the pod exists");
             let uid = pod["metadata"]["uid"].as_str().expect("a uid");
-            bench.options().pods_dir.join("pods").join(uid).join("relabelled/v").exists()
+            bench
+                .options()
+                .pods_dir
+                .join("pods")
+                .join(uid)
+                .join("relabelled/v")
+                .exists()
         };
         until("the disk may be relabelled", || is_permitted("disk")).await;
         bench.until("path", "it runs", is_ready).await;
@@ -107,7 +131,9 @@ fn a_pod_keeps_its_disk_across_a_restart_and_the_deletion_of_the_node_object() {
         agent.stop().await;
         bench.api.delete(NODE, 0);
         // Without its claim, the first pod can neither take the disk again nor report it.
-        bench.api.delete("/api/v1/namespaces/default/persistentvolumeclaims/live", 0);
+        bench
+            .api
+            .delete("/api/v1/namespaces/default/persistentvolumeclaims/live", 0);
         add_user(&bench, "another", "copy");
         let agent = bench.start();
         is_refused(&bench, "another").await;
@@ -133,7 +159,10 @@ fn a_pod_that_was_replaced_while_no_agent_ran_ends_before_its_successor_starts()
         let agent = bench.start();
         bench.until("db-0", "it runs", is_ready).await;
         let ended = ["stop old within 7s", "stop sandbox", "remove sandbox"];
-        assert_eq!(bench.runtime.take_calls(), [ended, ["run sandbox", "create new", "start new"]].concat());
+        assert_eq!(
+            bench.runtime.take_calls(),
+            [ended, ["run sandbox", "create new", "start new"]].concat()
+        );
         agent.stop().await;
     });
 }

@@ -33,8 +33,15 @@ fn a_pod_that_is_marked_not_ready_again_and_again_becomes_ready() {
         for _ in 0..2 {
             bench.api.put(PODS, marked.clone());
             let begun = Instant::now();
-            while !bench.api.get(&format!("{PODS}/web")).is_some_and(|pod| is_ready(&pod)) {
-                assert!(begun.elapsed() < Duration::from_secs(20), "the pod stays not ready");
+            while !bench
+                .api
+                .get(&format!("{PODS}/web"))
+                .is_some_and(|pod| is_ready(&pod))
+            {
+                assert!(
+                    begun.elapsed() < Duration::from_secs(20),
+                    "the pod stays not ready"
+                );
                 tokio::task::yield_now().await;
             }
         }
@@ -52,7 +59,11 @@ fn a_pod_that_the_controllers_have_failed_stops_and_stays_failed() {
         failed["status"]["phase"] = json!("Failed");
         bench.api.put(PODS, failed);
         bench.until_dump("sandbox stopped, a#0 exited(143)").await;
-        bench.until("web", "it has ended", |pod| pod["status"]["phase"] == "Failed" && !is_ready(pod)).await;
+        bench
+            .until("web", "it has ended", |pod| {
+                pod["status"]["phase"] == "Failed" && !is_ready(pod)
+            })
+            .await;
         agent.stop().await;
     });
 }
@@ -75,7 +86,9 @@ fn a_restart_asks_neither_for_the_runtime_class_nor_for_network_policies() {
         bench.until("web", "the pod is ready", is_ready).await;
         bench.api.refuse(true);
         bench.runtime.exit("a", 1);
-        bench.until_dump("sandbox ready, a#0 exited(1), a#1 running").await;
+        bench
+            .until_dump("sandbox ready, a#0 exited(1), a#1 running")
+            .await;
         assert_eq!(passes.load(Ordering::Relaxed), 1);
         agent.stop().await;
     });
@@ -98,14 +111,19 @@ fn the_files_of_earlier_containers_and_pods_are_removed() {
             std::fs::write(logs.join(name), "text").expect("written");
         }
         bench.runtime.exit("a", 1);
-        bench.until_dump("sandbox ready, a#0 exited(1), a#1 running").await;
+        bench
+            .until_dump("sandbox ready, a#0 exited(1), a#1 running")
+            .await;
         // A new image replaces the container without a back-off.
         bench.runtime.publish("box:2", "");
         let mut web = bench.api.get(&path).expect("the pod");
         web["spec"]["containers"][0]["image"] = json!("box:2");
         bench.api.put(PODS, web);
         let count = |directory: &std::path::Path| std::fs::read_dir(directory).expect("readable").count();
-        until("the first run has files", || count(&logs) == 1 && !messages.join("0").exists()).await;
+        until("the first run has files", || {
+            count(&logs) == 1 && !messages.join("0").exists()
+        })
+        .await;
         assert!(logs.join("1.log").exists() && messages.join("1").exists());
         until("the logs of an unknown pod remain", || !orphan.exists()).await;
         agent.stop().await;
@@ -129,11 +147,20 @@ fn required_node_affinity_rejects_only_new_pods() {
         bench.api.put(PODS, old);
         bench.api.put(PODS, needing("wrong", "rack"));
         let agent = bench.start();
-        bench.until("old", "a pod of an earlier agent runs", is_ready).await;
-        bench.until("wrong", "it is rejected", |pod| pod["status"]["reason"] == "NodeAffinity").await;
+        bench
+            .until("old", "a pod of an earlier agent runs", is_ready)
+            .await;
+        bench
+            .until("wrong", "it is rejected", |pod| {
+                pod["status"]["reason"] == "NodeAffinity"
+            })
+            .await;
         // The pod arrives before the label.
         bench.api.put(PODS, needing("right", "rack"));
-        let mut node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
+        let mut node = bench
+            .api
+            .get("/api/v1/nodes/node-a")
+            .expect("the node is registered");
         node["metadata"]["labels"]["rack"] = json!("1");
         bench.api.put("/api/v1/nodes", node);
         bench.until("right", "it runs", is_ready).await;

@@ -9,7 +9,10 @@ use super::{Bench, PODS, is_ready, pod, single_threaded};
 /// Runs a pod with these fields and returns it when `check` accepts it.
 async fn isolated(bench: &Bench, name: &str, fields: Value, check: impl Fn(&Value) -> bool) -> Value {
     let mut isolated = pod(name, "Always", &["a"]);
-    isolated["spec"].as_object_mut().expect("a map").extend(fields.as_object().expect("a map").clone());
+    isolated["spec"]
+        .as_object_mut()
+        .expect("a map")
+        .extend(fields.as_object().expect("a map").clone());
     bench.api.put(PODS, isolated);
     bench.until(name, "the pod is accepted or refused", check).await
 }
@@ -50,12 +53,21 @@ fn a_pod_gets_its_user_namespace_and_its_handler() {
             context.supplemental_groups_policy,
             i32::from(proto::cri::SupplementalGroupsPolicy::Strict)
         );
-        let users = context.namespace_options.and_then(|options| options.userns_options).expect("users");
+        let users = context
+            .namespace_options
+            .and_then(|options| options.userns_options)
+            .expect("users");
         assert_eq!(users.mode, i32::from(proto::cri::NamespaceMode::Pod));
         assert_eq!((users.uids[0].host_id, users.uids[0].length), (65_536, 65_536));
-        let node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
+        let node = bench
+            .api
+            .get("/api/v1/nodes/node-a")
+            .expect("the node is registered");
         assert_eq!(node["status"]["runtimeHandlers"][1]["name"], "kata");
-        assert_eq!(node["status"]["runtimeHandlers"][1]["features"]["userNamespaces"], true);
+        assert_eq!(
+            node["status"]["runtimeHandlers"][1]["features"]["userNamespaces"],
+            true
+        );
         assert_eq!(node["status"]["features"]["supplementalGroupsPolicy"], true);
         agent.stop().await;
     });
@@ -69,14 +81,21 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
         let agent = bench.start();
         let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}});
         let refused = isolated(&bench, "strict", strict, |pod| pod["status"]["phase"] == "Failed").await;
-        assert_eq!(refused["status"]["reason"], "SupplementalGroupsPolicyNotSupported");
+        assert_eq!(
+            refused["status"]["reason"],
+            "SupplementalGroupsPolicyNotSupported"
+        );
         for (name, fields, why) in [
             (
                 "users",
                 json!({"hostUsers": false}),
                 "can't set `spec.hostUsers: false`, runtime does not support user namespaces",
             ),
-            ("class", json!({"runtimeClassName": "nope"}), "runtimeclass.node.k8s.io \"nope\" not found"),
+            (
+                "class",
+                json!({"runtimeClassName": "nope"}),
+                "runtimeclass.node.k8s.io \"nope\" not found",
+            ),
         ] {
             isolated(&bench, name, fields, |pod| pod["status"]["phase"] == "Pending").await;
             let begun = Instant::now();
@@ -91,7 +110,10 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
-        assert!(bench.runtime.newest_sandbox().is_none(), "nothing runs with the node's users");
+        assert!(
+            bench.runtime.newest_sandbox().is_none(),
+            "nothing runs with the node's users"
+        );
         agent.stop().await;
     });
 }
@@ -102,7 +124,10 @@ fn with_selinux_the_runtime_relabels_the_files_of_a_pod_and_none_of_the_node() {
     for (has_selinux, expected) in [(true, &own[..]), (false, &[])] {
         single_threaded().block_on(async {
             let bench = Bench::new();
-            let agent = bench.start_with(nodeagent::AgentOptions { has_selinux, ..bench.options() });
+            let agent = bench.start_with(nodeagent::AgentOptions {
+                has_selinux,
+                ..bench.options()
+            });
             let mut web = pod("web", "Always", &["a"]);
             web["spec"]["volumes"] = json!([
                 {"name": "scratch", "emptyDir": {}},
@@ -117,7 +142,13 @@ fn with_selinux_the_runtime_relabels_the_files_of_a_pod_and_none_of_the_node() {
             let mut mounts = bench.runtime.mounts();
             assert_eq!(mounts.len(), 5);
             mounts.retain(|mount| mount.selinux_relabel);
-            assert_eq!(mounts.iter().map(|mount| &mount.container_path).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                mounts
+                    .iter()
+                    .map(|mount| &mount.container_path)
+                    .collect::<Vec<_>>(),
+                expected
+            );
             agent.stop().await;
         });
     }

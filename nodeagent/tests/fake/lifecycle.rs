@@ -13,7 +13,11 @@ fn command(word: &str) -> Value {
 }
 
 fn has_event(bench: &Bench, reason: &str) -> bool {
-    bench.api.all("/api/v1/namespaces/default/events").iter().any(|event| event["reason"] == reason)
+    bench
+        .api
+        .all("/api/v1/namespaces/default/events")
+        .iter()
+        .any(|event| event["reason"] == reason)
 }
 
 #[test]
@@ -33,15 +37,28 @@ fn each_container_fails_on_its_own() {
         bench.api.put(PODS, web);
         let options = bench.options();
         let (metrics, agent) = (options.metrics.clone(), bench.start_with(options));
-        bench.until_dump("sandbox ready, b#0 running, c#0 exited(143), d#0 exited(143)").await;
+        bench
+            .until_dump("sandbox ready, b#0 running, c#0 exited(143), d#0 exited(143)")
+            .await;
         let is_reported = |pod: &Value| {
             let statuses = &pod["status"]["containerStatuses"];
             statuses[0]["state"]["waiting"]["reason"] == "InvalidImageName"
                 && statuses[3]["state"]["terminated"].is_object()
         };
-        bench.until("web", "a has no image and d has ended", is_reported).await;
-        until("the secret is missed", || has_event(&bench, "FailedToRetrieveImagePullSecret")).await;
-        assert!(!bench.runtime.take_calls().iter().any(|call| call.ends_with("early")));
+        bench
+            .until("web", "a has no image and d has ended", is_reported)
+            .await;
+        until("the secret is missed", || {
+            has_event(&bench, "FailedToRetrieveImagePullSecret")
+        })
+        .await;
+        assert!(
+            !bench
+                .runtime
+                .take_calls()
+                .iter()
+                .any(|call| call.ends_with("early"))
+        );
         let mut text = values::metrics::MetricsPage::default();
         metrics.write(&mut text);
         let counted = r#"kubelet_terminated_containers_total{container_type="container",exit_code="143","#;
@@ -71,11 +88,19 @@ fn an_ending_pod_is_probed_only_for_readiness_and_can_be_hurried() {
             calls.borrow().len() >= 2
         })
         .await;
-        assert!(calls.borrow().iter().all(|call| call == "exec in a: ready"), "{calls:?}");
+        assert!(
+            calls.borrow().iter().all(|call| call == "exec in a: ready"),
+            "{calls:?}"
+        );
         // The hook has used more than one of these three seconds.
         bench.api.delete(&path, 3);
         bench.until_dump("").await;
-        assert!(bench.runtime.take_calls().contains(&"stop a within 2s".to_owned()));
+        assert!(
+            bench
+                .runtime
+                .take_calls()
+                .contains(&"stop a within 2s".to_owned())
+        );
         agent.stop().await;
     });
 }
@@ -89,11 +114,16 @@ fn a_container_that_is_not_ready_is_probed_when_its_pod_changes() {
             json!({"exec": {"command": ["true"]}, "periodSeconds": 3600, "successThreshold": 2});
         bench.api.put(PODS, web);
         let agent = bench.start();
-        until("it is probed", || bench.runtime.take_calls().contains(&"exec in a: true".to_owned())).await;
+        until("it is probed", || {
+            bench.runtime.take_calls().contains(&"exec in a: true".to_owned())
+        })
+        .await;
         let mut web = bench.api.get(&format!("{PODS}/web")).expect("the pod");
         web["metadata"]["annotations"] = json!({"changed": "yes"});
         bench.api.put(PODS, web);
-        bench.until("web", "the second probe has succeeded", is_ready).await;
+        bench
+            .until("web", "the second probe has succeeded", is_ready)
+            .await;
         agent.stop().await;
     });
 }
@@ -113,7 +143,10 @@ fn a_pod_that_was_deleted_while_no_agent_ran_gets_its_hook_and_its_grace_period(
         bench.api.delete(&format!("{PODS}/web"), 0);
         let agent = bench.start();
         bench.until_dump("").await;
-        assert_eq!(bench.runtime.take_calls()[..2], ["exec in a: bye", "stop a within 2s"]);
+        assert_eq!(
+            bench.runtime.take_calls()[..2],
+            ["exec in a: bye", "stop a within 2s"]
+        );
         agent.stop().await;
     });
 }
@@ -149,13 +182,23 @@ fn a_node_declares_its_features_and_rejects_new_pods_for_its_taints() {
         let agent = bench.start();
         bench.until("old", "it runs", is_ready).await;
         agent.stop().await;
-        let mut node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
-        assert_eq!(node["status"]["declaredFeatures"][3], "RestartAllContainersOnContainerExits");
+        let mut node = bench
+            .api
+            .get("/api/v1/nodes/node-a")
+            .expect("the node is registered");
+        assert_eq!(
+            node["status"]["declaredFeatures"][3],
+            "RestartAllContainersOnContainerExits"
+        );
         node["spec"]["taints"] = json!([{"key": "repair", "effect": "NoExecute"}]);
         bench.api.put("/api/v1/nodes", node);
         bench.api.put(PODS, pod("new", "Always", &["b"]));
         let agent = bench.start();
-        bench.until("new", "it is rejected", |pod| pod["status"]["reason"] == "TaintToleration").await;
+        bench
+            .until("new", "it is rejected", |pod| {
+                pod["status"]["reason"] == "TaintToleration"
+            })
+            .await;
         assert_eq!(bench.runtime.dump(), "sandbox ready, a#0 running");
         agent.stop().await;
     });
@@ -179,10 +222,29 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
         let settings = json!({"evictionHard": {"nodefs.available": "1Ei"}, "imageMinimumGCAge": "0s"});
         options.kubelet = json_tree::from_value(settings).expect("settings");
         let agent = bench.start_with(options);
-        bench.until("low", "it is evicted", |pod| pod["status"]["reason"] == "Evicted").await;
-        assert!(bench.runtime.dump().ends_with("low#0 exited(143), high#0 running"));
-        assert!(bench.runtime.take_calls().contains(&"stop low within 2s".to_owned()));
-        assert!(bench.runtime.image("unused:1".into()).await.expect("an answer").is_none());
+        bench
+            .until("low", "it is evicted", |pod| pod["status"]["reason"] == "Evicted")
+            .await;
+        assert!(
+            bench
+                .runtime
+                .dump()
+                .ends_with("low#0 exited(143), high#0 running")
+        );
+        assert!(
+            bench
+                .runtime
+                .take_calls()
+                .contains(&"stop low within 2s".to_owned())
+        );
+        assert!(
+            bench
+                .runtime
+                .image("unused:1".into())
+                .await
+                .expect("an answer")
+                .is_none()
+        );
         agent.stop().await;
     });
 }
@@ -193,14 +255,30 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         bench.api.put(PODS, pod("web", "Always", &["a"]));
-        let uid = bench.api.all(PODS)[0]["metadata"]["uid"].as_str().expect("a uid").to_owned();
+        let uid = bench.api.all(PODS)[0]["metadata"]["uid"]
+            .as_str()
+            .expect("a uid")
+            .to_owned();
         let label = ("io.kubernetes.pod.uid".to_owned(), uid);
-        let config = proto::cri::PodSandboxConfig { labels: [label.clone()].into(), ..Default::default() };
-        let left = bench.runtime.run_sandbox(config, String::new()).await.expect("a sandbox");
+        let config = proto::cri::PodSandboxConfig {
+            labels: [label.clone()].into(),
+            ..Default::default()
+        };
+        let left = bench
+            .runtime
+            .run_sandbox(config, String::new())
+            .await
+            .expect("a sandbox");
         bench.runtime.stop_sandbox(left).await.expect("stopped");
         let agent = bench.start();
         bench.until_dump("sandbox ready, a#0 running").await;
-        let sandbox = bench.runtime.inventory(label).await.expect("listed").sandboxes.remove(0);
+        let sandbox = bench
+            .runtime
+            .inventory(label)
+            .await
+            .expect("listed")
+            .sandboxes
+            .remove(0);
         assert_eq!(sandbox.metadata.map(|metadata| metadata.attempt), Some(1));
         agent.stop().await;
     });
@@ -216,7 +294,11 @@ fn the_start_and_the_end_of_a_pod_list_only_that_pod() {
             bench.api.put(PODS, pod(&name, "Never", &["a"]));
             bench.until(&name, "the pod is ready", is_ready).await;
             bench.runtime.exit("a", 0);
-            bench.until(&name, "the pod has ended", |pod| pod["status"]["phase"] == "Succeeded").await;
+            bench
+                .until(&name, "the pod has ended", |pod| {
+                    pod["status"]["phase"] == "Succeeded"
+                })
+                .await;
         }
         let [of_node, of_pods] = bench.runtime.lists();
         // Five belong to the start of the agent, and one to each period, however slow the machine is.

@@ -49,7 +49,11 @@ struct Agent {
 impl Bench {
     fn new() -> Self {
         let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
-        Bench { api: Api::new(), runtime, dir: tempfile::tempdir().expect("a directory") }
+        Bench {
+            api: Api::new(),
+            runtime,
+            dir: tempfile::tempdir().expect("a directory"),
+        }
     }
 
     fn options(&self) -> AgentOptions {
@@ -70,7 +74,13 @@ impl Bench {
         stop: &CancellationToken,
     ) -> impl Future<Output = Result<(), AgentError>> + use<> {
         let runtime: Arc<dyn nodeagent::runtime::ContainerRuntime> = self.runtime.clone();
-        nodeagent::run_with(self.api.client(), runtime, options, crate::rules::POD_RULES, stop.clone())
+        nodeagent::run_with(
+            self.api.client(),
+            runtime,
+            options,
+            crate::rules::POD_RULES,
+            stop.clone(),
+        )
     }
 
     fn start(&self) -> Agent {
@@ -92,7 +102,11 @@ impl Bench {
             if check(&pod) {
                 return pod;
             }
-            assert!(begun.elapsed() < Duration::from_secs(20), "{what}: {pod:#}\n{}", self.runtime.dump());
+            assert!(
+                begun.elapsed() < Duration::from_secs(20),
+                "{what}: {pod:#}\n{}",
+                self.runtime.dump()
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -118,8 +132,10 @@ impl Agent {
 }
 
 fn pod(name: &str, policy: &str, containers: &[&str]) -> Value {
-    let containers: Vec<Value> =
-        containers.iter().map(|name| json!({"name": name, "image": "box:1", "command": ["x"]})).collect();
+    let containers: Vec<Value> = containers
+        .iter()
+        .map(|name| json!({"name": name, "image": "box:1", "command": ["x"]}))
+        .collect();
     json!({"metadata": {"name": name}, "spec": {"nodeName": "node-a", "restartPolicy": policy,
         "terminationGracePeriodSeconds": 7, "containers": containers}})
 }
@@ -127,12 +143,16 @@ fn pod(name: &str, policy: &str, containers: &[&str]) -> Value {
 fn is_ready(pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
     conditions.is_some_and(|list| {
-        list.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+        list.iter()
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     })
 }
 
 fn single_threaded() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 #[test]
@@ -143,7 +163,17 @@ fn a_pod_starts_restarts_and_is_deleted() {
         bench.api.put(PODS, pod("web", "Always", &["a", "b"]));
         bench.until("web", "the pod is ready", is_ready).await;
         let calls = bench.runtime.take_calls();
-        assert_eq!(calls, ["import pause:fake", "run sandbox", "create a", "start a", "create b", "start b"]);
+        assert_eq!(
+            calls,
+            [
+                "import pause:fake",
+                "run sandbox",
+                "create a",
+                "start a",
+                "create b",
+                "start b"
+            ]
+        );
         // The first restart has no delay.
         bench.runtime.exit("b", 3);
         bench
@@ -163,7 +193,10 @@ fn a_pod_starts_restarts_and_is_deleted() {
         bench.api.delete(&format!("{PODS}/web"), 7);
         bench.until("web", "the pod is deleted", Value::is_null).await;
         bench.until_dump("").await;
-        assert_eq!(bench.runtime.take_calls(), ["stop a within 7s", "stop sandbox", "remove sandbox"]);
+        assert_eq!(
+            bench.runtime.take_calls(),
+            ["stop a within 7s", "stop sandbox", "remove sandbox"]
+        );
         agent.stop().await;
     });
 }
@@ -252,7 +285,10 @@ fn volumes_are_set_up_and_removed() {
 fn an_agent_that_has_stopped_has_closed_its_port() {
     // A task that outlives the agent would run on the second thread. Whether it does is a race, hence the
     // repetitions.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
     runtime.expect("a runtime").block_on(async {
         let bench = Bench::new();
         let certified = rcgen::generate_simple_self_signed(["node-a".to_owned()]).expect("a certificate");
@@ -291,7 +327,11 @@ fn a_pod_that_completes_is_reported_and_kept() {
         bench.api.put(PODS, pod("job", "Never", &["a"]));
         bench.until("job", "the pod is ready", is_ready).await;
         bench.runtime.exit("a", 0);
-        bench.until("job", "the pod has succeeded", |pod| pod["status"]["phase"] == "Succeeded").await;
+        bench
+            .until("job", "the pod has succeeded", |pod| {
+                pod["status"]["phase"] == "Succeeded"
+            })
+            .await;
         bench.until_dump("sandbox stopped, a#0 exited(0)").await;
         agent.stop().await;
     });
@@ -310,10 +350,16 @@ fn a_sidecar_ends_after_the_main_containers() {
         bench.until("job", "the pod is ready", is_ready).await;
         bench.runtime.take_calls();
         bench.runtime.exit("a", 0);
-        bench.until("job", "the pod has succeeded", |pod| pod["status"]["phase"] == "Succeeded").await;
+        bench
+            .until("job", "the pod has succeeded", |pod| {
+                pod["status"]["phase"] == "Succeeded"
+            })
+            .await;
         let calls = bench.runtime.take_calls();
         assert_eq!(calls[..2], ["stop second within 7s", "stop first within 7s"]);
-        bench.until_dump("sandbox stopped, first#0 exited(143), second#0 exited(143), a#0 exited(0)").await;
+        bench
+            .until_dump("sandbox stopped, first#0 exited(143), second#0 exited(143), a#0 exited(0)")
+            .await;
         agent.stop().await;
     });
 }
@@ -339,15 +385,30 @@ fn a_rule_restarts_all_containers() {
             })
             .await;
         for status in pod["status"]["containerStatuses"].as_array().expect("statuses") {
-            assert_eq!(status["lastState"]["terminated"]["reason"], "RestartingAllContainers");
+            assert_eq!(
+                status["lastState"]["terminated"]["reason"],
+                "RestartingAllContainers"
+            );
         }
         assert_eq!(
             bench.runtime.take_calls(),
-            ["stop b within 2s", "remove b", "remove a", "create a", "start a", "create b", "start b"]
+            [
+                "stop b within 2s",
+                "remove b",
+                "remove a",
+                "create a",
+                "start a",
+                "create b",
+                "start b"
+            ]
         );
         bench.runtime.exit("b", 42);
         bench.runtime.exit("a", 1);
-        bench.until("group", "the pod has failed", |pod| pod["status"]["phase"] == "Failed").await;
+        bench
+            .until("group", "the pod has failed", |pod| {
+                pod["status"]["phase"] == "Failed"
+            })
+            .await;
         agent.stop().await;
     });
 }
@@ -385,21 +446,35 @@ fn the_status_explains_why_a_container_cannot_start() {
         let waits = |pod: &Value, reason: &str| {
             pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"] == reason
         };
-        bench.until("missing", "the image cannot be pulled", |pod| waits(pod, "ErrImagePull")).await;
-        bench.until("missing", "pulling is held back", |pod| waits(pod, "ImagePullBackOff")).await;
+        bench
+            .until("missing", "the image cannot be pulled", |pod| {
+                waits(pod, "ErrImagePull")
+            })
+            .await;
+        bench
+            .until("missing", "pulling is held back", |pod| {
+                waits(pod, "ImagePullBackOff")
+            })
+            .await;
         let mut reference = pod("reference", "Always", &["a"]);
         reference["spec"]["containers"][0]["env"] =
             json!([{"name": "X", "valueFrom": {"configMapKeyRef": {"name": "nope", "key": "k"}}}]);
         bench.api.put(PODS, reference);
         let pod = bench
-            .until("reference", "the reference is missing", |pod| waits(pod, "CreateContainerConfigError"))
+            .until("reference", "the reference is missing", |pod| {
+                waits(pod, "CreateContainerConfigError")
+            })
             .await;
         let message = &pod["status"]["containerStatuses"][0]["state"]["waiting"]["message"];
         assert_eq!(message, "configmap \"nope\" not found");
         let mut huge = pod_of_size("64");
         huge["metadata"]["name"] = json!("huge");
         bench.api.put(PODS, huge);
-        let pod = bench.until("huge", "the pod is refused", |pod| pod["status"]["phase"] == "Failed").await;
+        let pod = bench
+            .until("huge", "the pod is refused", |pod| {
+                pod["status"]["phase"] == "Failed"
+            })
+            .await;
         assert_eq!(pod["status"]["reason"], "OutOfcpu");
         assert!(pod["status"]["containerStatuses"].is_null());
         agent.stop().await;
@@ -459,7 +534,14 @@ fn the_image_of_a_volume_is_pulled_first() {
         bench.runtime.publish("r.example/model:1", "");
         bench.until("web", "the pod is ready", is_ready).await;
         let calls = bench.runtime.take_calls();
-        assert_eq!(calls, ["pull r.example/model:1", "create a with r.example/model:1 on /model", "start a"]);
+        assert_eq!(
+            calls,
+            [
+                "pull r.example/model:1",
+                "create a with r.example/model:1 on /model",
+                "start a"
+            ]
+        );
         agent.stop().await;
     });
 }
@@ -487,7 +569,9 @@ fn a_private_image_needs_its_credentials() {
             pod["spec"]["imagePullSecrets"] = secret.map(|name| json!([{"name": name}])).unwrap_or(json!([]));
             pod
         };
-        bench.api.put(PODS, private("first", Some("right"), "IfNotPresent"));
+        bench
+            .api
+            .put(PODS, private("first", Some("right"), "IfNotPresent"));
         bench.until("first", "the image is pulled", is_ready).await;
         agent.stop().await;
         let agent = bench.start();
@@ -506,11 +590,22 @@ fn a_private_image_needs_its_credentials() {
                     reasons.iter().any(|expected| reason == expected)
                 })
                 .await;
-            assert!(!pod["status"].to_string().contains("the node has this image"), "{pod:#}");
+            assert!(
+                !pod["status"].to_string().contains("the node has this image"),
+                "{pod:#}"
+            );
         }
         bench.api.put(PODS, private("second", Some("same"), "Never"));
-        bench.until("second", "other secret, same credentials", is_ready).await;
-        assert!(!bench.runtime.take_calls().iter().any(|call| call.starts_with("pull")));
+        bench
+            .until("second", "other secret, same credentials", is_ready)
+            .await;
+        assert!(
+            !bench
+                .runtime
+                .take_calls()
+                .iter()
+                .any(|call| call.starts_with("pull"))
+        );
         agent.stop().await;
     });
 }

@@ -15,16 +15,25 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Mounts each volume at its name.
 pub(super) fn mount(container: &mut Value, volumes: &[&str]) {
-    let mounts = volumes.iter().map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
+    let mounts = volumes
+        .iter()
+        .map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
     container["volumeMounts"] = mounts.collect();
 }
 
 fn set(bench: &Bench, name: &str, value: &str) {
-    bench.api.put(CONFIG_MAPS, json!({"metadata": {"name": name}, "data": {"v": value}}));
+    bench.api.put(
+        CONFIG_MAPS,
+        json!({"metadata": {"name": name}, "data": {"v": value}}),
+    );
 }
 
 fn directory(bench: &Bench, pod: &Value) -> PathBuf {
-    bench.options().pods_dir.join("pods").join(pod["metadata"]["uid"].as_str().expect("a uid"))
+    bench
+        .options()
+        .pods_dir
+        .join("pods")
+        .join(pod["metadata"]["uid"].as_str().expect("a uid"))
 }
 
 /// Gives up long before the periodic update of the volumes.
@@ -38,7 +47,10 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 async fn until_file(bench: &Bench, pod: &Value, path: &str, text: &str) {
     let file = directory(bench, pod).join(format!("volumes/kubernetes.io~{path}"));
-    until(path, || std::fs::read_to_string(&file).is_ok_and(|read| read == text)).await;
+    until(path, || {
+        std::fs::read_to_string(&file).is_ok_and(|read| read == text)
+    })
+    .await;
 }
 
 #[test]
@@ -133,7 +145,11 @@ fn the_host_path_of_a_claim_goes_to_the_runtime_as_it_is() {
 }
 
 fn has_failed_mount(bench: &Bench) -> bool {
-    bench.api.all("/api/v1/namespaces/default/events").iter().any(|event| event["reason"] == "FailedMount")
+    bench
+        .api
+        .all("/api/v1/namespaces/default/events")
+        .iter()
+        .any(|event| event["reason"] == "FailedMount")
 }
 
 #[test]
@@ -173,9 +189,14 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
         let bench = Bench::new();
         let claim =
             json!({"metadata": {"name": "raw"}, "spec": {"volumeName": "raw"}, "status": {"phase": "Bound"}});
-        bench.api.put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
+        bench
+            .api
+            .put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
         let spec = json!({"hostPath": {"path": "/dev/null"}, "volumeMode": "Block"});
-        bench.api.put("/api/v1/persistentvolumes", json!({"metadata": {"name": "raw"}, "spec": spec}));
+        bench.api.put(
+            "/api/v1/persistentvolumes",
+            json!({"metadata": {"name": "raw"}, "spec": spec}),
+        );
         // The update reads the claim for each volume, so that it takes several time limits to fail.
         let (mut web, names) = (pod("web", "Always", &["a"]), ["b", "c", "d", "e"]);
         web["spec"]["volumes"] =
@@ -189,7 +210,13 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
             let is_held = switch.load(Relaxed) && request.uri().path().contains("persistentvolumeclaims");
             count.fetch_add(is_held.into(), Relaxed);
             let client = client.clone();
-            async move { if is_held { std::future::pending().await } else { client.send(request).await } }
+            async move {
+                if is_held {
+                    std::future::pending().await
+                } else {
+                    client.send(request).await
+                }
+            }
         });
         let (client, stop) = (kube::Client::new(service, "default"), CancellationToken::new());
         let rules = super::rules::POD_RULES;
@@ -211,7 +238,10 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
         assert!(waiting.load(Relaxed) > 0);
         bench.runtime.take_calls();
         bench.runtime.exit("a", 1);
-        until("it starts again", || bench.runtime.take_calls().iter().any(|call| call == "start a")).await;
+        until("it starts again", || {
+            bench.runtime.take_calls().iter().any(|call| call == "start a")
+        })
+        .await;
         assert!(!has_failed_mount(&bench));
         stop.cancel();
         agent.await.expect("no panic").expect("the agent runs");

@@ -28,9 +28,17 @@ impl ServedAgent {
         let agent = bench.start_with(options);
         bench.api.put(PODS, pod("web", "Always", &["a"]));
         bench.until("web", "the pod is ready", is_ready).await;
-        let node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
+        let node = bench
+            .api
+            .get("/api/v1/nodes/node-a")
+            .expect("the node is registered");
         let port = &node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"];
-        ServedAgent { bench, agent, pki, address: format!("127.0.0.1:{port}") }
+        ServedAgent {
+            bench,
+            agent,
+            pki,
+            address: format!("127.0.0.1:{port}"),
+        }
     }
 
     /// Sends one request and gives the whole answer: status line, sorted headers without the date, body.
@@ -44,7 +52,10 @@ impl ServedAgent {
         let head = format!("{request} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
         let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.expect("the server closes the connection in order");
+        stream
+            .read_to_end(&mut answer)
+            .await
+            .expect("the server closes the connection in order");
         shown(&String::from_utf8(answer).expect("text"))
     }
 
@@ -57,7 +68,11 @@ impl ServedAgent {
 fn shown(answer: &str) -> String {
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
     let mut lines = head.lines();
-    let status = lines.next().expect("a status line").trim_start_matches("HTTP/1.1 ").to_owned();
+    let status = lines
+        .next()
+        .expect("a status line")
+        .trim_start_matches("HTTP/1.1 ")
+        .to_owned();
     let mut headers: Vec<String> = lines.map(str::to_lowercase).collect();
     headers.retain(|line| !line.starts_with("date: ") && line != "connection: close");
     headers.sort();
@@ -76,14 +91,23 @@ fn only_the_api_server_and_masters_are_served() {
         let served = ServedAgent::start().await;
         // An unknown path reveals nothing to a client without permission.
         for request in ["GET /healthz", "GET /nope", "POST /exec/default/web/a"] {
-            assert_eq!(served.ask(None, request).await, text("401 Unauthorized", "Unauthorized"));
+            assert_eq!(
+                served.ask(None, request).await,
+                text("401 Unauthorized", "Unauthorized")
+            );
         }
-        for (method, verb) in
-            [("GET", "get"), ("POST", "create"), ("PUT", "update"), ("PATCH", "patch"), ("DELETE", "delete")]
-        {
+        for (method, verb) in [
+            ("GET", "get"),
+            ("POST", "create"),
+            ("PUT", "update"),
+            ("PATCH", "patch"),
+            ("DELETE", "delete"),
+        ] {
             let message =
                 format!("Forbidden (user=eve, verb={verb}, resource=nodes, subresource(s)=[proxy])");
-            let answer = served.ask(Some(("eve", "people")), &format!("{method} /nope")).await;
+            let answer = served
+                .ask(Some(("eve", "people")), &format!("{method} /nope"))
+                .await;
             assert_eq!(answer, text("403 Forbidden", &message));
         }
         let answer = served.ask(Some(("root", "system:masters")), "GET /healthz").await;
@@ -100,9 +124,17 @@ fn only_a_server_itself_gives_orders() {
         let (own, upgrade) = ("kontiki-relay: node-a\r\n", "upgrade: kontiki-volumes.v1\r\n");
         for (who, headers, expected) in [
             (Some(API_SERVER), upgrade.to_owned(), "403"),
-            (Some(API_SERVER), format!("{upgrade}kontiki-relay: node-b\r\n"), "403"),
+            (
+                Some(API_SERVER),
+                format!("{upgrade}kontiki-relay: node-b\r\n"),
+                "403",
+            ),
             (Some(("root", "system:masters")), format!("{upgrade}{own}"), "403"),
-            (None, format!("{upgrade}{own}authorization: Bearer monitoring\r\n"), "403"),
+            (
+                None,
+                format!("{upgrade}{own}authorization: Bearer monitoring\r\n"),
+                "403",
+            ),
             (Some(API_SERVER), own.to_owned(), "400"),
         ] {
             let answer = served.ask_with(who, "POST /kontiki/volumes", &headers).await;
@@ -116,11 +148,20 @@ fn only_a_server_itself_gives_orders() {
         let order = volume_data::volume_commands::ControlMessage::Order(
             volume_data::volume_commands::VolumeCommand::AwaitIdle(place),
         );
-        volume_data::frames::VolumeFrame::Control(order).write(&mut stream).await.expect("sent");
+        volume_data::frames::VolumeFrame::Control(order)
+            .write(&mut stream)
+            .await
+            .expect("sent");
         let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.expect("the node closes the stream in order");
+        stream
+            .read_to_end(&mut answer)
+            .await
+            .expect("the node closes the stream in order");
         let answer = String::from_utf8_lossy(&answer);
-        assert!(answer.starts_with("HTTP/1.1 101") && answer.contains(r#"{"done":"#), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 101") && answer.contains(r#"{"done":"#),
+            "{answer}"
+        );
         served.agent.stop().await;
     });
 }
@@ -131,21 +172,38 @@ fn tokens_are_checked_by_the_api_server() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
         let ask = |path: &str, token: &str| {
-            let (request, header) = (format!("GET {path}"), format!("authorization: Bearer {token}\r\n"));
+            let (request, header) = (
+                format!("GET {path}"),
+                format!("authorization: Bearer {token}\r\n"),
+            );
             let served = &served;
             async move { served.ask_with(None, &request, &header).await }
         };
-        for path in ["/metrics", "/metrics/cadvisor", "/metrics/probes", "/metrics/resource"] {
+        for path in [
+            "/metrics",
+            "/metrics/cadvisor",
+            "/metrics/probes",
+            "/metrics/resource",
+        ] {
             let answer = ask(path, "monitoring").await;
             assert!(answer.starts_with("200 OK | "), "{path}: {answer}");
         }
         let own = ask("/metrics", "monitoring").await;
-        assert!(own.contains("process_resident_memory_bytes ") && own.contains("go_goroutines "), "{own}");
+        assert!(
+            own.contains("process_resident_memory_bytes ") && own.contains("go_goroutines "),
+            "{own}"
+        );
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[stats])";
-        assert_eq!(ask("/stats/summary", "monitoring").await, text("403 Forbidden", refused));
+        assert_eq!(
+            ask("/stats/summary", "monitoring").await,
+            text("403 Forbidden", refused)
+        );
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[pods proxy])";
         assert_eq!(ask("/pods", "monitoring").await, text("403 Forbidden", refused));
-        assert_eq!(ask("/metrics", "stolen").await, text("401 Unauthorized", "Unauthorized"));
+        assert_eq!(
+            ask("/metrics", "stolen").await,
+            text("401 Unauthorized", "Unauthorized")
+        );
         served.agent.stop().await;
     });
 }
@@ -166,16 +224,36 @@ fn monitoring_reads_the_usage_of_the_node() {
         let json = |text: String| serde_json::from_str::<json_tree::Value>(&text).expect("JSON");
         let summary = json(get("/stats/summary").await);
         assert_eq!(summary["node"]["nodeName"], "node-a");
-        assert!(summary["node"]["memory"]["workingSetBytes"].as_u64() > Some(0), "{summary}");
-        assert!(summary["node"]["fs"]["capacityBytes"].as_u64() > Some(0), "{summary}");
+        assert!(
+            summary["node"]["memory"]["workingSetBytes"].as_u64() > Some(0),
+            "{summary}"
+        );
+        assert!(
+            summary["node"]["fs"]["capacityBytes"].as_u64() > Some(0),
+            "{summary}"
+        );
         assert_eq!(summary["pods"][0]["podRef"]["name"], "web");
         assert_eq!(summary["pods"][0]["containers"][0]["name"], "a");
         let short = json(get("/stats/summary?only_cpu_and_memory=true").await);
-        assert!(short["node"]["fs"].is_null() && short["node"]["cpu"].is_object(), "{short}");
+        assert!(
+            short["node"]["fs"].is_null() && short["node"]["cpu"].is_object(),
+            "{short}"
+        );
         let totals = json(get("/stats/summary?only_cpu_and_memory=true&only_node=true").await);
-        assert!(totals["pods"][0].is_null() && totals["node"]["cpu"].is_object(), "{totals}");
-        assert!(get("/metrics/resource").await.contains("\nnode_cpu_usage_seconds_total "));
-        assert!(get("/metrics/probes").await.contains("# TYPE prober_probe_total counter\n"));
+        assert!(
+            totals["pods"][0].is_null() && totals["node"]["cpu"].is_object(),
+            "{totals}"
+        );
+        assert!(
+            get("/metrics/resource")
+                .await
+                .contains("\nnode_cpu_usage_seconds_total ")
+        );
+        assert!(
+            get("/metrics/probes")
+                .await
+                .contains("# TYPE prober_probe_total counter\n")
+        );
         let settings = json(get("/configz").await);
         assert_eq!(settings["kubeletconfig"]["maxPods"], 110);
         served.agent.stop().await;
@@ -186,9 +264,13 @@ fn monitoring_reads_the_usage_of_the_node() {
 fn paths_and_their_answers() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
-        for request in
-            ["GET /healthz", "GET /healthz/", "GET //healthz", "GET /healthz/ping", "POST /healthz?x=1"]
-        {
+        for request in [
+            "GET /healthz",
+            "GET /healthz/",
+            "GET //healthz",
+            "GET /healthz/ping",
+            "POST /healthz?x=1",
+        ] {
             served.check(request, &text("200 OK", "ok")).await;
         }
         let unknown = text("404 Not Found", "404 page not found\n");
@@ -204,9 +286,11 @@ fn paths_and_their_answers() {
             served.check(request, &unknown).await;
         }
         let missing = text("404 Not Found", "pod does not exist");
-        for request in
-            ["POST /exec/default/nope/a", "GET /attach/default/nope/uid/a", "GET /portForward/default/nope"]
-        {
+        for request in [
+            "POST /exec/default/nope/a",
+            "GET /attach/default/nope/uid/a",
+            "GET /portForward/default/nope",
+        ] {
             served.check(request, &missing).await;
         }
         served
@@ -222,17 +306,32 @@ fn paths_and_their_answers() {
             )
             .await;
         let none = "you must specify at least 1 of stdin, stdout, stderr";
-        served.check("POST /exec/default/web/a?command=x", &text("400 Bad Request", none)).await;
+        served
+            .check(
+                "POST /exec/default/web/a?command=x",
+                &text("400 Bad Request", none),
+            )
+            .await;
         let refused = text("500 Internal Server Error", "exec needs a real runtime");
-        served.check("POST /exec/default/web/a?command=x&output=1", &refused).await;
-        served.check("POST /exec/default/web/uid/a?command=x&output=1", &refused).await;
+        served
+            .check("POST /exec/default/web/a?command=x&output=1", &refused)
+            .await;
+        served
+            .check("POST /exec/default/web/uid/a?command=x&output=1", &refused)
+            .await;
         let pods = served.ask(Some(API_SERVER), "GET /pods").await;
         assert!(pods.starts_with("200 OK | content-length: "), "{pods}");
         assert!(pods.contains(", content-type: application/json | {"), "{pods}");
         let running = served.ask(Some(API_SERVER), "GET /runningpods/").await;
-        assert!(running.contains(r#""name":"web""#) && running.contains(r#""name":"a""#), "{running}");
+        assert!(
+            running.contains(r#""name":"web""#) && running.contains(r#""name":"a""#),
+            "{running}"
+        );
         let head = served.ask(Some(API_SERVER), "HEAD /healthz").await;
-        assert_eq!(head, "200 OK | content-length: 2, content-type: text/plain; charset=utf-8 | ");
+        assert_eq!(
+            head,
+            "200 OK | content-length: 2, content-type: text/plain; charset=utf-8 | "
+        );
         served.agent.stop().await;
     });
 }
@@ -247,14 +346,29 @@ fn the_files_with_logs_can_be_read() {
         std::os::unix::fs::symlink("a b/0.log", logs.join("inside")).expect("a link");
         std::os::unix::fs::symlink("/etc/hostname", logs.join("outside")).expect("a link");
         let root = served.ask(Some(API_SERVER), "GET /logs/").await;
-        assert!(root.contains("content-type: text/html; charset=utf-8 | <!doctype html>\n"), "{root}");
+        assert!(
+            root.contains("content-type: text/html; charset=utf-8 | <!doctype html>\n"),
+            "{root}"
+        );
         assert!(root.contains("\n<a href=\"/logs/pods/\">pods/</a>\n"), "{root}");
         let folder = served.ask(Some(API_SERVER), "GET /logs/pods/a%20b").await;
-        assert!(folder.contains("<a href=\"/logs/pods/a%20b/0.log\">0.log</a>"), "{folder}");
-        served.check("GET /logs/pods/a%20b/0.log", &text("200 OK", "one\n")).await;
-        served.check("GET /logs/pods/inside", &text("200 OK", "one\n")).await;
+        assert!(
+            folder.contains("<a href=\"/logs/pods/a%20b/0.log\">0.log</a>"),
+            "{folder}"
+        );
+        served
+            .check("GET /logs/pods/a%20b/0.log", &text("200 OK", "one\n"))
+            .await;
+        served
+            .check("GET /logs/pods/inside", &text("200 OK", "one\n"))
+            .await;
         for path in ["pods/outside", "pods/nope", "..", "%2Fetc%2Fhostname"] {
-            served.check(&format!("GET /logs/{path}"), &text("404 Not Found", "404 page not found\n")).await;
+            served
+                .check(
+                    &format!("GET /logs/{path}"),
+                    &text("404 Not Found", "404 page not found\n"),
+                )
+                .await;
         }
         served.agent.stop().await;
     });
@@ -307,7 +421,12 @@ fn port_forward_passes_spdy_through() {
 #[test]
 fn a_restarted_agent_answers_for_the_containers_of_before() {
     single_threaded().block_on(async {
-        let ServedAgent { bench, agent, pki, address } = ServedAgent::start().await;
+        let ServedAgent {
+            bench,
+            agent,
+            pki,
+            address,
+        } = ServedAgent::start().await;
         agent.stop().await;
         let mut options = bench.options();
         options.listen = address.parse().expect("an address");
@@ -319,16 +438,27 @@ fn a_restarted_agent_answers_for_the_containers_of_before() {
         while tokio::net::TcpStream::connect(&address).await.is_err() {
             tokio::task::yield_now().await;
         }
-        let served = ServedAgent { bench, agent, pki, address };
+        let served = ServedAgent {
+            bench,
+            agent,
+            pki,
+            address,
+        };
         served.check("GET /healthz", &text("200 OK", "ok")).await;
-        let none = text("400 Bad Request", "you must specify at least 1 of stdin, stdout, stderr");
+        let none = text(
+            "400 Bad Request",
+            "you must specify at least 1 of stdin, stdout, stderr",
+        );
         let release = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             served.bench.runtime.hold_lists(false);
         };
         tokio::join!(served.check("POST /exec/default/web/a?command=x", &none), release);
         served
-            .check("POST /exec/default/other/a?command=x", &text("404 Not Found", "pod does not exist"))
+            .check(
+                "POST /exec/default/other/a?command=x",
+                &text("404 Not Found", "pod does not exist"),
+            )
             .await;
         served.agent.stop().await;
     });
@@ -342,16 +472,23 @@ fn port_forward_tunnels_spdy_in_a_websocket() {
         let url = format!("wss://{}/portForward/default/web", served.address);
         let mut request = url.into_client_request().expect("a request");
         let tunnel = "SPDY/3.1+portforward.k8s.io";
-        request.headers_mut().insert("sec-websocket-protocol", tunnel.parse().expect("a value"));
+        request
+            .headers_mut()
+            .insert("sec-websocket-protocol", tunnel.parse().expect("a value"));
         let stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
-        let (mut socket, response) =
-            tokio_tungstenite::client_async(request, stream).await.expect("an upgrade");
+        let (mut socket, response) = tokio_tungstenite::client_async(request, stream)
+            .await
+            .expect("an upgrade");
         assert_eq!(response.headers()["sec-websocket-protocol"], tunnel);
         socket.send(Message::Binary("world".into())).await.expect("sent");
         let mut received = Vec::new();
         while received != b"hello world" {
             let next = tokio::time::timeout(Duration::from_secs(10), socket.next()).await;
-            match next.expect("an answer in time").expect("no end").expect("a message") {
+            match next
+                .expect("an answer in time")
+                .expect("no end")
+                .expect("a message")
+            {
                 Message::Binary(bytes) => received.extend_from_slice(&bytes),
                 other => panic!("{other:?} after {received:?}"),
             }

@@ -43,7 +43,10 @@ impl Folder {
 async fn until_calls(bench: &Bench, expected: &[&str]) {
     let (begun, mut calls) = (Instant::now(), Vec::new());
     while calls != expected {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{calls:?} is not {expected:?}");
+        assert!(
+            begun.elapsed() < Duration::from_secs(20),
+            "{calls:?} is not {expected:?}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
         calls.extend(bench.runtime.take_calls());
     }
@@ -57,7 +60,11 @@ fn a_static_pod_starts_without_an_api_server_and_is_shown_later() {
         bench.api.refuse(true);
         folder.put("a");
         let agent = folder.start(&bench);
-        until_calls(&bench, &["import pause:fake", "run sandbox", "create a", "start a"]).await;
+        until_calls(
+            &bench,
+            &["import pause:fake", "run sandbox", "create a", "start a"],
+        )
+        .await;
         bench.api.refuse(false);
         let shown = bench.until(NAME, "the pod is shown", is_ready).await;
         let annotations = &shown["metadata"]["annotations"];
@@ -66,7 +73,10 @@ fn a_static_pod_starts_without_an_api_server_and_is_shown_later() {
         assert_eq!(&annotations["kubernetes.io/config.mirror"], hash);
         assert_eq!(annotations["kubernetes.io/config.source"], "file");
         assert_eq!(shown["metadata"]["labels"]["app"], "web");
-        let node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
+        let node = bench
+            .api
+            .get("/api/v1/nodes/node-a")
+            .expect("the node is registered");
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "node-a",
             "uid": node["metadata"]["uid"], "controller": true});
         assert_eq!(shown["metadata"]["ownerReferences"], json!([owner]));
@@ -101,8 +111,14 @@ fn a_static_pod_follows_its_file() {
         let second = bench.until(NAME, "the changed pod is shown", runs_b).await;
         let hash = |pod: &Value| pod["metadata"]["annotations"]["kubernetes.io/config.hash"].clone();
         assert_ne!(hash(&first), hash(&second));
-        let expected =
-            ["stop a within 7s", "stop sandbox", "remove sandbox", "run sandbox", "create b", "start b"];
+        let expected = [
+            "stop a within 7s",
+            "stop sandbox",
+            "remove sandbox",
+            "run sandbox",
+            "create b",
+            "start b",
+        ];
         assert_eq!(bench.runtime.take_calls(), expected);
         folder.remove();
         bench.until(NAME, "the object is deleted", Value::is_null).await;

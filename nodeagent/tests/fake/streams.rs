@@ -66,13 +66,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
                 return Some(frame);
             }
             self.1.reserve(CHUNK);
-            let Ok(1..) = self.0.read_buf(&mut self.1).await else { return None };
+            let Ok(1..) = self.0.read_buf(&mut self.1).await else {
+                return None;
+            };
         }
     }
 }
 
 fn data(stream: u32, data: impl Into<Bytes>) -> SpdyFrame {
-    SpdyFrame::Data { stream, fin: false, data: data.into() }
+    SpdyFrame::Data {
+        stream,
+        fin: false,
+        data: data.into(),
+    }
 }
 
 impl Client {
@@ -80,10 +86,14 @@ impl Client {
         let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
         let path = format!("/{path}/default/web/a?command=x&input=1&output=1");
         if is_websocket {
-            let mut request = format!("wss://node{path}").into_client_request().expect("a request");
+            let mut request = format!("wss://node{path}")
+                .into_client_request()
+                .expect("a request");
             let protocol = "v5.channel.k8s.io".parse().expect("a value");
             request.headers_mut().insert("sec-websocket-protocol", protocol);
-            let (socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("an upgrade");
+            let (socket, _) = tokio_tungstenite::client_async(request, stream)
+                .await
+                .expect("an upgrade");
             return Self::WebSocket(Box::new(socket));
         }
         let head =
@@ -91,7 +101,12 @@ impl Client {
         stream.write_all(head.as_bytes()).await.expect("sent");
         let mut spdy = Spdy::after_head(stream).await;
         for stream in [ERROR, STDIN, STDOUT] {
-            spdy.send(&SpdyFrame::Open { stream, fin: false, headers: Vec::new() }).await;
+            spdy.send(&SpdyFrame::Open {
+                stream,
+                fin: false,
+                headers: Vec::new(),
+            })
+            .await;
         }
         Self::Spdy(Box::new(spdy))
     }
@@ -107,7 +122,10 @@ impl Client {
         match self {
             Self::Spdy(spdy) => spdy.send(&data(STDIN, vec![0; bytes])).await,
             // The first byte is the channel.
-            Self::WebSocket(socket) => socket.send(Message::binary(vec![0; 1 + bytes])).await.expect("sent"),
+            Self::WebSocket(socket) => socket
+                .send(Message::binary(vec![0; 1 + bytes]))
+                .await
+                .expect("sent"),
         }
     }
 
@@ -118,7 +136,9 @@ impl Client {
             let before = received.stdout;
             match &mut self {
                 Self::Spdy(spdy) => match spdy.next().await {
-                    Some(SpdyFrame::Data { stream: STDOUT, data, .. }) => received.stdout += data.len(),
+                    Some(SpdyFrame::Data {
+                        stream: STDOUT, data, ..
+                    }) => received.stdout += data.len(),
                     Some(SpdyFrame::Data { data, .. }) => received.status += &String::from_utf8_lossy(&data),
                     Some(SpdyFrame::Ping(7)) => received.pongs += 1,
                     Some(_) => {}
@@ -143,7 +163,10 @@ impl Client {
 /// A client, and the runtime after it has accepted the streams.
 async fn session(served: &ServedAgent, path: &str, is_websocket: bool) -> (Client, Spdy<TcpStream>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    served.bench.runtime.stream_from(&format!("http://{}/token", listener.local_addr().expect("an address")));
+    served.bench.runtime.stream_from(&format!(
+        "http://{}/token",
+        listener.local_addr().expect("an address")
+    ));
     let runtime = async {
         let mut runtime = Spdy::after_head(listener.accept().await.expect("a connection").0).await;
         let answer =
@@ -165,14 +188,22 @@ async fn fill_and_exit(mut runtime: Spdy<TcpStream>) -> usize {
     loop {
         runtime.2.encode(&data(STDOUT, vec![7; CHUNK]), &mut unsent);
         bytes += CHUNK;
-        if timeout(BLOCKED, runtime.0.write_all_buf(&mut unsent)).await.is_err() {
+        if timeout(BLOCKED, runtime.0.write_all_buf(&mut unsent))
+            .await
+            .is_err()
+        {
             break;
         }
     }
     sockopt::set_socket_send_buffer_size(&runtime.0, 200 << 10).expect("room for the rest");
     runtime.0.write_all_buf(&mut unsent).await.expect("sent");
     runtime.send(&data(ERROR, SUCCESS)).await;
-    runtime.send(&SpdyFrame::Reset { stream: ERROR, status: 5 }).await;
+    runtime
+        .send(&SpdyFrame::Reset {
+            stream: ERROR,
+            status: 5,
+        })
+        .await;
     bytes
 }
 
@@ -188,7 +219,11 @@ fn a_slow_client_gets_the_output_of_a_command_that_has_exited() {
             client.write(10).await;
             tokio::time::sleep(BLOCKED).await;
             let received = client.read(true).await;
-            assert_eq!((received.stdout, received.status.trim()), (sent, SUCCESS), "{path}");
+            assert_eq!(
+                (received.stdout, received.status.trim()),
+                (sent, SUCCESS),
+                "{path}"
+            );
             assert!(received.pongs > 0, "{path}");
         }
         served.agent.stop().await;
@@ -204,7 +239,12 @@ fn a_session_without_a_status_fails() {
             let (client, mut runtime) = session(&served, "exec", is_websocket).await;
             runtime.send(&data(STDOUT, "part")).await;
             if resets {
-                runtime.send(&SpdyFrame::Reset { stream: ERROR, status: 5 }).await;
+                runtime
+                    .send(&SpdyFrame::Reset {
+                        stream: ERROR,
+                        status: 5,
+                    })
+                    .await;
             }
             drop(runtime);
             let received = client.read(false).await;
@@ -215,7 +255,13 @@ fn a_session_without_a_status_fails() {
         let (Client::Spdy(mut client), _runtime) = session(&served, "exec", false).await else {
             panic!("SPDY")
         };
-        assert_eq!(client.next().await, Some(SpdyFrame::Accepted { stream: ERROR, fin: false }));
+        assert_eq!(
+            client.next().await,
+            Some(SpdyFrame::Accepted {
+                stream: ERROR,
+                fin: false
+            })
+        );
         assert_eq!(client.next().await, Some(data(ERROR, " ")));
         served.agent.stop().await;
     });
@@ -242,11 +288,23 @@ fn input_waits_for_a_slow_process() {
                 while let Ok(frame) = timeout(BLOCKED, runtime.next()).await {
                     queue.insert(0, frame.expect("an open connection"));
                 }
-                assert!(queue.iter().filter(|frame| matches!(frame, SpdyFrame::Data { .. })).count() <= 32);
+                assert!(
+                    queue
+                        .iter()
+                        .filter(|frame| matches!(frame, SpdyFrame::Data { .. }))
+                        .count()
+                        <= 32
+                );
                 let mut bytes = 0;
-                while let Some(frame) = if queue.is_empty() { runtime.next().await } else { queue.pop() } {
+                while let Some(frame) = if queue.is_empty() {
+                    runtime.next().await
+                } else {
+                    queue.pop()
+                } {
                     match frame {
-                        SpdyFrame::Data { stream: STDIN, data, .. } => bytes += data.len(),
+                        SpdyFrame::Data {
+                            stream: STDIN, data, ..
+                        } => bytes += data.len(),
                         ping => runtime.send(&ping).await,
                     }
                 }
@@ -271,7 +329,10 @@ fn a_websocket_gets_pongs_within_its_output() {
             runtime.send(&data(ERROR, SUCCESS)).await;
         };
         let received = tokio::join!(client.read(false), writing).0;
-        assert_eq!((received.stdout, received.pongs, &*received.status), (256 << 10, 4, SUCCESS));
+        assert_eq!(
+            (received.stdout, received.pongs, &*received.status),
+            (256 << 10, 4, SUCCESS)
+        );
         served.agent.stop().await;
     });
 }

@@ -83,7 +83,11 @@ impl Api {
         let prefix = format!("{collection}/");
         let objects = self.0.objects.lock().expect("lock");
         let belongs = |path: &str| path.starts_with(&prefix) || matches_all(collection, path);
-        objects.iter().filter(|(path, _)| belongs(path)).map(|(_, object)| object.clone()).collect()
+        objects
+            .iter()
+            .filter(|(path, _)| belongs(path))
+            .map(|(_, object)| object.clone())
+            .collect()
     }
 
     /// Deletes an object like `kubectl delete`. A grace period of zero removes it at once.
@@ -108,7 +112,11 @@ impl Api {
 
     fn store(&self, path: &str, mut object: Value, kind: &str) -> Value {
         object["metadata"]["resourceVersion"] = json!(self.next().to_string());
-        self.0.objects.lock().expect("lock").insert(path.to_owned(), object.clone());
+        self.0
+            .objects
+            .lock()
+            .expect("lock")
+            .insert(path.to_owned(), object.clone());
         self.publish(path, json!({"type": kind, "object": object}));
         object
     }
@@ -125,12 +133,18 @@ impl Api {
             return reply(StatusCode::SERVICE_UNAVAILABLE, &status);
         }
         let (parts, body) = request.into_parts();
-        let bytes = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let bytes = body
+            .collect()
+            .await
+            .map(|body| body.to_bytes())
+            .unwrap_or_default();
         let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
         if parts.method == Method::GET && query.contains("watch=true") {
-            let from = query.split('&').find_map(|part| part.strip_prefix("resourceVersion="));
+            let from = query
+                .split('&')
+                .find_map(|part| part.strip_prefix("resourceVersion="));
             return self.watch(path, from.and_then(|from| from.parse().ok()).unwrap_or(u64::MAX));
         }
         if parts.method == Method::POST && path.ends_with("/token") {
@@ -153,7 +167,9 @@ impl Api {
                     &json!({"kind": "List", "metadata": {"resourceVersion": revision}, "items": items}),
                 )
             }
-            Method::GET => self.get(&object).map_or_else(not_found, |object| reply(StatusCode::OK, &object)),
+            Method::GET => self
+                .get(&object)
+                .map_or_else(not_found, |object| reply(StatusCode::OK, &object)),
             Method::POST => reply(StatusCode::CREATED, &self.put(&path, body)),
             Method::PUT => reply(StatusCode::OK, &self.store(&object, body, "MODIFIED")),
             Method::PATCH => match self.get(&object) {
@@ -179,10 +195,18 @@ impl Api {
         let prefix = format!("{collection}/");
         // The agent itself makes changes between its list and its watch.
         let past = self.0.past.lock().expect("lock");
-        let version =
-            |event: &Value| event["object"]["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();
-        let missed: Vec<_> =
-            past.iter().filter(|(_, event)| version(event) > Some(from)).cloned().map(Ok).collect();
+        let version = |event: &Value| {
+            event["object"]["metadata"]["resourceVersion"]
+                .as_str()?
+                .parse::<u64>()
+                .ok()
+        };
+        let missed: Vec<_> = past
+            .iter()
+            .filter(|(_, event)| version(event) > Some(from))
+            .cloned()
+            .map(Ok)
+            .collect();
         let changes = futures::stream::iter(missed).chain(BroadcastStream::new(self.0.changes.subscribe()));
         let frames = changes.filter_map(move |change| {
             let line = match change {
@@ -222,8 +246,16 @@ fn matches_all(collection: &str, path: &str) -> bool {
 }
 
 fn is_collection(path: &str) -> bool {
-    const KINDS: [&str; 8] =
-        ["pods", "services", "nodes", "configmaps", "secrets", "events", "leases", "serviceaccounts"];
+    const KINDS: [&str; 8] = [
+        "pods",
+        "services",
+        "nodes",
+        "configmaps",
+        "secrets",
+        "events",
+        "leases",
+        "serviceaccounts",
+    ];
     path.rsplit('/').next().is_some_and(|last| KINDS.contains(&last))
 }
 
@@ -270,7 +302,9 @@ fn merge_conditions(into: &mut Value, items: Vec<Value>) {
 
 fn reply(status: StatusCode, body: &Value) -> Response<Body> {
     let body = Full::new(Bytes::from(body.to_string())).boxed();
-    let builder = Response::builder().status(status).header("content-type", "application/json");
+    let builder = Response::builder()
+        .status(status)
+        .header("content-type", "application/json");
     builder.body(body).expect("a response")
 }
 

@@ -20,7 +20,14 @@ pub fn write_files(path: &Path, name: &str, layers: usize) -> std::io::Result<()
     let layer = |number: usize| {
         let mut tar = Vec::new();
         entry(&mut tar, "data/", &[], 0o755, b'5', "");
-        entry(&mut tar, &format!("data/{number}"), format!("file {number}").as_bytes(), 0o644, b'0', "");
+        entry(
+            &mut tar,
+            &format!("data/{number}"),
+            format!("file {number}").as_bytes(),
+            0o644,
+            b'0',
+            "",
+        );
         tar.extend([0; 1024]);
         tar
     };
@@ -33,7 +40,10 @@ pub fn digest(bytes: &[u8]) -> String {
 
 /// The configuration of an image.
 pub fn config(command: &[&str], layers: &[Vec<u8>]) -> String {
-    let digests: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", digest(layer))).collect();
+    let digests: Vec<String> = layers
+        .iter()
+        .map(|layer| format!("sha256:{}", digest(layer)))
+        .collect();
     json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }, "os": "linux",
         "config": {"Cmd": command, "Env": ["PATH=/bin"]},
@@ -43,7 +53,10 @@ pub fn config(command: &[&str], layers: &[Vec<u8>]) -> String {
 }
 
 fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -> std::io::Result<()> {
-    let files: Vec<String> = layers.iter().map(|layer| format!("{}/layer.tar", digest(layer))).collect();
+    let files: Vec<String> = layers
+        .iter()
+        .map(|layer| format!("{}/layer.tar", digest(layer)))
+        .collect();
     let config = config(command, layers);
     let config_digest = digest(config.as_bytes());
     let manifest = json!([{
@@ -51,11 +64,25 @@ fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -
     }])
     .to_string();
     let mut archive = Vec::new();
-    entry(&mut archive, &format!("{config_digest}.json"), config.as_bytes(), 0o644, b'0', "");
+    entry(
+        &mut archive,
+        &format!("{config_digest}.json"),
+        config.as_bytes(),
+        0o644,
+        b'0',
+        "",
+    );
     for (file, layer) in files.iter().zip(layers) {
         entry(&mut archive, file, layer, 0o644, b'0', "");
     }
-    entry(&mut archive, "manifest.json", manifest.as_bytes(), 0o644, b'0', "");
+    entry(
+        &mut archive,
+        "manifest.json",
+        manifest.as_bytes(),
+        0o644,
+        b'0',
+        "",
+    );
     archive.extend([0; 1024]);
     std::fs::File::create(path)?.write_all(&archive)
 }
@@ -70,7 +97,14 @@ pub fn layer() -> std::io::Result<Vec<u8>> {
     for applet in APPLETS {
         entry(&mut tar, &format!("bin/{applet}"), &[], 0o777, b'2', "busybox");
     }
-    entry(&mut tar, "etc/passwd", b"root:x:0:0:root:/:/bin/sh\n", 0o644, b'0', "");
+    entry(
+        &mut tar,
+        "etc/passwd",
+        b"root:x:0:0:root:/:/bin/sh\n",
+        0o644,
+        b'0',
+        "",
+    );
     entry(&mut tar, "etc/group", b"root:x:0:\n", 0o644, b'0', "");
     tar.extend([0; 1024]);
     Ok(tar)
@@ -94,7 +128,10 @@ fn entry(tar: &mut Vec<u8>, name: &str, data: &[u8], mode: u32, kind: u8, link: 
     head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
     tar.extend(head);
     tar.extend(data);
-    tar.extend(std::iter::repeat_n(0, data.len().next_multiple_of(512) - data.len()));
+    tar.extend(std::iter::repeat_n(
+        0,
+        data.len().next_multiple_of(512) - data.len(),
+    ));
 }
 
 struct Hex(Vec<u8>);

@@ -27,7 +27,9 @@ fn pods_live_and_die_on_containerd() {
 
 #[test]
 fn images_come_from_mirrors_registries_and_archives() {
-    on_a_host("images_come_from_mirrors_registries_and_archives", |dir| story::play(pulls::run(dir)));
+    on_a_host("images_come_from_mirrors_registries_and_archives", |dir| {
+        story::play(pulls::run(dir))
+    });
 }
 
 /// Runs `steps` inside new namespaces. `test` is the name of the caller.
@@ -38,7 +40,10 @@ fn on_a_host(test: &str, steps: fn(&Path)) {
     if let Some(missing) = missing() {
         return skip(&missing);
     }
-    let dir = tempfile::Builder::new().prefix("rig").tempdir().expect("a directory");
+    let dir = tempfile::Builder::new()
+        .prefix("rig")
+        .tempdir()
+        .expect("a directory");
     let host = Host::up(dir.path());
     let mount = format!("--mount={}/ns/mnt", dir.path().display());
     let status = Command::new("nsenter")
@@ -67,11 +72,21 @@ fn missing() -> Option<String> {
     }
     let needed = ["/usr/lib/cni/bridge", "/usr/lib/cni/portmap", "/bin/busybox"];
     let found = |name: &str| {
-        ["/usr/bin", "/usr/sbin", "/bin", "/sbin"].iter().any(|dir| Path::new(dir).join(name).exists())
+        ["/usr/bin", "/usr/sbin", "/bin", "/sbin"]
+            .iter()
+            .any(|dir| Path::new(dir).join(name).exists())
     };
     let programs = ["containerd", "runc", "ctr", "nsenter", "ip"];
-    let path = needed.into_iter().find(|path| !Path::new(path).exists()).map(str::to_owned);
-    path.or_else(|| programs.into_iter().find(|program| !found(program)).map(str::to_owned))
+    let path = needed
+        .into_iter()
+        .find(|path| !Path::new(path).exists())
+        .map(str::to_owned);
+    path.or_else(|| {
+        programs
+            .into_iter()
+            .find(|program| !found(program))
+            .map(str::to_owned)
+    })
 }
 
 fn skip(missing: &str) {
@@ -89,17 +104,28 @@ impl Host {
         image::write(&images.join("box.tar"), "docker.io/library/box:1", &["/bin/sh"]).expect("an image");
         image::write_files(&images.join("files.tar"), "docker.io/library/files:1", 70).expect("an image");
         let host = Host { dir: dir.to_owned() };
-        assert!(host.script("up"), "the namespaces and containerd cannot be started");
+        assert!(
+            host.script("up"),
+            "the namespaces and containerd cannot be started"
+        );
         host
     }
 
     fn name(&self) -> String {
-        self.dir.file_name().expect("a name").to_string_lossy().into_owned()
+        self.dir
+            .file_name()
+            .expect("a name")
+            .to_string_lossy()
+            .into_owned()
     }
 
     fn script(&self, verb: &str) -> bool {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/rig/host.sh");
-        Command::new("sh").args([script, verb]).arg(&self.dir).status().is_ok_and(|status| status.success())
+        Command::new("sh")
+            .args([script, verb])
+            .arg(&self.dir)
+            .status()
+            .is_ok_and(|status| status.success())
     }
 }
 

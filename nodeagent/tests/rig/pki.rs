@@ -25,7 +25,10 @@ impl Pki {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority_pem = params.self_signed(&key).expect("a certificate").pem();
-        Pki { authority: Issuer::new(params, key), authority_pem }
+        Pki {
+            authority: Issuer::new(params, key),
+            authority_pem,
+        }
     }
 
     fn issue(&self, name: &str, group: &str) -> (String, String) {
@@ -34,12 +37,22 @@ impl Pki {
         let mut params = CertificateParams::new(addresses).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, group);
-        (params.signed_by(&key, &self.authority).expect("a certificate").pem(), key.serialize_pem())
+        (
+            params
+                .signed_by(&key, &self.authority)
+                .expect("a certificate")
+                .pem(),
+            key.serialize_pem(),
+        )
     }
 
     pub fn server(&self) -> ServerTls {
         let (certificate_pem, key_pem) = self.issue("system:node:node-a", "system:nodes");
-        ServerTls { certificate_pem, key_pem, client_ca_pem: self.authority_pem.clone() }
+        ServerTls {
+            certificate_pem,
+            key_pem,
+            client_ca_pem: self.authority_pem.clone(),
+        }
     }
 
     /// The side of a server that accepts only clients of this authority.
@@ -81,12 +94,17 @@ impl Pki {
                 let (certificate, key) = self.issue(name, group);
                 let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("pem");
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("pem");
-                builder.with_client_auth_cert(vec![certificate], key).expect("an identity")
+                builder
+                    .with_client_auth_cert(vec![certificate], key)
+                    .expect("an identity")
             }
         };
         let stream = TcpStream::connect(address).await.expect("the server listens");
         let host = address.split(':').next().expect("an address").to_owned();
         let name = ServerName::try_from(host).expect("a name");
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("a handshake")
+        TlsConnector::from(Arc::new(config))
+            .connect(name, stream)
+            .await
+            .expect("a handshake")
     }
 }

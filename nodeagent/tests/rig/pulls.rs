@@ -60,7 +60,12 @@ pub async fn run(dir: &Path) {
     site.ignored_settings_are_reported().await;
     agent.stop().await;
     // The agent imports again what the runtime has lost.
-    let lost = site.cri.image(archived[0].clone()).await.expect("an answer").expect("an image");
+    let lost = site
+        .cri
+        .image(archived[0].clone())
+        .await
+        .expect("an answer")
+        .expect("an image");
     site.cri.remove_image(lost.id).await.expect("a removal");
     let agent = site.agent("certs.d", "");
     tokio::join!(site.rewrites(), site.private_images(), site.providers());
@@ -68,7 +73,10 @@ pub async fn run(dir: &Path) {
         assert_eq!(registry.foreign_logins(), [""; 0], "at {}", registry.host);
     }
     agent.stop().await;
-    let agent = site.agent("certs.d", "imageMinimumGCAge: 0s\nevictionHard: {imagefs.available: 99.99%}");
+    let agent = site.agent(
+        "certs.d",
+        "imageMinimumGCAge: 0s\nevictionHard: {imagefs.available: 99.99%}",
+    );
     site.only_archives_stay(&archived).await;
     agent.stop().await;
 }
@@ -99,9 +107,11 @@ impl Site<'_> {
         });
         self.write("registries.yaml", &file.to_string());
         let tls = self.pki.server();
-        for (name, pem) in
-            [("ca.pem", tls.client_ca_pem), ("me.pem", tls.certificate_pem), ("me.key", tls.key_pem)]
-        {
+        for (name, pem) in [
+            ("ca.pem", tls.client_ca_pem),
+            ("me.pem", tls.certificate_pem),
+            ("me.key", tls.key_pem),
+        ] {
             self.write(name, &pem);
         }
     }
@@ -170,14 +180,19 @@ impl Site<'_> {
     async fn pod(&self, name: &str, (image, policy): (&str, &str), more: Value, reason: &str) -> Value {
         let mut spec = json!({"nodeName": "node-a", "restartPolicy": "Never", "hostNetwork": true,
             "containers": [{"name": "c", "image": image, "imagePullPolicy": policy}]});
-        spec.as_object_mut().expect("an object").extend(more.as_object().cloned().unwrap_or_default());
-        self.api.put(PODS, json!({"metadata": {"name": name}, "spec": spec}));
+        spec.as_object_mut()
+            .expect("an object")
+            .extend(more.as_object().cloned().unwrap_or_default());
+        self.api
+            .put(PODS, json!({"metadata": {"name": name}, "spec": spec}));
         let path = format!("{PODS}/{name}");
         let status = eventually(&self.api, &path, &format!("{name} reaches {reason}"), |pod| {
             let status = &pod["status"]["containerStatuses"][0];
             let mut states = status["state"].as_object()?.values();
             // ErrImagePull lasts a second, and the message of the back-off that follows begins with it.
-            states.any(|state| state.to_string().contains(reason)).then(|| status.clone())
+            states
+                .any(|state| state.to_string().contains(reason))
+                .then(|| status.clone())
         })
         .await;
         self.api.delete(&path, 0);
@@ -185,19 +200,29 @@ impl Site<'_> {
     }
 
     async fn archives_are_imported(&self, names: &[String]) {
-        let status = self.pod("missing", ("missing:1", "Never"), json!({}), "ErrImageNeverPull").await;
+        let status = self
+            .pod("missing", ("missing:1", "Never"), json!({}), "ErrImageNeverPull")
+            .await;
         assert!(
             status.to_string().contains("could not import") && status.to_string().contains("broken.tar.gz"),
             "{status}"
         );
         for name in names {
-            assert!(self.cri.image(name.clone()).await.expect("an answer").is_some(), "{name} is missing");
+            assert!(
+                self.cri.image(name.clone()).await.expect("an answer").is_some(),
+                "{name} is missing"
+            );
         }
     }
 
     async fn ignored_settings_are_reported(&self) {
-        self.pod("ignored", (&format!("{}/app:1", self.private.host), "Always"), json!({}), "ErrImagePull")
-            .await;
+        self.pod(
+            "ignored",
+            (&format!("{}/app:1", self.private.host), "Always"),
+            json!({}),
+            "ErrImagePull",
+        )
+        .await;
         eventually(&self.api, "", "an event names the setting of containerd", |_| {
             let mut events = self.api.all(&format!("{DEFAULT}/events")).into_iter();
             events.find(|event| {
@@ -211,21 +236,50 @@ impl Site<'_> {
     async fn rewrites(&self) {
         let name = "public.invalid/team/app:1";
         for mark in ["old", "new"] {
-            let digest = format!("public.invalid/team/app@{}", self.second.publish("project/copy/app", mark));
+            let digest = format!(
+                "public.invalid/team/app@{}",
+                self.second.publish("project/copy/app", mark)
+            );
             let status = self.pod(mark, (name, "Always"), json!({}), "Completed").await;
-            assert_eq!((&status["image"], &status["imageID"]), (&json!(name), &json!(digest)));
-            self.pod(&format!("{mark}-tag"), (name, "Never"), json!({}), "Completed").await;
-            self.pod(&format!("{mark}-digest"), (&digest, "Always"), json!({}), "Completed").await;
+            assert_eq!(
+                (&status["image"], &status["imageID"]),
+                (&json!(name), &json!(digest))
+            );
+            self.pod(&format!("{mark}-tag"), (name, "Never"), json!({}), "Completed")
+                .await;
+            self.pod(
+                &format!("{mark}-digest"),
+                (&digest, "Always"),
+                json!({}),
+                "Completed",
+            )
+            .await;
         }
         let targets = self.first.targets();
-        assert!(targets.iter().any(|target| target.starts_with("/v2/copy/app/manifests/1")), "{targets:?}");
-        assert!(!targets.iter().any(|target| target.contains("team/")), "{targets:?}");
+        assert!(
+            targets
+                .iter()
+                .any(|target| target.starts_with("/v2/copy/app/manifests/1")),
+            "{targets:?}"
+        );
+        assert!(
+            !targets.iter().any(|target| target.contains("team/")),
+            "{targets:?}"
+        );
         let images = format!("{:?}", self.cri.images().await.expect("a list"));
         assert!(!images.contains("kontiki.invalid"), "{images}");
-        let status =
-            self.pod("absent", ("public.invalid/team/absent:1", "Always"), json!({}), "ErrImagePull").await;
+        let status = self
+            .pod(
+                "absent",
+                ("public.invalid/team/absent:1", "Always"),
+                json!({}),
+                "ErrImagePull",
+            )
+            .await;
         assert!(
-            status.to_string().contains(&format!("mirror http://{}/v2/project: ", self.second.host)),
+            status
+                .to_string()
+                .contains(&format!("mirror http://{}/v2/project: ", self.second.host)),
             "{status}"
         );
     }
@@ -233,7 +287,8 @@ impl Site<'_> {
     async fn private_images(&self) {
         let name = |repository: &str| format!("{}/{repository}:1", self.private.host);
         self.first.publish("mirrored", "mirrored");
-        self.pod("mirrored", (&name("mirrored"), "Always"), json!({}), "Completed").await;
+        self.pod("mirrored", (&name("mirrored"), "Always"), json!({}), "Completed")
+            .await;
         assert!(
             self.first
                 .targets()
@@ -241,8 +296,10 @@ impl Site<'_> {
                 .any(|target| target.starts_with("/v2/mirrored/manifests/1?ns=172.30.0.1"))
         );
         self.private.publish("shared", "shared");
-        self.pod("shared", (&name("shared"), "Always"), json!({}), "Completed").await;
-        self.pod("shared-again", (&name("shared"), "Never"), json!({}), "Completed").await;
+        self.pod("shared", (&name("shared"), "Always"), json!({}), "Completed")
+            .await;
+        self.pod("shared-again", (&name("shared"), "Never"), json!({}), "Completed")
+            .await;
         let logins = json!({"auths": {&self.private.host: {"username": "pod", "password": "secret"}}});
         let data = json!({".dockerconfigjson": STANDARD.encode(logins.to_string())});
         let secret =
@@ -256,12 +313,15 @@ impl Site<'_> {
             "Completed",
         )
         .await;
-        self.pod("not-own", (&name("own"), "Never"), json!({}), "ErrImageNeverPull").await;
+        self.pod("not-own", (&name("own"), "Never"), json!({}), "ErrImageNeverPull")
+            .await;
     }
 
     async fn providers(&self) {
-        for (name, annotations) in [("puller", json!({"role": "puller", "other": "x"})), ("plain", json!({}))]
-        {
+        for (name, annotations) in [
+            ("puller", json!({"role": "puller", "other": "x"})),
+            ("plain", json!({})),
+        ] {
             self.api.put(
                 &format!("{DEFAULT}/serviceaccounts"),
                 json!({"metadata": {"name": name, "annotations": annotations}}),
@@ -274,16 +334,25 @@ impl Site<'_> {
             ("cloud-again", "puller", "Never", "Completed"),
             ("cloud-other", "plain", "IfNotPresent", "ErrImagePull"),
         ] {
-            self.pod(pod, (&name, policy), json!({"serviceAccountName": account}), reason).await;
+            self.pod(
+                pod,
+                (&name, policy),
+                json!({"serviceAccountName": account}),
+                reason,
+            )
+            .await;
         }
     }
 
     /// The node is short of disk space.
     async fn only_archives_stay(&self, archived: &[String]) {
         // The condition is set after the node has removed what it can.
-        eventually(&self.api, "/api/v1/nodes/node-a", "the node reports pressure", |node| {
-            (crate::story::condition(node, "DiskPressure") == Some("True")).then_some(())
-        })
+        eventually(
+            &self.api,
+            "/api/v1/nodes/node-a",
+            "the node reports pressure",
+            |node| (crate::story::condition(node, "DiskPressure") == Some("True")).then_some(()),
+        )
         .await;
         let listed = || {
             let mut ctr = Command::new("ctr");
@@ -292,11 +361,18 @@ impl Site<'_> {
                 .args(["-n", "k8s.io", "images", "list", "-q"]);
             String::from_utf8(ctr.output().expect("ctr runs").stdout).expect("a text")
         };
-        let is_collected =
-            |names: &String| !["/files:1", "/box:1", "/shared:1"].iter().any(|name| names.contains(name));
-        let names =
-            eventually(&self.api, "", "unused images are removed", |_| Some(listed()).filter(is_collected))
-                .await;
-        assert!(archived.iter().all(|name| names.lines().any(|line| line == name)), "{names}");
+        let is_collected = |names: &String| {
+            !["/files:1", "/box:1", "/shared:1"]
+                .iter()
+                .any(|name| names.contains(name))
+        };
+        let names = eventually(&self.api, "", "unused images are removed", |_| {
+            Some(listed()).filter(is_collected)
+        })
+        .await;
+        assert!(
+            archived.iter().all(|name| names.lines().any(|line| line == name)),
+            "{names}"
+        );
     }
 }

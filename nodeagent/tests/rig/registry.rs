@@ -36,19 +36,27 @@ impl Registry {
     pub async fn start(users: &'static [&'static str], tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("172.30.0.1:0").await.expect("a port");
         let host = listener.local_addr().expect("an address").to_string();
-        let registry = Self { host, users, files: Arc::default(), asked: Arc::default() };
+        let registry = Self {
+            host,
+            users,
+            files: Arc::default(),
+            asked: Arc::default(),
+        };
         let serving = registry.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (registry, tls) = (serving.clone(), tls.clone());
                 let answer =
                     move |request| std::future::ready(Ok::<_, Infallible>(registry.answer(&request)));
-                let (service, http) =
-                    (hyper::service::service_fn(answer), hyper::server::conn::http1::Builder::new());
+                let (service, http) = (
+                    hyper::service::service_fn(answer),
+                    hyper::server::conn::http1::Builder::new(),
+                );
                 tokio::spawn(async move {
                     match tls {
                         Some(tls) => {
-                            http.serve_connection(TokioIo::new(tls.accept(stream).await.ok()?), service).await
+                            http.serve_connection(TokioIo::new(tls.accept(stream).await.ok()?), service)
+                                .await
                         }
                         None => http.serve_connection(TokioIo::new(stream), service).await,
                     }
@@ -82,13 +90,22 @@ impl Registry {
     }
 
     pub fn targets(&self) -> Vec<String> {
-        self.asked.lock().expect("lock").iter().map(|(target, _)| target.clone()).collect()
+        self.asked
+            .lock()
+            .expect("lock")
+            .iter()
+            .map(|(target, _)| target.clone())
+            .collect()
     }
 
     /// The logins that this registry has received although they are not for it.
     pub fn foreign_logins(&self) -> Vec<String> {
         let asked = self.asked.lock().expect("lock");
-        asked.iter().filter_map(|(_, login)| login.clone()).filter(|login| !self.accepts(login)).collect()
+        asked
+            .iter()
+            .filter_map(|(_, login)| login.clone())
+            .filter(|login| !self.accepts(login))
+            .collect()
     }
 
     fn accepts(&self, login: &str) -> bool {
@@ -97,16 +114,28 @@ impl Registry {
 
     fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         let login = request.headers().get("authorization").map(|value| {
-            let decoded = STANDARD.decode(&value.as_bytes()["Basic ".len()..]).unwrap_or_default();
+            let decoded = STANDARD
+                .decode(&value.as_bytes()["Basic ".len()..])
+                .unwrap_or_default();
             String::from_utf8_lossy(&decoded).into_owned()
         });
-        self.asked.lock().expect("lock").push((request.uri().to_string(), login.clone()));
-        let (response, file) =
-            (Response::builder(), self.files.lock().expect("lock").get(request.uri().path()).cloned());
+        self.asked
+            .lock()
+            .expect("lock")
+            .push((request.uri().to_string(), login.clone()));
+        let (response, file) = (
+            Response::builder(),
+            self.files
+                .lock()
+                .expect("lock")
+                .get(request.uri().path())
+                .cloned(),
+        );
         match file {
-            _ if !login.is_some_and(|login| self.accepts(&login)) => {
-                response.status(401).header("www-authenticate", "Basic realm=\"test\"").body(Full::default())
-            }
+            _ if !login.is_some_and(|login| self.accepts(&login)) => response
+                .status(401)
+                .header("www-authenticate", "Basic realm=\"test\"")
+                .body(Full::default()),
             None => response.status(404).body(Full::default()),
             Some(file) => response
                 .header("content-type", MANIFEST)

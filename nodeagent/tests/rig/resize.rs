@@ -23,7 +23,10 @@ fn pod(size: Size) -> Value {
                 {"resourceName": "cpu", "restartPolicy": "NotRequired"},
                 {"resourceName": "memory", "restartPolicy": policy}]})
     };
-    let containers = [container("keeps", "NotRequired"), container("restarts", "RestartContainer")];
+    let containers = [
+        container("keeps", "NotRequired"),
+        container("restarts", "RestartContainer"),
+    ];
     json!({"metadata": {"name": "sized"}, "spec": {"nodeName": "node-a", "restartPolicy": "OnFailure", "hostNetwork": true,
         "terminationGracePeriodSeconds": 1, "containers": containers}})
 }
@@ -49,7 +52,10 @@ pub async fn resize(api: &Api, dir: &Path) {
     assert_eq!(settled(api, dir, (100, 48)).await, [0, 2]);
 
     api.delete(&format!("{PODS}/sized"), 1);
-    eventually(api, &format!("{PODS}/sized"), "the pod is deleted", |pod| pod.is_null().then_some(())).await;
+    eventually(api, &format!("{PODS}/sized"), "the pod is deleted", |pod| {
+        pod.is_null().then_some(())
+    })
+    .await;
 }
 
 fn change(api: &Api, size: Size) {
@@ -69,15 +75,19 @@ async fn settled(api: &Api, dir: &Path, size: Size) -> Vec<u64> {
                 && status["allocatedResources"] == resources(size)["requests"]
                 && status["state"]["running"].is_object()
         };
-        let ended =
-            ["PodResizePending", "PodResizeInProgress"].iter().all(|kind| condition(pod, kind).is_none());
+        let ended = ["PodResizePending", "PodResizeInProgress"]
+            .iter()
+            .all(|kind| condition(pod, kind).is_none());
         (ended && statuses.len() == 2 && statuses.iter().all(has_size)).then(|| statuses.clone())
     })
     .await;
     for index in 0..2 {
         assert_eq!(cgroup(api, dir, index).await, expected(size), "container {index}");
     }
-    statuses.iter().map(|status| status["restartCount"].as_u64().expect("a number")).collect()
+    statuses
+        .iter()
+        .map(|status| status["restartCount"].as_u64().expect("a number"))
+        .collect()
 }
 
 fn is_v2() -> bool {
@@ -95,10 +105,15 @@ fn expected((cpu, memory): Size) -> String {
 
 /// The weight that runc gives a container on cgroup v2. Since version 1.3.2, it maps 1024 shares to 100.
 fn weight(shares: u32) -> f64 {
-    let printed = std::process::Command::new("runc").arg("--version").output().expect("runc runs").stdout;
+    let printed = std::process::Command::new("runc")
+        .arg("--version")
+        .output()
+        .expect("runc runs")
+        .stdout;
     let printed = String::from_utf8_lossy(&printed);
-    let numbers =
-        printed.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
+    let numbers = printed
+        .split(|c: char| !c.is_ascii_digit())
+        .filter_map(|number| number.parse::<u32>().ok());
     if numbers.take(3).lt([1, 3, 2]) {
         return f64::from(1 + (shares - 2) * 9999 / 262_142);
     }
@@ -108,11 +123,17 @@ fn weight(shares: u32) -> f64 {
 
 async fn cgroup(api: &Api, dir: &Path, index: usize) -> String {
     let pod = api.get(&format!("{PODS}/sized")).expect("the pod");
-    let id = pod["status"]["containerStatuses"][index]["containerID"].as_str().expect("an id");
+    let id = pod["status"]["containerStatuses"][index]["containerID"]
+        .as_str()
+        .expect("an id");
     let id = id.strip_prefix("containerd://").expect("an id of containerd");
     let files = match is_v2() {
         true => ["cpu.weight", "cpu.max", "memory.max"],
-        false => ["cpu/cpu.shares", "cpu/cpu.cfs_quota_us", "memory/memory.limit_in_bytes"],
+        false => [
+            "cpu/cpu.shares",
+            "cpu/cpu.cfs_quota_us",
+            "memory/memory.limit_in_bytes",
+        ],
     };
     let files = files.map(|file| format!("/sys/fs/cgroup/{file}"));
     exec(dir, id, &["cat", &files[0], &files[1], &files[2]]).await

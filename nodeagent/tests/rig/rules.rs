@@ -3,9 +3,19 @@
 use nodeagent::PodRules;
 
 pub const POD_RULES: PodRules = PodRules {
-    default: |pod| kinds::strategy("", "v1", "pods").expect("a built-in kind").default(pod),
+    default: |pod| {
+        kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .default(pod)
+    },
     validate: |pod| {
-        let errors = kinds::strategy("", "v1", "pods").expect("a built-in kind").validate(pod);
-        if errors.is_empty() { Ok(()) } else { Err(kinds::field::summary(&errors)) }
+        let errors = kinds::strategy("", "v1", "pods")
+            .expect("a built-in kind")
+            .validate(pod);
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(kinds::field::summary(&errors))
+        }
     },
 };

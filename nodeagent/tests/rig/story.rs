@@ -47,8 +47,10 @@ pub fn options(pki: &Pki, dir: &Path) -> AgentOptions {
     options.cni_conf_dir = Some(dir.join("cni/net.d"));
     options.cni_state_dir = dir.join("cni/ipam");
     options.runtime_endpoint = dir.join("containerd.sock").to_string_lossy().into_owned();
-    options.cgroup_root =
-        format!("/kontiki-rig/{}/kubepods", dir.file_name().expect("a name").to_string_lossy());
+    options.cgroup_root = format!(
+        "/kontiki-rig/{}/kubepods",
+        dir.file_name().expect("a name").to_string_lossy()
+    );
     options.restrict_oom_score_adj = true;
     options.tls = Some(pki.server());
     options
@@ -98,7 +100,11 @@ pub fn run(dir: &Path) {
 
 /// Waits until `check` returns a value. Fails with the object after 40 seconds, or more in an emulated machine.
 pub async fn eventually<T>(api: &Api, path: &str, what: &str, check: impl Fn(&Value) -> Option<T>) -> T {
-    let seconds = if std::env::var_os("KONTIKI_TEST_SYSTEMD").is_some() { 150 } else { 40 };
+    let seconds = if std::env::var_os("KONTIKI_TEST_SYSTEMD").is_some() {
+        150
+    } else {
+        40
+    };
     let start = Instant::now();
     loop {
         let object = api.get(path).unwrap_or_default();
@@ -107,8 +113,10 @@ pub async fn eventually<T>(api: &Api, path: &str, what: &str, check: impl Fn(&Va
         }
         if start.elapsed() > Duration::from_secs(seconds) {
             let events = api.all("/api/v1/namespaces/default/events");
-            let texts: Vec<String> =
-                events.iter().map(|event| format!("{} {}", event["reason"], event["message"])).collect();
+            let texts: Vec<String> = events
+                .iter()
+                .map(|event| format!("{} {}", event["reason"], event["message"]))
+                .collect();
             panic!("{what}: {object:#}\n{}", texts.join("\n"));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -126,7 +134,10 @@ async fn registration(api: &Api) {
     })
     .await;
     assert_eq!(node["metadata"]["labels"]["kubernetes.io/hostname"], "node-a");
-    assert_eq!(node["status"]["addresses"][0], json!({"type": "InternalIP", "address": "172.30.0.1"}));
+    assert_eq!(
+        node["status"]["addresses"][0],
+        json!({"type": "InternalIP", "address": "172.30.0.1"})
+    );
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node-a";
     let holder = eventually(api, lease, "a lease", |lease| {
         lease["spec"]["holderIdentity"].as_str().map(str::to_owned)
@@ -172,10 +183,19 @@ async fn a_pod_runs(api: &Api, dir: &Path) -> String {
     let status = &pod["status"];
     assert_eq!(status["phase"], "Running");
     assert_eq!(status["qosClass"], "Burstable");
-    assert!(status["podIP"].as_str().is_some_and(|ip| ip.starts_with("10.244.1.")), "{status:#}");
+    assert!(
+        status["podIP"]
+            .as_str()
+            .is_some_and(|ip| ip.starts_with("10.244.1.")),
+        "{status:#}"
+    );
     let container = &status["containerStatuses"][0];
     assert_eq!(
-        (&container["ready"], &container["started"], &container["restartCount"]),
+        (
+            &container["ready"],
+            &container["started"],
+            &container["restartCount"]
+        ),
         (&json!(true), &json!(true), &json!(0))
     );
     let uid = pod["metadata"]["uid"].as_str().expect("a uid");
@@ -218,7 +238,10 @@ pub async fn exec(dir: &Path, id: &str, command: &[&str]) -> String {
     use nodeagent::runtime::ContainerRuntime;
     let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let command = command.iter().map(|&word| word.to_owned()).collect();
-    let output = cri.exec(id.to_owned(), command, Duration::from_secs(5)).await.expect("exec");
+    let output = cri
+        .exec(id.to_owned(), command, Duration::from_secs(5))
+        .await
+        .expect("exec");
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -230,7 +253,10 @@ async fn adoption(api: &Api, pki: &Pki, dir: &Path, agent: Agent, id: &str) -> A
     let pod = api.get(&format!("{PODS}/web")).expect("the pod");
     let container = &pod["status"]["containerStatuses"][0];
     assert_eq!(container["containerID"], json!(format!("containerd://{id}")));
-    assert_eq!((&container["restartCount"], &container["ready"]), (&json!(0), &json!(true)));
+    assert_eq!(
+        (&container["restartCount"], &container["ready"]),
+        (&json!(0), &json!(true))
+    );
     agent
 }
 
@@ -238,7 +264,10 @@ async fn deletion(api: &Api, dir: &Path) {
     let pod = api.get(&format!("{PODS}/web")).expect("the pod");
     let uid = pod["metadata"]["uid"].as_str().expect("a uid").to_owned();
     api.delete(&format!("{PODS}/web"), 5);
-    eventually(api, &format!("{PODS}/web"), "the pod is deleted", |pod| pod.is_null().then_some(())).await;
+    eventually(api, &format!("{PODS}/web"), "the pod is deleted", |pod| {
+        pod.is_null().then_some(())
+    })
+    .await;
     let start = Instant::now();
     while dir.join(format!("kubelet/pods/{uid}")).exists()
         || dir.join(format!("pods/default_web_{uid}")).exists()
@@ -284,7 +313,10 @@ async fn image_volumes(api: &Api, dir: &Path) {
     };
     assert!(log.contains("file 0file 69file 1"), "{log}");
     api.delete(&format!("{PODS}/images"), 1);
-    eventually(api, &format!("{PODS}/images"), "the pod is deleted", |pod| pod.is_null().then_some(())).await;
+    eventually(api, &format!("{PODS}/images"), "the pod is deleted", |pod| {
+        pod.is_null().then_some(())
+    })
+    .await;
     let snapshots = std::process::Command::new("ctr")
         .arg("-a")
         .arg(dir.join("containerd.sock"))
@@ -292,11 +324,21 @@ async fn image_volumes(api: &Api, dir: &Path) {
         .output()
         .expect("ctr runs");
     let snapshots = String::from_utf8_lossy(&snapshots.stdout).into_owned();
-    assert!(snapshots.contains("sha256:") && !snapshots.contains(uid), "{snapshots}");
+    assert!(
+        snapshots.contains("sha256:") && !snapshots.contains(uid),
+        "{snapshots}"
+    );
 }
 
 async fn crash_loop(api: &Api) {
-    api.put(PODS, simple("crash", "Always", "echo last words > /dev/termination-log; exit 3"));
+    api.put(
+        PODS,
+        simple(
+            "crash",
+            "Always",
+            "echo last words > /dev/termination-log; exit 3",
+        ),
+    );
     let container = eventually(api, &format!("{PODS}/crash"), "a crash loop", |pod| {
         let container = &pod["status"]["containerStatuses"][0];
         (container["state"]["waiting"]["reason"] == "CrashLoopBackOff").then(|| container.clone())
@@ -308,13 +350,18 @@ async fn crash_loop(api: &Api) {
         (&end["exitCode"], &end["reason"], &end["message"]),
         (&json!(3), &json!("Error"), &json!("last words\n"))
     );
-    let message = container["state"]["waiting"]["message"].as_str().expect("a message");
+    let message = container["state"]["waiting"]["message"]
+        .as_str()
+        .expect("a message");
     assert!(
         message.starts_with("back-off 10s restarting failed container=c pod=crash_default("),
         "{message}"
     );
     api.delete(&format!("{PODS}/crash"), 1);
-    eventually(api, &format!("{PODS}/crash"), "the pod is deleted", |pod| pod.is_null().then_some(())).await;
+    eventually(api, &format!("{PODS}/crash"), "the pod is deleted", |pod| {
+        pod.is_null().then_some(())
+    })
+    .await;
 }
 
 async fn init_and_completion(api: &Api) {
@@ -328,7 +375,10 @@ async fn init_and_completion(api: &Api) {
         (pod["status"]["phase"] == "Succeeded").then(|| pod.clone())
     })
     .await;
-    assert_eq!(pod["status"]["containerStatuses"][0]["state"]["terminated"]["reason"], "Completed");
+    assert_eq!(
+        pod["status"]["containerStatuses"][0]["state"]["terminated"]["reason"],
+        "Completed"
+    );
     assert_eq!(pod["status"]["initContainerStatuses"][0]["ready"], true);
     assert_eq!(condition(&pod, "Initialized"), Some("True"));
     assert_eq!(condition(&pod, "Ready"), Some("False"));
@@ -340,11 +390,16 @@ async fn failing_probe_restarts(api: &Api) {
     pod["spec"]["containers"][0]["livenessProbe"] =
         json!({"exec": {"command": ["false"]}, "periodSeconds": 1, "failureThreshold": 1});
     api.put(PODS, pod);
-    eventually(api, &format!("{PODS}/sick"), "the container is restarted", |pod| {
-        let container = &pod["status"]["containerStatuses"][0];
-        (container["restartCount"] == 1 && container["lastState"]["terminated"]["exitCode"] == 137)
-            .then_some(())
-    })
+    eventually(
+        api,
+        &format!("{PODS}/sick"),
+        "the container is restarted",
+        |pod| {
+            let container = &pod["status"]["containerStatuses"][0];
+            (container["restartCount"] == 1 && container["lastState"]["terminated"]["exitCode"] == 137)
+                .then_some(())
+        },
+    )
     .await;
 }
 
@@ -365,7 +420,10 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
         .arg(dir.join("containerd.sock"))
         .args(["-n", "k8s.io", "tasks", "kill", "-s", "KILL", &sandbox])
         .status();
-    assert!(ctr.is_ok_and(|status| status.success()), "the sandbox could not be killed");
+    assert!(
+        ctr.is_ok_and(|status| status.success()),
+        "the sandbox could not be killed"
+    );
     eventually(api, &format!("{PODS}/pausing"), "the pod runs again", |pod| {
         let container = &pod["status"]["containerStatuses"][0];
         (condition(pod, "Ready") == Some("True") && container["restartCount"] == 1).then_some(())
@@ -378,16 +436,30 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
 fn pause_confines_itself(dir: &Path, sandbox: &str) {
     let ctr = |words: &[&str]| {
         let mut ctr = std::process::Command::new("ctr");
-        let ended =
-            ctr.arg("-a").arg(dir.join("containerd.sock")).args(["-n", "k8s.io"]).args(words).output();
+        let ended = ctr
+            .arg("-a")
+            .arg(dir.join("containerd.sock"))
+            .args(["-n", "k8s.io"])
+            .args(words)
+            .output();
         String::from_utf8(ended.expect("ctr runs").stdout).expect("text")
     };
     let info: Value = serde_json::from_str(&ctr(&["containers", "info", sandbox])).expect("JSON");
-    assert!(info["Spec"]["linux"].is_object() && info["Spec"]["linux"]["seccomp"].is_null(), "{info:#}");
+    assert!(
+        info["Spec"]["linux"].is_object() && info["Spec"]["linux"]["seccomp"].is_null(),
+        "{info:#}"
+    );
     let tasks = ctr(&["tasks", "list"]);
-    let pid = tasks.split_whitespace().skip_while(|word| *word != sandbox).nth(1).expect("a task");
+    let pid = tasks
+        .split_whitespace()
+        .skip_while(|word| *word != sandbox)
+        .nth(1)
+        .expect("a task");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
-    assert!(status.contains("Name:\tpause\n") && status.contains("\nSeccomp:\t2\n"), "{status}");
+    assert!(
+        status.contains("Name:\tpause\n") && status.contains("\nSeccomp:\t2\n"),
+        "{status}"
+    );
 }
 
 /// Returns the id of the pod's newest sandbox.
@@ -396,6 +468,9 @@ async fn sandbox_of(dir: &Path, uid: &str) -> String {
     let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let label = ("io.kubernetes.pod.uid".to_owned(), uid.to_owned());
     let inventory = cri.inventory(label).await.expect("an inventory");
-    let newest = inventory.sandboxes.into_iter().max_by_key(|sandbox| sandbox.created_at);
+    let newest = inventory
+        .sandboxes
+        .into_iter()
+        .max_by_key(|sandbox| sandbox.created_at);
     newest.expect("a sandbox").id
 }

@@ -23,8 +23,15 @@ const NAMESPACES: &str = "namespaces";
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 /// The resources that come first, in this order. A controller would create the account `default` and missing claims anew.
-const FIRST: [&str; 7] =
-    [NAMESPACES, "serviceaccounts", CLAIMS, VOLUMES, "secrets", "configmaps", "services"];
+const FIRST: [&str; 7] = [
+    NAMESPACES,
+    "serviceaccounts",
+    CLAIMS,
+    VOLUMES,
+    "secrets",
+    "configmaps",
+    "services",
+];
 
 /// The objects that a restore has written so far.
 pub(crate) type WrittenKeys = BTreeSet<Key>;
@@ -61,7 +68,11 @@ pub(crate) async fn write(
 }
 
 async fn propose(store: &Store, part: Transaction, written: &mut WrittenKeys) -> Result<bool, ProposeError> {
-    let keys: Vec<Key> = part.operations.iter().map(|operation| operation.key().clone()).collect();
+    let keys: Vec<Key> = part
+        .operations
+        .iter()
+        .map(|operation| operation.key().clone())
+        .collect();
     let is_applied = matches!(store.propose(part).await?, CommandOutcome::Applied { .. });
     if is_applied {
         written.extend(keys);
@@ -73,7 +84,11 @@ fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -
     let origin = whole.origin.clone();
     let (mut items, shared) = itemized(whole, states);
     items.retain(|item| !written.contains(&item.object.key));
-    let created = items.iter().map(|item| &item.object.key).find(|key| &*key.resource == NAMESPACES).cloned();
+    let created = items
+        .iter()
+        .map(|item| &item.object.key)
+        .find(|key| &*key.resource == NAMESPACES)
+        .cloned();
     let room = GROUP_BYTES_MAX.saturating_sub(shared.len() * SMALL_BYTES);
     let (mut parts, mut used) = (Vec::<Transaction>::new(), 0);
     for group in grouped(items, states) {
@@ -89,7 +104,11 @@ fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -
                 };
                 let guard = created.clone().filter(|_| !parts.is_empty()).map(active);
                 let preconditions = shared.iter().cloned().chain(guard).collect();
-                parts.push(Transaction { preconditions, origin: origin.clone(), ..Transaction::default() });
+                parts.push(Transaction {
+                    preconditions,
+                    origin: origin.clone(),
+                    ..Transaction::default()
+                });
                 used = 0;
             }
             used += item.bytes();
@@ -114,17 +133,26 @@ fn itemized(
             WriteOperation::Delete(key) => &now.entry(key).expect("a plan deletes present objects").object,
         };
         // The deletion of a replaced object precedes its restored version.
-        let part = items.remove(key).map(|item: ObjectOperations| item.part).unwrap_or_default();
-        let item = items.entry(key.clone()).or_insert(ObjectOperations { object: object.clone(), part });
+        let part = items
+            .remove(key)
+            .map(|item: ObjectOperations| item.part)
+            .unwrap_or_default();
+        let item = items.entry(key.clone()).or_insert(ObjectOperations {
+            object: object.clone(),
+            part,
+        });
         item.part.operations.push(operation);
     }
-    let (mut shared, services) =
-        (BTreeMap::<Option<Key>, Vec<Precondition>>::new(), Key::new("services", "", ""));
+    let (mut shared, services) = (
+        BTreeMap::<Option<Key>, Vec<Precondition>>::new(),
+        Key::new("services", "", ""),
+    );
     for precondition in whole.preconditions {
         let item = match &precondition {
-            Precondition::Unchanged { range, .. } if precondition.subject().is_none() => {
-                items.range_mut(&services..).map(|(_, item)| item).find(|item| range.covers(&item.object))
-            }
+            Precondition::Unchanged { range, .. } if precondition.subject().is_none() => items
+                .range_mut(&services..)
+                .map(|(_, item)| item)
+                .find(|item| range.covers(&item.object)),
             _ => precondition.subject().and_then(|key| items.get_mut(key)),
         };
         let list = match item {
@@ -135,17 +163,31 @@ fn itemized(
             list.push(precondition);
         }
     }
-    (items.into_values().collect(), shared.into_values().flatten().collect())
+    (
+        items.into_values().collect(),
+        shared.into_values().flatten().collect(),
+    )
 }
 
 /// The groups of items that depend on each other, in the order in which they are written.
 fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<ObjectOperations>> {
     let objects: Vec<StoredObject> = items.iter().map(|item| item.object.clone()).collect();
-    let by_uid: BTreeMap<&str, usize> =
-        objects.iter().zip(0..).map(|(object, at)| (&*object.uid, at)).collect();
-    let by_key: BTreeMap<&Key, usize> =
-        objects.iter().zip(0..).map(|(object, at)| (&object.key, at)).collect();
-    let owners = |at: usize| objects[at].owners.iter().filter_map(|uid| by_uid.get(&**uid).copied());
+    let by_uid: BTreeMap<&str, usize> = objects
+        .iter()
+        .zip(0..)
+        .map(|(object, at)| (&*object.uid, at))
+        .collect();
+    let by_key: BTreeMap<&Key, usize> = objects
+        .iter()
+        .zip(0..)
+        .map(|(object, at)| (&object.key, at))
+        .collect();
+    let owners = |at: usize| {
+        objects[at]
+            .owners
+            .iter()
+            .filter_map(|uid| by_uid.get(&**uid).copied())
+    };
     let (mut leaders, mut is_owner) = ((0..objects.len()).collect::<Vec<_>>(), vec![false; objects.len()]);
     for (at, object) in objects.iter().enumerate() {
         owners(at).for_each(|owner| is_owner[owner] = true);
@@ -157,9 +199,14 @@ fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<O
     let mut groups = BTreeMap::<usize, Vec<_>>::new();
     for (at, item) in items.into_iter().enumerate() {
         // If a group is divided after all, owners come before their dependents, and claims with them.
-        let depth = std::iter::successors(Some(at), |at| owners(*at).next()).take(DEPTH_MAX).count();
+        let depth = std::iter::successors(Some(at), |at| owners(*at).next())
+            .take(DEPTH_MAX)
+            .count();
         let may_wait = !is_owner[at] && ![CLAIMS, VOLUMES].contains(&&*item.object.key.resource);
-        groups.entry(leader(&mut leaders, at)).or_default().push(((may_wait, depth), item));
+        groups
+            .entry(leader(&mut leaders, at))
+            .or_default()
+            .push(((may_wait, depth), item));
     }
     let ordered = |mut group: Vec<((bool, usize), ObjectOperations)>| {
         group.sort_by_key(|(order, _)| *order);
@@ -167,7 +214,10 @@ fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<O
     };
     let mut groups: Vec<_> = groups.into_values().map(ordered).collect();
     groups.sort_by_cached_key(|group| {
-        (group.iter().map(ObjectOperations::rank).min(), group.iter().map(ObjectOperations::rank).max())
+        (
+            group.iter().map(ObjectOperations::rank).min(),
+            group.iter().map(ObjectOperations::rank).max(),
+        )
     });
     groups
 }
@@ -189,19 +239,30 @@ fn holder(object: &StoredObject, RestoreStates { open, .. }: RestoreStates<'_>) 
         _ => return None,
     };
     let reference = open(object)?["spec"][field].take();
-    Some(Key::new(resource, reference["namespace"].as_str()?, reference["name"].as_str()?))
+    Some(Key::new(
+        resource,
+        reference["namespace"].as_str()?,
+        reference["name"].as_str()?,
+    ))
 }
 
 impl ObjectOperations {
     fn bytes(&self) -> usize {
         let bytes = |operation: &WriteOperation| {
-            if let WriteOperation::Put(object) = operation { object.cost() } else { SMALL_BYTES }
+            if let WriteOperation::Put(object) = operation {
+                object.cost()
+            } else {
+                SMALL_BYTES
+            }
         };
         self.part.operations.iter().map(bytes).sum::<usize>() + self.part.preconditions.len() * SMALL_BYTES
     }
 
     fn rank(&self) -> usize {
-        FIRST.iter().position(|resource| **resource == *self.object.key.resource).unwrap_or(FIRST.len())
+        FIRST
+            .iter()
+            .position(|resource| **resource == *self.object.key.resource)
+            .unwrap_or(FIRST.len())
     }
 }
 

@@ -14,11 +14,18 @@ use raft_store::{Env, Store, StoreOptions, Transaction};
 /// Without keys, encrypted objects are listed by their names.
 pub async fn boot(state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
     let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Env::system().random.next()));
-    std::fs::DirBuilder::new().mode(0o700).create(&dir).step("cannot create a temporary directory")?;
+    std::fs::DirBuilder::new()
+        .mode(0o700)
+        .create(&dir)
+        .step("cannot create a temporary directory")?;
     let booted = async {
         let options = StoreOptions::in_dir(&dir);
-        state.create_cluster(&dir, options.member).step("cannot create a store from the backup")?;
-        let store = Store::open(options, Env::system()).await.step("cannot start a store from the backup")?;
+        state
+            .create_cluster(&dir, options.member)
+            .step("cannot create a store from the backup")?;
+        let store = Store::open(options, Env::system())
+            .await
+            .step("cannot start a store from the backup")?;
         let listed = list(&store, state, keyring).await;
         store.shutdown().await;
         listed
@@ -29,9 +36,15 @@ pub async fn boot(state: &FrozenState, keyring: Option<Keyring>) -> Result<Objec
 }
 
 async fn list(store: &Store, state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
-    store.propose(Transaction::default()).await.step("a store from the backup accepts no write")?;
+    store
+        .propose(Transaction::default())
+        .await
+        .step("a store from the backup accepts no write")?;
     if !state.view().hashes().any(|hash| hash == store.hash()) {
-        return Err(Failure::new(FailureCode::Damaged, "a store from the backup has another state"));
+        return Err(Failure::new(
+            FailureCode::Damaged,
+            "a store from the backup has another state",
+        ));
     }
     let config = ApiServerConfig {
         accepts_lost: keyring.is_none(),

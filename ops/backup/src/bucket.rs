@@ -68,7 +68,9 @@ pub(crate) struct ArchiveAppender {
 
 /// Whether a path names an object store.
 pub fn is_url(path: &Path) -> bool {
-    path.to_str().and_then(|text| text.split_once("://")).is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
+    path.to_str()
+        .and_then(|text| text.split_once("://"))
+        .is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
 
 /// Checks the form of a URL.
@@ -80,10 +82,14 @@ pub fn check_url(url: &str) -> Result<(), String> {
 
 /// The scheme, the bucket and the name.
 fn split(url: &str) -> Option<(&str, &str, Name)> {
-    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| SCHEMES.contains(scheme))?;
+    let (scheme, rest) = url
+        .split_once("://")
+        .filter(|(scheme, _)| SCHEMES.contains(scheme))?;
     let (bucket, name) = rest.split_once('/').unwrap_or((rest, ""));
     let is_valid = !bucket.is_empty()
-        && bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        && bucket
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     Some((scheme, bucket, Name::parse(name).ok().filter(|_| is_valid)?))
 }
 
@@ -101,9 +107,13 @@ impl Bucket {
     /// The bucket of a URL with the name in it; `None` for another path. A client is kept, with its connections and tokens.
     pub(crate) fn of(path: &Path) -> io::Result<Option<(&'static Self, Name)>> {
         static KNOWN: Mutex<BTreeMap<(String, String), &'static Bucket>> = Mutex::new(BTreeMap::new());
-        let Some((scheme, bucket, name)) = path.to_str().and_then(split) else { return Ok(None) };
-        let (mut known, key) =
-            (KNOWN.lock().expect("no holder panics"), (scheme.to_owned(), bucket.to_owned()));
+        let Some((scheme, bucket, name)) = path.to_str().and_then(split) else {
+            return Ok(None);
+        };
+        let (mut known, key) = (
+            KNOWN.lock().expect("no holder panics"),
+            (scheme.to_owned(), bucket.to_owned()),
+        );
         if !known.contains_key(&key) {
             let client = |silence| connect(scheme, bucket, silence).map_err(failed);
             let mut connected = Self::new(client(SILENCE_MAX)?, client(UPLOAD_MAX)?)?;
@@ -115,8 +125,17 @@ impl Bucket {
     }
 
     fn new(store: Arc<dyn ObjectStore>, uploads: Arc<dyn ObjectStore>) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Self { store, uploads, with_checksums: OnceLock::new(), connect_with_checksums: None, runtime })
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            store,
+            uploads,
+            with_checksums: OnceLock::new(),
+            connect_with_checksums: None,
+            runtime,
+        })
     }
 
     /// The names of the objects directly below a prefix, sorted.
@@ -125,7 +144,10 @@ impl Bucket {
     }
 
     fn sizes(&self, prefix: &Name) -> io::Result<BTreeMap<String, u64>> {
-        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(prefix))).map_err(failed)?;
+        let listed = self
+            .runtime
+            .block_on(self.store.list_with_delimiter(Some(prefix)))
+            .map_err(failed)?;
         Ok(listed
             .objects
             .iter()
@@ -135,13 +157,22 @@ impl Bucket {
 
     /// The names of the folders directly below a prefix.
     pub(crate) fn folders(&self, prefix: &Name) -> io::Result<Vec<String>> {
-        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(prefix))).map_err(failed)?;
-        Ok(listed.common_prefixes.iter().filter_map(|one| one.filename().map(str::to_owned)).collect())
+        let listed = self
+            .runtime
+            .block_on(self.store.list_with_delimiter(Some(prefix)))
+            .map_err(failed)?;
+        Ok(listed
+            .common_prefixes
+            .iter()
+            .filter_map(|one| one.filename().map(str::to_owned))
+            .collect())
     }
 
     /// The objects at any depth below a prefix.
     pub(crate) fn below(&self, prefix: &Name) -> io::Result<Vec<ObjectMeta>> {
-        self.runtime.block_on(async { self.store.list(Some(prefix)).try_collect().await }).map_err(failed)
+        self.runtime
+            .block_on(async { self.store.list(Some(prefix)).try_collect().await })
+            .map_err(failed)
     }
 
     /// Reads an object into memory, or the part of a range that it has.
@@ -178,16 +209,24 @@ impl Bucket {
             };
         }
         let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
-        let (first, store, prefix) =
-            (offsets.first().copied().unwrap_or(0), self.store.clone(), prefix.clone());
+        let (first, store, prefix) = (
+            offsets.first().copied().unwrap_or(0),
+            self.store.clone(),
+            prefix.clone(),
+        );
         let fetch = move |offset: u64| {
             let download =
                 ObjectDownload::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
             download.into_stream().try_collect::<Vec<Bytes>>()
         };
         let parts = futures::stream::iter(offsets).map(fetch).buffered(AHEAD);
-        let parts = parts.map_ok(|pieces| Bytes::from(pieces.concat())).map_err(failed);
-        Ok((first, self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed())))
+        let parts = parts
+            .map_ok(|pieces| Bytes::from(pieces.concat()))
+            .map_err(failed);
+        Ok((
+            first,
+            self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed()),
+        ))
     }
 
     fn reader(&self, bytes: BoxStream<'static, io::Result<Bytes>>) -> Box<dyn Read> {
@@ -198,7 +237,10 @@ impl Bucket {
     /// Writes an object with one request.
     pub(crate) fn put(&self, name: &Name, bytes: &[u8]) -> io::Result<()> {
         self.upload(bytes.len() > SMALL_BYTES, &|store| {
-            self.runtime.block_on(store.put(name, bytes.to_vec().into())).map(drop).map_err(failed)
+            self.runtime
+                .block_on(store.put(name, bytes.to_vec().into()))
+                .map(drop)
+                .map_err(failed)
         })
     }
 
@@ -211,13 +253,20 @@ impl Bucket {
         if let Some(clients) = self.with_checksums.get() {
             return send(&clients[usize::from(is_large)]);
         }
-        let Err(error) = send(if is_large { &self.uploads } else { &self.store }) else { return Ok(()) };
+        let Err(error) = send(if is_large { &self.uploads } else { &self.store }) else {
+            return Ok(());
+        };
         let text = error.to_string().to_lowercase();
-        let is_demand = ["object lock", "content-md5"].iter().any(|words| text.contains(words));
+        let is_demand = ["object lock", "content-md5"]
+            .iter()
+            .any(|words| text.contains(words));
         let Some(connect) = self.connect_with_checksums.as_ref().filter(|_| is_demand) else {
             return Err(error);
         };
-        let clients = [connect(SILENCE_MAX).map_err(failed)?, connect(UPLOAD_MAX).map_err(failed)?];
+        let clients = [
+            connect(SILENCE_MAX).map_err(failed)?,
+            connect(UPLOAD_MAX).map_err(failed)?,
+        ];
         send(&clients[usize::from(is_large)])?;
         self.with_checksums.get_or_init(|| clients);
         Ok(())
@@ -232,17 +281,26 @@ impl Bucket {
         self.upload(true, &|store| {
             let upload =
                 BufWriter::with_capacity(store.clone(), name.clone(), PIECE_BYTES).with_max_concurrency(2);
-            let mut writer =
-                io::BufWriter::new(SyncIoBridge::new_with_handle(upload, self.runtime.handle().clone()));
+            let mut writer = io::BufWriter::new(SyncIoBridge::new_with_handle(
+                upload,
+                self.runtime.handle().clone(),
+            ));
             content(&mut writer)?;
-            writer.into_inner().map_err(io::IntoInnerError::into_error)?.shutdown()
+            writer
+                .into_inner()
+                .map_err(io::IntoInnerError::into_error)?
+                .shutdown()
         })?;
         Ok(self.runtime.block_on(self.store.head(name)).map_err(failed)?.size)
     }
 
     /// Removes an object, and the parts below its name.
     pub(crate) fn remove(&self, name: &Name) -> io::Result<()> {
-        let parts: Vec<_> = self.names(name)?.into_iter().map(|part| Ok(name.clone().join(&*part))).collect();
+        let parts: Vec<_> = self
+            .names(name)?
+            .into_iter()
+            .map(|part| Ok(name.clone().join(&*part)))
+            .collect();
         let removing = async {
             match parts.is_empty() {
                 true => self.store.delete(name).await,
@@ -261,7 +319,10 @@ impl Bucket {
 fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
     let (total, read) = (ClientConfigKey::Timeout, ClientConfigKey::ReadTimeout);
     Ok(match scheme {
-        "s3" => Arc::new(s3(aws::AmazonS3Builder::from_env().with_bucket_name(bucket), silence)?),
+        "s3" => Arc::new(s3(
+            aws::AmazonS3Builder::from_env().with_bucket_name(bucket),
+            silence,
+        )?),
         "gs" => Arc::new(
             gcp::GoogleCloudStorageBuilder::from_env()
                 .with_http_connector(route::BucketConnector)
@@ -287,8 +348,14 @@ fn s3(builder: aws::AmazonS3Builder, silence: &str) -> object_store::Result<aws:
     builder
         .with_http_connector(route::BucketConnector)
         .with_retry(retry())
-        .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_MAX)
-        .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), silence)
+        .with_config(
+            aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
+            REQUEST_MAX,
+        )
+        .with_config(
+            aws::AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout),
+            silence,
+        )
         .build()
 }
 
@@ -298,17 +365,26 @@ fn with_checksums(builder: aws::AmazonS3Builder) -> ClientFactory {
 }
 
 fn retry() -> RetryConfig {
-    RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRYING_MAX, ..RetryConfig::default() }
+    RetryConfig {
+        max_retries: RETRIES_MAX,
+        retry_timeout: RETRYING_MAX,
+        ..RetryConfig::default()
+    }
 }
 
 impl ArchiveAppender {
     pub(crate) fn new(bucket: &'static Bucket, prefix: Name, offset: u64) -> Self {
-        Self { bucket, prefix, offset }
+        Self {
+            bucket,
+            prefix,
+            offset,
+        }
     }
 
     /// After an error, the caller must repeat the same bytes: the first request may still arrive.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.bucket.put(&self.prefix.clone().join(&*part_name(self.offset)), bytes)?;
+        self.bucket
+            .put(&self.prefix.clone().join(&*part_name(self.offset)), bytes)?;
         self.offset += bytes.len() as u64;
         Ok(())
     }

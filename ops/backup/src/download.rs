@@ -30,17 +30,36 @@ pub(crate) struct ObjectDownload {
 
 impl ObjectDownload {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, name: Name, patience: Duration) -> Self {
-        Self { store, name, patience, object: None, body: None, offset: 0 }
+        Self {
+            store,
+            name,
+            patience,
+            object: None,
+            body: None,
+            offset: 0,
+        }
     }
 
     /// Requests the bytes from the present offset on. It fails if the object was replaced since the first request.
     pub(crate) async fn connect(&mut self) -> Result<(), Error> {
         let range = (self.offset > 0).then_some(GetRange::Offset(self.offset));
-        let response = self.store.get_opts(&self.name, GetOptions { range, ..GetOptions::default() }).await?;
+        let response = self
+            .store
+            .get_opts(
+                &self.name,
+                GetOptions {
+                    range,
+                    ..GetOptions::default()
+                },
+            )
+            .await?;
         let first = self.object.get_or_insert_with(|| response.meta.clone());
         if (&first.e_tag, first.size) != (&response.meta.e_tag, response.meta.size) {
             let source = "it was replaced during the download".into();
-            return Err(Error::Precondition { path: self.name.to_string(), source });
+            return Err(Error::Precondition {
+                path: self.name.to_string(),
+                source,
+            });
         }
         self.body = Some(response.into_stream());
         Ok(())
@@ -72,16 +91,23 @@ impl ObjectDownload {
         if self.body.is_none() && !self.is_complete() {
             self.connect().await?;
         }
-        let Some(body) = &mut self.body else { return Ok(None) };
+        let Some(body) = &mut self.body else {
+            return Ok(None);
+        };
         let bytes = body.next().await.transpose()?;
         self.offset += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         if bytes.is_none() && !self.is_complete() {
-            return Err(Error::Generic { store: "download", source: "the response ended early".into() });
+            return Err(Error::Generic {
+                store: "download",
+                source: "the response ended early".into(),
+            });
         }
         Ok(bytes)
     }
 
     fn is_complete(&self) -> bool {
-        self.object.as_ref().is_some_and(|object| self.offset >= object.size)
+        self.object
+            .as_ref()
+            .is_some_and(|object| self.offset >= object.size)
     }
 }

@@ -50,14 +50,21 @@ impl EarlierState {
             }
             _ => None,
         };
-        let recent =
-            revision.map(|revision| server_history::state_at(store, namespace, revision)).transpose();
+        let recent = revision
+            .map(|revision| server_history::state_at(store, namespace, revision))
+            .transpose();
         let recent = recent.step("cannot read the history")?.flatten();
-        let described = |source, revision, time| ObjectsAtRevision { source, revision, time };
-        let of_history =
-            recent.iter().map(|(view, time)| described(ObjectSource::History, view.revision().0, *time));
-        let of_backup =
-            saved.iter().map(|(_, reach, _)| described(ObjectSource::Backup, reach.revision, reach.time));
+        let described = |source, revision, time| ObjectsAtRevision {
+            source,
+            revision,
+            time,
+        };
+        let of_history = recent
+            .iter()
+            .map(|(view, time)| described(ObjectSource::History, view.revision().0, *time));
+        let of_backup = saved
+            .iter()
+            .map(|(_, reach, _)| described(ObjectSource::Backup, reach.revision, reach.time));
         let inventory = RestoreInventory {
             objects: of_history.chain(of_backup).collect(),
             ..RestoreInventory::default()
@@ -67,7 +74,9 @@ impl EarlierState {
             scope: RestoreScope::Whole,
             moment: Default::default(),
         };
-        let chosen = restore_plan::plan(&request, &inventory).objects.map(|state| state.source);
+        let chosen = restore_plan::plan(&request, &inventory)
+            .objects
+            .map(|state| state.source);
         let (source, view, time) = match recent.filter(|_| chosen == Some(ObjectSource::History)) {
             Some((view, time)) => (ObjectSource::History, view, time),
             None => {
@@ -77,8 +86,15 @@ impl EarlierState {
         };
         let moment = at.for_plan(time, from.map(history::named).transpose()?.flatten());
         let destinations = from.map(history::directory_of).into_iter().chain(default);
-        let destinations = destinations.map(|dir| (dir.to_owned(), OnceCell::new())).collect();
-        Ok(Self { state: described(source, view.revision().0, time), view, moment, destinations })
+        let destinations = destinations
+            .map(|dir| (dir.to_owned(), OnceCell::new()))
+            .collect();
+        Ok(Self {
+            state: described(source, view.revision().0, time),
+            view,
+            moment,
+            destinations,
+        })
     }
 
     /// The first destination that has all blobs of an image. One that cannot be listed has none.
@@ -95,7 +111,9 @@ impl EarlierState {
                 .flatten()
         };
         let has_it = |(dir, stored): &&(PathBuf, OnceCell<StoredBlobs>)| {
-            stored.get_or_init(|| list(dir).unwrap_or_default()).has_image(record)
+            stored
+                .get_or_init(|| list(dir).unwrap_or_default())
+                .has_image(record)
         };
         let known = self.destinations.iter().find(has_it).map(|(dir, _)| dir.clone());
         let is_other = |dir: &PathBuf| self.destinations.iter().all(|(own, _)| own != dir);

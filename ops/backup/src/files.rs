@@ -30,8 +30,14 @@ pub(crate) enum ArchiveSink {
 /// The files in a folder.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match Bucket::of(dir)? {
-        Some((bucket, prefix)) => Ok(bucket.names(&prefix)?.into_iter().map(|name| dir.join(name)).collect()),
-        None => fs::read_dir(machine::path(dir)?)?.map(|entry| Ok(dir.join(entry?.file_name()))).collect(),
+        Some((bucket, prefix)) => Ok(bucket
+            .names(&prefix)?
+            .into_iter()
+            .map(|name| dir.join(name))
+            .collect()),
+        None => fs::read_dir(machine::path(dir)?)?
+            .map(|entry| Ok(dir.join(entry?.file_name())))
+            .collect(),
     }
 }
 
@@ -74,8 +80,13 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
     let dir = path.parent().unwrap_or(path);
     let written = || {
         machine::create_directory(dir)?;
-        let mut file =
-            BufWriter::new(File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?);
+        let mut file = BufWriter::new(
+            File::options()
+                .create_new(true)
+                .write(true)
+                .mode(0o600)
+                .open(&unfinished)?,
+        );
         machine::give(&unfinished);
         content(&mut file)?;
         file.into_inner()?.sync_all()?;
@@ -94,11 +105,15 @@ pub(crate) fn remove_unfinished(dir: &Path) {
     }
     let is_temporary = |path: &PathBuf| {
         let stem = path.to_str().and_then(|path| path.strip_suffix(".unfinished"));
-        let number = stem.and_then(|stem| stem.rsplit_once('.')).map_or("", |(_, number)| number);
+        let number = stem
+            .and_then(|stem| stem.rsplit_once('.'))
+            .map_or("", |(_, number)| number);
         number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
     };
     for path in list(dir).into_iter().flatten().filter(is_temporary) {
-        let modified = machine::path(&path).and_then(fs::metadata).and_then(|file| file.modified());
+        let modified = machine::path(&path)
+            .and_then(fs::metadata)
+            .and_then(|file| file.modified());
         if modified.is_ok_and(|at| at.elapsed().is_ok_and(|pause| pause > WRITE_PAUSE_MAX))
             && let Err(error) = remove(&path)
         {
@@ -115,7 +130,13 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         None if is_archive && machine::path(path)?.is_dir() => fs::remove_dir_all(machine::path(path)?),
         None => fs::remove_file(machine::path(path)?),
     };
-    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    removed.or_else(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 impl ArchiveSink {
@@ -139,7 +160,10 @@ impl ArchiveSink {
             }
             return Ok(Self::Parts(ArchiveAppender::new(bucket, prefix, length)));
         }
-        File::options().write(true).open(machine::path(path)?)?.set_len(length)?;
+        File::options()
+            .write(true)
+            .open(machine::path(path)?)?
+            .set_len(length)?;
         Ok(Self::File(path.to_owned()))
     }
 
@@ -165,7 +189,10 @@ mod tests {
     fn two_writers_of_one_file_both_succeed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("backup.json");
-        write(&path, &|file| put(&path, b"second").and_then(|()| file.write_all(b"first"))).unwrap();
+        write(&path, &|file| {
+            put(&path, b"second").and_then(|()| file.write_all(b"first"))
+        })
+        .unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"first");
         assert_eq!(list(dir.path()).unwrap(), [path]);
     }
@@ -183,7 +210,10 @@ mod tests {
         ];
         for (name, hours, _) in cases {
             let modified = std::time::SystemTime::now() - Duration::from_hours(hours);
-            File::create(dir.path().join(name)).unwrap().set_modified(modified).unwrap();
+            File::create(dir.path().join(name))
+                .unwrap()
+                .set_modified(modified)
+                .unwrap();
         }
         remove_unfinished(dir.path());
         for (name, _, is_kept) in cases {

@@ -106,18 +106,22 @@ type FrameVisitor<'a> = &'a mut dyn FnMut(&ArchiveFrame) -> io::Result<()>;
 
 /// The id of the cluster that has this state: the uid of the namespace kube-system.
 pub fn cluster_of(view: &View) -> String {
-    view.find("namespaces", "", "kube-system").map(|entry| entry.object.uid.to_string()).unwrap_or_default()
+    view.find("namespaces", "", "kube-system")
+        .map(|entry| entry.object.uid.to_string())
+        .unwrap_or_default()
 }
 
 /// Explains an error of a file of backups.
 pub fn failed(path: &Path, error: &io::Error) -> Failure {
     let (code, fix) = match error.kind() {
-        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            (FailureCode::Damaged, "it is damaged; use another copy, or an earlier time with --at")
-        }
-        ErrorKind::Unsupported => {
-            (FailureCode::Skew, "use the version of kontiki that `kontiki backup list` shows")
-        }
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => (
+            FailureCode::Damaged,
+            "it is damaged; use another copy, or an earlier time with --at",
+        ),
+        ErrorKind::Unsupported => (
+            FailureCode::Skew,
+            "use the version of kontiki that `kontiki backup list` shows",
+        ),
         kind if files::is_url(path) => (
             match kind {
                 ErrorKind::PermissionDenied => FailureCode::Permission,
@@ -126,15 +130,22 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
             },
             "check that the bucket exists, and its address and credentials in the environment; see docs/operate/backup.md",
         ),
-        ErrorKind::PermissionDenied => {
-            (FailureCode::Permission, "use sudo, and a directory that the user of the server may write")
-        }
-        ErrorKind::NotFound => {
-            (FailureCode::NotFound, "name a directory with backups on the host of the server")
-        }
-        _ => (FailureCode::Other, "check that the directory can be written and has free space"),
+        ErrorKind::PermissionDenied => (
+            FailureCode::Permission,
+            "use sudo, and a directory that the user of the server may write",
+        ),
+        ErrorKind::NotFound => (
+            FailureCode::NotFound,
+            "name a directory with backups on the host of the server",
+        ),
+        _ => (
+            FailureCode::Other,
+            "check that the directory can be written and has free space",
+        ),
     };
-    Failure::new(code, format!("cannot use {}", path.display())).why(error).fix(fix)
+    Failure::new(code, format!("cannot use {}", path.display()))
+        .why(error)
+        .fix(fix)
 }
 
 /// Returns the backups in a directory, in the order of their revisions. Other files are ignored.
@@ -151,7 +162,10 @@ pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
                 read => read.map_err(|error| failed(path, &error))?,
             };
             match serde_json::from_slice(&text) {
-                Ok(backup) => backups.push(Backup { path: path.clone(), ..backup }),
+                Ok(backup) => backups.push(Backup {
+                    path: path.clone(),
+                    ..backup
+                }),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "ignoring a backup whose description is damaged")
                 }
@@ -170,7 +184,9 @@ pub fn amend(
 ) -> Result<(), Failure> {
     static AMENDING: Mutex<()> = Mutex::new(());
     let _held = AMENDING.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(mut backup) = list(dir)?.into_iter().find(is_it) else { return Ok(()) };
+    let Some(mut backup) = list(dir)?.into_iter().find(is_it) else {
+        return Ok(());
+    };
     change(&mut backup);
     backup.save()
 }
@@ -184,7 +200,10 @@ pub(crate) fn existing(dir: &Path, cluster: &str) -> Result<Vec<Backup>, Failure
         {
             Ok(Vec::new())
         }
-        listed => Ok(listed?.into_iter().filter(|backup| backup.cluster == cluster).collect()),
+        listed => Ok(listed?
+            .into_iter()
+            .filter(|backup| backup.cluster == cluster)
+            .collect()),
     }
 }
 
@@ -235,7 +254,9 @@ impl Backup {
     /// Deletes the description, the snapshot and the archive.
     pub fn remove(&self) -> Result<(), Failure> {
         let paths = ["json", "snapshot", "archive"].map(|end| self.path.with_extension(end));
-        paths.iter().try_for_each(|path| files::remove(path).map_err(|error| failed(path, &error)))
+        paths
+            .iter()
+            .try_for_each(|path| files::remove(path).map_err(|error| failed(path, &error)))
     }
 
     /// The file with the changes after this backup.
@@ -271,7 +292,9 @@ impl Backup {
                 files::open_archive(&self.archive(), visit.is_none() && at == RestoreTarget::Latest)?;
             reach.bytes = offset;
             while !matches!(at, RestoreTarget::Revision(wanted) if reach.revision >= wanted) {
-                let Some(frame) = ArchiveFrame::read(&mut file)? else { break };
+                let Some(frame) = ArchiveFrame::read(&mut file)? else {
+                    break;
+                };
                 let time = Timestamp::from_millisecond(frame.time_ms).map_err(io::Error::other)?;
                 if matches!(at, RestoreTarget::Time(wanted) if time > wanted) {
                     reach.next = Some(frame.revision.0);
@@ -285,14 +308,20 @@ impl Backup {
         };
         let Err(error) = read() else { return Ok(reach) };
         let failure = failed(&self.archive(), &error);
-        if !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound) {
+        if !matches!(
+            error.kind(),
+            ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
+        ) {
             return Err(failure);
         }
         let fix = format!(
             "use another copy, name the backup of another server with --from DIR/NAME.json, or restore what precedes the error with --at rev:{}",
             reach.revision
         );
-        Ok(ArchivePosition { damage: Some(failure.fix(fix)), ..reach })
+        Ok(ArchivePosition {
+            damage: Some(failure.fix(fix)),
+            ..reach
+        })
     }
 
     /// Where this backup leads on the way to a moment. The states on the way are not checked.
@@ -309,15 +338,26 @@ impl Backup {
         if state.view().hash().to_string() != self.hash {
             return Err(failed(
                 &path,
-                &io::Error::new(ErrorKind::InvalidData, "it is not the snapshot that its description names"),
+                &io::Error::new(
+                    ErrorKind::InvalidData,
+                    "it is not the snapshot that its description names",
+                ),
             ));
         }
         let reach = self
-            .frames(at, Some(&mut |frame: &ArchiveFrame| state.after(frame).map(|next| state = next)))?
+            .frames(
+                at,
+                Some(&mut |frame: &ArchiveFrame| state.after(frame).map(|next| state = next)),
+            )?
             .whole()?;
         if let RestoreTarget::Revision(revision) = at {
-            state = state.rewound(Revision(revision)).expect("the last frame contains the revision");
+            state = state
+                .rewound(Revision(revision))
+                .expect("the last frame contains the revision");
         }
-        Ok(LoadedState { state, time: reach.time })
+        Ok(LoadedState {
+            state,
+            time: reach.time,
+        })
     }
 }

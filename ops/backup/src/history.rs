@@ -52,7 +52,10 @@ impl RunningServer {
         Self {
             cluster: folder::cluster_of(&view),
             identity: store.identity().unwrap_or_default().to_owned(),
-            server: store.own_member().map(|member| member.id.to_string()).unwrap_or_default(),
+            server: store
+                .own_member()
+                .map(|member| member.id.to_string())
+                .unwrap_or_default(),
             revision: view.revision().0,
         }
     }
@@ -82,8 +85,11 @@ pub(crate) fn locate(
     backups.retain(|backup| !is_one || backup.path == from);
     backups.retain(|backup| member.is_none_or(|member| backup.cluster == member.cluster));
     if backups.iter().any(|backup| backup.cluster != backups[0].cluster) {
-        return Err(Failure::new(FailureCode::Conflict, format!("{shown} has backups of several clusters"))
-            .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            format!("{shown} has backups of several clusters"),
+        )
+        .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
     }
     let (backup, reach) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
         Failure::new(
@@ -103,12 +109,19 @@ pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
     }
     let backups = folder::list(dir)?;
     let gone = || folder::failed(from, &std::io::ErrorKind::NotFound.into());
-    let own = backups.iter().find(|backup| backup.path == from).ok_or_else(gone)?;
+    let own = backups
+        .iter()
+        .find(|backup| backup.path == from)
+        .ok_or_else(gone)?;
     let end = own.reach(RestoreTarget::Latest)?.time;
-    let later =
-        backups.iter().filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
+    let later = backups
+        .iter()
+        .filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
     let next = later.map(|other| other.time).min().unwrap_or(Timestamp::MAX);
-    Ok(Some(NamedBackup { end, manual_until: if own.scheduled { end } else { next } }))
+    Ok(Some(NamedBackup {
+        end,
+        manual_until: if own.scheduled { end } else { next },
+    }))
 }
 
 /// The directory of the backups, also if `from` names one of them.
@@ -124,7 +137,11 @@ pub fn newest<'a>(backups: &'a [Backup], member: Option<&RunningServer>) -> Opti
     let is_followed =
         |old: &BackupHistory<'_>| histories.iter().any(|new| new.follows(old, old.last().revision));
     let own = member.and_then(|member| BackupHistory::own(&histories, member));
-    let present = own.or_else(|| histories.iter().max_by_key(|one| (!is_followed(one), one.last().revision)));
+    let present = own.or_else(|| {
+        histories
+            .iter()
+            .max_by_key(|one| (!is_followed(one), one.last().revision))
+    });
     present.map(BackupHistory::last)
 }
 
@@ -139,7 +156,10 @@ pub(crate) fn lineage(
     let (mut own, mut rewinds) = (BackupHistory::own(&histories, member), 0);
     if let Some(history) = own {
         let mut is_rewound = false;
-        for last in history.last_ones(RestoreTarget::Latest).filter(|last| last.server == member.server) {
+        for last in history
+            .last_ones(RestoreTarget::Latest)
+            .filter(|last| last.server == member.server)
+        {
             is_rewound |= is_lost(&read(last, RestoreTarget::Latest)?);
         }
         match history.lineages().next() {
@@ -148,10 +168,17 @@ pub(crate) fn lineage(
             None => {}
         }
     }
-    let others = histories.iter().filter(|history| own.is_none_or(|own| own.name != history.name));
-    let follows =
-        others.map(|other| Ok((other.name.clone(), other.end(read)?))).collect::<Result<_, Failure>>()?;
-    Ok(BackupLineage { identity: member.identity.clone(), rewinds, follows })
+    let others = histories
+        .iter()
+        .filter(|history| own.is_none_or(|own| own.name != history.name));
+    let follows = others
+        .map(|other| Ok((other.name.clone(), other.end(read)?)))
+        .collect::<Result<_, Failure>>()?;
+    Ok(BackupLineage {
+        identity: member.identity.clone(),
+        rewinds,
+        follows,
+    })
 }
 
 fn find<'a>(
@@ -162,7 +189,10 @@ fn find<'a>(
 ) -> Result<Option<BackupAtMoment<'a>>, Failure> {
     let histories = BackupHistory::all(backups);
     let mut candidates = Vec::new();
-    for history in histories.iter().filter(|history| history.last_ones(at).next().is_some()) {
+    for history in histories
+        .iter()
+        .filter(|history| history.last_ones(at).next().is_some())
+    {
         let has_it = match at {
             RestoreTarget::Revision(revision) => {
                 history.distance(revision) < NEAR && history.find(at, read)?.is_some()
@@ -187,7 +217,11 @@ fn find<'a>(
         found.push((rival, read(rival, at)?));
         found.dedup_by(|one, other| one.0.name == other.0.name);
     }
-    if found.len() > 1 { Err(ambiguous(&found)) } else { Ok(found.pop()) }
+    if found.len() > 1 {
+        Err(ambiguous(&found))
+    } else {
+        Ok(found.pop())
+    }
 }
 
 /// The histories after whose end no other one began; all of them if there is no such one.
@@ -213,14 +247,21 @@ fn out_of_order(backups: &[Backup], at: RestoreTarget) -> Option<&Backup> {
     };
     let unnamed = || backups.iter().filter(is_relevant);
     unnamed().find_map(|one| {
-        let last = unnamed().filter(|other| other.server == one.server).max_by_key(|other| other.time)?;
+        let last = unnamed()
+            .filter(|other| other.server == one.server)
+            .max_by_key(|other| other.time)?;
         (last.revision < one.revision).then_some(last)
     })
 }
 
 fn ambiguous(found: &[BackupAtMoment<'_>]) -> Failure {
     let described = |(backup, reach): &BackupAtMoment<'_>| {
-        format!("{} leads to revision {} of {:.0}", backup.path.display(), reach.revision, reach.time)
+        format!(
+            "{} leads to revision {} of {:.0}",
+            backup.path.display(),
+            reach.revision,
+            reach.time
+        )
     };
     Failure::new(
         FailureCode::Conflict,
@@ -236,26 +277,39 @@ impl<'a> BackupHistory<'a> {
         let (mut named, mut unnamed) = (BTreeMap::<String, Vec<&Backup>>::new(), Vec::new());
         for backup in backups {
             match &backup.history {
-                Some(BackupLineage { identity, rewinds, .. }) => {
-                    named.entry(format!("{identity}-{rewinds}")).or_default().push(backup)
-                }
+                Some(BackupLineage {
+                    identity, rewinds, ..
+                }) => named
+                    .entry(format!("{identity}-{rewinds}"))
+                    .or_default()
+                    .push(backup),
                 None => unnamed.push(backup),
             }
         }
-        let mut histories: Vec<Self> =
-            named.into_iter().map(|(name, backups)| Self { name, backups }).collect();
+        let mut histories: Vec<Self> = named
+            .into_iter()
+            .map(|(name, backups)| Self { name, backups })
+            .collect();
         for run in unnamed.chunk_by(|one, next| next.revision - one.revision < NEAR) {
             let (first, last) = (run[0].revision, run[run.len() - 1].revision);
             let name = format!("unnamed-{}", last / GAP);
             let distance = |history: &Self| history.distance(history.last().revision.clamp(first, last));
             let fits = |history: &&mut Self| distance(history) < NEAR && history.seen(&name).is_none();
-            let nearest = histories.iter_mut().filter(fits).min_by_key(|history| distance(history));
+            let nearest = histories
+                .iter_mut()
+                .filter(fits)
+                .min_by_key(|history| distance(history));
             match nearest {
                 Some(history) => {
                     history.backups.extend(run);
-                    history.backups.sort_by_key(|backup| (backup.revision, backup.time));
+                    history
+                        .backups
+                        .sort_by_key(|backup| (backup.revision, backup.time));
                 }
-                None => histories.push(Self { name, backups: run.to_vec() }),
+                None => histories.push(Self {
+                    name,
+                    backups: run.to_vec(),
+                }),
             }
         }
         histories
@@ -263,8 +317,9 @@ impl<'a> BackupHistory<'a> {
 
     /// The history of a running server, if it has a backup.
     pub(crate) fn own<'h>(histories: &'h [Self], member: &RunningServer) -> Option<&'h Self> {
-        let named =
-            histories.iter().filter(|one| one.lineages().any(|lineage| lineage.identity == member.identity));
+        let named = histories
+            .iter()
+            .filter(|one| one.lineages().any(|lineage| lineage.identity == member.identity));
         let unnamed = || {
             histories
                 .iter()
@@ -278,7 +333,11 @@ impl<'a> BackupHistory<'a> {
     }
 
     pub(crate) fn scheduled_by(&self, server: &str) -> Vec<&'a Backup> {
-        self.backups.iter().copied().filter(|backup| backup.scheduled && backup.server == server).collect()
+        self.backups
+            .iter()
+            .copied()
+            .filter(|backup| backup.scheduled && backup.server == server)
+            .collect()
     }
 
     /// Whether this history began after another one had reached a revision. If it has not seen that one, the gap tells.
@@ -289,8 +348,9 @@ impl<'a> BackupHistory<'a> {
 
     /// The highest revision that can be restored.
     pub(crate) fn end(&self, read: ReadPosition<'_>) -> Result<u64, Failure> {
-        self.last_ones(RestoreTarget::Latest)
-            .try_fold(0, |end, last| Ok(read(last, RestoreTarget::Latest)?.revision.max(end)))
+        self.last_ones(RestoreTarget::Latest).try_fold(0, |end, last| {
+            Ok(read(last, RestoreTarget::Latest)?.revision.max(end))
+        })
     }
 
     fn last(&self) -> &'a Backup {
@@ -303,7 +363,9 @@ impl<'a> BackupHistory<'a> {
 
     /// The end of another history when this one began.
     fn seen(&self, name: &str) -> Option<u64> {
-        self.lineages().filter_map(|lineage| lineage.follows.get(name).copied()).min()
+        self.lineages()
+            .filter_map(|lineage| lineage.follows.get(name).copied())
+            .min()
     }
 
     fn distance(&self, revision: u64) -> u64 {
@@ -313,8 +375,9 @@ impl<'a> BackupHistory<'a> {
     /// For each server, the last scheduled and the last single backup before a moment. The earlier ones lead no further.
     fn last_ones(&self, at: RestoreTarget) -> impl Iterator<Item = &'a Backup> + use<'a> {
         let before = self.backups.iter().copied().filter(|backup| backup.precedes(at));
-        let last: BTreeMap<_, _> =
-            before.map(|backup| ((&backup.server, backup.scheduled), backup)).collect();
+        let last: BTreeMap<_, _> = before
+            .map(|backup| ((&backup.server, backup.scheduled), backup))
+            .collect();
         last.into_values()
     }
 
@@ -345,12 +408,17 @@ impl<'a> BackupHistory<'a> {
                 (&next.server, next.scheduled) == (&backup.server, backup.scheduled)
                     && next.revision > reach.revision
             };
-            let next = reach.next.or_else(|| self.backups.iter().find(is_next).map(|next| next.revision));
+            let next = reach
+                .next
+                .or_else(|| self.backups.iter().find(is_next).map(|next| next.revision));
             reach.revision..=next.unwrap_or(u64::MAX)
         };
         let ranges: Vec<_> = found.iter().map(range).collect();
         found.into_iter().max_by_key(|(backup, reach)| {
-            let fitting = ranges.iter().filter(|range| range.contains(&reach.revision)).count();
+            let fitting = ranges
+                .iter()
+                .filter(|range| range.contains(&reach.revision))
+                .count();
             (fitting, Reverse(reach.revision), backup.revision)
         })
     }
@@ -358,7 +426,9 @@ impl<'a> BackupHistory<'a> {
 
 /// Of the backups that lead furthest, the one with the shortest archive.
 fn latest(found: Vec<BackupAtMoment<'_>>) -> Option<BackupAtMoment<'_>> {
-    found.into_iter().max_by_key(|(backup, reach)| (reach.revision, backup.revision))
+    found
+        .into_iter()
+        .max_by_key(|(backup, reach)| (reach.revision, backup.revision))
 }
 
 #[cfg(test)]

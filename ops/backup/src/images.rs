@@ -88,7 +88,10 @@ pub fn records(
 
 /// The records of all pushed images whose namespaces exist.
 pub fn all_records(view: &View, open: &dyn Fn(&StoredObject) -> Option<Value>) -> Vec<PushedImageRecord> {
-    all_with_keys(view, open).into_iter().map(|(_, record)| record).collect()
+    all_with_keys(view, open)
+        .into_iter()
+        .map(|(_, record)| record)
+        .collect()
 }
 
 /// The same with their keys.
@@ -98,9 +101,14 @@ pub fn all_with_keys(
 ) -> Vec<(Key, PushedImageRecord)> {
     let is_live = |record: &PushedImageRecord| match record.image.namespace.as_str() {
         "" => true,
-        name => view.find("namespaces", "", name).is_some_and(|entry| record.belongs_to(&entry.object.uid)),
+        name => view
+            .find("namespaces", "", name)
+            .is_some_and(|entry| record.belongs_to(&entry.object.uid)),
     };
-    with_prefix(view, PUSHED, open).into_iter().filter(|(_, record)| is_live(record)).collect()
+    with_prefix(view, PUSHED, open)
+        .into_iter()
+        .filter(|(_, record)| is_live(record))
+        .collect()
 }
 
 fn with_prefix(
@@ -108,9 +116,12 @@ fn with_prefix(
     prefix: &str,
     open: &dyn Fn(&StoredObject) -> Option<Value>,
 ) -> Vec<(Key, PushedImageRecord)> {
-    let maps = view.list("configmaps", Some(SYSTEM), Some((SYSTEM, prefix))).map(|entry| &entry.object);
+    let maps = view
+        .list("configmaps", Some(SYSTEM), Some((SYSTEM, prefix)))
+        .map(|entry| &entry.object);
     let maps = maps.take_while(|map| map.key.name.starts_with(prefix));
-    maps.filter_map(|map| Some((map.key.clone(), PushedImageRecord::of(&open(map)?)?))).collect()
+    maps.filter_map(|map| Some((map.key.clone(), PushedImageRecord::of(&open(map)?)?)))
+        .collect()
 }
 
 /// The password of the volumes and images in their Secret.
@@ -123,14 +134,18 @@ impl ImageKey {
     /// The password is random and long, so it needs no slow hash function. Existing backups can be read only while this function
     /// stays as it is.
     pub fn derive(password: &str) -> Self {
-        let tag =
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), b"kontiki pushed images");
+        let tag = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()),
+            b"kontiki pushed images",
+        );
         Self(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
     /// The key of the cluster with this state, if it has a password.
     pub fn in_state(view: &View, open: &dyn Fn(&StoredObject) -> Option<Value>) -> Option<Self> {
-        Some(Self::derive(&password(&open(&view.find("secrets", SYSTEM, SECRET)?.object)?)?))
+        Some(Self::derive(&password(&open(
+            &view.find("secrets", SYSTEM, SECRET)?.object,
+        )?)?))
     }
 
     fn cipher(&self) -> LessSafeKey {
@@ -142,7 +157,10 @@ impl ImageBackups {
     /// Derives the folder from a hash of the key, without accessing the destination.
     pub fn new(destination: &Path, key: ImageKey) -> Self {
         let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
-        Self { tree: BackupFolder(destination.join("images").join(id)), key }
+        Self {
+            tree: BackupFolder(destination.join("images").join(id)),
+            key,
+        }
     }
 
     /// The path or URL `images/ID` in the destination. Each key has its own ID.
@@ -157,7 +175,11 @@ impl ImageBackups {
             if let [_, digits, number] = file.path.split('/').collect::<Vec<_>>()[..]
                 && let Ok(number) = number.parse()
             {
-                stored.0.entry(digits.to_owned()).or_default().insert(number, file.bytes);
+                stored
+                    .0
+                    .entry(digits.to_owned())
+                    .or_default()
+                    .insert(number, file.bytes);
             }
         }
         Ok(stored)
@@ -178,11 +200,16 @@ impl ImageBackups {
         let path = path(blob, number);
         let opened = self.tree.read(&path, None).and_then(|sealed| {
             let damaged = || {
-                io::Error::new(ErrorKind::InvalidData, format!("{path} has other content than was written"))
+                io::Error::new(
+                    ErrorKind::InvalidData,
+                    format!("{path} has other content than was written"),
+                )
             };
             let (nonce, rest) = sealed.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
-            let (nonce, mut part) =
-                (Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?, rest.to_vec());
+            let (nonce, mut part) = (
+                Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?,
+                rest.to_vec(),
+            );
             let length = self
                 .key
                 .cipher()
@@ -209,7 +236,9 @@ impl ImageBackups {
     }
 
     fn pinned(&self, backup: &str) -> io::Result<BTreeSet<ImageBlob>> {
-        Ok(serde_json::from_slice(&self.tree.read(&format!("{MANUAL}/{backup}"), None)?)?)
+        Ok(serde_json::from_slice(
+            &self.tree.read(&format!("{MANUAL}/{backup}"), None)?,
+        )?)
     }
 
     fn explained<T>(&self, result: io::Result<T>) -> Result<T, Failure> {
@@ -277,7 +306,15 @@ impl BlobWriter {
     /// Writes the next part. The last one is refused unless all match the digest, so a node cannot put other bytes into a backup.
     pub fn write(&mut self, mut part: Vec<u8>) -> Result<(), Failure> {
         assert_eq!(Some(part.len()), self.wanted());
-        let (Self { backups, blob, written, hash }, mut nonce) = (self, [0; NONCE_LEN]);
+        let (
+            Self {
+                backups,
+                blob,
+                written,
+                hash,
+            },
+            mut nonce,
+        ) = (self, [0; NONCE_LEN]);
         let path = path(blob, *written);
         hash.update(&part);
         *written += 1;
@@ -291,8 +328,12 @@ impl BlobWriter {
             }
             aws_lc_rs::rand::fill(&mut nonce).map_err(io::Error::other)?;
             let (cipher, once) = (backups.key.cipher(), Nonce::assume_unique_for_key(nonce));
-            cipher.seal_in_place_append_tag(once, Aad::from(&path), &mut part).map_err(io::Error::other)?;
-            backups.tree.put_leaving_room(&path, &[&nonce[..], &part].concat())
+            cipher
+                .seal_in_place_append_tag(once, Aad::from(&path), &mut part)
+                .map_err(io::Error::other)?;
+            backups
+                .tree
+                .put_leaving_room(&path, &[&nonce[..], &part].concat())
         };
         let written = writing();
         backups.explained(written)

@@ -67,15 +67,25 @@ impl RestoreTarget {
             return number.parse().ok().map(Self::Revision);
         }
         if let Some(span) = lower.strip_suffix(" ago") {
-            let duration =
-                span.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+            let duration = span
+                .parse::<Span>()
+                .ok()?
+                .to_duration(SpanRelativeTo::days_are_24_hours())
+                .ok()?;
             return now.timestamp().checked_sub(duration).ok().map(Self::Time);
         }
         let today = || {
             let time = text.parse().ok().filter(|_| text.find(':') == Some(2))?;
-            now.time_zone().to_ambiguous_timestamp(now.date().to_datetime(time)).unambiguous().ok()
+            now.time_zone()
+                .to_ambiguous_timestamp(now.date().to_datetime(time))
+                .unambiguous()
+                .ok()
         };
-        text.parse().ok().or_else(today).or_else(|| pasted(text, now.time_zone())).map(Self::Time)
+        text.parse()
+            .ok()
+            .or_else(today)
+            .or_else(|| pasted(text, now.time_zone()))
+            .map(Self::Time)
     }
 }
 
@@ -83,7 +93,10 @@ impl RestoreTarget {
 ///
 /// An abbreviation counts only if it is that of the local zone at that time: CST and IST each mean three offsets.
 fn pasted(text: &str, local: &TimeZone) -> Option<Timestamp> {
-    let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    let text = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'))
+        .unwrap_or(text);
     let is_zone = |word: &&str| {
         word.starts_with(['+', '-'])
             || (word.bytes().all(|byte| byte.is_ascii_uppercase()) && !["AM", "PM"].contains(word))
@@ -102,9 +115,12 @@ fn pasted(text: &str, local: &TimeZone) -> Option<Timestamp> {
         // Go prints the abbreviation after the offset.
         [offset] | [offset, _] if offset.starts_with(['+', '-']) => format!("{civil}{offset}").parse().ok(),
         ["UTC" | "GMT" | "Z"] => Offset::UTC.to_timestamp(civil).ok(),
-        [name] => [candidates.earlier(), candidates.later()].into_iter().flatten().find(|time| {
-            local.to_offset_info(*time).abbreviation() == name && local.to_datetime(*time) == civil
-        }),
+        [name] => [candidates.earlier(), candidates.later()]
+            .into_iter()
+            .flatten()
+            .find(|time| {
+                local.to_offset_info(*time).abbreviation() == name && local.to_datetime(*time) == civil
+            }),
         _ => None,
     }
 }
@@ -126,19 +142,30 @@ mod tests {
 
     #[test]
     fn a_distance_has_any_unit_up_to_weeks() {
-        for (text, seconds) in
-            [("90s ago", 90), ("1h 30m ago", 5400), ("3d ago", 259_200), ("1w ago", 604_800)]
-        {
+        for (text, seconds) in [
+            ("90s ago", 90),
+            ("1h 30m ago", 5400),
+            ("3d ago", 259_200),
+            ("1w ago", 604_800),
+        ] {
             let (before, moment, after) = (Timestamp::now(), text.parse(), Timestamp::now());
-            let Ok(RestoreTarget::Time(time)) = moment else { panic!("{text}: {moment:?}") };
-            assert!((before..=after).contains(&(time + jiff::SignedDuration::from_secs(seconds))), "{text}");
+            let Ok(RestoreTarget::Time(time)) = moment else {
+                panic!("{text}: {moment:?}")
+            };
+            assert!(
+                (before..=after).contains(&(time + jiff::SignedDuration::from_secs(seconds))),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_time_is_read_as_programs_print_it() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2027-01-01T12:00:00Z".parse::<Timestamp>().unwrap().to_zoned(zone);
+        let now = "2027-01-01T12:00:00Z"
+            .parse::<Timestamp>()
+            .unwrap()
+            .to_zoned(zone);
         let read =
             |text| RestoreTarget::parse(text, &now).map_or("refused".to_owned(), |moment| moment.to_string());
         for text in [

@@ -30,7 +30,10 @@ pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64,
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        sizes.insert(entry.file_name().to_string_lossy().into_owned(), fs::metadata(entry.path())?.len());
+        sizes.insert(
+            entry.file_name().to_string_lossy().into_owned(),
+            fs::metadata(entry.path())?.len(),
+        );
     }
     let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
     let first = offsets.first().copied().unwrap_or(0);
@@ -46,7 +49,10 @@ pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64,
 impl ArchiveParts {
     /// Hidden files such as .DS_Store are no parts.
     pub(crate) fn of(sizes: BTreeMap<String, u64>, is_last_only: bool) -> Self {
-        let mut parts = Self { offsets: Vec::new(), gap: None };
+        let mut parts = Self {
+            offsets: Vec::new(),
+            gap: None,
+        };
         let mut end = 0;
         for (name, size) in sizes.into_iter().filter(|(name, _)| !name.starts_with('.')) {
             if name != part_name(end) {
@@ -71,7 +77,9 @@ impl Read for FolderReader {
             if length > 0 || buffer.is_empty() {
                 return Ok(length);
             }
-            let Some(offset) = self.offsets.next() else { return self.gap.take().map_or(Ok(0), Err) };
+            let Some(offset) = self.offsets.next() else {
+                return self.gap.take().map_or(Ok(0), Err);
+            };
             self.part = Box::new(File::open(self.folder.join(part_name(offset)))?);
         }
     }
@@ -86,9 +94,12 @@ mod tests {
     fn an_archive_from_a_bucket_is_read_and_removed_in_a_directory() {
         let folder = std::env::temp_dir().join(format!("kontiki-parts-{}.archive", uuid::Uuid::new_v4()));
         fs::create_dir(&folder).unwrap();
-        for (name, text) in
-            [(part_name(0), "one"), (part_name(3), "two"), (part_name(6), "three"), (".DS_Store".into(), "x")]
-        {
+        for (name, text) in [
+            (part_name(0), "one"),
+            (part_name(3), "two"),
+            (part_name(6), "three"),
+            (".DS_Store".into(), "x"),
+        ] {
             fs::write(folder.join(name), text).unwrap();
         }
         let read = |is_last_only| {
@@ -97,7 +108,10 @@ mod tests {
         };
         assert_eq!(read(false).unwrap(), (0, "onetwothree".to_owned()));
         assert_eq!(read(true).unwrap(), (6, "three".to_owned()));
-        assert!(ArchiveSink::resume(&folder, 11).is_err(), "a server begins a new backup instead");
+        assert!(
+            ArchiveSink::resume(&folder, 11).is_err(),
+            "a server begins a new backup instead"
+        );
         fs::remove_file(folder.join(part_name(3))).unwrap();
         assert_eq!(read(false).unwrap_err().kind(), io::ErrorKind::InvalidData);
         files::remove(&folder).unwrap();

@@ -33,7 +33,9 @@ impl<'a> ServerBackups<'_, 'a> {
         now: Timestamp,
         read: ReadPosition<'_>,
     ) -> Result<Vec<&'a Backup>, Failure> {
-        let (own, is_old) = (self.own.scheduled_by(self.server), |time| now.duration_since(time) > keep);
+        let (own, is_old) = (self.own.scheduled_by(self.server), |time| {
+            now.duration_since(time) > keep
+        });
         // A clock that jumps ahead makes every backup seem old, so the number that the kept time needs stays in any case.
         let needed = usize::try_from(keep.as_secs() / every.as_secs()).unwrap_or(usize::MAX);
         let candidates = &own[..(own.len() + 1).saturating_sub(needed.max(1))];
@@ -74,17 +76,33 @@ mod tests {
         let folder = Folder::of(backups);
         let histories = BackupHistory::all(&folder.backups);
         let own = BackupHistory::own(&histories, &member("b", 0)).unwrap();
-        let place =
-            ServerBackups { histories: &histories, own, server: "1", servers: &["1".into(), "2".into()] };
-        let retention =
-            BackupRetention { every: SignedDuration::from_secs(10), keep: SignedDuration::from_secs(20) };
-        let expired = place.expired(retention, time(now), &|backup, at| folder.read(backup, at)).unwrap();
-        let mut lines: Vec<usize> = expired.iter().map(|backup| backup.name.parse().unwrap()).collect();
+        let place = ServerBackups {
+            histories: &histories,
+            own,
+            server: "1",
+            servers: &["1".into(), "2".into()],
+        };
+        let retention = BackupRetention {
+            every: SignedDuration::from_secs(10),
+            keep: SignedDuration::from_secs(20),
+        };
+        let expired = place
+            .expired(retention, time(now), &|backup, at| folder.read(backup, at))
+            .unwrap();
+        let mut lines: Vec<usize> = expired
+            .iter()
+            .map(|backup| backup.name.parse().unwrap())
+            .collect();
         lines.sort();
         assert_eq!(lines, expected);
     }
 
-    const OWN: [&str; 4] = ["b 1 10@0 20@10", "b 1 20@10 30@20", "b 1 30@20 40@30", "b 1 40@30 50@40"];
+    const OWN: [&str; 4] = [
+        "b 1 10@0 20@10",
+        "b 1 20@10 30@20",
+        "b 1 30@20 40@30",
+        "b 1 40@30 50@40",
+    ];
 
     #[test]
     fn a_backup_stays_until_its_successor_is_older_than_the_kept_time() {
@@ -101,7 +119,13 @@ mod tests {
 
     #[test]
     fn backups_of_a_removed_server_go_once_they_end_before_the_kept_time() {
-        let others = ["b 7 5@0 15@5", "- 7 15@5 30@20", "b 8 15@5 31@21", "b 2 5@0 15@5", "b 7 single 5@0"];
+        let others = [
+            "b 7 5@0 15@5",
+            "- 7 15@5 30@20",
+            "b 8 15@5 31@21",
+            "b 2 5@0 15@5",
+            "b 7 single 5@0",
+        ];
         check(&[&OWN[..], &others[..]].concat(), 41, &[0, 1, 4, 5]);
     }
 

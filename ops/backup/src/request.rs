@@ -125,15 +125,23 @@ pub struct RestoreReport {
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
-        .why(error)
-        .fix("see `kontiki status`, and repeat the command")
+    Failure::new(
+        FailureCode::Unavailable,
+        "the cluster did not confirm the request",
+    )
+    .why(error)
+    .fix("see `kontiki status`, and repeat the command")
 }
 
 fn directory(view: &View, data: &Path) -> Option<PathBuf> {
-    let scheduled = BackupSchedule::of(view).ok().flatten().map(|schedule| schedule.directory);
+    let scheduled = BackupSchedule::of(view)
+        .ok()
+        .flatten()
+        .map(|schedule| schedule.directory);
     let last = |dir: &Path| std::fs::read_to_string(dir.join(LAST)).ok().map(PathBuf::from);
-    scheduled.or_else(|| last(machine::memory(data))).or_else(|| last(data))
+    scheduled
+        .or_else(|| last(machine::memory(data)))
+        .or_else(|| last(data))
 }
 
 impl BackupReport {
@@ -141,7 +149,12 @@ impl BackupReport {
     pub fn of(backups: &BackupRunner, data: &Path) -> Self {
         let view = backups.store.view();
         let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
-        let LastScheduledRun { archives_to, archived_until, failure, backup } = backups.last_step();
+        let LastScheduledRun {
+            archives_to,
+            archived_until,
+            failure,
+            backup,
+        } = backups.last_step();
         let open = backup.filter(|_| archives_to == directory);
         let (mut all, unlisted) = match directory.as_deref().map(|dir| (dir, folder::list(dir))) {
             Some((_, Ok(all))) => (all, None),
@@ -171,7 +184,11 @@ impl BackupReport {
             directory,
             images_failure: backups.images_failure(),
             verification,
-            last_verified: all.iter().filter_map(|backup| backup.verified).chain(passed).max(),
+            last_verified: all
+                .iter()
+                .filter_map(|backup| backup.verified)
+                .chain(passed)
+                .max(),
             last: history::newest(&all, Some(&RunningServer::of(&backups.store))).cloned(),
             archives_to,
             archived_until,
@@ -197,14 +214,18 @@ impl BackupRequest {
             Self::Create(dir) => {
                 crate::schedule::refuse_in_copy(&current(store)?)?;
                 backups.known.check(&dir)?;
-                let seen = LoadedState { state: store.frozen(), time: Timestamp::now() };
+                let seen = LoadedState {
+                    state: store.frozen(),
+                    time: Timestamp::now(),
+                };
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
                 let backup = Backup::begin(&dir, &seen, &RunningServer::of(store).server, lineage)?;
                 backup.save()?;
-                if let Err(error) =
-                    std::fs::write(machine::memory(data).join(LAST), dir.as_os_str().as_encoded_bytes())
-                {
+                if let Err(error) = std::fs::write(
+                    machine::memory(data).join(LAST),
+                    dir.as_os_str().as_encoded_bytes(),
+                ) {
                     tracing::warn!(%error, "cannot record the directory of the last backup");
                 }
                 Ok(json!(backup))
@@ -213,7 +234,12 @@ impl BackupRequest {
                 backups.known.check(&dir)?;
                 Ok(json!(save_images(backups, dir, name, &read_keyring()?)?))
             }
-            Self::Restore { from, at, selection, dry_run } => {
+            Self::Restore {
+                from,
+                at,
+                selection,
+                dry_run,
+            } => {
                 let default = directory(&store.view(), data);
                 // The history must have the revision that an earlier command has just printed.
                 current(store)?;
@@ -241,7 +267,10 @@ fn save_images(
     keyring: &Keyring,
 ) -> Result<SavedImages, Failure> {
     let records_in = |view: &View| images::all_records(view, &|object| open(object, Some(keyring)));
-    let Some(saver) = backups.image_saver.get().filter(|_| !records_in(&backups.store.view()).is_empty())
+    let Some(saver) = backups
+        .image_saver
+        .get()
+        .filter(|_| !records_in(&backups.store.view()).is_empty())
     else {
         return Ok(SavedImages::default());
     };
@@ -249,7 +278,10 @@ fn save_images(
     let backup = folder::existing(&dir, &folder::cluster_of(&backups.store.view()))?
         .into_iter()
         .find(|one| one.name == name);
-    let view = backup.as_ref().map(|backup| backup.load(RestoreTarget::Latest)).transpose()?;
+    let view = backup
+        .as_ref()
+        .map(|backup| backup.load(RestoreTarget::Latest))
+        .transpose()?;
     let records =
         records_in(&view.map_or_else(|| backups.store.view(), |loaded| loaded.state.view().clone()));
     let saved = tokio::runtime::Handle::current().block_on(saver(dir.clone(), name.clone(), records))?;
@@ -264,7 +296,9 @@ fn save_images(
 }
 
 fn current(store: &Store) -> Result<View, Failure> {
-    tokio::runtime::Handle::current().block_on(store.linearizable()).map_err(unavailable)
+    tokio::runtime::Handle::current()
+        .block_on(store.linearizable())
+        .map_err(unavailable)
 }
 
 /// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
@@ -279,10 +313,18 @@ fn restore(
     let revision = then.revision().0;
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
-        let states = RestoreStates { now: &now, then, open: &|object| open(object, Some(keyring)) };
+        let states = RestoreStates {
+            now: &now,
+            then,
+            open: &|object| open(object, Some(keyring)),
+        };
         let backup_of =
             |record: &PushedImageRecord| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
-        let sources = RestoreSources { moment: earlier.moment, past: store, backup_of: &backup_of };
+        let sources = RestoreSources {
+            moment: earlier.moment,
+            past: store,
+            backup_of: &backup_of,
+        };
         let plan = selection.plan(states, &sources, keyring)?;
         let replaces = plan
             .effects
@@ -291,9 +333,10 @@ fn restore(
         let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
-            Some(first) => {
-                RestoreReport { objects: objects.into_iter().chain(first.objects).collect(), ..first }
-            }
+            Some(first) => RestoreReport {
+                objects: objects.into_iter().chain(first.objects).collect(),
+                ..first
+            },
             None => RestoreReport {
                 revision,
                 time: earlier.state.time,
@@ -312,16 +355,26 @@ fn restore(
             return Ok(restored);
         }
         let writing = batches::write(store, plan.transaction, states, written);
-        if tokio::runtime::Handle::current().block_on(writing).map_err(unavailable)? {
+        if tokio::runtime::Handle::current()
+            .block_on(writing)
+            .map_err(unavailable)?
+        {
             tracing::info!(?selection, revision, objects = written.len(), "restored objects");
-            let afterwards =
-                || current(store).ok().filter(|_| selection.with_data).map(|view| view.revision().0);
+            let afterwards = || {
+                current(store)
+                    .ok()
+                    .filter(|_| selection.with_data)
+                    .map(|view| view.revision().0)
+            };
             return Ok(RestoreReport {
                 undo_revision: restored.undo_revision.or_else(afterwards),
                 ..restored
             });
         }
-        (first, attempts) = (Some(restored), if written.len() > before { 0 } else { attempts + 1 });
+        (first, attempts) = (
+            Some(restored),
+            if written.len() > before { 0 } else { attempts + 1 },
+        );
     }
     Err(Failure::new(FailureCode::Conflict, "nothing was restored")
         .why("the objects keep changing")
@@ -336,8 +389,13 @@ fn incomplete(failure: &Failure, objects: usize, then: &View) -> Failure {
         FailureCode::Conflict
     };
     let summary = failure.summary();
-    let why = summary.trim_start_matches("nothing was restored: ").trim_end_matches(": nothing was restored");
+    let why = summary
+        .trim_start_matches("nothing was restored: ")
+        .trim_end_matches(": nothing was restored");
     Failure::new(code, format!("the restore is incomplete after {objects} objects"))
         .why(why)
-        .fix(format!("correct that, and repeat the command with --at rev:{}", then.revision()))
+        .fix(format!(
+            "correct that, and repeat the command with --at rev:{}",
+            then.revision()
+        ))
 }

@@ -113,9 +113,13 @@ struct QuorumCheck(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 
 /// Whether a cluster is a copy for a rehearsal.
 pub fn is_copy(view: &View) -> bool {
-    let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else { return false };
+    let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else {
+        return false;
+    };
     let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
-    settings["data"][api_objects::rehearsal::SETTING].as_str().is_some_and(|of| !of.trim().is_empty())
+    settings["data"][api_objects::rehearsal::SETTING]
+        .as_str()
+        .is_some_and(|of| !of.trim().is_empty())
 }
 
 /// Refuses a backup of a copy. Its volumes have the names of the original's, and would get into their repositories.
@@ -132,7 +136,9 @@ impl BackupSchedule {
     /// Reads the schedule of a cluster. A copy has none.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
         let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
-        let Some(entry) = entry.filter(|_| !is_copy(view)) else { return Ok(None) };
+        let Some(entry) = entry.filter(|_| !is_copy(view)) else {
+            return Ok(None);
+        };
         let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes.read())
             .and_then(|object| Self::deserialize(&object["data"]));
         let valid = read.ok().filter(|read| {
@@ -142,8 +148,11 @@ impl BackupSchedule {
                 && read.verify_every.is_none_or(|every| every >= EVERY_MIN)
         });
         valid.map(Some).ok_or_else(|| {
-            Failure::new(FailureCode::Usage, format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"))
-                .fix("write it again: kontiki backup schedule DIR")
+            Failure::new(
+                FailureCode::Usage,
+                format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"),
+            )
+            .fix("write it again: kontiki backup schedule DIR")
         })
     }
 
@@ -162,7 +171,9 @@ impl BackupSchedule {
 impl BackupVerification {
     /// The failure, if it means that a restore would lack something.
     pub fn damage(&self) -> Option<&Failure> {
-        self.failure.as_ref().filter(|failure| failure.code() == FailureCode::Damaged as u8)
+        self.failure
+            .as_ref()
+            .filter(|failure| failure.code() == FailureCode::Damaged as u8)
     }
 }
 
@@ -170,7 +181,14 @@ impl BackupRunner {
     /// Writes nothing until [`Self::run`] is polled.
     pub fn new(store: Store, known: KnownDirectory) -> Self {
         let (images_failure, verification, image_saver) = Default::default();
-        Self { store, known, last_step: Arc::default(), images_failure, verification, image_saver }
+        Self {
+            store,
+            known,
+            last_step: Arc::default(),
+            images_failure,
+            verification,
+            image_saver,
+        }
     }
 
     /// What the schedule has last done or failed to do.
@@ -208,7 +226,11 @@ impl BackupRunner {
             let is_scheduled = !matches!(schedule, Ok(None));
             let (step, pause) = match schedule {
                 Ok(Some(schedule)) if self.store.is_sound() => {
-                    let confirmed = if is_last { None } else { confirmation.take(&self.store).await };
+                    let confirmed = if is_last {
+                        None
+                    } else {
+                        confirmation.take(&self.store).await
+                    };
                     self.step(schedule, &mut writer, confirmed, is_last).await
                 }
                 other => {
@@ -246,7 +268,12 @@ impl BackupRunner {
     /// Returns the result, and the time from the beginning of this step to the next one.
     async fn step(
         &self,
-        BackupSchedule { directory, every, keep, .. }: BackupSchedule,
+        BackupSchedule {
+            directory,
+            every,
+            keep,
+            ..
+        }: BackupSchedule,
         writer: &mut Option<BackupWriter>,
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
@@ -284,7 +311,9 @@ impl BackupRunner {
     /// Waits for a change of the schedule after a revision. Returns false if the watch has ended.
     async fn has_changed(&self, after: Revision) -> bool {
         let schedule = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
-        let Ok(mut watcher) = self.store.watch(schedule, after) else { return false };
+        let Ok(mut watcher) = self.store.watch(schedule, after) else {
+            return false;
+        };
         watcher.next().await.is_ok()
     }
 }
@@ -297,7 +326,13 @@ impl QuorumCheck {
             tokio::spawn(async move {
                 let asked = Timestamp::now();
                 store.linearizable().await.ok()?;
-                Some((asked, LoadedState { state: store.frozen(), time: Timestamp::now() }))
+                Some((
+                    asked,
+                    LoadedState {
+                        state: store.frozen(),
+                        time: Timestamp::now(),
+                    },
+                ))
             })
         });
         let answer = tokio::time::timeout(CONFIRMATION_WAIT, asking).await.ok()?;

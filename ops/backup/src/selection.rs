@@ -122,12 +122,24 @@ struct RestoreEncoder<'a> {
 
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
 pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
-    let Key { resource, namespace, name } = &object.key;
+    let Key {
+        resource,
+        namespace,
+        name,
+    } = &object.key;
     match object.sealing {
         None => serde_json::from_slice(&object.bytes.read()).ok(),
         Some(_) => serde_json::from_slice(
             &keyring?
-                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes.read())
+                .open(
+                    AssociatedData {
+                        resource,
+                        namespace,
+                        name,
+                        uid: &object.uid,
+                    },
+                    &object.bytes.read(),
+                )
                 .ok()?,
         )
         .ok(),
@@ -136,14 +148,18 @@ pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
 
 /// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
 pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -> Vec<String> {
-    let (directory, open) =
-        (history::directory_of(from), |object: &StoredObject| open(object, Some(keyring)));
+    let (directory, open) = (history::directory_of(from), |object: &StoredObject| {
+        open(object, Some(keyring))
+    });
     let mut warnings = Vec::new();
     let mut since = "the last backup";
     if at != RestoreTarget::Latest || directory != from {
         let latest = history::load(directory, None, RestoreTarget::Latest).map(|(latest, _)| latest);
         let cluster = crate::folder::cluster_of(then);
-        match latest.ok().filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster) {
+        match latest
+            .ok()
+            .filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster)
+        {
             Some(latest) => {
                 let [then, latest] =
                     [then, latest.state.view()].map(|view| StateAtRevision { view, open: &open });
@@ -159,7 +175,9 @@ pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -
 }
 
 fn refused(what: String, fix: &str) -> Failure {
-    Failure::new(FailureCode::Conflict, what).why("nothing was restored").fix(fix)
+    Failure::new(FailureCode::Conflict, what)
+        .why("nothing was restored")
+        .fix(fix)
 }
 
 impl RestoreSelection {
@@ -171,9 +189,14 @@ impl RestoreSelection {
             let own = then.find("namespaces", "", namespace).ok_or_else(|| {
                 missing(format!("the namespace {namespace}")).fix("choose another time with --at")
             })?;
-            let inside =
-                now.entries().chain(then.entries()).filter(|entry| *entry.object.key.namespace == *namespace);
-            return Ok(inside.chain([own]).map(|entry| entry.object.key.clone()).collect());
+            let inside = now
+                .entries()
+                .chain(then.entries())
+                .filter(|entry| *entry.object.key.namespace == *namespace);
+            return Ok(inside
+                .chain([own])
+                .map(|entry| entry.object.key.clone())
+                .collect());
         };
         let fits = |resource: &str| {
             resource == wanted
@@ -182,9 +205,13 @@ impl RestoreSelection {
                     .next()
                     .is_some_and(|plural| plural == wanted || plural.strip_suffix('s') == Some(wanted))
         };
-        let found = then.resources().filter(|resource| fits(resource)).filter_map(|resource| {
-            then.find(resource, namespace, name).or_else(|| then.find(resource, "", name))
-        });
+        let found = then
+            .resources()
+            .filter(|resource| fits(resource))
+            .filter_map(|resource| {
+                then.find(resource, namespace, name)
+                    .or_else(|| then.find(resource, "", name))
+            });
         let keys: Vec<&Key> = found.map(|entry| &entry.object.key).collect();
         match (keys.iter().find(|key| *key.resource == **wanted), &keys[..]) {
             (Some(key), _) | (None, [key]) => Ok([(*key).clone()].into()),
@@ -220,7 +247,8 @@ impl RestoreSelection {
             may_list: &|_, _| true,
         });
         let mut rules = rules.map_err(|RestorationRefusal { what, fix }| refused(what, &fix))?;
-        plan.warnings.extend(rules.warnings.iter().map(ToString::to_string));
+        plan.warnings
+            .extend(rules.warnings.iter().map(ToString::to_string));
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states, sources.past)?;
@@ -230,7 +258,9 @@ impl RestoreSelection {
         plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
             let StoredObject { key, uid, .. } = &owner.object;
-            plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));
+            plan.transaction
+                .preconditions
+                .push(Precondition::Uid(key.clone(), uid.clone()));
         }
         let mut encoder = RestoreEncoder {
             converter: StorageConverter::new(keyring.clone()),
@@ -240,8 +270,15 @@ impl RestoreSelection {
         plan.execute(rules.decisions, &mut encoder)?;
         plan.write_images(&images, time, &mut encoder)?;
         let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
-        plan.transaction.origin =
-            Some(WriteOrigin { time_us: time.as_microsecond(), user, client, request }.into());
+        plan.transaction.origin = Some(
+            WriteOrigin {
+                time_us: time.as_microsecond(),
+                user,
+                client,
+                request,
+            }
+            .into(),
+        );
         Ok(plan)
     }
 }
@@ -273,7 +310,9 @@ impl SelectionPlan {
                 "wait until it is gone, and repeat the command",
             ));
         }
-        self.transaction.preconditions.push(Precondition::AtRevision(namespace, entry.revision));
+        self.transaction
+            .preconditions
+            .push(Precondition::AtRevision(namespace, entry.revision));
         Ok(())
     }
 
@@ -309,7 +348,10 @@ impl SelectionPlan {
                 services.insert(key, wanted);
             }
         }
-        for entry in resources.iter().filter_map(|resource| now.find(DEFINITIONS, "", resource)) {
+        for entry in resources
+            .iter()
+            .filter_map(|resource| now.find(DEFINITIONS, "", resource))
+        {
             let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
             self.transaction.preconditions.push(unchanged);
         }
@@ -318,7 +360,11 @@ impl SelectionPlan {
 
     /// Watchers expect a deletion before an object with another uid.
     fn write(&mut self, key: &Key, present: Option<&Entry>, wanted: Option<&StoredObject>) {
-        let Transaction { preconditions, operations, .. } = &mut self.transaction;
+        let Transaction {
+            preconditions,
+            operations,
+            ..
+        } = &mut self.transaction;
         preconditions.push(present.map_or_else(
             || Precondition::Absent(key.clone()),
             |entry| Precondition::AtRevision(key.clone(), entry.revision),
@@ -327,7 +373,12 @@ impl SelectionPlan {
         if present.is_some_and(|present| wanted.is_none_or(|wanted| wanted.uid != present.uid)) {
             operations.push(WriteOperation::Delete(key.clone()));
         }
-        operations.extend(wanted.filter(|_| wanted != present).cloned().map(WriteOperation::Put));
+        operations.extend(
+            wanted
+                .filter(|_| wanted != present)
+                .cloned()
+                .map(WriteOperation::Put),
+        );
     }
 }
 
@@ -342,13 +393,20 @@ impl RestoreEncoder<'_> {
             )
         };
         if self.defined.insert(key.resource.clone())
-            && let Some(definition) = now.find(DEFINITIONS, "", &key.resource).and_then(|it| open(&it.object))
+            && let Some(definition) = now
+                .find(DEFINITIONS, "", &key.resource)
+                .and_then(|it| open(&it.object))
         {
             self.converter.adopt(definition).map_err(failed)?;
         }
-        let is_sealed =
-            [now, then].iter().any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
-        self.converter.encrypt(is_sealed.then(|| key.resource.to_string()).into_iter().collect());
-        self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded)).map_err(failed)
+        let is_sealed = [now, then]
+            .iter()
+            .any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
+        self.converter
+            .encrypt(is_sealed.then(|| key.resource.to_string()).into_iter().collect());
+        self.converter
+            .adopt(tree)
+            .and_then(|decoded| self.converter.object(&decoded))
+            .map_err(failed)
     }
 }

@@ -48,7 +48,10 @@ fn read<T>(store: &Store, work: impl FnOnce(&mut HistoryReader) -> io::Result<T>
 
 /// The last revision up to a time. `None` if the history begins later.
 pub(crate) fn revision_at(store: &Store, time: Timestamp) -> io::Result<Option<Revision>> {
-    store.past().reader().revision_at("namespaces", time.as_microsecond())
+    store
+        .past()
+        .reader()
+        .revision_at("namespaces", time.as_microsecond())
 }
 
 /// The objects of a namespace, those outside namespaces and the records of images at a revision, and its time. `None` if the
@@ -82,5 +85,7 @@ pub(crate) fn state_at(
         name: None,
     });
     let time = Timestamp::from_microsecond(time_us).map_err(io::Error::other)?;
-    Ok(reader.view_at(&Vec::from_iter(scopes), revision)?.map(|view| (view, time)))
+    Ok(reader
+        .view_at(&Vec::from_iter(scopes), revision)?
+        .map(|view| (view, time)))
 }

@@ -41,7 +41,9 @@ impl BackupFolder {
         let mut names = match Bucket::of(&self.0)? {
             Some((bucket, prefix)) => bucket.folders(&prefix)?,
             None => {
-                let folders = entries(&self.0)?.into_iter().filter(|(_, metadata)| metadata.is_dir());
+                let folders = entries(&self.0)?
+                    .into_iter()
+                    .filter(|(_, metadata)| metadata.is_dir());
                 folders.map(|(name, _)| name).collect()
             }
         };
@@ -55,7 +57,11 @@ impl BackupFolder {
         let mut files = Vec::new();
         if let Some((bucket, prefix)) = Bucket::of(&self.join(folder)?)? {
             for object in bucket.below(&prefix)? {
-                let name = object.location.as_ref().strip_prefix(prefix.as_ref()).unwrap_or_default();
+                let name = object
+                    .location
+                    .as_ref()
+                    .strip_prefix(prefix.as_ref())
+                    .unwrap_or_default();
                 let modified =
                     Timestamp::from_second(object.last_modified.timestamp()).unwrap_or(Timestamp::MAX);
                 files.push(BackupFile {
@@ -87,7 +93,12 @@ impl BackupFolder {
     pub fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let path = self.join(path)?;
         let length = range.as_ref().map(|range| range.end.saturating_sub(range.start));
-        let short = || io::Error::new(ErrorKind::UnexpectedEof, format!("{} is too short", path.display()));
+        let short = || {
+            io::Error::new(
+                ErrorKind::UnexpectedEof,
+                format!("{} is too short", path.display()),
+            )
+        };
         match (Bucket::of(&path)?, range.zip(length)) {
             (_, Some((_, 0))) => Ok(Bytes::new()),
             (Some((bucket, name)), None) => bucket.read(&name, None),
@@ -117,7 +128,11 @@ impl BackupFolder {
         let unfinished = folder.join(format!("{:016x}", Env::system().random.next()));
         create_durably(dir)?;
         machine::create_directory(&folder)?;
-        let mut file = File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?;
+        let mut file = File::options()
+            .create_new(true)
+            .write(true)
+            .mode(0o600)
+            .open(&unfinished)?;
         machine::give(&unfinished);
         let written = file.write_all(content).and_then(|()| file.sync_all());
         // The first error is the one to report.
@@ -129,8 +144,9 @@ impl BackupFolder {
 
     /// As [`Self::put`], but fails rather than fill the disk of a directory.
     pub fn put_leaving_room(&self, path: &str, content: &[u8]) -> io::Result<()> {
-        file_system(&self.0)?
-            .map_or(Ok(()), |disk| check_room(&disk, content.len() as u64, BackupContent::Data))?;
+        file_system(&self.0)?.map_or(Ok(()), |disk| {
+            check_room(&disk, content.len() as u64, BackupContent::Data)
+        })?;
         self.put(path, content)
     }
 
@@ -152,15 +168,23 @@ impl BackupFolder {
         if Bucket::of(&self.0)?.is_some() {
             return Ok(());
         }
-        self.folders()?.iter().try_for_each(|name| Self(self.0.join(name)).remove_empty())?;
+        self.folders()?
+            .iter()
+            .try_for_each(|name| Self(self.0.join(name)).remove_empty())?;
         or_default(fs::remove_dir(machine::path(&self.0)?))
     }
 
     fn join(&self, path: &str) -> io::Result<PathBuf> {
-        match Path::new(path).components().all(|part| matches!(part, Component::Normal(_))) {
+        match Path::new(path)
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+        {
             true if path.is_empty() => Ok(self.0.clone()),
             true => Ok(self.0.join(path)),
-            false => Err(io::Error::new(ErrorKind::InvalidInput, format!("{path} is outside the folder"))),
+            false => Err(io::Error::new(
+                ErrorKind::InvalidInput,
+                format!("{path} is outside the folder"),
+            )),
         }
     }
 }
@@ -171,15 +195,26 @@ pub fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
         return Ok(None);
     }
     let path = machine::path(path)?;
-    Ok(Some(rustix::fs::statfs(path.ancestors().find(|folder| folder.exists()).unwrap_or(&path))?))
+    Ok(Some(rustix::fs::statfs(
+        path.ancestors().find(|folder| folder.exists()).unwrap_or(&path),
+    )?))
 }
 
 /// What a directory has, without what is removed meanwhile. Links are not followed.
 fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut found = Vec::new();
-    for entry in or_default(fs::read_dir(machine::path(dir)?).map(Some))?.into_iter().flatten() {
+    for entry in or_default(fs::read_dir(machine::path(dir)?).map(Some))?
+        .into_iter()
+        .flatten()
+    {
         let entry = entry?;
-        found.extend(entry.file_name().into_string().ok().zip(or_default(entry.metadata().map(Some))?));
+        found.extend(
+            entry
+                .file_name()
+                .into_string()
+                .ok()
+                .zip(or_default(entry.metadata().map(Some))?),
+        );
     }
     Ok(found)
 }
@@ -187,11 +222,20 @@ fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
 fn create_durably(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|folder| !folder.exists()).count();
     machine::create_directory(dir)?;
-    dir.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+    dir.ancestors()
+        .skip(1)
+        .take(missing)
+        .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+    result.or_else(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            Ok(T::default())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 #[cfg(test)]

@@ -62,12 +62,24 @@ struct PendingBackup {
 
 impl BackupWriter {
     pub(crate) fn new(store: Store, directory: PathBuf, known: KnownDirectory) -> Self {
-        Self { store, directory, known, open: None, next: None, failed: None, stopped: None }
+        Self {
+            store,
+            directory,
+            known,
+            open: None,
+            next: None,
+            failed: None,
+            stopped: None,
+        }
     }
 
     /// Why no new backup or no frame is written. The archive may continue without new backups.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        self.failed.as_ref().map(|(failure, _)| failure).or(self.stopped.as_ref()).cloned()
+        self.failed
+            .as_ref()
+            .map(|(failure, _)| failure)
+            .or(self.stopped.as_ref())
+            .cloned()
     }
 
     /// The backup whose archive is being written.
@@ -91,7 +103,10 @@ impl BackupWriter {
             self.open = self.resumed();
             self.failed.take_if(|_| self.open.is_some());
         }
-        let present = LoadedState { state: self.store.frozen(), time: Timestamp::now() };
+        let present = LoadedState {
+            state: self.store.frozen(),
+            time: Timestamp::now(),
+        };
         let mut archived = self.append(&present);
         let is_due = |open: &OpenArchive| {
             open.form != present.state.form()
@@ -100,8 +115,12 @@ impl BackupWriter {
         if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due))
             && self.claim()
         {
-            self.next =
-                Some(PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?);
+            self.next = Some(PendingBackup::begin(
+                self.store.clone(),
+                self.directory.clone(),
+                retention,
+                confirmed,
+            )?);
         }
         self.next.iter_mut().for_each(|next| next.follow(&present));
         let is_ready = |next: &mut PendingBackup| {
@@ -126,13 +145,19 @@ impl BackupWriter {
     /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
     fn claim(&mut self) -> bool {
         let claimed = self.known.claim(&self.directory);
-        claimed.map_err(|failure| self.failed = Some((failure, Instant::now()))).is_ok()
+        claimed
+            .map_err(|failure| self.failed = Some((failure, Instant::now())))
+            .is_ok()
     }
 
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         let appended = self.open.as_mut().map_or(Ok(false), |open| open.append(present));
         // A file may now end inside a frame, which `resumed` cuts off.
-        if !appended.as_ref().copied().unwrap_or_else(|_| is_url(&self.directory)) {
+        if !appended
+            .as_ref()
+            .copied()
+            .unwrap_or_else(|_| is_url(&self.directory))
+        {
             self.open = None;
         }
         appended
@@ -143,14 +168,32 @@ impl BackupWriter {
         let member = RunningServer::of(&self.store);
         let backups = folder::existing(&self.directory, &member.cluster).ok()?;
         let histories = BackupHistory::all(&backups);
-        let backup = *BackupHistory::own(&histories, &member)?.scheduled_by(&member.server).last()?;
-        let reach = backup.reach(RestoreTarget::Latest).and_then(ArchivePosition::whole).ok()?;
+        let backup = *BackupHistory::own(&histories, &member)?
+            .scheduled_by(&member.server)
+            .last()?;
+        let reach = backup
+            .reach(RestoreTarget::Latest)
+            .and_then(ArchivePosition::whole)
+            .ok()?;
         let revision = Revision(reach.revision);
         let state = self.store.frozen();
-        let form = if reach.hash.len() == SHA256_DIGITS { HashForm::Sha256 } else { state.form() };
-        let hash = state.hashed_in(form).hash_at(revision).filter(|hash| hash.to_string() == reach.hash)?;
+        let form = if reach.hash.len() == SHA256_DIGITS {
+            HashForm::Sha256
+        } else {
+            state.form()
+        };
+        let hash = state
+            .hashed_in(form)
+            .hash_at(revision)
+            .filter(|hash| hash.to_string() == reach.hash)?;
         let archive = ArchiveSink::resume(&backup.archive(), reach.bytes).ok()?;
-        Some(OpenArchive { backup: backup.clone(), archive, form, end: (revision, hash), unsent: None })
+        Some(OpenArchive {
+            backup: backup.clone(),
+            archive,
+            form,
+            end: (revision, hash),
+            unsent: None,
+        })
     }
 }
 
@@ -169,7 +212,9 @@ impl OpenArchive {
         self.send()?;
         let present = &hashed_in(present, self.form);
         if self.end != end_of(&present.state) {
-            let Some(frame) = frame(present, self.end) else { return Ok(false) };
+            let Some(frame) = frame(present, self.end) else {
+                return Ok(false);
+            };
             self.unsent = Some((frame, end_of(&present.state)));
             self.send()?;
         }
@@ -178,7 +223,9 @@ impl OpenArchive {
 
     fn send(&mut self) -> Result<(), Failure> {
         if let Some((frame, end)) = &self.unsent {
-            self.archive.append(frame).map_err(|error| failed(&self.backup.archive(), &error))?;
+            self.archive
+                .append(frame)
+                .map_err(|error| failed(&self.backup.archive(), &error))?;
             (self.end, self.unsent) = (*end, None);
         }
         Ok(())
@@ -194,9 +241,16 @@ impl PendingBackup {
     ) -> Result<Self, Failure> {
         let (form, end) = (seen.state.form(), end_of(&seen.state));
         let writing = move || snapshot(&store, &directory, retention, &seen);
-        let snapshot =
-            std::thread::Builder::new().name("backup".into()).spawn(writing).step("cannot start a backup")?;
-        Ok(Self { snapshot, frames: Vec::new(), form, end })
+        let snapshot = std::thread::Builder::new()
+            .name("backup".into())
+            .spawn(writing)
+            .step("cannot start a backup")?;
+        Ok(Self {
+            snapshot,
+            frames: Vec::new(),
+            form,
+            end,
+        })
     }
 
     fn follow(&mut self, present: &LoadedState) {
@@ -214,7 +268,10 @@ impl PendingBackup {
             .snapshot
             .join()
             .map_err(|_| Failure::new(FailureCode::Other, "the backup was interrupted"))??;
-        let backup = Backup { scheduled: true, ..backup };
+        let backup = Backup {
+            scheduled: true,
+            ..backup
+        };
         let created = ArchiveSink::create(&backup.archive(), &self.frames)
             .map_err(|error| failed(&backup.archive(), &error));
         // The first error is the one to report.
@@ -227,7 +284,13 @@ impl PendingBackup {
             bytes = backup.bytes,
             "wrote a backup"
         );
-        Ok(OpenArchive { backup, archive, form: self.form, end: self.end, unsent: None })
+        Ok(OpenArchive {
+            backup,
+            archive,
+            form: self.form,
+            end: self.end,
+            unsent: None,
+        })
     }
 }
 
@@ -241,12 +304,20 @@ fn snapshot(
     let member = RunningServer::of(store);
     let backups = folder::existing(directory, &member.cluster)?;
     let (lineage, histories) = (lineage(store, &backups)?, BackupHistory::all(&backups));
-    let servers: Vec<String> = store.servers().iter().map(|member| member.id.to_string()).collect();
+    let servers: Vec<String> = store
+        .servers()
+        .iter()
+        .map(|member| member.id.to_string())
+        .collect();
     // A history that begins with this backup has nothing to replace the others with.
     let is_continued = |own: &&BackupHistory<'_>| own.rewinds() == lineage.rewinds;
     if let Some(own) = BackupHistory::own(&histories, &member).filter(is_continued) {
-        let place =
-            pruning::ServerBackups { histories: &histories, own, server: &member.server, servers: &servers };
+        let place = pruning::ServerBackups {
+            histories: &histories,
+            own,
+            server: &member.server,
+            servers: &servers,
+        };
         let expired = place.expired(retention, seen.time, &Backup::reach);
         if let Err(failure) = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove)) {
             tracing::warn!(%failure, "cannot remove an old backup");
@@ -263,11 +334,19 @@ pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<BackupLineag
         revision > state.view().revision() || state.contradicts(revision, &reach.hash)
     };
     let is_alone = store.members().len() == 1;
-    history::lineage(existing, &RunningServer::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)
+    history::lineage(
+        existing,
+        &RunningServer::of(store),
+        &|reach| is_alone && is_lost(reach),
+        &Backup::reach,
+    )
 }
 
 fn hashed_in(present: &LoadedState, form: HashForm) -> LoadedState {
-    LoadedState { state: present.state.hashed_in(form), time: present.time }
+    LoadedState {
+        state: present.state.hashed_in(form),
+        time: present.time,
+    }
 }
 
 fn end_of(state: &FrozenState) -> ArchivedStateId {
@@ -276,7 +355,10 @@ fn end_of(state: &FrozenState) -> ArchivedStateId {
 
 /// The time is rounded up, so that no change seems earlier than it was.
 fn frame(present: &LoadedState, after: ArchivedStateId) -> Option<Vec<u8>> {
-    present.state.frame(after, present.time.as_millisecond() + 1).map(|frame| frame.encode())
+    present
+        .state
+        .frame(after, present.time.as_millisecond() + 1)
+        .map(|frame| frame.encode())
 }
 
 #[cfg(test)]
@@ -301,7 +383,10 @@ mod tests {
             bytes: "{}".into(),
         };
         store
-            .propose(Transaction { operations: vec![WriteOperation::Put(object)], ..Transaction::default() })
+            .propose(Transaction {
+                operations: vec![WriteOperation::Put(object)],
+                ..Transaction::default()
+            })
             .await
             .unwrap();
         store.revision().0
@@ -310,9 +395,15 @@ mod tests {
     /// Each backup seems to be from 1970, so the next one is due at once.
     fn step(writer: &mut BackupWriter, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
         let time = Timestamp::from_second(writer.store.revision().0 as i64).unwrap();
-        let confirmed = has_quorum.then(|| LoadedState { state: writer.store.frozen(), time });
+        let confirmed = has_quorum.then(|| LoadedState {
+            state: writer.store.frozen(),
+            time,
+        });
         writer.step(
-            BackupRetention { every: SignedDuration::from_secs(10), keep: SignedDuration::MAX },
+            BackupRetention {
+                every: SignedDuration::from_secs(10),
+                keep: SignedDuration::MAX,
+            },
             confirmed,
             is_last,
         )
@@ -320,12 +411,18 @@ mod tests {
 
     #[tokio::test]
     async fn no_revision_is_missing_when_the_form_of_the_hash_changes() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
         let first = write(&store).await;
         assert!(
-            step(&mut BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default()), true, true)
-                .unwrap()
+            step(
+                &mut BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default()),
+                true,
+                true
+            )
+            .unwrap()
         );
         write(&store).await;
         assert_eq!(store.frozen().form(), HashForm::Sha256);
@@ -337,31 +434,59 @@ mod tests {
         writer.open = writer.resumed();
         assert!(step(&mut writer, false, true).unwrap());
         let last = write(&store).await;
-        let confirmed = LoadedState { state: store.frozen(), time: Timestamp::now() };
-        let never = BackupRetention { every: SignedDuration::MAX, keep: SignedDuration::MAX };
+        let confirmed = LoadedState {
+            state: store.frozen(),
+            time: Timestamp::now(),
+        };
+        let never = BackupRetention {
+            every: SignedDuration::MAX,
+            keep: SignedDuration::MAX,
+        };
         assert!(writer.step(never, Some(confirmed), true).unwrap());
-        let [old, new] = &folder::list(&dir).unwrap()[..] else { panic!("no new backup has begun") };
+        let [old, new] = &folder::list(&dir).unwrap()[..] else {
+            panic!("no new backup has begun")
+        };
         for revision in first..=last {
             assert_eq!(
-                old.load(RestoreTarget::Revision(revision)).unwrap().state.view().revision().0,
+                old.load(RestoreTarget::Revision(revision))
+                    .unwrap()
+                    .state
+                    .view()
+                    .revision()
+                    .0,
                 revision
             );
         }
-        assert_eq!(new.load(RestoreTarget::Latest).unwrap().state.form(), HashForm::Xxh3);
+        assert_eq!(
+            new.load(RestoreTarget::Latest).unwrap().state.form(),
+            HashForm::Xxh3
+        );
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[tokio::test]
     async fn the_archive_continues_without_a_quorum_and_while_a_snapshot_is_written() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-{}", std::process::id()));
-        let end = |backup: &Backup| backup.load(RestoreTarget::Latest).unwrap().state.view().revision().0;
+        let end = |backup: &Backup| {
+            backup
+                .load(RestoreTarget::Latest)
+                .unwrap()
+                .state
+                .view()
+                .revision()
+                .0
+        };
         let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
         assert!(!step(&mut writer, false, true).unwrap() && !dir.exists());
         assert!(step(&mut writer, true, true).unwrap());
         let revision = write(&store).await;
         assert!(step(&mut writer, false, true).unwrap());
-        let [first] = &folder::list(&dir).unwrap()[..] else { panic!("a backup without a quorum") };
+        let [first] = &folder::list(&dir).unwrap()[..] else {
+            panic!("a backup without a quorum")
+        };
         assert_eq!(end(first), revision);
 
         // The next backup waits while it lists the directory.

@@ -46,10 +46,21 @@ impl AdminAccess {
     pub fn read(dir: &Path, servers: Vec<String>) -> Result<Self, Failure> {
         const WHAT: &str = "cannot use the keys of the administrator";
         let (admin, authorities) = keys(dir)?;
-        let (roots, identity) =
-            (TrustedRoots::new(&authorities), RenewableCertificate::of(&admin).step(WHAT)?);
-        let (tls, certificate) = (roots.client(&identity).step(WHAT)?, watch::Sender::new(admin.certificate));
-        Ok(Self { servers: ServerPool::new(servers, tls.clone()), tls, roots, identity, certificate })
+        let (roots, identity) = (
+            TrustedRoots::new(&authorities),
+            RenewableCertificate::of(&admin).step(WHAT)?,
+        );
+        let (tls, certificate) = (
+            roots.client(&identity).step(WHAT)?,
+            watch::Sender::new(admin.certificate),
+        );
+        Ok(Self {
+            servers: ServerPool::new(servers, tls.clone()),
+            tls,
+            roots,
+            identity,
+            certificate,
+        })
     }
 
     /// Uses the keys in the data directory of a server from now on. If they are new, all connections are made again.
@@ -59,7 +70,9 @@ impl AdminAccess {
     pub fn reload(&self, dir: &Path) -> Result<(), Failure> {
         let (admin, authorities) = keys(dir)?;
         if *self.certificate.borrow() != admin.certificate {
-            self.identity.replace(&admin).step("cannot use the keys of the administrator")?;
+            self.identity
+                .replace(&admin)
+                .step("cannot use the keys of the administrator")?;
             self.roots.replace(&authorities);
             self.certificate.send_replace(admin.certificate);
             self.servers.reconnect();
@@ -92,7 +105,12 @@ impl AdminAccess {
     /// A probe for one server, `HOST:PORT`.
     pub fn probe(&self, address: String) -> ServerProbe {
         let servers = ServerPool::new(vec![address.clone()], self.tls.clone());
-        ServerProbe { servers, address, connection: None, certificate: self.certificate.subscribe() }
+        ServerProbe {
+            servers,
+            address,
+            connection: None,
+            certificate: self.certificate.subscribe(),
+        }
     }
 }
 
@@ -103,16 +121,22 @@ fn keys(dir: &Path) -> Result<(IssuedCertificate, Vec<CertificateDer<'static>>),
         .ok_or("the certificate in pki/admin.crt is not valid PEM")
         .step("cannot use the keys of the administrator")?;
     let authorities = certificates(&String::from_utf8_lossy(&read("pki/ca.crt")?));
-    authorities.first().ok_or("pki/ca.crt contains no certificate").step("cannot use the cluster CA")?;
+    authorities
+        .first()
+        .ok_or("pki/ca.crt contains no certificate")
+        .step("cannot use the cluster CA")?;
     Ok((admin, authorities))
 }
 
 /// Reads a file that only the user of the server can read.
 pub fn read_key(dir: &Path, name: &str) -> Result<Vec<u8>, Failure> {
     std::fs::read(dir.join(name)).map_err(|error| {
-        Failure::new(FailureCode::Permission, format!("cannot read {}", dir.join(name).display()))
-            .why(error)
-            .fix("run the command with sudo on a server of the cluster, or set --data-dir")
+        Failure::new(
+            FailureCode::Permission,
+            format!("cannot read {}", dir.join(name).display()),
+        )
+        .why(error)
+        .fix("run the command with sudo on a server of the cluster, or set --data-dir")
     })
 }
 
@@ -128,7 +152,11 @@ impl ServerProbe {
     /// Waits for `most`, or until the server closes the connection, which means that it stops.
     pub async fn pause(&self, most: Duration) {
         let end = tokio::time::Instant::now() + most;
-        let is_open = || self.connection.as_ref().is_some_and(|(_, connection)| !connection.is_closed());
+        let is_open = || {
+            self.connection
+                .as_ref()
+                .is_some_and(|(_, connection)| !connection.is_closed())
+        };
         let was_open = is_open();
         while tokio::time::Instant::now() < end && is_open() == was_open {
             tokio::time::sleep(LOOK_EVERY).await;

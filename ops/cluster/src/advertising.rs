@@ -73,8 +73,9 @@ impl EndpointAdvertiser {
             let members = advertising.store.members().into_iter();
             let members = members
                 .filter(|member| member.is_voter && !member.is_witness && !silent.contains(&member.id));
-            let mut hosts: Vec<IpAddr> =
-                members.filter_map(|member| Some(member.address.parse::<SocketAddr>().ok()?.ip())).collect();
+            let mut hosts: Vec<IpAddr> = members
+                .filter_map(|member| Some(member.address.parse::<SocketAddr>().ok()?.ip()))
+                .collect();
             if hosts.is_empty() {
                 hosts.push(advertising.own);
             }
@@ -99,13 +100,17 @@ impl EndpointAdvertiser {
         let client = client::local(&api, user, "kontiki", None);
         if let Some((from, to)) = self.moved {
             tasks.spawn(
-                stop.clone().run_until_cancelled_owned(moved::tell(client.clone(), from, to)).map(drop),
+                stop.clone()
+                    .run_until_cancelled_owned(moved::tell(client.clone(), from, to))
+                    .map(drop),
             );
         }
         let client = controller_runtime::Client::new(client);
         if let Some(pem) = self.authority_pem.clone() {
             let client = client.clone();
-            let publishing = retrying("authority", move || authority::publish(client.clone(), pem.clone()));
+            let publishing = retrying("authority", move || {
+                authority::publish(client.clone(), pem.clone())
+            });
             tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
         }
         let (store, names) = (self.store.clone(), self.names.clone());
@@ -143,7 +148,11 @@ impl EndpointAdvertiser {
 
     fn until_next_check(&self) -> Duration {
         let is_alone = self.store.members().len() < 2;
-        if is_alone { until_renewal(Timestamp::now(), CHECK_INTERVAL_ALONE) } else { CHECK_INTERVAL }
+        if is_alone {
+            until_renewal(Timestamp::now(), CHECK_INTERVAL_ALONE)
+        } else {
+            CHECK_INTERVAL
+        }
     }
 
     fn silent(&self) -> MutexGuard<'_, BTreeSet<MemberId>> {
@@ -154,7 +163,11 @@ impl EndpointAdvertiser {
 /// The members that have been silent for too long, as seen by a leader that has led for the duration `led`.
 fn silent_members(answered: &[(MemberId, Option<Duration>)], led: Duration) -> BTreeSet<MemberId> {
     let is_silent = |since: Option<Duration>| since.unwrap_or(led).min(led) >= SILENCE_MAX;
-    answered.iter().filter(|(_, since)| is_silent(*since)).map(|(member, _)| *member).collect()
+    answered
+        .iter()
+        .filter(|(_, since)| is_silent(*since))
+        .map(|(member, _)| *member)
+        .collect()
 }
 
 fn log_changes<'a>(changed: impl Iterator<Item = &'a MemberId>, silent: &BTreeSet<MemberId>) {

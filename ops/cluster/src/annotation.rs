@@ -46,8 +46,13 @@ fn value_of<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
 }
 
 async fn write(client: &controller_runtime::Client, name: &str, key: &str, value: Option<&str>) {
-    let (resource, patch) = (ResourceType::of::<Node>(), json!({"metadata": {"annotations": {key: value}}}));
-    while let Err(error) = client.patch(&resource, ("", name, ""), PatchKind::Merge, &patch).await
+    let (resource, patch) = (
+        ResourceType::of::<Node>(),
+        json!({"metadata": {"annotations": {key: value}}}),
+    );
+    while let Err(error) = client
+        .patch(&resource, ("", name, ""), PatchKind::Merge, &patch)
+        .await
         && !is_not_found(&error)
     {
         tracing::warn!(annotation = key, %error, "cannot write an annotation of this node, retrying");

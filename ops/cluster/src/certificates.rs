@@ -87,7 +87,10 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
     let asked = Timestamp::now();
     let leaves = || -> Result<Vec<PathBuf>, Failure> {
         let all = list(data_dir, asked)?.into_iter();
-        Ok(all.filter(|listed| listed.next_renewal.is_some()).map(|listed| listed.file).collect())
+        Ok(all
+            .filter(|listed| listed.next_renewal.is_some())
+            .map(|listed| listed.file)
+            .collect())
     };
     for file in leaves()? {
         let marker = file.with_file_name(ROTATE);
@@ -96,7 +99,9 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
         let is_old = |file: &PathBuf| file.parent().is_some_and(|dir| is_rotated(dir, file));
-        let Some(old) = leaves()?.into_iter().find(is_old) else { return Ok(()) };
+        let Some(old) = leaves()?.into_iter().find(is_old) else {
+            return Ok(());
+        };
         if began.elapsed() > ROTATED_MAX {
             return Err(Failure::new(
                 FailureCode::TimedOut,
@@ -117,7 +122,9 @@ fn folders(data_dir: &Path) -> [(PathBuf, RenewalTime); 3] {
     [
         (data_dir.join("witness/pki"), |described| renewal(described.until)),
         (data_dir.join("server/pki"), |described| renewal(described.until)),
-        (data_dir.join("agent"), |described| certificate_renewal(described.from, described.until)),
+        (data_dir.join("agent"), |described| {
+            certificate_renewal(described.from, described.until)
+        }),
     ]
 }
 
@@ -125,14 +132,18 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            return Err(Failure::new(FailureCode::Permission, format!("cannot read {}", dir.display()))
-                .why(error)
-                .fix("run the command with sudo"));
+            return Err(
+                Failure::new(FailureCode::Permission, format!("cannot read {}", dir.display()))
+                    .why(error)
+                    .fix("run the command with sudo"),
+            );
         }
         entries => entries.step(&format!("cannot read {}", dir.display()))?,
     };
     let paths = entries.flatten().map(|entry| entry.path());
-    Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "crt" || end == "pem")).collect())
+    Ok(paths
+        .filter(|path| path.extension().is_some_and(|end| end == "crt" || end == "pem"))
+        .collect())
 }
 
 fn listed(
@@ -154,7 +165,14 @@ fn listed(
         Some(CertificateUsage::Client) => "client",
         Some(CertificateUsage::Peer) => "peer",
     };
-    ListedCertificate { identity: described.name, usage, expires: described.until, next_renewal, state, file }
+    ListedCertificate {
+        identity: described.name,
+        usage,
+        expires: described.until,
+        next_renewal,
+        state,
+        file,
+    }
 }
 
 #[cfg(test)]
@@ -166,11 +184,25 @@ mod tests {
         let from = Timestamp::UNIX_EPOCH;
         let day = SignedDuration::from_hours(24);
         let state = |purpose, days: i32| {
-            let described = CertificateSummary { name: "a".into(), purpose, from, until: from + day * 365 };
-            listed(described, "a.crt".into(), |described| renewal(described.until), from + day * days).state
+            let described = CertificateSummary {
+                name: "a".into(),
+                purpose,
+                from,
+                until: from + day * 365,
+            };
+            listed(
+                described,
+                "a.crt".into(),
+                |described| renewal(described.until),
+                from + day * days,
+            )
+            .state
         };
         let client = Some(CertificateUsage::Client);
-        assert_eq!([0, 274, 276, 366].map(|days| state(client, days)), ["ok", "ok", "due", "expired"]);
+        assert_eq!(
+            [0, 274, 276, 366].map(|days| state(client, days)),
+            ["ok", "ok", "due", "expired"]
+        );
         assert_eq!([0, 366].map(|days| state(None, days)), ["expiring", "expired"]);
     }
 }

@@ -17,7 +17,10 @@ struct FencedService {
 
 /// Returns a client with the given identity. If `term` is set, writes succeed only in that term.
 pub fn local(api: &ApiServer, identity: UserInfo, user_agent: &str, term: Option<u64>) -> Client {
-    let service = FencedService { inner: api.local(identity, user_agent), fence: term.map(Fence) };
+    let service = FencedService {
+        inner: api.local(identity, user_agent),
+        fence: term.map(Fence),
+    };
     Client::new(service, "default")
 }
 

@@ -37,9 +37,14 @@ pub(crate) async fn check(server: &str) -> Result<(), Failure> {
 }
 
 fn refused(server: &str, ahead: SignedDuration) -> Failure {
-    Failure::new(FailureCode::Unfit, format!("the clock of this host {}", difference(ahead, server)))
-        .why("certificates and tokens would be invalid, or expire too early")
-        .fix(format!("{SYNCHRONIZE}, and compare the time with `date` on both hosts"))
+    Failure::new(
+        FailureCode::Unfit,
+        format!("the clock of this host {}", difference(ahead, server)),
+    )
+    .why("certificates and tokens would be invalid, or expire too early")
+    .fix(format!(
+        "{SYNCHRONIZE}, and compare the time with `date` on both hosts"
+    ))
 }
 
 /// Refuses a clock that cannot be right, before the authorities of a cluster get their dates from it.
@@ -74,7 +79,11 @@ pub const SYNCHRONIZE: &str =
 /// Says how much a clock is ahead of or behind that of a server.
 pub fn difference(ahead: SignedDuration, server: &str) -> String {
     let direction = if ahead.is_negative() { "behind" } else { "ahead of" };
-    let unit = if ahead.abs() > MINUTES_FROM { Unit::Minute } else { Unit::Second };
+    let unit = if ahead.abs() > MINUTES_FROM {
+        Unit::Minute
+    } else {
+        Unit::Second
+    };
     let amount = ahead.abs().round(unit).unwrap_or(ahead.abs());
     format!("is {amount:#} {direction} the clock of {server}")
 }
@@ -95,8 +104,10 @@ pub async fn ahead_of(server: &str) -> Result<SignedDuration, Failure> {
 
 /// The part of the difference that does not come from the duration of the request or from the missing fraction of `date`.
 fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDuration {
-    let (ahead, behind) =
-        (asked.duration_since(date) - SignedDuration::from_secs(1), date.duration_since(answered));
+    let (ahead, behind) = (
+        asked.duration_since(date) - SignedDuration::from_secs(1),
+        date.duration_since(answered),
+    );
     match () {
         () if ahead.is_positive() => ahead,
         () if behind.is_positive() => -behind,
@@ -108,12 +119,19 @@ async fn date(server: &str) -> Result<Timestamp, BoxError> {
     let tcp = dialer::connect(server).await?;
     let name = ServerName::try_from(SERVER_NAME)?;
     // The validity of a certificate depends on the clock that is in question. The request contains no secret.
-    let tls = TlsConnector::from(Arc::new(unverified(None)?)).connect(name, tcp).await?;
+    let tls = TlsConnector::from(Arc::new(unverified(None)?))
+        .connect(name, tcp)
+        .await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
     tokio::spawn(connection);
-    let request = Request::get("/readyz").header(header::HOST, SERVER_NAME).body(Empty::<Bytes>::new())?;
+    let request = Request::get("/readyz")
+        .header(header::HOST, SERVER_NAME)
+        .body(Empty::<Bytes>::new())?;
     let answer = sender.send_request(request).await?;
-    let date = answer.headers().get(header::DATE).and_then(|date| date.to_str().ok());
+    let date = answer
+        .headers()
+        .get(header::DATE)
+        .and_then(|date| date.to_str().ok());
     let date = date.ok_or("the answer has no date")?;
     let date = jiff::civil::DateTime::strptime("%a, %d %b %Y %H:%M:%S GMT", date)?;
     Ok(date.to_zoned(jiff::tz::TimeZone::UTC)?.timestamp())
@@ -141,6 +159,9 @@ mod tests {
     #[test]
     fn a_refusal_names_the_difference() {
         let text = refused("10.0.0.11:6443", SignedDuration::from_secs(-3600)).to_string();
-        assert!(text.contains("is 1h behind the clock of 10.0.0.11:6443"), "{text}");
+        assert!(
+            text.contains("is 1h behind the clock of 10.0.0.11:6443"),
+            "{text}"
+        );
     }
 }

@@ -67,7 +67,9 @@ pub fn explained(dir: &Path, what: &str, error: &(dyn Error + 'static)) -> Failu
     while let Some(cause) = causes.last().copied().and_then(Error::source) {
         causes.push(cause);
     }
-    let known = causes.iter().find_map(|cause| known(dir, cause.downcast_ref::<io::Error>()?));
+    let known = causes
+        .iter()
+        .find_map(|cause| known(dir, cause.downcast_ref::<io::Error>()?));
     known.unwrap_or_else(|| {
         let texts: Vec<String> = causes.iter().map(ToString::to_string).collect();
         Failure::new(FailureCode::Other, what).why(texts.join(": "))
@@ -95,17 +97,19 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
     let is_ours = error.raw_os_error().is_none();
     Some(match error.kind() {
         ErrorKind::StorageFull => no_space(dir),
-        ErrorKind::QuotaExceeded => {
-            Failure::new(FailureCode::Other, format!("the disk quota on {} is used up", volume()))
-                .why(need(dir))
-                .fix("delete files of this user, or raise its quota; `quota -s` shows it")
-        }
-        ErrorKind::PermissionDenied => Failure::new(
-            FailureCode::Permission,
-            format!("no permission to use {path}"),
+        ErrorKind::QuotaExceeded => Failure::new(
+            FailureCode::Other,
+            format!("the disk quota on {} is used up", volume()),
         )
-        .why(error)
-        .fix(format!("run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo")),
+        .why(need(dir))
+        .fix("delete files of this user, or raise its quota; `quota -s` shows it"),
+        ErrorKind::PermissionDenied => {
+            Failure::new(FailureCode::Permission, format!("no permission to use {path}"))
+                .why(error)
+                .fix(format!(
+                    "run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo"
+                ))
+        }
         ErrorKind::AlreadyExists | ErrorKind::NotADirectory => {
             Failure::new(FailureCode::Usage, format!("{path} is not a directory"))
                 .why("there is a file with this name, or with the name of a parent directory")
@@ -127,16 +131,22 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
             let version = noted.map_or("the version that this server ran before".to_owned(), |text| {
                 format!("kontiki {}", text.trim())
             });
-            Failure::new(FailureCode::Other, format!("the data in {path} needs a newer version of kontiki"))
-                .why(error)
-                .fix(format!("start {version}; an upgrade cannot be undone after `kontiki upgrade commit`"))
+            Failure::new(
+                FailureCode::Other,
+                format!("the data in {path} needs a newer version of kontiki"),
+            )
+            .why(error)
+            .fix(format!(
+                "start {version}; an upgrade cannot be undone after `kontiki upgrade commit`"
+            ))
         }
         ErrorKind::InvalidData if is_ours => damaged(dir, &error.to_string()),
-        ErrorKind::NotFound => {
-            Failure::new(FailureCode::NotFound, format!("{path} does not exist and cannot be created"))
-                .why("it is a link to a missing directory, or its file system is not mounted")
-                .fix(format!("see where it leads: ls -ld {path}"))
-        }
+        ErrorKind::NotFound => Failure::new(
+            FailureCode::NotFound,
+            format!("{path} does not exist and cannot be created"),
+        )
+        .why("it is a link to a missing directory, or its file system is not mounted")
+        .fix(format!("see where it leads: ls -ld {path}")),
         _ => return by_number(dir, error),
     })
 }
@@ -171,13 +181,19 @@ fn need(dir: &Path) -> String {
     let free = MountedFileSystem::free_bytes(dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir))
         .unwrap_or_default();
     let (needed, free) = (FREE_BYTES_MIN / MEBIBYTE, free / MEBIBYTE);
-    format!("{} needs at least {needed} MiB of free space, and there are {free} MiB", dir.display())
+    format!(
+        "{} needs at least {needed} MiB of free space, and there are {free} MiB",
+        dir.display()
+    )
 }
 
 fn damaged(dir: &Path, what: &str) -> Failure {
-    Failure::new(FailureCode::Other, format!("the data in {} is damaged", dir.display()))
-        .why(what)
-        .fix(REPLACE)
+    Failure::new(
+        FailureCode::Other,
+        format!("the data in {} is damaged", dir.display()),
+    )
+    .why(what)
+    .fix(REPLACE)
 }
 
 #[cfg(test)]

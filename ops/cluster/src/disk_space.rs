@@ -31,13 +31,20 @@ impl FreeSpaceTrend {
             self.free.clear();
         }
         let trend = |index: usize| {
-            let past =
-                self.free.iter().rev().map(|(time, free)| (now.duration_since(*time).as_secs(), free[index]));
+            let past = self
+                .free
+                .iter()
+                .rev()
+                .map(|(time, free)| (now.duration_since(*time).as_secs(), free[index]));
             full_in(&Vec::from_iter(std::iter::once((0, present[index])).chain(past)))
         };
         let seconds = [trend(0), trend(1)].into_iter().flatten().min();
         // The timer of the samples is not exact.
-        if self.free.back().is_none_or(|(time, _)| now.duration_since(*time) >= SAMPLE_EVERY * 9 / 10) {
+        if self
+            .free
+            .back()
+            .is_none_or(|(time, _)| now.duration_since(*time) >= SAMPLE_EVERY * 9 / 10)
+        {
             self.free.push_back((now, present));
         }
         if self.free.len() > SAMPLES_MAX {
@@ -67,7 +74,9 @@ fn full_in(samples: &[(u64, u64)]) -> Option<u64> {
     let within = |&(period, horizon): &(u64, u64)| {
         let (mut later, mut seconds) = (samples[0], 0);
         for _ in 0..PERIODS {
-            let earlier = *samples.iter().find(|(age, _)| *age >= later.0 + period * 9 / 10)?;
+            let earlier = *samples
+                .iter()
+                .find(|(age, _)| *age >= later.0 + period * 9 / 10)?;
             let lost = earlier.1.checked_sub(later.1)?;
             seconds = seconds.max(present.saturating_mul(earlier.0 - later.0).checked_div(lost)?);
             later = earlier;
@@ -94,10 +103,18 @@ mod tests {
     #[test]
     fn only_a_steady_decline_is_a_trend() {
         assert_eq!(trend(40, |second| 1000 - 10 * second), Some(60));
-        assert_eq!(trend(30, |second| 1000 - 10 * second), None, "the server is young");
+        assert_eq!(
+            trend(30, |second| 1000 - 10 * second),
+            None,
+            "the server is young"
+        );
         assert_eq!(trend(720, |second| 7920 - second), Some(2 * 3600));
         assert_eq!(trend(7200, |second| 79_200 - second), Some(20 * 3600));
-        assert_eq!(trend(7200, |second| 200_000 - second), None, "more than a day is left");
+        assert_eq!(
+            trend(7200, |second| 200_000 - second),
+            None,
+            "more than a day is left"
+        );
         for burst in (0..7200).step_by(45) {
             let free = |second: u64| 10_000_000 - second - 600_000 * second.saturating_sub(burst).min(15);
             assert_eq!(trend(7200, free), None, "one burst at {burst}");
@@ -107,6 +124,10 @@ mod tests {
             None,
             "files were deleted"
         );
-        assert_eq!(trend(7200, |second| 1000 - second % 300), None, "the space returns regularly");
+        assert_eq!(
+            trend(7200, |second| 1000 - second % 300),
+            None,
+            "the space returns regularly"
+        );
     }
 }

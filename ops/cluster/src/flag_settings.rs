@@ -39,7 +39,12 @@ impl FlagSettings {
             Failure::new(FailureCode::Usage, "cannot use --admission-control-config-file")
                 .why(with_causes(&error))
         };
-        let file = self.admission.as_deref().map(apiserver::read_admission).transpose().map_err(failed)?;
+        let file = self
+            .admission
+            .as_deref()
+            .map(apiserver::read_admission)
+            .transpose()
+            .map_err(failed)?;
         let file = file.unwrap_or_default();
         let credentials = WebhookCredentials::read(&file).map_err(failed)?;
         Ok((file, credentials))
@@ -60,15 +65,22 @@ impl FlagSettings {
         given.extend(self.admission()?.0.settings);
         // No server of an earlier version belongs to a new cluster, and none may join it and ignore its settings.
         if is_founded {
-            store.raise_feature_level().await.step("cannot raise the feature level of the new cluster")?;
+            store
+                .raise_feature_level()
+                .await
+                .step("cannot raise the feature level of the new cluster")?;
         }
         bootstrap.await?;
         let path = dir.map(|dir| dir.join(FILE));
-        let before = path.as_ref().and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
+        let before = path
+            .as_ref()
+            .and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
         let before: SettingValues = before.unwrap_or_default();
         match change(api, &given, &before).await {
             Ok(()) if given == before => Ok(()),
-            Ok(()) => path.map_or(Ok(()), |path| write_private(&path, &format!("{}\n", json!(given)))),
+            Ok(()) => path.map_or(Ok(()), |path| {
+                write_private(&path, &format!("{}\n", json!(given)))
+            }),
             // Without this server, the other one could not even run the command that the error names.
             Err(why) if store.members().len() == 2 => {
                 tracing::error!(
@@ -103,8 +115,10 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
                     );
                 }
                 for (setting, flag) in outdated {
-                    let (cluster, fix) =
-                        (stored[&setting].as_str(), "correct the flag, or run `kontiki config set`");
+                    let (cluster, fix) = (
+                        stored[&setting].as_str(),
+                        "correct the flag, or run `kontiki config set`",
+                    );
                     tracing::warn!(
                         setting,
                         flag,
@@ -123,7 +137,10 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
 
 /// Returns the flags that change the cluster, and those that differ from it and do not.
 fn plan(given: &SettingValues, before: &SettingValues, stored: &Value) -> (SettingValues, SettingValues) {
-    let different = given.clone().into_iter().filter(|(name, value)| stored[name] != **value);
+    let different = given
+        .clone()
+        .into_iter()
+        .filter(|(name, value)| stored[name] != **value);
     different.partition(|(name, value)| {
         stored[name].is_null() || before.get(name).is_some_and(|before| before != value)
     })

@@ -62,7 +62,11 @@ impl CheckedDataDir {
     /// # Errors
     /// A file is missing or damaged; nothing was changed then. Or the clock is implausible at the first start.
     pub fn take(dir: &Path, start: &ServerStart<'_>, joins: bool) -> Result<Self, Failure> {
-        let mut inventory = Self { dir: dir.to_owned(), last: read_identity(dir), is_new: false };
+        let mut inventory = Self {
+            dir: dir.to_owned(),
+            last: read_identity(dir),
+            is_new: false,
+        };
         let is_filled =
             |name| std::fs::read_dir(dir.join(name)).is_ok_and(|mut files| files.next().is_some());
         let has_store = ["raft", "raft.old", "snapshots"].into_iter().any(is_filled);
@@ -97,7 +101,11 @@ impl CheckedDataDir {
 
     /// Marks a directory without data as one whose first start has begun. Must be called before its keys are created.
     pub fn mark_if_new(&self) -> Result<(), Failure> {
-        if self.is_new { self.write(FOUNDING, "") } else { Ok(()) }
+        if self.is_new {
+            self.write(FOUNDING, "")
+        } else {
+            Ok(())
+        }
     }
 
     fn check(&self, start: &ServerStart<'_>, joins: bool) -> Result<(), Failure> {
@@ -112,22 +120,30 @@ impl CheckedDataDir {
             }
         }
         raft_store::inspect(&self.dir).map_err(|damage| self.damaged_store(&damage))?;
-        let repairs = [(cluster::FILE, self.repaired_settings()?), (MEMBER, self.repaired_member(joins)?)];
+        let repairs = [
+            (cluster::FILE, self.repaired_settings()?),
+            (MEMBER, self.repaired_member(joins)?),
+        ];
         raft_store::make_room_to_start(&self.dir);
         for (name, text) in repairs.into_iter().filter_map(|(name, text)| Some((name, text?))) {
             self.write(name, &text)?;
             tracing::warn!(file = %self.dir.join(name).display(), "repaired a missing or damaged file");
         }
         given_up.iter().try_for_each(|flaw| flaw.give_up(&self.dir))?;
-        self.needed().into_iter().for_each(|needed| needed.unmark(&self.dir));
+        self.needed()
+            .into_iter()
+            .for_each(|needed| needed.unmark(&self.dir));
         Ok(())
     }
 
     /// `kontiki dev` has no files for other servers, and a restored directory gets them at its first start.
     fn needed(&self) -> Vec<RequiredFiles> {
         let is_member = self.has(MEMBER) || self.member().is_some();
-        let mut needed =
-            vec![RequiredFiles::Authority, RequiredFiles::TokenKey, RequiredFiles::EncryptionKey];
+        let mut needed = vec![
+            RequiredFiles::Authority,
+            RequiredFiles::TokenKey,
+            RequiredFiles::EncryptionKey,
+        ];
         needed.extend(is_member.then_some(RequiredFiles::PeerAuthority));
         needed.extend((is_member || self.has(joining::TOKEN_FILE)).then_some(RequiredFiles::JoinToken));
         needed
@@ -154,11 +170,17 @@ impl CheckedDataDir {
                 "or move the data away: mv {dir} {dir}.damaged\n\
                  then, for one of several servers: `kontiki member remove {}` on another one, and start this one with --join\n\
                  for the only server: kontiki restore --cluster",
-                self.member().or_else(|| read_member(&self.dir)).map_or("ID".to_owned(), |id| id.to_string()),
+                self.member()
+                    .or_else(|| read_member(&self.dir))
+                    .map_or("ID".to_owned(), |id| id.to_string()),
             ),
         };
         let is_missing = !damage.path.is_file();
-        let what = if damage.path.is_dir() { damage.path.join("*.snapshot") } else { damage.path.clone() };
+        let what = if damage.path.is_dir() {
+            damage.path.join("*.snapshot")
+        } else {
+            damage.path.clone()
+        };
         unusable(&what, is_missing).why(&damage.why).fix(format!(
             "put it back as it was when this server stopped; an older copy is not safe\n{otherwise}"
         ))
@@ -179,7 +201,9 @@ impl CheckedDataDir {
         let path = self.dir.join(MEMBER);
         match (read_member(&self.dir), self.member()) {
             (Some(found), Some(known)) if found != known => Err(unusable(&path, false)
-                .why(format!("it names server {found}, and the data is that of server {known}"))
+                .why(format!(
+                    "it names server {found}, and the data is that of server {known}"
+                ))
                 .fix(format!("echo {known} >{}", path.display()))),
             (Some(_), _) => Ok(None),
             (None, Some(known)) => Ok(Some(format!("{known}\n"))),
@@ -190,7 +214,9 @@ impl CheckedDataDir {
 
     fn member_in_log(&self, joins: bool) -> Result<Option<String>, Failure> {
         // Without entries, the server has not been admitted. Other errors occur again when the store is opened.
-        let members = StoppedMember::open(&self.dir).map(|data| data.members()).unwrap_or_default();
+        let members = StoppedMember::open(&self.dir)
+            .map(|data| data.members())
+            .unwrap_or_default();
         let path = self.dir.join(MEMBER);
         match &members[..] {
             [] => Ok(None),
@@ -223,7 +249,9 @@ impl CheckedDataDir {
             (serde_json::from_str::<ClusterSettings>(text).ok()? != *used).then(|| text.to_owned())
         };
         let path = self.dir.join(cluster::FILE);
-        let Some(text) = (!path.exists()).then(stored).flatten() else { return Ok(()) };
+        let Some(text) = (!path.exists()).then(stored).flatten() else {
+            return Ok(());
+        };
         Err(unusable(&path, true)
             .why("the cluster has other settings than the defaults")
             .fix(format!("echo '{text}' >{}", path.display())))
@@ -232,7 +260,11 @@ impl CheckedDataDir {
     /// The address that the server had before its last change of address, which may be that of this start.
     pub fn moved_from(&self, address: SocketAddr) -> Option<SocketAddr> {
         let last = self.last.as_ref()?;
-        if last.address == address { last.moved_from } else { Some(last.address) }
+        if last.address == address {
+            last.moved_from
+        } else {
+            Some(last.address)
+        }
     }
 
     /// Records this start. Must be called before the API answers.
@@ -253,7 +285,10 @@ impl CheckedDataDir {
         if self.last.as_ref() != Some(&identity)
             && let Err(failure) = self.write(IDENTITY, &text)
         {
-            tracing::warn!(failure = failure.summary(), "cannot record the identity of this server");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot record the identity of this server"
+            );
         }
         let (mark, tokens) = (self.dir.join(FOUNDING), tokens.clone());
         if tokens.ready() {
@@ -292,8 +327,9 @@ impl CheckedDataDir {
 /// The name with which the worker node of the server in a directory has run last.
 pub fn last_node(dir: &Path) -> Option<String> {
     // An earlier version may have run since the identity was recorded.
-    let certificate =
-        std::fs::read(dir.join("pki/kubelet.crt")).ok().and_then(|pem| CertificateSummary::from_pem(&pem));
+    let certificate = std::fs::read(dir.join("pki/kubelet.crt"))
+        .ok()
+        .and_then(|pem| CertificateSummary::from_pem(&pem));
     let name =
         certificate.and_then(|certificate| Some(certificate.name.strip_prefix("system:node:")?.to_owned()));
     name.or_else(|| read_identity(dir)?.node)
@@ -305,5 +341,10 @@ fn read_identity(dir: &Path) -> Option<RecordedIdentity> {
 
 /// A number without the end of its line may be the beginning of a longer one.
 fn read_member(dir: &Path) -> Option<u64> {
-    std::fs::read_to_string(dir.join(MEMBER)).ok()?.strip_suffix('\n')?.trim().parse().ok()
+    std::fs::read_to_string(dir.join(MEMBER))
+        .ok()?
+        .strip_suffix('\n')?
+        .trim()
+        .parse()
+        .ok()
 }

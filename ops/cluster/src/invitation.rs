@@ -70,10 +70,16 @@ impl Invitation {
     pub(crate) fn of(secret: &Secret, lease: Option<&ObjectMetadata>) -> Option<Self> {
         let counted = lease.and_then(|lease| lease.annotations.get(USED)?.parse().ok());
         Some(Self {
-            expires: text(secret, "expiration").map(|time| time.parse()).transpose().ok()?,
+            expires: text(secret, "expiration")
+                .map(|time| time.parse())
+                .transpose()
+                .ok()?,
             uses: text(secret, "uses")?.parse().ok()?,
             // A server of an older version counts in the Secret only.
-            used: text(secret, USED)?.parse::<usize>().ok()?.max(counted.unwrap_or(0)),
+            used: text(secret, USED)?
+                .parse::<usize>()
+                .ok()?
+                .max(counted.unwrap_or(0)),
             description: text(secret, "description").unwrap_or_default(),
             is_for_witness: text(secret, "role").is_some_and(|role| role == WITNESS),
         })
@@ -86,7 +92,11 @@ impl Invitation {
     /// The role is among them, so that a version without witnesses gives no keys for such a token.
     fn terms(&self) -> String {
         let role = if self.is_for_witness { WITNESS } else { "" };
-        format!("{role}{} {}", self.uses, self.expires.map_or(0, Timestamp::as_second))
+        format!(
+            "{role}{} {}",
+            self.uses,
+            self.expires.map_or(0, Timestamp::as_second)
+        )
     }
 }
 
@@ -94,7 +104,10 @@ impl InvitationIssuer {
     /// The issuer of the server with this data directory.
     pub(crate) fn read(join: JoinToken, dir: &Path) -> std::io::Result<Self> {
         let peers = SigningLineages::peers(&dir.join("pki")).map_err(std::io::Error::other)?;
-        Ok(Self { join, cluster: peers.all().take(1).map(|first| &*first.certificate).collect() })
+        Ok(Self {
+            join,
+            cluster: peers.all().take(1).map(|first| &*first.certificate).collect(),
+        })
     }
 
     /// Stores an invitation, and returns its token.
@@ -119,9 +132,13 @@ impl InvitationIssuer {
         }
         let metadata = json!({"name": name(&token), "namespace": NAMESPACE});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
-        let created =
-            client.create(&ResourceType::of::<Secret>(), (NAMESPACE, "", ""), &secret).await?.metadata;
-        self.count(client, &token, (0, None), (&created.uid, None)).await.map(|()| token)
+        let created = client
+            .create(&ResourceType::of::<Secret>(), (NAMESPACE, "", ""), &secret)
+            .await?
+            .metadata;
+        self.count(client, &token, (0, None), (&created.uid, None))
+            .await
+            .map(|()| token)
     }
 
     /// Counts one use of a token, if it is valid. `claimant` names the only party to which the answer is of use. Its repeated
@@ -136,38 +153,53 @@ impl InvitationIssuer {
         claimant: Option<&str>,
     ) -> Result<InvitationUse, kube::Error> {
         for _ in 0..READS_MAX {
-            let secret: Secret =
-                match client.get(&ResourceType::of::<Secret>(), NAMESPACE, &name(token)).await {
-                    Err(error) if controller_runtime::failure::is_not_found(&error) => {
-                        return Ok(InvitationUse::Unknown);
-                    }
-                    found => found?,
-                };
+            let secret: Secret = match client
+                .get(&ResourceType::of::<Secret>(), NAMESPACE, &name(token))
+                .await
+            {
+                Err(error) if controller_runtime::failure::is_not_found(&error) => {
+                    return Ok(InvitationUse::Unknown);
+                }
+                found => found?,
+            };
             let lease = lease(client, &name(token)).await?;
             let proves = |key, terms: &str| {
-                self.join.has_vouched(token, terms, &text(&secret, key).unwrap_or_default())
+                self.join
+                    .has_vouched(token, terms, &text(&secret, key).unwrap_or_default())
             };
             let invitation =
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
-            let Some(mut invitation) = invitation else { return Ok(InvitationUse::Unknown) };
+            let Some(mut invitation) = invitation else {
+                return Ok(InvitationUse::Unknown);
+            };
             let last = lease.as_ref().and_then(|lease| lease.annotations.get(CLAIMANT));
-            let is_repeated =
-                last.zip(claimant).is_some_and(|(last, own)| repeats(last, own, Timestamp::now()));
+            let is_repeated = last
+                .zip(claimant)
+                .is_some_and(|(last, own)| repeats(last, own, Timestamp::now()));
             invitation.used = invitation.used.saturating_sub(usize::from(is_repeated));
             if !invitation.is_usable(Timestamp::now()) {
                 return Ok(InvitationUse::Ended("it has expired or is used up"));
             }
             // A token of an older version gets its Lease with its first use.
-            if lease.as_ref().map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease))) {
+            if lease
+                .as_ref()
+                .map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease)))
+            {
                 let (used, uid) = (invitation.used + 1, secret.metadata.uid.unwrap_or_default());
                 if !is_repeated {
-                    self.count(client, token, (used, claimant), (&uid, lease.as_ref())).await?;
+                    self.count(client, token, (used, claimant), (&uid, lease.as_ref()))
+                        .await?;
                 }
-                return Ok(InvitationUse::Counted { used, uses: invitation.uses });
+                return Ok(InvitationUse::Counted {
+                    used,
+                    uses: invitation.uses,
+                });
             }
             tokio::time::sleep(READ_PAUSE).await;
         }
-        Ok(InvitationUse::Ended("its Secret or its Lease was changed or restored"))
+        Ok(InvitationUse::Ended(
+            "its Secret or its Lease was changed or restored",
+        ))
     }
 
     /// Writes the number of uses. The write of the Lease decides between two servers that count at the same time.
@@ -193,7 +225,12 @@ impl InvitationIssuer {
         let patch: Value =
             json!({"data": {USED: STANDARD.encode(used.to_string()), "seal": STANDARD.encode(seal)}});
         client
-            .patch(&ResourceType::of::<Secret>(), (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+            .patch(
+                &ResourceType::of::<Secret>(),
+                (NAMESPACE, &name, ""),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map(drop)
     }
@@ -206,7 +243,9 @@ impl InvitationIssuer {
 
 /// Whether a request repeats the use that the annotation [`CLAIMANT`] describes.
 fn repeats(last: &str, claimant: &str, now: Timestamp) -> bool {
-    let second = last.strip_prefix(claimant).and_then(|rest| rest.strip_prefix(' ')?.parse::<i64>().ok());
+    let second = last
+        .strip_prefix(claimant)
+        .and_then(|rest| rest.strip_prefix(' ')?.parse::<i64>().ok());
     second.is_some_and(|second| now.as_second().saturating_sub(second) <= REPEAT_SECONDS)
 }
 
@@ -225,7 +264,10 @@ mod tests {
     #[test]
     fn only_the_last_holder_repeats_a_use_and_only_for_ten_minutes() {
         for (claimant, second, expected) in [("ab", 1600, true), ("ab", 1601, false), ("a", 1000, false)] {
-            assert_eq!(repeats("ab 1000", claimant, Timestamp::from_second(second).unwrap()), expected);
+            assert_eq!(
+                repeats("ab 1000", claimant, Timestamp::from_second(second).unwrap()),
+                expected
+            );
         }
     }
 }

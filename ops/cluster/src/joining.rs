@@ -58,7 +58,10 @@ pub fn prepare(
         .step("cannot prepare the join token")?;
     let token = AgentToken::of(&token);
     write_private(&dir.join(TOKEN_FILE), &format!("{token}\n"))?;
-    Ok(objects(&token, &authority.certificate_pem(), cluster).into_iter().chain(following()).collect())
+    Ok(objects(&token, &authority.certificate_pem(), cluster)
+        .into_iter()
+        .chain(following())
+        .collect())
 }
 
 fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -> Vec<Value> {
@@ -66,7 +69,11 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
     let rule = |group: &str, resource: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "verbs": verbs});
     let certificates = "certificates.k8s.io";
     // A kubelet waits for its certificate with a list and a watch.
-    let requests = rule(certificates, "certificatesigningrequests", &["create", "get", "list", "watch"]);
+    let requests = rule(
+        certificates,
+        "certificatesigningrequests",
+        &["create", "get", "list", "watch"],
+    );
     let mut read_settings = rule("", "configmaps", &["get"]);
     read_settings["resourceNames"] = json!([CONFIG_MAP]);
     let bind = |name: &str, role: &str, group: &str| {
@@ -107,7 +114,11 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
             access::groups::NODES,
         ),
         // The service proxy of a joined node uses the certificate of the node.
-        bind("kontiki:node-proxier", "system:node-proxier", access::groups::NODES),
+        bind(
+            "kontiki:node-proxier",
+            "system:node-proxier",
+            access::groups::NODES,
+        ),
         token_secret(
             token.bootstrap_token(),
             "Lets worker nodes join, see the file agent-token of a server",
@@ -149,13 +160,23 @@ pub(crate) fn token_secret(token: &str, description: &str, limits: TokenLimits) 
         ("token-id", id.to_owned()),
         ("token-secret", secret.to_owned()),
         ("usage-bootstrap-authentication", "true".to_owned()),
-        ("auth-extra-groups", if limits.uses.is_some() { counted::GROUP } else { GROUP }.to_owned()),
+        (
+            "auth-extra-groups",
+            if limits.uses.is_some() {
+                counted::GROUP
+            } else {
+                GROUP
+            }
+            .to_owned(),
+        ),
         ("description", description.to_owned()),
     ];
     fields.extend(limits.expiration.map(|at| ("expiration", at)));
     fields.extend(limits.uses.map(|uses| (counted::USES, uses.to_string())));
-    let data: json_tree::Map =
-        fields.into_iter().map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into())).collect();
+    let data: json_tree::Map = fields
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into()))
+        .collect();
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("{SECRET_PREFIX}{id}"), "namespace": "kube-system"},
@@ -209,8 +230,15 @@ pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_name
 
 /// Logs a node that has received its certificate for a token. The user is named after the public id of the token.
 fn log_join(request: &CertificateSigningRequest) {
-    let is_signed = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
-    let token = request.spec.username.as_deref().filter(|user| user.starts_with("system:bootstrap:"));
+    let is_signed = request
+        .status
+        .as_ref()
+        .is_some_and(|status| status.certificate.is_some());
+    let token = request
+        .spec
+        .username
+        .as_deref()
+        .filter(|user| user.starts_with("system:bootstrap:"));
     if let Some(token) = token.filter(|_| is_signed && request.spec.signer_name == counted::SIGNER)
         && let Ok(asked) = signing::read(&json!(request))
     {
@@ -219,7 +247,10 @@ fn log_join(request: &CertificateSigningRequest) {
 }
 
 fn is_open(request: &CertificateSigningRequest) -> bool {
-    let conditions = request.status.as_ref().and_then(|status| status.conditions.as_ref());
+    let conditions = request
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
     let is_ours = request.spec.signer_name == SERVING_SIGNER || counted::is_counted(request);
     is_ours && conditions.is_none_or(Vec::is_empty)
 }
@@ -240,21 +271,39 @@ async fn approve_one(
         return Ok(Some(why));
     }
     if counted::is_counted(request) {
-        return counted::answer(client, name, request, (&asked.common_name, tree)).await.map(|()| None);
+        return counted::answer(client, name, request, (&asked.common_name, tree))
+            .await
+            .map(|()| None);
     }
     let user = request.spec.username.as_deref().unwrap_or_default();
-    let Some(node) = user.strip_prefix("system:node:").filter(|_| user == asked.common_name) else {
-        return Ok(Some(format!("{user} asks for a certificate of {}", asked.common_name)));
+    let Some(node) = user
+        .strip_prefix("system:node:")
+        .filter(|_| user == asked.common_name)
+    else {
+        return Ok(Some(format!(
+            "{user} asks for a certificate of {}",
+            asked.common_name
+        )));
     };
-    let nodes = client.list::<Node>(&ResourceType::of::<Node>(), "", &[]).await?.items;
+    let nodes = client
+        .list::<Node>(&ResourceType::of::<Node>(), "", &[])
+        .await?
+        .items;
     let mut servers = servers::names(client).await?;
     servers.extend_from_slice(reserved);
-    if let Some(why) = (NameOwners { cluster, servers: &servers, nodes: &nodes }).refusal(node, &asked.names)
+    if let Some(why) = (NameOwners {
+        cluster,
+        servers: &servers,
+        nodes: &nodes,
+    })
+    .refusal(node, &asked.names)
     {
         return Ok(Some(why));
     }
     let message = "The names and addresses are those of the node.";
-    answered(client, name, tree, ("Approved", "AutoApproved", message)).await.map(|()| None)
+    answered(client, name, tree, ("Approved", "AutoApproved", message))
+        .await
+        .map(|()| None)
 }
 
 /// Approves or denies a request: type, reason and message of the condition.
@@ -269,5 +318,8 @@ async fn answered(
     tree["apiVersion"] = "certificates.k8s.io/v1".into();
     tree["kind"] = "CertificateSigningRequest".into();
     let place = ("", name, "approval");
-    client.update(&ResourceType::of::<CertificateSigningRequest>(), place, &tree).await.map(drop)
+    client
+        .update(&ResourceType::of::<CertificateSigningRequest>(), place, &tree)
+        .await
+        .map(drop)
 }

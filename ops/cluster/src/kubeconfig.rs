@@ -79,12 +79,17 @@ impl KubeconfigClient {
             merged.merge(next).map_err(failed)
         };
         let merged = files.iter().try_fold(Kubeconfig::default(), merge);
-        merged.and_then(|merged| Self::of(merged, overrides)).map_err(|why| {
-            let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
-            Failure::new(FailureCode::Usage, format!("cannot use the kubeconfig {}", names.join(", ")))
+        merged
+            .and_then(|merged| Self::of(merged, overrides))
+            .map_err(|why| {
+                let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
+                Failure::new(
+                    FailureCode::Usage,
+                    format!("cannot use the kubeconfig {}", names.join(", ")),
+                )
                 .why(why)
                 .fix("correct it, or name another one with --kubeconfig FILE")
-        })
+            })
     }
 
     /// A client with an authority, a certificate and its key, all in PEM.
@@ -105,10 +110,17 @@ impl KubeconfigClient {
     }
 
     fn of(mut file: Kubeconfig, overrides: KubeconfigOverrides<'_>) -> Result<Self, String> {
-        let name = overrides.context.map(str::to_owned).or(file.current_context.take());
+        let name = overrides
+            .context
+            .map(str::to_owned)
+            .or(file.current_context.take());
         let name = name.ok_or("current-context is missing")?;
         let missing = |what: &str, name: &str| format!("{what} {name:?} does not exist");
-        let context = file.contexts.iter().find(|one| one.name == name).and_then(|one| one.context.clone());
+        let context = file
+            .contexts
+            .iter()
+            .find(|one| one.name == name)
+            .and_then(|one| one.context.clone());
         let context = context.ok_or_else(|| missing("context", &name))?;
         let cluster = file.clusters.iter_mut().find(|one| one.name == context.cluster);
         let cluster = cluster.and_then(|one| one.cluster.as_mut());
@@ -123,7 +135,9 @@ impl KubeconfigClient {
         }
         file.current_context = Some(name);
         let mut config = kube::Config::try_from(file).map_err(|error| first_line(&error))?;
-        let credential = config.auth_layer().map_err(|error| refusal_of_plugin(&config.auth_info, &error))?;
+        let credential = config
+            .auth_layer()
+            .map_err(|error| refusal_of_plugin(&config.auth_info, &error))?;
         if credential.is_some() {
             // The crate would run the plugin again, to see whether it returns a certificate.
             (config.auth_info.exec, config.auth_info.auth_provider) = (None, None);
@@ -132,11 +146,18 @@ impl KubeconfigClient {
         let [transport, anonymous] =
             transports(&url, &authority, &mut config)?.map(|client| client.with_route(route.clone()));
         Ok(Self {
-            namespace: context.namespace.filter(|name| !name.is_empty()).unwrap_or("default".to_owned()),
+            namespace: context
+                .namespace
+                .filter(|name| !name.is_empty())
+                .unwrap_or("default".to_owned()),
             authority,
             transport,
             anonymous,
-            user: Arc::new(UserCredentials { credential, token_file, impersonation }),
+            user: Arc::new(UserCredentials {
+                credential,
+                token_file,
+                impersonation,
+            }),
         })
     }
 
@@ -157,19 +178,28 @@ impl KubeconfigClient {
 
     /// A client for the same server that shows no credentials but those in its requests.
     pub fn anonymous(&self) -> Self {
-        Self { transport: self.anonymous.clone(), user: Arc::default(), ..self.clone() }
+        Self {
+            transport: self.anonymous.clone(),
+            user: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// A client for the objects of the API. It needs a runtime.
     pub fn client(&self, user_agent: &'static str) -> kube::Client {
         let remote = self.clone();
-        kube::Client::new(tower::service_fn(move |request| remote.send(request, user_agent)), "default")
+        kube::Client::new(
+            tower::service_fn(move |request| remote.send(request, user_agent)),
+            "default",
+        )
     }
 
     /// Sends a request, and returns when the answer begins.
     pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> PendingResponse {
-        let (sending, server) =
-            (self.send_unlimited(request, user_agent, transmit), self.server().to_owned());
+        let (sending, server) = (
+            self.send_unlimited(request, user_agent, transmit),
+            self.server().to_owned(),
+        );
         Box::pin(async move {
             match tokio::time::timeout(ANSWER_MAX, sending).await {
                 Ok(answer) => answer,
@@ -187,7 +217,8 @@ impl KubeconfigClient {
         request: Request<Body>,
         within: Option<Duration>,
     ) -> Result<Response<Bytes>, Failure> {
-        self.read_answer(self.clone().send_until_accepted(request).boxed(), within).await
+        self.read_answer(self.clone().send_until_accepted(request).boxed(), within)
+            .await
     }
 
     /// As [`Self::ask`] without a time limit, for a body that is produced while it is sent.
@@ -198,7 +229,8 @@ impl KubeconfigClient {
         let transmit = |transport: apiserver::RemoteApiClient, request| -> PendingResponse {
             Box::pin(async move { Ok(transport.upload(request).await?) })
         };
-        self.read_answer(self.send_unlimited(request, COMMAND, transmit), None).await
+        self.read_answer(self.send_unlimited(request, COMMAND, transmit), None)
+            .await
     }
 
     /// A server that answers 429 has not executed the request, and says when to send it again.
@@ -228,14 +260,17 @@ impl KubeconfigClient {
         let within = within.unwrap_or(Duration::MAX);
         let why = match tokio::time::timeout(within, asking).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => {
-                first_line(&error).trim_start_matches(&format!("{}: ", self.server())).to_owned()
-            }
+            Ok(Err(error)) => first_line(&error)
+                .trim_start_matches(&format!("{}: ", self.server()))
+                .to_owned(),
             Err(_) => format!("no response within {within:?}"),
         };
-        Err(Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server()))
-            .why(why)
-            .fix("see `kontiki status` on a server"))
+        Err(Failure::new(
+            FailureCode::Unavailable,
+            format!("{} does not answer", self.server()),
+        )
+        .why(why)
+        .fix("see `kontiki status` on a server"))
     }
 
     fn send_unlimited<B: hyper::body::Body + Send + 'static>(
@@ -244,7 +279,9 @@ impl KubeconfigClient {
         user_agent: &'static str,
         transmit: fn(apiserver::RemoteApiClient, Request<B>) -> PendingResponse,
     ) -> PendingResponse {
-        request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
+        request
+            .headers_mut()
+            .insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
                 Ok(token) => drop(request.headers_mut().insert(header::AUTHORIZATION, token)),
@@ -274,8 +311,13 @@ fn transmit(transport: apiserver::RemoteApiClient, request: Request<Body>) -> Pe
 }
 
 fn pause_after(answer: &Response<Incoming>) -> Option<Duration> {
-    let seconds = answer.headers().get(header::RETRY_AFTER).filter(|_| answer.status() == 429)?;
-    Some(Duration::from_secs(seconds.to_str().ok()?.parse::<u16>().ok()?.max(1).into()))
+    let seconds = answer
+        .headers()
+        .get(header::RETRY_AFTER)
+        .filter(|_| answer.status() == 429)?;
+    Some(Duration::from_secs(
+        seconds.to_str().ok()?.parse::<u16>().ok()?.max(1).into(),
+    ))
 }
 
 /// The connections with and without the certificate of the user.
@@ -286,7 +328,9 @@ fn transports(
 ) -> Result<[apiserver::RemoteApiClient; 2], String> {
     // Only the client's certificate is taken from the crate, and its verifier that accepts every server.
     config.root_cert = Some(Vec::new());
-    let identified = config.rustls_client_config().map_err(|error| first_line(&error))?;
+    let identified = config
+        .rustls_client_config()
+        .map_err(|error| first_line(&error))?;
     let mut anonymous = apiserver::RemoteApiClient::trusting(authority)?;
     if config.accept_invalid_certs {
         let without = anonymous.client_auth_cert_resolver;
@@ -307,19 +351,25 @@ fn transports(
 /// The way to the server. The field is removed, because the crate knows fewer forms of it.
 fn route(cluster: &mut Cluster) -> Result<EgressRoute, String> {
     match cluster.proxy_url.take().filter(|url| !url.is_empty()) {
-        Some(url) => {
-            url.parse().map(EgressRoute::Through).map_err(|why| format!("proxy-url is invalid: {why}"))
-        }
+        Some(url) => url
+            .parse()
+            .map(EgressRoute::Through)
+            .map_err(|why| format!("proxy-url is invalid: {why}")),
         None => Ok(EgressRoute::of_environment()),
     }
 }
 
 /// Checks a cluster, and returns its URL and its authorities.
 fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(String, String), String> {
-    let url = server.or(cluster.server.as_deref()).unwrap_or_default().to_owned();
+    let url = server
+        .or(cluster.server.as_deref())
+        .unwrap_or_default()
+        .to_owned();
     // Credentials are sent there.
     if !url.starts_with("https://") {
-        return Err(format!("server is {url:?}, but must be a URL that starts with https://"));
+        return Err(format!(
+            "server is {url:?}, but must be a URL that starts with https://"
+        ));
     }
     let authority = material(&json!(cluster), "certificate-authority")?;
     if authority.is_some() && cluster.insecure_skip_tls_verify == Some(true) {
@@ -334,16 +384,28 @@ fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(Strin
 /// Reads the files of a user, and returns that of the token. As in kubectl, it precedes a token, and a token a password.
 fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
     let fields = json!(user);
-    let (certificate, key) = (material(&fields, "client-certificate")?, material(&fields, "client-key")?);
+    let (certificate, key) = (
+        material(&fields, "client-certificate")?,
+        material(&fields, "client-key")?,
+    );
     if certificate.is_some() != key.is_some() {
         return Err("client-certificate and client-key must be set together".to_owned());
     }
     (user.client_certificate, user.client_key) = (None, None);
     user.client_certificate_data = certificate.map(|pem| STANDARD.encode(pem));
     user.client_key_data = key.map(|pem| STANDARD.encode(pem).into());
-    let token = fields["token"].as_str().map(str::trim).filter(|token| !token.is_empty());
-    let token_file = user.token_file.take().filter(|path| !path.is_empty()).map(PathBuf::from);
-    user.token = token.filter(|_| token_file.is_none()).map(|token| token.to_owned().into());
+    let token = fields["token"]
+        .as_str()
+        .map(str::trim)
+        .filter(|token| !token.is_empty());
+    let token_file = user
+        .token_file
+        .take()
+        .filter(|path| !path.is_empty())
+        .map(PathBuf::from);
+    user.token = token
+        .filter(|_| token_file.is_none())
+        .map(|token| token.to_owned().into());
     if token.is_some() || token_file.is_some() {
         (user.username, user.exec, user.auth_provider) = (None, None, None);
     }
@@ -366,9 +428,12 @@ fn material(fields: &Value, name: &str) -> Result<Option<String>, String> {
             .map(|path| text_file::read(path.as_ref()).map_err(|error| with_causes(&error)))
             .transpose();
     };
-    let decoded = STANDARD.decode(inline.split_whitespace().collect::<String>()).ok();
+    let decoded = STANDARD
+        .decode(inline.split_whitespace().collect::<String>())
+        .ok();
     let pem = decoded.and_then(|bytes| text_file::decode(&bytes).ok());
-    pem.map(Some).ok_or_else(|| format!("{name}-data is not PEM encoded as base64"))
+    pem.map(Some)
+        .ok_or_else(|| format!("{name}-data is not PEM encoded as base64"))
 }
 
 fn bearer(path: &Path) -> Result<HeaderValue, String> {
@@ -381,14 +446,23 @@ fn bearer(path: &Path) -> Result<HeaderValue, String> {
 
 /// The text of the crate contains the environment and the output of the plugin, which may be secret.
 fn refusal_of_plugin(user: &AuthInfo, error: &kube::Error) -> String {
-    let Some(exec) = &user.exec else { return first_line(error) };
+    let Some(exec) = &user.exec else {
+        return first_line(error);
+    };
     let program = exec.command.as_deref().unwrap_or_default();
     match error {
         kube::Error::Auth(AuthError::AuthExecStart(error)) => {
-            format!("cannot run {program}: {error}\n{}", exec.install_hint.as_deref().unwrap_or_default())
+            format!(
+                "cannot run {program}: {error}\n{}",
+                exec.install_hint.as_deref().unwrap_or_default()
+            )
         }
         kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
-            format!("{program} failed with {}\n{}", out.status, String::from_utf8_lossy(&out.stderr))
+            format!(
+                "{program} failed with {}\n{}",
+                out.status,
+                String::from_utf8_lossy(&out.stderr)
+            )
         }
         kube::Error::Auth(AuthError::AuthExecParse(_)) => {
             format!("{program} did not print an ExecCredential")

@@ -68,21 +68,34 @@ struct ApplyAttempt {
 /// # Errors
 /// The records cannot be listed.
 pub async fn manifest_states(client: &Client) -> Result<Vec<ManifestStatus>, kube::Error> {
-    Ok(records(client).await?.values().map(ManifestRecord::state).collect())
+    Ok(records(client)
+        .await?
+        .values()
+        .map(ManifestRecord::state)
+        .collect())
 }
 
 impl ManifestController {
     /// Follows the directory `path`. `name` is that of this server in messages.
     pub fn new(client: Client, store: Store, name: String, path: PathBuf) -> Self {
         let (folder, changed_at) = (ManifestDirectory::new(path), Instant::now());
-        Self { client, store, name, folder, changed_at, attempts: BTreeMap::new() }
+        Self {
+            client,
+            store,
+            name,
+            folder,
+            changed_at,
+            attempts: BTreeMap::new(),
+        }
     }
 
     /// Runs for as long as it is polled.
     pub async fn run(mut self) {
         let mut caches = CacheGroup::new(self.client.clone());
         caches.follow::<UntypedObject>(
-            WatchSource::metadata(&CONFIG_MAPS).namespace(NAMESPACE).labels(LABEL),
+            WatchSource::metadata(&CONFIG_MAPS)
+                .namespace(NAMESPACE)
+                .labels(LABEL),
             |_| true,
         );
         let (mut membership, mut leadership) = (self.store.membership(), self.store.leadership());
@@ -98,7 +111,13 @@ impl ManifestController {
                         false => SCAN_EVERY,
                     };
             }
-            if is_due || has_failed || self.attempts.values().any(|attempt| attempt.due <= Instant::now()) {
+            if is_due
+                || has_failed
+                || self
+                    .attempts
+                    .values()
+                    .any(|attempt| attempt.due <= Instant::now())
+            {
                 let failed = self.sync().await.err();
                 let is_race =
                     |error: &&kube::Error| failure::is_conflict(error) || failure::is_overtaken(error);
@@ -122,19 +141,30 @@ impl ManifestController {
         let mut agreed = BTreeMap::new();
         for (file, content) in self.folder.files() {
             if let ManifestContent::Read(checksum) = content
-                && records.get(&file).is_some_and(|record| record.agreed() == Some(&checksum))
+                && records
+                    .get(&file)
+                    .is_some_and(|record| record.agreed() == Some(&checksum))
             {
                 agreed.insert(file, checksum);
             }
         }
-        self.attempts.retain(|file, attempt| agreed.get(file) == Some(&attempt.checksum));
+        self.attempts
+            .retain(|file, attempt| agreed.get(file) == Some(&attempt.checksum));
         for (file, checksum) in agreed {
             let (due, pause) = (Instant::now(), SCAN_EVERY / 2);
-            let new = || ApplyAttempt { checksum, due, pause, started: BTreeSet::new(), left: Vec::new() };
+            let new = || ApplyAttempt {
+                checksum,
+                due,
+                pause,
+                started: BTreeSet::new(),
+                left: Vec::new(),
+            };
             let attempt = self.attempts.entry(file.clone()).or_insert_with(new);
             // An object that the other file has dropped must name this one before this one can drop it.
             let is_inherited = |(id, is_namespaced): &(ObjectId, bool)| {
-                records[&file].preceding(records.values(), id, *is_namespaced).is_none()
+                records[&file]
+                    .preceding(records.values(), id, *is_namespaced)
+                    .is_none()
             };
             if attempt.due <= due || attempt.left.iter().any(is_inherited) {
                 attempt.left.clear();
@@ -146,16 +176,30 @@ impl ManifestController {
 
     /// Writes into the records which files this server has. The leader also removes the entries of former servers.
     async fn publish(&self, records: &mut BTreeMap<String, ManifestRecord>) -> Result<(), kube::Error> {
-        let own = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
-        let members: Option<BTreeSet<String>> = self
+        let own = self
             .store
-            .term()
-            .map(|_| self.store.members().iter().map(|member| member.id.to_string()).collect());
+            .own_member()
+            .map(|member| member.id.to_string())
+            .unwrap_or_default();
+        let members: Option<BTreeSet<String>> = self.store.term().map(|_| {
+            self.store
+                .members()
+                .iter()
+                .map(|member| member.id.to_string())
+                .collect()
+        });
         let files = self.folder.files();
-        for file in files.keys().chain(records.keys()).cloned().collect::<BTreeSet<_>>() {
+        for file in files
+            .keys()
+            .chain(records.keys())
+            .cloned()
+            .collect::<BTreeSet<_>>()
+        {
             let before = records.remove(&file).unwrap_or_else(|| ManifestRecord::of(&file));
             let mut record = before.clone();
-            record.copies.retain(|id, _| *id == own || members.as_ref().is_none_or(|all| all.contains(id)));
+            record
+                .copies
+                .retain(|id, _| *id == own || members.as_ref().is_none_or(|all| all.contains(id)));
             let copy = |checksum: &str, problem: &str| ServerFile {
                 server: self.name.clone(),
                 checksum: checksum.to_owned(),
@@ -189,7 +233,9 @@ impl ManifestController {
         records: &mut BTreeMap<String, ManifestRecord>,
     ) -> Result<(), kube::Error> {
         let checksum = self.attempts[file].checksum.clone();
-        let Some(parsed) = self.folder.parse(file, &checksum).await else { return Ok(()) };
+        let Some(parsed) = self.folder.parse(file, &checksum).await else {
+            return Ok(());
+        };
         let mut before = records.remove(file).expect("the caller has found it");
         let mut record = before.clone();
         let (mut problems, mut is_waiting) = (Vec::new(), false);
@@ -199,7 +245,9 @@ impl ManifestController {
                 self.write(&before, &mut record).await?;
                 before = record.clone();
                 let mut writer = ManifestApplier::new(&self.client, file);
-                problems = self.apply(&mut writer, &mut record, records, &manifest.objects).await;
+                problems = self
+                    .apply(&mut writer, &mut record, records, &manifest.objects)
+                    .await;
                 if problems.is_empty() {
                     record.applied.clone_from(&checksum);
                     is_waiting = self.prune(&mut writer, &mut record).await?;
@@ -224,7 +272,9 @@ impl ManifestController {
         attempt.pause = (attempt.pause * 2).min(RETRY_MAX);
         let written = self.write(&before, &mut record).await;
         if written.is_err() {
-            self.attempts.entry(file.to_owned()).and_modify(|attempt| attempt.due = Instant::now());
+            self.attempts
+                .entry(file.to_owned())
+                .and_modify(|attempt| attempt.due = Instant::now());
         }
         records.insert(file.to_owned(), record);
         written
@@ -238,7 +288,10 @@ impl ManifestController {
         others: &BTreeMap<String, ManifestRecord>,
         objects: &[Value],
     ) -> Vec<String> {
-        let attempt = self.attempts.get_mut(&record.file).expect("the caller has inserted it");
+        let attempt = self
+            .attempts
+            .get_mut(&record.file)
+            .expect("the caller has inserted it");
         let mut problems = Vec::new();
         record.remarks.clear();
         for object in objects {
@@ -256,7 +309,9 @@ impl ManifestController {
             let applied: Result<Option<(&str, bool)>, String> = applying.await;
             match applied {
                 Ok(Some((other, is_namespaced))) => {
-                    record.remarks.push(format!("{id} is left to {other}, which has it too"));
+                    record
+                        .remarks
+                        .push(format!("{id} is left to {other}, which has it too"));
                     attempt.left.push((id, is_namespaced));
                 }
                 Ok(None) => attempt.started.extend(id.runs_once().then_some(id)),
@@ -286,7 +341,10 @@ impl ManifestController {
             self.changed_at = Instant::now();
         }
         if self.changed_at.elapsed() < QUIET_MIN {
-            record.held = format!("the directory must stay unchanged for {} seconds", QUIET_MIN.as_secs());
+            record.held = format!(
+                "the directory must stay unchanged for {} seconds",
+                QUIET_MIN.as_secs()
+            );
             return Ok(true);
         }
         let present = records(&self.client).await?;
@@ -296,7 +354,9 @@ impl ManifestController {
         }
         for id in record.dropped.clone() {
             match writer
-                .prune(&id, |is_namespaced| plan::is_listed(present.values(), &id, is_namespaced))
+                .prune(&id, |is_namespaced| {
+                    plan::is_listed(present.values(), &id, is_namespaced)
+                })
                 .await
             {
                 Ok(is_kept) => {
@@ -324,11 +384,22 @@ impl ManifestController {
     }
 
     async fn forget(&self, record: &ManifestRecord) -> Result<(), kube::Error> {
-        let preconditions = Preconditions { uid: None, resource_version: Some(record.version.clone()) };
-        let options = DeleteOptions { preconditions: Some(preconditions), ..DeleteOptions::default() };
-        self.client.delete(&CONFIG_MAPS, NAMESPACE, &record.name(), &options).await?;
+        let preconditions = Preconditions {
+            uid: None,
+            resource_version: Some(record.version.clone()),
+        };
+        let options = DeleteOptions {
+            preconditions: Some(preconditions),
+            ..DeleteOptions::default()
+        };
+        self.client
+            .delete(&CONFIG_MAPS, NAMESPACE, &record.name(), &options)
+            .await?;
         if !record.objects.is_empty() {
-            tracing::info!(file = record.file, "no server has this manifest any more, its objects stay");
+            tracing::info!(
+                file = record.file,
+                "no server has this manifest any more, its objects stay"
+            );
         }
         Ok(())
     }
@@ -336,7 +407,9 @@ impl ManifestController {
 
 /// The records by their files. They are not read from a cache, because a deletion depends on them.
 async fn records(client: &Client) -> Result<BTreeMap<String, ManifestRecord>, kube::Error> {
-    let listed = client.list::<UntypedObject>(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?;
+    let listed = client
+        .list::<UntypedObject>(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)])
+        .await?;
     Ok(listed
         .items
         .iter()

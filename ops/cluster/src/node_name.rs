@@ -39,7 +39,9 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
     let known = view
         .find("nodes", "", name)
         .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
-    known.and_then(|known| conflict(known, name, address)).map_or(Ok(()), Err)?;
+    known
+        .and_then(|known| conflict(known, name, address))
+        .map_or(Ok(()), Err)?;
     tracing::warn!(
         name,
         before,
@@ -53,8 +55,13 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
 
 fn conflict(known: Node, name: &str, own: IpAddr) -> Option<Failure> {
     let is_ready = is_ready(&known);
-    let addresses = known.status.and_then(|status| status.addresses).unwrap_or_default();
-    let address = addresses.into_iter().find(|address| address.type_ == "InternalIP");
+    let addresses = known
+        .status
+        .and_then(|status| status.addresses)
+        .unwrap_or_default();
+    let address = addresses
+        .into_iter()
+        .find(|address| address.type_ == "InternalIP");
     let address = address.map_or_else(|| "another host".to_owned(), |address| address.address);
     if !is_ready || address == own.to_string() {
         return None;

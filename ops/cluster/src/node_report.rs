@@ -87,7 +87,10 @@ impl NodeReport {
     /// The troubles that this version knows.
     pub fn troubles(&self) -> impl Iterator<Item = (NetworkProblem, &str)> {
         self.troubles.iter().filter_map(|(name, detail)| {
-            Some((serde_json::from_value(name.as_str().into()).ok()?, detail.as_str()))
+            Some((
+                serde_json::from_value(name.as_str().into()).ok()?,
+                detail.as_str(),
+            ))
         })
     }
 }
@@ -101,7 +104,11 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
         let agent_dir = host.agent_dir.clone();
         let mut report = match tokio::task::spawn_blocking(move || sample(agent_dir.as_deref())).await {
             Ok(sampled) => sampled,
-            Err(error) => return error.try_into_panic().map_or((), |panic| std::panic::resume_unwind(panic)),
+            Err(error) => {
+                return error
+                    .try_into_panic()
+                    .map_or((), |panic| std::panic::resume_unwind(panic));
+            }
         };
         report.disks = sample_disks(&host, &mut disks).await;
         if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
@@ -110,14 +117,21 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
         report.dead_runtime =
             (runtime_seen.elapsed() >= RUNTIME_GRACE).then(|| host.runtime.display().to_string());
         let text = serde_json::to_string(&report).expect("plain data");
-        if stored.as_ref().is_none_or(|(known, read)| *known != text || read.elapsed() >= VERIFY_EVERY) {
+        if stored
+            .as_ref()
+            .is_none_or(|(known, read)| *known != text || read.elapsed() >= VERIFY_EVERY)
+        {
             let result = tokio::time::timeout(REQUEST_MAX, store(&client, &host.name, &text)).await;
             if let Ok(Err(error)) = &result {
                 tracing::debug!(%error, "failed to report the state of this host, retrying");
             }
             stored = matches!(result, Ok(Ok(()))).then(|| (text, Instant::now()));
         }
-        pause = if stored.is_some() { SAMPLE_EVERY } else { (pause * 2).min(SAMPLE_EVERY) };
+        pause = if stored.is_some() {
+            SAMPLE_EVERY
+        } else {
+            (pause * 2).min(SAMPLE_EVERY)
+        };
         tokio::time::sleep(pause).await;
     }
 }
@@ -128,7 +142,10 @@ async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Erro
         return Ok(());
     }
     let patch = json!({"metadata": {"annotations": {ANNOTATION: text}}});
-    client.patch(&NODES, ("", node, ""), PatchKind::Merge, &patch).await.map(drop)
+    client
+        .patch(&NODES, ("", node, ""), PatchKind::Merge, &patch)
+        .await
+        .map(drop)
 }
 
 async fn sample_disks(host: &NodeReportSources, disks: &mut DiskMonitor) -> BTreeMap<DiskPurpose, DiskState> {
@@ -147,14 +164,22 @@ async fn sample_disks(host: &NodeReportSources, disks: &mut DiskMonitor) -> BTre
 
 /// Reads the present state of the host. This function blocks.
 fn sample(agent_dir: Option<&Path>) -> NodeReport {
-    let troubles = problems::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
+    let troubles = problems::lasting()
+        .into_iter()
+        .map(|(trouble, detail)| (format!("{trouble:?}"), detail));
     let version = k8s::version::GIT_VERSION.to_owned();
-    let mut report = NodeReport { version, troubles: troubles.collect(), ..NodeReport::default() };
+    let mut report = NodeReport {
+        version,
+        troubles: troubles.collect(),
+        ..NodeReport::default()
+    };
     if let Some(dir) = agent_dir {
         report.certificate = first_certificate(dir);
         report.has_unreadable_certificates = report.certificate.is_none();
         report.panics.extend(
-            controller_runtime::panics::series().into_iter().map(|(component, _)| component.to_owned()),
+            controller_runtime::panics::series()
+                .into_iter()
+                .map(|(component, _)| component.to_owned()),
         );
         report.panics.extend(
             (!controller_runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()),
@@ -168,6 +193,9 @@ fn first_certificate(dir: &Path) -> Option<CertificateDates> {
     let all = certificates::list(dir.parent()?, Timestamp::now()).ok()?;
     let mut own = all.iter().filter(|certificate| certificate.file.starts_with(dir));
     own.find_map(|certificate| {
-        Some(CertificateDates { renewal: certificate.next_renewal?, expires: certificate.expires })
+        Some(CertificateDates {
+            renewal: certificate.next_renewal?,
+            expires: certificate.expires,
+        })
     })
 }

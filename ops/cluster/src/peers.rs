@@ -116,7 +116,10 @@ impl ClusterPeers {
         identity: (MemberId, Arc<PeerCertificates>),
         introduced: Vec<Member>,
     ) -> Result<Self, Failure> {
-        Ok(Self { introduced: Some(introduced), ..Self::new(dir, config, identity)? })
+        Ok(Self {
+            introduced: Some(introduced),
+            ..Self::new(dir, config, identity)?
+        })
     }
 
     fn new(
@@ -129,7 +132,11 @@ impl ClusterPeers {
             dir: dir.to_owned(),
             member,
             transport: Arc::new(GrpcTransport::new(tls.clone())),
-            links: Arc::new(PeerLinks::new(GrpcTransport::new(tls), material.cluster(), member)),
+            links: Arc::new(PeerLinks::new(
+                GrpcTransport::new(tls),
+                material.cluster(),
+                member,
+            )),
             material,
             contacts: Arc::default(),
             config,
@@ -196,16 +203,28 @@ impl ClusterPeers {
     /// # Errors
     /// The socket or the certificates cannot be used.
     pub fn serve(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
-        let listener = self.config.listener.try_clone().step("cannot listen on the peer port")?;
-        listener.set_nonblocking(true).step("cannot listen on the peer port")?;
+        let listener = self
+            .config
+            .listener
+            .try_clone()
+            .step("cannot listen on the peer port")?;
+        listener
+            .set_nonblocking(true)
+            .step("cannot listen on the peer port")?;
         let tls = self.material.server().step("cannot use the peer certificate")?;
         let (served, logged, stopping) = (store.clone(), store.clone(), stop.clone());
         tokio::spawn(async move {
             let serving = restarting("peer-port", stopping, |stop| {
                 let (listener, store, tls) = (listener.try_clone(), served.clone(), tls.clone());
                 async move {
-                    serve(store, tokio::net::TcpListener::from_std(listener?)?, tls, is_removed_witness, stop)
-                        .await
+                    serve(
+                        store,
+                        tokio::net::TcpListener::from_std(listener?)?,
+                        tls,
+                        is_removed_witness,
+                        stop,
+                    )
+                    .await
                 }
             });
             if let Some(Err(error)) = serving.await {
@@ -241,7 +260,12 @@ impl ClusterPeers {
             }
             tokio::time::sleep(CONTACT_PAUSE).await;
         }
-        let is_voter = || store.members().iter().any(|member| member.id == self.member && member.is_voter);
+        let is_voter = || {
+            store
+                .members()
+                .iter()
+                .any(|member| member.id == self.member && member.is_voter)
+        };
         if is_voter() || (self.config.join.is_none() && !self.is_witness()) {
             return Ok(());
         }
@@ -260,7 +284,9 @@ impl ClusterPeers {
                 match self.ask(&known[index]).await {
                     AdmissionResult::Admitted => return Ok(()),
                     AdmissionResult::Refused(why) => {
-                        return Err(self.not_admitted(FailureCode::Conflict, &why).fix(self.advice(&known)));
+                        return Err(self
+                            .not_admitted(FailureCode::Conflict, &why)
+                            .fix(self.advice(&known)));
                     }
                     AdmissionResult::NotLeader(leader) => {
                         if !known.iter().any(|member| member.address == leader.address) {
@@ -285,7 +311,10 @@ impl ClusterPeers {
     fn advice(&self, known: &[Member]) -> String {
         let address = self.config.address.to_string();
         let (clean, noun) = (format!("rm -r {}", self.dir.display()), self.noun());
-        match known.iter().find(|member| member.address == address && member.id != self.member.0) {
+        match known
+            .iter()
+            .find(|member| member.address == address && member.id != self.member.0)
+        {
             Some(Member { id, .. }) => format!(
                 "if this host was {noun} {id} and has lost its data, run `kontiki member remove {id}` on another server, and \
                  start this one again\notherwise choose another --advertise-address or --peer-port"
@@ -342,14 +371,21 @@ impl ClusterPeers {
     }
 
     async fn ask(&self, member: &Member) -> AdmissionResult {
-        let envelope = Envelope { cluster: self.material.cluster(), from: self.member.0, to: member.id };
+        let envelope = Envelope {
+            cluster: self.material.cluster(),
+            from: self.member.0,
+            to: member.id,
+        };
         let newcomer = Member {
             id: self.member.0,
             address: self.config.address.to_string(),
             is_witness: self.is_witness(),
         };
-        let calling =
-            self.transport.call(MemberId(member.id), &member.address, admission(envelope, newcomer));
+        let calling = self.transport.call(
+            MemberId(member.id),
+            &member.address,
+            admission(envelope, newcomer),
+        );
         match tokio::time::timeout(ATTEMPT_MAX, calling).await {
             Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
             Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
@@ -379,8 +415,13 @@ impl ClusterPeers {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
         let token = AcceptedToken::new(token);
-        let pages =
-            pages::pages(token.clone(), self.dir.clone(), backups, keys, (self.contacts.clone(), status));
+        let pages = pages::pages(
+            token.clone(),
+            self.dir.clone(),
+            backups,
+            keys,
+            (self.contacts.clone(), status),
+        );
         Ok((pages, token))
     }
 }
@@ -400,9 +441,12 @@ fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
     let path = dir.join(MEMBER);
     match std::fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().map(MemberId).map_err(|error| {
-            Failure::new(FailureCode::Other, format!("{} does not contain a number", path.display()))
-                .why(error)
-                .fix("write the id into it that `kontiki member list` shows for this server")
+            Failure::new(
+                FailureCode::Other,
+                format!("{} does not contain a number", path.display()),
+            )
+            .why(error)
+            .fix("write the id into it that `kontiki member list` shows for this server")
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             Ok(if joins { join::new_id() } else { FOUNDER })

@@ -85,7 +85,9 @@ impl OriginalCluster<'_> {
 
     /// The ranges and the domain that the servers have published for their nodes.
     fn cluster(self) -> Result<ClusterSettings, Failure> {
-        let published = self.object("configmaps", "kube-system", joining::CONFIG_MAP).unwrap_or_default();
+        let published = self
+            .object("configmaps", "kube-system", joining::CONFIG_MAP)
+            .unwrap_or_default();
         let Some(text) = published["data"][cluster::FILE].as_str() else {
             return Ok(ClusterSettings::default());
         };
@@ -103,11 +105,19 @@ impl ClusterCopy {
         cluster: Option<ClusterSettings>,
         data: &CopyVolumeMode,
     ) -> Result<Self, Failure> {
-        let CopyPlan { mut edits, changes, volumes, .. } = CopyPlan::new(original, data);
+        let CopyPlan {
+            mut edits,
+            changes,
+            volumes,
+            ..
+        } = CopyPlan::new(original, data);
         let (before, after) = (cluster_of(original.view), uid());
         let mut namespace = original.object("namespaces", "", "kube-system").ok_or_else(|| {
-            Failure::new(FailureCode::Conflict, "cannot read the namespace kube-system in the backup")
-                .fix("pass the keys of the cluster with --keys")
+            Failure::new(
+                FailureCode::Conflict,
+                "cannot read the namespace kube-system in the backup",
+            )
+            .fix("pass the keys of the cluster with --keys")
         })?;
         set(&mut namespace, "metadata.uid", after.as_str());
         edits.insert(Key::new("namespaces", "", "kube-system"), Some(namespace));
@@ -119,22 +129,41 @@ impl ClusterCopy {
 
         let keyring = Arc::new(Keyring::generate(&mut OsRandom));
         let mut converter = StorageConverter::new(keyring.clone());
-        let sealed = original.view.entries().filter(|entry| entry.object.sealing.is_some());
-        converter.encrypt(sealed.map(|entry| entry.object.key.resource.to_string()).collect());
+        let sealed = original
+            .view
+            .entries()
+            .filter(|entry| entry.object.sealing.is_some());
+        converter.encrypt(
+            sealed
+                .map(|entry| entry.object.key.resource.to_string())
+                .collect(),
+        );
         let (mut entries, mut revision) = (Vec::new(), original.view.revision());
-        let rekeying = Reencryptor { old: original.keyring, new: &keyring, identities: (&before, &after) };
-        for entry in original.view.entries().filter(|entry| !edits.contains_key(&entry.object.key)) {
+        let rekeying = Reencryptor {
+            old: original.keyring,
+            new: &keyring,
+            identities: (&before, &after),
+        };
+        for entry in original
+            .view
+            .entries()
+            .filter(|entry| !edits.contains_key(&entry.object.key))
+        {
             entries.push(rekeying.entry(entry)?);
         }
         for (key, mut tree) in edits.into_iter().filter_map(|(key, tree)| Some((key, tree?))) {
             let owners = api_objects::tree::list_at_mut(&mut tree, "metadata.ownerReferences").iter_mut();
-            owners.filter(|owner| owner["uid"] == before.as_str()).for_each(|owner| {
-                owner["uid"] = after.as_str().into();
-            });
+            owners
+                .filter(|owner| owner["uid"] == before.as_str())
+                .for_each(|owner| {
+                    owner["uid"] = after.as_str().into();
+                });
             if PushedImageRecord::of(&tree).is_some_and(|record| record.belongs_to(&before)) {
                 PushedImageRecord::pass_on(&mut tree, &after);
             }
-            let object = converter.adopt(tree).and_then(|decoded| converter.object(&decoded));
+            let object = converter
+                .adopt(tree)
+                .and_then(|decoded| converter.object(&decoded));
             revision = revision.next();
             let created = original.view.entry(&key).map_or(revision, |entry| entry.created);
             entries.push(Arc::new(Entry::new(
@@ -144,7 +173,13 @@ impl ClusterCopy {
             )));
         }
         let cluster = cluster.map_or_else(|| original.cluster(), Ok)?;
-        Ok(Self { changes, cluster, volumes, state: FrozenState::of(revision, entries), keyring })
+        Ok(Self {
+            changes,
+            cluster,
+            volumes,
+            state: FrozenState::of(revision, entries),
+            keyring,
+        })
     }
 
     /// The number of objects.
@@ -194,16 +229,27 @@ impl Reencryptor<'_> {
             return Ok(entry.clone());
         }
         let mut object: StoredObject = entry.object.clone();
-        let Key { resource, namespace, name } = &entry.object.key;
-        let bond = || AssociatedData { resource, namespace, name, uid: &entry.object.uid };
+        let Key {
+            resource,
+            namespace,
+            name,
+        } = &entry.object.key;
+        let bond = || AssociatedData {
+            resource,
+            namespace,
+            name,
+            uid: &entry.object.uid,
+        };
         let mut bytes = match self.old.filter(|_| object.sealing.is_some()) {
-            Some(old) => {
-                old.open(bond(), &object.bytes.read()).step(&format!("cannot decrypt {}", object.key))?
-            }
+            Some(old) => old
+                .open(bond(), &object.bytes.read())
+                .step(&format!("cannot decrypt {}", object.key))?,
             None => object.bytes.read().into_owned(),
         };
         if is_owned {
-            bytes = String::from_utf8_lossy(&bytes).replace(before, after).into_bytes();
+            bytes = String::from_utf8_lossy(&bytes)
+                .replace(before, after)
+                .into_bytes();
             object
                 .owners
                 .iter_mut()
@@ -228,8 +274,9 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
             json!({"namespace": "kube-system", "name": name, "uid": uid(), "creationTimestamp": created});
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
     };
-    let mut settings =
-        original.object("configmaps", "kube-system", apiserver::SETTINGS_NAME).unwrap_or_else(new);
+    let mut settings = original
+        .object("configmaps", "kube-system", apiserver::SETTINGS_NAME)
+        .unwrap_or_else(new);
     for (name, _) in plan::OUTWARD_SETTINGS {
         remove(&mut settings["data"], name);
     }
@@ -242,5 +289,12 @@ fn uid() -> String {
     let random = Env::system().random;
     let (high, low) = (random.next() & !0xf000 | 0x4000, random.next() >> 2 | 1 << 63);
     let text = format!("{high:016x}{low:016x}");
-    [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]].join("-")
+    [
+        &text[..8],
+        &text[8..12],
+        &text[12..16],
+        &text[16..20],
+        &text[20..],
+    ]
+    .join("-")
 }

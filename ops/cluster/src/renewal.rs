@@ -136,7 +136,9 @@ impl CertificateRenewer {
             if now < self.due && !any_rotated(&dir) {
                 continue;
             }
-            let Some(renewed) = attempts.run("", async { self.renew(&dir, now) }).await else { continue };
+            let Some(renewed) = attempts.run("", async { self.renew(&dir, now) }).await else {
+                continue;
+            };
             match renewed {
                 Ok(due) => {
                     self.due = due;
@@ -153,24 +155,40 @@ impl CertificateRenewer {
     fn renew(&self, dir: &Path, now: Timestamp) -> Result<Timestamp, Failure> {
         let what = "cannot renew a certificate";
         // Without both files of an authority, a new one would be created.
-        let authorities = ["ca.crt"].into_iter().chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
+        let authorities = ["ca.crt"]
+            .into_iter()
+            .chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
         if let Some(lost) = authorities.map(|name| dir.join(name)).find(|path| !path.exists()) {
-            return Err(Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
-                .fix("copy it from another server of the cluster, or from a copy of the data directory"));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
+                    .fix("copy it from another server of the cluster, or from a copy of the data directory"),
+            );
         }
         let material = ServerCertificates::load_or_create(dir, &self.identity, now).step(what)?;
         for (used, issued, issuers) in [
-            (&self.serving, &material.serving, material.lineage.server_issuers()),
-            (&self.kubelet_client, &material.kubelet_client, material.lineage.client_issuers()),
+            (
+                &self.serving,
+                &material.serving,
+                material.lineage.server_issuers(),
+            ),
+            (
+                &self.kubelet_client,
+                &material.kubelet_client,
+                material.lineage.client_issuers(),
+            ),
         ] {
-            used.as_ref().map_or(Ok(()), |used| used.replace_chain(issued, &issuers)).step(what)?;
+            used.as_ref()
+                .map_or(Ok(()), |used| used.replace_chain(issued, &issuers))
+                .step(what)?;
         }
         let mut due = material.due();
         if let Some(peers) = &self.peers {
             due = due.min(peers.renew(dir, PEER_NAME, now).step(what)?);
         }
         if let Some(node) = &self.node {
-            let issued = material.node_server(Some(dir), &node.node, &node.names, now).step(what)?;
+            let issued = material
+                .node_server(Some(dir), &node.node, &node.names, now)
+                .step(what)?;
             node.used.send_replace(server_tls(&issued, &material));
         }
         self.kubeconfig.write(&material)?;

@@ -30,7 +30,10 @@ pub struct AcceptedToken {
 
 impl AcceptedToken {
     pub(crate) fn new(token: JoinToken) -> Self {
-        Self { token: Arc::new(RwLock::new(token)), client: Arc::default() }
+        Self {
+            token: Arc::new(RwLock::new(token)),
+            client: Arc::default(),
+        }
     }
 
     /// Compares a received token in constant time.
@@ -59,12 +62,18 @@ impl AcceptedToken {
     }
 
     fn current(&self) -> JoinToken {
-        self.token.read().expect("no panic while the lock is held").clone()
+        self.token
+            .read()
+            .expect("no panic while the lock is held")
+            .clone()
     }
 
     /// Accepts the newest token for as long as it is polled. `dir` is the data directory of this server.
     pub async fn follow(&self, client: kube::Client, dir: &Path) {
-        let client = self.client.get_or_init(|| controller_runtime::Client::new(client)).clone();
+        let client = self
+            .client
+            .get_or_init(|| controller_runtime::Client::new(client))
+            .clone();
         let source = WatchSource::all(&ResourceType::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
         let mut secrets = TypedWatcher::<Secret>::new(client.clone(), source);
         loop {
@@ -74,7 +83,9 @@ impl AcceptedToken {
                 WatcherEvent::Deleted(_) => continue,
             };
             let own = |secret: &&Secret| secret.metadata.namespace.as_deref() == Some(NAMESPACE);
-            let Some(secret) = found.iter().find(own) else { continue };
+            let Some(secret) = found.iter().find(own) else {
+                continue;
+            };
             let before = self.current();
             match opened(secret, dir) {
                 // A rotation changes the authority in the file, and not that in the Secret.
@@ -98,17 +109,30 @@ impl AcceptedToken {
 async fn revoke(client: &controller_runtime::Client, token: &AgentToken) {
     let (id, _) = token.bootstrap_token().split_once('.').unwrap_or_default();
     let name = format!("{}{id}", joining::SECRET_PREFIX);
-    let deleted =
-        client.delete(&ResourceType::of::<Secret>(), NAMESPACE, &name, &DeleteOptions::default()).await;
-    if let Err(error) = deleted
-        .or_else(|error| if controller_runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
-    {
+    let deleted = client
+        .delete(
+            &ResourceType::of::<Secret>(),
+            NAMESPACE,
+            &name,
+            &DeleteOptions::default(),
+        )
+        .await;
+    if let Err(error) = deleted.or_else(|error| {
+        if controller_runtime::failure::is_not_found(&error) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }) {
         tracing::warn!(%error, "cannot delete the token for worker nodes that belongs to the replaced join token");
     }
 }
 
 /// Writes the files with the tokens of servers and of worker nodes.
 pub(crate) fn stored(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
-    write_private(&dir.join(joining::TOKEN_FILE), &format!("{}\n", AgentToken::of(token)))?;
+    write_private(
+        &dir.join(joining::TOKEN_FILE),
+        &format!("{}\n", AgentToken::of(token)),
+    )?;
     write_private(&dir.join(FILE), &format!("{token}\n"))
 }

@@ -65,7 +65,10 @@ impl ServerPool {
             lost: CancellationToken::new(),
             steady: CancellationToken::new(),
         };
-        Arc::new(Self { tls: RwLock::new(connector(tls)), state: Mutex::new(state) })
+        Arc::new(Self {
+            tls: RwLock::new(connector(tls)),
+            state: Mutex::new(state),
+        })
     }
 
     /// Uses another client certificate for new connections.
@@ -182,7 +185,9 @@ impl ServerPool {
     }
 
     async fn ask(&self, address: &str, probe: &mut ProbeConnection) -> Result<StatusCode, ProbeError> {
-        let mut sender = match probe.take().filter(|(known, sender)| known == address && !sender.is_closed())
+        let mut sender = match probe
+            .take()
+            .filter(|(known, sender)| known == address && !sender.is_closed())
         {
             Some((_, sender)) => sender,
             None => {
@@ -205,7 +210,8 @@ impl ServerPool {
         let tls = self.tls.read().expect("no panic while the lock is held").clone();
         let dialing = async {
             let tcp = dialer::connect(address).await?;
-            tls.connect(ServerName::try_from(SERVER_NAME).expect("a valid name"), tcp).await
+            tls.connect(ServerName::try_from(SERVER_NAME).expect("a valid name"), tcp)
+                .await
         };
         match tokio::time::timeout(CONNECT_MAX, dialing).await {
             Ok(result) => result,
@@ -219,8 +225,16 @@ impl ServerPool {
     /// The server in use, then the others.
     fn in_order(&self) -> Vec<String> {
         let state = self.state();
-        let unlisted = state.others.iter().flatten().filter(|address| !state.known.contains(address));
-        let others = state.known.iter().chain(unlisted).filter(|address| **address != state.used);
+        let unlisted = state
+            .others
+            .iter()
+            .flatten()
+            .filter(|address| !state.known.contains(address));
+        let others = state
+            .known
+            .iter()
+            .chain(unlisted)
+            .filter(|address| **address != state.used);
         std::iter::once(&state.used).chain(others).cloned().collect()
     }
 
@@ -228,7 +242,11 @@ impl ServerPool {
     fn adopt(&self, address: &str) -> CancellationToken {
         let mut state = self.state();
         if state.used != address {
-            tracing::info!(server = address, before = state.used, "using another server of the cluster");
+            tracing::info!(
+                server = address,
+                before = state.used,
+                "using another server of the cluster"
+            );
             address.clone_into(&mut state.used);
             std::mem::take(&mut state.lost).cancel();
         }
@@ -283,7 +301,10 @@ pub(crate) struct ServerStream {
 
 impl ServerStream {
     fn new(inner: TlsStream<TcpStream>, lost: CancellationToken) -> Self {
-        Self { inner, lost: Box::pin(lost.cancelled_owned()) }
+        Self {
+            inner,
+            lost: Box::pin(lost.cancelled_owned()),
+        }
     }
 
     /// The address that this host sends from.
@@ -357,5 +378,7 @@ pub(crate) fn addresses(endpoints: &Endpoints) -> Vec<String> {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
     };
-    pairs.flat_map(|(port, hosts)| hosts.iter().map(move |host| address(port, &host.ip))).collect()
+    pairs
+        .flat_map(|(port, hosts)| hosts.iter().map(move |host| address(port, &host.ip)))
+        .collect()
 }

@@ -41,10 +41,16 @@ pub fn can_follow(version: &str, is_node: bool) -> bool {
 
 /// Says why two versions do not fit, and what to do. A version that cannot be read is accepted.
 fn fits(joining: JoiningRole, own: &str, theirs: &str) -> Result<(), (&'static str, String)> {
-    let (Some(own), Some(server)) = (minor(own), minor(theirs)) else { return Ok(()) };
+    let (Some(own), Some(server)) = (minor(own), minor(theirs)) else {
+        return Ok(());
+    };
     let install = format!("install the version of the servers on this host: {theirs}");
     let newer_max = if joining == JoiningRole::Server { 1 } else { 0 };
-    let older_max = if joining == JoiningRole::Server { 1 } else { NODE_BEHIND_MAX };
+    let older_max = if joining == JoiningRole::Server {
+        1
+    } else {
+        NODE_BEHIND_MAX
+    };
     if own > server + newer_max {
         return Err(("new", format!("upgrade the servers first, or {install}")));
     }

@@ -33,7 +33,11 @@ pub struct ControllerIssuer {
 impl ControllerIssuer {
     fn of(cluster: &KeyLineage, retired_keys: usize) -> Result<Self, Failure> {
         let authority = Arc::new(cluster.signing.authority().step("cannot use the cluster CA")?);
-        Ok(Self { authority, bundle: cluster.bundle(), retired_keys })
+        Ok(Self {
+            authority,
+            bundle: cluster.bundle(),
+            retired_keys,
+        })
     }
 }
 
@@ -46,7 +50,11 @@ impl KeyConsumers {
         tokens: &access::tokens::ServiceAccountSigner,
     ) -> Result<Self, Failure> {
         let controllers = watch::Sender::new(ControllerIssuer::of(cluster, 0)?);
-        let users = Self { api: api.clone(), tokens: tokens.clone(), controllers };
+        let users = Self {
+            api: api.clone(),
+            tokens: tokens.clone(),
+            controllers,
+        };
         if let Some(dir) = dir
             && let Some(succession) =
                 SigningLineages::read(&dir.join("pki")).map_err(|error| explained(dir, &error))?
@@ -69,18 +77,29 @@ impl KeyConsumers {
         renew: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let dir = pki.parent().unwrap_or(pki);
-        state.succession.store(pki, Some(&state.peers)).map_err(|error| explained(dir, &error))?;
+        state
+            .succession
+            .store(pki, Some(&state.peers))
+            .map_err(|error| explained(dir, &error))?;
         self.apply(&state.succession)?;
         let renewed = renew()?;
         repin(dir, &state.succession.cluster)?;
         let (authority, token_key) = (state.succession.cluster.phase(), state.succession.tokens.phase());
-        tracing::info!(step = state.succession.serial, ?authority, ?token_key, "using a step of a rotation");
+        tracing::info!(
+            step = state.succession.serial,
+            ?authority,
+            ?token_key,
+            "using a step of a rotation"
+        );
         Ok(renewed)
     }
 
     fn apply(&self, succession: &SigningLineages) -> Result<(), Failure> {
         if !self.tokens.follow(&succession.tokens) {
-            return Err(Failure::new(FailureCode::Other, "cannot use the new key that signs tokens"));
+            return Err(Failure::new(
+                FailureCode::Other,
+                "cannot use the new key that signs tokens",
+            ));
         }
         self.api.trust(&succession.cluster, &succession.front_proxy);
         let issuer = ControllerIssuer::of(&succession.cluster, succession.tokens.former().len())?;
@@ -101,8 +120,9 @@ pub fn settle(dir: &Path) -> Result<(), Failure> {
 
 /// Lets the files with the join tokens name the authority that signs.
 fn repin(dir: &Path, cluster: &KeyLineage) -> Result<(), Failure> {
-    let token =
-        std::fs::read_to_string(dir.join(server_token::FILE)).ok().and_then(|text| JoinToken::parse(&text));
+    let token = std::fs::read_to_string(dir.join(server_token::FILE))
+        .ok()
+        .and_then(|text| JoinToken::parse(&text));
     match token.filter(|token| token.is_for_any(cluster) && token.repinned(cluster) != *token) {
         Some(token) => server_token::stored(dir, &token.repinned(cluster)),
         None => Ok(()),

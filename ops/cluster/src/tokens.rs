@@ -85,15 +85,22 @@ impl TokenAdmin {
     /// The join token cannot be read.
     pub fn at(client: controller_runtime::Client, dir: &Path) -> Result<Self, Failure> {
         let join = String::from_utf8_lossy(&read_key(dir, "join-token")?).into_owned();
-        let join =
-            JoinToken::parse(&join).ok_or("it is not a token").step("cannot use the file join-token")?;
-        Ok(Self { client, source: TokenOrigin::Files(join, dir.to_owned()) })
+        let join = JoinToken::parse(&join)
+            .ok_or("it is not a token")
+            .step("cannot use the file join-token")?;
+        Ok(Self {
+            client,
+            source: TokenOrigin::Files(join, dir.to_owned()),
+        })
     }
 
     /// Manages the tokens as the user of a kubeconfig. A token for servers gives all keys, so the commands that make one
     /// fail with `lack`.
     pub fn through(client: controller_runtime::Client, remote: KubeconfigClient, lack: Failure) -> Self {
-        Self { client, source: TokenOrigin::Server(MembersClient::through(remote), lack) }
+        Self {
+            client,
+            source: TokenOrigin::Server(MembersClient::through(remote), lack),
+        }
     }
 
     fn files(&self) -> Result<(&JoinToken, &Path), Failure> {
@@ -128,10 +135,16 @@ impl TokenAdmin {
         description: &str,
     ) -> Result<AgentToken, Failure> {
         let (token, _) = self.draft().await?;
-        let expiration =
-            lifetime.map(|lifetime| (Timestamp::now() + lifetime).strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-        let secret =
-            joining::token_secret(token.bootstrap_token(), description, TokenLimits { expiration, uses });
+        let expiration = lifetime.map(|lifetime| {
+            (Timestamp::now() + lifetime)
+                .strftime("%Y-%m-%dT%H:%M:%SZ")
+                .to_string()
+        });
+        let secret = joining::token_secret(
+            token.bootstrap_token(),
+            description,
+            TokenLimits { expiration, uses },
+        );
         let place = (NAMESPACE, "", "");
         self.client
             .create(&ResourceType::of::<Secret>(), place, &secret)
@@ -161,7 +174,10 @@ impl TokenAdmin {
         };
         let (join, dir) = self.files()?;
         let issuer = InvitationIssuer::read(join.clone(), dir).step("cannot read the peer CA")?;
-        issuer.invite(&self.client, &invitation).await.map_err(|error| refused("create the token", &error))
+        issuer
+            .invite(&self.client, &invitation)
+            .await
+            .map_err(|error| refused("create the token", &error))
     }
 
     /// The URL at which other hosts reach a server.
@@ -169,24 +185,38 @@ impl TokenAdmin {
     /// # Errors
     /// The server does not answer.
     pub async fn server(&self) -> Result<Option<String>, Failure> {
-        let endpoints: Endpoints =
-            match self.client.get(&ResourceType::of::<Endpoints>(), "default", "kubernetes").await {
-                // Servers that listen on a loopback address have none.
-                Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
-                found => found.map_err(|error| refused("read the addresses of the servers", &error))?,
-            };
-        Ok(crate::servers::addresses(&endpoints).first().map(|address| format!("https://{address}")))
+        let endpoints: Endpoints = match self
+            .client
+            .get(&ResourceType::of::<Endpoints>(), "default", "kubernetes")
+            .await
+        {
+            // Servers that listen on a loopback address have none.
+            Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
+            found => found.map_err(|error| refused("read the addresses of the servers", &error))?,
+        };
+        Ok(crate::servers::addresses(&endpoints)
+            .first()
+            .map(|address| format!("https://{address}")))
     }
 
     /// The URL at which hosts outside the network of the servers reach one, if it has another address than `server`.
     pub async fn external_server(&self, server: &str) -> Option<String> {
         let inner: std::net::SocketAddr = server.strip_prefix("https://")?.parse().ok()?;
-        let servers: ConfigMap =
-            self.client.get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS).await.ok()?;
-        let external: Vec<_> =
-            servers.data?.values().flat_map(|text| ServerNames::parse(text).external).collect();
+        let servers: ConfigMap = self
+            .client
+            .get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS)
+            .await
+            .ok()?;
+        let external: Vec<_> = servers
+            .data?
+            .values()
+            .flat_map(|text| ServerNames::parse(text).external)
+            .collect();
         let first = external.first().filter(|_| !external.contains(&inner.ip()))?;
-        Some(format!("https://{}", std::net::SocketAddr::new(*first, inner.port())))
+        Some(format!(
+            "https://{}",
+            std::net::SocketAddr::new(*first, inner.port())
+        ))
     }
 
     /// Lists the tokens with which nodes can join.
@@ -195,19 +225,31 @@ impl TokenAdmin {
     /// The server does not answer or refuses the request.
     pub async fn list(&self) -> Result<Vec<ListedToken>, Failure> {
         let query = [("fieldSelector", "type=bootstrap.kubernetes.io/token")];
-        let found = self.client.list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query).await;
+        let found = self
+            .client
+            .list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query)
+            .await;
         let found = found.map_err(|error| refused("list the tokens", &error))?;
         let leases = self.client.list_metadata(&LEASES, NAMESPACE).await;
-        let leases = leases.map_err(|error| refused("list the tokens", &error))?.items.into_iter();
-        let leases: BTreeMap<String, ObjectMetadata> =
-            leases.map(|lease| (lease.metadata.name.clone(), lease.metadata)).collect();
+        let leases = leases
+            .map_err(|error| refused("list the tokens", &error))?
+            .items
+            .into_iter();
+        let leases: BTreeMap<String, ObjectMetadata> = leases
+            .map(|lease| (lease.metadata.name.clone(), lease.metadata))
+            .collect();
         let tokens = found.items.into_iter().filter_map(|secret| {
             let id = secret.metadata.name.as_ref()?.trim_start_matches(SECRET_PREFIX);
             let uses = TokenUses::of(&secret, leases.get(&format!("{LEASE_PREFIX}{id}")));
             let data = secret.data?;
-            let text = |key: &str| data.get(key).map(|value| String::from_utf8_lossy(&value.0).into_owned());
+            let text = |key: &str| {
+                data.get(key)
+                    .map(|value| String::from_utf8_lossy(&value.0).into_owned())
+            };
             let groups = text("auth-extra-groups").unwrap_or_default();
-            let is_ours = groups.split(',').any(|group| [joining::GROUP, counted::GROUP].contains(&group));
+            let is_ours = groups
+                .split(',')
+                .any(|group| [joining::GROUP, counted::GROUP].contains(&group));
             is_ours.then(|| ListedToken {
                 role: "agent",
                 used: uses.as_ref().map_or(0, |uses| uses.nodes.len()),
@@ -228,12 +270,24 @@ impl TokenAdmin {
     ) -> Result<Vec<ListedToken>, Failure> {
         let selector = format!("type={}", invitation::TYPE);
         let query = [("fieldSelector", &*selector)];
-        let found = self.client.list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query).await;
+        let found = self
+            .client
+            .list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query)
+            .await;
         let listed = |secret: &Secret| {
             let invitation = Invitation::of(secret, leases.get(secret.metadata.name.as_ref()?))?;
             Some(ListedToken {
-                id: secret.metadata.name.as_ref()?.strip_prefix(invitation::PREFIX)?.to_owned(),
-                role: if invitation.is_for_witness { "witness" } else { "server" },
+                id: secret
+                    .metadata
+                    .name
+                    .as_ref()?
+                    .strip_prefix(invitation::PREFIX)?
+                    .to_owned(),
+                role: if invitation.is_for_witness {
+                    "witness"
+                } else {
+                    "server"
+                },
                 expires: invitation.expires.map(|time| format!("{time:.0}")),
                 usable: invitation.is_usable(Timestamp::now()),
                 uses: Some(invitation.uses),
@@ -263,7 +317,9 @@ impl TokenAdmin {
         };
         let authority = IssuedCertificate::from_pem(&read("ca.crt")?, &read("ca.key")?)
             .and_then(|issued| CertificateAuthority::from_issued(issued).ok());
-        let authority = authority.ok_or("its files are damaged").step("cannot use the cluster CA")?;
+        let authority = authority
+            .ok_or("its files are damaged")
+            .step("cannot use the cluster CA")?;
         let token = JoinToken::generate(&authority).step("cannot create a token")?;
         let agents = joining::token_secret(
             AgentToken::of(&token).bootstrap_token(),
@@ -277,10 +333,17 @@ impl TokenAdmin {
         let secret = join_token::secret(&token, dir)?;
         let patch = json!({"data": secret["data"]});
         let place = (join_token::NAMESPACE, join_token::NAME, "");
-        let result = match self.client.patch(&secrets, place, PatchKind::Merge, &patch).await.map(drop) {
-            Err(error) if controller_runtime::failure::is_not_found(&error) => {
-                self.client.create(&secrets, (join_token::NAMESPACE, "", ""), &secret).await.map(drop)
-            }
+        let result = match self
+            .client
+            .patch(&secrets, place, PatchKind::Merge, &patch)
+            .await
+            .map(drop)
+        {
+            Err(error) if controller_runtime::failure::is_not_found(&error) => self
+                .client
+                .create(&secrets, (join_token::NAMESPACE, "", ""), &secret)
+                .await
+                .map(drop),
             result => result,
         };
         result.map_err(|error| refused(what, &error))?;
@@ -317,19 +380,35 @@ impl TokenAdmin {
     pub async fn revoke(&self, token: &str) -> Result<String, Failure> {
         let given = AgentToken::parse(token).map(|token| token.bootstrap_token().to_owned());
         let given = JoinToken::parse(token).map(|token| token.id()).or(given);
-        let id = given.as_deref().unwrap_or(token).split('.').next().unwrap_or_default().to_owned();
+        let id = given
+            .as_deref()
+            .unwrap_or(token)
+            .split('.')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         let Some(known) = self.list().await?.into_iter().find(|known| known.id == id) else {
-            return Err(Failure::new(FailureCode::NotFound, format!("no such token: {id}"))
-                .fix("list the tokens with: kontiki token list"));
+            return Err(
+                Failure::new(FailureCode::NotFound, format!("no such token: {id}"))
+                    .fix("list the tokens with: kontiki token list"),
+            );
         };
-        let prefix = if known.role != "agent" { invitation::PREFIX } else { SECRET_PREFIX };
+        let prefix = if known.role != "agent" {
+            invitation::PREFIX
+        } else {
+            SECRET_PREFIX
+        };
         let (name, secrets) = (format!("{prefix}{id}"), ResourceType::of::<Secret>());
         if known.role != "agent" {
             // Any write breaks the seal, so the token stays revoked if its Secret is restored.
             let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});
-            let broken = self.client.patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await;
-            if let Some(error) =
-                broken.err().filter(|error| !controller_runtime::failure::is_not_found(error))
+            let broken = self
+                .client
+                .patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+                .await;
+            if let Some(error) = broken
+                .err()
+                .filter(|error| !controller_runtime::failure::is_not_found(error))
             {
                 return Err(refused("revoke the token", &error));
             }
@@ -337,9 +416,14 @@ impl TokenAdmin {
         // The servers would create the Secret of their own token again.
         let result = if self.draft().await?.1 == id {
             let patch = json!({"data": {ACCEPTED: STANDARD.encode("false")}});
-            self.client.patch(&secrets, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await.map(drop)
+            self.client
+                .patch(&secrets, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+                .await
+                .map(drop)
         } else {
-            self.client.delete(&secrets, NAMESPACE, &name, &DeleteOptions::default()).await
+            self.client
+                .delete(&secrets, NAMESPACE, &name, &DeleteOptions::default())
+                .await
         };
         result.map_err(|error| refused("revoke the token", &error))?;
         Ok(id)
@@ -358,5 +442,7 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
         kube::Error::Api(_) => "see `kontiki status`",
         _ => "check that the server runs, or set --server",
     };
-    Failure::new(FailureCode::Other, format!("cannot {what}")).why(why).fix(fix)
+    Failure::new(FailureCode::Other, format!("cannot {what}"))
+        .why(why)
+        .fix(fix)
 }

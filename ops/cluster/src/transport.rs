@@ -32,7 +32,14 @@ pub(crate) fn client(
         value.set_sensitive(true);
         value
     });
-    kube::Client::new(ApiTransport { connections, authorization, user_agent }, "default")
+    kube::Client::new(
+        ApiTransport {
+            connections,
+            authorization,
+            user_agent,
+        },
+        "default",
+    )
 }
 
 /// An API client for one server, `HOST:PORT`.
@@ -57,9 +64,13 @@ impl tower::Service<Request<Body>> for ApiTransport {
 
     fn call(&mut self, mut request: Request<Body>) -> ResponseFuture {
         // The connector selects the server; the name only keeps the URI complete.
-        let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
-        *request.uri_mut() =
-            format!("https://kubernetes.default.svc{target}").parse().expect("a valid target");
+        let target = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |target| target.as_str());
+        *request.uri_mut() = format!("https://kubernetes.default.svc{target}")
+            .parse()
+            .expect("a valid target");
         let headers = request.headers_mut();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(self.user_agent));
         if let Some(authorization) = &self.authorization {

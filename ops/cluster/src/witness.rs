@@ -81,7 +81,13 @@ impl Witness {
     /// # Errors
     /// The folder cannot be used or is damaged, or the cluster refuses the token.
     pub async fn prepare(config: WitnessConfig) -> Result<Self, Failure> {
-        let WitnessConfig { dir, name, listener, address, enrolment } = config;
+        let WitnessConfig {
+            dir,
+            name,
+            listener,
+            address,
+            enrolment,
+        } = config;
         if !peers::members::is_plain_name(&name) {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -93,9 +99,11 @@ impl Witness {
             (true, _) => None,
             (false, Some(enrolment)) => Some(enrolment),
             (false, None) => {
-                return Err(Failure::new(FailureCode::Usage, "a new witness needs --join and a token")
-                    .why("a witness never creates a cluster")
-                    .fix("on a server, `kontiki token create --role witness` prints the whole command"));
+                return Err(
+                    Failure::new(FailureCode::Usage, "a new witness needs --join and a token")
+                        .why("a witness never creates a cluster")
+                        .fix("on a server, `kontiki token create --role witness` prints the whole command"),
+                );
             }
         };
         data_dir::check(&dir)?;
@@ -108,15 +116,28 @@ impl Witness {
         check_log(&dir, credentials.member())?;
         let (member, material) = (credentials.member(), credentials.material());
         let introduced: Vec<Member> = credentials::introduced(&dir);
-        let config = PeersConfig { listener, address, join: None };
+        let config = PeersConfig {
+            listener,
+            address,
+            join: None,
+        };
         let peers = ClusterPeers::of_witness(&dir, config, (member, material), introduced)?;
-        Ok(Self { dir, name, peers, credentials: Arc::new(Mutex::new(credentials)) })
+        Ok(Self {
+            dir,
+            name,
+            peers,
+            credentials: Arc::new(Mutex::new(credentials)),
+        })
     }
 
     /// The configuration of its store.
     pub fn options(&self) -> StoreOptions {
         let (member, peering) = (self.peers.member(), Some(self.peers.peering()));
-        StoreOptions { member, peering, ..StoreOptions::in_dir(&self.dir) }
+        StoreOptions {
+            member,
+            peering,
+            ..StoreOptions::in_dir(&self.dir)
+        }
     }
 
     /// Answers the servers until `stop` is cancelled, and returns once the witness has a vote.
@@ -140,7 +161,10 @@ impl Witness {
         self.peers.admitted(store).await?;
         // A witness starts on a full disk.
         if let Err(failure) = write_private(&self.dir.join(READY), &format!("{}\n", self.description())) {
-            tracing::warn!(failure = failure.summary(), "cannot record that the witness is ready");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot record that the witness is ready"
+            );
         }
         Ok(())
     }
@@ -174,7 +198,10 @@ fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
             raft_store::make_room_to_start(dir);
             return Ok(());
         }
-        Ok(()) => (dir.join("raft"), "it has the votes and the log of this witness".to_owned()),
+        Ok(()) => (
+            dir.join("raft"),
+            "it has the votes and the log of this witness".to_owned(),
+        ),
     };
     let failure = data_dir::required::unusable(&path, !path.exists());
     Err(failure.why(why).fix(credentials::join_again(dir, Some(member))))
@@ -187,8 +214,9 @@ async fn answer(
     credentials: Arc<Mutex<WitnessCredentials>>,
 ) {
     let (checks, credentials) = (&checks, &credentials);
-    let requests =
-        futures::stream::unfold(requests, async |mut requests| Some((requests.recv().await?, requests)));
+    let requests = futures::stream::unfold(requests, async |mut requests| {
+        Some((requests.recv().await?, requests))
+    });
     let answering = requests.for_each_concurrent(REQUESTS_MAX, |(message, reply)| async move {
         let answer = if message.is_empty() {
             controller_runtime::panics::contained("status", "", checks.summary().boxed()).await

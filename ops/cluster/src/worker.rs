@@ -99,7 +99,11 @@ impl JoinedWorker {
         }
         let servers = ServerPool::new(addresses, tls);
         joined.into_iter().for_each(|address| servers.set_joined(address));
-        Ok(Self { known, servers, host_key })
+        Ok(Self {
+            known,
+            servers,
+            host_key,
+        })
     }
 
     /// The settings of the cluster.
@@ -119,7 +123,13 @@ impl JoinedWorker {
     pub fn serving(
         &self,
         node: (&str, IpAddr),
-    ) -> Result<(watch::Sender<nodeagent::ServerTls>, watch::Receiver<nodeagent::ServerTls>), Failure> {
+    ) -> Result<
+        (
+            watch::Sender<nodeagent::ServerTls>,
+            watch::Receiver<nodeagent::ServerTls>,
+        ),
+        Failure,
+    > {
         self.known.serving(node)
     }
 
@@ -142,7 +152,9 @@ impl JoinedWorker {
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let tunnel = NodeTunnel::new(mode, agent);
-        Arc::new(self.known).keep(client, self.servers, (names, self.host_key, tunnel), serving).await;
+        Arc::new(self.known)
+            .keep(client, self.servers, (names, self.host_key, tunnel), serving)
+            .await;
     }
 }
 
@@ -158,7 +170,9 @@ pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
     let name = name.trim_start_matches("system:node:").to_owned();
     let servers = ServerPool::new(read_servers(dir), known.tls(&certificate.issued)?);
     let client = controller_runtime::Client::new(transport::client(&servers, "kontiki", None));
-    let found = client.get::<NodeObject>(&ResourceType::of::<NodeObject>(), "", &name).await;
+    let found = client
+        .get::<NodeObject>(&ResourceType::of::<NodeObject>(), "", &name)
+        .await;
     let found = found.step(&format!("cannot read the node {name}"))?;
     Ok(WorkerReadiness {
         unready_message: (!node::is_ready(&found)).then(|| node::unready_message(&found)),
@@ -177,11 +191,18 @@ impl WorkerReadiness {
     /// # Errors
     /// The node is not Ready.
     pub fn require_ready(self) -> Result<String, Failure> {
-        let Self { name, unready_message } = self;
-        let Some(message) = unready_message else { return Ok(name) };
-        Err(Failure::new(FailureCode::Other, format!("node {name} is not Ready"))
-            .why(message)
-            .fix(format!("see its conditions: kubectl describe node {name}")))
+        let Self {
+            name,
+            unready_message,
+        } = self;
+        let Some(message) = unready_message else {
+            return Ok(name);
+        };
+        Err(
+            Failure::new(FailureCode::Other, format!("node {name} is not Ready"))
+                .why(message)
+                .fix(format!("see its conditions: kubectl describe node {name}")),
+        )
     }
 }
 
@@ -192,7 +213,9 @@ impl JoinedCluster {
         let now = Timestamp::now();
         let certificate =
             NodeCertificate::load(dir, NodeCertificateKind::Client, now).filter(|_| authority.exists());
-        let is_early = certificate.as_ref().is_some_and(|certificate| certificate.issued.is_early(now));
+        let is_early = certificate
+            .as_ref()
+            .is_some_and(|certificate| certificate.issued.is_early(now));
         let replaced = match join {
             Some(target) if certificate.is_none() => {
                 return target.join(dir, own).await.and_then(|()| Self::read(dir));
@@ -211,9 +234,11 @@ impl JoinedCluster {
     fn read(dir: &Path) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         if !authority.exists() {
-            return Err(Failure::new(FailureCode::Usage, "this node belongs to no cluster yet").fix(
-                "pass the address of a server and a token: --join https://HOST:6443 --token-file FILE",
-            ));
+            return Err(
+                Failure::new(FailureCode::Usage, "this node belongs to no cluster yet").fix(
+                    "pass the address of a server and a token: --join https://HOST:6443 --token-file FILE",
+                ),
+            );
         }
         let authority_pem = std::fs::read_to_string(&authority).step("cannot read the cluster CA")?;
         CertificateDer::from_pem_slice(authority_pem.as_bytes())
@@ -252,7 +277,13 @@ impl JoinedCluster {
     fn serving(
         &self,
         (name, address): (&str, IpAddr),
-    ) -> Result<(watch::Sender<nodeagent::ServerTls>, watch::Receiver<nodeagent::ServerTls>), Failure> {
+    ) -> Result<
+        (
+            watch::Sender<nodeagent::ServerTls>,
+            watch::Receiver<nodeagent::ServerTls>,
+        ),
+        Failure,
+    > {
         let now = Timestamp::now();
         let issued = match NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, now) {
             Some(certificate) => certificate.issued,
@@ -292,10 +323,21 @@ impl JoinedCluster {
         };
         tokio::join!(
             retrying("authorities", || self.authorities.follow(client.clone(), &trust)),
-            retrying("authority-report", || self.authorities.report(client.clone(), &self.dir, &name)),
-            retrying("host-key", || annotation::keep(client.clone(), &name, HOST_KEY, &host_key)),
+            retrying("authority-report", || self.authorities.report(
+                client.clone(),
+                &self.dir,
+                &name
+            )),
+            retrying("host-key", || annotation::keep(
+                client.clone(),
+                &name,
+                HOST_KEY,
+                &host_key
+            )),
             retrying("tunnel", || tunnel.keep(&servers, client.clone(), &name)),
-            retrying("server-list", || self.clone().follow_servers(client.clone(), servers.clone())),
+            retrying("server-list", || self
+                .clone()
+                .follow_servers(client.clone(), servers.clone())),
             retrying("server-check", || servers.check()),
             retrying("client-certificate", || self.clone().renew_client(
                 client.clone(),
@@ -303,7 +345,8 @@ impl JoinedCluster {
                 name.clone()
             )),
             retrying("serving-certificate", || {
-                self.clone().renew_serving(client.clone(), (&names, &tunnel), serving.clone())
+                self.clone()
+                    .renew_serving(client.clone(), (&names, &tunnel), serving.clone())
             }),
         );
     }
@@ -318,7 +361,9 @@ impl JoinedCluster {
                 WatcherEvent::Applied(found) => vec![found],
                 WatcherEvent::Deleted(_) => continue,
             };
-            let found = found.iter().find(|found| found.metadata.namespace.as_deref() == Some("default"));
+            let found = found
+                .iter()
+                .find(|found| found.metadata.namespace.as_deref() == Some("default"));
             let addresses = found.map(servers::addresses).unwrap_or_default();
             if addresses.is_empty() {
                 continue;
@@ -420,7 +465,12 @@ async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
     let mut nodes = TypedWatcher::<NodeObject>::new(controller_runtime::Client::new(client), source);
     let has_address = |node: &NodeObject| {
         let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-        wanted.iter().all(|address| addresses.into_iter().flatten().any(|known| known.address == *address))
+        wanted.iter().all(|address| {
+            addresses
+                .into_iter()
+                .flatten()
+                .any(|known| known.address == *address)
+        })
     };
     loop {
         let is_there = match nodes.next().await {
@@ -453,6 +503,9 @@ fn no_server(dir: &Path) -> Failure {
 
 fn expired(dir: &Path) -> Failure {
     Failure::new(FailureCode::Permission, "this node has no valid certificate")
-        .why(format!("{} is missing, damaged or has expired", dir.join("client.pem").display()))
+        .why(format!(
+            "{} is missing, damaged or has expired",
+            dir.join("client.pem").display()
+        ))
         .fix("join the cluster again: pass --join URL --token-file FILE")
 }

@@ -59,19 +59,28 @@ pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<Addr
         Err(_) if host.trim_end_matches('.').rsplit('.').next() == Some("localhost") => AddressScope::Local,
         Err(_) => AddressScope::Public,
     };
-    if needed <= allowed { Ok(allowed) } else { Err(refusal(host)) }
+    if needed <= allowed {
+        Ok(allowed)
+    } else {
+        Err(refusal(host))
+    }
 }
 
 /// The host of a proxy, whose variable may lack the scheme.
 pub(crate) fn proxy_host(proxy: &str) -> Option<String> {
     let rest = proxy.split_once("://").map_or(proxy, |(_, rest)| rest);
-    Url::parse(&format!("http://{rest}")).ok()?.host_str().map(str::to_owned)
+    Url::parse(&format!("http://{rest}"))
+        .ok()?
+        .host_str()
+        .map(str::to_owned)
 }
 
 fn is_named(named: &[String], url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
-    named.iter().any(|name| *name == with_port || (name == host && url.port().is_none()))
+    named
+        .iter()
+        .any(|name| *name == with_port || (name == host && url.port().is_none()))
 }
 
 impl AddressScope {
@@ -116,11 +125,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_checked_after_its_resolution() {
-        for (reach, is_allowed) in
-            [(AddressScope::Public, false), (AddressScope::Private, false), (AddressScope::Local, true)]
-        {
-            let resolved =
-                ScopedResolver { reach, proxies: Vec::new() }.resolve("localhost".parse().unwrap()).await;
+        for (reach, is_allowed) in [
+            (AddressScope::Public, false),
+            (AddressScope::Private, false),
+            (AddressScope::Local, true),
+        ] {
+            let resolved = ScopedResolver {
+                reach,
+                proxies: Vec::new(),
+            }
+            .resolve("localhost".parse().unwrap())
+            .await;
             assert_eq!(resolved.is_ok(), is_allowed, "{reach:?}");
         }
     }
@@ -141,21 +156,52 @@ mod tests {
             let own = format!("https://{host}");
             assert_eq!(verdict("https://r.example", &own), None, "{host}");
             assert_eq!(verdict(&own, &format!("{own}:6443")), None, "{host}");
-            assert_eq!(verdict(&own, &format!("{own}/token")), Some(AddressScope::Private), "{host}");
+            assert_eq!(
+                verdict(&own, &format!("{own}/token")),
+                Some(AddressScope::Private),
+                "{host}"
+            );
         }
         for (source, target, expected) in [
-            ("https://r.example", "https://192.0.2.1", Some(AddressScope::Public)),
-            ("https://r.example", "https://[2001:db8::1]", Some(AddressScope::Public)),
+            (
+                "https://r.example",
+                "https://192.0.2.1",
+                Some(AddressScope::Public),
+            ),
+            (
+                "https://r.example",
+                "https://[2001:db8::1]",
+                Some(AddressScope::Public),
+            ),
             ("https://r.example", "http://r.example", None),
-            ("https://r.example", "https://mirror.example", Some(AddressScope::Public)),
-            ("https://mirror.example", "https://mirror.example:443", Some(AddressScope::Local)),
-            ("https://mirror.example", "https://mirror.example:444", Some(AddressScope::Public)),
-            ("http://localhost:5000", "http://localhost:5000/token", Some(AddressScope::Local)),
+            (
+                "https://r.example",
+                "https://mirror.example",
+                Some(AddressScope::Public),
+            ),
+            (
+                "https://mirror.example",
+                "https://mirror.example:443",
+                Some(AddressScope::Local),
+            ),
+            (
+                "https://mirror.example",
+                "https://mirror.example:444",
+                Some(AddressScope::Public),
+            ),
+            (
+                "http://localhost:5000",
+                "http://localhost:5000/token",
+                Some(AddressScope::Local),
+            ),
             ("http://localhost:5000", "http://localhost:5001", None),
             ("http://localhost:5001", "http://localhost:5001", None),
         ] {
             assert_eq!(verdict(source, target), expected, "{source} {target}");
         }
-        assert_eq!(["http://u:p@proxy:1", "proxy:1"].map(|text| proxy_host(text).unwrap()), ["proxy"; 2]);
+        assert_eq!(
+            ["http://u:p@proxy:1", "proxy:1"].map(|text| proxy_host(text).unwrap()),
+            ["proxy"; 2]
+        );
     }
 }

@@ -63,8 +63,16 @@ impl BlobReader<'_> {
 impl<'a> NodeImageClient<'a> {
     /// The blobs that a namespace has uploaded, and that belong to no image yet.
     pub(crate) async fn uploads(self, uploader: &str) -> Result<Vec<ImageBlob>, EndpointError> {
-        self.decode(self.ask(Method::GET, format!("uploads?uploader={uploader}"), None, RESPONSE_MAX).await?)
-            .await
+        self.decode(
+            self.ask(
+                Method::GET,
+                format!("uploads?uploader={uploader}"),
+                None,
+                RESPONSE_MAX,
+            )
+            .await?,
+        )
+        .await
     }
 
     /// Passes on the blob of a user.
@@ -75,19 +83,29 @@ impl<'a> NodeImageClient<'a> {
         body: Body,
     ) -> Result<(), EndpointError> {
         let ImageBlob { digest, size } = blob;
-        self.put(format!("uploads?uploader={uploader}&limit={bytes_max}&digest={digest}&size={size}"), body)
-            .await
+        self.put(
+            format!("uploads?uploader={uploader}&limit={bytes_max}&digest={digest}&size={size}"),
+            body,
+        )
+        .await
     }
 
     pub(crate) async fn end_uploads(self, uploader: &str, blobs: &[ImageBlob]) -> Result<(), EndpointError> {
-        self.ask(Method::DELETE, format!("uploads?uploader={uploader}"), Some(blobs), KEEP_MAX)
-            .await
-            .map(drop)
+        self.ask(
+            Method::DELETE,
+            format!("uploads?uploader={uploader}"),
+            Some(blobs),
+            KEEP_MAX,
+        )
+        .await
+        .map(drop)
     }
 
     /// Fails unless the node has room for this number of bytes.
     pub(crate) async fn check_room(self, bytes: u64) -> Result<(), EndpointError> {
-        self.ask(Method::GET, format!("room?size={bytes}"), None, RESPONSE_MAX).await.map(drop)
+        self.ask(Method::GET, format!("room?size={bytes}"), None, RESPONSE_MAX)
+            .await
+            .map(drop)
     }
 
     /// Makes the node keep the blobs of an image. Returns those that it lacks.
@@ -96,29 +114,42 @@ impl<'a> NodeImageClient<'a> {
         image: &str,
         blobs: &'b [ImageBlob],
     ) -> Result<Vec<&'b ImageBlob>, EndpointError> {
-        let response = self.ask(Method::POST, format!("keep?image={image}"), Some(blobs), KEEP_MAX).await?;
+        let response = self
+            .ask(Method::POST, format!("keep?image={image}"), Some(blobs), KEEP_MAX)
+            .await?;
         let missing: Vec<String> = self.decode(response).await?;
-        Ok(blobs.iter().filter(|blob| missing.contains(&blob.digest)).collect())
+        Ok(blobs
+            .iter()
+            .filter(|blob| missing.contains(&blob.digest))
+            .collect())
     }
 
     /// Copies a blob from another node.
     pub(crate) async fn copy_from(self, source: &str, blob: &ImageBlob) -> Result<(), EndpointError> {
         self.receive(
             blob,
-            NodeImageClient { node: source, ..self }.open(&blob.digest, None).await?.into_body(),
+            NodeImageClient { node: source, ..self }
+                .open(&blob.digest, None)
+                .await?
+                .into_body(),
         )
         .await
     }
 
     /// Gives the node a blob that [`Self::keep`] has returned.
     pub(crate) async fn receive(self, blob: &ImageBlob, body: Body) -> Result<(), EndpointError> {
-        self.put(format!("blob?digest={}&size={}", blob.digest, blob.size), body).await
+        self.put(format!("blob?digest={}&size={}", blob.digest, blob.size), body)
+            .await
     }
 
     /// Begins to read a blob, which is not verified.
     pub(crate) async fn reader(self, digest: &str) -> Result<BlobReader<'a>, EndpointError> {
         let chunks = self.open(digest, None).await?.into_body().into_data_stream();
-        Ok(BlobReader { agent: self, chunks, unread: Bytes::new() })
+        Ok(BlobReader {
+            agent: self,
+            chunks,
+            unread: Bytes::new(),
+        })
     }
 
     /// The bytes of a blob, which are not verified. If an image is named, the blob has to be a part of it.
@@ -129,21 +160,34 @@ impl<'a> NodeImageClient<'a> {
     ) -> Result<Response<Body>, EndpointError> {
         let image = image.map(|image| format!("&image={image}")).unwrap_or_default();
         let (parts, body) = self
-            .ask(Method::GET, format!("blob?digest={digest}{image}"), None, RESPONSE_MAX)
+            .ask(
+                Method::GET,
+                format!("blob?digest={digest}{image}"),
+                None,
+                RESPONSE_MAX,
+            )
             .await?
             .into_parts();
         let mut response = Response::new(body);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/octet-stream"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            header::HeaderValue::from_static("application/octet-stream"),
+        );
         headers.extend(
-            parts.headers.get(header::CONTENT_LENGTH).map(|length| (header::CONTENT_LENGTH, length.clone())),
+            parts
+                .headers
+                .get(header::CONTENT_LENGTH)
+                .map(|length| (header::CONTENT_LENGTH, length.clone())),
         );
         Ok(response)
     }
 
     /// Reads and verifies a manifest, an index or a configuration.
     pub(crate) async fn read_small(self, digest: &str) -> Result<Bytes, EndpointError> {
-        let bytes = self.bytes(self.open(digest, None).await?, manifest::BYTES_MAX as usize).await?;
+        let bytes = self
+            .bytes(self.open(digest, None).await?, manifest::BYTES_MAX as usize)
+            .await?;
         if format!("sha256:{:x}", Sha256::digest(&bytes)) != digest {
             return Err(self.failure(format!("what it has sent is not {digest}")));
         }
@@ -172,14 +216,23 @@ impl<'a> NodeImageClient<'a> {
         blobs: Option<&[ImageBlob]>,
         limit: Duration,
     ) -> Result<Response<Body>, EndpointError> {
-        let body =
-            blobs.map_or_else(Body::empty, |blobs| encoded(&PushRequest { blobs: blobs.to_vec() }).into());
+        let body = blobs.map_or_else(Body::empty, |blobs| {
+            encoded(&PushRequest {
+                blobs: blobs.to_vec(),
+            })
+            .into()
+        });
         let late = |_| self.failure(format!("no response within {limit:?}"));
-        timeout(limit, self.send(method, target, body)).await.map_err(late)?
+        timeout(limit, self.send(method, target, body))
+            .await
+            .map_err(late)?
     }
 
     async fn send(self, method: Method, target: String, body: Body) -> Result<Response<Body>, EndpointError> {
-        let request = Request::builder().method(method).uri(format!("{AGENT_PATH}/{target}")).body(body);
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{AGENT_PATH}/{target}"))
+            .body(body);
         let request = request.map_err(|error| EndpointError::invalid(error.to_string()))?;
         let response = self.api.node_request(self.node, request).await;
         let response = response.map_err(|error| EndpointError::unavailable(error.to_string()))?;
@@ -188,13 +241,20 @@ impl<'a> NodeImageClient<'a> {
             return Ok(response);
         }
         let text = self.bytes(response, TEXT_BYTES_MAX).await.unwrap_or_default();
-        let text = match String::from_utf8_lossy(&text).replace(char::is_control, " ").trim() {
+        let text = match String::from_utf8_lossy(&text)
+            .replace(char::is_control, " ")
+            .trim()
+        {
             "404 page not found" => "its agent is of an earlier version; upgrade it".to_owned(),
             text => text.to_owned(),
         };
         let is_passed_on = [StatusCode::BAD_REQUEST, StatusCode::INSUFFICIENT_STORAGE].contains(&status);
         let failure = self.failure(text);
-        Err(if is_passed_on { EndpointError { status, ..failure } } else { failure })
+        Err(if is_passed_on {
+            EndpointError { status, ..failure }
+        } else {
+            failure
+        })
     }
 
     async fn decode<T: DeserializeOwned>(self, response: Response<Body>) -> Result<T, EndpointError> {
@@ -203,8 +263,13 @@ impl<'a> NodeImageClient<'a> {
     }
 
     async fn bytes(self, response: Response<Body>, bytes_max: usize) -> Result<Bytes, EndpointError> {
-        let read = timeout(RESPONSE_MAX, axum::body::to_bytes(response.into_body(), bytes_max)).await;
-        read.map_err(|error| self.failure(error))?.map_err(|error| self.failure(error))
+        let read = timeout(
+            RESPONSE_MAX,
+            axum::body::to_bytes(response.into_body(), bytes_max),
+        )
+        .await;
+        read.map_err(|error| self.failure(error))?
+            .map_err(|error| self.failure(error))
     }
 
     fn failure(self, why: impl std::fmt::Display) -> EndpointError {

@@ -62,9 +62,19 @@ impl RepositoryRecord {
     pub(crate) fn read(state: &RevisionObjects, repository: &str) -> (Self, Option<Revision>) {
         let entry = state.view.find(STORED_AS, SYSTEM, &key(repository));
         let secret = entry.and_then(|entry| state.decode(entry)).unwrap_or_default();
-        let bytes = secret["data"]["record"].as_str().and_then(|text| STANDARD.decode(text).ok());
-        let answers: Self = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        (Self { repository: repository.to_owned(), ..answers }, entry.map(|entry| entry.revision))
+        let bytes = secret["data"]["record"]
+            .as_str()
+            .and_then(|text| STANDARD.decode(text).ok());
+        let answers: Self = bytes
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
+        (
+            Self {
+                repository: repository.to_owned(),
+                ..answers
+            },
+            entry.map(|entry| entry.revision),
+        )
     }
 
     /// Applies a change to the record, and returns the result also if it cannot be written.
@@ -103,13 +113,25 @@ impl RepositoryRecord {
 
     /// The image of a name, if a pod with these logins may use it.
     pub(crate) fn offer(&self, version: &str, logins: &[PullLogin]) -> Option<ImageOffer> {
-        self.names.iter().filter(|name| name.has(version)).find_map(|name| {
-            let is_accepted = |login: &&PullLogin| name.credentials.iter().any(|known| is_same(known, login));
-            let credential =
-                if name.is_public { None } else { Some(logins.iter().find(is_accepted)?.hash.clone()) };
-            let nodes = self.nodes.get(&name.digest).cloned().unwrap_or_default();
-            Some(ImageOffer { digest: name.digest.clone(), nodes, credential, blobs: None })
-        })
+        self.names
+            .iter()
+            .filter(|name| name.has(version))
+            .find_map(|name| {
+                let is_accepted =
+                    |login: &&PullLogin| name.credentials.iter().any(|known| is_same(known, login));
+                let credential = if name.is_public {
+                    None
+                } else {
+                    Some(logins.iter().find(is_accepted)?.hash.clone())
+                };
+                let nodes = self.nodes.get(&name.digest).cloned().unwrap_or_default();
+                Some(ImageOffer {
+                    digest: name.digest.clone(),
+                    nodes,
+                    credential,
+                    blobs: None,
+                })
+            })
     }
 
     /// Notes the answer to a request with these logins.
@@ -119,11 +141,15 @@ impl RepositoryRecord {
             DigestResolution::Refused => {
                 for name in self.names.iter_mut().filter(|name| name.has(version)) {
                     name.is_public = false;
-                    name.credentials.retain(|known| !logins.iter().any(|login| is_same(known, login)));
+                    name.credentials
+                        .retain(|known| !logins.iter().any(|login| is_same(known, login)));
                 }
             }
             DigestResolution::Found { digest, login } => {
-                let old = self.names.iter().find(|name| name.version == version && name.digest == *digest);
+                let old = self
+                    .names
+                    .iter()
+                    .find(|name| name.version == version && name.digest == *digest);
                 // A credential counts only for the image for which it was accepted.
                 let mut credentials = old.map(|old| old.credentials.clone()).unwrap_or_default();
                 let login = login.map(|index| &logins[index]);
@@ -144,7 +170,8 @@ impl RepositoryRecord {
                     self.names.retain(|name| name.version != version);
                     self.names.insert(0, new);
                     self.names.truncate(NAMES_MAX);
-                    self.nodes.retain(|digest, _| self.names.iter().any(|name| name.digest == *digest));
+                    self.nodes
+                        .retain(|digest, _| self.names.iter().any(|name| name.digest == *digest));
                 }
             }
         }
@@ -179,7 +206,9 @@ impl RepositoryRecord {
                     .map_or("", |(_, value)| &**value)
             }));
             if let Some(index) = displaced(&creators, &self.creator) {
-                cluster.delete(&SECRETS, &all[index].object.key.name, all[index].revision).await?;
+                cluster
+                    .delete(&SECRETS, &all[index].object.key.name, all[index].revision)
+                    .await?;
             }
         }
         let mut secret = json!({
@@ -211,7 +240,9 @@ fn displaced(creators: &[&str], namespace: &str) -> Option<usize> {
         return None;
     }
     let rank = |name: &str, count: usize| (count.min(OF_NAMESPACE_MAX), name == namespace);
-    let (loser, _) = counts.into_iter().max_by_key(|&(name, count)| rank(name, count))?;
+    let (loser, _) = counts
+        .into_iter()
+        .max_by_key(|&(name, count)| rank(name, count))?;
     creators.iter().position(|creator| *creator == loser)
 }
 
@@ -239,7 +270,10 @@ mod tests {
     }
 
     fn found(digest: &str, login: Option<usize>) -> DigestResolution {
-        DigestResolution::Found { digest: digest.to_owned(), login }
+        DigestResolution::Found {
+            digest: digest.to_owned(),
+            login,
+        }
     }
 
     fn digest(answers: &RepositoryRecord, version: &str, with: &str) -> Option<String> {
@@ -251,14 +285,22 @@ mod tests {
         let mut answers = RepositoryRecord::default();
         answers.learn(":1", &logins("a0 b1"), &found("x", Some(1)));
         answers.learn(":1", &logins("c2"), &DigestResolution::Unavailable);
-        for (with, is_offered) in
-            [("", false), ("a0", false), ("c2", false), ("b1", true), ("c1", true), ("b2", true)]
-        {
+        for (with, is_offered) in [
+            ("", false),
+            ("a0", false),
+            ("c2", false),
+            ("b1", true),
+            ("c1", true),
+            ("b2", true),
+        ] {
             assert_eq!(digest(&answers, ":1", with).is_some(), is_offered, "{with}");
             assert_eq!(digest(&answers, "@x", with).is_some(), is_offered, "{with}");
         }
         answers.learn(":1", &logins("c2"), &found("y", Some(0)));
-        assert_eq!([digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")], [None, Some("y".into())]);
+        assert_eq!(
+            [digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")],
+            [None, Some("y".into())]
+        );
         answers.learn(":1", &logins("c2"), &DigestResolution::Refused);
         assert_eq!(digest(&answers, ":1", "c2"), None);
     }
@@ -282,7 +324,10 @@ mod tests {
         (0..2 * NODES_MAX).for_each(|_| answers.announce("x", "liar"));
         answers.announce("y", "liar");
         let offer = answers.offer(":1", &[]).unwrap();
-        assert_eq!((offer.digest.as_str(), offer.nodes.join(" ").as_str()), ("x", "liar honest"));
+        assert_eq!(
+            (offer.digest.as_str(), offer.nodes.join(" ").as_str()),
+            ("x", "liar honest")
+        );
         assert_eq!(answers.offer("@y", &[]), None);
         (0..NAMES_MAX).for_each(|number| answers.learn(&format!(":v{number}"), &[], &found("z", None)));
         assert_eq!((answers.names.len(), answers.nodes.len()), (NAMES_MAX, 0));
@@ -292,8 +337,19 @@ mod tests {
     fn a_namespace_with_many_repositories_displaces_its_own() {
         let mut creators = vec!["small"];
         creators.extend(["large"; OF_NAMESPACE_MAX]);
-        assert_eq!([displaced(&creators, "large"), displaced(&creators, "small")], [Some(1), None]);
-        creators.extend(["a", "b", "c", "d"].into_iter().cycle().take(REPOSITORIES_MAX - creators.len()));
-        assert_eq!([displaced(&creators, "large"), displaced(&creators, "new")], [Some(1); 2]);
+        assert_eq!(
+            [displaced(&creators, "large"), displaced(&creators, "small")],
+            [Some(1), None]
+        );
+        creators.extend(
+            ["a", "b", "c", "d"]
+                .into_iter()
+                .cycle()
+                .take(REPOSITORIES_MAX - creators.len()),
+        );
+        assert_eq!(
+            [displaced(&creators, "large"), displaced(&creators, "new")],
+            [Some(1); 2]
+        );
     }
 }

@@ -49,7 +49,10 @@ pub(crate) struct RevisionObjects {
 impl ClusterAccess {
     /// The objects as this server has them now.
     pub(crate) fn state(&self) -> RevisionObjects {
-        RevisionObjects { view: self.store.view(), keyring: self.keyring.clone() }
+        RevisionObjects {
+            view: self.store.view(),
+            keyring: self.keyring.clone(),
+        }
     }
 
     /// The objects with every write that was acknowledged before the call.
@@ -59,7 +62,10 @@ impl ClusterAccess {
                 "cannot read the current state of the cluster: {error}; see `kontiki status`"
             ))
         })?;
-        Ok(RevisionObjects { view, keyring: self.keyring.clone() })
+        Ok(RevisionObjects {
+            view,
+            keyring: self.keyring.clone(),
+        })
     }
 
     /// The current objects, or without a quorum those that this server has. Containers restart during an outage, too.
@@ -73,10 +79,19 @@ impl ClusterAccess {
         let mut leadership = self.store.leadership();
         leadership.mark_unchanged();
         let of_records = async {
-            let interest = Interest::Namespace { resource: "configmaps".into(), namespace: SYSTEM.into() };
-            let Ok(mut watcher) = self.store.watch(interest, seen) else { return };
+            let interest = Interest::Namespace {
+                resource: "configmaps".into(),
+                namespace: SYSTEM.into(),
+            };
+            let Ok(mut watcher) = self.store.watch(interest, seen) else {
+                return;
+            };
             let is_relevant = |name: &str| name.starts_with(PUSHED) || name == CONFIG_MAP;
-            while watcher.next().await.is_ok_and(|all| !all.iter().any(|one| is_relevant(&one.key().name))) {}
+            while watcher
+                .next()
+                .await
+                .is_ok_and(|all| !all.iter().any(|one| is_relevant(&one.key().name)))
+            {}
         };
         tokio::select! {
             () = of_records => {}
@@ -99,7 +114,9 @@ impl ClusterAccess {
             return Ok(self.client.submit(resource, (SYSTEM, "", ""), &object).await?);
         };
         object["metadata"]["resourceVersion"] = revision.0.to_string().into();
-        self.client.update(resource, (SYSTEM, str_at(&object, "metadata.name"), ""), &object).await?;
+        self.client
+            .update(resource, (SYSTEM, str_at(&object, "metadata.name"), ""), &object)
+            .await?;
         Ok(())
     }
 
@@ -143,8 +160,10 @@ impl RevisionObjects {
         resource: &str,
         prefix: &str,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let (entries, prefix) =
-            (self.view.list(resource, Some(SYSTEM), Some((SYSTEM, prefix))), prefix.to_owned());
+        let (entries, prefix) = (
+            self.view.list(resource, Some(SYSTEM), Some((SYSTEM, prefix))),
+            prefix.to_owned(),
+        );
         entries.take_while(move |entry| entry.object.key.name.starts_with(&prefix))
     }
 
@@ -164,11 +183,13 @@ impl RevisionObjects {
     }
 
     pub(crate) fn lacks_space(&self, node: &str) -> bool {
-        self.object("nodes", "", node).is_some_and(|node| has_condition(&node, "DiskPressure"))
+        self.object("nodes", "", node)
+            .is_some_and(|node| has_condition(&node, "DiskPressure"))
     }
 
     pub(crate) fn is_ready(&self, node: &str) -> bool {
-        self.object("nodes", "", node).is_some_and(|node| has_condition(&node, "Ready"))
+        self.object("nodes", "", node)
+            .is_some_and(|node| has_condition(&node, "Ready"))
     }
 
     /// Those of the nodes that are Ready.
@@ -188,8 +209,11 @@ impl RevisionObjects {
                 && str_at(&node, "status.nodeInfo.containerRuntimeVersion").starts_with("containerd:")
                 && node["metadata"]["labels"][api_objects::simulated::LABEL].is_null()
             {
-                let list =
-                    if node["spec"]["unschedulable"] == true { &mut cordoned } else { &mut schedulable };
+                let list = if node["spec"]["unschedulable"] == true {
+                    &mut cordoned
+                } else {
+                    &mut schedulable
+                };
                 list.push(str_at(&node, "metadata.name").to_owned());
             }
             if schedulable.len() == count {
@@ -200,7 +224,9 @@ impl RevisionObjects {
     }
 
     fn setting(&self, (name, default): (&str, &str)) -> String {
-        let settings = self.object("configmaps", SYSTEM, SETTINGS_NAME).unwrap_or_default();
+        let settings = self
+            .object("configmaps", SYSTEM, SETTINGS_NAME)
+            .unwrap_or_default();
         settings["data"][name].as_str().unwrap_or(default).to_owned()
     }
 }

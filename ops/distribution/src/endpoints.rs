@@ -109,21 +109,38 @@ impl ImageDistribution {
                     .text("size")
                     .parse()
                     .map_err(|_| EndpointError::invalid("the parameter size needs a number of bytes"))?;
-                push.upload(call.text("node"), &ImageBlob { digest: call.digest()?.to_owned(), size }, body)
-                    .await?;
+                push.upload(
+                    call.text("node"),
+                    &ImageBlob {
+                        digest: call.digest()?.to_owned(),
+                        size,
+                    },
+                    body,
+                )
+                .await?;
                 json(&json!({}))
             }
             ("POST", "commit") => {
                 let push = call.push(cluster).await?;
-                json(&push.commit(call.text("node"), call.digest()?, &call.0.user.name).await?)
+                json(
+                    &push
+                        .commit(call.text("node"), call.digest()?, &call.0.user.name)
+                        .await?,
+                )
             }
             ("GET", "lookup") => json(&pull::lookup(cluster, call.claim()?).await?),
             ("POST", "resolve") => {
-                let offer = AuthorizedPull::new(cluster, call.claim()?).await?.resolve(&self.resolver).await;
+                let offer = AuthorizedPull::new(cluster, call.claim()?)
+                    .await?
+                    .resolve(&self.resolver)
+                    .await;
                 json(&offer)
             }
             ("POST", "announce") => {
-                AuthorizedPull::new(cluster, call.claim()?).await?.announce(call.digest()?).await?;
+                AuthorizedPull::new(cluster, call.claim()?)
+                    .await?
+                    .announce(call.digest()?)
+                    .await?;
                 json(&json!({}))
             }
             ("GET", "blob") => {
@@ -146,7 +163,9 @@ impl ImageDistribution {
 impl ImageEndpoints for ImageDistribution {
     fn serve(self: Arc<Self>, request: ImageRequest, body: Body) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
-            self.route(&ImageCall(request), body).await.unwrap_or_else(|refusal| refusal.response())
+            self.route(&ImageCall(request), body)
+                .await
+                .unwrap_or_else(|refusal| refusal.response())
         })
     }
 }
@@ -174,8 +193,9 @@ impl ImageCall {
     }
 
     async fn authorize(&self, verb: &str, namespace: &str, repository: &str) -> Result<(), EndpointError> {
-        let attributes =
-            RequestAttributes::resource(verb, GROUP, "images").in_namespace(namespace).named(repository);
+        let attributes = RequestAttributes::resource(verb, GROUP, "images")
+            .in_namespace(namespace)
+            .named(repository);
         (self.0.authorize)(attributes)
             .await
             .map_err(|message| EndpointError::new(StatusCode::FORBIDDEN, message))
@@ -200,11 +220,17 @@ impl ImageCall {
                 "the parameter digest needs sha256: and 64 hexadecimal digits in lower case",
             )
         };
-        Some(self.text("digest")).filter(|text| is_digest(text)).ok_or_else(invalid)
+        Some(self.text("digest"))
+            .filter(|text| is_digest(text))
+            .ok_or_else(invalid)
     }
 
     fn text(&self, name: &str) -> &str {
-        self.0.parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+        self.0
+            .parameters
+            .iter()
+            .find(|(key, _)| key == name)
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -212,6 +238,10 @@ async fn blobs(body: Body) -> Result<Vec<ImageBlob>, EndpointError> {
     let invalid =
         |why: &dyn std::fmt::Display| EndpointError::invalid(format!("cannot read the list of blobs: {why}"));
     let bytes = tokio::time::timeout(LIST_TIME_MAX, axum::body::to_bytes(body, LIST_BYTES_MAX)).await;
-    let bytes = bytes.map_err(|error| invalid(&error))?.map_err(|error| invalid(&error))?;
-    Ok(serde_json::from_slice::<PushRequest>(&bytes).map_err(|error| invalid(&error))?.blobs)
+    let bytes = bytes
+        .map_err(|error| invalid(&error))?
+        .map_err(|error| invalid(&error))?;
+    Ok(serde_json::from_slice::<PushRequest>(&bytes)
+        .map_err(|error| invalid(&error))?
+        .blobs)
 }

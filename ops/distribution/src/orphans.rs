@@ -31,7 +31,11 @@ pub(crate) enum OrphanAction {
 /// The time for which nodes keep blobs, given that of the setting and the time for which this server has led. A host may start
 /// with a wrong date, so nothing expires by the date alone before it has had the time to correct it.
 pub(crate) fn trusted(blob_age: Duration, led: Duration) -> Duration {
-    if led >= blob_age.min(LED_MIN) { blob_age } else { Duration::MAX }
+    if led >= blob_age.min(LED_MIN) {
+        blob_age
+    } else {
+        Duration::MAX
+    }
 }
 
 /// Lets the nodes remove the images that a restore has replaced long enough ago. Returns whether there were any.
@@ -47,7 +51,9 @@ pub(crate) fn fate(
     blob_age: Duration,
     now: Timestamp,
 ) -> Option<OrphanAction> {
-    let Some(since) = record.orphaned else { return is_orphan.then_some(OrphanAction::Mark) };
+    let Some(since) = record.orphaned else {
+        return is_orphan.then_some(OrphanAction::Mark);
+    };
     let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
     match record.image.nodes.is_empty() {
         _ if !is_orphan => Some(OrphanAction::Unmark),
@@ -67,8 +73,10 @@ mod tests {
             [trusted(day, minute), trusted(day, hour), trusted(minute, minute)],
             [Duration::MAX, day, minute]
         );
-        let mut record =
-            PushedImageRecord { replaced: vec![Default::default()], ..PushedImageRecord::default() };
+        let mut record = PushedImageRecord {
+            replaced: vec![Default::default()],
+            ..PushedImageRecord::default()
+        };
         let next_day = Timestamp::UNIX_EPOCH + day;
         assert!(
             !release_replaced(&mut record, Duration::MAX, next_day)
@@ -89,7 +97,10 @@ mod tests {
             (true, Some(1), 0, 673, Some(OrphanAction::Delete)),
             (false, Some(1), 2, 9999, Some(OrphanAction::Unmark)),
         ] {
-            let mut record = PushedImageRecord { orphaned: marked.map(hour), ..PushedImageRecord::default() };
+            let mut record = PushedImageRecord {
+                orphaned: marked.map(hour),
+                ..PushedImageRecord::default()
+            };
             record.image.nodes = vec![String::new(); nodes];
             assert_eq!(
                 fate(&record, is_orphan, Duration::from_hours(24), hour(now)),

@@ -49,9 +49,16 @@ pub(crate) async fn lookup(
     claim: RequestedImage<'_>,
 ) -> Result<ImageLookup, EndpointError> {
     let state = cluster.recent().await;
-    let (has_pushed, is_sharing) = (records::entries(&state).next().is_some(), is_sharing(cluster, &state));
+    let (has_pushed, is_sharing) = (
+        records::entries(&state).next().is_some(),
+        is_sharing(cluster, &state),
+    );
     if !has_pushed {
-        return Ok(ImageLookup { pushed: None, has_pushed, is_sharing });
+        return Ok(ImageLookup {
+            pushed: None,
+            has_pushed,
+            is_sharing,
+        });
     }
     let pull = AuthorizedPull::at(cluster, state, claim)?;
     let offer = |StoredImageRecord { record, .. }| ImageOffer {
@@ -60,7 +67,11 @@ pub(crate) async fn lookup(
         credential: None,
         blobs: Some(record.blobs.into_iter().map(|blob| blob.digest).collect()),
     };
-    Ok(ImageLookup { pushed: pull.pushed().map(offer), has_pushed, is_sharing })
+    Ok(ImageLookup {
+        pushed: pull.pushed().map(offer),
+        has_pushed,
+        is_sharing,
+    })
 }
 
 /// The digests of the pushed images that a node has to keep.
@@ -70,8 +81,12 @@ pub(crate) async fn kept(cluster: &ClusterAccess, node: &str) -> Result<BTreeSet
     for entry in records::entries(&state) {
         let unreadable =
             || EndpointError::unavailable(format!("cannot read the record {}", entry.object.key.name));
-        let record = StoredImageRecord::of(&state, entry).ok_or_else(unreadable)?.record;
-        let own = record.kept().filter(|(_, nodes)| nodes.iter().any(|keeper| keeper == node));
+        let record = StoredImageRecord::of(&state, entry)
+            .ok_or_else(unreadable)?
+            .record;
+        let own = record
+            .kept()
+            .filter(|(_, nodes)| nodes.iter().any(|keeper| keeper == node));
         digests.extend(own.map(|(digest, _)| digest.to_owned()));
     }
     Ok(digests)
@@ -90,7 +105,9 @@ impl<'a> AuthorizedPull<'a> {
         let ImageName { repository, version } = &self.name;
         let is_valid = repository.split_once('/').is_some_and(|(_, path)| is_path(path))
             && repository.len() <= 255
-            && version.strip_prefix(':').map_or_else(|| is_digest(&version[1..]), is_tag);
+            && version
+                .strip_prefix(':')
+                .map_or_else(|| is_digest(&version[1..]), is_tag);
         if !is_valid || !is_sharing(self.cluster, &self.state) {
             return None;
         }
@@ -99,7 +116,11 @@ impl<'a> AuthorizedPull<'a> {
         let (answer, new) = resolver.resolve(&self.name, &logins, &known).await;
         // A node would find the blobs of that image in its own content store.
         if !new.is_empty()
-            && is_foreign(records::all(&self.state).map(|stored| stored.record), self.claim.namespace, &new)
+            && is_foreign(
+                records::all(&self.state).map(|stored| stored.record),
+                self.claim.namespace,
+                &new,
+            )
         {
             tracing::info!(image = %self.name, "not sharing an image that was pushed to another namespace");
             return None;
@@ -107,15 +128,22 @@ impl<'a> AuthorizedPull<'a> {
         let learn = |answers: &mut RepositoryRecord| answers.learn(version, &logins, &answer);
         let answers = RepositoryRecord::change(self.cluster, (repository, self.claim.namespace), learn).await;
         let offer = answers.offer(version, &logins)?;
-        Some(ImageOffer { nodes: self.ordered(&offer.nodes), ..offer })
+        Some(ImageOffer {
+            nodes: self.ordered(&offer.nodes),
+            ..offer
+        })
     }
 
     /// Notes that the node has the image that it was offered.
     pub(crate) async fn announce(&self, digest: &str) -> Result<(), EndpointError> {
-        self.shared().filter(|offer| offer.digest == digest).ok_or_else(|| self.not_offered(digest))?;
-        RepositoryRecord::change(self.cluster, (&self.name.repository, self.claim.namespace), |answers| {
-            answers.announce(digest, self.claim.node)
-        })
+        self.shared()
+            .filter(|offer| offer.digest == digest)
+            .ok_or_else(|| self.not_offered(digest))?;
+        RepositoryRecord::change(
+            self.cluster,
+            (&self.name.repository, self.claim.namespace),
+            |answers| answers.announce(digest, self.claim.node),
+        )
         .await;
         Ok(())
     }
@@ -130,12 +158,20 @@ impl<'a> AuthorizedPull<'a> {
             }
             Some(_) => (Vec::new(), None),
             // The server does not know the blobs of this image, so the node that has it checks that.
-            None => self.shared().map(|offer| (offer.nodes, Some(offer.digest))).unwrap_or_default(),
+            None => self
+                .shared()
+                .map(|offer| (offer.nodes, Some(offer.digest)))
+                .unwrap_or_default(),
         };
         if !nodes.iter().any(|offered| offered == node) {
             return Err(self.not_offered(digest));
         }
-        NodeImageClient { api: &self.cluster.api, node }.open(digest, image.as_deref()).await
+        NodeImageClient {
+            api: &self.cluster.api,
+            node,
+        }
+        .open(digest, image.as_deref())
+        .await
     }
 
     fn at(
@@ -143,7 +179,12 @@ impl<'a> AuthorizedPull<'a> {
         state: RevisionObjects,
         claim: RequestedImage<'a>,
     ) -> Result<Self, EndpointError> {
-        let RequestedImage { node, namespace, pod, image } = claim;
+        let RequestedImage {
+            node,
+            namespace,
+            pod,
+            image,
+        } = claim;
         // A node takes 400, 403 and 404 for the responses of a server that has no such endpoint.
         let refusal = || {
             EndpointError::new(
@@ -151,27 +192,44 @@ impl<'a> AuthorizedPull<'a> {
                 format!("the node {node} has no pod {namespace}/{pod} with the image {image}"),
             )
         };
-        let pod =
-            state.object("pods", namespace, pod).filter(|pod| runs(pod, node, image)).ok_or_else(refusal)?;
-        Ok(Self { cluster, state, claim, pod, name: ImageName::parse(image).ok_or_else(refusal)? })
+        let pod = state
+            .object("pods", namespace, pod)
+            .filter(|pod| runs(pod, node, image))
+            .ok_or_else(refusal)?;
+        Ok(Self {
+            cluster,
+            state,
+            claim,
+            pod,
+            name: ImageName::parse(image).ok_or_else(refusal)?,
+        })
     }
 
     /// An image of the namespace hides one for all namespaces.
     fn pushed(&self) -> Option<StoredImageRecord> {
-        let scopes =
-            ImageScope::of(&self.state, self.claim.namespace).into_iter().chain([ImageScope::default()]);
-        scopes.into_iter().find_map(|scope| scope.find(&self.state, &self.name))
+        let scopes = ImageScope::of(&self.state, self.claim.namespace)
+            .into_iter()
+            .chain([ImageScope::default()]);
+        scopes
+            .into_iter()
+            .find_map(|scope| scope.find(&self.state, &self.name))
     }
 
     fn shared(&self) -> Option<ImageOffer> {
         let (answers, _) = RepositoryRecord::read(&self.state, &self.name.repository);
-        answers.offer(&self.name.version, &self.logins()).filter(|_| is_sharing(self.cluster, &self.state))
+        answers
+            .offer(&self.name.version, &self.logins())
+            .filter(|_| is_sharing(self.cluster, &self.state))
     }
 
     fn logins(&self) -> Vec<PullLogin> {
-        let names = list_at(&self.pod, "spec.imagePullSecrets").iter().take(LOGINS_MAX);
-        let secrets = names
-            .filter_map(|secret| self.state.object("secrets", self.claim.namespace, str_at(secret, "name")));
+        let names = list_at(&self.pod, "spec.imagePullSecrets")
+            .iter()
+            .take(LOGINS_MAX);
+        let secrets = names.filter_map(|secret| {
+            self.state
+                .object("secrets", self.claim.namespace, str_at(secret, "name"))
+        });
         let mut logins = self.name.logins(secrets);
         logins.truncate(LOGINS_MAX);
         logins
@@ -204,14 +262,23 @@ fn is_foreign(
 ) -> bool {
     let (manifests, mut own, mut foreign) =
         (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
-    for PushedImageRecord { image, blobs, orphaned, replaced, .. } in records {
+    for PushedImageRecord {
+        image,
+        blobs,
+        orphaned,
+        replaced,
+        ..
+    } in records
+    {
         let found = match orphaned {
             Some(_) if image.nodes.is_empty() => continue,
             None if image.namespace.is_empty() || image.namespace == namespace => &mut own,
             _ => &mut foreign,
         };
-        let digests =
-            blobs.into_iter().map(|blob| blob.digest).chain(replaced.into_iter().map(|one| one.digest));
+        let digests = blobs
+            .into_iter()
+            .map(|blob| blob.digest)
+            .chain(replaced.into_iter().map(|one| one.digest));
         found.extend(digests.filter(|digest| manifests.contains(digest)));
     }
     !foreign.is_subset(&own)
@@ -219,13 +286,23 @@ fn is_foreign(
 
 /// Whether a user has given this node a pod with this image.
 fn runs(pod: &Value, node: &str, image: &str) -> bool {
-    let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
-    let of_containers =
-        lists.into_iter().flat_map(|list| list_at(pod, list)).map(|container| &container["image"]);
-    let of_volumes = list_at(pod, "spec.volumes").iter().map(|volume| &volume["image"]["reference"]);
+    let lists = [
+        "spec.containers",
+        "spec.initContainers",
+        "spec.ephemeralContainers",
+    ];
+    let of_containers = lists
+        .into_iter()
+        .flat_map(|list| list_at(pod, list))
+        .map(|container| &container["image"]);
+    let of_volumes = list_at(pod, "spec.volumes")
+        .iter()
+        .map(|volume| &volume["image"]["reference"]);
     str_at(pod, "spec.nodeName") == node
         && pod["metadata"]["annotations"][MIRROR].is_null()
-        && of_containers.chain(of_volumes).any(|named| named.as_str() == Some(image))
+        && of_containers
+            .chain(of_volumes)
+            .any(|named| named.as_str() == Some(image))
 }
 
 #[cfg(test)]
@@ -237,13 +314,24 @@ mod tests {
     #[test]
     fn a_registry_cannot_name_the_pushed_image_of_another_namespace() {
         let record = |(namespace, digest): (&str, &str)| PushedImageRecord {
-            image: PushedImage { namespace: namespace.to_owned(), ..PushedImage::default() },
-            blobs: vec![ImageBlob { digest: digest.to_owned(), size: 1 }],
+            image: PushedImage {
+                namespace: namespace.to_owned(),
+                ..PushedImage::default()
+            },
+            blobs: vec![ImageBlob {
+                digest: digest.to_owned(),
+                size: 1,
+            }],
             ..PushedImageRecord::default()
         };
         let records = [("a", "x"), ("b", "y"), ("b", "z"), ("", "z")];
-        for (manifests, expected) in [("x", false), ("y", true), ("z", false), ("new", false), ("x y", true)]
-        {
+        for (manifests, expected) in [
+            ("x", false),
+            ("y", true),
+            ("z", false),
+            ("new", false),
+            ("x y", true),
+        ] {
             let manifests = Vec::from_iter(manifests.split(' ').map(str::to_owned));
             assert_eq!(
                 is_foreign(records.into_iter().map(record), "a", &manifests),

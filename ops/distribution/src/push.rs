@@ -82,11 +82,21 @@ impl<'a> AuthorizedPush<'a> {
             let planning = async {
                 let sources = self.sources(&node).await?;
                 let missing = Vec::from_iter(blobs.iter().filter(|blob| !is_available(&sources, blob)));
-                self.agent(&node).check_room(total(missing.iter().copied())).await?;
-                Ok::<_, EndpointError>(Vec::from_iter(missing.into_iter().map(|blob| blob.digest.clone())))
+                self.agent(&node)
+                    .check_room(total(missing.iter().copied()))
+                    .await?;
+                Ok::<_, EndpointError>(Vec::from_iter(
+                    missing.into_iter().map(|blob| blob.digest.clone()),
+                ))
             };
             match planning.await {
-                Ok(missing) => return Ok(PushResponse { name: self.name.to_string(), node, missing }),
+                Ok(missing) => {
+                    return Ok(PushResponse {
+                        name: self.name.to_string(),
+                        node,
+                        missing,
+                    });
+                }
                 Err(refusal) => refusals.push(refusal),
             }
         }
@@ -94,15 +104,22 @@ impl<'a> AuthorizedPush<'a> {
             None => "none is Ready, runs containerd and has room on its disk".to_owned(),
             Some(_) => Vec::from_iter(refusals.iter().take(3).map(ToString::to_string)).join("; "),
         };
-        let status = refusals.first().map_or(StatusCode::SERVICE_UNAVAILABLE, |refusal| refusal.status);
-        Err(EndpointError::new(status, format!("no node can take the image: {why}; see `kontiki status`")))
+        let status = refusals
+            .first()
+            .map_or(StatusCode::SERVICE_UNAVAILABLE, |refusal| refusal.status);
+        Err(EndpointError::new(
+            status,
+            format!("no node can take the image: {why}; see `kontiki status`"),
+        ))
     }
 
     pub(crate) async fn upload(&self, node: &str, blob: &ImageBlob, body: Body) -> Result<(), EndpointError> {
         self.check_node(node)?;
         let bytes_max = self.cluster.state().bytes_max();
         self.check_size(blob.size, bytes_max)?;
-        self.agent(node).upload((&self.scope.uploader(), bytes_max), blob, body).await
+        self.agent(node)
+            .upload((&self.scope.uploader(), bytes_max), blob, body)
+            .await
     }
 
     /// Gives the name its meaning once the node has all blobs, and makes the second replica.
@@ -121,7 +138,11 @@ impl<'a> AuthorizedPush<'a> {
             platforms: BTreeSet::new(),
         };
         walk.root(digest).await?;
-        let ManifestWalk { blobs: distinct, platforms, .. } = walk;
+        let ManifestWalk {
+            blobs: distinct,
+            platforms,
+            ..
+        } = walk;
         self.check_limits(&self.cluster.state(), &distinct)?;
         let blobs = Vec::from_iter(distinct.iter().cloned());
         replicas::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
@@ -142,7 +163,11 @@ impl<'a> AuthorizedPush<'a> {
             ..PushedImageRecord::default()
         };
         self.write(&record, &distinct).await?;
-        if let Err(error) = self.agent(node).end_uploads(&self.scope.uploader(), &record.blobs).await {
+        if let Err(error) = self
+            .agent(node)
+            .end_uploads(&self.scope.uploader(), &record.blobs)
+            .await
+        {
             tracing::debug!(%error, "failed to end the uploads of an image, which will expire");
         }
         Ok(self.complete(record.image).await)
@@ -168,11 +193,20 @@ impl<'a> AuthorizedPush<'a> {
             if let Some(old) = old.filter(|old| {
                 old.record.blobs == record.blobs && old.record.image.digest == record.image.digest
             }) {
-                let others = old.record.image.nodes.into_iter().filter(|node| *node != record.image.nodes[0]);
+                let others = old
+                    .record
+                    .image
+                    .nodes
+                    .into_iter()
+                    .filter(|node| *node != record.image.nodes[0]);
                 let others = Vec::from_iter(others.take(api_objects::images::COPIES));
                 record.image.nodes.extend(others);
             }
-            let stored = StoredImageRecord { key: key.clone(), revision, record };
+            let stored = StoredImageRecord {
+                key: key.clone(),
+                revision,
+                record,
+            };
             match stored.write(self.cluster).await {
                 Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
                 written => return written,
@@ -183,7 +217,9 @@ impl<'a> AuthorizedPush<'a> {
     /// Makes the second replica. If that fails, the push has still succeeded, and the leader tries again.
     async fn complete(&self, mut image: PushedImage) -> PushedImage {
         let read = |state: &RevisionObjects| {
-            self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)
+            self.scope
+                .find(state, &self.name)
+                .filter(|stored| stored.record.image.digest == image.digest)
         };
         let stored = read(&self.cluster.recent().await);
         if let Some(stored) = stored
@@ -204,12 +240,19 @@ impl<'a> AuthorizedPush<'a> {
             BlobSources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
         // Another push ends its uploads after it has written its record, so the records are read last.
         let state = self.cluster.current().await?;
-        let of_all =
-            if self.scope.namespace.is_empty() { Vec::new() } else { ImageScope::default().images(&state) };
+        let of_all = if self.scope.namespace.is_empty() {
+            Vec::new()
+        } else {
+            ImageScope::default().images(&state)
+        };
         let mut is_ready = BTreeMap::new();
         for StoredImageRecord { record, .. } in self.scope.images(&state).into_iter().chain(of_all) {
             let mut nodes = record.image.nodes;
-            nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
+            nodes.retain(|node| {
+                *is_ready
+                    .entry(node.clone())
+                    .or_insert_with(|| state.is_ready(node))
+            });
             for blob in record.blobs {
                 let known = sources.entry(blob).or_default();
                 let new = Vec::from_iter(nodes.iter().filter(|node| !known.contains(node)).cloned());
@@ -230,7 +273,9 @@ impl<'a> AuthorizedPush<'a> {
     }
 
     fn candidates(&self) -> Vec<String> {
-        self.cluster.state().candidates(&self.scope.namespace, CANDIDATES_MAX)
+        self.cluster
+            .state()
+            .candidates(&self.scope.namespace, CANDIDATES_MAX)
     }
 
     fn check_limits(
@@ -258,7 +303,11 @@ impl<'a> AuthorizedPush<'a> {
         if bytes <= bytes_max && bytes_max > 0 {
             return Ok(());
         }
-        let owner = if self.scope.namespace.is_empty() { "for all namespaces" } else { "of the namespace" };
+        let owner = if self.scope.namespace.is_empty() {
+            "for all namespaces"
+        } else {
+            "of the namespace"
+        };
         let why = format!(
             "the pushed images {owner} would have {bytes} bytes, and may have {bytes_max}; remove some with `kontiki image \
              remove`, or raise the limit with `kontiki config set {}=SIZE`",
@@ -268,7 +317,10 @@ impl<'a> AuthorizedPush<'a> {
     }
 
     fn agent<'b>(&'b self, node: &'b str) -> NodeImageClient<'b> {
-        NodeImageClient { api: &self.cluster.api, node }
+        NodeImageClient {
+            api: &self.cluster.api,
+            node,
+        }
     }
 }
 
@@ -287,7 +339,9 @@ impl ManifestWalk<'_> {
             }
         }
         if self.platforms.is_empty() {
-            return Err(EndpointError::invalid("the image has no variant for Linux whose blobs were sent"));
+            return Err(EndpointError::invalid(
+                "the image has no variant for Linux whose blobs were sent",
+            ));
         }
         Ok(())
     }
@@ -305,13 +359,17 @@ impl ManifestWalk<'_> {
             self.add(&part.blob())?;
         }
         // Such as an attestation.
-        if entry.and_then(|entry| entry.platform.as_ref()).is_some_and(|platform| platform.os != "linux") {
+        if entry
+            .and_then(|entry| entry.platform.as_ref())
+            .is_some_and(|platform| platform.os != "linux")
+        {
             return Ok(());
         }
         let bytes = self.read(&config.blob()).await?;
         let parsed =
             ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
-        self.platforms.extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
+        self.platforms
+            .extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
         Ok(())
     }
 
@@ -341,12 +399,20 @@ impl ManifestWalk<'_> {
 
     async fn read(&self, blob: &ImageBlob) -> Result<Bytes, EndpointError> {
         if blob.size > manifest::BYTES_MAX {
-            let why = format!("a manifest or a configuration has at most {} MiB", manifest::BYTES_MAX >> 20);
+            let why = format!(
+                "a manifest or a configuration has at most {} MiB",
+                manifest::BYTES_MAX >> 20
+            );
             return Err(invalid(&blob.digest, &why));
         }
         let mut result = Err(not_sent(&blob.digest));
         for node in &self.sources[blob] {
-            result = NodeImageClient { api: &self.cluster.api, node }.read_small(&blob.digest).await;
+            result = NodeImageClient {
+                api: &self.cluster.api,
+                node,
+            }
+            .read_small(&blob.digest)
+            .await;
             if result.is_ok() {
                 break;
             }
@@ -359,15 +425,19 @@ impl ManifestWalk<'_> {
 pub(crate) async fn list(cluster: &ClusterAccess, namespace: &str) -> Result<PushedImageList, EndpointError> {
     let state = cluster.current().await?;
     let records = match ImageScope::of(&state, namespace)? {
-        scope if scope.namespace.is_empty() => {
-            records::all(&state).filter(|stored| !stored.is_orphan(&state)).collect()
-        }
+        scope if scope.namespace.is_empty() => records::all(&state)
+            .filter(|stored| !stored.is_orphan(&state))
+            .collect(),
         scope => [scope.images(&state), ImageScope::default().images(&state)].concat(),
     };
     let mut items = Vec::from_iter(records.into_iter().map(|stored| stored.record.image));
     let mut is_ready = BTreeMap::new();
     for image in &mut items {
-        image.nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
+        image.nodes.retain(|node| {
+            *is_ready
+                .entry(node.clone())
+                .or_insert_with(|| state.is_ready(node))
+        });
     }
     items.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
     Ok(PushedImageList { items })
@@ -402,11 +472,15 @@ fn is_available(sources: &BlobSources, blob: &ImageBlob) -> bool {
 }
 
 fn total<'a>(blobs: impl IntoIterator<Item = &'a ImageBlob>) -> u64 {
-    blobs.into_iter().fold(0, |sum, blob| sum.saturating_add(blob.size))
+    blobs
+        .into_iter()
+        .fold(0, |sum, blob| sum.saturating_add(blob.size))
 }
 
 fn not_sent(blob: &str) -> EndpointError {
-    EndpointError::invalid(format!("the image needs the blob {blob}, which was not sent; push it again"))
+    EndpointError::invalid(format!(
+        "the image needs the blob {blob}, which was not sent; push it again"
+    ))
 }
 
 fn invalid(digest: &str, why: &str) -> EndpointError {

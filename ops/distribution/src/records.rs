@@ -46,10 +46,13 @@ impl ImageRecordCache {
     pub(crate) fn refresh(&mut self, state: &RevisionObjects) -> Revision {
         let mut before = std::mem::take(&mut self.0);
         for entry in entries(state) {
-            let unchanged =
-                before.remove(&*entry.object.key.name).filter(|one| one.revision == Some(entry.revision));
+            let unchanged = before
+                .remove(&*entry.object.key.name)
+                .filter(|one| one.revision == Some(entry.revision));
             self.0.extend(
-                unchanged.or_else(|| StoredImageRecord::of(state, entry)).map(|one| (one.key.clone(), one)),
+                unchanged
+                    .or_else(|| StoredImageRecord::of(state, entry))
+                    .map(|one| (one.key.clone(), one)),
             );
         }
         state.view.revision()
@@ -70,10 +73,17 @@ impl ImageScope {
         if namespace.is_empty() {
             return Ok(Self::default());
         }
-        let missing =
-            || EndpointError::new(StatusCode::NOT_FOUND, format!("namespaces {namespace:?} not found"));
+        let missing = || {
+            EndpointError::new(
+                StatusCode::NOT_FOUND,
+                format!("namespaces {namespace:?} not found"),
+            )
+        };
         let entry = state.view.find("namespaces", "", namespace).ok_or_else(missing)?;
-        Ok(Self { namespace: namespace.to_owned(), uid: entry.object.uid.to_string() })
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            uid: entry.object.uid.to_string(),
+        })
     }
 
     /// What a node records about the sender of an upload.
@@ -83,7 +93,12 @@ impl ImageScope {
 
     /// The name of the record of an image.
     pub(crate) fn key(&self, name: &ImageName) -> String {
-        format!("{}{}.{}", self.prefix(), hash(&name.repository), hash(&name.version))
+        format!(
+            "{}{}.{}",
+            self.prefix(),
+            hash(&name.repository),
+            hash(&name.version)
+        )
     }
 
     pub(crate) fn images(&self, state: &RevisionObjects) -> Vec<StoredImageRecord> {
@@ -97,12 +112,15 @@ impl ImageScope {
                 .filter(|stored| stored.record.belongs_to(&self.uid));
         };
         let tagged = self.with_prefix(state, &format!("{}{}.", self.prefix(), hash(&name.repository)));
-        tagged.into_iter().find(|stored| stored.record.image.digest == digest)
+        tagged
+            .into_iter()
+            .find(|stored| stored.record.image.digest == digest)
     }
 
     fn with_prefix(&self, state: &RevisionObjects, prefix: &str) -> Vec<StoredImageRecord> {
-        let all =
-            state.with_prefix(STORED_AS, prefix).filter_map(|entry| StoredImageRecord::of(state, entry));
+        let all = state
+            .with_prefix(STORED_AS, prefix)
+            .filter_map(|entry| StoredImageRecord::of(state, entry));
         all.filter(|stored| stored.record.belongs_to(&self.uid)).collect()
     }
 
@@ -118,7 +136,11 @@ impl StoredImageRecord {
 
     pub(crate) fn of(state: &RevisionObjects, entry: &Entry) -> Option<Self> {
         let record = PushedImageRecord::of(&state.decode(entry)?)?;
-        Some(Self { key: entry.object.key.name.to_string(), revision: Some(entry.revision), record })
+        Some(Self {
+            key: entry.object.key.name.to_string(),
+            revision: Some(entry.revision),
+            record,
+        })
     }
 
     /// Whether its namespace was deleted.
@@ -129,11 +151,15 @@ impl StoredImageRecord {
 
     /// Fails with a conflict if the stored record has changed.
     pub(crate) async fn write(&self, cluster: &ClusterAccess) -> Result<(), EndpointError> {
-        cluster.write(&CONFIG_MAPS, self.record.config_map(&self.key), self.revision).await
+        cluster
+            .write(&CONFIG_MAPS, self.record.config_map(&self.key), self.revision)
+            .await
     }
 
     pub(crate) async fn delete(&self, cluster: &ClusterAccess) -> Result<(), EndpointError> {
-        cluster.delete(&CONFIG_MAPS, &self.key, self.revision.unwrap_or_default()).await
+        cluster
+            .delete(&CONFIG_MAPS, &self.key, self.revision.unwrap_or_default())
+            .await
     }
 }
 
@@ -171,7 +197,9 @@ pub(crate) fn pushed_name(text: &str) -> Result<ImageName, EndpointError> {
 pub(crate) fn is_tag(tag: &str) -> bool {
     (1..=TAG_CHARS_MAX).contains(&tag.len())
         && !tag.starts_with(['.', '-'])
-        && tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        && tag
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// Whether each part of a path has the form that the specification of OCI demands.
@@ -200,10 +228,16 @@ mod tests {
 
     #[test]
     fn names_are_completed_or_refused() {
-        let (long, digest) = ("a".repeat(REPOSITORY_CHARS_MAX), format!("a@sha256:{}", "0".repeat(64)));
+        let (long, digest) = (
+            "a".repeat(REPOSITORY_CHARS_MAX),
+            format!("a@sha256:{}", "0".repeat(64)),
+        );
         for (text, expected) in [
             ("app", Some("docker.io/library/app:latest")),
-            ("r.example:5000/a__b/c--d.e:V_1.2-x", Some("r.example:5000/a__b/c--d.e:V_1.2-x")),
+            (
+                "r.example:5000/a__b/c--d.e:V_1.2-x",
+                Some("r.example:5000/a__b/c--d.e:V_1.2-x"),
+            ),
             ("", None),
             ("App:1", None),
             ("R.example/app:1", None),
@@ -217,17 +251,30 @@ mod tests {
             (long.as_str(), None),
             (digest.as_str(), None),
         ] {
-            assert_eq!(pushed_name(text).ok().map(|name| name.to_string()).as_deref(), expected, "{text}");
+            assert_eq!(
+                pushed_name(text).ok().map(|name| name.to_string()).as_deref(),
+                expected,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn no_scope_has_the_records_of_another() {
-        let scopes =
-            ["", "all", "a", "a-b"].map(|name| ImageScope { namespace: name.to_owned(), uid: String::new() });
+        let scopes = ["", "all", "a", "a-b"].map(|name| ImageScope {
+            namespace: name.to_owned(),
+            uid: String::new(),
+        });
         let name = pushed_name("app").unwrap();
-        for (one, other) in scopes.iter().flat_map(|one| scopes.iter().map(move |other| (one, other))) {
-            assert_eq!(one.key(&name).starts_with(&other.prefix()), one == other, "{one:?} {other:?}");
+        for (one, other) in scopes
+            .iter()
+            .flat_map(|one| scopes.iter().map(move |other| (one, other)))
+        {
+            assert_eq!(
+                one.key(&name).starts_with(&other.prefix()),
+                one == other,
+                "{one:?} {other:?}"
+            );
         }
     }
 }

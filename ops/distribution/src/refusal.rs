@@ -12,7 +12,10 @@ pub(crate) struct EndpointError {
 
 impl EndpointError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self {
+            status,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
@@ -24,7 +27,11 @@ impl EndpointError {
     }
 
     pub(crate) fn response(&self) -> Response<Body> {
-        let reason = self.status.canonical_reason().unwrap_or_default().replace(' ', "");
+        let reason = self
+            .status
+            .canonical_reason()
+            .unwrap_or_default()
+            .replace(' ', "");
         let status = apiserver::failure_status(self.status.as_u16(), &reason, &self.message, None);
         let mut response = json(&status);
         *response.status_mut() = self.status;
@@ -42,17 +49,27 @@ impl From<kube::Error> for EndpointError {
     fn from(error: kube::Error) -> Self {
         let is_conflict = controller_runtime::failure::is_conflict(&error)
             || controller_runtime::failure::is_already_exists(&error);
-        let status = if is_conflict { StatusCode::CONFLICT } else { StatusCode::SERVICE_UNAVAILABLE };
+        let status = if is_conflict {
+            StatusCode::CONFLICT
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
         Self::new(
             status,
-            format!("cannot write the record of the image: {}", controller_runtime::failure::message(&error)),
+            format!(
+                "cannot write the record of the image: {}",
+                controller_runtime::failure::message(&error)
+            ),
         )
     }
 }
 
 pub(crate) fn json(value: &impl serde::Serialize) -> Response<Body> {
     let mut response = Response::new(Body::from(encoded(value)));
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        header::HeaderValue::from_static("application/json"),
+    );
     response
 }
 

@@ -77,8 +77,16 @@ impl<E: std::error::Error> From<E> for DigestError {
 impl DigestResolver {
     /// It opens no connection yet.
     pub fn new(sources: Option<ImageSources>, proxies: Proxies) -> Self {
-        let named = sources.as_ref().map(ImageSources::named_hosts).unwrap_or_default();
-        Self { sources, named, proxies, clients: Mutex::default() }
+        let named = sources
+            .as_ref()
+            .map(ImageSources::named_hosts)
+            .unwrap_or_default();
+        Self {
+            sources,
+            named,
+            proxies,
+            clients: Mutex::default(),
+        }
     }
 
     /// Tries the mirrors and the registry in their order, first without the logins of the pod. The registry has to show the manifest
@@ -92,8 +100,11 @@ impl DigestResolver {
         // A refusal counts also if another address of the registry is silent.
         let mut failed = DigestResolution::Unavailable;
         let asking = async {
-            for source in
-                self.sources.as_ref().map(|sources| sources.manifest_sources(name)).unwrap_or_default()
+            for source in self
+                .sources
+                .as_ref()
+                .map(|sources| sources.manifest_sources(name))
+                .unwrap_or_default()
             {
                 let of_pod = logins.iter().enumerate().filter(|_| source.is_registry);
                 let mut attempts =
@@ -103,7 +114,10 @@ impl DigestResolver {
                 for (index, login) in attempts {
                     match self.ask(&source, login.as_ref(), known).await {
                         Ok((digest, new))
-                            if name.version.strip_prefix('@').is_none_or(|wanted| wanted == digest) =>
+                            if name
+                                .version
+                                .strip_prefix('@')
+                                .is_none_or(|wanted| wanted == digest) =>
                         {
                             return Some((DigestResolution::Found { digest, login: index }, new));
                         }
@@ -134,7 +148,11 @@ impl DigestResolver {
         login: Option<&RegistryLogin>,
         known: &[String],
     ) -> Result<(String, Vec<String>), DigestError> {
-        let session = RegistrySession { resolver: self, tls: &source.tls, url: Url::parse(&source.url)? };
+        let session = RegistrySession {
+            resolver: self,
+            tls: &source.tls,
+            url: Url::parse(&source.url)?,
+        };
         let mut response = session.manifest(Method::HEAD, &[]).await?;
         let mut grants: Vec<(Url, RegistryGrant<'_>)> = Vec::new();
         // A host to which the registry redirects may have a challenge of its own. Each host is answered once.
@@ -146,7 +164,9 @@ impl DigestResolver {
             // As on a node, credentials go only to their host and to the token service that it names.
             let login = login.filter(|_| origin == session.url.origin());
             let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
-            let challenge = challenges.filter_map(|value| value.to_str().ok()).find_map(bearer_challenge);
+            let challenge = challenges
+                .filter_map(|value| value.to_str().ok())
+                .find_map(bearer_challenge);
             let grant = match challenge {
                 Some(challenge) => RegistryGrant::Token(session.token(&challenge, login).await?),
                 None => RegistryGrant::Password(login.ok_or(DigestError::Refused)?),
@@ -157,8 +177,9 @@ impl DigestResolver {
         if response.status() != StatusCode::METHOD_NOT_ALLOWED {
             let named = checked(response)?.headers().get("docker-content-digest").cloned();
             // Registries count a GET as a pull.
-            if let Some(digest) =
-                known.iter().find(|digest| named.as_ref().is_some_and(|named| named == digest.as_str()))
+            if let Some(digest) = known
+                .iter()
+                .find(|digest| named.as_ref().is_some_and(|named| named == digest.as_str()))
             {
                 return Ok((digest.clone(), Vec::new()));
             }
@@ -168,14 +189,23 @@ impl DigestResolver {
         // A proxy may respond with a page of its own.
         let root = manifest::ImageManifest::parse(&bytes).map_err(DigestError::Unavailable)?;
         let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
-        let entries = root.parts.iter().filter(|_| root.config.is_none()).map(|entry| entry.digest.clone());
-        let new = entries.chain([digest.clone()]).filter(|_| !known.contains(&digest)).collect();
+        let entries = root
+            .parts
+            .iter()
+            .filter(|_| root.config.is_none())
+            .map(|entry| entry.digest.clone());
+        let new = entries
+            .chain([digest.clone()])
+            .filter(|_| !known.contains(&digest))
+            .collect();
         Ok((digest, new))
     }
 
     fn client(&self, tls: &RegistryTls, reach: AddressScope) -> Result<Client, DigestError> {
         let mut clients = self.clients.lock().expect("no panic while held");
-        if let Some((.., client)) = clients.iter().find(|(settings, own, _)| settings == tls && *own == reach)
+        if let Some((.., client)) = clients
+            .iter()
+            .find(|(settings, own, _)| settings == tls && *own == reach)
         {
             return Ok(client.clone());
         }
@@ -193,16 +223,22 @@ impl DigestResolver {
     }
 
     fn builder(&self, tls: &RegistryTls, reach: AddressScope) -> Result<reqwest::ClientBuilder, DigestError> {
-        let builder = Client::builder().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
+        let builder = Client::builder()
+            .connect_timeout(CONNECT_MAX)
+            .pool_max_idle_per_host(0);
         let builder = builder.redirect(reqwest::redirect::Policy::none());
-        let mut builder =
-            builder.user_agent("kontiki").tls_danger_accept_invalid_certs(tls.skips_verification);
+        let mut builder = builder
+            .user_agent("kontiki")
+            .tls_danger_accept_invalid_certs(tls.skips_verification);
         if let Some((chain, key)) = &tls.client {
             let pem = [std::fs::read(chain)?, std::fs::read(key)?].join(&b'\n');
             builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
         }
         let proxies = self.proxies.urls().filter_map(addresses::proxy_host).collect();
-        Ok(self.proxies.apply(builder)?.dns_resolver(ScopedResolver { reach, proxies }))
+        Ok(self
+            .proxies
+            .apply(builder)?
+            .dns_resolver(ScopedResolver { reach, proxies }))
     }
 }
 
@@ -230,13 +266,18 @@ impl RegistrySession<'_> {
                 None => request,
             };
             let response = send(request).await?;
-            let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            let location = response
+                .headers()
+                .get(header::LOCATION)
+                .and_then(|value| value.to_str().ok());
             match location.filter(|_| response.status().is_redirection()) {
                 Some(location) => target = target.join(location)?,
                 None => return Ok(response),
             }
         }
-        Err(DigestError::Unavailable(format!("it redirects more than {REDIRECTS_MAX} times")))
+        Err(DigestError::Unavailable(format!(
+            "it redirects more than {REDIRECTS_MAX} times"
+        )))
     }
 
     /// Gets a token from the service that the registry has named. It follows no redirect, because the registry gets the result.
@@ -249,10 +290,17 @@ impl RegistrySession<'_> {
             return Ok(login.registry_token.clone());
         }
         let mut realm = Url::parse(challenge.get("realm").map_or("", String::as_str))?;
-        let repository =
-            self.url.path().rsplit_once("/manifests/").unwrap_or_default().0.trim_start_matches("/v2/");
-        let scope =
-            challenge.get("scope").cloned().unwrap_or_else(|| format!("repository:{repository}:pull"));
+        let repository = self
+            .url
+            .path()
+            .rsplit_once("/manifests/")
+            .unwrap_or_default()
+            .0
+            .trim_start_matches("/v2/");
+        let scope = challenge
+            .get("scope")
+            .cloned()
+            .unwrap_or_else(|| format!("repository:{repository}:pull"));
         let service = challenge.get("service").map_or("", String::as_str);
         let request = if let Some(login) = login.filter(|login| !login.identity_token.is_empty()) {
             let [token, service, scope] = [login.identity_token.as_str(), service, &scope].map(component);
@@ -263,7 +311,10 @@ impl RegistrySession<'_> {
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
                 .body(form)
         } else {
-            realm.query_pairs_mut().append_pair("service", service).append_pair("scope", &scope);
+            realm
+                .query_pairs_mut()
+                .append_pair("service", service)
+                .append_pair("scope", &scope);
             with_password(self.request(Method::GET, realm)?, login)
         };
         let granted: json_tree::Value =
@@ -279,7 +330,13 @@ impl RegistrySession<'_> {
 
 /// A credential that fits into no request does not mean that the registry is away.
 async fn send(request: RequestBuilder) -> Result<Response, DigestError> {
-    request.send().await.map_err(|error| if error.is_builder() { DigestError::Refused } else { error.into() })
+    request.send().await.map_err(|error| {
+        if error.is_builder() {
+            DigestError::Refused
+        } else {
+            error.into()
+        }
+    })
 }
 
 fn with_password(request: RequestBuilder, login: Option<&RegistryLogin>) -> RequestBuilder {
@@ -305,7 +362,9 @@ async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, DigestE
     while let Some(chunk) = response.chunk().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > bytes_max {
-            return Err(DigestError::Unavailable(format!("its response has more than {bytes_max} bytes")));
+            return Err(DigestError::Unavailable(format!(
+                "its response has more than {bytes_max} bytes"
+            )));
         }
     }
     Ok(bytes)
@@ -313,7 +372,9 @@ async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, DigestE
 
 /// The parameters of `Bearer realm="…",service="…",scope="…"`. A value in quotes may contain commas.
 fn bearer_challenge(header: &str) -> Option<BTreeMap<String, String>> {
-    let (_, mut rest) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+    let (_, mut rest) = header
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
     let mut parameters = BTreeMap::new();
     while let Some((name, tail)) = rest.split_once('=') {
         let value;
@@ -321,7 +382,10 @@ fn bearer_challenge(header: &str) -> Option<BTreeMap<String, String>> {
             Some(quoted) => quoted.split_once('"')?,
             None => tail.split_once(',').unwrap_or((tail, "")),
         };
-        parameters.insert(name.trim_matches([',', ' ']).to_ascii_lowercase(), value.to_owned());
+        parameters.insert(
+            name.trim_matches([',', ' ']).to_ascii_lowercase(),
+            value.to_owned(),
+        );
     }
     Some(parameters)
 }
@@ -336,8 +400,13 @@ mod tests {
 
     /// A registry with a token service, which gives `private` only to the user `ann`.
     async fn respond(request: axum::extract::Request) -> axum::response::Response {
-        let header =
-            |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let header = |name| {
+            request
+                .headers()
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+        };
         let (path, credential) = (request.uri().path(), header(header::AUTHORIZATION));
         let challenge = format!(
             r#"Bearer realm="http://{}/token", service=r,scope="a:b:pull,push""#,
@@ -356,9 +425,11 @@ mod tests {
             ("moved", "Bearer anonymous") => {
                 axum::response::Redirect::temporary("/v2/public/manifests/1").into_response()
             }
-            ("public", "Bearer anonymous") | ("private", "Bearer ann") => {
-                ([("docker-content-digest", format!("sha256:{}", "a".repeat(64)))], INDEX).into_response()
-            }
+            ("public", "Bearer anonymous") | ("private", "Bearer ann") => (
+                [("docker-content-digest", format!("sha256:{}", "a".repeat(64)))],
+                INDEX,
+            )
+                .into_response(),
             _ => (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)]).into_response(),
         }
     }
@@ -386,7 +457,10 @@ mod tests {
         let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let name = |image: &str| ImageName::parse(&format!("{front}/{image}:1")).unwrap();
         resolver.named.push(front.to_string());
-        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, DigestResolution::Unavailable);
+        assert_eq!(
+            resolver.resolve(&name("public"), &[], &[]).await.0,
+            DigestResolution::Unavailable
+        );
         assert_eq!(*requests.lock().unwrap(), 0);
         resolver.named.push(back.to_string());
         assert!(matches!(
@@ -400,9 +474,16 @@ mod tests {
     }
 
     fn login(user: &str) -> PullLogin {
-        let login =
-            RegistryLogin { username: user.into(), password: user.into(), ..RegistryLogin::default() };
-        PullLogin { login, secret: user.into(), hash: user.into() }
+        let login = RegistryLogin {
+            username: user.into(),
+            password: user.into(),
+            ..RegistryLogin::default()
+        };
+        PullLogin {
+            login,
+            secret: user.into(),
+            hash: user.into(),
+        }
     }
 
     #[tokio::test]
@@ -410,15 +491,37 @@ mod tests {
         let address = serve(axum::Router::new().fallback(respond)).await;
         let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
-        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, DigestResolution::Unavailable);
+        assert_eq!(
+            resolver.resolve(&public, &[], &[]).await.0,
+            DigestResolution::Unavailable
+        );
         resolver.named.push(address.to_string());
         // The digest in the header counts only if its manifest was read before.
-        let (claimed, digest) =
-            (format!("sha256:{}", "a".repeat(64)), format!("sha256:{:x}", Sha256::digest(INDEX)));
-        let found = |login| DigestResolution::Found { digest: digest.clone(), login };
-        assert_eq!(resolver.resolve(&public, &[], &[]).await, (found(None), vec![digest.clone()]));
-        let again = resolver.resolve(&public, &[], std::slice::from_ref(&claimed)).await;
-        assert_eq!(again, (DigestResolution::Found { digest: claimed, login: None }, Vec::new()));
+        let (claimed, digest) = (
+            format!("sha256:{}", "a".repeat(64)),
+            format!("sha256:{:x}", Sha256::digest(INDEX)),
+        );
+        let found = |login| DigestResolution::Found {
+            digest: digest.clone(),
+            login,
+        };
+        assert_eq!(
+            resolver.resolve(&public, &[], &[]).await,
+            (found(None), vec![digest.clone()])
+        );
+        let again = resolver
+            .resolve(&public, &[], std::slice::from_ref(&claimed))
+            .await;
+        assert_eq!(
+            again,
+            (
+                DigestResolution::Found {
+                    digest: claimed,
+                    login: None
+                },
+                Vec::new()
+            )
+        );
         let other = format!("public@sha256:{}", "b".repeat(64));
         for (image, users, expected) in [
             ("public:1", "ann", found(None)),
@@ -433,10 +536,15 @@ mod tests {
             ("busy:1", "ann", DigestResolution::Unavailable),
             ("page:1", "", DigestResolution::Unavailable),
         ] {
-            let (name, logins) =
-                (ImageName::parse(&format!("{address}/{image}")), users.split_whitespace().map(login));
+            let (name, logins) = (
+                ImageName::parse(&format!("{address}/{image}")),
+                users.split_whitespace().map(login),
+            );
             assert_eq!(
-                resolver.resolve(&name.unwrap(), &Vec::from_iter(logins), &[]).await.0,
+                resolver
+                    .resolve(&name.unwrap(), &Vec::from_iter(logins), &[])
+                    .await
+                    .0,
                 expected,
                 "{image} {users}"
             );

@@ -46,8 +46,10 @@ struct ReplicaSurvey {
 /// Runs while this server leads.
 pub(crate) async fn lead(cluster: &ClusterAccess) {
     let (mut survey, mut waiting, mut busy) = (ReplicaSurvey::default(), VecDeque::new(), BTreeSet::new());
-    let (mut running, mut looks) =
-        (FuturesUnordered::<BoxFuture<'_, String>>::new(), tokio::time::interval(LOOK_EVERY));
+    let (mut running, mut looks) = (
+        FuturesUnordered::<BoxFuture<'_, String>>::new(),
+        tokio::time::interval(LOOK_EVERY),
+    );
     let began = Instant::now();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -79,7 +81,10 @@ pub(crate) async fn repair(
     let ready = cluster.state().ready(&image.nodes);
     let (mut complete, mut emptied) = (Vec::new(), Vec::new());
     for node in &ready {
-        let agent = NodeImageClient { api: &cluster.api, node };
+        let agent = NodeImageClient {
+            api: &cluster.api,
+            node,
+        };
         match agent.keep(&image.digest, blobs).await {
             Ok(missing) if missing.is_empty() => complete.push(node.clone()),
             Ok(_) => match copy(agent, (&image.digest, blobs), |_| ready.clone()).await {
@@ -95,11 +100,21 @@ pub(crate) async fn repair(
         }
     }
     let lacks_copy = (1..COPIES).contains(&complete.len());
-    let candidates =
-        if lacks_copy { cluster.state().candidates(&image.namespace, CANDIDATES_MAX) } else { Vec::new() };
+    let candidates = if lacks_copy {
+        cluster.state().candidates(&image.namespace, CANDIDATES_MAX)
+    } else {
+        Vec::new()
+    };
     for node in candidates.iter().filter(|node| !image.nodes.contains(node)) {
-        match copy(NodeImageClient { api: &cluster.api, node }, (&image.digest, blobs), |_| complete.clone())
-            .await
+        match copy(
+            NodeImageClient {
+                api: &cluster.api,
+                node,
+            },
+            (&image.digest, blobs),
+            |_| complete.clone(),
+        )
+        .await
         {
             Ok(()) => {
                 tracing::info!(
@@ -134,7 +149,13 @@ pub(crate) async fn copy(
     if missing.is_empty() {
         return Ok(());
     }
-    agent.check_room(missing.iter().fold(0, |sum: u64, blob| sum.saturating_add(blob.size))).await?;
+    agent
+        .check_room(
+            missing
+                .iter()
+                .fold(0, |sum: u64, blob| sum.saturating_add(blob.size)),
+        )
+        .await?;
     for blob in missing {
         let mut result = Err(lacks(blob));
         for source in sources(blob).iter().filter(|source| *source != agent.node) {
@@ -146,17 +167,33 @@ pub(crate) async fn copy(
         // The request of the user was valid.
         result.map_err(|error| EndpointError::unavailable(error.message))?;
     }
-    agent.keep(image, blobs).await?.first().map_or(Ok(()), |blob| Err(lacks(blob)))
+    agent
+        .keep(image, blobs)
+        .await?
+        .first()
+        .map_or(Ok(()), |blob| Err(lacks(blob)))
 }
 
 /// `led` is the time for which this server has been the leader.
 async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
     let checking = async {
         let state = cluster.state();
-        let Some(mut stored) = StoredImageRecord::read(&state, &key) else { return Ok(()) };
+        let Some(mut stored) = StoredImageRecord::read(&state, &key) else {
+            return Ok(());
+        };
         let is_orphan = stored.is_orphan(&state);
-        let is_in_the_way = is_orphan && stored.record.image.nodes.iter().any(|node| state.lacks_space(node));
-        let blob_age = if is_in_the_way { Duration::ZERO } else { orphans::trusted(state.blob_age(), led) };
+        let is_in_the_way = is_orphan
+            && stored
+                .record
+                .image
+                .nodes
+                .iter()
+                .any(|node| state.lacks_space(node));
+        let blob_age = if is_in_the_way {
+            Duration::ZERO
+        } else {
+            orphans::trusted(state.blob_age(), led)
+        };
         drop(state);
         let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
         match (is_orphan && is_surplus).then_some(OrphanAction::Delete).or(fate) {
@@ -184,13 +221,21 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
         complete.truncate(COPIES);
         return complete;
     }
-    recorded.iter().filter(|node| !emptied.contains(node)).cloned().collect()
+    recorded
+        .iter()
+        .filter(|node| !emptied.contains(node))
+        .cloned()
+        .collect()
 }
 
 impl ReplicaSurvey {
     /// The records to work on, the urgent ones first.
     fn due(&mut self, state: &RevisionObjects, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
-        let Self { images: mut known_images, nodes: mut known_nodes, .. } = std::mem::take(self);
+        let Self {
+            images: mut known_images,
+            nodes: mut known_nodes,
+            ..
+        } = std::mem::take(self);
         let (mut urgent, mut others) = (Vec::new(), Vec::new());
         let wanted = COPIES.min(state.view.count("nodes", None));
         let blob_age = LazyCell::new(|| state.blob_age());
@@ -200,10 +245,14 @@ impl ReplicaSurvey {
             let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
             // A new record waits, too, because its push makes the second replica.
             let read = || Some((StoredImageRecord::of(state, entry)?, now));
-            let Some((mut stored, checked)) = unchanged.or_else(read) else { continue };
+            let Some((mut stored, checked)) = unchanged.or_else(read) else {
+                continue;
+            };
             stored.record.blobs = Vec::new();
             let nodes = stored.record.image.nodes.iter();
-            let ready = nodes.filter(|node| self.is_ready(state, node, &mut known_nodes)).count();
+            let ready = nodes
+                .filter(|node| self.is_ready(state, node, &mut known_nodes))
+                .count();
             let is_older = |age| !busy.contains(&stored.key) && now.duration_since(checked) >= age;
             let is_orphan = stored.is_orphan(state);
             let fate = orphans::fate(&stored.record, is_orphan, *blob_age, Timestamp::now());
@@ -219,9 +268,17 @@ impl ReplicaSurvey {
         others.sort();
         others.truncate(CHECKS_MAX);
         orphaned.sort();
-        self.surplus = orphaned.into_iter().rev().skip(ORPHANS_MAX).map(|(_, key)| key).collect();
-        let checks =
-            urgent.into_iter().chain(others).map(|(_, key)| key).filter(|key| !self.surplus.contains(key));
+        self.surplus = orphaned
+            .into_iter()
+            .rev()
+            .skip(ORPHANS_MAX)
+            .map(|(_, key)| key)
+            .collect();
+        let checks = urgent
+            .into_iter()
+            .chain(others)
+            .map(|(_, key)| key)
+            .filter(|key| !self.surplus.contains(key));
         checks.chain(self.surplus.difference(busy).cloned()).collect()
     }
 
@@ -231,9 +288,13 @@ impl ReplicaSurvey {
         node: &str,
         known: &mut BTreeMap<String, (Revision, bool)>,
     ) -> bool {
-        let Some(entry) = state.view.find("nodes", "", node) else { return false };
+        let Some(entry) = state.view.find("nodes", "", node) else {
+            return false;
+        };
         let read = || {
-            let unchanged = known.remove(node).filter(|(revision, _)| *revision == entry.revision);
+            let unchanged = known
+                .remove(node)
+                .filter(|(revision, _)| *revision == entry.revision);
             unchanged.unwrap_or_else(|| (entry.revision, state.is_ready(node)))
         };
         self.nodes.entry(node.to_owned()).or_insert_with(read).1
@@ -255,7 +316,10 @@ mod tests {
             ("a b", "", "a", "b"),
             ("a", "", "a", ""),
         ] {
-            assert_eq!(next_nodes(&words(recorded), words(complete), &words(emptied)), words(expected));
+            assert_eq!(
+                next_nodes(&words(recorded), words(complete), &words(emptied)),
+                words(expected)
+            );
         }
     }
 }

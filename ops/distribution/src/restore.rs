@@ -45,18 +45,27 @@ type DestinationListings = BTreeMap<PathBuf, Result<StoredBlobs, Failure>>;
 pub(crate) async fn follow(cluster: &ClusterAccess, server_dir: &Path) {
     let mut known = ImageRecordCache::default();
     let restored = ImageRestoreNote::read(server_dir).unwrap_or_else(|failure| {
-        tracing::warn!(failure = failure.summary(), "cannot restore the pushed images of the cluster");
+        tracing::warn!(
+            failure = failure.summary(),
+            "cannot restore the pushed images of the cluster"
+        );
         None
     });
     let restored = restored.map(|note| (ImageBackups::new(&note.destination, note.key), note.records));
-    let mut returner = ImageRestorer { cluster, restored, missing: BTreeMap::new() };
+    let mut returner = ImageRestorer {
+        cluster,
+        restored,
+        missing: BTreeMap::new(),
+    };
     loop {
         let seen = known.refresh(&cluster.state());
         returner.look(&known).await;
         if returner.restored.take_if(|(_, open)| open.is_empty()).is_some() {
             ImageRestoreNote::remove(server_dir);
         }
-        cluster.await_change(seen, known.all().next().map(|_| LOOK_EVERY)).await;
+        cluster
+            .await_change(seen, known.all().next().map(|_| LOOK_EVERY))
+            .await;
     }
 }
 
@@ -65,9 +74,10 @@ impl ImageRestorer<'_> {
         let mut listings = DestinationListings::new();
         for (stored, sources) in self.due(known) {
             match self.bring_back(stored, &sources, &mut listings).await {
-                Ok(()) => {
-                    self.restored.iter_mut().for_each(|(_, open)| open.retain(|key| *key != stored.key))
-                }
+                Ok(()) => self
+                    .restored
+                    .iter_mut()
+                    .for_each(|(_, open)| open.retain(|key| *key != stored.key)),
                 Err(failure) => tracing::warn!(
                     image = stored.record.label(),
                     failure = failure.summary(),
@@ -92,10 +102,15 @@ impl ImageRestorer<'_> {
             open.retain(|key| known.get(key).is_some_and(|one| !one.is_orphan(&state)));
         }
         let is_open = |key: &String| self.restored.as_ref().is_some_and(|(_, open)| open.contains(key));
-        let missing =
-            known.all().filter(|one| !one.is_orphan(&state) && (is_open(&one.key) || !has_node(&one.record)));
+        let missing = known
+            .all()
+            .filter(|one| !one.is_orphan(&state) && (is_open(&one.key) || !has_node(&one.record)));
         let (missing, mut before) = (Vec::from_iter(missing), std::mem::take(&mut self.missing));
-        let first = if self.cluster.store.term().is_some() { now } else { now + LEADER_FIRST };
+        let first = if self.cluster.store.term().is_some() {
+            now
+        } else {
+            now + LEADER_FIRST
+        };
         // The pauses begin when a node could take an image.
         let can_begin = !missing.is_empty() && !state.candidates("", 1).is_empty();
         let mut due = Vec::new();
@@ -112,10 +127,15 @@ impl ImageRestorer<'_> {
 
     fn sources(&self, state: &RevisionObjects, stored: &StoredImageRecord) -> Vec<ImageBackups> {
         let restored = self.restored.iter().map(|(backups, _)| backups.clone());
-        let scheduled = BackupSchedule::of(&state.view).ok().flatten().map(|schedule| schedule.directory);
+        let scheduled = BackupSchedule::of(&state.view)
+            .ok()
+            .flatten()
+            .map(|schedule| schedule.directory);
         let destinations = stored.record.backup.clone().into_iter().chain(scheduled);
         let key = state.image_key();
-        restored.chain(destinations.filter_map(|dir| Some(ImageBackups::new(&dir, key.clone()?)))).collect()
+        restored
+            .chain(destinations.filter_map(|dir| Some(ImageBackups::new(&dir, key.clone()?))))
+            .collect()
     }
 
     /// It is no failure if no destination has the image. The finding `ImageLost` reports that.
@@ -155,20 +175,34 @@ impl ImageRestorer<'_> {
         candidates.sort_by_key(|node| !image.nodes.contains(node));
         let mut result = Err(EndpointError::unavailable("no node is Ready"));
         for node in candidates {
-            result = fill(NodeImageClient { api: &self.cluster.api, node: &node }, &stored.record, backups)
-                .await
-                .map(|()| node);
+            result = fill(
+                NodeImageClient {
+                    api: &self.cluster.api,
+                    node: &node,
+                },
+                &stored.record,
+                backups,
+            )
+            .await
+            .map(|()| node);
             if result.is_ok() {
                 break;
             }
         }
-        let (node, current) = (result?, StoredImageRecord::read(&self.cluster.current().await?, &stored.key));
+        let (node, current) = (
+            result?,
+            StoredImageRecord::read(&self.cluster.current().await?, &stored.key),
+        );
         let Some(mut current) = current.filter(|current| current.record.image.digest == image.digest) else {
             return Ok(());
         };
         let nodes = &mut current.record.image.nodes;
         if !nodes.contains(&node) {
-            tracing::info!(image = stored.record.label(), node, "restored a pushed image from a backup");
+            tracing::info!(
+                image = stored.record.label(),
+                node,
+                "restored a pushed image from a backup"
+            );
             // The earlier nodes may come back with it.
             nodes.truncate(COPIES);
             nodes.insert(0, node);
@@ -188,21 +222,31 @@ async fn fill(
     if missing.is_empty() {
         return Ok(());
     }
-    agent.check_room(missing.iter().fold(0, |sum: u64, blob| sum.saturating_add(blob.size))).await?;
+    agent
+        .check_room(
+            missing
+                .iter()
+                .fold(0, |sum: u64, blob| sum.saturating_add(blob.size)),
+        )
+        .await?;
     for blob in missing {
         let (backups, own) = (backups.clone(), blob.clone());
         let read = move |number| {
             let (backups, blob) = (backups.clone(), own.clone());
             async move {
-                let part =
-                    blocking(move || backups.read(&blob, number)).await.map_err(|failure| failure.summary());
+                let part = blocking(move || backups.read(&blob, number))
+                    .await
+                    .map_err(|failure| failure.summary());
                 part.inspect_err(|failure| {
                     tracing::warn!(failure, "cannot read the backup of a pushed image")
                 })
             }
         };
         agent
-            .receive(blob, Body::from_stream(futures::stream::iter(0..images::parts(blob)).then(read)))
+            .receive(
+                blob,
+                Body::from_stream(futures::stream::iter(0..images::parts(blob)).then(read)),
+            )
             .await?;
     }
     Ok(())

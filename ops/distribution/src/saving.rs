@@ -51,13 +51,16 @@ pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
         let seen = known.refresh(&cluster.state());
         let result = step(cluster, (&known, &reports.known), &mut saver).await;
         let pause = match &result {
-            Ok(true) => {
-                saver.as_ref().map(|saver| saver.next_sweep.saturating_duration_since(Instant::now()))
-            }
+            Ok(true) => saver
+                .as_ref()
+                .map(|saver| saver.next_sweep.saturating_duration_since(Instant::now())),
             Ok(false) | Err(_) => Some(RETRY),
         };
         if let (None, Err(failure)) = (reports.images_failure(), &result) {
-            tracing::warn!(failure = failure.summary(), "cannot back up the pushed images, retrying");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot back up the pushed images, retrying"
+            );
         }
         reports.set_images_failure(result.err());
         cluster.await_change(seen, pause).await;
@@ -109,7 +112,10 @@ async fn step<'a>(
     };
     let is_in_charge =
         |schedule: &BackupSchedule| !is_url(&schedule.directory) || cluster.store.term().is_some();
-    let schedule = BackupSchedule::of(&state.view).ok().flatten().filter(is_in_charge);
+    let schedule = BackupSchedule::of(&state.view)
+        .ok()
+        .flatten()
+        .filter(is_in_charge);
     let live = Vec::from_iter(known.all().filter(|one| !one.is_orphan(&state)));
     drop(state);
     let Some((schedule, key)) = schedule.zip(key) else {
@@ -118,7 +124,9 @@ async fn step<'a>(
     };
     let (destination, directory) = (destination.clone(), schedule.directory.clone());
     // The disk that comes back may lack what was saved.
-    blocking(move || destination.check(&directory)).await.inspect_err(|_| *saver = None)?;
+    blocking(move || destination.check(&directory))
+        .await
+        .inspect_err(|_| *saver = None)?;
     let working = match saver.take().filter(|saver| saver.schedule == schedule) {
         Some(own) => own,
         None => ImageBackupTask::new(cluster, schedule, key).await?,
@@ -127,7 +135,10 @@ async fn step<'a>(
     if working.next_sweep <= Instant::now() {
         working.next_sweep = Instant::now() + working.schedule.sweep_every();
         if let Err(failure) = working.sweep(known).await {
-            tracing::warn!(failure = failure.summary(), "cannot remove old backups of pushed images");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot remove old backups of pushed images"
+            );
         }
     }
     working.save_all(&live).await
@@ -140,8 +151,18 @@ impl<'a> ImageBackupTask<'a> {
         key: ImageKey,
     ) -> Result<Self, Failure> {
         let backups = ImageBackups::new(&schedule.directory, key);
-        let (stored, next_sweep) = (list(&backups).await?, Instant::now() + schedule.first_sweep_after());
-        Ok(Self { cluster, schedule, backups, stored, marked: BTreeSet::new(), next_sweep })
+        let (stored, next_sweep) = (
+            list(&backups).await?,
+            Instant::now() + schedule.first_sweep_after(),
+        );
+        Ok(Self {
+            cluster,
+            schedule,
+            backups,
+            stored,
+            marked: BTreeSet::new(),
+            next_sweep,
+        })
     }
 
     async fn save_all(&mut self, live: &[&StoredImageRecord]) -> Result<bool, Failure> {
@@ -171,7 +192,9 @@ impl<'a> ImageBackupTask<'a> {
         };
         if !self.marked.contains(&record.image.digest) && record.blobs.iter().any(|blob| stored.has(blob)) {
             let (backups, blobs) = (self.backups.clone(), record.blobs.clone());
-            blocking(move || backups.mark_used(&blobs)).await.map_err(SaveImageError::Destination)?;
+            blocking(move || backups.mark_used(&blobs))
+                .await
+                .map_err(SaveImageError::Destination)?;
         }
         self.marked.insert(record.image.digest.clone());
         save(self.cluster, (&self.backups, stored), record).await
@@ -183,7 +206,11 @@ impl<'a> ImageBackupTask<'a> {
         if self.stored.as_ref().is_none_or(StoredBlobs::is_empty) {
             return Ok(());
         }
-        let state = self.cluster.current().await.step("cannot read the pushed images")?;
+        let state = self
+            .cluster
+            .current()
+            .await
+            .step("cannot read the pushed images")?;
         let live = images::all_records(&state.view, &|object| state.open(object));
         let (cluster, BackupSchedule { directory, keep, .. }) =
             (folder::cluster_of(&state.view), self.schedule.clone());
@@ -193,8 +220,10 @@ impl<'a> ImageBackupTask<'a> {
             .map(|record| record.image.digest.clone())
             .filter(|one| self.marked.contains(one))
             .collect();
-        let (used, backups) =
-            (live.into_iter().flat_map(|record| record.blobs).collect(), self.backups.clone());
+        let (used, backups) = (
+            live.into_iter().flat_map(|record| record.blobs).collect(),
+            self.backups.clone(),
+        );
         let left = blocking(move || {
             let mut objects = folder::list(&directory)?;
             objects.retain(|backup| backup.cluster == cluster);
@@ -205,7 +234,11 @@ impl<'a> ImageBackupTask<'a> {
             one.record.backup.as_ref() == Some(&self.schedule.directory) && !left.has_image(&one.record)
         };
         // The record of a live image keeps its note, so that a verification reports the loss.
-        for one in known.all().filter(|one| one.record.orphaned.is_some()).filter(is_gone) {
+        for one in known
+            .all()
+            .filter(|one| one.record.orphaned.is_some())
+            .filter(is_gone)
+        {
             note(self.cluster, one, None).await;
         }
         Ok(())
@@ -225,7 +258,15 @@ async fn save(
         let mut result = Err(SaveImageError::Nodes("no Ready node has it".to_owned()));
         let ready = cluster.state().ready(&record.image.nodes);
         for node in &ready {
-            result = save_blob(NodeImageClient { api: &cluster.api, node }, backups, blob).await;
+            result = save_blob(
+                NodeImageClient {
+                    api: &cluster.api,
+                    node,
+                },
+                backups,
+                blob,
+            )
+            .await;
             if !matches!(result, Err(SaveImageError::Nodes(_))) {
                 break;
             }
@@ -242,18 +283,20 @@ async fn save_blob(
     blob: &ImageBlob,
 ) -> Result<(), SaveImageError> {
     let of_node = |refusal: crate::refusal::EndpointError| SaveImageError::Nodes(refusal.message);
-    let (mut reader, mut writer) = (agent.reader(&blob.digest).await.map_err(of_node)?, backups.writer(blob));
+    let (mut reader, mut writer) = (
+        agent.reader(&blob.digest).await.map_err(of_node)?,
+        backups.writer(blob),
+    );
     while let Some(length) = writer.wanted() {
         let part = reader.next(length).await.map_err(of_node)?;
-        writer =
-            blocking(move || writer.write(part).map(|()| writer)).await.map_err(|failure| {
-                match failure.code() == FailureCode::Damaged as u8 {
-                    true => SaveImageError::Nodes(format!(
-                        "node {} has sent other bytes than {}",
-                        agent.node, blob.digest
-                    )),
-                    false => SaveImageError::Destination(failure),
-                }
+        writer = blocking(move || writer.write(part).map(|()| writer))
+            .await
+            .map_err(|failure| match failure.code() == FailureCode::Damaged as u8 {
+                true => SaveImageError::Nodes(format!(
+                    "node {} has sent other bytes than {}",
+                    agent.node, blob.digest
+                )),
+                false => SaveImageError::Destination(failure),
             })?;
     }
     Ok(())
@@ -270,7 +313,9 @@ async fn note(cluster: &ClusterAccess, stored: &StoredImageRecord, destination: 
 }
 
 async fn establish_key(cluster: &ClusterAccess) -> Result<ImageKey, Failure> {
-    Ok(ImageKey::derive(RepositoryPassword::establish(&cluster.client).await?.text()))
+    Ok(ImageKey::derive(
+        RepositoryPassword::establish(&cluster.client).await?.text(),
+    ))
 }
 
 /// `None` if the credentials of a bucket allow only writes.
@@ -286,5 +331,7 @@ async fn list(backups: &ImageBackups) -> Result<Option<StoredBlobs>, Failure> {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.step("the access to the backups was interrupted")?
+    tokio::task::spawn_blocking(work)
+        .await
+        .step("the access to the backups was interrupted")?
 }

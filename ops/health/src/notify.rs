@@ -80,11 +80,20 @@ struct NotifierState {
 
 impl Receivers {
     fn of(view: &View) -> Self {
-        let settings = ledger::stored(view, SETTINGS_NAME).map(|(data, _)| data).unwrap_or_default();
+        let settings = ledger::stored(view, SETTINGS_NAME)
+            .map(|(data, _)| data)
+            .unwrap_or_default();
         // The API has refused invalid values.
-        let [notify, heartbeat] = [NOTIFY, HEARTBEAT]
-            .map(|name| NotificationReceiver::parse(name, text(&settings[name])).ok().flatten());
-        Self { notify, heartbeat, is_copy: !text(&settings["copy-of"]).trim().is_empty() }
+        let [notify, heartbeat] = [NOTIFY, HEARTBEAT].map(|name| {
+            NotificationReceiver::parse(name, text(&settings[name]))
+                .ok()
+                .flatten()
+        });
+        Self {
+            notify,
+            heartbeat,
+            is_copy: !text(&settings["copy-of"]).trim().is_empty(),
+        }
     }
 
     fn are_used(&self) -> bool {
@@ -99,7 +108,11 @@ fn has_passed(since: Option<Instant>, time: Duration) -> bool {
 
 impl DeliveryAttempts {
     fn may_retry(&self) -> bool {
-        self.failures == 0 || has_passed(self.last, PAUSE_MAX.min(EVERY * (1 << (self.failures - 1).min(8))))
+        self.failures == 0
+            || has_passed(
+                self.last,
+                PAUSE_MAX.min(EVERY * (1 << (self.failures - 1).min(8))),
+            )
     }
 
     fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), DeliveryError>) {
@@ -124,7 +137,14 @@ impl Notifier {
         cluster: ClusterSettings,
         dir: PathBuf,
     ) -> Self {
-        Self { store, client: Client::new(connection.clone()), connection, reporter, cluster, dir }
+        Self {
+            store,
+            client: Client::new(connection.clone()),
+            connection,
+            reporter,
+            cluster,
+            dir,
+        }
     }
 
     /// Runs until it is dropped. A cluster without a receiver is never evaluated.
@@ -134,7 +154,11 @@ impl Notifier {
         let (mut next, mut tried, mut ledger) = (began, None, DeliveryLog::open(&self.dir));
         loop {
             let view = self.store.view();
-            let watch = |name| self.store.watch(Interest::Object(ledger::key(name)), view.revision()).ok();
+            let watch = |name| {
+                self.store
+                    .watch(Interest::Object(ledger::key(name)), view.revision())
+                    .ok()
+            };
             let watches = watch(SETTINGS_NAME).zip(watch(trial::NAME));
             let present = Receivers::of(&view);
             if present != receivers {
@@ -151,7 +175,9 @@ impl Notifier {
                 self.round(&receivers, &mut memory, &mut ledger, began).await;
             }
             let changed = async {
-                let Some((mut settings, mut trial)) = watches else { return false };
+                let Some((mut settings, mut trial)) = watches else {
+                    return false;
+                };
                 tokio::select! { ended = settings.next() => ended.is_ok(), ended = trial.next() => ended.is_ok() }
             };
             tokio::select! {
@@ -192,7 +218,8 @@ impl Notifier {
                     .iter()
                     .any(|finding| finding.is(FindingName::NoQuorum) || finding.is(FindingName::NoLeader));
             if let Some(receiver) = receivers.notify.as_ref().filter(|_| leads || is_leaderless) {
-                self.notify(receiver, (&findings, now), leads, (memory, ledger)).await;
+                self.notify(receiver, (&findings, now), leads, (memory, ledger))
+                    .await;
             }
             // The heartbeat is the only sign that the cluster lives, so no tenant may be able to stop it.
             let is_well = memory.notifications.failures < FAILURES_REPORTED
@@ -203,7 +230,9 @@ impl Notifier {
                 && has_passed(memory.heartbeats.succeeded, receiver.every)
             {
                 let began = Instant::now();
-                memory.heartbeats.note(HEARTBEAT, began, self.beat(receiver).await);
+                memory
+                    .heartbeats
+                    .note(HEARTBEAT, began, self.beat(receiver).await);
             }
         } else {
             *memory = NotifierState::default();
@@ -212,14 +241,23 @@ impl Notifier {
             ledger.save(&self.client, self.store.view()).await;
         }
         let failing = [(NOTIFY, &memory.notifications), (HEARTBEAT, &memory.heartbeats)];
-        let failing = failing.into_iter().find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
-        self.reporter.set_notification_failure(failing.map(|(setting, DeliveryAttempts { reason, .. })| {
-            (format!("cannot reach the receiver in {setting}: {reason}"), "kontiki notify test".to_owned())
-        }));
+        let failing = failing
+            .into_iter()
+            .find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
+        self.reporter
+            .set_notification_failure(failing.map(|(setting, DeliveryAttempts { reason, .. })| {
+                (
+                    format!("cannot reach the receiver in {setting}: {reason}"),
+                    "kontiki notify test".to_owned(),
+                )
+            }));
     }
 
     async fn beat(&self, receiver: &NotificationReceiver) -> Result<(), DeliveryError> {
-        ReceiverEndpoint::of(receiver, &self.client).await?.send(None, &self.client, &self.cluster).await
+        ReceiverEndpoint::of(receiver, &self.client)
+            .await?
+            .send(None, &self.client, &self.cluster)
+            .await
     }
 
     async fn notify(
@@ -229,7 +267,15 @@ impl Notifier {
         leads: bool,
         (memory, ledger): (&mut NotifierState, &mut DeliveryLog),
     ) {
-        let (NotifierState { tracker, notifications, shortenings, .. }, began) = (memory, Instant::now());
+        let (
+            NotifierState {
+                tracker,
+                notifications,
+                shortenings,
+                ..
+            },
+            began,
+        ) = (memory, Instant::now());
         let destination = match ReceiverEndpoint::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),
@@ -244,15 +290,34 @@ impl Notifier {
             FindingSeverity::Info => leads && receiver.includes_info,
         };
         let found = findings.iter().filter(is_sent).flat_map(alerts).collect();
-        let is_checked =
-            |id: &AlertId| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
-        let mut message = tracker
-            .plan(&ledger.sent(&self.store.view()), AlertEvaluation { now, found, is_checked: &is_checked });
+        let is_checked = |id: &AlertId| {
+            leads
+                && !findings
+                    .iter()
+                    .any(|finding| finding.hides(&id.name, &id.subject))
+        };
+        let mut message = tracker.plan(
+            &ledger.sent(&self.store.view()),
+            AlertEvaluation {
+                now,
+                found,
+                is_checked: &is_checked,
+            },
+        );
         if !leads {
             // The leader may have resolved the others since this server was cut off.
-            message.lasting.retain(|sent| findings.iter().flat_map(alerts).any(|alert| alert.id == sent.id));
-            let own = self.store.own_member().map(|member| member.address.to_string()).unwrap_or_default();
-            message.new.iter_mut().for_each(|alert| alert.what += &format!(" (reported by {own})"));
+            message
+                .lasting
+                .retain(|sent| findings.iter().flat_map(alerts).any(|alert| alert.id == sent.id));
+            let own = self
+                .store
+                .own_member()
+                .map(|member| member.address.to_string())
+                .unwrap_or_default();
+            message
+                .new
+                .iter_mut()
+                .for_each(|alert| alert.what += &format!(" (reported by {own})"));
         }
         let is_wanted = match destination.format {
             NotificationFormat::Alertmanager => {
@@ -292,7 +357,9 @@ impl Notifier {
     fn name(&self, receiver: &NotificationReceiver) -> String {
         receiver.cluster.clone().unwrap_or_else(|| {
             let view = self.store.view();
-            let uid = view.find("namespaces", "", "kube-system").map_or("", |entry| &entry.object.uid);
+            let uid = view
+                .find("namespaces", "", "kube-system")
+                .map_or("", |entry| &entry.object.uid);
             uid.chars().take(8).collect()
         })
     }
@@ -302,11 +369,21 @@ impl Notifier {
 fn alerts(finding: &HealthFinding) -> Vec<Alert> {
     let alert = |subject: &str, what: &str| {
         let severity = finding.severity.as_str().to_owned();
-        let id = AlertId { name: finding.name.clone(), subject: subject.to_owned(), severity };
-        Alert { cause: finding.cause.clone(), ..Alert::new(id, what, &finding.fix, Timestamp::now()) }
+        let id = AlertId {
+            name: finding.name.clone(),
+            subject: subject.to_owned(),
+            severity,
+        };
+        Alert {
+            cause: finding.cause.clone(),
+            ..Alert::new(id, what, &finding.fix, Timestamp::now())
+        }
     };
     match &finding.items[..] {
         [] => vec![alert(&finding.subject, &finding.what)],
-        items => items.iter().map(|item| alert(&item.subject, &item.what)).collect(),
+        items => items
+            .iter()
+            .map(|item| alert(&item.subject, &item.what))
+            .collect(),
     }
 }

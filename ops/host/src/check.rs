@@ -80,7 +80,10 @@ impl IntendedUse {
             .transpose()?;
         let has_own_runtime =
             RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref()) == RuntimeChoice::Own;
-        let runtime_endpoint = path("runtime-endpoint", if has_own_runtime { SOCKET } else { HOST_SOCKET });
+        let runtime_endpoint = path(
+            "runtime-endpoint",
+            if has_own_runtime { SOCKET } else { HOST_SOCKET },
+        );
         let has_own_network = value("cni").as_deref() != Some("none");
         Ok(Self {
             role,
@@ -168,7 +171,10 @@ mod tests {
     fn settings_decide_what_is_checked() {
         let wanted = |role, settings: &[(&str, &str)]| {
             IntendedUse::new(role, |name| {
-                settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+                settings
+                    .iter()
+                    .find(|(known, _)| *known == name)
+                    .map(|(_, value)| (*value).to_owned())
             })
         };
         let ports = |wanted: &IntendedUse| wanted.ports.iter().map(|(port, _)| *port).collect::<Vec<_>>();
@@ -176,7 +182,10 @@ mod tests {
         assert_eq!((ports(&server), server.has_node), (vec![7443, 6444], false));
         let agent = [("join", "https://10.0.0.11"), ("data-dir", "/no/such/directory")];
         let agent = wanted(ServiceRole::Agent, &agent).expect("valid");
-        assert_eq!((ports(&agent), agent.join.as_deref()), (vec![10_250, 10_053], Some("10.0.0.11:6443")));
+        assert_eq!(
+            (ports(&agent), agent.join.as_deref()),
+            (vec![10_250, 10_053], Some("10.0.0.11:6443"))
+        );
         let witness = wanted(ServiceRole::Witness, &[]).expect("valid");
         assert_eq!((ports(&witness), witness.has_node), (vec![6444], false));
         assert!(wanted(ServiceRole::Server, &[("port", "x")]).is_err());
@@ -187,8 +196,10 @@ mod tests {
         let warning = HostFinding::warn("swap", "swap is on", "swapoff -a");
         assert_eq!(warning.to_string(), "warn  swap is on\n        fix: swapoff -a");
         assert!(refusal(&[warning], ServiceRole::Server).is_none());
-        let refused =
-            refusal(&[HostFinding::fail("ports", "port 1 is in use", "stop it")], ServiceRole::Agent);
+        let refused = refusal(
+            &[HostFinding::fail("ports", "port 1 is in use", "stop it")],
+            ServiceRole::Agent,
+        );
         let refused = refused.expect("a failure");
         assert_eq!(refused.code(), FailureCode::Unfit as u8);
         assert!(refused.to_string().contains("1 check failed"), "{refused}");

@@ -23,17 +23,25 @@ const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// Why the built-in network cannot use the plugins in `folder`. The node also lists bandwidth if it exists.
 pub(crate) fn problem(folder: &Path) -> Option<String> {
     let optional = Some(folder.join("bandwidth")).filter(|file| file.exists());
-    PLUGINS.into_iter().map(|name| folder.join(name)).chain(optional).find_map(|file| match versions(&file) {
-        Ok(answer) if answer.contains(&format!("\"{VERSION}\"")) => None,
-        Ok(_) => Some(format!("{} does not support CNI {VERSION}", file.display())),
-        Err(error) => Some(format!("cannot run {}: {error}", file.display())),
-    })
+    PLUGINS
+        .into_iter()
+        .map(|name| folder.join(name))
+        .chain(optional)
+        .find_map(|file| match versions(&file) {
+            Ok(answer) if answer.contains(&format!("\"{VERSION}\"")) => None,
+            Ok(_) => Some(format!("{} does not support CNI {VERSION}", file.display())),
+            Err(error) => Some(format!("cannot run {}: {error}", file.display())),
+        })
 }
 
 /// The answer of a plugin to the command VERSION. It fits into the pipe.
 fn versions(plugin: &Path) -> io::Result<String> {
     let mut command = Command::new(plugin);
-    command.env("CNI_COMMAND", "VERSION").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .env("CNI_COMMAND", "VERSION")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let (mut child, began) = (command.spawn()?, Instant::now());
     while child.try_wait()?.is_none() {
         if began.elapsed() > ANSWER_MAX {
@@ -56,7 +64,10 @@ pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Res
     for entry in std::fs::read_dir(standard)? {
         let entry = entry?;
         let (from, to) = (entry.path(), folder.join(entry.file_name()));
-        let Some(original) = from.metadata().ok().filter(|file| file.is_file() && file.mode() & 0o111 != 0)
+        let Some(original) = from
+            .metadata()
+            .ok()
+            .filter(|file| file.is_file() && file.mode() & 0o111 != 0)
         else {
             continue;
         };
@@ -78,9 +89,15 @@ pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Res
 
 /// Removes the copies, and `folder` if nothing else is in it.
 pub(crate) fn remove(folder: &Path, record: &Path) -> io::Result<()> {
-    let Ok(recorded) = std::fs::read_to_string(record) else { return Ok(()) };
-    let files: Vec<PathBuf> =
-        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path()).collect();
+    let Ok(recorded) = std::fs::read_to_string(record) else {
+        return Ok(());
+    };
+    let files: Vec<PathBuf> = std::fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path())
+        .collect();
     for path in files {
         let present = line(&path, &path.symlink_metadata()?);
         if recorded.lines().any(|own| own == present) {
@@ -94,7 +111,12 @@ pub(crate) fn remove(folder: &Path, record: &Path) -> io::Result<()> {
 
 /// Whole seconds, because file systems differ in the precision of their times.
 fn line(path: &Path, file: &std::fs::Metadata) -> String {
-    format!("{} {} {}", path.file_name().unwrap_or_default().display(), file.len(), file.mtime())
+    format!(
+        "{} {} {}",
+        path.file_name().unwrap_or_default().display(),
+        file.len(),
+        file.mtime()
+    )
 }
 
 #[cfg(test)]
@@ -108,7 +130,9 @@ mod tests {
         let put = |name: &str, mode: &str, answer: &str| {
             let script = r#"printf '#!/bin/sh\n%s\n' "$2" >"$0" && chmod "$1" "$0""#;
             let mut shell = Command::new("sh");
-            shell.args(["-c", script, name, mode, answer]).current_dir(root.path());
+            shell
+                .args(["-c", script, name, mode, answer])
+                .current_dir(root.path());
             assert!(shell.status().expect("a shell").success());
         };
         let good = r#"[ "$CNI_COMMAND" = VERSION ] && echo '{"supportedVersions":["0.3.1","0.4.0"]}'"#;

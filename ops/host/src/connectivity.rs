@@ -48,14 +48,23 @@ pub async fn check(
     limits: ConnectivityTimeouts,
     stop: &CancellationToken,
 ) -> Result<Vec<ConnectivityFinding>, Failure> {
-    let listing =
-        stop.run_until_cancelled(request("cannot list the nodes", client.list::<Value>(&NODES, "", &[])));
+    let listing = stop.run_until_cancelled(request(
+        "cannot list the nodes",
+        client.list::<Value>(&NODES, "", &[]),
+    ));
     let (ready, mut results) = select(&listing.await.ok_or_else(interrupted)??.items, named)?;
     // The first failure ends the other groups too.
     let stop = &stop.child_token();
-    let run =
-        |nodes| async move { group::run(client, nodes, limits, stop).await.inspect_err(|_| stop.cancel()) };
-    let outcomes: Vec<_> = stream::iter(groups(&ready)).map(run).buffer_unordered(GROUPS_MAX).collect().await;
+    let run = |nodes| async move {
+        group::run(client, nodes, limits, stop)
+            .await
+            .inspect_err(|_| stop.cancel())
+    };
+    let outcomes: Vec<_> = stream::iter(groups(&ready))
+        .map(run)
+        .buffer_unordered(GROUPS_MAX)
+        .collect()
+        .await;
     // Groups that end because of another one say that they were interrupted.
     let failures = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     if let Some(failure) = failures.min_by_key(|failure| failure.code()) {
@@ -66,7 +75,10 @@ pub async fn check(
     for (node, state) in results {
         by_node.entry(node).or_default().push(state);
     }
-    Ok(by_node.into_iter().flat_map(|(node, states)| report::findings(&node, states)).collect())
+    Ok(by_node
+        .into_iter()
+        .flat_map(|(node, states)| report::findings(&node, states))
+        .collect())
 }
 
 /// Nodes with the last state of their pods.
@@ -75,18 +87,29 @@ type ProbeStates = Vec<(String, CheckPodState)>;
 /// The nodes that can run the pods, and why the others cannot.
 fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates), Failure> {
     let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
-    if let Some(unknown) = named.iter().find(|named| nodes.iter().all(|node| name(node) != **named)) {
-        return Err(Failure::new(FailureCode::NotFound, format!("no such node in this cluster: {unknown}"))
-            .fix("list them with: kubectl get nodes"));
+    if let Some(unknown) = named
+        .iter()
+        .find(|named| nodes.iter().all(|node| name(node) != **named))
+    {
+        return Err(Failure::new(
+            FailureCode::NotFound,
+            format!("no such node in this cluster: {unknown}"),
+        )
+        .fix("list them with: kubectl get nodes"));
     }
     let (mut ready, mut others) = (Vec::new(), Vec::new());
-    for node in nodes.iter().filter(|node| named.is_empty() || named.contains(&name(node))) {
+    for node in nodes
+        .iter()
+        .filter(|node| named.is_empty() || named.contains(&name(node)))
+    {
         let runtime = text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]);
         match unready(node) {
             Some(why) => others.push((name(node), CheckPodState::NotReady(why))),
             None if runtime.starts_with("containerd:") => ready.push(name(node)),
-            None => others
-                .push((name(node), CheckPodState::Unchecked("its runtime is not containerd".to_owned()))),
+            None => others.push((
+                name(node),
+                CheckPodState::Unchecked("its runtime is not containerd".to_owned()),
+            )),
         }
     }
     Ok((ready, others))
@@ -97,9 +120,10 @@ fn groups(nodes: &[String]) -> Vec<Vec<String>> {
     match nodes {
         [] => Vec::new(),
         [only] => vec![vec![only.clone()]],
-        [first, others @ ..] => {
-            others.chunks(GROUP_MAX - 1).map(|chunk| [std::slice::from_ref(first), chunk].concat()).collect()
-        }
+        [first, others @ ..] => others
+            .chunks(GROUP_MAX - 1)
+            .map(|chunk| [std::slice::from_ref(first), chunk].concat())
+            .collect(),
     }
 }
 
@@ -109,8 +133,11 @@ fn interrupted() -> Failure {
 
 /// Waits for the answer of the API. `what` is the text of a failure.
 async fn request<T>(what: &str, answer: impl Future<Output = Result<T, kube::Error>>) -> Result<T, Failure> {
-    let unavailable =
-        |why: String| Failure::new(FailureCode::Unavailable, what).why(why).fix("see: kontiki status");
+    let unavailable = |why: String| {
+        Failure::new(FailureCode::Unavailable, what)
+            .why(why)
+            .fix("see: kontiki status")
+    };
     let answer = tokio::time::timeout(ANSWER_MAX, answer).await;
     answer.map_err(|_| unavailable(format!("no answer within {ANSWER_MAX:?}")))?.map_err(|error| match &error {
         kube::Error::Api(status) if status.code == 401 || failure::is_refusal(&error) => {
@@ -134,7 +161,11 @@ mod tests {
             let nodes: Vec<String> = (0..count).map(|number| format!("{number:04}")).collect();
             let groups = groups(&nodes);
             assert_eq!(groups.len(), expected);
-            assert!(groups.iter().all(|group| group.len() <= GROUP_MAX && group[0] == nodes[0]));
+            assert!(
+                groups
+                    .iter()
+                    .all(|group| group.len() <= GROUP_MAX && group[0] == nodes[0])
+            );
             let members: std::collections::BTreeSet<String> = groups.into_iter().flatten().collect();
             assert_eq!(Vec::from_iter(members), nodes);
         }
@@ -147,15 +178,27 @@ mod tests {
             let status = json!({"conditions": conditions, "nodeInfo": {"containerRuntimeVersion": runtime}});
             json!({"metadata": {"name": name}, "status": status})
         };
-        let nodes =
-            [node("a", "True", "containerd://2"), node("b", "Unknown", ""), node("c", "True", "cri-o://1")];
+        let nodes = [
+            node("a", "True", "containerd://2"),
+            node("b", "Unknown", ""),
+            node("c", "True", "cri-o://1"),
+        ];
         let (ready, others) = select(&nodes, &[]).expect("no names");
         assert_eq!(ready, ["a"]);
         assert!(
-            matches!(&others[..], [(_, CheckPodState::NotReady(_)), (_, CheckPodState::Unchecked(_))]),
+            matches!(
+                &others[..],
+                [(_, CheckPodState::NotReady(_)), (_, CheckPodState::Unchecked(_))]
+            ),
             "{others:?}"
         );
-        assert_eq!(select(&nodes, &["a".into()]).expect("a known name"), (ready, Vec::new()));
-        assert_eq!(select(&nodes, &["d".into()]).expect_err("unknown").code(), FailureCode::NotFound as u8);
+        assert_eq!(
+            select(&nodes, &["a".into()]).expect("a known name"),
+            (ready, Vec::new())
+        );
+        assert_eq!(
+            select(&nodes, &["d".into()]).expect_err("unknown").code(),
+            FailureCode::NotFound as u8
+        );
     }
 }

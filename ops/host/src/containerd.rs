@@ -46,20 +46,31 @@ pub struct ContainerdConfig {
 /// The path of containerd or of one of the programs that belong to it.
 pub(crate) fn program(name: &str) -> Option<PathBuf> {
     let find = |folder: &str| Some(Path::new(folder).join(name)).filter(|file| is_program(file));
-    find(BUNDLE).or_else(|| shell::find(name).filter(|file| is_program(file))).or_else(|| find(TOOLKIT))
+    find(BUNDLE)
+        .or_else(|| shell::find(name).filter(|file| is_program(file)))
+        .or_else(|| find(TOOLKIT))
 }
 
 /// runc, and the other runtimes that are installed.
 pub fn handlers() -> Vec<(&'static str, PathBuf)> {
-    let others = HANDLERS.into_iter().filter_map(|(name, file)| Some((name, program(file)?)));
-    std::iter::once(("runc", program("runc").unwrap_or_else(|| "runc".into()))).chain(others).collect()
+    let others = HANDLERS
+        .into_iter()
+        .filter_map(|(name, file)| Some((name, program(file)?)));
+    std::iter::once(("runc", program("runc").unwrap_or_else(|| "runc".into())))
+        .chain(others)
+        .collect()
 }
 
 /// The folder that contains all CNI plugins that the network of pods needs.
 pub fn plugin_folder() -> Option<&'static Path> {
     // The shared folder comes last, because it may have copies from one of the others.
-    let others = PLUGIN_DIRS.into_iter().filter(|folder| *folder != SHARED_PLUGIN_DIR);
-    others.chain([SHARED_PLUGIN_DIR]).map(Path::new).find(|folder| has_plugins(folder))
+    let others = PLUGIN_DIRS
+        .into_iter()
+        .filter(|folder| *folder != SHARED_PLUGIN_DIR);
+    others
+        .chain([SHARED_PLUGIN_DIR])
+        .map(Path::new)
+        .find(|folder| has_plugins(folder))
 }
 
 pub(crate) fn has_plugins(folder: &Path) -> bool {
@@ -72,7 +83,8 @@ pub fn has_apparmor() -> bool {
 }
 
 fn is_program(file: &Path) -> bool {
-    file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    file.metadata()
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
 /// A string of JSON is one of TOML.
@@ -159,7 +171,10 @@ mod tests {
             socket: "/run/c.sock".into(),
             plugins: "/usr/libexec/cni".into(),
             networks: "/etc/cni/net.d".into(),
-            handlers: vec![("runc", "/bin/runc".into()), ("nvidia", "/bin/nvidia-container-runtime".into())],
+            handlers: vec![
+                ("runc", "/bin/runc".into()),
+                ("nvidia", "/bin/nvidia-container-runtime".into()),
+            ],
             has_systemd_cgroups: true,
             restricts_oom_score: false,
             has_apparmor: false,

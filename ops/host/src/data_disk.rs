@@ -39,7 +39,12 @@ impl DataDisk {
                 let directory = PathBuf::from_iter(directory.components());
                 let name = directory.to_string_lossy().trim_matches('/').replace('/', "-");
                 let record = records.join(RECORDS).join(format!("{name}.json"));
-                GuardedDirectory { purpose: "the data directory", directory, record, is_of_machine: false }
+                GuardedDirectory {
+                    purpose: "the data directory",
+                    directory,
+                    record,
+                    is_of_machine: false,
+                }
             })
         });
         Self { guarded }
@@ -71,16 +76,25 @@ impl DataDisk {
         let mut pauses = 0_u32;
         while let Err(failure) = self.check() {
             if pauses.is_multiple_of(REPEAT_AFTER) {
-                tracing::warn!(failure = failure.summary(), fix = failure.advice(), "waiting for a disk");
+                tracing::warn!(
+                    failure = failure.summary(),
+                    fix = failure.advice(),
+                    "waiting for a disk"
+                );
             }
             std::thread::sleep(POLL_PAUSE);
             pauses = pauses.wrapping_add(1);
         }
         let Some([top, own]) = &self.guarded else { return };
-        [top, own].into_iter().filter(|guarded| guarded.was_deleted()).for_each(GuardedDirectory::forget);
+        [top, own]
+            .into_iter()
+            .filter(|guarded| guarded.was_deleted())
+            .for_each(GuardedDirectory::forget);
         // Manuals and messages tell users to move the folder of a role away, so it has an identity only with a disk of its own.
         let has_own_disk = || own.directory.is_dir() && own.mount() != top.mount();
-        let adopted = top.adopt().and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
+        let adopted = top
+            .adopt()
+            .and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
         // The start explains a directory that cannot be written, or goes on with a full disk.
         if let Err(error) = adopted {
             tracing::debug!(%error, "cannot record the disk of the data directory");
@@ -100,7 +114,11 @@ pub(crate) fn drop_in(folder: &Path) -> String {
         .replace('"', "\\\"")
         .replace('%', "%%")
         .replace('\n', " ");
-    let path = if path.contains([' ', '\\', '\'']) { format!("\"{path}\"") } else { path };
+    let path = if path.contains([' ', '\\', '\'']) {
+        format!("\"{path}\"")
+    } else {
+        path
+    };
     format!(
         "# Kontiki replaces this file.\n[Unit]\nRequiresMountsFor={path}\nAfter=var-lib-kontiki-volumes.mount remote-fs.target\n"
     )
@@ -115,7 +133,11 @@ fn refresh_drop_in(folder: &Path) {
     let written = replace(Path::new(DROP_IN), 0o600, |path| std::fs::write(path, &text));
     let reload = |()| shell::run("systemctl daemon-reload").map_err(|failure| failure.summary());
     if let Err(error) = written.map_err(|error| error.to_string()).and_then(reload) {
-        tracing::warn!(error, file = DROP_IN, "cannot make the service wait for its mounts");
+        tracing::warn!(
+            error,
+            file = DROP_IN,
+            "cannot make the service wait for its mounts"
+        );
     }
 }
 
@@ -125,10 +147,14 @@ mod tests {
 
     #[test]
     fn systemd_reads_the_path_as_one_word() {
-        for (path, word) in
-            [("/var/lib/kontiki/server", "/var/lib/kontiki/server"), ("/my disk/5%", "\"/my disk/5%%\"")]
-        {
-            assert!(drop_in(Path::new(path)).contains(&format!("\nRequiresMountsFor={word}\n")), "{path}");
+        for (path, word) in [
+            ("/var/lib/kontiki/server", "/var/lib/kontiki/server"),
+            ("/my disk/5%", "\"/my disk/5%%\""),
+        ] {
+            assert!(
+                drop_in(Path::new(path)).contains(&format!("\nRequiresMountsFor={word}\n")),
+                "{path}"
+            );
         }
     }
 
@@ -147,7 +173,9 @@ mod tests {
         std::fs::remove_dir_all(&data).unwrap();
         std::os::unix::fs::symlink("absent", &data).unwrap();
         assert!(disk.check().is_err());
-        std::fs::remove_file(&data).and_then(|()| std::fs::create_dir(&data)).unwrap();
+        std::fs::remove_file(&data)
+            .and_then(|()| std::fs::create_dir(&data))
+            .unwrap();
         assert!(disk.check().is_err());
     }
 }

@@ -44,15 +44,29 @@ pub(crate) enum HostRepair {
 
 impl HostFinding {
     pub(crate) fn ok(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, result: HostCheckResult::Ok, message: message.into(), fix: None, repair: None }
+        Self {
+            check,
+            result: HostCheckResult::Ok,
+            message: message.into(),
+            fix: None,
+            repair: None,
+        }
     }
 
     pub(crate) fn warn(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { result: HostCheckResult::Warn, fix: Some(fix.into()), ..Self::ok(check, message) }
+        Self {
+            result: HostCheckResult::Warn,
+            fix: Some(fix.into()),
+            ..Self::ok(check, message)
+        }
     }
 
     pub(crate) fn fail(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { result: HostCheckResult::Fail, fix: Some(fix.into()), ..Self::ok(check, message) }
+        Self {
+            result: HostCheckResult::Fail,
+            fix: Some(fix.into()),
+            ..Self::ok(check, message)
+        }
     }
 
     pub(crate) fn with_repair(mut self, repair: HostRepair) -> Self {

@@ -64,19 +64,35 @@ impl Installation {
         let own = std::env::current_exe().step("cannot find the binary of this process")?;
         // A program in /usr/bin belongs to a package.
         let is_packaged = own.parent() == Some(Path::new("/usr/bin"));
-        let (binary, program) = if is_packaged { (None, own) } else { (Some(BINARY.into()), BINARY.into()) };
+        let (binary, program) = if is_packaged {
+            (None, own)
+        } else {
+            (Some(BINARY.into()), BINARY.into())
+        };
         let mut files = Vec::new();
         if !configuration.is_empty() {
             let text = configuration.yaml();
             refuse_other(&text, role, force)?;
-            files.push(InstalledFile { path: CONFIG.into(), mode: mode_of(CONFIG), text });
+            files.push(InstalledFile {
+                path: CONFIG.into(),
+                mode: mode_of(CONFIG),
+                text,
+            });
         }
         if let Some(token) = &configuration.token {
-            files.push(InstalledFile { path: TOKEN.into(), mode: 0o600, text: format!("{token}\n") });
+            files.push(InstalledFile {
+                path: TOKEN.into(),
+                mode: 0o600,
+                text: format!("{token}\n"),
+            });
         }
         let proxy =
             proxy::plan(force || (ServiceRole::installed().is_none() && !Path::new(proxy::FILE).exists()))?;
-        files.extend(proxy.map(|text| InstalledFile { path: proxy::FILE.into(), mode: 0o600, text }));
+        files.extend(proxy.map(|text| InstalledFile {
+            path: proxy::FILE.into(),
+            mode: 0o600,
+            text,
+        }));
         // An invalid configuration is reported by the check and by the start, and `force` replaces it.
         let settings = HostSettings::read(None).unwrap_or_default();
         let value = |name: &str| effective(configuration, &settings, name);
@@ -90,12 +106,22 @@ impl Installation {
                 text: own_runtime::unit(),
             });
         }
-        let text = choice.adapt(&role.unit()).replace(BINARY, &program.to_string_lossy());
-        files.push(InstalledFile { path: UNIT.into(), mode: mode_of(UNIT), text });
+        let text = choice
+            .adapt(&role.unit())
+            .replace(BINARY, &program.to_string_lossy());
+        files.push(InstalledFile {
+            path: UNIT.into(),
+            mode: mode_of(UNIT),
+            text,
+        });
         let data = PathBuf::from(value("data-dir").unwrap_or_else(|| "/var/lib/kontiki".to_owned()));
         // The service starts in the root directory.
         let text = data_disk::drop_in(&Path::new("/").join(data).join(role.to_string()));
-        files.push(InstalledFile { path: DROP_IN.into(), mode: mode_of(DROP_IN), text });
+        files.push(InstalledFile {
+            path: DROP_IN.into(),
+            mode: mode_of(DROP_IN),
+            text,
+        });
         Ok(Self { files, binary })
     }
 
@@ -109,7 +135,9 @@ impl Installation {
         for file in &self.files {
             let step = format!("cannot write {}", file.path.display());
             replace(&file.path, file.mode, |path| std::fs::write(path, &file.text)).step(&step)?;
-            progress.step("").done(&format!("{} written", file.path.display()));
+            progress
+                .step("")
+                .done(&format!("{} written", file.path.display()));
         }
         if let Some(binary) = &self.binary {
             let own = std::env::current_exe().step("cannot find the binary of this process")?;
@@ -133,9 +161,14 @@ pub fn check(configuration: &InstallSettings) -> Result<(), Failure> {
         Err(_) if !configuration.is_empty() => HostSettings::default(),
         settings => settings?,
     };
-    let wanted = IntendedUse::new(configuration.role, |name| effective(configuration, &settings, name))?;
+    let wanted = IntendedUse::new(configuration.role, |name| {
+        effective(configuration, &settings, name)
+    })?;
     let findings = crate::check::check(&wanted);
-    for finding in findings.iter().filter(|finding| finding.result != HostCheckResult::Ok) {
+    for finding in findings
+        .iter()
+        .filter(|finding| finding.result != HostCheckResult::Ok)
+    {
         // A closed stderr does not change the result.
         let _ = writeln!(std::io::stderr(), "{finding}");
     }
@@ -145,8 +178,13 @@ pub fn check(configuration: &InstallSettings) -> Result<(), Failure> {
 
 /// The value that a setting will have. Flags replace the main file, and the files in config.d precede that.
 fn effective(configuration: &InstallSettings, present: &HostSettings, name: &str) -> Option<String> {
-    let stays = present.node.get(name).filter(|setting| configuration.is_empty() || setting.origin != CONFIG);
-    stays.and_then(|setting| setting.values.first().cloned()).or_else(|| configuration.value(name))
+    let stays = present
+        .node
+        .get(name)
+        .filter(|setting| configuration.is_empty() || setting.origin != CONFIG);
+    stays
+        .and_then(|setting| setting.values.first().cloned())
+        .or_else(|| configuration.value(name))
 }
 
 /// Starts the service, or restarts it, and waits until it works. Returns what the user needs next: the administrator's
@@ -165,7 +203,10 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
     let has_node = role.has_node(Some(&value("no-agent", "false")));
     // A server without the program serves the API, and the check has said so.
     if has_node
-        && own_runtime::is_used(Path::new(&value("runtime-endpoint", own_runtime::default_socket())))
+        && own_runtime::is_used(Path::new(&value(
+            "runtime-endpoint",
+            own_runtime::default_socket(),
+        )))
         && crate::containerd::program("containerd").is_some()
     {
         let running = progress.step(&format!("starting the service {}", own_runtime::SERVICE));
@@ -192,7 +233,10 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
             })
         }
         ServiceRole::Witness => wait("the witness does not get a vote", || {
-            Ok(std::fs::read_to_string(&ready).step("it has not been admitted")?.trim_end().to_owned())
+            Ok(std::fs::read_to_string(&ready)
+                .step("it has not been admitted")?
+                .trim_end()
+                .to_owned())
         }),
         ServiceRole::Agent => joined(&data.join("agent"), value("cni", "builtin") != "none"),
     };
@@ -229,9 +273,19 @@ fn wait(what: &str, works: impl Fn() -> Result<String, Failure>) -> Result<Strin
         let has_ended = !matches!(restarts.trim(), "" | "0");
         if has_ended || began.elapsed() > START_MAX {
             let log = shell::run("journalctl --unit kontiki --lines 10 --output cat").unwrap_or_default();
-            let code = if has_ended { FailureCode::Other } else { FailureCode::TimedOut };
-            let why = if log.trim().is_empty() { why.to_string() } else { log.trim().to_owned() };
-            return Err(Failure::new(code, what).why(why).fix("read its log with: journalctl -u kontiki"));
+            let code = if has_ended {
+                FailureCode::Other
+            } else {
+                FailureCode::TimedOut
+            };
+            let why = if log.trim().is_empty() {
+                why.to_string()
+            } else {
+                log.trim().to_owned()
+            };
+            return Err(Failure::new(code, what)
+                .why(why)
+                .fix("read its log with: journalctl -u kontiki"));
         }
         std::thread::sleep(POLL_PAUSE);
     }
@@ -241,7 +295,9 @@ fn wait(what: &str, works: impl Fn() -> Result<String, Failure>) -> Result<Strin
 impl fmt::Display for Installation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for file in &self.files {
-            let is_secret = [TOKEN, proxy::FILE].iter().any(|secret| file.path == Path::new(secret));
+            let is_secret = [TOKEN, proxy::FILE]
+                .iter()
+                .any(|secret| file.path == Path::new(secret));
             let text = if is_secret { "(hidden)\n" } else { &file.text };
             writeln!(f, "==> {} (mode {:04o})\n{text}", file.path.display(), file.mode)?;
         }
@@ -259,13 +315,14 @@ fn mode_of(path: &str) -> u32 {
 
 fn refuse_other(text: &str, role: ServiceRole, force: bool) -> Result<(), Failure> {
     match std::fs::read_to_string(CONFIG) {
-        Ok(present) if present != text && !force => {
-            Err(Failure::new(FailureCode::Conflict, "this host has another configuration")
-                .why(format!("{CONFIG} differs from the given flags"))
-                .fix(format!(
-                    "edit the file and run `kontiki install {role}` without flags, or replace it with --force"
-                )))
-        }
+        Ok(present) if present != text && !force => Err(Failure::new(
+            FailureCode::Conflict,
+            "this host has another configuration",
+        )
+        .why(format!("{CONFIG} differs from the given flags"))
+        .fix(format!(
+            "edit the file and run `kontiki install {role}` without flags, or replace it with --force"
+        ))),
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).step(&format!("cannot read {CONFIG}"))
         }
@@ -277,9 +334,11 @@ fn need_root(verb: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    Err(Failure::new(FailureCode::Permission, format!("kontiki {verb} needs root"))
-        .why("it changes files of the system and starts a service")
-        .fix("run it with sudo"))
+    Err(
+        Failure::new(FailureCode::Permission, format!("kontiki {verb} needs root"))
+            .why("it changes files of the system and starts a service")
+            .fix("run it with sudo"),
+    )
 }
 
 fn need_systemd() -> Result<(), Failure> {

@@ -63,7 +63,14 @@ impl RuntimeChoice {
         let unit = std::fs::read_to_string(NODE_UNIT).unwrap_or_default();
         let node = nodeagent::AgentOptions::new("", std::net::Ipv4Addr::LOCALHOST.into());
         let has_foreign = unit.contains(" containerd.service") || leftovers::has_run(&node);
-        Self::of(has_node, endpoint, EarlierRuntimes { has_own: is_installed(), has_foreign })
+        Self::of(
+            has_node,
+            endpoint,
+            EarlierRuntimes {
+                has_own: is_installed(),
+                has_foreign,
+            },
+        )
     }
 
     fn of(has_node: bool, endpoint: Option<&str>, past: EarlierRuntimes) -> Self {
@@ -95,7 +102,9 @@ pub(crate) fn is_used(endpoint: &Path) -> bool {
 }
 
 fn is_own(endpoint: &Path) -> bool {
-    endpoint.strip_prefix("unix:").map_or_else(|_| endpoint.to_owned(), |path| Path::new("/").join(path))
+    endpoint
+        .strip_prefix("unix:")
+        .map_or_else(|_| endpoint.to_owned(), |path| Path::new("/").join(path))
         == Path::new(SOCKET)
 }
 
@@ -152,13 +161,15 @@ pub fn refresh(endpoint: &Path, has_own_network: bool) {
 
 /// Starts the service, and waits until it answers.
 pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
-    apply(has_own_network).and_then(|()| answering()).map_err(|failure| {
-        let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
-        let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
-        Failure::new(FailureCode::Other, "containerd does not start")
-            .why(why.trim())
-            .fix(format!("read its log with: journalctl -u {SERVICE}"))
-    })
+    apply(has_own_network)
+        .and_then(|()| answering())
+        .map_err(|failure| {
+            let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
+            let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
+            Failure::new(FailureCode::Other, "containerd does not start")
+                .why(why.trim())
+                .fix(format!("read its log with: journalctl -u {SERVICE}"))
+        })
 }
 
 /// Writes the configuration, and restarts containerd only if that has changed.
@@ -174,7 +185,10 @@ fn apply(has_own_network: bool) -> Result<(), Failure> {
         }
     }
     let setup = of_host(plugins(has_own_network)?, has_selinux);
-    let text = format!("# Kontiki replaces this file. Program, unit and proxy: {:016x}\n{setup}", inputs());
+    let text = format!(
+        "# Kontiki replaces this file. Program, unit and proxy: {:016x}\n{setup}",
+        inputs()
+    );
     if std::fs::read_to_string(CONFIG).ok().as_ref() != Some(&text) {
         std::fs::write(OUTDATED, "")
             .and_then(|()| replace(Path::new(CONFIG), 0o600, |path| std::fs::write(path, &text)))
@@ -198,7 +212,13 @@ fn inputs() -> u64 {
 /// The version of the installed program.
 pub(crate) fn version() -> Option<String> {
     let output = shell::run_parts(&[containerd::program("containerd")?.to_str()?, "--version"]).ok()?;
-    Some(output.split_whitespace().nth(2)?.trim_start_matches('v').to_owned())
+    Some(
+        output
+            .split_whitespace()
+            .nth(2)?
+            .trim_start_matches('v')
+            .to_owned(),
+    )
 }
 
 fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
@@ -227,7 +247,10 @@ fn plugins(has_own_network: bool) -> Result<&'static Path, Failure> {
     };
     let copied = cni_plugins::complete(shared, standard, Path::new(COPIES));
     if has_own_network && let Some(problem) = cni_plugins::problem(shared) {
-        let error = copied.err().map(|error| format!("cannot copy them: {error}")).unwrap_or(problem);
+        let error = copied
+            .err()
+            .map(|error| format!("cannot copy them: {error}"))
+            .unwrap_or(problem);
         tracing::warn!(
             error,
             "cannot use the CNI plugins in {SHARED_PLUGIN_DIR}, so containerd does not search it"
@@ -275,16 +298,27 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
     // Containers outlast a containerd that was stopped.
     let started = match Path::new(CONFIG).exists() && containerd::program("containerd").is_some() {
         true => shell::run(&format!("systemctl start {SERVICE}")).and_then(|_| answering()),
-        false => Err(Failure::new(FailureCode::Other, "containerd or its configuration is missing")),
+        false => Err(Failure::new(
+            FailureCode::Other,
+            "containerd or its configuration is missing",
+        )),
     };
     let Err(failure) = started else {
-        return run(async { leftovers::remove_pods(Path::new(SOCKET)).await.step("cannot remove the pods") });
+        return run(async {
+            leftovers::remove_pods(Path::new(SOCKET))
+                .await
+                .step("cannot remove the pods")
+        });
     };
     let tasks = std::fs::read_dir(Path::new(STATE).join("io.containerd.runtime.v2.task/k8s.io"));
     if tasks.is_ok_and(|mut tasks| tasks.next().is_some()) {
-        return Err(Failure::new(FailureCode::Other, "cannot stop the containers of this host")
-            .why(failure.summary())
-            .fix(format!("repair the service {SERVICE} or restart the host, and run the command again")));
+        return Err(
+            Failure::new(FailureCode::Other, "cannot stop the containers of this host")
+                .why(failure.summary())
+                .fix(format!(
+                    "repair the service {SERVICE} or restart the host, and run the command again"
+                )),
+        );
     }
     // The caller takes a socket for a runtime that runs.
     let _ = std::fs::remove_file(SOCKET);
@@ -300,8 +334,9 @@ pub(crate) fn remove(keep_images: bool) -> Result<(), Failure> {
             stopped?;
         }
     }
-    cni_plugins::remove(Path::new(SHARED_PLUGIN_DIR), Path::new(COPIES))
-        .step(&format!("cannot remove the copies of the CNI plugins from {SHARED_PLUGIN_DIR}"))?;
+    cni_plugins::remove(Path::new(SHARED_PLUGIN_DIR), Path::new(COPIES)).step(&format!(
+        "cannot remove the copies of the CNI plugins from {SHARED_PLUGIN_DIR}"
+    ))?;
     for folder in [STATE].into_iter().chain((!keep_images).then_some(DIR)) {
         leftovers::remove_folder(Path::new(folder)).step(&format!("cannot remove {folder}"))?;
     }
@@ -325,11 +360,19 @@ mod tests {
             (None, past(true, true), RuntimeChoice::Own),
             (None, past(false, true), RuntimeChoice::Foreign),
             (Some(HOST_SOCKET), past(false, false), RuntimeChoice::Foreign),
-            (Some("/run/crio/crio.sock"), past(true, true), RuntimeChoice::Foreign),
+            (
+                Some("/run/crio/crio.sock"),
+                past(true, true),
+                RuntimeChoice::Foreign,
+            ),
             (Some(SOCKET), past(false, true), RuntimeChoice::Own),
             (Some(&*url), past(false, true), RuntimeChoice::Own),
         ] {
-            assert_eq!(RuntimeChoice::of(true, endpoint, past), expected, "{endpoint:?} {past:?}");
+            assert_eq!(
+                RuntimeChoice::of(true, endpoint, past),
+                expected,
+                "{endpoint:?} {past:?}"
+            );
             assert_eq!(RuntimeChoice::of(false, endpoint, past), RuntimeChoice::NoNode);
         }
     }

@@ -66,8 +66,11 @@ pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<Ho
         }
     };
     let (kind, id) = open.first()?;
-    let more =
-        if open.len() > 1 { format!(" with {} other operations", open.len() - 1) } else { String::new() };
+    let more = if open.len() > 1 {
+        format!(" with {} other operations", open.len() - 1)
+    } else {
+        String::new()
+    };
     Some(HostFinding::warn(
         "volumes",
         format!(
@@ -83,7 +86,10 @@ impl UpgradeFacts {
         if support != VersionSupport::Served {
             let objects = self
                 .old_apis
-                .entry((support == VersionSupport::Removed, format!("{resource} {version}")))
+                .entry((
+                    support == VersionSupport::Removed,
+                    format!("{resource} {version}"),
+                ))
                 .or_default();
             if objects.last() != Some(&object) {
                 objects.push(object);
@@ -97,7 +103,11 @@ impl UpgradeFacts {
         findings.extend(self.of_apis());
         findings.extend([self.of_backup(now), self.of_disk()]);
         findings.extend(self.operations.clone());
-        UpgradePlan { to: env!("CARGO_PKG_VERSION"), findings, steps: self.steps() }
+        UpgradePlan {
+            to: env!("CARGO_PKG_VERSION"),
+            findings,
+            steps: self.steps(),
+        }
     }
 
     fn of_servers(&self) -> HostFinding {
@@ -119,15 +129,24 @@ impl UpgradeFacts {
                 "the API pauses while a server restarts",
                 "use three servers, or two and a witness; pods keep running anyway",
             ),
-            _ => HostFinding::ok("servers", format!("all {} servers answer", self.servers.members.len())),
+            _ => HostFinding::ok(
+                "servers",
+                format!("all {} servers answer", self.servers.members.len()),
+            ),
         }
     }
 
     fn of_versions(&self) -> HostFinding {
         if self.level > raft_store::FEATURE_LEVEL_MAX {
-            let message =
-                format!("the cluster uses feature level {}, which this version cannot read", self.level);
-            return HostFinding::fail("versions", message, "use at least the version that the servers run");
+            let message = format!(
+                "the cluster uses feature level {}, which this version cannot read",
+                self.level
+            );
+            return HostFinding::fail(
+                "versions",
+                message,
+                "use at least the version that the servers run",
+            );
         }
         match self.skews.first() {
             Some(skew) => HostFinding::fail(
@@ -141,7 +160,11 @@ impl UpgradeFacts {
 
     fn of_apis(&self) -> Vec<HostFinding> {
         let finding = |((is_removed, api), objects): (&(bool, String), &Vec<String>)| {
-            let state = if *is_removed { "which this version does not serve" } else { "which is deprecated" };
+            let state = if *is_removed {
+                "which this version does not serve"
+            } else {
+                "which is deprecated"
+            };
             let message = format!(
                 "{} objects were written as {api}, {state}; for example {}",
                 objects.len(),
@@ -155,7 +178,10 @@ impl UpgradeFacts {
         };
         let found: Vec<HostFinding> = self.old_apis.iter().map(finding).collect();
         if found.is_empty() {
-            vec![HostFinding::ok("apis", "no object was written in a deprecated version")]
+            vec![HostFinding::ok(
+                "apis",
+                "no object was written in a deprecated version",
+            )]
         } else {
             found
         }
@@ -201,8 +227,13 @@ impl UpgradeFacts {
     /// The leader comes last, so that the leadership changes once.
     fn steps(&self) -> Vec<String> {
         let mut servers: Vec<&ListedMember> = self.servers.members.iter().collect();
-        servers
-            .sort_by_key(|server| (server.role == MemberRole::Leader, !server.is_witness, &server.address));
+        servers.sort_by_key(|server| {
+            (
+                server.role == MemberRole::Leader,
+                !server.is_witness,
+                &server.address,
+            )
+        });
         let server = |server: &&ListedMember| {
             let version = match &server.version {
                 Some(version) => version,
@@ -230,7 +261,9 @@ impl UpgradeFacts {
 impl UpgradePlan {
     /// Whether a check has failed.
     pub fn is_blocked(&self) -> bool {
-        self.findings.iter().any(|finding| finding.result == HostCheckResult::Fail)
+        self.findings
+            .iter()
+            .any(|finding| finding.result == HostCheckResult::Fail)
     }
 }
 
@@ -266,8 +299,16 @@ mod tests {
     #[test]
     fn an_unfinished_move_is_a_warning() {
         let operations = of_operations(Ok(vec![("move".into(), "ab".into())]));
-        let plan = UpgradeFacts { operations, ..facts() }.plan(Timestamp::UNIX_EPOCH);
-        assert!(plan.findings.iter().any(|one| one.message.starts_with("the move ab is under way")));
+        let plan = UpgradeFacts {
+            operations,
+            ..facts()
+        }
+        .plan(Timestamp::UNIX_EPOCH);
+        assert!(
+            plan.findings
+                .iter()
+                .any(|one| one.message.starts_with("the move ab is under way"))
+        );
         assert!(!plan.is_blocked());
         assert!(of_operations(Ok(Vec::new())).is_none());
         let unknown = of_operations(Err("forbidden".into())).unwrap();
@@ -281,7 +322,10 @@ mod tests {
         let silent = &mut facts.servers.members[2];
         (silent.id, silent.name, silent.reachable) = ("2".into(), Some("second".into()), Some(false));
         let steps = facts.plan(Timestamp::UNIX_EPOCH).steps;
-        assert!(steps[0].starts_with("server second (unreachable, version unknown)"), "{steps:?}");
+        assert!(
+            steps[0].starts_with("server second (unreachable, version unknown)"),
+            "{steps:?}"
+        );
         assert!(steps[1].starts_with("server c (an earlier version)"), "{steps:?}");
     }
 
@@ -289,12 +333,21 @@ mod tests {
     fn a_silent_server_a_newer_cluster_and_a_full_disk_block_the_upgrade() {
         let mut silent = facts();
         silent.servers.members[1].reachable = Some(false);
-        let newer = UpgradeFacts { level: raft_store::FEATURE_LEVEL_MAX + 1, ..facts() };
+        let newer = UpgradeFacts {
+            level: raft_store::FEATURE_LEVEL_MAX + 1,
+            ..facts()
+        };
         for facts in [
             silent,
             newer,
-            UpgradeFacts { skews: vec!["old".into()], ..facts() },
-            UpgradeFacts { disk: Some((1 << 30, 1 << 29)), ..facts() },
+            UpgradeFacts {
+                skews: vec!["old".into()],
+                ..facts()
+            },
+            UpgradeFacts {
+                disk: Some((1 << 30, 1 << 29)),
+                ..facts()
+            },
         ] {
             assert!(facts.plan(Timestamp::UNIX_EPOCH).is_blocked());
         }

@@ -26,7 +26,11 @@ impl Compression {
     /// Reads the first bytes, and returns the whole stream.
     pub(crate) fn detect(mut stream: BoxedReader) -> Result<(Self, BoxedReader), ArchiveError> {
         let mut head = Vec::new();
-        stream.by_ref().take(8).read_to_end(&mut head).map_err(ArchiveError::Read)?;
+        stream
+            .by_ref()
+            .take(8)
+            .read_to_end(&mut head)
+            .map_err(ArchiveError::Read)?;
         let compression = match head[..] {
             [0x1f, 0x8b, ..] => Self::Gzip,
             // The second form is a frame that readers skip.
@@ -59,7 +63,11 @@ impl Compression {
 impl DecompressorProcess {
     fn start(program: &'static str, mut stream: BoxedReader) -> Result<Self, ArchiveError> {
         let mut command = Command::new(program);
-        command.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .arg("-dc")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut child = command.spawn().map_err(|error| match error.kind() {
             ErrorKind::NotFound => ArchiveError::refused(
                 format!("it is compressed with {program}, which is not installed"),

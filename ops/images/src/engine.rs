@@ -54,11 +54,21 @@ impl ContainerEngine {
         let is_id = names::is_id(image);
         if self != Self::Containerd {
             // For a name without a tag, Docker would write all tags of the repository.
-            let tag = if is_id || names::tag(image).is_some() { "" } else { ":latest" };
+            let tag = if is_id || names::tag(image).is_some() {
+                ""
+            } else {
+                ":latest"
+            };
             return vec![words(&[self.name(), "save", &format!("{image}{tag}")])];
         }
-        let image = if is_id { image.to_owned() } else { names::complete(image) };
-        let own = std::env::var("CONTAINERD_NAMESPACE").ok().filter(|namespace| !namespace.is_empty());
+        let image = if is_id {
+            image.to_owned()
+        } else {
+            names::complete(image)
+        };
+        let own = std::env::var("CONTAINERD_NAMESPACE")
+            .ok()
+            .filter(|namespace| !namespace.is_empty());
         let namespaces = own.as_deref().map_or(NAMESPACES.to_vec(), |own| vec![own]);
         let verb = ctr::export_words();
         // A pulled image usually has only the platform of this machine, and the export of all then fails. So does the list for
@@ -66,7 +76,10 @@ impl ContainerEngine {
         let exports = namespaces.into_iter().flat_map(|namespace| {
             let export =
                 |flags: &[&str]| words(&[&["ctr", "-n", namespace], verb, flags, &["-", &image]].concat());
-            [export(&["--skip-manifest-json", "--all-platforms"]), export(&["--skip-manifest-json"])]
+            [
+                export(&["--skip-manifest-json", "--all-platforms"]),
+                export(&["--skip-manifest-json"]),
+            ]
         });
         exports.collect()
     }
@@ -90,7 +103,10 @@ pub(crate) fn export(
         for words in engine.commands(image) {
             match run(&words, &origin, progress)? {
                 Ok(files) => return Ok((files, origin)),
-                Err(EngineError { message, has_begun: true }) => begun = Some(message),
+                Err(EngineError {
+                    message,
+                    has_begun: true,
+                }) => begun = Some(message),
                 Err(EngineError { message, .. }) => reasons.push(format!("{}: {message}", words[0])),
             }
         }
@@ -110,9 +126,15 @@ pub(crate) fn export(
 
 /// `ctr` would wait ten seconds for a socket that is absent, in each of its commands.
 fn reach_containerd() -> Result<(), String> {
-    let own = std::env::var("CONTAINERD_ADDRESS").ok().filter(|address| !address.is_empty());
-    let socket = own.as_deref().map_or(SOCKET, |address| address.trim_start_matches("unix://"));
-    UnixStream::connect(socket).map(drop).map_err(|error| format!("containerd: {socket}: {error}"))
+    let own = std::env::var("CONTAINERD_ADDRESS")
+        .ok()
+        .filter(|address| !address.is_empty());
+    let socket = own
+        .as_deref()
+        .map_or(SOCKET, |address| address.trim_start_matches("unix://"));
+    UnixStream::connect(socket)
+        .map(drop)
+        .map_err(|error| format!("containerd: {socket}: {error}"))
 }
 
 fn run(
@@ -121,7 +143,11 @@ fn run(
     progress: &mut dyn FnMut(u64),
 ) -> Result<Result<ArchiveFiles, EngineError>, Failure> {
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(&words[1..])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -130,7 +156,10 @@ fn run(
             } else {
                 error.to_string()
             };
-            return Ok(Err(EngineError { message, has_begun: false }));
+            return Ok(Err(EngineError {
+                message,
+                has_begun: false,
+            }));
         }
     };
     let mut messages = child.stderr.take().expect("a piped stderr");
@@ -153,7 +182,14 @@ fn run(
         return scanned.map(Ok).map_err(|fault| fault.failure(origin));
     }
     let messages = listener.join().unwrap_or_default();
-    let last = String::from_utf8_lossy(&messages).trim().lines().last().map(str::to_owned);
-    let message = last.map_or_else(|| status.to_string(), |line| line.trim_start_matches("ctr: ").to_owned());
+    let last = String::from_utf8_lossy(&messages)
+        .trim()
+        .lines()
+        .last()
+        .map(str::to_owned);
+    let message = last.map_or_else(
+        || status.to_string(),
+        |line| line.trim_start_matches("ctr: ").to_owned(),
+    );
     Ok(Err(EngineError { message, has_begun }))
 }

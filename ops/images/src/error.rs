@@ -18,11 +18,17 @@ pub(crate) enum ArchiveError {
 
 impl ArchiveError {
     pub(crate) fn refused(why: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self::Refused { why: why.into(), fix: fix.into() }
+        Self::Refused {
+            why: why.into(),
+            fix: fix.into(),
+        }
     }
 
     pub(crate) fn limit(why: String) -> Self {
-        Self::refused(why, "save fewer or smaller images in one archive; see docs/reference/limits.md")
+        Self::refused(
+            why,
+            "save fewer or smaller images in one archive; see docs/reference/limits.md",
+        )
     }
 
     /// `origin` names the archive for the user.
@@ -32,19 +38,20 @@ impl ArchiveError {
             Self::Damaged(why) => Failure::new(FailureCode::Damaged, format!("{origin} is damaged"))
                 .why(why)
                 .fix("save the image again"),
-            Self::Refused { why, fix } => {
-                Failure::new(FailureCode::Usage, format!("cannot push {origin}")).why(why).fix(fix)
-            }
+            Self::Refused { why, fix } => Failure::new(FailureCode::Usage, format!("cannot push {origin}"))
+                .why(why)
+                .fix(fix),
             Self::Read(error) => match error.kind() {
                 ErrorKind::NotFound => unreadable(FailureCode::NotFound).why(error),
                 ErrorKind::PermissionDenied => unreadable(FailureCode::Permission).why(error),
                 _ => unreadable(FailureCode::Other).why(error),
             },
-            Self::Spool(why) => {
-                Failure::new(FailureCode::Other, format!("cannot write a temporary copy of {origin}"))
-                    .why(why)
-                    .fix("set TMPDIR to a directory with room for the archive without its compression")
-            }
+            Self::Spool(why) => Failure::new(
+                FailureCode::Other,
+                format!("cannot write a temporary copy of {origin}"),
+            )
+            .why(why)
+            .fix("set TMPDIR to a directory with room for the archive without its compression"),
         }
     }
 }

@@ -96,12 +96,20 @@ impl ArchiveFiles {
 
 impl EntryContent {
     pub(crate) fn in_memory(bytes: Vec<u8>) -> Self {
-        Self { size: bytes.len() as u64, storage: ContentLocation::Memory(bytes.into()) }
+        Self {
+            size: bytes.len() as u64,
+            storage: ContentLocation::Memory(bytes.into()),
+        }
     }
 
     pub(crate) fn open(&self) -> io::Result<BoxedReader> {
-        let section =
-            |file, position: u64| Box::new(FileSection { file, position, end: position + self.size });
+        let section = |file, position: u64| {
+            Box::new(FileSection {
+                file,
+                position,
+                end: position + self.size,
+            })
+        };
         Ok(match &self.storage {
             ContentLocation::Tar(file, offset) => section(file.clone(), *offset),
             ContentLocation::Path(path) => section(Arc::new(File::open(path)?), 0),
@@ -121,7 +129,9 @@ impl EntryContent {
 
 impl Read for FileSection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let wanted = buffer.len().min(usize::try_from(self.end - self.position).unwrap_or(usize::MAX));
+        let wanted = buffer
+            .len()
+            .min(usize::try_from(self.end - self.position).unwrap_or(usize::MAX));
         let count = self.file.read_at(&mut buffer[..wanted], self.position)?;
         if count == 0 && wanted > 0 {
             return Err(io::Error::other("the file has become shorter"));
@@ -162,7 +172,13 @@ fn in_directory(root: &std::path::Path, name: &str) -> Result<Option<EntryConten
     }
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
-        return Err(ArchiveError::Damaged(format!("{} is not a regular file", shown(name))));
+        return Err(ArchiveError::Damaged(format!(
+            "{} is not a regular file",
+            shown(name)
+        )));
     }
-    Ok(Some(EntryContent { storage: ContentLocation::Path(path), size: metadata.len() }))
+    Ok(Some(EntryContent {
+        storage: ContentLocation::Path(path),
+        size: metadata.len(),
+    }))
 }

@@ -90,9 +90,16 @@ pub(crate) fn images(
 fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
     let (index, manifest) = (read(reader, "index.json")?, read(reader, "manifest.json")?);
     // apko adds an index to the list of Docker, without the names and directories of a layout. containerd ignores it, too.
-    let is_list = manifest.as_ref().is_some_and(|bytes| bytes.trim_ascii_start().starts_with(b"["));
+    let is_list = manifest
+        .as_ref()
+        .is_some_and(|bytes| bytes.trim_ascii_start().starts_with(b"["));
     let is_layout = !is_list || reader.files.find("oci-layout")?.is_some();
-    let mut listing = index.as_deref().filter(|_| is_layout).map(of_index).transpose()?.unwrap_or_default();
+    let mut listing = index
+        .as_deref()
+        .filter(|_| is_layout)
+        .map(of_index)
+        .transpose()?
+        .unwrap_or_default();
     match &manifest {
         _ if !listing.labels.is_empty() => {}
         Some(bytes) if bytes.trim_ascii_start().starts_with(b"{") => {
@@ -120,21 +127,37 @@ fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
 
 fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
     let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
-    for entry in parse::<OciIndex>("index.json", bytes)?.manifests.unwrap_or_default() {
-        let IndexEntry { media_type, digest, size, platform, annotations } = entry;
+    for entry in parse::<OciIndex>("index.json", bytes)?
+        .manifests
+        .unwrap_or_default()
+    {
+        let IndexEntry {
+            media_type,
+            digest,
+            size,
+            platform,
+            annotations,
+        } = entry;
         let annotation = |key: &str| annotations.as_ref()?.get(key);
         // containerd lists the signatures and attestations that refer to an image beside it.
         if annotation("io.containerd.manifest.subject").is_some() {
             continue;
         }
-        let label =
-            match (annotation("io.containerd.image.name"), annotation("org.opencontainers.image.ref.name")) {
-                (Some(name), _) => ImageLabel::of_name(name),
-                (None, Some(reference)) => ImageLabel::of_reference(reference),
-                (None, None) => ImageLabel::None,
-            };
+        let label = match (
+            annotation("io.containerd.image.name"),
+            annotation("org.opencontainers.image.ref.name"),
+        ) {
+            (Some(name), _) => ImageLabel::of_name(name),
+            (None, Some(reference)) => ImageLabel::of_reference(reference),
+            (None, None) => ImageLabel::None,
+        };
         let position = *positions.entry(digest.clone()).or_insert_with(|| {
-            listing.entries.push(ListedImage::Manifest(OciDescriptor { media_type, digest, size, platform }));
+            listing.entries.push(ListedImage::Manifest(OciDescriptor {
+                media_type,
+                digest,
+                size,
+                platform,
+            }));
             listing.entries.len() - 1
         });
         listing.labels.entry(label).or_default().insert(position);
@@ -144,11 +167,17 @@ fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
 
 fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
     let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
-    for SavedImage { config, repo_tags, layers } in
-        parse::<Option<Vec<_>>>("manifest.json", bytes)?.unwrap_or_default()
+    for SavedImage {
+        config,
+        repo_tags,
+        layers,
+    } in parse::<Option<Vec<_>>>("manifest.json", bytes)?.unwrap_or_default()
     {
         let position = *positions.entry(config.clone()).or_insert_with(|| {
-            listing.entries.push(ListedImage::Files { config, layers: layers.unwrap_or_default() });
+            listing.entries.push(ListedImage::Files {
+                config,
+                layers: layers.unwrap_or_default(),
+            });
             listing.entries.len() - 1
         });
         let names = repo_tags.unwrap_or_default();
@@ -164,7 +193,11 @@ fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
 }
 
 fn read(reader: &mut ImageReader<'_>, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
-    reader.files.find(name)?.map(|content| reader.document(name, &content)).transpose()
+    reader
+        .files
+        .find(name)?
+        .map(|content| reader.document(name, &content))
+        .transpose()
 }
 
 fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ArchiveError> {

@@ -29,8 +29,10 @@ const DEPTH_MAX: usize = 4;
 const DOCUMENT_BYTES_MAX: u64 = 256 << 20;
 /// Number of omitted platforms that are named. Official images have about ten.
 const OMITTED_MAX: usize = 32;
-const CONFIG_TYPES: [&str; 2] =
-    ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
+const CONFIG_TYPES: [&str; 2] = [
+    "application/vnd.oci.image.config.v1+json",
+    "application/vnd.docker.container.image.v1+json",
+];
 const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 
 /// A verified image, whose blobs stay in its archive.
@@ -79,20 +81,33 @@ pub(crate) struct ImageReader<'a> {
 impl<'a> ImageReader<'a> {
     pub(crate) fn new(files: &'a ArchiveFiles, progress: &'a mut dyn FnMut(u64)) -> Self {
         let (added, digests) = Default::default();
-        Self { files, added, digests, document_bytes: 0, verified_bytes: 0, progress }
+        Self {
+            files,
+            added,
+            digests,
+            document_bytes: 0,
+            verified_bytes: 0,
+            progress,
+        }
     }
 
     /// Reads a file that is parsed in memory.
     pub(crate) fn document(&mut self, name: &str, content: &EntryContent) -> Result<Vec<u8>, ArchiveError> {
         if content.size > BYTES_MAX {
-            return Err(ArchiveError::limit(format!("{name} has more than {} MiB", BYTES_MAX >> 20)));
+            return Err(ArchiveError::limit(format!(
+                "{name} has more than {} MiB",
+                BYTES_MAX >> 20
+            )));
         }
         self.document_bytes += content.size.max(64 << 10);
         if self.document_bytes > DOCUMENT_BYTES_MAX {
             return Err(ArchiveError::limit("it has too many manifests".to_owned()));
         }
         let mut bytes = Vec::new();
-        content.open().and_then(|mut stream| stream.read_to_end(&mut bytes)).map_err(ArchiveError::Read)?;
+        content
+            .open()
+            .and_then(|mut stream| stream.read_to_end(&mut bytes))
+            .map_err(ArchiveError::Read)?;
         Ok(bytes)
     }
 
@@ -100,7 +115,12 @@ impl<'a> ImageReader<'a> {
     pub(crate) fn add(&mut self, bytes: Vec<u8>) -> OciDescriptor {
         let (digest, size) = (digest_of(&bytes), bytes.len() as u64);
         self.added.insert(digest.clone(), EntryContent::in_memory(bytes));
-        OciDescriptor { media_type: MEDIA_TYPES[2].to_owned(), digest, size, platform: None }
+        OciDescriptor {
+            media_type: MEDIA_TYPES[2].to_owned(),
+            digest,
+            size,
+            platform: None,
+        }
     }
 
     /// Collects an image that has no manifest, from the names of its files.
@@ -112,15 +132,24 @@ impl<'a> ImageReader<'a> {
     ) -> Result<(), ArchiveError> {
         let files = self.files;
         let find = |name: &str| {
-            files.find(name)?.ok_or_else(|| ArchiveError::Damaged(format!("{} is missing", shown(name))))
+            files
+                .find(name)?
+                .ok_or_else(|| ArchiveError::Damaged(format!("{} is missing", shown(name))))
         };
         let content = find(config)?;
         let bytes = self.document(&shown(config), &content)?;
         let digest = digest_of(&bytes);
         // All writers name the file by its digest, but readers do not require that.
-        let named = config.trim_end_matches(".json").rsplit(['/', ':']).next().unwrap_or_default();
+        let named = config
+            .trim_end_matches(".json")
+            .rsplit(['/', ':'])
+            .next()
+            .unwrap_or_default();
         if api_objects::images::is_digest(&format!("sha256:{named}")) && !digest.ends_with(named) {
-            return Err(ArchiveError::Damaged(format!("{} has the digest {digest}", shown(config))));
+            return Err(ArchiveError::Damaged(format!(
+                "{} has the digest {digest}",
+                shown(config)
+            )));
         }
         let parsed = ImageConfig::parse(&bytes, layers.len()).map_err(|why| invalid(&shown(config), &why))?;
         let config = json!({"mediaType": CONFIG_TYPES[0], "digest": digest, "size": content.size});
@@ -170,7 +199,11 @@ impl<'a> ImageReader<'a> {
         let platform = platform.as_deref().unwrap_or(&descriptor.digest);
         let Some((content, bytes)) = self.verified_document("manifest", descriptor)? else {
             parts.omit(platform);
-            return if depth == 0 { Err(missing("manifest", descriptor)) } else { Ok(()) };
+            return if depth == 0 {
+                Err(missing("manifest", descriptor))
+            } else {
+                Ok(())
+            };
         };
         let manifest = ImageManifest::parse(&bytes)
             .map_err(|why| invalid(&format!("the manifest {}", descriptor.digest), &why))?;
@@ -180,8 +213,14 @@ impl<'a> ImageReader<'a> {
                     "its indexes are nested more than {DEPTH_MAX} deep"
                 )));
             }
-            parts.is_nested |= parts.index.replace((descriptor.digest.clone(), content)).is_some();
-            return manifest.parts.iter().try_for_each(|child| self.collect(child, depth + 1, parts));
+            parts.is_nested |= parts
+                .index
+                .replace((descriptor.digest.clone(), content))
+                .is_some();
+            return manifest
+                .parts
+                .iter()
+                .try_for_each(|child| self.collect(child, depth + 1, parts));
         };
         // Signatures, charts and other artifacts have manifests, too.
         if !CONFIG_TYPES.contains(&&*config.media_type)
@@ -192,7 +231,11 @@ impl<'a> ImageReader<'a> {
         // containerd exports only the manifest of a platform that it has not pulled.
         let Some((config_content, bytes)) = self.verified_document("configuration", config)? else {
             parts.omit(platform);
-            return if depth == 0 { Err(missing("configuration", config)) } else { Ok(()) };
+            return if depth == 0 {
+                Err(missing("configuration", config))
+            } else {
+                Ok(())
+            };
         };
         let parsed = ImageConfig::parse(&bytes, manifest.parts.len());
         let parsed = parsed.map_err(|why| invalid(&format!("the configuration {}", config.digest), &why))?;
@@ -203,11 +246,20 @@ impl<'a> ImageReader<'a> {
         for layer in &manifest.parts {
             parts.blobs.insert(
                 layer.digest.clone(),
-                ArchiveBlob { content: self.verified_layer(layer)?, is_layer: true },
+                ArchiveBlob {
+                    content: self.verified_layer(layer)?,
+                    is_layer: true,
+                },
             );
         }
         for (digest, content) in [(&config.digest, config_content), (&descriptor.digest, content)] {
-            parts.blobs.insert(digest.clone(), ArchiveBlob { content, is_layer: false });
+            parts.blobs.insert(
+                digest.clone(),
+                ArchiveBlob {
+                    content,
+                    is_layer: false,
+                },
+            );
         }
         if parts.blobs.len() >= BLOBS_MAX {
             return Err(ArchiveError::limit(format!(
@@ -216,7 +268,11 @@ impl<'a> ImageReader<'a> {
             )));
         }
         parts.is_nested |= depth == 0;
-        if parts.manifests.iter().all(|known| known.digest != descriptor.digest) {
+        if parts
+            .manifests
+            .iter()
+            .all(|known| known.digest != descriptor.digest)
+        {
             let platform = descriptor.platform.clone().or(Some(parsed.platform));
             parts.manifests.push(OciDescriptor {
                 media_type: manifest.media_type,
@@ -232,7 +288,9 @@ impl<'a> ImageReader<'a> {
         kind: &str,
         descriptor: &OciDescriptor,
     ) -> Result<Option<(EntryContent, Vec<u8>)>, ArchiveError> {
-        let Some(content) = self.find(kind, descriptor)? else { return Ok(None) };
+        let Some(content) = self.find(kind, descriptor)? else {
+            return Ok(None);
+        };
         let bytes = self.document(&format!("the {kind} {}", descriptor.digest), &content)?;
         compare(kind, descriptor, &digest_of(&bytes))?;
         Ok(Some((content, bytes)))
@@ -242,7 +300,9 @@ impl<'a> ImageReader<'a> {
         if layer.media_type.ends_with("+encrypted") {
             return Err(unusable("an encrypted layer"));
         }
-        let content = self.find("layer", layer)?.ok_or_else(|| missing("layer", layer))?;
+        let content = self
+            .find("layer", layer)?
+            .ok_or_else(|| missing("layer", layer))?;
         compare("layer", layer, &self.digest(&content, false)?)?;
         Ok(content)
     }
@@ -257,15 +317,22 @@ impl<'a> ImageReader<'a> {
             )));
         }
         let (hex, mut found) = (&digest["sha256:".len()..], self.added.get(digest).cloned());
-        for name in [format!("blobs/sha256/{hex}"), hex.to_owned(), format!("{hex}.manifest.json")] {
+        for name in [
+            format!("blobs/sha256/{hex}"),
+            hex.to_owned(),
+            format!("{hex}.manifest.json"),
+        ] {
             if found.is_none() {
                 found = self.files.find(&name)?;
             }
         }
         match found {
-            Some(EntryContent { size, .. }) if size != descriptor.size => Err(ArchiveError::Damaged(
-                format!("the {kind} {digest} has {size} bytes instead of {}", descriptor.size),
-            )),
+            Some(EntryContent { size, .. }) if size != descriptor.size => {
+                Err(ArchiveError::Damaged(format!(
+                    "the {kind} {digest} has {size} bytes instead of {}",
+                    descriptor.size
+                )))
+            }
             found => Ok(found),
         }
     }
@@ -282,12 +349,14 @@ impl<'a> ImageReader<'a> {
         }
         let (mut hash, mut buffer, before) = (Sha256::new(), vec![0; 256 << 10], self.verified_bytes);
         loop {
-            let count = stream.read(&mut buffer).map_err(|error| match error.raw_os_error() {
-                None if is_decompressed => {
-                    ArchiveError::Damaged(format!("a layer cannot be decompressed: {error}"))
-                }
-                _ => ArchiveError::Read(error),
-            })?;
+            let count = stream
+                .read(&mut buffer)
+                .map_err(|error| match error.raw_os_error() {
+                    None if is_decompressed => {
+                        ArchiveError::Damaged(format!("a layer cannot be decompressed: {error}"))
+                    }
+                    _ => ArchiveError::Read(error),
+                })?;
             if count == 0 {
                 break;
             }
@@ -326,11 +395,22 @@ impl CollectedParts {
             (None, [only]) => only.digest.clone(),
             (own, manifests) => {
                 let (digest, content) = own.map_or_else(|| index(&name, manifests), Ok)?;
-                self.blobs.insert(digest.clone(), ArchiveBlob { content, is_layer: false });
+                self.blobs.insert(
+                    digest.clone(),
+                    ArchiveBlob {
+                        content,
+                        is_layer: false,
+                    },
+                );
                 digest
             }
         };
-        Ok(VerifiedImage { name, omitted, digest, blobs: self.blobs })
+        Ok(VerifiedImage {
+            name,
+            omitted,
+            digest,
+            blobs: self.blobs,
+        })
     }
 
     fn omit(&mut self, platform: &str) {
@@ -342,7 +422,13 @@ impl CollectedParts {
 
 fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryContent), ArchiveError> {
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
-    for OciDescriptor { media_type, digest, size, platform } in manifests {
+    for OciDescriptor {
+        media_type,
+        digest,
+        size,
+        platform,
+    } in manifests
+    {
         let platform = platform.clone().unwrap_or_default();
         let mut fields = json!({"architecture": platform.architecture, "os": platform.os});
         if let Some(variant) = &platform.variant {
@@ -379,9 +465,10 @@ fn compression_of(content: &EntryContent) -> Result<Compression, ArchiveError> {
 fn compare(kind: &str, descriptor: &OciDescriptor, digest: &str) -> Result<(), ArchiveError> {
     match descriptor.digest == digest {
         true => Ok(()),
-        false => {
-            Err(ArchiveError::Damaged(format!("the {kind} {} has the digest {digest}", descriptor.digest)))
-        }
+        false => Err(ArchiveError::Damaged(format!(
+            "the {kind} {} has the digest {digest}",
+            descriptor.digest
+        ))),
     }
 }
 
@@ -391,9 +478,15 @@ fn missing(kind: &str, descriptor: &OciDescriptor) -> ArchiveError {
 
 pub(crate) fn invalid(name: &str, why: &str) -> ArchiveError {
     // The errors of the parser quote the input.
-    ArchiveError::Damaged(format!("{name} is invalid: {}", String::from_iter(why.chars().take(300))))
+    ArchiveError::Damaged(format!(
+        "{name} is invalid: {}",
+        String::from_iter(why.chars().take(300))
+    ))
 }
 
 fn unusable(what: &str) -> ArchiveError {
-    ArchiveError::refused(format!("it has {what}"), "save the image with plain layers, or with gzip or zstd")
+    ArchiveError::refused(
+        format!("it has {what}"),
+        "save the image with plain layers, or with gzip or zstd",
+    )
 }

@@ -39,7 +39,9 @@ impl ImageLabel {
 
 /// Whether the text means a file, even if there is none. Names of images contain slashes too.
 pub fn is_path(text: &str) -> bool {
-    let endings = [".tar", ".tgz", ".gz", ".zst", ".tzst", ".xz", ".bz2", ".tbz", ".lz4", "/"];
+    let endings = [
+        ".tar", ".tgz", ".gz", ".zst", ".tzst", ".xz", ".bz2", ".tbz", ".lz4", "/",
+    ];
     text.starts_with(['/', '.', '~'])
         || (!text.contains(':') && endings.iter().any(|end| text.ends_with(end)))
 }
@@ -62,10 +64,20 @@ pub(crate) fn assign(
 ) -> Result<Vec<(String, usize)>, ArchiveError> {
     let position = |label: ImageLabel| labels.iter().position(|one| **one == label);
     let each = |name: &dyn Fn(&ImageLabel) -> Option<String>| -> Option<Vec<_>> {
-        labels.iter().enumerate().map(|(at, label)| Some((name(label)?, at))).collect()
+        labels
+            .iter()
+            .enumerate()
+            .map(|(at, label)| Some((name(label)?, at)))
+            .collect()
     };
     let assigned = match given {
-        None => each(&|label| if let ImageLabel::Name(name) = label { Some(name.clone()) } else { None }),
+        None => each(&|label| {
+            if let ImageLabel::Name(name) = label {
+                Some(name.clone())
+            } else {
+                None
+            }
+        }),
         Some(given) => {
             let selected = position(ImageLabel::Name(complete(given)))
                 .or_else(|| position(ImageLabel::Tag(tag(given)?.to_owned())));
@@ -74,12 +86,17 @@ pub(crate) fn assign(
                 _ => None,
             };
             let only = |at| vec![(complete(given), at)];
-            selected.map(only).or_else(|| each(&in_repository)).or_else(|| is_one_image.then(|| only(0)))
+            selected
+                .map(only)
+                .or_else(|| each(&in_repository))
+                .or_else(|| is_one_image.then(|| only(0)))
         }
     };
     match assigned {
         Some(names) if names.len() <= NAMES_MAX => Ok(names),
-        Some(_) => Err(ArchiveError::limit(format!("it has more than {NAMES_MAX} names of images"))),
+        Some(_) => Err(ArchiveError::limit(format!(
+            "it has more than {NAMES_MAX} names of images"
+        ))),
         None => Err(undecided(labels, given)),
     }
 }
@@ -125,7 +142,11 @@ mod tests {
             assert_eq!(complete(name), full);
             assert!(!is_path(name), "{name}");
         }
-        assert!(["./hello", "/tmp/hello", "hello.tar", "out/hello.tar.zst", "out/"].into_iter().all(is_path));
+        assert!(
+            ["./hello", "/tmp/hello", "hello.tar", "out/hello.tar.zst", "out/"]
+                .into_iter()
+                .all(is_path)
+        );
     }
 
     /// The labels are separated by spaces, and `-` is none. The result has each name with the position of its label.
@@ -134,19 +155,31 @@ mod tests {
         for (labels, is_one_image, given, expected) in [
             ("r.io/a:1 r.io/b:2", false, None, "r.io/a:1=0 r.io/b:2=1"),
             ("r.io/a:1 r.io/b:2", false, Some("r.io/b:2"), "r.io/b:2=1"),
-            ("r.io/a:1 r.io/b:2", false, Some("r.io/c:3"), "none is called r.io/c:3"),
+            (
+                "r.io/a:1 r.io/b:2",
+                false,
+                Some("r.io/c:3"),
+                "none is called r.io/c:3",
+            ),
             ("r.io/a:1 r.io/b:2", true, Some("r.io/c:3"), "r.io/c:3=0"),
             ("r.io/a:1@sha256:00", true, None, "r.io/a:1=0"),
             ("r.io/a@sha256:00", true, None, "has no name"),
             ("sha256:0123456789abcdef", true, None, "has no name"),
             ("-", true, Some("r.io/c"), "r.io/c:latest=0"),
             ("v1 v2", false, None, "tags without a repository"),
-            ("v1 v2", false, Some("r.io:5000/c"), "r.io:5000/c:v1=0 r.io:5000/c:v2=1"),
+            (
+                "v1 v2",
+                false,
+                Some("r.io:5000/c"),
+                "r.io:5000/c:v1=0 r.io:5000/c:v2=1",
+            ),
             ("v1 v2", false, Some("r.io/c:v2"), "r.io/c:v2=1"),
             ("v1", true, Some("r.io/c:3"), "r.io/c:3=0"),
         ] {
             let read = Vec::from_iter(
-                labels.split(' ').map(|text| ImageLabel::of_reference(text.trim_matches('-'))),
+                labels
+                    .split(' ')
+                    .map(|text| ImageLabel::of_reference(text.trim_matches('-'))),
             );
             match assign(&Vec::from_iter(&read), is_one_image, given) {
                 Ok(names) => {

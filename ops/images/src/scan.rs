@@ -44,8 +44,15 @@ pub(crate) fn file(mut file: File, progress: &mut dyn FnMut(u64)) -> Result<Arch
         let (compression, _) = Compression::detect(Box::new(file.try_clone().map_err(ArchiveError::Read)?))?;
         file.rewind().map_err(ArchiveError::Read)?;
         if compression == Compression::None {
-            return TarScanner { file, stream: None, position: 0, allowance: 0, fault: None, progress }
-                .list();
+            return TarScanner {
+                file,
+                stream: None,
+                position: 0,
+                allowance: 0,
+                fault: None,
+                progress,
+            }
+            .list();
         }
     }
     stream(Box::new(file), progress)
@@ -58,7 +65,15 @@ pub(crate) fn stream(
     let (compression, stream) = Compression::detect(stream)?;
     let (file, folder) = temporary_file()?;
     let stream = Some((compression.decompress(stream)?, folder));
-    TarScanner { file, stream, position: 0, allowance: 0, fault: None, progress }.list()
+    TarScanner {
+        file,
+        stream,
+        position: 0,
+        allowance: 0,
+        fault: None,
+        progress,
+    }
+    .list()
 }
 
 /// A file without a name, so that nothing remains after a signal. /tmp comes last, because it is often in memory.
@@ -80,7 +95,10 @@ impl TarScanner<'_> {
         match (listed, self.fault.take(), last) {
             (Ok(listed), ..) => listed?,
             (Err(_), None, None) if self.position == 0 => {
-                return Err(ArchiveError::refused("it is empty", "check the command that has written it"));
+                return Err(ArchiveError::refused(
+                    "it is empty",
+                    "check the command that has written it",
+                ));
             }
             (Err(_), None, None) => {
                 let fix = "name an archive of `docker save` or `podman save`, or an OCI layout";
@@ -155,7 +173,9 @@ impl TarScanner<'_> {
         }
         let mut buffer = vec![0; PIECE_BYTES.min(usize::try_from(count).unwrap_or(PIECE_BYTES))];
         while self.position < end {
-            let wanted = buffer.len().min(usize::try_from(end - self.position).unwrap_or(usize::MAX));
+            let wanted = buffer
+                .len()
+                .min(usize::try_from(end - self.position).unwrap_or(usize::MAX));
             if self.consume(&mut buffer[..wanted])? == 0 {
                 return Err(cut_off(self.position));
             }
@@ -175,7 +195,9 @@ impl Read for TarScanner<'_> {
             let why = format!("a header has more than {} MiB", HEADER_BYTES_MAX >> 20);
             return Err(self.failed(ArchiveError::Damaged(why)));
         }
-        let wanted = buffer.len().min(usize::try_from(self.allowance).unwrap_or(usize::MAX));
+        let wanted = buffer
+            .len()
+            .min(usize::try_from(self.allowance).unwrap_or(usize::MAX));
         match self.consume(&mut buffer[..wanted]) {
             // What is shorter than one header is no archive.
             Ok(0) if wanted > 0 && self.position < 512 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -193,9 +215,13 @@ impl Read for TarScanner<'_> {
 impl Seek for TarScanner<'_> {
     /// The library moves forward to each header.
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let SeekFrom::Current(count @ 0..) = to else { return Err(io::ErrorKind::Unsupported.into()) };
+        let SeekFrom::Current(count @ 0..) = to else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
         self.allowance = HEADER_BYTES_MAX;
-        self.skip(count.unsigned_abs()).map(|()| self.position).map_err(|fault| self.failed(fault))
+        self.skip(count.unsigned_abs())
+            .map(|()| self.position)
+            .map_err(|fault| self.failed(fault))
     }
 }
 
@@ -210,7 +236,9 @@ fn read_entries(
         let given = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let last = last.insert(shown(&given));
         if count == ENTRIES_MAX {
-            return Ok(Err(ArchiveError::limit(format!("it has more than {ENTRIES_MAX} entries"))));
+            return Ok(Err(ArchiveError::limit(format!(
+                "it has more than {ENTRIES_MAX} entries"
+            ))));
         }
         let kind = entry.header().entry_type();
         if matches!(kind, EntryType::Directory | EntryType::XGlobalHeader) {
@@ -226,9 +254,10 @@ fn read_entries(
             target.filter(|target| target.len() <= NAME_BYTES_MAX)
         };
         let found = match kind {
-            EntryType::Regular => {
-                ArchiveEntry::File { offset: entry.raw_file_position(), size: entry.size() }
-            }
+            EntryType::Regular => ArchiveEntry::File {
+                offset: entry.raw_file_position(),
+                size: entry.size(),
+            },
             EntryType::Symlink => {
                 ArchiveEntry::Link(target(name.rsplit_once('/').map_or("", |(folder, _)| folder)))
             }

@@ -33,26 +33,40 @@ impl ImageArchive {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, Failure> {
         let path = Path::new(source);
-        let is_absent = path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let is_absent = path
+            .symlink_metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound);
         // The directory with the sources of an image often has its name.
         let is_other_directory = path.is_dir()
-            && !["index.json", "oci-layout", "version"].iter().any(|file| path.join(file).exists());
+            && !["index.json", "oci-layout", "version"]
+                .iter()
+                .any(|file| path.join(file).exists());
         if engine.is_some() || (source != "-" && !names::is_path(source) && (is_absent || is_other_directory))
         {
             return Self::export(source, engine, progress);
         }
         let (origin, files) = match source {
             "-" if std::io::stdin().is_terminal() => {
-                return Err(Failure::new(FailureCode::Usage, "no image archive on standard input")
-                    .fix("pipe an archive: docker save IMAGE | kontiki image push -"));
+                return Err(
+                    Failure::new(FailureCode::Usage, "no image archive on standard input")
+                        .fix("pipe an archive: docker save IMAGE | kontiki image push -"),
+                );
             }
-            "-" => ("the archive on standard input", scan::stream(Box::new(std::io::stdin()), progress)),
-            _ if path.is_dir() => {
-                (source, path.canonicalize().map(ArchiveFiles::Directory).map_err(ArchiveError::Read))
-            }
+            "-" => (
+                "the archive on standard input",
+                scan::stream(Box::new(std::io::stdin()), progress),
+            ),
+            _ if path.is_dir() => (
+                source,
+                path.canonicalize()
+                    .map(ArchiveFiles::Directory)
+                    .map_err(ArchiveError::Read),
+            ),
             _ => (
                 source,
-                File::open(path).map_err(ArchiveError::Read).and_then(|file| scan::file(file, progress)),
+                File::open(path)
+                    .map_err(ArchiveError::Read)
+                    .and_then(|file| scan::file(file, progress)),
             ),
         };
         Ok(Self {
@@ -69,11 +83,20 @@ impl ImageArchive {
     ) -> Result<Self, Failure> {
         // The name becomes an argument of another program.
         if !image.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[') {
-            return Err(Failure::new(FailureCode::Usage, format!("{image:?} is not the name of an image")));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                format!("{image:?} is not the name of an image"),
+            ));
         }
-        let engines = engine.as_ref().map_or(&ContainerEngine::ALL[..], std::slice::from_ref);
+        let engines = engine
+            .as_ref()
+            .map_or(&ContainerEngine::ALL[..], std::slice::from_ref);
         let (files, origin) = engine::export(engines, image, progress)?;
-        let name = if let ImageLabel::Name(name) = ImageLabel::of_name(image) { Some(name) } else { None };
+        let name = if let ImageLabel::Name(name) = ImageLabel::of_name(image) {
+            Some(name)
+        } else {
+            None
+        };
         Ok(Self { files, origin, name })
     }
 

@@ -44,11 +44,15 @@ impl Sample {
     }
 
     fn listing(self, entries: &[Value]) -> Self {
-        self.file("index.json", json!({"schemaVersion": 2, "manifests": entries}).to_string())
+        self.file(
+            "index.json",
+            json!({"schemaVersion": 2, "manifests": entries}).to_string(),
+        )
     }
 
     fn blob(&mut self, media_type: &str, content: &str) -> Value {
-        self.0.push((blob_name(content), EntryType::Regular, content.into()));
+        self.0
+            .push((blob_name(content), EntryType::Regular, content.into()));
         json!({"mediaType": media_type, "digest": digest_of(content.as_bytes()), "size": content.len()})
     }
 
@@ -63,7 +67,10 @@ impl Sample {
     }
 
     fn index(&mut self, entries: &[Value]) -> Value {
-        self.blob(INDEX, &json!({"schemaVersion": 2, "manifests": entries}).to_string())
+        self.blob(
+            INDEX,
+            &json!({"schemaVersion": 2, "manifests": entries}).to_string(),
+        )
     }
 
     /// The names are written without the checks of the library.

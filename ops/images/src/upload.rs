@@ -93,7 +93,11 @@ pub async fn push(
     retries: u32,
     report: &mut dyn FnMut(PushStage<'_>),
 ) -> Result<PushReport, Failure> {
-    let mut push = ImageUpload { server, image, sent: BTreeSet::new() };
+    let mut push = ImageUpload {
+        server,
+        image,
+        sent: BTreeSet::new(),
+    };
     let mut failures = 0;
     let stored = loop {
         let before = push.sent.len();
@@ -114,14 +118,19 @@ pub async fn push(
     Ok(PushReport {
         image: stored,
         layers: image.blobs.values().filter(|blob| blob.is_layer).count(),
-        sent_layers: sent().filter(|(_, blob)| blob.is_layer).map(|(digest, _)| digest.to_owned()).collect(),
+        sent_layers: sent()
+            .filter(|(_, blob)| blob.is_layer)
+            .map(|(digest, _)| digest.to_owned())
+            .collect(),
         sent_bytes: sent().map(|(_, blob)| blob.content.size).sum(),
     })
 }
 
 /// A body that is in memory.
 pub fn whole(bytes: Vec<u8>) -> UploadBody {
-    Full::new(Bytes::from(bytes)).map_err(|never| match never {}).boxed_unsync()
+    Full::new(Bytes::from(bytes))
+        .map_err(|never| match never {})
+        .boxed_unsync()
 }
 
 impl<S: PushTransport> ImageUpload<'_, S> {
@@ -130,22 +139,35 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         report: &mut dyn FnMut(PushStage<'_>),
     ) -> Result<images::PushedImage, Failure> {
         let (server, image) = (self.server, self.image);
-        let blobs = image
-            .blobs
-            .iter()
-            .map(|(digest, blob)| images::ImageBlob { digest: digest.clone(), size: blob.content.size });
-        let begin = PushRequest { blobs: blobs.collect() };
+        let blobs = image.blobs.iter().map(|(digest, blob)| images::ImageBlob {
+            digest: digest.clone(),
+            size: blob.content.size,
+        });
+        let begin = PushRequest {
+            blobs: blobs.collect(),
+        };
         let body = serde_json::to_vec(&begin).step("cannot encode the request")?;
-        let upload: PushResponse = self.post("begin", &[("name", &image.name)], body, SILENCE_MAX).await?;
+        let upload: PushResponse = self
+            .post("begin", &[("name", &image.name)], body, SILENCE_MAX)
+            .await?;
         let target = [("name", &*image.name), ("node", &*upload.node)];
 
-        let missing =
-            Vec::from_iter(image.blobs.iter().filter(|(digest, _)| upload.missing.contains(digest)));
+        let missing = Vec::from_iter(
+            image
+                .blobs
+                .iter()
+                .filter(|(digest, _)| upload.missing.contains(digest)),
+        );
         let total = missing.iter().map(|(_, blob)| blob.content.size).sum();
         let counters = Vec::from_iter(missing.iter().map(|_| Arc::new(AtomicU64::new(0))));
-        let transfers = missing.iter().zip(&counters).map(|(&(digest, blob), counter)| async move {
-            send_blob(server, target, digest, blob, counter).await.map(|()| digest.as_str())
-        });
+        let transfers = missing
+            .iter()
+            .zip(&counters)
+            .map(|(&(digest, blob), counter)| async move {
+                send_blob(server, target, digest, blob, counter)
+                    .await
+                    .map(|()| digest.as_str())
+            });
         let mut transfers = stream::iter(transfers).buffer_unordered(PARALLEL_MAX);
         loop {
             report(PushStage::Sending {
@@ -180,7 +202,11 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         patience: Duration,
     ) -> Result<T, Failure> {
         let path = format!("{PATH}/{step}");
-        let answer = timeout(patience, self.server.send(Method::POST, &path, query, whole(body))).await;
+        let answer = timeout(
+            patience,
+            self.server.send(Method::POST, &path, query, whole(body)),
+        )
+        .await;
         let answer = answer.map_err(|_| silence(&self.image.name, patience))??;
         serde_json::from_slice(&answer).step("cannot read the answer of the server")
     }
@@ -228,6 +254,9 @@ async fn send_blob(
 
 fn silence(name: &str, patience: Duration) -> Failure {
     Failure::new(FailureCode::TimedOut, format!("cannot push {name}"))
-        .why(format!("the server has been silent for {} seconds", patience.as_secs()))
+        .why(format!(
+            "the server has been silent for {} seconds",
+            patience.as_secs()
+        ))
         .fix("see `kontiki status`, and push again: layers that have arrived are not sent twice")
 }

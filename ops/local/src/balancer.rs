@@ -65,7 +65,10 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     if is_older || process(cluster).is_some() {
         return Ok(());
     }
-    let log = File::options().create(true).append(true).open(cluster.balancer_log());
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(cluster.balancer_log());
     let log = log.step("cannot open the log of the load balancer")?;
     let tracked = cgroup::ensure(&format!("{}/balancer", cluster.cgroup()))?;
     let program = std::env::current_exe().step("cannot determine the path of the kontiki binary")?;
@@ -73,7 +76,11 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     let mut command = Command::new("sh");
     command.args(["-c", &script, "kontiki"]).arg(program);
     command.args(["local", "balancer", "--name", &cluster.name]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(log)
+        .process_group(0);
     let mut child = command.spawn().step("cannot start the load balancer")?;
     let mut line = String::new();
     let reported = BufReader::new(child.stdout.take().expect("a piped stdout")).read_line(&mut line);
@@ -81,8 +88,11 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     match serde_json::from_str(&line) {
         Ok(HostProgress::Failed(failure)) => Err(failure),
         Ok(_) => Ok(()),
-        Err(_) => Err(Failure::new(FailureCode::Other, "the load balancer of the cluster did not start")
-            .fix(format!("see {}", cluster.balancer_log().display()))),
+        Err(_) => Err(Failure::new(
+            FailureCode::Other,
+            "the load balancer of the cluster did not start",
+        )
+        .fix(format!("see {}", cluster.balancer_log().display()))),
     }
 }
 
@@ -138,13 +148,20 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
     let rotated = cluster.clone();
     std::thread::spawn(move || log_rotation::run(&rotated));
     command::process::run(async {
-        let (backends, stop) = (Arc::new(BalancerBackends::new(cluster.clone())), CancellationToken::new());
+        let (backends, stop) = (
+            Arc::new(BalancerBackends::new(cluster.clone())),
+            CancellationToken::new(),
+        );
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;
         tokio::spawn(serve_api(api, backends.clone()));
         let forwarding = async {
             let access = Arc::new(administration(cluster).await);
             published.start(backends.clone(), access.client(), stop.clone())?;
-            tokio::join!(access.check(), backends.follow(&access), follow_keys(cluster, &access));
+            tokio::join!(
+                access.check(),
+                backends.follow(&access),
+                follow_keys(cluster, &access)
+            );
             Ok(())
         };
         let result = tokio::select! {
@@ -159,10 +176,14 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
 /// The keys of the administrator, as soon as a server has created them.
 async fn administration(cluster: &ClusterLayout) -> AdminAccess {
     loop {
-        let servers: Vec<_> =
-            hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server).collect();
-        let addresses: Vec<String> =
-            servers.iter().map(|host| format!("{}:{API_PORT}", host.address())).collect();
+        let servers: Vec<_> = hosts(cluster)
+            .into_iter()
+            .filter(|host| host.role == LocalRole::Server)
+            .collect();
+        let addresses: Vec<String> = servers
+            .iter()
+            .map(|host| format!("{}:{API_PORT}", host.address()))
+            .collect();
         let read = |host: &crate::layout::HostLayout| {
             AdminAccess::read(&host.dir().join("server"), addresses.clone()).ok()
         };
@@ -177,11 +198,17 @@ async fn administration(cluster: &ClusterLayout) -> AdminAccess {
 async fn follow_keys(cluster: &ClusterLayout, access: &AdminAccess) {
     loop {
         tokio::time::sleep(KEYS_EVERY).await;
-        let servers = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
+        let servers = hosts(cluster)
+            .into_iter()
+            .filter(|host| host.role == LocalRole::Server);
         let renewed = |host: &crate::layout::HostLayout| {
-            std::fs::metadata(host.dir().join("server/pki/admin.crt")).and_then(|file| file.modified()).ok()
+            std::fs::metadata(host.dir().join("server/pki/admin.crt"))
+                .and_then(|file| file.modified())
+                .ok()
         };
-        let Some(newest) = servers.max_by_key(renewed) else { continue };
+        let Some(newest) = servers.max_by_key(renewed) else {
+            continue;
+        };
         // The server may be between two files.
         let _ = access.reload(&newest.dir().join("server"));
     }
@@ -192,8 +219,13 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<BalancerBack
     loop {
         match listener.accept().await {
             Ok((client, from)) => {
-                let Some(connection) = connections.admit(from.ip()) else { continue };
-                tokio::spawn(forward_api(TrackedStream::new(client, &connection), backends.clone()));
+                let Some(connection) = connections.admit(from.ip()) else {
+                    continue;
+                };
+                tokio::spawn(forward_api(
+                    TrackedStream::new(client, &connection),
+                    backends.clone(),
+                ));
             }
             // Most likely out of file descriptors: wait for connections to end.
             Err(error) => {
@@ -216,13 +248,18 @@ async fn forward_api(mut client: TrackedStream, backends: Arc<BalancerBackends>)
             continue;
         };
         let _ = server.set_nodelay(true);
-        match given_up.run_until_cancelled(opening.play(&mut client, &mut server)).await {
+        match given_up
+            .run_until_cancelled(opening.play(&mut client, &mut server))
+            .await
+        {
             Some(ReplayOutcome::Answered) => {}
             // It accepted the connection and is stopping.
             Some(ReplayOutcome::Refused) | None => continue,
             Some(ReplayOutcome::Left) => return,
         }
-        given_up.run_until_cancelled(listener::relay_to_server(client, server)).await;
+        given_up
+            .run_until_cancelled(listener::relay_to_server(client, server))
+            .await;
         return;
     }
 }
@@ -236,7 +273,10 @@ fn bind_near(wanted: u16) -> Result<TcpListener, Failure> {
     }
     Err(Failure::new(
         FailureCode::Conflict,
-        format!("cannot listen on 127.0.0.1: ports {wanted} to {} are in use", wanted + PORTS_TRIED),
+        format!(
+            "cannot listen on 127.0.0.1: ports {wanted} to {} are in use",
+            wanted + PORTS_TRIED
+        ),
     )
     .fix("choose another port with --api-port"))
 }

@@ -36,8 +36,10 @@ pub fn data_homes() -> Result<Vec<PathBuf>, Failure> {
         std::env::var_os("HOME"),
     );
     if homes.is_empty() {
-        return Err(Failure::new(FailureCode::Usage, "cannot determine the data directory")
-            .why("neither HOME nor XDG_DATA_HOME is set"));
+        return Err(
+            Failure::new(FailureCode::Usage, "cannot determine the data directory")
+                .why("neither HOME nor XDG_DATA_HOME is set"),
+        );
     }
     Ok(homes)
 }
@@ -46,7 +48,11 @@ pub fn data_homes() -> Result<Vec<PathBuf>, Failure> {
 fn candidates(data: Option<OsString>, caller: Option<OsString>, home: Option<OsString>) -> Vec<PathBuf> {
     let below = |home: OsString| Path::new(&home).join(".local/share").into_os_string();
     let mut found = Vec::new();
-    for folder in [data, caller.map(below), home.filter(|home| !home.is_empty()).map(below)] {
+    for folder in [
+        data,
+        caller.map(below),
+        home.filter(|home| !home.is_empty()).map(below),
+    ] {
         // The specification of XDG_DATA_HOME demands that relative paths are ignored.
         let folder = folder.map(PathBuf::from).filter(|folder| folder.is_absolute());
         found.extend(folder.filter(|folder| !found.contains(folder)));
@@ -80,9 +86,18 @@ mod tests {
                 .collect()
         };
         assert_eq!(homes("", None, "/home/ann"), ["/home/ann/.local/share"]);
-        assert_eq!(homes("", Some("/home/ann"), "/root"), ["/home/ann/.local/share", "/root/.local/share"]);
-        assert_eq!(homes("", Some("/home/ann"), "/home/ann"), ["/home/ann/.local/share"]);
-        assert_eq!(homes("/data", None, "/home/ann"), ["/data", "/home/ann/.local/share"]);
+        assert_eq!(
+            homes("", Some("/home/ann"), "/root"),
+            ["/home/ann/.local/share", "/root/.local/share"]
+        );
+        assert_eq!(
+            homes("", Some("/home/ann"), "/home/ann"),
+            ["/home/ann/.local/share"]
+        );
+        assert_eq!(
+            homes("/data", None, "/home/ann"),
+            ["/data", "/home/ann/.local/share"]
+        );
         assert_eq!(homes("data", None, ""), [""; 0]);
     }
 }

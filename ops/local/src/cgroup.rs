@@ -17,8 +17,14 @@ fn hierarchies() -> Vec<PathBuf> {
     if Path::new(ROOT).join("cgroup.controllers").exists() {
         return vec![PathBuf::from(ROOT)];
     }
-    let Ok(entries) = std::fs::read_dir(ROOT) else { return Vec::new() };
-    entries.flatten().map(|entry| entry.path()).filter(|path| path.join("cgroup.procs").exists()).collect()
+    let Ok(entries) = std::fs::read_dir(ROOT) else {
+        return Vec::new();
+    };
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.join("cgroup.procs").exists())
+        .collect()
 }
 
 /// The hierarchy that is used to list the processes of a host.
@@ -111,6 +117,12 @@ fn remove_tree(cgroup: &Path) {
 }
 
 fn children(cgroup: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = std::fs::read_dir(cgroup) else { return Vec::new() };
-    entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
+    let Ok(entries) = std::fs::read_dir(cgroup) else {
+        return Vec::new();
+    };
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+        .collect()
 }

@@ -23,10 +23,13 @@ pub(crate) const ORDERLY_STOP_MAX: Duration = command::process::STOP_MAX.saturat
 /// The clusters on this machine, in the order of their names.
 pub(crate) fn all() -> Result<Vec<ClusterLayout>, Failure> {
     let homes = caller::data_homes()?;
-    let folders = homes.iter().filter_map(|home| std::fs::read_dir(home.join("kontiki")).ok());
+    let folders = homes
+        .iter()
+        .filter_map(|home| std::fs::read_dir(home.join("kontiki")).ok());
     let entries = folders.flatten().flatten().filter(|entry| entry.path().is_dir());
-    let mut names: Vec<String> =
-        entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     names.dedup();
     // Other files in the directory are not clusters.
@@ -39,32 +42,41 @@ pub fn existing(name: &str) -> Result<ClusterLayout, Failure> {
     if cluster.dir().exists() {
         return Ok(cluster);
     }
-    Err(Failure::new(FailureCode::NotFound, format!("no such cluster: {name}")).fix(format!(
-        "list the clusters: {}\ncreate it: {}",
-        caller::command("local list"),
-        caller::command(&format!("local create {name}"))
-    )))
+    Err(
+        Failure::new(FailureCode::NotFound, format!("no such cluster: {name}")).fix(format!(
+            "list the clusters: {}\ncreate it: {}",
+            caller::command("local list"),
+            caller::command(&format!("local create {name}"))
+        )),
+    )
 }
 
 pub(crate) fn cluster(name: &str) -> Result<ClusterLayout, Failure> {
     let label = !name.is_empty()
         && name.len() <= 30
-        && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         && !name.starts_with('-');
     if !label {
-        return Err(Failure::new(FailureCode::Usage, format!("invalid cluster name {name:?}"))
-            .fix("use at most 30 lower-case letters, digits and dashes, and do not begin with a dash"));
+        return Err(
+            Failure::new(FailureCode::Usage, format!("invalid cluster name {name:?}"))
+                .fix("use at most 30 lower-case letters, digits and dashes, and do not begin with a dash"),
+        );
     }
     let homes = caller::data_homes()?;
     let mut known = homes.iter().map(|home| ClusterLayout::new(home, name));
-    Ok(known.find(|cluster| cluster.dir().exists()).unwrap_or_else(|| ClusterLayout::new(&homes[0], name)))
+    Ok(known
+        .find(|cluster| cluster.dir().exists())
+        .unwrap_or_else(|| ClusterLayout::new(&homes[0], name)))
 }
 
 /// The hosts of a cluster: the first server, and those that have a folder. Servers come first.
 pub fn hosts(cluster: &ClusterLayout) -> Vec<HostLayout> {
     let entries = std::fs::read_dir(cluster.dir()).into_iter().flatten().flatten();
-    let mut hosts: Vec<HostLayout> =
-        entries.filter_map(|entry| cluster.named(&entry.file_name().to_string_lossy())).collect();
+    let mut hosts: Vec<HostLayout> = entries
+        .filter_map(|entry| cluster.named(&entry.file_name().to_string_lossy()))
+        .collect();
     if hosts.iter().all(|host| host.name != cluster.server().name) {
         hosts.push(cluster.server());
     }
@@ -102,7 +114,10 @@ pub(crate) fn running(host: &HostLayout) -> Option<i32> {
 pub(crate) fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
     let pid: i32 = std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
     let command = command_line(pid)?;
-    words.iter().all(|word| command.iter().any(|given| given == word)).then_some(pid)
+    words
+        .iter()
+        .all(|word| command.iter().any(|given| given == word))
+        .then_some(pid)
 }
 
 fn command_line(pid: i32) -> Option<Vec<String>> {
@@ -110,17 +125,29 @@ fn command_line(pid: i32) -> Option<Vec<String>> {
     if command.is_empty() {
         exiting::wait(pid);
     }
-    Some(command.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect())
+    Some(
+        command
+            .split(|byte| *byte == 0)
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect(),
+    )
 }
 
 /// Prints how to use a running cluster.
 pub fn usage(cluster: &ClusterLayout) -> Result<(), Failure> {
-    answer(&format!("export KUBECONFIG={}", quoted(&cluster.kubeconfig().to_string_lossy())))
+    answer(&format!(
+        "export KUBECONFIG={}",
+        quoted(&cluster.kubeconfig().to_string_lossy())
+    ))
 }
 
 /// The command line of a verb that takes the cluster's name with --name.
 pub fn about(verb: &str, name: &str) -> String {
-    let flag = if name == DEFAULT_NAME { String::new() } else { format!(" --name {name}") };
+    let flag = if name == DEFAULT_NAME {
+        String::new()
+    } else {
+        format!(" --name {name}")
+    };
     caller::command(&format!("local {verb}{flag}"))
 }
 
@@ -131,7 +158,10 @@ pub(crate) fn start(name: &str) -> String {
 
 /// The command line that starts a running cluster again with other flags.
 pub(crate) fn restart(name: &str, flags: &str) -> String {
-    let (stop, start) = (format!("local stop {name}"), format!("local start {name} {flags}"));
+    let (stop, start) = (
+        format!("local stop {name}"),
+        format!("local start {name} {flags}"),
+    );
     format!("{} && {}", caller::command(&stop), caller::command(&start))
 }
 
@@ -142,5 +172,8 @@ pub(crate) fn need_root(why: &str) -> Result<(), Failure> {
     let words: Vec<String> = std::env::args().map(|word| quoted(&word)).collect();
     Err(Failure::new(FailureCode::Permission, "kontiki local needs root")
         .why(why)
-        .fix(format!("run it with sudo: sudo {}\nfor tests without root: kontiki dev", words.join(" "))))
+        .fix(format!(
+            "run it with sudo: sudo {}\nfor tests without root: kontiki dev",
+            words.join(" ")
+        )))
 }

@@ -37,8 +37,10 @@ const PROGRAMS: [(&str, &str); 6] = [
 /// # Errors
 /// Lists the missing programs and the packages that contain them.
 pub(crate) fn check() -> Result<(), Failure> {
-    let mut missing: Vec<(&str, &str)> =
-        PROGRAMS.into_iter().filter(|(program, _)| shell::find(program).is_none()).collect();
+    let mut missing: Vec<(&str, &str)> = PROGRAMS
+        .into_iter()
+        .filter(|(program, _)| shell::find(program).is_none())
+        .collect();
     if containerd::plugin_folder().is_none() {
         missing.push(("CNI plugins", "containernetworking-plugins"));
     }
@@ -48,9 +50,12 @@ pub(crate) fn check() -> Result<(), Failure> {
     let names: Vec<&str> = missing.iter().map(|(program, _)| *program).collect();
     let mut packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
     packages.dedup();
-    Err(Failure::new(FailureCode::Unfit, "host does not meet the requirements for a node")
-        .why(format!("not found: {}", names.join(", ")))
-        .fix(kontiki_host::packages::advice(&packages)))
+    Err(Failure::new(
+        FailureCode::Unfit,
+        "host does not meet the requirements for a node",
+    )
+    .why(format!("not found: {}", names.join(", ")))
+    .fix(kontiki_host::packages::advice(&packages)))
 }
 
 /// Starts containerd, and starts it again whenever it exits. Must be called inside the host's namespaces.
@@ -111,9 +116,14 @@ fn spawn(host: &HostLayout, config: &Path) -> Result<(), Failure> {
         .step("cannot open containerd's log")?;
     let tracked = cgroup::ensure(&host.cgroup())?;
     // The shell enters the cgroup before it executes containerd, so that all shims start in that cgroup too.
-    let script =
-        format!("echo $$ >'{}' && exec containerd --config '{}'", tracked.display(), config.display());
-    let errors = log.try_clone().step("cannot duplicate the handle of containerd's log")?;
+    let script = format!(
+        "echo $$ >'{}' && exec containerd --config '{}'",
+        tracked.display(),
+        config.display()
+    );
+    let errors = log
+        .try_clone()
+        .step("cannot duplicate the handle of containerd's log")?;
     Command::new("sh")
         .args(["-c", &script])
         .env("PATH", shell::path())
@@ -136,7 +146,9 @@ fn is_running(host: &HostLayout) -> bool {
 pub fn may_lower_oom_scores() -> bool {
     static ANSWER: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
         let mut trial = Command::new("sh");
-        trial.args(["-c", "echo -999 >/proc/self/oom_score_adj"]).env("PATH", shell::path());
+        trial
+            .args(["-c", "echo -999 >/proc/self/oom_score_adj"])
+            .env("PATH", shell::path());
         trial.output().is_ok_and(|output| output.status.success())
     });
     *ANSWER

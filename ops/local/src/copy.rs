@@ -18,26 +18,44 @@ const TABLE: &str = "kontiki-copy";
 /// one on this machine may have the same ranges.
 pub(crate) fn adopt(settings: LocalSettings, cluster: &ClusterSettings) -> Result<LocalSettings, Failure> {
     let hosts = HOSTS.map(|text| IpRange::parse(text).expect("a constant range"));
-    let overlaps =
-        |range: &IpRange| hosts.iter().any(|own| own.contains(range.first()) || range.contains(own.first()));
-    if let Some(range) = cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).find(overlaps) {
-        return Err(Failure::new(FailureCode::Conflict, "a local cluster cannot be a copy of this cluster")
-            .why(format!("its range {range} overlaps the network of local hosts"))
-            .fix("use `kontiki dev --from`, or `kontiki restore --cluster --copy` on another host"));
+    let overlaps = |range: &IpRange| {
+        hosts
+            .iter()
+            .any(|own| own.contains(range.first()) || range.contains(own.first()))
+    };
+    if let Some(range) = cluster
+        .cluster_cidr
+        .all()
+        .chain(cluster.service_cidr.all())
+        .find(overlaps)
+    {
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            "a local cluster cannot be a copy of this cluster",
+        )
+        .why(format!("its range {range} overlaps the network of local hosts"))
+        .fix("use `kontiki dev --from`, or `kontiki restore --cluster --copy` on another host"));
     }
     let ip_family = match cluster.cluster_cidr.families()[..] {
         [IpFamily::V4] => ClusterIpFamily::Ipv4,
         [IpFamily::V6] => ClusterIpFamily::Ipv6,
         _ => ClusterIpFamily::Dual,
     };
-    Ok(LocalSettings { ip_family, copy: Some(cluster.clone()), ..settings })
+    Ok(LocalSettings {
+        ip_family,
+        copy: Some(cluster.clone()),
+        ..settings
+    })
 }
 
 /// The machine may be a host of the original, whose volumes would show through the root directory of a host.
 pub(crate) fn volumes(host: &HostLayout) -> Result<HostMount, Failure> {
     let source = host.dir().join("volumes");
     command::machine::create_directory(&source).step("cannot create the directory for volumes")?;
-    Ok(HostMount { source, target: "/var/lib/kontiki/volumes".into() })
+    Ok(HostMount {
+        source,
+        target: "/var/lib/kontiki/volumes".into(),
+    })
 }
 
 /// Refuses what a host would forward to the way out, or allows it again. The host's own connections, such as those that pull
@@ -51,5 +69,9 @@ pub(crate) fn filter_egress(host: &HostLayout, gateway: &str, is_allowed: bool) 
         );
     }
     let namespace = format!("--net={}", host.namespace_file().display());
-    run_for("cannot set the rule for the traffic of pods", &["nsenter", &namespace, "nft", &script]).map(drop)
+    run_for(
+        "cannot set the rule for the traffic of pods",
+        &["nsenter", &namespace, "nft", &script],
+    )
+    .map(drop)
 }

@@ -38,9 +38,14 @@ pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(Failure::new(FailureCode::TimedOut, format!("{} still has pods", host.name))
-                    .why(format!("not terminated within {within:?}: {}", left.join(", ")))
-                    .fix(format!("let it accept pods again: kubectl uncordon {}", host.name)));
+                return Err(
+                    Failure::new(FailureCode::TimedOut, format!("{} still has pods", host.name))
+                        .why(format!("not terminated within {within:?}: {}", left.join(", ")))
+                        .fix(format!(
+                            "let it accept pods again: kubectl uncordon {}",
+                            host.name
+                        )),
+                );
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -53,21 +58,33 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
         ResourceType::of::<Pod>(),
         format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"),
     );
-    let pods = client.list::<PartialObject>(&resource, "", &[("fieldSelector", &active)]).await;
+    let pods = client
+        .list::<PartialObject>(&resource, "", &[("fieldSelector", &active)])
+        .await;
     let mut left = Vec::new();
-    for pod in pods.step("cannot list the pods")?.items.into_iter().map(|pod| pod.metadata).filter(moves) {
+    for pod in pods
+        .step("cannot list the pods")?
+        .items
+        .into_iter()
+        .map(|pod| pod.metadata)
+        .filter(moves)
+    {
         let ObjectMetadata { namespace, name, .. } = &pod;
         if !pod.deleting() {
             let eviction =
                 json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
-            let evicted = client.create(&resource, (namespace, name, "eviction"), &eviction).await;
+            let evicted = client
+                .create(&resource, (namespace, name, "eviction"), &eviction)
+                .await;
             match evicted {
                 Ok(_) => {}
                 // A disruption budget does not allow it now, or the pod has just ended.
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => {}
                 Err(error) => {
-                    return Err(Failure::new(FailureCode::Other, format!("cannot evict {namespace}/{name}"))
-                        .why(with_causes(&error)));
+                    return Err(
+                        Failure::new(FailureCode::Other, format!("cannot evict {namespace}/{name}"))
+                            .why(with_causes(&error)),
+                    );
                 }
             }
         }
@@ -78,12 +95,22 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
 
 /// Whether another node can run the pod instead. Static pods and those of DaemonSets belong to their node.
 fn moves(pod: &ObjectMetadata) -> bool {
-    pod.owner_references.iter().all(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
+    pod.owner_references
+        .iter()
+        .all(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
 }
 
 async fn cordon(client: &Client, host: &HostLayout, is_closed: bool) -> Result<(), kube::Error> {
     let patch = json!({ "spec": { "unschedulable": is_closed } });
-    client.patch(&ResourceType::of::<Node>(), ("", &host.name, ""), PatchKind::Merge, &patch).await.map(drop)
+    client
+        .patch(
+            &ResourceType::of::<Node>(),
+            ("", &host.name, ""),
+            PatchKind::Merge,
+            &patch,
+        )
+        .await
+        .map(drop)
 }
 
 /// Lets a node accept pods again.
@@ -105,7 +132,15 @@ pub fn uncordon(host: &HostLayout) -> Result<(), Failure> {
 pub fn forget(host: &HostLayout) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
-        match client.delete(&ResourceType::of::<Node>(), "", &host.name, &DeleteOptions::default()).await {
+        match client
+            .delete(
+                &ResourceType::of::<Node>(),
+                "",
+                &host.name,
+                &DeleteOptions::default(),
+            )
+            .await
+        {
             Err(error) if failure::is_not_found(&error) => Ok(()),
             deleted => deleted.step(&format!("cannot delete the node {}", host.name)),
         }
@@ -115,10 +150,17 @@ pub fn forget(host: &HostLayout) -> Result<(), Failure> {
 /// A client with the permissions of the administrator, through the load balancer. Must be called in a runtime.
 fn client(cluster: &ClusterLayout) -> Result<Client, Failure> {
     let settings = LocalSettings::read(cluster)?;
-    let address = format!("127.0.0.1:{}", settings.selected_port.unwrap_or(settings.api_port));
+    let address = format!(
+        "127.0.0.1:{}",
+        settings.selected_port.unwrap_or(settings.api_port)
+    );
     let keys = |host: &HostLayout| host.dir().join("server");
-    let servers = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
-    let known = servers.map(|host| keys(&host)).find(|dir| dir.join("pki/admin.crt").exists());
+    let servers = hosts(cluster)
+        .into_iter()
+        .filter(|host| host.role == LocalRole::Server);
+    let known = servers
+        .map(|host| keys(&host))
+        .find(|dir| dir.join("pki/admin.crt").exists());
     let dir = known.unwrap_or_else(|| keys(&cluster.server()));
     Ok(Client::new(AdminAccess::read(&dir, vec![address])?.client()))
 }

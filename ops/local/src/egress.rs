@@ -56,7 +56,10 @@ pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure
                 run_parts(&rule.command("-I"))?;
             }
         }
-        run(&format!("ip -n {} route replace default via {SWITCH_GATEWAY}", host.namespace()))?;
+        run(&format!(
+            "ip -n {} route replace default via {SWITCH_GATEWAY}",
+            host.namespace()
+        ))?;
         name_server(host)
     };
     connected().map_err(|failure: Failure| {
@@ -68,7 +71,9 @@ pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure
 /// Removes the way out. Missing parts of it are not an error.
 pub fn disconnect(cluster: &ClusterLayout, host: &HostLayout) {
     disconnect_host(host);
-    let Ok(Some(link)) = EgressLink::of(cluster) else { return };
+    let Ok(Some(link)) = EgressLink::of(cluster) else {
+        return;
+    };
     for rule in link.rules() {
         let _ = run_parts(&rule.command("-D"));
     }
@@ -91,19 +96,29 @@ impl EgressLink {
     /// The link of a cluster. The interface's alias names the cluster.
     fn of(cluster: &ClusterLayout) -> Result<Option<Self>, Failure> {
         let switch = cluster.switch();
-        Ok(interfaces()?.into_iter().find(|(_, alias)| *alias == switch).map(|(link, _)| link))
+        Ok(interfaces()?
+            .into_iter()
+            .find(|(_, alias)| *alias == switch)
+            .map(|(link, _)| link))
     }
 
     fn create(cluster: &ClusterLayout) -> Result<Self, Failure> {
         let switch = cluster.switch();
         let used = interfaces()?;
-        let mut free = (1..=LINKS_MAX).map(Self).filter(|link| used.iter().all(|(known, _)| known != link));
+        let mut free = (1..=LINKS_MAX)
+            .map(Self)
+            .filter(|link| used.iter().all(|(known, _)| known != link));
         let link = free.next().ok_or_else(|| {
-            Failure::new(FailureCode::Conflict, format!("{LINKS_MAX} local clusters have a way out already"))
-                .fix("delete clusters that are not needed: kontiki local list")
+            Failure::new(
+                FailureCode::Conflict,
+                format!("{LINKS_MAX} local clusters have a way out already"),
+            )
+            .fix("delete clusters that are not needed: kontiki local list")
         })?;
         let (name, [machine, inside]) = (link.name(), link.addresses());
-        run(&format!("ip link add {name} type veth peer name {UPLINK} netns {switch}"))?;
+        run(&format!(
+            "ip link add {name} type veth peer name {UPLINK} netns {switch}"
+        ))?;
         run(&format!("ip link set {name} alias {switch}"))?;
         run(&format!("ip addr add {machine}/30 dev {name}"))?;
         run(&format!("ip link set {name} up"))?;
@@ -112,7 +127,9 @@ impl EgressLink {
         run(&format!("ip -n {switch} route replace default via {machine}"))?;
         let enter = format!("nsenter --net=/run/netns/{switch}");
         run(&format!("{enter} sysctl -q -w net.ipv4.ip_forward=1"))?;
-        run(&format!("{enter} iptables -w -t nat -A POSTROUTING -o {UPLINK} -j MASQUERADE"))?;
+        run(&format!(
+            "{enter} iptables -w -t nat -A POSTROUTING -o {UPLINK} -j MASQUERADE"
+        ))?;
         Ok(link)
     }
 
@@ -129,7 +146,11 @@ impl EgressLink {
     fn rules(self) -> [FirewallRule; 3] {
         let (name, [_, inside]) = (self.name(), self.addresses());
         [
-            FirewallRule { table: "filter", chain: "FORWARD", text: format!("-i {name} -j ACCEPT") },
+            FirewallRule {
+                table: "filter",
+                chain: "FORWARD",
+                text: format!("-i {name} -j ACCEPT"),
+            },
             FirewallRule {
                 table: "filter",
                 chain: "FORWARD",
@@ -190,17 +211,29 @@ fn forward_packets() -> Result<(), Failure> {
 /// Gives the host a resolv.conf that names the host itself: its process answers with the machine's name servers, see
 /// [`super::names`].
 fn name_server(host: &HostLayout) -> Result<(), Failure> {
-    let Ok(machine) = std::fs::read_to_string(RESOLV_CONF) else { return Ok(()) };
+    let Ok(machine) = std::fs::read_to_string(RESOLV_CONF) else {
+        return Ok(());
+    };
     let file = host.dir().join("resolv.conf");
-    let others = machine.lines().filter(|line| line.starts_with("search ") || line.starts_with("options "));
-    let lines: Vec<String> =
-        others.map(str::to_owned).chain([format!("nameserver {}", host.address())]).collect();
+    let others = machine
+        .lines()
+        .filter(|line| line.starts_with("search ") || line.starts_with("options "));
+    let lines: Vec<String> = others
+        .map(str::to_owned)
+        .chain([format!("nameserver {}", host.address())])
+        .collect();
     std::fs::write(&file, lines.join("\n") + "\n").step("cannot write the host's resolv.conf")?;
     in_mounts(host, || {
         // The one of an earlier start.
         let _ = umount(RESOLV_CONF);
-        mount(Some(&file), RESOLV_CONF, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .step("cannot mount the host's resolv.conf")
+        mount(
+            Some(&file),
+            RESOLV_CONF,
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        )
+        .step("cannot mount the host's resolv.conf")
     })
 }
 
@@ -211,7 +244,10 @@ mod tests {
     #[test]
     fn a_rule_is_deleted_as_it_was_inserted() {
         let [accept, _, hide] = EgressLink(7).rules();
-        assert_eq!(accept.command("-I").join(" "), "iptables -w -t filter -I FORWARD -i kontiki7 -j ACCEPT");
+        assert_eq!(
+            accept.command("-I").join(" "),
+            "iptables -w -t filter -I FORWARD -i kontiki7 -j ACCEPT"
+        );
         assert_eq!(
             hide.command("-D").join(" "),
             "iptables -w -t nat -D POSTROUTING -s 169.254.7.2/32 ! -o kontiki7 -j MASQUERADE"

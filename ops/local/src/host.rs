@@ -54,7 +54,9 @@ pub fn admitting(newcomer: &HostLayout, file: &str) -> Result<(String, String), 
     let began = Instant::now();
     let token = |host: &HostLayout| std::fs::read_to_string(host.dir().join("server").join(file));
     loop {
-        let others = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
+        let others = hosts(cluster)
+            .into_iter()
+            .filter(|host| host.role == LocalRole::Server);
         let others: Vec<HostLayout> = others.filter(|host| host.name != newcomer.name).collect();
         let mut running = others.iter().filter(|host| running(host).is_some());
         let found = running.find_map(|host| Some((host, token(host).ok()?)));
@@ -68,9 +70,12 @@ pub fn admitting(newcomer: &HostLayout, file: &str) -> Result<(String, String), 
             return Ok((url(host), token));
         }
         if began.elapsed() > TOKEN_MAX {
-            return Err(Failure::new(FailureCode::TimedOut, "no server of the cluster has started").fix(
-                format!("see the log of the first one: {}", crate::clusters::about("logs", &cluster.name)),
-            ));
+            return Err(
+                Failure::new(FailureCode::TimedOut, "no server of the cluster has started").fix(format!(
+                    "see the log of the first one: {}",
+                    crate::clusters::about("logs", &cluster.name)
+                )),
+            );
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -90,8 +95,10 @@ pub async fn ready(
     if !lacks_plugin {
         readiness.await?;
     }
-    let (client, nodes) =
-        (controller_runtime::Client::new(client), controller_runtime::ResourceType::of::<NodeObject>());
+    let (client, nodes) = (
+        controller_runtime::Client::new(client),
+        controller_runtime::ResourceType::of::<NodeObject>(),
+    );
     let deadline = tokio::time::Instant::now() + if lacks_plugin { timeout } else { LEADER_MAX };
     let node = loop {
         match client.get::<NodeObject>(&nodes, "", &host.name).await {
@@ -100,10 +107,18 @@ pub async fn ready(
         }
     };
     let only = CidrRanges::selected(ONLY_PODS, settings.ip_family.families());
-    for range in node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_else(|| only.texts()) {
+    for range in node
+        .spec
+        .and_then(|spec| spec.pod_cidrs)
+        .unwrap_or_else(|| only.texts())
+    {
         report(&HostProgress::Pods(range));
     }
-    let state = if lacks_plugin { "waits for a CNI plugin" } else { "Ready" };
+    let state = if lacks_plugin {
+        "waits for a CNI plugin"
+    } else {
+        "Ready"
+    };
     done("node", &format!("{} {state}", host.name));
     Ok(())
 }
@@ -119,7 +134,10 @@ pub fn enter(host: &HostLayout) -> Result<(), Failure> {
 
 /// Reports that a step of the start has finished.
 pub fn done(step: &str, text: &str) {
-    report(&HostProgress::Done { step: step.into(), text: text.into() });
+    report(&HostProgress::Done {
+        step: step.into(),
+        text: text.into(),
+    });
 }
 
 /// Reports progress to the process that started this one. That process may have exited, which is not an error.

@@ -44,15 +44,28 @@ impl fmt::Display for LoadedImage {
 pub fn list(host: &HostLayout) -> Result<Vec<LoadedImage>, Failure> {
     let socket = host.runtime_socket();
     let found = run(async {
-        CriClient::new(&socket.to_string_lossy()).images().await.map_err(|error| {
-            Failure::new(FailureCode::Other, format!("cannot list the images of {}", host.name))
+        CriClient::new(&socket.to_string_lossy())
+            .images()
+            .await
+            .map_err(|error| {
+                Failure::new(
+                    FailureCode::Other,
+                    format!("cannot list the images of {}", host.name),
+                )
                 .why(error)
-                .fix(format!("start the cluster: {}", crate::clusters::start(&host.cluster().name)))
-        })
+                .fix(format!(
+                    "start the cluster: {}",
+                    crate::clusters::start(&host.cluster().name)
+                ))
+            })
     })?;
     let mut images: Vec<LoadedImage> = Vec::new();
     for image in found {
-        let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
+        let names = if image.repo_tags.is_empty() {
+            &image.repo_digests
+        } else {
+            &image.repo_tags
+        };
         images.extend(names.iter().map(|name| LoadedImage {
             name: name.clone(),
             id: image.id.clone(),
@@ -70,8 +83,10 @@ pub fn list(host: &HostLayout) -> Result<Vec<LoadedImage>, Failure> {
 /// There is no such file or image, or containerd rejects the archive.
 pub fn load(hosts: &[HostLayout], from: &str) -> Result<(), Failure> {
     if from == "-" && std::io::stdin().is_terminal() {
-        return Err(Failure::new(FailureCode::Usage, "no image archive on standard input")
-            .fix("pipe an archive: docker save IMAGE | kontiki local image load -"));
+        return Err(
+            Failure::new(FailureCode::Usage, "no image archive on standard input")
+                .fix("pipe an archive: docker save IMAGE | kontiki local image load -"),
+        );
     }
     let (host, others) = hosts.split_first().expect("a cluster has a host");
     if others.is_empty() || Path::new(from).is_file() {
@@ -79,15 +94,19 @@ pub fn load(hosts: &[HostLayout], from: &str) -> Result<(), Failure> {
     }
     if from != "-" {
         load_into(host, from)?;
-        return others.iter().try_for_each(|other| copy(host, other, &complete(from)));
+        return others
+            .iter()
+            .try_for_each(|other| copy(host, other, &complete(from)));
     }
     // Standard input can be read only once.
     let archive = host.cluster().dir().join("image.tar");
     let copied = File::create(&archive).and_then(|mut file| std::io::copy(&mut std::io::stdin(), &mut file));
-    let loaded = copied.step("cannot read the image from standard input").and_then(|_| {
-        let archive = archive.to_string_lossy();
-        hosts.iter().try_for_each(|host| load_into(host, &archive))
-    });
+    let loaded = copied
+        .step("cannot read the image from standard input")
+        .and_then(|_| {
+            let archive = archive.to_string_lossy();
+            hosts.iter().try_for_each(|host| load_into(host, &archive))
+        });
     let _ = std::fs::remove_file(&archive);
     loaded
 }
@@ -101,7 +120,11 @@ pub fn copy_all(from: &HostLayout, to: &HostLayout) -> Result<usize, Failure> {
     // Images without a tag are listed by their digest, and belong to one that has a tag. A node gets pushed images
     // from the cluster.
     let is_copied = |name: &&str| !name.contains('@') && !name.starts_with("pushed.kontiki.invalid/");
-    let names: Vec<&str> = images.iter().map(|image| &*image.name).filter(is_copied).collect();
+    let names: Vec<&str> = images
+        .iter()
+        .map(|image| &*image.name)
+        .filter(is_copied)
+        .collect();
     for name in &names {
         copy(from, to, name)?;
     }
@@ -111,9 +134,18 @@ pub fn copy_all(from: &HostLayout, to: &HostLayout) -> Result<usize, Failure> {
 /// Copies an image from one host to another, which is faster than another export by Docker.
 fn copy(from: &HostLayout, to: &HostLayout, name: &str) -> Result<(), Failure> {
     let socket = from.runtime_socket().to_string_lossy().into_owned();
-    let export = [&["ctr", "-a", &socket, "-n", "k8s.io"], export_words(), &["-", name]].concat();
+    let export = [
+        &["ctr", "-a", &socket, "-n", "k8s.io"],
+        export_words(),
+        &["-", name],
+    ]
+    .concat();
     copied(to, &export)?.map_err(|why| {
-        Failure::new(FailureCode::Other, format!("cannot copy the image to {}", to.name)).why(why)
+        Failure::new(
+            FailureCode::Other,
+            format!("cannot copy the image to {}", to.name),
+        )
+        .why(why)
     })
 }
 
@@ -125,8 +157,10 @@ fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
         return import(host, from, Stdio::null());
     }
     if is_path(from) {
-        return Err(Failure::new(FailureCode::NotFound, format!("no such image archive: {from}"))
-            .fix("create one with `docker save` or `examples/images/build`"));
+        return Err(
+            Failure::new(FailureCode::NotFound, format!("no such image archive: {from}"))
+                .fix("create one with `docker save` or `examples/images/build`"),
+        );
     }
     let (full, verb) = (complete(from), export_words());
     let containerd = NAMESPACES.map(|namespace| [&["ctr", "-n", namespace], verb, &["-", &full]].concat());
@@ -149,7 +183,9 @@ fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
 /// Imports what a command writes to its standard output. The inner error says why the command has no image.
 fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), String>, Failure> {
     let (program, arguments) = command.split_first().expect("a command has a name");
-    let Some(program) = shell::find(program) else { return Ok(Err("not installed".into())) };
+    let Some(program) = shell::find(program) else {
+        return Ok(Err("not installed".into()));
+    };
     let mut exporting = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -161,11 +197,20 @@ fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), String>, Fai
     let imported = import(host, "-", archive.into());
     let mut text = String::new();
     // The program reports its failure in a few lines, which fit into the pipe.
-    let _ = exporting.stderr.take().expect("a piped stderr").read_to_string(&mut text);
+    let _ = exporting
+        .stderr
+        .take()
+        .expect("a piped stderr")
+        .read_to_string(&mut text);
     match exporting.wait().step("cannot export the image")?.code() {
         // Without a code, it was killed because containerd had stopped reading.
         Some(0) | None => imported.map(Ok),
-        Some(_) => Ok(Err(text.trim().lines().last().unwrap_or("no reason given").to_owned())),
+        Some(_) => Ok(Err(text
+            .trim()
+            .lines()
+            .last()
+            .unwrap_or("no reason given")
+            .to_owned())),
     }
 }
 

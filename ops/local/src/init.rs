@@ -93,8 +93,16 @@ pub fn in_mounts<T: Send>(
 
 /// The id of process 1. The pid file alone does not show that it runs, because another process may have got the same id.
 fn running(host: &HostLayout) -> Option<i32> {
-    let pid = std::fs::read_to_string(host.init_pid_file()).ok()?.trim().parse().ok()?;
-    let identity = |file: &Path| std::fs::metadata(file).ok().map(|found| (found.dev(), found.ino()));
+    let pid = std::fs::read_to_string(host.init_pid_file())
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    let identity = |file: &Path| {
+        std::fs::metadata(file)
+            .ok()
+            .map(|found| (found.dev(), found.ino()))
+    };
     let wanted = [
         ("ns/mnt", host.mounts_file()),
         ("ns/net", host.namespace_file()),
@@ -104,7 +112,9 @@ fn running(host: &HostLayout) -> Option<i32> {
         identity(&processes::file(pid, kind)).is_some_and(|own| Some(own) == identity(file))
     };
     let status = std::fs::read_to_string(processes::file(pid, "status")).ok()?;
-    let is_first = status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
+    let is_first = status
+        .lines()
+        .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
     (is_first && wanted.iter().all(|(kind, file)| is_in(kind, file))).then_some(pid)
 }
 
@@ -113,8 +123,16 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
     std::fs::write(&script, SCRIPT).step("cannot write the script of process 1")?;
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mut command = Command::new("sh");
-    command.arg(script).arg(tracked).env_clear().env("PATH", shell::path());
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0);
+    command
+        .arg(script)
+        .arg(tracked)
+        .env_clear()
+        .env("PATH", shell::path());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .process_group(0);
     in_mounts(host, || {
         setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;
         unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC)
@@ -123,11 +141,15 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
         std::fs::create_dir_all(NEW_PROC).step("cannot create a directory for the host's /proc")?;
         let mut child = command.spawn().step("cannot start process 1 of the host")?;
         let mut said = String::new();
-        let read = child.stdout.take().expect("a piped stdout").read_to_string(&mut said);
+        let read = child
+            .stdout
+            .take()
+            .expect("a piped stdout")
+            .read_to_string(&mut said);
         read.step("cannot read the progress of process 1")?;
         if !said.ends_with("ready\n") {
             return Err(
-                Failure::new(FailureCode::Other, "process 1 of the host did not start").why(said.trim())
+                Failure::new(FailureCode::Other, "process 1 of the host did not start").why(said.trim()),
             );
         }
         replace_proc().step("cannot mount the host's /proc")?;
@@ -138,7 +160,13 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
 /// Removes the /proc of the machine or of an earlier namespace, so that no pod finds it below the new one.
 fn replace_proc() -> std::io::Result<()> {
     while umount2("/proc", MntFlags::MNT_DETACH).is_ok() {}
-    mount(Some(NEW_PROC), "/proc", None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    mount(
+        Some(NEW_PROC),
+        "/proc",
+        None::<&str>,
+        MsFlags::MS_BIND,
+        None::<&str>,
+    )?;
     while umount2(NEW_PROC, MntFlags::MNT_DETACH).is_ok() {}
     std::fs::remove_dir(NEW_PROC)
 }

@@ -48,7 +48,10 @@ const FIRST_AGENT: u8 = 101;
 impl ClusterLayout {
     /// The cluster `name`, with its files below `data_home` (usually ~/.local/share).
     pub fn new(data_home: &Path, name: &str) -> Self {
-        Self { name: name.to_owned(), root: data_home.join("kontiki").join(name) }
+        Self {
+            name: name.to_owned(),
+            root: data_home.join("kontiki").join(name),
+        }
     }
 
     /// The directory for all files of this cluster.
@@ -83,7 +86,12 @@ impl ClusterLayout {
             LocalRole::Agent => ("agent", FIRST_AGENT),
             LocalRole::Witness => ("witness", FIRST_WITNESS),
         };
-        HostLayout { name: format!("{word}-{index}"), role, cluster: self.clone(), number: first + index }
+        HostLayout {
+            name: format!("{word}-{index}"),
+            role,
+            cluster: self.clone(),
+            number: first + index,
+        }
     }
 
     /// The host with this name, whether it exists or not.

@@ -88,9 +88,13 @@ pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     stop_processes(&hosts, ORDERLY_STOP_MAX);
     if let Some(pid) = hosts.iter().find_map(running) {
         step.failed();
-        return Err(Failure::new(FailureCode::TimedOut, format!("cluster {name} did not stop"))
-            .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
-            .fix(format!("see the log: {}", about("logs", name))));
+        return Err(
+            Failure::new(FailureCode::TimedOut, format!("cluster {name} did not stop"))
+                .why(format!(
+                    "process {pid} is still running after {ORDERLY_STOP_MAX:?}"
+                ))
+                .fix(format!("see the log: {}", about("logs", name))),
+        );
     }
     balancer::stop(&cluster);
     step.done(&format!("cluster {name} stopped; its containers keep running"));
@@ -126,8 +130,16 @@ impl ListedCluster {
             .collect();
         let count = hosts.iter().filter(|host| host.state == "running").count();
         let is_partial = count > 0 && count < hosts.len();
-        let state = if is_partial { "partly running" } else { state(count > 0) };
-        Self { name: cluster.name, state, hosts }
+        let state = if is_partial {
+            "partly running"
+        } else {
+            state(count > 0)
+        };
+        Self {
+            name: cluster.name,
+            state,
+            hosts,
+        }
     }
 }
 
@@ -140,7 +152,9 @@ pub fn list(json: bool) -> Result<(), Failure> {
     if json {
         return answer(&serde_json::to_string_pretty(&listed).step("cannot encode the list of clusters")?);
     }
-    listed.iter().try_for_each(|cluster| answer(&format!("{}\t{}", cluster.name, cluster.state)))
+    listed
+        .iter()
+        .try_for_each(|cluster| answer(&format!("{}\t{}", cluster.name, cluster.state)))
 }
 
 /// Prints the path of a cluster's kubeconfig.
@@ -169,13 +183,23 @@ pub fn add_ports(name: &str, ports: &[PublishedPort], progress: &ProgressReporte
 pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     let mut settings = LocalSettings::read(&cluster)?;
-    if let Some(unknown) = ports.iter().find(|port| settings.ports.iter().all(|known| known.port != **port)) {
+    if let Some(unknown) = ports
+        .iter()
+        .find(|port| settings.ports.iter().all(|known| known.port != **port))
+    {
         let known: Vec<String> = settings.ports.iter().map(ToString::to_string).collect();
         return Err(Failure::new(
             FailureCode::NotFound,
             format!("cluster {name} does not publish port {unknown}"),
         )
-        .why(format!("its ports are: {}", if known.is_empty() { "none".into() } else { known.join(", ") })));
+        .why(format!(
+            "its ports are: {}",
+            if known.is_empty() {
+                "none".into()
+            } else {
+                known.join(", ")
+            }
+        )));
     }
     settings.ports.retain(|known| !ports.contains(&known.port));
     publish_ports(&cluster, &settings, progress)
@@ -197,7 +221,11 @@ fn publish_ports(
     let ports: Vec<String> = wanted.ports.iter().map(ToString::to_string).collect();
     step.done(&format!(
         "published ports: {}",
-        if ports.is_empty() { "none".into() } else { ports.join(", ") }
+        if ports.is_empty() {
+            "none".into()
+        } else {
+            ports.join(", ")
+        }
     ));
     Ok(())
 }
@@ -218,9 +246,10 @@ fn load(cluster: &ClusterLayout, given: &[String], progress: &ProgressReporter) 
     for from in given {
         let shown = match from.as_str() {
             "-" => "from standard input",
-            from => {
-                from.rsplit_once('/').filter(|_| Path::new(from).is_file()).map_or(from, |(_, file)| file)
-            }
+            from => from
+                .rsplit_once('/')
+                .filter(|_| Path::new(from).is_file())
+                .map_or(from, |(_, file)| file),
         };
         let step = progress.step(&format!("image {shown}"));
         images::load(&hosts, from)?;

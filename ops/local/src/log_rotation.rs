@@ -19,7 +19,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub fn run(cluster: &ClusterLayout) -> ! {
     loop {
         std::thread::sleep(INTERVAL);
-        let of_hosts = hosts(cluster).into_iter().flat_map(|host| [host.log(), host.runtime_log()]);
+        let of_hosts = hosts(cluster)
+            .into_iter()
+            .flat_map(|host| [host.log(), host.runtime_log()]);
         for log in of_hosts.chain([cluster.balancer_log()]) {
             match rotate(&log, BYTES_MAX) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -33,7 +35,11 @@ pub fn run(cluster: &ClusterLayout) -> ! {
 
 /// Moves the content of a full log to `NAME.1`; of a log with more than twice the limit, only that much.
 fn rotate(path: &Path, bytes_max: u64) -> io::Result<()> {
-    let mut log = File::options().read(true).write(true).custom_flags(nix::libc::O_NOFOLLOW).open(path)?;
+    let mut log = File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(nix::libc::O_NOFOLLOW)
+        .open(path)?;
     let metadata = log.metadata()?;
     if metadata.len() < bytes_max {
         return Ok(());
@@ -60,9 +66,12 @@ mod tests {
         let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
         let path = folder.path().join("a.log");
         let mut writer = File::options().create(true).append(true).open(&path)?;
-        for (written, expected) in
-            [("ab", ["ab", ""]), ("cd", ["", "abcd"]), ("e", ["e", "abcd"]), ("fghijk", ["", "fghijk"])]
-        {
+        for (written, expected) in [
+            ("ab", ["ab", ""]),
+            ("cd", ["", "abcd"]),
+            ("e", ["e", "abcd"]),
+            ("fghijk", ["", "fghijk"]),
+        ] {
             writer.write_all(written.as_bytes())?;
             rotate(&path, 3)?;
             assert_eq!(["a.log", "a.log.1"].map(read), expected);

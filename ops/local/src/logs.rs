@@ -64,9 +64,13 @@ impl LogsArgs {
         }
         let hosts = hosts(&existing(&self.name)?);
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
-        let unknown = Failure::new(FailureCode::NotFound, format!("no such host: {}", self.host))
-            .fix(format!("the hosts of cluster {}: {}", self.name, names.join(", ")));
-        hosts.into_iter().find(|host| host.name == self.host).ok_or(unknown)
+        let unknown = Failure::new(FailureCode::NotFound, format!("no such host: {}", self.host)).fix(
+            format!("the hosts of cluster {}: {}", self.name, names.join(", ")),
+        );
+        hosts
+            .into_iter()
+            .find(|host| host.name == self.host)
+            .ok_or(unknown)
     }
 }
 

@@ -28,12 +28,19 @@ impl ExistingCluster {
         let mut clusters = all().unwrap_or_default();
         clusters.retain(|cluster| cluster.kubeconfig().exists());
         let is_only = clusters.len() == 1;
-        clusters.into_iter().find(|cluster| is_only || cluster.name == DEFAULT_NAME).map(Self)
+        clusters
+            .into_iter()
+            .find(|cluster| is_only || cluster.name == DEFAULT_NAME)
+            .map(Self)
     }
 
     /// The cluster that a kubeconfig leads to. Stopped clusters may have had the same port, but no two have one authority.
     pub fn behind(remote: &KubeconfigClient) -> Option<Self> {
-        let port = remote.server().strip_prefix("https://127.0.0.1:")?.parse::<u16>().ok()?;
+        let port = remote
+            .server()
+            .strip_prefix("https://127.0.0.1:")?
+            .parse::<u16>()
+            .ok()?;
         let is_behind = |cluster: &ClusterLayout| {
             LocalSettings::read(cluster).is_ok_and(|settings| settings.selected_port == Some(port))
                 && KubeconfigClient::read(&[cluster.kubeconfig()], KubeconfigOverrides::default())
@@ -78,12 +85,18 @@ impl ExistingCluster {
 
     /// The name and the data directory of each host.
     pub fn host_dirs(&self) -> Vec<(String, PathBuf)> {
-        hosts(&self.0).into_iter().map(|host| (host.name.clone(), host.dir())).collect()
+        hosts(&self.0)
+            .into_iter()
+            .map(|host| (host.name.clone(), host.dir()))
+            .collect()
     }
 
     /// The command that starts a host, if it exists and does not run.
     pub fn restart_of(&self, host: &str) -> Option<String> {
-        let host = self.0.named(host).filter(|host| host.dir().exists() && running(host).is_none())?;
+        let host = self
+            .0
+            .named(host)
+            .filter(|host| host.dir().exists() && running(host).is_none())?;
         Some(self.restart(&host.name))
     }
 
@@ -103,6 +116,8 @@ impl ExistingCluster {
     }
 
     fn running_server(&self) -> Option<HostLayout> {
-        hosts(&self.0).into_iter().find(|host| host.role == LocalRole::Server && running(host).is_some())
+        hosts(&self.0)
+            .into_iter()
+            .find(|host| host.role == LocalRole::Server && running(host).is_some())
     }
 }

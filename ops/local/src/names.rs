@@ -34,7 +34,10 @@ impl MachineNamespaces {
     /// They cannot be opened.
     pub fn current() -> Result<Self, Failure> {
         let open = |name: &str| File::open(format!("/proc/self/ns/{name}")).step("cannot open a namespace");
-        Ok(Self { net: open("net")?, mounts: open("mnt")? })
+        Ok(Self {
+            net: open("net")?,
+            mounts: open("mnt")?,
+        })
     }
 
     /// Answers queries until `stop`. Must be called in the host's network namespace.
@@ -62,7 +65,9 @@ impl MachineNamespaces {
         setns(&self.mounts, CloneFlags::CLONE_NEWNS)?;
         setns(&self.net, CloneFlags::CLONE_NEWNET)?;
         let resolver = Arc::new(DnsResolver::new(DnsZone::new(NO_DOMAIN), Vec::new()));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         runtime.block_on(async {
             let reading = async {
                 loop {

@@ -31,7 +31,15 @@ pub fn ensure_switch(cluster: &ClusterLayout) -> Result<(), Failure> {
     }
     run(&format!("ip netns add {switch}"))?;
     let address = format!("addr add {SWITCH_GATEWAY}/24 dev br0");
-    ip_batch(&switch, &["link add br0 type bridge", &address, "link set lo up", "link set br0 up"])
+    ip_batch(
+        &switch,
+        &[
+            "link add br0 type bridge",
+            &address,
+            "link set lo up",
+            "link set br0 up",
+        ],
+    )
 }
 
 /// Creates the directory for the files that keep mount namespaces alive.
@@ -59,7 +67,10 @@ pub fn ensure_host(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fa
         let network = scope.spawn(|| ensure_network(host, settings));
         if !has_mounts(host)? {
             let volumes = settings.copy.as_ref().map(|_| copy::volumes(host)).transpose()?;
-            create_mounts(host, &Vec::from_iter(settings.mounts.iter().cloned().chain(volumes)))?;
+            create_mounts(
+                host,
+                &Vec::from_iter(settings.mounts.iter().cloned().chain(volumes)),
+            )?;
         }
         network.join().expect("the thread does not panic")
     })
@@ -97,10 +108,18 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
     // needs.
-    let settings = ["ip_forward=1", "conf.all.send_redirects=0", "conf.eth0.send_redirects=0"];
+    let settings = [
+        "ip_forward=1",
+        "conf.all.send_redirects=0",
+        "conf.eth0.send_redirects=0",
+    ];
     let settings = settings.map(|setting| format!("net.ipv4.{setting}"));
     let set = ["nsenter", &namespace, "sysctl", "-q", "-w"].into_iter();
-    run_parts(&set.chain(settings.iter().map(|setting| &**setting)).collect::<Vec<_>>()).map(drop)
+    run_parts(
+        &set.chain(settings.iter().map(|setting| &**setting))
+            .collect::<Vec<_>>(),
+    )
+    .map(drop)
 }
 
 fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
@@ -109,9 +128,18 @@ fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> 
     run(&format!(
         "nsenter --net=/run/netns/{net} sysctl -q -w net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"
     ))?;
-    run(&format!("ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"))?;
-    run(&format!("ip -n {net} addr replace {}/64 dev eth0 nodad", host.address_in(IpFamily::V6)))?;
-    run(&format!("ip -n {net} route replace {} dev eth0", settings.services(IpFamily::V6))).map(drop)
+    run(&format!(
+        "ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"
+    ))?;
+    run(&format!(
+        "ip -n {net} addr replace {}/64 dev eth0 nodad",
+        host.address_in(IpFamily::V6)
+    ))?;
+    run(&format!(
+        "ip -n {net} route replace {} dev eth0",
+        settings.services(IpFamily::V6)
+    ))
+    .map(drop)
 }
 
 /// Lets clients outside the pod network reach the pods of a host.
@@ -119,8 +147,16 @@ fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> 
 /// # Errors
 /// `ip` failed.
 pub fn route_pods(host: &HostLayout, range: &str) -> Result<(), Failure> {
-    let gateway = host.address_in(if range.contains(':') { IpFamily::V6 } else { IpFamily::V4 });
-    run(&format!("ip -n {} route replace {range} via {gateway}", host.cluster().switch())).map(drop)
+    let gateway = host.address_in(if range.contains(':') {
+        IpFamily::V6
+    } else {
+        IpFamily::V4
+    });
+    run(&format!(
+        "ip -n {} route replace {range} via {gateway}",
+        host.cluster().switch()
+    ))
+    .map(drop)
 }
 
 /// Creates a mount namespace and binds it to a file, so that a restarted container runtime sees the mounts of
@@ -147,12 +183,16 @@ fn create_mounts(host: &HostLayout, shared: &[HostMount]) -> Result<(), Failure>
 fn pin_new_mounts(pinned: &str) -> Result<(), Failure> {
     let file = format!("--mount={pinned}");
     let unshare = ["unshare", &file, "--propagation", "private", "true"];
-    let Err(failure) = run_parts(&unshare) else { return Ok(()) };
+    let Err(failure) = run_parts(&unshare) else {
+        return Ok(());
+    };
     let allowed = sched_getaffinity(Pid::from_raw(0)).step("cannot read the CPUs of this process")?;
-    let is_pinned = (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)).any(|cpu| {
-        let cpu = cpu.to_string();
-        run_parts(&[&["taskset", "-c", &cpu], unshare.as_slice()].concat()).is_ok()
-    });
+    let is_pinned = (0..CpuSet::count())
+        .filter(|cpu| allowed.is_set(*cpu) == Ok(true))
+        .any(|cpu| {
+            let cpu = cpu.to_string();
+            run_parts(&[&["taskset", "-c", &cpu], unshare.as_slice()].concat()).is_ok()
+        });
     if is_pinned { Ok(()) } else { Err(failure) }
 }
 

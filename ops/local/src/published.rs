@@ -25,7 +25,11 @@ pub struct PublishedPort {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum PortTarget {
     /// `[NAMESPACE/]SERVICE[:PORT]`. The port is a name or a number; without one it is the Service's first port.
-    Service { namespace: String, name: String, port: Option<String> },
+    Service {
+        namespace: String,
+        name: String,
+        port: Option<String>,
+    },
     /// The port that a Service has on every node.
     NodePort(u16),
 }
@@ -37,22 +41,29 @@ impl FromStr for PublishedPort {
         let given = on_loopback(text)?;
         let (port, target) = given.split_once(':').unwrap_or((given, ""));
         let Some(port) = port.parse().ok().filter(|port| *port != 0) else {
-            return Err(if target.parse::<u16>().is_ok() && is_label(port) && port.parse::<u64>().is_err() {
-                format!("the port of this machine comes first: {target}:{port}")
-            } else {
-                "expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example 8080:web".to_owned()
-            });
+            return Err(
+                if target.parse::<u16>().is_ok() && is_label(port) && port.parse::<u64>().is_err() {
+                    format!("the port of this machine comes first: {target}:{port}")
+                } else {
+                    "expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example 8080:web".to_owned()
+                },
+            );
         };
         if target.is_empty() {
             return Err(format!("the Service is missing, for example {port}:web"));
         }
-        Ok(Self { port, to: PortTarget::of(port, target)? })
+        Ok(Self {
+            port,
+            to: PortTarget::of(port, target)?,
+        })
     }
 }
 
 /// Removes the address from Docker's form `127.0.0.1:8080:…`. It changes nothing, and other addresses are not possible.
 fn on_loopback(text: &str) -> Result<&str, String> {
-    let Some((address, rest)) = text.split_once(':') else { return Ok(text) };
+    let Some((address, rest)) = text.split_once(':') else {
+        return Ok(text);
+    };
     match address.parse::<std::net::Ipv4Addr>() {
         Ok(address) if address != std::net::Ipv4Addr::LOCALHOST => {
             Err(format!("ports are published on 127.0.0.1 only; write {rest}"))
@@ -65,7 +76,10 @@ fn on_loopback(text: &str) -> Result<&str, String> {
 impl PortTarget {
     fn of(host_port: u16, text: &str) -> Result<Self, String> {
         // Docker names the protocol after the port.
-        let number = text.strip_suffix("/tcp").or(text.strip_suffix("/udp")).unwrap_or(text);
+        let number = text
+            .strip_suffix("/tcp")
+            .or(text.strip_suffix("/udp"))
+            .unwrap_or(text);
         if let Ok(port) = number.parse::<u16>() {
             if text.ends_with("/udp") {
                 return Err("only TCP ports can be published".to_owned());
@@ -119,8 +133,16 @@ impl fmt::Display for PortTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NodePort(port) => write!(f, "{port}"),
-            Self::Service { namespace, name, port: None } => write!(f, "{namespace}/{name}"),
-            Self::Service { namespace, name, port: Some(port) } => write!(f, "{namespace}/{name}:{port}"),
+            Self::Service {
+                namespace,
+                name,
+                port: None,
+            } => write!(f, "{namespace}/{name}"),
+            Self::Service {
+                namespace,
+                name,
+                port: Some(port),
+            } => write!(f, "{namespace}/{name}:{port}"),
         }
     }
 }

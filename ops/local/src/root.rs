@@ -47,7 +47,11 @@ pub fn create(host: &HostLayout, pinned: &str, shared: &[HostMount]) -> Result<(
     for HostMount { source, target } in shared {
         // A missing source is an error of the user, and the message of `mount` would not name it.
         std::fs::metadata(source).step(&format!("cannot share {}", source.display()))?;
-        words.extend(["-m".to_owned(), source.display().to_string(), target.display().to_string()]);
+        words.extend([
+            "-m".to_owned(),
+            source.display().to_string(),
+            target.display().to_string(),
+        ]);
     }
     let words: Vec<&str> = words.iter().map(|word| &**word).collect();
     run_for("cannot mount the root directory of the host", &words).map(drop)

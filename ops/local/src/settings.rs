@@ -53,7 +53,10 @@ pub struct LocalSettings {
 /// The pod network of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
+#[expect(
+    missing_docs,
+    reason = "clap would add the comments of the values to the help"
+)]
 pub enum LocalCni {
     Builtin,
     None,
@@ -62,7 +65,10 @@ pub enum LocalCni {
 /// The address families of a cluster, with the names that kind has for them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
+#[expect(
+    missing_docs,
+    reason = "clap would add the comments of the values to the help"
+)]
 pub enum ClusterIpFamily {
     Ipv4,
     Ipv6,
@@ -94,7 +100,11 @@ pub struct HostMount {
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingsFlags {
     /// Publish a Service on 127.0.0.1, for example 8080:web. May be given more than once.
-    #[arg(short = 'p', long = "port", value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
+    #[arg(
+        short = 'p',
+        long = "port",
+        value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]"
+    )]
     ports: Vec<PublishedPort>,
     /// Port of the API server on 127.0.0.1 (6443); if it is in use, the next free port is selected.
     #[arg(long)]
@@ -151,9 +161,12 @@ impl LocalSettings {
         let file = file(cluster);
         match std::fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
-                Failure::new(FailureCode::Usage, format!("cannot read the settings in {}", file.display()))
-                    .why(error)
-                    .fix("correct the file, or delete it to use the defaults")
+                Failure::new(
+                    FailureCode::Usage,
+                    format!("cannot read the settings in {}", file.display()),
+                )
+                .why(error)
+                .fix("correct the file, or delete it to use the defaults")
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error).step(&format!("cannot read {}", file.display())),
@@ -200,8 +213,11 @@ impl LocalSettings {
 
     /// The range of the Services in an address family.
     pub(crate) fn services(&self, family: IpFamily) -> String {
-        let own =
-            self.copy.iter().flat_map(|copy| copy.service_cidr.all()).find(|range| range.family() == family);
+        let own = self
+            .copy
+            .iter()
+            .flat_map(|copy| copy.service_cidr.all())
+            .find(|range| range.family() == family);
         own.map_or_else(
             || SERVICES[usize::from(family == IpFamily::V6)].to_owned(),
             |range| range.to_string(),
@@ -263,7 +279,10 @@ impl FromStr for HostMount {
             return Err(format!("{wanted}; TARGET is an absolute path"));
         }
         let source = std::path::absolute(source).map_err(|error| error.to_string())?;
-        Ok(Self { source, target: target.to_owned() })
+        Ok(Self {
+            source,
+            target: target.to_owned(),
+        })
     }
 }
 
@@ -339,14 +358,21 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("kontiki-settings-{}", std::process::id()));
         let cluster = ClusterLayout::new(&folder, "demo");
         std::fs::create_dir_all(cluster.dir()).expect("a temporary directory");
-        assert_eq!(LocalSettings::read(&cluster).expect("no file"), LocalSettings::default());
+        assert_eq!(
+            LocalSettings::read(&cluster).expect("no file"),
+            LocalSettings::default()
+        );
 
         let line = "--api-port 7000 -p 8080:web --offline --mount /srv:/data --proxy-mode nftables";
         let first = LocalSettings::default().with(&given(line));
         first.write(&cluster).expect("a writable directory");
         let read = LocalSettings::read(&cluster).expect("a valid file");
         assert_eq!(read, first);
-        assert_eq!(read.clone().with(&given("")), first, "nothing given changes nothing");
+        assert_eq!(
+            read.clone().with(&given("")),
+            first,
+            "nothing given changes nothing"
+        );
 
         let second = read.with(&given("-p 8080:shop/front -p 9090:api --offline=false"));
         assert_eq!(second.api_port, 7000);
@@ -359,7 +385,10 @@ mod tests {
 
     #[test]
     fn the_selected_port_is_kept_until_another_one_is_requested() {
-        let running = LocalSettings { selected_port: Some(6444), ..LocalSettings::default() };
+        let running = LocalSettings {
+            selected_port: Some(6444),
+            ..LocalSettings::default()
+        };
         for same in ["", "--api-port 6443", "--api-port 6444"] {
             assert_eq!(running.clone().with(&given(same)), running, "{same}");
         }
@@ -371,8 +400,23 @@ mod tests {
     #[test]
     fn a_mount_has_an_absolute_target() {
         let mount: HostMount = "/srv/a:/data".parse().expect("a valid mount");
-        assert_eq!(mount, HostMount { source: "/srv/a".into(), target: "/data".into() });
-        for wrong in ["", "/srv", "/srv:", ":/data", "/srv:data", "/srv:/", "/srv:/a/../b", "/srv:/data:ro"] {
+        assert_eq!(
+            mount,
+            HostMount {
+                source: "/srv/a".into(),
+                target: "/data".into()
+            }
+        );
+        for wrong in [
+            "",
+            "/srv",
+            "/srv:",
+            ":/data",
+            "/srv:data",
+            "/srv:/",
+            "/srv:/a/../b",
+            "/srv:/data:ro",
+        ] {
             assert!(wrong.parse::<HostMount>().is_err(), "{wrong}");
         }
     }

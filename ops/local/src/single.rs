@@ -57,14 +57,18 @@ impl HostArgs {
         let cluster = existing(&self.name)?;
         let known = hosts(&cluster);
         need_root("the cluster's processes belong to root")?;
-        known.iter().find(|host| host.name == self.host).cloned().ok_or_else(|| {
-            let names: Vec<&str> = known.iter().map(|host| host.name.as_str()).collect();
-            Failure::new(
-                FailureCode::NotFound,
-                format!("no such host in cluster {}: {}", self.name, self.host),
-            )
-            .why(format!("its hosts are: {}", names.join(", ")))
-        })
+        known
+            .iter()
+            .find(|host| host.name == self.host)
+            .cloned()
+            .ok_or_else(|| {
+                let names: Vec<&str> = known.iter().map(|host| host.name.as_str()).collect();
+                Failure::new(
+                    FailureCode::NotFound,
+                    format!("no such host in cluster {}: {}", self.name, self.host),
+                )
+                .why(format!("its hosts are: {}", names.join(", ")))
+            })
     }
 }
 
@@ -121,9 +125,13 @@ impl FaultScope {
         stop_processes(std::slice::from_ref(&host), ORDERLY_STOP_MAX);
         if let Some(pid) = running(&host) {
             step.failed();
-            return Err(Failure::new(FailureCode::TimedOut, format!("{} did not stop", host.name))
-                .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
-                .fix(about(&format!("kill {}", host.name), &host.cluster().name)));
+            return Err(
+                Failure::new(FailureCode::TimedOut, format!("{} did not stop", host.name))
+                    .why(format!(
+                        "process {pid} is still running after {ORDERLY_STOP_MAX:?}"
+                    ))
+                    .fix(about(&format!("kill {}", host.name), &host.cluster().name)),
+            );
         }
         if self.containers {
             cgroup::kill_all(&host.cgroup())?;
@@ -151,8 +159,16 @@ pub fn resume(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
 /// There is no such host, or `ip` failed.
 pub fn connect(host: &HostArgs, is_connected: bool, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
-    let (state, text) = if is_connected { ("up", "connected") } else { ("down", "disconnected") };
-    run(&format!("ip -n {} link set {} {state}", host.cluster().switch(), host.port()))?;
+    let (state, text) = if is_connected {
+        ("up", "connected")
+    } else {
+        ("down", "disconnected")
+    };
+    run(&format!(
+        "ip -n {} link set {} {state}",
+        host.cluster().switch(),
+        host.port()
+    ))?;
     progress.step("network").done(&format!("{} {text}", host.name));
     Ok(())
 }
@@ -165,9 +181,14 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
     let cluster = existing(name)?;
     need_root("it creates namespaces, mounts and cgroups")?;
     let known = hosts(&cluster);
-    let Some(running) = known.iter().find(|host| host.has_node() && running(host).is_some()) else {
-        return Err(Failure::new(FailureCode::Conflict, format!("cluster {name} does not run"))
-            .fix(format!("start it first: {}", crate::clusters::start(name))));
+    let Some(running) = known
+        .iter()
+        .find(|host| host.has_node() && running(host).is_some())
+    else {
+        return Err(
+            Failure::new(FailureCode::Conflict, format!("cluster {name} does not run"))
+                .fix(format!("start it first: {}", crate::clusters::start(name))),
+        );
     };
     let (role, max) = match role {
         NewRole::Agent => (LocalRole::Agent, AGENTS_MAX),
@@ -175,16 +196,24 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
         NewRole::Witness => (LocalRole::Witness, WITNESSES_MAX),
     };
     let mut free = (0..max).map(|index| cluster.host(role, index));
-    let host = free.find(|host| known.iter().all(|known| known.name != host.name)).ok_or_else(|| {
-        Failure::new(FailureCode::Conflict, format!("cluster {name} has {max} hosts of this kind already"))
-    })?;
+    let host = free
+        .find(|host| known.iter().all(|known| known.name != host.name))
+        .ok_or_else(|| {
+            Failure::new(
+                FailureCode::Conflict,
+                format!("cluster {name} has {max} hosts of this kind already"),
+            )
+        })?;
     StartArgs::again(name, timeout).start(&cluster, &[&host], progress)?;
     if !host.has_node() {
         return Ok(());
     }
     let step = progress.step("images");
     let count = images::copy_all(running, &host)?;
-    step.done(&format!("{count} images copied from {} to {}", running.name, host.name));
+    step.done(&format!(
+        "{count} images copied from {} to {}",
+        running.name, host.name
+    ));
     Ok(())
 }
 
@@ -196,12 +225,15 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
     let host = host.find()?;
     let cluster = host.cluster();
     if host.name == cluster.server().name {
-        return Err(Failure::new(FailureCode::Conflict, "cannot remove the first server of a cluster")
-            .why("the kubeconfig and the tokens of the cluster are in its directory")
-            .fix(format!(
-                "to remove the whole cluster: {}",
-                caller::command(&format!("local delete {}", cluster.name))
-            )));
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            "cannot remove the first server of a cluster",
+        )
+        .why("the kubeconfig and the tokens of the cluster are in its directory")
+        .fix(format!(
+            "to remove the whole cluster: {}",
+            caller::command(&format!("local delete {}", cluster.name))
+        )));
     }
     if host.has_node() && running(&host).is_some() {
         moved(&host, progress)?;
@@ -226,7 +258,10 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
 fn leave(host: &HostLayout) -> Result<(), Failure> {
     let cluster = host.cluster();
     let settings = crate::settings::LocalSettings::read(cluster)?;
-    let url = format!("https://127.0.0.1:{}", settings.selected_port.unwrap_or(settings.api_port));
+    let url = format!(
+        "https://127.0.0.1:{}",
+        settings.selected_port.unwrap_or(settings.api_port)
+    );
     let members = MembersClient::at(&url, &cluster.server().dir().join("server/join-token"))?;
     command::process::run(async {
         let membership = members.list().await?;
@@ -235,7 +270,11 @@ fn leave(host: &HostLayout) -> Result<(), Failure> {
             None => Ok(()),
         }
     })
-    .map_err(|failure| failure.or_fix(format!("check that the other servers run, port {API_PORT} of each")))
+    .map_err(|failure| {
+        failure.or_fix(format!(
+            "check that the other servers run, port {API_PORT} of each"
+        ))
+    })
 }
 
 fn moved(host: &HostLayout, progress: &ProgressReporter) -> Result<(), Failure> {
@@ -247,8 +286,10 @@ fn moved(host: &HostLayout, progress: &ProgressReporter) -> Result<(), Failure> 
 
 fn signal(host: &HostLayout, process: Option<i32>, signal: Signal) -> Result<(), Failure> {
     let Some(pid) = process else {
-        return Err(Failure::new(FailureCode::Conflict, format!("{} does not run", host.name))
-            .fix(about(&format!("restart {}", host.name), &host.cluster().name)));
+        return Err(
+            Failure::new(FailureCode::Conflict, format!("{} does not run", host.name))
+                .fix(about(&format!("restart {}", host.name), &host.cluster().name)),
+        );
     };
     kill(Pid::from_raw(pid), signal).step(&format!("cannot signal {}", host.name))
 }

@@ -11,7 +11,11 @@ use crate::settings::LocalSettings;
 
 /// Reads the variables that stand for the flags of `kontiki server`.
 pub fn files(host: &HostLayout) -> ImageFiles {
-    let path = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let path = |name: &str| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     let programs =
         path("KONTIKI_IMAGE_CREDENTIAL_PROVIDER_BIN_DIR").unwrap_or(nodeagent::PROVIDERS_DIR.into());
     ImageFiles {
@@ -25,10 +29,17 @@ pub fn files(host: &HostLayout) -> ImageFiles {
 
 /// `NO_PROXY` for the containerd of a host, if it inherits a proxy. Must be called inside the host's namespaces.
 pub(crate) fn proxy_exceptions(host: &HostLayout) -> Option<(&'static str, String)> {
-    let settings = LocalSettings::read(host.cluster()).ok().filter(|_| proxy::is_set())?;
+    let settings = LocalSettings::read(host.cluster())
+        .ok()
+        .filter(|_| proxy::is_set())?;
     let families = settings.ip_family.families();
-    let wishes =
-        RequestedSettings { flags: ClusterFlags::of_families(families), ..RequestedSettings::default() };
+    let wishes = RequestedSettings {
+        flags: ClusterFlags::of_families(families),
+        ..RequestedSettings::default()
+    };
     let cluster = settings.copy.or_else(|| ClusterSettings::new(&wishes).ok())?;
-    Some(("NO_PROXY", proxy::exceptions_of_runtime(&cluster, &host.name, host.address_in(families[0]))))
+    Some((
+        "NO_PROXY",
+        proxy::exceptions_of_runtime(&cluster, &host.name, host.address_in(families[0])),
+    ))
 }

@@ -73,9 +73,11 @@ impl CreateArgs {
         need_root("it creates namespaces, mounts and cgroups")?;
         if cluster.dir().exists() {
             let delete = caller::command(&format!("local delete {}", cluster.name));
-            return Err(Failure::new(FailureCode::Conflict, format!("cluster {} exists", cluster.name))
-                .why("a copy never replaces a cluster")
-                .fix(format!("give the copy another name, or first run: {delete}")));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("cluster {} exists", cluster.name))
+                    .why("a copy never replaces a cluster")
+                    .fix(format!("give the copy another name, or first run: {delete}")),
+            );
         }
         containerd::check()
     }
@@ -110,12 +112,13 @@ impl CreateArgs {
         let cluster = cluster(&self.start.name)?;
         caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
         // The settings come first, so that the pods of the copy never start without their rule.
-        settings.write(&cluster).and_then(|()| write(&cluster.server().dir().join("server"))).inspect_err(
-            |_| {
+        settings
+            .write(&cluster)
+            .and_then(|()| write(&cluster.server().dir().join("server")))
+            .inspect_err(|_| {
                 // Otherwise the same command would be refused.
                 let _ = std::fs::remove_dir_all(cluster.dir());
-            },
-        )?;
+            })?;
         self.start.up(&cluster, &self.hosts(&cluster)?, progress)?;
         load(&cluster, &self.images, progress)?;
         Ok(cluster)
@@ -134,21 +137,28 @@ impl CreateArgs {
     /// The hosts that the cluster has, and those that it gets.
     fn hosts(&self, cluster: &ClusterLayout) -> Result<Vec<HostLayout>, Failure> {
         let mut hosts = hosts(cluster);
-        for (role, word, wanted) in
-            [(LocalRole::Server, "servers", self.servers), (LocalRole::Agent, "agents", self.agents)]
-        {
+        for (role, word, wanted) in [
+            (LocalRole::Server, "servers", self.servers),
+            (LocalRole::Agent, "agents", self.agents),
+        ] {
             let known: Vec<&HostLayout> = hosts.iter().filter(|host| host.role == role).collect();
             if let Some(wanted) = wanted.filter(|wanted| usize::from(*wanted) < known.len())
                 && let Some(last) = known.last()
             {
-                let what = format!("cluster {} has {} {word}, not {wanted}", cluster.name, known.len());
+                let what = format!(
+                    "cluster {} has {} {word}, not {wanted}",
+                    cluster.name,
+                    known.len()
+                );
                 return Err(Failure::new(FailureCode::Conflict, what)
                     .why("`create` adds hosts, but removes none")
                     .fix(about(&format!("node remove {}", last.name), &cluster.name)));
             }
             let missing = usize::from(wanted.unwrap_or_default()).saturating_sub(known.len());
             let new = (0..).map(|index| cluster.host(role, index));
-            let new = new.filter(|host| hosts.iter().all(|known| known.name != host.name)).take(missing);
+            let new = new
+                .filter(|host| hosts.iter().all(|known| known.name != host.name))
+                .take(missing);
             let new: Vec<HostLayout> = new.collect();
             hosts.extend(new);
         }
@@ -170,7 +180,11 @@ struct StartingHost<'a> {
 impl StartArgs {
     /// Starts hosts of an existing cluster with the settings that it has.
     pub(crate) fn again(name: &str, timeout: u64) -> Self {
-        Self { name: name.to_owned(), given: SettingsFlags::default(), timeout }
+        Self {
+            name: name.to_owned(),
+            given: SettingsFlags::default(),
+            timeout,
+        }
     }
 
     /// Starts a stopped cluster with the settings that it had, and with those that are given.
@@ -257,11 +271,18 @@ impl StartArgs {
                     false => egress::connect(cluster, host)?,
                 }
             }
-            Ok(StartingHost { host, init, lines: self.spawn(host, init)? })
+            Ok(StartingHost {
+                host,
+                init,
+                lines: self.spawn(host, init)?,
+            })
         };
         let starting: Vec<Result<StartingHost<'_>, Failure>> = std::thread::scope(|scope| {
             let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
-            threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("the thread does not panic"))
+                .collect()
         });
         let starting = starting.into_iter().collect::<Result<Vec<_>, Failure>>()?;
         let way_out = match settings.offline {
@@ -272,10 +293,15 @@ impl StartArgs {
             false => "with a way to registries and the internet",
         };
         step.done(&match hosts.len() {
-            1 => format!("network: {} in a separate network namespace, {way_out}", first.address()),
+            1 => format!(
+                "network: {} in a separate network namespace, {way_out}",
+                first.address()
+            ),
             count => format!("network: {count} hosts in separate network namespaces, {way_out}"),
         });
-        starting.into_iter().try_for_each(|starting| followed(starting, progress))
+        starting
+            .into_iter()
+            .try_for_each(|starting| followed(starting, progress))
     }
 
     fn spawn(&self, host: &HostLayout, init: PidNamespace) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
@@ -289,9 +315,20 @@ impl StartArgs {
         let script = format!("echo $$ >'{}' && exec \"$@\"", tracked.display());
         let mut command = Command::new("sh");
         command.args(["-c", &script, "kontiki"]).arg(program);
-        command.args(["local", "host", "--name", &host.cluster().name, "--host", &host.name]);
+        command.args([
+            "local",
+            "host",
+            "--name",
+            &host.cluster().name,
+            "--host",
+            &host.name,
+        ]);
         command.args(["--timeout", &self.timeout.to_string()]);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .process_group(0);
         let mut child = init.spawn(host, &mut command)?;
         Ok(BufReader::new(child.stdout.take().expect("a piped stdout")).lines())
     }
@@ -301,8 +338,14 @@ impl StartArgs {
 fn followed(starting: StartingHost<'_>, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = starting.host;
     if starting.init == PidNamespace::Machine && host.has_own_root() {
-        let fix = about(&format!("restart --containers {}", host.name), &host.cluster().name);
-        let text = format!("{} is of an older version and sees the processes of this machine", host.name);
+        let fix = about(
+            &format!("restart --containers {}", host.name),
+            &host.cluster().name,
+        );
+        let text = format!(
+            "{} is of an older version and sees the processes of this machine",
+            host.name
+        );
         progress.step(&host.name).done(&format!("{text}, until: {fix}"));
     }
     starting.follow(progress).map_err(|failure| {
@@ -342,8 +385,15 @@ impl StartingHost<'_> {
             }
         }
         step.failed();
-        let awaited = if host.has_node() { "its node was Ready" } else { "it had a vote" };
-        Err(Failure::new(FailureCode::Other, format!("{} exited before {awaited}", host.name)))
+        let awaited = if host.has_node() {
+            "its node was Ready"
+        } else {
+            "it had a vote"
+        };
+        Err(Failure::new(
+            FailureCode::Other,
+            format!("{} exited before {awaited}", host.name),
+        ))
     }
 }
 
@@ -354,24 +404,38 @@ fn check_permanent(
     wanted: &LocalSettings,
 ) -> Result<(), Failure> {
     let (what, why, flag) = if wanted.ip_family != before.ip_family {
-        ("other address families", "they cannot change after its first start", "--ip-family")
+        (
+            "other address families",
+            "they cannot change after its first start",
+            "--ip-family",
+        )
     } else if wanted.cni != before.cni {
-        ("another pod network", "it cannot change after its first start", "--cni")
+        (
+            "another pod network",
+            "it cannot change after its first start",
+            "--cni",
+        )
     } else {
         return Ok(());
     };
-    Err(Failure::new(FailureCode::Conflict, format!("cluster {} has {what}", cluster.name))
-        .why(why)
-        .fix(format!("omit {flag}, or create a cluster with another name")))
+    Err(Failure::new(
+        FailureCode::Conflict,
+        format!("cluster {} has {what}", cluster.name),
+    )
+    .why(why)
+    .fix(format!("omit {flag}, or create a cluster with another name")))
 }
 
 fn mounted(cluster: &ClusterLayout) -> Failure {
-    Failure::new(FailureCode::Conflict, format!("cannot share further files with cluster {}", cluster.name))
-        .why("its containers use the present mounts, also while it is stopped")
-        .fix(format!(
-            "delete the cluster and create it with --mount: {}",
-            caller::command(&format!("local delete {}", cluster.name))
-        ))
+    Failure::new(
+        FailureCode::Conflict,
+        format!("cannot share further files with cluster {}", cluster.name),
+    )
+    .why("its containers use the present mounts, also while it is stopped")
+    .fix(format!(
+        "delete the cluster and create it with --mount: {}",
+        caller::command(&format!("local delete {}", cluster.name))
+    ))
 }
 
 /// Applies the given settings to a running cluster.
@@ -385,12 +449,17 @@ fn adjust(
 ) -> Result<(), Failure> {
     let fixed = settings.fixed_changes(wanted).join(" ");
     if !fixed.is_empty() {
-        return Err(Failure::new(FailureCode::Conflict, format!("cluster {} is running", cluster.name))
-            .why(format!("{fixed} cannot change while it runs"))
-            .fix(restart(&cluster.name, &fixed)));
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            format!("cluster {} is running", cluster.name),
+        )
+        .why(format!("{fixed} cannot change while it runs"))
+        .fix(restart(&cluster.name, &fixed)));
     }
     if wanted == settings {
-        progress.step(&host.name).done(&format!("{} is already running (pid {pid})", host.name));
+        progress
+            .step(&host.name)
+            .done(&format!("{} is already running (pid {pid})", host.name));
         return Ok(());
     }
     publish_ports(cluster, wanted, progress)

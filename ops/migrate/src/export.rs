@@ -45,7 +45,10 @@ const REVISION_GAP: u64 = 1_000_000_000;
 /// The settings of a running cluster that kube-apiserver has as flags.
 const FLAGS: [(&str, &str); 7] = [
     ("api-audiences", "api-audiences"),
-    ("extend-token-expiration", "service-account-extend-token-expiration"),
+    (
+        "extend-token-expiration",
+        "service-account-extend-token-expiration",
+    ),
     ("feature-gates", "feature-gates"),
     ("service-account-jwks-uri", "service-account-jwks-uri"),
     ("service-node-port-range", "service-node-port-range"),
@@ -59,7 +62,11 @@ fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String
     let (mut gates, mut flags) = (listed.unwrap_or_default(), Vec::new());
     gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
     for gate in gates.enabled() {
-        flags.extend(gates.is_preview.then(|| format!("--feature-gates={}=true", gate.name)));
+        flags.extend(
+            gates
+                .is_preview
+                .then(|| format!("--feature-gates={}=true", gate.name)),
+        );
         flags.extend(
             gate.resources
                 .iter()
@@ -90,9 +97,12 @@ pub struct ExportReport {
 
 /// Whether an object of kube-system holds the addresses, keys, tokens or work of the present servers. Other servers must not use it.
 pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
-    let groups =
-        STANDARD.decode(tree["data"]["auth-extra-groups"].as_str().unwrap_or_default()).unwrap_or_default();
-    let is_token = apiserver::signing::TOKEN_GROUPS.iter().any(|group| group.as_bytes() == groups);
+    let groups = STANDARD
+        .decode(tree["data"]["auth-extra-groups"].as_str().unwrap_or_default())
+        .unwrap_or_default();
+    let is_token = apiserver::signing::TOKEN_GROUPS
+        .iter()
+        .any(|group| group.as_bytes() == groups);
     restoration::is_of_servers(key) || (&*key.resource == "secrets" && is_token)
 }
 
@@ -104,8 +114,10 @@ pub async fn to_etcd(
     running: Option<EmptyEtcd>,
 ) -> Result<ExportReport, Failure> {
     if to.symlink_metadata().is_ok() {
-        return Err(Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
-            .fix("name a new directory"));
+        return Err(
+            Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
+                .fix("name a new directory"),
+        );
     }
     let member = StoppedMember::open(server).map_err(|error| {
         let failure = data_dir::explained(server, "cannot read the data of the server", &error);
@@ -113,16 +125,19 @@ pub async fn to_etcd(
             io::ErrorKind::ResourceBusy => {
                 failure.fix("stop all servers first, so that no write is left behind")
             }
-            io::ErrorKind::NotFound => {
-                Failure::new(FailureCode::NotFound, format!("{} contains no server", server.display()))
-                    .fix("name the directory that the server was started with: --data-dir DIR")
-            }
+            io::ErrorKind::NotFound => Failure::new(
+                FailureCode::NotFound,
+                format!("{} contains no server", server.display()),
+            )
+            .fix("name the directory that the server was started with: --data-dir DIR"),
             _ => failure,
         }
     })?;
     let converter = StorageConverter::new(Arc::new(KeyFile::read(server)?.keyring));
-    let (unfinished, what) =
-        (to.with_added_extension("unfinished"), format!("cannot write {}", to.display()));
+    let (unfinished, what) = (
+        to.with_added_extension("unfinished"),
+        format!("cannot write {}", to.display()),
+    );
     DirBuilder::new()
         .mode(0o700)
         .create(&unfinished)
@@ -131,15 +146,28 @@ pub async fn to_etcd(
             failure.fix("create its parent directory, or remove what an interrupted export has left")
         })?;
     let fill = async {
-        let mut report = ExportReport { revision: member.revision().0, ..ExportReport::default() };
-        write_snapshot(member.view(), &converter, (encryption, &unfinished.join(SNAPSHOT)), &mut report)?;
-        write_keys(server, front_proxy(member.view(), &converter)?, &unfinished.join("pki"), &mut report)?;
+        let mut report = ExportReport {
+            revision: member.revision().0,
+            ..ExportReport::default()
+        };
+        write_snapshot(
+            member.view(),
+            &converter,
+            (encryption, &unfinished.join(SNAPSHOT)),
+            &mut report,
+        )?;
+        write_keys(
+            server,
+            front_proxy(member.view(), &converter)?,
+            &unfinished.join("pki"),
+            &mut report,
+        )?;
         note_settings(server, member.view(), &mut report)?;
         let stored = member.view().list("persistentvolumes", None, None);
         // The snapshot has been written, so each can be read.
-        report
-            .warnings
-            .extend(volumes::warnings(stored.filter_map(|entry| converter.tree(&entry.object).ok())));
+        report.warnings.extend(volumes::warnings(
+            stored.filter_map(|entry| converter.tree(&entry.object).ok()),
+        ));
         let written = read_back(&unfinished.join(SNAPSHOT), report.objects).step(&what)?;
         if let Some(etcd) = running {
             etcd.fill(&written).await?;
@@ -152,7 +180,9 @@ pub async fn to_etcd(
         Ok(report)
     };
     // The failure says more than one of the removal would.
-    let mut report = fill.await.inspect_err(|_: &Failure| drop(std::fs::remove_dir_all(&unfinished)))?;
+    let mut report = fill
+        .await
+        .inspect_err(|_: &Failure| drop(std::fs::remove_dir_all(&unfinished)))?;
     if member.members().len() > 1 {
         let text = "The cluster has several servers. This one has every write only if it was stopped last.";
         report.warnings.push(text.to_owned());
@@ -164,7 +194,9 @@ fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::EtcdSnapshot> 
     let written = snapshot::EtcdSnapshot::open(path)?;
     match written.keys().count() {
         keys if keys == objects => Ok(written),
-        keys => Err(io::Error::other(format!("the snapshot has {keys} keys for {objects} objects"))),
+        keys => Err(io::Error::other(format!(
+            "the snapshot has {keys} keys for {objects} objects"
+        ))),
     }
 }
 
@@ -184,11 +216,23 @@ fn write_snapshot(
     report: &mut ExportReport,
 ) -> Result<(), Failure> {
     let what = format!("cannot write {}", path.display());
-    let file = File::options().create_new(true).read(true).write(true).mode(0o600).open(path).step(&what)?;
+    let file = File::options()
+        .create_new(true)
+        .read(true)
+        .write(true)
+        .mode(0o600)
+        .open(path)
+        .step(&what)?;
     let (mut writer, mut exposed) = (snapshot::EtcdSnapshotWriter::new(file), BTreeSet::<&str>::new());
     let mut entries: Vec<&Arc<Entry>> = view.entries().collect();
     entries.sort_by_key(|entry| entry.revision);
-    for Entry { object, revision, created, .. } in entries.into_iter().map(Arc::as_ref) {
+    for Entry {
+        object,
+        revision,
+        created,
+        ..
+    } in entries.into_iter().map(Arc::as_ref)
+    {
         let (resource, key) = (&*object.key.resource, converter.etcd_key(&object.key));
         let unreadable = |error| {
             Failure::new(FailureCode::Damaged, format!("cannot export {}", object.key)).why(error).fix(
@@ -202,7 +246,12 @@ fn write_snapshot(
         }
         exposed.extend((object.sealing.is_some() && !encryption.covers(resource)).then_some(resource));
         let value = encryption.seal(resource, &key, converter.etcd_value(object).map_err(unreadable)?)?;
-        let record = EtcdRecord { key, revision: revision.0, created: created.0, value };
+        let record = EtcdRecord {
+            key,
+            revision: revision.0,
+            created: created.0,
+            value,
+        };
         writer.put(record, resource == "events").step(&what)?;
         report.objects += 1;
     }
@@ -228,8 +277,12 @@ fn is_left_out(key: &Key, tree: &Value) -> bool {
 
 /// The certificate and the key of the authority of the front proxy.
 fn front_proxy(view: &View, converter: &StorageConverter) -> Result<Option<[String; 2]>, Failure> {
-    let Some(entry) = view.find("secrets", "kube-system", FRONT_PROXY) else { return Ok(None) };
-    let secret = converter.tree(&entry.object).step("cannot read the front-proxy CA")?;
+    let Some(entry) = view.find("secrets", "kube-system", FRONT_PROXY) else {
+        return Ok(None);
+    };
+    let secret = converter
+        .tree(&entry.object)
+        .step("cannot read the front-proxy CA")?;
     let text = |name: &str| String::from_utf8(STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok();
     Ok(text("tls.crt").zip(text("tls.key")).map(Into::into))
 }
@@ -247,62 +300,112 @@ fn write_keys(
         None => {
             let read = |name: &str| access::text_file::read(&pki.join(name)).step("cannot read the keys");
             let single = |certificate, key| {
-                KeyLineage::new(KeyGeneration { id: String::new(), certificate, key, link: String::new() })
+                KeyLineage::new(KeyGeneration {
+                    id: String::new(),
+                    certificate,
+                    key,
+                    link: String::new(),
+                })
             };
-            (single(read("ca.crt")?, read("ca.key")?), single(String::new(), read("service-account.key")?))
+            (
+                single(read("ca.crt")?, read("ca.key")?),
+                single(String::new(), read("service-account.key")?),
+            )
         }
     };
-    let public: Option<String> = tokens.trusted().map(|generation| public_key(&generation.key)).collect();
+    let public: Option<String> = tokens
+        .trusted()
+        .map(|generation| public_key(&generation.key))
+        .collect();
     let mut files = vec![
         ("ca.crt", cluster.signing.certificate.clone()),
         ("ca.key", cluster.signing.key.clone()),
         ("sa.key", tokens.signing.key.clone()),
-        ("sa.pub", public.ok_or("it is not an RSA key").step("cannot read the key that signs tokens")?),
+        (
+            "sa.pub",
+            public
+                .ok_or("it is not an RSA key")
+                .step("cannot read the key that signs tokens")?,
+        ),
     ];
     files.extend(
-        ["front-proxy-ca.crt", "front-proxy-ca.key"].into_iter().zip(front_proxy.into_iter().flatten()),
+        ["front-proxy-ca.crt", "front-proxy-ca.key"]
+            .into_iter()
+            .zip(front_proxy.into_iter().flatten()),
     );
     if cluster.trusted().count() > 1 {
         files.push(("trusted.crt", cluster.bundle()));
         let text = "Two CAs are trusted. Use pki/trusted.crt for --client-ca-file and --root-ca-file.";
         report.warnings.push(text.to_owned());
     }
-    files.into_iter().try_for_each(|(name, text)| write_private(&to.join(name), &text))
+    files
+        .into_iter()
+        .try_for_each(|(name, text)| write_private(&to.join(name), &text))
 }
 
 fn public_key(private: &str) -> Option<String> {
-    let private = access::tokens::TokenSigningKey::from_pem(private.as_bytes())?.to_pem().ok()?;
+    let private = access::tokens::TokenSigningKey::from_pem(private.as_bytes())?
+        .to_pem()
+        .ok()?;
     let pair = RsaKeyPair::from_pkcs8(
-        PrivatePkcs8KeyDer::from_pem_slice(private.as_bytes()).ok()?.secret_pkcs8_der(),
+        PrivatePkcs8KeyDer::from_pem_slice(private.as_bytes())
+            .ok()?
+            .secret_pkcs8_der(),
     )
     .ok()?;
     let public: PublicKeyX509Der<'_> = pair.public_key().as_der().ok()?;
     // A line has 64 characters.
-    let lines: String = public.as_ref().chunks(48).map(|chunk| STANDARD.encode(chunk) + "\n").collect();
-    Some(format!("-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n"))
+    let lines: String = public
+        .as_ref()
+        .chunks(48)
+        .map(|chunk| STANDARD.encode(chunk) + "\n")
+        .collect();
+    Some(format!(
+        "-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n"
+    ))
 }
 
 fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
     let stored = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
-    let stored =
-        stored.and_then(|entry| json_tree::parse(&entry.object.bytes.read()).ok()).unwrap_or_default();
-    let settings: BTreeMap<&str, &str> =
-        entries_at(&stored, "data").into_iter().filter(|(_, value)| !value.is_empty()).collect();
-    let issuers = settings.get("service-account-issuer").copied().unwrap_or(access::tokens::DEFAULT_ISSUER);
+    let stored = stored
+        .and_then(|entry| json_tree::parse(&entry.object.bytes.read()).ok())
+        .unwrap_or_default();
+    let settings: BTreeMap<&str, &str> = entries_at(&stored, "data")
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    let issuers = settings
+        .get("service-account-issuer")
+        .copied()
+        .unwrap_or(access::tokens::DEFAULT_ISSUER);
     let flags = &mut report.api_server_flags;
     flags.push(format!("--service-cluster-ip-range={}", cluster.service_cidr));
-    flags.extend(issuers.split(',').map(|issuer| format!("--service-account-issuer={}", issuer.trim())));
+    flags.extend(
+        issuers
+            .split(',')
+            .map(|issuer| format!("--service-account-issuer={}", issuer.trim())),
+    );
     flags.extend(flags_of_preview(|name| settings.get(name).copied()));
-    flags.extend(FLAGS.iter().filter_map(|(name, flag)| Some(format!("--{flag}={}", settings.get(name)?))));
+    flags.extend(
+        FLAGS
+            .iter()
+            .filter_map(|(name, flag)| Some(format!("--{flag}={}", settings.get(name)?))),
+    );
     report.controller_manager_flags = vec![
         "--allocate-node-cidrs".to_owned(),
         format!("--cluster-cidr={}", cluster.cluster_cidr),
         format!("--service-cluster-ip-range={}", cluster.service_cidr),
     ];
-    let gates = report.api_server_flags.iter().filter(|flag| flag.starts_with("--feature-gates"));
+    let gates = report
+        .api_server_flags
+        .iter()
+        .filter(|flag| flag.starts_with("--feature-gates"));
     report.controller_manager_flags.extend(gates.cloned());
-    for name in ["pod-security", "required-quotas"].into_iter().filter(|name| settings.contains_key(name)) {
+    for name in ["pod-security", "required-quotas"]
+        .into_iter()
+        .filter(|name| settings.contains_key(name))
+    {
         report.warnings.push(format!(
             "The setting {name} has no effect on upstream. Put it into --admission-control-config-file."
         ));

@@ -125,11 +125,17 @@ impl ImportedCluster {
                 return Err(failure);
             }
         };
-        step.done(&format!("read {} objects", objects.counts.values().sum::<usize>()));
+        step.done(&format!(
+            "read {} objects",
+            objects.counts.values().sum::<usize>()
+        ));
         let ObjectCollector { survey, findings, .. } = &mut objects;
         let release = survey.release()?;
         let cluster = settings::fixed(survey, &request.cluster)?;
-        request.pki.as_ref().map_or(Ok(()), |pki| pki.check(&survey.authorities))?;
+        request
+            .pki
+            .as_ref()
+            .map_or(Ok(()), |pki| pki.check(&survey.authorities))?;
         let settings = settings::running(survey, &cluster, request.settings, findings)?;
         inspection::of_cluster(survey, request.pki.as_ref(), findings);
         inspection::of_encryption(survey, &cluster, &request.encryption, findings);
@@ -148,7 +154,12 @@ impl ImportedCluster {
             server_flags,
             findings,
         };
-        Ok(Self { report, state, keyring, pki: request.pki })
+        Ok(Self {
+            report,
+            state,
+            keyring,
+            pki: request.pki,
+        })
     }
 
     /// Creates the folder `server` in a data directory. It gets this name only when it is complete and was read back. Returns
@@ -167,22 +178,36 @@ impl ImportedCluster {
         check_vacant(parent)?;
         let unfinished = parent.join("server.importing");
         // What an interrupted attempt has left.
-        unfinished.exists().then(|| std::fs::remove_dir_all(&unfinished)).transpose().map_err(failed)?;
-        DirBuilder::new().mode(0o700).create(&unfinished).map_err(failed)?;
+        unfinished
+            .exists()
+            .then(|| std::fs::remove_dir_all(&unfinished))
+            .transpose()
+            .map_err(failed)?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&unfinished)
+            .map_err(failed)?;
         let revision = self.fill(&unfinished, &failed).inspect_err(|_| {
             // The next attempt removes it otherwise.
             let _ = std::fs::remove_dir_all(&unfinished);
         })?;
-        std::fs::rename(&unfinished, parent.join("server")).and_then(|()| lock.sync_all()).map_err(failed)?;
+        std::fs::rename(&unfinished, parent.join("server"))
+            .and_then(|()| lock.sync_all())
+            .map_err(failed)?;
         command::disk_identity::consent(parent).map(|()| revision)
     }
 
     fn fill(self, dir: &Path, failed: &dyn Fn(io::Error) -> Failure) -> Result<u64, Failure> {
         self.pki.map_or_else(SourcePki::generate, Ok)?.install(dir)?;
-        write_private(&dir.join(kontiki_cluster::keys::file::NAME), &self.keyring.to_text())?;
+        write_private(
+            &dir.join(kontiki_cluster::keys::file::NAME),
+            &self.keyring.to_text(),
+        )?;
         write_private(&dir.join(cluster::FILE), &self.report.cluster.text())?;
-        let (hash, revision) =
-            (self.state.view().hash(), self.state.create_cluster(dir, FOUNDER).map_err(failed)?);
+        let (hash, revision) = (
+            self.state.view().hash(),
+            self.state.create_cluster(dir, FOUNDER).map_err(failed)?,
+        );
         drop(self.state);
         if StoppedMember::open(dir).map_err(failed)?.view().hash() != hash {
             return Err(Failure::new(
@@ -205,10 +230,12 @@ pub fn check_vacant(parent: &Path) -> Result<(), Failure> {
     if dir.symlink_metadata().is_err() {
         return Ok(());
     }
-    Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
-        .why("an import never replaces the data of a server")
-        .fix(format!(
-            "choose another --data-dir, or stop that server and move its data away: mv {0} {0}.old",
-            dir.display()
-        )))
+    Err(
+        Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
+            .why("an import never replaces the data of a server")
+            .fix(format!(
+                "choose another --data-dir, or stop that server and move its data away: mv {0} {0}.old",
+                dir.display()
+            )),
+    )
 }

@@ -76,7 +76,18 @@ impl VolumeOpsContext {
     ) -> Self {
         let (locks, original_password, recorder) = (VolumeLocks::default(), Arc::default(), Arc::default());
         let server_dir = server_dir.into();
-        Self { store, api, client, locks, server_dir, keyring, original_password, is_live, recorder, stop }
+        Self {
+            store,
+            api,
+            client,
+            locks,
+            server_dir,
+            keyring,
+            original_password,
+            is_live,
+            recorder,
+            stop,
+        }
     }
 
     pub(crate) fn original_password(&self) -> Option<String> {
@@ -100,16 +111,22 @@ impl VolumeOpsContext {
     /// The objects with every write that was acknowledged before the call.
     pub async fn current(&self) -> Result<DecryptingView, Failure> {
         let view = self.store.linearizable().await.map_err(|error| {
-            Failure::new(FailureCode::Unavailable, "cannot read the current state of the cluster")
-                .why(error)
-                .fix("see `kontiki status`")
+            Failure::new(
+                FailureCode::Unavailable,
+                "cannot read the current state of the cluster",
+            )
+            .why(error)
+            .fix("see `kontiki status`")
         })?;
         Ok(DecryptingView::new(view, Some(self.keyring.clone())))
     }
 
     /// Fails while the disk with the backups of the schedule is missing, which would look as if there were none.
     pub(crate) async fn check_destination(&self, destination: &Path) -> Result<(), Failure> {
-        let (known, destination) = (KnownDirectory::new(Some(&self.server_dir)), destination.to_owned());
+        let (known, destination) = (
+            KnownDirectory::new(Some(&self.server_dir)),
+            destination.to_owned(),
+        );
         tokio::task::spawn_blocking(move || known.check(&destination))
             .await
             .step("cannot check the destination")?
@@ -122,9 +139,18 @@ impl VolumeOpsContext {
 
     /// The entry of this server in [`VolumeOpsContext::servers`]. If it is not listed, its id is also its name.
     pub fn own(&self) -> MemberServer {
-        let id = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
+        let id = self
+            .store
+            .own_member()
+            .map(|member| member.id.to_string())
+            .unwrap_or_default();
         let listed = self.servers().into_iter().find(|server| server.id == id);
-        listed.unwrap_or_else(|| MemberServer { name: id.clone(), id, node: None, is_live: true })
+        listed.unwrap_or_else(|| MemberServer {
+            name: id.clone(),
+            id,
+            node: None,
+            is_live: true,
+        })
     }
 
     /// All servers, with this one.
@@ -132,7 +158,13 @@ impl VolumeOpsContext {
         let own = self.store.own_member().map(|member| member.id);
         let members = self.store.servers().into_iter();
         let members = members.map(|member| (member.id, Some(member.id) == own || (self.is_live)(member.id)));
-        named(members, &self.state().object("configmaps", "kube-system", SERVERS).unwrap_or_default())
+        named(
+            members,
+            &self
+                .state()
+                .object("configmaps", "kube-system", SERVERS)
+                .unwrap_or_default(),
+        )
     }
 
     /// Records an event about the claim of a volume.
@@ -149,9 +181,16 @@ impl VolumeOpsContext {
             resource_version: String::new(),
         };
         let start = || {
-            EventRecorder::start(self.client.clone(), "kontiki-volumes", EventApi::Count, self.stop.clone())
+            EventRecorder::start(
+                self.client.clone(),
+                "kontiki-volumes",
+                EventApi::Count,
+                self.stop.clone(),
+            )
         };
-        self.recorder.get_or_init(start).event(claim, severity, reason, message);
+        self.recorder
+            .get_or_init(start)
+            .event(claim, severity, reason, message);
     }
 }
 
@@ -164,13 +203,27 @@ fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> 
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
         let node = entry["node"].as_str().map(str::to_owned);
-        let name = node.as_deref().or(entry["host"].as_str()).unwrap_or(&id).to_owned();
-        MemberServer { id, name, node, is_live }
+        let name = node
+            .as_deref()
+            .or(entry["host"].as_str())
+            .unwrap_or(&id)
+            .to_owned();
+        MemberServer {
+            id,
+            name,
+            node,
+            is_live,
+        }
     };
     let servers: Vec<MemberServer> = members.map(server).collect();
     let distinct = |server: &MemberServer| {
-        let is_shared = servers.iter().any(|other| other.name == server.name && other.id != server.id);
-        MemberServer { name: if is_shared { &server.id } else { &server.name }.clone(), ..server.clone() }
+        let is_shared = servers
+            .iter()
+            .any(|other| other.name == server.name && other.id != server.id);
+        MemberServer {
+            name: if is_shared { &server.id } else { &server.name }.clone(),
+            ..server.clone()
+        }
     };
     servers.iter().map(distinct).collect()
 }
@@ -186,7 +239,13 @@ mod tests {
         let (node, host) = (r#"{"node": "a"}"#, r#"{"node": null, "host": "h"}"#);
         let published = json!({"data": {"1": node, "2": host, "3": host, "4": r#"{"host": "i"}"#}});
         let servers = named((1..=5).map(|id| (MemberId(id), true)), &published);
-        assert_eq!(Vec::from_iter(servers.iter().map(|server| &*server.name)), ["a", "2", "3", "i", "5"]);
-        assert_eq!(Vec::from_iter(servers.iter().filter_map(|server| server.node.as_deref())), ["a"]);
+        assert_eq!(
+            Vec::from_iter(servers.iter().map(|server| &*server.name)),
+            ["a", "2", "3", "i", "5"]
+        );
+        assert_eq!(
+            Vec::from_iter(servers.iter().filter_map(|server| server.node.as_deref())),
+            ["a"]
+        );
     }
 }

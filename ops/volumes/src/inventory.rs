@@ -100,7 +100,9 @@ impl BuiltInVolume {
 
     /// All built-in volumes, by name.
     pub fn all(state: &DecryptingView) -> impl Iterator<Item = Self> + '_ {
-        state.list(VOLUMES, None, None).filter_map(|entry| Self::of(state, entry))
+        state
+            .list(VOLUMES, None, None)
+            .filter_map(|entry| Self::of(state, entry))
     }
 
     /// The volume in an entry, if it is a built-in one.
@@ -129,7 +131,9 @@ impl BuiltInVolume {
     /// The claim that it is bound to. A claim that was created again with the same name does not count.
     pub fn bound_claim(&self, state: &DecryptingView) -> Option<Value> {
         let entry = state.find(CLAIMS, &self.namespace, &self.claim)?;
-        state.decode(entry).filter(|_| *entry.object.uid == *self.claim_uid)
+        state
+            .decode(entry)
+            .filter(|_| *entry.object.uid == *self.claim_uid)
     }
 
     /// The capacity in the PersistentVolume, not the space in use.
@@ -183,8 +187,14 @@ impl VolumeNode {
 /// The names of the claims of a pod, with those of its ephemeral volumes.
 pub fn claims_of(pod: &Value) -> Vec<String> {
     let claim = |volume: &Value| match at(volume, "ephemeral") {
-        Some(_) => Some(format!("{}-{}", str_at(pod, "metadata.name"), str_at(volume, "name"))),
-        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
+        Some(_) => Some(format!(
+            "{}-{}",
+            str_at(pod, "metadata.name"),
+            str_at(volume, "name")
+        )),
+        None => volume["persistentVolumeClaim"]["claimName"]
+            .as_str()
+            .map(str::to_owned),
     };
     list_at(pod, "spec.volumes").iter().filter_map(claim).collect()
 }
@@ -197,7 +207,9 @@ pub fn group(
     includes: &dyn Fn(&BuiltInVolume) -> bool,
 ) -> Vec<BuiltInVolume> {
     let node = VolumeNode::of_host(state, &volume.hostname).map(|node| node.name);
-    let pods = node.iter().flat_map(|node| state.by_attribute("pods", "spec.nodeName", node));
+    let pods = node
+        .iter()
+        .flat_map(|node| state.by_attribute("pods", "spec.nodeName", node));
     let pods: Vec<Vec<String>> = pods
         .filter(|entry| *entry.object.key.namespace == *volume.namespace)
         .filter_map(|entry| state.decode(entry))
@@ -212,7 +224,9 @@ pub fn group(
                 .object(CLAIMS, &volume.namespace, claim)
                 .and_then(|claim| BuiltInVolume::of_claim(state, &claim))
                 .filter(|other| other.hostname == volume.hostname && includes(other));
-            other.map(|other| found.insert(other.name.clone(), other)).is_some()
+            other
+                .map(|other| found.insert(other.name.clone(), other))
+                .is_some()
         });
     }
     found.into_values().collect()
@@ -238,7 +252,11 @@ pub fn groups(state: &DecryptingView, volumes: Vec<BuiltInVolume>) -> Vec<Vec<Bu
 fn visit_linked(pods: &[Vec<String>], first: &str, accepts: &mut dyn FnMut(&str) -> bool) {
     let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
     while let Some(claim) = open.pop() {
-        for other in pods.iter().filter(|claims| claims.iter().any(|own| own == claim)).flatten() {
+        for other in pods
+            .iter()
+            .filter(|claims| claims.iter().any(|own| own == claim))
+            .flatten()
+        {
             if seen.insert(other) && accepts(other) {
                 open.push(other);
             }
@@ -254,10 +272,14 @@ mod tests {
 
     /// Each word is a pod and each letter a claim. `x` is excluded.
     fn linked(pods: &str, first: &str) -> String {
-        let pods: Vec<Vec<String>> =
-            pods.split(' ').map(|pod| pod.chars().map(String::from).collect()).collect();
+        let pods: Vec<Vec<String>> = pods
+            .split(' ')
+            .map(|pod| pod.chars().map(String::from).collect())
+            .collect();
         let mut found = BTreeSet::from([first.to_owned()]);
-        visit_linked(&pods, first, &mut |claim| claim != "x" && found.insert(claim.to_owned()));
+        visit_linked(&pods, first, &mut |claim| {
+            claim != "x" && found.insert(claim.to_owned())
+        });
         found.into_iter().collect()
     }
 

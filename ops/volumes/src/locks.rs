@@ -27,13 +27,18 @@ impl VolumeLocks {
         while !self.0.send_if_modified(take) {
             changes.changed().await.expect("the sender is borrowed");
         }
-        VolumeLockGuard { locks: self.clone(), volumes }
+        VolumeLockGuard {
+            locks: self.clone(),
+            volumes,
+        }
     }
 }
 
 impl Drop for VolumeLockGuard {
     fn drop(&mut self) {
-        self.locks.0.send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
+        self.locks
+            .0
+            .send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
     }
 }
 

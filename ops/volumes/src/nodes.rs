@@ -90,15 +90,21 @@ pub(crate) async fn open_stream(
     node: &str,
     order: VolumeCommand,
 ) -> Result<NodeStream, NodeCommandError> {
-    let (mut stream, order) =
-        (connect(context, node).await?, VolumeFrame::Control(ControlMessage::Order(order)));
-    let written =
-        timeout(SILENCE_MAX, order.write(&mut stream)).await.unwrap_or_else(|late| Err(late.into()));
+    let (mut stream, order) = (
+        connect(context, node).await?,
+        VolumeFrame::Control(ControlMessage::Order(order)),
+    );
+    let written = timeout(SILENCE_MAX, order.write(&mut stream))
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
     written.map(|()| stream).map_err(|error| unreachable(node, error))
 }
 
 async fn connect(context: &VolumeOpsContext, node: &str) -> Result<NodeStream, NodeCommandError> {
-    let stream = context.api.node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL).await;
+    let stream = context
+        .api
+        .node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL)
+        .await;
     stream.map_err(|error| unreachable(node, error))
 }
 
@@ -123,8 +129,15 @@ pub(crate) fn begin(
     });
     let node = node.to_owned();
     (
-        NodeSender { node: node.clone(), frames: sender },
-        NodeReceiver { node, frames, _relay: AbortOnDropHandle::new(relay) },
+        NodeSender {
+            node: node.clone(),
+            frames: sender,
+        },
+        NodeReceiver {
+            node,
+            frames,
+            _relay: AbortOnDropHandle::new(relay),
+        },
     )
 }
 
@@ -145,8 +158,10 @@ async fn write_all(
 
 async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Result<VolumeFrame>>) {
     let silent = || io::Error::other(format!("it has sent nothing for {SILENCE_MAX:?}"));
-    while let Some(read) =
-        timeout(SILENCE_MAX, VolumeFrame::read(&mut from)).await.unwrap_or_else(|_| Err(silent())).transpose()
+    while let Some(read) = timeout(SILENCE_MAX, VolumeFrame::read(&mut from))
+        .await
+        .unwrap_or_else(|_| Err(silent()))
+        .transpose()
     {
         let is_last = read.is_err();
         if frames.send(read).await.is_err() || is_last {
@@ -156,13 +171,19 @@ async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Res
 }
 
 fn unreachable(node: &str, why: impl std::fmt::Display) -> NodeCommandError {
-    NodeCommandError::Unreachable { node: node.to_owned(), why: why.to_string() }
+    NodeCommandError::Unreachable {
+        node: node.to_owned(),
+        why: why.to_string(),
+    }
 }
 
 impl NodeSender {
     /// Waits until the stream has room. After an error, the [`Receiver`] has the reason.
     pub async fn send(&self, frame: VolumeFrame) -> Result<(), NodeCommandError> {
-        self.frames.send(frame).await.map_err(|_| unreachable(&self.node, "the stream has ended"))
+        self.frames
+            .send(frame)
+            .await
+            .map_err(|_| unreachable(&self.node, "the stream has ended"))
     }
 }
 
@@ -170,12 +191,14 @@ impl NodeReceiver {
     /// The next frame other than `Failed`. No frame is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<VolumeFrame, NodeCommandError> {
         match self.frames.recv().await {
-            Some(Ok(VolumeFrame::Control(ControlMessage::Failed(reason)))) => {
-                Err(NodeCommandError::Failed { node: self.node.clone(), reason })
-            }
-            Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(unreachable(&self.node, "the node has closed it, as in a restart or an upgrade"))
-            }
+            Some(Ok(VolumeFrame::Control(ControlMessage::Failed(reason)))) => Err(NodeCommandError::Failed {
+                node: self.node.clone(),
+                reason,
+            }),
+            Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(unreachable(
+                &self.node,
+                "the node has closed it, as in a restart or an upgrade",
+            )),
             Some(read) => read.map_err(|error| unreachable(&self.node, error)),
             None => Err(unreachable(&self.node, "the stream has ended")),
         }
@@ -211,21 +234,37 @@ mod tests {
     async fn the_server_is_heard_while_it_waits_and_gives_up_a_silent_node() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
         let (_, mut receiver) = begin(own, "n", order());
-        for expected in [ControlMessage::Order(order()), ControlMessage::Alive, ControlMessage::Alive] {
-            assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), Some(VolumeFrame::Control(expected)));
+        for expected in [
+            ControlMessage::Order(order()),
+            ControlMessage::Alive,
+            ControlMessage::Alive,
+        ] {
+            assert_eq!(
+                VolumeFrame::read(&mut node).await.unwrap(),
+                Some(VolumeFrame::Control(expected))
+            );
         }
-        assert_eq!(receiver.next().await, Err(unreachable("n", "it has sent nothing for 60s")));
+        assert_eq!(
+            receiver.next().await,
+            Err(unreachable("n", "it has sent nothing for 60s"))
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_reason_of_a_node_arrives_although_writes_fail() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
-        VolumeFrame::Control(ControlMessage::Failed("full".to_owned())).write(&mut node).await.unwrap();
+        VolumeFrame::Control(ControlMessage::Failed("full".to_owned()))
+            .write(&mut node)
+            .await
+            .unwrap();
         drop(node);
         let (_, mut receiver) = begin(own, "n", order());
         assert_eq!(
             receiver.next().await,
-            Err(NodeCommandError::Failed { node: "n".to_owned(), reason: "full".to_owned() })
+            Err(NodeCommandError::Failed {
+                node: "n".to_owned(),
+                reason: "full".to_owned()
+            })
         );
     }
 
@@ -236,6 +275,11 @@ mod tests {
         assert!(VolumeFrame::read(&mut node).await.unwrap().is_some());
         drop(receiver);
         assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), None);
-        assert!(sender.send(VolumeFrame::Control(ControlMessage::Held)).await.is_err());
+        assert!(
+            sender
+                .send(VolumeFrame::Control(ControlMessage::Held))
+                .await
+                .is_err()
+        );
     }
 }

@@ -51,5 +51,8 @@ fn parse(schema: &str) -> Result<(String, Descriptions), Box<dyn Error>> {
 /// The value of the first string literal in a text. The literals use only escapes that JSON has too.
 fn first_string(text: &str) -> Result<String, Box<dyn Error>> {
     let literal = &text[text.find('"').ok_or("a string is missing")?..];
-    Ok(serde_json::Deserializer::from_str(literal).into_iter().next().ok_or("a string is missing")??)
+    Ok(serde_json::Deserializer::from_str(literal)
+        .into_iter()
+        .next()
+        .ok_or("a string is missing")??)
 }

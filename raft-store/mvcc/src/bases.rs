@@ -56,9 +56,14 @@ impl Bases {
         }
         self.slots.resize_with(SLOTS, BaseSlot::default);
         let of_resource = mix(size_class(text.len()), &object.key.resource);
-        let of_owner = object.owners.first().map_or(of_resource, |owner| mix(of_resource, owner));
+        let of_owner = object
+            .owners
+            .first()
+            .map_or(of_resource, |owner| mix(of_resource, owner));
         let is_known = self.slot(of_owner).is_some();
-        let recent = self.slot(if is_known { of_owner } else { of_resource }).and_then(Weak::upgrade);
+        let recent = self
+            .slot(if is_known { of_owner } else { of_resource })
+            .and_then(Weak::upgrade);
         if let Some(base) = recent.filter(|base| earlier.is_none_or(|tried| !Arc::ptr_eq(tried, base)))
             && let Some(bytes) = edited(&base, text)
         {
@@ -70,8 +75,13 @@ impl Bases {
             return bytes;
         }
         self.count += 1;
-        let base = Arc::new(EditBase { bytes: object.bytes.to_bytes(), number: self.count });
-        [of_resource, of_owner].into_iter().for_each(|group| self.remember(group, Arc::downgrade(&base)));
+        let base = Arc::new(EditBase {
+            bytes: object.bytes.to_bytes(),
+            number: self.count,
+        });
+        [of_resource, of_owner]
+            .into_iter()
+            .for_each(|group| self.remember(group, Arc::downgrade(&base)));
         ObjectBytes(BytesLayout::Base(base))
     }
 
@@ -90,8 +100,11 @@ fn edited(base: &Arc<EditBase>, text: &[u8]) -> Option<ObjectBytes> {
         return None;
     }
     let script = edits::between(&base.bytes, text, text.len() / 3)?.into();
-    let bytes =
-        ObjectBytes(BytesLayout::Edited { base: base.clone(), script, len: text.len().try_into().ok()? });
+    let bytes = ObjectBytes(BytesLayout::Edited {
+        base: base.clone(),
+        script,
+        len: text.len().try_into().ok()?,
+    });
     debug_assert!(*bytes.read() == *text, "a script makes its text");
     Some(bytes)
 }

@@ -86,7 +86,11 @@ impl TransactionDecoder {
             let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
             let feature_level = fields.small(2)?;
             let body = CommandBody::Transact(self.transaction(buffer, fields.element(3)?)?);
-            Some(Command { proposal, feature_level, body })
+            Some(Command {
+                proposal,
+                feature_level,
+                body,
+            })
         })
     }
 
@@ -155,19 +159,30 @@ impl TransactionDecoder {
     fn key(&mut self, message: &[u8]) -> Option<Key> {
         FieldReader::of(message, |fields| {
             let mut text = |field| self.text(fields.bytes(field));
-            Some(Key { resource: text(1)?, namespace: text(2)?, name: text(3)? })
+            Some(Key {
+                resource: text(1)?,
+                namespace: text(2)?,
+                name: text(3)?,
+            })
         })
     }
 
     fn pair(&mut self, message: &[u8]) -> Option<(Arc<str>, Arc<str>)> {
-        FieldReader::of(message, |fields| Some((self.text(fields.bytes(1))?, self.text(fields.bytes(2))?)))
+        FieldReader::of(message, |fields| {
+            Some((self.text(fields.bytes(1))?, self.text(fields.bytes(2))?))
+        })
     }
 
     fn origin(&mut self, message: &[u8]) -> Option<Arc<WriteOrigin>> {
         FieldReader::of(message, |fields| {
             let time_us = fields.number(1).unwrap_or(0).cast_signed();
             let mut text = |field| self.text(fields.bytes(field));
-            Some(Arc::new(WriteOrigin { time_us, user: text(2)?, client: text(3)?, request: text(4)? }))
+            Some(Arc::new(WriteOrigin {
+                time_us,
+                user: text(2)?,
+                client: text(3)?,
+                request: text(4)?,
+            }))
         })
     }
 
@@ -189,7 +204,10 @@ fn long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 /// `Some(None)` for a field that is absent.
-#[expect(clippy::option_option, reason = "the outer one is the failure, as everywhere in this module")]
+#[expect(
+    clippy::option_option,
+    reason = "the outer one is the failure, as everywhere in this module"
+)]
 fn optional<T>(element: Option<&[u8]>, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<Option<T>> {
     element.map_or(Some(None), |element| read(element).map(Some))
 }

@@ -37,12 +37,21 @@ struct EditSearch<'a> {
 
 /// The script that makes a text of a base, unless none of at most `bytes_max` is found.
 pub(crate) fn between(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-    assert!(base.len().max(text.len()) <= TEXT_BYTES_MAX, "all positions have 16 bits");
-    let mut comparison = EditSearch { base, text, searches: 4 + text.len() / 1024 };
+    assert!(
+        base.len().max(text.len()) <= TEXT_BYTES_MAX,
+        "all positions have 16 bits"
+    );
+    let mut comparison = EditSearch {
+        base,
+        text,
+        searches: 4 + text.len() / 1024,
+    };
     let (mut script, mut done, mut next) = (Vec::with_capacity(bytes_max), 0, Alignment { from: 0, at: 0 });
     loop {
-        let (ahead, behind) =
-            (comparison.common(next), common_suffix(&base[..next.from], &text[done..next.at]));
+        let (ahead, behind) = (
+            comparison.common(next),
+            common_suffix(&base[..next.from], &text[done..next.at]),
+        );
         let literal = &text[done..next.at - behind];
         let room = bytes_max.checked_sub(script.len() + HEAD + literal.len())?;
         let head =
@@ -53,8 +62,19 @@ pub(crate) fn between(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Vec<
         if done == text.len() {
             return Some(script);
         }
-        let ends = Alignment { from: base.len(), at: text.len() };
-        next = comparison.realign(Alignment { from: next.from + ahead, at: done }, room).unwrap_or(ends);
+        let ends = Alignment {
+            from: base.len(),
+            at: text.len(),
+        };
+        next = comparison
+            .realign(
+                Alignment {
+                    from: next.from + ahead,
+                    at: done,
+                },
+                room,
+            )
+            .unwrap_or(ends);
     }
 }
 
@@ -106,9 +126,15 @@ impl EditSearch<'_> {
                 if self.base[next.from..].first_chunk()? == anchor {
                     return Some(next);
                 }
-                next = self.quotes(Alignment { from: next.from + 1, at: next.at + 1 })?;
+                next = self.quotes(Alignment {
+                    from: next.from + 1,
+                    at: next.at + 1,
+                })?;
             }
-            self.searches = self.searches.checked_sub(1).filter(|_| first.at - difference.at <= room)?;
+            self.searches = self
+                .searches
+                .checked_sub(1)
+                .filter(|_| first.at - difference.at <= room)?;
             if let Some(found) = self.search(difference, first, room) {
                 return Some(found);
             }
@@ -144,12 +170,24 @@ impl EditSearch<'_> {
 /// The length of the equal chunks at the beginning.
 fn equal_chunks<const N: usize>(one: &[u8], other: &[u8]) -> usize {
     let (one, other) = (one.as_chunks::<N>().0, other.as_chunks::<N>().0);
-    N * one.iter().zip(other).position(|(one, other)| one != other).unwrap_or(one.len().min(other.len()))
+    N * one
+        .iter()
+        .zip(other)
+        .position(|(one, other)| one != other)
+        .unwrap_or(one.len().min(other.len()))
 }
 
 fn common_suffix(one: &[u8], other: &[u8]) -> usize {
-    let chunks = one.as_rchunks::<8>().1.iter().rev().zip(other.as_rchunks::<8>().1.iter().rev());
+    let chunks = one
+        .as_rchunks::<8>()
+        .1
+        .iter()
+        .rev()
+        .zip(other.as_rchunks::<8>().1.iter().rev());
     let len = 8 * chunks.take_while(|(one, other)| one == other).count();
-    let bytes = one[..one.len() - len].iter().rev().zip(other[..other.len() - len].iter().rev());
+    let bytes = one[..one.len() - len]
+        .iter()
+        .rev()
+        .zip(other[..other.len() - len].iter().rev());
     len + bytes.take_while(|(one, other)| one == other).count()
 }

@@ -24,19 +24,38 @@ impl FieldWriter<'_> {
 
     /// A field of the type `Entry`.
     pub fn entry(&mut self, field: u32, entry: &Entry) {
-        let Entry { object, revision, created, .. } = entry;
-        self.message(field, |fields| fields.version(object, Some(&object.bytes), *revision, *created));
+        let Entry {
+            object,
+            revision,
+            created,
+            ..
+        } = entry;
+        self.message(field, |fields| {
+            fields.version(object, Some(&object.bytes), *revision, *created)
+        });
     }
 
-    fn transaction(&mut self, Transaction { preconditions, operations, fence, origin }: &Transaction) {
-        preconditions.iter().for_each(|condition| self.precondition(1, condition));
+    fn transaction(
+        &mut self,
+        Transaction {
+            preconditions,
+            operations,
+            fence,
+            origin,
+        }: &Transaction,
+    ) {
+        preconditions
+            .iter()
+            .for_each(|condition| self.precondition(1, condition));
         for operation in operations {
             self.message(2, |fields| match operation {
                 WriteOperation::Put(object) => fields.object(1, object, Some(&object.bytes)),
                 WriteOperation::Delete(key) => fields.key(2, key),
             });
         }
-        fence.iter().for_each(|term| prost::encoding::uint64::encode(3, &term.0, self.0));
+        fence
+            .iter()
+            .for_each(|term| prost::encoding::uint64::encode(3, &term.0, self.0));
         origin.iter().for_each(|origin| self.origin(4, origin));
     }
 

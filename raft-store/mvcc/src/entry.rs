@@ -49,7 +49,14 @@ impl Entry {
     /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
     pub fn new(object: StoredObject, revision: Revision, created: Revision) -> Self {
         let xxh3 = hash::xxh3(&object, &object.bytes.read(), revision, created);
-        Self { cost: object.cost(), object, revision, created, xxh3, known: EntryMemo::default() }
+        Self {
+            cost: object.cost(),
+            object,
+            revision,
+            created,
+            xxh3,
+            known: EntryMemo::default(),
+        }
     }
 
     /// As [`Entry::new`], for a caller that has the bytes of the object in one piece.
@@ -60,7 +67,14 @@ impl Entry {
         created: Revision,
     ) -> Self {
         let xxh3 = hash::xxh3(&object, text, revision, created);
-        Self { cost: object.cost(), object, revision, created, xxh3, known: EntryMemo::default() }
+        Self {
+            cost: object.cost(),
+            object,
+            revision,
+            created,
+            xxh3,
+            known: EntryMemo::default(),
+        }
     }
 
     /// [`StoredObject::cost`], without computing it again.
@@ -144,7 +158,10 @@ impl Interest {
     /// Whether a change concerns the set: the object belongs to the set after the change, or did before it.
     pub fn concerns(&self, change: &Change) -> bool {
         self.covers(&change.entry.object)
-            || change.previous.as_ref().is_some_and(|previous| self.covers(&previous.object))
+            || change
+                .previous
+                .as_ref()
+                .is_some_and(|previous| self.covers(&previous.object))
     }
 }
 

@@ -86,7 +86,11 @@ pub struct UnsupportedLevel {
 /// # Errors
 /// The level is higher than [`FEATURE_LEVEL_MAX`].
 pub fn check_supported(needed: u32) -> Result<(), UnsupportedLevel> {
-    if needed > FEATURE_LEVEL_MAX { Err(UnsupportedLevel { needed }) } else { Ok(()) }
+    if needed > FEATURE_LEVEL_MAX {
+        Err(UnsupportedLevel { needed })
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

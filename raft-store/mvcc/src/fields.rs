@@ -31,7 +31,10 @@ fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mu
 }
 
 fn move_behind_length(buffer: &mut Vec<u8>, start: usize, length: usize) {
-    let (message, width) = (buffer.len() - length..buffer.len(), encoded_len_varint(length as u64));
+    let (message, width) = (
+        buffer.len() - length..buffer.len(),
+        encoded_len_varint(length as u64),
+    );
     buffer.resize(message.end.max(start + width + length), 0);
     buffer.copy_within(message, start + width);
     buffer.truncate(start + width + length);
@@ -100,10 +103,16 @@ impl<'a> FieldWriter<'a> {
             fields.key(1, &object.key);
             fields.bytes(2, object.uid.as_bytes());
             fields.bytes(3, object.version.as_bytes());
-            object.sealing.iter().for_each(|sealing| fields.element(4, sealing.as_bytes()));
+            object
+                .sealing
+                .iter()
+                .for_each(|sealing| fields.element(4, sealing.as_bytes()));
             fields.pairs(5, &object.labels);
             fields.pairs(6, &object.attributes);
-            object.owners.iter().for_each(|owner| fields.element(7, owner.as_bytes()));
+            object
+                .owners
+                .iter()
+                .for_each(|owner| fields.element(7, owner.as_bytes()));
             fields.number(8, object.metadata.start.into());
             fields.number(9, object.metadata.end.into());
             fields.number(10, object.revision_at.into());

@@ -38,7 +38,11 @@ enum Hasher {
 impl HashForm {
     /// The form that the members of a cluster use at a feature level.
     pub fn at(feature_level: u32) -> Self {
-        if feature_level >= Feature::CompactState.level() { Self::Xxh3 } else { Self::Sha256 }
+        if feature_level >= Feature::CompactState.level() {
+            Self::Xxh3
+        } else {
+            Self::Sha256
+        }
     }
 }
 
@@ -74,7 +78,9 @@ impl StateHash {
 impl fmt::Display for StateHash {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_short = self.0[2..] == [0, 0] && *self != Self::default();
-        self.0[..if is_short { 2 } else { 4 }].iter().try_for_each(|lane| write!(formatter, "{lane:016x}"))
+        self.0[..if is_short { 2 } else { 4 }]
+            .iter()
+            .try_for_each(|lane| write!(formatter, "{lane:016x}"))
     }
 }
 
@@ -133,7 +139,9 @@ pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, creat
     } = object;
     let mut all = Vec::with_capacity(1024);
     all.extend_from_slice(&XxHash3_128::oneshot(text).to_le_bytes());
-    [revision, created].iter().for_each(|revision| all.extend_from_slice(&revision.0.to_le_bytes()));
+    [revision, created]
+        .iter()
+        .for_each(|revision| all.extend_from_slice(&revision.0.to_le_bytes()));
     let counts =
         [sealing.iter().len(), labels.len(), attributes.len(), owners.len()].map(|count| count as u32);
     for number in [metadata.start, metadata.end, *revision_at].iter().chain(&counts) {
@@ -143,7 +151,9 @@ pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, creat
         all.extend_from_slice(&(text.len() as u32).to_le_bytes());
         all.extend_from_slice(text.as_bytes());
     };
-    [&key.resource, &key.namespace, &key.name, uid, version].into_iter().for_each(|text| add(text));
+    [&key.resource, &key.namespace, &key.name, uid, version]
+        .into_iter()
+        .for_each(|text| add(text));
     sealing.iter().chain(owners).for_each(|text| add(text));
     for (name, value) in labels.iter().chain(attributes) {
         add(name);
@@ -157,8 +167,16 @@ pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, creat
 /// that encoding, then the bytes.
 pub(crate) fn sha256(object: &StoredObject, revision: Revision, created: Revision) -> [u64; 4] {
     let mut header = Vec::with_capacity(512);
-    delimited(&mut header, |fields| fields.version(object, None, revision, created));
-    lanes(&Sha256::new().chain_update(&header).chain_update(object.bytes.read()).finalize().into())
+    delimited(&mut header, |fields| {
+        fields.version(object, None, revision, created)
+    });
+    lanes(
+        &Sha256::new()
+            .chain_update(&header)
+            .chain_update(object.bytes.read())
+            .finalize()
+            .into(),
+    )
 }
 
 /// Hashes a name for tables in memory. The seed may be the hash of another name.

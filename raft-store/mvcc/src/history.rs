@@ -32,7 +32,10 @@ pub struct RecentHistory {
 
 impl RecentHistory {
     pub(crate) fn restored(compacted: Revision, changes: impl IntoIterator<Item = Arc<Change>>) -> Self {
-        let mut history = Self { compacted, ..Self::default() };
+        let mut history = Self {
+            compacted,
+            ..Self::default()
+        };
         for change in changes {
             history.push(change);
         }
@@ -72,7 +75,9 @@ impl RecentHistory {
     /// The change of one revision.
     pub fn at(&self, revision: Revision) -> Option<&Arc<Change>> {
         let index = revision.0.checked_sub(self.compacted.0 + 1)?;
-        self.changes.get(usize::try_from(index).ok()?).map(|(_, change)| change)
+        self.changes
+            .get(usize::try_from(index).ok()?)
+            .map(|(_, change)| change)
     }
 
     /// The changes after a revision, oldest first. The revision may lie inside a transaction; the rest of the
@@ -82,7 +87,9 @@ impl RecentHistory {
         revision: Revision,
     ) -> Result<impl DoubleEndedIterator<Item = &Arc<Change>>, Compacted> {
         if revision < self.compacted {
-            return Err(Compacted { oldest: self.compacted });
+            return Err(Compacted {
+                oldest: self.compacted,
+            });
         }
         Ok(self.between(revision, self.newest()))
     }
@@ -93,12 +100,23 @@ impl RecentHistory {
         interest: &Interest,
         after: Revision,
     ) -> Result<impl Iterator<Item = &Arc<Change>>, Compacted> {
-        let start = after.0.checked_sub(self.compacted.0).ok_or(Compacted { oldest: self.compacted })?;
-        let start = usize::try_from(start).ok().filter(|start| *start < self.changes.len());
-        let (later, wanted) =
-            (start.map(|start| self.changes.focus().narrow(start..)), InterestBloom::of_interest(interest));
-        let marked = later.into_iter().flatten().filter(move |(marks, _)| marks.include(wanted));
-        Ok(marked.map(|(_, change)| change).filter(|change| interest.concerns(change)))
+        let start = after.0.checked_sub(self.compacted.0).ok_or(Compacted {
+            oldest: self.compacted,
+        })?;
+        let start = usize::try_from(start)
+            .ok()
+            .filter(|start| *start < self.changes.len());
+        let (later, wanted) = (
+            start.map(|start| self.changes.focus().narrow(start..)),
+            InterestBloom::of_interest(interest),
+        );
+        let marked = later
+            .into_iter()
+            .flatten()
+            .filter(move |(marks, _)| marks.include(wanted));
+        Ok(marked
+            .map(|(_, change)| change)
+            .filter(|change| interest.concerns(change)))
     }
 
     /// The changes in `after + 1 ..= until`. `after` must not be below the compaction point.
@@ -107,7 +125,10 @@ impl RecentHistory {
         after: Revision,
         until: Revision,
     ) -> impl DoubleEndedIterator<Item = &Arc<Change>> {
-        assert!(after >= self.compacted, "changes below the compaction point are not available");
+        assert!(
+            after >= self.compacted,
+            "changes below the compaction point are not available"
+        );
         let start = usize::try_from(after.0 - self.compacted.0).expect("an index into memory");
         let end = usize::try_from(until.0 - self.compacted.0).expect("an index into memory");
         let end = end.min(self.changes.len());
@@ -117,7 +138,9 @@ impl RecentHistory {
     /// The revision that a reader at `at` sees: the last revision of the transaction that contains `at`.
     pub fn visible(&self, at: Revision) -> Result<Revision, Compacted> {
         if at < self.compacted {
-            return Err(Compacted { oldest: self.compacted });
+            return Err(Compacted {
+                oldest: self.compacted,
+            });
         }
         Ok(self.at(at).map_or(at.min(self.newest()), |change| change.visible))
     }
@@ -126,8 +149,11 @@ impl RecentHistory {
     /// current compaction point.
     pub fn compaction_point(&self, bytes_max: usize, changes_max: usize) -> Revision {
         let mut at = Revision(self.newest().0.saturating_sub(changes_max as u64)).max(self.compacted);
-        let mut bytes =
-            self.bytes - self.between(self.compacted, at).map(|change| change.cost()).sum::<usize>();
+        let mut bytes = self.bytes
+            - self
+                .between(self.compacted, at)
+                .map(|change| change.cost())
+                .sum::<usize>();
         while bytes > bytes_max {
             let Some(change) = self.at(at.next()) else { break };
             bytes -= change.cost();
@@ -138,9 +164,13 @@ impl RecentHistory {
 
     pub(crate) fn push(&mut self, change: Arc<Change>) {
         assert_eq!(change.revision, self.newest().next(), "history has no gaps");
-        assert!(change.visible >= change.revision, "a change is visible at the end of its transaction");
+        assert!(
+            change.visible >= change.revision,
+            "a change is visible at the end of its transaction"
+        );
         self.bytes += change.cost();
-        self.changes.push_back((InterestBloom::of_change(&change), change));
+        self.changes
+            .push_back((InterestBloom::of_change(&change), change));
     }
 
     /// Removes every change at or below `at`, and the rest of the transaction that contains `at`: otherwise a reader at
@@ -152,6 +182,9 @@ impl RecentHistory {
             self.bytes -= change.cost();
             self.compacted = change.revision;
         }
-        assert!(!self.changes.is_empty() || self.bytes == 0, "an empty history has no size");
+        assert!(
+            !self.changes.is_empty() || self.bytes == 0,
+            "an empty history has no size"
+        );
     }
 }

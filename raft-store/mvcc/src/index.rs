@@ -27,7 +27,10 @@ pub fn is_indexed(resource: &str, name: &str, value: &str) -> bool {
     match resource {
         _ if value.is_empty() => false,
         "pods" => {
-            matches!(name, "spec.nodeName" | "status.phase" | "status.podIP" | "status.nominatedNodeName")
+            matches!(
+                name,
+                "spec.nodeName" | "status.phase" | "status.podIP" | "status.nominatedNodeName"
+            )
         }
         "events" => matches!(name, "involvedObject.name" | "involvedObject.uid") || value == "Warning",
         _ => true,
@@ -48,7 +51,11 @@ impl ViewIndex {
         let mut postings = Vec::new();
         for object in objects {
             let mut key = None;
-            postings.extend(hashes(object).into_iter().map(|hash| Posting::new(hash, object, &mut key)));
+            postings.extend(
+                hashes(object)
+                    .into_iter()
+                    .map(|hash| Posting::new(hash, object, &mut key)),
+            );
         }
         // The sort is stable, so it need not compare the keys.
         postings.sort_by_key(|posting| posting.hash);
@@ -65,27 +72,41 @@ impl ViewIndex {
         hash: u64,
         is_before: &dyn Fn(&Key) -> bool,
     ) -> impl Iterator<Item = &'a Key> + use<'a> {
-        let postings = self.0.iter_from(|own| own.hash < hash || (own.hash == hash && is_before(&own.key)));
-        postings.take_while(move |posting| posting.hash == hash).map(|posting| &*posting.key)
+        let postings = self
+            .0
+            .iter_from(|own| own.hash < hash || (own.hash == hash && is_before(&own.key)));
+        postings
+            .take_while(move |posting| posting.hash == hash)
+            .map(|posting| &*posting.key)
     }
 
     pub(crate) fn contains(&self, object: &StoredObject) -> bool {
-        hashes(object).into_iter().all(|hash| self.0.get(|own| own.order(hash, &object.key)).is_some())
+        hashes(object)
+            .into_iter()
+            .all(|hash| self.0.get(|own| own.order(hash, &object.key)).is_some())
     }
 
     /// Follows a change from one version of an object to another.
     pub(crate) fn replace(&mut self, before: Option<&StoredObject>, after: Option<&StoredObject>) {
         let Some(object) = after.or(before) else { return };
-        if before.zip(after).is_some_and(|(before, after)| has_same_values(before, after)) {
+        if before
+            .zip(after)
+            .is_some_and(|(before, after)| has_same_values(before, after))
+        {
             return;
         }
-        let ([old, new], mut key) =
-            ([before, after].map(|version| version.map(hashes).unwrap_or_default()), None);
+        let ([old, new], mut key) = (
+            [before, after].map(|version| version.map(hashes).unwrap_or_default()),
+            None,
+        );
         for hash in old.iter().filter(|hash| new.binary_search(hash).is_err()) {
             self.0.remove(|own| own.order(*hash, &object.key));
         }
         for hash in new.iter().filter(|hash| old.binary_search(hash).is_err()) {
-            self.0.insert(|own| own.order(*hash, &object.key), Posting::new(*hash, object, &mut key));
+            self.0.insert(
+                |own| own.order(*hash, &object.key),
+                Posting::new(*hash, object, &mut key),
+            );
         }
     }
 }
@@ -93,12 +114,20 @@ impl ViewIndex {
 impl Posting {
     /// The postings that are made together share their `key`.
     fn new(hash: u64, object: &StoredObject, key: &mut Option<Arc<Key>>) -> Self {
-        Self { hash, key: key.get_or_insert_with(|| Arc::new(object.key.clone())).clone() }
+        Self {
+            hash,
+            key: key.get_or_insert_with(|| Arc::new(object.key.clone())).clone(),
+        }
     }
 
     fn order(&self, hash: u64, key: &Key) -> Ordering {
-        let part =
-            |own: &Arc<str>, other| if Arc::ptr_eq(own, other) { Ordering::Equal } else { own.cmp(other) };
+        let part = |own: &Arc<str>, other| {
+            if Arc::ptr_eq(own, other) {
+                Ordering::Equal
+            } else {
+                own.cmp(other)
+            }
+        };
         self.hash.cmp(&hash).then_with(|| {
             part(&self.key.resource, &key.resource)
                 .then_with(|| part(&self.key.namespace, &key.namespace))
@@ -110,7 +139,10 @@ impl Posting {
 /// Ascending and distinct.
 fn hashes(object: &StoredObject) -> Vec<u64> {
     let resource = &*object.key.resource;
-    let indexed = object.attributes.iter().filter(|(name, value)| is_indexed(resource, name, value));
+    let indexed = object
+        .attributes
+        .iter()
+        .filter(|(name, value)| is_indexed(resource, name, value));
     let attributes = indexed.map(|(name, value)| attribute_hash(resource, name, value));
     let mut hashes = Vec::from_iter(attributes.chain(object.owners.iter().map(|uid| owner_hash(uid))));
     hashes.sort_unstable();
@@ -120,7 +152,11 @@ fn hashes(object: &StoredObject) -> Vec<u64> {
 
 fn has_same_values(one: &StoredObject, other: &StoredObject) -> bool {
     (one.attributes.len(), one.owners.len()) == (other.attributes.len(), other.owners.len())
-        && one.owners.iter().zip(&other.owners).all(|(one, other)| is_same(one, other))
+        && one
+            .owners
+            .iter()
+            .zip(&other.owners)
+            .all(|(one, other)| is_same(one, other))
         && (one.attributes.iter().zip(&other.attributes))
             .all(|(one, other)| is_same(&one.0, &other.0) && is_same(&one.1, &other.1))
 }

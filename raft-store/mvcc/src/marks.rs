@@ -16,15 +16,21 @@ impl InterestBloom {
         let versions = std::iter::once(&change.entry).chain(&change.previous);
         let attributes = versions.flat_map(|version| &version.object.attributes);
         let indexed = attributes.filter(|(name, value)| is_indexed(&key.resource, name, value));
-        Self(indexed.fold(bits(&key.resource) | bits(&key.name), |all, (_, value)| all | bits(value)))
+        Self(
+            indexed.fold(bits(&key.resource) | bits(&key.name), |all, (_, value)| {
+                all | bits(value)
+            }),
+        )
     }
 
     pub(crate) fn of_interest(interest: &Interest) -> Self {
         Self(match interest {
             Interest::Object(key) => bits(&key.resource) | bits(&key.name),
-            Interest::Attribute { resource, name, value } if is_indexed(resource, name, value) => {
-                bits(resource) | bits(value)
-            }
+            Interest::Attribute {
+                resource,
+                name,
+                value,
+            } if is_indexed(resource, name, value) => bits(resource) | bits(value),
             Interest::Resource(resource)
             | Interest::Namespace { resource, .. }
             | Interest::Attribute { resource, .. } => bits(resource),
@@ -39,19 +45,35 @@ impl InterestBloom {
 
 fn bits(text: &str) -> u64 {
     let hash = mix(0, text);
-    [26, 20, 14].into_iter().fold(0, |bits, shift| bits | (1 << ((hash >> shift) & 63)))
+    [26, 20, 14]
+        .into_iter()
+        .fold(0, |bits, shift| bits | (1 << ((hash >> shift) & 63)))
 }
 
 #[test]
 fn the_watch_of_a_node_reads_few_pods_of_others() {
     let pod = |at: usize| {
-        let texts = ["pods", "Running", &format!("web-{at}"), &format!("node-{at}"), &format!("10.0.{at}.2")];
+        let texts = [
+            "pods",
+            "Running",
+            &format!("web-{at}"),
+            &format!("node-{at}"),
+            &format!("10.0.{at}.2"),
+        ];
         InterestBloom(texts.into_iter().fold(0, |all, text| all | bits(text)))
     };
     let pods = Vec::from_iter((0..500).map(pod));
     let read = |node: usize| {
-        let (resource, name, value) = ("pods".into(), "spec.nodeName".into(), format!("node-{node}").into());
-        let wanted = InterestBloom::of_interest(&Interest::Attribute { resource, name, value });
+        let (resource, name, value) = (
+            "pods".into(),
+            "spec.nodeName".into(),
+            format!("node-{node}").into(),
+        );
+        let wanted = InterestBloom::of_interest(&Interest::Attribute {
+            resource,
+            name,
+            value,
+        });
         assert!(pods[node].include(wanted));
         pods.iter().filter(|pod| pod.include(wanted)).count()
     };

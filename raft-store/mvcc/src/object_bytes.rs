@@ -65,7 +65,8 @@ impl ObjectBytes {
 
     /// All bytes. The buffer may be a new one, so keeping it may take more memory than keeping the object.
     pub fn to_bytes(&self) -> Bytes {
-        self.whole().map_or_else(|| self.read().into_owned().into(), Bytes::clone)
+        self.whole()
+            .map_or_else(|| self.read().into_owned().into(), Bytes::clone)
     }
 
     /// Appends the bytes of a range, which must lie within [`Self::len`].
@@ -94,7 +95,11 @@ impl ObjectBytes {
 
     /// The bytes of memory beside those that this version shares with the one from which it was edited.
     pub fn own_len(&self) -> usize {
-        if let BytesLayout::Edited { script, .. } = &self.0 { script.len() } else { self.len() }
+        if let BytesLayout::Edited { script, .. } = &self.0 {
+            script.len()
+        } else {
+            self.len()
+        }
     }
 
     pub(crate) fn base(&self) -> Option<&Arc<EditBase>> {

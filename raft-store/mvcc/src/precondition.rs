@@ -25,18 +25,25 @@ pub(crate) fn check(
     term: Term,
 ) -> Result<(), FailedPrecondition> {
     if transaction.fence.is_some_and(|fence| fence != term) {
-        return Err(FailedPrecondition { precondition: REFUSED_BY_FENCE, current: None });
+        return Err(FailedPrecondition {
+            precondition: REFUSED_BY_FENCE,
+            current: None,
+        });
     }
     for (index, precondition) in transaction.preconditions.iter().enumerate() {
         if !holds(view, history, precondition) {
             let current = precondition.subject().and_then(|key| view.get(key));
-            return Err(FailedPrecondition { precondition: index, current });
+            return Err(FailedPrecondition {
+                precondition: index,
+                current,
+            });
         }
     }
     match absent_deletion(view, &transaction.operations) {
-        Some(index) => {
-            Err(FailedPrecondition { precondition: transaction.preconditions.len() + index, current: None })
-        }
+        Some(index) => Err(FailedPrecondition {
+            precondition: transaction.preconditions.len() + index,
+            current: None,
+        }),
         None => Ok(()),
     }
 }
@@ -49,9 +56,9 @@ fn holds(view: &View, history: &RecentHistory, precondition: &Precondition) -> b
             view.entry(key).is_some_and(|entry| entry.revision == *revision)
         }
         Precondition::Uid(key, uid) => view.entry(key).is_some_and(|entry| entry.object.uid == *uid),
-        Precondition::Attribute { key, name, value } => {
-            view.entry(key).is_some_and(|entry| entry.object.attribute(name) == Some(value))
-        }
+        Precondition::Attribute { key, name, value } => view
+            .entry(key)
+            .is_some_and(|entry| entry.object.attribute(name) == Some(value)),
         Precondition::NamespaceEmpty { namespace } => view.bytes_in(namespace) == 0,
         Precondition::RangeEmpty { resource, namespace } => view.count(resource, namespace.as_deref()) == 0,
         Precondition::Unchanged { range, since } => unchanged(history, range, *since),
@@ -70,14 +77,20 @@ fn unchanged(history: &RecentHistory, range: &Interest, since: Revision) -> bool
 
 /// The first operation that deletes an object which does not exist at that point of the transaction.
 fn absent_deletion(view: &View, operations: &[WriteOperation]) -> Option<usize> {
-    if operations.iter().all(|operation| matches!(operation, WriteOperation::Put(_))) {
+    if operations
+        .iter()
+        .all(|operation| matches!(operation, WriteOperation::Put(_)))
+    {
         return None;
     }
     let mut written: BTreeMap<&Key, bool> = BTreeMap::new();
     operations.iter().position(|operation| {
         let key = operation.key();
         let deletes = matches!(operation, WriteOperation::Delete(_));
-        let present = written.get(key).copied().unwrap_or_else(|| deletes && view.entry(key).is_some());
+        let present = written
+            .get(key)
+            .copied()
+            .unwrap_or_else(|| deletes && view.entry(key).is_some());
         written.insert(key, !deletes);
         deletes && !present
     })

@@ -28,7 +28,9 @@ use crate::wire::{MalformedMessage, kind, read_kind, read_object, read_origin};
 /// A record may refer to this many of the last bases. It is part of the format, and bounds the memory of a verification to 64 MiB.
 const WINDOW: usize = 1024;
 
-const UNDECODABLE: MalformedMessage = MalformedMessage { what: "a record cannot be decoded" };
+const UNDECODABLE: MalformedMessage = MalformedMessage {
+    what: "a record cannot be decoded",
+};
 
 /// Passes an encoded `Entry` for each object to `emit`, in key order, and then a `Change` for each change, oldest first.
 pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
@@ -47,12 +49,20 @@ pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>
         fields.number(2, change.visible.0);
         fields.number(3, kind(change.kind) as u64);
         fields.number(4, change.entry.revision.0);
-        fields.number(5, change.previous.as_ref().map_or(0, |previous| previous.revision.0));
+        fields.number(
+            5,
+            change.previous.as_ref().map_or(0, |previous| previous.revision.0),
+        );
         // A deletion has one version twice, and writes it as the previous one.
-        let previous = change.previous.as_ref().filter(|previous| known.insert(previous.revision));
+        let previous = change
+            .previous
+            .as_ref()
+            .filter(|previous| known.insert(previous.revision));
         let entry = known.insert(change.entry.revision).then_some(&change.entry);
         for (field, version) in [(6, entry), (7, previous)] {
-            version.iter().for_each(|version| fields.message(field, |fields| writer.entry(fields, version)));
+            version
+                .iter()
+                .for_each(|version| fields.message(field, |fields| writer.entry(fields, version)));
         }
         change.origin.iter().for_each(|origin| fields.origin(8, origin));
         emit(&record)?;
@@ -69,8 +79,19 @@ struct RecordEncoder {
 }
 
 impl RecordEncoder {
-    fn entry(&mut self, fields: &mut FieldWriter<'_>, Entry { object, revision, created, .. }: &Entry) {
-        let shared = self.shares.then(|| self.bases.share(object, &object.bytes.read(), None));
+    fn entry(
+        &mut self,
+        fields: &mut FieldWriter<'_>,
+        Entry {
+            object,
+            revision,
+            created,
+            ..
+        }: &Entry,
+    ) {
+        let shared = self
+            .shares
+            .then(|| self.bases.share(object, &object.bytes.read(), None));
         match shared.map(|bytes| bytes.0) {
             Some(BytesLayout::Edited { base, script, .. }) => {
                 let last = self.window.back().expect("the base is in the window");
@@ -113,21 +134,36 @@ impl RecordDecoder {
         let (revision, created) = (Revision(message.revision), Revision(message.created));
         if let Some(distance) = message.base_distance.checked_sub(1) {
             let base = self.window.iter().nth_back(distance as usize);
-            let base = base.ok_or(MalformedMessage { what: "the base of an entry is missing" })?.clone();
+            let base = base
+                .ok_or(MalformedMessage {
+                    what: "the base of an entry is missing",
+                })?
+                .clone();
             let len = edits::text_len(&base.bytes, &message.edits)
                 .filter(|_| object.bytes.is_empty() && !message.is_base);
-            let len = len.ok_or(MalformedMessage { what: "the edits of an entry do not fit its base" })?;
-            object.bytes = ObjectBytes(BytesLayout::Edited { base, script: message.edits[..].into(), len });
+            let len = len.ok_or(MalformedMessage {
+                what: "the edits of an entry do not fit its base",
+            })?;
+            object.bytes = ObjectBytes(BytesLayout::Edited {
+                base,
+                script: message.edits[..].into(),
+                len,
+            });
             self.text.clear();
             object.bytes.append_to(0..len.into(), &mut self.text);
             return Ok(Entry::with_text(object, &self.text, revision, created));
         }
         let text = object.bytes.to_bytes();
         if !message.edits.is_empty() || (message.is_base && text.len() > TEXT_BYTES_MAX) {
-            return Err(MalformedMessage { what: "the fields of an entry contradict each other" });
+            return Err(MalformedMessage {
+                what: "the fields of an entry contradict each other",
+            });
         }
         if message.is_base {
-            let base = Arc::new(EditBase { bytes: text.clone(), number: 0 });
+            let base = Arc::new(EditBase {
+                bytes: text.clone(),
+                number: 0,
+            });
             object.bytes = ObjectBytes(BytesLayout::Base(base.clone()));
             keep(&mut self.window, base);
         } else if let Some(bases) = bases {
@@ -144,14 +180,26 @@ impl RecordDecoder {
             let (revision, created) = (fields.number(2).unwrap_or(0), fields.number(3).unwrap_or(0));
             let (base_distance, edits) = (fields.small(5)?, record.slice_ref(fields.bytes(6)));
             let is_base = fields.small(7)? != 0;
-            Some((object, wire::Entry { object: None, revision, created, base_distance, edits, is_base }))
+            Some((
+                object,
+                wire::Entry {
+                    object: None,
+                    revision,
+                    created,
+                    base_distance,
+                    edits,
+                    is_base,
+                },
+            ))
         });
         if let Some(usual) = usual {
             return Ok(usual);
         }
         let mut message = wire::Entry::decode(record.clone()).map_err(|_| UNDECODABLE)?;
         Ok((
-            read_object(message.object.take().ok_or(MalformedMessage { what: "an entry has no object" })?)?,
+            read_object(message.object.take().ok_or(MalformedMessage {
+                what: "an entry has no object",
+            })?)?,
             message,
         ))
     }
@@ -168,7 +216,11 @@ pub struct StateHasher {
 impl StateHasher {
     /// Begins with no object.
     pub fn new(form: HashForm) -> Self {
-        Self { form, reader: RecordDecoder::default(), hash: StateHash::default() }
+        Self {
+            form,
+            reader: RecordDecoder::default(),
+            hash: StateHash::default(),
+        }
     }
 
     /// Adds an object.
@@ -207,7 +259,14 @@ impl StateRestorer {
     /// Begins a state of a feature level.
     pub fn new(feature_level: u32) -> Self {
         let (reader, bases, known) = Default::default();
-        Self { feature_level, reader, bases, entries: Vec::new(), changes: Vec::new(), known }
+        Self {
+            feature_level,
+            reader,
+            bases,
+            entries: Vec::new(),
+            changes: Vec::new(),
+            known,
+        }
     }
 
     /// Adds an object.
@@ -223,8 +282,14 @@ impl StateRestorer {
     pub fn change(&mut self, record: Bytes) -> Result<(), MalformedMessage> {
         let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
         let revision = Revision(message.revision);
-        if self.changes.last().is_some_and(|last| last.revision.next() != revision) {
-            return Err(MalformedMessage { what: "the history has a gap" });
+        if self
+            .changes
+            .last()
+            .is_some_and(|last| last.revision.next() != revision)
+        {
+            return Err(MalformedMessage {
+                what: "the history has a gap",
+            });
         }
         let kind = read_kind(message.kind())?;
         for version in message.entry.iter().chain(&message.previous) {
@@ -242,40 +307,69 @@ impl StateRestorer {
             (ChangeKind::Deleted, Some(previous)) => entry.revision == previous.revision,
             _ => false,
         };
-        let came_before = previous.as_ref().is_none_or(|previous| previous.revision < revision);
+        let came_before = previous
+            .as_ref()
+            .is_none_or(|previous| previous.revision < revision);
         if !fits || !came_before || visible < revision {
-            return Err(MalformedMessage { what: "the fields of a change contradict each other" });
+            return Err(MalformedMessage {
+                what: "the fields of a change contradict each other",
+            });
         }
         let origin = message.origin.map(read_origin);
-        self.changes.push(Arc::new(Change { revision, visible, kind, entry, previous, origin }));
+        self.changes.push(Arc::new(Change {
+            revision,
+            visible,
+            kind,
+            entry,
+            previous,
+            origin,
+        }));
         Ok(())
     }
 
     /// The restored state, after a check that the records belong together.
     pub fn finish(self, revision: Revision, compacted: Revision) -> Result<StoreState, MalformedMessage> {
-        let first = self.changes.first().map_or(revision.next(), |change| change.revision);
+        let first = self
+            .changes
+            .first()
+            .map_or(revision.next(), |change| change.revision);
         let last = self.changes.last().map_or(compacted, |change| change.revision);
         if first != compacted.next() || last != revision {
-            return Err(MalformedMessage { what: "the history does not end at the revision of the state" });
+            return Err(MalformedMessage {
+                what: "the history does not end at the revision of the state",
+            });
         }
         let ahead = |visible: Revision| visible > revision;
         if self.entries.iter().any(|entry| ahead(entry.revision))
             || self.changes.iter().any(|change| ahead(change.visible))
         {
-            return Err(MalformedMessage { what: "an object is newer than the state" });
+            return Err(MalformedMessage {
+                what: "an object is newer than the state",
+            });
         }
         if !self.leads_to_the_state(compacted) {
-            return Err(MalformedMessage { what: "the history does not lead to the state" });
+            return Err(MalformedMessage {
+                what: "the history does not lead to the state",
+            });
         }
-        Ok(StoreState::restored(self.feature_level, revision, compacted, self.entries, self.changes))
+        Ok(StoreState::restored(
+            self.feature_level,
+            revision,
+            compacted,
+            self.entries,
+            self.changes,
+        ))
     }
 
     /// Simulates undoing the history, newest first. Each change must have left the version that the next change of the
     /// same object replaced; the last changes must have left the versions in the state; the first ones must have
     /// replaced versions from before the compaction point. Otherwise a later read at an old revision would fail.
     fn leads_to_the_state(&self, compacted: Revision) -> bool {
-        let mut now: BTreeMap<&Key, Revision> =
-            self.entries.iter().map(|entry| (&entry.object.key, entry.revision)).collect();
+        let mut now: BTreeMap<&Key, Revision> = self
+            .entries
+            .iter()
+            .map(|entry| (&entry.object.key, entry.revision))
+            .collect();
         let is_once_each = now.len() == self.entries.len();
         let is_undone = is_once_each
             && self.changes.iter().rev().all(|change| {
@@ -301,6 +395,8 @@ impl StateRestorer {
 
     fn version(&self, revision: u64) -> Result<Arc<Entry>, MalformedMessage> {
         let known = self.known.get(&Revision(revision)).cloned();
-        known.ok_or(MalformedMessage { what: "a change refers to a version that is missing" })
+        known.ok_or(MalformedMessage {
+            what: "a change refers to a version that is missing",
+        })
     }
 }

@@ -29,7 +29,11 @@ pub struct Command {
 impl Command {
     /// A command that needs the feature level of its content.
     pub fn new(proposal: ProposalId, body: CommandBody) -> Self {
-        Self { proposal, feature_level: feature::level_of(&body), body }
+        Self {
+            proposal,
+            feature_level: feature::level_of(&body),
+            body,
+        }
     }
 }
 
@@ -70,15 +74,25 @@ impl StoreState {
     ) -> Self {
         let view = View::restored(revision, Vec::from_iter(entries));
         let history = RecentHistory::restored(compacted, changes);
-        Self { view, history, feature_level, bases: Some(Bases::default()) }
-            .hashed_in(HashForm::at(feature_level))
+        Self {
+            view,
+            history,
+            feature_level,
+            bases: Some(Bases::default()),
+        }
+        .hashed_in(HashForm::at(feature_level))
     }
 
     /// A private state with the objects of a view and no history, whose next change follows `revision`. Transactions can be
     /// tried on it.
     pub fn branch(mut view: View, revision: Revision) -> Self {
         view.advance(revision);
-        Self { view, history: RecentHistory::restored(revision, []), feature_level: 0, bases: None }
+        Self {
+            view,
+            history: RecentHistory::restored(revision, []),
+            feature_level: 0,
+            bases: None,
+        }
     }
 
     /// The same objects without history, at a revision that is not below this one.
@@ -152,9 +166,16 @@ impl StoreState {
             before.0 + applied.changes.len() as u64,
             "every change has one revision, without gaps"
         );
-        assert_eq!(self.history.newest(), self.revision(), "history ends at the newest revision");
+        assert_eq!(
+            self.history.newest(),
+            self.revision(),
+            "history ends at the newest revision"
+        );
         assert!(self.feature_level >= level, "the feature level never goes down");
-        debug_assert!(self.history.oldest() >= oldest, "the compaction point never goes back");
+        debug_assert!(
+            self.history.oldest() >= oldest,
+            "the compaction point never goes back"
+        );
         debug_assert!(
             self.history.oldest() <= self.revision(),
             "the compaction point is not above the revision"
@@ -174,40 +195,73 @@ impl StoreState {
         for operation in &transaction.operations {
             revision = revision.next();
             let origin = transaction.origin.clone();
-            let change = Arc::new(Change { origin, ..self.change(operation, revision, last) });
+            let change = Arc::new(Change {
+                origin,
+                ..self.change(operation, revision, last)
+            });
             self.view.redo(&change);
             self.history.push(change.clone());
             changes.push(change);
         }
         self.view.advance(last);
         let entries = changes.iter().map(|change| change.entry.clone()).collect();
-        ApplyResult { outcome: CommandOutcome::Applied { first, last, entries }, changes }
+        ApplyResult {
+            outcome: CommandOutcome::Applied { first, last, entries },
+            changes,
+        }
     }
 
     fn change(&mut self, operation: &WriteOperation, revision: Revision, visible: Revision) -> Change {
         let nearest = self.view.search(operation.key());
         let previous = nearest.and_then(Result::ok).cloned();
         debug_assert!(
-            previous.as_ref().is_none_or(|previous| previous.revision < revision),
+            previous
+                .as_ref()
+                .is_none_or(|previous| previous.revision < revision),
             "the revision of an object only grows"
         );
         match operation {
             WriteOperation::Put(object) => {
                 let text = object.bytes.read();
                 let earlier = previous.as_ref().map(|previous| &previous.object);
-                let shared = self.bases.as_mut().map(|bases| bases.share(object, &text, earlier));
+                let shared = self
+                    .bases
+                    .as_mut()
+                    .map(|bases| bases.share(object, &text, earlier));
                 let bytes = shared.unwrap_or_else(|| object.bytes.clone());
                 let similar = nearest.map_or(object, |(Ok(entry) | Err(entry))| &entry.object);
-                let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
+                let kind = if previous.is_some() {
+                    ChangeKind::Updated
+                } else {
+                    ChangeKind::Created
+                };
                 let created = previous.as_ref().map_or(revision, |previous| previous.created);
-                let entry =
-                    Arc::new(Entry::with_text(object.sharing(similar, bytes), &text, revision, created));
-                Change { revision, visible, kind, entry, previous, origin: None }
+                let entry = Arc::new(Entry::with_text(
+                    object.sharing(similar, bytes),
+                    &text,
+                    revision,
+                    created,
+                ));
+                Change {
+                    revision,
+                    visible,
+                    kind,
+                    entry,
+                    previous,
+                    origin: None,
+                }
             }
             WriteOperation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
                 let (kind, previous) = (ChangeKind::Deleted, Some(entry.clone()));
-                Change { revision, visible, kind, previous, entry, origin: None }
+                Change {
+                    revision,
+                    visible,
+                    kind,
+                    previous,
+                    entry,
+                    origin: None,
+                }
             }
         }
     }
@@ -226,12 +280,22 @@ impl StoreState {
     fn applied_without_changes(&self) -> ApplyResult {
         let (first, last) = (self.revision().next(), self.revision());
         ApplyResult {
-            outcome: CommandOutcome::Applied { first, last, entries: Vec::new() },
+            outcome: CommandOutcome::Applied {
+                first,
+                last,
+                entries: Vec::new(),
+            },
             changes: Vec::new(),
         }
     }
 }
 
 fn refused(precondition: usize, current: Option<Arc<Entry>>) -> ApplyResult {
-    ApplyResult { outcome: CommandOutcome::Refused { precondition, current }, changes: Vec::new() }
+    ApplyResult {
+        outcome: CommandOutcome::Refused {
+            precondition,
+            current,
+        },
+        changes: Vec::new(),
+    }
 }

@@ -25,7 +25,10 @@ struct NamespaceEntries {
 
 /// As `cmp`, but most names of resources and namespaces differ in their first byte, which needs no call.
 pub(crate) fn compare(own: &str, other: &str) -> Ordering {
-    own.as_bytes().first().cmp(&other.as_bytes().first()).then_with(|| own.cmp(other))
+    own.as_bytes()
+        .first()
+        .cmp(&other.as_bytes().first())
+        .then_with(|| own.cmp(other))
 }
 
 impl ResourceTable {
@@ -37,7 +40,12 @@ impl ResourceTable {
             entries: BTree::from_sorted(entries.to_vec()),
         });
         let bytes = entries.iter().map(|entry| entry.cost()).sum();
-        Self { resource, namespaces: BTree::from_sorted(namespaces.collect()), len: entries.len(), bytes }
+        Self {
+            resource,
+            namespaces: BTree::from_sorted(namespaces.collect()),
+            len: entries.len(),
+            bytes,
+        }
     }
 
     /// The object, or else one that is next to its position.
@@ -49,7 +57,9 @@ impl ResourceTable {
     }
 
     pub(crate) fn count(&self, namespace: &str) -> usize {
-        self.namespaces.get(in_namespace(namespace)).map_or(0, |namespace| namespace.entries.len())
+        self.namespaces
+            .get(in_namespace(namespace))
+            .map_or(0, |namespace| namespace.entries.len())
     }
 
     /// See [`crate::View::list`].
@@ -58,21 +68,34 @@ impl ResourceTable {
         namespace: Option<&str>,
         after: Option<(&str, &str)>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let start = namespace.max(after.map(|(namespace, _)| namespace)).unwrap_or_default();
+        let start = namespace
+            .max(after.map(|(namespace, _)| namespace))
+            .unwrap_or_default();
         let (first, rest) = match namespace {
-            Some(wanted) => (self.namespaces.get(in_namespace(wanted)).filter(|_| wanted == start), None),
+            Some(wanted) => (
+                self.namespaces
+                    .get(in_namespace(wanted))
+                    .filter(|_| wanted == start),
+                None,
+            ),
             None => {
                 let mut rest = self.namespaces.iter_from(|own| *own.name < *start);
                 (rest.next(), Some(rest))
             }
         };
-        let first = first.map(|first| match after.filter(|(namespace, _)| **namespace == *first.name) {
-            Some((_, name)) => first.entries.iter_from(|entry| *entry.object.key.name <= *name),
-            None => first.entries.iter(),
-        });
+        let first = first.map(
+            |first| match after.filter(|(namespace, _)| **namespace == *first.name) {
+                Some((_, name)) => first.entries.iter_from(|entry| *entry.object.key.name <= *name),
+                None => first.entries.iter(),
+            },
+        );
         first
             .into_iter()
-            .chain(rest.into_iter().flatten().map(|namespace| namespace.entries.iter()))
+            .chain(
+                rest.into_iter()
+                    .flatten()
+                    .map(|namespace| namespace.entries.iter()),
+            )
             .flatten()
     }
 
@@ -93,8 +116,10 @@ impl ResourceTable {
 
     pub(crate) fn update(&mut self, entry: &Arc<Entry>) {
         let key = &entry.object.key;
-        *self.entries_mut(key).get_mut(named(&key.name)).expect("the replaced object is stored") =
-            entry.clone();
+        *self
+            .entries_mut(key)
+            .get_mut(named(&key.name))
+            .expect("the replaced object is stored") = entry.clone();
     }
 
     pub(crate) fn remove(&mut self, key: &Key) {
@@ -107,7 +132,11 @@ impl ResourceTable {
     }
 
     fn entries_mut(&mut self, key: &Key) -> &mut BTree<Arc<Entry>> {
-        &mut self.namespaces.get_mut(in_namespace(&key.namespace)).expect("the object is stored").entries
+        &mut self
+            .namespaces
+            .get_mut(in_namespace(&key.namespace))
+            .expect("the object is stored")
+            .entries
     }
 }
 

@@ -48,7 +48,10 @@ impl<T: Clone> BTree<T> {
         while nodes.len() > 1 {
             nodes = grouped(nodes, BTreeNode::Branch);
         }
-        Self { root: nodes.pop(), len }
+        Self {
+            root: nodes.pop(),
+            len,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -71,7 +74,11 @@ impl<T: Clone> BTree<T> {
                 BTreeNode::Branch(children) => node = &children[child_at(children, &order)],
                 BTreeNode::Leaf(elements) => {
                     let found = position(elements, &order);
-                    return Some(found.map(|at| &elements[at]).map_err(|at| &elements[at.saturating_sub(1)]));
+                    return Some(
+                        found
+                            .map(|at| &elements[at])
+                            .map_err(|at| &elements[at.saturating_sub(1)]),
+                    );
                 }
             }
         }
@@ -119,14 +126,23 @@ impl<T: Clone> BTree<T> {
     }
 
     pub(crate) fn iter(&self) -> BTreeIter<'_, T> {
-        let mut iter = BTreeIter { leaf: [].iter(), above: Vec::new() };
+        let mut iter = BTreeIter {
+            leaf: [].iter(),
+            above: Vec::new(),
+        };
         self.root.iter().for_each(|root| iter.descend(root));
         iter
     }
 
     /// The elements that follow those for which `is_before` holds.
     pub(crate) fn iter_from(&self, is_before: impl Fn(&T) -> bool) -> BTreeIter<'_, T> {
-        let (mut iter, mut next) = (BTreeIter { leaf: [].iter(), above: Vec::new() }, self.root.as_ref());
+        let (mut iter, mut next) = (
+            BTreeIter {
+                leaf: [].iter(),
+                above: Vec::new(),
+            },
+            self.root.as_ref(),
+        );
         while let Some(node) = next.take() {
             match node {
                 BTreeNode::Leaf(elements) => {
@@ -263,7 +279,12 @@ fn child_at<T: Clone>(children: &[BTreeNode<T>], order: &impl Fn(&T) -> Ordering
 }
 
 fn spliced<E: Clone>(items: &[E], replaced: std::ops::Range<usize>, item: Option<E>) -> Arc<[E]> {
-    items[..replaced.start].iter().cloned().chain(item).chain(items[replaced.end..].iter().cloned()).collect()
+    items[..replaced.start]
+        .iter()
+        .cloned()
+        .chain(item)
+        .chain(items[replaced.end..].iter().cloned())
+        .collect()
 }
 
 fn split<E: Clone>(items: &mut Arc<[E]>) -> Option<Arc<[E]>> {
@@ -294,8 +315,14 @@ mod tests {
 
     /// Checks the widths, and returns the depth.
     fn depth(node: &BTreeNode<(u64, u64)>, width_min: usize) -> usize {
-        assert!((width_min..=WIDTH_MAX).contains(&node.width()), "{}", node.width());
-        let BTreeNode::Branch(children) = node else { return 1 };
+        assert!(
+            (width_min..=WIDTH_MAX).contains(&node.width()),
+            "{}",
+            node.width()
+        );
+        let BTreeNode::Branch(children) = node else {
+            return 1;
+        };
         let depths = Vec::from_iter(children.iter().map(|child| depth(child, WIDTH_MIN)));
         assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]));
         depths[0] + 1
@@ -318,7 +345,11 @@ mod tests {
             let key = if grows {
                 key
             } else {
-                model.range(key..).chain(&model).next().map_or(key, |(key, _)| *key)
+                model
+                    .range(key..)
+                    .chain(&model)
+                    .next()
+                    .map_or(key, |(key, _)| *key)
             };
             let order = |own: &(u64, u64)| own.0.cmp(&key);
             assert_eq!(tree.get(order).map(|own| own.1), model.get(&key).copied());
@@ -341,7 +372,11 @@ mod tests {
     fn a_tree_of_any_size_is_built_at_once() {
         for len in (0..320).chain([1728, 1729]) {
             let model = BTreeMap::from_iter((0..len).map(|key| (key, key)));
-            check(&BTree::from_sorted(Vec::from_iter(model.clone())), &model, len / 2);
+            check(
+                &BTree::from_sorted(Vec::from_iter(model.clone())),
+                &model,
+                len / 2,
+            );
         }
     }
 }

@@ -55,7 +55,11 @@ impl Key {
         namespace: impl Into<Arc<str>>,
         name: impl Into<Arc<str>>,
     ) -> Self {
-        Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
+        Self {
+            resource: resource.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 }
 
@@ -94,7 +98,10 @@ pub struct StoredObject {
 impl StoredObject {
     /// The value of an indexed attribute.
     pub fn attribute(&self, name: &str) -> Option<&Arc<str>> {
-        self.attributes.iter().find(|(key, _)| &**key == name).map(|(_, value)| value)
+        self.attributes
+            .iter()
+            .find(|(key, _)| &**key == name)
+            .map(|(_, value)| value)
     }
 
     /// The value of a label.
@@ -108,10 +115,17 @@ impl StoredObject {
     pub(crate) fn sharing(&self, other: &Self, bytes: ObjectBytes) -> Self {
         type Pair = (Arc<str>, Arc<str>);
         fn text(own: &Arc<str>, other: &Arc<str>) -> Arc<str> {
-            if is_same(own, other) { other.clone() } else { own.clone() }
+            if is_same(own, other) {
+                other.clone()
+            } else {
+                own.clone()
+            }
         }
         fn list<T>(own: &[T], other: &[T], share: impl Fn(&T, &T) -> T) -> Vec<T> {
-            own.iter().enumerate().map(|(at, own)| share(own, other.get(at).unwrap_or(own))).collect()
+            own.iter()
+                .enumerate()
+                .map(|(at, own)| share(own, other.get(at).unwrap_or(own)))
+                .collect()
         }
         let pair = |own: &Pair, other: &Pair| (text(&own.0, &other.0), text(&own.1, &other.1));
         Self {
@@ -122,7 +136,10 @@ impl StoredObject {
             },
             uid: text(&self.uid, &other.uid),
             version: text(&self.version, &other.version),
-            sealing: self.sealing.as_ref().map(|own| text(own, other.sealing.as_ref().unwrap_or(own))),
+            sealing: self
+                .sealing
+                .as_ref()
+                .map(|own| text(own, other.sealing.as_ref().unwrap_or(own))),
             labels: list(&self.labels, &other.labels, pair),
             attributes: list(&self.attributes, &other.attributes, pair),
             owners: list(&self.owners, &other.owners, text),
@@ -229,7 +246,10 @@ impl Precondition {
             | Self::AtRevision(key, _)
             | Self::Uid(key, _)
             | Self::Attribute { key, .. }
-            | Self::Unchanged { range: Interest::Object(key), .. } => Some(key),
+            | Self::Unchanged {
+                range: Interest::Object(key),
+                ..
+            } => Some(key),
             Self::NamespaceEmpty { .. } | Self::RangeEmpty { .. } | Self::Unchanged { .. } => None,
         }
     }
@@ -272,9 +292,11 @@ impl Interest {
                 key.resource == *resource && key.namespace == *namespace
             }
             Self::Object(wanted) => key == wanted,
-            Self::Attribute { resource, name, value } => {
-                key.resource == *resource && object.attribute(name) == Some(value)
-            }
+            Self::Attribute {
+                resource,
+                name,
+                value,
+            } => key.resource == *resource && object.attribute(name) == Some(value),
             Self::Owner(uid) => object.owners.contains(uid),
         }
     }

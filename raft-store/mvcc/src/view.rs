@@ -76,13 +76,17 @@ impl View {
         namespace: Option<&str>,
         after: Option<(&str, &str)>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        self.table(resource).map(|table| table.list(namespace, after)).into_iter().flatten()
+        self.table(resource)
+            .map(|table| table.list(namespace, after))
+            .into_iter()
+            .flatten()
     }
 
     /// The number of objects of a resource, in one namespace or in all.
     pub fn count(&self, resource: &str, namespace: Option<&str>) -> usize {
-        self.table(resource)
-            .map_or(0, |table| namespace.map_or(table.len, |namespace| table.count(namespace)))
+        self.table(resource).map_or(0, |table| {
+            namespace.map_or(table.len, |namespace| table.count(namespace))
+        })
     }
 
     /// The objects of a resource whose attribute has a value, in (namespace, name) order. Unless [`is_indexed`] holds, all
@@ -126,8 +130,12 @@ impl View {
 
     /// The objects of any resource that have an owner with this uid, in key order.
     pub fn by_owner<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let (keys, uid) = (self.index.keys(owner_hash(uid), &|_| false), Arc::<str>::from(uid));
-        keys.filter_map(|key| self.entry(key)).filter(move |entry| entry.object.owners.contains(&uid))
+        let (keys, uid) = (
+            self.index.keys(owner_hash(uid), &|_| false),
+            Arc::<str>::from(uid),
+        );
+        keys.filter_map(|key| self.entry(key))
+            .filter(move |entry| entry.object.owners.contains(&uid))
     }
 
     /// The resources that have objects.
@@ -147,7 +155,10 @@ impl View {
 
     /// The memory that the objects of a namespace are counted with. The empty name stands for those without a namespace.
     pub fn bytes_in(&self, namespace: &str) -> usize {
-        self.namespace_sizes.0.get(|own| compare(&own.0, namespace)).map_or(0, |own| own.1)
+        self.namespace_sizes
+            .0
+            .get(|own| compare(&own.0, namespace))
+            .map_or(0, |own| own.1)
     }
 
     /// The keys that encrypt objects, with the number of these objects.
@@ -173,7 +184,10 @@ impl View {
     /// The view at an earlier revision: undoes the changes of the history, newest first. A revision inside a
     /// transaction is read as the transaction's last one. The history must reach the revision of this view.
     pub fn rewound(&self, history: &RecentHistory, at: Revision) -> Result<View, Compacted> {
-        debug_assert!(self.revision <= history.newest(), "the history has every change that is to be undone");
+        debug_assert!(
+            self.revision <= history.newest(),
+            "the history has every change that is to be undone"
+        );
         let wanted = history.visible(at)?;
         let mut view = self.clone();
         for change in history.between(wanted, self.revision).rev() {
@@ -186,7 +200,10 @@ impl View {
     /// A view at another revision in which some keys have another version, or none.
     #[must_use]
     pub fn rewritten(&self, revision: Revision, versions: &BTreeMap<Key, Option<Arc<Entry>>>) -> View {
-        let mut view = Self { revision, ..self.clone() };
+        let mut view = Self {
+            revision,
+            ..self.clone()
+        };
         for (key, version) in versions {
             view.replace(self.entry(key), version.as_ref());
         }
@@ -203,10 +220,19 @@ impl View {
         }
         let tables = entries.chunk_by(|one, next| one.object.key.resource == next.object.key.resource);
         let tables = tables.map(|entries| ResourceTable::of(entries[0].object.key.resource.clone(), entries));
-        let (tables, index) =
-            (BTree::from_sorted(tables.collect()), ViewIndex::of(entries.iter().map(|entry| &entry.object)));
-        let mut view = Self { revision, tables, index, ..Self::default() };
-        entries.iter().for_each(|entry| view.count_totals(None, Some(entry)));
+        let (tables, index) = (
+            BTree::from_sorted(tables.collect()),
+            ViewIndex::of(entries.iter().map(|entry| &entry.object)),
+        );
+        let mut view = Self {
+            revision,
+            tables,
+            index,
+            ..Self::default()
+        };
+        entries
+            .iter()
+            .for_each(|entry| view.count_totals(None, Some(entry)));
         view
     }
 
@@ -248,12 +274,15 @@ impl View {
             before.is_none_or(|entry| self.is_stored_and_indexed(entry)),
             "a version that is replaced is in its table and in the index"
         );
-        let Some(key) = after.or(before).map(|entry| &entry.object.key) else { return };
+        let Some(key) = after.or(before).map(|entry| &entry.object.key) else {
+            return;
+        };
         let order = of_resource(&key.resource);
         let table = match self.tables.get_mut(&order) {
             Some(table) => table,
             None => {
-                self.tables.insert(&order, ResourceTable::of(key.resource.clone(), &[]));
+                self.tables
+                    .insert(&order, ResourceTable::of(key.resource.clone(), &[]));
                 self.tables.get_mut(&order).expect("inserted above")
             }
         };
@@ -266,24 +295,40 @@ impl View {
         if table.len == 0 {
             self.tables.remove(&order);
         }
-        self.index.replace(before.map(|entry| &entry.object), after.map(|entry| &entry.object));
+        self.index.replace(
+            before.map(|entry| &entry.object),
+            after.map(|entry| &entry.object),
+        );
         self.count_totals(before, after);
     }
 
     fn count_totals(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         self.bytes = self.bytes + cost(after) - cost(before);
         if let Some(entry) = after.or(before) {
-            self.namespace_sizes.change(&entry.object.key.namespace, cost(after), cost(before));
+            self.namespace_sizes
+                .change(&entry.object.key.namespace, cost(after), cost(before));
         }
         if let Some(entry) = after {
             self.xxh3.add(entry.digest(HashForm::Xxh3));
-            self.sha256.iter_mut().for_each(|hash| hash.add(entry.digest(HashForm::Sha256)));
-            entry.object.sealing.iter().for_each(|id| self.sealings.change(id, 1, 0));
+            self.sha256
+                .iter_mut()
+                .for_each(|hash| hash.add(entry.digest(HashForm::Sha256)));
+            entry
+                .object
+                .sealing
+                .iter()
+                .for_each(|id| self.sealings.change(id, 1, 0));
         }
         if let Some(entry) = before {
             self.xxh3.remove(entry.digest(HashForm::Xxh3));
-            self.sha256.iter_mut().for_each(|hash| hash.remove(entry.digest(HashForm::Sha256)));
-            entry.object.sealing.iter().for_each(|id| self.sealings.change(id, 0, 1));
+            self.sha256
+                .iter_mut()
+                .for_each(|hash| hash.remove(entry.digest(HashForm::Sha256)));
+            entry
+                .object
+                .sealing
+                .iter()
+                .for_each(|id| self.sealings.change(id, 0, 1));
         }
     }
 
@@ -301,9 +346,15 @@ impl View {
     pub(crate) fn check_totals(&self) {
         debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
         if self.is_empty() {
-            debug_assert!(self.namespace_sizes.0.is_empty(), "only namespaces with objects have a size");
+            debug_assert!(
+                self.namespace_sizes.0.is_empty(),
+                "only namespaces with objects have a size"
+            );
             debug_assert!(self.index.is_empty(), "the index has only stored objects");
-            debug_assert!(self.sealings.0.is_empty(), "only stored objects use an encryption key");
+            debug_assert!(
+                self.sealings.0.is_empty(),
+                "only stored objects use an encryption key"
+            );
             debug_assert!(
                 self.hashes().all(|hash| hash == StateHash::default()),
                 "the hash covers only stored objects"

@@ -52,18 +52,23 @@ pub fn command(command: &Command) -> wire::Command {
 
 /// Reads a command from its message.
 pub fn read_command(message: wire::Command) -> Result<Command, MalformedMessage> {
-    let proposal: [u8; 16] = message.proposal[..]
-        .try_into()
-        .map_err(|_| MalformedMessage { what: "the proposal id has not 16 bytes" })?;
+    let proposal: [u8; 16] = message.proposal[..].try_into().map_err(|_| MalformedMessage {
+        what: "the proposal id has not 16 bytes",
+    })?;
     let body = match need(message.body, "the command is of an unknown kind")? {
         command::Body::Transact(transact) => CommandBody::Transact(read_transaction(transact)?),
         command::Body::Compact(compact) => CommandBody::Compact(Revision(compact.at)),
-        command::Body::RaiseFeatureLevel(raise) => {
-            CommandBody::RaiseFeatureLevel { level: raise.level, membership: raise.membership }
-        }
+        command::Body::RaiseFeatureLevel(raise) => CommandBody::RaiseFeatureLevel {
+            level: raise.level,
+            membership: raise.membership,
+        },
     };
     let proposal = ProposalId(u128::from_be_bytes(proposal));
-    Ok(Command { proposal, feature_level: message.feature_level, body })
+    Ok(Command {
+        proposal,
+        feature_level: message.feature_level,
+        body,
+    })
 }
 
 fn transact(transaction: &Transaction) -> wire::Transact {
@@ -77,8 +82,16 @@ fn transact(transaction: &Transaction) -> wire::Transact {
 
 fn read_transaction(message: wire::Transact) -> Result<Transaction, MalformedMessage> {
     Ok(Transaction {
-        preconditions: message.preconditions.into_iter().map(read_precondition).collect::<Result<_, _>>()?,
-        operations: message.operations.into_iter().map(read_operation).collect::<Result<_, _>>()?,
+        preconditions: message
+            .preconditions
+            .into_iter()
+            .map(read_precondition)
+            .collect::<Result<_, _>>()?,
+        operations: message
+            .operations
+            .into_iter()
+            .map(read_operation)
+            .collect::<Result<_, _>>()?,
         fence: message.fence.map(Term),
         origin: message.origin.map(read_origin),
     })
@@ -89,7 +102,9 @@ fn operation(operation: &WriteOperation) -> wire::Operation {
         WriteOperation::Put(put) => operation::Operation::Put(object(put)),
         WriteOperation::Delete(deleted) => operation::Operation::Delete(key(deleted)),
     };
-    wire::Operation { operation: Some(operation) }
+    wire::Operation {
+        operation: Some(operation),
+    }
 }
 
 fn read_operation(message: wire::Operation) -> Result<WriteOperation, MalformedMessage> {
@@ -104,74 +119,95 @@ pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
     let precondition = match condition {
         Precondition::Absent(absent) => Wire::Absent(key(absent)),
         Precondition::Exists(present) => Wire::Exists(key(present)),
-        Precondition::AtRevision(at, revision) => {
-            Wire::AtRevision(wire::AtRevision { key: Some(key(at)), revision: revision.0 })
-        }
-        Precondition::Uid(of, uid) => Wire::Uid(wire::Uid { key: Some(key(of)), uid: text(uid) }),
-        Precondition::Attribute { key: of, name, value } => {
-            Wire::Attribute(wire::Attribute { key: Some(key(of)), name: text(name), value: text(value) })
-        }
+        Precondition::AtRevision(at, revision) => Wire::AtRevision(wire::AtRevision {
+            key: Some(key(at)),
+            revision: revision.0,
+        }),
+        Precondition::Uid(of, uid) => Wire::Uid(wire::Uid {
+            key: Some(key(of)),
+            uid: text(uid),
+        }),
+        Precondition::Attribute { key: of, name, value } => Wire::Attribute(wire::Attribute {
+            key: Some(key(of)),
+            name: text(name),
+            value: text(value),
+        }),
         Precondition::NamespaceEmpty { namespace } => Wire::NamespaceEmpty(text(namespace)),
         Precondition::RangeEmpty { resource, namespace } => Wire::RangeEmpty(wire::RangeEmpty {
             resource: text(resource),
             namespace: namespace.as_ref().map(text),
         }),
-        Precondition::Unchanged { range, since } => {
-            Wire::Unchanged(wire::Unchanged { range: Some(interest(range)), since: since.0 })
-        }
+        Precondition::Unchanged { range, since } => Wire::Unchanged(wire::Unchanged {
+            range: Some(interest(range)),
+            since: since.0,
+        }),
     };
-    wire::Precondition { precondition: Some(precondition) }
+    wire::Precondition {
+        precondition: Some(precondition),
+    }
 }
 
 pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondition, MalformedMessage> {
     use precondition::Precondition as Wire;
-    Ok(match need(message.precondition, "a precondition is of an unknown kind")? {
-        Wire::Absent(key) => Precondition::Absent(read_key(Some(key))?),
-        Wire::Exists(key) => Precondition::Exists(read_key(Some(key))?),
-        Wire::AtRevision(at) => Precondition::AtRevision(read_key(at.key)?, Revision(at.revision)),
-        Wire::Uid(uid) => Precondition::Uid(read_key(uid.key)?, uid.uid.into()),
-        Wire::Attribute(attribute) => Precondition::Attribute {
-            key: read_key(attribute.key)?,
-            name: attribute.name.into(),
-            value: attribute.value.into(),
+    Ok(
+        match need(message.precondition, "a precondition is of an unknown kind")? {
+            Wire::Absent(key) => Precondition::Absent(read_key(Some(key))?),
+            Wire::Exists(key) => Precondition::Exists(read_key(Some(key))?),
+            Wire::AtRevision(at) => Precondition::AtRevision(read_key(at.key)?, Revision(at.revision)),
+            Wire::Uid(uid) => Precondition::Uid(read_key(uid.key)?, uid.uid.into()),
+            Wire::Attribute(attribute) => Precondition::Attribute {
+                key: read_key(attribute.key)?,
+                name: attribute.name.into(),
+                value: attribute.value.into(),
+            },
+            Wire::NamespaceEmpty(namespace) => Precondition::NamespaceEmpty {
+                namespace: namespace.into(),
+            },
+            Wire::RangeEmpty(range) => Precondition::RangeEmpty {
+                resource: range.resource.into(),
+                namespace: range.namespace.map(Arc::from),
+            },
+            Wire::Unchanged(unchanged) => Precondition::Unchanged {
+                range: read_interest(need(unchanged.range, "an `unchanged` precondition has no range")?)?,
+                since: Revision(unchanged.since),
+            },
         },
-        Wire::NamespaceEmpty(namespace) => Precondition::NamespaceEmpty { namespace: namespace.into() },
-        Wire::RangeEmpty(range) => Precondition::RangeEmpty {
-            resource: range.resource.into(),
-            namespace: range.namespace.map(Arc::from),
-        },
-        Wire::Unchanged(unchanged) => Precondition::Unchanged {
-            range: read_interest(need(unchanged.range, "an `unchanged` precondition has no range")?)?,
-            since: Revision(unchanged.since),
-        },
-    })
+    )
 }
 
 fn interest(range: &Interest) -> wire::Interest {
     use interest::Interest as Wire;
     let interest = match range {
         Interest::Resource(resource) => Wire::Resource(text(resource)),
-        Interest::Namespace { resource, namespace } => {
-            Wire::Namespace(wire::NamespaceRange { resource: text(resource), namespace: text(namespace) })
-        }
+        Interest::Namespace { resource, namespace } => Wire::Namespace(wire::NamespaceRange {
+            resource: text(resource),
+            namespace: text(namespace),
+        }),
         Interest::Object(object) => Wire::Object(key(object)),
-        Interest::Attribute { resource, name, value } => Wire::Attribute(wire::AttributeRange {
+        Interest::Attribute {
+            resource,
+            name,
+            value,
+        } => Wire::Attribute(wire::AttributeRange {
             resource: text(resource),
             name: text(name),
             value: text(value),
         }),
         Interest::Owner(uid) => Wire::Owner(text(uid)),
     };
-    wire::Interest { interest: Some(interest) }
+    wire::Interest {
+        interest: Some(interest),
+    }
 }
 
 fn read_interest(message: wire::Interest) -> Result<Interest, MalformedMessage> {
     use interest::Interest as Wire;
     Ok(match need(message.interest, "a range is of an unknown kind")? {
         Wire::Resource(resource) => Interest::Resource(resource.into()),
-        Wire::Namespace(range) => {
-            Interest::Namespace { resource: range.resource.into(), namespace: range.namespace.into() }
-        }
+        Wire::Namespace(range) => Interest::Namespace {
+            resource: range.resource.into(),
+            namespace: range.namespace.into(),
+        },
         Wire::Object(key) => Interest::Object(read_key(Some(key))?),
         Wire::Attribute(range) => Interest::Attribute {
             resource: range.resource.into(),
@@ -184,7 +220,11 @@ fn read_interest(message: wire::Interest) -> Result<Interest, MalformedMessage> 
 
 /// Converts a key to its message.
 pub fn key(key: &Key) -> wire::Key {
-    wire::Key { resource: text(&key.resource), namespace: text(&key.namespace), name: text(&key.name) }
+    wire::Key {
+        resource: text(&key.resource),
+        namespace: text(&key.namespace),
+        name: text(&key.name),
+    }
 }
 
 /// Reads a key from its message.
@@ -194,12 +234,18 @@ pub fn read_key(message: Option<wire::Key>) -> Result<Key, MalformedMessage> {
 }
 
 fn pairs(pairs: &[(Arc<str>, Arc<str>)]) -> Vec<wire::Pair> {
-    let pair = |(name, value): &(Arc<str>, Arc<str>)| wire::Pair { name: text(name), value: text(value) };
+    let pair = |(name, value): &(Arc<str>, Arc<str>)| wire::Pair {
+        name: text(name),
+        value: text(value),
+    };
     pairs.iter().map(pair).collect()
 }
 
 fn read_pairs(pairs: Vec<wire::Pair>) -> Vec<(Arc<str>, Arc<str>)> {
-    pairs.into_iter().map(|pair| (pair.name.into(), pair.value.into())).collect()
+    pairs
+        .into_iter()
+        .map(|pair| (pair.name.into(), pair.value.into()))
+        .collect()
 }
 
 fn object(object: &StoredObject) -> wire::Object {
@@ -236,16 +282,27 @@ pub(crate) fn read_object(message: wire::Object) -> Result<StoredObject, Malform
 /// Converts a stored version to its message.
 pub fn entry(entry: &Entry) -> wire::Entry {
     let (revision, created) = (entry.revision.0, entry.created.0);
-    wire::Entry { object: Some(object(&entry.object)), revision, created, ..wire::Entry::default() }
+    wire::Entry {
+        object: Some(object(&entry.object)),
+        revision,
+        created,
+        ..wire::Entry::default()
+    }
 }
 
 /// Reads a whole stored version from its message.
 pub fn read_entry(message: wire::Entry) -> Result<Entry, MalformedMessage> {
     if message.base_distance != 0 {
-        return Err(MalformedMessage { what: "an entry outside of a snapshot is not whole" });
+        return Err(MalformedMessage {
+            what: "an entry outside of a snapshot is not whole",
+        });
     }
     let object = read_object(need(message.object, "an entry has no object")?)?;
-    Ok(Entry::new(object, Revision(message.revision), Revision(message.created)))
+    Ok(Entry::new(
+        object,
+        Revision(message.revision),
+        Revision(message.created),
+    ))
 }
 
 /// Converts the kind of a change to its message.
@@ -263,17 +320,41 @@ pub fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, MalformedMessage>
         wire::ChangeKind::Created => Ok(ChangeKind::Created),
         wire::ChangeKind::Updated => Ok(ChangeKind::Updated),
         wire::ChangeKind::Deleted => Ok(ChangeKind::Deleted),
-        wire::ChangeKind::Unspecified => Err(MalformedMessage { what: "a change has an unknown kind" }),
+        wire::ChangeKind::Unspecified => Err(MalformedMessage {
+            what: "a change has an unknown kind",
+        }),
     }
 }
 
 /// Converts an origin to its message.
 pub fn origin(origin: &WriteOrigin) -> wire::Origin {
-    let WriteOrigin { time_us, user, client, request } = origin;
-    wire::Origin { time_us: *time_us, user: text(user), client: text(client), request: text(request) }
+    let WriteOrigin {
+        time_us,
+        user,
+        client,
+        request,
+    } = origin;
+    wire::Origin {
+        time_us: *time_us,
+        user: text(user),
+        client: text(client),
+        request: text(request),
+    }
 }
 
 /// Reads an origin from its message.
-pub fn read_origin(wire::Origin { time_us, user, client, request }: wire::Origin) -> Arc<WriteOrigin> {
-    Arc::new(WriteOrigin { time_us, user: user.into(), client: client.into(), request: request.into() })
+pub fn read_origin(
+    wire::Origin {
+        time_us,
+        user,
+        client,
+        request,
+    }: wire::Origin,
+) -> Arc<WriteOrigin> {
+    Arc::new(WriteOrigin {
+        time_us,
+        user: user.into(),
+        client: client.into(),
+        request: request.into(),
+    })
 }

@@ -40,9 +40,19 @@ pub(crate) enum PageOutcome {
 impl HistoryReader {
     /// The newest changes up to a revision, as far as one generation has them.
     pub(crate) fn page(&self, until: Revision) -> io::Result<HistoryReply> {
-        let starts = self.generations.iter().flat_map(|(extent, _)| [extent.from, extent.until]);
-        let Some(start) = starts.chain([self.oldest]).filter(|start| start.revision < until).max() else {
-            return Ok(HistoryReply { after: until.0, ..HistoryReply::default() });
+        let starts = self
+            .generations
+            .iter()
+            .flat_map(|(extent, _)| [extent.from, extent.until]);
+        let Some(start) = starts
+            .chain([self.oldest])
+            .filter(|start| start.revision < until)
+            .max()
+        else {
+            return Ok(HistoryReply {
+                after: until.0,
+                ..HistoryReply::default()
+            });
         };
         let (mut encoded, mut bytes, mut after) = (Vec::new(), 0, start.revision);
         self.changes(until, &mut |record| {
@@ -61,7 +71,11 @@ impl HistoryReader {
         })?;
         encoded.reverse();
         let start_time_us = (after == start.revision).then_some(start.time_us);
-        Ok(HistoryReply { after: after.0, start_time_us, changes: encoded.concat().into() })
+        Ok(HistoryReply {
+            after: after.0,
+            start_time_us,
+            changes: encoded.concat().into(),
+        })
     }
 }
 
@@ -78,9 +92,18 @@ impl IncomingGeneration {
         let dir = past.dir.as_deref().filter(|_| is_wanted)?;
         // One of them may have the name that the copy gets.
         past.remove_dropped(dir);
-        let generation =
-            Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(dir, oldest.revision))));
-        Some(Self { past: past.clone(), generation, extent: RevisionRange { from: oldest, until: oldest } })
+        let generation = Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(
+            dir,
+            oldest.revision,
+        ))));
+        Some(Self {
+            past: past.clone(),
+            generation,
+            extent: RevisionRange {
+                from: oldest,
+                until: oldest,
+            },
+        })
     }
 
     /// The revision with which the next page has to end.
@@ -98,9 +121,14 @@ impl IncomingGeneration {
         }
         let records = self.checked(after, HistoryRecord::decode_all(page.changes)?)?;
         generation.insert(&records)?;
-        let first_us = records.first().map_or(self.extent.from.time_us, |record| record.time_us);
+        let first_us = records
+            .first()
+            .map_or(self.extent.from.time_us, |record| record.time_us);
         let time_us = page.start_time_us.unwrap_or(first_us).min(first_us);
-        self.extent.from = RevisionTime { revision: after, time_us };
+        self.extent.from = RevisionTime {
+            revision: after,
+            time_us,
+        };
         if page.start_time_us.is_none() {
             generation.close();
             return Ok(PageOutcome::Incomplete(self));
@@ -119,13 +147,19 @@ impl IncomingGeneration {
 
     /// Verifies the order of a page. The clock of the sender may be ahead, and time must not decrease in the history.
     fn checked(&self, after: Revision, mut records: Vec<HistoryRecord>) -> io::Result<Vec<HistoryRecord>> {
-        let mut next = RevisionTime { revision: self.wanted().next(), ..self.extent.from };
+        let mut next = RevisionTime {
+            revision: self.wanted().next(),
+            ..self.extent.from
+        };
         for record in records.iter_mut().rev() {
             if record.revision <= after || record.revision >= next.revision {
                 return Err(damaged(format!("revision {} is out of order", record.revision)));
             }
             record.time_us = record.time_us.min(next.time_us);
-            next = RevisionTime { revision: record.revision, time_us: record.time_us };
+            next = RevisionTime {
+                revision: record.revision,
+                time_us: record.time_us,
+            };
         }
         Ok(records)
     }

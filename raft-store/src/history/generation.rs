@@ -74,14 +74,21 @@ fn numbered(tag: u8, first: u64, rest: &[u8]) -> Vec<u8> {
 }
 
 fn number(bytes: &[u8], at: usize) -> io::Result<u64> {
-    let bytes = bytes.get(at..).and_then(<[u8]>::first_chunk).ok_or_else(|| damaged("a key is too short"))?;
+    let bytes = bytes
+        .get(at..)
+        .and_then(<[u8]>::first_chunk)
+        .ok_or_else(|| damaged("a key is too short"))?;
     Ok(u64::from_be_bytes(*bytes))
 }
 
 impl HistoryGeneration {
     /// A generation in a directory, which is created and opened with its first use.
     pub(super) fn at(dir: PathBuf) -> Self {
-        Self { dir, handle: Mutex::new(DatabaseHandle::Closed), cached_bytes: AtomicUsize::new(0) }
+        Self {
+            dir,
+            handle: Mutex::new(DatabaseHandle::Closed),
+            cached_bytes: AtomicUsize::new(0),
+        }
     }
 
     /// The folder of a generation that is created with the changes up to a revision. The names sort in the order of revisions.
@@ -91,21 +98,29 @@ impl HistoryGeneration {
 
     pub(super) fn read_extent(dir: &Path) -> Option<RevisionRange> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
-        let mut numbers =
-            ["3 ", "2 ", "1 "].iter().find_map(|format| text.strip_prefix(format))?.split_whitespace();
+        let mut numbers = ["3 ", "2 ", "1 "]
+            .iter()
+            .find_map(|format| text.strip_prefix(format))?
+            .split_whitespace();
         let mut mark = || {
             Some(RevisionTime {
                 revision: Revision(numbers.next()?.parse().ok()?),
                 time_us: numbers.next()?.parse().ok()?,
             })
         };
-        Some(RevisionRange { from: mark()?, until: mark()? })
+        Some(RevisionRange {
+            from: mark()?,
+            until: mark()?,
+        })
     }
 
     /// The size of the files.
     pub(super) fn bytes(&self) -> u64 {
         let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+        files
+            .filter_map(|file| file.metadata().ok())
+            .map(|file| file.len())
+            .sum()
     }
 
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
@@ -141,12 +156,16 @@ impl HistoryGeneration {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
-                tree.insert(numbered(b't', time_us.cast_unsigned(), &revision.0.to_be_bytes()), &[])?;
+                tree.insert(
+                    numbered(b't', time_us.cast_unsigned(), &revision.0.to_be_bytes()),
+                    &[],
+                )?;
                 chunk.clear();
                 first = at + 1;
             }
         }
-        self.cached_bytes.fetch_add(index.write(&tree)?, Ordering::Relaxed);
+        self.cached_bytes
+            .fetch_add(index.write(&tree)?, Ordering::Relaxed);
         tree.flush().map(drop).map_err(io::Error::from)
     }
 
@@ -162,7 +181,10 @@ impl HistoryGeneration {
     }
 
     fn write_extent(&self, RevisionRange { from, until }: RevisionRange) -> io::Result<()> {
-        let text = format!("3 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
+        let text = format!(
+            "3 {} {} {} {}\n",
+            from.revision, from.time_us, until.revision, until.time_us
+        );
         // A disk writes a sector completely or not at all. A new file would cost a dozen blocks of metadata.
         if let Ok(mut file) = File::options().write(true).open(self.dir.join(EXTENT))
             && file.metadata()?.len() == text.len() as u64
@@ -180,8 +202,13 @@ impl HistoryGeneration {
     /// The records of the last chunk that begins at or before a revision.
     pub(super) fn chunk(&self, revision: Revision) -> io::Result<Vec<HistoryRecord>> {
         let tree = self.tree()?;
-        let last = tree.range(vec![b'c']..=numbered(b'c', revision.0, &[0xff; 4])).next_back().transpose()?;
-        let Some((key, _)) = last else { return Ok(Vec::new()) };
+        let last = tree
+            .range(vec![b'c']..=numbered(b'c', revision.0, &[0xff; 4]))
+            .next_back()
+            .transpose()?;
+        let Some((key, _)) = last else {
+            return Ok(Vec::new());
+        };
         let mut chunk = Vec::new();
         for part in tree.scan_prefix(numbered(b'c', number(&key, 1)?, &[])).values() {
             chunk.extend_from_slice(&part?);
@@ -192,7 +219,10 @@ impl HistoryGeneration {
     /// The first revision of each chunk, oldest first.
     pub(super) fn chunks(&self) -> io::Result<Vec<Revision>> {
         let tree = self.tree()?;
-        let firsts = tree.scan_prefix(b"t").keys().map(|key| number(&key?, 9).map(Revision));
+        let firsts = tree
+            .scan_prefix(b"t")
+            .keys()
+            .map(|key| number(&key?, 9).map(Revision));
         let mut firsts = firsts.collect::<io::Result<Vec<_>>>()?;
         firsts.sort_unstable();
         firsts.dedup();
@@ -245,31 +275,45 @@ impl HistoryGeneration {
         }
         match &*handle {
             DatabaseHandle::Open(database) => Ok(database.clone()),
-            _ => {
-                Err(io::Error::new(io::ErrorKind::NotFound, "this part of the history was removed just now"))
-            }
+            _ => Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "this part of the history was removed just now",
+            )),
         }
     }
 
     /// A panic of sled while the database is opened leaves it closed.
     fn handle(&self) -> std::sync::MutexGuard<'_, DatabaseHandle> {
-        self.handle.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.handle
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
 /// Compresses into a buffer that is used for one chunk after the other.
 pub(super) fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     const HEAD: usize = 5;
-    buffer.resize(buffer.len().max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())), 0);
+    buffer.resize(
+        buffer
+            .len()
+            .max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())),
+        0,
+    );
     buffer[0] = COMPRESSED;
-    buffer[1..HEAD].copy_from_slice(&u32::try_from(records.len()).expect("a chunk is small").to_le_bytes());
+    buffer[1..HEAD].copy_from_slice(
+        &u32::try_from(records.len())
+            .expect("a chunk is small")
+            .to_le_bytes(),
+    );
     let bytes =
         lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
     &buffer[..HEAD + bytes]
 }
 
 pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
-    let [COMPRESSED, block @ ..] = &chunk[..] else { return Ok(chunk) };
+    let [COMPRESSED, block @ ..] = &chunk[..] else {
+        return Ok(chunk);
+    };
     let (bytes, block) = lz4_flex::block::uncompressed_size(block).map_err(damaged)?;
     if bytes > block.len() * RATIO_MAX {
         return Err(damaged("a chunk has an impossible size"));

@@ -89,7 +89,9 @@ pub(super) fn find(tree: &sled::Tree, parts: &[&str], visit: IndexVisitor<'_>) -
     start.extend(wanted.map(|name| bucket(name)));
     for found in tree.scan_prefix(start) {
         let (key, value) = found?;
-        let Some(([_, place @ .., _], first)) = key.split_last_chunk() else { return Err(too_short()) };
+        let Some(([_, place @ .., _], first)) = key.split_last_chunk() else {
+            return Err(too_short());
+        };
         let (mut object, mut rest) = (place.to_vec(), &value[..]);
         while !rest.is_empty() {
             let length = usize::try_from(decode_varint(&mut rest).map_err(damaged)?).map_err(damaged)?;

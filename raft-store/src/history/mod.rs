@@ -137,7 +137,10 @@ impl History {
 
     /// The limits that were set last.
     pub fn retention(&self) -> HistoryRetention {
-        self.inventory().retention.unwrap_or(HistoryRetention { age: Duration::ZERO, bytes: 0 })
+        self.inventory().retention.unwrap_or(HistoryRetention {
+            age: Duration::ZERO,
+            bytes: 0,
+        })
     }
 
     /// The oldest state that can be read.
@@ -153,15 +156,26 @@ impl History {
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let generations = self.inventory().generations.clone();
-        let deletions = self.inventory().deletions.as_ref().map_or(0, |deletions| deletions.bytes());
-        deletions + generations.iter().map(|(_, generation)| generation.bytes()).sum::<u64>()
+        let deletions = self
+            .inventory()
+            .deletions
+            .as_ref()
+            .map_or(0, |deletions| deletions.bytes());
+        deletions
+            + generations
+                .iter()
+                .map(|(_, generation)| generation.bytes())
+                .sum::<u64>()
     }
 
     /// The history up to the published state. Its methods block on the disk.
     pub fn reader(&self) -> HistoryReader {
         let (inventory, state) = self.look();
-        let recent =
-            inventory.recent.iter().map(|recent| HistoryRecord::of(&recent.change, recent.time_us)).collect();
+        let recent = inventory
+            .recent
+            .iter()
+            .map(|recent| HistoryRecord::of(&recent.change, recent.time_us))
+            .collect();
         let generations = inventory.generations.clone();
         let oldest = inventory.oldest();
         let older = match inventory.deletions.clone() {
@@ -171,7 +185,15 @@ impl History {
             }
             _ => OlderDeletions::Nothing,
         };
-        HistoryReader { oldest, state, generations, recent, older, chunk: Vec::new(), meter: None }
+        HistoryReader {
+            oldest,
+            state,
+            generations,
+            recent,
+            older,
+            chunk: Vec::new(),
+            meter: None,
+        }
     }
 
     /// Returns when other members may have history that this one lacks and could keep.
@@ -185,11 +207,16 @@ impl History {
         let revision = last.revision();
         let past = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
         // The running server applies its limits.
-        past.retain(HistoryRetention { age: Duration::MAX, bytes: u64::MAX });
+        past.retain(HistoryRetention {
+            age: Duration::MAX,
+            bytes: u64::MAX,
+        });
         {
             let (mut inventory, _) = past.look();
             // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
-            let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else { return };
+            let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else {
+                return;
+            };
             seen.revision = next;
         }
         past.write();
@@ -262,7 +289,9 @@ impl History {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.inventory().changed_bytes = 0;
         let retention = self.inventory().retention;
-        let (Some(dir), Some(retention)) = (&self.dir, retention) else { return };
+        let (Some(dir), Some(retention)) = (&self.dir, retention) else {
+            return;
+        };
         let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
             .is_ok_and(|free| free < FREE_BYTES_MIN);
         if retention.keeps_any() && !is_short {
@@ -276,7 +305,11 @@ impl History {
             false => Ok(()),
         };
         let generations = self.inventory().generations.clone();
-        generations.iter().rev().skip(1).for_each(|(_, full)| full.close());
+        generations
+            .iter()
+            .rev()
+            .skip(1)
+            .for_each(|(_, full)| full.close());
         let was_failing = std::mem::replace(&mut self.inventory().is_failing, written.is_err());
         if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
             tracing::warn!(%error, "failed to write the history, keeping only that in memory");
@@ -320,7 +353,10 @@ impl History {
             Some((extent, generation)) => (RevisionRange { until, ..extent }, generation),
             None => {
                 let folder = HistoryGeneration::folder(dir, until.revision);
-                (RevisionRange { from, until }, Arc::new(HistoryGeneration::at(folder)))
+                (
+                    RevisionRange { from, until },
+                    Arc::new(HistoryGeneration::at(folder)),
+                )
             }
         };
         let appended = generation.append(from.revision, &records, extent);
@@ -328,10 +364,15 @@ impl History {
         // The history may have begun again meanwhile.
         if appended.is_ok() && inventory.recent_from == from {
             debug_assert!(
-                inventory.generations.last().is_none_or(|(last, _)| last.until == from),
+                inventory
+                    .generations
+                    .last()
+                    .is_none_or(|(last, _)| last.until == from),
                 "the generations and the recent changes have no gap between them"
             );
-            inventory.generations.retain(|(_, other)| !Arc::ptr_eq(other, &generation));
+            inventory
+                .generations
+                .retain(|(_, other)| !Arc::ptr_eq(other, &generation));
             inventory.generations.push((extent, generation));
             inventory.take_recent(until);
         } else if extent.from == from {
@@ -363,14 +404,20 @@ impl HistoryRetention {
 impl HistoryInventory {
     /// Finds the generations in a directory. Those before a gap, and those that were never completed, are dropped.
     fn read(dir: &Path) -> Self {
-        let mut folders: Vec<PathBuf> =
-            std::fs::read_dir(dir).into_iter().flatten().flatten().map(|folder| folder.path()).collect();
+        let mut folders: Vec<PathBuf> = std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|folder| folder.path())
+            .collect();
         folders.sort();
         let mut inventory = Self::default();
         let deletions = dir.join(deletions::FOLDER);
         for folder in folders.into_iter().filter(|folder| *folder != deletions) {
-            let (extent, generation) =
-                (HistoryGeneration::read_extent(&folder), Arc::new(HistoryGeneration::at(folder)));
+            let (extent, generation) = (
+                HistoryGeneration::read_extent(&folder),
+                Arc::new(HistoryGeneration::at(folder)),
+            );
             let Some(extent) = extent else {
                 generation.remove();
                 continue;
@@ -396,7 +443,9 @@ impl HistoryInventory {
     }
 
     fn oldest(&self) -> RevisionTime {
-        self.generations.first().map_or(self.recent_from, |(extent, _)| extent.from)
+        self.generations
+            .first()
+            .map_or(self.recent_from, |(extent, _)| extent.from)
     }
 
     /// Returns whether the history has begun again.
@@ -408,7 +457,10 @@ impl HistoryInventory {
         let seen = continued.unwrap_or_else(|| {
             let first = history.iter().find_map(|change| change.origin.as_ref());
             let time_us = first.map_or(now_us, |origin| origin.time_us.clamp(0, now_us));
-            let start = RevisionTime { revision: history.oldest(), time_us };
+            let start = RevisionTime {
+                revision: history.oldest(),
+                time_us,
+            };
             self.drop_files();
             (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, start);
             start
@@ -424,11 +476,17 @@ impl HistoryInventory {
 
     /// Adds a change if it is the next one.
     fn add(&mut self, change: Arc<Change>, now_us: i64) {
-        let Some(seen) = self.seen.as_mut().filter(|seen| seen.revision.0 + 1 == change.revision.0) else {
+        let Some(seen) = self
+            .seen
+            .as_mut()
+            .filter(|seen| seen.revision.0 + 1 == change.revision.0)
+        else {
             return;
         };
-        *seen =
-            RevisionTime { revision: change.revision, time_us: time_of(&change, now_us).max(seen.time_us) };
+        *seen = RevisionTime {
+            revision: change.revision,
+            time_us: time_of(&change, now_us).max(seen.time_us),
+        };
         self.changed_bytes += change.cost();
         if !FLEETING.contains(&&*change.key().resource) {
             let recent = RecentChange::new(change, seen.time_us);
@@ -440,7 +498,11 @@ impl HistoryInventory {
     /// Keeps no more in memory than the state does.
     fn forget_before(&mut self, revision: Revision) {
         if self.generations.is_empty() && self.recent_from.revision < revision {
-            let forgotten = self.recent.iter().take_while(|record| record.change.revision <= revision).last();
+            let forgotten = self
+                .recent
+                .iter()
+                .take_while(|record| record.change.revision <= revision)
+                .last();
             let time_us = forgotten.map_or(self.recent_from.time_us, |record| record.time_us);
             self.take_recent(RevisionTime { revision, time_us });
         }
@@ -451,10 +513,16 @@ impl HistoryInventory {
             self.recent_from.revision <= until.revision,
             "the start of the recent changes never goes back"
         );
-        while let Some(record) = self.recent.pop_front_if(|record| record.change.revision <= until.revision) {
+        while let Some(record) = self
+            .recent
+            .pop_front_if(|record| record.change.revision <= until.revision)
+        {
             self.recent_bytes -= record.cost;
         }
-        assert!(!self.recent.is_empty() || self.recent_bytes == 0, "only the recent changes are counted");
+        assert!(
+            !self.recent.is_empty() || self.recent_bytes == 0,
+            "only the recent changes are counted"
+        );
         self.recent.shrink_to(2 * self.recent.len());
         self.recent_from = until;
     }
@@ -462,7 +530,10 @@ impl HistoryInventory {
 
 /// The proposer's time. A clock that is ahead would move all later changes into the future, so this member's is the limit.
 fn time_of(change: &Change, now_us: i64) -> i64 {
-    change.origin.as_ref().map_or(now_us, |origin| origin.time_us.min(now_us))
+    change
+        .origin
+        .as_ref()
+        .map_or(now_us, |origin| origin.time_us.min(now_us))
 }
 
 fn micros(duration: Duration) -> i64 {

@@ -54,23 +54,36 @@ type RecordVisitor<'a> = &'a mut dyn FnMut(&HistoryRecord) -> io::Result<bool>;
 impl<'a> HistoryScope<'a> {
     /// One object.
     pub fn of(key: &'a Key) -> Self {
-        Self { resource: &key.resource, namespace: Some(&key.namespace), name: Some(&key.name) }
+        Self {
+            resource: &key.resource,
+            namespace: Some(&key.namespace),
+            name: Some(&key.name),
+        }
     }
 
     fn parts(&self) -> Vec<&'a str> {
-        [Some(self.resource), self.namespace, self.name].into_iter().map_while(|part| part).collect()
+        [Some(self.resource), self.namespace, self.name]
+            .into_iter()
+            .map_while(|part| part)
+            .collect()
     }
 }
 
 fn begins_with(key: &Key, parts: &[&str]) -> bool {
-    parts.iter().zip([&key.resource, &key.namespace, &key.name]).all(|(part, own)| **part == **own)
+    parts
+        .iter()
+        .zip([&key.resource, &key.namespace, &key.name])
+        .all(|(part, own)| **part == **own)
 }
 
 impl HistoryReader {
     /// Reports the work of all later reads to `meter`.
     #[must_use]
     pub fn metered(self, meter: ReadMeter) -> Self {
-        Self { meter: Some(meter), ..self }
+        Self {
+            meter: Some(meter),
+            ..self
+        }
     }
 
     /// Includes what is kept for undeleting from before the [oldest](Self::oldest) state in all later reads by revision. The
@@ -113,7 +126,10 @@ impl HistoryReader {
             return Ok(changes.find(is_before).map(|change| change.revision));
         }
         let last = |records: &[HistoryRecord]| {
-            records.iter().rfind(|record| record.time_us <= time_us).map(|record| record.revision)
+            records
+                .iter()
+                .rfind(|record| record.time_us <= time_us)
+                .map(|record| record.revision)
         };
         if time_us < self.oldest.time_us {
             return Ok(None);
@@ -121,8 +137,11 @@ impl HistoryReader {
         if let Some(revision) = last(&self.recent) {
             return Ok(Some(revision));
         }
-        for (extent, generation) in
-            self.generations.iter().rev().filter(|(extent, _)| extent.from.time_us <= time_us)
+        for (extent, generation) in self
+            .generations
+            .iter()
+            .rev()
+            .filter(|(extent, _)| extent.from.time_us <= time_us)
         {
             if let Some(first) = generation.chunk_at(time_us)? {
                 return Ok(last(&generation.chunk(first.min(extent.until.revision))?));
@@ -137,21 +156,35 @@ impl HistoryReader {
     /// # Errors
     /// The disk cannot be read.
     pub fn view_at(&mut self, scopes: &[HistoryScope<'_>], revision: Revision) -> io::Result<Option<View>> {
-        if let Some(deletions) = self.deletions().filter(|_| revision < self.oldest.revision).cloned() {
+        if let Some(deletions) = self
+            .deletions()
+            .filter(|_| revision < self.oldest.revision)
+            .cloned()
+        {
             return self.older_view(&deletions, scopes, revision);
         }
         let revision = self.end_of_transaction(revision.min(self.state.revision()));
         let mut versions = BTreeMap::new();
         for scope in scopes {
             let is_fleeting = FLEETING.contains(&scope.resource);
-            if revision < if is_fleeting { self.state.history().oldest() } else { self.oldest.revision } {
+            if revision
+                < if is_fleeting {
+                    self.state.history().oldest()
+                } else {
+                    self.oldest.revision
+                }
+            {
                 return Ok(None);
             }
             let (parts, mut first) = (scope.parts(), BTreeMap::<Vec<u8>, Revision>::new());
-            self.revisions(&parts, revision, &mut |object, changed| match first.get_mut(object) {
-                Some(known) => *known = changed.min(*known),
-                None => drop(first.insert(object.to_vec(), changed)),
-            })?;
+            self.revisions(
+                &parts,
+                revision,
+                &mut |object, changed| match first.get_mut(object) {
+                    Some(known) => *known = changed.min(*known),
+                    None => drop(first.insert(object.to_vec(), changed)),
+                },
+            )?;
             self.spend(first.keys().map(|object| object.len() + KEY_BYTES).sum())?;
             // In the order of the revisions, so that each chunk is read once.
             for changed in BTreeSet::from_iter(first.into_values()) {
@@ -160,7 +193,11 @@ impl HistoryReader {
                 self.spend(previous.as_ref().map_or(0, |entry| entry.object.cost()))?;
                 versions.insert(key, previous);
             }
-            for record in self.in_memory(scope).iter().filter(|record| record.revision > revision) {
+            for record in self
+                .in_memory(scope)
+                .iter()
+                .filter(|record| record.revision > revision)
+            {
                 if !versions.contains_key(&record.key) {
                     versions.insert(record.key.clone(), record.previous()?);
                 }
@@ -214,8 +251,11 @@ impl HistoryReader {
         if !wants_more(&self.recent)? {
             return Ok(());
         }
-        for (extent, generation) in
-            self.generations.iter().rev().filter(|(extent, _)| extent.from.revision < until)
+        for (extent, generation) in self
+            .generations
+            .iter()
+            .rev()
+            .filter(|(extent, _)| extent.from.revision < until)
         {
             let mut next = until.min(extent.until.revision).min(self.state.revision());
             while let chunk = generation.chunk(next)?
@@ -249,7 +289,11 @@ impl HistoryReader {
     }
 
     fn deletions(&self) -> Option<&Arc<KeptDeletions>> {
-        if let OlderDeletions::Included(deletions) = &self.older { Some(deletions) } else { None }
+        if let OlderDeletions::Included(deletions) = &self.older {
+            Some(deletions)
+        } else {
+            None
+        }
     }
 
     /// Visits the selected changes of each block, newest first. A generation that still exists has its changes itself.
@@ -261,7 +305,11 @@ impl HistoryReader {
     ) -> io::Result<()> {
         for block in blocks {
             self.spend(0)?;
-            for record in block?.iter().rev().filter(|record| record.revision <= self.oldest.revision) {
+            for record in block?
+                .iter()
+                .rev()
+                .filter(|record| record.revision <= self.oldest.revision)
+            {
                 if selects(record) && !visit(record)? {
                     return Ok(());
                 }
@@ -280,10 +328,19 @@ impl HistoryReader {
         if self.oldest.revision > self.state.revision() {
             return Ok(None);
         }
-        let Some(mut view) = self.view_at(scopes, self.oldest.revision)? else { return Ok(None) };
+        let Some(mut view) = self.view_at(scopes, self.oldest.revision)? else {
+            return Ok(None);
+        };
         let undone = revision.next()..=self.oldest.revision;
         for scope in scopes {
-            let HistoryScope { resource, namespace: Some(namespace), name } = *scope else { return Ok(None) };
+            let HistoryScope {
+                resource,
+                namespace: Some(namespace),
+                name,
+            } = *scope
+            else {
+                return Ok(None);
+            };
             // Each namespace is kept with its own contents, so there is no list of them.
             if FLEETING.contains(&resource) || (namespace.is_empty() && name.is_none()) {
                 return Ok(None);
@@ -304,7 +361,9 @@ impl HistoryReader {
                 None => Vec::from_iter(view.list(resource, Some(namespace), None)),
             };
             for entry in unchanged {
-                versions.entry(entry.object.key.clone()).or_insert_with(|| Some(entry.clone()));
+                versions
+                    .entry(entry.object.key.clone())
+                    .or_insert_with(|| Some(entry.clone()));
             }
             for version in versions.values_mut() {
                 version.take_if(|entry| entry.created > revision);
@@ -335,9 +394,18 @@ impl HistoryReader {
     fn in_memory(&self, scope: &HistoryScope<'_>) -> Vec<HistoryRecord> {
         let parts = scope.parts();
         if !FLEETING.contains(&scope.resource) {
-            return self.recent.iter().filter(|record| begins_with(&record.key, &parts)).cloned().collect();
+            return self
+                .recent
+                .iter()
+                .filter(|record| begins_with(&record.key, &parts))
+                .cloned()
+                .collect();
         }
-        let changes = self.state.history().iter().filter(|change| begins_with(change.key(), &parts));
+        let changes = self
+            .state
+            .history()
+            .iter()
+            .filter(|change| begins_with(change.key(), &parts));
         changes
             .map(|change| {
                 HistoryRecord::of(change, change.origin.as_ref().map_or(0, |origin| origin.time_us))
@@ -352,8 +420,10 @@ impl HistoryReader {
         after: Revision,
         visit: &mut dyn FnMut(&[u8], Revision),
     ) -> io::Result<()> {
-        for (extent, generation) in
-            self.generations.iter().filter(|(extent, _)| extent.until.revision > after)
+        for (extent, generation) in self
+            .generations
+            .iter()
+            .filter(|(extent, _)| extent.until.revision > after)
         {
             let wanted = after.next()..=extent.until.revision.min(self.state.revision());
             generation.revisions(parts, &mut |object, changed| {
@@ -367,14 +437,18 @@ impl HistoryReader {
 
     fn record(&mut self, revision: Revision) -> io::Result<&HistoryRecord> {
         let find = |records: &[HistoryRecord]| {
-            records.binary_search_by_key(&revision, |record| record.revision).ok()
+            records
+                .binary_search_by_key(&revision, |record| record.revision)
+                .ok()
         };
         if let Some(at) = find(&self.recent) {
             return Ok(&self.recent[at]);
         }
         if find(&self.chunk).is_none()
-            && let Some((_, generation)) =
-                self.generations.iter().find(|(extent, _)| extent.until.revision >= revision)
+            && let Some((_, generation)) = self
+                .generations
+                .iter()
+                .find(|(extent, _)| extent.until.revision >= revision)
         {
             self.chunk = generation.chunk(revision)?;
         }

@@ -62,8 +62,15 @@ pub(super) trait StorableChange {
 impl RecentChange {
     pub(super) fn new(change: Arc<Change>, time_us: i64) -> Self {
         // The version that it wrote is in the state, or is counted with the next change of the object.
-        let cost = change.previous.as_ref().map_or(0, |previous| previous.object.cost());
-        Self { change, time_us, cost: cost + OVERHEAD_BYTES }
+        let cost = change
+            .previous
+            .as_ref()
+            .map_or(0, |previous| previous.object.cost());
+        Self {
+            change,
+            time_us,
+            cost: cost + OVERHEAD_BYTES,
+        }
     }
 }
 
@@ -123,7 +130,16 @@ impl HistoryRecord {
         let (revision, kind, origin) = (change.revision, change.kind, change.origin.clone());
         let previous = PreviousVersion::Shared(change.previous.clone());
         let (visible, key) = (change.visible, change.key().clone());
-        Self { revision, visible, kind, key, time_us, origin, previous, before: None }
+        Self {
+            revision,
+            visible,
+            kind,
+            key,
+            time_us,
+            origin,
+            previous,
+            before: None,
+        }
     }
 
     /// The version before the change; `None` for a creation.

@@ -23,7 +23,10 @@ impl HistoryInventory {
     /// Begins the history again at the last change that was seen, to free the memory of the recent changes.
     pub(super) fn shed(&mut self, now: &View) {
         let Some(until) = self.seen else { return };
-        let extent = RevisionRange { from: self.recent_from, until };
+        let extent = RevisionRange {
+            from: self.recent_from,
+            until,
+        };
         // No generation is added while a backlog waits, so the unwritten changes stay consecutive.
         let backlog = self.backlog.get_or_insert_with(|| RetirementBacklog {
             generations: std::mem::take(&mut self.generations),
@@ -37,8 +40,16 @@ impl HistoryInventory {
 
     /// Gives up everything on the disk.
     pub(super) fn drop_files(&mut self) {
-        let waiting = self.backlog.take().into_iter().flat_map(|backlog| backlog.generations);
-        self.dropped.extend(waiting.chain(self.generations.drain(..)).map(|(_, generation)| generation));
+        let waiting = self
+            .backlog
+            .take()
+            .into_iter()
+            .flat_map(|backlog| backlog.generations);
+        self.dropped.extend(
+            waiting
+                .chain(self.generations.drain(..))
+                .map(|(_, generation)| generation),
+        );
         (self.deletions, self.is_behind) = (None, false);
         self.incarnation += 1;
     }
@@ -50,9 +61,18 @@ impl History {
         let bounds = self.bounds(retention);
         self.retire_backlog(dir, retention);
         let deletions = self.inventory().deletions.clone();
-        if let Some(until) = deletions.filter(|deletions| deletions.exceed(bounds)).map(|kept| kept.until()) {
+        if let Some(until) = deletions
+            .filter(|deletions| deletions.exceed(bounds))
+            .map(|kept| kept.until())
+        {
             let incarnation = self.inventory().incarnation;
-            self.keep_deletions(dir, incarnation, RevisionRange { from: until, until }, bounds, |_| Ok(()));
+            self.keep_deletions(
+                dir,
+                incarnation,
+                RevisionRange { from: until, until },
+                bounds,
+                |_| Ok(()),
+            );
         }
         loop {
             let (oldest, incarnation) = {
@@ -67,7 +87,11 @@ impl History {
                 self.keep_generation(dir, incarnation, extent, &generation, bounds);
             }
             let mut inventory = self.inventory();
-            if inventory.generations.first().is_some_and(|(_, first)| Arc::ptr_eq(first, &generation)) {
+            if inventory
+                .generations
+                .first()
+                .is_some_and(|(_, first)| Arc::ptr_eq(first, &generation))
+            {
                 inventory.generations.remove(0);
                 inventory.dropped.push(generation);
             }
@@ -86,13 +110,22 @@ impl History {
             let mut inventory = self.inventory();
             (inventory.backlog.take(), inventory.incarnation)
         };
-        let Some(RetirementBacklog { generations, extent, unwritten }) = backlog else { return };
+        let Some(RetirementBacklog {
+            generations,
+            extent,
+            unwritten,
+        }) = backlog
+        else {
+            return;
+        };
         let bounds = self.bounds(retention);
         for (extent, generation) in generations {
             self.keep_generation(dir, incarnation, extent, &generation, bounds);
             generation.remove();
         }
-        self.keep_deletions(dir, incarnation, extent, bounds, |draft| draft.add_unwritten(&unwritten));
+        self.keep_deletions(dir, incarnation, extent, bounds, |draft| {
+            draft.add_unwritten(&unwritten)
+        });
         let mut inventory = self.inventory();
         inventory.is_behind = inventory.backlog.is_some();
         self.shortened.notify_one();
@@ -102,7 +135,10 @@ impl History {
     pub(super) fn remove_dropped(&self, dir: &Path) {
         let (dropped, has_deletions) = {
             let mut inventory = self.inventory();
-            (std::mem::take(&mut inventory.dropped), inventory.deletions.is_some())
+            (
+                std::mem::take(&mut inventory.dropped),
+                inventory.deletions.is_some(),
+            )
         };
         if !has_deletions {
             deletions::remove(&dir.join(deletions::FOLDER));
@@ -154,6 +190,10 @@ impl History {
     fn bounds(&self, retention: HistoryRetention) -> DeletionLimits {
         let expired_us = self.now_us().saturating_sub(micros(retention.age));
         let overdue_us = expired_us.saturating_sub(micros(retention.age / GENERATIONS));
-        DeletionLimits { bytes_max: retention.bytes / u64::from(GENERATIONS), expired_us, overdue_us }
+        DeletionLimits {
+            bytes_max: retention.bytes / u64::from(GENERATIONS),
+            expired_us,
+            overdue_us,
+        }
     }
 }

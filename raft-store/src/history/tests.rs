@@ -12,7 +12,11 @@ use crate::machine::StateMachine;
 use crate::tests::fixture::{key, object};
 
 const DAY: Duration = Duration::from_secs(86_400);
-const ALL: HistoryScope<'static> = HistoryScope { resource: "configmaps", namespace: None, name: None };
+const ALL: HistoryScope<'static> = HistoryScope {
+    resource: "configmaps",
+    namespace: None,
+    name: None,
+};
 
 #[derive(Default)]
 struct Seconds(AtomicU64);
@@ -35,17 +39,34 @@ struct Rig {
 
 impl Rig {
     fn new(retention: HistoryRetention) -> Self {
-        let (dir, machine) =
-            (tempfile::tempdir().unwrap(), StateMachine::new(StoreState::default(), HashSeed(0)));
+        let (dir, machine) = (
+            tempfile::tempdir().unwrap(),
+            StateMachine::new(StoreState::default(), HashSeed(0)),
+        );
         let clock = Arc::<Seconds>::default();
-        let past = History::open(Some(dir.path().join("history")), machine.shared().clone(), clock.clone());
+        let past = History::open(
+            Some(dir.path().join("history")),
+            machine.shared().clone(),
+            clock.clone(),
+        );
         past.retain(retention);
-        Self { dir, machine, clock, past: Arc::new(past), retention, states: Vec::new() }
+        Self {
+            dir,
+            machine,
+            clock,
+            past: Arc::new(past),
+            retention,
+            states: Vec::new(),
+        }
     }
 
     fn restart(&mut self) {
         let dir = Some(self.dir.path().join("history"));
-        self.past = Arc::new(History::open(dir, self.machine.shared().clone(), self.clock.clone()));
+        self.past = Arc::new(History::open(
+            dir,
+            self.machine.shared().clone(),
+            self.clock.clone(),
+        ));
         self.past.retain(self.retention);
     }
 
@@ -58,8 +79,16 @@ impl Rig {
     fn commit(&mut self, operations: Vec<WriteOperation>) {
         self.clock.0.fetch_add(1, Ordering::Relaxed);
         let time_us = self.past.now_us();
-        let origin = Some(Arc::new(WriteOrigin { time_us, user: "ann".into(), ..WriteOrigin::default() }));
-        self.apply(CommandBody::Transact(Transaction { operations, origin, ..Transaction::default() }));
+        let origin = Some(Arc::new(WriteOrigin {
+            time_us,
+            user: "ann".into(),
+            ..WriteOrigin::default()
+        }));
+        self.apply(CommandBody::Transact(Transaction {
+            operations,
+            origin,
+            ..Transaction::default()
+        }));
         self.states.push((time_us, self.machine.state().view().clone()));
     }
 
@@ -75,7 +104,9 @@ impl Rig {
     /// A member that has received the present state in a snapshot.
     fn newcomer(&self, retention: HistoryRetention) -> Self {
         let mut rig = Self::new(retention);
-        rig.clock.0.store(self.clock.0.load(Ordering::Relaxed), Ordering::Relaxed);
+        rig.clock
+            .0
+            .store(self.clock.0.load(Ordering::Relaxed), Ordering::Relaxed);
         rig.machine.replace(self.machine.state().clone());
         rig.states.clone_from(&self.states);
         rig
@@ -108,7 +139,10 @@ impl Rig {
             let Some(found) = found else { continue };
             assert_eq!(found.hash(), view.hash(), "at revision {}", view.revision());
             if *time_us >= reader.oldest().time_us && view.revision() > reader.oldest().revision {
-                assert_eq!(reader.revision_at("configmaps", time_us + 1).unwrap(), Some(view.revision()));
+                assert_eq!(
+                    reader.revision_at("configmaps", time_us + 1).unwrap(),
+                    Some(view.revision())
+                );
             }
             checked += 1;
         }
@@ -119,21 +153,33 @@ impl Rig {
 /// A text that cannot be compressed by finding repetitions.
 fn noise(seed: u64, bytes: usize) -> String {
     let random = Env::seeded(seed).random;
-    (0..bytes).map(|_| char::from(b'0' + (random.next() % 64) as u8)).collect()
+    (0..bytes)
+        .map(|_| char::from(b'0' + (random.next() % 64) as u8))
+        .collect()
 }
 
 #[test]
 fn similar_versions_take_little_space() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     let content = noise(1, 4096);
     (0..4096).for_each(|round| rig.put("a", &format!("{content}{round}")));
     rig.past.write();
-    assert!(rig.past.bytes() < 8 << 20, "{} bytes for 16 MiB of versions", rig.past.bytes());
+    assert!(
+        rig.past.bytes() < 8 << 20,
+        "{} bytes for 16 MiB of versions",
+        rig.past.bytes()
+    );
 }
 
 #[test]
 fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     let mut closings = 0;
     for round in 0..40 {
         rig.put("a", &noise(round, 1 << 19));
@@ -146,7 +192,10 @@ fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
 
 #[test]
 fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY / 64, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY / 64,
+        bytes: 1 << 30,
+    });
     let random = Env::seeded(7).random;
     for round in 0..400 {
         let names: std::collections::BTreeSet<u64> = (0..3).map(|_| random.next() % 12).collect();
@@ -155,9 +204,10 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
                 WriteOperation::Delete(entry.object.key.clone())
             }
             // Some versions are larger than a part of a chunk.
-            _ if random.next().is_multiple_of(2) => {
-                WriteOperation::Put(object(&name.to_string(), &noise(round, 16 << (random.next() % 13))))
-            }
+            _ if random.next().is_multiple_of(2) => WriteOperation::Put(object(
+                &name.to_string(),
+                &noise(round, 16 << (random.next() % 13)),
+            )),
             _ => WriteOperation::Put(object(
                 &name.to_string(),
                 &format!("{round} ").repeat(1 << (random.next() % 15)),
@@ -178,16 +228,28 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
     assert_eq!(rig.check(), 400);
     let (mut reader, mut revisions) = (rig.past.reader(), Vec::new());
     reader
-        .changes(Revision(u64::MAX), &mut |record| Ok((revisions.push(record.revision.0), true).1))
+        .changes(Revision(u64::MAX), &mut |record| {
+            Ok((revisions.push(record.revision.0), true).1)
+        })
         .unwrap();
-    assert_eq!(revisions, (1..=rig.machine.state().revision().0).rev().collect::<Vec<_>>());
+    assert_eq!(
+        revisions,
+        (1..=rig.machine.state().revision().0).rev().collect::<Vec<_>>()
+    );
     let inside = reader.view_at(&[ALL], Revision(1)).unwrap().unwrap();
-    assert_eq!(inside.hash(), rig.states[0].1.hash(), "a transaction is read whole");
+    assert_eq!(
+        inside.hash(),
+        rig.states[0].1.hash(),
+        "a transaction is read whole"
+    );
 }
 
 #[test]
 fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.put("ab", "other");
     rig.put("a", "two");
@@ -206,31 +268,55 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
         Ok(true)
     };
     rig.past.reader().changes_of(&key("a"), &mut visit).unwrap();
-    assert_eq!(seen, ["4 Deleted ann Some(b\"two\")", "3 Updated ann Some(b\"one\")", "1 Created ann None"]);
+    assert_eq!(
+        seen,
+        [
+            "4 Deleted ann Some(b\"two\")",
+            "3 Updated ann Some(b\"one\")",
+            "1 Created ann None"
+        ]
+    );
 }
 
 #[test]
 fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 32 << 20 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 32 << 20,
+    });
     for round in 0..100 {
         rig.put("a", &noise(round, 1 << 19));
         rig.past.write();
         rig.compact();
-        assert!(rig.past.bytes() <= rig.retention.bytes, "{} bytes", rig.past.bytes());
+        assert!(
+            rig.past.bytes() <= rig.retention.bytes,
+            "{} bytes",
+            rig.past.bytes()
+        );
     }
-    assert!((8..64).contains(&rig.check()), "{} states of 512 KiB", rig.check());
+    assert!(
+        (8..64).contains(&rig.check()),
+        "{} states of 512 KiB",
+        rig.check()
+    );
     rig.clock.0.fetch_add(2 * DAY.as_secs(), Ordering::Relaxed);
     rig.put("a", "new");
     rig.past.write();
     assert_eq!(rig.check(), 2);
     rig.past.retain(HistoryRetention { age: DAY, bytes: 0 });
     rig.past.write();
-    assert_eq!(std::fs::read_dir(rig.dir.path().join("history")).unwrap().count(), 0);
+    assert_eq!(
+        std::fs::read_dir(rig.dir.path().join("history")).unwrap().count(),
+        0
+    );
 }
 
 #[test]
 fn after_a_gap_no_wrong_state_is_shown() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.past.write();
     rig.put("a", "missed");
@@ -246,7 +332,10 @@ fn after_a_gap_no_wrong_state_is_shown() {
 
 #[test]
 fn changes_that_are_compacted_before_the_next_look_leave_no_gap() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.past.write();
     rig.put("a", "burst");
@@ -257,7 +346,10 @@ fn changes_that_are_compacted_before_the_next_look_leave_no_gap() {
 
 #[test]
 fn data_without_its_extent_is_written_again() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.past.write();
     let extent = rig.dir.path().join(format!("history/{:020}/extent", 1));
@@ -274,11 +366,18 @@ fn data_without_its_extent_is_written_again() {
 
 #[test]
 fn damaged_files_are_given_up() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.past.write();
     rig.restart();
-    std::fs::write(rig.dir.path().join(format!("history/{:020}/conf", 1)), "segment_size: 3\n____").unwrap();
+    std::fs::write(
+        rig.dir.path().join(format!("history/{:020}/conf", 1)),
+        "segment_size: 3\n____",
+    )
+    .unwrap();
     for content in ["two", "three"] {
         rig.put("a", content);
         rig.past.write();
@@ -290,7 +389,10 @@ fn damaged_files_are_given_up() {
 
 #[test]
 fn leases_are_only_in_the_memory() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     let lease = Key::new(FLEETING[0], "default", "a");
     for content in ["one", "two"] {
         rig.commit(vec![WriteOperation::Put(mvcc::StoredObject {
@@ -298,7 +400,12 @@ fn leases_are_only_in_the_memory() {
             ..object("a", content)
         })]);
     }
-    let first = |rig: &Rig| rig.past.reader().view_at(&[HistoryScope::of(&lease)], Revision(1)).unwrap();
+    let first = |rig: &Rig| {
+        rig.past
+            .reader()
+            .view_at(&[HistoryScope::of(&lease)], Revision(1))
+            .unwrap()
+    };
     assert_eq!(first(&rig).unwrap().get(&lease).unwrap().object.bytes, "one");
     rig.past.write();
     rig.compact();
@@ -307,10 +414,16 @@ fn leases_are_only_in_the_memory() {
 
 #[test]
 fn the_extent_follows_leases_across_a_restart() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     rig.put("a", "one");
     rig.put("a", "two");
-    let lease = mvcc::StoredObject { key: Key::new(FLEETING[0], "default", "a"), ..object("a", "renewed") };
+    let lease = mvcc::StoredObject {
+        key: Key::new(FLEETING[0], "default", "a"),
+        ..object("a", "renewed")
+    };
     // The text of the extent keeps its length in most rounds, and grows in one.
     for _ in 0..10 {
         rig.past.write();
@@ -319,30 +432,50 @@ fn the_extent_follows_leases_across_a_restart() {
     rig.past.write();
     rig.compact();
     rig.restart();
-    let first = rig.past.reader().view_at(&[ALL], Revision(1)).unwrap().expect("the history has no gap");
+    let first = rig
+        .past
+        .reader()
+        .view_at(&[ALL], Revision(1))
+        .unwrap()
+        .expect("the history has no gap");
     assert_eq!(first.get(&key("a")).unwrap().object.bytes, "one");
 }
 
 #[test]
 fn the_index_tells_objects_apart_that_share_its_values() {
-    let mut rig = Rig::new(HistoryRetention { age: DAY, bytes: 1 << 30 });
+    let mut rig = Rig::new(HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    });
     // So many that each bucket has several values.
     let names: Vec<String> = (0..600).map(|number| format!("{number:0>250}")).collect();
     for content in ["one", "two"] {
-        rig.commit(names.iter().map(|name| WriteOperation::Put(object(name, content))).collect());
+        rig.commit(
+            names
+                .iter()
+                .map(|name| WriteOperation::Put(object(name, content)))
+                .collect(),
+        );
     }
     rig.past.write();
     rig.compact();
     let mut reader = rig.past.reader();
     for (first, name) in (1..).zip(&names).step_by(7) {
         let mut seen = Vec::new();
-        reader.changes_of(&key(name), &mut |record| Ok((seen.push(record.revision.0), true).1)).unwrap();
+        reader
+            .changes_of(&key(name), &mut |record| {
+                Ok((seen.push(record.revision.0), true).1)
+            })
+            .unwrap();
         assert_eq!(seen, [first + 600, first]);
     }
     assert_eq!(rig.check(), 2);
 }
 
-const AMPLE: HistoryRetention = HistoryRetention { age: DAY, bytes: 1 << 30 };
+const AMPLE: HistoryRetention = HistoryRetention {
+    age: DAY,
+    bytes: 1 << 30,
+};
 
 /// A member with 40 states: three generations of several pages, and changes that are only in the memory.
 fn veteran() -> Rig {
@@ -352,7 +485,9 @@ fn veteran() -> Rig {
     for round in 0..40 {
         let names = ["a", "b", "c"].into_iter();
         rig.commit(
-            names.map(|name| WriteOperation::Put(object(name, &format!("{content}{round}")))).collect(),
+            names
+                .map(|name| WriteOperation::Put(object(name, &format!("{content}{round}"))))
+                .collect(),
         );
         if round % 12 == 11 {
             rig.past.write();
@@ -387,7 +522,10 @@ fn a_copy_has_every_state_also_after_an_interruption_and_a_restart() {
 #[test]
 fn a_copy_stays_within_the_limits() {
     let veteran = veteran();
-    let young = veteran.newcomer(HistoryRetention { age: DAY / 6, ..AMPLE });
+    let young = veteran.newcomer(HistoryRetention {
+        age: DAY / 6,
+        ..AMPLE
+    });
     young.copy_from(&veteran, 100);
     assert_eq!(young.check(), 17);
     let none = veteran.newcomer(HistoryRetention { bytes: 0, ..AMPLE });
@@ -401,7 +539,11 @@ fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
     let rig = veteran.newcomer(AMPLE);
     let arrival = IncomingGeneration::begin(&rig.past).unwrap();
     let page = veteran.past.reader().page(arrival.wanted().next()).unwrap();
-    assert!(arrival.take(page).is_err_and(|error| error.to_string().contains("out of order")));
+    assert!(
+        arrival
+            .take(page)
+            .is_err_and(|error| error.to_string().contains("out of order"))
+    );
     assert_eq!(rig.check(), 3);
 }
 
@@ -420,7 +562,13 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
         rig.restart();
         let next = Revision(1_000_000);
         History::bridge(rig.dir.path().join("history"), last.clone(), next);
-        rig.machine.replace(StoreState::restored(0, next, next, last.view().entries().cloned(), []));
+        rig.machine.replace(StoreState::restored(
+            0,
+            next,
+            next,
+            last.view().entries().cloned(),
+            [],
+        ));
         rig.restart();
         rig.put("a", "new");
         assert_eq!(rig.check(), if is_ahead { 1 } else { 42 });

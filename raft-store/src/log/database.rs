@@ -49,7 +49,11 @@ impl SledDatabase {
             Ok(Self(Some(config.open()?)))
         };
         // sled has no error code for this.
-        lock::patiently(dir, |error| error.to_string().contains("could not acquire lock"), attempt)
+        lock::patiently(
+            dir,
+            |error| error.to_string().contains("could not acquire lock"),
+            attempt,
+        )
     }
 }
 
@@ -58,7 +62,10 @@ impl SledDatabase {
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for file in fs::read_dir(dir)? {
         let path = file?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
         if name.starts_with(SNAPSHOT) && name.ends_with(".generating") {
             fs::remove_file(&path)?;
         }

@@ -27,8 +27,15 @@ impl DirectWriter {
     pub(super) fn open(path: &Path) -> Option<Self> {
         let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
-        let mut direct = Self { file, buffer: vec![0; BUFFER_BYTES + BLOCK_BYTES], offset: 0 };
-        direct.file.write_all_at(&aligned(&mut direct.buffer)[..BLOCK_BYTES], 0).ok()?;
+        let mut direct = Self {
+            file,
+            buffer: vec![0; BUFFER_BYTES + BLOCK_BYTES],
+            offset: 0,
+        };
+        direct
+            .file
+            .write_all_at(&aligned(&mut direct.buffer)[..BLOCK_BYTES], 0)
+            .ok()?;
         Some(direct)
     }
 
@@ -41,7 +48,8 @@ impl DirectWriter {
             let padded = end.next_multiple_of(BLOCK_BYTES);
             buffer[kept..end].copy_from_slice(part);
             buffer[end..padded].fill(0);
-            self.file.write_all_at(&buffer[..padded], (self.offset - kept) as u64)?;
+            self.file
+                .write_all_at(&buffer[..padded], (self.offset - kept) as u64)?;
             buffer.copy_within(end - end % BLOCK_BYTES..end, 0);
             self.offset += part.len();
         }
@@ -68,7 +76,11 @@ mod tests {
         };
         let mut written = Vec::new();
         for bytes in [1, BLOCK_BYTES - 1, BLOCK_BYTES, 5000, 2 * BUFFER_BYTES + 1, 3, 0] {
-            let bytes = if bytes == 0 { FILE_BYTES - written.len() } else { bytes };
+            let bytes = if bytes == 0 {
+                FILE_BYTES - written.len()
+            } else {
+                bytes
+            };
             let next: Vec<u8> = (1..=251).cycle().skip(bytes % 251).take(bytes).collect();
             direct.append(&next).expect("writable");
             written.extend(next);

@@ -104,7 +104,9 @@ impl DiskLog {
 
     fn open_as_it_is(dir: &Path, segment_bytes: usize) -> io::Result<Self> {
         if dir.join(JOURNAL).exists() {
-            return Err(damaged("the log was written by an earlier version, which is not supported"));
+            return Err(damaged(
+                "the log was written by an earlier version, which is not supported",
+            ));
         }
         fs::create_dir_all(dir)?;
         let lock = lock::take(dir)?;
@@ -150,7 +152,10 @@ impl DiskLog {
 
     /// Continues on a full disk as long as there is reserved space.
     pub(crate) fn with_reserve(self, space: Arc<DiskSpace>) -> Self {
-        Self { space: Some(space), ..self }
+        Self {
+            space: Some(space),
+            ..self
+        }
     }
 
     /// Removes files that sled does not list. A crash has left them, or they were kept for reuse.
@@ -169,7 +174,11 @@ impl DiskLog {
         sled::drop_ballast(&self.dir)?;
         let mut copy = Self::open_as_it_is(to, self.segment_bytes)?;
         let records = self.load()?.records;
-        let LogMarks { vote, committed, purged } = self.marks;
+        let LogMarks {
+            vote,
+            committed,
+            purged,
+        } = self.marks;
         let purge = purged.map(|(through, marker)| LogOp::Purge { through, marker });
         let marks = [vote.map(LogOp::Vote), purge].into_iter().flatten().collect();
         copy.commit(marks)?;
@@ -187,10 +196,24 @@ impl DiskLog {
         }
         let created = self.segment_list.ensure_index().map(drop);
         created.map_err(|error| self.unless_full(error))?;
-        let number = self.segment_list.contents().segments.keys().next_back().map_or(0, |last| last + 1);
-        let spare = if frame_bytes <= self.segment_bytes { self.spares.pop() } else { None };
+        let number = self
+            .segment_list
+            .contents()
+            .segments
+            .keys()
+            .next_back()
+            .map_or(0, |last| last + 1);
+        let spare = if frame_bytes <= self.segment_bytes {
+            self.spares.pop()
+        } else {
+            None
+        };
         let bytes = self.segment_bytes.max(frame_bytes);
-        let next = match spare.is_none().then(|| self.large_segment(number, bytes)).flatten() {
+        let next = match spare
+            .is_none()
+            .then(|| self.large_segment(number, bytes))
+            .flatten()
+        {
             Some(large) => large,
             None => LogSegment::create(&self.dir, number, bytes, spare)
                 .map_err(|error| self.unless_full(error))?,
@@ -200,7 +223,13 @@ impl DiskLog {
         if let Some(extent) = contents.segments.get_mut(&self.active.number) {
             extent.end = self.end;
         }
-        contents.segments.insert(number, SegmentExtent { begin: self.position, end: 0 });
+        contents.segments.insert(
+            number,
+            SegmentExtent {
+                begin: self.position,
+                end: 0,
+            },
+        );
         self.store(contents)?;
         self.active = next;
         Ok(())
@@ -208,13 +237,22 @@ impl DiskLog {
 
     /// A segment for large batches, if the last one had such and the disk has plenty of space.
     fn large_segment(&mut self, number: u64, bytes: usize) -> Option<LogSegment> {
-        let begin = self.segment_list.contents().segments.get(&self.active.number)?.begin;
+        let begin = self
+            .segment_list
+            .contents()
+            .segments
+            .get(&self.active.number)?
+            .begin;
         let frames = usize::try_from(self.position.sequence - begin.sequence).ok()?;
         if frames == 0 || self.active.offset() / frames < LARGE_FRAME_BYTES || !self.has_plenty() {
             return None;
         }
         let large = LARGE_SEGMENT_FACTOR * self.segment_bytes;
-        let spare = if bytes <= large { self.large_spares.pop() } else { None };
+        let spare = if bytes <= large {
+            self.large_spares.pop()
+        } else {
+            None
+        };
         // If this fails, the usual way either works or reports the error.
         LogSegment::allocate(&self.dir, number, bytes.max(large), spare).ok()
     }
@@ -229,18 +267,25 @@ impl DiskLog {
             self.busy_at = Instant::now();
         }
         let is_over = || self.busy_at.elapsed() >= LARGE_PAUSE || !self.has_plenty();
-        let Some(&number) = self.large_spares.last().filter(|_| is_over()) else { return Ok(()) };
+        let Some(&number) = self.large_spares.last().filter(|_| is_over()) else {
+            return Ok(());
+        };
         self.large_spares.pop();
         fs::remove_file(segment::path(&self.dir, number))
     }
 
     /// Removes the segments that contain no remaining records.
     fn drop_purged(&mut self) -> io::Result<()> {
-        let Some((through, _)) = self.marks.purged else { return Ok(()) };
+        let Some((through, _)) = self.marks.purged else {
+            return Ok(());
+        };
         let mut contents = self.segment_list.contents().clone();
         let active = self.active.number;
         let is_gone = |number: &u64, extent: &SegmentExtent| *number != active && extent.end <= through + 1;
-        let gone = contents.segments.iter().take_while(|(number, extent)| is_gone(number, extent));
+        let gone = contents
+            .segments
+            .iter()
+            .take_while(|(number, extent)| is_gone(number, extent));
         let gone: Vec<u64> = gone.map(|(number, _)| *number).collect();
         if gone.is_empty() {
             return Ok(());
@@ -248,7 +293,9 @@ impl DiskLog {
         contents.segments.retain(|number, _| !gone.contains(number));
         contents.marks = self.marks.clone();
         self.store(contents)?;
-        let sizes = gone.iter().map(|number| Ok(fs::metadata(segment::path(&self.dir, *number))?.len()));
+        let sizes = gone
+            .iter()
+            .map(|number| Ok(fs::metadata(segment::path(&self.dir, *number))?.len()));
         let sizes = sizes.collect::<io::Result<Vec<u64>>>()?;
         let large = (LARGE_SEGMENT_FACTOR * self.segment_bytes) as u64;
         let has_lasted = sizes.iter().filter(|bytes| **bytes == large).count() >= LARGE_SPARES_MIN;
@@ -266,7 +313,9 @@ impl DiskLog {
     }
 
     fn store(&mut self, contents: LogIndexContents) -> io::Result<()> {
-        self.segment_list.write(contents).map_err(|error| self.unless_full(error))?;
+        self.segment_list
+            .write(contents)
+            .map_err(|error| self.unless_full(error))?;
         self.segment_list.sync().map_err(|error| self.doubt(error))
     }
 
@@ -331,7 +380,9 @@ impl LogBackend for DiskLog {
         let before = self.position;
         self.position = frame::write(&mut self.frame, before, &ops);
         let frames = self.active.frames(self.frame.len(), before);
-        self.active.write(&self.frame).map_err(|error| self.unless_full(error))?;
+        self.active
+            .write(&self.frame)
+            .map_err(|error| self.unless_full(error))?;
         self.active.sync().map_err(|error| self.doubt(error))?;
         if self.frame.capacity() > FRAME_BYTES_KEPT {
             self.frame = Vec::new();
@@ -363,22 +414,40 @@ impl LogBackend for DiskLog {
             }
         };
         let recovered = found.load()?;
-        let LogMarks { vote, committed, purged } = self.marks.clone();
-        Ok(RecoveredLog { vote, committed, purged: purged.map(|(_, marker)| marker), ..recovered })
+        let LogMarks {
+            vote,
+            committed,
+            purged,
+        } = self.marks.clone();
+        Ok(RecoveredLog {
+            vote,
+            committed,
+            purged: purged.map(|(_, marker)| marker),
+            ..recovered
+        })
     }
 
     fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let mut found = Vec::new();
         for span in self.spans.of(&indexes) {
             let records = segment::records(&self.dir, span).map_err(missing)?;
-            found.extend(records.into_iter().filter(|record| indexes.contains(&record.index)));
+            found.extend(
+                records
+                    .into_iter()
+                    .filter(|record| indexes.contains(&record.index)),
+            );
         }
         Ok(found)
     }
 
     fn stats(&self) -> LogStats {
-        let numbers =
-            self.segment_list.contents().segments.keys().chain(&self.spares).chain(&self.large_spares);
+        let numbers = self
+            .segment_list
+            .contents()
+            .segments
+            .keys()
+            .chain(&self.spares)
+            .chain(&self.large_spares);
         let files = numbers.filter_map(|number| fs::metadata(segment::path(&self.dir, *number)).ok());
         let segments: u64 = files.map(|file| file.len()).sum();
         LogStats {
@@ -408,7 +477,12 @@ impl Replay {
     /// segments are ever removed, so the last value of a mark in the remaining ones is the newest.
     fn after(marks: LogMarks) -> Self {
         let end = marks.purged.as_ref().map_or(0, |(through, _)| through + 1);
-        Self { log: MemBackend::default(), marks, end, spans: SpanIndex::default() }
+        Self {
+            log: MemBackend::default(),
+            marks,
+            end,
+            spans: SpanIndex::default(),
+        }
     }
 
     fn take(&mut self, frames: FrameRange, ops: Vec<LogOp>) -> io::Result<()> {

@@ -131,13 +131,20 @@ impl FaultyBackend {
     /// Opens a disk.
     pub fn open(disk: &FaultyDisk) -> Self {
         let incarnation = disk.image().incarnation;
-        Self { disk: disk.clone(), incarnation, syncs: true }
+        Self {
+            disk: disk.clone(),
+            incarnation,
+            syncs: true,
+        }
     }
 
     /// Opens a disk and never syncs it, like a store without the fdatasync. A durability test must fail with it;
     /// otherwise it proves nothing.
     pub fn open_without_sync(disk: &FaultyDisk) -> Self {
-        Self { syncs: false, ..Self::open(disk) }
+        Self {
+            syncs: false,
+            ..Self::open(disk)
+        }
     }
 }
 

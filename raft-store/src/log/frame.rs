@@ -41,7 +41,9 @@ impl FramePosition {
     pub(super) const BYTES: usize = 12;
 
     pub(super) fn to_bytes(self) -> Bytes {
-        [&self.sequence.to_be_bytes()[..], &self.crc.to_be_bytes()[..]].concat().into()
+        [&self.sequence.to_be_bytes()[..], &self.crc.to_be_bytes()[..]]
+            .concat()
+            .into()
     }
 
     pub(super) fn read(mut bytes: &[u8]) -> io::Result<Self> {
@@ -84,18 +86,26 @@ pub(super) fn read(
     bytes: &Bytes,
     before: FramePosition,
 ) -> io::Result<Option<(FramePosition, Vec<LogOp>, usize)>> {
-    let Some((position, length)) = header(bytes, before.sequence + 1) else { return Ok(None) };
+    let Some((position, length)) = header(bytes, before.sequence + 1) else {
+        return Ok(None);
+    };
     if chained(before.crc, &bytes[CRC_BYTES..length]) != position.crc {
         // A crash can only leave the last frame incomplete. If a valid frame follows, this one was damaged later.
         let later = bytes.slice(length..);
         if let Some((next, length)) = header(&later, position.sequence + 1)
             && chained(position.crc, &later[CRC_BYTES..length]) == next.crc
         {
-            return Err(damaged("a frame of the log has a wrong checksum, and valid frames follow it"));
+            return Err(damaged(
+                "a frame of the log has a wrong checksum, and valid frames follow it",
+            ));
         }
         return Ok(None);
     }
-    Ok(Some((position, read_ops(bytes.slice(HEADER_BYTES..length))?, length)))
+    Ok(Some((
+        position,
+        read_ops(bytes.slice(HEADER_BYTES..length))?,
+        length,
+    )))
 }
 
 fn header(bytes: &Bytes, sequence: u64) -> Option<(FramePosition, usize)> {
@@ -156,10 +166,15 @@ fn read_ops(mut bytes: Bytes) -> io::Result<Vec<LogOp>> {
     while !bytes.is_empty() {
         ops.push(match bytes.get_u8() {
             APPEND => LogOp::Append(read_records(&mut bytes)?),
-            TRUNCATE => LogOp::Truncate { from: bytes.try_get_u64().map_err(ends_early)? },
+            TRUNCATE => LogOp::Truncate {
+                from: bytes.try_get_u64().map_err(ends_early)?,
+            },
             PURGE => {
                 let through = bytes.try_get_u64().map_err(ends_early)?;
-                LogOp::Purge { through, marker: read_bytes(&mut bytes)? }
+                LogOp::Purge {
+                    through,
+                    marker: read_bytes(&mut bytes)?,
+                }
             }
             VOTE => LogOp::Vote(read_bytes(&mut bytes)?),
             COMMITTED => LogOp::Committed(read_bytes(&mut bytes)?),
@@ -174,8 +189,13 @@ fn read_records(bytes: &mut Bytes) -> io::Result<Vec<LogRecord>> {
     let count = u64::from(bytes.try_get_u32().map_err(ends_early)?);
     let mut records = Vec::new();
     for offset in 0..count {
-        let index = first.checked_add(offset).ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
-        records.push(LogRecord { index, bytes: read_bytes(bytes)? });
+        let index = first
+            .checked_add(offset)
+            .ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
+        records.push(LogRecord {
+            index,
+            bytes: read_bytes(bytes)?,
+        });
     }
     Ok(records)
 }
@@ -201,13 +221,19 @@ mod tests {
     use super::*;
 
     fn ops() -> Vec<LogOp> {
-        let record = |index| LogRecord { index, bytes: Bytes::from(vec![7; 100]) };
+        let record = |index| LogRecord {
+            index,
+            bytes: Bytes::from(vec![7; 100]),
+        };
         vec![
             LogOp::Vote(Bytes::from_static(b"vote")),
             LogOp::Append(vec![record(3), record(4)]),
             LogOp::Truncate { from: 4 },
             LogOp::Committed(Bytes::from_static(b"committed")),
-            LogOp::Purge { through: 3, marker: Bytes::from_static(b"marker") },
+            LogOp::Purge {
+                through: 3,
+                marker: Bytes::from_static(b"marker"),
+            },
         ]
     }
 
@@ -223,13 +249,20 @@ mod tests {
     fn a_decoded_frame_equals_the_encoded_one() {
         let (position, frame) = frame(BEGIN);
         assert_eq!(frame.len(), bytes(&ops()));
-        assert_eq!(read(&frame, BEGIN).expect("whole"), Some((position, ops(), frame.len())));
+        assert_eq!(
+            read(&frame, BEGIN).expect("whole"),
+            Some((position, ops(), frame.len()))
+        );
     }
 
     #[test]
     fn only_the_next_frame_is_read() {
         let (position, frame) = frame(BEGIN);
-        for before in [FramePosition { sequence: 8, ..BEGIN }, FramePosition { crc: 78, ..BEGIN }, position] {
+        for before in [
+            FramePosition { sequence: 8, ..BEGIN },
+            FramePosition { crc: 78, ..BEGIN },
+            position,
+        ] {
             assert_eq!(read(&frame, before).expect("an end"), None, "after {before:?}");
         }
     }
@@ -241,8 +274,16 @@ mod tests {
         for position in 0..frame.len() {
             let mut torn = frame.to_vec();
             torn[position] ^= 1;
-            assert_eq!(read(&torn.into(), BEGIN).expect("an end"), None, "byte {position}");
-            assert_eq!(read(&frame.slice(..position), BEGIN).expect("an end"), None, "{position} bytes");
+            assert_eq!(
+                read(&torn.into(), BEGIN).expect("an end"),
+                None,
+                "byte {position}"
+            );
+            assert_eq!(
+                read(&frame.slice(..position), BEGIN).expect("an end"),
+                None,
+                "{position} bytes"
+            );
         }
     }
 

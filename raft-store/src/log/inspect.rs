@@ -27,7 +27,10 @@ pub struct DamagedStoreFile {
 
 impl DamagedStoreFile {
     pub(crate) fn of(path: PathBuf, why: impl Into<String>) -> Self {
-        Self { path, why: why.into() }
+        Self {
+            path,
+            why: why.into(),
+        }
     }
 }
 
@@ -50,7 +53,11 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
         };
     };
     let has_index = SegmentIndex::exists(dir) && !dir.join(FOUNDING).exists();
-    let found = if has_index { read_copy(dir, "") } else { Ok(Some(first_only())) };
+    let found = if has_index {
+        read_copy(dir, "")
+    } else {
+        Ok(Some(first_only()))
+    };
     let contents = match found {
         Ok(Some(contents)) if is_current(dir, &contents, &numbers) => contents,
         Ok(_) => {
@@ -79,7 +86,10 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
             Err(_) => return Err(DamagedStoreFile::of(path, "it contains the log")),
         }
     }
-    Ok(Some(InspectedLog { dir: dir.to_owned(), contents }))
+    Ok(Some(InspectedLog {
+        dir: dir.to_owned(),
+        contents,
+    }))
 }
 
 /// Inspects a log that is in use. Its index cannot be read meanwhile, so only the loss of all segments, and a segment that
@@ -88,15 +98,22 @@ pub(crate) fn inspect_open(dir: &Path) -> Result<(), DamagedStoreFile> {
     let numbers =
         segment::all(dir).map_err(|error| DamagedStoreFile::of(dir.to_owned(), error.to_string()))?;
     if numbers.is_empty() {
-        return Err(DamagedStoreFile::of(dir.to_owned(), "it contains no segment of the log"));
+        return Err(DamagedStoreFile::of(
+            dir.to_owned(),
+            "it contains no segment of the log",
+        ));
     }
     // The last one may be the next segment, which is allocated in advance.
     let last = numbers.iter().max().filter(|_| numbers.len() > 1);
-    for path in
-        numbers.iter().filter(|number| Some(*number) != last).map(|number| segment::path(dir, *number))
+    for path in numbers
+        .iter()
+        .filter(|number| Some(*number) != last)
+        .map(|number| segment::path(dir, *number))
     {
-        if let Some(bytes) =
-            fs::metadata(&path).ok().map(|file| file.len()).filter(|bytes| !is_whole(&path, *bytes))
+        if let Some(bytes) = fs::metadata(&path)
+            .ok()
+            .map(|file| file.len())
+            .filter(|bytes| !is_whole(&path, *bytes))
         {
             return Err(DamagedStoreFile::of(
                 path,
@@ -128,7 +145,10 @@ impl InspectedLog {
 
 /// The contents of a log without an index.
 fn first_only() -> LogIndexContents {
-    LogIndexContents { segments: [(0, SegmentExtent::default())].into(), ..LogIndexContents::default() }
+    LogIndexContents {
+        segments: [(0, SegmentExtent::default())].into(),
+        ..LogIndexContents::default()
+    }
 }
 
 /// Reads a copy of the index, because sled writes to the files that it opens. Files whose names begin with `without` are
@@ -140,8 +160,9 @@ fn read_copy(dir: &Path, without: &str) -> io::Result<Option<LogIndexContents>> 
             return Err(io::ErrorKind::Unsupported.into());
         }
         fs::create_dir(&copy)?;
-        for name in
-            index_files(dir).into_iter().filter(|name| without.is_empty() || !name.starts_with(without))
+        for name in index_files(dir)
+            .into_iter()
+            .filter(|name| without.is_empty() || !name.starts_with(without))
         {
             fs::copy(dir.join(&name), copy.join(&name))?;
         }
@@ -149,7 +170,11 @@ fn read_copy(dir: &Path, without: &str) -> io::Result<Option<LogIndexContents>> 
         match catch_unwind(AssertUnwindSafe(|| {
             SegmentIndex::open(&copy).map(|index| index.contents().clone())
         })) {
-            Ok(Ok(contents)) => Ok(Some(if contents.segments.is_empty() { first_only() } else { contents })),
+            Ok(Ok(contents)) => Ok(Some(if contents.segments.is_empty() {
+                first_only()
+            } else {
+                contents
+            })),
             Ok(Err(error))
                 if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::StorageFull =>
             {
@@ -171,24 +196,36 @@ fn index_files(dir: &Path) -> Vec<String> {
         .flatten()
         .flatten()
         .filter_map(|file| file.file_name().into_string().ok());
-    names.filter(|name| name == DATA || name == SETTINGS || name.starts_with(SNAPSHOT)).collect()
+    names
+        .filter(|name| name == DATA || name == SETTINGS || name.starts_with(SNAPSHOT))
+        .collect()
 }
 
 /// Whether the index knows the newest segment. A crash may leave one more file, which is empty or has the frames of an
 /// earlier use: a segment gets frames only after the index lists it.
 fn is_current(dir: &Path, contents: &LogIndexContents, numbers: &[u64]) -> bool {
-    let Some((last, extent)) = contents.segments.last_key_value() else { return false };
+    let Some((last, extent)) = contents.segments.last_key_value() else {
+        return false;
+    };
     let is_unused = |number: u64| {
         first_frame(&segment::path(dir, number)).is_none_or(|(_, sequence)| sequence <= extent.begin.sequence)
     };
-    numbers.iter().all(|number| number <= last || (*number == last + 1 && is_unused(*number)))
+    numbers
+        .iter()
+        .all(|number| number <= last || (*number == last + 1 && is_unused(*number)))
 }
 
 /// The file of the index without which the others are right; otherwise the one with the data.
 fn culprit(dir: &Path, numbers: &[u64]) -> PathBuf {
     let is_right_without = |name: &&String| matches!(read_copy(dir, name), Ok(Some(contents)) if is_current(dir, &contents, numbers));
     let files = index_files(dir);
-    dir.join(files.iter().filter(|name| *name != DATA).find(is_right_without).map_or(DATA, String::as_str))
+    dir.join(
+        files
+            .iter()
+            .filter(|name| *name != DATA)
+            .find(is_right_without)
+            .map_or(DATA, String::as_str),
+    )
 }
 
 /// A segment gets its size before its first frame: one of two usual sizes, or that of a frame that is larger.
@@ -209,7 +246,12 @@ fn is_whole(path: &Path, bytes: u64) -> bool {
 /// The length and the sequence number of the first frame in a file. The number is 0 if there is none.
 fn first_frame(path: &Path) -> Option<(u64, u64)> {
     let mut header = [0; HEADER_BYTES];
-    File::open(path).and_then(|mut file| file.read_exact(&mut header)).ok()?;
+    File::open(path)
+        .and_then(|mut file| file.read_exact(&mut header))
+        .ok()?;
     let mut fields = &header[4..];
-    Some((HEADER_BYTES as u64 + u64::from(fields.get_u32()), fields.get_u64()))
+    Some((
+        HEADER_BYTES as u64 + u64::from(fields.get_u32()),
+        fields.get_u64(),
+    ))
 }

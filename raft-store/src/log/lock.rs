@@ -66,7 +66,11 @@ struct LockOwner {
 
 impl fmt::Display for InUse {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "the data directory {} is in use by ", self.dir.display())?;
+        write!(
+            formatter,
+            "the data directory {} is in use by ",
+            self.dir.display()
+        )?;
         match &self.process {
             Some(LockOwner { id, command }) if !command.is_empty() => {
                 write!(formatter, "process {id} ({command})")
@@ -79,7 +83,10 @@ impl fmt::Display for InUse {
 
 impl InUse {
     fn of(log: &Path) -> Self {
-        Self { dir: log.parent().unwrap_or(log).to_owned(), process: holder(log) }
+        Self {
+            dir: log.parent().unwrap_or(log).to_owned(),
+            process: holder(log),
+        }
     }
 }
 
@@ -87,26 +94,40 @@ impl InUse {
 fn holder(dir: &Path) -> Option<LockOwner> {
     let found = fs::metadata(dir).ok()?;
     let (device, inode) = (found.dev(), found.ino());
-    let file = format!("{:02x}:{:02x}:{inode}", rustix::fs::major(device), rustix::fs::minor(device));
+    let file = format!(
+        "{:02x}:{:02x}:{inode}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    );
     let id = locker(&fs::read_to_string("/proc/locks").ok()?, &file)?;
     let command = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-    Some(LockOwner { id, command: shortened(&command) })
+    Some(LockOwner {
+        id,
+        command: shortened(&command),
+    })
 }
 
 /// Finds the process in lines such as `1: FLOCK  ADVISORY  WRITE 708 fe:00:5318 0 EOF`.
 fn locker(locks: &str, file: &str) -> Option<u32> {
-    let fields = locks.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let fields = locks
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let held = fields.filter(|fields| fields.get(1) == Some(&"FLOCK") && fields.get(5) == Some(&file));
-    held.filter_map(|fields| fields[4].parse().ok()).find(|id| *id > 0)
+    held.filter_map(|fields| fields[4].parse().ok())
+        .find(|id| *id > 0)
 }
 
 /// The name of the program and its first argument.
 fn shortened(command: &[u8]) -> String {
-    let mut words =
-        command.split(|byte| *byte == 0).filter(|word| !word.is_empty()).map(String::from_utf8_lossy);
+    let mut words = command
+        .split(|byte| *byte == 0)
+        .filter(|word| !word.is_empty())
+        .map(String::from_utf8_lossy);
     let program = words.next().unwrap_or_default();
     let program = program.rsplit('/').next().unwrap_or_default().to_owned();
-    let Some(first) = words.next().filter(|word| !word.starts_with('-')) else { return program };
+    let Some(first) = words.next().filter(|word| !word.starts_with('-')) else {
+        return program;
+    };
     let rest = if words.next().is_some() { " …" } else { "" };
     format!("{program} {first}{rest}")
 }
@@ -124,8 +145,14 @@ mod tests {
         }
         let locks =
             "1: FLOCK  ADVISORY  WRITE 708 fe:00:53 0 EOF\n2: POSIX  ADVISORY  WRITE 9 fe:00:54 0 EOF";
-        assert_eq!((locker(locks, "fe:00:53"), locker(locks, "fe:00:54")), (Some(708), None));
-        assert_eq!(shortened(b"/usr/bin/kontiki\0server\0--token\0secret\0"), "kontiki server …");
+        assert_eq!(
+            (locker(locks, "fe:00:53"), locker(locks, "fe:00:54")),
+            (Some(708), None)
+        );
+        assert_eq!(
+            shortened(b"/usr/bin/kontiki\0server\0--token\0secret\0"),
+            "kontiki server …"
+        );
         assert_eq!(shortened(b"kontiki\0--quiet\0"), "kontiki");
     }
 }

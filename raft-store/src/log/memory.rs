@@ -43,12 +43,17 @@ impl MemBackend {
     /// Whether the operation appends records that do not continue the log.
     pub(super) fn would_leave_gap(&self, op: &LogOp) -> bool {
         let LogOp::Append(records) = op else { return false };
-        self.records.back().zip(records.first()).is_some_and(|(last, first)| last.index + 1 != first.index)
+        self.records
+            .back()
+            .zip(records.first())
+            .is_some_and(|(last, first)| last.index + 1 != first.index)
     }
 
     /// The records of a range.
     pub(super) fn range(&self, indexes: &Range<u64>) -> Vec<LogRecord> {
-        let first = self.records.partition_point(|record| record.index < indexes.start);
+        let first = self
+            .records
+            .partition_point(|record| record.index < indexes.start);
         let end = self.records.partition_point(|record| record.index < indexes.end);
         self.records.range(first..end.max(first)).cloned().collect()
     }
@@ -61,7 +66,10 @@ impl LogBackend for MemBackend {
     }
 
     fn load(&mut self) -> io::Result<RecoveredLog> {
-        Ok(RecoveredLog { records: self.records.iter().cloned().collect(), ..self.kept.clone() })
+        Ok(RecoveredLog {
+            records: self.records.iter().cloned().collect(),
+            ..self.kept.clone()
+        })
     }
 
     fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {

@@ -41,7 +41,9 @@ pub(super) fn all(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for file in fs::read_dir(dir)? {
         let name = file?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse::<u64>().ok());
+        let number = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(PREFIX)?.parse::<u64>().ok());
         numbers.extend(number);
     }
     Ok(numbers)
@@ -49,7 +51,12 @@ pub(super) fn all(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Reads the records of a span. They must exist, because they were written or read before.
 pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord>> {
-    let FrameRange { segment, offset, bytes, before } = span.frames;
+    let FrameRange {
+        segment,
+        offset,
+        bytes,
+        before,
+    } = span.frames;
     let encoded = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
     let (mut position, mut read, mut found) = (before, 0, BTreeMap::new());
     while read < bytes {
@@ -58,11 +65,16 @@ pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord
         (position, read) = (next, read + length);
         for op in ops {
             let LogOp::Append(records) = op else { continue };
-            let wanted = records.into_iter().filter(|record| span.indexes.contains(&record.index));
+            let wanted = records
+                .into_iter()
+                .filter(|record| span.indexes.contains(&record.index));
             found.extend(wanted.map(|record| (record.index, record.bytes)));
         }
     }
-    Ok(found.into_iter().map(|(index, bytes)| LogRecord { index, bytes }).collect())
+    Ok(found
+        .into_iter()
+        .map(|(index, bytes)| LogRecord { index, bytes })
+        .collect())
 }
 
 fn read_at(file: &File, offset: u64, bytes: usize) -> io::Result<Bytes> {
@@ -82,7 +94,12 @@ impl LogSegment {
                 File::options().read(true).write(true).open(&path)?
             }
             None => {
-                let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+                let file = File::options()
+                    .read(true)
+                    .write(true)
+                    .create(true)
+                    .truncate(true)
+                    .open(&path)?;
                 let zeros = vec![0; ZEROS_BYTES];
                 for at in (0..bytes).step_by(ZEROS_BYTES) {
                     file.write_all_at(&zeros[..ZEROS_BYTES.min(bytes - at)], at as u64)?;
@@ -92,7 +109,13 @@ impl LogSegment {
             }
         };
         File::open(dir)?.sync_all()?;
-        Ok(Self { number, file, bytes, offset: 0, direct: None })
+        Ok(Self {
+            number,
+            file,
+            bytes,
+            offset: 0,
+            direct: None,
+        })
     }
 
     /// As [`LogSegment::create`], but only reserves the blocks of a new file, which read as zeros, and writes without the page cache.
@@ -109,7 +132,13 @@ impl LogSegment {
         let direct = DirectWriter::open(&path(dir, number));
         file.sync_all()?;
         File::open(dir)?.sync_all()?;
-        Ok(Self { number, file, bytes, offset: 0, direct })
+        Ok(Self {
+            number,
+            file,
+            bytes,
+            offset: 0,
+            direct,
+        })
     }
 
     /// Opens a file of the log and syncs it, because the previous owner may have been killed before it could do that.
@@ -119,7 +148,13 @@ impl LogSegment {
         // Reading ahead would cache the file in large units. Without the advice, only more is written.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random);
         let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-        Ok(Self { number, file, bytes, offset: 0, direct: None })
+        Ok(Self {
+            number,
+            file,
+            bytes,
+            offset: 0,
+            direct: None,
+        })
     }
 
     /// Reads the frames that follow `position`. The next frame will be written after the last one.
@@ -140,7 +175,12 @@ impl LogSegment {
 
     /// The range that the next frame will occupy if it has this size.
     pub(super) fn frames(&self, bytes: usize, before: FramePosition) -> FrameRange {
-        FrameRange { segment: self.number, offset: self.offset, bytes, before }
+        FrameRange {
+            segment: self.number,
+            offset: self.offset,
+            bytes,
+            before,
+        }
     }
 
     /// Whether a frame of this size fits into the rest of the file.

@@ -37,16 +37,27 @@ impl SegmentList {
         }
         sync_dir(dir)?;
         dir.parent().map_or(Ok(()), sync_dir)?;
-        let index = if SegmentIndex::exists(dir) { Some(SegmentIndex::open(dir)?) } else { None };
+        let index = if SegmentIndex::exists(dir) {
+            Some(SegmentIndex::open(dir)?)
+        } else {
+            None
+        };
         let index = index.filter(|index| !index.contents().segments.is_empty());
         let contents = match &index {
             Some(index) => index.contents().clone(),
             None => {
                 let segments = BTreeMap::from([(0, SegmentExtent::default())]);
-                LogIndexContents { marks: LogMarks::default(), segments }
+                LogIndexContents {
+                    marks: LogMarks::default(),
+                    segments,
+                }
             }
         };
-        Ok(Self { dir: dir.to_owned(), index, contents })
+        Ok(Self {
+            dir: dir.to_owned(),
+            index,
+            contents,
+        })
     }
 
     pub(super) fn contents(&self) -> &LogIndexContents {
@@ -78,7 +89,10 @@ impl SegmentList {
     /// Replaces the stored data atomically. It is durable after [`SegmentList::sync`].
     pub(super) fn write(&mut self, contents: LogIndexContents) -> io::Result<()> {
         // An index without segments would be read as no index at all.
-        assert!(!contents.segments.is_empty(), "the active segment is always listed");
+        assert!(
+            !contents.segments.is_empty(),
+            "the active segment is always listed"
+        );
         self.ensure_index()?.write(contents.clone())?;
         self.contents = contents;
         Ok(())
@@ -119,7 +133,10 @@ mod tests {
 
     fn append(log: &mut DiskLog, indexes: std::ops::Range<u64>) {
         for index in indexes {
-            let record = LogRecord { index, bytes: Bytes::from(vec![b'r'; 300]) };
+            let record = LogRecord {
+                index,
+                bytes: Bytes::from(vec![b'r'; 300]),
+            };
             log.commit(vec![LogOp::Append(vec![record])]).expect("writable");
         }
     }
@@ -137,7 +154,9 @@ mod tests {
     }
 
     fn names(dir: &Path) -> Vec<String> {
-        let files = fs::read_dir(dir).expect("readable").map(|file| file.expect("readable").file_name());
+        let files = fs::read_dir(dir)
+            .expect("readable")
+            .map(|file| file.expect("readable").file_name());
         let mut names: Vec<_> = files.filter_map(|name| name.into_string().ok()).collect();
         names.retain(|name| !name.starts_with("segment-") && name != "ballast");
         names.sort();
@@ -173,7 +192,10 @@ mod tests {
             },
             |dir| drop(SegmentIndex::open(dir).expect("writable")),
             |dir| {
-                SegmentList::open(dir).expect("readable").ensure_index().expect("writable");
+                SegmentList::open(dir)
+                    .expect("readable")
+                    .ensure_index()
+                    .expect("writable");
             },
         ];
         for (number, crash) in states.into_iter().enumerate() {
@@ -190,7 +212,9 @@ mod tests {
     fn a_lost_index_is_detected() {
         let dir = written(40);
         SegmentIndex::remove(dir.path()).expect("writable");
-        let error = DiskLog::open_with(dir.path(), SMALL).err().expect("it is refused");
+        let error = DiskLog::open_with(dir.path(), SMALL)
+            .err()
+            .expect("it is refused");
         assert!(error.to_string().contains("index"), "{error}");
     }
 
@@ -200,7 +224,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
         drop(LogSegment::create(dir.path(), 0, 100, None).expect("writable"));
         append(&mut log(&dir), 0..5);
-        let length = fs::metadata(segment::path(dir.path(), 0)).expect("it is there").len();
+        let length = fs::metadata(segment::path(dir.path(), 0))
+            .expect("it is there")
+            .len();
         assert_eq!((found(&dir), length), (5, SMALL as u64));
     }
 

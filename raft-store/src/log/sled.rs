@@ -90,7 +90,10 @@ impl SegmentIndex {
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
         for file in fs::read_dir(dir)? {
             let path = file?.path();
-            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let name = path
+                .file_name()
+                .and_then(|name| name.to_str())
+                .unwrap_or_default();
             match name {
                 BLOBS => fs::remove_dir_all(path)?,
                 DATA | SETTINGS => fs::remove_file(path)?,
@@ -115,7 +118,12 @@ impl SegmentIndex {
         File::open(dir.join(SETTINGS))?.sync_all()?;
         File::open(dir)?.sync_all()?;
         let stored = read(&database)?;
-        Ok(Self { dir: dir.to_owned(), database, data, stored })
+        Ok(Self {
+            dir: dir.to_owned(),
+            database,
+            data,
+            stored,
+        })
     }
 
     /// The stored data.
@@ -129,14 +137,26 @@ impl SegmentIndex {
         let marks = [
             (VOTE, contents.marks.vote.clone()),
             (COMMITTED, contents.marks.committed.clone()),
-            (PURGED, contents.marks.purged.as_ref().map(|(through, marker)| purged(*through, marker))),
+            (
+                PURGED,
+                contents
+                    .marks
+                    .purged
+                    .as_ref()
+                    .map(|(through, marker)| purged(*through, marker)),
+            ),
         ];
         for (name, value) in marks {
             if let Some(value) = value {
                 batch.insert(name, &value[..]);
             }
         }
-        for number in self.stored.segments.keys().filter(|number| !contents.segments.contains_key(number)) {
+        for number in self
+            .stored
+            .segments
+            .keys()
+            .filter(|number| !contents.segments.contains_key(number))
+        {
             batch.remove(&key(*number)[..]);
         }
         for (number, extent) in &contents.segments {
@@ -193,14 +213,21 @@ pub(super) fn drop_ballast(dir: &Path) -> io::Result<()> {
 
 impl SegmentExtent {
     fn to_bytes(self) -> Bytes {
-        [&self.begin.to_bytes()[..], &self.end.to_be_bytes()[..]].concat().into()
+        [&self.begin.to_bytes()[..], &self.end.to_be_bytes()[..]]
+            .concat()
+            .into()
     }
 
     fn read(bytes: &[u8]) -> io::Result<Self> {
         let begin = FramePosition::read(bytes)?;
-        let end = bytes.get(FramePosition::BYTES..).and_then(|end| end.try_into().ok());
+        let end = bytes
+            .get(FramePosition::BYTES..)
+            .and_then(|end| end.try_into().ok());
         let end = end.ok_or_else(|| damaged("the index entry of a segment is incomplete"))?;
-        Ok(Self { begin, end: u64::from_be_bytes(end) })
+        Ok(Self {
+            begin,
+            end: u64::from_be_bytes(end),
+        })
     }
 }
 
@@ -219,7 +246,9 @@ fn read(database: &::sled::Db) -> io::Result<LogIndexContents> {
         Ok(database.get(name)?.map(|value| Bytes::copy_from_slice(&value)))
     };
     let split = |mut mark: Bytes| {
-        let through = mark.try_get_u64().map_err(|_| damaged("the purge mark of the log is incomplete"))?;
+        let through = mark
+            .try_get_u64()
+            .map_err(|_| damaged("the purge mark of the log is incomplete"))?;
         Ok::<_, io::Error>((through, mark))
     };
     let marks = LogMarks {
@@ -230,8 +259,9 @@ fn read(database: &::sled::Db) -> io::Result<LogIndexContents> {
     let mut segments = BTreeMap::new();
     for item in database.scan_prefix([SEGMENT_PREFIX]) {
         let (key, value) = item?;
-        let number =
-            key[1..].try_into().map_err(|_| damaged("the index key of a segment has a wrong length"))?;
+        let number = key[1..]
+            .try_into()
+            .map_err(|_| damaged("the index key of a segment has a wrong length"))?;
         segments.insert(u64::from_be_bytes(number), SegmentExtent::read(&value)?);
     }
     Ok(LogIndexContents { marks, segments })

@@ -52,7 +52,9 @@ impl SpanIndex {
     /// The spans that contain records of a range.
     pub(super) fn of(&self, indexes: &Range<u64>) -> impl Iterator<Item = &RecordSpan> {
         let first = self.0.partition_point(|span| span.indexes.end <= indexes.start);
-        self.0.range(first..).take_while(move |span| span.indexes.start < indexes.end)
+        self.0
+            .range(first..)
+            .take_while(move |span| span.indexes.start < indexes.end)
     }
 
     fn append(&mut self, indexes: Range<u64>, frames: FrameRange) {
@@ -79,7 +81,11 @@ impl SpanIndex {
     }
 
     fn purge(&mut self, through: u64) {
-        while self.0.pop_front_if(|first| first.indexes.end <= through + 1).is_some() {}
+        while self
+            .0
+            .pop_front_if(|first| first.indexes.end <= through + 1)
+            .is_some()
+        {}
         if let Some(first) = self.0.front_mut() {
             first.indexes.start = first.indexes.start.max(through + 1);
         }
@@ -104,16 +110,33 @@ mod tests {
     use super::*;
 
     fn append(indexes: Range<u64>) -> LogOp {
-        LogOp::Append(indexes.map(|index| LogRecord { index, bytes: Bytes::new() }).collect())
+        LogOp::Append(
+            indexes
+                .map(|index| LogRecord {
+                    index,
+                    bytes: Bytes::new(),
+                })
+                .collect(),
+        )
     }
 
     fn frames(segment: u64, offset: usize, bytes: usize) -> FrameRange {
-        FrameRange { segment, offset, bytes, before: FramePosition::default() }
+        FrameRange {
+            segment,
+            offset,
+            bytes,
+            before: FramePosition::default(),
+        }
     }
 
     fn spans(index: &SpanIndex) -> Vec<(Range<u64>, u64, usize, usize)> {
         let span = |span: &RecordSpan| {
-            (span.indexes.clone(), span.frames.segment, span.frames.offset, span.frames.bytes)
+            (
+                span.indexes.clone(),
+                span.frames.segment,
+                span.frames.offset,
+                span.frames.bytes,
+            )
         };
         index.0.iter().map(span).collect()
     }
@@ -127,10 +150,19 @@ mod tests {
         index.note(frames(1, 300, 100), &[append(4..5)]);
         index.note(frames(1, 400, SPAN_BYTES), &[append(5..6)]);
 
-        let expected =
-            [(0..3, 0, 0, 200), (3..4, 1, 0, 100), (4..5, 1, 300, 100), (5..6, 1, 400, SPAN_BYTES)];
+        let expected = [
+            (0..3, 0, 0, 200),
+            (3..4, 1, 0, 100),
+            (4..5, 1, 300, 100),
+            (5..6, 1, 400, SPAN_BYTES),
+        ];
         assert_eq!(spans(&index), expected);
-        let of = |range: Range<u64>| index.of(&range).map(|span| span.indexes.start).collect::<Vec<_>>();
+        let of = |range: Range<u64>| {
+            index
+                .of(&range)
+                .map(|span| span.indexes.start)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(of(2..5), [0, 3, 4]);
         assert_eq!(of(3..4), [3]);
         assert_eq!(of(6..9), [0; 0]);
@@ -139,12 +171,30 @@ mod tests {
     #[test]
     fn removed_records_have_no_position() {
         let mut index = SpanIndex::default();
-        index.note(frames(0, 0, 100), &[append(0..5), LogOp::Truncate { from: 3 }, append(3..4)]);
+        index.note(
+            frames(0, 0, 100),
+            &[append(0..5), LogOp::Truncate { from: 3 }, append(3..4)],
+        );
         index.note(frames(2, 0, 100), &[append(4..9)]);
         index.note(frames(2, 100, 100), &[LogOp::Truncate { from: 6 }]);
-        index.note(frames(2, 200, 100), &[LogOp::Purge { through: 0, marker: Bytes::new() }]);
+        index.note(
+            frames(2, 200, 100),
+            &[LogOp::Purge {
+                through: 0,
+                marker: Bytes::new(),
+            }],
+        );
         assert_eq!(spans(&index), [(1..4, 0, 0, 100), (4..6, 2, 0, 100)]);
-        index.note(frames(2, 300, 100), &[LogOp::Purge { through: 7, marker: Bytes::new() }, append(8..9)]);
+        index.note(
+            frames(2, 300, 100),
+            &[
+                LogOp::Purge {
+                    through: 7,
+                    marker: Bytes::new(),
+                },
+                append(8..9),
+            ],
+        );
         assert_eq!(spans(&index), [(8..9, 2, 300, 100)]);
     }
 }

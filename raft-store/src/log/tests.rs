@@ -48,7 +48,11 @@ struct Model {
 
 impl Model {
     fn next_index(&self) -> u64 {
-        let last = self.records.last_key_value().map(|(index, _)| *index).max(self.purged);
+        let last = self
+            .records
+            .last_key_value()
+            .map(|(index, _)| *index)
+            .max(self.purged);
         last.map_or(0, |last| last + 1)
     }
 
@@ -57,9 +61,12 @@ impl Model {
         match step {
             LogStep::Append(sizes) => {
                 let first = self.next_index();
-                let records: Vec<LogRecord> =
-                    (first..).zip(sizes).map(|(index, size)| record(index, *size)).collect();
-                self.records.extend(records.iter().map(|record| (record.index, record.bytes.clone())));
+                let records: Vec<LogRecord> = (first..)
+                    .zip(sizes)
+                    .map(|(index, size)| record(index, *size))
+                    .collect();
+                self.records
+                    .extend(records.iter().map(|record| (record.index, record.bytes.clone())));
                 Some(LogOp::Append(records))
             }
             LogStep::Truncate { back } => {
@@ -72,7 +79,10 @@ impl Model {
                 let through = self.purged.map_or(*ahead, |purged| purged + ahead);
                 self.records.retain(|index, _| *index > through);
                 self.purged = Some(through);
-                Some(LogOp::Purge { through, marker: marker(through) })
+                Some(LogOp::Purge {
+                    through,
+                    marker: marker(through),
+                })
             }
             LogStep::Vote(vote) => {
                 self.vote = Some(Bytes::from(vec![*vote]));
@@ -97,7 +107,12 @@ impl Model {
             return Vec::new();
         }
         let records = self.records.range(indexes);
-        records.map(|(index, bytes)| LogRecord { index: *index, bytes: bytes.clone() }).collect()
+        records
+            .map(|(index, bytes)| LogRecord {
+                index: *index,
+                bytes: bytes.clone(),
+            })
+            .collect()
     }
 
     fn expected(&self) -> RecoveredLog {
@@ -107,7 +122,10 @@ impl Model {
             committed: self.committed.clone(),
             purged: self.purged.map(marker),
             records: records
-                .map(|(index, bytes)| LogRecord { index: *index, bytes: bytes.clone() })
+                .map(|(index, bytes)| LogRecord {
+                    index: *index,
+                    bytes: bytes.clone(),
+                })
                 .collect(),
         }
     }
@@ -115,7 +133,16 @@ impl Model {
 
 fn record(index: u64, size: usize) -> LogRecord {
     let seed = index.wrapping_mul(31).to_le_bytes();
-    LogRecord { index, bytes: seed.iter().copied().cycle().take(size).collect::<Vec<u8>>().into() }
+    LogRecord {
+        index,
+        bytes: seed
+            .iter()
+            .copied()
+            .cycle()
+            .take(size)
+            .collect::<Vec<u8>>()
+            .into(),
+    }
 }
 
 fn marker(through: u64) -> Bytes {
@@ -128,7 +155,11 @@ fn holds<StoreThread>(
     home: impl Fn() -> StoreThread,
     open: impl Fn(&mut StoreThread, Option<Box<dyn LogBackend>>) -> Box<dyn LogBackend>,
 ) {
-    let mut runner = TestRunner::new(Config { cases, failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(Config {
+        cases,
+        failure_persistence: None,
+        ..Config::default()
+    });
     let outcome = runner.run(&prop::collection::vec(step(), 1..25), |steps| {
         let mut home = home();
         let mut model = Model::default();
@@ -156,7 +187,11 @@ fn holds<StoreThread>(
 
 #[test]
 fn memory_fulfils_the_contract_without_reopening() {
-    holds(100, || (), |(), before| before.unwrap_or_else(|| Box::new(MemBackend::default())));
+    holds(
+        100,
+        || (),
+        |(), before| before.unwrap_or_else(|| Box::new(MemBackend::default())),
+    );
 }
 
 #[test]
@@ -193,7 +228,9 @@ fn an_incomplete_file_of_sled_does_not_prevent_opening() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut backend = DiskLog::open(dir.path()).expect("an empty directory");
     backend.load().expect("readable");
-    backend.commit(vec![LogOp::Append(vec![record(0, 10)])]).expect("writable");
+    backend
+        .commit(vec![LogOp::Append(vec![record(0, 10)])])
+        .expect("writable");
     drop(backend);
     std::fs::write(dir.path().join("snap.0000000000000FFF.generating"), b"half").expect("writable");
 
@@ -215,7 +252,12 @@ fn a_purge_releases_disk_space() {
     }
     let before = backend.stats().disk_bytes;
     assert!(before > 32 << 20, "{before}");
-    backend.commit(vec![LogOp::Purge { through: 637, marker: marker(637) }]).expect("writable");
+    backend
+        .commit(vec![LogOp::Purge {
+            through: 637,
+            marker: marker(637),
+        }])
+        .expect("writable");
     let after = backend.stats().disk_bytes;
     assert!(after < before / 2, "{after} of {before}");
     assert_eq!(backend.stats().stray_files, 0);
@@ -242,7 +284,11 @@ fn an_interrupted_replacement_is_completed() {
 
         let kept = std::fs::read_to_string(home.path().join("raft/is")).expect("there is a log");
         assert_eq!(kept, found, "after {left:?}");
-        assert_eq!(std::fs::read_dir(home.path()).expect("readable").count(), 1, "after {left:?}");
+        assert_eq!(
+            std::fs::read_dir(home.path()).expect("readable").count(),
+            1,
+            "after {left:?}"
+        );
     }
 }
 
@@ -251,10 +297,14 @@ fn large_batches_are_read_from_large_segments_and_small_ones_return_to_the_usual
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let open = || DiskLog::open_with(dir.path(), 256 << 10).expect("the directory is free and whole");
     let size = |index| if index < 40 { 50_001 } else { 4001 };
-    let record = |index: u64| LogRecord { index, bytes: vec![index.to_le_bytes()[0]; size(index)].into() };
+    let record = |index: u64| LogRecord {
+        index,
+        bytes: vec![index.to_le_bytes()[0]; size(index)].into(),
+    };
     let mut log = open();
     for index in 0..400 {
-        log.commit(vec![LogOp::Append(vec![record(index)])]).expect("writable");
+        log.commit(vec![LogOp::Append(vec![record(index)])])
+            .expect("writable");
         assert_eq!(log.read(index..index + 1).expect("readable"), [record(index)]);
         if index % 30 == 29 {
             drop(log);
@@ -262,9 +312,20 @@ fn large_batches_are_read_from_large_segments_and_small_ones_return_to_the_usual
         }
     }
     drop(log);
-    assert_eq!(open().load().expect("readable").records, (0..400).map(record).collect::<Vec<_>>());
+    assert_eq!(
+        open().load().expect("readable").records,
+        (0..400).map(record).collect::<Vec<_>>()
+    );
     let count = super::segment::all(dir.path()).expect("readable").len() as u64;
-    let kib =
-        |number| std::fs::metadata(super::segment::path(dir.path(), number)).expect("a segment").len() >> 10;
-    assert_eq!([kib(0), kib(1), kib(count - 1)], [256, 1024, 256], "this needs 1 GiB of free space");
+    let kib = |number| {
+        std::fs::metadata(super::segment::path(dir.path(), number))
+            .expect("a segment")
+            .len()
+            >> 10
+    };
+    assert_eq!(
+        [kib(0), kib(1), kib(count - 1)],
+        [256, 1024, 256],
+        "this needs 1 GiB of free space"
+    );
 }

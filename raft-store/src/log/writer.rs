@@ -80,7 +80,11 @@ impl LogWriter {
         alarm: PanicAlarm,
         vitals: Arc<RaftMetrics>,
     ) -> Self {
-        let committer = Committer { backend, failed: None, vitals };
+        let committer = Committer {
+            backend,
+            failed: None,
+            vitals,
+        };
         let (sender, receiver) = mpsc::unbounded_channel();
         let handle = match committer.backend.pause() {
             Some(_) => tokio::spawn(run_paused(committer, receiver, alarm)),
@@ -97,7 +101,11 @@ impl LogWriter {
         bytes: Option<usize>,
         done: CommitCallback,
     ) {
-        self.send(LogRequest::Commit { build: Box::new(build), bytes, done });
+        self.send(LogRequest::Commit {
+            build: Box::new(build),
+            bytes,
+            done,
+        });
     }
 
     /// Reads the records of a range, after all requests that were submitted before.
@@ -185,7 +193,9 @@ async fn run(
     let mut took = Duration::MAX;
     while let Some(first) = requests.recv().await {
         let is_small = |bytes: Option<usize>| bytes.is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
-        let is_alone = own_thread.as_ref().is_some_and(|is_alone| is_alone.load(Ordering::Relaxed));
+        let is_alone = own_thread
+            .as_ref()
+            .is_some_and(|is_alone| is_alone.load(Ordering::Relaxed));
         let quick_max = if is_alone { QUICK_ALONE_MAX } else { QUICK_MAX };
         let is_quick = own_thread.is_some() && took <= quick_max && is_small(first.bytes());
         if is_quick && !is_alone {
@@ -200,13 +210,16 @@ async fn run(
             committer.serve(group);
             (committer, began.elapsed())
         };
-        (committer, took) =
-            match if is_quick { Ok(serve()) } else { tokio::task::spawn_blocking(serve).await } {
-                Ok(served) => served,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                // The runtime is shutting down.
-                Err(_) => return,
-            };
+        (committer, took) = match if is_quick {
+            Ok(serve())
+        } else {
+            tokio::task::spawn_blocking(serve).await
+        } {
+            Ok(served) => served,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Err(_) => return,
+        };
     }
 }
 

@@ -20,12 +20,20 @@ struct MemberAddresses {
 impl AddressBook {
     /// The address at which a member is called.
     pub(super) fn used(&self, member: u64) -> Option<String> {
-        self.entries().get(&member).map(|addresses| addresses.used.clone())
+        self.entries()
+            .get(&member)
+            .map(|addresses| addresses.used.clone())
     }
 
     /// Calls a member at another address, until the membership has another one than `listed`.
     pub(super) fn redirect(&self, member: u64, listed: &str, used: &str) {
-        self.entries().insert(member, MemberAddresses { listed: listed.to_owned(), used: used.to_owned() });
+        self.entries().insert(
+            member,
+            MemberAddresses {
+                listed: listed.to_owned(),
+                used: used.to_owned(),
+            },
+        );
     }
 
     /// Takes over the addresses that have changed in the membership, and forgets former members.
@@ -33,8 +41,13 @@ impl AddressBook {
         let mut entries = self.entries();
         let mut before = std::mem::take(&mut *entries);
         for (member, listed) in members {
-            let kept = before.remove(&member).filter(|addresses| addresses.listed == listed);
-            let new = || MemberAddresses { listed: listed.to_owned(), used: listed.to_owned() };
+            let kept = before
+                .remove(&member)
+                .filter(|addresses| addresses.listed == listed);
+            let new = || MemberAddresses {
+                listed: listed.to_owned(),
+                used: listed.to_owned(),
+            };
             entries.insert(member, kept.unwrap_or_else(new));
         }
     }

@@ -43,13 +43,23 @@ pub(crate) struct Applier {
 impl AppliedState {
     pub(crate) fn new(machine: StateMachine, soundness: Arc<ConsistencyCheck>) -> Arc<Mutex<Self>> {
         let (last_applied, membership, marks) = (None, StoredMembership::default(), Vec::new());
-        Arc::new(Mutex::new(Self { machine, last_applied, membership, marks, soundness }))
+        Arc::new(Mutex::new(Self {
+            machine,
+            last_applied,
+            membership,
+            marks,
+            soundness,
+        }))
     }
 
     pub(super) fn apply(&mut self, entry: &RaftEntry) {
-        assert!(Some(entry.log_id) > self.last_applied, "entries are applied once, in the order of the log");
+        assert!(
+            Some(entry.log_id) > self.last_applied,
+            "entries are applied once, in the order of the log"
+        );
         debug_assert!(
-            self.last_applied.is_none_or(|last| last.index() < entry.log_id.index()),
+            self.last_applied
+                .is_none_or(|last| last.index() < entry.log_id.index()),
             "the applied index only grows"
         );
         match &entry.payload {
@@ -61,12 +71,15 @@ impl AppliedState {
             EntryPayload::Membership(_) => {
                 let membership = entry.payload.get_membership().expect("matched above");
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                self.soundness.ledger().set_voters(self.membership.membership().voter_ids().collect());
+                self.soundness
+                    .ledger()
+                    .set_voters(self.membership.membership().voter_ids().collect());
             }
         }
         self.last_applied = Some(entry.log_id);
         if StateMark::is_due(entry.log_id.index()) {
-            self.marks.push(StateMark::of(self.machine.state(), entry.log_id.index()));
+            self.marks
+                .push(StateMark::of(self.machine.state(), entry.log_id.index()));
         }
     }
 
@@ -142,7 +155,12 @@ impl Applier {
         snapshots: SnapshotStorage,
         alarm: PanicAlarm,
     ) -> Self {
-        Self { core, log, snapshots, alarm }
+        Self {
+            core,
+            log,
+            snapshots,
+            alarm,
+        }
     }
 
     /// The last entry that was applied to the state.
@@ -153,10 +171,14 @@ impl Applier {
     /// Saves a snapshot of the current state.
     pub(super) async fn save(&self) -> io::Result<()> {
         let contents = self.core().contents();
-        SnapshotBuilder { snapshots: self.snapshots.clone(), contents, alarm: self.alarm.clone() }
-            .build_snapshot()
-            .await
-            .map(drop)
+        SnapshotBuilder {
+            snapshots: self.snapshots.clone(),
+            contents,
+            alarm: self.alarm.clone(),
+        }
+        .build_snapshot()
+        .await
+        .map(drop)
     }
 
     fn core(&self) -> MutexGuard<'_, AppliedState> {
@@ -202,7 +224,11 @@ impl RaftStateMachine<TypeConfig> for Applier {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let (snapshots, contents) = (self.snapshots.clone(), self.core().contents());
-        SnapshotBuilder { snapshots, contents, alarm: self.alarm.clone() }
+        SnapshotBuilder {
+            snapshots,
+            contents,
+            alarm: self.alarm.clone(),
+        }
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, image: SnapshotBytes) -> io::Result<()> {
@@ -214,7 +240,9 @@ impl RaftStateMachine<TypeConfig> for Applier {
             Ok::<_, io::Error>(contents)
         };
         let contents = if self.snapshots.waits() {
-            tokio::task::spawn_blocking(install).await.map_err(io::Error::other)??
+            tokio::task::spawn_blocking(install)
+                .await
+                .map_err(io::Error::other)??
         } else {
             install()?
         };

@@ -29,11 +29,18 @@ impl RequestDeduplicator {
     pub(crate) fn is_new(&mut self, sender: u64, sequence: u64) -> bool {
         let now = Instant::now();
         if !self.windows.contains_key(&sender) && self.windows.len() == SENDERS_MAX {
-            let oldest = self.windows.iter().min_by_key(|(sender, window)| (window.used, **sender));
+            let oldest = self
+                .windows
+                .iter()
+                .min_by_key(|(sender, window)| (window.used, **sender));
             let oldest = *oldest.expect("the map is full").0;
             self.windows.remove(&oldest);
         }
-        let window = self.windows.entry(sender).or_insert(Window { newest: 0, seen: 0, used: now });
+        let window = self.windows.entry(sender).or_insert(Window {
+            newest: 0,
+            seen: 0,
+            used: now,
+        });
         window.used = now;
         window.is_new(sequence)
     }
@@ -63,7 +70,9 @@ mod tests {
     fn check(arrivals: &str) {
         let mut seen = RequestDeduplicator::default();
         for word in arrivals.split_whitespace() {
-            let (number, expected) = word.strip_suffix('!').map_or((word, true), |number| (number, false));
+            let (number, expected) = word
+                .strip_suffix('!')
+                .map_or((word, true), |number| (number, false));
             let number: u64 = number.parse().expect("a number");
             assert_eq!(seen.is_new(7, number), expected, "{word} in {arrivals}");
         }

@@ -51,8 +51,17 @@ impl FrozenState {
 
     /// A state without history at the highest feature level. No entry may be newer than `revision`.
     pub fn of(revision: Revision, entries: Vec<std::sync::Arc<mvcc::Entry>>) -> Self {
-        assert!(entries.iter().all(|entry| entry.revision <= revision), "no entry is newer than its state");
-        Self(StoreState::restored(mvcc::FEATURE_LEVEL_MAX, revision, revision, entries, []))
+        assert!(
+            entries.iter().all(|entry| entry.revision <= revision),
+            "no entry is newer than its state"
+        );
+        Self(StoreState::restored(
+            mvcc::FEATURE_LEVEL_MAX,
+            revision,
+            revision,
+            entries,
+            [],
+        ))
     }
 
     /// The objects.
@@ -73,12 +82,19 @@ impl FrozenState {
 
     fn without_history(&self) -> StoreState {
         let mut state = self.0.clone();
-        state.apply(&Command::new(ProposalId(0), CommandBody::Compact(state.revision())), Term(0));
+        state.apply(
+            &Command::new(ProposalId(0), CommandBody::Compact(state.revision())),
+            Term(0),
+        );
         state
     }
 
     fn contents(&self) -> SnapshotContents {
-        SnapshotContents { state: self.without_history(), last_applied: None, membership: Default::default() }
+        SnapshotContents {
+            state: self.without_history(),
+            last_applied: None,
+            membership: Default::default(),
+        }
     }
 
     /// Writes the snapshot.
@@ -104,12 +120,21 @@ impl FrozenState {
                 ChangeKind::Created | ChangeKind::Updated => WriteOperation::Put(change.entry.object.clone()),
             });
             if change.revision == change.visible {
-                let command =
-                    Command::new(ProposalId(0), CommandBody::Transact(std::mem::take(&mut transaction)));
-                mvcc::wire::command(&command).encode_length_delimited(&mut body).expect("a vector grows");
+                let command = Command::new(
+                    ProposalId(0),
+                    CommandBody::Transact(std::mem::take(&mut transaction)),
+                );
+                mvcc::wire::command(&command)
+                    .encode_length_delimited(&mut body)
+                    .expect("a vector grows");
             }
         }
-        Some(ArchiveFrame { time_ms, revision: self.0.revision(), hash: self.0.hash(), body: body.into() })
+        Some(ArchiveFrame {
+            time_ms,
+            revision: self.0.revision(),
+            hash: self.0.hash(),
+            body: body.into(),
+        })
     }
 
     /// Returns the state after a frame. Its history contains only that frame.
@@ -137,7 +162,13 @@ impl FrozenState {
     pub fn rewound(&self, revision: Revision) -> Option<Self> {
         let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
         let (level, revision) = (self.0.feature_level(), view.revision());
-        Some(Self(StoreState::restored(level, revision, revision, view.entries().cloned(), [])))
+        Some(Self(StoreState::restored(
+            level,
+            revision,
+            revision,
+            view.entries().cloned(),
+            [],
+        )))
     }
 
     /// The hash of the state at a revision, if the history contains that state.
@@ -149,10 +180,14 @@ impl FrozenState {
     /// Whether the history shows that the state at a revision had another hash than this printed one. A hash from before the
     /// feature level was raised may have a form that is no longer known, and then shows nothing.
     pub fn contradicts(&self, revision: Revision, hash: &str) -> bool {
-        let Ok(view) = self.0.view_at(revision.min(self.0.revision())) else { return false };
+        let Ok(view) = self.0.view_at(revision.min(self.0.revision())) else {
+            return false;
+        };
         let mut known = view.hashes().map(|own| own.to_string());
         view.revision() == revision
-            && known.find(|own| own.len() == hash.len()).is_some_and(|own| own != hash)
+            && known
+                .find(|own| own.len() == hash.len())
+                .is_some_and(|own| own != hash)
     }
 
     /// The same objects at a revision that is not below this one.
@@ -178,7 +213,12 @@ impl ArchiveFrame {
     /// The bytes to append to an archive.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD + self.body.len());
-        bytes.put_u32(self.body.len().try_into().expect("the history is far smaller than 4 GiB"));
+        bytes.put_u32(
+            self.body
+                .len()
+                .try_into()
+                .expect("the history is far smaller than 4 GiB"),
+        );
         bytes.put_i64(self.time_ms);
         bytes.put_u64(self.revision.0);
         bytes.put_slice(&self.hash.to_bytes());
@@ -202,16 +242,25 @@ impl ArchiveFrame {
                 .read_to_end(&mut bytes)
                 .map(|read| (read as u64 == length).then(|| Bytes::from(bytes)))
         };
-        let Some(mut head) = take(HEAD as u64)? else { return Ok(None) };
+        let Some(mut head) = take(HEAD as u64)? else {
+            return Ok(None);
+        };
         if head.split_off(HEAD - 4).get_u32() != crc32fast::hash(&head) {
             return Err(damaged("a frame of the archive has a wrong checksum"));
         }
         let (length, time_ms, revision) = (head.get_u32(), head.get_i64(), Revision(head.get_u64()));
         let hash = StateHash::from_bytes(&head.split_to(32)).expect("32 bytes");
-        let Some(body) = take(length.into())? else { return Ok(None) };
+        let Some(body) = take(length.into())? else {
+            return Ok(None);
+        };
         if head.get_u32() != crc32fast::hash(&body) {
             return Err(damaged("transactions in the archive have a wrong checksum"));
         }
-        Ok(Some(Self { time_ms, revision, hash, body }))
+        Ok(Some(Self {
+            time_ms,
+            revision,
+            hash,
+            body,
+        }))
     }
 }

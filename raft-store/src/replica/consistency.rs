@@ -17,7 +17,11 @@ pub(crate) struct ConsistencyCheck {
 
 impl ConsistencyCheck {
     pub(crate) fn new(me: u64) -> Self {
-        Self { me, ledger: Mutex::default(), wrong: watch::Sender::new(None) }
+        Self {
+            me,
+            ledger: Mutex::default(),
+            wrong: watch::Sender::new(None),
+        }
     }
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, ConsistencyLedger> {
@@ -56,15 +60,18 @@ impl ConsistencyCheck {
 
     /// Compares this follower's state with the mark on which most voters agree.
     pub(super) fn hear(&self, agreed: Option<&wire::StateMark>) {
-        let Some(agreed) = agreed.and_then(StateMark::read) else { return };
+        let Some(agreed) = agreed.and_then(StateMark::read) else {
+            return;
+        };
         let differs = self.ledger().differs(&agreed);
         self.judge(differs.then_some(agreed));
     }
 
     fn judge(&self, differs: Option<StateMark>) {
         let Some(agreed) = differs else { return };
-        let is_new =
-            self.wrong.send_if_modified(|wrong| wrong.is_none() && wrong.replace(agreed.index).is_none());
+        let is_new = self
+            .wrong
+            .send_if_modified(|wrong| wrong.is_none() && wrong.replace(agreed.index).is_none());
         if is_new {
             let index = agreed.index;
             tracing::error!(

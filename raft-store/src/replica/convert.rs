@@ -45,15 +45,26 @@ pub(super) fn damaged(what: &'static str) -> io::Error {
 
 pub(super) fn position(log_id: &LogId) -> wire::LogPosition {
     // The term alone identifies the leader. `leader` is not read.
-    wire::LogPosition { term: log_id.committed_leader_id().term, leader: 0, index: log_id.index() }
+    wire::LogPosition {
+        term: log_id.committed_leader_id().term,
+        leader: 0,
+        index: log_id.index(),
+    }
 }
 
 pub(super) fn read_position(position: wire::LogPosition) -> LogId {
-    LogId::new(LeaderId::new(position.term, position.leader).to_committed(), position.index)
+    LogId::new(
+        LeaderId::new(position.term, position.leader).to_committed(),
+        position.index,
+    )
 }
 
 pub(super) fn vote(vote: &Vote) -> wire::Vote {
-    wire::Vote { term: vote.leader_id.term, member: vote.leader_id.voted_for, committed: vote.committed }
+    wire::Vote {
+        term: vote.leader_id.term,
+        member: vote.leader_id.voted_for,
+        committed: vote.committed,
+    }
 }
 
 pub(super) fn read_vote(vote: wire::Vote) -> Vote {
@@ -73,24 +84,37 @@ pub(super) fn membership(membership: &Membership) -> wire::Membership {
     });
     wire::Membership {
         position: None,
-        voters: voters.map(|ids| wire::VoterSet { ids: ids.iter().copied().collect() }).collect(),
+        voters: voters
+            .map(|ids| wire::VoterSet {
+                ids: ids.iter().copied().collect(),
+            })
+            .collect(),
         members: members.collect(),
     }
 }
 
 pub(super) fn read_membership(message: wire::Membership) -> io::Result<Membership> {
-    let voters = message.voters.into_iter().map(|set| set.ids.into_iter().collect::<BTreeSet<u64>>());
-    let members = message
-        .members
+    let voters = message
+        .voters
         .into_iter()
-        .map(|wire::Member { id, address, is_witness }| (id, RaftNode { address, is_witness }));
+        .map(|set| set.ids.into_iter().collect::<BTreeSet<u64>>());
+    let members = message.members.into_iter().map(
+        |wire::Member {
+             id,
+             address,
+             is_witness,
+         }| (id, RaftNode { address, is_witness }),
+    );
     let members: std::collections::BTreeMap<u64, RaftNode> = members.collect();
     Membership::new(voters.collect(), members)
         .map_err(|_| damaged("a membership has voters that are no members"))
 }
 
 pub(super) fn stored_membership(stored: &StoredMembership) -> wire::Membership {
-    wire::Membership { position: stored.log_id().as_ref().map(position), ..membership(stored.membership()) }
+    wire::Membership {
+        position: stored.log_id().as_ref().map(position),
+        ..membership(stored.membership())
+    }
 }
 
 pub(super) fn read_stored_membership(message: wire::Membership) -> io::Result<StoredMembership> {
@@ -108,15 +132,18 @@ pub(super) fn entry(entry: &RaftEntry) -> wire::LogEntry {
         EntryPayload::Normal(proposal) => Payload::Command(mvcc::wire::command(proposal.command())),
         EntryPayload::Membership(changed) => Payload::Membership(membership(changed)),
     };
-    wire::LogEntry { position: Some(position(&entry.log_id())), payload: Some(payload) }
+    wire::LogEntry {
+        position: Some(position(&entry.log_id())),
+        payload: Some(payload),
+    }
 }
 
 /// The stored record of an entry.
 pub(super) fn entry_record(of: &RaftEntry) -> Bytes {
     match &of.payload {
-        EntryPayload::Normal(proposal) => {
-            proposal.record(|| command_record(&of.log_id, proposal.command())).clone()
-        }
+        EntryPayload::Normal(proposal) => proposal
+            .record(|| command_record(&of.log_id, proposal.command()))
+            .clone(),
         EntryPayload::Blank | EntryPayload::Membership(_) => record(&entry(of)),
     }
 }
@@ -146,7 +173,10 @@ pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut TransactionDe
         let log_id = read_position(wire::LogPosition::decode(fields.element(1)?).ok()?);
         let command = reader.read(stored, fields.element(3)?)?;
         check_supported(command.feature_level).ok()?;
-        Some(RaftEntry::new(log_id, EntryPayload::Normal(Proposal::new(Arc::new(command)))))
+        Some(RaftEntry::new(
+            log_id,
+            EntryPayload::Normal(Proposal::new(Arc::new(command))),
+        ))
     })
 }
 
@@ -172,8 +202,15 @@ pub(super) fn read_log_record(stored: LogRecord, reader: &mut TransactionDecoder
 
 pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<RaftEntry> {
     use wire::log_entry::Payload;
-    let log_id = read_position(message.position.ok_or_else(|| damaged("a log entry has no position"))?);
-    let payload = match message.payload.ok_or_else(|| damaged("a log entry has no payload"))? {
+    let log_id = read_position(
+        message
+            .position
+            .ok_or_else(|| damaged("a log entry has no position"))?,
+    );
+    let payload = match message
+        .payload
+        .ok_or_else(|| damaged("a log entry has no payload"))?
+    {
         Payload::Blank(_) => EntryPayload::Blank,
         Payload::Command(command) => EntryPayload::Normal(Proposal::new(Arc::new(read_command(command)?))),
         Payload::Membership(changed) => EntryPayload::Membership(read_membership(changed)?),

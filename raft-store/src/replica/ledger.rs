@@ -36,7 +36,13 @@ pub(crate) struct StateMark {
 impl StateMark {
     pub(crate) fn of(state: &StoreState, index: u64) -> Self {
         let (revision, compacted) = (state.revision(), state.history().oldest());
-        Self { index, revision, compacted, hash: state.hash(), feature_level: state.feature_level() }
+        Self {
+            index,
+            revision,
+            compacted,
+            hash: state.hash(),
+            feature_level: state.feature_level(),
+        }
     }
 
     /// Whether every member records a mark at this index.
@@ -60,7 +66,13 @@ impl StateMark {
         let is_comparable = mark.form == HashForm::at(mark.feature_level) as u32;
         let hash = is_comparable.then(|| StateHash::from_bytes(&mark.state_hash))??;
         let (revision, compacted) = (Revision(mark.revision), Revision(mark.compacted));
-        Some(Self { index: mark.index, revision, compacted, hash, feature_level: mark.feature_level })
+        Some(Self {
+            index: mark.index,
+            revision,
+            compacted,
+            hash,
+            feature_level: mark.feature_level,
+        })
     }
 }
 
@@ -80,7 +92,10 @@ impl ConsistencyLedger {
     /// Adds marks of this member, in order of index.
     pub(crate) fn note(&mut self, marks: &[StateMark], newest: StateMark) {
         for mark in marks {
-            assert!(StateMark::is_due(mark.index), "only multiples of the interval are kept");
+            assert!(
+                StateMark::is_due(mark.index),
+                "only multiples of the interval are kept"
+            );
             assert!(
                 self.own.back().is_none_or(|last| last.index < mark.index),
                 "marks are in order of index"
@@ -90,7 +105,13 @@ impl ConsistencyLedger {
             }
             self.own.push_back(*mark);
         }
-        let last = self.own.back().into_iter().chain(&self.newest).map(|mark| mark.index).max();
+        let last = self
+            .own
+            .back()
+            .into_iter()
+            .chain(&self.newest)
+            .map(|mark| mark.index)
+            .max();
         assert!(last <= Some(newest.index), "applying never goes back in the log");
         self.newest = Some(newest);
     }
@@ -117,12 +138,20 @@ impl ConsistencyLedger {
         if self.voters.contains(&member) {
             self.received.insert(member, marks);
         }
-        assert!(self.received.len() <= self.voters.len(), "only the marks of voters are kept");
+        assert!(
+            self.received.len() <= self.voters.len(),
+            "only the marks of voters are kept"
+        );
     }
 
     /// The newest mark on which a majority of the voters agrees.
     pub(super) fn agreed(&self, me: u64) -> Option<StateMark> {
-        let candidates = self.received.values().flatten().chain(self.newest.iter()).copied();
+        let candidates = self
+            .received
+            .values()
+            .flatten()
+            .chain(self.newest.iter())
+            .copied();
         let is_agreed = |mark: &StateMark| 2 * self.supporters(me, mark) > self.voters.len();
         candidates.filter(is_agreed).max_by_key(|mark| mark.index)
     }
@@ -135,11 +164,16 @@ impl ConsistencyLedger {
     /// Members that differ from this one while there is no majority for either state. Each is returned once.
     pub(super) fn disputes(&mut self, me: u64) -> Vec<u64> {
         let contradicts = |marks: &Vec<StateMark>| {
-            marks.iter().any(|mark| self.differs(mark) && 2 * self.supporters(me, mark) <= self.voters.len())
+            marks
+                .iter()
+                .any(|mark| self.differs(mark) && 2 * self.supporters(me, mark) <= self.voters.len())
         };
         let agreed = self.agreed(me).map_or(0, |agreed| agreed.index);
         let is_open = |marks: &Vec<StateMark>| marks.iter().any(|mark| mark.index > agreed);
-        let now = self.received.iter().filter(|(_, marks)| is_open(marks) && contradicts(marks));
+        let now = self
+            .received
+            .iter()
+            .filter(|(_, marks)| is_open(marks) && contradicts(marks));
         let now: BTreeSet<u64> = now.map(|(member, _)| *member).collect();
         let new = now.difference(&self.disputed).copied().collect();
         self.disputed = now;
@@ -158,7 +192,10 @@ impl ConsistencyLedger {
     }
 
     fn own_at(&self, index: u64) -> Option<&StateMark> {
-        self.newest.iter().chain(self.own.iter().rev()).find(|mark| mark.index == index)
+        self.newest
+            .iter()
+            .chain(self.own.iter().rev())
+            .find(|mark| mark.index == index)
     }
 }
 
@@ -172,8 +209,18 @@ mod tests {
     fn mark(index: u64, content: char) -> StateMark {
         let mut state = StoreState::default();
         let Transaction { operations, .. } = fixture::put("c", &content.to_string());
-        let body = CommandBody::Transact(Transaction { operations, ..Transaction::default() });
-        state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, Term(1));
+        let body = CommandBody::Transact(Transaction {
+            operations,
+            ..Transaction::default()
+        });
+        state.apply(
+            &Command {
+                proposal: ProposalId(0),
+                feature_level: 0,
+                body,
+            },
+            Term(1),
+        );
         StateMark::of(&state, index)
     }
 
@@ -181,7 +228,10 @@ mod tests {
     fn marks(text: &str) -> Vec<StateMark> {
         let read = |word: &str| {
             let (index, content) = word.split_at(word.len() - 1);
-            mark(index.parse().expect("a number"), content.chars().next().expect("a letter"))
+            mark(
+                index.parse().expect("a number"),
+                content.chars().next().expect("a letter"),
+            )
         };
         text.split_whitespace().map(read).collect()
     }
@@ -205,7 +255,11 @@ mod tests {
         let mut ledger = ledger(voters, own, received);
         let found = ledger.agreed(1);
         assert_eq!(found, marks(agreed).pop(), "{own} and {received:?}");
-        assert_eq!(found.is_some_and(|agreed| ledger.differs(&agreed)), differs, "{own} and {received:?}");
+        assert_eq!(
+            found.is_some_and(|agreed| ledger.differs(&agreed)),
+            differs,
+            "{own} and {received:?}"
+        );
         assert_eq!(ledger.disputes(1), disputes, "{own} and {received:?}");
         assert_eq!(ledger.disputes(1), [0; 0], "a difference is reported once");
     }
@@ -235,7 +289,10 @@ mod tests {
         assert_eq!(StateMark::read(&received), Some(mark(64, 'a')));
         received.form += 1;
         assert_eq!(StateMark::read(&received), None);
-        let short = wire::StateMark { state_hash: Bytes::new(), ..mark(64, 'a').to_wire() };
+        let short = wire::StateMark {
+            state_hash: Bytes::new(),
+            ..mark(64, 'a').to_wire()
+        };
         assert_eq!(StateMark::read(&short), None);
     }
 

@@ -79,8 +79,17 @@ impl MemberLevel {
         let (member, address) = (self.member.id, self.member.address.clone());
         match self.supported.clone() {
             Ok(supported) if supported >= wanted => Ok(()),
-            Ok(supported) => Err(RaiseLevelError::Unsupported { member, address, supported, wanted }),
-            Err(reason) => Err(RaiseLevelError::Unanswered { member, address, reason }),
+            Ok(supported) => Err(RaiseLevelError::Unsupported {
+                member,
+                address,
+                supported,
+                wanted,
+            }),
+            Err(reason) => Err(RaiseLevelError::Unanswered {
+                member,
+                address,
+                reason,
+            }),
         }
     }
 }
@@ -91,11 +100,18 @@ impl Member {
         let (membership, members) = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
-            (membership_index(&now.membership_config), infos(&now.membership_config))
+            (
+                membership_index(&now.membership_config),
+                infos(&now.membership_config),
+            )
         };
         let asking = members.into_iter().map(|member| async {
             let asked = self.ask(member.id, &member.address).await;
-            let last_index = asked.as_ref().ok().map(|reply| reply.last_index).filter(|index| *index > 0);
+            let last_index = asked
+                .as_ref()
+                .ok()
+                .map(|reply| reply.last_index)
+                .filter(|index| *index > 0);
             let reply = asked.as_ref().ok().filter(|reply| !reply.version.is_empty());
             let version = reply.map(|reply| reply.version.clone());
             let skew_ms = reply.and_then(|reply| reply.time_ms.checked_signed_diff(self.time_ms()));
@@ -115,7 +131,10 @@ impl Member {
         let (known, members) = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
-            (membership_index(&now.membership_config), infos(&now.membership_config))
+            (
+                membership_index(&now.membership_config),
+                infos(&now.membership_config),
+            )
         };
         let was_member = members.iter().any(|member| member.id == self.id());
         let others = members.into_iter().filter(|member| member.id != self.id());
@@ -141,8 +160,12 @@ impl Member {
             });
         }
         // Servers ask regularly, which corrects a member that has followed this one to an address that was never listed.
-        read_index(self.peers().client(id, address), &self.own_address().unwrap_or_default(), ANSWER_MAX)
-            .await
+        read_index(
+            self.peers().client(id, address),
+            &self.own_address().unwrap_or_default(),
+            ANSWER_MAX,
+        )
+        .await
     }
 
     /// Index of the last entry in this member's log.
@@ -165,7 +188,11 @@ impl Member {
         if used == 0 {
             return Ok(());
         }
-        match self.ask(id, address).await.map(|reply| (reply.feature_level, role(reply.is_witness))) {
+        match self
+            .ask(id, address)
+            .await
+            .map(|reply| (reply.feature_level, role(reply.is_witness)))
+        {
             Ok((supported, found)) if supported >= used && found == wanted => Ok(()),
             Ok((supported, found)) if supported >= used => Err(MembershipError::Refused {
                 reason: format!("the process at {address} runs as a {found}, and cannot join as a {wanted}"),

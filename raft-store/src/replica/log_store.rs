@@ -44,7 +44,15 @@ impl LogStore {
     pub(crate) fn in_memory() -> Self {
         let (tail, writer, held_bytes_max) = (Mutex::default(), LogWriter::Discard, usize::MAX);
         let (is_alone, vitals) = Default::default();
-        Self { shared: Arc::new(LogStoreInner { tail, writer, held_bytes_max, is_alone, vitals }) }
+        Self {
+            shared: Arc::new(LogStoreInner {
+                tail,
+                writer,
+                held_bytes_max,
+                is_alone,
+                vitals,
+            }),
+        }
     }
 
     /// Loads the log of a backend and starts the task that writes to it.
@@ -57,8 +65,21 @@ impl LogStore {
     ) -> io::Result<Self> {
         let tail = Mutex::new(LogTail::recovered(backend.load()?)?);
         let is_alone = Arc::<AtomicBool>::default();
-        let writer = LogWriter::start(backend, may_block.then(|| is_alone.clone()), alarm, vitals.clone());
-        Ok(Self { shared: Arc::new(LogStoreInner { tail, writer, held_bytes_max, is_alone, vitals }) })
+        let writer = LogWriter::start(
+            backend,
+            may_block.then(|| is_alone.clone()),
+            alarm,
+            vitals.clone(),
+        );
+        Ok(Self {
+            shared: Arc::new(LogStoreInner {
+                tail,
+                writer,
+                held_bytes_max,
+                is_alone,
+                vitals,
+            }),
+        })
     }
 
     /// Sets whether this member is the only one. No heartbeat and no append to another member then waits behind a sync.
@@ -119,7 +140,9 @@ impl LogStore {
             let _ = sender.send(result);
         });
         self.shared.writer.submit(build, None, done);
-        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
     }
 }
 
@@ -161,7 +184,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let tail = self.tail();
-        Ok(LogState { last_purged_log_id: tail.purged, last_log_id: tail.last() })
+        Ok(LogState {
+            last_purged_log_id: tail.purged,
+            last_log_id: tail.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -231,12 +257,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.tail().purge(log_id);
-        let op =
-            LogOp::Purge { through: log_id.index(), marker: convert::record(&convert::position(&log_id)) };
+        let op = LogOp::Purge {
+            through: log_id.index(),
+            marker: convert::record(&convert::position(&log_id)),
+        };
         self.commit(move || vec![op]).await
     }
 }
 
 fn record(entry: &RaftEntry) -> LogRecord {
-    LogRecord { index: entry.log_id.index(), bytes: convert::entry_record(entry) }
+    LogRecord {
+        index: entry.log_id.index(),
+        bytes: convert::entry_record(entry),
+    }
 }

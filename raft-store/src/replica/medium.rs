@@ -56,22 +56,34 @@ impl RaftStorage {
             DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         }
         let backend: Box<dyn LogBackend> = Box::new(DiskLog::open(&log)?.with_reserve(space.clone()));
-        Ok(Self { backend: Some(backend), snapshots: SnapshotStorage::in_dir(&snapshots)? })
+        Ok(Self {
+            backend: Some(backend),
+            snapshots: SnapshotStorage::in_dir(&snapshots)?,
+        })
     }
 
     /// Keeps everything in memory. The data is lost when the process ends.
     pub fn in_memory() -> Self {
-        Self { backend: None, snapshots: SnapshotStorage::nowhere() }
+        Self {
+            backend: None,
+            snapshots: SnapshotStorage::nowhere(),
+        }
     }
 
     /// Uses a log backend that the caller provides, and keeps snapshots in memory.
     pub fn new(backend: Box<dyn LogBackend>, memory_snapshot: &MemorySnapshot) -> Self {
-        Self { backend: Some(backend), snapshots: SnapshotStorage::Memory(memory_snapshot.open()) }
+        Self {
+            backend: Some(backend),
+            snapshots: SnapshotStorage::Memory(memory_snapshot.open()),
+        }
     }
 }
 
 impl fmt::Debug for RaftStorage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Medium").field("snapshots", &self.snapshots).finish_non_exhaustive()
+        formatter
+            .debug_struct("Medium")
+            .field("snapshots", &self.snapshots)
+            .finish_non_exhaustive()
     }
 }

@@ -119,7 +119,9 @@ impl Member {
     ) -> Result<Self, OpenError> {
         let (RaftStorage { backend, snapshots }, is_witness) = (medium, peers.is_witness());
         if is_witness && peers.begin() == BootstrapMode::NewCluster {
-            return Err(OpenError::Role { what: "a witness cannot found a cluster".into() });
+            return Err(OpenError::Role {
+                what: "a witness cannot found a cluster".into(),
+            });
         }
         if let Err(error) = snapshots.current()
             && error.kind() == io::ErrorKind::Unsupported
@@ -135,11 +137,20 @@ impl Member {
             // first. Otherwise a power loss would remove them.
             applier.save().await.map_err(OpenError::from)?;
         }
-        let config = Arc::new(config(is_witness).validate().expect("the constants are consistent"));
+        let config = Arc::new(
+            config(is_witness)
+                .validate()
+                .expect("the constants are consistent"),
+        );
         let starting = Raft::new(id.0, config, peers.clone(), log.clone(), applier);
-        let raft = DeterministicRng::<EngineRuntime>::scope(seed, starting).await.map_err(refused)?;
+        let raft = DeterministicRng::<EngineRuntime>::scope(seed, starting)
+            .await
+            .map_err(refused)?;
         if peers.begin() == BootstrapMode::NewCluster && !raft.is_initialized().await.map_err(refused)? {
-            let address = peers.own_address().map(|address| address.to_string()).unwrap_or_default();
+            let address = peers
+                .own_address()
+                .map(|address| address.to_string())
+                .unwrap_or_default();
             raft.initialize(BTreeMap::from([(id.0, RaftNode { address, is_witness })]))
                 .await
                 .map_err(refused)?;
@@ -154,10 +165,24 @@ impl Member {
         let is_sole = AtomicBool::new(voters == [id.0]);
         log.set_alone(voters == [id.0] && members == 1);
         let (heard, metrics) = (Mutex::default(), raft.metrics());
-        let member = Self { raft, metrics, log, snapshots, id, peers, is_sole, heard, context };
+        let member = Self {
+            raft,
+            metrics,
+            log,
+            snapshots,
+            id,
+            peers,
+            is_sole,
+            heard,
+            context,
+        };
         let recovered = match listed.filter(|listed| *listed != is_witness) {
             Some(listed) => Err(OpenError::Role {
-                what: format!("the data is that of a {}, and not of a {}", role(listed), role(is_witness)),
+                what: format!(
+                    "the data is that of a {}, and not of a {}",
+                    role(listed),
+                    role(is_witness)
+                ),
             }),
             None => member.recover(members > 1).await,
         };
@@ -198,7 +223,11 @@ impl Member {
 
     /// The replicated feature level, as far as this member has applied the log.
     pub(super) fn feature_level(&self) -> u32 {
-        self.context.core.lock().expect("no panic while the lock is held").feature_level()
+        self.context
+            .core
+            .lock()
+            .expect("no panic while the lock is held")
+            .feature_level()
     }
 
     /// Whether this member is the only voter.
@@ -256,7 +285,10 @@ impl Member {
     }
 
     pub(super) fn arrivals(&self) -> MutexGuard<'_, RequestDeduplicator> {
-        self.context.arrivals.lock().expect("no panic while the lock is held")
+        self.context
+            .arrivals
+            .lock()
+            .expect("no panic while the lock is held")
     }
 
     /// Records that a message from the leader has arrived.
@@ -276,7 +308,14 @@ impl Member {
         self.leads()?;
         let now = self.metrics.borrow_watched();
         // The engine records a quorum only when a follower answers. None does after a removal or a failed admission.
-        if now.membership_config.membership().get_joint_config().iter().flatten().eq([&self.id.0]) {
+        if now
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter()
+            .flatten()
+            .eq([&self.id.0])
+        {
             return Some(Duration::ZERO);
         }
         now.last_quorum_acked.map(|acked| acked.elapsed())
@@ -300,7 +339,11 @@ impl Member {
         let heard = *self.heard.lock().expect("no panic while the lock is held");
         let heard = heard.map(|heard| heard.elapsed());
         let acked = self.since_quorum();
-        heard.into_iter().chain(acked).min().is_some_and(|since| since <= within)
+        heard
+            .into_iter()
+            .chain(acked)
+            .min()
+            .is_some_and(|since| since <= within)
     }
 
     /// The leader that this member knows.
@@ -313,8 +356,16 @@ impl Member {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
         let leader = now.current_leader.filter(|leader| *leader != self.id.0)?;
-        let address = now.membership_config.membership().get_node(&leader)?.address.clone();
-        Some((self.peers.client(MemberId(leader), &address), now.vote.leader_id.term))
+        let address = now
+            .membership_config
+            .membership()
+            .get_node(&leader)?
+            .address
+            .clone();
+        Some((
+            self.peers.client(MemberId(leader), &address),
+            now.vote.leader_id.term,
+        ))
     }
 
     /// The term in which this member leads, if it is the leader.
@@ -435,9 +486,10 @@ impl Member {
                     () = self.led_after(term) => return Err(StoreReadError::NoLeader),
                 };
                 match reply {
-                    Ok(PeerReply::ReadIndex(wire::ReadIndexReply { position: Some(position), .. })) => {
-                        position.index
-                    }
+                    Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
+                        position: Some(position),
+                        ..
+                    })) => position.index,
                     Ok(_) | Err(_) => return Err(StoreReadError::NoLeader),
                 }
             }
@@ -475,10 +527,16 @@ impl Member {
     pub(super) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
         let wanted = self.metrics().borrow_watched().last_applied;
         let taken = self.snapshot_of(wanted).await?;
-        let keep_from = self.log.purge_point(limits.log_keep_bytes, limits.log_keep_entries);
+        let keep_from = self
+            .log
+            .purge_point(limits.log_keep_bytes, limits.log_keep_entries);
         if let (Some(taken), Some(through)) = (taken, keep_from) {
             let through = through.min(taken.index());
-            self.raft.trigger().purge_log(through).await.map_err(|_| StoreReadError::Stopped)?;
+            self.raft
+                .trigger()
+                .purge_log(through)
+                .await
+                .map_err(|_| StoreReadError::Stopped)?;
         }
         Ok(())
     }
@@ -488,7 +546,11 @@ impl Member {
         for _ in 0..SNAPSHOT_STEPS_MAX {
             let mut metrics = self.metrics();
             let before = metrics.borrow_watched().snapshot;
-            self.raft.trigger().snapshot().await.map_err(|_| StoreReadError::Stopped)?;
+            self.raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(|_| StoreReadError::Stopped)?;
             let newer = async {
                 loop {
                     {
@@ -527,8 +589,14 @@ async fn open_log(
     backend: Option<Box<dyn LogBackend>>,
     context: &EngineContext,
 ) -> Result<LogStore, OpenError> {
-    let Some(backend) = backend else { return Ok(LogStore::in_memory()) };
-    let (held, alarm, vitals) = (context.log_held_bytes_max, context.alarm.clone(), context.vitals.clone());
+    let Some(backend) = backend else {
+        return Ok(LogStore::in_memory());
+    };
+    let (held, alarm, vitals) = (
+        context.log_held_bytes_max,
+        context.alarm.clone(),
+        context.vitals.clone(),
+    );
     let has_own_thread = context.has_own_thread;
     let opened = if backend.is_inline() {
         LogStore::open(backend, held, has_own_thread, alarm, vitals)
@@ -538,9 +606,9 @@ async fn open_log(
         opening.await.expect("loading does not panic and is not aborted")
     };
     opened.map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
-            OpenError::Damaged { what: error.to_string() }
-        }
+        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => OpenError::Damaged {
+            what: error.to_string(),
+        },
         // For example a full disk, because opening may have to write, or a log that needs a newer version. The stored
         // data is not damaged.
         _ => OpenError::Medium(error),
@@ -551,7 +619,11 @@ fn config(is_witness: bool) -> Config {
     Config {
         cluster_name: "kontiki".into(),
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: if is_witness { WITNESS_ELECTION_MIN_MS } else { ELECTION_MIN_MS },
+        election_timeout_min: if is_witness {
+            WITNESS_ELECTION_MIN_MS
+        } else {
+            ELECTION_MIN_MS
+        },
         election_timeout_max: ELECTION_MAX_MS,
         enable_pre_vote: Some(true),
         // Each start begins a new term, so that a write that is fenced by the previous term is refused.
@@ -566,5 +638,7 @@ fn config(is_witness: bool) -> Config {
 }
 
 fn refused(error: impl std::fmt::Display) -> OpenError {
-    OpenError::Replication { reason: error.to_string() }
+    OpenError::Replication {
+        reason: error.to_string(),
+    }
 }

@@ -137,11 +137,18 @@ impl Member {
         let nodes = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
-            now.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
+            now.membership_config
+                .membership()
+                .nodes()
+                .map(|(id, peer)| (*id, peer.clone()))
+                .collect()
         };
         let nodes: std::collections::BTreeMap<u64, RaftNode> = nodes;
         let joint = Membership::new(voters, nodes).expect("voters that are members");
-        self.raft().append_membership(joint, EntryPayload::Blank, []).await.expect("a leader");
+        self.raft()
+            .append_membership(joint, EntryPayload::Blank, [])
+            .await
+            .expect("a leader");
     }
 
     /// Completes a membership change that a previous leader has left incomplete. Until then both the old and the new
@@ -151,12 +158,16 @@ impl Member {
         let mut metrics = self.metrics();
         if is_joint(&metrics.borrow_watched().membership_config) {
             // A voter that was removed must not stay as a learner: if it is the leader, it would go on leading.
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await?;
+            self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false)
+                .await?;
         }
         let deadline = Instant::now() + CHANGE_MAX;
         while !self.is_settled() {
             self.lead_or_say()?;
-            if !matches!(tokio::time::timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+            if !matches!(
+                tokio::time::timeout_at(deadline, metrics.changed()).await,
+                Ok(Ok(()))
+            ) {
                 return Err(MembershipError::Unknown {
                     reason: "the previous change is not committed".into(),
                 });
@@ -169,9 +180,14 @@ impl Member {
     pub(super) async fn admit(&self, id: MemberId, peer: RaftNode) -> Result<(), MembershipError> {
         self.settle().await?;
         let members = self.members();
-        let other = members.iter().find(|member| (member.id == id) != (member.address == peer.address));
+        let other = members
+            .iter()
+            .find(|member| (member.id == id) != (member.address == peer.address));
         if let Some(other) = other {
-            return Err(MembershipError::Taken { member: other.id, address: other.address.clone() });
+            return Err(MembershipError::Taken {
+                member: other.id,
+                address: other.address.clone(),
+            });
         }
         let known = members.iter().find(|member| member.id == id);
         if let Some(known) = known.filter(|known| known.is_witness != peer.is_witness) {
@@ -191,11 +207,13 @@ impl Member {
         self.tell_own_address(&members).await?;
         if known.is_none() {
             self.check_newcomer(id, &peer).await?;
-            self.change(ChangeMembers::AddNodes([(id.0, peer.clone())].into()), true).await?;
+            self.change(ChangeMembers::AddNodes([(id.0, peer.clone())].into()), true)
+                .await?;
         }
         let promoted = self.promote(id, &peer).await;
         if matches!(promoted, Err(MembershipError::Refused { .. })) {
-            self.change(ChangeMembers::RemoveNodes([id.0].into()), false).await?;
+            self.change(ChangeMembers::RemoveNodes([id.0].into()), false)
+                .await?;
         }
         promoted
     }
@@ -206,7 +224,9 @@ impl Member {
         if self.feature_level() < needed {
             // A new leader may not have applied the entry that raised the level.
             let confirmed = self.confirm(Instant::now() + CHANGE_MAX).await;
-            confirmed.map_err(|error| MembershipError::Unknown { reason: error.to_string() })?;
+            confirmed.map_err(|error| MembershipError::Unknown {
+                reason: error.to_string(),
+            })?;
         }
         let used = self.feature_level();
         if used < needed {
@@ -232,12 +252,21 @@ impl Member {
     /// Writes this member's own address into the membership if it is missing or has changed, before other members need
     /// it. A member that founded its cluster alone may not have had one.
     async fn tell_own_address(&self, members: &[MemberInfo]) -> Result<(), MembershipError> {
-        let Some(address) = self.own_address() else { return Ok(()) };
-        if members.iter().any(|member| member.id == self.id() && *member.address == *address) {
+        let Some(address) = self.own_address() else {
+            return Ok(());
+        };
+        if members
+            .iter()
+            .any(|member| member.id == self.id() && *member.address == *address)
+        {
             return Ok(());
         }
-        let peer = RaftNode { address: address.to_string(), is_witness: self.peers().is_witness() };
-        self.change(ChangeMembers::SetNodes([(self.id().0, peer)].into()), true).await
+        let peer = RaftNode {
+            address: address.to_string(),
+            is_witness: self.peers().is_witness(),
+        };
+        self.change(ChangeMembers::SetNodes([(self.id().0, peer)].into()), true)
+            .await
     }
 
     /// Removes a voter or a learner from the membership.
@@ -253,9 +282,11 @@ impl Member {
             }
             witness::check_removal(self.membership().membership(), id.0).map_err(refusal)?;
             self.stays_able(id, &members).await?;
-            self.change(ChangeMembers::RemoveVoters([id.0].into()), false).await
+            self.change(ChangeMembers::RemoveVoters([id.0].into()), false)
+                .await
         } else {
-            self.change(ChangeMembers::RemoveNodes([id.0].into()), false).await
+            self.change(ChangeMembers::RemoveNodes([id.0].into()), false)
+                .await
         }
     }
 
@@ -271,7 +302,10 @@ impl Member {
         loop {
             let answered = self.answered();
             let is_live = |voter: &&MemberId| {
-                let since = answered.iter().find(|(other, _)| other == *voter).and_then(|(_, since)| *since);
+                let since = answered
+                    .iter()
+                    .find(|(other, _)| other == *voter)
+                    .and_then(|(_, since)| *since);
                 **voter == self.id() || since.is_some_and(|since| since < LIVE_MAX)
             };
             let live = left.iter().filter(is_live).count();
@@ -279,7 +313,11 @@ impl Member {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(MembershipError::Unsafe { member: id, live, voters });
+                return Err(MembershipError::Unsafe {
+                    member: id,
+                    live,
+                    voters,
+                });
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -289,8 +327,13 @@ impl Member {
     pub(super) fn answered(&self) -> Vec<(MemberId, Option<Duration>)> {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
-        let all = now.heartbeat.iter().flatten().filter(|(id, _)| **id != self.id().0);
-        all.map(|(id, acked)| (MemberId(*id), acked.map(|acked| acked.elapsed()))).collect()
+        let all = now
+            .heartbeat
+            .iter()
+            .flatten()
+            .filter(|(id, _)| **id != self.id().0);
+        all.map(|(id, acked)| (MemberId(*id), acked.map(|acked| acked.elapsed())))
+            .collect()
     }
 
     /// Handles another member's request to remove a member.
@@ -298,11 +341,15 @@ impl Member {
         use wire::remove_reply::Reply;
         if request.id == self.id().0 {
             if let Err(reason) = witness::check_removal(self.membership().membership(), request.id) {
-                return wire::RemoveReply { reply: Some(Reply::Refused(reason)) };
+                return wire::RemoveReply {
+                    reply: Some(Reply::Refused(reason)),
+                };
             }
             // The next leader removes this one.
             self.hand_over(HANDOVER_MAX).await;
-            return wire::RemoveReply { reply: Some(Reply::NotLeader(true)) };
+            return wire::RemoveReply {
+                reply: Some(Reply::NotLeader(true)),
+            };
         }
         let reply = match self.remove(MemberId(request.id)).await {
             Ok(()) => Reply::Removed(true),
@@ -325,8 +372,14 @@ impl Member {
                 let now = self.membership();
                 witness::check_change(now.membership(), &change).map_err(refusal)?;
                 // Two changes may each be allowed, but not both.
-                let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *now.log_id() };
-                match self.raft().change_membership_if(change.clone(), retain, [unchanged]).await {
+                let unchanged = Precondition::LastMembershipLogId {
+                    last_membership_log_id: *now.log_id(),
+                };
+                match self
+                    .raft()
+                    .change_membership_if(change.clone(), retain, [unchanged])
+                    .await
+                {
                     Ok(_) => return Ok(()),
                     Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {}
                     // This member was just elected and no quorum has answered yet. Nothing was appended.
@@ -341,28 +394,47 @@ impl Member {
                     Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
                         if self.membership_position() == before =>
                     {
-                        return Err(MembershipError::NotLeader { leader: forward.leader_id.map(MemberId) });
+                        return Err(MembershipError::NotLeader {
+                            leader: forward.leader_id.map(MemberId),
+                        });
                     }
-                    Err(error) => return Err(MembershipError::Unknown { reason: error.to_string() }),
+                    Err(error) => {
+                        return Err(MembershipError::Unknown {
+                            reason: error.to_string(),
+                        });
+                    }
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
                 // The change in progress may have removed this member.
                 self.lead_or_say()?;
             }
         };
-        tokio::time::timeout(CHANGE_MAX, changing).await.unwrap_or_else(|_| {
-            Err(MembershipError::Unknown { reason: format!("not committed within {CHANGE_MAX:?}") })
-        })
+        tokio::time::timeout(CHANGE_MAX, changing)
+            .await
+            .unwrap_or_else(|_| {
+                Err(MembershipError::Unknown {
+                    reason: format!("not committed within {CHANGE_MAX:?}"),
+                })
+            })
     }
 
     fn lead_or_say(&self) -> Result<(), MembershipError> {
         if self.leads().is_none() {
-            return Err(MembershipError::NotLeader { leader: self.leader_id().map(MemberId) });
+            return Err(MembershipError::NotLeader {
+                leader: self.leader_id().map(MemberId),
+            });
         }
         // A removed member can still be elected by members that do not have that log entry yet. It must not change the
         // membership.
-        let is_voter = self.members().iter().any(|member| member.id == self.id() && member.is_voter);
-        if is_voter { Ok(()) } else { Err(MembershipError::NotLeader { leader: None }) }
+        let is_voter = self
+            .members()
+            .iter()
+            .any(|member| member.id == self.id() && member.is_voter);
+        if is_voter {
+            Ok(())
+        } else {
+            Err(MembershipError::NotLeader { leader: None })
+        }
     }
 
     async fn caught_up(&self, id: MemberId) -> Result<(), MembershipError> {
@@ -374,12 +446,16 @@ impl Member {
                 let now = metrics.borrow_watched();
                 let last = now.last_log_index.unwrap_or_default();
                 let replication = now.replication.as_ref();
-                let matched = replication.and_then(|all| all.get(&id.0)).and_then(Option::as_ref);
+                let matched = replication
+                    .and_then(|all| all.get(&id.0))
+                    .and_then(Option::as_ref);
                 if matched.is_some_and(|matched| matched.index() + LAG_MAX >= last) {
                     return Ok(());
                 }
                 if replication.is_none() {
-                    return Err(MembershipError::NotLeader { leader: now.current_leader.map(MemberId) });
+                    return Err(MembershipError::NotLeader {
+                        leader: now.current_leader.map(MemberId),
+                    });
                 }
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
@@ -407,7 +483,10 @@ impl Member {
                     return true;
                 }
             }
-            if !matches!(tokio::time::timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+            if !matches!(
+                tokio::time::timeout_at(deadline, metrics.changed()).await,
+                Ok(Ok(()))
+            ) {
                 return false;
             }
         }
@@ -429,7 +508,10 @@ impl Member {
                     let matched = now.replication.as_ref().and_then(|all| all.get(&id));
                     matched.and_then(Option::as_ref).is_some_and(is_current)
                 };
-                if membership.voter_ids().any(|id| !witness::is_witness(membership, id) && has_all(id)) {
+                if membership
+                    .voter_ids()
+                    .any(|id| !witness::is_witness(membership, id) && has_all(id))
+                {
                     return true;
                 }
             }
@@ -444,7 +526,9 @@ impl Member {
         // A witness keeps up the quorum while all other servers are down. A transfer to one of them would only interrupt writes.
         let has_witness = members.iter().any(|member| member.is_witness && member.is_voter);
         let is_live = |id| {
-            answered.iter().any(|(other, since)| *other == id && since.is_some_and(|since| since < LIVE_MAX))
+            answered
+                .iter()
+                .any(|(other, since)| *other == id && since.is_some_and(|since| since < LIVE_MAX))
         };
         let may_lead = |member: &&MemberInfo| {
             member.id != self.id()
@@ -454,9 +538,18 @@ impl Member {
         };
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
-        let matched =
-            |member: &MemberInfo| Some((*now.replication.as_ref()?.get(&member.id.0)?, Reverse(member.id.0)));
-        members.iter().filter(may_lead).filter_map(matched).max().map(|(_, Reverse(id))| id)
+        let matched = |member: &MemberInfo| {
+            Some((
+                *now.replication.as_ref()?.get(&member.id.0)?,
+                Reverse(member.id.0),
+            ))
+        };
+        members
+            .iter()
+            .filter(may_lead)
+            .filter_map(matched)
+            .max()
+            .map(|(_, Reverse(id))| id)
     }
 
     /// Handles the request of a new server or witness to be admitted.
@@ -465,26 +558,43 @@ impl Member {
         request: wire::AdmitRequest,
     ) -> Result<wire::AdmitReply, PeerRefusal> {
         let (is_witness, newcomer) = (request.witness.is_some(), request.witness.or(request.member));
-        let stored::Member { id, address, .. } =
-            newcomer.ok_or_else(|| PeerRefusal::Malformed { what: "`member` is missing".into() })?;
+        let stored::Member { id, address, .. } = newcomer.ok_or_else(|| PeerRefusal::Malformed {
+            what: "`member` is missing".into(),
+        })?;
         match self.admit(MemberId(id), RaftNode { address, is_witness }).await {
-            Ok(()) => Ok(wire::AdmitReply { admitted: true, ..wire::AdmitReply::default() }),
+            Ok(()) => Ok(wire::AdmitReply {
+                admitted: true,
+                ..wire::AdmitReply::default()
+            }),
             Err(MembershipError::NotLeader { leader }) => {
                 let members = self.members();
                 let leader = members.into_iter().find(|member| Some(member.id) == leader);
-                let leader = leader.map(|MemberInfo { id, address, is_witness, .. }| stored::Member {
-                    id: id.0,
-                    address,
-                    is_witness,
-                });
-                Ok(wire::AdmitReply { leader, ..wire::AdmitReply::default() })
+                let leader = leader.map(
+                    |MemberInfo {
+                         id,
+                         address,
+                         is_witness,
+                         ..
+                     }| stored::Member {
+                        id: id.0,
+                        address,
+                        is_witness,
+                    },
+                );
+                Ok(wire::AdmitReply {
+                    leader,
+                    ..wire::AdmitReply::default()
+                })
             }
             Err(
                 error @ (MembershipError::Taken { .. }
                 | MembershipError::Last { .. }
                 | MembershipError::Unsafe { .. }
                 | MembershipError::Refused { .. }),
-            ) => Ok(wire::AdmitReply { refused: error.to_string(), ..wire::AdmitReply::default() }),
+            ) => Ok(wire::AdmitReply {
+                refused: error.to_string(),
+                ..wire::AdmitReply::default()
+            }),
             Err(MembershipError::Behind { .. } | MembershipError::Unknown { .. }) => {
                 Ok(wire::AdmitReply::default())
             }

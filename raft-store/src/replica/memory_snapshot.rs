@@ -24,7 +24,10 @@ impl MemorySnapshot {
     pub(crate) fn open(&self) -> Self {
         let mut slot = self.slot();
         slot.openings += 1;
-        Self { slot: self.slot.clone(), opening: slot.openings }
+        Self {
+            slot: self.slot.clone(),
+            opening: slot.openings,
+        }
     }
 
     pub(super) fn snapshot(&self) -> Option<Bytes> {

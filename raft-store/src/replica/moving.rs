@@ -45,7 +45,10 @@ impl Member {
         let (members, Some(own)) = (self.members(), self.own_address()) else {
             return AnnounceOutcome::Listed;
         };
-        if members.iter().all(|member| member.id != self.id() || *member.address == *own) {
+        if members
+            .iter()
+            .all(|member| member.id != self.id() || *member.address == *own)
+        {
             return AnnounceOutcome::Listed;
         }
         let others: Vec<&MemberInfo> = members.iter().filter(|member| member.id != self.id()).collect();
@@ -55,7 +58,10 @@ impl Member {
         });
         let mut replies: Vec<_> = join_all(telling).await.into_iter().flatten().collect();
         // The leader may have moved or joined while this member was away.
-        let leaders: Vec<_> = replies.iter().filter_map(|(_, reply)| reply.leader.clone()).collect();
+        let leaders: Vec<_> = replies
+            .iter()
+            .filter_map(|(_, reply)| reply.leader.clone())
+            .collect();
         for other in leaders.into_iter().chain(elsewhere) {
             if other.id != self.id().0 && replies.iter().all(|(id, _)| *id != other.id) {
                 replies.extend(self.tell_at(&other, &own).await.map(|reply| (other.id, reply)));
@@ -87,20 +93,33 @@ impl Member {
     /// Handles the address in a request, and returns the fields of the reply that concern addresses.
     pub(super) async fn answer_address(&self, from: u64, address: &str) -> wire::ReadIndexReply {
         let own = self.own_address().map(|own| own.to_string()).unwrap_or_default();
-        let mut reply = wire::ReadIndexReply { address: own, ..wire::ReadIndexReply::default() };
+        let mut reply = wire::ReadIndexReply {
+            address: own,
+            ..wire::ReadIndexReply::default()
+        };
         if address.is_empty() || from == self.id().0 {
             return reply;
         }
-        reply.sender_refused = self.follow_address(MemberId(from), address).await.err().unwrap_or_default();
+        reply.sender_refused = self
+            .follow_address(MemberId(from), address)
+            .await
+            .err()
+            .unwrap_or_default();
         reply.sender_address = self.used(from).unwrap_or_default();
         reply.leader = self.leader_id().and_then(|id| {
-            Some(stored::Member { id, address: self.used(id)?, is_witness: self.is_listed_as_witness(id) })
+            Some(stored::Member {
+                id,
+                address: self.used(id)?,
+                is_witness: self.is_listed_as_witness(id),
+            })
         });
         reply
     }
 
     async fn follow_address(&self, member: MemberId, address: &str) -> Result<(), String> {
-        let (Some(listed), Some(used)) = (self.listed(member.0), self.used(member.0)) else { return Ok(()) };
+        let (Some(listed), Some(used)) = (self.listed(member.0), self.used(member.0)) else {
+            return Ok(());
+        };
         if used != address {
             self.check_move(member, &used, address).await?;
             tracing::info!(server = %member, address, before = used, "server answers at another address");
@@ -136,19 +155,27 @@ impl Member {
     fn confirmed_by(&self, member: MemberId) -> u64 {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
-        let matched = now.replication.as_ref().and_then(|all| all.get(&member.0)).and_then(Option::as_ref);
+        let matched = now
+            .replication
+            .as_ref()
+            .and_then(|all| all.get(&member.0))
+            .and_then(Option::as_ref);
         matched.map_or(0, |matched| matched.index())
     }
 
     /// Writes an address into the membership. The precondition keeps it from adding a member that is being removed.
     async fn list_address(&self, member: MemberId, address: &str) -> Result<(), String> {
         self.settle().await.map_err(|error| error.to_string())?;
-        let unchanged =
-            Precondition::LastMembershipLogId { last_membership_log_id: self.membership_position() };
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: self.membership_position(),
+        };
         if self.listed(member.0).is_none_or(|listed| listed == address) {
             return Ok(());
         }
-        let peer = RaftNode { address: address.to_owned(), is_witness: self.is_listed_as_witness(member.0) };
+        let peer = RaftNode {
+            address: address.to_owned(),
+            is_witness: self.is_listed_as_witness(member.0),
+        };
         let change = ChangeMembers::SetNodes([(member.0, peer)].into());
         let changing = self.raft().change_membership_if(change, true, [unchanged]);
         match tokio::time::timeout(CHANGE_MAX, changing).await {
@@ -158,11 +185,16 @@ impl Member {
     }
 
     fn listed(&self, member: u64) -> Option<String> {
-        self.members().into_iter().find(|known| known.id.0 == member).map(|known| known.address)
+        self.members()
+            .into_iter()
+            .find(|known| known.id.0 == member)
+            .map(|known| known.address)
     }
 
     fn is_listed_as_witness(&self, member: u64) -> bool {
-        self.members().iter().any(|known| known.id.0 == member && known.is_witness)
+        self.members()
+            .iter()
+            .any(|known| known.id.0 == member && known.is_witness)
     }
 
     fn used(&self, member: u64) -> Option<String> {
@@ -177,7 +209,10 @@ pub(super) async fn read_index(
     own: &str,
     within: Duration,
 ) -> Result<wire::ReadIndexReply, String> {
-    let request = wire::ReadIndexRequest { envelope: client.envelope(), address: own.to_owned() };
+    let request = wire::ReadIndexRequest {
+        envelope: client.envelope(),
+        address: own.to_owned(),
+    };
     match client.call(PeerRequest::ReadIndex(request), within).await {
         Ok(PeerReply::ReadIndex(reply)) => Ok(reply),
         Ok(_) => Err(OTHER_REPLY.into()),

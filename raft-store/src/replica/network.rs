@@ -74,7 +74,13 @@ impl PeerClientFactory {
         peering: Option<Arc<PeerConfig>>,
         soundness: Arc<ConsistencyCheck>,
     ) -> Self {
-        Self { me, peering, soundness, pace: Arc::default(), book: Arc::default() }
+        Self {
+            me,
+            peering,
+            soundness,
+            pace: Arc::default(),
+            book: Arc::default(),
+        }
     }
 
     pub(super) fn book(&self) -> &AddressBook {
@@ -96,12 +102,20 @@ impl PeerClientFactory {
 
     /// How to start if there is no data yet.
     pub(crate) fn begin(&self) -> BootstrapMode {
-        self.peering.as_ref().map_or(BootstrapMode::NewCluster, |peering| peering.begin)
+        self.peering
+            .as_ref()
+            .map_or(BootstrapMode::NewCluster, |peering| peering.begin)
     }
 
     /// A client that follows the member to other addresses.
     pub(crate) fn client(&self, member: MemberId, address: &str) -> PeerClient {
-        let Self { me, peering, soundness, pace, book } = self.clone();
+        let Self {
+            me,
+            peering,
+            soundness,
+            pace,
+            book,
+        } = self.clone();
         let (address, book) = (address.to_owned(), Some(book));
         PeerClient {
             me,
@@ -118,7 +132,10 @@ impl PeerClientFactory {
 
     /// A client that calls only this address.
     pub(super) fn client_at(&self, member: MemberId, address: &str) -> PeerClient {
-        PeerClient { book: None, ..self.client(member, address) }
+        PeerClient {
+            book: None,
+            ..self.client(member, address)
+        }
     }
 }
 
@@ -129,25 +146,41 @@ impl PeerClient {
         request: PeerRequest,
         within: Duration,
     ) -> Result<PeerReply, TransportError> {
-        let Some(peering) = &self.peering else { return Err(unsent("this store has no peers")) };
+        let Some(peering) = &self.peering else {
+            return Err(unsent("this store has no peers"));
+        };
         let address = self.address();
         if address.is_empty() {
             return Err(unsent("the address of the member is not known"));
         }
         let calling = peering.transport.call(self.member, &address, request);
         tokio::time::timeout(within, calling).await.unwrap_or_else(|_| {
-            Err(TransportError { reason: format!("no reply within {within:?}"), may_have_arrived: true })
+            Err(TransportError {
+                reason: format!("no reply within {within:?}"),
+                may_have_arrived: true,
+            })
         })
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "the field of every message is optional")]
     pub(crate) fn envelope(&self) -> Option<wire::Envelope> {
-        let cluster = self.peering.as_ref().map(|peering| peering.cluster.to_string()).unwrap_or_default();
-        Some(wire::Envelope { cluster, from: self.me.0, to: self.member.0 })
+        let cluster = self
+            .peering
+            .as_ref()
+            .map(|peering| peering.cluster.to_string())
+            .unwrap_or_default();
+        Some(wire::Envelope {
+            cluster,
+            from: self.me.0,
+            to: self.member.0,
+        })
     }
 
     fn address(&self) -> String {
-        self.book.as_ref().and_then(|book| book.used(self.member.0)).unwrap_or_else(|| self.address.clone())
+        self.book
+            .as_ref()
+            .and_then(|book| book.used(self.member.0))
+            .unwrap_or_else(|| self.address.clone())
     }
 
     fn unreachable(&self, error: impl std::fmt::Display) -> Unreachable<TypeConfig> {
@@ -167,7 +200,11 @@ impl PeerClient {
             leadership_transfer: rpc.leadership_transfer_from.is_some(),
         };
         match self.call(request(message), option.hard_ttl()).await {
-            Ok(PeerReply::Vote(wire::VoteReply { vote: Some(vote), granted, last })) => Ok(VoteResponse {
+            Ok(PeerReply::Vote(wire::VoteReply {
+                vote: Some(vote),
+                granted,
+                last,
+            })) => Ok(VoteResponse {
                 vote: convert::read_vote(vote),
                 vote_granted: granted,
                 last_log_id: last.map(convert::read_position),
@@ -179,18 +216,27 @@ impl PeerClient {
 }
 
 fn unsent(reason: &str) -> TransportError {
-    TransportError { reason: reason.to_owned(), may_have_arrived: false }
+    TransportError {
+        reason: reason.to_owned(),
+        may_have_arrived: false,
+    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> PeerClient {
-        PeerClient { is_witness: node.is_witness, ..self.client(MemberId(target), &node.address) }
+        PeerClient {
+            is_witness: node.is_witness,
+            ..self.client(MemberId(target), &node.address)
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> PeerClient {
-        PeerClient { is_for_heartbeats: true, ..self.client(MemberId(target), &node.address) }
+        PeerClient {
+            is_for_heartbeats: true,
+            ..self.client(MemberId(target), &node.address)
+        }
     }
 }
 
@@ -205,7 +251,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         // `limited_get_log_entries` limits the entries to the size of a message.
         let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
-        let agreed = if entries.is_empty() { self.soundness.agreed() } else { None };
+        let agreed = if entries.is_empty() {
+            self.soundness.agreed()
+        } else {
+            None
+        };
         let message = wire::AppendRequest {
             agreed,
             envelope: self.envelope(),
@@ -214,9 +264,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: rpc.leader_commit.as_ref().map(convert::position),
             entries,
         };
-        let within = if self.is_for_heartbeats { HEARTBEAT_WAIT_MAX } else { APPEND_WAIT_MAX };
+        let within = if self.is_for_heartbeats {
+            HEARTBEAT_WAIT_MAX
+        } else {
+            APPEND_WAIT_MAX
+        };
         match self.call(PeerRequest::Append(message), within).await {
-            Ok(PeerReply::Append(wire::AppendReply { reply: Some(reply), marks })) => {
+            Ok(PeerReply::Append(wire::AppendReply {
+                reply: Some(reply),
+                marks,
+            })) => {
                 self.soundness.hear_of(self.member.0, &marks);
                 Ok(match reply {
                     wire::append_reply::Reply::Success(_) => Ok(rpc.last_log_id()),
@@ -301,7 +358,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         // A leader that has removed itself is replaced by the engine, which picks any voter. An election follows instead.
         if self.is_witness && *req.to_node_id() == self.member.0 {
-            return Err(self.unreachable("a witness does not take over the leadership").into());
+            return Err(self
+                .unreachable("a witness does not take over the leadership")
+                .into());
         }
         let message = wire::TransferRequest {
             envelope: self.envelope(),
@@ -309,11 +368,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             to: *req.to_node_id(),
             last: req.last_log_id().map(convert::position),
         };
-        match self.call(PeerRequest::Transfer(message), option.hard_ttl()).boxed().await {
+        match self
+            .call(PeerRequest::Transfer(message), option.hard_ttl())
+            .boxed()
+            .await
+        {
             Ok(PeerReply::Transfer(wire::TransferReply { accepted: true })) => Ok(Ok(())),
             Ok(PeerReply::Transfer(_)) => {
                 let expected = req.last_log_id().copied();
-                Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual: None }))
+                Ok(Err(TransferLeaderError::LogNotFlushed {
+                    expected,
+                    actual: None,
+                }))
             }
             Ok(_) => Err(self.unreachable(OTHER_REPLY).into()),
             Err(error) => Err(self.unreachable(error).into()),

@@ -25,13 +25,19 @@ impl Member {
             PeerRequest::Append(request) => self.append(request).await.map(PeerReply::Append),
             PeerRequest::Vote(request) => {
                 let own = self.metrics().borrow_watched().vote;
-                let answer =
-                    self.raft().vote(read_vote_request(request, Some(own))?).await.map_err(stopped)?;
+                let answer = self
+                    .raft()
+                    .vote(read_vote_request(request, Some(own))?)
+                    .await
+                    .map_err(stopped)?;
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::PreVote(request) => {
-                let answer =
-                    self.raft().pre_vote(read_vote_request(request, None)?).await.map_err(stopped)?;
+                let answer = self
+                    .raft()
+                    .pre_vote(read_vote_request(request, None)?)
+                    .await
+                    .map_err(stopped)?;
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::Snapshot(offer, body) => {
@@ -43,31 +49,50 @@ impl Member {
                 let vote = match self.follow_to(vote, &meta).await? {
                     Some(vote) => vote,
                     None => {
-                        let snapshot = RaftSnapshot { meta, snapshot: body.0 };
-                        self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote
+                        let snapshot = RaftSnapshot {
+                            meta,
+                            snapshot: body.0,
+                        };
+                        self.raft()
+                            .install_full_snapshot(vote, snapshot)
+                            .await
+                            .map_err(stopped)?
+                            .vote
                     }
                 };
                 self.hear();
-                Ok(PeerReply::Snapshot(wire::SnapshotReply { vote: Some(convert::vote(&vote)) }))
+                Ok(PeerReply::Snapshot(wire::SnapshotReply {
+                    vote: Some(convert::vote(&vote)),
+                }))
             }
             PeerRequest::Transfer(request) => {
                 if request.to == self.id().0 && self.peers().is_witness() {
                     return Ok(PeerReply::Transfer(wire::TransferReply { accepted: false }));
                 }
                 let request = read_transfer(request)?;
-                self.context().vitals.expect(crate::raft_metrics::ElectionCause::Transfer);
-                let answer = self.raft().handle_transfer_leader(request).await.map_err(stopped)?;
-                Ok(PeerReply::Transfer(wire::TransferReply { accepted: answer.is_ok() }))
+                self.context()
+                    .vitals
+                    .expect(crate::raft_metrics::ElectionCause::Transfer);
+                let answer = self
+                    .raft()
+                    .handle_transfer_leader(request)
+                    .await
+                    .map_err(stopped)?;
+                Ok(PeerReply::Transfer(wire::TransferReply {
+                    accepted: answer.is_ok(),
+                }))
             }
             PeerRequest::ReadIndex(request) => {
                 let from = request.envelope.map_or(0, |envelope| envelope.from);
                 let addresses = self.answer_address(from, &request.address).await;
-                let position =
-                    match self.urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex)).await {
-                        Ok((read, _)) => Some(convert::position(read.log_id())),
-                        Err(RaftError::APIError(_)) => None,
-                        Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
-                    };
+                let position = match self
+                    .urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex))
+                    .await
+                {
+                    Ok((read, _)) => Some(convert::position(read.log_id())),
+                    Err(RaftError::APIError(_)) => None,
+                    Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
+                };
                 Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
                     position,
                     feature_level: FEATURE_LEVEL_MAX,
@@ -86,7 +111,9 @@ impl Member {
             PeerRequest::Admit(request) => self.answer_admission(request).await.map(PeerReply::Admit),
             PeerRequest::Remove(request) => Ok(PeerReply::Remove(self.answer_removal(request).await)),
             PeerRequest::Fetch(request, _) => self.answer_fetch(request).await.map(PeerReply::Fetch),
-            PeerRequest::History(_) => Err(PeerRefusal::History { what: "the engine has no history".into() }),
+            PeerRequest::History(_) => Err(PeerRefusal::History {
+                what: "the engine has no history".into(),
+            }),
             PeerRequest::Summary(_) => Err(malformed("the engine has no summary")),
         }
     }
@@ -112,7 +139,11 @@ impl Member {
             self.hear();
             self.soundness().hear(agreed.as_ref());
         }
-        let marks = if is_heartbeat { self.soundness().own_marks() } else { Vec::new() };
+        let marks = if is_heartbeat {
+            self.soundness().own_marks()
+        } else {
+            Vec::new()
+        };
         let reply = match answer {
             Ok(accepted) if accepted == last => Reply::Success(true),
             Ok(Some(accepted)) => Reply::Partial(convert::position(&accepted)),
@@ -120,7 +151,10 @@ impl Member {
             Ok(None) | Err(AppendError::Conflict { .. }) => Reply::Conflict(true),
             Err(AppendError::HigherVote(vote)) => Reply::HigherVote(convert::vote(&vote)),
         };
-        Ok(wire::AppendReply { reply: Some(reply), marks })
+        Ok(wire::AppendReply {
+            reply: Some(reply),
+            marks,
+        })
     }
 
     /// Handles an offered snapshot as an append without entries after the snapshot's end, and returns the vote for the
@@ -130,8 +164,12 @@ impl Member {
     /// follower. Installing it would be useless, and the engine's position of submitted writes would go back.
     async fn follow_to(&self, vote: Vote, meta: &SnapshotMeta) -> Result<Option<Vote>, PeerRefusal> {
         let end = meta.last_log_id;
-        let nothing =
-            AppendEntriesRequest { vote, prev_log_id: end, entries: Vec::new(), leader_commit: end };
+        let nothing = AppendEntriesRequest {
+            vote,
+            prev_log_id: end,
+            entries: Vec::new(),
+            leader_commit: end,
+        };
         match self.raft().append_entries(nothing).await.map_err(stopped)? {
             Ok(accepted) if accepted == end => Ok(Some(vote)),
             Err(AppendError::HigherVote(higher)) => Ok(Some(higher)),
@@ -147,7 +185,10 @@ impl Member {
         let is_new = self.arrivals().is_new(request.sender, request.sequence);
         let leads = self.leads().is_some_and(|term| term.0 == request.term);
         let outcomes = if !is_new {
-            commands.iter().map(|_| outcome(wire::propose_outcome::Outcome::Unknown(true))).collect()
+            commands
+                .iter()
+                .map(|_| outcome(wire::propose_outcome::Outcome::Unknown(true)))
+                .collect()
         } else if !leads {
             commands.iter().map(|_| not_leader(self.leader_id())).collect()
         } else {
@@ -160,7 +201,9 @@ impl Member {
         use wire::propose_outcome::Outcome;
         // The follower has stopped waiting by then.
         let appending = tokio::time::timeout(COMMIT_WAIT_MAX, self.append_command(command));
-        let Ok(appended) = appending.await else { return outcome(Outcome::Unknown(true)) };
+        let Ok(appended) = appending.await else {
+            return outcome(Outcome::Unknown(true));
+        };
         match appended {
             Ok(position) => outcome(Outcome::Position(position)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -172,11 +215,15 @@ impl Member {
 }
 
 fn outcome(outcome: wire::propose_outcome::Outcome) -> wire::ProposeOutcome {
-    wire::ProposeOutcome { outcome: Some(outcome) }
+    wire::ProposeOutcome {
+        outcome: Some(outcome),
+    }
 }
 
 fn not_leader(leader: Option<u64>) -> wire::ProposeOutcome {
-    outcome(wire::propose_outcome::Outcome::NotLeader(wire::NotLeader { leader }))
+    outcome(wire::propose_outcome::Outcome::NotLeader(wire::NotLeader {
+        leader,
+    }))
 }
 
 pub(super) fn read_append(
@@ -201,14 +248,24 @@ pub(super) fn read_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMe
     let last_log_id = offer.last.map(convert::read_position);
     let last_membership =
         convert::read_stored_membership(offer.membership.unwrap_or_default()).map_err(malformed)?;
-    Ok((vote, SnapshotMeta { last_log_id, last_membership }))
+    Ok((
+        vote,
+        SnapshotMeta {
+            last_log_id,
+            last_membership,
+        },
+    ))
 }
 
 pub(super) fn read_transfer(
     request: wire::TransferRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, PeerRefusal> {
     let from = convert::read_vote(request.from.ok_or_else(|| malformed("`from` is missing"))?);
-    Ok(TransferLeaderRequest::new(from, request.to, request.last.map(convert::read_position)))
+    Ok(TransferLeaderRequest::new(
+        from,
+        request.to,
+        request.last.map(convert::read_position),
+    ))
 }
 
 pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, PeerRefusal> {
@@ -248,11 +305,17 @@ pub(super) fn read_vote_request(
 
 fn vote_reply(answer: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     let last: Option<stored::LogPosition> = answer.last_log_id.as_ref().map(convert::position);
-    wire::VoteReply { vote: Some(convert::vote(&answer.vote)), granted: answer.vote_granted, last }
+    wire::VoteReply {
+        vote: Some(convert::vote(&answer.vote)),
+        granted: answer.vote_granted,
+        last,
+    }
 }
 
 fn malformed(what: impl std::fmt::Display) -> PeerRefusal {
-    PeerRefusal::Malformed { what: what.to_string() }
+    PeerRefusal::Malformed {
+        what: what.to_string(),
+    }
 }
 
 fn stopped(_: impl std::fmt::Display) -> PeerRefusal {
@@ -273,7 +336,11 @@ mod tests {
             (true, Vote::new_committed(5, 3), false),
         ] {
             let vote = Some(convert::vote(&Vote::new(5, 2)));
-            let request = wire::VoteRequest { vote, leadership_transfer, ..wire::VoteRequest::default() };
+            let request = wire::VoteRequest {
+                vote,
+                leadership_transfer,
+                ..wire::VoteRequest::default()
+            };
             let read = read_vote_request(request, Some(own)).expect("a vote");
             assert_eq!(read.leadership_transfer_from, ends.then_some(own), "{own}");
         }

@@ -12,7 +12,11 @@ impl Member {
         let now = metrics.borrow_watched();
         let index = |position: &Option<super::types::LogId>| position.as_ref().map_or(0, |id| id.index());
         let last_index = now.last_log_index.unwrap_or_default();
-        let others = now.replication.iter().flatten().filter(|(id, _)| **id != self.id().0);
+        let others = now
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(id, _)| **id != self.id().0);
         RaftProgress {
             term: now.current_term,
             last_index,
@@ -20,7 +24,9 @@ impl Member {
             applied_index: index(&now.last_applied),
             log_bytes,
             snapshot_bytes,
-            lags: others.map(|(id, matched)| (*id, last_index.saturating_sub(index(matched)))).collect(),
+            lags: others
+                .map(|(id, matched)| (*id, last_index.saturating_sub(index(matched))))
+                .collect(),
         }
     }
 
@@ -30,7 +36,9 @@ impl Member {
         let now = metrics.borrow_watched();
         if let Some(leader) = now.current_leader.filter(|_| now.current_term > *noted) {
             *noted = now.current_term;
-            self.context().vitals.on_leader(self.context().clock.now(), *noted, leader);
+            self.context()
+                .vitals
+                .on_leader(self.context().clock.now(), *noted, leader);
         }
     }
 

@@ -57,7 +57,10 @@ impl StoppedMember {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let log = dir.join(LOG);
         if !log.exists() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", log.display())));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                format!("{} does not exist", log.display()),
+            ));
         }
         let mut log = DiskLog::open(&log)?;
         let snapshots = SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?;
@@ -78,8 +81,18 @@ impl StoppedMember {
             lock(&core).apply(entry);
         }
         let contents = lock(&core).contents();
-        let last = tail.last().max(contents.last_applied).ok_or_else(|| damaged("the log is empty"))?;
-        Ok(Self { log, snapshots, vote: tail.vote, last, contents, history: Some(dir.join(history::FOLDER)) })
+        let last = tail
+            .last()
+            .max(contents.last_applied)
+            .ok_or_else(|| damaged("the log is empty"))?;
+        Ok(Self {
+            log,
+            snapshots,
+            vote: tail.vote,
+            last,
+            contents,
+            history: Some(dir.join(history::FOLDER)),
+        })
     }
 
     /// A member with the state of a backup, in a directory that contains no store yet.
@@ -87,7 +100,11 @@ impl StoppedMember {
         assert!(!dir.join(LOG).exists(), "a backup replaces no data");
         let mut log = DiskLog::open(&dir.join(LOG))?;
         log.load()?;
-        let last = convert::read_position(proto::store::LogPosition { term: 1, leader: 1, index: 0 });
+        let last = convert::read_position(proto::store::LogPosition {
+            term: 1,
+            leader: 1,
+            index: 0,
+        });
         Ok(Self {
             log,
             snapshots: SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?,
@@ -101,7 +118,10 @@ impl StoppedMember {
     /// The last entry of the log.
     pub fn last(&self) -> LogPosition {
         let position = convert::position(&self.last);
-        LogPosition { term: position.term, index: position.index }
+        LogPosition {
+            term: position.term,
+            index: position.index,
+        }
     }
 
     /// The revision after the last entry.
@@ -137,11 +157,21 @@ impl StoppedMember {
 
     /// Lets [`Self::force_new_cluster`] use the state of a member with a newer log, such as a witness. Nothing is written.
     pub fn adopt(&mut self, newer: Self) {
-        let terms = [self.vote, newer.vote].into_iter().flatten().map(|vote| vote.leader_id.term);
-        let term = terms.chain([self.last().term, newer.last().term]).max().unwrap_or_default();
+        let terms = [self.vote, newer.vote]
+            .into_iter()
+            .flatten()
+            .map(|vote| vote.leader_id.term);
+        let term = terms
+            .chain([self.last().term, newer.last().term])
+            .max()
+            .unwrap_or_default();
         // The own log may be longer, with entries of an earlier term that were never committed.
         let index = self.last().index.max(newer.last().index);
-        self.last = convert::read_position(proto::store::LogPosition { term, leader: 0, index });
+        self.last = convert::read_position(proto::store::LogPosition {
+            term,
+            leader: 0,
+            index,
+        });
         self.contents = newer.contents;
     }
 
@@ -154,8 +184,15 @@ impl StoppedMember {
     /// The data cannot be written.
     pub fn force_new_cluster(mut self, id: MemberId) -> io::Result<Revision> {
         let last = convert::position(&self.last);
-        let term = last.term.max(self.vote.as_ref().map_or(0, |vote| vote.leader_id.term)) + 1;
-        let next = proto::store::LogPosition { term, leader: id.0, index: last.index + 1 };
+        let term = last
+            .term
+            .max(self.vote.as_ref().map_or(0, |vote| vote.leader_id.term))
+            + 1;
+        let next = proto::store::LogPosition {
+            term,
+            leader: id.0,
+            index: last.index + 1,
+        };
         let position = convert::read_position(next);
         let contents = self.alone(id, position)?;
         let revision = contents.state.revision();
@@ -180,12 +217,23 @@ impl StoppedMember {
         let revision = Revision(state.revision().0 + REVISION_GAP);
         let entries = state.view().entries().cloned();
         let state = StoreState::restored(state.feature_level(), revision, revision, entries, []);
-        let address = self.members().into_iter().find(|member| member.id == id).map(|member| member.address);
-        let peer = RaftNode { address: address.unwrap_or_default(), is_witness: false };
+        let address = self
+            .members()
+            .into_iter()
+            .find(|member| member.id == id)
+            .map(|member| member.address);
+        let peer = RaftNode {
+            address: address.unwrap_or_default(),
+            is_witness: false,
+        };
         let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
             .map_err(|_| damaged("a membership of one member is refused"))?;
         let membership = StoredMembership::new(Some(position), membership);
-        Ok(SnapshotContents { state, last_applied: Some(position), membership })
+        Ok(SnapshotContents {
+            state,
+            last_applied: Some(position),
+            membership,
+        })
     }
 }
 

@@ -27,7 +27,10 @@ impl Member {
                 at_least: at_least.as_ref().map(convert::position),
             };
             let destination = SnapshotDestination(self.snapshots().clone());
-            match client.call(PeerRequest::Fetch(request, destination), SNAPSHOT_WAIT_MAX).await {
+            match client
+                .call(PeerRequest::Fetch(request, destination), SNAPSHOT_WAIT_MAX)
+                .await
+            {
                 Ok(PeerReply::Fetch(body)) => return self.take_state(body, at_least).await,
                 Ok(_) => OTHER_REPLY.clone_into(&mut reason),
                 Err(error) => reason = error.to_string(),
@@ -52,7 +55,9 @@ impl Member {
             Ok(contents)
         };
         let taken = if waits {
-            tokio::task::spawn_blocking(take).await.map_err(|error| error.to_string())?
+            tokio::task::spawn_blocking(take)
+                .await
+                .map_err(|error| error.to_string())?
         } else {
             take()
         };
@@ -71,8 +76,12 @@ impl Member {
         // A new snapshot, so that the member applies as few entries as possible: one of them may have caused the error.
         let applied = self.metrics().borrow_watched().last_applied;
         let at_least = request.at_least.map(convert::read_position);
-        self.snapshot_of(applied.max(at_least)).await.map_err(|_| PeerRefusal::Stopped)?;
+        self.snapshot_of(applied.max(at_least))
+            .await
+            .map_err(|_| PeerRefusal::Stopped)?;
         let current = self.snapshots().current().map_err(|_| PeerRefusal::Stopped)?;
-        current.map(|snapshot| SnapshotBody(snapshot.snapshot)).ok_or(PeerRefusal::Stopped)
+        current
+            .map(|snapshot| SnapshotBody(snapshot.snapshot))
+            .ok_or(PeerRefusal::Stopped)
     }
 }

@@ -94,10 +94,14 @@ pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConf
 impl SnapshotBytes {
     pub(crate) fn reader(&self) -> io::Result<Box<dyn Read + Send>> {
         match self {
-            Self::File(path) => Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))),
-            Self::Spooled(spooled) => {
-                Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, File::open(spooled.path())?)))
-            }
+            Self::File(path) => Ok(Box::new(BufReader::with_capacity(
+                BUFFER_BYTES,
+                File::open(path)?,
+            ))),
+            Self::Spooled(spooled) => Ok(Box::new(BufReader::with_capacity(
+                BUFFER_BYTES,
+                File::open(spooled.path())?,
+            ))),
             Self::Memory(bytes) => Ok(Box::new(io::Cursor::new(bytes.clone()))),
             Self::Frozen(contents) => {
                 let mut bytes = Vec::new();
@@ -114,7 +118,10 @@ impl SnapshotBytes {
             Self::File(_) | Self::Spooled(_) | Self::Memory(_) => {
                 let contents = decode(self.reader()?)?;
                 let form = HashForm::at(contents.state.feature_level());
-                Ok(SnapshotContents { state: contents.state.hashed_in(form), ..contents })
+                Ok(SnapshotContents {
+                    state: contents.state.hashed_in(form),
+                    ..contents
+                })
             }
         }
     }
@@ -149,7 +156,10 @@ fn meta_of(header: wire::SnapshotHeader) -> io::Result<SnapshotMeta> {
 
 impl SnapshotContents {
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() }
+        SnapshotMeta {
+            last_log_id: self.last_applied,
+            last_membership: self.membership.clone(),
+        }
     }
 }
 
@@ -177,8 +187,13 @@ impl SnapshotStorage {
 
     /// The newest snapshot.
     pub(crate) fn current(&self) -> io::Result<Option<RaftSnapshot>> {
-        let Some(image) = self.newest()? else { return Ok(None) };
-        Ok(Some(RaftSnapshot { meta: image.meta()?, snapshot: image }))
+        let Some(image) = self.newest()? else {
+            return Ok(None);
+        };
+        Ok(Some(RaftSnapshot {
+            meta: image.meta()?,
+            snapshot: image,
+        }))
     }
 
     /// Size of the newest snapshot in bytes.
@@ -198,7 +213,9 @@ impl SnapshotStorage {
             }
             _ => None,
         };
-        header.map_or(0, |(header, _)| header.whole_bytes).max(self.bytes())
+        header
+            .map_or(0, |(header, _)| header.whole_bytes)
+            .max(self.bytes())
     }
 
     /// The size that decides when the next snapshot is due. Edits make snapshots no more frequent than the limit of the log does.
@@ -211,7 +228,10 @@ impl SnapshotStorage {
         if let Self::Frozen(current) = self {
             let contents = Box::new(contents.clone());
             let mut current = lock(current);
-            if current.as_ref().is_none_or(|current| current.last_applied <= contents.last_applied) {
+            if current
+                .as_ref()
+                .is_none_or(|current| current.last_applied <= contents.last_applied)
+            {
                 *current = Some(contents.clone());
             }
             return Ok(SnapshotBytes::Frozen(contents));
@@ -252,7 +272,10 @@ impl SnapshotStorage {
                     unreachable!("a directory holds files")
                 };
                 // A crash in between leaves a newer snapshot. Its wrong state is then detected again.
-                files(dir)?.iter().filter(|path| **path != kept).try_for_each(fs::remove_file)?;
+                files(dir)?
+                    .iter()
+                    .filter(|path| **path != kept)
+                    .try_for_each(fs::remove_file)?;
                 return File::open(dir)?.sync_all();
             }
         }
@@ -294,7 +317,10 @@ impl SnapshotStorage {
                 write(&mut bytes)?;
                 let bytes = Bytes::from(bytes);
                 memory_snapshot.replace(|kept| {
-                    let before = kept.clone().map(|bytes| SnapshotBytes::Memory(bytes).meta()).transpose()?;
+                    let before = kept
+                        .clone()
+                        .map(|bytes| SnapshotBytes::Memory(bytes).meta())
+                        .transpose()?;
                     let is_newer = before.is_none_or(|before| before.last_log_id <= last_applied);
                     Ok(if is_newer { Some(bytes.clone()) } else { kept })
                 })?;
@@ -336,7 +362,9 @@ fn file_name(last_applied: Option<LogId>) -> String {
 fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
-    paths.filter(|path| path.as_ref().is_ok_and(is_snapshot)).collect()
+    paths
+        .filter(|path| path.as_ref().is_ok_and(is_snapshot))
+        .collect()
 }
 
 /// Removes all snapshots but the newest, which is not always the one that was written last: a snapshot that this member
@@ -371,7 +399,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         } else {
             snapshots.save(&contents)?
         };
-        Ok(RaftSnapshot { meta: self.contents.meta(), snapshot: image })
+        Ok(RaftSnapshot {
+            meta: self.contents.meta(),
+            snapshot: image,
+        })
     }
 }
 
@@ -379,7 +410,10 @@ pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io:
     let form = HashForm::at(contents.state.feature_level());
     let state = &contents.state.clone().hashed_in(form);
     let (hash_form, whole_bytes) = match form {
-        HashForm::Xxh3 => (form as u32, (state.view().bytes() + state.history().bytes()) as u64),
+        HashForm::Xxh3 => (
+            form as u32,
+            (state.view().bytes() + state.history().bytes()) as u64,
+        ),
         HashForm::Sha256 => (0, 0),
     };
     let header = wire::SnapshotHeader {
@@ -395,7 +429,10 @@ pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io:
         whole_bytes,
         hash_form,
     };
-    let mut writer = HashingStream { inner: writer, hash: Checksum::new(form) };
+    let mut writer = HashingStream {
+        inner: writer,
+        hash: Checksum::new(form),
+    };
     writer.write_all(MAGIC)?;
     writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
         FORMAT_LEVELED
@@ -422,7 +459,11 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
 /// The hash of the state has the form that the file uses, as the description and the archive of a backup do.
 pub(super) fn decode(reader: impl Read) -> io::Result<SnapshotContents> {
     let (header, mut reader) = read_header(reader)?;
-    let mut restorer = read_objects(&mut reader, StateRestorer::new(header.feature_level), header.entries)?;
+    let mut restorer = read_objects(
+        &mut reader,
+        StateRestorer::new(header.feature_level),
+        header.entries,
+    )?;
     for _ in 0..header.changes {
         restorer.change(read_record(&mut reader)?).map_err(invalid)?;
     }
@@ -431,7 +472,9 @@ pub(super) fn decode(reader: impl Read) -> io::Result<SnapshotContents> {
     if reader.hash.value() != checksum {
         return Err(damaged("a snapshot has a wrong checksum"));
     }
-    let state = restorer.finish(Revision(header.revision), Revision(header.compacted)).map_err(invalid)?;
+    let state = restorer
+        .finish(Revision(header.revision), Revision(header.compacted))
+        .map_err(invalid)?;
     let state = state.hashed_in(reader.hash.form());
     if state.hash().to_bytes()[..] != header.state_hash[..] {
         return Err(damaged("a snapshot has a wrong state hash"));
@@ -452,12 +495,18 @@ fn read_objects(
     const BATCH: u64 = 1024;
     let restore = move |batches: &mut dyn Iterator<Item = io::Result<Vec<Bytes>>>| {
         for batch in batches {
-            batch?.iter().try_for_each(|entry| restorer.entry(entry)).map_err(invalid)?;
+            batch?
+                .iter()
+                .try_for_each(|entry| restorer.entry(entry))
+                .map_err(invalid)?;
         }
         Ok(restorer)
     };
-    let mut batches = (0..count.div_ceil(BATCH))
-        .map(|at| (0..BATCH.min(count - at * BATCH)).map(|_| read_record(reader)).collect());
+    let mut batches = (0..count.div_ceil(BATCH)).map(|at| {
+        (0..BATCH.min(count - at * BATCH))
+            .map(|_| read_record(reader))
+            .collect()
+    });
     if count <= 2 * BATCH {
         return restore(&mut batches);
     }
@@ -467,7 +516,9 @@ fn read_objects(
             std::thread::Builder::new().spawn_scoped(scope, move || restore(&mut receiver.into_iter()))?;
         // The other thread ends at the first error, and returns it.
         let _ = batches.try_for_each(move |batch| sender.send(batch));
-        restoring.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        restoring
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -493,14 +544,23 @@ pub(crate) fn check_head(head: &[u8]) -> io::Result<()> {
 fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeader, Checksum)> {
     let header = wire::SnapshotHeader::decode(record).map_err(invalid)?;
     convert::check_supported(header.feature_level)?;
-    let form = if header.hash_form == 0 { HashForm::Sha256 } else { HashForm::at(header.feature_level) };
+    let form = if header.hash_form == 0 {
+        HashForm::Sha256
+    } else {
+        HashForm::at(header.feature_level)
+    };
     let is_leveled = head.last() == Some(&FORMAT_LEVELED);
     if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level())
         || header.hash_form.max(1) != form as u32
     {
-        return Err(damaged("the format of a snapshot does not match its feature level"));
+        return Err(damaged(
+            "the format of a snapshot does not match its feature level",
+        ));
     }
-    let mut hashing = HashingStream { inner: io::sink(), hash: Checksum::new(form) };
+    let mut hashing = HashingStream {
+        inner: io::sink(),
+        hash: Checksum::new(form),
+    };
     hashing.write_all(head)?;
     write_record(&mut hashing, record)?;
     Ok((header, hashing.hash))

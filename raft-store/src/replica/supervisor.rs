@@ -139,12 +139,24 @@ impl Replica {
             half_changed,
         });
         let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
-        let ((forwarder, forwarding), (gate, reading)) =
-            (ProposalForwarder::new(factory.seams.random.next()), ReadGate::new());
+        let ((forwarder, forwarding), (gate, reading)) = (
+            ProposalForwarder::new(factory.seams.random.next()),
+            ReadGate::new(),
+        );
         let (submitter, batcher) = ProposalSubmitter::new();
         Ok((
-            Self { running, factory, forwarder, gate, submitter },
-            BackgroundTasks { forwarding, reading, batcher },
+            Self {
+                running,
+                factory,
+                forwarder,
+                gate,
+                submitter,
+            },
+            BackgroundTasks {
+                forwarding,
+                reading,
+                batcher,
+            },
             shared,
         ))
     }
@@ -153,9 +165,15 @@ impl Replica {
     pub(crate) fn work(&self, tasks: BackgroundTasks) -> [(&'static str, BoxFuture<'static, ()>); 4] {
         [
             ("the queue of proposals", tasks.batcher.run(self.clone()).boxed()),
-            ("the request forwarder", tasks.forwarding.run(self.clone()).boxed()),
+            (
+                "the request forwarder",
+                tasks.forwarding.run(self.clone()).boxed(),
+            ),
             ("the queue of reads", tasks.reading.run(self.clone()).boxed()),
-            ("the completion of membership changes", self.clone().settle().boxed()),
+            (
+                "the completion of membership changes",
+                self.clone().settle().boxed(),
+            ),
         ]
     }
 
@@ -257,7 +275,10 @@ impl Replica {
             let member = self.member();
             let (own, proposed) = (member.clone(), command.clone());
             let writing = self.uncancellable(async move { own.write(proposed).await });
-            let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing).await.ok().flatten();
+            let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing)
+                .await
+                .ok()
+                .flatten();
             let refused = match written.unwrap_or(Err(ProposeError::Unknown)) {
                 Err(refused @ ProposeError::NotLeader { .. }) if self.has_peers() => refused,
                 result => return result,
@@ -315,7 +336,13 @@ impl Replica {
     /// Modifies the state without a log entry, as a memory error would.
     #[cfg(test)]
     pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut StateMachine)) {
-        spoil(self.factory.core.lock().expect("no panic while the lock is held").machine());
+        spoil(
+            self.factory
+                .core
+                .lock()
+                .expect("no panic while the lock is held")
+                .machine(),
+        );
     }
 
     /// The leader that this member knows.
@@ -326,24 +353,34 @@ impl Replica {
     /// A client for each other member that is not a witness.
     pub(crate) fn other_servers(&self) -> Vec<PeerClient> {
         let member = self.running.load();
-        let others =
-            member.members().into_iter().filter(|other| other.id != self.factory.id && !other.is_witness);
-        others.map(|other| member.peers().client(other.id, &other.address)).collect()
+        let others = member
+            .members()
+            .into_iter()
+            .filter(|other| other.id != self.factory.id && !other.is_witness);
+        others
+            .map(|other| member.peers().client(other.id, &other.address))
+            .collect()
     }
 
     /// Checks that a request is for this member of this cluster.
     pub(crate) fn check_addressee(&self, request: &PeerRequest) -> Result<(), PeerRefusal> {
-        let Some(peering) = &self.factory.peering else { return Err(PeerRefusal::Stopped) };
+        let Some(peering) = &self.factory.peering else {
+            return Err(PeerRefusal::Stopped);
+        };
         let envelope = request.envelope();
-        let envelope =
-            envelope.ok_or_else(|| PeerRefusal::Malformed { what: "`envelope` is missing".into() })?;
+        let envelope = envelope.ok_or_else(|| PeerRefusal::Malformed {
+            what: "`envelope` is missing".into(),
+        })?;
         if *envelope.cluster != *peering.cluster {
             let (theirs, ours) = (envelope.cluster.clone(), peering.cluster.to_string());
             return Err(PeerRefusal::Cluster { theirs, ours });
         }
         // A new member does not know the ids of the others yet.
         if envelope.to != self.factory.id.0 && !matches!(request, PeerRequest::Admit(_)) {
-            return Err(PeerRefusal::Member { meant: envelope.to, ours: self.factory.id.0 });
+            return Err(PeerRefusal::Member {
+                meant: envelope.to,
+                ours: self.factory.id.0,
+            });
         }
         Ok(())
     }
@@ -358,9 +395,13 @@ impl Replica {
         let answered = match request {
             // The future of the other requests is many times as large.
             PeerRequest::Append(request) => {
-                self.uncancellable(async move { member.append(request).await.map(PeerReply::Append) }).await
+                self.uncancellable(async move { member.append(request).await.map(PeerReply::Append) })
+                    .await
             }
-            request => self.uncancellable(Box::pin(async move { member.answer(request).await })).await,
+            request => {
+                self.uncancellable(Box::pin(async move { member.answer(request).await }))
+                    .await
+            }
         };
         answered.unwrap_or(Err(PeerRefusal::Stopped))
     }
@@ -416,7 +457,10 @@ impl Replica {
             let removing = self.uncancellable(async move { member.remove(id).await });
             return removing.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)));
         };
-        let request = wire::RemoveRequest { envelope: leader.envelope(), id: id.0 };
+        let request = wire::RemoveRequest {
+            envelope: leader.envelope(),
+            id: id.0,
+        };
         match leader.call(PeerRequest::Remove(request), 2 * CHANGE_MAX).await {
             Ok(PeerReply::Remove(wire::RemoveReply { reply: Some(reply) })) => match reply {
                 wire::remove_reply::Reply::Removed(_) => Ok(()),
@@ -473,11 +517,17 @@ impl Replica {
                 member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
                 let (position, is_settled) = (member.membership_position(), member.is_settled());
-                publish(&self.factory.half_changed, member.leads().is_some() && !is_settled);
+                publish(
+                    &self.factory.half_changed,
+                    member.leads().is_some() && !is_settled,
+                );
                 if seen.replace((position, is_settled)) != Some((position, is_settled)) {
                     let members = member.members();
                     let voters = members.iter().filter(|member| member.is_voter && is_settled);
-                    member.peers().pace().set_voters(voters.map(|voter| (voter.id.0, voter.is_witness)));
+                    member
+                        .peers()
+                        .pace()
+                        .set_voters(voters.map(|voter| (voter.id.0, voter.is_witness)));
                     member
                         .peers()
                         .book()
@@ -568,7 +618,9 @@ impl EngineFactory {
 const ENGINE_STOPPED: &str = "the engine has stopped";
 
 fn unknown(reason: &str) -> MembershipError {
-    MembershipError::Unknown { reason: reason.to_owned() }
+    MembershipError::Unknown {
+        reason: reason.to_owned(),
+    }
 }
 
 fn publish<T: PartialEq>(to: &watch::Sender<T>, now: T) {

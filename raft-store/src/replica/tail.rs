@@ -29,10 +29,22 @@ pub(super) struct LogTail {
 
 impl LogTail {
     pub(super) fn recovered(recovered: RecoveredLog) -> io::Result<Self> {
-        let purged = recovered.purged.map(convert::read_record).transpose()?.map(convert::read_position);
+        let purged = recovered
+            .purged
+            .map(convert::read_record)
+            .transpose()?
+            .map(convert::read_position);
         let mut tail = Self {
-            vote: recovered.vote.map(convert::read_record).transpose()?.map(convert::read_vote),
-            committed: recovered.committed.map(convert::read_record).transpose()?.map(convert::read_position),
+            vote: recovered
+                .vote
+                .map(convert::read_record)
+                .transpose()?
+                .map(convert::read_vote),
+            committed: recovered
+                .committed
+                .map(convert::read_record)
+                .transpose()?
+                .map(convert::read_position),
             purged,
             first: purged.map_or(0, |purged| purged.index() + 1),
             ..Self::default()
@@ -56,7 +68,10 @@ impl LogTail {
 
     /// The last entry, or the last purged one if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
-        self.entries.back().map(|entry| entry.log_id).or(self.released.max(self.purged))
+        self.entries
+            .back()
+            .map(|entry| entry.log_id)
+            .or(self.released.max(self.purged))
     }
 
     pub(super) fn push(&mut self, entry: RaftEntry) {
@@ -64,7 +79,10 @@ impl LogTail {
             self.first = entry.log_id.index();
         }
         assert_eq!(entry.log_id.index(), self.end(), "the log has no gaps");
-        assert!(Some(entry.log_id) > self.purged, "a purged entry is never written again");
+        assert!(
+            Some(entry.log_id) > self.purged,
+            "a purged entry is never written again"
+        );
         let weight = weight(&entry);
         self.bytes += weight as usize;
         self.held_bytes += weight as usize;
@@ -96,10 +114,13 @@ impl LogTail {
     pub(super) fn limited(&self, indexes: Range<u64>, bytes_max: usize) -> u64 {
         let start = indexes.start.clamp(self.first, self.end());
         let mut bytes = 0;
-        let fitting = self.weights.range(offset(start - self.first)..).take_while(|weight| {
-            bytes += **weight as usize;
-            bytes <= bytes_max
-        });
+        let fitting = self
+            .weights
+            .range(offset(start - self.first)..)
+            .take_while(|weight| {
+                bytes += **weight as usize;
+                bytes <= bytes_max
+            });
         let most = offset(indexes.end.saturating_sub(start));
         indexes.end.min(start + fitting.take(most).count().max(1) as u64)
     }
@@ -151,7 +172,10 @@ impl LogTail {
             self.first += 1;
         }
         self.first = self.first.max(through.index() + 1);
-        while let Some(entry) = self.entries.pop_front_if(|first| first.log_id.index() <= through.index()) {
+        while let Some(entry) = self
+            .entries
+            .pop_front_if(|first| first.log_id.index() <= through.index())
+        {
             self.held_bytes -= weight(&entry) as usize;
         }
         self.purged = self.purged.max(Some(through));
@@ -160,9 +184,18 @@ impl LogTail {
 
     /// Checks what must hold after entries were removed.
     fn check(&self) {
-        assert!(self.entries.len() <= self.weights.len(), "an entry in memory is also in the log");
-        assert!(self.held_bytes <= self.bytes, "the size of the log includes the entries in memory");
-        assert!(!self.weights.is_empty() || self.bytes == 0, "an empty log has no size");
+        assert!(
+            self.entries.len() <= self.weights.len(),
+            "an entry in memory is also in the log"
+        );
+        assert!(
+            self.held_bytes <= self.bytes,
+            "the size of the log includes the entries in memory"
+        );
+        assert!(
+            !self.weights.is_empty() || self.bytes == 0,
+            "an empty log has no size"
+        );
         assert!(
             self.purged.is_none_or(|purged| purged.index() < self.first),
             "the log begins after the purged entries"
@@ -203,7 +236,11 @@ mod tests {
     use super::*;
 
     fn at(index: u64) -> LogId {
-        convert::read_position(proto::store::LogPosition { term: 1, leader: 0, index })
+        convert::read_position(proto::store::LogPosition {
+            term: 1,
+            leader: 0,
+            index,
+        })
     }
 
     #[test]

@@ -73,8 +73,10 @@ async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result
             }
             LogStoreStep::Read { from, length } => {
                 let range = *from..from + length;
-                let (read, expected) =
-                    (log.try_get_log_entries(range.clone()).await?, whole.try_get_log_entries(range).await?);
+                let (read, expected) = (
+                    log.try_get_log_entries(range.clone()).await?,
+                    whole.try_get_log_entries(range).await?,
+                );
                 prop_assert_eq!(read, expected);
             }
             LogStoreStep::Apply { .. } | LogStoreStep::Truncate { .. } | LogStoreStep::Purge { .. } => {}
@@ -94,9 +96,18 @@ fn log_id(index: u64) -> LogId {
 
 #[test]
 fn reads_do_not_depend_on_how_much_is_in_memory() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a thread");
-    let mut runner = TestRunner::new(Config { cases: 60, failure_persistence: None, ..Config::default() });
-    let sequences = (prop::collection::vec(step(), 1..60), prop::sample::select(vec![0, 300, 1000]));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .expect("a thread");
+    let mut runner = TestRunner::new(Config {
+        cases: 60,
+        failure_persistence: None,
+        ..Config::default()
+    });
+    let sequences = (
+        prop::collection::vec(step(), 1..60),
+        prop::sample::select(vec![0, 300, 1000]),
+    );
     let outcome = runner.run(&sequences, |(steps, held)| {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
         let backends: [Box<dyn LogBackend>; 2] = [
@@ -105,8 +116,14 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
         ];
         let _entered = runtime.enter();
         for backend in backends {
-            let log = LogStore::open(backend, held, false, PanicAlarm::default(), std::sync::Arc::default())
-                .expect("a fresh log is readable");
+            let log = LogStore::open(
+                backend,
+                held,
+                false,
+                PanicAlarm::default(),
+                std::sync::Arc::default(),
+            )
+            .expect("a fresh log is readable");
             runtime.block_on(agrees_with_memory(log, &steps))?;
         }
         Ok(())
@@ -122,18 +139,31 @@ struct Fresh<G>(fn() -> (G, Box<dyn LogBackend>));
 impl<G: Send + Sync + 'static> StoreBuilder<TypeConfig, LogStore, Applier, G> for Fresh<G> {
     async fn build(&self) -> Result<(G, LogStore, Applier), StorageError<TypeConfig>> {
         let (guard, backend) = (self.0)();
-        let log = LogStore::open(backend, 0, false, PanicAlarm::default(), std::sync::Arc::default())
-            .expect("a fresh log is readable");
+        let log = LogStore::open(
+            backend,
+            0,
+            false,
+            PanicAlarm::default(),
+            std::sync::Arc::default(),
+        )
+        .expect("a fresh log is readable");
         let machine = StateMachine::new(mvcc::StoreState::default(), HashSeed(0));
         let core = AppliedState::new(machine, Arc::new(ConsistencyCheck::new(1)));
-        let applier = Applier::new(core, log.clone(), SnapshotStorage::nowhere(), PanicAlarm::default());
+        let applier = Applier::new(
+            core,
+            log.clone(),
+            SnapshotStorage::nowhere(),
+            PanicAlarm::default(),
+        );
         Ok((guard, log, applier))
     }
 }
 
 async fn passes<G: Send + Sync + 'static>(fresh: fn() -> (G, Box<dyn LogBackend>)) {
     let suite = Suite::test_all(Fresh(fresh));
-    DeterministicRng::<EngineRuntime>::scope(1, suite).await.expect("the suite passes");
+    DeterministicRng::<EngineRuntime>::scope(1, suite)
+        .await
+        .expect("the suite passes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,8 +204,15 @@ fn an_older_snapshot_does_not_replace_a_newer_one() {
         };
         for (index, newest) in [(80, 80), (92, 92), (85, 92), (93, 93)] {
             snapshots.save(&at(index)).expect("the place takes it");
-            let current = snapshots.current().expect("it is readable").expect("there is one");
-            assert_eq!(current.meta.last_log_id.map(|id| id.index()), Some(newest), "{snapshots:?}");
+            let current = snapshots
+                .current()
+                .expect("it is readable")
+                .expect("there is one");
+            assert_eq!(
+                current.meta.last_log_id.map(|id| id.index()),
+                Some(newest),
+                "{snapshots:?}"
+            );
         }
     }
 }

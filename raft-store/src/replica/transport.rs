@@ -252,7 +252,12 @@ pub enum BootstrapMode {
 
 impl fmt::Debug for PeerConfig {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, address, begin, .. } = self;
+        let Self {
+            cluster,
+            address,
+            begin,
+            ..
+        } = self;
         write!(formatter, "Peering {{ {cluster}, {address}, {begin:?} }}")
     }
 }

@@ -35,7 +35,10 @@ pub fn framed(batches: &[Vec<LogOp>]) -> Bytes {
 pub fn log_entry(stored: Bytes) -> io::Result<Bytes> {
     let direct = convert::read_transaction_record(&stored, &mut mvcc::decode::TransactionDecoder::default());
     let read = convert::read_record(stored).and_then(convert::read_entry);
-    assert!(direct.is_none() || direct.as_ref() == read.as_ref().ok(), "both decoders read the same entry");
+    assert!(
+        direct.is_none() || direct.as_ref() == read.as_ref().ok(),
+        "both decoders read the same entry"
+    );
     Ok(convert::entry_record(&read?))
 }
 
@@ -44,7 +47,9 @@ pub fn log_entry(stored: Bytes) -> io::Result<Bytes> {
 /// # Errors
 /// The bytes are not a valid vote.
 pub fn vote(stored: Bytes) -> io::Result<Bytes> {
-    Ok(convert::record(&convert::vote(&convert::read_vote(convert::read_record(stored)?))))
+    Ok(convert::record(&convert::vote(&convert::read_vote(
+        convert::read_record(stored)?,
+    ))))
 }
 
 /// Decodes a stored log position.
@@ -52,7 +57,9 @@ pub fn vote(stored: Bytes) -> io::Result<Bytes> {
 /// # Errors
 /// The bytes are not a valid log position.
 pub fn position(stored: Bytes) -> io::Result<Bytes> {
-    Ok(convert::record(&convert::position(&convert::read_position(convert::read_record(stored)?))))
+    Ok(convert::record(&convert::position(&convert::read_position(
+        convert::read_record(stored)?,
+    ))))
 }
 
 /// Decodes the membership of a snapshot.
@@ -91,12 +98,17 @@ fn again<M: Message + Default>(
     message: Bytes,
     read: fn(M) -> Result<M, PeerRefusal>,
 ) -> Result<Bytes, PeerRefusal> {
-    let message = M::decode(message).map_err(|error| PeerRefusal::Malformed { what: error.to_string() })?;
+    let message = M::decode(message).map_err(|error| PeerRefusal::Malformed {
+        what: error.to_string(),
+    })?;
     Ok(read(message)?.encode_to_vec().into())
 }
 
 fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefusal> {
-    let (envelope, agreed) = (request.envelope.clone(), request.agreed.as_ref().and_then(StateMark::read));
+    let (envelope, agreed) = (
+        request.envelope.clone(),
+        request.agreed.as_ref().and_then(StateMark::read),
+    );
     let read = peer_requests::read_append(request)?;
     Ok(wire::AppendRequest {
         envelope,
@@ -104,7 +116,11 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefus
         vote: Some(convert::vote(&read.vote)),
         previous: read.prev_log_id.as_ref().map(convert::position),
         committed: read.leader_commit.as_ref().map(convert::position),
-        entries: read.entries.iter().map(|entry| convert::entry(entry).encode_to_vec().into()).collect(),
+        entries: read
+            .entries
+            .iter()
+            .map(|entry| convert::entry(entry).encode_to_vec().into())
+            .collect(),
     })
 }
 
@@ -140,5 +156,8 @@ fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Pee
 
 fn propose(request: wire::ProposeRequest) -> Result<wire::ProposeRequest, PeerRefusal> {
     let read = peer_requests::read_commands(request.commands)?;
-    Ok(wire::ProposeRequest { commands: read.iter().map(mvcc::wire::command).collect(), ..request })
+    Ok(wire::ProposeRequest {
+        commands: read.iter().map(mvcc::wire::command).collect(),
+        ..request
+    })
 }

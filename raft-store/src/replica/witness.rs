@@ -15,8 +15,16 @@ use super::types::{Membership, RaftNode};
 /// The request of a newcomer to become a member. A witness is named in a field of its own, so that a leader of an older version
 /// refuses the request instead of admitting a server.
 pub fn admission(envelope: wire::Envelope, newcomer: stored::Member) -> PeerRequest {
-    let (member, witness) = if newcomer.is_witness { (None, Some(newcomer)) } else { (Some(newcomer), None) };
-    PeerRequest::Admit(wire::AdmitRequest { envelope: Some(envelope), member, witness })
+    let (member, witness) = if newcomer.is_witness {
+        (None, Some(newcomer))
+    } else {
+        (Some(newcomer), None)
+    };
+    PeerRequest::Admit(wire::AdmitRequest {
+        envelope: Some(envelope),
+        member,
+        witness,
+    })
 }
 
 /// The word for a member in messages.
@@ -30,7 +38,11 @@ pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNod
         ChangeMembers::AddVoterIds(ids) => {
             let voters = next_voters(now);
             let is_new = |id: &u64| is_witness(now, *id) && !voters.contains(id);
-            if ids.iter().any(is_new) { check_room(now) } else { Ok(()) }
+            if ids.iter().any(is_new) {
+                check_room(now)
+            } else {
+                Ok(())
+            }
         }
         ChangeMembers::RemoveVoters(ids) => ids.iter().try_for_each(|id| check_removal(now, *id)),
         _ => Ok(()),
@@ -91,9 +103,22 @@ mod tests {
 
     /// Members 1 to 5 are servers, and 7 to 9 witnesses. `12 1` is a change from the voters 1 and 2 to the voter 1.
     fn membership(voters: &str) -> Membership {
-        let ids = |set: &str| set.bytes().map(|digit| u64::from(digit - b'0')).collect::<BTreeSet<u64>>();
-        let peers: BTreeMap<u64, RaftNode> =
-            (1..=9).map(|id| (id, RaftNode { address: String::new(), is_witness: id >= 7 })).collect();
+        let ids = |set: &str| {
+            set.bytes()
+                .map(|digit| u64::from(digit - b'0'))
+                .collect::<BTreeSet<u64>>()
+        };
+        let peers: BTreeMap<u64, RaftNode> = (1..=9)
+            .map(|id| {
+                (
+                    id,
+                    RaftNode {
+                        address: String::new(),
+                        is_witness: id >= 7,
+                    },
+                )
+            })
+            .collect();
         Membership::new(voters.split(' ').map(ids).collect(), peers).expect("voters that are members")
     }
 
@@ -115,7 +140,9 @@ mod tests {
             ("127 17", remove(2), ""),
             ("127 17", add(8), "more witnesses than servers"),
         ] {
-            let found = check_change(&membership(voters), &change).err().unwrap_or_default();
+            let found = check_change(&membership(voters), &change)
+                .err()
+                .unwrap_or_default();
             assert!(
                 found.contains(refusal) && found.is_empty() == refusal.is_empty(),
                 "{voters} {change:?}: {found}"

@@ -66,7 +66,10 @@ impl EpochCounter {
         let present = *self.0.borrow();
         let is_allowed = planned.map_or(present.is_open(), |planned| planned == present)
             && PLANNED_IN.try_with(|planned| *planned == present).unwrap_or(true);
-        (!is_allowed).then_some(CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, current: None })
+        (!is_allowed).then_some(CommandOutcome::Refused {
+            precondition: REFUSED_BY_FENCE,
+            current: None,
+        })
     }
 }
 
@@ -74,7 +77,10 @@ impl Store {
     /// The present epoch. During a rewind, this waits for the next one.
     pub async fn epoch(&self) -> RewindEpoch {
         let mut epochs = self.inner.epochs.0.subscribe();
-        *epochs.wait_for(|epoch| epoch.is_open()).await.expect("the store has the sender")
+        *epochs
+            .wait_for(|epoch| epoch.is_open())
+            .await
+            .expect("the store has the sender")
     }
 
     /// Whether no rewind has begun since an epoch.
@@ -85,7 +91,11 @@ impl Store {
     /// Returns when a rewind has ended an epoch.
     pub async fn epoch_ended(&self, epoch: RewindEpoch) {
         let mut epochs = self.inner.epochs.0.subscribe();
-        epochs.wait_for(|present| *present != epoch).await.map(drop).expect("the store has the sender");
+        epochs
+            .wait_for(|present| *present != epoch)
+            .await
+            .map(drop)
+            .expect("the store has the sender");
     }
 
     /// Runs work that reads the store and then writes to it. A rewind drops the work, and none of its writes follows the rewind.
@@ -106,9 +116,13 @@ impl Store {
     ) -> Result<CommandOutcome, ProposeError> {
         let bytes = transaction_cost(&transaction);
         if bytes > TRANSACTION_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes, bytes_max: TRANSACTION_BYTES_MAX });
+            return Err(ProposeError::TooLarge {
+                bytes,
+                bytes_max: TRANSACTION_BYTES_MAX,
+            });
         }
-        self.submit_in(epoch, CommandBody::Transact(transaction), bytes).await
+        self.submit_in(epoch, CommandBody::Transact(transaction), bytes)
+            .await
     }
 
     /// Ends the epoch, and waits until its writes are applied. The caller runs one rewind at a time.
@@ -121,11 +135,15 @@ impl Store {
     pub async fn begin_rewind(&self) -> Result<RewindGuard<'_>, ProposeError> {
         assert!(self.identity().is_none(), "only a store without peers is rewound");
         self.inner.epochs.0.send_modify(|epoch| epoch.0 += 1);
-        let rewind = RewindGuard { store: self, epoch: *self.inner.epochs.0.borrow() };
+        let rewind = RewindGuard {
+            store: self,
+            epoch: *self.inner.epochs.0.borrow(),
+        };
         assert!(!rewind.epoch.is_open(), "one rewind runs at a time");
         self.inner.replica.submitter().drained().await?;
         // The last of these writes may not be published yet.
-        self.propose_in(Some(rewind.epoch), Transaction::default()).await?;
+        self.propose_in(Some(rewind.epoch), Transaction::default())
+            .await?;
         Ok(rewind)
     }
 }
@@ -144,18 +162,27 @@ impl RewindGuard<'_> {
         let state = StoreState::clone(&self.store.inner.shared.state());
         let (mut operations, mut rewound) = difference(&state, earlier);
         if operations.is_empty() {
-            let any = earlier.list("namespaces", None, None).chain(earlier.entries()).next();
+            let any = earlier
+                .list("namespaces", None, None)
+                .chain(earlier.entries())
+                .next();
             operations.extend(any.map(|entry| WriteOperation::Put(entry.object.clone())));
         }
         for operations in parts(operations) {
-            let part = Transaction { operations, origin: Some(origin.clone()), ..Transaction::default() };
+            let part = Transaction {
+                operations,
+                origin: Some(origin.clone()),
+                ..Transaction::default()
+            };
             let outcome = self.store.propose_in(Some(self.epoch), part).await?;
             // Only a write whose outcome was unknown can have come in between.
             let CommandOutcome::Applied { first, entries, .. } = outcome else {
                 return Err(ProposeError::Unknown);
             };
             for (revision, entry) in (first.0..).zip(entries) {
-                rewound.written.insert(entry.object.key.resource.clone(), Revision(revision));
+                rewound
+                    .written
+                    .insert(entry.object.key.resource.clone(), Revision(revision));
             }
         }
         Ok(rewound)
@@ -194,8 +221,14 @@ fn difference(state: &StoreState, earlier: &View) -> (Vec<WriteOperation>, Rewin
 /// The keys that were written between two views. The other entries are the same in both, and in the same order.
 fn written_keys<'a>(present: &'a View, earlier: &'a View) -> BTreeSet<&'a Key> {
     let is_old = |revision: Revision| revision <= earlier.revision();
-    let mut kept = present.entries().map(|entry| entry.revision).filter(|at| is_old(*at)).peekable();
-    let replaced = earlier.entries().filter(|entry| kept.next_if_eq(&entry.revision).is_none());
+    let mut kept = present
+        .entries()
+        .map(|entry| entry.revision)
+        .filter(|at| is_old(*at))
+        .peekable();
+    let replaced = earlier
+        .entries()
+        .filter(|entry| kept.next_if_eq(&entry.revision).is_none());
     let new = present.entries().filter(|entry| !is_old(entry.revision));
     replaced.chain(new).map(|entry| &entry.object.key).collect()
 }
@@ -234,19 +267,36 @@ mod tests {
                 transaction.operations =
                     vec![WriteOperation::Delete(transaction.operations[0].key().clone())];
             }
-            assert!(matches!(store.propose(transaction).await, Ok(CommandOutcome::Applied { .. })));
+            assert!(matches!(
+                store.propose(transaction).await,
+                Ok(CommandOutcome::Applied { .. })
+            ));
         }
     }
 
     #[tokio::test]
     async fn a_rewind_writes_only_the_difference_with_and_without_the_history() {
         for is_compacted in [false, true] {
-            let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
-            write(&store, &[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1"), ("e", "1")]).await;
+            let store = Store::open(StoreOptions::in_memory(), Env::system())
+                .await
+                .unwrap();
+            write(
+                &store,
+                &[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1"), ("e", "1")],
+            )
+            .await;
             let earlier = store.view();
             write(
                 &store,
-                &[("a", ""), ("c", "2"), ("d", "2"), ("d", "1"), ("f", "1"), ("g", "1"), ("g", "")],
+                &[
+                    ("a", ""),
+                    ("c", "2"),
+                    ("d", "2"),
+                    ("d", "1"),
+                    ("f", "1"),
+                    ("g", "1"),
+                    ("g", ""),
+                ],
             )
             .await;
             let before = store.revision();
@@ -254,18 +304,30 @@ mod tests {
                 store.compact(before).await.unwrap();
             }
             let rewind = store.begin_rewind().await.unwrap();
-            let RewindSummary { created, updated, deleted, .. } =
-                rewind.restore(&earlier, Arc::default()).await.unwrap();
+            let RewindSummary {
+                created,
+                updated,
+                deleted,
+                ..
+            } = rewind.restore(&earlier, Arc::default()).await.unwrap();
             assert_eq!([created, updated, deleted], [1, 1, 1]);
-            assert_eq!((content(&store.view()), store.revision().0), (content(&earlier), before.0 + 3));
+            assert_eq!(
+                (content(&store.view()), store.revision().0),
+                (content(&earlier), before.0 + 3)
+            );
             rewind.restore(&earlier, Arc::default()).await.unwrap();
-            assert_eq!((content(&store.view()), store.revision().0), (content(&earlier), before.0 + 4));
+            assert_eq!(
+                (content(&store.view()), store.revision().0),
+                (content(&earlier), before.0 + 4)
+            );
         }
     }
 
     #[tokio::test]
     async fn no_write_of_an_epoch_follows_its_rewind() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .unwrap();
         let is_applied = |outcome| matches!(outcome, Ok(CommandOutcome::Applied { .. }));
         let first = store.epoch().await;
         let rewinding = async {
@@ -275,8 +337,12 @@ mod tests {
         let (work, ()) = tokio::join!(biased; store.until_rewind(std::future::pending::<()>()), rewinding);
         assert_eq!(work, None);
         assert!(!is_applied(store.propose_in(Some(first), put("late", "1")).await));
-        assert!(!is_applied(PLANNED_IN.scope(first, store.propose(put("late", "1"))).await));
-        assert!(is_applied(store.propose_in(Some(store.epoch().await), put("new", "1")).await));
+        assert!(!is_applied(
+            PLANNED_IN.scope(first, store.propose(put("late", "1"))).await
+        ));
+        assert!(is_applied(
+            store.propose_in(Some(store.epoch().await), put("new", "1")).await
+        ));
         assert_eq!(store.view().len(), 1);
     }
 }

@@ -28,7 +28,10 @@ impl Store {
 
     /// The members that are no witnesses.
     pub fn servers(&self) -> Vec<MemberInfo> {
-        self.members().into_iter().filter(|member| !member.is_witness).collect()
+        self.members()
+            .into_iter()
+            .filter(|member| !member.is_witness)
+            .collect()
     }
 
     /// This member and its address, whether it has been admitted or not; `None` without peers.

@@ -16,8 +16,14 @@ const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 fn renewal(name: &str) -> Transaction {
-    let lease = StoredObject { key: Key::new(LEASES, "default", name), ..object(name, "renewed") };
-    Transaction { operations: vec![WriteOperation::Put(lease)], ..Transaction::default() }
+    let lease = StoredObject {
+        key: Key::new(LEASES, "default", name),
+        ..object(name, "renewed")
+    };
+    Transaction {
+        operations: vec![WriteOperation::Put(lease)],
+        ..Transaction::default()
+    }
 }
 
 /// Proposes after a quiet time, two milliseconds apart. Returns the number of syncs, and the time until the last answer.
@@ -42,7 +48,10 @@ async fn renewals_share_a_sync_and_delay_no_other_write() {
     assert!(syncs == 1 && took < 5 * MILLISECOND, "{syncs} in {took:?}");
     let began = Instant::now();
     applied(&store, renewal("a")).await;
-    assert!(began.elapsed() < 5 * MILLISECOND, "a renewal has waited in a busy store");
+    assert!(
+        began.elapsed() < 5 * MILLISECOND,
+        "a renewal has waited in a busy store"
+    );
 }
 
 struct VirtualClock(Instant);
@@ -58,8 +67,13 @@ async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
     let computer = Computer::default();
     let (disk, snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
     let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
-    let seams = Env { clock: std::sync::Arc::new(VirtualClock(Instant::now())), ..Env::seeded(1) };
-    let store = Store::open_on(medium, StoreOptions::in_memory(), seams).await.unwrap();
+    let seams = Env {
+        clock: std::sync::Arc::new(VirtualClock(Instant::now())),
+        ..Env::seeded(1)
+    };
+    let store = Store::open_on(medium, StoreOptions::in_memory(), seams)
+        .await
+        .unwrap();
     let before = computer.disk.commits();
     for _ in 0..80 {
         in_turn(&computer, &store, vec![renewal("a")]).await;
@@ -75,11 +89,16 @@ async fn each_batch_without_a_quorum_ends_at_its_own_deadline() {
     let trio = ThreeVoters::new().await;
     applied(&trio.stores[0], put("c", "committed")).await;
     sleep(3 * SECOND).await;
-    [2, 3].into_iter().for_each(|other| trio.wires.cut(MemberId(other)));
+    [2, 3]
+        .into_iter()
+        .for_each(|other| trio.wires.cut(MemberId(other)));
     let propose = async |place: u32| {
         sleep(100 * (place / 2) * MILLISECOND).await;
         let began = Instant::now();
-        assert_eq!(trio.stores[0].propose(put("c", "alone")).await, Err(ProposeError::Unknown));
+        assert_eq!(
+            trio.stores[0].propose(put("c", "alone")).await,
+            Err(ProposeError::Unknown)
+        );
         // Ten seconds for the commit, and two for an outcome.
         assert_eq!(began.elapsed().as_secs(), 12);
     };

@@ -73,9 +73,13 @@ async fn an_incomplete_batch_leaves_a_prefix() {
 
         let store = computer.boot().await;
 
-        let there: Vec<bool> =
-            (0..6).map(|number| content(&store, &format!("c{number}")).is_some()).collect();
-        assert!(there.is_sorted_by(|before, after| before >= after), "{operations}: {there:?} has a hole");
+        let there: Vec<bool> = (0..6)
+            .map(|number| content(&store, &format!("c{number}")).is_some())
+            .collect();
+        assert!(
+            there.is_sorted_by(|before, after| before >= after),
+            "{operations}: {there:?} has a hole"
+        );
     }
 }
 
@@ -84,8 +88,9 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
     let computer = Computer::default();
     let store = computer.boot().await;
     applied(&store, put("kept", "v")).await;
-    let mut watcher =
-        store.watch(Interest::Resource("configmaps".into()), Revision::ZERO).expect("from the start");
+    let mut watcher = store
+        .watch(Interest::Resource("configmaps".into()), Revision::ZERO)
+        .expect("from the start");
     assert_eq!(watcher.next().await.expect("one change").len(), 1);
     let term = store.term();
 
@@ -101,9 +106,16 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
     assert_eq!(watcher.try_next(), Ok(Vec::new()));
 
     computer.disk.free();
-    store.leadership().wait_for(|leads| leads.is_some()).await.expect("the store lives");
+    store
+        .leadership()
+        .wait_for(|leads| leads.is_some())
+        .await
+        .expect("the store lives");
 
-    assert!(store.term() > term, "writes that are fenced by the old term are refused");
+    assert!(
+        store.term() > term,
+        "writes that are fenced by the old term are refused"
+    );
     applied(&store, put("after", "v")).await;
     let changes = watcher.next().await.expect("the watch goes on");
     assert_eq!(&*changes[0].entry.object.key.name, "after");
@@ -145,9 +157,15 @@ impl LogBackend for Slow {
 async fn a_sole_voter_is_known_as_such_from_its_first_start() {
     let computer = Computer::default();
     let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
-    let medium = move || Ok(RaftStorage::new(Box::new(Slow(FaultyBackend::open(&disk))), &memory_snapshot));
-    let store =
-        Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await.expect("an empty disk");
+    let medium = move || {
+        Ok(RaftStorage::new(
+            Box::new(Slow(FaultyBackend::open(&disk))),
+            &memory_snapshot,
+        ))
+    };
+    let store = Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1))
+        .await
+        .expect("an empty disk");
     applied(&store, put("kept", "v")).await;
     computer.disk.fill();
     assert_eq!(store.propose(put("lost", "v")).await, Err(ProposeError::Unknown));
@@ -165,7 +183,10 @@ async fn a_write_whose_sync_failed_is_not_visible() {
     let store = computer.boot().await;
     computer.disk.inject(CommitFault::InputOutput);
 
-    assert_eq!(store.propose(put("unknown", "v")).await, Err(ProposeError::Unknown));
+    assert_eq!(
+        store.propose(put("unknown", "v")).await,
+        Err(ProposeError::Unknown)
+    );
     assert_eq!(content(&store, "unknown"), None);
 }
 
@@ -177,8 +198,15 @@ async fn writes_after_a_failed_sync_survive_a_power_cut() {
     let store = computer.boot().await;
     applied(&store, put("before", "v")).await;
     computer.disk.inject(CommitFault::InputOutput);
-    assert_eq!(store.propose(put("unknown", "v")).await, Err(ProposeError::Unknown));
-    store.leadership().wait_for(|leads| leads.is_some()).await.expect("the store lives");
+    assert_eq!(
+        store.propose(put("unknown", "v")).await,
+        Err(ProposeError::Unknown)
+    );
+    store
+        .leadership()
+        .wait_for(|leads| leads.is_some())
+        .await
+        .expect("the store lives");
     applied(&store, put("after", "v")).await;
     let before = (store.view().revision(), store.hash());
     drop(store);
@@ -191,7 +219,9 @@ async fn writes_after_a_failed_sync_survive_a_power_cut() {
 }
 
 async fn reopened(dir: &std::path::Path) -> Store {
-    Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the directory is free and whole")
+    Store::open(StoreOptions::in_dir(dir), Env::system())
+        .await
+        .expect("the directory is free and whole")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -210,11 +240,21 @@ async fn a_restart_restores_state_and_history() {
     assert_eq!(survivors(&store), 10);
     assert_eq!(content(&store, "large"), Some(large));
     assert_eq!((store.view().revision(), store.hash()), (last, before));
-    let mut watcher = store.watch(Interest::Object(key("c3")), Revision(90)).expect("history survives");
+    let mut watcher = store
+        .watch(Interest::Object(key("c3")), Revision(90))
+        .expect("history survives");
     let changes = watcher.next().await.expect("the change and the deletion");
-    assert_eq!(changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(), [94, 101]);
     assert_eq!(
-        store.view_at(Revision(94)).expect("in history").get(&key("c3")).as_deref().map(text),
+        changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(),
+        [94, 101]
+    );
+    assert_eq!(
+        store
+            .view_at(Revision(94))
+            .expect("in history")
+            .get(&key("c3"))
+            .as_deref()
+            .map(text),
         Some("v93".into())
     );
     store.shutdown().await;
@@ -239,7 +279,9 @@ async fn a_restart_after_snapshot_and_purge_restores_state_and_history() {
     assert_eq!((store.view().revision(), store.hash()), before);
     assert_eq!(store.oldest(), Revision(50));
     assert!(store.watch(Interest::Object(key("c3")), Revision(49)).is_err());
-    let mut watcher = store.watch(Interest::Object(key("c3")), Revision(50)).expect("history survives");
+    let mut watcher = store
+        .watch(Interest::Object(key("c3")), Revision(50))
+        .expect("history survives");
     assert_eq!(watcher.next().await.expect("changes").len(), 6);
     store.shutdown().await;
 }
@@ -264,7 +306,9 @@ async fn a_snapshot_that_is_requested_during_another_one_is_built_after_it() {
             store.snapshot().await.expect("the disk is writable");
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), asking).await.expect("each is made");
+    tokio::time::timeout(Duration::from_secs(60), asking)
+        .await
+        .expect("each is made");
     first.await.expect("no panic").expect("the disk is writable");
     store.shutdown().await;
 }
@@ -272,7 +316,9 @@ async fn a_snapshot_that_is_requested_during_another_one_is_built_after_it() {
 /// Logs in memory, which the simulator and `kontiki dev` use, can be purged as well.
 #[tokio::test]
 async fn a_snapshot_shortens_a_log_in_memory() {
-    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1)).await.expect("nothing can fail");
+    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1))
+        .await
+        .expect("nothing can fail");
     write_some(&store).await;
     store.snapshot().await.expect("nothing can fail");
     store.snapshot().await.expect("a second one of the same state");
@@ -301,7 +347,10 @@ async fn a_damaged_snapshot_is_refused() {
     store.shutdown().await;
     drop(store);
     let snapshots = std::fs::read_dir(dir.path().join("snapshots")).expect("a directory");
-    let path = snapshots.map(|file| file.expect("a file").path()).next().expect("one snapshot");
+    let path = snapshots
+        .map(|file| file.expect("a file").path())
+        .next()
+        .expect("one snapshot");
     let mut bytes = std::fs::read(&path).expect("readable");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;

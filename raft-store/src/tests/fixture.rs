@@ -27,15 +27,24 @@ pub(crate) fn object(name: &str, content: &str) -> StoredObject {
 }
 
 pub(crate) fn put(name: &str, content: &str) -> Transaction {
-    Transaction { operations: vec![WriteOperation::Put(object(name, content))], ..Transaction::default() }
+    Transaction {
+        operations: vec![WriteOperation::Put(object(name, content))],
+        ..Transaction::default()
+    }
 }
 
 pub(super) fn delete(name: &str) -> Transaction {
-    Transaction { operations: vec![WriteOperation::Delete(key(name))], ..Transaction::default() }
+    Transaction {
+        operations: vec![WriteOperation::Delete(key(name))],
+        ..Transaction::default()
+    }
 }
 
 pub(super) fn create(name: &str, content: &str) -> Transaction {
-    Transaction { preconditions: vec![Precondition::Absent(key(name))], ..put(name, content) }
+    Transaction {
+        preconditions: vec![Precondition::Absent(key(name))],
+        ..put(name, content)
+    }
 }
 
 pub(crate) async fn applied(store: &Store, transaction: Transaction) -> Revision {
@@ -72,7 +81,9 @@ impl Computer {
     async fn boot_on(&self, open: fn(&FaultyDisk) -> FaultyBackend) -> Store {
         let (disk, memory_snapshot) = (self.disk.clone(), self.memory_snapshot.clone());
         let medium = move || Ok(RaftStorage::new(Box::new(open(&disk)), &memory_snapshot));
-        Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await.expect("the disk is readable")
+        Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1))
+            .await
+            .expect("the disk is readable")
     }
 }
 

@@ -39,7 +39,9 @@ fn killed_after(writes: usize, dir: &Path) -> usize {
     let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     let mut last = 0;
     // The test harness prints other lines too.
-    let numbers = lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("ack ")?.parse().ok());
+    let numbers = lines
+        .map_while(Result::ok)
+        .filter_map(|line| line.strip_prefix("ack ")?.parse().ok());
     for (count, number) in numbers.enumerate() {
         last = number;
         if count + 1 == writes {
@@ -69,8 +71,13 @@ async fn write_forever(dir: &Path) {
         log_keep_entries: 10,
         ..StoreLimits::default()
     };
-    let options = StoreOptions { limits, ..StoreOptions::in_dir(dir) };
-    let store = Store::open(options, Env::system()).await.expect("the directory is free and whole");
+    let options = StoreOptions {
+        limits,
+        ..StoreOptions::in_dir(dir)
+    };
+    let store = Store::open(options, Env::system())
+        .await
+        .expect("the directory is free and whole");
     let mut number = newest(&store).map_or(0, |newest| newest + 1);
     // The previous writer may have been killed between the newest number and the deletion that belongs to it.
     if number > 10 && content(&store, &name(number - 11)).is_some() {
@@ -92,20 +99,32 @@ fn name(number: usize) -> String {
 
 fn newest(store: &Store) -> Option<usize> {
     let entries = store.view();
-    entries.list("configmaps", None, None).last().and_then(|entry| entry.object.key.name[1..].parse().ok())
+    entries
+        .list("configmaps", None, None)
+        .last()
+        .and_then(|entry| entry.object.key.name[1..].parse().ok())
 }
 
 /// Checks that the last ten numbers are there, and at most two more writes that the writer has not acknowledged.
 #[tokio::main(flavor = "current_thread")]
 async fn check(dir: &Path, acknowledged: usize) {
-    let store = Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the directory is whole");
+    let store = Store::open(StoreOptions::in_dir(dir), Env::system())
+        .await
+        .expect("the directory is whole");
     let newest = newest(&store).expect("something was acknowledged");
-    assert!((acknowledged..=acknowledged + 1).contains(&newest), "{newest} after {acknowledged}");
+    assert!(
+        (acknowledged..=acknowledged + 1).contains(&newest),
+        "{newest} after {acknowledged}"
+    );
     for number in acknowledged.saturating_sub(8)..=acknowledged {
         assert_eq!(content(&store, &name(number)), Some(number.to_string()));
     }
     for number in 0..acknowledged.saturating_sub(9) {
-        assert_eq!(content(&store, &name(number)), None, "{number} was deleted, {acknowledged} acknowledged");
+        assert_eq!(
+            content(&store, &name(number)),
+            None,
+            "{number} was deleted, {acknowledged} acknowledged"
+        );
     }
     store.shutdown().await;
 }

@@ -35,8 +35,20 @@ async fn a_write_on_any_member_is_read_on_any_other() {
 async fn a_follower_returns_a_refusal_with_its_reason() {
     let trio = ThreeVoters::new().await;
     applied(&trio.stores[1], create("c", "first")).await;
-    let outcome = trio.stores[2].propose(create("c", "second")).await.expect("an answer");
-    assert!(matches!(outcome, CommandOutcome::Refused { precondition: 0, current: Some(_) }), "{outcome:?}");
+    let outcome = trio.stores[2]
+        .propose(create("c", "second"))
+        .await
+        .expect("an answer");
+    assert!(
+        matches!(
+            outcome,
+            CommandOutcome::Refused {
+                precondition: 0,
+                current: Some(_)
+            }
+        ),
+        "{outcome:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -49,7 +61,10 @@ async fn a_repeated_proposal_is_applied_once() {
     }
     trio.wires.twice.store(false, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(trio.stores[0].linearizable().await.expect("it leads").revision(), Revision(before.0 + 10));
+    assert_eq!(
+        trio.stores[0].linearizable().await.expect("it leads").revision(),
+        Revision(before.0 + 10)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -65,9 +80,18 @@ async fn after_the_loss_of_the_leader_the_others_continue_and_it_catches_up_late
 
     // The isolated member acknowledges no write, and answers no read with data that may be old.
     assert_eq!(content(&trio.stores[old], "c").as_deref(), Some("before"));
-    assert_eq!(trio.stores[old].linearizable().await.err(), Some(StoreReadError::NoLeader));
+    assert_eq!(
+        trio.stores[old].linearizable().await.err(),
+        Some(StoreReadError::NoLeader)
+    );
     let written = trio.stores[old].propose(put("d", "lost")).await;
-    assert!(matches!(written, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)), "{written:?}");
+    assert!(
+        matches!(
+            written,
+            Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)
+        ),
+        "{written:?}"
+    );
     assert!(!trio.stores[old].in_contact(Duration::from_secs(5)));
 
     trio.wires.mend(MemberId(old as u64 + 1));
@@ -104,7 +128,11 @@ async fn a_minority_acknowledges_nothing() {
     }
     let written = trio.stores[leader].propose(put("c", "alone")).await;
     assert_eq!(written, Err(ProposeError::Unknown));
-    assert_eq!(content(&trio.stores[leader], "c"), None, "it is visible before it is committed");
+    assert_eq!(
+        content(&trio.stores[leader], "c"),
+        None,
+        "it is visible before it is committed"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,7 +148,9 @@ async fn a_watch_continues_on_another_member_without_a_gap() {
     // One event from each member, then the watch moves on to the next one.
     for index in [2, 0, 1, 2, 0] {
         trio.stores[index].linearizable().await.expect("a leader");
-        let mut watcher = trio.stores[index].watch(interest(), after).expect("history is there");
+        let mut watcher = trio.stores[index]
+            .watch(interest(), after)
+            .expect("history is there");
         let changes = watcher.next().await.expect("there is more");
         let change = changes.first().expect("a batch is not empty").clone();
         after = change.revision;
@@ -145,9 +175,16 @@ async fn written_without_one(trio: &ThreeVoters) -> (usize, usize, MemberId) {
 async fn a_member_that_was_stopped_receives_entries_that_are_only_on_disk() {
     let mut trio = ThreeVoters::new().await;
     let (leader, away, id) = written_without_one(&trio).await;
-    assert_eq!(trio.computers[leader].disk.reads(), 0, "members that keep up are served from memory");
+    assert_eq!(
+        trio.computers[leader].disk.reads(),
+        0,
+        "members that keep up are served from memory"
+    );
 
-    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, BootstrapMode::Join).await;
+    trio.stores[away] = trio
+        .wires
+        .boot(&trio.computers[away], id.0, BootstrapMode::Join)
+        .await;
 
     assert_eq!(read(&trio.stores[away], "c49").await.as_deref(), Some("v"));
     assert_eq!(trio.stores[away].hash(), trio.stores[leader].hash());
@@ -161,14 +198,19 @@ async fn a_member_that_was_stopped_receives_a_snapshot() {
     applied(&trio.stores[leader], delete("c0")).await;
     trio.stores[leader].snapshot().await.expect("it runs");
 
-    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, BootstrapMode::Join).await;
+    trio.stores[away] = trio
+        .wires
+        .boot(&trio.computers[away], id.0, BootstrapMode::Join)
+        .await;
 
     assert_eq!(read(&trio.stores[away], "c49").await.as_deref(), Some("v"));
     assert_eq!(content(&trio.stores[away], "c0"), None);
     assert_eq!(trio.stores[away].hash(), trio.stores[leader].hash());
     // The snapshot includes the history: a watch from an earlier revision loses nothing.
     let interest = Interest::Object(key("c7"));
-    let mut watcher = trio.stores[away].watch(interest, Revision(0)).expect("history is there");
+    let mut watcher = trio.stores[away]
+        .watch(interest, Revision(0))
+        .expect("history is there");
     assert_eq!(watcher.next().await.expect("a change").len(), 1);
 }
 
@@ -190,7 +232,9 @@ async fn a_damaged_snapshot_is_refused_before_it_replaces_anything() {
             assert!(newcomer.runs(), "a damaged snapshot stopped the engine");
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), refusing).await.expect("the leader sends it repeatedly");
+    tokio::time::timeout(Duration::from_secs(20), refusing)
+        .await
+        .expect("the leader sends it repeatedly");
     assert_eq!(content(&newcomer, "c"), None, "no valid snapshot has arrived");
 
     trio.wires.garbled.store(false, Ordering::Relaxed);
@@ -207,32 +251,75 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
     let leader = trio.stores[trio.leader(&[0, 1, 2]).await].clone();
     applied(&leader, put("c", "before")).await;
     leader.snapshot().await.expect("it runs");
-    let _newcomer = trio.wires.boot(&Computer::default(), 4, BootstrapMode::Join).await;
-    leader.admit(MemberId(4), "member-4").await.expect("it catches up");
+    let _newcomer = trio
+        .wires
+        .boot(&Computer::default(), 4, BootstrapMode::Join)
+        .await;
+    leader
+        .admit(MemberId(4), "member-4")
+        .await
+        .expect("it catches up");
     applied(&leader, put("c", "after")).await;
     let (append, offer, body) = {
         let sent = trio.wires.sent.lock().expect("not poisoned");
         let (offer, body) = sent.snapshot.clone().expect("the newcomer got one");
         (sent.append.clone(), offer, body)
     };
-    let envelope = append.envelope.clone().map(|envelope| message::Envelope { to: 5, ..envelope });
-    let append = message::AppendRequest { envelope: envelope.clone(), ..append };
+    let envelope = append
+        .envelope
+        .clone()
+        .map(|envelope| message::Envelope { to: 5, ..envelope });
+    let append = message::AppendRequest {
+        envelope: envelope.clone(),
+        ..append
+    };
     let end = super::wires::position(append.entries.last().expect("there was a write"));
-    assert!(offer.last.map(|last| last.index) < end.map(|end| end.index), "{:?} {end:?}", offer.last);
+    assert!(
+        offer.last.map(|last| last.index) < end.map(|end| end.index),
+        "{:?} {end:?}",
+        offer.last
+    );
 
     // A follower that has the whole log and does not know how much of it is committed.
-    let follower = trio.wires.boot(&Computer::default(), 5, BootstrapMode::Join).await;
-    let whole = message::AppendRequest { previous: None, committed: None, ..append.clone() };
-    follower.answer(PeerRequest::Append(whole)).await.expect("it fits");
-    let offer = message::SnapshotOffer { envelope, vote: append.vote, ..offer };
-    let answer = follower.answer(PeerRequest::Snapshot(offer, body)).await.expect("it is accepted");
+    let follower = trio
+        .wires
+        .boot(&Computer::default(), 5, BootstrapMode::Join)
+        .await;
+    let whole = message::AppendRequest {
+        previous: None,
+        committed: None,
+        ..append.clone()
+    };
+    follower
+        .answer(PeerRequest::Append(whole))
+        .await
+        .expect("it fits");
+    let offer = message::SnapshotOffer {
+        envelope,
+        vote: append.vote,
+        ..offer
+    };
+    let answer = follower
+        .answer(PeerRequest::Snapshot(offer, body))
+        .await
+        .expect("it is accepted");
 
-    let PeerReply::Snapshot(message::SnapshotReply { vote }) = answer else { panic!("{answer:?}") };
+    let PeerReply::Snapshot(message::SnapshotReply { vote }) = answer else {
+        panic!("{answer:?}")
+    };
     assert_eq!(vote, append.vote);
     assert!(follower.runs());
     // The entries after the end of the snapshot are still there.
-    let nothing = message::AppendRequest { previous: end, committed: end, entries: Vec::new(), ..append };
-    follower.answer(PeerRequest::Append(nothing)).await.expect("it runs");
+    let nothing = message::AppendRequest {
+        previous: end,
+        committed: end,
+        entries: Vec::new(),
+        ..append
+    };
+    follower
+        .answer(PeerRequest::Append(nothing))
+        .await
+        .expect("it runs");
     follower.at_least(leader.revision()).await.expect("it runs");
     assert_eq!(content(&follower, "c").as_deref(), Some("after"));
 }
@@ -254,7 +341,10 @@ async fn a_learner_of_a_sole_voter_catches_up_while_nothing_is_written() {
     let learner = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
 
     let caught_up = learner.at_least(voter.view().revision());
-    tokio::time::timeout(Duration::from_secs(30), caught_up).await.expect("it catches up").expect("it runs");
+    tokio::time::timeout(Duration::from_secs(30), caught_up)
+        .await
+        .expect("it catches up")
+        .expect("it runs");
     assert_eq!(content(&learner, "c").as_deref(), Some("v"));
     assert!(learner.in_contact(Duration::from_secs(5)));
     // There is still one voter, so reads need no round trip.
@@ -266,11 +356,15 @@ async fn a_restart_of_all_members_loses_nothing() {
     let mut trio = ThreeVoters::new().await;
     applied(&trio.stores[1], put("c", "kept")).await;
     for index in 0..3 {
-        trio.wires.kill(&trio.stores[index], MemberId(index as u64 + 1)).await;
+        trio.wires
+            .kill(&trio.stores[index], MemberId(index as u64 + 1))
+            .await;
     }
     for index in 0..3 {
-        trio.stores[index] =
-            trio.wires.boot(&trio.computers[index], index as u64 + 1, BootstrapMode::Join).await;
+        trio.stores[index] = trio
+            .wires
+            .boot(&trio.computers[index], index as u64 + 1, BootstrapMode::Join)
+            .await;
     }
     for store in &trio.stores {
         assert_eq!(read(store, "c").await.as_deref(), Some("kept"));
@@ -288,7 +382,10 @@ async fn leadership_can_be_transferred_and_a_member_removed() {
 
     let removed = MemberId(old as u64 + 1);
     let third = 3 - old - new;
-    trio.stores[third].remove(removed).await.expect("any member may be asked");
+    trio.stores[third]
+        .remove(removed)
+        .await
+        .expect("any member may be asked");
     assert_eq!(trio.stores[new].members().len(), 2);
     applied(&trio.stores[new], put("c", "two")).await;
 }
@@ -298,7 +395,10 @@ async fn a_leader_transfers_leadership_before_it_is_removed() {
     let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    trio.stores[leader].remove(MemberId(leader as u64 + 1)).await.expect("two are left");
+    trio.stores[leader]
+        .remove(MemberId(leader as u64 + 1))
+        .await
+        .expect("two are left");
     let new = trio.leader(&others).await;
     assert_eq!(trio.stores[new].members().len(), 2);
     applied(&trio.stores[new], put("c", "two")).await;
@@ -312,7 +412,10 @@ async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         voter.in_contact(Duration::from_secs(5))
     };
-    voter.admit(MemberId(2), "member-2").await.expect_err("it is not running");
+    voter
+        .admit(MemberId(2), "member-2")
+        .await
+        .expect_err("it is not running");
     assert!(keeps_contact().await, "after a failed admission");
 
     let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
@@ -338,7 +441,14 @@ async fn a_member_that_the_quorum_needs_is_not_removed() {
     trio.wires.cut(away);
     tokio::time::sleep(Duration::from_secs(3)).await;
     let refused = trio.stores[leader].remove(needed).await;
-    assert_eq!(refused, Err(MembershipError::Unsafe { member: needed, live: 1, voters: 2 }));
+    assert_eq!(
+        refused,
+        Err(MembershipError::Unsafe {
+            member: needed,
+            live: 1,
+            voters: 2
+        })
+    );
     let silent: Vec<MemberId> = trio.stores[leader]
         .answered()
         .into_iter()
@@ -346,7 +456,10 @@ async fn a_member_that_the_quorum_needs_is_not_removed() {
         .map(|(member, _)| member)
         .collect();
     assert_eq!(silent, [away]);
-    trio.stores[leader].remove(away).await.expect("both remaining members answer");
+    trio.stores[leader]
+        .remove(away)
+        .await
+        .expect("both remaining members answer");
     applied(&trio.stores[leader], put("c", "two")).await;
 }
 
@@ -359,7 +472,10 @@ async fn a_removed_member_can_find_out() {
     let id = MemberId(away as u64 + 1);
     trio.wires.cut(id);
     assert!(!trio.stores[away].is_removed().await, "no member answers");
-    trio.stores[leader].remove(id).await.expect("both remaining members answer");
+    trio.stores[leader]
+        .remove(id)
+        .await
+        .expect("both remaining members answer");
     trio.wires.mend(id);
     assert!(trio.stores[away].is_removed().await);
     for present in [leader, other] {
@@ -372,7 +488,10 @@ async fn an_address_belongs_to_one_member() {
     let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let taken = trio.stores[leader].admit(MemberId(9), "member-2").await;
-    let expected = MembershipError::Taken { member: MemberId(2), address: "member-2".into() };
+    let expected = MembershipError::Taken {
+        member: MemberId(2),
+        address: "member-2".into(),
+    };
     assert_eq!(taken, Err(expected));
 }
 
@@ -393,7 +512,10 @@ async fn a_forwarded_write_does_not_wait_for_a_lost_leader() {
     };
     let (outcome, ()) = tokio::join!(proposing, cutting);
     assert!(
-        matches!(outcome, Ok(CommandOutcome::Applied { .. }) | Err(ProposeError::Unknown)),
+        matches!(
+            outcome,
+            Ok(CommandOutcome::Applied { .. }) | Err(ProposeError::Unknown)
+        ),
         "{outcome:?}"
     );
     // Virtual time: an election of at most two seconds and the wait for an outcome after it.
@@ -449,7 +571,10 @@ async fn a_member_is_not_reported_as_admitted_before_the_change_is_complete() {
     trio.stores[leader].half_change(voters).await;
     let third = trio.stores[2].own_member().expect("it has peers");
 
-    trio.stores[leader].admit(third.id, third.address).await.expect("the change is completed");
+    trio.stores[leader]
+        .admit(third.id, third.address)
+        .await
+        .expect("the change is completed");
 
     assert!(trio.stores[leader].members_are_settled());
 }

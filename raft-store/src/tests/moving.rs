@@ -10,13 +10,17 @@ use crate::{AnnounceOutcome, MemberId, Store};
 /// Starts the members with these indexes again, each at a new address.
 async fn move_away(trio: &mut ThreeVoters, indexes: &[usize]) {
     for index in indexes {
-        trio.wires.kill(&trio.stores[*index], MemberId(*index as u64 + 1)).await;
+        trio.wires
+            .kill(&trio.stores[*index], MemberId(*index as u64 + 1))
+            .await;
     }
     for index in indexes {
         let member = *index as u64 + 1;
         let address = format!("moved-{member}");
-        trio.stores[*index] =
-            trio.wires.boot_at(&trio.computers[*index], member, BootstrapMode::Join, &address).await;
+        trio.stores[*index] = trio
+            .wires
+            .boot_at(&trio.computers[*index], member, BootstrapMode::Join, &address)
+            .await;
     }
 }
 
@@ -24,7 +28,11 @@ async fn move_away(trio: &mut ThreeVoters, indexes: &[usize]) {
 async fn take_part(trio: &ThreeVoters, elsewhere: &[Member]) {
     for round in 0.. {
         let announcing = trio.stores.iter().map(|store| store.announce(elsewhere.to_vec()));
-        if futures::future::join_all(announcing).await.iter().all(|one| *one == AnnounceOutcome::Listed) {
+        if futures::future::join_all(announcing)
+            .await
+            .iter()
+            .all(|one| *one == AnnounceOutcome::Listed)
+        {
             break;
         }
         assert!(round < 30, "{:?}", trio.stores.each_ref().map(Store::members));
@@ -37,8 +45,13 @@ async fn take_part(trio: &ThreeVoters, elsewhere: &[Member]) {
             assert_eq!(content(reader, "c"), Some(round.to_string()));
         }
     }
-    let own = trio.stores.each_ref().map(|store| store.own_member().expect("it has peers"));
-    trio.stores.iter().for_each(|store| assert_eq!(store.members(), own));
+    let own = trio
+        .stores
+        .each_ref()
+        .map(|store| store.own_member().expect("it has peers"));
+    trio.stores
+        .iter()
+        .for_each(|store| assert_eq!(store.members(), own));
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,19 +67,36 @@ async fn one_or_two_of_three_members_come_back_at_other_addresses() {
 async fn after_all_members_have_moved_one_address_is_enough() {
     let mut trio = ThreeVoters::new().await;
     move_away(&mut trio, &[0, 1, 2]).await;
-    assert_eq!(trio.stores[1].announce(Vec::new()).await, AnnounceOutcome::Unanswered);
-    take_part(&trio, &[Member { id: 1, address: "moved-1".into(), is_witness: false }]).await;
+    assert_eq!(
+        trio.stores[1].announce(Vec::new()).await,
+        AnnounceOutcome::Unanswered
+    );
+    take_part(
+        &trio,
+        &[Member {
+            id: 1,
+            address: "moved-1".into(),
+            is_witness: false,
+        }],
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_a_member_does_not_take_its_place() {
     let trio = ThreeVoters::new().await;
     let before = trio.stores[0].members();
-    let computer = Computer { disk: trio.computers[2].disk.copy(), ..Computer::default() };
+    let computer = Computer {
+        disk: trio.computers[2].disk.copy(),
+        ..Computer::default()
+    };
     for round in 0..3 {
         applied(&trio.stores[2], put("c", &round.to_string())).await;
     }
-    let copy = trio.wires.boot_at(&computer, 3, BootstrapMode::Join, "copy").await;
+    let copy = trio
+        .wires
+        .boot_at(&computer, 3, BootstrapMode::Join, "copy")
+        .await;
     let refusal = async || match copy.announce(Vec::new()).await {
         AnnounceOutcome::Refused(reason) => reason,
         other => panic!("{other:?}"),
@@ -81,7 +111,13 @@ async fn a_copy_of_a_member_does_not_take_its_place() {
 async fn a_removed_member_does_not_return_with_another_address() {
     let mut trio = ThreeVoters::new().await;
     move_away(&mut trio, &[2]).await;
-    trio.stores[0].remove(MemberId(3)).await.expect("two voters remain");
-    assert!(matches!(trio.stores[2].announce(Vec::new()).await, AnnounceOutcome::Refused(_)));
+    trio.stores[0]
+        .remove(MemberId(3))
+        .await
+        .expect("two voters remain");
+    assert!(matches!(
+        trio.stores[2].announce(Vec::new()).await,
+        AnnounceOutcome::Refused(_)
+    ));
     assert_eq!(trio.stores[0].members().len(), 2);
 }

@@ -15,7 +15,11 @@ async fn a_refusal_names_the_precondition_and_the_current_object() {
 
     let outcome = store.propose(create("c", "second")).await.expect("an answer");
 
-    let CommandOutcome::Refused { precondition: 0, current: Some(current) } = outcome else {
+    let CommandOutcome::Refused {
+        precondition: 0,
+        current: Some(current),
+    } = outcome
+    else {
         panic!("{outcome:?}")
     };
     assert_eq!(names(&[current]), ["c"]);
@@ -26,12 +30,21 @@ async fn a_refusal_names_the_precondition_and_the_current_object() {
 async fn a_fence_of_another_term_is_refused() {
     let store = Computer::default().boot().await;
     let term = store.term().expect("a sole member leads");
-    let fenced = |fence| Transaction { fence: Some(fence), ..put("c", "v") };
+    let fenced = |fence| Transaction {
+        fence: Some(fence),
+        ..put("c", "v")
+    };
 
     applied(&store, fenced(term)).await;
     let outcome = store.propose(fenced(Term(term.0 - 1))).await.expect("an answer");
 
-    assert_eq!(outcome, CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, current: None });
+    assert_eq!(
+        outcome,
+        CommandOutcome::Refused {
+            precondition: REFUSED_BY_FENCE,
+            current: None
+        }
+    );
 }
 
 #[tokio::test]
@@ -73,24 +86,37 @@ async fn concurrent_increments_are_all_counted_once() {
     const INCREMENTS: usize = 25;
     let store = Computer::default().boot().await;
     applied(&store, create("counter", "0")).await;
-    let writers: Vec<_> = (0..WRITERS).map(|_| tokio::spawn(increment(store.clone(), INCREMENTS))).collect();
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|_| tokio::spawn(increment(store.clone(), INCREMENTS)))
+        .collect();
     for writer in writers {
         writer.await.expect("no panic");
     }
-    assert_eq!(content(&store, "counter"), Some((WRITERS * INCREMENTS).to_string()));
+    assert_eq!(
+        content(&store, "counter"),
+        Some((WRITERS * INCREMENTS).to_string())
+    );
 }
 
 async fn increment(store: Store, times: usize) {
     let mut done = 0;
     while done < times {
-        let read = store.linearizable().await.expect("a leader").get(&key("counter")).expect("created");
+        let read = store
+            .linearizable()
+            .await
+            .expect("a leader")
+            .get(&key("counter"))
+            .expect("created");
         let next = super::fixture::text(&read).parse::<usize>().expect("a number") + 1;
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key("counter"), read.revision)],
             operations: vec![mvcc::WriteOperation::Put(object("counter", &next.to_string()))],
             ..Transaction::default()
         };
-        if matches!(store.propose(transaction).await, Ok(CommandOutcome::Applied { .. })) {
+        if matches!(
+            store.propose(transaction).await,
+            Ok(CommandOutcome::Applied { .. })
+        ) {
             done += 1;
         }
     }
@@ -100,7 +126,9 @@ async fn increment(store: Store, times: usize) {
 /// next call panicked in the engine and poisoned a lock.
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_shutdown_does_not_damage_the_store() {
-    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1)).await.expect("nothing can fail");
+    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1))
+        .await
+        .expect("nothing can fail");
     let replica = store.clone();
     // Polled once, and dropped while it waits.
     tokio::select! {
@@ -112,7 +140,10 @@ async fn a_cancelled_shutdown_does_not_damage_the_store() {
     // The engine stops in the meantime.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 
-    assert_eq!(replica.propose(put("late", "v")).await, Err(ProposeError::Stopped));
+    assert_eq!(
+        replica.propose(put("late", "v")).await,
+        Err(ProposeError::Stopped)
+    );
     assert_eq!(replica.snapshot().await, Err(StoreReadError::Stopped));
     replica.shutdown().await;
 }

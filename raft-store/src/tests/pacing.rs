@@ -31,7 +31,11 @@ async fn write_in_turn(trio: &ThreeVoters) -> Vec<(usize, u64)> {
 
 fn appends(trio: &ThreeVoters) -> Vec<(usize, u64)> {
     let sent = trio.wires.sent.lock().expect("not poisoned");
-    let mut appends: Vec<_> = sent.appends.iter().map(|(member, count)| (*count, *member)).collect();
+    let mut appends: Vec<_> = sent
+        .appends
+        .iter()
+        .map(|(member, count)| (*count, *member))
+        .collect();
     appends.sort_unstable();
     appends
 }
@@ -56,7 +60,12 @@ async fn concurrent_writes_share_their_appends() {
         }
     };
     join_all((0..WRITES).map(writer)).await;
-    assert!(appends(&trio)[1].0 < WRITES / 4, "{:?} for {} writes", appends(&trio), 10 * WRITES);
+    assert!(
+        appends(&trio)[1].0 < WRITES / 4,
+        "{:?} for {} writes",
+        appends(&trio),
+        10 * WRITES
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,7 +84,11 @@ async fn the_clients_of_a_follower_do_not_wait_for_the_pace() {
                 applied(follower, put("d", "v")).await;
             }
             // To the leader, to a quorum and back, and one append that was under way.
-            assert!(began.elapsed() <= 6 * DELAY, "{:?} after {pause} writes", began.elapsed());
+            assert!(
+                began.elapsed() <= 6 * DELAY,
+                "{:?} after {pause} writes",
+                began.elapsed()
+            );
             assert_eq!(content(follower, "c"), Some(pause.to_string()));
         }
     }
@@ -90,6 +103,10 @@ async fn the_other_follower_takes_over_when_one_stops_answering() {
         let began = Instant::now();
         write_in_turn(&trio).await;
         let writes = u32::try_from(WRITES).expect("a small number");
-        assert!(began.elapsed() <= BEHIND_MAX + (writes + 1) * 2 * DELAY, "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() <= BEHIND_MAX + (writes + 1) * 2 * DELAY,
+            "{:?}",
+            began.elapsed()
+        );
     }
 }

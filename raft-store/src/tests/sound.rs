@@ -14,7 +14,14 @@ use crate::{MemberId, Store, StoreReadError, WatchEnd};
 fn appear(machine: &mut StateMachine) {
     machine.spoil(|state: &mut StoreState| {
         let body = CommandBody::Transact(put("from nowhere", "v"));
-        state.apply(&Command { proposal: ProposalId(7), feature_level: 0, body }, Term(0));
+        state.apply(
+            &Command {
+                proposal: ProposalId(7),
+                feature_level: 0,
+                body,
+            },
+            Term(0),
+        );
     });
 }
 
@@ -35,7 +42,10 @@ async fn spoiled(trio: &ThreeVoters, which: usize) {
         store.linearizable().await.expect("a leader");
     }
     let mut watcher = trio.stores[which]
-        .watch(Interest::Resource("configmaps".into()), trio.stores[which].view().revision())
+        .watch(
+            Interest::Resource("configmaps".into()),
+            trio.stores[which].view().revision(),
+        )
         .expect("history is there");
     trio.stores[which].spoil(appear);
     // Without further writes the marks of the newest index are compared.
@@ -43,14 +53,19 @@ async fn spoiled(trio: &ThreeVoters, which: usize) {
     while trio.stores[which].is_sound() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(trio.stores[which].linearizable().await.err(), Some(StoreReadError::Wrong));
+    assert_eq!(
+        trio.stores[which].linearizable().await.err(),
+        Some(StoreReadError::Wrong)
+    );
     assert!(!trio.stores[which].in_contact(Duration::from_secs(60)));
     // The other members are not affected.
     let other = (which + 1) % 3;
     assert!(trio.stores[other].is_sound());
     applied(&trio.stores[other], put("c", "meanwhile")).await;
 
-    tokio::time::timeout(Duration::from_secs(60), alike(trio)).await.expect("it takes the others' state");
+    tokio::time::timeout(Duration::from_secs(60), alike(trio))
+        .await
+        .expect("it takes the others' state");
 
     assert_eq!(content(&trio.stores[which], "from nowhere"), None);
     assert_eq!(content(&trio.stores[which], "c").as_deref(), Some("meanwhile"));
@@ -95,7 +110,10 @@ async fn a_wrong_state_does_not_survive_in_a_snapshot() {
     .expect("it takes the others' state");
     let id = MemberId(which as u64 + 1);
     trio.wires.kill(&trio.stores[which], id).await;
-    let again = trio.wires.boot(&trio.computers[which], id.0, crate::peers::BootstrapMode::Join).await;
+    let again = trio
+        .wires
+        .boot(&trio.computers[which], id.0, crate::peers::BootstrapMode::Join)
+        .await;
     again.linearizable().await.expect("a leader");
     assert_eq!(content(&again, "from nowhere"), None);
     assert_eq!(again.hash(), trio.stores[leader].hash());

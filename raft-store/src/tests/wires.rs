@@ -53,7 +53,9 @@ pub(super) struct SentRequests {
 
 /// The position of an entry in an append.
 pub(super) fn position(entry: &[u8]) -> Option<proto::store::LogPosition> {
-    <proto::store::LogEntry as prost::Message>::decode(entry).expect("a log entry").position
+    <proto::store::LogEntry as prost::Message>::decode(entry)
+        .expect("a log entry")
+        .position
 }
 
 impl SentRequests {
@@ -70,7 +72,10 @@ impl SentRequests {
                     while entries.pop_if(|last| index(last) >= index(entry)).is_some() {}
                     entries.push(entry.clone());
                 }
-                self.append = message::AppendRequest { entries, ..append.clone() };
+                self.append = message::AppendRequest {
+                    entries,
+                    ..append.clone()
+                };
             }
             PeerRequest::Snapshot(offer, body) => self.snapshot = Some((offer.clone(), body.clone())),
             _ => {}
@@ -92,7 +97,10 @@ impl PeerTransport for End {
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (wires, me, address) = (self.wires.clone(), self.me, address.to_owned());
-        let lost = |may_have_arrived| TransportError { reason: "cut".into(), may_have_arrived };
+        let lost = |may_have_arrived| TransportError {
+            reason: "cut".into(),
+            may_have_arrived,
+        };
         async move {
             tokio::time::sleep(DELAY).await;
             wires.swallow(me, to.0).await;
@@ -116,7 +124,10 @@ impl PeerTransport for End {
                 return Err(lost(true));
             }
             let reply = reply.map(|reply| wires.age(to.0, reply));
-            reply.map_err(|refused| TransportError { reason: refused.to_string(), may_have_arrived: false })
+            reply.map_err(|refused| TransportError {
+                reason: refused.to_string(),
+                may_have_arrived: false,
+            })
         }
         .boxed()
     }
@@ -140,7 +151,10 @@ impl TestNetwork {
     fn age(&self, member: u64, reply: PeerReply) -> PeerReply {
         match reply {
             PeerReply::ReadIndex(reply) if self.old.lock().expect("not poisoned").contains(&member) => {
-                PeerReply::ReadIndex(message::ReadIndexReply { feature_level: 0, ..reply })
+                PeerReply::ReadIndex(message::ReadIndexReply {
+                    feature_level: 0,
+                    ..reply
+                })
             }
             other => other,
         }
@@ -182,7 +196,8 @@ impl TestNetwork {
 
     /// Starts a member on a computer.
     pub(super) async fn boot(&self, computer: &Computer, member: u64, begin: BootstrapMode) -> Store {
-        self.boot_at(computer, member, begin, &format!("member-{member}")).await
+        self.boot_at(computer, member, begin, &format!("member-{member}"))
+            .await
     }
 
     /// Starts a member at an address.
@@ -193,7 +208,9 @@ impl TestNetwork {
         begin: BootstrapMode,
         address: &str,
     ) -> Store {
-        self.open(computer, member, begin, address, false).await.expect("a readable disk")
+        self.open(computer, member, begin, address, false)
+            .await
+            .expect("a readable disk")
     }
 
     /// Starts a member in a role.
@@ -206,13 +223,21 @@ impl TestNetwork {
         is_witness: bool,
     ) -> Result<Store, OpenError> {
         let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
-        let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &memory_snapshot));
+        let medium = move || {
+            Ok(RaftStorage::new(
+                Box::new(FaultyBackend::open(&disk)),
+                &memory_snapshot,
+            ))
+        };
         let options = StoreOptions {
             data_dir: None,
             member: MemberId(member),
             peering: Some(self.peering(member, begin, address, is_witness)),
             // A few entries.
-            limits: StoreLimits { log_held_bytes_max: 2000, ..StoreLimits::default() },
+            limits: StoreLimits {
+                log_held_bytes_max: 2000,
+                ..StoreLimits::default()
+            },
         };
         let store = Store::open_on(medium, options, Env::seeded(member)).await?;
         self.plug(&store);
@@ -227,20 +252,35 @@ impl TestNetwork {
         address: &str,
         is_witness: bool,
     ) -> PeerConfig {
-        let transport = Arc::new(End { wires: self.clone(), me: member });
-        PeerConfig { cluster: "test".into(), address: address.into(), transport, begin, is_witness }
+        let transport = Arc::new(End {
+            wires: self.clone(),
+            me: member,
+        });
+        PeerConfig {
+            cluster: "test".into(),
+            address: address.into(),
+            transport,
+            begin,
+            is_witness,
+        }
     }
 
     /// Makes a store reachable at its address.
     pub(super) fn plug(&self, store: &Store) {
         let address = store.own_member().expect("it has peers").address;
-        self.stores.lock().expect("not poisoned").insert(address, store.clone());
+        self.stores
+            .lock()
+            .expect("not poisoned")
+            .insert(address, store.clone());
     }
 
     /// Ends the process of a member. Its disk is kept.
     pub(super) async fn kill(&self, store: &Store, member: MemberId) {
         self.cut(member);
-        self.stores.lock().expect("not poisoned").remove(&store.own_member().expect("it has peers").address);
+        self.stores
+            .lock()
+            .expect("not poisoned")
+            .remove(&store.own_member().expect("it has peers").address);
         store.shutdown().await;
         self.mend(member);
     }
@@ -260,9 +300,16 @@ impl ThreeVoters {
         let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
         let third = wires.boot(&computers[2], 3, BootstrapMode::Join).await;
         for member in [2, 3] {
-            first.admit(MemberId(member), format!("member-{member}")).await.expect("it catches up");
+            first
+                .admit(MemberId(member), format!("member-{member}"))
+                .await
+                .expect("it catches up");
         }
-        Self { wires, computers, stores: [first, second, third] }
+        Self {
+            wires,
+            computers,
+            stores: [first, second, third],
+        }
     }
 
     /// Waits until one of the given stores leads, and returns its index.

@@ -15,7 +15,13 @@ const ELECTED: Duration = Duration::from_secs(3);
 
 async fn witness(wires: &TestNetwork, computer: &Computer, member: u64) -> Store {
     wires
-        .open(computer, member, BootstrapMode::Join, &format!("member-{member}"), true)
+        .open(
+            computer,
+            member,
+            BootstrapMode::Join,
+            &format!("member-{member}"),
+            true,
+        )
         .await
         .expect("it opens")
 }
@@ -28,17 +34,34 @@ async fn pair_and_witness() -> ThreeVoters {
     let third = witness(&wires, &computers[2], 3).await;
     first.raise_feature_level().await.expect("it is alone");
     first.admit(MemberId(2), "member-2").await.expect("it catches up");
-    first.admit_witness(WITNESS, "member-3").await.expect("it catches up");
+    first
+        .admit_witness(WITNESS, "member-3")
+        .await
+        .expect("it catches up");
     third.linearizable().await.expect("a leader");
-    ThreeVoters { wires, computers, stores: [first, second, third] }
+    ThreeVoters {
+        wires,
+        computers,
+        stores: [first, second, third],
+    }
 }
 
 fn witnesses(store: &Store) -> Vec<MemberId> {
-    store.members().into_iter().filter(|member| member.is_witness).map(|member| member.id).collect()
+    store
+        .members()
+        .into_iter()
+        .filter(|member| member.is_witness)
+        .map(|member| member.id)
+        .collect()
 }
 
 fn leaders(store: &Store) -> Vec<u64> {
-    store.vitals().elections().iter().map(|election| election.leader).collect()
+    store
+        .vitals()
+        .elections()
+        .iter()
+        .map(|election| election.leader)
+        .collect()
 }
 
 #[track_caller]
@@ -52,7 +75,11 @@ fn assert_refused(result: Result<(), MembershipError>, words: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_write_of_the_witness_and_the_lost_server_reaches_the_other_server() {
     for is_purged in [false, true] {
-        let ThreeVoters { wires, stores: [first, second, third], .. } = pair_and_witness().await;
+        let ThreeVoters {
+            wires,
+            stores: [first, second, third],
+            ..
+        } = pair_and_witness().await;
         wires.cut(MemberId(2));
         applied(&first, put("c", "only on two")).await;
         if is_purged {
@@ -65,7 +92,10 @@ async fn a_write_of_the_witness_and_the_lost_server_reaches_the_other_server() {
 
         assert_eq!(leaders(&third), [1, 3, 2]);
         assert_eq!(content(&second, "c").as_deref(), Some("only on two"));
-        assert_eq!(wires.sent.lock().expect("not poisoned").snapshot.is_some(), is_purged);
+        assert_eq!(
+            wires.sent.lock().expect("not poisoned").snapshot.is_some(),
+            is_purged
+        );
         assert_eq!(witnesses(&second), [WITNESS]);
         applied(&second, put("c", "after")).await;
     }
@@ -97,7 +127,11 @@ async fn a_read_does_not_wait_for_a_silent_leader_after_the_election() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
-    let ThreeVoters { wires, stores: [first, _second, third], .. } = pair_and_witness().await;
+    let ThreeVoters {
+        wires,
+        stores: [first, _second, third],
+        ..
+    } = pair_and_witness().await;
     let term = first.term().expect("it leads");
     wires.cut(MemberId(2));
     applied(&first, put("c", "v")).await;
@@ -105,14 +139,25 @@ async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
     assert!(!first.hand_over().await);
 
     let request = message::TransferRequest {
-        envelope: Some(message::Envelope { cluster: "test".into(), from: 1, to: WITNESS.0 }),
-        from: Some(proto::store::Vote { term: term.0, member: 1, committed: true }),
+        envelope: Some(message::Envelope {
+            cluster: "test".into(),
+            from: 1,
+            to: WITNESS.0,
+        }),
+        from: Some(proto::store::Vote {
+            term: term.0,
+            member: 1,
+            committed: true,
+        }),
         to: WITNESS.0,
         last: None,
     };
     let reply = third.answer(PeerRequest::Transfer(request)).await;
     assert!(
-        matches!(reply, Ok(PeerReply::Transfer(message::TransferReply { accepted: false }))),
+        matches!(
+            reply,
+            Ok(PeerReply::Transfer(message::TransferReply { accepted: false }))
+        ),
         "{reply:?}"
     );
     sleep(ELECTED).await;
@@ -124,30 +169,65 @@ async fn a_witness_needs_the_feature_level_and_its_own_role() {
     let (wires, computers) = (TestNetwork::default(), <[Computer; 4]>::default());
     let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     let _server = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
-    let _witnesses = (witness(&wires, &computers[2], 3).await, witness(&wires, &computers[3], 4).await);
-    assert_refused(first.admit_witness(WITNESS, "member-3").await, "needs feature level");
+    let _witnesses = (
+        witness(&wires, &computers[2], 3).await,
+        witness(&wires, &computers[3], 4).await,
+    );
+    assert_refused(
+        first.admit_witness(WITNESS, "member-3").await,
+        "needs feature level",
+    );
     first.raise_feature_level().await.expect("it is alone");
     assert_refused(first.admit(WITNESS, "member-3").await, "runs as a witness");
-    assert_refused(first.admit_witness(MemberId(2), "member-2").await, "runs as a server");
+    assert_refused(
+        first.admit_witness(MemberId(2), "member-2").await,
+        "runs as a server",
+    );
     assert_eq!(first.members().len(), 1);
 
-    let envelope = message::Envelope { cluster: "test".into(), from: 3, to: 1 };
-    let request = admission(envelope, Member { id: 3, address: "member-3".into(), is_witness: true });
-    assert!(matches!(&request, PeerRequest::Admit(old) if old.member.is_none()), "older leaders refuse it");
+    let envelope = message::Envelope {
+        cluster: "test".into(),
+        from: 3,
+        to: 1,
+    };
+    let request = admission(
+        envelope,
+        Member {
+            id: 3,
+            address: "member-3".into(),
+            is_witness: true,
+        },
+    );
+    assert!(
+        matches!(&request, PeerRequest::Admit(old) if old.member.is_none()),
+        "older leaders refuse it"
+    );
     assert!(matches!(first.answer(request).await, Ok(PeerReply::Admit(reply)) if reply.admitted));
     assert_refused(first.admit(WITNESS, "member-3").await, "is a witness");
-    assert_refused(first.admit_witness(MemberId(4), "member-4").await, "more witnesses than servers");
+    assert_refused(
+        first.admit_witness(MemberId(4), "member-4").await,
+        "more witnesses than servers",
+    );
     assert_eq!((first.members().len(), witnesses(&first)), (2, vec![WITNESS]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_last_server_is_not_removed() {
-    let ThreeVoters { stores: [first, second, third], .. } = pair_and_witness().await;
+    let ThreeVoters {
+        stores: [first, second, third],
+        ..
+    } = pair_and_witness().await;
     // Each removal alone is allowed.
     let _ = tokio::join!(third.remove(MemberId(2)), first.remove(MemberId(1)));
     sleep(ELECTED).await;
-    let servers: Vec<_> = third.members().into_iter().filter(|member| !member.is_witness).collect();
-    let [last] = &servers[..] else { panic!("{servers:?}") };
+    let servers: Vec<_> = third
+        .members()
+        .into_iter()
+        .filter(|member| !member.is_witness)
+        .collect();
+    let [last] = &servers[..] else {
+        panic!("{servers:?}")
+    };
     let own = if last.id == MemberId(1) { &first } else { &second };
     for asked in [own, &third] {
         assert_refused(asked.remove(last.id).await, "the last server");
@@ -158,7 +238,11 @@ async fn the_last_server_is_not_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_role_survives_restarts_snapshots_and_a_new_address() {
-    let ThreeVoters { wires, computers, stores: [first, second, third] } = pair_and_witness().await;
+    let ThreeVoters {
+        wires,
+        computers,
+        stores: [first, second, third],
+    } = pair_and_witness().await;
     third.snapshot().await.expect("it runs");
     wires.kill(&third, WITNESS).await;
     wires.kill(&second, MemberId(2)).await;
@@ -167,13 +251,17 @@ async fn the_role_survives_restarts_snapshots_and_a_new_address() {
         (1, BootstrapMode::Join, true),
         (2, BootstrapMode::NewCluster, true),
     ] {
-        let opened = wires.open(&computers[index], index as u64 + 1, begin, "unused", is_witness).await;
+        let opened = wires
+            .open(&computers[index], index as u64 + 1, begin, "unused", is_witness)
+            .await;
         assert!(matches!(opened, Err(OpenError::Role { .. })), "{opened:?}");
     }
 
     let _second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
-    let third =
-        wires.open(&computers[2], 3, BootstrapMode::Join, "moved-3", true).await.expect("its own role");
+    let third = wires
+        .open(&computers[2], 3, BootstrapMode::Join, "moved-3", true)
+        .await
+        .expect("its own role");
     sleep(ELECTED).await;
     third.announce(Vec::new()).await;
     first.linearizable().await.expect("a leader");
@@ -185,14 +273,18 @@ async fn the_role_survives_restarts_snapshots_and_a_new_address() {
 async fn a_witness_has_no_history_on_disk_and_its_data_can_found_a_cluster() {
     let [dir, new] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let wires = TestNetwork::default();
-    let first = wires.boot(&Computer::default(), 1, BootstrapMode::NewCluster).await;
+    let first = wires
+        .boot(&Computer::default(), 1, BootstrapMode::NewCluster)
+        .await;
     first.raise_feature_level().await.expect("it is alone");
     let options = StoreOptions {
         member: WITNESS,
         peering: Some(wires.peering(3, BootstrapMode::Join, "member-3", true)),
         ..StoreOptions::in_dir(dir.path())
     };
-    let third = Store::open(options, Env::system()).await.expect("an empty directory");
+    let third = Store::open(options, Env::system())
+        .await
+        .expect("an empty directory");
     wires.plug(&third);
     // On a busy machine, leadership may change at any time.
     while first.admit_witness(WITNESS, "member-3").await.is_err() {
@@ -204,10 +296,20 @@ async fn a_witness_has_no_history_on_disk_and_its_data_can_found_a_cluster() {
     assert!(!dir.path().join(crate::history::FOLDER).exists());
 
     let data = StoppedMember::open(dir.path()).expect("it has stopped");
-    assert!(data.members().iter().any(|member| member.id == WITNESS && member.is_witness));
-    data.frozen().create_cluster(new.path(), MemberId(1)).expect("writable");
-    let server =
-        Store::open(StoreOptions::in_dir(new.path()), Env::system()).await.expect("it is a server's");
-    assert_eq!((content(&server, "c").as_deref(), witnesses(&server)), (Some("v"), Vec::new()));
+    assert!(
+        data.members()
+            .iter()
+            .any(|member| member.id == WITNESS && member.is_witness)
+    );
+    data.frozen()
+        .create_cluster(new.path(), MemberId(1))
+        .expect("writable");
+    let server = Store::open(StoreOptions::in_dir(new.path()), Env::system())
+        .await
+        .expect("it is a server's");
+    assert_eq!(
+        (content(&server, "c").as_deref(), witnesses(&server)),
+        (Some("v"), Vec::new())
+    );
     server.shutdown().await;
 }

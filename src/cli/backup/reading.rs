@@ -61,24 +61,33 @@ impl VolumeRepositories<'_> {
                 size(&stored.into()),
             ]);
         }
-        Ok(format!("\n\n{}", table(&["VOLUME", "CLAIM", "BACKUPS", "FROM", "UNTIL", "STORED"], rows)))
+        Ok(format!(
+            "\n\n{}",
+            table(&["VOLUME", "CLAIM", "BACKUPS", "FROM", "UNTIL", "STORED"], rows)
+        ))
     }
 
     /// Each backup of each volume.
     pub(super) async fn list(&self) -> CommandOutput {
         let repositories = self.repositories().await?;
-        let password = if repositories.is_empty() { None } else { self.password().await };
+        let password = if repositories.is_empty() {
+            None
+        } else {
+            self.password().await
+        };
         let (mut listed, mut rows, mut unread) = (Vec::new(), Vec::new(), None);
         for repository in &repositories {
-            let snapshots = opened(repository, password.as_ref()).await.unwrap_or_else(|failure| {
-                tracing::warn!(
-                    volume = %repository.volume,
-                    failure = failure.summary(),
-                    "cannot list a volume"
-                );
-                unread = Some(failure);
-                Vec::new()
-            });
+            let snapshots = opened(repository, password.as_ref())
+                .await
+                .unwrap_or_else(|failure| {
+                    tracing::warn!(
+                        volume = %repository.volume,
+                        failure = failure.summary(),
+                        "cannot list a volume"
+                    );
+                    unread = Some(failure);
+                    Vec::new()
+                });
             for snapshot in snapshots {
                 let (ResticSnapshot { id, time, bytes, .. }, kind) =
                     (&snapshot, backups::kind_tag(backups::described(&snapshot).kind));
@@ -101,7 +110,10 @@ impl VolumeRepositories<'_> {
         }
         match unread {
             Some(failure) if listed.is_empty() => Err(failure),
-            _ => Ok((listed.into(), table(&["CLAIM", "TIME", "SIZE", "KIND", "SNAPSHOT", "VOLUME"], rows))),
+            _ => Ok((
+                listed.into(),
+                table(&["CLAIM", "TIME", "SIZE", "KIND", "SNAPSHOT", "VOLUME"], rows),
+            )),
         }
     }
 
@@ -132,7 +144,11 @@ impl VolumeRepositories<'_> {
             .and_then(ExportedKeys::volume_password)
             .or_else(|| RepositoryPassword::in_state(&state));
         let is_own = own.is_some();
-        let password = if is_own || !needs_password { own } else { self.password().await };
+        let password = if is_own || !needs_password {
+            own
+        } else {
+            self.password().await
+        };
         let (dir, password) = (self.dir, password.as_ref());
         let verifier = CompletenessCheck {
             dir,
@@ -162,9 +178,16 @@ impl VolumeRepositories<'_> {
         let CompletenessReport { images, unchecked } = verifier.check_complete(&repositories).await?;
         let mut text = described(&checked);
         text.extend((images > 0).then(|| {
-            format!("\n{images} pushed {} whole", if images == 1 { "image is" } else { "images are" })
+            format!(
+                "\n{images} pushed {} whole",
+                if images == 1 { "image is" } else { "images are" }
+            )
         }));
-        text.extend(unchecked.iter().map(|what| format!("\nnot checked: {}", safe(what))));
+        text.extend(
+            unchecked
+                .iter()
+                .map(|what| format!("\nnot checked: {}", safe(what))),
+        );
         Ok((json!(checked), text))
     }
 
@@ -178,7 +201,10 @@ impl VolumeRepositories<'_> {
             return Some(password);
         }
         let client = self.connection.client().ok()?;
-        tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::read(&client)).await.ok()?.ok()?
+        tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::read(&client))
+            .await
+            .ok()?
+            .ok()?
     }
 }
 
@@ -198,8 +224,13 @@ fn described(checked: &[VerifiedRepository]) -> String {
         let these = checked.iter().filter(|one| one.is_decrypted == is_decrypted);
         let (volumes, backups) = (these.clone().count(), these.map(|one| one.backups).sum::<usize>());
         let plural = |count: usize| if count == 1 { "" } else { "s" };
-        (volumes > 0)
-            .then(|| format!("{backups} backup{} of {volumes} volume{}", plural(backups), plural(volumes)))
+        (volumes > 0).then(|| {
+            format!(
+                "{backups} backup{} of {volumes} volume{}",
+                plural(backups),
+                plural(volumes)
+            )
+        })
     };
     let whole = count(true).map(|count| format!("\nthe data is whole in {count}"));
     let unread = count(false).map(|count| {
@@ -209,5 +240,7 @@ fn described(checked: &[VerifiedRepository]) -> String {
 }
 
 fn claim_of(snapshot: &ResticSnapshot) -> String {
-    ["namespace", "claim"].map(|name| backups::tag(snapshot, name).unwrap_or("-")).join("/")
+    ["namespace", "claim"]
+        .map(|name| backups::tag(snapshot, name).unwrap_or("-"))
+        .join("/")
 }

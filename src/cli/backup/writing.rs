@@ -48,13 +48,24 @@ pub(super) fn create(
         let members = connection.members()?;
         let coverage = inclusion.prepare(connection).await;
         let backup: Backup = members.backups(&BackupRequest::Create(dir.to_owned())).await?;
-        let Backup { name, objects, revision, bytes, .. } = &backup;
+        let Backup {
+            name,
+            objects,
+            revision,
+            bytes,
+            ..
+        } = &backup;
         let mut json = json!(backup);
-        let mut lines =
-            vec![format!("backup {name}: {objects} objects at revision {revision}, {bytes} bytes")];
+        let mut lines = vec![format!(
+            "backup {name}: {objects} objects at revision {revision}, {bytes} bytes"
+        )];
         let of_images = match inclusion.no_volumes {
             true => Ok(SavedImages::default()),
-            false => members.backups(&BackupRequest::Images(dir.to_owned(), name.clone())).await,
+            false => {
+                members
+                    .backups(&BackupRequest::Images(dir.to_owned(), name.clone()))
+                    .await
+            }
         };
         let of_images = describe_images(of_images, &mut json, &mut lines);
         let saving = async {
@@ -98,7 +109,11 @@ fn describe_images(
         1 => Some("1 pushed image is included".to_owned()),
         count => Some(format!("{count} pushed images are included")),
     });
-    lines.extend(missing.iter().map(|why| safe(&format!("! the backup lacks the pushed image {why}"))));
+    lines.extend(
+        missing
+            .iter()
+            .map(|why| safe(&format!("! the backup lacks the pushed image {why}"))),
+    );
     if !digests.is_empty() || !missing.is_empty() {
         (json["images"], json["missingImages"]) = (json!(digests), json!(missing));
     }
@@ -127,7 +142,14 @@ pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -
     let (client, data) = (connection.client()?, json!({SETTING.0: interval}));
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
-    let applied = client.apply(&CONFIG_MAPS, ("kube-system", SETTINGS_NAME), "kontiki-backup", &object).await;
+    let applied = client
+        .apply(
+            &CONFIG_MAPS,
+            ("kube-system", SETTINGS_NAME),
+            "kontiki-backup",
+            &object,
+        )
+        .await;
     applied
         .map(drop)
         .map_err(|error| controller_runtime::failure::message(&error))
@@ -141,7 +163,9 @@ pub(super) async fn describe_schedule(
     (mut json, text): (Value, String),
 ) -> CommandOutput {
     let coverage = BackupCoverage::read(&connection.client()?, None).await?;
-    let every = coverage.interval.and_then(|interval| SignedDuration::try_from(interval).ok());
+    let every = coverage
+        .interval
+        .and_then(|interval| SignedDuration::try_from(interval).ok());
     let mut lines = vec![text];
     lines.push(match every {
         Some(every) => format!(
@@ -162,7 +186,12 @@ pub(super) async fn describe_schedule(
             _ => "each volume is in the directory of one server, on another host than the volume",
         }.to_owned()));
     }
-    let BackupCoverage { included, excluded, foreign, .. } = coverage;
+    let BackupCoverage {
+        included,
+        excluded,
+        foreign,
+        ..
+    } = coverage;
     json["volumes"] = json!({"every": every, "included": included.len(), "excluded": excluded, "ofOtherProvisioners": foreign});
     Ok((json, lines.join("\n")))
 }
@@ -172,7 +201,12 @@ pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPasswor
     let asking = async {
         let client = connection.client()?;
         let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::establish(&client)).await;
-        answer.unwrap_or_else(|_| Err(Failure::new(FailureCode::Unavailable, "the cluster does not answer")))
+        answer.unwrap_or_else(|_| {
+            Err(Failure::new(
+                FailureCode::Unavailable,
+                "the cluster does not answer",
+            ))
+        })
     };
     let warn = |failure: &Failure| {
         tracing::warn!(
@@ -195,5 +229,8 @@ fn omissions(coverage: &BackupCoverage, fix: &str) -> Vec<String> {
         _ => Some(format!("the data of {count} volumes is not included: {why}")),
     };
     let foreign = "volumes of other provisioners are not backed up".to_owned();
-    [(coverage.excluded, why), (coverage.foreign, foreign)].into_iter().filter_map(line).collect()
+    [(coverage.excluded, why), (coverage.foreign, foreign)]
+        .into_iter()
+        .filter_map(line)
+        .collect()
 }

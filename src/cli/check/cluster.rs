@@ -56,7 +56,11 @@ impl CheckClusterArgs {
             }
             findings
         })?;
-        let text = findings.iter().map(ConnectivityFinding::to_string).collect::<Vec<_>>().join("\n");
+        let text = findings
+            .iter()
+            .map(ConnectivityFinding::to_string)
+            .collect::<Vec<_>>()
+            .join("\n");
         (if outer.is_json() { outer } else { self.output }).print(&json!(findings), &text)?;
         connectivity::verdict(&findings)
     }

@@ -153,7 +153,11 @@ pub(super) fn run() -> Result<(), Failure> {
     if is_exact {
         words.remove(1);
     }
-    tracing_subscriber::fmt().with_env_filter("warn").with_writer(std::io::stderr).with_ansi(false).init();
+    tracing_subscriber::fmt()
+        .with_env_filter("warn")
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .init();
     // envtest calls the program with --help first, which must succeed whatever the variable says.
     let nodes = nodes(std::env::var(NODES).ok().as_deref(), is_exact);
     let (described, nodes) = match describe(&words, is_exact).and_then(|described| Ok((described, nodes?))) {
@@ -169,7 +173,9 @@ pub(super) fn run() -> Result<(), Failure> {
 
 /// The number of simulated nodes in the value of the variable.
 fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
-    let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
+    let Some(value) = value.filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
     let failure = Failure::new(FailureCode::Usage, format!("cannot use {NODES}={value}"));
     match node_count(value) {
         Ok(_) if is_exact => Err(failure
@@ -180,7 +186,9 @@ fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
 }
 
 fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, Failure> {
-    let matches = command(is_exact).try_get_matches_from(words).map_err(|error| unparsed(&error))?;
+    let matches = command(is_exact)
+        .try_get_matches_from(words)
+        .map_err(|error| unparsed(&error))?;
     let flags = ApiServerFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
     if flags.insecure_port != 0 {
         return Err(Failure::new(FailureCode::Usage, "cannot serve without TLS")
@@ -197,14 +205,31 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
         };
         let own = ExactFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
         own.apply(&shared, &mut test, &mut access)?;
-        return Ok(ApiServerDescription { flags, test, access, cluster: ClusterFlags::default() });
+        return Ok(ApiServerDescription {
+            flags,
+            test,
+            access,
+            cluster: ClusterFlags::default(),
+        });
     }
-    if flags.disable_admission_plugins.iter().any(|name| name == SERVICE_ACCOUNT) {
-        test.switches.plugins.disable(SERVICE_ACCOUNT).expect("a plugin of upstream");
+    if flags
+        .disable_admission_plugins
+        .iter()
+        .any(|name| name == SERVICE_ACCOUNT)
+    {
+        test.switches
+            .plugins
+            .disable(SERVICE_ACCOUNT)
+            .expect("a plugin of upstream");
     }
     test.switches.notice = ignored(&matches, &flags).map(FlagNotice::Warning);
     let cluster = wanted(&flags.service_cluster_ip_range)?;
-    Ok(ApiServerDescription { flags, test, access, cluster })
+    Ok(ApiServerDescription {
+        flags,
+        test,
+        access,
+        cluster,
+    })
 }
 
 fn command(is_exact: bool) -> Command {
@@ -230,7 +255,11 @@ fn unparsed(error: &clap::Error) -> Failure {
         }
         _ => {
             let text = error.to_string();
-            let first = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+            let first = text
+                .trim_start_matches("error: ")
+                .split("\n\n")
+                .next()
+                .unwrap_or_default();
             Failure::new(FailureCode::Usage, "cannot use the flags of kube-apiserver")
                 .why(first.split_whitespace().collect::<Vec<_>>().join(" "))
                 .fix("correct the flag; `kube-apiserver --help` lists all")
@@ -240,7 +269,10 @@ fn unparsed(error: &clap::Error) -> Failure {
 
 /// The warning about flags that change results in upstream and not in the ordinary mode. The defaults of envtest cause none.
 fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
-    let issuer = format!("https://{}/", SocketAddr::new(flags.bind_address, flags.secure_port));
+    let issuer = format!(
+        "https://{}/",
+        SocketAddr::new(flags.bind_address, flags.secure_port)
+    );
     let is_default = |name: &str, value: &str| match name {
         "allow-privileged" => value == "true",
         "authorization-mode" => value == "RBAC",
@@ -252,12 +284,17 @@ fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
         let mut values = matches.get_many::<String>(name).into_iter().flatten().peekable();
         !TUNING.contains(name) && (values.peek().is_none() || !values.all(|value| is_default(name, value)))
     };
-    let given =
-        etcd::given(matches, &WITHOUT_EFFECT).into_iter().filter(matters).map(|name| format!("--{name}"));
-    let plugins =
-        flags.disable_admission_plugins.iter().filter(|name| !name.is_empty() && *name != SERVICE_ACCOUNT);
-    let all: Vec<String> =
-        given.chain(plugins.map(|name| format!("--disable-admission-plugins={name}"))).collect();
+    let given = etcd::given(matches, &WITHOUT_EFFECT)
+        .into_iter()
+        .filter(matters)
+        .map(|name| format!("--{name}"));
+    let plugins = flags
+        .disable_admission_plugins
+        .iter()
+        .filter(|name| !name.is_empty() && *name != SERVICE_ACCOUNT);
+    let all: Vec<String> = given
+        .chain(plugins.map(|name| format!("--disable-admission-plugins={name}")))
+        .collect();
     (!all.is_empty()).then(|| {
         format!(
             "kontiki ignores these flags of kube-apiserver: {}; with `kontiki dev assets --exact` they have their effect or \
@@ -269,8 +306,10 @@ fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
 
 /// Whether the errors of this process go to /dev/null, as they do unless a test asks envtest for them.
 fn is_log_discarded() -> bool {
-    let log =
-        std::io::stderr().as_fd().try_clone_to_owned().and_then(|log| std::fs::File::from(log).metadata());
+    let log = std::io::stderr()
+        .as_fd()
+        .try_clone_to_owned()
+        .and_then(|log| std::fs::File::from(log).metadata());
     let both = log.ok().zip(std::fs::metadata("/dev/null").ok());
     both.is_some_and(|(log, null)| (log.dev(), log.ino()) == (null.dev(), null.ino()))
 }
@@ -278,13 +317,22 @@ fn is_log_discarded() -> bool {
 /// A server that answers requests with the failure, so that the test shows it.
 fn refusing(words: &[OsString], failure: &Failure) -> Option<ApiServerDescription> {
     let is_essential = |word: &&OsString| {
-        word.to_str().and_then(|word| word.split_once('=')).is_some_and(|(name, _)| ESSENTIAL.contains(&name))
+        word.to_str()
+            .and_then(|word| word.split_once('='))
+            .is_some_and(|(name, _)| ESSENTIAL.contains(&name))
     };
-    let words: Vec<OsString> =
-        words.iter().take(1).chain(words.iter().filter(is_essential)).cloned().collect();
+    let words: Vec<OsString> = words
+        .iter()
+        .take(1)
+        .chain(words.iter().filter(is_essential))
+        .cloned()
+        .collect();
     let mut described = describe(&words, true).ok()?;
-    let lines: Vec<String> =
-        failure.to_string().lines().map(|line| line.trim().replacen("   ", ": ", 1)).collect();
+    let lines: Vec<String> = failure
+        .to_string()
+        .lines()
+        .map(|line| line.trim().replacen("   ", ": ", 1))
+        .collect();
     let text = lines.join("; ").replacen("error: ", "kontiki: ", 1);
     described.test.switches.notice = Some(FlagNotice::Refusal(text));
     Some(described)
@@ -292,12 +340,19 @@ fn refusing(words: &[OsString], failure: &Failure) -> Option<ApiServerDescriptio
 
 impl ApiServerDescription {
     fn config(self, nodes: Option<u32>) -> Result<ServerConfig, Failure> {
-        let Self { flags, test, access, cluster } = self;
+        let Self {
+            flags,
+            test,
+            access,
+            cluster,
+        } = self;
         let address = SocketAddr::new(flags.bind_address, flags.secure_port);
         let listener = TcpListener::bind(address).map_err(|error| {
             Failure::new(FailureCode::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
-        let public = listener.local_addr().step("cannot read the port of the API server")?;
+        let public = listener
+            .local_addr()
+            .step("cannot read the port of the API server")?;
         let data_dir = etcd::data_dir(&flags.etcd_servers)?.join("kontiki");
         let advertise = flags.advertise_address.unwrap_or_else(super::advertised);
         let mut audit = flags.audit.options();
@@ -314,10 +369,16 @@ impl ApiServerDescription {
             test: Some(test),
             audit,
             node: None,
-            cluster: RequestedSettings { flags: cluster, ..RequestedSettings::default() },
+            cluster: RequestedSettings {
+                flags: cluster,
+                ..RequestedSettings::default()
+            },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
-            extras: ServerExtras { dev: Some(DevOptions { nodes }), ..ServerExtras::default() },
+            extras: ServerExtras {
+                dev: Some(DevOptions { nodes }),
+                ..ServerExtras::default()
+            },
             node_grace: None,
             scheduler: None,
             access,
@@ -330,8 +391,14 @@ impl ApiServerDescription {
 impl ApiServerFlags {
     fn test(&self) -> Result<TestServer, Failure> {
         let in_dir = |name: &str| self.cert_dir.join(name);
-        let certificate = self.tls_cert_file.clone().unwrap_or_else(|| in_dir("apiserver.crt"));
-        let key = self.tls_private_key_file.clone().unwrap_or_else(|| in_dir("apiserver.key"));
+        let certificate = self
+            .tls_cert_file
+            .clone()
+            .unwrap_or_else(|| in_dir("apiserver.crt"));
+        let key = self
+            .tls_private_key_file
+            .clone()
+            .unwrap_or_else(|| in_dir("apiserver.key"));
         let serving = exact::certificate(&certificate, &key)?;
         let mut client_authorities = Vec::new();
         if let Some(path) = &self.client_ca_file {

@@ -44,7 +44,9 @@ fn exact_folder() -> Result<PathBuf, Failure> {
     let folder = ordinary.join("exact");
     std::fs::create_dir_all(&folder).step(&format!("cannot create {}", folder.display()))?;
     for name in [ETCD, KUBECTL] {
-        replace(&folder, name, |new| std::os::unix::fs::symlink(ordinary.join(name), new))?;
+        replace(&folder, name, |new| {
+            std::os::unix::fs::symlink(ordinary.join(name), new)
+        })?;
     }
     replace(&folder, APISERVER, |new| {
         std::fs::write(new, script(&ordinary.join(APISERVER)))?;
@@ -55,9 +57,18 @@ fn exact_folder() -> Result<PathBuf, Failure> {
 
 /// A script that runs the program in the exact mode.
 fn script(program: &Path) -> Vec<u8> {
-    let parts: Vec<&[u8]> = program.as_os_str().as_bytes().split(|byte| *byte == b'\'').collect();
+    let parts: Vec<&[u8]> = program
+        .as_os_str()
+        .as_bytes()
+        .split(|byte| *byte == b'\'')
+        .collect();
     let end = format!("' {} \"$@\"\n", apiserver::EXACT);
-    [b"#!/bin/sh\nexec '".to_vec(), parts.join(&b"'\\''"[..]), end.into_bytes()].concat()
+    [
+        b"#!/bin/sh\nexec '".to_vec(),
+        parts.join(&b"'\\''"[..]),
+        end.into_bytes(),
+    ]
+    .concat()
 }
 
 /// Creates or replaces a program at once, because another test may start it now.
@@ -66,7 +77,10 @@ fn replace(
     name: &str,
     create: impl FnOnce(&Path) -> std::io::Result<()>,
 ) -> Result<(), Failure> {
-    let (new, program) = (folder.join(format!(".{name}-{}", std::process::id())), folder.join(name));
+    let (new, program) = (
+        folder.join(format!(".{name}-{}", std::process::id())),
+        folder.join(name),
+    );
     create(&new)
         .and_then(|()| std::fs::rename(&new, &program))
         .step(&format!("cannot create {}", program.display()))
@@ -77,7 +91,9 @@ pub(super) fn folder() -> Result<PathBuf, Failure> {
     let program = std::env::current_exe().step("cannot find the kontiki binary")?;
     let mut hasher = DefaultHasher::new();
     program.hash(&mut hasher);
-    let folder = cache()?.join("kontiki").join(format!("assets-{:016x}", hasher.finish()));
+    let folder = cache()?
+        .join("kontiki")
+        .join(format!("assets-{:016x}", hasher.finish()));
     std::fs::create_dir_all(&folder).step(&format!("cannot create {}", folder.display()))?;
     for name in [ETCD, APISERVER, KUBECTL] {
         let link = folder.join(name);
@@ -91,11 +107,17 @@ pub(super) fn folder() -> Result<PathBuf, Failure> {
 
 /// The user's directory for files that can be made again.
 fn cache() -> Result<PathBuf, Failure> {
-    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache"))).ok_or_else(|| {
-        Failure::new(FailureCode::Usage, "no directory for the programs of envtest")
-            .why("neither HOME nor XDG_CACHE_HOME is set")
-    })
+    let absolute = |name: &str| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    absolute("XDG_CACHE_HOME")
+        .or_else(|| Some(absolute("HOME")?.join(".cache")))
+        .ok_or_else(|| {
+            Failure::new(FailureCode::Usage, "no directory for the programs of envtest")
+                .why("neither HOME nor XDG_CACHE_HOME is set")
+        })
 }
 
 /// Runs the kubectl that is installed on this machine.
@@ -126,7 +148,10 @@ mod tests {
     #[test]
     fn the_script_quotes_the_path() {
         let text = script(Path::new("/it's here/kube-apiserver"));
-        assert_eq!(text, b"#!/bin/sh\nexec '/it'\\''s here/kube-apiserver' --exact \"$@\"\n");
+        assert_eq!(
+            text,
+            b"#!/bin/sh\nexec '/it'\\''s here/kube-apiserver' --exact \"$@\"\n"
+        );
     }
 
     #[test]

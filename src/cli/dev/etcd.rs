@@ -35,7 +35,9 @@ const WITHOUT_EFFECT: [&str; 13] = [
 
 pub(super) fn run() -> Result<(), Failure> {
     let matches = command().get_matches();
-    let urls = matches.get_one::<String>("listen-client-urls").expect("it has a default");
+    let urls = matches
+        .get_one::<String>("listen-client-urls")
+        .expect("it has a default");
     let dir = matches.get_one::<PathBuf>("data-dir").expect("it has a default");
     std::fs::create_dir_all(dir).step(&format!("cannot create {}", dir.display()))?;
     let dir = std::fs::canonicalize(dir).step(&format!("cannot use {}", dir.display()))?;
@@ -58,7 +60,9 @@ pub(super) fn run() -> Result<(), Failure> {
 fn command() -> Command {
     let text = |name: &'static str| Arg::new(name).long(name);
     let urls = text("listen-client-urls").default_value("http://localhost:2379");
-    let dir = text("data-dir").default_value("default.etcd").value_parser(clap::value_parser!(PathBuf));
+    let dir = text("data-dir")
+        .default_value("default.etcd")
+        .value_parser(clap::value_parser!(PathBuf));
     Command::new("etcd")
         .about("Stands in for etcd in tests of operators; kontiki keeps the data.")
         .arg(urls.help("URL to listen on; several are separated by commas"))
@@ -69,7 +73,11 @@ fn command() -> Command {
 /// Flags that are accepted with any value, several times.
 pub(super) fn without_effect(names: &[&'static str]) -> Vec<Arg> {
     let flag = |name: &&'static str| {
-        Arg::new(*name).long(*name).num_args(0..=1).action(ArgAction::Append).help("Has no effect")
+        Arg::new(*name)
+            .long(*name)
+            .num_args(0..=1)
+            .action(ArgAction::Append)
+            .help("Has no effect")
     };
     names.iter().map(flag).collect()
 }
@@ -82,7 +90,10 @@ pub(super) fn given<'a>(matches: &ArgMatches, names: &[&'a str]) -> Vec<&'a str>
 
 /// Host and port of a URL.
 fn address(url: &str) -> Result<&str, Failure> {
-    let address = url.trim().strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
+    let address = url
+        .trim()
+        .strip_prefix("http://")
+        .map(|rest| rest.split('/').next().unwrap_or_default());
     address.filter(|address| address.contains(':')).ok_or_else(|| {
         Failure::new(FailureCode::Usage, format!("cannot use the URL {url}"))
             .why("it does not have the form http://HOST:PORT")
@@ -115,7 +126,10 @@ fn respond(mut stream: TcpStream, dir: &Path) -> std::io::Result<()> {
         _ => ("404 Not Found", "404 page not found\n".to_owned()),
     };
     let length = body.len();
-    write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
+    write!(
+        stream,
+        "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+    )
 }
 
 /// The data directory that the program at a URL owns.
@@ -130,7 +144,9 @@ pub(super) fn data_dir(url: &str) -> Result<PathBuf, Failure> {
         Ok(answer)
     };
     let answer = asked().step(&format!("cannot ask {url} for its data directory"))?;
-    let found = answer.split_once("\r\n\r\n").filter(|_| answer.starts_with("HTTP/1.1 200 "));
+    let found = answer
+        .split_once("\r\n\r\n")
+        .filter(|_| answer.starts_with("HTTP/1.1 200 "));
     found.map(|(_, path)| PathBuf::from(path)).ok_or_else(|| {
         Failure::new(FailureCode::Usage, format!("cannot use the store at {url}"))
             .why("kontiki stores its data itself and cannot use a real etcd")
@@ -145,7 +161,11 @@ mod tests {
     #[test]
     fn the_help_names_the_flag_that_envtest_looks_for() {
         let help = command().render_help().to_string();
-        assert!(help.lines().any(|line| line.trim_start().starts_with("--unsafe-no-fsync")), "{help}");
+        assert!(
+            help.lines()
+                .any(|line| line.trim_start().starts_with("--unsafe-no-fsync")),
+            "{help}"
+        );
     }
 
     #[test]

@@ -182,11 +182,17 @@ impl ExactFlags {
         for (name, values) in FIXED {
             let given = shared.matches.get_one::<String>(name);
             if let Some(value) = given.filter(|value| !values.contains(&value.as_str())) {
-                return Err(refused(name, value, format!("kontiki has only the value {}", values[0])));
+                return Err(refused(
+                    name,
+                    value,
+                    format!("kontiki has only the value {}", values[0]),
+                ));
             }
         }
-        let file =
-            FlagSettings { admission: self.admission_control_config_file.clone(), ..Default::default() };
+        let file = FlagSettings {
+            admission: self.admission_control_config_file.clone(),
+            ..Default::default()
+        };
         let (admission, credentials) = file.admission()?;
         let mut settings = self.settings()?;
         settings.extend(admission.settings);
@@ -212,7 +218,11 @@ impl ExactFlags {
 
     fn plugins(&self, disabled: &[String]) -> Result<AdmissionPlugins, Failure> {
         let mut plugins = AdmissionPlugins::of_upstream();
-        for name in self.enable_admission_plugins.iter().filter(|name| !name.is_empty()) {
+        for name in self
+            .enable_admission_plugins
+            .iter()
+            .filter(|name| !name.is_empty())
+        {
             let refused = |why: &dyn std::fmt::Display| refused("enable-admission-plugins", name, why);
             if disabled.contains(name) {
                 return Err(refused(&"--disable-admission-plugins names it too")
@@ -221,7 +231,9 @@ impl ExactFlags {
             plugins.enable(name).map_err(|error| refused(&error))?;
         }
         for name in disabled.iter().filter(|name| !name.is_empty()) {
-            plugins.disable(name).map_err(|error| refused("disable-admission-plugins", name, error))?;
+            plugins
+                .disable(name)
+                .map_err(|error| refused("disable-admission-plugins", name, error))?;
         }
         Ok(plugins)
     }
@@ -230,7 +242,9 @@ impl ExactFlags {
     fn settings(&self) -> Result<BTreeMap<String, String>, Failure> {
         let joined = |values: &[String]| (!values.is_empty()).then(|| values.join(","));
         let gates = gates::setting(&self.feature_gates, &self.runtime_config)?;
-        let extends = self.service_account_extend_token_expiration.map(|extends| extends.to_string());
+        let extends = self
+            .service_account_extend_token_expiration
+            .map(|extends| extends.to_string());
         let same = |name: &'static str, value: Option<String>| (name, name, value);
         let not_ready = self.default_not_ready_toleration_seconds.clone();
         let unreachable = self.default_unreachable_toleration_seconds.clone();
@@ -241,9 +255,21 @@ impl ExactFlags {
             same("service-account-issuer", joined(&self.service_account_issuer)),
             same("service-account-jwks-uri", self.service_account_jwks_uri.clone()),
             same("service-node-port-range", self.service_node_port_range.clone()),
-            ("service-account-extend-token-expiration", "extend-token-expiration", extends),
-            ("default-not-ready-toleration-seconds", "tolerate-not-ready", not_ready),
-            ("default-unreachable-toleration-seconds", "tolerate-unreachable", unreachable),
+            (
+                "service-account-extend-token-expiration",
+                "extend-token-expiration",
+                extends,
+            ),
+            (
+                "default-not-ready-toleration-seconds",
+                "tolerate-not-ready",
+                not_ready,
+            ),
+            (
+                "default-unreachable-toleration-seconds",
+                "tolerate-unreachable",
+                unreachable,
+            ),
         ] {
             let Some(value) = value else { continue };
             apiserver::check_setting(setting, &value)
@@ -256,7 +282,9 @@ impl ExactFlags {
     fn authorize(&self, has_file: bool, access: &mut AccessConfig) -> Result<(), Failure> {
         let refused = |name: &str, why: &str| refused("authorization-mode", name, why);
         if has_file {
-            let Some(name) = self.authorization_mode.first() else { return Ok(()) };
+            let Some(name) = self.authorization_mode.first() else {
+                return Ok(());
+            };
             return Err(refused(name, "--authorization-config names the authorizers too")
                 .fix("remove this flag, in envtest with Configure().Disable(\"authorization-mode\")"));
         }
@@ -265,10 +293,17 @@ impl ExactFlags {
             "Node" => Ok(AuthorizationMode::Node),
             "AlwaysAllow" => Ok(AuthorizationMode::AlwaysAllow),
             "AlwaysDeny" => Ok(AuthorizationMode::AlwaysDeny),
-            _ => Err(refused(name, "kontiki has the modes RBAC, Node, AlwaysAllow and AlwaysDeny")
-                .fix("use one of them, or name a webhook in --authorization-config")),
+            _ => Err(refused(
+                name,
+                "kontiki has the modes RBAC, Node, AlwaysAllow and AlwaysDeny",
+            )
+            .fix("use one of them, or name a webhook in --authorization-config")),
         };
-        access.authorizers = self.authorization_mode.iter().map(mode).collect::<Result<_, _>>()?;
+        access.authorizers = self
+            .authorization_mode
+            .iter()
+            .map(mode)
+            .collect::<Result<_, _>>()?;
         if access.authorizers.is_empty() {
             access.authorizers.push(AuthorizationMode::AlwaysAllow);
         }
@@ -276,19 +311,28 @@ impl ExactFlags {
         if access.authorizers.contains(&AuthorizationMode::AlwaysAllow)
             && access.anonymous.conditions.is_empty()
         {
-            access.anonymous.conditions.push(AnonymousAuthCondition { path: "/healthz".to_owned() });
+            access.anonymous.conditions.push(AnonymousAuthCondition {
+                path: "/healthz".to_owned(),
+            });
         }
         Ok(())
     }
 
     fn token_seconds_max(&self) -> Result<Option<i64>, Failure> {
-        match self.service_account_max_token_expiration.map_or(0, |longest| longest.as_secs()) {
+        match self
+            .service_account_max_token_expiration
+            .map_or(0, |longest| longest.as_secs())
+        {
             0 => Ok(None),
             seconds if TOKEN_SECONDS.contains(&seconds) => Ok(seconds.try_into().ok()),
             seconds => {
                 let why = "it must be between 1 hour and 2^32 seconds";
-                Err(refused("service-account-max-token-expiration", &format!("{seconds}s"), why)
-                    .fix("correct the value"))
+                Err(refused(
+                    "service-account-max-token-expiration",
+                    &format!("{seconds}s"),
+                    why,
+                )
+                .fix("correct the value"))
             }
         }
     }
@@ -297,22 +341,35 @@ impl ExactFlags {
     fn signer(&self) -> Result<Option<ServiceAccountSigner>, Failure> {
         if let Some(second) = self.service_account_key_file.get(1) {
             let why = "kontiki accepts only the tokens that it has signed itself";
-            return Err(refused("service-account-key-file", &second.display().to_string(), why));
+            return Err(refused(
+                "service-account-key-file",
+                &second.display().to_string(),
+                why,
+            ));
         }
-        let Some(path) = &self.service_account_signing_key_file else { return Ok(None) };
+        let Some(path) = &self.service_account_signing_key_file else {
+            return Ok(None);
+        };
         match TokenSigningKey::from_pem(&read(path)?) {
             Some(key) => Ok(Some(ServiceAccountSigner::with_key(key))),
             None if path.ends_with(ENVTEST_KEY) => Ok(None),
             None => {
                 let why = "it is not an RSA key in PEM format";
-                Err(refused("service-account-signing-key-file", &path.display().to_string(), why)
-                    .fix("make a key with `openssl genrsa 2048`"))
+                Err(refused(
+                    "service-account-signing-key-file",
+                    &path.display().to_string(),
+                    why,
+                )
+                .fix("make a key with `openssl genrsa 2048`"))
             }
         }
     }
 
     fn proxy_client(&self) -> Result<Option<IssuedCertificate>, Failure> {
-        let files = self.proxy_client_cert_file.as_ref().zip(self.proxy_client_key_file.as_ref());
+        let files = self
+            .proxy_client_cert_file
+            .as_ref()
+            .zip(self.proxy_client_key_file.as_ref());
         files.map(|(file, key)| certificate(file, key)).transpose()
     }
 }
@@ -335,11 +392,19 @@ fn authentication(
     access: &AccessConfig,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut data = BTreeMap::new();
-    let proxies = shared.matches.get_one::<PathBuf>("requestheader_client_ca_file").map(PathBuf::as_path);
-    for (name, path) in [("client-ca-file", shared.client_ca_file), ("requestheader-client-ca-file", proxies)]
-    {
+    let proxies = shared
+        .matches
+        .get_one::<PathBuf>("requestheader_client_ca_file")
+        .map(PathBuf::as_path);
+    for (name, path) in [
+        ("client-ca-file", shared.client_ca_file),
+        ("requestheader-client-ca-file", proxies),
+    ] {
         if let Some(path) = path {
-            data.insert(name.to_owned(), String::from_utf8_lossy(&read(path)?).into_owned());
+            data.insert(
+                name.to_owned(),
+                String::from_utf8_lossy(&read(path)?).into_owned(),
+            );
         }
     }
     if let Some(headers) = &access.request_header {
@@ -350,7 +415,10 @@ fn authentication(
             ("uid-headers", &headers.uid_headers),
             ("username-headers", &headers.username_headers),
         ] {
-            data.insert(format!("requestheader-{name}"), json_tree::json!(values).to_string());
+            data.insert(
+                format!("requestheader-{name}"),
+                json_tree::json!(values).to_string(),
+            );
         }
     }
     Ok(data)
@@ -358,12 +426,20 @@ fn authentication(
 
 /// One range, or two of different families in any order.
 fn ranges(text: &str) -> Result<Vec<(IpAddr, u8)>, Failure> {
-    let range = |text: &str| cidr::parse(text.trim()).ok().map(|range| (range.network(), range.prefix_len()));
+    let range = |text: &str| {
+        cidr::parse(text.trim())
+            .ok()
+            .map(|range| (range.network(), range.prefix_len()))
+    };
     match text.split(',').map(range).collect::<Option<Vec<_>>>().as_deref() {
         Some(&[only]) => Ok(vec![only]),
         Some(&[first, second]) if first.0.is_ipv4() != second.0.is_ipv4() => Ok(vec![first, second]),
-        _ => Err(refused("service-cluster-ip-range", text, "it is neither one range nor one of each family")
-            .fix("give a range such as 10.0.0.0/24, or 10.0.0.0/24,fd00::/112")),
+        _ => Err(refused(
+            "service-cluster-ip-range",
+            text,
+            "it is neither one range nor one of each family",
+        )
+        .fix("give a range such as 10.0.0.0/24, or 10.0.0.0/24,fd00::/112")),
     }
 }
 
@@ -372,5 +448,7 @@ fn boolean(text: &str) -> Result<bool, &'static str> {
 }
 
 fn refused(flag: &str, value: &str, why: impl std::fmt::Display) -> Failure {
-    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={value}")).why(why).fix(USE_UPSTREAM)
+    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={value}"))
+        .why(why)
+        .fix(USE_UPSTREAM)
 }

@@ -22,12 +22,20 @@ impl FromBackupFlags {
         temporary: &Path,
     ) -> Result<Option<PathBuf>, Failure> {
         let is_used = |dir: &&PathBuf| std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
-        if let Some(dir) = data_dir.as_ref().filter(|_| self.flags.is_given()).filter(is_used) {
-            return Err(Failure::new(FailureCode::Conflict, format!("{} is not empty", dir.display()))
-                .why("a copy never replaces the data of a server")
-                .fix("omit --from to continue with that data, or choose another --data-dir"));
+        if let Some(dir) = data_dir
+            .as_ref()
+            .filter(|_| self.flags.is_given())
+            .filter(is_used)
+        {
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} is not empty", dir.display()))
+                    .why("a copy never replaces the data of a server")
+                    .fix("omit --from to continue with that data, or choose another --data-dir"),
+            );
         }
-        let Some(source) = self.flags.read()? else { return Ok(data_dir) };
+        let Some(source) = self.flags.read()? else {
+            return Ok(data_dir);
+        };
         let rehearsal = source.copy(CopyVolumesFlag::Simulated)?;
         rehearsal.tell()?;
         let dir = data_dir.unwrap_or_else(|| temporary.join("data"));

@@ -42,8 +42,15 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
         .map_err(|why| refused("feature-gates", &setting, "", why))?;
     for (name, value) in entries(apis) {
         let refused = |why: &str| refused("runtime-config", name, value, why.to_owned());
-        let wanted = if value.is_empty() { Some(true) } else { switch(value) };
-        match (wanted.ok_or_else(|| refused("the value must be true or false"))?, serves(name, enabled)) {
+        let wanted = if value.is_empty() {
+            Some(true)
+        } else {
+            switch(value)
+        };
+        match (
+            wanted.ok_or_else(|| refused("the value must be true or false"))?,
+            serves(name, enabled),
+        ) {
             (true, Some(true)) | (false, Some(false)) => {}
             (true, _) => {
                 return Err(refused(
@@ -58,8 +65,10 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
 
 /// The names with their values. The last value of a name applies.
 fn entries(list: &[String]) -> BTreeMap<&str, &str> {
-    let entries =
-        list.iter().map(|entry| entry.trim_start_matches("kube:")).filter(|entry| !entry.trim().is_empty());
+    let entries = list
+        .iter()
+        .map(|entry| entry.trim_start_matches("kube:"))
+        .filter(|entry| !entry.trim().is_empty());
     let pairs = entries.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
     pairs.map(|(name, value)| (name.trim(), value.trim())).collect()
 }
@@ -74,17 +83,24 @@ pub(super) fn switch(text: &str) -> Option<bool> {
 }
 
 fn default(gate: &str) -> Option<bool> {
-    let mut lines =
-        DEFAULTS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
-    lines.find(|(_, names)| names.split(' ').any(|name| name == gate)).map(|(state, _)| state == "on")
+    let mut lines = DEFAULTS
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_once(' '));
+    lines
+        .find(|(_, names)| names.split(' ').any(|name| name == gate))
+        .map(|(state, _)| state == "on")
 }
 
 /// Whether the server has the APIs that an entry names. `None` if it has only some of them.
 fn serves(name: &str, enabled: FeatureGates) -> Option<bool> {
-    let mut served = kinds::resource::catalogue().iter().filter(|resource| enabled.serves(resource));
+    let mut served = kinds::resource::catalogue()
+        .iter()
+        .filter(|resource| enabled.serves(resource));
     let (group, rest) = name.split_once('/').unwrap_or(("", name));
-    let (version, plural) =
-        rest.split_once('/').map_or((rest, None), |(version, plural)| (version, Some(plural)));
+    let (version, plural) = rest
+        .split_once('/')
+        .map_or((rest, None), |(version, plural)| (version, Some(plural)));
     match (group, version) {
         ("api", "all") => None,
         ("api", "ga") => Some(true),
@@ -99,8 +115,14 @@ fn serves(name: &str, enabled: FeatureGates) -> Option<bool> {
 }
 
 fn refused(flag: &str, name: &str, value: &str, why: String) -> Failure {
-    let entry = if value.is_empty() { name.to_owned() } else { format!("{name}={value}") };
-    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={entry}")).why(why).fix(FIX)
+    let entry = if value.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}={value}")
+    };
+    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={entry}"))
+        .why(why)
+        .fix(FIX)
 }
 
 #[cfg(test)]
@@ -118,22 +140,58 @@ mod tests {
                 "api/v1,apps/v1=true,api/beta=false",
                 Ok(""),
             ),
-            ("WatchList=false,WatchList=1", "batch/v1/jobs=true,resource.k8s.io/v1beta2=false", Ok("")),
+            (
+                "WatchList=false,WatchList=1",
+                "batch/v1/jobs=true,resource.k8s.io/v1beta2=false",
+                Ok(""),
+            ),
             (migrations, "storagemigration.k8s.io/v1beta1=true", Ok(migrations)),
             ("StorageVersionMigrator=false", "", Ok("")),
-            ("WatchList=false", "", Err("--feature-gates=WatchList=false: in kontiki it is always true")),
-            ("MemoryQoS=true", "", Err("--feature-gates=MemoryQoS=true: in kontiki it is always false")),
-            ("WatchList", "", Err("--feature-gates=WatchList: the value must be")),
-            ("AllAlpha=true", "", Err("--feature-gates=AllAlpha=true: it is not a single gate")),
-            ("Missing=false", "", Err("--feature-gates=Missing=false: it is not a single gate")),
+            (
+                "WatchList=false",
+                "",
+                Err("--feature-gates=WatchList=false: in kontiki it is always true"),
+            ),
+            (
+                "MemoryQoS=true",
+                "",
+                Err("--feature-gates=MemoryQoS=true: in kontiki it is always false"),
+            ),
+            (
+                "WatchList",
+                "",
+                Err("--feature-gates=WatchList: the value must be"),
+            ),
+            (
+                "AllAlpha=true",
+                "",
+                Err("--feature-gates=AllAlpha=true: it is not a single gate"),
+            ),
+            (
+                "Missing=false",
+                "",
+                Err("--feature-gates=Missing=false: it is not a single gate"),
+            ),
             (
                 "",
                 "storagemigration.k8s.io/v1beta1",
                 Err("--runtime-config=storagemigration.k8s.io/v1beta1: kontiki serves"),
             ),
-            ("", "api/all=true", Err("--runtime-config=api/all=true: kontiki serves")),
-            ("", "batch/v1=false", Err("--runtime-config=batch/v1=false: kontiki cannot stop")),
-            (migrations, "api/beta=false", Err("--runtime-config=api/beta=false: kontiki cannot stop")),
+            (
+                "",
+                "api/all=true",
+                Err("--runtime-config=api/all=true: kontiki serves"),
+            ),
+            (
+                "",
+                "batch/v1=false",
+                Err("--runtime-config=batch/v1=false: kontiki cannot stop"),
+            ),
+            (
+                migrations,
+                "api/beta=false",
+                Err("--runtime-config=api/beta=false: kontiki cannot stop"),
+            ),
         ] {
             match (setting(&list(gates), &list(apis)), expected) {
                 (Ok(setting), Ok(expected)) => assert_eq!(setting, expected),

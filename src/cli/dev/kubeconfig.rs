@@ -29,12 +29,16 @@ pub(super) struct KubeconfigArgs {
 impl KubeconfigArgs {
     pub(super) fn print(&self) -> Result<(), Failure> {
         let [path] = &self.api.files()?[..] else {
-            return Err(Failure::new(FailureCode::Usage, "cannot tell which kubeconfig to print")
-                .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"));
+            return Err(
+                Failure::new(FailureCode::Usage, "cannot tell which kubeconfig to print")
+                    .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"),
+            );
         };
         run(self.ready())?;
         let text = std::fs::read_to_string(path).step(&format!("cannot read {}", path.display()))?;
-        let Some(server) = &self.server else { return answer(text.trim_end()) };
+        let Some(server) = &self.server else {
+            return answer(text.trim_end());
+        };
         let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(SERVER)));
         let ([line], false) = (&lines[..], text.contains("tls-server-name")) else {
             return Err(Failure::new(
@@ -45,7 +49,13 @@ impl KubeconfigArgs {
             .fix("name that file with --kubeconfig FILE"));
         };
         // The certificate cannot know the names of the machine outside.
-        answer(text.replace(line, &format!("{SERVER}{server:?}\n    tls-server-name: localhost")).trim_end())
+        answer(
+            text.replace(
+                line,
+                &format!("{SERVER}{server:?}\n    tls-server-name: localhost"),
+            )
+            .trim_end(),
+        )
     }
 
     /// The command may run directly after the start of the container, before the file exists.
@@ -66,9 +76,21 @@ impl KubeconfigArgs {
 
 /// `docker port` prints a line for each address family, and the unspecified address for a port of all interfaces.
 fn url(text: &str) -> Result<String, &'static str> {
-    let first = text.trim().lines().next().unwrap_or_default().trim_end_matches('/');
-    let address = first.strip_prefix("https://").unwrap_or(first).parse::<http::uri::Authority>().ok();
-    match address.as_ref().map(|address| (address.host(), address.port_u16())) {
+    let first = text
+        .trim()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches('/');
+    let address = first
+        .strip_prefix("https://")
+        .unwrap_or(first)
+        .parse::<http::uri::Authority>()
+        .ok();
+    match address
+        .as_ref()
+        .map(|address| (address.host(), address.port_u16()))
+    {
         Some(("0.0.0.0", Some(port))) => Ok(format!("https://127.0.0.1:{port}")),
         Some(("[::]", Some(port))) => Ok(format!("https://[::1]:{port}")),
         Some((host, Some(port @ 1..))) if !host.is_empty() => Ok(format!("https://{host}:{port}")),

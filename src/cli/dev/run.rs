@@ -54,7 +54,10 @@ impl DevRunArgs {
             let (ms, count) = (began.elapsed().as_millis(), definitions.len());
             tracing::info!("ready in {ms} ms, {count} CustomResourceDefinitions established");
             let mut command = Command::new(&self.command[0]);
-            command.args(&self.command[1..]).env("KUBECONFIG", &kubeconfig).env("KUBEBUILDER_ASSETS", assets);
+            command
+                .args(&self.command[1..])
+                .env("KUBECONFIG", &kubeconfig)
+                .env("KUBEBUILDER_ASSETS", assets);
             command.envs(self.nodes.map(|count| (NODES, count.to_string())));
             server.until(ended(command, &self.command[0])).await
         })?;
@@ -73,8 +76,11 @@ impl DevRunArgs {
             let mut files = vec![path.clone()];
             if path.is_dir() {
                 let entries = std::fs::read_dir(path).step(&format!("cannot read {}", path.display()))?;
-                files =
-                    entries.flatten().map(|entry| entry.path()).filter(|path| is_manifest(path)).collect();
+                files = entries
+                    .flatten()
+                    .map(|entry| entry.path())
+                    .filter(|path| is_manifest(path))
+                    .collect();
                 files.sort();
             }
             for file in files {
@@ -83,8 +89,10 @@ impl DevRunArgs {
             }
         }
         if found.is_empty() && !self.crds.is_empty() {
-            return Err(Failure::new(FailureCode::Usage, "found no CustomResourceDefinition")
-                .why("--crds names no YAML or JSON file with one"));
+            return Err(
+                Failure::new(FailureCode::Usage, "found no CustomResourceDefinition")
+                    .why("--crds names no YAML or JSON file with one"),
+            );
         }
         Ok(found)
     }
@@ -115,10 +123,19 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
     let mut names = Vec::new();
     for definition in definitions {
         let request = Request::post(DEFINITIONS).header("content-type", "application/yaml");
-        let request = request.body(definition.clone().into_bytes()).expect("a constant path and header");
-        let created: Value =
-            client.request(request).await.step("cannot create a CustomResourceDefinition of --crds")?;
-        names.push(created["metadata"]["name"].as_str().unwrap_or_default().to_owned());
+        let request = request
+            .body(definition.clone().into_bytes())
+            .expect("a constant path and header");
+        let created: Value = client
+            .request(request)
+            .await
+            .step("cannot create a CustomResourceDefinition of --crds")?;
+        names.push(
+            created["metadata"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+        );
     }
     for name in names {
         let established = async {
@@ -135,10 +152,15 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
                 tokio::time::sleep(LOOK).await;
             }
         };
-        tokio::time::timeout(ESTABLISHED_MAX, established).await.map_err(|_| {
-            Failure::new(FailureCode::TimedOut, format!("the resource of {name} is not served"))
+        tokio::time::timeout(ESTABLISHED_MAX, established)
+            .await
+            .map_err(|_| {
+                Failure::new(
+                    FailureCode::TimedOut,
+                    format!("the resource of {name} is not served"),
+                )
                 .why("another definition may have the same names")
-        })??;
+            })??;
     }
     Ok(())
 }

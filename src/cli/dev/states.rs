@@ -22,7 +22,11 @@ pub(super) struct StateArgs {
 impl StateArgs {
     pub(super) fn save(&self) -> Result<(), Failure> {
         self.run("save", |saved| {
-            format!("saved the state {} with {} objects", text(&saved["name"]), saved["objects"])
+            format!(
+                "saved the state {} with {} objects",
+                text(&saved["name"]),
+                saved["objects"]
+            )
         })
     }
 
@@ -35,7 +39,9 @@ impl StateArgs {
     }
 
     pub(super) fn forget(&self) -> Result<(), Failure> {
-        self.run("forget", |forgotten| format!("removed the state {}", text(&forgotten["name"])))
+        self.run("forget", |forgotten| {
+            format!("removed the state {}", text(&forgotten["name"]))
+        })
     }
 
     fn run(&self, verb: &str, shown: fn(&Value) -> String) -> Result<(), Failure> {
@@ -43,10 +49,14 @@ impl StateArgs {
             // Without this, a cluster that lacks the endpoint would seem to lack the state.
             let all = states(api).await?;
             let query = Vec::from_iter(self.name.as_deref().map(|name| ("name", name)));
-            let done =
-                api.post(&format!("{PATH}/{verb}"), &query, &Value::Null).await.map_err(|failure| {
-                    let names: Vec<&str> =
-                        items(&all["items"]).iter().map(|state| text(&state["name"])).collect();
+            let done = api
+                .post(&format!("{PATH}/{verb}"), &query, &Value::Null)
+                .await
+                .map_err(|failure| {
+                    let names: Vec<&str> = items(&all["items"])
+                        .iter()
+                        .map(|state| text(&state["name"]))
+                        .collect();
                     match failure.code() == FailureCode::NotFound as u8 {
                         true => failure.fix(format!("name one of these: {}", names.join(", "))),
                         false => failure,
@@ -62,7 +72,11 @@ pub(super) fn list(api: &ApiFlags) -> Result<(), Failure> {
     api.run(async |api| {
         let all = states(api).await?;
         let row = |state: &Value| {
-            [text(&state["name"]).to_owned(), text(&state["time"]).to_owned(), state["objects"].to_string()]
+            [
+                text(&state["name"]).to_owned(),
+                text(&state["time"]).to_owned(),
+                state["objects"].to_string(),
+            ]
         };
         let rows = std::iter::once(["NAME", "SAVED", "OBJECTS"].map(str::to_owned));
         let rows: Vec<[String; 3]> = rows.chain(items(&all["items"]).iter().map(row)).collect();

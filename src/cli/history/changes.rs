@@ -31,7 +31,8 @@ pub(super) async fn print(diff: &DiffArgs, api: &UserClient) -> Result<(), Failu
         }
     }
     let header = ["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"];
-    diff.output.print(&json, &(fitted(&header, rows(&changes)) + &footer))
+    diff.output
+        .print(&json, &(fitted(&header, rows(&changes)) + &footer))
 }
 
 /// The newest changes up to `to`, and the last answer of the server.
@@ -41,11 +42,17 @@ async fn fetch(
     to: &str,
     automatic: &str,
 ) -> Result<(Vec<Value>, Value), Failure> {
-    let (from, namespace) = (diff.from.to_string(), diff.namespace.as_deref().unwrap_or_default());
+    let (from, namespace) = (
+        diff.from.to_string(),
+        diff.namespace.as_deref().unwrap_or_default(),
+    );
     let (mut report, mut changes) = (json!({"continue": to}), Vec::new());
     // Scripts get the part of the range that the history has, and its beginning in `since`.
     let strict = if diff.output.is_json() { "" } else { "true" };
-    while let Some(to) = report["continue"].as_str().filter(|_| changes.len() < CHANGES_MAX) {
+    while let Some(to) = report["continue"]
+        .as_str()
+        .filter(|_| changes.len() < CHANGES_MAX)
+    {
         let query = [
             ("from", &*from),
             ("to", to),
@@ -66,13 +73,29 @@ fn rows(changes: &[Value]) -> Vec<Vec<String>> {
     for change in changes.iter().rev() {
         let object = [cell(&change["namespace"]), object(change)];
         let mut add = |writer: &Value, is_consequence, kind| {
-            let rank = ACTORS.iter().position(|actor| writer["actor"] == *actor).unwrap_or(0);
-            let key = (rank, [user(writer), cell(&writer["client"])], is_consequence, object.clone());
+            let rank = ACTORS
+                .iter()
+                .position(|actor| writer["actor"] == *actor)
+                .unwrap_or(0);
+            let key = (
+                rank,
+                [user(writer), cell(&writer["client"])],
+                is_consequence,
+                object.clone(),
+            );
             objects.entry(key).or_default().push(kind);
         };
-        add(change, !change["with"].is_null(), (text(&change["change"]), kind(change)));
+        add(
+            change,
+            !change["with"].is_null(),
+            (text(&change["change"]), kind(change)),
+        );
         if matches!(text(&change["writtenBy"]["actor"]), "person" | "tool") {
-            add(&change["writtenBy"], false, ("completed", "completed the deletion".to_owned()));
+            add(
+                &change["writtenBy"],
+                false,
+                ("completed", "completed the deletion".to_owned()),
+            );
         }
     }
     let row = |((_, writer, _, object), mut kinds): (RowKey, Vec<(&str, String)>)| {
@@ -82,7 +105,11 @@ fn rows(changes: &[Value]) -> Vec<Vec<String>> {
             kinds.retain(|(change, _)| *change != "deleting");
         }
         let kinds = Vec::from_iter(kinds.into_iter().map(|(_, shown)| shown));
-        writer.into_iter().chain(object).chain([count, kinds.join(", ")]).collect()
+        writer
+            .into_iter()
+            .chain(object)
+            .chain([count, kinds.join(", ")])
+            .collect()
     };
     objects.into_iter().map(row).collect()
 }
@@ -94,7 +121,11 @@ fn object(named: &Value) -> String {
 /// Who made a change, or asked for a deletion.
 pub(super) fn user(change: &Value) -> String {
     let is_unknown = text(&change["user"]).is_empty() && !change["writtenBy"].is_null();
-    if is_unknown { "unknown".to_owned() } else { cell(&change["user"]) }
+    if is_unknown {
+        "unknown".to_owned()
+    } else {
+        cell(&change["user"])
+    }
 }
 
 /// What a change did to its object.
@@ -104,5 +135,9 @@ pub(super) fn kind(change: &Value) -> String {
     } else {
         cell(&change["change"])
     };
-    if change["with"].is_null() { kind } else { format!("{kind} with {}", object(&change["with"])) }
+    if change["with"].is_null() {
+        kind
+    } else {
+        format!("{kind} with {}", object(&change["with"]))
+    }
 }

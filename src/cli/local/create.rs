@@ -31,8 +31,14 @@ impl CreateFlags {
         if copy.is_given() {
             create.check_new()?;
         }
-        let Some(source) = copy.read()? else { return create.run(progress) };
-        let wait = if create.has_several_hosts() { JOINING } else { SignedDuration::ZERO };
+        let Some(source) = copy.read()? else {
+            return create.run(progress);
+        };
+        let wait = if create.has_several_hosts() {
+            JOINING
+        } else {
+            SignedDuration::ZERO
+        };
         let rehearsal = source.copy(CopyVolumesFlag::Restored(wait))?;
         drop(source);
         let settings = create.settings_of_copy(&rehearsal.copy.cluster)?;
@@ -51,7 +57,9 @@ impl CreateFlags {
             writeln!(std::io::stderr(), "{}", ended.text()).step("cannot write to stderr")?;
             // A new operation lacks the password of the original's backups.
             ended.result().map_err(|failure| {
-                failure.fix(format!("run `kontiki local delete {name}`, and create the copy again"))
+                failure.fix(format!(
+                    "run `kontiki local delete {name}`, and create the copy again"
+                ))
             })?;
         }
         usage(&cluster)?;

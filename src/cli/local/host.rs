@@ -71,7 +71,12 @@ impl HostProcessArgs {
     /// A port is in use, a namespace is missing, or a component of the server failed.
     pub(super) fn run(self) -> Result<(), Failure> {
         let cluster = existing(&self.name)?;
-        let unknown = || Failure::new(FailureCode::Usage, format!("{} is not the name of a host", self.host));
+        let unknown = || {
+            Failure::new(
+                FailureCode::Usage,
+                format!("{} is not the name of a host", self.host),
+            )
+        };
         let host = cluster.named(&self.host).ok_or_else(unknown)?;
         // The socket of an older version, whose server owned the published ports.
         let _ = std::fs::remove_file(host.dir().join("ports.sock"));
@@ -91,12 +96,19 @@ impl HostProcessArgs {
 
     fn audit(&self) -> compose::AuditConfig {
         let (file_bytes_max, backups_max) = (self.audit_log_maxsize << 20, self.audit_log_maxbackup);
-        compose::AuditConfig { file_bytes_max, backups_max, ..compose::AuditConfig::default() }
+        compose::AuditConfig {
+            file_bytes_max,
+            backups_max,
+            ..compose::AuditConfig::default()
+        }
     }
 
     fn kubelet(&self) -> Result<Option<KubeletConfiguration>, Failure> {
-        let read =
-            self.kubelet_config.as_ref().map(|path| KubeletConfiguration::read(path.as_ref())).transpose();
+        let read = self
+            .kubelet_config
+            .as_ref()
+            .map(|path| KubeletConfiguration::read(path.as_ref()))
+            .transpose();
         read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
     }
 
@@ -123,10 +135,16 @@ impl HostProcessArgs {
             let host = host.clone();
             move || containerd::keep_running(&host).inspect(|()| done("runtime", "containerd is running"))
         });
-        let address = self.server_address.unwrap_or(host.address_in(settings.ip_family.families()[0]));
+        let address = self
+            .server_address
+            .unwrap_or(host.address_in(settings.ip_family.families()[0]));
         let inside = listen(address, API_PORT).step("cannot listen on the API port inside the host")?;
         let is_first = host.name == cluster.server().name;
-        let kubeconfig = if is_first { cluster.kubeconfig() } else { host.dir().join("kubeconfig") };
+        let kubeconfig = if is_first {
+            cluster.kubeconfig()
+        } else {
+            host.dir().join("kubeconfig")
+        };
         let config = compose::ServerConfig {
             test: None,
             audit: self.audit(),
@@ -204,30 +222,45 @@ impl HostProcessArgs {
     fn serve_witness(self, cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
         let settings = LocalSettings::read(cluster)?;
         enter(host)?;
-        let (dir, address) =
-            (host.dir().join(witness::FOLDER), host.address_in(settings.ip_family.families()[0]));
+        let (dir, address) = (
+            host.dir().join(witness::FOLDER),
+            host.address_in(settings.ip_family.families()[0]),
+        );
         let enrolment = match witness::is_enrolled(&dir) {
             true => None,
             false => Some(enrolment(host, Duration::from_secs(self.timeout))?),
         };
         let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
         let (name, address) = (host.name.clone(), (address, PEER_PORT).into());
-        run(compose::witness::run(WitnessConfig { dir, name, listener, address, enrolment }, |_| {
-            done("node", &format!("{} has a vote", host.name));
-            Ok(())
-        }))
+        run(compose::witness::run(
+            WitnessConfig {
+                dir,
+                name,
+                listener,
+                address,
+                enrolment,
+            },
+            |_| {
+                done("node", &format!("{} has a vote", host.name));
+                Ok(())
+            },
+        ))
     }
 }
 
 /// Creates the token of a new witness with the files of a server, as soon as that one answers.
 fn enrolment(host: &HostLayout, timeout: Duration) -> Result<WitnessEnrolment, Failure> {
     let (url, _) = admitting(host, "join-token")?;
-    let dir = ExistingCluster::named(&host.cluster().name)?.server_dir().join("server");
+    let dir = ExistingCluster::named(&host.cluster().name)?
+        .server_dir()
+        .join("server");
     let invite = async || {
         let client =
             controller_runtime::Client::new(AdminAccess::read(&dir, vec![server_of(&url)?])?.client());
         let lifetime = Some(jiff::SignedDuration::from_hours(1));
-        TokenAdmin::at(client, &dir)?.invite(InvitedRole::Witness, lifetime, 1, &host.name).await
+        TokenAdmin::at(client, &dir)?
+            .invite(InvitedRole::Witness, lifetime, 1, &host.name)
+            .await
     };
     run(async {
         let deadline = tokio::time::Instant::now() + timeout;
@@ -244,14 +277,24 @@ fn enrolment(host: &HostLayout, timeout: Duration) -> Result<WitnessEnrolment, F
 
 /// A copy has the ranges of its original in its data directory.
 fn requested(settings: &LocalSettings) -> RequestedSettings {
-    let file = settings.copy.is_none().then(|| ClusterFlags::of_families(settings.ip_family.families()));
-    RequestedSettings { file: file.unwrap_or_default(), ..RequestedSettings::default() }
+    let file = settings
+        .copy
+        .is_none()
+        .then(|| ClusterFlags::of_families(settings.ip_family.families()));
+    RequestedSettings {
+        file: file.unwrap_or_default(),
+        ..RequestedSettings::default()
+    }
 }
 
 /// Listens at all addresses of a host that has this one. A socket of IPv6 accepts IPv4 too.
 fn listen(address: IpAddr, port: u16) -> std::io::Result<TcpListener> {
     TcpListener::bind((
-        if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() },
+        if address.is_ipv4() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        },
         port,
     ))
 }
@@ -266,7 +309,11 @@ fn peers(cluster: &ClusterLayout, host: &HostLayout, address: IpAddr) -> Result<
         }
     };
     let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
-    Ok(PeersConfig { listener, address: (address, PEER_PORT).into(), join })
+    Ok(PeersConfig {
+        listener,
+        address: (address, PEER_PORT).into(),
+        join,
+    })
 }
 
 fn unusable(variable: &str, why: &str) -> Failure {
@@ -315,7 +362,11 @@ fn node(
         // The machine may be a container whose root lacks the capability, and the demo works there too.
         restrict_oom_score_adj: !containerd::may_lower_oom_scores(),
         proxy_mode: settings.proxy_mode,
-        name_servers: if settings.offline { Vec::new() } else { vec![names::server(host.address())] },
+        name_servers: if settings.offline {
+            Vec::new()
+        } else {
+            vec![names::server(host.address())]
+        },
         image_advice: settings
             .offline
             .then(|| format!("this cluster is offline; load the image with: {load}")),

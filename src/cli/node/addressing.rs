@@ -30,19 +30,27 @@ impl AddressFlags {
         let mut external = self.node_external_ip.clone();
         let mut seen = std::collections::BTreeSet::new();
         external.retain(|address| seen.insert(*address));
-        NodeAddressing { external, ..self.ports.addressing() }
+        NodeAddressing {
+            external,
+            ..self.ports.addressing()
+        }
     }
 }
 
 impl PortFlags {
     pub(in crate::cli) fn addressing(&self) -> NodeAddressing {
-        NodeAddressing { node_ports: self.nodeport_addresses.clone(), ..NodeAddressing::default() }
+        NodeAddressing {
+            node_ports: self.nodeport_addresses.clone(),
+            ..NodeAddressing::default()
+        }
     }
 }
 
 fn external(text: &str) -> Result<IpAddr, String> {
-    let address =
-        text.trim().parse::<IpAddr>().map_err(|_| "it is not an IP address; give names to --tls-san")?;
+    let address = text
+        .trim()
+        .parse::<IpAddr>()
+        .map_err(|_| "it is not an IP address; give names to --tls-san")?;
     let address = address.to_canonical();
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err("other hosts cannot reach this one at such an address".to_owned());
@@ -65,11 +73,22 @@ mod tests {
     #[test]
     fn only_addresses_of_hosts_and_ranges_are_accepted() {
         assert_eq!(external("::ffff:203.0.113.9"), Ok([203, 0, 113, 9].into()));
-        for wrong in ["", "api.example", "0.0.0.0", "::", "127.0.0.1", "224.0.0.1", "203.0.113.9/32"] {
+        for wrong in [
+            "",
+            "api.example",
+            "0.0.0.0",
+            "::",
+            "127.0.0.1",
+            "224.0.0.1",
+            "203.0.113.9/32",
+        ] {
             assert!(external(wrong).is_err(), "{wrong}");
         }
         assert_eq!(node_ports("primary"), Ok(NodePortAddresses::Primary));
-        assert!(matches!(node_ports("fd00::/64"), Ok(NodePortAddresses::Within(_))));
+        assert!(matches!(
+            node_ports("fd00::/64"),
+            Ok(NodePortAddresses::Within(_))
+        ));
         for wrong in ["", "10.0.0.5", "10.0.0.0/33", "all"] {
             assert!(node_ports(wrong).is_err(), "{wrong}");
         }

@@ -65,7 +65,10 @@ impl BackupState {
         restore: &VolumeRestore,
         parts: &mut Vec<RestoreReportRow>,
     ) -> Result<BTreeSet<String>, Failure> {
-        let (folder, password) = (VolumeBackupDestination::new(&restore.destination), self.password());
+        let (folder, password) = (
+            VolumeBackupDestination::new(&restore.destination),
+            self.password(),
+        );
         let mut by_namespace = BTreeMap::<String, BTreeMap<String, VolumeStates>>::new();
         for volume in
             BuiltInVolume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some())
@@ -74,7 +77,10 @@ impl BackupState {
                 Some(password) => folder.repository(&volume.name)?.snapshots(password).await?,
                 None => Vec::new(),
             };
-            let (claim, backups) = (volume.claim.clone(), Some(snapshots.iter().map(described).collect()));
+            let (claim, backups) = (
+                volume.claim.clone(),
+                Some(snapshots.iter().map(described).collect()),
+            );
             let states = VolumeStates {
                 claim,
                 name: volume.name,
@@ -83,19 +89,34 @@ impl BackupState {
                 held: Vec::new(),
                 backups,
             };
-            by_namespace.entry(volume.namespace).or_default().insert(volume.claim, states);
+            by_namespace
+                .entry(volume.namespace)
+                .or_default()
+                .insert(volume.claim, states);
         }
-        let moment = RestorePoint { at: Some(restore.at), revision: None, named: restore.named };
+        let moment = RestorePoint {
+            at: Some(restore.at),
+            revision: None,
+            named: restore.named,
+        };
         let mut backed_up = BTreeSet::new();
         for (namespace, all) in by_namespace {
             let groups = restore_plan::groups(
                 &claims_of_each(&self.state, &namespace),
                 &Vec::from_iter(all.keys().cloned()),
             );
-            let volumes =
-                groups.iter().map(|group| group.iter().map(|claim| all[claim].clone()).collect()).collect();
-            for (claim, data) in
-                choose(moment, &RestoreInventory { volumes, ..RestoreInventory::default() }).volumes
+            let volumes = groups
+                .iter()
+                .map(|group| group.iter().map(|claim| all[claim].clone()).collect())
+                .collect();
+            for (claim, data) in choose(
+                moment,
+                &RestoreInventory {
+                    volumes,
+                    ..RestoreInventory::default()
+                },
+            )
+            .volumes
             {
                 parts.push(data.part(&namespace, &claim, None));
                 backed_up.extend((data != DataChoice::Nothing).then(|| all[&claim].name.to_string()));
@@ -106,8 +127,10 @@ impl BackupState {
 
     fn add_images(&self, plan: &mut ClusterPlan) -> Result<(), Failure> {
         let records = images::all_with_keys(&self.state, &|object| self.state.open(object));
-        let key =
-            self.password().filter(|_| !records.is_empty()).map(|password| ImageKey::derive(password.text()));
+        let key = self
+            .password()
+            .filter(|_| !records.is_empty())
+            .map(|password| ImageKey::derive(password.text()));
         let destination = destination(&self.from);
         let stored = key
             .clone()
@@ -127,7 +150,10 @@ impl BackupState {
             ..RestoreInventory::default()
         };
         let mut saved = BTreeSet::new();
-        for ((key, record), image) in records.iter().zip(choose(RestorePoint::default(), &inventory).images) {
+        for ((key, record), image) in records
+            .iter()
+            .zip(choose(RestorePoint::default(), &inventory).images)
+        {
             plan.parts.push(image.part(&record.image.namespace));
             plan.warnings.extend(match self.keys {
                 Some(_) => image.warning(&record.image.namespace, self.state.revision().0),
@@ -150,7 +176,9 @@ impl BackupState {
 impl ClusterPlan {
     /// The table, after a line break.
     pub(in crate::cli) fn text(&self) -> String {
-        parts::text(&self.parts).map(|table| format!("\n{table}")).unwrap_or_default()
+        parts::text(&self.parts)
+            .map(|table| format!("\n{table}"))
+            .unwrap_or_default()
     }
 
     /// Tells the first server where the images are.
@@ -165,7 +193,11 @@ impl ClusterPlan {
 
 fn choose(moment: RestorePoint, inventory: &RestoreInventory) -> restore_plan::RestorePlan {
     restore_plan::plan(
-        &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment },
+        &RestoreRequest {
+            command: RestoreCommand::RestoreData,
+            scope: RestoreScope::Whole,
+            moment,
+        },
         inventory,
     )
 }

@@ -7,9 +7,17 @@ use crate::cli::table::safe;
 
 /// Names and warnings contain what users wrote.
 pub(super) fn report(restored: &RestoreReport) -> String {
-    let RestoreReport { revision, time, previous_revision, objects, warnings, .. } = restored;
-    let mut lines =
-        vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
+    let RestoreReport {
+        revision,
+        time,
+        previous_revision,
+        objects,
+        warnings,
+        ..
+    } = restored;
+    let mut lines = vec![format!(
+        "revision {revision} of {time:.0}, compared with revision {previous_revision}:"
+    )];
     let mut counts = Vec::new();
     for (effect, sign, words) in [
         (RestoreEffect::Created, '+', "come back"),
@@ -19,11 +27,19 @@ pub(super) fn report(restored: &RestoreReport) -> String {
     ] {
         let before = lines.len();
         lines.extend(
-            objects.iter().filter(|(_, own)| **own == effect).map(|(name, _)| format!("  {sign} {name}")),
+            objects
+                .iter()
+                .filter(|(_, own)| **own == effect)
+                .map(|(name, _)| format!("  {sign} {name}")),
         );
         counts.push(format!("{} {words}", lines.len() - before));
     }
-    lines.extend(warnings.iter().map(|warning| format!("  ! {warning}")).chain([counts.join(", ")]));
+    lines.extend(
+        warnings
+            .iter()
+            .map(|warning| format!("  ! {warning}"))
+            .chain([counts.join(", ")]),
+    );
     lines.iter().map(|line| safe(line)).collect::<Vec<_>>().join("\n")
 }
 

@@ -20,13 +20,21 @@ fn merged(files: &[&str], variables: &[(&str, &str)], given: &[&str]) -> Result<
         settings.add_file(&path).map_err(|failure| failure.to_string())?;
     }
     settings.add_environment(server, |name| {
-        variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        variables
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| (*value).to_owned())
     });
     let words = ["kontiki", "server"].iter().chain(given);
     let matches = root.clone().try_get_matches_from(words).expect("valid arguments");
     let given = matches.subcommand_matches("server");
-    let arguments = settings.arguments(&root, server, given).map_err(|failure| failure.to_string())?;
-    let texts: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
+    let arguments = settings
+        .arguments(&root, server, given)
+        .map_err(|failure| failure.to_string())?;
+    let texts: Vec<_> = arguments
+        .iter()
+        .map(|argument| argument.to_string_lossy())
+        .collect();
     Ok(texts.join(" "))
 }
 
@@ -42,15 +50,30 @@ fn tempfile() -> PathBuf {
 fn flags_precede_variables_and_these_precede_files() {
     let first = "port: 1\nname: a\ntls-san: [one, two]\nno-agent: true\n";
     for (files, variables, given, expected) in [
-        (vec![first], vec![], vec![], "--name=a --no-agent --port=1 --tls-san=one --tls-san=two"),
-        (vec![first, "port: 2\nno-agent: false"], vec![], vec!["--name=b", "--tls-san=x"], "--port=2"),
+        (
+            vec![first],
+            vec![],
+            vec![],
+            "--name=a --no-agent --port=1 --tls-san=one --tls-san=two",
+        ),
+        (
+            vec![first, "port: 2\nno-agent: false"],
+            vec![],
+            vec!["--name=b", "--tls-san=x"],
+            "--port=2",
+        ),
         (
             vec!["port: 1"],
             vec![("KONTIKI_PORT", "3"), ("KONTIKI_TLS_SAN", "a, b")],
             vec![],
             "--port=3 --tls-san=a --tls-san=b",
         ),
-        (vec!["disable: [servicelb, ingress]"], vec![], vec![], "--disable=servicelb --disable=ingress"),
+        (
+            vec!["disable: [servicelb, ingress]"],
+            vec![],
+            vec![],
+            "--disable=servicelb --disable=ingress",
+        ),
         // --token and --token-file exclude each other.
         (vec!["token-file: /t"], vec![], vec!["--token=x"], ""),
         (vec!["", "# nothing"], vec![("KONTIKI_PORT", "")], vec![], ""),
@@ -77,19 +100,34 @@ fn errors_name_the_place_of_a_setting() {
             "there is no setting clustre (nearest: cluster); there is no setting dataDir (nearest: data-dir); \
                  there is no setting prot (nearest: port); unknown field `cluster.service_cidr` (nearest: `service-cidr`)",
         ),
-        ("node-name: a", "", r#"node-name is written for k3s (write name: "a")"#),
-        ("disable: [servicelb, traefik]", "", r#"write disable: ["servicelb", "ingress"]"#),
+        (
+            "node-name: a",
+            "",
+            r#"node-name is written for k3s (write name: "a")"#,
+        ),
+        (
+            "disable: [servicelb, traefik]",
+            "",
+            r#"write disable: ["servicelb", "ingress"]"#,
+        ),
         (
             "kubelet-arg: [max-pods=9, fail-swap-on]",
             "",
             "write max-pods: 9, for kubelet-arg fail-swap-on, set failSwapOn",
         ),
-        ("server: https://a:6443\ntoken: x", "", "token may be that of k3s (the tokens of k3s are not"),
+        (
+            "server: https://a:6443\ntoken: x",
+            "",
+            "token may be that of k3s (the tokens of k3s are not",
+        ),
         ("cluster-init: false", "", "(leave it out)"),
         ("", "x", "cannot use port from KONTIKI_PORT"),
     ] {
         let refused = merged(&[file], &[("KONTIKI_PORT", variable)], &[]).expect_err(file);
         assert!(refused.contains(part), "{file}: {refused}");
-        assert!(refused.contains("0.yaml") || refused.contains("KONTIKI_PORT"), "{refused}");
+        assert!(
+            refused.contains("0.yaml") || refused.contains("KONTIKI_PORT"),
+            "{refused}"
+        );
     }
 }

@@ -9,7 +9,13 @@ fn every_row_names_what_exists() {
     let mut root = crate::cli::Cli::command();
     root.build();
     let server = root.find_subcommand("server").expect("the command exists");
-    for K3sMapping { key, action, setting, remark } in rows() {
+    for K3sMapping {
+        key,
+        action,
+        setting,
+        remark,
+    } in rows()
+    {
         let name = setting.split('=').next().unwrap_or_default();
         let flag = server.get_arguments().find(|flag| flag.get_long() == Some(name));
         let is_valid = match action {

@@ -45,7 +45,10 @@ impl UpgradeApplyArgs {
         for one in &pending {
             let processor = one.found.get("processor");
             release.archive(processor)?;
-            one.found.package().map(|format| release.package(processor, format)).transpose()?;
+            one.found
+                .package()
+                .map(|format| release.package(processor, format))
+                .transpose()?;
         }
         if self.fleet.dry_run {
             return print_order(&pending, &format!("install kontiki {}", release.version));
@@ -54,7 +57,9 @@ impl UpgradeApplyArgs {
             self.prepare(&pending, &mut release, progress)?;
         }
         let step = Vec::from_iter(
-            ["switch", "new", "previous"].into_iter().chain(self.no_check.then_some("--no-check")),
+            ["switch", "new", "previous"]
+                .into_iter()
+                .chain(self.no_check.then_some("--no-check")),
         );
         for (done, one) in pending.iter().enumerate() {
             let running = progress.step(&format!("upgrading {}", one.host.label()));
@@ -86,7 +91,10 @@ impl UpgradeApplyArgs {
     }
 
     fn check(&self, fleet: &UpgradeFleet, release: &KontikiRelease) -> Result<(), Failure> {
-        let mut servers = fleet.skipped.iter().filter(|host| host.role == ServiceRole::Server);
+        let mut servers = fleet
+            .skipped
+            .iter()
+            .filter(|host| host.role == ServiceRole::Server);
         if let Some(old) = servers.find(|host| host.version.as_ref() != Some(&release.version)) {
             return Err(Failure::new(
                 FailureCode::Skew,
@@ -118,10 +126,12 @@ impl UpgradeApplyArgs {
         for one in pending.iter().filter(|one| one.found.get("release") != id) {
             let running = progress.step(&format!("copying the release to {}", one.host.label()));
             let (archive, sum) = release.archive(one.found.get("processor"))?;
-            one.login.run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
+            one.login
+                .run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
             if let Some(format) = one.found.package() {
                 let (package, sum) = release.package(one.found.get("processor"), format)?;
-                one.login.run_with("copy the package to", &["receive_package", &sum], package.into())?;
+                one.login
+                    .run_with("copy the package to", &["receive_package", &sum], package.into())?;
             }
             running.done(&format!("{} has the release", one.host.label()));
         }
@@ -130,12 +140,21 @@ impl UpgradeApplyArgs {
             one.login.run("plan the upgrade on", &["plan", &id])?;
         }
         let running = progress.step("writing a backup");
-        let backup: Backup =
-            run(self.fleet.connection.members()?.backups(&BackupRequest::Create(self.backup.clone())))?;
-        running.done(&format!("backup {} written to {}", backup.name, self.backup.display()));
+        let backup: Backup = run(self
+            .fleet
+            .connection
+            .members()?
+            .backups(&BackupRequest::Create(self.backup.clone())))?;
+        running.done(&format!(
+            "backup {} written to {}",
+            backup.name,
+            self.backup.display()
+        ));
         let level = self.fleet.feature_level()?.to_string();
         pending.iter().try_for_each(|one| {
-            one.login.run("save the binary of", &["keep", &id, &one.host.id, &level]).map(drop)
+            one.login
+                .run("save the binary of", &["keep", &id, &one.host.id, &level])
+                .map(drop)
         })
     }
 }
@@ -151,15 +170,32 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
     }
     })?;
     let mut fleet = flags.reach(progress)?;
-    fleet.hosts.iter().try_for_each(|one| one.host.check_rollback(&one.found, level))?;
-    if let Some([one, other]) =
-        fleet.hosts.windows(2).find(|pair| pair[0].found.get("release") != pair[1].found.get("release"))
+    fleet
+        .hosts
+        .iter()
+        .try_for_each(|one| one.host.check_rollback(&one.found, level))?;
+    if let Some([one, other]) = fleet
+        .hosts
+        .windows(2)
+        .find(|pair| pair[0].found.get("release") != pair[1].found.get("release"))
     {
-        return Err(Failure::new(FailureCode::Conflict, "the hosts would roll back to different versions")
-            .why(format!("{} and {} had different last upgrades", one.host.label(), other.host.label()))
-            .fix("leave out with --skip those that the last upgrade has not reached"));
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            "the hosts would roll back to different versions",
+        )
+        .why(format!(
+            "{} and {} had different last upgrades",
+            one.host.label(),
+            other.host.label()
+        ))
+        .fix("leave out with --skip those that the last upgrade has not reached"));
     }
-    let mut pending = Vec::from_iter(fleet.hosts.iter().filter(|one| one.found.get("running") != "previous"));
+    let mut pending = Vec::from_iter(
+        fleet
+            .hosts
+            .iter()
+            .filter(|one| one.found.get("running") != "previous"),
+    );
     // No node may be newer than a server, but a server that is down cannot wait.
     pending.sort_by_key(|one| (!one.host.is_down, one.host.role == ServiceRole::Server));
     if flags.dry_run {
@@ -173,13 +209,21 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
             }
             fleet.holds.iter_mut().try_for_each(HostLock::check)?;
             one.host.check_rollback(&one.found, flags.feature_level()?)?;
-            one.login.run("roll back", &["switch", "previous", "new", "--no-check"])?;
+            one.login
+                .run("roll back", &["switch", "previous", "new", "--no-check"])?;
             // Further servers may be down, and come next.
-            if one.host.is_down { Ok(()) } else { flags.wait_after(one) }
+            if one.host.is_down {
+                Ok(())
+            } else {
+                flags.wait_after(one)
+            }
         };
         go_back().map_err(|failure| failure.or_fix("remove the cause, and repeat the command"))?;
         running.done(&format!("{} rolled back", one.host.label()));
     }
     let all = fleet.hosts.len() + fleet.skipped.len();
-    answer(&format!("{} of {all} hosts run their previous program", fleet.hosts.len()))
+    answer(&format!(
+        "{} of {all} hosts run their previous program",
+        fleet.hosts.len()
+    ))
 }

@@ -54,7 +54,9 @@ pub(super) struct UpgradeFleet {
 }
 
 fn destination(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text.split_once('=').filter(|(name, place)| !name.is_empty() && !place.is_empty());
+    let pair = text
+        .split_once('=')
+        .filter(|(name, place)| !name.is_empty() && !place.is_empty());
     pair.map(|(name, place)| (name.to_owned(), place.to_owned()))
         .ok_or("expected NAME=DESTINATION, such as worker=admin@192.0.2.7")
 }
@@ -70,7 +72,11 @@ impl FleetFlags {
             .fix("replace the binary on this machine, and run `kontiki local restart HOST` for each host"));
         }
         let all = run(async {
-            let servers = self.connection.members()?.with_quorum(FailureCode::Unavailable).await?;
+            let servers = self
+                .connection
+                .members()?
+                .with_quorum(FailureCode::Unavailable)
+                .await?;
             let api = self.connection.api()?;
             let nodes = api.get("/api/v1/nodes", &[]).await?;
             if let Some(warning) = survey::operations(&api).await {
@@ -80,14 +86,27 @@ impl FleetFlags {
         })?;
         let mut named = self.skip.iter().chain(self.host.iter().map(|(name, _)| name));
         if let Some(name) = named.find(|name| all.iter().all(|host| host.name != **name)) {
-            return Err(Failure::new(FailureCode::NotFound, format!("no such host in this cluster: {name}"))
-                .fix("use a name of `kontiki member list` or `kubectl get nodes`"));
+            return Err(Failure::new(
+                FailureCode::NotFound,
+                format!("no such host in this cluster: {name}"),
+            )
+            .fix("use a name of `kontiki member list` or `kubectl get nodes`"));
         }
-        let mut fleet = UpgradeFleet { hosts: Vec::new(), skipped: Vec::new(), holds: Vec::new() };
+        let mut fleet = UpgradeFleet {
+            hosts: Vec::new(),
+            skipped: Vec::new(),
+            holds: Vec::new(),
+        };
         for host in all {
             if self.skip.contains(&host.name) || (host.role == ServiceRole::Agent && host.version.is_none()) {
-                let why = if self.skip.contains(&host.name) { "--skip" } else { "it runs another kubelet" };
-                progress.step("").done(&format!("{} left out: {why}", host.label()));
+                let why = if self.skip.contains(&host.name) {
+                    "--skip"
+                } else {
+                    "it runs another kubelet"
+                };
+                progress
+                    .step("")
+                    .done(&format!("{} left out: {why}", host.label()));
                 fleet.skipped.push(host);
                 continue;
             }
@@ -105,15 +124,24 @@ impl FleetFlags {
     }
 
     fn login(&self, host: &UpgradeHost) -> Result<HostLogin, Failure> {
-        let given =
-            self.host.iter().rfind(|(name, _)| *name == host.name).map(|(_, destination)| destination);
+        let given = self
+            .host
+            .iter()
+            .rfind(|(name, _)| *name == host.name)
+            .map(|(_, destination)| destination);
         let destination = given.or(host.address.as_ref()).ok_or_else(|| {
-            Failure::new(FailureCode::NotFound, format!("{} reports no address", host.label()))
-                .fix(format!("add --host {}=DESTINATION", host.name))
+            Failure::new(
+                FailureCode::NotFound,
+                format!("{} reports no address", host.label()),
+            )
+            .fix(format!("add --host {}=DESTINATION", host.name))
         })?;
         let own = kontiki_cluster::config::address::HostAddresses::read();
         let is_own = given.is_none() && own.usable().any(|address| destination.parse() == Ok(address));
-        Ok(HostLogin { label: host.label(), ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())) })
+        Ok(HostLogin {
+            label: host.label(),
+            ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())),
+        })
     }
 
     pub(super) fn feature_level(&self) -> Result<u32, Failure> {
@@ -125,15 +153,25 @@ impl FleetFlags {
         self.wait(
             &format!("the cluster is not healthy enough to restart {}", host.label()),
             Duration::ZERO,
-            async || Ok(hosts::unhealthy(&self.connection.members()?.list().await?, Some(host))),
+            async || {
+                Ok(hosts::unhealthy(
+                    &self.connection.members()?.list().await?,
+                    Some(host),
+                ))
+            },
         )
     }
 
     /// Waits until a restarted host and the cluster work, and have done so for a while.
     pub(super) fn wait_after(&self, one: &ReachedHost) -> Result<(), Failure> {
-        let what = format!("the cluster is not healthy after the restart of {}", one.host.label());
+        let what = format!(
+            "the cluster is not healthy after the restart of {}",
+            one.host.label()
+        );
         self.wait(&what, self.settle, async || self.fault(&one.host).await)?;
-        one.login.run("keep the service running on", &["verify"]).map(drop)
+        one.login
+            .run("keep the service running on", &["verify"])
+            .map(drop)
     }
 
     /// Says what is wrong with the servers, or with the node of this host.
@@ -175,7 +213,12 @@ impl FleetFlags {
 
 /// The answer of a dry run.
 pub(super) fn print_order(hosts: &[&ReachedHost], action: &str) -> Result<(), Failure> {
-    let lines =
-        hosts.iter().zip(1..).map(|(one, number)| format!("{number:3}  {}: {action}\n", one.host.label()));
-    command::output::answer(&format!("{}nothing was changed (--dry-run)", String::from_iter(lines)))
+    let lines = hosts
+        .iter()
+        .zip(1..)
+        .map(|(one, number)| format!("{number:3}  {}: {action}\n", one.host.label()));
+    command::output::answer(&format!(
+        "{}nothing was changed (--dry-run)",
+        String::from_iter(lines)
+    ))
 }

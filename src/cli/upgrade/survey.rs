@@ -40,8 +40,10 @@ pub(super) async fn run(
     };
     (facts.backup, facts.is_archived) = (backups.last, backups.archives_to.is_some());
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
-    let own =
-        connection.server_dir().ok().and_then(|dir| raft_store::MountedFileSystem::free_bytes(&dir).ok());
+    let own = connection
+        .server_dir()
+        .ok()
+        .and_then(|dir| raft_store::MountedFileSystem::free_bytes(&dir).ok());
     let free = store["freeBytes"].as_u64().or(own);
     facts.disk = free.map(|free| (free, store["bytes"].as_u64().unwrap_or(0)));
     facts.operations = operations(api).await;
@@ -49,7 +51,11 @@ pub(super) async fn run(
     old_apis(api, &mut facts).await?;
     let plan = facts.plan(jiff::Timestamp::now());
     let findings = plan.findings.iter().map(ToString::to_string);
-    let steps = plan.steps.iter().zip(1..).map(|(step, number)| format!("{number:3}  {step}"));
+    let steps = plan
+        .steps
+        .iter()
+        .zip(1..)
+        .map(|(step, number)| format!("{number:3}  {step}"));
     let lines: Vec<String> = [format!("upgrade to kontiki {}\n", plan.to)]
         .into_iter()
         .chain(findings)
@@ -58,7 +64,10 @@ pub(super) async fn run(
         .collect();
     output.print(&json!(plan), &lines.join("\n"))?;
     if plan.is_blocked() {
-        Err(Failure::new(FailureCode::Conflict, "the cluster is not ready for the upgrade"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            "the cluster is not ready for the upgrade",
+        ))
     } else {
         Ok(())
     }
@@ -66,10 +75,17 @@ pub(super) async fn run(
 
 /// The warning of operations on volumes that a restart can end. A list that fails must not prevent a rollback.
 pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
-    let listed = api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await;
+    let listed = api
+        .get(
+            "/api/v1/namespaces/kube-system/configmaps",
+            &[("labelSelector", LABEL)],
+        )
+        .await;
     of_operations(listed.map_err(|failure| safe(&failure.summary())).map(|records| {
-        let open =
-            items(&records["items"]).iter().filter_map(OperationSummary::of).filter(|one| !one.is_finished());
+        let open = items(&records["items"])
+            .iter()
+            .filter_map(OperationSummary::of)
+            .filter(|one| !one.is_finished());
         open.map(|one| (safe(&one.kind), safe(&one.id))).collect()
     }))
 }
@@ -77,11 +93,15 @@ pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
 async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {
     let served = api.get("/version", &[]).await?;
     if !can_follow(text(&served["gitVersion"]), false) {
-        facts.skews.push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
+        facts
+            .skews
+            .push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
     }
     for node in items(&api.get("/api/v1/nodes", &[]).await?["items"]) {
-        let (name, version) =
-            (text(&node["metadata"]["name"]), text(&node["status"]["nodeInfo"]["kubeletVersion"]));
+        let (name, version) = (
+            text(&node["metadata"]["name"]),
+            text(&node["status"]["nodeInfo"]["kubeletVersion"]),
+        );
         if !can_follow(version, true) {
             facts.skews.push(format!("node {name} runs {}", safe(version)));
         }
@@ -97,11 +117,15 @@ async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
 
 /// The managed fields of an object say in which version each program has written it.
 async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {
-    let defined =
-        api.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &[]).await.unwrap_or_default();
+    let defined = api
+        .get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &[])
+        .await
+        .unwrap_or_default();
     for resource in api.resources().await? {
         let (name, mut resume) = (resource.qualified(), Value::Null);
-        let definition = items(&defined["items"]).iter().find(|one| one["metadata"]["name"] == name);
+        let definition = items(&defined["items"])
+            .iter()
+            .find(|one| one["metadata"]["name"] == name);
         loop {
             let query = [("limit", "2000"), ("continue", text(&resume))];
             let page = match api.quietly(&resource.path(""), &query, METADATA).await {
@@ -124,7 +148,12 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
                         |found| custom(found, version),
                     );
                     let object = format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
-                    facts.note_api(support, &name, &safe(version), safe(object.trim_start_matches('/')));
+                    facts.note_api(
+                        support,
+                        &name,
+                        &safe(version),
+                        safe(object.trim_start_matches('/')),
+                    );
                 }
             }
             resume = page["metadata"]["continue"].clone();

@@ -27,7 +27,15 @@ use crate::cli::table::{size, table};
 const ANSWER_MAX: Duration = Duration::from_secs(6);
 /// Number of requests for the use of volumes at the same time.
 const REQUESTS_MAX: usize = 32;
-const HEAD: [&str; 7] = ["NAMESPACE", "CLAIM", "SIZE", "USED", "NODE", "LAST BACKUP", "OPERATION"];
+const HEAD: [&str; 7] = [
+    "NAMESPACE",
+    "CLAIM",
+    "SIZE",
+    "USED",
+    "NODE",
+    "LAST BACKUP",
+    "OPERATION",
+];
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VolumeListArgs {
@@ -85,18 +93,26 @@ impl VolumeListArgs {
         let pods = format!("{within}/pods");
         let (volumes, records, pods) = futures::try_join!(
             permitted(api, "/api/v1/persistentvolumes", &[]),
-            permitted(api, "/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]),
+            permitted(
+                api,
+                "/api/v1/namespaces/kube-system/configmaps",
+                &[("labelSelector", LABEL)]
+            ),
             permitted(api, &pods, &[("fieldSelector", "status.phase=Running")]),
         )?;
         let volumes = api_objects::tree::by_text(list_at(&volumes, "items"), "spec.claimRef.uid");
-        let operations: Vec<OperationSummary> =
-            list_at(&records, "items").iter().filter_map(OperationSummary::of).collect();
+        let operations: Vec<OperationSummary> = list_at(&records, "items")
+            .iter()
+            .filter_map(OperationSummary::of)
+            .collect();
         let (users, operations) = (users(list_at(&pods, "items")), latest(&operations));
         let used = measure(api, &users).await;
         let rows = list_at(&claims, "items").iter().map(|claim| {
             let name = name_of(&claim["metadata"]);
             let mut row = ClaimRow::of(claim, volumes.get(str_at(claim, "metadata.uid")).copied());
-            row.node = row.node.or_else(|| users.get(&name).map(|pod| str_at(pod, "spec.nodeName")));
+            row.node = row
+                .node
+                .or_else(|| users.get(&name).map(|pod| str_at(pod, "spec.nodeName")));
             ClaimRow {
                 used_bytes: used.get(&name).copied(),
                 operation: operations.get(&name).copied(),
@@ -104,16 +120,24 @@ impl VolumeListArgs {
             }
         });
         let rows: Vec<ClaimRow<'_>> = rows.collect();
-        self.output.print(&json!({ "claims": rows }), &self.text(&rows, Timestamp::now()))
+        self.output
+            .print(&json!({ "claims": rows }), &self.text(&rows, Timestamp::now()))
     }
 
     fn text(&self, rows: &[ClaimRow<'_>], now: Timestamp) -> String {
         if rows.is_empty() {
-            let more = if self.all_namespaces { "" } else { " in this namespace; -A lists all namespaces" };
+            let more = if self.all_namespaces {
+                ""
+            } else {
+                " in this namespace; -A lists all namespaces"
+            };
             return format!("There are no claims{more}.");
         }
         let first = usize::from(!self.all_namespaces);
-        let mut text = table(&HEAD[first..], rows.iter().map(|row| row.cells(now)[first..].to_vec()));
+        let mut text = table(
+            &HEAD[first..],
+            rows.iter().map(|row| row.cells(now)[first..].to_vec()),
+        );
         let notes: Vec<String> = rows.iter().flat_map(ClaimRow::notes).collect();
         if !notes.is_empty() {
             text = format!("{text}\n\n{}", notes.join("\n"));
@@ -140,29 +164,43 @@ impl<'a> ClaimRow<'a> {
     }
 
     fn cells(&self, now: Timestamp) -> [String; 7] {
-        let backup = self.backup.as_ref().map(|VolumeBackupStatus { last, failure, .. }| {
-            let last =
-                last.as_ref().map(|last| format!("{} ago, paused {} ms", age(last.time, now), last.pause_ms));
-            format!(
-                "{}{}",
-                last.as_deref().unwrap_or("none"),
-                if failure.is_some() { ", failing" } else { "" }
-            )
-        });
+        let backup = self
+            .backup
+            .as_ref()
+            .map(|VolumeBackupStatus { last, failure, .. }| {
+                let last = last
+                    .as_ref()
+                    .map(|last| format!("{} ago, paused {} ms", age(last.time, now), last.pause_ms));
+                format!(
+                    "{}{}",
+                    last.as_deref().unwrap_or("none"),
+                    if failure.is_some() { ", failing" } else { "" }
+                )
+            });
         let operation = self.operation.map(|operation| {
-            let OperationSummary { id, kind, phase, progress, .. } = operation;
+            let OperationSummary {
+                id,
+                kind,
+                phase,
+                progress,
+                ..
+            } = operation;
             let percent = progress.bytes.saturating_mul(100).checked_div(progress.total);
             let percent = percent
                 .filter(|_| !operation.is_finished())
                 .map(|percent| format!(" {} %", percent.min(100)));
             format!("{kind} {id}: {phase}{}", percent.unwrap_or_default())
         });
-        let scheduled = self.backup.as_ref().and_then(|status| status.progress(now)).map(|running| {
-            match running.bytes.saturating_mul(100).checked_div(running.total) {
-                Some(percent) => format!("scheduled backup: {} %", percent.min(100)),
-                None => "scheduled backup".to_owned(),
-            }
-        });
+        let scheduled = self
+            .backup
+            .as_ref()
+            .and_then(|status| status.progress(now))
+            .map(
+                |running| match running.bytes.saturating_mul(100).checked_div(running.total) {
+                    Some(percent) => format!("scheduled backup: {} %", percent.min(100)),
+                    None => "scheduled backup".to_owned(),
+                },
+            );
         [
             Some(self.namespace.to_owned()),
             Some(self.claim.to_owned()),
@@ -180,8 +218,11 @@ impl<'a> ClaimRow<'a> {
         let failure = self.backup.as_ref().and_then(|status| status.failure.as_ref());
         let failure = failure.map(|text| format!("the backup has failed: {text}"));
         let operation = self.operation.filter(|operation| !operation.message.is_empty());
-        let message =
-            operation.map(|OperationSummary { kind, id, message, .. }| format!("{kind} {id}: {message}"));
+        let message = operation.map(
+            |OperationSummary {
+                 kind, id, message, ..
+             }| format!("{kind} {id}: {message}"),
+        );
         let line =
             |text: String| command::terminal::line(&format!("{}/{}: {text}", self.namespace, self.claim));
         failure.into_iter().chain(message).map(line).collect()
@@ -197,7 +238,10 @@ async fn permitted(api: &UserClient, path: &str, query: &[(&str, &str)]) -> Resu
 }
 
 fn name_of(reference: &Value) -> ClaimName {
-    (str_at(reference, "namespace").to_owned(), str_at(reference, "name").to_owned())
+    (
+        str_at(reference, "namespace").to_owned(),
+        str_at(reference, "name").to_owned(),
+    )
 }
 
 /// One pod for each claim that is in use.
@@ -218,9 +262,17 @@ fn users(pods: &[Value]) -> BTreeMap<ClaimName, &Value> {
 /// The operation to show for each claim. One that has begun hides those that wait for it.
 fn latest(operations: &[OperationSummary]) -> BTreeMap<ClaimName, &OperationSummary> {
     let mut sorted: Vec<&OperationSummary> = operations.iter().collect();
-    sorted.sort_by_key(|one| (!one.is_finished(), !one.is_finished() && one.phase != "pending", one.updated));
+    sorted.sort_by_key(|one| {
+        (
+            !one.is_finished(),
+            !one.is_finished() && one.phase != "pending",
+            one.updated,
+        )
+    });
     let claims = sorted.into_iter().flat_map(|one| {
-        one.claims.iter().map(move |claim| ((one.namespace.clone(), claim.name.clone()), one))
+        one.claims
+            .iter()
+            .map(move |claim| ((one.namespace.clone(), claim.name.clone()), one))
     });
     let mut all: BTreeMap<ClaimName, &OperationSummary> = claims.collect();
     all.retain(|_, one| !one.is_finished() || one.phase == "failed");
@@ -244,8 +296,13 @@ async fn measure(api: &UserClient, users: &BTreeMap<ClaimName, &Value>) -> BTree
 
 /// `pods` has one pod of the node for each namespace. A user who may not reach the node asks through them.
 async fn ask(api: &UserClient, node: &str, pods: &BTreeMap<&str, &str>) -> BTreeSet<(ClaimName, u64)> {
-    if let Ok(summary) = api.quietly(&format!("/api/v1/nodes/{node}/proxy/stats/summary"), &[], JSON).await {
-        let volumes = list_at(&summary, "pods").iter().flat_map(|pod| list_at(pod, "volume"));
+    if let Ok(summary) = api
+        .quietly(&format!("/api/v1/nodes/{node}/proxy/stats/summary"), &[], JSON)
+        .await
+    {
+        let volumes = list_at(&summary, "pods")
+            .iter()
+            .flat_map(|pod| list_at(pod, "volume"));
         let claims = volumes.filter(|volume| volume["pvcRef"].is_object());
         return claims
             .filter_map(|volume| Some((name_of(&volume["pvcRef"]), volume["usedBytes"].as_u64()?)))
@@ -254,9 +311,15 @@ async fn ask(api: &UserClient, node: &str, pods: &BTreeMap<&str, &str>) -> BTree
     let mut used = BTreeSet::new();
     for (namespace, pod) in pods {
         let query = [("namespace", *namespace), ("pod", *pod)];
-        let answer = api.quietly("/kontiki/v1/claim-usage", &query, JSON).await.unwrap_or_default();
+        let answer = api
+            .quietly("/kontiki/v1/claim-usage", &query, JSON)
+            .await
+            .unwrap_or_default();
         used.extend(list_at(&answer, "claims").iter().filter_map(|claim| {
-            Some((((*namespace).to_owned(), str_at(claim, "name").to_owned()), claim["usedBytes"].as_u64()?))
+            Some((
+                ((*namespace).to_owned(), str_at(claim, "name").to_owned()),
+                claim["usedBytes"].as_u64()?,
+            ))
         }));
     }
     used
@@ -287,7 +350,10 @@ mod tests {
         let cells = |row: &ClaimRow<'_>| row.cells(Timestamp::constant(600, 0)).join("|");
         assert_eq!(cells(&ClaimRow::of(&claim, None)), "shop|data|1.0 GiB|-|-|-|-");
         let mut volume = provisioning::volume(&claim, &json!({}), "n", Some(datasets::FIRST));
-        assert_eq!(cells(&ClaimRow::of(&claim, Some(&volume))), "shop|data|1.0 GiB|-|n|none|-");
+        assert_eq!(
+            cells(&ClaimRow::of(&claim, Some(&volume))),
+            "shop|data|1.0 GiB|-|n|none|-"
+        );
         let last = json!({
             "time": "1970-01-01T00:05:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 7, "bytes": 1,
         });
@@ -304,9 +370,10 @@ mod tests {
             "shop|data|1.0 GiB|2.0 KiB|n|5m ago, paused 7 ms, failing|move a1: copying 25 %"
         );
         assert_eq!(row.notes(), ["shop/data: the backup has failed: no room"]);
-        for (updated, cell) in
-            [("1970-01-01T00:09:55Z", "scheduled backup: 50 %"), ("1970-01-01T00:09:00Z", "-")]
-        {
+        for (updated, cell) in [
+            ("1970-01-01T00:09:55Z", "scheduled backup: 50 %"),
+            ("1970-01-01T00:09:00Z", "-"),
+        ] {
             let status = json!({"running": {"updated": updated, "bytes": 1, "total": 2}}).to_string();
             volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
             assert_eq!(
@@ -325,7 +392,11 @@ mod tests {
             (["failed", "done"], None),
         ] {
             let all = [operation("0", phases[0], 0), operation("1", phases[1], 1)];
-            assert_eq!(latest(&all).into_values().next().map(|one| one.id.as_str()), expected, "{phases:?}");
+            assert_eq!(
+                latest(&all).into_values().next().map(|one| one.id.as_str()),
+                expected,
+                "{phases:?}"
+            );
         }
     }
 }

@@ -27,8 +27,14 @@ pub(in crate::cli) async fn follow_restore(
     while active.elapsed() < patience {
         let listing = client.list::<Value>(&resource, NAMESPACE, &SELECTOR);
         // The cluster may have no leader for a moment while servers join.
-        let listed = tokio::time::timeout(patience, listing).await.ok().and_then(Result::ok);
-        let records = listed.into_iter().flat_map(|list| list.items).filter_map(StoredOperation::of);
+        let listed = tokio::time::timeout(patience, listing)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let records = listed
+            .into_iter()
+            .flat_map(|list| list.items)
+            .filter_map(StoredOperation::of);
         let all = Vec::from_iter(records.filter(|one| one.record.request.cluster().is_some()));
         if !all.is_empty() {
             why = state(&all);
@@ -47,9 +53,12 @@ pub(in crate::cli) async fn follow_restore(
         tokio::time::sleep(POLL_EVERY).await;
     }
     step.failed();
-    Err(Failure::new(FailureCode::TimedOut, "the copy runs, but not all volumes have their data")
-        .why(why)
-        .fix(format!(
-            "remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"
-        )))
+    Err(Failure::new(
+        FailureCode::TimedOut,
+        "the copy runs, but not all volumes have their data",
+    )
+    .why(why)
+    .fix(format!(
+        "remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"
+    )))
 }

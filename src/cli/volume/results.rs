@@ -38,7 +38,12 @@ impl UndoHint {
 
 impl OperationResults {
     pub(super) fn of(operations: Vec<StoredOperation>) -> Self {
-        Self { operations, excused: Vec::new(), foreign: Vec::new(), notes: Vec::new() }
+        Self {
+            operations,
+            excused: Vec::new(),
+            foreign: Vec::new(),
+            notes: Vec::new(),
+        }
     }
 
     /// Turns the failure of a backup into a warning if all of its claims are gone. A backup of a moment later would lack them too,
@@ -47,7 +52,10 @@ impl OperationResults {
         let is_excused = |StoredOperation { record, .. }: &mut StoredOperation| {
             record.phase != OperationPhase::Done
                 && !record.claims.is_empty()
-                && record.claims.iter().all(|claim| is_gone(&record.namespace, &claim.name))
+                && record
+                    .claims
+                    .iter()
+                    .all(|claim| is_gone(&record.namespace, &claim.name))
         };
         self.excused = self.operations.extract_if(.., is_excused).collect();
         for StoredOperation { record, .. } in &self.excused {
@@ -64,8 +72,15 @@ impl OperationResults {
     /// The records with their ids. A saved pod is only named.
     pub(in crate::cli) fn json(&self) -> Value {
         let shown = |StoredOperation { id, record, .. }: &StoredOperation| {
-            let pods = record.pods.iter().map(|pod| pod["metadata"]["name"].clone()).collect();
-            let mut shown = json!(OperationRecord { pods, ..record.clone().without_offers() });
+            let pods = record
+                .pods
+                .iter()
+                .map(|pod| pod["metadata"]["name"].clone())
+                .collect();
+            let mut shown = json!(OperationRecord {
+                pods,
+                ..record.clone().without_offers()
+            });
             shown["id"] = id.as_str().into();
             shown
         };
@@ -74,9 +89,14 @@ impl OperationResults {
 
     /// A line for each claim and each warning. Names and warnings contain what users wrote.
     pub(in crate::cli) fn text(&self) -> String {
-        let own = self.operations.iter().flat_map(|operation| lines(operation, Timestamp::now()));
-        let foreign =
-            self.foreign.iter().map(|claim| format!("! {claim} has no built-in volume, and stays untouched"));
+        let own = self
+            .operations
+            .iter()
+            .flat_map(|operation| lines(operation, Timestamp::now()));
+        let foreign = self
+            .foreign
+            .iter()
+            .map(|claim| format!("! {claim} has no built-in volume, and stays untouched"));
         own.chain(foreign)
             .chain(self.notes.iter().cloned())
             .map(|line| safe(&line))
@@ -88,9 +108,17 @@ impl OperationResults {
     pub(in crate::cli) fn parts(&self) -> Vec<RestoreReportRow> {
         let mut parts = Vec::new();
         for record in self.done().filter(|record| record.request.search().is_some()) {
-            parts.extend(record.claims.iter().filter_map(|claim| claim.part(&record.namespace)));
             parts.extend(
-                record.skipped().iter().map(|name| DataChoice::Nothing.part(&record.namespace, name, None)),
+                record
+                    .claims
+                    .iter()
+                    .filter_map(|claim| claim.part(&record.namespace)),
+            );
+            parts.extend(
+                record
+                    .skipped()
+                    .iter()
+                    .map(|name| DataChoice::Nothing.part(&record.namespace, name, None)),
             );
         }
         parts
@@ -98,14 +126,18 @@ impl OperationResults {
 
     /// Whether a node keeps data that these operations have replaced.
     pub(in crate::cli) fn has_replaced(&self) -> bool {
-        self.done().flat_map(|record| &record.claims).any(|claim| is_replaced(claim) && !claim.is_lost)
+        self.done()
+            .flat_map(|record| &record.claims)
+            .any(|claim| is_replaced(claim) && !claim.is_lost)
     }
 
     /// A command for each claim, which changes no other object. A restored cluster expects no lost node back.
     pub(super) fn undo_commands(&self, flags: &str) -> Vec<UndoHint> {
         let mut all = Vec::new();
         for record in self.done().filter(|record| !record.is_dry_run) {
-            let Some(revision) = record.undo_revision() else { continue };
+            let Some(revision) = record.undo_revision() else {
+                continue;
+            };
             let has_way_back = |claim: &&ClaimEntry| {
                 is_replaced(claim) && (!claim.is_lost || record.kind() == OperationKind::Recover)
             };
@@ -123,7 +155,10 @@ impl OperationResults {
     }
 
     fn done(&self) -> impl Iterator<Item = &OperationRecord> {
-        self.operations.iter().map(|one| &one.record).filter(|record| record.phase == OperationPhase::Done)
+        self.operations
+            .iter()
+            .map(|one| &one.record)
+            .filter(|record| record.phase == OperationPhase::Done)
     }
 
     /// The first failure, or else whether a claim was left out.
@@ -131,15 +166,22 @@ impl OperationResults {
         if let Some(failure) = self.operations.iter().find_map(|one| one.record.failure.clone()) {
             return Err(failure);
         }
-        if let Some(cancelled) =
-            self.operations.iter().find(|one| one.record.phase == OperationPhase::Cancelled)
+        if let Some(cancelled) = self
+            .operations
+            .iter()
+            .find(|one| one.record.phase == OperationPhase::Cancelled)
         {
             return Err(Failure::new(
                 FailureCode::Conflict,
                 format!("the operation {} was cancelled", cancelled.id),
             ));
         }
-        match self.foreign.len() + self.operations.iter().map(|one| one.record.skipped().len()).sum::<usize>()
+        match self.foreign.len()
+            + self
+                .operations
+                .iter()
+                .map(|one| one.record.skipped().len())
+                .sum::<usize>()
         {
             0 => Ok(()),
             count => Err(Failure::new(FailureCode::Degraded, "the result is incomplete")
@@ -153,11 +195,16 @@ impl OperationResults {
     }
 
     pub(super) fn result_of_cancel(&self) -> Result<(), Failure> {
-        match self.operations.iter().find(|one| one.record.phase == OperationPhase::Done) {
-            Some(done) => {
-                Err(Failure::new(FailureCode::Conflict, format!("cannot cancel the operation {}", done.id))
-                    .why("it is done"))
-            }
+        match self
+            .operations
+            .iter()
+            .find(|one| one.record.phase == OperationPhase::Done)
+        {
+            Some(done) => Err(Failure::new(
+                FailureCode::Conflict,
+                format!("cannot cancel the operation {}", done.id),
+            )
+            .why("it is done")),
             None => Ok(()),
         }
     }
@@ -169,14 +216,23 @@ fn is_replaced(claim: &ClaimEntry) -> bool {
 
 /// How far some operations are.
 pub(super) fn state(operations: &[StoredOperation]) -> String {
-    let ended = operations.iter().filter(|one| one.record.phase.is_finished()).count();
+    let ended = operations
+        .iter()
+        .filter(|one| one.record.phase.is_finished())
+        .count();
     let rank = |one: &&StoredOperation| {
-        (one.record.phase.is_finished(), one.record.phase == OperationPhase::Pending)
+        (
+            one.record.phase.is_finished(),
+            one.record.phase == OperationPhase::Pending,
+        )
     };
     let Some(StoredOperation { id, record, .. }) = operations.iter().min_by_key(rank) else {
         return String::new();
     };
-    let (bytes, total) = (size(&record.progress.bytes.into()), size(&record.progress.total.into()));
+    let (bytes, total) = (
+        size(&record.progress.bytes.into()),
+        size(&record.progress.total.into()),
+    );
     let doing = match record.phase {
         OperationPhase::Pending if record.message.is_empty() => "waiting".to_owned(),
         OperationPhase::Pending => record.message.clone(),
@@ -201,20 +257,42 @@ fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -
     let label = |name: &str| format!("{}/{name}", record.namespace);
     let all = Vec::from_iter(record.claims.iter().map(|claim| label(&claim.name))).join(", ");
     let mut lines = match record.phase {
-        OperationPhase::Done => record.claims.iter().map(|claim| done(record, claim, now)).collect(),
+        OperationPhase::Done => record
+            .claims
+            .iter()
+            .map(|claim| done(record, claim, now))
+            .collect(),
         OperationPhase::Failed => vec![format!("! {all}: nothing was changed: {}", record.message)],
         OperationPhase::Cancelled => vec![format!("{all}: cancelled, nothing was changed")],
         _ => vec![format!("{all}: follow it with `kontiki volume wait {id}`")],
     };
-    let until = record.request.moment().at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
-    let stays =
-        if record.kind() == OperationKind::Recover { "stays on the lost node" } else { "stays untouched" };
+    let until = record
+        .request
+        .moment()
+        .at
+        .map(|at| format!(" at or before {at:.0}"))
+        .unwrap_or_default();
+    let stays = if record.kind() == OperationKind::Recover {
+        "stays on the lost node"
+    } else {
+        "stays untouched"
+    };
     lines.extend(
-        record.skipped().iter().map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
+        record
+            .skipped()
+            .iter()
+            .map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
     );
-    let pods = record.pods.iter().map(|pod| label(pod["metadata"]["name"].as_str().unwrap_or("")));
+    let pods = record
+        .pods
+        .iter()
+        .map(|pod| label(pod["metadata"]["name"].as_str().unwrap_or("")));
     let missing = pods.map(|pod| format!("the pod {pod} is not back yet; the servers will create it"));
-    lines.extend(missing.chain(record.warnings.iter().cloned()).map(|warning| format!("! {warning}")));
+    lines.extend(
+        missing
+            .chain(record.warnings.iter().cloned())
+            .map(|warning| format!("! {warning}")),
+    );
     lines
 }
 
@@ -236,7 +314,11 @@ fn done(record: &OperationRecord, claim: &ClaimEntry, now: Timestamp) -> String 
         OperationKind::Clone => format!("cloned to {to}"),
         OperationKind::Backup => format!("backed up as of {time:.0}"),
         OperationKind::Restore | OperationKind::Recover => {
-            let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
+            let node = if to.is_empty() {
+                String::new()
+            } else {
+                format!(" on {to}")
+            };
             let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
                 format!("; its data on {from} is kept and never served")
             } else if matches!(claim.origin, DataOrigin::Kept { .. }) {
@@ -267,7 +349,10 @@ mod tests {
         let operation = StoredOperation::of(record.config_map("x")).expect("an operation");
         assert_eq!(lines(&operation, Timestamp::constant(120, 0)).join("\n"), text);
         assert_eq!(
-            OperationResults::of(vec![operation]).result().err().map_or(0, |failure| failure.code()),
+            OperationResults::of(vec![operation])
+                .result()
+                .err()
+                .map_or(0, |failure| failure.code()),
             code
         );
     }
@@ -275,8 +360,16 @@ mod tests {
     #[test]
     fn the_result_names_each_claim_and_the_time_of_its_data() {
         let restored = "restored on m with its data of 1970-01-01T00:00:30Z (1m 30s ago)";
-        check(json!({"kind": "move", "phase": "done"}), "a/data is moved from n to m", 0);
-        check(json!({"kind": "move", "phase": "cancelled"}), "a/data: cancelled, nothing was changed", 7);
+        check(
+            json!({"kind": "move", "phase": "done"}),
+            "a/data is moved from n to m",
+            0,
+        );
+        check(
+            json!({"kind": "move", "phase": "cancelled"}),
+            "a/data: cancelled, nothing was changed",
+            7,
+        );
         check(
             json!({"kind": "restore", "phase": "done", "isDryRun": true}),
             &format!("a/data would be {restored}"),

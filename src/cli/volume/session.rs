@@ -50,7 +50,12 @@ impl<'a> VolumeSession<'a> {
         progress: &'a ProgressReporter,
     ) -> Result<Self, Failure> {
         let id = format!("{:08x}", Env::system().random.next() >> 32);
-        Ok(Self { client: connection.client()?, connection, progress, id })
+        Ok(Self {
+            client: connection.client()?,
+            connection,
+            progress,
+            id,
+        })
     }
 
     /// Refuses a cluster of an earlier version, which would never answer a record.
@@ -66,8 +71,10 @@ impl<'a> VolumeSession<'a> {
             .iter()
             .all(|node| VolumeSpace::of(node).is_none())
         {
-            return Err(Failure::new(FailureCode::Skew, "no node of the cluster can copy volumes")
-                .fix("upgrade the servers and the agents, or add a node"));
+            return Err(
+                Failure::new(FailureCode::Skew, "no node of the cluster can copy volumes")
+                    .fix("upgrade the servers and the agents, or add a node"),
+            );
         }
         Ok(session)
     }
@@ -111,9 +118,14 @@ impl<'a> VolumeSession<'a> {
             for group in
                 restore_plan::groups(&[&claims_of_each(&pods, &namespace), earlier].concat(), &claims)
             {
-                let OperationRecord { namespace, claims, .. } =
-                    OperationRecord::new(request.request.clone(), &namespace, group);
-                records.push(OperationRecord { namespace, claims, ..request.clone() });
+                let OperationRecord {
+                    namespace, claims, ..
+                } = OperationRecord::new(request.request.clone(), &namespace, group);
+                records.push(OperationRecord {
+                    namespace,
+                    claims,
+                    ..request.clone()
+                });
             }
         }
         Ok(records)
@@ -125,9 +137,20 @@ impl<'a> VolumeSession<'a> {
     ) -> Result<Vec<StoredOperation>, Failure> {
         let mut created = Vec::new();
         for (record, number) in records.iter().zip(1..) {
-            let id = if records.len() == 1 { self.id.clone() } else { format!("{}-{number}", self.id) };
-            if record.request.destination().is_some_and(|destination| destination.to_str().is_none()) {
-                return Err(Failure::new(FailureCode::Usage, "the name of the directory is not UTF-8"));
+            let id = if records.len() == 1 {
+                self.id.clone()
+            } else {
+                format!("{}-{number}", self.id)
+            };
+            if record
+                .request
+                .destination()
+                .is_some_and(|destination| destination.to_str().is_none())
+            {
+                return Err(Failure::new(
+                    FailureCode::Usage,
+                    "the name of the directory is not UTF-8",
+                ));
             }
             let mut object = record.config_map(&id);
             if record.kind() == OperationKind::Backup {
@@ -135,16 +158,30 @@ impl<'a> VolumeSession<'a> {
             }
             let creating = || -> ResponseFuture<'_, ()> {
                 Box::pin(async {
-                    match self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object).await {
+                    match self
+                        .client
+                        .create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object)
+                        .await
+                    {
                         // The answer to an earlier request was lost.
                         Err(error) if !failure::is_already_exists(&error) => Err(error),
                         _ => Ok(()),
                     }
                 })
             };
-            let asked =
-                ask("cannot request the operation", PATIENCE[usize::from(number > 1)], &creating).await;
-            asked.map_err(|failure| if number > 1 { failure.fix(self.advice(&self.id)) } else { failure })?;
+            let asked = ask(
+                "cannot request the operation",
+                PATIENCE[usize::from(number > 1)],
+                &creating,
+            )
+            .await;
+            asked.map_err(|failure| {
+                if number > 1 {
+                    failure.fix(self.advice(&self.id))
+                } else {
+                    failure
+                }
+            })?;
             created.extend(StoredOperation::of(object));
         }
         Ok(created)
@@ -154,9 +191,16 @@ impl<'a> VolumeSession<'a> {
         let (operations, patch) = (self.named(id).await?, json!({"data": {CANCEL: "true"}}));
         for operation in operations.iter().filter(|one| !one.record.phase.is_finished()) {
             let name = format!("{OPERATION}{}", operation.id);
-            let patching =
-                || self.client.patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
-            ask(&format!("cannot cancel the operation {}", operation.id), PATIENCE[0], &patching).await?;
+            let patching = || {
+                self.client
+                    .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+            };
+            ask(
+                &format!("cannot cancel the operation {}", operation.id),
+                PATIENCE[0],
+                &patching,
+            )
+            .await?;
         }
         self.follow(&operations).await
     }
@@ -178,24 +222,34 @@ impl<'a> VolumeSession<'a> {
 
     /// Shows the progress until all have ended. A signal ends only the command, and the backups that it has asked for.
     pub(super) async fn follow(&self, operations: &[StoredOperation]) -> Result<OperationResults, Failure> {
-        let Some(first) = operations.first() else { return Ok(OperationResults::of(Vec::new())) };
+        let Some(first) = operations.first() else {
+            return Ok(OperationResults::of(Vec::new()));
+        };
         let id = if operations.len() == 1 {
             &first.id
         } else {
             first.id.rsplit_once('-').map_or(&*first.id, |(id, _)| id)
         };
         // A failed step shows its first text again, so that names no state.
-        let (mut step, mut latest) = (self.progress.step(&format!("operation {id}")), operations.to_vec());
+        let (mut step, mut latest) = (
+            self.progress.step(&format!("operation {id}")),
+            operations.to_vec(),
+        );
         let following = async {
             let mut signed = Instant::now();
             while !latest.iter().all(|one| one.record.phase.is_finished()) {
                 sleep(POLL_EVERY).await;
-                self.refresh(&mut latest).await.map_err(|failure| failure.fix(self.advice(id)))?;
+                self.refresh(&mut latest)
+                    .await
+                    .map_err(|failure| failure.fix(self.advice(id)))?;
                 step.update(&state(&latest));
                 if signed.elapsed() >= SIGN_EVERY {
                     signed = Instant::now();
-                    let running = latest.iter().filter(|one| one.record.phase == OperationPhase::Copying);
-                    self.tell_own_backups(running, json!({FOLLOWED: jiff::Timestamp::now()})).await;
+                    let running = latest
+                        .iter()
+                        .filter(|one| one.record.phase == OperationPhase::Copying);
+                    self.tell_own_backups(running, json!({FOLLOWED: jiff::Timestamp::now()}))
+                        .await;
                 }
             }
             Ok(())
@@ -211,11 +265,18 @@ impl<'a> VolumeSession<'a> {
             None if self.is_own_backup(first) => {
                 let open = latest.iter().filter(|one| !one.record.phase.is_finished());
                 self.tell_own_backups(open, json!({CANCEL: "true"})).await;
-                Err(Failure::new(FailureCode::Interrupted, "the backup of the volumes is cancelled"))
+                Err(Failure::new(
+                    FailureCode::Interrupted,
+                    "the backup of the volumes is cancelled",
+                ))
             }
             None => Err(interrupted),
         };
-        match result.is_ok() && latest.iter().all(|one| one.record.phase != OperationPhase::Failed) {
+        match result.is_ok()
+            && latest
+                .iter()
+                .all(|one| one.record.phase != OperationPhase::Failed)
+        {
             true => step.done(&state(&latest)),
             false => step.failed(),
         }
@@ -223,12 +284,17 @@ impl<'a> VolumeSession<'a> {
         // No user looks these up later. A server removes them if this fails.
         let is_spent =
             |one: &&StoredOperation| one.record.is_dry_run || one.record.kind() == OperationKind::Backup;
-        for operation in latest.iter().filter(is_spent).filter(|one| one.id.starts_with(&self.id)) {
+        for operation in latest
+            .iter()
+            .filter(is_spent)
+            .filter(|one| one.id.starts_with(&self.id))
+        {
             let name = format!("{OPERATION}{}", operation.id);
             drop(
                 timeout(
                     ANSWER_MAX,
-                    self.client.delete(&CONFIG_MAPS, NAMESPACE, &name, &DeleteOptions::default()),
+                    self.client
+                        .delete(&CONFIG_MAPS, NAMESPACE, &name, &DeleteOptions::default()),
                 )
                 .await,
             );
@@ -245,7 +311,9 @@ impl<'a> VolumeSession<'a> {
         let patch = json!({ "data": data });
         for operation in operations.filter(|one| self.is_own_backup(one)) {
             let name = format!("{OPERATION}{}", operation.id);
-            let patching = self.client.patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
+            let patching = self
+                .client
+                .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
             if timeout(SIGN_EVERY, patching).await.is_err() {
                 return;
             }
@@ -254,9 +322,15 @@ impl<'a> VolumeSession<'a> {
 
     async fn refresh(&self, operations: &mut [StoredOperation]) -> Result<(), Failure> {
         let mut all = BTreeMap::from_iter(
-            self.operations(PATIENCE[1]).await?.into_iter().map(|one| (one.id.clone(), one)),
+            self.operations(PATIENCE[1])
+                .await?
+                .into_iter()
+                .map(|one| (one.id.clone(), one)),
         );
-        for operation in operations.iter_mut().filter(|one| !one.record.phase.is_finished()) {
+        for operation in operations
+            .iter_mut()
+            .filter(|one| !one.record.phase.is_finished())
+        {
             let gone = || {
                 Failure::new(
                     FailureCode::NotFound,
@@ -269,11 +343,16 @@ impl<'a> VolumeSession<'a> {
     }
 
     async fn named(&self, id: &str) -> Result<Vec<StoredOperation>, Failure> {
-        let (mut all, id) = (self.operations(PATIENCE[0]).await?, id.strip_prefix(OPERATION).unwrap_or(id));
+        let (mut all, id) = (
+            self.operations(PATIENCE[0]).await?,
+            id.strip_prefix(OPERATION).unwrap_or(id),
+        );
         all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
         if all.is_empty() {
-            return Err(Failure::new(FailureCode::NotFound, format!("no such operation: {id}"))
-                .fix("see `kontiki volume list -A`"));
+            return Err(
+                Failure::new(FailureCode::NotFound, format!("no such operation: {id}"))
+                    .fix("see `kontiki volume list -A`"),
+            );
         }
         Ok(all)
     }
@@ -281,7 +360,11 @@ impl<'a> VolumeSession<'a> {
     async fn operations(&self, patience: Duration) -> Result<Vec<StoredOperation>, Failure> {
         let listing = || -> ResponseFuture<'_, Vec<Value>> {
             Box::pin(async {
-                Ok(self.client.list(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?.items)
+                Ok(self
+                    .client
+                    .list(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)])
+                    .await?
+                    .items)
             })
         };
         Ok(ask("cannot read the operations", patience, &listing)

@@ -39,10 +39,17 @@ pub(super) fn spawn(
         return None;
     }
     let has_services = !clients.is_separate && node.features.has(OptionalComponent::Proxy);
-    let bridge =
-        folder.map(|folder| PodBridge { configuration: folder.join(CNI_FILE), results: CNI_RESULTS.into() });
+    let bridge = folder.map(|folder| PodBridge {
+        configuration: folder.join(CNI_FILE),
+        results: CNI_RESULTS.into(),
+    });
     let requirements = NetworkRequirements {
-        pods: cluster.cluster_cidr.texts().iter().filter_map(|range| IpRange::parse(range)).collect(),
+        pods: cluster
+            .cluster_cidr
+            .texts()
+            .iter()
+            .filter_map(|range| IpRange::parse(range))
+            .collect(),
         connects_pods: bridge.is_some(),
         always_tunnels: node.always_tunnels,
         encrypts: cluster.pod_encryption,
@@ -50,7 +57,9 @@ pub(super) fn spawn(
     };
     let verdict = NetworkReadiness::new(options.state_dir());
     let (client, asked, kept) = (clients.proxy.clone(), verdict.clone(), verdict.clone());
-    options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| asked.complaint(is_ready))));
+    options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| {
+        asked.complaint(is_ready)
+    })));
     let keep = move || {
         netproxy::host::keep(
             client.clone(),
@@ -58,7 +67,11 @@ pub(super) fn spawn(
             kept.clone(),
         )
     };
-    tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
+    tasks.spawn(
+        stop.clone()
+            .run_until_cancelled_owned(retrying("host-network", keep))
+            .map(drop),
+    );
     Some(verdict)
 }
 
@@ -70,9 +83,11 @@ fn remove_empty_records(folder: &Path) {
         .flatten()
         .flatten()
         .filter(|entry| entry.file_name() != IPAM_LOCK);
-    for entry in
-        entries.filter(|entry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0))
-    {
+    for entry in entries.filter(|entry| {
+        entry
+            .metadata()
+            .is_ok_and(|found| found.is_file() && found.len() == 0)
+    }) {
         let path = entry.path();
         match std::fs::remove_file(&path) {
             Ok(()) => tracing::info!(file = %path.display(), "removed an empty record of a pod's network"),
@@ -109,5 +124,9 @@ pub(super) fn spawn_report(
     };
     let client = clients.agent.clone();
     let keep = move || node_report::keep(client.clone(), host.clone());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-report", keep)).map(drop));
+    tasks.spawn(
+        stop.clone()
+            .run_until_cancelled_owned(retrying("host-report", keep))
+            .map(drop),
+    );
 }

@@ -51,21 +51,36 @@ impl AccountClientBuilder {
 
     /// A client for a user, if this is a service account of kube-system. Its first request creates the account.
     pub(super) fn client(self: &Arc<Self>, user: &str) -> Option<kube::Client> {
-        let name = user.strip_prefix("system:serviceaccount:kube-system:")?.to_owned();
-        let account = Arc::new(AccountTokenSource { name, accounts: self.clone(), token: None.into() });
-        Some(kube::Client::new(tower::service_fn(move |request| account.clone().send(request)), "default"))
+        let name = user
+            .strip_prefix("system:serviceaccount:kube-system:")?
+            .to_owned();
+        let account = Arc::new(AccountTokenSource {
+            name,
+            accounts: self.clone(),
+            token: None.into(),
+        });
+        Some(kube::Client::new(
+            tower::service_fn(move |request| account.clone().send(request)),
+            "default",
+        ))
     }
 
     async fn issue(self: Arc<Self>, name: String) -> Result<HeaderValue, String> {
         let failed = |error: kube::Error| {
-            format!("cannot get a token for the service account {name}: {}", failure::message(&error))
+            format!(
+                "cannot get a token for the service account {name}: {}",
+                failure::message(&error)
+            )
         };
         let resource = ResourceType::of::<ServiceAccount>();
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": LIFETIME.as_secs()},
         });
-        let ask = || self.own.create_whole(&resource, (NAMESPACE, &name, "token"), &request);
+        let ask = || {
+            self.own
+                .create_whole(&resource, (NAMESPACE, &name, "token"), &request)
+        };
         let answer = match ask().await {
             Err(error) if failure::is_not_found(&error) => {
                 let account =
@@ -90,7 +105,11 @@ impl AccountTokenSource {
     async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
         let token = self.token().await.inspect_err(|_| self.forget())?;
         request.headers_mut().insert(header::AUTHORIZATION, token);
-        let answer = self.accounts.anonymous.send(request, self.accounts.user_agent).await?;
+        let answer = self
+            .accounts
+            .anonymous
+            .send(request, self.accounts.user_agent)
+            .await?;
         // The account may have been deleted.
         if answer.status() == StatusCode::UNAUTHORIZED {
             self.forget();
@@ -101,7 +120,12 @@ impl AccountTokenSource {
     fn token(&self) -> SharedToken {
         let mut kept = self.token.lock().expect("no panic while the lock is held");
         kept.take_if(|(_, since)| since.elapsed() > RENEW_AFTER);
-        let issue = || (self.accounts.clone().issue(self.name.clone()).boxed().shared(), Instant::now());
+        let issue = || {
+            (
+                self.accounts.clone().issue(self.name.clone()).boxed().shared(),
+                Instant::now(),
+            )
+        };
         kept.get_or_insert_with(issue).0.clone()
     }
 

@@ -26,12 +26,22 @@ static OBJECT: LazyLock<Tree> = LazyLock::new(
 
 /// Compiles and evaluates an expression. The cost stays within its limit, and a second evaluation has the same outcome.
 pub fn expression(input: &[u8]) {
-    let Ok(source) = std::str::from_utf8(input) else { return };
+    let Ok(source) = std::str::from_utf8(input) else {
+        return;
+    };
     let typed = || CelValue::typed(&OBJECT, &SCHEMA).expect("the object matches its schema");
     let rules = CelEnvironment::for_rules(SCHEMA.clone(), false);
-    check(&rules, source, &Variables::new().with("self", typed()).with("oldSelf", typed()));
+    check(
+        &rules,
+        source,
+        &Variables::new().with("self", typed()).with("oldSelf", typed()),
+    );
     let policy = CelEnvironment::for_admission().with_mutations();
-    check(&policy, source, &Variables::new().with("object", CelValue::json(&OBJECT)));
+    check(
+        &policy,
+        source,
+        &Variables::new().with("object", CelValue::json(&OBJECT)),
+    );
 }
 
 fn check(environment: &CelEnvironment, source: &str, variables: &Variables<'_>) {
@@ -41,6 +51,13 @@ fn check(environment: &CelEnvironment, source: &str, variables: &Variables<'_>) 
     };
     let [first, second] = [(); 2].map(|()| program.evaluate(variables, COST_MAX));
     let text = |result: &Result<CelValue<'_>, cel_k8s::EvalError>| format!("{result:?}");
-    assert_eq!((first.cost, text(&first.result)), (second.cost, text(&second.result)));
-    assert!(first.cost <= COST_MAX || first.result.is_err(), "cost {} without an error", first.cost);
+    assert_eq!(
+        (first.cost, text(&first.result)),
+        (second.cost, text(&second.result))
+    );
+    assert!(
+        first.cost <= COST_MAX || first.result.is_err(),
+        "cost {} without an error",
+        first.cost
+    );
 }

@@ -22,13 +22,17 @@ pub fn chain(data: &[u8]) {
     write(kind, &tree);
     let Some(stored) = create(kind, tree) else { return };
     write(kind, &stored);
-    let Ok((patch, _)) = decode::json(patch) else { return };
+    let Ok((patch, _)) = decode::json(patch) else {
+        return;
+    };
     let patched = [
         patch::merge(&stored, &patch).ok(),
-        patch::strategic(kind.schema, &stored, &patch).ok().and_then(|mut tree| {
-            patch::restore(kind.schema, &mut tree).ok()?;
-            Some(tree)
-        }),
+        patch::strategic(kind.schema, &stored, &patch)
+            .ok()
+            .and_then(|mut tree| {
+                patch::restore(kind.schema, &mut tree).ok()?;
+                Some(tree)
+            }),
         patch::json(&stored, &patch).ok(),
     ];
     for new in patched.into_iter().flatten() {
@@ -48,7 +52,15 @@ fn read(kind: FuzzedKind, body: &[u8]) -> Option<Tree> {
         return Some(tree);
     }
     let is_json = body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
-    conformed(kind, if is_json { BodySyntax::Json } else { BodySyntax::Yaml }, body)
+    conformed(
+        kind,
+        if is_json {
+            BodySyntax::Json
+        } else {
+            BodySyntax::Yaml
+        },
+        body,
+    )
 }
 
 fn complete(kind: FuzzedKind, tree: &mut Tree) {
@@ -63,7 +75,13 @@ fn replace(kind: FuzzedKind, stored: &Tree, mut new: Tree) {
     complete(kind, &mut new);
     for sub in [kinds::Subresource::None, kinds::Subresource::Status] {
         let mut new = new.clone();
-        kinds::write::prepare_update(kind.strategy, kinds::FeatureGates::default(), sub, &mut new, stored);
+        kinds::write::prepare_update(
+            kind.strategy,
+            kinds::FeatureGates::default(),
+            sub,
+            &mut new,
+            stored,
+        );
         kinds::write::validate_update(kind.strategy, sub, &new, stored);
         kind.strategy.warnings(&new, Some(stored));
         write(kind, &new);
@@ -88,5 +106,8 @@ fn write(kind: FuzzedKind, tree: &Tree) {
     kind.strategy.attributes(&stored);
     kind.strategy.row(&stored, jiff::Timestamp::UNIX_EPOCH);
     kind.strategy.row_conditions(&stored);
-    assert!(kind.strategy.from_stored(stored).is_object(), "the stored form converts back to an object");
+    assert!(
+        kind.strategy.from_stored(stored).is_object(),
+        "the stored form converts back to an object"
+    );
 }

@@ -17,11 +17,21 @@ use crate::document::cut;
 pub fn label_selector(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(selector) = labels::ParsedLabelSelector::parse(&text) {
-        let keys: BTreeSet<&str> =
-            selector.requirements().iter().map(|requirement| &*requirement.key).collect();
+        let keys: BTreeSet<&str> = selector
+            .requirements()
+            .iter()
+            .map(|requirement| &*requirement.key)
+            .collect();
         for value in [None, Some(""), Some("a"), Some("7")] {
-            let each = selector.requirements().iter().all(|requirement| requirement.holds(value));
-            assert_eq!(selector.matches(|key| value.filter(|_| keys.contains(key))), each, "{text}");
+            let each = selector
+                .requirements()
+                .iter()
+                .all(|requirement| requirement.holds(value));
+            assert_eq!(
+                selector.matches(|key| value.filter(|_| keys.contains(key))),
+                each,
+                "{text}"
+            );
         }
         assert_eq!(selector.is_everything(), selector.requirements().is_empty());
     }
@@ -45,8 +55,11 @@ pub fn field_selector(data: &[u8]) {
 pub fn options(data: &[u8]) {
     let (query, rest) = cut(data, b"\n");
     let (content_type, body) = cut(rest, b"\n");
-    let refused =
-        untrusted::options(&String::from_utf8_lossy(query), body, &String::from_utf8_lossy(content_type));
+    let refused = untrusted::options(
+        &String::from_utf8_lossy(query),
+        body,
+        &String::from_utf8_lossy(content_type),
+    );
     for status in refused {
         let code = status["code"].as_u64().expect("a code");
         assert!((400..500).contains(&code), "{status}");
@@ -61,12 +74,18 @@ pub fn request_line(data: &[u8]) {
     let (method, target) = text.split_once(' ').unwrap_or(("GET", &text));
     let (path, raw_query) = target.split_once('?').unwrap_or((target, ""));
     let [verb, ..] = untrusted::request(method, path, raw_query);
-    assert!(!verb.is_empty() || !matches!(method, "GET" | "POST" | "PUT" | "PATCH" | "DELETE"), "{text}");
+    assert!(
+        !verb.is_empty() || !matches!(method, "GET" | "POST" | "PUT" | "PATCH" | "DELETE"),
+        "{text}"
+    );
     let on_node = query::AgentQuery::parse(raw_query);
     for (name, value) in untrusted::query(raw_query) {
         // The node agent has no rule for semicolons. Without them, both parse the query alike.
         if !raw_query.contains(';') {
-            assert!(on_node.all(&name).any(|other| other == value), "{name}={value} in {raw_query}");
+            assert!(
+                on_node.all(&name).any(|other| other == value),
+                "{name}={value} in {raw_query}"
+            );
         }
     }
 }

@@ -25,7 +25,11 @@ pub fn dictionary() -> String {
     }
     words.extend(mutate::words().map(str::to_owned));
     words.extend(grow::texts().map(|text| format!("\"{text}\"")));
-    let escaped = |word: &String| word.bytes().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
+    let escaped = |word: &String| {
+        word.bytes()
+            .map(|byte| format!("\\x{byte:02x}"))
+            .collect::<String>()
+    };
     let words = words.iter().filter(|word| (1..=LENGTH_MAX).contains(&word.len()));
     words.map(|word| format!("\"{}\"\n", escaped(word))).collect()
 }
@@ -52,8 +56,14 @@ fn collect(schema: &Schema, depth: usize, seen: &mut BTreeSet<String>, words: &m
 mod tests {
     #[test]
     fn contains_the_fields_of_pods() {
-        let hex: String =
-            "\"terminationGracePeriodSeconds\":".bytes().map(|byte| format!("\\x{byte:02x}")).collect();
-        assert!(super::dictionary().lines().any(|line| line == format!("\"{hex}\"")));
+        let hex: String = "\"terminationGracePeriodSeconds\":"
+            .bytes()
+            .map(|byte| format!("\\x{byte:02x}"))
+            .collect();
+        assert!(
+            super::dictionary()
+                .lines()
+                .any(|line| line == format!("\"{hex}\""))
+        );
     }
 }

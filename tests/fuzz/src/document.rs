@@ -26,9 +26,14 @@ impl FuzzedKind {
     /// input is useless.
     pub(crate) fn of(data: &[u8]) -> (FuzzedKind, &[u8]) {
         let (line, rest) = cut(data, b"\n");
-        let sum = line.iter().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add((*byte).into()));
+        let sum = line.iter().fold(0_usize, |sum, byte| {
+            sum.wrapping_mul(31).wrapping_add((*byte).into())
+        });
         let all = kinds::all();
-        (Self::named(line).unwrap_or_else(|| Self::served(all[sum % all.len()])), rest)
+        (
+            Self::named(line).unwrap_or_else(|| Self::served(all[sum % all.len()])),
+            rest,
+        )
     }
 
     /// The kind that a line names.
@@ -38,25 +43,38 @@ impl FuzzedKind {
             let resource = strategy.resource();
             name == resource.kind && version == resource.api_version()
         };
-        kinds::all().iter().find(is_named).map(|strategy| Self::served(*strategy))
+        kinds::all()
+            .iter()
+            .find(is_named)
+            .map(|strategy| Self::served(*strategy))
     }
 
     fn served(strategy: &'static dyn Strategy) -> FuzzedKind {
         let resource = strategy.resource();
         let schema = schema::kind(&resource.group, &resource.version, &resource.kind);
-        FuzzedKind { strategy, schema: schema.expect("every served kind has a schema") }
+        FuzzedKind {
+            strategy,
+            schema: schema.expect("every served kind has a schema"),
+        }
     }
 }
 
 /// Splits the data at a line of four dashes. Without such a line, both parts are the complete data.
 pub(crate) fn two(data: &[u8]) -> (&[u8], &[u8]) {
     const LINE: &[u8] = b"\n----\n";
-    if data.windows(LINE.len()).any(|window| window == LINE) { cut(data, LINE) } else { (data, data) }
+    if data.windows(LINE.len()).any(|window| window == LINE) {
+        cut(data, LINE)
+    } else {
+        (data, data)
+    }
 }
 
 /// Splits the data at the first separator. Without a separator, the second part is empty.
 pub(crate) fn cut<'a>(data: &'a [u8], separator: &[u8]) -> (&'a [u8], &'a [u8]) {
-    match data.windows(separator.len()).position(|window| window == separator) {
+    match data
+        .windows(separator.len())
+        .position(|window| window == separator)
+    {
         Some(at) => (&data[..at], &data[at + separator.len()..]),
         None => (data, &[]),
     }

@@ -79,8 +79,18 @@ const TEXTS: [&str; 64] = [
     "kubernetes.io/service-account-token",
     "\u{fc}\u{0}\u{1f600}",
 ];
-const KEYS: [&str; 10] =
-    ["a", "b", "app", "example.com/x", "A", "", "kubernetes.io/os", "cpu", "memory", "example.com/gpu"];
+const KEYS: [&str; 10] = [
+    "a",
+    "b",
+    "app",
+    "example.com/x",
+    "A",
+    "",
+    "kubernetes.io/os",
+    "cpu",
+    "memory",
+    "example.com/gpu",
+];
 const NUMBERS: [i64; 16] = [
     0,
     1,
@@ -117,7 +127,10 @@ pub fn objects(data: &[u8]) {
 
 /// Generates a value for a schema. The same bytes give the same value.
 pub(crate) fn value(schema: &Schema, entropy: &[u8]) -> Tree {
-    Grower { entropy: entropy.iter() }.tree(schema, 0)
+    Grower {
+        entropy: entropy.iter(),
+    }
+    .tree(schema, 0)
 }
 
 /// A random key for a map.
@@ -131,7 +144,9 @@ pub fn texts() -> impl Iterator<Item = &'static str> {
 }
 
 fn object(kind: FuzzedKind, entropy: &[u8]) -> Tree {
-    let mut grower = Grower { entropy: entropy.iter() };
+    let mut grower = Grower {
+        entropy: entropy.iter(),
+    };
     let mut tree = grower.tree(kind.schema, 0);
     let resource = kind.strategy.resource();
     tree["apiVersion"] = json!(resource.api_version());
@@ -176,13 +191,18 @@ impl Grower<'_> {
             SchemaShape::Struct(inner) => self.structure(inner, depth),
             SchemaShape::Map(map) => {
                 let entry = |grower: &mut Self| {
-                    (KEYS[grower.below(KEYS.len())].to_owned(), grower.tree(&map.value, depth + 1))
+                    (
+                        KEYS[grower.below(KEYS.len())].to_owned(),
+                        grower.tree(&map.value, depth + 1),
+                    )
                 };
                 Tree::Object((0..self.below(4)).map(|_| entry(self)).collect())
             }
             SchemaShape::List(list) => {
                 let atomic_bonus = usize::from(list.kind == ListKind::Atomic);
-                (0..self.below(4) + atomic_bonus).map(|_| self.tree(&list.item, depth + 1)).collect()
+                (0..self.below(4) + atomic_bonus)
+                    .map(|_| self.tree(&list.item, depth + 1))
+                    .collect()
             }
             SchemaShape::Boolean => json!(self.below(2) == 1),
             SchemaShape::Integer { .. } | SchemaShape::Number => self.number(),
@@ -202,7 +222,11 @@ impl Grower<'_> {
         if self.entropy.len() == 0 {
             return Tree::Object(object);
         }
-        for field in inner.fields.iter().filter(|field| field.required || &*field.name == "spec") {
+        for field in inner
+            .fields
+            .iter()
+            .filter(|field| field.required || &*field.name == "spec")
+        {
             if self.below(16) != 15 {
                 object.insert(String::from(&*field.name), self.tree(&field.child, depth + 1));
             }

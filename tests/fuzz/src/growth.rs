@@ -7,7 +7,10 @@
 //!
 //! The oracle measures the whole process, so only one input may run at a time. The program must use [`PeakAlloc`].
 
-#![allow(clippy::print_stdout, reason = "a failing test shows the inputs that were printed")]
+#![allow(
+    clippy::print_stdout,
+    reason = "a failing test shows the inputs that were printed"
+)]
 
 mod definitions;
 mod documents;
@@ -49,7 +52,10 @@ const TIME_BESIDES: Duration = Duration::from_secs(8);
 const FILL_DEFAULT: usize = 48 << 10;
 
 static FILL: LazyLock<usize> = LazyLock::new(|| {
-    std::env::var("KONTIKI_FUZZ_FILL").ok().and_then(|text| text.parse().ok()).unwrap_or(FILL_DEFAULT)
+    std::env::var("KONTIKI_FUZZ_FILL")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(FILL_DEFAULT)
 });
 
 /// Generates inputs from the numbers, and panics if one costs too much or cannot be read back.
@@ -79,14 +85,29 @@ pub fn within(input_bytes: usize, work: impl FnOnce() + Send) {
     assert!(memory > 0, "PeakAlloc is not the global allocator");
     PeakAlloc.reset_peak_usage();
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
-        thread.expect("a thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let thread = std::thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, work);
+        thread
+            .expect("a thread")
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
-    let (memory, time) = (PeakAlloc.peak_usage().saturating_sub(memory), processor_time() - time);
+    let (memory, time) = (
+        PeakAlloc.peak_usage().saturating_sub(memory),
+        processor_time() - time,
+    );
     let memory_max = BYTES_PER_BYTE * input_bytes.min(PROPORTIONAL_BYTES_MAX) + BYTES_BESIDES;
     let time_max = TIME_PER_BYTE * u32::try_from(input_bytes).unwrap_or(u32::MAX) + TIME_BESIDES;
-    assert!(memory <= memory_max, "{input_bytes} bytes took {} MiB", memory >> 20);
-    assert!(time <= time_max, "{input_bytes} bytes took {time:.1?} of CPU time");
+    assert!(
+        memory <= memory_max,
+        "{input_bytes} bytes took {} MiB",
+        memory >> 20
+    );
+    assert!(
+        time <= time_max,
+        "{input_bytes} bytes took {time:.1?} of CPU time"
+    );
 }
 
 /// The size that an input aims at. Most are small, so that many run.
@@ -109,5 +130,8 @@ fn pick<'a, T>(numbers: &mut SplitMix64, choices: &'a [T]) -> &'a T {
 
 fn processor_time() -> Duration {
     let now = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).expect("below a second"))
+    Duration::new(
+        now.tv_sec.unsigned_abs(),
+        u32::try_from(now.tv_nsec).expect("below a second"),
+    )
 }

@@ -81,5 +81,7 @@ pub fn target_named(name: &str) -> Option<&'static FuzzTarget> {
 
 /// The folder with the inputs of a target.
 pub fn corpus(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join("corpus")
+        .join(name)
 }

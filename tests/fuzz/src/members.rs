@@ -13,19 +13,26 @@ use crate::document::pieces;
 /// Frames of the log: the input itself, and valid frames with one changed bit.
 pub fn frames(data: &[u8]) {
     if let Ok(batches) = untrusted::frames(&Bytes::copy_from_slice(data)) {
-        assert_eq!(untrusted::frames(&untrusted::framed(&batches)).expect("own frames"), batches);
+        assert_eq!(
+            untrusted::frames(&untrusted::framed(&batches)).expect("own frames"),
+            batches
+        );
     }
     one_bit_turned(data);
 }
 
 fn one_bit_turned(data: &[u8]) {
-    let batches: Vec<Vec<LogOp>> =
-        (7..).zip(pieces(data)).map(|(index, piece)| vec![append(index, piece)]).collect();
+    let batches: Vec<Vec<LogOp>> = (7..)
+        .zip(pieces(data))
+        .map(|(index, piece)| vec![append(index, piece)])
+        .collect();
     if batches.is_empty() {
         return;
     }
     let mut turned = untrusted::framed(&batches).to_vec();
-    let sum = data.iter().fold(0_usize, |sum, byte| sum.wrapping_mul(131).wrapping_add((*byte).into()));
+    let sum = data.iter().fold(0_usize, |sum, byte| {
+        sum.wrapping_mul(131).wrapping_add((*byte).into())
+    });
     let bit = sum % (turned.len() * 8);
     turned[bit / 8] ^= 1 << (bit % 8);
     match untrusted::frames(&turned.into()) {
@@ -41,12 +48,20 @@ fn one_bit_turned(data: &[u8]) {
 }
 
 fn append(index: u64, piece: &[u8]) -> LogOp {
-    LogOp::Append(vec![LogRecord { index, bytes: Bytes::copy_from_slice(piece) }])
+    LogOp::Append(vec![LogRecord {
+        index,
+        bytes: Bytes::copy_from_slice(piece),
+    }])
 }
 
 /// Log entries, votes, positions and memberships.
 pub fn log_entry(data: &[u8]) {
-    let readers = [untrusted::log_entry, untrusted::vote, untrusted::position, untrusted::membership];
+    let readers = [
+        untrusted::log_entry,
+        untrusted::vote,
+        untrusted::position,
+        untrusted::membership,
+    ];
     for read in readers {
         if let Ok(canonical) = read(Bytes::copy_from_slice(data)) {
             assert_eq!(read(canonical.clone()).expect("own record"), canonical);
@@ -56,9 +71,14 @@ pub fn log_entry(data: &[u8]) {
 
 /// A request of another member after the number of its method.
 pub fn peer_requests(data: &[u8]) {
-    let Some((method, message)) = data.split_first() else { return };
+    let Some((method, message)) = data.split_first() else {
+        return;
+    };
     if let Ok(canonical) = untrusted::peer_request(*method, Bytes::copy_from_slice(message)) {
-        assert_eq!(untrusted::peer_request(*method, canonical.clone()).expect("own message"), canonical);
+        assert_eq!(
+            untrusted::peer_request(*method, canonical.clone()).expect("own message"),
+            canonical
+        );
     }
 }
 
@@ -66,8 +86,12 @@ pub fn peer_requests(data: &[u8]) {
 pub fn commands(data: &[u8]) {
     let mut state = StoreState::default();
     for (term, piece) in (1..).zip(pieces(data)) {
-        let Ok(message) = store::Command::decode(piece) else { continue };
-        let Ok(command) = wire::read_command(message) else { continue };
+        let Ok(message) = store::Command::decode(piece) else {
+            continue;
+        };
+        let Ok(command) = wire::read_command(message) else {
+            continue;
+        };
         let again = wire::read_command(wire::command(&command)).expect("own command");
         assert_eq!(again, command);
         take(&mut state, &command, Term(term));
@@ -94,7 +118,11 @@ fn restored(state: &StoreState) -> StoreState {
     let read = records::write(state, |record| {
         let record = Bytes::copy_from_slice(record);
         count += 1;
-        if count <= state.view().len() { restorer.entry(&record) } else { restorer.change(record) }
+        if count <= state.view().len() {
+            restorer.entry(&record)
+        } else {
+            restorer.change(record)
+        }
     });
     read.expect("own record");
     let compacted = Revision(state.history().oldest().0);
@@ -115,7 +143,9 @@ pub fn snapshot(data: &[u8]) {
     const CHECKSUM: usize = 32;
     let mut file = data.to_vec();
     again(&file);
-    let Some(body) = file.len().checked_sub(CHECKSUM) else { return };
+    let Some(body) = file.len().checked_sub(CHECKSUM) else {
+        return;
+    };
     for form in [HashForm::Sha256, HashForm::Xxh3] {
         let mut checksum = Checksum::new(form);
         checksum.update(&file[..body]);
@@ -141,7 +171,9 @@ pub fn snapshot_records(data: &[u8]) {
     }
     let (mut first, mut last) = (None, 0);
     for piece in pieces {
-        let Ok(change) = store::Change::decode(piece) else { return };
+        let Ok(change) = store::Change::decode(piece) else {
+            return;
+        };
         last = change.revision;
         first = first.or(Some(change.revision));
         if restorer.change(Bytes::copy_from_slice(piece)).is_err() {

@@ -41,7 +41,9 @@ const WORDS: [&[u8]; 34] = [
 
 /// The words that are valid UTF-8.
 pub fn words() -> impl Iterator<Item = &'static str> {
-    WORDS.into_iter().filter_map(|word| std::str::from_utf8(word).ok())
+    WORDS
+        .into_iter()
+        .filter_map(|word| std::str::from_utf8(word).ok())
 }
 
 /// A stream of random numbers (SplitMix64).

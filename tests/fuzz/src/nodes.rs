@@ -20,10 +20,24 @@ pub fn dns(data: &[u8]) {
             ports: vec![("http".into(), Protocol::Tcp, 80)],
             ..ServiceRecords::default()
         };
-        zone.set_service(&ServiceId { namespace: "ns".into(), name: "web".into() }, Some(records));
-        let external =
-            ServiceRecords { external_name: Some("example.com".into()), ..ServiceRecords::default() };
-        zone.set_service(&ServiceId { namespace: "ns".into(), name: "far".into() }, Some(external));
+        zone.set_service(
+            &ServiceId {
+                namespace: "ns".into(),
+                name: "web".into(),
+            },
+            Some(records),
+        );
+        let external = ServiceRecords {
+            external_name: Some("example.com".into()),
+            ..ServiceRecords::default()
+        };
+        zone.set_service(
+            &ServiceId {
+                namespace: "ns".into(),
+                name: "far".into(),
+            },
+            Some(external),
+        );
         zone
     });
     for (datagram, bytes_max) in [(true, 1232), (false, 65_535)] {
@@ -77,7 +91,11 @@ pub fn channels(data: &[u8]) {
         }
         for channel in 0..5 {
             let read = protocol.read(protocol.write(channel, data));
-            assert_eq!(read, ClientMessage::Data(channel, Bytes::copy_from_slice(data)), "{name}");
+            assert_eq!(
+                read,
+                ClientMessage::Data(channel, Bytes::copy_from_slice(data)),
+                "{name}"
+            );
         }
     }
     channels::status_text(data);
@@ -86,7 +104,11 @@ pub fn channels(data: &[u8]) {
 /// A line of a container log.
 pub fn log_line(data: &[u8]) {
     if let Some(read) = line::parse(data) {
-        let stream = if read.stream == line::LogStream::Stdout { "stdout" } else { "stderr" };
+        let stream = if read.stream == line::LogStream::Stdout {
+            "stdout"
+        } else {
+            "stderr"
+        };
         let mut again =
             format!("{} {stream} {} ", read.time, if read.partial { "P" } else { "F" }).into_bytes();
         again.extend_from_slice(read.text);
@@ -101,7 +123,11 @@ pub fn backend_response(bytes: &[u8]) {
     // The proxy does not wait for the end of longer trailers, but accepts them if they arrive at once.
     if bytes.len() <= 16 << 10 {
         for size in [1 + bytes.len() / 200, 7 + bytes.len() / 3] {
-            assert_eq!(ingress::decode_response(bytes, size), whole, "in pieces of {size} bytes");
+            assert_eq!(
+                ingress::decode_response(bytes, size),
+                whole,
+                "in pieces of {size} bytes"
+            );
         }
     }
 }

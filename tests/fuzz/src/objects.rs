@@ -66,7 +66,9 @@ pub fn body_yaml(data: &[u8]) {
 }
 
 fn body_of(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) {
-    let Some(tree) = conformed(kind, syntax, body) else { return };
+    let Some(tree) = conformed(kind, syntax, body) else {
+        return;
+    };
     is_conformed(kind, &tree);
     survives_protobuf(kind, &tree);
     survives_yaml(&tree);
@@ -78,7 +80,9 @@ fn body_of(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) {
 pub fn update(data: &[u8]) {
     let (kind, body) = FuzzedKind::of(data);
     let (old, new) = two(body);
-    let Some(old) = object(kind, old).and_then(|old| create(kind, old)) else { return };
+    let Some(old) = object(kind, old).and_then(|old| create(kind, old)) else {
+        return;
+    };
     unchanged(kind, &old);
     if let Some(mut new) = object(kind, new) {
         kinds::write::prepare_update(
@@ -109,8 +113,13 @@ fn unchanged(kind: FuzzedKind, tree: &Tree) {
     assert_eq!(&new, tree, "an update that changes nothing");
     let errors = kinds::write::validate_update(kind.strategy, kinds::Subresource::None, &new, tree);
     // A kind that is not stored cannot be updated. The name of an object requires a resourceVersion.
-    let other = errors.iter().find(|error| error.field != "metadata.resourceVersion");
-    assert!(other.is_none() || !kind.strategy.resource().is_stored(), "{errors:?} for {tree}");
+    let other = errors
+        .iter()
+        .find(|error| error.field != "metadata.resourceVersion");
+    assert!(
+        other.is_none() || !kind.strategy.resource().is_stored(),
+        "{errors:?} for {tree}"
+    );
 }
 
 /// Decodes a body as an object of the kind and adds its defaults.
@@ -171,7 +180,11 @@ pub(crate) fn create(kind: FuzzedKind, mut tree: Tree) -> Option<Tree> {
     if strategy.resource().is_stored() {
         // Upstream does not declare the column with the age of an IPAddress.
         let undeclared = usize::from(strategy.resource().kind == "IPAddress");
-        assert_eq!(row.len(), strategy.columns().len() + undeclared, "cells of {tree}");
+        assert_eq!(
+            row.len(),
+            strategy.columns().len() + undeclared,
+            "cells of {tree}"
+        );
     }
     strategy.row_conditions(&stored);
     Some(tree)
@@ -184,7 +197,9 @@ pub fn protobuf(data: &[u8]) {
         let again = protobuf::wrap(&envelope.api_version, &envelope.kind, envelope.raw);
         assert_eq!(protobuf::unwrap(&again).expect("own envelope").raw, envelope.raw);
     }
-    let Ok(tree) = protobuf::decode(&kind.schema.name, message) else { return };
+    let Ok(tree) = protobuf::decode(&kind.schema.name, message) else {
+        return;
+    };
     let written = encoded(kind, &tree);
     let again = protobuf::decode(&kind.schema.name, &written).expect("own message");
     assert_eq!(encoded(kind, &again), written, "{tree} and {again}");
@@ -204,13 +219,18 @@ fn survives_protobuf(kind: FuzzedKind, tree: &Tree) {
     }
     // As in upstream, a message has no field for the type of an object inside it. The defaults set that of these claims.
     let mut tree = tree.clone();
-    let claims = tree.pointer_mut("/spec/volumeClaimTemplates").and_then(Tree::as_array_mut);
+    let claims = tree
+        .pointer_mut("/spec/volumeClaimTemplates")
+        .and_then(Tree::as_array_mut);
     for claim in claims.into_iter().flatten().filter_map(Tree::as_object_mut) {
         claim.remove("apiVersion");
         claim.remove("kind");
     }
     decode::conform(kind.schema, &mut again).expect("a conformed tree still conforms");
-    assert!(same_in_protobuf(&again, &tree), "{tree}\nbecomes in protobuf\n{again}");
+    assert!(
+        same_in_protobuf(&again, &tree),
+        "{tree}\nbecomes in protobuf\n{again}"
+    );
 }
 
 /// Compares two trees. A message cannot contain empty lists and maps, so they are decoded as null where they are always
@@ -254,14 +274,26 @@ pub fn scalars(data: &[u8]) {
         let written = quantity.to_string();
         let again = Quantity::parse(&written).expect("a quantity that was formatted");
         assert_eq!(again.to_string(), written, "from {text}");
-        assert_eq!((again.value(), again.sign()), (quantity.value(), quantity.sign()), "{text} as {written}");
+        assert_eq!(
+            (again.value(), again.sign()),
+            (quantity.value(), quantity.sign()),
+            "{text} as {written}"
+        );
         assert_eq!(quantity.plus(&quantity).sign(), quantity.sign());
     }
     for micro in [false, true] {
         if let Ok(at) = time::parse(&text, micro) {
-            let written = if micro { time::format_micro(at) } else { time::format(at) };
+            let written = if micro {
+                time::format_micro(at)
+            } else {
+                time::format(at)
+            };
             let again = time::parse(&written, micro).expect("a time that was formatted");
-            let twice = if micro { time::format_micro(again) } else { time::format(again) };
+            let twice = if micro {
+                time::format_micro(again)
+            } else {
+                time::format(again)
+            };
             assert_eq!(twice, written, "from {text}");
         }
     }
@@ -286,7 +318,10 @@ fn same_but_numbers(a: &Tree, b: &Tree) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_but_numbers(a, b))
         }
         (Tree::Object(a), Tree::Object(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|((x, a), (y, b))| x == y && same_but_numbers(a, b))
+            a.len() == b.len()
+                && a.iter()
+                    .zip(b)
+                    .all(|((x, a), (y, b))| x == y && same_but_numbers(a, b))
         }
         _ => a == b,
     }

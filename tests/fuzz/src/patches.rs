@@ -16,7 +16,9 @@ const TIME: &str = "2026-01-02T03:04:05Z";
 
 /// A JSON patch.
 pub fn json(data: &[u8]) {
-    let Some((kind, old, patch)) = read(data) else { return };
+    let Some((kind, old, patch)) = read(data) else {
+        return;
+    };
     if let Ok(new) = patch::json(&old, &patch) {
         let bound = bytes(&old).len() + bytes(&patch).len() + GROWTH_MAX;
         let have = bytes(&new).len();
@@ -28,11 +30,15 @@ pub fn json(data: &[u8]) {
 
 /// A merge patch. The result must equal that of a direct implementation of RFC 7386.
 pub fn merge(data: &[u8]) {
-    let Some((kind, old, patch)) = read(data) else { return };
+    let Some((kind, old, patch)) = read(data) else {
+        return;
+    };
     if !patch.is_object() {
         return;
     }
-    let Ok(new) = patch::merge(&old, &patch) else { return };
+    let Ok(new) = patch::merge(&old, &patch) else {
+        return;
+    };
     let mut model = old;
     merged(&mut model, &patch);
     assert_eq!(without_nulls(new.clone()), without_nulls(model), "{patch}");
@@ -65,19 +71,29 @@ fn without_nulls(tree: Tree) -> Tree {
             let kept = object.into_iter().filter(|(_, value)| !value.is_null());
             Tree::Object(kept.map(|(key, value)| (key, without_nulls(value))).collect())
         }
-        Tree::Array(items) => {
-            Tree::Array(items.into_iter().filter(|item| !item.is_null()).map(without_nulls).collect())
-        }
+        Tree::Array(items) => Tree::Array(
+            items
+                .into_iter()
+                .filter(|item| !item.is_null())
+                .map(without_nulls)
+                .collect(),
+        ),
         other => other,
     }
 }
 
 /// A strategic merge patch. Without directives, a second application must change nothing.
 pub fn strategic(data: &[u8]) {
-    let Some((kind, old, patch)) = read(data) else { return };
-    let Ok(new) = patch::strategic(kind.schema, &old, &patch) else { return };
+    let Some((kind, old, patch)) = read(data) else {
+        return;
+    };
+    let Ok(new) = patch::strategic(kind.schema, &old, &patch) else {
+        return;
+    };
     reads_again(&new);
-    let Some(new) = restored(kind.schema, new) else { return };
+    let Some(new) = restored(kind.schema, new) else {
+        return;
+    };
     if is_plain(&patch) {
         let twice = patch::strategic(kind.schema, &new, &patch).expect("it was applied before");
         let twice = restored(kind.schema, twice).expect("it conformed before");
@@ -94,7 +110,9 @@ fn restored(schema: &Schema, mut tree: Tree) -> Option<Tree> {
 /// Whether a patch contains neither directives nor lists, whose items may affect each other.
 fn is_plain(patch: &Tree) -> bool {
     match patch {
-        Tree::Object(object) => object.iter().all(|(key, value)| !key.starts_with('$') && is_plain(value)),
+        Tree::Object(object) => object
+            .iter()
+            .all(|(key, value)| !key.starts_with('$') && is_plain(value)),
         Tree::Array(_) => false,
         _ => true,
     }
@@ -102,7 +120,9 @@ fn is_plain(patch: &Tree) -> bool {
 
 /// Server-side apply, after a write and an apply of other managers. A second apply must change nothing.
 pub fn apply(data: &[u8]) {
-    let Some((kind, mut live, config)) = read(data) else { return };
+    let Some((kind, mut live, config)) = read(data) else {
+        return;
+    };
     let reset = FieldSet::default();
     let api_version = kind.api_version();
     let write = ManagedUpdate {
@@ -115,7 +135,9 @@ pub fn apply(data: &[u8]) {
     };
     update_managers(kind.schema, None, &mut live, &write);
     for (manager, force) in [("one", false), ("two", true), ("kubectl", false)] {
-        let Ok(applied) = applied(kind, &live, &config, manager, force) else { continue };
+        let Ok(applied) = applied(kind, &live, &config, manager, force) else {
+            continue;
+        };
         in_form(kind.schema, applied.object.clone());
         let before = applied.object.clone();
         live = completed(kind, applied);
@@ -149,9 +171,9 @@ fn completed(kind: FuzzedKind, applied: apply::AppliedObject) -> Tree {
 /// Whether `b` contains everything in `a`. It may have more fields.
 fn is_within(a: &Tree, b: &Tree) -> bool {
     match (a, b) {
-        (Tree::Object(a), Tree::Object(b)) => {
-            a.iter().all(|(key, value)| b.get(key).is_some_and(|other| is_within(value, other)))
-        }
+        (Tree::Object(a), Tree::Object(b)) => a
+            .iter()
+            .all(|(key, value)| b.get(key).is_some_and(|other| is_within(value, other))),
         (Tree::Array(a), Tree::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_within(a, b))
         }
@@ -162,7 +184,8 @@ fn is_within(a: &Tree, b: &Tree) -> bool {
 fn has_empty_key(tree: &Tree) -> bool {
     // An item without fields has the empty text as its key. Upstream's field manager also removes it at every second apply.
     let has_null = |item: &Tree| {
-        item.as_object().is_some_and(|item| item.is_empty() || item.values().any(Tree::is_null))
+        item.as_object()
+            .is_some_and(|item| item.is_empty() || item.values().any(Tree::is_null))
     };
     match tree {
         Tree::Object(object) => object.values().any(has_empty_key),
@@ -226,7 +249,12 @@ fn read(data: &[u8]) -> Option<(FuzzedKind, Tree, Tree)> {
 }
 
 fn reads_again(tree: &Tree) {
-    assert_eq!(&decode::json(&bytes(tree)).expect("an encoded tree can be decoded").0, tree);
+    assert_eq!(
+        &decode::json(&bytes(tree))
+            .expect("an encoded tree can be decoded")
+            .0,
+        tree
+    );
 }
 
 /// Checks that a conformed tree conforms again without a change.

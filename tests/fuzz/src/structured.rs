@@ -15,7 +15,12 @@ use crate::objects::bytes;
 const LINE: &[u8] = b"\n----\n";
 
 /// The directives of a strategic merge patch.
-const DIRECTIVES: [&str; 4] = ["$patch", "$retainKeys", "$setElementOrder/", "$deleteFromPrimitiveList/"];
+const DIRECTIVES: [&str; 4] = [
+    "$patch",
+    "$retainKeys",
+    "$setElementOrder/",
+    "$deleteFromPrimitiveList/",
+];
 
 /// The maximum depth of a change, because some schemas contain themselves.
 const DEPTH_MAX: usize = 16;
@@ -82,16 +87,21 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
     }
     match (&schema.shape, &mut *tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
-            let known = inner.fields.iter().filter(|field| object.contains_key(&field.name));
+            let known = inner
+                .fields
+                .iter()
+                .filter(|field| object.contains_key(&field.name));
             let known: Vec<_> = known.collect();
             match numbers.below(8) {
                 0 | 1 => {
                     let field = &inner.fields[numbers.below(inner.fields.len())];
                     object.insert(field.name.to_string(), grown(&field.child, numbers));
                 }
-                2 if is_patch => {
-                    direct(object, &inner.fields[numbers.below(inner.fields.len())].name, numbers)
-                }
+                2 if is_patch => direct(
+                    object,
+                    &inner.fields[numbers.below(inner.fields.len())].name,
+                    numbers,
+                ),
                 2 if !known.is_empty() => {
                     object.remove(&known[numbers.below(known.len())].name);
                 }
@@ -119,7 +129,11 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
             }
         }
         (SchemaShape::Map(map), Tree::Object(object)) if !object.is_empty() => {
-            let key = object.keys().nth(numbers.below(object.len())).cloned().unwrap_or_default();
+            let key = object
+                .keys()
+                .nth(numbers.below(object.len()))
+                .cloned()
+                .unwrap_or_default();
             match numbers.below(3) {
                 0 => drop(object.remove(&key)),
                 1 => drop(object.insert(grow::key(numbers).to_owned(), grown(&map.value, numbers))),
@@ -144,9 +158,15 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
 fn direct(object: &mut JsonObject, field: &str, numbers: &mut SplitMix64) {
     let directive = DIRECTIVES[numbers.below(DIRECTIVES.len())];
     let (name, value) = match directive {
-        "$patch" => (directive.to_owned(), json!(["delete", "replace", "merge"][numbers.below(3)])),
+        "$patch" => (
+            directive.to_owned(),
+            json!(["delete", "replace", "merge"][numbers.below(3)]),
+        ),
         "$retainKeys" => (directive.to_owned(), json!([field, "name"])),
-        _ => (format!("{directive}{field}"), object.get(field).cloned().unwrap_or_else(|| json!(["a"]))),
+        _ => (
+            format!("{directive}{field}"),
+            object.get(field).cloned().unwrap_or_else(|| json!(["a"])),
+        ),
     };
     object.insert(name, value);
 }

@@ -22,7 +22,10 @@ fn inputs(target: &FuzzTarget) -> Vec<(String, Vec<u8>)> {
     let mut inputs: Vec<(String, Vec<u8>)> = files
         .map(|file| {
             let path = file.expect("a readable folder").path();
-            (path.display().to_string(), fs::read(&path).expect("a readable file"))
+            (
+                path.display().to_string(),
+                fs::read(&path).expect("a readable file"),
+            )
         })
         .collect();
     inputs.sort();
@@ -53,7 +56,12 @@ fn every_target_has_a_small_corpus() {
     for target in TARGETS {
         let inputs = inputs(target);
         assert!(!inputs.is_empty(), "{} has no corpus", target.name);
-        assert!(inputs.len() <= TARGET_FILES_MAX, "{}: {} files", target.name, inputs.len());
+        assert!(
+            inputs.len() <= TARGET_FILES_MAX,
+            "{}: {} files",
+            target.name,
+            inputs.len()
+        );
         total += inputs.iter().map(|(_, input)| input.len()).sum::<usize>();
     }
     assert!(total <= TOTAL_BYTES_MAX, "{total} bytes");
@@ -63,8 +71,12 @@ fn every_target_has_a_small_corpus() {
 fn changed_inputs_pass() {
     let mutations = from_env("KONTIKI_FUZZ_MUTATIONS").unwrap_or(MUTATIONS);
     let wanted: Option<String> = from_env("KONTIKI_FUZZ_TARGET");
-    let targets = TARGETS.iter().filter(|target| wanted.as_deref().is_none_or(|name| name == target.name));
-    let failed: Vec<String> = targets.filter_map(|target| first_failure(target, mutations)).collect();
+    let targets = TARGETS
+        .iter()
+        .filter(|target| wanted.as_deref().is_none_or(|name| name == target.name));
+    let failed: Vec<String> = targets
+        .filter_map(|target| first_failure(target, mutations))
+        .collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
@@ -80,5 +92,10 @@ fn first_failure(target: &FuzzTarget, mutations: usize) -> Option<String> {
     let input = changed.find(|input| fails(target, input))?;
     let path = std::env::temp_dir().join(format!("kontiki-fuzz-{}", target.name));
     fs::write(&path, &input).expect("a folder for temporary files");
-    Some(format!("{} fails with {}:\n{}", target.name, path.display(), input.escape_ascii()))
+    Some(format!(
+        "{} fails with {}:\n{}",
+        target.name,
+        path.display(),
+        input.escape_ascii()
+    ))
 }

@@ -24,16 +24,29 @@ fn from_env<T: std::str::FromStr>(variable: &str) -> Option<T> {
 #[test]
 fn no_input_costs_more_than_its_size_and_the_limits_allow() {
     let limit = Some(MEMORY_BYTES_MAX);
-    setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit }).expect("a lower limit");
+    setrlimit(
+        Resource::Data,
+        Rlimit {
+            current: limit,
+            maximum: limit,
+        },
+    )
+    .expect("a lower limit");
     let wanted: Option<String> = from_env("KONTIKI_FUZZ_TARGET");
-    let (first, seconds) = (from_env("KONTIKI_FUZZ_SEED").unwrap_or(0), from_env("KONTIKI_FUZZ_SECONDS"));
+    let (first, seconds) = (
+        from_env("KONTIKI_FUZZ_SEED").unwrap_or(0),
+        from_env("KONTIKI_FUZZ_SECONDS"),
+    );
     let mut failed = Vec::new();
-    for (name, generate, seeds) in
-        GENERATORS.iter().filter(|(name, ..)| wanted.as_ref().is_none_or(|wanted| wanted == name))
+    for (name, generate, seeds) in GENERATORS
+        .iter()
+        .filter(|(name, ..)| wanted.as_ref().is_none_or(|wanted| wanted == name))
     {
         let began = Instant::now();
         let goes_on = |seed: &u64| {
-            seconds.map_or(*seed < first + seeds, |seconds| began.elapsed() < Duration::from_secs(seconds))
+            seconds.map_or(*seed < first + seeds, |seconds| {
+                began.elapsed() < Duration::from_secs(seconds)
+            })
         };
         for seed in (first..).take_while(goes_on) {
             println!("== {name}, seed {seed}");

@@ -46,13 +46,19 @@ fn recorded() -> BTreeMap<(String, String), Vec<Tree>> {
         .map(|entry| entry.path())
         .collect();
     files.sort();
-    for file in files.iter().filter(|file| !file.to_string_lossy().contains("answers")) {
+    for file in files
+        .iter()
+        .filter(|file| !file.to_string_lossy().contains("answers"))
+    {
         let text = std::fs::read_to_string(file).unwrap_or_default();
         for line in text.lines().filter(|line| line.starts_with('{')) {
             let step: Tree = serde_json::from_str(line).expect("JSON");
             let text = |field: &str| step["b"][field].as_str().unwrap_or_default().to_owned();
             if step["b"].is_object() {
-                found.entry((text("apiVersion"), text("kind"))).or_default().push(step["b"].clone());
+                found
+                    .entry((text("apiVersion"), text("kind")))
+                    .or_default()
+                    .push(step["b"].clone());
             }
         }
     }
@@ -75,7 +81,10 @@ fn fill_bytes() -> usize {
 
 fn processor_time() -> Duration {
     let now = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).expect("below a second"))
+    Duration::new(
+        now.tv_sec.unsigned_abs(),
+        u32::try_from(now.tv_nsec).expect("below a second"),
+    )
 }
 
 /// The CPU time for an input, or an error if it panics.
@@ -101,12 +110,20 @@ fn each<T: Sync>(work: &[T], find: impl Fn(&T) -> Vec<String> + Sync) -> Vec<Str
             scope.spawn(|| {
                 while let Some((at, one)) = take(&next, work) {
                     let texts = find(one);
-                    found.lock().expect("no panic while the lock is held").insert(at, texts);
+                    found
+                        .lock()
+                        .expect("no panic while the lock is held")
+                        .insert(at, texts);
                 }
             });
         }
     });
-    found.into_inner().expect("every thread has ended").into_values().flatten().collect()
+    found
+        .into_inner()
+        .expect("every thread has ended")
+        .into_values()
+        .flatten()
+        .collect()
 }
 
 fn take<'a, T>(next: &AtomicUsize, work: &'a [T]) -> Option<(usize, &'a T)> {
@@ -122,7 +139,9 @@ fn input(line: &str, body: &[u8], patch: &str) -> Vec<u8> {
 fn every_kind_in_every_encoding_changed() {
     let recorded = recorded();
     let kinds: Vec<(u64, &dyn Strategy)> = (0..).zip(kinds::all().iter().copied()).collect();
-    let failed = each(&kinds, |(number, strategy)| changed(&recorded, *strategy, *number));
+    let failed = each(&kinds, |(number, strategy)| {
+        changed(&recorded, *strategy, *number)
+    });
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
@@ -185,7 +204,9 @@ fn every_kind_filled_to_the_limit() {
     println!("{} places", places.len());
     let failed = each(&places, |(line, place)| {
         let why = filled(line, place);
-        why.map(|why| format!("{line}: {} {why}", place.name())).into_iter().collect()
+        why.map(|why| format!("{line}: {} {why}", place.name()))
+            .into_iter()
+            .collect()
     });
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
@@ -195,7 +216,11 @@ fn filled(line: &str, place: &Place) -> Option<String> {
     let body = |fill_bytes| {
         let mut tree = json!({"metadata": {"name": "a"}});
         place.fill(&mut tree, fill_bytes);
-        input(line, tree.to_string().as_bytes(), r#"{"metadata":{"labels":{"a":"b"}}}"#)
+        input(
+            line,
+            tree.to_string().as_bytes(),
+            r#"{"metadata":{"labels":{"a":"b"}}}"#,
+        )
     };
     match time_of(&body(fill_bytes() / FIRST_PART)) {
         Ok(took) if took < SUSPICIOUS && number_from_env("KONTIKI_FUZZ_FILL").is_none() => None,
@@ -248,14 +273,20 @@ impl Place {
 
 /// Collects all lists, maps and texts of a schema.
 fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Place>) {
-    let SchemaShape::Struct(inner) = &schema.shape else { return };
+    let SchemaShape::Struct(inner) = &schema.shape else {
+        return;
+    };
     if path.len() > DEPTH_MAX {
         return;
     }
     for field in &inner.fields {
         path.push(field.name.to_string());
         let mut add = || {
-            places.push(Place { path: path.clone(), owner: schema.name.to_string(), schema: &field.child });
+            places.push(Place {
+                path: path.clone(),
+                owner: schema.name.to_string(),
+                schema: &field.child,
+            });
         };
         match &field.child.shape {
             SchemaShape::List(list) => {

@@ -27,8 +27,9 @@ fn read(body: &str) {
     for definition in ["io.k8s.api.core.v1.Pod", "io.k8s.api.core.v1.ConfigMap"] {
         let _ = protobuf::decode(definition, body.as_bytes());
         let mut out = Vec::new();
-        let _ =
-            protobuf::ProtobufEncoder::of(definition).expect("a known one").encode(body.as_bytes(), &mut out);
+        let _ = protobuf::ProtobufEncoder::of(definition)
+            .expect("a known one")
+            .encode(body.as_bytes(), &mut out);
     }
 }
 
@@ -63,11 +64,16 @@ fn as_deep_as_accepted() {
         let fields = nested("{\"f:a\":", "{}", "}", depth);
         let body = format!("{{\"metadata\":{{\"managedFields\":[{{\"fieldsV1\":{fields}}}]}}}}");
         read(&body);
-        let Ok((tree, _)) = decode::json(body.as_bytes()) else { continue };
+        let Ok((tree, _)) = decode::json(body.as_bytes()) else {
+            continue;
+        };
         let _ = tree.to_string();
         let _ = patch::merge(&tree, &tree);
         let _ = patch::strategic(pod(), &tree, &tree);
-        let _ = patch::json(&tree, &json!([{"op": "copy", "from": "/metadata", "path": "/spec"}]));
+        let _ = patch::json(
+            &tree,
+            &json!([{"op": "copy", "from": "/metadata", "path": "/spec"}]),
+        );
         let _ = patch::go_text(&tree);
         let _ = schema::fields::FieldSet::from_tree(&tree);
         let _ = schema::fields::of(pod(), &tree);
@@ -88,8 +94,14 @@ fn many_keys() {
 
 #[test]
 fn long_lists() {
-    read(&format!("{{\"metadata\":{{\"finalizers\":[{}\"a\"]}}}}", "\"a\",".repeat(BODY_BYTES_MAX / 4 - 20)));
-    read(&format!("{{\"spec\":{{\"containers\":[{}{{}}]}}}}", "{},".repeat(BODY_BYTES_MAX / 3 - 20)));
+    read(&format!(
+        "{{\"metadata\":{{\"finalizers\":[{}\"a\"]}}}}",
+        "\"a\",".repeat(BODY_BYTES_MAX / 4 - 20)
+    ));
+    read(&format!(
+        "{{\"spec\":{{\"containers\":[{}{{}}]}}}}",
+        "{},".repeat(BODY_BYTES_MAX / 3 - 20)
+    ));
     read_selector(&format!("a in ({}b)", "b,".repeat(BODY_BYTES_MAX / 2 - 10)));
     read_selector(&"a=b,".repeat(BODY_BYTES_MAX / 4));
     read_selector(&"a,".repeat(BODY_BYTES_MAX / 2));
@@ -99,20 +111,32 @@ fn long_lists() {
 #[test]
 fn long_lists_meet() {
     let containers = |from: usize| -> Vec<_> {
-        (from..from + 10_000).map(|name| json!({"name": format!("c{name}"), "image": "a"})).collect()
+        (from..from + 10_000)
+            .map(|name| json!({"name": format!("c{name}"), "image": "a"}))
+            .collect()
     };
     let old = json!({"spec": {"containers": containers(0)}});
     let new = json!({"spec": {"containers": containers(5_000)}});
     let merged = patch::strategic(pod(), &old, &new).expect("two lists of containers");
-    assert_eq!(merged["spec"]["containers"].as_array().map(Vec::len), Some(15_000));
+    assert_eq!(
+        merged["spec"]["containers"].as_array().map(Vec::len),
+        Some(15_000)
+    );
 }
 
 /// Finds the items that occur twice in a long list whose items are matched by a key.
 #[test]
 fn the_paths_of_a_long_list() {
-    let containers: Vec<_> = (0..100_000).map(|name| json!({"name": format!("c{name}")})).collect();
+    let containers: Vec<_> = (0..100_000)
+        .map(|name| json!({"name": format!("c{name}")}))
+        .collect();
     let paths = schema::fields::of(pod(), &json!({"spec": {"containers": containers}})).to_tree();
-    assert_eq!(paths["f:spec"]["f:containers"].as_object().map(json_tree::Map::len), Some(100_000));
+    assert_eq!(
+        paths["f:spec"]["f:containers"]
+            .as_object()
+            .map(json_tree::Map::len),
+        Some(100_000)
+    );
 }
 
 /// An empty `$setElementOrder` for a list of old and new items. The new items have no position among the old ones. A
@@ -121,7 +145,9 @@ fn the_paths_of_a_long_list() {
 fn an_order_of_nothing() {
     let container = |name: usize| json!({"name": format!("c{name}"), "image": "a"});
     let old: Vec<_> = (0..60).map(container).collect();
-    let new: Vec<_> = (0..60).flat_map(|at| [container(at * 37 % 60), container(60 + at)]).collect();
+    let new: Vec<_> = (0..60)
+        .flat_map(|at| [container(at * 37 % 60), container(60 + at)])
+        .collect();
     let old = json!({"spec": {"containers": old}});
     let new = json!({"spec": {"$setElementOrder/containers": [], "containers": new}});
     let merged = patch::strategic(pod(), &old, &new).expect("two lists of containers");
@@ -156,10 +182,14 @@ fn a_billion_laughs() {
 /// A patch that copies the object into itself repeatedly.
 #[test]
 fn copies_of_copies() {
-    let operations: Vec<_> =
-        (0..1_000).map(|at| json!({"op": "copy", "from": "", "path": format!("/a{at}")})).collect();
+    let operations: Vec<_> = (0..1_000)
+        .map(|at| json!({"op": "copy", "from": "", "path": format!("/a{at}")}))
+        .collect();
     let old = json!({"a": "b"});
-    assert!(patch::json(&old, &json!(operations)).is_err(), "the copies would need 2^1000 bytes");
+    assert!(
+        patch::json(&old, &json!(operations)).is_err(),
+        "the copies would need 2^1000 bytes"
+    );
 }
 
 /// Lengths that are much larger than the rest of the message.

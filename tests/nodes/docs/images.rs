@@ -15,5 +15,9 @@ fn an_installation_pulls_through_its_proxy_and_its_mirrors() -> Result<()> {
     }
     let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(1)?);
     let mut machine = Machine::start(&hosts, 0, "images", &folder.path().join("images"))?;
-    machine.play(&CommandBlock::new(0, "bash tests/nodes/docs/images.sh".to_owned(), "")?)
+    machine.play(&CommandBlock::new(
+        0,
+        "bash tests/nodes/docs/images.sh".to_owned(),
+        "",
+    )?)
 }

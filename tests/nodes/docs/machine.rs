@@ -51,14 +51,23 @@ impl Machine {
             .env("KONTIKI", kontiki)
             .env("KONTIKI_CACHE", cache()?)
             .env("KONTIKI_OFFLINE", "1")
-            .env("KONTIKI_DOCS_FULL", std::env::var_os("KONTIKI_DOCS_FULL").unwrap_or_default())
+            .env(
+                "KONTIKI_DOCS_FULL",
+                std::env::var_os("KONTIKI_DOCS_FULL").unwrap_or_default(),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .context("starting a machine")?;
         let scripts = child.stdin.take();
         let answers = BufReader::new(child.stdout.take().context("a piped stdout")?);
-        let mut machine = Self { child, scripts, answers, folder: folder.to_owned(), steps: 0 };
+        let mut machine = Self {
+            child,
+            scripts,
+            answers,
+            folder: folder.to_owned(),
+            steps: 0,
+        };
         ensure!(machine.answer()? == "ready", "the machine did not start");
         Ok(machine)
     }
@@ -69,12 +78,22 @@ impl Machine {
         let script = self.folder.join(format!("{}.sh", self.steps));
         let log = self.folder.join(format!("{}.log", self.steps));
         fs::write(&script, self.script(step, &log))?;
-        writeln!(self.scripts.as_mut().context("the machine runs")?, "{}", script.display())?;
+        writeln!(
+            self.scripts.as_mut().context("the machine runs")?,
+            "{}",
+            script.display()
+        )?;
         let answer = self.answer()?;
-        let code = answer.strip_prefix("exit ").and_then(|code| code.parse::<i32>().ok());
+        let code = answer
+            .strip_prefix("exit ")
+            .and_then(|code| code.parse::<i32>().ok());
         let read = || String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
         let mut output = read();
-        ensure!(code == Some(step.code), "{answer} instead of {}:\n{output}", step.code);
+        ensure!(
+            code == Some(step.code),
+            "{answer} instead of {}:\n{output}",
+            step.code
+        );
         if step.in_background {
             // After a timeout, the comparison below fails.
             let _ = Wait::MINUTE.block_until("the output appears", || {
@@ -83,7 +102,10 @@ impl Machine {
             });
         }
         let expected = step.output.as_deref().unwrap_or_default();
-        ensure!(step.is_shown(&output), "expected\n{expected}\n\nbut the output is\n{output}");
+        ensure!(
+            step.is_shown(&output),
+            "expected\n{expected}\n\nbut the output is\n{output}"
+        );
         Ok(())
     }
 
@@ -98,7 +120,10 @@ impl Machine {
             return format!("{begin}(\n{}\n) &\n", step.script);
         }
         let save = format!("{{ export -p; echo \"cd $PWD\"; }} >{state}");
-        format!("{begin}trap 'code=$?; {save}; exit $code' EXIT\nset -e\n{}\n", step.script)
+        format!(
+            "{begin}trap 'code=$?; {save}; exit $code' EXIT\nset -e\n{}\n",
+            step.script
+        )
     }
 
     fn answer(&mut self) -> Result<String> {

@@ -23,13 +23,21 @@ use self::machine::Machine;
 use self::page::DocsPage;
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the root")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("tests/ is in the root")
 }
 
 /// The pages, in the order of their paths.
 fn pages() -> Vec<DocsPage> {
     let mut paths = Vec::new();
-    for folder in ["docs", "docs/start", "docs/operate", "docs/reference", "docs/internals"] {
+    for folder in [
+        "docs",
+        "docs/start",
+        "docs/operate",
+        "docs/reference",
+        "docs/internals",
+    ] {
         let entries = std::fs::read_dir(root().join(folder)).expect(folder).flatten();
         paths.extend(entries.map(|entry| Path::new(folder).join(entry.file_name())));
     }
@@ -44,10 +52,15 @@ fn pages() -> Vec<DocsPage> {
 
 /// Groups the pages that share their machines, each group in the order in which it is played.
 fn sequences(pages: &[DocsPage]) -> Vec<Vec<&DocsPage>> {
-    let next = |previous: &DocsPage| pages.iter().find(|page| page.after.as_ref() == Some(&previous.path));
+    let next = |previous: &DocsPage| {
+        pages
+            .iter()
+            .find(|page| page.after.as_ref() == Some(&previous.path))
+    };
     let firsts = pages.iter().filter(|page| page.after.is_none());
-    let sequences: Vec<Vec<&DocsPage>> =
-        firsts.map(|first| std::iter::successors(Some(first), |page| next(page)).collect()).collect();
+    let sequences: Vec<Vec<&DocsPage>> = firsts
+        .map(|first| std::iter::successors(Some(first), |page| next(page)).collect())
+        .collect();
     for page in pages {
         let is_played = sequences.iter().flatten().any(|played| played.path == page.path);
         assert!(
@@ -74,7 +87,11 @@ fn commands_of_the_documentation_work() {
             let position = sequence.iter().position(|page| page.path == only);
             sequence.truncate(position.map_or(0, |position| position + 1));
         }
-        assert!(sequences.iter().any(|sequence| !sequence.is_empty()), "there is no page {}", only.display());
+        assert!(
+            sequences.iter().any(|sequence| !sequence.is_empty()),
+            "there is no page {}",
+            only.display()
+        );
     } else {
         sequences.retain(|sequence| !sequence.iter().any(|page| page.is_long));
     }
@@ -90,8 +107,11 @@ fn commands_of_the_documentation_work() {
 
 /// Plays the steps of the pages until one fails.
 fn play(pages: &[&DocsPage]) -> Result<()> {
-    let steps =
-        || pages.iter().flat_map(|page| page.steps.iter().map(move |step| (page.path.display(), step)));
+    let steps = || {
+        pages
+            .iter()
+            .flat_map(|page| page.steps.iter().map(move |step| (page.path.display(), step)))
+    };
     let mut names: Vec<String> = Vec::new();
     for (_, step) in steps() {
         if !names.contains(&step.machine) {
@@ -115,8 +135,12 @@ fn play(pages: &[&DocsPage]) -> Result<()> {
             machines.remove(&step.machine);
             continue;
         }
-        let machine = machines.get_mut(&step.machine).context("a machine for each name")?;
-        machine.play(step).with_context(|| format!("{page}:{}:\n{}\n", step.line, step.script))?;
+        let machine = machines
+            .get_mut(&step.machine)
+            .context("a machine for each name")?;
+        machine
+            .play(step)
+            .with_context(|| format!("{page}:{}:\n{}\n", step.line, step.script))?;
     }
     Ok(())
 }

@@ -72,7 +72,11 @@ impl CommandBlock {
             skipped: None,
             output: None,
         };
-        for directive in directives.split(';').map(str::trim).filter(|directive| !directive.is_empty()) {
+        for directive in directives
+            .split(';')
+            .map(str::trim)
+            .filter(|directive| !directive.is_empty())
+        {
             let (name, value) = directive.split_once(' ').unwrap_or((directive, ""));
             match name {
                 "skip:" => step.skipped = Some(value.to_owned()),
@@ -89,7 +93,10 @@ impl CommandBlock {
     /// Whether the output is the one that the page shows. Both are masked.
     pub fn is_shown(&self, output: &str) -> bool {
         let Some(shown) = &self.output else { return true };
-        let lines = tests::mask::mask(shown).lines().map(line_pattern).collect::<String>();
+        let lines = tests::mask::mask(shown)
+            .lines()
+            .map(line_pattern)
+            .collect::<String>();
         let pattern = Regex::new(&format!("(?m)^{lines}")).expect("an escaped text is a valid expression");
         pattern.is_match(&format!("{}\n", tests::mask::mask(output)))
     }
@@ -109,9 +116,16 @@ pub fn read(root: &Path, path: PathBuf) -> Result<DocsPage> {
     let text =
         std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
     let steps = steps(&text).with_context(|| path.display().to_string())?;
-    let after = text.lines().find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
+    let after = text
+        .lines()
+        .find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
     let is_long = text.lines().any(|line| line == "<!-- test: long -->");
-    Ok(DocsPage { path, after: after.map(PathBuf::from), is_long, steps })
+    Ok(DocsPage {
+        path,
+        after: after.map(PathBuf::from),
+        is_long,
+        steps,
+    })
 }
 
 fn steps(text: &str) -> Result<Vec<CommandBlock>> {
@@ -149,7 +163,10 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
             _ => {
                 let typed = body.iter().find(|line| command.is_match(line));
                 if let Some(typed) = typed.filter(|_| !directives.starts_with("skip: ")) {
-                    bail!("line {}: `{typed}` is not in a block with the language sh", number + 1);
+                    bail!(
+                        "line {}: `{typed}` is not in a block with the language sh",
+                        number + 1
+                    );
                 }
             }
         }
@@ -161,8 +178,13 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
 fn reads_commands_with_their_output() {
     let text = "Run:\n<!-- test: on b; exit 7 -->\n```sh\na\nb\n```\nIt prints:\n```text\nc …\n```\n```yaml\nd: e\n```\n";
     let steps = steps(text).expect("a valid page");
-    let [step] = steps.as_slice() else { panic!("{steps:?}") };
-    assert_eq!((step.line, step.script.as_str(), step.machine.as_str(), step.code), (3, "a\nb", "b", 7));
+    let [step] = steps.as_slice() else {
+        panic!("{steps:?}")
+    };
+    assert_eq!(
+        (step.line, step.script.as_str(), step.machine.as_str(), step.code),
+        (3, "a\nb", "b", 7)
+    );
     assert!(step.is_shown("before\nc 1\nafter"));
     assert!(!step.is_shown("before c 1"));
 }
@@ -173,5 +195,8 @@ fn every_command_is_played_or_skipped_with_a_reason() {
     let indented = steps("1. Run:\n\n   ```sh\n   a\n\n   b\n   ```\n").expect("a valid page");
     assert_eq!(indented[0].script, "a\n\nb");
     let skipped = steps("<!-- test: skip: it needs a registry -->\n```sh\ndocker push a\n```\n");
-    assert_eq!(skipped.expect("a valid page")[0].skipped.as_deref(), Some("it needs a registry"));
+    assert_eq!(
+        skipped.expect("a valid page")[0].skipped.as_deref(),
+        Some("it needs a registry")
+    );
 }

@@ -38,7 +38,10 @@ fn clusters_work_on_each_kind_of_host() -> Result<()> {
     let selected = std::env::var("KONTIKI_PROFILES").ok();
     let mut names = Vec::new();
     for (name, packages, is_usual) in PROFILES {
-        if !selected.as_deref().map_or(is_usual, |selected| ["all", name].contains(&selected)) {
+        if !selected
+            .as_deref()
+            .map_or(is_usual, |selected| ["all", name].contains(&selected))
+        {
             continue;
         }
         if packages.is_empty() || cache()?.join("hosts").join(packages).exists() {
@@ -57,7 +60,9 @@ fn clusters_work_on_each_kind_of_host() -> Result<()> {
         let failed: Vec<String> = std::thread::scope(|scope| {
             let start = |(place, name)| scope.spawn(move || play(hosts, 2 * place, name).context(name));
             let threads: Vec<_> = names.iter().copied().enumerate().map(start).collect();
-            let errors = threads.into_iter().filter_map(|thread| thread.join().expect("no panic").err());
+            let errors = threads
+                .into_iter()
+                .filter_map(|thread| thread.join().expect("no panic").err());
             errors.map(|error| format!("{error:#}")).collect()
         });
         assert!(failed.is_empty(), "{}", failed.join("\n\n"));
@@ -69,13 +74,21 @@ fn clusters_work_on_each_kind_of_host() -> Result<()> {
 fn play(hosts: &Hosts, first: usize, profile: &str) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let start = |host, role: &str| {
-        Machine::start(hosts, host, &format!("{profile}-{role}"), &folder.path().join(role))
+        Machine::start(
+            hosts,
+            host,
+            &format!("{profile}-{role}"),
+            &folder.path().join(role),
+        )
     };
     let (mut server, mut agent) = (start(first, "server")?, start(first + 1, "agent")?);
     let step = |name: &str| {
         CommandBlock::new(
             0,
-            format!("bash tests/nodes/docs/profiles.sh {profile} {name} {}", folder.path().display()),
+            format!(
+                "bash tests/nodes/docs/profiles.sh {profile} {name} {}",
+                folder.path().display()
+            ),
             "",
         )
     };
@@ -83,7 +96,10 @@ fn play(hosts: &Hosts, first: usize, profile: &str) -> Result<()> {
         let (one, other) = (step(of_server)?, step(of_agent)?);
         let results = std::thread::scope(|scope| {
             let thread = scope.spawn(|| agent.play(&other));
-            [server.play(&one).context(of_server), thread.join().expect("no panic").context(of_agent)]
+            [
+                server.play(&one).context(of_server),
+                thread.join().expect("no panic").context(of_agent),
+            ]
         });
         results.into_iter().collect::<Result<()>>()?;
     }

@@ -25,12 +25,20 @@ fn play() -> Result<()> {
         let machine = Machine::start(&hosts, host, name, &folder.path().join(name))?;
         parts.push((
             machine,
-            CommandBlock::new(0, format!("bash tests/nodes/docs/runtime.sh {name} '{programs}'"), "")?,
+            CommandBlock::new(
+                0,
+                format!("bash tests/nodes/docs/runtime.sh {name} '{programs}'"),
+                "",
+            )?,
         ));
     }
     std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            parts.iter_mut().map(|(machine, step)| scope.spawn(|| machine.play(step))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("no panic"))
+        let threads: Vec<_> = parts
+            .iter_mut()
+            .map(|(machine, step)| scope.spawn(|| machine.play(step)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("no panic"))
     })
 }

@@ -18,9 +18,20 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
     if std::env::var_os("KONTIKI_DOCS_FULL").is_none() {
         return play(&HOSTS[..2], &old(), &["start_pod", "short", "back"]);
     }
-    let story = ["start_pod", "refusals", "package_failure", "failure", "resumption", "back"];
+    let story = [
+        "start_pod",
+        "refusals",
+        "package_failure",
+        "failure",
+        "resumption",
+        "back",
+    ];
     play(&HOSTS[..4], &old(), &story)?;
-    play(&["first", "worker", "second", "witness"], "", &["start_pod", "with_witness"])
+    play(
+        &["first", "worker", "second", "witness"],
+        "",
+        &["start_pod", "with_witness"],
+    )
 }
 
 #[test]
@@ -40,7 +51,14 @@ fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<
 #[test]
 fn two_older_servers_and_a_witness_keep_the_same() -> Result<()> {
     if old().is_empty() || is_early()? {
-        skipped::report!("OLD {}", if old().is_empty() { "is not set" } else { "has no witnesses" });
+        skipped::report!(
+            "OLD {}",
+            if old().is_empty() {
+                "is not set"
+            } else {
+                "has no witnesses"
+            }
+        );
         return Ok(());
     }
     play_with_volumes("witness")
@@ -59,7 +77,13 @@ fn play_with_volumes(third_voter: &'static str) -> Result<()> {
 
 /// Whether `OLD` is earlier than 0.3.0.
 fn is_early() -> Result<bool> {
-    let version = String::from_utf8(Command::new(old()).arg("--version").output().context("OLD")?.stdout)?;
+    let version = String::from_utf8(
+        Command::new(old())
+            .arg("--version")
+            .output()
+            .context("OLD")?
+            .stdout,
+    )?;
     Ok(version.contains(" 0.1.") || version.contains(" 0.2."))
 }
 
@@ -79,7 +103,10 @@ fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()>
     let step = |part: &str| {
         CommandBlock::new(
             0,
-            format!("bash tests/nodes/docs/upgrade.sh {part} '{}' '{old}'", folder.path().display()),
+            format!(
+                "bash tests/nodes/docs/upgrade.sh {part} '{}' '{old}'",
+                folder.path().display()
+            ),
             "",
         )
     };
@@ -88,5 +115,7 @@ fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()>
         machines.push(Machine::start(&hosts, host, name, &folder.path().join(name))?);
         machines[host].play(&step("prepare")?).context(*name)?;
     }
-    story.iter().try_for_each(|part| machines[0].play(&step(part)?).context(*part))
+    story
+        .iter()
+        .try_for_each(|part| machines[0].play(&step(part)?).context(*part))
 }

@@ -53,7 +53,13 @@ struct Tally {
 
 impl fmt::Display for ClientLosses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pause, failed, retried, relists, restarted } = self;
+        let Self {
+            pause,
+            failed,
+            retried,
+            relists,
+            restarted,
+        } = self;
         write!(
             f,
             "writes pause {:>5} ms, {} failed, {} retried, {restarted} restarted, {relists} relists",
@@ -61,23 +67,40 @@ impl fmt::Display for ClientLosses {
             failed.len(),
             retried.len()
         )?;
-        failed.iter().try_for_each(|reason| write!(f, "\n    failed: {reason}"))?;
-        retried.iter().try_for_each(|reason| write!(f, "\n    retried: {reason}"))
+        failed
+            .iter()
+            .try_for_each(|reason| write!(f, "\n    failed: {reason}"))?;
+        retried
+            .iter()
+            .try_for_each(|reason| write!(f, "\n    retried: {reason}"))
     }
 }
 
 impl Load {
     /// Starts clients of the API and of the Service behind a port.
     pub async fn begin(access: &ApiAccess, port: u16) -> Result<Self> {
-        let list = access.connect().await?.send(Method::GET, CONFIGMAPS, None).await?.1;
-        let after = list["metadata"]["resourceVersion"].as_str().context("a list has a revision")?.to_owned();
+        let list = access
+            .connect()
+            .await?
+            .send(Method::GET, CONFIGMAPS, None)
+            .await?
+            .1;
+        let after = list["metadata"]["resourceVersion"]
+            .as_str()
+            .context("a list has a revision")?
+            .to_owned();
         let (tally, over) = (Arc::<Mutex<Tally>>::default(), Arc::<AtomicBool>::default());
         let mut clients: Vec<JoinHandle<()>> = (0..WRITERS)
             .map(|number| tokio::spawn(write(access.clone(), number, tally.clone(), over.clone())))
             .collect();
         clients.push(tokio::spawn(visit(port, tally.clone(), over.clone())));
         let watcher = tokio::spawn(watch(access.clone(), after, tally.clone(), over.clone()));
-        let load = Self { tally, over, clients, watcher };
+        let load = Self {
+            tally,
+            over,
+            clients,
+            watcher,
+        };
         load.has_progress().await?;
         Ok(load)
     }
@@ -103,8 +126,13 @@ impl Load {
         let seen = self.watcher.await??;
         let written = std::mem::take(&mut lock(&self.tally).written);
         for (name, revision) in &written {
-            let watched = seen.get(name).with_context(|| format!("{name} was acknowledged, not watched"))?;
-            ensure!(revision.is_none_or(|revision| revision == *watched), "{name} was watched at {watched}");
+            let watched = seen
+                .get(name)
+                .with_context(|| format!("{name} was acknowledged, not watched"))?;
+            ensure!(
+                revision.is_none_or(|revision| revision == *watched),
+                "{name} was watched at {watched}"
+            );
         }
         eprintln!("{} writes were acknowledged and watched", written.len());
         Ok(())
@@ -145,7 +173,9 @@ impl Tally {
             }
             (Err(first), second) => {
                 let second = second.and_then(Result::err);
-                self.losses.failed.push(format!("{name}: {first:#}; then {second:?}"));
+                self.losses
+                    .failed
+                    .push(format!("{name}: {first:#}; then {second:?}"));
             }
         }
     }
@@ -173,10 +203,14 @@ async fn create(access: &ApiAccess, kept: &mut Option<ApiConnection>, body: &Val
         }
         anyhow::Ok(answer)
     };
-    match tokio::time::timeout(ANSWER_MAX, sending).await.context("no answer")?? {
-        (StatusCode::CREATED, answer) => {
-            Ok(answer["metadata"]["resourceVersion"].as_str().map(str::parse).transpose()?)
-        }
+    match tokio::time::timeout(ANSWER_MAX, sending)
+        .await
+        .context("no answer")??
+    {
+        (StatusCode::CREATED, answer) => Ok(answer["metadata"]["resourceVersion"]
+            .as_str()
+            .map(str::parse)
+            .transpose()?),
         (StatusCode::CONFLICT, _) => Ok(None),
         (status, answer) => bail!("{status} {}", answer["message"]),
     }
@@ -203,10 +237,15 @@ async fn request(port: u16) -> Result<()> {
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;
-        ensure!(answer.contains(" 200 ") && answer.ends_with("works\n"), "the answer is {answer:?}");
+        ensure!(
+            answer.contains(" 200 ") && answer.ends_with("works\n"),
+            "the answer is {answer:?}"
+        );
         Ok(())
     };
-    tokio::time::timeout(ANSWER_MAX, asking).await.context("no answer")?
+    tokio::time::timeout(ANSWER_MAX, asking)
+        .await
+        .context("no answer")?
 }
 
 /// Watches the written objects, and continues after each interruption with the last revision. Returns the revision at which
@@ -223,22 +262,42 @@ async fn watch(
     while silent < 3 {
         let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={after}");
         let opening = async { access.connect().await?.watch(&path).await };
-        let Ok(Ok(mut watch)) = tokio::time::timeout(ANSWER_MAX, opening).await else { continue };
+        let Ok(Ok(mut watch)) = tokio::time::timeout(ANSWER_MAX, opening).await else {
+            continue;
+        };
         let mut came = false;
         while let Ok(Ok(Some(event))) = tokio::time::timeout(Duration::from_secs(2), watch.next()).await {
             if event["type"] == "ERROR" {
                 lock(&tally).losses.relists += 1;
-                let list = access.connect().await?.send(Method::GET, CONFIGMAPS, None).await?.1;
-                after = list["metadata"]["resourceVersion"].as_str().context("a revision")?.to_owned();
+                let list = access
+                    .connect()
+                    .await?
+                    .send(Method::GET, CONFIGMAPS, None)
+                    .await?
+                    .1;
+                after = list["metadata"]["resourceVersion"]
+                    .as_str()
+                    .context("a revision")?
+                    .to_owned();
                 break;
             }
             let metadata = &event["object"]["metadata"];
-            after = metadata["resourceVersion"].as_str().context("a revision")?.to_owned();
+            after = metadata["resourceVersion"]
+                .as_str()
+                .context("a revision")?
+                .to_owned();
             let name = metadata["name"].as_str().context("a name")?.to_owned();
             came = true;
-            ensure!(seen.insert(name.clone(), after.parse()?).is_none(), "{name} was watched twice");
+            ensure!(
+                seen.insert(name.clone(), after.parse()?).is_none(),
+                "{name} was watched twice"
+            );
         }
-        silent = if over.load(Ordering::Acquire) && !came { silent + 1 } else { 0 };
+        silent = if over.load(Ordering::Acquire) && !came {
+            silent + 1
+        } else {
+            0
+        };
     }
     Ok(seen)
 }

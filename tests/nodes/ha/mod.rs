@@ -58,7 +58,9 @@ async fn hosts_fail_without_lost_requests() {
 
 async fn story() -> Result<()> {
     let began = Instant::now();
-    let cluster = Cluster { local: LocalCluster::create_hosts("ha", 3, 2)? };
+    let cluster = Cluster {
+        local: LocalCluster::create_hosts("ha", 3, 2)?,
+    };
     eprintln!("5 nodes are Ready after {:.1?}", began.elapsed());
     cluster.run_application().await?;
     let load = Load::begin(&cluster.access()?, cluster.local.published).await?;
@@ -77,10 +79,21 @@ async fn story() -> Result<()> {
     }
     load.end().await?;
     for (fault, victim, losses) in all {
-        ensure!(losses.failed.is_empty(), "{fault:?} {victim:?} failed requests: {:?}", losses.failed);
-        ensure!(losses.relists == 0, "{fault:?} {victim:?}: a watch had to list again");
+        ensure!(
+            losses.failed.is_empty(),
+            "{fault:?} {victim:?} failed requests: {:?}",
+            losses.failed
+        );
+        ensure!(
+            losses.relists == 0,
+            "{fault:?} {victim:?}: a watch had to list again"
+        );
         // Pods that move to another host do not restart.
-        ensure!(losses.restarted == 0, "{fault:?} {victim:?} restarted {} containers", losses.restarted);
+        ensure!(
+            losses.restarted == 0,
+            "{fault:?} {victim:?} restarted {} containers",
+            losses.restarted
+        );
     }
     let left = cluster.local.delete()?;
     ensure!(left.is_empty(), "left behind: {}", left.join("\n"));
@@ -104,9 +117,18 @@ fn plan() -> Vec<(Fault, Victim)> {
         ];
     }
     let victims = [Victim::Leader, Victim::Follower, Victim::Agent];
-    let faults = [Fault::Nothing, Fault::Kill, Fault::Pause, Fault::CutOff, Fault::Stop];
-    let all = faults.into_iter().flat_map(|fault| victims.map(|victim| (fault, victim)));
-    all.filter(|(fault, victim)| is_full() || format!("{fault:?} {victim:?}") == chosen).collect()
+    let faults = [
+        Fault::Nothing,
+        Fault::Kill,
+        Fault::Pause,
+        Fault::CutOff,
+        Fault::Stop,
+    ];
+    let all = faults
+        .into_iter()
+        .flat_map(|fault| victims.map(|victim| (fault, victim)));
+    all.filter(|(fault, victim)| is_full() || format!("{fault:?} {victim:?}") == chosen)
+        .collect()
 }
 
 struct Cluster {
@@ -154,7 +176,12 @@ impl Cluster {
     async fn application_is_ready(&self) -> Result<()> {
         until("the application is ready", async || {
             let path = "/apis/apps/v1/namespaces/default/deployments/web";
-            let (_, web) = self.access()?.connect().await?.send(Method::GET, path, None).await?;
+            let (_, web) = self
+                .access()?
+                .connect()
+                .await?
+                .send(Method::GET, path, None)
+                .await?;
             Ok(web["status"]["readyReplicas"] == 5)
         })
         .await
@@ -165,7 +192,10 @@ impl Cluster {
         let leader = self.leader().await?;
         let host = match victim {
             Victim::Leader => leader,
-            Victim::Follower => SERVERS.into_iter().find(|name| *name != leader).context("three servers")?,
+            Victim::Follower => SERVERS
+                .into_iter()
+                .find(|name| *name != leader)
+                .context("three servers")?,
             Victim::Agent => "agent-0",
         };
         let restarts = self.restarts().await?;
@@ -176,7 +206,10 @@ impl Cluster {
         self.repair(fault, host)?;
         self.is_whole().await?;
         let restarted = self.restarts().await?.saturating_sub(restarts);
-        Ok(ClientLosses { restarted, ..load.take() })
+        Ok(ClientLosses {
+            restarted,
+            ..load.take()
+        })
     }
 
     /// Restarts all hosts, one after the other.
@@ -215,15 +248,24 @@ impl Cluster {
         let number: u8 = host.strip_prefix("server-").context("a server")?.parse()?;
         let switch = PathBuf::from("/run/netns").join(self.local.outside());
         let address = format!("172.30.0.{}:6443", number + 1);
-        self.access()?.over(Hosts::connect_through(&switch, &address).await?).await
+        self.access()?
+            .over(Hosts::connect_through(&switch, &address).await?)
+            .await
     }
 
     async fn leader(&self) -> Result<&'static str> {
         let mut found = None;
         until("there is a leader", async || {
             for host in SERVERS {
-                let (_, text) = self.server(host).await?.fetch(Method::GET, "/metrics", None).await?;
-                if String::from_utf8_lossy(&text).lines().any(|line| line == "kontiki_raft_is_leader 1") {
+                let (_, text) = self
+                    .server(host)
+                    .await?
+                    .fetch(Method::GET, "/metrics", None)
+                    .await?;
+                if String::from_utf8_lossy(&text)
+                    .lines()
+                    .any(|line| line == "kontiki_raft_is_leader 1")
+                {
                     found = Some(host);
                 }
             }
@@ -237,12 +279,22 @@ impl Cluster {
     async fn is_whole(&self) -> Result<()> {
         until("all hosts work again", async || {
             for host in SERVERS {
-                let (status, _) = self.server(host).await?.fetch(Method::GET, "/readyz", None).await?;
+                let (status, _) = self
+                    .server(host)
+                    .await?
+                    .fetch(Method::GET, "/readyz", None)
+                    .await?;
                 if status != StatusCode::OK {
                     return Ok(false);
                 }
             }
-            let nodes = self.access()?.connect().await?.send(Method::GET, "/api/v1/nodes", None).await?.1;
+            let nodes = self
+                .access()?
+                .connect()
+                .await?
+                .send(Method::GET, "/api/v1/nodes", None)
+                .await?
+                .1;
             Ok(items(&nodes).iter().filter(|node| is_ready(node)).count() == 5)
         })
         .await
@@ -251,11 +303,22 @@ impl Cluster {
     /// The number of times that containers were restarted.
     async fn restarts(&self) -> Result<u64> {
         let path = "/api/v1/namespaces/default/pods";
-        let pods = self.access()?.connect().await?.send(Method::GET, path, None).await?.1;
+        let pods = self
+            .access()?
+            .connect()
+            .await?
+            .send(Method::GET, path, None)
+            .await?
+            .1;
         let statuses = items(&pods).iter().flat_map(|pod| {
-            pod["status"]["containerStatuses"].as_array().map(Vec::as_slice).unwrap_or_default()
+            pod["status"]["containerStatuses"]
+                .as_array()
+                .map(Vec::as_slice)
+                .unwrap_or_default()
         });
-        Ok(statuses.filter_map(|status| status["restartCount"].as_u64()).sum())
+        Ok(statuses
+            .filter_map(|status| status["restartCount"].as_u64())
+            .sum())
     }
 }
 
@@ -264,13 +327,20 @@ fn items(list: &Value) -> &[Value] {
 }
 
 fn is_ready(node: &Value) -> bool {
-    let conditions = node["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
-    conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    let conditions = node["status"]["conditions"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    conditions
+        .iter()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// Waits for up to two minutes. A request to a paused host gets no response, so each check has a limit too.
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     Wait::seconds(120)
-        .until(what, async || tokio::time::timeout(Duration::from_secs(10), holds()).await?)
+        .until(what, async || {
+            tokio::time::timeout(Duration::from_secs(10), holds()).await?
+        })
         .await
 }

@@ -18,20 +18,35 @@ cluster: {cluster-cidr: 10.20.0.0/16}
 
 #[tokio::test]
 async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
-    let Some(mut machine) = Machine::new("late", &["containerd"])? else { return Ok(()) };
+    let Some(mut machine) = Machine::new("late", &["containerd"])? else {
+        return Ok(());
+    };
     let mut command = machine.command()?;
     let configuration = machine.folder.path().join("config.yaml");
     std::fs::write(&configuration, CONFIGURATION)?;
     command.env("KONTIKI_CONFIG", configuration);
-    command.env("KONTIKI_KUBELET_CONFIG", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/kubelet.yaml"));
+    command.env(
+        "KONTIKI_KUBELET_CONFIG",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/kubelet.yaml"),
+    );
     machine.server.serve(command)?;
     let nodes = machine.server.must(Method::GET, "/api/v1/nodes", None).await?;
-    assert_eq!(nodes["items"].as_array().map(Vec::len), Some(0), "there is no node without a runtime");
-    machine.server.process()?.runs_until(|log| log.contains("apt-get install"))?;
+    assert_eq!(
+        nodes["items"].as_array().map(Vec::len),
+        Some(0),
+        "there is no node without a runtime"
+    );
+    machine
+        .server
+        .process()?
+        .runs_until(|log| log.contains("apt-get install"))?;
 
     machine.start_runtime()?;
     check_settings(&machine.node(is_ready).await?);
-    machine.server.process()?.runs_until(|log| log.contains("node is Ready"))?;
+    machine
+        .server
+        .process()?
+        .runs_until(|log| log.contains("node is Ready"))?;
     machine.server.stop()
 }
 
@@ -44,8 +59,14 @@ fn check_settings(node: &Value) {
     assert_eq!(node["status"]["allocatable"]["pods"], "20");
     let millis = |list: &str| {
         let text = node["status"][list]["cpu"].as_str().unwrap_or_default();
-        text.strip_suffix('m')
-            .map_or_else(|| text.parse().unwrap_or(0) * 1000, |text| text.parse().unwrap_or(0))
+        text.strip_suffix('m').map_or_else(
+            || text.parse().unwrap_or(0) * 1000,
+            |text| text.parse().unwrap_or(0),
+        )
     };
-    assert_eq!(millis("capacity") - 150, millis("allocatable"), "150m are reserved");
+    assert_eq!(
+        millis("capacity") - 150,
+        millis("allocatable"),
+        "150m are reserved"
+    );
 }

@@ -53,23 +53,41 @@ impl Machine {
                 .is_ok()
         };
         let missing = programs.iter().find(|program| !runs(program));
-        if let Some(reason) = missing.map(|program| format!("{program} is missing")).or_else(Hosts::unfit) {
+        if let Some(reason) = missing
+            .map(|program| format!("{program} is missing"))
+            .or_else(Hosts::unfit)
+        {
             skipped::report!("{reason}");
             return Ok(None);
         }
         let (_kubepods, _hosts, folder) = (lock_kubepods()?, Hosts::make(1)?, tempfile::tempdir()?);
-        let (server, disk) =
-            (ServerProcess::on(&_hosts, 0, folder.path(), name), folder.path().join("machine"));
+        let (server, disk) = (
+            ServerProcess::on(&_hosts, 0, folder.path(), name),
+            folder.path().join("machine"),
+        );
         std::fs::create_dir(&disk)?;
         succeed(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk))?;
-        Ok(Some(Self { server, disk, name, runtime: None, _hosts, folder, _kubepods }))
+        Ok(Some(Self {
+            server,
+            disk,
+            name,
+            runtime: None,
+            _hosts,
+            folder,
+            _kubepods,
+        }))
     }
 
     /// The command for the server.
     pub fn command(&self) -> Result<Command> {
         let mut command = self.server.command(Path::new("unshare"));
-        command.args(["--mount", "sh", "-c", OWN_FOLDERS]).arg(&self.disk).arg(kontiki()?);
-        command.args(["server", "--name", self.name, "--runtime-endpoint"]).arg(self.socket());
+        command
+            .args(["--mount", "sh", "-c", OWN_FOLDERS])
+            .arg(&self.disk)
+            .arg(kontiki()?);
+        command
+            .args(["server", "--name", self.name, "--runtime-endpoint"])
+            .arg(self.socket());
         Ok(command)
     }
 
@@ -108,7 +126,9 @@ bin_dir = "/usr/lib/cni"
             node = self.server.must(Method::GET, &path, None).await?;
             Ok(holds(&node))
         });
-        reached.await.with_context(|| format!("{node} {}", self.server.log()))?;
+        reached
+            .await
+            .with_context(|| format!("{node} {}", self.server.log()))?;
         Ok(node)
     }
 

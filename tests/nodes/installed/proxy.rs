@@ -36,13 +36,21 @@ impl Outside {
             });
             Ok(port)
         };
-        Ok(Self { proxy: listen("proxy")?, destination: listen("destination")?, asked })
+        Ok(Self {
+            proxy: listen("proxy")?,
+            destination: listen("destination")?,
+            asked,
+        })
     }
 
     fn command(&self, variables: &[(&str, &str)]) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
         let url = format!("http://me:hidden@127.0.0.1:{}", self.proxy);
-        command.env_clear().env("HTTPS_PROXY", &url).env("http_proxy", url).envs(variables.iter().copied());
+        command
+            .env_clear()
+            .env("HTTPS_PROXY", &url)
+            .env("http_proxy", url)
+            .envs(variables.iter().copied());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         Ok(command)
     }
@@ -78,13 +86,22 @@ fn an_upgraded_server_uses_the_proxy_only_with_consent() -> Result<()> {
     // Earlier versions have not written this file.
     std::fs::remove_file(dir.join("data/server/follows-proxy"))?;
     let (asked, log) = serve(dir, &[])?;
-    assert!(asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"), "{asked}: {log}");
-    assert_eq!(serve(dir, &[("KONTIKI_USE_PROXY", "true"), ("no_proxy", "0.0.0.0/8")])?.0, "destination");
+    assert!(
+        asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
+        "{asked}: {log}"
+    );
+    assert_eq!(
+        serve(dir, &[("KONTIKI_USE_PROXY", "true"), ("no_proxy", "0.0.0.0/8")])?.0,
+        "destination"
+    );
     assert_eq!(serve(dir, &[])?.0, "proxy");
     // Versions that ignored SOCKS have left the file empty.
     std::fs::write(dir.join("data/server/follows-proxy"), "")?;
     let (asked, log) = serve(dir, &[("HTTPS_PROXY", "socks5://127.0.0.1:0")])?;
-    assert!(asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"), "{asked}: {log}");
+    assert!(
+        asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
+        "{asked}: {log}"
+    );
     Ok(())
 }
 
@@ -103,9 +120,14 @@ fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment(
         let kubeconfig = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
             "clusters": [{"name": "c", "cluster": cluster}]});
         std::fs::write(file.path(), kubeconfig.to_string())?;
-        let mut command = outside
-            .command(&[("NO_PROXY", &exceptions.replace("PORT", &outside.destination.to_string()))])?;
-        let output = command.args(["config", "get", "--kubeconfig"]).arg(file.path()).output()?;
+        let mut command = outside.command(&[(
+            "NO_PROXY",
+            &exceptions.replace("PORT", &outside.destination.to_string()),
+        )])?;
+        let output = command
+            .args(["config", "get", "--kubeconfig"])
+            .arg(file.path())
+            .output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         let mut asked = Vec::from_iter(outside.asked.try_iter());
         asked.dedup();
@@ -117,17 +139,27 @@ fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment(
 
 #[test]
 fn object_stores_use_the_proxy_unless_they_are_local() -> Result<()> {
-    for (host, exceptions, expected) in
-        [("0.0.0.0", "", "proxy"), ("0.0.0.0", "0.0.0.0", "destination"), ("127.0.0.1", "", "destination")]
-    {
+    for (host, exceptions, expected) in [
+        ("0.0.0.0", "", "proxy"),
+        ("0.0.0.0", "0.0.0.0", "destination"),
+        ("127.0.0.1", "", "destination"),
+    ] {
         let outside = Outside::start()?;
         let endpoint = format!("http://{host}:{}", outside.destination);
-        let store = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b"), ("AWS_ALLOW_HTTP", "true")];
+        let store = [
+            ("AWS_ACCESS_KEY_ID", "a"),
+            ("AWS_SECRET_ACCESS_KEY", "b"),
+            ("AWS_ALLOW_HTTP", "true"),
+        ];
         let mut command = outside.command(&store)?;
         command.env("AWS_ENDPOINT", endpoint).env("NO_PROXY", exceptions);
         let output = command.args(["backup", "list", "s3://bucket/folder"]).output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(outside.asked.try_recv().ok(), Some(expected), "{host} with {exceptions:?}: {errors}");
+        assert_eq!(
+            outside.asked.try_recv().ok(),
+            Some(expected),
+            "{host} with {exceptions:?}: {errors}"
+        );
         assert!(!errors.contains("hidden"), "{errors}");
     }
     Ok(())

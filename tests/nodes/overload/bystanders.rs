@@ -40,13 +40,25 @@ struct Steps {
 
 impl<'a> Bystanders<'a> {
     pub async fn prepare(cluster: &'a OverloadedCluster, lease_duration: Duration) -> Result<Self> {
-        let (holder, tenant) =
-            (cluster.tenant("holder", "cluster-admin").await?, cluster.tenant("other", "edit").await?);
+        let (holder, tenant) = (
+            cluster.tenant("holder", "cluster-admin").await?,
+            cluster.tenant("other", "edit").await?,
+        );
         let lease =
             json!({"metadata": {"name": "a"}, "spec": {"leaseDurationSeconds": lease_duration.as_secs()}});
         create(&mut cluster.connect(&holder).await?, LEASES, &lease).await?;
-        let proxy = if cluster.has_node { Some(ingress::publish(cluster, "other").await?) } else { None };
-        Ok(Self { cluster, lease_duration, holder, tenant, proxy })
+        let proxy = if cluster.has_node {
+            Some(ingress::publish(cluster, "other").await?)
+        } else {
+            None
+        };
+        Ok(Self {
+            cluster,
+            lease_duration,
+            holder,
+            tenant,
+            proxy,
+        })
     }
 
     /// Each party repeats its round. The load goes on until each has finished one after this time.
@@ -54,7 +66,9 @@ impl<'a> Bystanders<'a> {
         let mut holder = self.cluster.connect(&self.holder).await?;
         let mut lease = send(&mut holder, Method::GET, &format!("{LEASES}/a"), None).await?;
         let lasting = self.cluster.connect(&self.tenant).await?;
-        let mut watch = lasting.watch(&format!("{MAPS}?watch=true&fieldSelector=metadata.name=one")).await?;
+        let mut watch = lasting
+            .watch(&format!("{MAPS}?watch=true&fieldSelector=metadata.name=one"))
+            .await?;
         start_load();
         let end = Instant::now() + during;
         let renew = async |steps: &mut Steps, round: usize| {
@@ -62,14 +76,21 @@ impl<'a> Bystanders<'a> {
             steps.patience = self.lease_duration - PAUSE;
             lease["spec"]["leaseTransitions"] = json!(round);
             lease = steps
-                .take("renewal", send(&mut holder, Method::PUT, &format!("{LEASES}/a"), Some(&lease)))
+                .take(
+                    "renewal",
+                    send(&mut holder, Method::PUT, &format!("{LEASES}/a"), Some(&lease)),
+                )
                 .await?;
             Ok(())
         };
         tokio::try_join!(
             self.repeat("the holder of the lease", end, renew),
-            self.repeat("the tenant", end, async |steps, round| self.work(steps, round, &mut watch).await),
-            self.repeat("the administrator", end, async |steps, round| self.administer(steps, round).await),
+            self.repeat("the tenant", end, async |steps, round| self
+                .work(steps, round, &mut watch)
+                .await),
+            self.repeat("the administrator", end, async |steps, round| self
+                .administer(steps, round)
+                .await),
             self.repeat("the tenant's host", end, async |steps, _| self.visit(steps).await),
         )?;
         Ok(())
@@ -81,7 +102,10 @@ impl<'a> Bystanders<'a> {
         end: Instant,
         mut round: impl AsyncFnMut(&mut Steps, usize) -> Result<()>,
     ) -> Result<()> {
-        let mut steps = Steps { patience: PATIENCE, slowest: (Duration::ZERO, "none") };
+        let mut steps = Steps {
+            patience: PATIENCE,
+            slowest: (Duration::ZERO, "none"),
+        };
         for number in 1.. {
             tokio::time::sleep(PAUSE).await;
             round(&mut steps, number)
@@ -97,14 +121,26 @@ impl<'a> Bystanders<'a> {
 
     /// Writes on a new connection, reads, and sees the write in a lasting watch and in a new one.
     async fn work(&self, steps: &mut Steps, round: usize, lasting: &mut ApiWatch) -> Result<()> {
-        let (mut api, one) =
-            (steps.take("handshake", self.cluster.connect(&self.tenant)).await?, format!("{MAPS}/one"));
+        let (mut api, one) = (
+            steps
+                .take("handshake", self.cluster.connect(&self.tenant))
+                .await?,
+            format!("{MAPS}/one"),
+        );
         let data = json!({"round": round.to_string(), "text": "x".repeat(OBJECT_BYTES)});
         let object = json!({"metadata": {"name": "one"}, "data": data});
-        steps.take("update", send(&mut api, Method::PUT, &one, Some(&object))).await?;
-        let list = steps.take("list", send(&mut api, Method::GET, MAPS, None)).await?;
+        steps
+            .take("update", send(&mut api, Method::PUT, &one, Some(&object)))
+            .await?;
+        let list = steps
+            .take("list", send(&mut api, Method::GET, MAPS, None))
+            .await?;
         ensure!(
-            list["items"].as_array().into_iter().flatten().any(|item| item["data"] == data),
+            list["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|item| item["data"] == data),
             "the list lacks the write"
         );
         steps.take("event", see(lasting, &data)).await?;
@@ -114,18 +150,32 @@ impl<'a> Bystanders<'a> {
 
     /// Signs in to the web page, and deletes, undeletes and deletes an object.
     async fn administer(&self, steps: &mut Steps, round: usize) -> Result<()> {
-        let (mut api, name) =
-            (steps.take("handshake", self.cluster.admin()).await?, format!("precious-{round}"));
+        let (mut api, name) = (
+            steps.take("handshake", self.cluster.admin()).await?,
+            format!("precious-{round}"),
+        );
         // One user may begin only 100 sessions.
         if round % 2 == 1 {
             steps.take("sign-in", self.sign_in(&mut api)).await?;
         }
         let path = format!("{PRECIOUS}/{name}");
         let undelete = format!("/kontiki/v1/undelete?resource=configmaps&namespace=default&name={name}");
-        steps.take("create", send(&mut api, Method::POST, PRECIOUS, Some(&named(&name)))).await?;
-        steps.take("delete", send(&mut api, Method::DELETE, &path, None)).await?;
-        steps.take("undelete", send(&mut api, Method::POST, &undelete, None)).await?;
-        steps.take("delete", send(&mut api, Method::DELETE, &path, None)).await.map(drop)
+        steps
+            .take(
+                "create",
+                send(&mut api, Method::POST, PRECIOUS, Some(&named(&name))),
+            )
+            .await?;
+        steps
+            .take("delete", send(&mut api, Method::DELETE, &path, None))
+            .await?;
+        steps
+            .take("undelete", send(&mut api, Method::POST, &undelete, None))
+            .await?;
+        steps
+            .take("delete", send(&mut api, Method::DELETE, &path, None))
+            .await
+            .map(drop)
     }
 
     async fn sign_in(&self, api: &mut ApiConnection) -> Result<()> {
@@ -134,13 +184,24 @@ impl<'a> Bystanders<'a> {
             Request::post("/ui/session").header("kontiki-code", code["code"].as_str().context("a code")?);
         let session: Value =
             serde_json::from_slice(api.exchange(request.body(Full::default())?).await?.body())?;
-        let token = session["token"].as_str().with_context(|| format!("no session: {session}"))?;
-        send(&mut self.cluster.connect(token).await?, Method::GET, PRECIOUS, None).await.map(drop)
+        let token = session["token"]
+            .as_str()
+            .with_context(|| format!("no session: {session}"))?;
+        send(
+            &mut self.cluster.connect(token).await?,
+            Method::GET,
+            PRECIOUS,
+            None,
+        )
+        .await
+        .map(drop)
     }
 
     async fn visit(&self, steps: &mut Steps) -> Result<()> {
         let Some(proxy) = self.proxy else { return Ok(()) };
-        let status = steps.take("request", ingress::status(proxy, "other", "/")).await?;
+        let status = steps
+            .take("request", ingress::status(proxy, "other", "/"))
+            .await?;
         ensure!(status == 200, "the proxy answers {status}");
         Ok(())
     }
@@ -149,7 +210,10 @@ impl<'a> Bystanders<'a> {
 impl Steps {
     async fn take<T>(&mut self, name: &'static str, step: impl Future<Output = Result<T>>) -> Result<T> {
         let began = Instant::now();
-        let result = tokio::time::timeout(self.patience, step).await.context(name)?.context(name);
+        let result = tokio::time::timeout(self.patience, step)
+            .await
+            .context(name)?
+            .context(name);
         self.slowest = self.slowest.max((began.elapsed(), name));
         result
     }
@@ -157,7 +221,11 @@ impl Steps {
 
 async fn send(api: &mut ApiConnection, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
     let (status, answer) = api.fetch(method, path, body).await?;
-    ensure!(status.is_success(), "{status} {}", String::from_utf8_lossy(&answer));
+    ensure!(
+        status.is_success(),
+        "{status} {}",
+        String::from_utf8_lossy(&answer)
+    );
     Ok(serde_json::from_slice(&answer)?)
 }
 

@@ -102,7 +102,10 @@ impl Load {
     pub async fn rehearse(&self, client: &OverloadClient, inputs: &[Input]) -> Result<()> {
         for input in inputs {
             let mut sender = client.connect(None).await?;
-            client.exchange(&mut sender, input, &self.tally).await.with_context(|| input.name)?;
+            client
+                .exchange(&mut sender, input, &self.tally)
+                .await
+                .with_context(|| input.name)?;
         }
         Ok(())
     }
@@ -172,8 +175,11 @@ impl Load {
             );
         }
         let is_handled = |code: &u16| !matches!(*code, NO_CONNECTION | 429 | 504);
-        let handled: BTreeSet<&str> =
-            tally.keys().filter(|(_, code)| is_handled(code)).map(|(name, _)| *name).collect();
+        let handled: BTreeSet<&str> = tally
+            .keys()
+            .filter(|(_, code)| is_handled(code))
+            .map(|(name, _)| *name)
+            .collect();
         let missing: Vec<_> = self.inputs.difference(&handled).collect();
         ensure!(
             missing.is_empty() || (!is_full && !handled.is_empty()),
@@ -197,7 +203,12 @@ impl ResponseCounts {
 
 impl Input {
     pub fn new(name: &'static str, line: &str) -> Self {
-        Self { name, line: line.to_owned(), headers: Vec::new(), body: Bytes::new() }
+        Self {
+            name,
+            line: line.to_owned(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+        }
     }
 
     pub fn path(&self) -> &str {
@@ -210,14 +221,24 @@ impl Input {
     }
 
     pub fn with_body(self, media: &str, body: String) -> Self {
-        Self { body: body.into(), ..self.with_header("content-type", media) }
+        Self {
+            body: body.into(),
+            ..self.with_header("content-type", media)
+        }
     }
 }
 
 impl OverloadClient {
     pub fn of_api(cluster: &OverloadedCluster, tokens: Vec<String>) -> Self {
-        let (access, tokens) = (Some(cluster.access.clone()), Arc::new((tokens, AtomicUsize::new(0))));
-        Self { access, tokens, ..Self::plain(cluster.address) }
+        let (access, tokens) = (
+            Some(cluster.access.clone()),
+            Arc::new((tokens, AtomicUsize::new(0))),
+        );
+        Self {
+            access,
+            tokens,
+            ..Self::plain(cluster.address)
+        }
     }
 
     pub fn plain(address: SocketAddr) -> Self {
@@ -236,17 +257,25 @@ impl OverloadClient {
     }
 
     pub fn without_pauses(self) -> Self {
-        Self { pause: Duration::ZERO, ..self }
+        Self {
+            pause: Duration::ZERO,
+            ..self
+        }
     }
 
     /// A client that leaves before a costly response is ready, and asks again.
     pub fn impatient(&self) -> Self {
-        Self { patience: IMPATIENCE, ..self.clone() }
+        Self {
+            patience: IMPATIENCE,
+            ..self.clone()
+        }
     }
 
     pub async fn dial(&self, buffer_bytes: Option<u32>) -> Result<TcpStream> {
         let socket = TcpSocket::new_v4()?;
-        buffer_bytes.map(|bytes| socket.set_recv_buffer_size(bytes)).transpose()?;
+        buffer_bytes
+            .map(|bytes| socket.set_recv_buffer_size(bytes))
+            .transpose()?;
         socket.bind((self.source, 0).into())?;
         Ok(socket.connect(self.address).await?)
     }
@@ -301,9 +330,14 @@ impl OverloadClient {
     }
 
     async fn connect_http2(&self) -> Result<http2::SendRequest<Full<Bytes>>> {
-        let (stream, mut builder) = (self.open("h2", None).await?, http2::Builder::new(TokioExecutor::new()));
-        let (sender, connection) =
-            builder.initial_stream_window_size(UNREAD_BUFFER_BYTES).handshake(stream).await?;
+        let (stream, mut builder) = (
+            self.open("h2", None).await?,
+            http2::Builder::new(TokioExecutor::new()),
+        );
+        let (sender, connection) = builder
+            .initial_stream_window_size(UNREAD_BUFFER_BYTES)
+            .handshake(stream)
+            .await?;
         tokio::spawn(connection);
         Ok(sender)
     }
@@ -318,8 +352,10 @@ impl OverloadClient {
 
     fn request(&self, input: &Input, origin: &str) -> Request<Full<Bytes>> {
         let (method, path) = input.line.split_once(' ').expect("a method and a path");
-        let mut request =
-            Request::builder().method(method).uri(format!("{origin}{path}")).header("host", self.host(input));
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{origin}{path}"))
+            .header("host", self.host(input));
         for (name, value) in input.headers.iter().filter(|(name, _)| *name != "host") {
             request = request.header(*name, value);
         }
@@ -327,7 +363,9 @@ impl OverloadClient {
         if let Some(next) = turn.fetch_add(1, Ordering::Relaxed).checked_rem(tokens.len()) {
             request = request.header("authorization", format!("Bearer {}", tokens[next]));
         }
-        request.body(Full::new(input.body.clone())).expect("a valid request")
+        request
+            .body(Full::new(input.body.clone()))
+            .expect("a valid request")
     }
 
     fn host(&self, input: &Input) -> String {
@@ -343,7 +381,9 @@ where
 {
     loop {
         let answer = ask().await;
-        let code = answer.as_ref().map_or(NO_CONNECTION, |(response, _)| response.status().as_u16());
+        let code = answer
+            .as_ref()
+            .map_or(NO_CONNECTION, |(response, _)| response.status().as_u16());
         tally.count(name, code);
         if code == 200 {
             std::future::pending::<()>().await;

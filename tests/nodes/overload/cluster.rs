@@ -37,7 +37,10 @@ impl ServerSetup {
     pub fn alone() -> Result<Self> {
         let mut capped = Command::new("sh");
         capped
-            .args(["-c", &format!("ulimit -c 0 && ulimit -d {MEMORY_KIB_MAX} && exec \"$0\" \"$@\"")])
+            .args([
+                "-c",
+                &format!("ulimit -c 0 && ulimit -d {MEMORY_KIB_MAX} && exec \"$0\" \"$@\""),
+            ])
             .arg(kontiki()?);
         Ok(Self::Alone(DevServer::of(capped, &[], Stdio::inherit())?))
     }
@@ -47,9 +50,13 @@ impl ServerSetup {
         let cap = format!("--data={}:", MEMORY_KIB_MAX << 10);
         let server = Self::WithNode(LocalCluster::create_limited("overload", &["--core=0", &cap])?);
         let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid()?))?;
-        let cap =
-            limits.lines().find_map(|line| line.strip_prefix("Max data size")?.split_whitespace().next());
-        ensure!(cap == Some(&(MEMORY_KIB_MAX << 10).to_string()), "the server has no cap: {limits}");
+        let cap = limits
+            .lines()
+            .find_map(|line| line.strip_prefix("Max data size")?.split_whitespace().next());
+        ensure!(
+            cap == Some(&(MEMORY_KIB_MAX << 10).to_string()),
+            "the server has no cap: {limits}"
+        );
         Ok(server)
     }
 
@@ -65,7 +72,9 @@ impl ServerSetup {
         if let (Self::WithNode(local), Ok(Err(_))) = (&self, &result) {
             let log = std::fs::read_to_string(local.folder().join("server-0/kontiki.log"))?;
             let lines: Vec<&str> = log.lines().collect();
-            lines[lines.len().saturating_sub(20)..].iter().for_each(|line| eprintln!("{line:.300}"));
+            lines[lines.len().saturating_sub(20)..]
+                .iter()
+                .for_each(|line| eprintln!("{line:.300}"));
         }
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -91,15 +100,21 @@ impl ServerSetup {
         };
         let (admin, access) = (read(&kubeconfig)?, read(&format!("{kubeconfig}\ntoken: none\n"))?);
         let (address, has_node) = (admin.address().parse()?, matches!(self, Self::WithNode(_)));
-        Ok(OverloadedCluster { address, access, admin, has_node, pid: self.pid()? })
+        Ok(OverloadedCluster {
+            address,
+            access,
+            admin,
+            has_node,
+            pid: self.pid()?,
+        })
     }
 
     fn pid(&self) -> Result<u32> {
         Ok(match self {
             Self::Alone(dev) => dev.pid(),
-            Self::WithNode(local) => {
-                std::fs::read_to_string(local.folder().join("server-0/kontiki.pid"))?.trim().parse()?
-            }
+            Self::WithNode(local) => std::fs::read_to_string(local.folder().join("server-0/kontiki.pid"))?
+                .trim()
+                .parse()?,
         })
     }
 }
@@ -117,14 +132,26 @@ impl OverloadedCluster {
     pub async fn tenant(&self, name: &str, role: &str) -> Result<String> {
         let mut admin = self.admin().await?;
         create(&mut admin, "/api/v1/namespaces", &named(name)).await?;
-        create(&mut admin, &format!("/api/v1/namespaces/{name}/configmaps"), &named("one")).await?;
+        create(
+            &mut admin,
+            &format!("/api/v1/namespaces/{name}/configmaps"),
+            &named("one"),
+        )
+        .await?;
         let bindings = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{name}/rolebindings");
         create(&mut admin, &bindings, &binding(name, role)).await?;
-        create(&mut admin, &format!("/api/v1/namespaces/{name}/serviceaccounts"), &named("robot")).await?;
+        create(
+            &mut admin,
+            &format!("/api/v1/namespaces/{name}/serviceaccounts"),
+            &named("robot"),
+        )
+        .await?;
         let token = issue_token(&mut admin, name, "robot").await?;
         // A controller aggregates the rules of the roles `edit` and `view`.
-        let (mut own, one) =
-            (self.connect(&token).await?, format!("/api/v1/namespaces/{name}/configmaps/one"));
+        let (mut own, one) = (
+            self.connect(&token).await?,
+            format!("/api/v1/namespaces/{name}/configmaps/one"),
+        );
         tests::wait::until("the role applies", async || {
             Ok(own.fetch(Method::GET, &one, None).await?.0 == 200)
         })
@@ -134,7 +161,9 @@ impl OverloadedCluster {
 
     pub fn peak_kib(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        let peak = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
         Ok(peak.context("the server has ended")?.trim().parse()?)
     }
 }
@@ -166,7 +195,11 @@ pub async fn create(api: &mut ApiConnection, path: &str, object: &Value) -> Resu
         .until(&format!("{path} is served"), async || {
             let (status, answer) = api.fetch(Method::POST, path, Some(object)).await?;
             if status != 404 {
-                ensure!(status == 201, "{path}: {status} {:.500}", String::from_utf8_lossy(&answer));
+                ensure!(
+                    status == 201,
+                    "{path}: {status} {:.500}",
+                    String::from_utf8_lossy(&answer)
+                );
                 created = serde_json::from_slice(&answer)?;
             }
             Ok(status != 404)

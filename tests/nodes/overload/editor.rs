@@ -22,12 +22,21 @@ const EXPECTED: [u16; 9] = [NO_CONNECTION, 200, 201, 400, 413, 422, 429, 503, 50
 pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load> {
     let token = cluster.tenant(NAMESPACE, "edit").await?;
     let reviewing = binding(NAMESPACE, "system:auth-delegator");
-    create(&mut cluster.admin().await?, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &reviewing)
-        .await?;
-    let (tokens, first) =
-        tokio::try_join!(accounts(cluster, &token), write_histories(cluster, &token, is_full))?;
+    create(
+        &mut cluster.admin().await?,
+        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+        &reviewing,
+    )
+    .await?;
+    let (tokens, first) = tokio::try_join!(
+        accounts(cluster, &token),
+        write_histories(cluster, &token, is_full)
+    )?;
 
-    let (client, mut load) = (OverloadClient::of_api(cluster, tokens), Load::new("editor", &EXPECTED));
+    let (client, mut load) = (
+        OverloadClient::of_api(cluster, tokens),
+        Load::new("editor", &EXPECTED),
+    );
     let mut writes = writers::inputs(NAMESPACE);
     writes.retain(|input| !input.path().contains("example.net") && !input.path().contains("apiextensions"));
     let get = |name, rest: &str| Input::new(name, &format!("GET {MAPS}{rest}"));
@@ -37,7 +46,10 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     let reports = vec![
         get("versions of a wide object", "/wide?history=versions"),
         get("blame of a wide object", "/wide?history=blame"),
-        get("diff of a wide object", &format!("/wide?history=diff&from=rev:{first}")),
+        get(
+            "diff of a wide object",
+            &format!("/wide?history=diff&from=rev:{first}"),
+        ),
         get("blame of a long list", "/long?history=blame"),
         Input::new("revert of a wide object", &revert),
     ];
@@ -56,7 +68,10 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     load.repeat(
         4,
         &client,
-        vec![review("review of a token", &token), review("review of a forged token", &forged)],
+        vec![
+            review("review of a token", &token),
+            review("review of a forged token", &forged),
+        ],
     );
     for _ in 0..4 {
         load.add(sign_in_for_ever(client.clone(), load.tally.clone()));
@@ -72,7 +87,11 @@ async fn accounts(cluster: &OverloadedCluster, token: &str) -> Result<Vec<String
         format!("/kontiki/v1/transactions?namespace={NAMESPACE}"),
         json!({"items": Value::from_iter((0..ACCOUNTS).map(item))}),
     );
-    let (status, _) = cluster.connect(token).await?.fetch(Method::POST, &path, Some(&all)).await?;
+    let (status, _) = cluster
+        .connect(token)
+        .await?
+        .fetch(Method::POST, &path, Some(&all))
+        .await?;
     ensure!(status.is_success(), "the accounts get {status}");
     let some = async |first: usize| {
         let (mut api, mut tokens) = (cluster.connect(token).await?, Vec::new());
@@ -86,18 +105,34 @@ async fn accounts(cluster: &OverloadedCluster, token: &str) -> Result<Vec<String
 
 /// Writes `long` with many finalizers, and `wide` with other keys in each version. Returns the first revision of `wide`.
 async fn write_histories(cluster: &OverloadedCluster, token: &str, is_full: bool) -> Result<String> {
-    let [finalizers, versions, keys] = if is_full { [100_000, 40, 30_000] } else { [20_000, 5, 10_000] };
+    let [finalizers, versions, keys] = if is_full {
+        [100_000, 40, 30_000]
+    } else {
+        [20_000, 5, 10_000]
+    };
     let mut api = cluster.connect(token).await?;
     let finalizers: Vec<String> = (0..finalizers).map(|number| format!("a.b/{number}")).collect();
-    create(&mut api, MAPS, &json!({"metadata": {"name": "long", "finalizers": finalizers}})).await?;
+    create(
+        &mut api,
+        MAPS,
+        &json!({"metadata": {"name": "long", "finalizers": finalizers}}),
+    )
+    .await?;
     let first = create(&mut api, MAPS, &named("wide")).await?;
     for version in 0..versions {
-        let data: Map<String, Value> = (0..keys).map(|key| (format!("{version}.{key}"), json!(""))).collect();
+        let data: Map<String, Value> = (0..keys)
+            .map(|key| (format!("{version}.{key}"), json!("")))
+            .collect();
         let wide = json!({"metadata": {"name": "wide", "managedFields": [{}]}, "data": data});
-        let (status, _) = api.fetch(Method::PUT, &format!("{MAPS}/wide"), Some(&wide)).await?;
+        let (status, _) = api
+            .fetch(Method::PUT, &format!("{MAPS}/wide"), Some(&wide))
+            .await?;
         ensure!(status == 200, "a wide version gets {status}");
     }
-    Ok(first["metadata"]["resourceVersion"].as_str().context("a revision")?.to_owned())
+    Ok(first["metadata"]["resourceVersion"]
+        .as_str()
+        .context("a revision")?
+        .to_owned())
 }
 
 async fn sign_in_for_ever(client: OverloadClient, tally: ResponseCounts) {
@@ -112,7 +147,9 @@ async fn sign_in_for_ever(client: OverloadClient, tally: ResponseCounts) {
 async fn sign_in(client: &OverloadClient, tally: &ResponseCounts) -> Result<()> {
     let mut sender = client.connect(None).await?;
     loop {
-        let response = client.send(&mut sender, &Input::new("code", "POST /kontiki/v1/sign-in")).await?;
+        let response = client
+            .send(&mut sender, &Input::new("code", "POST /kontiki/v1/sign-in"))
+            .await?;
         tally.count("code", response.status().as_u16());
         let answer: Value = serde_json::from_slice(&response.collect().await?.to_bytes())?;
         let session = Input::new("session", "POST /ui/session")

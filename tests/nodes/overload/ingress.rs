@@ -25,18 +25,37 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     let address = publish(cluster, NAMESPACE).await?;
     let slow: Vec<String> = (0..20).map(|number| format!("/.*a.{{1000}}c{number}")).collect();
     for (host, annotation, value, paths) in [
-        ("groups", "rewrite-target", "/$1".to_owned(), vec![format!("/{}", "(a?)".repeat(5000))]),
+        (
+            "groups",
+            "rewrite-target",
+            "/$1".to_owned(),
+            vec![format!("/{}", "(a?)".repeat(5000))],
+        ),
         ("slow", "use-regex", "true".to_owned(), slow),
-        ("copies", "rewrite-target", format!("/{}", "$1".repeat(16)), vec!["/([ab]+)".to_owned()]),
+        (
+            "copies",
+            "rewrite-target",
+            format!("/{}", "$1".repeat(16)),
+            vec!["/([ab]+)".to_owned()],
+        ),
     ] {
         let mut ingress = ingress(host, &paths);
         ingress["metadata"]["annotations"] =
             json!({format!("nginx.ingress.kubernetes.io/{annotation}"): value});
         create_ingress(&mut api, NAMESPACE, &ingress).await?;
-        until("the patterns are served", async || Ok(status(address, host, "/ready").await? != 404)).await?;
+        until("the patterns are served", async || {
+            Ok(status(address, host, "/ready").await? != 404)
+        })
+        .await?;
     }
     // The letters have no period, so that a lazy automaton keeps finding new states.
-    let letter = |number: u64| if (number.pow(3) % 1_000_003).is_multiple_of(4) { 'b' } else { 'a' };
+    let letter = |number: u64| {
+        if (number.pow(3) % 1_000_003).is_multiple_of(4) {
+            'b'
+        } else {
+            'a'
+        }
+    };
     let long = format!("GET /{}", (0..30_000).map(letter).collect::<String>());
     let costly = vec![
         Input::new("many groups", &format!("GET /{}", "a".repeat(200))).with_header("host", "groups.example"),
@@ -60,7 +79,9 @@ pub async fn publish(cluster: &OverloadedCluster, namespace: &str) -> Result<Soc
     let mut admin = cluster.admin().await?;
     // An endpoint may not be a loopback address, so the backend has that of the node.
     let (_, node) = admin.send(Method::GET, "/api/v1/nodes/server-0", None).await?;
-    let own = node["status"]["addresses"][0]["address"].as_str().context("the address of the node")?;
+    let own = node["status"]["addresses"][0]["address"]
+        .as_str()
+        .context("the address of the node")?;
     let backend = TcpListener::bind((own, 0)).await?;
     let slice = json!({
         "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
@@ -72,17 +93,38 @@ pub async fn publish(cluster: &OverloadedCluster, namespace: &str) -> Result<Soc
         }
     });
     let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
-    create(&mut admin, &format!("/api/v1/namespaces/{namespace}/services"), &service).await?;
-    create(&mut admin, &format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"), &slice)
-        .await?;
+    create(
+        &mut admin,
+        &format!("/api/v1/namespaces/{namespace}/services"),
+        &service,
+    )
+    .await?;
+    create(
+        &mut admin,
+        &format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"),
+        &slice,
+    )
+    .await?;
     create_ingress(&mut admin, namespace, &ingress(namespace, &["/".to_owned()])).await?;
     let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     until("the host is served", async || {
-        let (_, entrance) =
-            admin.send(Method::GET, "/api/v1/namespaces/kontiki-ingress/services/ingress", None).await?;
-        let http = entrance["spec"]["ports"].as_array().into_iter().flatten().find(|port| port["port"] == 80);
-        address
-            .set_port(http.and_then(|port| port["nodePort"].as_u64()).context("no node port")?.try_into()?);
+        let (_, entrance) = admin
+            .send(
+                Method::GET,
+                "/api/v1/namespaces/kontiki-ingress/services/ingress",
+                None,
+            )
+            .await?;
+        let http = entrance["spec"]["ports"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|port| port["port"] == 80);
+        address.set_port(
+            http.and_then(|port| port["nodePort"].as_u64())
+                .context("no node port")?
+                .try_into()?,
+        );
         Ok(status(address, namespace, "/").await? == 200)
     })
     .await?;
@@ -110,7 +152,12 @@ fn ingress(host: &str, paths: &[String]) -> Value {
 }
 
 async fn create_ingress(api: &mut ApiConnection, namespace: &str, ingress: &Value) -> Result<Value> {
-    create(api, &format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses"), ingress).await
+    create(
+        api,
+        &format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses"),
+        ingress,
+    )
+    .await
 }
 
 /// The backend answers `/large` with a large body, and everything else with none.
@@ -124,8 +171,14 @@ async fn answer(stream: TcpStream) -> Result<()> {
                 return Ok(());
             }
         }
-        let bytes = if head.starts_with("GET /large ") { LARGE_BYTES } else { 0 };
-        stream.write_all(format!("HTTP/1.1 200 OK\r\nContent-Length: {bytes}\r\n\r\n").as_bytes()).await?;
+        let bytes = if head.starts_with("GET /large ") {
+            LARGE_BYTES
+        } else {
+            0
+        };
+        stream
+            .write_all(format!("HTTP/1.1 200 OK\r\nContent-Length: {bytes}\r\n\r\n").as_bytes())
+            .await?;
         for _ in 0..bytes / PIECE.len() {
             stream.write_all(&PIECE).await?;
         }

@@ -25,8 +25,11 @@ use tests::local::LocalCluster;
 fn others_are_served_while_some_parties_overload_a_server() -> Result<()> {
     let is_full = std::env::var("KONTIKI_OVERLOAD").is_ok_and(|form| form == "full");
     let lack = LocalCluster::unfit().inspect(|why| skipped::report!("the clients of the ingress: {why}"));
-    let server =
-        if lack.is_none() && plays("ingress") { ServerSetup::with_node()? } else { ServerSetup::alone()? };
+    let server = if lack.is_none() && plays("ingress") {
+        ServerSetup::with_node()?
+    } else {
+        ServerSetup::alone()?
+    };
     server.run(async |cluster| overload(cluster, is_full).await)
 }
 
@@ -34,13 +37,22 @@ async fn overload(cluster: &OverloadedCluster, is_full: bool) -> Result<()> {
     // The lease is that of an elected leader, or that of a node where other tests share the machine.
     let [during, lease_duration] = if is_full { [60, 15] } else { [10, 40] }.map(Duration::from_secs);
     let began = Instant::now();
-    let (bystanders, mut loads) =
-        tokio::try_join!(Bystanders::prepare(cluster, lease_duration), prepare(cluster, is_full))?;
-    eprintln!("prepared in {:.1?}, with a peak of {} MiB", began.elapsed(), cluster.peak_kib()? >> 10);
+    let (bystanders, mut loads) = tokio::try_join!(
+        Bystanders::prepare(cluster, lease_duration),
+        prepare(cluster, is_full)
+    )?;
+    eprintln!(
+        "prepared in {:.1?}, with a peak of {} MiB",
+        began.elapsed(),
+        cluster.peak_kib()? >> 10
+    );
 
     let mut clients = tokio::task::JoinSet::new();
-    let served =
-        bystanders.run(during, || clients.extend(loads.iter_mut().flat_map(Load::take_clients))).await;
+    let served = bystanders
+        .run(during, || {
+            clients.extend(loads.iter_mut().flat_map(Load::take_clients))
+        })
+        .await;
     clients.shutdown().await;
     loads.iter().for_each(|load| eprintln!("{load}"));
     let peak_kib = cluster.peak_kib()?;
@@ -51,7 +63,9 @@ async fn overload(cluster: &OverloadedCluster, is_full: bool) -> Result<()> {
 }
 
 async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Vec<Load>> {
-    let has_others = ["viewer", "editor", "strangers", "ingress"].into_iter().any(plays);
+    let has_others = ["viewer", "editor", "strangers", "ingress"]
+        .into_iter()
+        .any(plays);
     let loads = tokio::try_join!(
         if_played("writers", writers::prepare(cluster, is_full && has_others)),
         if_played("viewer", viewer::prepare(cluster, is_full)),

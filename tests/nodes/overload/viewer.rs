@@ -53,8 +53,10 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     load.repeat(READERS / 4, &client.impatient(), reads);
 
     let scale = if is_full { 6 } else { 1 };
-    let (watch, replay) =
-        (get("unread watch", "?watch=true"), format!("?watch=true&resourceVersion={before}"));
+    let (watch, replay) = (
+        get("unread watch", "?watch=true"),
+        format!("?watch=true&resourceVersion={before}"),
+    );
     load.hold_connections(150 * scale, &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &get("unread changes", &replay));

@@ -17,8 +17,10 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 /// Beside other roles, the largest requests may always be the ones that have to make room. With `rehearses`, each input is therefore
 /// first sent alone. `./x test overload` also plays the writers without the others, and then each must be handled under load.
 pub async fn prepare(cluster: &OverloadedCluster, rehearses: bool) -> Result<Load> {
-    let (mut admin, mut load) =
-        (cluster.admin().await?, Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]));
+    let (mut admin, mut load) = (
+        cluster.admin().await?,
+        Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]),
+    );
     let anything = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     create(&mut admin, DEFINITIONS, &definition("things", &anything)).await?;
     let large = json!({"apiVersion": "example.net/v1", "kind": "Thing", "metadata": {"name": "large"}, "x": vec![json!({"": 0}); 30_000]});
@@ -31,7 +33,12 @@ pub async fn prepare(cluster: &OverloadedCluster, rehearses: bool) -> Result<Loa
             &binding(&name, "cluster-admin"),
         )
         .await?;
-        create(&mut admin, &format!("/apis/example.net/v1/namespaces/{name}/things"), &large).await?;
+        create(
+            &mut admin,
+            &format!("/apis/example.net/v1/namespaces/{name}/things"),
+            &large,
+        )
+        .await?;
         let mut inputs = inputs(&name);
         inputs.rotate_left(tenant);
         let client = OverloadClient::of_api(cluster, vec![token]).without_pauses();
@@ -49,16 +56,36 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
     let object = |version: &str, kind: &str, rest: &str| {
         format!(r#"{{"apiVersion":"{version}","kind":"{kind}","metadata":{{"name":"a"}},"x":{rest}}}"#)
     };
-    let item = |count| format!(r#"{{"items":[{{"create":{}}}]}}"#, object("v1", "ConfigMap", &tiny(count)));
-    let level = |at: usize| format!("a{at}: &a{at} {}*a{} {}\n", "{a: ".repeat(100), at - 1, "}".repeat(100));
+    let item = |count| {
+        format!(
+            r#"{{"items":[{{"create":{}}}]}}"#,
+            object("v1", "ConfigMap", &tiny(count))
+        )
+    };
+    let level = |at: usize| {
+        format!(
+            "a{at}: &a{at} {}*a{} {}\n",
+            "{a: ".repeat(100),
+            at - 1,
+            "}".repeat(100)
+        )
+    };
     let copies = r#",{"op":"copy","from":"/x","path":"/x/-"}"#.repeat(30);
     let rule = format!("[1]{}.size()>0", ".map(a,{a:a})".repeat(28));
-    let typed = definition("types", &json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}));
+    let typed = definition(
+        "types",
+        &json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}),
+    );
     let pod = |count| {
-        format!(r#"{{"metadata":{{"name":"a"}},"spec":{{"containers":[{}{{}}]}}}}"#, "{},".repeat(count))
+        format!(
+            r#"{{"metadata":{{"name":"a"}},"spec":{{"containers":[{}{{}}]}}}}"#,
+            "{},".repeat(count)
+        )
     };
-    let (pods, map) =
-        ("POST /api/v1/namespaces/OWN/pods?dryRun=All", "PATCH /api/v1/namespaces/OWN/configmaps/one");
+    let (pods, map) = (
+        "POST /api/v1/namespaces/OWN/pods?dryRun=All",
+        "PATCH /api/v1/namespaces/OWN/configmaps/one",
+    );
     let things = "POST /apis/example.net/v1/namespaces/OWN/things?dryRun=All";
     let large = "PATCH /apis/example.net/v1/namespaces/OWN/things/large?dryRun=All";
     let inputs = [
@@ -78,7 +105,11 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
             "repeated keys",
             REVIEWS,
             JSON,
-            format!(r#"{{"{}":{{{}"a":1}}}}"#, "x".repeat(50_000), r#""a":1,"#.repeat(50_000)),
+            format!(
+                r#"{{"{}":{{{}"a":1}}}}"#,
+                "x".repeat(50_000),
+                r#""a":1,"#.repeat(50_000)
+            ),
         ),
         (
             "copies",
@@ -96,9 +127,24 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
         ),
         ("8,000 containers", pods, JSON, pod(8000)),
         ("3 MiB of containers", pods, JSON, pod(1_000_000)),
-        ("3 MiB of tiny values", REVIEWS, JSON, format!(r#"{{"x":{}}}"#, tiny(449_000))),
-        ("valid tiny values", things, JSON, object("example.net/v1", "Thing", &tiny(85_000))),
-        ("patch of a large object", large, "application/merge-patch+json", r#"{"y":1}"#.to_owned()),
+        (
+            "3 MiB of tiny values",
+            REVIEWS,
+            JSON,
+            format!(r#"{{"x":{}}}"#, tiny(449_000)),
+        ),
+        (
+            "valid tiny values",
+            things,
+            JSON,
+            object("example.net/v1", "Thing", &tiny(85_000)),
+        ),
+        (
+            "patch of a large object",
+            large,
+            "application/merge-patch+json",
+            r#"{"y":1}"#.to_owned(),
+        ),
     ];
     let input = |(name, line, media, body): (_, &str, _, String)| {
         Input::new(name, &line.replace("OWN", namespace)).with_body(media, body)

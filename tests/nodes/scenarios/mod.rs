@@ -29,7 +29,11 @@ fn has_projects() -> bool {
 }
 
 fn play_projects(name: &str, agents: u8) -> Result<()> {
-    if has_projects() { play(name, agents) } else { Ok(()) }
+    if has_projects() {
+        play(name, agents)
+    } else {
+        Ok(())
+    }
 }
 
 fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
@@ -38,7 +42,12 @@ fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
 
 /// On two hosts without the built-in network of pods.
 fn play_without_network(name: &str) -> Result<()> {
-    play_with(name, (1, 1), std::env::var("PATH")?, ("KONTIKI_LOCAL_CNI", "none"))
+    play_with(
+        name,
+        (1, 1),
+        std::env::var("PATH")?,
+        ("KONTIKI_LOCAL_CNI", "none"),
+    )
 }
 
 fn play_with(
@@ -51,7 +60,10 @@ fn play_with(
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios"), tempfile::tempdir()?);
+    let (here, work) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios"),
+        tempfile::tempdir()?,
+    );
     let environment = vec![(variable, value.to_owned()), ("PATH", path.clone())];
     let (purpose, functions) = match name.strip_prefix("addons/") {
         Some(purpose) => (purpose, r#". "$HERE/prelude.sh"; . "$HERE/addons/common.sh""#),
@@ -62,7 +74,10 @@ fn play_with(
     let log = tempfile::NamedTempFile::new()?;
     let status = Command::new("bash")
         .args(["-c", &format!(r#"{functions}; . "$HERE/$0.sh""#), name])
-        .env("PATH", format!("{}:{path}", kubectl("1.36", work.path())?.display()))
+        .env(
+            "PATH",
+            format!("{}:{path}", kubectl("1.36", work.path())?.display()),
+        )
         .envs([
             ("HERE", here),
             ("REPOSITORY", Path::new(env!("CARGO_MANIFEST_DIR")).join("..")),
@@ -80,7 +95,10 @@ fn play_with(
     // The script prints the state of the cluster after the step that has failed.
     let steps = Vec::from_iter(said.lines().take_while(|line| !line.starts_with("== state")));
     let last = steps[steps.len().saturating_sub(LINES_OF_FAILURE)..].join("\n");
-    ensure!(status.success(), "tests/nodes/scenarios/{name}.sh failed:\n{last}");
+    ensure!(
+        status.success(),
+        "tests/nodes/scenarios/{name}.sh failed:\n{last}"
+    );
     assert_eq!(local.delete()?, Vec::<String>::new());
     Ok(())
 }
@@ -141,7 +159,12 @@ fn pods_have_their_own_users_on_containerd_2() -> Result<()> {
         skipped::report!("CONTAINERD is not set");
         return Ok(());
     };
-    play_with("users", (1, 0), format!("{folder}:{}", std::env::var("PATH")?), ("KONTIKI_IP_FAMILY", "ipv4"))
+    play_with(
+        "users",
+        (1, 0),
+        format!("{folder}:{}", std::env::var("PATH")?),
+        ("KONTIKI_IP_FAMILY", "ipv4"),
+    )
 }
 
 #[test]
@@ -201,7 +224,11 @@ fn the_published_helm_controller_of_k3s_runs_from_the_folder_of_manifests() -> R
 
 #[test]
 fn the_published_flannel_connects_pods() -> Result<()> {
-    if has_projects() { play_without_network("flannel") } else { Ok(()) }
+    if has_projects() {
+        play_without_network("flannel")
+    } else {
+        Ok(())
+    }
 }
 
 #[test]

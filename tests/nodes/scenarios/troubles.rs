@@ -6,21 +6,31 @@ use std::path::Path;
 use anyhow::Result;
 
 fn read(path: &str) -> Result<String> {
-    Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path))?)
+    Ok(std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(path),
+    )?)
 }
 
 /// The first cells of all tables, without their headers.
 fn rows(page: &str) -> BTreeSet<&str> {
     let lines: Vec<&str> = page.lines().map(str::trim).chain([""]).collect();
-    let rows = lines.windows(2).filter(|pair| !pair.iter().any(|line| line.starts_with("|---")));
-    rows.filter_map(|pair| Some(pair[0].strip_prefix("| ")?.split_once(" |")?.0)).collect()
+    let rows = lines
+        .windows(2)
+        .filter(|pair| !pair.iter().any(|line| line.starts_with("|---")));
+    rows.filter_map(|pair| Some(pair[0].strip_prefix("| ")?.split_once(" |")?.0))
+        .collect()
 }
 
 #[test]
 fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
-    let (page, catalog) =
-        (read("../docs/operate/troubleshooting.md")?, read("../docs/reference/findings.md")?);
-    let (table, script) = (read("nodes/scenarios/troubles.tsv")?, read("nodes/scenarios/troubles.sh")?);
+    let (page, catalog) = (
+        read("../docs/operate/troubleshooting.md")?,
+        read("../docs/reference/findings.md")?,
+    );
+    let (table, script) = (
+        read("nodes/scenarios/troubles.tsv")?,
+        read("nodes/scenarios/troubles.sh")?,
+    );
     let faults = read("../chaos/suite/src/nemesis/diagnosis.rs")?.to_lowercase();
     let script = script.replace("\\\n", " ");
     let played: BTreeSet<&str> = script
@@ -39,7 +49,10 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
             }
             _ => false,
         };
-        assert!(is_valid, "troubles.tsv names no reason, fault, or provocation with a finding: {line}");
+        assert!(
+            is_valid,
+            "troubles.tsv names no reason, fault, or provocation with a finding: {line}"
+        );
         listed.extend(Some(cells[0]).filter(|row| !row.starts_with('(')));
     }
     let rows = rows(&page);

@@ -19,18 +19,28 @@ const CLOUD: &str =
         dnat to ip daddr map { 203.0.113.11 : 10.0.0.11, 203.0.113.12 : 10.0.0.12 }; }; }'";
 /// A runtime with a configuration of the network lets its node become Ready.
 const NETWORK: &str = r#"{"cniVersion": "0.3.1", "name": "none", "plugins": [{"type": "loopback"}]}"#;
-const RUNTIME: [&str; 4] = ["--runtime-endpoint", "/run/containerd/containerd.sock", "--cni", "none"];
+const RUNTIME: [&str; 4] = [
+    "--runtime-endpoint",
+    "/run/containerd/containerd.sock",
+    "--cni",
+    "none",
+];
 
 /// Enters a site with a container runtime.
 fn cloud() -> Result<Option<(Site, Process)>> {
-    let Some(site) = Site::enter()? else { return Ok(None) };
+    let Some(site) = Site::enter()? else {
+        return Ok(None);
+    };
     if site.shell("containerd --version && nft --version").is_err() {
         skipped::report!("hosts in a cloud (containerd or nft is missing)");
         return Ok(None);
     }
     site.shell(&format!("{CLOUD}\nmkdir cni"))?;
     std::fs::write(site.path("cni/none.conflist"), NETWORK)?;
-    let folder = format!("[plugins.\"io.containerd.grpc.v1.cri\".cni]\nconf_dir = {:?}\n", site.path("cni"));
+    let folder = format!(
+        "[plugins.\"io.containerd.grpc.v1.cri\".cni]\nconf_dir = {:?}\n",
+        site.path("cni")
+    );
     std::fs::write(site.path("containerd.toml"), format!("{CONTAINERD}{folder}"))?;
     let mut containerd = Command::new("containerd");
     containerd.args(["--config", "containerd.toml"]);
@@ -53,7 +63,10 @@ async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<
 /// Waits until a server reaches the agent of a node.
 async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
     let (admin, path) = (site.admin(server)?, format!("/api/v1/nodes/{node}/proxy/pods"));
-    until(&path, async || Ok(call(&admin, Method::GET, &path, None).await?["kind"] == "PodList")).await
+    until(&path, async || {
+        Ok(call(&admin, Method::GET, &path, None).await?["kind"] == "PodList")
+    })
+    .await
 }
 
 /// Checks that a certificate is valid for addresses.
@@ -62,27 +75,49 @@ fn is_for(site: &Site, file: &str, addresses: &[[u8; 4]]) -> Result<()> {
     let bytes = site.shell(&der)?;
     for [a, b, c, d] in addresses {
         // An address among the alternative names has the tag 135 and the length 4.
-        ensure!(bytes.contains(&format!(" 135 4 {a} {b} {c} {d} ")), "{file} lacks {a}.{b}.{c}.{d}");
+        ensure!(
+            bytes.contains(&format!(" 135 4 {a} {b} {c} {d} ")),
+            "{file} lacks {a}.{b}.{c}.{d}"
+        );
     }
     Ok(())
 }
 
 /// The ingress proxy listens at all addresses, and gets the connections of its Service at 10.0.0.11.
 async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
-    let (admin, backend) = (site.admin("a")?, json!({"service": {"name": "web", "port": {"number": 81}}}));
+    let (admin, backend) = (
+        site.admin("a")?,
+        json!({"service": {"name": "web", "port": {"number": 81}}}),
+    );
     let ingress = json!({"metadata": {"name": "web"}, "spec": {"defaultBackend": backend}});
     let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     call(&admin, Method::POST, path, Some(&ingress)).await?;
     let status = |to: &str| {
-        site.shell(&format!("curl -s --noproxy '*' -m 5 -o /dev/null -w '%{{http_code}}' {to} || true"))
+        site.shell(&format!(
+            "curl -s --noproxy '*' -m 5 -o /dev/null -w '%{{http_code}}' {to} || true"
+        ))
     };
     until("the ingress proxy answers within the range only", async || {
-        let services = call(&admin, Method::GET, "/api/v1/namespaces/kontiki-ingress/services", None).await?;
+        let services = call(
+            &admin,
+            Method::GET,
+            "/api/v1/namespaces/kontiki-ingress/services",
+            None,
+        )
+        .await?;
         let port = &services["items"][0]["spec"]["ports"][0]["nodePort"];
-        let to = ["10.0.0.12:80", &format!("10.0.0.12:{port}"), "10.0.0.11:80", &format!("10.0.0.11:{port}")]
-            .map(str::to_owned);
+        let to = [
+            "10.0.0.12:80",
+            &format!("10.0.0.12:{port}"),
+            "10.0.0.11:80",
+            &format!("10.0.0.11:{port}"),
+        ]
+        .map(str::to_owned);
         let answers = to.iter().map(|to| status(to)).collect::<Result<Vec<_>>>()?;
-        ensure!(answers == ["503", "503", "000", "000"], "{to:?} answer {answers:?}");
+        ensure!(
+            answers == ["503", "503", "000", "000"],
+            "{to:?} answer {answers:?}"
+        );
         Ok(true)
     })
     .await
@@ -90,11 +125,23 @@ async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
 
 #[tokio::test]
 async fn servers_are_reached_at_public_addresses() -> Result<()> {
-    let Some((site, _runtime)) = cloud()? else { return Ok(()) };
+    let Some((site, _runtime)) = cloud()? else {
+        return Ok(());
+    };
     let refusal = ExitOutput::of(site.attempt("a", site.server("a", 11, &["--node-ip", "203.0.113.11"])?)?)?;
-    ensure!(refusal.fix_for("203.0.113.11")?.contains("--node-external-ip"), "{refusal:?}");
+    ensure!(
+        refusal.fix_for("203.0.113.11")?.contains("--node-external-ip"),
+        "{refusal:?}"
+    );
 
-    let own = ["--name", "a", "--node-ip", "10.0.0.11", "--node-external-ip", "203.0.113.11"];
+    let own = [
+        "--name",
+        "a",
+        "--node-ip",
+        "10.0.0.11",
+        "--node-external-ip",
+        "203.0.113.11",
+    ];
     let ranges = ["--nodeport-addresses", "10.0.0.12/32"];
     let server = site.start("a", 11, &[&RUNTIME[..], &own, &ranges].concat())?;
     let addresses = json!([{"type": "InternalIP", "address": "10.0.0.11"},
@@ -108,54 +155,95 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
     ingress_answers_only_at_the_other_address(&site).await?;
     let create = "$0 token create --data-dir a 2>&1";
     let commands = site.shell(create)?;
-    let urls = ["--join https://10.0.0.11:6443", "--join https://203.0.113.11:6443"];
+    let urls = [
+        "--join https://10.0.0.11:6443",
+        "--join https://203.0.113.11:6443",
+    ];
     ensure!(urls.iter().all(|url| commands.contains(url)), "{commands}");
     for file in ["apiserver.crt", "kubelet.crt"] {
-        is_for(&site, &format!("a/server/pki/{file}"), &[[10, 0, 0, 11], [203, 0, 113, 11]])?;
+        is_for(
+            &site,
+            &format!("a/server/pki/{file}"),
+            &[[10, 0, 0, 11], [203, 0, 113, 11]],
+        )?;
     }
     server.stop()?;
 
     // To advertise the public address is a change of address. The node keeps the private one.
     let own = ["--name", "a", "--advertise-address", "203.0.113.11"];
     let _a = site.start("a", 11, &[&RUNTIME[..], &own].concat())?;
-    let join = ["--join", "https://203.0.113.11:6443", "--token-file", "a/server/join-token"];
-    let _b = site.start("b", 12, &[&join[..], &["--advertise-address", "203.0.113.12"]].concat())?;
+    let join = [
+        "--join",
+        "https://203.0.113.11:6443",
+        "--token-file",
+        "a/server/join-token",
+    ];
+    let _b = site.start(
+        "b",
+        12,
+        &[&join[..], &["--advertise-address", "203.0.113.12"]].concat(),
+    )?;
     let public = json!([{"ip": "203.0.113.11"}, {"ip": "203.0.113.12"}]);
-    shows(&site, "/api/v1/namespaces/default/endpoints/kubernetes", "/subsets/0/addresses", public).await?;
+    shows(
+        &site,
+        "/api/v1/namespaces/default/endpoints/kubernetes",
+        "/subsets/0/addresses",
+        public,
+    )
+    .await?;
     shows(&site, &web, ingress, json!("10.0.0.11")).await?;
     reaches(&site, "b", "a").await?;
     let shown = site.shell(&format!("$0 member list --data-dir a && {create}"))?;
-    ensure!(shown.contains("203.0.113.12:6444") && !shown.contains("10.0.0."), "{shown}");
-    until("the pods of the server reach it without the NAT device", async || {
-        let rules = site.shell("nft list table ip kontiki; cat /proc/thread-self/net/ip_vs || true")?;
-        // IPVS prints addresses in hexadecimal.
-        let has = |address: &str, hex: &str| {
-            rules.contains(&format!("{address} . 6443")) || rules.contains(&format!("{hex}:192B"))
-        };
-        ensure!(
-            has("10.0.0.11", "0A00000B")
-                && has("203.0.113.12", "CB00710C")
-                && !has("203.0.113.11", "CB00710B"),
-            "{rules}"
-        );
-        Ok(true)
-    })
+    ensure!(
+        shown.contains("203.0.113.12:6444") && !shown.contains("10.0.0."),
+        "{shown}"
+    );
+    until(
+        "the pods of the server reach it without the NAT device",
+        async || {
+            let rules = site.shell("nft list table ip kontiki; cat /proc/thread-self/net/ip_vs || true")?;
+            // IPVS prints addresses in hexadecimal.
+            let has = |address: &str, hex: &str| {
+                rules.contains(&format!("{address} . 6443")) || rules.contains(&format!("{hex}:192B"))
+            };
+            ensure!(
+                has("10.0.0.11", "0A00000B")
+                    && has("203.0.113.12", "CB00710C")
+                    && !has("203.0.113.11", "CB00710B"),
+                "{rules}"
+            );
+            Ok(true)
+        },
+    )
     .await
 }
 
 #[tokio::test]
 async fn a_node_with_a_tunnel_needs_no_address_of_its_own_and_keeps_the_one_that_it_joined_at() -> Result<()>
 {
-    let Some((site, _runtime)) = cloud()? else { return Ok(()) };
+    let Some((site, _runtime)) = cloud()? else {
+        return Ok(());
+    };
     let _server = site.start("a", 11, &[])?;
     let agent = |flags: &[&str]| {
         let mut command = Command::new(kontiki()?);
-        command.args(["agent", "--name", "worker", "--data-dir", "worker"]).args(RUNTIME).args(flags);
+        command
+            .args(["agent", "--name", "worker", "--data-dir", "worker"])
+            .args(RUNTIME)
+            .args(flags);
         site.spawn("worker", command)
     };
-    let (node, annotation) = ("/api/v1/nodes/worker", "/metadata/annotations/kontiki.local~1tunnel");
+    let (node, annotation) = (
+        "/api/v1/nodes/worker",
+        "/metadata/annotations/kontiki.local~1tunnel",
+    );
     // In another private network, the node may have the address of a server.
-    let join = ["--join", "https://203.0.113.11:6443", "--token-file", "a/server/agent-token"];
+    let join = [
+        "--join",
+        "https://203.0.113.11:6443",
+        "--token-file",
+        "a/server/agent-token",
+    ];
     let mut worker = agent(&[&join[..], &["--node-ip", "10.0.0.11", "--tunnel", "always"]].concat())?;
     shows(&site, node, annotation, json!("true")).await?;
     reaches(&site, "a", "worker").await?;

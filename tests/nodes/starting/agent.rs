@@ -18,7 +18,17 @@ restrict_oom_score_adj = true
 
 fn agent(site: &Site, flags: &[&str]) -> Result<Process> {
     let mut command = Command::new(kontiki()?);
-    command.args(["agent", "--name", "worker", "--node-ip", "10.0.0.1", "--cni", "none"]).args(flags);
+    command
+        .args([
+            "agent",
+            "--name",
+            "worker",
+            "--node-ip",
+            "10.0.0.1",
+            "--cni",
+            "none",
+        ])
+        .args(flags);
     command.arg("--data-dir").arg(site.path("worker"));
     site.spawn("worker", command)
 }
@@ -39,12 +49,21 @@ async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Res
         std::fs::read_to_string(dir.join(name)).is_ok_and(|file| file.contains(text))
     };
     let has_certificate = |_: &str| has("serving.pem", "END PRIVATE KEY") && has("servers", "10.0.0.11");
-    let mut worker =
-        agent(&site, &["--join", "https://10.0.0.11:6443", "--token-file", "a/server/agent-token"])?;
+    let mut worker = agent(
+        &site,
+        &[
+            "--join",
+            "https://10.0.0.11:6443",
+            "--token-file",
+            "a/server/agent-token",
+        ],
+    )?;
     worker.runs_until(has_certificate)?;
     worker.stop()?;
 
-    for path in files(&dir)?.iter().filter(|path| !path.ends_with("serving.pem") && !path.ends_with("bound"))
+    for path in files(&dir)?
+        .iter()
+        .filter(|path| !path.ends_with("serving.pem") && !path.ends_with("bound"))
     {
         for damage in ALL {
             let damaged = damage.inflict(&dir, path)?;

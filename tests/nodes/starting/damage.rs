@@ -33,7 +33,12 @@ impl Damage {
             Self::Emptied => std::fs::write(path, "")?,
             Self::Halved => std::fs::write(path, &whole[..whole.len() / 2])?,
         }
-        Ok(Damaged { dir: dir.to_owned(), path: path.to_owned(), whole, others: state(dir)? })
+        Ok(Damaged {
+            dir: dir.to_owned(),
+            path: path.to_owned(),
+            whole,
+            others: state(dir)?,
+        })
     }
 }
 
@@ -41,7 +46,10 @@ impl Damaged {
     /// Checks that a refusal names the file and a fix and has changed nothing, and puts the file back.
     pub fn put_back_after(self, refusal: &ExitOutput) -> Result<()> {
         refusal.fix_for(&self.path.to_string_lossy())?;
-        ensure!(state(&self.dir)? == self.others, "a file has changed: {refusal:?}");
+        ensure!(
+            state(&self.dir)? == self.others,
+            "a file has changed: {refusal:?}"
+        );
         Ok(std::fs::write(&self.path, &self.whole)?)
     }
 }

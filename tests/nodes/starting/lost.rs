@@ -57,13 +57,31 @@ impl<'a> Victim<'a> {
             call(&admin, Method::POST, SECRETS, Some(&large)).await?;
         }
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        call(&admin, Method::POST, accounts, Some(&json!({"metadata": {"name": "app"}}))).await?;
-        let issued =
-            call(&admin, Method::POST, &format!("{accounts}/app/token"), Some(&json!({"spec": {}}))).await?;
+        call(
+            &admin,
+            Method::POST,
+            accounts,
+            Some(&json!({"metadata": {"name": "app"}})),
+        )
+        .await?;
+        let issued = call(
+            &admin,
+            Method::POST,
+            &format!("{accounts}/app/token"),
+            Some(&json!({"spec": {}})),
+        )
+        .await?;
         server
             .runs_until(|_| !dir.join("founding").exists() && (!is_full() || dir.join("history").exists()))?;
         server.stop()?;
-        Ok(Self { site, name, host, admin, token: issued["status"]["token"].clone(), kept: kept(&dir)? })
+        Ok(Self {
+            site,
+            name,
+            host,
+            admin,
+            token: issued["status"]["token"].clone(),
+            kept: kept(&dir)?,
+        })
     }
 
     /// A refusal is quick, and a repair takes a whole start. The short form therefore tries one damage on every
@@ -78,8 +96,10 @@ impl<'a> Victim<'a> {
                     kind == number % ALL.len() && (number % step == 0 || DERIVED.contains(&&*name));
                 // sled gives some of its files another name at each start.
                 if (is_needed || is_chosen || name == "member" || is_full()) && path.exists() {
-                    let is_refused =
-                        self.lose(&dir, path, damage).await.with_context(|| format!("{name} {damage:?}"))?;
+                    let is_refused = self
+                        .lose(&dir, path, damage)
+                        .await
+                        .with_context(|| format!("{name} {damage:?}"))?;
                     let is_store = name.starts_with("raft/") || name.starts_with("history/");
                     ensure!(
                         is_refused == is_needed || (is_refused && is_store),
@@ -94,7 +114,10 @@ impl<'a> Victim<'a> {
     /// Returns whether the start was refused.
     async fn lose(&self, dir: &Path, path: &Path, damage: Damage) -> Result<bool> {
         let damaged = damage.inflict(dir, path)?;
-        match self.site.attempt(self.name, self.site.server(self.name, self.host, &[])?)? {
+        match self
+            .site
+            .attempt(self.name, self.site.server(self.name, self.host, &[])?)?
+        {
             Ok(server) => self.works(server).await.map(|()| false),
             Err(refusal) => {
                 damaged.put_back_after(&refusal)?;
@@ -111,13 +134,22 @@ impl<'a> Victim<'a> {
         let secret = call(&self.admin, Method::GET, &format!("{SECRETS}/kept"), None).await?;
         ensure!(secret["data"]["answer"] == "NDI=", "{secret}");
         let review = json!({"spec": {"token": self.token}});
-        let review =
-            call(&self.admin, Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review))
-                .await?;
+        let review = call(
+            &self.admin,
+            Method::POST,
+            "/apis/authentication.k8s.io/v1/tokenreviews",
+            Some(&review),
+        )
+        .await?;
         ensure!(review["status"]["authenticated"] == true, "{review}");
-        let (renewed, new) = (self.site.admin(self.name)?, json!({"metadata": {"generateName": "new-"}}));
+        let (renewed, new) = (
+            self.site.admin(self.name)?,
+            json!({"metadata": {"generateName": "new-"}}),
+        );
         until("a write succeeds", async || {
-            call(&renewed, Method::POST, SECRETS, Some(&new)).await.map(|_| true)
+            call(&renewed, Method::POST, SECRETS, Some(&new))
+                .await
+                .map(|_| true)
         })
         .await?;
         server.stop()?;
@@ -130,7 +162,10 @@ impl<'a> Victim<'a> {
 }
 
 fn kept(dir: &Path) -> Result<Vec<Vec<u8>>> {
-    KEYS.iter().chain(&DERIVED).map(|name| std::fs::read(dir.join(name)).context(*name)).collect()
+    KEYS.iter()
+        .chain(&DERIVED)
+        .map(|name| std::fs::read(dir.join(name)).context(*name))
+        .collect()
 }
 
 #[tokio::test]
@@ -150,13 +185,19 @@ async fn one_of_three_servers_repairs_or_names_each_lost_file() -> Result<()> {
     let member = site.shell("cat c/server/member; rm c/server/member c/server/identity.json")?;
     let refusal = ExitOutput::of(site.attempt("c", site.server("c", 13, &[])?)?)?;
     let fix = refusal.fix_for("c/server/member is missing")?;
-    ensure!(fix.contains(&format!("if it was 10.0.0.13:6444: echo {} >", member.trim())), "{fix}");
+    ensure!(
+        fix.contains(&format!("if it was 10.0.0.13:6444: echo {} >", member.trim())),
+        "{fix}"
+    );
     Ok(())
 }
 
 /// The command in the last line of a fix that contains a word.
 fn command_in<'a>(fix: &'a str, word: &str) -> Result<&'a str> {
-    let line = fix.lines().rfind(|line| line.contains(word)).with_context(|| format!("no {word}: {fix}"))?;
+    let line = fix
+        .lines()
+        .rfind(|line| line.contains(word))
+        .with_context(|| format!("no {word}: {fix}"))?;
     Ok(&line[line.find(word).unwrap_or_default()..])
 }
 
@@ -171,8 +212,13 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
         site.shell(command_in(refusal.fix_for(file)?, word)?)?;
         site.start("a", 11, &[])
     };
-    victim.works(follow("rm pki/ca.crt; touch pki/ca.key.lost", "ca.crt", "sed ")?).await?;
-    ensure!(!site.path("a/server/pki/ca.key.lost").exists(), "the mark of a file that is whole stays");
+    victim
+        .works(follow("rm pki/ca.crt; touch pki/ca.key.lost", "ca.crt", "sed ")?)
+        .await?;
+    ensure!(
+        !site.path("a/server/pki/ca.key.lost").exists(),
+        "the mark of a file that is whole stays"
+    );
 
     follow("rm cluster.json identity.json", "cluster.json", "echo ")?.stop()?;
     ensure!(site.shell("cat a/server/cluster.json")?.contains(SETTINGS[1]));
@@ -185,7 +231,10 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
         async || Ok(call(&admin, Method::GET, settings, None).await?["data"]["ca.crt"] == *authority);
     until("joining nodes get the new authority", is_published).await?;
     let keys = site.shell("ls a/server/pki")?;
-    ensure!(!keys.lines().any(|file| file.ends_with(".lost")), "a mark stays after the repair: {keys}");
+    ensure!(
+        !keys.lines().any(|file| file.ends_with(".lost")),
+        "a mark stays after the repair: {keys}"
+    );
     site.shell("ls a/server/pki/ca.crt.old-*; $0 member list --data-dir a --server https://10.0.0.11:6443")?;
     Ok(())
 }
@@ -209,8 +258,13 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
     )
     .await?;
     // An object that each start creates.
-    call(&site.admin("a")?, Method::DELETE, "/apis/rbac.authorization.k8s.io/v1/clusterroles/view", None)
-        .await?;
+    call(
+        &site.admin("a")?,
+        Method::DELETE,
+        "/apis/rbac.authorization.k8s.io/v1/clusterroles/view",
+        None,
+    )
+    .await?;
     site.shell(FILL)?;
     drop(server);
 
@@ -220,14 +274,23 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
     let admin = site.admin("a")?;
     call(&admin, Method::DELETE, "/api/v1/namespaces/default/pods", None).await?;
     for _ in 0..20 {
-        let refused = call(&admin, Method::POST, SECRETS, Some(&json!({"metadata": {"name": "new"}}))).await;
+        let refused = call(
+            &admin,
+            Method::POST,
+            SECRETS,
+            Some(&json!({"metadata": {"name": "new"}})),
+        )
+        .await;
         ensure!(refused.is_err_and(|error| error.to_string().contains("no space left")));
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
     call(&admin, Method::DELETE, &format!("{deployments}/old"), None).await?;
     let log = server.log();
     let count = |text: &str| log.lines().filter(|line| line.contains(text)).count();
-    ensure!((count("accepting only deletions"), count("the audit log")) == (1, 1), "{log}");
+    ensure!(
+        (count("accepting only deletions"), count("the audit log")) == (1, 1),
+        "{log}"
+    );
     // The third line is about the names of this server, which have changed with its address.
     ensure!(count("space left") <= 3, "{log}");
     Ok(())

@@ -44,9 +44,18 @@ async fn has_maps(site: &Site, wanted: &str) -> Result<()> {
     until(wanted, async || {
         let listed = get(site, MAPS).await?;
         let shown = |map: &Value| {
-            Some(format!("{}={}", map["metadata"]["name"].as_str()?, map["data"]["v"].as_str()?))
+            Some(format!(
+                "{}={}",
+                map["metadata"]["name"].as_str()?,
+                map["data"]["v"].as_str()?
+            ))
         };
-        let found: Vec<String> = listed["items"].as_array().into_iter().flatten().filter_map(shown).collect();
+        let found: Vec<String> = listed["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(shown)
+            .collect();
         ensure!(found.join(" ") == wanted, "{found:?}");
         Ok(true)
     })
@@ -66,8 +75,17 @@ async fn status_has(site: &Site, parts: &[&str]) -> Result<()> {
 async fn forge_record(site: &Site) -> Result<()> {
     let marks =
         json!({"kontiki.local/created-by-manifest": "true", "kontiki.local/manifest-file": "removed.yaml"});
-    let (admin, guard) = (site.admin("a")?, json!({"metadata": {"name": "guard", "annotations": marks}}));
-    call(&admin, Method::POST, "/api/v1/namespaces/default/configmaps", Some(&guard)).await?;
+    let (admin, guard) = (
+        site.admin("a")?,
+        json!({"metadata": {"name": "guard", "annotations": marks}}),
+    );
+    call(
+        &admin,
+        Method::POST,
+        "/api/v1/namespaces/default/configmaps",
+        Some(&guard),
+    )
+    .await?;
     let records = "/api/v1/namespaces/kube-system/configmaps";
     until("the forged record", async || {
         let mut map =
@@ -76,7 +94,10 @@ async fn forge_record(site: &Site) -> Result<()> {
         record["dropped"] =
             json!([{"group": "", "kind": "ConfigMap", "name": "guard", "namespace": "default"}]);
         map["data"]["record"] = record.to_string().into();
-        let path = format!("{records}/{}", map["metadata"]["name"].as_str().unwrap_or_default());
+        let path = format!(
+            "{records}/{}",
+            map["metadata"]["name"].as_str().unwrap_or_default()
+        );
         call(&admin, Method::PUT, &path, Some(&map)).await.map(|_| true)
     })
     .await
@@ -104,11 +125,22 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
     forge_record(&site).await?;
     write(&site, "b", "shop.yaml", &maps("stays", "two"))?;
     write(&site, "b", "other.yaml", "{apiVersion: v1, kind: Con")?;
-    let _b =
-        site.start("b", 12, &["--join", "https://10.0.0.11:6443", "--token-file", "a/server/join-token"])?;
+    let _b = site.start(
+        "b",
+        12,
+        &[
+            "--join",
+            "https://10.0.0.11:6443",
+            "--token-file",
+            "a/server/join-token",
+        ],
+    )?;
     status_has(
         &site,
-        &["shop.yaml: it is not applied while it differs", "other.yaml: the document from line 1"],
+        &[
+            "shop.yaml: it is not applied while it differs",
+            "other.yaml: the document from line 1",
+        ],
     )
     .await?;
     has_maps(&site, "dropped=one moved=one stays=one").await?;
@@ -137,19 +169,32 @@ async fn the_names_that_charts_expect_replace_no_object() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
     let dns = "/api/v1/namespaces/kube-system/services/kube-dns";
     let shows = async |path: &str, pointer: &str, wanted: &str| {
-        until(path, async || Ok(get(&site, path).await?.pointer(pointer) == Some(&json!(wanted)))).await
+        until(path, async || {
+            Ok(get(&site, path).await?.pointer(pointer) == Some(&json!(wanted)))
+        })
+        .await
     };
     let first = site.start("a", 11, &["--cluster-dns", "10.96.0.53"])?;
     shows(dns, "/spec/clusterIP", "10.96.0.53").await?;
     let (admin, class) = (site.admin("a")?, format!("{STORAGE}/local-path"));
     call(&admin, Method::DELETE, dns, None).await?;
     let own = json!({"metadata": {"name": "kube-dns"}, "spec": {"clusterIP": "None"}});
-    call(&admin, Method::POST, "/api/v1/namespaces/kube-system/services", Some(&own)).await?;
+    call(
+        &admin,
+        Method::POST,
+        "/api/v1/namespaces/kube-system/services",
+        Some(&own),
+    )
+    .await?;
     let own = json!({"metadata": {"name": "local-path"}, "provisioner": "other.example/path"});
     call(&admin, Method::POST, STORAGE, Some(&own)).await?;
     site.shell("$0 config set k3s-classes=true --kubeconfig a.kubeconfig")?;
-    shows("/apis/networking.k8s.io/v1/ingressclasses/traefik", "/spec/controller", "kontiki.local/ingress")
-        .await?;
+    shows(
+        "/apis/networking.k8s.io/v1/ingressclasses/traefik",
+        "/spec/controller",
+        "kontiki.local/ingress",
+    )
+    .await?;
 
     first.stop()?;
     let mut second = site.start("a", 11, &[])?;

@@ -29,7 +29,9 @@ impl Site {
             return Ok(None);
         }
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;
-        let site = Self { folder: tempfile::tempdir()? };
+        let site = Self {
+            folder: tempfile::tempdir()?,
+        };
         site.shell("mount --make-rprivate / && ip link set lo up && ip addr add 10.0.0.1/24 dev lo")?;
         site.shell(
             "for folder in $PWD /var/lib /var/log /run /sys/fs/cgroup; do mount -t tmpfs tmpfs $folder; done",
@@ -43,18 +45,31 @@ impl Site {
 
     /// Runs a script in the folder of the test, and returns what it prints. `$0` is the program under test.
     pub fn shell(&self, script: &str) -> Result<String> {
-        let output =
-            Command::new("sh").args(["-ec", script]).arg(kontiki()?).current_dir(self.path("")).output()?;
-        ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = Command::new("sh")
+            .args(["-ec", script])
+            .arg(kontiki()?)
+            .current_dir(self.path(""))
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{script}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(String::from_utf8(output.stdout)?)
     }
 
     /// The command for a server with the data directory `name` at 10.0.0.`host`. It has a node if `flags` name a runtime.
     pub fn server(&self, name: &str, host: u8, flags: &[&str]) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
-        command.args(["server", "--bind", &format!("10.0.0.{host}")]).args(flags);
+        command
+            .args(["server", "--bind", &format!("10.0.0.{host}")])
+            .args(flags);
         command.args((!flags.contains(&"--runtime-endpoint")).then_some("--no-agent"));
-        command.arg("--data-dir").arg(self.path(name)).arg("--kubeconfig").arg(self.kubeconfig(name));
+        command
+            .arg("--data-dir")
+            .arg(self.path(name))
+            .arg("--kubeconfig")
+            .arg(self.kubeconfig(name));
         Ok(command)
     }
 
@@ -67,7 +82,12 @@ impl Site {
     /// Starts the servers `a`, `b` and `c` at the hosts 11, 12 and 13.
     pub fn three(&self) -> Result<[Process; 3]> {
         let first = self.start("a", 11, &[])?;
-        let join = ["--join", "https://10.0.0.11:6443", "--token-file", "a/server/join-token"];
+        let join = [
+            "--join",
+            "https://10.0.0.11:6443",
+            "--token-file",
+            "a/server/join-token",
+        ];
         Ok([first, self.start("b", 12, &join)?, self.start("c", 13, &join)?])
     }
 
@@ -75,11 +95,18 @@ impl Site {
     pub fn attempt(&self, name: &str, command: Command) -> Result<Result<Process, ExitOutput>> {
         let mut process = self.spawn(name, command)?;
         let status = process.until(|log| log.contains("export KUBECONFIG"))?;
-        Ok(if status.is_some() { Err(ExitOutput(process.log())) } else { Ok(process) })
+        Ok(if status.is_some() {
+            Err(ExitOutput(process.log()))
+        } else {
+            Ok(process)
+        })
     }
 
     pub fn spawn(&self, name: &str, mut command: Command) -> Result<Process> {
-        Process::spawn(command.current_dir(self.path("")), &self.path(&format!("{name}.log")))
+        Process::spawn(
+            command.current_dir(self.path("")),
+            &self.path(&format!("{name}.log")),
+        )
     }
 
     pub fn kubeconfig(&self, name: &str) -> PathBuf {
@@ -94,7 +121,10 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.folder.path()).status();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.folder.path())
+            .status();
     }
 }
 
@@ -109,8 +139,13 @@ impl ExitOutput {
 
     /// Checks that the error contains a text, and returns its fix.
     pub fn fix_for(&self, text: &str) -> Result<&str> {
-        let (_, error) = self.0.split_once("error: ").with_context(|| format!("no error: {}", self.0))?;
-        let (cause, fix) = error.split_once("\n  fix   ").with_context(|| format!("no fix: {error}"))?;
+        let (_, error) = self
+            .0
+            .split_once("error: ")
+            .with_context(|| format!("no error: {}", self.0))?;
+        let (cause, fix) = error
+            .split_once("\n  fix   ")
+            .with_context(|| format!("no fix: {error}"))?;
         ensure!(cause.contains(text), "{text} is not named: {error}");
         Ok(fix)
     }

@@ -62,7 +62,13 @@ fn play(
     for (file, mut story) in stories {
         let folder = scratch.path().join(&story.name);
         std::fs::create_dir_all(&folder)?;
-        let shell = Shell { tools: &tools, version, kubeconfig, folder: &folder, environment };
+        let shell = Shell {
+            tools: &tools,
+            version,
+            kubeconfig,
+            folder: &folder,
+            environment,
+        };
         let found = story.play(&shell, update, newest);
         if update && !found.is_empty() {
             std::fs::write(&file, story.print()).context("rewriting a story")?;
@@ -83,21 +89,34 @@ fn with_each(versions: &[&str], update: bool, play: impl Fn(&str) -> Vec<String>
     }
     let play = &play;
     std::thread::scope(|scope| {
-        let played: Vec<_> = versions.iter().map(|version| scope.spawn(move || play(version))).collect();
-        played.into_iter().flat_map(|version| version.join().expect("a version plays")).collect()
+        let played: Vec<_> = versions
+            .iter()
+            .map(|version| scope.spawn(move || play(version)))
+            .collect();
+        played
+            .into_iter()
+            .flat_map(|version| version.join().expect("a version plays"))
+            .collect()
     })
 }
 
 /// With the newest kubectl. An update takes all versions, because it compares the others with the newest.
 #[test]
 fn stories_without_a_node() {
-    let first = if std::env::var_os("UPDATE").is_some() { 0 } else { KUBECTLS.len() - 1 };
+    let first = if std::env::var_os("UPDATE").is_some() {
+        0
+    } else {
+        KUBECTLS.len() - 1
+    };
     play_without_a_node(&KUBECTLS[first..]);
 }
 
 #[test]
 fn stories_with_older_kubectls() {
-    if ["UPDATE", "KUBECTL"].iter().any(|name| std::env::var_os(name).is_some()) {
+    if ["UPDATE", "KUBECTL"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some())
+    {
         return skipped::report!("UPDATE and KUBECTL apply to stories_without_a_node");
     }
     play_without_a_node(&KUBECTLS[..KUBECTLS.len() - 1]);
@@ -123,8 +142,10 @@ fn play_without_a_node(versions: &[&'static str]) {
 fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
     const NEXT: &str = "1.37";
     let with = |preview: &str| {
-        let (dev, scratch) =
-            (DevServer::start(&[]).expect("kontiki dev"), tempfile::tempdir().expect("a folder"));
+        let (dev, scratch) = (
+            DevServer::start(&[]).expect("kontiki dev"),
+            tempfile::tempdir().expect("a folder"),
+        );
         if !preview.is_empty() {
             let mut create =
                 std::process::Command::new(kubectl(NEXT, scratch.path()).expect("kubectl").join("kubectl"));
@@ -136,18 +157,39 @@ fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
                 "kontiki-settings",
                 &format!("--from-literal=preview={preview}"),
             ]);
-            assert!(create.env("KUBECONFIG", &dev.kubeconfig).status().expect("kubectl runs").success());
+            assert!(
+                create
+                    .env("KUBECONFIG", &dev.kubeconfig)
+                    .status()
+                    .expect("kubectl runs")
+                    .success()
+            );
         }
         let found = play(NEXT, &dev.kubeconfig, stories("dev"), &[], false).expect("stories play");
-        found.iter().map(|difference| format!("preview={preview}: {difference}")).collect()
+        found
+            .iter()
+            .map(|difference| format!("preview={preview}: {difference}"))
+            .collect()
     };
     let differences = with_each(&["", NEXT], false, with);
     // The stories are recorded without the gate MaxUnavailableStatefulSet, which adds a default.
-    let [only] = &differences[..] else { panic!("expected one difference:\n{}", differences.join("\n")) };
-    assert!(only.starts_with(&format!("preview={NEXT}: statefulset ")), "{only}");
-    let outputs = only.split_once("--- want\n").and_then(|(_, outputs)| outputs.split_once("--- got\n"));
+    let [only] = &differences[..] else {
+        panic!("expected one difference:\n{}", differences.join("\n"))
+    };
+    assert!(
+        only.starts_with(&format!("preview={NEXT}: statefulset ")),
+        "{only}"
+    );
+    let outputs = only
+        .split_once("--- want\n")
+        .and_then(|(_, outputs)| outputs.split_once("--- got\n"));
     let (recorded, got) = outputs.expect("both outputs");
-    assert_eq!(got.trim(), recorded.trim().replace(r#""partition""#, r#""maxUnavailable":1,"partition""#));
+    assert_eq!(
+        got.trim(),
+        recorded
+            .trim()
+            .replace(r#""partition""#, r#""maxUnavailable":1,"partition""#)
+    );
 }
 
 #[test]
@@ -190,11 +232,18 @@ fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story
             ("PUBLISHED", format!("http://127.0.0.1:{}", local.published)),
             ("EXAMPLES", examples.display().to_string()),
         ];
-        let wanted = stories("node").into_iter().filter(|(_, story)| is_wanted(story)).collect();
+        let wanted = stories("node")
+            .into_iter()
+            .filter(|(_, story)| is_wanted(story))
+            .collect();
         let played = play(version, &local.kubeconfig, wanted, &environment, update);
         let refused = audit::refused_writes(&local.folder()).expect("an audit log");
         let left = local.delete().expect("kontiki local delete");
-        assert!(left.is_empty(), "left after the deletion of the cluster:\n{}", left.join("\n"));
+        assert!(
+            left.is_empty(),
+            "left after the deletion of the cluster:\n{}",
+            left.join("\n")
+        );
         played.expect("stories play").into_iter().chain(refused).collect()
     };
     let differences = with_each(&versions, update, with);
@@ -212,5 +261,9 @@ fn the_page_on_testing_lists_every_story() {
             missing.push(row);
         }
     }
-    assert!(missing.is_empty(), "docs/internals/testing.md lacks these rows:\n{}", missing.join("\n"));
+    assert!(
+        missing.is_empty(),
+        "docs/internals/testing.md lacks these rows:\n{}",
+        missing.join("\n")
+    );
 }

@@ -34,14 +34,20 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
             scope.spawn(|| play(hosts, a_large_namespace_is_verified_and_restored)),
             scope.spawn(|| play(hosts, disks::a_missing_disk_is_not_an_empty_one)),
         ];
-        stories.into_iter().try_for_each(|story| story.join().expect("the story does not panic"))
+        stories
+            .into_iter()
+            .try_for_each(|story| story.join().expect("the story does not panic"))
     })
 }
 
 fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> Result<()> {
     let name = std::any::type_name_of_val(&story);
-    let (folder, runtime) =
-        (tempfile::tempdir()?, tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+    let (folder, runtime) = (
+        tempfile::tempdir()?,
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?,
+    );
     runtime.block_on(story(hosts, folder.path())).context(name)
 }
 
@@ -67,15 +73,23 @@ async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) 
         .max();
     // A backup is due within this time.
     tokio::time::sleep(Duration::from_secs(11)).await;
-    let last =
-        backups_of(&lonely, &steps::id(&lonely)?)?.iter().filter_map(|one| second_of(&one["time"])).max();
-    ensure!(last.is_some() && last <= lost, "a server without a quorum wrote a backup");
+    let last = backups_of(&lonely, &steps::id(&lonely)?)?
+        .iter()
+        .filter_map(|one| second_of(&one["time"]))
+        .max();
+    ensure!(
+        last.is_some() && last <= lost,
+        "a server without a quorum wrote a backup"
+    );
     lonely.kill();
 
     let text =
         first.with_data("restore --cluster --from backups --keys keys --at latest --dry-run -o json")?;
     let restored: Value = serde_json::from_str(&text)?;
-    ensure!(restored["revision"].as_u64() >= Some(confirmed), "{restored} lacks revision {confirmed}");
+    ensure!(
+        restored["revision"].as_u64() >= Some(confirmed),
+        "{restored} lacks revision {confirmed}"
+    );
 
     lonely.with_data("recover --yes")?;
     start(&mut lonely, None).await?;
@@ -83,7 +97,10 @@ async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) 
     lonely.kill();
     restore(&mut first, "latest").await?;
     let written = steps::written(&first).await?;
-    ensure!(written.ends_with("recovered") && !written.contains("confirmed"), "after recover: {written}");
+    ensure!(
+        written.ends_with("recovered") && !written.contains("confirmed"),
+        "after recover: {written}"
+    );
     Ok(())
 }
 
@@ -95,20 +112,31 @@ async fn backups_of_a_removed_server_go(hosts: &Hosts, folder: &Path) -> Result<
     former.ask("backup schedule backups --every 10s --keep 10s")?;
     for words in ["backups", "--every 10s", "--volumes-every 1h"] {
         let said = former.ask(&format!("backup schedule {words}"))?;
-        ensure!(said.contains("every 10s, archives all changes, and keeps 10s"), "{words}: {said}");
+        ensure!(
+            said.contains("every 10s, archives all changes, and keeps 10s"),
+            "{words}: {said}"
+        );
     }
     let id = steps::id(&former)?;
     first.ask(&format!("member remove {id}"))?;
     former.kill();
-    ensure!(!backups_of(&first, &id)?.is_empty(), "its backup is within the kept time");
+    ensure!(
+        !backups_of(&first, &id)?.is_empty(),
+        "its backup is within the kept time"
+    );
     while_files(&folder.join("backups"), &format!("-{id}.")).await?;
-    ensure!(!backups_of(&first, &steps::id(&first)?)?.is_empty(), "the backups of the remaining server stay");
+    ensure!(
+        !backups_of(&first, &steps::id(&first)?)?.is_empty(),
+        "the backups of the remaining server stay"
+    );
     Ok(())
 }
 
 async fn while_files(dir: &Path, part: &str) -> Result<()> {
     let is_gone = async || {
-        Ok(!std::fs::read_dir(dir)?.flatten().any(|file| file.file_name().to_string_lossy().contains(part)))
+        Ok(!std::fs::read_dir(dir)?
+            .flatten()
+            .any(|file| file.file_name().to_string_lossy().contains(part)))
     };
     until("the backups of the removed server are gone", is_gone).await
 }
@@ -118,7 +146,14 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
     folder: &Path,
 ) -> Result<()> {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/backups/released.tar.gz");
-    ensure!(Command::new("tar").arg("-xzf").arg(released).current_dir(folder).status()?.success());
+    ensure!(
+        Command::new("tar")
+            .arg("-xzf")
+            .arg(released)
+            .current_dir(folder)
+            .status()?
+            .success()
+    );
     let mut server = ServerProcess::on(hosts, 5, folder, "data");
     let oldest = backups_of(&server, "1")?[0]["until"]["revision"].clone();
     restore(&mut server, "latest").await?;
@@ -131,7 +166,14 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
         "a client may have seen the revisions of the second history"
     );
     server.kill();
-    ensure!(Command::new("cp").arg("-a").arg(&server.data).arg(folder.join("copy")).status()?.success());
+    ensure!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(&server.data)
+            .arg(folder.join("copy"))
+            .status()?
+            .success()
+    );
     start(&mut server, None).await?;
     for number in 0..3 {
         write(&server, &format!("forgotten-{number}")).await?;
@@ -143,7 +185,10 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
     std::fs::rename(folder.join("copy"), &server.data)?;
     let before = backups_of(&server, "1")?.len();
     start(&mut server, None).await?;
-    until("the copy has a backup", async || Ok(backups_of(&server, "1")?.len() > before)).await?;
+    until("the copy has a backup", async || {
+        Ok(backups_of(&server, "1")?.len() > before)
+    })
+    .await?;
     restore(&mut server, "latest").await?;
     let written = steps::written(&server).await?;
     ensure!(written == "abandoned archived third", "{written}");
@@ -154,34 +199,57 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
     const CONFIGMAPS: &str = "/api/v1/namespaces/large/configmaps";
     let mut server = ServerProcess::on(hosts, 6, folder, "data");
     start(&mut server, None).await?;
-    server.must(Method::POST, "/api/v1/namespaces", Some(&json!({"metadata": {"name": "large"}}))).await?;
+    server
+        .must(
+            Method::POST,
+            "/api/v1/namespaces",
+            Some(&json!({"metadata": {"name": "large"}})),
+        )
+        .await?;
     for number in 0..19 {
         let object =
             json!({"metadata": {"name": format!("part-{number}")}, "data": {"text": "x".repeat(1_000_000)}});
         server.must(Method::POST, CONFIGMAPS, Some(&object)).await?;
     }
     server
-        .must(Method::POST, "/api/v1/namespaces/large/secrets", Some(&json!({"metadata": {"name": "key"}})))
+        .must(
+            Method::POST,
+            "/api/v1/namespaces/large/secrets",
+            Some(&json!({"metadata": {"name": "key"}})),
+        )
         .await?;
     custom_resources(&server).await?;
     server.ask("backup create backups")?;
     let verified: Value = serde_json::from_str(&server.run("backup verify backups --boot -o json")?)?;
-    let (listed, objects) = (&verified["listed"], verified["objects"].as_u64().context("a number")?);
+    let (listed, objects) = (
+        &verified["listed"],
+        verified["objects"].as_u64().context("a number")?,
+    );
     ensure!(
         listed["skipped"] == json!(["converted.example.com"]) && listed["objects"] == objects - 1,
         "{verified}"
     );
 
-    let before = server.must(Method::GET, &format!("{CONFIGMAPS}/part-18"), None).await?;
-    server.must(Method::DELETE, "/api/v1/namespaces/large", None).await?;
+    let before = server
+        .must(Method::GET, &format!("{CONFIGMAPS}/part-18"), None)
+        .await?;
+    server
+        .must(Method::DELETE, "/api/v1/namespaces/large", None)
+        .await?;
     let is_gone = async || {
-        Ok(!server.must(Method::GET, "/api/v1/namespaces", None).await?.to_string().contains("\"large\""))
+        Ok(!server
+            .must(Method::GET, "/api/v1/namespaces", None)
+            .await?
+            .to_string()
+            .contains("\"large\""))
     };
     until("the namespace is gone", is_gone).await?;
     let report = server.ask("restore --namespace large --at latest")?;
     ensure!(report.matches("+ configmaps/part-").count() == 19, "{report}");
     for number in 0..19 {
-        let after = server.must(Method::GET, &format!("{CONFIGMAPS}/part-{number}"), None).await?;
+        let after = server
+            .must(Method::GET, &format!("{CONFIGMAPS}/part-{number}"), None)
+            .await?;
         ensure!(
             after["data"] == before["data"]
                 && (number < 18 || after["metadata"]["uid"] == before["metadata"]["uid"])
@@ -208,7 +276,10 @@ async fn custom_resources(server: &ServerProcess) -> Result<()> {
             json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"}}),
         );
         until("the kind is served", async || {
-            server.must(Method::POST, &path, Some(&object)).await.map(|_| true)
+            server
+                .must(Method::POST, &path, Some(&object))
+                .await
+                .map(|_| true)
         })
         .await?;
     }
@@ -218,7 +289,10 @@ async fn custom_resources(server: &ServerProcess) -> Result<()> {
         let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:6443/convert"}});
         definition["spec"]["versions"] = json!([version("v1", false), version("v2", true)]);
         definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
-        server.must(Method::PUT, &path, Some(&definition)).await.map(|_| true)
+        server
+            .must(Method::PUT, &path, Some(&definition))
+            .await
+            .map(|_| true)
     };
     until("the definition has a webhook", changed).await
 }

@@ -8,7 +8,9 @@ use tests::server::ServerProcess;
 use tests::wait::until;
 
 pub fn id(server: &ServerProcess) -> Result<String> {
-    Ok(std::fs::read_to_string(server.data.join("server/member"))?.trim().to_owned())
+    Ok(std::fs::read_to_string(server.data.join("server/member"))?
+        .trim()
+        .to_owned())
 }
 
 pub async fn start(server: &mut ServerProcess, first: Option<&ServerProcess>) -> Result<()> {
@@ -34,15 +36,28 @@ pub fn backups_of(server: &ServerProcess, id: &str) -> Result<Vec<Value>> {
 
 /// Creates a ConfigMap, and waits until this server has archived it. Returns its revision.
 pub async fn write(server: &ServerProcess, name: &str) -> Result<u64> {
-    let created = server.must(Method::POST, CONFIGMAPS, Some(&json!({"metadata": {"name": name}}))).await?;
-    let revision: u64 = created["metadata"]["resourceVersion"].as_str().context("a revision")?.parse()?;
+    let created = server
+        .must(
+            Method::POST,
+            CONFIGMAPS,
+            Some(&json!({"metadata": {"name": name}})),
+        )
+        .await?;
+    let revision: u64 = created["metadata"]["resourceVersion"]
+        .as_str()
+        .context("a revision")?
+        .parse()?;
     let covers = |backup: &Value| {
         let reached = backup["until"]["revision"].as_u64().unwrap_or(0);
         // Other histories are a billion revisions away.
-        reached.checked_sub(revision).is_some_and(|beyond| beyond < 1_000_000)
+        reached
+            .checked_sub(revision)
+            .is_some_and(|beyond| beyond < 1_000_000)
     };
-    until(&format!("{name} is archived"), async || Ok(backups_of(server, &id(server)?)?.iter().any(covers)))
-        .await?;
+    until(&format!("{name} is archived"), async || {
+        Ok(backups_of(server, &id(server)?)?.iter().any(covers))
+    })
+    .await?;
     Ok(revision)
 }
 
@@ -54,5 +69,8 @@ pub async fn written(server: &ServerProcess) -> Result<String> {
         .context("items")?
         .iter()
         .filter_map(|item| item["metadata"]["name"].as_str());
-    Ok(names.filter(|name| !name.starts_with("kube-")).collect::<Vec<_>>().join(" "))
+    Ok(names
+        .filter(|name| !name.starts_with("kube-"))
+        .collect::<Vec<_>>()
+        .join(" "))
 }

@@ -82,7 +82,11 @@ impl Scene {
             .output()
             .context("starting helm")?;
         if !output.status.success() {
-            bail!("helm {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+            bail!(
+                "helm {}: {}",
+                arguments.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -101,7 +105,11 @@ impl Scene {
 
     async fn greeting(&self) -> Result<String> {
         let settings = self.api::<ConfigMap>().get("shop-settings").await?;
-        settings.data.unwrap_or_default().remove("greeting").context("a greeting")
+        settings
+            .data
+            .unwrap_or_default()
+            .remove("greeting")
+            .context("a greeting")
     }
 
     /// The numbers and states of the revisions of the release.
@@ -109,13 +117,25 @@ impl Scene {
         let history = self.json(&["history", "shop"])?;
         let rows = history.as_array().context("a list")?;
         let row = |row: &Value| Some((row["revision"].as_u64()?, row["status"].as_str()?.to_owned()));
-        rows.iter().map(row).collect::<Option<_>>().context("revisions with states")
+        rows.iter()
+            .map(row)
+            .collect::<Option<_>>()
+            .context("revisions with states")
     }
 
     /// Runs the requests with which helm validates a chart before it creates anything.
     fn validates(&self) -> Result<()> {
-        let dry = self.run(&["install", "shop", &self.chart, "--dry-run=server", "--create-namespace"])?;
-        ensure!(dry.contains("kind: RoleBinding"), "the dry run contains roles: {dry}");
+        let dry = self.run(&[
+            "install",
+            "shop",
+            &self.chart,
+            "--dry-run=server",
+            "--create-namespace",
+        ])?;
+        ensure!(
+            dry.contains("kind: RoleBinding"),
+            "the dry run contains roles: {dry}"
+        );
         if self.helm == Helm::Three {
             self.run(&["template", "shop", &self.chart, "--validate"])?;
         }
@@ -125,30 +145,63 @@ impl Scene {
     }
 
     async fn installs(&self) -> Result<()> {
-        let install = ["install", "shop", &self.chart, "--create-namespace", "--wait", "--timeout", WAIT];
+        let install = [
+            "install",
+            "shop",
+            &self.chart,
+            "--create-namespace",
+            "--wait",
+            "--timeout",
+            WAIT,
+        ];
         let release = self.json(&install)?;
         ensure!(release["info"]["status"] == "deployed", "installed: {release}");
         let notes = release["info"]["notes"].as_str().unwrap_or_default();
-        ensure!(notes.trim() == "shop says hello on port 80 (revision 1).", "notes: {notes}");
+        ensure!(
+            notes.trim() == "shop says hello on port 80 (revision 1).",
+            "notes: {notes}"
+        );
         let deployment = self.api::<Deployment>().get("shop").await?;
-        let ready = deployment.status.as_ref().and_then(|status| status.ready_replicas);
-        ensure!(ready == Some(2), "helm waited until both pods were ready: {ready:?}");
-        ensure!(deployment.labels()["app.kubernetes.io/managed-by"] == "Helm", "the label of helm");
+        let ready = deployment
+            .status
+            .as_ref()
+            .and_then(|status| status.ready_replicas);
+        ensure!(
+            ready == Some(2),
+            "helm waited until both pods were ready: {ready:?}"
+        );
+        ensure!(
+            deployment.labels()["app.kubernetes.io/managed-by"] == "Helm",
+            "the label of helm"
+        );
         ensure!(
             deployment.annotations()["meta.helm.sh/release-name"] == "shop",
             "the annotation with the release"
         );
         let settings = self.api::<ConfigMap>().get("shop-settings").await?;
-        let system = Api::<Namespace>::all(self.client.clone()).get("kube-system").await?;
+        let system = Api::<Namespace>::all(self.client.clone())
+            .get("kube-system")
+            .await?;
         let looked_up = settings.data.as_ref().and_then(|data| data.get("cluster"));
-        ensure!(looked_up == system.uid().as_ref(), "the result of lookup: {looked_up:?}");
+        ensure!(
+            looked_up == system.uid().as_ref(),
+            "the result of lookup: {looked_up:?}"
+        );
         self.hooks("1", "false").await?;
         let listed = self.json(&["list", "-A"])?;
-        ensure!(listed[0]["chart"] == "shop-1.0.0" && listed[0]["revision"] == "1", "listed: {listed}");
-        let secrets =
-            self.api::<Secret>().list(&ListParams::default().labels("owner=helm,name=shop")).await?;
+        ensure!(
+            listed[0]["chart"] == "shop-1.0.0" && listed[0]["revision"] == "1",
+            "listed: {listed}"
+        );
+        let secrets = self
+            .api::<Secret>()
+            .list(&ListParams::default().labels("owner=helm,name=shop"))
+            .await?;
         let kept = secrets.items.first().and_then(|secret| secret.type_.clone());
-        ensure!(kept.as_deref() == Some("helm.sh/release.v1"), "the Secret of the release: {kept:?}");
+        ensure!(
+            kept.as_deref() == Some("helm.sh/release.v1"),
+            "the Secret of the release: {kept:?}"
+        );
         Ok(())
     }
 
@@ -156,7 +209,10 @@ impl Scene {
     async fn hooks(&self, revision: &str, upgrade: &str) -> Result<()> {
         let before = self.api::<ConfigMap>().get("shop-before").await?;
         let data = before.data.unwrap_or_default();
-        ensure!(data["revision"] == revision && data["upgrade"] == upgrade, "the first hook: {data:?}");
+        ensure!(
+            data["revision"] == revision && data["upgrade"] == upgrade,
+            "the first hook: {data:?}"
+        );
         let job = self.api::<Job>().get_opt("shop-migrate").await?;
         ensure!(job.is_none(), "the job that succeeded is deleted");
         Ok(())
@@ -164,9 +220,15 @@ impl Scene {
 
     async fn tests(&self) -> Result<()> {
         let output = self.run(&["test", "shop", "--timeout", WAIT])?;
-        ensure!(output.contains("Phase:          Succeeded"), "the release's test: {output}");
+        ensure!(
+            output.contains("Phase:          Succeeded"),
+            "the release's test: {output}"
+        );
         let pod = self.api::<Pod>().get("shop-answers").await?;
-        ensure!(pod.status.and_then(|status| status.phase).as_deref() == Some("Succeeded"), "its pod ended");
+        ensure!(
+            pod.status.and_then(|status| status.phase).as_deref() == Some("Succeeded"),
+            "its pod ended"
+        );
         Ok(())
     }
 
@@ -174,10 +236,23 @@ impl Scene {
     async fn upgrades(&self) -> Result<()> {
         let patch = json!({"metadata": {"labels": {"team": "blue"}}});
         let service = self.api::<Service>();
-        service.patch("shop", &PatchParams::default(), &Patch::Merge(&patch)).await?;
+        service
+            .patch("shop", &PatchParams::default(), &Patch::Merge(&patch))
+            .await?;
         let cluster_ip = service.get("shop").await?.spec.and_then(|spec| spec.cluster_ip);
-        let values = ["--set", "greeting=good day", "--set", "replicas=3", "--set", "service.port=81"];
-        let upgrade = [&["upgrade", "shop", &self.chart, "--wait", "--timeout", WAIT], &values[..]].concat();
+        let values = [
+            "--set",
+            "greeting=good day",
+            "--set",
+            "replicas=3",
+            "--set",
+            "service.port=81",
+        ];
+        let upgrade = [
+            &["upgrade", "shop", &self.chart, "--wait", "--timeout", WAIT],
+            &values[..],
+        ]
+        .concat();
         let release = self.json(&upgrade)?;
         ensure!(release["version"] == 2, "the second revision: {release}");
         ensure!(self.greeting().await? == "good day", "the new value");
@@ -191,7 +266,12 @@ impl Scene {
         );
         let spec = service.spec.context("a spec")?;
         ensure!(spec.cluster_ip == cluster_ip, "the cluster IP remains");
-        let ports: Vec<i32> = spec.ports.unwrap_or_default().iter().map(|port| port.port).collect();
+        let ports: Vec<i32> = spec
+            .ports
+            .unwrap_or_default()
+            .iter()
+            .map(|port| port.port)
+            .collect();
         ensure!(ports == [81], "ports after the upgrade: {ports:?}");
         self.hooks("2", "true").await?;
         let given = self.json(&["get", "values", "shop"])?;
@@ -203,8 +283,19 @@ impl Scene {
 
     /// Tests an upgrade that the server refuses, and one whose pods never run.
     async fn fails_and_goes_back(&self) -> Result<()> {
-        let back = if self.helm == Helm::Three { "--atomic" } else { "--rollback-on-failure" };
-        let failing = ["upgrade", "shop", &self.chart, "--reuse-values", back, "--timeout"];
+        let back = if self.helm == Helm::Three {
+            "--atomic"
+        } else {
+            "--rollback-on-failure"
+        };
+        let failing = [
+            "upgrade",
+            "shop",
+            &self.chart,
+            "--reuse-values",
+            back,
+            "--timeout",
+        ];
         let refused = self.run(&[&failing[..], &[WAIT, "--set", "broken=true"]].concat());
         let words = refused.expect_err("an invalid port is refused").to_string();
         ensure!(
@@ -221,9 +312,19 @@ impl Scene {
             .spec
             .and_then(|spec| spec.template.spec)
             .and_then(|pod| pod.containers.into_iter().next()?.image);
-        ensure!(image.as_deref() == Some("registry.example/shop:1"), "the previous image: {image:?}");
+        ensure!(
+            image.as_deref() == Some("registry.example/shop:1"),
+            "the previous image: {image:?}"
+        );
         let states: Vec<String> = self.history()?.into_iter().map(|(_, state)| state).collect();
-        let expected = ["superseded", "superseded", "failed", "superseded", "failed", "deployed"];
+        let expected = [
+            "superseded",
+            "superseded",
+            "failed",
+            "superseded",
+            "failed",
+            "deployed",
+        ];
         ensure!(states == expected, "the history: {states:?}");
         Ok(())
     }
@@ -232,9 +333,15 @@ impl Scene {
         self.run(&["rollback", "shop", "1", "--wait", "--timeout", WAIT])?;
         ensure!(self.greeting().await? == "hello", "the first greeting");
         let deployment = self.api::<Deployment>().get("shop").await?;
-        ensure!(deployment.spec.and_then(|spec| spec.replicas) == Some(2), "the first number of replicas");
+        ensure!(
+            deployment.spec.and_then(|spec| spec.replicas) == Some(2),
+            "the first number of replicas"
+        );
         let history = self.history()?;
-        ensure!(history.last() == Some(&(7, "deployed".to_owned())), "the history: {history:?}");
+        ensure!(
+            history.last() == Some(&(7, "deployed".to_owned())),
+            "the history: {history:?}"
+        );
         self.hooks("1", "false").await
     }
 
@@ -245,7 +352,10 @@ impl Scene {
         self.api().create(&PostParams::default(), &mine).await?;
         let taken = self.run(&["upgrade", "--install", "other", &self.chart, "--no-hooks"]);
         let words = taken.expect_err("the object exists already").to_string();
-        ensure!(words.contains("ConfigMap \"other-settings\" in namespace \"market\" exists"), "{words}");
+        ensure!(
+            words.contains("ConfigMap \"other-settings\" in namespace \"market\" exists"),
+            "{words}"
+        );
         ensure!(
             self.api::<Service>().get_opt("other").await?.is_none(),
             "no object of the release was created"
@@ -254,7 +364,9 @@ impl Scene {
     }
 
     fn forbidden(&self) -> Result<()> {
-        let refused = self.run(&["list", "--kube-as-user", "joe"]).expect_err("joe may not read secrets");
+        let refused = self
+            .run(&["list", "--kube-as-user", "joe"])
+            .expect_err("joe may not read secrets");
         let words = "secrets is forbidden: User \"joe\" cannot list resource \"secrets\" in API group \"\" in the namespace \"market\"";
         ensure!(refused.to_string().contains(words), "{refused}");
         Ok(())
@@ -262,14 +374,32 @@ impl Scene {
 
     async fn uninstalls(&self) -> Result<()> {
         self.run(&["uninstall", "shop", "--wait", "--timeout", WAIT])?;
-        ensure!(self.api::<Deployment>().get_opt("shop").await?.is_none(), "the deployment is gone");
-        ensure!(self.api::<Service>().get_opt("shop").await?.is_none(), "the service is gone");
-        let pods = self.api::<Pod>().list(&ListParams::default().labels("shop=shop")).await?;
+        ensure!(
+            self.api::<Deployment>().get_opt("shop").await?.is_none(),
+            "the deployment is gone"
+        );
+        ensure!(
+            self.api::<Service>().get_opt("shop").await?.is_none(),
+            "the service is gone"
+        );
+        let pods = self
+            .api::<Pod>()
+            .list(&ListParams::default().labels("shop=shop"))
+            .await?;
         ensure!(pods.items.is_empty(), "its pods are gone: {}", pods.items.len());
         // Hooks do not belong to the release: the last one has run, and the first ones still exist.
-        self.api::<ConfigMap>().get("shop-farewell").await.context("the last hook")?;
-        self.api::<ConfigMap>().get("shop-before").await.context("the first hook")?;
-        let kept = self.api::<Secret>().list(&ListParams::default().labels("owner=helm")).await?;
+        self.api::<ConfigMap>()
+            .get("shop-farewell")
+            .await
+            .context("the last hook")?;
+        self.api::<ConfigMap>()
+            .get("shop-before")
+            .await
+            .context("the first hook")?;
+        let kept = self
+            .api::<Secret>()
+            .list(&ListParams::default().labels("owner=helm"))
+            .await?;
         ensure!(kept.items.is_empty(), "revisions left: {}", kept.items.len());
         Ok(())
     }

@@ -32,9 +32,18 @@ pub(crate) fn client(kubeconfig: &Path) -> Result<Client> {
     let cluster = serde_json::to_value(&read.clusters.first().context("a cluster")?.cluster)?;
     let user = serde_json::to_value(&read.auth_infos.first().context("a user")?.auth_info)?;
     let server = cluster["server"].as_str().context("a server")?;
-    let address = server.strip_prefix("https://").context("an https server")?.to_owned();
-    let token = user["token"].as_str().map(|token| HeaderValue::try_from(format!("Bearer {token}")));
-    let access = Arc::new(Access { address, tls: connector(&cluster, &user)?, bearer: token.transpose()? });
+    let address = server
+        .strip_prefix("https://")
+        .context("an https server")?
+        .to_owned();
+    let token = user["token"]
+        .as_str()
+        .map(|token| HeaderValue::try_from(format!("Bearer {token}")));
+    let access = Arc::new(Access {
+        address,
+        tls: connector(&cluster, &user)?,
+        bearer: token.transpose()?,
+    });
     let service = tower::service_fn(move |request: Request<Body>| {
         let access = access.clone();
         async move { access.send(request).await.map_err(tower::BoxError::from) }
@@ -45,7 +54,9 @@ pub(crate) fn client(kubeconfig: &Path) -> Result<Client> {
 fn connector(cluster: &Value, user: &Value) -> Result<TlsConnector> {
     let pem = |of: &Value, name: &str| -> Result<Option<Vec<u8>>> {
         let text = of[name].as_str();
-        Ok(text.map(|text| base64::engine::general_purpose::STANDARD.decode(text)).transpose()?)
+        Ok(text
+            .map(|text| base64::engine::general_purpose::STANDARD.decode(text))
+            .transpose()?)
     };
     let mut roots = rustls::RootCertStore::empty();
     let authority = pem(cluster, "certificate-authority-data")?.context("an authority")?;
@@ -76,11 +87,20 @@ impl Access {
         let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
         // It ends with the body of the answer, or when the server ends.
         tokio::spawn(connection);
-        let path = request.uri().path_and_query().context("a path")?.as_str().parse()?;
+        let path = request
+            .uri()
+            .path_and_query()
+            .context("a path")?
+            .as_str()
+            .parse()?;
         *request.uri_mut() = path;
-        request.headers_mut().insert(header::HOST, HeaderValue::try_from(&self.address)?);
+        request
+            .headers_mut()
+            .insert(header::HOST, HeaderValue::try_from(&self.address)?);
         if let Some(bearer) = &self.bearer {
-            request.headers_mut().insert(header::AUTHORIZATION, bearer.clone());
+            request
+                .headers_mut()
+                .insert(header::AUTHORIZATION, bearer.clone());
         }
         Ok(sender.send_request(request).await?)
     }

@@ -23,7 +23,11 @@ pub(crate) async fn run(client: Client) -> Result<()> {
         let namespace = pod.namespace().context("a pod has a namespace")?;
         let patch = json!({ "status": status });
         let patched = Api::<Pod>::namespaced(client.clone(), &namespace)
-            .patch_status(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(&patch))
+            .patch_status(
+                &pod.name_any(),
+                &PatchParams::default(),
+                &Patch::Strategic(&patch),
+            )
             .await;
         // A pod that was deleted in the meantime needs no status.
         if let Err(kube::Error::Api(refused)) = &patched

@@ -24,7 +24,9 @@ use self::target::Target;
 
 #[test]
 fn client_go() -> Result<()> {
-    let Some(binary) = go_program("client-go")? else { return Ok(()) };
+    let Some(binary) = go_program("client-go")? else {
+        return Ok(());
+    };
     let mut target = Target::start()?;
     let mut command = Command::new(binary);
     if !target.restarts() {
@@ -36,17 +38,29 @@ fn client_go() -> Result<()> {
 
 #[test]
 fn controller_runtime() -> Result<()> {
-    let Some(binary) = go_program("controller-runtime")? else { return Ok(()) };
-    program::run("controller-runtime", &mut Command::new(binary), &mut Target::start()?)
+    let Some(binary) = go_program("controller-runtime")? else {
+        return Ok(());
+    };
+    program::run(
+        "controller-runtime",
+        &mut Command::new(binary),
+        &mut Target::start()?,
+    )
 }
 
 #[test]
 fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
-    let Some(binary) = go_program("preview")? else { return Ok(()) };
+    let Some(binary) = go_program("preview")? else {
+        return Ok(());
+    };
     let dev = tests::cluster::DevServer::start(&[])?;
     let objects = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl");
     let ended = Command::new(binary).arg(&dev.kubeconfig).arg(objects).output()?;
-    anyhow::ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    anyhow::ensure!(
+        ended.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
     assert_eq!(String::from_utf8(ended.stdout)?.lines().count(), 4);
     Ok(())
 }
@@ -54,14 +68,29 @@ fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
 /// The test suite of an operator with the programs of `kontiki dev assets`.
 #[test]
 fn envtest() -> Result<()> {
-    let Some(binary) = go_program("envtest")? else { return Ok(()) };
-    let assets = Command::new(kontiki()?).args(["dev", "assets"]).output().context("kontiki dev assets")?;
-    anyhow::ensure!(assets.status.success(), "{}", String::from_utf8_lossy(&assets.stderr));
+    let Some(binary) = go_program("envtest")? else {
+        return Ok(());
+    };
+    let assets = Command::new(kontiki()?)
+        .args(["dev", "assets"])
+        .output()
+        .context("kontiki dev assets")?;
+    anyhow::ensure!(
+        assets.status.success(),
+        "{}",
+        String::from_utf8_lossy(&assets.stderr)
+    );
     let folder = String::from_utf8(assets.stdout)?;
-    let ended = Command::new(binary).env("KUBEBUILDER_ASSETS", folder.trim_end()).output()?;
+    let ended = Command::new(binary)
+        .env("KUBEBUILDER_ASSETS", folder.trim_end())
+        .output()?;
     let output = String::from_utf8_lossy(&ended.stdout);
     eprint!("{output}");
-    anyhow::ensure!(ended.status.success(), "{output}{}", String::from_utf8_lossy(&ended.stderr));
+    anyhow::ensure!(
+        ended.status.success(),
+        "{output}{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
     anyhow::ensure!(output.contains("ok stop"), "the suite did not end: {output}");
     Ok(())
 }
@@ -84,19 +113,29 @@ fn kube_rs() -> Result<()> {
 
 #[test]
 fn python() -> Result<()> {
-    let Some(packages) = fetched("python")? else { return Ok(()) };
+    let Some(packages) = fetched("python")? else {
+        return Ok(());
+    };
     let mut command = Command::new("python3");
     let modules = std::env::join_paths([packages, Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")])?;
-    command.arg("-B").arg(folder("python").join("check.py")).env("PYTHONPATH", modules);
+    command
+        .arg("-B")
+        .arg(folder("python").join("check.py"))
+        .env("PYTHONPATH", modules);
     program::run("python", &mut command, &mut Target::start()?)
 }
 
 #[test]
 fn javascript() -> Result<()> {
-    let Some(packages) = fetched("javascript")? else { return Ok(()) };
+    let Some(packages) = fetched("javascript")? else {
+        return Ok(());
+    };
     // node only finds modules in the folder of the program.
     let beside = tempfile::tempdir()?;
-    std::fs::copy(folder("javascript").join("check.mjs"), beside.path().join("check.mjs"))?;
+    std::fs::copy(
+        folder("javascript").join("check.mjs"),
+        beside.path().join("check.mjs"),
+    )?;
     std::os::unix::fs::symlink(packages.join("node_modules"), beside.path().join("node_modules"))?;
     let mut command = Command::new("node");
     command.arg(beside.path().join("check.mjs"));
@@ -104,12 +143,16 @@ fn javascript() -> Result<()> {
 }
 
 fn helm(name: &str, helm: Helm) -> Result<()> {
-    let Some(binary) = fetched(name)? else { return Ok(()) };
+    let Some(binary) = fetched(name)? else {
+        return Ok(());
+    };
     runtime()?.block_on(helm::play(&binary, helm, &Target::start()?))
 }
 
 fn folder(client: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("server/clients").join(client)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("server/clients")
+        .join(client)
 }
 
 /// The path of a client that `.ci/deps clients` has installed.
@@ -150,5 +193,8 @@ fn go_program(name: &str) -> Result<Option<PathBuf>> {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
+    Ok(tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?)
 }

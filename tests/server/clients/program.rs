@@ -25,8 +25,11 @@ pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Res
         .stderr(log.reopen()?)
         .spawn()
         .with_context(|| format!("starting {name}"))?;
-    let (mut stdin, stdout) =
-        child.stdin.take().zip(child.stdout.take()).context("stdin and stdout are pipes")?;
+    let (mut stdin, stdout) = child
+        .stdin
+        .take()
+        .zip(child.stdout.take())
+        .context("stdin and stdout are pipes")?;
     let (ended, guard) = (mpsc::channel::<()>(), child.id());
     let watchdog = std::thread::spawn(move || {
         if ended.1.recv_timeout(PROGRAM_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -49,9 +52,14 @@ pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Res
     }
     let status = child.wait()?;
     drop(ended.0);
-    watchdog.join().map_err(|_| anyhow::anyhow!("the watchdog panicked"))?;
+    watchdog
+        .join()
+        .map_err(|_| anyhow::anyhow!("the watchdog panicked"))?;
     if !status.success() {
-        bail!("{name} ended with {status}:\n{output}\n{}", std::fs::read_to_string(log.path())?);
+        bail!(
+            "{name} ended with {status}:\n{output}\n{}",
+            std::fs::read_to_string(log.path())?
+        );
     }
     if passed == 0 {
         bail!("{name} has checked nothing");

@@ -61,7 +61,11 @@ impl Target {
 
 impl Kontiki {
     fn start() -> Result<Self> {
-        let mut kontiki = Self { dev: None, folder: tempfile::tempdir()?, port: "0".to_owned() };
+        let mut kontiki = Self {
+            dev: None,
+            folder: tempfile::tempdir()?,
+            port: "0".to_owned(),
+        };
         kontiki.run()?;
         kontiki.port = port(&kontiki.kubeconfig())?;
         Ok(kontiki)
@@ -78,8 +82,12 @@ impl Kontiki {
 
     fn run(&mut self) -> Result<()> {
         let (command, folder) = (Command::new(kontiki()?), self.folder.path());
-        self.dev =
-            Some(DevServer::with_data(command, &folder.join("data"), folder, &["--port", &self.port])?);
+        self.dev = Some(DevServer::with_data(
+            command,
+            &folder.join("data"),
+            folder,
+            &["--port", &self.port],
+        )?);
         Ok(())
     }
 }
@@ -87,7 +95,10 @@ impl Kontiki {
 /// The port of the server in a kubeconfig.
 fn port(kubeconfig: &Path) -> Result<String> {
     let text = std::fs::read_to_string(kubeconfig)?;
-    let server = text.lines().find_map(|line| line.trim().strip_prefix("server: ")).context("a server")?;
+    let server = text
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("server: "))
+        .context("a server")?;
     let (_, port) = server.trim_matches('"').rsplit_once(':').context("a port")?;
     Ok(port.to_owned())
 }

@@ -45,7 +45,10 @@ impl Book {
         let by_name: BTreeMap<&String, u64> = seen.iter().map(|(revision, name)| (name, *revision)).collect();
         for (name, revision) in &self.written {
             if by_name.get(name) != Some(revision) {
-                bail!("{name}, acknowledged at {revision}, was watched at {:?}", by_name.get(name));
+                bail!(
+                    "{name}, acknowledged at {revision}, was watched at {:?}",
+                    by_name.get(name)
+                );
             }
         }
         Ok((self.written.keys().cloned().collect(), self.unknown.clone()))
@@ -54,15 +57,33 @@ impl Book {
 
 impl Load {
     pub async fn begin(cluster: &Cluster) -> Result<Self> {
-        let (_, list) = cluster[0].api().await?.send(Method::GET, CONFIGMAPS, None).await?;
-        let after = list["metadata"]["resourceVersion"].as_str().context("a list has a revision")?.to_owned();
+        let (_, list) = cluster[0]
+            .api()
+            .await?
+            .send(Method::GET, CONFIGMAPS, None)
+            .await?;
+        let after = list["metadata"]["resourceVersion"]
+            .as_str()
+            .context("a list has a revision")?
+            .to_owned();
         let (book, over) = (Arc::<Mutex<Book>>::default(), Arc::<AtomicBool>::default());
         let endpoints = [0, 1, 2].map(|host| cluster[host].endpoint.clone());
-        let writer =
-            |host| tokio::spawn(write(cluster[host].endpoint.clone(), host, book.clone(), over.clone()));
+        let writer = |host| {
+            tokio::spawn(write(
+                cluster[host].endpoint.clone(),
+                host,
+                book.clone(),
+                over.clone(),
+            ))
+        };
         let writers = (0..3).map(writer).collect();
         let watcher = tokio::spawn(watch(endpoints, after, over.clone()));
-        Ok(Self { book, over, writers, watcher })
+        Ok(Self {
+            book,
+            over,
+            writers,
+            watcher,
+        })
     }
 
     fn book(&self) -> std::sync::MutexGuard<'_, Book> {
@@ -84,7 +105,11 @@ impl Load {
 
     pub async fn has_progress(&self) -> Result<()> {
         let before = self.written().len();
-        until("writes work again", async || Ok(self.written().len() > before + 5)).await
+        until(
+            "writes work again",
+            async || Ok(self.written().len() > before + 5),
+        )
+        .await
     }
 
     /// Compares the records with the objects of every server and with the watched events.
@@ -94,21 +119,34 @@ impl Load {
             writer.await??;
         }
         let seen = self.watcher.await??;
-        let (written, unknown) = self.book.lock().expect("no panic while the lock is held").judge(&seen)?;
+        let (written, unknown) = self
+            .book
+            .lock()
+            .expect("no panic while the lock is held")
+            .judge(&seen)?;
         for host in 0..3 {
-            let (_, list) = cluster[host].api().await?.send(Method::GET, CONFIGMAPS, None).await?;
+            let (_, list) = cluster[host]
+                .api()
+                .await?
+                .send(Method::GET, CONFIGMAPS, None)
+                .await?;
             let mut there = names(&list);
             there.retain(|name| name.starts_with("load-"));
             if let Some(lost) = written.difference(&there).next() {
                 bail!("{lost} was acknowledged and is not on server {host}");
             }
-            if let Some(strange) =
-                there.iter().find(|name| !written.contains(*name) && !unknown.contains(*name))
+            if let Some(strange) = there
+                .iter()
+                .find(|name| !written.contains(*name) && !unknown.contains(*name))
             {
                 bail!("{strange} is on server {host}, but no client wrote it");
             }
         }
-        eprintln!("{} writes were acknowledged, {} had no answer", written.len(), unknown.len());
+        eprintln!(
+            "{} writes were acknowledged, {} had no answer",
+            written.len(),
+            unknown.len()
+        );
         Ok(())
     }
 }
@@ -136,7 +174,8 @@ async fn write(
             match answer {
                 Ok(Ok((StatusCode::CREATED, answer))) => {
                     let revision = answer["metadata"]["resourceVersion"].as_str();
-                    book.written.insert(name, revision.context("a resourceVersion")?.parse()?);
+                    book.written
+                        .insert(name, revision.context("a resourceVersion")?.parse()?);
                     let now = Instant::now();
                     if let Some(last) = book.last.replace(now) {
                         book.gap = book.gap.max(now - last);
@@ -181,13 +220,19 @@ async fn watch(
                 bail!("the watch after {after} ended with {event}");
             }
             let metadata = &event["object"]["metadata"];
-            let revision = metadata["resourceVersion"].as_str().context("an event has a revision")?;
+            let revision = metadata["resourceVersion"]
+                .as_str()
+                .context("an event has a revision")?;
             after = revision.to_owned();
             came = true;
             let name = metadata["name"].as_str().context("an object has a name")?;
             seen.push((revision.parse()?, name.to_owned()));
         }
-        silent = if over.load(Ordering::Acquire) && !came { silent + 1 } else { 0 };
+        silent = if over.load(Ordering::Acquire) && !came {
+            silent + 1
+        } else {
+            0
+        };
     }
     Ok(seen)
 }

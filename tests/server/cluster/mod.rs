@@ -40,8 +40,14 @@ async fn story() -> Result<()> {
         cluster[host].ready().await?;
         eprintln!("server {host} joined after {:?}", began.elapsed());
         let settings = |host| std::fs::read_to_string(cluster[host].data.join("server/cluster.json"));
-        anyhow::ensure!(settings(host)? == settings(0)?, "server {host} has the settings of the cluster");
-        anyhow::ensure!(settings(host)?.contains("10.100.0.0/16"), "which those of the first server are");
+        anyhow::ensure!(
+            settings(host)? == settings(0)?,
+            "server {host} has the settings of the cluster"
+        );
+        anyhow::ensure!(
+            settings(host)?.contains("10.100.0.0/16"),
+            "which those of the first server are"
+        );
     }
     everything_is_everywhere(&cluster).await?;
     endpoints_name(&cluster, 2, &[0, 1, 2]).await?;
@@ -65,7 +71,11 @@ async fn everything_is_everywhere(cluster: &Cluster) -> Result<()> {
         let name = format!("everywhere-{round}");
         create(&mut cluster[writer].api().await?, &name).await?;
         let path = format!("{CONFIGMAPS}/{name}");
-        let (status, answer) = cluster[reader].api().await?.send(Method::GET, &path, None).await?;
+        let (status, answer) = cluster[reader]
+            .api()
+            .await?
+            .send(Method::GET, &path, None)
+            .await?;
         if status != StatusCode::OK {
             bail!("{name} was written to server {writer} and read from {reader}: {status} {answer}");
         }
@@ -83,9 +93,18 @@ async fn endpoints_name(cluster: &Cluster, asked: usize, hosts: &[usize]) -> Res
         let mut api = cluster[asked].api().await?;
         let (_, slice) = api.send(Method::GET, slices, None).await?;
         let (_, endpoints) = api.send(Method::GET, endpoints, None).await?;
-        let addresses = endpoints["subsets"][0]["addresses"].as_array().context("addresses")?;
-        let addresses: Vec<&str> = addresses.iter().filter_map(|address| address["ip"].as_str()).collect();
-        let first = slice["endpoints"].as_array().into_iter().flatten().map(|one| &one["addresses"][0]);
+        let addresses = endpoints["subsets"][0]["addresses"]
+            .as_array()
+            .context("addresses")?;
+        let addresses: Vec<&str> = addresses
+            .iter()
+            .filter_map(|address| address["ip"].as_str())
+            .collect();
+        let first = slice["endpoints"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|one| &one["addresses"][0]);
         Ok(json!(Vec::from_iter(first)) == json!(expected) && addresses == expected)
     })
     .await
@@ -101,7 +120,10 @@ async fn lost_server_is_replaced(cluster: &mut Cluster) -> Result<()> {
     endpoints_name(cluster, kept[0], &kept).await?;
     // Any server knows this, also without a quorum.
     for asked in &kept {
-        anyhow::ensure!(unreachable(&cluster[*asked])? == [Hosts::address(lost)], "asked {asked}");
+        anyhow::ensure!(
+            unreachable(&cluster[*asked])? == [Hosts::address(lost)],
+            "asked {asked}"
+        );
     }
     cluster.hosts.cut(kept[1])?;
     let mut gone = [lost, kept[1]].map(Hosts::address);
@@ -115,8 +137,10 @@ async fn lost_server_is_replaced(cluster: &mut Cluster) -> Result<()> {
         "removing a needed server: {code:?} and {said}"
     );
     start(cluster, 3)?;
-    let (said, code) =
-        member(&cluster[kept[0]], &["replace", &Hosts::address(lost), "--with", &Hosts::address(3)])?;
+    let (said, code) = member(
+        &cluster[kept[0]],
+        &["replace", &Hosts::address(lost), "--with", &Hosts::address(3)],
+    )?;
     anyhow::ensure!(
         code == Some(0) && said.contains("3 voting servers remain"),
         "replacing: {code:?} and {said}"
@@ -134,8 +158,15 @@ async fn custom_resources_are_everywhere(cluster: &Cluster) -> Result<()> {
     let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
-    let (status, answer) = cluster[0].api().await?.send(Method::POST, DEFINITIONS, Some(&definition)).await?;
-    anyhow::ensure!(status == StatusCode::CREATED, "creating a definition: {status} {answer}");
+    let (status, answer) = cluster[0]
+        .api()
+        .await?
+        .send(Method::POST, DEFINITIONS, Some(&definition))
+        .await?;
+    anyhow::ensure!(
+        status == StatusCode::CREATED,
+        "creating a definition: {status} {answer}"
+    );
     until("the definition is established", async || {
         let path = format!("{DEFINITIONS}/boats.example.com");
         let (_, found) = cluster[1].api().await?.send(Method::GET, &path, None).await?;
@@ -144,8 +175,15 @@ async fn custom_resources_are_everywhere(cluster: &Cluster) -> Result<()> {
     .await?;
     for host in [0, 1, 2] {
         let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": format!("boat-{host}")}});
-        let (status, answer) = cluster[host].api().await?.send(Method::POST, BOATS, Some(&boat)).await?;
-        anyhow::ensure!(status == StatusCode::CREATED, "creating a boat on server {host}: {status} {answer}");
+        let (status, answer) = cluster[host]
+            .api()
+            .await?
+            .send(Method::POST, BOATS, Some(&boat))
+            .await?;
+        anyhow::ensure!(
+            status == StatusCode::CREATED,
+            "creating a boat on server {host}: {status} {answer}"
+        );
     }
     let path = format!("{DEFINITIONS}/boats.example.com");
     cluster[2].api().await?.send(Method::DELETE, &path, None).await?;
@@ -158,7 +196,10 @@ async fn custom_resources_are_everywhere(cluster: &Cluster) -> Result<()> {
 
 /// Any server accepts the request, even if it concerns the leader.
 async fn leader_is_removed(cluster: &mut Cluster) -> Result<()> {
-    let members: Vec<usize> = [0, 1, 2, 3].into_iter().filter(|host| cluster[*host].is_started()).collect();
+    let members: Vec<usize> = [0, 1, 2, 3]
+        .into_iter()
+        .filter(|host| cluster[*host].is_started())
+        .collect();
     let leader = leader_of(cluster, &members).await?;
     let left: Vec<usize> = members.into_iter().filter(|host| *host != leader).collect();
     let (said, code) = member(&cluster[left[0]], &["remove", &Hosts::address(leader)])?;
@@ -177,11 +218,18 @@ async fn leader_is_killed(cluster: &mut Cluster, load: &Load) -> Result<()> {
     cluster[leader].kill();
     let new = leader_of(cluster, &others(leader)).await?;
     load.has_progress().await?;
-    eprintln!("leader {leader} killed: {new} leads, no write succeeded for {:?}", load.gap());
+    eprintln!(
+        "leader {leader} killed: {new} leads, no write succeeded for {:?}",
+        load.gap()
+    );
     let written = load.written();
     start(cluster, leader)?;
     cluster[leader].ready().await?;
-    let (status, list) = cluster[leader].api().await?.send(Method::GET, CONFIGMAPS, None).await?;
+    let (status, list) = cluster[leader]
+        .api()
+        .await?
+        .send(Method::GET, CONFIGMAPS, None)
+        .await?;
     let seen = names(&list);
     let missing: Vec<&String> = written.difference(&seen).collect();
     if status != StatusCode::OK || !missing.is_empty() {
@@ -198,10 +246,17 @@ async fn leader_is_cut_off(cluster: &Cluster, load: &Load) -> Result<()> {
     cluster.hosts.cut(leader)?;
     let new = leader_of(cluster, &others(leader)).await?;
     load.has_progress().await?;
-    eprintln!("leader {leader} cut off: {new} leads, no write succeeded for {:?}", load.gap());
+    eprintln!(
+        "leader {leader} cut off: {new} leads, no write succeeded for {:?}",
+        load.gap()
+    );
     create(&mut cluster[new].api().await?, "after-the-cut").await?;
     until("the server without a cable is not ready", async || {
-        let ready = cluster[leader].api().await?.fetch(Method::GET, "/readyz", None).await?;
+        let ready = cluster[leader]
+            .api()
+            .await?
+            .fetch(Method::GET, "/readyz", None)
+            .await?;
         Ok(ready.0 != StatusCode::OK)
     })
     .await?;
@@ -211,18 +266,26 @@ async fn leader_is_cut_off(cluster: &Cluster, load: &Load) -> Result<()> {
     if status != StatusCode::SERVICE_UNAVAILABLE || answer["details"]["retryAfterSeconds"] != 1 {
         bail!("a read without a leader: {status} {answer}");
     }
-    let (status, answer) = alone.send(Method::GET, &format!("{path}?resourceVersion=0"), None).await?;
+    let (status, answer) = alone
+        .send(Method::GET, &format!("{path}?resourceVersion=0"), None)
+        .await?;
     if status != StatusCode::OK {
         bail!("a read with resourceVersion=0: {status} {answer}");
     }
-    let (status, answer) = alone.send(Method::POST, CONFIGMAPS, Some(&object("alone"))).await?;
+    let (status, answer) = alone
+        .send(Method::POST, CONFIGMAPS, Some(&object("alone")))
+        .await?;
     if !status.is_server_error() {
         bail!("a write without a leader: {status} {answer}");
     }
     cluster.hosts.mend(leader)?;
     cluster[leader].ready().await?;
     let path = format!("{CONFIGMAPS}/after-the-cut");
-    let (status, answer) = cluster[leader].api().await?.send(Method::GET, &path, None).await?;
+    let (status, answer) = cluster[leader]
+        .api()
+        .await?
+        .send(Method::GET, &path, None)
+        .await?;
     if status != StatusCode::OK {
         bail!("reading a write from the time of the cut: {status} {answer}");
     }
@@ -238,7 +301,10 @@ async fn leader_stops(cluster: &mut Cluster, load: &Load) -> Result<()> {
     let took = began.elapsed();
     leader_of(cluster, &others(leader)).await?;
     load.has_progress().await?;
-    eprintln!("leader {leader} stopped in {took:?}, no write succeeded for {:?}", load.gap());
+    eprintln!(
+        "leader {leader} stopped in {took:?}, no write succeeded for {:?}",
+        load.gap()
+    );
     start(cluster, leader)?;
     cluster[leader].ready().await
 }
@@ -279,12 +345,19 @@ async fn create(api: &mut ApiConnection, name: &str) -> Result<u64> {
     if status != StatusCode::CREATED {
         bail!("{name}: {status} {answer}");
     }
-    Ok(answer["metadata"]["resourceVersion"].as_str().context("a resourceVersion")?.parse()?)
+    Ok(answer["metadata"]["resourceVersion"]
+        .as_str()
+        .context("a resourceVersion")?
+        .parse()?)
 }
 
 fn names(list: &Value) -> BTreeSet<String> {
     let items = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-    items.iter().filter_map(|item| item["metadata"]["name"].as_str()).map(str::to_owned).collect()
+    items
+        .iter()
+        .filter_map(|item| item["metadata"]["name"].as_str())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn start(cluster: &mut Cluster, host: usize) -> Result<()> {
@@ -300,7 +373,11 @@ fn start(cluster: &mut Cluster, host: usize) -> Result<()> {
 /// Runs `kontiki member` on the host of a server. Returns its output and exit code.
 fn member(server: &ServerProcess, arguments: &[&str]) -> Result<(String, Option<i32>)> {
     let mut command = server.command(&kontiki()?);
-    command.arg("member").args(arguments).arg("--data-dir").arg(&server.data);
+    command
+        .arg("member")
+        .args(arguments)
+        .arg("--data-dir")
+        .arg(&server.data);
     let output = command.arg("--server").arg(server.url()).output()?;
     let said = [output.stdout, output.stderr].concat();
     Ok((String::from_utf8_lossy(&said).into_owned(), output.status.code()))
@@ -313,8 +390,14 @@ fn unreachable(asked: &ServerProcess) -> Result<Vec<String>> {
     let members = listed["members"].as_array().context("members")?;
     for member in members {
         let is_reachable = member["reachable"] == true;
-        anyhow::ensure!(is_reachable == member["behind"].is_u64(), "the position of {member}");
-        anyhow::ensure!(is_reachable || member["silentSeconds"].is_u64(), "the silence of {member}");
+        anyhow::ensure!(
+            is_reachable == member["behind"].is_u64(),
+            "the position of {member}"
+        );
+        anyhow::ensure!(
+            is_reachable || member["silentSeconds"].is_u64(),
+            "the silence of {member}"
+        );
     }
     let gone = members.iter().filter(|member| member["reachable"] == false);
     let address = |member: &Value| Some(member["address"].as_str()?.strip_suffix(":6444")?.to_owned());
@@ -344,7 +427,14 @@ fn was_removed(server: &mut ServerProcess) -> Result<()> {
 fn stranger(cluster: &Cluster, token: &str) -> Result<Command> {
     let mut command = cluster[1].member(&kontiki()?, None);
     command.args(["--data-dir", "stranger", "--kubeconfig", "stranger.kubeconfig"]);
-    command.args(["--join", &cluster[0].url(), "--port", "7443", "--peer-port", "7444"]);
+    command.args([
+        "--join",
+        &cluster[0].url(),
+        "--port",
+        "7443",
+        "--peer-port",
+        "7444",
+    ]);
     command.env("KONTIKI_TOKEN", token);
     Ok(command)
 }
@@ -353,8 +443,15 @@ async fn leader_of(cluster: &Cluster, among: &[usize]) -> Result<usize> {
     let mut found = None;
     until("there is a leader", async || {
         for host in among {
-            let (_, text) = cluster[*host].api().await?.fetch(Method::GET, "/metrics", None).await?;
-            if String::from_utf8_lossy(&text).lines().any(|line| line == "kontiki_raft_is_leader 1") {
+            let (_, text) = cluster[*host]
+                .api()
+                .await?
+                .fetch(Method::GET, "/metrics", None)
+                .await?;
+            if String::from_utf8_lossy(&text)
+                .lines()
+                .any(|line| line == "kontiki_raft_is_leader 1")
+            {
                 found = Some(*host);
             }
         }

@@ -14,7 +14,12 @@ pub type Write = (String, Option<Vec<u8>>);
 
 /// A protobuf field with a length.
 pub fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    [&varint((u64::from(number) << 3) | 2)[..], &varint(content.len() as u64), content].concat()
+    [
+        &varint((u64::from(number) << 3) | 2)[..],
+        &varint(content.len() as u64),
+        content,
+    ]
+    .concat()
 }
 
 fn varint(number: u64) -> Vec<u8> {
@@ -47,29 +52,51 @@ pub fn sqlite(path: &Path, writes: &[Write]) -> Result<()> {
 pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
     let version = |((key, value), revision): (&Write, u64)| {
         let mark: &[u8] = if value.is_some() { b"" } else { b"t" };
-        let pair = value.iter().flat_map(|value| [vec![3 << 3], varint(revision), field(5, value)].concat());
+        let pair = value
+            .iter()
+            .flat_map(|value| [vec![3 << 3], varint(revision), field(5, value)].concat());
         let pair = field(1, key.as_bytes()).into_iter().chain(pair).collect();
-        ([&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0", mark].concat(), pair)
+        (
+            [&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0", mark].concat(),
+            pair,
+        )
     };
     let versions: Vec<(Vec<u8>, Vec<u8>)> = writes.iter().zip(FIRST_REVISION + 1..).map(version).collect();
     let (mut file, mut branch) = (vec![0; 2 * PAGE], Vec::new());
     for elements in versions.chunks(8) {
         // The keys of a branch are not needed to walk through it.
         branch.extend(
-            [[0; 8], append(&mut file, 2, elements.len(), &leaf(elements, 0)).to_le_bytes()].concat(),
+            [
+                [0; 8],
+                append(&mut file, 2, elements.len(), &leaf(elements, 0)).to_le_bytes(),
+            ]
+            .concat(),
         );
     }
     let keys = append(&mut file, 1, branch.len() / 16, &branch);
     let bucket = (b"key".to_vec(), [keys.to_le_bytes(), [0; 8]].concat());
-    let roots = [append(&mut file, 2, 0, &[]), append(&mut file, 2, 1, &leaf(&[bucket], 1))];
+    let roots = [
+        append(&mut file, 2, 0, &[]),
+        append(&mut file, 2, 1, &leaf(&[bucket], 1)),
+    ];
     let pages = (file.len() / PAGE) as u64;
     for (id, root) in (0..).zip(roots) {
         let small = [0xED0C_DAED, 2, PAGE as u32, 0].map(u32::to_le_bytes).concat();
-        let meta = [small, [root, 0, u64::MAX, pages, id].map(u64::to_le_bytes).concat()].concat();
+        let meta = [
+            small,
+            [root, 0, u64::MAX, pages, id].map(u64::to_le_bytes).concat(),
+        ]
+        .concat();
         let sum = meta.iter().fold(14_695_981_039_346_656_037, |sum: u64, byte| {
             (sum ^ u64::from(*byte)).wrapping_mul(1_099_511_628_211)
         });
-        let page = [&id.to_le_bytes()[..], &[4, 0, 0, 0, 0, 0, 0, 0], &meta, &sum.to_le_bytes()].concat();
+        let page = [
+            &id.to_le_bytes()[..],
+            &[4, 0, 0, 0, 0, 0, 0, 0],
+            &meta,
+            &sum.to_le_bytes(),
+        ]
+        .concat();
         file[id as usize * PAGE..][..page.len()].copy_from_slice(&page);
     }
     let sum = Sha256::digest(&file);

@@ -43,7 +43,10 @@ impl Site {
         let folder = tempfile::tempdir()?;
         let programs = kubectl("1.36", folder.path())?;
         std::os::unix::fs::symlink(std::path::absolute(kontiki()?)?, programs.join("kontiki"))?;
-        Ok(Self { path: format!("{}:{}", programs.display(), std::env::var("PATH")?), folder })
+        Ok(Self {
+            path: format!("{}:{}", programs.display(), std::env::var("PATH")?),
+            folder,
+        })
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -52,8 +55,14 @@ impl Site {
 
     fn shell(&self, script: &str) -> Command {
         let mut command = Command::new("bash");
-        command.args(["-euo", "pipefail", "-c", script]).current_dir(self.folder.path()).stdin(Stdio::null());
-        command.env("PATH", &self.path).env("HOME", self.folder.path()).env("KUBECONFIG", "kubeconfig");
+        command
+            .args(["-euo", "pipefail", "-c", script])
+            .current_dir(self.folder.path())
+            .stdin(Stdio::null());
+        command
+            .env("PATH", &self.path)
+            .env("HOME", self.folder.path())
+            .env("KUBECONFIG", "kubeconfig");
         command
     }
 
@@ -61,7 +70,11 @@ impl Site {
     fn run(&self, script: &str) -> Result<String> {
         let output = self.shell(script).output()?;
         let text = String::from_utf8(output.stdout)?;
-        ensure!(output.status.success(), "{script}\n{text}{}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "{script}\n{text}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(text)
     }
 
@@ -110,8 +123,12 @@ impl Site {
             "openssl enc -aes-128-cbc -K 30313233343536373839616263646566 -iv {:032} <plain >sealed",
             0
         ))?;
-        let value =
-            [b"k8s:enc:aescbc:v1:first:".to_vec(), vec![0; 16], std::fs::read(self.file("sealed"))?].concat();
+        let value = [
+            b"k8s:enc:aescbc:v1:first:".to_vec(),
+            vec![0; 16],
+            std::fs::read(self.file("sealed"))?,
+        ]
+        .concat();
         Ok(("/registry/secrets/shop/login".to_owned(), Some(value)))
     }
 }
@@ -134,8 +151,13 @@ fn stored((folder, namespace, name): (&str, &str, &str), kind: &str, mut object:
 
 /// The least that a source has: namespaces, and a node that shows the release.
 fn cluster(version: &str) -> Vec<Write> {
-    let namespace =
-        |name| stored(("namespaces", "", name), "v1 Namespace", json!({"status": {"phase": "Active"}}));
+    let namespace = |name| {
+        stored(
+            ("namespaces", "", name),
+            "v1 Namespace",
+            json!({"status": {"phase": "Active"}}),
+        )
+    };
     let node = json!({
         "metadata": {"labels": {"node-role.kubernetes.io/control-plane": "true"}},
         "status": {"nodeInfo": {"kubeletVersion": version}},
@@ -152,8 +174,13 @@ fn cluster(version: &str) -> Vec<Write> {
 
 /// Objects of each form in which upstream stores them.
 fn shop() -> Vec<Write> {
-    let map =
-        |name, value| stored(("configmaps", "shop", name), "v1 ConfigMap", json!({"data": {"value": value}}));
+    let map = |name, value| {
+        stored(
+            ("configmaps", "shop", name),
+            "v1 ConfigMap",
+            json!({"data": {"value": value}}),
+        )
+    };
     let definition = json!({
         "metadata": {"generation": 2},
         "spec": {
@@ -195,8 +222,10 @@ fn shop() -> Vec<Write> {
 /// An EndpointSlice as 1.30 stores it.
 fn old_slice() -> Write {
     let topology = |name: &[u8], value: &[u8]| field(5, &[field(1, name), field(2, value)].concat());
-    let (zone, host) =
-        (topology(b"topology.kubernetes.io/zone", b"a"), topology(b"kubernetes.io/hostname", b"old"));
+    let (zone, host) = (
+        topology(b"topology.kubernetes.io/zone", b"a"),
+        topology(b"kubernetes.io/hostname", b"old"),
+    );
     let hints = field(7, &field(1, &field(1, b"b")));
     let endpoint = [field(1, b"10.42.0.7"), zone, host, field(6, b"old"), hints].concat();
     let metadata = [field(1, b"manual"), field(3, b"shop"), field(5, b"uid-manual")].concat();
@@ -218,8 +247,16 @@ fn database() -> Vec<Write> {
     let revision = json!({"metadata": metadata, "revision": 1, "data": {"spec": {"template": template}}});
     vec![
         stored(("statefulsets", "shop", "db"), "apps/v1 StatefulSet", set),
-        stored(("controllerrevisions", "shop", "db-theirs"), "apps/v1 ControllerRevision", revision),
-        stored(("pods", "shop", "db-0"), "v1 Pod", json!({"metadata": metadata, "spec": spec})),
+        stored(
+            ("controllerrevisions", "shop", "db-theirs"),
+            "apps/v1 ControllerRevision",
+            revision,
+        ),
+        stored(
+            ("pods", "shop", "db-0"),
+            "v1 Pod",
+            json!({"metadata": metadata, "spec": spec}),
+        ),
     ]
 }
 
@@ -231,8 +268,11 @@ async fn check_shop(site: &Site, writes: &[Write], (pki, authority): (&str, &str
     );
     let old = format!("kubectl --kubeconfig /dev/null -n shop --server {server} {keys}");
     let get = |what: &str| site.json(&format!("{old} get {what} -o json --show-managed-fields"));
-    let (place, (_, value)) =
-        writes.iter().enumerate().find(|(_, (key, _))| key.ends_with("/mine")).context("a cart")?;
+    let (place, (_, value)) = writes
+        .iter()
+        .enumerate()
+        .find(|(_, (key, _))| key.ends_with("/mine"))
+        .context("a cart")?;
     let mut cart: Value = serde_json::from_slice(value.as_ref().context("a value")?)?;
     cart["metadata"]["resourceVersion"] = (FIRST_REVISION + 1 + place as u64).to_string().into();
     assert_eq!(get("carts.v1.example.com mine")?, cart);
@@ -245,20 +285,32 @@ async fn check_shop(site: &Site, writes: &[Write], (pki, authority): (&str, &str
         json!({"addresses": ["10.42.0.7"], "conditions": {}, "nodeName": "old", "zone": "a", "hints": hints});
     assert_eq!(get("endpointslice manual")?["endpoints"], json!([endpoint]));
     let spec = get("service web")?["spec"].take();
-    assert_eq!((&spec["clusterIPs"], &spec["ports"][0]["nodePort"]), (&json!(["10.43.7.7"]), &json!(31234)));
+    assert_eq!(
+        (&spec["clusterIPs"], &spec["ports"][0]["nodePort"]),
+        (&json!(["10.43.7.7"]), &json!(31234))
+    );
     site.refuses(
         &format!("{old} create service nodeport other --tcp 80 --node-port 31234"),
         1,
         "already allocated",
     )?;
-    assert_eq!(get("storageclass local")?["metadata"]["annotations"], Value::Null, "it is not the default");
+    assert_eq!(
+        get("storageclass local")?["metadata"]["annotations"],
+        Value::Null,
+        "it is not the default"
+    );
     let watch = format!(
         "/api/v1/pods?watch=1&timeoutSeconds=5&resourceVersion={}",
         FIRST_REVISION + writes.len() as u64
     );
-    assert_eq!(site.json(&format!("{old} get --raw '{watch}'"))?["object"]["code"], 410);
-    until("the controller has run", async || Ok(get("statefulset db")?["status"]["observedGeneration"] == 1))
-        .await?;
+    assert_eq!(
+        site.json(&format!("{old} get --raw '{watch}'"))?["object"]["code"],
+        410
+    );
+    until("the controller has run", async || {
+        Ok(get("statefulset db")?["status"]["observedGeneration"] == 1)
+    })
+    .await?;
     assert_eq!(get("statefulset db")?["status"]["updateRevision"], "db-theirs");
     assert_eq!(get("pod db-0")?["metadata"]["uid"], "uid-db-0");
     Ok(())
@@ -268,7 +320,13 @@ async fn check_shop(site: &Site, writes: &[Write], (pki, authority): (&str, &str
 async fn files_are_imported_and_an_export_has_the_same_objects() -> Result<()> {
     let site = Site::new()?;
     site.run(KEYS)?;
-    let writes = [cluster("v1.30.2+k3s1"), shop(), database(), vec![site.secret()?, old_slice()]].concat();
+    let writes = [
+        cluster("v1.30.2+k3s1"),
+        shop(),
+        database(),
+        vec![site.secret()?, old_slice()],
+    ]
+    .concat();
     site.write(&writes)?;
     let before = site.run("sha256sum s*.db*")?;
     // What an interrupted import has left.
@@ -306,7 +364,9 @@ fn unfit_sources_are_refused_with_the_cause() -> Result<()> {
     site.run(KEYS)?;
     let refuses = |flags: &str, code, cause| {
         let command = |file| format!("kontiki import {file} --data-dir new {flags}");
-        ["snapshot.db", "state.db"].into_iter().try_for_each(|file| site.refuses(&command(file), code, cause))
+        ["snapshot.db", "state.db"]
+            .into_iter()
+            .try_for_each(|file| site.refuses(&command(file), code, cause))
     };
     let with = |more: Write| site.write(&[cluster("v1.33.0"), vec![more]].concat());
     with(site.secret()?)?;
@@ -323,24 +383,45 @@ fn unfit_sources_are_refused_with_the_cause() -> Result<()> {
         10,
         "checksum is wrong",
     )?;
-    site.refuses("gzip -k state.db; kontiki import state.db.gz --data-dir new", 2, "gzip")?;
+    site.refuses(
+        "gzip -k state.db; kontiki import state.db.gz --data-dir new",
+        2,
+        "gzip",
+    )?;
     for (version, cause) in [("v1.29.9", "too old"), ("", "too old"), ("v1.99.0", "too new")] {
         site.write(&cluster(version))?;
         refuses("", 11, cause)?;
     }
     let trusted = json!({"data": {"ca.crt": site.run("cat k3s/server-ca.crt")?}});
-    with(stored(("configmaps", "kube-system", "kube-root-ca.crt"), "v1 ConfigMap", trusted))?;
+    with(stored(
+        ("configmaps", "kube-system", "kube-root-ca.crt"),
+        "v1 ConfigMap",
+        trusted,
+    ))?;
     refuses("--pki kubeadm", 7, "belongs to another cluster")?;
     site.run("cp k3s/client-ca.key k3s/server-ca.key")?;
     refuses("--pki k3s", 2, "not the key of")?;
-    with(stored(("minions", "", "other"), "v1 Node", json!({"spec": {"podCIDRs": ["10.9.1.0/24"]}})))?;
+    with(stored(
+        ("minions", "", "other"),
+        "v1 Node",
+        json!({"spec": {"podCIDRs": ["10.9.1.0/24"]}}),
+    ))?;
     refuses("", 7, "a node has the range 10.9.1.0/24")?;
-    with(stored(("leasecandidates", "", "a"), "coordination.k8s.io/v1beta1 LeaseCandidate", json!({})))?;
+    with(stored(
+        ("leasecandidates", "", "a"),
+        "coordination.k8s.io/v1beta1 LeaseCandidate",
+        json!({}),
+    ))?;
     refuses("", 7, "does not serve LeaseCandidate")?;
-    with(stored(("poddisruptionbudgets", "shop", "a"), "policy/v1beta1 PodDisruptionBudget", json!({})))?;
+    with(stored(
+        ("poddisruptionbudgets", "shop", "a"),
+        "policy/v1beta1 PodDisruptionBudget",
+        json!({}),
+    ))?;
     refuses("--check", 7, "stored as PodDisruptionBudget of policy/v1beta1")?;
     assert!(!site.file("new").exists(), "nothing is half-made");
-    site.run("kontiki import state.db --data-dir new --accept-losses").map(drop)
+    site.run("kontiki import state.db --data-dir new --accept-losses")
+        .map(drop)
 }
 
 #[test]
@@ -353,25 +434,43 @@ fn nothing_is_dropped_without_a_report() -> Result<()> {
     let refuses = |cause| site.refuses("kontiki import state.db --data-dir new", 7, cause);
     // Go wrote the removed field `clusterName` (15) into every object. 1.31 removed the `source` (2) of a pod's claim (39).
     let pod = |source: &[u8]| {
-        let metadata = [field(1, b"a"), field(3, b"shop"), field(5, b"uid-a"), field(15, b"")].concat();
+        let metadata = [
+            field(1, b"a"),
+            field(3, b"shop"),
+            field(5, b"uid-a"),
+            field(15, b""),
+        ]
+        .concat();
         let spec = field(39, &[field(1, b"gpu"), field(2, &field(1, source))].concat());
         let value = enveloped("v1", "Pod", &[field(1, &metadata), field(2, &spec)].concat());
         vec![("/registry/pods/shop/a".to_owned(), Some(value))]
     };
     assert_ne!(check(pod(b""))?["findings"][0]["level"], "loss");
-    assert_eq!(check(pod(b"mine"))?["findings"][0]["objects"], json!(["pods/shop/a"]));
+    assert_eq!(
+        check(pod(b"mine"))?["findings"][0]["objects"],
+        json!(["pods/shop/a"])
+    );
     refuses("spec.resourceClaims.#2")?;
 
     let renamed = |text: &str| text.replace("example.com", "health.example.com");
     let rename = |(key, value): Write| {
-        (renamed(&key), value.map(|value| renamed(&String::from_utf8_lossy(&value)).into_bytes()))
+        (
+            renamed(&key),
+            value.map(|value| renamed(&String::from_utf8_lossy(&value)).into_bytes()),
+        )
     };
-    let health = ("/registry/health".to_owned(), Some(br#"{"health":"true"}"#.to_vec()));
+    let health = (
+        "/registry/health".to_owned(),
+        Some(br#"{"health":"true"}"#.to_vec()),
+    );
     let report = check(shop().into_iter().map(rename).chain([health]).collect())?;
     assert_eq!(report["resources"]["carts.health.example.com"], 1);
     assert_ne!(report["findings"][0]["level"], "loss");
 
-    let command = ["kube-apiserver", "--etcd-servers-overrides=/events#http://a,apps/deployments#http://b"];
+    let command = [
+        "kube-apiserver",
+        "--etcd-servers-overrides=/events#http://a,apps/deployments#http://b",
+    ];
     let api = json!({"metadata": {"labels": {"component": "kube-apiserver"}}, "spec": {"containers": [{"command": command}]}});
     let report = check(vec![stored(("pods", "kube-system", "api"), "v1 Pod", api)])?;
     assert_eq!(report["findings"][0]["objects"], json!(["apps/deployments"]));
@@ -387,12 +486,19 @@ fn the_log_of_sqlite_is_read_and_its_loss_is_reported() -> Result<()> {
     let check = "kontiki import copy.db --check -o json";
     let report = site.json(&format!("cp state.db copy.db; {check}"))?;
     assert_eq!(report["resources"]["configmaps"], 1);
-    assert!(report.to_string().contains("No file with the ending -wal"), "{report:#}");
+    assert!(
+        report.to_string().contains("No file with the ending -wal"),
+        "{report:#}"
+    );
     let report = site.json(&format!("cp state.db-wal copy.db-wal; {check}"))?;
     assert_eq!(report["resources"]["configmaps"], 2);
     assert!(!report.to_string().contains("-wal"), "{report:#}");
     site.run("cmp state.db copy.db; cmp state.db-wal copy.db-wal")?;
-    site.refuses(&format!("truncate -s -100 copy.db-wal; {check}"), 7, "truncated or damaged")
+    site.refuses(
+        &format!("truncate -s -100 copy.db-wal; {check}"),
+        7,
+        "truncated or damaged",
+    )
 }
 
 #[test]
@@ -408,8 +514,16 @@ fn a_check_reports_what_does_not_carry_over() -> Result<()> {
     let ingress = json!({"metadata": {"annotations": {"nginx.ingress.kubernetes.io/auth-url": "a"}}});
     let objects = vec![
         stored(("pods", "kube-system", "api"), "v1 Pod", api),
-        stored(("deployments", "kube-system", "coredns"), "apps/v1 Deployment", json!({})),
-        stored(("ingress", "shop", "web"), "networking.k8s.io/v1 Ingress", ingress),
+        stored(
+            ("deployments", "kube-system", "coredns"),
+            "apps/v1 Deployment",
+            json!({}),
+        ),
+        stored(
+            ("ingress", "shop", "web"),
+            "networking.k8s.io/v1 Ingress",
+            ingress,
+        ),
         stored(
             ("persistentvolumes", "", "disk"),
             "v1 PersistentVolume",
@@ -442,7 +556,12 @@ fn a_check_reports_what_does_not_carry_over() -> Result<()> {
     }
     assert_eq!(report["cluster"]["service-cidr"], "10.43.0.0/16");
     assert_eq!(report["settings"]["service-node-port-range"], "1-99");
-    assert!(report["configuration"].as_str().is_some_and(|text| text.contains("first")), "{report:#}");
+    assert!(
+        report["configuration"]
+            .as_str()
+            .is_some_and(|text| text.contains("first")),
+        "{report:#}"
+    );
     assert!(!site.file("new").exists());
     Ok(())
 }
@@ -450,17 +569,27 @@ fn a_check_reports_what_does_not_carry_over() -> Result<()> {
 /// `KONTIKI_IMPORT=full` selects 100,000 pods. The limit of CPU time is meant for an optimized program.
 #[test]
 fn many_objects_need_less_than_a_minute_of_cpu_time() -> Result<()> {
-    let (site, count) =
-        (Site::new()?, if std::env::var_os("KONTIKI_IMPORT").is_some() { 100_000 } else { 600 });
-    let variables: Vec<Value> =
-        (0..12).map(|at| json!({"name": format!("NAME_{at}"), "value": "v".repeat(40)})).collect();
+    let (site, count) = (
+        Site::new()?,
+        if std::env::var_os("KONTIKI_IMPORT").is_some() {
+            100_000
+        } else {
+            600
+        },
+    );
+    let variables: Vec<Value> = (0..12)
+        .map(|at| json!({"name": format!("NAME_{at}"), "value": "v".repeat(40)}))
+        .collect();
     let pod = json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "a", "image": "a", "env": variables}]}});
     let pods = (0..count).map(|at| stored(("pods", "shop", &format!("pod-{at}")), "v1 Pod", pod.clone()));
     site.write(&cluster("v1.36.0").into_iter().chain(pods).collect::<Vec<_>>())?;
     for file in ["snapshot.db", "state.db"] {
         let import = format!("kontiki import {file} --data-dir {file}.data -o json >report 2>log");
         let times = site.run(&format!("TIMEFORMAT='%U %S'; (time {import}) 2>&1"))?;
-        let seconds = times.split_whitespace().map(str::parse::<f64>).sum::<Result<f64, _>>()?;
+        let seconds = times
+            .split_whitespace()
+            .map(str::parse::<f64>)
+            .sum::<Result<f64, _>>()?;
         eprintln!("{file}: {count} pods in {seconds:.1} s of CPU time");
         assert_eq!(site.json("cat report")?["resources"]["pods"], count);
         assert!(seconds < 60.0, "{seconds} s");
@@ -510,10 +639,17 @@ fn manifests_move_to_another_cluster() -> Result<()> {
     site.run("kubectl --kubeconfig other -n shop delete deployment/web service/web")?;
     site.run("kubectl -n shop get all,configmap -o yaml --show-managed-fields >list.yaml")?;
     // The uid in the file protects an object that only has the same name.
-    site.refuses("kontiki apply --atomic -f list.yaml --kubeconfig other", 7, "has another Job/once")?;
+    site.refuses(
+        "kontiki apply --atomic -f list.yaml --kubeconfig other",
+        7,
+        "has another Job/once",
+    )?;
     site.run("kubectl --kubeconfig other -n shop delete configmap/text job/once")?;
     let applied = site.run("kontiki apply --atomic -f list.yaml --kubeconfig other")?;
-    assert!(applied.contains("deployment/web created") && !applied.contains("pod/"), "{applied}");
+    assert!(
+        applied.contains("deployment/web created") && !applied.contains("pod/"),
+        "{applied}"
+    );
     // In its own cluster, the resourceVersion is a precondition.
     site.run(
         "kubectl -n shop get configmap text -o yaml >map.yaml; kubectl -n shop label configmap text a=b",
@@ -521,12 +657,18 @@ fn manifests_move_to_another_cluster() -> Result<()> {
     site.refuses("kontiki apply --atomic -f map.yaml", 7, "has been modified")?;
 
     site.run("mkdir base; echo '{namespace: shop, configMapGenerator: [{name: made, literals: [a=b]}]}' >base/kustomization.yaml")?;
-    assert!(site.run("kontiki apply --atomic -k base")?.contains("configmap/made-"));
+    assert!(
+        site.run("kontiki apply --atomic -k base")?
+            .contains("configmap/made-")
+    );
     site.refuses("kontiki apply --atomic -k nowhere", 2, "cannot build nowhere")?;
 
     let report = site.json("kontiki import --kubeconfig kubeconfig --data-dir new -o json")?;
     assert_eq!(
-        (&report["resources"]["deployments.apps"], &report["resources"]["jobs.batch"]),
+        (
+            &report["resources"]["deployments.apps"],
+            &report["resources"]["jobs.batch"]
+        ),
         (&json!(1), &json!(1))
     );
     Ok(())
@@ -542,14 +684,34 @@ fn a_new_kubeconfig_has_only_its_role() -> Result<()> {
     assert_eq!(site.run("stat -c %a jane")?, "600\n");
     site.run("kubectl --kubeconfig jane get configmaps")?;
     for denied in ["get secrets", "get configmaps -n kube-system"] {
-        site.refuses(&format!("kubectl --kubeconfig jane {denied}"), 1, r#"User "jane@example.com" cannot"#)?;
+        site.refuses(
+            &format!("kubectl --kubeconfig jane {denied}"),
+            1,
+            r#"User "jane@example.com" cannot"#,
+        )?;
     }
     site.run("awk '/client-certificate-data/ {print $2}' jane | base64 -d >jane.crt; openssl x509 -in jane.crt -checkend 3000")?;
     site.refuses("openssl x509 -in jane.crt -checkend 3700", 1, "")?;
-    site.refuses("kontiki kubeconfig create joe --role admin -n default --kubeconfig jane", 8, "forbidden")?;
-    site.refuses("kontiki kubeconfig create joe --role veiw -A", 6, "cannot find the ClusterRole veiw")?;
-    site.refuses("kontiki kubeconfig create system:kube-scheduler --role view -A", 2, "uses this name")?;
-    site.refuses("kontiki kubeconfig create joe --role view -A --ttl 400d", 2, "365d")?;
+    site.refuses(
+        "kontiki kubeconfig create joe --role admin -n default --kubeconfig jane",
+        8,
+        "forbidden",
+    )?;
+    site.refuses(
+        "kontiki kubeconfig create joe --role veiw -A",
+        6,
+        "cannot find the ClusterRole veiw",
+    )?;
+    site.refuses(
+        "kontiki kubeconfig create system:kube-scheduler --role view -A",
+        2,
+        "uses this name",
+    )?;
+    site.refuses(
+        "kontiki kubeconfig create joe --role view -A --ttl 400d",
+        2,
+        "365d",
+    )?;
     site.run("kubectl delete rolebinding kontiki:user:jane@example.com=view")?;
     site.refuses("kubectl --kubeconfig jane get configmaps", 1, "Forbidden")
 }

@@ -23,12 +23,18 @@ struct Servers {
 #[tokio::test]
 async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let mut servers =
-        Servers { all: ["s1", "s2", "s3"].map(|name| ServerProcess::new(folder.path(), name)), folder };
+    let mut servers = Servers {
+        all: ["s1", "s2", "s3"].map(|name| ServerProcess::new(folder.path(), name)),
+        folder,
+    };
     servers.start(&[1])?;
     servers.start(&[2, 3])?;
     until("all servers have names", async || {
-        Ok(servers.run("member list --data-dir s2", 0)?.matches("  s").count() == 3)
+        Ok(servers
+            .run("member list --data-dir s2", 0)?
+            .matches("  s")
+            .count()
+            == 3)
     })
     .await?;
     for number in 1..=3 {
@@ -49,7 +55,10 @@ fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
         ("status", "3 voting, 1 may fail"),
         ("member list", "reachable"),
         ("backup create copy", "objects at revision"),
-        ("restore --namespace default --at latest --dry-run", "nothing was changed"),
+        (
+            "restore --namespace default --at latest --dry-run",
+            "nothing was changed",
+        ),
         ("secrets status", "current"),
         ("upgrade plan", "all 3 servers answer"),
         ("upgrade status", "s3"),
@@ -60,13 +69,24 @@ fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
     }
     let token = admin("-q token create", 0)?;
     let own = servers.read("s1/server/agent-token")?;
-    ensure!(token.split('.').nth(1) == own.split('.').nth(1), "{token} names another authority");
+    ensure!(
+        token.split('.').nth(1) == own.split('.').nth(1),
+        "{token} names another authority"
+    );
     admin(&format!("token revoke {token}"), 0)?;
     // The servers would create a deleted Secret of their own token again.
     admin(&format!("token revoke {own}"), 0)?;
     let listed = admin("token list", 0)?;
-    ensure!(listed.lines().count() == 2 && listed.contains("revoked"), "{listed}");
-    for words in ["token create --role server", "token replace", "backup export-keys keys", "cert rotate"] {
+    ensure!(
+        listed.lines().count() == 2 && listed.contains("revoked"),
+        "{listed}"
+    );
+    for words in [
+        "token create --role server",
+        "token replace",
+        "backup export-keys keys",
+        "cert rotate",
+    ] {
         let said = admin(words, 8)?;
         ensure!(said.contains("needs the files of a server"), "{words}: {said}");
     }
@@ -91,7 +111,11 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
         let claim = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name, "storageClassName": ""});
         for (path, spec, annotations) in [
             ("/api/v1/persistentvolumes", volume, annotations),
-            ("/api/v1/namespaces/default/persistentvolumeclaims", claim, json!({})),
+            (
+                "/api/v1/namespaces/default/persistentvolumeclaims",
+                claim,
+                json!({}),
+            ),
         ] {
             let object = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
             servers.all[0].must(Method::POST, path, Some(&object)).await?;
@@ -100,15 +124,21 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
     let advice = "kontiki volume recover --from-node burnt --kubeconfig s1.kubeconfig";
     until("the status names both claims", async || {
         let said = servers.run("status --kubeconfig s1.kubeconfig", 3)?;
-        let parts =
-            ["warning VolumeLost", "default/pvc-orders (backup ", advice, "default/by-hand (on burnt)"];
+        let parts = [
+            "warning VolumeLost",
+            "default/pvc-orders (backup ",
+            advice,
+            "default/by-hand (on burnt)",
+        ];
         ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
         Ok(true)
     })
     .await?;
     let listed = servers.run("volume list --kubeconfig s1.kubeconfig", 0)?;
     ensure!(
-        ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"].iter().all(|part| listed.contains(part)),
+        ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"]
+            .iter()
+            .all(|part| listed.contains(part)),
         "{listed}"
     );
     for name in ["pvc-orders", "by-hand"] {
@@ -140,8 +170,9 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
         ("uninstalled", plugin("./absent", "")),
         ("file", json!({"tokenFile": "token-file"})),
     ];
-    let contexts =
-        users.each_ref().map(|(name, _)| json!({"name": name, "context": {"cluster": "c", "user": name}}));
+    let contexts = users
+        .each_ref()
+        .map(|(name, _)| json!({"name": name, "context": {"cluster": "c", "user": name}}));
     let users = users.map(|(name, user)| json!({"name": name, "user": user}));
     let cluster =
         json!({"server": servers.url(1)?, "certificate-authority-data": STANDARD.encode(pem("ca.crt")?)});
@@ -157,12 +188,19 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
     merged("top objects", 0)?;
     servers.write("calls", "")?;
     merged("member list --context token", 0)?;
-    ensure!(servers.read("calls")? == "token\n", "a plugin may ask for a password, so it runs once");
+    ensure!(
+        servers.read("calls")? == "token\n",
+        "a plugin may ask for a password, so it runs once"
+    );
     merged("status --context file", 0)?;
     for (words, code, expected) in [
         ("status --context failing", 2, "absent: No such file"),
         ("status --context uninstalled", 2, "ask Ann"),
-        ("status --context unknown", 2, "context \"unknown\" does not exist"),
+        (
+            "status --context unknown",
+            2,
+            "context \"unknown\" does not exist",
+        ),
         // The permission for a path is not enough.
         ("backup create refused --context token", 8, "cannot * resource"),
         ("member remove s3 --context token", 8, "cannot * resource"),
@@ -190,8 +228,14 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
             format!("{rbac}/clusterrolebindings"),
             json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "paths"}, "subjects": [account]}),
         ),
-        ("/api/v1/namespaces/default/serviceaccounts".to_owned(), json!({"metadata": metadata})),
-        ("/api/v1/namespaces/default/serviceaccounts/paths/token".to_owned(), json!({"spec": {}})),
+        (
+            "/api/v1/namespaces/default/serviceaccounts".to_owned(),
+            json!({"metadata": metadata}),
+        ),
+        (
+            "/api/v1/namespaces/default/serviceaccounts/paths/token".to_owned(),
+            json!({"spec": {}}),
+        ),
     ] {
         let (status, created) = api.send(Method::POST, &path, Some(&object)).await?;
         ensure!(status.is_success(), "{path}: {created}");
@@ -205,7 +249,10 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
 async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
     servers.all[2].kill();
     let said = servers.run("status --kubeconfig s2.kubeconfig", 3)?;
-    ensure!(said.contains("kontiki member remove s3 --kubeconfig s2.kubeconfig"), "{said}");
+    ensure!(
+        said.contains("kontiki member remove s3 --kubeconfig s2.kubeconfig"),
+        "{said}"
+    );
     let said = servers.run("upgrade plan --data-dir s2", 7)?;
     ensure!(
         said.contains("s3 (unreachable, version unknown)") && !said.contains("earlier version"),
@@ -215,17 +262,28 @@ async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
     servers.all[0].kill();
     for flags in ["--kubeconfig s2.kubeconfig", "--data-dir s2"] {
         let said = servers.run(&format!("status {flags}"), 9)?;
-        ensure!(said.contains("kontiki recover") && said.contains("server s1 (127.0.0.1:"), "{said}");
         ensure!(
-            ["member remove", "leader", "does not answer"].iter().all(|wrong| !said.contains(wrong)),
+            said.contains("kontiki recover") && said.contains("server s1 (127.0.0.1:"),
+            "{said}"
+        );
+        ensure!(
+            ["member remove", "leader", "does not answer"]
+                .iter()
+                .all(|wrong| !said.contains(wrong)),
             "{said}"
         );
     }
     let said = servers.run("member remove s3 --data-dir s2", 7)?;
-    ensure!(said.contains("no quorum") && !said.contains("does not answer"), "{said}");
+    ensure!(
+        said.contains("no quorum") && !said.contains("does not answer"),
+        "{said}"
+    );
     servers.start(&[1])?;
     let remove = "member remove s3 --kubeconfig s2.kubeconfig";
-    until("the advice works", async || Ok(servers.run(remove, 0)?.contains("removed server s3"))).await
+    until("the advice works", async || {
+        Ok(servers.run(remove, 0)?.contains("removed server s3"))
+    })
+    .await
 }
 
 impl Servers {
@@ -235,7 +293,10 @@ impl Servers {
             let name = format!("s{number}");
             if !self.path(&format!("{name}.ports")).exists() {
                 let (api, peer) = (tests::local::free_port()?, tests::local::free_port()?);
-                self.write(&format!("{name}.ports"), &format!("--port {api} --peer-port {peer}"))?;
+                self.write(
+                    &format!("{name}.ports"),
+                    &format!("--port {api} --peer-port {peer}"),
+                )?;
             }
             let mut words = format!(
                 "server --no-agent --bind 127.0.0.1 --name {name} {}",
@@ -248,14 +309,19 @@ impl Servers {
             self.all[number - 1].spawn(command)?;
         }
         for number in numbers {
-            self.all[number - 1].process()?.runs_until(|log| log.contains("export KUBECONFIG"))?;
+            self.all[number - 1]
+                .process()?
+                .runs_until(|log| log.contains("export KUBECONFIG"))?;
         }
         Ok(())
     }
 
     fn url(&self, number: usize) -> Result<String> {
         let ports = self.read(&format!("s{number}.ports"))?;
-        Ok(format!("https://127.0.0.1:{}", ports.split(' ').nth(1).context("a port")?))
+        Ok(format!(
+            "https://127.0.0.1:{}",
+            ports.split(' ').nth(1).context("a port")?
+        ))
     }
 
     /// Returns all output of a command that ends with this exit code.
@@ -266,7 +332,11 @@ impl Servers {
     fn run_with(&self, words: &str, kubeconfigs: &str, code: i32) -> Result<String> {
         let output = self.command(words, kubeconfigs)?.output()?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        ensure!(output.status.code() == Some(code), "{words}: {}\n{said}", output.status);
+        ensure!(
+            output.status.code() == Some(code),
+            "{words}: {}\n{said}",
+            output.status
+        );
         Ok(said)
     }
 
@@ -274,7 +344,10 @@ impl Servers {
     fn command(&self, words: &str, kubeconfigs: &str) -> Result<Command> {
         self.write("config.yaml", "data-dir: none")?;
         let mut command = Command::new(kontiki()?);
-        command.args(words.split_whitespace()).current_dir(self.path("")).stdin(Stdio::null());
+        command
+            .args(words.split_whitespace())
+            .current_dir(self.path(""))
+            .stdin(Stdio::null());
         command
             .env("KUBECONFIG", kubeconfigs)
             .env("HOME", self.path(""))
@@ -292,6 +365,9 @@ impl Servers {
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
         std::fs::write(self.path(name), text)?;
-        Ok(std::fs::set_permissions(self.path(name), std::fs::Permissions::from_mode(0o700))?)
+        Ok(std::fs::set_permissions(
+            self.path(name),
+            std::fs::Permissions::from_mode(0o700),
+        )?)
     }
 }

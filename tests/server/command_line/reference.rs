@@ -51,7 +51,10 @@ fn the_reference_of_commands_is_that_of_the_program() {
         std::fs::write(&path, &generated).expect("a writable page");
     }
     let written = std::fs::read_to_string(&path).expect("docs/reference/commands.md");
-    let difference = written.lines().zip(generated.lines()).find(|(old, new)| old != new);
+    let difference = written
+        .lines()
+        .zip(generated.lines())
+        .find(|(old, new)| old != new);
     assert!(
         written == generated,
         "docs/reference/commands.md is outdated; run this test with UPDATE=1\n{difference:#?}"
@@ -99,12 +102,21 @@ struct Flag {
 impl Help {
     fn of(program: &Path, name: &str) -> Self {
         // The help shows the values of variables that are set.
-        let output = Command::new(program).env_clear().args(name.split(' ').skip(1)).arg("--help").output();
+        let output = Command::new(program)
+            .env_clear()
+            .args(name.split(' ').skip(1))
+            .arg("--help")
+            .output();
         let output = output.expect("kontiki runs");
         assert!(output.status.success(), "{name} --help failed");
         let (help, commands) = Self::parse(name, &String::from_utf8_lossy(&output.stdout));
-        let commands = commands.iter().map(|command| Self::of(program, &format!("{name} {command}")));
-        Self { commands: commands.collect(), ..help }
+        let commands = commands
+            .iter()
+            .map(|command| Self::of(program, &format!("{name} {command}")));
+        Self {
+            commands: commands.collect(),
+            ..help
+        }
     }
 
     /// Returns the help without its subcommands, and their names.
@@ -129,15 +141,28 @@ impl Help {
             name: name.to_owned(),
             about: sentence(about),
             usage: usage.lines().next().unwrap_or_default().to_owned(),
-            flags: flags.iter().map(|(section, syntax, text)| Flag::new(section, syntax, text)).collect(),
+            flags: flags
+                .iter()
+                .map(|(section, syntax, text)| Flag::new(section, syntax, text))
+                .collect(),
             commands: Vec::new(),
         };
-        (help, commands.iter().map(|entry| entry.1.to_owned()).filter(|name| name != "help").collect())
+        (
+            help,
+            commands
+                .iter()
+                .map(|entry| entry.1.to_owned())
+                .filter(|name| name != "help")
+                .collect(),
+        )
     }
 
     /// All commands below this one, each before its own subcommands.
     fn descendants(&self) -> Vec<&Self> {
-        self.commands.iter().flat_map(|command| [command].into_iter().chain(command.descendants())).collect()
+        self.commands
+            .iter()
+            .flat_map(|command| [command].into_iter().chain(command.descendants()))
+            .collect()
     }
 }
 
@@ -145,7 +170,9 @@ impl Flag {
     fn new(section: &str, syntax: &str, text: &str) -> Self {
         let text = format!(" {}", one_line(text));
         let note = |name: &str| {
-            NOTE.captures_iter(&text).find(|note| &note[1] == name).map(|note| note[2].to_owned())
+            NOTE.captures_iter(&text)
+                .find(|note| &note[1] == name)
+                .map(|note| note[2].to_owned())
         };
         let plain = NOTE.replace_all(&text, "");
         let mut meaning = sentence(&VALUE.replace_all(&plain, |value: &Captures<'_>| {
@@ -156,7 +183,12 @@ impl Flag {
             meaning = format!("{meaning} Values: `{}`.", values.replace(", ", "`, `"));
         }
         Self {
-            section: if matches!(section, "Options" | "Arguments") { "" } else { section }.to_owned(),
+            section: if matches!(section, "Options" | "Arguments") {
+                ""
+            } else {
+                section
+            }
+            .to_owned(),
             syntax: syntax.to_owned(),
             meaning,
             default: note("default").unwrap_or_default(),
@@ -166,7 +198,10 @@ impl Flag {
 
     /// The variable that the help names, or for a configurable command the one that is named after the flag.
     fn variable(&self, is_configurable: bool) -> String {
-        let long = self.syntax.split([' ', '[']).find_map(|word| word.strip_prefix("--"));
+        let long = self
+            .syntax
+            .split([' ', '['])
+            .find_map(|word| word.strip_prefix("--"));
         match long {
             Some(long) if is_configurable && self.variable.is_empty() => {
                 format!("KONTIKI_{}", long.replace('-', "_").to_uppercase())
@@ -180,21 +215,46 @@ fn page(root: &Help) -> String {
     let commands = root.descendants();
     let own_flags = |command: &Help| -> Vec<Flag> {
         let is_global = |flag: &&Flag| root.flags.iter().any(|global| global.syntax == flag.syntax);
-        command.flags.iter().filter(|flag| !is_global(flag)).cloned().collect()
+        command
+            .flags
+            .iter()
+            .filter(|flag| !is_global(flag))
+            .cloned()
+            .collect()
     };
     let shared = SHARED.map(|(name, heading)| {
-        (heading, own_flags(commands.iter().find(|command| command.name == name).expect(name)))
+        (
+            heading,
+            own_flags(commands.iter().find(|command| command.name == name).expect(name)),
+        )
     });
-    let common = common_flags(&Vec::from_iter(commands.iter().flat_map(|command| own_flags(command))));
-    let mut parts = vec![INTRODUCTION.to_owned(), "\n| Command | Purpose |\n|---|---|\n".to_owned()];
+    let common = common_flags(&Vec::from_iter(
+        commands.iter().flat_map(|command| own_flags(command)),
+    ));
+    let mut parts = vec![
+        INTRODUCTION.to_owned(),
+        "\n| Command | Purpose |\n|---|---|\n".to_owned(),
+    ];
     parts.extend(root.commands.iter().map(|command| {
-        format!("| [`{}`](#{}) | {} |\n", command.name, anchor(&command.name), command.about)
+        format!(
+            "| [`{}`](#{}) | {} |\n",
+            command.name,
+            anchor(&command.name),
+            command.about
+        )
     }));
-    parts.push(format!("\n## Flags of all commands\n{}", tables(&root.flags, false)));
+    parts.push(format!(
+        "\n## Flags of all commands\n{}",
+        tables(&root.flags, false)
+    ));
     parts.push(format!("\n## {SELECTION}\n{}", tables(&shared[0].1, false)));
     parts.push(format!("\n## Common flags\n{}", tables(&common, false)));
     for command in &commands {
-        let level = if command.name.matches(' ').count() == 1 { "##" } else { "###" };
+        let level = if command.name.matches(' ').count() == 1 {
+            "##"
+        } else {
+            "###"
+        };
         parts.push(format!("\n{level} {}\n\n{}\n", command.name, command.about));
         // A command that only groups others has no flags that they do not list.
         if command.usage.ends_with("<COMMAND>") && !command.commands.is_empty() {
@@ -218,7 +278,10 @@ fn page(root: &Help) -> String {
             Vec::from_iter(named.filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned)));
         parts.push(tables(&flags, CONFIGURABLE.contains(&command.name.as_str())));
         if !names.is_empty() {
-            parts.push(format!("\n[Common flags](#common-flags): `{}`\n", names.join("`, `")));
+            parts.push(format!(
+                "\n[Common flags](#common-flags): `{}`\n",
+                names.join("`, `")
+            ));
         }
     }
     parts.concat()
@@ -227,7 +290,9 @@ fn page(root: &Help) -> String {
 /// Commands refer to these by their names, so each has one meaning. `--name` has two frequent ones, and is left out.
 fn common_flags(all: &[Flag]) -> Vec<Flag> {
     let mut common: Vec<Flag> = Vec::new();
-    for flag in all.iter().filter(|flag| flag.syntax.starts_with('-') && !flag.syntax.starts_with("--name "))
+    for flag in all
+        .iter()
+        .filter(|flag| flag.syntax.starts_with('-') && !flag.syntax.starts_with("--name "))
     {
         let is_frequent = all.iter().filter(|other| *other == flag).count() >= COMMON_FROM;
         if is_frequent && !common.iter().any(|other| other.syntax == flag.syntax) {
@@ -239,7 +304,13 @@ fn common_flags(all: &[Flag]) -> Vec<Flag> {
 
 /// One table for each section, without the columns that would be empty.
 fn tables(flags: &[Flag], is_configurable: bool) -> String {
-    let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{text}`") };
+    let code = |text: &str| {
+        if text.is_empty() {
+            String::new()
+        } else {
+            format!("`{text}`")
+        }
+    };
     let mut parts = Vec::new();
     for section in flags.chunk_by(|one, other| one.section == other.section) {
         if !section[0].section.is_empty() {
@@ -249,13 +320,22 @@ fn tables(flags: &[Flag], is_configurable: bool) -> String {
             .iter()
             .map(|flag| {
                 let variable = flag.variable(is_configurable);
-                [code(&flag.syntax), flag.meaning.clone(), code(&flag.default), code(&variable)]
+                [
+                    code(&flag.syntax),
+                    flag.meaning.clone(),
+                    code(&flag.default),
+                    code(&variable),
+                ]
             })
             .collect();
-        let columns: Vec<usize> =
-            (0..4).filter(|column| rows.iter().any(|row| !row[*column].is_empty())).collect();
+        let columns: Vec<usize> = (0..4)
+            .filter(|column| rows.iter().any(|row| !row[*column].is_empty()))
+            .collect();
         let line = |row: &[String; 4]| {
-            let cells: Vec<String> = columns.iter().map(|column| row[*column].replace('|', r"\|")).collect();
+            let cells: Vec<String> = columns
+                .iter()
+                .map(|column| row[*column].replace('|', r"\|"))
+                .collect();
             format!("| {} |\n", cells.join(" | "))
         };
         let head = line(&["Flag", "Meaning", "Default", "Variable"].map(str::to_owned));

@@ -87,7 +87,10 @@ async fn page(api: &mut ApiConnection, component: &str) -> Result<String> {
 
 fn missing(page: &str, names: &[&str]) -> Vec<String> {
     let is_there = |name: &str| {
-        page.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])))
+        page.lines().any(|line| {
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
+        })
     };
     let names = names.iter().chain(&OF_ALL).filter(|name| !is_there(name));
     names.map(|name| (*name).to_owned()).collect()
@@ -106,7 +109,9 @@ async fn each_component_has_the_metrics_of_its_dashboard() -> Result<()> {
     // The service account of the pod is created in the background.
     let wait = Wait::seconds(10);
     wait.until("the pod is created", async || {
-        post(&mut api, "/api/v1/namespaces/default/pods", &pod).await.map(|()| true)
+        post(&mut api, "/api/v1/namespaces/default/pods", &pod)
+            .await
+            .map(|()| true)
     })
     .await?;
     for (component, names) in METRICS {
@@ -154,9 +159,16 @@ async fn flags_become_settings_of_the_cluster() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().to_str().context("a path")?;
     for range in ["20000-20010", "21000-21010"] {
-        let issuers = ["--service-account-issuer=https://a.example", "--service-account-issuer=b"];
+        let issuers = [
+            "--service-account-issuer=https://a.example",
+            "--service-account-issuer=b",
+        ];
         let dev = DevServer::start(
-            &[&["--data-dir", data, "--service-node-port-range", range], &issuers[..]].concat(),
+            &[
+                &["--data-dir", data, "--service-node-port-range", range],
+                &issuers[..],
+            ]
+            .concat(),
         )?;
         let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
         let path = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
@@ -171,25 +183,52 @@ async fn flags_become_settings_of_the_cluster() -> Result<()> {
 #[test]
 fn a_broken_file_is_an_error_that_names_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let policy =
-        written(folder.path(), "audit.yaml", b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: []\n")?;
+    let policy = written(
+        folder.path(),
+        "audit.yaml",
+        b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: []\n",
+    )?;
     let latin = written(folder.path(), "tokens.csv", b"t1,jane,u1\nt2,j\xf6rg,u2\n")?;
     let hook = "current-context: a\ncontexts: [{name: a, context: {cluster: a, user: a}}]\n\
         clusters: [{name: a, cluster: {server: 'https://a'}}]\nusers: [{name: a, user: {exec: {command: a}}}]\n";
     let hook = written(folder.path(), "hook.yaml", hook.as_bytes())?;
     for (flag, file, why) in [
         ("--audit-policy-file", &policy, "rules must not be empty"),
-        ("--admission-control-config-file", &policy, "AdmissionConfiguration"),
+        (
+            "--admission-control-config-file",
+            &policy,
+            "AdmissionConfiguration",
+        ),
         ("--audit-webhook-config-file", &hook, "exec is not supported"),
-        ("--token-auth-file", &latin, "line 2 has a character that is not in UTF-8; save the file as UTF-8"),
-        ("--authentication-token-webhook-config-file", &hook, "users[\"a\"].user.exec is not supported"),
-        ("--authorization-config", &folder.path().join("none"), "No such file"),
+        (
+            "--token-auth-file",
+            &latin,
+            "line 2 has a character that is not in UTF-8; save the file as UTF-8",
+        ),
+        (
+            "--authentication-token-webhook-config-file",
+            &hook,
+            "users[\"a\"].user.exec is not supported",
+        ),
+        (
+            "--authorization-config",
+            &folder.path().join("none"),
+            "No such file",
+        ),
     ] {
         let mut command = Command::new(kontiki()?);
-        let output = command.arg("dev").arg(flag).arg(file).stdin(Stdio::null()).output()?;
+        let output = command
+            .arg("dev")
+            .arg(flag)
+            .arg(file)
+            .stdin(Stdio::null())
+            .output()?;
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{flag}: {said}");
-        assert!(said.contains(&file.display().to_string()), "{flag} names the file: {said}");
+        assert!(
+            said.contains(&file.display().to_string()),
+            "{flag} names the file: {said}"
+        );
         assert!(said.contains(why), "{flag}: {said}");
     }
     Ok(())
@@ -217,15 +256,32 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
         std::fs::File::create(&log)?.into(),
     )?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
-    let (jobs, pods) = ("/apis/batch/v1/namespaces/default/jobs", "/api/v1/namespaces/default/pods");
+    let (jobs, pods) = (
+        "/apis/batch/v1/namespaces/default/jobs",
+        "/api/v1/namespaces/default/pods",
+    );
     for name in ["bad", "good"] {
         let template =
             json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});
-        post(&mut api, jobs, &json!({"metadata": {"name": name}, "spec": {"template": template}})).await?;
+        post(
+            &mut api,
+            jobs,
+            &json!({"metadata": {"name": name}, "spec": {"template": template}}),
+        )
+        .await?;
     }
     let options = json!({"propagationPolicy": "Background"});
-    assert_eq!(api.send(Method::DELETE, &format!("{jobs}/bad"), Some(&options)).await?.0, StatusCode::OK);
-    assert!(!page(&mut api, "kube-controller-manager").await?.contains("workqueue_depth{"));
+    assert_eq!(
+        api.send(Method::DELETE, &format!("{jobs}/bad"), Some(&options))
+            .await?
+            .0,
+        StatusCode::OK
+    );
+    assert!(
+        !page(&mut api, "kube-controller-manager")
+            .await?
+            .contains("workqueue_depth{")
+    );
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler";
     assert_eq!(api.send(Method::GET, lease, None).await?.0, StatusCode::NOT_FOUND);
     drop((api, dev));
@@ -235,9 +291,14 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let has_pod = async || {
         let (_, list) = api.send(Method::GET, pods, None).await?;
-        let [pod] = list["items"].as_array().map_or(&[][..], Vec::as_slice) else { return Ok(false) };
+        let [pod] = list["items"].as_array().map_or(&[][..], Vec::as_slice) else {
+            return Ok(false);
+        };
         assert_eq!(pod["metadata"]["labels"]["job-name"], "good");
         Ok(true)
     };
-    Wait::seconds(30).strict().until("the controllers have created one pod", has_pod).await
+    Wait::seconds(30)
+        .strict()
+        .until("the controllers have created one pod", has_pod)
+        .await
 }

@@ -20,7 +20,10 @@ pub(super) struct Session {
 impl Session {
     pub(super) async fn start(flags: &[&str]) -> Result<Self> {
         let dev = DevServer::start(flags)?;
-        Ok(Self { api: ApiAccess::read(&dev.kubeconfig)?.connect().await?, dev })
+        Ok(Self {
+            api: ApiAccess::read(&dev.kubeconfig)?.connect().await?,
+            dev,
+        })
     }
 
     pub(super) async fn connect(&self) -> Result<ApiConnection> {
@@ -34,11 +37,19 @@ impl Session {
 
     pub(super) async fn list(&mut self, path: &str) -> Result<Vec<Value>> {
         let list = self.get(path).await?;
-        list["items"].as_array().cloned().with_context(|| format!("{path}: {list}"))
+        list["items"]
+            .as_array()
+            .cloned()
+            .with_context(|| format!("{path}: {list}"))
     }
 
     pub(super) async fn code(&mut self, method: Method, path: &str, body: &Value) -> Result<u16> {
-        Ok(self.api.fetch(method, path, Some(body).filter(|body| !body.is_null())).await?.0.as_u16())
+        Ok(self
+            .api
+            .fetch(method, path, Some(body).filter(|body| !body.is_null()))
+            .await?
+            .0
+            .as_u16())
     }
 
     pub(super) async fn post(&mut self, path: &str, object: Value) -> Result<Value> {
@@ -57,9 +68,15 @@ impl Session {
     pub(super) async fn patch(&mut self, path: &str, patch: Value) -> Result<()> {
         let request =
             Request::patch(path).header(header::CONTENT_TYPE, "application/strategic-merge-patch+json");
-        let request = request.header(header::USER_AGENT, "operator.test").body(patch.to_string().into())?;
+        let request = request
+            .header(header::USER_AGENT, "operator.test")
+            .body(patch.to_string().into())?;
         let answer = self.api.exchange(request).await?;
-        ensure!(answer.status().is_success(), "{path}: {}", String::from_utf8_lossy(answer.body()));
+        ensure!(
+            answer.status().is_success(),
+            "{path}: {}",
+            String::from_utf8_lossy(answer.body())
+        );
         Ok(())
     }
 
@@ -87,15 +104,22 @@ impl Session {
 
     /// The same for kubectl.
     pub(super) fn kubectl(&self, words: &str) -> Result<(i32, String)> {
-        run(&cache()?.join("clients/kubectl-1.36"), &self.dev.kubeconfig, words)
+        run(
+            &cache()?.join("clients/kubectl-1.36"),
+            &self.dev.kubeconfig,
+            words,
+        )
     }
 }
 
 pub(super) fn run(program: &Path, kubeconfig: &Path, words: &str) -> Result<(i32, String)> {
     let home = tempfile::tempdir()?;
     let mut command = Command::new(program);
-    let output =
-        command.args(words.split(' ')).env("KUBECONFIG", kubeconfig).env("HOME", home.path()).output()?;
+    let output = command
+        .args(words.split(' '))
+        .env("KUBECONFIG", kubeconfig)
+        .env("HOME", home.path())
+        .output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     Ok((output.status.code().unwrap_or(-1), text))
 }

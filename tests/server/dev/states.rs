@@ -23,16 +23,20 @@ type Objects = BTreeMap<String, Value>;
 
 impl Session {
     async fn state(&mut self, verb: &str, name: &str) -> Result<Value> {
-        self.post(&format!("/kontiki/v1/dev/{verb}?name={name}"), Value::Null).await
+        self.post(&format!("/kontiki/v1/dev/{verb}?name={name}"), Value::Null)
+            .await
     }
 
     /// All objects without their resourceVersion, and the newest revision. Leases are left out, because they are renewed.
     async fn everything(&mut self) -> Result<(Objects, u64)> {
         let groups = self.get("/apis").await?;
-        let groups =
-            items(&groups["groups"]).iter().map(|group| text(&group["preferredVersion"]["groupVersion"]));
-        let roots: Vec<String> =
-            groups.map(|version| format!("/apis/{version}")).chain(["/api/v1".to_owned()]).collect();
+        let groups = items(&groups["groups"])
+            .iter()
+            .map(|group| text(&group["preferredVersion"]["groupVersion"]));
+        let roots: Vec<String> = groups
+            .map(|version| format!("/apis/{version}"))
+            .chain(["/api/v1".to_owned()])
+            .collect();
         let (mut all, mut revision) = (Objects::new(), 0);
         for root in roots {
             for resource in items(&self.get(&root).await?["resources"]) {
@@ -41,12 +45,16 @@ impl Session {
                 }
                 let path = format!("{root}/{}", text(&resource["name"]));
                 let list = self.get(&path).await?;
-                revision =
-                    text(&list["metadata"]["resourceVersion"]).parse().with_context(|| list.to_string())?;
+                revision = text(&list["metadata"]["resourceVersion"])
+                    .parse()
+                    .with_context(|| list.to_string())?;
                 for mut object in items(&list["items"]).iter().cloned() {
                     let metadata = &mut object["metadata"];
                     metadata["resourceVersion"].take();
-                    all.insert(format!("{path} {} {}", metadata["namespace"], metadata["name"]), object);
+                    all.insert(
+                        format!("{path} {} {}", metadata["namespace"], metadata["name"]),
+                        object,
+                    );
                 }
             }
         }
@@ -61,9 +69,17 @@ impl Session {
             "group": "port.example.org", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
         });
-        self.post(DEFINITIONS, json!({"metadata": {"name": "boats.port.example.org"}, "spec": spec})).await?;
-        self.shows("/apis/apiregistration.k8s.io/v1/apiservices/v1.port.example.org", "/kind", "APIService")
-            .await?;
+        self.post(
+            DEFINITIONS,
+            json!({"metadata": {"name": "boats.port.example.org"}, "spec": spec}),
+        )
+        .await?;
+        self.shows(
+            "/apis/apiregistration.k8s.io/v1/apiservices/v1.port.example.org",
+            "/kind",
+            "APIService",
+        )
+        .await?;
         self.shows(BOATS, "/kind", "BoatList").await.map(drop)
     }
 }
@@ -95,17 +111,27 @@ async fn write_at_random(dev: &mut Session, random: &mut Random) -> Result<()> {
     let (name, value) = (format!("o{}", random.below(4)), random.below(1000));
     let (path, mut object) = match random.below(7) {
         0 => (MAPS.to_owned(), json!({"data": {"value": value.to_string()}})),
-        1 => (format!("{CORE}/secrets"), json!({"stringData": {"value": value.to_string()}})),
+        1 => (
+            format!("{CORE}/secrets"),
+            json!({"stringData": {"value": value.to_string()}}),
+        ),
         2 => (
             format!("{CORE}/services"),
             json!({"spec": {"type": "NodePort", "ports": [{"port": value + 1}]}}),
         ),
-        3 => (format!("{CORE}/events"), json!({"involvedObject": {"namespace": "default"}, "count": value})),
+        3 => (
+            format!("{CORE}/events"),
+            json!({"involvedObject": {"namespace": "default"}, "count": value}),
+        ),
         4 => (format!("{CORE}/serviceaccounts"), json!({})),
         5 => ("/api/v1/namespaces".to_owned(), json!({})),
         _ => (BOATS.to_owned(), boat("")),
     };
-    let finalizers = if random.below(3) == 0 { json!(["example.org/hold"]) } else { json!([]) };
+    let finalizers = if random.below(3) == 0 {
+        json!(["example.org/hold"])
+    } else {
+        json!([])
+    };
     object["metadata"] =
         json!({"name": name, "labels": {"value": value.to_string()}, "finalizers": finalizers});
     let own = format!("{path}/{name}");
@@ -122,8 +148,14 @@ async fn write_at_random(dev: &mut Session, random: &mut Random) -> Result<()> {
 #[tokio::test]
 async fn all_lists_are_as_they_were_after_random_writes() -> Result<()> {
     let (seed, mut dev) = (seed(), Session::start(&["--no-controllers"]).await?);
-    let (mut random, rounds) =
-        (Random(seed), if std::env::var_os("KONTIKI_FULL").is_some() { 200 } else { 4 });
+    let (mut random, rounds) = (
+        Random(seed),
+        if std::env::var_os("KONTIKI_FULL").is_some() {
+            200
+        } else {
+            4
+        },
+    );
     dev.get("/kontiki/v1/dev/states").await?;
     let (start, mut newest) = dev.everything().await?;
     let mut saved = BTreeMap::from([("start".to_owned(), start)]);
@@ -140,14 +172,24 @@ async fn all_lists_are_as_they_were_after_random_writes() -> Result<()> {
             }
         }
         if random.below(2) == 0 {
-            dev.delete(&format!("{DEFINITIONS}/boats.port.example.org")).await?;
+            dev.delete(&format!("{DEFINITIONS}/boats.port.example.org"))
+                .await?;
         }
-        let (name, expected) =
-            saved.iter().nth(usize::try_from(random.below(saved.len() as u64))?).context("a state")?;
+        let (name, expected) = saved
+            .iter()
+            .nth(usize::try_from(random.below(saved.len() as u64))?)
+            .context("a state")?;
         dev.state("reset", name).await?;
         let (found, revision) = dev.everything().await?;
-        assert_same(&found, expected, &format!("KONTIKI_SEED={seed}, round {round}, state {name}"));
-        assert!(std::mem::replace(&mut newest, revision) < revision, "revisions only grow");
+        assert_same(
+            &found,
+            expected,
+            &format!("KONTIKI_SEED={seed}, round {round}, state {name}"),
+        );
+        assert!(
+            std::mem::replace(&mut newest, revision) < revision,
+            "revisions only grow"
+        );
     }
     Ok(())
 }
@@ -157,8 +199,14 @@ async fn the_next_request_sees_definitions_permissions_webhooks_and_settings() -
     let mut dev = Session::start(&[]).await?;
     dev.define_boats().await?;
     dev.post(BOATS, boat("north")).await?;
-    dev.post(&format!("{CORE}/serviceaccounts"), named("robot")).await?;
-    let token = dev.post(&format!("{CORE}/serviceaccounts/robot/token"), json!({"spec": {}})).await?;
+    dev.post(&format!("{CORE}/serviceaccounts"), named("robot"))
+        .await?;
+    let token = dev
+        .post(
+            &format!("{CORE}/serviceaccounts/robot/token"),
+            json!({"spec": {}}),
+        )
+        .await?;
     let mut binding = named("robot");
     binding["roleRef"] = json!({"kind": "ClusterRole", "name": "edit"});
     binding["subjects"] = json!([{"kind": "ServiceAccount", "namespace": "default", "name": "robot"}]);
@@ -177,31 +225,50 @@ async fn the_next_request_sees_definitions_permissions_webhooks_and_settings() -
     dev.state("save", "full").await?;
 
     let folder = tempfile::tempdir()?;
-    let (path, admin) = (folder.path().join("robot"), std::fs::read_to_string(&dev.dev.kubeconfig)?);
-    std::fs::write(&path, format!("{admin}\n    token: {}\n", text(&token["status"]["token"])))?;
+    let (path, admin) = (
+        folder.path().join("robot"),
+        std::fs::read_to_string(&dev.dev.kubeconfig)?,
+    );
+    std::fs::write(
+        &path,
+        format!("{admin}\n    token: {}\n", text(&token["status"]["token"])),
+    )?;
     let mut robot = ApiAccess::read(&path)?.connect().await?;
     let mut service = named("a");
     service["spec"] = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 20050}]});
-    for (state, expected) in
-        [("start", [404, 404, 401, 201, 422]), ("full", [200, 200, 200, 500, 201])].repeat(3)
+    for (state, expected) in [
+        ("start", [404, 404, 401, 201, 422]),
+        ("full", [200, 200, 200, 500, 201]),
+    ]
+    .repeat(3)
     {
         dev.state("reset", state).await?;
         let codes = [
-            dev.code(Method::GET, "/apis/port.example.org/v1", &Value::Null).await?,
-            dev.code(Method::GET, &format!("{BOATS}/north"), &Value::Null).await?,
+            dev.code(Method::GET, "/apis/port.example.org/v1", &Value::Null)
+                .await?,
+            dev.code(Method::GET, &format!("{BOATS}/north"), &Value::Null)
+                .await?,
             robot.fetch(Method::GET, MAPS, None).await?.0.as_u16(),
-            dev.code(Method::POST, &format!("{CORE}/secrets"), &named("a")).await?,
-            dev.code(Method::POST, &format!("{CORE}/services"), &service).await?,
+            dev.code(Method::POST, &format!("{CORE}/secrets"), &named("a"))
+                .await?,
+            dev.code(Method::POST, &format!("{CORE}/services"), &service)
+                .await?,
         ];
         assert_eq!(codes, expected, "{state}");
     }
-    assert_eq!(robot.fetch(Method::POST, "/kontiki/v1/dev/reset", None).await?.0, 403);
+    assert_eq!(
+        robot.fetch(Method::POST, "/kontiki/v1/dev/reset", None).await?.0,
+        403
+    );
     // The second deletion of the definition must also be completed.
     for _ in 0..2 {
         dev.state("reset", "full").await?;
-        dev.delete(&format!("{DEFINITIONS}/boats.port.example.org")).await?;
+        dev.delete(&format!("{DEFINITIONS}/boats.port.example.org"))
+            .await?;
     }
-    dev.shows(&format!("{DEFINITIONS}/boats.port.example.org"), "/code", 404).await.map(drop)
+    dev.shows(&format!("{DEFINITIONS}/boats.port.example.org"), "/code", 404)
+        .await
+        .map(drop)
 }
 
 #[tokio::test]
@@ -210,19 +277,32 @@ async fn watches_and_pages_from_before_a_reset_are_gone() -> Result<()> {
     dev.post(MAPS, named("a")).await?;
     dev.state("save", "a").await?;
     let page = dev.get(&format!("{MAPS}?limit=1")).await?["metadata"].take();
-    let resumed = format!("{MAPS}?watch=true&resourceVersion={}", text(&page["resourceVersion"]));
+    let resumed = format!(
+        "{MAPS}?watch=true&resourceVersion={}",
+        text(&page["resourceVersion"])
+    );
     let open = dev.connect().await?.watch(&resumed).await?;
     dev.state("reset", "a").await?;
     for mut watch in [open, dev.connect().await?.watch(&resumed).await?] {
         assert_eq!(watch.next().await?.context("an event")?["object"]["code"], 410);
         assert_eq!(watch.next().await?, None);
     }
-    assert_eq!(dev.get(&format!("{MAPS}?limit=1&continue={}", text(&page["continue"]))).await?["code"], 410);
+    assert_eq!(
+        dev.get(&format!("{MAPS}?limit=1&continue={}", text(&page["continue"])))
+            .await?["code"],
+        410
+    );
     let listed = dev.get(MAPS).await?["metadata"]["resourceVersion"].take();
-    let mut watch =
-        dev.connect().await?.watch(&format!("{MAPS}?watch=true&resourceVersion={}", text(&listed))).await?;
+    let mut watch = dev
+        .connect()
+        .await?
+        .watch(&format!("{MAPS}?watch=true&resourceVersion={}", text(&listed)))
+        .await?;
     dev.post(MAPS, named("b")).await?;
-    assert_eq!(watch.next().await?.context("an event")?["object"]["metadata"]["name"], "b");
+    assert_eq!(
+        watch.next().await?.context("an event")?["object"]["metadata"]["name"],
+        "b"
+    );
     Ok(())
 }
 
@@ -230,7 +310,10 @@ async fn watches_and_pages_from_before_a_reset_are_gone() -> Result<()> {
 #[tokio::test]
 async fn no_work_of_an_abandoned_state_continues() -> Result<()> {
     let mut dev = Session::start(&["--nodes", "2"]).await?;
-    let (sets, pods) = ("/apis/apps/v1/namespaces/default/replicasets", format!("{CORE}/pods"));
+    let (sets, pods) = (
+        "/apis/apps/v1/namespaces/default/replicasets",
+        format!("{CORE}/pods"),
+    );
     let set = |replicas: u32| {
         let pod =
             json!({"containers": [{"name": "a", "image": "a", "resources": {"requests": {"cpu": "4"}}}]});
@@ -248,13 +331,23 @@ async fn no_work_of_an_abandoned_state_continues() -> Result<()> {
         )
         .await?;
         let revision = dev.state("reset", "start").await?["revision"].take();
-        let mut watch =
-            dev.connect().await?.watch(&format!("{pods}?watch=true&resourceVersion={revision}")).await?;
+        let mut watch = dev
+            .connect()
+            .await?
+            .watch(&format!("{pods}?watch=true&resourceVersion={revision}"))
+            .await?;
         let uid = dev.post(sets, set(2)).await?["metadata"]["uid"].take();
-        dev.shows(&format!("{sets}/a"), "/status/readyReplicas", 2).await?;
-        let events =
-            dev.list(&format!("{CORE}/events?fieldSelector=involvedObject.kind%3DReplicaSet")).await?;
-        assert!(events.iter().all(|event| event["involvedObject"]["uid"] == uid), "{events:?}");
+        dev.shows(&format!("{sets}/a"), "/status/readyReplicas", 2)
+            .await?;
+        let events = dev
+            .list(&format!(
+                "{CORE}/events?fieldSelector=involvedObject.kind%3DReplicaSet"
+            ))
+            .await?;
+        assert!(
+            events.iter().all(|event| event["involvedObject"]["uid"] == uid),
+            "{events:?}"
+        );
         let first = watch.next().await?.context("an event")?;
         assert_eq!(first["object"]["metadata"]["ownerReferences"][0]["uid"], uid);
         assert_eq!(dev.list(&pods).await?.len(), 2);
@@ -276,7 +369,10 @@ async fn a_difference_may_be_larger_than_a_transaction() -> Result<()> {
     dev.state("save", "large").await?;
     assert_eq!(dev.state("reset", "start").await?["deleted"], 20);
     assert_eq!(dev.state("reset", "large").await?["created"], 20);
-    assert_eq!(text(&dev.get(&format!("{MAPS}/m19")).await?["data"]["a"]).len(), 1_000_000);
+    assert_eq!(
+        text(&dev.get(&format!("{MAPS}/m19")).await?["data"]["a"]).len(),
+        1_000_000
+    );
     Ok(())
 }
 
@@ -285,7 +381,10 @@ async fn the_commands_name_their_states_and_limits() -> Result<()> {
     let mut dev = Session::start(&[]).await?;
     let check = |dev: &Session, words: &str, code: i32, expected: &str| {
         let found = dev.kontiki(words).expect("kontiki runs");
-        assert!(found.0 == code && found.1.contains(expected), "{words}: {found:?}");
+        assert!(
+            found.0 == code && found.1.contains(expected),
+            "{words}: {found:?}"
+        );
     };
     check(&dev, "dev reset", 0, "returned to the state start");
     check(&dev, "dev save", 0, "saved the state default");
@@ -318,7 +417,12 @@ async fn a_real_server_saves_no_state() -> Result<()> {
     server.ready().await?;
     let mut api = server.api().await?;
     for verb in ["save", "reset"] {
-        assert_eq!(api.fetch(Method::POST, &format!("/kontiki/v1/dev/{verb}"), None).await?.0, 400);
+        assert_eq!(
+            api.fetch(Method::POST, &format!("/kontiki/v1/dev/{verb}"), None)
+                .await?
+                .0,
+            400
+        );
         let (code, output) = run(&kontiki()?, &server.endpoint.kubeconfig, &format!("dev {verb}"))?;
         assert!(code == 2 && output.contains("only `kontiki dev` can"), "{output}");
     }

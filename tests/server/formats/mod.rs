@@ -44,14 +44,24 @@ const MAINTAINED: (&str, &str) = ("kube-system", "extension-apiserver-authentica
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_format_can_be_opened() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/formats");
-    let files = std::fs::read_dir(folder).expect("the folder of this test").flatten().map(|file| file.path());
-    let archives: Vec<PathBuf> = files.filter(|path| path.to_string_lossy().ends_with(".tar.gz")).collect();
+    let files = std::fs::read_dir(folder)
+        .expect("the folder of this test")
+        .flatten()
+        .map(|file| file.path());
+    let archives: Vec<PathBuf> = files
+        .filter(|path| path.to_string_lossy().ends_with(".tar.gz"))
+        .collect();
     assert!(!archives.is_empty(), "there is no data directory to test with");
     for archive in archives {
         let began = Instant::now();
-        let compared =
-            opens(&archive).await.unwrap_or_else(|error| panic!("{}: {error:?}", archive.display()));
-        eprintln!("{}: {compared} objects are unchanged ({:?})", archive.display(), began.elapsed());
+        let compared = opens(&archive)
+            .await
+            .unwrap_or_else(|error| panic!("{}: {error:?}", archive.display()));
+        eprintln!(
+            "{}: {compared} objects are unchanged ({:?})",
+            archive.display(),
+            began.elapsed()
+        );
     }
 }
 
@@ -72,7 +82,9 @@ async fn the_history_of_format_3_is_read_and_continued() -> Result<()> {
 
 async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/formats").join(archive);
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("server/formats")
+        .join(archive);
     let path = "/api/v1/namespaces/default/configmaps/versions";
     let server = start(&archive, folder.path())?;
     server.ready().await?;
@@ -82,7 +94,10 @@ async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
         let versions = report["versions"].as_array().context("a list of versions")?;
         let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
         assert_eq!(revisions[added..], recorded);
-        assert_eq!(get(api, &format!("{path}?at=rev:{}", recorded[6])).await?["data"]["version"], "1");
+        assert_eq!(
+            get(api, &format!("{path}?at=rev:{}", recorded[6])).await?["data"]["version"],
+            "1"
+        );
         anyhow::Ok(())
     };
     check(&mut api, 0).await?;
@@ -96,9 +111,15 @@ async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
     let is_current = |generation: std::fs::DirEntry| {
         std::fs::read_to_string(generation.path().join("extent")).is_ok_and(|extent| extent.starts_with("3 "))
     };
-    let is_written =
-        async || Ok(std::fs::read_dir(server.data.join("server/history"))?.flatten().any(is_current));
-    Wait::MINUTE.strict().until("the history is written", is_written).await?;
+    let is_written = async || {
+        Ok(std::fs::read_dir(server.data.join("server/history"))?
+            .flatten()
+            .any(is_current))
+    };
+    Wait::MINUTE
+        .strict()
+        .until("the history is written", is_written)
+        .await?;
     check(&mut api, 3).await
 }
 
@@ -106,7 +127,9 @@ async fn opens(archive: &Path) -> Result<usize> {
     let recorded = recorded(&archive.with_extension("").with_extension("objects.jsonl.gz"))?;
     let folder = tempfile::tempdir()?;
     let server = start(archive, folder.path())?;
-    compare_all(&server, &recorded).await.with_context(|| server.log())
+    compare_all(&server, &recorded)
+        .await
+        .with_context(|| server.log())
 }
 
 /// Compares every recorded object with the one that the server has, and returns their number.
@@ -126,8 +149,14 @@ fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
         let mut object: Map<String, Value> = serde_json::from_str(&line?)?;
         // The items of a list do not contain these fields; kubectl adds them.
-        let mut take = |field| object.remove(field).and_then(|value| value.as_str().map(str::to_owned));
-        let kind = take("apiVersion").zip(take("kind")).context("an object has a version and a kind")?;
+        let mut take = |field| {
+            object
+                .remove(field)
+                .and_then(|value| value.as_str().map(str::to_owned))
+        };
+        let kind = take("apiVersion")
+            .zip(take("kind"))
+            .context("an object has a version and a kind")?;
         let mut object = Value::Object(object);
         let (namespace, name) = key(&object);
         if RECONCILED.contains(&kind.1.as_str()) || (&*namespace, &*name) == MAINTAINED {
@@ -142,7 +171,10 @@ fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
 fn without_status(object: &mut Value) -> Result<()> {
     let fields = object.as_object_mut().context("an object")?;
     fields.remove("status");
-    let metadata = fields.get_mut("metadata").and_then(Value::as_object_mut).context("its metadata")?;
+    let metadata = fields
+        .get_mut("metadata")
+        .and_then(Value::as_object_mut)
+        .context("its metadata")?;
     metadata.remove("resourceVersion");
     metadata.remove("managedFields");
     Ok(())
@@ -154,7 +186,11 @@ fn key(object: &Value) -> (String, String) {
 }
 
 fn unpack(archive: &Path, folder: &Path) -> Result<()> {
-    let mut tar = Command::new("tar").args(["-x", "-C"]).arg(folder).stdin(Stdio::piped()).spawn()?;
+    let mut tar = Command::new("tar")
+        .args(["-x", "-C"])
+        .arg(folder)
+        .stdin(Stdio::piped())
+        .spawn()?;
     let mut input = tar.stdin.take().context("a piped input")?;
     std::io::copy(&mut GzDecoder::new(File::open(archive)?), &mut input)?;
     drop(input);
@@ -164,16 +200,25 @@ fn unpack(archive: &Path, folder: &Path) -> Result<()> {
 
 /// Lists all objects of a kind with one request.
 async fn served(api: &mut ApiConnection, (version, kind): &Kind) -> Result<Objects> {
-    let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
+    let root = if version.contains('/') {
+        format!("/apis/{version}")
+    } else {
+        format!("/api/{version}")
+    };
     let resources = get(api, &root).await?;
     let resources = resources["resources"].as_array().context("a list of resources")?;
     let is_it = |resource: &&Value| {
         resource["kind"] == kind.as_str() && !resource["name"].as_str().unwrap_or_default().contains('/')
     };
-    let resource = resources.iter().find(is_it).context("the kind is not served any more")?;
+    let resource = resources
+        .iter()
+        .find(is_it)
+        .context("the kind is not served any more")?;
     let plural = resource["name"].as_str().context("a resource has a name")?;
     let mut list = get(api, &format!("{root}/{plural}")).await?;
-    let Value::Array(items) = list["items"].take() else { bail!("a list has items") };
+    let Value::Array(items) = list["items"].take() else {
+        bail!("a list has items")
+    };
     Ok(items.into_iter().map(|item| (key(&item), item)).collect())
 }
 
@@ -201,9 +246,9 @@ fn difference(recorded: &Value, served: &Value) -> Option<String> {
         None => Some(format!(".{name} was {recorded} and is missing")),
     };
     match (recorded, served) {
-        (Value::Object(recorded), Value::Object(served)) => {
-            recorded.iter().find_map(|(name, value)| within(name, value, served.get(name)))
-        }
+        (Value::Object(recorded), Value::Object(served)) => recorded
+            .iter()
+            .find_map(|(name, value)| within(name, value, served.get(name))),
         (Value::Array(recorded), Value::Array(served)) if recorded.len() == served.len() => recorded
             .iter()
             .enumerate()
@@ -217,12 +262,19 @@ fn start(archive: &Path, folder: &Path) -> Result<ServerProcess> {
     let mut server = ServerProcess::new(folder, "data");
     std::fs::create_dir(&server.data)?;
     unpack(archive, &server.data)?;
-    let generations = std::fs::read_dir(server.data.join("server/history")).into_iter().flatten().flatten();
-    for extent in generations.map(|generation| generation.path().join("extent")).filter(|file| file.exists())
+    let generations = std::fs::read_dir(server.data.join("server/history"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    for extent in generations
+        .map(|generation| generation.path().join("extent"))
+        .filter(|file| file.exists())
     {
         // The history would expire a week after it was recorded. The last number is the time of its end.
         let recorded = std::fs::read_to_string(&extent)?;
-        let (rest, _) = recorded.rsplit_once(' ').context("an extent has several numbers")?;
+        let (rest, _) = recorded
+            .rsplit_once(' ')
+            .context("an extent has several numbers")?;
         std::fs::write(extent, format!("{rest} {}\n", UNIX_EPOCH.elapsed()?.as_micros()))?;
     }
     // The load balancer would write the status of stored Services before they are compared.
@@ -239,9 +291,21 @@ fn only_changed_and_missing_fields_are_differences() {
     for (recorded, served, expected) in [
         (r#"{"a": 1}"#, r#"{"a": 1, "b": 2}"#, None),
         (r#"{"a": [{"b": 1}]}"#, r#"{"a": [{"b": 1, "c": 2}]}"#, None),
-        (r#"{"a": {"b": 1}}"#, r#"{"a": {"b": 2}}"#, Some(".a.b was 1 and is 2")),
-        (r#"{"a": {"b": 1}}"#, r#"{"a": {}}"#, Some(".a.b was 1 and is missing")),
-        (r#"{"a": [1]}"#, r#"{"a": [1, 2]}"#, Some(".a was [1] and is [1,2]")),
+        (
+            r#"{"a": {"b": 1}}"#,
+            r#"{"a": {"b": 2}}"#,
+            Some(".a.b was 1 and is 2"),
+        ),
+        (
+            r#"{"a": {"b": 1}}"#,
+            r#"{"a": {}}"#,
+            Some(".a.b was 1 and is missing"),
+        ),
+        (
+            r#"{"a": [1]}"#,
+            r#"{"a": [1, 2]}"#,
+            Some(".a was [1] and is [1,2]"),
+        ),
     ] {
         assert_eq!(
             difference(&value(recorded), &value(served)).as_deref(),

@@ -9,7 +9,11 @@ use tests::cluster::{kontiki, kubectl};
 
 fn play(program: &str, script: &str) -> Result<()> {
     let (tests, work) = (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?);
-    let path = format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?);
+    let path = format!(
+        "{}:{}",
+        kubectl("1.36", work.path())?.display(),
+        std::env::var("PATH")?
+    );
     let status = Command::new(program)
         .arg(tests.join("server/imports").join(script))
         .env("PATH", path)
@@ -20,7 +24,10 @@ fn play(program: &str, script: &str) -> Result<()> {
         ])
         .current_dir(work.path())
         .status()?;
-    ensure!(status.success(), "tests/server/imports/{script} has ended with {status}");
+    ensure!(
+        status.success(),
+        "tests/server/imports/{script} has ended with {status}"
+    );
     Ok(())
 }
 

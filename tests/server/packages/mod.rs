@@ -66,17 +66,36 @@ struct Packages {
 impl Packages {
     fn file(&self, end: &str) -> Result<PathBuf> {
         let files = std::fs::read_dir(self.folder.path().join("packages"))?.flatten();
-        let found = files.map(|file| file.path()).find(|path| path.to_string_lossy().ends_with(end));
+        let found = files
+            .map(|file| file.path())
+            .find(|path| path.to_string_lossy().ends_with(end));
         found.with_context(|| format!("no package {end}"))
     }
 
     fn run(&self, script: &str, arguments: &[&Path]) -> Result<String> {
         let scratch = tempfile::tempdir()?;
         let mut command = self.hosts.command(0, Path::new("unshare"));
-        command.args(["--mount", "--pid", "--fork", "--kill-child", "timeout", "120", "sh", "-c", script]);
-        let output = command.arg(scratch.path()).args(arguments).stdin(Stdio::null()).output()?;
-        let said =
-            format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        command.args([
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "timeout",
+            "120",
+            "sh",
+            "-c",
+            script,
+        ]);
+        let output = command
+            .arg(scratch.path())
+            .args(arguments)
+            .stdin(Stdio::null())
+            .output()?;
+        let said = format!(
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
         if !output.status.success() {
             bail!("{}: {said}", output.status);
         }
@@ -85,7 +104,9 @@ impl Packages {
 
     /// Runs commands where the packages are in /mnt.
     fn on_machine(&self, commands: &str) -> Result<String> {
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ is in the root")?;
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .parent()
+            .context("tests/ is in the root")?;
         let packages = self.folder.path().join("packages");
         self.run(MACHINE, &[&packages, repository, Path::new(commands)])
     }
@@ -103,45 +124,99 @@ impl Packages {
 
 /// Builds the release once. Small programs stand for the container runtime.
 fn build(folder: &Path) -> Result<()> {
-    let (repository, runtime) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), folder.join("runtime"));
+    let (repository, runtime) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(".."),
+        folder.join("runtime"),
+    );
     let package = || -> Result<_> {
         let mut command = Command::new("sh");
-        command.arg(repository.join("packaging/build")).arg("--fast").arg("--binary").arg(kontiki()?);
-        command.arg("--runtime").arg(&runtime).arg("--output").arg(folder.join("packages"));
+        command
+            .arg(repository.join("packaging/build"))
+            .arg("--fast")
+            .arg("--binary")
+            .arg(kontiki()?);
+        command
+            .arg("--runtime")
+            .arg(&runtime)
+            .arg("--output")
+            .arg(folder.join("packages"));
         let output = command.output()?;
-        Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))
+        Ok((
+            output.status.code(),
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        ))
     };
     std::fs::create_dir_all(runtime.join("below"))?;
-    for name in ["containerd", "containerd-shim-runc-v2", "ctr", "runc", "bridge", "host-local", "loopback"] {
+    for name in [
+        "containerd",
+        "containerd-shim-runc-v2",
+        "ctr",
+        "runc",
+        "bridge",
+        "host-local",
+        "loopback",
+    ] {
         std::fs::copy("/bin/true", runtime.join(name))?;
     }
     let (code, said) = package()?;
-    assert!(code == Some(6) && said.contains("has no program portmap"), "{code:?} {said}");
+    assert!(
+        code == Some(6) && said.contains("has no program portmap"),
+        "{code:?} {said}"
+    );
     std::fs::copy("/bin/true", runtime.join("below/portmap"))?;
     let (code, said) = package()?;
     assert_eq!(code, Some(0), "{said}");
     std::fs::create_dir(folder.join("packages/programs"))?;
     for file in ["programs/systemctl", "kubelet.yaml"] {
-        std::fs::copy(repository.join("tests/scripts").join(file), folder.join("packages").join(file))?;
+        std::fs::copy(
+            repository.join("tests/scripts").join(file),
+            folder.join("packages").join(file),
+        )?;
     }
     Ok(())
 }
 
 fn check_lists(packages: &Packages) -> Result<()> {
     let sums = std::fs::read_to_string(packages.file("SHA256SUMS")?)?;
-    for end in ["install.sh", ".deb", ".rpm", ".tar.gz", "64.oci.tar", ".dev.oci.tar", ".cdx.json"] {
+    for end in [
+        "install.sh",
+        ".deb",
+        ".rpm",
+        ".tar.gz",
+        "64.oci.tar",
+        ".dev.oci.tar",
+        ".cdx.json",
+    ] {
         assert!(sums.lines().any(|line| line.ends_with(end)), "no {end} in {sums}");
     }
     let list: Value = serde_json::from_slice(&std::fs::read(packages.file(".cdx.json")?)?)?;
     let components = list["components"].as_array().context("a list of components")?;
-    let find = |name: &str| components.iter().find(|one| one["name"] == name).unwrap_or(&Value::Null);
+    let find = |name: &str| {
+        components
+            .iter()
+            .find(|one| one["name"] == name)
+            .unwrap_or(&Value::Null)
+    };
     let tokio = find("tokio");
     assert_eq!(tokio["licenses"][0]["expression"], "MIT");
-    assert_eq!(tokio["purl"], format!("pkg:cargo/tokio@{}", tokio["version"].as_str().context("a version")?));
+    assert_eq!(
+        tokio["purl"],
+        format!(
+            "pkg:cargo/tokio@{}",
+            tokio["version"].as_str().context("a version")?
+        )
+    );
     let source = |name: &str| find(name)["properties"][0]["value"].as_str();
     assert_eq!(
         ["sled", "runc", "glibc", "nftables", "criterion", "apiserver"].map(source),
-        [Some("crate"), Some("bundled"), Some("host"), Some("host"), None, None]
+        [
+            Some("crate"),
+            Some("bundled"),
+            Some("host"),
+            Some("host"),
+            None,
+            None
+        ]
     );
     Ok(())
 }
@@ -152,19 +227,35 @@ fn a_server_starts_from_each_package() -> Result<()> {
         skipped::report!("a server starts from each package ({reason})");
         return Ok(());
     }
-    let packages = Packages { hosts: Hosts::make(1)?, folder: tempfile::tempdir()? };
+    let packages = Packages {
+        hosts: Hosts::make(1)?,
+        folder: tempfile::tempdir()?,
+    };
     build(packages.folder.path())?;
     check_lists(&packages)?;
 
     let installed = "[ \"$(command -v kontiki)\" = /usr/bin/kontiki ]; [ -x /opt/kontiki/bin/runc ]";
-    packages.install(&format!("dpkg --force-unsafe-io --install /mnt/*.deb; {installed}")).context("deb")?;
-    packages.install(&format!("rpm --install --nodeps /mnt/*.rpm; {installed}")).context("rpm")?;
+    packages
+        .install(&format!(
+            "dpkg --force-unsafe-io --install /mnt/*.deb; {installed}"
+        ))
+        .context("deb")?;
+    packages
+        .install(&format!("rpm --install --nodeps /mnt/*.rpm; {installed}"))
+        .context("rpm")?;
     packages
         .install("tar -C /tmp -xzf /mnt/*.tar.gz; /tmp/kontiki-*/install.sh; [ -x /usr/local/bin/kontiki ]")
         .context("archive")?;
-    let said = packages.run(IMAGE, &[&packages.file("64.oci.tar")?]).context("container image")?;
+    let said = packages
+        .run(IMAGE, &[&packages.file("64.oci.tar")?])
+        .context("container image")?;
     assert!(said.contains("leader"), "{said}");
     let image = packages.file(".dev.oci.tar")?;
-    packages.run(include_str!("dev-image.sh"), &[&image, &kontiki()?]).context("image of kontiki dev")?;
-    packages.on_machine(include_str!("install.sh")).context("install.sh").map(drop)
+    packages
+        .run(include_str!("dev-image.sh"), &[&image, &kontiki()?])
+        .context("image of kontiki dev")?;
+    packages
+        .on_machine(include_str!("install.sh"))
+        .context("install.sh")
+        .map(drop)
 }

@@ -38,10 +38,15 @@ async fn nothing_acknowledged_is_lost() {
         skipped::report!("power cuts ({reason})");
         return;
     }
-    let cuts = std::env::var("KONTIKI_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(CUTS);
+    let cuts = std::env::var("KONTIKI_CUTS")
+        .ok()
+        .and_then(|cuts| cuts.parse().ok())
+        .unwrap_or(CUTS);
     let seed = seed();
     eprintln!("seed {seed}, {cuts} power cuts");
-    let written = rig(cuts, seed, None).await.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+    let written = rig(cuts, seed, None)
+        .await
+        .unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
     assert!(
         written as u64 > cuts * 4,
         "only {written} writes were acknowledged, which is too few for this test"
@@ -89,7 +94,10 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
         let dev = start(&disk, aside.path(), kernel)?;
         let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
-        ledger.check(&mut api).await.with_context(|| format!("after cut {cut}"))?;
+        ledger
+            .check(&mut api)
+            .await
+            .with_context(|| format!("after cut {cut}"))?;
         let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
@@ -132,11 +140,16 @@ async fn full_disk() -> Result<()> {
             bail!("100 MB were written to a full disk");
         }
     };
-    eprintln!("{acknowledged} objects were written, then: {} {}", refused.0, refused.1);
+    eprintln!(
+        "{acknowledged} objects were written, then: {} {}",
+        refused.0, refused.1
+    );
     if !refused.0.is_server_error() || refused.1["kind"] != "Status" {
         bail!("a write to a full disk returned {} {}", refused.0, refused.1);
     }
-    let (status, answer) = api.send(Method::GET, &format!("{CONFIGMAPS}/before"), None).await?;
+    let (status, answer) = api
+        .send(Method::GET, &format!("{CONFIGMAPS}/before"), None)
+        .await?;
     if status != StatusCode::OK {
         bail!("a read with a full disk returned {status} {answer}");
     }
@@ -162,8 +175,10 @@ async fn reserve() -> Result<()> {
     let dev = start(&disk, aside.path(), None)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (reserve, mut count) = (disk.root().join("data/reserve"), 0);
-    tests::wait::until("the reserve is allocated", async || Ok(reserve.metadata()?.len() >= 64 << 20))
-        .await?;
+    tests::wait::until("the reserve is allocated", async || {
+        Ok(reserve.metadata()?.len() >= 64 << 20)
+    })
+    .await?;
     fill(&disk.root().join("filler"))?;
     let (status, answer) = loop {
         match create(&mut api, &format!("big-{count}"), 500_000).await? {
@@ -177,7 +192,9 @@ async fn reserve() -> Result<()> {
         bail!("a write to a full disk returned {status} {answer}");
     }
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let created = api.send(Method::POST, leases, Some(&json!({"metadata": {"name": "lock"}}))).await?;
+    let created = api
+        .send(Method::POST, leases, Some(&json!({"metadata": {"name": "lock"}})))
+        .await?;
     let deleted = api.send(Method::DELETE, &format!("{leases}/lock"), None).await?;
     if (created.0, deleted.0) != (StatusCode::CREATED, StatusCode::OK) {
         bail!("with a full disk, a lease returned {created:?}, and its deletion {deleted:?}");
@@ -249,7 +266,12 @@ async fn recovers(mut create: impl AsyncFnMut() -> Result<(StatusCode, serde_jso
 fn build_liar(folder: &Path) -> Result<PathBuf> {
     let (source, program) = (folder.join("liar.c"), folder.join("liar"));
     std::fs::write(&source, include_str!("liar.c"))?;
-    let built = Command::new("cc").arg("-o").arg(&program).arg(&source).status().context("running cc")?;
+    let built = Command::new("cc")
+        .arg("-o")
+        .arg(&program)
+        .arg(&source)
+        .status()
+        .context("running cc")?;
     if !built.success() {
         bail!("cc: {built}");
     }

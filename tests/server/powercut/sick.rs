@@ -56,7 +56,9 @@ impl Sick {
 
     fn start(&self) -> Result<DevServer> {
         let mut command = Command::new(kontiki()?);
-        command.env("LD_PRELOAD", &self.shim).env("SICK_DISK", self.path("disk"));
+        command
+            .env("LD_PRELOAD", &self.shim)
+            .env("SICK_DISK", self.path("disk"));
         DevServer::with_data(command, &self.path("data"), self.folder.path(), &[])
     }
 
@@ -99,7 +101,10 @@ async fn failing() -> Result<()> {
     for failure in 0..FAILURES {
         let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
-        ledger.check(&mut api).await.with_context(|| format!("before failure {failure}"))?;
+        ledger
+            .check(&mut api)
+            .await
+            .with_context(|| format!("before failure {failure}"))?;
         let before = sick.log_folder()?;
         let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
@@ -120,9 +125,15 @@ async fn failing() -> Result<()> {
         recovers(async || create(&mut api, &format!("after-{failure}")).await)
             .await
             .with_context(|| sick.log())?;
-        ledger.check(&mut api).await.with_context(|| format!("after failure {failure}"))?;
+        ledger
+            .check(&mut api)
+            .await
+            .with_context(|| format!("after failure {failure}"))?;
         if sick.log_folder()? == before {
-            bail!("the log still uses the files whose sync has failed\n{}", sick.log());
+            bail!(
+                "the log still uses the files whose sync has failed\n{}",
+                sick.log()
+            );
         }
         dev.kill()?;
         dev = sick.start()?;

@@ -17,9 +17,14 @@ macro_rules! report {
 ///
 /// If the file of `KONTIKI_SKIPS` cannot be written, because the test would then pass unnoticed.
 pub fn write(reason: &str) {
-    let line = format!("SKIPPED: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    let line = format!(
+        "SKIPPED: {}: {reason}\n",
+        std::thread::current().name().unwrap_or("a test")
+    );
     // The harness hides what `eprintln!` prints in a test that passes.
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+    std::io::stderr()
+        .write_all(line.as_bytes())
+        .expect("standard error is open");
     if let Some(path) = std::env::var_os("KONTIKI_SKIPS").filter(|path| !path.is_empty()) {
         let file = std::fs::File::options().append(true).create(true).open(path);
         file.and_then(|mut file| file.write_all(line.as_bytes()))

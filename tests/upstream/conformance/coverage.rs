@@ -18,13 +18,20 @@ pub fn gaps(suite: &BTreeSet<String>) -> Result<Vec<String>> {
     }
     let excluded = excluded()?;
     let unlisted = suite.difference(&listed).filter(|name| !excluded.is_match(name));
-    let unknown = listed.difference(suite).map(|name| format!("not in the suite: {name}"));
-    Ok(unlisted.map(|name| format!("in no table: {name}")).chain(unknown).collect())
+    let unknown = listed
+        .difference(suite)
+        .map(|name| format!("not in the suite: {name}"));
+    Ok(unlisted
+        .map(|name| format!("in no table: {name}"))
+        .chain(unknown)
+        .collect())
 }
 
 fn excluded() -> Result<RegexSet> {
     let rows = EXCLUDED.lines().filter(|line| !line.starts_with('#'));
-    let patterns = rows.map(|row| Some(row.split_once('\t')?.1)).collect::<Option<Vec<_>>>();
+    let patterns = rows
+        .map(|row| Some(row.split_once('\t')?.1))
+        .collect::<Option<Vec<_>>>();
     RegexSet::new(patterns.context("excluded.tsv needs two columns")?).context("a pattern of excluded.tsv")
 }
 
@@ -41,7 +48,10 @@ mod tests {
         assert_eq!(gaps(&suite)?, Vec::<String>::new());
         let gone = suite.pop_first().context("a row")?;
         suite.extend(["[sig-windows] A works", "[sig-node] A works"].map(str::to_owned));
-        let expected = ["in no table: [sig-node] A works".to_owned(), format!("not in the suite: {gone}")];
+        let expected = [
+            "in no table: [sig-node] A works".to_owned(),
+            format!("not in the suite: {gone}"),
+        ];
         assert_eq!(gaps(&suite)?, expected);
         Ok(())
     }

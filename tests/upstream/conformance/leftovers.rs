@@ -9,7 +9,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use crate::node::ConformanceCluster;
 
 /// The namespaces of the cluster itself.
-const NAMESPACES: [&str; 5] = ["default", "kube-node-lease", "kube-public", "kube-system", INGRESS];
+const NAMESPACES: [&str; 5] = [
+    "default",
+    "kube-node-lease",
+    "kube-public",
+    "kube-system",
+    INGRESS,
+];
 /// The namespace of the ingress controller, which exists from the first Ingress on. Its objects must go with the last one.
 const INGRESS: &str = "kontiki-ingress";
 /// How often the node is looked at, once a second. The last namespaces are deleted after the end of the suite.
@@ -45,11 +51,17 @@ fn look(node: &ConformanceCluster, kubectl: &Path) -> Result<Vec<String>> {
     }
     // cgroup v2 has one hierarchy, and v1 has one for each controller.
     let root = Path::new("/sys/fs/cgroup");
-    let own = folders(root).into_iter().chain([root.to_owned()]).map(|top| top.join("kontiki").join(name));
+    let own = folders(root)
+        .into_iter()
+        .chain([root.to_owned()])
+        .map(|top| top.join("kontiki").join(name));
     let mut cgroups: Vec<PathBuf> = own.filter(|folder| folder.exists()).collect();
     ensure!(!cgroups.is_empty(), "the cluster has no cgroup");
     while let Some(cgroup) = cgroups.pop() {
-        match cgroup.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"pod")) {
+        match cgroup
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(b"pod"))
+        {
             true => left.push(format!("cgroup {}", cgroup.display())),
             false => cgroups.extend(folders(&cgroup)),
         }
@@ -60,7 +72,10 @@ fn look(node: &ConformanceCluster, kubectl: &Path) -> Result<Vec<String>> {
 /// The folders in a folder. One that is removed meanwhile has none.
 fn folders(parent: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
+    entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+        .collect()
 }
 
 /// Adds the containers, interfaces and mounts of a host.
@@ -70,14 +85,27 @@ fn look_at(node: &ConformanceCluster, host: &str, left: &mut Vec<String>) -> Res
     };
     let socket = node.folder().join(host).join("containerd.sock");
     let containers = ["-n", "k8s.io", "containers", "ls", "-q"];
-    add("container", lines(Command::new("ctr").arg("-a").arg(socket).args(containers))?);
+    add(
+        "container",
+        lines(Command::new("ctr").arg("-a").arg(socket).args(containers))?,
+    );
     let network = format!("--net={}", node.network_of(host).display());
     // The interface of the host itself is called eth0.
     let links = lines(Command::new("nsenter").args([&network, "ip", "-o", "link", "show", "type", "veth"]))?;
-    add("interface", links.into_iter().filter(|line| line.contains(": veth")).collect());
+    add(
+        "interface",
+        links.into_iter().filter(|line| line.contains(": veth")).collect(),
+    );
     let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", node.pid_of(host)?))
         .context("the mounts of the node")?;
-    add("mount", mounts.lines().filter(|line| line.contains("/kubelet/pods/")).map(str::to_owned).collect());
+    add(
+        "mount",
+        mounts
+            .lines()
+            .filter(|line| line.contains("/kubelet/pods/"))
+            .map(str::to_owned)
+            .collect(),
+    );
     Ok(())
 }
 
@@ -86,5 +114,8 @@ fn lines(command: &mut Command) -> Result<Vec<String>> {
     if !output.status.success() {
         bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+    Ok(String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }

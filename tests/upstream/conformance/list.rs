@@ -51,16 +51,30 @@ fn path(table: &str) -> PathBuf {
 /// Returns all rows in the order of the file.
 pub fn read(table: &str) -> Result<Vec<ListedTest>> {
     let text = std::fs::read_to_string(path(table)).context("reading the table")?;
-    text.lines().filter(|line| !line.starts_with('#')).map(parse).collect()
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(parse)
+        .collect()
 }
 
 fn parse(line: &str) -> Result<ListedTest> {
     let mut columns = line.splitn(3, '\t');
-    let mut column = || columns.next().with_context(|| format!("three columns in {line:?}"));
+    let mut column = || {
+        columns
+            .next()
+            .with_context(|| format!("three columns in {line:?}"))
+    };
     let (needs, verdict, name) = (column()?, column()?, column()?);
-    let verdict =
-        if verdict == PASSES { ExpectedResult::Passes } else { ExpectedResult::Fails(verdict.to_owned()) };
-    Ok(ListedTest { needs: needs.to_owned(), verdict, name: name.to_owned() })
+    let verdict = if verdict == PASSES {
+        ExpectedResult::Passes
+    } else {
+        ExpectedResult::Fails(verdict.to_owned())
+    };
+    Ok(ListedTest {
+        needs: needs.to_owned(),
+        verdict,
+        name: name.to_owned(),
+    })
 }
 
 /// Writes the results of a run into the table. The reasons of tests that still fail remain.

@@ -114,7 +114,11 @@ fn main() -> Result<ExitCode> {
     let chosen: Vec<&ListedTest> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
     let output = match &options.output {
         Some(folder) => std::path::absolute(folder)?,
-        None => std::env::current_exe()?.ancestors().nth(2).context("the target folder")?.join("conformance"),
+        None => std::env::current_exe()?
+            .ancestors()
+            .nth(2)
+            .context("the target folder")?
+            .join("conformance"),
     };
     let mut wrong = 0;
     let outcomes = run(&options, &binaries, &output, &chosen, &mut wrong)?;
@@ -123,18 +127,28 @@ fn main() -> Result<ExitCode> {
         list::update(table, &mut list::read(table)?, &outcomes)?;
         return Ok(ExitCode::SUCCESS);
     }
-    println!("{} passed, {wrong} differ from what is expected", passed(&outcomes));
+    println!(
+        "{} passed, {wrong} differ from what is expected",
+        passed(&outcomes)
+    );
     if table == "tests" && wrong == 0 && passed(&outcomes) == rows.len() && options.kubeconfig.is_none() {
         let folder = submission::write(&output, &run_name(options.runs), options.hosts())?;
         println!("the files of a submission are in {}", folder.display());
     }
-    Ok(if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if wrong == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 impl Options {
     /// The numbers of servers and of further nodes.
     fn hosts(&self) -> (u8, u8) {
-        (self.servers.unwrap_or(if self.network.is_some() { 1 } else { 3 }), self.agents)
+        (
+            self.servers.unwrap_or(if self.network.is_some() { 1 } else { 3 }),
+            self.agents,
+        )
     }
 }
 
@@ -159,17 +173,31 @@ fn run(
     chosen: &[&ListedTest],
     wrong: &mut usize,
 ) -> Result<TestOutcomes> {
-    let mut suite = Suite { binaries, procs: options.procs, nodes: 2, output, network: None };
+    let mut suite = Suite {
+        binaries,
+        procs: options.procs,
+        nodes: 2,
+        output,
+        network: None,
+    };
     if options.rest {
         let gaps = coverage::gaps(&suite.names()?)?;
-        anyhow::ensure!(gaps.is_empty(), "the tables differ from the suite:\n{}", gaps.join("\n"));
+        anyhow::ensure!(
+            gaps.is_empty(),
+            "the tables differ from the suite:\n{}",
+            gaps.join("\n")
+        );
     }
     if let Some(kubeconfig) = &options.kubeconfig {
         return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
-        let node =
-            ConformanceCluster::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
+        let node = ConformanceCluster::create(
+            binaries,
+            options.hosts(),
+            options.network.as_deref(),
+            options.rest,
+        )?;
         if options.beyond {
             node.add_zones(binaries)?;
             // The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all of it from the disk.
@@ -179,8 +207,14 @@ fn run(
             node.set("preview=1.37")?;
         }
         (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
-        let outcomes =
-            repeated(options, &suite, (&node.kubeconfig, &node.pids()?), chosen, Some(&node), wrong)?;
+        let outcomes = repeated(
+            options,
+            &suite,
+            (&node.kubeconfig, &node.pids()?),
+            chosen,
+            Some(&node),
+            wrong,
+        )?;
         for left in node.delete()? {
             println!("left after the deletion of the cluster: {left}");
             *wrong += 1;
@@ -190,11 +224,20 @@ fn run(
     std::fs::create_dir_all(output)?;
     let log = std::fs::File::create(output.join("kontiki.log")).context("kontiki's log")?;
     let dev = DevServer::logging(&[], Stdio::from(log))?;
-    let outcomes = repeated(options, &suite, (&dev.kubeconfig, &[dev.pid()]), chosen, None, wrong)?;
+    let outcomes = repeated(
+        options,
+        &suite,
+        (&dev.kubeconfig, &[dev.pid()]),
+        chosen,
+        None,
+        wrong,
+    )?;
     if options.beside {
         let peer = UpstreamControlPlane::start(binaries)?;
         let pids = peer.processes();
-        let theirs = measured("upstream", &pids, || suite.run(&peer.kubeconfig, chosen, "upstream"))?;
+        let theirs = measured("upstream", &pids, || {
+            suite.run(&peer.kubeconfig, chosen, "upstream")
+        })?;
         println!("upstream: {} of {} pass", passed(&theirs), chosen.len());
     }
     Ok(outcomes)
@@ -213,7 +256,9 @@ fn repeated(
         if let Some(node) = node.filter(|_| options.rest) {
             node.add_snapshots(suite.binaries)?;
         }
-        outcomes = measured("kontiki", pids, || suite.run(kubeconfig, chosen, &run_name(number)))?;
+        outcomes = measured("kontiki", pids, || {
+            suite.run(kubeconfig, chosen, &run_name(number))
+        })?;
         println!("run {number}: {} of {} pass", passed(&outcomes), chosen.len());
         *wrong += compare(chosen, &outcomes);
         print_slowest(&outcomes);
@@ -235,18 +280,27 @@ fn measured<T>(who: &str, pids: &[u32], run: impl FnOnce() -> Result<T>) -> Resu
     let result = run()?;
     let reading = meter.read()?;
     let wall = reading.wall.as_secs_f64();
-    let (all, own) = (meter::machine_cpu()?.saturating_sub(before).as_secs(), reading.cpu_ms / 1000.0);
+    let (all, own) = (
+        meter::machine_cpu()?.saturating_sub(before).as_secs(),
+        reading.cpu_ms / 1000.0,
+    );
     println!("{wall:.0} s, {all} s of CPU on the machine, {own:.1} s of them in the processes of {who}");
     Ok(result)
 }
 
 fn passed(outcomes: &TestOutcomes) -> usize {
-    outcomes.values().filter(|(outcome, _)| *outcome == TestOutcome::Passed).count()
+    outcomes
+        .values()
+        .filter(|(outcome, _)| *outcome == TestOutcome::Passed)
+        .count()
 }
 
 /// A test that takes long usually waits for something that should not happen.
 fn print_slowest(outcomes: &TestOutcomes) {
-    let mut times: Vec<_> = outcomes.iter().map(|(name, (_, took))| (took.as_secs(), name)).collect();
+    let mut times: Vec<_> = outcomes
+        .iter()
+        .map(|(name, (_, took))| (took.as_secs(), name))
+        .collect();
     times.sort_unstable_by(|one, other| other.cmp(one));
     for (seconds, name) in times.into_iter().take(SLOWEST) {
         println!("{seconds:>5} s  {name}");

@@ -47,7 +47,14 @@ impl ConformanceCluster {
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
         let registry = registry(&network(&local, "server-0"), &images)?;
-        let node = Self { registry, local, servers, agents, is_outside: family.is_some(), kubeconfig };
+        let node = Self {
+            registry,
+            local,
+            servers,
+            agents,
+            is_outside: family.is_some(),
+            kubeconfig,
+        };
         for host in node.hosts() {
             node.check_apart(&host)?;
             node.pull_from_registry(&host)?;
@@ -55,7 +62,10 @@ impl ConformanceCluster {
         if let Some(family) = family {
             node.move_client(family)?;
             node.add_zones(binaries)?;
-            node.kubectl(binaries, &format!("-n kube-system create configmap load-balancer {POOL}"))?;
+            node.kubectl(
+                binaries,
+                &format!("-n kube-system create configmap load-balancer {POOL}"),
+            )?;
         }
         Ok(node)
     }
@@ -66,7 +76,10 @@ impl ConformanceCluster {
         for kind in ["pid", "mnt", "net"] {
             let read = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}"));
             let own = read(&pid.to_string())?;
-            anyhow::ensure!(own != read("self")?, "{host} has the {kind} namespace of the machine");
+            anyhow::ensure!(
+                own != read("self")?,
+                "{host} has the {kind} namespace of the machine"
+            );
             anyhow::ensure!(
                 own == read(&format!("{pid}/root/proc/1"))?,
                 "process 1 of {host} is outside of it"
@@ -79,13 +92,17 @@ impl ConformanceCluster {
     pub fn add_zones(&self, binaries: &Path) -> Result<()> {
         let role = "node-role.kubernetes.io/control-plane";
         let label = |host: &String| format!("label node {host} topology.kubernetes.io/zone={host} {role}-");
-        self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
+        self.hosts()
+            .iter()
+            .try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 
     /// Changes a setting of the cluster, given as `NAME=VALUE`.
     pub fn set(&self, setting: &str) -> Result<()> {
         let mut command = Command::new(::tests::cluster::kontiki()?);
-        command.args(["config", "set", setting, "--kubeconfig"]).arg(&self.local.kubeconfig);
+        command
+            .args(["config", "set", setting, "--kubeconfig"])
+            .arg(&self.local.kubeconfig);
         anyhow::ensure!(command.status()?.success(), "cannot set {setting}");
         Ok(())
     }
@@ -103,7 +120,10 @@ impl ConformanceCluster {
 
     fn kubectl(&self, binaries: &Path, words: &str) -> Result<()> {
         let mut kubectl = Command::new(binaries.join("kubectl"));
-        kubectl.current_dir(binaries).env("KUBECONFIG", &self.local.kubeconfig).args(words.split(' '));
+        kubectl
+            .current_dir(binaries)
+            .env("KUBECONFIG", &self.local.kubeconfig)
+            .args(words.split(' '));
         anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
         Ok(())
     }
@@ -120,11 +140,17 @@ impl ConformanceCluster {
             format!("{outside} route add {pool} dev br0 src {client}"),
         ];
         commands.extend(
-            self.hosts().iter().map(|host| format!("{outside}-{host} route add {client} via {gateway}")),
+            self.hosts()
+                .iter()
+                .map(|host| format!("{outside}-{host} route add {client} via {gateway}")),
         );
         for words in commands {
             anyhow::ensure!(
-                Command::new("ip").arg("-n").args(words.split_whitespace()).status()?.success(),
+                Command::new("ip")
+                    .arg("-n")
+                    .args(words.split_whitespace())
+                    .status()?
+                    .success(),
                 "ip -n {words} failed"
             );
         }
@@ -138,7 +164,15 @@ impl ConformanceCluster {
             "d=/etc/containerd/certs.d/registry.k8s.io; mkdir -p $d && echo '[host.\"http://{HOST}:{REGISTRY}\"]' >$d/hosts.toml"
         );
         let mut write = Command::new("nsenter");
-        write.args(["-t", &self.pid_of(host)?.to_string(), "-m", "-p", "sh", "-c", &script]);
+        write.args([
+            "-t",
+            &self.pid_of(host)?.to_string(),
+            "-m",
+            "-p",
+            "sh",
+            "-c",
+            &script,
+        ]);
         if !write.status().context("nsenter")?.success() {
             bail!("cannot configure the registry of {host}");
         }
@@ -153,7 +187,9 @@ impl ConformanceCluster {
     /// The process id of kontiki on a host.
     pub fn pid_of(&self, host: &str) -> Result<u32> {
         let text = std::fs::read_to_string(self.local.folder().join(host).join("kontiki.pid"))?;
-        text.trim().parse().with_context(|| format!("the process id of {host}"))
+        text.trim()
+            .parse()
+            .with_context(|| format!("the process id of {host}"))
     }
 
     /// The folder with the files of the cluster.
@@ -169,7 +205,10 @@ impl ConformanceCluster {
     /// The names of all hosts.
     pub fn hosts(&self) -> Vec<String> {
         let agents = (0..self.agents).map(|number| format!("agent-{number}"));
-        (0..self.servers).map(|number| format!("server-{number}")).chain(agents).collect()
+        (0..self.servers)
+            .map(|number| format!("server-{number}"))
+            .chain(agents)
+            .collect()
     }
 
     /// The network namespace in which the suite runs.
@@ -201,8 +240,17 @@ fn network(local: &LocalCluster, host: &str) -> PathBuf {
 fn registry(network: &Path, archive: &Path) -> Result<Process> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/conformance/registry.py");
     let mut serve = Command::new("nsenter");
-    serve.arg(format!("--net={}", network.display())).arg("python3").arg(script).arg(archive);
-    Ok(Process::from(serve.args([HOST, &REGISTRY.to_string()]).spawn().context("the registry")?))
+    serve
+        .arg(format!("--net={}", network.display()))
+        .arg("python3")
+        .arg(script)
+        .arg(archive);
+    Ok(Process::from(
+        serve
+            .args([HOST, &REGISTRY.to_string()])
+            .spawn()
+            .context("the registry")?,
+    ))
 }
 
 /// The archive with the suite's images, which is created once.
@@ -211,7 +259,10 @@ fn images(binaries: &Path) -> Result<PathBuf> {
     if !archive.exists() {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/conformance/images.py");
         let mut pack = Command::new("python3");
-        pack.arg(script).arg(&archive).arg("--agnhost").arg(binaries.join("agnhost"));
+        pack.arg(script)
+            .arg(&archive)
+            .arg("--agnhost")
+            .arg(binaries.join("agnhost"));
         pack.arg("--rootfs").arg(binaries.join("rootfs"));
         if !pack.status().context("python3")?.success() {
             bail!("cannot create the images of the suite");

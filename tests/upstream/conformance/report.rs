@@ -68,12 +68,19 @@ fn parse(text: &[u8]) -> Result<TestOutcomes> {
 
 fn specs(text: &[u8]) -> Result<impl Iterator<Item = Spec>> {
     let runs: Vec<Run> = serde_json::from_slice(text).context("ginkgo's report")?;
-    Ok(runs.into_iter().flat_map(|run| run.spec_reports).filter(|spec| spec.leaf_node_type == "It"))
+    Ok(runs
+        .into_iter()
+        .flat_map(|run| run.spec_reports)
+        .filter(|spec| spec.leaf_node_type == "It"))
 }
 
 impl Spec {
     fn name(&self) -> String {
-        let parts = self.container_hierarchy_texts.iter().flatten().chain([&self.leaf_node_text]);
+        let parts = self
+            .container_hierarchy_texts
+            .iter()
+            .flatten()
+            .chain([&self.leaf_node_text]);
         Vec::from_iter(parts.map(String::as_str)).join(" ")
     }
 }
@@ -113,10 +120,19 @@ mod tests {
         let expected = [
             (
                 "[sig-a] A breaks".to_owned(),
-                (TestOutcome::Failed("failed: expected 1".to_owned()), Duration::ZERO),
+                (
+                    TestOutcome::Failed("failed: expected 1".to_owned()),
+                    Duration::ZERO,
+                ),
             ),
-            ("[sig-a] A leaves".to_owned(), (TestOutcome::Skipped("no cloud".to_owned()), Duration::ZERO)),
-            ("[sig-a] A works".to_owned(), (TestOutcome::Passed, Duration::from_secs(2))),
+            (
+                "[sig-a] A leaves".to_owned(),
+                (TestOutcome::Skipped("no cloud".to_owned()), Duration::ZERO),
+            ),
+            (
+                "[sig-a] A works".to_owned(),
+                (TestOutcome::Passed, Duration::from_secs(2)),
+            ),
         ];
         assert_eq!(outcomes.into_iter().collect::<Vec<_>>(), expected);
     }

@@ -47,7 +47,13 @@ impl Suite<'_> {
         let mut ginkgo = self.ginkgo();
         ginkgo
             .args([format!("--procs={}", self.procs), format!("--timeout={TIMEOUT}")])
-            .args(["--keep-going", "-v", "--no-color", "--silence-skips", "--json-report=report.json"])
+            .args([
+                "--keep-going",
+                "-v",
+                "--no-color",
+                "--silence-skips",
+                "--json-report=report.json",
+            ])
             .arg(format!("--output-dir={}", folder.display()))
             .args(rows.chunks(NAMES_PER_FOCUS).map(focus))
             .arg(self.binaries.join("e2e.test"))
@@ -55,11 +61,23 @@ impl Suite<'_> {
             .args(OPTIONS)
             .arg(format!("--report-dir={}", folder.display()))
             .arg(format!("--num-nodes={}", self.nodes))
-            .args(if self.network.is_none() { WITHOUT_NODES } else { &[] })
+            .args(if self.network.is_none() {
+                WITHOUT_NODES
+            } else {
+                &[]
+            })
             .arg(format!("--kubeconfig={}", kubeconfig.display()))
-            .arg(format!("--kubectl-path={}", self.binaries.join("kubectl").display()));
+            .arg(format!(
+                "--kubectl-path={}",
+                self.binaries.join("kubectl").display()
+            ));
         // The exit status only says that some test has failed; the report says which.
-        ginkgo.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status().context("ginkgo starts")?;
+        ginkgo
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .status()
+            .context("ginkgo starts")?;
         report::read(&folder.join("report.json"))
             .with_context(|| format!("the suite's output is in {}", folder.display()))
     }
@@ -69,14 +87,21 @@ impl Suite<'_> {
         let folder = tempfile::tempdir()?;
         let report = folder.path().join("report.json");
         let mut list = Command::new(self.binaries.join("e2e.test"));
-        list.args(OPTIONS).arg("--ginkgo.dry-run").arg(format!("--ginkgo.json-report={}", report.display()));
-        list.stdout(Stdio::null()).stderr(Stdio::null()).status().context("e2e.test starts")?;
+        list.args(OPTIONS)
+            .arg("--ginkgo.dry-run")
+            .arg(format!("--ginkgo.json-report={}", report.display()));
+        list.stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()
+            .context("e2e.test starts")?;
         report::names(&report)
     }
 
     fn ginkgo(&self) -> Command {
         let program = self.binaries.join("ginkgo");
-        let Some(network) = &self.network else { return Command::new(program) };
+        let Some(network) = &self.network else {
+            return Command::new(program);
+        };
         let mut enter = Command::new("nsenter");
         enter.arg(format!("--net={}", network.display())).arg(program);
         enter
@@ -86,6 +111,9 @@ impl Suite<'_> {
 /// The option that selects these tests. Ginkgo puts the name of the suite in front of theirs, and leaves out the space of a
 /// container without a name.
 fn focus(rows: &[&ListedTest]) -> String {
-    let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name).replace("  ", " +")).collect();
+    let names: Vec<String> = rows
+        .iter()
+        .map(|row| regex::escape(&row.name).replace("  ", " +"))
+        .collect();
     format!("--focus=^Kubernetes e2e suite (?:{})$", names.join("|"))
 }

@@ -19,21 +19,30 @@ const COMMON: [&str; 3] = ["cert-manager", "gateway-api", "prometheus-operator"]
 pub(crate) fn manifests(stage: &mut OperatorCluster) -> Result<()> {
     let only = std::env::var("PROJECT").ok();
     let files = entries(&stage.projects.join("manifests"))?;
-    let names = files.iter().filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()));
-    let mut left: Vec<String> = names.filter(|name| only.as_ref().is_none_or(|only| only == name)).collect();
+    let names = files
+        .iter()
+        .filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()));
+    let mut left: Vec<String> = names
+        .filter(|name| only.as_ref().is_none_or(|only| only == name))
+        .collect();
     left.sort_by_key(|project| !COMMON.contains(&project.as_str()));
     create_namespaces(stage, &left)?;
     let mut refused = BTreeMap::new();
     loop {
-        let again = left.iter().filter_map(|project| match accepted(stage, |stage| stage.install(project)) {
-            Ok(()) => None,
-            Err(error) => Some((project.clone(), error.to_string())),
-        });
+        let again = left
+            .iter()
+            .filter_map(|project| match accepted(stage, |stage| stage.install(project)) {
+                Ok(()) => None,
+                Err(error) => Some((project.clone(), error.to_string())),
+            });
         let again: BTreeMap<String, String> = again.collect();
         if again.is_empty() {
             return Ok(());
         }
-        let text: Vec<String> = again.iter().map(|(project, why)| format!("{project}: {why}")).collect();
+        let text: Vec<String> = again
+            .iter()
+            .map(|(project, why)| format!("{project}: {why}"))
+            .collect();
         ensure!(again != refused, "refused:\n{}", text.join("\n"));
         left = again.keys().cloned().collect();
         refused = again;
@@ -45,10 +54,15 @@ fn create_namespaces(stage: &OperatorCluster, projects: &[String]) -> Result<()>
     let mut names = BTreeSet::new();
     for project in projects {
         let text = std::fs::read_to_string(stage.manifest(project))?;
-        let named = text.lines().filter_map(|line| line.trim().strip_prefix("namespace: "));
+        let named = text
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("namespace: "));
         let named = named.map(|name| name.trim_matches(['\'', '"']));
         // Texts in a ConfigMap can contain variables instead of names.
-        let is_name = |name: &&str| name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-');
+        let is_name = |name: &&str| {
+            name.chars()
+                .all(|letter| letter.is_ascii_lowercase() || letter == '-')
+        };
         names.extend(named.filter(is_name).map(str::to_owned));
     }
     if names.is_empty() {
@@ -65,8 +79,9 @@ fn accepted(stage: &OperatorCluster, install: impl Fn(&OperatorCluster) -> Resul
     let mut installed = install(stage);
     if let Err(error) = &installed {
         let words = error.to_string();
-        let names =
-            words.lines().filter_map(|line| line.split_once("namespaces \"")?.1.split_once("\" not found"));
+        let names = words
+            .lines()
+            .filter_map(|line| line.split_once("namespaces \"")?.1.split_once("\" not found"));
         let missing: BTreeSet<&str> = names.map(|(namespace, _)| namespace).collect();
         for namespace in &missing {
             // The manifest itself may have created it after the objects that need it.
@@ -84,10 +99,23 @@ fn accepted(stage: &OperatorCluster, install: impl Fn(&OperatorCluster) -> Resul
 pub(crate) fn charts(stage: &mut OperatorCluster) -> Result<()> {
     let mut refused = Vec::new();
     for chart in entries(&stage.projects.join("charts"))? {
-        let name = chart.file_name().and_then(|name| name.to_str()).context("a name")?.to_owned();
+        let name = chart
+            .file_name()
+            .and_then(|name| name.to_str())
+            .context("a name")?
+            .to_owned();
         let path = chart.display().to_string();
         // Hooks run pods, and this cluster has no node.
-        let install = ["upgrade", "--install", &name, &path, "-n", &name, "--create-namespace", "--no-hooks"];
+        let install = [
+            "upgrade",
+            "--install",
+            &name,
+            &path,
+            "-n",
+            &name,
+            "--create-namespace",
+            "--no-hooks",
+        ];
         if let Err(error) = accepted(stage, |stage| stage.helm(&install)) {
             refused.push(format!("{error:#}"));
         }

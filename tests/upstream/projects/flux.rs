@@ -62,7 +62,12 @@ pub(crate) fn follows_a_repository(stage: &mut OperatorCluster) -> Result<()> {
         ])
     };
     let has_image = |image: &str| {
-        stage.wait(&["-n", "shop", &format!("--for=jsonpath={{..image}}={image}"), "deployment/web"])
+        stage.wait(&[
+            "-n",
+            "shop",
+            &format!("--for=jsonpath={{..image}}={image}"),
+            "deployment/web",
+        ])
     };
     applies(&first)?;
     ensure!(
@@ -80,7 +85,10 @@ pub(crate) fn follows_a_repository(stage: &mut OperatorCluster) -> Result<()> {
     let log = shell(stage, "cat kustomize-controller.log")?;
     for object in ["Service/shop/web", "Secret/shop/login", "Namespace/shop"] {
         let was = |result: &str| log.contains(&format!(r#""{object}":"{result}""#));
-        ensure!(was("unchanged") && !was("configured"), "Flux sees drift in {object}");
+        ensure!(
+            was("unchanged") && !was("configured"),
+            "Flux sees drift in {object}"
+        );
     }
 
     commit(stage, &SHOP.replace("replicas: 0", "replicas: -1"))?;
@@ -97,7 +105,9 @@ fn start(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("flux")?;
     shell(stage, REPOSITORY)?;
     let mut server = stage.command(Path::new("busybox"));
-    server.args(["httpd", "-f", "-p", "127.0.0.1:8000", "-h"]).arg(stage.folder.path().join("www"));
+    server
+        .args(["httpd", "-f", "-p", "127.0.0.1:8000", "-h"])
+        .arg(stage.folder.path().join("www"));
     stage.spawn("git", server)?;
     stage.eventually(|stage| shell(stage, &format!("git -c http.proxy= ls-remote {URL}")))?;
     // Pods have networks of their own; these processes share one. The notification-controller does not run.
@@ -124,7 +134,15 @@ fn commit(stage: &OperatorCluster, manifests: &str) -> Result<String> {
 }
 
 fn shell(stage: &OperatorCluster, script: &str) -> Result<String> {
-    let output = stage.command(Path::new("sh")).args(["-ec", script]).current_dir(&stage.folder).output()?;
-    ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = stage
+        .command(Path::new("sh"))
+        .args(["-ec", script])
+        .current_dir(&stage.folder)
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "{script}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

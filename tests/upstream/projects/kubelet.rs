@@ -35,7 +35,17 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
     let folder = stage.folder.path().join("kubelet");
     std::fs::create_dir_all(folder.join("metrics"))?;
     let made = Command::new("openssl")
-        .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=worker", "-days", "1"])
+        .args([
+            "req",
+            "-x509",
+            "-newkey",
+            "rsa:2048",
+            "-nodes",
+            "-subj",
+            "/CN=worker",
+            "-days",
+            "1",
+        ])
         .args(["-keyout", "key.pem", "-out", "certificate.pem"])
         .current_dir(&folder)
         .stderr(Stdio::null())
@@ -46,7 +56,16 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
     // With -HTTP, the files contain whole responses.
     let server = stage
         .command(Path::new("openssl"))
-        .args(["s_server", "-HTTP", "-quiet", "-cert", "certificate.pem", "-key", "key.pem", "-accept"])
+        .args([
+            "s_server",
+            "-HTTP",
+            "-quiet",
+            "-cert",
+            "certificate.pem",
+            "-key",
+            "key.pem",
+            "-accept",
+        ])
         .arg(format!("127.0.0.1:{PORT}"))
         .current_dir(&folder)
         .stdin(Stdio::null())
@@ -63,7 +82,11 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
             }
         }
     });
-    Ok(Kubelet { _server: server.into(), stopping, writer: Some(writer) })
+    Ok(Kubelet {
+        _server: server.into(),
+        stopping,
+        writer: Some(writer),
+    })
 }
 
 /// Replaces the file at once, so that the server never reads a part of it.
@@ -78,5 +101,8 @@ fn write(folder: &Path) -> Result<()> {
          node_memory_working_set_bytes 1073741824 {now}\n"
     );
     std::fs::write(folder.join("new"), text)?;
-    Ok(std::fs::rename(folder.join("new"), folder.join("metrics/resource"))?)
+    Ok(std::fs::rename(
+        folder.join("new"),
+        folder.join("metrics/resource"),
+    )?)
 }

@@ -45,7 +45,10 @@ pub(crate) fn admits_jobs(stage: &mut OperatorCluster) -> Result<()> {
     stage.eventually(|stage| has_pods_of(stage, "first"))?;
     stage.apply(&JOB.replace("NAME", "second"))?;
     stage.wait(&["--for=jsonpath={.status.pendingWorkloads}=1", "clusterqueue/all"])?;
-    ensure!(stage.get(&["job", "second"])?["spec"]["suspend"] == true, "the second Job exceeds the quota");
+    ensure!(
+        stage.get(&["job", "second"])?["spec"]["suspend"] == true,
+        "the second Job exceeds the quota"
+    );
     stage.kubectl(&["delete", "job", "first"])?;
     stage.eventually(|stage| has_pods_of(stage, "second"))
 }
@@ -54,7 +57,10 @@ pub(crate) fn admits_jobs(stage: &mut OperatorCluster) -> Result<()> {
 fn start(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("kueue")?;
     stage.lead_to_process(NAMESPACE, "kueue-webhook-service")?;
-    let (volume, file) = (stage.folder.path().join("serving"), stage.folder.path().join("kueue.json"));
+    let (volume, file) = (
+        stage.folder.path().join("serving"),
+        stage.folder.path().join("kueue.json"),
+    );
     std::fs::create_dir(&volume)?;
     let settings = serde_json::json!({
         "apiVersion": "config.kueue.x-k8s.io/v1beta2", "kind": "Configuration",
@@ -63,12 +69,19 @@ fn start(stage: &mut OperatorCluster) -> Result<()> {
         "featureGates": {"VisibilityOnDemand": false},
     });
     std::fs::write(&file, settings.to_string())?;
-    stage.operate(NAMESPACE, "kueue-controller-manager", &[&format!("--config={}", file.display())])?;
+    stage.operate(
+        NAMESPACE,
+        "kueue-controller-manager",
+        &[&format!("--config={}", file.display())],
+    )?;
     stage.eventually(|stage| {
         let secret = stage.get(&["-n", NAMESPACE, "secret", "kueue-webhook-server-cert"])?;
         for name in ["tls.key", "tls.crt"] {
             let encoded = secret["data"][name].as_str().context("the Secret is empty")?;
-            std::fs::write(volume.join(name), base64::engine::general_purpose::STANDARD.decode(encoded)?)?;
+            std::fs::write(
+                volume.join(name),
+                base64::engine::general_purpose::STANDARD.decode(encoded)?,
+            )?;
         }
         Ok(())
     })

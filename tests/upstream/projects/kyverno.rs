@@ -33,13 +33,20 @@ pub(crate) fn enforces_policies(stage: &mut OperatorCluster) -> Result<()> {
     stage.kubectl(&["label", "namespace", "default", "team=shop"])?;
     stage.install("kyverno")?;
     stage.lead_to_process(NAMESPACE, "kyverno-svc")?;
-    stage.operate(NAMESPACE, "kyverno-admission-controller", &["--webhookServerPort=443"])?;
+    stage.operate(
+        NAMESPACE,
+        "kyverno-admission-controller",
+        &["--webhookServerPort=443"],
+    )?;
     let kubectl = |words: &str| stage.kubectl(&Vec::from_iter(words.split(' ')));
     let refuses = |words: &str, cause: &str| {
         stage.eventually(|_| {
             let answer =
                 kubectl(&format!("{words} --dry-run=server")).unwrap_or_else(|error| error.to_string());
-            ensure!(answer.contains("denied the request") && answer.contains(cause), "{answer}");
+            ensure!(
+                answer.contains("denied the request") && answer.contains(cause),
+                "{answer}"
+            );
             Ok(())
         })
     };
@@ -63,5 +70,7 @@ pub(crate) fn enforces_policies(stage: &mut OperatorCluster) -> Result<()> {
     stage.eventually(|_| kubectl("get pods -l team=shop -o jsonpath={.items[0].metadata.name}"))?;
 
     kubectl("delete clusterpolicy pods")?;
-    stage.eventually(|_| kubectl("run other --image web:latest")).map(drop)
+    stage
+        .eventually(|_| kubectl("run other --image web:latest"))
+        .map(drop)
 }

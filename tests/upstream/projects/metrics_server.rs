@@ -23,7 +23,11 @@ status:
     let certificates = format!("--cert-dir={}", stage.folder.path().display());
     // The shortest possible interval, which must be longer than a request.
     let often = ["--metric-resolution=10s", "--kubelet-request-timeout=5s"];
-    let more = [&often[..], &["--secure-port=443", "--kubelet-insecure-tls", &certificates]].concat();
+    let more = [
+        &often[..],
+        &["--secure-port=443", "--kubelet-insecure-tls", &certificates],
+    ]
+    .concat();
     stage.operate("kube-system", "metrics-server", &more)?;
 
     stage.wait(&["--for=condition=Available", "apiservice/v1beta1.metrics.k8s.io"])?;
@@ -35,6 +39,9 @@ status:
     // The use of CPU is known after two readings.
     let top = stage.eventually(|stage| stage.kubectl(&["top", "node", "worker", "--no-headers"]))?;
     let words: Vec<&str> = top.split_whitespace().collect();
-    ensure!(words == ["worker", "500m", "25%", "1024Mi", "25%"], "kubectl top: {top}");
+    ensure!(
+        words == ["worker", "500m", "25%", "1024Mi", "25%"],
+        "kubectl top: {top}"
+    );
     Ok(())
 }

@@ -105,10 +105,14 @@ fn suites_of_kubebuilder_projects_pass() -> Result<()> {
 
 #[test]
 fn envtest_suites_of_other_projects_pass() -> Result<()> {
-    stage::alone().map_or(Ok(()), |(projects, _alone)| outside::envtest(&projects.join("envtest")))
+    stage::alone().map_or(Ok(()), |(projects, _alone)| {
+        outside::envtest(&projects.join("envtest"))
+    })
 }
 
 #[test]
 fn the_kubectl_suite_of_upstream_passes() -> Result<()> {
-    stage::alone().map_or(Ok(()), |(projects, _alone)| outside::kubectl(&projects.join("kubernetes")))
+    stage::alone().map_or(Ok(()), |(projects, _alone)| {
+        outside::kubectl(&projects.join("kubernetes"))
+    })
 }

@@ -34,10 +34,21 @@ pub(crate) fn envtest(folder: &Path) -> Result<()> {
     for program in programs {
         let package = program.parent().context("a folder")?;
         let mut command = isolated(&program);
-        command.args(["-test.v", "-test.timeout=900s"]).current_dir(package);
-        command.env("KUBEBUILDER_ASSETS", &assets).env("GINKGO_NO_COLOR", "true");
-        command.env("TEST_ASSET_KUBECTL", tests::cluster::cache()?.join("clients/kubectl-1.36"));
-        problems.extend(run(&package.strip_prefix(folder)?.display().to_string(), command, of_go)?);
+        command
+            .args(["-test.v", "-test.timeout=900s"])
+            .current_dir(package);
+        command
+            .env("KUBEBUILDER_ASSETS", &assets)
+            .env("GINKGO_NO_COLOR", "true");
+        command.env(
+            "TEST_ASSET_KUBECTL",
+            tests::cluster::cache()?.join("clients/kubectl-1.36"),
+        );
+        problems.extend(run(
+            &package.strip_prefix(folder)?.display().to_string(),
+            command,
+            of_go,
+        )?);
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
@@ -59,7 +70,9 @@ pub(crate) fn kubectl(source: &Path) -> Result<()> {
 
 fn upstream() -> Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("KONTIKI_CLIENTS_ON").is_some_and(|on| on == "upstream");
-    is_wanted.then(|| tests::upstream::folder().context("UPSTREAM is not set")).transpose()
+    is_wanted
+        .then(|| tests::upstream::folder().context("UPSTREAM is not set"))
+        .transpose()
 }
 
 /// The folder with etcd and kube-apiserver.
@@ -70,7 +83,17 @@ fn servers() -> Result<PathBuf> {
 /// A command with a network and process ids of its own: it reaches no other host, and all that it starts ends with it.
 fn isolated(program: &Path) -> Command {
     let mut command = Command::new("unshare");
-    command.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", ISOLATED, "sh"]);
+    command.args([
+        "--net",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "sh",
+        "-c",
+        ISOLATED,
+        "sh",
+    ]);
     command.arg(program).stdin(Stdio::null()).stderr(Stdio::inherit());
     command
 }
@@ -79,13 +102,23 @@ fn isolated(program: &Path) -> Command {
 fn run(suite: &str, mut command: Command, parse: fn(&str) -> Results) -> Result<Vec<String>> {
     let ended = command.output().with_context(|| format!("starting {suite}"))?;
     let results = parse(&String::from_utf8_lossy(&ended.stdout));
-    eprintln!("{suite}: {} passed, {} failed", results.passed, results.failed.len());
+    eprintln!(
+        "{suite}: {} passed, {} failed",
+        results.passed,
+        results.failed.len()
+    );
     let mut problems = compare(suite, &results, FAILING);
     if results.passed == 0 || (!ended.status.success() && results.failed.is_empty()) {
-        problems.push(format!("{suite} ended with {} before its tests did", ended.status));
+        problems.push(format!(
+            "{suite} ended with {} before its tests did",
+            ended.status
+        ));
     }
     if !problems.is_empty() {
-        let (_, log) = tempfile::Builder::new().prefix("kontiki-suite-").tempfile()?.keep()?;
+        let (_, log) = tempfile::Builder::new()
+            .prefix("kontiki-suite-")
+            .tempfile()?
+            .keep()?;
         std::fs::write(&log, &ended.stdout)?;
         problems.push(format!("the output of {suite} is in {}", log.display()));
     }
@@ -93,10 +126,14 @@ fn run(suite: &str, mut command: Command, parse: fn(&str) -> Results) -> Result<
 }
 
 fn compare(suite: &str, results: &Results, table: &str) -> Vec<String> {
-    let rows =
-        table.lines().filter_map(|line| line.strip_prefix(suite)?.strip_prefix('\t')?.split_once('\t'));
+    let rows = table
+        .lines()
+        .filter_map(|line| line.strip_prefix(suite)?.strip_prefix('\t')?.split_once('\t'));
     let listed: BTreeSet<String> = rows.map(|(test, _why)| test.to_owned()).collect();
-    let new = results.failed.difference(&listed).map(|test| format!("{suite}: {test} fails"));
+    let new = results
+        .failed
+        .difference(&listed)
+        .map(|test| format!("{suite}: {test} fails"));
     let stale = listed
         .difference(&results.failed)
         .map(|test| format!("{suite}: {test} is listed, and does not fail"));
@@ -110,7 +147,11 @@ fn of_go(output: &str) -> Results {
         if let Some(spec) = line.strip_prefix("[FAIL] ") {
             results.failed.insert(spec.to_owned());
         } else if let Some((start, _)) = line.split_once(" Passed | ") {
-            results.passed += start.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
+            results.passed += start
+                .rsplit(' ')
+                .next()
+                .and_then(|count| count.parse().ok())
+                .unwrap_or(0);
             is_of_ginkgo = true;
         } else if let Some((result, test)) = line.strip_prefix("--- ").and_then(|rest| rest.split_once(": "))
         {
@@ -127,11 +168,17 @@ fn of_go(output: &str) -> Results {
 /// Reads the output of upstream's script. It counts assertions, and a case ends at its first failed one. The script ends by
 /// naming the failed cases.
 fn of_kubectl(output: &str) -> Results {
-    let names =
-        output.lines().filter_map(|line| line.strip_prefix("FAILED TESTS: ")).flat_map(|all| all.split(','));
+    let names = output
+        .lines()
+        .filter_map(|line| line.strip_prefix("FAILED TESTS: "))
+        .flat_map(|all| all.split(','));
     Results {
         passed: output.lines().filter(|line| line.contains("Successful")).count(),
-        failed: names.map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+        failed: names
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
     }
 }
 
@@ -140,14 +187,32 @@ fn results_are_read_and_compared_with_the_table() {
     let output = "  [FAIL] Client [It] lists\nFAIL! -- 7 Passed | 1 Failed | 0 Pending | 0 Skipped\n--- FAIL: TestSpecs (1s)\n\
         --- FAIL: TestA (1s)\n    --- PASS: TestA/one (1s)\n    --- SKIP: TestA/two (1s)\n";
     let results = of_go(output);
-    assert_eq!(results, Results { passed: 8, failed: ["Client [It] lists".into(), "TestA".into()].into() });
+    assert_eq!(
+        results,
+        Results {
+            passed: 8,
+            failed: ["Client [It] lists".into(), "TestA".into()].into()
+        }
+    );
     let table = "a\tTestA\twhy\na\tTestB\twhy\nab\tClient [It] lists\twhy\n";
     assert_eq!(
         compare("a", &results, table),
-        ["a: Client [It] lists fails", "a: TestB is listed, and does not fail"]
+        [
+            "a: Client [It] lists fails",
+            "a: TestB is listed, and does not fail"
+        ]
     );
     let results = of_kubectl("core.sh:1: Successful get\nFAILED TESTS: run_a_tests, \n");
-    assert_eq!(results, Results { passed: 1, failed: ["run_a_tests".into()].into() });
+    assert_eq!(
+        results,
+        Results {
+            passed: 1,
+            failed: ["run_a_tests".into()].into()
+        }
+    );
     let rows = FAILING.lines().filter(|line| !line.starts_with('#'));
-    assert!(rows.into_iter().all(|row| row.split('\t').filter(|cell| !cell.is_empty()).count() == 3));
+    assert!(
+        rows.into_iter()
+            .all(|row| row.split('\t').filter(|cell| !cell.is_empty()).count() == 3)
+    );
 }

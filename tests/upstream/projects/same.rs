@@ -28,7 +28,9 @@ const CHOSEN: &str = r"^/metadata/(uid|resourceVersion|creationTimestamp|managed
 pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path) -> Result<()> {
     stage.enter()?;
     // Upstream takes its address from the default route. This one leads to a switch without other hosts.
-    let route = Command::new("ip").args(["route", "add", "default", "dev", "eth0"]).status()?;
+    let route = Command::new("ip")
+        .args(["route", "add", "default", "dev", "eth0"])
+        .status()?;
     ensure!(route.success(), "cannot add a route");
     let upstream = UpstreamControlPlane::serve(binaries)?;
     let peer = format!("--kubeconfig={}", upstream.kubeconfig.display());
@@ -48,14 +50,23 @@ pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path
         ];
         let answer = |server: &[&str]| -> Result<Vec<Value>> {
             let mut answer: Value = serde_json::from_str(&stage.kubectl(&[&apply, flags, server].concat())?)?;
-            let items = answer.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take);
+            let items = answer
+                .get_mut("items")
+                .and_then(Value::as_array_mut)
+                .map(std::mem::take);
             Ok(items.unwrap_or_else(|| vec![answer]))
         };
-        Ok([answer(&[]).context("Kontiki")?, answer(&[&peer]).context("upstream")?])
+        Ok([
+            answer(&[]).context("Kontiki")?,
+            answer(&[&peer]).context("upstream")?,
+        ])
     };
     let (chosen, mut differences, mut count) = (Regex::new(CHOSEN)?, Vec::new(), 0);
     let files = entries(&manifests.to_owned())?;
-    let texts = files.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
+    let texts = files
+        .iter()
+        .map(std::fs::read_to_string)
+        .collect::<Result<Vec<_>, _>>()?;
     let [first, others, guards] = split(&texts)?;
     both(&[], &namespaces(&others)?)?;
     for (flags, text) in [(&[][..], first), (&[], others), (&["--dry-run=server"], guards)] {
@@ -68,9 +79,18 @@ pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path
         );
         count += ours.len();
         differences.extend(ours.iter().zip(&theirs).flat_map(|pair| compare(pair, &chosen)));
-        stage.wait(&["--for=condition=Established", "customresourcedefinitions", "--all", &peer])?;
+        stage.wait(&[
+            "--for=condition=Established",
+            "customresourcedefinitions",
+            "--all",
+            &peer,
+        ])?;
     }
-    eprintln!("{count} objects of {} projects, {} differences", files.len(), differences.len());
+    eprintln!(
+        "{count} objects of {} projects, {} differences",
+        files.len(),
+        differences.len()
+    );
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     Ok(())
 }
@@ -80,8 +100,14 @@ fn split(texts: &[String]) -> Result<[String; 3]> {
     let (border, kind) = (Regex::new(r"(?m)^---.*$")?, Regex::new(r#"(?m)^kind: "?(\w+)"#)?);
     let mut parts = [const { String::new() }; 3];
     for document in texts.iter().flat_map(|text| border.split(text)) {
-        let Some(found) = kind.captures(document) else { continue };
-        let part = if FIRST.contains(&&found[1]) { 0 } else { 1 + usize::from(GUARDS.contains(&&found[1])) };
+        let Some(found) = kind.captures(document) else {
+            continue;
+        };
+        let part = if FIRST.contains(&&found[1]) {
+            0
+        } else {
+            1 + usize::from(GUARDS.contains(&&found[1]))
+        };
         parts[part].extend(["\n---\n", document]);
     }
     Ok(parts)
@@ -90,7 +116,10 @@ fn split(texts: &[String]) -> Result<[String; 3]> {
 /// The namespaces that the documents expect.
 fn namespaces(text: &str) -> Result<String> {
     let named = Regex::new(r#"(?m)^  namespace: "?([a-z-]+)"?$"#)?;
-    let names: BTreeSet<String> = named.captures_iter(text).map(|found| found[1].to_owned()).collect();
+    let names: BTreeSet<String> = named
+        .captures_iter(text)
+        .map(|found| found[1].to_owned())
+        .collect();
     Ok(names
         .iter()
         .map(|name| format!("---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}\n"))
@@ -111,7 +140,10 @@ fn compare((ours, theirs): (&Value, &Value), chosen: &Regex) -> Vec<String> {
     let line = |path: &String| {
         let [own, other] =
             [&own, &other].map(|side| side.get(path).map_or("nothing".to_owned(), ToString::to_string));
-        format!("{} {} {path}: {own}, upstream {other}", ours["kind"], ours["metadata"]["name"])
+        format!(
+            "{} {} {path}: {own}, upstream {other}",
+            ours["kind"], ours["metadata"]["name"]
+        )
     };
     paths.into_iter().filter(differs).map(line).collect()
 }
@@ -120,10 +152,15 @@ fn compare((ours, theirs): (&Value, &Value), chosen: &Regex) -> Vec<String> {
 fn leaves<'a>(tree: &'a Value, path: String, found: &mut BTreeMap<String, &'a Value>) {
     match tree {
         Value::Object(fields) if !fields.is_empty() => {
-            fields.iter().for_each(|(name, value)| leaves(value, format!("{path}/{name}"), found));
+            fields
+                .iter()
+                .for_each(|(name, value)| leaves(value, format!("{path}/{name}"), found));
         }
         Value::Array(items) if !items.is_empty() => {
-            items.iter().enumerate().for_each(|(at, value)| leaves(value, format!("{path}/{at}"), found));
+            items
+                .iter()
+                .enumerate()
+                .for_each(|(at, value)| leaves(value, format!("{path}/{at}"), found));
         }
         _ => drop(found.insert(path, tree)),
     }

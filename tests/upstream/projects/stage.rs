@@ -33,23 +33,38 @@ pub(crate) struct OperatorCluster {
 impl OperatorCluster {
     /// Starts the cluster, unless the test must be skipped.
     pub(crate) fn start() -> Result<Option<Self>> {
-        let Some((projects, alone)) = alone() else { return Ok(None) };
+        let Some((projects, alone)) = alone() else {
+            return Ok(None);
+        };
         let folder = tempfile::tempdir()?;
         let hosts = Hosts::make(1)?;
         let command = hosts.command(0, &kontiki()?);
         let kubeconfig = folder.path().join("kubeconfig").display().to_string();
         let log = std::fs::File::create(folder.path().join("kontiki.log"))?;
         let dev = DevServer::of(command, &["--kubeconfig", &kubeconfig], Stdio::from(log))?;
-        Ok(Some(Self { operators: Vec::new(), dev, hosts, folder, projects, _alone: alone }))
+        Ok(Some(Self {
+            operators: Vec::new(),
+            dev,
+            hosts,
+            folder,
+            projects,
+            _alone: alone,
+        }))
     }
 
     /// Adds the ends of all logs to an error.
     pub(crate) fn explained(&self, error: Error) -> Error {
-        let logs = self.operators.iter().map(|(name, process)| (name.as_str(), process.log()));
+        let logs = self
+            .operators
+            .iter()
+            .map(|(name, process)| (name.as_str(), process.log()));
         let own = std::fs::read_to_string(self.folder.path().join("kontiki.log")).unwrap_or_default();
         let ends = logs.chain([("kontiki", own)]).map(|(name, text)| {
             let lines: Vec<&str> = text.lines().collect();
-            format!("--- {name}\n{}", lines[lines.len().saturating_sub(25)..].join("\n"))
+            format!(
+                "--- {name}\n{}",
+                lines[lines.len().saturating_sub(25)..].join("\n")
+            )
         });
         let ends: Vec<String> = ends.collect();
         error.context(ends.join("\n"))
@@ -58,7 +73,9 @@ impl OperatorCluster {
     /// A command in the network of the cluster.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = self.hosts.command(0, program);
-        command.env("KUBECONFIG", &self.dev.kubeconfig).env("HOME", self.folder.path());
+        command
+            .env("KUBECONFIG", &self.dev.kubeconfig)
+            .env("HOME", self.folder.path());
         command
     }
 
@@ -81,9 +98,16 @@ impl OperatorCluster {
     }
 
     fn client(&self, name: &str, arguments: &[&str]) -> Result<String> {
-        let output = self.command(&cache()?.join("clients").join(name)).args(arguments).output()?;
+        let output = self
+            .command(&cache()?.join("clients").join(name))
+            .args(arguments)
+            .output()?;
         if !output.status.success() {
-            bail!("{name} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+            bail!(
+                "{name} {}: {}",
+                arguments.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -131,7 +155,16 @@ impl OperatorCluster {
     /// Lets a Service lead to the processes of this machine.
     pub(crate) fn lead_to_process(&self, namespace: &str, service: &str) -> Result<()> {
         let patch = r#"{"spec": {"type": "ExternalName", "externalName": "localhost"}}"#;
-        self.kubectl(&["patch", "service", service, "-n", namespace, "--type=merge", "-p", patch])?;
+        self.kubectl(&[
+            "patch",
+            "service",
+            service,
+            "-n",
+            namespace,
+            "--type=merge",
+            "-p",
+            patch,
+        ])?;
         Ok(())
     }
 
@@ -142,7 +175,10 @@ impl OperatorCluster {
         let pod = &deployment["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
         let environment = environment(namespace, name, container);
-        let list = container["args"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let list = container["args"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let arguments = list.iter().filter_map(Value::as_str).map(|argument| {
             let expand =
                 |text: String, (name, value): &(String, String)| text.replace(&format!("$({name})"), value);
@@ -162,7 +198,11 @@ impl OperatorCluster {
         environment: &[(String, String)],
     ) -> Result<()> {
         let program = self.projects.join("bin").join(name);
-        ensure!(program.exists(), "{} does not exist: build the operator there", program.display());
+        ensure!(
+            program.exists(),
+            "{} does not exist: build the operator there",
+            program.display()
+        );
         let account = self.account(namespace, account)?;
         let server = self.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
         let (_, port) = server.rsplit_once(':').context("a port")?;
@@ -182,7 +222,8 @@ impl OperatorCluster {
     /// Starts a program that runs until the test ends.
     pub(crate) fn spawn(&mut self, name: &str, mut command: Command) -> Result<()> {
         let log = self.folder.path().join(format!("{name}.log"));
-        self.operators.push((name.to_owned(), Process::spawn(&mut command, &log)?));
+        self.operators
+            .push((name.to_owned(), Process::spawn(&mut command, &log)?));
         Ok(())
     }
 

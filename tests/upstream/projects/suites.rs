@@ -25,7 +25,10 @@ pub(crate) fn pass(folder: &Path) -> Result<()> {
         let errors = String::from_utf8_lossy(&ended.stderr);
         ensure!(ended.status.success(), "{}:\n{output}{errors}", package.display());
         // Ginkgo reports how many specs have run.
-        let ran = output.lines().find(|line| line.starts_with("Ran ")).unwrap_or_default();
+        let ran = output
+            .lines()
+            .find(|line| line.starts_with("Ran "))
+            .unwrap_or_default();
         ensure!(
             !ran.is_empty() && !ran.starts_with("Ran 0"),
             "{} has checked nothing: {output}",
@@ -43,7 +46,11 @@ pub(crate) fn assets(flags: &[&str]) -> Result<PathBuf> {
         .args(flags)
         .output()
         .context("kontiki dev assets")?;
-    ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    ensure!(
+        ended.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
     Ok(String::from_utf8(ended.stdout)?.trim_end().into())
 }
 

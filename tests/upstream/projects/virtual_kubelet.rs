@@ -22,15 +22,37 @@ spec:
 pub(crate) fn runs_pods(stage: &mut OperatorCluster) -> Result<()> {
     stage.install(NAME)?;
     let settings = stage.folder.path().join("provider.json");
-    std::fs::write(&settings, r#"{"virtual": {"cpu": "2", "memory": "4Gi", "pods": "10"}}"#)?;
-    let flags =
-        ["--nodename=virtual", "--provider=mock", &format!("--provider-config={}", settings.display())];
+    std::fs::write(
+        &settings,
+        r#"{"virtual": {"cpu": "2", "memory": "4Gi", "pods": "10"}}"#,
+    )?;
+    let flags = [
+        "--nodename=virtual",
+        "--provider=mock",
+        &format!("--provider-config={}", settings.display()),
+    ];
     let mut openssl = std::process::Command::new("openssl");
-    openssl.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=virtual"]);
-    openssl.args(["-keyout", "KEY", "-out", "CERT"]).current_dir(stage.folder.path());
-    ensure!(openssl.output()?.status.success(), "openssl cannot create a certificate");
+    openssl.args([
+        "req",
+        "-x509",
+        "-newkey",
+        "rsa:2048",
+        "-nodes",
+        "-subj",
+        "/CN=virtual",
+    ]);
+    openssl
+        .args(["-keyout", "KEY", "-out", "CERT"])
+        .current_dir(stage.folder.path());
+    ensure!(
+        openssl.output()?.status.success(),
+        "openssl cannot create a certificate"
+    );
     let environment = ["CERT", "KEY"].map(|part| {
-        (format!("APISERVER_{part}_LOCATION"), stage.folder.path().join(part).display().to_string())
+        (
+            format!("APISERVER_{part}_LOCATION"),
+            stage.folder.path().join(part).display().to_string(),
+        )
     });
     stage.run_as(("default", NAME), NAME, &flags.map(str::to_owned), &environment)?;
     stage.eventually(|stage| stage.wait(&["--for=condition=Ready", "node/virtual"]))?;

@@ -51,16 +51,26 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (tests, work, hosts) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?, Hosts::make(scripts.len())?);
+    let (tests, work, hosts) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")),
+        tempfile::tempdir()?,
+        Hosts::make(scripts.len())?,
+    );
     let names = sources.map(|source| match source {
         BuiltIn => "built-in",
         Separate => "separate",
         Upstream => "upstream",
     });
-    let pipes = Command::new("mkfifo").args(["commands", "answers"]).current_dir(&work).status()?;
+    let pipes = Command::new("mkfifo")
+        .args(["commands", "answers"])
+        .current_dir(&work)
+        .status()?;
     ensure!(pipes.success(), "cannot create the pipes");
-    let path = format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?);
+    let path = format!(
+        "{}:{}",
+        kubectl("1.36", work.path())?.display(),
+        std::env::var("PATH")?
+    );
     let mut machines = Vec::new();
     for (host, (script, (name, address))) in scripts.iter().zip(MACHINES).enumerate() {
         let folder = work.path().join(name);
@@ -77,13 +87,21 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
                 ("HELM", cache()?.join("clients/helm-4")),
                 ("REPOSITORY", tests.join("..")),
                 ("KONTIKI", std::path::absolute(kontiki()?)?),
-                ("UPSTREAM", std::path::absolute(upstream.clone().unwrap_or(".".into()))?),
+                (
+                    "UPSTREAM",
+                    std::path::absolute(upstream.clone().unwrap_or(".".into()))?,
+                ),
             ]);
         machines.push((start(command, &folder, script)?, folder));
     }
-    let codes: Vec<String> =
-        machines.into_iter().map(|(machine, folder)| finish(machine, &folder)).collect::<Result<_>>()?;
-    ensure!(codes.iter().all(|code| code == "0\n"), "{scripts:?} ended with {codes:?}");
+    let codes: Vec<String> = machines
+        .into_iter()
+        .map(|(machine, folder)| finish(machine, &folder))
+        .collect::<Result<_>>()?;
+    ensure!(
+        codes.iter().all(|code| code == "0\n"),
+        "{scripts:?} ended with {codes:?}"
+    );
     Ok(())
 }
 
@@ -95,7 +113,11 @@ fn start(mut machine: Command, folder: &Path, script: &str) -> Result<Child> {
     std::fs::create_dir(folder)?;
     std::fs::write(folder.join("start"), text)?;
     let mut machine = machine.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    writeln!(machine.stdin.as_mut().context("a piped stdin")?, "{}", folder.join("start").display())?;
+    writeln!(
+        machine.stdin.as_mut().context("a piped stdin")?,
+        "{}",
+        folder.join("start").display()
+    )?;
     Ok(machine)
 }
 

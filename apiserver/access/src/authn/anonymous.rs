@@ -26,7 +26,10 @@ pub struct AnonymousAuthCondition {
 
 impl Default for AnonymousAuthConfig {
     fn default() -> AnonymousAuthConfig {
-        AnonymousAuthConfig { enabled: true, conditions: Vec::new() }
+        AnonymousAuthConfig {
+            enabled: true,
+            conditions: Vec::new(),
+        }
     }
 }
 
@@ -45,8 +48,12 @@ mod tests {
     #[test]
     fn conditions_limit_anonymous_requests_to_paths() {
         let check = |enabled: bool, paths: &[&str], path: &str, want: bool| {
-            let conditions =
-                paths.iter().map(|path| AnonymousAuthCondition { path: (*path).to_owned() }).collect();
+            let conditions = paths
+                .iter()
+                .map(|path| AnonymousAuthCondition {
+                    path: (*path).to_owned(),
+                })
+                .collect();
             assert_eq!(
                 AnonymousAuthConfig { enabled, conditions }.allows(path),
                 want,

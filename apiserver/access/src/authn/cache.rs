@@ -39,7 +39,10 @@ impl From<SignedClaims> for CachedToken {
             SignedClaims::Bound(claims) => claims.user(),
             SignedClaims::Legacy(claims) => claims.user(),
         };
-        Self { signed, user: Arc::new(user) }
+        Self {
+            signed,
+            user: Arc::new(user),
+        }
     }
 }
 

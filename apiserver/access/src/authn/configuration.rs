@@ -188,12 +188,19 @@ impl AuthenticationConfiguration {
         let read = AuthenticationConfiguration::deserialize(tree);
         let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
         let errors = configuration.errors(own_issuers);
-        if errors.is_empty() { Ok(configuration) } else { Err(ConfigurationError::Invalid(errors)) }
+        if errors.is_empty() {
+            Ok(configuration)
+        } else {
+            Err(ConfigurationError::Invalid(errors))
+        }
     }
 
     fn errors(&self, own_issuers: &[&str]) -> Vec<String> {
         if self.jwt.len() > ISSUERS_MAX {
-            return vec![format!("jwt: Too many: {}: must have at most {ISSUERS_MAX} items", self.jwt.len())];
+            return vec![format!(
+                "jwt: Too many: {}: must have at most {ISSUERS_MAX} items",
+                self.jwt.len()
+            )];
         }
         let mut errors = Vec::new();
         let (mut urls, mut discovery_urls) = (BTreeSet::new(), BTreeSet::new());
@@ -213,8 +220,11 @@ impl AuthenticationConfiguration {
         if let Some(anonymous) = self.anonymous.as_ref().filter(|anonymous| !anonymous.enabled)
             && !anonymous.conditions.is_empty()
         {
-            let paths: Vec<Tree> =
-                anonymous.conditions.iter().map(|one| json_tree::json!({"Path": one.path})).collect();
+            let paths: Vec<Tree> = anonymous
+                .conditions
+                .iter()
+                .map(|one| json_tree::json!({"Path": one.path}))
+                .collect();
             errors.push(format!(
                 "anonymous.conditions: Invalid value: {}: enabled should be set to true when conditions are defined",
                 Tree::from(paths)
@@ -230,18 +240,24 @@ pub(crate) fn check_kind(tree: &Tree, kind: &str) -> Result<(), ConfigurationErr
         return Err(ConfigurationError::Shape("empty config data".to_owned()));
     }
     let text = |key: &str| tree[key].as_str().unwrap_or_default();
-    let version = text("apiVersion").split_once('/').filter(|(group, _)| *group == GROUP);
+    let version = text("apiVersion")
+        .split_once('/')
+        .filter(|(group, _)| *group == GROUP);
     if text("kind") == kind && version.is_some_and(|(_, version)| VERSIONS.contains(&version)) {
         return Ok(());
     }
-    Err(ConfigurationError::Kind { kind: text("kind").to_owned(), version: text("apiVersion").to_owned() })
+    Err(ConfigurationError::Kind {
+        kind: text("kind").to_owned(),
+        version: text("apiVersion").to_owned(),
+    })
 }
 
 impl JwtConfiguration {
     fn check(&self, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
         self.issuer.check(&format!("{path}.issuer"), own_issuers, errors);
         self.check_claim_rules(&format!("{path}.claimValidationRules"), errors);
-        self.claim_mappings.check(&format!("{path}.claimMappings"), errors);
+        self.claim_mappings
+            .check(&format!("{path}.claimMappings"), errors);
         self.compile(path, errors);
         self.check_email(path, errors);
         let mut seen = BTreeSet::new();
@@ -265,9 +281,21 @@ impl JwtConfiguration {
                 errors.push(invalid(&format!("{path}.{field}"), source, &why));
             }
         };
-        add(ExpressionKind::ClaimMapping, "claimMappings.username.expression", &mappings.username.expression);
-        add(ExpressionKind::ClaimMapping, "claimMappings.groups.expression", &mappings.groups.expression);
-        add(ExpressionKind::ClaimMapping, "claimMappings.uid.expression", &mappings.uid.expression);
+        add(
+            ExpressionKind::ClaimMapping,
+            "claimMappings.username.expression",
+            &mappings.username.expression,
+        );
+        add(
+            ExpressionKind::ClaimMapping,
+            "claimMappings.groups.expression",
+            &mappings.groups.expression,
+        );
+        add(
+            ExpressionKind::ClaimMapping,
+            "claimMappings.uid.expression",
+            &mappings.uid.expression,
+        );
         for (at, extra) in mappings.extra.iter().enumerate() {
             add(
                 ExpressionKind::ClaimMapping,
@@ -283,7 +311,11 @@ impl JwtConfiguration {
             );
         }
         for (at, rule) in self.user_validation_rules.iter().enumerate() {
-            add(ExpressionKind::UserRule, &format!("userValidationRules[{at}].expression"), &rule.expression);
+            add(
+                ExpressionKind::UserRule,
+                &format!("userValidationRules[{at}].expression"),
+                &rule.expression,
+            );
         }
         programs
     }
@@ -291,11 +323,22 @@ impl JwtConfiguration {
     /// Some issuers let users enter any address, so an address alone must not name a user.
     fn check_email(&self, path: &str, errors: &mut Vec<String>) {
         let name = &self.claim_mappings.username.expression;
-        let extra = self.claim_mappings.extra.iter().map(|extra| &extra.value_expression);
+        let extra = self
+            .claim_mappings
+            .extra
+            .iter()
+            .map(|extra| &extra.value_expression);
         let rules = self.claim_validation_rules.iter().map(|rule| &rule.expression);
-        let is_verified = extra.chain(rules).chain([name]).any(|source| selects(source, "email_verified"));
+        let is_verified = extra
+            .chain(rules)
+            .chain([name])
+            .any(|source| selects(source, "email_verified"));
         if selects(name, "email") && !is_verified {
-            errors.push(invalid(&format!("{path}.claimMappings.username.expression"), name, UNVERIFIED));
+            errors.push(invalid(
+                &format!("{path}.claimMappings.username.expression"),
+                name,
+                UNVERIFIED,
+            ));
         }
     }
 
@@ -305,13 +348,21 @@ impl JwtConfiguration {
             let path = format!("{path}[{at}]");
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
                 (false, false) => {
-                    errors.push(invalid(&path, &rule.claim, "claim and expression can't both be set"));
+                    errors.push(invalid(
+                        &path,
+                        &rule.claim,
+                        "claim and expression can't both be set",
+                    ));
                 }
                 (true, true) => errors.push(required(&path, "claim or expression is required")),
                 (false, true) => {
                     if !rule.message.is_empty() {
                         let path = format!("{path}.message");
-                        errors.push(invalid(&path, &rule.message, "may not be specified when claim is set"));
+                        errors.push(invalid(
+                            &path,
+                            &rule.message,
+                            "may not be specified when claim is set",
+                        ));
                     }
                     if !claims.insert(&rule.claim) {
                         errors.push(duplicate(&format!("{path}.claim"), &rule.claim));
@@ -320,7 +371,11 @@ impl JwtConfiguration {
                 (true, false) => {
                     if !rule.required_value.is_empty() {
                         let why = "may not be specified when expression is set";
-                        errors.push(invalid(&format!("{path}.requiredValue"), &rule.required_value, why));
+                        errors.push(invalid(
+                            &format!("{path}.requiredValue"),
+                            &rule.required_value,
+                            why,
+                        ));
                     }
                     if !expressions.insert(&rule.expression) {
                         errors.push(duplicate(&format!("{path}.expression"), &rule.expression));
@@ -347,16 +402,26 @@ impl IssuerConfiguration {
             check_url(url, &path, &[], errors);
         }
         self.check_audiences(path, errors);
-        if !matches!(self.egress_selector_type.as_str(), "" | "controlplane" | "cluster") {
+        if !matches!(
+            self.egress_selector_type.as_str(),
+            "" | "controlplane" | "cluster"
+        ) {
             let why = "egress selector must be either controlplane or cluster";
-            errors.push(invalid(&format!("{path}.egressSelectorType"), &self.egress_selector_type, why));
+            errors.push(invalid(
+                &format!("{path}.egressSelectorType"),
+                &self.egress_selector_type,
+                why,
+            ));
         }
     }
 
     fn check_audiences(&self, path: &str, errors: &mut Vec<String>) {
         let audiences = format!("{path}.audiences");
         if self.audiences.is_empty() {
-            return errors.push(required(&audiences, &format!("at least one {audiences} is required")));
+            return errors.push(required(
+                &audiences,
+                &format!("at least one {audiences} is required"),
+            ));
         }
         let mut seen = BTreeSet::new();
         for (at, audience) in self.audiences.iter().enumerate() {
@@ -380,16 +445,25 @@ impl IssuerConfiguration {
 
 /// Whether an expression contains `claims.CLAIM` or `claims.?CLAIM`.
 fn selects(source: &str, claim: &str) -> bool {
-    source.split("claims").skip(1).filter_map(|rest| rest.trim_start().strip_prefix('.')).any(|rest| {
-        let mut words = rest.trim_start_matches(['?', ' ']).split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.next() == Some(claim)
-    })
+    source
+        .split("claims")
+        .skip(1)
+        .filter_map(|rest| rest.trim_start().strip_prefix('.'))
+        .any(|rest| {
+            let mut words = rest
+                .trim_start_matches(['?', ' '])
+                .split(|c: char| !c.is_alphanumeric() && c != '_');
+            words.next() == Some(claim)
+        })
 }
 
 fn check_url(url: &str, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
     let mut refuse = |why: &str| errors.push(invalid(path, url, why));
     if own_issuers.contains(&url) {
-        refuse(&format!("URL must not overlap with disallowed issuers: [{}]", own_issuers.join(" ")));
+        refuse(&format!(
+            "URL must not overlap with disallowed issuers: [{}]",
+            own_issuers.join(" ")
+        ));
     }
     let (rest, fragment) = url.split_once('#').unwrap_or((url, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -416,11 +490,18 @@ impl ClaimMappings {
     fn check(&self, path: &str, errors: &mut Vec<String>) {
         self.username.check(&format!("{path}.username"), errors);
         if self.username.claim.is_empty() && self.username.expression.is_empty() {
-            errors.push(required(&format!("{path}.username"), "claim or expression is required"));
+            errors.push(required(
+                &format!("{path}.username"),
+                "claim or expression is required",
+            ));
         }
         self.groups.check(&format!("{path}.groups"), errors);
         if !self.uid.claim.is_empty() && !self.uid.expression.is_empty() {
-            errors.push(invalid(&format!("{path}.uid"), "", "claim and expression can't both be set"));
+            errors.push(invalid(
+                &format!("{path}.uid"),
+                "",
+                "claim and expression can't both be set",
+            ));
         }
         let mut seen = BTreeSet::new();
         for (at, mapping) in self.extra.iter().enumerate() {
@@ -485,7 +566,11 @@ pub(crate) fn invalid(path: &str, value: &str, why: &str) -> String {
 
 /// `PATH: Required value: WHY`.
 pub(crate) fn required(path: &str, why: &str) -> String {
-    if why.is_empty() { format!("{path}: Required value") } else { format!("{path}: Required value: {why}") }
+    if why.is_empty() {
+        format!("{path}: Required value")
+    } else {
+        format!("{path}: Required value: {why}")
+    }
 }
 
 /// `PATH: Duplicate value: "VALUE"`.

@@ -54,17 +54,31 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, MissingUser> {
         }
     }
     let groups = headers.get_all(GROUP).iter().map(text).collect();
-    let wanted = UserInfo { name: one(USER), uid: one(UID), groups, extra };
+    let wanted = UserInfo {
+        name: one(USER),
+        uid: one(UID),
+        groups,
+        extra,
+    };
     if !wanted.name.is_empty() {
         return Ok(Some(wanted));
     }
-    if wanted == UserInfo::default() { Ok(None) } else { Err(MissingUser { requested: go_literal(&wanted) }) }
+    if wanted == UserInfo::default() {
+        Ok(None)
+    } else {
+        Err(MissingUser {
+            requested: go_literal(&wanted),
+        })
+    }
 }
 
 /// Removes the headers, so that they have no effect on later steps.
 pub fn strip(headers: &mut HeaderMap) {
-    let names: Vec<http::HeaderName> =
-        headers.keys().filter(|name| is_impersonation(name.as_str())).cloned().collect();
+    let names: Vec<http::HeaderName> = headers
+        .keys()
+        .filter(|name| is_impersonation(name.as_str()))
+        .cloned()
+        .collect();
     for name in names {
         headers.remove(name);
     }
@@ -77,7 +91,9 @@ fn is_impersonation(name: &str) -> bool {
 /// Decodes the percent encoding of an extra attribute's key. A key that is not encoded correctly is used unchanged.
 fn unescape(key: &str) -> String {
     let decoded = percent::decode_strict(key, |_| true).ok();
-    decoded.and_then(|bytes| String::from_utf8(bytes.into_owned()).ok()).unwrap_or_else(|| key.to_owned())
+    decoded
+        .and_then(|bytes| String::from_utf8(bytes.into_owned()).ok())
+        .unwrap_or_else(|| key.to_owned())
 }
 
 /// Formats the user like Go's `%#v`.
@@ -132,11 +148,21 @@ impl Impersonation {
         wanted: &UserInfo,
         request: &RequestAttributes,
     ) -> Result<UserInfo, Forbidden> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).get(&requester.name).copied();
+        let last = self
+            .last
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&requester.name)
+            .copied();
         let others = MODES.into_iter().filter(|mode| Some(*mode) != last);
         let mut refusal = None;
         for mode in last.into_iter().chain(others) {
-            let attempt = ImpersonationAttempt { authorizer, requester, wanted, mode };
+            let attempt = ImpersonationAttempt {
+                authorizer,
+                requester,
+                wanted,
+                mode,
+            };
             match attempt.run(request) {
                 None => {}
                 Some(Ok(user)) => {
@@ -210,7 +236,9 @@ struct ImpersonationAttempt<'a> {
 impl ImpersonationAttempt<'_> {
     /// Returns `None` if the mode does not apply.
     fn run(&self, request: &RequestAttributes) -> Option<Result<UserInfo, Forbidden>> {
-        self.mode.applies(self.requester, self.wanted).then(|| self.check(request))
+        self.mode
+            .applies(self.requester, self.wanted)
+            .then(|| self.check(request))
     }
 
     fn is_narrow(&self) -> bool {
@@ -220,7 +248,10 @@ impl ImpersonationAttempt<'_> {
     fn check(&self, request: &RequestAttributes) -> Result<UserInfo, Forbidden> {
         if self.is_narrow() {
             let verb = format!("impersonate-on:{}:{}", self.mode.name(), request.verb);
-            self.ask(&RequestAttributes { verb, ..request.clone() })?;
+            self.ask(&RequestAttributes {
+                verb,
+                ..request.clone()
+            })?;
         }
         let mut user = self.wanted.clone();
         self.check_name(&mut user)?;
@@ -247,13 +278,22 @@ impl ImpersonationAttempt<'_> {
             if self.wanted.groups.is_empty() {
                 user.groups = user::service_account_groups(namespace).into();
             }
-            return self.ask(&self.right(group, "serviceaccounts").in_namespace(namespace).named(name));
+            return self.ask(
+                &self
+                    .right(group, "serviceaccounts")
+                    .in_namespace(namespace)
+                    .named(name),
+            );
         }
         match node_of(&self.wanted.name).filter(|_| self.is_narrow()) {
             Some(node) => {
                 user.groups = vec![groups::NODES.to_owned()];
                 // The permission to impersonate the own node has no node name: it is granted for all nodes at once.
-                let name = if self.mode == ImpersonationMode::AssociatedNode { "*" } else { node };
+                let name = if self.mode == ImpersonationMode::AssociatedNode {
+                    "*"
+                } else {
+                    node
+                };
                 self.ask(&self.right(group, "nodes").named(name))
             }
             None => self.ask(&self.right(group, "users").named(&self.wanted.name)),
@@ -273,7 +313,9 @@ impl ImpersonationAttempt<'_> {
         if self.is_narrow() && wanted.len() >= MANY && self.ask(&right.clone().named("*")).is_ok() {
             return Ok(());
         }
-        wanted.iter().try_for_each(|group| self.ask(&right.clone().named(group)))
+        wanted
+            .iter()
+            .try_for_each(|group| self.ask(&right.clone().named(group)))
     }
 
     fn check_extra(&self) -> Result<(), Forbidden> {
@@ -288,8 +330,12 @@ impl ImpersonationAttempt<'_> {
                 return Ok(());
             }
         }
-        let values = wanted.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
-        values.into_iter().try_for_each(|(key, value)| self.ask(&right.clone().subresource(key).named(value)))
+        let values = wanted
+            .iter()
+            .flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
+        values
+            .into_iter()
+            .try_for_each(|(key, value)| self.ask(&right.clone().subresource(key).named(value)))
     }
 
     /// Returns the API group of the resources `users`, `groups`, `nodes` and `serviceaccounts`, which is the core group
@@ -317,8 +363,9 @@ impl ImpersonationAttempt<'_> {
 
 /// Returns what is wrong with an extra attribute in a constrained mode, where keys have the form `DOMAIN/NAME`.
 fn extra_fault(key: &str, values: &[String]) -> Option<String> {
-    let is_prefixed =
-        key.split_once('/').is_some_and(|(domain, path)| user::is_dns_subdomain(domain) && !path.is_empty());
+    let is_prefixed = key
+        .split_once('/')
+        .is_some_and(|(domain, path)| user::is_dns_subdomain(domain) && !path.is_empty());
     if key.is_empty() {
         return Some("impersonating the empty string key in extra is not allowed".to_owned());
     }

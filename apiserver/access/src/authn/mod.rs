@@ -92,13 +92,21 @@ pub struct Authenticator {
 impl Authenticator {
     /// Creates an authenticator that accepts the same tokens as `verifier`.
     pub fn new(verifier: TokenVerifier, anonymous: AnonymousAuthConfig) -> Authenticator {
-        Authenticator { verifier, anonymous, accepts_bootstrap_tokens: true, cache: TokenCache::default() }
+        Authenticator {
+            verifier,
+            anonymous,
+            accepts_bootstrap_tokens: true,
+            cache: TokenCache::default(),
+        }
     }
 
     /// Sets whether bootstrap tokens are credentials, as they are by default.
     #[must_use]
     pub fn with_bootstrap_tokens(self, accepts_bootstrap_tokens: bool) -> Authenticator {
-        Authenticator { accepts_bootstrap_tokens, ..self }
+        Authenticator {
+            accepts_bootstrap_tokens,
+            ..self
+        }
     }
 
     /// Returns the user of a request. The objects that a token refers to are read from `objects`, a pinned view.
@@ -108,7 +116,11 @@ impl Authenticator {
         now: Timestamp,
         objects: &dyn AuthnObjects,
     ) -> Result<TokenIdentity, Unauthorized> {
-        let plain = |user| TokenIdentity { user: Arc::new(user), audiences: Vec::new(), secret: None };
+        let plain = |user| TokenIdentity {
+            user: Arc::new(user),
+            audiences: Vec::new(),
+            secret: None,
+        };
         if let Some(der) = credentials.certificate {
             let user = user_of_certificate(der).ok_or(Unauthorized::Certificate)?;
             if !user.name.is_empty() {
@@ -143,7 +155,12 @@ impl Authenticator {
             let stored = objects.whole_secret(BOOTSTRAP_NAMESPACE, &token.secret_name())?;
             token.user(&stored, now)
         });
-        user.map(|user| TokenIdentity { user: Arc::new(user), audiences, secret: None }).ok_or(error)
+        user.map(|user| TokenIdentity {
+            user: Arc::new(user),
+            audiences,
+            secret: None,
+        })
+        .ok_or(error)
     }
 
     /// Returns the audiences of a token that names none. Such a token is valid for the API server's own audiences, as
@@ -153,7 +170,11 @@ impl Authenticator {
         if wanted.is_empty() {
             return own.to_vec();
         }
-        wanted.iter().filter(|audience| own.contains(audience)).cloned().collect()
+        wanted
+            .iter()
+            .filter(|audience| own.contains(audience))
+            .cloned()
+            .collect()
     }
 
     /// Verifies the token. A cached token saves only the verification of the signature. The time limits and the objects
@@ -178,13 +199,23 @@ impl Authenticator {
         match &checked.signed {
             SignedClaims::Bound(claims) => {
                 let audiences = self.verifier.check_claims(claims, audiences, now, objects)?;
-                Ok(TokenIdentity { user, audiences, secret: None })
+                Ok(TokenIdentity {
+                    user,
+                    audiences,
+                    secret: None,
+                })
             }
             SignedClaims::Legacy(claims) => {
-                let named = claims.audiences().unwrap_or_else(|| self.verifier.audiences().to_vec());
+                let named = claims
+                    .audiences()
+                    .unwrap_or_else(|| self.verifier.audiences().to_vec());
                 let audiences = self.verifier.common(&named, audiences)?;
                 let secret = check_legacy(claims, token, objects)?;
-                Ok(TokenIdentity { user, audiences, secret: Some(secret) })
+                Ok(TokenIdentity {
+                    user,
+                    audiences,
+                    secret: Some(secret),
+                })
             }
         }
     }
@@ -197,8 +228,10 @@ pub fn review_status(identified: Result<TokenIdentity, Vec<String>>) -> Tree {
             json!({"authenticated": true, "user": user.to_tree(), "audiences": audiences})
         }
         Err(errors) => {
-            let all: Vec<String> =
-                [TokenVerifyError::NotOurs.to_string()].into_iter().chain(errors).collect();
+            let all: Vec<String> = [TokenVerifyError::NotOurs.to_string()]
+                .into_iter()
+                .chain(errors)
+                .collect();
             json!({"user": {}, "error": go::aggregate(&all)})
         }
     }

@@ -40,15 +40,27 @@ fn tokens_are_read_from_headers_and_subprotocols() {
     check(&[("authorization", "Bearer  abc")], Ok(BearerCredential::None));
     let protocol = "base64url.bearer.authorization.k8s.io.YWJj";
     let both = format!("v5.channel.k8s.io, {protocol}");
-    check(&[("upgrade", "websocket"), ("sec-websocket-protocol", &both)], token("abc"));
+    check(
+        &[("upgrade", "websocket"), ("sec-websocket-protocol", &both)],
+        token("abc"),
+    );
     check(&[("sec-websocket-protocol", &both)], Ok(BearerCredential::None));
-    check(&[("upgrade", "websocket"), ("sec-websocket-protocol", protocol)], Err(MalformedBearer::Alone));
+    check(
+        &[("upgrade", "websocket"), ("sec-websocket-protocol", protocol)],
+        Err(MalformedBearer::Alone),
+    );
     let twice = format!("{both},{protocol}");
-    check(&[("upgrade", "websocket"), ("sec-websocket-protocol", &twice)], Err(MalformedBearer::Multiple));
+    check(
+        &[("upgrade", "websocket"), ("sec-websocket-protocol", &twice)],
+        Err(MalformedBearer::Multiple),
+    );
 
     let mut stripped = headers(&[("authorization", "Bearer abc"), ("sec-websocket-protocol", &both)]);
     strip(&mut stripped);
-    assert_eq!(stripped, headers(&[("sec-websocket-protocol", "v5.channel.k8s.io")]));
+    assert_eq!(
+        stripped,
+        headers(&[("sec-websocket-protocol", "v5.channel.k8s.io")])
+    );
 }
 
 /// A cluster with the service account default/a and, if `pod` is set, the pod default/p.
@@ -58,10 +70,16 @@ struct Objects {
 
 impl BoundObjects for Objects {
     fn service_account(&self, _: &str, _: &str) -> Option<BoundObject> {
-        Some(BoundObject { uid: "1".to_owned(), deleted: None })
+        Some(BoundObject {
+            uid: "1".to_owned(),
+            deleted: None,
+        })
     }
     fn pod(&self, _: &str, _: &str) -> Option<BoundObject> {
-        self.pod.then(|| BoundObject { uid: "2".to_owned(), deleted: None })
+        self.pod.then(|| BoundObject {
+            uid: "2".to_owned(),
+            deleted: None,
+        })
     }
     fn secret(&self, _: &str, _: &str) -> Option<BoundObject> {
         None
@@ -96,7 +114,10 @@ fn token(audience: &str) -> (Authenticator, String) {
     static PEM: OnceLock<String> = OnceLock::new();
     let pem = PEM.get_or_init(|| TokenSigningKey::generate().expect("a key").to_pem().expect("PEM"));
     let key = || TokenSigningKey::from_pem(pem.as_bytes()).expect("our own PEM");
-    let reference = |name: &str, uid: &str| BoundObjectRef { name: name.to_owned(), uid: uid.to_owned() };
+    let reference = |name: &str, uid: &str| BoundObjectRef {
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+    };
     let claims = TokenClaims {
         audiences: vec![audience.to_owned()],
         expires: at(600).as_second(),
@@ -106,7 +127,10 @@ fn token(audience: &str) -> (Authenticator, String) {
         not_before: at(0).as_second(),
         namespace: "default".to_owned(),
         account: reference("a", "1"),
-        bound: BoundTo::Pod { pod: reference("p", "2"), node: None },
+        bound: BoundTo::Pod {
+            pod: reference("p", "2"),
+            node: None,
+        },
         warn_after: None,
     };
     let verifier = TokenVerifier::new(
@@ -114,7 +138,10 @@ fn token(audience: &str) -> (Authenticator, String) {
         DEFAULT_ISSUER,
         &[DEFAULT_ISSUER.to_owned()],
     );
-    (Authenticator::new(verifier, AnonymousAuthConfig::default()), key().sign(&claims))
+    (
+        Authenticator::new(verifier, AnonymousAuthConfig::default()),
+        key().sign(&claims),
+    )
 }
 
 #[test]
@@ -122,7 +149,11 @@ fn requests_are_authenticated_anonymous_or_refused() {
     let (authenticator, token) = token(DEFAULT_ISSUER);
     let ask = |authorization: &str, seconds: i64, pod: bool| {
         let headers = headers(&[("authorization", authorization)]);
-        let credentials = RequestCredentials { certificate: None, headers: &headers, path: "/api" };
+        let credentials = RequestCredentials {
+            certificate: None,
+            headers: &headers,
+            path: "/api",
+        };
         authenticator
             .authenticate(credentials, at(seconds), &Objects { pod })
             .map(|identified| identified.user.name.clone())
@@ -130,17 +161,35 @@ fn requests_are_authenticated_anonymous_or_refused() {
     let bearer = format!("Bearer {token}");
     assert_eq!(ask("", 1, true), Ok("system:anonymous".to_owned()));
     assert_eq!(ask("Basic eDp5", 1, true), Ok("system:anonymous".to_owned()));
-    assert_eq!(ask("Bearer garbage", 1, true), Err(TokenVerifyError::NotOurs.into()));
-    assert_eq!(ask("Bearer abcdef.0123456789abcdef", 1, true), Ok("system:bootstrap:abcdef".to_owned()));
-    assert_eq!(ask("Bearer abcdef.0123456789abcdee", 1, true), Err(TokenVerifyError::NotOurs.into()));
-    assert_eq!(ask("Bearer abcdeg.0123456789abcdef", 1, true), Err(TokenVerifyError::NotOurs.into()));
-    assert_eq!(ask(&bearer, 1, true), Ok("system:serviceaccount:default:a".to_owned()));
+    assert_eq!(
+        ask("Bearer garbage", 1, true),
+        Err(TokenVerifyError::NotOurs.into())
+    );
+    assert_eq!(
+        ask("Bearer abcdef.0123456789abcdef", 1, true),
+        Ok("system:bootstrap:abcdef".to_owned())
+    );
+    assert_eq!(
+        ask("Bearer abcdef.0123456789abcdee", 1, true),
+        Err(TokenVerifyError::NotOurs.into())
+    );
+    assert_eq!(
+        ask("Bearer abcdeg.0123456789abcdef", 1, true),
+        Err(TokenVerifyError::NotOurs.into())
+    );
+    assert_eq!(
+        ask(&bearer, 1, true),
+        Ok("system:serviceaccount:default:a".to_owned())
+    );
     assert_eq!(
         ask(&bearer, 2, false),
         Err(TokenVerifyError::Invalidated.into()),
         "revoked although it is in the cache"
     );
-    assert_eq!(ask(&bearer, 3, true), Ok("system:serviceaccount:default:a".to_owned()));
+    assert_eq!(
+        ask(&bearer, 3, true),
+        Ok("system:serviceaccount:default:a".to_owned())
+    );
     assert_eq!(ask(&bearer, 3600, true), Err(TokenVerifyError::Expired.into()));
 }
 
@@ -150,11 +199,16 @@ fn a_certificate_has_precedence_over_a_token() {
     let authority = crate::pki::CertificateAuthority::create("kubernetes", at(0)).expect("an authority");
     let ask = |certificate: &[u8]| {
         let headers = headers(&[("authorization", "Bearer garbage")]);
-        let credentials =
-            RequestCredentials { certificate: Some(certificate), headers: &headers, path: "/api" };
+        let credentials = RequestCredentials {
+            certificate: Some(certificate),
+            headers: &headers,
+            path: "/api",
+        };
         authenticator.authenticate(credentials, at(0), &Objects { pod: true })
     };
-    let admin = authority.client("kubernetes-admin", Some("system:masters"), at(0)).expect("issued");
+    let admin = authority
+        .client("kubernetes-admin", Some("system:masters"), at(0))
+        .expect("issued");
     assert!(ask(&admin.certificate).expect("a user").user.is_privileged());
     assert_eq!(ask(b"nonsense"), Err(Unauthorized::Certificate));
 }
@@ -172,12 +226,24 @@ fn a_token_review_has_the_user_or_the_error() {
     assert_eq!(good["authenticated"], true);
     assert_eq!(good["audiences"], json!([DEFAULT_ISSUER]));
     assert_eq!(good["user"]["username"], "system:serviceaccount:default:a");
-    assert_eq!(review(&other, &["b.example", "c.example"])["audiences"], json!(["b.example"]));
+    assert_eq!(
+        review(&other, &["b.example", "c.example"])["audiences"],
+        json!(["b.example"])
+    );
     let bootstrapper = review("abcdef.0123456789abcdef", &[]);
     assert_eq!(bootstrapper["audiences"], json!([DEFAULT_ISSUER]));
-    assert_eq!(bootstrapper["user"]["groups"], json!(["system:bootstrappers", "system:authenticated"]));
-    assert_eq!(review("abcdef.0123456789abcdef", &["b.example"])["authenticated"], json!(null));
-    assert_eq!(review("garbage", &[]), json!({"user": {}, "error": "invalid bearer token"}));
+    assert_eq!(
+        bootstrapper["user"]["groups"],
+        json!(["system:bootstrappers", "system:authenticated"])
+    );
+    assert_eq!(
+        review("abcdef.0123456789abcdef", &["b.example"])["authenticated"],
+        json!(null)
+    );
+    assert_eq!(
+        review("garbage", &[]),
+        json!({"user": {}, "error": "invalid bearer token"})
+    );
     assert_eq!(
         review(&other, &[])["error"],
         r#"[invalid bearer token, token audiences ["b.example"] is invalid for the target audiences ["https://kubernetes.default.svc.cluster.local"]]"#,
@@ -200,7 +266,11 @@ fn a_signature_is_cached_for_ten_seconds() {
         bound: BoundTo::Account,
         warn_after: None,
     };
-    cache.put(key, Arc::new(CachedToken::from(SignedClaims::Bound(claims))), at(0));
+    cache.put(
+        key,
+        Arc::new(CachedToken::from(SignedClaims::Bound(claims))),
+        at(0),
+    );
     assert!(cache.get(&key, at(10)).is_some());
     assert!(cache.get(&key, at(10) + SignedDuration::from_millis(1)).is_none());
     assert!(cache.get(&key, at(-1)).is_none(), "the clock was set back");
@@ -241,7 +311,8 @@ fn impersonation_headers_name_a_user() {
     let mut all = UserInfo::new("u1", &["g1"]);
     all.uid = "uid-1".to_owned();
     all.extra.insert("scopes".to_owned(), vec!["a".to_owned()]);
-    all.extra.insert("acme.com/project".to_owned(), vec!["p".to_owned()]);
+    all.extra
+        .insert("acme.com/project".to_owned(), vec!["p".to_owned()]);
     let pairs = [
         ("Impersonate-User", "u1"),
         ("Impersonate-Group", "g1"),
@@ -296,7 +367,10 @@ fn the_legacy_mode_checks_each_attribute() {
     let me = r#"User "system:serviceaccount:ns:default" cannot impersonate resource"#;
     check(&[("Impersonate-User", "u1")], Ok(&["system:authenticated"]));
     check(
-        &[("Impersonate-User", "u1"), ("Impersonate-Group", "system:masters")],
+        &[
+            ("Impersonate-User", "u1"),
+            ("Impersonate-Group", "system:masters"),
+        ],
         Err(&format!(
             r#"groups "system:masters" is forbidden: {me} "groups" in API group "" at the cluster scope"#
         )),
@@ -313,13 +387,26 @@ fn the_legacy_mode_checks_each_attribute() {
             r#"userextras.authentication.k8s.io "nope" is forbidden: {me} "userextras/scopes" in API group "authentication.k8s.io" at the cluster scope"#
         )),
     );
-    check(&[("Impersonate-User", "u1"), ("Impersonate-Extra-Scopes", "ok")], Ok(&["system:authenticated"]));
+    check(
+        &[("Impersonate-User", "u1"), ("Impersonate-Extra-Scopes", "ok")],
+        Ok(&["system:authenticated"]),
+    );
     check(
         &[("Impersonate-User", "system:serviceaccount:x:y")],
-        Ok(&["system:serviceaccounts", "system:serviceaccounts:x", "system:authenticated"]),
+        Ok(&[
+            "system:serviceaccounts",
+            "system:serviceaccounts:x",
+            "system:authenticated",
+        ]),
     );
-    check(&[("Impersonate-User", "system:serviceaccount:x")], Ok(&["system:authenticated"]));
-    check(&[("Impersonate-User", "system:anonymous")], Ok(&["system:unauthenticated"]));
+    check(
+        &[("Impersonate-User", "system:serviceaccount:x")],
+        Ok(&["system:authenticated"]),
+    );
+    check(
+        &[("Impersonate-User", "system:anonymous")],
+        Ok(&["system:unauthenticated"]),
+    );
 }
 
 #[test]
@@ -334,17 +421,29 @@ fn administrators_may_impersonate_every_user() {
             .expect("allowed");
         assert_eq!(got.groups, want, "{pairs:?}");
     };
-    check(&[("Impersonate-User", "u1"), ("Impersonate-Group", "g1")], &["g1", "system:authenticated"]);
     check(
-        &[("Impersonate-User", "u1"), ("Impersonate-Group", "system:unauthenticated")],
+        &[("Impersonate-User", "u1"), ("Impersonate-Group", "g1")],
+        &["g1", "system:authenticated"],
+    );
+    check(
+        &[
+            ("Impersonate-User", "u1"),
+            ("Impersonate-Group", "system:unauthenticated"),
+        ],
         &["system:unauthenticated"],
     );
     check(
-        &[("Impersonate-User", "u1"), ("Impersonate-Group", "system:masters")],
+        &[
+            ("Impersonate-User", "u1"),
+            ("Impersonate-Group", "system:masters"),
+        ],
         &["system:masters", "system:authenticated"],
     );
     check(
-        &[("Impersonate-User", "system:node:n1"), ("Impersonate-Group", "system:nodes")],
+        &[
+            ("Impersonate-User", "system:node:n1"),
+            ("Impersonate-Group", "system:nodes"),
+        ],
         &["system:nodes", "system:authenticated"],
     );
 }
@@ -373,7 +472,10 @@ fn a_constrained_permission_holds_for_one_kind_of_request() {
         let node = UserInfo::new("system:node:n1", &[]);
         modes.impersonate(&AuthorizerChain::new(&index, &graph), &alice, &node, &request)
     };
-    assert_eq!(ask("list").expect("allowed").groups, ["system:nodes", "system:authenticated"]);
+    assert_eq!(
+        ask("list").expect("allowed").groups,
+        ["system:nodes", "system:authenticated"]
+    );
     assert_eq!(
         ask("delete").expect_err("refused").message,
         r#"pods is forbidden: User "alice" cannot impersonate-on:arbitrary-node:delete resource "pods" in API group "" at the cluster scope"#,

@@ -20,7 +20,11 @@ impl TokenFile {
     /// Returns the line and what is wrong with it.
     pub fn read(text: &str) -> Result<TokenFile, String> {
         let mut tokens = HashMap::new();
-        for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+        for (at, line) in text
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.trim().is_empty())
+        {
             let wrong = |why: String| format!("line {}: {why}", at + 1);
             let columns = columns(line).ok_or_else(|| wrong("unclosed quote".to_owned()))?;
             let [token, name, uid, rest @ ..] = columns.as_slice() else {
@@ -32,9 +36,21 @@ impl TokenFile {
             if let Some(quoted) = columns.iter().find(|column| column.starts_with(['“', '”', '„'])) {
                 return Err(wrong(format!("{quoted} has typographic quotes; use \" instead")));
             }
-            let groups = rest.first().into_iter().flat_map(|groups| groups.split(',')).map(str::trim);
-            let groups = groups.filter(|group| !group.is_empty()).map(str::to_owned).collect();
-            let mut user = UserInfo { name: name.clone(), uid: uid.clone(), groups, ..UserInfo::default() };
+            let groups = rest
+                .first()
+                .into_iter()
+                .flat_map(|groups| groups.split(','))
+                .map(str::trim);
+            let groups = groups
+                .filter(|group| !group.is_empty())
+                .map(str::to_owned)
+                .collect();
+            let mut user = UserInfo {
+                name: name.clone(),
+                uid: uid.clone(),
+                groups,
+                ..UserInfo::default()
+            };
             user.mark_authenticated();
             tokens.insert(key(token), user);
         }
@@ -53,13 +69,18 @@ impl TokenFile {
 }
 
 fn key(token: &str) -> [u8; 32] {
-    digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    digest(&SHA256, token.as_bytes())
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }
 
 /// What is wrong with a line that has fewer than three columns. Spreadsheets also separate columns in other ways.
 fn too_few(line: &str, found: usize) -> String {
     let separator = [(';', "semicolons"), ('\t', "tabs")];
-    let other = separator.iter().find(|(separator, _)| line.matches(*separator).count() >= 2);
+    let other = separator
+        .iter()
+        .find(|(separator, _)| line.matches(*separator).count() >= 2);
     match other {
         Some((_, name)) => format!("columns are separated by {name}; separate them by commas"),
         None => format!("must have at least 3 columns (token, user name, user uid), found {found}"),
@@ -100,8 +121,11 @@ fn columns(line: &str) -> Option<Vec<String>> {
 
 fn finished(column: &mut String, kept: &mut usize) -> String {
     let (quoted, open) = column.split_at(*kept);
-    let text =
-        if quoted.is_empty() { open.trim().to_owned() } else { format!("{quoted}{}", open.trim_end()) };
+    let text = if quoted.is_empty() {
+        open.trim().to_owned()
+    } else {
+        format!("{quoted}{}", open.trim_end())
+    };
     column.clear();
     *kept = 0;
     text
@@ -121,7 +145,10 @@ mod tests {
         };
         assert_eq!(told("t1").as_deref(), Some("jim u5 system:authenticated"));
         assert_eq!(told("t2").as_deref(), Some("joe u2 a b system:authenticated"));
-        assert_eq!(told("t3").as_deref(), Some("say \"hi\" u4 c system:authenticated"));
+        assert_eq!(
+            told("t3").as_deref(),
+            Some("say \"hi\" u4 c system:authenticated")
+        );
         assert_eq!((told(""), told("t4")), (None, None));
         assert!(TokenFile::read("").expect("an empty file").is_empty());
     }
@@ -137,7 +164,10 @@ mod tests {
         let semicolons = "line 1: columns are separated by semicolons; separate them by commas";
         assert_eq!(error("t1;jane;u1;\"a,b\""), semicolons);
         assert_eq!(error("t1\tjane\tu1"), semicolons.replace("semicolons", "tabs"));
-        assert_eq!(error("t1,jane,u1,“a,b”"), "line 1: “a has typographic quotes; use \" instead");
+        assert_eq!(
+            error("t1,jane,u1,“a,b”"),
+            "line 1: “a has typographic quotes; use \" instead"
+        );
     }
 
     #[test]

@@ -91,11 +91,20 @@ impl AuthorizationWebhookConfig {
             time("unauthorizedTTL", &written.unauthorized_ttl).unwrap_or(Duration::from_secs(30));
         let timeout = time("timeout", &written.timeout).filter(|timeout| *timeout <= TIMEOUT_MAX);
         if timeout.is_none() {
-            errors.push(invalid(&format!("{path}.timeout"), &written.timeout, "must be > 0s and <= 30s"));
+            errors.push(invalid(
+                &format!("{path}.timeout"),
+                &written.timeout,
+                "must be > 0s and <= 30s",
+            ));
         }
         written.check_choices(path, errors);
-        let cached =
-            |is_cached: Option<bool>, time| if is_cached == Some(false) { Duration::ZERO } else { time };
+        let cached = |is_cached: Option<bool>, time| {
+            if is_cached == Some(false) {
+                Duration::ZERO
+            } else {
+                time
+            }
+        };
         let conditions = written.match_conditions.iter().flatten();
         let mut webhook = Self {
             name: name.to_owned(),
@@ -117,8 +126,9 @@ impl AuthorizationWebhookConfig {
     fn compile(&mut self, path: &str, errors: &mut Vec<String>) {
         let (count, mut seen) = (self.conditions.len(), BTreeSet::new());
         if count > CONDITIONS_MAX {
-            return errors
-                .push(format!("{path}: Too many: {count}: must have at most {CONDITIONS_MAX} items"));
+            return errors.push(format!(
+                "{path}: Too many: {count}: must have at most {CONDITIONS_MAX} items"
+            ));
         }
         for (at, source) in self.conditions.iter().enumerate() {
             let path = format!("{path}[{at}].expression");
@@ -140,12 +150,15 @@ impl AuthorizationWebhookConfig {
         let mut spec = specification(user, attributes);
         let mut errors = Vec::new();
         for source in &self.conditions {
-            match self.programs.evaluate(ExpressionKind::MatchCondition, source, &spec) {
+            match self
+                .programs
+                .evaluate(ExpressionKind::MatchCondition, source, &spec)
+            {
                 Ok(Tree::Bool(true)) => {}
                 Ok(Tree::Bool(false)) => return Err(WebhookVerdict::default()),
-                Ok(_) => {
-                    errors.push(format!("cel evaluation error: expression '{source}' must return a boolean"))
-                }
+                Ok(_) => errors.push(format!(
+                    "cel evaluation error: expression '{source}' must return a boolean"
+                )),
                 Err(why) => errors.push(format!("cel evaluation error: {why}")),
             }
         }
@@ -165,7 +178,10 @@ impl AuthorizationWebhookConfig {
     /// Returns what the failure policy makes of an error.
     pub fn failure(&self, why: &str) -> WebhookVerdict {
         let error = format!("authorization webhook {}: {why}", go::quote(&self.name));
-        WebhookVerdict { denied: self.denies_on_failure, ..WebhookVerdict::failed(error) }
+        WebhookVerdict {
+            denied: self.denies_on_failure,
+            ..WebhookVerdict::failed(error)
+        }
     }
 
     /// Reads an answer of the webhook.
@@ -173,13 +189,18 @@ impl AuthorizationWebhookConfig {
     /// # Errors
     /// It is no SubjectAccessReview.
     pub fn verdict(&self, answer: &Tree) -> Result<WebhookVerdict, String> {
-        if answer.get("kind").is_some_and(|kind| kind != "SubjectAccessReview")
+        if answer
+            .get("kind")
+            .is_some_and(|kind| kind != "SubjectAccessReview")
             || !answer["status"].is_object()
         {
             return Err("the answer is not a SubjectAccessReview with a status".to_owned());
         }
-        let AccessReviewStatus { allowed, denied, reason } =
-            AccessReviewStatus::deserialize(&answer["status"]).map_err(|error| error.to_string())?;
+        let AccessReviewStatus {
+            allowed,
+            denied,
+            reason,
+        } = AccessReviewStatus::deserialize(&answer["status"]).map_err(|error| error.to_string())?;
         if allowed && denied {
             return Ok(WebhookVerdict::failed(
                 "webhook subject access review returned both allow and deny response",
@@ -200,14 +221,22 @@ impl RawConfiguration {
             if value.is_empty() {
                 errors.push(required(&format!("{path}.{field}"), ""));
             } else if !known.contains(&value) {
-                let known = known.iter().map(|name| go::quote(name)).collect::<Vec<_>>().join(", ");
+                let known = known
+                    .iter()
+                    .map(|name| go::quote(name))
+                    .collect::<Vec<_>>()
+                    .join(", ");
                 errors.push(format!(
                     "{path}.{field}: Unsupported value: {}: supported values: {known}",
                     go::quote(value)
                 ));
             }
         };
-        choice("subjectAccessReviewVersion", &self.subject_access_review_version, &["v1", "v1beta1"]);
+        choice(
+            "subjectAccessReviewVersion",
+            &self.subject_access_review_version,
+            &["v1", "v1beta1"],
+        );
         let version = &self.match_condition_subject_access_review_version;
         if !version.is_empty() || self.match_conditions.as_ref().is_some_and(|all| !all.is_empty()) {
             choice("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
@@ -222,9 +251,15 @@ impl RawConfiguration {
     }
 
     fn kubeconfig(&self, path: &str, errors: &mut Vec<String>) -> PathBuf {
-        let file = self.connection_info["kubeConfigFile"].as_str().unwrap_or_default();
+        let file = self.connection_info["kubeConfigFile"]
+            .as_str()
+            .unwrap_or_default();
         if !file.starts_with('/') {
-            errors.push(invalid(&format!("{path}.kubeConfigFile"), file, "must be an absolute path"));
+            errors.push(invalid(
+                &format!("{path}.kubeConfigFile"),
+                file,
+                "must be an absolute path",
+            ));
         }
         file.into()
     }
@@ -233,8 +268,17 @@ impl RawConfiguration {
 /// The spec of a review as match conditions see it, with the empty fields.
 fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    let RequestAttributes { verb, namespace, group, version, resource, subresource, name, path, .. } =
-        attributes;
+    let RequestAttributes {
+        verb,
+        namespace,
+        group,
+        version,
+        resource,
+        subresource,
+        name,
+        path,
+        ..
+    } = attributes;
     if !attributes.is_resource {
         spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
         return spec;
@@ -243,9 +287,10 @@ fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
         "namespace": namespace, "verb": verb, "group": group, "version": version, "resource": resource,
         "subresource": subresource, "name": name,
     });
-    for (field, requirements) in
-        [("fieldSelector", &attributes.fields), ("labelSelector", &attributes.labels)]
-    {
+    for (field, requirements) in [
+        ("fieldSelector", &attributes.fields),
+        ("labelSelector", &attributes.labels),
+    ] {
         if !requirements.is_empty() {
             spec["resourceAttributes"][field] =
                 json!({"requirements": Tree::from_iter(requirements.iter().map(requirement))});
@@ -254,7 +299,13 @@ fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
     spec
 }
 
-fn requirement(SelectorRequirement { key, operator, values }: &SelectorRequirement) -> Tree {
+fn requirement(
+    SelectorRequirement {
+        key,
+        operator,
+        values,
+    }: &SelectorRequirement,
+) -> Tree {
     let operator = match operator {
         RequirementOperator::Equals | RequirementOperator::In => "In",
         RequirementOperator::NotEquals | RequirementOperator::NotIn => "NotIn",
@@ -273,7 +324,10 @@ fn omit_empty(tree: &mut Tree) {
         Tree::Object(fields) => !fields.is_empty(),
         other => !other.is_null(),
     });
-    fields.get_mut("resourceAttributes").into_iter().for_each(omit_empty);
+    fields
+        .get_mut("resourceAttributes")
+        .into_iter()
+        .for_each(omit_empty);
 }
 
 #[cfg(test)]
@@ -286,7 +340,9 @@ mod tests {
             "matchConditionSubjectAccessReviewVersion": "v1",
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": "/hook"},
         });
-        tree.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        tree.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         let mut errors = Vec::new();
         let webhook = AuthorizationWebhookConfig::read("hook", &tree, "w", &mut errors);
         webhook.filter(|_| errors.is_empty()).ok_or(errors.join("; "))
@@ -299,15 +355,33 @@ mod tests {
     #[test]
     fn settings_are_checked() {
         let webhook = read(json!({"authorizedTTL": "0s", "cacheUnauthorizedRequests": false})).unwrap();
-        assert_eq!((webhook.authorized_ttl.as_secs(), webhook.unauthorized_ttl.as_secs()), (300, 0));
+        assert_eq!(
+            (
+                webhook.authorized_ttl.as_secs(),
+                webhook.unauthorized_ttl.as_secs()
+            ),
+            (300, 0)
+        );
         for (more, part) in [
-            (json!({"timeout": "31s"}), "w.timeout: Invalid value: \"31s\": must be > 0s and <= 30s"),
+            (
+                json!({"timeout": "31s"}),
+                "w.timeout: Invalid value: \"31s\": must be > 0s and <= 30s",
+            ),
             (json!({"authorizedTTL": "-1s"}), "w.authorizedTTL: Invalid value"),
-            (json!({"failurePolicy": "Allow"}), "supported values: \"NoOpinion\", \"Deny\""),
-            (json!({"connectionInfo": {"type": "InClusterConfig"}}), "w.connectionInfo.type: Unsupported"),
+            (
+                json!({"failurePolicy": "Allow"}),
+                "supported values: \"NoOpinion\", \"Deny\"",
+            ),
+            (
+                json!({"connectionInfo": {"type": "InClusterConfig"}}),
+                "w.connectionInfo.type: Unsupported",
+            ),
             (conditions(&["request.usr == ''"]), "undefined field 'usr'"),
             (conditions(&["request.user"]), "must evaluate to bool"),
-            (conditions(&["true", "true"]), "w.matchConditions[1].expression: Duplicate value"),
+            (
+                conditions(&["true", "true"]),
+                "w.matchConditions[1].expression: Duplicate value",
+            ),
         ] {
             let why = read(more).expect_err(part);
             assert!(why.contains(part), "{why}");
@@ -322,15 +396,24 @@ mod tests {
         );
         let review = |more: Tree| read(more).unwrap().review(&user, &pods);
         assert!(
-            review(conditions(&["request.resourceAttributes.namespace == 'a'", "'team' in request.groups"]))
-                .is_ok()
+            review(conditions(&[
+                "request.resourceAttributes.namespace == 'a'",
+                "'team' in request.groups"
+            ]))
+            .is_ok()
         );
         let failing = "request.nonResourceAttributes.path == '/'";
-        assert_eq!(review(conditions(&[failing, "request.uid != ''"])), Err(WebhookVerdict::default()));
+        assert_eq!(
+            review(conditions(&[failing, "request.uid != ''"])),
+            Err(WebhookVerdict::default())
+        );
         assert!(review(conditions(&[failing, "true"])).is_err_and(|verdict| verdict.denied));
         let old: Tree =
             serde_json::from_str(&review(json!({"subjectAccessReviewVersion": "v1beta1"})).unwrap()).unwrap();
         let attributes = json!({"namespace": "a", "verb": "get", "version": "*", "resource": "pods"});
-        assert_eq!(old["spec"], json!({"user": "una", "group": ["team"], "resourceAttributes": attributes}));
+        assert_eq!(
+            old["spec"],
+            json!({"user": "una", "group": ["team"], "resourceAttributes": attributes})
+        );
     }
 }

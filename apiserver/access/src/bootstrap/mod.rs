@@ -124,10 +124,12 @@ pub(crate) fn node_rules() -> &'static [PolicyRule] {
     static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
     RULES.get_or_init(|| {
         let is_node = |role: &BootstrapRole| role.namespace.is_none() && role.name == "system:node";
-        let found = table::entries(table::TABLE).into_iter().find_map(|entry| match entry {
-            BootstrapObject::Role(role) if is_node(&role) => Some(role.rules),
-            _ => None,
-        });
+        let found = table::entries(table::TABLE)
+            .into_iter()
+            .find_map(|entry| match entry {
+                BootstrapObject::Role(role) if is_node(&role) => Some(role.rules),
+                _ => None,
+            });
         found.expect("the table has system:node")
     })
 }
@@ -150,7 +152,11 @@ fn aggregate(roles: &mut [Tree]) {
 }
 
 fn role_tree(role: BootstrapRole) -> Tree {
-    let kind = if role.namespace.is_some() { "Role" } else { "ClusterRole" };
+    let kind = if role.namespace.is_some() {
+        "Role"
+    } else {
+        "ClusterRole"
+    };
     let mut tree = json!({
         "apiVersion": API_VERSION,
         "kind": kind,

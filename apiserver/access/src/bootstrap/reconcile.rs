@@ -39,7 +39,11 @@ pub fn reconcile(stored: &Tree, shipped: &Tree) -> ReconcileOperation {
     } else {
         add_missing(&mut merged, "subjects", items(&shipped["subjects"]));
     }
-    if merged == *stored { ReconcileOperation::Keep } else { ReconcileOperation::Update(merged) }
+    if merged == *stored {
+        ReconcileOperation::Keep
+    } else {
+        ReconcileOperation::Update(merged)
+    }
 }
 
 /// Adds missing keys. Existing values remain.
@@ -68,13 +72,20 @@ fn add_selectors(merged: &mut Tree, shipped: &Tree) {
         let selectors = items(&wanted["clusterRoleSelectors"]).to_vec();
         add_missing(&mut merged["aggregationRule"], "clusterRoleSelectors", &selectors);
     } else if merged["aggregationRule"].is_object() {
-        merged.as_object_mut().expect("a role is an object").remove("aggregationRule");
+        merged
+            .as_object_mut()
+            .expect("a role is an object")
+            .remove("aggregationRule");
     }
 }
 
 fn add_missing(owner: &mut Tree, field: &str, wanted: &[Tree]) {
     let have = items(&owner[field]).to_vec();
-    let missing: Vec<Tree> = wanted.iter().filter(|item| !have.contains(item)).cloned().collect();
+    let missing: Vec<Tree> = wanted
+        .iter()
+        .filter(|item| !have.contains(item))
+        .cloned()
+        .collect();
     if !missing.is_empty() {
         owner[field] = [have, missing].concat().into();
     }

@@ -40,7 +40,10 @@ pub(super) enum SubjectRef {
 /// Returns the entries in the order of the table.
 pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
     let mut entries = Vec::new();
-    for line in table.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in table
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         if let Some(rule) = line.strip_prefix("  ") {
             role_above(&mut entries).rules.push(read_rule(rule));
             continue;
@@ -50,7 +53,9 @@ pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
             "role" => entries.push(BootstrapObject::Role(read_role(rest))),
             "controller" => {
                 entries.push(BootstrapObject::Binding(controller_binding(rest)));
-                entries.push(BootstrapObject::Role(read_role(&format!("system:controller:{rest}"))));
+                entries.push(BootstrapObject::Role(read_role(&format!(
+                    "system:controller:{rest}"
+                ))));
             }
             "bind" => entries.push(BootstrapObject::Binding(read_binding(rest))),
             other => panic!("unknown keyword {other} in the table of roles"),
@@ -69,8 +74,13 @@ fn role_above(entries: &mut [BootstrapObject]) -> &mut BootstrapRole {
 fn read_role(text: &str) -> BootstrapRole {
     let mut words = text.split(' ');
     let (namespace, name) = split_namespace(words.next().expect("a name"));
-    let mut role =
-        BootstrapRole { namespace, name, rules: Vec::new(), aggregates: None, aggregated_to: Vec::new() };
+    let mut role = BootstrapRole {
+        namespace,
+        name,
+        rules: Vec::new(),
+        aggregates: None,
+        aggregated_to: Vec::new(),
+    };
     for word in words {
         match word.split_once('=') {
             Some(("aggregates", target)) => role.aggregates = Some(target.to_owned()),
@@ -83,8 +93,16 @@ fn read_role(text: &str) -> BootstrapRole {
 
 fn controller_binding(name: &str) -> BootstrapBinding {
     let role = format!("system:controller:{name}");
-    let account = SubjectRef::ServiceAccount { namespace: "kube-system".to_owned(), name: name.to_owned() };
-    BootstrapBinding { namespace: None, name: role.clone(), role, subjects: vec![account] }
+    let account = SubjectRef::ServiceAccount {
+        namespace: "kube-system".to_owned(),
+        name: name.to_owned(),
+    };
+    BootstrapBinding {
+        namespace: None,
+        name: role.clone(),
+        role,
+        subjects: vec![account],
+    }
 }
 
 fn read_binding(text: &str) -> BootstrapBinding {
@@ -95,7 +113,12 @@ fn read_binding(text: &str) -> BootstrapBinding {
     };
     let (namespace, name) = split_namespace(name);
     let role = role.map_or_else(|| name.clone(), str::to_owned);
-    BootstrapBinding { namespace, name, role, subjects: words.map(read_subject).collect() }
+    BootstrapBinding {
+        namespace,
+        name,
+        role,
+        subjects: words.map(read_subject).collect(),
+    }
 }
 
 fn read_subject(word: &str) -> SubjectRef {
@@ -104,7 +127,10 @@ fn read_subject(word: &str) -> SubjectRef {
         ("group", name) => SubjectRef::Group(name.to_owned()),
         ("serviceaccount", account) => {
             let (namespace, name) = account.split_once('/').expect("namespace/name");
-            SubjectRef::ServiceAccount { namespace: namespace.to_owned(), name: name.to_owned() }
+            SubjectRef::ServiceAccount {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+            }
         }
         (other, _) => panic!("unknown subject {other} in the table of roles"),
     }
@@ -116,7 +142,11 @@ fn read_rule(text: &str) -> PolicyRule {
     let scope = words.next().expect("groups or path");
     let rest: Vec<String> = words.map(str::to_owned).collect();
     if scope == "path" {
-        return PolicyRule { verbs, non_resource_urls: rest, ..PolicyRule::default() };
+        return PolicyRule {
+            verbs,
+            non_resource_urls: rest,
+            ..PolicyRule::default()
+        };
     }
     let mut parts = rest.split(|word| word == "named").map(<[String]>::to_vec);
     PolicyRule {

@@ -3,7 +3,9 @@
 use super::*;
 
 fn find<'a>(objects: &'a [Tree], kind: &str, name: &str) -> &'a Tree {
-    let found = objects.iter().find(|tree| tree["kind"] == kind && tree["metadata"]["name"] == name);
+    let found = objects
+        .iter()
+        .find(|tree| tree["kind"] == kind && tree["metadata"]["name"] == name);
     found.unwrap_or_else(|| panic!("no {kind} {name}"))
 }
 
@@ -24,8 +26,14 @@ fn the_number_of_objects_is_that_of_upstream() {
     check("Role", 7);
     check("RoleBinding", 7);
     for tree in &objects {
-        assert_eq!(tree["metadata"]["labels"]["kubernetes.io/bootstrapping"], "rbac-defaults");
-        assert_eq!(tree["metadata"]["annotations"]["rbac.authorization.kubernetes.io/autoupdate"], "true");
+        assert_eq!(
+            tree["metadata"]["labels"]["kubernetes.io/bootstrapping"],
+            "rbac-defaults"
+        );
+        assert_eq!(
+            tree["metadata"]["annotations"]["rbac.authorization.kubernetes.io/autoupdate"],
+            "true"
+        );
     }
 }
 
@@ -48,7 +56,10 @@ fn aggregated_roles_contain_the_rules_they_aggregate() {
         }),
     );
     let admin = PolicyRule::of_role(find(&objects, "ClusterRole", "admin"));
-    assert_eq!(admin[0].resources[0], "pods/attach", "edit comes before system:aggregate-to-admin");
+    assert_eq!(
+        admin[0].resources[0], "pods/attach",
+        "edit comes before system:aggregate-to-admin"
+    );
     assert!(admin[28].api_groups == [GROUP]);
 }
 
@@ -94,8 +105,14 @@ fn some_objects_are_compared_completely() {
 
 #[test]
 fn there_are_four_system_namespaces() {
-    let names: Vec<Tree> = namespaces().iter().map(|tree| tree["metadata"]["name"].clone()).collect();
-    assert_eq!(names, ["default", "kube-node-lease", "kube-public", "kube-system"]);
+    let names: Vec<Tree> = namespaces()
+        .iter()
+        .map(|tree| tree["metadata"]["name"].clone())
+        .collect();
+    assert_eq!(
+        names,
+        ["default", "kube-node-lease", "kube-public", "kube-system"]
+    );
 }
 
 #[test]
@@ -118,7 +135,12 @@ fn missing_rules_are_restored_and_added_ones_remain() {
     let role = "system:node-bootstrapper";
     let extra = |tree: &mut Tree| tree["metadata"]["labels"]["mine"] = "1".into();
     check("ClusterRole", role, &extra, &extra);
-    check("ClusterRole", role, &|tree| tree["metadata"]["labels"] = json!({}), &same);
+    check(
+        "ClusterRole",
+        role,
+        &|tree| tree["metadata"]["labels"] = json!({}),
+        &same,
+    );
     let one_verb = |tree: &mut Tree| tree["rules"][0]["verbs"] = json!(["create", "get", "watch"]);
     let put_back = |tree: &mut Tree| {
         one_verb(tree);
@@ -139,6 +161,16 @@ fn missing_rules_are_restored_and_added_ones_remain() {
         &|tree| tree["aggregationRule"] = json!({"clusterRoleSelectors": []}),
         &same,
     );
-    check("ClusterRoleBinding", "cluster-admin", &|tree| tree["subjects"] = json!([]), &same);
-    check("ClusterRoleBinding", "cluster-admin", &|tree| tree["roleRef"]["name"] = "view".into(), &same);
+    check(
+        "ClusterRoleBinding",
+        "cluster-admin",
+        &|tree| tree["subjects"] = json!([]),
+        &same,
+    );
+    check(
+        "ClusterRoleBinding",
+        "cluster-admin",
+        &|tree| tree["roleRef"]["name"] = "view".into(),
+        &same,
+    );
 }

@@ -60,9 +60,14 @@ pub fn authorize(
     user: &UserInfo,
     request: &RequestAttributes,
 ) -> AuthorizationDecision {
-    let Some(node) = identity(user) else { return no_opinion("") };
+    let Some(node) = identity(user) else {
+        return no_opinion("");
+    };
     if node.is_empty() {
-        return no_opinion(&format!("unknown node for user {}", values::go::quote(&user.name)));
+        return no_opinion(&format!(
+            "unknown node for user {}",
+            values::go::quote(&user.name)
+        ));
     }
 
     let asked = NodeRequest { graph, node, request };
@@ -118,7 +123,9 @@ impl NodeRequest<'_> {
 
     /// Applies the rules that hold for all nodes.
     fn by_fixed_rules(&self) -> AuthorizationDecision {
-        let allowed = bootstrap::node_rules().iter().any(|rule| rule.allows(self.request));
+        let allowed = bootstrap::node_rules()
+            .iter()
+            .any(|rule| rule.allows(self.request));
         if allowed { allow() } else { no_opinion("") }
     }
 
@@ -130,7 +137,10 @@ impl NodeRequest<'_> {
         if self.graph.relates(self.node, kind, namespace, name) {
             return allow();
         }
-        no_opinion(&format!("no relationship found between node '{}' and this object", self.node))
+        no_opinion(&format!(
+            "no relationship found between node '{}' and this object",
+            self.node
+        ))
     }
 
     fn get(&self, kind: RelatedKind) -> AuthorizationDecision {
@@ -246,12 +256,12 @@ impl NodeRequest<'_> {
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => allow(),
             ("", "get" | "list" | "watch") if name == node => allow(),
-            ("", "get" | "list" | "watch") if name.is_empty() => {
-                no_opinion(&format!("node '{node}' cannot read all nodes, only its own Node object"))
-            }
-            ("", "get" | "list" | "watch") => {
-                no_opinion(&format!("node '{node}' cannot read '{name}', only its own Node object"))
-            }
+            ("", "get" | "list" | "watch") if name.is_empty() => no_opinion(&format!(
+                "node '{node}' cannot read all nodes, only its own Node object"
+            )),
+            ("", "get" | "list" | "watch") => no_opinion(&format!(
+                "node '{node}' cannot read '{name}', only its own Node object"
+            )),
             _ => no_opinion(""),
         }
     }

@@ -9,13 +9,27 @@ use crate::Tree;
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Volume types with a `secretRef.name` that the node's agent reads.
-const VOLUMES_WITH_SECRET_REF: [&str; 7] =
-    ["cephfs", "cinder", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos"];
+const VOLUMES_WITH_SECRET_REF: [&str; 7] = [
+    "cephfs",
+    "cinder",
+    "flexVolume",
+    "rbd",
+    "scaleIO",
+    "iscsi",
+    "storageos",
+];
 
 /// Returns the objects in the pod's namespace that its node may read because of this pod. For a mirror pod these are
 /// none; otherwise a node could create one to get access to any Secret.
 pub(super) fn of_pod(pod: &Tree) -> BTreeSet<(RelatedKey, String)> {
-    of_kinds(pod, &[RelatedKey::Secret, RelatedKey::VolumeClaim, RelatedKey::ResourceClaim])
+    of_kinds(
+        pod,
+        &[
+            RelatedKey::Secret,
+            RelatedKey::VolumeClaim,
+            RelatedKey::ResourceClaim,
+        ],
+    )
 }
 
 /// At least the objects of these kinds. Secrets and ConfigMaps are found together.
@@ -31,13 +45,19 @@ fn of_kinds(pod: &Tree, kinds: &[RelatedKey]) -> BTreeSet<(RelatedKey, String)> 
             found.add(RelatedKind::Secret, &secret["name"]);
         }
         for list in ["initContainers", "containers", "ephemeralContainers"] {
-            items(&spec[list]).iter().for_each(|container| found.container(container));
+            items(&spec[list])
+                .iter()
+                .for_each(|container| found.container(container));
         }
-        items(&spec["volumes"]).iter().for_each(|volume| found.volume(volume));
+        items(&spec["volumes"])
+            .iter()
+            .for_each(|volume| found.volume(volume));
     }
     if kinds.contains(&RelatedKey::VolumeClaim) {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        items(&spec["volumes"]).iter().for_each(|volume| found.claim(volume, name));
+        items(&spec["volumes"])
+            .iter()
+            .for_each(|volume| found.claim(volume, name));
     }
     if kinds.contains(&RelatedKey::ResourceClaim) {
         found.resource_claims(pod);
@@ -47,7 +67,9 @@ fn of_kinds(pod: &Tree, kinds: &[RelatedKey]) -> BTreeSet<(RelatedKey, String)> 
 
 /// Returns the names of the objects of one kind among those of [`of_pod`]. It looks only at the fields that can name one.
 pub(super) fn of_kind(pod: &Tree, kind: RelatedKey) -> impl Iterator<Item = String> {
-    of_kinds(pod, &[kind]).into_iter().filter_map(move |(found, name)| (found == kind).then_some(name))
+    of_kinds(pod, &[kind])
+        .into_iter()
+        .filter_map(move |(found, name)| (found == kind).then_some(name))
 }
 
 /// Returns whether the pod represents a static pod.
@@ -59,20 +81,34 @@ pub(super) fn is_mirror(pod: &Tree) -> bool {
 pub(super) fn secrets_of_volume(volume: &Tree) -> Vec<(String, String)> {
     let spec = &volume["spec"];
     let claim_namespace = text(&spec["claimRef"]["namespace"]);
-    let mut references: Vec<&Tree> =
-        VOLUMES_WITH_SECRET_REF.iter().map(|source| &spec[*source]["secretRef"]).collect();
-    for field in ["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"] {
+    let mut references: Vec<&Tree> = VOLUMES_WITH_SECRET_REF
+        .iter()
+        .map(|source| &spec[*source]["secretRef"])
+        .collect();
+    for field in [
+        "nodePublishSecretRef",
+        "nodeStageSecretRef",
+        "nodeExpandSecretRef",
+    ] {
         references.push(&spec["csi"][field]);
     }
     let azure = &spec["azureFile"];
     let azure = (text(&azure["secretNamespace"]), text(&azure["secretName"]));
-    let named =
-        references.into_iter().map(|reference| (text(&reference["namespace"]), text(&reference["name"])));
+    let named = references
+        .into_iter()
+        .map(|reference| (text(&reference["namespace"]), text(&reference["name"])));
     named
         .chain([azure])
         .filter(|(_, name)| !name.is_empty())
         .map(|(namespace, name)| {
-            (if namespace.is_empty() { claim_namespace.clone() } else { namespace }, name)
+            (
+                if namespace.is_empty() {
+                    claim_namespace.clone()
+                } else {
+                    namespace
+                },
+                name,
+            )
         })
         .collect()
 }
@@ -122,15 +158,24 @@ impl PodReferences {
             self.add(RelatedKind::ConfigMap, &source["configMapRef"]["name"]);
         }
         for variable in items(&container["env"]) {
-            self.add(RelatedKind::Secret, &variable["valueFrom"]["secretKeyRef"]["name"]);
-            self.add(RelatedKind::ConfigMap, &variable["valueFrom"]["configMapKeyRef"]["name"]);
+            self.add(
+                RelatedKind::Secret,
+                &variable["valueFrom"]["secretKeyRef"]["name"],
+            );
+            self.add(
+                RelatedKind::ConfigMap,
+                &variable["valueFrom"]["configMapKeyRef"]["name"],
+            );
         }
     }
 
     fn volume(&mut self, volume: &Tree) {
         self.add(RelatedKind::Secret, &volume["secret"]["secretName"]);
         self.add(RelatedKind::Secret, &volume["azureFile"]["secretName"]);
-        self.add(RelatedKind::Secret, &volume["csi"]["nodePublishSecretRef"]["name"]);
+        self.add(
+            RelatedKind::Secret,
+            &volume["csi"]["nodePublishSecretRef"]["name"],
+        );
         self.add(RelatedKind::ConfigMap, &volume["configMap"]["name"]);
         for source in VOLUMES_WITH_SECRET_REF {
             self.add(RelatedKind::Secret, &volume[source]["secretRef"]["name"]);
@@ -143,7 +188,10 @@ impl PodReferences {
 
     /// Adds the claims of a volume. The claim of an ephemeral volume is named after the pod and the volume.
     fn claim(&mut self, volume: &Tree, pod: &str) {
-        self.add(RelatedKind::VolumeClaim, &volume["persistentVolumeClaim"]["claimName"]);
+        self.add(
+            RelatedKind::VolumeClaim,
+            &volume["persistentVolumeClaim"]["claimName"],
+        );
         if volume["ephemeral"].is_object() {
             let name = format!("{pod}-{}", text(&volume["name"]));
             self.add(RelatedKind::VolumeClaim, &name.into());

@@ -124,9 +124,13 @@ impl NodeRelations {
         }
         let field = |name: &str| Arc::from(claim[name].as_str().unwrap_or_default());
         let secrets = references::secrets_of_volume(object).into_iter();
-        let secrets: Vec<NamespacedName> =
-            secrets.map(|(namespace, name)| (namespace.into(), name.into())).collect();
-        let volume = VolumeRelations { claim: (field("namespace"), field("name")), secrets };
+        let secrets: Vec<NamespacedName> = secrets
+            .map(|(namespace, name)| (namespace.into(), name.into()))
+            .collect();
+        let volume = VolumeRelations {
+            claim: (field("namespace"), field("name")),
+            secrets,
+        };
         for secret in &volume.secrets {
             *self
                 .claims_by_secret
@@ -140,10 +144,17 @@ impl NodeRelations {
 
     fn remove_volume(&mut self, name: &Arc<str>) {
         self.foreign.remove(name);
-        let Some(volume) = self.volumes.remove(name) else { return };
+        let Some(volume) = self.volumes.remove(name) else {
+            return;
+        };
         for secret in &volume.secrets {
-            let claims = self.claims_by_secret.get_mut(secret).expect("counted when the volume was added");
-            let count = claims.remove(&volume.claim).expect("counted when the volume was added");
+            let claims = self
+                .claims_by_secret
+                .get_mut(secret)
+                .expect("counted when the volume was added");
+            let count = claims
+                .remove(&volume.claim)
+                .expect("counted when the volume was added");
             claims.extend((count > 1).then(|| (volume.claim.clone(), count - 1)));
             if claims.is_empty() {
                 self.claims_by_secret.remove(secret);
@@ -166,11 +177,20 @@ impl NodeRelations {
 
     /// Thousands of volumes can have one Secret, so the search starts at the pods.
     fn has_volume_with(&self, pods: &dyn PodLookup, node: &str, secret: &NamespacedName) -> bool {
-        let Some(claims) = self.claims_by_secret.get(secret) else { return false };
-        pods.any(node, PodFilter { namespace: None, strings: &[CLAIM_NAME, EPHEMERAL] }, &|pod| {
-            references::of_kind(pod, RelatedKey::VolumeClaim)
-                .any(|claim| claims.contains_key(&(key_of(pod).0, claim.into())))
-        })
+        let Some(claims) = self.claims_by_secret.get(secret) else {
+            return false;
+        };
+        pods.any(
+            node,
+            PodFilter {
+                namespace: None,
+                strings: &[CLAIM_NAME, EPHEMERAL],
+            },
+            &|pod| {
+                references::of_kind(pod, RelatedKey::VolumeClaim)
+                    .any(|claim| claims.contains_key(&(key_of(pod).0, claim.into())))
+            },
+        )
     }
 }
 
@@ -194,9 +214,18 @@ impl PodLookup for NoPods {
 
 /// Whether a pod of the node refers to the object.
 fn is_named(pods: &dyn PodLookup, node: &str, kind: RelatedKey, (namespace, name): (&str, &str)) -> bool {
-    let strings: &[&str] = if kind == RelatedKey::VolumeClaim { &[name, EPHEMERAL] } else { &[name] };
-    let filter = PodFilter { namespace: Some(namespace), strings };
-    pods.any(node, filter, &|pod| references::of_kind(pod, kind).any(|found| found == name))
+    let strings: &[&str] = if kind == RelatedKey::VolumeClaim {
+        &[name, EPHEMERAL]
+    } else {
+        &[name]
+    };
+    let filter = PodFilter {
+        namespace: Some(namespace),
+        strings,
+    };
+    pods.any(node, filter, &|pod| {
+        references::of_kind(pod, kind).any(|found| found == name)
+    })
 }
 
 /// The rule of `api_objects::directories::is_own`.

@@ -82,9 +82,17 @@ pub fn admit(
     write: &NodeWrite<'_>,
 ) -> Result<(), NodeRestrictionError> {
     let Some(node) = identity(user) else { return Ok(()) };
-    let admission = NodeRestriction { objects, user, node, write };
+    let admission = NodeRestriction {
+        objects,
+        user,
+        node,
+        write,
+    };
     if node.is_empty() {
-        return admission.refuse(format!("could not determine node from user {}", quote(&user.name)));
+        return admission.refuse(format!(
+            "could not determine node from user {}",
+            quote(&user.name)
+        ));
     }
     match (write.group, write.resource, write.subresource) {
         ("", "pods", "") => admission.pod(),
@@ -127,7 +135,12 @@ impl std::fmt::Display for Quoted<'_> {
 
 impl NodeRestriction<'_> {
     fn refuse(&self, why: String) -> RestrictionResult {
-        let NodeWrite { group, resource, name, .. } = self.write;
+        let NodeWrite {
+            group,
+            resource,
+            name,
+            ..
+        } = self.write;
         Err(Forbidden::new(group, resource, name, &why).into())
     }
 
@@ -142,7 +155,10 @@ impl NodeRestriction<'_> {
 
     fn stored_pod(&self, name: &str) -> Result<Tree, NodeRestrictionError> {
         let pod = self.objects.pod(self.write.namespace, name);
-        pod.ok_or_else(|| NodeRestrictionError::NotFound { resource: "pods", name: name.to_owned() })
+        pod.ok_or_else(|| NodeRestrictionError::NotFound {
+            resource: "pods",
+            name: name.to_owned(),
+        })
     }
 
     fn pod(&self) -> RestrictionResult {
@@ -203,9 +219,9 @@ impl NodeRestriction<'_> {
         })?;
         match foreign_reference(pod) {
             Ok(None) => Ok(()),
-            Ok(Some(resource)) => {
-                self.refuse(format!("node {node} can not create pods that reference {resource}"))
-            }
+            Ok(Some(resource)) => self.refuse(format!(
+                "node {node} can not create pods that reference {resource}"
+            )),
             Err(why) => self.refuse(format!("error checking mirror pod for API references: {why}")),
         }
     }
@@ -221,9 +237,10 @@ impl NodeRestriction<'_> {
         self.require(self.is_self(&old["spec"]["nodeName"]), || {
             format!("node {node} can only update pod status for pods with spec.nodeName set to itself")
         })?;
-        self.require(same(&new["metadata"]["labels"], &old["metadata"]["labels"]), || {
-            format!("node {node} cannot update labels through pod status")
-        })?;
+        self.require(
+            same(&new["metadata"]["labels"], &old["metadata"]["labels"]),
+            || format!("node {node} cannot update labels through pod status"),
+        )?;
         let status = |field: &str| same(&new["status"][field], &old["status"][field]);
         // The spelling mistake is upstream's, and clients see it.
         self.require(status("resourceClaimStatuses"), || {
@@ -239,18 +256,30 @@ impl NodeRestriction<'_> {
             return self.refuse("unexpected operation".to_owned());
         }
         let named = self.write.object["metadata"]["name"].as_str().unwrap_or_default();
-        let name = if self.write.name.is_empty() { named } else { self.write.name };
-        self.require(!name.is_empty(), || "could not determine pod from request data".to_owned())?;
+        let name = if self.write.name.is_empty() {
+            named
+        } else {
+            self.write.name
+        };
+        self.require(!name.is_empty(), || {
+            "could not determine pod from request data".to_owned()
+        })?;
         let pod = self.stored_pod(name)?;
         self.require(self.is_self(&pod["spec"]["nodeName"]), || {
-            format!("node {} can only evict pods with spec.nodeName set to itself", self.node)
+            format!(
+                "node {} can only evict pods with spec.nodeName set to itself",
+                self.node
+            )
         })
     }
 
     fn node_object(&self) -> RestrictionResult {
         let (node, new, old) = (Quoted(self.node), self.write.object, self.write.old);
         self.require(self.write.name == self.node, || {
-            format!("node {node} is not allowed to modify node {}", quote(self.write.name))
+            format!(
+                "node {node} is not allowed to modify node {}",
+                quote(self.write.name)
+            )
         })?;
         match self.write.operation {
             RestrictedOperation::Create => {
@@ -259,7 +288,10 @@ impl NodeRestriction<'_> {
                 })?;
                 let labels = forbidden_labels(&new["metadata"]["labels"], &Tree::Null);
                 self.require(labels.is_empty(), || {
-                    format!("node {node} is not allowed to set the following labels: {}", labels.join(", "))
+                    format!(
+                        "node {node} is not allowed to set the following labels: {}",
+                        labels.join(", ")
+                    )
                 })
             }
             RestrictedOperation::Update => {
@@ -291,7 +323,12 @@ impl NodeRestriction<'_> {
         }
         let rest = |claim: &Tree| {
             let mut claim = claim.clone();
-            for field in ["capacity", "conditions", "allocatedResourceStatuses", "allocatedResources"] {
+            for field in [
+                "capacity",
+                "conditions",
+                "allocatedResourceStatuses",
+                "allocatedResources",
+            ] {
                 remove(&mut claim["status"], field);
             }
             remove(&mut claim["metadata"], "resourceVersion");
@@ -315,7 +352,9 @@ impl NodeRestriction<'_> {
         let is_pod = bound["apiVersion"] == "v1" && bound["kind"] == "Pod" && !name.is_empty();
         self.require(is_pod, || "node requested token not bound to a pod".to_owned())?;
         let uid = bound["uid"].as_str().unwrap_or_default();
-        self.require(!uid.is_empty(), || "node requested token with a pod binding without a uid".to_owned())?;
+        self.require(!uid.is_empty(), || {
+            "node requested token with a pod binding without a uid".to_owned()
+        })?;
         let pod = self.stored_pod(name)?;
         self.require(pod["metadata"]["uid"] == uid, || {
             format!(
@@ -330,14 +369,24 @@ impl NodeRestriction<'_> {
     }
 
     fn token_audience(&self, pod: &Tree, audiences: &[Tree]) -> RestrictionResult {
-        self.require(audiences.len() <= 1, || "node may only request 0 or 1 audiences".to_owned())?;
+        self.require(audiences.len() <= 1, || {
+            "node may only request 0 or 1 audiences".to_owned()
+        })?;
         let audience = audiences.first().and_then(Tree::as_str).unwrap_or_default();
-        let projected =
-            items(&pod["spec"]["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
-        let mut tokens =
-            projected.map(|source| &source["serviceAccountToken"]).filter(|token| token.is_object());
+        let projected = items(&pod["spec"]["volumes"])
+            .iter()
+            .flat_map(|volume| items(&volume["projected"]["sources"]));
+        let mut tokens = projected
+            .map(|source| &source["serviceAccountToken"])
+            .filter(|token| token.is_object());
         let in_pod = tokens.any(|token| token["audience"].as_str().unwrap_or_default() == audience);
-        if in_pod || self.objects.driver_audiences(pod).iter().any(|wanted| wanted == audience) {
+        if in_pod
+            || self
+                .objects
+                .driver_audiences(pod)
+                .iter()
+                .any(|wanted| wanted == audience)
+        {
             return Ok(());
         }
         let right = RequestAttributes::resource("request-serviceaccounts-token-audience", "", audience)
@@ -354,7 +403,10 @@ impl NodeRestriction<'_> {
 
     fn lease(&self) -> RestrictionResult {
         self.require(self.write.namespace == LEASE_NAMESPACE, || {
-            format!("can only access leases in the {} system namespace", quote(LEASE_NAMESPACE))
+            format!(
+                "can only access leases in the {} system namespace",
+                quote(LEASE_NAMESPACE)
+            )
         })?;
         self.require(self.write.name == self.node, || {
             "can only access node lease with the same name as the requesting node".to_owned()
@@ -428,7 +480,10 @@ fn foreign_reference(pod: &Tree) -> Result<Option<&'static str>, String> {
     let named: BTreeSet<_> = {
         let mut plain = pod.clone();
         remove(&mut plain["metadata"], "annotations");
-        references::of_pod(&plain).into_iter().map(|(kind, _)| kind).collect()
+        references::of_pod(&plain)
+            .into_iter()
+            .map(|(kind, _)| kind)
+            .collect()
     };
     for (kind, text) in [
         (references::RelatedKey::ServiceAccount, "serviceaccounts"),
@@ -462,15 +517,23 @@ fn foreign_volume(volume: &Tree) -> Result<Option<&'static str>, String> {
         return Ok(Some(text));
     }
     if has("projected") {
-        return items(&volume["projected"]["sources"]).iter().find_map(projected_source).transpose();
+        return items(&volume["projected"]["sources"])
+            .iter()
+            .find_map(projected_source)
+            .transpose();
     }
     let known = volume.as_object().is_some_and(|fields| {
-        fields.keys().any(|field| field != "name" && PLAIN_VOLUMES.contains(&field.as_str()))
+        fields
+            .keys()
+            .any(|field| field != "name" && PLAIN_VOLUMES.contains(&field.as_str()))
     });
     if known {
         Ok(None)
     } else {
-        Err(format!("unknown volume type for volume  {}", quote(volume["name"].as_str().unwrap_or_default())))
+        Err(format!(
+            "unknown volume type for volume  {}",
+            quote(volume["name"].as_str().unwrap_or_default())
+        ))
     }
 }
 
@@ -504,7 +567,9 @@ fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
         return Vec::new();
     }
     let map = |tree: &Tree| -> BTreeMap<String, Tree> {
-        tree.as_object().map(|fields| fields.clone().into_iter().collect()).unwrap_or_default()
+        tree.as_object()
+            .map(|fields| fields.clone().into_iter().collect())
+            .unwrap_or_default()
     };
     let (new, old) = (map(new), map(old));
     let keys: BTreeSet<&String> = new.keys().chain(old.keys()).collect();
@@ -515,9 +580,14 @@ fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
 /// Whether a node may not set this label on itself.
 pub fn is_forbidden_label(label: &str) -> bool {
     let within = |namespace: &str, parent: &str| {
-        namespace == parent || namespace.strip_suffix(parent).is_some_and(|rest| rest.ends_with('.'))
+        namespace == parent
+            || namespace
+                .strip_suffix(parent)
+                .is_some_and(|rest| rest.ends_with('.'))
     };
-    let Some((namespace, _)) = label.split_once('/') else { return false };
+    let Some((namespace, _)) = label.split_once('/') else {
+        return false;
+    };
     if within(namespace, "node-restriction.kubernetes.io") {
         return true;
     }

@@ -29,7 +29,8 @@ impl Cluster {
     fn upsert(&mut self, object: &Tree) {
         self.remove(object);
         self.relations.upsert(object);
-        self.pods.extend((object["kind"] == "Pod").then(|| object.clone()));
+        self.pods
+            .extend((object["kind"] == "Pod").then(|| object.clone()));
     }
 
     fn remove(&mut self, object: &Tree) {
@@ -41,15 +42,23 @@ impl Cluster {
 
 impl PodLookup for Cluster {
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
-        let filter = PodFilter { namespace: Some(namespace), strings: &[name] };
+        let filter = PodFilter {
+            namespace: Some(namespace),
+            strings: &[name],
+        };
         self.any(node, filter, &|pod| pod["metadata"]["name"] == name)
     }
 
     fn any(&self, node: &str, filter: PodFilter<'_>, test: &dyn Fn(&Tree) -> bool) -> bool {
         self.pods.iter().any(|pod| {
             pod["spec"]["nodeName"] == node
-                && filter.namespace.is_none_or(|namespace| pod["metadata"]["namespace"] == namespace)
-                && filter.strings.iter().any(|string| pod.to_string().contains(&json!(string).to_string()))
+                && filter
+                    .namespace
+                    .is_none_or(|namespace| pod["metadata"]["namespace"] == namespace)
+                && filter
+                    .strings
+                    .iter()
+                    .any(|string| pod.to_string().contains(&json!(string).to_string()))
                 && test(pod)
         })
     }
@@ -76,10 +85,16 @@ fn relations() -> Cluster {
             "imagePullSecrets": [{"name": "pull"}],
         }),
     );
-    let foreign =
-        pod("foreign", "n2", json!({"volumes": [{"name": "s", "secret": {"secretName": "foreign-secret"}}]}));
-    let mut mirror =
-        pod("mirror", "n1", json!({"volumes": [{"name": "s", "secret": {"secretName": "mirror-secret"}}]}));
+    let foreign = pod(
+        "foreign",
+        "n2",
+        json!({"volumes": [{"name": "s", "secret": {"secretName": "foreign-secret"}}]}),
+    );
+    let mut mirror = pod(
+        "mirror",
+        "n1",
+        json!({"volumes": [{"name": "s", "secret": {"secretName": "mirror-secret"}}]}),
+    );
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
     let volume = json!({
         "kind": "PersistentVolume",
@@ -126,7 +141,11 @@ fn a_node_reads_what_decides_about_its_directories() {
         ("get ns:configmaps kontiki-settings", false),
     ] {
         let decision = authorize(&relations(), &UserInfo::node("n1"), &request(asked));
-        assert_eq!(matches!(decision, AuthorizationDecision::Allow(_)), is_allowed, "{asked}");
+        assert_eq!(
+            matches!(decision, AuthorizationDecision::Allow(_)),
+            is_allowed,
+            "{asked}"
+        );
     }
 }
 
@@ -163,23 +182,38 @@ fn a_node_reads_the_objects_of_its_pods() {
     check("get ns:configmaps own-map", Ok(()));
     check("get ns:configmaps nope", unrelated);
     check("list ns:secrets", Err("No Object name found"));
-    check("update ns:secrets own-secret", Err("can only read resources of this type"));
+    check(
+        "update ns:secrets own-secret",
+        Err("can only read resources of this type"),
+    );
     check("get ns:persistentvolumeclaims claim", Ok(()));
     check("get ns:persistentvolumeclaims own-e", Ok(()));
     check("patch ns:persistentvolumeclaims/status claim", Ok(()));
     check("get persistentvolumes pv", Ok(()));
     check("get persistentvolumes nope", unrelated);
-    check("list persistentvolumes", Err("can only get individual resources of this type"));
+    check(
+        "list persistentvolumes",
+        Err("can only get individual resources of this type"),
+    );
     check("get ns:pods own", Ok(()));
     check("get ns:pods mirror", Ok(()));
     check("get ns:pods foreign", unrelated);
-    check("list ns:pods", Err("can only list/watch pods with spec.nodeName field selector"));
+    check(
+        "list ns:pods",
+        Err("can only list/watch pods with spec.nodeName field selector"),
+    );
     check("patch ns:pods own", Err(""));
     check("patch ns:pods/status foreign", Ok(()));
     check("create ns:pods/eviction own", Ok(()));
     check("get nodes n1", Ok(()));
-    check("get nodes n2", Err("node 'n1' cannot read 'n2', only its own Node object"));
-    check("list nodes", Err("node 'n1' cannot read all nodes, only its own Node object"));
+    check(
+        "get nodes n2",
+        Err("node 'n1' cannot read 'n2', only its own Node object"),
+    );
+    check(
+        "list nodes",
+        Err("node 'n1' cannot read all nodes, only its own Node object"),
+    );
     check("delete nodes n1", Err(""));
     check("patch nodes/status n2", Ok(()));
     check("create ns:serviceaccounts/token second", Ok(()));
@@ -212,12 +246,19 @@ fn listing_pods_needs_a_selector_for_the_node() {
 fn relations_are_updated_with_the_objects() {
     let mut relations = relations();
     let relates = |relations: &Cluster| relations.relates("n1", RelatedKind::Secret, "ns", "own-secret");
-    let other = pod("other", "n1", json!({"imagePullSecrets": [{"name": "own-secret"}]}));
+    let other = pod(
+        "other",
+        "n1",
+        json!({"imagePullSecrets": [{"name": "own-secret"}]}),
+    );
     relations.upsert(&other);
     relations.upsert(&other);
     relations.remove(&pod("own", "", json!({})));
     assert!(relates(&relations), "another pod refers to it");
-    assert!(!relations.relates("n1", RelatedKind::Volume, "", "pv"), "the pod with the claim was deleted");
+    assert!(
+        !relations.relates("n1", RelatedKind::Volume, "", "pv"),
+        "the pod with the claim was deleted"
+    );
     relations.remove(&other);
     assert!(!relates(&relations));
     relations.remove(&other);
@@ -232,8 +273,13 @@ fn a_secret_of_several_volumes_is_related_while_one_of_them_has_a_claim_of_the_n
         let spec = json!({"claimRef": {"namespace": namespace, "name": "own-e"}, "csi": csi});
         json!({"kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
     };
-    let steps =
-        [("a", "other", false), ("b", "ns", true), ("c", "ns", true), ("b", "other", true), ("c", "", false)];
+    let steps = [
+        ("a", "other", false),
+        ("b", "ns", true),
+        ("c", "ns", true),
+        ("b", "other", true),
+        ("c", "", false),
+    ];
     for (name, namespace, is_related) in steps {
         cluster.upsert(&volume(name, namespace));
         assert_eq!(
@@ -300,8 +346,16 @@ fn write(
         "nodes" | "csinodes" => "",
         _ => "ns",
     };
-    let write =
-        NodeWrite { operation, group, resource, subresource, namespace, name, object: &object, old: &old };
+    let write = NodeWrite {
+        operation,
+        group,
+        resource,
+        subresource,
+        namespace,
+        name,
+        object: &object,
+        old: &old,
+    };
     admit(&Fixture, &UserInfo::node("n1"), &write).map_err(|refusal| match refusal {
         NodeRestrictionError::Forbidden(forbidden) => {
             let (_, why) = forbidden.message.split_once("is forbidden: ").expect("a refusal");
@@ -322,13 +376,24 @@ fn a_node_writes_only_its_own_objects() {
         write(RestrictedOperation::Update, resource, name, object, old)
     };
 
-    check(create("nodes", "n2", json!({})), r#"node "n1" is not allowed to modify node "n2""#);
     check(
-        create("nodes", "n1", labels(json!({"node-restriction.kubernetes.io/x": "y"}))),
+        create("nodes", "n2", json!({})),
+        r#"node "n1" is not allowed to modify node "n2""#,
+    );
+    check(
+        create(
+            "nodes",
+            "n1",
+            labels(json!({"node-restriction.kubernetes.io/x": "y"})),
+        ),
         r#"node "n1" is not allowed to set the following labels: node-restriction.kubernetes.io/x"#,
     );
     check(
-        create("nodes", "n1", labels(json!({"foo.kubernetes.io/x": "", "a.k8s.io/b": ""}))),
+        create(
+            "nodes",
+            "n1",
+            labels(json!({"foo.kubernetes.io/x": "", "a.k8s.io/b": ""})),
+        ),
         r#"node "n1" is not allowed to set the following labels: a.k8s.io/b, foo.kubernetes.io/x"#,
     );
     check(
@@ -342,15 +407,30 @@ fn a_node_writes_only_its_own_objects() {
         "",
     );
     check(
-        update("nodes", "n1", labels(json!({"kubernetes.io/role": "x"})), labels(json!({}))),
+        update(
+            "nodes",
+            "n1",
+            labels(json!({"kubernetes.io/role": "x"})),
+            labels(json!({})),
+        ),
         "is not allowed to modify labels: kubernetes.io/role",
     );
     check(
-        update("nodes", "n1", json!({"spec": {"taints": [{"key": "a"}]}}), json!({"spec": {}})),
+        update(
+            "nodes",
+            "n1",
+            json!({"spec": {"taints": [{"key": "a"}]}}),
+            json!({"spec": {}}),
+        ),
         r#"node "n1" is not allowed to modify taints"#,
     );
     check(
-        update("nodes", "n1", json!({"metadata": {"ownerReferences": [{"uid": "1"}]}}), json!({})),
+        update(
+            "nodes",
+            "n1",
+            json!({"metadata": {"ownerReferences": [{"uid": "1"}]}}),
+            json!({}),
+        ),
         r#"node "n1" is not allowed to modify ownerReferences"#,
     );
     check(
@@ -395,7 +475,10 @@ fn a_node_creates_only_mirror_pods_of_its_static_pods() {
     check(mirror(on_n1.clone(), owner.clone()), "");
     let mut other = owner.clone();
     other[0]["uid"] = "x".into();
-    check(mirror(on_n1, other), "node n1 UID mismatch: expected x got node-uid");
+    check(
+        mirror(on_n1, other),
+        "node n1 UID mismatch: expected x got node-uid",
+    );
     check(
         mirror(
             json!({"nodeName": "n1", "volumes": [{"name": "s", "secret": {"secretName": "x"}}]}),
@@ -404,7 +487,10 @@ fn a_node_creates_only_mirror_pods_of_its_static_pods() {
         r#"node "n1" can not create pods that reference secrets"#,
     );
     check(
-        mirror(json!({"nodeName": "n1", "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}), owner),
+        mirror(
+            json!({"nodeName": "n1", "volumes": [{"name": "h", "hostPath": {"path": "/"}}]}),
+            owner,
+        ),
         "",
     );
 }
@@ -413,7 +499,13 @@ fn a_node_creates_only_mirror_pods_of_its_static_pods() {
 fn a_node_changes_only_its_own_pods() {
     let check = |got: Result<(), String>, want: &str| assert_eq!(got.err().unwrap_or_default(), want);
     let status = |object: Value, node: &str| {
-        write(RestrictedOperation::Update, "pods/status", "p", object, pod("p", node, json!({})))
+        write(
+            RestrictedOperation::Update,
+            "pods/status",
+            "p",
+            object,
+            pod("p", node, json!({})),
+        )
     };
     check(status(pod("p", "n1", json!({})), "n1"), "");
     check(
@@ -424,14 +516,35 @@ fn a_node_changes_only_its_own_pods() {
         status(json!({"metadata": {"labels": {"a": "b"}}}), "n1"),
         r#"node "n1" cannot update labels through pod status"#,
     );
-    let delete = |name: &str| write(RestrictedOperation::Delete, "pods", name, Value::Null, Value::Null);
+    let delete = |name: &str| {
+        write(
+            RestrictedOperation::Delete,
+            "pods",
+            name,
+            Value::Null,
+            Value::Null,
+        )
+    };
     check(delete("own"), "");
-    check(delete("foreign"), r#"node "n1" can only delete pods with spec.nodeName set to itself"#);
+    check(
+        delete("foreign"),
+        r#"node "n1" can only delete pods with spec.nodeName set to itself"#,
+    );
     check(delete("nope"), r#"pods "nope" not found"#);
-    let evict =
-        |name: &str| write(RestrictedOperation::Create, "pods/eviction", name, json!({}), Value::Null);
+    let evict = |name: &str| {
+        write(
+            RestrictedOperation::Create,
+            "pods/eviction",
+            name,
+            json!({}),
+            Value::Null,
+        )
+    };
     check(evict("own"), "");
-    check(evict("foreign"), "node n1 can only evict pods with spec.nodeName set to itself");
+    check(
+        evict("foreign"),
+        "node n1 can only evict pods with spec.nodeName set to itself",
+    );
 }
 
 #[test]
@@ -454,7 +567,10 @@ fn a_node_requests_tokens_only_for_its_pods() {
     );
     check(json!({"boundObjectRef": bound("own", "uid-own")}), "");
     for audience in ["driver", "granted"] {
-        check(json!({"boundObjectRef": bound("own", "uid-own"), "audiences": [audience]}), "");
+        check(
+            json!({"boundObjectRef": bound("own", "uid-own"), "audiences": [audience]}),
+            "",
+        );
     }
     check(
         json!({"boundObjectRef": bound("foreign", "uid-foreign")}),
@@ -469,9 +585,15 @@ fn a_node_requests_tokens_only_for_its_pods() {
 #[test]
 fn a_node_changes_only_the_fields_that_it_reports() {
     let refusal = |operation, resource: &str, new: &Value, old: &Value| {
-        write(operation, resource, "n1", new.clone(), old.clone()).err().unwrap_or_default()
+        write(operation, resource, "n1", new.clone(), old.clone())
+            .err()
+            .unwrap_or_default()
     };
-    let (create, update, none) = (RestrictedOperation::Create, RestrictedOperation::Update, &Value::Null);
+    let (create, update, none) = (
+        RestrictedOperation::Create,
+        RestrictedOperation::Update,
+        &Value::Null,
+    );
     let sourced = &json!({"spec": {"configSource": {"configMap": {"name": "c"}}}});
     assert!(refusal(create, "nodes", sourced, none).ends_with("with a non-nil configSource"));
     assert!(refusal(update, "nodes", sourced, &json!({})).ends_with("to a new non-nil configSource"));
@@ -496,8 +618,15 @@ fn a_node_changes_only_the_fields_that_it_reports() {
         );
     }
     for (node, is_allowed) in [(json!("n1"), true), (json!("n2"), false), (Value::Null, false)] {
-        let (slices, slice) = ("resourceslices.resource.k8s.io", &json!({"spec": {"nodeName": node}}));
-        assert_eq!(refusal(create, slices, slice, none).is_empty(), is_allowed, "{node}");
+        let (slices, slice) = (
+            "resourceslices.resource.k8s.io",
+            &json!({"spec": {"nodeName": node}}),
+        );
+        assert_eq!(
+            refusal(create, slices, slice, none).is_empty(),
+            is_allowed,
+            "{node}"
+        );
         assert_eq!(
             refusal(RestrictedOperation::Delete, slices, none, slice).is_empty(),
             is_allowed,

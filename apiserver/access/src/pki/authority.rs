@@ -44,7 +44,10 @@ impl IssuedCertificate {
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Option<IssuedCertificate> {
         let (certificate, key) = (decode(certificate).ok()?, decode(key).ok()?);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
-        Some(IssuedCertificate { certificate, key: pkcs8(&key)? })
+        Some(IssuedCertificate {
+            certificate,
+            key: pkcs8(&key)?,
+        })
     }
 
     /// Returns the certificate in PEM format.
@@ -74,8 +77,10 @@ pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
             Some(der.as_ref().to_vec())
         }
         key => {
-            let curves =
-                [&signature::ECDSA_P256_SHA256_ASN1_SIGNING, &signature::ECDSA_P384_SHA384_ASN1_SIGNING];
+            let curves = [
+                &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+                &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
+            ];
             let pair = curves
                 .into_iter()
                 .find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_der()).ok());
@@ -95,7 +100,10 @@ impl CertificateAuthority {
     pub fn create(name: &str, now: Timestamp) -> Result<CertificateAuthority, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = authority_params(name, now)?.self_signed(&key)?;
-        let issued = IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() };
+        let issued = IssuedCertificate {
+            certificate: certificate.der().clone(),
+            key: key.serialize_der(),
+        };
         CertificateAuthority::from_issued(issued)
     }
 
@@ -195,7 +203,10 @@ impl CertificateAuthority {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate =
             leaf_params(purpose, (name, organization), names, now)?.signed_by(&key, &self.issuer)?;
-        Ok(IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() })
+        Ok(IssuedCertificate {
+            certificate: certificate.der().clone(),
+            key: key.serialize_der(),
+        })
     }
 
     /// Issues the certificate of a peer for a public key. Both are in PEM format.
@@ -223,12 +234,18 @@ fn leaf_params(
     // States explicitly that this is not an authority. Otherwise rcgen does not write the subject key identifier.
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyEncipherment,
+    ];
     params.extended_key_usages = match purpose {
         CertificateUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         CertificateUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
         CertificateUsage::Peer => {
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            vec![
+                ExtendedKeyUsagePurpose::ServerAuth,
+                ExtendedKeyUsagePurpose::ClientAuth,
+            ]
         }
     };
     params.subject_alt_names = alternative_names(names)?;

@@ -40,13 +40,18 @@ pub(super) fn redate(
     authority: IssuedCertificate,
     now: Timestamp,
 ) -> Result<IssuedCertificate, PkiError> {
-    let failed = |source| PkiError::File { path: path.to_owned(), source };
+    let failed = |source| PkiError::File {
+        path: path.to_owned(),
+        source,
+    };
     if !authority.is_early(now)
         || std::fs::read(path).map_err(failed)? != authority.certificate_pem().as_bytes()
     {
         return Ok(authority);
     }
-    let Some(redated) = redated(&authority, now - REDATED_BEFORE) else { return Ok(authority) };
+    let Some(redated) = redated(&authority, now - REDATED_BEFORE) else {
+        return Ok(authority);
+    };
     private_file::write(path, redated.certificate_pem().as_bytes()).map_err(failed)?;
     Ok(redated)
 }
@@ -54,10 +59,12 @@ pub(super) fn redate(
 fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCertificate> {
     let (_, old) = parse_x509_certificate(&authority.certificate).ok()?;
     let name = old.subject().iter_common_name().next()?.as_str().ok()?;
-    let key_id = old.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
-        _ => None,
-    })?;
+    let key_id = old
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
+            _ => None,
+        })?;
     let date = |seconds: i64| {
         Some(rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds.try_into().ok()?))
     };
@@ -75,7 +82,9 @@ fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCerti
         KeyUsagePurpose::CrlSign,
     ];
     params.subject_alt_names = vec![SanType::DnsName(name.try_into().ok()?)];
-    let signed = params.self_signed(&KeyPair::try_from(authority.key().secret_der()).ok()?).ok()?;
+    let signed = params
+        .self_signed(&KeyPair::try_from(authority.key().secret_der()).ok()?)
+        .ok()?;
     let (_, new) = parse_x509_certificate(signed.der()).ok()?;
     let is_same = new.issuer().as_raw() == old.issuer().as_raw()
         && new.subject().as_raw() == old.subject().as_raw()
@@ -105,11 +114,18 @@ mod tests {
         for issued in [corrected.authority.issued(), &corrected.serving, &corrected.admin] {
             assert!(!issued.is_early(now.parse().expect("a time")));
         }
-        assert_eq!(corrected.authority.issued().key_pem(), ahead.authority.issued().key_pem());
+        assert_eq!(
+            corrected.authority.issued().key_pem(),
+            ahead.authority.issued().key_pem()
+        );
         let parsed = |der| parse_x509_certificate(der).expect("a certificate").1;
-        let (root, leaf) = (parsed(corrected.authority.certificate()), parsed(&ahead.admin.certificate));
+        let (root, leaf) = (
+            parsed(corrected.authority.certificate()),
+            parsed(&ahead.admin.certificate),
+        );
         assert_eq!(leaf.issuer().as_raw(), root.subject().as_raw());
-        leaf.verify_signature(Some(root.public_key())).expect("earlier certificates stay valid");
+        leaf.verify_signature(Some(root.public_key()))
+            .expect("earlier certificates stay valid");
         let again = load(directory.path(), now);
         assert_eq!(again.authority.certificate(), corrected.authority.certificate());
         assert_eq!(again.admin.certificate, corrected.admin.certificate);

@@ -45,7 +45,11 @@ impl JoinToken {
     /// # Errors
     /// The authority's key cannot be read.
     pub fn generate(authority: &CertificateAuthority) -> Result<JoinToken, PkiError> {
-        Ok(JoinToken { pin: pin(authority)?, secret: String::new() }.another())
+        Ok(JoinToken {
+            pin: pin(authority)?,
+            secret: String::new(),
+        }
+        .another())
     }
 
     /// Generates a token for the same cluster with a new secret.
@@ -53,7 +57,10 @@ impl JoinToken {
     pub fn another(&self) -> JoinToken {
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).expect("the operating system has randomness");
-        JoinToken { pin: self.pin.clone(), secret: hex(&secret) }
+        JoinToken {
+            pin: self.pin.clone(),
+            secret: hex(&secret),
+        }
     }
 
     /// Like [`Self::another`], for a token whose uses are sealed. The token itself says so, because any stored mark could be
@@ -112,7 +119,10 @@ impl JoinToken {
             |text: &str, bytes| text.len() == 2 * bytes && text.bytes().all(|b| b.is_ascii_hexdigit());
         let fits =
             prefix == PREFIX && is_hex(pin, 32) && is_hex(secret, SECRET_BYTES) && parts.next().is_none();
-        fits.then(|| JoinToken { pin: pin.to_lowercase(), secret: secret.to_lowercase() })
+        fits.then(|| JoinToken {
+            pin: pin.to_lowercase(),
+            secret: secret.to_lowercase(),
+        })
     }
 
     /// Reads the token from a file. If there is no such file, generates a token and writes it there.
@@ -120,12 +130,18 @@ impl JoinToken {
     /// # Errors
     /// The file cannot be read or written, or it does not contain a token.
     pub fn load_or_create(path: &Path, authority: &CertificateAuthority) -> Result<JoinToken, PkiError> {
-        let failed = |source| PkiError::File { path: path.to_owned(), source };
+        let failed = |source| PkiError::File {
+            path: path.to_owned(),
+            source,
+        };
         match private_file::read(path).map_err(failed)? {
             Some(text) => crate::text_file::decode(&text)
                 .ok()
                 .and_then(|text| JoinToken::parse(&text))
-                .ok_or_else(|| PkiError::Malformed { path: path.to_owned(), expected: "token" }),
+                .ok_or_else(|| PkiError::Malformed {
+                    path: path.to_owned(),
+                    expected: "token",
+                }),
             None => {
                 let token = JoinToken::generate(authority)?;
                 private_file::write(path, format!("{token}\n").as_bytes()).map_err(failed)?;
@@ -137,7 +153,9 @@ impl JoinToken {
     /// Compares the secret of a received token with that of this one in constant time. The authority that it names may be
     /// an earlier one.
     pub fn is(&self, shown: &str) -> bool {
-        let Some(shown) = JoinToken::parse(shown) else { return false };
+        let Some(shown) = JoinToken::parse(shown) else {
+            return false;
+        };
         let same = aws_lc_rs::constant_time::verify_slices_are_equal;
         same(shown.secret.as_bytes(), self.secret.as_bytes()).is_ok()
     }
@@ -150,7 +168,10 @@ impl JoinToken {
     /// The same secret for the generation that signs.
     #[must_use]
     pub fn repinned(&self, lineage: &KeyLineage) -> JoinToken {
-        JoinToken { pin: lineage.signing.id.clone(), secret: self.secret.clone() }
+        JoinToken {
+            pin: lineage.signing.id.clone(),
+            secret: self.secret.clone(),
+        }
     }
 
     /// Returns whether the token was generated for this authority.
@@ -205,7 +226,9 @@ struct PinVerifier {
 
 impl PinVerifier {
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
-        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+            return false;
+        };
         let key = parsed.tbs_certificate.subject_pki.raw;
         hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, key).as_ref()) == self.pin
     }
@@ -220,7 +243,9 @@ impl ServerCertVerifier for PinVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let pinned = intermediates.iter().find(|certificate| self.is_pinned(certificate));
+        let pinned = intermediates
+            .iter()
+            .find(|certificate| self.is_pinned(certificate));
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let trust = TrustStore::new([pinned.clone().into_owned()]);
         trust.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
@@ -259,10 +284,18 @@ mod tests {
         lineage.introduce(lineage.signing.successor("second", now).expect("a successor"));
         lineage.switch();
         lineage.finish();
-        let (after, new) = (before.repinned(&lineage), lineage.signing.authority().expect("it has a key"));
+        let (after, new) = (
+            before.repinned(&lineage),
+            lineage.signing.authority().expect("it has a key"),
+        );
         assert!(after.is_for(&new) && after.is(&before.to_string()) && before.is_for_any(&lineage));
-        let leaf = new.server("kube-apiserver", &["localhost".to_owned()], now).expect("a certificate");
-        let (name, issuers) = (ServerName::try_from("localhost").expect("a name"), lineage.server_issuers());
+        let leaf = new
+            .server("kube-apiserver", &["localhost".to_owned()], now)
+            .expect("a certificate");
+        let (name, issuers) = (
+            ServerName::try_from("localhost").expect("a name"),
+            lineage.server_issuers(),
+        );
         for token in [before, after] {
             let verifier = PinVerifier { pin: token.pin };
             verifier
@@ -276,16 +309,24 @@ mod tests {
         let now = jiff::Timestamp::now();
         let (ours, theirs) = (authority(), authority());
         let token = JoinToken::generate(&ours).expect("a token");
-        let verifier = PinVerifier { pin: token.pin.clone() };
+        let verifier = PinVerifier {
+            pin: token.pin.clone(),
+        };
         let check = |issuer: &CertificateAuthority, shown: &CertificateAuthority| {
-            let leaf =
-                issuer.server("kube-apiserver", &["localhost".to_owned()], now).expect("a certificate");
+            let leaf = issuer
+                .server("kube-apiserver", &["localhost".to_owned()], now)
+                .expect("a certificate");
             let name = ServerName::try_from("localhost").expect("a name");
             let chain = [shown.certificate().clone()];
-            verifier.verify_server_cert(&leaf.certificate, &chain, &name, &[], UnixTime::now()).is_ok()
+            verifier
+                .verify_server_cert(&leaf.certificate, &chain, &name, &[], UnixTime::now())
+                .is_ok()
         };
         assert!(check(&ours, &ours));
         assert!(!check(&theirs, &theirs), "another authority");
-        assert!(!check(&theirs, &ours), "a certificate of another authority, sent with ours");
+        assert!(
+            !check(&theirs, &ours),
+            "a certificate of another authority, sent with ours"
+        );
     }
 }

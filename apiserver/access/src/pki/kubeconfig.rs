@@ -23,7 +23,13 @@ pub struct Kubeconfig<'a> {
 /// Returns the content of the file. Names are quoted, so that they may contain any character.
 pub fn kubeconfig(config: &Kubeconfig<'_>) -> String {
     let quoted = |text: &str| json_tree::Value::from(text).to_string();
-    let Kubeconfig { cluster, user, server, authority_pem, client } = config;
+    let Kubeconfig {
+        cluster,
+        user,
+        server,
+        authority_pem,
+        client,
+    } = config;
     format!(
         "apiVersion: v1\n\
          kind: Config\n\

@@ -77,7 +77,10 @@ impl KeyGeneration {
     /// The key of this authority cannot be used.
     pub fn successor(&self, name: &str, now: Timestamp) -> Result<Self, PkiError> {
         let (successor, link) = self.authority()?.successor(name, now)?;
-        Ok(Self { link, ..Self::of(successor.issued()) })
+        Ok(Self {
+            link,
+            ..Self::of(successor.issued())
+        })
     }
 
     /// The authority with its key.
@@ -99,7 +102,12 @@ impl KeyGeneration {
 impl KeyLineage {
     /// The lineage before the first rotation.
     pub fn new(signing: KeyGeneration) -> Self {
-        Self { signing, next: None, retiring: None, former: Vec::new() }
+        Self {
+            signing,
+            next: None,
+            retiring: None,
+            former: Vec::new(),
+        }
     }
 
     /// How far the rotation is.
@@ -132,12 +140,18 @@ impl KeyLineage {
 
     /// Ends the trust in the predecessor, and drops its key.
     pub fn finish(&mut self) {
-        self.former.extend(self.retiring.take().map(|old| KeyGeneration { key: String::new(), ..old }));
+        self.former.extend(self.retiring.take().map(|old| KeyGeneration {
+            key: String::new(),
+            ..old
+        }));
     }
 
     /// The trusted generations. The first one signs.
     pub fn trusted(&self) -> impl Iterator<Item = &KeyGeneration> {
-        [&self.signing].into_iter().chain(&self.next).chain(&self.retiring)
+        [&self.signing]
+            .into_iter()
+            .chain(&self.next)
+            .chain(&self.retiring)
     }
 
     /// The generations that are not trusted any more, oldest first.
@@ -147,12 +161,18 @@ impl KeyLineage {
 
     /// All generations, oldest first.
     pub fn all(&self) -> impl DoubleEndedIterator<Item = &KeyGeneration> {
-        self.former.iter().chain(&self.retiring).chain([&self.signing]).chain(&self.next)
+        self.former
+            .iter()
+            .chain(&self.retiring)
+            .chain([&self.signing])
+            .chain(&self.next)
     }
 
     /// The certificates of the trusted authorities in PEM format.
     pub fn bundle(&self) -> String {
-        self.trusted().map(|generation| &*generation.certificate).collect()
+        self.trusted()
+            .map(|generation| &*generation.certificate)
+            .collect()
     }
 
     /// The certificates of the trusted authorities.
@@ -176,7 +196,10 @@ impl KeyLineage {
         let signed = self.all().rev().skip(usize::from(self.next.is_some()));
         let recent: Vec<&KeyGeneration> = signed.take(LINKS_MAX + 1).collect();
         let (oldest, later) = recent.split_last().expect("one generation signs");
-        let texts = later.iter().map(|generation| &generation.link).chain([&oldest.certificate]);
+        let texts = later
+            .iter()
+            .map(|generation| &generation.link)
+            .chain([&oldest.certificate]);
         texts.flat_map(|text| certificates(text)).collect()
     }
 }
@@ -189,24 +212,47 @@ pub fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
 /// The SHA-256 of the public key in a certificate, in hexadecimal.
 pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    Some(hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, parsed.public_key().raw).as_ref()))
+    Some(hex(aws_lc_rs::digest::digest(
+        &aws_lc_rs::digest::SHA256,
+        parsed.public_key().raw,
+    )
+    .as_ref()))
 }
 
 /// The common name of the subject of a certificate.
 pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    Some(parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+    Some(
+        parsed
+            .subject()
+            .iter_common_name()
+            .next()?
+            .as_str()
+            .ok()?
+            .to_owned(),
+    )
 }
 
 /// The common name of the issuer of a certificate.
 pub fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    Some(parsed.issuer().iter_common_name().next()?.as_str().ok()?.to_owned())
+    Some(
+        parsed
+            .issuer()
+            .iter_common_name()
+            .next()?
+            .as_str()
+            .ok()?
+            .to_owned(),
+    )
 }
 
 /// Whether the key of an authority has signed a certificate.
 pub fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    match (parse_x509_certificate(certificate), parse_x509_certificate(authority)) {
+    match (
+        parse_x509_certificate(certificate),
+        parse_x509_certificate(authority),
+    ) {
         (Ok((_, signed)), Ok((_, signer))) => signed.verify_signature(Some(signer.public_key())).is_ok(),
         _ => false,
     }
@@ -223,7 +269,9 @@ pub fn is_endorsed(trusted: &str, offered: &str, links: &str) -> bool {
         }
     }
     let is_known = |root: &CertificateDer<'_>| {
-        known.iter().any(|one| **one == **root || (key_id(one) == key_id(root) && is_signed_by(root, one)))
+        known
+            .iter()
+            .any(|one| **one == **root || (key_id(one) == key_id(root) && is_signed_by(root, one)))
     };
     !offered.is_empty() && offered.iter().all(is_known)
 }

@@ -53,7 +53,10 @@ fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<
 fn name(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
-        let (id, text) = (attribute.attr_type().iter()?.collect::<Vec<u64>>(), attribute.as_str().ok()?);
+        let (id, text) = (
+            attribute.attr_type().iter()?.collect::<Vec<u64>>(),
+            attribute.as_str().ok()?,
+        );
         let value = match attribute.attr_value().tag() == Tag::PrintableString {
             true => DnValue::PrintableString(PrintableString::try_from(text).ok()?),
             false => DnValue::Utf8String(text.to_owned()),
@@ -76,7 +79,10 @@ mod tests {
         let [servers, clients] =
             ["servers", "clients"].map(|name| CertificateAuthority::create(name, now).expect("an authority"));
         let lineage = KeyLineage::of_two(&servers, &clients).expect("a lineage");
-        let leaf = servers.client("user", None, now).expect("a certificate").certificate;
+        let leaf = servers
+            .client("user", None, now)
+            .expect("a certificate")
+            .certificate;
         let roots = TrustedRoots::new(std::slice::from_ref(clients.certificate()));
         assert!(!roots.accepts_client(std::slice::from_ref(&leaf)));
         assert!(roots.accepts_client(&[vec![leaf], lineage.client_issuers()].concat()));

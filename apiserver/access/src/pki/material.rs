@@ -23,8 +23,14 @@ const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// Certificates that are older than this file are replaced by new ones.
 pub const ROTATE: &str = "rotate";
 /// The certificates that [`ServerCertificates`] issues.
-const LEAVES: [&str; 6] =
-    ["apiserver", "admin", "controller-manager", "scheduler", "apiserver-kubelet-client", NODE];
+const LEAVES: [&str; 6] = [
+    "apiserver",
+    "admin",
+    "controller-manager",
+    "scheduler",
+    "apiserver-kubelet-client",
+    NODE,
+];
 /// The server certificate of the node agent in the process of the server.
 const NODE: &str = "kubelet";
 
@@ -58,20 +64,27 @@ pub struct CertificateNames {
 impl CertificateNames {
     /// For `dev` and `local`: the administrator has all permissions through the group `system:masters`.
     pub fn privileged(serving_names: Vec<String>) -> CertificateNames {
-        CertificateNames { serving_names, admin_group: groups::MASTERS }
+        CertificateNames {
+            serving_names,
+            admin_group: groups::MASTERS,
+        }
     }
 
     /// For an installed server: the administrator's permissions come from a role binding.
     pub fn installed(serving_names: Vec<String>) -> CertificateNames {
-        CertificateNames { serving_names, admin_group: groups::CLUSTER_ADMINS }
+        CertificateNames {
+            serving_names,
+            admin_group: groups::CLUSTER_ADMINS,
+        }
     }
 }
 
 /// Returns the names for the certificate of the API server: those that are the same in every cluster, and the server's
 /// `own` names and addresses.
 pub fn serving_names(service_address: IpAddr, domain: &str, own: &[String]) -> Vec<String> {
-    let mut names: Vec<String> =
-        ["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(String::from).into();
+    let mut names: Vec<String> = ["kubernetes", "kubernetes.default", "kubernetes.default.svc"]
+        .map(String::from)
+        .into();
     names.push(format!("kubernetes.default.svc.{domain}"));
     names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
     names.push(service_address.to_string());
@@ -117,16 +130,28 @@ impl ServerCertificates {
             Ok(issued)
         })?;
         Ok(match rotated {
-            Some(succession) => ServerCertificates { lineage: succession.cluster, ..material },
+            Some(succession) => ServerCertificates {
+                lineage: succession.cluster,
+                ..material
+            },
             None => material,
         })
     }
 
     /// When the first certificate has to be renewed.
     pub fn due(&self) -> Timestamp {
-        let issued =
-            [&self.serving, &self.admin, &self.controller_manager, &self.scheduler, &self.kubelet_client];
-        issued.into_iter().map(renewal_of).min().expect("a constant number of certificates")
+        let issued = [
+            &self.serving,
+            &self.admin,
+            &self.controller_manager,
+            &self.scheduler,
+            &self.kubelet_client,
+        ];
+        issued
+            .into_iter()
+            .map(renewal_of)
+            .min()
+            .expect("a constant number of certificates")
     }
 
     /// Returns the server certificate of the node agent in this process. It is stored in `directory`, if there is one.
@@ -137,11 +162,18 @@ impl ServerCertificates {
         names: &[String],
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
-        let Some(directory) = directory else { return self.authority.node_server(node, names, now) };
+        let Some(directory) = directory else {
+            return self.authority.node_server(node, names, now);
+        };
         let name = format!("system:node:{node}");
         let authority = self.authority.certificate();
-        let wanted =
-            CertificateSpec { file: NODE, authority, name: &name, group: Some(groups::NODES), names };
+        let wanted = CertificateSpec {
+            file: NODE,
+            authority,
+            name: &name,
+            group: Some(groups::NODES),
+            names,
+        };
         if let Some(issued) = wanted.stored(directory, now)? {
             return Ok(issued);
         }
@@ -157,14 +189,36 @@ impl ServerCertificates {
         obtain: &mut ObtainCertificate<'_>,
     ) -> Result<ServerCertificates, PkiError> {
         let mut get = |file, purpose, name: &str, group: Option<&str>, names: &[String]| {
-            let wanted = CertificateSpec { file, authority: authority.certificate(), name, group, names };
+            let wanted = CertificateSpec {
+                file,
+                authority: authority.certificate(),
+                name,
+                group,
+                names,
+            };
             obtain(&wanted, &mut || authority.issue(purpose, name, group, names, now))
         };
-        let serving =
-            get("apiserver", CertificateUsage::Server, "kube-apiserver", None, &identity.serving_names)?;
-        let admin = get("admin", CertificateUsage::Client, users::ADMIN, Some(identity.admin_group), &[])?;
-        let controller_manager =
-            get("controller-manager", CertificateUsage::Client, users::CONTROLLER_MANAGER, None, &[])?;
+        let serving = get(
+            "apiserver",
+            CertificateUsage::Server,
+            "kube-apiserver",
+            None,
+            &identity.serving_names,
+        )?;
+        let admin = get(
+            "admin",
+            CertificateUsage::Client,
+            users::ADMIN,
+            Some(identity.admin_group),
+            &[],
+        )?;
+        let controller_manager = get(
+            "controller-manager",
+            CertificateUsage::Client,
+            users::CONTROLLER_MANAGER,
+            None,
+            &[],
+        )?;
         let scheduler = get("scheduler", CertificateUsage::Client, users::SCHEDULER, None, &[])?;
         let kubelet_client = get(
             "apiserver-kubelet-client",
@@ -226,10 +280,18 @@ impl CertificateSpec<'_> {
     fn is_met_by(&self, issued: &IssuedCertificate, now: Timestamp) -> bool {
         let parsed = x509_parser::parse_x509_certificate(&issued.certificate);
         let authority = x509_parser::parse_x509_certificate(self.authority);
-        let (Ok((_, certificate)), Ok((_, authority))) = (parsed, authority) else { return false };
+        let (Ok((_, certificate)), Ok((_, authority))) = (parsed, authority) else {
+            return false;
+        };
         let subject = certificate.subject();
-        let common_name = subject.iter_common_name().next().and_then(|name| name.as_str().ok());
-        let groups: Vec<&str> = subject.iter_organization().filter_map(|group| group.as_str().ok()).collect();
+        let common_name = subject
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
+        let groups: Vec<&str> = subject
+            .iter_organization()
+            .filter_map(|group| group.as_str().ok())
+            .collect();
         let fresh = certificate.validity().not_after.timestamp() > (now + RENEW_BEFORE).as_second();
         fresh
             && !issued.is_early(now)
@@ -244,7 +306,9 @@ impl CertificateSpec<'_> {
 /// Whether a certificate is valid for all these host names and addresses.
 pub(super) fn has_names(certificate: &X509Certificate<'_>, names: &[String]) -> bool {
     let extension = certificate.subject_alternative_name().ok().flatten();
-    let general = extension.map(|extension| extension.value.general_names.as_slice()).unwrap_or_default();
+    let general = extension
+        .map(|extension| extension.value.general_names.as_slice())
+        .unwrap_or_default();
     names.iter().all(|name| match name.parse::<IpAddr>() {
         Ok(IpAddr::V4(address)) => general.contains(&GeneralName::IPAddress(&address.octets())),
         Ok(IpAddr::V6(address)) => general.contains(&GeneralName::IPAddress(&address.octets())),
@@ -255,46 +319,65 @@ pub(super) fn has_names(certificate: &X509Certificate<'_>, names: &[String]) -> 
 /// Returns the id of the key that signed the certificate. The signature is not verified, because only the server's user
 /// can write to the directory.
 fn authority_key<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(identifier) => {
-            identifier.key_identifier.as_ref().map(|key| key.0)
-        }
-        _ => None,
-    })
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(identifier) => {
+                identifier.key_identifier.as_ref().map(|key| key.0)
+            }
+            _ => None,
+        })
 }
 
 fn subject_key<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0),
-        _ => None,
-    })
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0),
+            _ => None,
+        })
 }
 
 fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
-    (directory.join(format!("{name}.crt")), directory.join(format!("{name}.key")))
+    (
+        directory.join(format!("{name}.crt")),
+        directory.join(format!("{name}.key")),
+    )
 }
 
 pub(super) fn load(directory: &Path, name: &str) -> Result<Option<IssuedCertificate>, PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
     let read = |path: &PathBuf| {
-        private_file::read(path).map_err(|source| PkiError::File { path: path.clone(), source })
+        private_file::read(path).map_err(|source| PkiError::File {
+            path: path.clone(),
+            source,
+        })
     };
     match (read(&certificate_path)?, read(&key_path)?) {
         (Some(certificate), Some(key)) => {
-            IssuedCertificate::from_pem(&certificate, &key).map(Some).ok_or(PkiError::Malformed {
-                path: certificate_path,
-                expected: "certificate with its PKCS #8 key",
-            })
+            IssuedCertificate::from_pem(&certificate, &key)
+                .map(Some)
+                .ok_or(PkiError::Malformed {
+                    path: certificate_path,
+                    expected: "certificate with its PKCS #8 key",
+                })
         }
         (None, None) => Ok(None),
-        (None, Some(_)) => Err(PkiError::KeyAlone { path: certificate_path }),
-        (Some(_), None) => Err(PkiError::Unpaired { path: certificate_path }),
+        (None, Some(_)) => Err(PkiError::KeyAlone {
+            path: certificate_path,
+        }),
+        (Some(_), None) => Err(PkiError::Unpaired {
+            path: certificate_path,
+        }),
     }
 }
 
 pub(super) fn save(directory: &Path, name: &str, issued: &IssuedCertificate) -> Result<(), PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
-    for (path, content) in [(key_path, issued.key_pem()), (certificate_path, issued.certificate_pem())] {
+    for (path, content) in [
+        (key_path, issued.key_pem()),
+        (certificate_path, issued.certificate_pem()),
+    ] {
         private_file::write(&path, content.as_bytes()).map_err(|source| PkiError::File { path, source })?;
     }
     Ok(())
@@ -302,7 +385,9 @@ pub(super) fn save(directory: &Path, name: &str, issued: &IssuedCertificate) -> 
 
 /// When a certificate is renewed. One that cannot be read is renewed at once.
 pub(super) fn renewal_of(issued: &IssuedCertificate) -> Timestamp {
-    issued.validity().map_or(Timestamp::UNIX_EPOCH, |(_, until)| renewal(until))
+    issued
+        .validity()
+        .map_or(Timestamp::UNIX_EPOCH, |(_, until)| renewal(until))
 }
 
 /// When a certificate of a server is renewed that expires at `until`.
@@ -313,7 +398,10 @@ pub fn renewal(until: Timestamp) -> Timestamp {
 /// Whether a certificate of a server is older than the file [`ROTATE`].
 pub fn any_rotated(directory: &Path) -> bool {
     directory.join(ROTATE).exists()
-        && LEAVES.iter().chain(&["peer"]).any(|name| is_rotated(directory, &paths(directory, name).0))
+        && LEAVES
+            .iter()
+            .chain(&["peer"])
+            .any(|name| is_rotated(directory, &paths(directory, name).0))
 }
 
 /// Whether a certificate is older than the file [`ROTATE`] in a directory.

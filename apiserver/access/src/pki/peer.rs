@@ -68,8 +68,16 @@ impl PeerCertificates {
         let due = renewal_of(&member);
         let lineage = SigningLineages::peers(directory)?;
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
-        let (cluster, roots) = (cluster_of(authority.certificate()), TrustedRoots::new(&lineage.roots()));
-        Ok(PeerCertificates { cluster, roots, member: RenewableCertificate::new(chain, member.key())?, due })
+        let (cluster, roots) = (
+            cluster_of(authority.certificate()),
+            TrustedRoots::new(&lineage.roots()),
+        );
+        Ok(PeerCertificates {
+            cluster,
+            roots,
+            member: RenewableCertificate::new(chain, member.key())?,
+            due,
+        })
     }
 
     /// The certificates of a witness, which has the authorities in PEM format without their keys.
@@ -125,7 +133,11 @@ impl PeerCertificates {
     pub fn replace(directory: &Path, name: &str, now: Timestamp) -> Result<PeerCertificates, PkiError> {
         SigningLineages::forget_peers(directory)?;
         // After a crash between the two files, they do not match. The server does not start until this is repeated.
-        save(directory, "peer-ca", CertificateAuthority::create("kontiki-peers", now)?.issued())?;
+        save(
+            directory,
+            "peer-ca",
+            CertificateAuthority::create("kontiki-peers", now)?.issued(),
+        )?;
         PeerCertificates::load_or_create(directory, name, now)
     }
 
@@ -135,7 +147,9 @@ impl PeerCertificates {
     /// The key of the present one cannot be used.
     pub fn successor(lineage: &KeyLineage, now: Timestamp) -> Result<KeyGeneration, PkiError> {
         let cluster = cluster_id(&lineage.signing.certificate).ok_or(PkiError::Request)?;
-        lineage.signing.successor(&format!("{SUCCESSOR}{cluster}.{}", now.as_millisecond()), now)
+        lineage
+            .signing
+            .successor(&format!("{SUCCESSOR}{cluster}.{}", now.as_millisecond()), now)
     }
 
     /// Returns an identifier of the cluster, which is as unique as the key of its first authority.

@@ -59,7 +59,10 @@ impl RequestKey {
 }
 
 fn key_id(public_key: &[u8]) -> String {
-    format!("sha256:{}", hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, public_key).as_ref()))
+    format!(
+        "sha256:{}",
+        hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, public_key).as_ref())
+    )
 }
 
 impl CertificateRequest {
@@ -83,11 +86,16 @@ impl CertificateRequest {
     ) -> Result<CertificateRequest, PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::OrganizationName, organization);
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, organization);
         params.distinguished_name.push(DnType::CommonName, name);
         params.subject_alt_names = alternative_names(names)?;
         let request = params.serialize_request(&key.0)?;
-        Ok(CertificateRequest { request_pem: pem("CERTIFICATE REQUEST", request.der()), key_pem: key.pem() })
+        Ok(CertificateRequest {
+            request_pem: pem("CERTIFICATE REQUEST", request.der()),
+            key_pem: key.pem(),
+        })
     }
 }
 

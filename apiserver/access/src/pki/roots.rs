@@ -27,8 +27,13 @@ impl Verifiers {
     fn new(roots: &[CertificateDer<'static>]) -> Arc<Self> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider()).build().ok();
-        Arc::new(Self { servers: TrustStore::new(roots.iter().cloned()), clients })
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
+            .build()
+            .ok();
+        Arc::new(Self {
+            servers: TrustStore::new(roots.iter().cloned()),
+            clients,
+        })
     }
 }
 
@@ -76,7 +81,9 @@ impl ServerCertVerifier for TrustedRoots {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.current().servers.verify_server_cert(leaf, issuers, name, ocsp_response, now)
+        self.current()
+            .servers
+            .verify_server_cert(leaf, issuers, name, ocsp_response, now)
     }
 
     signature_checks!();
@@ -94,7 +101,11 @@ impl ClientCertVerifier for TrustedRoots {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let clients = self.current().clients.clone().ok_or(CertificateError::UnknownIssuer)?;
+        let clients = self
+            .current()
+            .clients
+            .clone()
+            .ok_or(CertificateError::UnknownIssuer)?;
         clients.verify_client_cert(leaf, issuers, now)
     }
 

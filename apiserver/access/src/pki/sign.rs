@@ -59,11 +59,27 @@ const EXTENDED_USAGES: [(&str, &[u8]); 13] = [
 
 /// The algorithm for each kind of key that an authority can have, with its object identifier and its parameters.
 static ALGORITHMS: [(&SignatureAlgorithm, &[u8], &[u8]); 5] = [
-    (&rcgen::PKCS_ECDSA_P256_SHA256, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2], &[]),
-    (&rcgen::PKCS_ECDSA_P384_SHA384, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3], &[]),
-    (&rcgen::PKCS_ECDSA_P521_SHA512, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4], &[]),
+    (
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2],
+        &[],
+    ),
+    (
+        &rcgen::PKCS_ECDSA_P384_SHA384,
+        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3],
+        &[],
+    ),
+    (
+        &rcgen::PKCS_ECDSA_P521_SHA512,
+        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4],
+        &[],
+    ),
     (&rcgen::PKCS_ED25519, &[0x2b, 0x65, 0x70], &[]),
-    (&rcgen::PKCS_RSA_SHA256, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11], NULL),
+    (
+        &rcgen::PKCS_RSA_SHA256,
+        &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11],
+        NULL,
+    ),
 ];
 
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
@@ -119,7 +135,10 @@ impl CertificateAuthority {
         ];
         let body = tagged(SEQUENCE, &parts);
         let signature = key.sign(&body)?;
-        let certificate = tagged(SEQUENCE, &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], &signature])]);
+        let certificate = tagged(
+            SEQUENCE,
+            &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], &signature])],
+        );
         Ok(pem("CERTIFICATE", &certificate))
     }
 }
@@ -159,14 +178,20 @@ fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 /// Encodes a time. Years until 2049 have two digits, later ones four.
 fn time(at: Timestamp) -> Vec<u8> {
     let at = at.to_zoned(jiff::tz::TimeZone::UTC);
-    let (tag, format) =
-        if at.year() < 2050 { (UTC_TIME, "%y%m%d%H%M%SZ") } else { (GENERALIZED_TIME, "%Y%m%d%H%M%SZ") };
+    let (tag, format) = if at.year() < 2050 {
+        (UTC_TIME, "%y%m%d%H%M%SZ")
+    } else {
+        (GENERALIZED_TIME, "%Y%m%d%H%M%SZ")
+    };
     tagged(tag, &[at.strftime(format).to_string().as_bytes()])
 }
 
 fn extension(id: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
     let flag: &[u8] = if critical { &[0x01, 1, 0xff] } else { &[] };
-    tagged(SEQUENCE, &[&tagged(OBJECT_ID, &[id]), flag, &tagged(OCTET_STRING, &[value])])
+    tagged(
+        SEQUENCE,
+        &[&tagged(OBJECT_ID, &[id]), flag, &tagged(OCTET_STRING, &[value])],
+    )
 }
 
 fn extensions(
@@ -217,7 +242,9 @@ fn extended_usage(usages: &[&str]) -> Option<Vec<u8>> {
 fn alternative_names(request: &X509CertificationRequest<'_>) -> Vec<Vec<u8>> {
     let mut names = Vec::new();
     for extension in request.requested_extensions().into_iter().flatten() {
-        let ParsedExtension::SubjectAlternativeName(list) = extension else { continue };
+        let ParsedExtension::SubjectAlternativeName(list) = extension else {
+            continue;
+        };
         names.extend(list.general_names.iter().filter_map(|name| match name {
             GeneralName::RFC822Name(text) => Some(tagged(0x81, &[text.as_bytes()])),
             GeneralName::DNSName(text) => Some(tagged(0x82, &[text.as_bytes()])),
@@ -235,10 +262,12 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 fn subject_key(certificate: &x509_parser::certificate::X509Certificate<'_>) -> Option<Vec<u8>> {
-    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
-        _ => None,
-    })
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
+            _ => None,
+        })
 }
 
 #[cfg(test)]
@@ -256,8 +285,12 @@ mod tests {
     fn request() -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, "system:node:a");
-        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "system:node:a");
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, "system:nodes");
         params.subject_alt_names = vec![
             SanType::DnsName("a.b".try_into().expect("a name")),
             SanType::IpAddress([10, 0, 0, 1].into()),
@@ -270,19 +303,32 @@ mod tests {
     fn a_signed_certificate_has_the_requested_content() {
         let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
         let usages = ["digital signature", "key encipherment", "server auth"];
-        let pem = authority.sign_request(&request(), &usages, Some(3600), now()).expect("a certificate");
+        let pem = authority
+            .sign_request(&request(), &usages, Some(3600), now())
+            .expect("a certificate");
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
         let (rest, certificate) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
         assert!(rest.is_empty());
         let (_, own) = x509_parser::parse_x509_certificate(authority.certificate()).expect("its own");
-        certificate.verify_signature(Some(own.public_key())).expect("the authority's signature");
-        assert_eq!(certificate.subject().to_string(), "CN=system:node:a, O=system:nodes");
+        certificate
+            .verify_signature(Some(own.public_key()))
+            .expect("the authority's signature");
+        assert_eq!(
+            certificate.subject().to_string(),
+            "CN=system:node:a, O=system:nodes"
+        );
         assert_eq!(certificate.issuer(), own.subject());
         let usage = certificate.key_usage().expect("parses").expect("is there");
         assert_eq!(usage.value.to_string(), "Digital Signature, Key Encipherment");
-        let extended = certificate.extended_key_usage().expect("parses").expect("is there");
+        let extended = certificate
+            .extended_key_usage()
+            .expect("parses")
+            .expect("is there");
         assert!(extended.value.server_auth && !extended.value.client_auth);
-        let names = certificate.subject_alternative_name().expect("parses").expect("is there");
+        let names = certificate
+            .subject_alternative_name()
+            .expect("parses")
+            .expect("is there");
         assert_eq!(names.value.general_names.len(), 2);
         assert!(!certificate.is_ca());
         let validity = certificate.validity();
@@ -295,18 +341,26 @@ mod tests {
     fn an_authority_signs_with_any_kind_of_key() {
         for (algorithm, ..) in ALGORITHMS {
             let key = KeyPair::generate_for(algorithm).expect("a key");
-            let own = CertificateParams::default().self_signed(&key).expect("a certificate");
+            let own = CertificateParams::default()
+                .self_signed(&key)
+                .expect("a certificate");
             let issued = IssuedCertificate::from_pem(own.pem().as_bytes(), key.serialize_pem().as_bytes());
             let authority = CertificateAuthority::from_issued(issued.expect("PEM")).expect("an authority");
-            let pem =
-                authority.sign_request(&request(), &["client auth"], None, now()).expect("a certificate");
+            let pem = authority
+                .sign_request(&request(), &["client auth"], None, now())
+                .expect("a certificate");
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
             let (_, signed) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
             let (_, own) = x509_parser::parse_x509_certificate(own.der()).expect("its own");
-            assert_eq!(signed.signature_algorithm, own.signature_algorithm, "{algorithm:?}");
+            assert_eq!(
+                signed.signature_algorithm, own.signature_algorithm,
+                "{algorithm:?}"
+            );
             // The parser cannot verify this curve.
             if algorithm != &rcgen::PKCS_ECDSA_P521_SHA512 {
-                signed.verify_signature(Some(own.public_key())).expect("the authority's signature");
+                signed
+                    .verify_signature(Some(own.public_key()))
+                    .expect("the authority's signature");
             }
         }
     }
@@ -326,7 +380,13 @@ mod tests {
     #[test]
     fn bit_strings_have_the_shortest_encoding() {
         assert_eq!(key_usage(&["client auth"]), None);
-        assert_eq!(key_usage(&["digital signature"]), Some(vec![BIT_STRING, 2, 7, 0x80]));
-        assert_eq!(key_usage(&["decipher only"]), Some(vec![BIT_STRING, 3, 7, 0, 0x80]));
+        assert_eq!(
+            key_usage(&["digital signature"]),
+            Some(vec![BIT_STRING, 2, 7, 0x80])
+        );
+        assert_eq!(
+            key_usage(&["decipher only"]),
+            Some(vec![BIT_STRING, 3, 7, 0, 0x80])
+        );
     }
 }

@@ -58,7 +58,10 @@ impl SigningLineages {
             tokens_serial: 0,
             cluster: single(directory, "ca")?,
             front_proxy: KeyLineage::new(KeyGeneration::of(front_proxy)),
-            tokens: KeyLineage::new(key.ok_or(PkiError::Malformed { path, expected: "RSA key" })?),
+            tokens: KeyLineage::new(key.ok_or(PkiError::Malformed {
+                path,
+                expected: "RSA key",
+            })?),
         })
     }
 
@@ -78,10 +81,20 @@ impl SigningLineages {
         let mut files = self.outdated(directory)?;
         if let Some(peers) = peers {
             files.extend(outdated_authority(directory, "peer-ca", peers)?);
-            write(directory, Self::PEERS_FILE, &serde_json::to_string(peers).expect("texts"))?;
+            write(
+                directory,
+                Self::PEERS_FILE,
+                &serde_json::to_string(peers).expect("texts"),
+            )?;
         }
-        write(directory, Self::FILE, &serde_json::to_string(self).expect("texts and numbers"))?;
-        files.iter().try_for_each(|(name, text)| write(directory, name, text))
+        write(
+            directory,
+            Self::FILE,
+            &serde_json::to_string(self).expect("texts and numbers"),
+        )?;
+        files
+            .iter()
+            .try_for_each(|(name, text)| write(directory, name, text))
     }
 
     /// Completes a step that was interrupted. It also restores a signing key or its certificate that is missing or damaged.
@@ -90,11 +103,15 @@ impl SigningLineages {
     /// See [`SigningLineages::store`].
     pub fn settle(directory: &Path) -> Result<Option<Self>, PkiError> {
         let succession = Self::read(directory)?;
-        let mut files = succession.as_ref().map_or(Ok(Vec::new()), |known| known.outdated(directory))?;
+        let mut files = succession
+            .as_ref()
+            .map_or(Ok(Vec::new()), |known| known.outdated(directory))?;
         if let Some(peers) = parse(&directory.join(Self::PEERS_FILE))? {
             files.extend(outdated_authority(directory, "peer-ca", &peers)?);
         }
-        files.iter().try_for_each(|(name, text)| write(directory, name, text))?;
+        files
+            .iter()
+            .try_for_each(|(name, text)| write(directory, name, text))?;
         Ok(succession)
     }
 
@@ -113,8 +130,9 @@ impl SigningLineages {
     fn outdated(&self, directory: &Path) -> Result<Vec<(String, String)>, PkiError> {
         let mut files = outdated_authority(directory, "ca", &self.cluster)?;
         let path = directory.join(TOKEN_KEY);
-        let id =
-            read(&path)?.and_then(|text| TokenSigningKey::from_pem(&text)).map(|key| key.id().to_owned());
+        let id = read(&path)?
+            .and_then(|text| TokenSigningKey::from_pem(&text))
+            .map(|key| key.id().to_owned());
         if !is_signing(&self.tokens, id, &path)? {
             files.push((TOKEN_KEY.to_owned(), self.tokens.signing.key.clone()));
         }
@@ -137,36 +155,50 @@ fn outdated_authority(
         &read(&directory.join(&key_name))?.unwrap_or_default(),
     );
     let has_key = stored.is_some_and(|stored| stored.key_pem() == key);
-    let files =
-        [(!has_key).then_some((key_name, key)), (!is_current).then_some((certificate_name, certificate))];
+    let files = [
+        (!has_key).then_some((key_name, key)),
+        (!is_current).then_some((certificate_name, certificate)),
+    ];
     Ok(files.into_iter().flatten().collect())
 }
 
 /// Whether the key with this id, which was found in a file, is the one that signs. A key of no generation is never replaced.
 fn is_signing(lineage: &KeyLineage, id: Option<String>, path: &Path) -> Result<bool, PkiError> {
     match id {
-        Some(id) if lineage.all().all(|known| known.id != id) => {
-            Err(PkiError::Foreign { path: path.to_owned() })
-        }
+        Some(id) if lineage.all().all(|known| known.id != id) => Err(PkiError::Foreign {
+            path: path.to_owned(),
+        }),
         id => Ok(id.as_ref() == Some(&lineage.signing.id)),
     }
 }
 
 fn single(directory: &Path, name: &str) -> Result<KeyLineage, PkiError> {
-    let (path, key) = (directory.join(format!("{name}.crt")), read(&directory.join(format!("{name}.key")))?);
-    let issued =
-        read(&path)?.zip(key).and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));
-    let issued = issued.ok_or(PkiError::Malformed { path, expected: "certificate with its key" })?;
+    let (path, key) = (
+        directory.join(format!("{name}.crt")),
+        read(&directory.join(format!("{name}.key")))?,
+    );
+    let issued = read(&path)?
+        .zip(key)
+        .and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));
+    let issued = issued.ok_or(PkiError::Malformed {
+        path,
+        expected: "certificate with its key",
+    })?;
     Ok(KeyLineage::new(KeyGeneration::of(&issued)))
 }
 
 fn parse<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, PkiError> {
     let parsed = read(path)?.map(|text| serde_json::from_slice(&text)).transpose();
-    parsed.map_err(|_| PkiError::Generations { path: path.to_owned() })
+    parsed.map_err(|_| PkiError::Generations {
+        path: path.to_owned(),
+    })
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
-    private_file::read(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
+    private_file::read(path).map_err(|source| PkiError::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 fn write(directory: &Path, name: &str, text: &str) -> Result<(), PkiError> {

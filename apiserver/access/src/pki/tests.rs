@@ -63,10 +63,33 @@ fn certificates_have_the_extensions_that_strict_verifiers_require() {
         ],
     );
     let leaf = "usage Digital Signature, Key Encipherment critical=true";
-    let server = authority.server("kube-apiserver", &names(), now()).expect("issued");
-    check(&server, &["10 names", "aki", "ca=false critical=true", "client=false server=true", "ski", leaf]);
-    let client = authority.client("admin", Some("system:masters"), now()).expect("issued");
-    check(&client, &["aki", "ca=false critical=true", "client=true server=false", "ski", leaf]);
+    let server = authority
+        .server("kube-apiserver", &names(), now())
+        .expect("issued");
+    check(
+        &server,
+        &[
+            "10 names",
+            "aki",
+            "ca=false critical=true",
+            "client=false server=true",
+            "ski",
+            leaf,
+        ],
+    );
+    let client = authority
+        .client("admin", Some("system:masters"), now())
+        .expect("issued");
+    check(
+        &client,
+        &[
+            "aki",
+            "ca=false critical=true",
+            "client=true server=false",
+            "ski",
+            leaf,
+        ],
+    );
 }
 
 #[test]
@@ -92,19 +115,35 @@ fn certificates_are_replaced_when_they_no_longer_match() {
     let again = load(&identity, now());
     assert_eq!(first.serving.certificate, again.serving.certificate);
     assert_eq!(first.admin.certificate, again.admin.certificate);
-    assert_eq!(first.authority.pin().expect("a pin"), again.authority.pin().expect("a pin"));
+    assert_eq!(
+        first.authority.pin().expect("a pin"),
+        again.authority.pin().expect("a pin")
+    );
 
     let mut more = identity.clone();
     more.serving_names.push("other.example".to_owned());
     let named = load(&more, now());
-    assert_ne!(named.serving.certificate, again.serving.certificate, "a name was missing");
+    assert_ne!(
+        named.serving.certificate, again.serving.certificate,
+        "a name was missing"
+    );
     assert_eq!(named.admin.certificate, again.admin.certificate);
     let installed = load(&CertificateNames::installed(more.serving_names.clone()), now());
-    assert_ne!(installed.admin.certificate, again.admin.certificate, "other groups");
+    assert_ne!(
+        installed.admin.certificate, again.admin.certificate,
+        "other groups"
+    );
 
     let later = load(&more, now() + SignedDuration::from_hours(24 * 300));
-    assert_eq!(later.authority.certificate(), first.authority.certificate(), "the authority stays");
-    assert_ne!(later.scheduler.certificate, again.scheduler.certificate, "expires soon");
+    assert_eq!(
+        later.authority.certificate(),
+        first.authority.certificate(),
+        "the authority stays"
+    );
+    assert_ne!(
+        later.scheduler.certificate, again.scheduler.certificate,
+        "expires soon"
+    );
 
     std::fs::remove_file(directory.path().join("admin.key")).expect("removed");
     std::fs::write(directory.path().join("scheduler.crt"), "").expect("emptied");
@@ -128,7 +167,10 @@ fn half_of_an_authority_is_never_replaced() {
         load().expect("material");
         let before = read();
         std::fs::remove_file(directory.path().join(lost)).expect("removed");
-        assert!(matches!(load(), Err(PkiError::Unpaired { .. } | PkiError::KeyAlone { .. })));
+        assert!(matches!(
+            load(),
+            Err(PkiError::Unpaired { .. } | PkiError::KeyAlone { .. })
+        ));
         assert_eq!(read(), before);
     }
 }
@@ -157,16 +199,23 @@ fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
     std::fs::write(path(ROTATE), "").expect("written");
     for name in ["admin.crt", "scheduler.crt"] {
         let file = std::fs::File::open(path(name)).expect("a certificate");
-        file.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("dated back");
+        file.set_modified(std::time::SystemTime::UNIX_EPOCH)
+            .expect("dated back");
     }
     // The rotation stops at the first of the two.
     std::fs::create_dir(path("admin.key.new")).expect("created");
     assert!(matches!(load(), Err(PkiError::File { .. })));
     for (name, issued) in [("admin.crt", &first.admin), ("scheduler.crt", &first.scheduler)] {
-        assert_eq!(std::fs::read_to_string(path(name)).expect("still there"), issued.certificate_pem());
+        assert_eq!(
+            std::fs::read_to_string(path(name)).expect("still there"),
+            issued.certificate_pem()
+        );
     }
     std::fs::remove_dir(path("admin.key.new")).expect("removed");
-    assert_ne!(load().expect("material").scheduler.certificate, first.scheduler.certificate);
+    assert_ne!(
+        load().expect("material").scheduler.certificate,
+        first.scheduler.certificate
+    );
     assert!(!any_rotated(directory.path()));
 }
 
@@ -188,7 +237,10 @@ fn a_kubeconfig_contains_the_certificates() {
         material.admin.certificate_pem().as_bytes(),
         material.admin.key_pem().as_bytes(),
     );
-    assert_eq!(parsed.expect("PEM of our own").certificate, material.admin.certificate);
+    assert_eq!(
+        parsed.expect("PEM of our own").certificate,
+        material.admin.certificate
+    );
 }
 
 /// Runs a TLS handshake in memory. Returns the client certificate that the server received, or `None` if the handshake
@@ -230,7 +282,10 @@ fn tls_accepts_only_certificates_of_the_authority() {
         shake(server, client)
     };
     let admin = ours.client("admin", None, now()).expect("issued");
-    assert_eq!(check(&ours, Some(admin.clone())), Some(Some(admin.certificate.to_vec())));
+    assert_eq!(
+        check(&ours, Some(admin.clone())),
+        Some(Some(admin.certificate.to_vec()))
+    );
     assert_eq!(check(&ours, None), Some(None));
     assert_eq!(
         check(&ours, Some(other.client("admin", None, now()).expect("issued"))),
@@ -244,5 +299,9 @@ fn tls_accepts_only_certificates_of_the_authority() {
     );
     assert_eq!(check(&other, None), None, "the client trusts another authority");
     let old = now() - SignedDuration::from_hours(24 * 400);
-    assert_eq!(check(&ours, Some(ours.client("admin", None, old).expect("issued"))), None, "expired");
+    assert_eq!(
+        check(&ours, Some(ours.client("admin", None, old).expect("issued"))),
+        None,
+        "expired"
+    );
 }

@@ -88,7 +88,13 @@ impl TokenSigningKey {
         let exponent = public.exponent().big_endian_without_leading_zero().to_vec();
         let verifying = ParsedPublicKey::new(&signature::RSA_PKCS1_2048_8192_SHA256, public.as_ref())
             .map_err(|_| SignerError::Generate)?;
-        Ok(TokenSigningKey { pair, verifying, id, modulus, exponent })
+        Ok(TokenSigningKey {
+            pair,
+            verifying,
+            id,
+            modulus,
+            exponent,
+        })
     }
 
     /// Returns the SHA-256 of the public key (SubjectPublicKeyInfo) in base64url. Tokens contain it as `kid`.
@@ -105,7 +111,12 @@ impl TokenSigningKey {
     pub(crate) fn signature(&self, message: &[u8]) -> Vec<u8> {
         let mut signature = vec![0; self.pair.public_modulus_len()];
         self.pair
-            .sign(&signature::RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut signature)
+            .sign(
+                &signature::RSA_PKCS1_SHA256,
+                &SystemRandom::new(),
+                message,
+                &mut signature,
+            )
             .expect("a PKCS #1 signature of SHA-256 fits any RSA key of 2048 bits");
         signature
     }

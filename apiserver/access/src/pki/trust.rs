@@ -69,9 +69,17 @@ enum DistrustReason {
     #[error("it cannot be parsed")]
     Malformed,
     #[error("{whose} expired at {until}, and the time is {now}")]
-    Expired { whose: String, until: Timestamp, now: Timestamp },
+    Expired {
+        whose: String,
+        until: Timestamp,
+        now: Timestamp,
+    },
     #[error("{whose} is valid from {from}, and the time is {now}")]
-    Early { whose: String, from: Timestamp, now: Timestamp },
+    Early {
+        whose: String,
+        from: Timestamp,
+        now: Timestamp,
+    },
     #[error("it is signed by an unknown authority ({issuer})")]
     UnknownAuthority { issuer: String },
     #[error("it is not signed by the trusted authority of the same name ({issuer}), which has another key")]
@@ -117,7 +125,10 @@ impl TrustStore {
         let checked = in_time(&leaf, "it", now)
             .and_then(|()| self.check_issuer(der, &leaf, intermediates, now))
             .and_then(|()| check_name(der, &leaf, name));
-        checked.map_err(|cause| UntrustedCertificate { subject: leaf.subject().to_string(), cause })
+        checked.map_err(|cause| UntrustedCertificate {
+            subject: leaf.subject().to_string(),
+            cause,
+        })
     }
 
     fn check_issuer(
@@ -148,14 +159,20 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<(), DistrustReason> {
         let issuer = leaf.issuer().to_string();
-        let mut cause = DistrustReason::UnknownAuthority { issuer: issuer.clone() };
+        let mut cause = DistrustReason::UnknownAuthority {
+            issuer: issuer.clone(),
+        };
         for root in &self.roots {
-            let Ok((_, root)) = parse_x509_certificate(root) else { continue };
+            let Ok((_, root)) = parse_x509_certificate(root) else {
+                continue;
+            };
             if root.subject().as_raw() != leaf.issuer().as_raw() {
                 continue;
             }
             if leaf.verify_signature(Some(root.public_key())).is_err() {
-                cause = DistrustReason::OtherKey { issuer: issuer.clone() };
+                cause = DistrustReason::OtherKey {
+                    issuer: issuer.clone(),
+                };
                 continue;
             }
             let constrained = root.name_constraints().map_or(true, |found| found.is_some());
@@ -179,11 +196,15 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<(), DistrustReason> {
         let mut issuers = vec![leaf.issuer().as_raw().to_vec()];
-        let parsed = intermediates.iter().filter_map(|der| parse_x509_certificate(der).ok());
+        let parsed = intermediates
+            .iter()
+            .filter_map(|der| parse_x509_certificate(der).ok());
         issuers.extend(parsed.map(|(_, one)| one.issuer().as_raw().to_vec()));
         let mut outcome = Ok(());
         for root in &self.roots {
-            let Ok((_, root)) = parse_x509_certificate(root) else { continue };
+            let Ok((_, root)) = parse_x509_certificate(root) else {
+                continue;
+            };
             if issuers.iter().any(|issuer| issuer == root.subject().as_raw()) {
                 outcome = in_time(&root, "the authority's certificate", now);
                 if outcome.is_ok() {
@@ -197,8 +218,13 @@ impl TrustStore {
     fn chain_cause(&self, error: Error, leaf: &X509Certificate<'_>) -> DistrustReason {
         let issuer = leaf.issuer().to_string();
         let known = || {
-            let roots = self.roots.iter().filter_map(|root| parse_x509_certificate(root).ok());
-            roots.into_iter().any(|(_, root)| root.subject().as_raw() == leaf.issuer().as_raw())
+            let roots = self
+                .roots
+                .iter()
+                .filter_map(|root| parse_x509_certificate(root).ok());
+            roots
+                .into_iter()
+                .any(|(_, root)| root.subject().as_raw() == leaf.issuer().as_raw())
         };
         match error {
             Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
@@ -217,7 +243,10 @@ impl TrustStore {
 }
 
 fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Result<(), DistrustReason> {
-    let Validity { not_before, not_after } = certificate.validity();
+    let Validity {
+        not_before,
+        not_after,
+    } = certificate.validity();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let at = |seconds: i64| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     let whose = || whose.to_owned();
@@ -229,7 +258,11 @@ fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Res
         });
     }
     if now < not_before.timestamp() {
-        return Err(DistrustReason::Early { whose: whose(), from: at(not_before.timestamp()), now: at(now) });
+        return Err(DistrustReason::Early {
+            whose: whose(),
+            from: at(not_before.timestamp()),
+            now: at(now),
+        });
     }
     Ok(())
 }
@@ -254,14 +287,18 @@ fn check_name(
         return Err(DistrustReason::Nameless { wanted: wanted_text });
     }
     let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
-    verify_server_name(&parsed, wanted)
-        .map_err(|_| DistrustReason::OtherName { names: names.join(", "), wanted: wanted_text })
+    verify_server_name(&parsed, wanted).map_err(|_| DistrustReason::OtherName {
+        names: names.join(", "),
+        wanted: wanted_text,
+    })
 }
 
 /// The host names and addresses that a certificate is valid for.
 fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
-    let general = extension.map(|extension| extension.value.general_names.as_slice()).unwrap_or_default();
+    let general = extension
+        .map(|extension| extension.value.general_names.as_slice())
+        .unwrap_or_default();
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
@@ -285,7 +322,9 @@ impl ServerCertVerifier for TrustStore {
     ) -> Result<ServerCertVerified, Error> {
         let checked = self.check(end_entity, intermediates, server_name, now);
         let refused = |error| CertificateError::Other(OtherError(Arc::new(error)));
-        checked.map(|()| ServerCertVerified::assertion()).map_err(|error| refused(error).into())
+        checked
+            .map(|()| ServerCertVerified::assertion())
+            .map_err(|error| refused(error).into())
     }
 
     signature_checks!();

@@ -32,7 +32,9 @@ impl WitnessCertificate {
         names: &[String],
         now: Timestamp,
     ) -> Result<String, PkiError> {
-        let leaf = authority.authority()?.peer_for_key(public_key, &Self::name(member), names, now)?;
+        let leaf = authority
+            .authority()?
+            .peer_for_key(public_key, &Self::name(member), names, now)?;
         Ok(leaf + &authority.link)
     }
 
@@ -41,7 +43,11 @@ impl WitnessCertificate {
         let issued = IssuedCertificate::from_pem(text.as_bytes(), text.as_bytes())?;
         RenewableCertificate::of(&issued).ok()?;
         let member = issued.common_name()?.strip_prefix(NAME_PREFIX)?.parse().ok()?;
-        Some(Self { issued, issuers: certificates(text).into_iter().skip(1).collect(), member })
+        Some(Self {
+            issued,
+            issuers: certificates(text).into_iter().skip(1).collect(),
+            member,
+        })
     }
 
     /// The number of the witness.
@@ -56,7 +62,9 @@ impl WitnessCertificate {
 
     /// The end of its validity.
     pub fn expires(&self) -> Timestamp {
-        self.issued.validity().map_or(Timestamp::UNIX_EPOCH, |(_, until)| until)
+        self.issued
+            .validity()
+            .map_or(Timestamp::UNIX_EPOCH, |(_, until)| until)
     }
 }
 
@@ -81,7 +89,10 @@ mod tests {
                 .accepts_client(std::slice::from_ref(read.leaf()))
         };
         assert!(accepts(&peers) && !accepts(&cluster));
-        assert!(WitnessCertificate::from_pem(&(chain + &other.pem())).is_none(), "another key");
+        assert!(
+            WitnessCertificate::from_pem(&(chain + &other.pem())).is_none(),
+            "another key"
+        );
         assert!(WitnessCertificate::sign(&signer, (8, "no key"), &names, now).is_err());
     }
 }

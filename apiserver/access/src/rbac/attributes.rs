@@ -66,7 +66,11 @@ pub struct RequestAttributes {
 impl RequestAttributes {
     /// Creates the attributes of a request that is not for a resource.
     pub fn path(verb: &str, path: &str) -> RequestAttributes {
-        RequestAttributes { verb: verb.to_owned(), path: path.to_owned(), ..RequestAttributes::default() }
+        RequestAttributes {
+            verb: verb.to_owned(),
+            path: path.to_owned(),
+            ..RequestAttributes::default()
+        }
     }
 
     /// Creates the attributes of a cluster-scoped request for a resource.
@@ -137,7 +141,12 @@ impl Forbidden {
             (resource, "") => format!("{resource} is forbidden: {why}"),
             (resource, name) => format!("{resource} {} is forbidden: {why}", go::quote(name)),
         };
-        Forbidden { group: group.to_owned(), resource: resource.to_owned(), name: name.to_owned(), message }
+        Forbidden {
+            group: group.to_owned(),
+            resource: resource.to_owned(),
+            name: name.to_owned(),
+            message,
+        }
     }
 
     /// Creates an error for a role or binding.

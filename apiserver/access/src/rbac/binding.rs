@@ -32,9 +32,14 @@ impl IndexedBinding {
     /// Reads the binding with this name. Subjects that cannot match a user are left out.
     pub(super) fn read(object: &Tree, namespace: Arc<str>, name: Arc<str>) -> IndexedBinding {
         let reference = &object["roleRef"];
-        let subjects = object["subjects"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let subjects: Vec<RbacSubject> =
-            subjects.iter().filter_map(|subject| RbacSubject::read(subject, &namespace)).collect();
+        let subjects = object["subjects"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let subjects: Vec<RbacSubject> = subjects
+            .iter()
+            .filter_map(|subject| RbacSubject::read(subject, &namespace))
+            .collect();
         IndexedBinding {
             role_kind: text(reference, "kind").to_owned(),
             role: text(reference, "name").to_owned(),
@@ -79,8 +84,10 @@ impl RbacSubject {
                     "" => binding_namespace,
                     namespace => namespace,
                 };
-                (!namespace.is_empty())
-                    .then(|| RbacSubject::ServiceAccount { namespace: namespace.to_owned(), name })
+                (!namespace.is_empty()).then(|| RbacSubject::ServiceAccount {
+                    namespace: namespace.to_owned(),
+                    name,
+                })
             }
             _ => None,
         }
@@ -107,7 +114,10 @@ pub struct RuleSource {
 
 impl RuleSource {
     pub(super) fn new(binding: &Arc<IndexedBinding>, subject: usize) -> RuleSource {
-        RuleSource { binding: binding.clone(), subject }
+        RuleSource {
+            binding: binding.clone(),
+            subject,
+        }
     }
 
     /// Returns the reason of a decision with upstream's text.

@@ -21,8 +21,12 @@ pub(crate) struct CoverageTooLarge;
 /// Splits `wanted` into rules with a single verb and resource, and returns those that no rule in `held` covers. The search has no
 /// limit, so `wanted` must not come from a client.
 pub fn covers(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
-    let mut search =
-        CoverageSearch { missing: Vec::new(), steps: usize::MAX, count: usize::MAX, bytes: usize::MAX };
+    let mut search = CoverageSearch {
+        missing: Vec::new(),
+        steps: usize::MAX,
+        count: usize::MAX,
+        bytes: usize::MAX,
+    };
     search.run(held, wanted);
     search.missing
 }
@@ -39,7 +43,11 @@ pub(crate) fn first_missing(
         bytes: MISSING_BYTES_MAX,
     };
     let is_complete = search.run(held, wanted).is_some();
-    if is_complete || !search.missing.is_empty() { Ok(search.missing) } else { Err(CoverageTooLarge) }
+    if is_complete || !search.missing.is_empty() {
+        Ok(search.missing)
+    } else {
+        Err(CoverageTooLarge)
+    }
 }
 
 /// The result so far, and what is left of the limits. Its functions return `None` when one is used up.
@@ -53,7 +61,9 @@ struct CoverageSearch {
 impl CoverageSearch {
     fn run(&mut self, held: &[PolicyRule], wanted: &[PolicyRule]) -> Option<()> {
         let held: Vec<&PolicyRule> = held.iter().collect();
-        wanted.iter().try_for_each(|rule| self.resources(&held, rule).and_then(|()| self.paths(&held, rule)))
+        wanted
+            .iter()
+            .try_for_each(|rule| self.resources(&held, rule).and_then(|()| self.paths(&held, rule)))
     }
 
     fn resources(&mut self, held: &[&PolicyRule], wanted: &PolicyRule) -> Option<()> {
@@ -85,8 +95,14 @@ impl CoverageSearch {
             return self.note(part());
         }
         for name in names {
-            if self.having(held, |rule| &rule.resource_names, name, |have, name| have == name)?.is_empty() {
-                self.note(PolicyRule { resource_names: vec![name.clone()], ..part() })?;
+            if self
+                .having(held, |rule| &rule.resource_names, name, |have, name| have == name)?
+                .is_empty()
+            {
+                self.note(PolicyRule {
+                    resource_names: vec![name.clone()],
+                    ..part()
+                })?;
             }
         }
         Some(())
@@ -119,8 +135,15 @@ impl CoverageSearch {
         const CALL: usize = 16;
         const BYTES: usize = 256;
         let texts: usize = held.iter().map(|rule| 1 + list(rule).len()).sum();
-        self.steps = self.steps.checked_sub(CALL + texts * (1 + wanted.len() / BYTES))?;
-        Some(held.iter().copied().filter(|rule| list(rule).iter().any(|have| covers(have, wanted))).collect())
+        self.steps = self
+            .steps
+            .checked_sub(CALL + texts * (1 + wanted.len() / BYTES))?;
+        Some(
+            held.iter()
+                .copied()
+                .filter(|rule| list(rule).iter().any(|have| covers(have, wanted)))
+                .collect(),
+        )
     }
 
     fn note(&mut self, part: PolicyRule) -> Option<()> {
@@ -164,8 +187,14 @@ mod tests {
         let held = [product(1, |_| "a".to_owned())];
         let missing = first_missing(&held, &[product(1000, |number| number.to_string())]);
         assert_eq!(missing.map(|missing| missing.len()), Ok(MISSING_MAX));
-        assert_eq!(first_missing(&held, &[product(1000, |_| "a".to_owned())]), Err(CoverageTooLarge));
-        assert_eq!(first_missing(&held, &[product(20, |_| "a".to_owned())]), Ok(Vec::new()));
+        assert_eq!(
+            first_missing(&held, &[product(1000, |_| "a".to_owned())]),
+            Err(CoverageTooLarge)
+        );
+        assert_eq!(
+            first_missing(&held, &[product(20, |_| "a".to_owned())]),
+            Ok(Vec::new())
+        );
     }
 
     #[test]

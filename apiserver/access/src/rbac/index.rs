@@ -50,11 +50,15 @@ impl RbacIndex {
     /// Adds or updates a Role, ClusterRole, RoleBinding or ClusterRoleBinding. Returns whether the object is one of
     /// these kinds; others are ignored.
     pub fn upsert(&mut self, object: &Tree) -> bool {
-        let Some(identity) = RbacObjectName::of(object) else { return false };
+        let Some(identity) = RbacObjectName::of(object) else {
+            return false;
+        };
         let namespace: Arc<str> = identity.namespace.into();
         let scope = self.scopes.entry(namespace.clone()).or_default();
         if identity.is_role {
-            scope.roles.insert(identity.name.into(), PolicyRule::of_role(object).into());
+            scope
+                .roles
+                .insert(identity.name.into(), PolicyRule::of_role(object).into());
         } else {
             scope.forget_binding(identity.name);
             scope.add_binding(IndexedBinding::read(object, namespace, identity.name.into()));
@@ -65,8 +69,12 @@ impl RbacIndex {
     /// Removes a deleted object. Only its kind, namespace and name are used. Returns whether the object is one of the
     /// four kinds.
     pub fn remove(&mut self, object: &Tree) -> bool {
-        let Some(identity) = RbacObjectName::of(object) else { return false };
-        let Some(scope) = self.scopes.get_mut(identity.namespace) else { return true };
+        let Some(identity) = RbacObjectName::of(object) else {
+            return false;
+        };
+        let Some(scope) = self.scopes.get_mut(identity.namespace) else {
+            return true;
+        };
         if identity.is_role {
             scope.roles.remove(identity.name);
         } else {
@@ -93,18 +101,33 @@ impl RbacIndex {
         user: &UserInfo,
         visit: &mut dyn FnMut(BindingItem<'_>) -> bool,
     ) -> bool {
-        let subject = binding.subject_of(user).expect("looked up by one of the user's subjects");
+        let subject = binding
+            .subject_of(user)
+            .expect("looked up by one of the user's subjects");
         let Some(rules) = self.rules(&binding.role_kind, &binding.role, &binding.namespace) else {
-            return visit(BindingItem::Missing { kind: &binding.role_kind, name: &binding.role });
+            return visit(BindingItem::Missing {
+                kind: &binding.role_kind,
+                name: &binding.role,
+            });
         };
-        rules.iter().all(|rule| visit(BindingItem::Rule { rule, binding, subject }))
+        rules.iter().all(|rule| {
+            visit(BindingItem::Rule {
+                rule,
+                binding,
+                subject,
+            })
+        })
     }
 }
 
 impl RuleResolver for RbacIndex {
     fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(BindingItem<'_>) -> bool) {
         let namespaced = Some(namespace).filter(|namespace| !namespace.is_empty());
-        for scope in [""].into_iter().chain(namespaced).filter_map(|namespace| self.scopes.get(namespace)) {
+        for scope in [""]
+            .into_iter()
+            .chain(namespaced)
+            .filter_map(|namespace| self.scopes.get(namespace))
+        {
             for binding in scope.bindings_of(user) {
                 if !self.visit_binding(binding, user, visit) {
                     return;
@@ -135,7 +158,9 @@ impl NamespaceRoles {
     }
 
     fn forget_binding(&mut self, name: &str) {
-        let Some(binding) = self.bindings.remove(name) else { return };
+        let Some(binding) = self.bindings.remove(name) else {
+            return;
+        };
         for subject in &binding.subjects {
             let (map, subject) = self.map_of(subject);
             let had = map.get(&subject).map(|bindings| &**bindings).unwrap_or_default();
@@ -153,19 +178,25 @@ impl NamespaceRoles {
         match subject {
             RbacSubject::User(name) => (&mut self.users, name.as_str().into()),
             RbacSubject::Group(name) => (&mut self.groups, name.as_str().into()),
-            RbacSubject::ServiceAccount { namespace, name } => {
-                (&mut self.users, user::service_account_username(namespace, name).into())
-            }
+            RbacSubject::ServiceAccount { namespace, name } => (
+                &mut self.users,
+                user::service_account_username(namespace, name).into(),
+            ),
         }
     }
 
     /// Returns the bindings of `user` without duplicates, ordered by name.
     fn bindings_of(&self, user: &UserInfo) -> Vec<&Arc<IndexedBinding>> {
-        let groups = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
+        let groups = user
+            .groups
+            .iter()
+            .filter_map(|group| self.groups.get(group.as_str()));
         let own = self.users.get(user.name.as_str());
         // Most users have three bindings through `system:authenticated`, and a few of their own.
         let mut found: Vec<&Arc<IndexedBinding>> = Vec::with_capacity(8);
-        own.into_iter().chain(groups).for_each(|list| found.extend(list.iter()));
+        own.into_iter()
+            .chain(groups)
+            .for_each(|list| found.extend(list.iter()));
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
         found
@@ -190,7 +221,15 @@ impl RbacObjectName<'_> {
             "RoleBinding" => (false, true),
             _ => return None,
         };
-        let namespace = if is_namespaced { text(metadata, "namespace") } else { "" };
-        Some(RbacObjectName { is_role, namespace, name: text(metadata, "name") })
+        let namespace = if is_namespaced {
+            text(metadata, "namespace")
+        } else {
+            ""
+        };
+        Some(RbacObjectName {
+            is_role,
+            namespace,
+            name: text(metadata, "name"),
+        })
     }
 }

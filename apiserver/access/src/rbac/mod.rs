@@ -65,7 +65,11 @@ pub struct WebhookVerdict {
 impl WebhookVerdict {
     /// Refuses a request because no answer is available.
     pub fn failed(error: impl Into<String>) -> WebhookVerdict {
-        WebhookVerdict { denied: true, error: error.into(), ..WebhookVerdict::default() }
+        WebhookVerdict {
+            denied: true,
+            error: error.into(),
+            ..WebhookVerdict::default()
+        }
     }
 }
 
@@ -81,7 +85,10 @@ impl AuthorizationDecision {
 
     /// Returns whether a webhook refuses the request, whatever later authorizers say.
     pub fn is_denied(&self) -> bool {
-        matches!(self, AuthorizationDecision::Reviewed(WebhookVerdict { denied: true, .. }))
+        matches!(
+            self,
+            AuthorizationDecision::Reviewed(WebhookVerdict { denied: true, .. })
+        )
     }
 
     /// Returns why a webhook could not be asked, if that is the case.
@@ -167,7 +174,11 @@ pub fn authorize(
     let mut allowed = None;
     let mut errors = Vec::new();
     roles.visit(user, &attributes.namespace, &mut |found| match found {
-        BindingItem::Rule { rule, binding, subject } => {
+        BindingItem::Rule {
+            rule,
+            binding,
+            subject,
+        } => {
             let allows = rule.allows(attributes);
             if allows {
                 allowed = Some(RuleSource::new(binding, subject));
@@ -190,7 +201,11 @@ pub fn authorize(
 pub(crate) fn missing_role(kind: &str, name: &str) -> String {
     match kind {
         "Role" | "ClusterRole" => {
-            format!("{}.{GROUP} {} not found", kind.to_ascii_lowercase(), go::quote(name))
+            format!(
+                "{}.{GROUP} {} not found",
+                kind.to_ascii_lowercase(),
+                go::quote(name)
+            )
         }
         other => format!("unsupported role reference kind: {}", go::quote(other)),
     }

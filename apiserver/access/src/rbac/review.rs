@@ -33,21 +33,40 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
         groups: strings(&spec["groups"]),
         extra: spec["extra"]
             .as_object()
-            .map(|extra| extra.iter().map(|(key, values)| (key.clone(), strings(values))).collect())
+            .map(|extra| {
+                extra
+                    .iter()
+                    .map(|(key, values)| (key.clone(), strings(values)))
+                    .collect()
+            })
             .unwrap_or_default(),
     });
     let resource = &spec["resourceAttributes"];
     if !resource.is_object() {
         let path = &spec["nonResourceAttributes"];
         let attributes = RequestAttributes::path(&text(path, "verb"), &text(path, "path"));
-        return AccessReviewSpec { user, attributes, errors: Vec::new() };
+        return AccessReviewSpec {
+            user,
+            attributes,
+            errors: Vec::new(),
+        };
     }
 
     let mut errors = Vec::new();
-    let fields =
-        selector(&resource["fieldSelector"], "fieldSelector", &mut errors, parse_fields, field_requirement);
-    let labels =
-        selector(&resource["labelSelector"], "labelSelector", &mut errors, parse_labels, label_requirement);
+    let fields = selector(
+        &resource["fieldSelector"],
+        "fieldSelector",
+        &mut errors,
+        parse_fields,
+        field_requirement,
+    );
+    let labels = selector(
+        &resource["labelSelector"],
+        "labelSelector",
+        &mut errors,
+        parse_labels,
+        label_requirement,
+    );
     let version = match text(resource, "version") {
         version if version.is_empty() => "*".to_owned(),
         version => version,
@@ -65,7 +84,11 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
         fields,
         labels,
     };
-    AccessReviewSpec { user, attributes, errors }
+    AccessReviewSpec {
+        user,
+        attributes,
+        errors,
+    }
 }
 
 /// Returns the status of a SubjectAccessReview.
@@ -79,8 +102,11 @@ pub fn status(specification: &AccessReviewSpec, decision: &AuthorizationDecision
     if !reason.is_empty() {
         status.insert("reason".into(), reason.into());
     }
-    let errors: Vec<&str> =
-        decision.error().into_iter().chain(specification.errors.iter().map(String::as_str)).collect();
+    let errors: Vec<&str> = decision
+        .error()
+        .into_iter()
+        .chain(specification.errors.iter().map(String::as_str))
+        .collect();
     if !errors.is_empty() {
         status.insert("evaluationError".into(), errors.join("; ").into());
     }
@@ -103,7 +129,9 @@ pub fn rules_for(roles: &dyn RuleResolver, user: &UserInfo, namespace: &str) -> 
     let mut resolved = UserRules::default();
     if node_identity(user).is_some() {
         resolved.incomplete = true;
-        resolved.errors.push("node authorizer does not support user rule resolution".to_owned());
+        resolved
+            .errors
+            .push("node authorizer does not support user rule resolution".to_owned());
     }
     roles.visit(user, namespace, &mut |found| {
         match found {
@@ -122,7 +150,13 @@ pub fn rules_review_status(roles: &dyn RuleResolver, user: &UserInfo, namespace:
     let mut path_rules: Vec<Tree> = Vec::new();
     for rule in &resolved.rules {
         if !rule.resources.is_empty() {
-            resource_rules.push(PolicyRule { non_resource_urls: Vec::new(), ..rule.clone() }.to_tree());
+            resource_rules.push(
+                PolicyRule {
+                    non_resource_urls: Vec::new(),
+                    ..rule.clone()
+                }
+                .to_tree(),
+            );
         }
         if !rule.non_resource_urls.is_empty() {
             path_rules.push(json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls}));
@@ -149,7 +183,10 @@ fn selector(
     requirement: fn(&Tree) -> Option<SelectorRequirement>,
 ) -> Vec<SelectorRequirement> {
     let raw = text(tree, "rawSelector");
-    let listed = tree["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let listed = tree["requirements"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let (found, complete) = if listed.is_empty() {
         match parse(&raw) {
             Some(found) => (found, true),
@@ -161,7 +198,11 @@ fn selector(
         (found, complete)
     };
     if !complete {
-        let how = if found.is_empty() { "ignored" } else { "partially ignored" };
+        let how = if found.is_empty() {
+            "ignored"
+        } else {
+            "partially ignored"
+        };
         errors.push(format!("spec.resourceAttributes.{name} {how} due to parse error"));
     }
     found
@@ -179,7 +220,11 @@ pub fn parse_fields(raw: &str) -> Option<Vec<SelectorRequirement>> {
             ]
             .into_iter()
             .find_map(|(sign, operator)| term.split_once(sign).map(|(key, value)| (key, operator, value)))?;
-            Some(SelectorRequirement { key: key.to_owned(), operator, values: vec![value.to_owned()] })
+            Some(SelectorRequirement {
+                key: key.to_owned(),
+                operator,
+                values: vec![value.to_owned()],
+            })
         })
         .collect()
 }
@@ -211,7 +256,11 @@ fn split_terms(raw: &str) -> Vec<&str> {
 
 fn parse_label_term(term: &str) -> Option<SelectorRequirement> {
     let make = |key: &str, operator, values: Vec<String>| {
-        is_label_key(key).then(|| SelectorRequirement { key: key.to_owned(), operator, values })
+        is_label_key(key).then(|| SelectorRequirement {
+            key: key.to_owned(),
+            operator,
+            values,
+        })
     };
     if let Some(key) = term.strip_prefix('!') {
         return make(key.trim(), RequirementOperator::DoesNotExist, Vec::new());
@@ -238,7 +287,10 @@ fn parse_label_term(term: &str) -> Option<SelectorRequirement> {
     };
     let set = set.trim().strip_prefix('(')?.strip_suffix(')')?;
     let values: Vec<String> = set.split(',').map(|value| value.trim().to_owned()).collect();
-    values.iter().all(|value| is_label_value(value)).then(|| make(key, operator, values))?
+    values
+        .iter()
+        .all(|value| is_label_value(value))
+        .then(|| make(key, operator, values))?
 }
 
 fn is_label_key(key: &str) -> bool {
@@ -251,7 +303,9 @@ fn is_label_key(key: &str) -> bool {
 }
 
 fn is_label_value(value: &str) -> bool {
-    let inner = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let inner = value
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let ends = |edge: Option<u8>| edge.is_none_or(|byte| byte.is_ascii_alphanumeric());
     value.len() <= 63 && inner && ends(value.bytes().next()) && ends(value.bytes().last())
 }
@@ -263,7 +317,11 @@ fn field_requirement(tree: &Tree) -> Option<SelectorRequirement> {
         ("NotIn", 1) => RequirementOperator::NotEquals,
         _ => return None,
     };
-    Some(SelectorRequirement { key: text(tree, "key"), operator, values })
+    Some(SelectorRequirement {
+        key: text(tree, "key"),
+        operator,
+        values,
+    })
 }
 
 fn label_requirement(tree: &Tree) -> Option<SelectorRequirement> {
@@ -276,7 +334,11 @@ fn label_requirement(tree: &Tree) -> Option<SelectorRequirement> {
         _ => return None,
     };
     let key = text(tree, "key");
-    is_label_key(&key).then_some(SelectorRequirement { key, operator, values })
+    is_label_key(&key).then_some(SelectorRequirement {
+        key,
+        operator,
+        values,
+    })
 }
 
 fn text(tree: &Tree, field: &str) -> String {

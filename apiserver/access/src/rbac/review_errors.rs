@@ -56,11 +56,19 @@ pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFi
     let mut faults = Vec::new();
     if resource.is_object() && path.is_object() {
         let detail = "cannot be specified in combination with resourceAttributes";
-        faults.push(ReviewFieldError::invalid("spec.nonResourceAttributes", path_value(path), detail));
+        faults.push(ReviewFieldError::invalid(
+            "spec.nonResourceAttributes",
+            path_value(path),
+            detail,
+        ));
     }
     if !resource.is_object() && !path.is_object() {
         let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        faults.push(ReviewFieldError::invalid("spec.resourceAttributes", Tree::Null, detail));
+        faults.push(ReviewFieldError::invalid(
+            "spec.resourceAttributes",
+            Tree::Null,
+            detail,
+        ));
     }
     let has_user = spec["user"].as_str().is_some_and(|user| !user.is_empty());
     let has_groups = spec["groups"].as_array().is_some_and(|groups| !groups.is_empty());
@@ -79,11 +87,19 @@ pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFi
         let asked = resource["namespace"].as_str().unwrap_or_default();
         if resource.is_object() && asked != namespace {
             let field = "spec.resourceAttributes.namespace";
-            faults.push(ReviewFieldError::invalid(field, asked.into(), "must match metadata.namespace"));
+            faults.push(ReviewFieldError::invalid(
+                field,
+                asked.into(),
+                "must match metadata.namespace",
+            ));
         }
         if path.is_object() {
             let detail = "disallowed on this kind of request";
-            faults.push(ReviewFieldError::invalid("spec.nonResourceAttributes", path_value(path), detail));
+            faults.push(ReviewFieldError::invalid(
+                "spec.nonResourceAttributes",
+                path_value(path),
+                detail,
+            ));
         }
     }
     faults
@@ -97,9 +113,20 @@ fn metadata_faults(kind: &str, review: &Tree, namespace: &str, faults: &mut Vec<
         "namespace" => is_local && *value == namespace,
         _ => value.is_null(),
     };
-    if !review["metadata"].as_object().is_none_or(|fields| fields.iter().all(allowed)) {
-        let detail = if is_local { "must be empty except for namespace" } else { "must be empty" };
-        faults.push(ReviewFieldError::invalid("metadata", review["metadata"].clone(), detail));
+    if !review["metadata"]
+        .as_object()
+        .is_none_or(|fields| fields.iter().all(allowed))
+    {
+        let detail = if is_local {
+            "must be empty except for namespace"
+        } else {
+            "must be empty"
+        };
+        faults.push(ReviewFieldError::invalid(
+            "metadata",
+            review["metadata"].clone(),
+            detail,
+        ));
     }
 }
 
@@ -109,14 +136,24 @@ fn selector_faults(name: &str, selector: &Tree, faults: &mut Vec<ReviewFieldErro
     }
     let path = format!("spec.resourceAttributes.{name}");
     let raw = selector["rawSelector"].as_str().unwrap_or_default();
-    let requirements = selector["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let requirements = selector["requirements"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     if !raw.is_empty() && !requirements.is_empty() {
         let detail = "may not specified at the same time as requirements";
-        faults.push(ReviewFieldError::invalid(&format!("{path}.rawSelector"), raw.into(), detail));
+        faults.push(ReviewFieldError::invalid(
+            &format!("{path}.rawSelector"),
+            raw.into(),
+            detail,
+        ));
     }
     if raw.is_empty() && requirements.is_empty() {
         let detail = format!("when {path} is specified, requirements or rawSelector is required");
-        faults.push(ReviewFieldError::required(format!("{path}.requirements"), &detail));
+        faults.push(ReviewFieldError::required(
+            format!("{path}.requirements"),
+            &detail,
+        ));
     }
     for (index, requirement) in requirements.iter().enumerate() {
         requirement_faults(&format!("{path}.requirements[{index}]"), requirement, faults);
@@ -126,9 +163,14 @@ fn selector_faults(name: &str, selector: &Tree, faults: &mut Vec<ReviewFieldErro
 /// Checks a requirement of a selector. Unknown operators are accepted, because newer clients may use them.
 fn requirement_faults(path: &str, requirement: &Tree, faults: &mut Vec<ReviewFieldError>) {
     if requirement["key"].as_str().is_none_or(str::is_empty) {
-        faults.push(ReviewFieldError::required(format!("{path}.key"), "must be specified"));
+        faults.push(ReviewFieldError::required(
+            format!("{path}.key"),
+            "must be specified",
+        ));
     }
-    let has_values = requirement["values"].as_array().is_some_and(|values| !values.is_empty());
+    let has_values = requirement["values"]
+        .as_array()
+        .is_some_and(|values| !values.is_empty());
     match requirement["operator"].as_str().unwrap_or_default() {
         "In" | "NotIn" if !has_values => {
             let detail = "must be specified when `operator` is 'In' or 'NotIn'";

@@ -33,8 +33,17 @@ impl PolicyRule {
     pub fn full_authority() -> [PolicyRule; 2] {
         let all = || vec!["*".to_owned()];
         [
-            PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() },
-            PolicyRule { verbs: all(), non_resource_urls: all(), ..PolicyRule::default() },
+            PolicyRule {
+                verbs: all(),
+                api_groups: all(),
+                resources: all(),
+                ..PolicyRule::default()
+            },
+            PolicyRule {
+                verbs: all(),
+                non_resource_urls: all(),
+                ..PolicyRule::default()
+            },
         ]
     }
 
@@ -42,7 +51,9 @@ impl PolicyRule {
     /// stored.
     pub fn of_role(role: &Tree) -> Vec<PolicyRule> {
         let rules = role.get("rules").and_then(Tree::as_array);
-        rules.map(|rules| rules.iter().filter_map(PolicyRule::from_tree).collect()).unwrap_or_default()
+        rules
+            .map(|rules| rules.iter().filter_map(PolicyRule::from_tree).collect())
+            .unwrap_or_default()
     }
 
     /// Reads a rule from a role's list.
@@ -61,7 +72,10 @@ impl PolicyRule {
             return false;
         }
         if !request.is_resource {
-            return self.non_resource_urls.iter().any(|url| path_matches(url, &request.path));
+            return self
+                .non_resource_urls
+                .iter()
+                .any(|url| path_matches(url, &request.path));
         }
         has_or_all(&self.api_groups, &request.group)
             && self
@@ -101,9 +115,9 @@ fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     }
     match subresource {
         "" => rule == resource,
-        sub => {
-            rule.split_once('/').is_some_and(|(have, rest)| rest == sub && (have == resource || have == "*"))
-        }
+        sub => rule
+            .split_once('/')
+            .is_some_and(|(have, rest)| rest == sub && (have == resource || have == "*")),
     }
 }
 

@@ -14,15 +14,26 @@ use crate::node::NodeRelations;
 fn rule(text: &str) -> PolicyRule {
     let words: Vec<Vec<String>> = text
         .split(' ')
-        .map(|word| word.split(',').filter(|part| *part != "-").map(str::to_owned).collect())
+        .map(|word| {
+            word.split(',')
+                .filter(|part| *part != "-")
+                .map(str::to_owned)
+                .collect()
+        })
         .collect();
     match words.as_slice() {
-        [verbs, urls] => {
-            PolicyRule { verbs: verbs.clone(), non_resource_urls: urls.clone(), ..PolicyRule::default() }
-        }
+        [verbs, urls] => PolicyRule {
+            verbs: verbs.clone(),
+            non_resource_urls: urls.clone(),
+            ..PolicyRule::default()
+        },
         [verbs, groups, resources, names] => PolicyRule {
             verbs: verbs.clone(),
-            api_groups: if groups.is_empty() { vec![String::new()] } else { groups.clone() },
+            api_groups: if groups.is_empty() {
+                vec![String::new()]
+            } else {
+                groups.clone()
+            },
             resources: resources.clone(),
             resource_names: names.clone(),
             ..PolicyRule::default()
@@ -104,16 +115,42 @@ fn cluster() -> RbacIndex {
                 "get,list - pods -",
             ],
         ),
-        binding("ClusterRoleBinding", "", "editor", "ClusterRole", "editor", &["User:alice"]),
+        binding(
+            "ClusterRoleBinding",
+            "",
+            "editor",
+            "ClusterRole",
+            "editor",
+            &["User:alice"],
+        ),
         role(
             "ClusterRole",
             "",
             "escalator",
             &["escalate,bind rbac.authorization.k8s.io clusterroles,roles -"],
         ),
-        binding("ClusterRoleBinding", "", "escalator", "ClusterRole", "escalator", &["User:bob"]),
-        role("Role", "ns", "r", &["get,list - pods,pods/log -", "update - configmaps a"]),
-        binding("RoleBinding", "ns", "dave", "Role", "r", &["User:dave", "ServiceAccount:default"]),
+        binding(
+            "ClusterRoleBinding",
+            "",
+            "escalator",
+            "ClusterRole",
+            "escalator",
+            &["User:bob"],
+        ),
+        role(
+            "Role",
+            "ns",
+            "r",
+            &["get,list - pods,pods/log -", "update - configmaps a"],
+        ),
+        binding(
+            "RoleBinding",
+            "ns",
+            "dave",
+            "Role",
+            "r",
+            &["User:dave", "ServiceAccount:default"],
+        ),
         binding("RoleBinding", "ns", "lost", "ClusterRole", "nope", &["User:lost"]),
         binding("RoleBinding", "ns", "lost-too", "Role", "gone", &["User:lost"]),
         binding("RoleBinding", "ns", "mixed", "Role", "nope", &["Group:mixed"]),
@@ -128,7 +165,12 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
     let index = cluster();
     let check = |user: UserInfo, asked: RequestAttributes, want: (bool, String)| {
         let decision = authorize(&index, &user, &asked);
-        assert_eq!((decision.is_allowed(), decision.reason().to_owned()), want, "{} {asked:?}", user.name);
+        assert_eq!(
+            (decision.is_allowed(), decision.reason().to_owned()),
+            want,
+            "{} {asked:?}",
+            user.name
+        );
     };
     let allow = |reason: &str| (true, format!("RBAC: allowed by {reason}"));
     let none = |reason: &str| (false, reason.to_owned());
@@ -145,7 +187,11 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
         request("list - pods"),
         allow(r#"ClusterRoleBinding "editor" of ClusterRole "editor" to User "alice""#),
     );
-    check(user("dave"), pods(), allow(r#"RoleBinding "dave/ns" of Role "r" to User "dave""#));
+    check(
+        user("dave"),
+        pods(),
+        allow(r#"RoleBinding "dave/ns" of Role "r" to User "dave""#),
+    );
     check(user("dave"), pods().in_namespace("other"), none(""));
     check(user("dave"), request("list - pods"), none(""));
     check(
@@ -153,7 +199,11 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
         pods(),
         allow(r#"RoleBinding "dave/ns" of Role "r" to ServiceAccount "default/ns""#),
     );
-    check(UserInfo::service_account("other", "default", "1"), pods(), none(""));
+    check(
+        UserInfo::service_account("other", "default", "1"),
+        pods(),
+        none(""),
+    );
     check(
         UserInfo::anonymous(),
         request("get /healthz"),
@@ -198,16 +248,32 @@ fn changes_of_an_index_do_not_affect_its_clones() {
     assert!(allowed(&pinned, &dave), "the pinned view is unchanged");
 
     // A binding that contains a subject twice, and another binding for the same subject.
-    index.upsert(&binding("RoleBinding", "ns", "also", "Role", "none", &["User:erin", "User:erin"]));
+    index.upsert(&binding(
+        "RoleBinding",
+        "ns",
+        "also",
+        "Role",
+        "none",
+        &["User:erin", "User:erin"],
+    ));
     assert!(allowed(&index, &UserInfo::authenticated("erin", &[])));
     index.remove(&json!({"kind": "RoleBinding", "metadata": {"namespace": "ns", "name": "also"}}));
-    assert!(allowed(&index, &UserInfo::authenticated("erin", &[])), "the other binding remains");
+    assert!(
+        allowed(&index, &UserInfo::authenticated("erin", &[])),
+        "the other binding remains"
+    );
 
     index.upsert(&role("Role", "ns", "r", &["get - pods -"]));
-    assert!(!allowed(&index, &UserInfo::authenticated("erin", &[])), "the role no longer allows list");
+    assert!(
+        !allowed(&index, &UserInfo::authenticated("erin", &[])),
+        "the role no longer allows list"
+    );
     index.upsert(&role("Role", "ns", "r", &["list - pods -"]));
     index.remove(&json!({"kind": "RoleBinding", "metadata": {"namespace": "ns", "name": "dave"}}));
-    assert!(!allowed(&index, &UserInfo::authenticated("erin", &[])), "the binding was deleted");
+    assert!(
+        !allowed(&index, &UserInfo::authenticated("erin", &[])),
+        "the binding was deleted"
+    );
     assert!(!index.upsert(&json!({"kind": "Pod", "metadata": {"name": "x"}})));
 }
 
@@ -227,7 +293,11 @@ fn messages_of_refusals_are_those_of_upstream() {
         "why",
         r#"deployments.apps is forbidden: User "carol" cannot list resource "deployments" in API group "apps" at the cluster scope: why"#,
     );
-    check(request("get /metrics"), "", r#"forbidden: User "carol" cannot get path "/metrics""#);
+    check(
+        request("get /metrics"),
+        "",
+        r#"forbidden: User "carol" cannot get path "/metrics""#,
+    );
 }
 
 #[test]
@@ -244,7 +314,12 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
 
     check(
         "alice",
-        role("Role", "ns", "esc", &["get,list,watch - pods -", "get - secrets -"]),
+        role(
+            "Role",
+            "ns",
+            "esc",
+            &["get,list,watch - pods -", "get - secrets -"],
+        ),
         &format!(
             "roles.rbac.authorization.k8s.io \"esc\" is forbidden: {alice}\n\
          {{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"watch\"]}}\n\
@@ -254,7 +329,12 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
     check("alice", role("Role", "ns", "ok", &["get - pods -"]), "");
     check(
         "alice",
-        role("Role", "ns", "r", &["get,list - pods,pods/log -", "update - configmaps a"]),
+        role(
+            "Role",
+            "ns",
+            "r",
+            &["get,list - pods,pods/log -", "update - configmaps a"],
+        ),
         &format!(
             "roles.rbac.authorization.k8s.io \"r\" is forbidden: {alice}\n\
          {{APIGroups:[\"\"], Resources:[\"configmaps\"], ResourceNames:[\"a\"], Verbs:[\"update\"]}}\n\
@@ -288,7 +368,11 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
     let mut owned = strong.clone();
     owned["metadata"]["finalizers"] = json!(["x"]);
     let user = UserInfo::authenticated("alice", &[]);
-    assert_eq!(check_role(&chain, &user, &owned, Some(&strong)), Ok(()), "finalizers are not checked");
+    assert_eq!(
+        check_role(&chain, &user, &owned, Some(&strong)),
+        Ok(()),
+        "finalizers are not checked"
+    );
     owned["metadata"]["labels"] = json!({"a": "b"});
     assert!(
         check_role(&chain, &user, &owned, Some(&strong)).is_err(),
@@ -296,7 +380,10 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
     );
     check("bob", role("Role", "ns", "escalated", &["* - secrets -"]), "");
     let root = UserInfo::authenticated("root", &[crate::groups::MASTERS]);
-    assert_eq!(check_role(&chain, &root, &role("ClusterRole", "", "x", &["* * * -"]), None), Ok(()));
+    assert_eq!(
+        check_role(&chain, &root, &role("ClusterRole", "", "x", &["* * * -"]), None),
+        Ok(())
+    );
 }
 
 #[test]
@@ -307,7 +394,10 @@ fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
         let user = UserInfo::authenticated(user, &[]);
         let got = check_binding(&chain, &user, &binding, None).map_err(|refusal| refusal.to_string());
         let got = got.err().unwrap_or_default();
-        assert!(got.starts_with(want) && got.is_empty() == want.is_empty(), "{got}");
+        assert!(
+            got.starts_with(want) && got.is_empty() == want.is_empty(),
+            "{got}"
+        );
     };
     let to = |role_kind: &str, role: &str| binding("RoleBinding", "ns", "b", role_kind, role, &["User:x"]);
     check(
@@ -315,10 +405,21 @@ fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
         to("Role", "r"),
         "rolebindings.rbac.authorization.k8s.io \"b\" is forbidden: user \"alice\" (groups=[\"system:authenticated\"]) is attempting",
     );
-    check("alice", to("Role", "nope"), "rolebindings.rbac.authorization.k8s.io \"nope\" not found");
     check(
         "alice",
-        binding("ClusterRoleBinding", "", "b", "ClusterRole", "system:basic-user", &["User:x"]),
+        to("Role", "nope"),
+        "rolebindings.rbac.authorization.k8s.io \"nope\" not found",
+    );
+    check(
+        "alice",
+        binding(
+            "ClusterRoleBinding",
+            "",
+            "b",
+            "ClusterRole",
+            "system:basic-user",
+            &["User:x"],
+        ),
         "",
     );
     check("bob", to("ClusterRole", "cluster-admin"), "");
@@ -340,7 +441,10 @@ fn a_rules_review_lists_the_rules_in_order() {
     assert!(status.get("evaluationError").is_none());
     let node = rules_review_status(&cluster(), &UserInfo::node("n1"), "ns");
     assert_eq!(node["incomplete"], true);
-    assert_eq!(node["evaluationError"], "node authorizer does not support user rule resolution");
+    assert_eq!(
+        node["evaluationError"],
+        "node authorizer does not support user rule resolution"
+    );
 }
 
 #[test]
@@ -377,8 +481,14 @@ fn an_access_review_contains_the_reason() {
 fn selectors_are_parsed() {
     let fields = parse_fields("spec.nodeName=n1,status.phase!=Running").expect("a selector");
     assert_eq!(
-        fields.iter().map(|field| (field.key.as_str(), field.operator)).collect::<Vec<_>>(),
-        [("spec.nodeName", RequirementOperator::Equals), ("status.phase", RequirementOperator::NotEquals),]
+        fields
+            .iter()
+            .map(|field| (field.key.as_str(), field.operator))
+            .collect::<Vec<_>>(),
+        [
+            ("spec.nodeName", RequirementOperator::Equals),
+            ("status.phase", RequirementOperator::NotEquals),
+        ]
     );
     assert_eq!(parse_fields("nonsense"), None);
     let labels = parse_labels("a=b, c in (x, y),!d,e,f!=g,h notin (z)").expect("a selector");
@@ -394,8 +504,10 @@ fn selectors_are_parsed() {
 fn reviews_with_an_invalid_spec_are_refused() {
     let check = |kind: &str, review: Tree, want: &[(&str, &str)]| {
         let faults = review_faults(kind, &review, "ns");
-        let got: Vec<(&str, &str)> =
-            faults.iter().map(|fault| (fault.field.as_str(), fault.detail.as_str())).collect();
+        let got: Vec<(&str, &str)> = faults
+            .iter()
+            .map(|fault| (fault.field.as_str(), fault.detail.as_str()))
+            .collect();
         assert_eq!(got, want, "{review}");
     };
     let neither = (
@@ -406,13 +518,19 @@ fn reviews_with_an_invalid_spec_are_refused() {
     check(
         "SubjectAccessReview",
         json!({"spec": {}}),
-        &[neither, ("spec.user", "at least one of user or group must be specified")],
+        &[
+            neither,
+            ("spec.user", "at least one of user or group must be specified"),
+        ],
     );
     check("SelfSubjectAccessReview", json!({"spec": {}}), &[neither]);
     check(
         "SubjectAccessReview",
         json!({"spec": {"user": "x", "nonResourceAttributes": {"path": "/"}, "resourceAttributes": pods}}),
-        &[("spec.nonResourceAttributes", "cannot be specified in combination with resourceAttributes")],
+        &[(
+            "spec.nonResourceAttributes",
+            "cannot be specified in combination with resourceAttributes",
+        )],
     );
     let selector =
         json!({"rawSelector": "a=b", "requirements": [{"key": "k", "operator": "In", "values": ["v"]}]});
@@ -438,7 +556,10 @@ fn reviews_with_an_invalid_spec_are_refused() {
     check(
         local,
         json!({"metadata": {"namespace": "ns"}, "spec": {"user": "x", "resourceAttributes": {"namespace": "other"}}}),
-        &[("spec.resourceAttributes.namespace", "must match metadata.namespace")],
+        &[(
+            "spec.resourceAttributes.namespace",
+            "must match metadata.namespace",
+        )],
     );
     check(
         local,

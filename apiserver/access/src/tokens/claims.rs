@@ -70,7 +70,10 @@ impl TokenClaims {
         let mut user = UserInfo::service_account(&self.namespace, &self.account.name, &self.account.uid);
         let mut extra = |key: &str, value: &str| {
             if !value.is_empty() {
-                user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+                user.extra.insert(
+                    format!("authentication.kubernetes.io/{key}"),
+                    vec![value.to_owned()],
+                );
             }
         };
         if !self.id.is_empty() {
@@ -124,7 +127,14 @@ impl TokenClaims {
     /// claims.
     pub fn from_payload(payload: &[u8]) -> Option<TokenClaims> {
         let payload: TokenPayload = serde_json::from_slice(payload).ok()?;
-        let KubernetesClaims { namespace, node, pod, secret, serviceaccount, warnafter } = payload.kubernetes;
+        let KubernetesClaims {
+            namespace,
+            node,
+            pod,
+            secret,
+            serviceaccount,
+            warnafter,
+        } = payload.kubernetes;
         let bound = match (pod, secret, node) {
             (Some(pod), _, node) => BoundTo::Pod { pod, node },
             (None, Some(secret), _) => BoundTo::Secret(secret),
@@ -154,7 +164,9 @@ pub(crate) fn peek_issuer(payload: &[u8]) -> Option<String> {
         #[serde(default)]
         iss: String,
     }
-    serde_json::from_slice::<IssuerClaim>(payload).ok().map(|payload| payload.iss)
+    serde_json::from_slice::<IssuerClaim>(payload)
+        .ok()
+        .map(|payload| payload.iss)
 }
 
 /// The encoded payload. Its fields are in alphabetical order.

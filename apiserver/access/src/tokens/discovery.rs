@@ -57,8 +57,10 @@ pub fn configuration_with_keys(issuer: &str, jwks_uri: &str) -> Vec<u8> {
 
 /// Returns the key set.
 pub fn jwks<'a>(keys: impl IntoIterator<Item = &'a TokenSigningKey>) -> Vec<u8> {
-    serde_json::to_vec(&PublishedKeySet { keys: keys.into_iter().map(web_key).collect() })
-        .expect("plain strings")
+    serde_json::to_vec(&PublishedKeySet {
+        keys: keys.into_iter().map(web_key).collect(),
+    })
+    .expect("plain strings")
 }
 
 fn web_key(key: &TokenSigningKey) -> PublishedKey {

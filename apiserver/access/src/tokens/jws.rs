@@ -45,7 +45,11 @@ impl CompactJws<'_> {
 /// Returns `HEADER.PAYLOAD`, which has to be signed.
 pub(super) fn signing_input(key_id: &str, payload: &[u8]) -> String {
     let header = format!("{{\"alg\":\"RS256\",\"kid\":{}}}", json_tree::Value::from(key_id));
-    format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload))
+    format!(
+        "{}.{}",
+        URL_SAFE_NO_PAD.encode(header),
+        URL_SAFE_NO_PAD.encode(payload)
+    )
 }
 
 /// Adds the signature.

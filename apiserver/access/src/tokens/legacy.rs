@@ -93,7 +93,10 @@ impl SecretClaims {
     /// Gives the token an id, unless that is empty.
     #[must_use]
     pub fn with_id(self, id: &str) -> SecretClaims {
-        SecretClaims { jti: id.to_owned(), ..self }
+        SecretClaims {
+            jti: id.to_owned(),
+            ..self
+        }
     }
 
     /// Returns the user that the token identifies.

@@ -139,7 +139,12 @@ pub fn prepare(
 /// Checks that the name and the namespace in the request, if present, are those of the path.
 pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), TokenRequestError> {
     let checks = [
-        ("name", "metadata.name", name, "must match the service account name if specified"),
+        (
+            "name",
+            "metadata.name",
+            name,
+            "must match the service account name if specified",
+        ),
         (
             "namespace",
             "metadata.namespace",
@@ -185,11 +190,20 @@ pub fn grant(
 ) -> Result<TokenGrant, TokenRequestError> {
     let metadata = &account["metadata"];
     let namespace = text(&metadata["namespace"]);
-    let bound = bind(&request["spec"]["boundObjectRef"], namespace, text(&metadata["name"]), objects)?;
+    let bound = bind(
+        &request["spec"]["boundObjectRef"],
+        namespace,
+        text(&metadata["name"]),
+        objects,
+    )?;
     let audiences: Vec<String> = strings(&request["spec"]["audiences"]);
-    let asked = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
+    let asked = request["spec"]["expirationSeconds"]
+        .as_i64()
+        .unwrap_or(DEFAULT_SECONDS);
 
-    let for_api = audiences.iter().all(|audience| terms.audiences.contains(audience));
+    let for_api = audiences
+        .iter()
+        .all(|audience| terms.audiences.contains(audience));
     let extend =
         terms.extends && asked == POD_TOKEN_SECONDS && for_api && matches!(bound, BoundTo::Pod { .. });
     let now = terms.now.as_second();
@@ -205,7 +219,10 @@ pub fn grant(
         bound,
         warn_after: extend.then_some(now + asked),
     };
-    Ok(TokenGrant { claims, expiration: seconds(terms.now) + SignedDuration::from_secs(asked) })
+    Ok(TokenGrant {
+        claims,
+        expiration: seconds(terms.now) + SignedDuration::from_secs(asked),
+    })
 }
 
 fn bind(
@@ -217,10 +234,17 @@ fn bind(
     if !wanted.is_object() {
         return Ok(BoundTo::Account);
     }
-    let (version, kind, name) = (text(&wanted["apiVersion"]), text(&wanted["kind"]), text(&wanted["name"]));
+    let (version, kind, name) = (
+        text(&wanted["apiVersion"]),
+        text(&wanted["kind"]),
+        text(&wanted["name"]),
+    );
     let missing = |resource| match name {
         "" => TokenRequestError::BadRequest("Name parameter required.".to_owned()),
-        name => TokenRequestError::NotFound { resource, name: name.to_owned() },
+        name => TokenRequestError::NotFound {
+            resource,
+            name: name.to_owned(),
+        },
     };
     let (group, version) = version.split_once('/').unwrap_or(("", version));
     let (kind, object, bound) = match (group, kind) {
@@ -232,7 +256,10 @@ fn bind(
                     go::quote(account)
                 )));
             }
-            let bound = BoundTo::Pod { pod: reference(&pod), node: node_of(&pod, objects) };
+            let bound = BoundTo::Pod {
+                pod: reference(&pod),
+                node: node_of(&pod, objects),
+            };
             ("Pod", pod, bound)
         }
         ("", "Node") => {
@@ -241,7 +268,9 @@ fn bind(
             ("Node", node, bound)
         }
         ("", "Secret") => {
-            let secret = objects.secret(namespace, name).ok_or_else(|| missing("secrets"))?;
+            let secret = objects
+                .secret(namespace, name)
+                .ok_or_else(|| missing("secrets"))?;
             let bound = BoundTo::Secret(reference(&secret));
             ("Secret", secret, bound)
         }
@@ -269,13 +298,19 @@ fn bind(
 /// Returns the node of a pod, without a uid if the node does not exist.
 fn node_of(pod: &Tree, objects: &dyn BindableObjects) -> Option<BoundObjectRef> {
     let name = Some(text(&pod["spec"]["nodeName"])).filter(|name| !name.is_empty())?;
-    let unknown = || BoundObjectRef { name: name.to_owned(), uid: String::new() };
+    let unknown = || BoundObjectRef {
+        name: name.to_owned(),
+        uid: String::new(),
+    };
     Some(objects.node(name).map_or_else(unknown, |node| reference(&node)))
 }
 
 fn reference(object: &Tree) -> BoundObjectRef {
     let field = |name: &str| text(&object["metadata"][name]).to_owned();
-    BoundObjectRef { name: field("name"), uid: field("uid") }
+    BoundObjectRef {
+        name: field("name"),
+        uid: field("uid"),
+    }
 }
 
 /// Removes the fraction, because times in the API have whole seconds.

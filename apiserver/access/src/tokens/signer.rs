@@ -58,7 +58,11 @@ impl ServiceAccountSigner {
     /// Creates a signer with an existing key.
     pub fn with_key(key: TokenSigningKey) -> ServiceAccountSigner {
         let (_, receiver) = watch::channel(Some(Ok(Arc::new(key))));
-        ServiceAccountSigner { key: receiver, rotated: Arc::default(), sightings: CredentialUses::default() }
+        ServiceAccountSigner {
+            key: receiver,
+            rotated: Arc::default(),
+            sightings: CredentialUses::default(),
+        }
     }
 
     /// Generates a key in a thread. The key is not stored.
@@ -69,17 +73,23 @@ impl ServiceAccountSigner {
     /// Reads the key from `path`. If there is no such file, generates a key in a thread and writes it there with mode
     /// 0600 before it is used.
     pub fn load_or_generate(path: &Path) -> Result<ServiceAccountSigner, SignerError> {
-        let access = |source| SignerError::File { path: path.to_owned(), source: Arc::new(source) };
+        let access = |source| SignerError::File {
+            path: path.to_owned(),
+            source: Arc::new(source),
+        };
         if let Some(text) = private_file::read(path).map_err(access)? {
-            let key = TokenSigningKey::from_pem(&text)
-                .ok_or_else(|| SignerError::Malformed { path: path.to_owned() })?;
+            let key = TokenSigningKey::from_pem(&text).ok_or_else(|| SignerError::Malformed {
+                path: path.to_owned(),
+            })?;
             return Ok(ServiceAccountSigner::with_key(key));
         }
         let path = path.to_owned();
         Ok(ServiceAccountSigner::spawn(move || {
             let key = TokenSigningKey::generate()?;
-            private_file::write(&path, key.to_pem()?.as_bytes())
-                .map_err(|source| SignerError::File { path, source: Arc::new(source) })?;
+            private_file::write(&path, key.to_pem()?.as_bytes()).map_err(|source| SignerError::File {
+                path,
+                source: Arc::new(source),
+            })?;
             Ok(key)
         }))
     }
@@ -102,7 +112,11 @@ impl ServiceAccountSigner {
         // If there are no random numbers, `make` reports that.
         let _ = seeding.recv();
 
-        ServiceAccountSigner { key, rotated: Arc::default(), sightings: CredentialUses::default() }
+        ServiceAccountSigner {
+            key,
+            rotated: Arc::default(),
+            sightings: CredentialUses::default(),
+        }
     }
 
     /// Signs and verifies with the keys of a lineage from now on. Returns `false`, and changes nothing, if one is damaged.
@@ -111,8 +125,14 @@ impl ServiceAccountSigner {
         let keys = lineage
             .trusted()
             .map(|generation| TokenSigningKey::from_pem(generation.key.as_bytes()).map(Arc::new));
-        let Some(trusted) = keys.collect() else { return false };
-        let former = lineage.former().iter().map(|generation| generation.id.clone()).collect();
+        let Some(trusted) = keys.collect() else {
+            return false;
+        };
+        let former = lineage
+            .former()
+            .iter()
+            .map(|generation| generation.id.clone())
+            .collect();
         *self.rotated.write().unwrap_or_else(PoisonError::into_inner) = RotatedKeys { trusted, former };
         true
     }
@@ -120,7 +140,11 @@ impl ServiceAccountSigner {
     /// Returns the keys whose tokens are valid. The first one signs.
     pub fn trusted(&self) -> Vec<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.clone();
-        if rotated.is_empty() { self.key().into_iter().collect() } else { rotated }
+        if rotated.is_empty() {
+            self.key().into_iter().collect()
+        } else {
+            rotated
+        }
     }
 
     /// Returns whether a token names a key that a rotation has retired.
@@ -147,7 +171,13 @@ impl ServiceAccountSigner {
     /// Returns the key if it is available.
     pub fn key(&self) -> Option<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.first().cloned();
-        rotated.or_else(|| self.key.borrow().as_ref().and_then(|key| key.as_ref().ok()).cloned())
+        rotated.or_else(|| {
+            self.key
+                .borrow()
+                .as_ref()
+                .and_then(|key| key.as_ref().ok())
+                .cloned()
+        })
     }
 
     /// Waits for the key.
@@ -156,7 +186,10 @@ impl ServiceAccountSigner {
             return Ok(key);
         }
         let mut receiver = self.key.clone();
-        let found = receiver.wait_for(Option::is_some).await.map_err(|_| SignerError::Abandoned)?;
+        let found = receiver
+            .wait_for(Option::is_some)
+            .await
+            .map_err(|_| SignerError::Abandoned)?;
         found.clone().expect("waited for")
     }
 }

@@ -40,7 +40,15 @@ impl Objects {
         Objects(
             names
                 .into_iter()
-                .map(|name| (name, BoundObject { uid: format!("uid-{name}"), deleted: None }))
+                .map(|name| {
+                    (
+                        name,
+                        BoundObject {
+                            uid: format!("uid-{name}"),
+                            deleted: None,
+                        },
+                    )
+                })
                 .collect(),
         )
     }
@@ -74,27 +82,42 @@ fn claims(bound: BoundTo) -> TokenClaims {
         id: "3f0c".to_owned(),
         not_before: at(0).as_second(),
         namespace: "ns".to_owned(),
-        account: BoundObjectRef { name: "default".to_owned(), uid: "uid-sa/default".to_owned() },
+        account: BoundObjectRef {
+            name: "default".to_owned(),
+            uid: "uid-sa/default".to_owned(),
+        },
         bound,
         warn_after: None,
     }
 }
 
 fn reference(kind: &str, name: &str) -> BoundObjectRef {
-    BoundObjectRef { name: name.to_owned(), uid: format!("uid-{kind}/{name}") }
+    BoundObjectRef {
+        name: name.to_owned(),
+        uid: format!("uid-{kind}/{name}"),
+    }
 }
 
 #[test]
 fn the_payload_has_the_format_of_upstream() {
     let bound = BoundTo::Pod {
         pod: reference("pod", "p"),
-        node: Some(BoundObjectRef { name: "n".to_owned(), uid: String::new() }),
+        node: Some(BoundObjectRef {
+            name: "n".to_owned(),
+            uid: String::new(),
+        }),
     };
-    let token = key().sign(&TokenClaims { warn_after: Some(7), ..claims(bound) });
+    let token = key().sign(&TokenClaims {
+        warn_after: Some(7),
+        ..claims(bound)
+    });
     let parts: Vec<&str> = token.split('.').collect();
     let decode =
         |part: &str| String::from_utf8(URL_SAFE_NO_PAD.decode(part).expect("base64url")).expect("text");
-    assert_eq!(decode(parts[0]), format!(r#"{{"alg":"RS256","kid":"{}"}}"#, key().id()));
+    assert_eq!(
+        decode(parts[0]),
+        format!(r#"{{"alg":"RS256","kid":"{}"}}"#, key().id())
+    );
     assert_eq!(
         decode(parts[1]),
         concat!(
@@ -113,28 +136,50 @@ fn a_token_identifies_its_user() {
     let check = |bound: BoundTo, want: Value| {
         let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
         let token = key().sign(&claims(bound));
-        let verified = verifier.verify(&token, &[], at(1), &Objects::all()).expect("good");
+        let verified = verifier
+            .verify(&token, &[], at(1), &Objects::all())
+            .expect("good");
         assert_eq!(verified.audiences, api());
         let user = verified.claims.user();
         assert_eq!(user.name, "system:serviceaccount:ns:default");
         assert_eq!(user.uid, "uid-sa/default");
         assert_eq!(
             user.groups,
-            ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]
+            [
+                "system:serviceaccounts",
+                "system:serviceaccounts:ns",
+                "system:authenticated"
+            ]
         );
-        let extra: Vec<(&str, &str)> =
-            user.extra.iter().map(|(key, values)| (&key[29..], values[0].as_str())).collect();
+        let extra: Vec<(&str, &str)> = user
+            .extra
+            .iter()
+            .map(|(key, values)| (&key[29..], values[0].as_str()))
+            .collect();
         assert_eq!(json!(extra), want);
     };
     check(BoundTo::Account, json!([["credential-id", "JTI=3f0c"]]));
-    check(BoundTo::Secret(reference("secret", "s")), json!([["credential-id", "JTI=3f0c"]]));
+    check(
+        BoundTo::Secret(reference("secret", "s")),
+        json!([["credential-id", "JTI=3f0c"]]),
+    );
     check(
         BoundTo::Node(reference("node", "n")),
-        json!([["credential-id", "JTI=3f0c"], ["node-name", "n"], ["node-uid", "uid-node/n"]]),
+        json!([
+            ["credential-id", "JTI=3f0c"],
+            ["node-name", "n"],
+            ["node-uid", "uid-node/n"]
+        ]),
     );
-    let unknown_node = Some(BoundObjectRef { name: "gone".to_owned(), uid: String::new() });
+    let unknown_node = Some(BoundObjectRef {
+        name: "gone".to_owned(),
+        uid: String::new(),
+    });
     check(
-        BoundTo::Pod { pod: reference("pod", "p"), node: unknown_node },
+        BoundTo::Pod {
+            pod: reference("pod", "p"),
+            node: unknown_node,
+        },
         json!([
             ["credential-id", "JTI=3f0c"],
             ["node-name", "gone"],
@@ -149,7 +194,10 @@ fn invalid_tokens_are_refused_with_the_reason() {
     let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
     let check = |token: &str, now: Timestamp, objects: &Objects, want: &str| {
         let got = verifier.verify(token, &[], now, objects).map(|_| ());
-        assert_eq!(got.map_err(|error| error.to_string()).err().unwrap_or_default(), want);
+        assert_eq!(
+            got.map_err(|error| error.to_string()).err().unwrap_or_default(),
+            want
+        );
     };
     let all = Objects::all();
     let good = key().sign(&claims(BoundTo::Account));
@@ -159,9 +207,17 @@ fn invalid_tokens_are_refused_with_the_reason() {
     check(&good, at(-60), &all, "");
     check(&good, at(-61), &all, "service account token is not valid yet");
     check("garbage", at(0), &all, "invalid bearer token");
-    check("eyJhbGciOiJub25lIn0.eyJpc3MiOiJ4In0.", at(0), &all, "invalid bearer token");
+    check(
+        "eyJhbGciOiJub25lIn0.eyJpc3MiOiJ4In0.",
+        at(0),
+        &all,
+        "invalid bearer token",
+    );
 
-    let other = key().sign(&TokenClaims { issuer: "https://other".to_owned(), ..claims(BoundTo::Account) });
+    let other = key().sign(&TokenClaims {
+        issuer: "https://other".to_owned(),
+        ..claims(BoundTo::Account)
+    });
     check(&other, at(0), &all, "invalid bearer token");
     let audience = key().sign(&TokenClaims {
         audiences: vec!["a.example".into(), "b.example".into()],
@@ -179,15 +235,20 @@ fn invalid_tokens_are_refused_with_the_reason() {
     let none = format!("{}.{}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#), parts[1]);
     check(&none, at(0), &all, "invalid bearer token");
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(parts[1]).expect("base64url")).expect("text");
-    let forged = URL_SAFE_NO_PAD
-        .encode(payload.replace("ns:default", "kube-system:default").replace("\"ns\"", "\"kube-system\""));
+    let forged = URL_SAFE_NO_PAD.encode(
+        payload
+            .replace("ns:default", "kube-system:default")
+            .replace("\"ns\"", "\"kube-system\""),
+    );
     check(
         &format!("{}.{forged}.{}", parts[0], parts[2]),
         at(0),
         &all,
         "go-jose/go-jose: error in cryptographic primitive",
     );
-    let stranger = TokenSigningKey::generate().expect("a key").sign(&claims(BoundTo::Account));
+    let stranger = TokenSigningKey::generate()
+        .expect("a key")
+        .sign(&claims(BoundTo::Account));
     check(&stranger, at(0), &all, "invalid signature, no keys found");
 }
 
@@ -197,10 +258,18 @@ fn a_token_is_revoked_when_its_object_is_deleted() {
     let check = |bound: BoundTo, change: &dyn Fn(&mut Objects), want: &str| {
         let mut objects = Objects::all();
         change(&mut objects);
-        let got = verifier.verify(&key().sign(&claims(bound)), &[], at(100), &objects).map(|_| ());
-        assert_eq!(got.map_err(|error| error.to_string()).err().unwrap_or_default(), want);
+        let got = verifier
+            .verify(&key().sign(&claims(bound)), &[], at(100), &objects)
+            .map(|_| ());
+        assert_eq!(
+            got.map_err(|error| error.to_string()).err().unwrap_or_default(),
+            want
+        );
     };
-    let pod = || BoundTo::Pod { pod: reference("pod", "p"), node: None };
+    let pod = || BoundTo::Pod {
+        pod: reference("pod", "p"),
+        node: None,
+    };
     let remove = |name: &'static str| move |objects: &mut Objects| drop(objects.0.remove(name));
     let replace = |name: &'static str| {
         move |objects: &mut Objects| objects.0.get_mut(name).expect("there").uid = "new".to_owned()
@@ -208,17 +277,37 @@ fn a_token_is_revoked_when_its_object_is_deleted() {
     let delete = |name: &'static str, when: i64| {
         move |objects: &mut Objects| objects.0.get_mut(name).expect("there").deleted = Some(at(when))
     };
-    check(BoundTo::Account, &remove("sa/default"), "serviceaccounts \"default\" not found");
+    check(
+        BoundTo::Account,
+        &remove("sa/default"),
+        "serviceaccounts \"default\" not found",
+    );
     check(
         BoundTo::Account,
         &replace("sa/default"),
         "service account UID (new) does not match claim (uid-sa/default)",
     );
-    check(BoundTo::Account, &delete("sa/default", 39), "service account ns/default has been deleted");
+    check(
+        BoundTo::Account,
+        &delete("sa/default", 39),
+        "service account ns/default has been deleted",
+    );
     check(BoundTo::Account, &remove("pod/p"), "");
-    check(pod(), &remove("pod/p"), "service account token has been invalidated");
-    check(pod(), &replace("pod/p"), "pod UID (new) does not match service account pod ref claim (uid-pod/p)");
-    check(pod(), &delete("pod/p", 39), "service account token has been invalidated");
+    check(
+        pod(),
+        &remove("pod/p"),
+        "service account token has been invalidated",
+    );
+    check(
+        pod(),
+        &replace("pod/p"),
+        "pod UID (new) does not match service account pod ref claim (uid-pod/p)",
+    );
+    check(
+        pod(),
+        &delete("pod/p", 39),
+        "service account token has been invalidated",
+    );
     check(pod(), &delete("pod/p", 41), "");
     check(
         BoundTo::Secret(reference("secret", "s")),
@@ -243,7 +332,10 @@ async fn a_key_is_generated_in_the_background_and_stored() {
     assert!(again.ready(), "a stored key is available immediately");
     assert_eq!(again.key().expect("a key").id(), made.id());
     std::fs::write(&path, "nonsense").expect("written");
-    assert!(matches!(ServiceAccountSigner::load_or_generate(&path), Err(SignerError::Malformed { .. })));
+    assert!(matches!(
+        ServiceAccountSigner::load_or_generate(&path),
+        Err(SignerError::Malformed { .. })
+    ));
 }
 
 #[test]
@@ -311,20 +403,42 @@ fn a_request_gets_the_same_token_as_in_upstream() {
     };
     let year = 365 * 24 * 3600;
     check(json!({}), 3600, 3600, None);
-    check(json!({"expirationSeconds": 600, "audiences": ["a"]}), 600, 600, None);
+    check(
+        json!({"expirationSeconds": 600, "audiences": ["a"]}),
+        600,
+        600,
+        None,
+    );
     check(json!({"expirationSeconds": 3607}), 3607, 3607, None);
-    check(json!({"expirationSeconds": 3607, "boundObjectRef": holder()}), year, 3607, Some(3607));
+    check(
+        json!({"expirationSeconds": 3607, "boundObjectRef": holder()}),
+        year,
+        3607,
+        Some(3607),
+    );
     check(
         json!({"expirationSeconds": 3607, "boundObjectRef": holder(), "audiences": ["a"]}),
         3607,
         3607,
         None,
     );
-    let bound = ask("default", json!({"boundObjectRef": holder()})).expect("granted").claims.bound;
-    let node = Some(BoundObjectRef { name: "n1".to_owned(), uid: String::new() });
+    let bound = ask("default", json!({"boundObjectRef": holder()}))
+        .expect("granted")
+        .claims
+        .bound;
+    let node = Some(BoundObjectRef {
+        name: "n1".to_owned(),
+        uid: String::new(),
+    });
     assert_eq!(
         bound,
-        BoundTo::Pod { pod: BoundObjectRef { name: "holder".to_owned(), uid: "pod-uid".to_owned() }, node }
+        BoundTo::Pod {
+            pod: BoundObjectRef {
+                name: "holder".to_owned(),
+                uid: "pod-uid".to_owned()
+            },
+            node
+        }
     );
 }
 
@@ -342,9 +456,17 @@ fn requests_are_refused_with_the_message_of_upstream() {
         json!({"expirationSeconds": 4_294_967_297_i64}),
         "spec.expirationSeconds: Invalid value: 4294967297: may not specify a duration larger than 2^32 seconds",
     );
-    check("default", bound("ConfigMap", "x", ""), "cannot bind token to object of type /v1, Kind=ConfigMap");
+    check(
+        "default",
+        bound("ConfigMap", "x", ""),
+        "cannot bind token to object of type /v1, Kind=ConfigMap",
+    );
     check("default", bound("Pod", "nope", ""), "pods \"nope\" not found");
-    check("default", bound("Secret", "nope", ""), "secrets \"nope\" not found");
+    check(
+        "default",
+        bound("Secret", "nope", ""),
+        "secrets \"nope\" not found",
+    );
     check("default", bound("Node", "nope", ""), "nodes \"nope\" not found");
     check(
         "default",
@@ -380,7 +502,10 @@ impl legacy::SecretObjects for LegacyObjects {
 
 #[test]
 fn a_token_in_a_secret_has_the_format_of_upstream() {
-    let account = BoundObjectRef { name: "a".to_owned(), uid: "1".to_owned() };
+    let account = BoundObjectRef {
+        name: "a".to_owned(),
+        uid: "1".to_owned(),
+    };
     let payload = String::from_utf8(legacy::SecretClaims::new("ns", &account, "s").payload()).expect("text");
     assert_eq!(
         payload,
@@ -395,7 +520,10 @@ fn a_token_in_a_secret_has_the_format_of_upstream() {
 
 #[test]
 fn a_token_is_valid_while_its_secret_contains_it() {
-    let account = BoundObjectRef { name: "a".to_owned(), uid: "1".to_owned() };
+    let account = BoundObjectRef {
+        name: "a".to_owned(),
+        uid: "1".to_owned(),
+    };
     let token = key().sign_legacy(&legacy::SecretClaims::new("ns", &account, "s"));
     let check = |change: fn(&mut LegacyObjects), want: Result<bool, &str>| {
         let data = base64::engine::general_purpose::STANDARD.encode(&token);
@@ -410,11 +538,20 @@ fn a_token_is_valid_while_its_secret_contains_it() {
             panic!("one of ours")
         };
         let checked = check_legacy(&claims, &token, &objects).map(|secret| secret.auto_generated);
-        assert_eq!(checked.map_err(|error| error.to_string()), want.map_err(str::to_owned));
+        assert_eq!(
+            checked.map_err(|error| error.to_string()),
+            want.map_err(str::to_owned)
+        );
     };
     check(|_| {}, Ok(false));
-    check(|objects| objects.account["secrets"] = json!([{"name": "s"}]), Ok(true));
-    check(|objects| objects.secret = Value::Null, Err("Token has been invalidated"));
+    check(
+        |objects| objects.account["secrets"] = json!([{"name": "s"}]),
+        Ok(true),
+    );
+    check(
+        |objects| objects.secret = Value::Null,
+        Err("Token has been invalidated"),
+    );
     check(
         |objects| objects.secret["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(),
         Err("Token has been invalidated"),
@@ -423,7 +560,10 @@ fn a_token_is_valid_while_its_secret_contains_it() {
         |objects| objects.secret["data"]["token"] = "eA==".into(),
         Err("Token does not match server's copy"),
     );
-    check(|objects| objects.account = Value::Null, Err("serviceaccounts \"a\" not found"));
+    check(
+        |objects| objects.account = Value::Null,
+        Err("serviceaccounts \"a\" not found"),
+    );
     check(
         |objects| objects.account["metadata"]["uid"] = "2".into(),
         Err("ServiceAccount UID (2) does not match claim (1)"),
@@ -450,7 +590,10 @@ fn the_use_of_a_token_in_a_secret_is_recorded_once_a_day() {
     };
     let now: Timestamp = "2026-03-31T23:59:59Z".parse().expect("a time");
     assert_eq!(secret("").day_to_note(now).as_deref(), Some("2026-03-31"));
-    assert_eq!(secret("2026-03-30").day_to_note(now).as_deref(), Some("2026-03-31"));
+    assert_eq!(
+        secret("2026-03-30").day_to_note(now).as_deref(),
+        Some("2026-03-31")
+    );
     assert_eq!(secret("2026-03-31").day_to_note(now), None);
     assert_eq!(secret("2026-04-01").day_to_note(now), None);
 }

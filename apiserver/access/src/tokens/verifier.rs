@@ -170,7 +170,11 @@ pub struct TokenVerifier {
 impl TokenVerifier {
     /// Creates a verifier for the tokens that `signer` signs with this issuer. `audiences` are those of the API server.
     pub fn new(signer: ServiceAccountSigner, issuer: &str, audiences: &[String]) -> TokenVerifier {
-        TokenVerifier { signer, issuers: vec![issuer.to_owned()], audiences: audiences.to_vec() }
+        TokenVerifier {
+            signer,
+            issuers: vec![issuer.to_owned()],
+            audiences: audiences.to_vec(),
+        }
     }
 
     /// Also accepts the tokens that the signer has signed for these issuers.
@@ -223,11 +227,21 @@ impl TokenVerifier {
         named: &[String],
         wanted: &[String],
     ) -> Result<Vec<String>, TokenVerifyError> {
-        let wanted = if wanted.is_empty() { &self.audiences } else { wanted };
-        let common: Vec<String> =
-            named.iter().filter(|audience| wanted.contains(audience)).cloned().collect();
+        let wanted = if wanted.is_empty() {
+            &self.audiences
+        } else {
+            wanted
+        };
+        let common: Vec<String> = named
+            .iter()
+            .filter(|audience| wanted.contains(audience))
+            .cloned()
+            .collect();
         if common.is_empty() {
-            return Err(TokenVerifyError::Audience { token: named.to_vec(), wanted: wanted.to_vec() });
+            return Err(TokenVerifyError::Audience {
+                token: named.to_vec(),
+                wanted: wanted.to_vec(),
+            });
         }
         Ok(common)
     }
@@ -247,8 +261,11 @@ impl TokenVerifier {
         let is_rotating = keys.len() > 1;
         keys.retain(|key| token.header.kid.is_empty() || key.id() == token.header.kid);
         let key = keys.iter().find(|key| key.verify(token.signed, &token.signature));
-        let key =
-            key.ok_or(if keys.is_empty() { TokenVerifyError::NoKey } else { TokenVerifyError::Signature })?;
+        let key = key.ok_or(if keys.is_empty() {
+            TokenVerifyError::NoKey
+        } else {
+            TokenVerifyError::Signature
+        })?;
         let signed = if is_legacy {
             SecretClaims::from_payload(&token.payload).map(SignedClaims::Legacy)
         } else {
@@ -268,7 +285,12 @@ fn sighting(claims: &TokenClaims, key: &str) -> CredentialUse {
         _ => (account, None),
     };
     let expires = Timestamp::from_second(claims.expires).unwrap_or(Timestamp::MAX);
-    CredentialUse { client, signer: key.to_owned(), expires, pod }
+    CredentialUse {
+        client,
+        signer: key.to_owned(),
+        expires,
+        pod,
+    }
 }
 
 fn check_time(claims: &TokenClaims, now: Timestamp) -> Result<(), TokenVerifyError> {
@@ -290,9 +312,13 @@ fn check_bound(
     now: Timestamp,
     objects: &dyn BoundObjects,
 ) -> Result<(), TokenVerifyError> {
-    let TokenClaims { namespace, account, .. } = claims;
+    let TokenClaims {
+        namespace, account, ..
+    } = claims;
     let stored = objects.service_account(namespace, &account.name);
-    let stored = stored.ok_or_else(|| TokenVerifyError::AccountNotFound { name: account.name.clone() })?;
+    let stored = stored.ok_or_else(|| TokenVerifyError::AccountNotFound {
+        name: account.name.clone(),
+    })?;
     same_uid("service account", "claim", &stored, account)?;
     if stored.is_gone(now) {
         return Err(TokenVerifyError::AccountDeleted {
@@ -304,7 +330,11 @@ fn check_bound(
     let check = |kind, claim, stored: Option<BoundObject>, reference: &BoundObjectRef| {
         let stored = stored.ok_or(TokenVerifyError::Invalidated)?;
         same_uid(kind, claim, &stored, reference)?;
-        if stored.is_gone(now) { Err(TokenVerifyError::Invalidated) } else { Ok(()) }
+        if stored.is_gone(now) {
+            Err(TokenVerifyError::Invalidated)
+        } else {
+            Ok(())
+        }
     };
     match &claims.bound {
         BoundTo::Account => Ok(()),
@@ -312,12 +342,18 @@ fn check_bound(
             let stored = objects.secret(namespace, &secret.name);
             check("secret", "service account secret ref claim", stored, secret)
         }
-        BoundTo::Pod { pod, .. } => {
-            check("pod", "service account pod ref claim", objects.pod(namespace, &pod.name), pod)
-        }
-        BoundTo::Node(node) => {
-            check("node", "service account node ref claim", objects.node(&node.name), node)
-        }
+        BoundTo::Pod { pod, .. } => check(
+            "pod",
+            "service account pod ref claim",
+            objects.pod(namespace, &pod.name),
+            pod,
+        ),
+        BoundTo::Node(node) => check(
+            "node",
+            "service account node ref claim",
+            objects.node(&node.name),
+            node,
+        ),
     }
 }
 
@@ -345,14 +381,17 @@ pub(crate) fn check_legacy(
     objects: &dyn SecretObjects,
 ) -> Result<LegacyTokenSecret, TokenVerifyError> {
     check_legacy_claims(claims)?;
-    let secret = objects.whole_secret(&claims.namespace, &claims.secret).filter(|secret| !is_deleted(secret));
+    let secret = objects
+        .whole_secret(&claims.namespace, &claims.secret)
+        .filter(|secret| !is_deleted(secret));
     let secret = secret.ok_or(TokenVerifyError::SecretGone)?;
     if !holds(&secret, token) {
         return Err(TokenVerifyError::SecretDiffers);
     }
     let account = objects.whole_account(&claims.namespace, &claims.account);
-    let account =
-        account.ok_or_else(|| TokenVerifyError::AccountNotFound { name: claims.account.clone() })?;
+    let account = account.ok_or_else(|| TokenVerifyError::AccountNotFound {
+        name: claims.account.clone(),
+    })?;
     if is_deleted(&account) {
         let (namespace, name) = (claims.namespace.clone(), claims.account.clone());
         return Err(TokenVerifyError::AccountBeingDeleted { namespace, name });
@@ -364,18 +403,31 @@ pub(crate) fn check_legacy(
             claimed: claims.uid.clone(),
         });
     }
-    let label = |name: &str| secret["metadata"]["labels"][name].as_str().unwrap_or_default().to_owned();
-    let listed = account["secrets"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let label = |name: &str| {
+        secret["metadata"]["labels"][name]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let listed = account["secrets"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let token_secret = LegacyTokenSecret {
         namespace: claims.namespace.clone(),
         name: claims.secret.clone(),
-        auto_generated: listed.iter().any(|reference| reference["name"] == claims.secret.as_str()),
+        auto_generated: listed
+            .iter()
+            .any(|reference| reference["name"] == claims.secret.as_str()),
         last_used: label(legacy::LAST_USED),
     };
     if label(legacy::INVALID_SINCE).is_empty() {
         return Ok(token_secret);
     }
-    Err(TokenVerifyError::MarkedInvalid { secret: Box::new(token_secret), account: claims.account.clone() })
+    Err(TokenVerifyError::MarkedInvalid {
+        secret: Box::new(token_secret),
+        account: claims.account.clone(),
+    })
 }
 
 fn check_legacy_claims(claims: &SecretClaims) -> Result<(), TokenVerifyError> {
@@ -403,6 +455,8 @@ fn holds(secret: &Tree, token: &str) -> bool {
     use aws_lc_rs::constant_time::verify_slices_are_equal;
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
-    let stored = STANDARD.decode(secret["data"]["token"].as_str().unwrap_or_default()).unwrap_or_default();
+    let stored = STANDARD
+        .decode(secret["data"]["token"].as_str().unwrap_or_default())
+        .unwrap_or_default();
     verify_slices_are_equal(&stored, token.as_bytes()).is_ok()
 }

@@ -39,7 +39,13 @@ impl Unifier {
         let has_parts = matches!(of, CelType::Parameter(_)) || of.first_parameter().is_some();
         if has_parts && !self.is_exhausted() {
             self.parts.update(|parts| parts + 1);
-            self.steps.update(|steps| if self.parts.get() > PARTS_MAX { STEPS_MAX + 1 } else { steps + 1 });
+            self.steps.update(|steps| {
+                if self.parts.get() > PARTS_MAX {
+                    STEPS_MAX + 1
+                } else {
+                    steps + 1
+                }
+            });
         }
         !self.is_exhausted()
     }
@@ -48,7 +54,11 @@ impl Unifier {
     pub(super) fn limited(&self, of: CelType) -> CelType {
         self.parts.set(0);
         // No type contains this parameter, so all parts are visited.
-        if self.contains(&of, &CelType::Parameter(u32::MAX)) { CelType::Error } else { of }
+        if self.contains(&of, &CelType::Parameter(u32::MAX)) {
+            CelType::Error
+        } else {
+            of
+        }
     }
 
     /// Returns a type that is not known yet.
@@ -90,7 +100,11 @@ impl Unifier {
     }
 
     fn assign(&mut self, from: &CelType, to: &CelType) -> bool {
-        if !self.visit(if matches!(to, CelType::Parameter(_)) { to } else { from }) {
+        if !self.visit(if matches!(to, CelType::Parameter(_)) {
+            to
+        } else {
+            from
+        }) {
             return false;
         }
         if let CelType::Parameter(parameter) = to {
@@ -156,7 +170,10 @@ impl Unifier {
             return true;
         }
         match within {
-            CelType::Parameter(other) => self.bound.get(other).is_some_and(|of| self.contains(of, parameter)),
+            CelType::Parameter(other) => self
+                .bound
+                .get(other)
+                .is_some_and(|of| self.contains(of, parameter)),
             CelType::List(of) | CelType::Optional(of) | CelType::Type(Some(of)) => {
                 self.contains(of, parameter)
             }

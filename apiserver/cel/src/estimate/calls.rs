@@ -21,7 +21,9 @@ pub(super) fn estimate(
     sizes: Option<&DeclType>,
 ) -> Option<CallEstimate> {
     let of = |part: &OperandEstimate| {
-        part.size.or_else(|| size_at(&part.path, sizes)).unwrap_or(SizeEstimate::UNKNOWN)
+        part.size
+            .or_else(|| size_at(&part.path, sizes))
+            .unwrap_or(SizeEstimate::UNKNOWN)
     };
     if let Some(estimate) = of_extension(overload, target, arguments, &of) {
         return Some(estimate);
@@ -32,35 +34,53 @@ pub(super) fn estimate(
         "check" => Some(CallEstimate::of(AUTHORIZATION)),
         "fieldSelector" | "labelSelector" => first.map(|size| {
             let requirements = scaled(size.cost(0.5), (LIST + STRUCT) as f64);
-            CallEstimate::of(LIST.saturating_add(size.cost(CHARACTER)).saturating_add(requirements))
+            CallEstimate::of(
+                LIST.saturating_add(size.cost(CHARACTER))
+                    .saturating_add(requirements),
+            )
         }),
         "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
             let target = target?;
             Some(CallEstimate::of(match element(target, sizes) {
                 Some((is_text, element)) => {
-                    let compared = if is_text { 1_u64.saturating_add(element.cost(CHARACTER)) } else { 1 };
+                    let compared = if is_text {
+                        1_u64.saturating_add(element.cost(CHARACTER))
+                    } else {
+                        1
+                    };
                     of(target).max.saturating_mul(compared)
                 }
                 None => of(target).cost(CHARACTER),
             }))
         }
         "url" | "jsonpatch.escapeKey" => first.map(|size| CallEstimate::sized(size.cost(CHARACTER), size)),
-        "lowerAscii" | "upperAscii" | "substring" | "trim" => {
-            target.map(&of).map(|size| CallEstimate::sized(size.cost(CHARACTER), size))
-        }
+        "lowerAscii" | "upperAscii" | "substring" | "trim" => target
+            .map(&of)
+            .map(|size| CallEstimate::sized(size.cost(CHARACTER), size)),
         "replace" => Some(replace(of(target?), first?, of(arguments.get(1)?))),
         "split" => {
             let size = of(target?);
-            let most =
-                arguments.get(1).and_then(|count| count.integer).map_or(size.max, |count| count as u64);
-            Some(CallEstimate::sized(size.cost(2.0 * CHARACTER), SizeEstimate { min: 0, max: most }))
+            let most = arguments
+                .get(1)
+                .and_then(|count| count.integer)
+                .map_or(size.max, |count| count as u64);
+            Some(CallEstimate::sized(
+                size.cost(2.0 * CHARACTER),
+                SizeEstimate { min: 0, max: most },
+            ))
         }
         "join" => Some(join(target?, first, &of, sizes)),
         "find" | "findAll" => {
             let size = of(target?);
             let text = size.plus(SizeEstimate::fixed(1)).cost(CHARACTER);
             let cost = text.saturating_mul(first?.cost(PATTERN));
-            Some(CallEstimate::sized(cost, SizeEstimate { min: 0, max: size.max }))
+            Some(CallEstimate::sized(
+                cost,
+                SizeEstimate {
+                    min: 0,
+                    max: size.max,
+                },
+            ))
         }
         "ip" if overload == "cidr_ip" => Some(CallEstimate::of(1)),
         "cidr" | "isIP" | "isCIDR" | "ip" | "quantity" | "isQuantity" | "semver" | "isSemver" => {
@@ -73,7 +93,11 @@ pub(super) fn estimate(
                 cost += scaled(ADDRESS, CHARACTER) + 1;
             }
             let parses = ["cidr_contains_ip_string", "cidr_contains_cidr_string"].contains(&overload);
-            Some(CallEstimate::of(cost.saturating_add(if parses { first?.cost(CHARACTER) } else { 0 })))
+            Some(CallEstimate::of(cost.saturating_add(if parses {
+                first?.cost(CHARACTER)
+            } else {
+                0
+            })))
         }
         "validate" => {
             first.map(|size| CallEstimate::of(scaled(size.cost(CHARACTER), FORMAT_PATTERN * PATTERN)))
@@ -94,7 +118,10 @@ pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeE
         }
         _ => sizes.at_path(steps)?,
     };
-    Some(SizeEstimate { min: 0, max: found.max() })
+    Some(SizeEstimate {
+        min: 0,
+        max: found.max(),
+    })
 }
 
 /// The size of the elements of a list, and whether they are texts.
@@ -141,7 +168,10 @@ fn join(
     let length = of(list);
     let mut size = element(list, sizes).map_or(SizeEstimate::fixed(0), |(_, element)| length.times(element));
     if let Some(separator) = separator {
-        let count = SizeEstimate { min: length.min.saturating_sub(1), max: length.max.saturating_sub(1) };
+        let count = SizeEstimate {
+            min: length.min.saturating_sub(1),
+            max: length.max.saturating_sub(1),
+        };
         size = size.plus(separator.times(count));
     }
     CallEstimate::sized(size.cost(CHARACTER), size)
@@ -150,7 +180,9 @@ fn join(
 /// Equality of the types that the Kubernetes libraries have.
 fn equality(arguments: &[OperandEstimate]) -> Option<CallEstimate> {
     let [left, right] = arguments else { return None };
-    let CelType::Named(name) = &left.of else { return None };
+    let CelType::Named(name) = &left.of else {
+        return None;
+    };
     if left.of != right.of {
         return None;
     }
@@ -174,8 +206,15 @@ fn of_extension(
     let integer =
         |part: &OperandEstimate, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
     let squared = |size: SizeEstimate| size.times(size);
-    if let Some((kind, function)) = overload.strip_prefix("list_").and_then(|rest| rest.rsplit_once('_')) {
-        let factor = if ["string", "bytes"].contains(&kind) { 2.0 + CHARACTER } else { 2.0 };
+    if let Some((kind, function)) = overload
+        .strip_prefix("list_")
+        .and_then(|rest| rest.rsplit_once('_'))
+    {
+        let factor = if ["string", "bytes"].contains(&kind) {
+            2.0 + CHARACTER
+        } else {
+            2.0
+        };
         match function {
             "sort" => return Some(creates(factor, squared(of(target?)))),
             "sortByAssociatedKeys" => return Some(creates(factor, squared(of(arguments.first()?)))),
@@ -188,7 +227,10 @@ fn of_extension(
             let length = integer(end, of(target?).max).wrapping_sub(integer(start, 0));
             Some(creates(1.0, SizeEstimate::fixed(length)))
         }
-        "lists_range" => Some(creates(1.0, SizeEstimate::fixed(integer(arguments.first()?, u64::MAX)))),
+        "lists_range" => Some(creates(
+            1.0,
+            SizeEstimate::fixed(integer(arguments.first()?, u64::MAX)),
+        )),
         "list_reverse" => Some(creates(1.0, of(target?))),
         "list_flatten" | "list_flatten_int" => {
             let depth = arguments.first().map_or(1, |depth| integer(depth, u64::MAX));
@@ -197,8 +239,14 @@ fn of_extension(
         "list_distinct" => Some(creates(2.0, squared(of(target?)))),
         "list_sets_contains_list" | "list_sets_intersects_list" | "list_sets_equivalent_list" => {
             let [left, right] = arguments else { return None };
-            let factor = if overload == "list_sets_equivalent_list" { 2.0 } else { 1.0 };
-            Some(CallEstimate::of(of(left).times(of(right)).cost(factor).saturating_add(1)))
+            let factor = if overload == "list_sets_equivalent_list" {
+                2.0
+            } else {
+                1.0
+            };
+            Some(CallEstimate::of(
+                of(left).times(of(right)).cost(factor).saturating_add(1),
+            ))
         }
         _ => None,
     }

@@ -10,22 +10,34 @@ pub(super) struct SizeEstimate {
 }
 
 impl SizeEstimate {
-    pub(super) const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
+    pub(super) const UNKNOWN: Self = Self {
+        min: 0,
+        max: u64::MAX,
+    };
 
     pub(super) fn fixed(size: u64) -> Self {
         Self { min: size, max: size }
     }
 
     pub(super) fn plus(self, other: Self) -> Self {
-        Self { min: self.min.saturating_add(other.min), max: self.max.saturating_add(other.max) }
+        Self {
+            min: self.min.saturating_add(other.min),
+            max: self.max.saturating_add(other.max),
+        }
     }
 
     pub(super) fn times(self, other: Self) -> Self {
-        Self { min: self.min.saturating_mul(other.min), max: self.max.saturating_mul(other.max) }
+        Self {
+            min: self.min.saturating_mul(other.min),
+            max: self.max.saturating_mul(other.max),
+        }
     }
 
     pub(super) fn union(self, other: Self) -> Self {
-        Self { min: self.min.min(other.min), max: self.max.max(other.max) }
+        Self {
+            min: self.min.min(other.min),
+            max: self.max.max(other.max),
+        }
     }
 
     /// The highest cost of reading the value.
@@ -49,7 +61,11 @@ pub(super) struct ElementSizes {
 
 impl ElementSizes {
     pub(super) fn union(self, other: Self) -> Self {
-        Self { is_list: self.is_list, key: self.key.union(other.key), value: self.value.union(other.value) }
+        Self {
+            is_list: self.is_list,
+            key: self.key.union(other.key),
+            value: self.value.union(other.value),
+        }
     }
 }
 
@@ -77,6 +93,9 @@ impl CallEstimate {
     }
 
     pub(super) fn sized(cost: u64, size: SizeEstimate) -> Self {
-        Self { cost, size: Some(size) }
+        Self {
+            cost,
+            size: Some(size),
+        }
     }
 }

@@ -53,7 +53,9 @@ impl<'a> AuthzValue<'a> {
     }
 
     fn read(&self, function: &str) -> Result<CelValue<'a>, EvalError> {
-        let AuthzStage::Decision(decision) = &self.stage else { return Err(EvalError::NO_OVERLOAD) };
+        let AuthzStage::Decision(decision) = &self.stage else {
+            return Err(EvalError::NO_OVERLOAD);
+        };
         Ok(match function {
             "allowed" => CelValue::Bool(decision.allowed),
             "errored" => CelValue::Bool(decision.error.is_some()),
@@ -68,7 +70,9 @@ pub(crate) fn call<'a>(
     function: &'static str,
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let Some(CelValue::Access(access)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
+    let Some(CelValue::Access(access)) = arguments.first() else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     let text = |index: usize| arguments.get(index).and_then(CelValue::as_str);
     match text(1) {
         Some(first) => access.describe(function, first, text(2).unwrap_or_default()),

@@ -18,7 +18,9 @@ pub(crate) fn call<'a>(
     function: &'static str,
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let [value] = arguments else { return Err(EvalError::NO_OVERLOAD) };
+    let [value] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     match function {
         "type" => Ok(CelValue::Type(match value {
             // Upstream's objects of mutations do not know their type.

@@ -29,7 +29,11 @@ pub(crate) fn read(text: &str) -> Result<(Placeholder, usize), String> {
         }
         let Ok(number) = rest[..digits].parse() else {
             let number = quote(&rest[..digits]);
-            let why = if digits == 0 { "invalid syntax" } else { "value out of range" };
+            let why = if digits == 0 {
+                "invalid syntax"
+            } else {
+                "value out of range"
+            };
             return failed(format!(
                 "error while parsing precision: error while converting precision to integer: strconv.Atoi: parsing {number}: {why}"
             ));
@@ -60,8 +64,9 @@ pub(crate) fn format<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, Eva
             rest = after;
             continue;
         }
-        let value =
-            values.get(index).ok_or_else(|| EvalError::new(format!("index {index} out of range")))??;
+        let value = values
+            .get(index)
+            .ok_or_else(|| EvalError::new(format!("index {index} out of range")))??;
         if rest.is_empty() {
             return Err(EvalError::new("unexpected end of string"));
         }
@@ -104,7 +109,11 @@ fn show(placeholder: &Placeholder, value: &CelValue<'_>) -> Result<String, Strin
         ('e', _) => scientific(number(*letter, value)?, precision),
         ('b', CelValue::Bool(value)) => u8::from(*value).to_string(),
         ('b' | 'o' | 'x' | 'X', CelValue::Int(value)) => {
-            format!("{}{}", if *value < 0 { "-" } else { "" }, in_base(*letter, value.unsigned_abs()))
+            format!(
+                "{}{}",
+                if *value < 0 { "-" } else { "" },
+                in_base(*letter, value.unsigned_abs())
+            )
         }
         ('b' | 'o' | 'x' | 'X', CelValue::Uint(value)) => in_base(*letter, *value),
         ('x' | 'X', CelValue::String(text)) => hexadecimal(*letter, text.as_bytes()),
@@ -123,7 +132,13 @@ fn in_base(letter: char, number: u64) -> String {
 }
 
 fn hexadecimal(letter: char, bytes: &[u8]) -> String {
-    let digits = |byte: &u8| if letter == 'x' { format!("{byte:02x}") } else { format!("{byte:02X}") };
+    let digits = |byte: &u8| {
+        if letter == 'x' {
+            format!("{byte:02x}")
+        } else {
+            format!("{byte:02X}")
+        }
+    };
     bytes.iter().map(digits).collect()
 }
 
@@ -152,7 +167,9 @@ fn fixed(number: f64, precision: usize) -> String {
         return text.to_owned();
     }
     let text = format!("{number:.precision$}");
-    let (sign, digits) = text.strip_prefix('-').map_or(("", &*text), |digits| ("-", digits));
+    let (sign, digits) = text
+        .strip_prefix('-')
+        .map_or(("", &*text), |digits| ("-", digits));
     let whole = digits.find('.').unwrap_or(digits.len());
     let mut grouped = sign.to_owned();
     for (index, letter) in digits.char_indices() {
@@ -171,8 +188,15 @@ fn scientific(number: f64, width: usize) -> String {
     }
     let text = format!("{number:.PRECISION$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |exponent| ("⁻", exponent));
-    let raised = |digit: char| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize - '0' as usize).unwrap_or(digit);
+    let (sign, exponent) = exponent
+        .strip_prefix('-')
+        .map_or(("", exponent), |exponent| ("⁻", exponent));
+    let raised = |digit: char| {
+        "⁰¹²³⁴⁵⁶⁷⁸⁹"
+            .chars()
+            .nth(digit as usize - '0' as usize)
+            .unwrap_or(digit)
+    };
     let exponent: String = format!("{exponent:0>2}").chars().map(raised).collect();
     format!("{:>width$}", format!("{digits}×10{sign}{exponent}"))
 }
@@ -218,21 +242,33 @@ fn within_length(parts: impl Iterator<Item = Result<String, String>>) -> Result<
     let mut length = 0;
     let counted = parts.map(|part| {
         length += part.as_ref().map_or(0, String::len) + size_of::<String>();
-        if length > LENGTH_MAX { Err(EvalError::MEMORY.to_string()) } else { part }
+        if length > LENGTH_MAX {
+            Err(EvalError::MEMORY.to_string())
+        } else {
+            part
+        }
     });
     counted.collect()
 }
 
 fn show_list(list: &ListValue<'_>) -> Result<String, String> {
-    let items =
-        within_length(list.iter().map(|item| show_element(&item.map_err(|error| error.to_string())?)))?;
+    let items = within_length(
+        list.iter()
+            .map(|item| show_element(&item.map_err(|error| error.to_string())?)),
+    )?;
     Ok(format!("[{}]", items.join(", ")))
 }
 
 fn show_map(map: &MapValue<'_>) -> Result<String, String> {
     let mut entries = within_length(map.entries().map(|(key, value)| {
-        if !matches!(key, CelValue::String(_) | CelValue::Bool(_) | CelValue::Int(_) | CelValue::Uint(_)) {
-            return Err(format!("no formatting function for map key of type {}", key.type_name()));
+        if !matches!(
+            key,
+            CelValue::String(_) | CelValue::Bool(_) | CelValue::Int(_) | CelValue::Uint(_)
+        ) {
+            return Err(format!(
+                "no formatting function for map key of type {}",
+                key.type_name()
+            ));
         }
         let value = value.map_err(|error| error.to_string())?;
         Ok(format!("{}:{}", show_element(&key)?, show_element(&value)?))

@@ -18,14 +18,28 @@ static FORMATS: [NamedFormat; 13] = [
     format("dns1123Subdomain", "DNS1123Subdomain", 60, subdomain),
     format("dns1035Label", "DNS1035Label", 30, label_1035),
     format("qualifiedName", "QualifiedName", 60, qualified_name),
-    format("dns1123LabelPrefix", "DNS1123LabelPrefix", 30, |text| label(&as_prefix(text))),
-    format("dns1123SubdomainPrefix", "DNS1123SubdomainPrefix", 60, |text| subdomain(&as_prefix(text))),
-    format("dns1035LabelPrefix", "DNS1035LabelPrefix", 30, |text| label_1035(&as_prefix(text))),
+    format("dns1123LabelPrefix", "DNS1123LabelPrefix", 30, |text| {
+        label(&as_prefix(text))
+    }),
+    format("dns1123SubdomainPrefix", "DNS1123SubdomainPrefix", 60, |text| {
+        subdomain(&as_prefix(text))
+    }),
+    format("dns1035LabelPrefix", "DNS1035LabelPrefix", 30, |text| {
+        label_1035(&as_prefix(text))
+    }),
     format("labelValue", "LabelValue", 40, label_value),
-    format("uri", "URI", 1103, |text| UrlValue::parse(text).err().into_iter().collect()),
-    format("uuid", "uuid", 72, |text| check(is_uuid(text), "does not match the UUID format")),
-    format("byte", "byte", 84, |text| check(is_base64(text), "invalid base64")),
-    format("date", "date", 72, |text| check(TimestampValue::parse_date(text).is_some(), "invalid date")),
+    format("uri", "URI", 1103, |text| {
+        UrlValue::parse(text).err().into_iter().collect()
+    }),
+    format("uuid", "uuid", 72, |text| {
+        check(is_uuid(text), "does not match the UUID format")
+    }),
+    format("byte", "byte", 84, |text| {
+        check(is_base64(text), "invalid base64")
+    }),
+    format("date", "date", 72, |text| {
+        check(TimestampValue::parse_date(text).is_some(), "invalid date")
+    }),
     format("datetime", "datetime", 72, |text| {
         check(
             TimestampValue::parse(&text.to_uppercase()).is_some_and(|time| time.is_ok()),
@@ -40,7 +54,12 @@ const fn format(
     pattern_length: u64,
     validate: fn(&str) -> Vec<String>,
 ) -> NamedFormat {
-    NamedFormat { name, title, pattern_length, validate }
+    NamedFormat {
+        name,
+        title,
+        pattern_length,
+        validate,
+    }
 }
 
 /// Finds a format by its name.
@@ -50,7 +69,9 @@ pub(crate) fn find(name: &str) -> Option<&'static NamedFormat> {
 
 /// `format.named(name)`.
 pub(crate) fn named<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
-    let [CelValue::String(name)] = arguments else { return Err(EvalError::NO_OVERLOAD) };
+    let [CelValue::String(name)] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     Ok(CelValue::optional(find(name).map(CelValue::Format)))
 }
 
@@ -60,7 +81,9 @@ pub(crate) fn validate<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, E
         return Err(EvalError::NO_OVERLOAD);
     };
     let violations: Vec<CelValue<'a>> = (format.validate)(text).into_iter().map(CelValue::text).collect();
-    Ok(CelValue::optional((!violations.is_empty()).then(|| CelValue::List(violations.into()))))
+    Ok(CelValue::optional(
+        (!violations.is_empty()).then(|| CelValue::List(violations.into())),
+    ))
 }
 
 pub(crate) fn is_label(text: &str) -> bool {
@@ -72,11 +95,18 @@ pub(crate) fn is_subdomain(text: &str) -> bool {
 }
 
 fn check(is_valid: bool, message: &str) -> Vec<String> {
-    if is_valid { Vec::new() } else { vec![message.to_owned()] }
+    if is_valid {
+        Vec::new()
+    } else {
+        vec![message.to_owned()]
+    }
 }
 
 fn limited(text: &str, max: usize, is_valid: bool, message: &str) -> Vec<String> {
-    let mut violations = check(text.len() <= max, &format!("must be no more than {max} characters"));
+    let mut violations = check(
+        text.len() <= max,
+        &format!("must be no more than {max} characters"),
+    );
     violations.extend(check(is_valid, message));
     violations
 }
@@ -110,7 +140,12 @@ fn label(text: &str) -> Vec<String> {
 }
 
 fn subdomain(text: &str) -> Vec<String> {
-    limited(text, SUBDOMAIN_MAX, text.split('.').all(is_label_shaped), SUBDOMAIN)
+    limited(
+        text,
+        SUBDOMAIN_MAX,
+        text.split('.').all(is_label_shaped),
+        SUBDOMAIN,
+    )
 }
 
 fn label_1035(text: &str) -> Vec<String> {
@@ -131,7 +166,11 @@ fn qualified_name(text: &str) -> Vec<String> {
             if prefix.is_empty() {
                 violations.push("prefix part must be non-empty".to_owned());
             } else {
-                violations.extend(subdomain(prefix).iter().map(|message| format!("prefix part {message}")));
+                violations.extend(
+                    subdomain(prefix)
+                        .iter()
+                        .map(|message| format!("prefix part {message}")),
+                );
             }
             name
         }
@@ -215,7 +254,11 @@ mod tests {
             ("byte", "a", 1),
             ("datetime", "2024-02-29t01:02:03z", 0),
         ] {
-            assert_eq!((find(format).unwrap().validate)(text).len(), violations, "{format} {text}");
+            assert_eq!(
+                (find(format).unwrap().validate)(text).len(),
+                violations,
+                "{format} {text}"
+            );
         }
     }
 }

@@ -17,9 +17,13 @@ pub(crate) fn call<'a>(
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
     if let ("lists.range", [CelValue::Int(end)]) = (function, arguments) {
-        return Ok(CelValue::List((0..*end).map(CelValue::Int).collect::<Vec<_>>().into()));
+        return Ok(CelValue::List(
+            (0..*end).map(CelValue::Int).collect::<Vec<_>>().into(),
+        ));
     }
-    let Some(CelValue::List(list)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
+    let Some(CelValue::List(list)) = arguments.first() else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     Ok(match (function, &arguments[1..]) {
         ("isSorted", []) => CelValue::Bool(is_sorted(list)?),
         ("min", []) => extreme(list, "min", Ordering::Greater)?,
@@ -27,9 +31,12 @@ pub(crate) fn call<'a>(
         ("indexOf", [item]) => CelValue::Int(position(list, item, 0..list.len())?),
         ("lastIndexOf", [item]) => CelValue::Int(position(list, item, (0..list.len()).rev())?),
         ("first", []) => CelValue::optional(list.get(0).transpose()?),
-        ("last", []) => {
-            CelValue::optional(list.len().checked_sub(1).and_then(|last| list.get(last)).transpose()?)
-        }
+        ("last", []) => CelValue::optional(
+            list.len()
+                .checked_sub(1)
+                .and_then(|last| list.get(last))
+                .transpose()?,
+        ),
         ("reverse", []) => {
             let mut items = list.to_vec()?;
             items.reverse();
@@ -46,7 +53,11 @@ pub(crate) fn call<'a>(
             CelValue::List(kept.into())
         }
         ("flatten", rest) => {
-            let depth = if let [CelValue::Int(depth)] = rest { *depth } else { 1 };
+            let depth = if let [CelValue::Int(depth)] = rest {
+                *depth
+            } else {
+                1
+            };
             if depth < 0 {
                 return Err(EvalError::new("level must be non-negative"));
             }
@@ -95,7 +106,10 @@ fn extreme<'a>(list: &ListValue<'a>, name: &str, replace: Ordering) -> Result<Ce
         if !item.has_order() {
             return Err(EvalError::NO_OVERLOAD);
         }
-        if found.as_ref().is_none_or(|found| found.order(&item) == Ok(replace)) {
+        if found
+            .as_ref()
+            .is_none_or(|found| found.order(&item) == Ok(replace))
+        {
             found = Some(item);
         }
     }
@@ -104,7 +118,9 @@ fn extreme<'a>(list: &ListValue<'a>, name: &str, replace: Ordering) -> Result<Ce
 
 /// Adds all elements to the neutral one of their type, which the type checker determined.
 pub(crate) fn sum<'a>(arguments: &[CelValue<'a>], overload: &str) -> Result<CelValue<'a>, EvalError> {
-    let [CelValue::List(list)] = arguments else { return Err(EvalError::NO_OVERLOAD) };
+    let [CelValue::List(list)] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     let zero = match overload {
         "list_uint_sum_uint" => CelValue::Uint(0),
         "list_double_sum_double" => CelValue::Double(0.0),
@@ -118,7 +134,8 @@ pub(crate) fn sum<'a>(arguments: &[CelValue<'a>], overload: &str) -> Result<CelV
             _ => CelValue::Int(0),
         },
     };
-    list.iter().try_fold(zero, |sum, item| operators::add("_+_", &[sum, item?]))
+    list.iter()
+        .try_fold(zero, |sum, item| operators::add("_+_", &[sum, item?]))
 }
 
 fn position(
@@ -159,13 +176,19 @@ fn slice<'a>(list: &ListValue<'a>, start: i64, end: i64) -> Result<CelValue<'a>,
     if end > list.len() as i64 {
         return failed(format!("list is length {}", list.len()));
     }
-    let items: Result<Vec<_>, _> = list.iter().skip(start as usize).take((end - start) as usize).collect();
+    let items: Result<Vec<_>, _> = list
+        .iter()
+        .skip(start as usize)
+        .take((end - start) as usize)
+        .collect();
     Ok(CelValue::List(items?.into()))
 }
 
 fn sort<'a>(list: &ListValue<'a>, keys: &ListValue<'a>) -> Result<CelValue<'a>, EvalError> {
     let keys = keys.to_vec()?;
-    let Some(first) = keys.first() else { return Ok(CelValue::List(list.clone())) };
+    let Some(first) = keys.first() else {
+        return Ok(CelValue::List(list.clone()));
+    };
     if !first.has_order() {
         return Err(EvalError::new("list elements must be comparable"));
     }
@@ -176,9 +199,12 @@ fn sort<'a>(list: &ListValue<'a>, keys: &ListValue<'a>) -> Result<CelValue<'a>, 
     // NaN comes last. Without a total order, the sort may panic.
     let is_nan = |key: &CelValue<'_>| matches!(key, CelValue::Double(number) if number.is_nan());
     items.sort_by(|(left, _), (right, _)| {
-        left.order(right).unwrap_or_else(|_| is_nan(left).cmp(&is_nan(right)))
+        left.order(right)
+            .unwrap_or_else(|_| is_nan(left).cmp(&is_nan(right)))
     });
-    Ok(CelValue::List(items.into_iter().map(|(_, item)| item).collect::<Vec<_>>().into()))
+    Ok(CelValue::List(
+        items.into_iter().map(|(_, item)| item).collect::<Vec<_>>().into(),
+    ))
 }
 
 /// Calls a function that regards two lists as sets.
@@ -186,16 +212,22 @@ pub(crate) fn sets<'a>(
     function: &'static str,
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let [CelValue::List(left), CelValue::List(right)] = arguments else { return Err(EvalError::NO_OVERLOAD) };
+    let [CelValue::List(left), CelValue::List(right)] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     let has = |list: &ListValue<'a>, item: &CelValue<'a>| {
         position(list, item, 0..list.len()).map(|place| place >= 0)
     };
     let has_all = |list: &ListValue<'a>, others: &ListValue<'a>| {
-        others.iter().try_fold(true, |so_far, item| Ok::<_, EvalError>(so_far && has(list, &item?)?))
+        others.iter().try_fold(true, |so_far, item| {
+            Ok::<_, EvalError>(so_far && has(list, &item?)?)
+        })
     };
     Ok(CelValue::Bool(match function {
         "sets.contains" => has_all(left, right)?,
         "sets.equivalent" => has_all(left, right)? && has_all(right, left)?,
-        _ => left.iter().try_fold(false, |so_far, item| Ok::<_, EvalError>(so_far || has(right, &item?)?))?,
+        _ => left.iter().try_fold(false, |so_far, item| {
+            Ok::<_, EvalError>(so_far || has(right, &item?)?)
+        })?,
     }))
 }

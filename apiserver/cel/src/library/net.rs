@@ -67,10 +67,12 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
         ))
     })?;
     match address {
-        None => Err(EvalError::new(format!("IP address {quoted} with zone value is not allowed"))),
-        Some(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
-            Err(EvalError::new(format!("IPv4-mapped IPv6 address {quoted} is not allowed")))
-        }
+        None => Err(EvalError::new(format!(
+            "IP address {quoted} with zone value is not allowed"
+        ))),
+        Some(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => Err(EvalError::new(format!(
+            "IPv4-mapped IPv6 address {quoted} is not allowed"
+        ))),
         Some(address) => Ok(address),
     }
 }
@@ -90,7 +92,10 @@ fn parse_cidr(text: &str) -> Result<IpNet, String> {
     if !is_canonical || (bits.len() > 1 && bits.starts_with('0')) {
         return Err(failed(&format!("bad bits after slash: {}", quote(bits))));
     }
-    let range = bits.parse().ok().and_then(|length| IpNet::new(address, length).ok());
+    let range = bits
+        .parse()
+        .ok()
+        .and_then(|length| IpNet::new(address, length).ok());
     let range = range.ok_or_else(|| failed("prefix length out of range"))?;
     if matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some()) {
         return Err(format!("IPv4-mapped IPv6 address {quoted} is not allowed"));
@@ -103,8 +108,9 @@ fn parse_address(text: &str) -> Result<Option<IpAddr>, String> {
     match text.find(['.', ':', '%']).map(|at| text.as_bytes()[at]) {
         Some(b'.') => Ok(Some(IpAddr::V4(parse_v4(text)?))),
         Some(b':') => {
-            let (address, zone) =
-                text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
+            let (address, zone) = text
+                .split_once('%')
+                .map_or((text, None), |(address, zone)| (address, Some(zone)));
             if zone == Some("") {
                 return Err("zone must be a non-empty string".to_owned());
             }
@@ -168,7 +174,10 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
             return Err(format!("each group must have 4 or less digits (at {})", at(rest)));
         }
         if length == 0 {
-            return Err(format!("each colon-separated field must have at least one digit (at {})", at(rest)));
+            return Err(format!(
+                "each colon-separated field must have at least one digit (at {})",
+                at(rest)
+            ));
         }
         if rest[length..].starts_with('.') {
             if ellipsis.is_none() && groups.len() != 6 {
@@ -197,7 +206,10 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
             return Err(format!("unexpected character, want colon (at {})", at(rest)));
         };
         if after.is_empty() {
-            return Err(format!("colon must be followed by more characters (at {})", at(rest)));
+            return Err(format!(
+                "colon must be followed by more characters (at {})",
+                at(rest)
+            ));
         }
         rest = after;
         if let Some(after) = rest.strip_prefix(':') {
@@ -226,7 +238,9 @@ fn finish_v6(mut groups: Vec<u16>, ellipsis: Option<usize>, rest: &str) -> Resul
         }
         None => {}
     }
-    let groups: [u16; 8] = groups.try_into().map_err(|_| "address string too short".to_owned())?;
+    let groups: [u16; 8] = groups
+        .try_into()
+        .map_err(|_| "address string too short".to_owned())?;
     Ok(groups.into())
 }
 
@@ -236,23 +250,43 @@ mod tests {
 
     #[test]
     fn parses_as_the_standard_library_does() {
-        for text in
-            ["1.2.3.4", "::", "::1", "1::", "1:2:3:4:5:6:7:8", "fe80::1:0:0:1", "::1.2.3.4", "1::2.3.4.5"]
-        {
+        for text in [
+            "1.2.3.4",
+            "::",
+            "::1",
+            "1::",
+            "1:2:3:4:5:6:7:8",
+            "fe80::1:0:0:1",
+            "::1.2.3.4",
+            "1::2.3.4.5",
+        ] {
             assert_eq!(parse_address(text), Ok(Some(text.parse().unwrap())), "{text}");
         }
-        for text in
-            ["", "1", "1.2.3", "1:::2", "::1::", "1:2:3:4:5:6:7", "1:2:3:4:5:6:7::8", "12345::", "1:2"]
-        {
-            assert!(parse_address(text).is_err() && text.parse::<IpAddr>().is_err(), "{text}");
+        for text in [
+            "",
+            "1",
+            "1.2.3",
+            "1:::2",
+            "::1::",
+            "1:2:3:4:5:6:7",
+            "1:2:3:4:5:6:7::8",
+            "12345::",
+            "1:2",
+        ] {
+            assert!(
+                parse_address(text).is_err() && text.parse::<IpAddr>().is_err(),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn masks() {
-        for (range, expected) in
-            [("10.1.2.3/0", "0.0.0.0/0"), ("10.1.2.3/12", "10.0.0.0/12"), ("::1/128", "::1/128")]
-        {
+        for (range, expected) in [
+            ("10.1.2.3/0", "0.0.0.0/0"),
+            ("10.1.2.3/12", "10.0.0.0/12"),
+            ("::1/128", "::1/128"),
+        ] {
             assert_eq!(parse_cidr(range).unwrap().trunc().to_string(), expected);
         }
     }

@@ -10,7 +10,12 @@ const UNSIGNED_OVERFLOW: EvalError = EvalError::new_const("unsigned integer over
 
 /// The error for an operand that an operator does not support. Its text depends on the left operand, as in upstream.
 fn unsupported(operator: &str, is_supported: bool, left: &CelValue<'_>) -> EvalError {
-    if is_supported || matches!(left, CelValue::String(_) | CelValue::Timestamp(_) | CelValue::Duration(_)) {
+    if is_supported
+        || matches!(
+            left,
+            CelValue::String(_) | CelValue::Timestamp(_) | CelValue::Duration(_)
+        )
+    {
         EvalError::NO_OVERLOAD
     } else {
         EvalError::no_overload(operator)
@@ -78,7 +83,11 @@ pub(crate) fn subtract<'a>(
 
 fn unsupported_number(operator: &str, operands: &[CelValue<'_>]) -> EvalError {
     let left = operands.first().unwrap_or(&CelValue::Null);
-    unsupported(operator, matches!(left, CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_)), left)
+    unsupported(
+        operator,
+        matches!(left, CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_)),
+        left,
+    )
 }
 
 pub(crate) fn multiply<'a>(
@@ -138,7 +147,13 @@ pub(crate) fn negate<'a>(
         [CelValue::Int(value)] => CelValue::Int(value.checked_neg().ok_or(OVERFLOW)?),
         [CelValue::Double(value)] => CelValue::Double(-value),
         [CelValue::Duration(value)] => CelValue::Duration(value.checked_neg().ok_or(OVERFLOW)?),
-        _ => return Err(unsupported(operator, false, operands.first().unwrap_or(&CelValue::Null))),
+        _ => {
+            return Err(unsupported(
+                operator,
+                false,
+                operands.first().unwrap_or(&CelValue::Null),
+            ));
+        }
     })
 }
 
@@ -154,7 +169,9 @@ pub(crate) fn compare<'a>(
     operator: &'static str,
     operands: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let [left, right] = operands else { return Err(EvalError::NO_OVERLOAD) };
+    let [left, right] = operands else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     if !left.has_order() {
         return Err(unsupported(operator, false, left));
     }
@@ -199,7 +216,9 @@ pub(crate) fn insert<'a>(_: &'static str, operands: &[CelValue<'a>]) -> Result<C
             Ok(CelValue::Map(map.clone().insert(key.clone(), value.clone())?))
         }
         [CelValue::Map(map), CelValue::Map(entries)] => {
-            let added = entries.entries().try_fold(map.clone(), |map, (key, value)| map.insert(key, value?));
+            let added = entries
+                .entries()
+                .try_fold(map.clone(), |map, (key, value)| map.insert(key, value?));
             Ok(CelValue::Map(added?))
         }
         _ => Err(EvalError::NO_OVERLOAD),

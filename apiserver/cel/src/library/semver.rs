@@ -11,7 +11,11 @@ pub(crate) fn call<'a>(
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
     let parse = |text: &str, tolerant: bool| {
-        if tolerant { Semver::parse_tolerant(text) } else { Semver::parse(text) }
+        if tolerant {
+            Semver::parse_tolerant(text)
+        } else {
+            Semver::parse(text)
+        }
     };
     Ok(match (function, arguments) {
         ("semver" | "isSemver", [CelValue::String(text), rest @ ..]) => {

@@ -16,7 +16,9 @@ pub(crate) fn call<'a>(
     function: &'static str,
     arguments: &[CelValue<'a>],
 ) -> Result<CelValue<'a>, EvalError> {
-    let Some(CelValue::String(text)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
+    let Some(CelValue::String(text)) = arguments.first() else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     let text: &str = text;
     Ok(match (function, &arguments[1..]) {
         ("contains", [CelValue::String(part)]) => CelValue::Bool(text.contains(&**part)),
@@ -37,7 +39,11 @@ pub(crate) fn call<'a>(
         ("lastIndexOf", [CelValue::String(part)]) => {
             let length = text.chars().count() as i64;
             let from = if part.is_empty() { length } else { length - 1 };
-            CelValue::Int(if text.len() < part.len() { -1 } else { last_index_of(text, part, from)? })
+            CelValue::Int(if text.len() < part.len() {
+                -1
+            } else {
+                last_index_of(text, part, from)?
+            })
         }
         ("lastIndexOf", [CelValue::String(part), CelValue::Int(from)]) => {
             CelValue::Int(last_index_of(text, part, *from)?)
@@ -46,7 +52,11 @@ pub(crate) fn call<'a>(
         ("upperAscii", []) => CelValue::text(text.to_ascii_uppercase()),
         ("trim", []) => CelValue::text(text.trim()),
         ("replace", [CelValue::String(old), CelValue::String(new), rest @ ..]) => {
-            let count = if let [CelValue::Int(count)] = rest { *count } else { -1 };
+            let count = if let [CelValue::Int(count)] = rest {
+                *count
+            } else {
+                -1
+            };
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             let found = text.matches(&**old).take(count).count();
             if found.saturating_mul(new.len()) > LENGTH_MAX {
@@ -55,8 +65,14 @@ pub(crate) fn call<'a>(
             CelValue::text(text.replacen(&**old, new, count))
         }
         ("split", [CelValue::String(separator), rest @ ..]) => {
-            let count = if let [CelValue::Int(count)] = rest { *count } else { -1 };
-            let count = usize::try_from(count).unwrap_or(usize::MAX).min(memory::ITEMS_MAX + 1);
+            let count = if let [CelValue::Int(count)] = rest {
+                *count
+            } else {
+                -1
+            };
+            let count = usize::try_from(count)
+                .unwrap_or(usize::MAX)
+                .min(memory::ITEMS_MAX + 1);
             memory::list(split(text, separator, count).into_iter().map(CelValue::text))?
         }
         ("substring", [CelValue::Int(start)]) => {
@@ -75,12 +91,16 @@ pub(crate) fn call<'a>(
 
 /// The byte where a character begins, or the end.
 fn byte_of(text: &str, index: i64) -> usize {
-    text.char_indices().nth(index as usize).map_or(text.len(), |(at, _)| at)
+    text.char_indices()
+        .nth(index as usize)
+        .map_or(text.len(), |(at, _)| at)
 }
 
 fn substring<'a>(text: &str, start: i64, end: i64) -> Result<CelValue<'a>, EvalError> {
     if start > end {
-        return Err(EvalError::new(format!("invalid substring range. start: {start}, end: {end}")));
+        return Err(EvalError::new(format!(
+            "invalid substring range. start: {start}, end: {end}"
+        )));
     }
     let length = text.chars().count() as i64;
     for index in [start, end] {
@@ -99,7 +119,9 @@ fn index_of(text: &str, part: &str, from: i64) -> Result<i64, EvalError> {
         return Err(out_of_range(from));
     }
     let begin = byte_of(text, from);
-    Ok(text[begin..].find(part).map_or(-1, |at| from + text[begin..begin + at].chars().count() as i64))
+    Ok(text[begin..]
+        .find(part)
+        .map_or(-1, |at| from + text[begin..begin + at].chars().count() as i64))
 }
 
 /// Finds the last occurrence that begins at a character or before it.
@@ -114,8 +136,12 @@ fn last_index_of(text: &str, part: &str, from: i64) -> Result<i64, EvalError> {
         return Ok(-1);
     }
     let end = (byte_of(text, from) + part.len()).min(text.len());
-    let end = (end..=text.len()).find(|end| text.is_char_boundary(*end)).unwrap_or(text.len());
-    Ok(text[..end].rfind(part).map_or(-1, |at| text[..at].chars().count() as i64))
+    let end = (end..=text.len())
+        .find(|end| text.is_char_boundary(*end))
+        .unwrap_or(text.len());
+    Ok(text[..end]
+        .rfind(part)
+        .map_or(-1, |at| text[..at].chars().count() as i64))
 }
 
 /// Splits a text into at most `count` parts. An empty separator splits it into characters.
@@ -169,7 +195,9 @@ pub(crate) fn join<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalE
     let mut joined = String::new();
     for (index, item) in list.iter().enumerate() {
         let item = item?;
-        let text = item.as_str().ok_or_else(|| EvalError::new(format!("join: invalid input: {item}")))?;
+        let text = item
+            .as_str()
+            .ok_or_else(|| EvalError::new(format!("join: invalid input: {item}")))?;
         if index > 0 {
             joined.push_str(separator);
         }
@@ -194,7 +222,11 @@ mod tests {
             ("ab", "abc", 1, -1),
             ("ab", "b", 9, -1),
         ] {
-            assert_eq!(last_index_of(text, part, from), Ok(expected), "{text} {part} {from}");
+            assert_eq!(
+                last_index_of(text, part, from),
+                Ok(expected),
+                "{text} {part} {from}"
+            );
         }
     }
 }

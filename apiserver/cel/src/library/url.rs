@@ -35,7 +35,10 @@ pub(crate) fn call<'a>(
 fn query_map<'a>(url: &UrlValue) -> CelValue<'a> {
     let entries = url.query_values().into_iter().filter_map(|(key, values)| {
         let values: Vec<CelValue<'a>> = values.into_iter().map(CelValue::text).collect();
-        Some((CelMapKey::new(CelValue::text(key))?, CelValue::List(values.into())))
+        Some((
+            CelMapKey::new(CelValue::text(key))?,
+            CelValue::List(values.into()),
+        ))
     });
     CelValue::Map(MapValue::Shared(Arc::new(entries.collect())))
 }

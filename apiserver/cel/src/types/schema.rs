@@ -83,7 +83,10 @@ impl Eq for ObjectDecl {}
 impl ObjectDecl {
     /// Creates an object type from the names and types of its fields.
     pub(crate) fn new(name: String, fields: impl IntoIterator<Item = (String, CelType)>) -> Self {
-        let mut object = Self { name, fields: HashMap::new() };
+        let mut object = Self {
+            name,
+            fields: HashMap::new(),
+        };
         fields.into_iter().for_each(|(key, of)| object.declare(&key, of));
         object
     }
@@ -91,7 +94,13 @@ impl ObjectDecl {
     /// Adds or replaces a field.
     pub(crate) fn declare(&mut self, key: &str, of: CelType) {
         let schema = Arc::new(DeclType::simple(of, DeclShape::Any, 0, 0));
-        self.fields.insert(key.to_owned(), DeclField { key: key.to_owned(), schema });
+        self.fields.insert(
+            key.to_owned(),
+            DeclField {
+                key: key.to_owned(),
+                schema,
+            },
+        );
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -100,13 +109,20 @@ impl ObjectDecl {
 
     /// Finds a field by its name in CEL. As in upstream, the name `namespace` need not be escaped.
     pub(crate) fn field(&self, name: &str) -> Option<&DeclField> {
-        let escaped = || KEYWORDS.contains(&name).then(|| self.fields.get(&format!("__{name}__"))).flatten();
+        let escaped = || {
+            KEYWORDS
+                .contains(&name)
+                .then(|| self.fields.get(&format!("__{name}__")))
+                .flatten()
+        };
         self.fields.get(name).or_else(escaped)
     }
 
     /// Finds a field by its name in JSON, together with its name in CEL.
     pub(crate) fn field_of_key(&self, key: &str) -> Option<(&str, &DeclField)> {
-        self.fields.get_key_value(escape(key)?.as_str()).map(|(name, field)| (name.as_str(), field))
+        self.fields
+            .get_key_value(escape(key)?.as_str())
+            .map(|(name, field)| (name.as_str(), field))
     }
 }
 
@@ -167,7 +183,13 @@ impl DeclType {
     }
 
     fn simple(of: CelType, shape: DeclShape, size_max: u64, bytes_min: u64) -> Self {
-        Self { of, shape, nullable: false, size_max, bytes_min }
+        Self {
+            of,
+            shape,
+            nullable: false,
+            size_max,
+            bytes_min,
+        }
     }
 }
 
@@ -218,11 +240,19 @@ fn read_array(schema: &Tree, name: &str) -> Option<DeclType> {
         Some("map") => ListSemantics::Map(strings(&schema["x-kubernetes-list-map-keys"])),
         _ => ListSemantics::Atomic,
     };
-    Some(DeclType::simple(CelType::list(item.of.clone()), DeclShape::List(Arc::new(item), kind), size, 2))
+    Some(DeclType::simple(
+        CelType::list(item.of.clone()),
+        DeclShape::List(Arc::new(item), kind),
+        size,
+        2,
+    ))
 }
 
 fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType> {
-    if let Some(values) = schema.get("additionalProperties").filter(|values| values.is_object()) {
+    if let Some(values) = schema
+        .get("additionalProperties")
+        .filter(|values| values.is_object())
+    {
         let value = read_child(values, &format!("{name}.@elem"))?;
         let size = limit(schema, "maxProperties").unwrap_or((REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6));
         let of = CelType::map(CelType::String, value.of.clone());
@@ -234,23 +264,43 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
     let mut add = |key: &str, property: &Tree| {
         let escaped = escape(key);
         let field_name = format!("{name}.{}", escaped.as_deref().unwrap_or(key));
-        let Some(field) = read_child(property, &field_name) else { return };
+        let Some(field) = read_child(property, &field_name) else {
+            return;
+        };
         if required.contains(key) && property.get("default").is_none() {
             bytes_min += key.len() as u64 + field.bytes_min + 4;
         }
         if let Some(escaped) = escaped {
-            fields.insert(escaped, DeclField { key: key.to_owned(), schema: Arc::new(field) });
+            fields.insert(
+                escaped,
+                DeclField {
+                    key: key.to_owned(),
+                    schema: Arc::new(field),
+                },
+            );
         }
     };
     let resource = (is_resource && !describes_resource(schema)).then(resource_properties);
     let always = resource.iter().flat_map(|tree| tree.as_object()).flatten();
     let declared = schema["properties"].as_object().into_iter().flatten();
-    let hidden = |key: &str| resource.as_ref().is_some_and(|resource| resource.get(key).is_some());
+    let hidden = |key: &str| {
+        resource
+            .as_ref()
+            .is_some_and(|resource| resource.get(key).is_some())
+    };
     for (key, property) in declared.filter(|(key, _)| !hidden(key)).chain(always) {
         add(key, property);
     }
-    let object = Arc::new(ObjectDecl { name: name.to_owned(), fields });
-    Some(DeclType::simple(CelType::Object(object.clone()), DeclShape::Object(object), 0, bytes_min))
+    let object = Arc::new(ObjectDecl {
+        name: name.to_owned(),
+        fields,
+    });
+    Some(DeclType::simple(
+        CelType::Object(object.clone()),
+        DeclShape::Object(object),
+        0,
+        bytes_min,
+    ))
 }
 
 fn resource_properties() -> Tree {
@@ -263,8 +313,12 @@ fn resource_properties() -> Tree {
 fn describes_resource(schema: &Tree) -> bool {
     let properties = &schema["properties"];
     let metadata = &properties["metadata"]["properties"];
-    let texts =
-        [&properties["apiVersion"], &properties["kind"], &metadata["name"], &metadata["generateName"]];
+    let texts = [
+        &properties["apiVersion"],
+        &properties["kind"],
+        &metadata["name"],
+        &metadata["generateName"],
+    ];
     texts.iter().all(|property| property["type"] == "string")
 }
 
@@ -279,7 +333,10 @@ fn read_string(schema: &Tree) -> DeclType {
         _ => {
             let choices = strings(&schema["enum"]);
             let longest = choices.iter().map(|choice| choice.len() as u64).max();
-            let size = length.map(|length| length.saturating_mul(4)).or(longest).unwrap_or(any);
+            let size = length
+                .map(|length| length.saturating_mul(4))
+                .or(longest)
+                .unwrap_or(any);
             DeclType::simple(CelType::String, DeclShape::String, size, 2)
         }
     }
@@ -294,7 +351,12 @@ fn limit(schema: &Tree, key: &str) -> Option<u64> {
 }
 
 fn strings(list: &Tree) -> Vec<String> {
-    list.as_array().into_iter().flatten().filter_map(Tree::as_str).map(str::to_owned).collect()
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Tree::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 const KEYWORDS: [&str; 21] = [
@@ -374,14 +436,23 @@ mod tests {
             "unseen": {"x-kubernetes-preserve-unknown-fields": true},
         }});
         let schema = DeclType::from_openapi(&schema, true).unwrap();
-        assert_eq!(schema.property("list").unwrap().of.to_string(), "list(selfType.list.@idx)");
+        assert_eq!(
+            schema.property("list").unwrap().of.to_string(),
+            "list(selfType.list.@idx)"
+        );
         assert!(schema.property("unseen").is_none());
-        assert_eq!(schema.property("metadata").unwrap().property("name").unwrap().of, CelType::String);
+        assert_eq!(
+            schema.property("metadata").unwrap().property("name").unwrap().of,
+            CelType::String
+        );
     }
 
     #[test]
     fn knows_how_often_a_value_occurs() {
         let schema = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "string"}}});
-        assert_eq!(DeclType::from_openapi(&schema, false).unwrap().cardinality_max(), REQUEST_BYTES_MAX / 10);
+        assert_eq!(
+            DeclType::from_openapi(&schema, false).unwrap().cardinality_max(),
+            REQUEST_BYTES_MAX / 10
+        );
     }
 }

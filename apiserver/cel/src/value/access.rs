@@ -74,12 +74,20 @@ pub(crate) enum AuthzStage {
 impl<'a> CelValue<'a> {
     /// The variable `authorizer`.
     pub fn authorizer(authorizer: &'a (dyn CelAuthorizer + 'a)) -> Self {
-        Self::access(AuthzValue { authorizer, stage: AuthzStage::Authorizer, check: AuthzCheck::default() })
+        Self::access(AuthzValue {
+            authorizer,
+            stage: AuthzStage::Authorizer,
+            check: AuthzCheck::default(),
+        })
     }
 
     /// The variable `authorizer.requestResource`: a check of the resource of the request, without a verb.
     pub fn request_resource(authorizer: &'a (dyn CelAuthorizer + 'a), check: AuthzCheck) -> Self {
-        Self::access(AuthzValue { authorizer, stage: AuthzStage::Resource, check })
+        Self::access(AuthzValue {
+            authorizer,
+            stage: AuthzStage::Resource,
+            check,
+        })
     }
 
     pub(crate) fn access(access: AuthzValue<'a>) -> Self {

@@ -40,7 +40,10 @@ fn to_json(value: &CelValue<'_>, level: usize, budget: &mut TreeBudget) -> Resul
         | CelValue::Semver(_) => value.to_string().into(),
         CelValue::List(list) => {
             budget.container(level)?;
-            return list.iter().map(|item| to_json(&item?, level + 1, budget)).collect();
+            return list
+                .iter()
+                .map(|item| to_json(&item?, level + 1, budget))
+                .collect();
         }
         CelValue::Map(MapValue::Json(fields) | MapValue::Object(fields, _) | MapValue::Typed(fields, _)) => {
             budget.members(fields, level)?;
@@ -48,13 +51,18 @@ fn to_json(value: &CelValue<'_>, level: usize, budget: &mut TreeBudget) -> Resul
         }
         CelValue::Map(map) => return object(map.entries(), level, budget),
         CelValue::Struct(of) => {
-            let fields =
-                of.fields.iter().map(|(name, value)| (CelValue::text(name.clone()), Ok(value.clone())));
+            let fields = of
+                .fields
+                .iter()
+                .map(|(name, value)| (CelValue::text(name.clone()), Ok(value.clone())));
             return object(fields, level, budget);
         }
         CelValue::Optional(Some(value)) => return to_json(value, level, budget),
         CelValue::Optional(None) | CelValue::Type(_) | CelValue::Format(_) | CelValue::Access(_) => {
-            return Err(EvalError::new(format!("a value of type {} has no JSON form", value.type_name())));
+            return Err(EvalError::new(format!(
+                "a value of type {} has no JSON form",
+                value.type_name()
+            )));
         }
     };
     budget.tree(&scalar, level)?;
@@ -70,7 +78,10 @@ fn object<'a>(
     let mut fields = json_tree::Map::new();
     for (key, value) in entries {
         let CelValue::String(key) = &key else {
-            return Err(EvalError::new(format!("map key {key} is of type {}, not string", key.type_name())));
+            return Err(EvalError::new(format!(
+                "map key {key} is of type {}, not string",
+                key.type_name()
+            )));
         };
         budget.key(key, fields.len())?;
         fields.insert(key.to_string(), to_json(&value?, level + 1, budget)?);

@@ -25,14 +25,20 @@ enum ListItems<'a> {
 
 impl<'a> From<Vec<CelValue<'a>>> for ListValue<'a> {
     fn from(items: Vec<CelValue<'a>>) -> Self {
-        Self { items: ListItems::Shared(Arc::new(items)), kind: &ListSemantics::Atomic }
+        Self {
+            items: ListItems::Shared(Arc::new(items)),
+            kind: &ListSemantics::Atomic,
+        }
     }
 }
 
 impl<'a> ListValue<'a> {
     pub(super) fn json(items: &'a [Tree], schema: Option<(&'a DeclType, &'a ListSemantics)>) -> Self {
         let kind = schema.map_or(&ListSemantics::Atomic, |(_, kind)| kind);
-        Self { items: ListItems::Json(items, schema.map(|(item, _)| item)), kind }
+        Self {
+            items: ListItems::Json(items, schema.map(|(item, _)| item)),
+            kind,
+        }
     }
 
     /// The number of elements.
@@ -171,7 +177,10 @@ fn identity(kind: &ListSemantics, value: &CelValue<'_>) -> Result<String, EvalEr
     let tree = value.to_json()?;
     reading::tree(&tree)?;
     Ok(match kind {
-        ListSemantics::Map(keys) => keys.iter().map(|key| format!("{},", tree[key.as_str()])).collect(),
+        ListSemantics::Map(keys) => keys
+            .iter()
+            .map(|key| format!("{},", tree[key.as_str()]))
+            .collect(),
         _ => tree.to_string(),
     })
 }

@@ -68,7 +68,9 @@ impl Ord for CelMapKey<'_> {
             CelValue::Timestamp(_) => 4,
             _ => 5,
         };
-        self.0.order(&other.0).unwrap_or_else(|_| rank(self).cmp(&rank(other)))
+        self.0
+            .order(&other.0)
+            .unwrap_or_else(|_| rank(self).cmp(&rank(other)))
     }
 }
 
@@ -105,7 +107,11 @@ impl<'a> MapValue<'a> {
             return Ok(key.and_then(|key| entries.get(&key).cloned()));
         }
         let CelValue::String(name) = key else {
-            return if matches!(self, Self::Json(_)) { Ok(None) } else { Err(EvalError::NO_OVERLOAD) };
+            return if matches!(self, Self::Json(_)) {
+                Ok(None)
+            } else {
+                Err(EvalError::NO_OVERLOAD)
+            };
         };
         self.field(name)
     }
@@ -122,16 +128,23 @@ impl<'a> MapValue<'a> {
     pub fn field(&self, name: &str) -> Result<Option<CelValue<'a>>, EvalError> {
         match self {
             Self::Json(json) => Ok(json.get(name).map(CelValue::json)),
-            Self::Typed(json, schema) => json.get(name).map(|tree| CelValue::typed(tree, schema)).transpose(),
+            Self::Typed(json, schema) => json
+                .get(name)
+                .map(|tree| CelValue::typed(tree, schema))
+                .transpose(),
             Self::Object(json, object) => {
-                let Some(field) = object.field(name) else { return Ok(None) };
+                let Some(field) = object.field(name) else {
+                    return Ok(None);
+                };
                 let tree = json.get(&field.key).filter(|tree| !tree.is_null());
                 tree.map(|tree| CelValue::typed(tree, &field.schema)).transpose()
             }
             Self::Shared(_) => self.get(&CelValue::text(name)),
             Self::Domains(entries) => {
                 let known = entries.get(&CelMapKey(CelValue::text(name))).cloned();
-                Ok(Some(known.unwrap_or_else(|| CelValue::Map(Self::Shared(Arc::default())))))
+                Ok(Some(
+                    known.unwrap_or_else(|| CelValue::Map(Self::Shared(Arc::default()))),
+                ))
             }
             Self::Computed(fields) => fields.get(name).transpose(),
         }
@@ -220,7 +233,10 @@ pub(crate) fn collect<'a>(
 }
 
 fn not_a_key(value: &CelValue<'_>) -> EvalError {
-    EvalError::new(format!("a value of type {} cannot be the key of a map", value.type_name()))
+    EvalError::new(format!(
+        "a value of type {} cannot be the key of a map",
+        value.type_name()
+    ))
 }
 
 /// Reads a JSON object as its schema says.

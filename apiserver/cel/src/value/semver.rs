@@ -34,7 +34,11 @@ impl fmt::Display for Semver {
                 PrereleaseIdentifier::Text(text) => f.write_str(text)?,
             }
         }
-        if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build.join(".")) }
+        if self.build.is_empty() {
+            Ok(())
+        } else {
+            write!(f, "+{}", self.build.join("."))
+        }
     }
 }
 
@@ -56,10 +60,17 @@ impl Semver {
         let [major, minor, rest] = parts[..] else {
             return Err("No Major.Minor.Patch elements found".to_owned());
         };
-        let (rest, build) = rest.split_once('+').map_or((rest, None), |(rest, build)| (rest, Some(build)));
-        let (patch, prerelease) =
-            rest.split_once('-').map_or((rest, None), |(patch, prerelease)| (patch, Some(prerelease)));
-        let numbers = [number("Major", major)?, number("Minor", minor)?, number("Patch", patch)?];
+        let (rest, build) = rest
+            .split_once('+')
+            .map_or((rest, None), |(rest, build)| (rest, Some(build)));
+        let (patch, prerelease) = rest
+            .split_once('-')
+            .map_or((rest, None), |(patch, prerelease)| (patch, Some(prerelease)));
+        let numbers = [
+            number("Major", major)?,
+            number("Minor", minor)?,
+            number("Patch", patch)?,
+        ];
         let prerelease = prerelease.map(|text| text.split('.').map(prerelease_part).collect());
         let build = build.map(|text| text.split('.').map(build_part).collect());
         Ok(Self {
@@ -96,21 +107,34 @@ impl Semver {
 
 fn number(which: &str, text: &str) -> Result<u64, String> {
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("Invalid character(s) found in {} number {}", which.to_lowercase(), quote(text)));
+        return Err(format!(
+            "Invalid character(s) found in {} number {}",
+            which.to_lowercase(),
+            quote(text)
+        ));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!("{which} number must not contain leading zeroes {}", quote(text)));
+        return Err(format!(
+            "{which} number must not contain leading zeroes {}",
+            quote(text)
+        ));
     }
     parse_number(text)
 }
 
 fn parse_number(text: &str) -> Result<u64, String> {
-    let why = if text.is_empty() { "invalid syntax" } else { "value out of range" };
-    text.parse().map_err(|_| format!("strconv.ParseUint: parsing {}: {why}", quote(text)))
+    let why = if text.is_empty() {
+        "invalid syntax"
+    } else {
+        "value out of range"
+    };
+    text.parse()
+        .map_err(|_| format!("strconv.ParseUint: parsing {}: {why}", quote(text)))
 }
 
 fn is_identifier(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    text.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 fn prerelease_part(text: &str) -> Result<PrereleaseIdentifier, String> {
@@ -127,7 +151,10 @@ fn prerelease_part(text: &str) -> Result<PrereleaseIdentifier, String> {
         return parse_number(text).map(PrereleaseIdentifier::Number);
     }
     if !is_identifier(text) {
-        return Err(format!("Invalid character(s) found in prerelease {}", quote(text)));
+        return Err(format!(
+            "Invalid character(s) found in prerelease {}",
+            quote(text)
+        ));
     }
     Ok(PrereleaseIdentifier::Text(text.to_owned()))
 }
@@ -137,7 +164,10 @@ fn build_part(text: &str) -> Result<String, String> {
         return Err("Build meta data is empty".to_owned());
     }
     if !is_identifier(text) {
-        return Err(format!("Invalid character(s) found in build meta data {}", quote(text)));
+        return Err(format!(
+            "Invalid character(s) found in build meta data {}",
+            quote(text)
+        ));
     }
     Ok(text.to_owned())
 }

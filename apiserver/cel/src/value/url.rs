@@ -38,7 +38,9 @@ impl fmt::Display for UrlValue {
         if let Some(query) = &self.query {
             write!(f, "?{query}")?;
         }
-        self.fragment.as_ref().map_or(Ok(()), |fragment| write!(f, "#{fragment}"))
+        self.fragment
+            .as_ref()
+            .map_or(Ok(()), |fragment| write!(f, "#{fragment}"))
     }
 }
 
@@ -48,8 +50,9 @@ impl UrlValue {
         // Upstream first checks the text as the target of a request, which has no fragment.
         let failed = |why: String| format!("parse {}: {why}", quote(text));
         read(text, true).map_err(failed)?;
-        let (rest, fragment) =
-            text.split_once('#').map_or((text, None), |(rest, fragment)| (rest, Some(fragment)));
+        let (rest, fragment) = text
+            .split_once('#')
+            .map_or((text, None), |(rest, fragment)| (rest, Some(fragment)));
         let mut url = read(rest, false).map_err(failed)?;
         url.fragment = fragment.map(str::to_owned);
         Ok(url)
@@ -99,10 +102,15 @@ fn read(text: &str, is_request: bool) -> Result<UrlValue, String> {
         return Err("empty url".to_owned());
     }
     if text == "*" {
-        return Ok(UrlValue { escaped_path: text.to_owned(), ..UrlValue::default() });
+        return Ok(UrlValue {
+            escaped_path: text.to_owned(),
+            ..UrlValue::default()
+        });
     }
     let (scheme, rest) = split_scheme(text)?;
-    let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
+    let (rest, query) = rest
+        .split_once('?')
+        .map_or((rest, None), |(rest, query)| (rest, Some(query)));
     let mut url = UrlValue {
         scheme: scheme.to_ascii_lowercase(),
         query: query.map(str::to_owned),
@@ -122,8 +130,9 @@ fn read(text: &str, is_request: bool) -> Result<UrlValue, String> {
         let end = rest[2..].find('/').map_or(rest.len(), |slash| slash + 2);
         path = &rest[end..];
         let authority = &rest[2..end];
-        let (user, host) =
-            authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+        let (user, host) = authority
+            .rsplit_once('@')
+            .map_or((None, authority), |(user, host)| (Some(user), host));
         url.host = Some(read_host(host)?);
         if let Some(user) = user {
             let fits = |letter: char| letter.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(letter);
@@ -136,8 +145,11 @@ fn read(text: &str, is_request: bool) -> Result<UrlValue, String> {
     }
     let decoded = unescape_bytes(path, |_| true)?;
     let keeps = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]%".contains(&byte);
-    url.escaped_path =
-        if path.bytes().all(keeps) { path.to_owned() } else { percent::encode(decoded, percent::PATH) };
+    url.escaped_path = if path.bytes().all(keeps) {
+        path.to_owned()
+    } else {
+        percent::encode(decoded, percent::PATH)
+    };
     Ok(url)
 }
 
@@ -161,7 +173,9 @@ fn read_host(host: &str) -> Result<String, String> {
     } else {
         host.find(':').map_or("", |colon| &host[colon..])
     };
-    let is_port = port.strip_prefix(':').is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_port = port
+        .strip_prefix(':')
+        .is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
     if !port.is_empty() && !is_port {
         return Err(format!("invalid port {} after host", quote(port)));
     }
@@ -173,7 +187,10 @@ fn read_host(host: &str) -> Result<String, String> {
         !letter.is_ascii() || letter.is_ascii_alphanumeric() || "-_.~!$&'()*+,;=:[]<>\"%".contains(letter)
     };
     match host.chars().find(|letter| !fits(*letter)) {
-        Some(letter) => Err(format!("invalid character {} in host name", quote(&letter.to_string()))),
+        Some(letter) => Err(format!(
+            "invalid character {} in host name",
+            quote(&letter.to_string())
+        )),
         None => Ok(host),
     }
 }

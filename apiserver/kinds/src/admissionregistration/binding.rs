@@ -26,7 +26,11 @@ pub(super) struct MutatingBindingStrategy;
 
 impl Strategy for ValidatingBindingStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings")
+        crate::resource!(
+            "admissionregistration.k8s.io",
+            "v1",
+            "validatingadmissionpolicybindings"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -43,7 +47,10 @@ impl Strategy for ValidatingBindingStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
-        errors.extend(validate_actions(obj, &FieldPath::new("spec").child("validationActions")));
+        errors.extend(validate_actions(
+            obj,
+            &FieldPath::new("spec").child("validationActions"),
+        ));
         errors
     }
 
@@ -70,7 +77,11 @@ impl Strategy for ValidatingBindingStrategy {
 
 impl Strategy for MutatingBindingStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicybindings")
+        crate::resource!(
+            "admissionregistration.k8s.io",
+            "v1",
+            "mutatingadmissionpolicybindings"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -88,7 +99,10 @@ impl Strategy for MutatingBindingStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
         let path = FieldPath::new("spec.matchResources");
-        errors.extend(match_resources::validate_operations(at(obj, "spec.matchResources"), &path));
+        errors.extend(match_resources::validate_operations(
+            at(obj, "spec.matchResources"),
+            &path,
+        ));
         errors
     }
 
@@ -115,7 +129,12 @@ impl Strategy for MutatingBindingStrategy {
 
 fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let policy = str_at(obj, "spec.policyName");
-    vec![columns::name(obj), json!(policy), json!(params::print_ref(obj)), columns::age(obj, now)]
+    vec![
+        columns::name(obj),
+        json!(policy),
+        json!(params::print_ref(obj)),
+        columns::age(obj, now),
+    ]
 }
 
 /// Validates what both kinds have.
@@ -130,7 +149,10 @@ fn validate(obj: &Value) -> FieldErrors {
     }
     errors.extend(params::validate_ref(spec, &path));
     if let Some(resources) = at(spec, "matchResources") {
-        errors.extend(match_resources::validate(resources, &path.child("matchResources")));
+        errors.extend(match_resources::validate(
+            resources,
+            &path.child("matchResources"),
+        ));
     }
     errors
 }

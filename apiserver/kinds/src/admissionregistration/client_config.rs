@@ -41,14 +41,18 @@ impl<'a> UrlParts<'a> {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let is_scheme = |scheme: &str| {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
+                && scheme
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
         };
         let (scheme, rest) = match rest.split_once(':') {
             Some(("", _)) => return failed("missing protocol scheme"),
             Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
             _ => ("", rest),
         };
-        let authority = rest.strip_prefix("//").map_or("", |rest| rest.split('/').next().unwrap_or(rest));
+        let authority = rest
+            .strip_prefix("//")
+            .map_or("", |rest| rest.split('/').next().unwrap_or(rest));
         let (user, host) = match authority.rsplit_once('@') {
             Some((user, host)) => (Some(user), host),
             None => (None, authority),
@@ -57,9 +61,18 @@ impl<'a> UrlParts<'a> {
         if let Some((_, port)) = after_brackets.rsplit_once(':')
             && !port.bytes().all(|byte| byte.is_ascii_digit())
         {
-            return failed(&format!("invalid port {} after host", field::quote(&format!(":{port}"))));
+            return failed(&format!(
+                "invalid port {} after host",
+                field::quote(&format!(":{port}"))
+            ));
         }
-        Ok(Self { scheme, user, host, query, fragment })
+        Ok(Self {
+            scheme,
+            user,
+            host,
+            query,
+            fragment,
+        })
     }
 }
 
@@ -74,16 +87,32 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
         errors.push(field::invalid(path, url.scheme, text));
     }
     if url.host.is_empty() {
-        errors.push(field::invalid(path, url.host, format!("host must be specified{FORM}")));
+        errors.push(field::invalid(
+            path,
+            url.host,
+            format!("host must be specified{FORM}"),
+        ));
     }
     if let Some(user) = url.user {
-        errors.push(field::invalid(path, user, "user information is not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            user,
+            "user information is not permitted in the URL",
+        ));
     }
     if !url.fragment.is_empty() {
-        errors.push(field::invalid(path, url.fragment, "fragments are not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            url.fragment,
+            "fragments are not permitted in the URL",
+        ));
     }
     if !url.query.is_empty() {
-        errors.push(field::invalid(path, url.query, "query parameters are not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            url.query,
+            "query parameters are not permitted in the URL",
+        ));
     }
     errors
 }
@@ -96,7 +125,11 @@ fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
         .collect();
     let port = int_at(service, "port").unwrap_or(DEFAULT_PORT);
     if let Some(why) = port_number(port) {
-        errors.push(field::invalid(&path.child("port"), port, format!("port is not valid: {why}")));
+        errors.push(field::invalid(
+            &path.child("port"),
+            port,
+            format!("port is not valid: {why}"),
+        ));
     }
     errors.extend(validate_path(str_at(service, "path"), &path.child("path")));
     errors
@@ -116,10 +149,16 @@ fn validate_path(text: &str, path: &FieldPath) -> FieldErrors {
     let rest = text.chars().next().map_or("", |first| &text[first.len_utf8()..]);
     for (index, step) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
         if step.is_empty() {
-            errors.push(field::invalid(path, text, format!("segment[{index}] may not be empty")));
+            errors.push(field::invalid(
+                path,
+                text,
+                format!("segment[{index}] may not be empty"),
+            ));
             continue;
         }
-        let problems = dns_subdomain(step).into_iter().map(|why| format!("segment[{index}]: {why}"));
+        let problems = dns_subdomain(step)
+            .into_iter()
+            .map(|why| format!("segment[{index}]: {why}"));
         errors.extend(field::invalid_each(path, text, problems));
     }
     errors

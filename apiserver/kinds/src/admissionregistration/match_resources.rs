@@ -18,7 +18,9 @@ const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
 /// Sets the defaults of the field at `place`, if the object has it.
 pub(super) fn default(obj: &mut Value, place: &str) {
-    let Some(resources) = at_mut(obj, place).filter(|resources| resources.is_object()) else { return };
+    let Some(resources) = at_mut(obj, place).filter(|resources| resources.is_object()) else {
+        return;
+    };
     set_default(resources, "matchPolicy", "Equivalent");
     set_default(resources, "namespaceSelector", json!({}));
     set_default(resources, "objectSelector", json!({}));
@@ -35,7 +37,11 @@ pub(super) fn validate(resources: &Value, path: &FieldPath) -> FieldErrors {
         "Equivalent" | "Exact" => {}
         policy => {
             let supported = ["Equivalent", "Exact"];
-            errors.push(field::not_supported(&path.child("matchPolicy"), policy, &supported));
+            errors.push(field::not_supported(
+                &path.child("matchPolicy"),
+                policy,
+                &supported,
+            ));
         }
     }
     for name in ["namespaceSelector", "objectSelector"] {
@@ -71,7 +77,9 @@ fn validate_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
 /// Validates the match constraints of a policy, which are required. `path` is that of the spec.
 pub(super) fn validate_constraints(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("matchConstraints");
-    let Some(constraints) = at(spec, "matchConstraints") else { return field::required(&path, "").into() };
+    let Some(constraints) = at(spec, "matchConstraints") else {
+        return field::required(&path, "").into();
+    };
     let mut errors = validate(constraints, &path);
     if list_at(constraints, "resourceRules").is_empty() {
         errors.push(field::required(&path.child("resourceRules"), ""));

@@ -62,7 +62,12 @@ impl Strategy for MutatingPolicyStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let mutations = list_at(obj, "spec.mutations").len();
-        vec![columns::name(obj), json!(mutations), json!(params::print_kind(obj)), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(mutations),
+            json!(params::print_kind(obj)),
+            columns::age(obj, now),
+        ]
     }
 }
 
@@ -70,7 +75,10 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = policy::validate(obj);
     let constraints = at(obj, "spec.matchConstraints");
-    errors.extend(match_resources::validate_operations(constraints, &path.child("matchConstraints")));
+    errors.extend(match_resources::validate_operations(
+        constraints,
+        &path.child("matchConstraints"),
+    ));
     errors.extend(policy::validate_conditions(obj, old));
     let mut environment = policy::environment(obj).composed();
     errors.extend(policy::validate_variables(obj, &mut environment));
@@ -81,7 +89,11 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
         errors.push(field::required(&path.child("mutations"), text));
     }
     for (index, mutation) in mutations.iter().enumerate() {
-        errors.extend(validate_mutation(mutation, &environment, &path.child("mutations").index(index)));
+        errors.extend(validate_mutation(
+            mutation,
+            &environment,
+            &path.child("mutations").index(index),
+        ));
     }
     let path = path.child("reinvocationPolicy");
     match str_at(obj, "spec.reinvocationPolicy") {
@@ -95,7 +107,11 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
 fn validate_mutation(mutation: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
     let ty = str_at(mutation, "patchType");
     let (wanted, other, result) = match ty {
-        "JSONPatch" => ("jsonPatch", "applyConfiguration", CelType::list(CelType::Open("JSONPatch".into()))),
+        "JSONPatch" => (
+            "jsonPatch",
+            "applyConfiguration",
+            CelType::list(CelType::Open("JSONPatch".into())),
+        ),
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", CelType::Open("Object".into())),
         "" => return field::required(&path.child("patchType"), "").into(),
         _ => return field::not_supported(&path.child("patchType"), ty, &PATCH_TYPES).into(),

@@ -12,7 +12,9 @@ const UNSET: &str = "<unset>";
 
 /// Validates the `paramKind` of a policy. `path` is that of the spec.
 pub(super) fn validate_kind(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(kind) = at(spec, "paramKind") else { return FieldErrors::new() };
+    let Some(kind) = at(spec, "paramKind") else {
+        return FieldErrors::new();
+    };
     let path = path.child("paramKind");
     let mut errors = validate_api_version(str_at(kind, "apiVersion"), &path.child("apiVersion"));
     let (name, path) = (str_at(kind, "kind"), path.child("kind"));
@@ -20,7 +22,10 @@ pub(super) fn validate_kind(spec: &Value, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         errors.push(field::required(&path, ""));
     } else if !problems.is_empty() {
-        let text = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+        let text = format!(
+            "may have mixed case, but should otherwise match: {}",
+            problems.join(",")
+        );
         errors.push(field::invalid(&path, name, text));
     }
     errors
@@ -51,7 +56,9 @@ fn validate_api_version(text: &str, path: &FieldPath) -> FieldErrors {
 /// Validates the `paramRef` of a binding. `path` is that of the spec.
 pub(super) fn validate_ref(spec: &Value, path: &FieldPath) -> FieldErrors {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let Some(reference) = at(spec, "paramRef") else { return FieldErrors::new() };
+    let Some(reference) = at(spec, "paramRef") else {
+        return FieldErrors::new();
+    };
     let path = path.child("paramRef");
     let (name, has_selector) = (str_at(reference, "name"), at(reference, "selector").is_some());
     let mut errors = field::invalid_each(&path.child("name"), name, path_segment_rule(name, false));
@@ -69,7 +76,10 @@ pub(super) fn validate_ref(spec: &Value, path: &FieldPath) -> FieldErrors {
         errors.push(field::forbidden(&path.child("selector"), EXCLUSIVE));
     }
     if name.is_empty() && !has_selector {
-        errors.push(field::required(&path, "one of name or selector must be specified"));
+        errors.push(field::required(
+            &path,
+            "one of name or selector must be specified",
+        ));
     }
     let path = path.child("parameterNotFoundAction");
     match str_at(reference, "parameterNotFoundAction") {
@@ -82,13 +92,16 @@ pub(super) fn validate_ref(spec: &Value, path: &FieldPath) -> FieldErrors {
 
 /// The cell of a policy's column ParamKind.
 pub(super) fn print_kind(policy: &Value) -> String {
-    at(policy, "spec.paramKind")
-        .map_or(UNSET.to_owned(), |kind| format!("{}/{}", str_at(kind, "apiVersion"), str_at(kind, "kind")))
+    at(policy, "spec.paramKind").map_or(UNSET.to_owned(), |kind| {
+        format!("{}/{}", str_at(kind, "apiVersion"), str_at(kind, "kind"))
+    })
 }
 
 /// The cell of a binding's column ParamRef.
 pub(super) fn print_ref(binding: &Value) -> String {
-    let Some(reference) = at(binding, "spec.paramRef") else { return UNSET.to_owned() };
+    let Some(reference) = at(binding, "spec.paramRef") else {
+        return UNSET.to_owned();
+    };
     match (str_at(reference, "namespace"), str_at(reference, "name")) {
         (_, "") => at(reference, "selector").map_or(UNSET.to_owned(), print_selector),
         ("", name) => format!("*/{name}"),
@@ -100,7 +113,10 @@ pub(super) fn print_ref(binding: &Value) -> String {
 fn print_selector(selector: &Value) -> String {
     let mut labels = entries_at(selector, "matchLabels");
     labels.sort_unstable();
-    let labels: String = labels.into_iter().map(|(key, value)| format!("{key}: {value},")).collect();
+    let labels: String = labels
+        .into_iter()
+        .map(|(key, value)| format!("{key}: {value},"))
+        .collect();
     let expressions = list_at(selector, "matchExpressions").iter().map(|requirement| {
         let values = strings_at(requirement, "values").join(" ");
         let (key, operator) = (str_at(requirement, "key"), str_at(requirement, "operator"));

@@ -59,7 +59,11 @@ pub(super) fn validate(obj: &Value) -> FieldErrors {
     let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), FieldPath::new("spec"));
     let policy = str_at(spec, "failurePolicy");
     if !["Fail", "Ignore"].contains(&policy) {
-        errors.push(field::not_supported(&path.child("failurePolicy"), policy, &["Fail", "Ignore"]));
+        errors.push(field::not_supported(
+            &path.child("failurePolicy"),
+            policy,
+            &["Fail", "Ignore"],
+        ));
     }
     errors.extend(params::validate_kind(spec, &path));
     errors.extend(match_resources::validate_constraints(spec, &path));
@@ -68,13 +72,20 @@ pub(super) fn validate(obj: &Value) -> FieldErrors {
 
 /// Validates the match conditions, unless they and the kind of the parameters are unchanged.
 pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> FieldErrors {
-    let is_same =
-        |old: &Value| ["spec.paramKind", "spec.matchConditions"].iter().all(|place| same_at(obj, old, place));
+    let is_same = |old: &Value| {
+        ["spec.paramKind", "spec.matchConditions"]
+            .iter()
+            .all(|place| same_at(obj, old, place))
+    };
     if old.is_some_and(is_same) {
         return FieldErrors::new();
     }
     let conditions = list_at(obj, "spec.matchConditions");
-    match_conditions::validate(conditions, has_params(obj), &FieldPath::new("spec").child("matchConditions"))
+    match_conditions::validate(
+        conditions,
+        has_params(obj),
+        &FieldPath::new("spec").child("matchConditions"),
+    )
 }
 
 fn has_params(obj: &Value) -> bool {
@@ -84,7 +95,11 @@ fn has_params(obj: &Value) -> bool {
 /// The environment of the expressions of a policy, before its variables are added.
 pub(super) fn environment(obj: &Value) -> CelEnvironment {
     let environment = CelEnvironment::for_admission();
-    if has_params(obj) { environment.with("params", CelType::Dyn) } else { environment }
+    if has_params(obj) {
+        environment.with("params", CelType::Dyn)
+    } else {
+        environment
+    }
 }
 
 /// Validates the variables and adds them to the environment, so that later expressions can use them.
@@ -97,7 +112,11 @@ pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) 
         if name.trim().is_empty() {
             errors.push(field::required(&path.child("name"), "name is not specified"));
         } else if !is_identifier(name) {
-            errors.push(field::invalid(&path.child("name"), name, "must be a valid CEL identifier"));
+            errors.push(field::invalid(
+                &path.child("name"),
+                name,
+                "must be a valid CEL identifier",
+            ));
         }
         let path = path.child("expression");
         if source.trim().is_empty() {
@@ -114,7 +133,9 @@ pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) 
 fn is_identifier(name: &str) -> bool {
     let is_letter = |letter: char| letter == '_' || letter.is_ascii_alphabetic();
     name.starts_with(is_letter)
-        && name.chars().all(|letter| is_letter(letter) || letter.is_ascii_digit())
+        && name
+            .chars()
+            .all(|letter| is_letter(letter) || letter.is_ascii_digit())
         && !RESERVED_WORDS.contains(&name)
 }
 

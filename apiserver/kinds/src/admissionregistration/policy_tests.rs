@@ -24,7 +24,10 @@ fn constraints(operation: &str) -> Value {
 
 fn validating(change: Value) -> Value {
     let constraints = constraints("CREATE");
-    object(json!({"matchConstraints": constraints, "validations": [{"expression": "true"}]}), change)
+    object(
+        json!({"matchConstraints": constraints, "validations": [{"expression": "true"}]}),
+        change,
+    )
 }
 
 fn mutating(change: Value) -> Value {
@@ -40,7 +43,10 @@ fn mutating(change: Value) -> Value {
 fn check(strategy: &dyn Strategy, mut object: Value, texts: &[&str]) {
     strategy.default(&mut object);
     let errors = strategy.validate(&object);
-    let found: Vec<String> = errors.iter().map(|error| error.to_string().replacen("spec.", "", 1)).collect();
+    let found: Vec<String> = errors
+        .iter()
+        .map(|error| error.to_string().replacen("spec.", "", 1))
+        .collect();
     assert_eq!(found, texts, "{object}");
 }
 
@@ -53,7 +59,10 @@ fn defaults() {
     for (key, value) in expected.as_object().expect("an object") {
         assert_eq!(&policy["spec"]["matchConstraints"][key], value, "{key}");
     }
-    assert_eq!(policy["spec"]["matchConstraints"]["resourceRules"][0]["scope"], "*");
+    assert_eq!(
+        policy["spec"]["matchConstraints"]["resourceRules"][0]["scope"],
+        "*"
+    );
     let mut binding = json!({"spec": {"policyName": "p"}});
     ValidatingBindingStrategy.default(&mut binding);
     assert_eq!(binding, json!({"spec": {"policyName": "p"}}));
@@ -63,7 +72,11 @@ fn defaults() {
 fn variables_are_known_to_later_expressions() {
     let two = json!([{"name": "a", "expression": "1"}, {"name": "b", "expression": "variables.a + 1"}]);
     let uses = json!([{"expression": "variables.b > 1"}]);
-    check(&ValidatingPolicyStrategy, validating(json!({"variables": two, "validations": uses})), &[]);
+    check(
+        &ValidatingPolicyStrategy,
+        validating(json!({"variables": two, "validations": uses})),
+        &[],
+    );
     let unknown = json!([{"expression": "variables.a && variables.c"}]);
     check(
         &ValidatingPolicyStrategy,
@@ -85,7 +98,11 @@ fn variables_are_known_to_later_expressions() {
 #[test]
 fn expressions_have_their_types_and_variables() {
     let check = |validation: Value, texts: &[&str]| {
-        check(&ValidatingPolicyStrategy, validating(json!({"validations": [validation]})), texts);
+        check(
+            &ValidatingPolicyStrategy,
+            validating(json!({"validations": [validation]})),
+            texts,
+        );
     };
     let error = |place: &str, name: &str, source: &str| {
         let dots = ".".repeat(source.find(name).expect("the name is in the source"));
@@ -94,11 +111,20 @@ fn expressions_have_their_types_and_variables() {
             "validations[0].{place}: Invalid value: \"{source}\": compilation failed: ERROR: <input>:1:{column}: undeclared reference to '{name}' (in container '')\n | {source}\n | {dots}^"
         )
     };
-    check(json!({"expression": "authorizer.path('/').check('get').allowed()"}), &[]);
+    check(
+        json!({"expression": "authorizer.path('/').check('get').allowed()"}),
+        &[],
+    );
     let text = "authorizer.path('/').check('get').reason()";
     let expected = error("messageExpression", "authorizer", text);
-    check(json!({"expression": "true", "messageExpression": text}), &[&expected]);
-    check(json!({"expression": "params.x"}), &[&error("expression", "params", "params.x")]);
+    check(
+        json!({"expression": "true", "messageExpression": text}),
+        &[&expected],
+    );
+    check(
+        json!({"expression": "params.x"}),
+        &[&error("expression", "params", "params.x")],
+    );
     check(
         json!({"expression": "1", "message": "a\nb", "reason": "Unauthorized"}),
         &[
@@ -158,7 +184,11 @@ fn bindings() {
             "validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)",
         ],
     );
-    check(&MutatingBindingStrategy, binding(json!({"policyName": ""})), &["policyName: Required value"]);
+    check(
+        &MutatingBindingStrategy,
+        binding(json!({"policyName": ""})),
+        &["policyName: Required value"],
+    );
 }
 
 #[test]
@@ -168,7 +198,10 @@ fn columns_show_parameters() {
     };
     assert_eq!(cell(&ValidatingPolicyStrategy, json!({})), "<unset>");
     let kind = json!({"apiVersion": "v1", "kind": "ConfigMap"});
-    assert_eq!(cell(&MutatingPolicyStrategy, json!({"paramKind": kind})), "v1/ConfigMap");
+    assert_eq!(
+        cell(&MutatingPolicyStrategy, json!({"paramKind": kind})),
+        "v1/ConfigMap"
+    );
     for (reference, expected) in [
         (json!({"name": "a"}), "*/a"),
         (json!({"name": "a", "namespace": "b"}), "b/a"),
@@ -177,7 +210,10 @@ fn columns_show_parameters() {
             "&LabelSelector{MatchLabels:map[string]string{k: v,},MatchExpressions:[]LabelSelectorRequirement{},}",
         ),
     ] {
-        assert_eq!(cell(&ValidatingBindingStrategy, json!({"paramRef": reference})), expected);
+        assert_eq!(
+            cell(&ValidatingBindingStrategy, json!({"paramRef": reference})),
+            expected
+        );
     }
 }
 
@@ -187,7 +223,16 @@ fn unchanged_match_conditions_are_not_checked_again() {
     let mut new = old.clone();
     ValidatingPolicyStrategy.default(&mut new);
     new["metadata"]["resourceVersion"] = json!("1");
-    assert!(ValidatingPolicyStrategy.validate_update(Subresource::None, &new, &old).is_empty());
+    assert!(
+        ValidatingPolicyStrategy
+            .validate_update(Subresource::None, &new, &old)
+            .is_empty()
+    );
     new["spec"]["paramKind"] = json!({"apiVersion": "v1", "kind": "ConfigMap"});
-    assert_eq!(ValidatingPolicyStrategy.validate_update(Subresource::None, &new, &old).len(), 1);
+    assert_eq!(
+        ValidatingPolicyStrategy
+            .validate_update(Subresource::None, &new, &old)
+            .len(),
+        1
+    );
 }

@@ -20,11 +20,21 @@ pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
     }
     errors.extend(validate_list(rule, "apiGroups", "API groups", path));
     errors.extend(validate_list(rule, "apiVersions", "API versions", path));
-    for (index, _) in strings_at(rule, "apiVersions").iter().enumerate().filter(|(_, text)| text.is_empty()) {
+    for (index, _) in strings_at(rule, "apiVersions")
+        .iter()
+        .enumerate()
+        .filter(|(_, text)| text.is_empty())
+    {
         errors.push(field::required(&path.child("apiVersions").index(index), ""));
     }
-    errors.extend(validate_resources(&strings_at(rule, "resources"), &path.child("resources")));
-    if let Some(scope) = at(rule, "scope").and_then(Value::as_str).filter(|scope| !SCOPES.contains(scope)) {
+    errors.extend(validate_resources(
+        &strings_at(rule, "resources"),
+        &path.child("resources"),
+    ));
+    if let Some(scope) = at(rule, "scope")
+        .and_then(Value::as_str)
+        .filter(|scope| !SCOPES.contains(scope))
+    {
         errors.push(field::not_supported(&path.child("scope"), scope, &SCOPES));
     }
     errors

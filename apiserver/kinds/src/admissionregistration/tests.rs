@@ -20,8 +20,10 @@ fn configuration(change: Value) -> Value {
 
 fn check(change: Value, texts: &[&str]) {
     let errors = ValidatingWebhookStrategy.validate(&configuration(change.clone()));
-    let found: Vec<String> =
-        errors.iter().map(|error| error.to_string().replace("webhooks[0].", "")).collect();
+    let found: Vec<String> = errors
+        .iter()
+        .map(|error| error.to_string().replace("webhooks[0].", ""))
+        .collect();
     assert_eq!(found, texts, "{change}");
 }
 
@@ -96,7 +98,10 @@ fn rules() {
             rule[key] = value.clone();
         }
         let texts: Vec<String> = texts.iter().map(|text| format!("rules[0].{text}")).collect();
-        super::tests::check(json!({"rules": [rule]}), &texts.iter().map(String::as_str).collect::<Vec<_>>());
+        super::tests::check(
+            json!({"rules": [rule]}),
+            &texts.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
     };
     check(json!({}), &[]);
     check(json!({"resources": ["*", "*/scale", "pods/*"]}), &[]);
@@ -130,8 +135,14 @@ fn client_configurations() {
     let check = |client: Value, texts: &[&str]| check(json!({"clientConfig": client}), texts);
     let neither = "clientConfig: Required value: exactly one of url or service is required";
     check(json!({}), &[neither]);
-    check(json!({"url": "https://a", "service": {"name": "s", "namespace": "n"}}), &[neither]);
-    check(json!({"service": {"name": "s", "namespace": "n", "path": "/a/b/"}}), &[]);
+    check(
+        json!({"url": "https://a", "service": {"name": "s", "namespace": "n"}}),
+        &[neither],
+    );
+    check(
+        json!({"service": {"name": "s", "namespace": "n", "path": "/a/b/"}}),
+        &[],
+    );
     check(json!({"url": "https://[::1]:8443/a"}), &[]);
     check(
         json!({"url": "ftp://x"}),

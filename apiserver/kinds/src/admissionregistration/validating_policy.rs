@@ -32,7 +32,11 @@ pub(super) struct ValidatingPolicyStrategy;
 
 impl Strategy for ValidatingPolicyStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("admissionregistration.k8s.io", "v1", "validatingadmissionpolicies")
+        crate::resource!(
+            "admissionregistration.k8s.io",
+            "v1",
+            "validatingadmissionpolicies"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -58,7 +62,11 @@ impl Strategy for ValidatingPolicyStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        if sub == Subresource::Status { validate_status(new) } else { validate(new, Some(old)) }
+        if sub == Subresource::Status {
+            validate_status(new)
+        } else {
+            validate(new, Some(old))
+        }
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -75,7 +83,12 @@ impl Strategy for ValidatingPolicyStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let validations = list_at(obj, "spec.validations").len();
-        vec![columns::name(obj), json!(validations), json!(params::print_kind(obj)), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(validations),
+            json!(params::print_kind(obj)),
+            columns::age(obj, now),
+        ]
     }
 }
 
@@ -88,8 +101,10 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     }
     errors.extend(policy::validate_variables(obj, &mut environment));
     let path = FieldPath::new("spec");
-    let (validations, annotations) =
-        (list_at(obj, "spec.validations"), list_at(obj, "spec.auditAnnotations"));
+    let (validations, annotations) = (
+        list_at(obj, "spec.validations"),
+        list_at(obj, "spec.auditAnnotations"),
+    );
     if validations.is_empty() && annotations.is_empty() {
         let text = "validations or auditAnnotations must contain at least one item";
         errors
@@ -101,7 +116,11 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
         let path = path.item("validations", index);
         errors.extend(validate_validation(validation, &environment, &messages, &path));
     }
-    errors.extend(validate_annotations(obj, &environment, &path.child("auditAnnotations")));
+    errors.extend(validate_annotations(
+        obj,
+        &environment,
+        &path.child("auditAnnotations"),
+    ));
     errors
 }
 
@@ -119,13 +138,25 @@ fn validate_validation(
     if source.trim().is_empty() {
         errors.push(field::required(&place, "expression is not specified"));
     } else {
-        errors.extend(expression::check(environment, source, source, &[CelType::Bool], &place));
+        errors.extend(expression::check(
+            environment,
+            source,
+            source,
+            &[CelType::Bool],
+            &place,
+        ));
     }
     let (source, place) = (text("messageExpression"), path.child("messageExpression"));
     if is_blank(source) {
         errors.push(field::invalid(&place, source, BLANK));
     } else if !source.is_empty() {
-        errors.extend(expression::check(messages, source, source, &[CelType::String], &place));
+        errors.extend(expression::check(
+            messages,
+            source,
+            source,
+            &[CelType::String],
+            &place,
+        ));
     }
     let (message, place) = (text("message"), path.child("message"));
     if is_blank(message) {
@@ -142,7 +173,10 @@ fn validate_validation(
 }
 
 fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
-    let (name, annotations) = (str_at(obj, "metadata.name"), list_at(obj, "spec.auditAnnotations"));
+    let (name, annotations) = (
+        str_at(obj, "metadata.name"),
+        list_at(obj, "spec.auditAnnotations"),
+    );
     let mut errors = FieldErrors::new();
     let mut keys = HashSet::new();
     if annotations.len() > ANNOTATIONS_MAX {
@@ -158,7 +192,10 @@ fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldP
             let full = format!("{name}/{key}");
             errors.extend(field::invalid_each(&place, &full, qualified_name(&full)));
         }
-        let (source, value) = (str_at(annotation, "valueExpression"), path.child("valueExpression"));
+        let (source, value) = (
+            str_at(annotation, "valueExpression"),
+            path.child("valueExpression"),
+        );
         match source.trim() {
             "" => errors.push(field::required(&value, "valueExpression is not specified")),
             trimmed if trimmed.len() > ANNOTATION_BYTES_MAX => {
@@ -180,7 +217,10 @@ fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldP
 fn validate_status(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
-    for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings").iter().enumerate() {
+    for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings")
+        .iter()
+        .enumerate()
+    {
         let path = path.item("typeChecking.expressionWarnings", index);
         if str_at(warning, "warning").is_empty() {
             errors.push(field::required(&path.child("warning"), ""));

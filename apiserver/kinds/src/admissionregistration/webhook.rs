@@ -32,7 +32,11 @@ pub(super) struct ValidatingWebhookStrategy;
 
 impl Strategy for MutatingWebhookStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations")
+        crate::resource!(
+            "admissionregistration.k8s.io",
+            "v1",
+            "mutatingwebhookconfigurations"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -77,7 +81,11 @@ impl Strategy for MutatingWebhookStrategy {
 
 impl Strategy for ValidatingWebhookStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations")
+        crate::resource!(
+            "admissionregistration.k8s.io",
+            "v1",
+            "validatingwebhookconfigurations"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -118,7 +126,11 @@ impl Strategy for ValidatingWebhookStrategy {
 }
 
 fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-    vec![columns::name(obj), json!(list_at(obj, "webhooks").len()), columns::age(obj, now)]
+    vec![
+        columns::name(obj),
+        json!(list_at(obj, "webhooks").len()),
+        columns::age(obj, now),
+    ]
 }
 
 fn default(obj: &mut Value) {
@@ -160,16 +172,23 @@ impl RelaxedRules {
                 .iter()
                 .any(|webhook| !SIDE_EFFECTS.contains(&str_at(webhook, "sideEffects"))),
             has_unknown_versions: webhooks.iter().any(|webhook| !has_known_version(webhook)),
-            has_repeated_names: !webhooks.iter().all(|webhook| names.insert(str_at(webhook, "name"))),
+            has_repeated_names: !webhooks
+                .iter()
+                .all(|webhook| names.insert(str_at(webhook, "name"))),
             has_same_conditions: conditions(old).eq(conditions(new)),
-            selectors: SelectorValidationOptions { any_values, any_operator: false },
+            selectors: SelectorValidationOptions {
+                any_values,
+                any_operator: false,
+            },
         }
     }
 }
 
 /// The match conditions of each webhook.
 fn conditions(configuration: &Value) -> impl Iterator<Item = &[Value]> {
-    list_at(configuration, "webhooks").iter().map(|webhook| list_at(webhook, "matchConditions"))
+    list_at(configuration, "webhooks")
+        .iter()
+        .map(|webhook| list_at(webhook, "matchConditions"))
 }
 
 fn validate_update(new: &Value, old: &Value) -> FieldErrors {
@@ -185,7 +204,11 @@ fn validate(obj: &Value, stored: RelaxedRules) -> FieldErrors {
         let path = FieldPath::new("webhooks");
         let path = path.index(index);
         errors.extend(validate_webhook(webhook, stored, &path));
-        errors.extend(validate_versions(webhook, stored, &path.child("admissionReviewVersions")));
+        errors.extend(validate_versions(
+            webhook,
+            stored,
+            &path.child("admissionReviewVersions"),
+        ));
         let name = str_at(webhook, "name");
         if !stored.has_repeated_names && !name.is_empty() && !names.insert(name) {
             errors.push(field::duplicate(&path.child("name"), name));
@@ -201,7 +224,11 @@ fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> 
     }
     errors.extend(one_of(webhook, "failurePolicy", &["Fail", "Ignore"], path));
     errors.extend(one_of(webhook, "matchPolicy", &["Equivalent", "Exact"], path));
-    let side_effects: &[&str] = if stored.has_side_effects { &OLD_SIDE_EFFECTS } else { &SIDE_EFFECTS };
+    let side_effects: &[&str] = if stored.has_side_effects {
+        &OLD_SIDE_EFFECTS
+    } else {
+        &SIDE_EFFECTS
+    };
     if str_at(webhook, "sideEffects").is_empty() {
         let text = format!("must specify one of {}", side_effects.join(", "));
         errors.push(field::required(&path.child("sideEffects"), text));
@@ -214,14 +241,28 @@ fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> 
         errors.push(field::invalid(&path.child("timeoutSeconds"), seconds, text));
     }
     for name in ["namespaceSelector", "objectSelector"] {
-        errors.extend(validate_label_selector(webhook, name, stored.selectors, &path.child(name)));
+        errors.extend(validate_label_selector(
+            webhook,
+            name,
+            stored.selectors,
+            &path.child(name),
+        ));
     }
-    errors.extend(one_of(webhook, "reinvocationPolicy", &["IfNeeded", "Never"], path));
+    errors.extend(one_of(
+        webhook,
+        "reinvocationPolicy",
+        &["IfNeeded", "Never"],
+        path,
+    ));
     let client = at(webhook, "clientConfig").unwrap_or(&Value::Null);
     errors.extend(client_config::validate(client, &path.child("clientConfig")));
     if !stored.has_same_conditions {
         let conditions = list_at(webhook, "matchConditions");
-        errors.extend(match_conditions::validate(conditions, false, &path.child("matchConditions")));
+        errors.extend(match_conditions::validate(
+            conditions,
+            false,
+            &path.child("matchConditions"),
+        ));
     }
     errors
 }
@@ -249,7 +290,9 @@ fn one_of(webhook: &Value, name: &str, supported: &[&str], path: &FieldPath) -> 
 }
 
 fn has_known_version(webhook: &Value) -> bool {
-    strings_at(webhook, "admissionReviewVersions").iter().any(|version| REVIEW_VERSIONS.contains(version))
+    strings_at(webhook, "admissionReviewVersions")
+        .iter()
+        .any(|version| REVIEW_VERSIONS.contains(version))
 }
 
 fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> FieldErrors {

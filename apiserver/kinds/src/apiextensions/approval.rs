@@ -18,21 +18,29 @@ pub(super) enum ApiApproval {
 
 /// Whether the group belongs to the Kubernetes project.
 pub(super) fn is_protected(group: &str) -> bool {
-    ["k8s.io", "kubernetes.io"]
-        .iter()
-        .any(|domain| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
+    ["k8s.io", "kubernetes.io"].iter().any(|domain| {
+        group
+            .strip_suffix(domain)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    })
 }
 
 /// Whether the definition has an approval, and the text that says so.
 pub(super) fn approval(definition: &Value) -> (ApiApproval, String) {
     const PROPOSAL: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let text = annotation(definition, APPROVED).unwrap_or_default();
-    let needed = format!("protected groups must have approval annotation {}", quote(APPROVED));
+    let needed = format!(
+        "protected groups must have approval annotation {}",
+        quote(APPROVED)
+    );
     if text.is_empty() {
         (ApiApproval::Missing, format!("{needed}, {PROPOSAL}"))
     } else if text.starts_with("unapproved") {
         (ApiApproval::Bypassed, format!("not approved: {}", quote(text)))
-    } else if text.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && !rest.is_empty()) {
+    } else if text
+        .split_once("://")
+        .is_some_and(|(scheme, rest)| !scheme.is_empty() && !rest.is_empty())
+    {
         (ApiApproval::Given, format!("approved in {text}"))
     } else {
         let wanted = "with either a URL or a reason starting with \"unapproved\"";
@@ -54,8 +62,10 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<FieldError> {
     match approval {
         ApiApproval::Given | ApiApproval::Bypassed => None,
         ApiApproval::Missing => Some(field::required(&path, text)),
-        ApiApproval::Invalid => {
-            Some(field::invalid(&path, annotation(new, APPROVED).unwrap_or_default(), text))
-        }
+        ApiApproval::Invalid => Some(field::invalid(
+            &path,
+            annotation(new, APPROVED).unwrap_or_default(),
+            text,
+        )),
     }
 }

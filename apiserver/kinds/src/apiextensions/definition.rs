@@ -32,7 +32,11 @@ impl Strategy for CrdStrategy {
     fn prepare_create(&self, obj: &mut Value) {
         meta::start_generation(obj);
         let names = json!({"kind": "", "plural": ""});
-        set(obj, "status", json!({"acceptedNames": names, "conditions": null, "storedVersions": null}));
+        set(
+            obj,
+            "status",
+            json!({"acceptedNames": names, "conditions": null, "storedVersions": null}),
+        );
         add_stored_version(obj);
     }
 
@@ -55,7 +59,11 @@ impl Strategy for CrdStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        if sub == Subresource::Status { validate::status(new) } else { validate::update(new, old) }
+        if sub == Subresource::Status {
+            validate::status(new)
+        } else {
+            validate::update(new, old)
+        }
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -72,10 +80,16 @@ fn set_text_default(obj: &mut Value, path: &str, value: String) {
 /// Adds the storage version to those in which objects may be stored.
 fn add_stored_version(obj: &mut Value) {
     let versions = list_at(obj, "spec.versions").iter();
-    let storage = versions.clone().find(|version| bool_at(version, "storage") == Some(true));
-    let Some(storage) = storage.map(|version| str_at(version, "name").to_owned()) else { return };
-    let mut stored: Vec<String> =
-        strings_at(obj, "status.storedVersions").into_iter().map(str::to_owned).collect();
+    let storage = versions
+        .clone()
+        .find(|version| bool_at(version, "storage") == Some(true));
+    let Some(storage) = storage.map(|version| str_at(version, "name").to_owned()) else {
+        return;
+    };
+    let mut stored: Vec<String> = strings_at(obj, "status.storedVersions")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     if !stored.contains(&storage) {
         stored.push(storage);
         remove(obj, "status.storedVersions");

@@ -53,13 +53,19 @@ fn own(object: &Value, path: &FieldPath) -> FieldErrors {
                 errors.push(field::invalid(&place, text, "must not be empty"));
             }
             Some(Value::String(text)) if name == "apiVersion" && text.matches('/').count() > 1 => {
-                errors.push(field::invalid(&place, text, format!("unexpected GroupVersion string: {text}")));
+                errors.push(field::invalid(
+                    &place,
+                    text,
+                    format!("unexpected GroupVersion string: {text}"),
+                ));
             }
             Some(Value::String(text)) if name == "kind" => {
                 let problems = dns_1035_label(&text.to_lowercase());
                 if !problems.is_empty() {
-                    let detail =
-                        format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+                    let detail = format!(
+                        "may have mixed case, but should otherwise match: {}",
+                        problems.join(",")
+                    );
                     errors.push(field::invalid(&place, text, detail));
                 }
             }
@@ -76,7 +82,10 @@ fn own(object: &Value, path: &FieldPath) -> FieldErrors {
         }
         let namespaced = !str_at(&named, "metadata.namespace").is_empty();
         let found = meta::validate_plain(&named, namespaced, path_segment_rule).into_iter();
-        errors.extend(found.map(|error| FieldError { field: path.child(&error.field).to_string(), ..error }));
+        errors.extend(found.map(|error| FieldError {
+            field: path.child(&error.field).to_string(),
+            ..error
+        }));
     }
     errors
 }

@@ -18,9 +18,12 @@ pub(super) fn find<'a>(
             '.' => {
                 let end = rest[1..].find(['.', '[', ']']).map_or(rest.len(), |end| end + 1);
                 if end == 1 {
-                    return Err(
-                        if rest.len() == 1 { END } else { "does not refer to a valid field" }.to_owned()
-                    );
+                    return Err(if rest.len() == 1 {
+                        END
+                    } else {
+                        "does not refer to a valid field"
+                    }
+                    .to_owned());
                 }
                 name = rest[1..end].to_owned();
                 rest = &rest[end..];
@@ -33,14 +36,20 @@ pub(super) fn find<'a>(
                 };
                 let end = closing(inner).ok_or(END)?;
                 name = inner[..end].replace("\\'", "'").replace("\\\\", "\\");
-                rest = inner[end + 1..].strip_prefix(']').ok_or("expected ] after the name")?;
+                rest = inner[end + 1..]
+                    .strip_prefix(']')
+                    .ok_or("expected ] after the name")?;
             }
             other => return Err(format!("expected [ or . but got: {other}")),
         }
         schema = member(schema, &name).ok_or("does not refer to a valid field")?;
         names.push(name);
     }
-    if names.is_empty() { Err(END.to_owned()) } else { Ok((names, schema)) }
+    if names.is_empty() {
+        Err(END.to_owned())
+    } else {
+        Ok((names, schema))
+    }
 }
 
 /// The path of a field as errors contain it, below the path of the value: `spec.m[k]`. Returns `None` for an invalid path.
@@ -49,7 +58,12 @@ pub(super) fn place(path: &str, root: &StructuralSchema) -> Option<String> {
     let (mut place, mut schema) = (String::new(), root);
     for name in names {
         let above = FieldPath::new(&place);
-        place = if schema.properties.is_empty() { above.key(&name) } else { above.child(&name) }.to_string();
+        place = if schema.properties.is_empty() {
+            above.key(&name)
+        } else {
+            above.child(&name)
+        }
+        .to_string();
         schema = member(schema, &name)?;
     }
     Some(place)

@@ -138,9 +138,14 @@ fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
     if let Ok(index) = text.parse() {
         return Some(JsonPathStep::Index(index));
     }
-    let condition = text.strip_prefix("?(")?.strip_suffix(')')?.trim().strip_prefix('@')?;
-    let operator =
-        OPERATORS.iter().filter_map(|(word, operator)| Some((condition.find(word)?, *word, *operator)));
+    let condition = text
+        .strip_prefix("?(")?
+        .strip_suffix(')')?
+        .trim()
+        .strip_prefix('@')?;
+    let operator = OPERATORS
+        .iter()
+        .filter_map(|(word, operator)| Some((condition.find(word)?, *word, *operator)));
     let Some((at, word, operator)) =
         operator.min_by_key(|(at, word, _)| (*at, std::cmp::Reverse(word.len())))
     else {
@@ -155,20 +160,31 @@ fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
         None => serde_json::from_str(literal).ok()?,
     };
     let path = JsonPath::parse_within(condition[..at].trim(), filters + 1)?;
-    Some(JsonPathStep::Filter { path, comparison: Some((operator, value)) })
+    Some(JsonPathStep::Filter {
+        path,
+        comparison: Some((operator, value)),
+    })
 }
 
 /// Searches depth first. Each call goes one level down, so the depth of the tree bounds the recursion.
 fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) -> SearchResult<'a> {
     budget.spend(1, 0)?;
-    let Some((step, rest)) = steps.split_first() else { return Ok(Some(value)) };
+    let Some((step, rest)) = steps.split_first() else {
+        return Ok(Some(value));
+    };
     let members = value.as_object().into_iter().flat_map(|object| object.values());
     let items = value.as_array().map_or(&[][..], Vec::as_slice);
     match step {
         JsonPathStep::Field(name) => first_of(value.get(name), |member| first(rest, member, budget)),
         JsonPathStep::Index(index) => {
-            let at = if *index < 0 { i64::try_from(items.len()).unwrap_or(i64::MAX) + index } else { *index };
-            first_of(usize::try_from(at).ok().and_then(|at| items.get(at)), |item| first(rest, item, budget))
+            let at = if *index < 0 {
+                i64::try_from(items.len()).unwrap_or(i64::MAX) + index
+            } else {
+                *index
+            };
+            first_of(usize::try_from(at).ok().and_then(|at| items.get(at)), |item| {
+                first(rest, item, budget)
+            })
         }
         JsonPathStep::All => first_of(members.chain(items), |child| first(rest, child, budget)),
         JsonPathStep::Anywhere(name) => match first_of(value.get(name), |own| first(rest, own, budget))? {
@@ -176,9 +192,16 @@ fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) 
             found => Ok(found),
         },
         JsonPathStep::Filter { path, comparison } => first_of(items, |item| {
-            let holds =
-                |found| comparison.as_ref().is_none_or(|(operator, wanted)| operator.holds(found, wanted));
-            if path.first(item, budget)?.is_some_and(holds) { first(rest, item, budget) } else { Ok(None) }
+            let holds = |found| {
+                comparison
+                    .as_ref()
+                    .is_none_or(|(operator, wanted)| operator.holds(found, wanted))
+            };
+            if path.first(item, budget)?.is_some_and(holds) {
+                first(rest, item, budget)
+            } else {
+                Ok(None)
+            }
         }),
     }
 }
@@ -187,16 +210,20 @@ fn first_of<'a>(
     values: impl IntoIterator<Item = &'a Value>,
     mut search: impl FnMut(&'a Value) -> SearchResult<'a>,
 ) -> SearchResult<'a> {
-    values.into_iter().find_map(|value| search(value).transpose()).transpose()
+    values
+        .into_iter()
+        .find_map(|value| search(value).transpose())
+        .transpose()
 }
 
 impl FilterOperator {
     fn holds(self, left: &Value, right: &Value) -> bool {
         let order = match (left, right) {
             (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
-            (Value::Number(left), Value::Number(right)) => {
-                left.as_f64().zip(right.as_f64()).and_then(|(left, right)| left.partial_cmp(&right))
-            }
+            (Value::Number(left), Value::Number(right)) => left
+                .as_f64()
+                .zip(right.as_f64())
+                .and_then(|(left, right)| left.partial_cmp(&right)),
             (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
             _ => None,
         };
@@ -222,8 +249,11 @@ mod tests {
         let tree = json!({"a": {"b": [1, 2], "x.y/z": "q"}, "conditions": [
             {"type": "Other", "status": "no"}, {"type": "Ready", "status": "yes", "n": 3}]});
         let check = |path: &str, wanted: Value| {
-            let found = JsonPath::parse(path)
-                .and_then(|path| path.first(&tree, &mut TreeBudget::new(DOCUMENT)).unwrap().cloned());
+            let found = JsonPath::parse(path).and_then(|path| {
+                path.first(&tree, &mut TreeBudget::new(DOCUMENT))
+                    .unwrap()
+                    .cloned()
+            });
             assert_eq!(found.unwrap_or(Value::Null), wanted, "{path}");
         };
         check(".a.b[0]", json!(1));

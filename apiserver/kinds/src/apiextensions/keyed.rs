@@ -28,7 +28,11 @@ impl<'a> ItemsByKey<'a> {
 
     /// The old item with the keys of a new one.
     pub(super) fn get(&self, item: &Value) -> Option<&'a Value> {
-        if self.items.is_empty() { None } else { self.items.get(&identity(self.keys, item)).copied() }
+        if self.items.is_empty() {
+            None
+        } else {
+            self.items.get(&identity(self.keys, item)).copied()
+        }
     }
 }
 
@@ -65,6 +69,9 @@ mod tests {
         check(json!({"a": "1"}), Some(1));
         check(json!({"a": 1}), None);
         check(json!({"a": 1, "b": null}), Some(2));
-        assert_eq!(ItemsByKey::new(Some(&ListKind::Set), Some(&old)).get(&old[0]), None);
+        assert_eq!(
+            ItemsByKey::new(Some(&ListKind::Set), Some(&old)).get(&old[0]),
+            None
+        );
     }
 }

@@ -34,8 +34,11 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
             match &schema.list {
                 Some(ListKind::Set) => {
                     let repeated = repeated(items.iter().map(Value::to_string));
-                    errors
-                        .extend(repeated.into_iter().map(|at| field::duplicate(&path.index(at), &items[at])));
+                    errors.extend(
+                        repeated
+                            .into_iter()
+                            .map(|at| field::duplicate(&path.index(at), &items[at])),
+                    );
                 }
                 Some(ListKind::Map(keys)) => keyed(keys, items, path, errors),
                 _ => {}
@@ -53,18 +56,26 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
 fn keyed(keys: &[Box<str>], items: &[Value], path: &FieldPath, errors: &mut FieldErrors) {
     if let Some(at) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let text = "must be an object for an array of list-type map";
-        return errors.extend(std::iter::once_with(|| field::invalid(&path.index(at), &items[at], text)));
+        return errors.extend(std::iter::once_with(|| {
+            field::invalid(&path.index(at), &items[at], text)
+        }));
     }
     if !effort::spend(LOOKUP * keys.len() * items.len()) || items.len() < 2 {
         return;
     }
     let key = |item: &Value| -> Value {
-        let present = keys.iter().filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
+        let present = keys
+            .iter()
+            .filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
         Value::Object(present.collect::<Map>())
     };
     let identities: Vec<Value> = items.iter().map(key).collect();
     let repeated = repeated(identities.iter().map(Value::to_string));
-    errors.extend(repeated.into_iter().map(|at| field::duplicate(&path.index(at), json!(identities[at]))));
+    errors.extend(
+        repeated
+            .into_iter()
+            .map(|at| field::duplicate(&path.index(at), json!(identities[at]))),
+    );
 }
 
 /// The positions of the first repetition of each value.

@@ -113,7 +113,9 @@ impl CustomDefinition {
         let owned = |key: &str| strings_at(names, key).into_iter().map(str::to_owned).collect();
         let group = str_at(definition, "spec.group").to_owned();
         let all = list_at(definition, "spec.versions");
-        let storage = all.iter().position(|version| bool_at(version, "storage") == Some(true))?;
+        let storage = all
+            .iter()
+            .position(|version| bool_at(version, "storage") == Some(true))?;
         let generation = int_at(definition, "metadata.generation").unwrap_or(0);
         let schemas = schema_loader(source, all.len());
         let mut versions: Vec<DefinitionVersion> = (0..all.len())
@@ -136,8 +138,15 @@ impl CustomDefinition {
         let (mut selectable, mut seen) = (Vec::new(), BTreeSet::new());
         for field in versions.iter().flat_map(|version| &version.fields) {
             if seen.insert(field) {
-                let (stored, path) = (format!("{field}@{generation}"), JsonPath::parse(&format!(".{field}")));
-                selectable.push(SelectableField { name: field.clone(), stored, path });
+                let (stored, path) = (
+                    format!("{field}@{generation}"),
+                    JsonPath::parse(&format!(".{field}")),
+                );
+                selectable.push(SelectableField {
+                    name: field.clone(),
+                    stored,
+                    path,
+                });
             }
         }
         Some(Self {
@@ -168,7 +177,10 @@ fn deprecation(version: &Value, newest: Option<&str>, group: &str, kind: &str) -
     let name = str_at(version, "name");
     let newer = newest.filter(|newest| version_rank(newest) > version_rank(name));
     let instead = newer.map(|newer| format!("; use {group}/{newer} {kind}"));
-    format!("{group}/{name} {kind} is deprecated{}", instead.unwrap_or_default())
+    format!(
+        "{group}/{name} {kind} is deprecated{}",
+        instead.unwrap_or_default()
+    )
 }
 
 impl DefinitionVersion {
@@ -188,8 +200,9 @@ impl DefinitionVersion {
         }));
         let later = source.clone();
         // The rules are kept, so the limit of the write that needs them first must not cut them short.
-        let rules: BoxedLazy<Option<RuleNode>> =
-            LazyLock::new(Box::new(move || work::uninterrupted(|| RuleNode::read(&later(place), true))));
+        let rules: BoxedLazy<Option<RuleNode>> = LazyLock::new(Box::new(move || {
+            work::uninterrupted(|| RuleNode::read(&later(place), true))
+        }));
         Self {
             name,
             served: bool_at(version, "served") == Some(true),
@@ -199,7 +212,10 @@ impl DefinitionVersion {
             cells: columns
                 .iter()
                 .map(|column| {
-                    (str_at(column, "type").to_owned(), JsonPath::parse(str_at(column, "jsonPath")))
+                    (
+                        str_at(column, "type").to_owned(),
+                        JsonPath::parse(str_at(column, "jsonPath")),
+                    )
                 })
                 .collect(),
             columns: columns.iter().map(column).collect(),
@@ -229,7 +245,11 @@ impl DefinitionVersion {
     /// The validation rules. They are compiled when the first object is written.
     pub(super) fn rules(&self) -> Option<&RuleNode> {
         // As in upstream, rules in `allOf` do not run if there are no others.
-        if self.structural().has_rules { self.rules.as_ref() } else { None }
+        if self.structural().has_rules {
+            self.rules.as_ref()
+        } else {
+            None
+        }
     }
 
     /// The part of the schema that validates objects.
@@ -243,7 +263,11 @@ impl ScalePaths {
     fn read(scale: &Value) -> Self {
         let path = |name: &str| str_at(scale, name).trim_start_matches('.').to_owned();
         let selector = Some(path("labelSelectorPath")).filter(|path| !path.is_empty());
-        Self { replicas: path("specReplicasPath"), status: path("statusReplicasPath"), selector }
+        Self {
+            replicas: path("specReplicasPath"),
+            status: path("statusReplicasPath"),
+            selector,
+        }
     }
 }
 
@@ -253,11 +277,17 @@ fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
     let schema = |version: &Value| at(version, "schema.openAPIV3Schema").cloned().unwrap_or_default();
     if versions <= RELOADS_MAX {
         return Arc::new(move |place| {
-            list_at(&source(), "spec.versions").get(place).map(schema).unwrap_or_default()
+            list_at(&source(), "spec.versions")
+                .get(place)
+                .map(schema)
+                .unwrap_or_default()
         });
     }
     let texts: BoxedLazy<Vec<String>> = LazyLock::new(Box::new(move || {
-        list_at(&source(), "spec.versions").iter().map(|version| schema(version).to_string()).collect()
+        list_at(&source(), "spec.versions")
+            .iter()
+            .map(|version| schema(version).to_string())
+            .collect()
     }));
     Arc::new(move |place| {
         texts
@@ -271,7 +301,10 @@ fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
 fn column(column: &Value) -> Value {
     let text = |name: &str| str_at(column, name);
     let description = match text("description") {
-        "" => format!("Custom resource definition column (in JSONPath format): {}", text("jsonPath")),
+        "" => format!(
+            "Custom resource definition column (in JSONPath format): {}",
+            text("jsonPath")
+        ),
         own => own.to_owned(),
     };
     json!({

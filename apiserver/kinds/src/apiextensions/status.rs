@@ -22,9 +22,13 @@ impl<'a> NamesInUse<'a> {
     fn by(others: impl Iterator<Item = &'a Value>) -> Self {
         let mut taken = Self::default();
         for names in others.filter_map(|other| at(other, "status.acceptedNames")) {
-            taken.resources.extend([str_at(names, "plural"), str_at(names, "singular")]);
+            taken
+                .resources
+                .extend([str_at(names, "plural"), str_at(names, "singular")]);
             taken.resources.extend(strings_at(names, "shortNames"));
-            taken.kinds.extend([str_at(names, "kind"), str_at(names, "listKind")]);
+            taken
+                .kinds
+                .extend([str_at(names, "kind"), str_at(names, "listKind")]);
         }
         taken.resources.remove("");
         taken.kinds.remove("");
@@ -59,9 +63,24 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
     let taken = NamesInUse::by(others);
     let wanted = |name: &str| str_at(definition, &format!("spec.names.{name}"));
     let have = |name: &str| str_at(definition, &format!("status.acceptedNames.{name}"));
-    let mut names = AcceptedNames { accepted: Map::new(), conflict: None };
-    names.check("plural", "PluralConflict", wanted("plural"), have("plural"), &taken.resources);
-    names.check("singular", "SingularConflict", wanted("singular"), have("singular"), &taken.resources);
+    let mut names = AcceptedNames {
+        accepted: Map::new(),
+        conflict: None,
+    };
+    names.check(
+        "plural",
+        "PluralConflict",
+        wanted("plural"),
+        have("plural"),
+        &taken.resources,
+    );
+    names.check(
+        "singular",
+        "SingularConflict",
+        wanted("singular"),
+        have("singular"),
+        &taken.resources,
+    );
     let short = strings_at(definition, "spec.names.shortNames");
     let had = strings_at(definition, "status.acceptedNames.shortNames");
     let conflicts: Vec<String> = short
@@ -77,7 +96,13 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
         names.accepted.insert("shortNames".to_owned(), json!(short));
     }
     names.check("kind", "KindConflict", wanted("kind"), have("kind"), &taken.kinds);
-    names.check("listKind", "ListKindConflict", wanted("listKind"), have("listKind"), &taken.kinds);
+    names.check(
+        "listKind",
+        "ListKindConflict",
+        wanted("listKind"),
+        have("listKind"),
+        &taken.kinds,
+    );
     if let Some(categories) = at(definition, "spec.names.categories") {
         names.accepted.insert("categories".to_owned(), categories.clone());
     }
@@ -102,7 +127,14 @@ pub fn settle<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>, n
             ApiApproval::Invalid => "InvalidAnnotation",
         };
         let given = approval == ApiApproval::Given;
-        set_condition(&mut settled, "KubernetesAPIApprovalPolicyConformant", given, reason, &message, now);
+        set_condition(
+            &mut settled,
+            "KubernetesAPIApprovalPolicyConformant",
+            given,
+            reason,
+            &message,
+            now,
+        );
     }
     if !is_true(definition, "Established") {
         let (reason, message) = if is_accepted {
@@ -125,7 +157,14 @@ pub fn mark(definition: &Value, now: &str) -> Value {
     }
     set(&mut marked, "metadata.finalizers", json!(finalizers));
     let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-    set_condition(&mut marked, "Terminating", true, "InstanceDeletionPending", message, now);
+    set_condition(
+        &mut marked,
+        "Terminating",
+        true,
+        "InstanceDeletionPending",
+        message,
+        now,
+    );
     marked
 }
 
@@ -133,7 +172,14 @@ pub fn mark(definition: &Value, now: &str) -> Value {
 pub fn proceed(definition: &Value, now: &str) -> Option<Value> {
     let mut proceeding = definition.clone();
     let message = "CustomResource deletion is in progress";
-    set_condition(&mut proceeding, "Terminating", true, "InstanceDeletionInProgress", message, now);
+    set_condition(
+        &mut proceeding,
+        "Terminating",
+        true,
+        "InstanceDeletionInProgress",
+        message,
+        now,
+    );
     (proceeding != *definition).then_some(proceeding)
 }
 
@@ -144,7 +190,14 @@ pub fn finish(definition: &Value, now: &str) -> Value {
     finalizers.retain(|name| *name != CLEANUP);
     set(&mut finished, "metadata.finalizers", json!(finalizers));
     let message = "removed all instances";
-    set_condition(&mut finished, "Terminating", false, "InstanceDeletionCompleted", message, now);
+    set_condition(
+        &mut finished,
+        "Terminating",
+        false,
+        "InstanceDeletionCompleted",
+        message,
+        now,
+    );
     finished
 }
 
@@ -158,8 +211,12 @@ pub(super) fn is_true(definition: &Value, ty: &str) -> bool {
 fn set_condition(definition: &mut Value, ty: &str, status: bool, reason: &str, message: &str, now: &str) {
     let status = if status { "True" } else { "False" };
     let mut conditions = list_at(definition, "status.conditions").to_vec();
-    let place = conditions.iter().position(|condition| str_at(condition, "type") == ty);
-    let old = place.map(|place| &conditions[place]).filter(|old| str_at(old, "status") == status);
+    let place = conditions
+        .iter()
+        .position(|condition| str_at(condition, "type") == ty);
+    let old = place
+        .map(|place| &conditions[place])
+        .filter(|old| str_at(old, "status") == status);
     let since = old.map_or(now, |old| str_at(old, "lastTransitionTime"));
     let condition = json!({
         "type": ty, "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
@@ -182,8 +239,15 @@ mod tests {
 
     fn condition<'a>(definition: &'a Value, ty: &str) -> (&'a str, &'a str, &'a str) {
         let all = list_at(definition, "status.conditions").iter();
-        let found = all.clone().find(|condition| str_at(condition, "type") == ty).expect(ty);
-        (str_at(found, "status"), str_at(found, "reason"), str_at(found, "message"))
+        let found = all
+            .clone()
+            .find(|condition| str_at(condition, "type") == ty)
+            .expect(ty);
+        (
+            str_at(found, "status"),
+            str_at(found, "reason"),
+            str_at(found, "message"),
+        )
     }
 
     #[test]
@@ -209,7 +273,11 @@ mod tests {
             "ShortNamesConflict",
             "\"pr\" is already in use",
         );
-        check(definition("plums", "Plum", "pear", &[]), "SingularConflict", "\"pear\" is already in use");
+        check(
+            definition("plums", "Plum", "pear", &[]),
+            "SingularConflict",
+            "\"pear\" is already in use",
+        );
     }
 
     #[test]

@@ -34,8 +34,16 @@ impl CustomStrategy {
     /// The strategy of the version at a position. `hash` is the storage version hash of discovery documents.
     pub fn new(definition: Arc<CustomDefinition>, place: usize, hash: String) -> Self {
         // Discovery shows the verbs in this order.
-        const VERBS: [&str; 8] =
-            ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+        const VERBS: [&str; 8] = [
+            "delete",
+            "deletecollection",
+            "get",
+            "list",
+            "patch",
+            "create",
+            "update",
+            "watch",
+        ];
         let stored_as = format!("{}.{}", definition.plural, definition.group);
         let resource = ResourceDescriptor {
             group: definition.group.clone(),
@@ -57,7 +65,12 @@ impl CustomStrategy {
             "priority": name.priority,
         })];
         all.extend(definition.versions[place].columns.iter().cloned());
-        Self { columns: Value::Array(all), definition, place, resource }
+        Self {
+            columns: Value::Array(all),
+            definition,
+            place,
+            resource,
+        }
     }
 
     /// This version.
@@ -98,7 +111,11 @@ impl CustomStrategy {
         } else {
             errors.extend(value::validate(schema, new, Some(old), ""));
         }
-        errors.extend(scale(self.version().scale.as_ref(), new, sub != Subresource::Status));
+        errors.extend(scale(
+            self.version().scale.as_ref(),
+            new,
+            sub != Subresource::Status,
+        ));
         if sub != Subresource::Status {
             errors.extend(embedded::validate(schema, new, ""));
         }
@@ -112,7 +129,9 @@ impl CustomStrategy {
     /// Applies the validation rules, or adds that they were not checked because of another error. Returns warnings about
     /// violations in parts that an update does not change.
     fn check_rules(&self, new: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
-        let Some(rules) = self.version().rules() else { return Vec::new() };
+        let Some(rules) = self.version().rules() else {
+            return Vec::new();
+        };
         let blocks = |error: &FieldError| {
             matches!(
                 error.ty,
@@ -131,7 +150,10 @@ impl CustomStrategy {
         let old = old.map(|old| (old, Some(self.structural())));
         let evaluate = || rules::evaluate(rules, &FieldPath::root(), new, old, rules::BUDGET);
         let evaluation = effort::limited(rules::STEPS_MAX, &FieldPath::new(NOWHERE), evaluate)
-            .unwrap_or_else(|errors| rules::RuleEvaluation { errors, ..Default::default() });
+            .unwrap_or_else(|errors| rules::RuleEvaluation {
+                errors,
+                ..Default::default()
+            });
         errors.extend(evaluation.errors);
         evaluation.ignored.iter().map(FieldError::to_string).collect()
     }
@@ -139,7 +161,9 @@ impl CustomStrategy {
 
 /// Validates the fields behind the subresource `scale`.
 fn scale(scale: Option<&ScalePaths>, object: &Value, with_spec: bool) -> FieldErrors {
-    let Some(scale) = scale else { return FieldErrors::new() };
+    let Some(scale) = scale else {
+        return FieldErrors::new();
+    };
     let count = |path: &str| {
         let replicas = at(object, path).and_then(Value::as_i64)?;
         let text = match replicas {
@@ -147,15 +171,26 @@ fn scale(scale: Option<&ScalePaths>, object: &Value, with_spec: bool) -> FieldEr
             2_147_483_648.. => "should be less than or equal to 2147483647",
             _ => return None,
         };
-        Some(field::invalid(&FieldPath::new(&format!(".{path}")), replicas, text))
+        Some(field::invalid(
+            &FieldPath::new(&format!(".{path}")),
+            replicas,
+            text,
+        ))
     };
-    with_spec.then(|| count(&scale.replicas)).flatten().into_iter().chain(count(&scale.status)).collect()
+    with_spec
+        .then(|| count(&scale.replicas))
+        .flatten()
+        .into_iter()
+        .chain(count(&scale.status))
+        .collect()
 }
 
 /// Warnings about the names of new finalizers.
 fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known: BTreeSet<&str> =
-        old.into_iter().flat_map(|old| strings_at(old, "metadata.finalizers")).collect();
+    let known: BTreeSet<&str> = old
+        .into_iter()
+        .flat_map(|old| strings_at(old, "metadata.finalizers"))
+        .collect();
     let mut added = strings_at(new, "metadata.finalizers");
     added.retain(|name| !known.contains(name));
     added.sort_unstable();
@@ -163,9 +198,17 @@ fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     for name in added.into_iter().take(FINDINGS_MAX) {
         let place = format!("metadata.finalizers: {}", field::quote(name));
-        warnings.extend(qualified_name(name).into_iter().map(|text| format!("{place}: {text}")));
+        warnings.extend(
+            qualified_name(name)
+                .into_iter()
+                .map(|text| format!("{place}: {text}")),
+        );
         if !name.contains('/') && !["kubernetes", meta::ORPHAN, meta::FOREGROUND].contains(&name) {
-            let path = if name.contains('.') { " including a path (/)" } else { "" };
+            let path = if name.contains('.') {
+                " including a path (/)"
+            } else {
+                ""
+            };
             warnings.push(format!(
                 "{place}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
             ));
@@ -177,7 +220,10 @@ fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 /// Whether two objects differ outside of their metadata.
 fn differs(new: &Value, old: &Value) -> bool {
     fn content(tree: &Value) -> impl Iterator<Item = (&String, &Value)> {
-        tree.as_object().into_iter().flatten().filter(|(key, _)| *key != "metadata")
+        tree.as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| *key != "metadata")
     }
     !content(new).eq(content(old))
 }
@@ -262,9 +308,14 @@ impl Strategy for CustomStrategy {
     fn row(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let mut budget = row_budget(obj, self.version().cells.len());
         let cells = self.version().cells.iter().map(|(ty, path)| {
-            let found = path.as_ref().map_or(Ok(None), |path| path.first(obj, &mut budget));
-            match found.and_then(|found| found.map(|found| budget.tree(found, 0).map(|()| found)).transpose())
-            {
+            let found = path
+                .as_ref()
+                .map_or(Ok(None), |path| path.first(obj, &mut budget));
+            match found.and_then(|found| {
+                found
+                    .map(|found| budget.tree(found, 0).map(|()| found))
+                    .transpose()
+            }) {
                 Ok(found) => found.map_or(Value::Null, |found| cell(ty, found, now)),
                 Err(_) => json!("<omitted>"),
             }
@@ -279,7 +330,9 @@ impl Strategy for CustomStrategy {
 
     fn attributes(&self, obj: &Value) -> Vec<(&str, String)> {
         let selectable = self.definition.selectable.iter();
-        selectable.map(|field| (field.stored.as_str(), text_of(field.path.as_ref(), obj))).collect()
+        selectable
+            .map(|field| (field.stored.as_str(), text_of(field.path.as_ref(), obj)))
+            .collect()
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -288,7 +341,9 @@ impl Strategy for CustomStrategy {
 
     fn unreadable(&self, api_version: &str) -> Option<String> {
         match self.version_of(api_version) {
-            None => Some(format!("request to convert CR from an invalid group/version: {api_version}")),
+            None => Some(format!(
+                "request to convert CR from an invalid group/version: {api_version}"
+            )),
             Some((place, _)) => self.needs_webhook(place),
         }
     }
@@ -307,7 +362,9 @@ impl Strategy for CustomStrategy {
     }
 
     fn from_stored(&self, mut stored: Value) -> Value {
-        let Some((place, version)) = self.version_of(str_at(&stored, "apiVersion")) else { return stored };
+        let Some((place, version)) = self.version_of(str_at(&stored, "apiVersion")) else {
+            return stored;
+        };
         version.structural().revive(&mut stored);
         if place != self.place {
             self.structural().fit(&mut stored);

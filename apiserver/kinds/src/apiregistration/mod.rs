@@ -70,7 +70,10 @@ impl Strategy for ApiServiceStrategy {
         let mut errors = meta::validate(obj, false, path_segment_rule);
         let name = str_at(obj, "metadata.name");
         if errors.is_empty() && name != wanted {
-            let text = format!("must be `spec.version+\".\"+spec.group`: {}", field::quote(&wanted));
+            let text = format!(
+                "must be `spec.version+\".\"+spec.group`: {}",
+                field::quote(&wanted)
+            );
             errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
         errors.extend(spec(obj));
@@ -103,7 +106,12 @@ impl Strategy for ApiServiceStrategy {
                 (status, reason) => format!("{status} ({reason})"),
             },
         );
-        vec![columns::name(obj), json!(service), json!(available), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(service),
+            json!(available),
+            columns::age(obj, now),
+        ]
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -121,10 +129,21 @@ fn spec(obj: &Value) -> FieldErrors {
             errors.push(field::required(&path.child("group"), text));
         }
     } else {
-        errors.extend(field::invalid_each(&path.child("group"), group, dns_subdomain(group)));
+        errors.extend(field::invalid_each(
+            &path.child("group"),
+            group,
+            dns_subdomain(group),
+        ));
     }
-    errors.extend(field::invalid_each(&path.child("version"), version, dns_1035_label(version)));
-    let limits = [("groupPriorityMinimum", PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)];
+    errors.extend(field::invalid_each(
+        &path.child("version"),
+        version,
+        dns_1035_label(version),
+    ));
+    let limits = [
+        ("groupPriorityMinimum", PRIORITY_MAX),
+        ("versionPriority", VERSION_PRIORITY_MAX),
+    ];
     for (name, max) in limits {
         let value = int_at(obj, &format!("spec.{name}")).unwrap_or(0);
         if !(1..=max).contains(&value) {
@@ -152,7 +171,10 @@ fn spec(obj: &Value) -> FieldErrors {
         }
         return errors;
     };
-    for name in ["namespace", "name"].into_iter().filter(|name| str_at(service, name).is_empty()) {
+    for name in ["namespace", "name"]
+        .into_iter()
+        .filter(|name| str_at(service, name).is_empty())
+    {
         errors.push(field::required(&path.child(&format!("service.{name}")), ""));
     }
     let port = int_at(service, "port").unwrap_or(0);
@@ -202,12 +224,18 @@ pub struct AvailableCondition {
 impl AvailableCondition {
     /// Creates a condition.
     pub fn new(status: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { status, reason, message: message.into() }
+        Self {
+            status,
+            reason,
+            message: message.into(),
+        }
     }
 }
 
 fn available(obj: &Value) -> Option<&Value> {
-    list_at(obj, "status.conditions").iter().find(|condition| str_at(condition, "type") == "Available")
+    list_at(obj, "status.conditions")
+        .iter()
+        .find(|condition| str_at(condition, "type") == "Available")
 }
 
 /// Whether the condition Available of an APIService is true.
@@ -227,7 +255,9 @@ pub fn with_condition(obj: &Value, condition: &AvailableCondition, now: &str) ->
         "message": condition.message,
     });
     let others = list_at(obj, "status.conditions").iter();
-    let others = others.filter(|other| str_at(other, "type") != "Available").cloned();
+    let others = others
+        .filter(|other| str_at(other, "type") != "Available")
+        .cloned();
     let all: Vec<Value> = others.chain([new]).collect();
     let mut changed = obj.clone();
     set(&mut changed, "status.conditions", Value::Array(all));
@@ -248,8 +278,11 @@ mod tests {
     }
 
     fn check(spec: Value, expect: &[&str]) {
-        let errors: Vec<String> =
-            ApiServiceStrategy.validate(&service(spec)).iter().map(ToString::to_string).collect();
+        let errors: Vec<String> = ApiServiceStrategy
+            .validate(&service(spec))
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(errors, expect);
     }
 
@@ -263,7 +296,9 @@ mod tests {
         let tls = "spec.insecureSkipTLSVerify: Invalid value: true: ";
         check(
             json!({"insecureSkipTLSVerify": true}),
-            &[&format!("{tls}local APIServices may not have insecureSkipTLSVerify")],
+            &[&format!(
+                "{tls}local APIServices may not have insecureSkipTLSVerify"
+            )],
         );
         let backend = json!({"namespace": "a", "name": "b", "port": 443});
         check(
@@ -282,9 +317,17 @@ mod tests {
     fn a_condition_keeps_its_time_until_the_status_changes() {
         let time =
             |obj: &Value| str_at(&list_at(obj, "status.conditions")[0], "lastTransitionTime").to_owned();
-        let first = with_condition(&service(json!({})), &AvailableCondition::new("True", "Passed", "a"), "1");
+        let first = with_condition(
+            &service(json!({})),
+            &AvailableCondition::new("True", "Passed", "a"),
+            "1",
+        );
         let second = with_condition(&first, &AvailableCondition::new("True", "Passed", "b"), "2");
-        let third = with_condition(&second, &AvailableCondition::new("False", "ServiceNotFound", "c"), "3");
+        let third = with_condition(
+            &second,
+            &AvailableCondition::new("False", "ServiceNotFound", "c"),
+            "3",
+        );
         assert_eq!([time(&first), time(&second), time(&third)], ["1", "1", "3"]);
         assert!(is_available(&second));
         assert!(!is_available(&third));

@@ -8,9 +8,14 @@ use crate::tree::int_at;
 
 /// Returns an error when the count is lower than before.
 pub(super) fn not_decremented(new: &Value, old: &Value) -> Option<FieldError> {
-    let (count, before) = (int_at(new, "status.collisionCount"), int_at(old, "status.collisionCount"));
-    before.filter(|before| count.is_none_or(|count| count < *before)).map(|_| {
-        let path = FieldPath::new("status.collisionCount");
-        field::invalid(&path, count.unwrap_or(0), "cannot be decremented")
-    })
+    let (count, before) = (
+        int_at(new, "status.collisionCount"),
+        int_at(old, "status.collisionCount"),
+    );
+    before
+        .filter(|before| count.is_none_or(|count| count < *before))
+        .map(|_| {
+            let path = FieldPath::new("status.collisionCount");
+            field::invalid(&path, count.unwrap_or(0), "cannot be decremented")
+        })
 }

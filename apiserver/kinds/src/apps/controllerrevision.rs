@@ -77,11 +77,16 @@ fn own_errors(obj: &Value) -> FieldErrors {
 /// `kind.group/name` of the controller, in lower case as kubectl prints resources.
 fn controller(obj: &Value) -> String {
     let owners = list_at(obj, "metadata.ownerReferences");
-    let Some(owner) = owners.iter().find(|owner| bool_at(owner, "controller") == Some(true)) else {
+    let Some(owner) = owners
+        .iter()
+        .find(|owner| bool_at(owner, "controller") == Some(true))
+    else {
         return "<none>".to_owned();
     };
     let kind = str_at(owner, "kind").to_lowercase();
-    let group = str_at(owner, "apiVersion").split_once('/').map_or("", |(group, _)| group);
+    let group = str_at(owner, "apiVersion")
+        .split_once('/')
+        .map_or("", |(group, _)| group);
     let dot = if group.is_empty() { "" } else { "." };
     format!("{kind}{dot}{group}/{}", str_at(owner, "name"))
 }

@@ -33,8 +33,14 @@ const COLUMNS: &[TableColumn] = &[
     TableColumn::integer("Desired", "Nodes that should run a pod."),
     TableColumn::integer("Current", "Nodes that have a pod."),
     TableColumn::integer("Ready", "Nodes whose pod is ready."),
-    TableColumn::integer("Up-to-date", "Nodes whose pod was created from the current template."),
-    TableColumn::integer("Available", "Nodes whose pod has been ready for at least minReadySeconds."),
+    TableColumn::integer(
+        "Up-to-date",
+        "Nodes whose pod was created from the current template.",
+    ),
+    TableColumn::integer(
+        "Available",
+        "Nodes whose pod has been ready for at least minReadySeconds.",
+    ),
     TableColumn::text("Node Selector", "Labels of the nodes that should run a pod."),
     TableColumn::AGE,
     TableColumn::text("Containers", "Names of the template's containers.").wide(),
@@ -103,7 +109,11 @@ impl Strategy for DaemonSetStrategy {
 
     fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(spec_errors(obj, &template::options(None), SelectorValidationOptions::default()));
+        errors.extend(spec_errors(
+            obj,
+            &template::options(None),
+            SelectorValidationOptions::default(),
+        ));
         errors
     }
 
@@ -116,7 +126,10 @@ impl Strategy for DaemonSetStrategy {
         }
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
-        let leniency = SelectorValidationOptions { any_values, ..SelectorValidationOptions::default() };
+        let leniency = SelectorValidationOptions {
+            any_values,
+            ..SelectorValidationOptions::default()
+        };
         errors.extend(selector::immutable(new, old));
         errors.extend(spec_errors(new, &template::options(Some(old)), leniency));
         errors
@@ -152,7 +165,9 @@ impl Strategy for DaemonSetStrategy {
 }
 
 fn template_generation(obj: &Value) -> i64 {
-    meta::annotation(obj, TEMPLATE_GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0)
+    meta::annotation(obj, TEMPLATE_GENERATION)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Sets the annotation in the whole map, because its name contains dots and is therefore not a path.
@@ -178,7 +193,11 @@ fn spec_errors(
     }
     if selector::selects_all(spec) {
         let value = selector::printed(at(spec, "selector"));
-        errors.push(field::invalid(&selector_path, value, "empty selector is invalid for daemonset"));
+        errors.push(field::invalid(
+            &selector_path,
+            value,
+            "empty selector is invalid for daemonset",
+        ));
     }
     errors.extend(validate::template(template, &path.child("template"), options));
     errors.extend(template::runs_always(spec, &path.child("template"), "DaemonSet"));
@@ -211,10 +230,17 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(amount::at_most_all(surge, &surge_path));
     match (amount::is_zero(unavailable), amount::is_zero(surge)) {
         (false, false) => {
-            errors.push(field::invalid(&surge_path, surge, "may not be set when maxUnavailable is non-zero"));
+            errors.push(field::invalid(
+                &surge_path,
+                surge,
+                "may not be set when maxUnavailable is non-zero",
+            ));
         }
         (true, true) => {
-            errors.push(field::required(&unavailable_path, "cannot be 0 when maxSurge is 0"));
+            errors.push(field::required(
+                &unavailable_path,
+                "cannot be 0 when maxSurge is 0",
+            ));
         }
         _ => {}
     }

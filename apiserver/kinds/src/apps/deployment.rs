@@ -29,7 +29,10 @@ const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("Ready", "Number of ready pods and of desired pods."),
     TableColumn::text("Up-to-date", "Pods that were created from the current template."),
-    TableColumn::text("Available", "Pods that have been ready for at least minReadySeconds."),
+    TableColumn::text(
+        "Available",
+        "Pods that have been ready for at least minReadySeconds.",
+    ),
     TableColumn::AGE,
     TableColumn::text("Containers", "Names of the template's containers.").wide(),
     TableColumn::text("Images", "Images of the template's containers.").wide(),
@@ -109,7 +112,11 @@ impl Strategy for DeploymentStrategy {
         };
         vec![
             columns::name(obj),
-            json!(format!("{}/{}", number("status.readyReplicas"), number("spec.replicas"))),
+            json!(format!(
+                "{}/{}",
+                number("status.readyReplicas"),
+                number("spec.replicas")
+            )),
             json!(number("status.updatedReplicas")),
             json!(number("status.availableReplicas")),
             columns::age(obj, now),
@@ -127,14 +134,22 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let mut errors: FieldErrors = not_negative(spec, "replicas", &path).into_iter().collect();
     errors.extend(template::selected(spec, &path, options));
     errors.extend(strategy_errors(spec, &path.child("strategy")));
-    for name in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
+    for name in [
+        "minReadySeconds",
+        "revisionHistoryLimit",
+        "progressDeadlineSeconds",
+    ] {
         errors.extend(not_negative(spec, name, &path));
     }
     if let Some(deadline) = int_at(spec, "progressDeadlineSeconds")
         && deadline <= int_at(spec, "minReadySeconds").unwrap_or(0)
     {
         let path = path.child("progressDeadlineSeconds");
-        errors.push(field::invalid(&path, deadline, "must be greater than minReadySeconds"));
+        errors.push(field::invalid(
+            &path,
+            deadline,
+            "must be greater than minReadySeconds",
+        ));
     }
     errors
 }
@@ -145,9 +160,11 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let rolling = at(strategy, "rollingUpdate");
     let rolling_path = path.child("rollingUpdate");
     match (str_at(strategy, "type"), rolling) {
-        ("Recreate", Some(_)) => {
-            field::forbidden(&rolling_path, "may not be specified when strategy `type` is 'Recreate'").into()
-        }
+        ("Recreate", Some(_)) => field::forbidden(
+            &rolling_path,
+            "may not be specified when strategy `type` is 'Recreate'",
+        )
+        .into(),
         ("Recreate", None) => FieldErrors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
         ("RollingUpdate", None) => {
@@ -166,7 +183,11 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = amount::validate(unavailable, &unavailable_path);
     errors.extend(amount::validate(surge, &path.child("maxSurge")));
     if amount::is_zero(unavailable) && amount::is_zero(surge) {
-        errors.push(field::invalid(&unavailable_path, unavailable, "may not be 0 when `maxSurge` is 0"));
+        errors.push(field::invalid(
+            &unavailable_path,
+            unavailable,
+            "may not be 0 when `maxSurge` is 0",
+        ));
     }
     errors.extend(amount::at_most_all(unavailable, &unavailable_path));
     errors
@@ -189,7 +210,11 @@ fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     ] {
         errors.extend(not_negative(status, name, &path));
     }
-    errors.extend(count_errors(status, &["updatedReplicas", "readyReplicas", "availableReplicas"], &path));
+    errors.extend(count_errors(
+        status,
+        &["updatedReplicas", "readyReplicas", "availableReplicas"],
+        &path,
+    ));
     errors.extend(collisions::not_decremented(new, old));
     errors
 }

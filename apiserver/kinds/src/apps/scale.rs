@@ -13,9 +13,16 @@ pub fn selector(obj: &Value) -> String {
         .and_then(Value::as_object)
         .is_some_and(|fields| fields.values().all(Value::is_string));
     let text = if is_map {
-        label_selector(&json!({"selector": {"matchLabels": at(obj, "spec.selector")}}), "selector")
+        label_selector(
+            &json!({"selector": {"matchLabels": at(obj, "spec.selector")}}),
+            "selector",
+        )
     } else {
         label_selector(obj, "spec.selector")
     };
-    if matches!(text.as_str(), "<none>" | "<error>") { String::new() } else { text }
+    if matches!(text.as_str(), "<none>" | "<error>") {
+        String::new()
+    } else {
+        text
+    }
 }

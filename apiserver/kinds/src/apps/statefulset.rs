@@ -77,7 +77,9 @@ impl Strategy for StatefulSetStrategy {
         set_default(obj, "spec.replicas", 1);
         set_default(obj, "spec.revisionHistoryLimit", 10);
         template::default(obj);
-        list_at_mut(obj, "spec.volumeClaimTemplates").iter_mut().for_each(default_claim);
+        list_at_mut(obj, "spec.volumeClaimTemplates")
+            .iter_mut()
+            .for_each(default_claim);
     }
 
     fn default_status(&self, _obj: &mut Tree) {}
@@ -100,7 +102,11 @@ impl Strategy for StatefulSetStrategy {
 
     fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, label_rule);
-        errors.extend(spec_errors(obj, &template::options(None), SkippedRules::default()));
+        errors.extend(spec_errors(
+            obj,
+            &template::options(None),
+            SkippedRules::default(),
+        ));
         errors
     }
 
@@ -113,7 +119,11 @@ impl Strategy for StatefulSetStrategy {
         }
         let mut errors = meta::validate_update(new, old);
         let options = template::options(Some(old));
-        let mut skipped = SkippedRules { any_service_name: true, any_claims: true, any_template: false };
+        let mut skipped = SkippedRules {
+            any_service_name: true,
+            any_claims: true,
+            any_template: false,
+        };
         // The stored object may violate a rule that was added later. The template is then not validated.
         skipped.any_template = !spec_errors(old, &options, skipped).is_empty();
         errors.extend(spec_errors(new, &options, skipped));
@@ -144,7 +154,11 @@ impl Strategy for StatefulSetStrategy {
         let number = |name: &str| int_at(obj, name).unwrap_or(0);
         vec![
             columns::name(obj),
-            json!(format!("{}/{}", number("status.readyReplicas"), number("spec.replicas"))),
+            json!(format!(
+                "{}/{}",
+                number("status.readyReplicas"),
+                number("spec.replicas")
+            )),
             columns::age(obj, now),
             json!(container_cell(obj, "spec.template.spec.containers", "name")),
             json!(container_cell(obj, "spec.template.spec.containers", "image")),
@@ -177,13 +191,20 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRule
     let path = FieldPath::new("spec");
     let mut errors: FieldErrors = management_error(spec, &path).into_iter().collect();
     errors.extend(strategy_errors(spec, &path.child("updateStrategy")));
-    errors.extend(retention_errors(spec, &path.child("persistentVolumeClaimRetentionPolicy")));
+    errors.extend(retention_errors(
+        spec,
+        &path.child("persistentVolumeClaimRetentionPolicy"),
+    ));
     if !skipped.any_claims {
         let claims = volume_claims::ClaimValidationOptions::default();
         for (index, claim) in list_at(spec, "volumeClaimTemplates").iter().enumerate() {
             let path = path.item("volumeClaimTemplates", index);
             let path = path.child("spec");
-            errors.extend(volume_claims::claim_spec(at(claim, "spec").unwrap_or(&null), claims, &path));
+            errors.extend(volume_claims::claim_spec(
+                at(claim, "spec").unwrap_or(&null),
+                claims,
+                &path,
+            ));
         }
     }
     for name in ["replicas", "minReadySeconds", "ordinals.start"] {
@@ -198,9 +219,17 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRule
     if selector::is_usable(spec) {
         errors.extend(template_errors(spec, &path.child("template"), options, skipped));
     } else {
-        errors.push(field::invalid(&path.child("selector"), selector::printed(at(spec, "selector")), ""));
+        errors.push(field::invalid(
+            &path.child("selector"),
+            selector::printed(at(spec, "selector")),
+            "",
+        ));
     }
-    errors.extend(template::runs_always(spec, &path.child("template"), "StatefulSet"));
+    errors.extend(template::runs_always(
+        spec,
+        &path.child("template"),
+        "StatefulSet",
+    ));
     errors
 }
 
@@ -209,7 +238,11 @@ fn management_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     match str_at(spec, "podManagementPolicy") {
         "OrderedReady" | "Parallel" => None,
         "" => Some(field::required(&path, "")),
-        policy => Some(field::invalid(&path, policy, "must be 'OrderedReady' or 'Parallel'")),
+        policy => Some(field::invalid(
+            &path,
+            policy,
+            "must be 'OrderedReady' or 'Parallel'",
+        )),
     }
 }
 
@@ -222,7 +255,12 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
         ("", _) => field::required(path, "").into(),
         ("OnDelete", Some(rolling)) => {
             let value = internal::bad_value("RollingUpdateStatefulSetStrategy", Some(rolling));
-            field::invalid(&rolling_path, value, "only allowed for updateStrategy 'RollingUpdate'").into()
+            field::invalid(
+                &rolling_path,
+                value,
+                "only allowed for updateStrategy 'RollingUpdate'",
+            )
+            .into()
         }
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
         ("OnDelete" | "RollingUpdate", None) => FieldErrors::new(),
@@ -248,7 +286,9 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn retention_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else { return FieldErrors::new() };
+    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else {
+        return FieldErrors::new();
+    };
     ["whenDeleted", "whenScaled"]
         .into_iter()
         .filter(|when| !matches!(str_at(policy, when), "Retain" | "Delete"))
@@ -257,11 +297,17 @@ fn retention_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn selector_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(selector) = at(spec, "selector") else { return field::required(path, "").into() };
+    let Some(selector) = at(spec, "selector") else {
+        return field::required(path, "").into();
+    };
     let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), path);
     if selector::selects_all(spec) {
         let value = selector::printed(Some(selector));
-        errors.push(field::invalid(path, value, "empty selector is invalid for statefulset"));
+        errors.push(field::invalid(
+            path,
+            value,
+            "empty selector is invalid for statefulset",
+        ));
     }
     errors
 }
@@ -294,14 +340,22 @@ fn completed_template(spec: &Value) -> Value {
     if claims.is_empty() {
         return template;
     }
-    let names: Vec<&str> = claims.iter().map(|claim| str_at(claim, "metadata.name")).collect();
+    let names: Vec<&str> = claims
+        .iter()
+        .map(|claim| str_at(claim, "metadata.name"))
+        .collect();
     let mut volumes: Vec<Value> = names
         .iter()
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .collect();
     volumes.dedup();
     let (others, names) = (list_at(&template, "spec.volumes"), BTreeSet::from_iter(names));
-    volumes.extend(others.iter().filter(|volume| !names.contains(&str_at(volume, "name"))).cloned());
+    volumes.extend(
+        others
+            .iter()
+            .filter(|volume| !names.contains(&str_at(volume, "name")))
+            .cloned(),
+    );
     set(&mut template, "spec.volumes", volumes);
     template
 }
@@ -337,7 +391,12 @@ fn status_errors(obj: &Value) -> FieldErrors {
             errors.push(field::invalid(&path.child(name), number(name), text));
         }
     };
-    for name in ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"] {
+    for name in [
+        "readyReplicas",
+        "currentReplicas",
+        "updatedReplicas",
+        "availableReplicas",
+    ] {
         at_most(name, "replicas");
     }
     at_most("availableReplicas", "readyReplicas");

@@ -26,8 +26,11 @@ fn deployment(spec: Value) -> Value {
 }
 
 fn check(spec: Value, errors: &[&str]) {
-    let texts: Vec<String> =
-        deployments().validate(&deployment(spec)).iter().map(ToString::to_string).collect();
+    let texts: Vec<String> = deployments()
+        .validate(&deployment(spec))
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     assert_eq!(texts, errors);
 }
 
@@ -59,13 +62,20 @@ fn changes_of_spec_and_annotations_increment_the_generation() {
         let mut new = old.clone();
         set(&mut new, path, value);
         deployments().prepare_update(crate::Subresource::None, &mut new, &old);
-        assert_eq!(at(&new, "metadata.generation"), Some(&json!(generation)), "{path}");
+        assert_eq!(
+            at(&new, "metadata.generation"),
+            Some(&json!(generation)),
+            "{path}"
+        );
     }
 }
 
 #[test]
 fn a_scale_contains_the_selector_as_text() {
     assert_eq!(scale::selector(&deployment(json!({}))), "app=x");
-    assert_eq!(scale::selector(&json!({"spec": {"selector": {"app": "x", "b": "c"}}})), "app=x,b=c");
+    assert_eq!(
+        scale::selector(&json!({"spec": {"selector": {"app": "x", "b": "c"}}})),
+        "app=x,b=c"
+    );
     assert_eq!(scale::selector(&json!({"spec": {}})), "");
 }

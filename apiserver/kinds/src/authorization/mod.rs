@@ -61,7 +61,11 @@ impl Strategy for LocalSubjectAccessReviewStrategy {
         let mut errors: FieldErrors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
-        errors.extend(validate_metadata(obj, &["namespace"], "must be empty except for namespace"));
+        errors.extend(validate_metadata(
+            obj,
+            &["namespace"],
+            "must be empty except for namespace",
+        ));
         let namespace = str_at(obj, "spec.resourceAttributes.namespace");
         if at(obj, "spec.resourceAttributes").is_some() && namespace != str_at(obj, "metadata.namespace") {
             let path = FieldPath::new("spec.resourceAttributes.namespace");
@@ -70,7 +74,11 @@ impl Strategy for LocalSubjectAccessReviewStrategy {
         if let Some(attributes) = at(obj, "spec.nonResourceAttributes") {
             let path = FieldPath::new("spec.nonResourceAttributes");
             let printed = print_non_resource(Some(attributes));
-            errors.push(field::invalid(&path, printed, "disallowed on this kind of request"));
+            errors.push(field::invalid(
+                &path,
+                printed,
+                "disallowed on this kind of request",
+            ));
         }
         errors
     }
@@ -111,7 +119,9 @@ impl Strategy for SelfSubjectRulesReviewStrategy {
     }
 
     fn bad_request(&self, obj: &Value) -> Option<String> {
-        str_at(obj, "spec.namespace").is_empty().then(|| "no namespace on request".to_owned())
+        str_at(obj, "spec.namespace")
+            .is_empty()
+            .then(|| "no namespace on request".to_owned())
     }
 
     fn validate(&self, _obj: &Value) -> FieldErrors {
@@ -127,21 +137,34 @@ impl Strategy for SelfSubjectRulesReviewStrategy {
 fn validate_attributes(obj: &Value) -> Option<FieldError> {
     let spec = FieldPath::new("spec");
     let non_resource = at(obj, "spec.nonResourceAttributes");
-    match (at(obj, "spec.resourceAttributes").is_some(), non_resource.is_some()) {
+    match (
+        at(obj, "spec.resourceAttributes").is_some(),
+        non_resource.is_some(),
+    ) {
         (true, true) => {
             let text = "cannot be specified in combination with resourceAttributes";
-            Some(field::invalid(&spec.child("nonResourceAttributes"), print_non_resource(non_resource), text))
+            Some(field::invalid(
+                &spec.child("nonResourceAttributes"),
+                print_non_resource(non_resource),
+                text,
+            ))
         }
         (false, false) => {
             let text = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            Some(field::invalid(&spec.child("resourceAttributes"), print_non_resource(None), text))
+            Some(field::invalid(
+                &spec.child("resourceAttributes"),
+                print_non_resource(None),
+                text,
+            ))
         }
         _ => None,
     }
 }
 
 fn print_non_resource(attributes: Option<&Value>) -> BadValue {
-    let Some(attributes) = attributes else { return BadValue::Json(Value::Null) };
+    let Some(attributes) = attributes else {
+        return BadValue::Json(Value::Null);
+    };
     let json = |name: &str| field::go_json(&json!(str_at(attributes, name)));
     BadValue::Printed(format!("{{\"Path\":{},\"Verb\":{}}}", json("path"), json("verb")))
 }
@@ -154,7 +177,10 @@ fn validate_subject(obj: &Value) -> Option<FieldError> {
 
 fn validate_selectors(obj: &Value) -> FieldErrors {
     // Unknown operators may come from a newer client and are ignored; they never deny a request.
-    let leniency = SelectorValidationOptions { any_operator: true, any_values: false };
+    let leniency = SelectorValidationOptions {
+        any_operator: true,
+        any_values: false,
+    };
     let path = FieldPath::new("spec.resourceAttributes");
     let mut errors = FieldErrors::new();
     for (name, rule) in [
@@ -165,7 +191,9 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
         ("labelSelector", validate_label_requirement),
     ] {
         let path = path.child(name);
-        let Some(selector) = at(&obj["spec"]["resourceAttributes"], name) else { continue };
+        let Some(selector) = at(&obj["spec"]["resourceAttributes"], name) else {
+            continue;
+        };
         let requirements = list_at(selector, "requirements");
         let raw = str_at(selector, "rawSelector");
         match (raw.is_empty(), requirements.is_empty()) {
@@ -180,7 +208,11 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
             _ => {}
         }
         for (index, requirement) in requirements.iter().enumerate() {
-            errors.extend(rule(requirement, leniency, &path.child("requirements").index(index)));
+            errors.extend(rule(
+                requirement,
+                leniency,
+                &path.child("requirements").index(index),
+            ));
         }
     }
     errors
@@ -195,6 +227,11 @@ fn validate_metadata(obj: &Value, allowed: &[&str], text: &str) -> Option<FieldE
     let is_empty = metadata
         .iter()
         .all(|(name, value)| name == "managedFields" || allowed.contains(&name.as_str()) || empty(value));
-    (!is_empty)
-        .then(|| field::invalid(&FieldPath::new("metadata"), BadValue::Printed(meta::print(obj)), text))
+    (!is_empty).then(|| {
+        field::invalid(
+            &FieldPath::new("metadata"),
+            BadValue::Printed(meta::print(obj)),
+            text,
+        )
+    })
 }

@@ -13,7 +13,10 @@ pub const ERROR_KIND: (&str, &str) = ("Scale", "autoscaling");
 
 /// Columns of a Scale's Table.
 pub const COLUMNS: &[TableColumn] = &[
-    TableColumn { format: "", ..TableColumn::NAME },
+    TableColumn {
+        format: "",
+        ..TableColumn::NAME
+    },
     TableColumn::integer("Desired", "Desired number of replicas."),
     TableColumn::integer("Available", "Current number of replicas."),
     TableColumn::AGE,
@@ -22,7 +25,12 @@ pub const COLUMNS: &[TableColumn] = &[
 /// The cells of one Table row.
 pub fn row(scale: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let count = |path: &str| json!(int_at(scale, path).unwrap_or(0));
-    vec![columns::name(scale), count("spec.replicas"), count("status.replicas"), columns::age(scale, now)]
+    vec![
+        columns::name(scale),
+        count("spec.replicas"),
+        count("status.replicas"),
+        columns::age(scale, now),
+    ]
 }
 
 /// Returns the scale of a built-in object. `selector` is in selector syntax.
@@ -71,7 +79,11 @@ pub fn validate(scale: &Value) -> FieldErrors {
     let mut errors = meta::validate(scale, true, subdomain_rule);
     let replicas = int_at(scale, "spec.replicas").unwrap_or(0);
     if replicas < 0 {
-        errors.push(field::invalid(&FieldPath::new("spec.replicas"), replicas, NOT_NEGATIVE));
+        errors.push(field::invalid(
+            &FieldPath::new("spec.replicas"),
+            replicas,
+            NOT_NEGATIVE,
+        ));
     }
     errors
 }

@@ -102,8 +102,11 @@ impl Strategy for CronJobStrategy {
     }
 
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
-        let mut warnings: Vec<String> =
-            if old.is_none() { workload::name_warning(new).into_iter().collect() } else { Vec::new() };
+        let mut warnings: Vec<String> = if old.is_none() {
+            workload::name_warning(new).into_iter().collect()
+        } else {
+            Vec::new()
+        };
         let changed = old.is_none_or(|old| meta::generation(old) != meta::generation(new));
         if let (true, Some(job)) = (changed, at(new, JOB_SPEC)) {
             warnings.extend(spec::warnings(job, &FieldPath::new(JOB_SPEC)));
@@ -128,7 +131,9 @@ impl Strategy for CronJobStrategy {
             "" => "<none>".to_owned(),
             time => columns::since(time, now),
         };
-        let zone = at(obj, "spec.timeZone").and_then(Value::as_str).unwrap_or("<none>");
+        let zone = at(obj, "spec.timeZone")
+            .and_then(Value::as_str)
+            .unwrap_or("<none>");
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.schedule")),
@@ -137,8 +142,16 @@ impl Strategy for CronJobStrategy {
             json!(list_at(obj, "status.active").len()),
             json!(last),
             columns::age(obj, now),
-            json!(container_cell(obj, "spec.jobTemplate.spec.template.spec.containers", "name")),
-            json!(container_cell(obj, "spec.jobTemplate.spec.template.spec.containers", "image")),
+            json!(container_cell(
+                obj,
+                "spec.jobTemplate.spec.template.spec.containers",
+                "name"
+            )),
+            json!(container_cell(
+                obj,
+                "spec.jobTemplate.spec.template.spec.containers",
+                "image"
+            )),
             json!(columns::label_selector(obj, "spec.jobTemplate.spec.selector")),
         ]
     }
@@ -157,7 +170,11 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
         errors.extend(zone_errors(zone, &path.child("timeZone")));
     }
     errors.extend(concurrency_error(spec, &path.child("concurrencyPolicy")));
-    errors.extend(job_errors(spec, &path.child("jobTemplate").child("spec"), &options));
+    errors.extend(job_errors(
+        spec,
+        &path.child("jobTemplate").child("spec"),
+        &options,
+    ));
     for name in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
         errors.extend(not_negative(spec, name, &path));
     }
@@ -225,11 +242,19 @@ fn job_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) ->
     let mut errors = spec::content_errors(job, path, options);
     if at(job, "selector").is_some() {
         let value = crate::core::workload::selector::printed(at(job, "selector"));
-        errors.push(field::invalid(&path.child("selector"), value, "`selector` will be auto-generated"));
+        errors.push(field::invalid(
+            &path.child("selector"),
+            value,
+            "`selector` will be auto-generated",
+        ));
     }
     if bool_at(job, "manualSelector") == Some(true) {
         let value = BadValue::Json(Value::Bool(true));
-        errors.push(field::not_supported(&path.child("manualSelector"), value, &["nil", "false"]));
+        errors.push(field::not_supported(
+            &path.child("manualSelector"),
+            value,
+            &["nil", "false"],
+        ));
     }
     errors
 }

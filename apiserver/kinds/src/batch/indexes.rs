@@ -9,7 +9,9 @@ pub(crate) fn count(text: &str, completions: i64) -> Result<i64, String> {
     for part in text.split(',') {
         let (start, end) = interval(part, completions)?;
         if let Some(last) = last.filter(|last| *last >= start) {
-            return Err(format!("non-increasing order, previous: {last}, current: {start}"));
+            return Err(format!(
+                "non-increasing order, previous: {last}, current: {start}"
+            ));
         }
         total += end - start + 1;
         last = Some(end);
@@ -20,7 +22,9 @@ pub(crate) fn count(text: &str, completions: i64) -> Result<i64, String> {
 /// The first index that is in both texts. Malformed parts are ignored.
 pub(crate) fn overlap(left: &str, right: &str, completions: i64) -> Option<i64> {
     let read = |text: &str| -> Vec<(i64, i64)> {
-        text.split(',').filter_map(|part| interval(part, completions).ok()).collect()
+        text.split(',')
+            .filter_map(|part| interval(part, completions).ok())
+            .collect()
     };
     let (left, right) = (read(left), read(right));
     let (mut at_left, mut at_right) = (0, 0);
@@ -45,7 +49,9 @@ fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
         ));
     }
     let start = index(parts[0], completions)?;
-    let Some(end) = parts.get(1) else { return Ok((start, start)) };
+    let Some(end) = parts.get(1) else {
+        return Ok((start, start));
+    };
     let end = index(end, completions)?;
     if start >= end {
         return Err(format!("non-increasing order, previous: {start}, current: {end}"));
@@ -54,7 +60,12 @@ fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
 }
 
 fn index(text: &str, completions: i64) -> Result<i64, String> {
-    let index: i64 =
-        text.parse().map_err(|_| format!("cannot convert string to integer for index: {text:?}"))?;
-    if index >= completions { Err(format!("too large index: {text:?}")) } else { Ok(index) }
+    let index: i64 = text
+        .parse()
+        .map_err(|_| format!("cannot convert string to integer for index: {text:?}"))?;
+    if index >= completions {
+        Err(format!("too large index: {text:?}"))
+    } else {
+        Ok(index)
+    }
 }

@@ -28,8 +28,14 @@ const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn::text("Status", "Phase of the job, such as Running, Suspended, Complete or Failed."),
-    TableColumn::text("Completions", "Number of succeeded pods and of required completions."),
+    TableColumn::text(
+        "Status",
+        "Phase of the job, such as Running, Suspended, Complete or Failed.",
+    ),
+    TableColumn::text(
+        "Completions",
+        "Number of succeeded pods and of required completions.",
+    ),
     TableColumn::text("Duration", "Time from the start to the completion, or until now."),
     TableColumn::AGE,
     TableColumn::text("Containers", "Names of the template's containers.").wide(),
@@ -52,7 +58,11 @@ impl Strategy for JobStrategy {
         set_default(obj, "spec.completionMode", "NonIndexed");
         set_default(obj, "spec.suspend", false);
         let has_policy = at(obj, "spec.podFailurePolicy").is_some();
-        let replacement = if has_policy { "Failed" } else { "TerminatingOrFailed" };
+        let replacement = if has_policy {
+            "Failed"
+        } else {
+            "TerminatingOrFailed"
+        };
         set_default(obj, "spec.podReplacementPolicy", replacement);
         set_default(obj, "spec.manualSelector", false);
         set_default(obj, "spec", json!({}));
@@ -146,7 +156,10 @@ impl Strategy for JobStrategy {
     }
 
     fn attributes(&self, obj: &Tree) -> Vec<(&'static str, String)> {
-        vec![("status.successful", int_at(obj, "status.succeeded").unwrap_or(0).to_string())]
+        vec![(
+            "status.successful",
+            int_at(obj, "status.succeeded").unwrap_or(0).to_string(),
+        )]
     }
 
     fn orphans_by_default(&self) -> bool {
@@ -170,8 +183,13 @@ fn copy_template_labels(obj: &mut Value) {
 /// Adds the name and uid to the labels of the template, and the uid to the selector. Existing labels are
 /// kept; validation rejects wrong ones.
 fn generate_selector(obj: &mut Value) {
-    let (name, uid) = (str_at(obj, "metadata.name").to_owned(), str_at(obj, "metadata.uid").to_owned());
-    let mut labels = map_at(obj, "spec.template.metadata.labels").cloned().unwrap_or_default();
+    let (name, uid) = (
+        str_at(obj, "metadata.name").to_owned(),
+        str_at(obj, "metadata.uid").to_owned(),
+    );
+    let mut labels = map_at(obj, "spec.template.metadata.labels")
+        .cloned()
+        .unwrap_or_default();
     for label in NAME_LABELS {
         labels.entry(label).or_insert_with(|| json!(name));
     }
@@ -179,7 +197,9 @@ fn generate_selector(obj: &mut Value) {
         labels.entry(label).or_insert_with(|| json!(uid));
     }
     set(obj, "spec.template.metadata.labels", labels);
-    let mut selected = map_at(obj, "spec.selector.matchLabels").cloned().unwrap_or_default();
+    let mut selected = map_at(obj, "spec.selector.matchLabels")
+        .cloned()
+        .unwrap_or_default();
     selected.entry(UID_LABEL).or_insert_with(|| json!(uid));
     set(obj, "spec.selector.matchLabels", selected);
 }
@@ -218,11 +238,18 @@ fn generated_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldE
     for (label, value) in &expected {
         errors.extend(label_error(obj, label, value));
     }
-    let labels: Map = expected.iter().map(|(label, value)| ((*label).to_owned(), json!(value))).collect();
+    let labels: Map = expected
+        .iter()
+        .map(|(label, value)| ((*label).to_owned(), json!(value)))
+        .collect();
     let selector = schema::selectors::labels::ParsedLabelSelector::from_tree(at(obj, "spec.selector"));
     if selector.is_ok_and(|selector| !selector.matches(|key| labels.get(key)?.as_str())) {
         let value = crate::core::workload::selector::printed(at(obj, "spec.selector"));
-        errors.push(field::invalid(&FieldPath::new("spec.selector"), value, "`selector` not auto-generated"));
+        errors.push(field::invalid(
+            &FieldPath::new("spec.selector"),
+            value,
+            "`selector` not auto-generated",
+        ));
     }
     errors
 }
@@ -231,7 +258,10 @@ fn label_error(obj: &Value, label: &str, expected: &str) -> Option<FieldError> {
     let path = FieldPath::new("spec.template.metadata.labels");
     let path = path.key(label);
     let labels = map_at(obj, "spec.template.metadata.labels");
-    match labels.and_then(|labels| labels.get(label)).and_then(Value::as_str) {
+    match labels
+        .and_then(|labels| labels.get(label))
+        .and_then(Value::as_str)
+    {
         None => Some(field::required(&path, format!("must be '{expected}'"))),
         Some(value) if value != expected => {
             let value = BadValue::Json(Value::Object(labels.cloned().unwrap_or_default()));
@@ -254,7 +284,10 @@ fn phase(obj: &Value) -> &'static str {
 
 fn completions(obj: &Value) -> String {
     let succeeded = int_at(obj, "status.succeeded").unwrap_or(0);
-    match (int_at(obj, "spec.completions"), int_at(obj, "spec.parallelism").unwrap_or(0)) {
+    match (
+        int_at(obj, "spec.completions"),
+        int_at(obj, "spec.parallelism").unwrap_or(0),
+    ) {
         (Some(completions), _) => format!("{succeeded}/{completions}"),
         (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         (None, _) => format!("{succeeded}/1"),
@@ -262,7 +295,10 @@ fn completions(obj: &Value) -> String {
 }
 
 fn duration(obj: &Value, now: Timestamp) -> String {
-    let (start, end) = (str_at(obj, "status.startTime"), str_at(obj, "status.completionTime"));
+    let (start, end) = (
+        str_at(obj, "status.startTime"),
+        str_at(obj, "status.completionTime"),
+    );
     match (start.is_empty(), end.parse::<Timestamp>()) {
         (true, _) => String::new(),
         (false, Ok(end)) => columns::since(start, end),

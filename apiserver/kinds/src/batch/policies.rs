@@ -79,9 +79,12 @@ fn one_of(value: &str, allowed: &[&str], path: &FieldPath) -> Option<FieldError>
 
 fn exit_code_errors(spec: &Value, codes: &Value, path: &FieldPath) -> FieldErrors {
     let operator = str_at(codes, "operator");
-    let mut errors: FieldErrors = one_of(operator, &OPERATORS, &path.child("operator")).into_iter().collect();
-    let mut containers =
-        list_at(spec, "template.spec.containers").iter().chain(list_at(spec, "template.spec.initContainers"));
+    let mut errors: FieldErrors = one_of(operator, &OPERATORS, &path.child("operator"))
+        .into_iter()
+        .collect();
+    let mut containers = list_at(spec, "template.spec.containers")
+        .iter()
+        .chain(list_at(spec, "template.spec.initContainers"));
     if let Some(name) = at(codes, "containerName").and_then(Value::as_str)
         && !containers.any(|container| str_at(container, "name") == name)
     {
@@ -93,10 +96,17 @@ fn exit_code_errors(spec: &Value, codes: &Value, path: &FieldPath) -> FieldError
 }
 
 fn code_value_errors(codes: &Value, operator: &str, path: &FieldPath) -> FieldErrors {
-    let values: Vec<i64> = list_at(codes, "values").iter().filter_map(Value::as_i64).collect();
+    let values: Vec<i64> = list_at(codes, "values")
+        .iter()
+        .filter_map(Value::as_i64)
+        .collect();
     let mut errors = FieldErrors::new();
     if values.is_empty() {
-        errors.push(field::invalid(path, at(codes, "values"), "at least one value is required"));
+        errors.push(field::invalid(
+            path,
+            at(codes, "values"),
+            "at least one value is required",
+        ));
     } else if values.len() > EXIT_CODES_MAX {
         errors.push(field::too_many(path, values.len(), EXIT_CODES_MAX));
     }
@@ -123,15 +133,24 @@ fn condition_errors(conditions: &[Value], path: &FieldPath) -> FieldErrors {
     }
     for (index, condition) in conditions.iter().enumerate() {
         let path = path.index(index);
-        errors.extend(validate_label_name(str_at(condition, "type"), &path.child("type")));
-        errors.extend(one_of(str_at(condition, "status"), &STATUSES, &path.child("status")));
+        errors.extend(validate_label_name(
+            str_at(condition, "type"),
+            &path.child("type"),
+        ));
+        errors.extend(one_of(
+            str_at(condition, "status"),
+            &STATUSES,
+            &path.child("status"),
+        ));
     }
     errors
 }
 
 /// Validates the success policy of `spec`.
 pub(super) fn success_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(policy) = at(spec, "successPolicy") else { return FieldErrors::new() };
+    let Some(policy) = at(spec, "successPolicy") else {
+        return FieldErrors::new();
+    };
     if str_at(spec, "completionMode") != "Indexed" {
         let value = internal::bad_value("SuccessPolicy", Some(policy));
         return field::invalid(path, value, "requires indexed completion mode").into();

@@ -69,12 +69,19 @@ pub(super) fn errors(job: &Value, waivers: &JobValidationOptions) -> FieldErrors
     let spec = at(job, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors = content_errors(spec, &path, &waivers.template);
-    let leniency =
-        SelectorValidationOptions { any_values: waivers.any_values, ..SelectorValidationOptions::default() };
+    let leniency = SelectorValidationOptions {
+        any_values: waivers.any_values,
+        ..SelectorValidationOptions::default()
+    };
     if at(spec, "selector").is_none() {
         errors.push(field::required(&path.child("selector"), ""));
     }
-    errors.extend(validate_label_selector(spec, "selector", leniency, &path.child("selector")));
+    errors.extend(validate_label_selector(
+        spec,
+        "selector",
+        leniency,
+        &path.child("selector"),
+    ));
     let template = at(spec, "template").unwrap_or(&null);
     if selector::is_usable(spec) {
         errors.extend(selector::mismatch(spec, template, &path.child("template")));
@@ -107,13 +114,22 @@ pub(super) fn content_errors(spec: &Value, path: &FieldPath, options: &PodValida
     errors.extend(policies::success_errors(spec, &path.child("successPolicy")));
     errors.extend(replacement_error(spec, &path.child("podReplacementPolicy")));
     let template_path = path.child("template");
-    errors.extend(validate::template(at(spec, "template").unwrap_or(&null), &template_path, options));
-    errors.extend(restart_error(spec, &template_path.child("spec").child("restartPolicy")));
+    errors.extend(validate::template(
+        at(spec, "template").unwrap_or(&null),
+        &template_path,
+        options,
+    ));
+    errors.extend(restart_error(
+        spec,
+        &template_path.child("spec").child("restartPolicy"),
+    ));
     errors
 }
 
 fn managed_by_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else { return FieldErrors::new() };
+    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else {
+        return FieldErrors::new();
+    };
     let mut errors = domain_path::validate(name, path);
     if name.len() > MANAGED_BY_BYTES_MAX {
         errors.push(field::too_long(path, MANAGED_BY_BYTES_MAX));
@@ -125,7 +141,11 @@ fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mode = at(spec, "completionMode").and_then(Value::as_str);
     let mut errors = FieldErrors::new();
     if let Some(unknown) = mode.filter(|mode| !matches!(*mode, "NonIndexed" | "Indexed")) {
-        errors.push(field::not_supported(&path.child("completionMode"), unknown, &["NonIndexed", "Indexed"]));
+        errors.push(field::not_supported(
+            &path.child("completionMode"),
+            unknown,
+            &["NonIndexed", "Indexed"],
+        ));
     }
     match mode {
         Some("Indexed") => errors.extend(indexed_errors(spec, path)),
@@ -152,7 +172,10 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let parallelism_path = path.child("parallelism");
     let mut errors = FieldErrors::new();
     if completions.is_none() {
-        errors.push(field::required(&path.child("completions"), "when completion mode is Indexed"));
+        errors.push(field::required(
+            &path.child("completions"),
+            "when completion mode is Indexed",
+        ));
     }
     if let Some(number) = parallelism.filter(|number| *number > PARALLELISM_MAX) {
         let text = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
@@ -161,7 +184,11 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     if let (Some(completions), Some(failed)) = (completions, failed)
         && failed > completions
     {
-        errors.push(field::invalid(&failed_path, failed, "must be less than or equal to completions"));
+        errors.push(field::invalid(
+            &failed_path,
+            failed,
+            "must be less than or equal to completions",
+        ));
     }
     if let Some(number) = failed.filter(|number| *number > FAILED_INDEXES_MAX) {
         let text = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
@@ -182,10 +209,18 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
         errors.push(field::required(&failed_path, text));
     }
     if let Some(number) = parallelism.filter(|number| *number > PARALLELISM_BEYOND) {
-        errors.push(field::invalid(&parallelism_path, number, beyond(PARALLELISM_BEYOND)));
+        errors.push(field::invalid(
+            &parallelism_path,
+            number,
+            beyond(PARALLELISM_BEYOND),
+        ));
     }
     if let Some(number) = failed.filter(|number| *number > FAILED_INDEXES_BEYOND) {
-        errors.push(field::invalid(&failed_path, number, beyond(FAILED_INDEXES_BEYOND)));
+        errors.push(field::invalid(
+            &failed_path,
+            number,
+            beyond(FAILED_INDEXES_BEYOND),
+        ));
     }
     errors
 }
@@ -193,7 +228,11 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 fn replacement_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     let policy = at(spec, "podReplacementPolicy")?.as_str()?;
     let has_failure_policy = at(spec, "podFailurePolicy").is_some();
-    let allowed: &[&str] = if has_failure_policy { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
+    let allowed: &[&str] = if has_failure_policy {
+        &["Failed"]
+    } else {
+        &["Failed", "TerminatingOrFailed"]
+    };
     (!allowed.contains(&policy)).then(|| field::not_supported(path, policy, allowed))
 }
 

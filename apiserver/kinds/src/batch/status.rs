@@ -98,7 +98,10 @@ fn end_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let has = |ty: &str| has_condition(job, ty);
     let (completed, failed) = (has("Complete"), has("Failed"));
     let complete_changed = change.of_condition("Complete");
-    let (start, end) = (str_at(job, "status.startTime"), str_at(job, "status.completionTime"));
+    let (start, end) = (
+        str_at(job, "status.startTime"),
+        str_at(job, "status.completionTime"),
+    );
     let end_changed = complete_changed || change.of("completionTime");
     let end_path = path("completionTime");
     let mut errors = FieldErrors::new();
@@ -106,20 +109,31 @@ fn end_errors(change: &JobUpdate<'_>) -> FieldErrors {
         errors.push(conditions("cannot set Complete=True and Failed=true conditions"));
     }
     if completed && has("FailureTarget") && (complete_changed || change.of_condition("FailureTarget")) {
-        errors.push(conditions("cannot set Complete=True and FailureTarget=true conditions"));
+        errors.push(conditions(
+            "cannot set Complete=True and FailureTarget=true conditions",
+        ));
     }
     if end_changed && !end.is_empty() && !completed {
         let text = "cannot set completionTime when there is no Complete=True condition";
         errors.push(field::invalid(&end_path, end, text));
     }
     if end_changed && end.is_empty() && completed {
-        errors.push(field::required(&end_path, "completionTime is required for Complete jobs"));
+        errors.push(field::required(
+            &end_path,
+            "completionTime is required for Complete jobs",
+        ));
     }
     if (change.of("startTime") || change.of("completionTime")) && is_before(end, start) {
-        errors.push(field::invalid(&end_path, end, "must be equal to or after `startTime`"));
+        errors.push(field::invalid(
+            &end_path,
+            end,
+            "must be equal to or after `startTime`",
+        ));
     }
     if (change.of_condition("Failed") || change.of("failedIndexes")) && failed && !has("FailureTarget") {
-        errors.push(conditions("cannot set Failed=True condition without the FailureTarget=true condition"));
+        errors.push(conditions(
+            "cannot set Failed=True condition without the FailureTarget=true condition",
+        ));
     }
     if (complete_changed || change.of_condition("SuccessCriteriaMet"))
         && completed
@@ -148,13 +162,20 @@ fn finished_errors(change: &JobUpdate<'_>) -> FieldErrors {
     }
     let active = number(job, "active");
     if (change.of_end() || change.of_number("active")) && active > 0 {
-        errors.push(field::invalid(&path("active"), active, "active>0 is invalid for finished job"));
+        errors.push(field::invalid(
+            &path("active"),
+            active,
+            "active>0 is invalid for finished job",
+        ));
     }
     let never_starts =
         bool_at(job, "spec.suspend") == Some(true) && int_at(job, "spec.completions") == Some(0);
     let has_start = !str_at(job, "status.startTime").is_empty();
     if (change.of_end() || change.of("startTime")) && !never_starts && !has_start {
-        errors.push(field::required(&path("startTime"), "startTime is required for finished job"));
+        errors.push(field::required(
+            &path("startTime"),
+            "startTime is required for finished job",
+        ));
     }
     let uncounted = at(job, "status.uncountedTerminatedPods");
     let has_uncounted = uncounted
@@ -216,7 +237,11 @@ fn rest_errors(change: &JobUpdate<'_>) -> FieldErrors {
     }
     let ready = number(job, "ready");
     if (change.of("ready") || change.of_number("active")) && ready > number(job, "active") {
-        errors.push(field::invalid(&path("ready"), ready, "cannot set more ready pods than active"));
+        errors.push(field::invalid(
+            &path("ready"),
+            ready,
+            "cannot set more ready pods than active",
+        ));
     }
     errors
 }
@@ -225,10 +250,14 @@ fn success_errors(job: &Value) -> FieldErrors {
     let has = |ty: &str| has_condition(job, ty);
     let mut errors = FieldErrors::new();
     if has("SuccessCriteriaMet") && has("Failed") {
-        errors.push(conditions("cannot set SuccessCriteriaMet=True and Failed=true conditions"));
+        errors.push(conditions(
+            "cannot set SuccessCriteriaMet=True and Failed=true conditions",
+        ));
     }
     if has("SuccessCriteriaMet") && has("FailureTarget") {
-        errors.push(conditions("cannot set SuccessCriteriaMet=True and FailureTarget=true conditions"));
+        errors.push(conditions(
+            "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions",
+        ));
     }
     if at(job, "spec.successPolicy").is_some() && !has("SuccessCriteriaMet") && has("Complete") {
         let text = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True";
@@ -259,13 +288,21 @@ fn transition_errors(change: &JobUpdate<'_>) -> FieldErrors {
     }
     let (end, old_end) = (at(new, "status.completionTime"), at(old, "status.completionTime"));
     if end.is_some() && old_end.is_some() && end != old_end {
-        errors.push(field::invalid(&path("completionTime"), end, crate::meta::IMMUTABLE));
+        errors.push(field::invalid(
+            &path("completionTime"),
+            end,
+            crate::meta::IMMUTABLE,
+        ));
     }
     let is_resumed = has_condition(old, "Suspended") && has_condition_status(new, "Suspended", "False");
     let had_start = at(old, "status.startTime").is_some();
     if change.of("startTime") && had_start && !is_resumed && bool_at(new, "spec.suspend") != Some(true) {
         let text = "field is immutable for unsuspended job once set";
-        errors.push(field::invalid(&path("startTime"), at(new, "status.startTime"), text));
+        errors.push(field::invalid(
+            &path("startTime"),
+            at(new, "status.startTime"),
+            text,
+        ));
     }
     if is_removed("SuccessCriteriaMet") {
         errors.push(conditions("cannot disable the SuccessCriteriaMet=True condition"));

@@ -59,13 +59,20 @@ fn check_update(mut old: Value, changes: Value, errors: &[&str]) {
     }
     strategy("jobs").prepare_update(Subresource::None, &mut new, &old);
     set(&mut old, "metadata.resourceVersion", "1");
-    assert_eq!(texts(&strategy("jobs").validate_update(Subresource::None, &new, &old)), errors);
+    assert_eq!(
+        texts(&strategy("jobs").validate_update(Subresource::None, &new, &old)),
+        errors
+    );
 }
 
 #[test]
 fn scheduling_and_resources_of_a_suspended_job_can_change() {
     let suspended = || job(json!({"suspend": true}));
-    check_update(suspended(), json!({"spec.template.spec.nodeSelector": {"disk": "fast"}}), &[]);
+    check_update(
+        suspended(),
+        json!({"spec.template.spec.nodeSelector": {"disk": "fast"}}),
+        &[],
+    );
     let sized = json!([{"name": "c", "image": "i", "imagePullPolicy": "Always", "terminationMessagePath": "/dev/termination-log",
         "terminationMessagePolicy": "File", "resources": {"requests": {"cpu": "1"}}}]);
     check_update(suspended(), json!({"spec.template.spec.containers": sized}), &[]);
@@ -75,7 +82,11 @@ fn scheduling_and_resources_of_a_suspended_job_can_change() {
         &["spec.completions: Invalid value: 4: field is immutable"],
     );
     let indexed = || job(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 3}));
-    check_update(indexed(), json!({"spec.completions": 5, "spec.parallelism": 5}), &[]);
+    check_update(
+        indexed(),
+        json!({"spec.completions": 5, "spec.parallelism": 5}),
+        &[],
+    );
     check_update(
         indexed(),
         json!({"spec.completions": 5}),
@@ -87,7 +98,11 @@ fn scheduling_and_resources_of_a_suspended_job_can_change() {
 fn the_template_of_a_running_job_is_immutable() {
     let old = job(json!({}));
     let mut new = old.clone();
-    set(&mut new, "spec.template.spec.nodeSelector", json!({"disk": "fast"}));
+    set(
+        &mut new,
+        "spec.template.spec.nodeSelector",
+        json!({"disk": "fast"}),
+    );
     let errors = texts(&strategy("jobs").validate_update(Subresource::None, &new, &old));
     assert_eq!(errors.len(), 1);
     let start = "spec.template: Invalid value: {\"labels\":{\"a\":\"b\",\"batch.kubernetes.io/controller-uid\":\"u\",\"batch.kubernetes.io/job-name\":\"j\",\"controller-uid\":\"u\",\"job-name\":\"j\"},\"Spec\":{\"Volumes\":null,";
@@ -99,7 +114,10 @@ fn check_status(before: Value, after: Value, errors: &[&str]) {
     let (mut old, mut new) = (job(json!({})), job(json!({})));
     old["status"] = before;
     new["status"] = after;
-    assert_eq!(texts(&strategy("jobs").validate_update(Subresource::Status, &new, &old)), errors);
+    assert_eq!(
+        texts(&strategy("jobs").validate_update(Subresource::Status, &new, &old)),
+        errors
+    );
 }
 
 #[test]
@@ -139,17 +157,26 @@ fn table_cells_show_the_progress_of_a_job() {
     let now = "2026-01-01T00:02:00Z".parse().expect("a time");
     for (status, cells) in [
         (json!({}), ["Running", "0/1", ""]),
-        (json!({"startTime": "2026-01-01T00:00:00Z", "succeeded": 1}), ["Running", "1/1", "2m"]),
+        (
+            json!({"startTime": "2026-01-01T00:00:00Z", "succeeded": 1}),
+            ["Running", "1/1", "2m"],
+        ),
         (
             json!({"startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:05Z", "succeeded": 1,
                 "conditions": [{"type": "Complete", "status": "True"}]}),
             ["Complete", "1/1", "65s"],
         ),
-        (json!({"conditions": [{"type": "Suspended", "status": "True"}]}), ["Suspended", "0/1", ""]),
+        (
+            json!({"conditions": [{"type": "Suspended", "status": "True"}]}),
+            ["Suspended", "0/1", ""],
+        ),
     ] {
         let mut job = job(json!({}));
         job["status"] = status;
-        assert_eq!(strategy("jobs").row(&job, now)[1..4], cells.map(|cell| json!(cell)));
+        assert_eq!(
+            strategy("jobs").row(&job, now)[1..4],
+            cells.map(|cell| json!(cell))
+        );
     }
 }
 
@@ -176,5 +203,9 @@ fn a_schedule_must_not_contain_a_time_zone() {
             "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in schedule, use timeZone field instead",
         ],
     );
-    check("@daily", Some("../x"), &["spec.timeZone: Invalid value: \"../x\": unknown time zone ../x"]);
+    check(
+        "@daily",
+        Some("../x"),
+        &["spec.timeZone: Invalid value: \"../x\": unknown time zone ../x"],
+    );
 }

@@ -116,7 +116,10 @@ fn allow_resources(expected: &mut Value, template: &Value) {
 /// The template as Go prints it: the fields of the metadata are embedded in the outer struct.
 fn printed(template: &Value) -> BadValue {
     let metadata = meta::print(template);
-    let metadata = metadata.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or("");
+    let metadata = metadata
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}'))
+        .unwrap_or("");
     let BadValue::Printed(spec) = internal::bad_value("PodSpec", at(template, "spec")) else {
         return BadValue::Omitted;
     };

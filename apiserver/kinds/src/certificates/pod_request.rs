@@ -29,8 +29,14 @@ const COLUMNS: &[TableColumn] = &[
     TableColumn::text("ServiceAccountName", "The service account of the pod."),
     TableColumn::text("NodeName", "The node of the pod."),
     TableColumn::text("SignerName", "Name of the signer."),
-    TableColumn::text("State", "Whether the request is pending, issued, denied or has failed."),
-    TableColumn::text("UnverifiedUserAnnotations", "What the author of the pod tells the signer."),
+    TableColumn::text(
+        "State",
+        "Whether the request is pending, issued, denied or has failed.",
+    ),
+    TableColumn::text(
+        "UnverifiedUserAnnotations",
+        "What the author of the pod tells the signer.",
+    ),
 ];
 
 pub(super) struct PodCertificateRequestStrategy;
@@ -62,11 +68,16 @@ impl Strategy for PodCertificateRequestStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let (spec, path) = (&obj["spec"], FieldPath::new("spec"));
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(signer_name::validate(str_at(spec, "signerName"), &path.child("signerName")));
+        errors.extend(signer_name::validate(
+            str_at(spec, "signerName"),
+            &path.child("signerName"),
+        ));
         errors.extend(annotation_errors(spec, "unverifiedUserAnnotations", &path));
-        for [name, uid] in
-            [["podName", "podUID"], ["serviceAccountName", "serviceAccountUID"], ["nodeName", "nodeUID"]]
-        {
+        for [name, uid] in [
+            ["podName", "podUID"],
+            ["serviceAccountName", "serviceAccountUID"],
+            ["nodeName", "nodeUID"],
+        ] {
             let text = str_at(spec, name);
             errors.extend(field::invalid_each(&path.child(name), text, dns_subdomain(text)));
             match str_at(spec, uid).len() {
@@ -75,7 +86,10 @@ impl Strategy for PodCertificateRequestStrategy {
                 _ => errors.push(field::too_long(&path.child(uid), UID_BYTES_MAX)),
             }
         }
-        let (seconds, max) = (int_at(obj, SECONDS).unwrap_or(0), seconds_max(str_at(spec, "signerName")));
+        let (seconds, max) = (
+            int_at(obj, SECONDS).unwrap_or(0),
+            seconds_max(str_at(spec, "signerName")),
+        );
         if !(3600..=max).contains(&seconds) {
             errors.push(field::invalid(
                 &FieldPath::new(SECONDS),
@@ -93,7 +107,11 @@ impl Strategy for PodCertificateRequestStrategy {
             return status_errors(new, old);
         }
         if !given(&new["spec"]).eq(given(&old["spec"])) {
-            errors.push(field::invalid(&FieldPath::new("spec"), printed(&new["spec"]), meta::IMMUTABLE));
+            errors.push(field::invalid(
+                &FieldPath::new("spec"),
+                printed(&new["spec"]),
+                meta::IMMUTABLE,
+            ));
         }
         errors
     }
@@ -151,7 +169,12 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> 
             errors.extend(faults);
         }
     }
-    if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > ANNOTATION_BYTES_MAX {
+    if entries
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum::<usize>()
+        > ANNOTATION_BYTES_MAX
+    {
         errors.push(field::too_long(&path, ANNOTATION_BYTES_MAX));
     }
     errors
@@ -172,8 +195,9 @@ fn outcome(obj: &Value) -> Option<&str> {
 fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     let errors = condition_errors(&new["status"]);
     let is_changed = |name: &str| !same_at(&new["status"], &old["status"], name);
-    let has_certificate =
-        ["certificateChain", "notBefore", "beginRefreshAt", "notAfter"].into_iter().any(is_changed);
+    let has_certificate = ["certificateChain", "notBefore", "beginRefreshAt", "notAfter"]
+        .into_iter()
+        .any(is_changed);
     let text = match (outcome(old), outcome(new)) {
         _ if !errors.is_empty() || same_at(new, old, "status") => return errors,
         (Some(_), _) => "immutable after PodCertificateRequest is issued, denied, or failed",
@@ -192,8 +216,11 @@ fn condition_errors(status: &Value) -> FieldErrors {
     for (index, condition) in list_at(status, "conditions").iter().enumerate() {
         // Upstream's path has this dot too.
         let place = format!("status.conditions.[{index}]");
-        let (path, kind, state) =
-            (FieldPath::new(&place), str_at(condition, "type"), str_at(condition, "status"));
+        let (path, kind, state) = (
+            FieldPath::new(&place),
+            str_at(condition, "type"),
+            str_at(condition, "status"),
+        );
         if !OUTCOMES.contains(&kind) {
             errors.push(field::not_supported(&path.child("type"), kind, &OUTCOMES));
             continue;
@@ -216,7 +243,10 @@ fn printed(spec: &Value) -> BadValue {
         PKIXPublicKey ProofOfPossession StubPKCS10Request UnverifiedUserAnnotations";
     let members = NAMES.split(' ').map(|name| {
         let found = crate::members::present(spec).find(|(own, _)| own.eq_ignore_ascii_case(name));
-        format!("\"{name}\":{}", field::go_json(found.map_or(&Value::Null, |(_, value)| value)))
+        format!(
+            "\"{name}\":{}",
+            field::go_json(found.map_or(&Value::Null, |(_, value)| value))
+        )
     });
     BadValue::Printed(format!("{{{}}}", Vec::from_iter(members).join(",")))
 }

@@ -30,14 +30,19 @@ pub struct VerifiedCsr {
 /// Parses the request in `spec.request` and verifies its signature.
 pub fn parse(csr: &Value) -> Result<VerifiedCsr, String> {
     let pem = STANDARD.decode(str_at(csr, "spec.request")).unwrap_or_default();
-    let block = pem::blocks(&pem).into_iter().next().filter(|block| block.label == "CERTIFICATE REQUEST");
+    let block = pem::blocks(&pem)
+        .into_iter()
+        .next()
+        .filter(|block| block.label == "CERTIFICATE REQUEST");
     let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
     let (rest, request) = X509CertificationRequest::from_der(&block.bytes)
         .map_err(|_| "asn1: structure error: tags don't match".to_owned())?;
     if !rest.is_empty() {
         return Err("asn1: syntax error: trailing data".to_owned());
     }
-    request.verify_signature().map_err(|_| signature_text(&request).to_owned())?;
+    request
+        .verify_signature()
+        .map_err(|_| signature_text(&request).to_owned())?;
     let mut parsed = read(&request);
     parsed.der = block.bytes;
     Ok(parsed)
@@ -55,7 +60,10 @@ fn signature_text(request: &X509CertificationRequest<'_>) -> &'static str {
 
 fn read(request: &X509CertificationRequest<'_>) -> VerifiedCsr {
     let subject = &request.certification_request_info.subject;
-    let common_name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
+    let common_name = subject
+        .iter_common_name()
+        .last()
+        .and_then(|name| name.as_str().ok());
     let organizations = subject.iter_organization().filter_map(|name| name.as_str().ok());
     let mut parsed = VerifiedCsr {
         common_name: common_name.unwrap_or_default().to_owned(),

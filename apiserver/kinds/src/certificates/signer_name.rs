@@ -34,9 +34,16 @@ pub(crate) fn validate(name: &str, at: &FieldPath) -> FieldErrors {
 }
 
 fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &FieldPath) -> FieldErrors {
-    let bad = segment.split('.').map(|label| (label, rule(label))).find(|(_, texts)| !texts.is_empty());
-    let Some((label, texts)) = bad else { return FieldErrors::new() };
+    let bad = segment
+        .split('.')
+        .map(|label| (label, rule(label)))
+        .find(|(_, texts)| !texts.is_empty());
+    let Some((label, texts)) = bad else {
+        return FieldErrors::new();
+    };
     let label = field::quote(label);
     let errors = texts.into_iter();
-    errors.map(|text| field::invalid(at, segment, format!("validating label {label}: {text}"))).collect()
+    errors
+        .map(|text| field::invalid(at, segment, format!("validating label {label}: {text}")))
+        .collect()
 }

@@ -126,7 +126,10 @@ fn conditions(obj: &Value) -> &[Value] {
 }
 
 fn of_type<'a>(obj: &'a Value, name: &str) -> Vec<&'a Value> {
-    conditions(obj).iter().filter(|condition| str_at(condition, "type") == name).collect()
+    conditions(obj)
+        .iter()
+        .filter(|condition| str_at(condition, "type") == name)
+        .collect()
 }
 
 fn condition_cell(obj: &Value) -> String {
@@ -180,10 +183,14 @@ impl CsrValidationOptions {
             legacy_signer: stored(&|old| str_at(old, "spec.signerName") == signers::LEGACY),
             repeated_conditions: stored(&|old| {
                 let mut seen = HashSet::new();
-                conditions(old).iter().any(|condition| !seen.insert(str_at(condition, "type")))
+                conditions(old)
+                    .iter()
+                    .any(|condition| !seen.insert(str_at(condition, "type")))
             }),
             unnamed_conditions: stored(&|old| {
-                conditions(old).iter().any(|condition| str_at(condition, "type").is_empty())
+                conditions(old)
+                    .iter()
+                    .any(|condition| str_at(condition, "type").is_empty())
             }),
             any_certificate: stored(&|old| {
                 certificate(old) == certificate(new)
@@ -191,10 +198,14 @@ impl CsrValidationOptions {
             }),
             repeated_usages: stored(&|old| {
                 let mut seen = HashSet::new();
-                strings_at(old, "spec.usages").into_iter().any(|usage| !seen.insert(usage))
+                strings_at(old, "spec.usages")
+                    .into_iter()
+                    .any(|usage| !seen.insert(usage))
             }),
             unknown_usages: stored(&|old| {
-                strings_at(old, "spec.usages").iter().any(|usage| !USAGES.contains(usage))
+                strings_at(old, "spec.usages")
+                    .iter()
+                    .any(|usage| !USAGES.contains(usage))
             }),
         }
     }
@@ -205,7 +216,11 @@ fn validate_whole(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = meta::validate(obj, false, |_, _| Vec::new());
     if let Err(text) = request::parse(obj) {
-        errors.push(field::invalid(&path.child("request"), at(obj, "spec.request"), text));
+        errors.push(field::invalid(
+            &path.child("request"),
+            at(obj, "spec.request"),
+            text,
+        ));
     }
     errors.extend(validate_usages(obj, &leniency, &path.child("usages")));
     let (signer, signer_path) = (str_at(obj, "spec.signerName"), path.child("signerName"));
@@ -216,15 +231,27 @@ fn validate_whole(obj: &Value, old: Option<&Value>) -> FieldErrors {
         errors.extend(signer_name::validate(signer, &signer_path));
     }
     let seconds = int_at(obj, "spec.expirationSeconds");
-    errors.extend(seconds.filter(|seconds| *seconds < DURATION_SECONDS_MIN).map(|seconds| {
-        let text = "may not specify a duration less than 600 seconds (10 minutes)";
-        field::invalid(&path.child("expirationSeconds"), seconds, text)
-    }));
-    errors.extend(validate_conditions(obj, &leniency, &FieldPath::new("status.conditions")));
+    errors.extend(
+        seconds
+            .filter(|seconds| *seconds < DURATION_SECONDS_MIN)
+            .map(|seconds| {
+                let text = "may not specify a duration less than 600 seconds (10 minutes)";
+                field::invalid(&path.child("expirationSeconds"), seconds, text)
+            }),
+    );
+    errors.extend(validate_conditions(
+        obj,
+        &leniency,
+        &FieldPath::new("status.conditions"),
+    ));
     if !leniency.any_certificate
         && let Some(text) = request::certificate_problem(str_at(obj, "status.certificate"))
     {
-        errors.push(field::invalid(&FieldPath::new("status.certificate"), "<certificate data>", text));
+        errors.push(field::invalid(
+            &FieldPath::new("status.certificate"),
+            "<certificate data>",
+            text,
+        ));
     }
     errors
 }
@@ -258,7 +285,10 @@ fn validate_conditions(obj: &Value, leniency: &CsrValidationOptions, path: &Fiel
         if name.is_empty() && !leniency.unnamed_conditions {
             errors.push(field::required(&type_path, ""));
         }
-        errors.extend(validate_condition_status(condition, &path.index(index).child("status")));
+        errors.extend(validate_condition_status(
+            condition,
+            &path.index(index).child("status"),
+        ));
         let other = match name {
             "Approved" => "Denied",
             "Denied" => "Approved",
@@ -277,7 +307,11 @@ fn validate_conditions(obj: &Value, leniency: &CsrValidationOptions, path: &Fiel
 
 fn validate_condition_status(condition: &Value, path: &FieldPath) -> Option<FieldError> {
     let is_decision = matches!(str_at(condition, "type"), "Approved" | "Denied" | "Failed");
-    let allowed: &[&str] = if is_decision { &["True"] } else { &["False", "True", "Unknown"] };
+    let allowed: &[&str] = if is_decision {
+        &["True"]
+    } else {
+        &["False", "True", "Unknown"]
+    };
     match str_at(condition, "status") {
         "" => Some(field::required(path, "")),
         status if allowed.contains(&status) => None,
@@ -305,7 +339,10 @@ fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
             }
         }
     }
-    let (after, before) = (str_at(new, "status.certificate"), str_at(old, "status.certificate"));
+    let (after, before) = (
+        str_at(new, "status.certificate"),
+        str_at(old, "status.certificate"),
+    );
     if after != before {
         let path = FieldPath::new("status.certificate");
         if sub != Subresource::Status {

@@ -16,7 +16,10 @@ use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 const BYTES_MAX: usize = 1 << 20;
 const SIGNER: &str = "spec.signerName";
 const BUNDLE: &str = "spec.trustBundle";
-const COLUMNS: &[TableColumn] = &[TableColumn::NAME, TableColumn::text("SignerName", "Name of the signer.")];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("SignerName", "Name of the signer."),
+];
 
 pub(super) struct TrustBundleStrategy;
 
@@ -32,7 +35,11 @@ impl Strategy for TrustBundleStrategy {
     }
 
     fn validate_update(&self, _: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        let mut errors = if same_at(new, old, BUNDLE) { name_errors(new) } else { self.validate(new) };
+        let mut errors = if same_at(new, old, BUNDLE) {
+            name_errors(new)
+        } else {
+            self.validate(new)
+        };
         errors.extend(meta::validate_update(new, old));
         errors.extend(meta::validate_immutable_text(new, old, SIGNER));
         errors
@@ -62,13 +69,19 @@ impl Strategy for TrustBundleStrategy {
 /// The name begins with that of the signer, so only who may attest for a signer can take its names.
 fn name_errors(obj: &Value) -> FieldErrors {
     let (signer, mut errors) = (str_at(obj, SIGNER), FieldErrors::new());
-    let prefix = if signer.is_empty() { String::new() } else { signer.replace('/', ":") + ":" };
+    let prefix = if signer.is_empty() {
+        String::new()
+    } else {
+        signer.replace('/', ":") + ":"
+    };
     for (path, is_prefix) in [("metadata.generateName", true), ("metadata.name", false)] {
         let name = str_at(obj, path);
         let faults = match name.strip_prefix(&prefix) {
             _ if name.is_empty() => continue,
             None => {
-                vec![format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}")]
+                vec![format!(
+                    "ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}"
+                )]
             }
             Some(_) if signer.is_empty() && name.contains(':') => {
                 vec!["ClusterTrustBundle without signer name must not have \":\" in its name".to_owned()]

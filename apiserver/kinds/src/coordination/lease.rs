@@ -10,8 +10,11 @@ use crate::names::subdomain_rule;
 use crate::tree::{carry_over, int_at, remove, str_at};
 use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[TableColumn] =
-    &[TableColumn::NAME, TableColumn::text("Holder", "Identity of the current holder."), TableColumn::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Holder", "Identity of the current holder."),
+    TableColumn::AGE,
+];
 
 /// Fields of coordinated leader election, which is disabled. They are accepted and dropped.
 const DROPPED: &[&str] = &["spec.strategy", "spec.preferredHolder"];
@@ -54,7 +57,11 @@ impl Strategy for LeaseStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(str_at(obj, "spec.holderIdentity")), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "spec.holderIdentity")),
+            columns::age(obj, now),
+        ]
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -70,10 +77,18 @@ fn validate_spec(obj: &Value) -> FieldErrors {
     let spec = FieldPath::new("spec");
     let mut errors = FieldErrors::new();
     if let Some(seconds) = int_at(obj, "spec.leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
-        errors.push(field::invalid(&spec.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
+        errors.push(field::invalid(
+            &spec.child("leaseDurationSeconds"),
+            seconds,
+            "must be greater than 0",
+        ));
     }
     if let Some(count) = int_at(obj, "spec.leaseTransitions").filter(|count| *count < 0) {
-        errors.push(field::invalid(&spec.child("leaseTransitions"), count, meta::NOT_NEGATIVE));
+        errors.push(field::invalid(
+            &spec.child("leaseTransitions"),
+            count,
+            meta::NOT_NEGATIVE,
+        ));
     }
     errors
 }

@@ -17,7 +17,11 @@ pub fn validate(binding: &Value) -> FieldErrors {
     let kind = str_at(binding, "target.kind");
     let mut errors = FieldErrors::new();
     if !kind.is_empty() && kind != "Node" {
-        errors.push(field::not_supported(&path.child("kind"), kind, &["Node", "<empty>"]));
+        errors.push(field::not_supported(
+            &path.child("kind"),
+            kind,
+            &["Node", "<empty>"],
+        ));
     }
     if str_at(binding, "target.name").is_empty() {
         errors.push(field::required(&path.child("name"), ""));

@@ -41,12 +41,17 @@ impl Strategy for ComponentStatusStrategy {
     }
 
     fn row(&self, obj: &Value, _now: jiff::Timestamp) -> Vec<Value> {
-        let healthy =
-            list_at(obj, "conditions").iter().find(|condition| str_at(condition, "type") == "Healthy");
+        let healthy = list_at(obj, "conditions")
+            .iter()
+            .find(|condition| str_at(condition, "type") == "Healthy");
         let Some(condition) = healthy else {
             return vec![columns::name(obj), json!("Unknown"), json!(""), json!("")];
         };
-        let status = if str_at(condition, "status") == "True" { "Healthy" } else { "Unhealthy" };
+        let status = if str_at(condition, "status") == "True" {
+            "Healthy"
+        } else {
+            "Unhealthy"
+        };
         vec![
             columns::name(obj),
             json!(status),

@@ -11,8 +11,11 @@ use crate::names::{config_key, subdomain_rule};
 use crate::tree::map_at;
 use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[TableColumn] =
-    &[TableColumn::NAME, TableColumn::text("Data", "Number of entries."), TableColumn::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Data", "Number of entries."),
+    TableColumn::AGE,
+];
 
 pub(super) struct ConfigMapStrategy;
 
@@ -30,7 +33,11 @@ impl Strategy for ConfigMapStrategy {
             let path = data_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
             if binary.is_some_and(|binary| binary.contains_key(key)) {
-                errors.push(field::invalid(&path, key, "duplicate of key present in binaryData"));
+                errors.push(field::invalid(
+                    &path,
+                    key,
+                    "duplicate of key present in binaryData",
+                ));
             }
             bytes += value.as_str().map_or(0, str::len);
         }
@@ -58,9 +65,14 @@ impl Strategy for ConfigMapStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        let entries =
-            ["data", "binaryData"].iter().map(|name| map_at(obj, name).map_or(0, json_tree::Map::len));
-        vec![columns::name(obj), json!(entries.sum::<usize>()), columns::age(obj, now)]
+        let entries = ["data", "binaryData"]
+            .iter()
+            .map(|name| map_at(obj, name).map_or(0, json_tree::Map::len));
+        vec![
+            columns::name(obj),
+            json!(entries.sum::<usize>()),
+            columns::age(obj, now),
+        ]
     }
 }
 
@@ -72,8 +84,11 @@ mod tests {
     #[test]
     fn the_error_for_too_much_data_has_an_empty_path() {
         let large = json!({"metadata": {"name": "a", "namespace": "b"}, "data": {"k": "x".repeat(DATA_BYTES_MAX + 1)}});
-        let errors: Vec<String> =
-            ConfigMapStrategy.validate(&large).iter().map(ToString::to_string).collect();
+        let errors: Vec<String> = ConfigMapStrategy
+            .validate(&large)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(errors, ["[]: Too long: may not be more than 1048576 bytes"]);
     }
 }

@@ -86,7 +86,11 @@ impl Strategy for EndpointsStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(print_endpoints(obj)), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(print_endpoints(obj)),
+            columns::age(obj, now),
+        ]
     }
 
     fn create_on_update(&self) -> bool {
@@ -101,20 +105,28 @@ fn print_endpoints(obj: &Value) -> String {
     }
     // Each address counts once for each port, so there can be far more than the object has bytes.
     let count = |subset: &Value| list_at(subset, "addresses").len() * list_at(subset, "ports").len().max(1);
-    let shown: Vec<String> = subsets.iter().flat_map(subset_addresses).take(SHOWN_MAX).collect();
+    let shown: Vec<String> = subsets
+        .iter()
+        .flat_map(subset_addresses)
+        .take(SHOWN_MAX)
+        .collect();
     columns::some_of(&shown, subsets.iter().map(count).sum(), ",")
 }
 
 fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
     let (addresses, ports) = (list_at(subset, "addresses"), list_at(subset, "ports"));
     let numbers = ports.iter().map(|port| Some(int_at(port, "port").unwrap_or(0)));
-    numbers.chain(ports.is_empty().then_some(None)).flat_map(move |port| {
-        addresses.iter().map(move |address| match (str_at(address, "ip"), port) {
-            (ip, None) => ip.to_owned(),
-            (ip, Some(port)) if is_ipv6(ip) => format!("[{ip}]:{port}"),
-            (ip, Some(port)) => format!("{ip}:{port}"),
+    numbers
+        .chain(ports.is_empty().then_some(None))
+        .flat_map(move |port| {
+            addresses
+                .iter()
+                .map(move |address| match (str_at(address, "ip"), port) {
+                    (ip, None) => ip.to_owned(),
+                    (ip, Some(port)) if is_ipv6(ip) => format!("[{ip}]:{port}"),
+                    (ip, Some(port)) => format!("{ip}:{port}"),
+                })
         })
-    })
 }
 
 fn validate_subsets(obj: &Value) -> FieldErrors {
@@ -124,7 +136,10 @@ fn validate_subsets(obj: &Value) -> FieldErrors {
         let path = path.index(index);
         let lists = ["addresses", "notReadyAddresses"];
         if lists.iter().all(|name| list_at(subset, name).is_empty()) {
-            errors.push(field::required(&path, "must specify `addresses` or `notReadyAddresses`"));
+            errors.push(field::required(
+                &path,
+                "must specify `addresses` or `notReadyAddresses`",
+            ));
         }
         for name in lists {
             for (index, address) in list_at(subset, name).iter().enumerate() {
@@ -133,7 +148,11 @@ fn validate_subsets(obj: &Value) -> FieldErrors {
         }
         let ports = list_at(subset, "ports");
         for (index, port) in ports.iter().enumerate() {
-            errors.extend(validate_port(port, ports.len() > 1, &path.child("ports").index(index)));
+            errors.extend(validate_port(
+                port,
+                ports.len() > 1,
+                &path.child("ports").index(index),
+            ));
         }
     }
     errors
@@ -143,7 +162,10 @@ fn validate_address(address: &Value, path: &FieldPath) -> FieldErrors {
     let (ip, hostname) = (str_at(address, "ip"), str_at(address, "hostname"));
     let ip_path = path.child("ip");
     let (mut errors, range_errors) = match ip.parse::<Ipv4Addr>() {
-        Ok(parsed) => (FieldErrors::new(), validate_endpoint_range(&ip_path, ip, parsed.into())),
+        Ok(parsed) => (
+            FieldErrors::new(),
+            validate_endpoint_range(&ip_path, ip, parsed.into()),
+        ),
         Err(_) => (
             validate_legacy_ip(&ip_path, ip, AddressStrictness::Strict, &Default::default()),
             validate_endpoint_ip(&ip_path, ip),
@@ -180,7 +202,11 @@ fn validate_protocol(port: &Value, path: &FieldPath) -> FieldErrors {
     match str_at(port, "protocol") {
         "" => errors.push(field::required(&path.child("protocol"), "")),
         "TCP" | "UDP" | "SCTP" => {}
-        other => errors.push(field::not_supported(&path.child("protocol"), other, &["SCTP", "TCP", "UDP"])),
+        other => errors.push(field::not_supported(
+            &path.child("protocol"),
+            other,
+            &["SCTP", "TCP", "UDP"],
+        )),
     }
     if let Some(protocol) = at(port, "appProtocol").and_then(Value::as_str) {
         let path = path.child("appProtocol");
@@ -199,9 +225,19 @@ mod tests {
             let (address, port) = (json!({"ip": ip}), json!({"port": 80}));
             json!({"addresses": vec![address; addresses], "ports": vec![port; ports]})
         };
-        let subsets = [subset("", 0, 2), subset("10.0.0.1", 1, 0), subset("fd00::1", 1, 1)];
-        assert_eq!(print_endpoints(&json!({"subsets": subsets})), "10.0.0.1,[fd00::1]:80");
+        let subsets = [
+            subset("", 0, 2),
+            subset("10.0.0.1", 1, 0),
+            subset("fd00::1", 1, 1),
+        ];
+        assert_eq!(
+            print_endpoints(&json!({"subsets": subsets})),
+            "10.0.0.1,[fd00::1]:80"
+        );
         let large = json!({"subsets": [subset("10.0.0.1", 2, 0), subset("10.0.0.2", 50_000, 50_000)]});
-        assert_eq!(print_endpoints(&large), "10.0.0.1,10.0.0.1,10.0.0.2:80 + 2499999999 more...");
+        assert_eq!(
+            print_endpoints(&large),
+            "10.0.0.1,10.0.0.1,10.0.0.2:80 + 2499999999 more..."
+        );
     }
 }

@@ -30,7 +30,10 @@ pub(crate) const COLUMNS: &[TableColumn] = &[
     TableColumn::text("Message", "Description of the event."),
     TableColumn::text("First Seen", "Time since the event was first seen.").wide(),
     TableColumn::text("Count", "Number of occurrences.").wide(),
-    TableColumn { priority: 1, ..TableColumn::NAME },
+    TableColumn {
+        priority: 1,
+        ..TableColumn::NAME
+    },
 ];
 
 /// Fields that a selector may use in the core group.
@@ -106,18 +109,30 @@ pub(crate) fn event_attributes(obj: &Value) -> Vec<(&'static str, String)> {
 /// The Table row of a stored event.
 pub(crate) fn event_row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let first_of = |paths: &[&str]| {
-        paths.iter().map(|path| str_at(obj, path)).find(|time| !time.is_empty()).unwrap_or("")
+        paths
+            .iter()
+            .map(|path| str_at(obj, path))
+            .find(|time| !time.is_empty())
+            .unwrap_or("")
     };
     let first = since(first_of(&["firstTimestamp", "eventTime"]), now);
     let (last, count) = match at(obj, "series") {
-        Some(series) => {
-            (since(str_at(series, "lastObservedTime"), now), int_at(series, "count").unwrap_or(0))
-        }
+        Some(series) => (
+            since(str_at(series, "lastObservedTime"), now),
+            int_at(series, "count").unwrap_or(0),
+        ),
         None => {
             let last = str_at(obj, "lastTimestamp");
-            let last = if last.is_empty() { first.clone() } else { since(last, now) };
+            let last = if last.is_empty() {
+                first.clone()
+            } else {
+                since(last, now)
+            };
             // Events of the newer group do not have a count when they occurred once.
-            (last, int_at(obj, "count").filter(|count| *count != 0).unwrap_or(1))
+            (
+                last,
+                int_at(obj, "count").filter(|count| *count != 0).unwrap_or(1),
+            )
         }
     };
     let kind = str_at(obj, "involvedObject.kind").to_lowercase();
@@ -189,9 +204,11 @@ fn validate_reporter(obj: &Value, reporter: &str) -> FieldErrors {
 
 fn validate_texts(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    for (name, max) in
-        [("reportingInstance", SHORT_BYTES_MAX), ("action", SHORT_BYTES_MAX), ("reason", SHORT_BYTES_MAX)]
-    {
+    for (name, max) in [
+        ("reportingInstance", SHORT_BYTES_MAX),
+        ("action", SHORT_BYTES_MAX),
+        ("reason", SHORT_BYTES_MAX),
+    ] {
         if str_at(obj, name).is_empty() {
             errors.push(field::required(&FieldPath::new(name), ""));
         }
@@ -216,13 +233,20 @@ pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
     }
     let kind = str_at(obj, "type");
     if kind != "Normal" && kind != "Warning" {
-        errors.push(field::invalid(&FieldPath::new("type"), "", format!("has invalid value: {kind}")));
+        errors.push(field::invalid(
+            &FieldPath::new("type"),
+            "",
+            format!("has invalid value: {kind}"),
+        ));
     }
     let deprecated = [
         ("firstTimestamp", at(obj, "firstTimestamp").is_some()),
         ("lastTimestamp", at(obj, "lastTimestamp").is_some()),
         ("count", int_at(obj, "count").unwrap_or(0) != 0),
-        ("source", !str_at(obj, "source.component").is_empty() || !str_at(obj, "source.host").is_empty()),
+        (
+            "source",
+            !str_at(obj, "source.component").is_empty() || !str_at(obj, "source.host").is_empty(),
+        ),
     ];
     let set = deprecated.into_iter().filter(|(_, is_set)| *is_set);
     errors.extend(set.map(|(name, _)| field::invalid(&FieldPath::new(name), "", "needs to be unset")));
@@ -252,8 +276,14 @@ pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> FieldErrors {
         ("reportingComponent", "reportingController"),
         ("reportingInstance", "reportingInstance"),
     ];
-    const TEXTS: [&str; 6] =
-        ["message", "reason", "type", "action", "reportingComponent", "reportingInstance"];
+    const TEXTS: [&str; 6] = [
+        "message",
+        "reason",
+        "type",
+        "action",
+        "reportingComponent",
+        "reportingInstance",
+    ];
     for (stored, shown) in fixed {
         if let Some(mut error) = validate_immutable(new, old, stored) {
             error.field = shown.to_owned();
@@ -299,10 +329,16 @@ fn print_struct(obj: &Value, name: &str) -> Option<String> {
 }
 
 fn validate_series(obj: &Value) -> FieldErrors {
-    let Some(series) = at(obj, "series") else { return FieldErrors::new() };
+    let Some(series) = at(obj, "series") else {
+        return FieldErrors::new();
+    };
     let mut errors = FieldErrors::new();
     if int_at(series, "count").unwrap_or(0) < 2 {
-        errors.push(field::invalid(&FieldPath::new("series.count"), "", "should be at least 2"));
+        errors.push(field::invalid(
+            &FieldPath::new("series.count"),
+            "",
+            "should be at least 2",
+        ));
     }
     if str_at(series, "lastObservedTime").is_empty() {
         errors.push(field::required(&FieldPath::new("series.lastObservedTime"), ""));

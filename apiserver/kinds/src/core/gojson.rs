@@ -15,7 +15,9 @@ pub(super) fn object_error(bytes: &[u8]) -> Option<String> {
         b't' | b'f' => "bool",
         _ => "number",
     };
-    Some(format!("json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}"))
+    Some(format!(
+        "json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}"
+    ))
 }
 
 /// Checks the syntax without building a value.
@@ -219,15 +221,33 @@ mod tests {
             ("{\"a\": [1, -2.5e3, \"x\\u00e4\", null]} ", None),
             ("null", None),
             ("", Some(END)),
-            ("{x", Some("invalid character 'x' looking for beginning of object key string")),
-            ("{'a'", Some("invalid character '\\'' looking for beginning of object key string")),
+            (
+                "{x",
+                Some("invalid character 'x' looking for beginning of object key string"),
+            ),
+            (
+                "{'a'",
+                Some("invalid character '\\'' looking for beginning of object key string"),
+            ),
             ("{\"a\"}", Some("invalid character '}' after object key")),
-            ("{\"a\":1 2", Some("invalid character '2' after object key:value pair")),
+            (
+                "{\"a\":1 2",
+                Some("invalid character '2' after object key:value pair"),
+            ),
             ("[1 2]", Some("invalid character '2' after array element")),
             ("{} x", Some("invalid character 'x' after top-level value")),
-            ("trux", Some("invalid character 'x' in literal true (expecting 'e')")),
-            ("[]", Some("json: cannot unmarshal array into Go value of type map[string]interface {}")),
-            ("\"a\"", Some("json: cannot unmarshal string into Go value of type map[string]interface {}")),
+            (
+                "trux",
+                Some("invalid character 'x' in literal true (expecting 'e')"),
+            ),
+            (
+                "[]",
+                Some("json: cannot unmarshal array into Go value of type map[string]interface {}"),
+            ),
+            (
+                "\"a\"",
+                Some("json: cannot unmarshal string into Go value of type map[string]interface {}"),
+            ),
         ] {
             assert_eq!(object_error(text.as_bytes()).as_deref(), error, "{text}");
         }

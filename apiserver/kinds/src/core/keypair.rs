@@ -13,12 +13,20 @@ use x509_parser::public_key::PublicKey;
 pub(super) fn check(certificate: &[u8], key: &[u8]) -> Result<(), String> {
     let leaf = leaf_certificate(certificate)?;
     let key = private_key(key)?;
-    let Ok((_, leaf)) = X509Certificate::from_der(&leaf) else { return Ok(()) };
-    let Ok(public) = leaf.public_key().parsed() else { return Ok(()) };
+    let Ok((_, leaf)) = X509Certificate::from_der(&leaf) else {
+        return Ok(());
+    };
+    let Ok(public) = leaf.public_key().parsed() else {
+        return Ok(());
+    };
     match (public, key_numbers(&key)) {
         (PublicKey::RSA(rsa), KeyNumbers::Rsa { modulus }) => {
             let same = trimmed(rsa.modulus) == trimmed(&modulus);
-            if same { Ok(()) } else { Err("tls: private key does not match public key".to_owned()) }
+            if same {
+                Ok(())
+            } else {
+                Err("tls: private key does not match public key".to_owned())
+            }
         }
         (PublicKey::EC(point), KeyNumbers::Ec { point: stored }) => {
             if point.data() == stored {
@@ -84,18 +92,27 @@ enum KeyNumbers {
 
 /// Reads PKCS#8, PKCS#1 and SEC 1 keys.
 fn key_numbers(der: &[u8]) -> KeyNumbers {
-    let Some((0x30, fields, _)) = element(der) else { return KeyNumbers::Unknown };
+    let Some((0x30, fields, _)) = element(der) else {
+        return KeyNumbers::Unknown;
+    };
     let fields = elements(fields);
     match fields.as_slice() {
         // PKCS#8 contains a key in one of the other formats.
         [(0x02, _), (0x30, _), (0x04, wrapped), ..] => key_numbers(wrapped),
         // PKCS#1 begins with a version, the modulus and the exponent.
-        [(0x02, _), (0x02, modulus), (0x02, _), ..] => KeyNumbers::Rsa { modulus: modulus.to_vec() },
+        [(0x02, _), (0x02, modulus), (0x02, _), ..] => KeyNumbers::Rsa {
+            modulus: modulus.to_vec(),
+        },
         // SEC 1 may end with the public point.
         [(0x02, _), (0x04, _), rest @ ..] => {
-            let point = rest.iter().find(|(tag, _)| *tag == 0xa1).and_then(|(_, bits)| element(bits));
+            let point = rest
+                .iter()
+                .find(|(tag, _)| *tag == 0xa1)
+                .and_then(|(_, bits)| element(bits));
             match point {
-                Some((0x03, bits, _)) if bits.len() > 1 => KeyNumbers::Ec { point: bits[1..].to_vec() },
+                Some((0x03, bits, _)) if bits.len() > 1 => KeyNumbers::Ec {
+                    point: bits[1..].to_vec(),
+                },
                 _ => KeyNumbers::Unknown,
             }
         }
@@ -123,7 +140,9 @@ fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
         if digits > size_of::<u32>() || rest.len() < digits {
             return None;
         }
-        let length = rest[..digits].iter().fold(0usize, |length, digit| length << 8 | usize::from(*digit));
+        let length = rest[..digits]
+            .iter()
+            .fold(0usize, |length, digit| length << 8 | usize::from(*digit));
         (length, &rest[digits..])
     };
     (rest.len() >= length).then(|| (tag, &rest[..length], &rest[length..]))
@@ -143,11 +162,19 @@ mod tests {
         let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         let error = |certificate: &str, key: &str| {
-            check(certificate.as_bytes(), key.as_bytes()).err().unwrap_or_default()
+            check(certificate.as_bytes(), key.as_bytes())
+                .err()
+                .unwrap_or_default()
         };
-        assert_eq!(error("", key), "tls: failed to find any PEM data in certificate input");
+        assert_eq!(
+            error("", key),
+            "tls: failed to find any PEM data in certificate input"
+        );
         assert!(error(key, certificate).ends_with("PEM inputs may have been switched"));
-        assert_eq!(error(certificate, ""), "tls: failed to find any PEM data in key input");
+        assert_eq!(
+            error(certificate, ""),
+            "tls: failed to find any PEM data in key input"
+        );
         assert_eq!(
             error(certificate, certificate),
             "tls: found a certificate rather than a key in the PEM for the private key"

@@ -76,7 +76,11 @@ impl Strategy for LimitRangeStrategy {
 /// The default limit is the maximum. The default request is the default limit, or else the minimum.
 fn default_container(item: &mut Value) {
     let entries = |item: &Value, name: &str| map_at(item, name).cloned().unwrap_or_default();
-    for (name, source) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
+    for (name, source) in [
+        ("default", "max"),
+        ("defaultRequest", "default"),
+        ("defaultRequest", "min"),
+    ] {
         let mut filled: Map = entries(item, name);
         for (resource, amount) in entries(item, source) {
             filled.entry(resource).or_insert(amount);
@@ -113,17 +117,28 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
         if !of_pod {
             errors.extend(names(item, name, path));
         } else if map_at(item, name).is_some_and(|entries| !entries.is_empty()) {
-            errors.push(field::forbidden(&path.child(name), "may not be specified when `type` is 'Pod'"));
+            errors.push(field::forbidden(
+                &path.child(name),
+                "may not be specified when `type` is 'Pod'",
+            ));
         }
     }
-    let is_bounded = ["min", "max"].iter().any(|name| resources_at(item, name).contains_key("storage"));
+    let is_bounded = ["min", "max"]
+        .iter()
+        .any(|name| resources_at(item, name).contains_key("storage"));
     if str_at(item, "type") == "PersistentVolumeClaim" && !is_bounded {
         let text = "either minimum or maximum storage value is required, but neither was provided";
         errors.push(field::required(&path.child("limits"), text));
     }
     errors.extend(names(item, "maxLimitRequestRatio", path));
 
-    let defaults = |name| if of_pod { ResourceQuantities::new() } else { resources_at(item, name) };
+    let defaults = |name| {
+        if of_pod {
+            ResourceQuantities::new()
+        } else {
+            resources_at(item, name)
+        }
+    };
     let item = LimitRangeItem {
         min: resources_at(item, "min"),
         max: resources_at(item, "max"),
@@ -131,21 +146,41 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
         default_request: defaults("defaultRequest"),
         ratio: resources_at(item, "maxLimitRequestRatio"),
     };
-    let lists = [&item.min, &item.max, &item.default, &item.default_request, &item.ratio];
+    let lists = [
+        &item.min,
+        &item.max,
+        &item.default,
+        &item.default_request,
+        &item.ratio,
+    ];
     let resources: BTreeSet<&String> = lists.into_iter().flat_map(ResourceQuantities::keys).collect();
     for resource in resources {
         errors.extend(order_errors(&item, resource, path));
-        errors.extend(ratio_errors(&item, resource, &path.child("maxLimitRequestRatio").key(resource)));
-        errors.extend(overcommit_error(&item, resource, &path.child("defaultRequest").key(resource)));
+        errors.extend(ratio_errors(
+            &item,
+            resource,
+            &path.child("maxLimitRequestRatio").key(resource),
+        ));
+        errors.extend(overcommit_error(
+            &item,
+            resource,
+            &path.child("defaultRequest").key(resource),
+        ));
     }
     errors
 }
 
 fn names(item: &Value, list: &str, path: &FieldPath) -> FieldErrors {
     let of_container = matches!(str_at(item, "type"), "Pod" | "Container");
-    let rule = if of_container { container_name } else { resource_name };
+    let rule = if of_container {
+        container_name
+    } else {
+        resource_name
+    };
     let names = map_at(item, list).into_iter().flatten().map(|(name, _)| name);
-    names.flat_map(|name| rule(name, &path.child(list).key(name))).collect()
+    names
+        .flat_map(|name| rule(name, &path.child(list).key(name)))
+        .collect()
 }
 
 /// Validates that minimum <= default request <= default limit <= maximum.
@@ -157,9 +192,27 @@ fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
     let min_default = ("min value", "default value");
     let pairs = [
         (&min, &max, ("min value", "max value"), &min, "min"),
-        (&min, &request, ("min value", "default request value"), &request, "defaultRequest"),
-        (&request, &max, ("default request value", "max value"), &request, "defaultRequest"),
-        (&request, &default, ("default request value", "default limit value"), &request, "defaultRequest"),
+        (
+            &min,
+            &request,
+            ("min value", "default request value"),
+            &request,
+            "defaultRequest",
+        ),
+        (
+            &request,
+            &max,
+            ("default request value", "max value"),
+            &request,
+            "defaultRequest",
+        ),
+        (
+            &request,
+            &default,
+            ("default request value", "default limit value"),
+            &request,
+            "defaultRequest",
+        ),
         (&min, &default, min_default, &min, "default"),
         (&default, &max, ("default value", "max value"), &max, "default"),
     ];
@@ -169,22 +222,38 @@ fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
             && lesser > greater
         {
             let text = format!("{lesser_name} {lesser} is greater than {greater_name} {greater}");
-            errors.push(field::invalid(&path.child(list).key(resource), shown.to_string(), text));
+            errors.push(field::invalid(
+                &path.child(list).key(resource),
+                shown.to_string(),
+                text,
+            ));
         }
     }
     errors
 }
 
 fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> FieldErrors {
-    let Some(ratio) = item.ratio.get(resource) else { return FieldErrors::new() };
+    let Some(ratio) = item.ratio.get(resource) else {
+        return FieldErrors::new();
+    };
     let mut errors = FieldErrors::new();
     if ratio.milli_value() < 1000 {
-        errors.push(field::invalid(path, ratio.to_string(), format!("ratio {ratio} is less than 1")));
+        errors.push(field::invalid(
+            path,
+            ratio.to_string(),
+            format!("ratio {ratio} is less than 1"),
+        ));
     }
     if let (Some(min), Some(max)) = (item.min.get(resource), item.max.get(resource)) {
-        let fine = [ratio, min, max].iter().all(|quantity| quantity.value() < MILLI_MAX);
+        let fine = [ratio, min, max]
+            .iter()
+            .all(|quantity| quantity.value() < MILLI_MAX);
         let units = |quantity: &Quantity| {
-            if fine { quantity.milli_value() as f64 / 1000.0 } else { quantity.value() as f64 }
+            if fine {
+                quantity.milli_value() as f64 / 1000.0
+            } else {
+                quantity.value() as f64
+            }
         };
         let most = units(max) / units(min);
         if units(ratio) > most {
@@ -213,15 +282,27 @@ mod tests {
         let mut range = json!({"spec": {"limits": [item]}});
         LimitRangeStrategy.default(&mut range);
         let item = &range["spec"]["limits"][0];
-        assert_eq!((&item["default"], &item["defaultRequest"]), (&default, &request), "{item}");
+        assert_eq!(
+            (&item["default"], &item["defaultRequest"]),
+            (&default, &request),
+            "{item}"
+        );
     }
 
     #[test]
     fn defaults_are_derived_from_the_bounds() {
         let cpu = |amount: &str| json!({"cpu": amount});
         check(json!({"type": "Container", "max": cpu("2")}), cpu("2"), cpu("2"));
-        check(json!({"type": "Container", "max": cpu("2"), "default": cpu("1")}), cpu("1"), cpu("1"));
-        check(json!({"type": "Container", "min": cpu("1")}), Value::Null, cpu("1"));
+        check(
+            json!({"type": "Container", "max": cpu("2"), "default": cpu("1")}),
+            cpu("1"),
+            cpu("1"),
+        );
+        check(
+            json!({"type": "Container", "min": cpu("1")}),
+            Value::Null,
+            cpu("1"),
+        );
         check(json!({"type": "Pod", "max": cpu("2")}), Value::Null, Value::Null);
     }
 
@@ -229,8 +310,11 @@ mod tests {
     fn defaults_must_be_equal_without_overcommitment() {
         let range = json!({"metadata": {"name": "l", "namespace": "n"}, "spec": {"limits": [
             {"type": "Container", "default": {"example.com/gpu": "2"}, "defaultRequest": {"example.com/gpu": "1"}}]}});
-        let errors: Vec<String> =
-            LimitRangeStrategy.validate(&range).iter().map(ToString::to_string).collect();
+        let errors: Vec<String> = LimitRangeStrategy
+            .validate(&range)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
             errors,
             [

@@ -24,7 +24,10 @@ pub fn default_pod(pod: &mut Value, ranges: &[Value]) {
     for range in ranges {
         let (requests, limits) = (defaults(range, "defaultRequest"), defaults(range, "default"));
         let mut set_here: Vec<String> = Vec::new();
-        for (list, noun) in [("spec.containers", "container"), ("spec.initContainers", "init container")] {
+        for (list, noun) in [
+            ("spec.containers", "container"),
+            ("spec.initContainers", "init container"),
+        ] {
             for container in list_at_mut(pod, list) {
                 let name = str_at(container, "name").to_owned();
                 for (which, wanted) in [("request", &requests), ("limit", &limits)] {
@@ -45,16 +48,26 @@ pub fn default_pod(pod: &mut Value, ranges: &[Value]) {
 
 /// The defaults for containers in a range. If several items have a default, the last one is used.
 fn defaults(range: &Value, list: &str) -> ResourceQuantities {
-    let items = list_at(range, "spec.limits").iter().filter(|item| str_at(item, "type") == "Container");
+    let items = list_at(range, "spec.limits")
+        .iter()
+        .filter(|item| str_at(item, "type") == "Container");
     items.flat_map(|item| resources_at(item, list)).collect()
 }
 
 /// Adds the missing resources at a path and returns their names.
 fn fill(container: &mut Value, path: &str, wanted: &ResourceQuantities) -> Vec<String> {
     let mut have = map_at(container, path).cloned().unwrap_or_default();
-    let missing: Vec<String> = wanted.keys().filter(|name| !have.contains_key(name)).cloned().collect();
+    let missing: Vec<String> = wanted
+        .keys()
+        .filter(|name| !have.contains_key(name))
+        .cloned()
+        .collect();
     if !missing.is_empty() {
-        have.extend(missing.iter().map(|name| (name.clone(), json!(wanted[name].to_string()))));
+        have.extend(
+            missing
+                .iter()
+                .map(|name| (name.clone(), json!(wanted[name].to_string()))),
+        );
         set(container, path, have);
     }
     missing
@@ -66,8 +79,9 @@ pub fn check_pod(pod: &Value, ranges: &[Value]) -> Result<(), String> {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
     first_failure(ranges, |item, errors| match str_at(item, "type") {
         "Container" => {
-            let containers =
-                ["containers", "initContainers"].into_iter().flat_map(|list| list_at(spec, list));
+            let containers = ["containers", "initContainers"]
+                .into_iter()
+                .flat_map(|list| list_at(spec, list));
             for container in containers {
                 let (requests, limits) = (
                     resources_at(container, "resources.requests"),
@@ -101,7 +115,9 @@ pub fn check_claim(claim: &Value, ranges: &[Value]) -> Result<(), String> {
 fn first_failure(ranges: &[Value], check: impl Fn(&Value, &mut Vec<String>)) -> Result<(), String> {
     for range in ranges {
         let mut errors = Vec::new();
-        list_at(range, "spec.limits").iter().for_each(|item| check(item, &mut errors));
+        list_at(range, "spec.limits")
+            .iter()
+            .for_each(|item| check(item, &mut errors));
         let mut seen = BTreeSet::new();
         errors.retain(|text| seen.insert(text.clone()));
         match errors.as_slice() {
@@ -118,7 +134,10 @@ fn first_failure(ranges: &[Value], check: impl Fn(&Value, &mut Vec<String>)) -> 
 fn of_pod(spec: &Value, which: &str) -> ResourceQuantities {
     let mut total = aggregate(spec, &format!("resources.{which}"));
     let own = resources_at(spec, &format!("resources.{which}"));
-    total.extend(own.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")));
+    total.extend(
+        own.into_iter()
+            .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")),
+    );
     total
 }
 
@@ -130,13 +149,31 @@ fn bounds(
 ) {
     let kind = str_at(item, "type");
     for (name, enforced) in resources_at(item, "min") {
-        errors.extend(at_least(kind, &name, &enforced, requests.get(&name), limits.get(&name)));
+        errors.extend(at_least(
+            kind,
+            &name,
+            &enforced,
+            requests.get(&name),
+            limits.get(&name),
+        ));
     }
     for (name, enforced) in resources_at(item, "max") {
-        errors.extend(at_most(kind, &name, &enforced, requests.get(&name), limits.get(&name)));
+        errors.extend(at_most(
+            kind,
+            &name,
+            &enforced,
+            requests.get(&name),
+            limits.get(&name),
+        ));
     }
     for (name, enforced) in resources_at(item, "maxLimitRequestRatio") {
-        errors.extend(ratio(kind, &name, &enforced, requests.get(&name), limits.get(&name)));
+        errors.extend(ratio(
+            kind,
+            &name,
+            &enforced,
+            requests.get(&name),
+            limits.get(&name),
+        ));
     }
 }
 
@@ -160,11 +197,15 @@ fn at_least(
 ) -> Option<String> {
     let [request_value, limit_value, enforced_value] = comparable([request, limit, Some(enforced)]);
     let rule = format!("minimum {name} usage per {kind} is {enforced}");
-    let Some(request) = request else { return Some(format!("{rule}.  No request is specified")) };
+    let Some(request) = request else {
+        return Some(format!("{rule}.  No request is specified"));
+    };
     if request_value < enforced_value {
         return Some(format!("{rule}, but request is {request}"));
     }
-    limit.filter(|_| limit_value < enforced_value).map(|limit| format!("{rule}, but limit is {limit}"))
+    limit
+        .filter(|_| limit_value < enforced_value)
+        .map(|limit| format!("{rule}, but limit is {limit}"))
 }
 
 fn at_most(
@@ -176,7 +217,9 @@ fn at_most(
 ) -> Option<String> {
     let [request_value, limit_value, enforced_value] = comparable([request, limit, Some(enforced)]);
     let rule = format!("maximum {name} usage per {kind} is {enforced}");
-    let Some(limit) = limit else { return Some(format!("{rule}.  No limit is specified")) };
+    let Some(limit) = limit else {
+        return Some(format!("{rule}.  No limit is specified"));
+    };
     if limit_value > enforced_value {
         return Some(format!("{rule}, but limit is {limit}"));
     }
@@ -267,14 +310,26 @@ mod tests {
             |amount: &str| json!([{"resources": {"requests": {"cpu": amount}, "limits": {"cpu": amount}}}]);
         let container = |list: &str| json!([{"type": "Container", list: {"cpu": "1"}}]);
         check(container("min"), cpu("1"), "");
-        check(container("min"), cpu("900m"), "minimum cpu usage per Container is 1, but request is 900m");
+        check(
+            container("min"),
+            cpu("900m"),
+            "minimum cpu usage per Container is 1, but request is 900m",
+        );
         check(
             container("min"),
             json!([{}]),
             "minimum cpu usage per Container is 1.  No request is specified",
         );
-        check(container("max"), cpu("2"), "maximum cpu usage per Container is 1, but limit is 2");
-        check(container("max"), json!([{}]), "maximum cpu usage per Container is 1.  No limit is specified");
+        check(
+            container("max"),
+            cpu("2"),
+            "maximum cpu usage per Container is 1, but limit is 2",
+        );
+        check(
+            container("max"),
+            json!([{}]),
+            "maximum cpu usage per Container is 1.  No limit is specified",
+        );
         let ratio = json!([{"type": "Pod", "maxLimitRequestRatio": {"cpu": "2"}}]);
         check(
             ratio.clone(),
@@ -282,12 +337,18 @@ mod tests {
             "cpu max limit to request ratio per Pod is 2, but no request is specified or request is 0",
         );
         let uneven = json!([{"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "3"}}}]);
-        check(ratio, uneven, "cpu max limit to request ratio per Pod is 2, but provided ratio is 3.000000");
+        check(
+            ratio,
+            uneven,
+            "cpu max limit to request ratio per Pod is 2, but provided ratio is 3.000000",
+        );
     }
 
     #[test]
     fn init_containers_get_defaults_and_are_checked() {
-        let ranges = [range(json!([{"type": "Container", "default": {"cpu": "2"}, "max": {"cpu": "1"}}]))];
+        let ranges = [range(
+            json!([{"type": "Container", "default": {"cpu": "2"}, "max": {"cpu": "1"}}]),
+        )];
         let mut pod = json!({"metadata": {}, "spec": {"initContainers": [{"name": "i"}]}});
         default_pod(&mut pod, &ranges);
         assert_eq!(

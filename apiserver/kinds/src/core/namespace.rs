@@ -18,8 +18,11 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer that is removed when the namespace is empty.
 const CONTENT_FINALIZER: &str = "kubernetes";
 
-const COLUMNS: &[TableColumn] =
-    &[TableColumn::NAME, TableColumn::text("Status", "Active or Terminating."), TableColumn::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Status", "Active or Terminating."),
+    TableColumn::AGE,
+];
 
 pub(super) struct NamespaceStrategy;
 
@@ -96,7 +99,11 @@ impl Strategy for NamespaceStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(str_at(obj, "status.phase")), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "status.phase")),
+            columns::age(obj, now),
+        ]
     }
 
     fn selectable(&self) -> &'static [&'static str] {
@@ -133,7 +140,10 @@ fn validate_phase(new: &Value) -> Option<FieldError> {
     let (expected, text) = if at(new, "metadata.deletionTimestamp").is_none() {
         ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
     } else {
-        ("Terminating", "may only be 'Terminating' if `deletionTimestamp` is not empty")
+        (
+            "Terminating",
+            "may only be 'Terminating' if `deletionTimestamp` is not empty",
+        )
     };
     (phase != expected).then(|| field::invalid(&FieldPath::new("status.Phase"), phase, text))
 }

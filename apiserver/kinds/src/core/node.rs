@@ -90,7 +90,11 @@ impl Strategy for NodeStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        let mut errors = if sub == Subresource::Status { FieldErrors::new() } else { self.validate(new) };
+        let mut errors = if sub == Subresource::Status {
+            FieldErrors::new()
+        } else {
+            self.validate(new)
+        };
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_resources(new));
         errors.extend(validate_features(new));
@@ -98,7 +102,10 @@ impl Strategy for NodeStrategy {
         errors.extend(validate_fixed(new, old));
         errors.extend(validate_taints(new));
         if str_at(new, "spec.externalID") != str_at(old, "spec.externalID") {
-            errors.push(field::forbidden(&FieldPath::new("spec.externalID"), "may not be updated"));
+            errors.push(field::forbidden(
+                &FieldPath::new("spec.externalID"),
+                "may not be updated",
+            ));
         }
         errors
     }
@@ -143,7 +150,10 @@ impl Strategy for NodeStrategy {
     }
 
     fn attributes(&self, obj: &Value) -> Vec<(&'static str, String)> {
-        vec![("spec.unschedulable", bool_at(obj, "spec.unschedulable").unwrap_or(false).to_string())]
+        vec![(
+            "spec.unschedulable",
+            bool_at(obj, "spec.unschedulable").unwrap_or(false).to_string(),
+        )]
     }
 }
 
@@ -151,7 +161,9 @@ impl Strategy for NodeStrategy {
 /// older clients only set that field.
 fn mirror_pod_cidr(obj: &mut Value) {
     let single = str_at(obj, "spec.podCIDR").to_owned();
-    let first = strings_at(obj, "spec.podCIDRs").first().map(|cidr| (*cidr).to_owned());
+    let first = strings_at(obj, "spec.podCIDRs")
+        .first()
+        .map(|cidr| (*cidr).to_owned());
     match first {
         Some(first) if first == single => {}
         Some(first) if single.is_empty() => set(obj, "spec.podCIDR", first),
@@ -161,8 +173,10 @@ fn mirror_pod_cidr(obj: &mut Value) {
 }
 
 fn status(obj: &Value) -> String {
-    let ready =
-        list_at(obj, "status.conditions").iter().rev().find(|condition| str_at(condition, "type") == "Ready");
+    let ready = list_at(obj, "status.conditions")
+        .iter()
+        .rev()
+        .find(|condition| str_at(condition, "type") == "Ready");
     let ready = match ready.map(|condition| str_at(condition, "status")) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
@@ -178,7 +192,10 @@ fn status(obj: &Value) -> String {
 fn roles(obj: &Value) -> String {
     let mut roles: Vec<&str> = entries_at(obj, "metadata.labels")
         .into_iter()
-        .filter_map(|(key, value)| key.strip_prefix(ROLE_PREFIX).or((key == ROLE_LABEL).then_some(value)))
+        .filter_map(|(key, value)| {
+            key.strip_prefix(ROLE_PREFIX)
+                .or((key == ROLE_LABEL).then_some(value))
+        })
         .filter(|role| !role.is_empty())
         .collect();
     roles.sort_unstable();
@@ -216,7 +233,11 @@ fn validate_taints(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
-        let (key, value, effect) = (str_at(taint, "key"), str_at(taint, "value"), str_at(taint, "effect"));
+        let (key, value, effect) = (
+            str_at(taint, "key"),
+            str_at(taint, "value"),
+            str_at(taint, "effect"),
+        );
         errors.extend(validate_label_name(key, &path.child("key")));
         let texts = label_value(value);
         if !texts.is_empty() {
@@ -285,7 +306,11 @@ fn validate_features(obj: &Value) -> FieldErrors {
             std::cmp::Ordering::Less => {}
             std::cmp::Ordering::Equal => errors.push(field::duplicate(&path, pair[1])),
             std::cmp::Ordering::Greater => {
-                errors.push(field::invalid(&path, pair[1], "list must be sorted alphabetically"));
+                errors.push(field::invalid(
+                    &path,
+                    pair[1],
+                    "list must be sorted alphabetically",
+                ));
             }
         }
     }
@@ -313,14 +338,22 @@ fn validate_pod_cidrs(obj: &Value) -> FieldErrors {
     if cidrs.len() > 1 {
         let parsed: Vec<_> = cidrs.iter().map(|cidr| parse_sloppy(cidr)).collect();
         if parsed.iter().any(Option::is_none) {
-            let bad =
-                cidrs.iter().zip(&parsed).find(|(_, parsed)| parsed.is_none()).map_or("", |(cidr, _)| *cidr);
+            let bad = cidrs
+                .iter()
+                .zip(&parsed)
+                .find(|(_, parsed)| parsed.is_none())
+                .map_or("", |(cidr, _)| *cidr);
             let text = format!(
                 "invalid PodCIDRs. failed to check with dual stack with error:invalid CIDR[0]: {bad} (invalid CIDR address: {bad})"
             );
             errors.push(field::internal(&path, text));
         }
-        let has = |is_v4: bool| parsed.iter().flatten().any(|range| range.addr().is_ipv4() == is_v4);
+        let has = |is_v4: bool| {
+            parsed
+                .iter()
+                .flatten()
+                .any(|range| range.addr().is_ipv4() == is_v4)
+        };
         if !(has(true) && has(false)) || cidrs.len() > 2 {
             errors.push(field::invalid(
                 &path,
@@ -358,12 +391,18 @@ fn validate_fixed(new: &Value, old: &Value) -> FieldErrors {
     if !before.is_empty() && before.len() != after.len() {
         errors.push(field::forbidden(&path, text("podCIDR")));
     } else {
-        let changed = before.iter().zip(&after).filter(|(before, after)| before != after);
+        let changed = before
+            .iter()
+            .zip(&after)
+            .filter(|(before, after)| before != after);
         errors.extend(changed.map(|_| field::forbidden(&path, text("podCIDR"))));
     }
     let provider = str_at(old, "spec.providerID");
     if !provider.is_empty() && provider != str_at(new, "spec.providerID") {
-        errors.push(field::forbidden(&FieldPath::new("spec.providerID"), text("providerID")));
+        errors.push(field::forbidden(
+            &FieldPath::new("spec.providerID"),
+            text("providerID"),
+        ));
     }
     errors
 }

@@ -39,7 +39,10 @@ const COLUMNS: &[TableColumn] = &[
     TableColumn::text("Capacity", "Size of the volume."),
     TableColumn::text("Access Modes", "Access modes of the volume."),
     TableColumn::text("StorageClass", "Storage class of the claim."),
-    TableColumn::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
+    TableColumn::text(
+        "VolumeAttributesClass",
+        "Class of the volume's mutable parameters.",
+    ),
     TableColumn::AGE,
     TableColumn::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
 ];
@@ -163,8 +166,14 @@ fn sync_sources(claim: &mut Value, old: Option<&Value>) {
 }
 
 fn is_claim_or_snapshot(claim: &Value) -> bool {
-    let source = (str_at(claim, "spec.dataSource.kind"), str_at(claim, "spec.dataSource.apiGroup"));
-    matches!(source, ("PersistentVolumeClaim", "") | ("VolumeSnapshot", "snapshot.storage.k8s.io"))
+    let source = (
+        str_at(claim, "spec.dataSource.kind"),
+        str_at(claim, "spec.dataSource.apiGroup"),
+    );
+    matches!(
+        source,
+        ("PersistentVolumeClaim", "") | ("VolumeSnapshot", "snapshot.storage.k8s.io")
+    )
 }
 
 fn validate(obj: &Value, leniency: ClaimValidationOptions) -> FieldErrors {
@@ -208,14 +217,24 @@ fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
         carry_over(&mut wanted, old, "spec.volumeAttributesClassName");
     }
     if !same_at(&wanted, &stored, "spec") {
-        let pretty =
-            |claim| internal::pretty("PersistentVolumeClaimSpec", at(claim, "spec").unwrap_or(&Value::Null));
+        let pretty = |claim| {
+            internal::pretty(
+                "PersistentVolumeClaimSpec",
+                at(claim, "spec").unwrap_or(&Value::Null),
+            )
+        };
         let diff = diff::unified(&pretty(&stored), &pretty(&wanted));
-        errors.push(field::forbidden(&FieldPath::new("spec"), format!("{FIXED_SPEC}\n{diff}")));
+        errors.push(field::forbidden(
+            &FieldPath::new("spec"),
+            format!("{FIXED_SPEC}\n{diff}"),
+        ));
     }
     let (now, before) = (claims::requested(new), claims::requested(old));
     if now < before && now <= claims::storage(old, "status.capacity") {
-        errors.push(field::forbidden(&FieldPath::new(SIZE), "field can not be less than status.capacity"));
+        errors.push(field::forbidden(
+            &FieldPath::new(SIZE),
+            "field can not be less than status.capacity",
+        ));
     }
     if !same_at(new, old, "spec.volumeMode") {
         let path = FieldPath::new("volumeMode");
@@ -227,7 +246,9 @@ fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
 
 /// Whether the update moves the class from the deprecated annotation to the field.
 fn moves_class_to_field(new: &Value, old: &Value) -> bool {
-    let Some(class) = annotation(old, BETA_CLASS) else { return false };
+    let Some(class) = annotation(old, BETA_CLASS) else {
+        return false;
+    };
     at(old, "spec.storageClassName").is_none()
         && at(new, "spec.storageClassName").and_then(Value::as_str) == Some(class)
         && annotation(new, BETA_CLASS).is_none_or(|annotated| annotated == class)
@@ -271,7 +292,10 @@ fn status_errors(new: &Value) -> FieldErrors {
         errors.push(field::required(&FieldPath::new("Spec.accessModes"), ""));
     }
     for (name, amount) in map_at(new, "status.capacity").into_iter().flatten() {
-        errors.extend(not_negative(&quantity::of(amount), &FieldPath::new("status.capacity").key(name)));
+        errors.extend(not_negative(
+            &quantity::of(amount),
+            &FieldPath::new("status.capacity").key(name),
+        ));
     }
     let path = FieldPath::new("status.allocatedResourceStatuses");
     for (name, state) in entries_at(new, "status.allocatedResourceStatuses") {

@@ -73,8 +73,9 @@ impl Strategy for PodTemplateStrategy {
         if old.is_some_and(|old| meta::generation(old) == meta::generation(new)) {
             return Vec::new();
         }
-        at(new, "template")
-            .map_or_else(Vec::new, |template| warnings::template(template, &FieldPath::new("template")))
+        at(new, "template").map_or_else(Vec::new, |template| {
+            warnings::template(template, &FieldPath::new("template"))
+        })
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -97,11 +98,18 @@ impl Strategy for PodTemplateStrategy {
 
 fn template_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let template = at(obj, "template").unwrap_or(&Value::Null);
-    validate::template(template, &FieldPath::new("template"), &PodValidationOptions::template(old))
+    validate::template(
+        template,
+        &FieldPath::new("template"),
+        &PodValidationOptions::template(old),
+    )
 }
 
 /// One field of every container in the list at `path`, separated by commas.
 pub(crate) fn container_cell(obj: &Value, path: &str, field: &str) -> String {
-    let cells: Vec<&str> = list_at(obj, path).iter().map(|container| str_at(container, field)).collect();
+    let cells: Vec<&str> = list_at(obj, path)
+        .iter()
+        .map(|container| str_at(container, field))
+        .collect();
     cells.join(",")
 }

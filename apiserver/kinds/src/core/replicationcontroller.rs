@@ -115,7 +115,10 @@ impl Strategy for ReplicationControllerStrategy {
     }
 
     fn attributes(&self, obj: &Tree) -> Vec<(&'static str, String)> {
-        vec![("status.replicas", int_at(obj, "status.replicas").unwrap_or(0).to_string())]
+        vec![(
+            "status.replicas",
+            int_at(obj, "status.replicas").unwrap_or(0).to_string(),
+        )]
     }
 
     fn orphans_by_default(&self) -> bool {
@@ -137,7 +140,9 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
 }
 
 fn template_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
-    let Some(template) = at(spec, "template") else { return field::required(path, "").into() };
+    let Some(template) = at(spec, "template") else {
+        return field::required(path, "").into();
+    };
     let mut errors = FieldErrors::new();
     let labels = map_at(template, "metadata.labels");
     let has =

@@ -64,7 +64,15 @@ impl Strategy for ResourceQuotaStrategy {
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Value, old: &Value) {
-        carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
+        carry_over(
+            new,
+            old,
+            if sub == Subresource::Status {
+                "spec"
+            } else {
+                "status"
+            },
+        );
     }
 
     fn validate(&self, obj: &Value) -> FieldErrors {
@@ -81,7 +89,11 @@ impl Strategy for ResourceQuotaStrategy {
             return errors;
         }
         errors.extend(spec_errors(new));
-        let scopes = |quota| strings_at(quota, "spec.scopes").into_iter().collect::<BTreeSet<_>>();
+        let scopes = |quota| {
+            strings_at(quota, "spec.scopes")
+                .into_iter()
+                .collect::<BTreeSet<_>>()
+        };
         if scopes(new) != scopes(old) {
             errors.push(field::invalid(
                 &FieldPath::new("spec.scopes"),
@@ -100,13 +112,16 @@ impl Strategy for ResourceQuotaStrategy {
         let mut warnings = Vec::new();
         for name in ["cpu", "memory", "storage", "ephemeral-storage"] {
             let (requests, limits) = (format!("requests.{name}"), format!("limits.{name}"));
-            let short = hard.get_key_value(name).filter(|_| matches!(name, "cpu" | "memory"));
+            let short = hard
+                .get_key_value(name)
+                .filter(|_| matches!(name, "cpu" | "memory"));
             let request = hard.get_key_value(&requests).or(short);
             if let (Some((name, request)), Some(limit)) = (request, hard.get(&limits))
                 && request > limit
             {
-                warnings
-                    .push(format!("ResourceQuota {name} ({request}) should be less than {limits} ({limit})"));
+                warnings.push(format!(
+                    "ResourceQuota {name} ({request}) should be less than {limits} ({limit})"
+                ));
             }
         }
         warnings
@@ -127,7 +142,12 @@ impl Strategy for ResourceQuotaStrategy {
             });
             texts.collect::<Vec<_>>().join(", ")
         };
-        vec![columns::name(obj), json!(cell(false)), json!(cell(true)), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(cell(false)),
+            json!(cell(true)),
+            columns::age(obj, now),
+        ]
     }
 
     fn returns_deleted_object(&self) -> bool {
@@ -139,7 +159,10 @@ fn spec_errors(obj: &Value) -> FieldErrors {
     let mut errors = quantities(obj, "spec.hard");
     errors.extend(scopes(obj, &FieldPath::new("spec.scopes")));
     if at(obj, "spec.scopeSelector").is_some() {
-        errors.extend(scope_selector(obj, &FieldPath::new("spec.scopeSelector.matchExpressions")));
+        errors.extend(scope_selector(
+            obj,
+            &FieldPath::new("spec.scopeSelector.matchExpressions"),
+        ));
     }
     errors
 }
@@ -157,7 +180,11 @@ fn quantities(obj: &Value, list: &str) -> FieldErrors {
         let (path, amount) = (path.key(name), quantity::of(amount));
         errors.extend(resource_name(name, &path));
         if !name.contains('/') && !is_standard(name) {
-            errors.push(field::invalid(&path, name, "must be a standard resource for quota"));
+            errors.push(field::invalid(
+                &path,
+                name,
+                "must be a standard resource for quota",
+            ));
         }
         if quantity::is_negative(&amount) {
             errors.push(field::invalid(&path, amount.to_string(), NOT_NEGATIVE));
@@ -178,8 +205,15 @@ fn is_standard(name: &str) -> bool {
 
 /// Whether a scope supports this resource. Validation rejects unknown scopes elsewhere.
 fn fits(scope: &str, resource: &str) -> bool {
-    let computed = ["cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"]
-        .contains(&resource);
+    let computed = [
+        "cpu",
+        "memory",
+        "limits.cpu",
+        "limits.memory",
+        "requests.cpu",
+        "requests.memory",
+    ]
+    .contains(&resource);
     match scope {
         "BestEffort" => resource == "pods",
         "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
@@ -190,10 +224,22 @@ fn fits(scope: &str, resource: &str) -> bool {
 
 /// The number of the quota's resources that each known scope does not support.
 fn misfits(obj: &Value) -> BTreeMap<&'static str, usize> {
-    let hard = || map_at(obj, "spec.hard").into_iter().flatten().map(|(name, _)| name);
+    let hard = || {
+        map_at(obj, "spec.hard")
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name)
+    };
     SCOPES
         .iter()
-        .map(|scope| (*scope, hard().filter(|name| is_standard(name) && !fits(scope, name)).count()))
+        .map(|scope| {
+            (
+                *scope,
+                hard()
+                    .filter(|name| is_standard(name) && !fits(scope, name))
+                    .count(),
+            )
+        })
         .collect()
 }
 
@@ -203,12 +249,14 @@ fn scopes(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let misfits = LazyCell::new(|| misfits(obj));
     for scope in &listed {
-        let (count, text) = misfits
-            .get(scope)
-            .map_or((1, "unsupported scope"), |count| (*count, "unsupported scope applied to resource"));
+        let (count, text) = misfits.get(scope).map_or((1, "unsupported scope"), |count| {
+            (*count, "unsupported scope applied to resource")
+        });
         errors.extend((0..count).map(|_| invalid(text)));
     }
-    let opposed = OPPOSITES.iter().filter(|pair| pair.iter().all(|scope| listed.contains(scope)));
+    let opposed = OPPOSITES
+        .iter()
+        .filter(|pair| pair.iter().all(|scope| listed.contains(scope)));
     errors.extend(opposed.map(|_| invalid("conflicting scopes")));
     errors
 }
@@ -220,7 +268,11 @@ fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
     for requirement in requirements {
         let scope = str_at(requirement, "scopeName");
         if !SCOPES.contains(&scope) {
-            errors.push(field::invalid(&path.child("scopeName"), scope, "unsupported scope"));
+            errors.push(field::invalid(
+                &path.child("scopeName"),
+                scope,
+                "unsupported scope",
+            ));
         }
         let selector = || internal::bad_value("ScopeSelector", at(obj, "spec.scopeSelector"));
         errors.extend(
@@ -229,8 +281,13 @@ fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
         );
         errors.extend(requirement_errors(requirement, path));
     }
-    let names: Vec<&str> = requirements.iter().map(|requirement| str_at(requirement, "scopeName")).collect();
-    let opposed = OPPOSITES.iter().filter(|pair| pair.iter().all(|scope| names.contains(scope)));
+    let names: Vec<&str> = requirements
+        .iter()
+        .map(|requirement| str_at(requirement, "scopeName"))
+        .collect();
+    let opposed = OPPOSITES
+        .iter()
+        .filter(|pair| pair.iter().all(|scope| names.contains(scope)));
     errors.extend(opposed.map(|_| field::invalid(path, at(obj, "spec.scopes"), "conflicting scopes")));
     errors
 }
@@ -250,10 +307,18 @@ fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
             let text = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
-            errors.push(field::invalid(&path.child("values"), BadValue::Json(json!(values)), text));
+            errors.push(field::invalid(
+                &path.child("values"),
+                BadValue::Json(json!(values)),
+                text,
+            ));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-        other => errors.push(field::invalid(&path.child("operator"), other, "not a valid selector operator")),
+        other => errors.push(field::invalid(
+            &path.child("operator"),
+            other,
+            "not a valid selector operator",
+        )),
     }
     errors
 }

@@ -64,7 +64,11 @@ impl Strategy for SecretStrategy {
         let mut errors = meta::validate_update(new, old);
         if str_at(new, "type") != str_at(old, "type") {
             // The value is a string type in Go, which is printed with JSON's escapes.
-            errors.push(field::invalid(&FieldPath::new("type"), at(new, "type"), meta::IMMUTABLE));
+            errors.push(field::invalid(
+                &FieldPath::new("type"),
+                at(new, "type"),
+                meta::IMMUTABLE,
+            ));
         }
         errors.extend(validate_frozen(new, old, &["data"]));
         errors.extend(self.validate(new));
@@ -76,7 +80,10 @@ impl Strategy for SecretStrategy {
             return Vec::new();
         }
         let bytes = |key: &str| decode(entry(new, key).unwrap_or(""));
-        super::keypair::check(&bytes("tls.crt"), &bytes("tls.key")).err().into_iter().collect()
+        super::keypair::check(&bytes("tls.crt"), &bytes("tls.key"))
+            .err()
+            .into_iter()
+            .collect()
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -85,7 +92,12 @@ impl Strategy for SecretStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let entries = map_at(obj, "data").map_or(0, json_tree::Map::len);
-        vec![columns::name(obj), json!(str_at(obj, "type")), json!(entries), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "type")),
+            json!(entries),
+            columns::age(obj, now),
+        ]
     }
 
     fn selectable(&self) -> &'static [&'static str] {
@@ -124,7 +136,9 @@ fn decode(text: &str) -> Vec<u8> {
 
 /// `stringData` is write-only: its values are encoded and stored in `data`.
 fn merge_string_data(obj: &mut Value) {
-    let Some(Value::Object(texts)) = remove(obj, "stringData") else { return };
+    let Some(Value::Object(texts)) = remove(obj, "stringData") else {
+        return;
+    };
     if texts.is_empty() {
         return;
     }
@@ -135,23 +149,37 @@ fn merge_string_data(obj: &mut Value) {
 }
 
 fn entry<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
-    map_at(obj, "data")?.get(key).map(|value| value.as_str().unwrap_or(""))
+    map_at(obj, "data")?
+        .get(key)
+        .map(|value| value.as_str().unwrap_or(""))
 }
 
 fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
-    let require = |key: &str| entry(obj, key).is_none().then(|| field::required(&data.key(key), ""));
+    let require = |key: &str| {
+        entry(obj, key)
+            .is_none()
+            .then(|| field::required(&data.key(key), ""))
+    };
     match str_at(obj, "type") {
         "kubernetes.io/service-account-token" => {
             let is_set = meta::annotation(obj, ACCOUNT_ANNOTATION).is_some_and(|name| !name.is_empty());
             let path = FieldPath::new("metadata.annotations");
             let path = path.key(ACCOUNT_ANNOTATION);
-            if is_set { FieldErrors::new() } else { field::required(&path, "").into() }
+            if is_set {
+                FieldErrors::new()
+            } else {
+                field::required(&path, "").into()
+            }
         }
         "kubernetes.io/dockercfg" => validate_json(obj, ".dockercfg", data),
         "kubernetes.io/dockerconfigjson" => validate_json(obj, ".dockerconfigjson", data),
         "kubernetes.io/basic-auth" => {
             let missing: FieldErrors = ["username", "password"].into_iter().filter_map(require).collect();
-            if missing.len() == 2 { missing } else { FieldErrors::new() }
+            if missing.len() == 2 {
+                missing
+            } else {
+                FieldErrors::new()
+            }
         }
         "kubernetes.io/ssh-auth" => {
             let key = "ssh-privatekey";
@@ -168,7 +196,9 @@ fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
 
 fn validate_json(obj: &Value, key: &str, data: &FieldPath) -> FieldErrors {
     let path = data.key(key);
-    let Some(text) = entry(obj, key) else { return field::required(&path, "").into() };
+    let Some(text) = entry(obj, key) else {
+        return field::required(&path, "").into();
+    };
     match super::gojson::object_error(&decode(text)) {
         Some(error) => field::invalid(&path, "<secret contents redacted>", error).into(),
         None => FieldErrors::new(),

@@ -84,6 +84,10 @@ fn keep_secret_names(obj: &mut Value) {
     }
     for secret in list_at_mut(obj, "secrets") {
         let name = str_at(secret, "name");
-        *secret = if name.is_empty() { json!({}) } else { json!({"name": name}) };
+        *secret = if name.is_empty() {
+            json!({})
+        } else {
+            json!({"name": name})
+        };
     }
 }

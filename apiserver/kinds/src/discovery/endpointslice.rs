@@ -65,7 +65,11 @@ impl Strategy for EndpointSliceStrategy {
     }
 
     fn prepare_update(&self, _sub: Subresource, new: &mut Value, old: &Value) {
-        meta::count_generation(new, old, &["addressType", "endpoints", "ports", "metadata.labels"]);
+        meta::count_generation(
+            new,
+            old,
+            &["addressType", "endpoints", "ports", "metadata.labels"],
+        );
         if has_topology(new) && !same_at(new, old, "endpoints") {
             drop_topology(new);
         }
@@ -103,8 +107,9 @@ impl Strategy for EndpointSliceStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let ports: Vec<String> = list_at(obj, "ports").iter().map(print_port).collect();
-        let addresses =
-            list_at(obj, "endpoints").iter().flat_map(|endpoint| strings_at(endpoint, "addresses"));
+        let addresses = list_at(obj, "endpoints")
+            .iter()
+            .flat_map(|endpoint| strings_at(endpoint, "addresses"));
         let addresses: Vec<String> = addresses.map(str::to_owned).collect();
         vec![
             columns::name(obj),
@@ -125,23 +130,33 @@ fn print_port(port: &Value) -> String {
 }
 
 fn shortened(all: &[String]) -> String {
-    if all.is_empty() { "<unset>".to_owned() } else { columns::first(all, SHOWN_MAX, ",") }
+    if all.is_empty() {
+        "<unset>".to_owned()
+    } else {
+        columns::first(all, SHOWN_MAX, ",")
+    }
 }
 
 /// Removes a field of an older API version, which cannot be set through this one.
 fn drop_topology(obj: &mut Value) {
     if has_topology(obj) {
-        change_items(obj, "endpoints", |endpoint| drop(remove(endpoint, "deprecatedTopology")));
+        change_items(obj, "endpoints", |endpoint| {
+            drop(remove(endpoint, "deprecatedTopology"))
+        });
     }
 }
 
 fn has_topology(obj: &Value) -> bool {
-    list_at(obj, "endpoints").iter().any(|endpoint| endpoint.get("deprecatedTopology").is_some())
+    list_at(obj, "endpoints")
+        .iter()
+        .any(|endpoint| endpoint.get("deprecatedTopology").is_some())
 }
 
 fn address_warnings(obj: &Value) -> Vec<String> {
-    const CONTROLLERS: &[&str] =
-        &["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
+    const CONTROLLERS: &[&str] = &[
+        "endpointslice-controller.k8s.io",
+        "endpointslicemirroring-controller.k8s.io",
+    ];
     let manager = obj["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"].as_str();
     if manager.is_some_and(|name| CONTROLLERS.contains(&name)) {
         return Vec::new();
@@ -188,9 +203,11 @@ fn validate_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
         match at(port, "protocol").and_then(Value::as_str) {
             None => errors.push(field::required(&path.child("protocol"), "")),
             Some("TCP" | "UDP" | "SCTP") => {}
-            Some(other) => {
-                errors.push(field::not_supported(&path.child("protocol"), other, &["SCTP", "TCP", "UDP"]))
-            }
+            Some(other) => errors.push(field::not_supported(
+                &path.child("protocol"),
+                other,
+                &["SCTP", "TCP", "UDP"],
+            )),
         }
         if let Some(protocol) = at(port, "appProtocol").and_then(Value::as_str) {
             let path = path.child("appProtocol");
@@ -208,7 +225,8 @@ fn validate_endpoints(obj: &Value) -> FieldErrors {
     }
     let family = str_at(obj, "addressType");
     let each = endpoints.iter().enumerate();
-    each.flat_map(|(index, endpoint)| validate_endpoint(endpoint, family, &path.index(index))).collect()
+    each.flat_map(|(index, endpoint)| validate_endpoint(endpoint, family, &path.index(index)))
+        .collect()
 }
 
 fn validate_endpoint(endpoint: &Value, family: &str, path: &FieldPath) -> FieldErrors {
@@ -217,7 +235,10 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &FieldPath) -> FieldE
     let addresses = has.addresses.items().iter().filter_map(Value::as_str);
     let (mut errors, count) = (FieldErrors::new(), addresses.clone().count());
     if count == 0 {
-        errors.push(field::required(&addresses_path, "must contain at least 1 address"));
+        errors.push(field::required(
+            &addresses_path,
+            "must contain at least 1 address",
+        ));
     } else if count > ADDRESSES_MAX {
         errors.push(field::too_many(&addresses_path, count, ADDRESSES_MAX));
     }
@@ -233,12 +254,16 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &FieldPath) -> FieldE
     if labels > TOPOLOGY_LABELS_MAX {
         errors.push(field::too_many(&topology, labels, TOPOLOGY_LABELS_MAX));
     }
-    errors.extend(only_if(labels > 0, || validate_labels(endpoint, "deprecatedTopology", &topology)));
+    errors.extend(only_if(labels > 0, || {
+        validate_labels(endpoint, "deprecatedTopology", &topology)
+    }));
     if let Some(hostname) = has.hostname.value().as_str() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_label(hostname)));
     }
-    errors.extend(only_if(has.hints.is_set(), || validate_hints(has.hints.value(), &path.child("hints"))));
+    errors.extend(only_if(has.hints.is_set(), || {
+        validate_hints(has.hints.value(), &path.child("hints"))
+    }));
     errors
 }
 
@@ -263,7 +288,11 @@ fn validate_address(address: &str, family: &str, path: &FieldPath, index: usize)
     }
     let mut errors = FieldErrors::new();
     if !fits {
-        errors.push(field::invalid(path, address, format!("must be an {family} address")));
+        errors.push(field::invalid(
+            path,
+            address,
+            format!("must be an {family} address"),
+        ));
     }
     errors.extend(validate_endpoint_ip(&at_index, address));
     errors
@@ -279,16 +308,28 @@ fn validate_domain(name: &str, path: &FieldPath) -> FieldErrors {
         return field::invalid(path, name, subdomain.join(",")).into();
     }
     if !name.contains('.') {
-        return field::invalid(path, name, "should be a domain with at least two segments separated by dots")
-            .into();
+        return field::invalid(
+            path,
+            name,
+            "should be a domain with at least two segments separated by dots",
+        )
+        .into();
     }
-    let bad = name.split('.').map(|label| (label, dns_label(label))).find(|(_, texts)| !texts.is_empty());
-    bad.map(|(label, texts)| field::invalid(path, label, texts.join(","))).into_iter().collect()
+    let bad = name
+        .split('.')
+        .map(|label| (label, dns_label(label)))
+        .find(|(_, texts)| !texts.is_empty());
+    bad.map(|(label, texts)| field::invalid(path, label, texts.join(",")))
+        .into_iter()
+        .collect()
 }
 
 fn validate_hints(all: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    for (list, rule) in [("forZones", label_value as fn(&str) -> Vec<String>), ("forNodes", dns_subdomain)] {
+    for (list, rule) in [
+        ("forZones", label_value as fn(&str) -> Vec<String>),
+        ("forNodes", dns_subdomain),
+    ] {
         let path = path.child(list);
         let hints = list_at(all, list);
         if hints.len() > HINTS_MAX {

@@ -77,7 +77,10 @@ impl Strategy for EventStrategy {
         if field == "metadata.name" || field == "metadata.namespace" {
             return Some(field);
         }
-        FIELDS.iter().find(|(shown, _)| *shown == field).map(|(_, stored)| *stored)
+        FIELDS
+            .iter()
+            .find(|(shown, _)| *shown == field)
+            .map(|(_, stored)| *stored)
     }
 
     fn attributes(&self, stored: &Value) -> Vec<(&'static str, String)> {
@@ -105,8 +108,18 @@ impl Strategy for EventStrategy {
 const CONVERTED: [(&str, &str, Absent, Absent); 15] = [
     ("action", "action", Absent::Omitted, Absent::Omitted),
     ("deprecatedCount", "count", Absent::Omitted, Absent::Omitted),
-    ("deprecatedFirstTimestamp", "firstTimestamp", Absent::Null, Absent::Null),
-    ("deprecatedLastTimestamp", "lastTimestamp", Absent::Null, Absent::Null),
+    (
+        "deprecatedFirstTimestamp",
+        "firstTimestamp",
+        Absent::Null,
+        Absent::Null,
+    ),
+    (
+        "deprecatedLastTimestamp",
+        "lastTimestamp",
+        Absent::Null,
+        Absent::Null,
+    ),
     ("deprecatedSource", "source", Absent::EmptyMap, Absent::EmptyMap),
     ("eventTime", "eventTime", Absent::Null, Absent::Null),
     ("metadata", "metadata", Absent::Omitted, Absent::Omitted),
@@ -114,8 +127,18 @@ const CONVERTED: [(&str, &str, Absent, Absent); 15] = [
     ("reason", "reason", Absent::Omitted, Absent::Omitted),
     ("regarding", "involvedObject", Absent::EmptyMap, Absent::EmptyMap),
     ("related", "related", Absent::Omitted, Absent::Omitted),
-    ("reportingController", "reportingComponent", Absent::Omitted, Absent::EmptyText),
-    ("reportingInstance", "reportingInstance", Absent::Omitted, Absent::EmptyText),
+    (
+        "reportingController",
+        "reportingComponent",
+        Absent::Omitted,
+        Absent::EmptyText,
+    ),
+    (
+        "reportingInstance",
+        "reportingInstance",
+        Absent::Omitted,
+        Absent::EmptyText,
+    ),
     ("series", "series", Absent::Omitted, Absent::Omitted),
     ("type", "type", Absent::Omitted, Absent::Omitted),
 ];
@@ -140,7 +163,10 @@ pub(crate) fn to_core(event: &Value) -> Value {
 /// Converts an event from the core group to the events.k8s.io group.
 pub(crate) fn from_core(core: &Value) -> Value {
     static FROM_CORE: LazyLock<EventConversion> = LazyLock::new(|| {
-        EventConversion::new("events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
+        EventConversion::new(
+            "events.k8s.io/v1",
+            CONVERTED.map(|(own, core, absent, _)| (core, own, absent)),
+        )
     });
     FROM_CORE.apply(core)
 }
@@ -168,7 +194,11 @@ impl EventConversion {
 
     fn apply(&self, event: &Value) -> Value {
         let mut members = Vec::with_capacity(self.0.len());
-        members.extend(self.0.iter().filter_map(|(key, source)| Some((key.clone(), source.read(event)?))));
+        members.extend(
+            self.0
+                .iter()
+                .filter_map(|(key, source)| Some((key.clone(), source.read(event)?))),
+        );
         Map::from_sorted(members.into_iter(), 0).into()
     }
 }
@@ -180,7 +210,10 @@ impl MemberSource {
             Self::Field(key, absent) => (key, absent),
         };
         match (
-            event.as_object().and_then(|event| event.get_key(key)).filter(|value| !value.is_null()),
+            event
+                .as_object()
+                .and_then(|event| event.get_key(key))
+                .filter(|value| !value.is_null()),
             absent,
         ) {
             (None, Absent::Omitted) => None,

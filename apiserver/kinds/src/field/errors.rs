@@ -109,7 +109,10 @@ impl FromIterator<FieldError> for FieldErrors {
 impl From<FieldError> for FieldErrors {
     #[cold]
     fn from(error: FieldError) -> Self {
-        Self(Some(Box::new(ErrorList { bytes: error.bytes(), kept: vec![error] })))
+        Self(Some(Box::new(ErrorList {
+            bytes: error.bytes(),
+            kept: vec![error],
+        })))
     }
 }
 
@@ -120,7 +123,10 @@ impl IntoIterator for FieldErrors {
     #[inline]
     fn into_iter(self) -> IntoIter {
         #[cold]
-        #[expect(clippy::boxed_local, reason = "the callers should not contain the code that frees the box")]
+        #[expect(
+            clippy::boxed_local,
+            reason = "the callers should not contain the code that frees the box"
+        )]
         fn unpack(list: Box<ErrorList>) -> Box<std::vec::IntoIter<FieldError>> {
             Box::new(list.kept.into_iter())
         }

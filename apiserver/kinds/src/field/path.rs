@@ -25,7 +25,10 @@ impl<'a> FieldPath<'a> {
     /// A path of one or more dotted names.
     #[inline]
     pub const fn new(name: &'a str) -> Self {
-        Self { parent: None, step: FieldPathStep::Child(name) }
+        Self {
+            parent: None,
+            step: FieldPathStep::Child(name),
+        }
     }
 
     /// The path of the object itself. Its children are printed without a leading dot.
@@ -37,25 +40,37 @@ impl<'a> FieldPath<'a> {
     /// A field below this one.
     #[inline]
     pub const fn child(&'a self, name: &'a str) -> Self {
-        Self { parent: Some(self), step: FieldPathStep::Child(name) }
+        Self {
+            parent: Some(self),
+            step: FieldPathStep::Child(name),
+        }
     }
 
     /// An element of a list.
     #[inline]
     pub const fn index(&'a self, index: usize) -> Self {
-        Self { parent: Some(self), step: FieldPathStep::Index(index) }
+        Self {
+            parent: Some(self),
+            step: FieldPathStep::Index(index),
+        }
     }
 
     /// An element of a list below this field.
     #[inline]
     pub const fn item(&'a self, list: &'a str, index: usize) -> Self {
-        Self { parent: Some(self), step: FieldPathStep::Item(list, index) }
+        Self {
+            parent: Some(self),
+            step: FieldPathStep::Item(list, index),
+        }
     }
 
     /// An entry of a map.
     #[inline]
     pub const fn key(&'a self, key: &'a str) -> Self {
-        Self { parent: Some(self), step: FieldPathStep::Key(key) }
+        Self {
+            parent: Some(self),
+            step: FieldPathStep::Key(key),
+        }
     }
 
     pub(super) fn text(&self) -> String {
@@ -94,10 +109,17 @@ mod tests {
     #[test]
     fn paths_print_names_indexes_and_keys() {
         assert_eq!(
-            FieldPath::new("spec").child("ports").index(2).child("name").to_string(),
+            FieldPath::new("spec")
+                .child("ports")
+                .index(2)
+                .child("name")
+                .to_string(),
             "spec.ports[2].name"
         );
-        assert_eq!(FieldPath::new("spec").item("ports", 2).to_string(), "spec.ports[2]");
+        assert_eq!(
+            FieldPath::new("spec").item("ports", 2).to_string(),
+            "spec.ports[2]"
+        );
         assert_eq!(FieldPath::new("data").key("a/b").to_string(), "data[a/b]");
         assert_eq!(FieldPath::root().child("spec").to_string(), "spec");
     }
@@ -106,13 +128,21 @@ mod tests {
     fn a_long_path_is_abridged_after_each_name() {
         let lengths = [0, 1, 509, 1022, 1024, 1025, 4096, 4097, 20_000];
         let name = |length| String::from_iter("aé€b0".chars().cycle().take(length));
-        for (first, second) in lengths.iter().flat_map(|&first| lengths.map(|second| (first, second))) {
+        for (first, second) in lengths
+            .iter()
+            .flat_map(|&first| lengths.map(|second| (first, second)))
+        {
             let (first, second) = (name(first), name(second));
             let mut expected = budget::path(format!("spec.{first}"));
             expected = budget::path(format!("{expected}[7][{second}]"));
             expected = budget::path(format!("{expected}.{first}")) + "[3]";
             assert_eq!(
-                FieldPath::new("spec").item(&first, 7).key(&second).child(&first).index(3).to_string(),
+                FieldPath::new("spec")
+                    .item(&first, 7)
+                    .key(&second)
+                    .child(&first)
+                    .index(3)
+                    .to_string(),
                 expected
             );
         }

@@ -37,7 +37,10 @@ pub fn shipped() -> &'static [DefaultObject] {
 
 /// The spec of the mandatory object with this kind and name.
 pub(super) fn mandatory_spec(kind: &str, name: &str) -> Option<&'static Value> {
-    let objects = shipped().iter().filter(|shipped| shipped.mandatory).map(|shipped| &shipped.object);
+    let objects = shipped()
+        .iter()
+        .filter(|shipped| shipped.mandatory)
+        .map(|shipped| &shipped.object);
     objects
         .into_iter()
         .find(|object| str_at(object, "kind") == kind && str_at(object, "metadata.name") == name)
@@ -46,7 +49,9 @@ pub(super) fn mandatory_spec(kind: &str, name: &str) -> Option<&'static Value> {
 /// The default object with the same kind and name.
 pub fn of(object: &Value) -> Option<&'static DefaultObject> {
     let same = |path: &str, shipped: &DefaultObject| str_at(&shipped.object, path) == str_at(object, path);
-    shipped().iter().find(|shipped| same("kind", shipped) && same("metadata.name", shipped))
+    shipped()
+        .iter()
+        .find(|shipped| same("kind", shipped) && same("metadata.name", shipped))
 }
 
 /// Returns the updated version of a stored object, or `None` when it needs no update.
@@ -60,9 +65,15 @@ pub fn revised(stored: &Value, shipped: &DefaultObject) -> Option<Value> {
     let mut revised = stored.clone();
     if is_changed {
         carry_over(&mut revised, &shipped.object, "spec");
-        set(&mut revised, "metadata.generation", crate::meta::next(crate::meta::generation(stored)));
+        set(
+            &mut revised,
+            "metadata.generation",
+            crate::meta::next(crate::meta::generation(stored)),
+        );
     }
-    let mut annotations = map_at(&revised, "metadata.annotations").cloned().unwrap_or_default();
+    let mut annotations = map_at(&revised, "metadata.annotations")
+        .cloned()
+        .unwrap_or_default();
     annotations.insert(AUTO_UPDATE.to_owned(), json!(follows.to_string()));
     set(&mut revised, "metadata.annotations", Value::Object(annotations));
     Some(revised)
@@ -92,10 +103,20 @@ fn parse(table: &str) -> Vec<DefaultObject> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["level", name, rank, kind, ref numbers @ ..] => {
-                shipped.push(object("PriorityLevelConfiguration", name, rank, level(kind, numbers)));
+                shipped.push(object(
+                    "PriorityLevelConfiguration",
+                    name,
+                    rank,
+                    level(kind, numbers),
+                ));
             }
             ["schema", name, rank, level, precedence, method] => {
-                shipped.push(object("FlowSchema", name, rank, schema(level, precedence, method)));
+                shipped.push(object(
+                    "FlowSchema",
+                    name,
+                    rank,
+                    schema(level, precedence, method),
+                ));
             }
             ref rule => {
                 let owner = shipped.last_mut().expect("a rule follows its schema");
@@ -113,11 +134,17 @@ fn object(kind: &str, name: &str, rank: &str, spec: Value) -> DefaultObject {
         "metadata": {"name": name, "annotations": {AUTO_UPDATE: "true"}},
         "spec": spec,
     });
-    DefaultObject { object, mandatory: rank == "mandatory" }
+    DefaultObject {
+        object,
+        mandatory: rank == "mandatory",
+    }
 }
 
 fn level(kind: &str, numbers: &[&str]) -> Value {
-    let numbers: Vec<i64> = numbers.iter().map(|number| number.parse().expect("a number")).collect();
+    let numbers: Vec<i64> = numbers
+        .iter()
+        .map(|number| number.parse().expect("a number"))
+        .collect();
     let shares = json!({"nominalConcurrencyShares": numbers[0], "lendablePercent": numbers[1]});
     if kind == "Exempt" {
         return json!({"type": kind, "exempt": shares});
@@ -163,7 +190,11 @@ fn add_rule(schema: &mut Value, words: &[&str]) {
             append(rule, "resourceRules", may);
         }
         ["gets", verbs, urls] => {
-            append(rule, "nonResourceRules", json!({"verbs": list(verbs), "nonResourceURLs": list(urls)}));
+            append(
+                rule,
+                "nonResourceRules",
+                json!({"verbs": list(verbs), "nonResourceURLs": list(urls)}),
+            );
         }
         other => panic!("unknown line in the table of default objects: {other:?}"),
     }
@@ -181,12 +212,18 @@ fn subject(text: &str) -> Value {
         ("g", name) => json!({"kind": "Group", "group": {"name": name}}),
         ("u", name) => json!({"kind": "User", "user": {"name": name}}),
         (_, account) => {
-            let (namespace, name) = account.split_once('/').expect("a service account has a namespace");
+            let (namespace, name) = account
+                .split_once('/')
+                .expect("a service account has a namespace");
             json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": namespace, "name": name}})
         }
     }
 }
 
 fn list(text: &str) -> Vec<&str> {
-    if text == "\"\"" { vec![""] } else { text.split(',').collect() }
+    if text == "\"\"" {
+        vec![""]
+    } else {
+        text.split(',').collect()
+    }
 }

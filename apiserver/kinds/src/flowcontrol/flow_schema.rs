@@ -19,8 +19,14 @@ const METHODS: &[&str] = &["ByNamespace", "ByUser"];
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("PriorityLevel", "Priority level of the matching requests."),
-    TableColumn::text("MatchingPrecedence", "Precedence among matching schemas; the lowest number wins."),
-    TableColumn::text("DistinguisherMethod", "Attribute by which requests are grouped into flows."),
+    TableColumn::text(
+        "MatchingPrecedence",
+        "Precedence among matching schemas; the lowest number wins.",
+    ),
+    TableColumn::text(
+        "DistinguisherMethod",
+        "Attribute by which requests are grouped into flows.",
+    ),
     TableColumn::AGE,
     TableColumn::text("MissingPL", "Whether the priority level is missing."),
 ];
@@ -67,7 +73,11 @@ impl Strategy for FlowSchemaStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
-        if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
+        if sub == Subresource::Status {
+            validate_conditions(new)
+        } else {
+            self.validate(new)
+        }
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -102,14 +112,22 @@ fn validate_spec(obj: &Value) -> FieldErrors {
         && !METHODS.contains(&str_at(method, "type"))
     {
         let value = internal::bad_value("*FlowDistinguisherMethod", Some(method));
-        errors.push(field::not_supported(&path.child("distinguisherMethod").child("type"), value, METHODS));
+        errors.push(field::not_supported(
+            &path.child("distinguisherMethod").child("type"),
+            value,
+            METHODS,
+        ));
     }
     let level = str_at(obj, "spec.priorityLevelConfiguration.name");
     let level_path = path.child("priorityLevelConfiguration.name");
     if level.is_empty() {
         errors.push(field::required(&level_path, "must reference a priority level"));
     } else {
-        errors.extend(field::invalid_each(&level_path, level, subdomain_rule(level, false)));
+        errors.extend(field::invalid_each(
+            &level_path,
+            level,
+            subdomain_rule(level, false),
+        ));
     }
     for (index, rule) in list_at(obj, "spec.rules").iter().enumerate() {
         errors.extend(rules::validate(rule, &path.child("rules").index(index)));
@@ -122,12 +140,17 @@ fn validate_precedence(obj: &Value, path: &FieldPath) -> FieldErrors {
     let is_exempt = str_at(obj, "metadata.name") == "exempt";
     let rules = [
         (precedence <= 0, "must be a positive value".to_owned()),
-        (precedence > PRECEDENCE_MAX, format!("must not be greater than {PRECEDENCE_MAX}")),
+        (
+            precedence > PRECEDENCE_MAX,
+            format!("must not be greater than {PRECEDENCE_MAX}"),
+        ),
         (
             precedence == 1 && !is_exempt,
             "only the schema named 'exempt' may have matchingPrecedence 1".to_owned(),
         ),
     ];
     let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
-    broken.map(|(_, text)| field::invalid(path, precedence, text)).collect()
+    broken
+        .map(|(_, text)| field::invalid(path, precedence, text))
+        .collect()
 }

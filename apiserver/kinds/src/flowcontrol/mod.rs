@@ -16,7 +16,10 @@ use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::{at, carry_over, list_at, set, str_at};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&flow_schema::FlowSchemaStrategy, &priority_level::PriorityLevelConfigurationStrategy]
+    vec![
+        &flow_schema::FlowSchemaStrategy,
+        &priority_level::PriorityLevelConfigurationStrategy,
+    ]
 }
 
 /// Restores everything except the status and the managed fields from `old`.

@@ -24,7 +24,10 @@ const PERCENT_TEXT: &str = "must be between 0 and 100, inclusive";
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("Type", "Exempt or Limited."),
-    TableColumn::text("NominalConcurrencyShares", "Share of the server's total concurrency limit."),
+    TableColumn::text(
+        "NominalConcurrencyShares",
+        "Share of the server's total concurrency limit.",
+    ),
     TableColumn::text("Queues", "Number of queues for waiting requests."),
     TableColumn::text("HandSize", "Number of queues for each flow."),
     TableColumn::text("QueueLengthLimit", "Maximum number of requests in a queue."),
@@ -35,7 +38,11 @@ pub(super) struct PriorityLevelConfigurationStrategy;
 
 impl Strategy for PriorityLevelConfigurationStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        crate::resource!("flowcontrol.apiserver.k8s.io", "v1", "prioritylevelconfigurations")
+        crate::resource!(
+            "flowcontrol.apiserver.k8s.io",
+            "v1",
+            "prioritylevelconfigurations"
+        )
     }
 
     fn default(&self, obj: &mut Value) {
@@ -83,7 +90,11 @@ impl Strategy for PriorityLevelConfigurationStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
-        if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
+        if sub == Subresource::Status {
+            validate_conditions(new)
+        } else {
+            self.validate(new)
+        }
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -135,7 +146,10 @@ fn validate_spec(obj: &Value) -> FieldErrors {
     match kind {
         "Exempt" => {
             if limited.is_some() {
-                errors.push(field::forbidden(&limited_path, "must be nil if the type is not Limited"));
+                errors.push(field::forbidden(
+                    &limited_path,
+                    "must be nil if the type is not Limited",
+                ));
             }
             if let Some(exempt) = exempt {
                 errors.extend(validate_shares(exempt, &exempt_path));
@@ -144,11 +158,17 @@ fn validate_spec(obj: &Value) -> FieldErrors {
         }
         "Limited" => {
             if exempt.is_some() {
-                errors.push(field::forbidden(&exempt_path, "must be nil if the type is Limited"));
+                errors.push(field::forbidden(
+                    &exempt_path,
+                    "must be nil if the type is Limited",
+                ));
             }
             match limited {
                 None => {
-                    errors.push(field::required(&limited_path, "must not be empty when type is Limited"));
+                    errors.push(field::required(
+                        &limited_path,
+                        "must not be empty when type is Limited",
+                    ));
                 }
                 Some(limited) => errors.extend(validate_limited(limited, &limited_path)),
             }
@@ -160,12 +180,20 @@ fn validate_spec(obj: &Value) -> FieldErrors {
 
 fn validate_shares(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let shares = int_at(owner, "nominalConcurrencyShares").filter(|shares| *shares < 0)?;
-    Some(field::invalid(&path.child("nominalConcurrencyShares"), shares, SHARES_TEXT))
+    Some(field::invalid(
+        &path.child("nominalConcurrencyShares"),
+        shares,
+        SHARES_TEXT,
+    ))
 }
 
 fn validate_lendable(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let percent = int_at(owner, "lendablePercent").filter(|percent| !(0..=100).contains(percent))?;
-    Some(field::invalid(&path.child("lendablePercent"), percent, PERCENT_TEXT))
+    Some(field::invalid(
+        &path.child("lendablePercent"),
+        percent,
+        PERCENT_TEXT,
+    ))
 }
 
 fn validate_limited(limited: &Value, path: &FieldPath) -> FieldErrors {
@@ -175,7 +203,11 @@ fn validate_limited(limited: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(validate_lendable(limited, path));
     if let Some(percent) = int_at(limited, "borrowingLimitPercent").filter(|percent| *percent < 0) {
         let text = "if specified, must be a non-negative integer";
-        errors.push(field::invalid(&path.child("borrowingLimitPercent"), percent, text));
+        errors.push(field::invalid(
+            &path.child("borrowingLimitPercent"),
+            percent,
+            text,
+        ));
     }
     errors
 }
@@ -202,7 +234,11 @@ fn validate_queuing(queuing: &Value, path: &FieldPath) -> FieldErrors {
     let (queues, hand, length) = (number("queues"), number("handSize"), number("queueLengthLimit"));
     let mut errors = FieldErrors::new();
     if length <= 0 {
-        errors.push(field::invalid(&path.child("queueLengthLimit"), length, "must be positive"));
+        errors.push(field::invalid(
+            &path.child("queueLengthLimit"),
+            length,
+            "must be positive",
+        ));
     }
     let queues_path = path.child("queues");
     if queues <= 0 {

@@ -6,21 +6,36 @@ use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
-const VERBS: &[&str] =
-    &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
+const VERBS: &[&str] = &[
+    "create",
+    "delete",
+    "deletecollection",
+    "get",
+    "list",
+    "patch",
+    "proxy",
+    "update",
+    "watch",
+];
 const SUBJECT_KINDS: &[&str] = &["Group", "ServiceAccount", "User"];
 const NAMESPACE_INTRO: &str = "each member of this list must be '*' or a DNS-1123 label; ";
 
 /// The kinds of subjects, and the field that identifies each.
-const SUBJECT_FIELDS: [(&str, &str); 3] =
-    [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
+const SUBJECT_FIELDS: [(&str, &str); 3] = [
+    ("ServiceAccount", "serviceAccount"),
+    ("User", "user"),
+    ("Group", "group"),
+];
 
 /// Validates one rule.
 pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
     let (subjects, subjects_path) = (list_at(rule, "subjects"), path.child("subjects"));
     let mut errors = FieldErrors::new();
     if subjects.is_empty() {
-        errors.push(field::required(&subjects_path, "subjects must contain at least one value"));
+        errors.push(field::required(
+            &subjects_path,
+            "subjects must contain at least one value",
+        ));
     }
     for (index, subject) in subjects.iter().enumerate() {
         errors.extend(validate_subject(subject, &subjects_path.index(index)));
@@ -31,10 +46,16 @@ pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
         errors.push(field::required(path, text));
     }
     for (index, rule) in resource.iter().enumerate() {
-        errors.extend(validate_resource_rule(rule, &path.child("resourceRules").index(index)));
+        errors.extend(validate_resource_rule(
+            rule,
+            &path.child("resourceRules").index(index),
+        ));
     }
     for (index, rule) in other.iter().enumerate() {
-        errors.extend(validate_other_rule(rule, &path.child("nonResourceRules").index(index)));
+        errors.extend(validate_other_rule(
+            rule,
+            &path.child("nonResourceRules").index(index),
+        ));
     }
     errors
 }
@@ -54,7 +75,10 @@ fn validate_subject(subject: &Value, path: &FieldPath) -> FieldErrors {
     };
     // Upstream checks the other fields in this order.
     for name in ["serviceAccount", "user", "group"] {
-        let (word, _) = SUBJECT_FIELDS.iter().find(|(_, field)| *field == name).expect("one of the three");
+        let (word, _) = SUBJECT_FIELDS
+            .iter()
+            .find(|(_, field)| *field == name)
+            .expect("one of the three");
         if name != *own && at(subject, name).is_some() {
             let text = format!("{name} is forbidden when subject kind is not '{word}'");
             errors.push(field::forbidden(&path.child(name), text));
@@ -77,9 +101,16 @@ fn validate_named(named: &Value, kind: &str, path: &FieldPath) -> FieldErrors {
     }
     let (namespace, path) = (str_at(named, "namespace"), path.child("namespace"));
     if namespace.is_empty() {
-        errors.push(field::required(&path, "must specify namespace for service account"));
+        errors.push(field::required(
+            &path,
+            "must specify namespace for service account",
+        ));
     } else {
-        errors.extend(field::invalid_each(&path, namespace, label_rule(namespace, false)));
+        errors.extend(field::invalid_each(
+            &path,
+            namespace,
+            label_rule(namespace, false),
+        ));
     }
     errors
 }
@@ -106,8 +137,11 @@ impl WildcardList {
 }
 
 fn validate_verbs(rule: &Value, path: &FieldPath) -> Option<FieldError> {
-    let choice =
-        WildcardList { name: "verbs", empty: "verbs must contain at least one value", others: "verbs" };
+    let choice = WildcardList {
+        name: "verbs",
+        empty: "verbs must contain at least one value",
+        others: "verbs",
+    };
     let verbs = strings_at(rule, "verbs");
     let is_known = verbs.contains(&"*") || verbs.iter().all(|verb| VERBS.contains(verb));
     choice

@@ -7,7 +7,11 @@ use crate::tree::{set, str_at};
 use crate::{Strategy, field};
 
 fn strategy(kind: &str) -> &'static dyn Strategy {
-    let plural = if kind == "FlowSchema" { "flowschemas" } else { "prioritylevelconfigurations" };
+    let plural = if kind == "FlowSchema" {
+        "flowschemas"
+    } else {
+        "prioritylevelconfigurations"
+    };
     crate::strategy("flowcontrol.apiserver.k8s.io", "v1", plural).expect("registered")
 }
 
@@ -37,7 +41,10 @@ fn check(name: &str, change: &dyn Fn(&mut Value), expected: &str) {
         None => "keep".to_owned(),
         Some(revised) => {
             let restored = revised["spec"] != stored["spec"];
-            let mark = revised["metadata"]["annotations"][AUTO_UPDATE].as_str().unwrap_or("").to_owned();
+            let mark = revised["metadata"]["annotations"][AUTO_UPDATE]
+                .as_str()
+                .unwrap_or("")
+                .to_owned();
             format!("{mark}{}", if restored { " restored" } else { "" })
         }
     };
@@ -51,7 +58,11 @@ fn changed_objects_are_restored_unless_updates_are_disabled() {
     check("catch-all", &|_| {}, "keep");
     check("catch-all", &touch, "true restored");
     check("system", &touch, "true restored");
-    check("system", &|obj| obj["metadata"]["annotations"][AUTO_UPDATE] = json!("false"), "keep");
+    check(
+        "system",
+        &|obj| obj["metadata"]["annotations"][AUTO_UPDATE] = json!("false"),
+        "keep",
+    );
     // The spec has not been changed, so the server still updates the object.
     check("system", &unmark, "true");
     check(

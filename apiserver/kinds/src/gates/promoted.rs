@@ -15,9 +15,19 @@ struct PromotedStrategy {
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     static ALL: LazyLock<Vec<PromotedStrategy>> = LazyLock::new(|| {
-        let all = [certificates::strategies(), resource_claims::strategies(), storage::strategies()].concat();
+        let all = [
+            certificates::strategies(),
+            resource_claims::strategies(),
+            storage::strategies(),
+        ]
+        .concat();
         let promote = |beta: &'static dyn Strategy| {
-            let ResourceDescriptor { group, version, plural, .. } = beta.resource();
+            let ResourceDescriptor {
+                group,
+                version,
+                plural,
+                ..
+            } = beta.resource();
             let resource = ResourceDescriptor::find(group, "v1", plural).filter(|_| version != "v1")?;
             Some(PromotedStrategy { resource, beta })
         };

@@ -58,7 +58,10 @@ const NEW: FeatureGate = FeatureGate {
     is_in_preview: true,
     is_older: false,
 };
-const OLDER: FeatureGate = FeatureGate { is_older: true, ..NEW };
+const OLDER: FeatureGate = FeatureGate {
+    is_older: true,
+    ..NEW
+};
 
 /// All gates, in the order of their names. Upstream has them off by default.
 pub const GATES: &[FeatureGate] = &[
@@ -80,7 +83,12 @@ pub const GATES: &[FeatureGate] = &[
         roles: include_str!("taint_rules.txt"),
         ..NEW
     },
-    FeatureGate { name: "GangScheduling", needs: Some("GenericWorkload"), is_in_preview: false, ..OLDER },
+    FeatureGate {
+        name: "GangScheduling",
+        needs: Some("GenericWorkload"),
+        is_in_preview: false,
+        ..OLDER
+    },
     FeatureGate {
         name: "GenericWorkload",
         resources: &[
@@ -120,7 +128,11 @@ pub const GATES: &[FeatureGate] = &[
         pod_fields: &["volumes.*.projected.sources.*.podCertificate"],
         ..NEW
     },
-    FeatureGate { name: "StorageCapacityScoring", behavior: Some(GatedBehavior::ScoreStorage), ..NEW },
+    FeatureGate {
+        name: "StorageCapacityScoring",
+        behavior: Some(GatedBehavior::ScoreStorage),
+        ..NEW
+    },
     FeatureGate {
         name: "StorageVersionMigrator",
         resources: &[("storagemigration.k8s.io", "v1beta1", "storageversionmigrations")],

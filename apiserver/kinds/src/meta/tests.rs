@@ -54,7 +54,10 @@ fn updated_metadata() {
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!(["x/y"]);
     new["metadata"]["uid"] = json!("2");
-    let errors: Vec<String> = validate_update(&new, &old).iter().map(FieldError::to_string).collect();
+    let errors: Vec<String> = validate_update(&new, &old)
+        .iter()
+        .map(FieldError::to_string)
+        .collect();
     assert_eq!(
         errors,
         [

@@ -33,5 +33,7 @@ pub(super) fn is_accepted_update(new: &Value, old: &Value) -> bool {
 }
 
 fn is_same(accepted: Option<&Map>, meta: &Value) -> bool {
-    accepted.zip(meta.as_object()).is_some_and(|(accepted, meta)| accepted.is_shared_with(meta))
+    accepted
+        .zip(meta.as_object())
+        .is_some_and(|(accepted, meta)| accepted.is_shared_with(meta))
 }

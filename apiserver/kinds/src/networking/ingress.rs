@@ -156,7 +156,9 @@ fn address_cell(obj: &Value) -> String {
 fn address_warnings(obj: &Value) -> Vec<String> {
     let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress").iter().enumerate();
-    ingresses.filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip"))).collect()
+    ingresses
+        .filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip")))
+        .collect()
 }
 
 /// Rules that are relaxed on update because the stored object already violates them.
@@ -181,7 +183,11 @@ impl IngressValidationOptions {
 }
 
 fn secret_name(name: &str) -> Vec<String> {
-    if name.is_empty() { Vec::new() } else { dns_subdomain(name) }
+    if name.is_empty() {
+        Vec::new()
+    } else {
+        dns_subdomain(name)
+    }
 }
 
 fn validate_spec(obj: &Value, leniency: IngressValidationOptions) -> FieldErrors {
@@ -190,7 +196,11 @@ fn validate_spec(obj: &Value, leniency: IngressValidationOptions) -> FieldErrors
     let mut errors = FieldErrors::new();
     if rules.is_empty() && backend.is_none() {
         let rules = at(obj, "spec.rules");
-        errors.push(field::invalid(&path, rules, "either `defaultBackend` or `rules` must be specified"));
+        errors.push(field::invalid(
+            &path,
+            rules,
+            "either `defaultBackend` or `rules` must be specified",
+        ));
     }
     if let Some(backend) = backend {
         errors.extend(validate_backend(backend, &path.child("defaultBackend")));
@@ -212,7 +222,11 @@ fn validate_spec(obj: &Value, leniency: IngressValidationOptions) -> FieldErrors
 }
 
 fn validate_host(host: &str, path: &FieldPath) -> FieldErrors {
-    let texts = if host.contains('*') { wildcard_subdomain(host) } else { dns_subdomain(host) };
+    let texts = if host.contains('*') {
+        wildcard_subdomain(host)
+    } else {
+        dns_subdomain(host)
+    };
     field::invalid_each(path, host, texts)
 }
 
@@ -233,7 +247,9 @@ fn validate_rule(rule: &Value, leniency: IngressValidationOptions, path: &FieldP
 }
 
 fn validate_rule_value(rule: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(http) = at(rule, "http") else { return FieldErrors::new() };
+    let Some(http) = at(rule, "http") else {
+        return FieldErrors::new();
+    };
     let path = path.child("http.paths");
     let paths = list_at(http, "paths");
     let mut errors = FieldErrors::new();
@@ -294,7 +310,11 @@ fn validate_backend(backend: &Value, path: &FieldPath) -> FieldErrors {
 pub(super) fn validate_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if let Some(group) = at(reference, "apiGroup").and_then(Value::as_str) {
-        errors.extend(field::invalid_each(&path.child("apiGroup"), group, dns_subdomain(group)));
+        errors.extend(field::invalid_each(
+            &path.child("apiGroup"),
+            group,
+            dns_subdomain(group),
+        ));
     }
     for name in ["kind", "name"] {
         errors.extend(validate_segment(str_at(reference, name), &path.child(name)));
@@ -319,39 +339,63 @@ fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
     } else {
         errors.extend(field::invalid_each(&name_path, name, dns_label(name)));
     }
-    let (port, number) = (str_at(service, "port.name"), int_at(service, "port.number").unwrap_or(0));
+    let (port, number) = (
+        str_at(service, "port.name"),
+        int_at(service, "port.number").unwrap_or(0),
+    );
     let port_path = service_path.child("port");
     match (port.is_empty(), number) {
         (true, 0) => errors.push(field::required(path, "port name or number is required")),
         (true, number) => errors
             .extend(port_number(number).map(|text| field::invalid(&port_path.child("number"), number, text))),
-        (false, 0) => errors.extend(field::invalid_each(&port_path.child("name"), port, port_name(port))),
-        (false, _) => errors.push(field::invalid(path, "", "cannot set both port name & port number")),
+        (false, 0) => errors.extend(field::invalid_each(
+            &port_path.child("name"),
+            port,
+            port_name(port),
+        )),
+        (false, _) => errors.push(field::invalid(
+            path,
+            "",
+            "cannot set both port name & port number",
+        )),
     }
     errors
 }
 
 fn validate_tls(tls: &Value, leniency: IngressValidationOptions, path: &FieldPath) -> FieldErrors {
     let hosts = strings_at(tls, "hosts").into_iter().enumerate();
-    let mut errors: FieldErrors =
-        hosts.flat_map(|(index, host)| validate_host(host, &path.child("hosts").index(index))).collect();
+    let mut errors: FieldErrors = hosts
+        .flat_map(|(index, host)| validate_host(host, &path.child("hosts").index(index)))
+        .collect();
     if !leniency.secret_names {
         let name = str_at(tls, "secretName");
-        errors.extend(field::invalid_each(&path.child("secretName"), name, secret_name(name)));
+        errors.extend(field::invalid_each(
+            &path.child("secretName"),
+            name,
+            secret_name(name),
+        ));
     }
     errors
 }
 
 fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     const INGRESS: &str = "status.loadBalancer.ingress";
-    let stored: BTreeSet<&str> = list_at(old, INGRESS).iter().map(|ingress| str_at(ingress, "ip")).collect();
+    let stored: BTreeSet<&str> = list_at(old, INGRESS)
+        .iter()
+        .map(|ingress| str_at(ingress, "ip"))
+        .collect();
     let mut errors = FieldErrors::new();
     for (index, ingress) in list_at(new, INGRESS).iter().enumerate() {
         let path = FieldPath::new(INGRESS);
         let path = path.index(index);
         let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
         if !ip.is_empty() {
-            errors.extend(validate_legacy_ip(&path.child("ip"), ip, AddressStrictness::Strict, &stored));
+            errors.extend(validate_legacy_ip(
+                &path.child("ip"),
+                ip,
+                AddressStrictness::Strict,
+                &stored,
+            ));
         }
         if !hostname.is_empty() {
             let path = path.child("hostname");

@@ -52,7 +52,10 @@ impl Strategy for IngressClassStrategy {
         }
         errors.extend(domain_path::validate(controller, &path));
         if let Some(parameters) = at(obj, "spec.parameters") {
-            errors.extend(validate_parameters(parameters, &FieldPath::new("spec.parameters")));
+            errors.extend(validate_parameters(
+                parameters,
+                &FieldPath::new("spec.parameters"),
+            ));
         }
         errors
     }
@@ -85,10 +88,16 @@ pub fn is_default(obj: &Value) -> bool {
 }
 
 fn parameters_cell(obj: &Value) -> String {
-    let Some(parameters) = at(obj, "spec.parameters") else { return "<none>".to_owned() };
+    let Some(parameters) = at(obj, "spec.parameters") else {
+        return "<none>".to_owned();
+    };
     let group = at(parameters, "apiGroup").and_then(Value::as_str);
     let group = group.map(|group| format!(".{group}")).unwrap_or_default();
-    format!("{}{group}/{}", str_at(parameters, "kind"), str_at(parameters, "name"))
+    format!(
+        "{}{group}/{}",
+        str_at(parameters, "kind"),
+        str_at(parameters, "name")
+    )
 }
 
 fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
@@ -98,14 +107,22 @@ fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
     match (at(parameters, "scope").and_then(Value::as_str), namespace) {
         (None, _) => errors.push(field::required(&scope, "")),
         (Some("Namespace"), None) => {
-            errors.push(field::required(&namespace_path, "`parameters.scope` is set to 'Namespace'"));
+            errors.push(field::required(
+                &namespace_path,
+                "`parameters.scope` is set to 'Namespace'",
+            ));
         }
-        (Some("Namespace"), Some(name)) => {
-            errors.extend(field::invalid_each(&namespace_path, name, label_rule(name, false)))
-        }
+        (Some("Namespace"), Some(name)) => errors.extend(field::invalid_each(
+            &namespace_path,
+            name,
+            label_rule(name, false),
+        )),
         (Some("Cluster"), None) => {}
         (Some("Cluster"), Some(_)) => {
-            errors.push(field::forbidden(&namespace_path, "`parameters.scope` is set to 'Cluster'"));
+            errors.push(field::forbidden(
+                &namespace_path,
+                "`parameters.scope` is set to 'Cluster'",
+            ));
         }
         (Some(other), _) => errors.push(field::not_supported(&scope, other, &["Cluster", "Namespace"])),
     }

@@ -15,8 +15,10 @@ use crate::tree::{at, same_at, str_at};
 use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// As upstream, the age column is not declared, although the rows have a cell for it.
-const COLUMNS: &[TableColumn] =
-    &[TableColumn::NAME, TableColumn::text("ParentRef", "Object that uses the address.")];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("ParentRef", "Object that uses the address."),
+];
 
 pub(super) struct IpAddressStrategy;
 
@@ -36,7 +38,11 @@ impl Strategy for IpAddressStrategy {
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "spec.parentRef") {
             let value = internal::bad_value("*ParentReference", at(new, "spec.parentRef"));
-            errors.push(field::invalid(&FieldPath::new("spec.parentRef"), value, IMMUTABLE));
+            errors.push(field::invalid(
+                &FieldPath::new("spec.parentRef"),
+                value,
+                IMMUTABLE,
+            ));
         }
         errors
     }
@@ -46,18 +52,27 @@ impl Strategy for IpAddressStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(parent_cell(obj)), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(parent_cell(obj)),
+            columns::age(obj, now),
+        ]
     }
 }
 
 /// Validates the name, which must be an address in canonical form. A prefix is not supported.
 fn address_rule(name: &str, _prefix: bool) -> Vec<String> {
-    validate_ip(&FieldPath::root(), name).into_iter().map(|error| error.detail).collect()
+    validate_ip(&FieldPath::root(), name)
+        .into_iter()
+        .map(|error| error.detail)
+        .collect()
 }
 
 fn validate_parent(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.parentRef");
-    let Some(parent) = at(obj, "spec.parentRef") else { return field::required(&path, "").into() };
+    let Some(parent) = at(obj, "spec.parentRef") else {
+        return field::required(&path, "").into();
+    };
     let optional = |name: &str, rule: &dyn Fn(&str) -> Vec<String>| {
         let (value, path) = (str_at(parent, name), path.child(name));
         let texts = if value.is_empty() { Vec::new() } else { rule(value) };
@@ -72,7 +87,9 @@ fn validate_parent(obj: &Value) -> FieldErrors {
 }
 
 fn parent_cell(obj: &Value) -> String {
-    let Some(parent) = at(obj, "spec.parentRef") else { return "<none>".to_owned() };
+    let Some(parent) = at(obj, "spec.parentRef") else {
+        return "<none>".to_owned();
+    };
     let part = |name: &str, mark: &str| match str_at(parent, name) {
         "" => String::new(),
         value => format!("{mark}{value}"),

@@ -20,7 +20,10 @@ const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn::text("Pod-Selector", "Selector of the pods to which the policy applies."),
+    TableColumn::text(
+        "Pod-Selector",
+        "Selector of the pods to which the policy applies.",
+    ),
     TableColumn::AGE,
 ];
 
@@ -34,12 +37,18 @@ impl Strategy for NetworkPolicyStrategy {
     fn default(&self, obj: &mut Value) {
         for (rules, _) in DIRECTIONS {
             for rule in list_at_mut(obj, &format!("spec.{rules}")) {
-                list_at_mut(rule, "ports").iter_mut().for_each(|port| set_default(port, "protocol", "TCP"));
+                list_at_mut(rule, "ports")
+                    .iter_mut()
+                    .for_each(|port| set_default(port, "protocol", "TCP"));
             }
         }
         if list_at(obj, "spec.policyTypes").is_empty() {
             let has_egress = !list_at(obj, "spec.egress").is_empty();
-            let types = if has_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) };
+            let types = if has_egress {
+                json!(["Ingress", "Egress"])
+            } else {
+                json!(["Ingress"])
+            };
             set(obj, "spec.policyTypes", types);
         }
     }
@@ -70,7 +79,10 @@ impl Strategy for NetworkPolicyStrategy {
         let spec = at(old, "spec").unwrap_or(&Value::Null);
         let any_values = !validate_label_selector(spec, "podSelector", strict, &path).is_empty();
         let options = PolicyValidationOptions {
-            selector: SelectorValidationOptions { any_values, any_operator: false },
+            selector: SelectorValidationOptions {
+                any_values,
+                any_operator: false,
+            },
             stored: stored_cidrs(old),
         };
         let mut errors = meta::validate_update(new, old);
@@ -157,8 +169,13 @@ fn validate_types(spec: &Value, path: &FieldPath) -> FieldErrors {
         let text = "may not specify more than two policyTypes";
         return field::invalid(path, at(spec, "policyTypes"), text).into();
     }
-    let unknown = types.into_iter().enumerate().filter(|(_, name)| !TYPES.contains(name));
-    unknown.map(|(index, name)| field::not_supported(&path.index(index), name, TYPES)).collect()
+    let unknown = types
+        .into_iter()
+        .enumerate()
+        .filter(|(_, name)| !TYPES.contains(name));
+    unknown
+        .map(|(index, name)| field::not_supported(&path.index(index), name, TYPES))
+        .collect()
 }
 
 fn validate_rule(
@@ -168,8 +185,9 @@ fn validate_rule(
     path: &FieldPath,
 ) -> FieldErrors {
     let ports = list_at(rule, "ports").iter().enumerate();
-    let mut errors: FieldErrors =
-        ports.flat_map(|(index, port)| validate_port(port, &path.child("ports").index(index))).collect();
+    let mut errors: FieldErrors = ports
+        .flat_map(|(index, port)| validate_port(port, &path.child("ports").index(index)))
+        .collect();
     for (index, peer) in list_at(rule, peers).iter().enumerate() {
         errors.extend(validate_peer(peer, options, &path.child(peers).index(index)));
     }
@@ -187,11 +205,13 @@ fn validate_port(entry: &Value, path: &FieldPath) -> FieldErrors {
     let (port_path, end_path) = (path.child("port"), path.child("endPort"));
     let end = int_at(entry, "endPort");
     match at(entry, "port") {
-        None => {
-            errors.extend(end.map(|end| {
-                field::invalid(&end_path, end, "may not be specified when `port` is not specified")
-            }))
-        }
+        None => errors.extend(end.map(|end| {
+            field::invalid(
+                &end_path,
+                end,
+                "may not be specified when `port` is not specified",
+            )
+        })),
         Some(Value::String(name)) => {
             errors.extend(end.map(|end| {
                 field::invalid(&end_path, end, "may not be specified when `port` is non-numeric")
@@ -217,7 +237,12 @@ fn validate_peer(peer: &Value, options: &PolicyValidationOptions<'_>, path: &Fie
     let mut errors = FieldErrors::new();
     let selectors = ["podSelector", "namespaceSelector"];
     for name in selectors {
-        errors.extend(validate_label_selector(peer, name, options.selector, &path.child(name)));
+        errors.extend(validate_label_selector(
+            peer,
+            name,
+            options.selector,
+            &path.child(name),
+        ));
     }
     let selects = selectors.iter().any(|name| at(peer, name).is_some());
     let block = at(peer, "ipBlock");
@@ -227,7 +252,10 @@ fn validate_peer(peer: &Value, options: &PolicyValidationOptions<'_>, path: &Fie
     match (selects, block) {
         (false, None) => errors.push(field::required(path, "must specify a peer")),
         (true, Some(_)) => {
-            errors.push(field::forbidden(path, "may not specify both ipBlock and another peer"));
+            errors.push(field::forbidden(
+                path,
+                "may not specify both ipBlock and another peer",
+            ));
         }
         _ => {}
     }
@@ -240,10 +268,17 @@ fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> F
         return field::required(&cidr_path, "").into();
     }
     let mut errors = validate_legacy_cidr(&cidr_path, cidr, AddressStrictness::Strict, stored);
-    let Some(outer) = parse_sloppy(cidr) else { return errors };
+    let Some(outer) = parse_sloppy(cidr) else {
+        return errors;
+    };
     for (index, except) in strings_at(block, "except").into_iter().enumerate() {
         let path = path.item("except", index);
-        errors.extend(validate_legacy_cidr(&path, except, AddressStrictness::Strict, stored));
+        errors.extend(validate_legacy_cidr(
+            &path,
+            except,
+            AddressStrictness::Strict,
+            stored,
+        ));
         if parse_sloppy(except).is_some_and(|inner| !is_strictly_within(inner, outer)) {
             errors.push(field::invalid(&path, except, "must be a strict subset of `cidr`"));
         }

@@ -100,8 +100,9 @@ fn validate_cidrs(obj: &Value) -> FieldErrors {
         return field::invalid(&path, spec, "may only hold up to 2 values").into();
     }
     let each = cidrs.iter().enumerate();
-    let mut errors: FieldErrors =
-        each.flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr)).collect();
+    let mut errors: FieldErrors = each
+        .flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr))
+        .collect();
     let family = |cidr: &str| parse_sloppy(cidr).map(|range| range.addr().is_ipv4());
     if let [first, second] = cidrs[..]
         && let (Some(first), Some(second)) = (family(first), family(second))
@@ -121,11 +122,19 @@ fn validate_change(new: &Value, old: &Value) -> FieldErrors {
         (after != before).then(|| field::invalid(&path.index(index), *after, IMMUTABLE))
     };
     match (before.len(), after.len()) {
-        (before_count, after_count) if before_count == after_count => {
-            after.iter().zip(&before).enumerate().filter_map(changed).collect()
-        }
+        (before_count, after_count) if before_count == after_count => after
+            .iter()
+            .zip(&before)
+            .enumerate()
+            .filter_map(changed)
+            .collect(),
         (1, 2) => {
-            let mut errors: FieldErrors = after.iter().zip(&before).enumerate().filter_map(changed).collect();
+            let mut errors: FieldErrors = after
+                .iter()
+                .zip(&before)
+                .enumerate()
+                .filter_map(changed)
+                .collect();
             errors.extend(validate_cidrs(new));
             errors
         }

@@ -23,10 +23,21 @@ fn an_ingress_row_shows_three_hosts_and_short_addresses() {
     assert_eq!(hosts(&["a", "b", "c"]), "a,b,c");
     assert_eq!(hosts(&["a", "", "b", "c", "d"]), "a,b,c + 2 more...");
 
-    let address =
-        |list: Value| row("ingresses", &json!({"status": {"loadBalancer": {"ingress": list}}}))[3].clone();
-    assert_eq!(address(json!([{"hostname": "h"}, {"ip": "10.0.0.1"}])), "10.0.0.1,h");
-    assert_eq!(address(json!([{"ip": "100.100.100.100"}, {"ip": "1.1.1.1"}])), "1.1.1.1,100.1...");
+    let address = |list: Value| {
+        row(
+            "ingresses",
+            &json!({"status": {"loadBalancer": {"ingress": list}}}),
+        )[3]
+        .clone()
+    };
+    assert_eq!(
+        address(json!([{"hostname": "h"}, {"ip": "10.0.0.1"}])),
+        "10.0.0.1,h"
+    );
+    assert_eq!(
+        address(json!([{"ip": "100.100.100.100"}, {"ip": "1.1.1.1"}])),
+        "1.1.1.1,100.1..."
+    );
 }
 
 #[test]
@@ -53,7 +64,10 @@ fn an_update_accepts_an_invalid_cidr_that_is_already_stored() {
     let update = |new: &Value, old: &Value| {
         field::summary(&strategy("networkpolicies").validate_update(Subresource::None, new, old))
     };
-    assert_eq!(update(&policy(peer("010.0.0.0/8")), &policy(peer("010.0.0.0/8"))), "");
+    assert_eq!(
+        update(&policy(peer("010.0.0.0/8")), &policy(peer("010.0.0.0/8"))),
+        ""
+    );
     assert_eq!(
         update(&policy(peer("010.0.0.0/8")), &policy(peer("10.0.0.0/8"))),
         "spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"010.0.0.0/8\": must not have leading 0s in IP or prefix length"
@@ -82,7 +96,13 @@ fn a_second_range_can_be_added_but_not_removed() {
 fn ranges_are_usable_unless_deleted_or_not_ready() {
     use super::service_cidr::is_usable;
     assert!(is_usable(&json!({"metadata": {}})));
-    assert!(is_usable(&json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})));
-    assert!(!is_usable(&json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}})));
-    assert!(!is_usable(&json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})));
+    assert!(is_usable(
+        &json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
+    ));
+    assert!(!is_usable(
+        &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
+    ));
+    assert!(!is_usable(
+        &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
+    ));
 }

@@ -78,7 +78,11 @@ impl Strategy for RuntimeClassStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(str_at(obj, "handler")), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "handler")),
+            columns::age(obj, now),
+        ]
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -94,7 +98,11 @@ fn scheduling_errors(scheduling: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_labels(scheduling, "nodeSelector", &path.child("nodeSelector"));
     let tolerations = list_at(scheduling, "tolerations");
     let path = path.child("tolerations");
-    errors.extend(scheduling::tolerations(tolerations, &PodValidationOptions::default(), &path));
+    errors.extend(scheduling::tolerations(
+        tolerations,
+        &PodValidationOptions::default(),
+        &path,
+    ));
     let mut seen = BTreeSet::new();
     for (index, toleration) in tolerations.iter().enumerate() {
         let key = ["key", "operator", "value", "effect"].map(|name| str_at(toleration, name));

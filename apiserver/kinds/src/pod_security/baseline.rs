@@ -21,9 +21,18 @@ pub(super) const RULES: &[SecurityRule] = &[
     SecurityRule::new(&[VersionedCheck(0, host_ports)]),
     SecurityRule::new(&[VersionedCheck(34, hosts_of_probes)]),
     SecurityRule::new(&[VersionedCheck(0, privileged)]),
-    SecurityRule::new(&[VersionedCheck(0, proc_mount), VersionedCheck(35, proc_mount_of_host_users)]),
-    SecurityRule::new(&[VersionedCheck(0, se_linux), VersionedCheck(31, se_linux_with_engines)]),
-    SecurityRule::new(&[VersionedCheck(0, seccomp_annotations), VersionedCheck(19, seccomp)]),
+    SecurityRule::new(&[
+        VersionedCheck(0, proc_mount),
+        VersionedCheck(35, proc_mount_of_host_users),
+    ]),
+    SecurityRule::new(&[
+        VersionedCheck(0, se_linux),
+        VersionedCheck(31, se_linux_with_engines),
+    ]),
+    SecurityRule::new(&[
+        VersionedCheck(0, seccomp_annotations),
+        VersionedCheck(19, seccomp),
+    ]),
     SecurityRule::new(&[
         VersionedCheck(0, SYSCTLS[0]),
         VersionedCheck(27, SYSCTLS[1]),
@@ -35,7 +44,10 @@ pub(super) const RULES: &[SecurityRule] = &[
 
 /// Returns a violation with its detail.
 pub(super) fn violation(reason: impl Into<String>, detail: String) -> Option<SecurityViolation> {
-    Some(SecurityViolation { reason: reason.into(), detail })
+    Some(SecurityViolation {
+        reason: reason.into(),
+        detail,
+    })
 }
 
 /// Whether an AppArmor or seccomp profile is the runtime's default or a profile on the node.
@@ -53,9 +65,15 @@ fn app_armor(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     });
     let is_fine =
         |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
-    let annotations =
-        subject.annotations().into_iter().filter(|(key, value)| key.starts_with(PREFIX) && !is_fine(value));
-    let annotations = sorted(annotations.map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>());
+    let annotations = subject
+        .annotations()
+        .into_iter()
+        .filter(|(key, value)| key.starts_with(PREFIX) && !is_fine(value));
+    let annotations = sorted(
+        annotations
+            .map(|(key, value)| format!("{key}={value:?}"))
+            .collect::<Vec<_>>(),
+    );
     let mut values = sorted(types);
     if !annotations.is_empty() {
         setters.push(plural("annotation", annotations.len()));
@@ -64,8 +82,11 @@ fn app_armor(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if setters.is_empty() {
         return None;
     }
-    let detail =
-        format!("{} must not set AppArmor profile type to {}", setters.join(" and "), quoted(&values));
+    let detail = format!(
+        "{} must not set AppArmor profile type to {}",
+        setters.join(" and "),
+        quoted(&values)
+    );
     violation(plural("forbidden AppArmor profile", values.len()), detail)
 }
 
@@ -92,7 +113,11 @@ pub(super) fn added_capabilities(subject: &CheckedPod<'_>, allowed: &[&str]) -> 
     let names = subject.bad_containers(|container| {
         let added = strings_at(container, "securityContext.capabilities.add");
         let before = forbidden.len();
-        forbidden.extend(added.into_iter().filter(|capability| !allowed.contains(capability)));
+        forbidden.extend(
+            added
+                .into_iter()
+                .filter(|capability| !allowed.contains(capability)),
+        );
         forbidden.len() > before
     });
     let forbidden = quoted(&sorted(forbidden));
@@ -102,7 +127,10 @@ pub(super) fn added_capabilities(subject: &CheckedPod<'_>, allowed: &[&str]) -> 
 }
 
 fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    violation("non-default capabilities", added_capabilities(subject, &DEFAULT_CAPABILITIES)?)
+    violation(
+        "non-default capabilities",
+        added_capabilities(subject, &DEFAULT_CAPABILITIES)?,
+    )
 }
 
 fn host_namespaces(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
@@ -110,13 +138,24 @@ fn host_namespaces(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         .into_iter()
         .filter(|name| bool_at(subject.spec(), name) == Some(true));
     let shared: Vec<String> = shared.map(|name| format!("{name}=true")).collect();
-    if shared.is_empty() { None } else { violation("host namespaces", shared.join(", ")) }
+    if shared.is_empty() {
+        None
+    } else {
+        violation("host namespaces", shared.join(", "))
+    }
 }
 
 fn host_paths(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    let volumes = subject.volumes().iter().filter(|volume| at(volume, "hostPath").is_some());
+    let volumes = subject
+        .volumes()
+        .iter()
+        .filter(|volume| at(volume, "hostPath").is_some());
     let names: Vec<&str> = volumes.map(|volume| str_at(volume, "name")).collect();
-    if names.is_empty() { None } else { violation("hostPath volumes", counted("volume", &names)) }
+    if names.is_empty() {
+        None
+    } else {
+        violation("hostPath volumes", counted("volume", &names))
+    }
 }
 
 fn host_ports(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
@@ -134,13 +173,28 @@ fn host_ports(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let ports = sorted(ports);
-    let (who, verb) = (counted("container", &names), if names.len() == 1 { "uses" } else { "use" });
-    violation("hostPort", format!("{who} {verb} {} {}", plural("hostPort", ports.len()), ports.join(", ")))
+    let (who, verb) = (
+        counted("container", &names),
+        if names.len() == 1 { "uses" } else { "use" },
+    );
+    violation(
+        "hostPort",
+        format!(
+            "{who} {verb} {} {}",
+            plural("hostPort", ports.len()),
+            ports.join(", ")
+        ),
+    )
 }
 
 fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    const PLACES: [&str; 5] =
-        ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle.postStart", "lifecycle.preStop"];
+    const PLACES: [&str; 5] = [
+        "livenessProbe",
+        "readinessProbe",
+        "startupProbe",
+        "lifecycle.postStart",
+        "lifecycle.preStop",
+    ];
     let mut hosts = Vec::new();
     let names = subject.bad_containers(|container| {
         let handlers = PLACES.into_iter().filter_map(|place| at(container, place));
@@ -154,7 +208,10 @@ fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let (names, hosts) = (sorted(names), sorted(hosts));
-    let (who, verb) = (counted("container", &names), if names.len() == 1 { "uses" } else { "use" });
+    let (who, verb) = (
+        counted("container", &names),
+        if names.len() == 1 { "uses" } else { "use" },
+    );
     violation(
         "probe or lifecycle host",
         format!("{who} {verb} {}", counted("probe or lifecycle host", &hosts)),
@@ -169,7 +226,10 @@ fn privileged(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     }
     violation(
         "privileged",
-        format!("{} must not set securityContext.privileged=true", counted("container", &names)),
+        format!(
+            "{} must not set securityContext.privileged=true",
+            counted("container", &names)
+        ),
     )
 }
 
@@ -177,7 +237,9 @@ fn privileged(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 pub(super) fn proc_mount(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut types = Vec::new();
     let names = subject.bad_containers(|container| {
-        let own = own_setting(container, "procMount").and_then(Value::as_str).filter(|own| *own != "Default");
+        let own = own_setting(container, "procMount")
+            .and_then(Value::as_str)
+            .filter(|own| *own != "Default");
         types.extend(own);
         own.is_some()
     });
@@ -185,26 +247,48 @@ pub(super) fn proc_mount(subject: &CheckedPod<'_>) -> Option<SecurityViolation> 
         return None;
     }
     let (who, types) = (counted("container", &names), quoted(&sorted(types)));
-    violation("procMount", format!("{who} must not set securityContext.procMount to {types}"))
+    violation(
+        "procMount",
+        format!("{who} must not set securityContext.procMount to {types}"),
+    )
 }
 
 fn proc_mount_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.has_user_namespace() { None } else { proc_mount(subject) }
+    if subject.has_user_namespace() {
+        None
+    } else {
+        proc_mount(subject)
+    }
 }
 
 fn se_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    se_linux_types(subject, &["", "container_t", "container_init_t", "container_kvm_t"])
+    se_linux_types(
+        subject,
+        &["", "container_t", "container_init_t", "container_kvm_t"],
+    )
 }
 
 fn se_linux_with_engines(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    se_linux_types(subject, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
+    se_linux_types(
+        subject,
+        &[
+            "",
+            "container_t",
+            "container_init_t",
+            "container_kvm_t",
+            "container_engine_t",
+        ],
+    )
 }
 
 fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<SecurityViolation> {
     let (mut types, mut sets_user, mut sets_role) = (Vec::new(), false, false);
     let setters = subject.bad_setters("seLinuxOptions", |options| {
         let kind = str_at(options, "type");
-        let (user, role) = (!str_at(options, "user").is_empty(), !str_at(options, "role").is_empty());
+        let (user, role) = (
+            !str_at(options, "user").is_empty(),
+            !str_at(options, "role").is_empty(),
+        );
         let is_foreign = !allowed.contains(&kind);
         types.extend(is_foreign.then_some(kind));
         sets_user |= user;
@@ -233,7 +317,9 @@ fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<Security
 fn seccomp_annotations(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
     const CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-    let names = subject.containers().map(|container| format!("{CONTAINER}{}", str_at(container, "name")));
+    let names = subject
+        .containers()
+        .map(|container| format!("{CONTAINER}{}", str_at(container, "name")));
     let keys: Vec<String> = std::iter::once(POD.to_owned()).chain(names).collect();
     let is_fine = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
@@ -242,11 +328,18 @@ fn seccomp_annotations(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         .annotations()
         .into_iter()
         .filter(|(key, value)| keys.iter().any(|known| known == key) && !is_fine(value));
-    let forbidden = sorted(own.map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>());
+    let forbidden = sorted(
+        own.map(|(key, value)| format!("{key}={value:?}"))
+            .collect::<Vec<_>>(),
+    );
     if forbidden.is_empty() {
         return None;
     }
-    let detail = format!("forbidden {} {}", plural("annotation", forbidden.len()), forbidden.join(", "));
+    let detail = format!(
+        "forbidden {} {}",
+        plural("annotation", forbidden.len()),
+        forbidden.join(", ")
+    );
     violation("seccompProfile", detail)
 }
 
@@ -262,7 +355,10 @@ pub(super) fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let (who, types) = (setters.join(" and "), quoted(&sorted(types)));
-    violation("seccompProfile", format!("{who} must not set securityContext.seccompProfile.type to {types}"))
+    violation(
+        "seccompProfile",
+        format!("{who} must not set securityContext.seccompProfile.type to {types}"),
+    )
 }
 
 /// Sysctls that do not affect other pods, in the order in which versions of the standard allowed them.
@@ -290,20 +386,34 @@ const SYSCTLS: [CheckFn; 4] = [
 ];
 
 fn sysctls(subject: &CheckedPod<'_>, allowed: usize) -> Option<SecurityViolation> {
-    let list = subject.setting("sysctls").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let list = subject
+        .setting("sysctls")
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let names = list.iter().map(|sysctl| str_at(sysctl, "name"));
-    let forbidden: Vec<&str> = names.filter(|name| !SAFE_SYSCTLS[..allowed].contains(name)).collect();
-    if forbidden.is_empty() { None } else { violation("forbidden sysctls", forbidden.join(", ")) }
+    let forbidden: Vec<&str> = names
+        .filter(|name| !SAFE_SYSCTLS[..allowed].contains(name))
+        .collect();
+    if forbidden.is_empty() {
+        None
+    } else {
+        violation("forbidden sysctls", forbidden.join(", "))
+    }
 }
 
 fn host_process(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    let setters =
-        subject.bad_setters("windowsOptions", |options| bool_at(options, "hostProcess") == Some(true));
+    let setters = subject.bad_setters("windowsOptions", |options| {
+        bool_at(options, "hostProcess") == Some(true)
+    });
     if setters.is_empty() {
         return None;
     }
     violation(
         "hostProcess",
-        format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and ")),
+        format!(
+            "{} must not set securityContext.windowsOptions.hostProcess=true",
+            setters.join(" and ")
+        ),
     )
 }

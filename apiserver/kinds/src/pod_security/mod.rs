@@ -47,11 +47,18 @@ struct SecurityRule {
 
 impl SecurityRule {
     const fn new(forms: &'static [VersionedCheck]) -> Self {
-        Self { forms, instead_of: None }
+        Self {
+            forms,
+            instead_of: None,
+        }
     }
 
     fn at(&self, minor: u32) -> Option<CheckFn> {
-        self.forms.iter().rev().find(|form| form.0 <= minor).map(|form| form.1)
+        self.forms
+            .iter()
+            .rev()
+            .find(|form| form.0 <= minor)
+            .map(|form| form.1)
     }
 }
 
@@ -64,25 +71,40 @@ pub fn violations(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Vec<S
         SecurityLevel::Restricted => true,
     };
     let stricter: &[SecurityRule] = if is_restricted { restricted::RULES } else { &[] };
-    let replaced =
-        |index: usize| stricter.iter().any(|rule| rule.instead_of == Some(index) && rule.at(minor).is_some());
-    let kept =
-        baseline::RULES.iter().enumerate().filter(|(index, _)| !replaced(*index)).map(|(_, rule)| rule);
-    kept.chain(stricter).filter_map(|rule| rule.at(minor)).filter_map(|check| check(subject)).collect()
+    let replaced = |index: usize| {
+        stricter
+            .iter()
+            .any(|rule| rule.instead_of == Some(index) && rule.at(minor).is_some())
+    };
+    let kept = baseline::RULES
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !replaced(*index))
+        .map(|(_, rule)| rule);
+    kept.chain(stricter)
+        .filter_map(|rule| rule.at(minor))
+        .filter_map(|check| check(subject))
+        .collect()
 }
 
 /// The violations with their details, as in errors and warnings.
 pub fn details(violations: &[SecurityViolation]) -> String {
-    let texts = violations.iter().map(|violation| match violation.detail.as_str() {
-        "" => violation.reason.clone(),
-        detail => format!("{} ({detail})", violation.reason),
-    });
+    let texts = violations
+        .iter()
+        .map(|violation| match violation.detail.as_str() {
+            "" => violation.reason.clone(),
+            detail => format!("{} ({detail})", violation.reason),
+        });
     texts.collect::<Vec<_>>().join(", ")
 }
 
 /// The violations without their details.
 pub fn reasons(violations: &[SecurityViolation]) -> String {
-    violations.iter().map(|violation| violation.reason.as_str()).collect::<Vec<_>>().join(", ")
+    violations
+        .iter()
+        .map(|violation| violation.reason.as_str())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Whether an update of a pod changes fields that a standard checks. Of the mutable fields, these are only
@@ -91,7 +113,10 @@ pub fn is_significant(new: &Value, old: &Value) -> bool {
     let differs = |path: &str| {
         let (new, old) = (list_at(new, path), list_at(old, path));
         new.len() != old.len()
-            || new.iter().zip(old).any(|(new, old)| str_at(new, "image") != str_at(old, "image"))
+            || new
+                .iter()
+                .zip(old)
+                .any(|(new, old)| str_at(new, "image") != str_at(old, "image"))
     };
     let ephemeral = "spec.ephemeralContainers";
     let before = by_text(list_at(old, ephemeral), "name");

@@ -73,8 +73,10 @@ pub struct SecurityStandard {
 }
 
 impl SecurityStandard {
-    const NONE: SecurityStandard =
-        SecurityStandard { level: SecurityLevel::Privileged, version: SecurityVersion::Latest };
+    const NONE: SecurityStandard = SecurityStandard {
+        level: SecurityLevel::Privileged,
+        version: SecurityVersion::Latest,
+    };
 
     /// Whether a pod that complies with `old` may violate this standard.
     pub fn asks_more_than(self, old: SecurityStandard) -> bool {
@@ -108,7 +110,11 @@ pub struct SecurityDefaults {
 
 impl Default for SecurityDefaults {
     fn default() -> Self {
-        Self { enforce: SecurityStandard::NONE, audit: SecurityStandard::NONE, warn: SecurityStandard::NONE }
+        Self {
+            enforce: SecurityStandard::NONE,
+            audit: SecurityStandard::NONE,
+            warn: SecurityStandard::NONE,
+        }
     }
 }
 
@@ -124,7 +130,11 @@ impl SecurityDefaults {
                 .map_err(|why| format!("defaults.{key} {why}"))?;
             Ok::<_, String>(SecurityStandard { level, version })
         };
-        Ok(Self { enforce: mode("enforce")?, audit: mode("audit")?, warn: mode("warn")? })
+        Ok(Self {
+            enforce: mode("enforce")?,
+            audit: mode("audit")?,
+            warn: mode("warn")?,
+        })
     }
 }
 
@@ -153,11 +163,18 @@ impl SecurityPolicy {
         labels: impl IntoIterator<Item = (&'a str, &'a str)>,
         defaults: SecurityDefaults,
     ) -> SecurityPolicy {
-        let own: Vec<(&str, &str)> =
-            labels.into_iter().filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value))).collect();
+        let own: Vec<(&str, &str)> = labels
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value)))
+            .collect();
         if own.is_empty() {
             let SecurityDefaults { enforce, audit, warn } = defaults;
-            return SecurityPolicy { enforce, audit, warn, errors: FieldErrors::new() };
+            return SecurityPolicy {
+                enforce,
+                audit,
+                warn,
+                errors: FieldErrors::new(),
+            };
         }
         let value = |name: &str| own.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
         let mut errors = FieldErrors::new();
@@ -178,9 +195,18 @@ impl SecurityPolicy {
             }
             (standard, is_given, level.is_some_and(|level| level.is_ok()))
         };
-        let (enforce, _, is_enforced) =
-            mode("enforce", "enforce-version", defaults.enforce, SecurityLevel::Restricted);
-        let (audit, ..) = mode("audit", "audit-version", defaults.audit, SecurityLevel::Privileged);
+        let (enforce, _, is_enforced) = mode(
+            "enforce",
+            "enforce-version",
+            defaults.enforce,
+            SecurityLevel::Restricted,
+        );
+        let (audit, ..) = mode(
+            "audit",
+            "audit-version",
+            defaults.audit,
+            SecurityLevel::Privileged,
+        );
         let (mut warn, has_warn, _) = mode("warn", "warn-version", defaults.warn, SecurityLevel::Privileged);
         // If only `enforce` is specified, clients also get warnings for objects with a pod template.
         if !has_warn && is_enforced && enforce.level > warn.level {
@@ -189,7 +215,12 @@ impl SecurityPolicy {
                 warn.version = enforce.version;
             }
         }
-        SecurityPolicy { enforce, audit, warn, errors }
+        SecurityPolicy {
+            enforce,
+            audit,
+            warn,
+            errors,
+        }
     }
 }
 

@@ -14,15 +14,24 @@ pub(super) const RULES: &[SecurityRule] = &[
         VersionedCheck(25, privilege_escalation_on_linux),
     ]),
     SecurityRule {
-        forms: &[VersionedCheck(22, capabilities), VersionedCheck(25, capabilities_on_linux)],
+        forms: &[
+            VersionedCheck(22, capabilities),
+            VersionedCheck(25, capabilities_on_linux),
+        ],
         instead_of: Some(baseline::CAPABILITIES),
     },
     SecurityRule {
         forms: &[VersionedCheck(35, baseline::proc_mount)],
         instead_of: Some(baseline::PROC_MOUNT),
     },
-    SecurityRule { forms: &[VersionedCheck(0, volumes)], instead_of: Some(baseline::HOST_PATHS) },
-    SecurityRule::new(&[VersionedCheck(0, non_root), VersionedCheck(35, non_root_of_host_users)]),
+    SecurityRule {
+        forms: &[VersionedCheck(0, volumes)],
+        instead_of: Some(baseline::HOST_PATHS),
+    },
+    SecurityRule::new(&[
+        VersionedCheck(0, non_root),
+        VersionedCheck(35, non_root_of_host_users),
+    ]),
     SecurityRule::new(&[VersionedCheck(23, user), VersionedCheck(35, user_of_host_users)]),
     SecurityRule {
         forms: &[VersionedCheck(19, seccomp), VersionedCheck(25, seccomp_on_linux)],
@@ -45,7 +54,11 @@ fn privilege_escalation(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 }
 
 fn privilege_escalation_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.is_for_windows() { None } else { privilege_escalation(subject) }
+    if subject.is_for_windows() {
+        None
+    } else {
+        privilege_escalation(subject)
+    }
 }
 
 fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
@@ -58,11 +71,19 @@ fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     });
     let adding = added_capabilities(subject, &["NET_BIND_SERVICE"]);
     let details: Vec<String> = keeping.into_iter().chain(adding).collect();
-    if details.is_empty() { None } else { violation("unrestricted capabilities", details.join("; ")) }
+    if details.is_empty() {
+        None
+    } else {
+        violation("unrestricted capabilities", details.join("; "))
+    }
 }
 
 fn capabilities_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.is_for_windows() { None } else { capabilities(subject) }
+    if subject.is_for_windows() {
+        None
+    } else {
+        capabilities(subject)
+    }
 }
 
 const ALLOWED_SOURCES: [&str; 9] = [
@@ -112,13 +133,22 @@ fn volumes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let source = |volume: &&Value| {
-        FORBIDDEN_SOURCES.into_iter().find(|source| has(volume, source)).unwrap_or("unknown")
+        FORBIDDEN_SOURCES
+            .into_iter()
+            .find(|source| has(volume, source))
+            .unwrap_or("unknown")
     };
     let sources = sorted(bad.iter().map(source).collect::<Vec<_>>());
     let names: Vec<&str> = bad.iter().map(|volume| str_at(volume, "name")).collect();
-    let (who, verb) = (counted("volume", &names), if names.len() == 1 { "uses" } else { "use" });
+    let (who, verb) = (
+        counted("volume", &names),
+        if names.len() == 1 { "uses" } else { "use" },
+    );
     let what = plural("restricted volume type", sources.len());
-    violation("restricted volume types", format!("{who} {verb} {what} {}", quoted(&sources)))
+    violation(
+        "restricted volume types",
+        format!("{who} {verb} {what} {}", quoted(&sources)),
+    )
 }
 
 fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
@@ -127,7 +157,10 @@ fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if !setters.is_empty() {
         return violation(
             REASON,
-            format!("{} must not set securityContext.runAsNonRoot=false", setters.join(" and ")),
+            format!(
+                "{} must not set securityContext.runAsNonRoot=false",
+                setters.join(" and ")
+            ),
         );
     }
     if subject.setting("runAsNonRoot").is_some() {
@@ -138,11 +171,18 @@ fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         return None;
     }
     let who = counted("container", &unset);
-    violation(REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true"))
+    violation(
+        REASON,
+        format!("pod or {who} must set securityContext.runAsNonRoot=true"),
+    )
 }
 
 fn non_root_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.has_user_namespace() { None } else { non_root(subject) }
+    if subject.has_user_namespace() {
+        None
+    } else {
+        non_root(subject)
+    }
 }
 
 fn user(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
@@ -150,11 +190,18 @@ fn user(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if setters.is_empty() {
         return None;
     }
-    violation("runAsUser=0", format!("{} must not set runAsUser=0", setters.join(" and ")))
+    violation(
+        "runAsUser=0",
+        format!("{} must not set runAsUser=0", setters.join(" and ")),
+    )
 }
 
 fn user_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.has_user_namespace() { None } else { user(subject) }
+    if subject.has_user_namespace() {
+        None
+    } else {
+        user(subject)
+    }
 }
 
 /// The pod or each of its containers must specify a seccomp profile other than `Unconfined`.
@@ -175,5 +222,9 @@ fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 }
 
 fn seccomp_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
-    if subject.is_for_windows() { None } else { seccomp(subject) }
+    if subject.is_for_windows() {
+        None
+    } else {
+        seccomp(subject)
+    }
 }

@@ -38,9 +38,13 @@ impl<'a> CheckedPod<'a> {
 
     /// All containers: init containers, containers, ephemeral containers.
     pub(super) fn containers(&self) -> impl Iterator<Item = &'a Value> {
-        ["spec.initContainers", "spec.containers", "spec.ephemeralContainers"]
-            .into_iter()
-            .flat_map(|path| list_at(self.owner, path))
+        [
+            "spec.initContainers",
+            "spec.containers",
+            "spec.ephemeralContainers",
+        ]
+        .into_iter()
+        .flat_map(|path| list_at(self.owner, path))
     }
 
     /// A field of the pod's security context.
@@ -85,12 +89,20 @@ pub(super) fn counted(what: &str, names: &[&str]) -> String {
 
 /// The noun with an `s` unless the count is one.
 pub(super) fn plural(what: &str, count: usize) -> String {
-    if count == 1 { what.to_owned() } else { format!("{what}s") }
+    if count == 1 {
+        what.to_owned()
+    } else {
+        format!("{what}s")
+    }
 }
 
 /// Formats texts as `"a", "b"`.
 pub(super) fn quoted<T: AsRef<str>>(texts: &[T]) -> String {
-    texts.iter().map(|text| format!("\"{}\"", text.as_ref())).collect::<Vec<_>>().join(", ")
+    texts
+        .iter()
+        .map(|text| format!("\"{}\"", text.as_ref()))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Sorts the texts and removes duplicates.

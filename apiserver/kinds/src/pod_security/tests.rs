@@ -25,24 +25,42 @@ fn check_labels(labels: &str, expect: &str) {
 fn labels_specify_standards() {
     check_labels("", "privileged:latest privileged:latest");
     check_labels("enforce=baseline", "baseline:latest baseline:latest");
-    check_labels("enforce=restricted enforce-version=v1.20", "restricted:v1.20 restricted:v1.20");
+    check_labels(
+        "enforce=restricted enforce-version=v1.20",
+        "restricted:v1.20 restricted:v1.20",
+    );
     check_labels(
         "enforce=restricted enforce-version=v1.20 warn-version=latest",
         "restricted:v1.20 restricted:latest",
     );
-    check_labels("enforce=restricted warn=baseline", "restricted:latest baseline:latest");
+    check_labels(
+        "enforce=restricted warn=baseline",
+        "restricted:latest baseline:latest",
+    );
     check_labels("nonsense=x", "privileged:latest privileged:latest");
     let level = "must be one of privileged, baseline, restricted";
     let version = "must be \"latest\" or \"v1.x\"";
     let at = |key: &str, value: &str, text: &str| {
         format!("metadata.labels[pod-security.kubernetes.io/{key}]: Invalid value: \"{value}\": {text}")
     };
-    check_labels("enforce=x", &format!("restricted:latest privileged:latest {}", at("enforce", "x", level)));
-    check_labels("audit=x", &format!("privileged:latest privileged:latest {}", at("audit", "x", level)));
+    check_labels(
+        "enforce=x",
+        &format!(
+            "restricted:latest privileged:latest {}",
+            at("enforce", "x", level)
+        ),
+    );
+    check_labels(
+        "audit=x",
+        &format!("privileged:latest privileged:latest {}", at("audit", "x", level)),
+    );
     for wrong in ["1.2", "v1.02", "v1.", "v2.1", "v1.x"] {
         check_labels(
             &format!("warn-version={wrong}"),
-            &format!("privileged:latest privileged:latest {}", at("warn-version", wrong, version)),
+            &format!(
+                "privileged:latest privileged:latest {}",
+                at("warn-version", wrong, version)
+            ),
         );
     }
 }
@@ -56,7 +74,11 @@ fn stricter_standards_are_recognized() {
         ("enforce=restricted", "enforce=privileged", false),
         ("enforce=baseline", "enforce=baseline enforce-version=v1.20", true),
     ] {
-        assert_eq!(policy(new).enforce.asks_more_than(policy(old).enforce), expect, "{old} -> {new}");
+        assert_eq!(
+            policy(new).enforce.asks_more_than(policy(old).enforce),
+            expect,
+            "{old} -> {new}"
+        );
     }
 }
 
@@ -69,7 +91,11 @@ fn check_pod(standard: &str, pod: &Value, expect: &str) {
     let (level, version) = standard.split_once(' ').unwrap_or((standard, "latest"));
     let standard = policy(&format!("enforce={level} enforce-version={version}")).enforce;
     let got = details(&violations(standard, &CheckedPod::of(pod)));
-    assert_eq!(if got.is_empty() { "ok" } else { &got }, expect, "{standard} {pod}");
+    assert_eq!(
+        if got.is_empty() { "ok" } else { &got },
+        expect,
+        "{standard} {pod}"
+    );
 }
 
 fn one(security: Value) -> Value {
@@ -95,7 +121,11 @@ fn the_baseline_level_forbids_privilege_escalations() {
         one(json!({"capabilities": {"add": ["SYS_TIME", "CHOWN", "NET_ADMIN"]}})),
         "non-default capabilities (container \"c\" must not include \"NET_ADMIN\", \"SYS_TIME\" in securityContext.capabilities.add)",
     );
-    check("baseline", json!({"volumes": [{"name": "v", "hostPath": {}}]}), "hostPath volumes (volume \"v\")");
+    check(
+        "baseline",
+        json!({"volumes": [{"name": "v", "hostPath": {}}]}),
+        "hostPath volumes (volume \"v\")",
+    );
     check(
         "baseline",
         json!({"containers": [{"name": "c", "ports": [{"hostPort": 2}, {"hostPort": 1}, {"hostPort": 0}]}]}),
@@ -136,7 +166,11 @@ fn rules_change_with_versions() {
     check("baseline", unmasked(false), "ok");
     check("baseline v1.34", unmasked(false), refused);
     let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name}]}});
-    check("baseline v1.31", sysctl("net.ipv4.tcp_rmem"), "forbidden sysctls (net.ipv4.tcp_rmem)");
+    check(
+        "baseline v1.31",
+        sysctl("net.ipv4.tcp_rmem"),
+        "forbidden sysctls (net.ipv4.tcp_rmem)",
+    );
     check("baseline v1.32", sysctl("net.ipv4.tcp_rmem"), "ok");
     let annotated = json!({"metadata": {"annotations": {"seccomp.security.alpha.kubernetes.io/pod": "unconfined"}}, "spec": {}});
     check_pod(
@@ -145,7 +179,11 @@ fn rules_change_with_versions() {
         "seccompProfile (forbidden annotation seccomp.security.alpha.kubernetes.io/pod=\"unconfined\")",
     );
     check_pod("baseline v1.19", &annotated, "ok");
-    check("restricted v1.0", one(json!({"runAsNonRoot": true, "runAsUser": 0})), "ok");
+    check(
+        "restricted v1.0",
+        one(json!({"runAsNonRoot": true, "runAsUser": 0})),
+        "ok",
+    );
     check("restricted v1.99", one(json!({})), FOUR);
 }
 
@@ -205,8 +243,10 @@ fn the_restricted_level_has_four_requirements() {
 #[test]
 fn only_changes_of_images_and_containers_are_significant() {
     let pod = |image: &str, ephemeral: &[&str]| {
-        let ephemeral: Vec<Value> =
-            ephemeral.iter().map(|name| json!({"name": name, "image": "e"})).collect();
+        let ephemeral: Vec<Value> = ephemeral
+            .iter()
+            .map(|name| json!({"name": name, "image": "e"}))
+            .collect();
         json!({"metadata": {"labels": {"i": image}}, "spec": {"containers": [{"name": "c", "image": image}], "ephemeralContainers": ephemeral}})
     };
     assert!(!is_significant(&pod("a", &["x"]), &pod("a", &["x"])));

@@ -63,7 +63,13 @@ impl Strategy for PdbStrategy {
         }
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
-        spec_errors(new, SelectorValidationOptions { any_values, ..SelectorValidationOptions::default() })
+        spec_errors(
+            new,
+            SelectorValidationOptions {
+                any_values,
+                ..SelectorValidationOptions::default()
+            },
+        )
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -98,13 +104,22 @@ fn spec_errors(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors 
     let mut errors = FieldErrors::new();
     if bounds.iter().all(|(_, bound)| bound.is_some()) {
         let value = internal::bad_value("PodDisruptionBudgetSpec", Some(spec));
-        errors.push(field::invalid(&path, value, "minAvailable and maxUnavailable cannot be both set"));
+        errors.push(field::invalid(
+            &path,
+            value,
+            "minAvailable and maxUnavailable cannot be both set",
+        ));
     }
     for (name, bound) in bounds.into_iter().filter(|(_, bound)| bound.is_some()) {
         errors.extend(amount::validate(bound, &path.child(name)));
         errors.extend(amount::at_most_all(bound, &path.child(name)));
     }
-    errors.extend(validate_label_selector(spec, "selector", leniency, &path.child("selector")));
+    errors.extend(validate_label_selector(
+        spec,
+        "selector",
+        leniency,
+        &path.child("selector"),
+    ));
     let policy = at(spec, "unhealthyPodEvictionPolicy").and_then(Value::as_str);
     if let Some(policy) = policy.filter(|policy| !UNHEALTHY_POLICIES.contains(policy)) {
         errors.push(field::not_supported(
@@ -121,7 +136,12 @@ fn status_errors(obj: &Value) -> FieldErrors {
     let status = at(obj, "status").unwrap_or(&null);
     let path = FieldPath::new("status");
     let mut errors = conditions::validate(status, &path.child("conditions"));
-    for name in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
+    for name in [
+        "disruptionsAllowed",
+        "currentHealthy",
+        "desiredHealthy",
+        "expectedPods",
+    ] {
         errors.extend(not_negative(status, name, &path));
     }
     errors
@@ -135,7 +155,11 @@ mod tests {
     fn a_budget_has_at_most_one_bound() {
         let check = |spec: Value, errors: &[&str]| {
             let budget = json!({"metadata": {"name": "b", "namespace": "n"}, "spec": spec});
-            let texts: Vec<String> = PdbStrategy.validate(&budget).iter().map(ToString::to_string).collect();
+            let texts: Vec<String> = PdbStrategy
+                .validate(&budget)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             assert_eq!(texts, errors);
         };
         check(json!({}), &[]);

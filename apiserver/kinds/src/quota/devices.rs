@@ -30,13 +30,17 @@ pub(super) fn usage(claim: &Value, related: &dyn RelatedObjects, now: Timestamp)
     let mut extended: BTreeMap<String, i64> = BTreeMap::new();
     for (class, count) in devices(claim) {
         used.insert(format!("{class}{OF_CLASS}"), number(count));
-        let named = related.extended_resource(class).map(|name| format!("requests.{name}"));
+        let named = related
+            .extended_resource(class)
+            .map(|name| format!("requests.{name}"));
         for name in named.into_iter().chain([format!("{IMPLICIT}{class}")]) {
             let sum = extended.entry(name).or_default();
             *sum = sum.saturating_add(count);
         }
     }
-    let of_pod = paying_pod(claim, related).map(|owner| pod::usage(&owner, now)).unwrap_or_default();
+    let of_pod = paying_pod(claim, related)
+        .map(|owner| pod::usage(&owner, now))
+        .unwrap_or_default();
     for (name, count) in extended {
         let rest = count.saturating_sub(of_pod.get(&name).map_or(0, Quantity::value));
         if rest > 0 {
@@ -72,15 +76,21 @@ fn devices(claim: &Value) -> BTreeMap<&str, i64> {
 /// names, or else the oldest.
 fn paying_pod(claim: &Value, related: &dyn RelatedObjects) -> Option<Value> {
     let owner = extended_owner(claim)?;
-    let pod = related.pod(str_at(owner, "name")).filter(|pod| pod["metadata"]["uid"] == owner["uid"])?;
+    let pod = related
+        .pod(str_at(owner, "name"))
+        .filter(|pod| pod["metadata"]["uid"] == owner["uid"])?;
     let stored = related.claims_of(str_at(owner, "uid"));
-    let all = stored.iter().filter(|other| extended_owner(other).is_some_and(|of| of["uid"] == owner["uid"]));
+    let all = stored
+        .iter()
+        .filter(|other| extended_owner(other).is_some_and(|of| of["uid"] == owner["uid"]));
     let named = str_at(&pod, "status.extendedResourceClaimStatus.resourceClaimName");
     let paid = all.chain([claim]).map(|one| {
         let name = str_at(one, "metadata.name");
         (name != named, str_at(one, "metadata.creationTimestamp"), name)
     });
-    let is_paid = paid.min().is_some_and(|(_, _, name)| name == str_at(claim, "metadata.name"));
+    let is_paid = paid
+        .min()
+        .is_some_and(|(_, _, name)| name == str_at(claim, "metadata.name"));
     is_paid.then_some(pod)
 }
 

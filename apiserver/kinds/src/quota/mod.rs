@@ -53,7 +53,10 @@ pub trait RelatedObjects {
 
 /// The parts of a write that quotas depend on.
 #[derive(Clone, Copy)]
-#[allow(missing_docs, reason = "the other fields are explained by their names and types")]
+#[allow(
+    missing_docs,
+    reason = "the other fields are explained by their names and types"
+)]
 pub struct QuotaRequest<'a> {
     pub group: &'a str,
     pub plural: &'a str,
@@ -95,7 +98,9 @@ impl QuotaRequest<'_> {
     }
 
     fn falls_under(&self, quota: &Value, object: &Value) -> bool {
-        let tracked = hard(quota).keys().any(|name| tracks(self.group, self.plural, name));
+        let tracked = hard(quota)
+            .keys()
+            .any(|name| tracks(self.group, self.plural, name));
         tracked && scope::covers(quota, self.group, self.plural, object)
     }
 }
@@ -117,14 +122,23 @@ pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpda
         return Ok(Vec::new());
     }
     let wanted = write.usage(write.object);
-    let negative: Vec<&str> =
-        wanted.iter().filter(|(_, amount)| amount.sign() < 0).map(|(name, _)| name.as_str()).collect();
+    let negative: Vec<&str> = wanted
+        .iter()
+        .filter(|(_, amount)| amount.sign() < 0)
+        .map(|(name, _)| name.as_str())
+        .collect();
     if !negative.is_empty() {
-        return Err(format!("quota usage is negative for resource(s): {}", negative.join(",")));
+        return Err(format!(
+            "quota usage is negative for resource(s): {}",
+            negative.join(",")
+        ));
     }
     let mut changes = Vec::new();
     for (index, quota) in concerned {
-        let before = write.old.filter(|old| write.falls_under(quota, old)).map(|old| write.usage(old));
+        let before = write
+            .old
+            .filter(|old| write.falls_under(quota, old))
+            .map(|old| write.usage(old));
         if let Some(used) = charge(quota, write, increase(&wanted, before))? {
             changes.push((index, with_usage(quota, used)));
         }
@@ -136,14 +150,19 @@ pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpda
 /// quota counts.
 fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
     let (name, used) = (str_at(quota, "metadata.name"), used(quota));
-    let tracked: Vec<String> =
-        hard(quota).into_keys().filter(|name| tracks(write.group, write.plural, name)).collect();
+    let tracked: Vec<String> = hard(quota)
+        .into_keys()
+        .filter(|name| tracks(write.group, write.plural, name))
+        .collect();
     if let ("", "pods") = (write.group, write.plural) {
         pod::check_specified(write.object, &tracked)
             .map_err(|text| format!("failed quota: {name}: {text}"))?;
     }
     if tracked.iter().any(|resource| !used.contains_key(resource)) {
-        return Err(format!("status unknown for quota: {name}, resources: {}", tracked.join(",")));
+        return Err(format!(
+            "status unknown for quota: {name}, resources: {}",
+            tracked.join(",")
+        ));
     }
     Ok(())
 }
@@ -153,7 +172,9 @@ fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
 fn increase(wanted: &QuotaAmounts, before: Option<QuotaAmounts>) -> QuotaAmounts {
     let before = before.unwrap_or_default();
     let more = |(name, amount): (&String, &Quantity)| {
-        let amount = before.get(name).map_or_else(|| amount.clone(), |old| amount.plus(&old.times(-1)));
+        let amount = before
+            .get(name)
+            .map_or_else(|| amount.clone(), |old| amount.plus(&old.times(-1)));
         (amount.sign() > 0).then(|| (name.clone(), amount))
     };
     wanted.iter().filter_map(more).collect()
@@ -166,23 +187,35 @@ fn charge(
     more: QuotaAmounts,
 ) -> Result<Option<QuotaAmounts>, String> {
     let (hard, mut used) = (hard(quota), used(quota));
-    let requested: QuotaAmounts = more.into_iter().filter(|(name, _)| hard.contains_key(name)).collect();
+    let requested: QuotaAmounts = more
+        .into_iter()
+        .filter(|(name, _)| hard.contains_key(name))
+        .collect();
     if requested.is_empty() {
         return Ok(None);
     }
     let was = used.clone();
     for (name, amount) in &requested {
-        let sum = used.get(name).map_or_else(|| amount.clone(), |used| used.plus(amount));
+        let sum = used
+            .get(name)
+            .map_or_else(|| amount.clone(), |used| used.plus(amount));
         used.insert(name.clone(), sum);
     }
-    let exceeded: Vec<&String> = requested.keys().filter(|name| used[*name] > hard[*name]).collect();
+    let exceeded: Vec<&String> = requested
+        .keys()
+        .filter(|name| used[*name] > hard[*name])
+        .collect();
     // Status updates are never rejected, because they report what has already happened.
     if exceeded.is_empty() || write.sub == Subresource::Status {
         return Ok(Some(used));
     }
     let print = |amounts: &QuotaAmounts| {
         let amount = |name: &&String| amounts.get(*name).cloned().unwrap_or(Quantity::ZERO);
-        exceeded.iter().map(|name| format!("{name}={}", amount(name))).collect::<Vec<_>>().join(",")
+        exceeded
+            .iter()
+            .map(|name| format!("{name}={}", amount(name)))
+            .collect::<Vec<_>>()
+            .join(",")
     };
     Err(format!(
         "exceeded quota: {}, requested: {}, used: {}, limited: {}",
@@ -208,7 +241,10 @@ fn with_usage(quota: &Value, used: QuotaAmounts) -> Value {
 }
 
 fn printed(amounts: &QuotaAmounts) -> Map {
-    amounts.iter().map(|(name, amount)| (name.clone(), json!(amount.to_string()))).collect()
+    amounts
+        .iter()
+        .map(|(name, amount)| (name.clone(), json!(amount.to_string())))
+        .collect()
 }
 
 /// The objects that [`recount`] counts.
@@ -239,13 +275,19 @@ impl<'a> RelatedIndex<'a> {
             }
         }
         let by_name = |group, plural| by_text(counted.objects(group, plural), "metadata.name");
-        Self { classes: by_name("resource.k8s.io", "deviceclasses"), pods: by_name("", "pods"), claims }
+        Self {
+            classes: by_name("resource.k8s.io", "deviceclasses"),
+            pods: by_name("", "pods"),
+            claims,
+        }
     }
 }
 
 impl RelatedObjects for RelatedIndex<'_> {
     fn extended_resource(&self, class: &str) -> Option<String> {
-        at(self.classes.get(class)?, "spec.extendedResourceName")?.as_str().map(str::to_owned)
+        at(self.classes.get(class)?, "spec.extendedResourceName")?
+            .as_str()
+            .map(str::to_owned)
     }
 
     fn pod(&self, name: &str) -> Option<Value> {
@@ -253,7 +295,13 @@ impl RelatedObjects for RelatedIndex<'_> {
     }
 
     fn claims_of(&self, uid: &str) -> Vec<Value> {
-        self.claims.get(uid).into_iter().flatten().copied().cloned().collect()
+        self.claims
+            .get(uid)
+            .into_iter()
+            .flatten()
+            .copied()
+            .cloned()
+            .collect()
     }
 }
 
@@ -263,10 +311,15 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
     let hard = resources_at(quota, "spec.hard");
     let is_known = |name: &&String| {
         is_counted_alone(name).is_some()
-            || measured().iter().any(|(group, plural)| tracks(group, plural, name))
+            || measured()
+                .iter()
+                .any(|(group, plural)| tracks(group, plural, name))
     };
-    let mut used: QuotaAmounts =
-        hard.keys().filter(is_known).map(|name| (name.clone(), Quantity::ZERO)).collect();
+    let mut used: QuotaAmounts = hard
+        .keys()
+        .filter(is_known)
+        .map(|name| (name.clone(), Quantity::ZERO))
+        .collect();
     let related = RelatedIndex::new(counted);
     for (group, plural) in usage::measured() {
         if !hard.keys().any(|name| tracks(group, plural, name)) {
@@ -280,7 +333,9 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
     }
     let scoped = at(quota, "spec.scopes").is_some() || at(quota, "spec.scopeSelector").is_some();
     for name in hard.keys() {
-        let Some((group, plural)) = is_counted_alone(name) else { continue };
+        let Some((group, plural)) = is_counted_alone(name) else {
+            continue;
+        };
         // Scopes only apply to pods and claims. A quota with scopes does not count other objects.
         match counted.count(&group, &plural) {
             None => drop(used.remove(name)),
@@ -292,9 +347,12 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
         }
     }
     let before = resources_at(quota, "status.used");
-    for name in
-        hard.keys().filter(|name| counted.failed().iter().any(|(group, plural)| tracks(group, plural, name)))
-    {
+    for name in hard.keys().filter(|name| {
+        counted
+            .failed()
+            .iter()
+            .any(|(group, plural)| tracks(group, plural, name))
+    }) {
         match before.get(name) {
             Some(amount) => used.insert(name.clone(), amount.clone()),
             None => used.remove(name),

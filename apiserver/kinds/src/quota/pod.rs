@@ -17,8 +17,14 @@ use crate::quantity::{self, Quantity};
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Resources that each container must specify if a quota counts them.
-const REQUIRED: [&str; 6] =
-    ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
+const REQUIRED: [&str; 6] = [
+    "cpu",
+    "limits.cpu",
+    "limits.memory",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
+];
 
 /// Resources of pods that a quota can limit, besides huge pages and extended resources.
 const NAMES: [&str; 11] = [
@@ -56,8 +62,10 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> QuotaAmounts {
     if has_ended(pod, now) {
         return used;
     }
-    let (requests, limits) =
-        (requests(pod, ResizeBasis::SpecAndStatus), limits(pod, ResizeBasis::SpecAndStatus));
+    let (requests, limits) = (
+        requests(pod, ResizeBasis::SpecAndStatus),
+        limits(pod, ResizeBasis::SpecAndStatus),
+    );
     used.extend(names(&requests, &limits));
     used
 }
@@ -82,15 +90,26 @@ pub(super) fn has_cross_namespace_affinity(pod: &Value) -> bool {
 /// Rejects a pod whose containers do not specify a resource that a quota counts.
 pub(super) fn check_specified(pod: &Value, tracked: &[String]) -> Result<(), String> {
     let of_pod = ["spec.resources.requests", "spec.resources.limits"];
-    if of_pod.iter().any(|list| resources_at(pod, list).keys().any(|name| is_pod_level(name))) {
+    if of_pod
+        .iter()
+        .any(|list| resources_at(pod, list).keys().any(|name| is_pod_level(name)))
+    {
         return Ok(());
     }
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for container in ["spec.containers", "spec.initContainers"].iter().flat_map(|list| list_at(pod, list)) {
-        let (requests, limits) =
-            (resources_at(container, "resources.requests"), resources_at(container, "resources.limits"));
+    for container in ["spec.containers", "spec.initContainers"]
+        .iter()
+        .flat_map(|list| list_at(pod, list))
+    {
+        let (requests, limits) = (
+            resources_at(container, "resources.requests"),
+            resources_at(container, "resources.limits"),
+        );
         let specified = names(&requests, &limits);
-        let wanted = tracked.iter().map(String::as_str).filter(|name| REQUIRED.contains(name));
+        let wanted = tracked
+            .iter()
+            .map(String::as_str)
+            .filter(|name| REQUIRED.contains(name));
         for name in wanted.filter(|name| !specified.contains_key(*name)) {
             missing.entry(name).or_default().insert(str_at(container, "name"));
         }
@@ -99,7 +118,10 @@ pub(super) fn check_specified(pod: &Value, tracked: &[String]) -> Result<(), Str
         return Ok(());
     }
     let texts = missing.iter().map(|(name, containers)| {
-        format!("{name} for: {}", containers.iter().copied().collect::<Vec<_>>().join(","))
+        format!(
+            "{name} for: {}",
+            containers.iter().copied().collect::<Vec<_>>().join(",")
+        )
     });
     Err(format!("must specify {}", texts.collect::<Vec<_>>().join("; ")))
 }
@@ -111,9 +133,9 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
     let marked = str_at(pod, "metadata.deletionTimestamp").parse::<Timestamp>();
     let grace = int_at(pod, "metadata.deletionGracePeriodSeconds");
     match (marked, grace) {
-        (Ok(marked), Some(grace)) => {
-            marked.checked_add(SignedDuration::from_secs(grace)).is_ok_and(|end| now > end)
-        }
+        (Ok(marked), Some(grace)) => marked
+            .checked_add(SignedDuration::from_secs(grace))
+            .is_ok_and(|end| now > end),
         _ => false,
     }
 }

@@ -35,28 +35,41 @@ pub fn check_required(
     quotas: impl FnOnce() -> Vec<Value>,
 ) -> Result<(), MissingQuota> {
     let is_in = |one: &Value| scope::includes(one, write.group, write.plural, write.object);
-    let mut scopes: Vec<&Value> =
-        required.iter().flat_map(|one| &one.scopes).filter(|one| is_in(one)).collect();
-    let own = required.iter().filter(|one| one.group == write.group && one.plural == write.plural);
+    let mut scopes: Vec<&Value> = required
+        .iter()
+        .flat_map(|one| &one.scopes)
+        .filter(|one| is_in(one))
+        .collect();
+    let own = required
+        .iter()
+        .filter(|one| one.group == write.group && one.plural == write.plural);
     let parts: Vec<&String> = own.flat_map(|one| &one.parts).collect();
     if !write.counts() || (scopes.is_empty() && parts.is_empty()) {
         return Ok(());
     }
     let (usage, quotas) = (write.usage(write.object), quotas());
-    let applying: Vec<&Value> =
-        quotas.iter().filter(|quota| write.falls_under(quota, write.object)).collect();
+    let applying: Vec<&Value> = quotas
+        .iter()
+        .filter(|quota| write.falls_under(quota, write.object))
+        .collect();
     let enters = |old: &Value| applying.iter().any(|quota| !write.falls_under(quota, old));
     let before = write.old.filter(|old| !enters(old)).map(|old| write.usage(old));
     if increase(&usage, before).is_empty() {
         return Ok(());
     }
-    let used = usage.iter().filter(|(_, amount)| amount.sign() > 0).map(|(name, _)| name.as_str());
+    let used = usage
+        .iter()
+        .filter(|(_, amount)| amount.sign() > 0)
+        .map(|(name, _)| name.as_str());
     let names: Vec<&str> = used
         .filter(|name| parts.iter().any(|part| name.contains(part.as_str())))
         .filter(|name| !applying.iter().any(|quota| hard(quota).contains_key(*name)))
         .collect();
     if !names.is_empty() {
-        return Err(MissingQuota::Resources(format!("insufficient quota to consume: {}", names.join(","))));
+        return Err(MissingQuota::Resources(format!(
+            "insufficient quota to consume: {}",
+            names.join(",")
+        )));
     }
     let covered: Vec<Value> = quotas.iter().flat_map(scope::of).filter(is_in).collect();
     scopes.retain(|one| !covered.iter().any(|own| own["scopeName"] == one["scopeName"]));
@@ -65,8 +78,15 @@ pub fn check_required(
     }
     let print = |one: &Value| {
         let values = strings_at(one, "values").join(" ");
-        format!("{{{} {} [{values}]}}", str_at(one, "scopeName"), str_at(one, "operator"))
+        format!(
+            "{{{} {} [{values}]}}",
+            str_at(one, "scopeName"),
+            str_at(one, "operator")
+        )
     };
     let printed: Vec<String> = scopes.into_iter().map(print).collect();
-    Err(MissingQuota::Scopes(format!("insufficient quota to match these scopes: [{}]", printed.join(" "))))
+    Err(MissingQuota::Scopes(format!(
+        "insufficient quota to match these scopes: [{}]",
+        printed.join(" ")
+    )))
 }

@@ -16,7 +16,11 @@ pub(super) fn of(quota: &Value) -> impl Iterator<Item = Value> {
     let plain = strings_at(quota, "spec.scopes")
         .into_iter()
         .map(|scope| json!({"scopeName": scope, "operator": "Exists"}));
-    plain.chain(list_at(quota, "spec.scopeSelector.matchExpressions").iter().cloned())
+    plain.chain(
+        list_at(quota, "spec.scopeSelector.matchExpressions")
+            .iter()
+            .cloned(),
+    )
 }
 
 /// Whether one expression of a selector includes the object.
@@ -36,7 +40,14 @@ fn pod_is_in(requirement: &Value, pod: &Value) -> bool {
         "NotBestEffort" => !pod::is_best_effort(pod),
         "PriorityClass" => {
             let class = str_at(pod, "spec.priorityClassName");
-            holds(requirement, if class.is_empty() { &[] } else { std::slice::from_ref(&class) })
+            holds(
+                requirement,
+                if class.is_empty() {
+                    &[]
+                } else {
+                    std::slice::from_ref(&class)
+                },
+            )
         }
         "CrossNamespacePodAffinity" => pod::has_cross_namespace_affinity(pod),
         _ => false,
@@ -50,8 +61,11 @@ fn claim_is_in(requirement: &Value, claim: &Value) -> bool {
         "status.currentVolumeAttributesClassName",
         "status.modifyVolumeStatus.targetVolumeAttributesClassName",
     ];
-    let names: Vec<&str> =
-        CLASSES.iter().map(|path| str_at(claim, path)).filter(|name| !name.is_empty()).collect();
+    let names: Vec<&str> = CLASSES
+        .iter()
+        .map(|path| str_at(claim, path))
+        .filter(|name| !name.is_empty())
+        .collect();
     str_at(requirement, "scopeName") == "VolumeAttributesClass" && holds(requirement, &names)
 }
 

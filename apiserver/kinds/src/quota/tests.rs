@@ -9,7 +9,15 @@ fn now() -> Timestamp {
 }
 
 fn create<'a>(group: &'a str, plural: &'a str, object: &'a Value) -> QuotaRequest<'a> {
-    QuotaRequest { group, plural, sub: Subresource::None, object, old: None, related: &Unrelated, now: now() }
+    QuotaRequest {
+        group,
+        plural,
+        sub: Subresource::None,
+        object,
+        old: None,
+        related: &Unrelated,
+        now: now(),
+    }
 }
 
 struct Unrelated;
@@ -34,7 +42,10 @@ fn quota(hard: Value, used: Value) -> Value {
 
 fn outcome(quota: &Value, write: &QuotaRequest<'_>) -> String {
     match check(std::slice::from_ref(quota), write) {
-        Ok(changes) => changes.iter().map(|(_, quota)| quota["status"]["used"].to_string()).collect(),
+        Ok(changes) => changes
+            .iter()
+            .map(|(_, quota)| quota["status"]["used"].to_string())
+            .collect(),
         Err(text) => text,
     }
 }
@@ -47,10 +58,17 @@ fn pod(requests: Value) -> Value {
 fn a_write_adds_to_the_usage_or_is_rejected() {
     let hard = json!({"pods": "2", "requests.cpu": "1"});
     let check = |used: Value, pod: Value, expected: &str| {
-        assert_eq!(outcome(&quota(hard.clone(), used), &create("", "pods", &pod)), expected);
+        assert_eq!(
+            outcome(&quota(hard.clone(), used), &create("", "pods", &pod)),
+            expected
+        );
     };
     let used = || json!({"pods": "1", "requests.cpu": "500m"});
-    check(used(), pod(json!({"cpu": "500m"})), r#"{"pods":"2","requests.cpu":"1"}"#);
+    check(
+        used(),
+        pod(json!({"cpu": "500m"})),
+        r#"{"pods":"2","requests.cpu":"1"}"#,
+    );
     check(
         used(),
         pod(json!({"cpu": "600m"})),
@@ -61,7 +79,11 @@ fn a_write_adds_to_the_usage_or_is_rejected() {
         pod(json!({"cpu": "1"})),
         "exceeded quota: q, requested: pods=1,requests.cpu=1, used: pods=2,requests.cpu=1, limited: pods=2,requests.cpu=1",
     );
-    check(used(), pod(json!({})), "failed quota: q: must specify requests.cpu for: c");
+    check(
+        used(),
+        pod(json!({})),
+        "failed quota: q: must specify requests.cpu for: c",
+    );
     check(
         json!({"pods": "1"}),
         pod(json!({"cpu": "1"})),
@@ -77,7 +99,10 @@ fn an_update_adds_the_difference() {
     let quota = quota(hard, used);
     let check = |from: &str, to: &str, expected: &str| {
         let (old, new) = (service(from), service(to));
-        let write = QuotaRequest { old: Some(&old), ..create("", "services", &new) };
+        let write = QuotaRequest {
+            old: Some(&old),
+            ..create("", "services", &new)
+        };
         assert_eq!(outcome(&quota, &write), expected);
     };
     check("ClusterIP", "ClusterIP", "");
@@ -99,7 +124,11 @@ fn objects_are_counted_by_resource_and_group() {
     let object = json!({});
     let check = |group: &str, plural: &str, name: &str, counted: bool| {
         let quota = quota(json!({name: "5"}), json!({name: "0"}));
-        assert_eq!(!outcome(&quota, &create(group, plural, &object)).is_empty(), counted, "{plural} {name}");
+        assert_eq!(
+            !outcome(&quota, &create(group, plural, &object)).is_empty(),
+            counted,
+            "{plural} {name}"
+        );
     };
     check("", "secrets", "secrets", true);
     check("", "secrets", "count/secrets", true);
@@ -109,7 +138,12 @@ fn objects_are_counted_by_resource_and_group() {
     check("events.k8s.io", "events", "count/events.events.k8s.io", false);
     check("example.com", "events", "count/events.example.com", true);
     check("example.com", "bindings", "count/bindings.example.com", true);
-    check("resource.k8s.io", "resourceclaims", "count/resourceclaims.resource.k8s.io", true);
+    check(
+        "resource.k8s.io",
+        "resourceclaims",
+        "count/resourceclaims.resource.k8s.io",
+        true,
+    );
     check("", "services", "count/services", true);
     check("", "pods", "count/pods", true);
 }
@@ -119,7 +153,11 @@ fn scopes_restrict_a_quota_to_some_pods() {
     let check = |spec: Value, pod: Value, covered: bool| {
         let mut quota = quota(json!({"pods": "9"}), json!({"pods": "0"}));
         quota["spec"]["scopeSelector"] = json!({"matchExpressions": [spec]});
-        assert_eq!(!outcome(&quota, &create("", "pods", &pod)).is_empty(), covered, "{spec} {pod}");
+        assert_eq!(
+            !outcome(&quota, &create("", "pods", &pod)).is_empty(),
+            covered,
+            "{spec} {pod}"
+        );
     };
     let scope = |name: &str| json!({"scopeName": name, "operator": "Exists"});
     let busy = || pod(json!({"cpu": "1"}));
@@ -143,8 +181,14 @@ fn scopes_restrict_a_quota_to_some_pods() {
 fn an_update_can_move_a_pod_into_a_scope() {
     let mut quota = quota(json!({"pods": "1"}), json!({"pods": "0"}));
     quota["spec"]["scopes"] = json!(["Terminating"]);
-    let (old, new) = (pod(json!({})), json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}}));
-    let write = QuotaRequest { old: Some(&old), ..create("", "pods", &new) };
+    let (old, new) = (
+        pod(json!({})),
+        json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}}),
+    );
+    let write = QuotaRequest {
+        old: Some(&old),
+        ..create("", "pods", &new)
+    };
     assert_eq!(outcome(&quota, &write), r#"{"pods":"1"}"#);
 }
 
@@ -153,7 +197,11 @@ struct Namespace(Vec<Value>, Option<u64>);
 
 impl CountedObjects for Namespace {
     fn objects(&self, _group: &str, plural: &str) -> Vec<&Value> {
-        if plural == "pods" { self.0.iter().collect() } else { Vec::new() }
+        if plural == "pods" {
+            self.0.iter().collect()
+        } else {
+            Vec::new()
+        }
     }
 
     fn count(&self, _group: &str, _plural: &str) -> Option<u64> {
@@ -169,7 +217,14 @@ impl CountedObjects for Namespace {
 fn recounting_returns_the_actual_usage() {
     let ended = json!({"spec": {"containers": []}, "status": {"phase": "Succeeded"}});
     let stuck = json!({"metadata": {"deletionTimestamp": "2025-12-31T23:00:00Z", "deletionGracePeriodSeconds": 30}, "spec": {}});
-    let pods = || vec![pod(json!({"cpu": "300m"})), pod(json!({"cpu": "1"})), ended.clone(), stuck.clone()];
+    let pods = || {
+        vec![
+            pod(json!({"cpu": "300m"})),
+            pod(json!({"cpu": "1"})),
+            ended.clone(),
+            stuck.clone(),
+        ]
+    };
     let hard = json!({"pods": "5", "requests.cpu": "2", "count/pods": "9", "count/jobs.batch": "1", "secrets": "3", "services": "1"});
     let quota = quota(hard.clone(), json!({}));
     let status = recount(&quota, &Namespace(pods(), Some(7)), now());
@@ -189,7 +244,10 @@ fn a_claim_also_counts_for_its_storage_class() {
     let claim =
         json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}});
     let used = usage("", "persistentvolumeclaims", &claim, &Unrelated, now());
-    let printed: Vec<String> = used.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+    let printed: Vec<String> = used
+        .iter()
+        .map(|(name, amount)| format!("{name}={amount}"))
+        .collect();
     assert_eq!(
         printed,
         [
@@ -225,13 +283,23 @@ fn recounted(hard: Value, objects: Value) -> Value {
 
 #[test]
 fn what_is_unknown_or_unreadable_does_not_count_as_zero() {
-    assert_eq!(recounted(json!({"example.com/odd": "1", "pods": "1"}), json!({})), json!({"pods": "0"}));
+    assert_eq!(
+        recounted(json!({"example.com/odd": "1", "pods": "1"}), json!({})),
+        json!({"pods": "0"})
+    );
     let hard =
         json!({"pods": "5", "services": "5", "count/pots.example.com": "5", "count/pans.example.com": "5"});
-    let quota = quota(hard, json!({"pods": "3", "services": "3", "count/pots.example.com": "3"}));
+    let quota = quota(
+        hard,
+        json!({"pods": "3", "services": "3", "count/pots.example.com": "3"}),
+    );
     let failed = [("", "services"), ("example.com", "pots"), ("example.com", "pans")];
-    let listed =
-        Listed(json!({}), failed.map(|(group, plural)| (group.to_owned(), plural.to_owned())).to_vec());
+    let listed = Listed(
+        json!({}),
+        failed
+            .map(|(group, plural)| (group.to_owned(), plural.to_owned()))
+            .to_vec(),
+    );
     assert_eq!(
         recount(&quota, &listed, now())["used"],
         json!({"pods": "0", "services": "3", "count/pots.example.com": "3"})
@@ -248,17 +316,29 @@ fn gpus(count: i64) -> Value {
 fn a_resource_claim_counts_the_most_devices_that_it_can_get() {
     let check = |requests: Value, expected: &str| {
         let claim = json!({"spec": {"devices": {"requests": requests}}});
-        assert_eq!(recounted(json!({GPUS: "2"}), json!({"resourceclaims": [claim]}))[GPUS], expected);
+        assert_eq!(
+            recounted(json!({GPUS: "2"}), json!({"resourceclaims": [claim]}))[GPUS],
+            expected
+        );
     };
     check(json!([{"exactly": gpus(2)}, {"exactly": gpus(3)}]), "5");
-    check(json!([{"exactly": {"deviceClassName": "gpu", "allocationMode": "All"}}]), "32");
-    check(json!([{"firstAvailable": [gpus(1), gpus(4), {"deviceClassName": "nic", "count": 9}]}]), "4");
+    check(
+        json!([{"exactly": {"deviceClassName": "gpu", "allocationMode": "All"}}]),
+        "32",
+    );
+    check(
+        json!([{"firstAvailable": [gpus(1), gpus(4), {"deviceClassName": "nic", "count": 9}]}]),
+        "4",
+    );
     check(json!([{"exactly": {"deviceClassName": "nic", "count": 9}}]), "0");
 }
 
 #[test]
 fn devices_count_once_as_extended_resources() {
-    let (named, implicit) = ("requests.example.com/gpu", "requests.deviceclass.resource.kubernetes.io/gpu");
+    let (named, implicit) = (
+        "requests.example.com/gpu",
+        "requests.deviceclass.resource.kubernetes.io/gpu",
+    );
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
     let claim = |name: &str, count: i64, is_extended: bool| {
         let annotations = json!({"resource.kubernetes.io/extended-resource-claim": is_extended.to_string()});
@@ -272,20 +352,36 @@ fn devices_count_once_as_extended_resources() {
         let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
         let objects = json!({"pods": [pod], "deviceclasses": [class], "resourceclaims": claims});
         let used = recounted(json!({named: "9", implicit: "9"}), objects);
-        assert_eq!(used, json!({named: expected[0], implicit: expected[1]}), "{claims} {uid} {in_status}");
+        assert_eq!(
+            used,
+            json!({named: expected[0], implicit: expected[1]}),
+            "{claims} {uid} {in_status}"
+        );
     };
     check(json!([claim("a", 2, true)]), ("u", ""), ["2", "2"]);
     check(json!([claim("a", 2, true)]), ("u", "deleted"), ["2", "2"]);
     check(json!([claim("a", 2, false)]), ("u", ""), ["4", "2"]);
     check(json!([claim("a", 2, true)]), ("other", ""), ["4", "2"]);
-    check(json!([claim("a", 2, true), claim("b", 1, true)]), ("u", ""), ["3", "3"]);
-    check(json!([claim("a", 2, true), claim("b", 1, true)]), ("u", "b"), ["4", "3"]);
+    check(
+        json!([claim("a", 2, true), claim("b", 1, true)]),
+        ("u", ""),
+        ["3", "3"],
+    );
+    check(
+        json!([claim("a", 2, true), claim("b", 1, true)]),
+        ("u", "b"),
+        ["4", "3"],
+    );
 }
 
 #[test]
 fn pods_use_what_their_containers_have_or_what_they_request_as_a_whole() {
     let check = |pod: Value, name: &str, expected: &str| {
-        assert_eq!(recounted(json!({name: "9"}), json!({"pods": [pod]}))[name], expected, "{pod}");
+        assert_eq!(
+            recounted(json!({name: "9"}), json!({"pods": [pod]}))[name],
+            expected,
+            "{pod}"
+        );
     };
     let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
     let mut shrinking = pod(json!({"cpu": "1"}));
@@ -295,8 +391,16 @@ fn pods_use_what_their_containers_have_or_what_they_request_as_a_whole() {
     let whole =
         json!({"spec": {"resources": cpu("3"), "overhead": {"cpu": "1"}}, "status": {"resources": cpu("8")}});
     check(whole, "cpu", "4");
-    check(pod(json!({"hugepages-2Mi": "4Mi"})), "requests.hugepages-2Mi", "4Mi");
-    check(pod(json!({"ephemeral-storage": "1Ki"})), "ephemeral-storage", "1Ki");
+    check(
+        pod(json!({"hugepages-2Mi": "4Mi"})),
+        "requests.hugepages-2Mi",
+        "4Mi",
+    );
+    check(
+        pod(json!({"ephemeral-storage": "1Ki"})),
+        "ephemeral-storage",
+        "1Ki",
+    );
 }
 
 #[test]
@@ -305,23 +409,45 @@ fn a_growing_claim_is_charged_and_its_status_is_never_refused() {
     let quota = quota(json!({"requests.storage": "3"}), json!({"requests.storage": "2"}));
     let old = claim("2", "2");
     let check = |sub, new: Value| {
-        outcome(&quota, &QuotaRequest { sub, old: Some(&old), ..create("", "persistentvolumeclaims", &new) })
+        outcome(
+            &quota,
+            &QuotaRequest {
+                sub,
+                old: Some(&old),
+                ..create("", "persistentvolumeclaims", &new)
+            },
+        )
     };
-    assert_eq!(check(Subresource::None, claim("3", "2")), r#"{"requests.storage":"3"}"#);
+    assert_eq!(
+        check(Subresource::None, claim("3", "2")),
+        r#"{"requests.storage":"3"}"#
+    );
     assert_eq!(check(Subresource::None, claim("1", "2")), "");
     assert!(check(Subresource::None, claim("4", "2")).starts_with("exceeded quota"));
-    assert_eq!(check(Subresource::Status, claim("2", "5")), r#"{"requests.storage":"5"}"#);
+    assert_eq!(
+        check(Subresource::Status, claim("2", "5")),
+        r#"{"requests.storage":"5"}"#
+    );
 }
 
 #[test]
 fn claims_are_in_the_scope_of_every_attributes_class_that_they_name() {
-    let mut quota = quota(json!({"persistentvolumeclaims": "9"}), json!({"persistentvolumeclaims": "0"}));
+    let mut quota = quota(
+        json!({"persistentvolumeclaims": "9"}),
+        json!({"persistentvolumeclaims": "0"}),
+    );
     let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]});
     quota["spec"]["scopeSelector"] = json!({"matchExpressions": [scope]});
     for (claim, is_covered) in [
         (json!({"spec": {"volumeAttributesClassName": "gold"}}), true),
-        (json!({"status": {"currentVolumeAttributesClassName": "gold"}}), true),
-        (json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "gold"}}}), true),
+        (
+            json!({"status": {"currentVolumeAttributesClassName": "gold"}}),
+            true,
+        ),
+        (
+            json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "gold"}}}),
+            true,
+        ),
         (json!({"spec": {"volumeAttributesClassName": "tin"}}), false),
     ] {
         assert_eq!(
@@ -339,7 +465,10 @@ fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
         json!({"pods": "0", "requests.example.com/gpu": "2"}),
     );
     let admitted = |requests: Value| outcome(&exceeded, &create("", "pods", &pod(requests)));
-    assert_eq!(admitted(json!({"example.com/gpu": "0"})), r#"{"pods":"1","requests.example.com/gpu":"2"}"#);
+    assert_eq!(
+        admitted(json!({"example.com/gpu": "0"})),
+        r#"{"pods":"1","requests.example.com/gpu":"2"}"#
+    );
     assert_eq!(
         admitted(json!({"example.com/gpu": "-1"})),
         "quota usage is negative for resource(s): requests.example.com/gpu"
@@ -350,7 +479,11 @@ fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
 fn a_resize_is_charged_and_pod_level_resources_need_none_of_containers() {
     let quota = quota(json!({"cpu": "3"}), json!({"cpu": "1"}));
     let (old, new) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "3"})));
-    let resize = QuotaRequest { sub: Subresource::Resize, old: Some(&old), ..create("", "pods", &new) };
+    let resize = QuotaRequest {
+        sub: Subresource::Resize,
+        old: Some(&old),
+        ..create("", "pods", &new)
+    };
     assert_eq!(outcome(&quota, &resize), r#"{"cpu":"3"}"#);
     let mut whole = pod(json!({}));
     whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
@@ -366,16 +499,32 @@ fn a_scope_selects_affinity_to_other_namespaces_and_no_other_kinds() {
     let preferred =
         |term: Value| json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"podAffinityTerm": term}]});
     for (affinity, is_covered) in [
-        (json!({"podAffinity": required(json!({"topologyKey": "a"}))}), false),
-        (json!({"podAffinity": required(json!({"namespaces": ["b"]}))}), true),
-        (json!({"podAntiAffinity": preferred(json!({"namespaceSelector": {}}))}), true),
+        (
+            json!({"podAffinity": required(json!({"topologyKey": "a"}))}),
+            false,
+        ),
+        (
+            json!({"podAffinity": required(json!({"namespaces": ["b"]}))}),
+            true,
+        ),
+        (
+            json!({"podAntiAffinity": preferred(json!({"namespaceSelector": {}}))}),
+            true,
+        ),
     ] {
         let pod = json!({"spec": {"affinity": affinity}});
-        assert_eq!(!outcome(&quota, &create("", "pods", &pod)).is_empty(), is_covered, "{affinity}");
+        assert_eq!(
+            !outcome(&quota, &create("", "pods", &pod)).is_empty(),
+            is_covered,
+            "{affinity}"
+        );
     }
     assert_eq!(outcome(&quota, &create("", "secrets", &json!({}))), "");
     quota["spec"]["hard"] = json!({"count/secrets": "0"});
-    assert_eq!(recount(&quota, &Secrets, now())["used"], json!({"count/secrets": "0"}));
+    assert_eq!(
+        recount(&quota, &Secrets, now())["used"],
+        json!({"count/secrets": "0"})
+    );
 }
 
 /// A namespace with three objects of each kind that is only counted.
@@ -397,7 +546,10 @@ impl CountedObjects for Secrets {
 
 #[test]
 fn a_load_balancer_without_node_ports_counts_those_that_it_names() {
-    let quota = quota(json!({"services.nodeports": "9"}), json!({"services.nodeports": "0"}));
+    let quota = quota(
+        json!({"services.nodeports": "9"}),
+        json!({"services.nodeports": "0"}),
+    );
     for (allocates, expected) in [(true, "2"), (false, "1")] {
         let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30_002}]);
         let service = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": allocates, "ports": ports}});
@@ -426,13 +578,29 @@ fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
     let limiting = |hard: Value| quota(hard.clone(), hard);
     let (with_cpu, without) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "0", "memory": "1"})));
     let write = create("", "pods", &with_cpu);
-    assert_eq!(refusal(&[], &write), "insufficient quota to consume: cpu,requests.cpu");
+    assert_eq!(
+        refusal(&[], &write),
+        "insufficient quota to consume: cpu,requests.cpu"
+    );
     assert_eq!(
         refusal(&[limiting(json!({"cpu": "1"}))], &write),
         "insufficient quota to consume: requests.cpu"
     );
-    assert_eq!(refusal(&[limiting(json!({"cpu": "1", "requests.cpu": "1"}))], &write), "");
-    assert_eq!(refusal(&[], &QuotaRequest { sub: Subresource::Resize, old: Some(&with_cpu), ..write }), "");
+    assert_eq!(
+        refusal(&[limiting(json!({"cpu": "1", "requests.cpu": "1"}))], &write),
+        ""
+    );
+    assert_eq!(
+        refusal(
+            &[],
+            &QuotaRequest {
+                sub: Subresource::Resize,
+                old: Some(&with_cpu),
+                ..write
+            }
+        ),
+        ""
+    );
     assert_eq!(refusal(&[], &create("", "pods", &without)), "");
     let high = json!({"spec": {"priorityClassName": "high"}});
     let lacking = "insufficient quota to match these scopes: [{PriorityClass In [high top]}]";

@@ -14,14 +14,29 @@ const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// The resources that claims use, in total and per storage class.
 const OF_CLAIMS: [&str; 2] = ["persistentvolumeclaims", "requests.storage"];
 
-const OF_SERVICES: [&str; 4] = ["count/services", "services", "services.loadbalancers", "services.nodeports"];
+const OF_SERVICES: [&str; 4] = [
+    "count/services",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
 
 /// Kinds of the core group that are also counted by their plural name alone.
-const ALIASED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
+const ALIASED: [&str; 4] = [
+    "configmaps",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+];
 
 /// The group and plural of the kinds whose objects have individual amounts.
 pub fn measured() -> [(&'static str, &'static str); 4] {
-    [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")]
+    [
+        ("", "pods"),
+        ("", "services"),
+        ("", "persistentvolumeclaims"),
+        ("resource.k8s.io", "resourceclaims"),
+    ]
 }
 
 /// Returns the usage of an object.
@@ -67,7 +82,11 @@ pub fn is_counted_alone(resource: &str) -> Option<(String, String)> {
 
 /// The names of the resources that count the objects of a kind.
 fn names(group: &str, plural: &str) -> impl Iterator<Item = String> {
-    let own = if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
+    let own = if group.is_empty() {
+        format!("count/{plural}")
+    } else {
+        format!("count/{plural}.{group}")
+    };
     let alias = (group.is_empty() && ALIASED.contains(&plural)).then(|| plural.to_owned());
     std::iter::once(own).chain(alias)
 }
@@ -86,14 +105,20 @@ fn service(service: &Value) -> QuotaAmounts {
     let (balancers, node_ports) = match str_at(service, "spec.type") {
         "NodePort" => (0, ports.len()),
         "LoadBalancer" if bool_at(service, "spec.allocateLoadBalancerNodePorts") == Some(false) => {
-            let requested = ports.iter().filter(|port| int_at(port, "nodePort").unwrap_or(0) != 0);
+            let requested = ports
+                .iter()
+                .filter(|port| int_at(port, "nodePort").unwrap_or(0) != 0);
             (1, requested.count())
         }
         "LoadBalancer" => (1, ports.len()),
         _ => (0, 0),
     };
     let amounts = [1, 1, balancers, node_ports].map(number);
-    OF_SERVICES.iter().map(|name| (*name).to_owned()).zip(amounts).collect()
+    OF_SERVICES
+        .iter()
+        .map(|name| (*name).to_owned())
+        .zip(amounts)
+        .collect()
 }
 
 fn claim(claim: &Value) -> QuotaAmounts {
@@ -109,7 +134,11 @@ fn claim(claim: &Value) -> QuotaAmounts {
     if asks {
         let requested = claims::requested(claim);
         let allocated = claims::storage(claim, "status.allocatedResources");
-        let storage = quantity::rounded_to_whole(if allocated > requested { &allocated } else { &requested });
+        let storage = quantity::rounded_to_whole(if allocated > requested {
+            &allocated
+        } else {
+            &requested
+        });
         if let Some(class) = class {
             used.insert(format!("{class}{OF_CLASS}requests.storage"), storage.clone());
         }

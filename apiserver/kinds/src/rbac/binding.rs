@@ -17,7 +17,11 @@ const COLUMNS: &[TableColumn] = &[
     TableColumn::AGE,
     TableColumn::text("Users", "Users to whom the role is granted.").wide(),
     TableColumn::text("Groups", "Groups to which the role is granted.").wide(),
-    TableColumn::text("ServiceAccounts", "Service accounts to which the role is granted.").wide(),
+    TableColumn::text(
+        "ServiceAccounts",
+        "Service accounts to which the role is granted.",
+    )
+    .wide(),
 ];
 
 pub(super) struct RoleBindingStrategy;
@@ -103,7 +107,9 @@ fn default_groups(obj: &mut Value) {
 fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let role = format!("{}/{}", str_at(obj, "roleRef.kind"), str_at(obj, "roleRef.name"));
     let names = |kind: &str| {
-        let of_kind = list_at(obj, "subjects").iter().filter(|subject| str_at(subject, "kind") == kind);
+        let of_kind = list_at(obj, "subjects")
+            .iter()
+            .filter(|subject| str_at(subject, "kind") == kind);
         let names: Vec<String> = of_kind.map(print_subject).collect();
         json!(names.join(", "))
     };
@@ -128,8 +134,11 @@ fn print_subject(subject: &Value) -> String {
 fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
     let mut errors = meta::validate(obj, namespaced, name_rule);
     let path = FieldPath::new("roleRef");
-    let (group, kind, name) =
-        (str_at(obj, "roleRef.apiGroup"), str_at(obj, "roleRef.kind"), str_at(obj, "roleRef.name"));
+    let (group, kind, name) = (
+        str_at(obj, "roleRef.apiGroup"),
+        str_at(obj, "roleRef.kind"),
+        str_at(obj, "roleRef.name"),
+    );
     if group != GROUP {
         errors.push(field::not_supported(&path.child("apiGroup"), group, &[GROUP]));
     }
@@ -143,7 +152,11 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
         errors.extend(field::invalid_each(&path, name, path_segment_rule(name, false)));
     }
     for (index, subject) in list_at(obj, "subjects").iter().enumerate() {
-        errors.extend(validate_subject(subject, namespaced, &FieldPath::new("subjects").index(index)));
+        errors.extend(validate_subject(
+            subject,
+            namespaced,
+            &FieldPath::new("subjects").index(index),
+        ));
     }
     errors
 }
@@ -171,9 +184,11 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> Fiel
             errors.push(field::not_supported(&path.child("apiGroup"), group, &[GROUP]));
         }
         "User" | "Group" => {}
-        kind => {
-            errors.push(field::not_supported(&path.child("kind"), kind, &["ServiceAccount", "User", "Group"]))
-        }
+        kind => errors.push(field::not_supported(
+            &path.child("kind"),
+            kind,
+            &["ServiceAccount", "User", "Group"],
+        )),
     }
     errors
 }
@@ -181,7 +196,10 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> Fiel
 fn validate_change(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = meta::validate_update(new, old);
     let part = |obj: &Value, name: &str| str_at(obj, &format!("roleRef.{name}")).to_owned();
-    if ["apiGroup", "kind", "name"].iter().any(|name| part(new, name) != part(old, name)) {
+    if ["apiGroup", "kind", "name"]
+        .iter()
+        .any(|name| part(new, name) != part(old, name))
+    {
         let json = |name: &str| field::go_json(&json!(part(new, name)));
         let printed = format!(
             "{{\"APIGroup\":{},\"Kind\":{},\"Name\":{}}}",

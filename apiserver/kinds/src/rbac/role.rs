@@ -46,9 +46,16 @@ impl Strategy for ClusterRoleStrategy {
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        let any_values = selectors(old).iter().any(|selector| has_invalid_value(&wrap(selector), "selector"));
-        let mut errors =
-            validate_cluster_role(new, SelectorValidationOptions { any_values, any_operator: false });
+        let any_values = selectors(old)
+            .iter()
+            .any(|selector| has_invalid_value(&wrap(selector), "selector"));
+        let mut errors = validate_cluster_role(
+            new,
+            SelectorValidationOptions {
+                any_values,
+                any_operator: false,
+            },
+        );
         errors.extend(meta::validate_update(new, old));
         errors
     }
@@ -87,7 +94,11 @@ fn validate_cluster_role(obj: &Value, leniency: SelectorValidationOptions) -> Fi
         let unusable = !broken.is_empty() && !is_usable(selector);
         errors.extend(broken);
         if unusable {
-            errors.push(field::invalid(&path, BadValue::Json(Value::Null), "invalid label selector."));
+            errors.push(field::invalid(
+                &path,
+                BadValue::Json(Value::Null),
+                "invalid label selector.",
+            ));
         }
     }
     errors
@@ -98,7 +109,10 @@ fn is_usable(selector: &Value) -> bool {
     let strict = SelectorValidationOptions::default();
     let has_labels = map_at(selector, "matchLabels").is_some();
     let known = |requirement: &Value| {
-        matches!(str_at(requirement, "operator"), "In" | "NotIn" | "Exists" | "DoesNotExist")
+        matches!(
+            str_at(requirement, "operator"),
+            "In" | "NotIn" | "Exists" | "DoesNotExist"
+        )
     };
     list_at(selector, "matchExpressions").iter().all(known)
         && (!has_labels
@@ -116,13 +130,20 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &FieldPath) -> FieldError
     let is_empty = |name: &str| list_at(rule, name).is_empty();
     let mut errors = FieldErrors::new();
     if is_empty("verbs") {
-        errors.push(field::required(&path.child("verbs"), "verbs must contain at least one value"));
+        errors.push(field::required(
+            &path.child("verbs"),
+            "verbs must contain at least one value",
+        ));
     }
     if !is_empty("nonResourceURLs") {
         let path = path.child("nonResourceURLs");
         let urls = at(rule, "nonResourceURLs");
         if namespaced {
-            errors.push(field::invalid(&path, urls, "namespaced rules cannot apply to non-resource URLs"));
+            errors.push(field::invalid(
+                &path,
+                urls,
+                "namespaced rules cannot apply to non-resource URLs",
+            ));
         }
         if !(is_empty("apiGroups") && is_empty("resources") && is_empty("resourceNames")) {
             let text = "rules cannot apply to both regular resources and non-resource URLs";

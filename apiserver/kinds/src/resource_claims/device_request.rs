@@ -31,7 +31,9 @@ pub(super) fn default(spec: &mut Value) {
         if let Some(exactly) = crate::tree::at_mut(request, "exactly") {
             default_amount(exactly);
         }
-        list_at_mut(request, "firstAvailable").iter_mut().for_each(default_amount);
+        list_at_mut(request, "firstAvailable")
+            .iter_mut()
+            .for_each(default_amount);
     }
 }
 
@@ -59,11 +61,16 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath) -> FieldErrors {
         |constraint, path| validate_constraint(constraint, &known, path),
     ));
     let configs = list_at(spec, "devices.config");
-    errors.extend(items::list(configs, CONFIGS_MAX, &path.child("config"), |config, path| {
-        let mut errors = known.references(config, path);
-        errors.extend(configuration(config, false, path));
-        errors
-    }));
+    errors.extend(items::list(
+        configs,
+        CONFIGS_MAX,
+        &path.child("config"),
+        |config, path| {
+            let mut errors = known.references(config, path);
+            errors.extend(configuration(config, false, path));
+            errors
+        },
+    ));
     errors
 }
 
@@ -89,8 +96,10 @@ impl RequestNames {
         if segments.len() > 2 {
             return field::invalid(path, name, NO_REQUEST).into();
         }
-        let mut errors: FieldErrors =
-            segments.into_iter().flat_map(|segment| names::label(segment, path)).collect();
+        let mut errors: FieldErrors = segments
+            .into_iter()
+            .flat_map(|segment| names::label(segment, path))
+            .collect();
         if !self.0.contains(name) {
             errors.push(field::invalid(path, name, NO_REQUEST));
         }
@@ -101,7 +110,9 @@ impl RequestNames {
     pub(super) fn references(&self, owner: &Value, path: &FieldPath) -> FieldErrors {
         let listed = strings_at(owner, "requests");
         let rule = |name: &&str, path: &FieldPath| self.reference(name, path);
-        items::set(&listed, REQUESTS_MAX, &path.child("requests"), rule, |name| (*name).to_owned())
+        items::set(&listed, REQUESTS_MAX, &path.child("requests"), rule, |name| {
+            (*name).to_owned()
+        })
     }
 }
 
@@ -118,7 +129,13 @@ fn request(request: &Value, path: &FieldPath) -> FieldErrors {
         (None, false) => {
             let path = path.child("firstAvailable");
             let by_name = |other: &Value| str_at(other, "name").to_owned();
-            errors.extend(items::set(alternatives, ALTERNATIVES_MAX, &path, alternative, by_name));
+            errors.extend(items::set(
+                alternatives,
+                ALTERNATIVES_MAX,
+                &path,
+                alternative,
+                by_name,
+            ));
         }
     }
     errors
@@ -141,7 +158,10 @@ fn wanted(request: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(selectors(list_at(request, "selectors"), &path.child("selectors")));
     errors.extend(amount(request, path));
     for (index, toleration) in list_at(request, "tolerations").iter().enumerate() {
-        errors.extend(validate_toleration(toleration, &path.child("tolerations").index(index)));
+        errors.extend(validate_toleration(
+            toleration,
+            &path.child("tolerations").index(index),
+        ));
     }
     errors
 }
@@ -156,7 +176,11 @@ fn amount(request: &Value, path: &FieldPath) -> Option<FieldError> {
         "ExactCount" => {
             (count <= 0).then(|| field::invalid(&path.child("count"), count, "must be greater than zero"))
         }
-        other => Some(field::not_supported(&path.child("allocationMode"), other, &["All", "ExactCount"])),
+        other => Some(field::not_supported(
+            &path.child("allocationMode"),
+            other,
+            &["All", "ExactCount"],
+        )),
     }
 }
 
@@ -164,8 +188,12 @@ fn amount(request: &Value, path: &FieldPath) -> Option<FieldError> {
 pub(super) fn selectors(selectors: &[Value], path: &FieldPath) -> FieldErrors {
     items::list(selectors, SELECTORS_MAX, path, |selector, path| {
         let path = path.child("cel");
-        let Some(cel) = at(selector, "cel") else { return field::required(&path, "").into() };
-        validate_expression(str_at(cel, "expression"), &path.child("expression")).into_iter().collect()
+        let Some(cel) = at(selector, "cel") else {
+            return field::required(&path, "").into();
+        };
+        validate_expression(str_at(cel, "expression"), &path.child("expression"))
+            .into_iter()
+            .collect()
     })
 }
 
@@ -174,9 +202,9 @@ fn validate_expression(expression: &str, path: &FieldPath) -> Option<FieldError>
         return Some(field::too_long(path, EXPRESSION_BYTES_MAX));
     }
     match super::CelDeviceSelector::compile(expression) {
-        Ok(selector) => {
-            selector.is_too_complex().then(|| field::forbidden(path, "too complex, exceeds cost limit"))
-        }
+        Ok(selector) => selector
+            .is_too_complex()
+            .then(|| field::forbidden(path, "too complex, exceeds cost limit")),
         Err(why) => Some(field::invalid(path, expression, why)),
     }
 }
@@ -198,10 +226,16 @@ fn validate_constraint(constraint: &Value, known: &RequestNames, path: &FieldPat
 /// Validates a configuration for a driver. The size limit does not apply to one that is already stored.
 pub(super) fn configuration(config: &Value, stored: bool, path: &FieldPath) -> FieldErrors {
     let path = path.child("opaque");
-    let Some(opaque) = at(config, "opaque") else { return field::required(&path, "").into() };
+    let Some(opaque) = at(config, "opaque") else {
+        return field::required(&path, "").into();
+    };
     let mut errors = driver_name(str_at(opaque, "driver"), &path.child("driver"));
     let max = if stored { usize::MAX } else { PARAMETERS_BYTES_MAX };
-    errors.extend(raw_object(opaque.get("parameters"), max, &path.child("parameters")));
+    errors.extend(raw_object(
+        opaque.get("parameters"),
+        max,
+        &path.child("parameters"),
+    ));
     errors
 }
 
@@ -211,7 +245,11 @@ pub(super) fn raw_object(value: Option<&Value>, max: usize, path: &FieldPath) ->
         None | Some(Value::Null) => Some(field::required(path, "")),
         Some(value) if value.to_string().len() > max => Some(field::too_long(path, max)),
         Some(Value::Object(_)) => None,
-        Some(_) => Some(field::invalid(path, "<value omitted>", "must be a valid JSON object")),
+        Some(_) => Some(field::invalid(
+            path,
+            "<value omitted>",
+            "must be a valid JSON object",
+        )),
     }
 }
 
@@ -229,7 +267,11 @@ fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
     match part("operator") {
         "Exists" if value.is_empty() => {}
         "Exists" => {
-            errors.push(field::invalid(&value_path, value, "must be empty for operator `Exists`"));
+            errors.push(field::invalid(
+                &value_path,
+                value,
+                "must be empty for operator `Exists`",
+            ));
         }
         "Equal" => errors.extend(value_errors(value, &value_path)),
         "" => errors.push(field::required(&operator_path, "")),
@@ -244,8 +286,11 @@ fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
 
 /// Validates a taint of a device.
 pub(super) fn validate_taint(taint: &Value, path: &FieldPath) -> FieldErrors {
-    let (value, effect, effect_path) =
-        (str_at(taint, "value"), str_at(taint, "effect"), path.child("effect"));
+    let (value, effect, effect_path) = (
+        str_at(taint, "value"),
+        str_at(taint, "effect"),
+        path.child("effect"),
+    );
     let mut errors = validate_label_name(str_at(taint, "key"), &path.child("key"));
     if !value.is_empty() {
         errors.extend(value_errors(value, &path.child("value")));

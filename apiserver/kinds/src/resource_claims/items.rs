@@ -16,7 +16,11 @@ pub(super) fn list<'a, T>(
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }
-    items.iter().enumerate().flat_map(|(index, item)| rule(item, &path.index(index))).collect()
+    items
+        .iter()
+        .enumerate()
+        .flat_map(|(index, item)| rule(item, &path.index(index)))
+        .collect()
 }
 
 /// Like [`list`], for lists whose keys must be unique.
@@ -50,7 +54,9 @@ pub(super) fn map(
     key_rule: impl Fn(&str, &FieldPath) -> FieldErrors,
     rule: impl Fn(&Value, &FieldPath) -> FieldErrors,
 ) -> FieldErrors {
-    let Some(items) = items else { return FieldErrors::new() };
+    let Some(items) = items else {
+        return FieldErrors::new();
+    };
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }

@@ -80,10 +80,13 @@ fn identifier(id: &str, path: &FieldPath) -> FieldErrors {
 /// Validates the ID of a share, which is a UUID in lower case.
 pub(super) fn share_id(id: &str, path: &FieldPath) -> FieldErrors {
     let dashes = [8, 13, 18, 23];
-    let is_hex = id
-        .bytes()
-        .enumerate()
-        .all(|(at, byte)| if dashes.contains(&at) { byte == b'-' } else { byte.is_ascii_hexdigit() });
+    let is_hex = id.bytes().enumerate().all(|(at, byte)| {
+        if dashes.contains(&at) {
+            byte == b'-'
+        } else {
+            byte.is_ascii_hexdigit()
+        }
+    });
     if id.len() != 36 {
         let text = format!("error validating uid: invalid UUID length: {}", id.len());
         return field::invalid(path, id, text).into();

@@ -31,7 +31,10 @@ const IPS_MAX: usize = 16;
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn::text("State", "State of the claim, such as pending, or allocated and reserved."),
+    TableColumn::text(
+        "State",
+        "State of the claim, such as pending, or allocated and reserved.",
+    ),
     TableColumn::AGE,
 ];
 
@@ -106,7 +109,11 @@ fn state(obj: &Value) -> String {
         (is_allocated, "allocated"),
         (is_reserved, "reserved"),
     ];
-    let held: Vec<&str> = states.into_iter().filter(|(holds, _)| *holds).map(|(_, name)| name).collect();
+    let held: Vec<&str> = states
+        .into_iter()
+        .filter(|(holds, _)| *holds)
+        .map(|(_, name)| name)
+        .collect();
     held.join(",")
 }
 
@@ -133,7 +140,10 @@ impl From<DeviceId> for BadValue {
 }
 
 fn allocated(obj: &Value) -> BTreeSet<DeviceId> {
-    list_at(obj, "status.allocation.devices.results").iter().map(DeviceId::of).collect()
+    list_at(obj, "status.allocation.devices.results")
+        .iter()
+        .map(DeviceId::of)
+        .collect()
 }
 
 /// Removes the status of devices that are no longer allocated.
@@ -141,8 +151,10 @@ fn drop_deallocated(new: &mut Value, old: &Value) {
     let (before, after) = (allocated(old), allocated(new));
     let deallocated: BTreeSet<DeviceId> = before.difference(&after).cloned().collect();
     let devices = list_at(new, "status.devices").iter();
-    let kept: Vec<Value> =
-        devices.filter(|device| !deallocated.contains(&DeviceId::of(device))).cloned().collect();
+    let kept: Vec<Value> = devices
+        .filter(|device| !deallocated.contains(&DeviceId::of(device)))
+        .cloned()
+        .collect();
     if kept.is_empty() {
         remove(new, "status.devices");
     } else {
@@ -159,7 +171,13 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     let known = allocated(new);
     let devices = list_at(new, "status.devices");
     let rule = |device: &Value, path: &FieldPath| validate_device(device, &known, path);
-    errors.extend(items::set(devices, usize::MAX, &path.child("devices"), rule, DeviceId::of));
+    errors.extend(items::set(
+        devices,
+        usize::MAX,
+        &path.child("devices"),
+        rule,
+        DeviceId::of,
+    ));
 
     let (allocation, before) = (at(new, "status.allocation"), at(old, "status.allocation"));
     if !reserved.is_empty() && allocation.is_none() {
@@ -191,8 +209,12 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
 }
 
 fn validate_consumer(consumer: &Value, path: &FieldPath) -> FieldErrors {
-    let missing = ["resource", "name", "uid"].into_iter().filter(|name| str_at(consumer, name).is_empty());
-    missing.map(|name| field::required(&path.child(name), "")).collect()
+    let missing = ["resource", "name", "uid"]
+        .into_iter()
+        .filter(|name| str_at(consumer, name).is_empty());
+    missing
+        .map(|name| field::required(&path.child(name), ""))
+        .collect()
 }
 
 fn validate_allocation(allocation: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
@@ -202,12 +224,19 @@ fn validate_allocation(allocation: &Value, known: &RequestNames, path: &FieldPat
         validate_result(result, known, path)
     });
     let configs = list_at(allocation, "devices.config");
-    errors.extend(items::list(configs, 2 * CONFIGS_MAX, &devices.child("config"), |config, path| {
-        let mut errors: FieldErrors = validate_source(config, &path.child("source")).into_iter().collect();
-        errors.extend(known.references(config, path));
-        errors.extend(device_request::configuration(config, false, path));
-        errors
-    }));
+    errors.extend(items::list(
+        configs,
+        2 * CONFIGS_MAX,
+        &devices.child("config"),
+        |config, path| {
+            let mut errors: FieldErrors = validate_source(config, &path.child("source"))
+                .into_iter()
+                .collect();
+            errors.extend(known.references(config, path));
+            errors.extend(device_request::configuration(config, false, path));
+            errors
+        },
+    ));
     if let Some(selector) = at(allocation, "nodeSelector") {
         errors.extend(node_selector(selector, false, &path.child("nodeSelector")));
     }
@@ -243,7 +272,11 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
     }
     let id = DeviceId::of(device);
     if !known.contains(&id) {
-        errors.push(field::invalid(path, id, "must be an allocated device in the claim"));
+        errors.push(field::invalid(
+            path,
+            id,
+            "must be an allocated device in the claim",
+        ));
     }
     let (count, conditions_path) = (list_at(device, "conditions").len(), path.child("conditions"));
     if count > DEVICE_CONDITIONS_MAX {
@@ -251,7 +284,11 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
     }
     errors.extend(conditions::validate(device, &conditions_path));
     if let Some(data) = at(device, "data") {
-        errors.extend(device_request::raw_object(Some(data), DATA_BYTES_MAX, &path.child("data")));
+        errors.extend(device_request::raw_object(
+            Some(data),
+            DATA_BYTES_MAX,
+            &path.child("data"),
+        ));
     }
     if let Some(network) = at(device, "networkData") {
         errors.extend(validate_network(network, &path.child("networkData")));
@@ -260,12 +297,25 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
 }
 
 fn validate_network(network: &Value, path: &FieldPath) -> FieldErrors {
-    let limits = [("interfaceName", INTERFACE_BYTES_MAX), ("hardwareAddress", HARDWARE_BYTES_MAX)];
-    let long = limits.into_iter().filter(|(name, max)| str_at(network, name).len() > *max);
-    let mut errors: FieldErrors = long.map(|(name, max)| field::too_long(&path.child(name), max)).collect();
+    let limits = [
+        ("interfaceName", INTERFACE_BYTES_MAX),
+        ("hardwareAddress", HARDWARE_BYTES_MAX),
+    ];
+    let long = limits
+        .into_iter()
+        .filter(|(name, max)| str_at(network, name).len() > *max);
+    let mut errors: FieldErrors = long
+        .map(|(name, max)| field::too_long(&path.child(name), max))
+        .collect();
     let ips = strings_at(network, "ips");
     let key = |ip: &&str| (*ip).to_owned();
-    errors.extend(items::set(&ips, IPS_MAX, &path.child("ips"), |ip, path| interface_ip(ip, path), key));
+    errors.extend(items::set(
+        &ips,
+        IPS_MAX,
+        &path.child("ips"),
+        |ip, path| interface_ip(ip, path),
+        key,
+    ));
     errors
 }
 

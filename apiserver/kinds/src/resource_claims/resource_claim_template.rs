@@ -68,7 +68,9 @@ impl Strategy for ResourceClaimTemplateStrategy {
 
 /// Claims only get labels and annotations from their template, so other metadata is rejected.
 fn validate_metadata(obj: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(metadata) = at(obj, "spec.metadata") else { return FieldErrors::new() };
+    let Some(metadata) = at(obj, "spec.metadata") else {
+        return FieldErrors::new();
+    };
     let mut errors = validate_annotations(metadata, &path.child("annotations"));
     errors.extend(validate_labels(metadata, "labels", &path.child("labels")));
     let others = map_at(obj, "spec.metadata").into_iter().flatten();

@@ -64,7 +64,9 @@ impl Strategy for ResourceSliceStrategy {
             return Vec::new();
         }
         let driver = field::quote(driver);
-        vec![format!("spec.driver: driver names should be lowercase; {driver} contains uppercase characters")]
+        vec![format!(
+            "spec.driver: driver names should be lowercase; {driver} contains uppercase characters"
+        )]
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -86,7 +88,9 @@ impl Strategy for ResourceSliceStrategy {
     }
 
     fn attributes(&self, obj: &Value) -> Vec<(&'static str, String)> {
-        ["spec.driver", "spec.nodeName"].map(|path| (path, str_at(obj, path).to_owned())).into()
+        ["spec.driver", "spec.nodeName"]
+            .map(|path| (path, str_at(obj, path).to_owned()))
+            .into()
     }
 
     fn returns_deleted_object(&self) -> bool {
@@ -101,24 +105,44 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
     errors.extend(validate_pool(spec, &path.child("pool")));
     if let Some(old) = old {
         let fixed = ["spec.pool.name", "spec.driver", "spec.nodeName"];
-        errors.extend(fixed.iter().filter_map(|path| meta::validate_immutable(obj, old, path)));
+        errors.extend(
+            fixed
+                .iter()
+                .filter_map(|path| meta::validate_immutable(obj, old, path)),
+        );
     }
     errors.extend(validate_place(spec, &path));
     let (devices, counters) = (list_at(spec, "devices"), list_at(spec, "sharedCounters"));
     if at(spec, "devices").is_some() && at(spec, "sharedCounters").is_some() {
-        errors.push(field::invalid(&path, "", "only one of `sharedCounters` or `devices` is allowed"));
+        errors.push(field::invalid(
+            &path,
+            "",
+            "only one of `sharedCounters` or `devices` is allowed",
+        ));
     }
-    let max = if devices.iter().any(has_taints_or_counters) { RICH_DEVICES_MAX } else { DEVICES_MAX };
+    let max = if devices.iter().any(has_taints_or_counters) {
+        RICH_DEVICES_MAX
+    } else {
+        DEVICES_MAX
+    };
     let per_device = bool_at(spec, "perDeviceNodeSelection") == Some(true);
     let stored = old.map_or(&[][..], |old| list_at(old, "spec.devices"));
     let by_name = |item: &Value| str_at(item, "name").to_owned();
     let rule = |device: &Value, path: &FieldPath| {
-        let old = stored.iter().find(|old| str_at(old, "name") == str_at(device, "name"));
+        let old = stored
+            .iter()
+            .find(|old| str_at(old, "name") == str_at(device, "name"));
         slice_devices::validate(device, old, per_device, path)
     };
     errors.extend(items::set(devices, max, &path.child("devices"), rule, by_name));
     let path = path.child("sharedCounters");
-    errors.extend(items::set(counters, COUNTER_SETS_MAX, &path, validate_counter_set, by_name));
+    errors.extend(items::set(
+        counters,
+        COUNTER_SETS_MAX,
+        &path,
+        validate_counter_set,
+        by_name,
+    ));
     errors
 }
 
@@ -128,15 +152,21 @@ fn has_taints_or_counters(device: &Value) -> bool {
 
 fn validate_pool(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = names::pool(str_at(spec, "pool.name"), &path.child("name"));
-    let (slices, generation) =
-        (int_at(spec, "pool.resourceSliceCount").unwrap_or(0), int_at(spec, "pool.generation").unwrap_or(0));
+    let (slices, generation) = (
+        int_at(spec, "pool.resourceSliceCount").unwrap_or(0),
+        int_at(spec, "pool.generation").unwrap_or(0),
+    );
     if slices <= 0 {
         let path = path.child("resourceSliceCount");
         errors.push(field::invalid(&path, slices, "must be greater than zero"));
     }
     if generation < 0 {
         let path = path.child("generation");
-        errors.push(field::invalid(&path, generation, "must be greater than or equal to zero"));
+        errors.push(field::invalid(
+            &path,
+            generation,
+            "must be greater than or equal to zero",
+        ));
     }
     errors
 }
@@ -169,8 +199,10 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::invalid(&path.child("nodeSelectorTerms"), terms, text));
         }
     }
-    for (name, quoted) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")]
-    {
+    for (name, quoted) in [
+        ("allNodes", "`allNodes`"),
+        ("perDeviceNodeSelection", "`perDeviceNodeSelection`"),
+    ] {
         match bool_at(spec, name) {
             None => {}
             Some(true) => specified.push(quoted),
@@ -185,7 +217,11 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
         1 => {}
         _ => {
             let text = format!("{WHERE}, but multiple fields are set");
-            errors.push(field::invalid(path, format!("{{{}}}", specified.join(", ")), text));
+            errors.push(field::invalid(
+                path,
+                format!("{{{}}}", specified.join(", ")),
+                text,
+            ));
         }
     }
     errors

@@ -13,7 +13,9 @@ const OPTIONS_MAX: usize = 10;
 
 /// Validates a capacity. Only devices that several claims can share may have a request policy.
 pub(super) fn validate(capacity: &Value, is_shared: bool, path: &FieldPath) -> FieldErrors {
-    let Some(policy) = at(capacity, "requestPolicy") else { return FieldErrors::new() };
+    let Some(policy) = at(capacity, "requestPolicy") else {
+        return FieldErrors::new();
+    };
     let path = path.child("requestPolicy");
     if !is_shared {
         return field::forbidden(&path, "allowMultipleAllocations must be true").into();
@@ -22,7 +24,10 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &FieldPath) -> F
     let (options, range) = (list_at(policy, "validValues"), at(policy, "validRange"));
     let default = quantity(policy, "default");
     let required = |name: &str| {
-        FieldErrors::from(field::required(&path.child("default"), format!("required when {name} is defined")))
+        FieldErrors::from(field::required(
+            &path.child("default"),
+            format!("required when {name} is defined"),
+        ))
     };
     match (options.is_empty(), range, default) {
         (false, Some(_), _) => {
@@ -86,21 +91,53 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Fi
     };
     let max = quantity(range, "max");
     let mut rules = vec![
-        (is_more(&min, whole), &min_path, &min, format!("min is larger than capacity value: {whole}")),
-        (is_more(&min, default), &min_path, default, format!("default is less than min: {min}")),
+        (
+            is_more(&min, whole),
+            &min_path,
+            &min,
+            format!("min is larger than capacity value: {whole}"),
+        ),
+        (
+            is_more(&min, default),
+            &min_path,
+            default,
+            format!("default is less than min: {min}"),
+        ),
     ];
     if let Some(max) = &max {
         rules.extend([
-            (is_more(&min, max), &max_path, &min, format!("min is larger than max: {max}")),
-            (is_more(max, whole), &max_path, max, format!("max is larger than capacity value: {whole}")),
-            (is_more(default, max), &max_path, default, format!("default is more than max: {max}")),
+            (
+                is_more(&min, max),
+                &max_path,
+                &min,
+                format!("min is larger than max: {max}"),
+            ),
+            (
+                is_more(max, whole),
+                &max_path,
+                max,
+                format!("max is larger than capacity value: {whole}"),
+            ),
+            (
+                is_more(default, max),
+                &max_path,
+                default,
+                format!("default is more than max: {max}"),
+            ),
         ]);
     }
     let broken = rules.into_iter().filter(|(is_broken, ..)| *is_broken);
-    let mut errors: FieldErrors =
-        broken.map(|(_, path, value, text)| field::invalid(path, value.to_string(), text)).collect();
+    let mut errors: FieldErrors = broken
+        .map(|(_, path, value, text)| field::invalid(path, value.to_string(), text))
+        .collect();
     if let Some(step) = quantity(range, "step") {
-        errors.extend(validate_step(&step, &min, [Some(default), max.as_ref()], whole, &path.child("step")));
+        errors.extend(validate_step(
+            &step,
+            &min,
+            [Some(default), max.as_ref()],
+            whole,
+            &path.child("step"),
+        ));
     }
     errors
 }

@@ -24,7 +24,9 @@ const NO_PLACE: &str = "`nodeName`, `nodeSelector` and `allNodes` can only be se
 /// Sets the time of every taint that has none.
 pub fn stamp_taints(slice: &mut Value, now: &str) {
     for device in list_at_mut(slice, "spec.devices") {
-        list_at_mut(device, "taints").iter_mut().for_each(|taint| set_default(taint, "timeAdded", now));
+        list_at_mut(device, "taints")
+            .iter_mut()
+            .for_each(|taint| set_default(taint, "timeAdded", now));
     }
 }
 
@@ -36,9 +38,14 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
     let uses_mappings = uses(&|device| map_at(device, "nodeAllocatableResourceMappings").is_some());
     let uses_lists = uses(&|device| {
         let attributes = map_at(device, "attributes").into_iter().flatten();
-        attributes.into_iter().any(|(_, value)| LISTS.iter().any(|name| at(value, name).is_some()))
+        attributes
+            .into_iter()
+            .any(|(_, value)| LISTS.iter().any(|name| at(value, name).is_some()))
     });
-    for device in list_at_mut(slice, "spec.devices").iter_mut().filter_map(Value::as_object_mut) {
+    for device in list_at_mut(slice, "spec.devices")
+        .iter_mut()
+        .filter_map(Value::as_object_mut)
+    {
         if !uses_mappings {
             device.remove("nodeAllocatableResourceMappings");
         }
@@ -67,18 +74,41 @@ pub(super) fn validate(
         errors.push(field::invalid(path, total, text));
     }
     let attributes_path = path.child("attributes");
-    errors.extend(items::map(attributes, usize::MAX, &attributes_path, names::qualified, attribute));
+    errors.extend(items::map(
+        attributes,
+        usize::MAX,
+        &attributes_path,
+        names::qualified,
+        attribute,
+    ));
     let is_shared = bool_at(device, "allowMultipleAllocations") == Some(true);
     let capacity = |capacity: &Value, path: &FieldPath| slice_capacity::validate(capacity, is_shared, path);
-    errors.extend(items::map(capacities, usize::MAX, &path.child("capacity"), names::qualified, capacity));
+    errors.extend(items::map(
+        capacities,
+        usize::MAX,
+        &path.child("capacity"),
+        names::qualified,
+        capacity,
+    ));
     if old.is_none_or(|old| !same_at(old, device, "taints")) {
         let taints = list_at(device, "taints");
-        errors.extend(items::list(taints, TAINTS_MAX, &path.child("taints"), device_request::validate_taint));
+        errors.extend(items::list(
+            taints,
+            TAINTS_MAX,
+            &path.child("taints"),
+            device_request::validate_taint,
+        ));
     }
     let consumptions = list_at(device, "consumesCounters");
     let by_set = |item: &Value| str_at(item, "counterSet").to_owned();
     let consumptions_path = path.child("consumesCounters");
-    errors.extend(items::set(consumptions, CONSUMPTIONS_MAX, &consumptions_path, consumption, by_set));
+    errors.extend(items::set(
+        consumptions,
+        CONSUMPTIONS_MAX,
+        &consumptions_path,
+        consumption,
+        by_set,
+    ));
     errors.extend(place(device, per_device, path));
     errors.extend(binding_conditions(device, path));
     errors
@@ -104,14 +134,20 @@ fn attribute(attribute: &Value, path: &FieldPath) -> FieldErrors {
         errors.extend(version(text, &path.child("version")));
     }
     for name in LISTS {
-        let Some(values) = at(attribute, name) else { continue };
+        let Some(values) = at(attribute, name) else {
+            continue;
+        };
         let path = path.child(name);
         if list_at(attribute, name).is_empty() {
             errors.push(field::invalid(&path, values, "must not be empty if specified"));
         }
         for (index, text) in strings_at(attribute, name).into_iter().enumerate() {
             let path = path.index(index);
-            errors.extend(if name == "versions" { version(text, &path) } else { too_long(text, &path) });
+            errors.extend(if name == "versions" {
+                version(text, &path)
+            } else {
+                too_long(text, &path)
+            });
         }
     }
     let kinds = ["bool", "int", "string", "version"].into_iter().chain(LISTS);
@@ -134,7 +170,11 @@ fn too_long(text: &str, path: &FieldPath) -> FieldErrors {
 fn version(text: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if !is_semver(text) {
-        errors.push(field::invalid(path, text, "must be a string compatible with semver.org spec 2.0.0"));
+        errors.push(field::invalid(
+            path,
+            text,
+            "must be a string compatible with semver.org spec 2.0.0",
+        ));
     }
     errors.extend(too_long(text, path));
     errors
@@ -152,14 +192,18 @@ fn is_semver(text: &str) -> bool {
         None => (rest, None),
     };
     let is_word = |part: &str| {
-        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_number = |part: &str| is_digits(part) && (part == "0" || !part.starts_with('0'));
     core.split('.').count() == 3
         && core.split('.').all(is_number)
         && pre.is_none_or(|pre| {
-            pre.split('.').all(|part| is_word(part) && (!is_digits(part) || is_number(part)))
+            pre.split('.')
+                .all(|part| is_word(part) && (!is_digits(part) || is_number(part)))
         })
         && build.is_none_or(|build| build.split('.').all(is_word))
 }
@@ -196,7 +240,11 @@ fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
     match specified.len() {
         0 => errors.push(field::required(path, ONE_PLACE)),
         1 => {}
-        _ => errors.push(field::invalid(path, format!("{{{}}}", specified.join(", ")), ONE_PLACE)),
+        _ => errors.push(field::invalid(
+            path,
+            format!("{{{}}}", specified.join(", ")),
+            ONE_PLACE,
+        )),
     }
     errors
 }
@@ -208,7 +256,12 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
     let (wanted, failed) = (strings_at(owner, WANTED), strings_at(owner, FAILED));
     let rule = |name: &&str, path: &FieldPath| validate_label_name(name, path);
     let mut errors = items::list(&wanted, BINDING_CONDITIONS_MAX, &path.child(WANTED), rule);
-    errors.extend(items::list(&failed, BINDING_CONDITIONS_MAX, &path.child(FAILED), rule));
+    errors.extend(items::list(
+        &failed,
+        BINDING_CONDITIONS_MAX,
+        &path.child(FAILED),
+        rule,
+    ));
     let mut seen = BTreeSet::new();
     for (index, name) in wanted.iter().enumerate() {
         if !seen.insert(*name) {
@@ -227,8 +280,14 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
         }
     }
     let missing = match (wanted.is_empty(), failed.is_empty()) {
-        (true, false) => Some((WANTED, "bindingConditions are required to use bindingFailureConditions")),
-        (false, true) => Some((FAILED, "bindingFailureConditions are required to use bindingConditions")),
+        (true, false) => Some((
+            WANTED,
+            "bindingConditions are required to use bindingFailureConditions",
+        )),
+        (false, true) => Some((
+            FAILED,
+            "bindingFailureConditions are required to use bindingConditions",
+        )),
         _ => None,
     };
     errors.extend(missing.map(|(name, text)| field::invalid(&path.child(name), at(owner, name), text)));

@@ -66,8 +66,10 @@ impl Strategy for TaintRuleStrategy {
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
-            let (path, count) =
-                (FieldPath::new("status.conditions"), list_at(new, "status.conditions").len());
+            let (path, count) = (
+                FieldPath::new("status.conditions"),
+                list_at(new, "status.conditions").len(),
+            );
             errors.extend(conditions::validate(&new["status"], &path));
             errors.extend((count > CONDITIONS_MAX).then(|| field::too_many(&path, count, CONDITIONS_MAX)));
         } else {
@@ -88,7 +90,14 @@ impl Strategy for TaintRuleStrategy {
         let [key, value, effect] =
             ["spec.taint.key", "spec.taint.value", EFFECT].map(|path| json!(str_at(obj, path)));
         let added = json!(columns::since(str_at(obj, ADDED), now));
-        vec![columns::name(obj), key, value, effect, added, columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            key,
+            value,
+            effect,
+            added,
+            columns::age(obj, now),
+        ]
     }
 }
 
@@ -102,6 +111,9 @@ fn spec_errors(spec: &Value) -> FieldErrors {
     check("driver", driver_name);
     check("pool", names::pool);
     check("device", names::label);
-    errors.extend(device_request::validate_taint(&spec["taint"], &FieldPath::new("spec.taint")));
+    errors.extend(device_request::validate_taint(
+        &spec["taint"],
+        &FieldPath::new("spec.taint"),
+    ));
     errors
 }

@@ -36,7 +36,10 @@ fn request_policies_must_be_consistent() {
         slice_errors(json!([{"name": "x", "allowMultipleAllocations": true,
             "capacity": {"m": {"value": "10", "requestPolicy": policy}}}]))
     };
-    assert_eq!(policy(json!({"default": "4", "validRange": {"min": "2", "max": "8", "step": "2"}})), "");
+    assert_eq!(
+        policy(json!({"default": "4", "validRange": {"min": "2", "max": "8", "step": "2"}})),
+        ""
+    );
     assert_eq!(
         policy(json!({"default": "5", "validRange": {"min": "2", "step": "2"}})),
         "spec.devices[0].capacity[m].requestPolicy.validRange.step: Invalid value: \"5\": value is not a multiple of a given step (2) from (2)"
@@ -52,7 +55,11 @@ fn request_policies_must_be_consistent() {
 fn disabled_fields_are_dropped_unless_they_are_stored() {
     let device = json!([{"name": "x", "attributes": {"l": {"strings": ["a"]}}}]);
     let mut new = slice(device.clone());
-    write::prepare_create(strategy("resourceslices"), crate::FeatureGates::default(), &mut new);
+    write::prepare_create(
+        strategy("resourceslices"),
+        crate::FeatureGates::default(),
+        &mut new,
+    );
     assert_eq!(new["spec"]["devices"][0]["attributes"], json!({"l": {}}));
 
     let (mut new, old) = (slice(device.clone()), slice(device.clone()));
@@ -81,7 +88,13 @@ fn allocation(device: &str) -> Value {
 fn change(before: Value, after: Value) -> (Value, String) {
     let (old, mut new) = (claim(before), claim(after));
     let strategy = strategy("resourceclaims");
-    write::prepare_update(strategy, crate::FeatureGates::default(), Subresource::Status, &mut new, &old);
+    write::prepare_update(
+        strategy,
+        crate::FeatureGates::default(),
+        Subresource::Status,
+        &mut new,
+        &old,
+    );
     let errors = strategy.validate_update(Subresource::Status, &new, &old);
     (new["status"].clone(), field::summary(&errors))
 }
@@ -114,5 +127,10 @@ fn drivers_with_changed_device_statuses_are_found() {
         |driver: &str, data: i32| json!({"driver": driver, "pool": "p", "device": "x", "data": {"n": data}});
     let old = status(json!([device("a", 1), device("b", 1), device("c", 1)]));
     let new = status(json!([device("a", 1), device("b", 2), device("d", 1)]));
-    assert_eq!(access::changed_drivers(&new, &old).into_iter().collect::<Vec<_>>(), ["b", "c", "d"]);
+    assert_eq!(
+        access::changed_drivers(&new, &old)
+            .into_iter()
+            .collect::<Vec<_>>(),
+        ["b", "c", "d"]
+    );
 }

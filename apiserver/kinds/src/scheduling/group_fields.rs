@@ -8,8 +8,13 @@ use crate::tree::{at, int_at, remove, same_at, str_at};
 
 /// Drops the fields behind gates that cannot be enabled.
 pub(super) fn drop_disabled(group: &mut Value) {
-    for name in ["disruptionMode", "priority", "priorityClassName", "resourceClaims", "schedulingConstraints"]
-    {
+    for name in [
+        "disruptionMode",
+        "priority",
+        "priorityClassName",
+        "resourceClaims",
+        "schedulingConstraints",
+    ] {
         remove(group, name);
     }
 }
@@ -43,12 +48,17 @@ pub(super) fn named(
     let path = path.child(name);
     match str_at(parent, name) {
         "" => field::required(&path, "").into(),
-        text => rule(text).into_iter().map(|why| field::invalid(&path, text, why)).collect(),
+        text => rule(text)
+            .into_iter()
+            .map(|why| field::invalid(&path, text, why))
+            .collect(),
     }
 }
 
 /// Refuses changes. Upstream's generated rules do not print the value.
 pub(super) fn immutable(new: &Value, old: &Value, paths: [&str; 2]) -> FieldErrors {
     let changed = paths.into_iter().filter(|path| !same_at(new, old, path));
-    changed.map(|path| field::invalid(&FieldPath::new(path), Value::Null, IMMUTABLE)).collect()
+    changed
+        .map(|path| field::invalid(&FieldPath::new(path), Value::Null, IMMUTABLE))
+        .collect()
 }

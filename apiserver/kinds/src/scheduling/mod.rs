@@ -10,5 +10,9 @@ mod workload;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&priorityclass::PriorityClassStrategy, &pod_group::PodGroupStrategy, &workload::WorkloadStrategy]
+    vec![
+        &priorityclass::PriorityClassStrategy,
+        &pod_group::PodGroupStrategy,
+        &workload::WorkloadStrategy,
+    ]
 }

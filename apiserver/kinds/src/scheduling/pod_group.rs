@@ -64,8 +64,15 @@ impl Strategy for PodGroupStrategy {
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
-        errors.extend(immutable(new, old, ["spec.podGroupTemplateRef", "spec.schedulingPolicy"]));
-        errors.extend(conditions::validate(&new["status"], &FieldPath::new("status.conditions")));
+        errors.extend(immutable(
+            new,
+            old,
+            ["spec.podGroupTemplateRef", "spec.schedulingPolicy"],
+        ));
+        errors.extend(conditions::validate(
+            &new["status"],
+            &FieldPath::new("status.conditions"),
+        ));
         errors
     }
 
@@ -74,16 +81,30 @@ impl Strategy for PodGroupStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        let policy = if at(obj, "spec.schedulingPolicy.gang").is_some() { "Gang" } else { "Basic" };
+        let policy = if at(obj, "spec.schedulingPolicy.gang").is_some() {
+            "Gang"
+        } else {
+            "Basic"
+        };
         let workload = columns::or_none(str_at(obj, "spec.podGroupTemplateRef.workload.workloadName"));
-        let condition = |name| list_at(obj, "status.conditions").iter().find(|one| one["type"] == name);
+        let condition = |name| {
+            list_at(obj, "status.conditions")
+                .iter()
+                .find(|one| one["type"] == name)
+        };
         let status = match (condition("DisruptionTarget"), condition("PodGroupScheduled")) {
             (Some(disruption), _) => str_at(disruption, "reason"),
             (_, Some(scheduled)) if scheduled["status"] == "True" => "Scheduled",
             (_, Some(_)) => "Unschedulable",
             (None, None) => "Pending",
         };
-        vec![columns::name(obj), json!(policy), json!(workload), json!(status), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(policy),
+            json!(workload),
+            json!(status),
+            columns::age(obj, now),
+        ]
     }
 }
 

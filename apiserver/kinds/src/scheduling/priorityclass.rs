@@ -37,9 +37,15 @@ pub const GLOBAL_DEFAULT: &str = "globalDefault";
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::integer("Value", "Priority of pods with this class."),
-    TableColumn::boolean("Global-Default", "Whether this is the default for pods without a class."),
+    TableColumn::boolean(
+        "Global-Default",
+        "Whether this is the default for pods without a class.",
+    ),
     TableColumn::AGE,
-    TableColumn::text("PreemptionPolicy", "Whether pods with this class can preempt others."),
+    TableColumn::text(
+        "PreemptionPolicy",
+        "Whether pods with this class can preempt others.",
+    ),
 ];
 
 pub(super) struct PriorityClassStrategy;
@@ -65,7 +71,11 @@ impl Strategy for PriorityClassStrategy {
             None | Some("PreemptLowerPriority" | "Never") => {}
             Some("") => errors.push(field::required(&path, "")),
             Some(policy) => {
-                errors.push(field::not_supported(&path, policy, &["PreemptLowerPriority", "Never"]));
+                errors.push(field::not_supported(
+                    &path,
+                    policy,
+                    &["PreemptLowerPriority", "Never"],
+                ));
             }
         }
         errors
@@ -74,7 +84,10 @@ impl Strategy for PriorityClassStrategy {
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if int_at(new, "value").unwrap_or(0) != int_at(old, "value").unwrap_or(0) {
-            errors.push(field::forbidden(&FieldPath::new("value"), "may not be changed in an update."));
+            errors.push(field::forbidden(
+                &FieldPath::new("value"),
+                "may not be changed in an update.",
+            ));
         }
         errors.extend(validate_immutable(new, old, "preemptionPolicy"));
         errors
@@ -95,7 +108,11 @@ impl Strategy for PriorityClassStrategy {
     }
 
     fn attributes(&self, obj: &Value) -> Vec<(&'static str, String)> {
-        if is_default(obj) { vec![(GLOBAL_DEFAULT, "true".to_owned())] } else { Vec::new() }
+        if is_default(obj) {
+            vec![(GLOBAL_DEFAULT, "true".to_owned())]
+        } else {
+            Vec::new()
+        }
     }
 }
 
@@ -145,11 +162,20 @@ mod tests {
 
     fn check(name: &str, value: i64, default: bool, text: &str) {
         let class = json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
-        let errors: Vec<String> =
-            PriorityClassStrategy.validate(&class).iter().map(|error| error.detail.clone()).collect();
+        let errors: Vec<String> = PriorityClassStrategy
+            .validate(&class)
+            .iter()
+            .map(|error| error.detail.clone())
+            .collect();
         let texts: Vec<&str> = text.split('|').filter(|text| !text.is_empty()).collect();
         assert_eq!(errors.len(), texts.len(), "{errors:?}");
-        assert!(errors.iter().zip(texts).all(|(error, text)| error.ends_with(text)), "{errors:?}");
+        assert!(
+            errors
+                .iter()
+                .zip(texts)
+                .all(|(error, text)| error.ends_with(text)),
+            "{errors:?}"
+        );
     }
 
     #[test]
@@ -170,6 +196,11 @@ mod tests {
             true,
             "error: globalDefault of system-node-critical PriorityClass must be false",
         );
-        check("system-x", 1, false, "error: system-x is not a known system priority class");
+        check(
+            "system-x",
+            1,
+            false,
+            "error: system-x is not a known system priority class",
+        );
     }
 }

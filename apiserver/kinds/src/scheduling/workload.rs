@@ -40,7 +40,9 @@ impl Strategy for WorkloadStrategy {
                 errors.extend(named(controller, "apiGroup", &path, dns_subdomain));
             }
             for name in ["kind", "name"] {
-                errors.extend(named(controller, name, &path, |text| path_segment_rule(text, false)));
+                errors.extend(named(controller, name, &path, |text| {
+                    path_segment_rule(text, false)
+                }));
             }
         }
         errors.extend(templates(list_at(obj, TEMPLATES)));
@@ -73,7 +75,10 @@ fn templates(all: &[Value]) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, template) in all.iter().enumerate() {
         let path = path.index(index);
-        if all[..index].iter().any(|earlier| earlier["name"] == template["name"]) {
+        if all[..index]
+            .iter()
+            .any(|earlier| earlier["name"] == template["name"])
+        {
             let (name, policy) = (&template["name"], &template["schedulingPolicy"]);
             let text =
                 format!(r#"{{"name":{name},"schedulingPolicy":{policy},"schedulingConstraints":null}}"#);

@@ -21,11 +21,26 @@ const TOKENS_IN_SECRETS: &str = "spec.serviceAccountTokenInSecrets is unset; if 
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn::boolean("AttachRequired", "Whether volumes are attached to a node before they are mounted."),
-    TableColumn::boolean("PodInfoOnMount", "Whether the driver gets information about the pod of a volume."),
-    TableColumn::boolean("StorageCapacity", "Whether the driver reports its available capacity."),
-    TableColumn::text("TokenRequests", "Audiences of the tokens that the driver requires."),
-    TableColumn::boolean("RequiresRepublish", "Whether mounted volumes are periodically published again."),
+    TableColumn::boolean(
+        "AttachRequired",
+        "Whether volumes are attached to a node before they are mounted.",
+    ),
+    TableColumn::boolean(
+        "PodInfoOnMount",
+        "Whether the driver gets information about the pod of a volume.",
+    ),
+    TableColumn::boolean(
+        "StorageCapacity",
+        "Whether the driver reports its available capacity.",
+    ),
+    TableColumn::text(
+        "TokenRequests",
+        "Audiences of the tokens that the driver requires.",
+    ),
+    TableColumn::boolean(
+        "RequiresRepublish",
+        "Whether mounted volumes are periodically published again.",
+    ),
     TableColumn::text("Modes", "Lifecycle modes of volumes that the driver supports."),
     TableColumn::AGE,
 ];
@@ -40,7 +55,12 @@ impl Strategy for CsiDriverStrategy {
     fn default(&self, obj: &mut Value) {
         set_default(obj, "spec.attachRequired", true);
         set_default(obj, "spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
-        for name in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
+        for name in [
+            "podInfoOnMount",
+            "storageCapacity",
+            "requiresRepublish",
+            "seLinuxMount",
+        ] {
             set_default(obj, &format!("spec.{name}"), false);
         }
         if list_at(obj, "spec.volumeLifecycleModes").is_empty() {
@@ -62,9 +82,10 @@ impl Strategy for CsiDriverStrategy {
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new));
         // Upstream's error contains a slightly different name for the first of them.
-        for (name, printed) in
-            [("attachRequired", "attachedRequired"), ("volumeLifecycleModes", "volumeLifecycleModes")]
-        {
+        for (name, printed) in [
+            ("attachRequired", "attachedRequired"),
+            ("volumeLifecycleModes", "volumeLifecycleModes"),
+        ] {
             let path = format!("spec.{name}");
             if !same_at(new, old, &path) {
                 errors.push(field::invalid(
@@ -81,7 +102,11 @@ impl Strategy for CsiDriverStrategy {
         let changed = old.is_none_or(|old| !same_at(new, old, "spec.tokenRequests"));
         let asks = !list_at(new, "spec.tokenRequests").is_empty();
         let unset = at(new, "spec.serviceAccountTokenInSecrets").is_none();
-        if changed && asks && unset { vec![TOKENS_IN_SECRETS.to_owned()] } else { Vec::new() }
+        if changed && asks && unset {
+            vec![TOKENS_IN_SECRETS.to_owned()]
+        } else {
+            Vec::new()
+        }
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -91,8 +116,10 @@ impl Strategy for CsiDriverStrategy {
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let flag =
             |name: &str, default: bool| json!(bool_at(obj, &format!("spec.{name}")).unwrap_or(default));
-        let audiences: Vec<&str> =
-            list_at(obj, "spec.tokenRequests").iter().map(|request| str_at(request, "audience")).collect();
+        let audiences: Vec<&str> = list_at(obj, "spec.tokenRequests")
+            .iter()
+            .map(|request| str_at(request, "audience"))
+            .collect();
         let tokens = match at(obj, "spec.tokenRequests") {
             Some(_) => audiences.join(","),
             None => "<unset>".to_owned(),
@@ -104,7 +131,9 @@ impl Strategy for CsiDriverStrategy {
             flag("storageCapacity", false),
             json!(tokens),
             flag("requiresRepublish", false),
-            json!(columns::or_none(&strings_at(obj, "spec.volumeLifecycleModes").join(","))),
+            json!(columns::or_none(
+                &strings_at(obj, "spec.volumeLifecycleModes").join(",")
+            )),
             columns::age(obj, now),
         ]
     }
@@ -135,7 +164,11 @@ fn spec_errors(obj: &Value) -> FieldErrors {
     for mode in strings_at(obj, "spec.volumeLifecycleModes") {
         let modes = ["Persistent", "Ephemeral"];
         if !modes.contains(&mode) {
-            errors.push(field::not_supported(&path.child("volumeLifecycleModes"), mode, &modes));
+            errors.push(field::not_supported(
+                &path.child("volumeLifecycleModes"),
+                mode,
+                &modes,
+            ));
         }
     }
     if at(obj, "spec.seLinuxMount").is_none() {
@@ -148,7 +181,10 @@ fn spec_errors(obj: &Value) -> FieldErrors {
         let text = "must be greater than or equal to 10 seconds";
         errors.push(field::invalid(&path.child(period), seconds, text));
     }
-    errors.extend(tokens_in_secrets(obj, &path.child("serviceAccountTokenInSecrets")));
+    errors.extend(tokens_in_secrets(
+        obj,
+        &path.child("serviceAccountTokenInSecrets"),
+    ));
     errors
 }
 
@@ -168,7 +204,9 @@ fn token_requests(obj: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::duplicate(&path.child("audience"), audience));
             continue;
         }
-        let Some(seconds) = int_at(request, "expirationSeconds") else { continue };
+        let Some(seconds) = int_at(request, "expirationSeconds") else {
+            continue;
+        };
         errors.extend(token_validity_error(seconds, &path.child("expirationSeconds")));
     }
     errors

@@ -18,8 +18,11 @@ use crate::{ResourceDescriptor, Strategy, Subresource};
 /// Maximum length of a node's ID for a driver.
 const NODE_ID_MAX: usize = 256;
 
-const COLUMNS: &[TableColumn] =
-    &[TableColumn::NAME, TableColumn::integer("Drivers", "Number of drivers on the node."), TableColumn::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Drivers", "Number of drivers on the node."),
+    TableColumn::AGE,
+];
 
 pub(super) struct CsiNodeStrategy;
 
@@ -32,7 +35,11 @@ impl Strategy for CsiNodeStrategy {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, driver) in list_at(obj, "spec.drivers").iter().enumerate() {
-            errors.extend(driver_errors(driver, &mut seen, &FieldPath::new("spec.drivers").index(index)));
+            errors.extend(driver_errors(
+                driver,
+                &mut seen,
+                &FieldPath::new("spec.drivers").index(index),
+            ));
         }
         errors
     }
@@ -55,7 +62,11 @@ impl Strategy for CsiNodeStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(list_at(obj, "spec.drivers").len()), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(list_at(obj, "spec.drivers").len()),
+            columns::age(obj, now),
+        ]
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -75,10 +86,18 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Fie
         errors.push(field::required(&node_path, ""));
     }
     if node.len() > NODE_ID_MAX {
-        errors.push(field::invalid(&node_path, node, format!("must be {NODE_ID_MAX} characters or less")));
+        errors.push(field::invalid(
+            &node_path,
+            node,
+            format!("must be {NODE_ID_MAX} characters or less"),
+        ));
     }
     if let Some(count) = int_at(driver, "allocatable.count").filter(|count| *count < 0) {
-        errors.push(field::invalid(&path.child("allocatable").child("count"), count, NOT_NEGATIVE));
+        errors.push(field::invalid(
+            &path.child("allocatable").child("count"),
+            count,
+            NOT_NEGATIVE,
+        ));
     }
     if !seen.insert(name) {
         errors.push(field::duplicate(&path.child("name"), name));

@@ -30,10 +30,20 @@ impl Strategy for CsiStorageCapacityStrategy {
         let broken =
             !validate_label_selector(old, "nodeTopology", SelectorValidationOptions::default(), &path)
                 .is_empty();
-        let mut errors = validate(new, SelectorValidationOptions { any_values: broken, any_operator: false });
+        let mut errors = validate(
+            new,
+            SelectorValidationOptions {
+                any_values: broken,
+                any_operator: false,
+            },
+        );
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "nodeTopology") {
-            errors.push(field::invalid(&path, internal::bad_value("l", at(new, "nodeTopology")), IMMUTABLE));
+            errors.push(field::invalid(
+                &path,
+                internal::bad_value("l", at(new, "nodeTopology")),
+                IMMUTABLE,
+            ));
         }
         errors.extend(validate_immutable(new, old, "storageClassName"));
         errors
@@ -65,12 +75,24 @@ impl Strategy for CsiStorageCapacityStrategy {
 
 fn validate(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
-    errors.extend(validate_label_selector(obj, "nodeTopology", leniency, &FieldPath::new("nodeTopology")));
+    errors.extend(validate_label_selector(
+        obj,
+        "nodeTopology",
+        leniency,
+        &FieldPath::new("nodeTopology"),
+    ));
     let class = str_at(obj, "storageClassName");
     let path = FieldPath::new("storageClassName");
     errors.extend(field::invalid_each(&path, class, dns_subdomain(class)));
-    if let Some(capacity) = at(obj, "capacity").map(quantity::of).filter(quantity::is_negative) {
-        errors.push(field::invalid(&FieldPath::new("capacity"), capacity.to_string(), NOT_NEGATIVE));
+    if let Some(capacity) = at(obj, "capacity")
+        .map(quantity::of)
+        .filter(quantity::is_negative)
+    {
+        errors.push(field::invalid(
+            &FieldPath::new("capacity"),
+            capacity.to_string(),
+            NOT_NEGATIVE,
+        ));
     }
     errors
 }

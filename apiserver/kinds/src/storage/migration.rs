@@ -14,7 +14,10 @@ use crate::{ResourceDescriptor, Strategy, Subresource, conditions, meta};
 const COLUMNS: &[TableColumn] = &[
     TableColumn::text("Name", "Name of the migration."),
     TableColumn::text("Resource", "The resource whose objects are written."),
-    TableColumn::text("Status", "Whether the migration runs, has succeeded or has failed."),
+    TableColumn::text(
+        "Status",
+        "Whether the migration runs, has succeeded or has failed.",
+    ),
 ];
 
 pub(super) struct StorageMigrationStrategy;
@@ -56,7 +59,11 @@ impl Strategy for StorageMigrationStrategy {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
-        let mut errors = if sub == Subresource::Status { FieldErrors::new() } else { self.validate(new) };
+        let mut errors = if sub == Subresource::Status {
+            FieldErrors::new()
+        } else {
+            self.validate(new)
+        };
         errors.extend(meta::validate_update(new, old));
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
@@ -76,20 +83,35 @@ impl Strategy for StorageMigrationStrategy {
     }
 
     fn row(&self, obj: &Value, _now: jiff::Timestamp) -> Vec<Value> {
-        let state = ["Failed", "Succeeded", "Running"].into_iter().find(|state| is(obj, state));
-        vec![columns::name(obj), json!(resource_of(obj)), json!(state.unwrap_or("Unknown"))]
+        let state = ["Failed", "Succeeded", "Running"]
+            .into_iter()
+            .find(|state| is(obj, state));
+        vec![
+            columns::name(obj),
+            json!(resource_of(obj)),
+            json!(state.unwrap_or("Unknown")),
+        ]
     }
 }
 
 /// The resource of a migration, as `plural.group`.
 pub fn resource_of(obj: &Value) -> String {
-    let (plural, group) = (str_at(obj, "spec.resource.resource"), str_at(obj, "spec.resource.group"));
-    if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") }
+    let (plural, group) = (
+        str_at(obj, "spec.resource.resource"),
+        str_at(obj, "spec.resource.group"),
+    );
+    if group.is_empty() {
+        plural.to_owned()
+    } else {
+        format!("{plural}.{group}")
+    }
 }
 
 /// Whether a condition of a migration is true.
 pub fn is(obj: &Value, condition: &str) -> bool {
-    list_at(obj, "status.conditions").iter().any(|one| one["type"] == condition && one["status"] == "True")
+    list_at(obj, "status.conditions")
+        .iter()
+        .any(|one| one["type"] == condition && one["status"] == "True")
 }
 
 fn validate_status(new: &Value, old: &Value) -> FieldErrors {
@@ -110,8 +132,14 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
             is(new, "Succeeded") && is(new, "Failed"),
             "Both success and failed conditions cannot be true at the same time",
         ),
-        (is_undone("Succeeded"), "Success condition cannot be set to false once it is true"),
-        (is_undone("Failed"), "Failed condition cannot be set to false once it is true"),
+        (
+            is_undone("Succeeded"),
+            "Success condition cannot be set to false once it is true",
+        ),
+        (
+            is_undone("Failed"),
+            "Failed condition cannot be set to false once it is true",
+        ),
     ];
     let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
     errors.extend(broken.map(|(_, text)| field::invalid(&path, new["status"]["conditions"].clone(), text)));

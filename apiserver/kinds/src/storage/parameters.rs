@@ -40,7 +40,12 @@ pub(super) fn validate(class: &Value, emptiness: EmptyParameters) -> FieldErrors
         .filter(|(key, _)| key.is_empty())
         .map(|(key, _)| field::invalid(&path, *key, "field can not be empty."))
         .collect();
-    if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
+    if entries
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum::<usize>()
+        > BYTES_MAX
+    {
         errors.push(field::too_long(&path, BYTES_MAX));
     }
     if entries.is_empty() && emptiness == EmptyParameters::Refused {

@@ -16,8 +16,10 @@ use crate::tree::{at, bool_at, list_at, set_default, str_at, strings_at};
 use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Annotations that mark the default class, the current one first.
-const DEFAULT_ANNOTATIONS: [&str; 2] =
-    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+const DEFAULT_ANNOTATIONS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
 
 /// The name under which default classes are indexed with the value `true`.
 pub const IS_DEFAULT: &str = "isDefault";
@@ -28,7 +30,10 @@ const FIXED: [&str; 4] = ["parameters", "provisioner", "reclaimPolicy", "volumeB
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("Provisioner", "Driver that provisions the volumes."),
-    TableColumn::text("ReclaimPolicy", "What happens to a volume when its claim is deleted."),
+    TableColumn::text(
+        "ReclaimPolicy",
+        "What happens to a volume when its claim is deleted.",
+    ),
     TableColumn::text("VolumeBindingMode", "When a claim is bound to a volume."),
     TableColumn::text("AllowVolumeExpansion", "Whether claims can be expanded."),
     TableColumn::AGE,
@@ -48,7 +53,10 @@ impl Strategy for StorageClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        errors.extend(parameters::provisioner(str_at(obj, "provisioner"), &FieldPath::new("provisioner")));
+        errors.extend(parameters::provisioner(
+            str_at(obj, "provisioner"),
+            &FieldPath::new("provisioner"),
+        ));
         errors.extend(parameters::validate(obj, EmptyParameters::Allowed));
         let policy = str_at(obj, "reclaimPolicy");
         if !matches!(policy, "" | "Delete" | "Retain") {
@@ -106,7 +114,11 @@ impl Strategy for StorageClassStrategy {
     }
 
     fn attributes(&self, obj: &Value) -> Vec<(&'static str, String)> {
-        if is_default(obj) { vec![(IS_DEFAULT, "true".to_owned())] } else { Vec::new() }
+        if is_default(obj) {
+            vec![(IS_DEFAULT, "true".to_owned())]
+        } else {
+            Vec::new()
+        }
     }
 
     fn returns_deleted_object(&self) -> bool {
@@ -116,14 +128,19 @@ impl Strategy for StorageClassStrategy {
 
 /// Whether this is the default class for claims.
 pub fn is_default(class: &Value) -> bool {
-    DEFAULT_ANNOTATIONS.iter().any(|name| meta::annotation(class, name) == Some("true"))
+    DEFAULT_ANNOTATIONS
+        .iter()
+        .any(|name| meta::annotation(class, name) == Some("true"))
 }
 
 /// Chooses the newest default class. If several have the same age, the first by name is chosen.
 pub fn choose_default(classes: &[Value]) -> Option<&Value> {
     let age = |class: &&Value| {
         let created = str_at(class, "metadata.creationTimestamp").to_owned();
-        (std::cmp::Reverse(created), str_at(class, "metadata.name").to_owned())
+        (
+            std::cmp::Reverse(created),
+            str_at(class, "metadata.name").to_owned(),
+        )
     };
     classes.iter().filter(|class| is_default(class)).min_by_key(age)
 }
@@ -133,7 +150,11 @@ fn binding_mode(obj: &Value) -> Option<FieldError> {
     match at(obj, "volumeBindingMode").and_then(Value::as_str) {
         None => Some(field::required(&path, "")),
         Some("Immediate" | "WaitForFirstConsumer") => None,
-        Some(mode) => Some(field::not_supported(&path, mode, &["Immediate", "WaitForFirstConsumer"])),
+        Some(mode) => Some(field::not_supported(
+            &path,
+            mode,
+            &["Immediate", "WaitForFirstConsumer"],
+        )),
     }
 }
 

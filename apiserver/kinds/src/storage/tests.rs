@@ -25,7 +25,14 @@ fn the_newest_default_class_is_chosen_and_then_the_first_by_name() {
     };
     check(&[], "");
     check(&[class("a", old, false)], "");
-    check(&[class("a", old, true), class("b", new, true), class("c", new, false)], "b");
+    check(
+        &[
+            class("a", old, true),
+            class("b", new, true),
+            class("c", new, false),
+        ],
+        "b",
+    );
     check(&[class("b", new, true), class("a", new, true)], "a");
 }
 
@@ -35,8 +42,10 @@ fn an_inline_volume_must_not_have_fields_of_persistent_volumes() {
     let csi = json!({"driver": "d", "volumeHandle": "h"});
     let good = attachment(json!({"accessModes": ["ReadWriteOnce"], "csi": csi}));
     assert_eq!(errors("volumeattachments", &good), Vec::<String>::new());
-    let bad = attachment(json!({"accessModes": ["ReadWriteOnce"], "csi": csi, "capacity": {"storage": "1"},
-        "volumeMode": "Block", "persistentVolumeReclaimPolicy": "Delete"}));
+    let bad = attachment(
+        json!({"accessModes": ["ReadWriteOnce"], "csi": csi, "capacity": {"storage": "1"},
+        "volumeMode": "Block", "persistentVolumeReclaimPolicy": "Delete"}),
+    );
     assert_eq!(
         errors("volumeattachments", &bad),
         [
@@ -52,8 +61,10 @@ fn an_empty_topology_term_has_as_many_duplicates_as_upstream_reports() {
     let class = json!({"metadata": {"name": "c"}, "provisioner": "p", "volumeBindingMode": "Immediate",
         "allowedTopologies": [{}, {}]});
     let text = "allowedTopologies[%].matchLabelExpressions: Duplicate value: \"\"";
-    let expected: Vec<String> =
-        [0, 0, 1, 1, 1].iter().map(|index| text.replace('%', &index.to_string())).collect();
+    let expected: Vec<String> = [0, 0, 1, 1, 1]
+        .iter()
+        .map(|index| text.replace('%', &index.to_string()))
+        .collect();
     assert_eq!(errors("storageclasses", &class), expected);
 }
 
@@ -66,7 +77,10 @@ fn drivers_of_a_node_are_immutable_except_for_the_volume_limit() {
         let errors = strategy.validate_update(Subresource::None, &node(driver), &old);
         assert_eq!(errors.len(), count, "{errors:?}");
     };
-    check(json!({"name": "d", "nodeID": "1", "allocatable": {"count": 5}}), 0);
+    check(
+        json!({"name": "d", "nodeID": "1", "allocatable": {"count": 5}}),
+        0,
+    );
     check(json!({"name": "d", "nodeID": "2"}), 1);
     check(json!({"name": "e", "nodeID": "2"}), 0);
 }

@@ -24,7 +24,10 @@ const ONE_SOURCE: &str = "must specify exactly one of inlineVolumeSpec and persi
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn { format: "name", ..TableColumn::text("Attacher", "Driver that attaches the volume.") },
+    TableColumn {
+        format: "name",
+        ..TableColumn::text("Attacher", "Driver that attaches the volume.")
+    },
     TableColumn::text("PV", "Name of the volume."),
     TableColumn::text("Node", "Name of the node."),
     TableColumn::boolean("Attached", "Whether the volume is attached."),
@@ -121,11 +124,21 @@ fn status_errors(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
     let entries = entries_at(obj, "status.attachmentMetadata");
-    if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
-        errors.push(field::too_long(&path.child("attachmentMetadata"), METADATA_BYTES_MAX));
+    if entries
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum::<usize>()
+        > METADATA_BYTES_MAX
+    {
+        errors.push(field::too_long(
+            &path.child("attachmentMetadata"),
+            METADATA_BYTES_MAX,
+        ));
     }
     for name in ["attachError", "detachError"] {
-        let Some(failure) = at(obj, &format!("status.{name}")) else { continue };
+        let Some(failure) = at(obj, &format!("status.{name}")) else {
+            continue;
+        };
         let path = path.child(name);
         if str_at(failure, "message").len() > MESSAGE_BYTES_MAX {
             errors.push(field::too_long(&path.child("message"), METADATA_BYTES_MAX));

@@ -27,7 +27,10 @@ impl Strategy for VolumeAttributesClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        errors.extend(parameters::provisioner(str_at(obj, "driverName"), &FieldPath::new("driverName")));
+        errors.extend(parameters::provisioner(
+            str_at(obj, "driverName"),
+            &FieldPath::new("driverName"),
+        ));
         errors.extend(parameters::validate(obj, EmptyParameters::Refused));
         errors
     }
@@ -49,7 +52,11 @@ impl Strategy for VolumeAttributesClassStrategy {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        vec![columns::name(obj), json!(str_at(obj, "driverName")), columns::age(obj, now)]
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "driverName")),
+            columns::age(obj, now),
+        ]
     }
 
     fn returns_deleted_object(&self) -> bool {

@@ -19,7 +19,10 @@ fn definition(versions: &str, stored: &str) -> Stored {
         "acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}],
         "storedVersions": stored.split(' ').collect::<Value>(),
     });
-    object(&format!("{DEFINITION} d"), json!({"metadata": {"generation": 2}, "spec": spec, "status": status}))
+    object(
+        &format!("{DEFINITION} d"),
+        json!({"metadata": {"generation": 2}, "spec": spec, "status": status}),
+    )
 }
 
 fn with((key, mut tree): Stored, path: &str, value: &str) -> Stored {
@@ -52,15 +55,32 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
         run(way, "*", &old(), &[definition("v1 v0", "v0 v1")]).is(&["+ widgets/w"]);
     }
     for way in [RestoreMode::Restore, RestoreMode::Revert] {
-        run(way, "widgets/w", &old(), &[definition("v1", "v1"), widget("v1", json!({"size": 2}))])
-            .is(&["~ widgets/w", converted])
-            .has("widgets/w", "/spec/size", json!(1));
+        run(
+            way,
+            "widgets/w",
+            &old(),
+            &[definition("v1", "v1"), widget("v1", json!({"size": 2}))],
+        )
+        .is(&["~ widgets/w", converted])
+        .has("widgets/w", "/spec/size", json!(1));
     }
-    run(RestoreMode::Restore, "*", &old(), &[definition("v1", "v1"), widget("v1", json!({"size": 1}))])
-        .is(&[]);
+    run(
+        RestoreMode::Restore,
+        "*",
+        &old(),
+        &[definition("v1", "v1"), widget("v1", json!({"size": 1}))],
+    )
+    .is(&[]);
     let source = view(&[definition("v1", "v1"), widget("v0", json!({"size": 1}))]);
-    Outcome::of(imported(StateAtRevision { view: &source, open: &open }), &source, &source)
-        .is(&["~ widgets/w", converted]);
+    Outcome::of(
+        imported(StateAtRevision {
+            view: &source,
+            open: &open,
+        }),
+        &source,
+        &source,
+    )
+    .is(&["~ widgets/w", converted]);
 }
 
 #[test]
@@ -68,10 +88,22 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
     let now = definition("v1", "v1");
     let cases = [
         (vec![], "is gone"),
-        (vec![with(now.clone(), "spec.conversion.strategy", "Webhook")], "only the webhook"),
-        (vec![with(now.clone(), "spec.scope", "Cluster")], "another kind or scope"),
-        (vec![with(now.clone(), "status.acceptedNames.kind", "Gadget")], "another kind or scope"),
-        (vec![with(now.clone(), "metadata.deletionTimestamp", NOW)], "is being deleted"),
+        (
+            vec![with(now.clone(), "spec.conversion.strategy", "Webhook")],
+            "only the webhook",
+        ),
+        (
+            vec![with(now.clone(), "spec.scope", "Cluster")],
+            "another kind or scope",
+        ),
+        (
+            vec![with(now.clone(), "status.acceptedNames.kind", "Gadget")],
+            "another kind or scope",
+        ),
+        (
+            vec![with(now.clone(), "metadata.deletionTimestamp", NOW)],
+            "is being deleted",
+        ),
     ];
     for way in WAYS {
         for (now, why) in &cases {
@@ -79,23 +111,40 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
             run(way, "widgets/w", &old(), now)
                 .is(&[&format!("refused: widgets.example.com/w cannot come back…{why}")]);
         }
-        for (spec, why) in
-            [(json!({"colour": "red"}), "lacks the fields spec.colour"), (json!({"size": 10}), "refuses it")]
-        {
+        for (spec, why) in [
+            (json!({"colour": "red"}), "lacks the fields spec.colour"),
+            (json!({"size": 10}), "refuses it"),
+        ] {
             run(way, "*", &[widget("v0", spec)], std::slice::from_ref(&now))
                 .is(&[&format!("! widgets/w is left out…{why}")]);
         }
-        run(way, "*", &[widget("v1", json!({"size": 1, "colour": "red"}))], std::slice::from_ref(&now))
-            .is(&["+ widgets/w", "! widgets/w loses the fields spec.colour"]);
+        run(
+            way,
+            "*",
+            &[widget("v1", json!({"size": 1, "colour": "red"}))],
+            std::slice::from_ref(&now),
+        )
+        .is(&["+ widgets/w", "! widgets/w loses the fields spec.colour"]);
     }
     // An unchanged definition has kept the object although its schema refuses it.
-    run(RestoreMode::Restore, "*", &[now.clone(), widget("v1", json!({"size": 10}))], &[now])
-        .is(&["+ widgets/w"]);
+    run(
+        RestoreMode::Restore,
+        "*",
+        &[now.clone(), widget("v1", json!({"size": 10}))],
+        &[now],
+    )
+    .is(&["+ widgets/w"]);
 }
 
 #[test]
 fn a_restore_stores_no_version_that_an_administrator_may_remove() {
-    let webhook = |stored| [with(definition("v1 v0", stored), "spec.conversion.strategy", "Webhook")];
+    let webhook = |stored| {
+        [with(
+            definition("v1 v0", stored),
+            "spec.conversion.strategy",
+            "Webhook",
+        )]
+    };
     run(RestoreMode::Restore, "*", &old(), &webhook("v0 v1")).is(&["+ widgets/w"]);
     run(RestoreMode::Restore, "*", &old(), &webhook("v1")).is(&["! widgets/w is left out"]);
     run(RestoreMode::Undelete, "*", &old(), &webhook("v1")).is(&["+ widgets/w"]);
@@ -104,44 +153,76 @@ fn a_restore_stores_no_version_that_an_administrator_may_remove() {
 #[test]
 fn a_definition_keeps_the_versions_of_present_objects() {
     let (present, refusal) = (widget("v1", json!({})), "refused: …had no version v1");
-    run(RestoreMode::Revert, DEFINITION, &old(), &[definition("v1", "v1"), present.clone()]).is(&[refusal]);
+    run(
+        RestoreMode::Revert,
+        DEFINITION,
+        &old(),
+        &[definition("v1", "v1"), present.clone()],
+    )
+    .is(&[refusal]);
     for way in WAYS {
         run(way, DEFINITION, &old(), std::slice::from_ref(&present)).is(&[refusal]);
     }
-    run(RestoreMode::Restore, DEFINITION, &[definition("v0 v1", "v0")], &[present]).has(
+    run(
+        RestoreMode::Restore,
         DEFINITION,
-        "/status/storedVersions",
-        json!(["v0", "v1"]),
-    );
+        &[definition("v0 v1", "v0")],
+        &[present],
+    )
+    .has(DEFINITION, "/status/storedVersions", json!(["v0", "v1"]));
 }
 
 #[test]
 fn the_garbage_collector_leaves_what_comes_back() {
     let then = [owned(plain("configmaps/c c"), "example.com/v0 Widget w w")];
-    let (owner, lost) = (widget("v1", json!({})), "! configmaps/c comes back without its owners…Widget w");
+    let (owner, lost) = (
+        widget("v1", json!({})),
+        "! configmaps/c comes back without its owners…Widget w",
+    );
     let gone = [
         vec![],
         vec![definition("v1", "v1")],
-        vec![definition("v1", "v1"), with(owner.clone(), "metadata.uid", "other")],
-        vec![definition("v1", "v1"), with(owner.clone(), "metadata.deletionTimestamp", NOW)],
+        vec![
+            definition("v1", "v1"),
+            with(owner.clone(), "metadata.uid", "other"),
+        ],
+        vec![
+            definition("v1", "v1"),
+            with(owner.clone(), "metadata.deletionTimestamp", NOW),
+        ],
     ];
     for way in WAYS {
         for now in &gone {
-            run(way, "configmaps/c", &then, now).is(&["+ configmaps/c", lost]).has(
-                "configmaps/c",
-                "/metadata/ownerReferences",
-                Value::Null,
-            );
+            run(way, "configmaps/c", &then, now)
+                .is(&["+ configmaps/c", lost])
+                .has("configmaps/c", "/metadata/ownerReferences", Value::Null);
         }
-        run(way, "configmaps/c", &then, &[definition("v1", "v1"), owner.clone()])
-            .is(&["+ configmaps/c", "! configmaps/c has the controller Widget w"])
-            .has("configmaps/c", "/metadata/ownerReferences/0/apiVersion", json!("example.com/v1"));
+        run(
+            way,
+            "configmaps/c",
+            &then,
+            &[definition("v1", "v1"), owner.clone()],
+        )
+        .is(&["+ configmaps/c", "! configmaps/c has the controller Widget w"])
+        .has(
+            "configmaps/c",
+            "/metadata/ownerReferences/0/apiVersion",
+            json!("example.com/v1"),
+        );
     }
     let source = view(&[
         owned(plain("secrets/s s"), "v1 ConfigMap c c"),
         owned(plain("pods/p p"), "v1 ConfigMap c c"),
     ]);
-    Outcome::of(imported(StateAtRevision { view: &source, open: &open }), &source, &source).is(&[
+    Outcome::of(
+        imported(StateAtRevision {
+            view: &source,
+            open: &open,
+        }),
+        &source,
+        &source,
+    )
+    .is(&[
         "~ secrets/s",
         "! pods/p is deleted by the garbage collector",
         "! secrets/s comes back without its owners",
@@ -151,7 +232,10 @@ fn the_garbage_collector_leaves_what_comes_back() {
 #[test]
 fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
     let of = |head, uid| owned(plain(head), &format!("apps/v1 StatefulSet db {uid}"));
-    let then = [plain("statefulsets/db a"), of("persistentvolumeclaims/old c", "a")];
+    let then = [
+        plain("statefulsets/db a"),
+        of("persistentvolumeclaims/old c", "a"),
+    ];
     let now = [
         plain("statefulsets/db b"),
         of("persistentvolumeclaims/old c", "b"),
@@ -167,26 +251,39 @@ fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
                 "~ statefulsets/db",
                 "! persistentvolumeclaims/new is deleted by the garbage collector",
             ])
-            .has("persistentvolumeclaims/old", "/metadata/ownerReferences/0/uid", json!("a"));
+            .has(
+                "persistentvolumeclaims/old",
+                "/metadata/ownerReferences/0/uid",
+                json!("a"),
+            );
     }
 }
 
 fn service(head: &str, address: &str, port: u16, chosen: &str) -> Stored {
     let managers = json!([{"fieldsV1": {"f:spec": {format!("f:{chosen}"): {}}}}]);
     let spec = json!({"type": "NodePort", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": 80, "nodePort": port}]});
-    object(head, json!({"metadata": {"managedFields": managers}, "spec": spec}))
+    object(
+        head,
+        json!({"metadata": {"managedFields": managers}, "spec": spec}),
+    )
 }
 
 #[test]
 fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
     let parent = json!({"resource": "services", "namespace": "other", "name": "rival"});
     let now = [
-        object("servicecidrs/kubernetes r", json!({"spec": {"cidrs": ["10.0.0.0/24"]}})),
+        object(
+            "servicecidrs/kubernetes r",
+            json!({"spec": {"cidrs": ["10.0.0.0/24"]}}),
+        ),
         object("ipaddresses/10.0.0.5 i", json!({"spec": {"parentRef": parent}})),
         moved(service("services/rival r", "10.0.0.5", 30_005, "type"), "other"),
     ];
-    let lines =
-        ["+ services/web", "! services/web gets another address", "! services/web gets another node port"];
+    let lines = [
+        "+ services/web",
+        "! services/web gets another address",
+        "! services/web gets another node port",
+    ];
     for then in [
         service("services/web w", "10.0.0.5", 30_005, "type"),
         service("services/web w", "10.1.0.5", 31_000, "nodePort"),
@@ -201,17 +298,33 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
             json!({"type": "NodePort", "ports": [{"port": 80}]}),
         );
     }
-    let repeated = [&now[..], &[service("services/web w", "10.0.0.254", 30_100, "type")]].concat();
-    run(RestoreMode::Restore, "*", &[service("services/web w", "10.0.0.5", 30_005, "type")], &repeated).is(
-        &["! services/web keeps its present address", "! services/web keeps its present node port 30100"],
-    );
+    let repeated = [
+        &now[..],
+        &[service("services/web w", "10.0.0.254", 30_100, "type")],
+    ]
+    .concat();
+    run(
+        RestoreMode::Restore,
+        "*",
+        &[service("services/web w", "10.0.0.5", 30_005, "type")],
+        &repeated,
+    )
+    .is(&[
+        "! services/web keeps its present address",
+        "! services/web keeps its present node port 30100",
+    ]);
     let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
     run(RestoreMode::Restore, "*", &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);
     run(RestoreMode::Undelete, "*", &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which another Service has now"]);
-    run(RestoreMode::Restore, "*", &[service("services/web w", "10.0.0.5", 30_006, "clusterIP")], &now)
-        .is(&["refused: services/web had 10.0.0.5"]);
+    run(
+        RestoreMode::Restore,
+        "*",
+        &[service("services/web w", "10.0.0.5", 30_006, "clusterIP")],
+        &now,
+    )
+    .is(&["refused: services/web had 10.0.0.5"]);
     run(
         RestoreMode::Revert,
         "services/web",
@@ -223,15 +336,26 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
 
 #[test]
 fn a_running_service_keeps_the_address_of_its_load_balancer() {
-    let balanced =
-        |head| object(head, json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}));
+    let balanced = |head| {
+        object(
+            head,
+            json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}),
+        )
+    };
     let then = [balanced("services/web w")];
     run(RestoreMode::Restore, "*", &then, &[]).is(&["+ services/web"]);
-    run(RestoreMode::Undelete, "*", &then, &[])
-        .is(&["+ services/web", "! services/web may get another load balancer address than"]);
-    run(RestoreMode::Restore, "*", &then, &[moved(balanced("services/rival r"), "other")])
-        .is(&["+ services/web", "! services/web …another Service uses 192.0.2.1"])
-        .has("services/web", "/status/loadBalancer", json!({}));
+    run(RestoreMode::Undelete, "*", &then, &[]).is(&[
+        "+ services/web",
+        "! services/web may get another load balancer address than",
+    ]);
+    run(
+        RestoreMode::Restore,
+        "*",
+        &then,
+        &[moved(balanced("services/rival r"), "other")],
+    )
+    .is(&["+ services/web", "! services/web …another Service uses 192.0.2.1"])
+    .has("services/web", "/status/loadBalancer", json!({}));
 }
 
 #[test]
@@ -243,8 +367,16 @@ fn a_class_does_not_become_a_second_default() {
         )
     };
     for way in WAYS {
-        run(way, "storageclasses/a", &[class("storageclasses/a a")], &[class("storageclasses/b b")])
-            .is(&["+ storageclasses/a", "! storageclasses/a is no longer the default"])
-            .has("storageclasses/a", "/metadata/annotations", Value::Null);
+        run(
+            way,
+            "storageclasses/a",
+            &[class("storageclasses/a a")],
+            &[class("storageclasses/b b")],
+        )
+        .is(&[
+            "+ storageclasses/a",
+            "! storageclasses/a is no longer the default",
+        ])
+        .has("storageclasses/a", "/metadata/annotations", Value::Null);
     }
 }

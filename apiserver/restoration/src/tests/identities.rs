@@ -64,11 +64,19 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
 
 #[test]
 fn join_tokens_and_records_of_the_servers_do_not_go_back() {
-    let keys = |state| system("configmaps/kontiki-signing-keys k", json!({"data": {"state": state}}));
+    let keys = |state| {
+        system(
+            "configmaps/kontiki-signing-keys k",
+            json!({"data": {"state": state}}),
+        )
+    };
     let then = [
         keys("old"),
         system("leases/kontiki-token-a l", json!({})),
-        system("secrets/bootstrap-token-a b", json!({"type": "bootstrap.kubernetes.io/token"})),
+        system(
+            "secrets/bootstrap-token-a b",
+            json!({"type": "bootstrap.kubernetes.io/token"}),
+        ),
     ];
     run(
         RestoreMode::Restore,
@@ -83,21 +91,38 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
         "! secrets/bootstrap-token-a is left out…kontiki token create",
     ]);
     for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "certificatesigningrequests/c", &[plain("certificatesigningrequests/c c")], &[])
-            .is(&["refused: "]);
+        run(
+            way,
+            "certificatesigningrequests/c",
+            &[plain("certificatesigningrequests/c c")],
+            &[],
+        )
+        .is(&["refused: "]);
     }
 }
 
 #[test]
 fn permissions_that_return_and_restrictions_that_go_are_announced() {
     let binding = |users: &[&str]| {
-        let subjects: Value = users.iter().map(|name| json!({"kind": "User", "name": name})).collect();
-        object("rolebindings/b b", json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": subjects}))
+        let subjects: Value = users
+            .iter()
+            .map(|name| json!({"kind": "User", "name": name}))
+            .collect();
+        object(
+            "rolebindings/b b",
+            json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": subjects}),
+        )
     };
-    let role =
-        |verbs: &[&str]| object("roles/r r", json!({"rules": [{"verbs": verbs, "resources": ["secrets"]}]}));
-    let (wide, narrow) =
-        ([binding(&["ann", "bob"]), role(&["get", "delete"])], [binding(&["ann"]), role(&["get"])]);
+    let role = |verbs: &[&str]| {
+        object(
+            "roles/r r",
+            json!({"rules": [{"verbs": verbs, "resources": ["secrets"]}]}),
+        )
+    };
+    let (wide, narrow) = (
+        [binding(&["ann", "bob"]), role(&["get", "delete"])],
+        [binding(&["ann"]), role(&["get"])],
+    );
     let gains = [
         "! rolebindings/b grants the Role r to User bob again",
         "! roles/r grants get,delete on secrets again",
@@ -106,14 +131,21 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
     run(RestoreMode::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
     run(RestoreMode::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
     run(RestoreMode::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
-    run(RestoreMode::Restore, "*", &[], &[plain("networkpolicies/deny d")])
-        .is(&["- networkpolicies/deny", "! networkpolicies/deny …no longer restricts traffic"]);
+    run(RestoreMode::Restore, "*", &[], &[plain("networkpolicies/deny d")]).is(&[
+        "- networkpolicies/deny",
+        "! networkpolicies/deny …no longer restricts traffic",
+    ]);
     let guarded = object(
         "namespaces/shop n",
         json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}),
     );
-    run(RestoreMode::Revert, "namespaces/shop", &[plain("namespaces/shop n")], &[guarded])
-        .is(&["~ namespaces/shop", "! namespaces/shop no longer restricts pods"]);
+    run(
+        RestoreMode::Revert,
+        "namespaces/shop",
+        &[plain("namespaces/shop n")],
+        &[guarded],
+    )
+    .is(&["~ namespaces/shop", "! namespaces/shop no longer restricts pods"]);
 }
 
 #[test]
@@ -129,14 +161,22 @@ fn evidence_stays() {
         "secrets/v3 s",
         json!({"metadata": {"labels": {"owner": "helm", "name": "web", "version": "3"}}}),
     );
-    run(RestoreMode::Restore, "*", &[], &[record])
-        .is(&["- secrets/v3", "! secrets/v3 …Helm forgets revision 3 of the release web"]);
+    run(RestoreMode::Restore, "*", &[], &[record]).is(&[
+        "- secrets/v3",
+        "! secrets/v3 …Helm forgets revision 3 of the release web",
+    ]);
 }
 
 #[test]
 fn a_copy_stays_confined() {
     let settings = |of: &str| system("configmaps/kontiki-settings s", json!({"data": {"copy-of": of}}));
-    run(RestoreMode::Restore, "*", &[settings(""), plain("cronjobs/c c")], &[settings("original")]).is(&[
+    run(
+        RestoreMode::Restore,
+        "*",
+        &[settings(""), plain("cronjobs/c c")],
+        &[settings("original")],
+    )
+    .is(&[
         "= configmaps/kontiki-settings",
         "+ cronjobs/c",
         "! cronjobs/c is suspended",
@@ -153,9 +193,25 @@ fn a_restored_cluster_says_what_is_valid_again() {
         plain("serviceaccounts/gone g"),
     ]);
     let later = view(&[object("jobs/j j", finished), plain("networkpolicies/deny d")]);
-    let warnings =
-        revived(StateAtRevision { view: &then, open: &open }, StateAtRevision { view: &later, open: &open });
-    Outcome::of(RestorationPlan { warnings, ..RestorationPlan::default() }, &then, &later).is(&[
+    let warnings = revived(
+        StateAtRevision {
+            view: &then,
+            open: &open,
+        },
+        StateAtRevision {
+            view: &later,
+            open: &open,
+        },
+    );
+    Outcome::of(
+        RestorationPlan {
+            warnings,
+            ..RestorationPlan::default()
+        },
+        &then,
+        &later,
+    )
+    .is(&[
         "! jobs/j in shop runs again",
         "! networkpolicies/deny in shop goes",
         "! secrets/robot in shop …valid again",

@@ -22,7 +22,11 @@ pub(super) struct Conformer {
 
 impl Default for Conformer {
     fn default() -> Self {
-        Self { unknown: Vec::new(), error: None, growth: TreeBudget::new(GROWTH) }
+        Self {
+            unknown: Vec::new(),
+            error: None,
+            growth: TreeBudget::new(GROWTH),
+        }
     }
 }
 
@@ -43,7 +47,11 @@ impl Conformer {
                     self.value(
                         &map.value,
                         value,
-                        Some(&TypedPath { parent: at, step: PathStep::Key(key), owner: None }),
+                        Some(&TypedPath {
+                            parent: at,
+                            step: PathStep::Key(key),
+                            owner: None,
+                        }),
                     );
                 }
             }
@@ -52,7 +60,11 @@ impl Conformer {
                     self.value(
                         &list.item,
                         item,
-                        Some(&TypedPath { parent: at, step: PathStep::Index(index), owner: None }),
+                        Some(&TypedPath {
+                            parent: at,
+                            step: PathStep::Index(index),
+                            owner: None,
+                        }),
                     );
                 }
             }
@@ -86,7 +98,11 @@ impl Conformer {
         let mut fields = inner.fields.iter().peekable();
         object.retain(|key, value| {
             while fields.next_if(|field| *field.name < **key).is_some() {}
-            let here = TypedPath { parent: at, step: PathStep::Key(key), owner: Some(schema) };
+            let here = TypedPath {
+                parent: at,
+                step: PathStep::Key(key),
+                owner: Some(schema),
+            };
             match fields.peek() {
                 Some(field) if *field.name == **key => self.field(field, value, &here),
                 _ if inner.preserve_unknown => true,
@@ -155,7 +171,9 @@ fn resets_managers(here: &TypedPath<'_>) -> bool {
     let is_key =
         |position: &TypedPath<'_>, name: &str| matches!(position.step, PathStep::Key(key) if key == name);
     is_key(here, "managedFields")
-        && here.parent.is_some_and(|parent| is_key(parent, "metadata") && parent.parent.is_none())
+        && here
+            .parent
+            .is_some_and(|parent| is_key(parent, "metadata") && parent.parent.is_none())
 }
 
 /// Returns whether this is an empty list that gets no default, in contrast to a missing one. It remains in the tree,
@@ -168,7 +186,11 @@ fn differs_from_missing(here: &TypedPath<'_>) -> bool {
 /// Returns what Go prints for a field that is not set.
 pub(super) fn unset(field: &StructField) -> Tree {
     let zero = field.zero.get_or_init(|| {
-        let zero = if field.omission.pointer { Tree::Null } else { zero(&field.child) };
+        let zero = if field.omission.pointer {
+            Tree::Null
+        } else {
+            zero(&field.child)
+        };
         (!zero.is_null()).then_some(zero)
     });
     zero.clone().unwrap_or(Tree::Null)
@@ -183,7 +205,10 @@ pub(super) fn zero(schema: &Schema) -> Tree {
         SchemaShape::Quantity => Tree::String("0".to_owned()),
         SchemaShape::Struct(inner) => {
             let always = inner.always.iter().map(|&index| &inner.fields[index]);
-            Tree::Object(JsonObject::from_sorted(always.map(|field| (field.key.clone(), unset(field))), 0))
+            Tree::Object(JsonObject::from_sorted(
+                always.map(|field| (field.key.clone(), unset(field))),
+                0,
+            ))
         }
         _ => Tree::Null,
     }

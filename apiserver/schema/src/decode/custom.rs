@@ -28,9 +28,16 @@ pub(crate) fn conform(
         }
     }
     unknown.extend(schema.prune(tree));
-    EmbeddedObjects { unknown: &mut unknown, growth }.below(schema, tree, "")?;
+    EmbeddedObjects {
+        unknown: &mut unknown,
+        growth,
+    }
+    .below(schema, tree, "")?;
     let has_doubles = |(key, value): (&String, &Tree)| has_whole_double(value, key == "metadata");
-    if tree.as_object().is_none_or(|object| object.iter().any(has_doubles)) {
+    if tree
+        .as_object()
+        .is_none_or(|object| object.iter().any(has_doubles))
+    {
         whole_numbers(tree);
     }
     Ok(unknown)
@@ -75,8 +82,11 @@ impl EmbeddedObjects<'_> {
         match tree {
             Tree::Object(object) => {
                 for (key, value) in object.iter_mut() {
-                    let place =
-                        budget::path(if path.is_empty() { key.clone() } else { format!("{path}.{key}") });
+                    let place = budget::path(if path.is_empty() {
+                        key.clone()
+                    } else {
+                        format!("{path}.{key}")
+                    });
                     if schema.embedded {
                         self.own(key, value, &place, path)?;
                     }
@@ -100,7 +110,10 @@ impl EmbeddedObjects<'_> {
     /// Converts a field that every object has.
     fn own(&mut self, key: &str, value: &mut Tree, place: &str, path: &str) -> Result<(), TypeError> {
         let refuse = |value: &Tree, why: &str| {
-            TypeError::Value(format!("{place}: Invalid value: {}: {why}", crate::go::json(value)))
+            TypeError::Value(format!(
+                "{place}: Invalid value: {}: {why}",
+                crate::go::json(value)
+            ))
         };
         match key {
             "apiVersion" | "kind" if !value.is_string() => Err(refuse(value, "must be a string")),
@@ -111,7 +124,12 @@ impl EmbeddedObjects<'_> {
                     _ => refuse(&before, &error.to_string()),
                 })?;
                 let room = FINDINGS_MAX.saturating_sub(self.unknown.len());
-                self.unknown.extend(found.into_iter().take(room).map(|field| format!("{path}.{field}")));
+                self.unknown.extend(
+                    found
+                        .into_iter()
+                        .take(room)
+                        .map(|field| format!("{path}.{field}")),
+                );
                 Ok(())
             }
             _ => Ok(()),

@@ -53,7 +53,9 @@ impl EmptyCollections {
     pub fn put_back<'a>(&self, tree: &'a Tree) -> Cow<'a, Tree> {
         let mut tree = Cow::Borrowed(tree);
         for EmptyCollection { way, value } in &self.0 {
-            let Some((OwnedStep::Key(name), way)) = way.split_last() else { continue };
+            let Some((OwnedStep::Key(name), way)) = way.split_last() else {
+                continue;
+            };
             if parent(&tree, way).is_some_and(|parent| !parent.contains_key(name)) {
                 let parent = parent_mut(tree.to_mut(), way).expect("found above");
                 parent.insert(name.clone(), value.clone());
@@ -72,7 +74,10 @@ impl EmptyCollections {
 
     /// Adds a value whose position follows from the inside out, through [`Self::prepend`].
     pub(super) fn add(&mut self, value: Tree) {
-        self.0.push(EmptyCollection { way: Vec::new(), value });
+        self.0.push(EmptyCollection {
+            way: Vec::new(),
+            value,
+        });
     }
 
     /// Puts a step before the positions of the values from `first` on, and returns its size in values and bytes. A long key
@@ -80,7 +85,9 @@ impl EmptyCollections {
     pub(super) fn prepend(&mut self, first: usize, step: PathStep<'_>) -> usize {
         let size = (self.0.len() - first) * (1 + key_bytes(&step));
         if size <= GROWTH.values {
-            self.0[first..].iter_mut().for_each(|empty| empty.way.insert(0, owned(&step)));
+            self.0[first..]
+                .iter_mut()
+                .for_each(|empty| empty.way.insert(0, owned(&step)));
         }
         size
     }
@@ -134,7 +141,11 @@ impl EmptyCollections {
 }
 
 fn key_bytes(step: &PathStep<'_>) -> usize {
-    if let PathStep::Key(name) = step { name.len() } else { 0 }
+    if let PathStep::Key(name) = step {
+        name.len()
+    } else {
+        0
+    }
 }
 
 fn owned(step: &PathStep<'_>) -> OwnedStep {

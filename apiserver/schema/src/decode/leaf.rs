@@ -81,14 +81,21 @@ fn is_plain_base64(text: &[u8]) -> bool {
 }
 
 fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&TypedPath<'_>>) -> TypeError {
-    let numeric =
-        matches!(schema.shape, SchemaShape::Integer { .. } | SchemaShape::Number | SchemaShape::IntOrString);
+    let numeric = matches!(
+        schema.shape,
+        SchemaShape::Integer { .. } | SchemaShape::Number | SchemaShape::IntOrString
+    );
     let value = match tree {
         Tree::Number(number) if numeric => MismatchedValue::Number(number.to_string()),
         other => MismatchedValue::OfType(super::json_type(other)),
     };
     let kinds = (super::go_kind(tree), kind_of_schema(schema));
-    TypeError::Mismatch { value, place: TypedPath::go_place(at), go: go.to_owned(), kinds }
+    TypeError::Mismatch {
+        value,
+        place: TypedPath::go_place(at),
+        go: go.to_owned(),
+        kinds,
+    }
 }
 
 fn kind_of_schema(schema: &Schema) -> &'static str {
@@ -111,7 +118,9 @@ fn quantity(tree: &mut Tree) -> Result<(), TypeError> {
         // Go passes the JSON text of any other value to the parser.
         other => Quantity::parse(&other.to_string()),
     };
-    let canonical = parsed.map_err(|error| TypeError::Value(error.to_string()))?.to_string();
+    let canonical = parsed
+        .map_err(|error| TypeError::Value(error.to_string()))?
+        .to_string();
     if !matches!(&*tree, Tree::String(text) if *text == canonical) {
         *tree = Tree::String(canonical);
     }
@@ -121,8 +130,11 @@ fn quantity(tree: &mut Tree) -> Result<(), TypeError> {
 /// Converts base64 to its canonical form. Returns `None` if the text already has that form.
 fn canonical_base64(text: &str) -> Result<Option<String>, TypeError> {
     let breaks = text.contains(['\r', '\n']);
-    let bare: std::borrow::Cow<'_, str> =
-        if breaks { text.replace(['\r', '\n'], "").into() } else { text.into() };
+    let bare: std::borrow::Cow<'_, str> = if breaks {
+        text.replace(['\r', '\n'], "").into()
+    } else {
+        text.into()
+    };
     let Ok(bytes) = BASE64.decode(bare.as_bytes()) else {
         return Err(TypeError::Value(format!(
             "illegal base64 data at input byte {}",
@@ -150,7 +162,11 @@ fn base64_error_at(text: &[u8]) -> usize {
         if byte != b'=' || in_quantum < 2 {
             return at;
         }
-        let mut rest = text.iter().enumerate().skip(at + 1).filter(|(_, byte)| !is_break(**byte));
+        let mut rest = text
+            .iter()
+            .enumerate()
+            .skip(at + 1)
+            .filter(|(_, byte)| !is_break(**byte));
         if in_quantum == 2 {
             match rest.next() {
                 None => return text.len(),

@@ -78,11 +78,21 @@ impl ObjectAssembler {
     /// Starts a pass over an input of this length.
     pub(crate) fn new(defaults: DefaultsMode, bytes: usize) -> Option<Self> {
         let (values, members, empties) = (Vec::new(), Vec::new(), EmptyCollections::default());
-        (bytes <= BYTES_MAX).then_some(Self { defaults, values, members, empties, weight: 0, depth: 0 })
+        (bytes <= BYTES_MAX).then_some(Self {
+            defaults,
+            values,
+            members,
+            empties,
+            weight: 0,
+            depth: 0,
+        })
     }
 
     pub(crate) fn finish(self, tree: Tree) -> Option<ConformedObject> {
-        (self.weight <= WEIGHT_MAX).then_some(ConformedObject { tree, empties: self.empties })
+        (self.weight <= WEIGHT_MAX).then_some(ConformedObject {
+            tree,
+            empties: self.empties,
+        })
     }
 
     /// Counts values.
@@ -115,7 +125,14 @@ impl ObjectAssembler {
             self.values.reserve(VALUES);
         }
         let (first_value, first_empty) = (self.values.len(), self.empties.len());
-        Some(OpenStruct { inner, seen: 0, kept: 0, places: [0; NAMES_MAX], first_value, first_empty })
+        Some(OpenStruct {
+            inner,
+            seen: 0,
+            kept: 0,
+            places: [0; NAMES_MAX],
+            first_value,
+            first_empty,
+        })
     }
 
     /// Gives a claimed field its conformed value.
@@ -146,7 +163,11 @@ impl ObjectAssembler {
             }
         } else {
             let is_unset = self.defaults == DefaultsMode::Set && value.as_str() == Some("");
-            let default = if is_unset { default::meaningful(field) } else { None };
+            let default = if is_unset {
+                default::meaningful(field)
+            } else {
+                None
+            };
             self.keep(open, position, default.cloned().unwrap_or(value));
         }
         Some(())
@@ -163,8 +184,11 @@ impl ObjectAssembler {
     pub(crate) fn close_struct(&mut self, schema: &Schema, open: &mut OpenStruct<'_>) -> Tree {
         let inner = open.inner;
         for fill in inner.fills.get_or_init(|| fills(inner)) {
-            let value =
-                if self.defaults == DefaultsMode::Set { Some(&fill.defaulted) } else { fill.zero.as_ref() };
+            let value = if self.defaults == DefaultsMode::Set {
+                Some(&fill.defaulted)
+            } else {
+                fill.zero.as_ref()
+            };
             if let Some(value) = value.filter(|_| open.kept & (1 << fill.position) == 0) {
                 self.weight += fill.weight;
                 self.keep(open, fill.position, value.clone());
@@ -178,7 +202,11 @@ impl ObjectAssembler {
         if values.is_empty() {
             return Tree::Object(JsonObject::new());
         }
-        let room = if inner.fields.len() < 4 { 0 } else { inner.fields.len().div_ceil(3) };
+        let room = if inner.fields.len() < 4 {
+            0
+        } else {
+            inner.fields.len().div_ceil(3)
+        };
         let (spare, mut rest) = (room.min(inner.fields.len() - values.len()), open.kept);
         let members = (0..values.len()).map(|_| {
             let position = rest.trailing_zeros() as usize;
@@ -245,7 +273,12 @@ fn fills(inner: &StructSchema) -> Box<[MissingValue]> {
             None => default::meaningful(field)?.clone(),
         };
         let size = TreeSize::of(&defaulted);
-        Some(MissingValue { position, zero, defaulted, weight: size.values + size.bytes.div_ceil(8) })
+        Some(MissingValue {
+            position,
+            zero,
+            defaulted,
+            weight: size.values + size.bytes.div_ceil(8),
+        })
     };
     inner.fields.iter().enumerate().filter_map(fill).collect()
 }

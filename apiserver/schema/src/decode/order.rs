@@ -11,8 +11,11 @@ use crate::node::{Schema, SchemaShape};
 
 /// Returns the unknown and duplicate fields in Go's order, or the type error that Go reports first.
 pub(super) fn strict(schema: &Schema, bytes: &[u8]) -> Result<Vec<String>, DecodeError> {
-    let mut walk =
-        ErrorCollector { scanner: JsonScanner::new(bytes), complaints: StrictErrors::default(), first: None };
+    let mut walk = ErrorCollector {
+        scanner: JsonScanner::new(bytes),
+        complaints: StrictErrors::default(),
+        first: None,
+    };
     match walk.value(schema, None) {
         Err(stop) => Err(stop),
         Ok(()) => match walk.first {
@@ -50,7 +53,11 @@ impl ErrorCollector<'_> {
         while self.scanner.peek() != b'}' {
             let key = self.scanner.key().map_err(DecodeError::Syntax)?;
             let owner = matches!(schema.shape, SchemaShape::Struct(_)).then_some(schema);
-            let here = TypedPath { parent: at, step: PathStep::Key(&key), owner };
+            let here = TypedPath {
+                parent: at,
+                step: PathStep::Key(&key),
+                owner,
+            };
             let child = match &schema.shape {
                 SchemaShape::Struct(inner) => inner.field(&key).map(|field| &*field.child),
                 SchemaShape::Map(map) => Some(&*map.value),
@@ -79,7 +86,14 @@ impl ErrorCollector<'_> {
         self.scanner.advance();
         let mut index = 0;
         while self.scanner.peek() != b']' {
-            self.value(item, Some(&TypedPath { parent: at, step: PathStep::Index(index), owner: None }))?;
+            self.value(
+                item,
+                Some(&TypedPath {
+                    parent: at,
+                    step: PathStep::Index(index),
+                    owner: None,
+                }),
+            )?;
             index += 1;
             if self.scanner.peek() == b',' {
                 self.scanner.advance();
@@ -93,7 +107,10 @@ impl ErrorCollector<'_> {
         let numeric = matches!(self.scanner.peek(), b'-' | b'0'..=b'9');
         let (mut tree, text) = if numeric {
             let text = self.scanner.scalar_text();
-            (super::scan::number(text, !text.contains(['.', 'e', 'E'])), Some(text))
+            (
+                super::scan::number(text, !text.contains(['.', 'e', 'E'])),
+                Some(text),
+            )
         } else {
             (self.scanner.value(None).map_err(DecodeError::Syntax)?, None)
         };
@@ -115,9 +132,20 @@ impl ErrorCollector<'_> {
 /// Replaces the number in an error by the text in the body.
 fn spelled(error: TypeError, text: Option<&str>) -> TypeError {
     match (error, text) {
-        (TypeError::Mismatch { value: MismatchedValue::Number(_), place, go, kinds }, Some(text)) => {
-            TypeError::Mismatch { value: MismatchedValue::Number(text.to_owned()), place, go, kinds }
-        }
+        (
+            TypeError::Mismatch {
+                value: MismatchedValue::Number(_),
+                place,
+                go,
+                kinds,
+            },
+            Some(text),
+        ) => TypeError::Mismatch {
+            value: MismatchedValue::Number(text.to_owned()),
+            place,
+            go,
+            kinds,
+        },
         (error, _) => error,
     }
 }

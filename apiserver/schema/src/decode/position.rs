@@ -47,7 +47,9 @@ impl TypedPath<'_> {
             }
             next = here.parent.copied();
         }
-        let Some(innermost) = innermost else { return String::new() };
+        let Some(innermost) = innermost else {
+            return String::new();
+        };
         names.push(innermost);
         names.reverse();
         names.join(".")

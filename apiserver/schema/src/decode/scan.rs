@@ -140,7 +140,11 @@ impl<'a> JsonScanner<'a> {
 
     fn end(&mut self) -> Result<(), String> {
         self.peek();
-        if self.at == self.bytes.len() { Ok(()) } else { Err(self.unexpected("after top-level value")) }
+        if self.at == self.bytes.len() {
+            Ok(())
+        } else {
+            Err(self.unexpected("after top-level value"))
+        }
     }
 
     pub(super) fn value(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
@@ -154,7 +158,9 @@ impl<'a> JsonScanner<'a> {
             b'-' | b'0'..=b'9' => self.number(),
             _ => Err(self.unexpected("looking for beginning of value")),
         }?;
-        self.budget.scalar(self.depth, scalar.as_str().map_or(0, str::len)).map_err(too_large)?;
+        self.budget
+            .scalar(self.depth, scalar.as_str().map_or(0, str::len))
+            .map_err(too_large)?;
         Ok(scalar)
     }
 
@@ -175,9 +181,18 @@ impl<'a> JsonScanner<'a> {
             loop {
                 let key = self.key()?;
                 self.budget.key(&key, object.len()).map_err(too_large)?;
-                let value = self.value(Some(&ScanPath { parent: place, step: PathStep::Key(&key) }))?;
+                let value = self.value(Some(&ScanPath {
+                    parent: place,
+                    step: PathStep::Key(&key),
+                }))?;
                 if object.put((*key).into(), value).is_some() {
-                    self.duplicates.report(|| ScanPath { parent: place, step: PathStep::Key(&key) }.path());
+                    self.duplicates.report(|| {
+                        ScanPath {
+                            parent: place,
+                            step: PathStep::Key(&key),
+                        }
+                        .path()
+                    });
                 }
                 match self.peek() {
                     b',' => self.at += 1,
@@ -209,8 +224,10 @@ impl<'a> JsonScanner<'a> {
         let mut items = Vec::new();
         if self.peek() != b']' {
             loop {
-                items
-                    .push(self.value(Some(&ScanPath { parent: place, step: PathStep::Index(items.len()) }))?);
+                items.push(self.value(Some(&ScanPath {
+                    parent: place,
+                    step: PathStep::Index(items.len()),
+                }))?);
                 match self.peek() {
                     b',' => self.at += 1,
                     b']' => break,
@@ -293,7 +310,9 @@ impl<'a> JsonScanner<'a> {
         }
         let mut text = self.bytes[start..self.at].to_vec();
         self.rest_of_string(&mut text)?;
-        Ok(String::from_utf8(text).unwrap_or_else(|error| repaired(error.as_bytes())).into())
+        Ok(String::from_utf8(text)
+            .unwrap_or_else(|error| repaired(error.as_bytes()))
+            .into())
     }
 
     fn rest_of_string(&mut self, text: &mut Vec<u8>) -> Result<(), String> {
@@ -408,6 +427,9 @@ fn quoted(byte: u8) -> String {
     match byte {
         b'\'' => "'\\''".to_owned(),
         b'"' => "'\"'".to_owned(),
-        _ => format!("'{}'", crate::go::quote(&char::from(byte).to_string()).trim_matches('"')),
+        _ => format!(
+            "'{}'",
+            crate::go::quote(&char::from(byte).to_string()).trim_matches('"')
+        ),
     }
 }

@@ -5,7 +5,11 @@ use json_tree::json;
 use super::*;
 
 fn decoded(kind: (&str, &str), syntax: BodySyntax, body: &str) -> Result<DecodedTree, DecodeError> {
-    typed(crate::kind(kind.0, "v1", kind.1).expect("a built-in kind"), syntax, body.as_bytes())
+    typed(
+        crate::kind(kind.0, "v1", kind.1).expect("a built-in kind"),
+        syntax,
+        body.as_bytes(),
+    )
 }
 
 /// Checks the result for a JSON body: the error, the strict decoding errors, or nothing.
@@ -28,7 +32,11 @@ fn syntax_errors_are_those_of_go() {
         r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"x""#,
         "unexpected end of JSON input",
     );
-    check(MAP, "hello there", "invalid character 'h' looking for beginning of value");
+    check(
+        MAP,
+        "hello there",
+        "invalid character 'h' looking for beginning of value",
+    );
     check(
         MAP,
         r#"{"metadata":{"name":"x",}}"#,
@@ -39,22 +47,74 @@ fn syntax_errors_are_those_of_go() {
         "{'metadata':{'name':'x'}}",
         "invalid character '\\'' looking for beginning of object key string",
     );
-    check(MAP, r#"{"metadata":{"name":"x"}} xyz"#, "invalid character 'x' after top-level value");
-    check(MAP, r#"{"metadata":{"name":"x"}}{"metadata":{}}"#, "invalid character '{' after top-level value");
-    check(MAP, "\u{feff}{}", "invalid character 'ï' looking for beginning of value");
-    check(MAP, r#"{"generation":NaN}"#, "invalid character 'N' looking for beginning of value");
-    check(MAP, &format!("{{\"q\":{}", "[".repeat(10_001)), "invalid character '[' exceeded max depth");
-    check(MAP, "{\"data\":{\"k\":\"a\u{1}b\"}}", "invalid character '\\x01' in string literal");
-    check(MAP, r#"{"data":{"k":"\x"}}"#, "invalid character 'x' in string escape code");
-    check(MAP, r#"{"data":{"k":"\u00g0"}}"#, "invalid character 'g' in \\u hexadecimal character escape");
-    check(MAP, r#"{"immutable":trux}"#, "invalid character 'x' in literal true (expecting 'e')");
+    check(
+        MAP,
+        r#"{"metadata":{"name":"x"}} xyz"#,
+        "invalid character 'x' after top-level value",
+    );
+    check(
+        MAP,
+        r#"{"metadata":{"name":"x"}}{"metadata":{}}"#,
+        "invalid character '{' after top-level value",
+    );
+    check(
+        MAP,
+        "\u{feff}{}",
+        "invalid character 'ï' looking for beginning of value",
+    );
+    check(
+        MAP,
+        r#"{"generation":NaN}"#,
+        "invalid character 'N' looking for beginning of value",
+    );
+    check(
+        MAP,
+        &format!("{{\"q\":{}", "[".repeat(10_001)),
+        "invalid character '[' exceeded max depth",
+    );
+    check(
+        MAP,
+        "{\"data\":{\"k\":\"a\u{1}b\"}}",
+        "invalid character '\\x01' in string literal",
+    );
+    check(
+        MAP,
+        r#"{"data":{"k":"\x"}}"#,
+        "invalid character 'x' in string escape code",
+    );
+    check(
+        MAP,
+        r#"{"data":{"k":"\u00g0"}}"#,
+        "invalid character 'g' in \\u hexadecimal character escape",
+    );
+    check(
+        MAP,
+        r#"{"immutable":trux}"#,
+        "invalid character 'x' in literal true (expecting 'e')",
+    );
     check(MAP, r#"{"data" 1}"#, "invalid character '1' after object key");
-    check(MAP, r#"{"data":{} "x"}"#, "invalid character '\"' after object key:value pair");
+    check(
+        MAP,
+        r#"{"data":{} "x"}"#,
+        "invalid character '\"' after object key:value pair",
+    );
     check(MAP, r#"[1 2]"#, "invalid character '2' after array element");
     check(MAP, r#"{"a":-x}"#, "invalid character 'x' in numeric literal");
-    check(MAP, r#"{"a":1.x}"#, "invalid character 'x' after decimal point in numeric literal");
-    check(MAP, r#"{"a":1ex}"#, "invalid character 'x' in exponent of numeric literal");
-    check(MAP, r#"{"a":01}"#, "invalid character '1' after object key:value pair");
+    check(
+        MAP,
+        r#"{"a":1.x}"#,
+        "invalid character 'x' after decimal point in numeric literal",
+    );
+    check(
+        MAP,
+        r#"{"a":1ex}"#,
+        "invalid character 'x' in exponent of numeric literal",
+    );
+    check(
+        MAP,
+        r#"{"a":01}"#,
+        "invalid character '1' after object key:value pair",
+    );
 }
 
 #[test]
@@ -124,7 +184,11 @@ fn type_errors_are_those_of_go() {
         r#"{"metadata":{"deletionTimestamp":5}}"#,
         "json: cannot unmarshal number into Go struct field ObjectMeta.metadata.deletionTimestamp of type string",
     );
-    check(MAP, r#"{"binaryData":{"k":"@@"}}"#, "illegal base64 data at input byte 0");
+    check(
+        MAP,
+        r#"{"binaryData":{"k":"@@"}}"#,
+        "illegal base64 data at input byte 0",
+    );
     check(MAP, r#"{"metadata":{"managedFields":[{"fieldsV1":"x"}]}}"#, "");
 }
 
@@ -139,7 +203,11 @@ fn type_errors_contain_the_innermost_struct() {
         let text = format!(
             "json: cannot unmarshal number {number} into Go struct field DeploymentSpec.spec.replicas of type int32"
         );
-        check(DEPLOYMENT, &format!("{{\"spec\":{{\"replicas\":{number}}}}}"), &text);
+        check(
+            DEPLOYMENT,
+            &format!("{{\"spec\":{{\"replicas\":{number}}}}}"),
+            &text,
+        );
     }
     check(
         DEPLOYMENT,
@@ -163,8 +231,16 @@ fn type_errors_contain_the_innermost_struct() {
     );
     let quantity =
         "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-    check(POD, r#"{"spec":{"containers":[{"resources":{"limits":{"cpu":"1.5.5"}}}]}}"#, quantity);
-    check(POD, r#"{"spec":{"containers":[{"resources":{"limits":{"cpu":true}}}]}}"#, quantity);
+    check(
+        POD,
+        r#"{"spec":{"containers":[{"resources":{"limits":{"cpu":"1.5.5"}}}]}}"#,
+        quantity,
+    );
+    check(
+        POD,
+        r#"{"spec":{"containers":[{"resources":{"limits":{"cpu":true}}}]}}"#,
+        quantity,
+    );
     check(
         SERVICE,
         r#"{"spec":{"ports":[{"targetPort":true}]}}"#,
@@ -243,7 +319,11 @@ fn yaml_is_decoded_as_in_upstream() {
 fn the_tree_is_what_go_prints() {
     let check = |kind: (&str, &str), body: Tree, expected: Tree| {
         let mut tree = body.clone();
-        conform(crate::kind(kind.0, "v1", kind.1).expect("a built-in kind"), &mut tree).expect("of the kind");
+        conform(
+            crate::kind(kind.0, "v1", kind.1).expect("a built-in kind"),
+            &mut tree,
+        )
+        .expect("of the kind");
         assert_eq!(tree, expected, "{body}");
     };
     check(
@@ -251,7 +331,11 @@ fn the_tree_is_what_go_prints() {
         json!({"data": {}, "immutable": null, "metadata": {"labels": null, "name": ""}}),
         json!({"metadata": {}}),
     );
-    check(MAP, json!({"data": {"c": null}}), json!({"data": {"c": ""}, "metadata": {}}));
+    check(
+        MAP,
+        json!({"data": {"c": null}}),
+        json!({"data": {"c": ""}, "metadata": {}}),
+    );
     check(
         POD,
         json!({"spec": {"containers": [{"name": "a", "tty": false, "resources": {"limits": {"cpu": 0.5, "memory": "1024Mi"}}}], "hostNetwork": false}}),
@@ -272,7 +356,11 @@ fn the_tree_is_what_go_prints() {
         json!({"spec": {"replicas": 0}}),
         json!({"metadata": {}, "spec": {"replicas": 0, "selector": null, "strategy": {}, "template": {"metadata": {}, "spec": {"containers": null}}}, "status": {}}),
     );
-    check(("", "Secret"), json!({"data": {"a": "Y\nQ=="}}), json!({"data": {"a": "YQ=="}, "metadata": {}}));
+    check(
+        ("", "Secret"),
+        json!({"data": {"a": "Y\nQ=="}}),
+        json!({"data": {"a": "YQ=="}, "metadata": {}}),
+    );
     check(
         ("coordination.k8s.io", "Lease"),
         json!({"spec": {"renewTime": "2025-01-31T12:00:00.000000+01:00", "leaseDurationSeconds": 0}, "metadata": {"creationTimestamp": "2025-01-31T12:00:00.5Z"}}),
@@ -283,13 +371,18 @@ fn the_tree_is_what_go_prints() {
 #[test]
 fn kind_and_version_are_read_without_a_schema() {
     let check = |body: Tree, expected: &str| {
-        let got = type_meta(&body)
-            .map_or_else(|error| error.to_string(), |(version, kind)| format!("{version} {kind}"));
+        let got = type_meta(&body).map_or_else(
+            |error| error.to_string(),
+            |(version, kind)| format!("{version} {kind}"),
+        );
         assert_eq!(got, expected, "{body}");
     };
     check(json!({"apiVersion": "v1", "kind": "Pod"}), "v1 Pod");
     check(json!({"kind": null}), " ");
-    check(json!({"kind": 5}), "json: cannot unmarshal number into Go struct field .kind of type string");
+    check(
+        json!({"kind": 5}),
+        "json: cannot unmarshal number into Go struct field .kind of type string",
+    );
     check(
         json!({"apiVersion": ["v1"]}),
         "json: cannot unmarshal array into Go struct field .apiVersion of type string",
@@ -303,7 +396,11 @@ fn kind_and_version_are_read_without_a_schema() {
 #[test]
 fn strings_are_repaired_as_in_go() {
     let check = |body: &[u8], expected: &str| {
-        assert_eq!(json(body).map(|(tree, _)| tree), Ok(Tree::from(expected)), "{body:?}")
+        assert_eq!(
+            json(body).map(|(tree, _)| tree),
+            Ok(Tree::from(expected)),
+            "{body:?}"
+        )
     };
     check(br#""a\u00e9\n\/""#, "a\u{e9}\n/");
     check(br#""\ud83d\ude00""#, "\u{1f600}");
@@ -316,7 +413,9 @@ fn strings_are_repaired_as_in_go() {
 /// repository. An environment variable names the folder with them; without it, the test compares nothing.
 #[test]
 fn examples_of_every_kind_are_not_changed() {
-    let Some(folder) = std::env::var_os("KUBERNETES_API_TESTDATA") else { return };
+    let Some(folder) = std::env::var_os("KUBERNETES_API_TESTDATA") else {
+        return;
+    };
     let mut seen = 0;
     for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
         let path = entry.path();
@@ -328,7 +427,9 @@ fn examples_of_every_kind_are_not_changed() {
         let tree: Tree = serde_json::from_slice(&std::fs::read(&path).expect("a file")).expect("JSON");
         let (version, kind) = type_meta(&tree).expect("has a kind");
         let (group, version) = version.split_once('/').unwrap_or(("", version));
-        let Some(schema) = crate::kind(group, version, kind) else { continue };
+        let Some(schema) = crate::kind(group, version, kind) else {
+            continue;
+        };
         let mut again = tree.clone();
         let unknown = conform(schema, &mut again).expect("of the kind");
         assert_eq!(unknown, Vec::<String>::new(), "{}", path.display());
@@ -342,7 +443,10 @@ fn examples_of_every_kind_are_not_changed() {
 /// received another value than the one they had sent.
 #[test]
 fn a_double_with_17_digits_is_exact_in_json_and_protobuf() {
-    let (text, double) = ("233270368542233270368549551", 233_270_368_542_233_270_368_549_551_f64);
+    let (text, double) = (
+        "233270368542233270368549551",
+        233_270_368_542_233_270_368_549_551_f64,
+    );
     let (tree, _) = json(text.as_bytes()).expect("a number");
     assert_eq!(tree.as_f64(), Some(double), "as the request decoder reads it");
     let stored = serde_json::to_vec(&tree).expect("a number");
@@ -359,7 +463,12 @@ fn a_double_with_17_digits_is_exact_in_json_and_protobuf() {
 #[test]
 fn a_double_without_a_fraction_is_an_integer() {
     let props = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-    for (value, printed) in [(json!(2.0), "2"), (json!(2), "2"), (json!(0.5), "0.5"), (json!(-7.0), "-7")] {
+    for (value, printed) in [
+        (json!(2.0), "2"),
+        (json!(2), "2"),
+        (json!(0.5), "0.5"),
+        (json!(-7.0), "-7"),
+    ] {
         let bytes = crate::protobuf::encode(props, &json!({"maximum": value})).expect("a known definition");
         let back = crate::protobuf::decode(props, &bytes).expect("our own bytes");
         assert_eq!(back["maximum"].to_string(), printed);

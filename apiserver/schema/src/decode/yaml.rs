@@ -35,7 +35,14 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     };
     let tree = reader.document()?;
     let complaint = format!("{DUPLICATES}{}", reader.duplicates.texts.join("\n"));
-    Ok((tree, if reader.duplicates.texts.is_empty() { Vec::new() } else { vec![complaint] }))
+    Ok((
+        tree,
+        if reader.duplicates.texts.is_empty() {
+            Vec::new()
+        } else {
+            vec![complaint]
+        },
+    ))
 }
 
 struct YamlReader<'a> {
@@ -100,14 +107,17 @@ impl<'a> YamlReader<'a> {
 
     fn anchored(&mut self, anchor: usize, tree: Tree) -> Tree {
         if anchor != 0 {
-            self.anchors.insert(anchor, self.anchored.tree(&tree, 0).is_ok().then(|| tree.clone()));
+            self.anchors
+                .insert(anchor, self.anchored.tree(&tree, 0).is_ok().then(|| tree.clone()));
         }
         tree
     }
 
     fn alias(&mut self, anchor: usize) -> Result<Tree, String> {
-        let tree =
-            self.anchors.get(&anchor).ok_or_else(|| "yaml: anchor value contains itself".to_owned())?;
+        let tree = self
+            .anchors
+            .get(&anchor)
+            .ok_or_else(|| "yaml: anchor value contains itself".to_owned())?;
         let tree = tree.as_ref().ok_or(EXCESSIVE_ALIASING)?;
         self.aliased
             .tree(tree, 0)
@@ -231,7 +241,10 @@ fn number(text: &str) -> Option<Tree> {
     if let Some(tree) = integer(&bare) {
         return Some(tree);
     }
-    is_float(&bare).then(|| bare.parse::<f64>().ok()).flatten().map(Tree::from)
+    is_float(&bare)
+        .then(|| bare.parse::<f64>().ok())
+        .flatten()
+        .map(Tree::from)
 }
 
 fn integer(text: &str) -> Option<Tree> {
@@ -261,7 +274,10 @@ fn integer(text: &str) -> Option<Tree> {
 fn is_float(text: &str) -> bool {
     let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (mantissa, exponent) = match rest.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, Some(exponent.strip_prefix(['+', '-']).unwrap_or(exponent))),
+        Some((mantissa, exponent)) => (
+            mantissa,
+            Some(exponent.strip_prefix(['+', '-']).unwrap_or(exponent)),
+        ),
         None => (rest, None),
     };
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -278,7 +294,11 @@ fn go_message(error: &ScanError) -> String {
         }
         _ => {
             let info = error.info();
-            if info.contains("tab") { "found character that cannot start any token".to_owned() } else { info }
+            if info.contains("tab") {
+                "found character that cannot start any token".to_owned()
+            } else {
+                info
+            }
         }
     };
     match error.marker().line() {
@@ -301,7 +321,11 @@ mod tests {
     #[test]
     fn scalars_follow_version_1_1() {
         let check = |text: &str, expected: Tree| {
-            assert_eq!(read(text.as_bytes()).map(|(tree, _)| tree), Ok(json!({ "a": expected })), "{text}");
+            assert_eq!(
+                read(text.as_bytes()).map(|(tree, _)| tree),
+                Ok(json!({ "a": expected })),
+                "{text}"
+            );
         };
         check("a: y", json!(true));
         check("a: off", json!(false));
@@ -324,7 +348,11 @@ mod tests {
     #[test]
     fn anchors_merge_keys_and_other_keys() {
         let check = |text: &str, expected: Tree| {
-            assert_eq!(read(text.as_bytes()).map(|(tree, _)| tree), Ok(expected), "{text}")
+            assert_eq!(
+                read(text.as_bytes()).map(|(tree, _)| tree),
+                Ok(expected),
+                "{text}"
+            )
         };
         check("a: &x {b: 1}\nc: *x\n", json!({"a": {"b": 1}, "c": {"b": 1}}));
         check(
@@ -343,8 +371,17 @@ mod tests {
                 read(text.as_bytes()).map_or_else(|error| error, |(_, complaints)| complaints.join(";"));
             assert_eq!(got, expected, "{text:?}");
         };
-        check("a: b\n  c: [\n", "yaml: line 2: mapping values are not allowed in this context");
-        check("metadata:\n\tname: y\n", "yaml: line 2: found character that cannot start any token");
-        check("a:\n  k: 1\n  k: 2\n", "yaml: unmarshal errors:\n  line 3: key \"k\" already set in map");
+        check(
+            "a: b\n  c: [\n",
+            "yaml: line 2: mapping values are not allowed in this context",
+        );
+        check(
+            "metadata:\n\tname: y\n",
+            "yaml: line 2: found character that cannot start any token",
+        );
+        check(
+            "a:\n  k: 1\n  k: 2\n",
+            "yaml: unmarshal errors:\n  line 3: key \"k\" already set in map",
+        );
     }
 }

@@ -40,7 +40,11 @@ pub fn compare(schema: &Schema, old: &Tree, new: &Tree) -> FieldComparison {
     let changes = changes(schema, old, new, SetLevel::NONE);
     let [removed, modified, added] =
         [REMOVED, MODIFIED, ADDED].map(|marks| changes.marked_in(&changes, marks));
-    FieldComparison { removed, modified, added }
+    FieldComparison {
+        removed,
+        modified,
+        added,
+    }
 }
 
 /// Returns the paths in which two trees differ, each marked with the kind of its change. The values at the paths of `reset` are not
@@ -58,7 +62,11 @@ pub(super) fn reset_in_other_version<'a>(
     subresource: &str,
     reset: &'a FieldSet,
 ) -> SetLevel<'a> {
-    if schema.custom.is_some() && subresource.is_empty() { SetLevel::NONE } else { reset.level() }
+    if schema.custom.is_some() && subresource.is_empty() {
+        SetLevel::NONE
+    } else {
+        reset.level()
+    }
 }
 
 /// Adds the changes below two different values, and returns the change of their own path.
@@ -168,8 +176,16 @@ fn objects(
             (Some((key, _)), Some((other, _))) if key < other => (key, Ordering::Less),
             (_, Some((key, _))) => (key, Ordering::Greater),
         };
-        let old = if order.is_le() { std::mem::replace(&mut before, olds.next()) } else { None };
-        let new = if order.is_ge() { std::mem::replace(&mut after, news.next()) } else { None };
+        let old = if order.is_le() {
+            std::mem::replace(&mut before, olds.next())
+        } else {
+            None
+        };
+        let new = if order.is_ge() {
+            std::mem::replace(&mut after, news.next())
+        } else {
+            None
+        };
         let (old, new) = (old.map(|(_, value)| value), new.map(|(_, value)| value));
         let (first, reset) = (set.open(), reset.field(key));
         if reset.is_member() || old == new {
@@ -193,12 +209,20 @@ type NamedItems<'a> = &'a [(&'a str, &'a Tree)];
 fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree], reset: SetLevel<'_>) {
     debug_assert!(list.kind != ListKind::Atomic, "an atomic list is a leaf");
     let (mut old_text, mut new_text) = (String::new(), String::new());
-    let (mut old, mut new) =
-        (element::named(list, old, &mut old_text), element::named(list, new, &mut new_text));
+    let (mut old, mut new) = (
+        element::named(list, old, &mut old_text),
+        element::named(list, new, &mut new_text),
+    );
     element::sort(&mut old);
     element::sort(&mut new);
     let (mut old, mut new) = (&old[..], &new[..]);
-    while let Some(name) = old.first().into_iter().chain(new.first()).map(|(name, _)| *name).min() {
+    while let Some(name) = old
+        .first()
+        .into_iter()
+        .chain(new.first())
+        .map(|(name, _)| *name)
+        .min()
+    {
         let count = |items: NamedItems<'_>| items.iter().take_while(|(other, _)| *other == name).count();
         let (before, after);
         (before, old) = old.split_at(count(old));
@@ -220,7 +244,10 @@ fn item(
     reset: SetLevel<'_>,
 ) -> PathMarks {
     let mut single = |old, new| differ(set, &list.item, old, new, None, reset);
-    let (before, after) = (old.first().map(|(_, item)| *item), new.first().map(|(_, item)| *item));
+    let (before, after) = (
+        old.first().map(|(_, item)| *item),
+        new.first().map(|(_, item)| *item),
+    );
     match (old.len() > 1, new.len() > 1) {
         (false, false) => single(before, after),
         (true, true) => MODIFIED,
@@ -239,12 +266,18 @@ mod tests {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
         let comparison = compare(schema, &old, &new);
         let show = |sign: &str, set: &FieldSet| -> Vec<String> {
-            set.paths().iter().map(|path| format!("{sign}{}", FieldSet::describe(path))).collect()
+            set.paths()
+                .iter()
+                .map(|path| format!("{sign}{}", FieldSet::describe(path)))
+                .collect()
         };
-        let shown =
-            [show("-", &comparison.removed), show("~", &comparison.modified), show("+", &comparison.added)]
-                .concat()
-                .join(" ");
+        let shown = [
+            show("-", &comparison.removed),
+            show("~", &comparison.modified),
+            show("+", &comparison.added),
+        ]
+        .concat()
+        .join(" ");
         assert_eq!(shown, expected, "{old} {new}");
     }
 
@@ -266,11 +299,21 @@ mod tests {
     #[test]
     fn a_map_without_a_schema_takes_its_keys_along_when_the_type_changes() {
         let [map, scalar] = [json!({"a": {"b": 1}}), json!({"a": 1})];
-        let [own, below] = [FieldSet::of_fields(&[&["a"]]), FieldSet::of_fields(&[&["a", "b"]])];
-        let lost =
-            FieldComparison { modified: own.clone(), removed: below.clone(), added: FieldSet::default() };
+        let [own, below] = [
+            FieldSet::of_fields(&[&["a"]]),
+            FieldSet::of_fields(&[&["a", "b"]]),
+        ];
+        let lost = FieldComparison {
+            modified: own.clone(),
+            removed: below.clone(),
+            added: FieldSet::default(),
+        };
         assert_eq!(compare(&shape::ANY, &map, &scalar), lost);
-        let gained = FieldComparison { modified: own, removed: FieldSet::default(), added: below };
+        let gained = FieldComparison {
+            modified: own,
+            removed: FieldSet::default(),
+            added: below,
+        };
         assert_eq!(compare(&shape::ANY, &scalar, &map), gained);
     }
 
@@ -279,7 +322,12 @@ mod tests {
         let deployment = ("apps", "Deployment");
         let selector = |value: &str| json!({"spec": {"selector": {"matchLabels": {"a": value}}}});
         check(deployment, selector("b"), selector("c"), "~.spec.selector");
-        check(deployment, json!({"spec": {"selector": null}}), selector("c"), "~.spec.selector");
+        check(
+            deployment,
+            json!({"spec": {"selector": null}}),
+            selector("c"),
+            "~.spec.selector",
+        );
         check(
             ("", "Pod"),
             json!({"spec": {}}),

@@ -41,7 +41,10 @@ pub(super) fn named<'t, 'a>(
         }
     }
     let text = text.as_str();
-    places.into_iter().map(|(place, item)| (&text[place], item)).collect()
+    places
+        .into_iter()
+        .map(|(place, item)| (&text[place], item))
+        .collect()
 }
 
 /// Sorts the result of [`named`] in the order of a set. Items with the same identity keep their order.
@@ -71,7 +74,9 @@ fn write_keyed(list: &ListSchema, keys: &[Box<str>], item: &JsonObject, out: &mu
     }
     let start = out.len();
     for key in keys {
-        let Some(value) = item.get(key).map(Cow::Borrowed).or_else(|| default(key)) else { continue };
+        let Some(value) = item.get(key).map(Cow::Borrowed).or_else(|| default(key)) else {
+            continue;
+        };
         out.push_str(if out.len() == start { "k:{" } else { "," });
         write_text(key, out);
         out.push(':');
@@ -157,8 +162,10 @@ pub(super) fn is_plain_item(element: &str) -> bool {
 /// Returns the default in the published schema: a static default, or Go's zero value for a scalar that is always
 /// printed.
 fn published_default(field: &StructField) -> Option<Cow<'_, Tree>> {
-    let scalar =
-        matches!(field.child.shape, SchemaShape::String | SchemaShape::Integer { .. } | SchemaShape::Boolean);
+    let scalar = matches!(
+        field.child.shape,
+        SchemaShape::String | SchemaShape::Integer { .. } | SchemaShape::Boolean
+    );
     let zero = || (scalar && !field.omission.omit_empty).then(|| Cow::Owned(decode::zero(&field.child)));
     field.default.as_ref().map(Cow::Borrowed).or_else(zero)
 }
@@ -189,7 +196,9 @@ fn pairs_order(a: &JsonObject, b: &JsonObject) -> Ordering {
     let pairs = a.iter().zip(b).map(|((a_key, a_value), (b_key, b_value))| {
         a_key.cmp(b_key).then_with(|| value_order(a_value, b_value))
     });
-    pairs.fold(Ordering::Equal, Ordering::then).then(a.len().cmp(&b.len()))
+    pairs
+        .fold(Ordering::Equal, Ordering::then)
+        .then(a.len().cmp(&b.len()))
 }
 
 /// Compares two values: numbers come before strings, and strings before booleans.
@@ -233,12 +242,25 @@ pub(super) fn canonical(text: &str) -> Result<Option<Cow<'_, str>>, FieldsError>
         return Ok(Some(text.into()));
     }
     let refused = || FieldsError(text.to_owned());
-    let (kind, rest) = text.split_once(':').filter(|(kind, _)| kind.len() == 1).ok_or_else(refused)?;
-    let read = || decode::json(rest.as_bytes()).map(|(tree, _)| double::normal(&tree)).map_err(|_| refused());
+    let (kind, rest) = text
+        .split_once(':')
+        .filter(|(kind, _)| kind.len() == 1)
+        .ok_or_else(refused)?;
+    let read = || {
+        decode::json(rest.as_bytes())
+            .map(|(tree, _)| double::normal(&tree))
+            .map_err(|_| refused())
+    };
     Ok(match kind {
         "i" => Some(format!("i:{}", rest.parse::<i64>().map_err(|_| refused())?).into()),
         "v" => Some(format!("v:{}", json(&read()?)).into()),
-        "k" => Some(format!("k:{}", json(&read().ok().filter(Tree::is_object).ok_or_else(refused)?)).into()),
+        "k" => Some(
+            format!(
+                "k:{}",
+                json(&read().ok().filter(Tree::is_object).ok_or_else(refused)?)
+            )
+            .into(),
+        ),
         _ => None,
     })
 }
@@ -250,8 +272,10 @@ pub(super) fn describe(element: &str) -> String {
         Some(("v", value)) => format!("[={}]", shown(value)),
         Some(("k", keys)) => {
             let keys: JsonObject = serde_json::from_str(keys).unwrap_or_default();
-            let pairs: Vec<String> =
-                keys.iter().map(|(key, value)| format!("{key}={}", value_shown(value))).collect();
+            let pairs: Vec<String> = keys
+                .iter()
+                .map(|(key, value)| format!("{key}={}", value_shown(value)))
+                .collect();
             format!("[{}]", pairs.join(","))
         }
         Some((_, rest)) => format!("[{rest}]"),

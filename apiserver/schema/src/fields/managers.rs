@@ -62,7 +62,11 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
     let live = old.and_then(|old| old.get("metadata")?.get("managedFields"));
     let sent = given.as_ref().filter(|_| write.subresource.is_empty());
     let untouched = sent.is_none() || sent == live;
-    let mut records = if untouched { record::stored(live, sent) } else { given_or_stored(sent, live) };
+    let mut records = if untouched {
+        record::stored(live, sent)
+    } else {
+        given_or_stored(sent, live)
+    };
     if records.is_empty() && old.is_some() {
         return;
     }
@@ -101,7 +105,10 @@ pub(super) fn name_or_unknown(name: &str) -> &str {
 }
 
 pub(super) fn take_managers(object: &mut Tree) -> Option<Tree> {
-    object.get_mut("metadata")?.as_object_mut()?.remove("managedFields")
+    object
+        .get_mut("metadata")?
+        .as_object_mut()?
+        .remove("managedFields")
 }
 
 pub(super) fn put_managers_if_any(object: &mut Tree, managers: Tree) {
@@ -112,7 +119,9 @@ pub(super) fn put_managers_if_any(object: &mut Tree, managers: Tree) {
 
 fn put_managers(object: &mut Tree, managers: Tree) {
     static KEYS: LazyLock<[JsonKey; 2]> = LazyLock::new(|| ["metadata", "managedFields"].map(JsonKey::from));
-    let Some(object) = object.as_object_mut() else { return };
+    let Some(object) = object.as_object_mut() else {
+        return;
+    };
     if !object.contains_key("metadata") {
         object.put(KEYS[0].clone(), Tree::Object(JsonObject::new()));
     }
@@ -131,8 +140,14 @@ fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<M
     if reset {
         return Vec::new();
     }
-    let given = given.and_then(|given| record::decode(given).ok()).unwrap_or_default();
-    if given.is_empty() { record::stored(live, None) } else { given }
+    let given = given
+        .and_then(|given| record::decode(given).ok())
+        .unwrap_or_default();
+    if given.is_empty() {
+        record::stored(live, None)
+    } else {
+        given
+    }
 }
 
 fn reconcile(records: &mut [ManagerRecord<'_>], schema: &Schema, write: &ManagedUpdate<'_>) {
@@ -161,7 +176,11 @@ fn take_from_others(
         }
         if head.api_version == write.api_version {
             record.lose(changed);
-        } else if let Some(at) = write.others.iter().position(|other| other.api_version == head.api_version) {
+        } else if let Some(at) = write
+            .others
+            .iter()
+            .position(|other| other.api_version == head.api_version)
+        {
             let VersionedUpdate { schema, old, new, .. } = write.others[at];
             let reset = reset_in_other_version(schema, write.subresource, write.reset);
             record.lose(versions[at].get_or_insert_with(|| changes(schema, old, new, reset)));
@@ -176,7 +195,11 @@ fn take_from_others(
 fn give_to_writer<'a>(records: &mut Vec<ManagerRecord<'a>>, changes: &FieldSet, writer: ManagerHeader<'a>) {
     let known = records.iter().position(|record| record.head().is_same(&writer));
     let at = known.unwrap_or(records.len());
-    records.extend(known.is_none().then(|| ManagerRecord::new(writer, FieldSet::default())));
+    records.extend(
+        known
+            .is_none()
+            .then(|| ManagerRecord::new(writer, FieldSet::default())),
+    );
     let record = &mut records[at];
     let fields = record.fields();
     // Most writers change fields that they own already, so that only their time changes.
@@ -213,7 +236,10 @@ const NEVER_OWNED: &[&[&str]] = &[
 /// The oldest manager of a version remains unchanged until a second one is merged with it. It then becomes the entry
 /// for merged managers of this version, unless there is one from an earlier merge.
 fn cap(records: &mut Vec<ManagerRecord<'_>>) {
-    let count = records.iter().filter(|record| record.head().operation == ManagerOperation::Update).count();
+    let count = records
+        .iter()
+        .filter(|record| record.head().operation == ManagerOperation::Update)
+        .count();
     if count <= UPDATE_MANAGERS_MAX {
         return;
     }
@@ -239,7 +265,11 @@ fn cap(records: &mut Vec<ManagerRecord<'_>>) {
         // An entry without fields is not encoded.
         let emptied = std::mem::replace(&mut records[index], ManagerRecord::new(head, FieldSet::default()));
         merged.entry(bucket).or_default().push(emptied.into_fields());
-        records[bucket].set_head(ManagerHeader { name: ANCIENT, subresource: "", ..head });
+        records[bucket].set_head(ManagerHeader {
+            name: ANCIENT,
+            subresource: "",
+            ..head
+        });
         excess -= 1;
         if excess == 0 {
             break;

@@ -65,7 +65,10 @@ pub(super) struct ManagerRecord<'a> {
 
 /// Parses `managedFields`. The error is upstream's message.
 pub fn decode_managers(tree: &Tree) -> Result<Vec<FieldManager>, String> {
-    Ok(decode(tree)?.into_iter().map(|record| record.head.with(record.into_fields())).collect())
+    Ok(decode(tree)?
+        .into_iter()
+        .map(|record| record.head.with(record.into_fields()))
+        .collect())
 }
 
 /// Encodes `managedFields` in upstream's order. Returns `null` if there are no managers.
@@ -79,13 +82,18 @@ pub fn encode_managers(mut managers: Vec<FieldManager>) -> Tree {
 
 /// Like [`decode_managers`].
 pub(super) fn decode(tree: &Tree) -> Result<Vec<ManagerRecord<'_>>, String> {
-    records(tree, tree, |record| record.read().map_err(|error| format!("error decoding set: {error}")))
+    records(tree, tree, |record| {
+        record
+            .read()
+            .map_err(|error| format!("error decoding set: {error}"))
+    })
 }
 
 /// Returns the entries of a stored object without reading their fields. There are none if one of them is invalid. `parsed` is an
 /// equal list that is parsed already.
 pub(super) fn stored<'a>(tree: Option<&'a Tree>, parsed: Option<&'a Tree>) -> Vec<ManagerRecord<'a>> {
-    tree.and_then(|tree| records(tree, parsed.unwrap_or(tree), |_| Ok(())).ok()).unwrap_or_default()
+    tree.and_then(|tree| records(tree, parsed.unwrap_or(tree), |_| Ok(())).ok())
+        .unwrap_or_default()
 }
 
 fn records<'a>(
@@ -107,7 +115,11 @@ fn records<'a>(
 }
 
 fn keep_last_of_each(records: &mut Vec<ManagerRecord<'_>>) {
-    let is_first = |at: usize| records[..at].iter().all(|other| !other.head.is_same(&records[at].head));
+    let is_first = |at: usize| {
+        records[..at]
+            .iter()
+            .all(|other| !other.head.is_same(&records[at].head))
+    };
     if records.len() <= FEW && (1..records.len()).all(is_first) {
         return;
     }
@@ -135,14 +147,33 @@ pub(super) fn encode(mut records: Vec<ManagerRecord<'_>>) -> Tree {
 /// Sorts entries by their operation, and then from the oldest to the newest.
 fn sort(records: &mut [ManagerRecord<'_>]) {
     records.sort_by_key(|ManagerRecord { head, .. }| {
-        (head.operation, head.time, head.name, head.api_version, head.subresource)
+        (
+            head.operation,
+            head.time,
+            head.name,
+            head.api_version,
+            head.subresource,
+        )
     });
 }
 
 impl FieldManager {
     pub(super) fn head(&self) -> ManagerHeader<'_> {
-        let Self { name, operation, api_version, subresource, time, .. } = self;
-        ManagerHeader { name, operation: *operation, api_version, subresource, time: time.as_deref() }
+        let Self {
+            name,
+            operation,
+            api_version,
+            subresource,
+            time,
+            ..
+        } = self;
+        ManagerHeader {
+            name,
+            operation: *operation,
+            api_version,
+            subresource,
+            time: time.as_deref(),
+        }
     }
 }
 
@@ -154,14 +185,22 @@ impl<'a> ManagerHeader<'a> {
     }
 
     fn identity(&self) -> (ManagerOperation, &'a str, &'a str, &'a str) {
-        let version = if self.operation == ManagerOperation::Apply { "" } else { self.api_version };
+        let version = if self.operation == ManagerOperation::Apply {
+            ""
+        } else {
+            self.api_version
+        };
         (self.operation, self.name, self.subresource, version)
     }
 
     /// Returns upstream's text for the manager, by which it orders conflicts and the managers that it merges.
     pub(super) fn identifier(&self) -> String {
         let (operation, name, subresource, version) = self.identity();
-        let operation = if operation == ManagerOperation::Apply { "Apply" } else { "Update" };
+        let operation = if operation == ManagerOperation::Apply {
+            "Apply"
+        } else {
+            "Update"
+        };
         let members = [
             ("manager", name),
             ("operation", operation),
@@ -169,8 +208,9 @@ impl<'a> ManagerHeader<'a> {
             ("subresource", subresource),
         ];
         let members = members.into_iter().filter(|(_, text)| !text.is_empty());
-        let members: Vec<String> =
-            members.map(|(key, text)| format!("\"{key}\":{}", element::json(&text.into()))).collect();
+        let members: Vec<String> = members
+            .map(|(key, text)| format!("\"{key}\":{}", element::json(&text.into())))
+            .collect();
         format!("{{{}}}", members.join(","))
     }
 
@@ -188,13 +228,24 @@ impl<'a> ManagerHeader<'a> {
 
 impl<'a> ManagerRecord<'a> {
     pub(super) fn new(head: ManagerHeader<'a>, fields: FieldSet) -> Self {
-        Self { head, entry: None, encoded: None, set: Some(fields) }
+        Self {
+            head,
+            entry: None,
+            encoded: None,
+            set: Some(fields),
+        }
     }
 
     /// Parses an entry without its fields.
     fn of_entry(entry: &'a Tree, index: usize) -> Result<Self, String> {
-        let [mut api_version, mut fields_type, mut name, mut operation, mut subresource, mut time] =
-            [None; 6];
+        let [
+            mut api_version,
+            mut fields_type,
+            mut name,
+            mut operation,
+            mut subresource,
+            mut time,
+        ] = [None; 6];
         let (mut encoded, mut is_canonical) = (None, true);
         for (key, value) in entry.as_object().into_iter().flatten() {
             let text = value.as_str();
@@ -226,13 +277,26 @@ impl<'a> ManagerRecord<'a> {
             "" => return Err(format!("missing fieldsType in managed fields entry {index}")),
             other => {
                 let other = crate::go::quote(other);
-                return Err(format!("invalid fieldsType {other} in managed fields entry {index}"));
+                return Err(format!(
+                    "invalid fieldsType {other} in managed fields entry {index}"
+                ));
             }
         }
         let (name, subresource) = (name.unwrap_or_default(), subresource.unwrap_or_default());
-        let head = ManagerHeader { name, operation, api_version, subresource, time };
+        let head = ManagerHeader {
+            name,
+            operation,
+            api_version,
+            subresource,
+            time,
+        };
         let encoded = Some(encoded.cloned().unwrap_or_default());
-        Ok(Self { head, entry: is_canonical.then_some(entry), encoded, set: None })
+        Ok(Self {
+            head,
+            entry: is_canonical.then_some(entry),
+            encoded,
+            set: None,
+        })
     }
 
     pub(super) fn head(&self) -> ManagerHeader<'a> {
@@ -272,7 +336,12 @@ impl<'a> ManagerRecord<'a> {
 
     /// Sets the fields to the text of a canonical `fieldsV1`.
     pub(super) fn set_text(&mut self, text: Vec<u8>) {
-        if self.encoded.as_ref().and_then(|encoded| encoded.as_object()?.text()) != Some(&text[..]) {
+        if self
+            .encoded
+            .as_ref()
+            .and_then(|encoded| encoded.as_object()?.text())
+            != Some(&text[..])
+        {
             (self.entry, self.set) = (None, None);
             self.encoded = Some(Tree::Object(JsonObject::from_printed(text.into())));
         }
@@ -280,7 +349,12 @@ impl<'a> ManagerRecord<'a> {
 
     /// Removes paths from the fields.
     pub(super) fn lose(&mut self, paths: &FieldSet) {
-        if self.set.is_none() && !self.encoded.as_ref().is_some_and(|encoded| paths.meets_encoded(encoded)) {
+        if self.set.is_none()
+            && !self
+                .encoded
+                .as_ref()
+                .is_some_and(|encoded| paths.meets_encoded(encoded))
+        {
             return;
         }
         let fields = self.fields();
@@ -298,7 +372,9 @@ impl<'a> ManagerRecord<'a> {
     }
 
     fn read(&mut self) -> Result<(), FieldsError> {
-        let (None, Some(encoded)) = (&self.set, &self.encoded) else { return Ok(()) };
+        let (None, Some(encoded)) = (&self.set, &self.encoded) else {
+            return Ok(());
+        };
         match FieldSet::from_canonical(encoded) {
             Some(set) => self.set = Some(set),
             None => self.set_fields(FieldSet::from_tree(encoded)?),
@@ -308,16 +384,40 @@ impl<'a> ManagerRecord<'a> {
 
     fn encode(&mut self) -> Tree {
         static KEYS: LazyLock<[JsonKey; 7]> = LazyLock::new(|| {
-            ["apiVersion", "fieldsType", "fieldsV1", "manager", "operation", "subresource", "time"]
-                .map(JsonKey::from)
+            [
+                "apiVersion",
+                "fieldsType",
+                "fieldsV1",
+                "manager",
+                "operation",
+                "subresource",
+                "time",
+            ]
+            .map(JsonKey::from)
         });
         if let Some(entry) = self.entry {
             return entry.clone();
         }
-        let ManagerHeader { name, operation, api_version, subresource, time } = self.head;
-        let operation = if operation == ManagerOperation::Apply { "Apply" } else { "Update" };
-        let texts =
-            [Some(api_version), Some("FieldsV1"), None, Some(name), Some(operation), Some(subresource)];
+        let ManagerHeader {
+            name,
+            operation,
+            api_version,
+            subresource,
+            time,
+        } = self.head;
+        let operation = if operation == ManagerOperation::Apply {
+            "Apply"
+        } else {
+            "Update"
+        };
+        let texts = [
+            Some(api_version),
+            Some("FieldsV1"),
+            None,
+            Some(name),
+            Some(operation),
+            Some(subresource),
+        ];
         let mut members: SmallVec<[(JsonKey, Tree); 7]> = SmallVec::new();
         for (key, text) in KEYS.iter().zip(texts.into_iter().chain([time.or(Some(""))])) {
             let value = match text {

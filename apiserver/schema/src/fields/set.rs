@@ -37,7 +37,11 @@ pub struct FieldSet {
     nodes: Vec<SetNode>,
 }
 
-static EMPTY: FieldSet = FieldSet { text: String::new(), top: Vec::new(), nodes: Vec::new() };
+static EMPTY: FieldSet = FieldSet {
+    text: String::new(),
+    top: Vec::new(),
+    nodes: Vec::new(),
+};
 
 /// The start and the end of a part of an array.
 type IndexRange = (usize, usize);
@@ -96,12 +100,16 @@ impl FieldSet {
 
     /// Returns whether the path with these elements is in the set.
     pub fn contains(&self, path: &[Box<str>]) -> bool {
-        path.iter().fold(self.root(), |entry, element| entry.below.get(element)).is_member()
+        path.iter()
+            .fold(self.root(), |entry, element| entry.below.get(element))
+            .is_member()
     }
 
     /// Returns whether the path with these field names is in the set.
     pub(super) fn contains_field(&self, path: &[&str]) -> bool {
-        path.iter().fold(self.root(), |entry, name| entry.below.field(name)).is_member()
+        path.iter()
+            .fold(self.root(), |entry, name| entry.below.field(name))
+            .is_member()
     }
 
     /// Returns the paths that are in at least one of the sets.
@@ -156,7 +164,11 @@ impl FieldSet {
                 };
                 let first = set.open();
                 keep(set, entry.below, other.below, kept);
-                set.close(first, if stays && entry.is_member() { MEMBER } else { 0 }, element);
+                set.close(
+                    first,
+                    if stays && entry.is_member() { MEMBER } else { 0 },
+                    element,
+                );
             }
         }
         let mut set = FieldSetBuilder::new();
@@ -205,10 +217,20 @@ impl FieldSet {
             let is_struct = schema.is_some_and(|schema| shape::resolved(schema).as_struct().is_some());
             for (element, entry) in level {
                 let child = schema.filter(|_| !entry.below.is_empty());
-                let child = child.and_then(|schema| shape::below(schema, element)).map(|(child, _)| child);
+                let child = child
+                    .and_then(|schema| shape::below(schema, element))
+                    .map(|(child, _)| child);
                 let first = set.open();
                 add(set, entry.below, child);
-                set.close(first, if is_struct && child.is_some() { MEMBER } else { entry.marks }, element);
+                set.close(
+                    first,
+                    if is_struct && child.is_some() {
+                        MEMBER
+                    } else {
+                        entry.marks
+                    },
+                    element,
+                );
             }
         }
         let mut set = FieldSetBuilder::new();
@@ -220,11 +242,13 @@ impl FieldSet {
     /// of the complete value. Returns `None` if there are no such paths.
     pub(super) fn reconciled(&self, schema: &Schema) -> Option<Self> {
         fn is_inside_atom(level: SetLevel<'_>, schema: &Schema) -> bool {
-            level.filter(|(_, entry)| !entry.below.is_empty()).any(|(element, entry)| {
-                shape::below(schema, element).is_some_and(|(child, atomic)| {
-                    shape::is_atom(child, atomic) || is_inside_atom(entry.below, child)
+            level
+                .filter(|(_, entry)| !entry.below.is_empty())
+                .any(|(element, entry)| {
+                    shape::below(schema, element).is_some_and(|(child, atomic)| {
+                        shape::is_atom(child, atomic) || is_inside_atom(entry.below, child)
+                    })
                 })
-            })
         }
         fn add(set: &mut FieldSetBuilder, level: SetLevel<'_>, schema: Option<&Schema>) {
             for (element, entry) in level {
@@ -267,7 +291,9 @@ impl FieldSet {
     /// Returns the number of paths.
     pub(super) fn count(&self) -> usize {
         fn count(level: SetLevel<'_>) -> usize {
-            level.map(|(_, entry)| usize::from(entry.is_member()) + count(entry.below)).sum()
+            level
+                .map(|(_, entry)| usize::from(entry.is_member()) + count(entry.below))
+                .sum()
         }
         count(self.level())
     }
@@ -276,8 +302,9 @@ impl FieldSet {
     /// before longer ones.
     pub fn described(&self, count: usize) -> Vec<String> {
         fn collect(level: SetLevel<'_>, prefix: &str, count: usize, paths: &mut Vec<String>) {
-            let mut entries: Vec<_> =
-                level.map(|(element, entry)| (ElementOrder::of(element), element, entry)).collect();
+            let mut entries: Vec<_> = level
+                .map(|(element, entry)| (ElementOrder::of(element), element, entry))
+                .collect();
             entries.sort_by(|a, b| a.0.order(&b.0));
             let path = |element: &str| budget::path([prefix, &element::describe(element)].concat());
             let own = entries.iter().filter(|(.., entry)| entry.is_member());
@@ -300,11 +327,17 @@ impl FieldSet {
 
     /// Returns the first elements of the paths.
     pub(super) fn level(&self) -> SetLevel<'_> {
-        SetLevel { set: self, nodes: &self.top }
+        SetLevel {
+            set: self,
+            nodes: &self.top,
+        }
     }
 
     fn root(&self) -> SetEntry<'_> {
-        SetEntry { marks: 0, below: self.level() }
+        SetEntry {
+            marks: 0,
+            below: self.level(),
+        }
     }
 
     #[inline]
@@ -329,7 +362,10 @@ impl std::fmt::Debug for FieldSet {
 
 impl<'a> SetLevel<'a> {
     /// The level without entries.
-    pub(super) const NONE: SetLevel<'static> = SetLevel { set: &EMPTY, nodes: &[] };
+    pub(super) const NONE: SetLevel<'static> = SetLevel {
+        set: &EMPTY,
+        nodes: &[],
+    };
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
@@ -359,16 +395,20 @@ impl<'a> SetLevel<'a> {
     /// Like [`Self::get`] for ascending elements: skips the entries up to this element. In similar sets, it is the next one.
     #[inline]
     fn seek(&mut self, element: &str) -> SetEntry<'a> {
-        if self.is_empty() { SetEntry::NONE } else { self.search(element) }
+        if self.is_empty() {
+            SetEntry::NONE
+        } else {
+            self.search(element)
+        }
     }
 
     fn search(&mut self, element: &str) -> SetEntry<'a> {
         let found = match self.set.bytes(&self.nodes[0]).cmp(element.as_bytes()) {
             Ordering::Equal => Ok(0),
             Ordering::Greater => Err(0),
-            Ordering::Less => {
-                self.nodes.binary_search_by(|node| self.set.bytes(node).cmp(element.as_bytes()))
-            }
+            Ordering::Less => self
+                .nodes
+                .binary_search_by(|node| self.set.bytes(node).cmp(element.as_bytes())),
         };
         let (entry, rest) = match found {
             Ok(at) => (self.entry(&self.nodes[at]), at + 1),
@@ -387,16 +427,32 @@ impl<'a> SetLevel<'a> {
             (None, _) => Ordering::Greater,
         };
         if order.is_gt() {
-            return other.next().map(|(element, theirs)| (element, SetEntry::NONE, theirs));
+            return other
+                .next()
+                .map(|(element, theirs)| (element, SetEntry::NONE, theirs));
         }
         let (element, mine) = self.next()?;
-        Some((element, mine, if order.is_eq() { other.next()?.1 } else { SetEntry::NONE }))
+        Some((
+            element,
+            mine,
+            if order.is_eq() {
+                other.next()?.1
+            } else {
+                SetEntry::NONE
+            },
+        ))
     }
 
     #[inline]
     fn entry(&self, node: &SetNode) -> SetEntry<'a> {
         let set = self.set;
-        SetEntry { marks: node.marks, below: SetLevel { set, nodes: &set.nodes[node.below.0..node.below.1] } }
+        SetEntry {
+            marks: node.marks,
+            below: SetLevel {
+                set,
+                nodes: &set.nodes[node.below.0..node.below.1],
+            },
+        }
     }
 }
 
@@ -413,7 +469,10 @@ impl<'a> Iterator for SetLevel<'a> {
 }
 
 impl SetEntry<'_> {
-    const NONE: SetEntry<'static> = SetEntry { marks: 0, below: SetLevel::NONE };
+    const NONE: SetEntry<'static> = SetEntry {
+        marks: 0,
+        below: SetLevel::NONE,
+    };
 
     /// Returns whether the path that ends here is in the set.
     #[inline]
@@ -476,7 +535,11 @@ impl FieldSetBuilder {
             nodes.extend_from_slice(&top[first..]);
             top.truncate(first);
         }
-        top.push(SetNode { element, below: (start, nodes.len()), marks });
+        top.push(SetNode {
+            element,
+            below: (start, nodes.len()),
+            marks,
+        });
     }
 }
 
@@ -504,7 +567,10 @@ mod tests {
             json!({"k:{\"a\":\"x\",\"b\":1}": {}})
         );
         for wrong in ["data", "", "fo:o", "v:{", "k:[]", "i:x"] {
-            assert_eq!(FieldSet::from_tree(&json!({ wrong: {} })), Err(FieldsError(wrong.to_owned())));
+            assert_eq!(
+                FieldSet::from_tree(&json!({ wrong: {} })),
+                Err(FieldsError(wrong.to_owned()))
+            );
         }
     }
 
@@ -512,15 +578,24 @@ mod tests {
     fn elements_of_unknown_types_are_left_out() {
         let check = |tree: Tree, known: Tree| assert_eq!(set(tree).to_tree(), known);
         check(json!({"q:oops": {}}), json!({}));
-        check(json!({"f:data": {"f:a": {}, "q:oops": {"f:b": {}}}}), json!({"f:data": {"f:a": {}}}));
-        check(json!({"f:data": {"q:oops": {"nonsense": {}}}}), json!({"f:data": {}}));
+        check(
+            json!({"f:data": {"f:a": {}, "q:oops": {"f:b": {}}}}),
+            json!({"f:data": {"f:a": {}}}),
+        );
+        check(
+            json!({"f:data": {"q:oops": {"nonsense": {}}}}),
+            json!({"f:data": {}}),
+        );
     }
 
     #[test]
     fn paths_are_formatted_for_conflict_messages() {
         let check = |tree: Tree, expected: &[&str]| {
-            let described: Vec<String> =
-                set(tree).paths().iter().map(|path| FieldSet::describe(path)).collect();
+            let described: Vec<String> = set(tree)
+                .paths()
+                .iter()
+                .map(|path| FieldSet::describe(path))
+                .collect();
             assert_eq!(described, expected);
         };
         check(json!({"f:data": {"f:a": {}, "f:b": {}}}), &[".data.a", ".data.b"]);
@@ -545,8 +620,11 @@ mod tests {
             prop_oneof![Just("f:a"), Just("f:b"), Just("k:{\"n\":1}"), Just("v:\"x\"")],
             1..4,
         );
-        let single =
-            |path: Vec<&str>| set(path.iter().rfold(json!({}), |below, &step| json!({ step: below })));
+        let single = |path: Vec<&str>| {
+            set(path
+                .iter()
+                .rfold(json!({}), |below, &step| json!({ step: below })))
+        };
         prop::collection::vec(path.prop_map(single), 0..6).prop_map(FieldSet::union_of)
     }
 

@@ -32,9 +32,9 @@ pub(super) fn form<'a>(schema: &'a Schema, tree: &Tree, atomic: Option<bool>) ->
 /// Returns the schema for a key of a map or a field of a struct, and the field's `atomic` setting.
 pub(super) fn member<'a>(schema: &'a Schema, key: &str) -> (&'a Schema, Option<bool>) {
     match &schema.shape {
-        SchemaShape::Struct(inner) => {
-            inner.field(key).map_or((&ANY, None), |field| (&*field.child, field.atomic))
-        }
+        SchemaShape::Struct(inner) => inner
+            .field(key)
+            .map_or((&ANY, None), |field| (&*field.child, field.atomic)),
         SchemaShape::Map(map) => (&map.value, None),
         SchemaShape::Either { object, .. } => member(object, key),
         _ => (schema, None),

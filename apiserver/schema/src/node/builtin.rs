@@ -28,7 +28,13 @@ pub fn definition(name: &str) -> Option<&'static Schema> {
     }
     let (name, schema) = build(name)?;
     // Two threads may build the same definition. Both get the address of the one that is inserted first.
-    Some(BUILT.write().expect("no writer panics").entry(name).or_insert_with(|| Box::leak(Box::new(schema))))
+    Some(
+        BUILT
+            .write()
+            .expect("no writer panics")
+            .entry(name)
+            .or_insert_with(|| Box::leak(Box::new(schema))),
+    )
 }
 
 fn build(name: &str) -> Option<(&'static str, Schema)> {
@@ -36,7 +42,15 @@ fn build(name: &str) -> Option<(&'static str, Schema)> {
     let mut rows = tables::definition(name);
     let own = rows.next()?;
     let shape = special(name).unwrap_or_else(|| structure(name, own, rows));
-    Some((name, Schema { name: name.into(), go: go_of(name).into(), shape, custom: None }))
+    Some((
+        name,
+        Schema {
+            name: name.into(),
+            go: go_of(name).into(),
+            shape,
+            custom: None,
+        },
+    ))
 }
 
 /// Returns the shape of a definition with a custom encoding.
@@ -47,12 +61,14 @@ fn special(name: &str) -> Option<SchemaShape> {
     if let Some(last) = name.strip_prefix(APIEXTENSIONS) {
         return match last {
             "JSON" => Some(SchemaShape::Any),
-            "JSONSchemaPropsOrBool" => {
-                Some(SchemaShape::Either { object: props(), other: plain("bool", SchemaShape::Boolean) })
-            }
-            "JSONSchemaPropsOrArray" => {
-                Some(SchemaShape::Either { object: props(), other: list("[]v1.JSONSchemaProps", props()) })
-            }
+            "JSONSchemaPropsOrBool" => Some(SchemaShape::Either {
+                object: props(),
+                other: plain("bool", SchemaShape::Boolean),
+            }),
+            "JSONSchemaPropsOrArray" => Some(SchemaShape::Either {
+                object: props(),
+                other: list("[]v1.JSONSchemaProps", props()),
+            }),
             "JSONSchemaPropsOrStringArray" => Some(SchemaShape::Either {
                 object: props(),
                 other: list("[]string", plain("string", SchemaShape::String)),
@@ -72,20 +88,40 @@ fn special(name: &str) -> Option<SchemaShape> {
 }
 
 fn plain(go: &str, shape: SchemaShape) -> ChildSchema {
-    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
+    ChildSchema::Owned(Box::new(Schema {
+        name: "".into(),
+        go: go.to_owned().into(),
+        shape,
+        custom: None,
+    }))
 }
 
 fn list(go: &str, item: ChildSchema) -> ChildSchema {
-    plain(go, SchemaShape::List(ListSchema { item, kind: ListKind::Atomic }))
+    plain(
+        go,
+        SchemaShape::List(ListSchema {
+            item,
+            kind: ListKind::Atomic,
+        }),
+    )
 }
 
 fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) -> SchemaShape {
     let omissions = omissions(name);
     let mut fields: Vec<StructField> = rows.map(|row| field(name, row, &omissions)).collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
-    let always = (0..fields.len()).filter(|&at| always_printed(&fields[at])).collect();
-    let atomic = extensions(own.extensions).get("map-type").is_some_and(|kind| kind == "atomic");
-    SchemaShape::Struct(StructSchema { fields, atomic, always, ..StructSchema::default() })
+    let always = (0..fields.len())
+        .filter(|&at| always_printed(&fields[at]))
+        .collect();
+    let atomic = extensions(own.extensions)
+        .get("map-type")
+        .is_some_and(|kind| kind == "atomic");
+    SchemaShape::Struct(StructSchema {
+        fields,
+        atomic,
+        always,
+        ..StructSchema::default()
+    })
 }
 
 /// Returns whether Go prints the field even if it is not set. Go leaves a field out only if its tag allows this and its
@@ -117,7 +153,10 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
         required: row.required,
         default: static_default(row.default),
         // apiVersion and kind are not part of the protobuf message. Go leaves both out if they are empty.
-        omission: omission.unwrap_or(Omission { omit_empty: true, ..Omission::default() }),
+        omission: omission.unwrap_or(Omission {
+            omit_empty: true,
+            ..Omission::default()
+        }),
         strategy: strategy(&extensions),
         atomic: extensions.get("map-type").map(|kind| kind == "atomic"),
         zero: OnceLock::new(),
@@ -131,7 +170,9 @@ fn rename(schema: &mut Schema, go: &str) {
         SchemaShape::List(list) => (&mut list.item, go.strip_prefix("[]")),
         SchemaShape::Map(map) => (
             &mut map.value,
-            go.strip_prefix("map[").and_then(|rest| rest.split_once(']')).map(|(_, value)| value),
+            go.strip_prefix("map[")
+                .and_then(|rest| rest.split_once(']'))
+                .map(|(_, value)| value),
         ),
         _ => return,
     };
@@ -178,13 +219,19 @@ fn static_default(text: &str) -> Option<Tree> {
 }
 
 fn strategy(extensions: &JsonObject) -> PatchStrategy {
-    let named = extensions.get("patch-strategy").and_then(Tree::as_str).unwrap_or("");
+    let named = extensions
+        .get("patch-strategy")
+        .and_then(Tree::as_str)
+        .unwrap_or("");
     let has = |word| named.split(',').any(|part| part == word);
     PatchStrategy {
         merge: has("merge"),
         replace: has("replace"),
         retain_keys: has("retainKeys"),
-        merge_key: extensions.get("patch-merge-key").and_then(Tree::as_str).map(Into::into),
+        merge_key: extensions
+            .get("patch-merge-key")
+            .and_then(Tree::as_str)
+            .map(Into::into),
     }
 }
 
@@ -204,7 +251,11 @@ fn apply_extensions(schema: &mut Schema, extensions: &JsonObject) {
 
 fn list_keys(extensions: &JsonObject) -> Vec<Box<str>> {
     let keys = extensions.get("list-map-keys").and_then(Tree::as_array);
-    keys.into_iter().flatten().filter_map(Tree::as_str).map(Into::into).collect()
+    keys.into_iter()
+        .flatten()
+        .filter_map(Tree::as_str)
+        .map(Into::into)
+        .collect()
 }
 
 fn child_of(ty: &'static str) -> ChildSchema {
@@ -212,9 +263,15 @@ fn child_of(ty: &'static str) -> ChildSchema {
         return ChildSchema::Named(ty, OnceLock::new());
     }
     let shape = if let Some(item) = ty.strip_prefix("[]") {
-        SchemaShape::List(ListSchema { item: child_of(item), kind: ListKind::Atomic })
+        SchemaShape::List(ListSchema {
+            item: child_of(item),
+            kind: ListKind::Atomic,
+        })
     } else if let Some(value) = ty.strip_prefix("map:") {
-        SchemaShape::Map(MapSchema { value: child_of(value), atomic: false })
+        SchemaShape::Map(MapSchema {
+            value: child_of(value),
+            atomic: false,
+        })
     } else {
         match ty {
             "string" => SchemaShape::String,

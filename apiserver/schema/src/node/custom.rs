@@ -19,7 +19,12 @@ impl Schema {
             add_meta(&mut root.fields);
         }
         let go = "unstructured.Unstructured".into();
-        Self { name: name.into(), go, shape, custom: Some(Arc::new(structural)) }
+        Self {
+            name: name.into(),
+            go,
+            shape,
+            custom: Some(Arc::new(structural)),
+        }
     }
 }
 
@@ -34,8 +39,14 @@ fn shape(schema: &StructuralSchema) -> SchemaShape {
         Some(JsonType::Number) => SchemaShape::Number,
         Some(JsonType::String) => SchemaShape::String,
         Some(JsonType::Array) => {
-            let item = schema.items.as_ref().map_or_else(|| owned(SchemaShape::Any), |items| child(items));
-            SchemaShape::List(ListSchema { item, kind: schema.list.clone().unwrap_or(ListKind::Atomic) })
+            let item = schema
+                .items
+                .as_ref()
+                .map_or_else(|| owned(SchemaShape::Any), |items| child(items));
+            SchemaShape::List(ListSchema {
+                item,
+                kind: schema.list.clone().unwrap_or(ListKind::Atomic),
+            })
         }
         Some(JsonType::Object) => object(schema),
     }
@@ -43,15 +54,20 @@ fn shape(schema: &StructuralSchema) -> SchemaShape {
 
 fn object(schema: &StructuralSchema) -> SchemaShape {
     match &schema.additional {
-        AdditionalProperties::Schema(value) => {
-            SchemaShape::Map(MapSchema { value: child(value), atomic: schema.atomic })
-        }
-        AdditionalProperties::Allowed(true) => {
-            SchemaShape::Map(MapSchema { value: owned(SchemaShape::Any), atomic: schema.atomic })
-        }
+        AdditionalProperties::Schema(value) => SchemaShape::Map(MapSchema {
+            value: child(value),
+            atomic: schema.atomic,
+        }),
+        AdditionalProperties::Allowed(true) => SchemaShape::Map(MapSchema {
+            value: owned(SchemaShape::Any),
+            atomic: schema.atomic,
+        }),
         _ => {
-            let mut fields: Vec<StructField> =
-                schema.properties.iter().map(|(name, schema)| field(name, schema)).collect();
+            let mut fields: Vec<StructField> = schema
+                .properties
+                .iter()
+                .map(|(name, schema)| field(name, schema))
+                .collect();
             if schema.embedded {
                 add_meta(&mut fields);
             }
@@ -75,7 +91,10 @@ fn add_meta(fields: &mut Vec<StructField>) {
 }
 
 fn field(name: &str, schema: &StructuralSchema) -> StructField {
-    StructField { default: schema.default.clone(), ..bare(name, child(schema)) }
+    StructField {
+        default: schema.default.clone(),
+        ..bare(name, child(schema))
+    }
 }
 
 fn bare(name: &str, child: ChildSchema) -> StructField {
@@ -85,7 +104,11 @@ fn bare(name: &str, child: ChildSchema) -> StructField {
         child,
         required: false,
         default: None,
-        omission: Omission { omit_empty: true, omit_zero: false, pointer: true },
+        omission: Omission {
+            omit_empty: true,
+            omit_zero: false,
+            pointer: true,
+        },
         strategy: PatchStrategy::default(),
         atomic: None,
         zero: OnceLock::new(),
@@ -97,5 +120,10 @@ fn child(schema: &StructuralSchema) -> ChildSchema {
 }
 
 fn owned(shape: SchemaShape) -> ChildSchema {
-    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: "interface {}".into(), shape, custom: None }))
+    ChildSchema::Owned(Box::new(Schema {
+        name: "".into(),
+        go: "interface {}".into(),
+        shape,
+        custom: None,
+    }))
 }

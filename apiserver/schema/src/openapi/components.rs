@@ -30,7 +30,9 @@ pub(super) fn closure(wanted: Vec<String>) -> JsonObject {
 
 fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) -> Tree {
     let mut rows = tables::definition(name);
-    let Some(own) = rows.next() else { return of_root_path(name, reached) };
+    let Some(own) = rows.next() else {
+        return of_root_path(name, reached);
+    };
     let mut schema = typed(own.ty, reached);
     let mut properties = JsonObject::new();
     let mut required = Vec::new();
@@ -57,7 +59,9 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
 /// Describes the list of a resource, or its items, with the names of the resource.
 fn of_list(definition: &str, field: &str) -> Option<String> {
     let kind = definition.rsplit_once('.')?.1.strip_suffix("List")?;
-    let resource = tables::resources().iter().find(|resource| resource.kind == kind)?;
+    let resource = tables::resources()
+        .iter()
+        .find(|resource| resource.kind == kind)?;
     match field {
         "-" => Some(format!("A list of {kind} objects.")),
         "items" => Some(format!("List of {}.", resource.plural)),
@@ -71,10 +75,17 @@ fn of_root_path(name: &str, reached: &mut Vec<String>) -> Tree {
     let addresses = format!("[]{META}.ServerAddressByClientCIDR");
     let groups = format!("[]{META}.APIGroup");
     let (description, required, optional): (_, Vec<(&str, &str)>, _) = match short {
-        ".APIGroupList" => ("The groups of the API.", vec![("groups", &groups)], "apiVersion kind"),
+        ".APIGroupList" => (
+            "The groups of the API.",
+            vec![("groups", &groups)],
+            "apiVersion kind",
+        ),
         ".APIVersions" => (
             "The versions of the core group.",
-            vec![("versions", "[]string"), ("serverAddressByClientCIDRs", &addresses)],
+            vec![
+                ("versions", "[]string"),
+                ("serverAddressByClientCIDRs", &addresses),
+            ],
             "apiVersion kind",
         ),
         VERSION_INFO => (
@@ -114,7 +125,10 @@ fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String
     extend(&mut schema, row.extensions);
     let values = possible_values(schema.get("enum"));
     if description.is_some() || !values.is_empty() {
-        schema.insert("description".to_owned(), (description.unwrap_or_default() + &values).into());
+        schema.insert(
+            "description".to_owned(),
+            (description.unwrap_or_default() + &values).into(),
+        );
     }
     if schema.len() > 1
         && let Some(reference) = schema.remove("$ref")
@@ -126,9 +140,13 @@ fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String
 
 /// Returns the last paragraph in the description of an enumeration.
 fn possible_values(values: Option<&Tree>) -> String {
-    let Some(values) = values.and_then(Tree::as_array) else { return String::new() };
+    let Some(values) = values.and_then(Tree::as_array) else {
+        return String::new();
+    };
     let lines = values.iter().map(|value| format!("\n - `{value}`"));
-    std::iter::once("\n\nPossible enum values:".to_owned()).chain(lines).collect()
+    std::iter::once("\n\nPossible enum values:".to_owned())
+        .chain(lines)
+        .collect()
 }
 
 fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
@@ -151,7 +169,9 @@ fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
             },
         },
     };
-    let Tree::Object(object) = tree else { unreachable!("every arm is an object") };
+    let Tree::Object(object) = tree else {
+        unreachable!("every arm is an object")
+    };
     object
 }
 
@@ -160,7 +180,9 @@ fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
 fn nested(ty: &str, reached: &mut Vec<String>) -> Tree {
     let mut schema = typed(ty, reached);
     if let Some(reference) = schema.remove("$ref") {
-        let pointer = reference.as_str().is_some_and(|reference| reference.ends_with(".JSONSchemaProps"));
+        let pointer = reference
+            .as_str()
+            .is_some_and(|reference| reference.ends_with(".JSONSchemaProps"));
         return if pointer {
             json!({"$ref": reference})
         } else {
@@ -181,15 +203,22 @@ pub(super) fn reference(name: &str) -> String {
 }
 
 fn extend(schema: &mut JsonObject, extensions: &str) {
-    let Ok(Tree::Object(extensions)) = serde_json::from_str(extensions) else { return };
+    let Ok(Tree::Object(extensions)) = serde_json::from_str(extensions) else {
+        return;
+    };
     for (name, value) in extensions {
         match name.as_str() {
             "enum" => {
                 schema.insert(name, value);
             }
             "gvk" => {
-                let kinds: Vec<Tree> =
-                    value.as_array().into_iter().flatten().filter_map(Tree::as_str).map(kind).collect();
+                let kinds: Vec<Tree> = value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Tree::as_str)
+                    .map(kind)
+                    .collect();
                 schema.insert("x-kubernetes-group-version-kind".to_owned(), Tree::Array(kinds));
             }
             name => {

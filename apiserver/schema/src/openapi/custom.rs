@@ -18,7 +18,9 @@ const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 static TEXTS: LazyLock<MetaDescriptions> = LazyLock::new(|| {
     let descriptions = Descriptions::unpack();
     let text = |kind: &str, field: &str| {
-        descriptions.of(&format!("io.k8s.api.core.v1.{kind}"), field).unwrap_or_default()
+        descriptions
+            .of(&format!("io.k8s.api.core.v1.{kind}"), field)
+            .unwrap_or_default()
     };
     MetaDescriptions {
         api_version: text("ConfigMap", "apiVersion"),
@@ -88,7 +90,10 @@ fn parts<'a>(
         let mut schema = convert(&resource.schema);
         schema["x-kubernetes-group-version-kind"] = gvk(&resource, resource.kind);
         if !resource.selectable.is_empty() {
-            let fields = resource.selectable.iter().map(|field| json!({"fieldPath": field}));
+            let fields = resource
+                .selectable
+                .iter()
+                .map(|field| json!({"fieldPath": field}));
             schema["x-kubernetes-selectable-fields"] = fields.collect();
         }
         own.insert(list, list_schema(&resource, &one));
@@ -114,7 +119,13 @@ fn paths(
     paths: &mut JsonObject,
     wanted: &mut Vec<String>,
 ) {
-    let CustomResource { group, version, plural, kind, .. } = *resource;
+    let CustomResource {
+        group,
+        version,
+        plural,
+        kind,
+        ..
+    } = *resource;
     let subject = DocumentedResource {
         group,
         version,
@@ -122,7 +133,15 @@ fn paths(
         kind,
         is_namespaced: resource.namespaced,
         subresource: "",
-        verbs: &["create", "delete", "deletecollection", "get", "list", "patch", "update"],
+        verbs: &[
+            "create",
+            "delete",
+            "deletecollection",
+            "get",
+            "list",
+            "patch",
+            "update",
+        ],
         body_kind: (group, version, kind),
         definition: Some(one),
         list: Some(list),
@@ -131,11 +150,21 @@ fn paths(
     subject.add_to(paths, wanted);
     let verbs = &["get", "patch", "update"];
     if resource.status {
-        DocumentedResource { subresource: "status", verbs, ..subject }.add_to(paths, wanted);
+        DocumentedResource {
+            subresource: "status",
+            verbs,
+            ..subject
+        }
+        .add_to(paths, wanted);
     }
     if resource.scale {
-        DocumentedResource { subresource: "scale", verbs, definition: Some(SCALE), ..subject }
-            .add_to(paths, wanted);
+        DocumentedResource {
+            subresource: "scale",
+            verbs,
+            definition: Some(SCALE),
+            ..subject
+        }
+        .add_to(paths, wanted);
     }
 }
 
@@ -174,7 +203,9 @@ fn below(schema: &mut JsonObject, convert: fn(&Tree) -> Tree) {
         }
     }
     if let Some(Tree::Object(properties)) = schema.get_mut("properties") {
-        properties.values_mut().for_each(|property| *property = convert(property));
+        properties
+            .values_mut()
+            .for_each(|property| *property = convert(property));
     }
 }
 
@@ -196,12 +227,17 @@ fn simple_object_schema(schema: &Tree) -> Tree {
 
 /// The schema for version 3: that of the definition, with the fields of embedded objects.
 fn complete(schema: &Tree) -> Tree {
-    let Tree::Object(schema) = schema else { return schema.clone() };
+    let Tree::Object(schema) = schema else {
+        return schema.clone();
+    };
     let mut schema = schema.clone();
     below(&mut schema, complete);
     let is_embedded = schema.get("x-kubernetes-embedded-resource") == Some(&Tree::Bool(true));
     if schema.get("x-kubernetes-int-or-string") == Some(&Tree::Bool(true)) && !schema.contains_key("anyOf") {
-        schema.insert("anyOf".to_owned(), json!([{"type": "integer"}, {"type": "string"}]));
+        schema.insert(
+            "anyOf".to_owned(),
+            json!([{"type": "integer"}, {"type": "string"}]),
+        );
     }
     let mut schema = Tree::Object(schema);
     if is_embedded {
@@ -213,7 +249,9 @@ fn complete(schema: &Tree) -> Tree {
 /// The schema for version 2, whose clients know neither alternatives nor nulls. A part that they would misunderstand accepts
 /// everything.
 fn simple(schema: &Tree) -> Tree {
-    let Tree::Object(schema) = schema else { return schema.clone() };
+    let Tree::Object(schema) = schema else {
+        return schema.clone();
+    };
     let mut schema = schema.clone();
     let is_set = |name: &str| schema.get(name) == Some(&Tree::Bool(true));
     let is_open = is_set("nullable") || is_set("x-kubernetes-preserve-unknown-fields");
@@ -265,7 +303,10 @@ mod tests {
         assert_eq!(spec["port"]["anyOf"][1]["type"], "string");
         let item = "/apis/example.com/v1/namespaces/{namespace}/widgets/{name}";
         for part in ["", "/status", "/scale"] {
-            assert!(document["paths"][format!("{item}{part}")]["patch"].is_object(), "{part}");
+            assert!(
+                document["paths"][format!("{item}{part}")]["patch"].is_object(),
+                "{part}"
+            );
         }
         for reference in document.to_string().split("#/components/schemas/").skip(1) {
             let name = reference.split('"').next().expect("a closing quote");
@@ -292,10 +333,16 @@ mod tests {
     fn version_2_lists_no_fields_of_an_object_with_unknown_ones() {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let mut document = v2::document(&[], &[]);
-        add_to_v2(&mut document, std::iter::once(CustomResource { schema, ..widget() }));
+        add_to_v2(
+            &mut document,
+            std::iter::once(CustomResource { schema, ..widget() }),
+        );
         let mut widget = document["definitions"]["com.example.v1.Widget"].clone();
         widget["x-kubernetes-group-version-kind"].take();
-        assert_eq!(widget, json!({"type": "object", "x-kubernetes-group-version-kind": null}));
+        assert_eq!(
+            widget,
+            json!({"type": "object", "x-kubernetes-group-version-kind": null})
+        );
     }
 
     /// `kubectl explain` shows them.
@@ -306,7 +353,10 @@ mod tests {
         let schemas = &document["components"]["schemas"];
         let starts = |kind: &str, field: &str, start: &str| {
             let text = schemas[format!("com.example.v1.{kind}")]["properties"][field]["description"].as_str();
-            assert!(text.is_some_and(|text| text.starts_with(start)), "{kind} {field}: {text:?}");
+            assert!(
+                text.is_some_and(|text| text.starts_with(start)),
+                "{kind} {field}: {text:?}"
+            );
         };
         starts("Widget", "apiVersion", "APIVersion defines");
         starts("Widget", "kind", "Kind is a string value");

@@ -57,7 +57,11 @@ pub fn hash(program: &str, path: &str, resources: &[&ResourceRow], custom: &[&st
         digest.update(part.as_bytes());
         digest.update([0]);
     }
-    for text in resources.iter().map(|resource| resource.plural).chain(custom.iter().copied()) {
+    for text in resources
+        .iter()
+        .map(|resource| resource.plural)
+        .chain(custom.iter().copied())
+    {
         digest.update(text.as_bytes());
         digest.update([0]);
     }
@@ -73,7 +77,10 @@ mod tests {
     use k8s::tables::resource;
 
     fn apps() -> Tree {
-        document(&[resource("apps", "v1", "deployments").expect("served")], &["/apis/apps/v1/"])
+        document(
+            &[resource("apps", "v1", "deployments").expect("served")],
+            &["/apis/apps/v1/"],
+        )
     }
 
     #[test]
@@ -118,8 +125,13 @@ mod tests {
             })
         );
         let os = &schemas["io.k8s.api.core.v1.Toleration"]["properties"]["operator"]["description"];
-        let values = os.as_str().and_then(|text| text.split_once("\n\nPossible enum values:\n"));
-        assert_eq!(values.map(|(_, values)| values.lines().next()), Some(Some(" - `\"Equal\"`")));
+        let values = os
+            .as_str()
+            .and_then(|text| text.split_once("\n\nPossible enum values:\n"));
+        assert_eq!(
+            values.map(|(_, values)| values.lines().next()),
+            Some(Some(" - `\"Equal\"`"))
+        );
     }
 
     #[test]

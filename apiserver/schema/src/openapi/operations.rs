@@ -88,7 +88,13 @@ pub(super) struct DocumentedResource<'a> {
 
 /// Adds the paths of a built-in resource and its subresources. The definitions that they use are added to `wanted`.
 pub(super) fn paths(resource: &ResourceRow, paths: &mut JsonObject, wanted: &mut Vec<String>) {
-    let ResourceRow { group, version, plural, kind, .. } = *resource;
+    let ResourceRow {
+        group,
+        version,
+        plural,
+        kind,
+        ..
+    } = *resource;
     let subject = DocumentedResource {
         group,
         version,
@@ -106,15 +112,25 @@ pub(super) fn paths(resource: &ResourceRow, paths: &mut JsonObject, wanted: &mut
     for sub in &resource.subresources {
         let body_kind = (sub.group, sub.version, sub.kind);
         let definition = tables::definition_of_kind(sub.group, sub.version, sub.kind);
-        DocumentedResource { subresource: sub.name, verbs: &sub.verbs, body_kind, definition, ..subject }
-            .add_to(paths, wanted);
+        DocumentedResource {
+            subresource: sub.name,
+            verbs: &sub.verbs,
+            body_kind,
+            definition,
+            ..subject
+        }
+        .add_to(paths, wanted);
     }
 }
 
 impl DocumentedResource<'_> {
     /// Adds the paths, and the definitions that they use.
     pub(super) fn add_to(&self, paths: &mut JsonObject, wanted: &mut Vec<String>) {
-        let root = if self.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", self.group) };
+        let root = if self.group.is_empty() {
+            "/api".to_owned()
+        } else {
+            format!("/apis/{}", self.group)
+        };
         for (rest, mut operations) in self.routes() {
             operations.retain(|operation| operation.verb().is_none_or(|verb| self.verbs.contains(&verb)));
             if !operations.is_empty() {
@@ -128,8 +144,11 @@ impl DocumentedResource<'_> {
     /// The paths below the group version, with the operations that they have if the verbs allow them.
     fn routes(&self) -> Vec<(String, Vec<ApiOperation>)> {
         let (plural, subresource) = (self.plural, self.subresource);
-        let collection =
-            if self.is_namespaced { format!("namespaces/{{namespace}}/{plural}") } else { plural.to_owned() };
+        let collection = if self.is_namespaced {
+            format!("namespaces/{{namespace}}/{plural}")
+        } else {
+            plural.to_owned()
+        };
         let item = format!("{collection}/{{name}}");
         let below = format!("{item}/{subresource}");
         match subresource {
@@ -147,7 +166,10 @@ impl DocumentedResource<'_> {
         if !self.is_custom {
             routes.push((format!("watch/{collection}"), vec![WatchList]));
             routes.push((format!("watch/{item}"), vec![Watch]));
-            routes.extend(self.is_namespaced.then(|| (format!("watch/{plural}"), vec![WatchList])));
+            routes.extend(
+                self.is_namespaced
+                    .then(|| (format!("watch/{plural}"), vec![WatchList])),
+            );
         }
         routes.extend(self.is_namespaced.then(|| (plural.to_owned(), vec![List])));
         routes.push((collection, vec![List, Create, DeleteCollection]));
@@ -169,9 +191,17 @@ impl DocumentedResource<'_> {
             }
             item.insert(operation.words()[0].to_owned(), written);
         }
-        let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-        shared.extend(names.map(|name| OperationParameter { name, is_in_query: false }));
-        item.insert("parameters".to_owned(), shared.into_iter().map(OperationParameter::tree).collect());
+        let names = path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        shared.extend(names.map(|name| OperationParameter {
+            name,
+            is_in_query: false,
+        }));
+        item.insert(
+            "parameters".to_owned(),
+            shared.into_iter().map(OperationParameter::tree).collect(),
+        );
         Tree::Object(item)
     }
 
@@ -193,7 +223,12 @@ impl DocumentedResource<'_> {
         };
         let pretty = (!matches!(operation, Connect(_))).then_some("pretty");
         let names = lists.iter().flat_map(|list| list.split(' ')).chain(pretty);
-        names.map(|name| OperationParameter { name, is_in_query: true }).collect()
+        names
+            .map(|name| OperationParameter {
+                name,
+                is_in_query: true,
+            })
+            .collect()
     }
 
     fn operation(&self, operation: ApiOperation, path: &str, wanted: &mut Vec<String>) -> Tree {
@@ -206,8 +241,16 @@ impl DocumentedResource<'_> {
             "x-kubernetes-action": operation.words()[2],
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
-        let types: &[&str] = if self.is_custom { &MEDIA_TYPES[1..3] } else { &["*/*"] };
-        let patches: &[&str] = if self.is_custom { &CUSTOM_PATCH_TYPES } else { &PATCH_TYPES };
+        let types: &[&str] = if self.is_custom {
+            &MEDIA_TYPES[1..3]
+        } else {
+            &["*/*"]
+        };
+        let patches: &[&str] = if self.is_custom {
+            &CUSTOM_PATCH_TYPES
+        } else {
+            &PATCH_TYPES
+        };
         written["requestBody"] = match operation {
             Create | Update => json!({"content": content(types, self.definition, wanted), "required": true}),
             Patch => {
@@ -224,7 +267,11 @@ impl DocumentedResource<'_> {
 
     fn responses(&self, operation: ApiOperation, wanted: &mut Vec<String>) -> Tree {
         let (status, event) = (format!("{META}.Status"), format!("{META}.WatchEvent"));
-        let is_returned = || RETURNED_WHEN_DELETED.split(' ').any(|plural| plural == self.plural);
+        let is_returned = || {
+            RETURNED_WHEN_DELETED
+                .split(' ')
+                .any(|plural| plural == self.plural)
+        };
         let definition = match operation {
             List => self.list.or(self.definition),
             Delete if !self.is_custom && is_returned() => self.definition,
@@ -269,7 +316,11 @@ impl DocumentedResource<'_> {
         };
         let list = if operation == WatchList { "List" } else { "" };
         let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
-        let (word, kind, subresource) = (operation.words()[1], self.kind, identifier(self.subresource, true));
+        let (word, kind, subresource) = (
+            operation.words()[1],
+            self.kind,
+            identifier(self.subresource, true),
+        );
         let api = api_name(self.group, self.version);
         format!("{word}{api}{detail}{scope}{kind}{subresource}{list}{everywhere}{with_path}")
     }
@@ -338,7 +389,9 @@ pub(super) fn content(types: &[&str], definition: Option<&str>, wanted: &mut Vec
         }
         None => json!({"type": "string"}),
     };
-    let fields = types.iter().map(|media| ((*media).to_owned(), json!({ "schema": schema })));
+    let fields = types
+        .iter()
+        .map(|media| ((*media).to_owned(), json!({ "schema": schema })));
     Tree::Object(values::object(fields))
 }
 
@@ -350,11 +403,19 @@ pub(super) fn api_name(group: &str, version: &str) -> String {
 /// The tag from which generated clients take the name of a class: `rbacAuthorization_v1`. The version may be empty.
 pub(super) fn tag(group: &str, version: &str) -> String {
     let group = identifier(short_group(group), false);
-    if version.is_empty() { group } else { format!("{group}_{}", identifier(version, false)) }
+    if version.is_empty() {
+        group
+    } else {
+        format!("{group}_{}", identifier(version, false))
+    }
 }
 
 fn short_group(group: &str) -> &str {
-    if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") }
+    if group.is_empty() {
+        "core"
+    } else {
+        group.trim_end_matches(".k8s.io")
+    }
 }
 
 /// Joins the words of a name in camel case: `rbac.authorization` becomes `rbacAuthorization`.
@@ -364,7 +425,11 @@ fn identifier(name: &str, begins_upper: bool) -> String {
     for (index, letter) in name.chars().enumerate() {
         let is_kept = letter.is_ascii_alphabetic() || (index > 0 && letter.is_ascii_digit());
         if is_kept {
-            joined.push(if is_upper { letter.to_ascii_uppercase() } else { letter });
+            joined.push(if is_upper {
+                letter.to_ascii_uppercase()
+            } else {
+                letter
+            });
         }
         is_upper = !is_kept;
     }
@@ -379,7 +444,9 @@ mod tests {
 
     fn all() -> JsonObject {
         let mut all = JsonObject::new();
-        tables::resources().iter().for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
+        tables::resources()
+            .iter()
+            .for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
         all
     }
 
@@ -392,9 +459,19 @@ mod tests {
             (PODS, "", "delete", "deleteCoreV1CollectionNamespacedPod"),
             (PODS, "/{name}/status", "put", "replaceCoreV1NamespacedPodStatus"),
             (PODS, "/{name}/exec", "post", "connectCoreV1PostNamespacedPodExec"),
-            (PODS, "/{name}/proxy/{path}", "head", "connectCoreV1HeadNamespacedPodProxyWithPath"),
+            (
+                PODS,
+                "/{name}/proxy/{path}",
+                "head",
+                "connectCoreV1HeadNamespacedPodProxyWithPath",
+            ),
             ("/api/v1/pods", "", "get", "listCoreV1PodForAllNamespaces"),
-            ("/api/v1/watch/pods", "", "get", "watchCoreV1PodListForAllNamespaces"),
+            (
+                "/api/v1/watch/pods",
+                "",
+                "get",
+                "watchCoreV1PodListForAllNamespaces",
+            ),
             ("/api/v1/watch/nodes", "/{name}", "get", "watchCoreV1Node"),
             (roles, "", "get", "listRbacAuthorizationV1ClusterRole"),
         ] {
@@ -402,9 +479,18 @@ mod tests {
         }
         assert_eq!(all[roles]["get"]["tags"], json!(["rbacAuthorization_v1"]));
         assert_eq!(identifier("cert-manager.io.v1", true), "CertManagerIoV1");
-        let operations = all.values().filter_map(Tree::as_object).flat_map(JsonObject::values);
-        let ids: Vec<&str> = operations.filter_map(|operation| operation["operationId"].as_str()).collect();
-        assert_eq!(ids.len(), ids.iter().collect::<BTreeSet<_>>().len(), "an id is used twice");
+        let operations = all
+            .values()
+            .filter_map(Tree::as_object)
+            .flat_map(JsonObject::values);
+        let ids: Vec<&str> = operations
+            .filter_map(|operation| operation["operationId"].as_str())
+            .collect();
+        assert_eq!(
+            ids.len(),
+            ids.iter().collect::<BTreeSet<_>>().len(),
+            "an id is used twice"
+        );
     }
 
     #[test]
@@ -412,13 +498,22 @@ mod tests {
         let all = all();
         let names = |owner: &Tree| {
             let parameters = owner["parameters"].as_array().into_iter().flatten();
-            parameters.filter_map(|parameter| parameter["name"].as_str()).collect::<Vec<_>>().join(" ")
+            parameters
+                .filter_map(|parameter| parameter["name"].as_str())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         // Without the selectors, a generated client could only delete all objects.
         assert!(names(&all[PODS]["delete"]).starts_with("continue dryRun fieldSelector gracePeriodSeconds"));
         assert_eq!(names(&all[PODS]), "namespace pretty");
-        let (exec, log) = (&all[&format!("{PODS}/{{name}}/exec")], &all[&format!("{PODS}/{{name}}/log")]);
-        assert_eq!(names(exec), "command container name namespace stderr stdin stdout tty");
+        let (exec, log) = (
+            &all[&format!("{PODS}/{{name}}/exec")],
+            &all[&format!("{PODS}/{{name}}/log")],
+        );
+        assert_eq!(
+            names(exec),
+            "command container name namespace stderr stdin stdout tty"
+        );
         assert!(names(&exec["post"]).is_empty() && exec["post"]["requestBody"].is_null());
         let result = |operation: &Tree, code: &str| {
             operation["responses"][code]["content"]["application/json"]["schema"].to_string()

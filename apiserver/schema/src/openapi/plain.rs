@@ -10,7 +10,11 @@ use crate::{JsonObject, Tree};
 
 /// Returns these paths, which end with a slash, each with its GET. The definitions that they use are added to `wanted`.
 pub(super) fn paths(paths: &[&str], wanted: &mut Vec<String>) -> JsonObject {
-    values::object(paths.iter().map(|path| ((*path).to_owned(), json!({"get": operation(path, wanted)}))))
+    values::object(
+        paths
+            .iter()
+            .map(|path| ((*path).to_owned(), json!({"get": operation(path, wanted)}))),
+    )
 }
 
 fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
@@ -26,15 +30,37 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
         })
     };
     let (group, version, id, what, kind) = match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
-        ["api"] => ("", "", "APIVersions", "the versions of the core group", "APIVersions"),
-        ["api", version] => ("", version, "APIResources", "the resources of the version", "APIResourceList"),
+        ["api"] => (
+            "",
+            "",
+            "APIVersions",
+            "the versions of the core group",
+            "APIVersions",
+        ),
+        ["api", version] => (
+            "",
+            version,
+            "APIResources",
+            "the resources of the version",
+            "APIResourceList",
+        ),
         ["apis", group] => (group, "", "APIGroup", "the versions of the group", "APIGroup"),
-        ["apis", group, version] => {
-            (group, version, "APIResources", "the resources of the version", "APIResourceList")
-        }
+        ["apis", group, version] => (
+            group,
+            version,
+            "APIResources",
+            "the resources of the version",
+            "APIResourceList",
+        ),
         ["apis"] => {
             let list = format!("{META}.APIGroupList");
-            return get("APIVersions", "apis", "the groups of the API", &MEDIA_TYPES[1..4], Some(&list));
+            return get(
+                "APIVersions",
+                "apis",
+                "the groups of the API",
+                &MEDIA_TYPES[1..4],
+                Some(&list),
+            );
         }
         ["version"] => {
             return get(
@@ -67,7 +93,13 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
         }
     };
     let id = format!("{}{id}", api_name(group, version));
-    get(&id, &tag(group, version), what, &MEDIA_TYPES[1..4], Some(&format!("{META}.{kind}")))
+    get(
+        &id,
+        &tag(group, version),
+        what,
+        &MEDIA_TYPES[1..4],
+        Some(&format!("{META}.{kind}")),
+    )
 }
 
 #[cfg(test)]
@@ -80,11 +112,23 @@ mod tests {
             ("/api/", "getCoreAPIVersions", "core"),
             ("/api/v1/", "getCoreV1APIResources", "core_v1"),
             ("/apis/", "getAPIVersions", "apis"),
-            ("/apis/rbac.authorization.k8s.io/", "getRbacAuthorizationAPIGroup", "rbacAuthorization"),
+            (
+                "/apis/rbac.authorization.k8s.io/",
+                "getRbacAuthorizationAPIGroup",
+                "rbacAuthorization",
+            ),
             ("/apis/apps/v1/", "getAppsV1APIResources", "apps_v1"),
             ("/version/", "getCodeVersion", "version"),
-            ("/openid/v1/jwks/", "getServiceAccountIssuerOpenIDKeyset", "openid"),
-            ("/.well-known/openid-configuration/", "getServiceAccountIssuerOpenIDConfiguration", "WellKnown"),
+            (
+                "/openid/v1/jwks/",
+                "getServiceAccountIssuerOpenIDKeyset",
+                "openid",
+            ),
+            (
+                "/.well-known/openid-configuration/",
+                "getServiceAccountIssuerOpenIDConfiguration",
+                "WellKnown",
+            ),
         ] {
             let get = operation(path, &mut Vec::new());
             assert_eq!((&get["operationId"], &get["tags"]), (&json!(id), &json!([tag])));

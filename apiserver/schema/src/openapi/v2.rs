@@ -37,14 +37,20 @@ pub(super) fn each(object: JsonObject, convert: fn(Tree) -> Tree) -> JsonObject 
 pub(super) fn path_item(tree: Tree) -> Tree {
     let Tree::Object(item) = tree else { return tree };
     let item = item.into_iter().map(|(key, value)| {
-        let value = if key == "parameters" { parameters(value) } else { operation(value) };
+        let value = if key == "parameters" {
+            parameters(value)
+        } else {
+            operation(value)
+        };
         (key, value)
     });
     Tree::Object(values::object(item))
 }
 
 fn operation(tree: Tree) -> Tree {
-    let Tree::Object(mut operation) = tree else { return tree };
+    let Tree::Object(mut operation) = tree else {
+        return tree;
+    };
     let mut list = Vec::new();
     if let Some(body) = operation.remove("requestBody") {
         let (types, schema) = content(&body["content"]);
@@ -65,7 +71,10 @@ fn operation(tree: Tree) -> Tree {
     operation.insert("schemes".to_owned(), json!(["https"]));
     if let Some(Tree::Object(responses)) = operation.get_mut("responses") {
         let produces = responses.values_mut().filter_map(response).last();
-        operation.insert("produces".to_owned(), produces.unwrap_or_else(|| json!(["application/json"])));
+        operation.insert(
+            "produces".to_owned(),
+            produces.unwrap_or_else(|| json!(["application/json"])),
+        );
     }
     Tree::Object(operation)
 }
@@ -80,10 +89,20 @@ fn response(response: &mut Tree) -> Option<Tree> {
 /// Returns the media types of a content, with the preferred one first, and their common schema.
 fn content(content: &Tree) -> (Tree, Tree) {
     let content = content.as_object();
-    let mut types: Vec<Tree> =
-        content.into_iter().flat_map(JsonObject::keys).map(|name| name.as_str().into()).collect();
-    types.sort_by_key(|name| MEDIA_TYPES.iter().chain(&PATCH_TYPES).position(|known| name == known));
-    let shared = content.and_then(|content| content.values().next()).map(|media| media["schema"].clone());
+    let mut types: Vec<Tree> = content
+        .into_iter()
+        .flat_map(JsonObject::keys)
+        .map(|name| name.as_str().into())
+        .collect();
+    types.sort_by_key(|name| {
+        MEDIA_TYPES
+            .iter()
+            .chain(&PATCH_TYPES)
+            .position(|known| name == known)
+    });
+    let shared = content
+        .and_then(|content| content.values().next())
+        .map(|media| media["schema"].clone());
     (Tree::Array(types), shared.map_or_else(|| json!({}), schema))
 }
 
@@ -99,14 +118,18 @@ fn parameters(tree: Tree) -> Tree {
 }
 
 pub(super) fn schema(tree: Tree) -> Tree {
-    let Tree::Object(mut object) = tree else { return tree };
+    let Tree::Object(mut object) = tree else {
+        return tree;
+    };
     object.remove("default");
     if object.remove("oneOf").is_some() {
         object.insert("type".to_owned(), "string".into());
     }
     // In v3, a reference with fields next to it is in `allOf`. In v2, the reference and the fields are next to each
     // other.
-    if let Some(only) = object.remove("allOf").and_then(|mut all| all.get_mut(0).map(Tree::take))
+    if let Some(only) = object
+        .remove("allOf")
+        .and_then(|mut all| all.get_mut(0).map(Tree::take))
         && let Tree::Object(only) = only
     {
         object.extend(only);
@@ -131,26 +154,41 @@ mod tests {
     use k8s::tables;
 
     fn all() -> Tree {
-        document(&tables::resources().iter().collect::<Vec<_>>(), &["/version/", "/api/", "/apis/"])
+        document(
+            &tables::resources().iter().collect::<Vec<_>>(),
+            &["/version/", "/api/", "/apis/"],
+        )
     }
 
     #[test]
     fn every_reference_has_a_definition() {
         let document = all();
         let text = document.to_string();
-        assert!(!text.contains("#/components"), "there are no references of version 3");
+        assert!(
+            !text.contains("#/components"),
+            "there are no references of version 3"
+        );
         for reference in text.split("#/definitions/").skip(1) {
             let name = reference.split('"').next().expect("a closing quote");
             assert!(document["definitions"][name].is_object(), "{name}");
             let known = tables::definition(name).next().is_some();
-            assert!(known || document["definitions"][name]["properties"].is_object(), "{name}");
+            assert!(
+                known || document["definitions"][name]["properties"].is_object(),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn there_are_no_features_of_version_3() {
         let text = all().to_string();
-        for word in ["\"oneOf\":[", "\"allOf\":[", "\"requestBody\"", "\"content\":", "\"default\":\""] {
+        for word in [
+            "\"oneOf\":[",
+            "\"allOf\":[",
+            "\"requestBody\"",
+            "\"content\":",
+            "\"default\":\"",
+        ] {
             assert!(!text.contains(word), "{word}");
         }
     }
@@ -172,8 +210,11 @@ mod tests {
     #[test]
     fn parameters_and_lists_have_descriptions() {
         let text = all().to_string();
-        for words in ["list of returned", "List of services", "Watch for changes to the described resources"]
-        {
+        for words in [
+            "list of returned",
+            "List of services",
+            "Watch for changes to the described resources",
+        ] {
             assert!(text.contains(words), "{words}");
         }
     }
@@ -182,9 +223,15 @@ mod tests {
     fn int_or_string_is_a_string() {
         let definitions = &all()["definitions"];
         let port = &definitions["io.k8s.apimachinery.pkg.util.intstr.IntOrString"];
-        assert_eq!((&port["type"], &port["format"]), (&json!("string"), &json!("int-or-string")));
+        assert_eq!(
+            (&port["type"], &port["format"]),
+            (&json!("string"), &json!("int-or-string"))
+        );
         let quantity = &definitions["io.k8s.apimachinery.pkg.api.resource.Quantity"];
-        assert_eq!((&quantity["type"], &quantity["oneOf"]), (&json!("string"), &Tree::Null));
+        assert_eq!(
+            (&quantity["type"], &quantity["oneOf"]),
+            (&json!("string"), &Tree::Null)
+        );
     }
 
     #[test]
@@ -196,7 +243,10 @@ mod tests {
             .iter()
             .filter_map(|one| one["name"].as_str())
             .collect();
-        assert_eq!(names, ["body", "dryRun", "fieldManager", "fieldValidation", "force"]);
+        assert_eq!(
+            names,
+            ["body", "dryRun", "fieldManager", "fieldValidation", "force"]
+        );
         assert_eq!(patch["parameters"][4]["type"], "boolean");
         assert_eq!(
             (&patch["parameters"][0]["required"], &patch["consumes"]),

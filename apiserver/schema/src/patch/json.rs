@@ -36,7 +36,9 @@ pub fn json(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
     };
     let mut document = original.clone();
     let mut patcher = JsonPatcher::default();
-    operations.iter().try_for_each(|operation| patcher.apply(&mut document, operation))?;
+    operations
+        .iter()
+        .try_for_each(|operation| patcher.apply(&mut document, operation))?;
     DOCUMENT.check(&document).map_err(too_large)?;
     Ok(document)
 }
@@ -50,15 +52,28 @@ pub struct JsonPatcher {
 
 impl Default for JsonPatcher {
     fn default() -> Self {
-        let moved = TreeBudget::new(TreeSize { values: MOVED_MAX, bytes: usize::MAX, ..DOCUMENT });
-        Self { added: TreeBudget::new(DOCUMENT), copied: TreeBudget::new(GROWTH), moved }
+        let moved = TreeBudget::new(TreeSize {
+            values: MOVED_MAX,
+            bytes: usize::MAX,
+            ..DOCUMENT
+        });
+        Self {
+            added: TreeBudget::new(DOCUMENT),
+            copied: TreeBudget::new(GROWTH),
+            moved,
+        }
     }
 }
 
 impl JsonPatcher {
     /// Applies one operation. If it fails, the document is unchanged or `move` has removed the value.
     pub fn apply(&mut self, document: &mut Tree, operation: &Tree) -> Result<(), PatchError> {
-        let text = |name: &str| operation.get(name).and_then(Tree::as_str).ok_or(PatchError::Refused);
+        let text = |name: &str| {
+            operation
+                .get(name)
+                .and_then(Tree::as_str)
+                .ok_or(PatchError::Refused)
+        };
         let (path, value) = (text("path")?, operation.get("value").unwrap_or(&Tree::Null));
         let level = |path: &str| path.matches('/').count();
         match text("op")? {
@@ -160,15 +175,31 @@ pub fn operations_schema() -> &'static Schema {
         ];
         let operation = node(
             "handlers.jsonPatchOp",
-            SchemaShape::Struct(StructSchema { fields, ..StructSchema::default() }),
+            SchemaShape::Struct(StructSchema {
+                fields,
+                ..StructSchema::default()
+            }),
         );
-        let list = SchemaShape::List(ListSchema { item: operation, kind: ListKind::Atomic });
-        Schema { name: "".into(), go: "[]handlers.jsonPatchOp".into(), shape: list, custom: None }
+        let list = SchemaShape::List(ListSchema {
+            item: operation,
+            kind: ListKind::Atomic,
+        });
+        Schema {
+            name: "".into(),
+            go: "[]handlers.jsonPatchOp".into(),
+            shape: list,
+            custom: None,
+        }
     })
 }
 
 fn node(go: &str, shape: SchemaShape) -> ChildSchema {
-    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
+    ChildSchema::Owned(Box::new(Schema {
+        name: "".into(),
+        go: go.to_owned().into(),
+        shape,
+        custom: None,
+    }))
 }
 
 fn field(name: &str, child: ChildSchema) -> StructField {
@@ -178,7 +209,10 @@ fn field(name: &str, child: ChildSchema) -> StructField {
         child,
         required: false,
         default: None,
-        omission: Omission { omit_empty: true, ..Omission::default() },
+        omission: Omission {
+            omit_empty: true,
+            ..Omission::default()
+        },
         strategy: PatchStrategy::default(),
         atomic: None,
         zero: OnceLock::new(),
@@ -208,8 +242,16 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
 }
 
 fn test(document: &Tree, path: &str, value: &Tree) -> PatchResult<()> {
-    let found = if path.is_empty() { Some(document) } else { get(document, path)? };
-    if found.unwrap_or(&Tree::Null) == value { Ok(()) } else { Err(PatchError::Refused) }
+    let found = if path.is_empty() {
+        Some(document)
+    } else {
+        get(document, path)?
+    };
+    if found.unwrap_or(&Tree::Null) == value {
+        Ok(())
+    } else {
+        Err(PatchError::Refused)
+    }
 }
 
 /// Returns the value at a path, or `None` if the last key is missing in an object.
@@ -252,7 +294,11 @@ fn steps(path: &str) -> PatchResult<(impl Iterator<Item = Cow<'_, str>>, Cow<'_,
 }
 
 fn unescaped(part: &str) -> Cow<'_, str> {
-    if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() }
+    if part.contains('~') {
+        part.replace("~1", "/").replace("~0", "~").into()
+    } else {
+        part.into()
+    }
 }
 
 /// Parses an index into a list of `length` items. Negative ones count from the end.
@@ -296,12 +342,18 @@ mod tests {
             json!({"op": "add", "path": "/data/c", "value": "n"}),
             r#"{"a":"1","b":"2","c":"n"} "3" ["a","b"]"#,
         );
-        check(json!({"op": "add", "path": "/data/a", "value": "n"}), r#"{"a":"n","b":"2"} "3" ["a","b"]"#);
+        check(
+            json!({"op": "add", "path": "/data/a", "value": "n"}),
+            r#"{"a":"n","b":"2"} "3" ["a","b"]"#,
+        );
         check(
             json!({"op": "replace", "path": "/data/a", "value": "n"}),
             r#"{"a":"n","b":"2"} "3" ["a","b"]"#,
         );
-        check(json!({"op": "remove", "path": "/data/a"}), r#"{"b":"2"} "3" ["a","b"]"#);
+        check(
+            json!({"op": "remove", "path": "/data/a"}),
+            r#"{"b":"2"} "3" ["a","b"]"#,
+        );
         check(
             json!({"op": "move", "path": "/data/c", "from": "/data/a"}),
             r#"{"b":"2","c":"1"} "3" ["a","b"]"#,
@@ -310,7 +362,10 @@ mod tests {
             json!({"op": "copy", "path": "/data/c", "from": "/data/a"}),
             r#"{"a":"1","b":"2","c":"1"} "3" ["a","b"]"#,
         );
-        check(json!({"op": "test", "path": "/data/zz", "value": null}), r#"{"a":"1","b":"2"} "3" ["a","b"]"#);
+        check(
+            json!({"op": "test", "path": "/data/zz", "value": null}),
+            r#"{"a":"1","b":"2"} "3" ["a","b"]"#,
+        );
         check(
             json!({"op": "replace", "path": "/metadata/annotations/example.com~1x", "value": "n"}),
             r#"{"a":"1","b":"2"} "n" ["a","b"]"#,
@@ -327,7 +382,10 @@ mod tests {
             json!({"op": "add", "path": "/metadata/finalizers/-1", "value": "c"}),
             r#"{"a":"1","b":"2"} "3" ["a","b","c"]"#,
         );
-        check(json!({"op": "remove", "path": "/metadata/finalizers/-1"}), r#"{"a":"1","b":"2"} "3" ["a"]"#);
+        check(
+            json!({"op": "remove", "path": "/metadata/finalizers/-1"}),
+            r#"{"a":"1","b":"2"} "3" ["a"]"#,
+        );
         check(
             json!({"op": "replace", "path": "/data/zz", "value": "1"}),
             r#"{"a":"1","b":"2","zz":"1"} "3" ["a","b"]"#,
@@ -336,8 +394,14 @@ mod tests {
             json!({"op": "copy", "path": "/data/c", "from": "/data/zz"}),
             r#"{"a":"1","b":"2","c":null} "3" ["a","b"]"#,
         );
-        check(json!({"op": "add", "path": "/data/c"}), r#"{"a":"1","b":"2","c":null} "3" ["a","b"]"#);
-        check(json!({"op": "replace", "path": "data/a", "value": "1"}), r#"{"a":"1","b":"2"} "3" ["a","b"]"#);
+        check(
+            json!({"op": "add", "path": "/data/c"}),
+            r#"{"a":"1","b":"2","c":null} "3" ["a","b"]"#,
+        );
+        check(
+            json!({"op": "replace", "path": "data/a", "value": "1"}),
+            r#"{"a":"1","b":"2"} "3" ["a","b"]"#,
+        );
         check(
             json!({"op": "replace", "path": "", "value": {"data": {"only": "1"}}}),
             r#"{"only":"1"} null null"#,
@@ -379,7 +443,10 @@ mod tests {
         let text = br#"[{"op":"add","op":"add","path":"/a","value":1,"x":2}]"#;
         let decoded = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, text)
             .expect("a patch");
-        assert_eq!(decoded.strict, ["duplicate field \"[0].op\"", "unknown field \"[0].x\""]);
+        assert_eq!(
+            decoded.strict,
+            ["duplicate field \"[0].op\"", "unknown field \"[0].x\""]
+        );
         let error = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, b"{}")
             .map_err(|error| error.to_string());
         assert_eq!(

@@ -36,9 +36,9 @@ fn drop_nulls(tree: &mut Tree) {
 /// Returns whether an object at any depth has such a member.
 pub(super) fn has_member(tree: &Tree, is_wanted: &impl Fn(&str, &Tree) -> bool) -> bool {
     match tree {
-        Tree::Object(object) => {
-            object.iter().any(|(key, value)| is_wanted(key, value) || has_member(value, is_wanted))
-        }
+        Tree::Object(object) => object
+            .iter()
+            .any(|(key, value)| is_wanted(key, value) || has_member(value, is_wanted)),
         Tree::Array(items) => items.iter().any(|item| has_member(item, is_wanted)),
         _ => false,
     }

@@ -58,15 +58,27 @@ mod tests {
             json!({"data": {"a": null, "zz": null}}),
             json!({"data": {"b": "2"}}),
         );
-        check(json!({"data": {"a": "1"}, "x": 1}), json!({"data": null}), json!({"x": 1}));
+        check(
+            json!({"data": {"a": "1"}, "x": 1}),
+            json!({"data": null}),
+            json!({"x": 1}),
+        );
         check(json!({"l": ["a", "b"]}), json!({"l": ["z"]}), json!({"l": ["z"]}));
         check(
             json!({}),
             json!({"a": {"b": null, "c": [{"d": null, "e": 1}, null]}}),
             json!({"a": {"c": [{"e": 1}, null]}}),
         );
-        check(json!({"a": {}}), json!({"a": [{"b": null}]}), json!({"a": [{"b": null}]}));
-        check(json!({"a": "text"}), json!({"a": {"b": 1}}), json!({"a": {"b": 1}}));
+        check(
+            json!({"a": {}}),
+            json!({"a": [{"b": null}]}),
+            json!({"a": [{"b": null}]}),
+        );
+        check(
+            json!({"a": "text"}),
+            json!({"a": {"b": 1}}),
+            json!({"a": {"b": 1}}),
+        );
     }
 
     #[test]

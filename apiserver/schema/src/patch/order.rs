@@ -22,7 +22,10 @@ enum ItemIdentity<'a> {
 
 impl<'a> ItemPositions<'a> {
     pub(super) fn of(list: impl IntoIterator<Item = &'a Tree>, merge_key: Option<&'a str>) -> Self {
-        let mut places = Self { merge_key, places: BTreeMap::new() };
+        let mut places = Self {
+            merge_key,
+            places: BTreeMap::new(),
+        };
         for (at, item) in list.into_iter().enumerate() {
             places.put(item, at);
         }
@@ -48,7 +51,9 @@ impl<'a> ItemPositions<'a> {
         let value = self.merge_key.map_or(Some(item), |key| item.get(key))?;
         Some(match value {
             Tree::String(text) => ItemIdentity::Text(text),
-            _ => value.as_i64().map_or_else(|| ItemIdentity::Other(value.to_string()), ItemIdentity::Whole),
+            _ => value
+                .as_i64()
+                .map_or_else(|| ItemIdentity::Other(value.to_string()), ItemIdentity::Whole),
         })
     }
 }
@@ -89,7 +94,9 @@ pub(super) fn arrange(
 /// upstream's insertion sort. Comparing it as equal to all others would not be a total order, for which Rust's sort may
 /// panic.
 fn sort(items: &mut [OrderedItem], place: impl Fn(&OrderedItem) -> Option<usize>) {
-    items.split_mut(|item| place(item).is_none()).for_each(|run| run.sort_by_key(&place));
+    items
+        .split_mut(|item| place(item).is_none())
+        .for_each(|run| run.sort_by_key(&place));
 }
 
 fn interleave(server_items: Vec<OrderedItem>, patch_items: Vec<OrderedItem>) -> Vec<Tree> {

@@ -23,7 +23,10 @@ use crate::node::{PatchStrategy, Schema, SchemaShape};
 use crate::{JsonObject, Tree};
 
 /// The sum of the items that one list of a patch names more than once. Each repetition takes time for the whole item.
-const MERGED_AGAIN: TreeSize = TreeSize { values: 100_000, ..DOCUMENT };
+const MERGED_AGAIN: TreeSize = TreeSize {
+    values: 100_000,
+    ..DOCUMENT
+};
 
 /// The Go types in messages.
 const MAP: &str = "map[string]interface {}";
@@ -133,12 +136,19 @@ fn item_schema(list: Option<&Schema>) -> Option<&Schema> {
 }
 
 fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> MergeResult<()> {
-    let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
-    let Tree::Array(keys) = keys else { return Err(malformed("invalid patch format of retainKeys")) };
+    let Some(keys) = patch.remove(RETAIN_KEYS) else {
+        return Ok(());
+    };
+    let Tree::Array(keys) = keys else {
+        return Err(malformed("invalid patch format of retainKeys"));
+    };
     let keys: BTreeSet<&str> = keys.iter().filter_map(Tree::as_str).collect();
     let kept = |key: &str| keys.contains(key);
     let directive = |key: &str| key.starts_with(DELETE_FROM_LIST) || key.starts_with(SET_ELEMENT_ORDER);
-    if patch.iter().any(|(key, value)| !value.is_null() && !directive(key) && !kept(key)) {
+    if patch
+        .iter()
+        .any(|(key, value)| !value.is_null() && !directive(key) && !kept(key))
+    {
         return Err(malformed("invalid patch format of retainKeys"));
     }
     if !original.keys().all(|key| kept(key)) {
@@ -154,7 +164,10 @@ fn set_element_orders(
     patch: &mut JsonObject,
 ) -> MergeResult<()> {
     let keys = patch.members().map(|(key, _)| key);
-    let directives: Vec<JsonKey> = keys.filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
+    let directives: Vec<JsonKey> = keys
+        .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
+        .cloned()
+        .collect();
     for directive in directives {
         let order = match patch.remove(&directive) {
             Some(Tree::Array(order)) => order,
@@ -181,7 +194,10 @@ fn set_element_order(
     if let Some(patched) = patched {
         same_order(patched, order, merge_key)?;
     }
-    let are_objects = of_objects(live.map_or(&[], Vec::as_slice), patched.map_or(&[], Vec::as_slice));
+    let are_objects = of_objects(
+        live.map_or(&[], Vec::as_slice),
+        patched.map_or(&[], Vec::as_slice),
+    );
     let merged = match (live, patch.remove(name)) {
         (Some(live), None) => live.clone(),
         (None, Some(patched)) => match without_directives(patched) {
@@ -248,7 +264,9 @@ fn same_item(a: &Tree, b: &Tree, merge_key: Option<&str>) -> MergeResult<bool> {
 }
 
 fn key_of<'a>(item: &'a Tree, key: &str) -> MergeResult<&'a Tree> {
-    let Tree::Object(object) = item else { return Err(bad_argument(MAP, Some(item))) };
+    let Tree::Object(object) = item else {
+        return Err(bad_argument(MAP, Some(item)));
+    };
     object.get(key).ok_or_else(|| no_merge_key(item, key))
 }
 
@@ -273,13 +291,19 @@ fn merge_list(
     if !of_objects(original, patch)? {
         return Ok(if deletes {
             let gone = ItemPositions::of(patch, None);
-            original.iter().filter(|item| gone.at(item).is_none()).cloned().collect()
+            original
+                .iter()
+                .filter(|item| gone.at(item).is_none())
+                .cloned()
+                .collect()
         } else {
             merge_scalars(original, patch)
         });
     }
     let Some(merge_key) = strategy.and_then(|strategy| strategy.merge_key.as_deref()) else {
-        return Err(PatchError::Broken("cannot merge lists without merge key for struct".to_owned()));
+        return Err(PatchError::Broken(
+            "cannot merge lists without merge key for struct".to_owned(),
+        ));
     };
     merge_objects(item_schema(list), original, patch, merge_key)
 }
@@ -289,19 +313,34 @@ fn of_objects(original: &[Tree], patch: &[Tree]) -> MergeResult<bool> {
     let mut types = original.iter().chain(patch).map(go_kind);
     let first = types.next();
     if first == Some("slice") {
-        return Err(PatchError::Unprocessable("lists of lists are not supported".to_owned()));
+        return Err(PatchError::Unprocessable(
+            "lists of lists are not supported".to_owned(),
+        ));
     }
     if types.all(|other| Some(other) == first) {
         return Ok(first == Some("map"));
     }
-    let text = format!("list element types are not identical: [{} {}]", go_list(original), go_list(patch));
+    let text = format!(
+        "list element types are not identical: [{} {}]",
+        go_list(original),
+        go_list(patch)
+    );
     Err(PatchError::Broken(text))
 }
 
 fn merge_scalars(original: &[Tree], patch: &[Tree]) -> Vec<Tree> {
     let mut known = ItemPositions::of([], None);
-    let merged: Vec<Tree> = original.iter().chain(patch).filter(|item| known.put(item, 0)).cloned().collect();
-    arrange(merged, &ItemPositions::of(patch, None), &ItemPositions::of(original, None))
+    let merged: Vec<Tree> = original
+        .iter()
+        .chain(patch)
+        .filter(|item| known.put(item, 0))
+        .cloned()
+        .collect();
+    arrange(
+        merged,
+        &ItemPositions::of(patch, None),
+        &ItemPositions::of(original, None),
+    )
 }
 
 fn merge_objects(
@@ -321,7 +360,9 @@ fn merge_objects(
         match server.at(item).or_else(|| added.at(item)) {
             Some(at) => {
                 if std::mem::replace(&mut patched[at], true) {
-                    again.tree(&merged[at], 0).map_err(|_| repeats_too_often(item, merge_key))?;
+                    again
+                        .tree(&merged[at], 0)
+                        .map_err(|_| repeats_too_often(item, merge_key))?;
                 }
                 let (Tree::Object(current), Tree::Object(patch)) = (merged[at].take(), item) else {
                     unreachable!("all items are objects")
@@ -336,7 +377,11 @@ fn merge_objects(
         }
     }
     require_keys(&merged, merge_key)?;
-    Ok(arrange(merged, &ItemPositions::of(patch, Some(merge_key)), &server))
+    Ok(arrange(
+        merged,
+        &ItemPositions::of(patch, Some(merge_key)),
+        &server,
+    ))
 }
 
 /// Applies the items that are directives. Returns the rest of the original list and of the patch.
@@ -364,13 +409,24 @@ fn list_directives<'a>(
                     "merging lists cannot yet be specified in the patch".to_owned(),
                 ));
             }
-            _ => return Err(unknown_directive(directive, item.as_object().unwrap_or(&JsonObject::new()))),
+            _ => {
+                return Err(unknown_directive(
+                    directive,
+                    item.as_object().unwrap_or(&JsonObject::new()),
+                ));
+            }
         }
     }
     if replace {
         return Ok((rest, Vec::new()));
     }
-    Ok((original.iter().filter(|item| deleted.at(item).is_none()).collect(), rest))
+    Ok((
+        original
+            .iter()
+            .filter(|item| deleted.at(item).is_none())
+            .collect(),
+        rest,
+    ))
 }
 
 fn repeats_too_often(item: &Tree, merge_key: &str) -> PatchError {
@@ -386,11 +442,17 @@ fn malformed(text: &str) -> PatchError {
 
 fn unknown_directive(directive: &Tree, patch: &JsonObject) -> PatchError {
     let map = go_text(&Tree::Object(patch.clone()));
-    PatchError::Broken(format!("unknown patch type: {} in map: {map}", go_text(directive)))
+    PatchError::Broken(format!(
+        "unknown patch type: {} in map: {map}",
+        go_text(directive)
+    ))
 }
 
 fn no_merge_key(item: &Tree, key: &str) -> PatchError {
-    PatchError::Broken(format!("map: {} does not contain declared merge key: {key}", go_text(item)))
+    PatchError::Broken(format!(
+        "map: {} does not contain declared merge key: {key}",
+        go_text(item)
+    ))
 }
 
 fn bad_argument(expected: &str, found: Option<&Tree>) -> PatchError {

@@ -21,7 +21,15 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
     let message = message::of_definition(definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
     let mut object = Map::new();
-    read(message, bytes, &mut object, &mut Nesting { depth: 0, budget: &mut TreeBudget::new(DOCUMENT) })?;
+    read(
+        message,
+        bytes,
+        &mut object,
+        &mut Nesting {
+            depth: 0,
+            budget: &mut TreeBudget::new(DOCUMENT),
+        },
+    )?;
     let tree = Tree::Object(object);
     // Lists and raw JSON add levels that are no messages.
     DOCUMENT.check(&tree)?;
@@ -36,7 +44,10 @@ struct Nesting<'a> {
 
 impl Nesting<'_> {
     fn below(&mut self) -> Nesting<'_> {
-        Nesting { depth: self.depth + 1, budget: self.budget }
+        Nesting {
+            depth: self.depth + 1,
+            budget: self.budget,
+        }
     }
 }
 
@@ -51,7 +62,9 @@ fn read(
     }
     let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
-        let Ok(index) = message.fields.binary_search_by_key(&number, |field| field.number) else { continue };
+        let Ok(index) = message.fields.binary_search_by_key(&number, |field| field.number) else {
+            continue;
+        };
         at.budget.spend(if into.is_empty() { MAP - 1 } else { 0 }, 0)?;
         take(message, &message.fields[index], value, into, at)?;
     }
@@ -65,7 +78,9 @@ fn take(
     into: &mut Map,
     at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
-    let malformed = ProtobufError::Malformed { message: message.name };
+    let malformed = ProtobufError::Malformed {
+        message: message.name,
+    };
     match field.cardinality {
         Cardinality::Inline => {
             let (FieldType::Message(link), WireValue::Bytes(bytes)) = (field.ty, value) else {
@@ -89,12 +104,19 @@ fn take(
             Ok(())
         }
         Cardinality::WrappedList => {
-            let WireValue::Bytes(bytes) = value else { return Err(malformed) };
-            into.insert(field.name.to_owned(), Tree::Array(wrapped(message, field, bytes, at)?));
+            let WireValue::Bytes(bytes) = value else {
+                return Err(malformed);
+            };
+            into.insert(
+                field.name.to_owned(),
+                Tree::Array(wrapped(message, field, bytes, at)?),
+            );
             Ok(())
         }
         Cardinality::Map | Cardinality::MapOfWrappedLists => {
-            let WireValue::Bytes(bytes) = value else { return Err(malformed) };
+            let WireValue::Bytes(bytes) = value else {
+                return Err(malformed);
+            };
             let (key, tree) = entry(message, field, bytes, at)?;
             match into.entry(field.name).or_insert_with(|| Tree::Object(Map::new())) {
                 Tree::Object(entries) => entries.insert(key, tree),
@@ -111,7 +133,9 @@ fn single(
     value: WireValue<'_>,
     at: &mut Nesting<'_>,
 ) -> Result<Option<Tree>, ProtobufError> {
-    let malformed = ProtobufError::Malformed { message: message.name };
+    let malformed = ProtobufError::Malformed {
+        message: message.name,
+    };
     match (field.ty, value) {
         (FieldType::Message(link), WireValue::Bytes(bytes)) => object(link, bytes, at).map(Some),
         (FieldType::Either(other, link), WireValue::Bytes(bytes)) => {
@@ -152,7 +176,10 @@ fn either(
             (SchemaAlternative::Bool, 1, WireValue::Varint(value)) => allows = value != 0,
             (SchemaAlternative::Texts, 2, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
-                let not_text = |_| ProtobufError::NotText { message: message.name, field: field.name };
+                let not_text = |_| ProtobufError::NotText {
+                    message: message.name,
+                    field: field.name,
+                };
                 at.budget.spend(1, 0)?;
                 items.push(Tree::from(text.map_err(not_text)?));
             }
@@ -163,8 +190,16 @@ fn either(
             _ => {}
         }
     }
-    let instead = if other == SchemaAlternative::Bool { Tree::Bool(allows) } else { Tree::Null };
-    Ok(if items.is_empty() { schema.unwrap_or(instead) } else { Tree::Array(items) })
+    let instead = if other == SchemaAlternative::Bool {
+        Tree::Bool(allows)
+    } else {
+        Tree::Null
+    };
+    Ok(if items.is_empty() {
+        schema.unwrap_or(instead)
+    } else {
+        Tree::Array(items)
+    })
 }
 
 fn wrapped(
@@ -196,7 +231,10 @@ fn entry(
             (1, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
                 key = text
-                    .map_err(|_| ProtobufError::NotText { message: message.name, field: field.name })?
+                    .map_err(|_| ProtobufError::NotText {
+                        message: message.name,
+                        field: field.name,
+                    })?
                     .to_owned();
             }
             (2, WireValue::Bytes(bytes)) if field.cardinality == Cardinality::MapOfWrappedLists => {

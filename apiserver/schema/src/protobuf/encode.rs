@@ -55,8 +55,15 @@ impl ProtobufEncoder {
     /// The text is not a JSON object. In this case, the appended bytes are not a valid message.
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
         let (pieces, arranged) = (Vec::with_capacity(PIECES), Vec::with_capacity(json.len()));
-        let mut writer = MessageWriter { text: JsonCursor::new(json), out, pieces, arranged };
-        writer.object(self.0).map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
+        let mut writer = MessageWriter {
+            text: JsonCursor::new(json),
+            out,
+            pieces,
+            arranged,
+        };
+        writer
+            .object(self.0)
+            .map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
     }
 }
 
@@ -94,7 +101,12 @@ impl MessageWriter<'_, '_> {
             self.pieces[first + position] = Some((start, self.out.len()));
         }
         self.arranged.clear();
-        arrange(message, &mut self.pieces[first..].iter(), self.out, &mut self.arranged);
+        arrange(
+            message,
+            &mut self.pieces[first..].iter(),
+            self.out,
+            &mut self.arranged,
+        );
         self.pieces.truncate(first);
         self.out.truncate(begin);
         self.out.extend_from_slice(&self.arranged);

@@ -24,7 +24,11 @@ pub struct ProtobufEnvelope<'a> {
 pub fn unwrap(bytes: &[u8]) -> Result<ProtobufEnvelope<'_>, ProtobufError> {
     const MESSAGE: &str = "Unknown";
     let body = bytes.strip_prefix(&MAGIC).ok_or(ProtobufError::NoMagic)?;
-    let mut envelope = ProtobufEnvelope { api_version: String::new(), kind: String::new(), raw: &[] };
+    let mut envelope = ProtobufEnvelope {
+        api_version: String::new(),
+        kind: String::new(),
+        raw: &[],
+    };
     let mut reader = WireReader::new(body, MESSAGE);
     while let Some(read) = reader.field()? {
         match read {
@@ -68,7 +72,11 @@ pub fn wrap_parts(api_version: &str, kind: &str, length: usize, write: impl FnOn
     put_varint(&mut out, length as u64);
     let begin = out.len();
     write(&mut out);
-    assert_eq!(out.len() - begin, length, "the length must be that of the message");
+    assert_eq!(
+        out.len() - begin,
+        length,
+        "the length must be that of the message"
+    );
     put_bytes(&mut out, 3, b"");
     put_bytes(&mut out, 4, b"");
     out

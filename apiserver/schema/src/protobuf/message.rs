@@ -30,7 +30,10 @@ pub(super) struct MessageLayout {
 #[derive(Debug)]
 pub(super) enum FieldSlot {
     /// The index of a field of the struct, and the zero value if Go writes it in protobuf and not in JSON.
-    Member { position: usize, omitted: Option<WireValue<'static>> },
+    Member {
+        position: usize,
+        omitted: Option<WireValue<'static>>,
+    },
     /// An inlined message, with the slots of its fields.
     Inline(&'static MessageDescriptor, Box<[FieldSlot]>),
     /// The struct has no such field.
@@ -50,8 +53,15 @@ impl MessageDescriptor {
         self.members.get_or_init(|| {
             let mut fields = Vec::new();
             self.collect_members(&mut fields);
-            assert!(fields.len() <= NAMES_MAX, "{} has too many fields for an index", self.name);
-            JsonMembers { names: NameIndex::new(fields.iter().map(|field| field.name)), fields }
+            assert!(
+                fields.len() <= NAMES_MAX,
+                "{} has too many fields for an index",
+                self.name
+            );
+            JsonMembers {
+                names: NameIndex::new(fields.iter().map(|field| field.name)),
+                fields,
+            }
         })
     }
 
@@ -59,7 +69,9 @@ impl MessageDescriptor {
         for field in &self.fields {
             match field.ty {
                 FieldType::Message(link) if field.cardinality == Cardinality::Inline => {
-                    link.get().into_iter().for_each(|inner| inner.collect_members(members));
+                    link.get()
+                        .into_iter()
+                        .for_each(|inner| inner.collect_members(members));
                 }
                 _ => members.push(field),
             }
@@ -148,7 +160,9 @@ pub(super) struct MessageRef {
 
 impl MessageRef {
     pub(super) fn get(&self) -> Option<&'static MessageDescriptor> {
-        *self.message.get_or_init(|| message(self.name.strip_prefix("k8s.io.")?))
+        *self
+            .message
+            .get_or_init(|| message(self.name.strip_prefix("k8s.io.")?))
     }
 }
 
@@ -172,8 +186,9 @@ fn message(path: &str) -> Option<&'static MessageDescriptor> {
         return Some(message);
     }
     let (package, name) = path.rsplit_once('.')?;
-    let mut fields: Vec<FieldDescriptor> =
-        tables::message(&format!("k8s.io.{package}"), name).map(field).collect();
+    let mut fields: Vec<FieldDescriptor> = tables::message(&format!("k8s.io.{package}"), name)
+        .map(field)
+        .collect();
     if fields.is_empty() {
         return None;
     }
@@ -186,7 +201,13 @@ fn message(path: &str) -> Option<&'static MessageDescriptor> {
         members: OnceLock::new(),
         layout: OnceLock::new(),
     }));
-    Some(known.write().expect("no writer panics").entry(path.to_owned()).or_insert(compiled))
+    Some(
+        known
+            .write()
+            .expect("no writer panics")
+            .entry(path.to_owned())
+            .or_insert(compiled),
+    )
 }
 
 fn field(row: tables::MessageRow) -> FieldDescriptor {
@@ -205,7 +226,10 @@ fn field(row: tables::MessageRow) -> FieldDescriptor {
 }
 
 fn typed(text: &'static str) -> (Cardinality, FieldType) {
-    if let Some(values) = text.strip_prefix("map<string,").and_then(|rest| rest.strip_suffix('>')) {
+    if let Some(values) = text
+        .strip_prefix("map<string,")
+        .and_then(|rest| rest.strip_suffix('>'))
+    {
         return match values.split_once("=[]") {
             Some((_, item)) => (Cardinality::MapOfWrappedLists, scalar(item)),
             None => (Cardinality::Map, scalar(values)),
@@ -225,8 +249,12 @@ fn typed(text: &'static str) -> (Cardinality, FieldType) {
 fn scalar(text: &'static str) -> FieldType {
     const EITHER: &str = "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     // Fields are kept until the process ends, and so are their links.
-    let link =
-        |name| -> &'static MessageRef { Box::leak(Box::new(MessageRef { name, message: OnceLock::new() })) };
+    let link = |name| -> &'static MessageRef {
+        Box::leak(Box::new(MessageRef {
+            name,
+            message: OnceLock::new(),
+        }))
+    };
     match text.strip_prefix(EITHER) {
         Some("OrBool") => return FieldType::Either(SchemaAlternative::Bool, link(EITHER)),
         Some("OrArray") => return FieldType::Either(SchemaAlternative::Schemas, link(EITHER)),

@@ -18,7 +18,12 @@ const FIELD_WEIGHT: usize = 3;
 /// unusual; [`super::decode`] and the general steps then have the result or the error.
 pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<ConformedObject> {
     let mut assembly = ObjectAssembler::new(DefaultsMode::Set, bytes.len())?;
-    let tree = structure(&mut assembly, Some(message::of_definition(&schema.name)?), schema, bytes)?;
+    let tree = structure(
+        &mut assembly,
+        Some(message::of_definition(&schema.name)?),
+        schema,
+        bytes,
+    )?;
     assembly.finish(tree)
 }
 
@@ -58,7 +63,9 @@ fn fields(
             at += 1;
         }
         // Clients of other releases write fields that the table lacks.
-        let Some(field) = message.fields.get(at).filter(|field| field.number == number) else { continue };
+        let Some(field) = message.fields.get(at).filter(|field| field.number == number) else {
+            continue;
+        };
         match (&slots[at], value) {
             (&FieldSlot::Member { position, omitted }, _) => {
                 open.claim(position)?;
@@ -116,7 +123,9 @@ fn member<'a>(
 }
 
 fn entry(entry: WireValue<'_>) -> Option<(&str, WireValue<'_>)> {
-    let WireValue::Bytes(bytes) = entry else { return None };
+    let WireValue::Bytes(bytes) = entry else {
+        return None;
+    };
     let mut reader = WireReader::new(bytes, "");
     match (reader.field().ok()?, reader.field().ok()?, reader.field().ok()?) {
         (Some((1, WireValue::Bytes(key))), Some((2, value)), None) => {
@@ -167,7 +176,10 @@ fn is_canonical(ty: FieldType, shape: &SchemaShape) -> bool {
 
 fn layout(message: &'static MessageDescriptor, schema: &Schema) -> Option<MessageLayout> {
     let schema = crate::definition(&schema.name)?;
-    Some(MessageLayout { schema, slots: slots(message, schema.as_struct()?) })
+    Some(MessageLayout {
+        schema,
+        slots: slots(message, schema.as_struct()?),
+    })
 }
 
 fn slots(message: &'static MessageDescriptor, inner: &StructSchema) -> Box<[FieldSlot]> {
@@ -187,7 +199,14 @@ fn slots(message: &'static MessageDescriptor, inner: &StructSchema) -> Box<[Fiel
             }
             _ => None,
         };
-        Some(FieldSlot::Member { position, omitted: omitted.filter(|_| is_omitted) })
+        Some(FieldSlot::Member {
+            position,
+            omitted: omitted.filter(|_| is_omitted),
+        })
     };
-    message.fields.iter().map(|field| slot(field).unwrap_or(FieldSlot::Unusual)).collect()
+    message
+        .fields
+        .iter()
+        .map(|field| slot(field).unwrap_or(FieldSlot::Unusual))
+        .collect()
 }

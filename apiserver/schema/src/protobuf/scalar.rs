@@ -75,7 +75,11 @@ fn int_or_string(bytes: &[u8], message: &'static str, field: &'static str) -> Re
             _ => {}
         }
     }
-    Ok(if is_text { Tree::String(words) } else { Tree::from(number) })
+    Ok(if is_text {
+        Tree::String(words)
+    } else {
+        Tree::from(number)
+    })
 }
 
 fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>, ProtobufError> {
@@ -96,7 +100,11 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
     if seconds <= 0 && timestamp.to_zoned(TimeZone::UTC).year() < 0 {
         return Err(ProtobufError::Malformed { message });
     }
-    Ok(Some(Tree::String(if micro { time::format_micro(timestamp) } else { time::format(timestamp) })))
+    Ok(Some(Tree::String(if micro {
+        time::format_micro(timestamp)
+    } else {
+        time::format(timestamp)
+    })))
 }
 
 /// Encodes a scalar as field `number`. Values with an unexpected type are ignored.
@@ -108,9 +116,11 @@ pub(super) fn encode(
 ) -> Result<(), NotJson> {
     match (ty, text.peek()) {
         (FieldType::String, b'"') => put_bytes(out, number, &text.string()?),
-        (FieldType::Bytes, b'"') => {
-            put_bytes(out, number, &STANDARD.decode(&*text.string()?).unwrap_or_default())
-        }
+        (FieldType::Bytes, b'"') => put_bytes(
+            out,
+            number,
+            &STANDARD.decode(&*text.string()?).unwrap_or_default(),
+        ),
         (FieldType::Bool, b't' | b'f') => put_number(out, number, u64::from(text.scalar()? == "true")),
         (FieldType::Int32 | FieldType::Int64, b'-' | b'0'..=b'9') => {
             put_number(out, number, integer(text.scalar()?) as u64);
@@ -174,7 +184,11 @@ pub(super) fn put_quantity(out: &mut Vec<u8>, number: u32, text: &[u8]) {
 
 /// Encodes a time. Invalid times do not occur, because such requests have been refused.
 fn put_time(out: &mut Vec<u8>, number: u32, text: &[u8], micro: bool) {
-    let parse = |text: &str| time::parse(text, micro).ok().or_else(|| text.parse::<Timestamp>().ok());
+    let parse = |text: &str| {
+        time::parse(text, micro)
+            .ok()
+            .or_else(|| text.parse::<Timestamp>().ok())
+    };
     let parsed = std::str::from_utf8(text).ok().and_then(parse);
     if let Some(timestamp) = parsed {
         let start = begin(out, number);

@@ -69,8 +69,9 @@ fn parts_of_custom_schemas_have_two_forms() {
     // If there is a schema, Go also sets the boolean that allows additional values.
     let bytes = encode(props, &json!({"additionalItems": {}})).expect("a known definition");
     let wanted = [&[0x8a, 0x02][..], &[4, 0x08, 1, 0x12]].concat();
-    let found =
-        bytes.windows(wanted.len()).any(|window| window[..2] == wanted[..2] && window[3..] == wanted[3..]);
+    let found = bytes
+        .windows(wanted.len())
+        .any(|window| window[..2] == wanted[..2] && window[3..] == wanted[3..]);
     assert!(found, "{bytes:x?}");
 }
 
@@ -78,8 +79,16 @@ fn parts_of_custom_schemas_have_two_forms() {
 fn a_time_that_is_not_set_is_an_entry_of_a_map() {
     let status = "io.k8s.api.policy.v1.PodDisruptionBudgetStatus";
     let bytes = encode(status, &json!({"disruptedPods": {"p": null}})).expect("a known definition");
-    assert!(bytes.windows(7).any(|window| window == b"\x12\x05\x0a\x01p\x12\x00"), "{bytes:x?}");
-    there_and_back(status, json!({"disruptedPods": {"p": null, "q": "2026-01-02T03:04:05Z"}}));
+    assert!(
+        bytes
+            .windows(7)
+            .any(|window| window == b"\x12\x05\x0a\x01p\x12\x00"),
+        "{bytes:x?}"
+    );
+    there_and_back(
+        status,
+        json!({"disruptedPods": {"p": null, "q": "2026-01-02T03:04:05Z"}}),
+    );
 }
 
 #[test]
@@ -88,10 +97,19 @@ fn malformed_bytes_are_refused() {
     for (bytes, wanted) in [
         (&b"\x0a"[..], ProtobufError::Truncated),
         (b"\x0a\x05ab", ProtobufError::Truncated),
-        (b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", ProtobufError::Malformed { message: "Pod" }),
+        (
+            b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff",
+            ProtobufError::Malformed { message: "Pod" },
+        ),
         (b"\x00\x00", ProtobufError::Malformed { message: "Pod" }),
         (b"\x08\x01", ProtobufError::Malformed { message: "Pod" }),
-        (b"\x0a\x03\x0a\x01\xff", ProtobufError::NotText { message: "ObjectMeta", field: "name" }),
+        (
+            b"\x0a\x03\x0a\x01\xff",
+            ProtobufError::NotText {
+                message: "ObjectMeta",
+                field: "name",
+            },
+        ),
     ] {
         assert_eq!(decode(pod, bytes).expect_err("hostile"), wanted, "{bytes:?}");
     }
@@ -107,7 +125,11 @@ fn an_envelope_contains_the_kind() {
     let bytes = wrap("apps/v1", "Deployment", b"raw");
     let envelope = unwrap(&bytes).expect("own bytes");
     assert_eq!(
-        (envelope.api_version.as_str(), envelope.kind.as_str(), envelope.raw),
+        (
+            envelope.api_version.as_str(),
+            envelope.kind.as_str(),
+            envelope.raw
+        ),
         ("apps/v1", "Deployment", &b"raw"[..])
     );
 }
@@ -125,7 +147,11 @@ fn upstream_s_test_data_is_decoded_and_encoded() {
     let (mut wrong, mut read) = (Vec::new(), std::collections::BTreeSet::new());
     for entry in std::fs::read_dir(&folder).expect("the folder").flatten() {
         let path = entry.path();
-        let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default().to_owned();
+        let stem = path
+            .file_stem()
+            .and_then(|stem| stem.to_str())
+            .unwrap_or_default()
+            .to_owned();
         let is_vector = path.extension().is_some_and(|end| end == "pb");
         if is_vector && let Some(found) = definition_of(&stem) {
             wrong.extend(vector_faults(&stem, found, &path));
@@ -172,7 +198,10 @@ fn vector_faults(stem: &str, definition: &str, pb: &std::path::Path) -> Vec<Stri
     }
     let mut faults = Vec::new();
     if tree != wanted {
-        faults.push(format!("{stem}: decoded otherwise: {}", first_difference(&tree, &wanted, "")));
+        faults.push(format!(
+            "{stem}: decoded otherwise: {}",
+            first_difference(&tree, &wanted, "")
+        ));
     }
     if encode(definition, &wanted).expect("a message") != envelope.raw {
         faults.push(format!("{stem}: encoded otherwise"));
@@ -229,7 +258,11 @@ const JSON_SCHEMA_DEPTH: usize = 2;
 fn filled(schema: &crate::Schema, depth: usize) -> crate::Tree {
     use crate::SchemaShape;
     let is_object = matches!(&schema.shape, SchemaShape::Struct(inner) if inner.fields.iter().any(|field| &*field.name == "metadata"));
-    let step = if schema.name.ends_with("JSONSchemaProps") { JSON_SCHEMA_DEPTH } else { 1 };
+    let step = if schema.name.ends_with("JSONSchemaProps") {
+        JSON_SCHEMA_DEPTH
+    } else {
+        1
+    };
     match &schema.shape {
         SchemaShape::Struct(inner) => inner
             .fields
@@ -263,12 +296,15 @@ fn missing(filled: &crate::Tree, back: &crate::Tree, path: &str) -> Vec<String> 
             .iter()
             .flat_map(|(key, value)| {
                 let path = format!("{path}.{key}");
-                b.get(key).map_or_else(|| vec![path.clone()], |back| missing(value, back, &path))
+                b.get(key)
+                    .map_or_else(|| vec![path.clone()], |back| missing(value, back, &path))
             })
             .collect(),
-        (crate::Tree::Array(a), crate::Tree::Array(b)) if a.len() == b.len() => {
-            a.iter().zip(b).flat_map(|(a, b)| missing(a, b, &format!("{path}[]"))).collect()
-        }
+        (crate::Tree::Array(a), crate::Tree::Array(b)) if a.len() == b.len() => a
+            .iter()
+            .zip(b)
+            .flat_map(|(a, b)| missing(a, b, &format!("{path}[]")))
+            .collect(),
         _ if filled == back => Vec::new(),
         _ => vec![format!("{path}: {filled} became {back}")],
     }

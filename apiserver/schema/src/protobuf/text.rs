@@ -125,7 +125,9 @@ impl<'a> JsonCursor<'a> {
         let second = self.hexadecimal()?;
         let low = second.checked_sub(0xdc00).filter(|low| *low < 0x400);
         let code = low.map(|low| 0x10000 + ((first - 0xd800) << 10) + low);
-        Ok(code.and_then(char::from_u32).unwrap_or(char::REPLACEMENT_CHARACTER))
+        Ok(code
+            .and_then(char::from_u32)
+            .unwrap_or(char::REPLACEMENT_CHARACTER))
     }
 
     fn hexadecimal(&mut self) -> Result<u32, NotJson> {
@@ -133,7 +135,9 @@ impl<'a> JsonCursor<'a> {
         self.at += 4;
         digits
             .iter()
-            .try_fold(0, |code, digit| Some(code * 16 + char::from(*digit).to_digit(16)?))
+            .try_fold(0, |code, digit| {
+                Some(code * 16 + char::from(*digit).to_digit(16)?)
+            })
             .ok_or(NotJson)
     }
 

@@ -13,7 +13,12 @@ const PATHS_MAX: usize = 32;
 /// do not count, because Go writes them for fields that are not set.
 pub fn unknown_fields(definition: &str, bytes: &[u8]) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    search(message::of_definition(definition), bytes, &mut Vec::new(), &mut paths);
+    search(
+        message::of_definition(definition),
+        bytes,
+        &mut Vec::new(),
+        &mut paths,
+    );
     paths
 }
 
@@ -31,8 +36,11 @@ fn search(
         }
         let Ok(index) = known.binary_search_by_key(&number, |field| field.number) else {
             if !is_zero(value, above.len()) {
-                let path: String =
-                    above.iter().filter(|name| !name.is_empty()).flat_map(|name| [*name, "."]).collect();
+                let path: String = above
+                    .iter()
+                    .filter(|name| !name.is_empty())
+                    .flat_map(|name| [*name, "."])
+                    .collect();
                 paths.insert(format!("{path}#{number}"));
             }
             continue;
@@ -45,7 +53,11 @@ fn search(
             _ => Some(value),
         };
         if let (FieldType::Message(link), Some(WireValue::Bytes(inner))) = (field.ty, content) {
-            above.push(if field.cardinality == Cardinality::Inline { "" } else { field.name });
+            above.push(if field.cardinality == Cardinality::Inline {
+                ""
+            } else {
+                field.name
+            });
             search(link.get(), inner, above, paths);
             above.pop();
         }

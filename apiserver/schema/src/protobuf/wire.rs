@@ -71,15 +71,24 @@ impl<'a> WireReader<'a> {
             }
             _ => return Err(self.malformed()),
         };
-        if number == 0 { Err(self.malformed()) } else { Ok(Some((number, value))) }
+        if number == 0 {
+            Err(self.malformed())
+        } else {
+            Ok(Some((number, value)))
+        }
     }
 
     pub(crate) fn malformed(&self) -> ProtobufError {
-        ProtobufError::Malformed { message: self.message }
+        ProtobufError::Malformed {
+            message: self.message,
+        }
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], ProtobufError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(ProtobufError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -87,7 +96,9 @@ impl<'a> WireReader<'a> {
     fn varint(&mut self) -> Result<u64, ProtobufError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
-            let [byte] = self.take(1)? else { return Err(ProtobufError::Truncated) };
+            let [byte] = self.take(1)? else {
+                return Err(ProtobufError::Truncated);
+            };
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);

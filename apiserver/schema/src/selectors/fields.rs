@@ -30,7 +30,9 @@ impl FieldSelector {
         let mut parts = split(text);
         parts.sort_unstable();
         let parts = parts.into_iter().filter(|part| !part.is_empty());
-        let terms = parts.map(|part| FieldTerm::parse(part, text)).collect::<Result<_, _>>()?;
+        let terms = parts
+            .map(|part| FieldTerm::parse(part, text))
+            .collect::<Result<_, _>>()?;
         Ok(Self { terms })
     }
 
@@ -41,21 +43,32 @@ impl FieldSelector {
 
     /// Returns the value that a condition requires for a field, if there is one.
     pub fn required(&self, field: &str) -> Option<&str> {
-        self.terms.iter().find(|term| term.equal && term.field == field).map(|term| &*term.value)
+        self.terms
+            .iter()
+            .find(|term| term.equal && term.field == field)
+            .map(|term| &*term.value)
     }
 
     /// Returns whether all conditions hold. `field` returns the value of a field; a missing field is treated as empty.
     pub fn matches<'a>(&self, field: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.terms.iter().all(|term| (field(&term.field).unwrap_or("") == term.value) == term.equal)
+        self.terms
+            .iter()
+            .all(|term| (field(&term.field).unwrap_or("") == term.value) == term.equal)
     }
 }
 
 impl FieldTerm {
     fn parse(part: &str, whole: &str) -> Result<Self, SelectorError> {
         let Some((field, equal, value)) = operator(part) else {
-            return Err(SelectorError(format!("invalid selector: '{whole}'; can't understand '{part}'")));
+            return Err(SelectorError(format!(
+                "invalid selector: '{whole}'; can't understand '{part}'"
+            )));
         };
-        Ok(Self { field: field.to_owned(), equal, value: unescape(value)? })
+        Ok(Self {
+            field: field.to_owned(),
+            equal,
+            value: unescape(value)?,
+        })
     }
 }
 
@@ -83,7 +96,9 @@ fn operator(part: &str) -> Option<(&str, bool, &str)> {
     part.char_indices().find_map(|(at, _)| {
         let (field, rest) = part.split_at(at);
         let found = [("!=", false), ("==", true), ("=", true)].into_iter();
-        found.filter_map(|(sign, equal)| rest.strip_prefix(sign).map(|value| (field, equal, value))).next()
+        found
+            .filter_map(|(sign, equal)| rest.strip_prefix(sign).map(|value| (field, equal, value)))
+            .next()
     })
 }
 
@@ -118,7 +133,11 @@ impl fmt::Display for FieldSelector {
         for (index, term) in self.terms.iter().enumerate() {
             let comma = if index > 0 { "," } else { "" };
             let sign = if term.equal { "=" } else { "!=" };
-            let value = term.value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+            let value = term
+                .value
+                .replace('\\', "\\\\")
+                .replace(',', "\\,")
+                .replace('=', "\\=");
             write!(f, "{comma}{}{sign}{value}", term.field)?;
         }
         Ok(())
@@ -142,8 +161,14 @@ mod tests {
         check("metadata.name=", "metadata.name=");
         check("metadata.name=a\\,b", "metadata.name=a\\,b");
         check("", "");
-        check("metadata.name", "invalid selector: 'metadata.name'; can't understand 'metadata.name'");
-        check("a=b=c", "invalid field selector: unescaped character in value: 61");
+        check(
+            "metadata.name",
+            "invalid selector: 'metadata.name'; can't understand 'metadata.name'",
+        );
+        check(
+            "a=b=c",
+            "invalid field selector: unescaped character in value: 61",
+        );
         check("a=b\\c", "invalid field selector: invalid escape sequence: \\c");
     }
 

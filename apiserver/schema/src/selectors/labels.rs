@@ -59,30 +59,59 @@ impl ParsedLabelSelector {
 
     /// Returns a selector that matches no object.
     pub fn nothing() -> Self {
-        Self { requirements: Vec::new(), nothing: true }
+        Self {
+            requirements: Vec::new(),
+            nothing: true,
+        }
     }
 
     /// Parses a `labelSelector` parameter.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        let mut requirements =
-            SelectorParser { tokens: tokens(text), at: 0 }.selector().map_err(SelectorError)?;
+        let mut requirements = SelectorParser {
+            tokens: tokens(text),
+            at: 0,
+        }
+        .selector()
+        .map_err(SelectorError)?;
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(Self { requirements, nothing: false })
+        Ok(Self {
+            requirements,
+            nothing: false,
+        })
     }
 
     /// Reads a `LabelSelector` object. A missing one matches no object, and an empty one matches every object.
     pub fn from_tree(tree: Option<&Tree>) -> Result<Self, SelectorError> {
-        let Some(Tree::Object(object)) = tree else { return Ok(Self::nothing()) };
+        let Some(Tree::Object(object)) = tree else {
+            return Ok(Self::nothing());
+        };
         let mut requirements = Vec::new();
-        for (key, value) in object.get("matchLabels").and_then(Tree::as_object).into_iter().flatten() {
+        for (key, value) in object
+            .get("matchLabels")
+            .and_then(Tree::as_object)
+            .into_iter()
+            .flatten()
+        {
             let value = value.as_str().unwrap_or("").to_owned();
-            requirements.push(LabelRequirement::new(key.clone(), LabelOperator::Equals, vec![value])?);
+            requirements.push(LabelRequirement::new(
+                key.clone(),
+                LabelOperator::Equals,
+                vec![value],
+            )?);
         }
-        for expression in object.get("matchExpressions").and_then(Tree::as_array).into_iter().flatten() {
+        for expression in object
+            .get("matchExpressions")
+            .and_then(Tree::as_array)
+            .into_iter()
+            .flatten()
+        {
             requirements.push(LabelRequirement::from_tree(expression)?);
         }
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(Self { requirements, nothing: false })
+        Ok(Self {
+            requirements,
+            nothing: false,
+        })
     }
 
     /// Returns whether the selector matches every object.
@@ -98,7 +127,10 @@ impl ParsedLabelSelector {
     /// Returns whether all conditions hold. `label` returns the value of a label.
     pub fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing
-            && self.requirements.iter().all(|requirement| requirement.holds(label(&requirement.key)))
+            && self
+                .requirements
+                .iter()
+                .all(|requirement| requirement.holds(label(&requirement.key)))
     }
 
     /// Returns whether all conditions hold for the labels of an object.
@@ -119,7 +151,16 @@ impl LabelRequirement {
         if let Some(detail) = joined(key_problems(&key)) {
             invalid("key".to_owned(), quoted(&key), &detail);
         }
-        let list = || format!("[{}]", values.iter().map(|value| quoted(value)).collect::<Vec<_>>().join(","));
+        let list = || {
+            format!(
+                "[{}]",
+                values
+                    .iter()
+                    .map(|value| quoted(value))
+                    .collect::<Vec<_>>()
+                    .join(",")
+            )
+        };
         match operator {
             LabelOperator::In | LabelOperator::NotIn if values.is_empty() => {
                 invalid(
@@ -153,10 +194,18 @@ impl LabelRequirement {
             .enumerate()
             .filter_map(|(index, value)| Some((index, value, joined(value_problems(value))?)));
         for (index, value, detail) in wrong.take(FINDINGS_MAX) {
-            invalid(format!("values[{index}][{}]", abridged(&*key, PATH_BYTES_MAX)), quoted(value), &detail);
+            invalid(
+                format!("values[{index}][{}]", abridged(&*key, PATH_BYTES_MAX)),
+                quoted(value),
+                &detail,
+            );
         }
         match problems.len() {
-            0 => Ok(Self { key, operator, values }),
+            0 => Ok(Self {
+                key,
+                operator,
+                values,
+            }),
             1 => Err(SelectorError(problems.remove(0))),
             _ => Err(SelectorError(format!("[{}]", problems.join(", ")))),
         }
@@ -171,11 +220,18 @@ impl LabelRequirement {
             "DoesNotExist" => LabelOperator::DoesNotExist,
             other => {
                 let quoted = crate::go::quote(other);
-                return Err(SelectorError(format!("{quoted} is not a valid label selector operator")));
+                return Err(SelectorError(format!(
+                    "{quoted} is not a valid label selector operator"
+                )));
             }
         };
         let values = tree.get("values").and_then(Tree::as_array);
-        let values = values.into_iter().flatten().filter_map(Tree::as_str).map(str::to_owned).collect();
+        let values = values
+            .into_iter()
+            .flatten()
+            .filter_map(Tree::as_str)
+            .map(str::to_owned)
+            .collect();
         Self::new(text("key"), operator, values)
     }
 
@@ -257,7 +313,9 @@ impl SelectorParser {
                 }
                 (SelectorToken::End, _) => return Ok(requirements),
                 (_, text) => {
-                    return Err(format!("found '{text}', expected: !, identifier, or 'end of string'"));
+                    return Err(format!(
+                        "found '{text}', expected: !, identifier, or 'end of string'"
+                    ));
                 }
             }
         }
@@ -281,7 +339,10 @@ impl SelectorParser {
             return Err(format!("found '{key}', expected: identifier"));
         }
         if let Some(detail) = joined(key_problems(&key)) {
-            return Err(format!("<nil>: Invalid value: {}: {detail}", crate::go::quote(&key)));
+            return Err(format!(
+                "<nil>: Invalid value: {}: {detail}",
+                crate::go::quote(&key)
+            ));
         }
         let alone = matches!(self.value_token().0, SelectorToken::End | SelectorToken::Comma);
         let (operator, values) = match (negated, alone) {
@@ -392,7 +453,11 @@ impl SelectorParser {
 }
 
 fn as_value(token: SelectorToken) -> SelectorToken {
-    if matches!(token, SelectorToken::In | SelectorToken::NotIn) { SelectorToken::Identifier } else { token }
+    if matches!(token, SelectorToken::In | SelectorToken::NotIn) {
+        SelectorToken::Identifier
+    } else {
+        token
+    }
 }
 
 #[cfg(test)]
@@ -446,10 +511,16 @@ mod tests {
 
     #[test]
     fn malformed_selectors_are_refused_with_the_message_of_upstream() {
-        check("n gt 6", "unable to parse requirement: found 'gt', expected: in, notin, =, ==, !=, gt, lt");
+        check(
+            "n gt 6",
+            "unable to parse requirement: found 'gt', expected: in, notin, =, ==, !=, gt, lt",
+        );
         check("app=x,", "found '', expected: identifier after ','");
         check(",app=x", "found ',', expected: !, identifier, or 'end of string'");
-        check("app x", "unable to parse requirement: found 'x', expected: in, notin, =, ==, !=, gt, lt");
+        check(
+            "app x",
+            "unable to parse requirement: found 'x', expected: in, notin, =, ==, !=, gt, lt",
+        );
         check("app=x y", "found 'y', expected: ',' or 'end of string'");
         check(
             "app=x;tier=1",
@@ -475,7 +546,10 @@ mod tests {
         check("app in x", "unable to parse requirement: found 'x' expected: '('");
         check("(app)", "found '(', expected: !, identifier, or 'end of string'");
         check("!app=x", "found '=', expected: ',' or 'end of string'");
-        check("app in (a", "unable to parse requirement: found '', expected: ',' or ')'");
+        check(
+            "app in (a",
+            "unable to parse requirement: found '', expected: ',' or ')'",
+        );
         check(
             "-a",
             "unable to parse requirement: <nil>: Invalid value: \"-a\": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
@@ -504,7 +578,10 @@ mod tests {
             json!({"matchLabels": {"app": "x"}, "matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["2"]}]}),
             "false",
         );
-        check(json!({"matchExpressions": [{"key": "tier", "operator": "Exists"}]}), "true");
+        check(
+            json!({"matchExpressions": [{"key": "tier", "operator": "Exists"}]}),
+            "true",
+        );
         check(
             json!({"matchExpressions": [{"key": "tier", "operator": "Is"}]}),
             "\"Is\" is not a valid label selector operator",

@@ -33,7 +33,8 @@ pub(super) fn tokens(text: &str) -> Vec<(SelectorToken, String)> {
         let length = if is_special(first) {
             symbol_length(rest)
         } else {
-            rest.find(|c| is_special(c) || is_blank(c) || c == '\0').unwrap_or(rest.len())
+            rest.find(|c| is_special(c) || is_blank(c) || c == '\0')
+                .unwrap_or(rest.len())
         };
         let (word, after) = rest.split_at(length);
         tokens.push(token(word));
@@ -53,7 +54,11 @@ fn is_special(c: char) -> bool {
 
 /// Returns the length of the longest token at the beginning of the text, which begins with a symbol.
 fn symbol_length(text: &str) -> usize {
-    if text.starts_with("==") || text.starts_with("!=") { 2 } else { 1 }
+    if text.starts_with("==") || text.starts_with("!=") {
+        2
+    } else {
+        1
+    }
 }
 
 fn token(word: &str) -> (SelectorToken, String) {

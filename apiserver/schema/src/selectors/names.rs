@@ -32,11 +32,18 @@ static CLASSES: [u8; 256] = {
 /// Returns the errors of a label key, which are none if it is valid.
 #[inline]
 pub fn key_problems(key: &str) -> Vec<String> {
-    if is_key(key) { Vec::new() } else { describe_key(key) }
+    if is_key(key) {
+        Vec::new()
+    } else {
+        describe_key(key)
+    }
 }
 
 fn is_key(key: &str) -> bool {
-    let name = match key.bytes().rposition(|byte| CLASSES[usize::from(byte)] & NAME == 0) {
+    let name = match key
+        .bytes()
+        .rposition(|byte| CLASSES[usize::from(byte)] & NAME == 0)
+    {
         None => key,
         Some(slash)
             if key.as_bytes()[slash] == b'/' && slash <= PREFIX_MAX && is_subdomain(&key[..slash]) =>
@@ -64,7 +71,9 @@ fn describe_key(key: &str) -> Vec<String> {
         }
         Some((prefix, name)) => {
             problems.extend(
-                subdomain_problems(prefix).into_iter().map(|problem| format!("prefix part {problem}")),
+                subdomain_problems(prefix)
+                    .into_iter()
+                    .map(|problem| format!("prefix part {problem}")),
             );
             name
         }
@@ -139,7 +148,9 @@ fn has_ends(text: &str, class: u8) -> bool {
 }
 
 fn consists_of(text: &str, class: u8) -> bool {
-    text.bytes().fold(class, |common, byte| common & CLASSES[usize::from(byte)]) != 0
+    text.bytes()
+        .fold(class, |common, byte| common & CLASSES[usize::from(byte)])
+        != 0
 }
 
 #[cfg(test)]
@@ -159,10 +170,17 @@ mod tests {
         let short = (0..=5).flat_map(|length| (0..1 << (3 * length)).map(move |number| text(number, length)));
         let long = [(253, 63), (254, 63), (253, 64)]
             .map(|(prefix, name)| format!("{}/{}", "a".repeat(prefix), "b".repeat(name)));
-        for text in short.chain(long).chain((0..=127u8).map(|byte| format!("a{}a", char::from(byte)))) {
+        for text in short
+            .chain(long)
+            .chain((0..=127u8).map(|byte| format!("a{}a", char::from(byte))))
+        {
             assert_eq!(is_dns_label(&text), is_label(&text), "{text}");
             assert_eq!(is_subdomain(&text), text.split('.').all(is_label), "{text}");
-            assert_eq!(is_name(&text), is_plain(&text, |c| c.is_ascii_alphanumeric(), "-_."), "{text}");
+            assert_eq!(
+                is_name(&text),
+                is_plain(&text, |c| c.is_ascii_alphanumeric(), "-_."),
+                "{text}"
+            );
             assert_eq!(is_key(&text), describe_key(&text).is_empty(), "{text}");
         }
     }

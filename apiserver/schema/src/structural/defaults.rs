@@ -20,9 +20,10 @@ pub(super) fn are_missing(schema: &StructuralSchema, tree: &Tree) -> bool {
                         && schema.member(key).is_some_and(|schema| in_element(schema, value))
                 })
         }
-        Tree::Array(items) => {
-            schema.items.as_ref().is_some_and(|schema| items.iter().any(|item| in_element(schema, item)))
-        }
+        Tree::Array(items) => schema
+            .items
+            .as_ref()
+            .is_some_and(|schema| items.iter().any(|item| in_element(schema, item))),
         _ => false,
     }
 }
@@ -75,7 +76,9 @@ fn measure_default(
     level: usize,
     growth: &mut TreeBudget,
 ) -> Result<(), TreeLimitError> {
-    let Some(default) = &schema.default else { return Ok(()) };
+    let Some(default) = &schema.default else {
+        return Ok(());
+    };
     growth.tree(default, level)?;
     measure(schema, default, level, growth)
 }

@@ -128,7 +128,14 @@ impl JsonType {
 
     /// The type with this name.
     pub fn parse(name: &str) -> Option<Self> {
-        let all = [Self::Array, Self::Boolean, Self::Integer, Self::Number, Self::Object, Self::String];
+        let all = [
+            Self::Array,
+            Self::Boolean,
+            Self::Integer,
+            Self::Number,
+            Self::Object,
+            Self::String,
+        ];
         all.into_iter().find(|ty| ty.as_str() == name)
     }
 }
@@ -149,9 +156,16 @@ impl StructuralSchema {
         /// Up to this number, comparing the lengths first is faster than a binary search.
         const FEW: usize = 24;
         if self.properties.len() <= FEW {
-            return self.properties.iter().find(|(key, _)| **key == *name).map(|(_, schema)| schema);
+            return self
+                .properties
+                .iter()
+                .find(|(key, _)| **key == *name)
+                .map(|(_, schema)| schema);
         }
-        self.properties.binary_search_by(|(key, _)| (**key).cmp(name)).ok().map(|at| &self.properties[at].1)
+        self.properties
+            .binary_search_by(|(key, _)| (**key).cmp(name))
+            .ok()
+            .map(|at| &self.properties[at].1)
     }
 
     /// The schema of any field.

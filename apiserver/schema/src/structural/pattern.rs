@@ -29,7 +29,10 @@ pub enum MatchError<'a> {
 impl LazyPattern {
     /// A pattern with this source.
     pub fn new(source: &str) -> Self {
-        Self { source: source.into(), compiled: OnceLock::new() }
+        Self {
+            source: source.into(),
+            compiled: OnceLock::new(),
+        }
     }
 
     /// The source, as errors print it.
@@ -54,10 +57,12 @@ impl LazyPattern {
         if source.is_empty() {
             return None;
         }
-        in_either_syntax(source, PatternSyntax::check).err().map(|error| match error {
-            PatternError::Syntax(why) => format!("error parsing regexp: {why}"),
-            other => other.to_string(),
-        })
+        in_either_syntax(source, PatternSyntax::check)
+            .err()
+            .map(|error| match error {
+                PatternError::Syntax(why) => format!("error parsing regexp: {why}"),
+                other => other.to_string(),
+            })
     }
 }
 
@@ -193,8 +198,14 @@ mod tests {
         let source = r"^(?!aws:)\p{L}+$";
         let expected = "error parsing regexp: invalid or unsupported Perl syntax: `(?!`";
         assert_eq!(LazyPattern::problem(source).as_deref(), Some(expected));
-        assert!(matches!(LazyPattern::new(source).matches("a"), Err(MatchError::Invalid(_))));
+        assert!(matches!(
+            LazyPattern::new(source).matches("a"),
+            Err(MatchError::Invalid(_))
+        ));
         let repeated = LazyPattern::new(r"^\p{L}{1,256}$");
-        assert_eq!((repeated.matches("α"), repeated.matches("1")), (Ok(true), Ok(false)));
+        assert_eq!(
+            (repeated.matches("α"), repeated.matches("1")),
+            (Ok(true), Ok(false))
+        );
     }
 }

@@ -69,7 +69,11 @@ fn has_unknown(schema: Option<&StructuralSchema>, tree: &Tree, within: ParentKin
         (Tree::Object(object), None) => !object.is_empty(),
         (
             Tree::Object(_),
-            Some(StructuralSchema { properties, additional: AdditionalProperties::Absent, .. }),
+            Some(StructuralSchema {
+                properties,
+                additional: AdditionalProperties::Absent,
+                ..
+            }),
         ) if preserves && properties.is_empty() => false,
         (Tree::Object(object), Some(schema)) => object.iter().any(|(key, value)| {
             !(embedded && is_meta(key))
@@ -82,7 +86,11 @@ fn has_unknown(schema: Option<&StructuralSchema>, tree: &Tree, within: ParentKin
         }),
         (Tree::Array(items), _) => {
             let schema = schema.and_then(|schema| schema.items.as_deref());
-            let within = if preserves { ParentKind::PreservingList } else { ParentKind::Other };
+            let within = if preserves {
+                ParentKind::PreservingList
+            } else {
+                ParentKind::Other
+            };
             (!preserves || schema.is_some()) && items.iter().any(|item| has_unknown(schema, item, within))
         }
         _ => false,
@@ -102,7 +110,12 @@ impl Pruner {
     }
 
     fn below(&mut self, schema: Option<&StructuralSchema>, tree: &mut Tree, way: &PrunePath<'_>) {
-        self.node(schema, schema.is_some_and(|schema| schema.embedded), tree, Some(way));
+        self.node(
+            schema,
+            schema.is_some_and(|schema| schema.embedded),
+            tree,
+            Some(way),
+        );
     }
 
     fn node(
@@ -119,7 +132,10 @@ impl Pruner {
         }
         match tree {
             Tree::Object(object) => object.retain(|key, value| {
-                let here = PrunePath { parent: way, step: PrunePathStep::Key(key) };
+                let here = PrunePath {
+                    parent: way,
+                    step: PrunePathStep::Key(key),
+                };
                 if embedded && is_meta(key) {
                     return true;
                 }
@@ -137,7 +153,14 @@ impl Pruner {
             Tree::Array(items) => {
                 let schema = schema.and_then(|schema| schema.items.as_deref());
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.below(schema, item, &PrunePath { parent: way, step: PrunePathStep::Index(index) });
+                    self.below(
+                        schema,
+                        item,
+                        &PrunePath {
+                            parent: way,
+                            step: PrunePathStep::Index(index),
+                        },
+                    );
                 }
             }
             _ => {}
@@ -158,7 +181,10 @@ impl Pruner {
                     if embedded && is_meta(key) {
                         continue;
                     }
-                    let here = PrunePath { parent: way, step: PrunePathStep::Key(key) };
+                    let here = PrunePath {
+                        parent: way,
+                        step: PrunePathStep::Key(key),
+                    };
                     match (schema.property(key), &schema.additional) {
                         (Some(known), _) => self.below(Some(known), value, &here),
                         (None, AdditionalProperties::Absent) => {}
@@ -167,9 +193,14 @@ impl Pruner {
                 }
             }
             Tree::Array(items) => {
-                let Some(schema) = schema.items.as_deref() else { return };
+                let Some(schema) = schema.items.as_deref() else {
+                    return;
+                };
                 for (index, item) in items.iter_mut().enumerate() {
-                    let here = PrunePath { parent: way, step: PrunePathStep::Index(index) };
+                    let here = PrunePath {
+                        parent: way,
+                        step: PrunePathStep::Index(index),
+                    };
                     self.preserved(schema, schema.embedded, item, Some(&here));
                 }
             }
@@ -189,9 +220,10 @@ pub(super) fn has_nulls(schema: &StructuralSchema, tree: &Tree) -> bool {
             }
             _ => false,
         }),
-        Tree::Array(items) => {
-            schema.items.as_ref().is_some_and(|schema| items.iter().any(|item| has_nulls(schema, item)))
-        }
+        Tree::Array(items) => schema
+            .items
+            .as_ref()
+            .is_some_and(|schema| items.iter().any(|item| has_nulls(schema, item))),
         _ => false,
     }
 }
@@ -200,7 +232,9 @@ pub(super) fn has_nulls(schema: &StructuralSchema, tree: &Tree) -> bool {
 pub(super) fn nulls(schema: &StructuralSchema, tree: &mut Tree) {
     match (tree, &schema.items) {
         (Tree::Object(object), _) => object.retain(|key, value| {
-            let Some(schema) = schema.member(key) else { return true };
+            let Some(schema) = schema.member(key) else {
+                return true;
+            };
             nulls(schema, value);
             !value.is_null() || keeps_null(schema)
         }),

@@ -20,7 +20,9 @@ impl StructuralSchema {
             .map(|(name, schema)| (name.as_str().into(), Self::read(schema)))
             .collect();
         properties.sort_by(|a, b| a.0.cmp(&b.0));
-        let defaulted = (0..properties.len()).filter(|at| properties[*at].1.default.is_some()).collect();
+        let defaulted = (0..properties.len())
+            .filter(|at| properties[*at].1.default.is_some())
+            .collect();
         let mut read = Self {
             ty: text("type").and_then(JsonType::parse),
             nullable: flag("nullable"),
@@ -29,7 +31,10 @@ impl StructuralSchema {
             embedded: flag("x-kubernetes-embedded-resource"),
             atomic: text("x-kubernetes-map-type") == Some("atomic"),
             list: ListKind::read(schema),
-            default: schema.get("default").filter(|default| !default.is_null()).map(Tree::detached),
+            default: schema
+                .get("default")
+                .filter(|default| !default.is_null())
+                .map(Tree::detached),
             items: items.map(|items| Box::new(Self::read(items))),
             properties,
             additional: additional(schema.get("additionalProperties")),
@@ -45,7 +50,9 @@ impl StructuralSchema {
         };
         let has_rules = read.children().any(|child| child.has_rules);
         let holds_embedded = read.children().any(|child| child.holds_embedded);
-        let holds_defaults = read.children().any(|child| child.holds_defaults || child.default.is_some());
+        let holds_defaults = read
+            .children()
+            .any(|child| child.holds_defaults || child.default.is_some());
         read.holds_identities = matches!(read.list, Some(ListKind::Set | ListKind::Map(_)))
             || read.children().any(|child| child.holds_identities);
         read.holds_defaults = holds_defaults;
@@ -66,9 +73,13 @@ impl ListKind {
         let keys = schema.get("x-kubernetes-list-map-keys").and_then(Tree::as_array);
         match schema.get("x-kubernetes-list-type")?.as_str()? {
             "set" => Some(Self::Set),
-            "map" => {
-                Some(Self::Map(keys.into_iter().flatten().filter_map(Tree::as_str).map(Into::into).collect()))
-            }
+            "map" => Some(Self::Map(
+                keys.into_iter()
+                    .flatten()
+                    .filter_map(Tree::as_str)
+                    .map(Into::into)
+                    .collect(),
+            )),
             _ => Some(Self::Atomic),
         }
     }
@@ -114,7 +125,12 @@ fn checks(schema: &Tree) -> Option<Box<ValueValidation>> {
     let count = |name: &str| schema.get(name).and_then(Tree::as_i64);
     let flag = |name: &str| schema.get(name).and_then(Tree::as_bool).unwrap_or(false);
     let text = |name: &str| schema.get(name).and_then(Tree::as_str).unwrap_or_default();
-    let list = |name: &str| schema.get(name).and_then(Tree::as_array).map_or(&[][..], Vec::as_slice);
+    let list = |name: &str| {
+        schema
+            .get(name)
+            .and_then(Tree::as_array)
+            .map_or(&[][..], Vec::as_slice)
+    };
     let parts = |name: &str| list(name).iter().map(StructuralSchema::read).collect();
     Some(Box::new(ValueValidation {
         format: text("format").into(),
@@ -132,7 +148,11 @@ fn checks(schema: &Tree) -> Option<Box<ValueValidation>> {
         max_items: count("maxItems"),
         min_properties: count("minProperties"),
         max_properties: count("maxProperties"),
-        required: list("required").iter().filter_map(Tree::as_str).map(Into::into).collect(),
+        required: list("required")
+            .iter()
+            .filter_map(Tree::as_str)
+            .map(Into::into)
+            .collect(),
         all_of: parts("allOf"),
         any_of: parts("anyOf"),
         one_of: parts("oneOf"),

@@ -67,7 +67,9 @@ fn metadata_has_its_typed_form() {
     assert_eq!(body["spec"]["nest"]["data"], json!({}));
 
     let error = |mut body: Tree| {
-        conform(&tree(), &mut body, &Tree::Null).expect_err("malformed metadata").to_string()
+        conform(&tree(), &mut body, &Tree::Null)
+            .expect_err("malformed metadata")
+            .to_string()
     };
     assert_eq!(
         error(json!({"metadata": {"labels": {"a": 1}}})),

@@ -7,7 +7,9 @@ use schema::{JsonObject, ListKind, Schema, SchemaShape, Tree};
 const USUAL: &str = "metadata spec status template labels finalizers ownerReferences uid name containers env ports port \
     containerPort protocol resources limits securityContext capabilities add args conditions type replicas selector data versions \
     schema openAPIV3Schema properties items additionalProperties volumes strategy";
-const TEXTS: [&str; 12] = ["a", "b", "c", "a", "b", "ab", "a b", "", "a\"", "a\\", "<é>", "\n"];
+const TEXTS: [&str; 12] = [
+    "a", "b", "c", "a", "b", "ab", "a b", "", "a\"", "a\\", "<é>", "\n",
+];
 const DEPTH_MAX: usize = 7;
 
 pub struct Random {
@@ -19,7 +21,11 @@ pub struct Random {
 
 impl Random {
     pub fn new(seed: u64) -> Self {
-        Self { seed, state: seed, wrong: 0 }
+        Self {
+            seed,
+            state: seed,
+            wrong: 0,
+        }
     }
 
     pub fn below(&mut self, end: usize) -> usize {
@@ -53,7 +59,9 @@ impl Random {
             }
             SchemaShape::Number => self.pick(&[json!(1), json!(2.0), json!(0.5)]),
             SchemaShape::Quantity => self.pick(&["1", "100m"]).into(),
-            SchemaShape::Time => self.pick(&["2025-01-01T00:00:00Z", "2025-01-02T00:00:00Z"]).into(),
+            SchemaShape::Time => self
+                .pick(&["2025-01-01T00:00:00Z", "2025-01-02T00:00:00Z"])
+                .into(),
             SchemaShape::MicroTime => "2025-01-01T00:00:00.000001Z".into(),
             SchemaShape::Struct(_) if depth > 1 && self.one_in(8) => json!({}),
             SchemaShape::Struct(inner) => {
@@ -72,9 +80,9 @@ impl Random {
                 Tree::Object(object)
             }
             SchemaShape::Map(map) => self.map(|random| random.value(&map.value, depth + 1)),
-            SchemaShape::List(list) => {
-                (0..self.below(4)).map(|_| self.value(&list.item, depth + 1)).collect()
-            }
+            SchemaShape::List(list) => (0..self.below(4))
+                .map(|_| self.value(&list.item, depth + 1))
+                .collect(),
             SchemaShape::Either { object, other } => {
                 let form = self.pick(&[object, object, other]);
                 self.value(form, depth + 1)
@@ -83,12 +91,18 @@ impl Random {
     }
 
     fn is_usual(&self, name: &str) -> bool {
-        let hash = name.bytes().fold(self.seed, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        let hash = name.bytes().fold(self.seed, |hash, byte| {
+            hash.wrapping_mul(31).wrapping_add(byte.into())
+        });
         hash % 23 == 0 || USUAL.split(' ').any(|usual| usual == name)
     }
 
     fn map(&mut self, mut value: impl FnMut(&mut Self) -> Tree) -> Tree {
-        Tree::Object((0..self.below(3)).map(|_| (self.pick(&TEXTS).to_owned(), value(self))).collect())
+        Tree::Object(
+            (0..self.below(3))
+                .map(|_| (self.pick(&TEXTS).to_owned(), value(self)))
+                .collect(),
+        )
     }
 
     fn any(&mut self, levels: usize) -> Tree {
@@ -108,8 +122,15 @@ impl Random {
             (SchemaShape::Struct(_) | SchemaShape::Map(_), Tree::Object(object))
                 if descends && !object.is_empty() =>
             {
-                let key = object.keys().nth(self.below(object.len())).expect("a member").clone();
-                match schema.at(&[&key]).filter(|_| key != "managedFields" && !self.one_in(8)) {
+                let key = object
+                    .keys()
+                    .nth(self.below(object.len()))
+                    .expect("a member")
+                    .clone();
+                match schema
+                    .at(&[&key])
+                    .filter(|_| key != "managedFields" && !self.one_in(8))
+                {
                     Some(child) => self.change(child, object.get_mut(&key).expect("found above"), depth + 1),
                     None => drop(object.remove(&key)),
                 }
@@ -133,8 +154,11 @@ impl Random {
             Tree::Array(items) => items.iter_mut().for_each(|item| self.direct(item)),
             Tree::Object(object) => {
                 for (key, value) in object.clone() {
-                    let directive =
-                        self.pick(&["$setElementOrder/", "$setElementOrder/", "$deleteFromPrimitiveList/"]);
+                    let directive = self.pick(&[
+                        "$setElementOrder/",
+                        "$setElementOrder/",
+                        "$deleteFromPrimitiveList/",
+                    ]);
                     if value.is_array() && self.one_in(4) {
                         object.insert(format!("{directive}{key}"), value);
                         if self.one_in(3) {
@@ -148,7 +172,10 @@ impl Random {
                         "$patch".to_owned(),
                         self.pick(&["delete", "replace", "delete", "odd"]).into(),
                     ),
-                    3 => object.insert("$retainKeys".to_owned(), object.keys().map(String::as_str).collect()),
+                    3 => object.insert(
+                        "$retainKeys".to_owned(),
+                        object.keys().map(String::as_str).collect(),
+                    ),
                     _ => None,
                 };
             }
@@ -158,7 +185,9 @@ impl Random {
 
     /// Changes `managedFields` as a client or a webhook could.
     pub fn damage(&mut self, managers: &mut Tree) {
-        let Some(entries) = managers.as_array_mut().filter(|entries| !entries.is_empty()) else { return };
+        let Some(entries) = managers.as_array_mut().filter(|entries| !entries.is_empty()) else {
+            return;
+        };
         let at = self.below(entries.len());
         let entry = &mut entries[at];
         match self.below(16) {
@@ -172,7 +201,11 @@ impl Random {
                 let copies: Vec<Tree> = (0..12).map(|_| entry.clone()).collect();
                 for (number, mut copy) in copies.into_iter().enumerate() {
                     copy["manager"] = self
-                        .pick(&["ancient-changes".to_owned(), format!("m{number}"), format!("n{number}")])
+                        .pick(&[
+                            "ancient-changes".to_owned(),
+                            format!("m{number}"),
+                            format!("n{number}"),
+                        ])
                         .into();
                     entries.push(copy);
                 }
@@ -205,8 +238,10 @@ impl Random {
             "f:",
         ];
         match self.below(150) {
-            0..12 => object
-                .insert(self.pick(&odd).to_owned(), self.pick(&[json!({}), json!({"f:a": {}}), json!(1)])),
+            0..12 => object.insert(
+                self.pick(&odd).to_owned(),
+                self.pick(&[json!({}), json!({"f:a": {}}), json!(1)]),
+            ),
             12 => object.insert(self.pick(&["wrong", "v:01", "k:{\"a\":1"]).to_owned(), json!({})),
             _ => None,
         };
@@ -220,9 +255,10 @@ pub fn tidy(schema: &Schema, tree: &mut Tree) {
             let mut seen = Vec::new();
             items.retain(|item| {
                 let identity = match &list.kind {
-                    ListKind::Map(keys) => {
-                        keys.iter().map(|key| &item[&**key]).min_by_key(|key| !key.is_null())
-                    }
+                    ListKind::Map(keys) => keys
+                        .iter()
+                        .map(|key| &item[&**key])
+                        .min_by_key(|key| !key.is_null()),
                     _ => Some(item),
                 };
                 let is_new = identity.is_some_and(|identity| !identity.is_null() && !seen.contains(identity));

@@ -18,7 +18,11 @@ use schema::{Schema, Tree, decode, default, patch};
 const STEPS: usize = 14;
 
 fn seeds() -> std::ops::Range<u64> {
-    0..if std::env::var_os("KONTIKI_FULL").is_some() { 4000 } else { 160 }
+    0..if std::env::var_os("KONTIKI_FULL").is_some() {
+        4000
+    } else {
+        160
+    }
 }
 
 /// A kind with the schemas of its versions.
@@ -46,7 +50,11 @@ fn kinds() -> Vec<Kind> {
         name,
         versions: vec![(api_version, schema::kind(group, "v1", name).expect("a kind"))],
     };
-    let widget = |versions| Kind { group: "example.com", name: "Widget", versions };
+    let widget = |versions| Kind {
+        group: "example.com",
+        name: "Widget",
+        versions,
+    };
     let [one, two] = widget_versions().map(|(api_version, root)| {
         let schema = Schema::from_structural("Widget".to_owned(), StructuralSchema::read(&root));
         (api_version, &*Box::leak(Box::new(schema)))
@@ -56,7 +64,11 @@ fn kinds() -> Vec<Kind> {
         built_in("", "Service", "v1"),
         built_in("", "ConfigMap", "v1"),
         built_in("apps", "Deployment", "apps/v1"),
-        built_in("apiextensions.k8s.io", "CustomResourceDefinition", "apiextensions.k8s.io/v1"),
+        built_in(
+            "apiextensions.k8s.io",
+            "CustomResourceDefinition",
+            "apiextensions.k8s.io/v1",
+        ),
         widget(vec![one]),
         widget(vec![one, two]),
     ]
@@ -64,7 +76,10 @@ fn kinds() -> Vec<Kind> {
 
 /// The versions of the custom kind, each with its `openAPIV3Schema`.
 fn widget_versions() -> [(&'static str, Tree); 2] {
-    [("example.com/v1", custom(false)), ("example.com/v2", custom(true))]
+    [
+        ("example.com/v1", custom(false)),
+        ("example.com/v2", custom(true)),
+    ]
 }
 
 /// The later version has an atomic struct, and lacks a field.
@@ -136,10 +151,19 @@ impl History<'_> {
         ];
         let (subresource, reset) = self.random.pick(&resets);
         let (manager, time) = (self.random.below(3), format!("2025-01-01T00:00:{:02}Z", step / 3));
-        let request =
-            Request { api_version, schema, manager, subresource, reset: FieldSet::of_fields(reset), time };
-        let live =
-            self.live.as_ref().and_then(|live| self.kind.convert(live, api_version)).map(|(_, live)| live);
+        let request = Request {
+            api_version,
+            schema,
+            manager,
+            subresource,
+            reset: FieldSet::of_fields(reset),
+            time,
+        };
+        let live = self
+            .live
+            .as_ref()
+            .and_then(|live| self.kind.convert(live, api_version))
+            .map(|(_, live)| live);
         let live = live.map(|live| if self.random.one_in(5) { live } else { lazy(&live) });
         let written = match (self.random.below(10), live) {
             (0, Some(mut live)) => {
@@ -157,7 +181,9 @@ impl History<'_> {
 
     /// A variation of an earlier object, or a new one.
     fn body(&mut self, request: &Request, earlier: Option<&Tree>) -> Tree {
-        let mut body = earlier.cloned().unwrap_or_else(|| self.random.value(request.schema, 0));
+        let mut body = earlier
+            .cloned()
+            .unwrap_or_else(|| self.random.value(request.schema, 0));
         (0..self.random.below(3)).for_each(|_| self.random.change(request.schema, &mut body, 0));
         body["apiVersion"] = json!(request.api_version);
         body["kind"] = json!(self.kind.name);
@@ -166,23 +192,46 @@ impl History<'_> {
     }
 
     fn update(&mut self, request: &Request, live: Option<&Tree>) -> Option<Tree> {
-        let Request { api_version, schema, subresource, ref reset, ref time, .. } = *request;
+        let Request {
+            api_version,
+            schema,
+            subresource,
+            ref reset,
+            ref time,
+            ..
+        } = *request;
         self.random.wrong = if schema.custom.is_some() { 20 } else { 0 };
         let earlier = live.filter(|_| !self.random.one_in(5));
         let mut new = self.body(request, earlier);
-        if let Some(managers) = new.pointer_mut("/metadata/managedFields").filter(|_| self.random.one_in(8)) {
+        if let Some(managers) = new
+            .pointer_mut("/metadata/managedFields")
+            .filter(|_| self.random.one_in(8))
+        {
             self.random.damage(managers);
         }
         decode::conform(schema, &mut new).ok()?;
         default::apply(schema, &mut new).ok()?;
         let in_version = |(version, _): &(&'static str, _)| {
-            Some((*version, self.kind.convert(live?, version)?, self.kind.convert(&new, version)?.1))
+            Some((
+                *version,
+                self.kind.convert(live?, version)?,
+                self.kind.convert(&new, version)?.1,
+            ))
         };
-        let others = self.kind.versions.iter().filter(|(version, _)| *version != api_version);
+        let others = self
+            .kind
+            .versions
+            .iter()
+            .filter(|(version, _)| *version != api_version);
         let others: Vec<_> = others.filter_map(in_version).collect();
         let others: Vec<_> = others
             .iter()
-            .map(|(api_version, (schema, old), new)| VersionedUpdate { api_version, schema, old, new })
+            .map(|(api_version, (schema, old), new)| VersionedUpdate {
+                api_version,
+                schema,
+                old,
+                new,
+            })
             .collect();
         let write = ManagedUpdate {
             manager: MANAGERS[request.manager],
@@ -204,8 +253,11 @@ impl History<'_> {
     /// Checks the fields of an object and its differences from another one. Returns whether a server could store both.
     fn sets(&mut self, request: &Request, live: &Tree, sent: &Tree) -> bool {
         let sets = |live: &Tree, sent: &Tree| {
-            let fields::FieldComparison { removed, modified, added } =
-                fields::compare(request.schema, sent, live);
+            let fields::FieldComparison {
+                removed,
+                modified,
+                added,
+            } = fields::compare(request.schema, sent, live);
             let [of, removed, modified, added] =
                 [fields::of(request.schema, sent), removed, modified, added].map(|set| set.to_tree());
             json!({"of": of, "removed": removed, "modified": modified, "added": added})
@@ -217,7 +269,14 @@ impl History<'_> {
     }
 
     fn apply(&mut self, request: &Request, stored: Option<&Tree>) -> Option<Tree> {
-        let Request { api_version, schema, subresource, ref reset, ref time, manager } = *request;
+        let Request {
+            api_version,
+            schema,
+            subresource,
+            ref reset,
+            ref time,
+            manager,
+        } = *request;
         self.random.wrong = 200;
         let earlier = self.configs[manager].take().filter(|_| !self.random.one_in(6));
         let mut config = self.body(request, earlier.as_ref());
@@ -241,7 +300,10 @@ impl History<'_> {
             is_conformed,
         };
         let got = apply::apply(schema, &live, &config, &request).map_err(|error| error.to_string());
-        let unshared = ApplyRequest { is_conformed: false, ..request };
+        let unshared = ApplyRequest {
+            is_conformed: false,
+            ..request
+        };
         let expected = apply::apply(schema, &eager(&live), &config, &unshared);
         let shown = |result: &Result<apply::AppliedObject, String>| match result {
             Ok(applied) => json!({"object": applied.object, "changed": applied.changed}),
@@ -251,9 +313,10 @@ impl History<'_> {
         assert_eq!(shown(&got).to_string(), expected.to_string(), "{question}");
         (self.check)(self.kind, question, expected);
         let is_conflict = |error: &String| error.contains("conflict");
-        self.applies[got
-            .as_ref()
-            .map_or_else(|error| 3 - usize::from(is_conflict(error)), |got| usize::from(!got.changed))] += 1;
+        self.applies[got.as_ref().map_or_else(
+            |error| 3 - usize::from(is_conflict(error)),
+            |got| usize::from(!got.changed),
+        )] += 1;
         let mut object = got.ok()?.object;
         self.configs[manager] = Some(config);
         default::apply(schema, &mut object).ok()?;
@@ -261,9 +324,20 @@ impl History<'_> {
     }
 
     fn scale(&mut self, request: &Request, mut live: Tree) -> Tree {
-        let replicas = |api_version| ReplicasField { api_version, field: vec!["spec", "replicas"] };
-        let versions: Vec<_> = self.kind.versions.iter().map(|(version, _)| replicas(version)).collect();
-        let (parent, own) = (live["metadata"].get("managedFields"), replicas(request.api_version));
+        let replicas = |api_version| ReplicasField {
+            api_version,
+            field: vec!["spec", "replicas"],
+        };
+        let versions: Vec<_> = self
+            .kind
+            .versions
+            .iter()
+            .map(|(version, _)| replicas(version))
+            .collect();
+        let (parent, own) = (
+            live["metadata"].get("managedFields"),
+            replicas(request.api_version),
+        );
         let seen = scale::of_parent(parent, &versions);
         let taken = json!([{"apiVersion": "autoscaling/v1", "fieldsType": "FieldsV1", "manager": "scaler", "operation": "Update",
             "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}]);
@@ -272,7 +346,11 @@ impl History<'_> {
         let question = self.question("scale", request, parent, &changed);
         let unshared = parent.map(eager);
         assert_eq!(seen, scale::of_parent(unshared.as_ref(), &versions), "{question}");
-        assert_eq!(got, scale::to_parent(unshared.as_ref(), Some(&changed), &own, &versions), "{question}");
+        assert_eq!(
+            got,
+            scale::to_parent(unshared.as_ref(), Some(&changed), &own, &versions),
+            "{question}"
+        );
         let answer = match (seen, &got) {
             (Ok(seen), Ok(got)) => json!({"scale": seen, "parent": got}),
             (Err(error), _) => json!({"error": error}),
@@ -302,11 +380,21 @@ fn play_histories(check: Check<'_>) {
         println!("seed {seed}");
         let kind = &kinds[seed as usize % kinds.len()];
         let random = Random::new(seed);
-        let mut history = History { kind, check, random, live: None, configs: Default::default(), applies };
+        let mut history = History {
+            kind,
+            check,
+            random,
+            live: None,
+            configs: Default::default(),
+            applies,
+        };
         (0..STEPS).for_each(|step| history.step(step));
         applies = history.applies;
     }
-    assert!(applies.iter().all(|count| *count > 20), "each outcome of an apply occurs: {applies:?}");
+    assert!(
+        applies.iter().all(|count| *count > 20),
+        "each outcome of an apply occurs: {applies:?}"
+    );
 }
 
 /// Applies two merge patches and two strategic merge patches for each seed.
@@ -328,8 +416,10 @@ fn play_patches(check: Check<'_>) {
         }
         let mut ask = |ask: &str, change: &Tree, got: Result<Tree, patch::PatchError>| {
             let question = json!({"ask": ask, "apiVersion": api_version, "kind": kind.name, "live": old, "sent": change});
-            let answer =
-                got.map_or_else(|error| json!({"error": error.to_string()}), |got| json!({"object": got}));
+            let answer = got.map_or_else(
+                |error| json!({"error": error.to_string()}),
+                |got| json!({"object": got}),
+            );
             check(kind, question, answer);
         };
         let got = patch::merge(&lazy(&old), &change);
@@ -337,7 +427,11 @@ fn play_patches(check: Check<'_>) {
         ask("merge", &change, got);
         random.direct(&mut change);
         let got = patch::strategic(schema, &lazy(&old), &change);
-        assert_eq!(got, patch::strategic(schema, &eager(&old), &change), "{old}\n{change}");
+        assert_eq!(
+            got,
+            patch::strategic(schema, &eager(&old), &change),
+            "{old}\n{change}"
+        );
         applied += u64::from(got.is_ok());
         // No server accepts a strategic merge patch for a custom kind.
         if schema.custom.is_none() {
@@ -376,9 +470,11 @@ fn writes_share_what_they_do_not_change() {
         json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Running"}});
     let operations = json!([{"op": "test", "path": "/spec/containers/0/name", "value": "c"},
         {"op": "add", "path": "/status/phase", "value": "Running"}]);
-    for new in
-        [patch::merge(&old, &change), patch::strategic(schema, &old, &change), patch::json(&old, &operations)]
-    {
+    for new in [
+        patch::merge(&old, &change),
+        patch::strategic(schema, &old, &change),
+        patch::json(&old, &operations),
+    ] {
         let mut new = new.expect("a patch");
         fields::update_managers(schema, Some(&old), &mut new, &write("kubelet"));
         for pointer in ["/spec", "/metadata/managedFields/0"] {
@@ -386,6 +482,9 @@ fn writes_share_what_they_do_not_change() {
                 [&old, &new].map(|tree| tree.pointer(pointer).and_then(Tree::as_object).expect("a map"));
             assert!(new.is_shared_with(old), "{pointer}");
         }
-        assert_eq!(new["metadata"]["managedFields"][1]["fieldsV1"], json!({"f:status": {"f:phase": {}}}));
+        assert_eq!(
+            new["metadata"]["managedFields"][1]["fieldsV1"],
+            json!({"f:status": {"f:phase": {}}})
+        );
     }
 }

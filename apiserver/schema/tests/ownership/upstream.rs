@@ -48,7 +48,10 @@ fn judge(play: fn(Check<'_>)) {
     println!("questions: {asked:?}\nknown differences: {excused:?}");
     for ((ask, difference), count) in excused {
         let all = asked[&ask];
-        assert!(count * 100 <= all * difference.percent_max(), "{difference:?} in {count} of {all} of {ask}");
+        assert!(
+            count * 100 <= all * difference.percent_max(),
+            "{difference:?} in {count} of {all} of {ask}"
+        );
     }
 }
 
@@ -68,7 +71,11 @@ impl Judge {
     fn start() -> Option<Self> {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ownership/judge");
         let mut command = Command::new("go");
-        command.args(["run", "."]).current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(["run", "."])
+            .current_dir(folder)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = match command.spawn() {
             Err(error) if error.kind() == ErrorKind::NotFound => return None,
             child => child.expect("go starts"),
@@ -109,7 +116,10 @@ impl Judge {
             answer = self.exchange(&converted.unwrap_or_default());
         }
         // Upstream prunes an applied custom resource only when it stores it.
-        let version = kind.versions.iter().find(|(version, _)| question["apiVersion"] == *version);
+        let version = kind
+            .versions
+            .iter()
+            .find(|(version, _)| question["apiVersion"] == *version);
         let (_, schema) = version.expect("a version of the kind");
         if schema.custom.is_some() && answer["changed"] == true {
             decode::conform(schema, &mut answer["object"]).expect("metadata that can be decoded");
@@ -119,10 +129,15 @@ impl Judge {
 
     fn exchange(&mut self, line: &Tree) -> Tree {
         let questions = self.child.stdin.as_mut().expect("a pipe");
-        questions.write_all(format!("{line}\n").as_bytes()).expect("the judge runs");
+        questions
+            .write_all(format!("{line}\n").as_bytes())
+            .expect("the judge runs");
         let mut answer = String::new();
         self.answers.read_line(&mut answer).expect("a line");
-        assert!(!answer.is_empty(), "the judge has ended, and says why on standard error");
+        assert!(
+            !answer.is_empty(),
+            "the judge has ended, and says why on standard error"
+        );
         json_tree::parse(answer.as_bytes()).expect("JSON")
     }
 }

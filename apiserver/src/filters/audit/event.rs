@@ -100,7 +100,8 @@ impl AuditEventDraft {
 
     /// Records that the response is left out for its size, with the annotation of upstream's truncation.
     pub(crate) fn mark_truncated(&mut self) {
-        self.annotations.push(("audit.k8s.io/truncated".to_owned(), "true".to_owned()));
+        self.annotations
+            .push(("audit.k8s.io/truncated".to_owned(), "true".to_owned()));
     }
 
     /// Records which object the request body has, and the generated name of a created object.
@@ -133,7 +134,11 @@ impl AuditEventDraft {
         out.push(b'"');
         if let Some(authorization) = &self.authorization {
             out.extend_from_slice(br#","annotations":{"authorization.k8s.io/decision":""#);
-            out.extend_from_slice(if authorization.is_allowed() { b"allow" } else { b"forbid" });
+            out.extend_from_slice(if authorization.is_allowed() {
+                b"allow"
+            } else {
+                b"forbid"
+            });
             member(r#"","authorization.k8s.io/reason":"#, authorization.reason(), out);
             for (key, value) in &self.annotations {
                 member(",", key, out);
@@ -146,9 +151,20 @@ impl AuditEventDraft {
 
     /// The fields from `requestURI` to `objectRef`.
     fn write_arrival(&self, out: &mut Vec<u8>) {
-        let AuditedRequest { uri, info, user, sources, user_agent, .. } = &self.arrival;
+        let AuditedRequest {
+            uri,
+            info,
+            user,
+            sources,
+            user_agent,
+            ..
+        } = &self.arrival;
         let target = uri.path_and_query().map_or("/", |both| both.as_str());
-        let target = if uri.query().is_some() { super::redact::target(target) } else { target.into() };
+        let target = if uri.query().is_some() {
+            super::redact::target(target)
+        } else {
+            target.into()
+        };
         member(r#","requestURI":"#, &target, out);
         member(r#","verb":"#, &info.verb, out);
         out.extend_from_slice(br#","user":"#);
@@ -175,10 +191,21 @@ impl AuditEventDraft {
 
     fn write_object(&self, out: &mut Vec<u8>) {
         let (info, sent) = (&self.arrival.info, &self.sent);
-        let names = [info.name.as_str(), self.name.as_deref().unwrap_or_default(), &sent.name];
+        let names = [
+            info.name.as_str(),
+            self.name.as_deref().unwrap_or_default(),
+            &sent.name,
+        ];
         member(r#","objectRef":{"resource":"#, &info.resource, out);
         optional(r#","namespace":"#, &info.namespace, out);
-        optional(r#","name":"#, names.into_iter().find(|name| !name.is_empty()).unwrap_or_default(), out);
+        optional(
+            r#","name":"#,
+            names
+                .into_iter()
+                .find(|name| !name.is_empty())
+                .unwrap_or_default(),
+            out,
+        );
         optional(r#","uid":"#, &sent.uid, out);
         optional(r#","apiGroup":"#, &info.group, out);
         optional(r#","apiVersion":"#, &info.version, out);
@@ -205,7 +232,11 @@ impl AuditEventDraft {
         }
         let bodies = [
             (r#","requestObject":"#, AuditLevel::Request, outcome.request),
-            (r#","responseObject":"#, AuditLevel::RequestResponse, outcome.response),
+            (
+                r#","responseObject":"#,
+                AuditLevel::RequestResponse,
+                outcome.response,
+            ),
         ];
         for (start, level, body) in bodies {
             if let Some(body) = body.filter(|_| self.decision.level >= level) {
@@ -234,7 +265,11 @@ fn without_managed_fields(body: &Tree) -> Tree {
         }
     };
     strip(&mut body);
-    body.get_mut("items").and_then(Tree::as_array_mut).into_iter().flatten().for_each(strip);
+    body.get_mut("items")
+        .and_then(Tree::as_array_mut)
+        .into_iter()
+        .flatten()
+        .for_each(strip);
     body
 }
 
@@ -260,7 +295,15 @@ fn close(bracket: u8, out: &mut Vec<u8>) {
     }
 }
 
-fn write_user(UserInfo { name, uid, groups, extra }: &UserInfo, out: &mut Vec<u8>) {
+fn write_user(
+    UserInfo {
+        name,
+        uid,
+        groups,
+        extra,
+    }: &UserInfo,
+    out: &mut Vec<u8>,
+) {
     let write_list = |texts: &[String], out: &mut Vec<u8>| {
         out.push(b'[');
         for text in texts {
@@ -341,7 +384,10 @@ mod tests {
             uri: Uri::from_static("/apis/apps/v1/namespaces/default/deployments?x=1"),
             info: Arc::new(info),
             user: Arc::new(UserInfo::authenticated("admin", &["system:masters"])),
-            sources: SourceAddresses { forwarded: Vec::new(), peer: IpAddr::from([127, 0, 0, 1]) },
+            sources: SourceAddresses {
+                forwarded: Vec::new(),
+                peer: IpAddr::from([127, 0, 0, 1]),
+            },
             user_agent: Some(HeaderValue::from_static("kubectl/v1")),
             at: Timestamp::UNIX_EPOCH,
         };
@@ -374,15 +420,25 @@ mod tests {
         let texts = || Vec::from_iter((0..below(3)).map(|_| text()));
         for _ in 0..1000 {
             let extra = (0..below(3)).map(|_| (text(), texts())).collect();
-            let (user, mut out) =
-                (UserInfo { name: text(), uid: text(), groups: texts(), extra }, Vec::new());
+            let (user, mut out) = (
+                UserInfo {
+                    name: text(),
+                    uid: text(),
+                    groups: texts(),
+                    extra,
+                },
+                Vec::new(),
+            );
             write_user(&user, &mut out);
             assert_eq!(out, serde_json::to_vec(&user).unwrap(), "{user:?}");
             let four = Ipv4Addr::from_bits(random.next() as u32 >> below(32));
             let six = Ipv6Addr::from_bits(u128::from(random.next()) << below(64));
-            for address in
-                [IpAddr::V4(four), four.to_ipv6_mapped().into(), six.into(), Ipv6Addr::LOCALHOST.into()]
-            {
+            for address in [
+                IpAddr::V4(four),
+                four.to_ipv6_mapped().into(),
+                six.into(),
+                Ipv6Addr::LOCALHOST.into(),
+            ] {
                 out.clear();
                 write_address(address, &mut out);
                 assert_eq!(out, serde_json::to_vec(&address).unwrap(), "{address}");
@@ -396,8 +452,11 @@ mod tests {
         draft.set_object(ObjectIdentity::default(), Some("web".into()));
         draft.set_authorization(rbac::AuthorizationDecision::Allow(None));
         draft.set_impersonated(Arc::new(UserInfo::new("jane", &[])));
-        let outcome =
-            AuditedResponse { code: 201, request: Some(&json!({"a": 1})), ..AuditedResponse::default() };
+        let outcome = AuditedResponse {
+            code: 201,
+            request: Some(&json!({"a": 1})),
+            ..AuditedResponse::default()
+        };
         let now = Timestamp::from_millisecond(1500).expect("a time");
         assert_eq!(
             line(&draft, AuditStage::ResponseComplete, &outcome, now),
@@ -430,22 +489,45 @@ mod tests {
             ..AuditedResponse::default()
         };
         let event = |level: &str, more: &str| {
-            line(&draft(level, more), AuditStage::ResponseComplete, &outcome, Timestamp::UNIX_EPOCH)
+            line(
+                &draft(level, more),
+                AuditStage::ResponseComplete,
+                &outcome,
+                Timestamp::UNIX_EPOCH,
+            )
         };
         let request = event("Request", "");
-        assert_eq!((&request["requestObject"], &request["responseObject"]), (&body, &Tree::Null));
+        assert_eq!(
+            (&request["requestObject"], &request["responseObject"]),
+            (&body, &Tree::Null)
+        );
         let both = event("RequestResponse", ", omitManagedFields: true");
         let stripped = json!({"metadata": {"name": "a"}});
-        assert_eq!((&both["requestObject"], &both["responseObject"]), (&stripped, &stripped));
+        assert_eq!(
+            (&both["requestObject"], &both["responseObject"]),
+            (&stripped, &stripped)
+        );
     }
 
     #[test]
     fn the_event_of_a_failed_request_has_the_status() {
         let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 404});
-        let outcome = AuditedResponse { code: 404, status: Some(&status), ..AuditedResponse::default() };
-        let event = line(&draft("Metadata", ""), AuditStage::Panic, &outcome, Timestamp::UNIX_EPOCH);
-        assert_eq!(event["responseStatus"], json!({"metadata": {}, "status": "Failure", "code": 404}));
+        let outcome = AuditedResponse {
+            code: 404,
+            status: Some(&status),
+            ..AuditedResponse::default()
+        };
+        let event = line(
+            &draft("Metadata", ""),
+            AuditStage::Panic,
+            &outcome,
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(
+            event["responseStatus"],
+            json!({"metadata": {}, "status": "Failure", "code": 404})
+        );
     }
 
     #[test]
@@ -453,10 +535,17 @@ mod tests {
         let mut draft = draft("Metadata", "");
         let peer = IpAddr::from([10, 0, 0, 1]);
         let client = IpAddr::from([192, 0, 2, 7]);
-        draft.arrival.sources = SourceAddresses { forwarded: vec![client, peer], peer };
+        draft.arrival.sources = SourceAddresses {
+            forwarded: vec![client, peer],
+            peer,
+        };
         draft.set_authorization(rbac::AuthorizationDecision::NoOpinion("RBAC: no".into()));
-        let event =
-            line(&draft, AuditStage::ResponseComplete, &AuditedResponse::default(), Timestamp::UNIX_EPOCH);
+        let event = line(
+            &draft,
+            AuditStage::ResponseComplete,
+            &AuditedResponse::default(),
+            Timestamp::UNIX_EPOCH,
+        );
         assert_eq!(event["sourceIPs"], json!(["192.0.2.7", "10.0.0.1"]));
         let annotations =
             json!({"authorization.k8s.io/decision": "forbid", "authorization.k8s.io/reason": "RBAC: no"});

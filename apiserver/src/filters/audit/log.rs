@@ -37,7 +37,10 @@ pub struct AuditLimits {
 impl Default for AuditLimits {
     /// Files of 100 MiB as in upstream, with ten backups: about 1.1 GiB in total.
     fn default() -> Self {
-        Self { file_bytes_max: 100 << 20, backups_max: 10 }
+        Self {
+            file_bytes_max: 100 << 20,
+            backups_max: 10,
+        }
     }
 }
 
@@ -80,8 +83,13 @@ impl AuditLog {
         let file = RotatingFile::open(path, limits)?;
         let shared = Arc::<SharedLogBuffer>::default();
         let writer = shared.clone();
-        std::thread::Builder::new().name("audit".into()).spawn(move || writer.write_into(file))?;
-        Ok(Self { shared, lost: AtomicU64::new(0) })
+        std::thread::Builder::new()
+            .name("audit".into())
+            .spawn(move || writer.write_into(file))?;
+        Ok(Self {
+            shared,
+            lost: AtomicU64::new(0),
+        })
     }
 
     /// Adds an event, which must end with a line feed.
@@ -115,7 +123,12 @@ impl AuditLog {
         waiting.urgent = true;
         self.shared.added.notify_one();
         let is_missing = |waiting: &mut LogBuffer| waiting.written < wanted;
-        drop(self.shared.written.wait_while(waiting, is_missing).expect(UNPOISONED));
+        drop(
+            self.shared
+                .written
+                .wait_while(waiting, is_missing)
+                .expect(UNPOISONED),
+        );
     }
 }
 
@@ -171,7 +184,10 @@ impl SharedLogBuffer {
         let few = |waiting: &mut LogBuffer| {
             waiting.lines.len() < GATHER_BYTES && !waiting.urgent && !waiting.closed
         };
-        let (mut waiting, _) = self.added.wait_timeout_while(waiting, GATHER, few).expect(UNPOISONED);
+        let (mut waiting, _) = self
+            .added
+            .wait_timeout_while(waiting, GATHER, few)
+            .expect(UNPOISONED);
         waiting.urgent = false;
         std::mem::swap(&mut waiting.lines, batch);
         waiting.holdings.clear();
@@ -192,7 +208,12 @@ impl RotatingFile {
     fn open(path: &Path, limits: AuditLimits) -> io::Result<Self> {
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), limits, file, bytes })
+        Ok(Self {
+            path: path.to_owned(),
+            limits,
+            file,
+            bytes,
+        })
     }
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
@@ -205,11 +226,17 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let stem = self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let stem = self
+            .path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         let mut at = Timestamp::now();
         let aside = loop {
-            let aside =
-                self.path.with_file_name(format!("{stem}-{}.log", at.strftime("%Y-%m-%dT%H-%M-%S.%3f")));
+            let aside = self
+                .path
+                .with_file_name(format!("{stem}-{}.log", at.strftime("%Y-%m-%dT%H-%M-%S.%3f")));
             if !aside.exists() {
                 break aside;
             }
@@ -260,8 +287,14 @@ mod tests {
             log.add(PartyId::of("ann"), event.as_bytes());
         }
         log.flush();
-        assert_eq!(fs::read_to_string(&path).expect("readable"), "{\"a\":1}\n{\"b\":2}\n");
-        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::read_to_string(&path).expect("readable"),
+            "{\"a\":1}\n{\"b\":2}\n"
+        );
+        assert_eq!(
+            fs::metadata(&path).expect("there").permissions().mode() & 0o777,
+            0o600
+        );
         assert_eq!(log.lost(), 0);
         fs::remove_dir_all(folder).expect("removed");
     }
@@ -270,7 +303,14 @@ mod tests {
     fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
         let folder = folder("rotated");
         let path = folder.join("audit.log");
-        let log = AuditLog::open(&path, AuditLimits { file_bytes_max: 10, backups_max: 2 }).expect("opened");
+        let log = AuditLog::open(
+            &path,
+            AuditLimits {
+                file_bytes_max: 10,
+                backups_max: 2,
+            },
+        )
+        .expect("opened");
         for event in ["one-one\n", "two-two\n", "three-3\n", "four-44\n"] {
             log.add(PartyId::of("ann"), event.as_bytes());
             log.flush();
@@ -287,7 +327,10 @@ mod tests {
 
     #[test]
     fn events_beyond_the_share_of_their_party_are_dropped_and_counted() {
-        let log = AuditLog { shared: Arc::default(), lost: AtomicU64::new(0) };
+        let log = AuditLog {
+            shared: Arc::default(),
+            lost: AtomicU64::new(0),
+        };
         let event = vec![b'x'; GATHER_BYTES];
         for _ in 0..WAITING_BYTES_MAX / 2 / GATHER_BYTES {
             log.add(PartyId::of("eve"), &event);
@@ -304,7 +347,10 @@ mod tests {
         let shared = log.shared.clone();
         drop(log);
         shared.write_into(RotatingFile::open(&path, AuditLimits::default()).expect("opened"));
-        assert_eq!(fs::metadata(&path).expect("there").len(), WAITING_BYTES_MAX as u64 / 2 + 3);
+        assert_eq!(
+            fs::metadata(&path).expect("there").len(),
+            WAITING_BYTES_MAX as u64 / 2 + 3
+        );
         fs::remove_dir_all(folder).expect("removed");
     }
 }

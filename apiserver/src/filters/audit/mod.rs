@@ -54,7 +54,10 @@ pub enum AuditError {
 /// Reads an audit policy and checks it.
 pub fn read_audit_policy(path: &Path) -> Result<String, ConfigFileError> {
     let text = access::text_file::read(path)?;
-    AuditPolicy::parse(&text).map_err(|why| ConfigFileError::Content { path: path.to_owned(), why })?;
+    AuditPolicy::parse(&text).map_err(|why| ConfigFileError::Content {
+        path: path.to_owned(),
+        why,
+    })?;
     Ok(text)
 }
 
@@ -73,7 +76,10 @@ impl Auditor {
     /// The policy is invalid, or the file cannot be opened.
     pub fn open(policy: Option<&str>, path: &Path, limits: AuditLimits) -> Result<Self, AuditError> {
         let audit = Self::without_file(policy)?;
-        Ok(Self { log: Some(AuditLog::open(path, limits)?), ..audit })
+        Ok(Self {
+            log: Some(AuditLog::open(path, limits)?),
+            ..audit
+        })
     }
 
     /// Like [`Auditor::open`], for events that only a webhook gets.
@@ -85,7 +91,12 @@ impl Auditor {
             Some(text) => AuditPolicy::parse(text).map_err(|why| AuditError::Policy { why })?,
             None => AuditPolicy::builtin(),
         };
-        Ok(Self { policy, log: None, webhook: None, made: AtomicU64::new(0) })
+        Ok(Self {
+            policy,
+            log: None,
+            webhook: None,
+            made: AtomicU64::new(0),
+        })
     }
 
     /// Also sends the events to a webhook.
@@ -93,7 +104,10 @@ impl Auditor {
     /// # Errors
     /// Its kubeconfig cannot be used.
     pub fn with_webhook(self, settings: AuditWebhook) -> Result<Self, ConfigFileError> {
-        Ok(Self { webhook: Some(AuditWebhookBackend::new(settings)?), ..self })
+        Ok(Self {
+            webhook: Some(AuditWebhookBackend::new(settings)?),
+            ..self
+        })
     }
 
     /// Starts the record of a request; `None` if the policy ignores the request.

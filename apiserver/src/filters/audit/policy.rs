@@ -128,7 +128,10 @@ const DEFAULT: &str = r#"{
 impl AuditPolicy {
     /// The policy of a server that is started without one.
     pub(crate) fn builtin() -> Self {
-        Self { is_builtin: true, ..Self::parse(DEFAULT).expect("the default policy is valid") }
+        Self {
+            is_builtin: true,
+            ..Self::parse(DEFAULT).expect("the default policy is valid")
+        }
     }
 
     /// Reads a policy in YAML or JSON. The error says what is wrong with it.
@@ -153,8 +156,16 @@ impl AuditPolicy {
         }
         let read =
             |(index, rule)| AuditRule::parse(rule, &fallback).map_err(|why| format!("rules[{index}]: {why}"));
-        let rules = rules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?;
-        Ok(Self { rules, fallback, is_builtin: false })
+        let rules = rules
+            .into_iter()
+            .enumerate()
+            .map(read)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            rules,
+            fallback,
+            is_builtin: false,
+        })
     }
 
     /// Returns what is recorded of a request.
@@ -228,8 +239,9 @@ impl GroupResources {
         }
         let named = self.names.is_empty() || self.names.contains(&info.name);
         let fits = |pattern: &String| {
-            let (resource, subresource) =
-                pattern.split_once('/').map_or((pattern.as_str(), None), |(all, sub)| (all, Some(sub)));
+            let (resource, subresource) = pattern
+                .split_once('/')
+                .map_or((pattern.as_str(), None), |(all, sub)| (all, Some(sub)));
             match (resource, subresource) {
                 ("*", None) => true,
                 ("*", Some(sub)) => !info.subresource.is_empty() && sub == info.subresource,
@@ -249,7 +261,12 @@ fn path_matches(pattern: &str, path: &str) -> bool {
 }
 
 fn texts(tree: &Tree) -> Vec<String> {
-    tree.as_array().into_iter().flatten().filter_map(Tree::as_str).map(str::to_owned).collect()
+    tree.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Tree::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]
@@ -292,15 +309,30 @@ mod tests {
 - {level: Metadata, nonResourceURLs: [/api*, /version]}
 ";
         let user = UserInfo::new("u", &["admins"]);
-        check(rules, &UserInfo::new("quiet", &[]), "get default - secrets a", "None");
+        check(
+            rules,
+            &UserInfo::new("quiet", &[]),
+            "get default - secrets a",
+            "None",
+        );
         check(rules, &user, "delete default apps deployments a", "Request");
         check(rules, &user, "get default - secrets a", "RequestResponse");
         check(rules, &user, "get default - secrets b", "None");
         check(rules, &user, "get default apps secrets a", "None");
         check(rules, &user, "create default - pods/exec a", "RequestResponse");
-        check(rules, &user, "update default - services/status a", "RequestResponse");
+        check(
+            rules,
+            &user,
+            "update default - services/status a",
+            "RequestResponse",
+        );
         check(rules, &user, "get kubesystem - configmaps b", "None");
-        check("- {level: Metadata, namespaces: [x]}", &user, "get x - configmaps b", "Metadata");
+        check(
+            "- {level: Metadata, namespaces: [x]}",
+            &user,
+            "get x - configmaps b",
+            "Metadata",
+        );
         check(rules, &user, "get /apis/apps", "Metadata");
         check(rules, &user, "get /version", "Metadata");
         check(rules, &user, "get /versions", "None");
@@ -313,22 +345,37 @@ mod tests {
         let policy = AuditPolicy::parse(text).expect("a policy");
         let decision = policy.decide(&UserInfo::default(), &request("get /version"));
         let recorded = STAGES.map(|(_, stage)| decision.records(stage));
-        assert_eq!((recorded, decision.omit_managed_fields), ([false, true, true, false], true));
+        assert_eq!(
+            (recorded, decision.omit_managed_fields),
+            ([false, true, true, false], true)
+        );
     }
 
     #[test]
     fn an_invalid_policy_is_refused() {
         let error = |text: &str| AuditPolicy::parse(text).expect_err("refused");
-        let with =
-            |rule: &str| error(&format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rule}]}}"));
+        let with = |rule: &str| {
+            error(&format!(
+                "{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rule}]}}"
+            ))
+        };
         assert_eq!(
             error("{apiVersion: v1, kind: Policy}"),
             "apiVersion and kind must be audit.k8s.io/v1 and Policy"
         );
-        assert_eq!(error("{apiVersion: audit.k8s.io/v1, kind: Policy}"), "rules must not be empty");
+        assert_eq!(
+            error("{apiVersion: audit.k8s.io/v1, kind: Policy}"),
+            "rules must not be empty"
+        );
         assert_eq!(with("{level: All}"), "rules[0]: unknown level \"All\"");
-        assert_eq!(with("{level: None, user: [a]}"), "unknown field `rules[0].user` (nearest: `users`)");
-        assert_eq!(with("{level: None, omitStages: [End]}"), "rules[0]: unknown stage \"End\"");
+        assert_eq!(
+            with("{level: None, user: [a]}"),
+            "unknown field `rules[0].user` (nearest: `users`)"
+        );
+        assert_eq!(
+            with("{level: None, omitStages: [End]}"),
+            "rules[0]: unknown stage \"End\""
+        );
     }
 
     #[test]

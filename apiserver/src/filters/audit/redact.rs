@@ -29,7 +29,10 @@ fn replace(tree: &mut Tree) {
         Tree::Array(items) => items.iter_mut().for_each(replace),
         Tree::Object(members) => {
             // An operation of a JSON patch has the name of the field in its path.
-            let path = members.get("path").and_then(Tree::as_str).and_then(|path| path.rsplit('/').next());
+            let path = members
+                .get("path")
+                .and_then(Tree::as_str)
+                .and_then(|path| path.rsplit('/').next());
             let patched = path.map(|name| name.replace("~1", "/")).unwrap_or_default();
             for (name, value) in members {
                 let name = if name == "value" { &patched } else { name };
@@ -51,15 +54,24 @@ fn holds_token(name: &str, text: &str) -> bool {
 /// Replaces the tokens in a path with its query.
 pub(super) fn target(target: &str) -> Cow<'_, str> {
     let secret = |pair: &str| {
-        PARAMETERS.into_iter().find(|name| pair.split_once('=').is_some_and(|(own, _)| own == *name))
+        PARAMETERS
+            .into_iter()
+            .find(|name| pair.split_once('=').is_some_and(|(own, _)| own == *name))
     };
-    match target.split_once('?').filter(|(_, query)| query.split('&').any(|pair| secret(pair).is_some())) {
+    match target
+        .split_once('?')
+        .filter(|(_, query)| query.split('&').any(|pair| secret(pair).is_some()))
+    {
         None => target.into(),
         Some((path, query)) => {
             let shown = |pair: &str| {
                 secret(pair).map_or_else(|| pair.to_owned(), |name| format!("{name}={REDACTED}"))
             };
-            format!("{path}?{}", query.split('&').map(shown).collect::<Vec<_>>().join("&")).into()
+            format!(
+                "{path}?{}",
+                query.split('&').map(shown).collect::<Vec<_>>().join("&")
+            )
+            .into()
         }
     }
 }
@@ -83,6 +95,9 @@ mod tests {
             assert_eq!(body("secrets", with_token.clone()), filled("\"REDACTED\""));
             assert_eq!(body("configmaps", with_token.clone()), with_token);
         }
-        assert_eq!(target("/a?b=c&access_token=t0p&mytoken=d"), "/a?b=c&access_token=REDACTED&mytoken=d");
+        assert_eq!(
+            target("/a?b=c&access_token=t0p&mytoken=d"),
+            "/a?b=c&access_token=REDACTED&mytoken=d"
+        );
     }
 }

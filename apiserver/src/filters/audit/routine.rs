@@ -26,7 +26,10 @@ mod tests {
 
     #[test]
     fn only_renewals_watches_and_polls_of_components_are_routine() {
-        let (node, scheduler) = (UserInfo::node("n"), UserInfo::authenticated(users::SCHEDULER, &[]));
+        let (node, scheduler) = (
+            UserInfo::node("n"),
+            UserInfo::authenticated(users::SCHEDULER, &[]),
+        );
         let admin = UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]);
         for (verb, group, resource, expected) in [
             ("update", "coordination.k8s.io", "leases", [true, true, false]),
@@ -39,7 +42,11 @@ mod tests {
             ("patch", "", "nodes", [false; 3]),
         ] {
             let info = RequestInfo::from(access::rbac::RequestAttributes::resource(verb, group, resource));
-            assert_eq!([&node, &scheduler, &admin].map(|user| is_routine(user, &info)), expected, "{info:?}");
+            assert_eq!(
+                [&node, &scheduler, &admin].map(|user| is_routine(user, &info)),
+                expected,
+                "{info:?}"
+            );
         }
     }
 }

@@ -77,11 +77,18 @@ impl AuditWebhookBackend {
 
     pub(super) fn add(&self, party: PartyId, event: &[u8]) {
         let mut waiting = self.waiting();
-        if !waiting.counts.has_room(party, 1, self.settings.buffer_max.saturating_mul(2))
+        if !waiting
+            .counts
+            .has_room(party, 1, self.settings.buffer_max.saturating_mul(2))
             || !waiting.bytes.has_room(party, event.len(), WAITING_BYTES_MAX)
         {
             drop(waiting);
-            if self.lost.fetch_add(1, Ordering::Relaxed).wrapping_add(1).is_power_of_two() {
+            if self
+                .lost
+                .fetch_add(1, Ordering::Relaxed)
+                .wrapping_add(1)
+                .is_power_of_two()
+            {
                 tracing::warn!(
                     dropped = self.lost(),
                     "the buffer of the audit webhook is full, dropping events"
@@ -107,9 +114,11 @@ impl AuditWebhookBackend {
         loop {
             self.until(|waiting| !waiting.events.is_empty()).await;
             // After the time, the batch is sent as it is.
-            let _ =
-                tokio::time::timeout(self.settings.wait_max, self.until(|waiting| self.has_batch(waiting)))
-                    .await;
+            let _ = tokio::time::timeout(
+                self.settings.wait_max,
+                self.until(|waiting| self.has_batch(waiting)),
+            )
+            .await;
             if let Some(batch) = self.batch() {
                 self.deliver(&batch).await;
             }
@@ -146,13 +155,20 @@ impl AuditWebhookBackend {
             }
             tracing::warn!(why, "failed to send events to the audit webhook, retrying");
             tokio::time::sleep(pause).await;
-            pause = pause.saturating_add(pause / 2).max(Duration::from_millis(10)).min(PAUSE_MAX);
+            pause = pause
+                .saturating_add(pause / 2)
+                .max(Duration::from_millis(10))
+                .min(PAUSE_MAX);
         }
     }
 
     /// The error says whether the webhook has answered.
     async fn send(&self, batch: &AuditBatch) -> Result<(), (bool, String)> {
-        let answer = self.remote.https.post(&self.remote.url, batch.body.clone(), TIMEOUT).await;
+        let answer = self
+            .remote
+            .https
+            .post(&self.remote.url, batch.body.clone(), TIMEOUT)
+            .await;
         let status = answer.map_err(|error| (false, error.to_string()))?.status;
         if !status.is_success() {
             return Err((true, format!("it answered with status {status}")));
@@ -164,7 +180,10 @@ impl AuditWebhookBackend {
     fn batch(&self) -> Option<AuditBatch> {
         let (events, gone) = {
             let waiting = self.waiting();
-            (Vec::from_iter(waiting.events.iter().take(self.settings.batch_max).cloned()), waiting.gone)
+            (
+                Vec::from_iter(waiting.events.iter().take(self.settings.batch_max).cloned()),
+                waiting.gone,
+            )
         };
         let mut body =
             br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
@@ -180,7 +199,10 @@ impl AuditWebhookBackend {
             until += 1;
         }
         body.extend_from_slice(b"]}");
-        (until > gone).then(|| AuditBatch { body: body.into(), until })
+        (until > gone).then(|| AuditBatch {
+            body: body.into(),
+            until,
+        })
     }
 
     /// Removes the events of a batch, unless a flush has done that. Returns their number.
@@ -188,7 +210,9 @@ impl AuditWebhookBackend {
         let mut waiting = self.waiting();
         let count = batch.until.saturating_sub(waiting.gone);
         for _ in 0..count {
-            let Some((party, event)) = waiting.events.pop_front() else { break };
+            let Some((party, event)) = waiting.events.pop_front() else {
+                break;
+            };
             waiting.counts.remove(party, 1);
             waiting.bytes.remove(party, event.len());
         }

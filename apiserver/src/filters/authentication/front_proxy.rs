@@ -35,7 +35,9 @@ impl RequestHeaderConfig {
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<UserInfo> {
         let all = |names: &[String]| -> Vec<String> {
             let values = names.iter().flat_map(|name| headers.get_all(name.as_str()));
-            let values = values.filter_map(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+            let values = values
+                .filter_map(|value| value.to_str().ok())
+                .filter(|value| !value.is_empty());
             values.map(str::to_owned).collect()
         };
         let mut user = UserInfo::new(all(&self.username_headers).into_iter().next()?, &[]);
@@ -52,13 +54,20 @@ impl RequestHeaderConfig {
 
     /// Whether a header is one of those that name a user.
     pub(crate) fn names_user(&self, name: &HeaderName) -> bool {
-        let mut known = self.username_headers.iter().chain(&self.uid_headers).chain(&self.group_headers);
+        let mut known = self
+            .username_headers
+            .iter()
+            .chain(&self.uid_headers)
+            .chain(&self.group_headers);
         known.any(|known| known.eq_ignore_ascii_case(name.as_str())) || self.extra_key(name).is_some()
     }
 
     /// The attribute in the name of a header.
     fn extra_key(&self, name: &HeaderName) -> Option<String> {
-        let prefixes = self.extra_prefixes.iter().map(|prefix| prefix.to_ascii_lowercase());
+        let prefixes = self
+            .extra_prefixes
+            .iter()
+            .map(|prefix| prefix.to_ascii_lowercase());
         let mut keys = prefixes.filter_map(|prefix| name.as_str().strip_prefix(&prefix).map(str::to_owned));
         let key = keys.next()?;
         Some(query::decode(&key, false).map(String::from).unwrap_or(key))
@@ -77,12 +86,18 @@ impl FrontProxyVerifier {
         users: &[CertificateDer<'static>],
         settings: Arc<RequestHeaderConfig>,
     ) -> Result<Self, VerifierBuilderError> {
-        Ok(Self { users: verifier(users)?, proxies: verifier(&settings.authorities)?, settings })
+        Ok(Self {
+            users: verifier(users)?,
+            proxies: verifier(&settings.authorities)?,
+            settings,
+        })
     }
 
     /// The sender of a connection with this certificate chain.
     pub(crate) fn caller(&self, chain: &[CertificateDer<'static>]) -> TransportIdentity {
-        let Some((leaf, others)) = chain.split_first() else { return TransportIdentity::Unknown };
+        let Some((leaf, others)) = chain.split_first() else {
+            return TransportIdentity::Unknown;
+        };
         let is_of = |verifier: &Arc<dyn ClientCertVerifier>| {
             verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok()
         };
@@ -141,7 +156,11 @@ mod tests {
             }
         };
         assert_eq!(shown(&proxies, "front"), "proxy");
-        assert_eq!(shown(&proxies, "other"), "unknown", "its certificate names no user of this cluster");
+        assert_eq!(
+            shown(&proxies, "other"),
+            "unknown",
+            "its certificate names no user of this cluster"
+        );
         assert_eq!(shown(&users, "front"), "user");
     }
 
@@ -162,7 +181,10 @@ mod tests {
         let user = settings.user(&headers).expect("a user");
         assert_eq!(
             (user.name.as_str(), user.groups),
-            ("una", ["a", "b", "system:authenticated"].map(str::to_owned).to_vec())
+            (
+                "una",
+                ["a", "b", "system:authenticated"].map(str::to_owned).to_vec()
+            )
         );
         assert_eq!(user.extra["example.org/scopes"], ["x"]);
     }

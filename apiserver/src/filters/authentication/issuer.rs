@@ -102,7 +102,12 @@ impl OidcIssuer {
     }
 
     pub(super) fn has_audience(&self, audience: &str) -> bool {
-        self.authenticator.configuration().issuer.audiences.iter().any(|own| own == audience)
+        self.authenticator
+            .configuration()
+            .issuer
+            .audiences
+            .iter()
+            .any(|own| own == audience)
     }
 
     /// Whether the token names this issuer.
@@ -144,21 +149,33 @@ impl OidcIssuer {
 
 impl IssuerKeyCache {
     fn new(https: HttpsClient) -> Self {
-        Self { https, current: ArcSwapOption::empty(), source: Mutex::new(None) }
+        Self {
+            https,
+            current: ArcSwapOption::empty(),
+            source: Mutex::new(None),
+        }
     }
 
     /// Fetches the first keys. Returns the URLs for authorization and for tokens.
     async fn discover(&self, issuer: &str, elsewhere: Option<String>) -> Result<[String; 2], FetchError> {
         let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.trim_end_matches('/')));
         let bytes = self.read(&url).await?;
-        let found: OidcDiscovery = serde_json::from_slice(&bytes)
-            .map_err(|error| FetchError::Document { url, why: error.to_string() })?;
+        let found: OidcDiscovery = serde_json::from_slice(&bytes).map_err(|error| FetchError::Document {
+            url,
+            why: error.to_string(),
+        })?;
         if found.issuer != issuer {
-            return Err(FetchError::OtherIssuer { expected: issuer.to_owned(), got: found.issuer });
+            return Err(FetchError::OtherIssuer {
+                expected: issuer.to_owned(),
+                got: found.issuer,
+            });
         }
         let mut source = self.source.lock().await;
         self.fetch(&found.jwks_uri).await?;
-        *source = Some(KeySource { url: found.jwks_uri, fetched: Instant::now() });
+        *source = Some(KeySource {
+            url: found.jwks_uri,
+            fetched: Instant::now(),
+        });
         Ok([found.authorization_endpoint, found.token_endpoint].map(Option::unwrap_or_default))
     }
 
@@ -183,8 +200,10 @@ impl IssuerKeyCache {
 
     async fn fetch(&self, url: &str) -> Result<Arc<IssuerKeySet>, FetchError> {
         let bytes = self.read(url).await?;
-        let keys = IssuerKeySet::parse(&bytes)
-            .map_err(|why| FetchError::Document { url: url::without_login(url), why })?;
+        let keys = IssuerKeySet::parse(&bytes).map_err(|why| FetchError::Document {
+            url: url::without_login(url),
+            why,
+        })?;
         let keys = Arc::new(keys);
         self.current.store(Some(keys.clone()));
         Ok(keys)
@@ -193,7 +212,10 @@ impl IssuerKeyCache {
     async fn read(&self, url: &str) -> Result<bytes::Bytes, FetchError> {
         let answer = self.https.get(url, "").await?;
         if answer.status != http::StatusCode::OK {
-            return Err(FetchError::Status { url: url::without_login(url), status: answer.status });
+            return Err(FetchError::Status {
+                url: url::without_login(url),
+                status: answer.status,
+            });
         }
         Ok(answer.body)
     }

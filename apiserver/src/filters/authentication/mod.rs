@@ -113,7 +113,11 @@ pub(crate) enum AuthenticationMethod {
 
 impl AuthenticatedUser {
     fn without_secret(user: ApiResult<Arc<UserInfo>>, proof: AuthenticationMethod) -> Self {
-        Self { user, secret: None, proof }
+        Self {
+            user,
+            secret: None,
+            proof,
+        }
     }
 }
 
@@ -145,7 +149,10 @@ impl ClusterTokens {
         let verifier = TokenVerifier::new(signer.clone(), tokens.issuer(), tokens.audiences())
             .with_earlier(&tokens.issuers);
         let authenticator = authn::Authenticator::new(verifier, anonymous.clone());
-        Self { authenticator: authenticator.with_bootstrap_tokens(accepts_bootstrap_tokens), tokens }
+        Self {
+            authenticator: authenticator.with_bootstrap_tokens(accepts_bootstrap_tokens),
+            tokens,
+        }
     }
 }
 
@@ -157,7 +164,12 @@ impl RequestAuthenticator {
         request_header: Option<Arc<RequestHeaderConfig>>,
         accepts_bootstrap_tokens: bool,
     ) -> Self {
-        let own = ClusterTokens::new(&signer, &anonymous, accepts_bootstrap_tokens, TokenSettings::default());
+        let own = ClusterTokens::new(
+            &signer,
+            &anonymous,
+            accepts_bootstrap_tokens,
+            TokenSettings::default(),
+        );
         Self {
             own: ArcSwap::from_pointee(own),
             accepts_bootstrap_tokens,
@@ -233,12 +245,23 @@ impl RequestAuthenticator {
         let headers = credentials.headers;
         let identified = {
             let view = stored.store.view();
-            let objects = StoredObjectView { codec: stored.codec, catalog: stored.catalog, view: &view };
-            self.own.load().authenticator.authenticate(credentials, now, &objects)
+            let objects = StoredObjectView {
+                codec: stored.codec,
+                catalog: stored.catalog,
+                view: &view,
+            };
+            self.own
+                .load()
+                .authenticator
+                .authenticate(credentials, now, &objects)
         };
         let refused = match identified {
             Ok(TokenIdentity { user, secret, .. }) => {
-                return AuthenticatedUser { user: Ok(user), secret, proof: AuthenticationMethod::Bearer };
+                return AuthenticatedUser {
+                    user: Ok(user),
+                    secret,
+                    proof: AuthenticationMethod::Bearer,
+                };
             }
             Err(refused) => refused,
         };
@@ -280,7 +303,11 @@ impl RequestAuthenticator {
         now: Timestamp,
         objects: &StoredObjectView<'_>,
     ) -> Result<TokenIdentity, Vec<String>> {
-        let identified = self.own.load().authenticator.identify(token, audiences, now, objects);
+        let identified = self
+            .own
+            .load()
+            .authenticator
+            .identify(token, audiences, now, objects);
         match identified {
             Ok(identified) => Ok(identified),
             Err(error) => {
@@ -305,7 +332,9 @@ impl RequestAuthenticator {
             None => None,
         };
         let identified = self.ask_remotes(token, &[], now).await;
-        identified.map(|identified| identified.user).map_err(|_| ApiError::Unauthorized)
+        identified
+            .map(|identified| identified.user)
+            .map_err(|_| ApiError::Unauthorized)
     }
 
     /// Asks the external authenticators about a token that this cluster did not issue.

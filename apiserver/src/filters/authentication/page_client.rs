@@ -42,13 +42,22 @@ pub(crate) struct OidcPageClient {
 
 impl OidcPageClient {
     pub(super) fn new(issuer: Arc<OidcIssuer>, registration: OidcRegistration) -> Self {
-        Self { issuer, registration, exchanges: FairSlots::new(EXCHANGES_MAX) }
+        Self {
+            issuer,
+            registration,
+            exchanges: FairSlots::new(EXCHANGES_MAX),
+        }
     }
 
     /// What the page needs to send its user to the issuer.
     pub(crate) fn describe(&self) -> ApiResult<Tree> {
-        let OidcRegistration { client_id, scopes, .. } = &self.registration;
-        let scopes = scopes.iter().map(String::as_str).filter(|scope| !matches!(*scope, "" | "openid"));
+        let OidcRegistration {
+            client_id, scopes, ..
+        } = &self.registration;
+        let scopes = scopes
+            .iter()
+            .map(String::as_str)
+            .filter(|scope| !matches!(*scope, "" | "openid"));
         let scope = ["openid"].into_iter().chain(scopes).collect::<Vec<_>>().join(" ");
         let [url, _] = self.endpoints()?;
         Ok(json!({"issuer": self.issuer.url(), "url": url, "clientId": client_id, "scope": scope}))
@@ -63,8 +72,12 @@ impl OidcPageClient {
             ));
         }
         let busy = |_| ApiError::Unavailable("too many users are signing in; try again".into());
-        let party = peer.map(|peer| listener::client_network(peer).to_string()).unwrap_or_default();
-        let _turn = tokio::time::timeout(EXCHANGE_MAX, self.exchanges.take(&party)).await.map_err(busy)?;
+        let party = peer
+            .map(|peer| listener::client_network(peer).to_string())
+            .unwrap_or_default();
+        let _turn = tokio::time::timeout(EXCHANGE_MAX, self.exchanges.take(&party))
+            .await
+            .map_err(busy)?;
         let [id, code, verifier, redirect] =
             [&*self.registration.client_id, code, verifier, redirect].map(percent::component);
         let mut form = format!(
@@ -85,9 +98,13 @@ impl OidcPageClient {
             let request = request.body(form.into()).map_err(unanswered)?;
             let answer = self.issuer.https.stream(request).await.map_err(unanswered)?;
             let body = axum::body::Body::new(answer.into_body());
-            axum::body::to_bytes(body, ANSWER_BYTES_MAX).await.map_err(unanswered)
+            axum::body::to_bytes(body, ANSWER_BYTES_MAX)
+                .await
+                .map_err(unanswered)
         };
-        let body = tokio::time::timeout(EXCHANGE_MAX, exchange).await.map_err(unanswered)??;
+        let body = tokio::time::timeout(EXCHANGE_MAX, exchange)
+            .await
+            .map_err(unanswered)??;
         let answer: Tree = serde_json::from_slice(&body).map_err(unanswered)?;
         let token = answer["id_token"].as_str().ok_or_else(|| {
             let why = answer["error"].as_str().unwrap_or("its answer has no ID token");
@@ -97,7 +114,11 @@ impl OidcPageClient {
     }
 
     fn endpoints(&self) -> ApiResult<&[String; 2]> {
-        let urls = self.issuer.endpoints.get().ok_or_else(|| unanswered("see the log of the server"))?;
+        let urls = self
+            .issuer
+            .endpoints
+            .get()
+            .ok_or_else(|| unanswered("see the log of the server"))?;
         if !urls.iter().all(|url| url.starts_with("https://")) {
             return Err(unanswered(
                 "it must publish an authorization_endpoint and a token_endpoint with https",

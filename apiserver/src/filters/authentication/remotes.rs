@@ -70,10 +70,14 @@ impl ExternalAuthenticators {
         issuers: &[JwtConfiguration],
         webhook: Option<&TokenWebhook>,
     ) -> Result<Self, AuthenticatorConfigError> {
-        let authority =
-            |at, error: HttpsError| AuthenticatorConfigError::Authority { at, why: error.to_string() };
+        let authority = |at, error: HttpsError| AuthenticatorConfigError::Authority {
+            at,
+            why: error.to_string(),
+        };
         let issuers = issuers.iter().enumerate().map(|(at, jwt)| {
-            OidcIssuer::new(jwt.clone()).map(Arc::new).map_err(|error| authority(at, error))
+            OidcIssuer::new(jwt.clone())
+                .map(Arc::new)
+                .map_err(|error| authority(at, error))
         });
         let webhook = webhook.map(|webhook| {
             let remote = remote::read(&webhook.kubeconfig)?;
@@ -99,14 +103,23 @@ impl ExternalAuthenticators {
 
     /// Lets users of the web page sign in at the first issuer that has the client as an audience; `None` if none has.
     pub fn with_page(self, registration: OidcRegistration) -> Option<Self> {
-        let issuer = self.issuers.iter().find(|issuer| issuer.has_audience(&registration.client_id))?.clone();
-        Some(Self { page_client: Some(OidcPageClient::new(issuer, registration)), ..self })
+        let issuer = self
+            .issuers
+            .iter()
+            .find(|issuer| issuer.has_audience(&registration.client_id))?
+            .clone();
+        Some(Self {
+            page_client: Some(OidcPageClient::new(issuer, registration)),
+            ..self
+        })
     }
 
     pub(super) fn start(&self, stopping: &CancellationToken) {
         for issuer in &self.issuers {
             let (issuer, stopping) = (issuer.clone(), stopping.clone());
-            tokio::spawn(panics::retrying("oidc", move || issuer.clone().run(stopping.clone())));
+            tokio::spawn(panics::retrying("oidc", move || {
+                issuer.clone().run(stopping.clone())
+            }));
         }
     }
 
@@ -129,7 +142,13 @@ impl ExternalAuthenticators {
         question: TokenQuery<'_>,
         now: Timestamp,
     ) -> Result<TokenIdentity, Vec<String>> {
-        let TokenQuery { token, issuers, wanted, own, common } = question;
+        let TokenQuery {
+            token,
+            issuers,
+            wanted,
+            own,
+            common,
+        } = question;
         if let Some(user) = self.file.user(token).filter(|_| !common.is_empty()) {
             return Ok(TokenIdentity {
                 user: Arc::new(user.clone()),
@@ -138,9 +157,14 @@ impl ExternalAuthenticators {
             });
         }
         let mut errors = Vec::new();
-        let named = self.issuers.iter().filter(|issuer| !common.is_empty() && issuer.is_named_by(token));
+        let named = self
+            .issuers
+            .iter()
+            .filter(|issuer| !common.is_empty() && issuer.is_named_by(token));
         // Only the cluster knows whether the account or the pod of one of its tokens still exists.
-        let named: Vec<_> = named.filter(|issuer| !issuers.iter().any(|url| url == issuer.url())).collect();
+        let named: Vec<_> = named
+            .filter(|issuer| !issuers.iter().any(|url| url == issuer.url()))
+            .collect();
         for issuer in named {
             match issuer.user(token, now).await {
                 Ok(user) => {

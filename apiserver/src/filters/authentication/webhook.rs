@@ -84,10 +84,13 @@ impl WebhookTokenAuthenticator {
         if self.kept_answer(&key(token, own)).is_some() {
             return Ok(None);
         }
-        let sizes =
-            headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+        let sizes = headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
         let bytes = REQUEST_BYTES + HEADER_COPIES * sizes.sum::<usize>();
-        let share = self.waiting.take(listener::client_network(peer).to_string(), bytes);
+        let share = self
+            .waiting
+            .take(listener::client_network(peer).to_string(), bytes);
         share.map(Some).ok_or_else(|| ApiError::TooManyRequests {
             text: "too many requests from this address wait for the token webhook; retry later".into(),
             causes: Vec::new(),
@@ -141,7 +144,11 @@ impl WebhookTokenAuthenticator {
         if !wanted.is_empty() {
             review["spec"]["audiences"] = wanted.into();
         }
-        let asked = self.remote.https.post(&self.remote.url, Bytes::from(review.to_string()), TIMEOUT).await;
+        let asked = self
+            .remote
+            .https
+            .post(&self.remote.url, Bytes::from(review.to_string()), TIMEOUT)
+            .await;
         let answer = asked.map_err(|error| match error {
             HttpsError::Dial(why) | HttpsError::Lost(why) => ReviewError::Temporary(why),
             other => ReviewError::Permanent(other.to_string()),
@@ -150,16 +157,21 @@ impl WebhookTokenAuthenticator {
             status if status.is_success() => read_status(&answer.body).map_err(ReviewError::Permanent),
             status @ (StatusCode::INTERNAL_SERVER_ERROR
             | StatusCode::GATEWAY_TIMEOUT
-            | StatusCode::TOO_MANY_REQUESTS) => {
-                Err(ReviewError::Temporary(format!("the token webhook answered with status {status}")))
-            }
-            status => Err(ReviewError::Permanent(format!("the token webhook answered with status {status}"))),
+            | StatusCode::TOO_MANY_REQUESTS) => Err(ReviewError::Temporary(format!(
+                "the token webhook answered with status {status}"
+            ))),
+            status => Err(ReviewError::Permanent(format!(
+                "the token webhook answered with status {status}"
+            ))),
         }
     }
 
     fn kept_answer(&self, key: &[u8; 32]) -> Option<ReviewResult> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.get(key).filter(|(at, _)| at.elapsed() < self.kept).map(|(_, answer)| answer.clone())
+        answers
+            .get(key)
+            .filter(|(at, _)| at.elapsed() < self.kept)
+            .map(|(_, answer)| answer.clone())
     }
 
     fn keep(&self, key: [u8; 32], answer: ReviewResult) {
@@ -186,7 +198,11 @@ fn read_status(body: &[u8]) -> Result<TokenReviewStatus, String> {
 
 /// An answer without audiences applies to those of the API server.
 fn evaluate(status: TokenReviewStatus, wanted: &[String], own: &[String]) -> ReviewResult {
-    let meant: &[String] = if status.audiences.is_empty() { own } else { &status.audiences };
+    let meant: &[String] = if status.audiences.is_empty() {
+        own
+    } else {
+        &status.audiences
+    };
     let audiences: Vec<String> = wanted.iter().filter(|one| meant.contains(one)).cloned().collect();
     if audiences.is_empty() {
         return Err(None);
@@ -196,7 +212,11 @@ fn evaluate(status: TokenReviewStatus, wanted: &[String], own: &[String]) -> Rev
     }
     let mut user = status.user;
     user.mark_authenticated();
-    Ok(TokenIdentity { user: Arc::new(user), audiences, secret: None })
+    Ok(TokenIdentity {
+        user: Arc::new(user),
+        audiences,
+        secret: None,
+    })
 }
 
 /// The cache key is a hash, so that a memory dump contains no credential.
@@ -206,7 +226,11 @@ fn key(token: &str, audiences: &[String]) -> [u8; 32] {
         context.update(&part.len().to_be_bytes());
         context.update(part.as_bytes());
     }
-    context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+    context
+        .finish()
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }
 
 #[cfg(test)]

@@ -40,12 +40,19 @@ impl PermissionSnapshot {
         webhooks: Arc<AuthorizationWebhooks>,
         nodes: NodeGraph,
     ) -> Self {
-        Self { modes, webhooks, roles: RbacIndex::default(), nodes }
+        Self {
+            modes,
+            webhooks,
+            roles: RbacIndex::default(),
+            nodes,
+        }
     }
 
     /// The chain of authorizers over this snapshot. It blocks the thread while a webhook is asked.
     pub(crate) fn authorizer(&self) -> AuthorizerChain<'_> {
-        AuthorizerChain::new(&self.roles, &self.nodes).with_modes(&self.modes).with_webhooks(&*self.webhooks)
+        AuthorizerChain::new(&self.roles, &self.nodes)
+            .with_modes(&self.modes)
+            .with_webhooks(&*self.webhooks)
     }
 
     /// Runs a check without blocking the thread. The check is repeated after each answer of a webhook.
@@ -59,7 +66,9 @@ impl PermissionSnapshot {
                     open: RefCell::default(),
                 };
                 let result = check(&self.authorizer().with_webhooks(&round));
-                let Some(question) = round.open.take() else { return result };
+                let Some(question) = round.open.take() else {
+                    return result;
+                };
                 question
             };
             // Boxed, so that this rare case does not enlarge the future of every request.
@@ -107,8 +116,15 @@ impl PermissionCache {
         modes: Vec<AuthorizationMode>,
         webhooks: Arc<AuthorizationWebhooks>,
     ) -> Self {
-        let kinds = FOLLOWED.iter().filter_map(|(group, plural)| catalog.find(group, "v1", plural));
-        let feeds = kinds.map(|kind| KindWatcher { kind: kind.clone(), watcher: None }).collect();
+        let kinds = FOLLOWED
+            .iter()
+            .filter_map(|(group, plural)| catalog.find(group, "v1", plural));
+        let feeds = kinds
+            .map(|kind| KindWatcher {
+                kind: kind.clone(),
+                watcher: None,
+            })
+            .collect();
         let pods = catalog.find("", "v1", "pods").expect("pods are always served");
         let nodes = NodeGraph::new(store.clone(), codec.clone(), pods.clone());
         Self {
@@ -151,7 +167,11 @@ impl PermissionCache {
             self.current.store(Arc::new(next));
         }
         // A write that is readable but has not reached the watchers is not acknowledged yet; the next request includes it.
-        let known = feeds.iter().map(KindWatcher::progress).min().unwrap_or(Revision::ZERO);
+        let known = feeds
+            .iter()
+            .map(KindWatcher::progress)
+            .min()
+            .unwrap_or(Revision::ZERO);
         self.known.store(known.0, Ordering::Release);
     }
 }
@@ -178,14 +198,18 @@ impl KindWatcher {
 
     /// The revision up to which every change has been applied.
     fn progress(&self) -> Revision {
-        self.watcher.as_ref().map_or(Revision::ZERO, StoreWatcher::progress)
+        self.watcher
+            .as_ref()
+            .map_or(Revision::ZERO, StoreWatcher::progress)
     }
 
     /// Reads all objects, and starts the watch at their revision.
     fn start(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
-        self.watcher = store.watch(Interest::Resource(stored_as.clone()), view.revision()).ok();
+        self.watcher = store
+            .watch(Interest::Resource(stored_as.clone()), view.revision())
+            .ok();
         for entry in view.list(&stored_as, None, None) {
             self.kind_change(codec, entry, true, into);
         }

@@ -29,11 +29,17 @@ struct StoredPods {
 
 impl NodeGraph {
     pub(super) fn new(store: Store, codec: StorageCodec, kind: Arc<ServedKind>) -> Self {
-        Self { relations: NodeRelations::default(), pods: Arc::new(StoredPods { store, codec, kind }) }
+        Self {
+            relations: NodeRelations::default(),
+            pods: Arc::new(StoredPods { store, codec, kind }),
+        }
     }
 
     pub(super) fn emptied(&self) -> Self {
-        Self { relations: NodeRelations::default(), pods: self.pods.clone() }
+        Self {
+            relations: NodeRelations::default(),
+            pods: self.pods.clone(),
+        }
     }
 }
 
@@ -46,7 +52,10 @@ impl RelationGraph for NodeGraph {
                 .and_then(|request| request.object.attribute(NODE_NAME))
                 .is_some_and(|own| **own == *node);
         }
-        !node.is_empty() && self.relations.relates_with(&*self.pods, node, kind, (namespace, name))
+        !node.is_empty()
+            && self
+                .relations
+                .relates_with(&*self.pods, node, kind, (namespace, name))
     }
 }
 
@@ -54,11 +63,17 @@ impl PodLookup for StoredPods {
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let view = self.store.view();
         let pod = view.find(&self.kind.stored_as, namespace, name);
-        pod.and_then(|pod| pod.object.attribute(NODE_NAME)).is_some_and(|own| **own == *node)
+        pod.and_then(|pod| pod.object.attribute(NODE_NAME))
+            .is_some_and(|own| **own == *node)
     }
 
     fn any(&self, node: &str, filter: PodFilter<'_>, test: &dyn Fn(&Tree) -> bool) -> bool {
-        let printed = Vec::from_iter(filter.strings.iter().map(|string| Tree::from(*string).to_string()));
+        let printed = Vec::from_iter(
+            filter
+                .strings
+                .iter()
+                .map(|string| Tree::from(*string).to_string()),
+        );
         let (finders, view) = (Vec::from_iter(printed.iter().map(Finder::new)), self.store.view());
         let may_pass = |pod: &&Arc<Entry>| {
             self.codec
@@ -66,7 +81,9 @@ impl PodLookup for StoredPods {
                 .is_ok_and(|text| finders.iter().any(|one| one.find(&text).is_some()))
         };
         let passes = |pod: &Arc<Entry>| {
-            let tree = self.codec.lean_tree(&self.kind, ResponseContent::Entry(pod, pod.revision));
+            let tree = self
+                .codec
+                .lean_tree(&self.kind, ResponseContent::Entry(pod, pod.revision));
             let failed = |error: &ApiError| {
                 tracing::error!(key = %pod.object.key, %error, "cannot read a pod; it grants its node no permissions");
             };

@@ -57,7 +57,10 @@ pub(super) struct AuthorizationPass<'a> {
 
 impl Default for AuthorizationWebhooks {
     fn default() -> Self {
-        Self { hooks: Vec::new(), blocked: PartyShares::new(BLOCKED_MAX) }
+        Self {
+            hooks: Vec::new(),
+            blocked: PartyShares::new(BLOCKED_MAX),
+        }
     }
 }
 
@@ -71,7 +74,12 @@ impl AuthorizationWebhooks {
         for configuration in configurations {
             let remote = remote::read(&configuration.kubeconfig)?;
             let (answers, is_failing) = (Mutex::default(), AtomicBool::new(false));
-            webhooks.hooks.push(AuthorizationWebhook { configuration, remote, answers, is_failing });
+            webhooks.hooks.push(AuthorizationWebhook {
+                configuration,
+                remote,
+                answers,
+                is_failing,
+            });
         }
         Ok(webhooks)
     }
@@ -95,7 +103,11 @@ impl AuthorizationWebhooks {
             Err(verdict) => return Ok(verdict),
         };
         let key: [u8; 32] = Sha256::digest(&review).into();
-        let cached = hook.answers().get(&key).filter(|answer| hook.is_fresh(answer)).cloned();
+        let cached = hook
+            .answers()
+            .get(&key)
+            .filter(|answer| hook.is_fresh(answer))
+            .cloned();
         cached.map(|(_, verdict)| verdict).ok_or((at, review))
     }
 
@@ -144,15 +156,17 @@ impl WebhookAuthorizer for AuthorizationWebhooks {
 
 impl WebhookAuthorizer for AuthorizationPass<'_> {
     fn ask(&self, at: usize, user: &UserInfo, attributes: &RequestAttributes) -> WebhookVerdict {
-        self.webhooks.known(at, user, attributes).unwrap_or_else(|question| {
-            match self.answered.iter().find(|(asked, _)| *asked == question) {
-                Some((_, verdict)) => verdict.clone(),
-                None => {
-                    self.open.borrow_mut().get_or_insert(question);
-                    WebhookVerdict::failed("the authorization webhook has not been asked yet")
-                }
-            }
-        })
+        self.webhooks
+            .known(at, user, attributes)
+            .unwrap_or_else(
+                |question| match self.answered.iter().find(|(asked, _)| *asked == question) {
+                    Some((_, verdict)) => verdict.clone(),
+                    None => {
+                        self.open.borrow_mut().get_or_insert(question);
+                        WebhookVerdict::failed("the authorization webhook has not been asked yet")
+                    }
+                },
+            )
     }
 }
 
@@ -160,8 +174,11 @@ impl AuthorizationWebhook {
     async fn send(&self, review: &str) -> Result<WebhookVerdict, String> {
         let (body, mut pause, mut tries) = (Bytes::from(review.to_owned()), PAUSE, 1);
         loop {
-            let answer =
-                self.remote.https.post(&self.remote.url, body.clone(), self.configuration.timeout).await;
+            let answer = self
+                .remote
+                .https
+                .post(&self.remote.url, body.clone(), self.configuration.timeout)
+                .await;
             match answer {
                 Ok(answer) if answer.status.is_success() => {
                     let (tree, _) = schema::decode::json(&answer.body).map_err(|error| error.to_string())?;
@@ -178,8 +195,17 @@ impl AuthorizationWebhook {
     }
 
     fn is_fresh(&self, (asked, verdict): &(Instant, WebhookVerdict)) -> bool {
-        let AuthorizationWebhookConfig { authorized_ttl, unauthorized_ttl, .. } = self.configuration;
-        asked.elapsed() < if verdict.allowed { authorized_ttl } else { unauthorized_ttl }
+        let AuthorizationWebhookConfig {
+            authorized_ttl,
+            unauthorized_ttl,
+            ..
+        } = self.configuration;
+        asked.elapsed()
+            < if verdict.allowed {
+                authorized_ttl
+            } else {
+                unauthorized_ttl
+            }
     }
 
     fn keep(&self, review: &str, answer: (Instant, WebhookVerdict)) {

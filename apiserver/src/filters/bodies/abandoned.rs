@@ -25,12 +25,16 @@ pub(crate) async fn watched<T: Send + 'static>(
     request: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let is_abandoned = SetOnDrop(Arc::default());
-    AbortOnDropHandle::new(tokio::spawn(IS_ABANDONED.scope(is_abandoned.0.clone(), request))).await.ok()
+    AbortOnDropHandle::new(tokio::spawn(IS_ABANDONED.scope(is_abandoned.0.clone(), request)))
+        .await
+        .ok()
 }
 
 /// Runs a pure function that counts its [steps](values::work). Inside of [`watched`], it fails as soon as the client has gone.
 pub(super) fn stoppable<T>(work: impl FnOnce() -> T) -> ApiResult<T> {
-    let Ok(is_abandoned) = IS_ABANDONED.try_with(Arc::clone) else { return Ok(work()) };
+    let Ok(is_abandoned) = IS_ABANDONED.try_with(Arc::clone) else {
+        return Ok(work());
+    };
     values::work::cancellable(&is_abandoned, work)
         .map_err(|_| ApiError::Timeout("the client has closed the request".into()))
 }
@@ -45,7 +49,9 @@ mod tests {
         let ((began, has_begun), (ended, has_ended)) = (oneshot::channel(), oneshot::channel());
         let request = watched(async move {
             began.send(()).unwrap();
-            ended.send(stoppable(|| while values::work::spend(1).is_ok() {})).unwrap();
+            ended
+                .send(stoppable(|| while values::work::spend(1).is_ok() {}))
+                .unwrap();
         });
         tokio::select! {
             _ = request => panic!("the work has no end"),

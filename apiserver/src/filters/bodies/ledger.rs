@@ -36,7 +36,10 @@ struct BodyLedgerRow {
 
 impl BodyLedger {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, state: Mutex::default() })
+        Arc::new(Self {
+            bytes_max,
+            state: Mutex::default(),
+        })
     }
 
     /// Adds a request without bytes.
@@ -44,10 +47,19 @@ impl BodyLedger {
         let (mut state, revoked) = (self.state(), CancellationToken::new());
         state.opened += 1;
         let number = state.opened;
-        state
-            .rows
-            .insert(number, BodyLedgerRow { party: party.into(), bytes: 0, revoked: Some(revoked.clone()) });
-        BodyReservation { ledger: self.clone(), number, revoked }
+        state.rows.insert(
+            number,
+            BodyLedgerRow {
+                party: party.into(),
+                bytes: 0,
+                revoked: Some(revoked.clone()),
+            },
+        );
+        BodyReservation {
+            ledger: self.clone(),
+            number,
+            revoked,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, BodyLedgerState> {
@@ -59,14 +71,18 @@ impl BodyReservation {
     /// Raises the bytes of the request to `bytes`. Returns whether there is room.
     pub(super) fn raise(&self, bytes: usize) -> bool {
         let (mut state, bytes_max) = (self.ledger.state(), self.ledger.bytes_max);
-        let Some(row) = state.rows.get(&self.number) else { return false };
+        let Some(row) = state.rows.get(&self.number) else {
+            return false;
+        };
         let (party, more) = (row.party.clone(), bytes.saturating_sub(row.bytes));
         let own = state.held(&party) + more;
         if more == 0 || own > bytes_max / 2 {
             return more == 0;
         }
         while state.total + more > bytes_max {
-            let Some(number) = state.revocable_above(own) else { return false };
+            let Some(number) = state.revocable_above(own) else {
+                return false;
+            };
             state.remove(number).iter().for_each(CancellationToken::cancel);
         }
         state.rows.entry(self.number).and_modify(|row| row.bytes = bytes);
@@ -82,7 +98,12 @@ impl BodyReservation {
 
     /// Protects the bytes from now on. Returns whether the request still has them.
     pub(super) fn keep(&self) -> bool {
-        self.ledger.state().rows.get_mut(&self.number).map(|row| row.revoked = None).is_some()
+        self.ledger
+            .state()
+            .rows
+            .get_mut(&self.number)
+            .map(|row| row.revoked = None)
+            .is_some()
     }
 }
 
@@ -99,8 +120,13 @@ impl BodyLedgerState {
 
     /// The newest revocable request of the party that holds the most, if that is more than `bytes`.
     fn revocable_above(&self, bytes: usize) -> Option<u64> {
-        let revocable = self.rows.iter().filter(|(_, row)| row.revoked.is_some() && row.bytes > 0);
-        let (held, number) = revocable.map(|(number, row)| (self.held(&row.party), *number)).max()?;
+        let revocable = self
+            .rows
+            .iter()
+            .filter(|(_, row)| row.revoked.is_some() && row.bytes > 0);
+        let (held, number) = revocable
+            .map(|(number, row)| (self.held(&row.party), *number))
+            .max()?;
         (held > bytes).then_some(number)
     }
 

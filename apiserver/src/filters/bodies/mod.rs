@@ -94,7 +94,10 @@ pub(crate) struct MemoryShare {
 
 impl MemoryShare {
     pub(crate) fn of(tenant: Option<Arc<UserInfo>>) -> Self {
-        Self { tenant, ..Self::default() }
+        Self {
+            tenant,
+            ..Self::default()
+        }
     }
 
     /// Makes the request run like a heavy one. It keeps no tree while it waits, so it needs no turn.
@@ -110,9 +113,9 @@ impl MemoryShare {
     /// Runs work that ends early if the bytes of this request have to make room for those of another party.
     async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
         match &self.entry {
-            Some(entry) => {
-                Box::pin(entry.revoked().run_until_cancelled(work)).await.unwrap_or_else(|| Err(crowded()))
-            }
+            Some(entry) => Box::pin(entry.revoked().run_until_cancelled(work))
+                .await
+                .unwrap_or_else(|| Err(crowded())),
             None => work.await,
         }
     }
@@ -182,9 +185,17 @@ impl BodyLimiter {
 
     /// Raises the number of bytes that a request holds to `bytes`.
     pub(crate) fn count(&self, share: &mut MemoryShare, bytes: usize) -> ApiResult<()> {
-        let Some(tenant) = share.tenant.as_ref().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
-        let entry = share.entry.get_or_insert_with(|| self.received.open(party(tenant)));
-        if entry.raise(bytes) { Ok(()) } else { Err(crowded()) }
+        let Some(tenant) = share.tenant.as_ref().filter(|_| bytes > SMALL_BYTES) else {
+            return Ok(());
+        };
+        let entry = share
+            .entry
+            .get_or_insert_with(|| self.received.open(party(tenant)));
+        if entry.raise(bytes) {
+            Ok(())
+        } else {
+            Err(crowded())
+        }
     }
 
     /// Waits until there is room for trees of this weight. From then on, the request keeps its memory.
@@ -192,27 +203,44 @@ impl BodyLimiter {
         share.is_heavy = weight > LIGHT_WEIGHT;
         if let Some(tenant) = share.tenant.as_ref().filter(|_| weight > FREE_WEIGHT) {
             let queue = if share.is_heavy { &self.heavy } else { &self.light };
-            let waiting =
-                async { timeout(WAIT_MAX, queue.enter(party(tenant), weight)).await.map_err(|_| crowded()) };
+            let waiting = async {
+                timeout(WAIT_MAX, queue.enter(party(tenant), weight))
+                    .await
+                    .map_err(|_| crowded())
+            };
             share.turn = Some(share.unless_revoked(waiting).await?);
         }
         // The response to a write cannot be refused afterwards, and is about as large as the request.
         if share.turn.is_some() || share.entry.is_some() {
             self.check_unsent(share)?;
         }
-        if share.entry.as_ref().is_none_or(BodyReservation::keep) { Ok(()) } else { Err(crowded()) }
+        if share.entry.as_ref().is_none_or(BodyReservation::keep) {
+            Ok(())
+        } else {
+            Err(crowded())
+        }
     }
 
     /// Fails if the response to a read is large, and its party has not read enough of the earlier ones.
     pub(crate) fn check_response(&self, share: &MemoryShare, response: &Body) -> ApiResult<()> {
-        if unsent::bytes_of(response) > SMALL_BYTES { self.check_unsent(share) } else { Ok(()) }
+        if unsent::bytes_of(response) > SMALL_BYTES {
+            self.check_unsent(share)
+        } else {
+            Ok(())
+        }
     }
 
     fn check_unsent(&self, share: &MemoryShare) -> ApiResult<()> {
-        if share.tenant.as_ref().is_none_or(|tenant| self.unsent.has_room(party(tenant))) {
+        if share
+            .tenant
+            .as_ref()
+            .is_none_or(|tenant| self.unsent.has_room(party(tenant)))
+        {
             return Ok(());
         }
-        Err(retry("too many large responses to this user have not been read yet; retry later"))
+        Err(retry(
+            "too many large responses to this user have not been read yet; retry later",
+        ))
     }
 
     /// Counts a large response until its connection has written it.
@@ -270,9 +298,9 @@ async fn next_piece(body: &mut Body, deadline: Instant) -> ApiResult<Option<Byte
     match before(deadline, http_body_util::BodyExt::frame(body)).await {
         Some(None) => Ok(None),
         Some(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
-        Some(Some(Err(error))) => {
-            Err(ApiError::BadRequest(format!("unable to read the request body: {error}")))
-        }
+        Some(Some(Err(error))) => Err(ApiError::BadRequest(format!(
+            "unable to read the request body: {error}"
+        ))),
         None => Err(ApiError::Timeout(format!(
             "the request body arrives too slowly: after {RECEIVE_MAX:?}, it needs {BYTES_PER_SECOND_MIN} bytes per second"
         ))),
@@ -288,5 +316,9 @@ fn crowded() -> ApiError {
 }
 
 fn retry(text: &str) -> ApiError {
-    ApiError::TooManyRequests { text: text.into(), causes: Vec::new(), retry_after: 1 }
+    ApiError::TooManyRequests {
+        text: text.into(),
+        causes: Vec::new(),
+        retry_after: 1,
+    }
 }

@@ -61,13 +61,23 @@ impl OpenRequests {
             (true, true) => TUNNEL_BYTES,
             (true, false) => FORWARDED_BYTES,
         };
-        let (party, bytes) =
-            (Arc::<str>::from(party), REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers);
-        let shares = self.open.take(party.clone(), bytes).zip(self.kept.take(party.clone(), 0));
+        let (party, bytes) = (
+            Arc::<str>::from(party),
+            REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers,
+        );
+        let shares = self
+            .open
+            .take(party.clone(), bytes)
+            .zip(self.kept.take(party.clone(), 0));
         let (open, kept) = shares.ok_or_else(|| {
             retry("this user has too many open requests and streams for the memory of this server; close some, or retry later")
         })?;
-        Ok(Arc::new(RequestMemory { party, connection, _open: open, kept: Mutex::new(kept) }))
+        Ok(Arc::new(RequestMemory {
+            party,
+            connection,
+            _open: open,
+            kept: Mutex::new(kept),
+        }))
     }
 }
 

@@ -36,7 +36,11 @@ pub(crate) struct CpuLimiter {
 impl Default for CpuLimiter {
     fn default() -> Self {
         let count = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { slots: FairSlots::new(count.max(2)), costly: Mutex::default(), hasher: RandomState::default() }
+        Self {
+            slots: FairSlots::new(count.max(2)),
+            costly: Mutex::default(),
+            hasher: RandomState::default(),
+        }
     }
 }
 
@@ -114,7 +118,11 @@ impl CpuLimiter {
 
 /// Runs a function that makes one pass over this number of bytes, without delaying other requests.
 pub(crate) fn pass<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes > PASS_BYTES_MAX { aside(work) } else { work() }
+    if bytes > PASS_BYTES_MAX {
+        aside(work)
+    } else {
+        work()
+    }
 }
 
 /// Hands the other tasks of this thread to another one, if the runtime has several.
@@ -143,8 +151,13 @@ mod tests {
                     std::hint::spin_loop();
                 }
             };
-            processors.measure("ann", 1, async { std::thread::sleep(2 * STEP_MAX) }).await;
-            assert!(processors.costly().is_empty(), "a thread that does not run is not costly");
+            processors
+                .measure("ann", 1, async { std::thread::sleep(2 * STEP_MAX) })
+                .await;
+            assert!(
+                processors.costly().is_empty(),
+                "a thread that does not run is not costly"
+            );
             processors.measure("eve", 1, costly).await;
             let blocking = async {
                 let (sender, receiver) = std::sync::mpsc::channel();

@@ -88,15 +88,28 @@ struct CountedPiece {
 impl ResponseSender {
     pub(super) fn new(client: Option<(Arc<UnsentResponses>, Arc<RequestMemory>)>) -> (Self, PieceReceiver) {
         let (sender, pieces) = mpsc::channel(PLACES);
-        (Self { sender: PieceSender::Task(sender), unwritten: Arc::default(), client }, pieces)
+        (
+            Self {
+                sender: PieceSender::Task(sender),
+                unwritten: Arc::default(),
+                client,
+            },
+            pieces,
+        )
     }
 
     /// A response for a component of this process. The future runs only while the response is read, and is dropped with it.
     pub(crate) fn inline(send: impl FnOnce(Self) -> BoxFuture<'static, ()>) -> Body {
         let pieces = Arc::<InlinePieces>::default();
-        let outlet =
-            Self { sender: PieceSender::Inline(pieces.clone()), unwritten: Arc::default(), client: None };
-        Body::new(InlineBody { pieces, sending: Some(WhenWoken::new(send(outlet))) })
+        let outlet = Self {
+            sender: PieceSender::Inline(pieces.clone()),
+            unwritten: Arc::default(),
+            client: None,
+        };
+        Body::new(InlineBody {
+            pieces,
+            sending: Some(WhenWoken::new(send(outlet))),
+        })
     }
 
     /// The room for a piece, if there is some now.
@@ -110,7 +123,10 @@ impl ResponseSender {
             PieceSender::Task(_) => (self.unwritten.get() + bytes <= FREE_BYTES, FREE_BYTES),
         };
         if is_free {
-            Some(Ok(SendPermit { counted: None, bytes_max }))
+            Some(Ok(SendPermit {
+                counted: None,
+                bytes_max,
+            }))
         } else {
             self.room(bytes).now_or_never()
         }
@@ -125,12 +141,17 @@ impl ResponseSender {
             }
             PieceSender::Inline(pieces) => std::future::poll_fn(|context| pieces.poll_room(context)).await,
         }
-        let Some((unsent, memory)) = &self.client else { return Ok(SendPermit::UNCOUNTED) };
+        let Some((unsent, memory)) = &self.client else {
+            return Ok(SendPermit::UNCOUNTED);
+        };
         let waiting = async {
             loop {
                 let unwritten = self.unwritten.get();
                 if unwritten + bytes <= FREE_BYTES {
-                    return SendPermit { counted: None, bytes_max: FREE_BYTES };
+                    return SendPermit {
+                        counted: None,
+                        bytes_max: FREE_BYTES,
+                    };
                 }
                 tokio::select! {
                     biased;
@@ -236,7 +257,8 @@ impl http_body::Body for InlineBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BrokenResponse>>> {
         let mut piece = self.pieces.pop();
         if piece.is_none() {
-            self.sending.take_if(|sending| sending.poll_unpin(context).is_ready());
+            self.sending
+                .take_if(|sending| sending.poll_unpin(context).is_ready());
             piece = self.pieces.pop();
         }
         match piece {
@@ -247,7 +269,10 @@ impl http_body::Body for InlineBody {
 }
 
 impl SendPermit {
-    const UNCOUNTED: Self = Self { counted: None, bytes_max: usize::MAX };
+    const UNCOUNTED: Self = Self {
+        counted: None,
+        bytes_max: usize::MAX,
+    };
 
     /// Whether a piece may be sent that has become larger than expected.
     pub(crate) fn fits(&self, bytes: usize) -> bool {

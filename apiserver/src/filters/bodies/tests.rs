@@ -22,7 +22,9 @@ fn paced(bytes: usize, count: usize) -> Body {
 async fn a_body_has_limits_of_size_and_speed() {
     let check = async |mut body: Body, expected: Result<usize, u16>, seconds: u64| {
         let began = Instant::now();
-        let read = BodyLimiter::new(4 << 30).receive(&mut share("ann"), &mut body, BYTES_MAX).await;
+        let read = BodyLimiter::new(4 << 30)
+            .receive(&mut share("ann"), &mut body, BYTES_MAX)
+            .await;
         let read = read.map(|bytes| bytes.len()).map_err(|error| error.code());
         assert_eq!((read, began.elapsed().as_secs()), (expected, seconds));
     };
@@ -41,8 +43,10 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
         bodies.count(&mut share, bytes).ok().map(|()| share)
     };
     let accounts = (0..).map_while(|number| take(&format!("system:serviceaccount:shop:a{number}"), MIB));
-    let (mut shop, bob): (Vec<_>, Vec<_>) =
-        (accounts.collect(), (0..).map_while(|_| take("bob", MIB)).collect());
+    let (mut shop, bob): (Vec<_>, Vec<_>) = (
+        accounts.collect(),
+        (0..).map_while(|_| take("bob", MIB)).collect(),
+    );
     assert_eq!((shop.len(), bob.len()), (64, 64));
     assert!(take("bob", SMALL_BYTES).is_some());
     assert!(bodies.count(&mut MemoryShare::of(None), 16 * MIB).is_ok());
@@ -51,9 +55,17 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
     }
 
     let _ann = take("ann", 3 * MIB).expect("bob makes room");
-    let is_revoked =
-        |share: &&MemoryShare| share.unless_revoked(async { Ok(()) }).now_or_never().unwrap().is_err();
-    assert_eq!([&shop, &bob].map(|shares| shares.iter().filter(is_revoked).count()), [0, 3]);
+    let is_revoked = |share: &&MemoryShare| {
+        share
+            .unless_revoked(async { Ok(()) })
+            .now_or_never()
+            .unwrap()
+            .is_err()
+    };
+    assert_eq!(
+        [&shop, &bob].map(|shares| shares.iter().filter(is_revoked).count()),
+        [0, 3]
+    );
     assert!(take("bob", MIB).is_none());
     drop(bob);
     assert!(take("bob", 60 * MIB).is_some());
@@ -69,7 +81,10 @@ fn check_order(requests: &'static str, expected: &str) {
     let mut running = std::collections::VecDeque::new();
     while !waiting.is_empty() {
         waiting.retain_mut(|(word, entering)| {
-            entering.now_or_never().map(|turn| (order.push(*word), running.push_back(turn))).is_none()
+            entering
+                .now_or_never()
+                .map(|turn| (order.push(*word), running.push_back(turn)))
+                .is_none()
         });
         order.push("|");
         running.pop_front().expect("a request runs while others wait");
@@ -89,7 +104,11 @@ async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
     let (bodies, mut first) = (BodyLimiter::new(4 << 30), share("eve"));
     bodies.admit(&mut first, usize::MAX).await.unwrap();
     let code = async |mut share: MemoryShare, weight| {
-        bodies.admit(&mut share, weight).await.err().map(|error| error.code())
+        bodies
+            .admit(&mut share, weight)
+            .await
+            .err()
+            .map(|error| error.code())
     };
     assert_eq!(code(share("eve"), LIGHT_WEIGHT).await, None);
     assert_eq!(code(MemoryShare::of(None), usize::MAX).await, None);
@@ -124,17 +143,42 @@ fn the_weight_follows_the_values_and_not_the_size() {
     let protobuf = |content: &[u8]| [b"k8s\0\x12\x80\x80\x01", content].concat();
     let text = format!(r#"{{"a": "b && c *{}"}}"#, "x".repeat(MIB));
     for (media, body, expected) in [
-        ("application/json", br#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"b"}}"#.to_vec(), "free"),
+        (
+            "application/json",
+            br#"{"metadata":{"name":"a"},"spec":{"holderIdentity":"b"}}"#.to_vec(),
+            "free",
+        ),
         ("application/apply-patch+yaml", text.into_bytes(), "light"),
         ("application/json", br#"{"":0},"#.repeat(5000), "heavy"),
         ("application/yaml", b"a: b\nc: [d]\n".to_vec(), "free"),
         ("application/yaml", b"- a: 0\n".repeat(5000), "heavy"),
         ("Application/YAML", b"a: &a [0]\nb: [*a]\n".to_vec(), "heavy"),
-        ("application/json-patch+json", br#"[{"op":"remove","path":"/a"}]"#.to_vec(), "free"),
-        ("application/json-patch+json", br#"[{"op":"c\u006fpy"}]"#.to_vec(), "heavy"),
-        ("application/vnd.kubernetes.protobuf", protobuf(&b"some words here.".repeat(1024)), "free"),
-        ("application/vnd.kubernetes.protobuf", protobuf(&b"\x0a\0".repeat(8192)), "heavy"),
+        (
+            "application/json-patch+json",
+            br#"[{"op":"remove","path":"/a"}]"#.to_vec(),
+            "free",
+        ),
+        (
+            "application/json-patch+json",
+            br#"[{"op":"c\u006fpy"}]"#.to_vec(),
+            "heavy",
+        ),
+        (
+            "application/vnd.kubernetes.protobuf",
+            protobuf(&b"some words here.".repeat(1024)),
+            "free",
+        ),
+        (
+            "application/vnd.kubernetes.protobuf",
+            protobuf(&b"\x0a\0".repeat(8192)),
+            "heavy",
+        ),
     ] {
-        assert_eq!(class(media, &body), expected, "{media}: {}", String::from_utf8_lossy(&body[..12]));
+        assert_eq!(
+            class(media, &body),
+            expected,
+            "{media}: {}",
+            String::from_utf8_lossy(&body[..12])
+        );
     }
 }

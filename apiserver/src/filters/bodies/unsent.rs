@@ -61,7 +61,10 @@ pub(super) fn bytes_of(body: &Body) -> usize {
 
 impl UnsentResponses {
     pub(super) fn new(total_max: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(UnsentState { total_max, ..UnsentState::default() })))
+        Arc::new(Self(Mutex::new(UnsentState {
+            total_max,
+            ..UnsentState::default()
+        })))
     }
 
     pub(super) fn has_room(&self, party: &str) -> bool {
@@ -107,12 +110,19 @@ impl UnsentResponses {
 impl UnsentState {
     /// Fails with the signal for room if the party has none.
     fn check_room(&self, party: &str) -> Result<(), Arc<Notify>> {
-        let bytes_max =
-            if self.total < self.total_max { self.total_max / 2 } else { CROWDED_PARTY_BYTES_MAX };
+        let bytes_max = if self.total < self.total_max {
+            self.total_max / 2
+        } else {
+            CROWDED_PARTY_BYTES_MAX
+        };
         let Some(party) = self.parties.get(party).filter(|party| party.bytes >= bytes_max) else {
             return Ok(());
         };
-        for (_, connection) in party.responses.values().take_while(|(began, _)| began.elapsed() >= AGE_MAX) {
+        for (_, connection) in party
+            .responses
+            .values()
+            .take_while(|(began, _)| began.elapsed() >= AGE_MAX)
+        {
             connection.close_at(SystemTime::UNIX_EPOCH);
         }
         Err(party.released.clone())
@@ -130,7 +140,12 @@ impl UnsentState {
         let own = self.parties.entry(party.clone()).or_default();
         own.bytes += bytes;
         own.responses.insert(self.counted, (Instant::now(), connection));
-        UnsentGuard { unsent: unsent.clone(), party, number: self.counted, bytes }
+        UnsentGuard {
+            unsent: unsent.clone(),
+            party,
+            number: self.counted,
+            bytes,
+        }
     }
 }
 
@@ -138,7 +153,10 @@ impl UnsentGuard {
     pub(super) fn resize(&mut self, bytes: usize) {
         let mut state = self.unsent.state();
         state.total = state.total - self.bytes + bytes;
-        let own = state.parties.get_mut(&self.party).expect("a party exists as long as its responses");
+        let own = state
+            .parties
+            .get_mut(&self.party)
+            .expect("a party exists as long as its responses");
         own.bytes = own.bytes - self.bytes + bytes;
         self.bytes = bytes;
     }
@@ -148,7 +166,10 @@ impl Drop for UnsentGuard {
     fn drop(&mut self) {
         let mut state = self.unsent.state();
         state.total -= self.bytes;
-        let own = state.parties.get_mut(&self.party).expect("a party exists as long as its responses");
+        let own = state
+            .parties
+            .get_mut(&self.party)
+            .expect("a party exists as long as its responses");
         own.bytes -= self.bytes;
         own.responses.remove(&self.number);
         own.released.notify_one();

@@ -75,8 +75,14 @@ fn of_message(mut bytes: &[u8], depth: usize) -> usize {
             5 => Some(4),
             _ => None,
         };
-        let Some((field, rest)) = length.and_then(|length| bytes.split_at_checked(length)) else { break };
-        weight += if tag & 7 == 2 { MAP_BYTES + of_message(field, depth + 1) } else { VALUE_BYTES };
+        let Some((field, rest)) = length.and_then(|length| bytes.split_at_checked(length)) else {
+            break;
+        };
+        weight += if tag & 7 == 2 {
+            MAP_BYTES + of_message(field, depth + 1)
+        } else {
+            VALUE_BYTES
+        };
         bytes = rest;
     }
     weight
@@ -94,7 +100,12 @@ fn varint(bytes: &mut &[u8]) -> Option<usize> {
 fn long_varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
-    Some(digits.iter().rev().fold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)))
+    Some(
+        digits
+            .iter()
+            .rev()
+            .fold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)),
+    )
 }
 
 #[cfg(test)]
@@ -116,10 +127,18 @@ mod tests {
             let (mut short, mut long) = (&random_bytes[..], &random_bytes[..]);
             assert_eq!((varint(&mut short), short), (long_varint(&mut long), long));
             assert_eq!(of_json(&bytes), bytes.iter().map(weight).sum::<usize>());
-            for media in ["json", "merge-patch+json", "strategic-merge-patch+json", "vnd.kubernetes.protobuf"]
-            {
+            for media in [
+                "json",
+                "merge-patch+json",
+                "strategic-merge-patch+json",
+                "vnd.kubernetes.protobuf",
+            ] {
                 let media = format!("application/{media}");
-                assert_eq!(of_body(&media, &bytes), of_body(&media.to_uppercase(), &bytes), "{media}");
+                assert_eq!(
+                    of_body(&media, &bytes),
+                    of_body(&media.to_uppercase(), &bytes),
+                    "{media}"
+                );
             }
         }
     }

@@ -20,8 +20,15 @@ struct WakeSignal {
 
 impl<F> WhenWoken<F> {
     pub(crate) fn new(future: F) -> Self {
-        let signal = Arc::new(WakeSignal { is_woken: AtomicBool::new(true), task: AtomicWaker::new() });
-        Self { future, waker: signal.clone().into(), signal }
+        let signal = Arc::new(WakeSignal {
+            is_woken: AtomicBool::new(true),
+            task: AtomicWaker::new(),
+        });
+        Self {
+            future,
+            waker: signal.clone().into(),
+            signal,
+        }
     }
 }
 
@@ -29,7 +36,11 @@ impl<F: Future + Unpin> Future for WhenWoken<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, signal, waker } = self.get_mut();
+        let Self {
+            future,
+            signal,
+            waker,
+        } = self.get_mut();
         signal.task.register(context.waker());
         if !signal.is_woken.swap(false, Ordering::SeqCst) {
             return Poll::Pending;

@@ -4,8 +4,11 @@ use super::queues::RejectReason;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-const REJECTIONS: [RejectReason; 3] =
-    [RejectReason::ConcurrencyLimit, RejectReason::QueueFull, RejectReason::TimeOut];
+const REJECTIONS: [RejectReason; 3] = [
+    RejectReason::ConcurrencyLimit,
+    RejectReason::QueueFull,
+    RejectReason::TimeOut,
+];
 /// Upper bounds of the duration buckets in nanoseconds, as in upstream.
 const NANOS: [u64; 13] = [
     0,
@@ -65,7 +68,10 @@ impl FlowHistogram {
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
+        self.buckets
+            .iter()
+            .map(|bucket| bucket.load(Ordering::Relaxed))
+            .sum()
     }
 
     pub(crate) fn sum(&self) -> u64 {
@@ -145,7 +151,9 @@ mod tests {
     #[test]
     fn an_observation_counts_for_every_bound_that_is_not_smaller() {
         let histogram = FlowHistogram::new(&SEATS);
-        [1, 2, 3, 100, 101].into_iter().for_each(|value| histogram.observe(value));
+        [1, 2, 3, 100, 101]
+            .into_iter()
+            .for_each(|value| histogram.observe(value));
         let counts: Vec<u64> = histogram.cumulative().map(|(_, count)| count).collect();
         assert_eq!(counts, [1, 2, 3, 3, 3, 3, 3, 4]);
         assert_eq!((histogram.count(), histogram.sum()), (5, 207));

@@ -46,8 +46,16 @@ const REQUEST_COLUMNS: [&str; 10] = [
     "AdditionalLatency",
     "StartTime",
 ];
-const DETAIL_COLUMNS: [&str; 8] =
-    ["UserName", "Verb", "APIPath", "Namespace", "Name", "APIVersion", "Resource", "SubResource"];
+const DETAIL_COLUMNS: [&str; 8] = [
+    "UserName",
+    "Verb",
+    "APIPath",
+    "Namespace",
+    "Name",
+    "APIVersion",
+    "Resource",
+    "SubResource",
+];
 /// Minimum width of a column.
 const WIDTH_MIN: usize = 8;
 /// Go's zero time, for requests that have not started.
@@ -62,13 +70,20 @@ pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<Strin
             let rows = levels.iter().map(|level| level_row(table, level)).collect();
             with_header(&LEVEL_COLUMNS, rows)
         }
-        "dump_queues" => {
-            with_header(&QUEUE_COLUMNS, levels.iter().flat_map(|level| queue_rows(level)).collect())
-        }
+        "dump_queues" => with_header(
+            &QUEUE_COLUMNS,
+            levels.iter().flat_map(|level| queue_rows(level)).collect(),
+        ),
         "dump_requests" => {
             let mut columns = REQUEST_COLUMNS.to_vec();
             columns.extend(DETAIL_COLUMNS.iter().filter(|_| details));
-            with_header(&columns, levels.iter().flat_map(|level| request_rows(level, details)).collect())
+            with_header(
+                &columns,
+                levels
+                    .iter()
+                    .flat_map(|level| request_rows(level, details))
+                    .collect(),
+            )
         }
         _ => return None,
     };
@@ -78,7 +93,9 @@ pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<Strin
 type DumpRow = Vec<String>;
 
 fn with_header(columns: &[&str], rows: Vec<DumpRow>) -> Vec<DumpRow> {
-    std::iter::once(columns.iter().map(|name| (*name).to_owned()).collect()).chain(rows).collect()
+    std::iter::once(columns.iter().map(|name| (*name).to_owned()).collect())
+        .chain(rows)
+        .collect()
 }
 
 /// Joins cells to lines. Each cell but the last in a row ends with a comma and is padded to the width of its
@@ -86,7 +103,11 @@ fn with_header(columns: &[&str], rows: Vec<DumpRow>) -> Vec<DumpRow> {
 fn aligned(rows: &[DumpRow]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
-        let longest = rows.iter().map(|row| row[column].chars().count() + 1).max().unwrap_or_default();
+        let longest = rows
+            .iter()
+            .map(|row| row[column].chars().count() + 1)
+            .max()
+            .unwrap_or_default();
         (longest + 1).max(WIDTH_MIN)
     };
     let widths: Vec<usize> = (0..columns.saturating_sub(1)).map(width).collect();
@@ -109,14 +130,19 @@ fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
         executing += flows.counts.executing.load(Ordering::Relaxed);
     }
     let view = level.limited.as_ref().map(|bounded| bounded.state().view());
-    let LevelSnapshot { queues, executing, waiting, rejected, cancelled } =
-        view.unwrap_or_else(|| LevelSnapshot {
-            queues: Vec::new(),
-            executing: u32::try_from(executing).unwrap_or_default(),
-            waiting: 0,
-            rejected: 0,
-            cancelled: 0,
-        });
+    let LevelSnapshot {
+        queues,
+        executing,
+        waiting,
+        rejected,
+        cancelled,
+    } = view.unwrap_or_else(|| LevelSnapshot {
+        queues: Vec::new(),
+        executing: u32::try_from(executing).unwrap_or_default(),
+        waiting: 0,
+        rejected: 0,
+        cancelled: 0,
+    });
     let active = queues.iter().filter(|queue| !queue.waiting.is_empty()).count();
     let is_idle = executing == 0 && waiting == 0;
     vec![
@@ -136,7 +162,10 @@ fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
 }
 
 fn queue_rows(level: &PriorityLevel) -> Vec<DumpRow> {
-    let queues = level.limited.as_ref().map_or(Vec::new(), |bounded| bounded.state().view().queues);
+    let queues = level
+        .limited
+        .as_ref()
+        .map_or(Vec::new(), |bounded| bounded.state().view().queues);
     let row = |(index, queue): (usize, super::queues::QueueView)| {
         vec![
             level.name.clone(),
@@ -154,7 +183,9 @@ fn queue_rows(level: &PriorityLevel) -> Vec<DumpRow> {
 }
 
 fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
-    let Some(bounded) = &level.limited else { return Vec::new() };
+    let Some(bounded) = &level.limited else {
+        return Vec::new();
+    };
     let state = bounded.state();
     let mut rows = Vec::new();
     for (index, queue) in state.view().queues.into_iter().enumerate() {
@@ -162,14 +193,34 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
             if let Some(waiting) = state.waiting(ticket) {
                 let place = [index.to_string(), at.to_string()];
                 let times = (waiting.arrived, None);
-                rows.push(request_row(&waiting.flows, &waiting.request, place, work, times, details));
+                rows.push(request_row(
+                    &waiting.flows,
+                    &waiting.request,
+                    place,
+                    work,
+                    times,
+                    details,
+                ));
             }
         }
     }
     for entry in state.running() {
-        let place = [entry.seat.queue().map_or("-1".to_owned(), |index| index.to_string()), "-1".to_owned()];
+        let place = [
+            entry
+                .seat
+                .queue()
+                .map_or("-1".to_owned(), |index| index.to_string()),
+            "-1".to_owned(),
+        ];
         let times = (entry.arrived, Some(entry.seat.started()));
-        rows.push(request_row(&entry.flows, &entry.request, place, entry.seat.work(), times, details));
+        rows.push(request_row(
+            &entry.flows,
+            &entry.request,
+            place,
+            entry.seat.work(),
+            times,
+            details,
+        ));
     }
     rows
 }
@@ -209,7 +260,9 @@ fn request_row(
 
 fn time(since_epoch: Duration) -> String {
     let nanoseconds = i128::try_from(since_epoch.as_nanos()).unwrap_or(i128::MAX);
-    Timestamp::from_nanosecond(nanoseconds).unwrap_or(Timestamp::MAX).to_string()
+    Timestamp::from_nanosecond(nanoseconds)
+        .unwrap_or(Timestamp::MAX)
+        .to_string()
 }
 
 fn seat_seconds(work: f64) -> String {
@@ -224,6 +277,9 @@ mod tests {
     fn columns_are_as_wide_as_their_longest_cell() {
         let rows = [["Name", "Index", "Last"], ["a-long-name", "1", "x"]];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
-        assert_eq!(aligned(&rows), "Name,        Index,  Last\na-long-name, 1,      x\n");
+        assert_eq!(
+            aligned(&rows),
+            "Name,        Index,  Last\na-long-name, 1,      x\n"
+        );
     }
 }

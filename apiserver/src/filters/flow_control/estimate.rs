@@ -82,7 +82,9 @@ pub(super) fn list(
     seats_max: Option<u32>,
 ) -> WorkEstimate {
     let newest = info.verb == "watch" || reads_newest_state(query);
-    let selects = ["fieldSelector", "labelSelector"].iter().any(|key| !query.text(key).is_empty());
+    let selects = ["fieldSelector", "labelSelector"]
+        .iter()
+        .any(|key| !query.text(key).is_empty());
     let page = match limit(query) {
         0 => stored.objects,
         limit => limit.min(stored.objects),
@@ -93,7 +95,11 @@ pub(super) fn list(
         () => page,
     };
     let bytes = loaded.saturating_mul(stored.mean_bytes);
-    let bytes = if newest { bytes.min(STREAMED_BYTES_MAX) } else { bytes };
+    let bytes = if newest {
+        bytes.min(STREAMED_BYTES_MAX)
+    } else {
+        bytes
+    };
     let seats = u32::try_from(bytes.div_ceil(BYTES_A_SEAT)).unwrap_or(u32::MAX);
     WorkEstimate::of(seats.clamp(1, seats_max.unwrap_or(LIST_SEATS_MAX).clamp(1, LIST_SEATS_MAX)))
 }
@@ -106,7 +112,11 @@ pub(super) fn write(watchers: u32, seats_max: Option<u32>) -> WorkEstimate {
     }
     let wanted = watchers.div_ceil(WATCHERS_A_SEAT);
     let last = wanted.min(seats_max.unwrap_or(WRITE_SEATS_MAX).clamp(1, WRITE_SEATS_MAX));
-    WorkEstimate { initial: 1, last, lingers: EVENT * wanted / last }
+    WorkEstimate {
+        initial: 1,
+        last,
+        lingers: EVENT * wanted / last,
+    }
 }
 
 #[cfg(test)]
@@ -128,25 +138,49 @@ mod tests {
         assert_eq!(seats(MAPS, 0, 0), 1);
         assert_eq!(seats(MAPS, 50, 1000), 1);
         assert_eq!(seats(MAPS, 500, 1000), 5);
-        assert_eq!(seats(MAPS, 10_000, 1000), 10, "a list of the newest state is sent in parts");
+        assert_eq!(
+            seats(MAPS, 10_000, 1000),
+            10,
+            "a list of the newest state is sent in parts"
+        );
         assert_eq!(seats(&past(""), 1000, 1000), 10);
         assert_eq!(seats(&past(""), 1000, 10_000), 100);
         assert_eq!(seats(&past("&limit=100"), 1000, 10_000), 10);
         assert_eq!(seats(&past("&limit=100&labelSelector=a"), 1000, 10_000), 50);
         assert_eq!(seats(&format!("{MAPS}?limit=100&continue=x"), 1000, 10_000), 10);
-        assert_eq!(seats(&format!("{MAPS}?fieldSelector=metadata.name%3Da"), 1000, 1_000_000), 10);
-        assert_eq!(seats(&format!("{MAPS}?fieldSelector=metadata.name%3Da"), 1000, 1000), 1);
+        assert_eq!(
+            seats(
+                &format!("{MAPS}?fieldSelector=metadata.name%3Da"),
+                1000,
+                1_000_000
+            ),
+            10
+        );
+        assert_eq!(
+            seats(&format!("{MAPS}?fieldSelector=metadata.name%3Da"), 1000, 1000),
+            1
+        );
     }
 
     #[test]
     fn the_level_limits_seats_of_a_request() {
-        let stored = ObjectStats { objects: 1000, mean_bytes: 10_000 };
+        let stored = ObjectStats {
+            objects: 1000,
+            mean_bytes: 10_000,
+        };
         let info =
             crate::resources::request::info::parse("GET", "/api/v1/configmaps", &QueryParams::default());
-        assert_eq!(list(&info, &QueryParams::default(), stored, Some(4)), WorkEstimate::of(4));
+        assert_eq!(
+            list(&info, &QueryParams::default(), stored, Some(4)),
+            WorkEstimate::of(4)
+        );
         assert_eq!(
             write(100, Some(2)),
-            WorkEstimate { initial: 1, last: 2, lingers: Duration::from_millis(25) },
+            WorkEstimate {
+                initial: 1,
+                last: 2,
+                lingers: Duration::from_millis(25)
+            },
             "fewer seats, held for longer"
         );
     }
@@ -154,9 +188,30 @@ mod tests {
     #[test]
     fn a_write_holds_seats_while_watches_are_notified() {
         assert_eq!(write(9, None), WorkEstimate::of(1));
-        assert_eq!(write(10, None), WorkEstimate { initial: 1, last: 1, lingers: EVENT });
-        assert_eq!(write(95, None), WorkEstimate { initial: 1, last: 10, lingers: EVENT });
-        assert_eq!(write(1000, None), WorkEstimate { initial: 1, last: 10, lingers: EVENT * 10 });
+        assert_eq!(
+            write(10, None),
+            WorkEstimate {
+                initial: 1,
+                last: 1,
+                lingers: EVENT
+            }
+        );
+        assert_eq!(
+            write(95, None),
+            WorkEstimate {
+                initial: 1,
+                last: 10,
+                lingers: EVENT
+            }
+        );
+        assert_eq!(
+            write(1000, None),
+            WorkEstimate {
+                initial: 1,
+                last: 10,
+                lingers: EVENT * 10
+            }
+        );
     }
 
     #[test]
@@ -164,17 +219,26 @@ mod tests {
         let cost = |method: &str, target: &str| {
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let query = QueryParams::parse(query);
-            RequestCost::of(&crate::resources::request::info::parse(method, path, &query), &query)
+            RequestCost::of(
+                &crate::resources::request::info::parse(method, path, &query),
+                &query,
+            )
         };
         let maps = "/api/v1/namespaces/a/configmaps";
         assert_eq!(cost("GET", maps), RequestCost::List);
         assert_eq!(cost("GET", &format!("{maps}?watch=1")), RequestCost::List);
-        assert_eq!(cost("GET", &format!("{maps}?watch=1&resourceVersion=7")), RequestCost::Plain);
+        assert_eq!(
+            cost("GET", &format!("{maps}?watch=1&resourceVersion=7")),
+            RequestCost::Plain
+        );
         assert_eq!(cost("GET", &format!("{maps}/b")), RequestCost::Plain);
         assert_eq!(cost("POST", maps), RequestCost::Write);
         assert_eq!(cost("DELETE", &format!("{maps}/b")), RequestCost::Write);
         assert_eq!(cost("DELETE", maps), RequestCost::Plain);
-        assert_eq!(cost("POST", "/api/v1/namespaces/a/serviceaccounts/b/token"), RequestCost::Plain);
+        assert_eq!(
+            cost("POST", "/api/v1/namespaces/a/serviceaccounts/b/token"),
+            RequestCost::Plain
+        );
         assert_eq!(cost("POST", "/version"), RequestCost::Plain);
     }
 }

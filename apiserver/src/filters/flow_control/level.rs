@@ -118,9 +118,19 @@ pub(super) fn rejected(
     now: Duration,
 ) -> RejectedRequest {
     flows.counts.reject(rejection);
-    flows.counts.waited_rejected.observe_time(now.saturating_sub(arrived));
-    let retry_after = flows.level.limited.as_ref().map_or(1, |limited| limited.reject(rejection, now));
-    RejectedRequest { flows: Some(flows), retry_after }
+    flows
+        .counts
+        .waited_rejected
+        .observe_time(now.saturating_sub(arrived));
+    let retry_after = flows
+        .level
+        .limited
+        .as_ref()
+        .map_or(1, |limited| limited.reject(rejection, now));
+    RejectedRequest {
+        flows: Some(flows),
+        retry_after,
+    }
 }
 
 impl SeatGuard {
@@ -134,17 +144,31 @@ impl SeatGuard {
         arrived: Duration,
     ) -> Self {
         let is_limited = flows.level.limited.is_some();
-        let started =
-            held.map_or_else(|| if is_limited { clock.now() } else { arrived }, |place| place.seat.started());
+        let started = held.map_or_else(
+            || if is_limited { clock.now() } else { arrived },
+            |place| place.seat.started(),
+        );
         let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
         let (counts, waited) = (&flows.counts, started.saturating_sub(arrived));
         if is_limited {
             counts.waited.observe_time(waited);
         }
-        counts.dispatched.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        counts
+            .dispatched
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         counts.execute(1, seats);
         let clock = clock.clone();
-        Self { clock, flows, watched: None, is_watch, seats, waited, started, held, of_party: [None, None] }
+        Self {
+            clock,
+            flows,
+            watched: None,
+            is_watch,
+            seats,
+            waited,
+            started,
+            held,
+            of_party: [None, None],
+        }
     }
 
     /// The FlowSchema and priority level that apply to the request.
@@ -167,7 +191,11 @@ impl Drop for SeatGuard {
     fn drop(&mut self) {
         let (now, counts) = (self.clock.now(), &self.flows.counts);
         counts.execute(-1, -self.seats);
-        let took = if self.is_watch { &counts.executed_watches } else { &counts.executed };
+        let took = if self.is_watch {
+            &counts.executed_watches
+        } else {
+            &counts.executed
+        };
         took.observe_time(now.saturating_sub(self.started));
         if let (Some(bounded), Some(place)) = (&self.flows.level.limited, self.held) {
             let (entry, due) = {
@@ -188,7 +216,10 @@ fn start_timer(level: &Arc<PriorityLevel>, due: Option<Duration>, clock: &Arc<dy
     let Some(mut at) = due else { return };
     let (level, clock) = (level.clone(), clock.clone());
     tokio::spawn(async move {
-        let bounded = level.limited.as_ref().expect("requests wait only for levels with seats");
+        let bounded = level
+            .limited
+            .as_ref()
+            .expect("requests wait only for levels with seats");
         loop {
             // Timers have a resolution of one millisecond.
             let soon = at.saturating_sub(clock.now()).max(Duration::from_millis(1));
@@ -260,13 +291,25 @@ impl LimitedLevel {
             let mut state = self.state();
             match state.queues.arrive(flow, work, now) {
                 EnqueueOutcome::Dispatched(seat) => {
-                    let entry = ExecutingRequest { flows: flows.clone(), request, seat, arrived: now };
-                    return Ok(OccupiedSeats { seat, index: state.running.add(entry) });
+                    let entry = ExecutingRequest {
+                        flows: flows.clone(),
+                        request,
+                        seat,
+                        arrived: now,
+                    };
+                    return Ok(OccupiedSeats {
+                        seat,
+                        index: state.running.add(entry),
+                    });
                 }
                 EnqueueOutcome::Rejected(rejection) => return Err(rejection),
                 EnqueueOutcome::Queued(ticket) => {
                     let (sender, receiver) = oneshot::channel();
-                    let entry = Some(WaitingRequest { flows: flows.clone(), request, arrived: now });
+                    let entry = Some(WaitingRequest {
+                        flows: flows.clone(),
+                        request,
+                        arrived: now,
+                    });
                     state.waiters.insert(ticket, SeatWaiter { entry, sender });
                     flows.counts.lengths.observe(state.queues.waiting() as u64);
                     (ticket, receiver, state.dispatch(now))
@@ -276,8 +319,15 @@ impl LimitedLevel {
         start_timer(&flows.level, due, clock);
         let (counts, seats) = (&flows.counts, i64::from(work.seats()));
         counts.wait(1, seats);
-        let mut queued =
-            QueuedRequest { level: &flows.level, bounded: self, ticket, receiver, clock, counts, seats };
+        let mut queued = QueuedRequest {
+            level: &flows.level,
+            bounded: self,
+            ticket,
+            receiver,
+            clock,
+            counts,
+            seats,
+        };
         match tokio::time::timeout(wait_max, &mut queued.receiver).await {
             Ok(Ok(place)) => Ok(place),
             _ => Err(RejectReason::TimeOut),
@@ -302,15 +352,27 @@ impl LevelState {
     /// wait for them and no task is waiting for that time yet.
     fn dispatch(&mut self, now: Duration) -> Option<Duration> {
         while let Some((ticket, seat)) = self.queues.next(now) {
-            let Some(SeatWaiter { entry: Some(WaitingRequest { flows, request, arrived }), sender }) =
-                self.waiters.remove(&ticket)
+            let Some(SeatWaiter {
+                entry:
+                    Some(WaitingRequest {
+                        flows,
+                        request,
+                        arrived,
+                    }),
+                sender,
+            }) = self.waiters.remove(&ticket)
             else {
                 self.queues.leave(seat, now);
                 continue;
             };
             let place = OccupiedSeats {
                 seat,
-                index: self.running.add(ExecutingRequest { flows, request, seat, arrived }),
+                index: self.running.add(ExecutingRequest {
+                    flows,
+                    request,
+                    seat,
+                    arrived,
+                }),
             };
             if let Err(place) = sender.send(place) {
                 self.leave(place, now);
@@ -361,10 +423,16 @@ impl PriorityLevel {
     ) -> Arc<Self> {
         let limited = level.limited.map(|config| {
             let (lent, borrowed) = (config.lendable_percent, config.borrowing_percent);
-            (config, SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed))
+            (
+                config,
+                SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed),
+            )
         });
         let same = |known: &&Arc<Self>| {
-            let bounds = known.limited.as_ref().map(|bounded| (bounded.config, bounded.share));
+            let bounds = known
+                .limited
+                .as_ref()
+                .map(|bounded| (bounded.config, bounded.share));
             known.name == level.name && known.uid == level.uid && bounds == limited
         };
         if let Some(known) = known.iter().find(same) {
@@ -380,10 +448,21 @@ impl PriorityLevel {
                 cancelled: 0,
                 is_timer_set: false,
             };
-            LimitedLevel { config, share, state: Mutex::new(state) }
+            LimitedLevel {
+                config,
+                share,
+                state: Mutex::new(state),
+            }
         });
-        let header = HeaderValue::from_str(&level.uid).ok().filter(|uid| !uid.is_empty());
-        Arc::new(Self { name: level.name, uid: level.uid, header, limited })
+        let header = HeaderValue::from_str(&level.uid)
+            .ok()
+            .filter(|uid| !uid.is_empty());
+        Arc::new(Self {
+            name: level.name,
+            uid: level.uid,
+            header,
+            limited,
+        })
     }
 
     /// Changes the number of seats. Does nothing for an exempt level.
@@ -410,7 +489,14 @@ impl PriorityLevel {
         let SeatLimits { nominal, min, max } = bounded.share;
         let queues = &bounded.state().queues;
         let (now, virtual_time) = (queues.seats_max(), queues.virtual_time());
-        Some(SeatMetrics { level: self.name.clone(), nominal, min, max, now, virtual_time })
+        Some(SeatMetrics {
+            level: self.name.clone(),
+            nominal,
+            min,
+            max,
+            now,
+            virtual_time,
+        })
     }
 }
 

@@ -133,9 +133,16 @@ impl FlowControl {
             self.rebalance(&table, arrived);
             table.find(user, info).cloned()
         };
-        let Some(flows) = flows else { return Err(RejectedRequest { flows: None, retry_after: 1 }) };
+        let Some(flows) = flows else {
+            return Err(RejectedRequest {
+                flows: None,
+                retry_after: 1,
+            });
+        };
         let work = self.work(&flows, info, query, stored);
-        let watched = (info.verb == "watch").then(|| self.watches.begin(info, query)).flatten();
+        let watched = (info.verb == "watch")
+            .then(|| self.watches.begin(info, query))
+            .flatten();
         let mut of_party = None;
         if let Some((left, seats)) =
             party.and_then(|party| self.party_seats.of(&flows.level, party, work.seats()))
@@ -145,17 +152,31 @@ impl FlowControl {
             if of_party.is_none() {
                 let waiting = Box::pin(tokio::time::timeout(wait_max, left.acquire_many_owned(seats)));
                 let Ok(taken) = waiting.await else {
-                    return Err(level::rejected(flows, RejectReason::TimeOut, arrived, self.clock.now()));
+                    return Err(level::rejected(
+                        flows,
+                        RejectReason::TimeOut,
+                        arrived,
+                        self.clock.now(),
+                    ));
                 };
                 let now = self.clock.now();
-                (of_party, wait_max, arrived) =
-                    (taken.ok(), wait_max.saturating_sub(now.saturating_sub(arrived)), now);
+                (of_party, wait_max, arrived) = (
+                    taken.ok(),
+                    wait_max.saturating_sub(now.saturating_sub(arrived)),
+                    now,
+                );
             }
         }
         let (mut held, mut spare) = (None, None);
         if let Some(limited) = &flows.level.limited {
-            let request = RequestDigest { user: user.clone(), info: info.clone() };
-            match limited.take_or_wait(&flows, request, work, &self.clock, wait_max, arrived).await {
+            let request = RequestDigest {
+                user: user.clone(),
+                info: info.clone(),
+            };
+            match limited
+                .take_or_wait(&flows, request, work, &self.clock, wait_max, arrived)
+                .await
+            {
                 Ok(seats) => held = Some(seats),
                 Err(rejection) => {
                     let is_spared =
@@ -197,9 +218,9 @@ impl FlowControl {
         let seats_max = flows.level.request_max();
         let work = match RequestCost::of(info, query) {
             RequestCost::Plain => WorkEstimate::of(1),
-            RequestCost::List => {
-                stored().map_or(WorkEstimate::of(1), |stored| estimate::list(info, query, stored, seats_max))
-            }
+            RequestCost::List => stored().map_or(WorkEstimate::of(1), |stored| {
+                estimate::list(info, query, stored, seats_max)
+            }),
             RequestCost::Write => {
                 let watchers = self.watches.count_for(info);
                 flows.counts.watches.observe(u64::from(watchers));
@@ -216,14 +237,22 @@ impl FlowControl {
         let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
         // Of concurrent requests, the one that sets the time continues.
         if !is_time
-            || self.rebalanced_at.compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed).is_err()
+            || self
+                .rebalanced_at
+                .compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed)
+                .is_err()
         {
             return;
         }
-        let limited: Vec<(&Arc<PriorityLevel>, &LimitedLevel)> =
-            table.levels.iter().filter_map(|level| Some((level, level.limited.as_ref()?))).collect();
-        let wanted: Vec<(SeatLimits, u32)> =
-            limited.iter().map(|(_, bounded)| (bounded.share, bounded.state().take_peak())).collect();
+        let limited: Vec<(&Arc<PriorityLevel>, &LimitedLevel)> = table
+            .levels
+            .iter()
+            .filter_map(|level| Some((level, level.limited.as_ref()?)))
+            .collect();
+        let wanted: Vec<(SeatLimits, u32)> = limited
+            .iter()
+            .map(|(_, bounded)| (bounded.share, bounded.state().take_peak()))
+            .collect();
         for ((level, _), seats) in limited.iter().zip(seats::allocate(seats::TOTAL, &wanted)) {
             level.resize(seats, &self.clock);
         }
@@ -244,14 +273,23 @@ impl FlowControl {
     pub(crate) fn counts(&self) -> Vec<(String, String, Arc<FlowSchemaMetrics>)> {
         let table = self.table.load();
         let row = |flows: &Arc<ActiveFlowSchema>| {
-            (flows.schema.name.clone(), flows.level.name.clone(), flows.counts.clone())
+            (
+                flows.schema.name.clone(),
+                flows.level.name.clone(),
+                flows.counts.clone(),
+            )
         };
         table.flows.iter().map(row).collect()
     }
 
     /// The seat numbers of each level.
     pub(crate) fn seats(&self) -> Vec<SeatMetrics> {
-        self.table.load().levels.iter().filter_map(|level| level.seats()).collect()
+        self.table
+            .load()
+            .levels
+            .iter()
+            .filter_map(|level| level.seats())
+            .collect()
     }
 
     /// The debug page `page`, or `None` if there is no such page.
@@ -293,12 +331,20 @@ impl FlowTable {
     fn new<'a>(objects: impl Iterator<Item = &'a Tree>, before: Option<&Self>, now: Duration) -> Self {
         let (schemas, levels): (Vec<&Tree>, Vec<&Tree>) =
             objects.partition(|object| str_at(object, "kind") == "FlowSchema");
-        let levels: Vec<table::PriorityLevelConfiguration> =
-            levels.into_iter().map(table::PriorityLevelConfiguration::read).collect();
-        let sum = levels.iter().filter_map(|level| level.limited).map(|limited| limited.shares).sum();
+        let levels: Vec<table::PriorityLevelConfiguration> = levels
+            .into_iter()
+            .map(table::PriorityLevelConfiguration::read)
+            .collect();
+        let sum = levels
+            .iter()
+            .filter_map(|level| level.limited)
+            .map(|limited| limited.shares)
+            .sum();
         let known = before.map_or(&[][..], |table| &table.levels);
-        let levels: Vec<Arc<PriorityLevel>> =
-            levels.into_iter().map(|level| PriorityLevel::new(level, sum, known, now)).collect();
+        let levels: Vec<Arc<PriorityLevel>> = levels
+            .into_iter()
+            .map(|level| PriorityLevel::new(level, sum, known, now))
+            .collect();
         let mut schemas: Vec<FlowSchema> = schemas.into_iter().map(FlowSchema::read).collect();
         schemas.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
         let flows = schemas.into_iter().filter_map(|schema| {
@@ -307,9 +353,17 @@ impl FlowTable {
                 before.and_then(|table| table.flows.iter().find(|flows| flows.schema.name == schema.name));
             let counts = known.map(|flows| flows.counts.clone()).unwrap_or_default();
             let uid = HeaderValue::from_str(&schema.uid).ok();
-            Some(Arc::new(ActiveFlowSchema { schema, level, counts, uid }))
+            Some(Arc::new(ActiveFlowSchema {
+                schema,
+                level,
+                counts,
+                uid,
+            }))
         });
-        Self { flows: flows.collect(), levels }
+        Self {
+            flows: flows.collect(),
+            levels,
+        }
     }
 
     /// The first FlowSchema that matches a request.
@@ -322,10 +376,15 @@ impl FlowTable {
 /// Number and mean size of the stored objects of a kind in all namespaces.
 pub(crate) fn stored(view: &View, kind: &ServedKind) -> ObjectStats {
     let objects = view.count(&kind.stored_as, None) as u64;
-    let sizes =
-        view.list(&kind.stored_as, None, None).take(SAMPLE).map(|entry| entry.object.bytes.len() as u64);
+    let sizes = view
+        .list(&kind.stored_as, None, None)
+        .take(SAMPLE)
+        .map(|entry| entry.object.bytes.len() as u64);
     let (count, sum) = sizes.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
-    ObjectStats { objects, mean_bytes: sum / count.max(1) }
+    ObjectStats {
+        objects,
+        mean_bytes: sum / count.max(1),
+    }
 }
 
 #[cfg(test)]

@@ -46,7 +46,11 @@ pub(super) struct WorkEstimate {
 impl WorkEstimate {
     /// Work of `initial` seats until the response.
     pub(super) const fn of(initial: u32) -> Self {
-        Self { initial, last: 0, lingers: Duration::ZERO }
+        Self {
+            initial,
+            last: 0,
+            lingers: Duration::ZERO,
+        }
     }
 
     /// The seats held all the time. They are not released between the two phases.
@@ -69,7 +73,11 @@ impl WorkEstimate {
             return self;
         }
         let last = seats_max.max(1);
-        Self { last, lingers: Duration::from_secs_f64(self.after() / f64::from(last)), ..self }
+        Self {
+            last,
+            lingers: Duration::from_secs_f64(self.after() / f64::from(last)),
+            ..self
+        }
     }
 }
 
@@ -300,7 +308,8 @@ impl QueueSet {
         if seat.work.lingers.is_zero() {
             self.release(seat.queue, seats);
         } else {
-            self.lingering.push(Reverse((now + seat.work.lingers, seat.queue, seats)));
+            self.lingering
+                .push(Reverse((now + seat.work.lingers, seat.queue, seats)));
         }
     }
 
@@ -371,7 +380,11 @@ impl QueueSet {
     /// The state of each queue, in order.
     pub(super) fn queue_views(&self) -> impl Iterator<Item = QueueView> {
         self.queues.iter().map(|queue| QueueView {
-            waiting: queue.waiting.iter().map(|waiting| (waiting.ticket, waiting.work)).collect(),
+            waiting: queue
+                .waiting
+                .iter()
+                .map(|waiting| (waiting.ticket, waiting.work))
+                .collect(),
             executing: queue.executing,
             held: queue.held,
             virtual_start: queue.virtual_start,
@@ -385,7 +398,11 @@ impl QueueSet {
 
     fn has_seats(&self, seats: u32) -> bool {
         // A request that needs more seats than the level has runs alone.
-        if seats > self.seats_max { self.executing == 0 } else { self.held + seats <= self.seats_max }
+        if seats > self.seats_max {
+            self.executing == 0
+        } else {
+            self.held + seats <= self.seats_max
+        }
     }
 
     fn release(&mut self, queue: Option<usize>, seats: u32) {
@@ -425,7 +442,10 @@ impl QueueSet {
         let first = usize::try_from(self.next_ticket).unwrap_or_default() % hand.len();
         let (before, after) = hand.split_at(first);
         let work = |index: &&usize| self.queues[**index].sums.work;
-        let least = after.iter().chain(before).min_by(|one, other| work(one).total_cmp(&work(other)));
+        let least = after
+            .iter()
+            .chain(before)
+            .min_by(|one, other| work(one).total_cmp(&work(other)));
         let least = *least.expect("a hand has at least one queue");
         self.hand = hand;
         least
@@ -439,7 +459,11 @@ impl QueueSet {
             queue.virtual_start = self.virtual_time;
             self.busy += 1;
         }
-        queue.push(QueueEntry { ticket, work, arrived: self.virtual_time });
+        queue.push(QueueEntry {
+            ticket,
+            work,
+            arrived: self.virtual_time,
+        });
         queue.limit_virtual_start();
         self.waiting += 1;
         self.waiting_seats += work.seats();
@@ -491,7 +515,11 @@ impl QueueSet {
             queue.limit_virtual_start();
         }
         self.note_peak();
-        SeatAssignment { queue: index, work, started: now }
+        SeatAssignment {
+            queue: index,
+            work,
+            started: now,
+        }
     }
 }
 

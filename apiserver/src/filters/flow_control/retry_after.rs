@@ -18,7 +18,13 @@ pub(super) struct RetryAfter {
 
 impl Default for RetryAfter {
     fn default() -> Self {
-        Self { past: VecDeque::new(), second: 0, count: 0, seconds: 1, grown_at: 0 }
+        Self {
+            past: VecDeque::new(),
+            second: 0,
+            count: 0,
+            seconds: 1,
+            grown_at: 0,
+        }
     }
 }
 
@@ -31,7 +37,11 @@ impl RetryAfter {
         }
         self.past.push_back((self.second, self.count));
         let kept = (2 * self.seconds).min(SECONDS_MAX);
-        while self.past.front().is_some_and(|(past, _)| self.second.saturating_sub(*past) > kept) {
+        while self
+            .past
+            .front()
+            .is_some_and(|(past, _)| self.second.saturating_sub(*past) > kept)
+        {
             self.past.pop_front();
         }
         (self.second, self.count) = (second, 1);
@@ -43,7 +53,10 @@ impl RetryAfter {
     /// less than one per second reduces it by one.
     fn adjust(&mut self) {
         let (now, wait) = (self.second, self.seconds);
-        let recent = self.past.iter().filter(|(past, _)| now.saturating_sub(*past) <= wait);
+        let recent = self
+            .past
+            .iter()
+            .filter(|(past, _)| now.saturating_sub(*past) <= wait);
         let rejected: u64 = recent.map(|(_, count)| count).sum();
         if now.saturating_sub(self.grown_at) >= wait && rejected >= 3 * wait {
             self.seconds = (2 * wait).min(SECONDS_MAX);
@@ -61,7 +74,12 @@ mod tests {
     /// Rejects `count` requests in each of the seconds and returns the last value for each.
     fn reject(retry_after: &mut RetryAfter, seconds: std::ops::Range<u64>, count: usize) -> Vec<u64> {
         seconds
-            .map(|second| (0..count).map(|_| retry_after.reject(second)).last().expect("at least one"))
+            .map(|second| {
+                (0..count)
+                    .map(|_| retry_after.reject(second))
+                    .last()
+                    .expect("at least one")
+            })
             .collect()
     }
 

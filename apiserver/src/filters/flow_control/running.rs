@@ -19,7 +19,10 @@ pub(super) struct RunningRequests<T> {
 
 impl<T> RunningRequests<T> {
     pub(super) fn new() -> Self {
-        Self { entries: Vec::new(), free: Vec::new() }
+        Self {
+            entries: Vec::new(),
+            free: Vec::new(),
+        }
     }
 
     /// Adds a request and returns its index.

@@ -23,7 +23,11 @@ impl SeatLimits {
         let nominal = (total * shares).div_ceil(sum.max(1));
         let lent = (nominal * lendable.min(100) + 50) / 100;
         let max = borrowing.map_or(total, |percent| nominal + (nominal * percent + 50) / 100);
-        Self { nominal, min: nominal - lent, max: max.max(nominal) }
+        Self {
+            nominal,
+            min: nominal - lent,
+            max: max.max(nominal),
+        }
     }
 
     /// Seat limit of one request, if its flow uses `hand` queues.
@@ -49,7 +53,11 @@ pub(super) fn allocate(total: u32, levels: &[(SeatLimits, u32)]) -> Vec<u32> {
     let (mut low, mut high) = (0.0, total);
     for _ in 0..64 {
         let middle = f64::midpoint(low, high);
-        if given(middle).iter().sum::<f64>() > total { high = middle } else { low = middle }
+        if given(middle).iter().sum::<f64>() > total {
+            high = middle
+        } else {
+            low = middle
+        }
     }
     given(low).into_iter().map(rounded).collect()
 }
@@ -70,9 +78,23 @@ mod tests {
     #[test]
     fn seats_are_rounded_up_and_limits_follow_percentages() {
         let system = SeatLimits::of(600, 30, 245, 33, None);
-        assert_eq!(system, SeatLimits { nominal: 74, min: 50, max: 600 });
+        assert_eq!(
+            system,
+            SeatLimits {
+                nominal: 74,
+                min: 50,
+                max: 600
+            }
+        );
         let bounded = SeatLimits::of(600, 10, 245, 0, Some(50));
-        assert_eq!(bounded, SeatLimits { nominal: 25, min: 25, max: 38 });
+        assert_eq!(
+            bounded,
+            SeatLimits {
+                nominal: 25,
+                min: 25,
+                max: 38
+            }
+        );
     }
 
     #[test]
@@ -87,8 +109,15 @@ mod tests {
 
     #[test]
     fn a_request_gets_a_part_of_the_seats() {
-        let share = |nominal| SeatLimits { nominal, min: 0, max: 0 };
-        assert_eq!([5, 50, 49].map(|nominal| share(nominal).request_max(8)), [1, 6, 6]);
+        let share = |nominal| SeatLimits {
+            nominal,
+            min: 0,
+            max: 0,
+        };
+        assert_eq!(
+            [5, 50, 49].map(|nominal| share(nominal).request_max(8)),
+            [1, 6, 6]
+        );
         assert_eq!(share(100).request_max(4), 15);
     }
 }

@@ -31,7 +31,10 @@ impl PriorityLevelConfiguration {
             let number = |path: &str| int_at(tree, path).and_then(|number| u32::try_from(number).ok());
             let count = |field: &str, unset: usize| {
                 let path = format!("spec.limited.limitResponse.queuing.{field}");
-                number(&path).and_then(|count| usize::try_from(count).ok()).unwrap_or(unset).max(1)
+                number(&path)
+                    .and_then(|count| usize::try_from(count).ok())
+                    .unwrap_or(unset)
+                    .max(1)
             };
             let queues = str_at(tree, "spec.limited.limitResponse.type") == "Queue";
             LimitedConfiguration {
@@ -45,7 +48,11 @@ impl PriorityLevelConfiguration {
                 }),
             }
         });
-        Self { name: str_at(tree, "metadata.name").into(), uid: str_at(tree, "metadata.uid").into(), limited }
+        Self {
+            name: str_at(tree, "metadata.name").into(),
+            uid: str_at(tree, "metadata.uid").into(),
+            limited,
+        }
     }
 }
 
@@ -136,9 +143,18 @@ impl FlowSchema {
 impl FlowRule {
     fn read(tree: &Tree) -> Self {
         Self {
-            subjects: list_at(tree, "subjects").iter().filter_map(FlowSubject::read).collect(),
-            resources: list_at(tree, "resourceRules").iter().map(ResourceRule::read).collect(),
-            paths: list_at(tree, "nonResourceRules").iter().map(PathRule::read).collect(),
+            subjects: list_at(tree, "subjects")
+                .iter()
+                .filter_map(FlowSubject::read)
+                .collect(),
+            resources: list_at(tree, "resourceRules")
+                .iter()
+                .map(ResourceRule::read)
+                .collect(),
+            paths: list_at(tree, "nonResourceRules")
+                .iter()
+                .map(PathRule::read)
+                .collect(),
         }
     }
 
@@ -197,11 +213,18 @@ impl ResourceRule {
         let resource = || match info.subresource.as_str() {
             "" => holds(&self.resources, &info.resource),
             subresource => self.resources.iter().any(|one| {
-                one == "*" || one.split_once('/').is_some_and(|whole| whole == (&*info.resource, subresource))
+                one == "*"
+                    || one
+                        .split_once('/')
+                        .is_some_and(|whole| whole == (&*info.resource, subresource))
             }),
         };
         let placed = || {
-            if info.namespace.is_empty() { self.cluster } else { holds(&self.namespaces, &info.namespace) }
+            if info.namespace.is_empty() {
+                self.cluster
+            } else {
+                holds(&self.namespaces, &info.namespace)
+            }
         };
         holds(&self.verbs, &info.verb) && holds(&self.groups, &info.group) && resource() && placed()
     }
@@ -209,7 +232,10 @@ impl ResourceRule {
 
 impl PathRule {
     fn read(tree: &Tree) -> Self {
-        Self { verbs: texts(tree, "verbs"), paths: texts(tree, "nonResourceURLs") }
+        Self {
+            verbs: texts(tree, "verbs"),
+            paths: texts(tree, "nonResourceURLs"),
+        }
     }
 
     fn matches(&self, info: &RequestInfo) -> bool {
@@ -222,7 +248,11 @@ impl PathRule {
 }
 
 fn texts(tree: &Tree, field: &str) -> Vec<String> {
-    list_at(tree, field).iter().filter_map(Tree::as_str).map(str::to_owned).collect()
+    list_at(tree, field)
+        .iter()
+        .filter_map(Tree::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 fn holds(list: &[String], text: &str) -> bool {
@@ -241,13 +271,24 @@ mod tests {
         let of = |kind: &'static str| objects().filter(move |object| str_at(object, "kind") == kind);
         let mut schemas: Vec<FlowSchema> = of("FlowSchema").map(FlowSchema::read).collect();
         schemas.sort_by_key(|schema| schema.precedence);
-        let levels: Vec<PriorityLevelConfiguration> =
-            of("PriorityLevelConfiguration").map(PriorityLevelConfiguration::read).collect();
+        let levels: Vec<PriorityLevelConfiguration> = of("PriorityLevelConfiguration")
+            .map(PriorityLevelConfiguration::read)
+            .collect();
         let info = crate::resources::request::info::parse(method, path, &QueryParams::default());
-        let schema = schemas.iter().find(|schema| schema.matches(user, &info)).expect("catch-all matches");
-        let level = levels.iter().find(|level| level.name == schema.level).expect("it exists");
+        let schema = schemas
+            .iter()
+            .find(|schema| schema.matches(user, &info))
+            .expect("catch-all matches");
+        let level = levels
+            .iter()
+            .find(|level| level.name == schema.level)
+            .expect("it exists");
         let word = if level.limited.is_some() { "" } else { " exempt" };
-        assert_eq!(format!("{} {}{word}", schema.name, level.name), want, "{method} {path}");
+        assert_eq!(
+            format!("{} {}{word}", schema.name, level.name),
+            want,
+            "{method} {path}"
+        );
     }
 
     #[test]
@@ -265,10 +306,20 @@ mod tests {
         check(&UserInfo::node("n1"), "PUT", lease, "system-node-high node-high");
         check(&UserInfo::node("n1"), "GET", pods, "system-nodes system");
         let account = UserInfo::service_account("kube-system", "x", "");
-        check(&account, "GET", pods, "kube-system-service-accounts workload-high");
+        check(
+            &account,
+            "GET",
+            pods,
+            "kube-system-service-accounts workload-high",
+        );
         let account = UserInfo::service_account("default", "x", "");
         check(&account, "GET", pods, "service-accounts workload-low");
-        check(&UserInfo::authenticated("jane", &[]), "GET", pods, "global-default global-default");
+        check(
+            &UserInfo::authenticated("jane", &[]),
+            "GET",
+            pods,
+            "global-default global-default",
+        );
     }
 
     #[test]
@@ -279,7 +330,10 @@ mod tests {
             }))
         };
         let info = |path: &str| crate::resources::request::info::parse("GET", path, &QueryParams::default());
-        let (one, two) = (info("/api/v1/namespaces/a/pods"), info("/api/v1/namespaces/b/pods"));
+        let (one, two) = (
+            info("/api/v1/namespaces/a/pods"),
+            info("/api/v1/namespaces/b/pods"),
+        );
         let (jane, joe) = (UserInfo::new("jane", &[]), UserInfo::new("joe", &[]));
         let (by_user, by_namespace) = (schema("ByUser"), schema("ByNamespace"));
         assert_eq!(by_user.flow(&jane, &one), by_user.flow(&jane, &two));

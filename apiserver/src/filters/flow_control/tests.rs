@@ -55,9 +55,20 @@ async fn send(
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let query = QueryParams::parse(query);
     let info = Arc::new(crate::resources::request::info::parse(method, path, &query));
-    let stored = || Some(ObjectStats { objects: 1000, mean_bytes: 1000 });
-    flow.admit((&Arc::new(UserInfo::new(user, &[])), None), &info, &query, Duration::from_secs(15), stored)
-        .await
+    let stored = || {
+        Some(ObjectStats {
+            objects: 1000,
+            mean_bytes: 1000,
+        })
+    };
+    flow.admit(
+        (&Arc::new(UserInfo::new(user, &[])), None),
+        &info,
+        &query,
+        Duration::from_secs(15),
+        stored,
+    )
+    .await
 }
 
 async fn ask(flow: &FlowControl, user: &str) -> Result<SeatGuard, RejectedRequest> {
@@ -99,7 +110,10 @@ async fn cancelled_and_timed_out_requests_leave_the_queue() {
     assert!(futures::poll!(&mut cancelled).is_pending());
     drop(cancelled);
     assert_eq!(held_and_waiting(&flow), (1, 0));
-    let rejected = ask(&flow, "c").await.err().expect("the paused clock advances to the timeout");
+    let rejected = ask(&flow, "c")
+        .await
+        .err()
+        .expect("the paused clock advances to the timeout");
     assert!(rejected.flows.is_some_and(|flows| flows.schema.name == "all"));
     assert_eq!((rejected.retry_after, held_and_waiting(&flow)), (1, (1, 0)));
     let (_, _, counts) = flow.counts().remove(0);
@@ -128,10 +142,18 @@ async fn an_update_keeps_unchanged_levels() {
     let flow = flow(1, queued());
     let first = ask(&flow, "a").await.ok().expect("a seat is free");
     let same = objects(1, queued());
-    flow.table.store(Arc::new(FlowTable::new(same.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    flow.table.store(Arc::new(FlowTable::new(
+        same.iter(),
+        Some(&flow.table.load()),
+        Duration::ZERO,
+    )));
     assert_eq!(held_and_waiting(&flow), (1, 0));
     let wider = objects(2, queued());
-    flow.table.store(Arc::new(FlowTable::new(wider.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    flow.table.store(Arc::new(FlowTable::new(
+        wider.iter(),
+        Some(&flow.table.load()),
+        Duration::ZERO,
+    )));
     assert_eq!(
         held_and_waiting(&flow),
         (0, 0),
@@ -148,15 +170,27 @@ async fn a_write_holds_seats_while_watches_are_notified() {
     let flow = flow(1, queued());
     let mut watched = Vec::new();
     for _ in 0..25 {
-        let mut granted =
-            send(&flow, "w", "GET", WATCH).await.ok().expect("earlier watches gave back their seats");
+        let mut granted = send(&flow, "w", "GET", WATCH)
+            .await
+            .ok()
+            .expect("earlier watches gave back their seats");
         watched.extend(granted.take_watched());
     }
-    let write = send(&flow, "a", "POST", "/api/v1/namespaces/a/configmaps").await.ok().expect("free");
+    let write = send(&flow, "a", "POST", "/api/v1/namespaces/a/configmaps")
+        .await
+        .ok()
+        .expect("free");
     drop(write);
-    assert_eq!(held_and_waiting(&flow), (1, 0), "three seats for five milliseconds become one for fifteen");
+    assert_eq!(
+        held_and_waiting(&flow),
+        (1, 0),
+        "three seats for five milliseconds become one for fifteen"
+    );
     let before = flow.clock.now();
-    assert!(ask(&flow, "b").await.is_ok(), "a task dispatches the request when the seat becomes free");
+    assert!(
+        ask(&flow, "b").await.is_ok(),
+        "a task dispatches the request when the seat becomes free"
+    );
     let waited = flow.clock.now() - before;
     assert!((15..=17).contains(&waited.as_millis()), "{waited:?}");
     drop(watched);
@@ -167,7 +201,10 @@ async fn a_write_holds_seats_while_watches_are_notified() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
     let flow = flow(600, queued());
-    let watch = send(&flow, "w", "GET", "/api/v1/configmaps?watch=1").await.ok().expect("free");
+    let watch = send(&flow, "w", "GET", "/api/v1/configmaps?watch=1")
+        .await
+        .ok()
+        .expect("free");
     assert_eq!(held_and_waiting(&flow), (10, 0));
     let seats = InitialSeats::new(watch);
     let other = seats.clone();
@@ -181,9 +218,17 @@ async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
 #[tokio::test(start_paused = true)]
 async fn debug_pages_show_levels_queues_and_requests() {
     let flow = flow(1, queued());
-    let runs = send(&flow, "a", "GET", "/api/v1/namespaces/x/pods/p").await.ok().expect("free");
+    let runs = send(&flow, "a", "GET", "/api/v1/namespaces/x/pods/p")
+        .await
+        .ok()
+        .expect("free");
     tokio::time::advance(Duration::from_millis(1500)).await;
-    let mut waits = Box::pin(send(&flow, "b", "PUT", "/apis/apps/v1/namespaces/y/deployments/d/scale"));
+    let mut waits = Box::pin(send(
+        &flow,
+        "b",
+        "PUT",
+        "/apis/apps/v1/namespaces/y/deployments/d/scale",
+    ));
     assert!(futures::poll!(&mut waits).is_pending());
     let cells = |page: &str, details: bool| -> Vec<Vec<String>> {
         let text = flow.dump(page, details).expect("a page");
@@ -191,13 +236,43 @@ async fn debug_pages_show_levels_queues_and_requests() {
         text.lines().map(line).collect()
     };
     let levels = cells("dump_priority_levels", false);
-    assert_eq!(levels[1], ["few", "1", "false", "false", "1", "1", "1", "0", "0", "0"]);
-    assert_eq!(levels[2], ["many", "0", "true", "false", "0", "0", "0", "0", "0", "0"]);
+    assert_eq!(
+        levels[1],
+        ["few", "1", "false", "false", "1", "1", "1", "0", "0", "0"]
+    );
+    assert_eq!(
+        levels[2],
+        ["many", "0", "true", "false", "0", "0", "0", "0", "0", "0"]
+    );
     let queues = cells("dump_queues", false);
-    assert_eq!(queues[1], ["few", "0", "1", "1", "1", "1.50000000ss", "1", "1", "0.00300000ss"]);
+    assert_eq!(
+        queues[1],
+        [
+            "few",
+            "0",
+            "1",
+            "1",
+            "1",
+            "1.50000000ss",
+            "1",
+            "1",
+            "0.00300000ss"
+        ]
+    );
     let requests = cells("dump_requests", true);
     let times = ["1970-01-01T00:00:00Z", "1970-01-01T00:00:01.5Z"];
-    let waiting = ["few", "all", "0", "0", "b", times[1], "1", "0", "0s", "0001-01-01T00:00:00Z"];
+    let waiting = [
+        "few",
+        "all",
+        "0",
+        "0",
+        "b",
+        times[1],
+        "1",
+        "0",
+        "0s",
+        "0001-01-01T00:00:00Z",
+    ];
     assert_eq!(requests[1][..10], waiting);
     assert_eq!(
         requests[1][10..],
@@ -212,7 +287,10 @@ async fn debug_pages_show_levels_queues_and_requests() {
             "scale"
         ]
     );
-    assert_eq!(requests[2][..10], ["few", "all", "0", "-1", "a", times[0], "1", "0", "0s", times[0]]);
+    assert_eq!(
+        requests[2][..10],
+        ["few", "all", "0", "-1", "a", times[0], "1", "0", "0s", times[0]]
+    );
     assert_eq!(cells("dump_requests", false)[1].len(), 10);
     assert_eq!(flow.dump("dump_everything", false), None);
     drop(runs);
@@ -246,7 +324,15 @@ async fn one_party_takes_half_of_the_seats_at_most() {
     let ask = async |name: String| {
         let user = Arc::new(UserInfo::new(&name, &[]));
         let party = crate::filters::parties::party(&user);
-        flow.admit((&user, Some(party)), &info, &query, Duration::from_secs(15), || None).await.ok()
+        flow.admit(
+            (&user, Some(party)),
+            &info,
+            &query,
+            Duration::from_secs(15),
+            || None,
+        )
+        .await
+        .ok()
     };
     let accounts = (0..1000).map(|number| ask(format!("system:serviceaccount:shop:a{number}")));
     let other = async {
@@ -262,21 +348,37 @@ async fn one_party_takes_half_of_the_seats_at_most() {
 async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
     let flow = FlowControl::new(Arc::new(PausedClock(tokio::time::Instant::now())));
     let send = async |node: usize, target: String| {
-        let (user, query) = (Arc::new(UserInfo::node(&node.to_string())), QueryParams::default());
+        let (user, query) = (
+            Arc::new(UserInfo::node(&node.to_string())),
+            QueryParams::default(),
+        );
         let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
-        flow.admit((&user, Some(user.name.as_str())), &info, &query, Duration::from_secs(15), || None)
-            .await
-            .ok()
+        flow.admit(
+            (&user, Some(user.name.as_str())),
+            &info,
+            &query,
+            Duration::from_secs(15),
+            || None,
+        )
+        .await
+        .ok()
     };
     let lease =
         |node: usize| format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}");
     // No renewal ends, so some find the queues full, and the others wait in vain.
     let mut running = futures::future::join_all((0..5000).map(|node| send(node, lease(node)))).await;
     assert_eq!(running.iter().flatten().count(), 5000);
-    assert!(flow.counts().iter().all(|(_, _, counts)| counts.rejections().all(|(_, count)| count == 0)));
+    assert!(
+        flow.counts()
+            .iter()
+            .all(|(_, _, counts)| counts.rejections().all(|(_, count)| count == 0))
+    );
     // Borrowed seats must not let the following requests run.
     flow.rebalanced_at.store(u64::MAX, Ordering::Relaxed);
-    assert!(send(4999, lease(4999)).await.is_none(), "a node has one spare seat");
+    assert!(
+        send(4999, lease(4999)).await.is_none(),
+        "a node has one spare seat"
+    );
     running.pop();
     assert!(send(4999, lease(1)).await.is_none(), "the lease of another node");
     assert!(send(4999, "/api/v1/nodes/4999/status".to_owned()).await.is_none());

@@ -30,7 +30,10 @@ impl WatchTracker {
         let mut counts = self.counts();
         let scope = scope(&counts, info, &info.namespace, &info.name);
         *counts.entry(scope).or_default() += 1;
-        Some(WatchGuard { watches: self.clone(), scope })
+        Some(WatchGuard {
+            watches: self.clone(),
+            scope,
+        })
     }
 
     /// Number of watches that a write notifies: those of all objects, of the namespace and of the object.
@@ -40,7 +43,9 @@ impl WatchTracker {
             return 0;
         }
         let count = |namespace: &str, name: &str| {
-            counts.get(&scope(&counts, info, namespace, name)).map_or(0, |count| *count)
+            counts
+                .get(&scope(&counts, info, namespace, name))
+                .map_or(0, |count| *count)
         };
         let mut sum = count("", "");
         if !info.namespace.is_empty() {
@@ -70,12 +75,18 @@ impl Drop for WatchGuard {
 }
 
 fn scope(counts: &WatchCounts, info: &RequestInfo, namespace: &str, name: &str) -> u64 {
-    counts.hasher().hash_one((&info.group, &info.resource, namespace, name))
+    counts
+        .hasher()
+        .hash_one((&info.group, &info.resource, namespace, name))
 }
 
 fn selects_one_node(query: &QueryParams) -> bool {
     let selector = fields::FieldSelector::parse(query.text("fieldSelector"));
-    selector.is_ok_and(|selector| selector.required("spec.nodeName").is_some_and(|node| !node.is_empty()))
+    selector.is_ok_and(|selector| {
+        selector
+            .required("spec.nodeName")
+            .is_some_and(|node| !node.is_empty())
+    })
 }
 
 #[cfg(test)]
@@ -85,7 +96,10 @@ mod tests {
     fn read(method: &str, target: &str) -> (RequestInfo, QueryParams) {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let query = QueryParams::parse(query);
-        (crate::resources::request::info::parse(method, path, &query), query)
+        (
+            crate::resources::request::info::parse(method, path, &query),
+            query,
+        )
     }
 
     #[test]

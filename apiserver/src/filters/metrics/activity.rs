@@ -75,7 +75,9 @@ impl ActivityTracker {
     pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<ClientActivity> {
         let agent = &agent[..agent.floor_char_boundary(AGENT_CHARS_MAX)];
         let mut clients = lock(&self.clients);
-        if let Some(known) = clients.get(user).and_then(|own| own.iter().find(|client| client.agent == agent))
+        if let Some(known) = clients
+            .get(user)
+            .and_then(|own| own.iter().find(|client| client.agent == agent))
         {
             return known.clone();
         }
@@ -104,7 +106,14 @@ impl ActivityTracker {
             Some(count) => *count += 1,
             None => {
                 *managers
-                    .entry(if managers.len() < MANAGERS_MAX { manager } else { "other" }.to_owned())
+                    .entry(
+                        if managers.len() < MANAGERS_MAX {
+                            manager
+                        } else {
+                            "other"
+                        }
+                        .to_owned(),
+                    )
                     .or_default() += 1
             }
         }
@@ -140,7 +149,10 @@ impl ActivityTracker {
         clients.sort_by_cached_key(|client| std::cmp::Reverse(client.micros.load(Relaxed)));
         let mut watches = self.open_watches();
         watches.sort_by_cached_key(|watch| {
-            (std::cmp::Reverse((watch.lag(now), watch.queued_bytes())), watch.began)
+            (
+                std::cmp::Reverse((watch.lag(now), watch.queued_bytes())),
+                watch.began,
+            )
         });
         let mut writes = self.writes();
         writes.sort_by_key(|(_, _, count)| std::cmp::Reverse(*count));
@@ -156,7 +168,11 @@ impl ActivityTracker {
 
     pub(crate) fn write(&self, now: Timestamp, out: &mut MetricsPage) {
         let name = "kontiki_store_writes_total";
-        out.family(name, "counter", "Number of writes that this server has proposed for clients.");
+        out.family(
+            name,
+            "counter",
+            "Number of writes that this server has proposed for clients.",
+        );
         for (resource, manager, count) in self.writes() {
             out.sample(
                 name,
@@ -165,7 +181,11 @@ impl ActivityTracker {
             );
         }
         let watches = self.open_watches();
-        let lag = watches.iter().map(|watch| watch.lag(now)).max().unwrap_or_default();
+        let lag = watches
+            .iter()
+            .map(|watch| watch.lag(now))
+            .max()
+            .unwrap_or_default();
         out.gauge("kontiki_watch_active", "Number of open watches.", watches.len());
         out.gauge(
             "kontiki_watch_lag_seconds",
@@ -173,14 +193,22 @@ impl ActivityTracker {
             lag.as_secs_f64(),
         );
         let queued: u64 = watches.iter().map(|watch| watch.queued_bytes()).sum();
-        out.gauge("kontiki_watch_queued_bytes", "Size of the events that clients have not read.", queued);
+        out.gauge(
+            "kontiki_watch_queued_bytes",
+            "Size of the events that clients have not read.",
+            queued,
+        );
         out.family(
             "kontiki_watch_cut_total",
             "counter",
             "Number of watches that the server has ended early.",
         );
         for (reason, count) in ["slow", "compacted"].iter().zip(&self.cut) {
-            out.sample("kontiki_watch_cut_total", &label("reason", reason), count.load(Relaxed));
+            out.sample(
+                "kontiki_watch_cut_total",
+                &label("reason", reason),
+                count.load(Relaxed),
+            );
         }
     }
 
@@ -191,7 +219,11 @@ impl ActivityTracker {
     fn writes(&self) -> Vec<(Arc<str>, String, u64)> {
         let mut all = Vec::new();
         for (resource, managers) in &*lock(&self.writes) {
-            all.extend(managers.iter().map(|(manager, count)| (resource.clone(), manager.clone(), *count)));
+            all.extend(
+                managers
+                    .iter()
+                    .map(|(manager, count)| (resource.clone(), manager.clone(), *count)),
+            );
         }
         all
     }
@@ -200,7 +232,8 @@ impl ActivityTracker {
 impl ClientActivity {
     pub(crate) fn answered(&self, code: u16, took: Duration, is_list: bool) {
         self.requests.fetch_add(1, Relaxed);
-        self.micros.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
+        self.micros
+            .fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
         if code >= 400 {
             self.errors.fetch_add(1, Relaxed);
         }
@@ -222,7 +255,9 @@ impl WatchActivity {
     fn lag(&self, now: Timestamp) -> Duration {
         let blocked = Some(self.blocked_ms.load(Relaxed)).filter(|since| *since > 0);
         Duration::from_millis(
-            blocked.and_then(|since| u64::try_from(now.as_millisecond() - since).ok()).unwrap_or(0),
+            blocked
+                .and_then(|since| u64::try_from(now.as_millisecond() - since).ok())
+                .unwrap_or(0),
         )
     }
 
@@ -245,7 +280,9 @@ mod tests {
     #[test]
     fn names_that_clients_choose_take_bounded_room() {
         let (activity, resource) = (ActivityTracker::default(), Arc::from("pods"));
-        activity.client("busy", "kubectl").answered(200, Duration::from_secs(1), false);
+        activity
+            .client("busy", "kubectl")
+            .answered(200, Duration::from_secs(1), false);
         for number in 0..2 * USERS_MAX - 1 {
             activity.client(&number.to_string(), "a");
             activity.client("busy", &format!("{number}{}", "ä".repeat(200)));
@@ -253,7 +290,10 @@ mod tests {
         }
         assert_eq!(lock(&activity.clients).len(), USERS_MAX);
         assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
-        assert_eq!(activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"], "kubectl");
+        assert_eq!(
+            activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"],
+            "kubectl"
+        );
         let mut out = MetricsPage::default();
         activity.write(Timestamp::UNIX_EPOCH, &mut out);
         let text = out.into_string();

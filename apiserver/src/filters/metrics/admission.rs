@@ -26,7 +26,11 @@ struct CounterFamily {
 
 impl CounterFamily {
     const fn new(name: &'static str, help: &'static str) -> Self {
-        Self { name, help, series: Mutex::new(BTreeMap::new()) }
+        Self {
+            name,
+            help,
+            series: Mutex::new(BTreeMap::new()),
+        }
     }
 
     fn add(&self, labels: String) {
@@ -54,13 +58,21 @@ struct HistogramFamily {
 
 impl HistogramFamily {
     const fn new(name: &'static str, help: &'static str, bounds: &'static [f64]) -> Self {
-        Self { name, help, bounds, series: Mutex::new(BTreeMap::new()) }
+        Self {
+            name,
+            help,
+            bounds,
+            series: Mutex::new(BTreeMap::new()),
+        }
     }
 
     fn add(&self, labels: String, took: Duration) {
         let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
         if series.len() < SERIES_MAX || series.contains_key(&labels) {
-            series.entry(labels).or_insert_with(|| Histogram::new(self.bounds)).observe(took);
+            series
+                .entry(labels)
+                .or_insert_with(|| Histogram::new(self.bounds))
+                .observe(took);
         }
     }
 
@@ -196,7 +208,9 @@ fn error_type(error: Option<PolicyErrorType>) -> &'static str {
 impl AdmissionMetrics {
     /// Counts a call of a webhook.
     pub(crate) fn called(&self, asked: &WebhookCall<'_>, answered: WebhookOutcome, took: Duration) {
-        let WebhookCall { webhook, operation, .. } = *asked;
+        let WebhookCall {
+            webhook, operation, ..
+        } = *asked;
         let kind = asked.kind();
         let (code, error, is_refused) = match answered {
             WebhookOutcome::Allowed => (200, "no_error", false),
@@ -204,35 +218,53 @@ impl AdmissionMetrics {
             WebhookOutcome::FailedOpen => (503, "calling_webhook_error", false),
             WebhookOutcome::FailedClosed => (503, "calling_webhook_error", true),
         };
-        if matches!(answered, WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed) {
+        if matches!(
+            answered,
+            WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed
+        ) {
             self.failed.count(&[webhook]);
         }
         if took.as_secs() >= 1 {
             self.slow.count(&[webhook]);
         }
         let of = format!("name=\"{webhook}\",operation=\"{operation}\"");
-        self.requests.add(format!("code=\"{code}\",{of},rejected=\"{is_refused}\",type=\"{kind}\""));
-        self.durations.add(format!("{of},rejected=\"{is_refused}\",type=\"{kind}\""), took);
+        self.requests.add(format!(
+            "code=\"{code}\",{of},rejected=\"{is_refused}\",type=\"{kind}\""
+        ));
+        self.durations
+            .add(format!("{of},rejected=\"{is_refused}\",type=\"{kind}\""), took);
         if is_refused {
             let labels = format!("error_type=\"{error}\",{of},rejection_code=\"{code}\",type=\"{kind}\"");
             self.rejections.add(labels);
         }
         if answered == WebhookOutcome::FailedOpen {
-            self.ignored_failures.add(format!("name=\"{webhook}\",type=\"{kind}\""));
+            self.ignored_failures
+                .add(format!("name=\"{webhook}\",type=\"{kind}\""));
         }
     }
 
     /// Counts a webhook that was not called because of its match conditions.
     pub(crate) fn excluded(&self, asked: &WebhookCall<'_>, has_failed: bool) {
-        let WebhookCall { webhook, operation, .. } = *asked;
+        let WebhookCall {
+            webhook, operation, ..
+        } = *asked;
         let kind = if asked.mutates { "admit" } else { "validate" };
         let labels = format!("kind=\"webhook\",name=\"{webhook}\",operation=\"{operation}\",type=\"{kind}\"");
-        if has_failed { &self.condition_errors } else { &self.condition_exclusions }.add(labels);
+        if has_failed {
+            &self.condition_errors
+        } else {
+            &self.condition_exclusions
+        }
+        .add(labels);
     }
 
     /// Counts a validation that did not accept a request, and what was done.
     pub(crate) fn validated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>, action: &str) {
-        let PolicyCheck { policy, binding, took } = *check;
+        let PolicyCheck {
+            policy,
+            binding,
+            took,
+        } = *check;
         let error = error_type(error);
         let labels = format!(
             "enforcement_action=\"{action}\",error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\""
@@ -243,7 +275,11 @@ impl AdmissionMetrics {
 
     /// Counts a mutation.
     pub(crate) fn mutated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>) {
-        let PolicyCheck { policy, binding, took } = *check;
+        let PolicyCheck {
+            policy,
+            binding,
+            took,
+        } = *check;
         let error = error_type(error);
         let labels = format!("error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\"");
         self.mutations.add(labels.clone());
@@ -271,10 +307,18 @@ mod tests {
     #[test]
     fn calls_and_checks_are_counted_under_the_names_of_upstream() {
         let counters = AdmissionMetrics::default();
-        let asked = WebhookCall { webhook: "a.b.c", mutates: false, operation: "CREATE" };
+        let asked = WebhookCall {
+            webhook: "a.b.c",
+            mutates: false,
+            operation: "CREATE",
+        };
         counters.called(&asked, WebhookOutcome::Refused(799), Duration::from_millis(7));
         counters.called(&asked, WebhookOutcome::FailedOpen, Duration::from_millis(7));
-        let check = PolicyCheck { policy: "p", binding: "b", took: Duration::from_micros(3) };
+        let check = PolicyCheck {
+            policy: "p",
+            binding: "b",
+            took: Duration::from_micros(3),
+        };
         counters.validated(&check, None, "deny");
         counters.mutated(&check, Some(PolicyErrorType::Compile));
         let mut out = MetricsPage::default();

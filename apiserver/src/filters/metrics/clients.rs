@@ -14,10 +14,17 @@ use values::metrics::{Histogram, MetricsPage};
 
 /// Upper bounds of the durations in seconds, as in upstream.
 const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
-const METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+const METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::PATCH,
+    Method::DELETE,
+];
 /// Status codes that are counted separately. Others are counted by their class, such as `5xx`.
-const CODES: [u16; 20] =
-    [200, 201, 202, 400, 401, 403, 404, 405, 406, 409, 410, 413, 415, 422, 429, 500, 501, 502, 503, 504];
+const CODES: [u16; 20] = [
+    200, 201, 202, 400, 401, 403, 404, 405, 406, 409, 410, 413, 415, 422, 429, 500, 501, 502, 503, 504,
+];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// Clients in this process have no address.
 const HOST: &str = "localhost";
@@ -47,7 +54,9 @@ impl ClientMetrics {
             codes: std::array::from_fn(|_| AtomicU64::new(0)),
             durations: Histogram::new(&SECONDS),
         };
-        let counts = Arc::new(ComponentRequests { by_method: std::array::from_fn(|_| method()) });
+        let counts = Arc::new(ComponentRequests {
+            by_method: std::array::from_fn(|_| method()),
+        });
         clients.insert(component.to_owned(), counts.clone());
         counts
     }
@@ -55,7 +64,9 @@ impl ClientMetrics {
 
 impl ComponentRequests {
     fn count(&self, method: usize, status: StatusCode, began: Instant) {
-        let Some(counts) = self.by_method.get(method) else { return };
+        let Some(counts) = self.by_method.get(method) else {
+            return;
+        };
         let known = CODES.iter().position(|code| *code == status.as_u16());
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
         counts.codes[known.unwrap_or(CODES.len() + class)].fetch_add(1, Ordering::Relaxed);
@@ -79,7 +90,9 @@ impl ComponentRequests {
         let name = "rest_client_request_duration_seconds";
         out.family(name, "histogram", "Time until the API server answered.");
         for (method, counts) in METHODS.iter().zip(&self.by_method) {
-            counts.durations.write(name, &format!("host=\"{HOST}\",verb=\"{method}\""), out);
+            counts
+                .durations
+                .write(name, &format!("host=\"{HOST}\",verb=\"{method}\""), out);
         }
     }
 }
@@ -95,8 +108,16 @@ pub struct CountedRequest<F> {
 
 impl<F> CountedRequest<F> {
     pub(crate) fn new(answer: F, counts: Arc<ComponentRequests>, method: &Method) -> Self {
-        let method = METHODS.iter().position(|known| known == method).unwrap_or(METHODS.len());
-        Self { answer, counts, method, began: Instant::now() }
+        let method = METHODS
+            .iter()
+            .position(|known| known == method)
+            .unwrap_or(METHODS.len());
+        Self {
+            answer,
+            counts,
+            method,
+            began: Instant::now(),
+        }
     }
 }
 
@@ -136,6 +157,9 @@ mod tests {
             );
             assert!(text.contains(&line), "{line} in {text}");
         }
-        assert!(text.contains("duration_seconds_count{host=\"localhost\",verb=\"POST\"} 4\n"), "{text}");
+        assert!(
+            text.contains("duration_seconds_count{host=\"localhost\",verb=\"POST\"} 4\n"),
+            "{text}"
+        );
     }
 }

@@ -15,7 +15,10 @@ pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
         .counts()
         .into_iter()
         .map(|(schema, level, counts)| {
-            (format!("flow_schema=\"{schema}\",priority_level=\"{level}\""), counts)
+            (
+                format!("flow_schema=\"{schema}\",priority_level=\"{level}\""),
+                counts,
+            )
         })
         .collect();
     requests(&rows, out);
@@ -27,7 +30,9 @@ pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
 fn requests(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_dispatched_requests_total";
     out.family(name, "counter", "Number of requests that got seats.");
-    each(name, rows, out, |counts| counts.dispatched.load(Ordering::Relaxed));
+    each(name, rows, out, |counts| {
+        counts.dispatched.load(Ordering::Relaxed)
+    });
     let name = "apiserver_flowcontrol_rejected_requests_total";
     out.family(name, "counter", "Number of rejected requests.");
     for (labels, counts) in rows {
@@ -39,9 +44,11 @@ fn requests(rows: &[FlowSeries], out: &mut MetricsPage) {
         out.family(name, "gauge", help);
         each(name, rows, out, value);
     };
-    gauge("apiserver_flowcontrol_current_executing_requests", "Number of executing requests.", |counts| {
-        counts.executing.load(Ordering::Relaxed)
-    });
+    gauge(
+        "apiserver_flowcontrol_current_executing_requests",
+        "Number of executing requests.",
+        |counts| counts.executing.load(Ordering::Relaxed),
+    );
     gauge(
         "apiserver_flowcontrol_current_executing_seats",
         "Number of seats held by executing requests.",
@@ -74,8 +81,20 @@ fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
     out.family(name, "histogram", "Time that requests waited for seats.");
     for (labels, counts) in rows {
-        histogram(name, &format!("{labels},execute=\"true\""), &counts.waited, seconds, out);
-        histogram(name, &format!("{labels},execute=\"false\""), &counts.waited_rejected, seconds, out);
+        histogram(
+            name,
+            &format!("{labels},execute=\"true\""),
+            &counts.waited,
+            seconds,
+            out,
+        );
+        histogram(
+            name,
+            &format!("{labels},execute=\"false\""),
+            &counts.waited_rejected,
+            seconds,
+            out,
+        );
     }
     let name = "apiserver_flowcontrol_request_execution_seconds";
     out.family(
@@ -84,8 +103,20 @@ fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
         "Time that requests held seats. Watches hold them until the initial state is sent.",
     );
     for (labels, counts) in rows {
-        histogram(name, &format!("{labels},type=\"regular\""), &counts.executed, seconds, out);
-        histogram(name, &format!("{labels},type=\"watch\""), &counts.executed_watches, seconds, out);
+        histogram(
+            name,
+            &format!("{labels},type=\"regular\""),
+            &counts.executed,
+            seconds,
+            out,
+        );
+        histogram(
+            name,
+            &format!("{labels},type=\"watch\""),
+            &counts.executed_watches,
+            seconds,
+            out,
+        );
     }
 }
 
@@ -94,8 +125,16 @@ type HistogramSelector = fn(&FlowSchemaMetrics) -> &FlowHistogram;
 
 fn sizes(rows: &[FlowSeries], out: &mut MetricsPage) {
     let families: [(&str, &str, HistogramSelector); 3] = [
-        ("work_estimated_seats", "Estimated number of seats per request.", |counts| &counts.seats),
-        ("watch_count_samples", "Number of watches notified by a write.", |counts| &counts.watches),
+        (
+            "work_estimated_seats",
+            "Estimated number of seats per request.",
+            |counts| &counts.seats,
+        ),
+        (
+            "watch_count_samples",
+            "Number of watches notified by a write.",
+            |counts| &counts.watches,
+        ),
         (
             "request_queue_length_after_enqueue",
             "Number of waiting requests after a request was added.",
@@ -132,16 +171,36 @@ fn seats(flow: &FlowControl, out: &mut MetricsPage) {
         let name = format!("apiserver_flowcontrol_{name}");
         out.family(&name, "gauge", help);
         for seats in &levels {
-            out.sample(&name, &format!("priority_level=\"{}\"", seats.level), value(seats));
+            out.sample(
+                &name,
+                &format!("priority_level=\"{}\"", seats.level),
+                value(seats),
+            );
         }
     };
-    gauge("nominal_limit_seats", "Number of seats by concurrency shares.", |seats| seats.nominal.into());
-    gauge("lower_limit_seats", "Number of seats that are never lent.", |seats| seats.min.into());
-    gauge("upper_limit_seats", "Number of seats including all that can be borrowed.", |seats| {
-        seats.max.into()
-    });
-    gauge("current_limit_seats", "Number of seats after lending and borrowing.", |seats| seats.now.into());
-    gauge("current_r", "Virtual time of the priority level, in seat-seconds per queue.", |seats| {
-        seats.virtual_time
-    });
+    gauge(
+        "nominal_limit_seats",
+        "Number of seats by concurrency shares.",
+        |seats| seats.nominal.into(),
+    );
+    gauge(
+        "lower_limit_seats",
+        "Number of seats that are never lent.",
+        |seats| seats.min.into(),
+    );
+    gauge(
+        "upper_limit_seats",
+        "Number of seats including all that can be borrowed.",
+        |seats| seats.max.into(),
+    );
+    gauge(
+        "current_limit_seats",
+        "Number of seats after lending and borrowing.",
+        |seats| seats.now.into(),
+    );
+    gauge(
+        "current_r",
+        "Virtual time of the priority level, in seat-seconds per queue.",
+        |seats| seats.virtual_time,
+    );
 }

@@ -34,13 +34,21 @@ impl HealthMetrics {
         let all = self.results();
         out.family(LAST, "gauge", "Whether a health check passed when it last ran.");
         for ((name, endpoint), results) in all.iter() {
-            out.sample(LAST, &format!("name={name:?},type={endpoint:?}"), u8::from(results.last_passed));
+            out.sample(
+                LAST,
+                &format!("name={name:?},type={endpoint:?}"),
+                u8::from(results.last_passed),
+            );
         }
         out.family(TOTAL, "counter", "Number of runs of a health check by result.");
         for ((name, endpoint), results) in all.iter() {
             let counts = [("error", results.failed), ("success", results.passed)];
             for (status, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-                out.sample(TOTAL, &format!("name={name:?},status={status:?},type={endpoint:?}"), count);
+                out.sample(
+                    TOTAL,
+                    &format!("name={name:?},status={status:?},type={endpoint:?}"),
+                    count,
+                );
             }
         }
     }

@@ -17,7 +17,10 @@ pub(crate) struct ProcessMemory {
 impl ProcessMemory {
     /// `None` without procfs.
     pub(crate) fn now() -> Option<Self> {
-        Some(Self { process_bytes: memory::resident_bytes()?, host_bytes: memory::host_bytes()? })
+        Some(Self {
+            process_bytes: memory::resident_bytes()?,
+            host_bytes: memory::host_bytes()?,
+        })
     }
 
     pub(crate) fn is_short(&self) -> bool {
@@ -44,11 +47,23 @@ fn limit_for(host_bytes: u64) -> Option<String> {
 #[test]
 fn the_limit_of_a_new_cluster_is_a_quarter_of_a_small_host() {
     let limits = [1 << 20, 2 << 30, 32 << 30].map(limit_for);
-    assert_eq!(limits.each_ref().map(Option::as_deref), [Some("64Mi"), Some("512Mi"), None]);
+    assert_eq!(
+        limits.each_ref().map(Option::as_deref),
+        [Some("64Mi"), Some("512Mi"), None]
+    );
 }
 
 #[test]
 fn memory_is_short_from_three_quarters_of_the_limit() {
-    let is_short = |host_bytes| ProcessMemory { process_bytes: 1_024_000, host_bytes }.is_short();
-    assert_eq!([4_096_000, 1_300_000, 1_400_000].map(is_short), [false, true, false]);
+    let is_short = |host_bytes| {
+        ProcessMemory {
+            process_bytes: 1_024_000,
+            host_bytes,
+        }
+        .is_short()
+    };
+    assert_eq!(
+        [4_096_000, 1_300_000, 1_400_000].map(is_short),
+        [false, true, false]
+    );
 }

@@ -108,7 +108,10 @@ impl RequestLabels {
         let streams = matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
         let verb = match sub {
             Some(_) if streams => VERBS.len() - 1,
-            _ => VERBS.iter().position(|(verb, _)| *verb == info.verb).unwrap_or(VERBS.len() - 2),
+            _ => VERBS
+                .iter()
+                .position(|(verb, _)| *verb == info.verb)
+                .unwrap_or(VERBS.len() - 2),
         };
         let scope = match () {
             () if !info.is_resource => RequestScope::None,
@@ -126,7 +129,10 @@ impl RequestLabels {
             scope,
             dry_run,
         };
-        Self { key, kind: kind.cloned() }
+        Self {
+            key,
+            kind: kind.cloned(),
+        }
     }
 }
 
@@ -134,11 +140,23 @@ impl RequestSeriesKey {
     /// The labels of the same request after its definition has changed; `None` if that has lost the subresource.
     fn moved(self, from: &ServedKind, to: &Arc<ServedKind>) -> Option<RequestLabels> {
         let subresource = match usize::from(self.subresource).checked_sub(1) {
-            Some(at) => 1 + to.subresources.iter().position(|sub| sub.name == from.subresources[at].name)?,
+            Some(at) => {
+                1 + to
+                    .subresources
+                    .iter()
+                    .position(|sub| sub.name == from.subresources[at].name)?
+            }
             None => 0,
         };
-        let key = Self { kind: Some(to.id), subresource: u8::try_from(subresource).ok()?, ..self };
-        Some(RequestLabels { key, kind: Some(to.clone()) })
+        let key = Self {
+            kind: Some(to.id),
+            subresource: u8::try_from(subresource).ok()?,
+            ..self
+        };
+        Some(RequestLabels {
+            key,
+            kind: Some(to.clone()),
+        })
     }
 }
 
@@ -180,13 +198,18 @@ pub(crate) struct RequestLatency {
 
 impl DurationHistogram {
     fn measure(&mut self, took: Duration) {
-        let bucket = BUCKETS_MS.iter().position(|bound| took <= Duration::from_millis(*bound));
+        let bucket = BUCKETS_MS
+            .iter()
+            .position(|bound| took <= Duration::from_millis(*bound));
         self.buckets[bucket.unwrap_or(BUCKETS_MS.len())] += 1;
         self.sum += took;
     }
 
     fn add(&mut self, other: &Self) {
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
+        self.buckets
+            .iter_mut()
+            .zip(other.buckets)
+            .for_each(|(sum, count)| *sum += count);
         self.sum += other.sum;
     }
 }
@@ -265,32 +288,49 @@ impl Default for RequestMetrics {
 impl RequestMetrics {
     fn row<T>(&self, labels: &RequestLabels, act: impl FnOnce(&mut RequestSeries) -> T) -> T {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
-        act(rows
-            .entry(labels.key)
-            .or_insert_with(|| RequestSeries { kind: labels.kind.clone(), ..RequestSeries::default() }))
+        act(rows.entry(labels.key).or_insert_with(|| RequestSeries {
+            kind: labels.kind.clone(),
+            ..RequestSeries::default()
+        }))
     }
 
     /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory. The counters of a
     /// changed one continue. A row with running requests stays until the next call.
     pub(crate) fn retire(&self, catalog: &Catalog) {
         let served = |kind: &ServedKind| {
-            catalog.find(&kind.resource.group, &kind.resource.version, &kind.resource.plural)
+            catalog.find(
+                &kind.resource.group,
+                &kind.resource.version,
+                &kind.resource.plural,
+            )
         };
         let is_outdated = |kind: &ServedKind| served(kind).is_none_or(|served| served.id != kind.id);
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
         let outdated =
             rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
         for (key, row) in Vec::from_iter(outdated) {
-            match row.kind.as_deref().and_then(|kind| key.moved(kind, served(kind)?)) {
+            match row
+                .kind
+                .as_deref()
+                .and_then(|kind| key.moved(kind, served(kind)?))
+            {
                 Some(RequestLabels { key, kind }) => rows
                     .entry(key)
-                    .or_insert_with(|| RequestSeries { kind, ..RequestSeries::default() })
+                    .or_insert_with(|| RequestSeries {
+                        kind,
+                        ..RequestSeries::default()
+                    })
                     .add(&row),
-                None => self.retired.lock().expect("no panic while the lock is held").add(&row),
+                None => self
+                    .retired
+                    .lock()
+                    .expect("no panic while the lock is held")
+                    .add(&row),
             }
         }
         drop(rows);
-        self.activity.retain_resources(&catalog.kinds().iter().map(|kind| &*kind.stored_as).collect());
+        self.activity
+            .retain_resources(&catalog.kinds().iter().map(|kind| &*kind.stored_as).collect());
     }
 
     /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.

@@ -31,19 +31,29 @@ struct CountPeriod {
 
 impl Default for RecentCounts {
     fn default() -> Self {
-        Self { began: Instant::now(), periods: Mutex::default() }
+        Self {
+            began: Instant::now(),
+            periods: Mutex::default(),
+        }
     }
 }
 
 impl RecentCounts {
     pub(crate) fn count(&self, key: &[&str]) {
-        let key: Vec<String> =
-            key.iter().map(|name| name[..name.floor_char_boundary(KEY_CHARS_MAX)].to_owned()).collect();
-        let (number, mut periods) =
-            (self.number(), self.periods.lock().unwrap_or_else(PoisonError::into_inner));
+        let key: Vec<String> = key
+            .iter()
+            .map(|name| name[..name.floor_char_boundary(KEY_CHARS_MAX)].to_owned())
+            .collect();
+        let (number, mut periods) = (
+            self.number(),
+            self.periods.lock().unwrap_or_else(PoisonError::into_inner),
+        );
         let period = &mut periods[(number % PERIODS as u64) as usize];
         if period.number != number {
-            *period = CountPeriod { number, counts: BTreeMap::new() };
+            *period = CountPeriod {
+                number,
+                counts: BTreeMap::new(),
+            };
         }
         if period.counts.len() < KEYS_MAX || period.counts.contains_key(&key) {
             *period.counts.entry(key).or_default() += 1;
@@ -60,7 +70,10 @@ impl RecentCounts {
     pub(crate) fn report(&self) -> Tree {
         let (number, mut sums) = (self.number(), BTreeMap::<Vec<String>, u32>::new());
         let periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
-        for period in periods.iter().filter(|period| period.number + PERIODS as u64 > number) {
+        for period in periods
+            .iter()
+            .filter(|period| period.number + PERIODS as u64 > number)
+        {
             for (key, count) in &period.counts {
                 *sums.entry(key.clone()).or_default() += count;
             }
@@ -68,7 +81,10 @@ impl RecentCounts {
         drop(periods);
         let mut sums = Vec::from_iter(sums);
         sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        sums.into_iter().take(REPORTED_MAX).map(|(key, count)| json!({"key": key, "count": count})).collect()
+        sums.into_iter()
+            .take(REPORTED_MAX)
+            .map(|(key, count)| json!({"key": key, "count": count}))
+            .collect()
     }
 
     fn number(&self) -> u64 {

@@ -26,7 +26,11 @@ pub(crate) struct MetricSources<'a> {
 pub(crate) fn write(server: &MetricSources<'_>, out: &mut MetricsPage) {
     requests(server.requests, out);
     let name = "apiserver_client_certificate_expiration_seconds";
-    out.family(name, "histogram", "Remaining lifetime of client certificates, for each request.");
+    out.family(
+        name,
+        "histogram",
+        "Remaining lifetime of client certificates, for each request.",
+    );
     server.requests.certificates.write(name, "", out);
     server.requests.admission.write(out);
     panics::write(out);
@@ -41,11 +45,16 @@ impl RequestSeriesKey {
     /// Formats the labels that all request metrics have.
     fn text(&self, kind: Option<&ServedKind>) -> String {
         let (group, version, resource) = kind.map_or(("", "", ""), |kind| {
-            (&*kind.resource.group, &*kind.resource.version, &*kind.resource.plural)
+            (
+                &*kind.resource.group,
+                &*kind.resource.version,
+                &*kind.resource.plural,
+            )
         });
         let sub = usize::from(self.subresource).checked_sub(1);
-        let subresource =
-            kind.and_then(|kind| kind.subresources.get(sub?)).map_or("", |subresource| subresource.name);
+        let subresource = kind
+            .and_then(|kind| kind.subresources.get(sub?))
+            .map_or("", |subresource| subresource.name);
         let (_, verb) = VERBS[usize::from(self.verb)];
         let scope = match self.scope {
             RequestScope::None => "",
@@ -65,10 +74,18 @@ fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
     for (key, row) in &*metrics.rows.lock().expect("no panic while the lock is held") {
         rows.entry(key.text(row.kind.as_deref())).or_default().add(row);
     }
-    out.family("apiserver_request_total", "counter", "Number of answered requests.");
+    out.family(
+        "apiserver_request_total",
+        "counter",
+        "Number of answered requests.",
+    );
     for (labels, row) in &rows {
         for (code, count) in &row.codes {
-            out.sample("apiserver_request_total", &format!("code=\"{code}\",{labels}"), count);
+            out.sample(
+                "apiserver_request_total",
+                &format!("code=\"{code}\",{labels}"),
+                count,
+            );
         }
     }
     let name = "apiserver_request_duration_seconds";
@@ -77,12 +94,20 @@ fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
         histogram(name, labels, &row.whole, &BUCKETS_MS, out);
     }
     let name = "apiserver_request_sli_duration_seconds";
-    out.family(name, "histogram", "Response time of requests without the time that they waited for seats.");
+    out.family(
+        name,
+        "histogram",
+        "Response time of requests without the time that they waited for seats.",
+    );
     for (labels, row) in &rows {
         histogram(name, labels, &row.served, &BUCKETS_MS[SLI_FROM..], out);
     }
     ended_early(&rows, out);
-    out.family("apiserver_longrunning_requests", "gauge", "Number of long-running requests in progress.");
+    out.family(
+        "apiserver_longrunning_requests",
+        "gauge",
+        "Number of long-running requests in progress.",
+    );
     for (labels, row) in rows.iter().filter(|(_, row)| row.running > 0) {
         out.sample("apiserver_longrunning_requests", labels, row.running);
     }
@@ -93,14 +118,22 @@ fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
     );
     for (kind, gauge) in [("mutating", &metrics.mutating), ("readOnly", &metrics.reading)] {
         let labels = format!("request_kind=\"{kind}\"");
-        out.sample("apiserver_current_inflight_requests", &labels, gauge.load(Ordering::Relaxed));
+        out.sample(
+            "apiserver_current_inflight_requests",
+            &labels,
+            gauge.load(Ordering::Relaxed),
+        );
     }
 }
 
 /// Requests that the server or the client ended.
 fn ended_early(rows: &BTreeMap<String, RequestSeries>, out: &mut MetricsPage) {
     let name = "apiserver_request_terminations_total";
-    out.family(name, "counter", "Number of requests that were refused or ended because of too much load.");
+    out.family(
+        name,
+        "counter",
+        "Number of requests that were refused or ended because of too much load.",
+    );
     for (labels, row) in rows {
         for (code, count) in [(429, row.refused), (504, row.late)] {
             // The rows of all requests have these values, so that the first such request is seen as an increase.
@@ -108,7 +141,11 @@ fn ended_early(rows: &BTreeMap<String, RequestSeries>, out: &mut MetricsPage) {
         }
     }
     let name = "apiserver_request_aborts_total";
-    out.family(name, "counter", "Number of requests that ended without an answer.");
+    out.family(
+        name,
+        "counter",
+        "Number of requests that ended without an answer.",
+    );
     for (labels, row) in rows {
         out.sample(name, labels, row.aborted);
     }
@@ -116,22 +153,44 @@ fn ended_early(rows: &BTreeMap<String, RequestSeries>, out: &mut MetricsPage) {
 
 /// Writes a histogram with the buckets for `bounds`, which are the last ones of [`BUCKETS_MS`].
 fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64], out: &mut MetricsPage) {
-    let seconds = BUCKETS_MS.iter().map(|bound| Duration::from_millis(*bound).as_secs_f64());
-    let buckets = seconds.zip(cumulative(&times.buckets)).skip(BUCKETS_MS.len() - bounds.len());
-    out.histogram(name, labels, buckets, times.sum.as_secs_f64(), times.buckets.iter().sum());
+    let seconds = BUCKETS_MS
+        .iter()
+        .map(|bound| Duration::from_millis(*bound).as_secs_f64());
+    let buckets = seconds
+        .zip(cumulative(&times.buckets))
+        .skip(BUCKETS_MS.len() - bounds.len());
+    out.histogram(
+        name,
+        labels,
+        buckets,
+        times.sum.as_secs_f64(),
+        times.buckets.iter().sum(),
+    );
 }
 
 fn store(store: &Store, catalog: &Catalog, out: &mut MetricsPage) {
     let view = store.view();
     out.family("apiserver_storage_objects", "gauge", "Number of stored objects.");
-    for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.represents_storage()) {
+    for kind in catalog
+        .kinds()
+        .iter()
+        .filter(|kind| kind.is_stored() && kind.represents_storage())
+    {
         let labels = format!("resource=\"{}\"", kind.stored_as);
-        out.sample("apiserver_storage_objects", &labels, view.count(&kind.stored_as, None));
+        out.sample(
+            "apiserver_storage_objects",
+            &labels,
+            view.count(&kind.stored_as, None),
+        );
     }
 }
 
 fn audit(audit: &Auditor, out: &mut MetricsPage) {
-    out.family("apiserver_audit_event_total", "counter", "Number of audit events, including dropped ones.");
+    out.family(
+        "apiserver_audit_event_total",
+        "counter",
+        "Number of audit events, including dropped ones.",
+    );
     out.sample("apiserver_audit_event_total", "", audit.made());
     out.family(
         "apiserver_audit_error_total",
@@ -140,7 +199,11 @@ fn audit(audit: &Auditor, out: &mut MetricsPage) {
     );
     out.sample("apiserver_audit_error_total", "plugin=\"log\"", audit.lost());
     if let Some(webhook) = &audit.webhook {
-        out.sample("apiserver_audit_error_total", "plugin=\"webhook\"", webhook.lost());
+        out.sample(
+            "apiserver_audit_error_total",
+            "plugin=\"webhook\"",
+            webhook.lost(),
+        );
     }
 }
 
@@ -159,11 +222,21 @@ mod tests {
             metrics.answered(
                 &labels,
                 200,
-                Some(RequestLatency { whole: Duration::from_millis(took), ..RequestLatency::default() }),
+                Some(RequestLatency {
+                    whole: Duration::from_millis(took),
+                    ..RequestLatency::default()
+                }),
             );
         }
         let waited = Duration::from_secs(2);
-        metrics.answered(&labels, 200, Some(RequestLatency { whole: Duration::from_millis(2010), waited }));
+        metrics.answered(
+            &labels,
+            200,
+            Some(RequestLatency {
+                whole: Duration::from_millis(2010),
+                waited,
+            }),
+        );
         metrics.answered(&labels, 403, None);
         metrics.refused(&labels);
         metrics.aborted(&labels);
@@ -171,8 +244,9 @@ mod tests {
         requests(&metrics, &mut out);
         let text = out.into_string();
         let has = |name: &str, more: &str, value: &str| {
-            let mut lines =
-                text.lines().filter(|line| line.starts_with(&format!("apiserver_request_{name}{{")));
+            let mut lines = text
+                .lines()
+                .filter(|line| line.starts_with(&format!("apiserver_request_{name}{{")));
             assert!(
                 lines.any(|line| line.contains(more) && line.ends_with(&format!(" {value}"))),
                 "{name} {more} {value}: {text}"
@@ -189,6 +263,9 @@ mod tests {
         has("total", "code=\"403\"", "1");
         has("terminations_total", "code=\"429\"", "1");
         has("aborts_total", "", "1");
-        assert!(!text.contains("sli_duration_seconds_bucket{le=\"0.005\""), "upstream starts at 50 ms");
+        assert!(
+            !text.contains("sli_duration_seconds_bucket{le=\"0.005\""),
+            "upstream starts at 50 ms"
+        );
     }
 }

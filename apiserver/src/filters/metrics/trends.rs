@@ -66,10 +66,15 @@ impl UsageTrends {
     pub(crate) fn report(&self, node: &str) -> Tree {
         let samples = self.samples();
         let sums = samples.nodes.iter().filter_map(|(time, all)| {
-            let chosen =
-                || all.iter().filter(|(name, _)| node.is_empty() || *name == node).map(|(_, usage)| usage);
+            let chosen = || {
+                all.iter()
+                    .filter(|(name, _)| node.is_empty() || *name == node)
+                    .map(|(_, usage)| usage)
+            };
             let cores: f64 = chosen().map(|usage| usage.cores).sum();
-            let bytes = chosen().map(|usage| usage.memory_bytes).reduce(u64::saturating_add)?;
+            let bytes = chosen()
+                .map(|usage| usage.memory_bytes)
+                .reduce(u64::saturating_add)?;
             Some(json!({"time": time, "count": chosen().count(), "cores": cores, "memoryBytes": bytes}))
         });
         json!({"server": samples.server, "nodes": sums.collect::<Tree>()})
@@ -129,9 +134,13 @@ mod tests {
     #[test]
     fn a_sample_counts_only_its_own_interval() {
         let totals = |milliseconds: &[u64]| {
-            let mut totals =
-                RequestTotals { requests: milliseconds.len() as u64, ..RequestTotals::default() };
-            milliseconds.iter().for_each(|took| totals.durations.measure(Duration::from_millis(*took)));
+            let mut totals = RequestTotals {
+                requests: milliseconds.len() as u64,
+                ..RequestTotals::default()
+            };
+            milliseconds
+                .iter()
+                .for_each(|took| totals.durations.measure(Duration::from_millis(*took)));
             totals
         };
         let since = |now: &[u64]| {
@@ -146,8 +155,19 @@ mod tests {
     fn one_hour_is_kept() {
         let trends = UsageTrends::default();
         for time in 0..1000 {
-            trends.add_server(ServerSample { time, ..ServerSample::default() });
-            let usage = |name: &str| (name.to_owned(), NodeUsage { cores: 0.5, memory_bytes: 3 });
+            trends.add_server(ServerSample {
+                time,
+                ..ServerSample::default()
+            });
+            let usage = |name: &str| {
+                (
+                    name.to_owned(),
+                    NodeUsage {
+                        cores: 0.5,
+                        memory_bytes: 3,
+                    },
+                )
+            };
             trends.add_nodes(time, [usage("a"), usage("b")].into());
         }
         assert_eq!(trends.report("")["server"][0]["time"], 640);

@@ -50,7 +50,11 @@ mod tests {
         for (count, expected) in [(1, [1, 0]), (2, [1, 1]), (3, [1, 1]), (8, [4, 4])] {
             let slots = FairSlots::new(count);
             let take = |party| Vec::from_iter(std::iter::from_fn(|| slots.take(party).now_or_never()));
-            assert_eq!(["eve", "ann"].map(take).map(|turns| turns.len()), expected, "{count}");
+            assert_eq!(
+                ["eve", "ann"].map(take).map(|turns| turns.len()),
+                expected,
+                "{count}"
+            );
         }
     }
 }

@@ -21,8 +21,14 @@ impl Default for NodeStreams {
 impl NodeStreams {
     /// Counts a stream until the result is dropped. Fails with the limit. A party gets half of a tunnel.
     pub(crate) fn add(&self, party: &str, node: &str, has_tunnel: bool) -> Result<ShareGuard, usize> {
-        let count_max = if has_tunnel { tunnel::STREAMS_MAX as usize / 2 } else { DIRECT_MAX };
-        self.0.take_within(format!("{node} {party}"), 1, count_max).ok_or(count_max)
+        let count_max = if has_tunnel {
+            tunnel::STREAMS_MAX as usize / 2
+        } else {
+            DIRECT_MAX
+        };
+        self.0
+            .take_within(format!("{node} {party}"), 1, count_max)
+            .ok_or(count_max)
     }
 }
 
@@ -36,6 +42,9 @@ mod tests {
         let fill = |(party, node)| Vec::from_iter(std::iter::from_fn(|| streams.add(party, node, true).ok()));
         let all = [("eve", "a"), ("ann", "a"), ("eve", "b")].map(fill);
         assert_eq!(all.map(|streams| streams.len()), [125; 3]);
-        assert!(streams.add("eve", "a", true).is_ok(), "streams that have ended no longer count");
+        assert!(
+            streams.add("eve", "a", true).is_ok(),
+            "streams that have ended no longer count"
+        );
     }
 }

@@ -49,17 +49,33 @@ struct PartyLoad {
 
 impl WeightedQueue {
     pub(crate) fn new(weight_max: usize) -> Arc<Self> {
-        Arc::new(Self { weight_max, state: Mutex::default() })
+        Arc::new(Self {
+            weight_max,
+            state: Mutex::default(),
+        })
     }
 
     /// Waits for a turn. However heavy a request is, it leaves a third to others, in which no second one like it fits.
     pub(crate) async fn enter(self: &Arc<Self>, party: &str, weight: usize) -> QueuePermit {
         let (party, weight) = (Arc::<str>::from(party), weight.min(self.weight_max / 3 * 2));
         let (admitted, admission) = oneshot::channel();
-        let place =
-            self.state().push(QueueWaiter { party: party.clone(), weight, admitted }, self.weight_max);
-        let turn = QueuePermit { queue: self.clone(), party, weight, place };
-        admission.await.expect("a waiting request is removed only with its turn");
+        let place = self.state().push(
+            QueueWaiter {
+                party: party.clone(),
+                weight,
+                admitted,
+            },
+            self.weight_max,
+        );
+        let turn = QueuePermit {
+            queue: self.clone(),
+            party,
+            weight,
+            place,
+        };
+        admission
+            .await
+            .expect("a waiting request is removed only with its turn");
         turn
     }
 
@@ -71,8 +87,15 @@ impl WeightedQueue {
 impl Drop for QueuePermit {
     fn drop(&mut self) {
         let mut state = self.queue.state();
-        let weight = if state.waiting.remove(&self.place).is_some() { 0 } else { self.weight };
-        let party = state.parties.get_mut(&self.party).expect("a party exists as long as its requests");
+        let weight = if state.waiting.remove(&self.place).is_some() {
+            0
+        } else {
+            self.weight
+        };
+        let party = state
+            .parties
+            .get_mut(&self.party)
+            .expect("a party exists as long as its requests");
         party.running -= weight;
         party.requests -= 1;
         if party.requests == 0 {
@@ -99,10 +122,15 @@ impl WeightedQueueState {
     }
 
     fn admit(&mut self, weight_max: usize) {
-        while let Some(next) = self.next(weight_max).and_then(|place| self.waiting.remove(&place)) {
+        while let Some(next) = self
+            .next(weight_max)
+            .and_then(|place| self.waiting.remove(&place))
+        {
             self.running += next.weight;
             self.now += (next.weight / self.parties.len()) as u64;
-            self.parties.entry(next.party).and_modify(|party| party.running += next.weight);
+            self.parties
+                .entry(next.party)
+                .and_modify(|party| party.running += next.weight);
             // A request that has given up releases its weight with its turn.
             let _ = next.admitted.send(());
         }

@@ -29,12 +29,19 @@ struct SharesState {
 
 impl PartyShares {
     pub(crate) fn new(total_max: usize) -> Arc<Self> {
-        Arc::new(Self { total_max, state: Mutex::default() })
+        Arc::new(Self {
+            total_max,
+            state: Mutex::default(),
+        })
     }
 
     /// `None` if the party has no room. The amount 0 always fits.
     pub(crate) fn take(self: &Arc<Self>, party: impl Into<Arc<str>>, amount: usize) -> Option<ShareGuard> {
-        let mut share = ShareGuard { shares: self.clone(), party: party.into(), amount: 0 };
+        let mut share = ShareGuard {
+            shares: self.clone(),
+            party: party.into(),
+            amount: 0,
+        };
         share.resize(amount).then_some(share)
     }
 
@@ -45,8 +52,12 @@ impl PartyShares {
         amount: usize,
         held_max: usize,
     ) -> Option<ShareGuard> {
-        self.take(party, amount)
-            .filter(|share| self.state().held.get(&share.party).is_none_or(|held| *held <= held_max))
+        self.take(party, amount).filter(|share| {
+            self.state()
+                .held
+                .get(&share.party)
+                .is_none_or(|held| *held <= held_max)
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, SharesState> {
@@ -62,7 +73,11 @@ impl ShareGuard {
         }
         let (mut state, total_max) = (self.shares.state(), self.shares.total_max);
         let others = state.held.get(&self.party).map_or(0, |held| held - self.amount);
-        let divisor = if state.total < total_max { 2 } else { 2 * CROWDED_DIVISOR };
+        let divisor = if state.total < total_max {
+            2
+        } else {
+            2 * CROWDED_DIVISOR
+        };
         if amount > self.amount && others >= (total_max / divisor).max(1) {
             return false;
         }

@@ -45,19 +45,23 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, csr: &Tree, old: Option<&
             })?;
             restrict_token(review, csr)
         }
-        (AdmissionOperation::Update, Subresource::Approval, Some(old)) => {
-            review.run(AdmissionPlugin::CertificateApproval, |review| authorize(review, "approve", old))
-        }
-        (AdmissionOperation::Update, Subresource::Status, Some(old)) if signs(csr, old) => {
-            review.run(AdmissionPlugin::CertificateSigning, |review| authorize(review, "sign", old))
-        }
+        (AdmissionOperation::Update, Subresource::Approval, Some(old)) => review
+            .run(AdmissionPlugin::CertificateApproval, |review| {
+                authorize(review, "approve", old)
+            }),
+        (AdmissionOperation::Update, Subresource::Status, Some(old)) if signs(csr, old) => review
+            .run(AdmissionPlugin::CertificateSigning, |review| {
+                authorize(review, "sign", old)
+            }),
         _ => Ok(()),
     }
 }
 
 /// Whether an update of the status is an answer of the signer.
 fn signs(csr: &Tree, old: &Tree) -> bool {
-    ["status.certificate", "status.conditions"].iter().any(|path| !tree::same_at(csr, old, path))
+    ["status.certificate", "status.conditions"]
+        .iter()
+        .any(|path| !tree::same_at(csr, old, path))
 }
 
 fn is_request(review: &PluginRequest<'_>) -> bool {
@@ -89,10 +93,18 @@ fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
 fn stamp_conditions(review: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
     let now = clock::seconds(review.context.now);
     let since = |condition: &Tree| {
-        let same = |stored: &&Tree| ["type", "status"].iter().all(|name| stored[*name] == condition[*name]);
+        let same = |stored: &&Tree| {
+            ["type", "status"]
+                .iter()
+                .all(|name| stored[*name] == condition[*name])
+        };
         let stored = tree::list_at(old, "status.conditions").iter().find(same);
         let time = stored.map_or("", |stored| tree::str_at(stored, "lastTransitionTime"));
-        if time.is_empty() { now.clone() } else { time.to_owned() }
+        if time.is_empty() {
+            now.clone()
+        } else {
+            time.to_owned()
+        }
     };
     for condition in tree::list_at_mut(csr, "status.conditions") {
         let transition = since(condition);
@@ -108,7 +120,11 @@ fn restrict_subject(review: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     let request =
         request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
     if request.organizations.iter().any(|group| group == groups::MASTERS) {
-        let text = format!("use of {} signer with {} group is not allowed", signers::CLIENT, groups::MASTERS);
+        let text = format!(
+            "use of {} signer with {} group is not allowed",
+            signers::CLIENT,
+            groups::MASTERS
+        );
         return Err(refuse(review, csr, text));
     }
     Ok(())
@@ -116,7 +132,9 @@ fn restrict_subject(review: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
 
 /// Restricts the names of the nodes that join with a token.
 fn restrict_token(review: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
-    let has_token = TOKEN_GROUPS.iter().any(|group| review.context.user.in_group(group));
+    let has_token = TOKEN_GROUPS
+        .iter()
+        .any(|group| review.context.user.in_group(group));
     if !has_token || tree::str_at(csr, "spec.signerName") != signers::KUBELET_CLIENT {
         return Ok(());
     }
@@ -139,11 +157,19 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, csr: &Tree, node: &str) 
     if request.common_name.strip_prefix("system:node:") == Some(node) {
         return Ok(());
     }
-    Err(refuse(review, csr, format!("can only create a node CSR with CN=system:node:{node}")))
+    Err(refuse(
+        review,
+        csr,
+        format!("can only create a node CSR with CN=system:node:{node}"),
+    ))
 }
 
 pub(super) fn refuse(review: &PluginRequest<'_>, csr: &Tree, text: String) -> ApiError {
-    ApiError::forbidden(&review.kind.group_resource, tree::str_at(csr, "metadata.name"), text)
+    ApiError::forbidden(
+        &review.kind.group_resource,
+        tree::str_at(csr, "metadata.name"),
+        text,
+    )
 }
 
 fn authorize(review: &PluginRequest<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
@@ -162,7 +188,10 @@ pub(super) fn may_use(review: &PluginRequest<'_>, verb: &str, signer: &str) -> b
     let permissions = context.server.permissions();
     let may = |name: &str| {
         let attributes = RequestAttributes::resource(verb, GROUP, "signers").named(name);
-        permissions.authorizer().authorize(&context.user, &attributes).is_allowed()
+        permissions
+            .authorizer()
+            .authorize(&context.user, &attributes)
+            .is_allowed()
     };
     may(signer) || may(&format!("{domain}/*"))
 }

@@ -33,6 +33,10 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 fn allows(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> bool {
     let class = claims::class(object).filter(|class| !class.is_empty() && claims::class(old) == Some(class));
     class
-        .and_then(|class| review.objects().get("storage.k8s.io", "storageclasses", "", class))
+        .and_then(|class| {
+            review
+                .objects()
+                .get("storage.k8s.io", "storageclasses", "", class)
+        })
         .is_some_and(|class| tree::bool_at(&class, "allowVolumeExpansion") == Some(true))
 }

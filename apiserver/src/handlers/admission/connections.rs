@@ -29,7 +29,10 @@ fn options(context: &RequestContext, kind: &ServedKind) -> Tree {
     let (info, query) = (&context.info, &context.query);
     let word = kind.subresource(&info.subresource).map_or("", |sub| &*sub.kind);
     let mut options = json!({"kind": word, "apiVersion": "v1"});
-    for name in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|name| query.flag(name)) {
+    for name in ["stdin", "stdout", "stderr", "tty"]
+        .into_iter()
+        .filter(|name| query.flag(name))
+    {
         options[name] = json!(true);
     }
     let command: Vec<&str> = query.all("command").collect();

@@ -23,9 +23,16 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
     classes.retain(is_default_class);
     let text = |class: &Tree, path: &str| tree::str_at(class, path).to_owned();
     classes.sort_by_key(|class| {
-        (std::cmp::Reverse(text(class, "metadata.creationTimestamp")), text(class, "metadata.name"))
+        (
+            std::cmp::Reverse(text(class, "metadata.creationTimestamp")),
+            text(class, "metadata.name"),
+        )
     });
     if let Some(class) = classes.first() {
-        tree::set(object, "spec.ingressClassName", tree::str_at(class, "metadata.name"));
+        tree::set(
+            object,
+            "spec.ingressClassName",
+            tree::str_at(class, "metadata.name"),
+        );
     }
 }

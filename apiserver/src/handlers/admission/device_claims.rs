@@ -48,7 +48,12 @@ pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
         return Ok(());
     }
     let (word, group) = review.kind.strategy.error_kind();
-    Err(ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors))
+    Err(ApiError::invalid(
+        group,
+        word,
+        tree::str_at(object, "metadata.name"),
+        &errors,
+    ))
 }
 
 fn admin_error(
@@ -57,9 +62,16 @@ fn admin_error(
     requested: Option<String>,
 ) -> Option<field::FieldError> {
     let path = requested?;
-    let namespace = review.objects().core("namespaces", "", tree::str_at(object, "metadata.namespace"));
-    let labels = namespace.as_ref().and_then(|namespace| tree::map_at(namespace, "metadata.labels"));
-    let allowed = labels.and_then(|labels| labels.get(ADMIN_LABEL)).and_then(Tree::as_str) == Some("true");
+    let namespace = review
+        .objects()
+        .core("namespaces", "", tree::str_at(object, "metadata.namespace"));
+    let labels = namespace
+        .as_ref()
+        .and_then(|namespace| tree::map_at(namespace, "metadata.labels"));
+    let allowed = labels
+        .and_then(|labels| labels.get(ADMIN_LABEL))
+        .and_then(Tree::as_str)
+        == Some("true");
     (!allowed).then(|| {
         let text = format!(
             "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
@@ -71,7 +83,11 @@ fn admin_error(
 fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> Option<String> {
     let context = review.context;
     let permissions = context.server.permissions();
-    permissions.authorizer().check(&context.user, attributes).err().map(|refusal| refusal.to_string())
+    permissions
+        .authorizer()
+        .check(&context.user, attributes)
+        .err()
+        .map(|refusal| refusal.to_string())
 }
 
 fn binding_error(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Option<field::FieldError> {
@@ -101,8 +117,11 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
     let own = context.user.extra.get(NODE_NAME).map_or(&[][..], Vec::as_slice);
     let is_local = context.user.as_service_account().is_some()
         && matches!((own, node), ([own], Some(node)) if own == node);
-    let prefixes: &[&str] =
-        if is_local { &["associated-node:", "arbitrary-node:"] } else { &["arbitrary-node:"] };
+    let prefixes: &[&str] = if is_local {
+        &["associated-node:", "arbitrary-node:"]
+    } else {
+        &["arbitrary-node:"]
+    };
     let verbs: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}{verb}")).collect();
     let mut errors = Vec::new();
     for driver in claims::changed_drivers(object, old) {

@@ -62,7 +62,10 @@ impl AdmissionExpression {
     /// Validation has accepted the expression. If it cannot be compiled, for example after an upgrade, its evaluation fails.
     pub(super) fn read(environment: &CelEnvironment, source: &str) -> Self {
         let program = environment.compile(source).map_err(|error| error.to_string());
-        Self { source: source.to_owned(), program }
+        Self {
+            source: source.to_owned(),
+            program,
+        }
     }
 
     /// Whether the expression uses a variable of the request.
@@ -81,7 +84,9 @@ impl AdmissionExpression {
             Err(why) => return Ok(Err(ExpressionError::Compilation(why.clone()))),
         };
         let evaluation = program.evaluate(&values.variables, limits::EXPRESSION);
-        let variables_cost = values.variables_cost.map_or(0, |cost| cost.swap(0, Ordering::Relaxed));
+        let variables_cost = values
+            .variables_cost
+            .map_or(0, |cost| cost.swap(0, Ordering::Relaxed));
         let cost = evaluation.cost.saturating_add(variables_cost);
         *budget = budget.checked_sub(cost).ok_or(OutOfBudget)?;
         Ok(evaluation.result.map_err(|error| ExpressionError::Evaluation {
@@ -104,8 +109,14 @@ pub(super) struct MatchConditions(Vec<AdmissionExpression>);
 
 impl MatchConditions {
     pub(super) fn read(environment: &CelEnvironment, conditions: &[Tree]) -> Self {
-        let sources = conditions.iter().map(|condition| tree::str_at(condition, "expression"));
-        Self(sources.map(|source| AdmissionExpression::read(environment, source)).collect())
+        let sources = conditions
+            .iter()
+            .map(|condition| tree::str_at(condition, "expression"));
+        Self(
+            sources
+                .map(|source| AdmissionExpression::read(environment, source))
+                .collect(),
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -125,7 +136,9 @@ impl MatchConditions {
         }
         errors.dedup();
         if errors.len() > 1 {
-            return Err(ExpressionError::Conditions(errors.iter().map(ToString::to_string).collect()));
+            return Err(ExpressionError::Conditions(
+                errors.iter().map(ToString::to_string).collect(),
+            ));
         }
         errors.pop().map_or(Ok(true), Err)
     }
@@ -181,10 +194,12 @@ impl<'a> ExpressionInputs<'a> {
 
     /// The values for all other expressions.
     pub(super) fn full<'s>(&'s self, params: Option<&'s Tree>, namespace: &'s Tree) -> Variables<'s> {
-        self.plain(params, namespace).with("authorizer", CelValue::authorizer(&self.permissions)).with(
-            "authorizer.requestResource",
-            CelValue::request_resource(&self.permissions, self.check.clone()),
-        )
+        self.plain(params, namespace)
+            .with("authorizer", CelValue::authorizer(&self.permissions))
+            .with(
+                "authorizer.requestResource",
+                CelValue::request_resource(&self.permissions, self.check.clone()),
+            )
     }
 }
 
@@ -208,9 +223,16 @@ impl CelAuthorizer for ExpressionAuthorizer<'_> {
         let account = check.service_account.as_ref();
         let account = account.map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
         let specification = rbac::specification(&specification, Some(account.as_ref().unwrap_or(self.user)));
-        let decision = self.snapshot.authorizer().authorize(&specification.user, &specification.attributes);
+        let decision = self
+            .snapshot
+            .authorizer()
+            .authorize(&specification.user, &specification.attributes);
         let error = decision.error().map(str::to_owned);
-        AuthzDecision { allowed: decision.is_allowed(), reason: decision.reason().to_owned(), error }
+        AuthzDecision {
+            allowed: decision.is_allowed(),
+            reason: decision.reason().to_owned(),
+            error,
+        }
     }
 }
 
@@ -223,40 +245,70 @@ mod tests {
 
     impl CelAuthorizer for Shop {
         fn authorize(&self, check: &AuthzCheck) -> AuthzDecision {
-            AuthzDecision { allowed: check.namespace == "shop", ..AuthzDecision::default() }
+            AuthzDecision {
+                allowed: check.namespace == "shop",
+                ..AuthzDecision::default()
+            }
         }
     }
 
     /// The conditions are separated by `;`.
     fn check(expressions: &str, expect: Result<bool, &str>) {
-        let conditions: Vec<Tree> = expressions.split(';').map(|text| json!({"expression": text})).collect();
+        let conditions: Vec<Tree> = expressions
+            .split(';')
+            .map(|text| json!({"expression": text}))
+            .collect();
         let request = json!({"operation": "CREATE", "namespace": "shop", "userInfo": {"username": "una"}});
         let object = json!({"metadata": {"name": "a"}});
-        let own = AuthzCheck { namespace: "shop".to_owned(), ..AuthzCheck::default() };
+        let own = AuthzCheck {
+            namespace: "shop".to_owned(),
+            ..AuthzCheck::default()
+        };
         let variables = Variables::new()
             .with("object", CelValue::json(&object))
             .with("oldObject", CelValue::Null)
             .with("request", CelValue::json(&request))
             .with("namespaceObject", CelValue::Null)
             .with("authorizer", CelValue::authorizer(&Shop))
-            .with("authorizer.requestResource", CelValue::request_resource(&Shop, own));
+            .with(
+                "authorizer.requestResource",
+                CelValue::request_resource(&Shop, own),
+            );
         let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
-        let held = conditions.hold(&VariableValues { variables, variables_cost: None });
-        assert_eq!(held.map_err(|error| error.to_string()), expect.map_err(str::to_owned), "{expressions}");
+        let held = conditions.hold(&VariableValues {
+            variables,
+            variables_cost: None,
+        });
+        assert_eq!(
+            held.map_err(|error| error.to_string()),
+            expect.map_err(str::to_owned),
+            "{expressions}"
+        );
     }
 
     #[test]
     fn all_conditions_must_hold() {
-        check("object.metadata.name == 'a';request.userInfo.username == 'una'", Ok(true));
-        check("oldObject == null && request.operation == 'CREATE' && namespaceObject == null", Ok(true));
+        check(
+            "object.metadata.name == 'a';request.userInfo.username == 'una'",
+            Ok(true),
+        );
+        check(
+            "oldObject == null && request.operation == 'CREATE' && namespaceObject == null",
+            Ok(true),
+        );
         check("authorizer.requestResource.check('get').allowed()", Ok(true));
-        check("authorizer.group('').resource('pods').namespace('x').check('get').allowed()", Ok(false));
+        check(
+            "authorizer.group('').resource('pods').namespace('x').check('get').allowed()",
+            Ok(false),
+        );
         let failed = "expression 'object.data.x == 1' resulted in error: no such key: data";
         check("object.data.x == 1;true", Err(failed));
         check("object.data.x == 1;false", Ok(false));
         check(
             "object.data.x == 1;object.y",
-            Err(&format!("[{failed}, expression 'object.y' resulted in error: no such key: y]")),
+            Err(&format!(
+                "[{failed}, expression 'object.y' resulted in error: no such key: y]"
+            )),
         );
     }
 
@@ -267,14 +319,23 @@ mod tests {
             let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
             let object = json!({});
             let variables = Variables::new().with("object", CelValue::json(&object));
-            let held = conditions.hold(&VariableValues { variables, variables_cost: None });
+            let held = conditions.hold(&VariableValues {
+                variables,
+                variables_cost: None,
+            });
             held.expect_err("the conditions fail").error_type()
         };
         assert_eq!(error_type(&["1 +"]), PolicyErrorType::Compile);
         assert_eq!(error_type(&["1 +", "1 +"]), PolicyErrorType::Compile);
         assert_eq!(error_type(&["object.y"]), PolicyErrorType::Invalid);
         assert_eq!(error_type(&["1 +", "object.y"]), PolicyErrorType::Invalid);
-        assert_eq!(ExpressionError::from(OutOfBudget).error_type(), PolicyErrorType::OutOfBudget);
-        assert_eq!(ExpressionError::Message(OutOfBudget).error_type(), PolicyErrorType::Invalid);
+        assert_eq!(
+            ExpressionError::from(OutOfBudget).error_type(),
+            PolicyErrorType::OutOfBudget
+        );
+        assert_eq!(
+            ExpressionError::Message(OutOfBudget).error_type(),
+            PolicyErrorType::Invalid
+        );
     }
 }

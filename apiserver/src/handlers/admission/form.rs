@@ -42,7 +42,12 @@ impl<'a> ReviewedForm<'a> {
         kind: &'a ServedKind,
         translated: &'a ConversionCache,
     ) -> Self {
-        Self { sent: target.kind, kind, sub: target.sub, translated }
+        Self {
+            sent: target.kind,
+            kind,
+            sub: target.sub,
+            translated,
+        }
     }
 
     fn is_other_version(&self) -> bool {
@@ -51,7 +56,9 @@ impl<'a> ReviewedForm<'a> {
 
     /// The subresource, if its objects have another kind than its resource.
     fn other_kind(&self) -> Option<&'a SubresourceInfo> {
-        self.kind.subresource(self.sub).filter(|sub| *sub.kind != *self.kind.resource.kind)
+        self.kind
+            .subresource(self.sub)
+            .filter(|sub| *sub.kind != *self.kind.resource.kind)
     }
 
     /// The object as it is seen. It is copied only if it is converted.
@@ -63,17 +70,25 @@ impl<'a> ReviewedForm<'a> {
             return Cow::Owned(self.kind.scale_of(object));
         }
         if self.is_other_version() && self.other_kind().is_none() {
-            return Cow::Owned(self.translated.in_version(self.sent, self.kind, object).unwrap_or_default());
+            return Cow::Owned(
+                self.translated
+                    .in_version(self.sent, self.kind, object)
+                    .unwrap_or_default(),
+            );
         }
         Cow::Borrowed(object)
     }
 
     /// The schema of the object as it is seen; `None` if there is none, for example for the options of a connection.
     pub(super) fn schema(&self) -> Option<&'a Schema> {
-        let Some(sub) = self.other_kind() else { return Some(&self.kind.schema) };
+        let Some(sub) = self.other_kind() else {
+            return Some(&self.kind.schema);
+        };
         let resource = &self.kind.resource;
-        let (group, version) =
-            (or_own(sub.kind_group, &resource.group), or_own(sub.kind_version, &resource.version));
+        let (group, version) = (
+            or_own(sub.kind_group, &resource.group),
+            or_own(sub.kind_version, &resource.version),
+        );
         schema::kind(group, version, &sub.kind)
     }
 
@@ -84,7 +99,9 @@ impl<'a> ReviewedForm<'a> {
         object: &Tree,
         unknown: UnknownFields,
     ) -> Result<Tree, String> {
-        let wanted = self.other_kind().map_or(&*self.kind.resource.kind, |sub| &*sub.kind);
+        let wanted = self
+            .other_kind()
+            .map_or(&*self.kind.resource.kind, |sub| &*sub.kind);
         let kind = tree::str_at(&shown, "kind");
         if kind != wanted {
             return Err(format!("the patch changes the kind to {}", quote(kind)));
@@ -117,7 +134,10 @@ impl<'a> ReviewedForm<'a> {
         if !self.is_other_version() {
             return Ok(shown);
         }
-        Ok(self.translated.in_version(self.kind, self.sent, &shown).unwrap_or_default())
+        Ok(self
+            .translated
+            .in_version(self.kind, self.sent, &shown)
+            .unwrap_or_default())
     }
 }
 
@@ -125,10 +145,16 @@ impl<'a> ReviewedForm<'a> {
 fn names(kind: &ServedKind, sub: &str) -> (Tree, Tree) {
     let resource = &kind.resource;
     let (group, version, word) = match kind.subresource(sub) {
-        Some(sub) => {
-            (or_own(sub.kind_group, &resource.group), or_own(sub.kind_version, &resource.version), &*sub.kind)
-        }
-        None => (resource.group.as_str(), resource.version.as_str(), resource.kind.as_str()),
+        Some(sub) => (
+            or_own(sub.kind_group, &resource.group),
+            or_own(sub.kind_version, &resource.version),
+            &*sub.kind,
+        ),
+        None => (
+            resource.group.as_str(),
+            resource.version.as_str(),
+            resource.kind.as_str(),
+        ),
     };
     (
         json!({"group": group, "version": version, "kind": word}),
@@ -161,7 +187,11 @@ pub(super) fn attributes(write: &ReviewedWrite<'_>, form: ReviewedForm<'_>, obje
         set("requestSubResource", json!(target.sub));
     }
     let own_name = name(write, object);
-    let namespace = if target.is_namespace() { own_name } else { target.namespace };
+    let namespace = if target.is_namespace() {
+        own_name
+    } else {
+        target.namespace
+    };
     for (name, value) in [("name", own_name), ("namespace", namespace)] {
         if !value.is_empty() {
             set(name, json!(value));

@@ -32,7 +32,9 @@ pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> 
     let why = match schema::selectors::names::subdomain_problems(name).first() {
         Some(problem) => Some(format!("the name of the node is invalid: {problem}")),
         None => {
-            context.annotations.add(vec![(JOINING.to_owned(), name.to_owned())]);
+            context
+                .annotations
+                .add(vec![(JOINING.to_owned(), name.to_owned())]);
             taken(review, name, request)
         }
     };
@@ -47,9 +49,12 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
         None => Precondition::Absent(key),
     });
     let node = objects.core("nodes", "", name).unwrap_or_default();
-    let servers = objects.core("configmaps", "kube-system", SERVERS).unwrap_or_default();
-    let mut servers =
-        tree::entries_at(&servers, "data").into_iter().map(|(_, text)| ServerNames::parse(text));
+    let servers = objects
+        .core("configmaps", "kube-system", SERVERS)
+        .unwrap_or_default();
+    let mut servers = tree::entries_at(&servers, "data")
+        .into_iter()
+        .map(|(_, text)| ServerNames::parse(text));
     let known = NodeNameStatus {
         is_of_server: servers.any(|server| server.node.as_deref() == Some(name)),
         // A Node that cannot be read may be Ready.
@@ -62,7 +67,9 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
 
 fn is_ready(node: &Tree) -> bool {
     let conditions = tree::list_at(node, "status.conditions");
-    conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    conditions
+        .iter()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 impl NodeNameStatus<'_> {

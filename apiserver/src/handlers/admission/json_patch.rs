@@ -18,7 +18,11 @@ pub(super) fn apply(object: &mut Tree, operations: &Tree) -> Result<(), JsonPatc
     let mut patcher = JsonPatcher::default();
     for operation in operations.as_array().into_iter().flatten() {
         patcher.apply(object, operation).map_err(|error| JsonPatchError {
-            text: if let PatchError::TooLarge(text) = error { text } else { inapplicable(operation) },
+            text: if let PatchError::TooLarge(text) = error {
+                text
+            } else {
+                inapplicable(operation)
+            },
             is_test: tree::str_at(operation, "op") == "test",
         })?;
     }

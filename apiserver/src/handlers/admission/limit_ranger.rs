@@ -22,7 +22,11 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if !applies(review, old) {
         return Ok(());
     }
-    let check = if review.kind.resource.plural == "pods" { limits::check_pod } else { limits::check_claim };
+    let check = if review.kind.resource.plural == "pods" {
+        limits::check_pod
+    } else {
+        limits::check_claim
+    };
     let name = tree::str_at(object, "metadata.name");
     check(object, &ranges(review))
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))
@@ -33,9 +37,15 @@ fn applies(review: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
     let is_limited = review.kind.resource.group.is_empty()
         && matches!(
             (review.kind.resource.plural.as_str(), review.sub, review.operation),
-            ("pods" | "persistentvolumeclaims", Subresource::None, AdmissionOperation::Create)
-                | ("persistentvolumeclaims", Subresource::None, AdmissionOperation::Update)
-                | ("pods", Subresource::Resize, AdmissionOperation::Update)
+            (
+                "pods" | "persistentvolumeclaims",
+                Subresource::None,
+                AdmissionOperation::Create
+            ) | (
+                "persistentvolumeclaims",
+                Subresource::None,
+                AdmissionOperation::Update
+            ) | ("pods", Subresource::Resize, AdmissionOperation::Update)
         );
     is_limited && old.is_none_or(|old| tree::at(old, "metadata.deletionTimestamp").is_none())
 }

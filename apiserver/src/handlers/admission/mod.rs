@@ -97,7 +97,10 @@ pub(crate) struct AdmissionEffects {
 impl AdmissionEffects {
     /// Effects with one precondition.
     pub(crate) fn requiring(precondition: Precondition) -> Self {
-        Self { preconditions: vec![precondition], operations: Vec::new() }
+        Self {
+            preconditions: vec![precondition],
+            operations: Vec::new(),
+        }
     }
 
     /// The parts of the transaction, with `last` as the last operation. Allocated in their exact size, because the log keeps
@@ -126,7 +129,13 @@ pub(crate) struct WriteAttributes<'a> {
 
 impl<'a> WriteAttributes<'a> {
     fn target(&self) -> WriteTarget<'a> {
-        let Self { context, kind, sub, operation, .. } = *self;
+        let Self {
+            context,
+            kind,
+            sub,
+            operation,
+            ..
+        } = *self;
         let server = &context.server;
         let cluster = AdmissionContext {
             store: &server.store,
@@ -141,14 +150,23 @@ impl<'a> WriteAttributes<'a> {
             switches: &server.config.switches,
             processors: &server.bodies.processors,
         };
-        WriteTarget { kind, sub, operation, namespace: context.namespace(), cluster }
+        WriteTarget {
+            kind,
+            sub,
+            operation,
+            namespace: context.namespace(),
+            cluster,
+        }
     }
 
     /// The reviewers that may change the object or refuse the write, usually none.
     fn reviewers(&self, phase: AdmissionPhase) -> Vec<&'a Arc<dyn AdmissionReviewer>> {
         let server = &self.context.server;
         let view = server.store.view();
-        let configured = server.reviewers.iter().filter(|reviewer| reviewer.is_configured(&view, phase));
+        let configured = server
+            .reviewers
+            .iter()
+            .filter(|reviewer| reviewer.is_configured(&view, phase));
         let concerned = configured.filter(|reviewer| match phase {
             AdmissionPhase::Mutating => reviewer.mutates(&self.target()),
             AdmissionPhase::Validating => reviewer.validates(&self.target()),
@@ -166,7 +184,12 @@ impl<'a> WriteAttributes<'a> {
             target: self.target(),
             name: &self.context.info.path_name,
             user: &self.context.user,
-            dry_run: self.dry_run || self.context.staging.as_ref().is_some_and(|staging| staging.dry_run),
+            dry_run: self.dry_run
+                || self
+                    .context
+                    .staging
+                    .as_ref()
+                    .is_some_and(|staging| staging.dry_run),
             options: options::of(self),
             notes,
             plugins,
@@ -175,8 +198,13 @@ impl<'a> WriteAttributes<'a> {
 
     /// Passes on what the reviewers said.
     fn report(&self, notes: ReviewNotes) {
-        let NoteLists { warnings, annotations } = notes.into_inner();
-        warnings.into_iter().for_each(|text| self.context.warnings.add(text));
+        let NoteLists {
+            warnings,
+            annotations,
+        } = notes.into_inner();
+        warnings
+            .into_iter()
+            .for_each(|text| self.context.warnings.add(text));
         self.context.annotations.add(annotations);
     }
 }
@@ -192,7 +220,14 @@ pub(crate) async fn ask_to_mutate(
     if reviewers.is_empty() {
         return Ok(object);
     }
-    let WriteAttributes { context, kind, sub, operation, dry_run, .. } = subject;
+    let WriteAttributes {
+        context,
+        kind,
+        sub,
+        operation,
+        dry_run,
+        ..
+    } = subject;
     let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
     let plugins = |object: &mut Tree| {
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
@@ -204,8 +239,11 @@ pub(crate) async fn ask_to_mutate(
     let notes = ReviewNotes::default();
     // Boxed, so that what few writes need is not part of every write's future.
     let _span = context.span("mutating admission");
-    let asked =
-        Box::pin(async { tries.mutate(&reviewers, &subject.write(&notes, &plugins), object, old).await });
+    let asked = Box::pin(async {
+        tries
+            .mutate(&reviewers, &subject.write(&notes, &plugins), object, old)
+            .await
+    });
     let outcome = asked.await;
     subject.report(notes);
     outcome
@@ -225,7 +263,9 @@ pub(crate) async fn ask_to_validate(
     let notes = ReviewNotes::default();
     let _span = subject.context.span("validating admission");
     let asked = Box::pin(async {
-        tries.validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old).await
+        tries
+            .validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old)
+            .await
     });
     let outcome = asked.await;
     subject.report(notes);
@@ -243,7 +283,14 @@ pub(crate) async fn ask_to_delete(
         let notes = ReviewNotes::default();
         let _span = subject.context.span("mutating admission");
         let asked = Box::pin(async {
-            tries.mutate(&reviewers, &subject.write(&notes, &|_| Ok(())), Tree::Null, Some(old)).await
+            tries
+                .mutate(
+                    &reviewers,
+                    &subject.write(&notes, &|_| Ok(())),
+                    Tree::Null,
+                    Some(old),
+                )
+                .await
         });
         let outcome = asked.await;
         subject.report(notes);
@@ -255,8 +302,10 @@ pub(crate) async fn ask_to_delete(
 /// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
 /// connection. Returns it with their changes.
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
-    let (mutating, validating) =
-        (subject.reviewers(AdmissionPhase::Mutating), subject.reviewers(AdmissionPhase::Validating));
+    let (mutating, validating) = (
+        subject.reviewers(AdmissionPhase::Mutating),
+        subject.reviewers(AdmissionPhase::Validating),
+    );
     if mutating.is_empty() && validating.is_empty() {
         return Ok(object);
     }
@@ -310,7 +359,15 @@ impl<'a> PluginRequest<'a> {
         dry_run: bool,
         effects: &'a mut AdmissionEffects,
     ) -> Self {
-        Self { context, kind, sub, operation, view, dry_run, effects }
+        Self {
+            context,
+            kind,
+            sub,
+            operation,
+            view,
+            dry_run,
+            effects,
+        }
     }
 
     /// Makes the store refuse the write unless the precondition holds.
@@ -329,7 +386,11 @@ impl<'a> PluginRequest<'a> {
         plugin: AdmissionPlugin,
         run: impl FnOnce(&mut Self) -> ApiResult<()>,
     ) -> ApiResult<()> {
-        if self.context.server.config.switches.has(plugin) { run(self) } else { Ok(()) }
+        if self.context.server.config.switches.has(plugin) {
+            run(self)
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs a plugin that only changes the object, if it is enabled.
@@ -359,21 +420,36 @@ impl<'a> PluginRequest<'a> {
 
 /// Runs the plugins that change the object, in upstream's order.
 pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(AdmissionPlugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
-    review.run(AdmissionPlugin::LimitRanger, |review| limit_ranger::mutate(review, object, old))?;
-    review.run(AdmissionPlugin::ServiceAccount, |review| service_account::mutate(review, object))?;
-    review.run(AdmissionPlugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
-    review.change(AdmissionPlugin::TaintNodesByCondition, |review| taint_nodes::mutate(review, object));
-    review.change(AdmissionPlugin::AlwaysPullImages, |review| optional::pull_always(review, object, old));
-    review.run(AdmissionPlugin::Priority, |review| priority::mutate(review, object, old))?;
+    review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
+        namespace_lifecycle::admit(review, object)
+    })?;
+    review.run(AdmissionPlugin::LimitRanger, |review| {
+        limit_ranger::mutate(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::ServiceAccount, |review| {
+        service_account::mutate(review, object)
+    })?;
+    review.run(AdmissionPlugin::NodeRestriction, |review| {
+        node_restriction::admit(review, object, old)
+    })?;
+    review.change(AdmissionPlugin::TaintNodesByCondition, |review| {
+        taint_nodes::mutate(review, object)
+    });
+    review.change(AdmissionPlugin::AlwaysPullImages, |review| {
+        optional::pull_always(review, object, old)
+    });
+    review.run(AdmissionPlugin::Priority, |review| {
+        priority::mutate(review, object, old)
+    })?;
     review.change(AdmissionPlugin::DefaultTolerationSeconds, |review| {
         default_tolerations::mutate(review, object)
     });
     review.change(AdmissionPlugin::ExtendedResourceToleration, |review| {
         optional::tolerate_resources(review, object)
     });
-    review
-        .change(AdmissionPlugin::DefaultIngressClass, |review| default_ingress_class::mutate(review, object));
+    review.change(AdmissionPlugin::DefaultIngressClass, |review| {
+        default_ingress_class::mutate(review, object)
+    });
     let is_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
     let protection = if is_group {
         AdmissionPlugin::PodGroupProtection
@@ -381,9 +457,15 @@ pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Opt
         AdmissionPlugin::StorageObjectInUseProtection
     };
     review.change(protection, |review| storage_protection::mutate(review, object));
-    review.run(AdmissionPlugin::RuntimeClass, |review| runtime_class::mutate(review, object))?;
-    review.change(AdmissionPlugin::DefaultStorageClass, |review| storage_class::mutate(review, object));
-    review.change(AdmissionPlugin::PodTopologyLabels, |review| topology_labels::mutate(review, object));
+    review.run(AdmissionPlugin::RuntimeClass, |review| {
+        runtime_class::mutate(review, object)
+    })?;
+    review.change(AdmissionPlugin::DefaultStorageClass, |review| {
+        storage_class::mutate(review, object)
+    });
+    review.change(AdmissionPlugin::PodTopologyLabels, |review| {
+        topology_labels::mutate(review, object)
+    });
     rehearsal::mutate(review, object, old);
     Ok(())
 }
@@ -409,10 +491,12 @@ pub(crate) fn release(review: &mut PluginRequest<'_>, old: &Tree) {
 /// Plugins that accept or refuse the object, after the strategy has validated it.
 pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if review.operation == AdmissionOperation::Delete {
-        review
-            .run(AdmissionPlugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
-        review
-            .run(AdmissionPlugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
+        review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
+            namespace_lifecycle::admit(review, object)
+        })?;
+        review.run(AdmissionPlugin::NodeRestriction, |review| {
+            node_restriction::admit(review, object, old)
+        })?;
     }
     let switches = &review.context.server.config.switches;
     if !switches.allows_privileged {
@@ -421,21 +505,33 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     review.run(AdmissionPlugin::LimitPodHardAntiAffinityTopology, |review| {
         optional::limit_anti_affinity(review, object)
     })?;
-    review.run(AdmissionPlugin::LimitRanger, |review| limit_ranger::validate(review, object, old))?;
-    review.run(AdmissionPlugin::PodSecurity, |review| pod_security::validate(review, object, old))?;
-    review.run(AdmissionPlugin::Priority, |review| priority::validate(review, object))?;
+    review.run(AdmissionPlugin::LimitRanger, |review| {
+        limit_ranger::validate(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::PodSecurity, |review| {
+        pod_security::validate(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::Priority, |review| {
+        priority::validate(review, object)
+    })?;
     review.run(AdmissionPlugin::OwnerReferencesPermissionEnforcement, |review| {
         owner_permissions::validate(review, object, old)
     })?;
     review.run(AdmissionPlugin::PersistentVolumeClaimResize, |review| {
         claim_resize::validate(review, object, old)
     })?;
-    review.run(AdmissionPlugin::RuntimeClass, |review| runtime_class::validate(review, object))?;
-    review.run(AdmissionPlugin::PodGroupWorkloadExists, |review| pod_group::validate(review, object))?;
+    review.run(AdmissionPlugin::RuntimeClass, |review| {
+        runtime_class::validate(review, object)
+    })?;
+    review.run(AdmissionPlugin::PodGroupWorkloadExists, |review| {
+        pod_group::validate(review, object)
+    })?;
     review.run(AdmissionPlugin::NodeDeclaredFeatureValidator, |review| {
         node_features::validate(review, object, old)
     })?;
-    review.run(AdmissionPlugin::PodResizeValidator, |review| pod_resize::validate(review, object, old))?;
+    review.run(AdmissionPlugin::PodResizeValidator, |review| {
+        pod_resize::validate(review, object, old)
+    })?;
     certificates::validate(review, object, old)?;
     review.run(AdmissionPlugin::ClusterTrustBundleAttest, |review| {
         pod_certificates::attest(review, object, old)
@@ -444,7 +540,9 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     review.run(AdmissionPlugin::DenyServiceExternalIPs, |review| {
         optional::deny_external_ips(review, object, old)
     })?;
-    review.run(AdmissionPlugin::NodeRestriction, |review| node_claims::validate(review, object, old))?;
+    review.run(AdmissionPlugin::NodeRestriction, |review| {
+        node_claims::validate(review, object, old)
+    })?;
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
     if switches.is_standalone() {
@@ -459,7 +557,9 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
 /// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because
 /// quotas are the last of upstream's plugins.
 pub(crate) fn charge(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(AdmissionPlugin::ResourceQuota, |review| resource_quota::validate(review, object, old))
+    review.run(AdmissionPlugin::ResourceQuota, |review| {
+        resource_quota::validate(review, object, old)
+    })
 }
 
 #[cfg(test)]

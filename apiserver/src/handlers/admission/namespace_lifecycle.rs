@@ -72,7 +72,10 @@ pub(super) fn admit_binding(
 /// The attribute of an active namespace. Shared with the stored object where possible, so that the log keeps no copy for every
 /// create.
 fn active(namespace: &StoredObject) -> (Arc<str>, Arc<str>) {
-    let own = namespace.attributes.iter().find(|(name, value)| &**name == PHASE && &**value == ACTIVE);
+    let own = namespace
+        .attributes
+        .iter()
+        .find(|(name, value)| &**name == PHASE && &**value == ACTIVE);
     own.cloned().unwrap_or_else(|| (PHASE.into(), ACTIVE.into()))
 }
 
@@ -82,7 +85,10 @@ pub(super) fn is_active(namespace: &StoredObject) -> bool {
 
 /// Whether a stored namespace has a phase. Called for every create, so the object is not decoded.
 fn is_in_phase(namespace: &StoredObject, phase: &str) -> bool {
-    namespace.attributes.iter().any(|(name, value)| &**name == PHASE && &**value == phase)
+    namespace
+        .attributes
+        .iter()
+        .any(|(name, value)| &**name == PHASE && &**value == phase)
 }
 
 fn terminating(kind: &ServedKind, object: &Tree, namespace: &str) -> ApiError {

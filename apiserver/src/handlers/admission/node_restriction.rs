@@ -14,11 +14,19 @@ use schema::Tree;
 
 pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
-    let Some(node) = access::node::identity(&context.user) else { return Ok(()) };
+    let Some(node) = access::node::identity(&context.user) else {
+        return Ok(());
+    };
     let permissions = context.server.permissions();
-    let objects = RestrictionLookup { objects: review.objects(), permissions: &permissions };
+    let objects = RestrictionLookup {
+        objects: review.objects(),
+        permissions: &permissions,
+    };
     let name = match context.info.path_name.as_str() {
-        "" => object.pointer("/metadata/name").and_then(Tree::as_str).unwrap_or_default(),
+        "" => object
+            .pointer("/metadata/name")
+            .and_then(Tree::as_str)
+            .unwrap_or_default(),
         name => name,
     };
     let write = NodeWrite {
@@ -62,8 +70,13 @@ impl restriction::RestrictionObjects for RestrictionLookup<'_> {
     }
 
     fn driver_audiences(&self, pod: &Tree) -> Vec<String> {
-        let volumes = pod["spec"]["volumes"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let drivers = volumes.iter().filter_map(|volume| self.objects.driver(pod, volume));
+        let volumes = pod["spec"]["volumes"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let drivers = volumes
+            .iter()
+            .filter_map(|volume| self.objects.driver(pod, volume));
         let wanted = drivers.filter_map(|name| {
             let driver = self.objects.get("storage.k8s.io", "csidrivers", "", &name)?;
             driver["spec"]["tokenRequests"].as_array().cloned()

@@ -26,8 +26,9 @@ pub(super) fn pull_always(review: &PluginRequest<'_>, pod: &mut Tree, old: Optio
             container["imagePullPolicy"] = json!(ALWAYS);
         }
     }
-    for image in
-        tree::list_at_mut(pod, "spec.volumes").iter_mut().filter_map(|volume| volume.get_mut("image"))
+    for image in tree::list_at_mut(pod, "spec.volumes")
+        .iter_mut()
+        .filter_map(|volume| volume.get_mut("image"))
     {
         image["pullPolicy"] = json!(ALWAYS);
     }
@@ -39,12 +40,21 @@ pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
         return;
     }
     let containers = ["spec.containers", "spec.initContainers"].map(|list| tree::list_at(pod, list));
-    let requests = containers.into_iter().flatten().filter_map(|one| tree::map_at(one, "resources.requests"));
-    let names: BTreeSet<&String> =
-        requests.flat_map(|all| all.keys()).filter(|name| is_extended(name)).collect();
-    let wanted = names.iter().map(|name| json!({"key": name, "operator": "Exists", "effect": "NoSchedule"}));
+    let requests = containers
+        .into_iter()
+        .flatten()
+        .filter_map(|one| tree::map_at(one, "resources.requests"));
+    let names: BTreeSet<&String> = requests
+        .flat_map(|all| all.keys())
+        .filter(|name| is_extended(name))
+        .collect();
+    let wanted = names
+        .iter()
+        .map(|name| json!({"key": name, "operator": "Exists", "effect": "NoSchedule"}));
     let present = tree::list_at(pod, "spec.tolerations");
-    let added: Vec<Tree> = wanted.filter(|toleration| !present.contains(toleration)).collect();
+    let added: Vec<Tree> = wanted
+        .filter(|toleration| !present.contains(toleration))
+        .collect();
     if !added.is_empty() {
         let all = [present, &added].concat();
         tree::set(pod, "spec.tolerations", all);
@@ -54,8 +64,13 @@ pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
 /// LimitPodHardAntiAffinityTopology: a pod can keep others only from its own node.
 pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
     const TERMS: &str = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution";
-    let mut keys = tree::list_at(pod, TERMS).iter().map(|term| tree::str_at(term, "topologyKey"));
-    match keys.find(|key| *key != HOSTNAME).filter(|_| writes(review, "pods")) {
+    let mut keys = tree::list_at(pod, TERMS)
+        .iter()
+        .map(|term| tree::str_at(term, "topologyKey"));
+    match keys
+        .find(|key| *key != HOSTNAME)
+        .filter(|_| writes(review, "pods"))
+    {
         None => Ok(()),
         Some(key) => {
             let text = format!(
@@ -72,10 +87,20 @@ pub(super) fn deny_external_ips(
     service: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
-    let before = old.map(|old| tree::strings_at(old, "spec.externalIPs")).unwrap_or_default();
-    let adds = || tree::strings_at(service, "spec.externalIPs").iter().any(|ip| !before.contains(ip));
+    let before = old
+        .map(|old| tree::strings_at(old, "spec.externalIPs"))
+        .unwrap_or_default();
+    let adds = || {
+        tree::strings_at(service, "spec.externalIPs")
+            .iter()
+            .any(|ip| !before.contains(ip))
+    };
     if writes(review, "services") && adds() {
-        return Err(forbidden(review, service, "Use of external IPs is denied by admission control".into()));
+        return Err(forbidden(
+            review,
+            service,
+            "Use of external IPs is denied by admission control".into(),
+        ));
     }
     Ok(())
 }
@@ -100,27 +125,46 @@ pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> Ap
                 let path = field::FieldPath::new(place);
                 let path = path.item(list, index);
                 let path = path.child("securityContext");
-                errors.push(field::forbidden(&path.child("privileged"), "disallowed by cluster policy"));
+                errors.push(field::forbidden(
+                    &path.child("privileged"),
+                    "disallowed by cluster policy",
+                ));
             }
         }
     }
     if errors.is_empty() {
         return Ok(());
     }
-    Err(ApiError::invalid(&resource.group, &resource.kind, tree::str_at(object, "metadata.name"), &errors))
+    Err(ApiError::invalid(
+        &resource.group,
+        &resource.kind,
+        tree::str_at(object, "metadata.name"),
+        &errors,
+    ))
 }
 
 /// Whether an object of this core resource is created or updated.
 fn writes(review: &PluginRequest<'_>, plural: &str) -> bool {
     review.is_core(plural)
-        && matches!(review.operation, AdmissionOperation::Create | AdmissionOperation::Update)
+        && matches!(
+            review.operation,
+            AdmissionOperation::Create | AdmissionOperation::Update
+        )
 }
 
 fn images(pod: &Tree) -> BTreeSet<&str> {
-    let containers = CONTAINERS.into_iter().flat_map(|list| tree::list_at(&pod["spec"], list));
-    containers.map(|container| tree::str_at(container, "image")).collect()
+    let containers = CONTAINERS
+        .into_iter()
+        .flat_map(|list| tree::list_at(&pod["spec"], list));
+    containers
+        .map(|container| tree::str_at(container, "image"))
+        .collect()
 }
 
 fn forbidden(review: &PluginRequest<'_>, object: &Tree, text: String) -> ApiError {
-    ApiError::forbidden(&review.kind.group_resource, tree::str_at(object, "metadata.name"), text)
+    ApiError::forbidden(
+        &review.kind.group_resource,
+        tree::str_at(object, "metadata.name"),
+        text,
+    )
 }

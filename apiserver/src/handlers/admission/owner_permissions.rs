@@ -29,24 +29,42 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         if decision.is_allowed() {
             return Ok(());
         }
-        Err(refuse(format!("{text}: {}, {}", decision.reason(), decision.error().unwrap_or("<nil>"))))
+        Err(refuse(format!(
+            "{text}: {}, {}",
+            decision.reason(),
+            decision.error().unwrap_or("<nil>")
+        )))
     };
     let resource = &review.kind.resource;
     if review.operation != AdmissionOperation::Create {
         let deletion = RequestAttributes::resource("delete", &resource.group, &resource.plural)
             .subresource(review.sub.as_str())
-            .in_namespace(if resource.namespaced { context.namespace() } else { "" });
-        demand(deletion.named(name), "cannot set an ownerRef on a resource you can't delete")?;
+            .in_namespace(if resource.namespaced {
+                context.namespace()
+            } else {
+                ""
+            });
+        demand(
+            deletion.named(name),
+            "cannot set an ownerRef on a resource you can't delete",
+        )?;
     }
     let finalizing = |group: &str, plural: &str, name: &str| {
-        RequestAttributes::resource("update", group, plural).subresource("finalizers").named(name)
+        RequestAttributes::resource("update", group, plural)
+            .subresource("finalizers")
+            .named(name)
     };
     // Such a writer may also name an owner of an unknown kind.
     if demand(finalizing("*", "*", "*"), "").is_ok() {
         return Ok(());
     }
     let blocks = |owner: &&Tree| owner["blockOwnerDeletion"] == true;
-    let is_new = |owner: &&Tree| !before.iter().filter(blocks).any(|earlier| earlier["uid"] == owner["uid"]);
+    let is_new = |owner: &&Tree| {
+        !before
+            .iter()
+            .filter(blocks)
+            .any(|earlier| earlier["uid"] == owner["uid"])
+    };
     for owner in owners.iter().filter(blocks).filter(is_new) {
         let (api_version, word) = (tree::str_at(owner, "apiVersion"), tree::str_at(owner, "kind"));
         let mut kinds = context.catalog.kinds().iter();
@@ -57,10 +75,18 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
                  Kind {word}: no matches for kind \"{word}\" in version \"{api_version}\""
             )));
         };
-        let namespace = if kind.resource.namespaced { context.namespace() } else { "" };
+        let namespace = if kind.resource.namespaced {
+            context.namespace()
+        } else {
+            ""
+        };
         demand(
-            finalizing(&kind.resource.group, &kind.resource.plural, tree::str_at(owner, "name"))
-                .in_namespace(namespace),
+            finalizing(
+                &kind.resource.group,
+                &kind.resource.plural,
+                tree::str_at(owner, "name"),
+            )
+            .in_namespace(namespace),
             "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on",
         )?;
     }

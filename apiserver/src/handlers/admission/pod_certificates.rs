@@ -34,7 +34,11 @@ pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tre
     {
         return Ok(());
     }
-    Err(refuse(review, bundle, format!("user not permitted to attest for signerName {signer:?}")))
+    Err(refuse(
+        review,
+        bundle,
+        format!("user not permitted to attest for signerName {signer:?}"),
+    ))
 }
 
 /// The rules for the status of a request that need the user and the clock.
@@ -50,21 +54,30 @@ pub(super) fn validate_answer(
         return Ok(());
     }
     let (context, start, signer) = (review.context, str_at(request, START), str_at(request, SIGNER));
-    let error =
-        if start.parse().is_ok_and(|start: Timestamp| start.duration_since(context.now).abs() >= SKEW_MAX) {
-            field::invalid(
-                &FieldPath::new(START),
-                start,
-                "must be set to within 5 minutes of kube-apiserver's current time",
-            )
-        } else if !may_use(review, "sign", signer) {
-            let text =
-                format!("User {:?} is not permitted to \"sign\" for signer {signer:?}", context.user.name);
-            field::forbidden(&FieldPath::new(SIGNER), text)
-        } else {
-            return Ok(());
-        };
-    Err(ApiError::invalid(GROUP, &review.kind.resource.kind, str_at(request, "metadata.name"), &[error]))
+    let error = if start
+        .parse()
+        .is_ok_and(|start: Timestamp| start.duration_since(context.now).abs() >= SKEW_MAX)
+    {
+        field::invalid(
+            &FieldPath::new(START),
+            start,
+            "must be set to within 5 minutes of kube-apiserver's current time",
+        )
+    } else if !may_use(review, "sign", signer) {
+        let text = format!(
+            "User {:?} is not permitted to \"sign\" for signer {signer:?}",
+            context.user.name
+        );
+        field::forbidden(&FieldPath::new(SIGNER), text)
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::invalid(
+        GROUP,
+        &review.kind.resource.kind,
+        str_at(request, "metadata.name"),
+        &[error],
+    ))
 }
 
 /// A part of NodeRestriction: a node requests only the certificates that its own pods mount.
@@ -72,30 +85,56 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
     if !review.is_on(GROUP, REQUESTS, review.sub) {
         return Ok(());
     }
-    let require =
-        |holds: bool, why: &str| if holds { Ok(()) } else { Err(refuse(review, request, why.to_owned())) };
+    let require = |holds: bool, why: &str| {
+        if holds {
+            Ok(())
+        } else {
+            Err(refuse(review, request, why.to_owned()))
+        }
+    };
     let (spec, namespace) = (&request["spec"], review.context.namespace());
     let stored = |plural: &'static str, namespace: &str, field: &str| -> ApiResult<Tree> {
-        let (name, uid) = (str_at(spec, &format!("{field}Name")), str_at(spec, &format!("{field}UID")));
+        let (name, uid) = (
+            str_at(spec, &format!("{field}Name")),
+            str_at(spec, &format!("{field}UID")),
+        );
         let object = review.objects().core(plural, namespace, name);
         let object = object.ok_or_else(|| ApiError::not_found(&GroupResource::new("", plural), name))?;
-        require(object["metadata"]["uid"] == uid, &format!("spec.{field}UID is not the uid of {name:?}"))?;
+        require(
+            object["metadata"]["uid"] == uid,
+            &format!("spec.{field}UID is not the uid of {name:?}"),
+        )?;
         Ok(object)
     };
-    require(review.operation == AdmissionOperation::Create, "a node can only create requests")?;
-    require(spec["nodeName"] == node, &format!("spec.nodeName is not the requesting node {node:?}"))?;
+    require(
+        review.operation == AdmissionOperation::Create,
+        "a node can only create requests",
+    )?;
+    require(
+        spec["nodeName"] == node,
+        &format!("spec.nodeName is not the requesting node {node:?}"),
+    )?;
     stored("nodes", "", "node")?;
     let pod = stored("pods", namespace, "pod")?;
-    require(pod["spec"]["nodeName"] == node, &format!("the pod does not run on the node {node:?}"))?;
     require(
-        pod["metadata"]["annotations"].get("kubernetes.io/config.mirror").is_none(),
+        pod["spec"]["nodeName"] == node,
+        &format!("the pod does not run on the node {node:?}"),
+    )?;
+    require(
+        pod["metadata"]["annotations"]
+            .get("kubernetes.io/config.mirror")
+            .is_none(),
         "the pod is a mirror pod",
     )?;
-    require(same_at(&pod, request, "spec.serviceAccountName"), "the pod has another service account")?;
+    require(
+        same_at(&pod, request, "spec.serviceAccountName"),
+        "the pod has another service account",
+    )?;
     stored("serviceaccounts", namespace, "serviceAccount")?;
     let signer = str_at(request, SIGNER);
-    let mut sources =
-        list_at(&pod, "spec.volumes").iter().flat_map(|volume| list_at(volume, "projected.sources"));
+    let mut sources = list_at(&pod, "spec.volumes")
+        .iter()
+        .flat_map(|volume| list_at(volume, "projected.sources"));
     let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == signer);
     let is_granted = || {
         let right = RequestAttributes::resource(
@@ -103,7 +142,17 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
             GROUP,
             &signer.replace('/', ":"),
         );
-        review.context.check(&right.in_namespace(namespace).named(str_at(spec, "serviceAccountName"))).is_ok()
+        review
+            .context
+            .check(
+                &right
+                    .in_namespace(namespace)
+                    .named(str_at(spec, "serviceAccountName")),
+            )
+            .is_ok()
     };
-    require(is_mounted || is_granted(), &format!("the pod has no volume with a certificate of {signer:?}"))
+    require(
+        is_mounted || is_granted(),
+        &format!("the pod has no volume with a certificate of {signer:?}"),
+    )
 }

@@ -44,31 +44,52 @@ fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPoli
 /// Whether the settings exempt a pod or a template. The audit log says why.
 fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
     let settings = review.context.server.settings.load();
-    let PodSecuritySettings { exempt_namespaces, exempt_users, exempt_runtime_classes, .. } =
-        &settings.pod_security;
+    let PodSecuritySettings {
+        exempt_namespaces,
+        exempt_users,
+        exempt_runtime_classes,
+        ..
+    } = &settings.pod_security;
     let reasons = [
         ("namespace", exempt_namespaces.contains(namespace)),
         ("user", exempt_users.contains(&review.context.user.name)),
-        ("runtimeClass", exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName"))),
+        (
+            "runtimeClass",
+            exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName")),
+        ),
     ];
     let reason = reasons.into_iter().find(|(_, applies)| *applies);
-    reason.inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned())).is_some()
+    reason
+        .inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned()))
+        .is_some()
 }
 
 fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
-    review.context.annotations.add(vec![(format!("pod-security.kubernetes.io/{key}"), value)]);
+    review
+        .context
+        .annotations
+        .add(vec![(format!("pod-security.kubernetes.io/{key}"), value)]);
 }
 
 /// The message about an object that violates a standard which is not enforced.
 fn would_violate(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Option<String> {
     let broken = violations(standard, subject);
-    (!broken.is_empty())
-        .then(|| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), details(&broken)))
+    (!broken.is_empty()).then(|| {
+        format!(
+            "would violate PodSecurity {}: {}",
+            quote(&standard.to_string()),
+            details(&broken)
+        )
+    })
 }
 
 fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
     if !policy.errors.is_empty() {
-        annotate(review, "error", format!("Failed to parse policy: {}", field::summary(&policy.errors)));
+        annotate(
+            review,
+            "error",
+            format!("Failed to parse policy: {}", field::summary(&policy.errors)),
+        );
     }
     if let Some(text) = would_violate(policy.audit, subject) {
         annotate(review, "audit-violations", text);
@@ -76,11 +97,16 @@ fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedP
 }
 
 fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if matches!(review.sub, Subresource::Status | Subresource::Binding | Subresource::Eviction) {
+    if matches!(
+        review.sub,
+        Subresource::Status | Subresource::Binding | Subresource::Eviction
+    ) {
         return Ok(());
     }
     let namespace = tree::str_at(pod, "metadata.namespace");
-    let Some(policy) = policy_of(review, namespace) else { return Ok(()) };
+    let Some(policy) = policy_of(review, namespace) else {
+        return Ok(());
+    };
     if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(review, namespace, pod) {
         return Ok(());
     }
@@ -94,8 +120,16 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
         warn(review, &policy, &subject);
         return Ok(());
     }
-    let text = format!("violates PodSecurity {}: {}", quote(&policy.enforce.to_string()), details(&broken));
-    Err(ApiError::forbidden(&review.kind.group_resource, tree::str_at(pod, "metadata.name"), text))
+    let text = format!(
+        "violates PodSecurity {}: {}",
+        quote(&policy.enforce.to_string()),
+        details(&broken)
+    );
+    Err(ApiError::forbidden(
+        &review.kind.group_resource,
+        tree::str_at(pod, "metadata.name"),
+        text,
+    ))
 }
 
 /// Objects with pod templates only get warnings; their pods are refused when they are created.
@@ -129,18 +163,27 @@ fn warn(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPo
 /// Validates the labels of a namespace. If it becomes stricter, warnings name the pods that violate the new level.
 fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let settings = review.context.server.settings.load_full();
-    let PodSecuritySettings { defaults, exempt_namespaces, .. } = &settings.pod_security;
+    let PodSecuritySettings {
+        defaults,
+        exempt_namespaces,
+        ..
+    } = &settings.pod_security;
     let policy_of = |namespace: &Tree| {
         SecurityPolicy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults)
     };
     let (policy, before) = (policy_of(new), old.map(policy_of));
-    let known = before.as_ref().is_some_and(|before| before.errors == policy.errors);
+    let known = before
+        .as_ref()
+        .is_some_and(|before| before.errors == policy.errors);
     let name = tree::str_at(new, "metadata.name");
     if !policy.errors.is_empty() && !known {
         return Err(ApiError::invalid("", "Namespace", name, &policy.errors));
     }
     if exempt_namespaces.contains(name) {
-        if policy.enforce.asks_more_than(before.map_or(defaults.enforce, |before| before.enforce)) {
+        if policy
+            .enforce
+            .asks_more_than(before.map_or(defaults.enforce, |before| before.enforce))
+        {
             let (name, standard) = (quote(name), policy.enforce);
             let text = format!(
                 "namespace {name} is exempt from Pod Security, and the policy (enforce={standard}) will be ignored"
@@ -163,7 +206,10 @@ fn warnings_about_pods(
     let mut pods = pods_of(review, namespace)?;
     let settings = review.context.server.settings.load_full();
     pods.retain(|pod| {
-        !settings.pod_security.exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName"))
+        !settings
+            .pod_security
+            .exempt_runtime_classes
+            .contains(tree::str_at(pod, "spec.runtimeClassName"))
     });
     Ok(describe(&pods, namespace, standard))
 }
@@ -174,7 +220,10 @@ fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<S
     for pod in pods.iter().take(PODS_MAX) {
         let broken = violations(standard, &CheckedPod::of(pod));
         if !broken.is_empty() {
-            by_reason.entry(reasons(&broken)).or_default().push(tree::str_at(pod, "metadata.name"));
+            by_reason
+                .entry(reasons(&broken))
+                .or_default()
+                .push(tree::str_at(pod, "metadata.name"));
         }
     }
     let mut warnings = Vec::new();
@@ -190,8 +239,10 @@ fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<S
             "existing pods in namespace {namespace} violate the new PodSecurity enforce level {standard}"
         ));
     }
-    let mut named: Vec<String> =
-        by_reason.into_iter().map(|(reason, pods)| format!("{}: {reason}", some_of(&pods))).collect();
+    let mut named: Vec<String> = by_reason
+        .into_iter()
+        .map(|(reason, pods)| format!("{}: {reason}", some_of(&pods)))
+        .collect();
     named.sort();
     warnings.extend(named);
     warnings
@@ -209,7 +260,9 @@ fn some_of(pods: &[&str]) -> String {
 
 /// The pods of a namespace, starting with one pod of each controller.
 fn pods_of(review: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
-    let Some(kind) = review.context.catalog.find("", "v1", "pods") else { return Ok(Vec::new()) };
+    let Some(kind) = review.context.catalog.find("", "v1", "pods") else {
+        return Ok(Vec::new());
+    };
     let entries = review.view.list("pods", Some(namespace), None);
     let pods = entries.map(|entry| review.context.server.codec.tree(kind, entry, entry.revision));
     Ok(distinct_first(pods.collect::<ApiResult<_>>()?))
@@ -240,7 +293,10 @@ mod tests {
     fn of_too_many_pods_one_of_each_controller_is_checked_first() {
         let pod = |name: &str, spec: Tree| json!({"metadata": {"name": name, "ownerReferences": [{"controller": true, "uid": &name[..1]}]}, "spec": spec});
         let mut pods = vec![pod("a", json!({})); PODS_MAX];
-        pods.extend([pod("a-last", json!({"hostIPC": true})), pod("b", json!({"hostPID": true}))]);
+        pods.extend([
+            pod("a-last", json!({"hostIPC": true})),
+            pod("b", json!({"hostPID": true})),
+        ]);
         let standard = SecurityPolicy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
         assert_eq!(
             describe(&distinct_first(pods), "n", standard),

@@ -46,7 +46,9 @@ fn set(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
 /// If there are several default classes, the one with the lowest value is used.
 fn default_class(review: &PluginRequest<'_>) -> Option<Tree> {
     let classes = review.objects().by_attribute(GROUP, CLASSES, GLOBAL_DEFAULT, YES);
-    classes.into_iter().min_by_key(|class| tree::int_at(class, "value").unwrap_or(0))
+    classes
+        .into_iter()
+        .min_by_key(|class| tree::int_at(class, "value").unwrap_or(0))
 }
 
 pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
@@ -62,7 +64,11 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResu
         }
         return Ok(());
     }
-    if priorityclass::is_default(object) { only_default(review, object) } else { Ok(()) }
+    if priorityclass::is_default(object) {
+        only_default(review, object)
+    } else {
+        Ok(())
+    }
 }
 
 fn only_default(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {

@@ -28,7 +28,10 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
     }
     for change in rehearsal::confine(resource, object) {
         let name = tree::str_at(object, "metadata.name");
-        review.context.warnings.add(format!("this cluster is a copy: {resource}/{name} {change}"));
+        review
+            .context
+            .warnings
+            .add(format!("this cluster is a copy: {resource}/{name} {change}"));
     }
 }
 
@@ -47,7 +50,9 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         return Ok(());
     }
-    let Some(why) = rehearsal::refusal(resource, object) else { return Ok(()) };
+    let Some(why) = rehearsal::refusal(resource, object) else {
+        return Ok(());
+    };
     let fix = match resource {
         "configmaps" => "only a cluster that is no copy can have it".to_owned(),
         _ if is_allowed(review, object) => return Ok(()),
@@ -62,7 +67,11 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 }
 
 fn is_allowed(review: &PluginRequest<'_>, object: &Tree) -> bool {
-    let namespace = || review.objects().core("namespaces", "", review.context.namespace());
+    let namespace = || {
+        review
+            .objects()
+            .core("namespaces", "", review.context.namespace())
+    };
     rehearsal::is_allowed(object)
         || (review.kind.resource.namespaced && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
 }
@@ -70,8 +79,13 @@ fn is_allowed(review: &PluginRequest<'_>, object: &Tree) -> bool {
 /// A write that merely lacks the mark, such as that of the original's settings, does not remove it. The mark switches backups and
 /// webhooks off, so a change needs every permission.
 fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
-    let before = old.and_then(|old| old["data"][SETTING].as_str()).unwrap_or_default().trim();
-    let after = object["data"][SETTING].as_str().filter(|_| review.operation != AdmissionOperation::Delete);
+    let before = old
+        .and_then(|old| old["data"][SETTING].as_str())
+        .unwrap_or_default()
+        .trim();
+    let after = object["data"][SETTING]
+        .as_str()
+        .filter(|_| review.operation != AdmissionOperation::Delete);
     if after.unwrap_or_default().trim() == before {
         return None;
     }
@@ -80,8 +94,15 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
         Some(format!(
             "the setting {SETTING} marks this cluster as a copy; to let it act outside itself, run: kontiki config set {SETTING}="
         ))
-    } else if !server.permissions().authorizer().authorize(&review.context.user, &everything).is_allowed() {
-        Some(format!("a change of the setting {SETTING} needs all permissions in the cluster"))
+    } else if !server
+        .permissions()
+        .authorizer()
+        .authorize(&review.context.user, &everything)
+        .is_allowed()
+    {
+        Some(format!(
+            "a change of the setting {SETTING} needs all permissions in the cluster"
+        ))
     } else if before.is_empty() && server.config.has_real_nodes && !server.store.has(Feature::VolumeCopies) {
         Some(format!(
             "servers of the previous version would not apply {SETTING}; first run `kontiki upgrade commit`"

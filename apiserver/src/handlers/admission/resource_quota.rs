@@ -44,7 +44,10 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
         return Ok(());
     }
     let resource = &review.kind.resource;
-    let related = QuotaObjects { objects: review.objects(), namespace };
+    let related = QuotaObjects {
+        objects: review.objects(),
+        namespace,
+    };
     let write = QuotaRequest {
         group: &resource.group,
         plural: &resource.plural,
@@ -57,8 +60,9 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     if !write.counts() {
         return Ok(());
     }
-    let quotas =
-        review.objects().core_where(QUOTAS, namespace, |json| may_limit(json, write.group, write.plural));
+    let quotas = review.objects().core_where(QUOTAS, namespace, |json| {
+        may_limit(json, write.group, write.plural)
+    });
     let name = tree::str_at(object, "metadata.name");
     let all = || review.objects().in_namespace("", QUOTAS, namespace);
     quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
@@ -82,7 +86,9 @@ struct QuotaObjects<'a> {
 impl RelatedObjects for QuotaObjects<'_> {
     fn extended_resource(&self, class: &str) -> Option<String> {
         let class = self.objects.get(DEVICES, "deviceclasses", "", class)?;
-        tree::at(&class, "spec.extendedResourceName")?.as_str().map(str::to_owned)
+        tree::at(&class, "spec.extendedResourceName")?
+            .as_str()
+            .map(str::to_owned)
     }
 
     fn pod(&self, name: &str) -> Option<Tree> {
@@ -94,7 +100,10 @@ impl RelatedObjects for QuotaObjects<'_> {
         keys.filter(|key| {
             &*key.resource == "resourceclaims.resource.k8s.io" && &*key.namespace == self.namespace
         })
-        .filter_map(|key| self.objects.get(DEVICES, "resourceclaims", self.namespace, &key.name))
+        .filter_map(|key| {
+            self.objects
+                .get(DEVICES, "resourceclaims", self.namespace, &key.name)
+        })
         .collect()
     }
 }
@@ -115,14 +124,29 @@ struct QuotaLimits<'a> {
 /// Whether a stored quota may limit a resource. Most writes concern no quota, and this costs a fraction of decoding one.
 fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
     let quota = serde_json::from_slice::<QuotaHead<'_>>(json).ok();
-    quota.is_none_or(|quota| quota.status.hard.keys().any(|name| quota::tracks(group, plural, name)))
+    quota.is_none_or(|quota| {
+        quota
+            .status
+            .hard
+            .keys()
+            .any(|name| quota::tracks(group, plural, name))
+    })
 }
 
 fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
-    let kind = review.context.catalog.find("", "v1", QUOTAS).ok_or(ApiError::NoSuchResource)?;
-    let key =
-        Key::new(QUOTAS, tree::str_at(quota, "metadata.namespace"), tree::str_at(quota, "metadata.name"));
-    let revision = tree::str_at(quota, "metadata.resourceVersion").parse().map(Revision);
+    let kind = review
+        .context
+        .catalog
+        .find("", "v1", QUOTAS)
+        .ok_or(ApiError::NoSuchResource)?;
+    let key = Key::new(
+        QUOTAS,
+        tree::str_at(quota, "metadata.namespace"),
+        tree::str_at(quota, "metadata.name"),
+    );
+    let revision = tree::str_at(quota, "metadata.resourceVersion")
+        .parse()
+        .map(Revision);
     let revision = revision.map_err(|_| ApiError::Internal("stored quota has no resourceVersion".into()))?;
     record_status(kind, MANAGER, review.context.now, &mut charged, quota);
     let codec: &StorageCodec = &review.context.server.codec;
@@ -142,7 +166,11 @@ mod tests {
             br#"{"spec":{"hard":{"secrets":"1"}},"status":{"hard":{"count/jobs.batch":"1","cpu":"2"}}}"#;
         assert!(may_limit(quota, "", "pods") && may_limit(quota, "batch", "jobs"));
         assert!(!may_limit(quota, "", "secrets") && !may_limit(br#"{"status":{}}"#, "", "pods"));
-        for unusual in [r#"{"status":{"hard":{"\u0070ods":"1"}}}"#, r#"{"status":null}"#, "{"] {
+        for unusual in [
+            r#"{"status":{"hard":{"\u0070ods":"1"}}}"#,
+            r#"{"status":null}"#,
+            "{",
+        ] {
             assert!(may_limit(unusual.as_bytes(), "", "pods"), "{unusual}");
         }
     }

@@ -41,13 +41,20 @@ pub(super) fn matching_kind<'a, 'r>(
     target: &WriteTarget<'a>,
     equivalent: bool,
 ) -> Option<&'a ServedKind> {
-    if rules.clone().any(|rule| rule.matches(&RuleAttributes::new(target, target.kind))) {
+    if rules
+        .clone()
+        .any(|rule| rule.matches(&RuleAttributes::new(target, target.kind)))
+    {
         return Some(target.kind);
     }
     let others = || target.cluster.catalog.other_versions(target.kind);
     let found =
         |rule: &RuleWithOperations| others().find(|kind| rule.matches(&RuleAttributes::new(target, kind)));
-    if equivalent { rules.into_iter().find_map(found) } else { None }
+    if equivalent {
+        rules.into_iter().find_map(found)
+    } else {
+        None
+    }
 }
 
 /// One rule.
@@ -63,7 +70,12 @@ pub(super) struct RuleWithOperations {
 
 impl RuleWithOperations {
     pub(super) fn read(rule: &Tree) -> Self {
-        let texts = |name: &str| tree::strings_at(rule, name).into_iter().map(str::to_owned).collect();
+        let texts = |name: &str| {
+            tree::strings_at(rule, name)
+                .into_iter()
+                .map(str::to_owned)
+                .collect()
+        };
         let resources = tree::strings_at(rule, "resources").into_iter();
         Self {
             operations: texts("operations"),
@@ -88,7 +100,8 @@ impl RuleWithOperations {
 
     fn matches(&self, asked: &RuleAttributes<'_>) -> bool {
         let holds = |texts: &[String], text: &str| texts.iter().any(|own| own == "*" || own == text);
-        self.namespaced.is_none_or(|namespaced| namespaced == asked.namespaced)
+        self.namespaced
+            .is_none_or(|namespaced| namespaced == asked.namespaced)
             && holds(&self.operations, asked.operation.name())
             && holds(&self.groups, asked.group)
             && holds(&self.versions, asked.version)
@@ -115,12 +128,19 @@ mod tests {
             sub,
             namespaced: true,
         };
-        assert_eq!(RuleWithOperations::read(&rule).matches(&asked), matches, "{resource} {scope} {sub}");
-        assert!(
-            !RuleWithOperations::read(&rule)
-                .matches(&RuleAttributes { operation: AdmissionOperation::Delete, ..asked })
+        assert_eq!(
+            RuleWithOperations::read(&rule).matches(&asked),
+            matches,
+            "{resource} {scope} {sub}"
         );
-        assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes { group: "apps", ..asked }));
+        assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes {
+            operation: AdmissionOperation::Delete,
+            ..asked
+        }));
+        assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes {
+            group: "apps",
+            ..asked
+        }));
     }
 
     #[test]

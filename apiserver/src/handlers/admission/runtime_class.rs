@@ -30,16 +30,27 @@ fn is_new_pod(review: &PluginRequest<'_>) -> bool {
 }
 
 fn refused(review: &PluginRequest<'_>, pod: &Tree, text: String) -> ApiError {
-    ApiError::forbidden(&review.kind.group_resource, tree::str_at(pod, "metadata.name"), text)
+    ApiError::forbidden(
+        &review.kind.group_resource,
+        tree::str_at(pod, "metadata.name"),
+        text,
+    )
 }
 
 /// The runtime class of a pod.
 fn class(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
-    let Some(class) = tree::at(pod, "spec.runtimeClassName").and_then(Tree::as_str) else { return Ok(None) };
+    let Some(class) = tree::at(pod, "spec.runtimeClassName").and_then(Tree::as_str) else {
+        return Ok(None);
+    };
     if class.is_empty() {
         return Err(ApiError::Plain("resource name may not be empty".to_owned()));
     }
     let found = review.objects().get("node.k8s.io", "runtimeclasses", "", class);
-    let missing = || format!("pod rejected: RuntimeClass {} not found", schema::go::quote(class));
+    let missing = || {
+        format!(
+            "pod rejected: RuntimeClass {} not found",
+            schema::go::quote(class)
+        )
+    };
     found.map(Some).ok_or_else(|| refused(review, pod, missing()))
 }

@@ -22,7 +22,10 @@ impl AdmissionSelectors {
             ParsedLabelSelector::from_tree(tree::at(owner, name))
                 .unwrap_or_else(|_| ParsedLabelSelector::nothing())
         };
-        Self { namespaces: selector("namespaceSelector"), objects: selector("objectSelector") }
+        Self {
+            namespaces: selector("namespaceSelector"),
+            objects: selector("objectSelector"),
+        }
     }
 
     /// Whether both match. Of an update, the object or the one that it replaces must match.
@@ -48,8 +51,13 @@ impl AdmissionSelectors {
         }
         let view = target.cluster.view();
         let Some(namespace) = view.find("namespaces", "", target.namespace) else {
-            return Err(ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace));
+            return Err(ApiError::not_found(
+                &GroupResource::new("", "namespaces"),
+                target.namespace,
+            ));
         };
-        Ok(self.namespaces.matches(|key| namespace.object.label(key).map(|value| &**value)))
+        Ok(self
+            .namespaces
+            .matches(|key| namespace.object.label(key).map(|value| &**value)))
     }
 }

@@ -44,9 +44,15 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     let is_token = review.is_core("secrets") && object["type"] == "bootstrap.kubernetes.io/token";
     if is_restored(object) && !old.is_some_and(is_restored) && (is_token || is_it(&object)) {
         let name = tree::str_at(object, "metadata.name");
-        return Err(ApiError::forbidden(&review.kind.group_resource, name, FOREIGN.to_owned()));
+        return Err(ApiError::forbidden(
+            &review.kind.group_resource,
+            name,
+            FOREIGN.to_owned(),
+        ));
     }
-    let Some(record) = [object].into_iter().chain(old).find(is_it) else { return Ok(()) };
+    let Some(record) = [object].into_iter().chain(old).find(is_it) else {
+        return Ok(());
+    };
     let name = tree::str_at(record, "metadata.name");
     // The garbage collector deletes the Lease of an invitation after its Secret. Without the Lease, the token ends.
     let is_collected = object.is_null() && !tree::list_at(record, "metadata.ownerReferences").is_empty();
@@ -56,9 +62,19 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         return Ok(());
     }
     let everything = RequestAttributes::resource("*", "*", "*");
-    match context.server.permissions().authorizer().authorize(&context.user, &everything).is_allowed() {
+    match context
+        .server
+        .permissions()
+        .authorizer()
+        .authorize(&context.user, &everything)
+        .is_allowed()
+    {
         true => Ok(()),
-        false => Err(ApiError::forbidden(&review.kind.group_resource, name, REFUSAL.to_owned())),
+        false => Err(ApiError::forbidden(
+            &review.kind.group_resource,
+            name,
+            REFUSAL.to_owned(),
+        )),
     }
 }
 
@@ -86,7 +102,9 @@ fn is_record(resource: (&str, &str), object: &Tree) -> bool {
 
 /// Whether a name has the form `manifest-FILE-HASH`. Another object of that name would keep the record from being created.
 fn is_of_manifest(name: &str) -> bool {
-    let hash = name.strip_prefix("manifest-").and_then(|rest| rest.rsplit_once('-'));
+    let hash = name
+        .strip_prefix("manifest-")
+        .and_then(|rest| rest.rsplit_once('-'));
     hash.is_some_and(|(_, hash)| hash.len() == 12 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
@@ -94,7 +112,10 @@ fn is_of_manifest(name: &str) -> bool {
 fn content(object: &Tree) -> impl PartialEq {
     let metadata = ["name", "labels", "annotations", "ownerReferences"];
     let fields = ["data", "binaryData", "immutable", "spec"];
-    (metadata.map(|field| &object["metadata"][field]), fields.map(|field| &object[field]))
+    (
+        metadata.map(|field| &object["metadata"][field]),
+        fields.map(|field| &object[field]),
+    )
 }
 
 /// Whether the finalizers stay as they are, except for those that the garbage collector removes during a deletion.

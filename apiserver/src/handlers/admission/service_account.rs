@@ -23,14 +23,20 @@ const LOOKS_MAX: usize = 50;
 /// Lets a pod in a new namespace wait until the controller has created the default account.
 pub(crate) async fn await_default_account(context: &RequestContext, kind: &ServedKind, pod: &Tree) {
     let needs_it = &*kind.stored_as == "pods"
-        && context.server.config.switches.has(AdmissionPlugin::ServiceAccount)
+        && context
+            .server
+            .config
+            .switches
+            .has(AdmissionPlugin::ServiceAccount)
         && context.staging.is_none()
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
         && !admission::is_mirror(pod);
     let is_missing = || {
         let (view, namespace) = (context.server.store.view(), context.namespace());
         view.find("serviceaccounts", namespace, "default").is_none()
-            && view.find("namespaces", "", namespace).is_some_and(|entry| is_active(&entry.object))
+            && view
+                .find("namespaces", "", namespace)
+                .is_some_and(|entry| is_active(&entry.object))
     };
     for _ in 0..LOOKS_MAX {
         if !needs_it || !is_missing() {

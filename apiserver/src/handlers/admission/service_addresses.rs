@@ -62,11 +62,17 @@ pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &
     if !review.is_core("services") || review.dry_run {
         return;
     }
-    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else { return };
+    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+        return;
+    };
     for address in allocation::released(new, old).addresses {
         let key = key(kind, &address);
-        let Some(entry) = review.view.entry(&key) else { continue };
-        let Ok(object) = review.context.server.codec.tree(kind, entry, entry.revision) else { continue };
+        let Some(entry) = review.view.entry(&key) else {
+            continue;
+        };
+        let Ok(object) = review.context.server.codec.tree(kind, entry, entry.revision) else {
+            continue;
+        };
         // An address that was reassigned by hand, or has finalizers, is not deleted with this Service.
         if is_parent(&object, old) && tree::list_at(&object, "metadata.finalizers").is_empty() {
             let revision = entry.revision;
@@ -78,7 +84,11 @@ pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &
 
 /// The IPAddress object that reserves an address for a Service.
 pub(crate) fn object(service: &Tree, address: &str) -> Tree {
-    let family = if address.contains(':') { ServiceIpFamily::V6 } else { ServiceIpFamily::V4 };
+    let family = if address.contains(':') {
+        ServiceIpFamily::V6
+    } else {
+        ServiceIpFamily::V4
+    };
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IPAddress",
@@ -109,7 +119,9 @@ fn key(kind: &ServedKind, address: &str) -> Key {
 
 /// Creates the object in the transaction of the Service. The write is refused if it was created since the view was pinned.
 fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
-    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else { return };
+    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+        return;
+    };
     let mut object = object(service, address);
     let server = &review.context.server;
     let write = ManagedUpdate {
@@ -122,9 +134,16 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
     };
     fields::update_managers(&kind.schema, None, &mut object, &write);
     tree::set(&mut object, "metadata.uid", clock::uid(&server.seams));
-    tree::set(&mut object, "metadata.creationTimestamp", clock::seconds(review.context.now));
+    tree::set(
+        &mut object,
+        "metadata.creationTimestamp",
+        clock::seconds(review.context.now),
+    );
     let key = key(kind, address);
-    let stored = server.codec.object(kind, key.clone(), &object).expect("the object is valid");
+    let stored = server
+        .codec
+        .object(kind, key.clone(), &object)
+        .expect("the object is valid");
     review.require(Precondition::Absent(key));
     review.also(WriteOperation::Put(stored));
 }
@@ -147,14 +166,31 @@ struct ServiceIpRange {
 
 impl ServiceIpRange {
     fn new((base, length): (IpAddr, u8), usable: bool) -> ServiceIpRange {
-        let (family, bits) =
-            if base.is_ipv4() { (ServiceIpFamily::V4, 32u8) } else { (ServiceIpFamily::V6, 128) };
+        let (family, bits) = if base.is_ipv4() {
+            (ServiceIpFamily::V4, 32u8)
+        } else {
+            (ServiceIpFamily::V6, 128)
+        };
         let (base, text) = (number(base), format!("{base}/{length}"));
-        let end = base | 1u128.checked_shl(u32::from(bits - length)).map_or(u128::MAX, |size| size - 1);
+        let end = base
+            | 1u128
+                .checked_shl(u32::from(bits - length))
+                .map_or(u128::MAX, |size| size - 1);
         let size = end - base + 1;
-        let last = if family == ServiceIpFamily::V4 { end - 1 } else { end };
+        let last = if family == ServiceIpFamily::V4 {
+            end - 1
+        } else {
+            end
+        };
         let reserved = if size <= 16 { 0 } else { (size / 16).clamp(16, 256) };
-        ServiceIpRange { family, first: base + 1, last, reserved, usable, text }
+        ServiceIpRange {
+            family,
+            first: base + 1,
+            last,
+            reserved,
+            usable,
+            text,
+        }
     }
 
     fn contains(&self, address: IpAddr) -> bool {
@@ -166,7 +202,9 @@ impl ServiceIpRange {
     fn address(&self, value: u128) -> IpAddr {
         match self.family {
             ServiceIpFamily::V4 => IpAddr::from(
-                u32::try_from(value).expect("addresses of an IPv4 range have 32 bits").to_be_bytes(),
+                u32::try_from(value)
+                    .expect("addresses of an IPv4 range have 32 bits")
+                    .to_be_bytes(),
             ),
             ServiceIpFamily::V6 => IpAddr::from(value.to_be_bytes()),
         }
@@ -185,12 +223,17 @@ fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
     let mut objects = review.objects().all(GROUP, "servicecidrs");
     if objects.is_empty() {
         let configured = &review.context.server.config.service_cidrs;
-        return configured.iter().map(|range| ServiceIpRange::new(*range, true)).collect();
+        return configured
+            .iter()
+            .map(|range| ServiceIpRange::new(*range, true))
+            .collect();
     }
     objects.sort_by_key(|object| tree::str_at(object, "metadata.name") != service_cidr::DEFAULT);
     let of_object = |object: &Tree| {
         let usable = service_cidr::is_usable(object);
-        service_cidr::ranges(object).into_iter().map(move |range| ServiceIpRange::new(range, usable))
+        service_cidr::ranges(object)
+            .into_iter()
+            .map(move |range| ServiceIpRange::new(range, usable))
     };
     objects.iter().flat_map(of_object).collect()
 }
@@ -203,9 +246,13 @@ fn claim_address(
 ) -> Result<IpAddr, String> {
     let address: IpAddr = wanted.parse().map_err(|_| WRONG_NETWORK.to_owned())?;
     let mut candidates = ranges.iter().filter(|range| range.family == family);
-    let range = candidates.clone().find(|range| range.usable && range.contains(address));
+    let range = candidates
+        .clone()
+        .find(|range| range.usable && range.contains(address));
     // A dry run checks the address against the first range of its family, as upstream.
-    let range = range.or_else(|| candidates.next().filter(|_| review.dry_run)).ok_or(WRONG_NETWORK)?;
+    let range = range
+        .or_else(|| candidates.next().filter(|_| review.dry_run))
+        .ok_or(WRONG_NETWORK)?;
     if !(range.first..=range.last).contains(&number(address)) || !range.contains(address) {
         return Err(allocation::address_out_of_range(wanted, &range.text));
     }
@@ -220,7 +267,9 @@ fn free_address(
     ranges: &[ServiceIpRange],
     family: ServiceIpFamily,
 ) -> Option<IpAddr> {
-    let mut usable = ranges.iter().filter(|range| range.family == family && range.usable);
+    let mut usable = ranges
+        .iter()
+        .filter(|range| range.family == family && range.usable);
     usable.find_map(|range| free_in(review, range))
 }
 
@@ -237,16 +286,21 @@ fn free_in(review: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr>
 
 /// The IPAddress objects that are missing for Services of an older data directory.
 pub(crate) fn missing(catalog: &Catalog, codec: &codec::StorageCodec, view: &mvcc::View) -> Vec<Tree> {
-    let (Some(services), Some(addresses)) =
-        (catalog.find("", "v1", "services"), catalog.find(GROUP, "v1", "ipaddresses"))
-    else {
+    let (Some(services), Some(addresses)) = (
+        catalog.find("", "v1", "services"),
+        catalog.find(GROUP, "v1", "ipaddresses"),
+    ) else {
         return Vec::new();
     };
     let mut missing = Vec::new();
     for entry in view.list(&services.stored_as, None, None) {
-        let Ok(service) = codec.tree(services, entry, entry.revision) else { continue };
+        let Ok(service) = codec.tree(services, entry, entry.revision) else {
+            continue;
+        };
         let held = allocation::held(&service).addresses;
-        let lacking = held.iter().filter(|address| view.entry(&key(addresses, address)).is_none());
+        let lacking = held
+            .iter()
+            .filter(|address| view.entry(&key(addresses, address)).is_none());
         missing.extend(lacking.map(|address| object(&service, address)));
     }
     missing

@@ -61,7 +61,9 @@ fn health_check(
     let port = match need {
         None => return Ok(()),
         Some(Some(wanted)) => claim_port(review, wanted, taken).map_err(|why| {
-            ApiError::Internal(format!("failed to allocate requested HealthCheck NodePort {wanted}: {why}"))
+            ApiError::Internal(format!(
+                "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
+            ))
         })?,
         Some(None) => free_port(review, taken).ok_or_else(|| {
             ApiError::Internal("failed to allocate a HealthCheck NodePort 0: range is full".into())
@@ -73,12 +75,21 @@ fn health_check(
 }
 
 fn invalid(service: &Tree, errors: &[kinds::field::FieldError]) -> ApiError {
-    ApiError::invalid("", "Service", kinds::tree::str_at(service, "metadata.name"), errors)
+    ApiError::invalid(
+        "",
+        "Service",
+        kinds::tree::str_at(service, "metadata.name"),
+        errors,
+    )
 }
 
 /// Requires that no other Service took the port since the view was pinned.
 fn hold(review: &mut PluginRequest<'_>, name: &str) {
-    let range = Interest::Attribute { resource: "services".into(), name: name.into(), value: HELD.into() };
+    let range = Interest::Attribute {
+        resource: "services".into(),
+        name: name.into(),
+        value: HELD.into(),
+    };
     let since = review.view.revision();
     review.require(Precondition::Unchanged { range, since });
 }
@@ -94,7 +105,15 @@ fn is_reserved(review: &PluginRequest<'_>, port: i64) -> bool {
 /// The IP families of the cluster, starting with the default one.
 fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
     let ranges = review.context.server.config.service_cidrs.iter();
-    ranges.map(|(base, _)| if base.is_ipv4() { ServiceIpFamily::V4 } else { ServiceIpFamily::V6 }).collect()
+    ranges
+        .map(|(base, _)| {
+            if base.is_ipv4() {
+                ServiceIpFamily::V4
+            } else {
+                ServiceIpFamily::V6
+            }
+        })
+        .collect()
 }
 
 fn claim_port(review: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {

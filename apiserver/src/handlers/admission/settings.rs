@@ -23,16 +23,30 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     (settings.gates, settings.tokens) = (kinds::FeatureGates::default(), TokenSettings::default());
     let refused = |(name, value)| {
         let why = settings.set(name, value).err()?;
-        Some(field::invalid(&field::FieldPath::new("data").key(name), value, why))
+        Some(field::invalid(
+            &field::FieldPath::new("data").key(name),
+            value,
+            why,
+        ))
     };
-    let mut errors: Vec<_> = tree::entries_at(object, "data").into_iter().filter_map(refused).collect();
+    let mut errors: Vec<_> = tree::entries_at(object, "data")
+        .into_iter()
+        .filter_map(refused)
+        .collect();
     if let Some(why) = in_use(review, settings.gates).filter(|_| errors.is_empty()) {
-        errors.push(field::forbidden(&field::FieldPath::new("data").key("feature-gates"), why));
+        errors.push(field::forbidden(
+            &field::FieldPath::new("data").key("feature-gates"),
+            why,
+        ));
     }
     if errors.is_empty() {
         errors = conflicts(review, object, old, &settings)?;
     }
-    if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid("", "ConfigMap", NAME, &errors)) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid("", "ConfigMap", NAME, &errors))
+    }
 }
 
 /// The errors of valid settings that do not fit the cluster.
@@ -59,8 +73,16 @@ fn conflicts(
             let value = object["data"].get(*name);
             value.is_some() && value != old.and_then(|old| old["data"].get(*name))
         };
-        let names = [datasets::SETTING.0, volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
-        names.into_iter().filter(is_new).for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
+        let names = [
+            datasets::SETTING.0,
+            volume_backups::SETTING.0,
+            receivers::NOTIFY,
+            receivers::HEARTBEAT,
+        ];
+        names
+            .into_iter()
+            .filter(is_new)
+            .for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::Images) {
         let given = [images::SHARING.0, images::SIZE.0]
@@ -79,10 +101,16 @@ fn conflicts(
             .for_each(|(name, _)| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::AccessSettings) {
-        let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());
+        let given = OF_ACCESS
+            .into_iter()
+            .filter(|name| object["data"].get(*name).is_some());
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
-    let added = wanted.tokens.issuers.iter().filter(|issuer| !present.tokens.issuers.contains(issuer));
+    let added = wanted
+        .tokens
+        .issuers
+        .iter()
+        .filter(|issuer| !present.tokens.issuers.contains(issuer));
     for issuer in added.filter(|issuer| server.identities.is_external(issuer)) {
         refuse(
             "service-account-issuer",
@@ -96,7 +124,10 @@ fn conflicts(
     }
     let (before, after) = (&present.tokens, &wanted.tokens);
     if !after.issuers.iter().any(|issuer| issuer == before.issuer())
-        || !after.audiences().iter().any(|audience| before.audiences().contains(audience))
+        || !after
+            .audiences()
+            .iter()
+            .any(|audience| before.audiences().contains(audience))
     {
         let text = format!(
             "the tokens of running pods become invalid; keep {} as an issuer, and an earlier audience",
@@ -109,12 +140,17 @@ fn conflicts(
 
 /// Names a load balancer that has a port of this range on the addresses of nodes, and would lose them.
 fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
-    let Some(kind) = review.context.catalog.find("", "v1", "services") else { return Ok(None) };
+    let Some(kind) = review.context.catalog.find("", "v1", "services") else {
+        return Ok(None);
+    };
     for entry in review.view.list("services", None, None) {
         let service = review.context.server.codec.tree(kind, entry, entry.revision)?;
-        let is_on_nodes =
-            tree::list_at(&service, "status.loadBalancer.ingress").iter().any(|one| one["ipMode"] == "Proxy");
-        let mut ports = tree::list_at(&service, "spec.ports").iter().filter_map(|port| port["port"].as_i64());
+        let is_on_nodes = tree::list_at(&service, "status.loadBalancer.ingress")
+            .iter()
+            .any(|one| one["ipMode"] == "Proxy");
+        let mut ports = tree::list_at(&service, "spec.ports")
+            .iter()
+            .filter_map(|port| port["port"].as_i64());
         if is_on_nodes
             && let Some(port) = ports.find(|port| (i64::from(first)..=i64::from(last)).contains(port))
         {
@@ -130,12 +166,23 @@ fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResu
 
 /// Why gates cannot be disabled: the objects behind them could no longer be read or deleted.
 fn in_use(review: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<String> {
-    let all = review.context.catalog.kinds().iter().filter(|kind| kind.custom.is_none());
+    let all = review
+        .context
+        .catalog
+        .kinds()
+        .iter()
+        .filter(|kind| kind.custom.is_none());
     let mut lost = all.filter(|kind| kind.is_storage_version() && !gates.serves(&kind.resource));
     // A controller creates the bundle with the cluster's CA again as soon as it is deleted.
     let is_published = |name: &str| name.starts_with("kubernetes.io:kube-apiserver-serving:");
     let kind = lost.find(|kind| {
-        review.view.list(&kind.stored_as, None, None).any(|entry| !is_published(&entry.object.key.name))
+        review
+            .view
+            .list(&kind.stored_as, None, None)
+            .any(|entry| !is_published(&entry.object.key.name))
     })?;
-    Some(format!("delete all {} before their gate is disabled", kind.stored_as))
+    Some(format!(
+        "delete all {} before their gate is disabled",
+        kind.stored_as
+    ))
 }

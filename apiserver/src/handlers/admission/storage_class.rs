@@ -15,8 +15,14 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
     {
         return;
     }
-    let classes = review.objects().by_attribute("storage.k8s.io", "storageclasses", IS_DEFAULT, "true");
+    let classes = review
+        .objects()
+        .by_attribute("storage.k8s.io", "storageclasses", IS_DEFAULT, "true");
     if let Some(class) = storageclass::choose_default(&classes) {
-        tree::set(object, "spec.storageClassName", tree::str_at(class, "metadata.name"));
+        tree::set(
+            object,
+            "spec.storageClassName",
+            tree::str_at(class, "metadata.name"),
+        );
     }
 }

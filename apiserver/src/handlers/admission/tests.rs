@@ -78,13 +78,19 @@ impl AdmissionReviewer for CountingReviewer {
                 return Ok(());
             }
             if write.target.operation != AdmissionOperation::Delete {
-                assert_eq!(object["metadata"]["labels"]["reviewed"], "yes", "it sees what was changed");
+                assert_eq!(
+                    object["metadata"]["labels"]["reviewed"], "yes",
+                    "it sees what was changed"
+                );
             }
             if self.validated.fetch_add(1, Ordering::Relaxed) == 0 {
                 let server = self.server.get().expect("set before the first write");
                 let (method, body) = match self.disturbs {
                     DEFINITION => ("DELETE", Tree::Null),
-                    _ => ("PATCH", json!({"metadata": {"annotations": {"disturbed": "yes"}}})),
+                    _ => (
+                        "PATCH",
+                        json!({"metadata": {"annotations": {"disturbed": "yes"}}}),
+                    ),
                 };
                 assert_eq!(ask(server, "other", method, self.disturbs, body).await.0, 200);
             }
@@ -94,24 +100,49 @@ impl AdmissionReviewer for CountingReviewer {
 }
 
 async fn ask(server: &ApiServer, user: &str, method: &str, path: &str, body: Tree) -> (u16, Tree) {
-    ask_as(server, UserInfo::authenticated(user, &[groups::MASTERS]), method, path, body).await
+    ask_as(
+        server,
+        UserInfo::authenticated(user, &[groups::MASTERS]),
+        method,
+        path,
+        body,
+    )
+    .await
 }
 
 async fn ask_as(server: &ApiServer, user: UserInfo, method: &str, path: &str, body: Tree) -> (u16, Tree) {
-    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let request = Request::builder().method(method).uri(path).header("content-type", media);
-    let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+    let media = if method == "PATCH" {
+        "application/merge-patch+json"
+    } else {
+        "application/json"
+    };
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("content-type", media);
+    let body = if body.is_null() {
+        Body::empty()
+    } else {
+        Body::from(body.to_string())
+    };
     let request = request.body(body).expect("a request");
     let client = server.local(user, "test");
     let reply = client.oneshot(request).await.expect("never fails");
     let code = reply.status().as_u16();
-    let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+    let bytes = reply
+        .into_body()
+        .collect()
+        .await
+        .expect("a whole body")
+        .to_bytes();
     (code, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
 /// A server with one reviewer, a ConfigMap `old` and a counted quota `q` for ConfigMaps.
 async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let reviewer = Arc::new(CountingReviewer {
         disturbs,
         server: OnceLock::new(),
@@ -125,7 +156,10 @@ async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
         chain::boxed,
     );
     state.reviewers.push(reviewer.clone());
-    let server = ApiServer { inner: Arc::new(state), epoch: None };
+    let server = ApiServer {
+        inner: Arc::new(state),
+        epoch: None,
+    };
     server.bootstrap().await;
     assert!(reviewer.server.set(server.clone()).is_ok());
     let old = json!({"metadata": {"name": "old"}});
@@ -134,7 +168,12 @@ async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     assert_eq!(ask(&server, "other", "POST", QUOTAS, quota).await.0, 201);
     let status = json!({"status": {"hard": hard, "used": {"count/configmaps": "1"}}});
-    assert_eq!(ask(&server, "other", "PATCH", &format!("{QUOTAS}/q/status"), status).await.0, 200);
+    assert_eq!(
+        ask(&server, "other", "PATCH", &format!("{QUOTAS}/q/status"), status)
+            .await
+            .0,
+        200
+    );
     (server, reviewer)
 }
 
@@ -143,7 +182,10 @@ async fn check(disturbs: &'static str, write: (&str, &str, Tree), code: u16, exp
     let (method, path, body) = write;
     let (got, answer) = ask(&server, WRITER, method, path, body).await;
     assert_eq!(got, code, "{answer}");
-    let counts = (reviewer.mutated.load(Ordering::Relaxed), reviewer.validated.load(Ordering::Relaxed));
+    let counts = (
+        reviewer.mutated.load(Ordering::Relaxed),
+        reviewer.validated.load(Ordering::Relaxed),
+    );
     assert_eq!(counts, expected, "{method} {path} while {disturbs} changes");
     let (_, disturbed) = ask(&server, "other", "GET", disturbs, Tree::Null).await;
     assert!(method == "DELETE" || disturbed["metadata"]["annotations"]["disturbed"] == "yes");
@@ -172,7 +214,10 @@ async fn no_object_is_created_after_its_definition_was_deleted_during_admission(
         "group": "example.com", "scope": "Cluster", "names": {"plural": "pots", "kind": "Pot"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
     let (definitions, _) = DEFINITION.rsplit_once('/').expect("a path");
-    assert_eq!(ask(&server, "other", "POST", definitions, definition).await.0, 201);
+    assert_eq!(
+        ask(&server, "other", "POST", definitions, definition).await.0,
+        201
+    );
     let pots = "/apis/example.com/v1/pots";
     while ask(&server, "other", "GET", pots, Tree::Null).await.0 != 200 {
         tokio::time::sleep(std::time::Duration::from_millis(2)).await;
@@ -218,8 +263,11 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         Err("no service port 80 found for service \"s\"".to_owned())
     );
     let subsets = json!([{"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 1}]}]);
-    create("/api/v1/namespaces/default/endpoints", json!({"metadata": {"name": "s"}, "subsets": subsets}))
-        .await;
+    create(
+        "/api/v1/namespaces/default/endpoints",
+        json!({"metadata": {"name": "s"}, "subsets": subsets}),
+    )
+    .await;
     for (service, family, address, expected) in [
         ("other", "IPv4", "192.0.2.2", "192.0.2.1 1"),
         ("s", "IPv6", "2001:db8::1", "2001:db8::1 2"),
@@ -227,12 +275,22 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
     ] {
         let slice = json!({"metadata": {"generateName": "s-", "labels": {"kubernetes.io/service-name": service}},
             "addressType": family, "ports": [{"port": 2}], "endpoints": [{"addresses": [address]}]});
-        create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice).await;
+        create(
+            "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
+            slice,
+        )
+        .await;
         assert_eq!(host(), expected);
     }
     // The index follows a slice that moves to another Service, and deletions.
-    let (slices, view) = ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", state.store.view());
-    let moved = format!("{slices}/{}", state.slices.of(&view, "default", "other")[0].object.key.name);
+    let (slices, view) = (
+        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
+        state.store.view(),
+    );
+    let moved = format!(
+        "{slices}/{}",
+        state.slices.of(&view, "default", "other")[0].object.key.name
+    );
     let counts = || ["s", "other"].map(|name| state.slices.of(&state.store.view(), "default", name).len());
     assert_eq!(counts(), [2, 1]);
     let label = json!({"metadata": {"labels": {"kubernetes.io/service-name": "s"}}});
@@ -256,7 +314,18 @@ async fn terminating_endpoints_serve_while_no_other_is_ready() {
         reach: state.reach(),
     };
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 443}]}});
-    assert_eq!(ask(&server, "other", "POST", "/api/v1/namespaces/default/services", service).await.0, 201);
+    assert_eq!(
+        ask(
+            &server,
+            "other",
+            "POST",
+            "/api/v1/namespaces/default/services",
+            service
+        )
+        .await
+        .0,
+        201
+    );
     // Each row adds an endpoint with this port, and expects the ports of those that are used.
     for (port, [ready, serving, terminating], expected) in [
         (1, [false, false, false], vec![]),

@@ -66,7 +66,10 @@ impl<'a> PolicyVariables<'a> {
     /// Adds the variables to the values of a request.
     pub(super) fn with(&'a self, values: Variables<'a>) -> VariableValues<'a> {
         let all = || values.with("variables", CelValue::Map(MapValue::Computed(self)));
-        VariableValues { variables: self.values.get_or_init(all).clone(), variables_cost: Some(&self.cost) }
+        VariableValues {
+            variables: self.values.get_or_init(all).clone(),
+            variables_cost: Some(&self.cost),
+        }
     }
 
     fn evaluate(&self, at: usize) -> Result<CelValue<'a>, EvalError> {
@@ -90,12 +93,17 @@ impl<'a> PolicyVariables<'a> {
 impl ComputedFields for PolicyVariables<'_> {
     fn get(&self, name: &str) -> Option<Result<CelValue<'_>, EvalError>> {
         // A later variable replaces an earlier one with the same name.
-        let at = self.variables.iter().rposition(|variable| variable.name == name)?;
+        let at = self
+            .variables
+            .iter()
+            .rposition(|variable| variable.name == name)?;
         if let Some(result) = self.results[at].get() {
             return Some(result.clone());
         }
         if self.running[at].swap(true, Ordering::Relaxed) {
-            return Some(Err(EvalError::new(format!("composited variable \"{name}\" uses itself"))));
+            return Some(Err(EvalError::new(format!(
+                "composited variable \"{name}\" uses itself"
+            ))));
         }
         let result = self.evaluate(at);
         Some(self.results[at].get_or_init(|| result).clone())
@@ -129,7 +137,9 @@ mod tests {
         let values = composed.with(Variables::new().with("object", CelValue::json(&object)));
         let mut budget = limits::REQUEST;
         let result = expression.evaluate(&values, &mut budget).expect("enough budget");
-        result.map(|value| value.to_string()).map_err(|error| error.to_string())
+        result
+            .map(|value| value.to_string())
+            .map_err(|error| error.to_string())
     }
 
     fn check(variables: &[&str], expression: &str, expect: Result<&str, &str>) {
@@ -141,7 +151,11 @@ mod tests {
 
     #[test]
     fn variables_are_evaluated_when_they_are_used() {
-        check(&["a=object.n", "b=variables.a + 1"], "variables.b * variables.b", Ok("9"));
+        check(
+            &["a=object.n", "b=variables.a + 1"],
+            "variables.b * variables.b",
+            Ok("9"),
+        );
         check(&["a=object.none"], "object.n == 2 || variables.a", Ok("true"));
         let failed = "composited variable \"a\" fails to evaluate: no such key: none";
         check(&["a=object.none"], "variables.a", Err(failed));
@@ -157,8 +171,13 @@ mod tests {
         let chain = (0..5000).map(|at| format!("v{}=variables.v{at}", at + 1));
         let chain: Vec<String> = std::iter::once("v0=1".to_owned()).chain(chain).collect();
         let thread = std::thread::Builder::new().stack_size(2 << 20);
-        let thread = thread.spawn(move || evaluate(&chain, "variables.v5000")).expect("a thread");
-        let error = thread.join().expect("no stack overflow").expect_err("the chain is too long");
+        let thread = thread
+            .spawn(move || evaluate(&chain, "variables.v5000"))
+            .expect("a thread");
+        let error = thread
+            .join()
+            .expect("no stack overflow")
+            .expect_err("the chain is too long");
         assert!(error.ends_with("too many variables use each other"));
     }
 }

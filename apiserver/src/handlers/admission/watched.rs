@@ -20,12 +20,19 @@ pub(super) struct WatchedValue<T> {
 
 impl<T: Default> WatchedValue<T> {
     pub(super) fn new(resources: &'static [&'static str]) -> Self {
-        Self { resources, current: ArcSwap::default(), known: AtomicU64::new(0), watchers: Mutex::default() }
+        Self {
+            resources,
+            current: ArcSwap::default(),
+            known: AtomicU64::new(0),
+            watchers: Mutex::default(),
+        }
     }
 
     /// Whether there are objects to make a value from.
     pub(super) fn exists(&self, view: &View) -> bool {
-        self.resources.first().is_some_and(|resource| view.count(resource, None) > 0)
+        self.resources
+            .first()
+            .is_some_and(|resource| view.count(resource, None) > 0)
     }
 
     /// The value after all writes applied so far; `None` if there are no objects. `make` gets the previous value, so that it
@@ -55,14 +62,20 @@ impl<T: Default> WatchedValue<T> {
             let view = store.view();
             if watchers.is_empty() {
                 let watch = |resource: &&str| {
-                    store.watch(Interest::Resource((*resource).into()), view.revision()).ok()
+                    store
+                        .watch(Interest::Resource((*resource).into()), view.revision())
+                        .ok()
                 };
                 *watchers = self.resources.iter().filter_map(watch).collect();
             }
             self.current.store(Arc::new(make(&view, &self.current.load())));
         }
         let known = if watchers.len() == self.resources.len() {
-            watchers.iter().map(StoreWatcher::progress).min().unwrap_or(Revision::ZERO)
+            watchers
+                .iter()
+                .map(StoreWatcher::progress)
+                .min()
+                .unwrap_or(Revision::ZERO)
         } else {
             // Without all watches, everything is read again by the next request.
             watchers.clear();

@@ -19,7 +19,11 @@ use values::percent;
 /// The prefix of the headers that name the user. Those of the client are removed.
 const IDENTITY: &str = "x-remote-";
 /// Headers about a single connection.
-const OF_CONNECTION: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, HeaderName::from_static("keep-alive")];
+const OF_CONNECTION: [HeaderName; 3] = [
+    CONNECTION,
+    TRANSFER_ENCODING,
+    HeaderName::from_static("keep-alive"),
+];
 
 /// Forwards a request to the server of an APIService.
 pub(crate) async fn serve(
@@ -60,7 +64,11 @@ pub(crate) async fn serve(
     super::note_client(context, &mut parts.headers);
     // The audit logs of both servers then have the same id.
     parts.headers.insert("audit-id", context.audit_id.clone());
-    let target = parts.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
+    let target = parts
+        .uri
+        .path_and_query()
+        .map_or("/", |target| target.as_str())
+        .to_owned();
     let request = outgoing(parts.method, &target, &address, parts.headers, body);
     let sent = match request {
         Ok(request) => backend.send(&address, request).await,
@@ -86,10 +94,18 @@ pub(crate) async fn ask(
 ) -> Result<Response<hyper::body::Incoming>, String> {
     let aggregator = UserInfo::new("system:kube-aggregator", &[access::groups::MASTERS]);
     let mut headers = headers(&HeaderMap::new(), &aggregator, false);
-    headers.insert(http::header::ACCEPT, HeaderValue::from_str(accept).map_err(|error| error.to_string())?);
-    headers.insert(http::header::USER_AGENT, HeaderValue::from_static("kube-aggregator"));
+    headers.insert(
+        http::header::ACCEPT,
+        HeaderValue::from_str(accept).map_err(|error| error.to_string())?,
+    );
+    headers.insert(
+        http::header::USER_AGENT,
+        HeaderValue::from_static("kube-aggregator"),
+    );
     let request = outgoing(http::Method::GET, target, address, headers, Body::empty());
-    backend.send(address, request.map_err(|error| error.to_string())?).await
+    backend
+        .send(address, request.map_err(|error| error.to_string())?)
+        .await
 }
 
 fn outgoing(
@@ -99,10 +115,16 @@ fn outgoing(
     headers: HeaderMap,
     body: Body,
 ) -> http::Result<Request<Body>> {
-    let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.clone()
+    };
     let mut request = Request::builder().method(method).uri(target).body(body)?;
     *request.headers_mut() = headers;
-    request.headers_mut().insert(HOST, HeaderValue::try_from(format!("{host}:{port}"))?);
+    request
+        .headers_mut()
+        .insert(HOST, HeaderValue::try_from(format!("{host}:{port}"))?);
     Ok(request)
 }
 
@@ -146,9 +168,11 @@ fn escaped(key: &str) -> String {
 
 /// Tells the other server what the client has asked for.
 fn forwarded(headers: &mut HeaderMap, host: &str, uri: &Uri) {
-    for (name, value) in
-        [("x-forwarded-host", host), ("x-forwarded-proto", "https"), ("x-forwarded-uri", uri.path())]
-    {
+    for (name, value) in [
+        ("x-forwarded-host", host),
+        ("x-forwarded-proto", "https"),
+        ("x-forwarded-uri", uri.path()),
+    ] {
         if let Ok(value) = HeaderValue::from_str(value) {
             headers.insert(name, value);
         }
@@ -183,7 +207,8 @@ mod tests {
             sent.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
         let mut user = UserInfo::new("una", &["a", "b"]);
-        user.extra.insert("example.org/Scopes".to_owned(), vec!["x".to_owned()]);
+        user.extra
+            .insert("example.org/Scopes".to_owned(), vec!["x".to_owned()]);
         let headers = headers(&sent, &user, false);
         let mut shown: Vec<String> = headers
             .iter()

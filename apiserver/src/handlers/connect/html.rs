@@ -33,8 +33,9 @@ const LINKS: &[(&str, &[&str])] = &[
 ];
 
 /// Elements whose content is text: a `<` in it starts no other element.
-const TEXT_ELEMENTS: &[&str] =
-    &["iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp"];
+const TEXT_ELEMENTS: &[&str] = &[
+    "iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp",
+];
 
 /// Returns the page with every URL replaced for which `replace` returns another one.
 pub(super) fn rewrite(page: &str, replace: impl Fn(&str) -> Option<String>) -> String {
@@ -44,7 +45,9 @@ pub(super) fn rewrite(page: &str, replace: impl Fn(&str) -> Option<String>) -> S
         out.push_str(&rest[..start]);
         rest = &rest[start..];
         let length = if let Some(comment) = rest.strip_prefix("<!--") {
-            comment.find("-->").map_or(rest.len(), |end| end + "<!---->".len())
+            comment
+                .find("-->")
+                .map_or(rest.len(), |end| end + "<!---->".len())
         } else if rest[1..].starts_with(|c: char| c.is_ascii_alphabetic()) {
             rest = element(rest, &replace, &mut out);
             continue;
@@ -64,7 +67,10 @@ fn element<'a>(page: &'a str, replace: &impl Fn(&str) -> Option<String>, out: &m
     let (head, mut rest) = page.split_at(end.map_or(page.len(), |end| end + 1));
     out.push_str(head);
     let name = head[1..].to_ascii_lowercase();
-    let links = LINKS.iter().find(|(element, _)| *element == name).map_or(&[][..], |(_, links)| links);
+    let links = LINKS
+        .iter()
+        .find(|(element, _)| *element == name)
+        .map_or(&[][..], |(_, links)| links);
     loop {
         let blank = |c: char| c.is_ascii_whitespace() || c == '/';
         let start = rest.find(|c| !blank(c)).unwrap_or(rest.len());
@@ -74,7 +80,10 @@ fn element<'a>(page: &'a str, replace: &impl Fn(&str) -> Option<String>, out: &m
             break;
         }
         let attribute = Attribute::parse(rest);
-        let new = attribute.value().filter(|_| links.contains(&&*attribute.name)).and_then(replace);
+        let new = attribute
+            .value()
+            .filter(|_| links.contains(&&*attribute.name))
+            .and_then(replace);
         match new {
             Some(new) => {
                 out.push_str(&rest[..attribute.start]);
@@ -85,7 +94,11 @@ fn element<'a>(page: &'a str, replace: &impl Fn(&str) -> Option<String>, out: &m
         }
         rest = &rest[attribute.length..];
     }
-    let length = if TEXT_ELEMENTS.contains(&&*name) { text_length(rest, &name) } else { 0 };
+    let length = if TEXT_ELEMENTS.contains(&&*name) {
+        text_length(rest, &name)
+    } else {
+        0
+    };
     out.push_str(&rest[..length]);
     &rest[length..]
 }
@@ -96,7 +109,10 @@ fn text_length(rest: &str, name: &str) -> usize {
         let tag = rest.as_bytes().get(at + 2..at + 2 + name.len());
         tag.is_some_and(|tag| tag.eq_ignore_ascii_case(name.as_bytes()))
     };
-    rest.match_indices("</").map(|(at, _)| at).find(ends).unwrap_or(rest.len())
+    rest.match_indices("</")
+        .map(|(at, _)| at)
+        .find(ends)
+        .unwrap_or(rest.len())
 }
 
 /// An attribute at the start of a text, with the places of its parts in this text.
@@ -123,17 +139,35 @@ impl<'a> Attribute<'a> {
         let name = text[..name_end].to_ascii_lowercase();
         let equals = place(name_end, &|c| !space(c));
         if !text[equals..].starts_with('=') {
-            return Self { text, name, start: name_end, end: name_end, length: name_end };
+            return Self {
+                text,
+                name,
+                start: name_end,
+                end: name_end,
+                length: name_end,
+            };
         }
         let start = place(equals + 1, &|c| !space(c));
         match text[start..].chars().next().filter(|c| matches!(c, '"' | '\'')) {
             Some(quote) => {
                 let end = place(start + 1, &|c| c == quote);
-                Self { text, name, start: start + 1, end, length: (end + 1).min(text.len()) }
+                Self {
+                    text,
+                    name,
+                    start: start + 1,
+                    end,
+                    length: (end + 1).min(text.len()),
+                }
             }
             None => {
                 let end = place(start, &|c| space(c) || c == '>');
-                Self { text, name, start, end, length: end }
+                Self {
+                    text,
+                    name,
+                    start,
+                    end,
+                    length: end,
+                }
             }
         }
     }
@@ -157,8 +191,14 @@ mod tests {
         check("<a href=\"/x\">/x</a>", "<a href=\"/p/x\">/x</a>");
         check("<A class=b HREF = '/x' id=c>", "<A class=b HREF = '/p/x' id=c>");
         check("<img src=/x/><p>", "<img src=/p/x/><p>");
-        check("<img alt=\"a > b\" src=\"/x\"/>", "<img alt=\"a > b\" src=\"/p/x\"/>");
-        check("<script src=/a></script><script src=/b>", "<script src=/p/a></script><script src=/p/b>");
+        check(
+            "<img alt=\"a > b\" src=\"/x\"/>",
+            "<img alt=\"a > b\" src=\"/p/x\"/>",
+        );
+        check(
+            "<script src=/a></script><script src=/b>",
+            "<script src=/p/a></script><script src=/p/b>",
+        );
     }
 
     #[test]

@@ -50,7 +50,11 @@ pub(super) fn path(context: &RequestContext) -> String {
         return String::new();
     }
     let path = clean(&info.rest.join("/"));
-    if info.path.ends_with('/') && !path.ends_with('/') { format!("{path}/") } else { path }
+    if info.path.ends_with('/') && !path.ends_with('/') {
+        format!("{path}/")
+    } else {
+        path
+    }
 }
 
 /// An absolute path without empty segments, `.` and `..`.
@@ -86,7 +90,11 @@ impl LinkRewriter {
         let path = context.info.path.trim_end_matches('/');
         let behind = context.info.rest.iter().map(|part| part.len() + 1).sum::<usize>();
         let prefix = escape_path(&path[..path.len().saturating_sub(behind)]);
-        Self { prefix, backend: location.authority(), client: client.to_owned() }
+        Self {
+            prefix,
+            backend: location.authority(),
+            client: client.to_owned(),
+        }
     }
 
     /// The path of the request, for applications that make links themselves.
@@ -101,20 +109,34 @@ impl LinkRewriter {
             (_, Some((scheme, _))) if scheme.bytes().all(|b| b.is_ascii_alphanumeric()) => scheme.len() + 3,
             _ => 0,
         };
-        let host_end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
-        let (host, rest) = if start == 0 { ("", url) } else { (&url[start..host_end], &url[host_end..]) };
+        let host_end = url[start..]
+            .find(['/', '?', '#'])
+            .map_or(url.len(), |at| start + at);
+        let (host, rest) = if start == 0 {
+            ("", url)
+        } else {
+            (&url[start..host_end], &url[host_end..])
+        };
         let is_own = host.is_empty() || host == self.backend || host == self.client;
         if !is_own || !rest.starts_with('/') {
             return None;
         }
         // The client's own name for the server stays in the link.
-        let origin = if !host.is_empty() && host == self.client { &url[..host_end] } else { "" };
+        let origin = if !host.is_empty() && host == self.client {
+            &url[..host_end]
+        } else {
+            ""
+        };
         let behind = rest.strip_prefix(&*self.prefix);
         if behind.is_some_and(|behind| behind.is_empty() || behind.starts_with(['/', '?', '#'])) {
             return Some(format!("{origin}{rest}"));
         }
         let (path, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-        let slash = if path.ends_with('/') && path.len() > 1 { "/" } else { "" };
+        let slash = if path.ends_with('/') && path.len() > 1 {
+            "/"
+        } else {
+            ""
+        };
         Some(format!("{origin}{}{}{slash}{query}", self.prefix, clean(path)))
     }
 
@@ -125,17 +147,27 @@ impl LinkRewriter {
         has_body: bool,
         keep: ReserveMemory<'_>,
     ) -> ApiResult<ApiResponse> {
-        CORS.iter().for_each(|name| drop(reply.headers_mut().remove(name)));
-        let redirect = reply.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+        CORS.iter()
+            .for_each(|name| drop(reply.headers_mut().remove(name)));
+        let redirect = reply
+            .headers()
+            .get(LOCATION)
+            .and_then(|value| value.to_str().ok());
         if let Some(redirect) = redirect {
-            if let Some(url) = self.proxied(redirect).and_then(|url| HeaderValue::try_from(url).ok()) {
+            if let Some(url) = self
+                .proxied(redirect)
+                .and_then(|url| HeaderValue::try_from(url).ok())
+            {
                 reply.headers_mut().insert(LOCATION, url);
             }
             return Ok(reply);
         }
         let encoding = text(reply.headers(), CONTENT_ENCODING).to_owned();
-        let is_page =
-            text(reply.headers(), CONTENT_TYPE).split(';').next().map(str::trim) == Some("text/html");
+        let is_page = text(reply.headers(), CONTENT_TYPE)
+            .split(';')
+            .next()
+            .map(str::trim)
+            == Some("text/html");
         if !has_body || !is_page || !matches!(&*encoding, "" | "gzip" | "deflate") {
             return Ok(reply);
         }
@@ -143,9 +175,16 @@ impl LinkRewriter {
         let (page, more) = read(body, keep).await?;
         if let Some(more) = more {
             let start = stream::once(async { Ok(page) });
-            return Ok(ApiResponse::from_parts(parts, Body::from_stream(start.chain(more))));
+            return Ok(ApiResponse::from_parts(
+                parts,
+                Body::from_stream(start.chain(more)),
+            ));
         }
-        let plain_bytes_max = if encoding.is_empty() { page.len() } else { PAGE_BYTES_MAX };
+        let plain_bytes_max = if encoding.is_empty() {
+            page.len()
+        } else {
+            PAGE_BYTES_MAX
+        };
         keep(PAGE_COPIES * plain_bytes_max)?;
         let changed = bodies::pass(plain_bytes_max, || self.changed(&page, &encoding));
         if changed.is_some() {
@@ -192,7 +231,10 @@ impl LinkRewriter {
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
 }
 
 /// Reads a page. The second part is the rest of a page that is too large, or that ends with an error.
@@ -222,13 +264,20 @@ mod tests {
     const PREFIX: &str = "/api/v1/namespaces/n/pods/p/proxy";
 
     fn links() -> LinkRewriter {
-        LinkRewriter { prefix: PREFIX.into(), backend: "10.0.0.1:80".into(), client: "localhost:8001".into() }
+        LinkRewriter {
+            prefix: PREFIX.into(),
+            backend: "10.0.0.1:80".into(),
+            client: "localhost:8001".into(),
+        }
     }
 
     #[test]
     fn links_from_the_root_get_the_prefix() {
         let check = |url: &str, expect: Option<&str>| {
-            assert_eq!(links().proxied(url), expect.map(|url| url.replace("P/", &format!("{PREFIX}/"))));
+            assert_eq!(
+                links().proxied(url),
+                expect.map(|url| url.replace("P/", &format!("{PREFIX}/")))
+            );
         };
         check("/", Some("P/"));
         check("/a/b/?c=/d#e", Some("P/a/b/?c=/d#e"));
@@ -237,9 +286,17 @@ mod tests {
         check("//10.0.0.1:80/a", Some("P/a"));
         check("http://localhost:8001/a", Some("http://localhost:8001P/a"));
         check(&format!("{PREFIX}/a"), Some("P/a"));
-        for url in
-            ["", "a", "a/b", "?a", "#a", "mailto:a@b", "http://other/a", "http://10.0.0.1:80", "data:,//x"]
-        {
+        for url in [
+            "",
+            "a",
+            "a/b",
+            "?a",
+            "#a",
+            "mailto:a@b",
+            "http://other/a",
+            "http://10.0.0.1:80",
+            "data:,//x",
+        ] {
             check(url, None);
         }
     }
@@ -254,7 +311,10 @@ mod tests {
 
     #[test]
     fn a_page_that_would_grow_too_much_stays_as_it_is() {
-        let links = LinkRewriter { prefix: "/p".repeat(5000), ..links() };
+        let links = LinkRewriter {
+            prefix: "/p".repeat(5000),
+            ..links()
+        };
         assert!(links.changed(&b"<a href=/>".repeat(100), "").is_some());
         assert!(links.changed(&b"<a href=/>".repeat(1000), "").is_none());
     }
@@ -267,8 +327,12 @@ mod tests {
         let gzip = gzip.finish().expect("memory");
         let reply = ApiResponse::new(Body::from(gzip));
         let (mut parts, body) = reply.into_parts();
-        parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-        parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        parts
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        parts
+            .headers
+            .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         let reply = links()
             .apply(ApiResponse::from_parts(parts, body), true, &|_| Ok(()))
             .await

@@ -49,9 +49,14 @@ impl StreamLocation {
     /// Counts a stream to a node agent for the party of a client. An administrator has no share, and may use all streams.
     pub(super) fn count(&self, context: &RequestContext) -> ApiResult<Option<ShareGuard>> {
         let is_counted = !self.is_application && !context.user.is_privileged();
-        let Some(memory) = context.memory.as_ref().filter(|_| is_counted) else { return Ok(None) };
+        let Some(memory) = context.memory.as_ref().filter(|_| is_counted) else {
+            return Ok(None);
+        };
         let node = self.tunnel.as_ref().map_or(&self.host, |tunnel| &tunnel.node);
-        let counted = context.server.node_streams.add(&memory.party, node, self.tunnel.is_some());
+        let counted = context
+            .server
+            .node_streams
+            .add(&memory.party, node, self.tunnel.is_some());
         counted.map(Some).map_err(|count_max| ApiError::TooManyRequests {
             text: format!(
                 "this user already has {count_max} streams to the node; close some, or retry later"
@@ -64,7 +69,11 @@ impl StreamLocation {
     /// Host and port, as in a URL.
     pub(super) fn authority(&self) -> String {
         let Self { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        }
     }
 }
 
@@ -83,7 +92,9 @@ pub(super) async fn pod(context: &RequestContext) -> ApiResult<PodPlacement> {
     let pod = objects
         .core("pods", &context.info.namespace, name)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "pods"), name))?;
-    objects.simulation(&context.info.namespace, name).map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
+    objects
+        .simulation(&context.info.namespace, name)
+        .map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
     let node = tree::str_at(&pod, "spec.nodeName").to_owned();
     Ok(PodPlacement { pod, node })
 }
@@ -94,7 +105,9 @@ pub(super) fn agent(context: &RequestContext, node: &str, target: String) -> Api
     let objects = context.objects(&view);
     // Upstream's error names the resource of the request and not `nodes`.
     let resource = GroupResource::new("", &*context.info.resource);
-    let node_object = objects.core("nodes", "", node).ok_or_else(|| ApiError::not_found(&resource, node))?;
+    let node_object = objects
+        .core("nodes", "", node)
+        .ok_or_else(|| ApiError::not_found(&resource, node))?;
     of_node(&context.server, &node_object, target)
 }
 
@@ -119,17 +132,35 @@ pub(super) fn of_node(
     };
     let host = ["InternalIP", "ExternalIP", "Hostname"].into_iter().find_map(of);
     let host = host.ok_or_else(|| {
-        ApiError::Internal(format!("no preferred addresses found; known addresses: {}", addresses.len()))
+        ApiError::Internal(format!(
+            "no preferred addresses found; known addresses: {}",
+            addresses.len()
+        ))
     })?;
     let port = tree::int_at(node_object, "status.daemonEndpoints.kubeletEndpoint.Port");
-    let port = port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(AGENT_PORT);
+    let port = port
+        .and_then(|port| u16::try_from(port).ok())
+        .filter(|port| *port > 0)
+        .unwrap_or(AGENT_PORT);
     let tunnel =
         (node_object["metadata"]["annotations"][crate::remote::tunnel::ANNOTATION] == "true").then(|| {
             let config = &server.config;
-            let servers = (config.advertised)().into_iter().map(|address| (address, config.port).into());
-            TunnelledNode { node: node.to_owned(), servers: servers.collect() }
+            let servers = (config.advertised)()
+                .into_iter()
+                .map(|address| (address, config.port).into());
+            TunnelledNode {
+                node: node.to_owned(),
+                servers: servers.collect(),
+            }
         });
-    Ok(StreamLocation { host, port, security: StreamTls::Agent, target, is_application: false, tunnel })
+    Ok(StreamLocation {
+        host,
+        port,
+        security: StreamTls::Agent,
+        target,
+        is_application: false,
+        tunnel,
+    })
 }
 
 fn container(context: &RequestContext, pod: &Tree) -> ApiResult<String> {
@@ -159,11 +190,17 @@ pub(super) async fn exec(context: &RequestContext, word: &str) -> ApiResult<Stre
         ("error", flag("stderr", attach)),
         ("tty", flag("tty", false)),
     ];
-    let mut pairs: Vec<String> =
-        channels.iter().filter(|(_, on)| *on).map(|(name, _)| format!("{name}=1")).collect();
+    let mut pairs: Vec<String> = channels
+        .iter()
+        .filter(|(_, on)| *on)
+        .map(|(name, _)| format!("{name}=1"))
+        .collect();
     if !attach {
         pairs.extend(
-            context.query.all("command").map(|argument| format!("command={}", percent::component(argument))),
+            context
+                .query
+                .all("command")
+                .map(|argument| format!("command={}", percent::component(argument))),
         );
     }
     let target = format!(
@@ -177,7 +214,11 @@ pub(super) async fn exec(context: &RequestContext, word: &str) -> ApiResult<Stre
 
 /// The destination of a port-forward.
 pub(super) async fn port_forward(context: &RequestContext) -> ApiResult<StreamLocation> {
-    let ports: Vec<&str> = context.query.all("ports").flat_map(|ports| ports.split(',')).collect();
+    let ports: Vec<&str> = context
+        .query
+        .all("ports")
+        .flat_map(|ports| ports.split(','))
+        .collect();
     for port in &ports {
         let number = parse_uint(port).and_then(|number| {
             let out_of_range = || format!("strconv.ParseUint: parsing {}: value out of range", quote(port));
@@ -195,7 +236,10 @@ pub(super) async fn port_forward(context: &RequestContext) -> ApiResult<StreamLo
     agent(
         context,
         &place.node,
-        format!("/portForward/{}/{}{query}", context.info.namespace, context.info.path_name),
+        format!(
+            "/portForward/{}/{}{query}",
+            context.info.namespace, context.info.path_name
+        ),
     )
 }
 
@@ -206,7 +250,9 @@ pub(super) async fn log(context: &RequestContext, query: &str) -> ApiResult<Opti
     if place.node.is_empty() {
         return Ok(None);
     }
-    let target =
-        format!("/containerLogs/{}/{}/{container}{query}", context.info.namespace, context.info.path_name);
+    let target = format!(
+        "/containerLogs/{}/{}/{container}{query}",
+        context.info.namespace, context.info.path_name
+    );
     agent(context, &place.node, target).map(Some)
 }

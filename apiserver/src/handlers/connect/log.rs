@@ -52,7 +52,9 @@ async fn agent_error(context: &RequestContext, reply: ApiResponse) -> ApiError {
     {
         bytes.extend_from_slice(&piece);
     }
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(ERROR_BYTES_MAX)]).trim_end().to_owned();
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(ERROR_BYTES_MAX)])
+        .trim_end()
+        .to_owned();
     match code {
         400 => ApiError::BadRequest(text),
         404 => ApiError::BadRequest(format!(
@@ -77,7 +79,9 @@ fn options(context: &RequestContext) -> ApiResult<String> {
         ("limitBytes", 1, "must be greater than 0"),
         ("sinceSeconds", 1, "must be greater than 0"),
     ] {
-        let Some(number) = query.integer(key)? else { continue };
+        let Some(number) = query.integer(key)? else {
+            continue;
+        };
         if number < least {
             errors.push(field::invalid(&FieldPath::new(key), number, text));
         }
@@ -107,7 +111,16 @@ fn options(context: &RequestContext) -> ApiResult<String> {
         pairs.push(format!("stream={}", percent::component(stream)));
     }
     if !errors.is_empty() {
-        return Err(ApiError::invalid("", "PodLogOptions", &context.info.path_name, &errors));
+        return Err(ApiError::invalid(
+            "",
+            "PodLogOptions",
+            &context.info.path_name,
+            &errors,
+        ));
     }
-    Ok(if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) })
+    Ok(if pairs.is_empty() {
+        String::new()
+    } else {
+        format!("?{}", pairs.join("&"))
+    })
 }

@@ -59,10 +59,20 @@ pub(crate) async fn serve(
 /// believe because they come from this server.
 pub(crate) fn without_credentials(context: &RequestContext) -> HeaderMap {
     let is_claim = |name: &HeaderName| {
-        ["impersonate-", "x-remote-"].iter().any(|prefix| name.as_str().starts_with(prefix))
-            || context.server.config.request_header.as_ref().is_some_and(|settings| settings.names_user(name))
+        ["impersonate-", "x-remote-"]
+            .iter()
+            .any(|prefix| name.as_str().starts_with(prefix))
+            || context
+                .server
+                .config
+                .request_header
+                .as_ref()
+                .is_some_and(|settings| settings.names_user(name))
     };
-    let kept = context.headers.iter().filter(|(name, _)| *name != PROXY_AUTHORIZATION && !is_claim(name));
+    let kept = context
+        .headers
+        .iter()
+        .filter(|(name, _)| *name != PROXY_AUTHORIZATION && !is_claim(name));
     let mut headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
     access::authn::strip(&mut headers);
     headers
@@ -80,7 +90,10 @@ async fn proxied(
     if path.is_empty() && reads && !upgrades {
         return to_folder(&request);
     }
-    let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
+    let query = request
+        .uri()
+        .query()
+        .map_or_else(String::new, |query| format!("?{query}"));
     let shown = if path.is_empty() { "/" } else { &path };
     location.target = format!("{}{query}", links::escape_path(shown));
     let links = LinkRewriter::new(context, &location, &transport::client_host(&request));
@@ -96,8 +109,15 @@ async fn proxied(
 /// Appends the address of the client to `X-Forwarded-For`, as Go's reverse proxy does. The other server can then rely on the
 /// last entry.
 fn note_client(context: &RequestContext, headers: &mut HeaderMap) {
-    let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else { return };
-    let mut chain = Vec::from_iter(headers.get_all("x-forwarded-for").iter().map(HeaderValue::as_bytes));
+    let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else {
+        return;
+    };
+    let mut chain = Vec::from_iter(
+        headers
+            .get_all("x-forwarded-for")
+            .iter()
+            .map(HeaderValue::as_bytes),
+    );
     chain.push(peer.as_bytes());
     if let Ok(chain) = HeaderValue::try_from(chain.join(&b", "[..])) {
         headers.insert("x-forwarded-for", chain);
@@ -106,10 +126,16 @@ fn note_client(context: &RequestContext, headers: &mut HeaderMap) {
 
 /// Relative links of a page need a trailing slash in its URL, so `/proxy` is redirected to `/proxy/`.
 fn to_folder(request: &Request<Body>) -> ApiResult<ApiResponse> {
-    let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
+    let query = request
+        .uri()
+        .query()
+        .map_or_else(String::new, |query| format!("?{query}"));
     let folder = HeaderValue::try_from(format!("{}/{query}", request.uri().path()));
     let mut reply = reply::empty(301);
-    reply.headers_mut().insert(LOCATION, folder.map_err(|error| ApiError::BadRequest(error.to_string()))?);
+    reply.headers_mut().insert(
+        LOCATION,
+        folder.map_err(|error| ApiError::BadRequest(error.to_string()))?,
+    );
     Ok(reply)
 }
 

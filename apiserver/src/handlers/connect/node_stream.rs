@@ -59,16 +59,28 @@ pub(crate) async fn open(
     path: &str,
     protocol: &str,
 ) -> Result<NodeStream, NodeStreamError> {
-    let unreachable = |reason: String| NodeStreamError::Unreachable { node: node.to_owned(), reason };
+    let unreachable = |reason: String| NodeStreamError::Unreachable {
+        node: node.to_owned(),
+        reason,
+    };
     let location = locate(server, node, path)?;
     let opening = async {
-        let answer = ask(server, &location, node, protocol).await.map_err(|why| unreachable(why.0))?;
+        let answer = ask(server, &location, node, protocol)
+            .await
+            .map_err(|why| unreachable(why.0))?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = answer.status().as_u16();
             let text = beginning(answer.into_body()).await;
-            return Err(NodeStreamError::Refused { node: node.to_owned(), status, text });
+            return Err(NodeStreamError::Refused {
+                node: node.to_owned(),
+                status,
+                text,
+            });
         }
-        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| unreachable(error.to_string()))
+        hyper::upgrade::on(answer)
+            .await
+            .map(TokioIo::new)
+            .map_err(|error| unreachable(error.to_string()))
     };
     let opened = tokio::time::timeout(OPENING_MAX, opening).await;
     opened.unwrap_or_else(|_| Err(unreachable(format!("no response within {OPENING_MAX:?}"))))
@@ -81,7 +93,9 @@ pub(crate) async fn send(
 ) -> Result<Response<Body>, NodeStreamError> {
     let location = locate(server, node, request.uri().path())?;
     let sending = async {
-        request.headers_mut().insert(HOST, location.authority().try_into()?);
+        request
+            .headers_mut()
+            .insert(HOST, location.authority().try_into()?);
         request.headers_mut().insert(RELAY, node.try_into()?);
         let dialing = tokio::time::timeout(OPENING_MAX, server.agents.dial_node(&location, node));
         let mut sender = dialing
@@ -91,16 +105,27 @@ pub(crate) async fn send(
     };
     sending
         .await
-        .map_err(|BackendUnreachable(reason)| NodeStreamError::Unreachable { node: node.to_owned(), reason })
+        .map_err(|BackendUnreachable(reason)| NodeStreamError::Unreachable {
+            node: node.to_owned(),
+            reason,
+        })
 }
 
 fn locate(server: &ApiServerState, node: &str, path: &str) -> Result<StreamLocation, NodeStreamError> {
     let (catalog, view) = (server.catalog(), server.store.view());
-    let object =
-        StoredObjectView { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node);
-    let object = object.ok_or_else(|| NodeStreamError::Unknown { node: node.to_owned() })?;
-    location::of_node(server, &object, path.to_owned())
-        .map_err(|error| NodeStreamError::Unreachable { node: node.to_owned(), reason: error.to_string() })
+    let object = StoredObjectView {
+        codec: &server.codec,
+        catalog: &catalog,
+        view: &view,
+    }
+    .core("nodes", "", node);
+    let object = object.ok_or_else(|| NodeStreamError::Unknown {
+        node: node.to_owned(),
+    })?;
+    location::of_node(server, &object, path.to_owned()).map_err(|error| NodeStreamError::Unreachable {
+        node: node.to_owned(),
+        reason: error.to_string(),
+    })
 }
 
 async fn ask(
@@ -109,13 +134,25 @@ async fn ask(
     node: &str,
     protocol: &str,
 ) -> Result<Response<Incoming>, BackendUnreachable> {
-    let request = Request::post(&location.target).header(HOST, location.authority()).header(RELAY, node);
-    let request = request.header(CONNECTION, "upgrade").header(UPGRADE, protocol).body(Body::empty())?;
-    Ok(server.agents.dial_node(location, node).await?.send_request(request).await?)
+    let request = Request::post(&location.target)
+        .header(HOST, location.authority())
+        .header(RELAY, node);
+    let request = request
+        .header(CONNECTION, "upgrade")
+        .header(UPGRADE, protocol)
+        .body(Body::empty())?;
+    Ok(server
+        .agents
+        .dial_node(location, node)
+        .await?
+        .send_request(request)
+        .await?)
 }
 
 async fn beginning(mut body: Incoming) -> String {
     let frame = body.frame().await.and_then(Result::ok);
     let bytes = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-    String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]).trim().to_owned()
+    String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)])
+        .trim()
+        .to_owned()
 }

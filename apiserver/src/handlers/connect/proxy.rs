@@ -48,17 +48,32 @@ impl<'a> ProxyDestination<'a> {
 
     /// Pods have no certificate of the cluster, so theirs is not verified.
     fn security(&self) -> StreamTls {
-        if self.scheme == "https" { StreamTls::Unverified } else { StreamTls::None }
+        if self.scheme == "https" {
+            StreamTls::Unverified
+        } else {
+            StreamTls::None
+        }
     }
 
     fn default_port(&self) -> u16 {
-        if self.scheme == "https" { HTTPS_PORT } else { HTTP_PORT }
+        if self.scheme == "https" {
+            HTTPS_PORT
+        } else {
+            HTTP_PORT
+        }
     }
 }
 
 /// An application at an address. The caller sets the path.
 fn application(host: String, port: u16, security: StreamTls) -> StreamLocation {
-    StreamLocation { host, port, security, target: String::new(), is_application: true, tunnel: None }
+    StreamLocation {
+        host,
+        port,
+        security,
+        target: String::new(),
+        is_application: true,
+        tunnel: None,
+    }
 }
 
 /// The destination of a node proxy: the agent, or another port of the node.
@@ -77,8 +92,9 @@ pub(super) async fn node(context: &RequestContext) -> ApiResult<StreamLocation> 
 /// connects to the result, because the name may have another address by then (CVE-2020-8562). A node agent is reached by its
 /// name, which its certificate proves.
 async fn allowed(context: &RequestContext, host: &str) -> ApiResult<IpAddr> {
-    if let Some(why) =
-        EgressScope::Nothing.refusal().filter(|_| context.server.reach() == EgressScope::Nothing)
+    if let Some(why) = EgressScope::Nothing
+        .refusal()
+        .filter(|_| context.server.reach() == EgressScope::Nothing)
     {
         return Err(ApiError::Unavailable(why.into()));
     }
@@ -89,14 +105,18 @@ async fn allowed(context: &RequestContext, host: &str) -> ApiResult<IpAddr> {
         is_global_unicast(*address) || (address.is_loopback() && context.server.config.proxies_to_loopback)
     };
     let first = addresses.first().filter(|_| addresses.iter().all(is_allowed));
-    first.copied().ok_or_else(|| ApiError::BadRequest("address not allowed".into()))
+    first
+        .copied()
+        .ok_or_else(|| ApiError::BadRequest("address not allowed".into()))
 }
 
 /// The destination of a pod proxy: the address of the pod, at the requested port or its first one.
 pub(super) async fn pod_address(context: &RequestContext) -> ApiResult<StreamLocation> {
     let target = ProxyDestination::of(context, "pod")?;
     let mut named = context.clone();
-    target.name.clone_into(&mut Arc::make_mut(&mut named.info).path_name);
+    target
+        .name
+        .clone_into(&mut Arc::make_mut(&mut named.info).path_name);
     let place = pod(&named).await?;
     let host = tree::str_at(&place.pod, "status.podIP").to_owned();
     if !host.parse::<IpAddr>().is_ok_and(is_global_unicast) {
@@ -120,7 +140,8 @@ fn first_port(pod: &Tree) -> Option<u16> {
 }
 
 fn number(port: &str) -> ApiResult<u16> {
-    port.parse().map_err(|_| super::transport::unreachable(&format!("unknown port {port}")))
+    port.parse()
+        .map_err(|_| super::transport::unreachable(&format!("unknown port {port}")))
 }
 
 fn is_global_unicast(ip: IpAddr) -> bool {
@@ -159,8 +180,10 @@ pub(super) async fn service(context: &RequestContext) -> ApiResult<StreamLocatio
         tree::str_at(port.ok_or_else(absent)?, "name").clone_into(&mut port_name);
     }
     let endpoints = read("endpoints");
-    let mut candidates =
-        endpoints.as_ref().map(|endpoints| of_subsets(endpoints, &port_name)).unwrap_or_default();
+    let mut candidates = endpoints
+        .as_ref()
+        .map(|endpoints| of_subsets(endpoints, &port_name))
+        .unwrap_or_default();
     if candidates.is_empty() {
         // Upstream's proxy reads only the Endpoints, which a Service with slices of its own does not have.
         let sliced = read("services")
@@ -174,15 +197,30 @@ pub(super) async fn service(context: &RequestContext) -> ApiResult<StreamLocatio
     candidates.retain(|endpoint| is_pod(&objects, namespace, endpoint));
     if candidates.is_empty() {
         let has_subsets = endpoints.is_ok_and(|endpoints| !tree::list_at(&endpoints, "subsets").is_empty());
-        let name = if has_subsets { context.info.path_name.as_str() } else { target.name };
-        return Err(ApiError::Unavailable(format!("no endpoints available for service {}", quote(name))));
+        let name = if has_subsets {
+            context.info.path_name.as_str()
+        } else {
+            target.name
+        };
+        return Err(ApiError::Unavailable(format!(
+            "no endpoints available for service {}",
+            quote(name)
+        )));
     }
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
-    let ResolvedEndpoint { host, port, target: pod } = candidates.swap_remove(at);
+    let ResolvedEndpoint {
+        host,
+        port,
+        target: pod,
+    } = candidates.swap_remove(at);
     objects
         .simulation(namespace, tree::str_at(&pod, "name"))
         .map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
-    Ok(application(allowed(context, &host).await?.to_string(), port, target.security()))
+    Ok(application(
+        allowed(context, &host).await?.to_string(),
+        port,
+        target.security(),
+    ))
 }
 
 #[cfg(test)]

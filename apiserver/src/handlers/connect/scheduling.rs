@@ -32,9 +32,15 @@ const PEERS_MAX: Duration = Duration::from_secs(5);
 
 /// Answers a user who may read the pod and list the nodes.
 pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
-    let (server, [namespace, name]) =
-        (&context.server, ["namespace", "pod"].map(|key| context.query.text(key)));
-    context.check(&RequestAttributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
+    let (server, [namespace, name]) = (
+        &context.server,
+        ["namespace", "pod"].map(|key| context.query.text(key)),
+    );
+    context.check(
+        &RequestAttributes::resource("get", "", "pods")
+            .in_namespace(namespace)
+            .named(name),
+    )?;
     context.check(&RequestAttributes::resource("list", "", "nodes"))?;
     if server.store.view().find("pods", namespace, name).is_none() {
         return Err(ApiError::not_found(&GroupResource::new("", "pods"), name));
@@ -42,9 +48,15 @@ pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
     let answer = if server.store.term().is_some() {
         ask_scheduler(server, party(&context.user), context.query.clone()).await
     } else {
-        let target =
-            format!("{PATH}?namespace={}&pod={}", percent::component(namespace), percent::component(name));
-        tokio::time::timeout(PEERS_MAX, ask_peers(server, &target)).await.ok().flatten()
+        let target = format!(
+            "{PATH}?namespace={}&pod={}",
+            percent::component(namespace),
+            percent::component(name)
+        );
+        tokio::time::timeout(PEERS_MAX, ask_peers(server, &target))
+            .await
+            .ok()
+            .flatten()
     };
     let why =
         "cannot ask the scheduler: the leader does not answer, runs no scheduler, or has an earlier version";
@@ -60,7 +72,10 @@ pub(crate) fn page(
     if parts.uri.path() != PATH || !link.is_server || !parts.headers.contains_key(RELAY) {
         return None;
     }
-    let (server, query) = (server.clone(), QueryParams::parse(parts.uri.query().unwrap_or_default()));
+    let (server, query) = (
+        server.clone(),
+        QueryParams::parse(parts.uri.query().unwrap_or_default()),
+    );
     Some(Box::pin(async move {
         let answer = ask_scheduler(&server, users::KUBELET_CLIENT, query).await;
         let reply = answer.map_or_else(|| reply::empty(404), |answer| reply::tree(200, PLAIN, &answer));
@@ -69,15 +84,28 @@ pub(crate) fn page(
 }
 
 async fn ask_scheduler(server: &ApiServerState, party: &str, query: QueryParams) -> Option<Tree> {
-    let (explain, scanner) =
-        (server.config.scheduling.clone()?, ScanRequester { party, is_administrator: false, memory: None });
-    server.scans.run(scanner, move |_| Ok(explain(query.text("namespace"), query.text("pod")))).await?.ok()?
+    let (explain, scanner) = (
+        server.config.scheduling.clone()?,
+        ScanRequester {
+            party,
+            is_administrator: false,
+            memory: None,
+        },
+    );
+    server
+        .scans
+        .run(scanner, move |_| {
+            Ok(explain(query.text("namespace"), query.text("pod")))
+        })
+        .await?
+        .ok()?
 }
 
 async fn ask_peers(server: &ApiServerState, target: &str) -> Option<Tree> {
     let addresses = (server.config.advertised)().into_iter();
-    let mut answers: FuturesUnordered<_> =
-        addresses.map(|address| ask_peer(server, address, target)).collect();
+    let mut answers: FuturesUnordered<_> = addresses
+        .map(|address| ask_peer(server, address, target))
+        .collect();
     loop {
         if let Some(answer) = answers.next().await? {
             return Some(answer);

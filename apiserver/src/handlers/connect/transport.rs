@@ -39,13 +39,15 @@ impl AgentConnectors {
         if location.security == StreamTls::Agent && self.verified.is_none() {
             return Err(ApiError::Unavailable(NO_CERTIFICATE.into()));
         }
-        self.exchange(location, request).await.map_err(|BackendUnreachable(why)| {
-            if location.is_application {
-                unreachable(&why)
-            } else {
-                ApiError::Internal(format!("error dialing backend: {why}"))
-            }
-        })
+        self.exchange(location, request)
+            .await
+            .map_err(|BackendUnreachable(why)| {
+                if location.is_application {
+                    unreachable(&why)
+                } else {
+                    ApiError::Internal(format!("error dialing backend: {why}"))
+                }
+            })
     }
 
     async fn exchange(
@@ -54,7 +56,9 @@ impl AgentConnectors {
         mut request: Request<Body>,
     ) -> Result<ApiResponse, BackendUnreachable> {
         let dialing = tokio::time::timeout(Duration::from_secs(CONNECT_SECONDS_MAX), self.dial(location));
-        let mut sender = dialing.await.map_err(|_| BackendUnreachable("i/o timeout".into()))??;
+        let mut sender = dialing
+            .await
+            .map_err(|_| BackendUnreachable("i/o timeout".into()))??;
         let upgrades = request.headers().contains_key(UPGRADE);
         let client = upgrades.then(|| hyper::upgrade::on(&mut request));
         let outgoing = rewrite(request, location, upgrades)?;
@@ -90,13 +94,20 @@ impl AgentConnectors {
         location: &StreamLocation,
         node: &str,
     ) -> Result<SendRequest<Body>, BackendUnreachable> {
-        let connector = self.verified.as_ref().ok_or_else(|| BackendUnreachable(NO_CERTIFICATE.into()))?;
+        let connector = self
+            .verified
+            .as_ref()
+            .ok_or_else(|| BackendUnreachable(NO_CERTIFICATE.into()))?;
         let secured = secure(connector, location, self.connect(location).await?).await?;
         let leaf = secured.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let peer = leaf.and_then(|leaf| access::authn::user_of_certificate(leaf)).unwrap_or_default();
+        let peer = leaf
+            .and_then(|leaf| access::authn::user_of_certificate(leaf))
+            .unwrap_or_default();
         if access::node::identity(&peer) != Some(node) {
             let (address, name) = (location.authority(), &peer.name);
-            return Err(BackendUnreachable(format!("{address} has the certificate of {name:?}")));
+            return Err(BackendUnreachable(format!(
+                "{address} has the certificate of {name:?}"
+            )));
         }
         handshake(secured).await
     }
@@ -110,7 +121,9 @@ impl AgentConnectors {
             let stream = dialer::connect((location.host.as_str(), location.port)).await?;
             Ok(Box::new(stream) as Box<dyn AgentConnection>)
         };
-        let Some(tunnel) = &location.tunnel else { return direct.await };
+        let Some(tunnel) = &location.tunnel else {
+            return direct.await;
+        };
         match tunnel.open(self).await {
             Err(absent @ TunnelStreamError::Absent) => {
                 let connected = tokio::time::timeout(AFTER_TUNNEL_MAX, direct).await;
@@ -132,7 +145,10 @@ async fn secure(
     stream: Box<dyn AgentConnection>,
 ) -> Result<TlsStream<Box<dyn AgentConnection>>, BackendUnreachable> {
     // Hosts behind different NAT devices can have the same address, so only the name identifies such a node.
-    let node = location.tunnel.as_ref().and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
+    let node = location
+        .tunnel
+        .as_ref()
+        .and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
     let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
     connector
         .connect(name, stream)
@@ -155,7 +171,9 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
         let kept = record.clone();
         tokio::spawn(panics::contained("request", "tunnel", async move {
             let _kept = kept;
-            let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else { return };
+            let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else {
+                return;
+            };
             listener::relay(TokioIo::new(client), TokioIo::new(agent)).await;
         }));
     }
@@ -204,7 +222,11 @@ fn rewrite(
     parts.uri = location.target.parse()?;
     parts.version = http::Version::HTTP_11;
     parts.headers = headers(&parts.headers, location, upgrades);
-    let host = if location.is_application && !client.is_empty() { client } else { location.authority() };
+    let host = if location.is_application && !client.is_empty() {
+        client
+    } else {
+        location.authority()
+    };
     parts.headers.insert(HOST, HeaderValue::from_str(&host)?);
     parts.extensions = http::Extensions::new();
     Ok(Request::from_parts(parts, body))

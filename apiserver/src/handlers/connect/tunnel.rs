@@ -58,16 +58,25 @@ pub(crate) fn page(
         parts.extensions.get::<OnUpgrade>().cloned(),
         header("upgrade"),
     ) else {
-        return answer(reply::text(400, format!("this path needs an upgrade to {PROTOCOL}")), user);
+        return answer(
+            reply::text(400, format!("this path needs an upgrade to {PROTOCOL}")),
+            user,
+        );
     };
     if let Some(node) = header(RELAY).filter(|_| link.is_server) {
         link.connection.authenticate(users::KUBELET_CLIENT);
         let user = UserInfo::authenticated(users::KUBELET_CLIENT, &[]);
         return Some(
-            relay(server.clone(), node.to_owned(), upgrade).map(|reply| (reply, Some(user))).boxed(),
+            relay(server.clone(), node.to_owned(), upgrade)
+                .map(|reply| (reply, Some(user)))
+                .boxed(),
         );
     }
-    let Some(node) = user.as_ref().and_then(node_of).filter(|_| header(RELAY).is_none()) else {
+    let Some(node) = user
+        .as_ref()
+        .and_then(node_of)
+        .filter(|_| header(RELAY).is_none())
+    else {
         let why = "only the certificate of a node opens a tunnel, and only servers use one";
         return answer(reply::text(403, why), user);
     };
@@ -89,7 +98,10 @@ fn certified(caller: &TransportIdentity) -> Option<&UserInfo> {
 }
 
 fn node_of(user: &UserInfo) -> Option<String> {
-    user.name.strip_prefix("system:node:").filter(|_| user.in_group(groups::NODES)).map(str::to_owned)
+    user.name
+        .strip_prefix("system:node:")
+        .filter(|_| user.in_group(groups::NODES))
+        .map(str::to_owned)
 }
 
 /// Keeps the tunnel of a node. After a change of the authorities, the node has to show its certificate again.
@@ -130,8 +142,12 @@ async fn relay(server: Arc<ApiServerState>, node: String, upgrade: OnUpgrade) ->
 
 fn upgraded() -> ApiResponse {
     let mut reply = reply::empty(101);
-    reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
+    reply
+        .headers_mut()
+        .insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    reply
+        .headers_mut()
+        .insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
     reply
 }
 
@@ -141,11 +157,17 @@ impl TunnelledNode {
         &self,
         agents: &AgentConnectors,
     ) -> Result<Box<dyn AgentConnection>, TunnelStreamError> {
-        let pause = if agents.tunnels.has(&self.node) { OWN_FIRST } else { Duration::ZERO };
+        let pause = if agents.tunnels.has(&self.node) {
+            OWN_FIRST
+        } else {
+            Duration::ZERO
+        };
         let relayed = self.servers.iter().map(|server| {
             Box::pin(async move {
                 tokio::time::sleep(pause).await;
-                self.ask(agents, *server).await.unwrap_or(Err(TunnelStreamError::Absent))
+                self.ask(agents, *server)
+                    .await
+                    .unwrap_or(Err(TunnelStreamError::Absent))
             }) as BoxFuture<'_, _>
         });
         let mut attempts: FuturesUnordered<_> = relayed.collect();
@@ -158,7 +180,11 @@ impl TunnelledNode {
                 }
             }
         };
-        tokio::time::timeout(STREAM_MAX, first).await.ok().flatten().unwrap_or(Err(TunnelStreamError::Absent))
+        tokio::time::timeout(STREAM_MAX, first)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(Err(TunnelStreamError::Absent))
     }
 
     /// Asks one server for a stream. `None` if it does not answer, has no such tunnel, or is of a version without tunnels.
@@ -191,7 +217,12 @@ pub(super) async fn send_to_server(
     stream.set_nodelay(true).ok()?;
     let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
     let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .ok()?;
     tokio::spawn(connection.with_upgrades());
-    sender.send_request(request.header(HOST, SERVER_NAME).body(Body::empty()).ok()?).await.ok()
+    sender
+        .send_request(request.header(HOST, SERVER_NAME).body(Body::empty()).ok()?)
+        .await
+        .ok()
 }

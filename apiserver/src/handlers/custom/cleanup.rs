@@ -35,12 +35,19 @@ pub(super) fn begin(server: &Arc<ApiServerState>, definitions: &mut DefinitionIn
 }
 
 async fn run(server: Arc<ApiServerState>, name: Arc<str>) {
-    while server.store.until_rewind(delete_all(server.clone(), name.clone())).await.is_none() {}
+    while server
+        .store
+        .until_rewind(delete_all(server.clone(), name.clone()))
+        .await
+        .is_none()
+    {}
 }
 
 async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
     while !server.stopping.is_cancelled() && server.store.term().is_some() {
-        let Some((kind, entry, definition)) = stored(&server, &name) else { return };
+        let Some((kind, entry, definition)) = stored(&server, &name) else {
+            return;
+        };
         if !is_terminating(&definition) {
             return;
         }
@@ -73,9 +80,16 @@ async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
 fn kind_in(definition: &Tree, source: &DefinitionLoader, api_version: &str) -> Option<ServedKind> {
     let mut definition = CustomDefinition::read(definition, source)?;
     let (_, wanted) = api_version.split_once('/')?;
-    let place = definition.versions.iter().position(|version| version.name == wanted)?;
+    let place = definition
+        .versions
+        .iter()
+        .position(|version| version.name == wanted)?;
     definition.storage = place;
-    Some(ServedKind::custom(Arc::new(CustomStrategy::new(Arc::new(definition), place, String::new()))))
+    Some(ServedKind::custom(Arc::new(CustomStrategy::new(
+        Arc::new(definition),
+        place,
+        String::new(),
+    ))))
 }
 
 /// Deletes the objects or marks them for deletion. As in upstream, admission is not asked.
@@ -87,8 +101,12 @@ async fn delete_objects(server: &ApiServerState, name: &str, definition: &Tree) 
     for entry in entries {
         let key = entry.object.key.clone();
         let version = entry.object.version.clone();
-        let kind = kinds.entry(version).or_insert_with_key(|version| kind_in(definition, &source, version));
-        let stored = kind.as_ref().map(|kind| (kind, server.codec.tree(kind, &entry, entry.revision)));
+        let kind = kinds
+            .entry(version)
+            .or_insert_with_key(|version| kind_in(definition, &source, version));
+        let stored = kind
+            .as_ref()
+            .map(|kind| (kind, server.codec.tree(kind, &entry, entry.revision)));
         let operation = match stored {
             None | Some((_, Err(_))) => WriteOperation::Delete(key.clone()),
             Some((_, Ok(object))) if tree::at(&object, "metadata.deletionTimestamp").is_some() => continue,

@@ -78,12 +78,16 @@ impl DefinitionIndex {
         let Some(kind) = catalog.find("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return;
         };
-        let Ok(mut definition) = server.codec.tree(kind, entry, entry.revision) else { return };
+        let Ok(mut definition) = server.codec.tree(kind, entry, entry.revision) else {
+            return;
+        };
         let name = entry.object.key.name.clone();
         let source = source(&server.codec, kind, entry);
         let translator = self.translator(server, &name, &definition);
         let read = CustomDefinition::read(&definition, &source);
-        let kinds = read.map_or_else(Vec::new, |definition| kinds(definition, entry.revision, translator));
+        let kinds = read.map_or_else(Vec::new, |definition| {
+            kinds(definition, entry.revision, translator)
+        });
         self.changed.insert(name.clone(), kinds);
         tree::remove(&mut definition, "spec.versions");
         tree::remove(&mut definition, "metadata.managedFields");
@@ -119,7 +123,8 @@ impl DefinitionIndex {
             return Some(converter.clone());
         }
         let converter = Arc::new(WebhookConverter::read(Arc::downgrade(server), conversion));
-        self.converters.insert(name.clone(), (conversion.detached(), converter.clone()));
+        self.converters
+            .insert(name.clone(), (conversion.detached(), converter.clone()));
         Some(converter)
     }
 
@@ -156,7 +161,9 @@ impl DefinitionIndex {
 
     /// Notes the status that was just written, before the store reports it.
     pub(super) fn set_status(&mut self, name: &str, settled: &Tree) {
-        let Some(definition) = self.known.get_mut(name) else { return };
+        let Some(definition) = self.known.get_mut(name) else {
+            return;
+        };
         let names = "status.acceptedNames";
         let is_renamed = tree::at(definition, names) != tree::at(settled, names);
         tree::carry_over(definition, settled, "status");
@@ -168,7 +175,10 @@ impl DefinitionIndex {
 
     /// The definitions that are marked for deletion and still have their finalizer.
     pub(super) fn terminating(&self) -> Vec<Arc<str>> {
-        let waiting = self.known.iter().filter(|(_, definition)| is_terminating(definition));
+        let waiting = self
+            .known
+            .iter()
+            .filter(|(_, definition)| is_terminating(definition));
         waiting.map(|(name, _)| name.clone()).collect()
     }
 }
@@ -203,10 +213,17 @@ fn kinds(
     let hash = STANDARD.encode(&digest[..8]);
     let definition = Arc::new(definition);
     let plain = |place: usize| {
-        ServedKind::custom(Arc::new(CustomStrategy::new(definition.clone(), place, hash.clone())))
+        ServedKind::custom(Arc::new(CustomStrategy::new(
+            definition.clone(),
+            place,
+            hash.clone(),
+        )))
     };
     let translation = translator.map(|translator| {
-        (Arc::new(plain(definition.storage).translated(translator.clone(), None)), translator)
+        (
+            Arc::new(plain(definition.storage).translated(translator.clone(), None)),
+            translator,
+        )
     });
     let kind = |place: usize| match &translation {
         None => plain(place),
@@ -220,13 +237,22 @@ fn kinds(
     let unserved: Vec<Arc<ServedKind>> = unserved.into_iter().map(|place| Arc::new(kind(place))).collect();
     served
         .into_iter()
-        .map(|place| Arc::new(ServedKind { unserved: unserved.clone(), defined_at, ..kind(place) }))
+        .map(|place| {
+            Arc::new(ServedKind {
+                unserved: unserved.clone(),
+                defined_at,
+                ..kind(place)
+            })
+        })
         .collect()
 }
 
 /// The definition with this name as it is stored now.
 pub(super) fn stored(server: &ApiServerState, name: &str) -> Option<(Arc<ServedKind>, Arc<Entry>, Tree)> {
-    let kind = server.catalog().find("apiextensions.k8s.io", "v1", "customresourcedefinitions")?.clone();
+    let kind = server
+        .catalog()
+        .find("apiextensions.k8s.io", "v1", "customresourcedefinitions")?
+        .clone();
     let entry = server.store.view().find(DEFINITIONS, "", name)?.clone();
     let definition = server.codec.tree(&kind, &entry, entry.revision).ok()?;
     Some((kind, entry, definition))

@@ -56,9 +56,17 @@ pub(crate) enum DefinitionState {
 
 /// Compares a kind with its definition as it is stored now.
 pub(crate) async fn state_of(server: &ApiServerState, kind: &ServedKind) -> DefinitionState {
-    let Some(custom) = &kind.custom else { return DefinitionState::Same };
-    let stored = server.store.view().find(DEFINITIONS, "", &kind.stored_as).map(|entry| entry.revision);
-    let Some(stored) = stored else { return DefinitionState::Unserved };
+    let Some(custom) = &kind.custom else {
+        return DefinitionState::Same;
+    };
+    let stored = server
+        .store
+        .view()
+        .find(DEFINITIONS, "", &kind.stored_as)
+        .map(|entry| entry.revision);
+    let Some(stored) = stored else {
+        return DefinitionState::Unserved;
+    };
     if stored == kind.defined_at {
         return DefinitionState::Same;
     }
@@ -79,7 +87,11 @@ pub(crate) async fn state_of(server: &ApiServerState, kind: &ServedKind) -> Defi
 
 /// Waits until the catalog contains the stored definition with this name.
 async fn catalog_with(server: &ApiServerState, name: &str) -> Arc<Catalog> {
-    let newest = server.store.view().find(DEFINITIONS, "", name).map(|entry| entry.revision);
+    let newest = server
+        .store
+        .view()
+        .find(DEFINITIONS, "", name)
+        .map(|entry| entry.revision);
     if let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) {
         let mut defined = server.defined.subscribe();
         let _ = tokio::time::timeout(WAIT_MAX, defined.wait_for(|seen| *seen >= newest)).await;

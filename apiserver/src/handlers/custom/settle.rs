@@ -21,10 +21,14 @@ const MANAGER: &str = "kube-apiserver";
 pub(super) async fn all(server: &ApiServerState, definitions: &mut DefinitionIndex) -> bool {
     let mut unwritten = Vec::new();
     while let Some(name) = definitions.next_open() {
-        let Some((kind, entry, definition)) = stored(server, &name) else { continue };
+        let Some((kind, entry, definition)) = stored(server, &name) else {
+            continue;
+        };
         let now = clock::seconds(clock::now(&server.seams));
         let others = definitions.others(&name, tree::str_at(&definition, "spec.group"));
-        let Some(settled) = apiextensions::settle(&definition, others, &now) else { continue };
+        let Some(settled) = apiextensions::settle(&definition, others, &now) else {
+            continue;
+        };
         if write(server, &kind, &entry, &definition, settled.clone()).await {
             definitions.set_status(&name, &settled);
         } else {

@@ -17,7 +17,9 @@ use std::sync::Arc;
 /// `/api`.
 pub(super) fn core_group(context: &RequestContext) -> Tree {
     let config = &context.server.config;
-    let address = (config.advertised)().first().map_or_else(|| "127.0.0.1".to_owned(), ToString::to_string);
+    let address = (config.advertised)()
+        .first()
+        .map_or_else(|| "127.0.0.1".to_owned(), ToString::to_string);
     json!({
         "kind": "APIVersions",
         "versions": ["v1"],
@@ -28,8 +30,10 @@ pub(super) fn core_group(context: &RequestContext) -> Tree {
 /// `/apis`.
 pub(super) fn groups(context: &RequestContext) -> Tree {
     let registered = context.server.registered.load();
-    let mut groups: Vec<Tree> =
-        registered_groups(&context.catalog, &registered).iter().map(group_entry).collect();
+    let mut groups: Vec<Tree> = registered_groups(&context.catalog, &registered)
+        .iter()
+        .map(group_entry)
+        .collect();
     groups.extend(usage_group(context));
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
@@ -50,7 +54,10 @@ fn registered_groups<'a>(
     catalog: &'a Catalog,
     registered: &'a RegisteredApiServices,
 ) -> Vec<DiscoveryGroup<'a>> {
-    let services = registered.services.iter().filter(|service| !service.group.is_empty());
+    let services = registered
+        .services
+        .iter()
+        .filter(|service| !service.group.is_empty());
     let mut places: Vec<PrioritizedVersion<'a>> = services.map(|service| place(service)).collect();
     let known: HashSet<(&str, &str)> = places.iter().map(|place| (place.group, place.version)).collect();
     // Built-in groups without an APIService are hidden, but only after each of them had one.
@@ -60,7 +67,12 @@ fn registered_groups<'a>(
         let is_hidden = group.is_empty() || group == REGISTRATION || (built_in.is_some() && is_complete);
         if !is_hidden && !known.contains(&(group.as_str(), version.as_str())) {
             let (group_priority, version_priority) = built_in.unwrap_or(CUSTOM);
-            places.push(PrioritizedVersion { group, version, group_priority, version_priority });
+            places.push(PrioritizedVersion {
+                group,
+                version,
+                group_priority,
+                version_priority,
+            });
         }
     }
     let mut groups: Vec<DiscoveryGroup<'a>> = vec![(REGISTRATION, vec!["v1"])];
@@ -69,7 +81,13 @@ fn registered_groups<'a>(
 }
 
 fn place(service: &ApiService) -> PrioritizedVersion<'_> {
-    let ApiService { group, version, group_priority, version_priority, .. } = service;
+    let ApiService {
+        group,
+        version,
+        group_priority,
+        version_priority,
+        ..
+    } = service;
     PrioritizedVersion {
         group,
         version,
@@ -88,7 +106,12 @@ fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<DiscoveryGroup<'_>> {
     }
     places.sort_by_key(|place| {
         let rank = Reverse(version_rank(place.version));
-        (order[place.group], Reverse(place.version_priority), rank, place.version)
+        (
+            order[place.group],
+            Reverse(place.version_priority),
+            rank,
+            place.version,
+        )
     });
     let mut groups: Vec<DiscoveryGroup<'_>> = Vec::new();
     for place in places {
@@ -111,7 +134,10 @@ fn group_entry((name, versions): &DiscoveryGroup<'_>) -> Tree {
 /// `/apis/GROUP`.
 pub(super) fn group(context: &RequestContext, name: &str) -> Option<Tree> {
     let registered = context.server.registered.load();
-    let own = registered.services.iter().filter(|service| service.group == name && !name.is_empty());
+    let own = registered
+        .services
+        .iter()
+        .filter(|service| service.group == name && !name.is_empty());
     let versions = sorted(own.map(|service| place(service)).collect()).pop();
     let served = || {
         let versions: Vec<&str> = versions_of(&context.catalog, name).collect();
@@ -163,7 +189,9 @@ fn verbs(kind: &ServedKind) -> Vec<&String> {
 
 /// Group and version of a kind in aggregated discovery. Those of built-in kinds are left out.
 fn own_version(kind: &ServedKind) -> (&str, &str) {
-    kind.custom.as_ref().map_or(("", ""), |_| (kind.resource.group.as_str(), kind.resource.version.as_str()))
+    kind.custom.as_ref().map_or(("", ""), |_| {
+        (kind.resource.group.as_str(), kind.resource.version.as_str())
+    })
 }
 
 /// `/api/v1` and `/apis/GROUP/VERSION`.
@@ -177,7 +205,11 @@ pub(super) fn group_version(catalog: &Catalog, group: &str, version: &str) -> Op
         resources.push(resource(kind));
         resources.extend(kind.subresources.iter().map(|sub| subresource(kind, sub)));
     }
-    let group_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
+    let group_version = if group.is_empty() {
+        version.to_owned()
+    } else {
+        format!("{group}/{version}")
+    };
     let mut document =
         json!({"kind": "APIResourceList", "groupVersion": group_version, "resources": resources});
     if !group.is_empty() {
@@ -277,8 +309,12 @@ pub(super) fn aggregated_groups(context: &RequestContext) -> Tree {
         .collect();
     let registered = context.server.registered.load();
     let mut remotes: Vec<&Arc<ApiService>> = registered.remotes.iter().collect();
-    remotes
-        .sort_by_key(|service| (Reverse(service.version_priority), Reverse(version_rank(&service.version))));
+    remotes.sort_by_key(|service| {
+        (
+            Reverse(service.version_priority),
+            Reverse(version_rank(&service.version)),
+        )
+    });
     for service in remotes {
         let version = remote_version(service);
         match groups.iter_mut().find(|(_, name, _)| *name == service.group) {
@@ -310,7 +346,10 @@ fn list(items: Vec<Tree>) -> Tree {
 }
 
 fn aggregated_version(catalog: &Catalog, group: &str, version: &str) -> Tree {
-    let resources: Vec<Tree> = kinds(catalog, group, version).into_iter().map(aggregated_resource).collect();
+    let resources: Vec<Tree> = kinds(catalog, group, version)
+        .into_iter()
+        .map(aggregated_resource)
+        .collect();
     json!({"version": version, "freshness": "Current", "resources": resources})
 }
 
@@ -331,15 +370,22 @@ fn aggregated_resource(kind: &ServedKind) -> Tree {
         entry["categories"] = json!(resource.categories);
     }
     if !kind.subresources.is_empty() {
-        let subs: Vec<Tree> = kind.subresources.iter().map(|sub| aggregated_subresource(kind, sub)).collect();
+        let subs: Vec<Tree> = kind
+            .subresources
+            .iter()
+            .map(|sub| aggregated_subresource(kind, sub))
+            .collect();
         entry["subresources"] = Tree::Array(subs);
     }
     entry
 }
 
 fn aggregated_subresource(kind: &ServedKind, sub: &SubresourceInfo) -> Tree {
-    let (group, version) =
-        if sub.kind_group.is_empty() { own_version(kind) } else { (sub.kind_group, sub.kind_version) };
+    let (group, version) = if sub.kind_group.is_empty() {
+        own_version(kind)
+    } else {
+        (sub.kind_group, sub.kind_version)
+    };
     json!({
         "subresource": sub.name,
         "responseKind": {"group": group, "version": version, "kind": sub.kind},

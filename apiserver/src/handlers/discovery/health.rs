@@ -19,40 +19,91 @@ struct HealthzCheck {
 }
 
 const fn check(name: &'static str, holds: fn(&ApiServerState) -> bool) -> HealthzCheck {
-    HealthzCheck { name, ready_only: false, holds }
+    HealthzCheck {
+        name,
+        ready_only: false,
+        holds,
+    }
 }
 
 const fn readiness(name: &'static str, holds: fn(&ApiServerState) -> bool) -> HealthzCheck {
-    HealthzCheck { name, ready_only: true, holds }
+    HealthzCheck {
+        name,
+        ready_only: true,
+        holds,
+    }
 }
 
 const CHECKS: &[HealthzCheck] = &[
     check("ping", |_| true),
     check("log", |_| true),
-    check("etcd", |server| server.store.term().is_some() || has_objects(server)),
+    check("etcd", |server| {
+        server.store.term().is_some() || has_objects(server)
+    }),
     readiness("etcd-readiness", ApiServerState::in_contact),
     readiness("informer-sync", has_definitions),
-    check("poststarthook/start-apiserver-admission-initializer", ApiServerState::is_bootstrapped),
+    check(
+        "poststarthook/start-apiserver-admission-initializer",
+        ApiServerState::is_bootstrapped,
+    ),
     check("poststarthook/generic-apiserver-start-informers", has_tasks),
-    check("poststarthook/priority-and-fairness-config-consumer", |server| server.flow.is_synced()),
-    check("poststarthook/priority-and-fairness-filter", ApiServerState::is_bootstrapped),
-    check("poststarthook/storage-object-count-tracker-hook", ApiServerState::is_bootstrapped),
+    check("poststarthook/priority-and-fairness-config-consumer", |server| {
+        server.flow.is_synced()
+    }),
+    check(
+        "poststarthook/priority-and-fairness-filter",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/storage-object-count-tracker-hook",
+        ApiServerState::is_bootstrapped,
+    ),
     check("poststarthook/start-apiextensions-informers", has_definitions),
     check("poststarthook/start-apiextensions-controllers", has_tasks),
     check("poststarthook/crd-informer-synced", has_definitions),
-    check("poststarthook/start-system-namespaces-controller", ApiServerState::is_bootstrapped),
-    check("poststarthook/start-cluster-authentication-info-controller", ApiServerState::is_bootstrapped),
-    check("poststarthook/start-kube-apiserver-identity-lease-controller", has_tasks),
-    check("poststarthook/start-kube-apiserver-identity-lease-garbage-collector", has_tasks),
+    check(
+        "poststarthook/start-system-namespaces-controller",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/start-cluster-authentication-info-controller",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/start-kube-apiserver-identity-lease-controller",
+        has_tasks,
+    ),
+    check(
+        "poststarthook/start-kube-apiserver-identity-lease-garbage-collector",
+        has_tasks,
+    ),
     check("poststarthook/storage-readiness", has_objects),
     check("poststarthook/start-service-ip-repair-controllers", has_tasks),
-    check("poststarthook/bootstrap-controller", ApiServerState::is_bootstrapped),
-    check("poststarthook/rbac/bootstrap-roles", ApiServerState::is_bootstrapped),
-    check("poststarthook/scheduling/bootstrap-system-priority-classes", ApiServerState::is_bootstrapped),
-    check("poststarthook/priority-and-fairness-config-producer", ApiServerState::is_bootstrapped),
+    check(
+        "poststarthook/bootstrap-controller",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/rbac/bootstrap-roles",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/scheduling/bootstrap-system-priority-classes",
+        ApiServerState::is_bootstrapped,
+    ),
+    check(
+        "poststarthook/priority-and-fairness-config-producer",
+        ApiServerState::is_bootstrapped,
+    ),
     check("poststarthook/start-kube-aggregator-informers", has_tasks),
-    check("poststarthook/apiservice-status-local-available-controller", has_tasks),
-    check("poststarthook/apiservice-status-remote-available-controller", has_tasks),
+    check(
+        "poststarthook/apiservice-status-local-available-controller",
+        has_tasks,
+    ),
+    check(
+        "poststarthook/apiservice-status-remote-available-controller",
+        has_tasks,
+    ),
     check("poststarthook/apiservice-registration-controller", has_tasks),
     check("poststarthook/kube-apiserver-autoregistration", has_tasks),
     // The groups of this server need no APIService to be served, so it is enough that the catalog has all of them.
@@ -92,14 +143,18 @@ pub(super) const WORDS: [&str; 3] = ["healthz", "livez", "readyz"];
 /// Serves `/WORD` with all checks or `/WORD/CHECK` with one.
 pub(super) fn serve(context: &RequestContext, path: &str) -> ApiResult<ApiResponse> {
     let rest = path.trim_start_matches('/');
-    let (word, check) = rest.split_once('/').map_or((rest, None), |(word, check)| (word, Some(check)));
+    let (word, check) = rest
+        .split_once('/')
+        .map_or((rest, None), |(word, check)| (word, Some(check)));
     if let ("readyz", Some(DISK)) = (word, check) {
         return Ok(match context.server.store.full_disk() {
             None => reply::text(200, "ok"),
             Some(shortage) => reply::text(500, format!("internal server error: {DISK} failed: {shortage}\n")),
         });
     }
-    let mut checks = CHECKS.iter().filter(|check| word == "readyz" || !check.ready_only);
+    let mut checks = CHECKS
+        .iter()
+        .filter(|check| word == "readyz" || !check.ready_only);
     match check {
         None => Ok(all(context, word, &checks.collect::<Vec<_>>())),
         Some(name) => match checks.find(|check| check.name == name) {
@@ -142,8 +197,12 @@ fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiRes
         .map(|name| format!("\"{name}\""))
         .collect();
     if !unknown.is_empty() {
-        writeln!(lines, "warn: some health checks cannot be excluded: no matches for {}", unknown.join(","))
-            .expect("writing to a string does not fail");
+        writeln!(
+            lines,
+            "warn: some health checks cannot be excluded: no matches for {}",
+            unknown.join(",")
+        )
+        .expect("writing to a string does not fail");
     }
     if failed {
         return reply::text(500, format!("{lines}{word} check failed\n"));
@@ -160,7 +219,9 @@ pub(super) fn paths() -> Vec<String> {
     WORDS
         .iter()
         .flat_map(|word| {
-            let checks = CHECKS.iter().filter(move |check| *word == "readyz" || !check.ready_only);
+            let checks = CHECKS
+                .iter()
+                .filter(move |check| *word == "readyz" || !check.ready_only);
             std::iter::once(format!("/{word}"))
                 .chain(checks.map(move |check| format!("/{word}/{}", check.name)))
         })

@@ -11,7 +11,11 @@ const SHARED: [&str; 2] = ["definitions", "parameters"];
 
 /// The paths of a document below a prefix, with everything that they refer to.
 pub(crate) fn part(document: &Tree, prefix: &str) -> Tree {
-    let paths = document.get("paths").and_then(Tree::as_object).into_iter().flatten();
+    let paths = document
+        .get("paths")
+        .and_then(Tree::as_object)
+        .into_iter()
+        .flatten();
     let paths: Map = paths
         .filter(|(path, _)| path.starts_with(prefix))
         .map(|(path, item)| (path.clone(), item.clone()))
@@ -19,7 +23,9 @@ pub(crate) fn part(document: &Tree, prefix: &str) -> Tree {
     let mut part = json!({"paths": paths, "definitions": {}, "parameters": {}});
     let mut open = references(&part["paths"]);
     while let Some((section, name)) = open.pop_first() {
-        let Some(found) = document.get(section).and_then(|all| all.get(&name)) else { continue };
+        let Some(found) = document.get(section).and_then(|all| all.get(&name)) else {
+            continue;
+        };
         if part[section].get(&name).is_none() {
             open.extend(references(found));
             part[section][name] = found.clone();
@@ -34,10 +40,19 @@ pub(crate) fn adapted(document: &Tree, mut part: Tree, suffix: &str) -> Tree {
     let renamed = conflicts(document, &part);
     rename(&mut part, &renamed, suffix);
     for section in ["paths", SHARED[0], SHARED[1]] {
-        let Some(Tree::Object(own)) = part.get_mut(section).map(Tree::take) else { continue };
+        let Some(Tree::Object(own)) = part.get_mut(section).map(Tree::take) else {
+            continue;
+        };
         let moved = own.into_iter().map(|(name, item)| {
             let is_renamed = renamed.contains(&(section, name.clone()));
-            (if is_renamed { format!("{name}_{suffix}") } else { name }, item)
+            (
+                if is_renamed {
+                    format!("{name}_{suffix}")
+                } else {
+                    name
+                },
+                item,
+            )
         });
         let is_new =
             |(name, _): &(String, Tree)| document.get(section).and_then(|all| all.get(name)).is_none();
@@ -53,7 +68,9 @@ fn conflicts(document: &Tree, part: &Tree) -> BTreeSet<(&'static str, String)> {
         let before = found.len();
         for section in SHARED {
             for (name, item) in part.get(section).and_then(Tree::as_object).into_iter().flatten() {
-                let Some(other) = document.get(section).and_then(|all| all.get(name)) else { continue };
+                let Some(other) = document.get(section).and_then(|all| all.get(name)) else {
+                    continue;
+                };
                 if other != item || !references(item).is_disjoint(&found) {
                     found.insert((section, name.clone()));
                 }
@@ -85,7 +102,10 @@ fn references(tree: &Tree) -> BTreeSet<(&'static str, String)> {
 /// Section and name in a reference such as `#/definitions/io.k8s.api.core.v1.Pod`.
 fn target(reference: &str) -> Option<(&'static str, String)> {
     let (section, name) = reference.strip_prefix("#/")?.split_once('/')?;
-    Some((SHARED.into_iter().find(|known| *known == section)?, name.to_owned()))
+    Some((
+        SHARED.into_iter().find(|known| *known == section)?,
+        name.to_owned(),
+    ))
 }
 
 fn rename(tree: &mut Tree, renamed: &BTreeSet<(&'static str, String)>, suffix: &str) {
@@ -97,7 +117,9 @@ fn rename(tree: &mut Tree, renamed: &BTreeSet<(&'static str, String)>, suffix: &
                 reference.push('_');
                 reference.push_str(suffix);
             }
-            fields.values_mut().for_each(|value| rename(value, renamed, suffix));
+            fields
+                .values_mut()
+                .for_each(|value| rename(value, renamed, suffix));
         }
         Tree::Array(items) => items.iter_mut().for_each(|item| rename(item, renamed, suffix)),
         _ => {}

@@ -25,9 +25,17 @@ pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
         };
         text::write(&sources, &mut out);
         let now = clock::now(&server.seams);
-        store::write(&server.store, server.settings.load().memory_bytes_max, now, &mut out);
+        store::write(
+            &server.store,
+            server.settings.load().memory_bytes_max,
+            now,
+            &mut out,
+        );
         server.metrics.activity.write(now, &mut out);
-        server.metrics.outages.write(&server.registered.load_full(), &mut out);
+        server
+            .metrics
+            .outages
+            .write(&server.registered.load_full(), &mut out);
         server.config.host.iter().for_each(|host| host.metrics(&mut out));
     } else {
         let write = server.config.component_metrics.as_ref()?;

@@ -63,7 +63,9 @@ impl IntoResponse for PageError {
 pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
     static ROUTES: LazyLock<Router> = LazyLock::new(routes);
     let mut request = Request::new(Body::empty());
-    *request.uri_mut() = routed(&context.info.path).parse().expect("an escaped path is one");
+    *request.uri_mut() = routed(&context.info.path)
+        .parse()
+        .expect("an escaped path is one");
     request.extensions_mut().insert(context.clone());
     let Ok(mut reply) = ROUTES.clone().oneshot(request).await;
     match reply.extensions_mut().remove() {
@@ -74,12 +76,21 @@ pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
 
 /// The path as the router matches it. Only health checks and OpenAPI documents tell `/page/` from `/page`.
 fn routed(path: &str) -> String {
-    let is_exact = ["/healthz", "/livez", "/readyz", "/openapi/"].iter().any(|start| path.starts_with(start));
-    let path = if is_exact { path } else { path.trim_end_matches('/') };
+    let is_exact = ["/healthz", "/livez", "/readyz", "/openapi/"]
+        .iter()
+        .any(|start| path.starts_with(start));
+    let path = if is_exact {
+        path
+    } else {
+        path.trim_end_matches('/')
+    };
     if path.is_empty() {
         "/".to_owned()
     } else {
-        path.split('/').map(percent::component).collect::<Vec<_>>().join("/")
+        path.split('/')
+            .map(percent::component)
+            .collect::<Vec<_>>()
+            .join("/")
     }
 }
 
@@ -125,7 +136,10 @@ async fn metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let written = tokio::task::spawn_blocking(move || metrics::page(&server, &name));
     match written.await.unwrap_or_default() {
         Some(text) => reply::bytes(200, METRICS_TYPE, text),
-        None => reply::text(404, format!("this server does not run the component {component:?}\n")),
+        None => reply::text(
+            404,
+            format!("this server does not run the component {component:?}\n"),
+        ),
     }
 }
 
@@ -135,7 +149,11 @@ async fn health_metrics(Extension(context): Extension<RequestContext>) -> ApiRes
 
 async fn flow_dump(Extension(context): Extension<RequestContext>, Path(page): Path<String>) -> PageResult {
     let details = !context.query.text("includeRequestDetails").is_empty();
-    let text = context.server.flow.dump(&page, details).ok_or(ApiError::NoSuchPage)?;
+    let text = context
+        .server
+        .flow
+        .dump(&page, details)
+        .ok_or(ApiError::NoSuchPage)?;
     Ok(reply::bytes(200, "text/plain; charset=utf-8", text))
 }
 
@@ -194,7 +212,11 @@ async fn openapi_v3(
 
 /// Refuses other methods than GET. Only `/api` and `/apis` accept more.
 fn only_get(context: &RequestContext) -> ApiResult<()> {
-    if context.method == Method::GET { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
+    if context.method == Method::GET {
+        Ok(())
+    } else {
+        Err(ApiError::MethodNotAllowed)
+    }
 }
 
 async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
@@ -202,7 +224,10 @@ async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
     let accept = context.accept();
     let json = accept.is_empty()
         || accept.split(',').any(|clause| {
-            matches!(clause.split(';').next().unwrap_or_default().trim(), "*/*" | "application/json")
+            matches!(
+                clause.split(';').next().unwrap_or_default().trim(),
+                "*/*" | "application/json"
+            )
         });
     if !json {
         return Err(PageError(ApiError::NoRepresentation("application/json".into())));
@@ -213,7 +238,13 @@ async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
         "gitVersion": context.server.config.version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "rust", "compiler": "rustc", "platform": format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
     });
-    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..PLAIN }, &version))
+    Ok(ordered::reply(
+        AcceptedMedia {
+            pretty: context.wants_pretty(),
+            ..PLAIN
+        },
+        &version,
+    ))
 }
 
 /// `/api` and `/apis`: the aggregated format if the client accepts it, otherwise the older one.
@@ -222,7 +253,10 @@ fn root(
     legacy: fn(&RequestContext) -> Tree,
     aggregated: fn(&RequestContext) -> Tree,
 ) -> ApiResult<ApiResponse> {
-    if !matches!(context.method, Method::GET | Method::HEAD | Method::POST | Method::OPTIONS) {
+    if !matches!(
+        context.method,
+        Method::GET | Method::HEAD | Method::POST | Method::OPTIONS
+    ) {
         return Err(ApiError::MethodNotAllowed);
     }
     let accept = context.accept();
@@ -234,7 +268,13 @@ fn root(
     if accepted.format == MediaFormat::Protobuf {
         return protobuf(&document);
     }
-    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..accepted }, &document))
+    Ok(ordered::reply(
+        AcceptedMedia {
+            pretty: context.wants_pretty(),
+            ..accepted
+        },
+        &document,
+    ))
 }
 
 /// The encoding in which a client accepts aggregated discovery.
@@ -249,14 +289,20 @@ fn aggregated_format(accept: &str) -> Option<MediaFormat> {
         };
         let parameters: Vec<&str> = parts.collect();
         let wanted = ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"];
-        wanted.iter().all(|one| parameters.contains(one)).then_some(format)
+        wanted
+            .iter()
+            .all(|one| parameters.contains(one))
+            .then_some(format)
     })
 }
 
 fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> ApiResult<ApiResponse> {
     use sha2::{Digest as _, Sha512};
     let json = serde_json::to_vec(document).map_err(|error| ApiError::Internal(error.to_string()))?;
-    let hash = Sha512::digest(&json).iter().map(|byte| format!("{byte:02X}")).collect::<String>();
+    let hash = Sha512::digest(&json)
+        .iter()
+        .map(|byte| format!("{byte:02X}"))
+        .collect::<String>();
     let etag = HeaderValue::from_str(&format!("\"{hash}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
     let media = match format {
@@ -282,8 +328,12 @@ fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> 
         reply::bytes(200, media, body)
     };
     reply.headers_mut().insert(ETAG, etag);
-    reply.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
-    reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+    reply
+        .headers_mut()
+        .insert(VARY, HeaderValue::from_static("Accept"));
+    reply
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("public"));
     Ok(reply)
 }
 
@@ -294,16 +344,26 @@ fn plain(context: &RequestContext, document: &Tree) -> ApiResult<ApiResponse> {
     if accepted.format == MediaFormat::Protobuf {
         return protobuf(document);
     }
-    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..accepted }, document))
+    Ok(ordered::reply(
+        AcceptedMedia {
+            pretty: context.wants_pretty(),
+            ..accepted
+        },
+        document,
+    ))
 }
 
 /// Removes parameters for Table and similar forms, which discovery documents do not have.
 fn plain_accept(accept: &str) -> String {
     let clauses: Vec<&str> = accept
         .split(',')
-        .map(
-            |clause| if clause.contains("as=") { clause.split(';').next().unwrap_or(clause) } else { clause },
-        )
+        .map(|clause| {
+            if clause.contains("as=") {
+                clause.split(';').next().unwrap_or(clause)
+            } else {
+                clause
+            }
+        })
         .collect();
     clauses.join(",")
 }
@@ -339,11 +399,17 @@ async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
     }
     context.signing_key().await?;
     let trusted = context.server.config.signer.trusted();
-    Ok(cached(reply::bytes(200, MEDIA, keys::jwks(trusted.iter().map(|key| &**key)))))
+    Ok(cached(reply::bytes(
+        200,
+        MEDIA,
+        keys::jwks(trusted.iter().map(|key| &**key)),
+    )))
 }
 
 fn cached(mut reply: ApiResponse) -> ApiResponse {
-    reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(keys::CACHE_CONTROL));
+    reply
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static(keys::CACHE_CONTROL));
     reply
 }
 

@@ -27,8 +27,12 @@ use std::sync::Arc;
 pub(crate) use whole::built_in;
 
 /// Paths without resources, each with a small document.
-const PATHS_WITHOUT_RESOURCES: [&str; 4] =
-    ["version", ".well-known/openid-configuration", "openid/v1/jwks", "api"];
+const PATHS_WITHOUT_RESOURCES: [&str; 4] = [
+    "version",
+    ".well-known/openid-configuration",
+    "openid/v1/jwks",
+    "api",
+];
 
 /// The encoding of a document.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +91,9 @@ impl CompressedDocument {
 
     fn unpacked(&self) -> Bytes {
         let mut document = Vec::new();
-        GzDecoder::new(&*self.0).read_to_end(&mut document).expect("the data was compressed by this server");
+        GzDecoder::new(&*self.0)
+            .read_to_end(&mut document)
+            .expect("the data was compressed by this server");
         document.into()
     }
 
@@ -102,12 +108,17 @@ impl CompressedDocument {
 
 /// Responds with the document of version 2, for any method.
 pub(super) fn v2(context: &RequestContext) -> ApiResult<ApiResponse> {
-    let Some(encoding) = VERSION_2.choose(context.accept()) else { return Ok(not_acceptable()) };
+    let Some(encoding) = VERSION_2.choose(context.accept()) else {
+        return Ok(not_acceptable());
+    };
     let catalog = &context.catalog;
     let registered = context.server.registered.load();
     // What other servers have said about their resources.
-    let others: Vec<Arc<RemoteDiscovery>> =
-        registered.remotes.iter().filter_map(|service| service.described()).collect();
+    let others: Vec<Arc<RemoteDiscovery>> = registered
+        .remotes
+        .iter()
+        .filter_map(|service| service.described())
+        .collect();
     // The document is put together for each client that does not have it: its pieces are kept.
     let make = match encoding {
         OpenApiEncoding::Json => whole::json,
@@ -123,7 +134,9 @@ pub(super) fn v2(context: &RequestContext) -> ApiResult<ApiResponse> {
 
 /// The custom resources of a group version, sorted by their names.
 fn custom<'a>(catalog: &'a Catalog, path: &str) -> Vec<&'a CustomStrategy> {
-    let Some((group, version)) = group_version(path) else { return Vec::new() };
+    let Some((group, version)) = group_version(path) else {
+        return Vec::new();
+    };
     let kinds = catalog.kinds().iter().filter_map(|kind| kind.custom.as_deref());
     let mut kinds: Vec<&CustomStrategy> = kinds
         .filter(|objects| objects.definition.group == group && objects.version().name == version)
@@ -151,7 +164,9 @@ fn described(objects: &CustomStrategy) -> CustomResource<'_> {
 
 fn not_acceptable() -> ApiResponse {
     let mut reply = reply::empty(406);
-    reply.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    reply
+        .headers_mut()
+        .insert(VARY, HeaderValue::from_static("Accept"));
     reply
 }
 
@@ -169,10 +184,14 @@ fn content(
         reply::empty(304)
     } else {
         let mut reply = body().reply(context);
-        reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
+        reply
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(media));
         reply
     };
-    reply.headers_mut().append(VARY, HeaderValue::from_static("Accept"));
+    reply
+        .headers_mut()
+        .append(VARY, HeaderValue::from_static("Accept"));
     reply.headers_mut().insert(ETAG, etag);
     Ok(reply)
 }
@@ -187,13 +206,19 @@ pub(super) fn index(context: &RequestContext) -> ApiResult<ApiResponse> {
     }
     let registered = context.server.registered.load();
     for service in &registered.remotes {
-        let url = service.described().and_then(|described| described.openapi.clone());
+        let url = service
+            .described()
+            .and_then(|described| described.openapi.clone());
         if let Some(url) = url {
             let path = format!("apis/{}/{}", service.group, service.version);
             paths.insert(path, json!({"serverRelativeURL": url}));
         }
     }
-    Ok(reply::bytes(200, "text/plain; charset=utf-8", json!({"paths": paths}).to_string()))
+    Ok(reply::bytes(
+        200,
+        "text/plain; charset=utf-8",
+        json!({"paths": paths}).to_string(),
+    ))
 }
 
 /// Responds with a document of version 3.
@@ -202,7 +227,9 @@ pub(super) fn v3(context: &RequestContext, path: &str) -> ApiResult<ApiResponse>
     if !all_paths(catalog).iter().any(|known| known == path) {
         return Ok(reply::empty(404));
     }
-    let Some(encoding) = VERSION_3.choose(context.accept()) else { return Ok(not_acceptable()) };
+    let Some(encoding) = VERSION_3.choose(context.accept()) else {
+        return Ok(not_acceptable());
+    };
     let hash = hash(catalog, path);
     let requested = context.query.text("hash");
     if !requested.is_empty() && requested != hash {
@@ -212,15 +239,25 @@ pub(super) fn v3(context: &RequestContext, path: &str) -> ApiResult<ApiResponse>
         reply.headers_mut().insert(LOCATION, location);
         return Ok(reply);
     }
-    let mut reply = content(context, VERSION_3.name(encoding), || document(catalog, path, encoding), &hash)?;
+    let mut reply = content(
+        context,
+        VERSION_3.name(encoding),
+        || document(catalog, path, encoding),
+        &hash,
+    )?;
     if !requested.is_empty() {
-        reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
+        reply
+            .headers_mut()
+            .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
     }
     Ok(reply)
 }
 
 fn all_paths(catalog: &Catalog) -> Vec<String> {
-    let mut paths: Vec<String> = PATHS_WITHOUT_RESOURCES.iter().map(|path| (*path).to_owned()).collect();
+    let mut paths: Vec<String> = PATHS_WITHOUT_RESOURCES
+        .iter()
+        .map(|path| (*path).to_owned())
+        .collect();
     paths.push("apis".to_owned());
     for (group, version) in catalog.groups() {
         if group.is_empty() {
@@ -247,24 +284,39 @@ fn group_version(path: &str) -> Option<(&str, &str)> {
 
 /// The entries of the resource table for a group version.
 fn resources(catalog: &Catalog, path: &str) -> Vec<&'static ResourceRow> {
-    let Some((group, version)) = group_version(path) else { return Vec::new() };
+    let Some((group, version)) = group_version(path) else {
+        return Vec::new();
+    };
     let kinds = catalog
         .kinds()
         .iter()
         .filter(|kind| kind.resource.group == group && kind.resource.version == version);
     kinds
         .flat_map(|kind| {
-            let names = std::iter::once(kind.resource.plural.clone())
-                .chain(kind.subresources.iter().map(|sub| format!("{}/{}", kind.resource.plural, sub.name)));
-            names.filter_map(|name| tables::resource(group, version, &name)).collect::<Vec<_>>()
+            let names = std::iter::once(kind.resource.plural.clone()).chain(
+                kind.subresources
+                    .iter()
+                    .map(|sub| format!("{}/{}", kind.resource.plural, sub.name)),
+            );
+            names
+                .filter_map(|name| tables::resource(group, version, &name))
+                .collect::<Vec<_>>()
         })
         .collect()
 }
 
 fn hash(catalog: &Catalog, path: &str) -> String {
     let custom = custom(catalog, path);
-    let custom: Vec<&str> = custom.iter().map(|objects| objects.definition.identity.as_str()).collect();
-    schema::openapi::hash(env!("CARGO_PKG_VERSION"), path, &resources(catalog, path), &custom)
+    let custom: Vec<&str> = custom
+        .iter()
+        .map(|objects| objects.definition.identity.as_str())
+        .collect();
+    schema::openapi::hash(
+        env!("CARGO_PKG_VERSION"),
+        path,
+        &resources(catalog, path),
+        &custom,
+    )
 }
 
 /// A document of version 3, generated on first use.
@@ -289,15 +341,28 @@ mod tests {
     use super::*;
 
     fn check(accept: &str, want: Option<&str>) {
-        assert_eq!(VERSION_2.choose(accept).map(|encoding| VERSION_2.name(encoding)), want, "{accept:?}");
+        assert_eq!(
+            VERSION_2.choose(accept).map(|encoding| VERSION_2.name(encoding)),
+            want,
+            "{accept:?}"
+        );
     }
 
     #[test]
     fn protobuf_responses_have_the_valid_media_type() {
         let valid = Some("application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
-        check("application/com.github.proto-openapi.spec.v2@v1.0+protobuf", valid);
-        check("application/com.github.proto-openapi.spec.v2.v1.0+protobuf", valid);
-        check("application/json;q=0.5, application/com.github.proto-openapi.spec.v2.v1.0+protobuf", valid);
+        check(
+            "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
+            valid,
+        );
+        check(
+            "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
+            valid,
+        );
+        check(
+            "application/json;q=0.5, application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
+            valid,
+        );
         check("application/com.github.proto-openapi.spec.v3.v1.0+protobuf", None);
     }
 
@@ -306,8 +371,14 @@ mod tests {
     fn a_deletion_is_described_with_what_it_returns() {
         let catalog = Catalog::built_in();
         let document = built_in(&catalog);
-        let items = document["paths"].as_object().expect("paths").values().map(|item| &item["delete"]);
-        let deletions: Vec<_> = items.filter(|delete| delete["x-kubernetes-action"] == "delete").collect();
+        let items = document["paths"]
+            .as_object()
+            .expect("paths")
+            .values()
+            .map(|item| &item["delete"]);
+        let deletions: Vec<_> = items
+            .filter(|delete| delete["x-kubernetes-action"] == "delete")
+            .collect();
         assert!(deletions.len() > 50, "{}", deletions.len());
         for delete in deletions {
             let named = &delete["x-kubernetes-group-version-kind"];
@@ -316,7 +387,9 @@ mod tests {
                 .find(|kind| named["group"] == kind.resource.group && named["kind"] == kind.resource.kind);
             let is_returned =
                 kind.expect("served").strategy.returns_deleted_object() && named["kind"] != "Namespace";
-            let definition = delete["responses"]["200"]["schema"]["$ref"].as_str().expect("a reference");
+            let definition = delete["responses"]["200"]["schema"]["$ref"]
+                .as_str()
+                .expect("a reference");
             assert_eq!(!definition.ends_with(".Status"), is_returned, "{named}");
         }
     }

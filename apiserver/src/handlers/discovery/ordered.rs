@@ -24,7 +24,11 @@ pub(super) fn reply(accepted: AcceptedMedia, document: &Tree) -> ApiResponse {
         MediaFormat::Json => serde_json::to_vec(&Ordered(document)),
         MediaFormat::Yaml | MediaFormat::Protobuf => return reply::tree(200, accepted, document),
     };
-    reply::bytes(200, MediaFormat::Json.media_type(), text.expect("serializing into memory does not fail"))
+    reply::bytes(
+        200,
+        MediaFormat::Json.media_type(),
+        text.expect("serializing into memory does not fail"),
+    )
 }
 
 impl Serialize for Ordered<'_> {
@@ -32,7 +36,11 @@ impl Serialize for Ordered<'_> {
         match self.0 {
             Tree::Array(items) => serializer.collect_seq(items.iter().map(Ordered)),
             Tree::Object(fields) => {
-                let order = if fields.contains_key("verbs") { RESOURCE_KEYS } else { OTHER_KEYS };
+                let order = if fields.contains_key("verbs") {
+                    RESOURCE_KEYS
+                } else {
+                    OTHER_KEYS
+                };
                 let mut fields: Vec<_> = fields.iter().map(|(key, value)| (key, Ordered(value))).collect();
                 fields
                     .sort_by_cached_key(|(key, _)| order.split(' ').take_while(|known| known != key).count());

@@ -64,8 +64,15 @@ mod tests {
         let pieces: Vec<Bytes> = texts.iter().map(|text| pack(text.as_bytes())).collect();
         let mut read = String::new();
         // The decoder checks the checksum and the length.
-        GzDecoder::new(&*gzip(&pieces)).read_to_string(&mut read).expect("a valid file");
+        GzDecoder::new(&*gzip(&pieces))
+            .read_to_string(&mut read)
+            .expect("a valid file");
         assert_eq!(read, texts.concat());
-        assert_eq!(GzDecoder::new(&*gzip(&[])).read_to_string(&mut read).expect("a valid file"), 0);
+        assert_eq!(
+            GzDecoder::new(&*gzip(&[]))
+                .read_to_string(&mut read)
+                .expect("a valid file"),
+            0
+        );
     }
 }

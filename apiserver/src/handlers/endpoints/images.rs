@@ -27,15 +27,22 @@ pub(crate) async fn serve(
             "this server has no nodes that could keep images; use `kontiki local` for a cluster that has";
         return Err(ApiError::BadRequest(why.to_owned()));
     };
-    let endpoints =
-        endpoints.upgrade().ok_or_else(|| ApiError::Unavailable("the server is stopping".into()))?;
+    let endpoints = endpoints
+        .upgrade()
+        .ok_or_else(|| ApiError::Unavailable("the server is stopping".into()))?;
     if context.info.is_image_transfer {
         let refusal = || ApiError::TooManyRequests {
             text: "this user has too many transfers of images; retry later".to_owned(),
             causes: Vec::new(),
             retry_after: 1,
         };
-        *counted = Some(server.images.transfers.take(party(&context.user), 1).ok_or_else(refusal)?);
+        *counted = Some(
+            server
+                .images
+                .transfers
+                .take(party(&context.user), 1)
+                .ok_or_else(refusal)?,
+        );
     }
     let (user, snapshot) = (context.user.clone(), server.permissions());
     let authorize = move |attributes: access::rbac::RequestAttributes| {
@@ -44,8 +51,12 @@ pub(crate) async fn serve(
             if user.is_privileged() {
                 return Ok(());
             }
-            let decision = snapshot.decide(|authorizer| authorizer.authorize(&user, &attributes)).await;
-            decision.demand(&user, &attributes).map_err(|refusal| refusal.message)
+            let decision = snapshot
+                .decide(|authorizer| authorizer.authorize(&user, &attributes))
+                .await;
+            decision
+                .demand(&user, &attributes)
+                .map_err(|refusal| refusal.message)
         }
         .boxed()
     };

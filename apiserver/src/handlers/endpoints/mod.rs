@@ -59,7 +59,11 @@ pub(crate) fn operation(
     let pages = name(context).and(context.server.config.own_pages.as_ref())?;
     parts.extensions.insert(crate::AuthorizedRequest);
     let page = pages(parts, context.sender.peer)?;
-    let allowed = if context.method == http::Method::GET { Ok(()) } else { context.check_administrator() };
+    let allowed = if context.method == http::Method::GET {
+        Ok(())
+    } else {
+        context.check_administrator()
+    };
     Some(Box::pin(async move {
         allowed?;
         let answer = page.await;
@@ -82,7 +86,11 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
         ("GET", "store") => store::report(&context.server),
         ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
-        ("GET", "unreadable") => context.scan(|context| Ok(unreadable::report(&context.server))).await?,
+        ("GET", "unreadable") => {
+            context
+                .scan(|context| Ok(unreadable::report(&context.server)))
+                .await?
+        }
         ("GET", "clients") if context.query.flag("recent") => context.server.metrics.strain(),
         ("GET", "clients") => context.server.metrics.activity.report(context.now),
         ("POST", "sign-in") => web::sign_in(context).await?,

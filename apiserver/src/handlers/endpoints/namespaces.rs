@@ -12,21 +12,31 @@ const NAMES_MAX: usize = 500;
 
 pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     let resource = context.query.text("resource");
-    if !context.catalog.stored_as(resource).is_some_and(|kind| kind.resource.namespaced) {
+    if !context
+        .catalog
+        .stored_as(resource)
+        .is_some_and(|kind| kind.resource.namespaced)
+    {
         return Err(ApiError::BadRequest(
             "the parameter resource must name a namespaced resource, such as pods".into(),
         ));
     }
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
     // A permission for the whole cluster is none to learn the names of all namespaces.
-    if context.check(&RequestAttributes::resource("list", group, plural)).is_ok() {
+    if context
+        .check(&RequestAttributes::resource("list", group, plural))
+        .is_ok()
+    {
         return Ok(json!({"names": [], "isCut": false}));
     }
     let (view, mut names) = (context.server.store.view(), Vec::new());
     for entry in view.list("namespaces", None, None) {
         context.spend(0)?;
         let name: &str = &entry.object.key.name;
-        if context.check(&RequestAttributes::resource("list", group, plural).in_namespace(name)).is_err() {
+        if context
+            .check(&RequestAttributes::resource("list", group, plural).in_namespace(name))
+            .is_err()
+        {
             continue;
         }
         if names.len() == NAMES_MAX {

@@ -16,12 +16,19 @@ const EXAMINED_MAX: usize = 200_000;
 pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     let text = context.query.text("text").trim().as_bytes();
     if text.is_empty() {
-        return Err(ApiError::BadRequest("a search needs the parameter text, a part of a name".into()));
+        return Err(ApiError::BadRequest(
+            "a search needs the parameter text, a part of a name".into(),
+        ));
     }
     let within = Some(context.query.text("namespace")).filter(|name| !name.is_empty());
     let (view, mut items, mut incomplete) = (context.server.store.view(), Vec::new(), Vec::new());
-    for resource in view.resources().filter(|resource| !FLEETING.contains(&&***resource)) {
-        let Some(kind) = context.catalog.stored_as(resource) else { continue };
+    for resource in view
+        .resources()
+        .filter(|resource| !FLEETING.contains(&&***resource))
+    {
+        let Some(kind) = context.catalog.stored_as(resource) else {
+            continue;
+        };
         context.spend(0)?;
         let may_list = |namespace: &str| {
             let list = RequestAttributes::resource("list", &kind.resource.group, &kind.resource.plural);
@@ -32,11 +39,18 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
         let mut decided: Option<(&str, bool)> = None;
         for entry in entries.by_ref().take(EXAMINED_MAX) {
             let Key { namespace, name, .. } = &entry.object.key;
-            if !name.as_bytes().windows(text.len()).any(|part| part.eq_ignore_ascii_case(text)) {
+            if !name
+                .as_bytes()
+                .windows(text.len())
+                .any(|part| part.eq_ignore_ascii_case(text))
+            {
                 continue;
             }
             decided = decided.filter(|(known, _)| *known == &**namespace);
-            if !decided.get_or_insert_with(|| (&**namespace, may_list(namespace))).1 {
+            if !decided
+                .get_or_insert_with(|| (&**namespace, may_list(namespace)))
+                .1
+            {
                 continue;
             }
             found += 1;

@@ -22,10 +22,16 @@ pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult
         return Err(ApiError::BadRequest(text.into()));
     };
     let store = &context.server.store;
-    let present = || SavedState { view: store.view(), time: clock::now(&context.server.seams) };
+    let present = || SavedState {
+        view: store.view(),
+        time: clock::now(&context.server.seams),
+    };
     saved.keep_start(present).await;
     let name = name(context)?;
-    match (context.method.as_str(), endpoint.strip_prefix(PREFIX).unwrap_or_default()) {
+    match (
+        context.method.as_str(),
+        endpoint.strip_prefix(PREFIX).unwrap_or_default(),
+    ) {
         ("GET", "states") => {
             Ok(json!({"items": saved.all().iter().map(|(name, state)| shown(name, state)).collect::<Tree>()}))
         }
@@ -42,7 +48,11 @@ pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult
             saved.forget(name).map(|state| shown(name, &state))
         }
         ("POST", "reset") => {
-            let usual = if saved.get(DEFAULT).is_ok() { DEFAULT } else { START };
+            let usual = if saved.get(DEFAULT).is_ok() {
+                DEFAULT
+            } else {
+                START
+            };
             reset(context, saved, name.unwrap_or(usual)).await
         }
         (_, "states" | "save" | "forget" | "reset") => Err(ApiError::MethodNotAllowed),
@@ -53,9 +63,13 @@ pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult
 /// The name that the request gives, if any.
 fn name(context: &RequestContext) -> ApiResult<Option<&str>> {
     if context.query.first("dryRun").is_some() {
-        return Err(ApiError::BadRequest("saved states have no dry run; remove the parameter dryRun".into()));
+        return Err(ApiError::BadRequest(
+            "saved states have no dry run; remove the parameter dryRun".into(),
+        ));
     }
-    let Some(name) = context.query.first("name") else { return Ok(None) };
+    let Some(name) = context.query.first("name") else {
+        return Ok(None);
+    };
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
         return Err(ApiError::BadRequest(format!(
@@ -68,7 +82,11 @@ fn name(context: &RequestContext) -> ApiResult<Option<&str>> {
 async fn reset(context: &RequestContext, saved: &SavedStates, name: &str) -> ApiResult<Tree> {
     let stopped = || ApiError::Unavailable("the server is stopping".into());
     let (answer, answered) = oneshot::channel();
-    let request = ResetRequest { name: name.to_owned(), origin: Arc::new(context.origin()), answer };
+    let request = ResetRequest {
+        name: name.to_owned(),
+        origin: Arc::new(context.origin()),
+        answer,
+    };
     saved.resets.send(request).await.map_err(|_| stopped())?;
     let (rewound, revision) = answered.await.map_err(|_| stopped())??;
     Ok(json!({

@@ -51,7 +51,10 @@ pub(super) fn stream(context: &RequestContext) -> ApiResponse {
                 .await
                 .filter(|()| sent < REPORTS_MAX)?;
         }
-        Some((Ok::<_, Infallible>(format!("data: {}\n\n", report(&server))), (server, sent + 1)))
+        Some((
+            Ok::<_, Infallible>(format!("data: {}\n\n", report(&server))),
+            (server, sent + 1),
+        ))
     });
     reply::stream(200, "text/event-stream", Body::from_stream(events), false)
 }

@@ -51,7 +51,12 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
 /// The first manager of the object itself, which usually is its creator.
 fn writer(server: &ApiServerState, object: &StoredObject) -> Option<String> {
     let whole: ObjectHead = serde_json::from_slice(&server.codec.plain(object).ok()?).ok()?;
-    whole.metadata.managers.into_iter().min_by_key(|one| !one.subresource.is_empty()).map(|one| one.manager)
+    whole
+        .metadata
+        .managers
+        .into_iter()
+        .min_by_key(|one| !one.subresource.is_empty())
+        .map(|one| one.manager)
 }
 
 impl ObjectTotals {

@@ -24,8 +24,16 @@ use std::time::Duration;
 const RECORD_MAX: Duration = Duration::from_secs(3);
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const FILES: &[(&str, &str, &str)] = &[
-    ("", "text/html; charset=utf-8", include_str!("../../../ui/index.html")),
-    ("style.css", "text/css; charset=utf-8", include_str!("../../../ui/style.css")),
+    (
+        "",
+        "text/html; charset=utf-8",
+        include_str!("../../../ui/index.html"),
+    ),
+    (
+        "style.css",
+        "text/css; charset=utf-8",
+        include_str!("../../../ui/style.css"),
+    ),
     ("api.js", SCRIPT, include_str!("../../../ui/api.js")),
     ("charts.js", SCRIPT, include_str!("../../../ui/charts.js")),
     ("claims.js", SCRIPT, include_str!("../../../ui/claims.js")),
@@ -73,11 +81,17 @@ pub(crate) async fn page(
     parts: &Parts,
     peer: Option<IpAddr>,
 ) -> Option<ApiResponse> {
-    let rest = parts.uri.path().strip_prefix("/ui").filter(|_| server.config.has_page)?;
+    let rest = parts
+        .uri
+        .path()
+        .strip_prefix("/ui")
+        .filter(|_| server.config.has_page)?;
     let mut reply = match (&parts.method, rest) {
         (&Method::GET, "") => {
             let mut reply = reply::empty(308);
-            reply.headers_mut().insert(http::header::LOCATION, HeaderValue::from_static("/ui/"));
+            reply
+                .headers_mut()
+                .insert(http::header::LOCATION, HeaderValue::from_static("/ui/"));
             reply
         }
         (&Method::POST, "/session") => match Box::pin(begin_session(server, parts)).await {
@@ -89,7 +103,9 @@ pub(crate) async fn page(
             Err(error) => reply::failure(&error, ""),
         },
         (&Method::GET, _) => {
-            let (_, media, content) = FILES.iter().find(|(name, ..)| rest.strip_prefix('/') == Some(name))?;
+            let (_, media, content) = FILES
+                .iter()
+                .find(|(name, ..)| rest.strip_prefix('/') == Some(name))?;
             reply::bytes(200, media, *content)
         }
         _ => return None,
@@ -106,20 +122,34 @@ async fn ask_issuer(server: &ApiServerState, parts: &Parts, peer: Option<IpAddr>
     if parts.method == Method::GET {
         return client.describe();
     }
-    let grant = parts.headers.get("kontiki-grant").and_then(|value| value.to_str().ok());
-    client.redeem(&QueryParams::parse(grant.unwrap_or_default()), peer).await
+    let grant = parts
+        .headers
+        .get("kontiki-grant")
+        .and_then(|value| value.to_str().ok());
+    client
+        .redeem(&QueryParams::parse(grant.unwrap_or_default()), peer)
+        .await
 }
 
 async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult<Tree> {
-    let code = parts.headers.get("kontiki-code").map(HeaderValue::as_bytes).unwrap_or_default();
+    let code = parts
+        .headers
+        .get("kontiki-code")
+        .map(HeaderValue::as_bytes)
+        .unwrap_or_default();
     let session =
-        server.sessions.begin(code, clock::now(&server.seams)).map_err(|refusal| match refusal {
+        server
+            .sessions
+            .begin(code, clock::now(&server.seams))
+            .map_err(|refusal| {
+                match refusal {
             SignInError::Invalid => ApiError::Unauthorized,
             SignInError::TooMany => ApiError::Unavailable(
                 "this user, or the service accounts of its namespace, signed in too often in the last hours"
                     .into(),
             ),
-        })?;
+        }
+            })?;
     if server.in_contact() && tokio::time::timeout(RECORD_MAX, was_used(server, &session)).await == Ok(true) {
         return Err(ApiError::Unauthorized);
     }
@@ -137,8 +167,13 @@ async fn was_used(server: &Arc<ApiServerState>, session: &WebSession) -> bool {
     let request =
         Request::post("/api/v1/namespaces/kube-system/events").header(CONTENT_TYPE, "application/json");
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
-    let origin = RequestOrigin { caller: TransportIdentity::Known(Arc::new(own)), peer: None };
-    let request = request.body(event.to_string().into()).expect("a constant path and header");
+    let origin = RequestOrigin {
+        caller: TransportIdentity::Known(Arc::new(own)),
+        peer: None,
+    };
+    let request = request
+        .body(event.to_string().into())
+        .expect("a constant path and header");
     let Ok(reply) = (server.chain)(server.clone(), origin, request).await;
     reply.status() == StatusCode::CONFLICT
 }
@@ -146,11 +181,15 @@ async fn was_used(server: &Arc<ApiServerState>, session: &WebSession) -> bool {
 /// A code for the user of the request.
 pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
     if !context.server.config.has_page {
-        return Err(ApiError::BadRequest("this server runs without the web page (--no-ui)".into()));
+        return Err(ApiError::BadRequest(
+            "this server runs without the web page (--no-ui)".into(),
+        ));
     }
     // A session would outlive the permission to impersonate, or could renew itself for ever.
     if context.visit.is_some() || crate::filters::authentication::wanted(&context.headers)?.is_some() {
-        return Err(ApiError::BadRequest("sign in with a credential of your own".into()));
+        return Err(ApiError::BadRequest(
+            "sign in with a credential of your own".into(),
+        ));
     }
     // Every request of a session repeats the check of its credential, or the session ends when that expires.
     let token = match (context.sender.proof, authn::bearer(&context.headers)) {
@@ -163,8 +202,12 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
         }
     };
     context.signing_key().await?;
-    let code =
-        context.server.sessions.code(&context.user, token.as_deref(), context.sender.expiry, context.now);
+    let code = context.server.sessions.code(
+        &context.user,
+        token.as_deref(),
+        context.sender.expiry,
+        context.now,
+    );
     let code = code.ok_or_else(|| ApiError::Unavailable("the server is still creating its keys".into()))?;
     let expires = until(context.now + CODE_LIFE, context.sender.expiry);
     Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
@@ -172,8 +215,11 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
 
 pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
     let (sessions, missing) = (&context.server.sessions, "the request has no token of a session");
-    let mut session =
-        context.visit.as_deref().cloned().ok_or_else(|| ApiError::BadRequest(missing.into()))?;
+    let mut session = context
+        .visit
+        .as_deref()
+        .cloned()
+        .ok_or_else(|| ApiError::BadRequest(missing.into()))?;
     if context.method == Method::DELETE {
         sessions.end(&session, context.now);
         return Ok(json!({}));

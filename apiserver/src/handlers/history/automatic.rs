@@ -32,8 +32,15 @@ impl WriterKind {
 }
 
 pub(super) fn actor(origin: Option<&WriteOrigin>) -> WriterKind {
-    let Some(origin) = origin.filter(|origin| !is_component(origin)) else { return WriterKind::Component };
-    let prefixes = ["system:serviceaccount:", "system:bootstrap:", "kontiki:", users::APISERVER];
+    let Some(origin) = origin.filter(|origin| !is_component(origin)) else {
+        return WriterKind::Component;
+    };
+    let prefixes = [
+        "system:serviceaccount:",
+        "system:bootstrap:",
+        "kontiki:",
+        users::APISERVER,
+    ];
     if prefixes.iter().any(|prefix| origin.user.starts_with(prefix)) {
         WriterKind::Tool
     } else {
@@ -86,9 +93,16 @@ mod tests {
             (account, CONTROLLERS[0], "update scale", "f:spec", [true, false]),
             ("system:node:a", "kubelet", "patch", "f:metadata", [true, true]),
         ] {
-            let origin =
-                WriteOrigin { time_us: 0, user: user.into(), client: client.into(), request: request.into() };
-            let found = [in_timeline("pods", Some(&origin)), in_versions(Some(&origin), &[field])];
+            let origin = WriteOrigin {
+                time_us: 0,
+                user: user.into(),
+                client: client.into(),
+                request: request.into(),
+            };
+            let found = [
+                in_timeline("pods", Some(&origin)),
+                in_versions(Some(&origin), &[field]),
+            ];
             assert_eq!(found, expected, "{origin:?}");
         }
     }

@@ -49,9 +49,15 @@ impl ConflictDetector {
         }
         *self.changes.entry((field.id, writer)).or_default() += 1;
         let [from, to] = [field.from, field.to].map(|value| self.hasher.hash_one(value));
-        let writes = self.fields.entry(field.id).or_insert(FieldWrites { newer: (writer, to), reverts: 0 });
+        let writes = self.fields.entry(field.id).or_insert(FieldWrites {
+            newer: (writer, to),
+            reverts: 0,
+        });
         let is_reverted = writes.newer.0 != writer && writes.newer.1 == from;
-        *writes = FieldWrites { newer: (writer, to), reverts: writes.reverts + usize::from(is_reverted) };
+        *writes = FieldWrites {
+            newer: (writer, to),
+            reverts: writes.reverts + usize::from(is_reverted),
+        };
         if is_reverted && writes.reverts == REVERTS_MIN && self.contested.len() < CONTESTED_MAX {
             self.contested.insert(field.name(), field.id);
         }
@@ -86,11 +92,20 @@ mod tests {
         ] {
             let (words, mut conflicts) = (writes.split(' ').collect::<Vec<_>>(), ConflictDetector::default());
             for (at, word) in words.iter().enumerate().rev() {
-                let (from, to) = (at.checked_sub(1).map(|at| json!(words[at][1..])), json!(word[1..]));
+                let (from, to) = (
+                    at.checked_sub(1).map(|at| json!(words[at][1..])),
+                    json!(word[1..]),
+                );
                 let writer = conflicts.writer(word[..1].to_owned());
                 conflicts.add(
                     writer,
-                    &FieldDiff { path: &[], names: &[], id: 0, from: from.as_ref(), to: Some(&to) },
+                    &FieldDiff {
+                        path: &[],
+                        names: &[],
+                        id: 0,
+                        from: from.as_ref(),
+                        to: Some(&to),
+                    },
                 );
             }
             assert_eq!(conflicts.report() != json!([]), is_contested, "{writes}");

@@ -60,7 +60,12 @@ pub(super) struct DeletionTracer<'a> {
 
 impl<'a> DeletionTracer<'a> {
     pub(super) fn new(context: &'a RequestContext) -> Self {
-        Self { context, reader: None, found: HashMap::new(), searches: 0 }
+        Self {
+            context,
+            reader: None,
+            found: HashMap::new(),
+            searches: 0,
+        }
     }
 
     /// The number of times that the versions of an object were searched.
@@ -75,7 +80,9 @@ impl<'a> DeletionTracer<'a> {
         if !is_end && !may_mark(record) {
             return Ok(change);
         }
-        let Some(previous) = record.previous().map_err(unreadable)? else { return Ok(change) };
+        let Some(previous) = record.previous().map_err(unreadable)? else {
+            return Ok(change);
+        };
         let request = match (is_end, self.is_marked(Some(&previous))) {
             (true, false) => Some(record.clone()),
             (false, true) => return Ok(change),
@@ -88,8 +95,10 @@ impl<'a> DeletionTracer<'a> {
                 }
             }
         };
-        let DeletionCause { request, key } =
-            self.cause(DeletionCause { request, key: record.key.clone() })?;
+        let DeletionCause { request, key } = self.cause(DeletionCause {
+            request,
+            key: record.key.clone(),
+        })?;
         if !is_end {
             change["change"] = json!("deleting");
         }
@@ -133,15 +142,23 @@ impl<'a> DeletionTracer<'a> {
         request: &HistoryRecord,
         origin: &WriteOrigin,
     ) -> ApiResult<[Vec<ObjectInstance>; 2]> {
-        let Key { resource, namespace, name } = &request.key;
+        let Key {
+            resource,
+            namespace,
+            name,
+        } = &request.key;
         let object = || -> ApiResult<Tree> {
             let previous = request.previous().map_err(unreadable)?;
             let object = previous.and_then(|entry| self.context.server.codec.stored_tree(&entry.object).ok());
             Ok(object.unwrap_or_default())
         };
         let named = |resource: &str, namespace: &str, name: &str, uid: &str| {
-            (!name.is_empty())
-                .then(|| (Key::new(resource, namespace, name), (!uid.is_empty()).then(|| uid.into())))
+            (!name.is_empty()).then(|| {
+                (
+                    Key::new(resource, namespace, name),
+                    (!uid.is_empty()).then(|| uid.into()),
+                )
+            })
         };
         let direct = match (&**resource, origin.user.rsplit(':').next().unwrap_or_default()) {
             (_, "namespace-controller") => Vec::new(),
@@ -151,7 +168,12 @@ impl<'a> DeletionTracer<'a> {
                     let [version, kind, name, uid] =
                         ["apiVersion", "kind", "name", "uid"].map(|field| tree::str_at(owner, field));
                     let kind = self.context.catalog.of_object(version, kind)?;
-                    named(&kind.stored_as, if kind.resource.namespaced { namespace } else { "" }, name, uid)
+                    named(
+                        &kind.stored_as,
+                        if kind.resource.namespaced { namespace } else { "" },
+                        name,
+                        uid,
+                    )
                 };
                 let owners = tree::list_at(&object, "metadata.ownerReferences").iter();
                 owners.take(OWNERS_MAX).filter_map(owner).collect()
@@ -169,7 +191,9 @@ impl<'a> DeletionTracer<'a> {
                 let object = object()?;
                 let [name, uid] = ["name", "uid"].map(|field| {
                     let annotation = format!("kubernetes.io/service-account.{field}");
-                    object["metadata"]["annotations"][annotation.as_str()].as_str().unwrap_or_default()
+                    object["metadata"]["annotations"][annotation.as_str()]
+                        .as_str()
+                        .unwrap_or_default()
                 });
                 Vec::from_iter(named("serviceaccounts", namespace, name, uid))
             }
@@ -191,15 +215,27 @@ impl<'a> DeletionTracer<'a> {
         }
         self.searches += 1;
         let reader = self.reader.get_or_insert_with(|| super::reader(self.context));
-        let view = reader.view_at(&[HistoryScope::of(&request.key)], earlier.revision).map_err(unreadable)?;
-        let then =
-            view.and_then(|view| view.get(&request.key)).filter(|then| then.object.uid == last.object.uid);
+        let view = reader
+            .view_at(&[HistoryScope::of(&request.key)], earlier.revision)
+            .map_err(unreadable)?;
+        let then = view
+            .and_then(|view| view.get(&request.key))
+            .filter(|then| then.object.uid == last.object.uid);
         let Some(then) = then else { return Ok(false) };
         if &*request.key.resource == "persistentvolumes" {
-            let volume = self.context.server.codec.stored_tree(&then.object).unwrap_or_default();
+            let volume = self
+                .context
+                .server
+                .codec
+                .stored_tree(&then.object)
+                .unwrap_or_default();
             return Ok(tree::str_at(&volume, "spec.persistentVolumeReclaimPolicy") == "Delete");
         }
-        Ok(last.object.owners.iter().all(|owner| then.object.owners.contains(owner)))
+        Ok(last
+            .object
+            .owners
+            .iter()
+            .all(|owner| then.object.owners.contains(owner)))
     }
 
     /// The deletion that began last. An object with several owners goes with the last of them.
@@ -210,22 +246,41 @@ impl<'a> DeletionTracer<'a> {
     ) -> ApiResult<Option<DeletionCause>> {
         let mut causes = Vec::new();
         for named in candidates {
-            let Some(reach) = self.reach(&named.0)? else { continue };
+            let Some(reach) = self.reach(&named.0)? else {
+                continue;
+            };
             match self.beginning(&named, before)? {
                 DeletionStart::Request(request) if reach.covers(request.revision) => {
-                    causes.push(DeletionCause { request: Some(request), key: named.0 });
+                    causes.push(DeletionCause {
+                        request: Some(request),
+                        key: named.0,
+                    });
                 }
-                DeletionStart::Unknown => causes.push(DeletionCause { request: None, key: named.0 }),
+                DeletionStart::Unknown => causes.push(DeletionCause {
+                    request: None,
+                    key: named.0,
+                }),
                 DeletionStart::Request(_) | DeletionStart::None => {}
             }
         }
-        Ok(causes.into_iter().max_by_key(|cause| cause.request.as_ref().map(|request| request.revision)))
+        Ok(causes
+            .into_iter()
+            .max_by_key(|cause| cause.request.as_ref().map(|request| request.revision)))
     }
 
     /// How far the user may read the history of an object.
-    fn reach(&mut self, Key { resource, namespace, name }: &Key) -> ApiResult<Option<ReadableRevisions>> {
+    fn reach(
+        &mut self,
+        Key {
+            resource,
+            namespace,
+            name,
+        }: &Key,
+    ) -> ApiResult<Option<ReadableRevisions>> {
         let (context, (plural, group)) = (self.context, resource.split_once('.').unwrap_or((resource, "")));
-        let get = RequestAttributes::resource("get", group, plural).in_namespace(namespace).named(name);
+        let get = RequestAttributes::resource("get", group, plural)
+            .in_namespace(namespace)
+            .named(name);
         Ok(match granted(context, &get) {
             Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
             Some(GrantScope::Namespace) => {
@@ -238,8 +293,10 @@ impl<'a> DeletionTracer<'a> {
 
     /// The beginning of the deletion of an object that was marked or gone at a revision.
     fn beginning(&mut self, named: &ObjectInstance, at: Revision) -> ApiResult<DeletionStart> {
-        let known =
-            self.found.get(named).filter(|(request, until)| (request.revision..=*until).contains(&at));
+        let known = self
+            .found
+            .get(named)
+            .filter(|(request, until)| (request.revision..=*until).contains(&at));
         if let Some((request, _)) = known {
             return Ok(DeletionStart::Request(request.clone()));
         }
@@ -300,5 +357,8 @@ impl<'a> DeletionTracer<'a> {
 
 fn may_mark(record: &HistoryRecord) -> bool {
     record.kind == ChangeKind::Updated
-        && record.origin.as_ref().is_some_and(|origin| MARKING.contains(&&*origin.request))
+        && record
+            .origin
+            .as_ref()
+            .is_some_and(|origin| MARKING.contains(&&*origin.request))
 }

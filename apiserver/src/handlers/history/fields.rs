@@ -52,33 +52,54 @@ pub(super) fn differences<E>(
     new: &Tree,
     visit: FieldVisitor<'_, E>,
 ) -> Result<(), E> {
-    let fields::FieldComparison { removed, modified, added } = fields::compare(schema, old, new);
+    let fields::FieldComparison {
+        removed,
+        modified,
+        added,
+    } = fields::compare(schema, old, new);
     let sets = [removed, modified, added].map(|set| set.to_tree());
-    FieldWalk { path: Vec::new(), names: Vec::new(), visit }.below(
-        &sets.each_ref(),
-        0,
-        [Some(old), Some(new)],
-    )
+    FieldWalk {
+        path: Vec::new(),
+        names: Vec::new(),
+        visit,
+    }
+    .below(&sets.each_ref(), 0, [Some(old), Some(new)])
 }
 
 /// Visits all fields of an object, as if it were new.
 pub(super) fn all<E>(schema: &Schema, object: &Tree, visit: FieldVisitor<'_, E>) -> Result<(), E> {
     let set = fields::of(schema, object).to_tree();
-    FieldWalk { path: Vec::new(), names: Vec::new(), visit }.below(&[&set], 0, [None, Some(object)])
+    FieldWalk {
+        path: Vec::new(),
+        names: Vec::new(),
+        visit,
+    }
+    .below(&[&set], 0, [None, Some(object)])
 }
 
 impl<E> FieldWalk<'_, E> {
     /// Visits the leaves of the union of sets in the form of `fieldsV1`.
     fn below(&mut self, sets: &[&Tree], id: u64, values: [Option<&Tree>; 2]) -> Result<(), E> {
-        let members = sets.iter().filter_map(|set| set.as_object()).flat_map(|set| set.keys());
-        let elements: BTreeSet<&str> =
-            members.map(String::as_str).filter(|element| *element != ".").collect();
+        let members = sets
+            .iter()
+            .filter_map(|set| set.as_object())
+            .flat_map(|set| set.keys());
+        let elements: BTreeSet<&str> = members
+            .map(String::as_str)
+            .filter(|element| *element != ".")
+            .collect();
         if elements.is_empty() {
             let (path, names, [from, to]) = (&self.path[..], &self.names[..], values);
             return if path.is_empty() {
                 Ok(())
             } else {
-                (self.visit)(&FieldDiff { path, names, id, from, to })
+                (self.visit)(&FieldDiff {
+                    path,
+                    names,
+                    id,
+                    from,
+                    to,
+                })
             };
         }
         let (depth, mut items) = (self.names.len(), values.map(ListItemIndex::of));
@@ -146,7 +167,10 @@ mod tests {
         );
         assert_eq!(
             found,
-            [r#"metadata.finalizers[="y"] null "y""#, r#"spec.containers[name="web"].image "a" "b""#]
+            [
+                r#"metadata.finalizers[="y"] null "y""#,
+                r#"spec.containers[name="web"].image "a" "b""#
+            ]
         );
     }
 }

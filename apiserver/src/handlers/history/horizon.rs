@@ -29,7 +29,10 @@ impl HistoryLimit {
             Some(GrantScope::Cluster | GrantScope::Node) => Self::Open,
             Some(GrantScope::Namespace) => {
                 let key = Key::new("namespaces", "", namespace);
-                Self::Namespace { created: created(context, &key), key }
+                Self::Namespace {
+                    created: created(context, &key),
+                    key,
+                }
             }
             Some(GrantScope::Relation) => Self::Related(Key::new(resource, namespace, name)),
             None => Self::Closed,

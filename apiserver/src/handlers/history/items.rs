@@ -18,7 +18,12 @@ impl<'a> ListItemIndex<'a> {
     /// A value that is no list has no items.
     pub(super) fn of(tree: Option<&'a Tree>) -> Self {
         let items = tree.and_then(Tree::as_array).map_or(&[][..], |items| &items[..]);
-        Self { items, hasher: RandomState::new(), keys: None, indexes: Vec::new() }
+        Self {
+            items,
+            hasher: RandomState::new(),
+            keys: None,
+            indexes: Vec::new(),
+        }
     }
 
     /// The item for an element such as `k:{"name":"a"}`, `v:"a"` or `i:3`.
@@ -32,20 +37,32 @@ impl<'a> ListItemIndex<'a> {
         let is_known = |key: &String| self.keys.as_ref().is_some_and(|keys| keys.contains(key));
         if self.indexes.is_empty() || named.is_some_and(|named| !named.keys().all(is_known)) {
             // A key without a default is missing in some elements, so the index has the keys of all so far.
-            let more =
-                named.map(|named| named.keys().filter(|key| !is_known(key)).cloned().collect::<Vec<_>>());
+            let more = named.map(|named| {
+                named
+                    .keys()
+                    .filter(|key| !is_known(key))
+                    .cloned()
+                    .collect::<Vec<_>>()
+            });
             self.keys = more.map(|more| [self.keys.take().unwrap_or_default(), more].concat());
             self.build();
         }
-        let found = self.indexes.iter().filter_map(|(has, index)| index.get(&self.hash(&wanted, has)));
+        let found = self
+            .indexes
+            .iter()
+            .filter_map(|(has, index)| index.get(&self.hash(&wanted, has)));
         self.items.get(*found.min()?)
     }
 
     fn build(&mut self) {
         let mut indexes: HashMap<Vec<bool>, HashMap<u64, usize>> = HashMap::new();
         for (at, item) in self.items.iter().enumerate() {
-            let has: Vec<bool> =
-                self.keys.iter().flatten().map(|key| item.get(key.as_str()).is_some()).collect();
+            let has: Vec<bool> = self
+                .keys
+                .iter()
+                .flatten()
+                .map(|key| item.get(key.as_str()).is_some())
+                .collect();
             let hash = self.hash(item, &has);
             indexes.entry(has).or_default().entry(hash).or_insert(at);
         }
@@ -53,8 +70,14 @@ impl<'a> ListItemIndex<'a> {
     }
 
     fn hash(&self, tree: &Tree, has: &[bool]) -> u64 {
-        let Some(keys) = &self.keys else { return self.hasher.hash_one(tree) };
-        let values = keys.iter().zip(has).filter(|(_, has)| **has).map(|(key, _)| tree.get(key.as_str()));
+        let Some(keys) = &self.keys else {
+            return self.hasher.hash_one(tree);
+        };
+        let values = keys
+            .iter()
+            .zip(has)
+            .filter(|(_, has)| **has)
+            .map(|(key, _)| tree.get(key.as_str()));
         self.hasher.hash_one(values.collect::<Vec<_>>())
     }
 }

@@ -34,11 +34,15 @@ use std::sync::Arc;
 /// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.
 pub(crate) fn check_query(context: &RequestContext, is_read: bool) -> ApiResult<()> {
     let query = &context.query;
-    let Some(name) = ["at", "history"].into_iter().find(|name| query.first(name).is_some()) else {
+    let Some(name) = ["at", "history"]
+        .into_iter()
+        .find(|name| query.first(name).is_some())
+    else {
         return Ok(());
     };
-    let other =
-        ["resourceVersion", "continue"].into_iter().find(|other| !matches!(query.text(other), "" | "0"));
+    let other = ["resourceVersion", "continue"]
+        .into_iter()
+        .find(|other| !matches!(query.text(other), "" | "0"));
     let why = match other {
         Some(other) => format!("cannot be combined with {other}"),
         None if !is_read => "is only for a get or a list of objects".to_owned(),
@@ -57,13 +61,24 @@ pub(crate) fn view<'a>(
     namespace: Option<&str>,
     name: Option<&str>,
 ) -> BoxFuture<'a, ApiResult<View>> {
-    let (resource, namespace, name) =
-        (resource.to_owned(), namespace.map(str::to_owned), name.map(str::to_owned));
+    let (resource, namespace, name) = (
+        resource.to_owned(),
+        namespace.map(str::to_owned),
+        name.map(str::to_owned),
+    );
     read(context, move |context, reader| {
-        let scope =
-            HistoryScope { resource: &resource, namespace: namespace.as_deref(), name: name.as_deref() };
+        let scope = HistoryScope {
+            resource: &resource,
+            namespace: namespace.as_deref(),
+            name: name.as_deref(),
+        };
         let reach = ReadableRevisions::of_request(context, reader)?;
-        view_at(reader, &reach, scope, HistoryPoint::of(context, "at")?.unwrap_or(HistoryPoint::Now))
+        view_at(
+            reader,
+            &reach,
+            scope,
+            HistoryPoint::of(context, "at")?.unwrap_or(HistoryPoint::Now),
+        )
     })
     .boxed()
 }
@@ -75,10 +90,16 @@ pub(crate) async fn read<T: Send + 'static>(
 ) -> ApiResult<T> {
     let store = &context.server.store;
     if !store.is_sound() || context.query.text("resourceVersion") != "0" {
-        store.linearizable().await.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        store
+            .linearizable()
+            .await
+            .map_err(|error| ApiError::Unavailable(error.to_string()))?;
     }
     let oldest = store.past().oldest();
-    match context.scan(move |context| work(context, &mut reader(context))).await {
+    match context
+        .scan(move |context| work(context, &mut reader(context)))
+        .await
+    {
         Err(ApiError::Internal(_)) if store.past().oldest() != oldest => Err(ApiError::Unavailable(
             "a part of the history has expired while it was being read; try again".to_owned(),
         )),
@@ -89,8 +110,12 @@ pub(crate) async fn read<T: Send + 'static>(
 /// A reader that spends the budget of the scan.
 fn reader(context: &RequestContext) -> HistoryReader {
     let reader = context.server.store.past().reader();
-    let Some(budget) = context.scan_budget.clone() else { return reader };
-    reader.metered(Arc::new(move |kept_bytes| budget.spend(kept_bytes).map_err(std::io::Error::other)))
+    let Some(budget) = context.scan_budget.clone() else {
+        return reader;
+    };
+    reader.metered(Arc::new(move |kept_bytes| {
+        budget.spend(kept_bytes).map_err(std::io::Error::other)
+    }))
 }
 
 /// Beyond its reach, a user finds no objects, as before the first namespace of a name.
@@ -125,7 +150,9 @@ pub(crate) fn revision_of(
             "revision {revision} does not exist yet; the newest is {current}"
         ))),
         HistoryPoint::Time(time) => {
-            let found = reader.revision_at(resource, time.as_microsecond()).map_err(unreadable)?;
+            let found = reader
+                .revision_at(resource, time.as_microsecond())
+                .map_err(unreadable)?;
             found.ok_or_else(|| too_old(reader, resource))
         }
     }
@@ -136,7 +163,10 @@ pub(crate) fn too_old(reader: &HistoryReader, resource: &str) -> ApiError {
     let text = match FLEETING.contains(&resource) {
         true => format!("the history of {resource} reaches back ten minutes at most"),
         false => {
-            format!("the history of this server reaches back to {:.3}, revision {revision}", time(time_us))
+            format!(
+                "the history of this server reaches back to {:.3}, revision {revision}",
+                time(time_us)
+            )
         }
     };
     ApiError::Expired { text, resume: None }
@@ -170,7 +200,12 @@ pub(crate) fn described(record: &HistoryRecord) -> Tree {
 
 /// Who made a request. The texts are empty if that is unknown.
 fn writer(origin: Option<&mvcc::WriteOrigin>) -> Tree {
-    let mvcc::WriteOrigin { user, client, request, .. } = origin.cloned().unwrap_or_default();
+    let mvcc::WriteOrigin {
+        user,
+        client,
+        request,
+        ..
+    } = origin.cloned().unwrap_or_default();
     json!({
         "user": *user, "client": *client, "request": reach::shown(&request), "actor": automatic::actor(origin).word(),
     })
@@ -183,7 +218,11 @@ fn hides_automatic(context: &RequestContext) -> bool {
 
 /// The parameter `limit`.
 fn limit(context: &RequestContext, default: usize, most: usize) -> ApiResult<usize> {
-    let Some(limit) = context.query.integer("limit")? else { return Ok(default) };
-    let limit = usize::try_from(limit).ok().filter(|limit| (1..=most).contains(limit));
+    let Some(limit) = context.query.integer("limit")? else {
+        return Ok(default);
+    };
+    let limit = usize::try_from(limit)
+        .ok()
+        .filter(|limit| (1..=most).contains(limit));
     limit.ok_or_else(|| ApiError::BadRequest(format!("the parameter limit must be between 1 and {most}")))
 }

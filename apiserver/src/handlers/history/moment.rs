@@ -15,10 +15,18 @@ pub(crate) enum HistoryPoint {
 impl HistoryPoint {
     /// Reads a parameter, if the request has it.
     pub(crate) fn of(context: &RequestContext, parameter: &str) -> ApiResult<Option<Self>> {
-        let Some(text) = context.query.first(parameter) else { return Ok(None) };
+        let Some(text) = context.query.first(parameter) else {
+            return Ok(None);
+        };
         // A plus sign that a client has not escaped arrives as a space.
         let time = text.replace(' ', "+").parse().ok().map(Self::Time);
-        let revision = || text.strip_prefix("rev:")?.parse().ok().map(Revision).map(Self::Revision);
+        let revision = || {
+            text.strip_prefix("rev:")?
+                .parse()
+                .ok()
+                .map(Revision)
+                .map(Self::Revision)
+        };
         let found = time.or_else(revision).or((text == "latest").then_some(Self::Now));
         found.map(Some).ok_or_else(|| {
             ApiError::BadRequest(format!(

@@ -41,12 +41,19 @@ pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> 
     let kind = context.catalog.stored_as(&kind.stored_as).unwrap_or(kind).clone();
     let report = super::read(context, move |context, reader| {
         let reach = ReadableRevisions::of_request(context, reader)?;
-        let object = ObjectHistory { context, kind: &kind, key: context.key(&kind), reach };
+        let object = ObjectHistory {
+            context,
+            kind: &kind,
+            key: context.key(&kind),
+            reach,
+        };
         let mut report = match context.query.text("history") {
             "versions" => object.versions(reader),
             "diff" => object.diff(reader),
             "blame" => object.blame(reader),
-            _ => Err(ApiError::BadRequest("the parameter history must be versions, diff or blame".into())),
+            _ => Err(ApiError::BadRequest(
+                "the parameter history must be versions, diff or blame".into(),
+            )),
         }?;
         report["since"] = since(reader.oldest());
         Ok(reply::tree(200, PLAIN, &report))
@@ -140,13 +147,18 @@ impl ReportCollector for VersionsReport<'_> {
         self.lines.add(FIELDS_MAX, || shown(self.kind, field));
         let first = field.path.first().map(|first| &**first);
         self.parts.insert(
-            ["f:status", "f:metadata"].into_iter().find(|part| first == Some(part)).unwrap_or_default(),
+            ["f:status", "f:metadata"]
+                .into_iter()
+                .find(|part| first == Some(part))
+                .unwrap_or_default(),
         );
     }
 
     fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
-        let (lines, parts) =
-            (std::mem::take(&mut self.lines), Vec::from_iter(std::mem::take(&mut self.parts)));
+        let (lines, parts) = (
+            std::mem::take(&mut self.lines),
+            Vec::from_iter(std::mem::take(&mut self.parts)),
+        );
         let described = self.deletions.described(record)?;
         let is_update = described["change"] == "updated";
         if self.hides && is_update && automatic::in_versions(record.origin.as_deref(), &parts) {
@@ -174,13 +186,15 @@ struct LastChanges {
 
 impl ReportCollector for LastChanges {
     fn field(&mut self, field: &FieldDiff<'_>) {
-        self.updated.extend((self.fields.get(&field.id) == Some(&None)).then_some(field.id));
+        self.updated
+            .extend((self.fields.get(&field.id) == Some(&None)).then_some(field.id));
     }
 
     fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let updated = std::mem::take(&mut self.updated);
         if record.revision > self.created && !updated.is_empty() {
-            self.fields.extend(updated.into_iter().map(|id| (id, Some(self.changes.len()))));
+            self.fields
+                .extend(updated.into_iter().map(|id| (id, Some(self.changes.len()))));
             self.changes.push(described(record));
         }
         if record.revision == self.created {
@@ -208,8 +222,11 @@ impl ObjectHistory<'_> {
             return Err(self.missing());
         }
         let is_cut = is_cut || versions.listed_weight >= REPORT_WEIGHT_MAX;
-        let mut report =
-            report_of(json!({"conflicts": conflicts, "isCut": is_cut}), "versions", versions.listed);
+        let mut report = report_of(
+            json!({"conflicts": conflicts, "isCut": is_cut}),
+            "versions",
+            versions.listed,
+        );
         if versions.hides {
             report["hidden"] = json!(versions.hidden);
         }
@@ -223,15 +240,24 @@ impl ObjectHistory<'_> {
         let mut side = |moment| -> ApiResult<(Tree, Tree)> {
             let view = view_at(reader, &self.reach, HistoryScope::of(&self.key), moment)?;
             let entry = view.entry(&self.key);
-            Ok((json!({"revision": view.revision().0, "exists": entry.is_some()}), self.tree(entry)?))
+            Ok((
+                json!({"revision": view.revision().0, "exists": entry.is_some()}),
+                self.tree(entry)?,
+            ))
         };
-        let ((from, old), (to, new)) =
-            (side(from)?, side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?);
+        let ((from, old), (to, new)) = (
+            side(from)?,
+            side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?,
+        );
         if from["exists"] == false && to["exists"] == false {
             return Err(self.missing());
         }
         let ReportFields { listed, more, .. } = changed_fields(self.context, self.kind, &old, &new)?;
-        Ok(report_of(json!({"from": from, "to": to, "moreFields": more}), "fields", listed))
+        Ok(report_of(
+            json!({"from": from, "to": to, "moreFields": more}),
+            "fields",
+            listed,
+        ))
     }
 
     /// A field that has not changed within the history is attributed to its managers.
@@ -262,7 +288,10 @@ impl ObjectHistory<'_> {
         };
         let (conflicts, is_cut) = self.walk(reader, VERSIONS_MAX, &mut last)?;
         for (line, (id, owner)) in lines.listed.iter_mut().zip(listed) {
-            let change = last.fields[&id].map(|at| &last.changes[at]).or(last.creation.as_ref()).cloned();
+            let change = last.fields[&id]
+                .map(|at| &last.changes[at])
+                .or(last.creation.as_ref())
+                .cloned();
             let change =
                 change.or_else(|| owner.map(|owner| json!({"client": owner.name, "time": owner.time})));
             for (name, value) in change.iter().filter_map(Tree::as_object).flatten() {
@@ -293,7 +322,9 @@ impl ObjectHistory<'_> {
                 return Ok(false);
             }
             let previous = record.previous()?;
-            weight += previous.as_ref().map_or(0, |entry| weight::of_json(&entry.object.bytes.read()));
+            weight += previous
+                .as_ref()
+                .map_or(0, |entry| weight::of_json(&entry.object.bytes.read()));
             let older = self.tree(previous.as_ref()).map_err(std::io::Error::other)?;
             let newer = std::mem::replace(&mut newer, older.clone());
             if !self.reach.covers(record.revision) {
@@ -322,7 +353,13 @@ impl ObjectHistory<'_> {
     fn tree(&self, entry: Option<&Arc<Entry>>) -> ApiResult<Tree> {
         entry.map_or_else(
             || Ok(json!({})),
-            |entry| self.context.server.codec.stored_tree(&entry.object).map(fields::essence),
+            |entry| {
+                self.context
+                    .server
+                    .codec
+                    .stored_tree(&entry.object)
+                    .map(fields::essence)
+            },
         )
     }
 

@@ -50,7 +50,11 @@ impl ReadableRevisions {
             Some(GrantScope::Namespace) => Self::in_namespace(context, reader, &attributes.namespace),
             Some(GrantScope::Node | GrantScope::Relation) | None => {
                 context.check(attributes)?;
-                Err(refusal(context, attributes, "a node cannot read earlier versions"))
+                Err(refusal(
+                    context,
+                    attributes,
+                    "a node cannot read earlier versions",
+                ))
             }
         }
     }
@@ -63,7 +67,9 @@ impl ReadableRevisions {
     ) -> ApiResult<Self> {
         // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
         let now = context.server.store.view();
-        Ok(Self::Lifetimes(lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes))
+        Ok(Self::Lifetimes(
+            lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes,
+        ))
     }
 
     pub(crate) fn covers(&self, revision: Revision) -> bool {
@@ -89,7 +95,11 @@ pub(super) fn basis(context: &RequestContext, attributes: &RequestAttributes) ->
     if context.user.is_privileged() {
         return Some(GrantScope::Cluster);
     }
-    context.server.permissions().authorizer().basis(&context.user, attributes)
+    context
+        .server
+        .permissions()
+        .authorizer()
+        .basis(&context.user, attributes)
 }
 
 /// The permission that a request for a resource needs.
@@ -118,7 +128,11 @@ pub(crate) fn continuing(context: &RequestContext, revision: Revision) -> Reques
 
 /// A recorded request as reports show it.
 pub(super) fn shown(request: &str) -> &str {
-    if request.starts_with(CONTINUES) { "undelete" } else { request }
+    if request.starts_with(CONTINUES) {
+        "undelete"
+    } else {
+        request
+    }
 }
 
 /// An earlier namespace is the same one if a restore has kept its uid, or if an undelete continues it.
@@ -127,18 +141,24 @@ pub(super) fn shown(request: &str) -> &str {
 /// The history cannot be read.
 pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::io::Result<NamespaceLineage> {
     let key = Key::new("namespaces", "", namespace);
-    let Some(present) = now.get(&key) else { return Ok(NamespaceLineage::default()) };
+    let Some(present) = now.get(&key) else {
+        return Ok(NamespaceLineage::default());
+    };
     let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
     let (mut uids, mut continued) = (vec![present.object.uid.clone()], Vec::new());
     let mut visit = |record: &HistoryRecord| {
         match record.kind {
             ChangeKind::Created if lifetimes.iter().any(|own| *own.start() == record.revision) => {
-                let request =
-                    record.origin.as_ref().and_then(|origin| origin.request.strip_prefix(CONTINUES));
+                let request = record
+                    .origin
+                    .as_ref()
+                    .and_then(|origin| origin.request.strip_prefix(CONTINUES));
                 continued.extend(request.and_then(|number| number.parse().ok()).map(Revision));
             }
             ChangeKind::Deleted => {
-                let Some(last) = record.previous()? else { return Ok(true) };
+                let Some(last) = record.previous()? else {
+                    return Ok(true);
+                };
                 let lifetime = last.created..=record.revision;
                 if uids.contains(&last.object.uid) || continued.iter().any(|at| lifetime.contains(at)) {
                     uids.push(last.object.uid.clone());

@@ -29,23 +29,42 @@ pub(crate) async fn changes(context: &RequestContext) -> ApiResult<Tree> {
 }
 
 fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
-    let until = revision_of(reader, "", HistoryPoint::of(context, "to")?.unwrap_or(HistoryPoint::Now))?;
+    let until = revision_of(
+        reader,
+        "",
+        HistoryPoint::of(context, "to")?.unwrap_or(HistoryPoint::Now),
+    )?;
     let (is_strict, hides) = (context.query.flag("strict"), hides_automatic(context));
     let after = match HistoryPoint::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
         None => Revision::ZERO,
         Some(Err(ApiError::Expired { .. })) if !is_strict => Revision::ZERO,
         Some(found) => found?,
     };
-    let earliest = if context.query.first("from").is_some() { after.min(until) } else { until };
+    let earliest = if context.query.first("from").is_some() {
+        after.min(until)
+    } else {
+        until
+    };
     if is_strict && earliest < reader.oldest().revision {
         return Err(too_old(reader, ""));
     }
-    let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
+    let (most, namespace) = (
+        limit(context, CHANGES_DEFAULT, CHANGES_MAX)?,
+        context.query.text("namespace"),
+    );
     let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
-    let mut sight = Visibility { context, reader: None, decided: HashMap::new() };
+    let mut sight = Visibility {
+        context,
+        reader: None,
+        decided: HashMap::new(),
+    };
     let mut deletions = DeletionTracer::new(context);
     let mut visit = |record: &HistoryRecord| {
-        let Key { resource, namespace: own, name } = &record.key;
+        let Key {
+            resource,
+            namespace: own,
+            name,
+        } = &record.key;
         if record.revision <= after {
             return Ok(false);
         }
@@ -81,7 +100,12 @@ struct Visibility<'a> {
 
 impl Visibility<'_> {
     fn includes(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
-        let (context, Key { resource, namespace, .. }) = (self.context, &record.key);
+        let (
+            context,
+            Key {
+                resource, namespace, ..
+            },
+        ) = (self.context, &record.key);
         let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {

@@ -36,7 +36,10 @@ pub(super) async fn apply(
             let mut tree = config.apply(context, kind, sub, options, Some(old))?;
             create::check_namespace(context, kind, &mut tree)?;
             update::check_name(context, &tree)?;
-            Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
+            Ok(UpdatedObject {
+                has_managers: true,
+                ..UpdatedObject::from_patch(tree, old)
+            })
         })
         .await;
         match outcome {
@@ -56,7 +59,11 @@ pub(super) async fn apply(
             outcome => return outcome,
         }
     }
-    Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, update::MODIFIED))
+    Err(ApiError::conflict(
+        &kind.group_resource,
+        &context.info.path_name,
+        update::MODIFIED,
+    ))
 }
 
 /// An apply configuration, parsed once and applied again if the object changes meanwhile.
@@ -71,9 +78,13 @@ impl ApplyConfiguration {
     pub(super) fn read(bytes: &[u8]) -> ApiResult<Self> {
         let bad = |why: String| ApiError::BadRequest(format!("error decoding YAML: {why}"));
         // Most clients send JSON. Its parser is faster, and knows escapes that YAML lacks. Errors are those of YAML.
-        let json = bytes.starts_with(b"{").then(|| decode::json(bytes).ok()).flatten();
-        let read =
-            json.filter(|(_, duplicates)| duplicates.is_empty()).map_or_else(|| decode::yaml(bytes), Ok);
+        let json = bytes
+            .starts_with(b"{")
+            .then(|| decode::json(bytes).ok())
+            .flatten();
+        let read = json
+            .filter(|(_, duplicates)| duplicates.is_empty())
+            .map_or_else(|| decode::yaml(bytes), Ok);
         let (tree, duplicates) = read.map_err(|error| bad(format!("{YAML}{error}")))?;
         let tree = match tree {
             Tree::Object(_) => tree,
@@ -85,7 +96,10 @@ impl ApplyConfiguration {
                 )));
             }
         };
-        Ok(Self { tree, duplicates: duplicates.into_iter().next() })
+        Ok(Self {
+            tree,
+            duplicates: duplicates.into_iter().next(),
+        })
     }
 
     /// Applies the configuration to a stored object, or else to an empty one, and sets defaults.
@@ -136,7 +150,11 @@ impl ApplyConfiguration {
             let text = format!(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
             );
-            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, text));
+            return Err(ApiError::conflict(
+                &kind.group_resource,
+                &context.info.path_name,
+                text,
+            ));
         }
         create::check_namespace(context, kind, &mut tree)?;
         update::check_name(context, &tree)?;
@@ -153,7 +171,13 @@ impl ApplyConfiguration {
         old: &Tree,
     ) -> ApiResult<Tree> {
         let (sub, reset) = (Subresource::Scale, &FieldSet::default());
-        let target = ApplyType { expected, sub, reset, convert: &|_, _, _| None, is_conformed: false };
+        let target = ApplyType {
+            expected,
+            sub,
+            reset,
+            convert: &|_, _, _| None,
+            is_conformed: false,
+        };
         let applied = self.run(context, &target, options, old)?;
         Ok(applied.object)
     }
@@ -165,7 +189,13 @@ impl ApplyConfiguration {
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<AppliedObject> {
-        let ApplyType { expected, sub, reset, convert, is_conformed } = *target;
+        let ApplyType {
+            expected,
+            sub,
+            reset,
+            convert,
+            is_conformed,
+        } = *target;
         let request = ApplyRequest {
             manager: &options.field_manager,
             force: context.query.flag("force"),
@@ -185,14 +215,18 @@ impl ApplyConfiguration {
 
     /// Reports duplicate keys as the field validation level demands.
     fn report(&self, context: &RequestContext, validation: FieldValidation) -> ApiResult<()> {
-        let Some(text) = &self.duplicates else { return Ok(()) };
+        let Some(text) = &self.duplicates else {
+            return Ok(());
+        };
         match validation {
             FieldValidation::Ignore => {}
             FieldValidation::Warn => {
                 schema::decode::warnings(text).for_each(|line| context.warnings.add(line));
             }
             FieldValidation::Strict => {
-                return Err(ApiError::BadRequest(format!("error strict decoding YAML: {YAML}{text}")));
+                return Err(ApiError::BadRequest(format!(
+                    "error strict decoding YAML: {YAML}{text}"
+                )));
             }
         }
         Ok(())
@@ -216,7 +250,11 @@ fn refuse_removed_versions(kind: &ServedKind, old: &Tree) -> ApiResult<()> {
         let api_version = tree::str_at(manager, "apiVersion");
         let is_defined = api_version.split_once('/').is_some_and(|(group, name)| {
             group == kind.resource.group
-                && custom.definition.versions.iter().any(|version| version.name == name)
+                && custom
+                    .definition
+                    .versions
+                    .iter()
+                    .any(|version| version.name == name)
         });
         if !is_defined {
             let text = format!("request to convert CR to an invalid group/version: {api_version}");

@@ -36,7 +36,11 @@ impl<'a> ExpectedKind<'a> {
 
     /// `v1` or `apps/v1`.
     pub(crate) fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.to_owned() } else { [self.group, "/", self.version].concat() }
+        if self.group.is_empty() {
+            self.version.to_owned()
+        } else {
+            [self.group, "/", self.version].concat()
+        }
     }
 }
 
@@ -85,14 +89,17 @@ pub(crate) fn decode_as(
     check_identity(expected, &mut tree, body)?;
     let unhandled =
         |why: &dyn std::fmt::Display| unhandled(expected, expected.version, expected.kind, &why.to_string());
-    context.empties.keep(decode::EmptyCollections::of(expected.schema, &tree));
+    context
+        .empties
+        .keep(decode::EmptyCollections::of(expected.schema, &tree));
     let strict = match decode::conform(expected.schema, &mut tree) {
         Ok(unknown) if duplicates.is_empty() && unknown.len() < 2 => {
             unknown.iter().map(|path| decode::unknown_field(path)).collect()
         }
-        Ok(unknown) if format != MediaFormat::Json => {
-            duplicates.into_iter().chain(unknown.iter().map(|path| decode::unknown_field(path))).collect()
-        }
+        Ok(unknown) if format != MediaFormat::Json => duplicates
+            .into_iter()
+            .chain(unknown.iter().map(|path| decode::unknown_field(path)))
+            .collect(),
         // The message lists several errors in the order of the text, so the text must be parsed again.
         Ok(_) => {
             decode::typed(expected.schema, decode::BodySyntax::Json, body)
@@ -182,7 +189,11 @@ fn check_identity(expected: ExpectedKind<'_>, tree: &mut Tree, body: &[u8]) -> A
     let (version, kind) = decode::type_meta(tree)
         .map(|(version, kind)| (version.to_owned(), kind.to_owned()))
         .map_err(|why| {
-            unrecognized(expected.kind, &format!("couldn't get version/kind; json parse error: {why}"), body)
+            unrecognized(
+                expected.kind,
+                &format!("couldn't get version/kind; json parse error: {why}"),
+                body,
+            )
         })?;
     check_version(expected, &version, &kind, body)?;
     tree["apiVersion"] = json!(expected.api_version());
@@ -199,7 +210,11 @@ fn check_version(expected: ExpectedKind<'_>, api_version: &str, kind: &str, body
         ));
     }
     let wanted = expected.api_version();
-    let api_version = if api_version.is_empty() { wanted.as_str() } else { api_version };
+    let api_version = if api_version.is_empty() {
+        wanted.as_str()
+    } else {
+        api_version
+    };
     let kind = if kind.is_empty() { expected.kind } else { kind };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     if api_version == wanted && kind == expected.kind {

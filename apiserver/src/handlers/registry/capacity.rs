@@ -21,8 +21,11 @@ const LEASE_BYTES_MAX: usize = 16 << 10;
 pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> ApiResult<()> {
     let server = &context.server;
     // The other operations of a request for one object only account for it.
-    let wanted =
-        if context.info.is_resource { &operations[operations.len().saturating_sub(1)..] } else { operations };
+    let wanted = if context.info.is_resource {
+        &operations[operations.len().saturating_sub(1)..]
+    } else {
+        operations
+    };
     // Without the objects that it creates for itself, the server would not finish its start.
     let can_wait =
         || context.sender.user.is_some() && !wanted.iter().all(|operation| is_urgent(context, operation));
@@ -32,7 +35,11 @@ pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> 
         return Err(ApiError::Unavailable(text));
     }
     let cost = |operation: &WriteOperation| {
-        if let WriteOperation::Put(object) = operation { object.cost() } else { 0 }
+        if let WriteOperation::Put(object) = operation {
+            object.cost()
+        } else {
+            0
+        }
     };
     let (used, added) = (server.store.bytes(), operations.iter().map(cost).sum::<usize>());
     if !server.is_crowded(used + added) {
@@ -82,8 +89,15 @@ pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> 
 
 /// Whether an editor of a namespace cannot repeat an urgent write to grow without limit.
 fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation) -> bool {
-    let WriteOperation::Put(object) = operation else { return true };
-    let (Key { resource, namespace, .. }, user) = (&object.key, &context.user);
+    let WriteOperation::Put(object) = operation else {
+        return true;
+    };
+    let (
+        Key {
+            resource, namespace, ..
+        },
+        user,
+    ) = (&object.key, &context.user);
     let is_of_cluster = matches!(&**namespace, "" | "kube-system" | "kube-node-lease")
         || user.is_privileged()
         || user.name == users::CONTROLLER_MANAGER
@@ -94,8 +108,12 @@ fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation)
     }
     let is_marked = |object: &StoredObject| context.server.codec.deleted(object).is_ok_and(|at| at.is_some());
     // An object is marked for deletion once. The removal of a finalizer shrinks it.
-    let marks =
-        || is_marked(object) && view.entry(&object.key).is_some_and(|entry| !is_marked(&entry.object));
+    let marks = || {
+        is_marked(object)
+            && view
+                .entry(&object.key)
+                .is_some_and(|entry| !is_marked(&entry.object))
+    };
     let is_modest_lease = &**resource == LEASES
         && object.cost() <= LEASE_BYTES_MAX
         && view.count(LEASES, Some(namespace)) < LEASES_MAX;
@@ -105,11 +123,17 @@ fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation)
 /// Deletions free space, and writes to an object that is being deleted complete its deletion. Leases keep the nodes and the
 /// leaders of components. A node reports an eviction, which also frees space, in the status of the pod.
 fn is_urgent(context: &RequestContext, operation: &WriteOperation) -> bool {
-    let WriteOperation::Put(object) = operation else { return true };
+    let WriteOperation::Put(object) = operation else {
+        return true;
+    };
     match &*object.key.resource {
         LEASES => true,
         "nodes" | "pods" if context.info.subresource == "status" => true,
         "nodes" | "persistentvolumes" if super::reclaiming::deletes_volume(context, object) => true,
-        _ => context.server.codec.deleted(object).is_ok_and(|deleted| deleted.is_some()),
+        _ => context
+            .server
+            .codec
+            .deleted(object)
+            .is_ok_and(|deleted| deleted.is_some()),
     }
 }

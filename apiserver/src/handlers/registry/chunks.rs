@@ -52,12 +52,29 @@ pub(super) async fn list(
     meta: &ListMeta,
 ) -> ApiResult<ApiResponse> {
     let (is_lean, has_lengths) = (lean::is_asked(context, accepted), layout::has_lengths(accepted));
-    let renderer = ObjectRenderer { is_lean, ..context.renderer(kind, accepted)? };
-    if stored_bytes(&items) < if has_lengths { STREAM_PROTOBUF_FROM } else { STREAM_FROM } {
-        return Ok(lean::marked(context.reply(200, accepted, renderer.list(&items, meta)?), is_lean));
+    let renderer = ObjectRenderer {
+        is_lean,
+        ..context.renderer(kind, accepted)?
+    };
+    if stored_bytes(&items)
+        < if has_lengths {
+            STREAM_PROTOBUF_FROM
+        } else {
+            STREAM_FROM
+        }
+    {
+        return Ok(lean::marked(
+            context.reply(200, accepted, renderer.list(&items, meta)?),
+            is_lean,
+        ));
     }
-    let encoder = context.accepts_gzip().then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
-    let (is_packed, revision) = (encoder.is_some(), kind.translation.is_none().then_some(meta.revision));
+    let encoder = context
+        .accepts_gzip()
+        .then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
+    let (is_packed, revision) = (
+        encoder.is_some(),
+        kind.translation.is_none().then_some(meta.revision),
+    );
     let items = UnsentObjects::new(
         context,
         items,
@@ -143,8 +160,10 @@ impl ChunkedList {
     }
 
     fn chunk(&mut self, count: usize, bytes: usize) -> ApiResult<Bytes> {
-        let renderer =
-            ObjectRenderer { is_lean: self.is_lean, ..self.context.renderer(&self.kind, self.accepted)? };
+        let renderer = ObjectRenderer {
+            is_lean: self.is_lean,
+            ..self.context.renderer(&self.kind, self.accepted)?
+        };
         let mut out = std::mem::take(&mut self.begun);
         out.reserve(bytes + bytes / 8);
         let (mut entries, mut written) = (self.items.iter().take(count), 0);
@@ -166,7 +185,9 @@ impl ChunkedList {
             return Ok(Bytes::new());
         }
         if let Some(encoder) = &mut self.encoder {
-            encoder.write_all(&out).expect("writing to a vector does not fail");
+            encoder
+                .write_all(&out)
+                .expect("writing to a vector does not fail");
             if has_ended {
                 encoder.try_finish().expect("writing to a vector does not fail");
             }

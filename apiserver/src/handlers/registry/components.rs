@@ -25,8 +25,10 @@ use std::sync::Arc;
 pub(crate) const PLURAL: &str = "componentstatuses";
 
 /// Component and its Lease.
-const LEASES: [(&str, &str); 2] =
-    [("controller-manager", "kube-controller-manager"), ("scheduler", "kube-scheduler")];
+const LEASES: [(&str, &str); 2] = [
+    ("controller-manager", "kube-controller-manager"),
+    ("scheduler", "kube-scheduler"),
+];
 
 /// Name of the store.
 const STORE: &str = "etcd-0";
@@ -41,23 +43,36 @@ pub(crate) fn serve(
     if verb == ResourceVerb::Get {
         let accepted = context.accept_object()?;
         let name = context.info.path_name.as_str();
-        let found = statuses.iter().find(|status| tree::str_at(status, "metadata.name") == name);
+        let found = statuses
+            .iter()
+            .find(|status| tree::str_at(status, "metadata.name") == name);
         // The error names the kind and not the resource, as in upstream.
         let found =
             found.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "componentstatus"), name))?;
         return context.show(kind, accepted, 200, ResponseContent::Tree(found));
     }
-    let accepted =
-        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
+    let accepted = context.negotiate(OfferedMedia {
+        table: true,
+        partial: true,
+        partial_list: true,
+        watch: false,
+    })?;
     let options = ListOptions::parse(&context.query, false)?;
     let selected = |status: &&Tree| {
         let name = tree::str_at(status, "metadata.name");
         options.labels.matches(|_| None)
-            && options.fields.matches(|field| Some(if field == "metadata.name" { name } else { "" }))
+            && options
+                .fields
+                .matches(|field| Some(if field == "metadata.name" { name } else { "" }))
     };
-    let contents: Vec<ResponseContent<'_>> =
-        statuses.iter().filter(selected).map(ResponseContent::Tree).collect();
-    let body = context.renderer(kind, accepted)?.contents(&contents, &ListMeta::default())?;
+    let contents: Vec<ResponseContent<'_>> = statuses
+        .iter()
+        .filter(selected)
+        .map(ResponseContent::Tree)
+        .collect();
+    let body = context
+        .renderer(kind, accepted)?
+        .contents(&contents, &ListMeta::default())?;
     Ok(context.reply(200, accepted, body))
 }
 
@@ -81,7 +96,11 @@ fn statuses(context: &RequestContext) -> Vec<Tree> {
 }
 
 fn status(name: &str, healthy: bool, reason: &str) -> Tree {
-    let (status, message, error) = if healthy { ("True", "ok", "") } else { ("False", "", reason) };
+    let (status, message, error) = if healthy {
+        ("True", "ok", "")
+    } else {
+        ("False", "", reason)
+    };
     let mut condition = json!({"type": "Healthy", "status": status});
     for (key, text) in [("message", message), ("error", error)] {
         if !text.is_empty() {
@@ -96,7 +115,9 @@ fn is_held(lease: &Tree, now: Timestamp) -> bool {
     let seconds = tree::int_at(lease, "spec.leaseDurationSeconds").unwrap_or(0);
     let renewed = tree::str_at(lease, "spec.renewTime").parse::<Timestamp>();
     renewed.is_ok_and(|renewed| {
-        renewed.checked_add(SignedDuration::from_secs(seconds)).is_ok_and(|until| until >= now)
+        renewed
+            .checked_add(SignedDuration::from_secs(seconds))
+            .is_ok_and(|until| until >= now)
     })
 }
 

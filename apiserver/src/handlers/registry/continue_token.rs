@@ -36,7 +36,12 @@ impl ContinueToken {
     /// Encodes the token.
     pub fn encode(&self) -> String {
         let start = format!("{}\u{0}", self.start);
-        let wire = EncodedToken { v: VERSION.into(), rv: self.revision, start, passed: self.passed };
+        let wire = EncodedToken {
+            v: VERSION.into(),
+            rv: self.revision,
+            start,
+            passed: self.passed,
+        };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wire).expect("strings and numbers can be serialized"))
     }
 
@@ -49,10 +54,15 @@ impl ContinueToken {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| base64_text(text))?;
         let wire: EncodedToken = serde_json::from_slice(&bytes).map_err(|_| json_text(&bytes))?;
         if wire.v != VERSION {
-            return Err(format!("server does not recognize this encoded version {}", wire.v));
+            return Err(format!(
+                "server does not recognize this encoded version {}",
+                wire.v
+            ));
         }
         if wire.rv == 0 {
-            return Err(format!("incorrect encoded start resourceVersion (version {VERSION})"));
+            return Err(format!(
+                "incorrect encoded start resourceVersion (version {VERSION})"
+            ));
         }
         if wire.start.is_empty() {
             return Err(format!("encoded start key empty (version {VERSION})"));
@@ -61,7 +71,11 @@ impl ContinueToken {
             return Err(wire.start);
         }
         let start = wire.start.strip_suffix('\u{0}').unwrap_or(&wire.start).to_owned();
-        Ok(Self { revision: wire.rv, start, passed: wire.passed })
+        Ok(Self {
+            revision: wire.rv,
+            start,
+            passed: wire.passed,
+        })
     }
 }
 
@@ -80,7 +94,10 @@ fn base64_text(text: &str) -> String {
 fn json_text(bytes: &[u8]) -> String {
     match bytes.first() {
         None => "unexpected end of JSON input".to_owned(),
-        Some(&byte) => format!("invalid character '{}' looking for beginning of value", byte as char),
+        Some(&byte) => format!(
+            "invalid character '{}' looking for beginning of value",
+            byte as char
+        ),
     }
 }
 
@@ -91,7 +108,11 @@ mod tests {
     #[test]
     fn tokens_are_restored_and_invalid_ones_refused() {
         for passed in [None, Some(500)] {
-            let token = ContinueToken { revision: 7, start: "ns/a".into(), passed };
+            let token = ContinueToken {
+                revision: 7,
+                start: "ns/a".into(),
+                passed,
+            };
             assert_eq!(ContinueToken::decode(&token.encode()), Ok(token));
         }
         let error = |text: &str| {
@@ -102,6 +123,9 @@ mod tests {
         assert_eq!(error("e30"), "server does not recognize this encoded version ");
         assert_eq!(error("!!"), "illegal base64 data at input byte 0");
         assert_eq!(error("W10="), "illegal base64 data at input byte 3");
-        assert_eq!(error("abc"), "invalid character 'i' looking for beginning of value");
+        assert_eq!(
+            error("abc"),
+            "invalid character 'i' looking for beginning of value"
+        );
     }
 }

@@ -62,15 +62,27 @@ pub(super) async fn create(
 
 /// Removes fields that only the server sets, so that they get no field manager.
 fn remove_system_fields(tree: &mut Tree) {
-    let Some(Tree::Object(metadata)) = tree.get_mut("metadata") else { return };
-    for name in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+    let Some(Tree::Object(metadata)) = tree.get_mut("metadata") else {
+        return;
+    };
+    for name in [
+        "creationTimestamp",
+        "uid",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+    ] {
         metadata.remove(name);
     }
 }
 
 /// Checks that the namespace in the body is that of the path, or sets it.
 pub(crate) fn check_namespace(context: &RequestContext, kind: &ServedKind, tree: &mut Tree) -> ApiResult<()> {
-    let requested = if kind.resource.namespaced { context.namespace() } else { "" };
+    let requested = if kind.resource.namespaced {
+        context.namespace()
+    } else {
+        ""
+    };
     write::match_namespace(tree, requested).map_err(ApiError::BadRequest)
 }
 
@@ -99,7 +111,11 @@ pub(super) async fn create_with_managers(
     let mut identity = NewObjectIdentity::new(context);
     loop {
         let tree = make()?;
-        if kind.custom.as_ref().is_some_and(|custom| custom.definition.terminating) {
+        if kind
+            .custom
+            .as_ref()
+            .is_some_and(|custom| custom.definition.terminating)
+        {
             return Err(definition_is_terminating(kind, &tree));
         }
         admission::await_default_account(context, kind, &tree).await;
@@ -112,10 +128,16 @@ pub(super) async fn create_with_managers(
                 name_tries += 1;
                 identity.suffix = None;
                 if !generates {
-                    return Err(ApiError::AlreadyExists { resource: kind.group_resource.clone(), name });
+                    return Err(ApiError::AlreadyExists {
+                        resource: kind.group_resource.clone(),
+                        name,
+                    });
                 }
                 if name_tries == NAMES_MAX {
-                    return Err(ApiError::NoFreeName { resource: kind.group_resource.clone(), name });
+                    return Err(ApiError::NoFreeName {
+                        resource: kind.group_resource.clone(),
+                        name,
+                    });
                 }
             }
             CreateOutcome::Stale => {
@@ -150,7 +172,14 @@ async fn attempt(
     tries: &mut WriteAttempts,
 ) -> ApiResult<CreateOutcome> {
     let (sub, operation, dry_run) = (Subresource::None, AdmissionOperation::Create, options.dry_run);
-    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    let subject = WriteAttributes {
+        context,
+        kind,
+        sub: sub.as_str(),
+        operation,
+        dry_run,
+        delete: None,
+    };
     let mut tree = admission::ask_to_mutate(subject, tree, None, tries).await?;
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::requiring(Precondition::Absent(placeholder(kind)));
@@ -171,18 +200,33 @@ async fn attempt(
     })?;
     errors = context.catalog.gates.relax(&kind.resource, errors);
     if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
-        errors.push(field::too_long(&field::FieldPath::new("metadata.name"), NAME_BYTES_MAX));
+        errors.push(field::too_long(
+            &field::FieldPath::new("metadata.name"),
+            NAME_BYTES_MAX,
+        ));
     }
     if !errors.is_empty() {
         let (word, group) = kind.strategy.error_kind();
-        return Err(ApiError::invalid(group, word, tree::str_at(&tree, "metadata.name"), &errors));
+        return Err(ApiError::invalid(
+            group,
+            word,
+            tree::str_at(&tree, "metadata.name"),
+            &errors,
+        ));
     }
-    kind.strategy.warnings(&tree, None).into_iter().for_each(|text| context.warnings.add(text));
+    kind.strategy
+        .warnings(&tree, None)
+        .into_iter()
+        .for_each(|text| context.warnings.add(text));
     admission::validate(&mut review, &tree, None)?;
     let charged = admission::charge(&mut review, &tree, None);
     kind.strategy.settle(&mut tree);
     let name = tree::str_at(&tree, "metadata.name");
-    let key = Key::new(kind.stored_as.clone(), tree::str_at(&tree, "metadata.namespace"), name);
+    let key = Key::new(
+        kind.stored_as.clone(),
+        tree::str_at(&tree, "metadata.namespace"),
+        name,
+    );
     let taken = view.entry(&key).map(|entry| existing(context, kind, entry));
     drop(view);
     // Upstream's order: webhooks and policies, quotas, and then the checks of the storage.
@@ -201,7 +245,9 @@ async fn attempt(
 fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
     let revision = tree::str_at(tree, "metadata.resourceVersion");
     if !revision.is_empty() && parse_uint(revision).is_ok_and(|revision| revision != 0) {
-        return Err(ApiError::Plain("resourceVersion should not be set on objects to be created".into()));
+        return Err(ApiError::Plain(
+            "resourceVersion should not be set on objects to be created".into(),
+        ));
     }
     tree::remove(tree, "metadata.resourceVersion");
     Ok(())
@@ -235,7 +281,9 @@ async fn store(
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(entries, _) => {
             let entry = entries.into_iter().last().expect("one operation, one entry");
-            Ok(CreateOutcome::Done(WriteOutcome::Created(in_version(context, kind, entry).await?)))
+            Ok(CreateOutcome::Done(WriteOutcome::Created(
+                in_version(context, kind, entry).await?,
+            )))
         }
         ProposalOutcome::Refused(0) => Ok(CreateOutcome::Taken(name.to_string())),
         ProposalOutcome::Refused(_) => Ok(CreateOutcome::Stale),
@@ -255,7 +303,10 @@ pub(super) async fn encode(
         return Box::pin(conversion::object(&context.server, kind, key, tree)).await;
     }
     let object = context.server.codec.object(kind, key, tree);
-    if !object.as_ref().is_ok_and(|object| object.bytes.len() <= SMALL_BYTES_MAX) {
+    if !object
+        .as_ref()
+        .is_ok_and(|object| object.bytes.len() <= SMALL_BYTES_MAX)
+    {
         check_size()?;
     }
     object
@@ -276,7 +327,10 @@ pub(super) async fn in_version(
 fn existing(context: &RequestContext, kind: &ServedKind, entry: &Entry) -> ApiResult<CreateOutcome> {
     let name = entry.object.key.name.to_string();
     if context.server.codec.deleted_version(entry)?.is_some() {
-        return Err(ApiError::BeingDeleted { resource: kind.group_resource.clone(), name });
+        return Err(ApiError::BeingDeleted {
+            resource: kind.group_resource.clone(),
+            name,
+        });
     }
     Ok(CreateOutcome::Taken(name))
 }
@@ -290,7 +344,10 @@ struct NewObjectIdentity {
 
 impl NewObjectIdentity {
     fn new(context: &RequestContext) -> Self {
-        Self { uid: clock::uid(&context.server.seams), suffix: None }
+        Self {
+            uid: clock::uid(&context.server.seams),
+            suffix: None,
+        }
     }
 
     /// Sets the object's name, uid and time.
@@ -299,18 +356,30 @@ impl NewObjectIdentity {
             LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::JsonKey::from));
         let prefix = tree::str_at(tree, "metadata.generateName");
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
-            let short = prefix.char_indices().nth(PREFIX_MAX).map_or(prefix, |(end, _)| &prefix[..end]);
-            let suffix = self.suffix.get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
+            let short = prefix
+                .char_indices()
+                .nth(PREFIX_MAX)
+                .map_or(prefix, |(end, _)| &prefix[..end]);
+            let suffix = self
+                .suffix
+                .get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
             let name = [short, suffix.as_str()].concat();
             tree::set(tree, "metadata.name", name);
         }
         let [metadata, uid, created] = &*KEYS;
-        match tree.as_object_mut().and_then(|object| object.get_key_mut(metadata)) {
+        match tree
+            .as_object_mut()
+            .and_then(|object| object.get_key_mut(metadata))
+        {
             Some(Tree::Object(metadata)) => {
                 metadata.put(uid.clone(), self.uid.as_str().into());
                 metadata.put(created.clone(), now.into());
             }
-            _ => tree::set(tree, "metadata", json!({"uid": self.uid, "creationTimestamp": now})),
+            _ => tree::set(
+                tree,
+                "metadata",
+                json!({"uid": self.uid, "creationTimestamp": now}),
+            ),
         }
     }
 }
@@ -322,7 +391,9 @@ fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<
     if kind.custom.is_none() {
         return Ok(());
     }
-    let entry = view.find(DEFINITIONS, "", &kind.stored_as).ok_or(ApiError::NoSuchResource)?;
+    let entry = view
+        .find(DEFINITIONS, "", &kind.stored_as)
+        .ok_or(ApiError::NoSuchResource)?;
     if entry.revision != kind.defined_at && review.context.server.codec.deleted_version(entry)?.is_some() {
         return Err(definition_is_terminating(kind, tree));
     }

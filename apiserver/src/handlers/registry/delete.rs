@@ -39,10 +39,18 @@ pub(super) async fn delete(
     bytes: Bytes,
 ) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
-    let options =
-        DeleteOptions::parse(&context.query, &bytes, || negotiate::body_format(context.content_type()))?;
+    let options = DeleteOptions::parse(&context.query, &bytes, || {
+        negotiate::body_format(context.content_type())
+    })?;
     warn_of_orphans(context, kind, &options);
-    let deleted = delete_key(context, kind, &context.key(kind), &options, DeleteAdmission::Needed).await?;
+    let deleted = delete_key(
+        context,
+        kind,
+        &context.key(kind),
+        &options,
+        DeleteAdmission::Needed,
+    )
+    .await?;
     let (content, gone) = match &deleted {
         DeleteOutcome::Deleted(_, tree) => (ResponseContent::Tree(tree), true),
         DeleteOutcome::Waiting(entry) => (ResponseContent::Entry(entry, entry.revision), false),
@@ -62,11 +70,18 @@ pub(super) async fn delete(
         };
         return Ok(reply::tree(
             200,
-            negotiate::AcceptedMedia { shape: negotiate::ResponseShape::Full, ..accepted },
+            negotiate::AcceptedMedia {
+                shape: negotiate::ResponseShape::Full,
+                ..accepted
+            },
             &status::success(&details),
         ));
     }
-    let code = if !gone && options.orphan_dependents == Some(false) { 202 } else { 200 };
+    let code = if !gone && options.orphan_dependents == Some(false) {
+        202
+    } else {
+        200
+    };
     context.show(kind, accepted, code, content)
 }
 
@@ -101,7 +116,13 @@ pub(super) async fn delete_key(
     let mut tries = WriteAttempts::default();
     for _ in 0..RETRIES_MAX {
         let (view, entry) = stored(context, kind, key).await?;
-        let attempt = DeleteAttempt { context, kind, entry: &entry, options, admission };
+        let attempt = DeleteAttempt {
+            context,
+            kind,
+            entry: &entry,
+            options,
+            admission,
+        };
         if let Some(deleted) = attempt.run(view, &mut tries).await? {
             return Ok(deleted);
         }
@@ -121,7 +142,13 @@ struct DeleteAttempt<'a> {
 impl DeleteAttempt<'_> {
     /// Deletes or marks the object, or returns `None` if it has changed.
     async fn run(&self, view: View, tries: &mut WriteAttempts) -> ApiResult<Option<DeleteOutcome>> {
-        let Self { context, kind, entry, options, admission } = *self;
+        let Self {
+            context,
+            kind,
+            entry,
+            options,
+            admission,
+        } = *self;
         let key = &entry.object.key;
         check_preconditions(kind, entry, options)?;
         if context.server.codec.is_lost(&entry.object) {
@@ -146,7 +173,14 @@ impl DeleteAttempt<'_> {
         drop(view);
         if admission == DeleteAdmission::Needed {
             let sub = sub.as_str();
-            let subject = WriteAttributes { context, kind, sub, operation, dry_run, delete: Some(options) };
+            let subject = WriteAttributes {
+                context,
+                kind,
+                sub,
+                operation,
+                dry_run,
+                delete: Some(options),
+            };
             admission::ask_to_delete(subject, &old, tries).await?;
         }
         let (tree, gone) = match planned {
@@ -240,7 +274,9 @@ fn present_propagation(object: &Tree) -> deletion::PropagationPolicy {
         "foregroundDeletion" => Some(deletion::PropagationPolicy::Foreground),
         _ => None,
     };
-    let found = tree::strings_at(object, "metadata.finalizers").into_iter().find_map(policy);
+    let found = tree::strings_at(object, "metadata.finalizers")
+        .into_iter()
+        .find_map(policy);
     found.unwrap_or(deletion::PropagationPolicy::Background)
 }
 
@@ -251,8 +287,10 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
         (_, Some(deletion::PropagationPolicy::Foreground)) => "foregroundDeletion",
         _ => return,
     };
-    let mut finalizers: Vec<String> =
-        tree::strings_at(tree, "metadata.finalizers").into_iter().map(str::to_owned).collect();
+    let mut finalizers: Vec<String> = tree::strings_at(tree, "metadata.finalizers")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     if !finalizers.iter().any(|have| have == word) {
         finalizers.push(word.to_owned());
         tree::set(tree, "metadata.finalizers", json_tree::json!(finalizers));
@@ -273,7 +311,11 @@ fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions
         return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
     }
     let have = entry.revision;
-    if let Some(revision) = options.revision.as_deref().filter(|revision| **revision != have.to_string()) {
+    if let Some(revision) = options
+        .revision
+        .as_deref()
+        .filter(|revision| **revision != have.to_string())
+    {
         let text = format!(
             "the ResourceVersion in the precondition ({revision}) does not match the ResourceVersion in record ({have}). The object might have been modified"
         );

@@ -31,12 +31,20 @@ pub(super) async fn delete_collection(
     kind: &Arc<ServedKind>,
     bytes: Bytes,
 ) -> ApiResult<ApiResponse> {
-    let accepted =
-        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
-    let selection =
-        ListSelection::new(context, kind, ListOptions::parse(&context.query, context.query.flag("watch"))?)?;
-    let options =
-        DeleteOptions::parse(&context.query, &bytes, || negotiate::body_format(context.content_type()))?;
+    let accepted = context.negotiate(OfferedMedia {
+        table: true,
+        partial: true,
+        partial_list: true,
+        watch: false,
+    })?;
+    let selection = ListSelection::new(
+        context,
+        kind,
+        ListOptions::parse(&context.query, context.query.flag("watch"))?,
+    )?;
+    let options = DeleteOptions::parse(&context.query, &bytes, || {
+        negotiate::body_format(context.content_type())
+    })?;
     super::delete::warn_of_orphans(context, kind, &options);
     // Invalid options are refused before anything is deleted.
     let (mut items, meta) = list::select(context, &selection).await?;
@@ -59,7 +67,11 @@ pub(super) async fn delete_collection(
         .and_then(|namespace| namespace.object.attribute("status.phase"))
         .is_some_and(|phase| &**phase == "Terminating");
     drop(view);
-    let concurrency = if is_terminating { TERMINATING_CONCURRENCY } else { 1 };
+    let concurrency = if is_terminating {
+        TERMINATING_CONCURRENCY
+    } else {
+        1
+    };
     delete_each(context, kind, &items, &options, concurrency).await?;
     items.retain(|entry| !context.server.codec.is_lost(&entry.object));
     if !accepted.shape.is_metadata() {
@@ -82,7 +94,13 @@ async fn delete_each(
             && running.len() < concurrency
             && let Some(entry) = left.next()
         {
-            running.push(delete_key(context, kind, &entry.object.key, options, DeleteAdmission::Needed));
+            running.push(delete_key(
+                context,
+                kind,
+                &entry.object.key,
+                options,
+                DeleteAdmission::Needed,
+            ));
         }
         match running.next().await {
             None => return result,

@@ -19,7 +19,9 @@ pub(super) fn is_asked(context: &RequestContext, accepted: AcceptedMedia) -> boo
 
 pub(super) fn marked(mut reply: ApiResponse, is_lean: bool) -> ApiResponse {
     if is_lean {
-        reply.headers_mut().insert(HEADER, HeaderValue::from_static("true"));
+        reply
+            .headers_mut()
+            .insert(HEADER, HeaderValue::from_static("true"));
     }
     reply
 }

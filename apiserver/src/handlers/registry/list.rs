@@ -48,14 +48,24 @@ impl ListSelection {
         }
         let selected = options.fields.required("metadata.namespace");
         let selected = selected.filter(|namespace| kind.resource.namespaced && !namespace.is_empty());
-        let namespace =
-            if context.info.in_namespace { Some(context.info.namespace.as_str()) } else { selected };
+        let namespace = if context.info.in_namespace {
+            Some(context.info.namespace.as_str())
+        } else {
+            selected
+        };
         let namespace = namespace.map(Arc::from);
         let selected = options.fields.required("metadata.name").map(str::to_owned);
-        let name =
-            if context.info.path_name.is_empty() { selected } else { Some(context.info.path_name.clone()) };
+        let name = if context.info.path_name.is_empty() {
+            selected
+        } else {
+            Some(context.info.path_name.clone())
+        };
         let is_read = kind.custom.is_some()
-            && options.fields.terms.iter().any(|term| !term.field.starts_with("metadata."));
+            && options
+                .fields
+                .terms
+                .iter()
+                .any(|term| !term.field.starts_with("metadata."));
         let read = is_read.then(|| (context.server.codec.clone(), kind.clone()));
         Ok(Self {
             resource: kind.stored_as.clone(),
@@ -78,8 +88,15 @@ impl ListSelection {
 
     /// Whether an object has the selected name and labels.
     fn matches_metadata(&self, entry: &Entry) -> bool {
-        let named = self.name.as_ref().is_none_or(|name| **name == *entry.object.key.name);
-        named && self.options.labels.matches(|key| entry.object.label(key).map(|value| &**value))
+        let named = self
+            .name
+            .as_ref()
+            .is_none_or(|name| **name == *entry.object.key.name);
+        named
+            && self
+                .options
+                .labels
+                .matches(|key| entry.object.label(key).map(|value| &**value))
     }
 
     /// Whether objects may have to be decoded to compare their fields.
@@ -89,7 +106,10 @@ impl ListSelection {
 
     /// The kind, if a conversion webhook has to be asked for the values of the selected fields.
     pub(super) fn translated(&self) -> Option<&Arc<ServedKind>> {
-        self.read.as_ref().map(|(_, kind)| kind).filter(|kind| kind.translation.is_some())
+        self.read
+            .as_ref()
+            .map(|(_, kind)| kind)
+            .filter(|kind| kind.translation.is_some())
     }
 
     /// A stored attribute that all selected objects have, if possible one that is indexed and is not the phase.
@@ -99,7 +119,10 @@ impl ListSelection {
             terms.filter(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."));
         let pairs = exact.map(|term| (term.field.as_str(), term.value.as_str()));
         pairs.min_by_key(|(name, value)| {
-            (!mvcc::is_indexed(&self.resource, name, value), *name == "status.phase")
+            (
+                !mvcc::is_indexed(&self.resource, name, value),
+                *name == "status.phase",
+            )
         })
     }
 
@@ -114,7 +137,11 @@ impl ListSelection {
     fn refused(&self, error: ApiError) -> ApiError {
         match error {
             ApiError::Plain(text) if self.options.limit == 0 || !self.is_whole() => {
-                ApiError::TooManyRequests { text, causes: Vec::new(), retry_after: 1 }
+                ApiError::TooManyRequests {
+                    text,
+                    causes: Vec::new(),
+                    retry_after: 1,
+                }
             }
             error => error,
         }
@@ -122,7 +149,9 @@ impl ListSelection {
 
     /// Whether an object is in the selected namespace.
     pub(super) fn in_scope(&self, key: &Key) -> bool {
-        self.namespace.as_ref().is_none_or(|namespace| *namespace == key.namespace)
+        self.namespace
+            .as_ref()
+            .is_none_or(|namespace| *namespace == key.namespace)
     }
 }
 
@@ -131,7 +160,9 @@ fn matches_custom(codec: &StorageCodec, kind: &ServedKind, entry: &Entry, select
     let Some(custom) = &kind.custom else { return false };
     let mut decoded: Option<Tree> = None;
     selector.terms.iter().all(|term| {
-        let stored = custom.indexed(&term.field).and_then(|name| entry.object.attribute(name));
+        let stored = custom
+            .indexed(&term.field)
+            .and_then(|name| entry.object.attribute(name));
         let value = match field_value(entry, &term.field).filter(|_| term.field.starts_with("metadata.")) {
             Some(value) => value.to_owned(),
             None => match stored {
@@ -174,7 +205,10 @@ fn stored_field(kind: &ServedKind, field: &str) -> ApiResult<String> {
     // Two kinds have different error messages in upstream.
     Err(ApiError::BadRequest(match kind.resource.kind.as_str() {
         word @ "ResourceSlice" if kind.custom.is_none() => {
-            format!("field label not supported for {}, Kind={word}: {field}", kind.api_version)
+            format!(
+                "field label not supported for {}, Kind={word}: {field}",
+                kind.api_version
+            )
         }
         "Job" if kind.custom.is_none() => format!("field label {} not supported for Job", quote(field)),
         _ => format!("field label not supported: {field}"),
@@ -195,17 +229,29 @@ type ListPosition = (String, String);
 
 /// Responds with a list.
 pub(super) async fn list(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
-    let accepted =
-        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
+    let accepted = context.negotiate(OfferedMedia {
+        table: true,
+        partial: true,
+        partial_list: true,
+        watch: false,
+    })?;
     let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, false)?)?;
-    let refused = |error| if kind.translation.is_some() { selection.refused(error) } else { error };
+    let refused = |error| {
+        if kind.translation.is_some() {
+            selection.refused(error)
+        } else {
+            error
+        }
+    };
     let (mut items, meta) = select(context, &selection).await.map_err(refused)?;
     if accepted.shape == ResponseShape::Full {
         context.server.codec.check_readable(kind, &items)?;
     }
     if kind.translation.is_some() && !accepted.shape.is_metadata() {
         context.keep(stored_bytes(&items))?;
-        items = conversion::all(&context.server, kind, items).await.map_err(refused)?;
+        items = conversion::all(&context.server, kind, items)
+            .await
+            .map_err(refused)?;
     }
     if let Some(node) =
         pod_facts::NodeReader::of(context, kind, selection.options.fields.required("spec.nodeName"))
@@ -229,23 +275,42 @@ pub(super) async fn select(
     let after = token.as_ref().map(|token| place(selection, &token.start));
     // A token for this revision has the number of items on the previous pages. For a token that continues at
     // the newest revision, that number may be wrong.
-    let passed = token.as_ref().map_or(Some(0), |token| token.passed.filter(|_| token.revision > 0));
+    let passed = token
+        .as_ref()
+        .map_or(Some(0), |token| token.passed.filter(|_| token.revision > 0));
     let converted = match selection.translated() {
         None => None,
         Some(kind) => {
             let found = candidates(&view, selection, after.as_ref().map(names));
-            let found: Vec<_> = found.filter(|entry| selection.matches_metadata(entry)).cloned().collect();
+            let found: Vec<_> = found
+                .filter(|entry| selection.matches_metadata(entry))
+                .cloned()
+                .collect();
             context.keep(stored_bytes(&found))?;
             Some(conversion::all(&context.server, kind, found).await?)
         }
     };
-    let page = page(&view, selection, after.as_ref(), passed, paged, converted.as_deref());
+    let page = page(
+        &view,
+        selection,
+        after.as_ref(),
+        passed,
+        paged,
+        converted.as_deref(),
+    );
     let passed = passed.map(|passed| passed.saturating_add(page.items.len()));
     let revision = view.revision();
     let token_revision = i64::try_from(revision.0).unwrap_or(i64::MAX);
     let meta = ListMeta {
         revision,
-        resume: page.next.map(|start| ContinueToken { revision: token_revision, start, passed }.encode()),
+        resume: page.next.map(|start| {
+            ContinueToken {
+                revision: token_revision,
+                start,
+                passed,
+            }
+            .encode()
+        }),
         remaining: page.remaining,
     };
     Ok((page.items, meta))
@@ -273,10 +338,16 @@ async fn view(
     let options = &selection.options;
     if context.query.first("at").is_some() {
         let (namespace, name) = (selection.namespace.as_deref(), selection.name.as_deref());
-        return Ok((history::view(context, &selection.resource, namespace, name).await?, false));
+        return Ok((
+            history::view(context, &selection.resource, namespace, name).await?,
+            false,
+        ));
     }
     if let Some(token) = token {
-        return Ok((resumed_view(context, selection, token).await?, options.revision.is_empty()));
+        return Ok((
+            resumed_view(context, selection, token).await?,
+            options.revision.is_empty(),
+        ));
     }
     if options.revision.is_empty() {
         return Ok((linearizable(context).await?, true));
@@ -307,7 +378,9 @@ async fn view(
 fn old_view(context: &RequestContext, selection: &ListSelection, revision: Revision) -> Option<View> {
     let is_allowed = history::HistoryLimit::of(context, &selection.resource).includes(context, revision)
         && revision >= context.server.reset_at();
-    is_allowed.then(|| context.server.store.view_at(revision).ok()).flatten()
+    is_allowed
+        .then(|| context.server.store.view_at(revision).ok())
+        .flatten()
 }
 
 async fn resumed_view(
@@ -364,7 +437,11 @@ fn page(
     limited: bool,
     converted: Option<&[Arc<Entry>]>,
 ) -> ListPage {
-    let limit = if limited { usize::try_from(selection.options.limit).unwrap_or(0) } else { 0 };
+    let limit = if limited {
+        usize::try_from(selection.options.limit).unwrap_or(0)
+    } else {
+        0
+    };
     let all = selection.is_whole();
     let mut found: Box<dyn Iterator<Item = &Arc<Entry>>> = match converted {
         Some(converted) => Box::new(converted.iter()),
@@ -379,11 +456,19 @@ fn page(
                 Some(passed) => whole().saturating_sub(passed.saturating_add(items.len())),
                 None => 1 + found.count(),
             });
-            return ListPage { items, next: last, remaining };
+            return ListPage {
+                items,
+                next: last,
+                remaining,
+            };
         }
         items.push(entry.clone());
     }
-    ListPage { items, next: None, remaining: None }
+    ListPage {
+        items,
+        next: None,
+        remaining: None,
+    }
 }
 
 /// The objects that can match the selection: the one with its name, those with the value of an indexed field, or else all in the

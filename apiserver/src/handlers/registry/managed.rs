@@ -22,7 +22,11 @@ pub(crate) fn on_create(
     options: &WriteOptions,
     wanted: &mut Tree,
 ) {
-    if !context.staging.as_ref().is_some_and(|staging| staging.keeps_managers) {
+    if !context
+        .staging
+        .as_ref()
+        .is_some_and(|staging| staging.keeps_managers)
+    {
         record(context, kind, Subresource::None, options, wanted, None);
     }
 }
@@ -155,7 +159,12 @@ pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) -> bool {
 
 /// Whether two maps are equal apart from one member. It begins with the last one, because most updates change the status.
 fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
-    let members = |tree| Tree::as_object(tree).into_iter().flat_map(JsonObject::members).rev();
+    let members = |tree| {
+        Tree::as_object(tree)
+            .into_iter()
+            .flat_map(JsonObject::members)
+            .rev()
+    };
     let [one, other] = [one, other].map(|tree| members(tree).filter(|(key, _)| key.as_str() != except));
     one.eq(other)
 }

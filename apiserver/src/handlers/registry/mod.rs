@@ -117,17 +117,30 @@ fn first_then(first: Tree, again: impl Fn() -> ApiResult<Tree>) -> impl FnMut() 
 impl RequestContext {
     /// The namespace of the stored object; empty for cluster-scoped objects, including Namespaces.
     pub(crate) fn namespace(&self) -> &str {
-        if self.info.in_namespace { &self.info.namespace } else { "" }
+        if self.info.in_namespace {
+            &self.info.namespace
+        } else {
+            ""
+        }
     }
 
     /// The key of the object in the request path.
     pub(crate) fn key(&self, kind: &ServedKind) -> Key {
-        Key::new(kind.stored_as.clone(), self.namespace(), self.info.path_name.as_str())
+        Key::new(
+            kind.stored_as.clone(),
+            self.namespace(),
+            self.info.path_name.as_str(),
+        )
     }
 
     /// Negotiates the format of a response with one object.
     pub(crate) fn accept_object(&self) -> ApiResult<AcceptedMedia> {
-        self.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })
+        self.negotiate(OfferedMedia {
+            table: true,
+            partial: true,
+            partial_list: true,
+            watch: false,
+        })
     }
 
     /// A renderer for a kind and the accepted format.
@@ -142,7 +155,15 @@ impl RequestContext {
             IncludeObjectPolicy::Metadata
         };
         let (codec, forms) = (&self.server.codec, &self.server.forms);
-        Ok(ObjectRenderer { codec, forms, kind, accepted, include, now: self.now, is_lean: false })
+        Ok(ObjectRenderer {
+            codec,
+            forms,
+            kind,
+            accepted,
+            include,
+            now: self.now,
+            is_lean: false,
+        })
     }
 
     /// A response with one object.
@@ -167,7 +188,12 @@ impl RequestContext {
         entry: &Entry,
     ) -> ApiResult<ApiResponse> {
         if kind.translation.is_none() {
-            return self.show(kind, accepted, code, ResponseContent::Entry(entry, entry.revision));
+            return self.show(
+                kind,
+                accepted,
+                code,
+                ResponseContent::Entry(entry, entry.revision),
+            );
         }
         let tree = self.server.codec.tree(kind, entry, entry.revision)?;
         self.show(kind, accepted, code, ResponseContent::Tree(&tree))
@@ -186,9 +212,12 @@ impl RequestContext {
                 self.show_fresh(kind, accepted, 201, entry)
             }
             WriteOutcome::Updated(entry) => self.show_fresh(kind, accepted, 200, entry),
-            WriteOutcome::NotStored(tree, created) => {
-                self.show(kind, accepted, if *created { 201 } else { 200 }, ResponseContent::Tree(tree))
-            }
+            WriteOutcome::NotStored(tree, created) => self.show(
+                kind,
+                accepted,
+                if *created { 201 } else { 200 },
+                ResponseContent::Tree(tree),
+            ),
         }
     }
 }

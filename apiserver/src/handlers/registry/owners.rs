@@ -6,10 +6,14 @@ use schema::Tree;
 
 /// Removes duplicate owner references.
 pub(super) fn deduplicate(context: &RequestContext, object: &mut Tree) {
-    meta::dedup_owners(object).into_iter().for_each(|text| context.warnings.add(text));
+    meta::dedup_owners(object)
+        .into_iter()
+        .for_each(|text| context.warnings.add(text));
 }
 
 /// Removes the duplicates that a patch or mutating admission has added.
 pub(super) fn deduplicate_admitted(context: &RequestContext, object: &mut Tree) {
-    meta::dedup_admitted_owners(object).into_iter().for_each(|text| context.warnings.add(text));
+    meta::dedup_admitted_owners(object)
+        .into_iter()
+        .for_each(|text| context.warnings.add(text));
 }

@@ -33,7 +33,11 @@ pub(super) async fn patch(
     }
     let patch = ParsedPatch::read(patch_type, &bytes)?;
     let written = update::apply(context, kind, sub, &options, |old| {
-        let complete = if update::is_read_complete(kind) { old } else { &Tree::Null };
+        let complete = if update::is_read_complete(kind) {
+            old
+        } else {
+            &Tree::Null
+        };
         let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, complete, options.validation)?;
         update::set_defaults(context, kind, sub, &options, &mut wanted);
         update::check_name(context, &wanted)?;
@@ -54,7 +58,11 @@ pub(super) struct ParsedPatch {
 impl ParsedPatch {
     /// Parses a patch body.
     pub(super) fn read(patch_type: PatchType, bytes: &[u8]) -> ApiResult<Self> {
-        let prefix = if patch_type == PatchType::Strategic { "" } else { "error decoding patch: " };
+        let prefix = if patch_type == PatchType::Strategic {
+            ""
+        } else {
+            "error decoding patch: "
+        };
         let bad = |why: &dyn std::fmt::Display| ApiError::BadRequest(format!("{prefix}{why}"));
         let (tree, duplicates) = decode::json(bytes).map_err(|error| bad(&error))?;
         let strict = match (&tree, patch_type) {
@@ -69,13 +77,17 @@ impl ParsedPatch {
                 }
                 let read = decode::typed(patch::operations_schema(), decode::BodySyntax::Json, bytes)
                     .map_err(|error| bad(&error))?;
-                read.strict.into_iter().map(|text| format!("json patch {text}")).collect()
+                read.strict
+                    .into_iter()
+                    .map(|text| format!("json patch {text}"))
+                    .collect()
             }
             (Tree::Null, PatchType::Json | PatchType::Strategic) => Vec::new(),
             (Tree::Null, PatchType::Merge) => return Err(ApiError::BadRequest("Invalid JSON Patch".into())),
-            (Tree::Object(_), PatchType::Merge | PatchType::Strategic) => {
-                duplicates.iter().map(|path| decode::duplicate_field(path)).collect()
-            }
+            (Tree::Object(_), PatchType::Merge | PatchType::Strategic) => duplicates
+                .iter()
+                .map(|path| decode::duplicate_field(path))
+                .collect(),
             (other, _) => return Err(bad(&mismatch(other, patch_type))),
         };
         let tree = match (tree, patch_type) {
@@ -83,7 +95,11 @@ impl ParsedPatch {
             (Tree::Null, _) => Tree::Object(json_tree::Map::new()),
             (tree, _) => tree,
         };
-        Ok(Self { patch_type, tree, strict })
+        Ok(Self {
+            patch_type,
+            tree,
+            strict,
+        })
     }
 
     /// Applies the patch, then decodes the result like a request body and sets defaults. `complete` is `old` if that is conformed
@@ -111,7 +127,8 @@ impl ParsedPatch {
         if expected.schema.custom.is_some() {
             custom::check_identity(expected, &wanted)?;
         }
-        self.check_type(expected, &wanted).map_err(|why| invalid(&shown(), &why))?;
+        self.check_type(expected, &wanted)
+            .map_err(|why| invalid(&shown(), &why))?;
         let RemovedFields { unknown, empties } =
             match decode::complete(expected.schema, &mut wanted, complete) {
                 Ok(completed) => completed,
@@ -130,7 +147,10 @@ impl ParsedPatch {
             .collect();
         match validation {
             FieldValidation::Strict if !complaints.is_empty() => {
-                return Err(invalid(&shown(), &format!("strict decoding error: {}", complaints.join(", "))));
+                return Err(invalid(
+                    &shown(),
+                    &format!("strict decoding error: {}", complaints.join(", ")),
+                ));
             }
             FieldValidation::Warn => complaints.into_iter().for_each(|text| context.warnings.add(text)),
             _ => {}
@@ -149,7 +169,10 @@ impl ParsedPatch {
             && (kind != expected.kind || version != expected.api_version())
         {
             let (_, short) = version.split_once('/').unwrap_or(("", version));
-            return Err(format!("unable to decode {short}, Kind={kind} into {}", expected.kind));
+            return Err(format!(
+                "unable to decode {short}, Kind={kind} into {}",
+                expected.kind
+            ));
         }
         Ok(())
     }
@@ -157,15 +180,22 @@ impl ParsedPatch {
 
 fn mismatch(tree: &Tree, patch_type: PatchType) -> String {
     let have = json_type(tree);
-    let wanted =
-        if patch_type == PatchType::Json { "[]handlers.jsonPatchOp" } else { "map[string]interface {}" };
+    let wanted = if patch_type == PatchType::Json {
+        "[]handlers.jsonPatchOp"
+    } else {
+        "map[string]interface {}"
+    };
     format!("json: cannot unmarshal {have} into Go value of type {wanted}")
 }
 
 /// The error for a patch whose result is not a valid object: status 422 about the field `patch`.
 fn invalid(shown: &str, why: &str) -> ApiError {
     let message = format!("Invalid value: {}: {why}", kinds::field::quote(shown));
-    let cause = StatusCause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
+    let cause = StatusCause {
+        reason: "FieldValueInvalid".into(),
+        message,
+        field: "patch".into(),
+    };
     ApiError::Invalid {
         group: String::new(),
         kind: String::new(),

@@ -54,7 +54,9 @@ impl NodeReader {
 
     /// Whether the node sees only the facts of this pod.
     pub(super) fn hides(&self, pod: &Entry) -> bool {
-        pod.object.attribute("spec.nodeName").is_none_or(|node| **node != *self.0)
+        pod.object
+            .attribute("spec.nodeName")
+            .is_none_or(|node| **node != *self.0)
     }
 
     /// Encodes a list.
@@ -64,8 +66,11 @@ impl NodeReader {
         pods: &[Arc<Entry>],
         meta: &ListMeta,
     ) -> ApiResult<Bytes> {
-        let facts =
-            pods.iter().map(|pod| self.hides(pod).then(|| of(renderer, pod, pod.revision)).transpose());
+        let facts = pods.iter().map(|pod| {
+            self.hides(pod)
+                .then(|| of(renderer, pod, pod.revision))
+                .transpose()
+        });
         let facts = facts.collect::<ApiResult<Vec<Option<Tree>>>>()?;
         let contents = pods.iter().zip(&facts).map(|(pod, facts)| match facts {
             Some(facts) => ResponseContent::Tree(facts),

@@ -27,7 +27,10 @@ use schema::{Schema, Tree};
 use std::sync::{Arc, LazyLock};
 
 fn pods(context: &RequestContext) -> ApiResult<&Arc<ServedKind>> {
-    context.catalog.find("", "v1", "pods").ok_or(ApiError::NoSuchResource)
+    context
+        .catalog
+        .find("", "v1", "pods")
+        .ok_or(ApiError::NoSuchResource)
 }
 
 /// The response to a binding or an eviction.
@@ -35,7 +38,14 @@ fn created(accepted: negotiate::AcceptedMedia) -> ApiResponse {
     static STATUS: LazyLock<Tree> = LazyLock::new(
         || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
     );
-    reply::tree(201, negotiate::AcceptedMedia { shape: negotiate::ResponseShape::Full, ..accepted }, &STATUS)
+    reply::tree(
+        201,
+        negotiate::AcceptedMedia {
+            shape: negotiate::ResponseShape::Full,
+            ..accepted
+        },
+        &STATUS,
+    )
 }
 
 /// Binds a pod to a node: `pods/NAME/binding`, or `bindings` with the name in the body.
@@ -48,7 +58,12 @@ pub(super) async fn bind(
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema = BINDING.ok_or(ApiError::NoSuchResource)?;
-    let expected = ExpectedKind { schema, group: "", version: "v1", kind: "Binding" };
+    let expected = ExpectedKind {
+        schema,
+        group: "",
+        version: "v1",
+        kind: "Binding",
+    };
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
     let pods = pods(context)?;
     super::create::check_namespace(context, pods, &mut wanted)?;
@@ -68,15 +83,29 @@ pub(super) async fn bind(
     }
     let sub = context.info.subresource.as_str();
     let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
-    let wanted =
-        ask_about(WriteAttributes { context, kind, sub, operation, dry_run, delete: None }, wanted).await?;
+    let wanted = ask_about(
+        WriteAttributes {
+            context,
+            kind,
+            sub,
+            operation,
+            dry_run,
+            delete: None,
+        },
+        wanted,
+    )
+    .await?;
     let key = Key::new(pods.stored_as.clone(), context.namespace(), name.as_str());
     for _ in 0..ATTEMPTS_MAX {
         if bind_once(context, pods, &key, &wanted, &options).await? {
             return Ok(created(accepted));
         }
     }
-    Err(ApiError::conflict(&GroupResource::new("", "pods/binding"), &name, super::update::MODIFIED))
+    Err(ApiError::conflict(
+        &GroupResource::new("", "pods/binding"),
+        &name,
+        super::update::MODIFIED,
+    ))
 }
 
 async fn bind_once(
@@ -87,7 +116,9 @@ async fn bind_once(
     options: &WriteOptions,
 ) -> ApiResult<bool> {
     let view = linearizable(context).await?;
-    let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    let entry = view
+        .get(key)
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
     drop(view);
     // A scheduler has chosen the node for one pod, and not for a later one with its name.
     let revision = entry.revision.to_string();
@@ -97,7 +128,12 @@ async fn bind_once(
     ] {
         let wanted = tree::str_at(wanted, path);
         if !wanted.is_empty() && wanted != have {
-            return Err(super::update::failed_precondition(kind, key, field, (wanted, have)));
+            return Err(super::update::failed_precondition(
+                kind,
+                key,
+                field,
+                (wanted, have),
+            ));
         }
     }
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
@@ -152,19 +188,24 @@ pub(super) async fn evict(
 /// The version of the Eviction in the body. The older version v1beta1 is still accepted.
 fn eviction_version(context: &RequestContext, bytes: &[u8]) -> &'static str {
     let version = match negotiate::body_format(context.content_type()) {
-        Ok(negotiate::MediaFormat::Protobuf) => {
-            schema::protobuf::unwrap(bytes).map(|envelope| envelope.api_version).unwrap_or_default()
-        }
+        Ok(negotiate::MediaFormat::Protobuf) => schema::protobuf::unwrap(bytes)
+            .map(|envelope| envelope.api_version)
+            .unwrap_or_default(),
         Ok(negotiate::MediaFormat::Yaml) => {
             api_version(schema::decode::yaml(bytes).ok().map(|(tree, _)| tree))
         }
         _ => api_version(schema::decode::json(bytes).ok().map(|(tree, _)| tree)),
     };
-    if version == "policy/v1beta1" { "v1beta1" } else { "v1" }
+    if version == "policy/v1beta1" {
+        "v1beta1"
+    } else {
+        "v1"
+    }
 }
 
 fn api_version(body: Option<Tree>) -> String {
-    body.map(|tree| tree::str_at(&tree, "apiVersion").to_owned()).unwrap_or_default()
+    body.map(|tree| tree::str_at(&tree, "apiVersion").to_owned())
+        .unwrap_or_default()
 }
 
 /// Runs admission for the eviction. The deletion that follows is not checked again.
@@ -175,7 +216,14 @@ async fn review_eviction(
     options: &WriteOptions,
 ) -> ApiResult<()> {
     let (sub, operation, dry_run) = (Subresource::Eviction, AdmissionOperation::Create, options.dry_run);
-    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    let subject = WriteAttributes {
+        context,
+        kind,
+        sub: sub.as_str(),
+        operation,
+        dry_run,
+        delete: None,
+    };
     *wanted = ask_about(subject, std::mem::take(wanted)).await?;
     let view = linearizable(context).await?;
     // Nothing is written with these preconditions: the eviction reads the pod again.
@@ -186,14 +234,18 @@ async fn review_eviction(
 }
 
 fn delete_options(wanted: &Tree) -> ApiResult<DeleteOptions> {
-    let mut inside = tree::at(wanted, "deleteOptions").cloned().unwrap_or_else(|| json!({}));
+    let mut inside = tree::at(wanted, "deleteOptions")
+        .cloned()
+        .unwrap_or_else(|| json!({}));
     // The version of options inside another object is not checked.
     tree::remove(&mut inside, "apiVersion");
     tree::remove(&mut inside, "kind");
     let bytes = serde_json::to_vec(&inside).map_err(|error| ApiError::Internal(error.to_string()))?;
-    DeleteOptions::parse(&crate::resources::request::query::QueryParams::default(), &bytes, || {
-        Ok(negotiate::MediaFormat::Json)
-    })
+    DeleteOptions::parse(
+        &crate::resources::request::query::QueryParams::default(),
+        &bytes,
+        || Ok(negotiate::MediaFormat::Json),
+    )
 }
 
 /// Evicts the pod, and tries again if the pod or its budget changes meanwhile.
@@ -205,7 +257,9 @@ async fn evict_key(
     let key = context.key(kind);
     for _ in 0..ATTEMPTS_MAX {
         let view = linearizable(context).await?;
-        let entry = view.get(&key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+        let entry = view
+            .get(&key)
+            .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
         let pod = context.server.codec.tree(kind, &entry, entry.revision)?;
         let grant = grant(context, &view, &pod)?;
         let warning = volume_warning(context, &view, &pod);
@@ -215,7 +269,9 @@ async fn evict_key(
             delete.revision = Some(entry.revision.to_string());
         }
         if !delete.dry_run && wanted_is(&entry, &delete) {
-            let Some(marked) = mark(context, kind, &entry, pod, grant.budget).await? else { continue };
+            let Some(marked) = mark(context, kind, &entry, pod, grant.budget).await? else {
+                continue;
+            };
             delete.revision = delete.revision.map(|_| marked.to_string());
         }
         let is_another = delete.uid.as_deref().is_some_and(|uid| uid != &*entry.object.uid);
@@ -230,20 +286,30 @@ async fn evict_key(
             }
         }
     }
-    Err(ApiError::conflict(&kind.group_resource, &key.name, super::update::MODIFIED))
+    Err(ApiError::conflict(
+        &kind.group_resource,
+        &key.name,
+        super::update::MODIFIED,
+    ))
 }
 
 /// Tells the user who drains a node that the successor of a pod will wait for it.
 fn volume_warning(context: &RequestContext, view: &View, pod: &Tree) -> Option<String> {
     let objects = context.objects(view);
-    let (namespace, node) = (tree::str_at(pod, "metadata.namespace"), tree::str_at(pod, "spec.nodeName"));
+    let (namespace, node) = (
+        tree::str_at(pod, "metadata.namespace"),
+        tree::str_at(pod, "spec.nodeName"),
+    );
     let is_built_in = |name: &&str| {
-        objects.core("persistentvolumeclaims", namespace, name).is_some_and(|claim| {
-            let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
-            volume.is_some_and(|volume| {
-                Dataset::of(&volume).is_some() && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
+        objects
+            .core("persistentvolumeclaims", namespace, name)
+            .is_some_and(|claim| {
+                let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
+                volume.is_some_and(|volume| {
+                    Dataset::of(&volume).is_some()
+                        && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
+                })
             })
-        })
     };
     let volumes = tree::list_at(pod, "spec.volumes").iter();
     let claim = volumes
@@ -274,8 +340,10 @@ struct ChargedBudget {
 
 /// Checks the disruption budgets in the namespace of the pod. Returns an error if they forbid the eviction.
 fn grant(context: &RequestContext, view: &View, pod: &Tree) -> ApiResult<EvictionGrant> {
-    let budgets =
-        context.catalog.find("policy", "v1", "poddisruptionbudgets").ok_or(ApiError::NoSuchResource)?;
+    let budgets = context
+        .catalog
+        .find("policy", "v1", "poddisruptionbudgets")
+        .ok_or(ApiError::NoSuchResource)?;
     let namespace = tree::str_at(pod, "metadata.namespace");
     let codec = &context.server.codec;
     let mut selecting: Vec<(Arc<Entry>, Tree)> = Vec::new();
@@ -331,7 +399,11 @@ async fn mark(
     let mut operations = Vec::new();
     if let Some(ChargedBudget { kind, entry, tree }) = charged {
         let key = entry.object.key.clone();
-        operations.push(mvcc::WriteOperation::Put(codec.object(&kind, key.clone(), &tree)?));
+        operations.push(mvcc::WriteOperation::Put(codec.object(
+            &kind,
+            key.clone(),
+            &tree,
+        )?));
         preconditions.push(Precondition::AtRevision(key, entry.revision));
     }
     operations.push(mvcc::WriteOperation::Put(codec.object(kind, key, &pod)?));

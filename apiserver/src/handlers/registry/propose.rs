@@ -25,7 +25,12 @@ pub(crate) async fn linearizable(context: &RequestContext) -> ApiResult<View> {
         return Ok(staging.view());
     }
     let _span = context.span("confirm the read");
-    context.server.store.linearizable().await.map_err(|error| read_error(&error))
+    context
+        .server
+        .store
+        .linearizable()
+        .await
+        .map_err(|error| read_error(&error))
 }
 
 /// Returns a view that contains at least `revision`, waiting up to [`WAIT_SECONDS_MAX`] seconds for it.
@@ -63,38 +68,54 @@ pub(crate) async fn propose(
     operations: Vec<WriteOperation>,
 ) -> ApiResult<ProposalOutcome> {
     let outcome = match &context.staging {
-        Some(staging) => {
-            Ok(staging.stage(Transaction { preconditions, operations, ..Transaction::default() }))
-        }
+        Some(staging) => Ok(staging.stage(Transaction {
+            preconditions,
+            operations,
+            ..Transaction::default()
+        })),
         None => {
             capacity::check(context, &operations)?;
             let origin = Arc::new(context.origin());
             if let Some(main) = operations.last() {
-                context.server.metrics.activity.written(&main.key().resource, &origin.client);
+                context
+                    .server
+                    .metrics
+                    .activity
+                    .written(&main.key().resource, &origin.client);
             }
             let _span = context.span("replicate");
             let (fence, origin) = (context.fence, Some(origin));
-            let transaction = Transaction { preconditions, operations, fence, origin };
+            let transaction = Transaction {
+                preconditions,
+                operations,
+                fence,
+                origin,
+            };
             context.server.store.propose_in(context.epoch, transaction).await
         }
     };
     match outcome {
         Ok(CommandOutcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
         Ok(CommandOutcome::Refused { .. })
-            if context.epoch.is_some_and(|epoch| !context.server.store.is_in(epoch)) =>
+            if context
+                .epoch
+                .is_some_and(|epoch| !context.server.store.is_in(epoch)) =>
         {
             Err(crate::state::saved::abandoned())
         }
-        Ok(CommandOutcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
-            Err(ApiError::Unavailable("the client is no longer the leader in its term".into()))
-        }
+        Ok(CommandOutcome::Refused {
+            precondition: mvcc::REFUSED_BY_FENCE,
+            ..
+        }) => Err(ApiError::Unavailable(
+            "the client is no longer the leader in its term".into(),
+        )),
         Ok(CommandOutcome::Refused { precondition, .. }) => Ok(ProposalOutcome::Refused(precondition)),
         Err(error @ ProposeError::TooLarge { .. }) => {
             Err(ApiError::TooLarge(format!("Request entity too large: {error}")))
         }
-        Err(ProposeError::Unknown) => {
-            Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
-        }
+        Err(ProposeError::Unknown) => Err(ApiError::Timeout(
+            "request did not complete within the allotted timeout".into(),
+        )),
         Err(error) => Err(ApiError::Unavailable(error.to_string())),
     }
 }

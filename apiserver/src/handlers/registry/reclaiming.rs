@@ -11,8 +11,11 @@ use crate::state::context::RequestContext;
 /// Whether the write of a Node or a PersistentVolume is one of the steps that `api_objects::directories` describes.
 pub(super) fn deletes_volume(context: &RequestContext, object: &StoredObject) -> bool {
     let (codec, view) = (&context.server.codec, context.server.store.view());
-    let old = view.entry(&object.key).and_then(|entry| codec.stored_tree(&entry.object).ok());
-    old.zip(codec.stored_tree(object).ok()).is_some_and(|(old, new)| is_step(old, new))
+    let old = view
+        .entry(&object.key)
+        .and_then(|entry| codec.stored_tree(&entry.object).ok());
+    old.zip(codec.stored_tree(object).ok())
+        .is_some_and(|(old, new)| is_step(old, new))
 }
 
 /// The steps change a released volume, and the lists of unused and of deleted volumes of its node.
@@ -21,7 +24,10 @@ fn is_step(old: Value, new: Value) -> bool {
         return true;
     }
     let rest = |mut node: Value| {
-        let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        let mut annotations = node["metadata"]["annotations"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         annotations.retain(|key, _| key != UNUSED && key != KEPT && key != COPIES);
         remove(&mut node, "metadata.annotations");
         remove(&mut node, "metadata.managedFields");
@@ -42,16 +48,32 @@ mod tests {
         let volume = |provisioner: &str, phase: &str| json!({"metadata": {"annotations": {PROVISIONED_BY: provisioner}}, "status": {"phase": phase}});
         let node = |metadata: Value| json!({ "metadata": metadata });
         for (old, new, expected) in [
-            (volume(PROVISIONER, "Bound"), volume(PROVISIONER, "Released"), true),
-            (volume(PROVISIONER, "Released"), volume(PROVISIONER, "Bound"), false),
+            (
+                volume(PROVISIONER, "Bound"),
+                volume(PROVISIONER, "Released"),
+                true,
+            ),
+            (
+                volume(PROVISIONER, "Released"),
+                volume(PROVISIONER, "Bound"),
+                false,
+            ),
             (volume("other", "Bound"), volume("other", "Released"), false),
-            (node(json!({})), node(json!({"annotations": {UNUSED: "pvc-a"}, "managedFields": []})), true),
+            (
+                node(json!({})),
+                node(json!({"annotations": {UNUSED: "pvc-a"}, "managedFields": []})),
+                true,
+            ),
             (
                 node(json!({"annotations": {UNUSED: "pvc-a"}})),
                 node(json!({"annotations": {KEPT: "pvc-a", COPIES: "a"}})),
                 true,
             ),
-            (node(json!({})), node(json!({"annotations": {UNUSED: "pvc-a", "other": ""}})), false),
+            (
+                node(json!({})),
+                node(json!({"annotations": {UNUSED: "pvc-a", "other": ""}})),
+                false,
+            ),
             (node(json!({})), node(json!({"labels": {"a": "b"}})), false),
         ] {
             assert_eq!(is_step(old, new.clone()), expected, "{new}");

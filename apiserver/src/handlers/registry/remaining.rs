@@ -43,7 +43,13 @@ impl UnsentObjects {
     ) -> ApiResult<Self> {
         let other_bytes = other_bytes + entries.capacity() * size_of::<Arc<Entry>>();
         let (stored_bytes, count_at) = (stored_bytes(&entries), Instant::now() + COUNT_PAUSE);
-        let remaining = Self { entries: entries.into(), stored_bytes, revision, other_bytes, count_at };
+        let remaining = Self {
+            entries: entries.into(),
+            stored_bytes,
+            revision,
+            other_bytes,
+            count_at,
+        };
         remaining.count(context)?;
         Ok(remaining)
     }
@@ -54,7 +60,11 @@ impl UnsentObjects {
 
     /// Forgets the first objects.
     pub(super) fn advance(&mut self, count: usize) {
-        self.stored_bytes -= self.entries.drain(..count).map(|entry| entry.object.bytes.len()).sum::<usize>();
+        self.stored_bytes -= self
+            .entries
+            .drain(..count)
+            .map(|entry| entry.object.bytes.len())
+            .sum::<usize>();
     }
 
     /// Waits for room for the next piece. A watch that takes long gives its seats back.
@@ -77,7 +87,9 @@ impl UnsentObjects {
     }
 
     fn count(&self, context: &RequestContext) -> ApiResult<()> {
-        let is_shared = self.revision.is_some_and(|revision| revision >= context.server.store.oldest());
+        let is_shared = self
+            .revision
+            .is_some_and(|revision| revision >= context.server.store.oldest());
         context.keep(self.other_bytes + if is_shared { 0 } else { self.stored_bytes })
     }
 }

@@ -41,8 +41,10 @@ pub(crate) async fn serve(
         return Err(ApiError::BadRequest(text));
     }
     // The response to these two is a new object without the metadata of the request.
-    let is_new_object =
-        matches!(kind.resource.plural.as_str(), "selfsubjectreviews" | "selfsubjectrulesreviews");
+    let is_new_object = matches!(
+        kind.resource.plural.as_str(),
+        "selfsubjectreviews" | "selfsubjectrulesreviews"
+    );
     if !is_new_object {
         registry::record_creator(context, kind, &options, &mut review);
     }
@@ -53,9 +55,18 @@ pub(crate) async fn serve(
         return Err(ApiError::invalid(group, word, "", &errors));
     }
     let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
-    let mut review =
-        ask_about(WriteAttributes { context, kind, sub: "", operation, dry_run, delete: None }, review)
-            .await?;
+    let mut review = ask_about(
+        WriteAttributes {
+            context,
+            kind,
+            sub: "",
+            operation,
+            dry_run,
+            delete: None,
+        },
+        review,
+    )
+    .await?;
     answer(context, kind, &mut review).await;
     context.show(kind, accepted, 201, ResponseContent::Tree(&review))
 }
@@ -67,11 +78,20 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
         "tokenreviews" => {
             let view = server.store.view();
             let objects = context.objects(&view);
-            let audiences: Vec<String> =
-                tree::strings_at(review, "spec.audiences").into_iter().map(str::to_owned).collect();
+            let audiences: Vec<String> = tree::strings_at(review, "spec.audiences")
+                .into_iter()
+                .map(str::to_owned)
+                .collect();
             let token = tree::str_at(review, "spec.token");
-            let identified = server.identities.identify(token, &audiences, context.now, &objects).await;
-            if let Some(used) = identified.as_ref().ok().and_then(|identified| identified.secret.as_ref()) {
+            let identified = server
+                .identities
+                .identify(token, &audiences, context.now, &objects)
+                .await;
+            if let Some(used) = identified
+                .as_ref()
+                .ok()
+                .and_then(|identified| identified.secret.as_ref())
+            {
                 token_use::note(server, used, &context.warnings).await;
             }
             access::authn::review_status(identified)
@@ -97,7 +117,9 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
             let requester = (plural == "selfsubjectaccessreviews").then_some(&*context.user);
             let specification = rbac::specification(review.get("spec").unwrap_or(&Value::Null), requester);
             let (user, attributes) = (&specification.user, &specification.attributes);
-            let decision = permissions.decide(|authorizer| authorizer.authorize(user, attributes)).await;
+            let decision = permissions
+                .decide(|authorizer| authorizer.authorize(user, attributes))
+                .await;
             rbac::status(&specification, &decision)
         }
     };

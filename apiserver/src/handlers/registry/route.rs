@@ -57,7 +57,11 @@ pub(crate) enum RequestRoute {
 /// Finds the handler of a request and checks path, method, patch type and `Accept`.
 pub(crate) fn find(kind: &ServedKind, context: &RequestContext) -> ApiResult<RequestRoute> {
     let route = route(kind, &context.info, &context.method, context.query.flag("watch"))?;
-    if let RequestRoute::Resource(ResourceOperation { verb: ResourceVerb::Patch, .. }) = route {
+    if let RequestRoute::Resource(ResourceOperation {
+        verb: ResourceVerb::Patch,
+        ..
+    }) = route
+    {
         let patch_type = negotiate::patch_type(context.content_type())?;
         if kind.custom.is_some() && patch_type == negotiate::PatchType::Strategic {
             return Err(ApiError::UnsupportedMediaType(CUSTOM_PATCH_TYPES.to_owned()));
@@ -66,7 +70,10 @@ pub(crate) fn find(kind: &ServedKind, context: &RequestContext) -> ApiResult<Req
     if !matches!(route, RequestRoute::Connect(_)) {
         let listable = matches!(
             route,
-            RequestRoute::Resource(ResourceOperation { verb: ResourceVerb::List | ResourceVerb::Watch, .. })
+            RequestRoute::Resource(ResourceOperation {
+                verb: ResourceVerb::List | ResourceVerb::Watch,
+                ..
+            })
         );
         negotiate::route_accepts(context.accept(), listable)?;
     }
@@ -92,7 +99,11 @@ fn route(kind: &ServedKind, info: &RequestInfo, method: &Method, watch: bool) ->
     if !info.rest.is_empty() || (info.in_namespace && info.namespace.is_empty()) {
         return Err(ApiError::NoSuchResource);
     }
-    if info.path_name.is_empty() { collection(kind, info, method, watch) } else { item(kind, info, method) }
+    if info.path_name.is_empty() {
+        collection(kind, info, method, watch)
+    } else {
+        item(kind, info, method)
+    }
 }
 
 /// A namespaced collection across all namespaces supports only list and watch.
@@ -135,10 +146,16 @@ fn collection(
         _ => return Err(ApiError::MethodNotAllowed),
     };
     if kind.is_stored() {
-        return Ok(RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::None }));
+        return Ok(RequestRoute::Resource(ResourceOperation {
+            verb,
+            sub: Subresource::None,
+        }));
     }
     Ok(if kind.resource.plural == "bindings" {
-        RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::Binding })
+        RequestRoute::Resource(ResourceOperation {
+            verb,
+            sub: Subresource::Binding,
+        })
     } else {
         RequestRoute::Review
     })
@@ -158,11 +175,18 @@ fn item(kind: &ServedKind, info: &RequestInfo, method: &Method) -> ApiResult<Req
         _ => return Err(ApiError::MethodNotAllowed),
     };
     may(kind, word)?;
-    Ok(RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::None }))
+    Ok(RequestRoute::Resource(ResourceOperation {
+        verb,
+        sub: Subresource::None,
+    }))
 }
 
 fn may(kind: &ServedKind, word: &str) -> ApiResult<()> {
-    if kind.has_verb(word) { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
+    if kind.has_verb(word) {
+        Ok(())
+    } else {
+        Err(ApiError::MethodNotAllowed)
+    }
 }
 
 fn subresource(

@@ -25,7 +25,12 @@ use std::sync::{Arc, LazyLock};
 fn expected() -> ExpectedKind<'static> {
     static SCALE: LazyLock<&Schema> =
         LazyLock::new(|| schema::kind("autoscaling", "v1", "Scale").expect("the schema contains Scale"));
-    ExpectedKind { schema: *SCALE, group: "autoscaling", version: "v1", kind: "Scale" }
+    ExpectedKind {
+        schema: *SCALE,
+        group: "autoscaling",
+        version: "v1",
+        kind: "Scale",
+    }
 }
 
 /// The scale of a stored object, with its field managers, as the base of an update.
@@ -40,12 +45,18 @@ fn of(context: &RequestContext, kind: &ServedKind, parent: &Tree) -> ApiResult<T
 }
 
 fn replicas(kind: &ServedKind) -> ReplicasField<'_> {
-    ReplicasField { api_version: &kind.api_version, field: kind.replicas_path().split('.').collect() }
+    ReplicasField {
+        api_version: &kind.api_version,
+        field: kind.replicas_path().split('.').collect(),
+    }
 }
 
 /// The replicas in each version that has a scale.
 fn versions<'a>(context: &'a RequestContext, kind: &'a ServedKind) -> Vec<ReplicasField<'a>> {
-    let others = context.catalog.other_versions(kind).filter(|other| other.scale().is_some());
+    let others = context
+        .catalog
+        .other_versions(kind)
+        .filter(|other| other.scale().is_some());
     std::iter::once(kind).chain(others).map(replicas).collect()
 }
 
@@ -68,7 +79,11 @@ fn show(
             let body = render::encode(&render::partial(&scale, beta), accepted);
             Ok(context.reply(code, accepted, body))
         }
-        _ => Ok(reply::bytes(code, accepted.format.media_type(), render::encode(&scale, accepted))),
+        _ => Ok(reply::bytes(
+            code,
+            accepted.format.media_type(),
+            render::encode(&scale, accepted),
+        )),
     }
 }
 
@@ -83,7 +98,10 @@ pub(super) async fn get(context: &RequestContext, kind: &Arc<ServedKind>) -> Api
     let entry = conversion::entry(&context.server, kind, &entry).await?;
     let parent = context.server.codec.tree(kind, &entry, entry.revision)?;
     if kind.scale().is_some() && tree::at(&parent, kind.replicas_path()).is_none() {
-        let text = format!("the spec replicas field \".{}\" does not exist", kind.replicas_path());
+        let text = format!(
+            "the spec replicas field \".{}\" does not exist",
+            kind.replicas_path()
+        );
         return Err(ApiError::Internal(text));
     }
     show(context, kind, accepted, 200, &parent)
@@ -111,10 +129,16 @@ pub(super) async fn update(
         if kind.scale().is_some() {
             // As upstream, this needs no resourceVersion, although other updates of a custom resource do.
             let tree = into_parent(context, kind, &wanted, old, |_| ())?;
-            return Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) });
+            return Ok(UpdatedObject {
+                has_managers: true,
+                ..UpdatedObject::from_patch(tree, old)
+            });
         }
         let tree = into_parent(context, kind, &wanted, old, managed::without_revision)?;
-        Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from(tree) })
+        Ok(UpdatedObject {
+            has_managers: true,
+            ..UpdatedObject::from(tree)
+        })
     })
     .await?;
     answer(context, kind, accepted, &written)
@@ -142,7 +166,10 @@ pub(super) async fn patch(
             return Err(ApiError::conflict(&resource, &context.info.path_name, text));
         }
         let tree = into_parent(context, kind, &wanted, old, |_| ())?;
-        Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
+        Ok(UpdatedObject {
+            has_managers: true,
+            ..UpdatedObject::from_patch(tree, old)
+        })
     })
     .await?;
     answer(context, kind, accepted, &written)
@@ -220,7 +247,12 @@ fn check(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
     if errors.is_empty() {
         Ok(())
     } else {
-        Err(ApiError::invalid("autoscaling", "Scale", &context.info.path_name, &errors))
+        Err(ApiError::invalid(
+            "autoscaling",
+            "Scale",
+            &context.info.path_name,
+            &errors,
+        ))
     }
 }
 
@@ -236,5 +268,11 @@ fn answer(
         }
         WriteOutcome::NotStored(tree, _) => ResponseContent::Tree(tree),
     };
-    show(context, kind, accepted, 200, &*context.server.codec.content_tree(kind, content)?)
+    show(
+        context,
+        kind,
+        accepted,
+        200,
+        &*context.server.codec.content_tree(kind, content)?,
+    )
 }

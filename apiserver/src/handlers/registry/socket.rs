@@ -47,8 +47,11 @@ type UpgradedSocket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
 /// Whether a request asks for an upgrade to a WebSocket.
 pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
-    let holds =
-        |name, word: &str| text(headers, name).split(',').any(|part| part.trim().eq_ignore_ascii_case(word));
+    let holds = |name, word: &str| {
+        text(headers, name)
+            .split(',')
+            .any(|part| part.trim().eq_ignore_ascii_case(word))
+    };
     holds(UPGRADE, "websocket") && holds(CONNECTION, "upgrade")
 }
 
@@ -64,7 +67,9 @@ pub(super) fn serve(
         return refused;
     }
     let protocol = protocols(headers).next();
-    open(headers, protocol, upgrade, move |socket| send(socket, format, frames))
+    open(headers, protocol, upgrade, move |socket| {
+        send(socket, format, frames)
+    })
 }
 
 /// Accepts the handshake and sends a log until it ends or the client closes the connection.
@@ -79,7 +84,9 @@ pub(crate) fn serve_log(headers: &HeaderMap, upgrade: OnUpgrade, log: Body) -> A
         return reply::empty(403);
     }
     let in_base64 = protocol == Some(BASE64);
-    open(headers, protocol, upgrade, move |socket| send_log(socket, in_base64, log))
+    open(headers, protocol, upgrade, move |socket| {
+        send_log(socket, in_base64, log)
+    })
 }
 
 /// Answers the handshake, and runs `serve` with the socket. The connection counts as open until it returns.
@@ -109,7 +116,11 @@ fn open<F: Future<Output = ()> + Send>(
 /// Sends an empty message, which tells the client that the log begins, and then the log.
 async fn send_log(mut socket: UpgradedSocket, in_base64: bool, log: Body) {
     let encoded = |bytes: Bytes| {
-        if in_base64 { Message::text(STANDARD.encode(bytes)) } else { Message::Binary(bytes) }
+        if in_base64 {
+            Message::text(STANDARD.encode(bytes))
+        } else {
+            Message::Binary(bytes)
+        }
     };
     let mut log = log.into_data_stream();
     let (mut next, mut sent_bytes) = (encoded(Bytes::new()), 0);
@@ -168,10 +179,21 @@ async fn close(mut socket: UpgradedSocket, frame: Option<CloseFrame>, sent_bytes
 async fn write(socket: &mut UpgradedSocket, message: Message) -> Result<(), tungstenite::Error> {
     // An answer to a ping may be half written.
     socket.flush().await?;
-    let opcode = OpCode::Data(if message.is_text() { Data::Text } else { Data::Binary });
+    let opcode = OpCode::Data(if message.is_text() {
+        Data::Text
+    } else {
+        Data::Binary
+    });
     let (payload, mut header) = (message.into_data(), Vec::new());
-    FrameHeader { opcode, ..FrameHeader::default() }.format(payload.len() as u64, &mut header)?;
-    socket.get_mut().write_all_buf(&mut Buf::chain(header.as_slice(), payload)).await?;
+    FrameHeader {
+        opcode,
+        ..FrameHeader::default()
+    }
+    .format(payload.len() as u64, &mut header)?;
+    socket
+        .get_mut()
+        .write_all_buf(&mut Buf::chain(header.as_slice(), payload))
+        .await?;
     Ok(socket.get_mut().flush().await?)
 }
 
@@ -186,11 +208,17 @@ fn message(format: MediaFormat, frame: Bytes) -> Message {
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {
-    headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default()
+    headers
+        .get(name)
+        .and_then(|value: &HeaderValue| value.to_str().ok())
+        .unwrap_or_default()
 }
 
 fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    text(headers, SEC_WEBSOCKET_PROTOCOL).split(',').map(str::trim).filter(|protocol| !protocol.is_empty())
+    text(headers, SEC_WEBSOCKET_PROTOCOL)
+        .split(',')
+        .map(str::trim)
+        .filter(|protocol| !protocol.is_empty())
 }
 
 /// Whether a handshake is not one of the supported version.
@@ -200,7 +228,9 @@ fn is_malformed(headers: &HeaderMap) -> bool {
 
 fn malformed() -> ApiResponse {
     let mut refused = reply::empty(400);
-    refused.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
+    refused
+        .headers_mut()
+        .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
     refused
 }
 

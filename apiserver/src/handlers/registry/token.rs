@@ -33,8 +33,12 @@ pub(super) async fn create(
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema =
         schema::kind("authentication.k8s.io", "v1", "TokenRequest").ok_or(ApiError::NoSuchResource)?;
-    let expected =
-        ExpectedKind { schema, group: "authentication.k8s.io", version: "v1", kind: "TokenRequest" };
+    let expected = ExpectedKind {
+        schema,
+        group: "authentication.k8s.io",
+        version: "v1",
+        kind: "TokenRequest",
+    };
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
     super::create::check_namespace(context, kind, &mut wanted)?;
     request::default(&mut wanted);
@@ -43,7 +47,14 @@ pub(super) async fn create(
     request::check_names(&wanted, namespace, name).map_err(refused)?;
 
     let (sub, operation, dry_run) = (Subresource::Token, AdmissionOperation::Create, options.dry_run);
-    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    let subject = WriteAttributes {
+        context,
+        kind,
+        sub: sub.as_str(),
+        operation,
+        dry_run,
+        delete: None,
+    };
     tree::set(&mut wanted, "metadata.name", name);
     let mut wanted = admission::ask_about(subject, wanted).await?;
 
@@ -57,7 +68,10 @@ pub(super) async fn create(
     let mut effects = AdmissionEffects::default();
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
-    let (id, settings) = (clock::uid(&context.server.seams), context.server.settings.load_full());
+    let (id, settings) = (
+        clock::uid(&context.server.seams),
+        context.server.settings.load_full(),
+    );
     let (tokens, extends) = (&settings.tokens, settings.extends_tokens);
     let terms = TokenIssueOptions {
         issuer: tokens.issuer(),
@@ -69,7 +83,11 @@ pub(super) async fn create(
     request::prepare(&mut wanted, &account, &terms).map_err(refused)?;
     shorten(context, &mut wanted);
     let grant = request::grant(&wanted, &account, &objects, &terms).map_err(refused)?;
-    let token = if options.dry_run { String::new() } else { key.sign(&grant.claims) };
+    let token = if options.dry_run {
+        String::new()
+    } else {
+        key.sign(&grant.claims)
+    };
     wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});
     let body = render_answer(&wanted, accepted)?;
     Ok(context.reply(201, accepted, body))
@@ -78,8 +96,16 @@ pub(super) async fn create(
 /// Limits the lifetime of the token, with a warning.
 fn shorten(context: &RequestContext, request: &mut Tree) {
     let wanted = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
-    if let Some(most) = context.server.config.switches.token_seconds_max.filter(|most| wanted > *most) {
-        context.warnings.add(format!("requested expiration of {wanted} seconds shortened to {most} seconds"));
+    if let Some(most) = context
+        .server
+        .config
+        .switches
+        .token_seconds_max
+        .filter(|most| wanted > *most)
+    {
+        context.warnings.add(format!(
+            "requested expiration of {wanted} seconds shortened to {most} seconds"
+        ));
         request["spec"]["expirationSeconds"] = json!(most);
     }
 }
@@ -101,10 +127,19 @@ fn render_answer(
 
 fn refused(error: TokenRequestError) -> ApiError {
     match error {
-        TokenRequestError::Invalid { name, field, value, detail } => {
+        TokenRequestError::Invalid {
+            name,
+            field,
+            value,
+            detail,
+        } => {
             let shown = kinds::field::go_json(&value);
             let message = format!("Invalid value: {shown}: {detail}");
-            let cause = StatusCause { reason: "FieldValueInvalid".into(), message, field: field.into() };
+            let cause = StatusCause {
+                reason: "FieldValueInvalid".into(),
+                message,
+                field: field.into(),
+            };
             ApiError::Invalid {
                 group: "authentication.k8s.io".into(),
                 kind: "TokenRequest".into(),
@@ -113,7 +148,13 @@ fn refused(error: TokenRequestError) -> ApiError {
                 joined: None,
             }
         }
-        TokenRequestError::Conflict { resource, group, kind, name, detail } => {
+        TokenRequestError::Conflict {
+            resource,
+            group,
+            kind,
+            name,
+            detail,
+        } => {
             let _ = resource;
             ApiError::conflict(&GroupResource::new(group, kind), &name, detail)
         }

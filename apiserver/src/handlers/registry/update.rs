@@ -91,7 +91,14 @@ fn attributes<'a>(
     options: &WriteOptions,
 ) -> WriteAttributes<'a> {
     let (operation, dry_run) = (AdmissionOperation::Update, options.dry_run);
-    WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None }
+    WriteAttributes {
+        context,
+        kind,
+        sub: sub.as_str(),
+        operation,
+        dry_run,
+        delete: None,
+    }
 }
 
 /// Creates the object of a PUT if it does not exist and the kind permits that. The user also needs the
@@ -155,14 +162,21 @@ impl UpdatedObject {
     pub(super) fn from_patch(tree: Tree, old: &Tree) -> Self {
         let patched = tree::str_at(&tree, "metadata.resourceVersion").is_empty()
             || tree::same_at(&tree, old, "metadata.resourceVersion");
-        Self { patched, ..Self::from(tree) }
+        Self {
+            patched,
+            ..Self::from(tree)
+        }
     }
 }
 
 impl From<Tree> for UpdatedObject {
     /// An object from a request body.
     fn from(tree: Tree) -> Self {
-        Self { tree, patched: false, has_managers: false }
+        Self {
+            tree,
+            patched: false,
+            has_managers: false,
+        }
     }
 }
 
@@ -187,11 +201,20 @@ where
         let old = context.server.codec.tree(kind, &entry, entry.revision)?;
         let wanted: UpdatedObject = match kind.translation {
             None => want(&old)?.into(),
-            Some(_) => Box::pin(context.translated.complete(kind, || want(&old))).await?.into(),
+            Some(_) => Box::pin(context.translated.complete(kind, || want(&old)))
+                .await?
+                .into(),
         };
         let unconditional =
             wanted.patched || matches!(tree::str_at(&wanted.tree, "metadata.resourceVersion"), "" | "0");
-        let update = UpdateAttempt { context, kind, sub, options, entry: &entry, old };
+        let update = UpdateAttempt {
+            context,
+            kind,
+            sub,
+            options,
+            entry: &entry,
+            old,
+        };
         let changed = match update.run(&key, wanted, view, &mut tries).await? {
             UpdateOutcome::Written(written) => return Ok(written),
             UpdateOutcome::Changed => true,
@@ -201,12 +224,20 @@ where
         if changed && unconditional {
             // The next attempt starts from the new object.
         } else if changed {
-            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
+            return Err(ApiError::conflict(
+                &kind.group_resource,
+                &context.info.path_name,
+                MODIFIED,
+            ));
         } else if tries.turn.is_none() {
             tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
         }
         if attempts == RETRIES_MAX {
-            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
+            return Err(ApiError::conflict(
+                &kind.group_resource,
+                &context.info.path_name,
+                MODIFIED,
+            ));
         }
     }
 }
@@ -219,7 +250,9 @@ pub(super) async fn stored(
     key: &Key,
 ) -> ApiResult<(View, Arc<Entry>)> {
     let view = linearizable(context).await?;
-    let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    let entry = view
+        .get(key)
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
     if !kind.is_foreign(&entry.object) {
         return Ok((view, entry));
     }
@@ -267,7 +300,11 @@ enum UpdateOutcome {
 impl From<usize> for UpdateOutcome {
     /// The first precondition is that for the object itself.
     fn from(refused: usize) -> Self {
-        if refused == 0 { UpdateOutcome::Changed } else { UpdateOutcome::OtherChanged }
+        if refused == 0 {
+            UpdateOutcome::Changed
+        } else {
+            UpdateOutcome::OtherChanged
+        }
     }
 }
 
@@ -280,7 +317,11 @@ impl UpdateAttempt<'_> {
         view: View,
         tries: &mut WriteAttempts,
     ) -> ApiResult<UpdateOutcome> {
-        let UpdatedObject { tree: mut wanted, patched, has_managers } = wanted;
+        let UpdatedObject {
+            tree: mut wanted,
+            patched,
+            has_managers,
+        } = wanted;
         let context = self.context;
         self.check_preconditions(&mut wanted, patched)?;
         if !has_managers && self.kind.translation.is_none() {
@@ -298,7 +339,11 @@ impl UpdateAttempt<'_> {
         };
         let mut effects =
             AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
-        let AdmittedUpdate { wanted, charged, consequence } = self.admitted(wanted, &view, &mut effects)?;
+        let AdmittedUpdate {
+            wanted,
+            charged,
+            consequence,
+        } = self.admitted(wanted, &view, &mut effects)?;
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
@@ -309,7 +354,14 @@ impl UpdateAttempt<'_> {
     async fn managed_by_webhook(&self, mut wanted: Tree) -> Tree {
         let recorded = || {
             let mut wanted = wanted.clone();
-            managed::on_update(self.context, self.kind, self.sub, self.options, &mut wanted, &self.old);
+            managed::on_update(
+                self.context,
+                self.kind,
+                self.sub,
+                self.options,
+                &mut wanted,
+                &self.old,
+            );
             Ok(wanted)
         };
         let recorded = self.context.translated.complete(self.kind, recorded).await;
@@ -332,7 +384,13 @@ impl UpdateAttempt<'_> {
         let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
-        write::prepare_update(&*kind.strategy, context.catalog.gates, self.sub, &mut wanted, &self.old);
+        write::prepare_update(
+            &*kind.strategy,
+            context.catalog.gates,
+            self.sub,
+            &mut wanted,
+            &self.old,
+        );
         let now = clock::seconds(context.now);
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
         admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
@@ -354,12 +412,20 @@ impl UpdateAttempt<'_> {
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
-        let mut consequence = if is_unchanged { UpdateEffect::Nothing } else { UpdateEffect::Change };
+        let mut consequence = if is_unchanged {
+            UpdateEffect::Nothing
+        } else {
+            UpdateEffect::Change
+        };
         if deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted) {
             admission::release(&mut review, &self.old);
             consequence = UpdateEffect::Deletion;
         }
-        Ok(AdmittedUpdate { wanted, charged, consequence })
+        Ok(AdmittedUpdate {
+            wanted,
+            charged,
+            consequence,
+        })
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
@@ -440,9 +506,16 @@ impl UpdateAttempt<'_> {
         self.check_is_whole(&wanted)?;
         if self.options.dry_run {
             self.check_size(&wanted)?;
-            let read =
-                Box::pin(conversion::as_if_stored(&self.context.server, self.kind, key.clone(), wanted));
-            return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(read.await?, false)));
+            let read = Box::pin(conversion::as_if_stored(
+                &self.context.server,
+                self.kind,
+                key.clone(),
+                wanted,
+            ));
+            return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(
+                read.await?,
+                false,
+            )));
         }
         if consequence == UpdateEffect::Deletion {
             self.check_size(&wanted)?;
@@ -451,9 +524,10 @@ impl UpdateAttempt<'_> {
         if consequence == UpdateEffect::Nothing && !self.is_outdated(key)? {
             return Ok(UpdateOutcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
-        let object =
-            create::encode(self.context, self.kind, key.clone(), &wanted, || self.check_size(&wanted))
-                .await?;
+        let object = create::encode(self.context, self.kind, key.clone(), &wanted, || {
+            self.check_size(&wanted)
+        })
+        .await?;
         drop(wanted);
         let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
         match propose(self.context, preconditions, operations).await? {
@@ -505,7 +579,15 @@ pub(super) fn failed_precondition(
 /// The path of the object in upstream's storage, for its error messages.
 fn storage_path(kind: &ServedKind, key: &Key) -> String {
     let namespace = &key.namespace;
-    let middle = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
-    let group = if kind.custom.is_some() { format!("{}/", kind.resource.group) } else { String::new() };
+    let middle = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!("{namespace}/")
+    };
+    let group = if kind.custom.is_some() {
+        format!("{}/", kind.resource.group)
+    } else {
+        String::new()
+    };
     format!("/registry/{group}{}/{middle}{}", kind.resource.plural, key.name)
 }

@@ -46,8 +46,12 @@ const TIMEOUT_SECONDS_MIN: u64 = 1800;
 
 /// Responds with a watch.
 pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
-    let accepted =
-        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: true })?;
+    let accepted = context.negotiate(OfferedMedia {
+        table: true,
+        partial: true,
+        partial_list: true,
+        watch: true,
+    })?;
     let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, true)?)?;
     context.renderer(kind, accepted)?;
     let limit = timeout(context, selection.options.timeout_seconds);
@@ -78,7 +82,11 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         }
         let sending = panics::contained("request", "watch", async move {
             // A watch with the accepted format of a partial list gets a stream without events, as in upstream.
-            if silent { stream.wait().await } else { stream.run(start).await }
+            if silent {
+                stream.wait().await
+            } else {
+                stream.run(start).await
+            }
         });
         sending.map(drop).boxed()
     };
@@ -88,7 +96,12 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         let (outlet, receiver) = context.outlet();
         tokio::spawn(send(outlet));
         if let Some(upgrade) = &context.upgrade {
-            return Ok(socket::serve(&context.headers, upgrade.clone(), accepted.format, receiver));
+            return Ok(socket::serve(
+                &context.headers,
+                upgrade.clone(),
+                accepted.format,
+                receiver,
+            ));
         }
         Body::from_stream(ReceiverStream::new(receiver))
     };
@@ -97,17 +110,26 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         MediaFormat::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
     };
-    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    reply
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(media));
     Ok(reply)
 }
 
 fn reported(context: &RequestContext, outlet: &ResponseSender) -> Arc<WatchActivity> {
-    let parts =
-        [&*context.info.path, context.query.text("labelSelector"), context.query.text("fieldSelector")];
+    let parts = [
+        &*context.info.path,
+        context.query.text("labelSelector"),
+        context.query.text("fieldSelector"),
+    ];
     let activity = &context.server.metrics.activity;
     activity.watching(WatchActivity {
         client: activity.client(&context.user.name, context.header(http::header::USER_AGENT)),
-        target: parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" "),
+        target: parts
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect::<Vec<_>>()
+            .join(" "),
         began: context.now,
         unwritten: outlet.unwritten(),
         blocked_ms: 0.into(),
@@ -115,7 +137,10 @@ fn reported(context: &RequestContext, outlet: &ResponseSender) -> Arc<WatchActiv
 }
 
 fn timeout(context: &RequestContext, requested: Option<i64>) -> Duration {
-    match requested.and_then(|seconds| u64::try_from(seconds).ok()).filter(|seconds| *seconds > 0) {
+    match requested
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .filter(|seconds| *seconds > 0)
+    {
         Some(seconds) => Duration::from_secs(seconds),
         None => Duration::from_secs(
             TIMEOUT_SECONDS_MIN + context.server.seams.random.next() % TIMEOUT_SECONDS_MIN,
@@ -153,13 +178,17 @@ async fn start(
         },
         (_, None) => Ok(WatchStart::After(linearizable(context).await?.revision())),
         (_, Some(0)) => Ok(WatchStart::After(context.server.store.view().revision())),
-        (_, Some(requested)) if requested < context.server.reset_at().0 => {
-            Ok(WatchStart::Error(too_old(Revision(requested), context.server.reset_at())))
-        }
+        (_, Some(requested)) if requested < context.server.reset_at().0 => Ok(WatchStart::Error(too_old(
+            Revision(requested),
+            context.server.reset_at(),
+        ))),
         (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
             let store = &context.server.store;
             let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
-            Ok(WatchStart::Error(too_old(Revision(requested), oldest.unwrap_or_else(|| store.revision()))))
+            Ok(WatchStart::Error(too_old(
+                Revision(requested),
+                oldest.unwrap_or_else(|| store.revision()),
+            )))
         }
         (_, Some(requested)) => Ok(WatchStart::After(Revision(requested))),
     }
@@ -283,7 +312,11 @@ impl WatchServer {
 
     fn watcher(&self, after: Revision) -> Result<StoreWatcher, Compacted> {
         let interest = self.interest();
-        let name = self.selection.name.as_ref().filter(|_| matches!(interest, Interest::Resource(_)));
+        let name = self
+            .selection
+            .name
+            .as_ref()
+            .filter(|_| matches!(interest, Interest::Resource(_)));
         let watcher = self.context.server.store.watch(interest, after)?;
         match name {
             Some(name) => watcher.named(name),
@@ -302,13 +335,24 @@ impl WatchServer {
             });
         }
         if let (Some(name), false) = (&selection.name, self.kind.resource.namespaced) {
-            return Interest::Object(Key { resource, namespace: "".into(), name: name.as_str().into() });
+            return Interest::Object(Key {
+                resource,
+                namespace: "".into(),
+                name: name.as_str().into(),
+            });
         }
         if let Some((name, value)) = selection.attribute() {
-            return Interest::Attribute { resource, name: name.into(), value: value.into() };
+            return Interest::Attribute {
+                resource,
+                name: name.into(),
+                value: value.into(),
+            };
         }
         match &selection.namespace {
-            Some(namespace) => Interest::Namespace { resource, namespace: namespace.clone() },
+            Some(namespace) => Interest::Namespace {
+                resource,
+                namespace: namespace.clone(),
+            },
             None => Interest::Resource(resource),
         }
     }
@@ -328,16 +372,25 @@ impl WatchServer {
             };
             let mut bytes = event.expected_bytes();
             loop {
-                let room = match self.wait_for(remaining.room(&self.context, &self.outlet, bytes)).await? {
+                let room = match self
+                    .wait_for(remaining.room(&self.context, &self.outlet, bytes))
+                    .await?
+                {
                     Ok(room) => room,
                     Err(SendInterruption::ClientGone) => return Err(WatchStop::Ended),
                     Err(SendInterruption::NoMemory(error)) => {
                         drop((remaining, entry));
-                        self.context.server.metrics.activity.cut(&self.reported, WatchEndReason::Slow);
+                        self.context
+                            .server
+                            .metrics
+                            .activity
+                            .cut(&self.reported, WatchEndReason::Slow);
                         return self.fail(&error).await;
                     }
                 };
-                let Some(needed) = self.try_send(room, event).await? else { break };
+                let Some(needed) = self.try_send(room, event).await? else {
+                    break;
+                };
                 bytes = needed;
             }
             remaining.advance(1);
@@ -359,9 +412,14 @@ impl WatchServer {
         if !self.needs_versions() {
             let is_costly = selection.decodes()
                 || context.query.has_long_selectors()
-                || candidates(&view, selection, None).nth(SELECTED_INLINE_MAX).is_some();
+                || candidates(&view, selection, None)
+                    .nth(SELECTED_INLINE_MAX)
+                    .is_some();
             let select = || {
-                candidates(&view, selection, None).filter(|entry| selection.matches(entry)).cloned().collect()
+                candidates(&view, selection, None)
+                    .filter(|entry| selection.matches(entry))
+                    .cloned()
+                    .collect()
             };
             return UnsentObjects::new(
                 context,
@@ -370,12 +428,18 @@ impl WatchServer {
                 0,
             );
         }
-        let entries: Vec<_> =
-            view.list(&self.kind.stored_as, selection.namespace.as_deref(), None).cloned().collect();
+        let entries: Vec<_> = view
+            .list(&self.kind.stored_as, selection.namespace.as_deref(), None)
+            .cloned()
+            .collect();
         drop(view);
         context.keep(stored_bytes(&entries))?;
         let mut entries = conversion::all(&context.server, &self.kind, entries).await?;
-        context.step(selection.decodes(), || entries.retain(|entry| selection.matches(entry))).await;
+        context
+            .step(selection.decodes(), || {
+                entries.retain(|entry| selection.matches(entry))
+            })
+            .await;
         UnsentObjects::new(context, entries, None, 0)
     }
 
@@ -406,7 +470,10 @@ impl WatchServer {
         let mut bookmark = tokio::time::interval(Duration::from_secs(BOOKMARK_SECONDS));
         bookmark.reset();
         // A last bookmark shortly before the end lets the client resume close to it.
-        let last_bookmark = self.deadline.checked_sub(Duration::from_secs(2)).unwrap_or(self.deadline);
+        let last_bookmark = self
+            .deadline
+            .checked_sub(Duration::from_secs(2))
+            .unwrap_or(self.deadline);
         let mut sent_last = !self.selection.options.bookmarks || last_bookmark < Instant::now();
         let mut defined = self.context.server.defined.subscribe();
         defined.mark_changed();
@@ -498,12 +565,19 @@ impl WatchServer {
         for change in &changes {
             match self.send_change(change).await {
                 Err(WatchStop::Stalled { bytes, .. }) => {
-                    return Err(WatchStop::Stalled { bytes, after: Some(Revision(change.revision.0 - 1)) });
+                    return Err(WatchStop::Stalled {
+                        bytes,
+                        after: Some(Revision(change.revision.0 - 1)),
+                    });
                 }
                 sent => sent?,
             }
         }
-        if state == DefinitionState::Same { Ok(()) } else { Err(WatchStop::Ended) }
+        if state == DefinitionState::Same {
+            Ok(())
+        } else {
+            Err(WatchStop::Ended)
+        }
     }
 
     async fn end(&self, end: WatchEnd) -> Result<(), WatchStop> {
@@ -543,9 +617,16 @@ impl WatchServer {
                 Some(previous) => self.selection.matches(previous),
                 None => change.kind == ChangeKind::Deleted && self.selection.matches(&change.entry),
             };
-            (before, change.kind != ChangeKind::Deleted && self.selection.matches(&change.entry))
+            (
+                before,
+                change.kind != ChangeKind::Deleted && self.selection.matches(&change.entry),
+            )
         };
-        let (word, shown) = match self.context.step(is_large && self.selection.decodes(), select).await {
+        let (word, shown) = match self
+            .context
+            .step(is_large && self.selection.decodes(), select)
+            .await
+        {
             (false, false) => return Ok(()),
             (false, true) => ("ADDED", &change.entry),
             (true, true) => ("MODIFIED", &change.entry),
@@ -556,7 +637,12 @@ impl WatchServer {
             false => Ok(shown.clone()),
         };
         let event = match &entry {
-            Ok(entry) => PendingWatchEvent { word, entry, revision: change.revision, is_change: true },
+            Ok(entry) => PendingWatchEvent {
+                word,
+                entry,
+                revision: change.revision,
+                is_change: true,
+            },
             Err(error) => return self.send_small(Err(error.clone())).await,
         };
         let mut bytes = Some(event.expected_bytes());
@@ -569,5 +655,8 @@ impl WatchServer {
 }
 
 fn too_old(requested: Revision, oldest: Revision) -> ApiError {
-    ApiError::Expired { text: format!("too old resource version: {requested} ({oldest})"), resume: None }
+    ApiError::Expired {
+        text: format!("too old resource version: {requested} ({oldest})"),
+        resume: None,
+    }
 }

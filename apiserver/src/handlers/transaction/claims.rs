@@ -84,10 +84,21 @@ impl DeletedClaim<'_> {
             ClaimOutcome::Waits(warning) => (None, warning),
             ClaimOutcome::Empty(why) => {
                 tree::remove(object, "spec.volumeName");
-                (None, Some(format!("gets a new, empty volume, because {VOLUMES}/{} {why}", key.name)))
+                (
+                    None,
+                    Some(format!(
+                        "gets a new, empty volume, because {VOLUMES}/{} {why}",
+                        key.name
+                    )),
+                )
             }
         };
-        Ok(UndeletedClaim { volume, read: Some((key, present)), warning, data })
+        Ok(UndeletedClaim {
+            volume,
+            read: Some((key, present)),
+            warning,
+            data,
+        })
     }
 
     fn outcome(
@@ -97,7 +108,9 @@ impl DeletedClaim<'_> {
         key: &Key,
     ) -> ApiResult<ClaimOutcome> {
         let (name, exists) = (&*key.name, reader.now().entry(key).is_some());
-        let view = reader.view_at(&[HistoryScope::of(key)], self.revision).map_err(unreadable)?;
+        let view = reader
+            .view_at(&[HistoryScope::of(key)], self.revision)
+            .map_err(unreadable)?;
         let Some(view) = view else {
             return Ok(match exists {
                 true => ClaimOutcome::Waits(Some(format!(
@@ -126,7 +139,11 @@ impl DeletedClaim<'_> {
             return Ok(ClaimOutcome::Waits(None));
         }
         if !self.is_at_home {
-            let step = if exists { "stays as it is".to_owned() } else { revival(name) };
+            let step = if exists {
+                "stays as it is".to_owned()
+            } else {
+                revival(name)
+            };
             return Ok(ClaimOutcome::Empty(format!(
                 "belongs to an earlier namespace of this name, and {step}"
             )));
@@ -144,7 +161,9 @@ impl DeletedClaim<'_> {
         let backup = self.way_to_backup(&then);
         Ok(match missing_data(context, reader.now(), &last)? {
             Some(VolumeAbsence::Gone(why)) => {
-                let step = backup.as_deref().unwrap_or("fill the new one from your own copy of the files");
+                let step = backup
+                    .as_deref()
+                    .unwrap_or("fill the new one from your own copy of the files");
                 ClaimOutcome::Empty(format!("was deleted, and {why}; {step}"))
             }
             Some(VolumeAbsence::Perhaps(text)) => ClaimOutcome::Bound(
@@ -170,7 +189,11 @@ impl DeletedClaim<'_> {
         let name = str_at(&volume, "metadata.name");
         let is_deleted = str_at(&volume, POLICY) == "Delete"
             && directories::annotation(&volume, directories::PROVISIONED_BY).is_some();
-        let Key { namespace, name: claim, .. } = self.key;
+        let Key {
+            namespace,
+            name: claim,
+            ..
+        } = self.key;
         let again = format!("kontiki undelete -n {namespace} pvc/{claim}");
         match (exists, is_deleted) {
             (true, false) if tree::at(&volume, "metadata.deletionTimestamp").is_none() => {
@@ -203,7 +226,10 @@ impl DeletedClaim<'_> {
                 TransactionItem::Create(volume)
             }
         };
-        GeneratedItem { item, links: vec![ItemLink::Claim(self.key.clone())] }
+        GeneratedItem {
+            item,
+            links: vec![ItemLink::Claim(self.key.clone())],
+        }
     }
 }
 
@@ -226,8 +252,9 @@ pub(super) fn renew_volume(
     let mut warnings = Vec::new();
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|part| str_at(&volume["spec"]["claimRef"], part).to_owned());
-    let has_claim =
-        now.find("persistentvolumeclaims", &namespace, &name).is_some_and(|claim| *claim.object.uid == *uid);
+    let has_claim = now
+        .find("persistentvolumeclaims", &namespace, &name)
+        .is_some_and(|claim| *claim.object.uid == *uid);
     if Dataset::of(volume).is_some() {
         warnings.extend(missing_data(context, now, volume)?.map(|missing| match missing {
             VolumeAbsence::Gone(why) => format!("has no data, because {why}; {}", start_empty(volume)),
@@ -267,16 +294,18 @@ fn missing_data(context: &RequestContext, now: &View, volume: &Tree) -> ApiResul
     if directories::annotation(volume, RECLAIMING).is_none() {
         return Ok(None);
     }
-    Ok(match directories::data(&context.server.codec.stored_tree(&node.object)?, volume) {
-        DeletedDataState::Kept => None,
-        DeletedDataState::Gone | DeletedDataState::Overwritten => {
-            Some(VolumeAbsence::Gone(format!("the node {host} does not have its data")))
-        }
-        DeletedDataState::Unknown => Some(VolumeAbsence::Perhaps(format!(
-            "may have no data on the node {host}; if its pods do not start, {}",
-            start_empty(volume)
-        ))),
-    })
+    Ok(
+        match directories::data(&context.server.codec.stored_tree(&node.object)?, volume) {
+            DeletedDataState::Kept => None,
+            DeletedDataState::Gone | DeletedDataState::Overwritten => Some(VolumeAbsence::Gone(format!(
+                "the node {host} does not have its data"
+            ))),
+            DeletedDataState::Unknown => Some(VolumeAbsence::Perhaps(format!(
+                "may have no data on the node {host}; if its pods do not start, {}",
+                start_empty(volume)
+            ))),
+        },
+    )
 }
 
 fn start_empty(volume: &Tree) -> String {
@@ -287,7 +316,9 @@ fn start_empty(volume: &Tree) -> String {
 }
 
 fn tree_of(context: &RequestContext, view: &View, key: &Key) -> ApiResult<Option<Tree>> {
-    view.entry(key).map(|entry| context.server.codec.stored_tree(&entry.object)).transpose()
+    view.entry(key)
+        .map(|entry| context.server.codec.stored_tree(&entry.object))
+        .transpose()
 }
 
 /// The present object, or the one that was deleted last.
@@ -301,7 +332,8 @@ fn last_version(context: &RequestContext, reader: &mut HistoryReader, key: &Key)
         Ok(false)
     });
     read.map_err(unreadable)?;
-    last.map(|entry| context.server.codec.stored_tree(&entry.object)).transpose()
+    last.map(|entry| context.server.codec.stored_tree(&entry.object))
+        .transpose()
 }
 
 /// Removes entries of a map.

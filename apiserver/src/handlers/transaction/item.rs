@@ -73,21 +73,27 @@ struct BoundedItems<'a>(Vec<TransactionItem<&'a RawValue>>, usize);
 
 /// Splits the body of a transaction into its items, without a copy.
 pub(super) fn split(body: &Bytes) -> ApiResult<Vec<TransactionItem<Bytes>>> {
-    let TransactionBody { items: BoundedItems(items, count) } =
-        serde_json::from_slice(body).map_err(|error| {
-            // The error repeats what it has found instead.
-            let error: String = error.to_string().chars().take(1024).collect();
-            ApiError::BadRequest(format!(
-                "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
-            ))
-        })?;
+    let TransactionBody {
+        items: BoundedItems(items, count),
+    } = serde_json::from_slice(body).map_err(|error| {
+        // The error repeats what it has found instead.
+        let error: String = error.to_string().chars().take(1024).collect();
+        ApiError::BadRequest(format!(
+            "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
+        ))
+    })?;
     check_count(count)?;
-    Ok(items.iter().map(|item| item.map(|text| body.slice_ref(text.get().as_bytes()))).collect())
+    Ok(items
+        .iter()
+        .map(|item| item.map(|text| body.slice_ref(text.get().as_bytes())))
+        .collect())
 }
 
 pub(super) fn check_count(count: usize) -> ApiResult<()> {
     if count > ITEMS_MAX {
-        return Err(ApiError::TooLarge(format!("a transaction has at most {ITEMS_MAX} items, not {count}")));
+        return Err(ApiError::TooLarge(format!(
+            "a transaction has at most {ITEMS_MAX} items, not {count}"
+        )));
     }
     Ok(())
 }
@@ -143,7 +149,9 @@ impl<'de: 'a, 'a> Visitor<'de> for BoundedItems<'a> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
         while self.0.len() < ITEMS_MAX {
-            let Some(item) = items.next_element()? else { return Ok(self) };
+            let Some(item) = items.next_element()? else {
+                return Ok(self);
+            };
             self.0.push(item);
             self.1 += 1;
         }

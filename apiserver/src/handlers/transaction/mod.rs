@@ -85,9 +85,15 @@ fn is_dry_run(query: &crate::resources::request::query::QueryParams) -> ApiResul
 /// Commits objects that this server has built.
 async fn commit(context: &RequestContext, items: Vec<GeneratedItem>) -> ApiResult<Tree> {
     item::check_count(items.len())?;
-    let texts = items.iter().map(|built| built.item.map(|object| object.to_string().into())).collect();
+    let texts = items
+        .iter()
+        .map(|built| built.item.map(|object| object.to_string().into()))
+        .collect();
     let mut steps = steps(context, texts)?;
-    steps.iter_mut().zip(items).for_each(|(step, built)| step.links = Some(built.links));
+    steps
+        .iter_mut()
+        .zip(items)
+        .for_each(|(step, built)| step.links = Some(built.links));
     run(context, &steps, (context.share(), 0)).await
 }
 
@@ -96,7 +102,10 @@ fn steps(context: &RequestContext, items: Vec<TransactionItem<Bytes>>) -> ApiRes
     for (index, item) in items.into_iter().enumerate() {
         let refusal = |why| format!("nothing was changed: items[{index}] {why}");
         if item.object().len() > bodies::BYTES_MAX {
-            return Err(ApiError::TooLarge(refusal(format!("has more than {} bytes", bodies::BYTES_MAX))));
+            return Err(ApiError::TooLarge(refusal(format!(
+                "has more than {} bytes",
+                bodies::BYTES_MAX
+            ))));
         }
         let step = ResolvedItem::of(context, item).map_err(|why| ApiError::BadRequest(refusal(why)))?;
         if !keys.insert(step.key.clone()) {
@@ -146,7 +155,11 @@ async fn run(
         crate::resources::status::GroupResource::new("", "transactions"),
         "other writers keep changing its objects",
     );
-    Err(ApiError::conflict(&resource, "", format!("{text}; nothing was changed")))
+    Err(ApiError::conflict(
+        &resource,
+        "",
+        format!("{text}; nothing was changed"),
+    ))
 }
 
 fn report(
@@ -156,8 +169,10 @@ fn report(
     last: Option<u64>,
 ) -> Tree {
     let staged = staging.view();
-    let revisions: std::collections::BTreeMap<_, _> =
-        written.iter().map(|entry| (&entry.object.key, entry.revision)).collect();
+    let revisions: std::collections::BTreeMap<_, _> = written
+        .iter()
+        .map(|entry| (&entry.object.key, entry.revision))
+        .collect();
     let item = |ResolvedItem { item, kind, key, .. }: &ResolvedItem| {
         let (before, after) = (staging.base().entry(key), staged.entry(key));
         let result = match (before, after) {
@@ -178,9 +193,18 @@ fn report(
 
 impl ResolvedItem {
     fn of(context: &RequestContext, item: TransactionItem<Bytes>) -> Result<Self, String> {
-        let ItemHead { api_version, kind, metadata } = serde_json::from_slice(item.object())
+        let ItemHead {
+            api_version,
+            kind,
+            metadata,
+        } = serde_json::from_slice(item.object())
             .map_err(|error| format!("needs apiVersion, kind and metadata.name: {error}"))?;
-        let ItemMetadata { namespace, name, uid, resource_version } = metadata.unwrap_or_default();
+        let ItemMetadata {
+            namespace,
+            name,
+            uid,
+            resource_version,
+        } = metadata.unwrap_or_default();
         let [version, word, namespace, name] =
             [&api_version, &kind, &namespace, &name].map(|text| text.as_deref().unwrap_or_default());
         if [version, word, name].contains(&"") {
@@ -196,9 +220,14 @@ impl ResolvedItem {
         let kind = context.catalog.of_object(version, word).filter(|kind| kind.is_stored()).ok_or_else(|| {
             format!("is a {word} of {version}, which this cluster does not store; its definition has to exist before")
         })?;
-        let namespace =
-            [namespace, context.query.text("namespace")].into_iter().find(|name| !name.is_empty());
-        let namespace = if kind.resource.namespaced { namespace.unwrap_or("default") } else { "" };
+        let namespace = [namespace, context.query.text("namespace")]
+            .into_iter()
+            .find(|name| !name.is_empty());
+        let namespace = if kind.resource.namespaced {
+            namespace.unwrap_or("default")
+        } else {
+            ""
+        };
         // These would make the path that of another object, or of a subresource.
         if let Some(part) = [namespace, name]
             .into_iter()
@@ -207,19 +236,32 @@ impl ResolvedItem {
             return Err(format!("has the invalid name {part:?}"));
         }
         let key = Key::new(kind.stored_as.clone(), namespace, name);
-        Ok(Self { item, key, kind: kind.clone(), preconditions: [uid, resource_version], links: None })
+        Ok(Self {
+            item,
+            key,
+            kind: kind.clone(),
+            preconditions: [uid, resource_version],
+            links: None,
+        })
     }
 
     /// The size of the object, if this step has changed it.
     fn written_bytes(&self, staging: &TransactionStaging) -> usize {
-        let (view, before) = (staging.view(), staging.base().entry(&self.key).map(|entry| entry.revision));
+        let (view, before) = (
+            staging.view(),
+            staging.base().entry(&self.key).map(|entry| entry.revision),
+        );
         view.entry(&self.key)
             .filter(|entry| Some(entry.revision) != before)
             .map_or(0, |entry| entry.object.bytes.len())
     }
 
     fn name(&self) -> String {
-        let Key { resource, namespace, name } = &self.key;
+        let Key {
+            resource,
+            namespace,
+            name,
+        } = &self.key;
         if namespace.is_empty() {
             format!("{resource}/{name}")
         } else {
@@ -232,9 +274,14 @@ impl ResolvedItem {
         let Some(links) = self.links.as_ref().filter(|links| !links.is_empty()) else {
             return Ok(self.item.object().clone());
         };
-        let (staged, lost) = (staging.view(), || ApiError::Internal(format!("cannot link {}", self.name())));
+        let (staged, lost) = (staging.view(), || {
+            ApiError::Internal(format!("cannot link {}", self.name()))
+        });
         let mut object: Tree = serde_json::from_slice(self.item.object()).map_err(|_| lost())?;
-        links.iter().try_for_each(|link| link.resolve(&staged, &mut object)).ok_or_else(lost)?;
+        links
+            .iter()
+            .try_for_each(|link| link.resolve(&staged, &mut object))
+            .ok_or_else(lost)?;
         Ok(object.to_string().into())
     }
 
@@ -245,14 +292,21 @@ impl ResolvedItem {
             ItemLink::Owner(..) => None,
         });
         let is_of_sender = deputy.is_none();
-        let user =
-            deputy.map_or_else(|| context.sender.user.as_ref().unwrap_or(&context.user).clone(), Arc::new);
-        let origin = RequestOrigin { caller: TransportIdentity::Known(user), peer: context.sender.peer };
+        let user = deputy.map_or_else(
+            || context.sender.user.as_ref().unwrap_or(&context.user).clone(),
+            Arc::new,
+        );
+        let origin = RequestOrigin {
+            caller: TransportIdentity::Known(user),
+            peer: context.sender.peer,
+        };
         let request = self.request(context, &self.linked(staging)?);
         let mut request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
         // Each item impersonates for itself, because the permission for that can depend on the verb and the resource.
-        for (name, value) in
-            context.headers.iter().filter(|(name, _)| is_of_sender && is_about_sender(name.as_str()))
+        for (name, value) in context
+            .headers
+            .iter()
+            .filter(|(name, _)| is_of_sender && is_about_sender(name.as_str()))
         {
             request.headers_mut().append(name, value.clone());
         }
@@ -269,25 +323,44 @@ impl ResolvedItem {
         if code.is_success() {
             return Ok(());
         }
-        let body = reply.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        let mut status = serde_json::from_slice(&body).ok().filter(Tree::is_object).unwrap_or_else(|| {
-            ApiError::Internal(format!("{code}: {}", String::from_utf8_lossy(&body))).status()
-        });
-        status["message"] =
-            json!(format!("nothing was changed: {}: {}", self.name(), tree::str_at(&status, "message")));
+        let body = reply
+            .into_body()
+            .collect()
+            .await
+            .map(|body| body.to_bytes())
+            .unwrap_or_default();
+        let mut status = serde_json::from_slice(&body)
+            .ok()
+            .filter(Tree::is_object)
+            .unwrap_or_else(|| {
+                ApiError::Internal(format!("{code}: {}", String::from_utf8_lossy(&body))).status()
+            });
+        status["message"] = json!(format!(
+            "nothing was changed: {}: {}",
+            self.name(),
+            tree::str_at(&status, "message")
+        ));
         Err(ApiError::Refused(Box::new(status)))
     }
 
     fn request(&self, context: &RequestContext, object: &Bytes) -> Result<Request<Body>, http::Error> {
         let resource = &self.kind.resource;
-        let mut path =
-            format!("/{}/{}", if resource.group.is_empty() { "api" } else { "apis" }, self.kind.api_version);
+        let mut path = format!(
+            "/{}/{}",
+            if resource.group.is_empty() { "api" } else { "apis" },
+            self.kind.api_version
+        );
         if resource.namespaced {
             path += &format!("/namespaces/{}", percent::component(&self.key.namespace));
         }
         path += &format!("/{}", resource.plural);
-        let (one, query) = (format!("{path}/{}", percent::component(&self.key.name)), &context.query);
-        let manager = query.first("fieldManager").map_or_else(|| context.user_agent_manager(), Into::into);
+        let (one, query) = (
+            format!("{path}/{}", percent::component(&self.key.name)),
+            &context.query,
+        );
+        let manager = query
+            .first("fieldManager")
+            .map_or_else(|| context.user_agent_manager(), Into::into);
         let validation = query.first("fieldValidation").unwrap_or("Warn");
         let options = format!(
             "fieldManager={}&fieldValidation={}",
@@ -295,9 +368,11 @@ impl ResolvedItem {
             percent::component(validation)
         );
         let (method, uri, body) = match self.item {
-            TransactionItem::Apply(_) => {
-                (Method::PATCH, format!("{one}?{options}&force={}", query.flag("force")), object.clone())
-            }
+            TransactionItem::Apply(_) => (
+                Method::PATCH,
+                format!("{one}?{options}&force={}", query.flag("force")),
+                object.clone(),
+            ),
             TransactionItem::Create(_) => (Method::POST, format!("{path}?{options}"), object.clone()),
             TransactionItem::Update(_) => (Method::PUT, format!("{one}?{options}"), object.clone()),
             TransactionItem::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.clone()),
@@ -313,12 +388,26 @@ impl ResolvedItem {
                 )
             }
         };
-        let media = if method == Method::PATCH { "application/apply-patch+yaml" } else { "application/json" };
-        let agent = context.headers.get(USER_AGENT).cloned().unwrap_or(HeaderValue::from_static("unknown"));
-        let request =
-            Request::builder().method(method).uri(uri).header(CONTENT_TYPE, media).header(ACCEPT, METADATA);
+        let media = if method == Method::PATCH {
+            "application/apply-patch+yaml"
+        } else {
+            "application/json"
+        };
+        let agent = context
+            .headers
+            .get(USER_AGENT)
+            .cloned()
+            .unwrap_or(HeaderValue::from_static("unknown"));
+        let request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(CONTENT_TYPE, media)
+            .header(ACCEPT, METADATA);
         // The audit events of all items have the id of the transaction's own.
-        request.header(USER_AGENT, agent).header("audit-id", &context.audit_id).body(body.into())
+        request
+            .header(USER_AGENT, agent)
+            .header("audit-id", &context.audit_id)
+            .body(body.into())
     }
 }
 

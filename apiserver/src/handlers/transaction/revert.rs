@@ -36,10 +36,20 @@ struct RevertPlan {
 pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 1;
     loop {
-        let RevertPlan { object, from, to, fields, warnings, parts } = history::read(context, find).await?;
+        let RevertPlan {
+            object,
+            from,
+            to,
+            fields,
+            warnings,
+            parts,
+        } = history::read(context, find).await?;
         match commit(
             context,
-            vec![GeneratedItem { item: TransactionItem::Update(object), links: Vec::new() }],
+            vec![GeneratedItem {
+                item: TransactionItem::Update(object),
+                links: Vec::new(),
+            }],
         )
         .await
         {
@@ -75,14 +85,23 @@ pub(super) fn addressed(context: &RequestContext) -> ApiResult<(&ServedKind, Key
 fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RevertPlan> {
     let ((kind, key), codec) = (addressed(context)?, &context.server.codec);
     let get = RequestAttributes::resource("get", &kind.resource.group, &kind.resource.plural);
-    let reach = ReadableRevisions::of(context, reader, &get.in_namespace(&key.namespace).named(&key.name))?;
+    let reach = ReadableRevisions::of(
+        context,
+        reader,
+        &get.in_namespace(&key.namespace).named(&key.name),
+    )?;
     let to = HistoryPoint::of(context, "to")?;
     let to = to.ok_or_else(|| ApiError::BadRequest("a revert needs the parameter to".into()))?;
     let refusal = |why: &str| ApiError::conflict(&kind.group_resource, &key.name, why);
     let from = reader.now().revision();
-    let entry = reader.now().get(&key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    let entry = reader
+        .now()
+        .get(&key)
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
     if codec.deleted(&entry.object)?.is_some() {
-        return Err(refusal("it is being deleted; undelete it after the deletion has ended"));
+        return Err(refusal(
+            "it is being deleted; undelete it after the deletion has ended",
+        ));
     }
     let present = codec.stored_tree(&entry.object)?;
     let mut version = |moment| -> ApiResult<(View, Tree)> {
@@ -93,7 +112,10 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
     };
     if let Some(moment) = HistoryPoint::of(context, "from")? {
         let previewed = restoration::continued(&key.resource, &present, &version(moment)?.1);
-        if !history::changed_fields(context, kind, &present, &previewed)?.listed.is_empty() {
+        if !history::changed_fields(context, kind, &present, &previewed)?
+            .listed
+            .is_empty()
+        {
             return Err(refusal("it has changed since the preview; repeat the preview"));
         }
     }
@@ -114,11 +136,27 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
     // The plan stays in memory while its update waits.
     let TreeSize { values, bytes, .. } = TreeSize::of(&object);
     context.spend(values * size_of::<Tree>() + bytes + fields.weight)?;
-    tree::set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
+    tree::set(
+        &mut object,
+        "metadata.resourceVersion",
+        entry.revision.to_string(),
+    );
     let (to, replaces) = (then.revision(), (!fields.listed.is_empty()).then_some(from));
     let (mut parts, of_images) =
         sources::images_of(context, reader, (&key, &object), (RestoreCommand::Revert, to))?;
     parts.insert(0, sources::objects_part(reader, to, replaces)?);
-    let warnings = plan.warnings.iter().map(ToString::to_string).chain(of_images).collect();
-    Ok(RevertPlan { object, from, to, fields, warnings, parts })
+    let warnings = plan
+        .warnings
+        .iter()
+        .map(ToString::to_string)
+        .chain(of_images)
+        .collect();
+    Ok(RevertPlan {
+        object,
+        from,
+        to,
+        fields,
+        warnings,
+        parts,
+    })
 }

@@ -26,13 +26,22 @@ pub(super) struct RestorationScope<'a> {
 impl RestorationScope<'_> {
     pub(super) fn plan(&self, context: &RequestContext, now: &View) -> ApiResult<RestorationPlan> {
         let open = |object: &StoredObject| {
-            context.spend(0).and_then(|()| context.server.codec.stored_tree(object)).ok()
+            context
+                .spend(0)
+                .and_then(|()| context.server.codec.stored_tree(object))
+                .ok()
         };
         let (kind, key) = self.named;
         let plan = restoration::plan(RestorationRequest {
             way: self.way,
-            now: StateAtRevision { view: now, open: &open },
-            then: StateAtRevision { view: self.then, open: &open },
+            now: StateAtRevision {
+                view: now,
+                open: &open,
+            },
+            then: StateAtRevision {
+                view: self.then,
+                open: &open,
+            },
             keys: self.keys,
             named: Some(key),
             is_last_state: self.is_last_state,
@@ -52,5 +61,8 @@ impl RestorationScope<'_> {
 /// Why the user may list a resource, which need not be served.
 pub(super) fn may_list(context: &RequestContext, resource: &str, namespace: &str) -> Option<GrantScope> {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-    reach::granted(context, &RequestAttributes::resource("list", group, plural).in_namespace(namespace))
+    reach::granted(
+        context,
+        &RequestAttributes::resource("list", group, plural).in_namespace(namespace),
+    )
 }

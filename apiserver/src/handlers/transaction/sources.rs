@@ -46,11 +46,22 @@ impl ImagesAtRevision<'_> {
         if self.used.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Vec::new());
         }
-        let scope = HistoryScope { resource: CONFIG_MAPS, namespace: Some(SYSTEM), name: None };
-        let earlier = reader.view_at(&[scope], self.revision).map_err(unreadable)?.unwrap_or_default();
+        let scope = HistoryScope {
+            resource: CONFIG_MAPS,
+            namespace: Some(SYSTEM),
+            name: None,
+        };
+        let earlier = reader
+            .view_at(&[scope], self.revision)
+            .map_err(unreadable)?
+            .unwrap_or_default();
         let now = self.records(context, reader.now())?;
         // An image that was pushed after the revision comes back with its namespace too.
-        let mut then = if self.used.is_none() { now.clone() } else { BTreeMap::new() };
+        let mut then = if self.used.is_none() {
+            now.clone()
+        } else {
+            BTreeMap::new()
+        };
         then.extend(self.records(context, &earlier)?);
         then.retain(|_, record| self.used.as_ref().is_none_or(|used| record.is_among(used)));
         let described = |(key, then): (&Key, &PushedImageRecord)| {
@@ -66,12 +77,21 @@ impl ImagesAtRevision<'_> {
         let push =
             RequestAttributes::resource("create", images::GROUP, "images").in_namespace(self.namespace);
         let is_whole = self.used.is_none() && reach::granted(context, &push).is_some();
-        let scope =
-            if is_whole { restore_plan::RestoreScope::Whole } else { restore_plan::RestoreScope::Object };
-        let inventory =
-            RestoreInventory { images: then.iter().map(described).collect(), ..RestoreInventory::default() };
+        let scope = if is_whole {
+            restore_plan::RestoreScope::Whole
+        } else {
+            restore_plan::RestoreScope::Object
+        };
+        let inventory = RestoreInventory {
+            images: then.iter().map(described).collect(),
+            ..RestoreInventory::default()
+        };
         let plan = restore_plan::plan(
-            &RestoreRequest { command, scope, moment: RestorePoint::default() },
+            &RestoreRequest {
+                command,
+                scope,
+                moment: RestorePoint::default(),
+            },
             &inventory,
         );
         Ok(then.into_keys().zip(plan.images).collect())
@@ -100,14 +120,28 @@ pub(super) fn images_of(
     (command, revision): (RestoreCommand, Revision),
 ) -> ApiResult<(Vec<RestoreReportRow>, Vec<String>)> {
     let namespace = &*key.namespace;
-    let Some(uid) = reader.now().find("namespaces", "", namespace).map(|entry| entry.object.uid.clone())
+    let Some(uid) = reader
+        .now()
+        .find("namespaces", "", namespace)
+        .map(|entry| entry.object.uid.clone())
     else {
         return Ok(Default::default());
     };
-    let images = ImagesAtRevision { namespace, uid: &uid, revision, used: Some(images::named_in(object)) };
+    let images = ImagesAtRevision {
+        namespace,
+        uid: &uid,
+        revision,
+        used: Some(images::named_in(object)),
+    };
     let chosen = images.choose(context, reader, command)?;
-    let warnings = chosen.iter().filter_map(|(_, image)| image.warning(namespace, revision.0)).collect();
-    Ok((chosen.iter().map(|(_, image)| image.part(namespace)).collect(), warnings))
+    let warnings = chosen
+        .iter()
+        .filter_map(|(_, image)| image.warning(namespace, revision.0))
+        .collect();
+    Ok((
+        chosen.iter().map(|(_, image)| image.part(namespace)).collect(),
+        warnings,
+    ))
 }
 
 /// Gives a record to the namespace of the same transaction, so that no pod asks a registry for its name.
@@ -125,7 +159,10 @@ pub(super) fn image_item(
         }
         None => TransactionItem::Create(map),
     };
-    GeneratedItem { item, links: vec![ItemLink::Namespace(namespace.clone())] }
+    GeneratedItem {
+        item,
+        links: vec![ItemLink::Namespace(namespace.clone())],
+    }
 }
 
 /// The data of an undeleted claim that gets this volume. `None` if that is no built-in one.
@@ -135,15 +172,24 @@ pub(super) fn data_of(
     claim: &Key,
     volume: &Tree,
 ) -> Option<DataChoice> {
-    let (name, lineage) =
-        (VolumeName::new(tree::str_at(volume, "metadata.name")), DatasetLineage::of(volume)?);
+    let (name, lineage) = (
+        VolumeName::new(tree::str_at(volume, "metadata.name")),
+        DatasetLineage::of(volume)?,
+    );
     let node_of = |host: &str| {
         let mut nodes = now.list("nodes", None, None);
         let node = nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?;
         context.server.codec.stored_tree(&node.object).ok()
     };
     let (claim, present) = (claim.name.to_string(), CurrentVolume::Deleted(lineage));
-    let states = VolumeStates { claim, name, then: None, present, held: Vec::new(), backups: None };
+    let states = VolumeStates {
+        claim,
+        name,
+        then: None,
+        present,
+        held: Vec::new(),
+        backups: None,
+    };
     let inventory = RestoreInventory {
         volumes: vec![vec![states.with_kept_copies(&node_of)]],
         ..RestoreInventory::default()

@@ -64,7 +64,15 @@ struct RestoreSet {
 pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 0;
     loop {
-        let RestoreSet { revision, objects, volumes, warnings, parts, continues, .. } = read(context).await?;
+        let RestoreSet {
+            revision,
+            objects,
+            volumes,
+            warnings,
+            parts,
+            continues,
+            ..
+        } = read(context).await?;
         let continuing = continues.then(|| reach::continuing(context, revision));
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
@@ -78,7 +86,9 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
         let now = linearizable(context).await?;
         attempts += 1;
         if attempts == ATTEMPTS_MAX
-            || volumes.iter().all(|(key, read)| now.entry(key).map(|entry| entry.revision) == *read)
+            || volumes
+                .iter()
+                .all(|(key, read)| now.entry(key).map(|entry| entry.revision) == *read)
         {
             return Err(error);
         }
@@ -106,8 +116,11 @@ async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
 fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RestoreSet> {
     let (kind, key) = super::revert::addressed(context)?;
     let (resource, namespace, name) = (&*key.resource, &*key.namespace, &*key.name);
-    let reach =
-        ReadableRevisions::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
+    let reach = ReadableRevisions::of(
+        context,
+        reader,
+        &permission("get", kind).in_namespace(namespace).named(name),
+    )?;
     let missing = || ApiError::not_found(&kind.group_resource, name);
     let at = HistoryPoint::of(context, "at")?;
     let is_repeated = is_repeated(context, reader, (kind, &key), at)?;
@@ -116,13 +129,25 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Resto
         Some(moment) => history::revision_of(reader, resource, moment)?,
         None => before_deletion(context, reader, &reach, &key)?.ok_or_else(missing)?,
     };
-    let contents =
-        if resource == "namespaces" { resources(context, reader, name, revision)? } else { Vec::new() };
-    let within = contents.iter().map(|resource| HistoryScope { resource, namespace: Some(name), name: None });
+    let contents = if resource == "namespaces" {
+        resources(context, reader, name, revision)?
+    } else {
+        Vec::new()
+    };
+    let within = contents.iter().map(|resource| HistoryScope {
+        resource,
+        namespace: Some(name),
+        name: None,
+    });
     let scopes: Vec<HistoryScope<'_>> = within.chain([HistoryScope::of(&key)]).collect();
-    let view =
-        reader.view_at(&scopes, revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, resource))?;
-    let main = view.entry(&key).filter(|_| reach.covers(view.revision())).ok_or_else(missing)?;
+    let view = reader
+        .view_at(&scopes, revision)
+        .map_err(unreadable)?
+        .ok_or_else(|| too_old(reader, resource))?;
+    let main = view
+        .entry(&key)
+        .filter(|_| reach.covers(view.revision()))
+        .ok_or_else(missing)?;
     // The beginning of its deletion is lost, and with it the contents that had gone by then.
     if resource == "namespaces"
         && view.revision() < reader.oldest().revision
@@ -138,7 +163,11 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Resto
         volumes: Vec::new(),
         warnings: Vec::new(),
         parts: Vec::new(),
-        at: if let Some(HistoryPoint::Time(time)) = at { Some(time) } else { None },
+        at: if let Some(HistoryPoint::Time(time)) = at {
+            Some(time)
+        } else {
+            None
+        },
         continues: false,
         is_at_home: ![CLAIMS, SETS].contains(&resource)
             || ReadableRevisions::in_namespace(context, reader, namespace)?.covers(view.revision()),
@@ -166,7 +195,9 @@ fn is_repeated(
     (kind, key): (&ServedKind, &Key),
     at: Option<HistoryPoint>,
 ) -> ApiResult<bool> {
-    let Some(entry) = reader.now().get(key) else { return Ok(false) };
+    let Some(entry) = reader.now().get(key) else {
+        return Ok(false);
+    };
     let (resource, name) = (kind.group_resource.clone(), key.name.to_string());
     if context.server.codec.deleted(&entry.object)?.is_some() {
         return Err(ApiError::BeingDeleted { resource, name });
@@ -206,10 +237,18 @@ fn before_deletion(
             return Ok(false);
         };
         (found, written) = (Some(record.clone()), Some(previous.revision));
-        Ok(context.server.codec.deleted(&previous.object).map_err(std::io::Error::other)?.is_some())
+        Ok(context
+            .server
+            .codec
+            .deleted(&previous.object)
+            .map_err(std::io::Error::other)?
+            .is_some())
     };
     reader.changes_of(key, &mut visit).map_err(unreadable)?;
-    found.map(|record| reader.before_transaction(&record)).transpose().map_err(unreadable)
+    found
+        .map(|record| reader.before_transaction(&record))
+        .transpose()
+        .map_err(unreadable)
 }
 
 /// The kinds in a namespace, in the order of their creation. Quotas come last, because they have no usage yet.
@@ -222,9 +261,19 @@ fn contents(context: &RequestContext) -> Vec<&ServedKind> {
             && (kind.is_storage_version() || kind.translation.is_none())
             && !FLEETING.contains(&&*kind.stored_as)
     };
-    let mut kinds: Vec<&ServedKind> =
-        context.catalog.kinds().iter().map(|kind| &**kind).filter(is_wanted).collect();
-    kinds.sort_by_key(|kind| (&*kind.stored_as == "resourcequotas", !FIRST.contains(&&*kind.stored_as)));
+    let mut kinds: Vec<&ServedKind> = context
+        .catalog
+        .kinds()
+        .iter()
+        .map(|kind| &**kind)
+        .filter(is_wanted)
+        .collect();
+    kinds.sort_by_key(|kind| {
+        (
+            &*kind.stored_as == "resourcequotas",
+            !FIRST.contains(&&*kind.stored_as),
+        )
+    });
     kinds
 }
 
@@ -236,17 +285,30 @@ fn resources(
     namespace: &str,
     revision: Revision,
 ) -> ApiResult<Vec<Arc<str>>> {
-    let mut resources: Vec<Arc<str>> = contents(context).iter().map(|kind| kind.stored_as.clone()).collect();
+    let mut resources: Vec<Arc<str>> = contents(context)
+        .iter()
+        .map(|kind| kind.stored_as.clone())
+        .collect();
     let may_see = |resource: &str| may_list(context, resource, namespace) == Some(GrantScope::Cluster);
     if !may_see(DEFINITIONS) {
         return Ok(resources);
     }
-    let scope = HistoryScope { resource: DEFINITIONS, namespace: None, name: None };
-    let then = reader.view_at(&[scope], revision).map_err(unreadable)?.unwrap_or_default();
+    let scope = HistoryScope {
+        resource: DEFINITIONS,
+        namespace: None,
+        name: None,
+    };
+    let then = reader
+        .view_at(&[scope], revision)
+        .map_err(unreadable)?
+        .unwrap_or_default();
     let known: BTreeSet<Arc<str>> = resources.iter().cloned().collect();
     for Entry { object, .. } in then.list(DEFINITIONS, None, None).map(Arc::as_ref) {
         let (name, present) = (&object.key.name, reader.now().entry(&object.key));
-        let is_global = context.catalog.stored_as(name).is_some_and(|kind| !kind.resource.namespaced);
+        let is_global = context
+            .catalog
+            .stored_as(name)
+            .is_some_and(|kind| !kind.resource.namespaced);
         let was_global = is_global && present.is_some_and(|present| present.object.uid == object.uid);
         resources.extend((!known.contains(name) && !was_global && may_see(name)).then(|| name.clone()));
     }
@@ -276,7 +338,9 @@ impl RestoreSet {
         let exists = reader.now().find("namespaces", "", namespace).is_some();
         if !self.continues && !exists {
             let why = "that needs the permission to list every resource in all namespaces";
-            self.warnings.push(format!("namespaces/{namespace} comes back without its history: {why}"));
+            self.warnings.push(format!(
+                "namespaces/{namespace} comes back without its history: {why}"
+            ));
         }
         for resource in resources {
             for (at, entry) in view.list(resource, Some(namespace), None).enumerate() {
@@ -312,14 +376,19 @@ impl RestoreSet {
         reader: &mut HistoryReader,
         main: &Entry,
     ) -> ApiResult<()> {
-        self.parts.insert(0, sources::objects_part(reader, self.revision, None)?);
+        self.parts
+            .insert(0, sources::objects_part(reader, self.revision, None)?);
         let key = &main.object.key;
         if &*key.resource == "namespaces" {
             return self.add_images(context, reader, main);
         }
         let object = context.server.codec.stored_tree(&main.object)?;
-        let (parts, warnings) =
-            sources::images_of(context, reader, (key, &object), (RestoreCommand::Undelete, self.revision))?;
+        let (parts, warnings) = sources::images_of(
+            context,
+            reader,
+            (key, &object),
+            (RestoreCommand::Undelete, self.revision),
+        )?;
         self.parts.extend(parts);
         self.warnings.extend(warnings);
         Ok(())
@@ -334,7 +403,12 @@ impl RestoreSet {
     ) -> ApiResult<()> {
         let (StoredObject { key, uid, .. }, revision) = (&namespace.object, self.revision);
         let (images, exists) = (
-            ImagesAtRevision { namespace: &key.name, uid, revision, used: None },
+            ImagesAtRevision {
+                namespace: &key.name,
+                uid,
+                revision,
+                used: None,
+            },
             reader.now().entry(key).is_some(),
         );
         for (own, image) in images.choose(context, reader, RestoreCommand::Undelete)? {
@@ -342,7 +416,8 @@ impl RestoreSet {
             self.warnings.extend(image.warning(&key.name, revision.0));
             let present = reader.now().entry(&own).map(|entry| entry.revision);
             if let Some(record) = image.record.filter(|_| !exists || present.is_none()) {
-                self.objects.push(sources::image_item(&own, &record, present, key));
+                self.objects
+                    .push(sources::image_item(&own, &record, present, key));
                 self.volumes.push((own, present));
             }
         }
@@ -370,11 +445,27 @@ impl RestoreSet {
         reader: &mut HistoryReader,
         set: &Entry,
     ) -> ApiResult<()> {
-        let (Key { namespace, name: set_name, .. }, codec) = (&set.object.key, &context.server.codec);
-        let Some(kind) = context.catalog.stored_as(CLAIMS) else { return Ok(()) };
-        let scope = HistoryScope { resource: CLAIMS, namespace: Some(namespace), name: None };
+        let (
+            Key {
+                namespace,
+                name: set_name,
+                ..
+            },
+            codec,
+        ) = (&set.object.key, &context.server.codec);
+        let Some(kind) = context.catalog.stored_as(CLAIMS) else {
+            return Ok(());
+        };
+        let scope = HistoryScope {
+            resource: CLAIMS,
+            namespace: Some(namespace),
+            name: None,
+        };
         let view = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
-        let (view, set) = (view.ok_or_else(|| too_old(reader, CLAIMS))?, codec.stored_tree(&set.object)?);
+        let (view, set) = (
+            view.ok_or_else(|| too_old(reader, CLAIMS))?,
+            codec.stored_tree(&set.object)?,
+        );
         for entry in view.list(CLAIMS, Some(namespace), None) {
             let name = &*entry.object.key.name;
             if !restoration::is_claim_of(&set, name) || codec.deleted(&entry.object)?.is_some() {
@@ -389,8 +480,12 @@ impl RestoreSet {
                 }
                 continue;
             }
-            let may =
-                |verb| reach::granted(context, &permission(verb, kind).in_namespace(namespace).named(name));
+            let may = |verb| {
+                reach::granted(
+                    context,
+                    &permission(verb, kind).in_namespace(namespace).named(name),
+                )
+            };
             match may("get").filter(|_| may("create").is_some()) {
                 Some(basis) if basis == GrantScope::Cluster || self.is_at_home => self.select(context, entry)?,
                 _ => self.warnings.push(format!(
@@ -410,16 +505,29 @@ impl RestoreSet {
         is_last_state: bool,
     ) -> ApiResult<()> {
         let selected = std::mem::take(&mut self.selected);
-        let versions: BTreeMap<Key, Option<Arc<Entry>>> =
-            selected.iter().map(|entry| (entry.object.key.clone(), Some(entry.clone()))).collect();
-        let (then, keys) =
-            (View::default().rewritten(self.revision, &versions), versions.into_keys().collect());
-        let selection =
-            RestorationScope { way: RestoreMode::Undelete, named, keys: &keys, then: &then, is_last_state };
+        let versions: BTreeMap<Key, Option<Arc<Entry>>> = selected
+            .iter()
+            .map(|entry| (entry.object.key.clone(), Some(entry.clone())))
+            .collect();
+        let (then, keys) = (
+            View::default().rewritten(self.revision, &versions),
+            versions.into_keys().collect(),
+        );
+        let selection = RestorationScope {
+            way: RestoreMode::Undelete,
+            named,
+            keys: &keys,
+            then: &then,
+            is_last_state,
+        };
         let mut plan = selection.plan(context, reader.now())?;
-        self.warnings.extend(plan.warnings.iter().map(ToString::to_string));
-        let returning =
-            Vec::from_iter(selected.iter().filter(|it| plan.decisions.contains_key(&it.object.key)));
+        self.warnings
+            .extend(plan.warnings.iter().map(ToString::to_string));
+        let returning = Vec::from_iter(
+            selected
+                .iter()
+                .filter(|it| plan.decisions.contains_key(&it.object.key)),
+        );
         let uids: BTreeSet<&str> = returning.iter().map(|entry| &*entry.object.uid).collect();
         for entry in owners_first(&returning) {
             let Some(ObjectDecision::Write(object)) = plan.decisions.remove(&entry.object.key) else {
@@ -461,14 +569,22 @@ impl RestoreSet {
                         .as_ref()
                         .and_then(|data| data.later_than(self.at?, key.namespace.as_ref(), &key.name)),
                 );
-                self.parts.extend(renewed.data.map(|data| data.part(&key.namespace, &key.name, None)));
+                self.parts.extend(
+                    renewed
+                        .data
+                        .map(|data| data.part(&key.namespace, &key.name, None)),
+                );
                 volume = renewed.volume;
             }
             _ => {}
         }
-        self.warnings.extend(warnings.iter().map(|text| format!("{} {text}", shown(key))));
+        self.warnings
+            .extend(warnings.iter().map(|text| format!("{} {text}", shown(key))));
         self.keys.insert(entry.object.uid.to_string(), key.clone());
-        self.objects.push(GeneratedItem { item: TransactionItem::Create(object), links });
+        self.objects.push(GeneratedItem {
+            item: TransactionItem::Create(object),
+            links,
+        });
         self.objects.extend(volume);
         Ok(())
     }
@@ -492,16 +608,22 @@ impl RestoreSet {
         if owners.len() < before {
             warnings.push("comes back without its owners that depend on it".to_owned());
         }
-        let link =
-            |(at, owner)| Some(ItemLink::Owner(at, self.keys.get(tree::str_at(owner, "uid"))?.clone()));
+        let link = |(at, owner)| {
+            Some(ItemLink::Owner(
+                at,
+                self.keys.get(tree::str_at(owner, "uid"))?.clone(),
+            ))
+        };
         owners.iter().enumerate().filter_map(link).collect()
     }
 }
 
 /// The entries in their order, except that an owner comes before its first dependent.
 fn owners_first<'a>(entries: &[&'a Arc<Entry>]) -> Vec<&'a Entry> {
-    let mut open: BTreeMap<&str, &Entry> =
-        entries.iter().map(|entry| (&*entry.object.uid, &***entry)).collect();
+    let mut open: BTreeMap<&str, &Entry> = entries
+        .iter()
+        .map(|entry| (&*entry.object.uid, &***entry))
+        .collect();
     let mut ordered = Vec::new();
     for entry in entries {
         let mut path = Vec::from_iter(open.remove(&*entry.object.uid));

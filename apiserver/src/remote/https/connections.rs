@@ -52,7 +52,12 @@ struct IdleConnection {
 
 impl HttpsPool {
     pub(super) fn new(connector: TlsConnector) -> Self {
-        Self { connector, server_name: None, route: EgressRoute::Direct, idle: None }
+        Self {
+            connector,
+            server_name: None,
+            route: EgressRoute::Direct,
+            idle: None,
+        }
     }
 
     pub(super) fn keep_idle(&mut self) {
@@ -66,7 +71,11 @@ impl HttpsPool {
     ) -> Result<Response<Incoming>, HttpsError> {
         let (sender, answer) = self.exchange(&destination, request).await?;
         // It is not ready for another request before the body has ended.
-        self.keep(IdleConnection { destination, sender, since: Instant::now() });
+        self.keep(IdleConnection {
+            destination,
+            sender,
+            since: Instant::now(),
+        });
         Ok(answer)
     }
 
@@ -77,7 +86,10 @@ impl HttpsPool {
         request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
     ) -> Result<Response<Incoming>, HttpsError> {
         let mut sender = handshake(self.connect(destination).await?).await?;
-        sender.send_request(request).await.map_err(|error| unanswered(&error))
+        sender
+            .send_request(request)
+            .await
+            .map_err(|error| unanswered(&error))
     }
 
     /// The server may close an open connection at any time. As in Go, the next one is then used if nothing was sent, or if the
@@ -98,15 +110,23 @@ impl HttpsPool {
             }
         }
         let mut sender = handshake(self.connect(destination).await?).await?;
-        let answer = sender.send_request(request).await.map_err(|error| unanswered(&error))?;
+        let answer = sender
+            .send_request(request)
+            .await
+            .map_err(|error| unanswered(&error))?;
         Ok((sender, answer))
     }
 
     async fn connect(&self, destination: &DialTarget) -> Result<Box<dyn EgressStream>, HttpsError> {
         let (host, port) = &destination.address;
         let stream = self.route.connect(host, *port).await.map_err(HttpsError::Dial)?;
-        let Some(host) = &destination.secured_host else { return Ok(stream) };
-        let name = self.server_name.clone().map_or_else(|| ServerName::try_from(host.clone()), Ok);
+        let Some(host) = &destination.secured_host else {
+            return Ok(stream);
+        };
+        let name = self
+            .server_name
+            .clone()
+            .map_or_else(|| ServerName::try_from(host.clone()), Ok);
         let name = name.map_err(|error| failed(&error))?;
         let secured = self.connector.connect(name, stream).await;
         let secured = secured.map_err(|error| unsecured(&error))?;
@@ -117,7 +137,9 @@ impl HttpsPool {
     fn kept(&self, destination: &DialTarget) -> Option<HttpSender> {
         let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
-        let at = idle.iter().rposition(|one| one.destination == *destination && one.sender.is_ready())?;
+        let at = idle
+            .iter()
+            .rposition(|one| one.destination == *destination && one.sender.is_ready())?;
         Some(idle.remove(at).sender)
     }
 
@@ -144,18 +166,27 @@ where
 }
 
 fn is_lost(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof)
+    matches!(
+        error.kind(),
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
+    )
 }
 
 /// The error of a TLS handshake.
 fn unsecured(error: &std::io::Error) -> HttpsError {
     let text = connect_error(error);
-    if is_lost(error) { HttpsError::Lost(text) } else { HttpsError::Transport(text) }
+    if is_lost(error) {
+        HttpsError::Lost(text)
+    } else {
+        HttpsError::Transport(text)
+    }
 }
 
 /// The text of hyper's error lacks its cause.
 pub(super) fn unanswered(error: &hyper::Error) -> HttpsError {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<std::io::Error>());
     let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
     if cause.is_some_and(is_lost) || error.is_incomplete_message() || error.is_canceled() {
         HttpsError::Lost(text)
@@ -172,14 +203,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_ends_in_the_handshake_or_the_body_is_lost() {
-        assert!(matches!(unsecured(&ErrorKind::UnexpectedEof.into()), HttpsError::Lost(_)));
-        assert!(matches!(unsecured(&ErrorKind::InvalidData.into()), HttpsError::Transport(_)));
+        assert!(matches!(
+            unsecured(&ErrorKind::UnexpectedEof.into()),
+            HttpsError::Lost(_)
+        ));
+        assert!(matches!(
+            unsecured(&ErrorKind::InvalidData.into()),
+            HttpsError::Transport(_)
+        ));
         let (near, mut far) = tokio::io::duplex(1024);
         let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
         tokio::spawn(connection);
         let answering = async {
             far.read_u8().await.unwrap();
-            far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut").await.unwrap();
+            far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut")
+                .await
+                .unwrap();
         };
         let (answer, ()) = tokio::join!(sender.send_request(Request::new(String::new())), answering);
         drop(far);
@@ -190,8 +229,10 @@ mod tests {
     /// The pools take a connection only while it is ready. It would otherwise give the surplus to the next user as a response.
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_unexpected_bytes_is_not_ready_again() {
-        let response =
-            format!("HTTP/1.1 200 OK\r\n{}content-length: 2\r\n\r\nok", "set-cookie: a\r\n".repeat(500));
+        let response = format!(
+            "HTTP/1.1 200 OK\r\n{}content-length: 2\r\n\r\nok",
+            "set-cookie: a\r\n".repeat(500)
+        );
         for (method, at_once, later, is_ready) in [
             ("GET", "", "", true),
             ("GET", "HTTP/1.1 200 OK\r\n\r\n", "", false),
@@ -203,9 +244,14 @@ mod tests {
             tokio::spawn(connection);
             let answering = async {
                 far.read_u8().await.unwrap();
-                far.write_all([&response, at_once].concat().as_bytes()).await.unwrap();
+                far.write_all([&response, at_once].concat().as_bytes())
+                    .await
+                    .unwrap();
             };
-            let request = http::Request::builder().method(method).body(String::new()).unwrap();
+            let request = http::Request::builder()
+                .method(method)
+                .body(String::new())
+                .unwrap();
             let (answer, ()) = tokio::join!(sender.send_request(request), answering);
             answer.unwrap().into_body().collect().await.unwrap();
             let _ = far.write_all(later.as_bytes()).await;

@@ -76,7 +76,10 @@ impl EgressRoute {
         let advice = |why: String| format!("{why}; to bypass it, add {host} to NO_PROXY");
         let proxy = match self {
             Self::Preferring(proxy, was_bypassed) if !is_direct(host, port) => {
-                return proxy.tunnel_or_direct(host, port, was_bypassed).await.map_err(advice);
+                return proxy
+                    .tunnel_or_direct(host, port, was_bypassed)
+                    .await
+                    .map_err(advice);
             }
             Self::Direct | Self::Preferring(..) => None,
             Self::ServerProxy => for_host(host, port),
@@ -84,7 +87,9 @@ impl EgressRoute {
         };
         match proxy {
             Some(proxy) => proxy.tunnel(host, port).await.map_err(advice),
-            None => Ok(Box::new(dial(host, port).await.map_err(|error| error.to_string())?)),
+            None => Ok(Box::new(
+                dial(host, port).await.map_err(|error| error.to_string())?,
+            )),
         }
     }
 }
@@ -113,7 +118,12 @@ impl std::str::FromStr for EgressProxy {
             _ => return Err("the URL must begin with http://, https:// or socks5://"),
         };
         let host = address.host().trim_matches(['[', ']']).to_owned();
-        Ok(Self { host, port: address.port_u16().unwrap_or(port), protocol, login })
+        Ok(Self {
+            host,
+            port: address.port_u16().unwrap_or(port),
+            protocol,
+            login,
+        })
     }
 }
 
@@ -204,7 +214,10 @@ impl EgressProxy {
         while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") && head.len() < HEAD_MAX {
             head.push(stream.read_u8().await?);
         }
-        let code = head.split(|byte| *byte == b' ').nth(1).and_then(|code| code.get(..3));
+        let code = head
+            .split(|byte| *byte == b' ')
+            .nth(1)
+            .and_then(|code| code.get(..3));
         match code.and_then(|code| http::StatusCode::from_bytes(code).ok()) {
             Some(code) if code.is_success() && head.len() < HEAD_MAX => Ok(stream),
             Some(code) => Err(io::Error::other(code.to_string())),
@@ -219,7 +232,11 @@ impl EgressProxy {
     ) -> BoxFuture<'static, io::Result<Box<dyn EgressStream>>> {
         let mut stream = Some(TokioIo::new(stream));
         let connected = tower::service_fn(move |_: http::Uri| {
-            std::future::ready(stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+            std::future::ready(
+                stream
+                    .take()
+                    .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)),
+            )
         });
         let mut socks = SocksV5::new(http::Uri::default(), connected);
         if let Some([user, password]) = &self.login {
@@ -254,11 +271,20 @@ mod tests {
 
     #[test]
     fn a_proxy_is_shown_without_its_login() {
-        let parsed = |text: &str| text.parse::<EgressProxy>().map(|proxy| (proxy.to_string(), proxy.login));
+        let parsed = |text: &str| {
+            text.parse::<EgressProxy>()
+                .map(|proxy| (proxy.to_string(), proxy.login))
+        };
         let login = Some([b"me".to_vec(), b"a@b+%".to_vec()]);
-        assert_eq!(parsed("http://me:a%40b+%@p.example:3128/a?b"), Ok(("p.example:3128".to_owned(), login)));
+        assert_eq!(
+            parsed("http://me:a%40b+%@p.example:3128/a?b"),
+            Ok(("p.example:3128".to_owned(), login))
+        );
         assert_eq!(parsed("[fd00::1]"), Ok(("[fd00::1]:80".to_owned(), None)));
-        assert_eq!(parsed("SOCKS5H://p.example"), Ok(("p.example:1080".to_owned(), None)));
+        assert_eq!(
+            parsed("SOCKS5H://p.example"),
+            Ok(("p.example:1080".to_owned(), None))
+        );
         for text in ["socks4://p.example", "http://", "http://p.example:x", "a b"] {
             assert!(parsed(text).is_err(), "{text}");
         }

@@ -106,11 +106,15 @@ async fn pass_on(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
     if request.method() != Method::CONNECT {
         return StatusCode::METHOD_NOT_ALLOWED;
     }
-    let Ok(agent) = TcpStream::connect(agent).await else { return StatusCode::BAD_GATEWAY };
+    let Ok(agent) = TcpStream::connect(agent).await else {
+        return StatusCode::BAD_GATEWAY;
+    };
     // This fails only if the agent has closed the connection, which the first read reports.
     let _ = agent.set_nodelay(true);
     tokio::spawn(async move {
-        let Ok(stream) = hyper::upgrade::on(request).await else { return };
+        let Ok(stream) = hyper::upgrade::on(request).await else {
+            return;
+        };
         listener::relay(TokioIo::new(stream), agent).await;
     });
     StatusCode::OK
@@ -130,11 +134,26 @@ impl AgentTunnels {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES * STREAMS_MAX)
             .max_send_buf_size(WINDOW_BYTES as usize);
-        let Ok((sender, connection)) = builder.handshake(tunnel).await else { return };
-        let (streams, replaced) = (Arc::new(Semaphore::new(STREAMS_MAX as usize)), CancellationToken::new());
-        let _registration = TunnelGuard { tunnels: self, node, streams: streams.clone() };
-        let earlier =
-            self.all().insert(node.to_owned(), AgentTunnel { sender, streams, replaced: replaced.clone() });
+        let Ok((sender, connection)) = builder.handshake(tunnel).await else {
+            return;
+        };
+        let (streams, replaced) = (
+            Arc::new(Semaphore::new(STREAMS_MAX as usize)),
+            CancellationToken::new(),
+        );
+        let _registration = TunnelGuard {
+            tunnels: self,
+            node,
+            streams: streams.clone(),
+        };
+        let earlier = self.all().insert(
+            node.to_owned(),
+            AgentTunnel {
+                sender,
+                streams,
+                replaced: replaced.clone(),
+            },
+        );
         if let Some(earlier) = earlier {
             earlier.replaced.cancel();
         }
@@ -150,19 +169,30 @@ impl AgentTunnels {
 
     /// Opens a stream to the agent of a node.
     pub(crate) async fn open(&self, node: &str) -> Result<Box<dyn AgentConnection>, TunnelStreamError> {
-        let AgentTunnel { mut sender, streams, .. } =
-            self.all().get(node).cloned().ok_or(TunnelStreamError::Absent)?;
+        let AgentTunnel {
+            mut sender, streams, ..
+        } = self.all().get(node).cloned().ok_or(TunnelStreamError::Absent)?;
         let permit = streams.try_acquire_owned().map_err(|_| TunnelStreamError::Full)?;
-        let request = Request::connect("agent:0").body(Empty::new()).expect("a constant is valid");
-        let answer = sender.send_request(request).await.map_err(|_| TunnelStreamError::Absent)?;
+        let request = Request::connect("agent:0")
+            .body(Empty::new())
+            .expect("a constant is valid");
+        let answer = sender
+            .send_request(request)
+            .await
+            .map_err(|_| TunnelStreamError::Absent)?;
         if answer.status() != StatusCode::OK {
             return Err(TunnelStreamError::Refused);
         }
-        let stream = hyper::upgrade::on(answer).await.map_err(|_| TunnelStreamError::Absent)?;
+        let stream = hyper::upgrade::on(answer)
+            .await
+            .map_err(|_| TunnelStreamError::Absent)?;
         // The closure only keeps the permit until the stream is dropped.
-        Ok(Box::new(InspectReader::new(TokioIo::new(stream), move |_: &[u8]| {
-            let _kept = &permit;
-        })))
+        Ok(Box::new(InspectReader::new(
+            TokioIo::new(stream),
+            move |_: &[u8]| {
+                let _kept = &permit;
+            },
+        )))
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<String, AgentTunnel>> {
@@ -173,7 +203,10 @@ impl AgentTunnels {
 impl Drop for TunnelGuard<'_> {
     fn drop(&mut self) {
         let mut all = self.tunnels.all();
-        if all.get(self.node).is_some_and(|tunnel| Arc::ptr_eq(&tunnel.streams, &self.streams)) {
+        if all
+            .get(self.node)
+            .is_some_and(|tunnel| Arc::ptr_eq(&tunnel.streams, &self.streams))
+        {
             all.remove(self.node);
         }
     }

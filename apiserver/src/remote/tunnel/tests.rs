@@ -61,11 +61,20 @@ async fn a_stream_leads_to_the_agent_whatever_it_asks_for() {
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
     let (mut sender, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
-    let request = Request::connect(other.to_string()).body(Empty::<Bytes>::new()).unwrap();
-    let stream = hyper::upgrade::on(sender.send_request(request).await.unwrap()).await.unwrap();
+    let request = Request::connect(other.to_string())
+        .body(Empty::<Bytes>::new())
+        .unwrap();
+    let stream = hyper::upgrade::on(sender.send_request(request).await.unwrap())
+        .await
+        .unwrap();
     assert_eq!(TokioIo::new(stream).read_u8().await.unwrap(), 1);
-    let request = Request::get(format!("http://{other}/")).body(Empty::new()).unwrap();
-    assert_eq!(sender.send_request(request).await.unwrap().status(), StatusCode::METHOD_NOT_ALLOWED);
+    let request = Request::get(format!("http://{other}/"))
+        .body(Empty::new())
+        .unwrap();
+    assert_eq!(
+        sender.send_request(request).await.unwrap().status(),
+        StatusCode::METHOD_NOT_ALLOWED
+    );
 }
 
 #[tokio::test]

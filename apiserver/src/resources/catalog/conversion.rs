@@ -35,13 +35,26 @@ impl ServedKind {
         storage: Option<Arc<ServedKind>>,
     ) -> Self {
         let prefix = prefix(&self.resource.kind, &self.api_version);
-        Self { translation: Some(WebhookConversion { translator, storage, prefix }), ..self }
+        Self {
+            translation: Some(WebhookConversion {
+                translator,
+                storage,
+                prefix,
+            }),
+            ..self
+        }
     }
 
     /// Whether a webhook has to convert a stored object before it can be read in this version.
     pub fn is_foreign(&self, object: &StoredObject) -> bool {
-        let Some(translation) = &self.translation else { return false };
-        let start = || object.bytes.read_part(0..translation.prefix.len().min(object.bytes.len()));
+        let Some(translation) = &self.translation else {
+            return false;
+        };
+        let start = || {
+            object
+                .bytes
+                .read_part(0..translation.prefix.len().min(object.bytes.len()))
+        };
         *object.version != *self.api_version && *start() != *translation.prefix.as_bytes()
     }
 
@@ -74,12 +87,16 @@ impl ConversionCache {
             return Some(from.in_version(to, object));
         }
         let mut known = self.known();
-        let found =
-            known.answers.iter().find(|(seen, version, _)| *version == to.api_version && seen == object);
+        let found = known
+            .answers
+            .iter()
+            .find(|(seen, version, _)| *version == to.api_version && seen == object);
         if let Some((_, _, answer)) = found {
             return Some(answer.clone());
         }
-        known.missing.push((object.clone(), to.api_version.as_str().into()));
+        known
+            .missing
+            .push((object.clone(), to.api_version.as_str().into()));
         None
     }
 
@@ -89,7 +106,9 @@ impl ConversionCache {
         kind: &ServedKind,
         mut calculate: impl FnMut() -> ApiResult<T>,
     ) -> ApiResult<T> {
-        let Some(translation) = &kind.translation else { return calculate() };
+        let Some(translation) = &kind.translation else {
+            return calculate();
+        };
         for _ in 0..RUNS_MAX {
             let missing = {
                 let outcome = calculate();
@@ -100,8 +119,13 @@ impl ConversionCache {
                 missing
             };
             for (object, version) in missing {
-                let answer = translation.translator.translate(vec![object.clone()], &version).await?;
-                let answers = answer.into_iter().map(|answer| (object.clone(), version.to_string(), answer));
+                let answer = translation
+                    .translator
+                    .translate(vec![object.clone()], &version)
+                    .await?;
+                let answers = answer
+                    .into_iter()
+                    .map(|answer| (object.clone(), version.to_string(), answer));
                 self.known().answers.extend(answers);
             }
         }
@@ -109,6 +133,9 @@ impl ConversionCache {
     }
 
     fn known(&self) -> MutexGuard<'_, Conversions> {
-        self.0.get_or_init(Arc::default).lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .get_or_init(Arc::default)
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -27,8 +27,10 @@ use std::sync::{Arc, Mutex};
 use subresources::{READ_WRITE, SUBRESOURCES};
 
 /// Resources that are served in several groups or versions, with the version in which they are stored.
-const SHARED: &[(&str, &str)] =
-    &[("events", "v1"), ("horizontalpodautoscalers.autoscaling", "autoscaling/v2")];
+const SHARED: &[(&str, &str)] = &[
+    ("events", "v1"),
+    ("horizontalpodautoscalers.autoscaling", "autoscaling/v2"),
+];
 
 /// Name of CustomResourceDefinitions in the store.
 pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -224,7 +226,9 @@ impl ServedKind {
 
     /// The fields behind the subresource `scale` of a custom resource.
     pub fn scale(&self) -> Option<&ScalePaths> {
-        self.custom.as_ref().and_then(|custom| custom.version().scale.as_ref())
+        self.custom
+            .as_ref()
+            .and_then(|custom| custom.version().scale.as_ref())
     }
 
     /// Whether this is the version in which objects are stored.
@@ -235,10 +239,14 @@ impl ServedKind {
     /// Whether this version stands for the stored objects in a walk over all served kinds: the storage version, or the
     /// first served one if the storage version is not served.
     pub fn represents_storage(&self) -> bool {
-        let Some(custom) = &self.custom else { return self.is_storage_version() };
+        let Some(custom) = &self.custom else {
+            return self.is_storage_version();
+        };
         let versions = &custom.definition.versions;
         let mut preferred = std::iter::once(&versions[custom.definition.storage]).chain(versions);
-        preferred.find(|version| version.served).is_some_and(|version| version.name == self.resource.version)
+        preferred
+            .find(|version| version.served)
+            .is_some_and(|version| version.name == self.resource.version)
     }
 
     /// Converts an object to another version of the same stored kind.
@@ -272,7 +280,12 @@ fn next_id() -> u32 {
 
 /// The version in which a shared resource is stored.
 fn shared_version(resource: &ResourceDescriptor) -> Option<Cow<'static, str>> {
-    let ResourceDescriptor { group, plural, stored_as, .. } = resource;
+    let ResourceDescriptor {
+        group,
+        plural,
+        stored_as,
+        ..
+    } = resource;
     let gated =
         || kinds::gates::gate_of(group, plural).map(|(_, version)| format!("{group}/{version}").into());
     SHARED
@@ -330,10 +343,21 @@ impl Catalog {
 
     /// The same catalog with the built-in kinds of these gates.
     pub fn with_gates(&self, gates: FeatureGates) -> Self {
-        let strategies = kinds::all().iter().copied().chain([&BindingsStrategy as &dyn Strategy]);
+        let strategies = kinds::all()
+            .iter()
+            .copied()
+            .chain([&BindingsStrategy as &dyn Strategy]);
         let served = |strategy: &'static dyn Strategy| {
-            let ResourceDescriptor { group, version, plural, .. } = strategy.resource();
-            let known = self.find(group, version, plural).filter(|known| known.custom.is_none()).cloned();
+            let ResourceDescriptor {
+                group,
+                version,
+                plural,
+                ..
+            } = strategy.resource();
+            let known = self
+                .find(group, version, plural)
+                .filter(|known| known.custom.is_none())
+                .cloned();
             gates
                 .serves(strategy.resource())
                 .then(|| known.or_else(|| ServedKind::built_in(strategy).map(Arc::new)))?
@@ -341,7 +365,10 @@ impl Catalog {
         let mut kinds: Vec<Arc<ServedKind>> = strategies.filter_map(served).collect();
         let built_in = kinds.len();
         for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
-            if kinds[..built_in].iter().all(|other| path(&other.resource) != path(&kind.resource)) {
+            if kinds[..built_in]
+                .iter()
+                .all(|other| path(&other.resource) != path(&kind.resource))
+            {
                 kinds.push(kind.clone());
             }
         }
@@ -350,13 +377,21 @@ impl Catalog {
 
     fn new(kinds: Vec<Arc<ServedKind>>, gates: FeatureGates) -> Self {
         let hasher = RandomState::default();
-        let mut index =
-            Vec::from_iter(kinds.iter().map(|kind| hasher.hash_one(path(&kind.resource))).zip(0..));
+        let mut index = Vec::from_iter(
+            kinds
+                .iter()
+                .map(|kind| hasher.hash_one(path(&kind.resource)))
+                .zip(0..),
+        );
         index.sort_unstable();
-        let groups: HashSet<(&str, &str)> =
-            kinds.iter().map(|kind| (kind.resource.group.as_str(), kind.resource.version.as_str())).collect();
-        let mut groups: Vec<(String, String)> =
-            groups.into_iter().map(|(group, version)| (group.to_owned(), version.to_owned())).collect();
+        let groups: HashSet<(&str, &str)> = kinds
+            .iter()
+            .map(|kind| (kind.resource.group.as_str(), kind.resource.version.as_str()))
+            .collect();
+        let mut groups: Vec<(String, String)> = groups
+            .into_iter()
+            .map(|(group, version)| (group.to_owned(), version.to_owned()))
+            .collect();
         groups.sort_by_key(|(group, version)| {
             (
                 Reverse(priorities(group, version).unwrap_or(CUSTOM).0),
@@ -365,7 +400,14 @@ impl Catalog {
                 version.clone(),
             )
         });
-        Self { gates, kinds, index, hasher, groups, documents: Mutex::default() }
+        Self {
+            gates,
+            kinds,
+            index,
+            hasher,
+            groups,
+            documents: Mutex::default(),
+        }
     }
 
     /// The same catalog with other custom resources. `changes` contains the new versions of each changed resource by its
@@ -386,29 +428,49 @@ impl Catalog {
         };
         let documents = self.documents.lock().expect("no panic while the lock is held");
         let documents = documents.iter().filter(|(name, _)| is_kept(name));
-        let documents = documents.map(|(name, document)| (name.clone(), document.clone())).collect();
-        let mut kinds: Vec<Arc<ServedKind>> =
-            self.kinds.iter().filter(|kind| !is_changed(kind)).cloned().collect();
+        let documents = documents
+            .map(|(name, document)| (name.clone(), document.clone()))
+            .collect();
+        let mut kinds: Vec<Arc<ServedKind>> = self
+            .kinds
+            .iter()
+            .filter(|kind| !is_changed(kind))
+            .cloned()
+            .collect();
         // A definition cannot replace a built-in resource.
         let is_free = |kind: &Arc<ServedKind>| {
-            let ResourceDescriptor { group, version, plural, .. } = &*kind.resource;
-            self.find(group, version, plural).is_none_or(|known| known.custom.is_some())
+            let ResourceDescriptor {
+                group,
+                version,
+                plural,
+                ..
+            } = &*kind.resource;
+            self.find(group, version, plural)
+                .is_none_or(|known| known.custom.is_some())
         };
         kinds.extend(changes.into_values().flatten().filter(is_free));
-        Self { documents: Mutex::new(documents), ..Self::new(kinds, self.gates) }
+        Self {
+            documents: Mutex::new(documents),
+            ..Self::new(kinds, self.gates)
+        }
     }
 
     /// The served resource at a path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ServedKind>> {
         let hash = self.hasher.hash_one((plural, group, version));
         let from = &self.index[self.index.partition_point(|(own, _)| *own < hash)..];
-        let mut same = from.iter().take_while(|(own, _)| *own == hash).map(|(_, at)| &self.kinds[*at]);
+        let mut same = from
+            .iter()
+            .take_while(|(own, _)| *own == hash)
+            .map(|(_, at)| &self.kinds[*at]);
         same.find(|kind| path(&kind.resource) == (plural, group, version))
     }
 
     /// The kind of an object, given its `apiVersion` and `kind`.
     pub fn of_object(&self, api_version: &str, kind: &str) -> Option<&Arc<ServedKind>> {
-        self.kinds.iter().find(|known| known.resource.kind == kind && known.api_version == api_version)
+        self.kinds
+            .iter()
+            .find(|known| known.resource.kind == kind && known.api_version == api_version)
     }
 
     /// The kind for a name in the store, in the stored version if that is served.
@@ -459,7 +521,9 @@ impl Catalog {
 
     /// Whether a group has built-in kinds.
     pub fn has_built_in_group(&self, group: &str) -> bool {
-        self.kinds.iter().any(|kind| kind.custom.is_none() && kind.resource.group == group)
+        self.kinds
+            .iter()
+            .any(|kind| kind.custom.is_none() && kind.resource.group == group)
     }
 
     /// A document about this catalog, which is kept as long as the catalog.

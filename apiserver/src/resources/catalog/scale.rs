@@ -15,7 +15,10 @@ impl ServedKind {
     /// The scale of an object of this kind.
     pub fn scale_of(&self, object: &Tree) -> Tree {
         if let Some(fields) = self.scale() {
-            let selector = fields.selector.as_deref().map_or("", |path| tree::str_at(object, path));
+            let selector = fields
+                .selector
+                .as_deref()
+                .map_or("", |path| tree::str_at(object, path));
             return scale::of_fields(object, &fields.replicas, &fields.status, selector);
         }
         scale::of(object, &kinds::apps::scale::selector(object))

@@ -47,7 +47,11 @@ struct ShardEntry<V> {
 impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
     /// An empty cache with a bound in bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let shard = || Shard { entries: HashMap::default(), order: VecDeque::new(), bytes: 0 };
+        let shard = || Shard {
+            entries: HashMap::default(),
+            order: VecDeque::new(),
+            bytes: 0,
+        };
         let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
         Self {
             shards,
@@ -74,21 +78,35 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
 
     fn shard(&self, revision: u64) -> MutexGuard<'_, Shard<K, V>> {
         let index = usize::try_from(revision % SHARDS).expect("below the number of shards");
-        self.shards[index].lock().expect("no panic while the lock is held")
+        self.shards[index]
+            .lock()
+            .expect("no panic while the lock is held")
     }
 }
 
 impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
     fn put(&mut self, key: K, value: V, bytes_max: usize) {
         self.bytes += value.weight() + OVERHEAD;
-        if let Some(replaced) = self.entries.insert(key, ShardEntry { value, used: false, is_recent: true }) {
+        if let Some(replaced) = self.entries.insert(
+            key,
+            ShardEntry {
+                value,
+                used: false,
+                is_recent: true,
+            },
+        ) {
             self.bytes -= replaced.value.weight() + OVERHEAD;
         } else {
             self.order.push_back(key);
         }
         while self.bytes > bytes_max {
-            let Some(oldest) = self.order.pop_front() else { return };
-            let entry = self.entries.get_mut(&oldest).expect("every key in order has an entry");
+            let Some(oldest) = self.order.pop_front() else {
+                return;
+            };
+            let entry = self
+                .entries
+                .get_mut(&oldest)
+                .expect("every key in order has an entry");
             if std::mem::take(&mut entry.used) {
                 self.order.push_back(oldest);
             } else {
@@ -99,9 +117,14 @@ impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
     }
 
     fn sweep(&mut self) {
-        self.entries.retain(|_, entry| std::mem::take(&mut entry.is_recent));
+        self.entries
+            .retain(|_, entry| std::mem::take(&mut entry.is_recent));
         self.order.retain(|key| self.entries.contains_key(key));
-        self.bytes = self.entries.values().map(|entry| entry.value.weight() + OVERHEAD).sum();
+        self.bytes = self
+            .entries
+            .values()
+            .map(|entry| entry.value.weight() + OVERHEAD)
+            .sum();
         self.entries.shrink_to_fit();
         self.order.shrink_to_fit();
     }
@@ -148,7 +171,10 @@ mod tests {
             get(&cache, 0, &mut made);
             cache.sweep();
             let shard = cache.shard(0);
-            assert_eq!((shard.entries.len(), shard.order.len(), shard.bytes), (2, 2, 2 * (1000 + OVERHEAD)));
+            assert_eq!(
+                (shard.entries.len(), shard.order.len(), shard.bytes),
+                (2, 2, 2 * (1000 + OVERHEAD))
+            );
         }
         assert_eq!(made, 100);
         cache.sweep();

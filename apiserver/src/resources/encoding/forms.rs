@@ -35,7 +35,11 @@ pub(crate) struct FormKey {
 
 impl FormKey {
     pub(crate) fn new(revision: u64, kind: &ServedKind, form: ObjectForm) -> Self {
-        Self { revision, kind: kind.id, form }
+        Self {
+            revision,
+            kind: kind.id,
+            form,
+        }
     }
 }
 

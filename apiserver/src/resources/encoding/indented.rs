@@ -43,7 +43,10 @@ fn members(json: &[u8]) -> serde_json::Result<BTreeMap<String, RawMember<'_>>> {
             return Ok((key, RawMember::Value(value)));
         }
         let items: Vec<&RawValue> = serde_json::from_str(value.get())?;
-        Ok((key, RawMember::Items(items.into_iter().map(RawMember::Value).collect())))
+        Ok((
+            key,
+            RawMember::Items(items.into_iter().map(RawMember::Value).collect()),
+        ))
     });
     split.collect()
 }
@@ -80,8 +83,14 @@ mod tests {
             json!({"items": {"a": 1}, "rows": [[1]], "a10": 1, "a9": 2}),
         ] {
             let text = tree.to_string();
-            assert_eq!(super::json(text.as_bytes()).unwrap(), serde_json::to_vec_pretty(&tree).unwrap());
-            assert_eq!(String::from_utf8(yaml(text.as_bytes()).unwrap()).unwrap(), yaml::encode(&tree));
+            assert_eq!(
+                super::json(text.as_bytes()).unwrap(),
+                serde_json::to_vec_pretty(&tree).unwrap()
+            );
+            assert_eq!(
+                String::from_utf8(yaml(text.as_bytes()).unwrap()).unwrap(),
+                yaml::encode(&tree)
+            );
         }
     }
 }

@@ -27,7 +27,11 @@ pub(crate) fn has_lengths(accepted: AcceptedMedia) -> bool {
 
 /// The size of an item in such a list.
 pub(crate) fn item_bytes(renderer: ObjectRenderer<'_>, entry: &Entry) -> ApiResult<usize> {
-    Ok(protobuf::field_length(renderer.item_message(ResponseContent::Entry(entry, entry.revision))?.len()))
+    Ok(protobuf::field_length(
+        renderer
+            .item_message(ResponseContent::Entry(entry, entry.revision))?
+            .len(),
+    ))
 }
 
 fn is_pretty(accepted: AcceptedMedia) -> bool {
@@ -46,12 +50,20 @@ impl ListLayout {
                 &meta.tree(),
                 items_bytes,
             )?;
-            return Ok(Self { head: Some(head), tail });
+            return Ok(Self {
+                head: Some(head),
+                tail,
+            });
         }
         let item = match accepted.format {
             MediaFormat::Yaml => format!("- {PLACEHOLDER}\n"),
             _ if is_pretty(accepted) => format!("\"{PLACEHOLDER}\""),
-            _ => return Ok(Self { head: Some(frame.head), tail: frame.tail.to_vec() }),
+            _ => {
+                return Ok(Self {
+                    head: Some(frame.head),
+                    tail: frame.tail.to_vec(),
+                });
+            }
         };
         let whole = render::finish(
             [&frame.head, format!("\"{PLACEHOLDER}\"").as_bytes(), frame.tail].concat(),
@@ -64,7 +76,10 @@ impl ListLayout {
             _ => whole.split_once(&item),
         };
         let (head, tail) = parts.expect("the list has its item");
-        Ok(Self { head: Some(head.into()), tail: tail.into() })
+        Ok(Self {
+            head: Some(head.into()),
+            tail: tail.into(),
+        })
     }
 
     pub(crate) fn write_item(

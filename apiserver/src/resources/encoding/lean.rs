@@ -14,7 +14,9 @@ const END: &[u8] = br#"}],"name":""#;
 /// Neither mark can be inside a string, where quotes are escaped. Before the member, the metadata has only strings, numbers, and maps
 /// and lists of strings. After the name, its only list is that of the owners, which contains none.
 pub(super) fn remove_managed_fields(text: &mut Vec<u8>, range: Range<usize>) {
-    let Some(start) = START.find(&text[range.clone()]).map(|found| range.start + found) else { return };
+    let Some(start) = START.find(&text[range.clone()]).map(|found| range.start + found) else {
+        return;
+    };
     let rest = &text[start..range.end];
     if let Some(bracket) = memchr::memrchr_iter(b']', rest).find(|at| rest[at - 1..].starts_with(END)) {
         text.drain(start..start + bracket + "],".len());
@@ -31,7 +33,10 @@ fn only_the_managed_fields_are_removed() {
         ("finalizers", json!(["managedFields", marks])),
         ("managedFields", json!([entry, entry])),
         ("namespace", json!("n")),
-        ("ownerReferences", json!([{"kind": marks, "name": marks}, {"name": "}]"}])),
+        (
+            "ownerReferences",
+            json!([{"kind": marks, "name": marks}, {"name": "}]"}]),
+        ),
     ];
     for choice in 0..1 << members.len() {
         let mut object =
@@ -42,7 +47,10 @@ fn only_the_managed_fields_are_removed() {
         let mut text = object.to_string().into_bytes();
         let end = text.len() - r#","spec":}"#.len() - object["spec"].to_string().len();
         remove_managed_fields(&mut text, 0..end);
-        object["metadata"].as_object_mut().expect("a map").remove("managedFields");
+        object["metadata"]
+            .as_object_mut()
+            .expect("a map")
+            .remove("managedFields");
         assert_eq!(String::from_utf8_lossy(&text), object.to_string());
     }
 }

@@ -46,8 +46,11 @@ pub struct AcceptedMedia {
 }
 
 /// Compact JSON, the fallback for errors.
-pub const PLAIN: AcceptedMedia =
-    AcceptedMedia { format: MediaFormat::Json, shape: ResponseShape::Full, pretty: false };
+pub const PLAIN: AcceptedMedia = AcceptedMedia {
+    format: MediaFormat::Json,
+    shape: ResponseShape::Full,
+    pretty: false,
+};
 
 /// Media types of objects, in the order of error messages.
 pub const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
@@ -70,7 +73,12 @@ pub struct OfferedMedia {
 
 impl OfferedMedia {
     /// The representations of a Status.
-    pub const STATUS: Self = Self { table: false, partial: false, partial_list: false, watch: false };
+    pub const STATUS: Self = Self {
+        table: false,
+        partial: false,
+        partial_list: false,
+        watch: false,
+    };
 }
 
 impl MediaFormat {
@@ -104,18 +112,24 @@ pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
     if accept.split(',').any(known) {
         return Ok(());
     }
-    let types = if listable { format!("{OBJECT_TYPES}, {STREAM_TYPES}") } else { OBJECT_TYPES.to_owned() };
+    let types = if listable {
+        format!("{OBJECT_TYPES}, {STREAM_TYPES}")
+    } else {
+        OBJECT_TYPES.to_owned()
+    };
     Err(ApiError::NoRepresentation(types))
 }
 
 /// The format that a header without parameters begins with, as those of most clients do. No other range then precedes it.
 fn first_format(accept: &str) -> Option<MediaFormat> {
-    [MediaFormat::Json, MediaFormat::Protobuf].into_iter().find(|format| {
-        let rest = accept.strip_prefix(format.media_type());
-        rest.is_some_and(|rest| {
-            rest.is_empty() || (rest.starts_with(',') && !rest.as_bytes().contains(&b';'))
+    [MediaFormat::Json, MediaFormat::Protobuf]
+        .into_iter()
+        .find(|format| {
+            let rest = accept.strip_prefix(format.media_type());
+            rest.is_some_and(|rest| {
+                rest.is_empty() || (rest.starts_with(',') && !rest.as_bytes().contains(&b';'))
+            })
         })
-    })
 }
 
 struct AcceptClause<'a> {
@@ -135,9 +149,16 @@ fn clauses(accept: &str) -> Vec<AcceptClause<'_>> {
                 .filter_map(|part| part.split_once('='))
                 .map(|(k, v)| (k.trim(), v.trim().trim_matches('"')))
                 .collect();
-            let quality =
-                parameters.iter().find(|(k, _)| *k == "q").and_then(|(_, v)| v.parse().ok()).unwrap_or(1.0);
-            Some(AcceptClause { media, quality, parameters })
+            let quality = parameters
+                .iter()
+                .find(|(k, _)| *k == "q")
+                .and_then(|(_, v)| v.parse().ok())
+                .unwrap_or(1.0);
+            Some(AcceptClause {
+                media,
+                quality,
+                parameters,
+            })
         })
         .collect();
     let specific = |clause: &AcceptClause<'_>| match clause.media {
@@ -145,7 +166,11 @@ fn clauses(accept: &str) -> Vec<AcceptClause<'_>> {
         media if media.ends_with("/*") => 1,
         _ => 2,
     };
-    list.sort_by(|a, b| b.quality.total_cmp(&a.quality).then_with(|| specific(b).cmp(&specific(a))));
+    list.sort_by(|a, b| {
+        b.quality
+            .total_cmp(&a.quality)
+            .then_with(|| specific(b).cmp(&specific(a)))
+    });
     list
 }
 
@@ -167,18 +192,22 @@ pub fn negotiate_custom(accept: &str, offer: OfferedMedia) -> ApiResult<Accepted
 }
 
 fn select(accept: &str, offer: OfferedMedia, allows: fn(&AcceptedMedia) -> bool) -> ApiResult<AcceptedMedia> {
-    if let Some(accepted) =
-        first_format(accept).map(|format| AcceptedMedia { format, ..PLAIN }).filter(allows)
+    if let Some(accepted) = first_format(accept)
+        .map(|format| AcceptedMedia { format, ..PLAIN })
+        .filter(allows)
     {
         return Ok(accepted);
     }
     if accept.trim().is_empty() {
         return Ok(PLAIN);
     }
-    clauses(accept).iter().find_map(|clause| accept_clause(clause, offer).filter(allows)).ok_or_else(|| {
-        let types = if offer.watch { STREAM_TYPES } else { OBJECT_TYPES };
-        ApiError::NotAcceptable(types.to_owned())
-    })
+    clauses(accept)
+        .iter()
+        .find_map(|clause| accept_clause(clause, offer).filter(allows))
+        .ok_or_else(|| {
+            let types = if offer.watch { STREAM_TYPES } else { OBJECT_TYPES };
+            ApiError::NotAcceptable(types.to_owned())
+        })
 }
 
 fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<AcceptedMedia> {
@@ -186,8 +215,13 @@ fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<Accep
         "*/*" | "application/*" => MediaFormat::Json,
         media => MediaFormat::from_media_type(media)?,
     };
-    let parameter =
-        |name: &str| clause.parameters.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| *value);
+    let parameter = |name: &str| {
+        clause
+            .parameters
+            .iter()
+            .find(|(key, _)| *key == name)
+            .map_or("", |(_, value)| *value)
+    };
     if offer.watch && format == MediaFormat::Yaml {
         return None;
     }
@@ -195,7 +229,11 @@ fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<Accep
     if matches!(shape, ResponseShape::Table(_)) && format == MediaFormat::Protobuf {
         return None;
     }
-    Some(AcceptedMedia { format, shape, pretty: parameter("pretty") == "1" })
+    Some(AcceptedMedia {
+        format,
+        shape,
+        pretty: parameter("pretty") == "1",
+    })
 }
 
 fn shape_of(kind: &str, group: &str, version: &str, offer: OfferedMedia) -> Option<ResponseShape> {
@@ -258,7 +296,12 @@ pub fn patch_type(content_type: &str) -> ApiResult<PatchType> {
 mod tests {
     use super::*;
 
-    const ALL: OfferedMedia = OfferedMedia { table: true, partial: true, partial_list: true, watch: false };
+    const ALL: OfferedMedia = OfferedMedia {
+        table: true,
+        partial: true,
+        partial_list: true,
+        watch: false,
+    };
 
     fn check(accept: &str, expect: &str) {
         let got = match negotiate(accept, ALL) {
@@ -284,11 +327,18 @@ mod tests {
             ",application/json",
         ];
         for first in [json, protobuf, "application/yaml", "*/*", "text/html"] {
-            for accept in ends.iter().flat_map(|one| ends.map(|other| format!("{first}{one}{other}"))) {
+            for accept in ends
+                .iter()
+                .flat_map(|one| ends.map(|other| format!("{first}{one}{other}")))
+            {
                 let read = |accept: &str| {
                     let offers = [ALL, OfferedMedia { watch: true, ..ALL }];
-                    let chosen = offers
-                        .map(|offer| (negotiate(accept, offer).ok(), negotiate_custom(accept, offer).ok()));
+                    let chosen = offers.map(|offer| {
+                        (
+                            negotiate(accept, offer).ok(),
+                            negotiate_custom(accept, offer).ok(),
+                        )
+                    });
                     (route_accepts(accept, false).is_ok(), chosen)
                 };
                 assert_eq!(read(&accept), read(&format!(" {accept}")), "{accept}");
@@ -299,11 +349,20 @@ mod tests {
     #[test]
     fn the_first_supported_media_range_is_used() {
         check("", "Json Full");
-        check("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", "Json Table(false)");
-        check("application/json;as=Foo;g=meta.k8s.io;v=v1,application/json", "Json Full");
+        check(
+            "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
+            "Json Table(false)",
+        );
+        check(
+            "application/json;as=Foo;g=meta.k8s.io;v=v1,application/json",
+            "Json Full",
+        );
         check("application/json;as=Table;g=meta.k8s.io;v=v9", "406");
         check("application/json;q=0.1,application/yaml", "Yaml Full");
-        check("application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1", "406");
+        check(
+            "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1",
+            "406",
+        );
         check("text/html,application/json;q=0.5", "Json Full");
     }
 }

@@ -65,8 +65,14 @@ pub(super) fn around_items(
     items_bytes: usize,
 ) -> ApiResult<(Vec<u8>, Vec<u8>)> {
     let (definition, word) = match shape {
-        ResponseShape::Full => (format!("{}List", kind.schema.name), format!("{}List", kind.resource.kind)),
-        _ => (format!("{META}.PartialObjectMetadataList"), "PartialObjectMetadataList".to_owned()),
+        ResponseShape::Full => (
+            format!("{}List", kind.schema.name),
+            format!("{}List", kind.resource.kind),
+        ),
+        _ => (
+            format!("{META}.PartialObjectMetadataList"),
+            "PartialObjectMetadataList".to_owned(),
+        ),
     };
     ProtobufEncoder::of(&definition).map_err(|_| no_message())?;
     let meta = protobuf::encode(&format!("{META}.ListMeta"), meta).map_err(|_| no_message())?;
@@ -82,8 +88,11 @@ pub(super) fn around_items(
 
 /// Encodes a Status, with envelope.
 pub fn status(tree: &Tree) -> Bytes {
-    enveloped(&format!("{META}.Status"), "v1", "Status", tree)
-        .unwrap_or_else(|_| serde_json::to_vec(tree).expect("serializing into memory does not fail").into())
+    enveloped(&format!("{META}.Status"), "v1", "Status", tree).unwrap_or_else(|_| {
+        serde_json::to_vec(tree)
+            .expect("serializing into memory does not fail")
+            .into()
+    })
 }
 
 /// An object that is not stored (a scale, a status, metadata alone), in the envelope of its kind.
@@ -99,7 +108,11 @@ pub fn named(tree: &Tree) -> Bytes {
     // An object without a message is sent as JSON, which clients distinguish from protobuf by the first byte.
     definition
         .and_then(|definition| enveloped(&definition, api_version, kind, tree).ok())
-        .unwrap_or_else(|| serde_json::to_vec(tree).expect("serializing into memory does not fail").into())
+        .unwrap_or_else(|| {
+            serde_json::to_vec(tree)
+                .expect("serializing into memory does not fail")
+                .into()
+        })
 }
 
 /// Encodes an object of any definition, with envelope.
@@ -147,7 +160,10 @@ fn field_start(number: u8, mut length: usize, out: &mut Vec<u8>) {
 /// Decodes an object of any known kind, with envelope.
 pub fn decode_any(body: &[u8]) -> Option<Tree> {
     let envelope = protobuf::unwrap(body).ok()?;
-    let (group, version) = envelope.api_version.split_once('/').unwrap_or(("", &envelope.api_version));
+    let (group, version) = envelope
+        .api_version
+        .split_once('/')
+        .unwrap_or(("", &envelope.api_version));
     let name = k8s::tables::definition_of_kind(group, version, &envelope.kind)?;
     decode(schema::definition(name)?, body).ok()
 }
@@ -156,8 +172,10 @@ pub fn decode_any(body: &[u8]) -> Option<Tree> {
 /// message.
 pub fn decode(schema: &Schema, body: &[u8]) -> Result<Tree, String> {
     if !body.starts_with(&protobuf::MAGIC) {
-        return Err("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]"
-            .to_owned());
+        return Err(
+            "provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]"
+                .to_owned(),
+        );
     }
     let envelope = protobuf::unwrap(body).map_err(|error| error.to_string())?;
     let mut tree = protobuf::decode(&schema.name, envelope.raw).map_err(|error| error.to_string())?;
@@ -195,7 +213,10 @@ mod tests {
         let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"},
             "spec": {"replicas": 2}, "status": {"replicas": 1, "selector": "a=b"}});
         let read = decode_any(&named(&scale)).expect("a scale");
-        assert_eq!((&read["spec"], &read["status"]), (&scale["spec"], &scale["status"]));
+        assert_eq!(
+            (&read["spec"], &read["status"]),
+            (&scale["spec"], &scale["status"])
+        );
         assert_eq!(read["metadata"]["name"], "web");
     }
 }

@@ -132,8 +132,10 @@ impl ObjectRenderer<'_> {
 
     /// Encodes a list of stored objects.
     pub fn list(&self, items: &[Arc<Entry>], meta: &ListMeta) -> ApiResult<Bytes> {
-        let contents: Vec<ResponseContent<'_>> =
-            items.iter().map(|entry| ResponseContent::Entry(entry, entry.revision)).collect();
+        let contents: Vec<ResponseContent<'_>> = items
+            .iter()
+            .map(|entry| ResponseContent::Entry(entry, entry.revision))
+            .collect();
         self.contents(&contents, meta)
     }
 
@@ -145,11 +147,13 @@ impl ObjectRenderer<'_> {
         {
             return self.protobuf_list(contents, frame.version, meta);
         }
-        let sizes = contents.iter().map(|content| match (self.accepted.shape, content) {
-            (ResponseShape::Table(_), _) => TABLE_ROW_BYTES,
-            (_, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + REVISION_BYTES,
-            (_, ResponseContent::Tree(_)) => 256,
-        });
+        let sizes = contents
+            .iter()
+            .map(|content| match (self.accepted.shape, content) {
+                (ResponseShape::Table(_), _) => TABLE_ROW_BYTES,
+                (_, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + REVISION_BYTES,
+                (_, ResponseContent::Tree(_)) => 256,
+            });
         let mut out = Vec::with_capacity(frame.head.len() + 256 + sizes.sum::<usize>());
         out.extend_from_slice(&frame.head);
         for (index, content) in contents.iter().enumerate() {
@@ -165,7 +169,11 @@ impl ObjectRenderer<'_> {
             ResponseShape::Table(beta) => {
                 let mut head = Vec::with_capacity(4096);
                 self.write_table_head(&meta.tree(), beta, true, &mut head);
-                return Ok(ListFrame { head, tail: b"]}", version: meta_version(beta) });
+                return Ok(ListFrame {
+                    head,
+                    tail: b"]}",
+                    version: meta_version(beta),
+                });
             }
             ResponseShape::Partial(_) => {
                 let text = format!(
@@ -191,7 +199,11 @@ impl ObjectRenderer<'_> {
         let head = format!(
             "{{\"kind\":\"{kind}\",\"apiVersion\":\"{version}\",\"metadata\":{metadata},\"items\":{open}"
         );
-        Ok(ListFrame { head: head.into_bytes(), tail, version })
+        Ok(ListFrame {
+            head: head.into_bytes(),
+            tail,
+            version,
+        })
     }
 
     /// Appends an item of a JSON list or a row of a Table.
@@ -218,8 +230,10 @@ impl ObjectRenderer<'_> {
         version: &str,
         meta: &ListMeta,
     ) -> ApiResult<Bytes> {
-        let messages: Vec<Bytes> =
-            contents.iter().map(|content| self.item_message(*content)).collect::<ApiResult<_>>()?;
+        let messages: Vec<Bytes> = contents
+            .iter()
+            .map(|content| self.item_message(*content))
+            .collect::<ApiResult<_>>()?;
         crate::resources::encoding::protobuf::list(
             self.kind,
             self.accepted.shape,
@@ -246,7 +260,8 @@ impl ObjectRenderer<'_> {
     ) -> ApiResult<Bytes> {
         match content {
             ResponseContent::Entry(entry, revision) if entry.revision == revision => {
-                self.forms.get(revision.0, FormKey::new(revision.0, self.kind, form), make)
+                self.forms
+                    .get(revision.0, FormKey::new(revision.0, self.kind, form), make)
             }
             // A deleted object, which is shown with the revision of its deletion, or an object that is not stored.
             _ => make(),
@@ -300,7 +315,9 @@ impl ObjectRenderer<'_> {
 
     /// The stored object, if its managed fields are to be left out and its metadata is written as it is stored.
     fn lean_object<'a>(&self, content: ResponseContent<'a>) -> Option<&'a mvcc::StoredObject> {
-        let ResponseContent::Entry(entry, _) = content else { return None };
+        let ResponseContent::Entry(entry, _) = content else {
+            return None;
+        };
         (self.is_lean && entry.object.sealing.is_none() && !self.codec.is_too_deep(entry))
             .then_some(&entry.object)
     }
@@ -317,7 +334,10 @@ impl ObjectRenderer<'_> {
     /// Encodes a watch event.
     pub fn event(&self, word: &str, content: ResponseContent<'_>, first: bool) -> ApiResult<Bytes> {
         if self.accepted.format == MediaFormat::Protobuf {
-            return Ok(crate::resources::encoding::protobuf::event(word, &self.single(content)?));
+            return Ok(crate::resources::encoding::protobuf::event(
+                word,
+                &self.single(content)?,
+            ));
         }
         let mut out = Vec::with_capacity(match (self.accepted.shape, content) {
             (ResponseShape::Full, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + EVENT_BYTES,
@@ -418,11 +438,17 @@ impl ObjectRenderer<'_> {
     }
 
     fn columns(&self) -> Tree {
-        self.kind.strategy.own_columns().cloned().unwrap_or_else(|| definitions(self.kind.strategy.columns()))
+        self.kind
+            .strategy
+            .own_columns()
+            .cloned()
+            .unwrap_or_else(|| definitions(self.kind.strategy.columns()))
     }
 
     fn write_row(&self, content: ResponseContent<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
-        let cells = self.form(content, ObjectForm::Cells, || self.cells(content, kinds::columns::OPEN))?;
+        let cells = self.form(content, ObjectForm::Cells, || {
+            self.cells(content, kinds::columns::OPEN)
+        })?;
         if cells.is_empty() {
             out.extend_from_slice(&self.cells(content, self.now)?);
         } else {
@@ -484,16 +510,21 @@ const EVENT_BYTES: usize = REVISION_BYTES + 40;
 const TABLE_ROW_BYTES: usize = 1536;
 
 fn meta_version(beta: bool) -> &'static str {
-    if beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" }
+    if beta {
+        "meta.k8s.io/v1beta1"
+    } else {
+        "meta.k8s.io/v1"
+    }
 }
 
 /// The list metadata of a Table with one object.
 fn object_meta(content: ResponseContent<'_>) -> Tree {
     let revision = match content {
         ResponseContent::Entry(_, revision) => Some(revision.to_string()),
-        ResponseContent::Tree(tree) => {
-            tree.pointer("/metadata/resourceVersion").and_then(Tree::as_str).map(str::to_owned)
-        }
+        ResponseContent::Tree(tree) => tree
+            .pointer("/metadata/resourceVersion")
+            .and_then(Tree::as_str)
+            .map(str::to_owned),
     };
     revision.map_or_else(|| json!({}), |revision| json!({"resourceVersion": revision}))
 }
@@ -521,7 +552,9 @@ pub(super) fn finish(json: Vec<u8>, accepted: AcceptedMedia) -> ApiResult<Bytes>
         MediaFormat::Json if accepted.pretty => indented::json(&json),
         _ => Ok(json),
     };
-    converted.map(Bytes::from).map_err(|error| ApiError::Internal(error.to_string()))
+    converted
+        .map(Bytes::from)
+        .map_err(|error| ApiError::Internal(error.to_string()))
 }
 
 /// The Table of one object that is computed from a stored one, such as a scale.
@@ -562,10 +595,12 @@ pub fn encode(tree: &Tree, accepted: AcceptedMedia) -> Bytes {
     match accepted.format {
         MediaFormat::Yaml => yaml::encode(tree).into(),
         MediaFormat::Protobuf => crate::resources::encoding::protobuf::named(tree),
-        MediaFormat::Json if accepted.pretty => {
-            serde_json::to_vec_pretty(tree).expect("serializing into memory does not fail").into()
-        }
-        MediaFormat::Json => serde_json::to_vec(tree).expect("serializing into memory does not fail").into(),
+        MediaFormat::Json if accepted.pretty => serde_json::to_vec_pretty(tree)
+            .expect("serializing into memory does not fail")
+            .into(),
+        MediaFormat::Json => serde_json::to_vec(tree)
+            .expect("serializing into memory does not fail")
+            .into(),
     }
 }
 

@@ -26,7 +26,10 @@ pub(crate) struct VersionSlot {
 impl VersionSlot {
     /// An empty place for an object whose stored form has a size in bytes.
     pub(crate) fn new(bytes: usize) -> Self {
-        Self { cell: Arc::default(), bytes }
+        Self {
+            cell: Arc::default(),
+            bytes,
+        }
     }
 }
 

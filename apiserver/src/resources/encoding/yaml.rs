@@ -30,7 +30,10 @@ pub fn encode(tree: &Tree) -> String {
 }
 
 fn write_map(out: &mut String, map: &json_tree::Map, indent: usize) {
-    for (index, (key, value)) in sorted(map.iter().collect(), &|(key, _)| key).into_iter().enumerate() {
+    for (index, (key, value)) in sorted(map.iter().collect(), &|(key, _)| key)
+        .into_iter()
+        .enumerate()
+    {
         if index > 0 {
             push_indent(out, indent);
         }
@@ -190,8 +193,9 @@ fn is_printable(c: char) -> bool {
 
 /// Whether a YAML parser could read the text as another type than a string.
 fn is_ambiguous(text: &str) -> bool {
-    const WORDS: [&str; 13] =
-        ["", "~", "null", "true", "false", "y", "n", "yes", "no", "on", "off", "<<", "="];
+    const WORDS: [&str; 13] = [
+        "", "~", "null", "true", "false", "y", "n", "yes", "no", "on", "off", "<<", "=",
+    ];
     let lower = text.to_ascii_lowercase();
     WORDS.contains(&lower.as_str()) || looks_numeric(&lower) || looks_like_time(text) || is_sexagesimal(text)
 }
@@ -206,7 +210,9 @@ fn is_sexagesimal(text: &str) -> bool {
     first.starts_with(|c: char| c.is_ascii_digit())
         && is_digits(first)
         && is_digits(fraction)
-        && rest.split(':').all(|part| matches!(part.as_bytes(), [b'0'..=b'9'] | [b'0'..=b'5', b'0'..=b'9']))
+        && rest
+            .split(':')
+            .all(|part| matches!(part.as_bytes(), [b'0'..=b'9'] | [b'0'..=b'5', b'0'..=b'9']))
 }
 
 /// Takes a text in lower case.
@@ -218,7 +224,8 @@ fn looks_numeric(text: &str) -> bool {
         .or(body.strip_prefix("0b+"))
         .map_or(body.clone(), |rest| format!("0b{rest}"));
     let radix = |prefix: &str, ok: fn(char) -> bool| {
-        body.strip_prefix(prefix).is_some_and(|digits| !digits.is_empty() && digits.chars().all(ok))
+        body.strip_prefix(prefix)
+            .is_some_and(|digits| !digits.is_empty() && digits.chars().all(ok))
     };
     if radix("0x", |c| c.is_ascii_hexdigit())
         || radix("0b", |c| matches!(c, '0' | '1'))
@@ -267,11 +274,14 @@ pub(super) fn sorted<T>(mut items: Vec<T>, key: &dyn Fn(&T) -> &str) -> Vec<T> {
     if items.is_sorted_by(|a, b| key_order(key(a), key(b)).is_le()) {
         return items;
     }
-    let mut right = sorted(items.split_off(items.len() / 2), key).into_iter().peekable();
+    let mut right = sorted(items.split_off(items.len() / 2), key)
+        .into_iter()
+        .peekable();
     let mut merged = Vec::with_capacity(items.len() + right.len());
     for item in sorted(items, key) {
-        merged
-            .extend(std::iter::from_fn(|| right.next_if(|other| key_order(key(other), key(&item)).is_lt())));
+        merged.extend(std::iter::from_fn(|| {
+            right.next_if(|other| key_order(key(other), key(&item)).is_lt())
+        }));
         merged.push(item);
     }
     merged.extend(right);
@@ -293,10 +303,18 @@ fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
             return x.cmp(&y);
         }
         if x_letter || y_letter {
-            return if digits == x_letter { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater };
+            return if digits == x_letter {
+                std::cmp::Ordering::Less
+            } else {
+                std::cmp::Ordering::Greater
+            };
         }
-        let number =
-            |chars: &[char]| chars[at..].iter().take_while(|c| c.is_ascii_digit()).collect::<String>();
+        let number = |chars: &[char]| {
+            chars[at..]
+                .iter()
+                .take_while(|c| c.is_ascii_digit())
+                .collect::<String>()
+        };
         let (p, q) = (number(&a_chars), number(&b_chars));
         let by_value = p.parse::<u64>().unwrap_or(0).cmp(&q.parse::<u64>().unwrap_or(0));
         return by_value.then(p.len().cmp(&q.len())).then(x.cmp(&y));
@@ -321,6 +339,9 @@ mod tests {
     #[test]
     fn strings_that_look_like_other_scalars_are_quoted() {
         let tree = json!({"a": "true", "b": "1", "c": "x: y", "d": ["p", {"q": null}], "e": "l1\nl2\n"});
-        assert_eq!(encode(&tree), "a: \"true\"\nb: \"1\"\nc: 'x: y'\nd:\n- p\n- q: null\ne: |\n  l1\n  l2\n");
+        assert_eq!(
+            encode(&tree),
+            "a: \"true\"\nb: \"1\"\nc: 'x: y'\nd:\n- p\n- q: null\ne: |\n  l1\n  l2\n"
+        );
     }
 }

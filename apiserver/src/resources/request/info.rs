@@ -33,8 +33,10 @@ const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 /// Parses a request. `path` must be percent-decoded.
 pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
-    let mut info =
-        RequestInfo::from(RequestAttributes { path: path.to_owned(), ..RequestAttributes::default() });
+    let mut info = RequestInfo::from(RequestAttributes {
+        path: path.to_owned(),
+        ..RequestAttributes::default()
+    });
     let parts = segments(path);
     let rest = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => {
@@ -49,8 +51,10 @@ pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
         other => {
             info.verb = method.to_ascii_lowercase();
             info.is_report_stream = other == ["kontiki", "v1", "store"] && query.flag("watch");
-            info.is_image_transfer =
-                matches!(other, ["kontiki", "v1", "images", "begin" | "blob" | "commit" | "resolve"]);
+            info.is_image_transfer = matches!(
+                other,
+                ["kontiki", "v1", "images", "begin" | "blob" | "commit" | "resolve"]
+            );
             return info;
         }
     };
@@ -135,12 +139,19 @@ fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
 /// The name in a field selector for exactly one `metadata.name`.
 fn name_in_selector(selector: &str) -> Option<String> {
     let fields = schema::selectors::fields::FieldSelector::parse(selector).ok()?;
-    fields.required("metadata.name").filter(|name| !name.is_empty()).map(str::to_owned)
+    fields
+        .required("metadata.name")
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
 }
 
 impl From<RequestAttributes> for RequestInfo {
     fn from(attributes: RequestAttributes) -> Self {
-        Self { in_namespace: !attributes.namespace.is_empty(), attributes, ..Self::default() }
+        Self {
+            in_namespace: !attributes.namespace.is_empty(),
+            attributes,
+            ..Self::default()
+        }
     }
 }
 
@@ -162,7 +173,10 @@ impl RequestInfo {
     /// Whether the request has no time limit.
     pub fn is_long_running(&self) -> bool {
         matches!(self.verb.as_str(), "watch" | "proxy")
-            || matches!(self.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward")
+            || matches!(
+                self.subresource.as_str(),
+                "attach" | "exec" | "proxy" | "log" | "portforward"
+            )
             || self.is_report_stream
             || self.is_image_transfer
     }
@@ -180,11 +194,21 @@ mod tests {
         let info = parse(method, path, &QueryParams::parse(query));
         let got = if info.is_resource {
             let join = |left: &str, right: &str| {
-                [left, right].iter().filter(|part| !part.is_empty()).copied().collect::<Vec<_>>().join("/")
+                [left, right]
+                    .iter()
+                    .filter(|part| !part.is_empty())
+                    .copied()
+                    .collect::<Vec<_>>()
+                    .join("/")
             };
-            let (version, resource) =
-                (join(&info.group, &info.version), join(&info.resource, &info.subresource));
-            format!("{} {version} ns={} {resource} {}", info.verb, info.namespace, info.name)
+            let (version, resource) = (
+                join(&info.group, &info.version),
+                join(&info.resource, &info.subresource),
+            );
+            format!(
+                "{} {version} ns={} {resource} {}",
+                info.verb, info.namespace, info.name
+            )
         } else {
             format!("path {} {}", info.verb, info.path)
         };
@@ -199,9 +223,18 @@ mod tests {
         check("GET /api/v1/pods?watch=maybe", "watch v1 ns= pods");
         check("GET /api/v1/watch/namespaces/a/pods/p", "watch v1 ns=a pods p");
         check("GET /api/v1/namespaces/a", "get v1 ns=a namespaces a");
-        check("PUT /api/v1/namespaces/a/finalize", "update v1 ns=a namespaces/finalize a");
-        check("DELETE /apis/apps/v1/namespaces/a/deployments", "deletecollection apps/v1 ns=a deployments");
-        check("GET /api/v1/pods?fieldSelector=metadata.name%3Dx", "list v1 ns= pods x");
+        check(
+            "PUT /api/v1/namespaces/a/finalize",
+            "update v1 ns=a namespaces/finalize a",
+        );
+        check(
+            "DELETE /apis/apps/v1/namespaces/a/deployments",
+            "deletecollection apps/v1 ns=a deployments",
+        );
+        check(
+            "GET /api/v1/pods?fieldSelector=metadata.name%3Dx",
+            "list v1 ns= pods x",
+        );
         check("GET /apis/apps/v1", "path get /apis/apps/v1");
         check("GET //api/v1/namespaces//pods/p//", "get v1 ns= pods p");
         check("POST /healthz", "path post /healthz");

@@ -88,7 +88,11 @@ impl WriteOptions {
             }
         };
         if errors.is_empty() {
-            Ok(Self { dry_run: !dry.is_empty(), field_manager, validation })
+            Ok(Self {
+                dry_run: !dry.is_empty(),
+                field_manager,
+                validation,
+            })
         } else {
             Err(ApiError::invalid("meta.k8s.io", kind, "", &errors))
         }
@@ -111,7 +115,11 @@ fn check_manager(manager: &str, errors: &mut Vec<field::FieldError>) {
 
 fn check_dry_run(values: &[&str], errors: &mut Vec<field::FieldError>) {
     if values.iter().any(|value| *value != "All") {
-        errors.push(field::not_supported(&FieldPath::new("dryRun"), BadValue::Json(json!(values)), &["All"]));
+        errors.push(field::not_supported(
+            &FieldPath::new("dryRun"),
+            BadValue::Json(json!(values)),
+            &["All"],
+        ));
     }
 }
 
@@ -141,7 +149,12 @@ impl DeleteOptions {
         if body.is_empty() {
             let policy = query.first("propagationPolicy").map(str::to_owned);
             let dry: Vec<String> = query.all("dryRun").map(str::to_owned).collect();
-            let given = |key: &str| query.first(key).filter(|value| !value.is_empty()).map(str::to_owned);
+            let given = |key: &str| {
+                query
+                    .first(key)
+                    .filter(|value| !value.is_empty())
+                    .map(str::to_owned)
+            };
             let options = Self {
                 grace: query.integer("gracePeriodSeconds")?,
                 uid: given("uid"),
@@ -249,7 +262,12 @@ fn decode_options(body: &[u8], format: MediaFormat) -> ApiResult<Tree> {
 
 /// Checks that the body has the kind DeleteOptions, in any group.
 fn check_options(mut tree: Tree, schema: Option<&'static schema::Schema>) -> ApiResult<Tree> {
-    let text = |key: &str| tree.get(key).and_then(Tree::as_str).unwrap_or_default().to_owned();
+    let text = |key: &str| {
+        tree.get(key)
+            .and_then(Tree::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
     let (kind, version) = (text("kind"), text("apiVersion"));
     if !kind.is_empty() && kind != "DeleteOptions" {
         let version = if version.is_empty() { "v1" } else { &version };
@@ -297,12 +315,20 @@ impl ListOptions {
         let refused = |SelectorError(text)| ApiError::BadRequest(text);
         let labels = labels::ParsedLabelSelector::parse(query.text("labelSelector")).map_err(refused)?;
         let fields = fields::FieldSelector::parse(query.text("fieldSelector")).map_err(refused)?;
-        let integer = |key: &str| query.first(key).map(parse_int).transpose().map_err(ApiError::BadRequest);
+        let integer = |key: &str| {
+            query
+                .first(key)
+                .map(parse_int)
+                .transpose()
+                .map_err(ApiError::BadRequest)
+        };
         let limit = integer("limit")?.unwrap_or(0).max(0);
         let timeout_seconds = integer("timeoutSeconds")?;
         let mut initial_events = query.optional_flag("sendInitialEvents");
-        let (revision, resume) =
-            (query.text("resourceVersion").to_owned(), query.text("continue").to_owned());
+        let (revision, resume) = (
+            query.text("resourceVersion").to_owned(),
+            query.text("continue").to_owned(),
+        );
         let mut raw = query.text("resourceVersionMatch");
         if watch && initial_events.is_none() && raw.is_empty() && matches!(revision.as_str(), "" | "0") {
             // A watch without a resourceVersion has always sent the current objects first.
@@ -352,11 +378,17 @@ fn list_errors(
             ));
         }
         if !resume.is_empty() {
-            errors
-                .push(field::forbidden(&path, "resourceVersionMatch is forbidden when continue is provided"));
+            errors.push(field::forbidden(
+                &path,
+                "resourceVersionMatch is forbidden when continue is provided",
+            ));
         }
         if !matches!(matching, "Exact" | "NotOlderThan") {
-            errors.push(field::not_supported(&path, matching, &["Exact", "NotOlderThan", ""]));
+            errors.push(field::not_supported(
+                &path,
+                matching,
+                &["Exact", "NotOlderThan", ""],
+            ));
         }
         if matching == "Exact" && revision == "0" {
             errors.push(field::forbidden(
@@ -394,8 +426,10 @@ fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> V
             errors.push(field::not_supported(&path, matching, &["NotOlderThan"]));
         }
         if !resume.is_empty() {
-            errors
-                .push(field::forbidden(&path, "resourceVersionMatch is forbidden when continue is provided"));
+            errors.push(field::forbidden(
+                &path,
+                "resourceVersionMatch is forbidden when continue is provided",
+            ));
         }
     }
     errors

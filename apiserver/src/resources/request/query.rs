@@ -23,8 +23,10 @@ impl QueryParams {
         if raw.is_empty() {
             return Self::default();
         }
-        let pairs =
-            raw.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')).filter_map(|pair| {
+        let pairs = raw
+            .split('&')
+            .filter(|pair| !pair.is_empty() && !pair.contains(';'))
+            .filter_map(|pair| {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
                 Some((decode(key, true)?.into_owned(), decode(value, true)?.into_owned()))
             });
@@ -33,7 +35,10 @@ impl QueryParams {
 
     /// The first value of a parameter.
     pub fn first(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(k, _)| k == key).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(k, _)| k == key)
+            .map(|(_, value)| value.as_str())
     }
 
     /// The first value of a parameter, or an empty text.
@@ -43,7 +48,10 @@ impl QueryParams {
 
     /// All values of a parameter.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(k, _)| k == key).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(k, _)| k == key)
+            .map(|(_, value)| value.as_str())
     }
 
     /// The value of a boolean parameter; false if it is missing.
@@ -53,7 +61,8 @@ impl QueryParams {
 
     /// The value of a boolean parameter, if present.
     pub fn optional_flag(&self, key: &str) -> Option<bool> {
-        self.first(key).map(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
+        self.first(key)
+            .map(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
     /// The value of an integer parameter, if present.
@@ -72,20 +81,29 @@ impl QueryParams {
 
 /// Parses as Go's `strconv.ParseInt(text, 10, 64)`, with its error text.
 pub fn parse_int(text: &str) -> Result<i64, String> {
-    text.parse::<i64>().map_err(|error| number_error("ParseInt", text, error.kind()))
+    text.parse::<i64>()
+        .map_err(|error| number_error("ParseInt", text, error.kind()))
 }
 
 /// Parses as Go's `strconv.ParseUint(text, 10, 64)`, with its error text.
 pub fn parse_uint(text: &str) -> Result<u64, String> {
     if text.starts_with('+') {
-        return Err(format!("strconv.ParseUint: parsing {}: invalid syntax", quote(text)));
+        return Err(format!(
+            "strconv.ParseUint: parsing {}: invalid syntax",
+            quote(text)
+        ));
     }
-    text.parse::<u64>().map_err(|error| number_error("ParseUint", text, error.kind()))
+    text.parse::<u64>()
+        .map_err(|error| number_error("ParseUint", text, error.kind()))
 }
 
 fn number_error(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
-    let why = if matches!(kind, PosOverflow | NegOverflow) { "value out of range" } else { "invalid syntax" };
+    let why = if matches!(kind, PosOverflow | NegOverflow) {
+        "value out of range"
+    } else {
+        "invalid syntax"
+    };
     format!("strconv.{function}: parsing {}: {why}", quote(text))
 }
 
@@ -94,7 +112,11 @@ pub fn decode(text: &str, plus_is_space: bool) -> Option<Cow<'_, str>> {
     if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
         return Some(text.into());
     }
-    let text = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
+    let text = if plus_is_space {
+        text.replace('+', " ")
+    } else {
+        text.to_owned()
+    };
     let bytes = percent::decode_strict(&text, |_| true).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned().into())
 }
@@ -108,17 +130,26 @@ mod tests {
         let query = QueryParams::parse("a=b;c=d&limit=2&x=%zz&y=a%20b+c");
         assert_eq!(
             query.pairs(),
-            [("limit".to_owned(), "2".to_owned()), ("y".to_owned(), "a b c".to_owned())]
+            [
+                ("limit".to_owned(), "2".to_owned()),
+                ("y".to_owned(), "a b c".to_owned())
+            ]
         );
     }
 
     #[test]
     fn invalid_numbers_fail_with_the_texts_of_go() {
-        assert_eq!(parse_int("abc"), Err("strconv.ParseInt: parsing \"abc\": invalid syntax".into()));
+        assert_eq!(
+            parse_int("abc"),
+            Err("strconv.ParseInt: parsing \"abc\": invalid syntax".into())
+        );
         assert_eq!(
             parse_int("99999999999999999999"),
             Err("strconv.ParseInt: parsing \"99999999999999999999\": value out of range".into())
         );
-        assert_eq!(parse_uint("-1"), Err("strconv.ParseUint: parsing \"-1\": invalid syntax".into()));
+        assert_eq!(
+            parse_uint("-1"),
+            Err("strconv.ParseUint: parsing \"-1\": invalid syntax".into())
+        );
     }
 }

@@ -117,8 +117,9 @@ pub(crate) fn is_own(key: &Key) -> bool {
 impl LiveSettings {
     /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
     pub(crate) fn of(view: &View) -> Self {
-        let stored =
-            view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
+        let stored = view
+            .entry(&key())
+            .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
             applies_annotations: false,
@@ -127,7 +128,10 @@ impl LiveSettings {
             encrypted: BTreeSet::new(),
             extends_tokens: false,
             gates: kinds::FeatureGates::default(),
-            history: HistoryRetention { age: Duration::ZERO, bytes: 0 },
+            history: HistoryRetention {
+                age: Duration::ZERO,
+                bytes: 0,
+            },
             memory_bytes_max: 0,
             node_ports: (0, 0),
             pod_security: PodSecuritySettings::default(),
@@ -135,7 +139,10 @@ impl LiveSettings {
             tokens: TokenSettings::default(),
             tolerations: TolerationSeconds::default(),
         };
-        for (name, value) in DEFAULTS.into_iter().chain(kinds::tree::entries_at(&stored, "data")) {
+        for (name, value) in DEFAULTS
+            .into_iter()
+            .chain(kinds::tree::entries_at(&stored, "data"))
+        {
             if let Err(reason) = settings.set(name, value) {
                 tracing::warn!(setting = name, reason, "ignoring a setting of the cluster");
             }
@@ -227,7 +234,10 @@ fn is_preview(value: &str) -> Result<bool, String> {
 fn unknown(name: &str) -> String {
     let names = DEFAULTS.map(|(name, _)| name);
     let nearest = values::keys::nearest(name, names).unwrap_or_default();
-    format!("is not a setting; there are {}; the nearest is {nearest}", names.join(", "))
+    format!(
+        "is not a setting; there are {}; the nearest is {nearest}",
+        names.join(", ")
+    )
 }
 
 /// The leader reads this setting, and shows it in the Secrets of all namespaces.
@@ -235,11 +245,17 @@ fn check_acme_directory(value: &str) -> Result<(), &'static str> {
     let is_plain = |host: &http::uri::Authority| !host.host().is_empty() && !host.as_str().contains('@');
     let is_url = |url: http::Uri| url.scheme_str() == Some("https") && url.authority().is_some_and(is_plain);
     let is_valid = value.is_empty() || value.parse::<http::Uri>().is_ok_and(is_url);
-    is_valid.then_some(()).ok_or("must be the URL of an ACME directory, with https:// and without a user")
+    is_valid
+        .then_some(())
+        .ok_or("must be the URL of an ACME directory, with https:// and without a user")
 }
 
 fn seconds(value: &str) -> Result<i64, &'static str> {
-    value.parse().ok().filter(|seconds| *seconds >= 0).ok_or("must be a number of seconds such as 300")
+    value
+        .parse()
+        .ok()
+        .filter(|seconds| *seconds >= 0)
+        .ok_or("must be a number of seconds such as 300")
 }
 
 /// Each connection to the ingress proxy is compared with all ranges, so their number is limited.
@@ -247,14 +263,19 @@ fn check_ranges(value: &str) -> Result<(), &'static str> {
     let is_valid =
         |range: &str| range.parse::<std::net::IpAddr>().is_ok() || values::cidr::parse(range).is_ok();
     let ranges = value.split(',').map(str::trim).filter(|range| !range.is_empty());
-    match ranges.enumerate().all(|(index, range)| index < 256 && is_valid(range)) {
+    match ranges
+        .enumerate()
+        .all(|(index, range)| index < 256 && is_valid(range))
+    {
         true => Ok(()),
         false => Err("must be at most 256 addresses or ranges, such as 192.0.2.7,10.0.0.0/24"),
     }
 }
 
 fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
-    let ports = value.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+    let ports = value
+        .split_once('-')
+        .and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
     ports
         .filter(|(first, last)| 0 < *first && first <= last)
         .ok_or("must be a range of ports such as 30000-32767")
@@ -263,8 +284,10 @@ fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
 /// Built-in resources must exist. Custom ones may be defined later.
 fn resources(value: &str) -> Result<BTreeSet<String>, String> {
     let check = |name: &str| {
-        let (known, group) =
-            (kinds::resource::catalogue(), name.split_once('.').map_or("", |(_, group)| group));
+        let (known, group) = (
+            kinds::resource::catalogue(),
+            name.split_once('.').map_or("", |(_, group)| group),
+        );
         let is_custom = group.contains('.') && known.iter().all(|resource| resource.group != group);
         match is_custom || known.iter().any(|resource| resource.stored_as == name) {
             true => Ok(name.to_owned()),
@@ -273,7 +296,12 @@ fn resources(value: &str) -> Result<BTreeSet<String>, String> {
             )),
         }
     };
-    value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(check).collect()
+    value
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+        .map(check)
+        .collect()
 }
 
 #[cfg(test)]
@@ -299,7 +327,10 @@ mod tests {
         let mut settings = LiveSettings::of(&View::default());
         assert_eq!(
             settings.history,
-            HistoryRetention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 }
+            HistoryRetention {
+                age: Duration::from_secs(7 * 86_400),
+                bytes: 1 << 30
+            }
         );
         for (name, value, is_valid) in [
             ("acme", "https://ca.example:14000/dir", true),
@@ -338,7 +369,11 @@ mod tests {
             ("service-account-issuer", "a,a", false),
             ("service-account-issuer", "kubernetes/serviceaccount", false),
             ("service-account-jwks-uri", "http://a.example", false),
-            ("pod-security", "defaults: {enforce: baseline, warn-version: v1.30}", true),
+            (
+                "pod-security",
+                "defaults: {enforce: baseline, warn-version: v1.30}",
+                true,
+            ),
             ("pod-security", "defaults: {enforce: strict}", false),
             ("pod-security", "defaults: {enforce: true}", false),
             ("pod-security", "defaults: baseline", false),
@@ -347,9 +382,21 @@ mod tests {
             ("pod-security", "exemptions: {namespaces: [a, a]}", false),
             ("pod-security", "exemptions: {namespaces: [A]}", false),
             ("pod-security", "kind: Pod", false),
-            ("required-quotas", "limitedResources: [{resource: pods, matchContains: [cpu]}]", true),
-            ("required-quotas", "limitedResources: [{matchContains: [cpu]}]", false),
-            ("required-quotas", "limitedResources: [{resource: pods, matchContain: [cpu]}]", false),
+            (
+                "required-quotas",
+                "limitedResources: [{resource: pods, matchContains: [cpu]}]",
+                true,
+            ),
+            (
+                "required-quotas",
+                "limitedResources: [{matchContains: [cpu]}]",
+                false,
+            ),
+            (
+                "required-quotas",
+                "limitedResources: [{resource: pods, matchContain: [cpu]}]",
+                false,
+            ),
             (
                 "required-quotas",
                 "limitedResources: [{resource: pods, matchScopes: [{scopeName: Priority, operator: Exists}]}]",

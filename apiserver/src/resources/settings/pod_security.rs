@@ -48,18 +48,25 @@ impl PodSecuritySettings {
         values::keys::check(tree, SHAPE)?;
         let written = PodSecurityConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
         let is_known = |version: &String| {
-            ["v1", "v1beta1", "v1alpha1"].iter().any(|known| *version == format!("{GROUP}/{known}"))
+            ["v1", "v1beta1", "v1alpha1"]
+                .iter()
+                .any(|known| *version == format!("{GROUP}/{known}"))
         };
         if !written.api_version.iter().all(is_known) || written.kind.is_some_and(|kind| kind != KIND) {
             return Err(format!("apiVersion and kind must be {GROUP}/v1 and {KIND}"));
         }
-        let (defaults, exemptions) =
-            (written.defaults.unwrap_or_default(), written.exemptions.unwrap_or_default());
+        let (defaults, exemptions) = (
+            written.defaults.unwrap_or_default(),
+            written.exemptions.unwrap_or_default(),
+        );
         let exempt = |list: &str| {
             let mut names = BTreeSet::new();
             for name in exemptions.get(list).into_iter().flatten().flatten() {
-                let is_valid =
-                    if list == "usernames" { !name.is_empty() } else { subdomain_problems(name).is_empty() };
+                let is_valid = if list == "usernames" {
+                    !name.is_empty()
+                } else {
+                    subdomain_problems(name).is_empty()
+                };
                 if !is_valid || !names.insert(name.clone()) {
                     return Err(format!(
                         "exemptions.{list}: {name:?} is not a valid name, or is listed twice"

@@ -96,7 +96,10 @@ impl NotificationReceiver {
                 return Err("the options after # are format, cluster and severity, with commas between");
             }
             (_, "every", _) => {
-                let every = value.parse::<SignedDuration>().ok().and_then(|every| every.try_into().ok());
+                let every = value
+                    .parse::<SignedDuration>()
+                    .ok()
+                    .and_then(|every| every.try_into().ok());
                 let every = every.filter(|every| (EVERY_MIN..=EVERY_MAX).contains(every));
                 self.every = every.ok_or("every must be a time from 15s to 24h")?;
             }
@@ -109,11 +112,16 @@ impl NotificationReceiver {
 impl ReceiverAddress {
     fn parse(text: &str) -> Result<Self, &'static str> {
         if let Some(name) = text.strip_prefix("secret:") {
-            return is_name(name, 253).then(|| Self::Secret(name.to_owned())).ok_or(EXPECTED);
+            return is_name(name, 253)
+                .then(|| Self::Secret(name.to_owned()))
+                .ok_or(EXPECTED);
         }
         let url = text.parse::<http::Uri>().map_err(|_| EXPECTED)?;
         let is_http = matches!(url.scheme_str(), Some("http" | "https"));
-        let host = url.authority().filter(|host| is_http && !host.host().is_empty()).ok_or(EXPECTED)?;
+        let host = url
+            .authority()
+            .filter(|host| is_http && !host.host().is_empty())
+            .ok_or(EXPECTED)?;
         if host.as_str().contains('@') {
             return Err("must contain no password, because nodes read the settings; use secret:NAME");
         }
@@ -126,7 +134,9 @@ impl ReceiverAddress {
 
 fn is_name(text: &str, chars_max: usize) -> bool {
     (1..=chars_max).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 #[cfg(test)]
@@ -136,7 +146,11 @@ mod tests {
     #[test]
     fn values_are_checked() {
         for (setting, value, refusal) in [
-            (NOTIFY, "https://ntfy.example/topic?auth=abc#format=ntfy,cluster=shop-1,severity=info", ""),
+            (
+                NOTIFY,
+                "https://ntfy.example/topic?auth=abc#format=ntfy,cluster=shop-1,severity=info",
+                "",
+            ),
             (NOTIFY, "http://[fd00::1]:9093", ""),
             (NOTIFY, "secret:slack#cluster=shop", ""),
             (NOTIFY, "secret:../slack", "must be a URL"),
@@ -151,8 +165,13 @@ mod tests {
             (HEARTBEAT, "https://ping.example/a#every=1s", "every must be"),
             (HEARTBEAT, "https://ping.example/a#format=json", "the only option"),
         ] {
-            let found = NotificationReceiver::parse(setting, value).err().unwrap_or_default();
-            assert!(found.contains(refusal) && found.is_empty() == refusal.is_empty(), "{value}: {found}");
+            let found = NotificationReceiver::parse(setting, value)
+                .err()
+                .unwrap_or_default();
+            assert!(
+                found.contains(refusal) && found.is_empty() == refusal.is_empty(),
+                "{value}: {found}"
+            );
         }
     }
 }

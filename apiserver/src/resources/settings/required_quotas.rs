@@ -52,7 +52,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
         return Ok(Vec::new());
     }
     let (tree, duplicates) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
-    if duplicates.is_empty() { read(&tree) } else { Err(duplicates.join(", ")) }
+    if duplicates.is_empty() {
+        read(&tree)
+    } else {
+        Err(duplicates.join(", "))
+    }
 }
 
 pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {
@@ -63,7 +67,12 @@ pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {
     {
         return Err(format!("apiVersion and kind must be {VERSION} and {KIND}"));
     }
-    written.limited_resources.into_iter().flatten().map(requirement).collect()
+    written
+        .limited_resources
+        .into_iter()
+        .flatten()
+        .map(requirement)
+        .collect()
 }
 
 fn requirement(limited: LimitedResource) -> Result<QuotaRequirement, String> {
@@ -79,7 +88,13 @@ fn requirement(limited: LimitedResource) -> Result<QuotaRequirement, String> {
 }
 
 /// A scope with a spelling mistake would match nothing, and so allow everything.
-fn scope(ScopeRequirement { scope_name, operator, values }: &ScopeRequirement) -> Result<Tree, String> {
+fn scope(
+    ScopeRequirement {
+        scope_name,
+        operator,
+        values,
+    }: &ScopeRequirement,
+) -> Result<Tree, String> {
     if !SCOPES.contains(&scope_name.as_str()) {
         return Err(format!("scopeName must be one of {}", SCOPES.join(", ")));
     }

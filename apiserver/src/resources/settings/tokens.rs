@@ -13,7 +13,11 @@ pub(crate) struct TokenSettings {
 
 impl Default for TokenSettings {
     fn default() -> Self {
-        Self { issuers: vec![DEFAULT_ISSUER.to_owned()], audiences: Vec::new(), jwks_uri: String::new() }
+        Self {
+            issuers: vec![DEFAULT_ISSUER.to_owned()],
+            audiences: Vec::new(),
+            jwks_uri: String::new(),
+        }
     }
 }
 
@@ -25,7 +29,11 @@ impl TokenSettings {
 
     /// The audiences of the API. By default they are the issuers, as in upstream.
     pub(crate) fn audiences(&self) -> &[String] {
-        if self.audiences.is_empty() { &self.issuers } else { &self.audiences }
+        if self.audiences.is_empty() {
+            &self.issuers
+        } else {
+            &self.audiences
+        }
     }
 
     pub(super) fn set_issuers(&mut self, value: &str) -> Result<(), String> {
@@ -38,7 +46,11 @@ impl TokenSettings {
                 return Err(format!("{issuer} contains a colon and is not a URL"));
             }
         }
-        self.issuers = if issuers.is_empty() { Self::default().issuers } else { issuers };
+        self.issuers = if issuers.is_empty() {
+            Self::default().issuers
+        } else {
+            issuers
+        };
         Ok(())
     }
 
@@ -48,7 +60,10 @@ impl TokenSettings {
     }
 
     pub(super) fn set_jwks_uri(&mut self, value: &str) -> Result<(), &'static str> {
-        if !value.is_empty() && !value.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"))
+        if !value.is_empty()
+            && !value
+                .parse::<http::Uri>()
+                .is_ok_and(|url| url.scheme_str() == Some("https"))
         {
             return Err("must be a URL that starts with https://");
         }
@@ -59,7 +74,11 @@ impl TokenSettings {
 
 fn list(value: &str) -> Result<Vec<String>, String> {
     let mut items = Vec::new();
-    for item in value.split(',').map(|item| item.trim().to_owned()).filter(|item| !item.is_empty()) {
+    for item in value
+        .split(',')
+        .map(|item| item.trim().to_owned())
+        .filter(|item| !item.is_empty())
+    {
         if items.contains(&item) {
             return Err(format!("{item} is listed twice"));
         }

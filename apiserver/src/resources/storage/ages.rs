@@ -41,7 +41,10 @@ impl RevisionAges {
 
     /// Records the newest revision at the current time.
     pub(crate) fn mark(&self, now: Duration, newest: u64) {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner).mark(now, newest);
+        self.marks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .mark(now, newest);
     }
 }
 

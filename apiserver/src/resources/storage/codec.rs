@@ -124,14 +124,23 @@ impl StorageCodec {
     fn keyring_for(&self, key: &Key) -> Option<&Keyring> {
         let is_chosen =
             || self.encrypted.load().contains(&*key.resource) && !crate::resources::settings::is_own(key);
-        self.keyring.as_deref().filter(|_| &*key.resource == "secrets" || is_chosen())
+        self.keyring
+            .as_deref()
+            .filter(|_| &*key.resource == "secrets" || is_chosen())
     }
 
     fn sealed(&self, object: StoredObject) -> StoredObject {
-        let Some(keyring) = self.keyring_for(&object.key) else { return object };
+        let Some(keyring) = self.keyring_for(&object.key) else {
+            return object;
+        };
         let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut OsRandom);
         let sealing = Keyring::id_of(&sealed).map(Arc::from);
-        StoredObject { sealing, bytes: Bytes::copy_from_slice(&sealed).into(), metadata: 0..0, ..object }
+        StoredObject {
+            sealing,
+            bytes: Bytes::copy_from_slice(&sealed).into(),
+            metadata: 0..0,
+            ..object
+        }
     }
 
     /// Whether a readable object is encrypted otherwise than a new one would be.
@@ -142,12 +151,22 @@ impl StorageCodec {
 
     /// The same object, encrypted as a new one would be.
     pub fn resealed(&self, object: &StoredObject) -> ApiResult<StoredObject> {
-        let (bytes, start) = (Bytes::copy_from_slice(&self.plain(object)?), object.revision_at - 1);
+        let (bytes, start) = (
+            Bytes::copy_from_slice(&self.plain(object)?),
+            object.revision_at - 1,
+        );
         let mut rest =
             serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
-        rest.next().transpose().map_err(|error| ApiError::Internal(error.to_string()))?;
+        rest.next()
+            .transpose()
+            .map_err(|error| ApiError::Internal(error.to_string()))?;
         let metadata = start..start + u32::try_from(rest.byte_offset()).expect("bodies are small");
-        Ok(self.sealed(StoredObject { sealing: None, bytes: bytes.into(), metadata, ..object.clone() }))
+        Ok(self.sealed(StoredObject {
+            sealing: None,
+            bytes: bytes.into(),
+            metadata,
+            ..object.clone()
+        }))
     }
 
     /// The object as a tree in the version in which it is stored, without resourceVersion.
@@ -164,7 +183,9 @@ impl StorageCodec {
     /// Whether readers get only a part of the object; see [`depth`]. The bytes of a version are looked at once.
     pub fn is_too_deep(&self, entry: &Entry) -> bool {
         let fits = |object: &StoredObject| {
-            let Ok(plain) = self.plain(object) else { return false };
+            let Ok(plain) = self.plain(object) else {
+                return false;
+            };
             let is_own = self.recent.contains(&plain);
             if is_own {
                 entry.note_canonical();
@@ -184,7 +205,9 @@ impl StorageCodec {
         let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
         match &entry.object.sealing {
             Some(id) if !is_known(id) => Some(format!("its encryption key {id} is missing")),
-            _ => self.is_too_deep(entry).then(|| format!("it has {}", TreeLimitError::Depth(OBJECT.depth))),
+            _ => self
+                .is_too_deep(entry)
+                .then(|| format!("it has {}", TreeLimitError::Depth(OBJECT.depth))),
         }
     }
 
@@ -204,12 +227,14 @@ impl StorageCodec {
             return Ok(object.bytes.read());
         }
         let opened = match &self.keyring {
-            Some(keyring) => {
-                keyring.open(bond(object), &object.bytes.read()).map_err(|error| error.to_string())
-            }
+            Some(keyring) => keyring
+                .open(bond(object), &object.bytes.read())
+                .map_err(|error| error.to_string()),
             None => Err("there is no key to decrypt it".to_owned()),
         };
-        opened.map(Cow::Owned).map_err(|why| ApiError::Internal(corrupt(object, &why)))
+        opened
+            .map(Cow::Owned)
+            .map_err(|why| ApiError::Internal(corrupt(object, &why)))
     }
 
     /// Whether the object cannot be decrypted, and this server was started to accept that.
@@ -219,9 +244,13 @@ impl StorageCodec {
 
     /// The error for a list that contains objects whose key is missing.
     pub fn check_readable(&self, kind: &ServedKind, entries: &[Arc<Entry>]) -> ApiResult<()> {
-        let Some(keyring) = &self.keyring else { return Ok(()) };
+        let Some(keyring) = &self.keyring else {
+            return Ok(());
+        };
         let key_of = |entry: &Arc<Entry>| entry.object.sealing.clone().filter(|id| !keyring.contains(id));
-        let lost = entries.iter().filter_map(|entry| key_of(entry).map(|id| (entry, id)));
+        let lost = entries
+            .iter()
+            .filter_map(|entry| key_of(entry).map(|id| (entry, id)));
         let cause = |(entry, id): (&Arc<Entry>, Arc<str>)| StatusCause {
             reason: "UnexpectedServerResponse".into(),
             message: corrupt(&entry.object, &format!("encryption key {id} not found")),
@@ -233,15 +262,25 @@ impl StorageCodec {
         }
         if causes.len() == UNREADABLE_MAX {
             let message = "too many errors, the list is truncated".into();
-            causes.push(StatusCause { reason: "FieldValueTooMany".into(), message, field: String::new() });
+            causes.push(StatusCause {
+                reason: "FieldValueTooMany".into(),
+                message,
+                field: String::new(),
+            });
         }
-        Err(ApiError::Unreadable { resource: kind.group_resource.clone(), causes })
+        Err(ApiError::Unreadable {
+            resource: kind.group_resource.clone(),
+            causes,
+        })
     }
 
     /// What is known about an object that cannot be decrypted. Its owners are left out, so that it is not collected as
     /// garbage.
     fn remains(&self, kind: &ServedKind, object: &StoredObject, revision: Revision) -> Tree {
-        let labels = object.labels.iter().map(|(name, value)| (name.to_string(), value.to_string().into()));
+        let labels = object
+            .labels
+            .iter()
+            .map(|(name, value)| (name.to_string(), value.to_string().into()));
         let mut tree = json!({
             "kind": kind.resource.kind,
             "apiVersion": kind.api_version,
@@ -263,10 +302,14 @@ impl StorageCodec {
             serde_json::from_slice(&self.plain(object)?).map(|whole: WithDeletionMark| whole.metadata)
         } else {
             serde_json::from_slice(
-                &object.bytes.read_part(object.metadata.start as usize..object.metadata.end as usize),
+                &object
+                    .bytes
+                    .read_part(object.metadata.start as usize..object.metadata.end as usize),
             )
         };
-        Ok(metadata.map_err(|error| ApiError::Internal(error.to_string()))?.deleted)
+        Ok(metadata
+            .map_err(|error| ApiError::Internal(error.to_string()))?
+            .deleted)
     }
 
     /// Like [`Self::deleted`], for versions that are asked again and again. Most of them do not contain the name of the field.
@@ -331,7 +374,8 @@ impl StorageCodec {
             }
             ResponseContent::Entry(entry, revision) => {
                 #[cfg(test)]
-                self.lean_decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                self.lean_decodes
+                    .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 let tree = lazy_tree(entry, self.plain(&entry.object)?);
                 let mut tree = tree.map_err(|error| ApiError::Internal(error.to_string()))?;
                 if let Some(Tree::Object(metadata)) = tree.get_mut("metadata") {
@@ -391,7 +435,13 @@ impl StorageCodec {
         let plain = (is_as_stored && self.is_too_deep(entry)).then(|| self.plain(&entry.object).ok())??;
         depth::loses_content(&plain).then(|| {
             let mut out = Vec::new();
-            splice(&plain.into_owned().into(), entry.object.revision_at as usize, revision, false, &mut out);
+            splice(
+                &plain.into_owned().into(),
+                entry.object.revision_at as usize,
+                revision,
+                false,
+                &mut out,
+            );
             out
         })
     }
@@ -405,7 +455,10 @@ impl StorageCodec {
     ) -> ApiResult<()> {
         match content {
             ResponseContent::Entry(entry, revision) if is_plain(kind, entry) && !self.is_too_deep(entry) => {
-                let (at, end) = (entry.object.revision_at as usize, entry.object.metadata.end as usize);
+                let (at, end) = (
+                    entry.object.revision_at as usize,
+                    entry.object.metadata.end as usize,
+                );
                 out.push(b'{');
                 write_revision(revision, out);
                 entry.object.bytes.append_to(at..end, out);
@@ -450,7 +503,11 @@ fn corrupt(object: &StoredObject, why: &str) -> String {
 
 /// The path of an object in upstream's storage.
 fn path(object: &StoredObject) -> String {
-    let Key { resource, namespace, name } = &object.key;
+    let Key {
+        resource,
+        namespace,
+        name,
+    } = &object.key;
     format!("/registry/{resource}/{namespace}/{name}")
 }
 

@@ -86,7 +86,9 @@ mod tests {
     fn brackets_in_texts_do_not_count() {
         assert!(!is_excessive(nested(OBJECT.depth).as_bytes()));
         assert!(is_excessive(nested(OBJECT.depth + 1).as_bytes()));
-        assert!(!is_excessive(format!(r#"["\\", "{}"]"#, "[".repeat(1000)).as_bytes()));
+        assert!(!is_excessive(
+            format!(r#"["\\", "{}"]"#, "[".repeat(1000)).as_bytes()
+        ));
     }
 
     #[test]

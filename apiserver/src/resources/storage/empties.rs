@@ -21,7 +21,9 @@ impl SentEmpty {
 
     /// Notes whether a body has labels, before it gets its defaults.
     pub(crate) fn note_labels(&self, tree: &Tree) {
-        let has_labels = tree["metadata"]["labels"].as_object().is_some_and(|labels| !labels.is_empty());
+        let has_labels = tree["metadata"]["labels"]
+            .as_object()
+            .is_some_and(|labels| !labels.is_empty());
         self.0.lock().expect("no panic while the lock is held").1 = has_labels;
     }
 
@@ -51,9 +53,9 @@ fn holds_empty_list(tree: &Tree) -> bool {
     match tree {
         Tree::Array(items) => items.is_empty() || items.iter().any(holds_empty_list),
         Tree::Object(members) if is_text_without_empty_list(members) => false,
-        Tree::Object(members) => {
-            members.iter().any(|(key, value)| key != "managedFields" && holds_empty_list(value))
-        }
+        Tree::Object(members) => members
+            .iter()
+            .any(|(key, value)| key != "managedFields" && holds_empty_list(value)),
         _ => false,
     }
 }
@@ -98,7 +100,12 @@ mod tests {
 
     #[test]
     fn an_empty_list_that_is_always_printed_is_stored_as_null() {
-        check("rbac.authorization.k8s.io", "Role", json!({"rules": []}), json!({"rules": null}));
+        check(
+            "rbac.authorization.k8s.io",
+            "Role",
+            json!({"rules": []}),
+            json!({"rules": null}),
+        );
         check(
             "rbac.authorization.k8s.io",
             "Role",

@@ -44,7 +44,12 @@ impl PrintedObject {
             (outline, is_canonical) = (printer.outline, !printer.has_negative_zero);
             Ok::<_, Infallible>(())
         });
-        Self { bytes, metadata, outline, is_canonical }
+        Self {
+            bytes,
+            metadata,
+            outline,
+            is_canonical,
+        }
     }
 
     /// The object in plain JSON. `tree` is the one that was printed.
@@ -60,7 +65,10 @@ impl PrintedObject {
         let owners = meta["ownerReferences"].as_array().map_or(&[][..], Vec::as_slice);
         // A map has its keys in their order, and knows its length.
         let labels = |labels: &schema::JsonObject| {
-            labels.iter().map(|(name, value)| (name.as_str().into(), text(value))).collect()
+            labels
+                .iter()
+                .map(|(name, value)| (name.as_str().into(), text(value)))
+                .collect()
         };
         let [start, end] =
             [self.metadata.start, self.metadata.end].map(|at| u32::try_from(at).expect("bodies are small"));
@@ -87,7 +95,11 @@ pub(super) fn attributes(kind: &ServedKind, tree: &Tree, stored: &Tree) -> Pairs
         _ => Vec::new(),
     };
     let mut attributes = Vec::with_capacity(found.len() + held.len());
-    attributes.extend(found.into_iter().map(|(name, value)| (shared(name), value.into())));
+    attributes.extend(
+        found
+            .into_iter()
+            .map(|(name, value)| (shared(name), value.into())),
+    );
     attributes.extend(held);
     attributes.sort_unstable();
     attributes

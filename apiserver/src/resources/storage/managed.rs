@@ -32,11 +32,19 @@ pub(crate) fn reset_fields(kind: &ServedKind, sub: Subresource) -> &'static Fiel
         }};
     }
     // A custom resource can have the name of a built-in one.
-    let plural = if kind.custom.is_some() { "" } else { kind.resource.plural.as_str() };
+    let plural = if kind.custom.is_some() {
+        ""
+    } else {
+        kind.resource.plural.as_str()
+    };
     match (sub, plural) {
         (Subresource::EphemeralContainers | Subresource::Resize, _) => set![],
         (Subresource::Status, "pods") => {
-            set![["spec"], ["metadata", "deletionTimestamp"], ["metadata", "ownerReferences"]]
+            set![
+                ["spec"],
+                ["metadata", "deletionTimestamp"],
+                ["metadata", "ownerReferences"]
+            ]
         }
         (Subresource::Status, "deployments") => set![["spec"], ["metadata", "labels"]],
         (Subresource::Status, "certificatesigningrequests") => set![["spec"], ["status", "conditions"]],

@@ -39,9 +39,13 @@ impl StoredObjectView<'_> {
 
     /// The objects of a resource in a namespace, sorted by name.
     pub(crate) fn in_namespace(&self, group: &str, plural: &str, namespace: &str) -> Vec<Tree> {
-        let Some(kind) = self.catalog.find(group, "v1", plural) else { return Vec::new() };
+        let Some(kind) = self.catalog.find(group, "v1", plural) else {
+            return Vec::new();
+        };
         let entries = self.view.list(&kind.stored_as, Some(namespace), None);
-        entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+        entries
+            .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
+            .collect()
     }
 
     /// The objects of the core group in a namespace whose stored JSON is `wanted`, sorted by name. The others are not decoded.
@@ -51,31 +55,54 @@ impl StoredObjectView<'_> {
         namespace: &str,
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Vec<Tree> {
-        let Some(kind) = self.catalog.find("", "v1", plural) else { return Vec::new() };
+        let Some(kind) = self.catalog.find("", "v1", plural) else {
+            return Vec::new();
+        };
         let entries = self.view.list(&kind.stored_as, Some(namespace), None);
-        let entries =
-            entries.filter(|entry| self.codec.plain(&entry.object).ok().is_none_or(|json| wanted(&json)));
-        entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+        let entries = entries.filter(|entry| {
+            self.codec
+                .plain(&entry.object)
+                .ok()
+                .is_none_or(|json| wanted(&json))
+        });
+        entries
+            .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
+            .collect()
     }
 
     /// The objects of a resource with an indexed attribute value.
     pub(crate) fn by_attribute(&self, group: &str, plural: &str, name: &str, value: &str) -> Vec<Tree> {
-        let Some(kind) = self.catalog.find(group, "v1", plural) else { return Vec::new() };
+        let Some(kind) = self.catalog.find(group, "v1", plural) else {
+            return Vec::new();
+        };
         let entries = self.view.by_attribute(&kind.stored_as, name, value);
-        entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+        entries
+            .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
+            .collect()
     }
 
     /// Every object of a resource. Only for kinds of which a cluster has few objects.
     pub(crate) fn all(&self, group: &str, plural: &str) -> Vec<Tree> {
-        let Some(kind) = self.catalog.find(group, "v1", plural) else { return Vec::new() };
+        let Some(kind) = self.catalog.find(group, "v1", plural) else {
+            return Vec::new();
+        };
         let entries = self.view.list(&kind.stored_as, None, None);
-        entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+        entries
+            .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
+            .collect()
     }
 
     /// Why no connection leads to a pod, if it is on a simulated node.
     pub(crate) fn simulation(&self, namespace: &str, pod: &str) -> Option<String> {
-        let node = self.view.find("pods", namespace, pod)?.object.attribute("spec.nodeName")?;
-        self.view.find("nodes", "", node)?.object.label(api_objects::simulated::LABEL)?;
+        let node = self
+            .view
+            .find("pods", namespace, pod)?
+            .object
+            .attribute("spec.nodeName")?;
+        self.view
+            .find("nodes", "", node)?
+            .object
+            .label(api_objects::simulated::LABEL)?;
         Some(format!("the pod {pod} {SIMULATED}"))
     }
 
@@ -85,9 +112,15 @@ impl StoredObjectView<'_> {
         if let Some(driver) = text(&volume["csi"]["driver"]) {
             return Some(driver);
         }
-        let (namespace, pod_name) = (text(&pod["metadata"]["namespace"])?, text(&pod["metadata"]["name"])?);
+        let (namespace, pod_name) = (
+            text(&pod["metadata"]["namespace"])?,
+            text(&pod["metadata"]["name"])?,
+        );
         let own = || {
-            let name = volume["ephemeral"].is_object().then(|| text(&volume["name"])).flatten();
+            let name = volume["ephemeral"]
+                .is_object()
+                .then(|| text(&volume["name"]))
+                .flatten();
             name.map(|name| format!("{pod_name}-{name}"))
         };
         let claim = text(&volume["persistentVolumeClaim"]["claimName"]).or_else(own)?;
@@ -100,7 +133,10 @@ impl StoredObjectView<'_> {
         let kind = self.catalog.find("", "v1", plural)?;
         let entry = self.view.find(&kind.stored_as, namespace, name)?;
         let deleted = self.codec.deleted_version(entry).ok()?;
-        Some(BoundObject { uid: entry.object.uid.as_ref().to_owned(), deleted })
+        Some(BoundObject {
+            uid: entry.object.uid.as_ref().to_owned(),
+            deleted,
+        })
     }
 }
 

@@ -38,10 +38,22 @@ struct StagedWrites {
 
 impl TransactionStaging {
     pub(crate) fn new(base: View, dry_run: bool) -> Self {
-        let state = StoreState::branch(base.clone(), Revision(NEXT.fetch_add(REVISIONS, Ordering::Relaxed)));
-        let staged =
-            StagedWrites { state, pinned: BTreeSet::new(), required: Vec::new(), operations: Vec::new() };
-        Self { base, dry_run, keeps_managers: false, staged: Mutex::new(staged) }
+        let state = StoreState::branch(
+            base.clone(),
+            Revision(NEXT.fetch_add(REVISIONS, Ordering::Relaxed)),
+        );
+        let staged = StagedWrites {
+            state,
+            pinned: BTreeSet::new(),
+            required: Vec::new(),
+            operations: Vec::new(),
+        };
+        Self {
+            base,
+            dry_run,
+            keeps_managers: false,
+            staged: Mutex::new(staged),
+        }
     }
 
     pub(crate) fn base(&self) -> &View {
@@ -67,13 +79,20 @@ impl TransactionStaging {
         else {
             return outcome;
         };
-        staged.pinned.extend(transaction.operations.iter().map(|operation| operation.key().clone()));
+        staged.pinned.extend(
+            transaction
+                .operations
+                .iter()
+                .map(|operation| operation.key().clone()),
+        );
         staged.operations.extend(transaction.operations);
         for mut precondition in transaction.preconditions {
             if let Precondition::Unchanged { since, .. } = &mut precondition {
                 *since = self.base.revision();
             }
-            let is_pinned = precondition.subject().is_some_and(|key| staged.pinned.contains(key));
+            let is_pinned = precondition
+                .subject()
+                .is_some_and(|key| staged.pinned.contains(key));
             if !is_pinned && !staged.required.contains(&precondition) {
                 staged.required.push(precondition);
             }
@@ -88,7 +107,12 @@ impl TransactionStaging {
             Some(entry) => Precondition::AtRevision(key.clone(), entry.revision),
             None => Precondition::Absent(key.clone()),
         };
-        let preconditions = staged.pinned.iter().map(pin).chain(staged.required.iter().cloned()).collect();
+        let preconditions = staged
+            .pinned
+            .iter()
+            .map(pin)
+            .chain(staged.required.iter().cloned())
+            .collect();
         let (mut operations, mut written) = (std::mem::take(&mut staged.operations), BTreeSet::new());
         operations.reverse();
         operations.retain(|operation| {

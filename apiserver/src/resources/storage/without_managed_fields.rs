@@ -21,7 +21,9 @@ struct WithoutManagedFields {
 
 impl WithoutManagedFields {
     fn below(self) -> Self {
-        Self { depth: self.depth + 1 }
+        Self {
+            depth: self.depth + 1,
+        }
     }
 
     /// managedFields are one level below the root; those of pod templates are deeper and always empty.

@@ -56,7 +56,9 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
 /// Creates objects that do not depend on each other.
 async fn each(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
-    creating.for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object)).await;
+    creating
+        .for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object))
+        .await;
 }
 
 /// The state of the endpoints of the API servers at their last update. If it is the same at the next call, there is nothing to
@@ -70,7 +72,10 @@ pub struct PublishedEndpoints {
 impl PublishedEndpoints {
     fn now(server: &ApiServerState) -> Self {
         let view = server.store.view();
-        let stored = |resource: &str| view.find(resource, "default", SERVICE).map(|entry| entry.revision);
+        let stored = |resource: &str| {
+            view.find(resource, "default", SERVICE)
+                .map(|entry| entry.revision)
+        };
         Self {
             advertised: (server.config.advertised)(),
             revisions: ["services", "endpoints", "endpointslices.discovery.k8s.io"].map(stored),
@@ -105,7 +110,10 @@ async fn missing_addresses(server: &ApiServerState) -> Vec<Tree> {
 /// The default ServiceCIDR.
 fn service_range(server: &ApiServerState) -> Option<Tree> {
     let ranges = &server.config.service_cidrs;
-    let cidrs: Vec<String> = ranges.iter().map(|(base, length)| format!("{base}/{length}")).collect();
+    let cidrs: Vec<String> = ranges
+        .iter()
+        .map(|(base, length)| format!("{base}/{length}"))
+        .collect();
     (!cidrs.is_empty()).then(|| {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
@@ -117,7 +125,11 @@ fn service_range(server: &ApiServerState) -> Option<Tree> {
 
 /// The ConfigMap from which aggregated API servers read whose certificates they accept.
 fn authentication_config(server: &ApiServerState) -> Tree {
-    let rotated = server.trusted.borrow().as_ref().map(|trusted| trusted.pem.clone());
+    let rotated = server
+        .trusted
+        .borrow()
+        .as_ref()
+        .map(|trusted| trusted.pem.clone());
     let mut data = json!({"client-ca-file": rotated.as_ref().unwrap_or(&server.config.authority_pem)});
     if let Some(given) = &server.config.switches.standalone {
         data = json!(given.authentication);
@@ -149,7 +161,11 @@ fn token_tracking(server: &ApiServerState) -> Tree {
 /// The `kubernetes` Service with its Endpoints and its EndpointSlice.
 fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
     let config = &server.config;
-    let Some(address) = config.service_cidrs.first().and_then(|(base, _)| first_address(*base)) else {
+    let Some(address) = config
+        .service_cidrs
+        .first()
+        .and_then(|(base, _)| first_address(*base))
+    else {
         return Vec::new();
     };
     let labels = json!({"component": "apiserver", "provider": "kubernetes"});
@@ -174,8 +190,10 @@ fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
         "subsets": [{"addresses": list, "ports": [{"name": "https", "port": config.port, "protocol": "TCP"}]}],
     }));
     // Proxies use only the first address of an endpoint.
-    let endpoints: Vec<Tree> =
-        addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
+    let endpoints: Vec<Tree> = addresses
+        .iter()
+        .map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}))
+        .collect();
     let family = if advertised[0].is_ipv4() { "IPv4" } else { "IPv6" };
     objects.push(json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",

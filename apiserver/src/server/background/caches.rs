@@ -10,7 +10,12 @@ const SWEEP_EVERY: Duration = Duration::from_secs(150);
 
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
-    while server.stopping.run_until_cancelled(tokio::time::sleep(SWEEP_EVERY)).await.is_some() {
+    while server
+        .stopping
+        .run_until_cancelled(tokio::time::sleep(SWEEP_EVERY))
+        .await
+        .is_some()
+    {
         server.forms.sweep();
         server.frames.sweep();
     }

@@ -47,7 +47,10 @@ impl ExpirySchedule {
     /// The Events that have expired at `now`, oldest first.
     fn due(&self, now: i64) -> Vec<(Key, Revision)> {
         let expired = self.due.iter().take_while(|((at, _), _)| *at <= now);
-        expired.take(BATCH_MAX).map(|((_, key), revision)| (key.clone(), *revision)).collect()
+        expired
+            .take(BATCH_MAX)
+            .map(|((_, key), revision)| (key.clone(), *revision))
+            .collect()
     }
 
     fn on_change(&mut self, change: &Change, now: i64) {
@@ -61,10 +64,14 @@ impl ExpirySchedule {
 /// Runs until the server stops. All servers keep the schedule, but only the leader deletes.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let catalog = server.catalog();
-    let Some(kind) = catalog.find("", "v1", "events") else { return };
+    let Some(kind) = catalog.find("", "v1", "events") else {
+        return;
+    };
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
-        let Ok(mut watcher) = server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision())
+        let Ok(mut watcher) = server
+            .store
+            .watch(Interest::Resource(kind.stored_as.clone()), view.revision())
         else {
             continue;
         };
@@ -91,11 +98,17 @@ async fn from_view(
         // A large cluster has events for seconds of work. Meanwhile, requests must be served and the watch must not fall behind.
         if (at + 1).is_multiple_of(BATCH_MAX) {
             tokio::task::yield_now().await;
-            watcher.try_next()?.iter().for_each(|change| schedule.on_change(change, now(server)));
+            watcher
+                .try_next()?
+                .iter()
+                .for_each(|change| schedule.on_change(change, now(server)));
         }
         if !schedule.known.contains_key(&entry.object.key) {
-            let written =
-                server.codec.tree(kind, entry, entry.revision).ok().and_then(|tree| last_write(&tree));
+            let written = server
+                .codec
+                .tree(kind, entry, entry.revision)
+                .ok()
+                .and_then(|tree| last_write(&tree));
             schedule.put(
                 &entry.object.key,
                 entry.revision,
@@ -108,12 +121,22 @@ async fn from_view(
 
 /// The latest time in an Event.
 fn last_write(event: &Tree) -> Option<i64> {
-    let managed =
-        tree::list_at(event, "metadata.managedFields").iter().map(|entry| tree::str_at(entry, "time"));
-    let own = ["metadata.creationTimestamp", "lastTimestamp", "eventTime", "series.lastObservedTime"]
-        .into_iter()
-        .map(|path| tree::str_at(event, path));
-    managed.chain(own).filter_map(|text| text.parse::<Timestamp>().ok()).map(Timestamp::as_second).max()
+    let managed = tree::list_at(event, "metadata.managedFields")
+        .iter()
+        .map(|entry| tree::str_at(entry, "time"));
+    let own = [
+        "metadata.creationTimestamp",
+        "lastTimestamp",
+        "eventTime",
+        "series.lastObservedTime",
+    ]
+    .into_iter()
+    .map(|path| tree::str_at(event, path));
+    managed
+        .chain(own)
+        .filter_map(|text| text.parse::<Timestamp>().ok())
+        .map(Timestamp::as_second)
+        .max()
 }
 
 fn now(server: &ApiServerState) -> i64 {
@@ -156,7 +179,11 @@ async fn delete_due(server: &ApiServerState, schedule: &mut ExpirySchedule) -> b
     if !delete(server, schedule, &expired).await {
         return false;
     }
-    let early = if is_crowded() { schedule.due(i64::MAX) } else { Vec::new() };
+    let early = if is_crowded() {
+        schedule.due(i64::MAX)
+    } else {
+        Vec::new()
+    };
     for event in early.chunks(1) {
         if is_crowded() && !delete(server, schedule, event).await {
             return false;
@@ -170,7 +197,9 @@ async fn delete_due(server: &ApiServerState, schedule: &mut ExpirySchedule) -> b
 
 /// Returns false if this server is not the leader, or a deletion has to be repeated.
 async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: &[(Key, Revision)]) -> bool {
-    let Some(term) = server.store.term() else { return false };
+    let Some(term) = server.store.term() else {
+        return false;
+    };
     let proposals = events.iter().map(|(key, revision)| {
         server.store.propose(Transaction {
             preconditions: vec![Precondition::AtRevision(key.clone(), *revision)],
@@ -182,7 +211,11 @@ async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: 
     let mut is_done = true;
     for (outcome, (key, _)) in futures::future::join_all(proposals).await.into_iter().zip(events) {
         match outcome {
-            Err(_) | Ok(mvcc::CommandOutcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
+            Err(_)
+            | Ok(mvcc::CommandOutcome::Refused {
+                precondition: mvcc::REFUSED_BY_FENCE,
+                ..
+            }) => {
                 tracing::debug!(%key, error = ?outcome.err(), "failed to delete an expired event, retrying");
                 is_done = false;
             }

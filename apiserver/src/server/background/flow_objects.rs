@@ -32,8 +32,9 @@ pub(crate) fn shipped() -> impl Iterator<Item = Tree> {
 /// Maintains the objects until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     while !server.stopping.is_cancelled() {
-        let watchers: Option<Vec<StoreWatcher>> =
-            kinds(&server.catalog()).map(|kind| watch(&server, kind)).collect();
+        let watchers: Option<Vec<StoreWatcher>> = kinds(&server.catalog())
+            .map(|kind| watch(&server, kind))
+            .collect();
         while server.store.until_rewind(keep(&server)).await.is_none() {}
         // The revision was compacted in the meantime: start again at once.
         let Some(watchers) = watchers else { continue };
@@ -45,12 +46,18 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
 }
 
 fn kinds(catalog: &Catalog) -> impl Iterator<Item = &Arc<ServedKind>> {
-    catalog.kinds().iter().filter(|kind| kind.resource.group == FLOW_GROUP)
+    catalog
+        .kinds()
+        .iter()
+        .filter(|kind| kind.resource.group == FLOW_GROUP)
 }
 
 fn watch(server: &ApiServerState, kind: &ServedKind) -> Option<StoreWatcher> {
     let after = server.store.view().revision();
-    server.store.watch(Interest::Resource(kind.stored_as.clone()), after).ok()
+    server
+        .store
+        .watch(Interest::Resource(kind.stored_as.clone()), after)
+        .ok()
 }
 
 /// Waits for a change of any object; false when the server stops.
@@ -91,10 +98,16 @@ async fn update_conditions(server: &ApiServerState) {
     let view = server.store.view();
     let now = clock::seconds(clock::now(&server.seams));
     for entry in view.list(&schemas.stored_as, None, None) {
-        let Ok(old) = server.codec.tree(schemas, entry, entry.revision) else { continue };
+        let Ok(old) = server.codec.tree(schemas, entry, entry.revision) else {
+            continue;
+        };
         let level = tree::str_at(&old, "spec.priorityLevelConfiguration.name");
-        let exists = view.entry(&Key::new(levels.stored_as.clone(), "", level)).is_some();
-        let Some(mut new) = with_condition(&old, level, exists, &now) else { continue };
+        let exists = view
+            .entry(&Key::new(levels.stored_as.clone(), "", level))
+            .is_some();
+        let Some(mut new) = with_condition(&old, level, exists, &now) else {
+            continue;
+        };
         let write = ManagedUpdate {
             manager: STATUS_MANAGER,
             api_version: &schemas.api_version,
@@ -133,8 +146,11 @@ fn with_condition(schema: &Tree, level: &str, exists: bool, now: &str) -> Option
     let condition = json!({
         "type": "Dangling", "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
     });
-    let mut updated: Vec<Tree> =
-        conditions.iter().filter(|condition| !is_dangling(condition)).cloned().collect();
+    let mut updated: Vec<Tree> = conditions
+        .iter()
+        .filter(|condition| !is_dangling(condition))
+        .cloned()
+        .collect();
     updated.push(condition);
     let mut schema = schema.clone();
     tree::set(&mut schema, "status.conditions", Tree::Array(updated));

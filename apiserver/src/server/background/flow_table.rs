@@ -24,7 +24,10 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
         let mut watchers: Vec<StoreWatcher> = kinds
             .iter()
             .filter_map(|kind| {
-                server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision()).ok()
+                server
+                    .store
+                    .watch(Interest::Resource(kind.stored_as.clone()), view.revision())
+                    .ok()
             })
             .collect();
         // The wait may last for months, and a view keeps every object of its time in memory.
@@ -52,7 +55,10 @@ pub(super) fn load(server: &ApiServerState, view: &View) {
     let catalog = server.catalog();
     let objects: Vec<Tree> = kinds(&catalog)
         .into_iter()
-        .flat_map(|kind| view.list(&kind.stored_as, None, None).map(move |entry| (kind, entry)))
+        .flat_map(|kind| {
+            view.list(&kind.stored_as, None, None)
+                .map(move |entry| (kind, entry))
+        })
         .filter_map(|(kind, entry)| server.codec.tree(kind, entry, entry.revision).ok())
         .collect();
     if !objects.is_empty() {
@@ -62,5 +68,8 @@ pub(super) fn load(server: &ApiServerState, view: &View) {
 
 fn kinds(catalog: &Catalog) -> Vec<&Arc<ServedKind>> {
     let plurals = ["flowschemas", "prioritylevelconfigurations"];
-    plurals.iter().filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural)).collect()
+    plurals
+        .iter()
+        .filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural))
+        .collect()
 }

@@ -59,7 +59,11 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
             checked = Some(now);
         }
         let now = clock::now(&server.seams);
-        let pause = if held.is_some() { until_renewal(now, RENEW) } else { RETRY };
+        let pause = if held.is_some() {
+            until_renewal(now, RENEW)
+        } else {
+            RETRY
+        };
         tokio::select! {
             () = server.stopping.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -94,17 +98,33 @@ async fn renew(
     }
     lease["spec"]["holderIdentity"] = json!(holder);
     lease["spec"]["leaseDurationSeconds"] = json!(LEASE_SECONDS);
-    let now = clock::now(&server.seams).strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
+    let now = clock::now(&server.seams)
+        .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
+        .to_string();
     lease["spec"]["renewTime"] = json!(now);
-    let request = if is_there { Request::put(path) } else { Request::post(LEASES) };
+    let request = if is_there {
+        Request::put(path)
+    } else {
+        Request::post(LEASES)
+    };
     ask(client, request.header(CONTENT_TYPE, "application/json"), &lease).await
 }
 
 /// The kinds of webhooks that requests can get around if only some servers have them.
 fn webhooks(server: &ApiServerState) -> Vec<&'static str> {
-    let audit = server.config.audit.as_ref().is_some_and(|audit| audit.webhook.is_some());
-    let all = [("authorization", !server.config.authorization_webhooks.is_empty()), ("audit", audit)];
-    all.into_iter().filter(|(_, has)| *has).map(|(kind, _)| kind).collect()
+    let audit = server
+        .config
+        .audit
+        .as_ref()
+        .is_some_and(|audit| audit.webhook.is_some());
+    let all = [
+        ("authorization", !server.config.authorization_webhooks.is_empty()),
+        ("audit", audit),
+    ];
+    all.into_iter()
+        .filter(|(_, has)| *has)
+        .map(|(kind, _)| kind)
+        .collect()
 }
 
 /// Warns about servers that lack a webhook of this one.
@@ -114,7 +134,9 @@ async fn compare_webhooks(server: &ApiServerState, client: &LoopbackClient) {
         return;
     }
     let path = format!("{LEASES}?labelSelector={LABEL}%3D{COMPONENT}");
-    let Some(list) = ask(client, Request::get(path), &Tree::Null).await else { return };
+    let Some(list) = ask(client, Request::get(path), &Tree::Null).await else {
+        return;
+    };
     let now = clock::now(&server.seams);
     for lease in list_at(&list, "items") {
         for webhook in own.iter().filter(|webhook| lacks(lease, webhook, now)) {
@@ -132,27 +154,43 @@ async fn compare_webhooks(server: &ApiServerState, client: &LoopbackClient) {
 
 /// Whether a Lease belongs to a running server without a kind of webhook.
 fn lacks(lease: &Tree, webhook: &str, now: Timestamp) -> bool {
-    let mut words = lease["metadata"]["annotations"][WEBHOOKS].as_str().unwrap_or_default().split(' ');
+    let mut words = lease["metadata"]["annotations"][WEBHOOKS]
+        .as_str()
+        .unwrap_or_default()
+        .split(' ');
     let has = words.next() == Some(str_at(lease, "spec.holderIdentity")) && words.any(|word| word == webhook);
-    !has && str_at(lease, "spec.renewTime").parse().is_ok_and(|renewed| now.duration_since(renewed) < SILENT)
+    !has && str_at(lease, "spec.renewTime")
+        .parse()
+        .is_ok_and(|renewed| now.duration_since(renewed) < SILENT)
 }
 
 async fn remove_old(server: &ApiServerState, client: &LoopbackClient) {
     let path = format!("{LEASES}?labelSelector={LABEL}%3D{COMPONENT}");
-    let Some(list) = ask(client, Request::get(path), &Tree::Null).await else { return };
+    let Some(list) = ask(client, Request::get(path), &Tree::Null).await else {
+        return;
+    };
     let now = clock::now(&server.seams);
     for lease in list_at(&list, "items").iter().filter(|lease| is_old(lease, now)) {
         let path = format!("{LEASES}/{}", str_at(lease, "metadata.name"));
         let options =
             json!({"preconditions": {"resourceVersion": str_at(lease, "metadata.resourceVersion")}});
         // The deletion is refused if the server has just renewed the Lease.
-        let _ = ask(client, Request::delete(path).header(CONTENT_TYPE, "application/json"), &options).await;
+        let _ = ask(
+            client,
+            Request::delete(path).header(CONTENT_TYPE, "application/json"),
+            &options,
+        )
+        .await;
     }
 }
 
 /// The object in the answer, if the request succeeded.
 async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tree) -> Option<Tree> {
-    let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+    let body = if body.is_null() {
+        Body::empty()
+    } else {
+        Body::from(body.to_string())
+    };
     let Ok(reply) = client.clone().oneshot(request.body(body).ok()?).await;
     let succeeded = reply.status().is_success();
     let bytes = reply.into_body().collect().await.ok()?.to_bytes();
@@ -208,7 +246,10 @@ mod tests {
         };
         assert!(!check("new authorization audit", 1));
         assert!(check("new authorization", 1));
-        assert!(check("earlier audit", 1), "the server has gone back to a version without webhooks");
+        assert!(
+            check("earlier audit", 1),
+            "the server has gone back to a version without webhooks"
+        );
         assert!(!check("", 600), "the server does not run");
     }
 
@@ -218,6 +259,9 @@ mod tests {
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert!(!is_old(&lease, at(15)));
         assert!(is_old(&lease, at(16)));
-        assert!(is_old(&json!({"spec": {}}), at(16)), "a Lease without a duration has expired");
+        assert!(
+            is_old(&json!({"spec": {}}), at(16)),
+            "a Lease without a duration has expired"
+        );
     }
 }

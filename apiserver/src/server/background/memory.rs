@@ -11,10 +11,17 @@ const WARN_EVERY: Duration = Duration::from_secs(600);
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let mut warned = None::<tokio::time::Instant>;
-    while server.stopping.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while server
+        .stopping
+        .run_until_cancelled(tokio::time::sleep(LOOK_EVERY))
+        .await
+        .is_some()
+    {
         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
-            && let Some(ProcessMemory { process_bytes, host_bytes }) =
-                ProcessMemory::now().filter(ProcessMemory::is_short)
+            && let Some(ProcessMemory {
+                process_bytes,
+                host_bytes,
+            }) = ProcessMemory::now().filter(ProcessMemory::is_short)
         {
             warned = Some(tokio::time::Instant::now());
             let object_bytes = server.store.bytes();

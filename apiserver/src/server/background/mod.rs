@@ -52,7 +52,12 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
 }
 
 async fn send_audit(server: Arc<ApiServerState>) {
-    if let Some(webhook) = server.config.audit.as_ref().and_then(|audit| audit.webhook.as_ref()) {
+    if let Some(webhook) = server
+        .config
+        .audit
+        .as_ref()
+        .and_then(|audit| audit.webhook.as_ref())
+    {
         server.stopping.run_until_cancelled(webhook.run()).await;
     }
 }

@@ -72,9 +72,20 @@ async fn create(server: &Arc<ApiServerState>, mut object: Tree) -> ApiResult<()>
             ReconcileOperation::Recreate(_) => replace(server, &entry, WriteOperation::Delete(key)).await?,
         }
     }
-    let field_manager = if group == FLOW_GROUP { flow::FIELD_MANAGER } else { "" }.to_owned();
-    let options = WriteOptions { dry_run: false, field_manager, validation: FieldValidation::Ignore };
-    registry::create_tree(&context, kind, object, &options).await.map(drop)
+    let field_manager = if group == FLOW_GROUP {
+        flow::FIELD_MANAGER
+    } else {
+        ""
+    }
+    .to_owned();
+    let options = WriteOptions {
+        dry_run: false,
+        field_manager,
+        validation: FieldValidation::Ignore,
+    };
+    registry::create_tree(&context, kind, object, &options)
+        .await
+        .map(drop)
 }
 
 /// Decides what to do with an existing object. Endpoints of the API servers are set to their addresses, and missing parts of
@@ -102,7 +113,9 @@ fn completed(kind: &ServedKind, mut stored: Tree, shipped: &Tree) -> ReconcileOp
     if parts.iter().all(|part| tree::same_at(&stored, shipped, part)) {
         return ReconcileOperation::Keep;
     }
-    parts.iter().for_each(|part| tree::carry_over(&mut stored, shipped, part));
+    parts
+        .iter()
+        .for_each(|part| tree::carry_over(&mut stored, shipped, part));
     ReconcileOperation::Update(stored)
 }
 
@@ -125,9 +138,9 @@ pub(crate) async fn replace(
     };
     match server.store.propose(transaction).await {
         Ok(CommandOutcome::Applied { .. }) => Ok(()),
-        Ok(CommandOutcome::Refused { .. }) => {
-            Err(ApiError::Unavailable("the object was changed by another writer".into()))
-        }
+        Ok(CommandOutcome::Refused { .. }) => Err(ApiError::Unavailable(
+            "the object was changed by another writer".into(),
+        )),
         Err(error) => Err(ApiError::Unavailable(error.to_string())),
     }
 }

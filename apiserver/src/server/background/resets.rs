@@ -16,7 +16,11 @@ use std::sync::{Arc, PoisonError};
 /// Answers the requests until the server stops.
 pub(super) async fn run(server: Arc<ApiServerState>) {
     let Some(saved) = &server.saved else { return };
-    let requests = saved.requests.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let requests = saved
+        .requests
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take();
     let Some(mut requests) = requests else { return };
     while let Some(Some(request)) = server.stopping.run_until_cancelled(requests.recv()).await {
         let resetting = reset(&server, saved, &request.name, request.origin);
@@ -51,7 +55,11 @@ async fn reset(
         server.stopping.run_until_cancelled(following).await;
     }
     api_services::load(server);
-    if rewound.written.keys().any(|resource| resource.ends_with(super::objects::FLOW_GROUP)) {
+    if rewound
+        .written
+        .keys()
+        .any(|resource| resource.ends_with(super::objects::FLOW_GROUP))
+    {
         flow_table::load(server, &view);
     }
     saved.renew(name, &earlier, view);

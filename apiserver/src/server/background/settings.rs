@@ -18,7 +18,13 @@ impl ApiServer {
     /// Returns when the gates are no longer these.
     pub async fn gates_changed(&self, gates: FeatureGates) {
         // `prepare` sends once the roles of the new gates exist. The sender lives as long as `self`.
-        drop(self.inner.defined.subscribe().wait_for(|_| self.gates() != gates).await);
+        drop(
+            self.inner
+                .defined
+                .subscribe()
+                .wait_for(|_| self.gates() != gates)
+                .await,
+        );
     }
 }
 
@@ -28,7 +34,9 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
     loop {
         let view = server.store.view();
         server.apply_settings(&view);
-        let watcher = server.store.watch(Interest::Object(settings::key()), view.revision());
+        let watcher = server
+            .store
+            .watch(Interest::Object(settings::key()), view.revision());
         drop(view);
         let gates = server.catalog().gates;
         if std::mem::replace(&mut prepared, gates) != gates {

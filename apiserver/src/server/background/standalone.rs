@@ -19,10 +19,16 @@ use std::sync::Arc;
 /// Does the work that a cluster leaves to a controller and upstream does in its API server. Removes from the bootstrap objects
 /// what upstream leaves to a controller.
 pub(super) async fn prepare(server: &ApiServerState, given: &StandaloneOptions, objects: &mut [Tree]) {
-    server
-        .front_proxy
-        .store(given.proxy_client.clone().map(|client| Arc::new(FrontProxyCertificate::given(client))));
-    for role in objects.iter_mut().filter(|object| object.get("aggregationRule").is_some()) {
+    server.front_proxy.store(
+        given
+            .proxy_client
+            .clone()
+            .map(|client| Arc::new(FrontProxyCertificate::given(client))),
+    );
+    for role in objects
+        .iter_mut()
+        .filter(|object| object.get("aggregationRule").is_some())
+    {
         tree::remove(role, "rules");
     }
     if let Err(error) = mark_range_ready(server).await {
@@ -32,8 +38,14 @@ pub(super) async fn prepare(server: &ApiServerState, given: &StandaloneOptions, 
 
 async fn mark_range_ready(server: &ApiServerState) -> ApiResult<()> {
     let catalog = server.catalog();
-    let Some(kind) = catalog.find("networking.k8s.io", "v1", "servicecidrs") else { return Ok(()) };
-    let entry = server.store.view().find(&kind.stored_as, "", service_cidr::DEFAULT).cloned();
+    let Some(kind) = catalog.find("networking.k8s.io", "v1", "servicecidrs") else {
+        return Ok(());
+    };
+    let entry = server
+        .store
+        .view()
+        .find(&kind.stored_as, "", service_cidr::DEFAULT)
+        .cloned();
     let Some(entry) = entry else { return Ok(()) };
     let old = server.codec.tree(kind, &entry, entry.revision)?;
     if !tree::list_at(&old, "status.conditions").is_empty() {

@@ -18,7 +18,13 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
 }
 
 async fn sample_server(server: &ApiServerState) {
-    let read = || (Instant::now(), RequestTotals::of(&server.metrics), server.store.view().revision());
+    let read = || {
+        (
+            Instant::now(),
+            RequestTotals::of(&server.metrics),
+            server.store.view().revision(),
+        )
+    };
     let mut last = read();
     loop {
         sleep(Duration::from_secs(SERVER_SECONDS)).await;
@@ -43,9 +49,14 @@ async fn sample_nodes(server: &Arc<ApiServerState>) {
     sleep(Duration::from_secs(2 * SERVER_SECONDS)).await;
     loop {
         let pause = sleep(Duration::from_secs(NODE_SECONDS));
-        let context =
-            RequestContext::of_server(server, info::parse("GET", "/api/v1/nodes", &QueryParams::default()));
-        server.metrics.trends.add_nodes(context.now.as_second(), usage::of_nodes(&context).await);
+        let context = RequestContext::of_server(
+            server,
+            info::parse("GET", "/api/v1/nodes", &QueryParams::default()),
+        );
+        server
+            .metrics
+            .trends
+            .add_nodes(context.now.as_second(), usage::of_nodes(&context).await);
         drop(context);
         pause.await;
     }

@@ -123,8 +123,9 @@ impl RequestRecord {
     ) {
         self.is_stream = info.is_long_running();
         // A report about the history is no object, and shows values in other places.
-        self.shown =
-            kind.filter(|_| self.server.config.audit.is_some() && query.first("history").is_none()).cloned();
+        self.shown = kind
+            .filter(|_| self.server.config.audit.is_some() && query.first("history").is_none())
+            .cloned();
         self.labels = Some(RequestLabels::of(info, kind, query.first("dryRun").is_some()));
         if !self.is_stream {
             let mutating = matches!(
@@ -145,17 +146,29 @@ impl RequestRecord {
         headers: &HeaderMap,
         peer: Option<IpAddr>,
     ) {
-        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-        self.client = Some((self.server.metrics.activity.client(&user.name, agent), info.verb == "list"));
+        let agent = headers
+            .get(USER_AGENT)
+            .and_then(|agent| agent.to_str().ok())
+            .unwrap_or_default();
+        self.client = Some((
+            self.server.metrics.activity.client(&user.name, agent),
+            info.verb == "list",
+        ));
         // A further page of a list is no list of its own.
         if info.verb == "list"
             && peer.is_some()
             && !uri.query().is_some_and(|query| query.contains("continue="))
         {
             let program = agent.split(['/', ' ']).next().unwrap_or_default();
-            self.server.metrics.activity.lists.count(&[&user.name, program, &info.resource, &info.namespace]);
+            self.server
+                .metrics
+                .activity
+                .lists
+                .count(&[&user.name, program, &info.resource, &info.namespace]);
         }
-        let Some(audit) = &self.server.config.audit else { return };
+        let Some(audit) = &self.server.config.audit else {
+            return;
+        };
         let arrival = AuditedRequest {
             audit_id: self.audit_id.clone(),
             uri: uri.clone(),
@@ -214,12 +227,22 @@ impl RequestRecord {
 
     /// Keeps the request body if the audit policy records it.
     pub(crate) fn sends(&mut self, kind: &Arc<ServedKind>, content_type: &str, bytes: &Bytes) {
-        let wanted = self.draft.as_ref().is_some_and(|draft| draft.decision.level >= AuditLevel::Request);
+        let wanted = self
+            .draft
+            .as_ref()
+            .is_some_and(|draft| draft.decision.level >= AuditLevel::Request);
         if wanted && !self.is_stream && !bytes.is_empty() {
             let is_apply = content_type.starts_with("application/apply-patch+yaml");
-            let format =
-                if is_apply { Some(MediaFormat::Yaml) } else { negotiate::body_format(content_type).ok() };
-            self.sent = Some(RequestBody { bytes: bytes.clone(), format, kind: kind.clone() });
+            let format = if is_apply {
+                Some(MediaFormat::Yaml)
+            } else {
+                negotiate::body_format(content_type).ok()
+            };
+            self.sent = Some(RequestBody {
+                bytes: bytes.clone(),
+                format,
+                kind: kind.clone(),
+            });
         }
     }
 
@@ -262,8 +285,13 @@ impl RequestRecord {
         }
         if let Some(labels) = &self.labels {
             let whole = ended.saturating_sub(self.began);
-            let took = RequestLatency { whole, waited: self.waited };
-            self.server.metrics.answered(labels, code, (!self.is_stream).then_some(took));
+            let took = RequestLatency {
+                whole,
+                waited: self.waited,
+            };
+            self.server
+                .metrics
+                .answered(labels, code, (!self.is_stream).then_some(took));
             reply = self.charge(reply, whole);
         }
         self.send_trace(code);
@@ -278,10 +306,23 @@ impl RequestRecord {
                 *kept.lock().expect("no panic while the lock is held") = Some(streaming);
                 return reply;
             }
-            return reply.map(|body| Body::new(GuardedBody { body, _kept: streaming }));
+            return reply.map(|body| {
+                Body::new(GuardedBody {
+                    body,
+                    _kept: streaming,
+                })
+            });
         }
-        let stage = if panicked { AuditStage::Panic } else { AuditStage::ResponseComplete };
-        if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= AuditLevel::Request) {
+        let stage = if panicked {
+            AuditStage::Panic
+        } else {
+            AuditStage::ResponseComplete
+        };
+        if self
+            .draft
+            .as_ref()
+            .is_some_and(|draft| draft.decision.level >= AuditLevel::Request)
+        {
             let server = self.server.clone();
             let writing = Box::pin(self.write_with_bodies(stage, &share, reply, failure.as_ref()));
             reply = server.bodies.run(&share, writing).await;
@@ -294,7 +335,12 @@ impl RequestRecord {
         let reply = reply.map(|body| self.server.bodies.send(&share, connection, body));
         // A response of unknown length holds its seats while it is sent.
         match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
-            Some(granted) => reply.map(|body| Body::new(GuardedBody { body, _kept: for_a_time(granted) })),
+            Some(granted) => reply.map(|body| {
+                Body::new(GuardedBody {
+                    body,
+                    _kept: for_a_time(granted),
+                })
+            }),
             None => reply,
         }
     }
@@ -307,7 +353,10 @@ impl RequestRecord {
         failure: Option<&Tree>,
     ) -> ApiResponse {
         let ((parts, mut body), mut tree) = (reply.into_parts(), None);
-        let draft = self.draft.as_mut().filter(|draft| draft.decision.level == AuditLevel::RequestResponse);
+        let draft = self
+            .draft
+            .as_mut()
+            .filter(|draft| draft.decision.level == AuditLevel::RequestResponse);
         if let Some((draft, kind)) = draft.zip(self.shown.as_ref()) {
             let count = |read| self.server.bodies.send(share, self.connection.clone(), read);
             let content;
@@ -318,13 +367,21 @@ impl RequestRecord {
                 AuditedBody::Unreadable => {}
             }
         }
-        self.write_event(stage, parts.status.as_u16(), failure, tree.as_ref(), self.server.seams.clock.now());
+        self.write_event(
+            stage,
+            parts.status.as_u16(),
+            failure,
+            tree.as_ref(),
+            self.server.seams.clock.now(),
+        );
         ApiResponse::from_parts(parts, body)
     }
 
     /// Counts the request for its client. A list of unknown length is counted while it is sent.
     fn charge(&mut self, reply: ApiResponse, took: Duration) -> ApiResponse {
-        let Some((client, is_list)) = self.client.take() else { return reply };
+        let Some((client, is_list)) = self.client.take() else {
+            return reply;
+        };
         client.answered(reply.status().as_u16(), took, is_list);
         if !is_list {
             return reply;
@@ -345,7 +402,11 @@ impl RequestRecord {
         let config = &self.server.config;
         if let (Some((trace, info, user)), Some(collector)) = (&self.traced, &config.collector) {
             let id = self.audit_id.to_str().unwrap_or_default();
-            let attributes = [("url.path", &*info.path), ("user.name", &user.name), ("audit-id", id)];
+            let attributes = [
+                ("url.path", &*info.path),
+                ("user.name", &user.name),
+                ("audit-id", id),
+            ];
             collector.send(
                 trace,
                 format!("{} {}", info.verb, info.resource).trim_end(),
@@ -364,9 +425,16 @@ impl RequestRecord {
         response: Option<&Tree>,
         at: Duration,
     ) {
-        let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else { return };
+        let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else {
+            return;
+        };
         let request = self.sent.as_ref().and_then(RequestBody::tree);
-        let outcome = AuditedResponse { code, status, request: request.as_ref(), response };
+        let outcome = AuditedResponse {
+            code,
+            status,
+            request: request.as_ref(),
+            response,
+        };
         audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
     }
 }
@@ -405,7 +473,8 @@ struct StreamRecord {
 impl Drop for StreamRecord {
     fn drop(&mut self) {
         let now = self.record.server.seams.clock.now();
-        self.record.write_event(AuditStage::ResponseComplete, self.code, None, None, now);
+        self.record
+            .write_event(AuditStage::ResponseComplete, self.code, None, None, now);
         if let Some(labels) = &self.record.labels {
             self.record.server.metrics.streams(labels, -1);
         }
@@ -427,9 +496,13 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         // A list is encoded while it is sent.
-        let polled = panics::contain("request", "response", || Pin::new(&mut self.body).poll_frame(context));
+        let polled = panics::contain("request", "response", || {
+            Pin::new(&mut self.body).poll_frame(context)
+        });
         polled.unwrap_or_else(|| {
-            Poll::Ready(Some(Err(axum::Error::new(crate::state::context::panicked().to_string()))))
+            Poll::Ready(Some(Err(axum::Error::new(
+                crate::state::context::panicked().to_string(),
+            ))))
         })
     }
 
@@ -459,9 +532,22 @@ fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
     // address.
     let peer = peer.unwrap_or(IpAddr::V6(Ipv6Addr::LOCALHOST));
     if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
-        return SourceAddresses { forwarded: Vec::new(), peer };
+        return SourceAddresses {
+            forwarded: Vec::new(),
+            peer,
+        };
     }
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let forwarded = header("x-forwarded-for").split(',').filter_map(|part| part.trim().parse().ok());
-    SourceAddresses { forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(), peer }
+    let header = |name: &str| {
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
+    let forwarded = header("x-forwarded-for")
+        .split(',')
+        .filter_map(|part| part.trim().parse().ok());
+    SourceAddresses {
+        forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(),
+        peer,
+    }
 }

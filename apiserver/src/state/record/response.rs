@@ -42,7 +42,9 @@ pub(super) async fn read(
         };
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         if bytes.len() > BYTES_MAX {
-            let all = count(Body::from(bytes)).into_data_stream().chain(body.into_data_stream());
+            let all = count(Body::from(bytes))
+                .into_data_stream()
+                .chain(body.into_data_stream());
             return (Body::from_stream(all), AuditedBody::TooLarge);
         }
     }
@@ -53,7 +55,10 @@ pub(super) async fn read(
 fn decode(headers: &HeaderMap, bytes: &[u8]) -> Option<AuditedBody> {
     let mut plain = Vec::new();
     let bytes = if headers.contains_key(CONTENT_ENCODING) {
-        GzDecoder::new(bytes).take(BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
+        GzDecoder::new(bytes)
+            .take(BYTES_MAX as u64 + 1)
+            .read_to_end(&mut plain)
+            .ok()?;
         &plain
     } else {
         bytes

@@ -32,9 +32,14 @@ pub(crate) async fn note(
 
 /// Records the day on which a token was used, valid or not. This writes once a day at most.
 pub(crate) async fn note_day(server: &Arc<ApiServerState>, used: &LegacyTokenSecret) {
-    let Some(day) = used.day_to_note(clock::now(&server.seams)) else { return };
+    let Some(day) = used.day_to_note(clock::now(&server.seams)) else {
+        return;
+    };
     let LegacyTokenSecret { namespace, name, .. } = used;
-    let client = server.client(UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]), COMPONENT);
+    let client = server.client(
+        UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]),
+        COMPONENT,
+    );
     let label = json!({"metadata": {"labels": {LAST_USED: day}}});
     let request = Request::patch(format!("/api/v1/namespaces/{namespace}/secrets/{name}"))
         .header(CONTENT_TYPE, "application/merge-patch+json")

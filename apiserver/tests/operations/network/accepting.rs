@@ -30,8 +30,10 @@ impl tracing::Subscriber for PanickingLog {
 async fn after_a_panic_old_and_new_connections_are_served() {
     // The other tests of this program run on other threads.
     tracing::subscriber::set_global_default(PanickingLog(std::thread::current().id())).unwrap();
-    let has_64_anonymous_places =
-        ApiServerConfig { memory_bytes: 64 << 20, ..ApiServerConfig::new(ServiceAccountSigner::generate()) };
+    let has_64_anonymous_places = ApiServerConfig {
+        memory_bytes: 64 << 20,
+        ..ApiServerConfig::new(ServiceAccountSigner::generate())
+    };
     let server = Server::start_as(has_64_anonymous_places, EVERYTHING).await;
     let (mut old, mut silent) = (server.client("old").await, Vec::new());
     while panics::count("listener") == 0 {
@@ -41,6 +43,10 @@ async fn after_a_panic_old_and_new_connections_are_served() {
     }
     for mut client in [server.client("new").await, old] {
         let (_, page) = client.send("GET /metrics", &[], "").await.unwrap();
-        assert!(page.as_str().unwrap().contains("kontiki_panics_total{component=\"listener\"} 1\n"));
+        assert!(
+            page.as_str()
+                .unwrap()
+                .contains("kontiki_panics_total{component=\"listener\"} 1\n")
+        );
     }
 }

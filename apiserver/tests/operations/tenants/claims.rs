@@ -49,25 +49,49 @@ impl Shop {
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
-        datasets::Dataset { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::DatasetId::new) }
-            .assign(&mut volume, "n");
+        datasets::Dataset {
+            volume: ids::VolumeName::new("pvc-a"),
+            copy: copy.map(ids::DatasetId::new),
+        }
+        .assign(&mut volume, "n");
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
-        Self { api, admin, tenant, owner: owner.as_str().expect("a uid").to_owned() }
+        Self {
+            api,
+            admin,
+            tenant,
+            owner: owner.as_str().expect("a uid").to_owned(),
+        }
     }
 
     async fn annotate(&self, path: &str, annotations: Value) {
-        must(&self.admin, 200, "PATCH", path, &json!({"metadata": {"annotations": annotations}})).await;
+        must(
+            &self.admin,
+            200,
+            "PATCH",
+            path,
+            &json!({"metadata": {"annotations": annotations}}),
+        )
+        .await;
     }
 
     async fn remove(&self, path: &str) {
         must(&self.admin, 200, "DELETE", path, NONE).await;
-        must(&self.admin, 200, "PATCH", path, &json!({"metadata": {"finalizers": null}})).await;
+        must(
+            &self.admin,
+            200,
+            "PATCH",
+            path,
+            &json!({"metadata": {"finalizers": null}}),
+        )
+        .await;
     }
 
     /// Deletes the volume, whose data the node keeps.
     async fn reclaim(&self) {
-        self.annotate(VOLUME, json!({RELEASED: "n/uid", RECLAIMING: "uid"})).await;
-        self.annotate(NODE, json!({KEPT: format!("pvc-a/{}", self.owner)})).await;
+        self.annotate(VOLUME, json!({RELEASED: "n/uid", RECLAIMING: "uid"}))
+            .await;
+        self.annotate(NODE, json!({KEPT: format!("pvc-a/{}", self.owner)}))
+            .await;
         self.remove(VOLUME).await;
     }
 
@@ -102,17 +126,31 @@ async fn a_tenant_gets_its_volume_back_while_the_node_has_the_data() {
     for _ in 0..2 {
         shop.remove(CLAIM).await;
         shop.reclaim().await;
-        must(&shop.tenant, 200, "POST", &format!("{UNDELETE_CLAIM}&dryRun=All"), NONE).await;
+        must(
+            &shop.tenant,
+            200,
+            "POST",
+            &format!("{UNDELETE_CLAIM}&dryRun=All"),
+            NONE,
+        )
+        .await;
         must(&shop.admin, 404, "GET", VOLUME, NONE).await;
         assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
         let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
-        assert_eq!((directories::owner(&volume), directories::hostname(&volume)), (&*shop.owner, "n"));
+        assert_eq!(
+            (directories::owner(&volume), directories::hostname(&volume)),
+            (&*shop.owner, "n")
+        );
         assert!(!directories::is_marked(&volume));
     }
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     must(&shop.admin, 200, "DELETE", NODE, NONE).await;
-    assert_is(&shop.undelete(&shop.tenant).await, "bound", "the node n, which is not in the cluster");
+    assert_is(
+        &shop.undelete(&shop.tenant).await,
+        "bound",
+        "the node n, which is not in the cluster",
+    );
 }
 
 #[tokio::test]
@@ -121,13 +159,28 @@ async fn a_claim_whose_data_is_gone_or_is_that_of_another_gets_an_empty_volume_a
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     shop.annotate(NODE, json!({KEPT: null})).await;
-    assert_is(&shop.undelete(&shop.tenant).await, "empty", "the node n does not have its data");
+    assert_is(
+        &shop.undelete(&shop.tenant).await,
+        "empty",
+        "the node n does not have its data",
+    );
 
     let shop = Shop::open(PROVISIONER, "Delete").await;
     shop.remove(CLAIM).await;
-    must(&shop.admin, 200, "PATCH", VOLUME, &json!({"spec": {"claimRef": {"uid": "other"}}})).await;
+    must(
+        &shop.admin,
+        200,
+        "PATCH",
+        VOLUME,
+        &json!({"spec": {"claimRef": {"uid": "other"}}}),
+    )
+    .await;
     shop.reclaim().await;
-    assert_is(&shop.undelete(&shop.tenant).await, "empty", "was given to another claim");
+    assert_is(
+        &shop.undelete(&shop.tenant).await,
+        "empty",
+        "was given to another claim",
+    );
 }
 
 #[tokio::test]
@@ -140,7 +193,11 @@ async fn the_next_tenant_of_a_namespace_never_gets_the_data() {
     must(&second, 404, "POST", UNDELETE_CLAIM, NONE).await;
     let alone = "/kontiki/v1/undelete?resource=persistentvolumes&name=pvc-a";
     must(&second, 403, "POST", alone, NONE).await;
-    assert_is(&shop.undelete(&shop.admin).await, "empty", "belongs to an earlier namespace");
+    assert_is(
+        &shop.undelete(&shop.admin).await,
+        "empty",
+        "belongs to an earlier namespace",
+    );
 
     must(&shop.admin, 200, "POST", alone, NONE).await;
     let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
@@ -152,7 +209,12 @@ async fn the_next_tenant_of_a_namespace_never_gets_the_data() {
 async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
     for (policy, is_deleted, state, part) in [
         ("Retain", false, "bound", "[]"),
-        ("Retain", true, "empty", "kontiki undelete pv/pvc-a && kontiki undelete -n shop pvc/data --at rev:"),
+        (
+            "Retain",
+            true,
+            "empty",
+            "kontiki undelete pv/pvc-a && kontiki undelete -n shop pvc/data --at rev:",
+        ),
         ("Delete", false, "waits", "kubectl patch pv pvc-a"),
         ("Delete", true, "empty", "was deleted by its driver"),
     ] {
@@ -173,7 +235,14 @@ async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
                 NONE,
             )
             .await;
-            let report = must(&shop.tenant, 200, "POST", &format!("{UNDELETE_CLAIM}&at={at}"), NONE).await;
+            let report = must(
+                &shop.tenant,
+                200,
+                "POST",
+                &format!("{UNDELETE_CLAIM}&at={at}"),
+                NONE,
+            )
+            .await;
             assert_eq!(
                 (&report["items"][1]["result"], &report["warnings"]),
                 (&json!("configured"), &json!([]))
@@ -194,9 +263,23 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
     };
     let first = apply("1").await;
     let controlled = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "one", "uid": first["uid"], "controller": true}]);
-    must(admin, 201, "POST", &format!("{SHOP}/secrets"), &object("Secret", "password")).await;
+    must(
+        admin,
+        201,
+        "POST",
+        &format!("{SHOP}/secrets"),
+        &object("Secret", "password"),
+    )
+    .await;
     for path in [CLAIM, &secret] {
-        must(admin, 200, "PATCH", path, &json!({"metadata": {"ownerReferences": controlled}})).await;
+        must(
+            admin,
+            200,
+            "PATCH",
+            path,
+            &json!({"metadata": {"ownerReferences": controlled}}),
+        )
+        .await;
     }
     must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", &secret, NONE).await;
@@ -204,7 +287,10 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
     shop.reclaim().await;
     move_out(admin).await;
 
-    assert_eq!(must(admin, 200, "POST", UNDELETE_SHOP, NONE).await["warnings"], json!([]));
+    assert_eq!(
+        must(admin, 200, "POST", UNDELETE_SHOP, NONE).await["warnings"],
+        json!([])
+    );
     let metadata = async |path: &str| must(admin, 200, "GET", path, NONE).await["metadata"].take();
     let again = metadata(super::ONE).await;
     assert_eq!(again["managedFields"], first["managedFields"]);
@@ -228,7 +314,14 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
     let template =
         json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     let set = json!({"selector": {"matchLabels": labels}, "template": template, "volumeClaimTemplates": [claim("data")]});
-    must(&tenant, 201, "POST", sets, &json!({"metadata": {"name": "db"}, "spec": set})).await;
+    must(
+        &tenant,
+        201,
+        "POST",
+        sets,
+        &json!({"metadata": {"name": "db"}, "spec": set}),
+    )
+    .await;
     for name in ["data-db-0", "data-db-1", "data-db-other"] {
         must(&tenant, 201, "POST", CLAIMS, &claim(name)).await;
     }
@@ -239,10 +332,20 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
         if path.ends_with('0') {
             must(&tenant, 409, "POST", undelete, NONE).await;
         }
-        must(&tenant, 200, "PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
+        must(
+            &tenant,
+            200,
+            "PATCH",
+            &path,
+            &json!({"metadata": {"finalizers": null}}),
+        )
+        .await;
     }
     let report = must(&tenant, 200, "POST", undelete, NONE).await;
-    assert_eq!(crate::column(&report["items"], "/name"), json!(["db", "data-db-0"]));
+    assert_eq!(
+        crate::column(&report["items"], "/name"),
+        json!(["db", "data-db-0"])
+    );
 }
 
 #[tokio::test]
@@ -253,14 +356,25 @@ async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
     shop.reclaim().await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
     let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
-    assert_eq!(datasets::Dataset::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
+    assert_eq!(
+        datasets::Dataset::of(&volume)
+            .and_then(|place| place.copy)
+            .as_deref(),
+        Some("a1")
+    );
     assert_eq!(directories::annotation(&volume, LOCK), None);
 }
 
 #[tokio::test]
 async fn the_interval_of_a_claim_is_checked() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
-    for (value, code) in [("15m", 200), ("never", 200), ("30s", 422), ("hourly", 422), ("", 422)] {
+    for (value, code) in [
+        ("15m", 200),
+        ("never", 200),
+        ("30s", 422),
+        ("hourly", 422),
+        ("", 422),
+    ] {
         let patch = json!({"metadata": {"annotations": {INTERVAL: value}}});
         let answer = must(&shop.tenant, code, "PATCH", CLAIM, &patch).await;
         if code == 422 {
@@ -285,18 +399,38 @@ async fn a_drain_is_told_how_to_move_a_volume() {
     )
     .await;
     for (name, is_cordoned) in [("a", false), ("b", true)] {
-        must(&shop.admin, 200, "PATCH", NODE, &json!({"spec": {"unschedulable": is_cordoned}})).await;
+        must(
+            &shop.admin,
+            200,
+            "PATCH",
+            NODE,
+            &json!({"spec": {"unschedulable": is_cordoned}}),
+        )
+        .await;
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
         let spec = json!({"nodeName": "n", "volumes": volumes, "containers": [{"name": "c", "image": "i"}]});
-        must(&shop.admin, 201, "POST", &pods, &json!({"metadata": {"name": name}, "spec": spec})).await;
+        must(
+            &shop.admin,
+            201,
+            "POST",
+            &pods,
+            &json!({"metadata": {"name": name}, "spec": spec}),
+        )
+        .await;
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
         let request =
             http::Request::post(format!("{pods}/{name}/eviction")).header("content-type", "application/json");
-        let request = request.body(axum::body::Body::from(eviction.to_string())).expect("a request");
+        let request = request
+            .body(axum::body::Body::from(eviction.to_string()))
+            .expect("a request");
         let reply = shop.admin.clone().oneshot(request).await.expect("never fails");
         let warnings = apiserver::RemoteApiClient::warnings(reply.headers()).concat();
         assert_eq!(reply.status(), 201);
-        assert_eq!(warnings.ends_with("kontiki volume move --from-node n"), is_cordoned, "{warnings}");
+        assert_eq!(
+            warnings.ends_with("kontiki volume move --from-node n"),
+            is_cordoned,
+            "{warnings}"
+        );
     }
 }
 
@@ -304,7 +438,8 @@ async fn a_drain_is_told_how_to_move_a_volume() {
 async fn a_claim_whose_data_is_gone_is_told_of_its_backup() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
     let last = json!({"time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
-    shop.annotate(VOLUME, json!({STATUS: json!({ "last": last }).to_string()})).await;
+    shop.annotate(VOLUME, json!({STATUS: json!({ "last": last }).to_string()}))
+        .await;
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     shop.annotate(NODE, json!({KEPT: null})).await;
@@ -320,7 +455,14 @@ async fn a_claim_whose_data_is_gone_is_told_of_its_backup() {
 async fn a_claim_comes_back_with_the_size_of_its_volume() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
     shop.remove(CLAIM).await;
-    must(&shop.admin, 200, "PATCH", VOLUME, &json!({"spec": {"capacity": {"storage": "1Gi"}}})).await;
+    must(
+        &shop.admin,
+        200,
+        "PATCH",
+        VOLUME,
+        &json!({"spec": {"capacity": {"storage": "1Gi"}}}),
+    )
+    .await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
     assert_eq!(
         must(&shop.admin, 200, "GET", CLAIM, NONE).await["spec"]["resources"]["requests"]["storage"],

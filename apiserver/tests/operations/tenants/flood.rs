@@ -28,21 +28,44 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let data = tempfile::tempdir().expect("a folder");
-        let store = Store::open(StoreOptions::in_dir(data.path()), Env::system()).await.expect("a store");
-        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
+        let store = Store::open(StoreOptions::in_dir(data.path()), Env::system())
+            .await
+            .expect("a store");
+        let api = ApiServer::new(
+            ApiServerConfig::new(ServiceAccountSigner::generate()),
+            store.clone(),
+        );
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
-        let eve = bound(&api, &admin, "namespaces/default/rolebindings", "eve", "cluster-admin").await;
-        Self { api, store, admin, eve, _data: data }
+        let eve = bound(
+            &api,
+            &admin,
+            "namespaces/default/rolebindings",
+            "eve",
+            "cluster-admin",
+        )
+        .await;
+        Self {
+            api,
+            store,
+            admin,
+            eve,
+            _data: data,
+        }
     }
 
     /// Creates and deletes large objects until the present has left the history.
     async fn flood(&self) {
         let (present, random) = (self.store.revision(), Env::seeded(1).random);
-        let noise: String = (0..1 << 19).map(|_| char::from(b'a' + (random.next() % 26) as u8)).collect();
+        let noise: String = (0..1 << 19)
+            .map(|_| char::from(b'a' + (random.next() % 26) as u8))
+            .collect();
         until(async || {
             // The setting does not allow so little.
-            self.store.past().retain(HistoryRetention { age: Duration::from_secs(3600), bytes: 8 << 20 });
+            self.store.past().retain(HistoryRetention {
+                age: Duration::from_secs(3600),
+                bytes: 8 << 20,
+            });
             must(&self.eve, 201, "POST", crate::MAPS, &map("large", &noise)).await;
             must(&self.eve, 200, "DELETE", &format!("{}/large", crate::MAPS), NONE).await;
             self.store.past().oldest().revision > present
@@ -59,7 +82,14 @@ impl Cluster {
             "metadata": {"name": "data"},
             "spec": {"volumeName": "disk", "accessModes": modes, "resources": {"requests": size}},
         });
-        let claim = must(tenant, 201, "POST", &format!("{SHOP}/persistentvolumeclaims"), &claim).await;
+        let claim = must(
+            tenant,
+            201,
+            "POST",
+            &format!("{SHOP}/persistentvolumeclaims"),
+            &claim,
+        )
+        .await;
         let volume = json!({"metadata": {"name": "disk"}, "spec": {
             "accessModes": modes, "capacity": size, "csi": {"driver": "a.example", "volumeHandle": "disk"},
             "claimRef": {"namespace": "shop", "name": "data", "uid": claim["metadata"]["uid"]},
@@ -77,7 +107,10 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         json!({"metadata": {"name": "held", "finalizers": ["a.example/b"]}, "data": {"value": "before"}});
     must(&first, 201, "POST", MAPS, &held).await;
     must(&first, 200, "DELETE", &format!("{MAPS}/held"), NONE).await;
-    for patch in [json!({"data": {"value": "meanwhile"}}), json!({"metadata": {"finalizers": null}})] {
+    for patch in [
+        json!({"data": {"value": "meanwhile"}}),
+        json!({"metadata": {"finalizers": null}}),
+    ] {
         must(&first, 200, "PATCH", &format!("{MAPS}/held"), &patch).await;
     }
     let at = write(&first, "private").await;
@@ -91,28 +124,70 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         (&back["data"], &back["metadata"]["finalizers"]),
         (&held["data"], &held["metadata"]["finalizers"])
     );
-    must(&first, 200, "PATCH", &format!("{MAPS}/held"), &json!({"metadata": {"finalizers": null}})).await;
+    must(
+        &first,
+        200,
+        "PATCH",
+        &format!("{MAPS}/held"),
+        &json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
 
     must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", SECRET, NONE).await;
     must(admin, 200, "DELETE", CLAIM, NONE).await;
-    must(admin, 200, "PATCH", CLAIM, &json!({"metadata": {"finalizers": null}})).await;
-    must(admin, 200, "PATCH", VOLUME, &json!({"metadata": {"labels": {"released": "yes"}}})).await;
+    must(
+        admin,
+        200,
+        "PATCH",
+        CLAIM,
+        &json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
+    must(
+        admin,
+        200,
+        "PATCH",
+        VOLUME,
+        &json!({"metadata": {"labels": {"released": "yes"}}}),
+    )
+    .await;
     move_out(admin).await;
     let deleted = cluster.store.revision();
     cluster.flood().await;
-    assert_says(&must(admin, 410, "GET", &format!("{ONE}?at=rev:{at}"), NONE).await, "reaches back to");
+    assert_says(
+        &must(admin, 410, "GET", &format!("{ONE}?at=rev:{at}"), NONE).await,
+        "reaches back to",
+    );
     let report = must(admin, 200, "POST", UNDELETE_SHOP, NONE).await;
-    assert!(report["revision"].as_u64() < Some(deleted.0) && report["warnings"] == json!([]), "{report}");
-    assert_eq!(must(&first, 200, "GET", ONE, NONE).await["data"]["value"], "private");
-    assert_eq!(must(&first, 200, "GET", SECRET, NONE).await["data"]["value"], "c2VjcmV0");
-    let (claim, volume) =
-        (must(admin, 200, "GET", CLAIM, NONE).await, must(admin, 200, "GET", VOLUME, NONE).await);
+    assert!(
+        report["revision"].as_u64() < Some(deleted.0) && report["warnings"] == json!([]),
+        "{report}"
+    );
+    assert_eq!(
+        must(&first, 200, "GET", ONE, NONE).await["data"]["value"],
+        "private"
+    );
+    assert_eq!(
+        must(&first, 200, "GET", SECRET, NONE).await["data"]["value"],
+        "c2VjcmV0"
+    );
+    let (claim, volume) = (
+        must(admin, 200, "GET", CLAIM, NONE).await,
+        must(admin, 200, "GET", VOLUME, NONE).await,
+    );
     assert_eq!(claim["metadata"]["uid"], directories::claim_uid(&volume));
 
     must(admin, 200, "DELETE", SECRET, NONE).await;
     must(admin, 200, "DELETE", CLAIM, NONE).await;
-    must(admin, 200, "PATCH", CLAIM, &json!({"metadata": {"finalizers": null}})).await;
+    must(
+        admin,
+        200,
+        "PATCH",
+        CLAIM,
+        &json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
     move_out(admin).await;
     let second = move_in(api, admin, "second").await;
     cluster.flood().await;

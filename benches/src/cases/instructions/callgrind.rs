@@ -35,10 +35,23 @@ impl Callgrind {
         let folder = TempDir::new()?;
         let mut command = Command::new("valgrind");
         command.args(["--quiet", "--tool=callgrind", "--instr-atstart=no"]);
-        command.arg(format!("--callgrind-out-file={}", folder.path().join("profile").display())).arg(program);
+        command
+            .arg(format!(
+                "--callgrind-out-file={}",
+                folder.path().join("profile").display()
+            ))
+            .arg(program);
         let kontiki = KontikiProcess::server_of(command, &[])?;
         kept.into_iter().try_for_each(std::fs::create_dir_all)?;
-        Ok((Self { pid: kontiki.pid(), folder, kept: kept.map(Path::to_owned), dumps: 0 }, kontiki))
+        Ok((
+            Self {
+                pid: kontiki.pid(),
+                folder,
+                kept: kept.map(Path::to_owned),
+                dumps: 0,
+            },
+            kontiki,
+        ))
     }
 
     /// Switches the instrumentation on.
@@ -72,9 +85,14 @@ impl Callgrind {
     }
 
     fn control(&self, order: &str) -> anyhow::Result<()> {
-        let ended = Command::new("callgrind_control").args([order, &self.pid.to_string()]).output()?;
+        let ended = Command::new("callgrind_control")
+            .args([order, &self.pid.to_string()])
+            .output()?;
         let printed = String::from_utf8_lossy(&ended.stderr);
-        anyhow::ensure!(ended.status.success(), "callgrind_control {order} has failed: {printed}");
+        anyhow::ensure!(
+            ended.status.success(),
+            "callgrind_control {order} has failed: {printed}"
+        );
         Ok(())
     }
 }

@@ -7,15 +7,25 @@ const MAGIC: &[u8] = b"k8s\0";
 
 /// The pod that a PodTemplate describes. A template has the field numbers of a pod.
 pub(super) fn pod_of(template: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let pod = template.strip_prefix(MAGIC).and_then(|envelope| field(field(envelope, 2)?, 2));
+    let pod = template
+        .strip_prefix(MAGIC)
+        .and_then(|envelope| field(field(envelope, 2)?, 2));
     let kind = [delimited(1, b"v1"), delimited(2, b"Pod")].concat();
-    Ok([MAGIC, &delimited(1, &kind), &delimited(2, pod.context("the response is no PodTemplate")?)].concat())
+    Ok([
+        MAGIC,
+        &delimited(1, &kind),
+        &delimited(2, pod.context("the response is no PodTemplate")?),
+    ]
+    .concat())
 }
 
 /// An object in which the time of `seconds` since 1970 has become one second later.
 pub(super) fn one_second_later(object: &[u8], seconds: usize) -> anyhow::Result<Vec<u8>> {
     let (old, new) = (varint(seconds), varint(seconds + 1));
-    let at = object.windows(old.len()).position(|bytes| bytes == old).context("the object lacks the time")?;
+    let at = object
+        .windows(old.len())
+        .position(|bytes| bytes == old)
+        .context("the object lacks the time")?;
     Ok([&object[..at], &new, &object[at + old.len()..]].concat())
 }
 
@@ -48,5 +58,9 @@ fn varint(mut number: usize) -> Vec<u8> {
 fn take_varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
-    Some(digits.iter().rfold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)))
+    Some(
+        digits
+            .iter()
+            .rfold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)),
+    )
 }

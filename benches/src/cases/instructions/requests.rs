@@ -80,7 +80,12 @@ impl SerialClient {
             json!({"metadata": {"name": "web"}, "template": {"metadata": metadata, "spec": pod_spec()}});
         let template = post(&collection(NAMESPACE, "podtemplates"), &template);
         let pod = protobuf::pod_of(&answer(&mut http2, in_protobuf(template)).await?)?.into();
-        Ok(Self { http1, http2, leases, pod })
+        Ok(Self {
+            http1,
+            http2,
+            leases,
+            pod,
+        })
     }
 
     /// Sends the first request of a row as another user. It is slow, because valgrind translates its code, and a server moves
@@ -100,7 +105,11 @@ impl SerialClient {
     /// Sends one request of a row.
     pub(super) async fn send(&mut self, request: MeasuredRequest, number: u32) -> Result<()> {
         let call = self.call(request, number)?;
-        let connection = if call.accept == JSON { &mut self.http1 } else { &mut self.http2 };
+        let connection = if call.accept == JSON {
+            &mut self.http1
+        } else {
+            &mut self.http2
+        };
         let body = answer(connection, call).await?;
         match request {
             MeasuredRequest::RenewLease => self.leases.0 = serde_json::from_slice(&body)?,
@@ -112,16 +121,19 @@ impl SerialClient {
 
     fn call(&mut self, request: MeasuredRequest, number: u32) -> Result<EncodedRequest> {
         let (maps, pods) = (collection(NAMESPACE, "configmaps"), collection(NAMESPACE, "pods"));
-        let (leases, deployments) =
-            (of_group("coordination.k8s.io", "leases"), of_group("apps", "deployments"));
+        let (leases, deployments) = (
+            of_group("coordination.k8s.io", "leases"),
+            of_group("apps", "deployments"),
+        );
         let name = format!("a{number}");
         let patch = |path: String, media, body: Value| {
             EncodedRequest::with_body(Method::PATCH, path, media, body.to_string())
         };
         Ok(match request {
-            MeasuredRequest::CreateConfigMap => {
-                post(&maps, &json!({"metadata": {"name": name}, "data": {"key": "x".repeat(1024)}}))
-            }
+            MeasuredRequest::CreateConfigMap => post(
+                &maps,
+                &json!({"metadata": {"name": name}, "data": {"key": "x".repeat(1024)}}),
+            ),
             MeasuredRequest::GetConfigMap => EncodedRequest::get(format!("{maps}/{name}")),
             MeasuredRequest::RenewLease => {
                 self.leases.0["spec"]["renewTime"] = format!("2026-01-01T00:00:01.{number:06}Z").into();
@@ -169,7 +181,11 @@ impl SerialClient {
             MeasuredRequest::CreateCustom => custom::create(CUSTOM, &name),
             MeasuredRequest::PatchCustomStatus => {
                 let path = format!("{}/{name}/status", custom::collection(CUSTOM));
-                patch(path, "application/merge-patch+json", json!({"status": {"phase": "Ready"}}))
+                patch(
+                    path,
+                    "application/merge-patch+json",
+                    json!({"status": {"phase": "Ready"}}),
+                )
             }
         })
     }
@@ -179,7 +195,12 @@ async fn answer(connection: &mut LoadConnection, call: EncodedRequest) -> Result
     match connection.fetch(&call).await? {
         (200..300, body) => Ok(body),
         (status, body) => {
-            bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&body))
+            bail!(
+                "{} {}: {status}: {}",
+                call.method,
+                call.path,
+                String::from_utf8_lossy(&body)
+            )
         }
     }
 }
@@ -194,7 +215,10 @@ fn post(path: &str, body: &Value) -> EncodedRequest {
 
 /// The call with a response in protobuf.
 fn in_protobuf(call: EncodedRequest) -> EncodedRequest {
-    EncodedRequest { accept: protobuf::MEDIA_TYPE, ..call }
+    EncodedRequest {
+        accept: protobuf::MEDIA_TYPE,
+        ..call
+    }
 }
 
 /// One container with a port, six variables, requests and a probe. The scheduler ignores the pod.

@@ -51,12 +51,14 @@ pub(super) fn all() -> impl Iterator<Item = SchedulerWorkload> {
         (WorkloadShape::Volumes, 5000, 5000, 1000),
         (WorkloadShape::Devices, 5000, 0, 1000),
     ];
-    sizes.into_iter().map(|(kind, nodes, present, measured)| SchedulerWorkload {
-        kind,
-        nodes,
-        present,
-        measured,
-    })
+    sizes
+        .into_iter()
+        .map(|(kind, nodes, present, measured)| SchedulerWorkload {
+            kind,
+            nodes,
+            present,
+            measured,
+        })
 }
 
 fn post(path: impl Into<String>, object: &Value) -> EncodedRequest {
@@ -70,7 +72,12 @@ impl SchedulerWorkload {
 
     /// The number of bound pods that ends the measurement. With preemption, upstream leaves single pods waiting for minutes.
     pub(super) fn awaited(&self) -> usize {
-        self.measured - if self.kind == WorkloadShape::Preemption { self.measured / 100 } else { 0 }
+        self.measured
+            - if self.kind == WorkloadShape::Preemption {
+                self.measured / 100
+            } else {
+                0
+            }
     }
 
     pub(super) fn tenth(self) -> SchedulerWorkload {
@@ -93,20 +100,33 @@ impl SchedulerWorkload {
                 "/apis/scheduling.k8s.io/v1/priorityclasses",
                 &json!({ "metadata": { "name": "high" }, "value": 10 }),
             ),
-            post(format!("{DEVICES}/deviceclasses"), &named("bench", json!({ "selectors": [selector] }))),
+            post(
+                format!("{DEVICES}/deviceclasses"),
+                &named("bench", json!({ "selectors": [selector] })),
+            ),
             post(
                 format!("{DEVICES}/namespaces/{NAMESPACE}/resourceclaimtemplates"),
                 &named("one", json!({ "spec": { "devices": { "requests": [request] } } })),
             ),
         ]);
-        let with_volumes = if self.kind == WorkloadShape::Volumes { self.present + self.measured } else { 0 };
+        let with_volumes = if self.kind == WorkloadShape::Volumes {
+            self.present + self.measured
+        } else {
+            0
+        };
         let (volumes, claims): (Vec<EncodedRequest>, _) = (0..with_volumes).map(volume).unzip();
         first.extend(volumes);
-        [first, claims, (0..self.present).map(|number| self.pod(number)).collect()]
+        [
+            first,
+            claims,
+            (0..self.present).map(|number| self.pod(number)).collect(),
+        ]
     }
 
     pub(super) fn pods(&self) -> Vec<EncodedRequest> {
-        (self.present..self.present + self.measured).map(|number| self.pod(number)).collect()
+        (self.present..self.present + self.measured)
+            .map(|number| self.pod(number))
+            .collect()
     }
 
     fn node(&self, number: usize) -> Vec<EncodedRequest> {
@@ -124,8 +144,9 @@ impl SchedulerWorkload {
             ));
         }
         if self.kind == WorkloadShape::Devices {
-            let devices: Vec<Value> =
-                (0..10).map(|device| json!({ "name": format!("device-{device}") })).collect();
+            let devices: Vec<Value> = (0..10)
+                .map(|device| json!({ "name": format!("device-{device}") }))
+                .collect();
             let spec = json!({ "driver": DRIVER, "nodeName": name, "pool": { "name": name, "resourceSliceCount": 1 }, "devices": devices });
             calls.push(post(
                 format!("{DEVICES}/resourceslices"),
@@ -181,7 +202,11 @@ impl SchedulerWorkload {
 
 /// The volume of a pod, and its claim.
 fn volume(number: usize) -> (EncodedRequest, EncodedRequest) {
-    let (name, modes, size) = (format!("pod-{number}"), ["ReadWriteOnce"], json!({ "storage": "1Gi" }));
+    let (name, modes, size) = (
+        format!("pod-{number}"),
+        ["ReadWriteOnce"],
+        json!({ "storage": "1Gi" }),
+    );
     let volume = json!({ "metadata": { "name": name }, "spec": { "accessModes": modes, "capacity": size, "csi": { "driver": DRIVER, "volumeHandle": name } } });
     let claim = json!({
         "metadata": { "name": name, "annotations": { "pv.kubernetes.io/bind-completed": "yes" } },

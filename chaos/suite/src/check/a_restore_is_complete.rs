@@ -10,17 +10,25 @@ pub const ARCHIVE_DELAY: RunMicros = 2 * SECOND;
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for restore in history {
-        let HistoryFact::Restored(values) = &restore.fact else { continue };
+        let HistoryFact::Restored(values) = &restore.fact else {
+            continue;
+        };
         let values = BTreeSet::from_iter(values);
         for entry in history {
-            let HistoryFact::Saved(value) = &entry.fact else { continue };
+            let HistoryFact::Saved(value) = &entry.fact else {
+                continue;
+            };
             let evidence = [entry, restore];
             match entry.outcome {
                 EntryOutcome::Ok if entry.ended + ARCHIVE_DELAY <= restore.began => {
                     verdict.demand(values.contains(value), "the restore lacks a write", &evidence);
                 }
                 EntryOutcome::Failed => {
-                    verdict.demand(!values.contains(value), "the restore has a refused write", &evidence);
+                    verdict.demand(
+                        !values.contains(value),
+                        "the restore has a refused write",
+                        &evidence,
+                    );
                 }
                 EntryOutcome::Ok | EntryOutcome::Unknown => {}
             }

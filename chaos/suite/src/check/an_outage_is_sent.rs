@@ -10,7 +10,9 @@ pub const SILENCE_MAX: RunMicros = 300 * SECOND;
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let visits = Vec::from_iter(history.iter().filter(|entry| entry.fact == HistoryFact::Served));
     for outage in visits.split(|visit| visit.is_ok()) {
-        let Some((first, last)) = outage.first().zip(outage.last()) else { continue };
+        let Some((first, last)) = outage.first().zip(outage.last()) else {
+            continue;
+        };
         let fault = history.iter().find_map(|entry| match &entry.fact {
             HistoryFact::Lasted(causes) if entry.began <= last.ended && first.began <= entry.ended => {
                 Some((entry, causes))
@@ -36,7 +38,9 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
 
 /// The first line of a notification that reports the application of the workload `outages` as down.
 pub fn headline(entry: &HistoryEntry) -> Option<&str> {
-    let HistoryFact::Notified(text) = &entry.fact else { return None };
+    let HistoryFact::Notified(text) = &entry.fact else {
+        return None;
+    };
     let is_down = |line: &str| line.contains("deployment outages/web") && !line.starts_with("resolved");
     text.lines().next().filter(|_| text.lines().any(is_down))
 }
@@ -55,17 +59,43 @@ mod tests {
             outcome,
             fact,
         };
-        let outcome =
-            |second| if (140..=end).contains(&second) { EntryOutcome::Failed } else { EntryOutcome::Ok };
+        let outcome = |second| {
+            if (140..=end).contains(&second) {
+                EntryOutcome::Failed
+            } else {
+                EntryOutcome::Ok
+            }
+        };
         let mut history = Vec::from_iter(
             (0..600).map(|second| entry(second, second, outcome(second), HistoryFact::Served)),
         );
-        let cause = FindingKey { name: "NodeNotReady".into(), subject: "node/a".into() };
-        history.push(entry(100, end, EntryOutcome::Ok, HistoryFact::Lasted(vec![cause])));
-        history.push(entry(at, at, EntryOutcome::Ok, HistoryFact::Notified(text.to_owned())));
-        let mut verdict = CheckVerdict { promise: "", checked: 0, violations: Vec::new() };
+        let cause = FindingKey {
+            name: "NodeNotReady".into(),
+            subject: "node/a".into(),
+        };
+        history.push(entry(
+            100,
+            end,
+            EntryOutcome::Ok,
+            HistoryFact::Lasted(vec![cause]),
+        ));
+        history.push(entry(
+            at,
+            at,
+            EntryOutcome::Ok,
+            HistoryFact::Notified(text.to_owned()),
+        ));
+        let mut verdict = CheckVerdict {
+            promise: "",
+            checked: 0,
+            violations: Vec::new(),
+        };
         check(&history, &mut verdict);
-        verdict.violations.first().map_or(verdict.word(), |violation| &violation.text).to_owned()
+        verdict
+            .violations
+            .first()
+            .map_or(verdict.word(), |violation| &violation.text)
+            .to_owned()
     }
 
     #[test]
@@ -80,7 +110,12 @@ mod tests {
             (500, 441, RIGHT, SILENT),
             (500, 99, RIGHT, SILENT),
             (440, 200, "NodeNotReady node/a", SILENT),
-            (500, 200, "NodeNotReady node/a\nresolved deployment outages/web", SILENT),
+            (
+                500,
+                200,
+                "NodeNotReady node/a\nresolved deployment outages/web",
+                SILENT,
+            ),
             (210, 200, "NodeNotReady node/b\ndeployment outages/web", WRONG),
             (210, 200, "deployment outages/web\nNodeNotReady node/a", WRONG),
         ] {

@@ -26,7 +26,10 @@ impl<'a> ChangesByRevision<'a> {
 
     /// The first change after a revision, with the entry that shows it.
     pub fn next(&self, after: Revision) -> Option<((Revision, u64), &'a HistoryEntry)> {
-        self.0.range(after + 1..).next().map(|(revision, (value, entry))| ((*revision, *value), *entry))
+        self.0
+            .range(after + 1..)
+            .next()
+            .map(|(revision, (value, entry))| ((*revision, *value), *entry))
     }
 }
 

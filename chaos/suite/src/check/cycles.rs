@@ -18,12 +18,24 @@ pub enum DependencyEdge {
 /// The name of an anomaly, one edge that its cycle has, and the edges that the rest may have. The worst comes first.
 const ANOMALIES: [(&str, DependencyEdge, &[DependencyEdge]); 4] = [
     ("G0", DependencyEdge::WriteWrite, &[DependencyEdge::WriteWrite]),
-    ("G1c", DependencyEdge::WriteRead, &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead]),
-    ("G-single", DependencyEdge::ReadWrite, &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead]),
+    (
+        "G1c",
+        DependencyEdge::WriteRead,
+        &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead],
+    ),
+    (
+        "G-single",
+        DependencyEdge::ReadWrite,
+        &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead],
+    ),
     (
         "G2-item",
         DependencyEdge::ReadWrite,
-        &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead, DependencyEdge::ReadWrite],
+        &[
+            DependencyEdge::WriteWrite,
+            DependencyEdge::WriteRead,
+            DependencyEdge::ReadWrite,
+        ],
     ),
 ];
 

@@ -9,7 +9,9 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let mut replaced: BTreeMap<&str, &HistoryEntry> = BTreeMap::new();
     let mut current = "";
     for entry in history {
-        let HistoryFact::Controllers(instance) = &entry.fact else { continue };
+        let HistoryFact::Controllers(instance) = &entry.fact else {
+            continue;
+        };
         let successor = replaced.get(instance.as_str()).copied();
         verdict.demand(
             successor.is_none(),

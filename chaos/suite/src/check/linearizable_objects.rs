@@ -18,9 +18,12 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for operations in keys.values() {
         let revisions = revisions(operations, verdict);
         // A write with an unknown outcome has taken effect if its value was read.
-        let effective = operations.iter().filter(|entry| entry.is_ok() || may_have_written(entry));
-        let mut order: Vec<EntryAtRevision<'_>> =
-            effective.filter_map(|entry| Some((*revisions.get(&result(entry).0)?, *entry))).collect();
+        let effective = operations
+            .iter()
+            .filter(|entry| entry.is_ok() || may_have_written(entry));
+        let mut order: Vec<EntryAtRevision<'_>> = effective
+            .filter_map(|entry| Some((*revisions.get(&result(entry).0)?, *entry)))
+            .collect();
         order.sort_by_key(|(revision, entry)| (*revision, !is_write(entry), entry.began));
         agrees_with_real_time(&order, verdict);
         agrees_with_a_register(&order, verdict);
@@ -62,7 +65,9 @@ fn revisions(operations: &[&HistoryEntry], verdict: &mut CheckVerdict) -> BTreeM
 
 /// No operation has ended before an earlier one in the order began.
 fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdict) {
-    let Some(mut latest) = order.first().map(|(_, entry)| *entry) else { return };
+    let Some(mut latest) = order.first().map(|(_, entry)| *entry) else {
+        return;
+    };
     for (_, entry) in order {
         let holds = !entry.is_ok() || entry.ended > latest.began;
         verdict.demand(
@@ -85,12 +90,21 @@ fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerd
             if last.is_some_and(|(before, _)| before == revision) {
                 verdict.fail("two writes have one resourceVersion", &evidence);
             }
-            if last.zip(expected).is_some_and(|((before, _), expected)| before != expected) {
-                verdict.fail("a compare-and-set replaced another version than the expected one", &evidence);
+            if last
+                .zip(expected)
+                .is_some_and(|((before, _), expected)| before != expected)
+            {
+                verdict.fail(
+                    "a compare-and-set replaced another version than the expected one",
+                    &evidence,
+                );
             }
             last = Some((revision, entry));
         } else if result(entry).0 != last.map_or(0, |(_, write)| result(write).0) {
-            verdict.fail("a read returned a value that the last write did not write", &evidence);
+            verdict.fail(
+                "a read returned a value that the last write did not write",
+                &evidence,
+            );
         }
     }
 }
@@ -101,17 +115,31 @@ fn conflicts_have_a_cause(
     revisions: &BTreeMap<u64, Revision>,
     verdict: &mut CheckVerdict,
 ) {
-    let mut writes: Vec<&HistoryEntry> =
-        operations.iter().copied().filter(|entry| may_have_written(entry)).collect();
+    let mut writes: Vec<&HistoryEntry> = operations
+        .iter()
+        .copied()
+        .filter(|entry| may_have_written(entry))
+        .collect();
     writes.sort_by_key(|write| write.began);
     for entry in operations {
-        let HistoryFact::Write { expected: Some(expected), is_conflict: true, .. } = entry.fact else {
+        let HistoryFact::Write {
+            expected: Some(expected),
+            is_conflict: true,
+            ..
+        } = entry.fact
+        else {
             continue;
         };
         let begun = &writes[..writes.partition_point(|write| write.began < entry.ended)];
         let replaces = |write: &&HistoryEntry| {
-            revisions.get(&result(write).0).is_none_or(|revision| *revision > expected)
+            revisions
+                .get(&result(write).0)
+                .is_none_or(|revision| *revision > expected)
         };
-        verdict.demand(begun.iter().rev().any(replaces), "a conflict without a newer version", &[entry]);
+        verdict.demand(
+            begun.iter().rev().any(replaces),
+            "a conflict without a newer version",
+            &[entry],
+        );
     }
 }

@@ -66,9 +66,15 @@ pub const PROMISES: [(&str, HistoryCheck); 23] = [
 /// Checks every promise. The violation with the smallest window comes first.
 pub fn all(history: &[HistoryEntry]) -> Vec<CheckVerdict> {
     let judge = |(promise, check): (&'static str, HistoryCheck)| {
-        let mut verdict = CheckVerdict { promise, checked: 0, violations: Vec::new() };
+        let mut verdict = CheckVerdict {
+            promise,
+            checked: 0,
+            violations: Vec::new(),
+        };
         check(history, &mut verdict);
-        verdict.violations.sort_by_key(|violation| violation.to - violation.from);
+        verdict
+            .violations
+            .sort_by_key(|violation| violation.to - violation.from);
         verdict
     };
     PROMISES.map(judge).into()
@@ -76,5 +82,9 @@ pub fn all(history: &[HistoryEntry]) -> Vec<CheckVerdict> {
 
 /// The promises that do not hold.
 pub fn broken(verdicts: &[CheckVerdict]) -> Vec<&'static str> {
-    verdicts.iter().filter(|verdict| !verdict.violations.is_empty()).map(|verdict| verdict.promise).collect()
+    verdicts
+        .iter()
+        .filter(|verdict| !verdict.violations.is_empty())
+        .map(|verdict| verdict.promise)
+        .collect()
 }

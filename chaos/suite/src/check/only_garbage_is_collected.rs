@@ -7,10 +7,14 @@ use crate::history::{HistoryEntry, HistoryFact};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for list in history {
-        let HistoryFact::Families { owners, dependents } = &list.fact else { continue };
+        let HistoryFact::Families { owners, dependents } = &list.fact else {
+            continue;
+        };
         let (owners, dependents) = (BTreeSet::from_iter(owners), BTreeSet::from_iter(dependents));
         for entry in history {
-            let HistoryFact::Dependent(family) = &entry.fact else { continue };
+            let HistoryFact::Dependent(family) = &entry.fact else {
+                continue;
+            };
             let exists = dependents.contains(family);
             if owners.contains(family) {
                 verdict.demand(

@@ -25,7 +25,10 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
             }
         }
         for (from, first) in transactions.iter().enumerate().filter(|(_, first)| first.is_ok()) {
-            let later = transactions.iter().enumerate().filter(|(_, second)| first.ended < second.began);
+            let later = transactions
+                .iter()
+                .enumerate()
+                .filter(|(_, second)| first.ended < second.began);
             later.for_each(|(to, _)| graph.add(from, DependencyEdge::RealTime, to));
         }
         if let Some((name, cycle)) = graph.anomaly() {
@@ -52,7 +55,9 @@ struct ListHistory<'a> {
 fn lists<'a>(transactions: &[&'a HistoryEntry]) -> BTreeMap<u64, ListHistory<'a>> {
     let mut lists: BTreeMap<u64, ListHistory<'a>> = BTreeMap::new();
     for (index, entry) in transactions.iter().enumerate() {
-        let HistoryFact::Transaction { steps, .. } = &entry.fact else { continue };
+        let HistoryFact::Transaction { steps, .. } = &entry.fact else {
+            continue;
+        };
         for step in steps {
             match step {
                 ListOperation::Append { list, value } => {
@@ -72,7 +77,11 @@ fn lists<'a>(transactions: &[&'a HistoryEntry]) -> BTreeMap<u64, ListHistory<'a>
 
 impl ListHistory<'_> {
     fn longest(&self) -> (usize, &[u64]) {
-        self.reads.iter().copied().max_by_key(|(_, values)| values.len()).unwrap_or_default()
+        self.reads
+            .iter()
+            .copied()
+            .max_by_key(|(_, values)| values.len())
+            .unwrap_or_default()
     }
 
     /// Reports the first anomaly that is no cycle.
@@ -92,7 +101,10 @@ impl ListHistory<'_> {
             } else if let Some(writer) = writers().next_back().filter(is_unfinished) {
                 ("G1b: a read of an intermediate state", writer)
             } else if !order.starts_with(values) {
-                ("incompatible order: neither read is a prefix of the other", witness)
+                (
+                    "incompatible order: neither read is a prefix of the other",
+                    witness,
+                )
             } else {
                 continue;
             };

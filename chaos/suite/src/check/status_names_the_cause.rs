@@ -45,7 +45,11 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         faults.any(|fault| entry.ended >= fault.began && entry.began <= fault.ended + DELAY_MAX)
     };
     for report in reports(history).filter(|report| !is_excused(report.entry)) {
-        verdict.demand(report.is_clean(), "a cluster without a fault is not simply healthy", &[report.entry]);
+        verdict.demand(
+            report.is_clean(),
+            "a cluster without a fault is not simply healthy",
+            &[report.entry],
+        );
     }
 }
 
@@ -67,14 +71,21 @@ impl<'a> FaultEpisode<'a> {
     pub fn all(history: &'a [HistoryEntry]) -> Vec<Self> {
         let is_judged = reports(history).next().is_some();
         let episode = |fault: &'a HistoryEntry| {
-            let HistoryFact::Fault { name, effect, .. } = &fault.fact else { return None };
+            let HistoryFact::Fault { name, effect, .. } = &fault.fact else {
+                return None;
+            };
             let held = history.iter().find_map(|entry| match &entry.fact {
                 HistoryFact::Held(diagnosis) if (fault.began..fault.ended).contains(&entry.began) => {
                     Some((entry, diagnosis))
                 }
                 _ => None,
             });
-            (*effect != InjectionOutcome::Skipped).then_some(Self { history, name, fault, held })
+            (*effect != InjectionOutcome::Skipped).then_some(Self {
+                history,
+                name,
+                fault,
+                held,
+            })
         };
         history.iter().filter(|_| is_judged).filter_map(episode).collect()
     }
@@ -94,38 +105,70 @@ impl<'a> FaultEpisode<'a> {
         let text = |delay: Option<RunMicros>| {
             delay.map_or("NOT IN TIME".to_owned(), |time| format!("{} s", time / SECOND))
         };
-        let named = self.held.map(|(held, diagnosis)| named_after(self.history, held.began, diagnosis));
-        vec![self.name.to_owned(), named.map_or("-".to_owned(), text), text(self.healthy_after())]
+        let named = self
+            .held
+            .map(|(held, diagnosis)| named_after(self.history, held.began, diagnosis));
+        vec![
+            self.name.to_owned(),
+            named.map_or("-".to_owned(), text),
+            text(self.healthy_after()),
+        ]
     }
 
     fn check_naming(&self, verdict: &mut CheckVerdict) {
-        let Some((held, diagnosis)) = self.held else { return };
+        let Some((held, diagnosis)) = self.held else {
+            return;
+        };
         let during = |observer| {
             within_delay(self.history, observer, held.began).filter(|report| report.entry.ended <= held.ended)
         };
         for (observer, cause) in demands(diagnosis) {
             let is_named = during(observer).any(|report| report.names(cause));
             let last = during(observer).last().map(|report| report.entry);
-            let wanted: Vec<String> =
-                cause.any_of.iter().map(|FindingKey { name, subject }| format!("{name} {subject}")).collect();
-            let text = format!("server {observer:?} does not name the cause: {}", wanted.join(" or "));
-            verdict.demand(is_named, &text, &Vec::from_iter([self.fault].into_iter().chain(last)));
+            let wanted: Vec<String> = cause
+                .any_of
+                .iter()
+                .map(|FindingKey { name, subject }| format!("{name} {subject}"))
+                .collect();
+            let text = format!(
+                "server {observer:?} does not name the cause: {}",
+                wanted.join(" or ")
+            );
+            verdict.demand(
+                is_named,
+                &text,
+                &Vec::from_iter([self.fault].into_iter().chain(last)),
+            );
         }
         for report in observers(self.history).into_iter().flat_map(during) {
-            let is_right = !report.findings.iter().any(|finding| diagnosis.wrong.contains(finding));
+            let is_right = !report
+                .findings
+                .iter()
+                .any(|finding| diagnosis.wrong.contains(finding));
             let evidence = [self.fault, report.entry];
-            verdict.demand(is_right, "the status blames a host that does not have the fault", &evidence);
+            verdict.demand(
+                is_right,
+                "the status blames a host that does not have the fault",
+                &evidence,
+            );
         }
     }
 
     fn check_recovery(&self, verdict: &mut CheckVerdict) {
-        let end = self.history.iter().map(|entry| entry.ended).max().unwrap_or_default();
+        let end = self
+            .history
+            .iter()
+            .map(|entry| entry.ended)
+            .max()
+            .unwrap_or_default();
         for observer in observers(self.history) {
             let after = || within_delay(self.history, observer, self.fault.ended);
             let is_healthy = after().any(|report| report.is_clean());
             // An interrupted run may end before the delay does.
             if is_healthy || end > self.fault.ended + DELAY_MAX {
-                let evidence = [self.fault].into_iter().chain(after().last().map(|report| report.entry));
+                let evidence = [self.fault]
+                    .into_iter()
+                    .chain(after().last().map(|report| report.entry));
                 let text = format!("server {observer:?} is not healthy after the repair");
                 verdict.demand(is_healthy, &text, &Vec::from_iter(evidence));
             }
@@ -147,13 +190,29 @@ impl StatusObservation<'_> {
 }
 
 fn demands(diagnosis: &ExpectedDiagnosis) -> impl Iterator<Item = (StatusObserver, &ExpectedCause)> {
-    diagnosis.causes.iter().flat_map(|cause| INTERFACES.map(|interface| ((cause.server, interface), cause)))
+    diagnosis
+        .causes
+        .iter()
+        .flat_map(|cause| INTERFACES.map(|interface| ((cause.server, interface), cause)))
 }
 
 fn reports(history: &[HistoryEntry]) -> impl Iterator<Item = StatusObservation<'_>> {
     history.iter().filter_map(|entry| {
-        let HistoryFact::Reported { interface, health, findings, .. } = &entry.fact else { return None };
-        Some(StatusObservation { entry, observer: (entry.server?, *interface), health, findings })
+        let HistoryFact::Reported {
+            interface,
+            health,
+            findings,
+            ..
+        } = &entry.fact
+        else {
+            return None;
+        };
+        Some(StatusObservation {
+            entry,
+            observer: (entry.server?, *interface),
+            health,
+            findings,
+        })
     })
 }
 

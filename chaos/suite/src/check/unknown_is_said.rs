@@ -8,12 +8,18 @@ use crate::history::{EntryOutcome, HistoryEntry, HistoryFact};
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let creations: BTreeMap<u64, &HistoryEntry> = history
         .iter()
-        .filter_map(
-            |entry| if let HistoryFact::Add(element) = entry.fact { Some((element, entry)) } else { None },
-        )
+        .filter_map(|entry| {
+            if let HistoryFact::Add(element) = entry.fact {
+                Some((element, entry))
+            } else {
+                None
+            }
+        })
         .collect();
     for list in history {
-        let HistoryFact::Elements(elements) = &list.fact else { continue };
+        let HistoryFact::Elements(elements) = &list.fact else {
+            continue;
+        };
         for element in elements {
             match creations.get(element) {
                 Some(entry) => verdict.demand(

@@ -62,7 +62,15 @@ impl CheckVerdict {
 impl fmt::Display for HistoryViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |time| time as f64 / SECOND as f64;
-        write!(f, "{:.3} s to {:.3} s: {}", seconds(self.from), seconds(self.to), self.text)?;
-        self.evidence.iter().try_for_each(|entry| write!(f, "\n    {entry}"))
+        write!(
+            f,
+            "{:.3} s to {:.3} s: {}",
+            seconds(self.from),
+            seconds(self.to),
+            self.text
+        )?;
+        self.evidence
+            .iter()
+            .try_for_each(|entry| write!(f, "\n    {entry}"))
     }
 }

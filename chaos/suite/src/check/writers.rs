@@ -32,7 +32,9 @@ pub fn all(history: &[HistoryEntry]) -> Vec<VolumeWriter<'_>> {
                 });
             }
             HistoryFact::Synced { writer, number } => {
-                let Some(index) = writers.iter().rposition(|known| known.id == *writer) else { continue };
+                let Some(index) = writers.iter().rposition(|known| known.id == *writer) else {
+                    continue;
+                };
                 let overlap = writers.get(index + 1).map(|next| [entry, next.opened]);
                 writers[index].overlap = writers[index].overlap.or(overlap);
                 writers[index].synced.push((*number, entry));
@@ -45,7 +47,11 @@ pub fn all(history: &[HistoryEntry]) -> Vec<VolumeWriter<'_>> {
 
 /// The time from which the volumes have two writers. They have no defined state afterwards.
 pub fn defined_until(writers: &[VolumeWriter<'_>]) -> RunMicros {
-    writers.iter().filter_map(|writer| Some(writer.overlap?[1].began)).min().unwrap_or(RunMicros::MAX)
+    writers
+        .iter()
+        .filter_map(|writer| Some(writer.overlap?[1].began))
+        .min()
+        .unwrap_or(RunMicros::MAX)
 }
 
 /// The restores and recoveries that may have taken the volumes back at some time between two entries.
@@ -55,13 +61,20 @@ pub fn rollbacks<'a>(
     to: &HistoryEntry,
 ) -> Vec<&'a HistoryEntry> {
     let end = |command: &HistoryEntry| {
-        let settled =
-            history.iter().find(|entry| entry.fact == HistoryFact::Settled && entry.began > command.ended);
-        if command.is_ok() { command.ended } else { settled.map_or(RunMicros::MAX, |settled| settled.ended) }
+        let settled = history
+            .iter()
+            .find(|entry| entry.fact == HistoryFact::Settled && entry.began > command.ended);
+        if command.is_ok() {
+            command.ended
+        } else {
+            settled.map_or(RunMicros::MAX, |settled| settled.ended)
+        }
     };
     let may_intervene = |entry: &&HistoryEntry| {
-        matches!(entry.fact, HistoryFact::Operated(VolumeSubcommand::Restore(_) | VolumeSubcommand::Recover))
-            && entry.outcome != EntryOutcome::Failed
+        matches!(
+            entry.fact,
+            HistoryFact::Operated(VolumeSubcommand::Restore(_) | VolumeSubcommand::Recover)
+        ) && entry.outcome != EntryOutcome::Failed
             && entry.began < to.ended
             && from.began < end(entry)
     };
@@ -81,8 +94,11 @@ impl VolumeWriter<'_> {
 
     /// If the volumes may have had these contents while it ran, the number of its records that are complete in them.
     pub fn records_in(&self, contents: &VolumeContents) -> Option<u64> {
-        let own =
-            |file: &Vec<RecordRange>| file.last().filter(|last| last.0 == self.id).map_or(0, |last| last.2);
+        let own = |file: &Vec<RecordRange>| {
+            file.last()
+                .filter(|last| last.0 == self.id)
+                .map_or(0, |last| last.2)
+        };
         let steps: u64 = contents.iter().map(own).fold(0, u64::saturating_add);
         // It may have written a further record without acknowledging it.
         (steps <= STEPS * (self.acknowledged() + 1) && self.after(steps) == *contents)

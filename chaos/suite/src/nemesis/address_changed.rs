@@ -14,18 +14,25 @@ use crate::testbed::shell::{run, wait};
 const OFFSET: u8 = 60;
 
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
+    let Some(kontiki) = injection.bed.kontiki() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     let (bed, servers) = (injection.bed, injection.shuffled_servers());
     let (host, asked) = (injection.note(servers[0]), servers[1]);
     let [a, b, c, d] = host.address.octets();
     let moved = host.at(Ipv4Addr::new(a, b, c, d + OFFSET));
-    let ip =
-        |verb| run(host.command("ip").args(["addr", verb, &format!("{}/24", moved.address), "dev", "eth0"]));
+    let ip = |verb| {
+        run(host
+            .command("ip")
+            .args(["addr", verb, &format!("{}/24", moved.address), "dev", "eth0"]))
+    };
     let start_as = |known: &TestbedHost| {
         bed.kill(host)?;
         kontiki.set(host, ADDRESS, &known.address.to_string())?;
         bed.start(&[host])?;
-        wait("the members have the new address", || matches!(kontiki.role(asked, known), Ok(Some(_))))
+        wait("the members have the new address", || {
+            matches!(kontiki.role(asked, known), Ok(Some(_)))
+        })
     };
     ip("add")?;
     let old = format!(
@@ -33,8 +40,9 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
         sent_by(bed.nodes().chain(&bed.witness)),
         host.address
     );
-    let effect =
-        injection.dropping(&[(host, old)], |injection| start_as(&moved).map(|()| injection.hold()))?;
+    let effect = injection.dropping(&[(host, old)], |injection| {
+        start_as(&moved).map(|()| injection.hold())
+    })?;
     bed.kill(host)?;
     ip("del")?;
     start_as(host).map(|()| effect)

@@ -6,7 +6,9 @@ use super::injection::FaultInjection;
 use crate::history::InjectionOutcome;
 
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let Some(host) = injection.agent() else { return Ok(InjectionOutcome::Skipped) };
+    let Some(host) = injection.agent() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     injection.bed.kill(host)?;
     let effect = injection.hold();
     injection.bed.start(&[host]).map(|()| effect)

@@ -16,7 +16,11 @@ const NOTICEABLE: i64 = 10;
 
 pub fn jump(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let seconds = injection.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
-    let seconds = if injection.judged.is_some() && seconds.abs() < NOTICEABLE { NOTICEABLE } else { seconds };
+    let seconds = if injection.judged.is_some() && seconds.abs() < NOTICEABLE {
+        NOTICEABLE
+    } else {
+        seconds
+    };
     injection.notes.push(format!("{seconds:+} s"));
     misadjust(injection, |_| seconds)
 }
@@ -30,7 +34,9 @@ pub fn drift(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
 
 /// libfaketime reads the offset once per second.
 fn misadjust(injection: &mut FaultInjection<'_>, offset: impl Fn(i64) -> i64) -> Result<InjectionOutcome> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
+    let Some(kontiki) = injection.bed.kontiki() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     let host = injection.server();
     let mut second = 0;
     let mut tick = || {
@@ -42,5 +48,7 @@ fn misadjust(injection: &mut FaultInjection<'_>, offset: impl Fn(i64) -> i64) ->
     if !injection.hold_until_named(&mut tick)? {
         (0..=injection.lasts.as_secs()).try_for_each(|_| tick())?;
     }
-    kontiki.set(host, CLOCK, "+0").map(|()| InjectionOutcome::Installed)
+    kontiki
+        .set(host, CLOCK, "+0")
+        .map(|()| InjectionOutcome::Installed)
 }

@@ -18,10 +18,17 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     };
     let listener = || {
         let connection = UnixStream::connect(kontiki.file(host, "containerd.sock")).ok()?;
-        getsockopt(&connection, PeerCredentials).ok().map(|peer| peer.pid()).filter(|id| *id > 0)
+        getsockopt(&connection, PeerCredentials)
+            .ok()
+            .map(|peer| peer.pid())
+            .filter(|id| *id > 0)
     };
-    let Some(killed) = listener() else { return Ok(InjectionOutcome::Skipped) };
+    let Some(killed) = listener() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     kill(Pid::from_raw(killed), Signal::SIGKILL)?;
-    wait("containerd runs again", || listener().is_some_and(|id| id != killed))
-        .map(|()| InjectionOutcome::Installed)
+    wait("containerd runs again", || {
+        listener().is_some_and(|id| id != killed)
+    })
+    .map(|()| InjectionOutcome::Installed)
 }

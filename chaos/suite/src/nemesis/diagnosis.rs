@@ -38,13 +38,18 @@ pub fn of(
         | ClusterFault::HostPowerCut => cluster.stopped(&[UNREACHABLE]),
         ClusterFault::RestartStorm => cluster.stopped(&["ServerRestarting", UNREACHABLE]),
         ClusterFault::HostCutOff => {
-            let mut diagnosis = ExpectedDiagnosis { wrong: Vec::new(), ..cluster.stopped(&[UNREACHABLE]) };
+            let mut diagnosis = ExpectedDiagnosis {
+                wrong: Vec::new(),
+                ..cluster.stopped(&[UNREACHABLE])
+            };
             diagnosis.causes.extend(cluster.indexes(true).map(no_quorum));
             diagnosis
         }
         ClusterFault::HostLost => {
             let mut diagnosis = cluster.stopped(&[UNREACHABLE]);
-            diagnosis.causes.extend(cluster.of_each_victim("VolumeLost", "node").causes);
+            diagnosis
+                .causes
+                .extend(cluster.of_each_victim("VolumeLost", "node").causes);
             diagnosis
         }
         ClusterFault::ClockJump | ClusterFault::ClockDrift => cluster.of_each_victim("ClockSkew", "server"),
@@ -52,16 +57,24 @@ pub fn of(
         ClusterFault::FullDisk => cluster.of_each_victim("DiskFull", "server"),
         ClusterFault::FullVolumeDisk => cluster.of_each_victim("NodeDiskFull", "node"),
         // Both ends of a link measure it, so either may be named until the second link has been measured.
-        ClusterFault::PacketDelay => {
-            ExpectedDiagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkSlow", "server") }
-        }
-        ClusterFault::PacketLoss => {
-            ExpectedDiagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkLossy", "server") }
-        }
+        ClusterFault::PacketDelay => ExpectedDiagnosis {
+            wrong: Vec::new(),
+            ..cluster.of_each_victim("ServerLinkSlow", "server")
+        },
+        ClusterFault::PacketLoss => ExpectedDiagnosis {
+            wrong: Vec::new(),
+            ..cluster.of_each_victim("ServerLinkLossy", "server")
+        },
         ClusterFault::FullDestination => {
             let any_of = findings(&["BackupFailing", "BackupDiskSpaceLow"], "server", servers);
-            let causes = (0..servers.len()).map(|server| ExpectedCause { server, any_of: any_of.clone() });
-            ExpectedDiagnosis { causes: causes.collect(), wrong: Vec::new() }
+            let causes = (0..servers.len()).map(|server| ExpectedCause {
+                server,
+                any_of: any_of.clone(),
+            });
+            ExpectedDiagnosis {
+                causes: causes.collect(),
+                wrong: Vec::new(),
+            }
         }
         ClusterFault::PartitionClients => {
             return Err(
@@ -86,7 +99,12 @@ pub fn of_outage(diagnosis: ExpectedDiagnosis) -> Vec<FindingKey> {
         Some(host) if finding.name == UNREACHABLE => findings(&NODE_DOWN, "node", &[host]),
         _ => vec![finding],
     };
-    diagnosis.causes.into_iter().flat_map(|cause| cause.any_of).flat_map(as_node).collect()
+    diagnosis
+        .causes
+        .into_iter()
+        .flat_map(|cause| cause.any_of)
+        .flat_map(as_node)
+        .collect()
 }
 
 struct FaultedCluster<'a> {
@@ -98,10 +116,15 @@ impl FaultedCluster<'_> {
     /// Every server names each victim, and no other server.
     fn of_each_victim(&self, name: &str, kind: &str) -> ExpectedDiagnosis {
         let causes = self.victims.hosts.iter().flat_map(|victim| {
-            (0..self.servers.len())
-                .map(move |server| ExpectedCause { server, any_of: findings(&[name], kind, &[victim]) })
+            (0..self.servers.len()).map(move |server| ExpectedCause {
+                server,
+                any_of: findings(&[name], kind, &[victim]),
+            })
         });
-        ExpectedDiagnosis { causes: causes.collect(), wrong: findings(&[name], kind, &self.spared()) }
+        ExpectedDiagnosis {
+            causes: causes.collect(),
+            wrong: findings(&[name], kind, &self.spared()),
+        }
     }
 
     /// The servers that still run name each victim, and say so if they are no majority.
@@ -112,13 +135,19 @@ impl FaultedCluster<'_> {
                 true => findings(names, "server", &[victim]),
                 false => findings(&NODE_DOWN, "node", &[victim]),
             };
-            causes.extend(self.indexes(false).map(|server| ExpectedCause { server, any_of: any_of.clone() }));
+            causes.extend(self.indexes(false).map(|server| ExpectedCause {
+                server,
+                any_of: any_of.clone(),
+            }));
         }
         // Servers that restart give the others a quorum in between.
         if names == [UNREACHABLE] && !self.is_majority(self.spared().len()) {
             causes.extend(self.indexes(false).map(no_quorum));
         }
-        ExpectedDiagnosis { causes, wrong: findings(names, "server", &self.spared()) }
+        ExpectedDiagnosis {
+            causes,
+            wrong: findings(names, "server", &self.spared()),
+        }
     }
 
     /// A server without any contact to a majority says so. The others name a server that most of the cuts affect, also if
@@ -126,14 +155,25 @@ impl FaultedCluster<'_> {
     fn partition(&self) -> ExpectedDiagnosis {
         let cuts = &self.victims.cuts;
         let is_cut = |from: &str, to: &str| cuts.iter().any(|cut| cut.0 == from && cut.1 == to);
-        let count = |server: &str| cuts.iter().filter(|cut| cut.0 == server || cut.1 == server).count();
+        let count = |server: &str| {
+            cuts.iter()
+                .filter(|cut| cut.0 == server || cut.1 == server)
+                .count()
+        };
         let most = self.servers.iter().map(|server| count(server)).max();
-        let ends: Vec<&str> =
-            self.servers.iter().copied().filter(|server| Some(count(server)) == most).collect();
+        let ends: Vec<&str> = self
+            .servers
+            .iter()
+            .copied()
+            .filter(|server| Some(count(server)) == most)
+            .collect();
         let cause = |(server, own): (usize, &&str)| {
             let calls = self.servers.iter().filter(|other| !is_cut(own, other)).count();
-            let hears =
-                self.servers.iter().filter(|other| !is_cut(own, other) || !is_cut(other, own)).count();
+            let hears = self
+                .servers
+                .iter()
+                .filter(|other| !is_cut(own, other) || !is_cut(other, own))
+                .count();
             if !self.is_majority(hears) {
                 return no_quorum(server);
             }
@@ -143,7 +183,10 @@ impl FaultedCluster<'_> {
             }
             ExpectedCause { server, any_of }
         };
-        ExpectedDiagnosis { causes: self.servers.iter().enumerate().map(cause).collect(), wrong: Vec::new() }
+        ExpectedDiagnosis {
+            causes: self.servers.iter().enumerate().map(cause).collect(),
+            wrong: Vec::new(),
+        }
     }
 
     fn is_majority(&self, count: usize) -> bool {
@@ -161,14 +204,25 @@ impl FaultedCluster<'_> {
 }
 
 fn no_quorum(server: usize) -> ExpectedCause {
-    ExpectedCause { server, any_of: vec![FindingKey { name: NO_QUORUM.to_owned(), subject: String::new() }] }
+    ExpectedCause {
+        server,
+        any_of: vec![FindingKey {
+            name: NO_QUORUM.to_owned(),
+            subject: String::new(),
+        }],
+    }
 }
 
 /// Each name with each host.
 fn findings(names: &[&str], kind: &str, hosts: &[&str]) -> Vec<FindingKey> {
-    let finding =
-        |name: &str, host: &str| FindingKey { name: name.to_owned(), subject: format!("{kind}/{host}") };
-    names.iter().flat_map(|name| hosts.iter().map(move |host| finding(name, host))).collect()
+    let finding = |name: &str, host: &str| FindingKey {
+        name: name.to_owned(),
+        subject: format!("{kind}/{host}"),
+    };
+    names
+        .iter()
+        .flat_map(|name| hosts.iter().map(move |host| finding(name, host)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -182,13 +236,23 @@ mod tests {
         let (hosts, cuts): (Vec<&str>, Vec<&str>) = victims.split(' ').partition(|word| word.len() == 1);
         let victims = AffectedHosts {
             hosts: hosts.into_iter().map(str::to_owned).collect(),
-            cuts: cuts.into_iter().map(|cut| (cut[..1].to_owned(), cut[1..].to_owned())).collect(),
+            cuts: cuts
+                .into_iter()
+                .map(|cut| (cut[..1].to_owned(), cut[1..].to_owned()))
+                .collect(),
         };
         let line = |ExpectedCause { server, any_of }| {
-            let texts = any_of.into_iter().map(|FindingKey { name, subject }| format!("{name} {subject}"));
+            let texts = any_of
+                .into_iter()
+                .map(|FindingKey { name, subject }| format!("{name} {subject}"));
             format!("{server}: {}\n", Vec::from_iter(texts).join(", ").trim())
         };
-        of(fault, &["a", "b", "c"], &victims).unwrap_or_default().causes.into_iter().map(line).collect()
+        of(fault, &["a", "b", "c"], &victims)
+            .unwrap_or_default()
+            .causes
+            .into_iter()
+            .map(line)
+            .collect()
     }
 
     #[test]
@@ -204,7 +268,12 @@ mod tests {
         assert!(
             causes(ClusterFault::HostCutOff, "b").ends_with("2: ServerUnreachable server/b\n1: NoQuorum\n")
         );
-        assert_eq!(causes(ClusterFault::AgentKilled, "n").matches("NodeNotReady node/n").count(), 3);
+        assert_eq!(
+            causes(ClusterFault::AgentKilled, "n")
+                .matches("NodeNotReady node/n")
+                .count(),
+            3
+        );
     }
 
     #[test]
@@ -224,7 +293,10 @@ mod tests {
         );
         let bridge = causes(ClusterFault::PartitionBridge, "ac ca");
         assert_eq!(
-            (bridge.matches("ServerLinkDown server/c").count(), bridge.contains("server/b")),
+            (
+                bridge.matches("ServerLinkDown server/c").count(),
+                bridge.contains("server/b")
+            ),
             (3, false)
         );
     }
@@ -233,10 +305,14 @@ mod tests {
     fn the_manual_has_each_name_and_each_fault_without_a_diagnosis() {
         let catalog = include_str!("../../../../docs/reference/findings.md");
         let page = include_str!("../../../../docs/internals/chaos.md");
-        for (fault, host) in
-            ClusterFault::value_variants().iter().flat_map(|fault| [(*fault, "a"), (*fault, "n")])
+        for (fault, host) in ClusterFault::value_variants()
+            .iter()
+            .flat_map(|fault| [(*fault, "a"), (*fault, "n")])
         {
-            let victims = AffectedHosts { hosts: vec![host.into()], cuts: vec![("a".into(), "b".into())] };
+            let victims = AffectedHosts {
+                hosts: vec![host.into()],
+                cuts: vec![("a".into(), "b".into())],
+            };
             match of(fault, &["a", "b", "c"], &victims) {
                 Ok(ExpectedDiagnosis { causes, .. }) => {
                     assert!(!causes.is_empty(), "{fault:?}");

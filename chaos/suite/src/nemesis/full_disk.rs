@@ -16,7 +16,11 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
 
 /// The disk with the volumes of a host.
 pub fn volumes(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    injection.volume_host().map_or(Ok(InjectionOutcome::Skipped), |host| fill_on(injection, &[host], VOLUMES))
+    injection
+        .volume_host()
+        .map_or(Ok(InjectionOutcome::Skipped), |host| {
+            fill_on(injection, &[host], VOLUMES)
+        })
 }
 
 /// The disk to which all servers write their backups.
@@ -33,8 +37,12 @@ fn fill_on(
     victims: &[&TestbedHost],
     directory: &str,
 ) -> Result<InjectionOutcome> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
-    fill(injection, directory, |script| victims.iter().try_for_each(|host| kontiki.script(host, script)))
+    let Some(kontiki) = injection.bed.kontiki() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
+    fill(injection, directory, |script| {
+        victims.iter().try_for_each(|host| kontiki.script(host, script))
+    })
 }
 
 /// `run` runs a script wherever the directory has to be full.

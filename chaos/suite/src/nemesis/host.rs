@@ -16,8 +16,16 @@ const INCOMPLETE: i32 = 3;
 
 /// The host reaches no other host of the cluster. Its pods keep running.
 pub fn cut_off(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let Some(host) = injection.volume_host() else { return Ok(InjectionOutcome::Skipped) };
-    let others = || injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host);
+    let Some(host) = injection.volume_host() else {
+        return Ok(InjectionOutcome::Skipped);
+    };
+    let others = || {
+        injection
+            .bed
+            .nodes()
+            .chain(&injection.bed.witness)
+            .filter(|other| *other != host)
+    };
     let mut rules: Vec<DropRule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
     rules.push((host, sent_by(others())));
     injection.dropping(&rules, |injection| Ok(injection.hold()))
@@ -45,15 +53,30 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
         injection.hold();
     }
     let (bed, history) = (injection.bed, injection.history);
-    let server = bed.servers.iter().position(|server| server != host).unwrap_or_default();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (began, deadline, mut outcome) =
-        (history.now(), Instant::now() + RECOVERY_MAX, EntryOutcome::Unknown);
+    let server = bed
+        .servers
+        .iter()
+        .position(|server| server != host)
+        .unwrap_or_default();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let (began, deadline, mut outcome) = (
+        history.now(),
+        Instant::now() + RECOVERY_MAX,
+        EntryOutcome::Unknown,
+    );
     while outcome != EntryOutcome::Ok && Instant::now() < deadline {
         std::thread::sleep(RETRY);
-        let exit =
-            runtime.block_on(bed.console().run(server, &["volume", "recover", "--from-node", &host.name]));
-        outcome = if exit.code == Some(INCOMPLETE) { EntryOutcome::Ok } else { exit.outcome() };
+        let exit = runtime.block_on(
+            bed.console()
+                .run(server, &["volume", "recover", "--from-node", &host.name]),
+        );
+        outcome = if exit.code == Some(INCOMPLETE) {
+            EntryOutcome::Ok
+        } else {
+            exit.outcome()
+        };
         history.observe(HistoryFact::Request(exit.text));
     }
     history.since(began, outcome, HistoryFact::Operated(VolumeSubcommand::Recover));

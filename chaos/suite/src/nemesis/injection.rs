@@ -58,12 +58,18 @@ impl<'a> FaultInjection<'a> {
     /// Repeats `step` until every server has named the fault, or has had its time. Returns false at once if the run does not
     /// judge the status, or if the fault has no diagnosis.
     pub fn hold_until_named<E>(&self, mut step: impl FnMut() -> Result<(), E>) -> Result<bool, E> {
-        let Some(diagnosis) = self.diagnosis() else { return Ok(false) };
+        let Some(diagnosis) = self.diagnosis() else {
+            return Ok(false);
+        };
         let (known, began) = (self.history.count(), self.history.now());
         self.is_held.set(true);
         if self.judges_outages {
             outage::wait_until_sent(self.history, self.stop);
-            self.history.since(began, EntryOutcome::Ok, HistoryFact::Lasted(diagnosis::of_outage(diagnosis)));
+            self.history.since(
+                began,
+                EntryOutcome::Ok,
+                HistoryFact::Lasted(diagnosis::of_outage(diagnosis)),
+            );
             return Ok(true);
         }
         while self.history.now() <= began + DELAY_MAX
@@ -71,7 +77,8 @@ impl<'a> FaultInjection<'a> {
         {
             step()?;
         }
-        self.history.since(began, EntryOutcome::Ok, HistoryFact::Held(diagnosis));
+        self.history
+            .since(began, EntryOutcome::Ok, HistoryFact::Held(diagnosis));
         Ok(true)
     }
 
@@ -87,7 +94,11 @@ impl<'a> FaultInjection<'a> {
 
     /// The strength of a fault. If the run judges the status, it is at least `noticeable`: a weaker fault needs no finding.
     pub fn strength(&mut self, range: RangeInclusive<u64>, noticeable: u64) -> u64 {
-        let least = if self.judged.is_some() { noticeable } else { *range.start() };
+        let least = if self.judged.is_some() {
+            noticeable
+        } else {
+            *range.start()
+        };
         least + self.random.below(range.end() - least + 1)
     }
 
@@ -122,17 +133,25 @@ impl<'a> FaultInjection<'a> {
             let server = self.bed.servers.first().filter(|_| self.judges_outages);
             return self.bed.nodes().find(|host| host.name == VOLUME_HOST).or(server);
         }
-        let node = self.history.after(0).into_iter().rev().find_map(|entry| match entry.fact {
-            HistoryFact::Opened { node, .. } => Some(node),
-            _ => None,
-        })?;
+        let node = self
+            .history
+            .after(0)
+            .into_iter()
+            .rev()
+            .find_map(|entry| match entry.fact {
+                HistoryFact::Opened { node, .. } => Some(node),
+                _ => None,
+            })?;
         self.bed.nodes().find(|host| host.name == node)
     }
 
     /// The holder, or another host, which may be the target of a move. `None` without a holder.
     pub fn volume_host(&mut self) -> Option<&'a TestbedHost> {
         let (holder, all) = (self.holder()?, self.bed.nodes().collect::<Vec<_>>());
-        let host = all.get(self.random.below(2 * all.len() as u64) as usize).copied().unwrap_or(holder);
+        let host = all
+            .get(self.random.below(2 * all.len() as u64) as usize)
+            .copied()
+            .unwrap_or(holder);
         Some(self.note(if self.judges_outages { holder } else { host }))
     }
 
@@ -155,7 +174,11 @@ impl<'a> FaultInjection<'a> {
         if self.random.below(6) > 0 {
             servers.truncate(servers.len() / 2);
         }
-        servers.into_iter().take(count_max).map(|server| self.note(server)).collect()
+        servers
+            .into_iter()
+            .take(count_max)
+            .map(|server| self.note(server))
+            .collect()
     }
 
     pub fn note(&mut self, host: &'a TestbedHost) -> &'a TestbedHost {
@@ -173,13 +196,15 @@ impl<'a> FaultInjection<'a> {
         let table = format!("ip chaos{}", self.random.draw());
         for (host, rule) in rules {
             let chain = format!("add chain {table} input {{ type filter hook input priority -300; }}");
-            run(host
-                .command("nft")
-                .arg(format!("add table {table}; {chain}; add rule {table} input {rule} drop")))?;
+            run(host.command("nft").arg(format!(
+                "add table {table}; {chain}; add rule {table} input {rule} drop"
+            )))?;
         }
         let effect = meanwhile(self);
         for (host, _) in rules {
-            run(host.command("nft").arg(format!("add table {table}; delete table {table}")))?;
+            run(host
+                .command("nft")
+                .arg(format!("add table {table}; delete table {table}")))?;
         }
         effect
     }

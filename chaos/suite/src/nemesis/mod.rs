@@ -60,7 +60,10 @@ impl Nemesis<'_> {
             return self.in_turn(began);
         }
         let hosts = Mutex::new(());
-        let lane = |is_mild| self.lane(began, is_mild, &hosts).inspect_err(|_| self.stop.cancel());
+        let lane = |is_mild| {
+            self.lane(began, is_mild, &hosts)
+                .inspect_err(|_| self.stop.cancel())
+        };
         std::thread::scope(|scope| {
             let mild = scope.spawn(|| lane(true));
             lane(false).and(mild.join().ok().context("a nemesis panicked")?)
@@ -71,12 +74,16 @@ impl Nemesis<'_> {
     fn in_turn(&self, began: Instant) -> Result<()> {
         self.sleep_until(began + Duration::from_millis(self.plan.time_ms));
         for step in self.plan.steps.iter().take_while(|_| !self.stop.is_cancelled()) {
-            if self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?
+            if self
+                .perform(step)
+                .with_context(|| format!("fault {}", step.fault.name()))?
                 != InjectionOutcome::Skipped
             {
                 self.await_health();
             }
-            [false, true].into_iter().try_for_each(|is_mild| self.find_crashes(is_mild))?;
+            [false, true]
+                .into_iter()
+                .try_for_each(|is_mild| self.find_crashes(is_mild))?;
         }
         Ok(())
     }
@@ -90,7 +97,9 @@ impl Nemesis<'_> {
         loop {
             let is_over = !self.sleep_until(Instant::now() + RESPITE) || self.history.now() > end;
             let history = self.history.after(0);
-            let Some(episode) = FaultEpisode::all(&history).pop() else { return };
+            let Some(episode) = FaultEpisode::all(&history).pop() else {
+                return;
+            };
             if is_over || episode.healthy_after().is_some() {
                 return eprintln!("{}", episode.cells().join("  "));
             }
@@ -101,14 +110,20 @@ impl Nemesis<'_> {
     fn lane(&self, began: Instant, is_mild: bool, hosts: &Mutex<()>) -> Result<()> {
         let lock_if = |needs: bool| needs.then(|| hosts.lock().expect("no panic while the lock is held"));
         let end = began + Duration::from_millis(self.plan.time_ms);
-        for step in self.plan.steps.iter().filter(|step| step.fault.is_mild() == is_mild) {
+        for step in self
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.fault.is_mild() == is_mild)
+        {
             let due = (began + Duration::from_millis(step.at_ms)).max(Instant::now() + RESPITE);
             if due > end || !self.sleep_until(due) {
                 break;
             }
             let _hosts = lock_if(is_mild || step.fault.stops_a_host());
             self.find_crashes(is_mild)?;
-            self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?;
+            self.perform(step)
+                .with_context(|| format!("fault {}", step.fault.name()))?;
         }
         self.sleep_until(end);
         let _hosts = lock_if(is_mild);
@@ -164,7 +179,11 @@ impl Nemesis<'_> {
             effect == InjectionOutcome::Skipped || !injection.owes_hold(),
             "the fault has a diagnosis, but its nemesis has not held it"
         );
-        let fact = HistoryFact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
+        let fact = HistoryFact::Fault {
+            name: step.fault.name(),
+            detail: injection.notes.join(", "),
+            effect,
+        };
         self.history.since(began, EntryOutcome::Ok, fact);
         Ok(effect)
     }

@@ -32,7 +32,10 @@ fn wait(history: &HistoryRecorder, stop: &CancellationToken, is_done: impl Fn(&[
         let new = history.after(known);
         let mut visits = new.iter().rev().filter(|entry| entry.fact == HistoryFact::Served);
         let Some(last) = visits.next() else { continue };
-        let first = visits.take_while(|visit| visit.outcome == last.outcome).last().unwrap_or(last);
+        let first = visits
+            .take_while(|visit| visit.outcome == last.outcome)
+            .last()
+            .unwrap_or(last);
         if is_done(&new) || last.ended - first.began >= if last.is_ok() { UNAFFECTED } else { SILENCE_MAX } {
             return;
         }

@@ -32,8 +32,12 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     }
     let words = format!("vde_plug tap://near = {WIREFILTER} -d {millis} = vde_plug tap://far");
     let mut command = inside(switch, "dpipe");
-    let mut cable =
-        command.args(words.split(' ')).process_group(0).stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut cable = command
+        .args(words.split(' '))
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
     let held = configure(&format!("link set {} master slow", host.port())).map(|()| injection.hold());
     let has_worked = cable.try_wait()?.is_none();
     if has_worked {
@@ -41,7 +45,9 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     }
     configure(&format!("link set {} master br0", host.port()))?;
     cable.wait()?;
-    ["far", "near", "slow"].iter().try_for_each(|device| configure(&format!("link del {device}")))?;
+    ["far", "near", "slow"]
+        .iter()
+        .try_for_each(|device| configure(&format!("link del {device}")))?;
     ensure!(has_worked, "dpipe {words} has exited");
     held
 }

@@ -8,8 +8,15 @@ use crate::history::InjectionOutcome;
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let (host, percent) = (injection.server(), injection.strength(5..=30, 30));
     injection.notes.push(format!("{percent} %"));
-    let senders = sent_by(injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host));
-    injection.dropping(&[(host, format!("{senders} numgen random mod 100 < {percent}"))], |injection| {
-        Ok(injection.hold())
-    })
+    let senders = sent_by(
+        injection
+            .bed
+            .nodes()
+            .chain(&injection.bed.witness)
+            .filter(|other| *other != host),
+    );
+    injection.dropping(
+        &[(host, format!("{senders} numgen random mod 100 < {percent}"))],
+        |injection| Ok(injection.hold()),
+    )
 }

@@ -16,7 +16,9 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     };
     if injection.judged.is_some() {
         let victims = injection.stopped();
-        return injection.hold_until_named(|| restart(&victims)).map(|_| InjectionOutcome::Installed);
+        return injection
+            .hold_until_named(|| restart(&victims))
+            .map(|_| InjectionOutcome::Installed);
     }
     let (began, mut rounds) = (Instant::now(), 0);
     while rounds < 3 || began.elapsed() < injection.lasts {

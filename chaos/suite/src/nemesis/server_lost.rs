@@ -26,26 +26,41 @@ const PROBES_MAX: Duration = Duration::from_secs(30);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let Some(pair) = ServerPair::of(injection)? else { return Ok(InjectionOutcome::Skipped) };
+    let Some(pair) = ServerPair::of(injection)? else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     pair.lose_leader(injection)?;
-    pair.restart_leader(injection).map(|()| InjectionOutcome::Installed)
+    pair.restart_leader(injection)
+        .map(|()| InjectionOutcome::Installed)
 }
 
 /// First the servers are cut off from each other, and the leader adds an element to the workload `set`. Only it and the witness have
 /// that write, so the final reads show whether the witness has passed it on.
 pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
-    let Some(pair) = ServerPair::of(injection)? else { return Ok(InjectionOutcome::Skipped) };
+    let Some(pair) = ServerPair::of(injection)? else {
+        return Ok(InjectionOutcome::Skipped);
+    };
     let servers = &injection.bed.servers;
     let (leader, other) = (&servers[pair.leader], &servers[1 - pair.leader]);
     let rules = [(leader, sent_by([other])), (other, sent_by([leader]))];
     let effect = injection.dropping(&rules, |injection| {
         let (began, element) = (injection.history.now(), injection.history.now());
-        let adding =
-            pair.servers.send(pair.leader, WorkloadRequest::post(OBJECTS, config_map(element, element)));
-        let is_added =
-            matches!(pair.runtime.block_on(async { timeout(ANSWER_MAX, adding).await }), Ok(Ok((201, _))));
-        let (ended, outcome) =
-            (injection.history.now(), if is_added { EntryOutcome::Ok } else { EntryOutcome::Unknown });
+        let adding = pair.servers.send(
+            pair.leader,
+            WorkloadRequest::post(OBJECTS, config_map(element, element)),
+        );
+        let is_added = matches!(
+            pair.runtime.block_on(async { timeout(ANSWER_MAX, adding).await }),
+            Ok(Ok((201, _)))
+        );
+        let (ended, outcome) = (
+            injection.history.now(),
+            if is_added {
+                EntryOutcome::Ok
+            } else {
+                EntryOutcome::Unknown
+            },
+        );
         injection.history.record(HistoryEntry {
             began,
             ended,
@@ -54,7 +69,11 @@ pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutc
             fact: HistoryFact::Add(element),
         });
         pair.lose_leader(injection)?;
-        Ok(if is_added { InjectionOutcome::Installed } else { InjectionOutcome::Indeterminate })
+        Ok(if is_added {
+            InjectionOutcome::Installed
+        } else {
+            InjectionOutcome::Indeterminate
+        })
     })?;
     pair.restart_leader(injection).map(|()| effect)
 }
@@ -71,10 +90,14 @@ impl ServerPair {
     fn of(injection: &mut FaultInjection<'_>) -> Result<Option<Self>> {
         let bed = injection.bed;
         let is_pair = bed.witness.is_some() && bed.servers.len() == 2;
-        let Some(leader) = is_pair.then(|| bed.leader()).flatten() else { return Ok(None) };
+        let Some(leader) = is_pair.then(|| bed.leader()).flatten() else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             servers: RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, &bed.clients, &bed.servers),
-            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
+            runtime: tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?,
             leader: usize::from(*injection.note(leader) != bed.servers[0]),
         }))
     }
@@ -86,16 +109,32 @@ impl ServerPair {
         injection.notes.push(signal.to_string());
         let began = history.now();
         bed.signal(&bed.servers[self.leader], signal);
-        let is_back = self.runtime.block_on(async { timeout(PROBES_MAX, self.probe()).await });
+        let is_back = self
+            .runtime
+            .block_on(async { timeout(PROBES_MAX, self.probe()).await });
         history.since(
             began,
-            if is_back == Ok(true) { EntryOutcome::Ok } else { EntryOutcome::Failed },
+            if is_back == Ok(true) {
+                EntryOutcome::Ok
+            } else {
+                EntryOutcome::Failed
+            },
             HistoryFact::Interruption,
         );
         bed.kill(&bed.servers[self.leader])?;
-        let led = wait("the other server leads", || bed.leads(&bed.servers[1 - self.leader]));
-        let outcome = if led.is_ok() { EntryOutcome::Ok } else { EntryOutcome::Failed };
-        history.since(began, outcome, HistoryFact::Finished("the other server leads".into()));
+        let led = wait("the other server leads", || {
+            bed.leads(&bed.servers[1 - self.leader])
+        });
+        let outcome = if led.is_ok() {
+            EntryOutcome::Ok
+        } else {
+            EntryOutcome::Failed
+        };
+        history.since(
+            began,
+            outcome,
+            HistoryFact::Finished("the other server leads".into()),
+        );
         Ok(())
     }
 
@@ -107,7 +146,11 @@ impl ServerPair {
             matches!(self.servers.send(1 - self.leader, request).await, Ok((201, _)))
         };
         let attempts = (0..).take_while(|attempt| PROBE_INTERVAL * *attempt < PROBES_MAX);
-        attempts.map(write).collect::<FuturesUnordered<_>>().any(std::future::ready).await
+        attempts
+            .map(write)
+            .collect::<FuturesUnordered<_>>()
+            .any(std::future::ready)
+            .await
     }
 
     fn restart_leader(&self, injection: &FaultInjection<'_>) -> Result<()> {

@@ -19,9 +19,14 @@ pub struct RunStatistics<'a> {
 
 /// The commands for volumes that began during the load: their name, how many have completed, and how many there were.
 pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usize); 4] {
-    let (mut counts, load) =
-        (["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0)), load(history));
-    for entry in history.iter().filter(|entry| (load.0..load.1).contains(&entry.began)) {
+    let (mut counts, load) = (
+        ["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0)),
+        load(history),
+    );
+    for entry in history
+        .iter()
+        .filter(|entry| (load.0..load.1).contains(&entry.began))
+    {
         let (_, completed, all) = &mut counts[match entry.fact {
             HistoryFact::Operated(VolumeSubcommand::Backup(_)) => 0,
             HistoryFact::Operated(VolumeSubcommand::Move) => 1,
@@ -37,10 +42,14 @@ pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usi
 
 /// The rows about the time without writes after the loss of a server, if it was measured.
 pub fn interruptions(history: &[HistoryEntry]) -> Vec<Vec<String>> {
-    let all = history.iter().filter(|entry| entry.fact == HistoryFact::Interruption);
+    let all = history
+        .iter()
+        .filter(|entry| entry.fact == HistoryFact::Interruption);
     let mut times: Vec<RunMicros> = all.map(|entry| entry.ended - entry.began).collect();
     times.sort_unstable();
-    let Some(longest) = times.last() else { return Vec::new() };
+    let Some(longest) = times.last() else {
+        return Vec::new();
+    };
     let millis = |time: RunMicros| format!("{} ms", time / 1_000);
     let in_time = times.partition_point(|time| *time <= 3 * SECOND);
     let rows = [
@@ -64,16 +73,27 @@ impl<'a> RunStatistics<'a> {
         let is_request =
             |entry: &&HistoryEntry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
         let requests: Vec<&HistoryEntry> = history.iter().filter(is_request).collect();
-        let mut successes: Vec<RunMicros> =
-            requests.iter().filter(|entry| entry.is_ok()).map(|entry| entry.ended).collect();
+        let mut successes: Vec<RunMicros> = requests
+            .iter()
+            .filter(|entry| entry.is_ok())
+            .map(|entry| entry.ended)
+            .collect();
         successes.sort_unstable();
         let mut faults: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for entry in history {
             if let HistoryFact::Fault { name, effect, .. } = &entry.fact {
-                faults.entry(name).or_default().push((*effect, (entry.began, entry.ended)));
+                faults
+                    .entry(name)
+                    .or_default()
+                    .push((*effect, (entry.began, entry.ended)));
             }
         }
-        Self { requests, successes, faults, load }
+        Self {
+            requests,
+            successes,
+            faults,
+            load,
+        }
     }
 
     /// Successful operations per second in the union of intervals.
@@ -97,8 +117,10 @@ impl<'a> RunStatistics<'a> {
     }
 
     fn share<'b>(&self, faults: impl Iterator<Item = &'b (InjectionOutcome, Interval)>) -> String {
-        let intervals: Vec<Interval> =
-            faults.filter(|fault| fault.0 != InjectionOutcome::Skipped).map(|fault| fault.1).collect();
+        let intervals: Vec<Interval> = faults
+            .filter(|fault| fault.0 != InjectionOutcome::Skipped)
+            .map(|fault| fault.1)
+            .collect();
         if intervals.is_empty() || self.calm_rate() == 0.0 {
             return "-".to_owned();
         }
@@ -106,8 +128,13 @@ impl<'a> RunStatistics<'a> {
     }
 
     pub fn operations(&self) -> Vec<Vec<String>> {
-        let count =
-            |outcome| self.requests.iter().filter(|entry| entry.outcome == outcome).count().to_string();
+        let count = |outcome| {
+            self.requests
+                .iter()
+                .filter(|entry| entry.outcome == outcome)
+                .count()
+                .to_string()
+        };
         let successful = self.requests.iter().filter(|entry| entry.is_ok());
         let mut latencies: Vec<RunMicros> = successful.map(|entry| entry.ended - entry.began).collect();
         latencies.sort_unstable();
@@ -132,10 +159,17 @@ impl<'a> RunStatistics<'a> {
     pub fn faults(&self) -> Vec<Vec<String>> {
         let rows = self.faults.iter().map(|(name, all)| {
             let count = |effect| all.iter().filter(|fault| fault.0 == effect).count().to_string();
-            let counts =
-                [InjectionOutcome::Installed, InjectionOutcome::Skipped, InjectionOutcome::Indeterminate]
-                    .map(count);
-            [(*name).to_owned()].into_iter().chain(counts).chain([self.share(all.iter())]).collect()
+            let counts = [
+                InjectionOutcome::Installed,
+                InjectionOutcome::Skipped,
+                InjectionOutcome::Indeterminate,
+            ]
+            .map(count);
+            [(*name).to_owned()]
+                .into_iter()
+                .chain(counts)
+                .chain([self.share(all.iter())])
+                .collect()
         });
         rows.collect()
     }

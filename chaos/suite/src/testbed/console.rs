@@ -23,7 +23,10 @@ impl AdminConsole {
     async fn output(&self, server: usize, words: &[&str]) -> Result<Output> {
         let (client, server) = &self.pairs[server];
         let mut command = tokio::process::Command::from(client.command(tests::cluster::kontiki()?));
-        command.args(words).args(["--server", &server.url(), "--data-dir"]).arg(self.folder.join("server-0"));
+        command
+            .args(words)
+            .args(["--server", &server.url(), "--data-dir"])
+            .arg(self.folder.join("server-0"));
         command.stdin(Stdio::null()).kill_on_drop(true);
         Ok(tokio::time::timeout(COMMAND_MAX, command.output()).await??)
     }
@@ -34,12 +37,19 @@ impl AdminCommands for AdminConsole {
         Box::pin(async move {
             let command = format!("kontiki {} on {}", words.join(" "), self.pairs[server].1.name);
             match self.output(server, words).await {
-                Ok(Output { status, stdout, stderr }) => CommandExit {
+                Ok(Output {
+                    status,
+                    stdout,
+                    stderr,
+                }) => CommandExit {
                     code: status.code(),
                     json: serde_json::from_slice(&stdout).unwrap_or_default(),
                     text: format!("{command}: {status}: {}", String::from_utf8_lossy(&stderr).trim()),
                 },
-                Err(error) => CommandExit { text: format!("{command}: {error}"), ..CommandExit::default() },
+                Err(error) => CommandExit {
+                    text: format!("{command}: {error}"),
+                    ..CommandExit::default()
+                },
             }
         })
     }

@@ -28,17 +28,28 @@ impl ContainerObserver {
         let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
         let pod = command.split('\0').skip_while(|word| *word != IDENTITY).nth(1)?;
         let cgroup = std::fs::read_to_string(process.join("cgroup")).ok()?;
-        let own = cgroup.lines().find(|line| line.contains(&format!("/{}/", self.cluster)))?;
+        let own = cgroup
+            .lines()
+            .find(|line| line.contains(&format!("/{}/", self.cluster)))?;
         Some((pod.to_owned(), own.rsplit('/').next()?.to_owned()))
     }
 }
 
 impl NodeObserver for ContainerObserver {
     fn identities(&self) -> Vec<String> {
-        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
-        let found: Vec<PathBuf> = processes.filter(|process| self.identity(process).is_some()).collect();
+        let processes = std::fs::read_dir("/proc")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let found: Vec<PathBuf> = processes
+            .filter(|process| self.identity(process).is_some())
+            .collect();
         // Those that a second look finds again were running at the same time: between the two looks.
-        let running: BTreeSet<_> = found.iter().filter_map(|process| self.identity(process)).collect();
+        let running: BTreeSet<_> = found
+            .iter()
+            .filter_map(|process| self.identity(process))
+            .collect();
         running.into_iter().map(|(pod, _)| pod).collect()
     }
 
@@ -54,8 +65,10 @@ impl NodeObserver for ContainerObserver {
 
     fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome> {
         let asking = async move {
-            let mut stream =
-                self.client.connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT).await?;
+            let mut stream = self
+                .client
+                .connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT)
+                .await?;
             stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await?;

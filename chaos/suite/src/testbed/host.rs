@@ -44,12 +44,19 @@ impl TestbedHost {
 
     /// The same host with another address.
     pub fn at(&self, address: Ipv4Addr) -> Self {
-        Self { address, ..self.clone() }
+        Self {
+            address,
+            ..self.clone()
+        }
     }
 
     /// The name of the data directory of a server or a witness, in the folder of its host.
     pub fn data(&self) -> &'static str {
-        if self.name.starts_with("witness") { "witness" } else { "server" }
+        if self.name.starts_with("witness") {
+            "witness"
+        } else {
+            "server"
+        }
     }
 
     /// The name of its interface in the switch.
@@ -63,11 +70,20 @@ impl TestbedHost {
 
     /// Creates the namespace. It has no route beyond the switch.
     pub fn plug_into(&self, switch: &str) -> Result<()> {
-        let (Self { namespace, address, .. }, port) = (self, self.port());
+        let (
+            Self {
+                namespace, address, ..
+            },
+            port,
+        ) = (self, self.port());
         ip(&format!("netns add {namespace}"))?;
-        ip(&format!("-n {switch} link add {port} master br0 up type veth peer name eth0 netns {namespace}"))?;
+        ip(&format!(
+            "-n {switch} link add {port} master br0 up type veth peer name eth0 netns {namespace}"
+        ))?;
         ip(&format!("-n {namespace} addr add {address}/24 dev eth0"))?;
-        ["lo", "eth0"].iter().try_for_each(|device| ip(&format!("-n {namespace} link set {device} up")))
+        ["lo", "eth0"]
+            .iter()
+            .try_for_each(|device| ip(&format!("-n {namespace} link set {device} up")))
     }
 
     pub fn remove(&self) {

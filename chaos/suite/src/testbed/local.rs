@@ -56,12 +56,21 @@ impl KontikiProcesses {
                 "cannot run a cluster: {reason}; as root, `sh .ci/deps node disks network` installs what is needed"
             );
         }
-        let create = if has_witness { LocalCluster::create_with_witness } else { LocalCluster::create_hosts };
+        let create = if has_witness {
+            LocalCluster::create_with_witness
+        } else {
+            LocalCluster::create_hosts
+        };
         let local = create("chaos", servers, agents)?;
-        let clock = faketime().context("checked above")?.with_file_name("libfaketimeMT.so.1");
+        let clock = faketime()
+            .context("checked above")?
+            .with_file_name("libfaketimeMT.so.1");
         let [source, uninherited] = ["uninherited.c", "uninherited.so"].map(|name| local.folder().join(name));
         std::fs::write(&source, UNINHERITED)?;
-        run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&uninherited).arg(source))?;
+        run(Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .arg(&uninherited)
+            .arg(source))?;
         let libraries = [build_sick_library(&local.folder())?, clock, uninherited];
         let preloaded = libraries.map(|library| library.display().to_string()).join(" ");
         Ok(Self { local, preloaded })
@@ -96,7 +105,10 @@ impl KontikiProcesses {
     pub fn equip(&self, host: &TestbedHost) -> Result<()> {
         self.set(host, CLOCK, "+0")?;
         std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
-        self.script(host, &format!("{MKFS} -d $data disk && mount -o loop disk $data && chmod 700 $data"))
+        self.script(
+            host,
+            &format!("{MKFS} -d $data disk && mount -o loop disk $data && chmod 700 $data"),
+        )
     }
 
     /// Mounts the image `volumes.disk` on the empty [`VOLUMES`] of a stopped host.
@@ -130,7 +142,9 @@ impl KontikiProcesses {
         let mut disks = vec![("volumes.disk", VOLUMES)];
         disks.extend(self.file(host, "disk").exists().then_some(("disk", "server")));
         let script = |script: String| self.script_without_init(host, &script);
-        disks.iter().try_for_each(|(_, directory)| script(format!("xfs_io -x -c shutdown {directory}")))?;
+        disks
+            .iter()
+            .try_for_each(|(_, directory)| script(format!("xfs_io -x -c shutdown {directory}")))?;
         let of_pods =
             "findmnt -rn -o TARGET,SOURCE | grep '^/var/lib/kubelet/pods/.* /dev/loop' | cut -d' ' -f1";
         script(format!("{of_pods} | sort -r | xargs -r -n1 umount"))?;
@@ -139,7 +153,9 @@ impl KontikiProcesses {
             wait("the disk is unmounted", || {
                 script(format!("umount -R \"$(realpath -ms {directory})\"")).is_ok()
             })?;
-            wait("the disk is released", || script(format!("[ -z \"$(losetup -j {image})\" ]")).is_ok())?;
+            wait("the disk is released", || {
+                script(format!("[ -z \"$(losetup -j {image})\" ]")).is_ok()
+            })?;
             script(format!("mount -o loop {image} {directory}"))?;
         }
         Ok(())
@@ -163,8 +179,11 @@ impl KontikiProcesses {
 
     fn script_in(&self, namespaces: &[&str], host: &TestbedHost, script: &str) -> Result<()> {
         let script = format!("cd \"$0\" && data={} && {script}", host.data());
-        run(Command::new("nsenter").args(namespaces).args(["sh", "-c", &script]).arg(self.file(host, "")))
-            .map(drop)
+        run(Command::new("nsenter")
+            .args(namespaces)
+            .args(["sh", "-c", &script])
+            .arg(self.file(host, "")))
+        .map(drop)
     }
 
     pub fn token_file(&self) -> PathBuf {
@@ -173,7 +192,12 @@ impl KontikiProcesses {
 
     /// Runs `kontiki member` on a server.
     pub fn member(&self, host: &TestbedHost, words: &[&str]) -> Result<String> {
-        run(host.command(kontiki()?).arg("member").args(words).arg("--token-file").arg(self.token_file()))
+        run(host
+            .command(kontiki()?)
+            .arg("member")
+            .args(words)
+            .arg("--token-file")
+            .arg(self.token_file()))
     }
 
     /// The role of a host among the members, as a server knows it.
@@ -181,7 +205,9 @@ impl KontikiProcesses {
         let list: Value = serde_json::from_str(&self.member(asked, &["list", "-o", "json"])?)?;
         let mut members = list["members"].as_array().context("a list of members")?.iter();
         let member = members.find(|member| member["address"] == format!("{}:6444", of.address));
-        Ok(member.and_then(|member| member["role"].as_str()).map(str::to_owned))
+        Ok(member
+            .and_then(|member| member["role"].as_str())
+            .map(str::to_owned))
     }
 }
 
@@ -215,7 +241,9 @@ impl ProductProcesses for KontikiProcesses {
             command.env("KONTIKI_LOCAL_SERVER_ADDRESS", address);
         }
         if self.file(host, CLOCK).exists() {
-            command.env("LD_PRELOAD", &self.preloaded).env("SICK_DISK", self.file(host, SYNC));
+            command
+                .env("LD_PRELOAD", &self.preloaded)
+                .env("SICK_DISK", self.file(host, SYNC));
             command.env("FAKETIME_TIMESTAMP_FILE", self.file(host, CLOCK));
             let switches = [
                 "FAKETIME_CACHE_DURATION",
@@ -229,6 +257,7 @@ impl ProductProcesses for KontikiProcesses {
     }
 
     fn leads(&self, host: &TestbedHost) -> bool {
-        self.role(host, host).is_ok_and(|role| role.as_deref() == Some("leader"))
+        self.role(host, host)
+            .is_ok_and(|role| role.as_deref() == Some("leader"))
     }
 }

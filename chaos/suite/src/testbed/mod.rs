@@ -69,7 +69,8 @@ impl Testbed {
             host.plug_into(&bed.switch)?;
         }
         if let Some(kontiki) = bed.kontiki() {
-            bed.voters().try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
+            bed.voters()
+                .try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
         }
         bed.start(&bed.voters().collect::<Vec<_>>())?;
         Ok(bed)
@@ -77,19 +78,32 @@ impl Testbed {
 
     /// Gives each host a disk for its volumes, and the servers a common one for backups. No volume may exist yet.
     pub fn add_volume_disks(&self, kontiki: &KontikiProcesses) -> Result<()> {
-        self.nodes().try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
+        self.nodes()
+            .try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
         kontiki.equip_destination()?;
         self.start(&self.nodes().collect::<Vec<_>>())
     }
 
     pub fn console(&self) -> AdminConsole {
-        let pairs = self.clients.iter().cloned().zip(self.servers.iter().cloned()).collect();
-        AdminConsole { folder: self.processes().folder(), pairs }
+        let pairs = self
+            .clients
+            .iter()
+            .cloned()
+            .zip(self.servers.iter().cloned())
+            .collect();
+        AdminConsole {
+            folder: self.processes().folder(),
+            pairs,
+        }
     }
 
     /// `None` for upstream, on which the faults of disks, clocks and nodes are skipped.
     pub fn kontiki(&self) -> Option<&KontikiProcesses> {
-        if let Product::Kontiki(kontiki) = &self.product { Some(kontiki) } else { None }
+        if let Product::Kontiki(kontiki) = &self.product {
+            Some(kontiki)
+        } else {
+            None
+        }
     }
 
     fn processes(&self) -> &dyn ProductProcesses {
@@ -132,9 +146,13 @@ impl Testbed {
     /// Starts hosts side by side, because each needs a quorum to become ready. Running ones are stopped regularly first.
     pub fn start(&self, hosts: &[&TestbedHost]) -> Result<()> {
         std::thread::scope(|scope| {
-            let threads: Vec<_> =
-                hosts.iter().map(|host| scope.spawn(|| self.processes().restart(host))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
+            let threads: Vec<_> = hosts
+                .iter()
+                .map(|host| scope.spawn(|| self.processes().restart(host)))
+                .collect();
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
         })
     }
 
@@ -144,7 +162,9 @@ impl Testbed {
         mut hosts: impl Iterator<Item = &'a TestbedHost>,
     ) -> Result<Vec<&'a TestbedHost>> {
         if let Product::Upstream(upstream) = &self.product {
-            return hosts.try_for_each(|host| upstream.complete(host)).map(|()| Vec::new());
+            return hosts
+                .try_for_each(|host| upstream.complete(host))
+                .map(|()| Vec::new());
         }
         let exited: Vec<&TestbedHost> = hosts.filter(|host| !self.runs(host)).collect();
         self.start(&exited).map(|()| exited)
@@ -165,11 +185,15 @@ impl Testbed {
     /// Copies the logs of all hosts.
     pub fn save_logs(&self, into: &Path) -> Result<()> {
         for host in self.nodes().chain(&self.witness).chain([&self.spare]) {
-            let files =
-                std::fs::read_dir(self.processes().folder().join(&host.name)).into_iter().flatten().flatten();
-            for file in
-                files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"))
-            {
+            let files = std::fs::read_dir(self.processes().folder().join(&host.name))
+                .into_iter()
+                .flatten()
+                .flatten();
+            for file in files.filter(|file| {
+                file.path()
+                    .extension()
+                    .is_some_and(|extension| extension == "log")
+            }) {
                 std::fs::copy(
                     file.path(),
                     into.join(format!("{}-{}", host.name, file.file_name().display())),
@@ -182,6 +206,9 @@ impl Testbed {
 
 impl Drop for Testbed {
     fn drop(&mut self) {
-        self.clients.iter().chain([&self.spare]).for_each(TestbedHost::remove);
+        self.clients
+            .iter()
+            .chain([&self.spare])
+            .for_each(TestbedHost::remove);
     }
 }

@@ -26,7 +26,11 @@ pub struct RemoteServers {
 impl RemoteServers {
     pub fn new(access: ApiAccess, clients: &[TestbedHost], servers: &[TestbedHost]) -> Self {
         let pairs = clients.iter().cloned().zip(servers.iter().cloned()).collect();
-        Self { access, pairs, idle: servers.iter().map(|_| Mutex::default()).collect() }
+        Self {
+            access,
+            pairs,
+            idle: servers.iter().map(|_| Mutex::default()).collect(),
+        }
     }
 
     fn idle(&self, server: usize) -> MutexGuard<'_, Vec<ApiConnection>> {
@@ -57,14 +61,22 @@ impl ApiServers for RemoteServers {
                 return Err(NoReplyError::Unanswered);
             };
             self.idle(server).push(api);
-            Ok((answer.status().as_u16(), serde_json::from_slice(answer.body()).unwrap_or_default()))
+            Ok((
+                answer.status().as_u16(),
+                serde_json::from_slice(answer.body()).unwrap_or_default(),
+            ))
         })
     }
 
     fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>> {
         Box::pin(async move {
             let watch = self.connect(server).await.ok()?.watch(&path).await.ok()?;
-            Some(unfold(watch, |mut watch| async { Some((watch.next().await.ok()??, watch)) }).boxed())
+            Some(
+                unfold(watch, |mut watch| async {
+                    Some((watch.next().await.ok()??, watch))
+                })
+                .boxed(),
+            )
         })
     }
 }

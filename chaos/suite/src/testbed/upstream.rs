@@ -31,11 +31,20 @@ pub struct UpstreamProcesses {
 impl UpstreamProcesses {
     /// Creates the hosts and the keys, and starts nothing.
     pub fn new(programs: &Path, servers: u8) -> Result<Self> {
-        programs.join("etcd").metadata().with_context(|| format!("no etcd in {}", programs.display()))?;
+        programs
+            .join("etcd")
+            .metadata()
+            .with_context(|| format!("no etcd in {}", programs.display()))?;
         let switch = format!("upstream-chaos-{}", std::process::id());
         let hosts = TestbedHost::several(&switch, "server", 1, servers);
         let (programs, folder) = (programs.canonicalize()?, tempfile::tempdir()?);
-        let upstream = Self { switch, hosts, programs, running: Mutex::default(), folder };
+        let upstream = Self {
+            switch,
+            hosts,
+            programs,
+            running: Mutex::default(),
+            folder,
+        };
         let (switch, folder) = (&upstream.switch, upstream.folder());
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add br0 up type bridge"))?;
@@ -43,8 +52,13 @@ impl UpstreamProcesses {
             host.plug_into(switch)?;
             std::fs::create_dir(folder.join(&host.name))?;
         }
-        run(Command::new("openssl").args(CERTIFICATE.split_whitespace()).current_dir(&folder))?;
-        std::fs::write(folder.join("tokens"), format!("{TOKEN},admin,admin,system:masters\n"))?;
+        run(Command::new("openssl")
+            .args(CERTIFICATE.split_whitespace())
+            .current_dir(&folder))?;
+        std::fs::write(
+            folder.join("tokens"),
+            format!("{TOKEN},admin,admin,system:masters\n"),
+        )?;
         std::fs::write(
             folder.join("kubeconfig"),
             kubeconfig_text(API_PORT, &std::fs::read(folder.join("certificate"))?),
@@ -53,8 +67,11 @@ impl UpstreamProcesses {
     }
 
     fn commands(&self, TestbedHost { name, address, .. }: &TestbedHost) -> [String; 4] {
-        let members: Vec<String> =
-            self.hosts.iter().map(|host| format!("{}=http://{}:2380", host.name, host.address)).collect();
+        let members: Vec<String> = self
+            .hosts
+            .iter()
+            .map(|host| format!("{}=http://{}:2380", host.name, host.address))
+            .collect();
         [
             format!(
                 "etcd --name={name} --data-dir={name}/etcd --listen-client-urls={ETCD} --advertise-client-urls={ETCD} \
@@ -103,7 +120,9 @@ fn id(process: &Process) -> Pid {
 }
 
 fn fetch(host: &TestbedHost, url: &str) -> Result<String> {
-    run(host.command("curl").args(["-skf", "-m", "2", "--noproxy", "*", url]))
+    run(host
+        .command("curl")
+        .args(["-skf", "-m", "2", "--noproxy", "*", url]))
 }
 
 impl ProductProcesses for UpstreamProcesses {
@@ -121,8 +140,13 @@ impl ProductProcesses for UpstreamProcesses {
 
     fn restart(&self, host: &TestbedHost) -> Result<()> {
         for key in (0..4).rev().map(|position| (host.name.clone(), position)) {
-            self.running().get(&key).map(|process| kill(id(process), Signal::SIGTERM)).transpose()?;
-            wait("a program of upstream has stopped", || !self.running().contains_key(&key))?;
+            self.running()
+                .get(&key)
+                .map(|process| kill(id(process), Signal::SIGTERM))
+                .transpose()?;
+            wait("a program of upstream has stopped", || {
+                !self.running().contains_key(&key)
+            })?;
         }
         self.complete(host)?;
         let ready = format!("{}/readyz", host.url());

@@ -29,7 +29,12 @@ async fn in_one(client: &mut WorkloadClient, object: u64) {
     let path = format!("{OBJECTS}/{object}");
     let mut read = client.send(WorkloadRequest::get(&path)).await;
     if read.code == 404 {
-        client.drive(WorkloadRequest::post(OBJECTS, json!({"metadata": {"name": object.to_string()}}))).await;
+        client
+            .drive(WorkloadRequest::post(
+                OBJECTS,
+                json!({"metadata": {"name": object.to_string()}}),
+            ))
+            .await;
         return;
     }
     let steps = steps(client, &mut read, |body, _| body);
@@ -48,11 +53,18 @@ async fn in_several(client: &mut WorkloadClient, object: u64) -> bool {
             json!({"items": maps.into_iter().map(|map| json!({verb: map})).collect::<Value>()}),
         )
     };
-    let mut read =
-        client.send(WorkloadRequest::get(&format!("{OBJECTS}?labelSelector=object%3D{object}"))).await;
+    let mut read = client
+        .send(WorkloadRequest::get(&format!(
+            "{OBJECTS}?labelSelector=object%3D{object}"
+        )))
+        .await;
     if read.is_ok() && items(&read.body).is_empty() {
         let map = |list| json!({"metadata": {"name": format!("{object}-{list}"), "labels": {"object": object.to_string()}}});
-        return client.drive(transaction("create", (0..LISTS).map(map).collect())).await.code != 404;
+        return client
+            .drive(transaction("create", (0..LISTS).map(map).collect()))
+            .await
+            .code
+            != 404;
     }
     let steps = steps(client, &mut read, |body, list| &mut body["items"][list as usize]);
     let write = transaction("update", items(&read.body).to_vec());
@@ -66,7 +78,11 @@ fn steps(
     read: &mut RecordedResponse,
     place: fn(&mut Value, u64) -> &mut Value,
 ) -> Vec<ListOperation> {
-    let count = if read.is_ok() { 1 + client.random.below(4) } else { 0 };
+    let count = if read.is_ok() {
+        1 + client.random.below(4)
+    } else {
+        0
+    };
     let step = |_| {
         let list = client.random.below(LISTS);
         let object = place(&mut read.body, list);
@@ -74,7 +90,10 @@ fn steps(
         if client.random.below(2) == 0 {
             return ListOperation::Read {
                 list,
-                values: text.split_whitespace().map(|value| value.parse().unwrap_or(0)).collect(),
+                values: text
+                    .split_whitespace()
+                    .map(|value| value.parse().unwrap_or(0))
+                    .collect(),
             };
         }
         let value = client.unique();
@@ -91,8 +110,14 @@ async fn finish(
     object: u64,
     steps: Vec<ListOperation>,
 ) {
-    let answer = if steps.iter().any(|step| matches!(step, ListOperation::Append { .. })) {
-        RecordedResponse { began: read.began, ..client.send(write).await }
+    let answer = if steps
+        .iter()
+        .any(|step| matches!(step, ListOperation::Append { .. }))
+    {
+        RecordedResponse {
+            began: read.began,
+            ..client.send(write).await
+        }
     } else {
         read
     };

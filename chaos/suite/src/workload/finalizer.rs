@@ -14,7 +14,10 @@ pub async fn run(mut client: WorkloadClient) {
         let path = format!("{OBJECTS}/{number}");
         let finalizers =
             |all: &[&str]| WorkloadRequest::patch(&path, json!({"metadata": {"finalizers": all}}));
-        if !client.drive(WorkloadRequest::post(OBJECTS, config_map(number, 0))).await.is_ok()
+        if !client
+            .drive(WorkloadRequest::post(OBJECTS, config_map(number, 0)))
+            .await
+            .is_ok()
             || !client.drive(finalizers(&["example.com/hold"])).await.is_ok()
         {
             continue;

@@ -10,7 +10,9 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/lease/leases";
 const DURATION: RunMicros = 2 * SECOND;
 
 pub async fn prepare(mut client: WorkloadClient) {
-    client.create(LEASES, json!({"metadata": {"name": "leader"}})).await;
+    client
+        .create(LEASES, json!({"metadata": {"name": "leader"}}))
+        .await;
 }
 
 pub async fn run(mut client: WorkloadClient, candidate: u64) {
@@ -35,6 +37,12 @@ pub async fn run(mut client: WorkloadClient, candidate: u64) {
         lease["spec"]["holderIdentity"] = identity.as_str().into();
         lease["metadata"]["annotations"]["renewal"] = client.unique().to_string().into();
         let answer = client.send(WorkloadRequest::put(&path, lease)).await;
-        client.record(&answer, HistoryFact::Leads { candidate, until: answer.began + DURATION });
+        client.record(
+            &answer,
+            HistoryFact::Leads {
+                candidate,
+                until: answer.began + DURATION,
+            },
+        );
     }
 }

@@ -58,7 +58,10 @@ impl ChaosWorkload {
 
     /// Whether it needs the real hosts of Kontiki. The simulator and upstream's control plane run the others.
     pub fn needs_hosts(self) -> bool {
-        matches!(self, Self::Backup | Self::Volume | Self::Records | Self::Status | Self::Outages)
+        matches!(
+            self,
+            Self::Backup | Self::Volume | Self::Records | Self::Status | Self::Outages
+        )
     }
 
     pub fn name(self) -> String {
@@ -67,7 +70,9 @@ impl ChaosWorkload {
 
     /// Creates the objects of the workload, before the first fault.
     pub async fn prepare(self, mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
-        client.create("/api/v1/namespaces", json!({"metadata": {"name": self.name()}})).await;
+        client
+            .create("/api/v1/namespaces", json!({"metadata": {"name": self.name()}}))
+            .await;
         match self {
             Self::Register => register::prepare(client).await,
             Self::Watch => watch::prepare(client).await,

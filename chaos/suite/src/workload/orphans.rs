@@ -15,14 +15,18 @@ pub async fn run(mut client: WorkloadClient) {
     while client.goes_on(700).await {
         let family = client.unique();
         let name = format!("owner-{family}");
-        let owner = client.drive(WorkloadRequest::post(OBJECTS, config_map(&name, 0))).await;
+        let owner = client
+            .drive(WorkloadRequest::post(OBJECTS, config_map(&name, 0)))
+            .await;
         if !owner.is_ok() {
             continue;
         }
         let mut dependent = config_map(format!("dependent-{family}"), 0);
         dependent["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": owner.body["metadata"]["uid"]}]);
-        let (deletion, choice) =
-            (WorkloadRequest::delete(&format!("{OBJECTS}/{name}")), client.random.below(4));
+        let (deletion, choice) = (
+            WorkloadRequest::delete(&format!("{OBJECTS}/{name}")),
+            client.random.below(4),
+        );
         if choice == 0 {
             client.drive(deletion.clone()).await;
         }
@@ -35,9 +39,13 @@ pub async fn run(mut client: WorkloadClient) {
     }
     let is_collected = |list: &Value| {
         let owners = BTreeSet::from_iter(numbered(list, "owner-"));
-        numbered(list, "dependent-").iter().all(|family| owners.contains(family))
+        numbered(list, "dependent-")
+            .iter()
+            .all(|family| owners.contains(family))
     };
     let list = settled(&mut client, OBJECTS, is_collected).await;
     let (owners, dependents) = (numbered(&list, "owner-"), numbered(&list, "dependent-"));
-    client.history.observe(HistoryFact::Families { owners, dependents });
+    client
+        .history
+        .observe(HistoryFact::Families { owners, dependents });
 }

@@ -29,7 +29,9 @@ pub async fn delete_one(client: &mut WorkloadClient, collection: &str) {
     let list = client.drive(WorkloadRequest::get(collection)).await.body;
     let all = items(&list);
     if let Some(chosen) = all.get(client.random.below(all.len().max(1) as u64) as usize) {
-        client.drive(WorkloadRequest::delete(&format!("{collection}/{}", name(chosen)))).await;
+        client
+            .drive(WorkloadRequest::delete(&format!("{collection}/{}", name(chosen))))
+            .await;
     }
 }
 

@@ -15,14 +15,21 @@ const HARD: u64 = 4;
 pub async fn prepare(mut client: WorkloadClient) {
     let quota = json!({"metadata": {"name": "limit"}, "spec": {"hard": {"secrets": HARD.to_string()}}});
     client.create(QUOTAS, quota).await;
-    client.until(&format!("{QUOTAS}/limit"), |quota| quota["status"]["used"]["secrets"] == "0").await;
+    client
+        .until(&format!("{QUOTAS}/limit"), |quota| {
+            quota["status"]["used"]["secrets"] == "0"
+        })
+        .await;
 }
 
 pub async fn run(mut client: WorkloadClient) {
     let history = client.history.clone();
-    let counting = client
-        .fork()
-        .follow(SECRETS, |all| history.observe(HistoryFact::Usage { used: all.len() as u64, hard: HARD }));
+    let counting = client.fork().follow(SECRETS, |all| {
+        history.observe(HistoryFact::Usage {
+            used: all.len() as u64,
+            hard: HARD,
+        })
+    });
     let competing = async {
         while client.goes_on(700).await {
             let create = async |mut client: WorkloadClient| {

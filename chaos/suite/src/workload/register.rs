@@ -22,7 +22,14 @@ pub async fn run(mut client: WorkloadClient) {
         let answer = if choice < 5 {
             let answer = client.send(WorkloadRequest::get(&path)).await;
             let value = number(&answer.body["data"]["value"]);
-            client.record(&answer, HistoryFact::Read { key, value, revision: revision(&answer.body) });
+            client.record(
+                &answer,
+                HistoryFact::Read {
+                    key,
+                    value,
+                    revision: revision(&answer.body),
+                },
+            );
             answer
         } else {
             let (value, expected): (u64, Option<u64>) = (client.unique(), known.filter(|_| choice < 9));
@@ -32,7 +39,16 @@ pub async fn run(mut client: WorkloadClient) {
             }
             let answer = client.send(WorkloadRequest::put(&path, object)).await;
             let (revision, is_conflict) = (revision(&answer.body), answer.code == 409);
-            client.record(&answer, HistoryFact::Write { key, value, expected, revision, is_conflict });
+            client.record(
+                &answer,
+                HistoryFact::Write {
+                    key,
+                    value,
+                    expected,
+                    revision,
+                    is_conflict,
+                },
+            );
             answer
         };
         if answer.is_ok() {

@@ -11,7 +11,12 @@ const SETS: &str = "/apis/apps/v1/namespaces/replicaset/replicasets";
 const PODS: &str = "/api/v1/namespaces/replicaset/pods";
 
 pub async fn prepare(mut client: WorkloadClient) {
-    client.create(SETS, controller("copy", 2, json!({"command": ["sleep", "100000"]}), 1)).await;
+    client
+        .create(
+            SETS,
+            controller("copy", 2, json!({"command": ["sleep", "100000"]}), 1),
+        )
+        .await;
 }
 
 pub async fn run(mut client: WorkloadClient) {
@@ -33,7 +38,10 @@ pub async fn run(mut client: WorkloadClient) {
     let count = |list: &Value| items(list).len() as u64;
     let runs =
         |pod: &Value| pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null();
-    let list = settled(&mut client, PODS, |list| count(list) == wanted && items(list).iter().all(runs)).await;
+    let list = settled(&mut client, PODS, |list| {
+        count(list) == wanted && items(list).iter().all(runs)
+    })
+    .await;
     let running = items(&list).iter().filter(|pod| runs(pod)).count() as u64;
     for pods in [count(&list), running] {
         client.history.observe(HistoryFact::Replicas { wanted, pods });

@@ -20,7 +20,9 @@ pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let mut deployment = deployment(REPLICAS);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
     client.create(DEPLOYMENTS, deployment).await;
-    client.create("/api/v1/namespaces/service/services", node_port()).await;
+    client
+        .create("/api/v1/namespaces/service/services", node_port())
+        .await;
     client.until(&format!("{DEPLOYMENTS}/web"), is_rolled_out).await;
     while nodes.visit(0).await != EntryOutcome::Ok {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -44,7 +46,9 @@ pub fn node_port() -> Value {
 fn is_rolled_out(deployment: &Value) -> bool {
     let status = &deployment["status"];
     status["observedGeneration"] == deployment["metadata"]["generation"]
-        && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == REPLICAS)
+        && ["replicas", "updatedReplicas", "availableReplicas"]
+            .iter()
+            .all(|count| status[count] == REPLICAS)
 }
 
 pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
@@ -57,7 +61,10 @@ async fn update(mut client: WorkloadClient) {
         if is_rolled_out(&client.drive(WorkloadRequest::get(&path)).await.body) {
             let metadata = json!({"annotations": {"version": client.unique().to_string()}});
             client
-                .drive(WorkloadRequest::patch(&path, json!({"spec": {"template": {"metadata": metadata}}})))
+                .drive(WorkloadRequest::patch(
+                    &path,
+                    json!({"spec": {"template": {"metadata": metadata}}}),
+                ))
                 .await;
         }
         if !client.goes_on(10_000).await {
@@ -75,6 +82,8 @@ async fn visit(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
             outcome = nodes.visit(first + attempts).await;
             attempts += 1;
         }
-        client.history.since(began, outcome, HistoryFact::Visit { attempts });
+        client
+            .history
+            .since(began, outcome, HistoryFact::Visit { attempts });
     }
 }

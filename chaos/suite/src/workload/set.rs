@@ -21,11 +21,15 @@ async fn change(mut client: WorkloadClient) {
     while client.goes_on(150).await {
         if !added.is_empty() && client.random.below(3) == 0 {
             let element = added.swap_remove(client.random.below(added.len() as u64) as usize);
-            let answer = client.send(WorkloadRequest::delete(&format!("{OBJECTS}/{element}"))).await;
+            let answer = client
+                .send(WorkloadRequest::delete(&format!("{OBJECTS}/{element}")))
+                .await;
             client.record(&answer, HistoryFact::Remove(element));
         } else {
             let element = client.unique();
-            let answer = client.send(WorkloadRequest::post(OBJECTS, config_map(element, element))).await;
+            let answer = client
+                .send(WorkloadRequest::post(OBJECTS, config_map(element, element)))
+                .await;
             client.record(&answer, HistoryFact::Add(element));
             added.extend(answer.is_ok().then_some(element));
         }

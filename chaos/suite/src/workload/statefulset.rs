@@ -20,12 +20,18 @@ pub async fn prepare(mut client: WorkloadClient) {
         "command": ["sh", "-c", "sleep 100000; true", IDENTITY, "$(POD)"],
         "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
     });
-    client.create(SETS, controller("member", REPLICAS, container, 3)).await;
+    client
+        .create(SETS, controller("member", REPLICAS, container, 3))
+        .await;
     ready(&mut client).await;
 }
 
 async fn ready(client: &mut WorkloadClient) {
-    client.until(&format!("{SETS}/member"), |set| set["status"]["readyReplicas"] == REPLICAS).await;
+    client
+        .until(&format!("{SETS}/member"), |set| {
+            set["status"]["readyReplicas"] == REPLICAS
+        })
+        .await;
 }
 
 pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {

@@ -73,7 +73,9 @@ pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
 async fn create_volume(client: &mut WorkloadClient) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}});
     let claim = json!({"metadata": {"name": "data"}, "spec": spec});
-    client.create("/api/v1/namespaces/status/persistentvolumeclaims", claim).await;
+    client
+        .create("/api/v1/namespaces/status/persistentvolumeclaims", claim)
+        .await;
     let container = json!({
         "command": ["sh", "-c", "echo kept >/data/file; sync /data/file; exec sleep 99999"],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
@@ -84,9 +86,15 @@ async fn create_volume(client: &mut WorkloadClient) {
     let pod = &mut set["spec"]["template"]["spec"];
     pod["affinity"] = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
     pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    client.create("/apis/apps/v1/namespaces/status/statefulsets", set).await;
+    client
+        .create("/apis/apps/v1/namespaces/status/statefulsets", set)
+        .await;
     let runs = |pod: &Value| pod["status"]["phase"] == "Running" && pod["spec"]["nodeName"] == VOLUME_HOST;
-    client.until("/api/v1/namespaces/status/pods", |list| items(list).iter().any(runs)).await;
+    client
+        .until("/api/v1/namespaces/status/pods", |list| {
+            items(list).iter().any(runs)
+        })
+        .await;
 }
 
 async fn observe(
@@ -100,7 +108,13 @@ async fn observe(
         let (status, failure) = ask(&client, commands, server, interface).await;
         let (outcome, fact) = reported(interface, &status, failure);
         let ended = client.history.now();
-        client.history.record(HistoryEntry { began, ended, server: Some(server), outcome, fact });
+        client.history.record(HistoryEntry {
+            began,
+            ended,
+            server: Some(server),
+            outcome,
+            fact,
+        });
         if interface == StatusInterface::Command {
             verify_if_advised(commands, server, &status).await;
         }
@@ -114,9 +128,15 @@ async fn observe(
 async fn verify_if_advised(commands: &dyn AdminCommands, server: usize, status: &Value) {
     let mut findings = status["findings"].as_array().into_iter().flatten();
     if let Some(finding) = findings.find(|finding| finding["name"] == "BackupNotVerified") {
-        let advice =
-            finding["fix"].as_str().unwrap_or_default().split(" --server ").next().unwrap_or_default();
-        commands.run(server, &Vec::from_iter(advice.split(' ').skip(1))).await;
+        let advice = finding["fix"]
+            .as_str()
+            .unwrap_or_default()
+            .split(" --server ")
+            .next()
+            .unwrap_or_default();
+        commands
+            .run(server, &Vec::from_iter(advice.split(' ').skip(1)))
+            .await;
     }
 }
 
@@ -146,7 +166,9 @@ async fn ask(
             }
         }
     };
-    timeout(ANSWER_MAX, asking).await.unwrap_or_else(|_| (Value::Null, "no answer".to_owned()))
+    timeout(ANSWER_MAX, asking)
+        .await
+        .unwrap_or_else(|_| (Value::Null, "no answer".to_owned()))
 }
 
 fn reported(interface: StatusInterface, status: &Value, failure: String) -> (EntryOutcome, HistoryFact) {
@@ -155,14 +177,26 @@ fn reported(interface: StatusInterface, status: &Value, failure: String) -> (Ent
     let Some(all) = status["findings"].as_array() else {
         return (
             EntryOutcome::Failed,
-            HistoryFact::Reported { interface, health, findings: Vec::new(), text: failure },
+            HistoryFact::Reported {
+                interface,
+                health,
+                findings: Vec::new(),
+                text: failure,
+            },
         );
     };
-    let findings =
-        all.iter().map(|one| FindingKey { name: text(&one["name"]), subject: text(&one["subject"]) });
+    let findings = all.iter().map(|one| FindingKey {
+        name: text(&one["name"]),
+        subject: text(&one["subject"]),
+    });
     let messages: Vec<String> = all.iter().map(|finding| text(&finding["what"])).collect();
     (
         EntryOutcome::Ok,
-        HistoryFact::Reported { interface, health, findings: findings.collect(), text: messages.join("; ") },
+        HistoryFact::Reported {
+            interface,
+            health,
+            findings: findings.collect(),
+            text: messages.join("; "),
+        },
     )
 }

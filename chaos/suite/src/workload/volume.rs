@@ -28,7 +28,13 @@ struct VolumeLifecycle<'a> {
 pub async fn run(mut client: WorkloadClient) {
     while !client.over.is_cancelled() {
         let number = client.unique();
-        VolumeLifecycle { client: &mut client, number, claim: format!("claim-{number}") }.play().await;
+        VolumeLifecycle {
+            client: &mut client,
+            number,
+            claim: format!("claim-{number}"),
+        }
+        .play()
+        .await;
     }
 }
 
@@ -36,16 +42,26 @@ impl VolumeLifecycle<'_> {
     async fn play(mut self) {
         self.create_claim("").await;
         while !self.visit().await {}
-        let Some(claim) = self.read(&self.claim_path()).await else { return };
-        let volume = claim["spec"]["volumeName"].as_str().unwrap_or_default().to_owned();
+        let Some(claim) = self.read(&self.claim_path()).await else {
+            return;
+        };
+        let volume = claim["spec"]["volumeName"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let path = format!("/api/v1/persistentvolumes/{volume}");
         for visit in 1..VISITS_MAX {
-            match if visit == 1 { 0 } else { self.client.random.below(3) } {
+            match if visit == 1 {
+                0
+            } else {
+                self.client.random.below(3)
+            } {
                 0 => self.move_to_new_claim(&volume, &path).await,
                 1 => self.undelete().await,
                 _ => {
                     for policy in ["Retain", "Delete"] {
-                        self.change(&path, json!({"persistentVolumeReclaimPolicy": policy})).await;
+                        self.change(&path, json!({"persistentVolumeReclaimPolicy": policy}))
+                            .await;
                     }
                 }
             }
@@ -79,14 +95,29 @@ impl VolumeLifecycle<'_> {
         }});
         self.client.create(PODS, pod).await;
         let has_ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-        let pod = self.wait(&format!("{PODS}/pod-{value}"), has_ended).await.unwrap_or_default();
+        let pod = self
+            .wait(&format!("{PODS}/pod-{value}"), has_ended)
+            .await
+            .unwrap_or_default();
         let end = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
-        let found = end["message"].as_str().unwrap_or_default().lines().filter_map(|line| line.parse().ok());
+        let found = end["message"]
+            .as_str()
+            .unwrap_or_default()
+            .lines()
+            .filter_map(|line| line.parse().ok());
         let is_done = pod["status"]["phase"] == "Succeeded" && end["exitCode"] == 0;
-        let fact = HistoryFact::Appended { volume: self.number, value, found: found.collect() };
+        let fact = HistoryFact::Appended {
+            volume: self.number,
+            value,
+            found: found.collect(),
+        };
         self.client.history.since(
             began,
-            if is_done { EntryOutcome::Ok } else { EntryOutcome::Unknown },
+            if is_done {
+                EntryOutcome::Ok
+            } else {
+                EntryOutcome::Unknown
+            },
             fact,
         );
         self.delete_pods().await;
@@ -95,7 +126,8 @@ impl VolumeLifecycle<'_> {
 
     /// The usual way: retain the volume, delete the claim, and name the new claim and the old policy in one edit.
     async fn move_to_new_claim(&mut self, volume: &str, path: &str) {
-        self.change(path, json!({"persistentVolumeReclaimPolicy": "Retain"})).await;
+        self.change(path, json!({"persistentVolumeReclaimPolicy": "Retain"}))
+            .await;
         self.delete_claim().await;
         let is_kept = |volume: &Value| {
             volume["status"]["phase"] == "Released"
@@ -105,7 +137,10 @@ impl VolumeLifecycle<'_> {
         self.claim = format!("claim-{}", self.client.unique());
         let reference = json!({"name": self.claim, "uid": null, "resourceVersion": null});
         let exists = self
-            .change(path, json!({"claimRef": reference, "persistentVolumeReclaimPolicy": "Delete"}))
+            .change(
+                path,
+                json!({"claimRef": reference, "persistentVolumeReclaimPolicy": "Delete"}),
+            )
             .await;
         // Without the volume, the claim gets an empty one, and the next pod shows the loss.
         self.create_claim(if exists { volume } else { "" }).await;
@@ -117,7 +152,10 @@ impl VolumeLifecycle<'_> {
         self.client.goes_on(1_000).await;
         while self.read(&self.claim_path()).await.is_none() {
             self.client
-                .drive(WorkloadRequest::post(&format!("{UNDELETE}&name={}", self.claim), Value::Null))
+                .drive(WorkloadRequest::post(
+                    &format!("{UNDELETE}&name={}", self.claim),
+                    Value::Null,
+                ))
                 .await;
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -127,14 +165,21 @@ impl VolumeLifecycle<'_> {
         let spec = json!({
             "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}, "volumeName": volume,
         });
-        self.client.create(CLAIMS, json!({"metadata": {"name": self.claim}, "spec": spec})).await;
+        self.client
+            .create(CLAIMS, json!({"metadata": {"name": self.claim}, "spec": spec}))
+            .await;
     }
 
     async fn delete_claim(&mut self) {
         let path = self.claim_path();
         while let Some(claim) = self.read(&path).await {
             let body = json!({"preconditions": {"uid": claim["metadata"]["uid"]}});
-            self.client.drive(WorkloadRequest { body, ..WorkloadRequest::delete(&path) }).await;
+            self.client
+                .drive(WorkloadRequest {
+                    body,
+                    ..WorkloadRequest::delete(&path)
+                })
+                .await;
             // A creation that arrived late would hold the claim.
             self.delete_pods().await;
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -144,7 +189,9 @@ impl VolumeLifecycle<'_> {
     async fn delete_pods(&mut self) {
         let own = format!("{PODS}?labelSelector=story%3D{}", self.number);
         for pod in items(&self.client.insist(WorkloadRequest::get(&own), None).await.body) {
-            self.client.drive(WorkloadRequest::delete(&format!("{PODS}/{}", name(pod)))).await;
+            self.client
+                .drive(WorkloadRequest::delete(&format!("{PODS}/{}", name(pod))))
+                .await;
         }
     }
 
@@ -157,7 +204,10 @@ impl VolumeLifecycle<'_> {
             let metadata = json!({"resourceVersion": version, "annotations": annotations});
             if self
                 .client
-                .drive(WorkloadRequest::patch(path, json!({"metadata": metadata, "spec": spec})))
+                .drive(WorkloadRequest::patch(
+                    path,
+                    json!({"metadata": metadata, "spec": spec}),
+                ))
                 .await
                 .is_ok()
             {

@@ -37,9 +37,19 @@ pub async fn run(mut client: WorkloadClient) {
 async fn write(mut client: WorkloadClient) {
     while client.goes_on(200).await {
         let (key, value) = (client.random.below(KEYS), client.unique());
-        let answer =
-            client.send(WorkloadRequest::put(&format!("{OBJECTS}/{key}"), config_map(key, value))).await;
-        client.record(&answer, HistoryFact::Published { value, revision: revision(&answer.body) });
+        let answer = client
+            .send(WorkloadRequest::put(
+                &format!("{OBJECTS}/{key}"),
+                config_map(key, value),
+            ))
+            .await;
+        client.record(
+            &answer,
+            HistoryFact::Published {
+                value,
+                revision: revision(&answer.body),
+            },
+        );
     }
 }
 
@@ -63,11 +73,14 @@ async fn watch(mut client: WorkloadClient, home: Option<usize>, last: &OnceLock<
             reached = revision(object);
             events.push(match event["type"] == "BOOKMARK" {
                 true => RecordedWatchEvent::Bookmark(reached),
-                false => {
-                    RecordedWatchEvent::Change { revision: reached, value: number(&object["data"]["value"]) }
-                }
+                false => RecordedWatchEvent::Change {
+                    revision: reached,
+                    value: number(&object["data"]["value"]),
+                },
             });
         }
-        client.history.since(began, EntryOutcome::Ok, HistoryFact::Watched { after, events });
+        client
+            .history
+            .since(began, EntryOutcome::Ok, HistoryFact::Watched { after, events });
     }
 }

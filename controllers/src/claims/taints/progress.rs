@@ -40,8 +40,9 @@ impl Reconcile for TaintProgressController {
             evicted.map(|count| counted(count, "pod", "pods") + " evicted since starting the controller."),
         );
         let is_pending = reason == "PodsPendingEviction";
-        let old =
-            list_at(&rule.tree, "status.conditions").iter().find(|condition| condition["type"] == CONDITION);
+        let old = list_at(&rule.tree, "status.conditions")
+            .iter()
+            .find(|condition| condition["type"] == CONDITION);
         let mut condition = json!({
             "type": CONDITION,
             "status": if is_pending { "True" } else { "False" },
@@ -56,10 +57,19 @@ impl Reconcile for TaintProgressController {
                 json!({ "metadata": { "uid": rule.metadata.uid }, "status": { "conditions": [condition] } });
             self.0
                 .client
-                .patch(&TAINT_RULES, ("", &key.name, "status"), PatchKind::Strategic, &patch)
+                .patch(
+                    &TAINT_RULES,
+                    ("", &key.name, "status"),
+                    PatchKind::Strategic,
+                    &patch,
+                )
                 .await?;
         }
-        Ok(if is_pending { Action::RequeueAfter(PERIOD) } else { Action::AwaitChange })
+        Ok(if is_pending {
+            Action::RequeueAfter(PERIOD)
+        } else {
+            Action::AwaitChange
+        })
     }
 }
 
@@ -73,7 +83,10 @@ impl TaintProgressController {
             "NoExecute" if pods.is_empty() => ("NotStarted", Vec::new()),
             "NoExecute" => {
                 let pods = counted(pods.len(), "pod needs", "pods need");
-                ("PodsPendingEviction", vec![format!("{pods} to be evicted in {namespaces}.")])
+                (
+                    "PodsPendingEviction",
+                    vec![format!("{pods} to be evicted in {namespaces}.")],
+                )
             }
             "None" => {
                 let pods = counted(pods.len(), "pod", "pods");
@@ -85,7 +98,10 @@ impl TaintProgressController {
                 ];
                 ("NoEffect", sentences)
             }
-            _ => ("OtherEffect", vec!["Only the effect NoExecute evicts pods.".to_owned()]),
+            _ => (
+                "OtherEffect",
+                vec!["Only the effect NoExecute evicts pods.".to_owned()],
+            ),
         }
     }
 
@@ -108,7 +124,10 @@ impl TaintProgressController {
     fn published(&self, rule: &Value) -> usize {
         let slices = within_reach(rule, &self.0.slices);
         let devices = slices.iter().flat_map(|slice| {
-            let (driver, pool) = (str_at(&slice.tree, "spec.driver"), str_at(&slice.tree, "spec.pool.name"));
+            let (driver, pool) = (
+                str_at(&slice.tree, "spec.driver"),
+                str_at(&slice.tree, "spec.pool.name"),
+            );
             list_at(&slice.tree, "spec.devices")
                 .iter()
                 .map(move |device| [driver, pool, str_at(device, "name")])

@@ -17,7 +17,12 @@ pub(super) fn plan(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>
     let rolling = view.set.spec.update_strategy.rolling_update.as_ref();
     let bound = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     // If no node can get a new pod, a percentage allows no deletion.
-    replace(view, nodes, count(share_of(bound, total, true)).max(desired.min(1)), plan);
+    replace(
+        view,
+        nodes,
+        count(share_of(bound, total, true)).max(desired.min(1)),
+        plan,
+    );
 }
 
 /// The pod with the current template, and the one with an old template.
@@ -31,7 +36,11 @@ impl<'a> NewAndOldPod<'a> {
     fn of(view: &DaemonSetView<'_>, node: &NodePods<'a>) -> Option<Self> {
         let mut pair = NewAndOldPod { new: None, old: None };
         for pod in node.pods.iter().copied().filter(|pod| !pod.metadata.deleting()) {
-            let place = if view.is_updated(pod) { &mut pair.new } else { &mut pair.old };
+            let place = if view.is_updated(pod) {
+                &mut pair.new
+            } else {
+                &mut pair.old
+            };
             if place.replace(pod).is_some() {
                 return None;
             }
@@ -50,9 +59,18 @@ fn replace(
     let (mut unavailable, mut available) = (0, Vec::new());
     for node in nodes.values().filter(|node| node.runs() || !node.pods.is_empty()) {
         match NewAndOldPod::of(view, node) {
-            Some(NewAndOldPod { new: Some(new), old: None }) if view.is_available(new) => {}
-            Some(NewAndOldPod { new: None, old: Some(old) }) if view.is_available(old) => available.push(old),
-            Some(NewAndOldPod { new: None, old: Some(old) }) => {
+            Some(NewAndOldPod {
+                new: Some(new),
+                old: None,
+            }) if view.is_available(new) => {}
+            Some(NewAndOldPod {
+                new: None,
+                old: Some(old),
+            }) if view.is_available(old) => available.push(old),
+            Some(NewAndOldPod {
+                new: None,
+                old: Some(old),
+            }) => {
                 // Its deletion makes no further node unavailable.
                 plan.delete(old);
                 unavailable += 1;

@@ -12,13 +12,20 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
 pub(super) fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a WorkloadCondition> {
-    status.conditions.iter().find(|condition| condition.r#type == kind)
+    status
+        .conditions
+        .iter()
+        .find(|condition| condition.r#type == kind)
 }
 
 /// Sets a condition unless it has the same status and reason. The transition time changes only with the
 /// status.
 pub(super) fn set_condition(status: &mut DeploymentStatus, mut condition: WorkloadCondition) {
-    if let Some(old) = status.conditions.iter().find(|old| old.r#type == condition.r#type) {
+    if let Some(old) = status
+        .conditions
+        .iter()
+        .find(|old| old.r#type == condition.r#type)
+    {
         if old.status == condition.status && old.reason == condition.reason {
             return;
         }
@@ -53,7 +60,8 @@ pub(super) fn progressing(status: &str, reason: &str, message: String, now: Time
 }
 
 pub(super) fn has_deadline(spec: &DeploymentSpec) -> bool {
-    spec.progress_deadline_seconds.is_some_and(|seconds| seconds != i32::MAX)
+    spec.progress_deadline_seconds
+        .is_some_and(|seconds| seconds != i32::MAX)
 }
 
 /// Records in the conditions that a deployment was paused or resumed, so that the deadline does not include
@@ -65,7 +73,10 @@ pub(super) fn record_pause(deployment: &Deployment, status: &mut DeploymentStatu
     }
     match (deployment.spec.paused, current.as_deref() == Some(PAUSED)) {
         (true, false) => {
-            set_condition(status, progressing("Unknown", PAUSED, "Deployment is paused".to_owned(), now));
+            set_condition(
+                status,
+                progressing("Unknown", PAUSED, "Deployment is paused".to_owned(), now),
+            );
         }
         (false, true) => {
             let text = "Deployment is resumed".to_owned();
@@ -106,11 +117,22 @@ pub(super) fn counted(
     };
     let spec = &deployment.spec;
     let (value, reason, text) = if available >= spec.replicas - bounds(spec).max_unavailable {
-        ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
+        (
+            "True",
+            "MinimumReplicasAvailable",
+            "Deployment has minimum availability.",
+        )
     } else {
-        ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
+        (
+            "False",
+            "MinimumReplicasUnavailable",
+            "Deployment does not have minimum availability.",
+        )
     };
-    set_condition(&mut status, new_condition("Available", value, (reason, text.to_owned()), now));
+    set_condition(
+        &mut status,
+        new_condition("Available", value, (reason, text.to_owned()), now),
+    );
     status
 }
 
@@ -144,7 +166,9 @@ fn progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
 }
 
 fn timed_out(spec: &DeploymentSpec, status: &DeploymentStatus, now: Timestamp) -> bool {
-    let Some(condition) = condition(status, PROGRESSING) else { return false };
+    let Some(condition) = condition(status, PROGRESSING) else {
+        return false;
+    };
     match condition.reason.as_str() {
         NEW_SET_AVAILABLE => false,
         TIMED_OUT => true,
@@ -167,11 +191,15 @@ pub(super) fn update_progress(
 ) {
     let spec = &deployment.spec;
     if !has_deadline(spec) {
-        status.conditions.retain(|condition| condition.r#type != PROGRESSING);
+        status
+            .conditions
+            .retain(|condition| condition.r#type != PROGRESSING);
         return;
     }
     let current = condition(before, PROGRESSING).cloned();
-    let is_complete = current.as_ref().is_some_and(|condition| condition.reason == NEW_SET_AVAILABLE);
+    let is_complete = current
+        .as_ref()
+        .is_some_and(|condition| condition.reason == NEW_SET_AVAILABLE);
     if is_complete && status.replicas == status.updated_replicas {
         return;
     }
@@ -183,12 +211,19 @@ pub(super) fn update_progress(
         let text = format!("{what} has successfully progressed.");
         set_condition(status, progressing("True", NEW_SET_AVAILABLE, text, now));
     } else if progressed(before, status) {
-        let mut step = progressing("True", "ReplicaSetUpdated", format!("{what} is progressing."), now);
+        let mut step = progressing(
+            "True",
+            "ReplicaSetUpdated",
+            format!("{what} is progressing."),
+            now,
+        );
         if let Some(current) = current.filter(|current| current.status == "True") {
             step.last_transition_time = current.last_transition_time;
         }
         // Each step replaces this condition, because the deadline counts from its update time.
-        status.conditions.retain(|condition| condition.r#type != PROGRESSING);
+        status
+            .conditions
+            .retain(|condition| condition.r#type != PROGRESSING);
         status.conditions.push(step);
     } else if timed_out(spec, status, now) {
         let text = format!("{what} has timed out progressing.");
@@ -203,14 +238,18 @@ pub(super) fn copy_failure(
     new: Option<&ReplicaSetDraft<'_>>,
 ) {
     const KIND: &str = "ReplicaFailure";
-    let failure = new
-        .into_iter()
-        .chain(sets.iter().copied())
-        .find_map(|set| set.status().conditions.iter().find(|condition| condition.r#type == KIND));
+    let failure = new.into_iter().chain(sets.iter().copied()).find_map(|set| {
+        set.status()
+            .conditions
+            .iter()
+            .find(|condition| condition.r#type == KIND)
+    });
     match failure {
         Some(failure) => {
-            let copy =
-                WorkloadCondition { last_update_time: failure.last_transition_time, ..failure.clone() };
+            let copy = WorkloadCondition {
+                last_update_time: failure.last_transition_time,
+                ..failure.clone()
+            };
             set_condition(status, copy);
         }
         None => status.conditions.retain(|condition| condition.r#type != KIND),
@@ -226,5 +265,7 @@ pub(super) fn wake_at(deployment: &Deployment, status: &DeploymentStatus) -> Opt
         return None;
     }
     // One second later, because times in the status have no fraction.
-    deadline(spec, condition)?.checked_add(SignedDuration::from_secs(1)).ok()
+    deadline(spec, condition)?
+        .checked_add(SignedDuration::from_secs(1))
+        .ok()
 }

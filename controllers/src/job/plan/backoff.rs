@@ -20,10 +20,15 @@ pub(crate) struct JobBackoff {
 impl JobBackoff {
     /// Adds the pods of a view to what it remembers. Failures that a policy ignores count too, because no limit ends them.
     pub(super) fn of(view: &JobView<'_>) -> JobBackoff {
-        let JobBackoff { mut success, mut failures } = view.backoff.clone();
+        let JobBackoff {
+            mut success,
+            mut failures,
+        } = view.backoff.clone();
         for pod in &view.pods {
             // The time of a deletion lies in the future by the grace period.
-            let Some(at) = ended_at(pod).map(|at| at.min(view.now)) else { continue };
+            let Some(at) = ended_at(pod).map(|at| at.min(view.now)) else {
+                continue;
+            };
             // A pod that the job itself deletes loses its finalizer first, and is no failure.
             let counts = tracked(pod) || !pod.metadata.deleting();
             if pod.status.phase == "Succeeded" {
@@ -32,14 +37,22 @@ impl JobBackoff {
                 failures.entry(pod.metadata.uid.clone()).or_insert(at);
             }
         }
-        let mut recent: Vec<_> = failures.into_iter().filter(|(_, at)| Some(*at) > success).collect();
+        let mut recent: Vec<_> = failures
+            .into_iter()
+            .filter(|(_, at)| Some(*at) > success)
+            .collect();
         recent.sort_by_key(|(_, at)| *at);
-        JobBackoff { success, failures: recent.into_iter().rev().take(FAILURES_MAX).collect() }
+        JobBackoff {
+            success,
+            failures: recent.into_iter().rev().take(FAILURES_MAX).collect(),
+        }
     }
 
     /// The time before which no pod is created.
     pub(super) fn until(&self, now: Timestamp) -> Option<Timestamp> {
         let last = self.failures.values().max()?;
-        last.checked_add(pause(self.failures.len())).ok().filter(|until| *until > now)
+        last.checked_add(pause(self.failures.len()))
+            .ok()
+            .filter(|until| *until > now)
     }
 }

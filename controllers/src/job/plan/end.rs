@@ -19,15 +19,27 @@ pub(super) struct JobOutcome {
 
 impl JobOutcome {
     fn fails(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
-        Some(JobOutcome { succeeds: false, reason: reason.to_owned(), message: message.into() })
+        Some(JobOutcome {
+            succeeds: false,
+            reason: reason.to_owned(),
+            message: message.into(),
+        })
     }
 
     fn succeeds(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
-        Some(JobOutcome { succeeds: true, reason: reason.to_owned(), message: message.into() })
+        Some(JobOutcome {
+            succeeds: true,
+            reason: reason.to_owned(),
+            message: message.into(),
+        })
     }
 
     fn of(condition: &JobCondition, succeeds: bool) -> JobOutcome {
-        JobOutcome { succeeds, reason: condition.reason.clone(), message: condition.message.clone() }
+        JobOutcome {
+            succeeds,
+            reason: condition.reason.clone(),
+            message: condition.message.clone(),
+        }
     }
 }
 
@@ -53,10 +65,16 @@ fn failure(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
         return JobOutcome::fails("PodFailurePolicy", message);
     }
     if tally.failed > job.spec.backoff_limit || restarts_exceed(view, tally) {
-        return JobOutcome::fails("BackoffLimitExceeded", "Job has reached the specified backoff limit");
+        return JobOutcome::fails(
+            "BackoffLimitExceeded",
+            "Job has reached the specified backoff limit",
+        );
     }
     if deadline(view).is_some_and(|deadline| deadline <= view.now) {
-        return JobOutcome::fails("DeadlineExceeded", "Job was active longer than specified deadline");
+        return JobOutcome::fails(
+            "DeadlineExceeded",
+            "Job was active longer than specified deadline",
+        );
     }
     let failed = number(tally.failed_indexes.len());
     if job.spec.max_failed_indexes.is_some_and(|most| failed > most) {
@@ -64,7 +82,12 @@ fn failure(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
         return JobOutcome::fails("MaxFailedIndexesExceeded", message);
     }
     let ended = failed + number(tally.succeeded_indexes.len());
-    if failed > 0 && job.spec.completions.is_some_and(|completions| ended >= completions) {
+    if failed > 0
+        && job
+            .spec
+            .completions
+            .is_some_and(|completions| ended >= completions)
+    {
         return JobOutcome::fails("FailedIndexes", "Job has failed indexes");
     }
     None
@@ -77,17 +100,28 @@ fn restarts_exceed(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> bool {
         return false;
     }
     let of_pod = |pod: &Pod| -> i32 {
-        let statuses = pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses);
+        let statuses = pod
+            .status
+            .container_statuses
+            .iter()
+            .chain(&pod.status.init_container_statuses);
         statuses.map(|status| status.restart_count).sum()
     };
     let restarts: i32 = tally.active.iter().map(|pod| of_pod(pod)).sum();
-    if job.spec.backoff_limit == 0 { restarts > 0 } else { restarts >= job.spec.backoff_limit }
+    if job.spec.backoff_limit == 0 {
+        restarts > 0
+    } else {
+        restarts >= job.spec.backoff_limit
+    }
 }
 
 fn deadline(view: &JobView<'_>) -> Option<Timestamp> {
     let job = view.job;
     let seconds = job.spec.active_deadline_seconds.filter(|_| !job.spec.suspend)?;
-    job.status.start_time?.checked_add(SignedDuration::from_secs(seconds)).ok()
+    job.status
+        .start_time?
+        .checked_add(SignedDuration::from_secs(seconds))
+        .ok()
 }
 
 fn success(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
@@ -126,11 +160,20 @@ pub(super) fn conclude(
 }
 
 fn end(view: &JobView<'_>, tally: &JobPodCounts<'_>, outcome: &JobOutcome, step: &mut JobPlan) {
-    let (target, terminal) =
-        if outcome.succeeds { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
+    let (target, terminal) = if outcome.succeeds {
+        ("SuccessCriteriaMet", "Complete")
+    } else {
+        ("FailureTarget", "Failed")
+    };
     let conditions = &mut step.status.conditions;
     if view.job.condition(target).is_none() {
-        conditions.push(condition(target, "True", &outcome.reason, &outcome.message, view.now));
+        conditions.push(condition(
+            target,
+            "True",
+            &outcome.reason,
+            &outcome.message,
+            view.now,
+        ));
     }
     let uncounted = step.status.uncounted_terminated_pods.clone().unwrap_or_default();
     let all_counted =
@@ -139,11 +182,22 @@ fn end(view: &JobView<'_>, tally: &JobPodCounts<'_>, outcome: &JobOutcome, step:
         return;
     }
     let conditions = &mut step.status.conditions;
-    conditions.push(condition(terminal, "True", &outcome.reason, &outcome.message, view.now));
+    conditions.push(condition(
+        terminal,
+        "True",
+        &outcome.reason,
+        &outcome.message,
+        view.now,
+    ));
     step.status.start_time.get_or_insert(view.now);
     if outcome.succeeds {
         step.status.completion_time = Some(view.now);
-        if view.job.spec.completions.is_some_and(|completions| tally.succeeded > completions) {
+        if view
+            .job
+            .spec
+            .completions
+            .is_some_and(|completions| tally.succeeded > completions)
+        {
             let message = "Too many succeeded pods running after completion count reached";
             add_event(step, EventType::Warning, "TooManySucceededPods", message);
         }
@@ -155,7 +209,9 @@ fn end(view: &JobView<'_>, tally: &JobPodCounts<'_>, outcome: &JobOutcome, step:
 
 fn suspend(view: &JobView<'_>, step: &mut JobPlan) {
     let conditions = &mut step.status.conditions;
-    let present = conditions.iter_mut().find(|condition| condition.r#type == "Suspended");
+    let present = conditions
+        .iter_mut()
+        .find(|condition| condition.r#type == "Suspended");
     let (status, reason, message, event) = if view.job.spec.suspend {
         ("True", "JobSuspended", "Job suspended", "Suspended")
     } else {
@@ -174,5 +230,9 @@ fn suspend(view: &JobView<'_>, step: &mut JobPlan) {
 }
 
 fn add_event(step: &mut JobPlan, severity: EventType, reason: &str, message: &str) {
-    step.events.push(JobEvent { severity, reason: reason.to_owned(), message: message.to_owned() });
+    step.events.push(JobEvent {
+        severity,
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+    });
 }

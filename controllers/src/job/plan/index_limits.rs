@@ -34,7 +34,10 @@ impl<'a> IndexFailures<'a> {
         before: CompletionIndexes,
         succeeded: &CompletionIndexes,
     ) -> IndexFailures<'a> {
-        let mut limits = IndexFailures { failed: before, last: BTreeMap::new() };
+        let mut limits = IndexFailures {
+            failed: before,
+            last: BTreeMap::new(),
+        };
         let failed_pods = || {
             let failed = view.pods.iter().copied().filter(|pod| has_failed(view.job, pod));
             // A pod without the finalizer has been counted, or was deleted by the job itself.
@@ -49,8 +52,12 @@ impl<'a> IndexFailures<'a> {
             }
         }
         limits.failed = limits.failed.without(succeeded);
-        let active: BTreeSet<i32> =
-            view.pods.iter().filter(|pod| pod.active()).filter_map(|pod| index_of(pod)).collect();
+        let active: BTreeSet<i32> = view
+            .pods
+            .iter()
+            .filter(|pod| pod.active())
+            .filter_map(|pod| index_of(pod))
+            .collect();
         for pod in failed_pods() {
             let Some(index) = index_of(pod) else { continue };
             if succeeded.contains(index) || limits.failed.contains(index) || active.contains(&index) {
@@ -67,18 +74,28 @@ impl<'a> IndexFailures<'a> {
 
     /// Whether a pod must keep its finalizer until its replacement exists.
     pub(super) fn is_needed(&self, pod: &Pod) -> bool {
-        self.last.values().any(|last| last.metadata.uid == pod.metadata.uid)
+        self.last
+            .values()
+            .any(|last| last.metadata.uid == pod.metadata.uid)
     }
 
     /// The next pod of an index, with the failures before it.
     pub(super) fn next(&self, view: &JobView<'_>, index: i32) -> NewJobPod {
         let Some(last) = self.last.get(&index) else {
-            return NewJobPod { index: Some(index), failures: Some(0), ignored: None };
+            return NewJobPod {
+                index: Some(index),
+                failures: Some(0),
+                ignored: None,
+            };
         };
         let is_ignored = policy::failure(view.job, last) == PodFailureAction::Ignore;
         let failures = annotation(last, FAILURES).saturating_add(i32::from(!is_ignored));
         let ignored = annotation(last, IGNORED).saturating_add(i32::from(is_ignored));
-        NewJobPod { index: Some(index), failures: Some(failures), ignored: (ignored > 0).then_some(ignored) }
+        NewJobPod {
+            index: Some(index),
+            failures: Some(failures),
+            ignored: (ignored > 0).then_some(ignored),
+        }
     }
 
     /// The time before which no pod is created for an index, because the last ones failed.
@@ -86,7 +103,10 @@ impl<'a> IndexFailures<'a> {
         let last = self.last.get(&index)?;
         let ended = ended_at(last)?;
         let failures = usize::try_from(count(last)).unwrap_or_default() + 1;
-        ended.checked_add(pause(failures)).ok().filter(|until| *until > view.now)
+        ended
+            .checked_add(pause(failures))
+            .ok()
+            .filter(|until| *until > view.now)
     }
 }
 
@@ -96,5 +116,9 @@ fn count(pod: &Pod) -> i32 {
 }
 
 fn annotation(pod: &Pod, name: &str) -> i32 {
-    pod.metadata.annotations.get(name).and_then(|count| count.parse().ok()).unwrap_or(0)
+    pod.metadata
+        .annotations
+        .get(name)
+        .and_then(|count| count.parse().ok())
+        .unwrap_or(0)
 }

@@ -21,8 +21,11 @@ pub(super) fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)>
 
 /// Whether the device has every requested capacity in a sufficient size.
 pub(super) fn suffices(capacities: &Value, requests: &Value) -> bool {
-    entries(requests)
-        .all(|(name, wanted)| capacities.get(name).is_some_and(|has| amount(&has["value"]) >= amount(wanted)))
+    entries(requests).all(|(name, wanted)| {
+        capacities
+            .get(name)
+            .is_some_and(|has| amount(&has["value"]) >= amount(wanted))
+    })
 }
 
 /// What a request takes from a shared device. `None` if a policy of the device does not allow the request.
@@ -47,7 +50,10 @@ fn rounded(wanted: i128, policy: &Value) -> Option<i128> {
     let range = &policy["validRange"];
     let (least, step) = (amount(&range["min"]), amount(&range["step"]).max(1));
     let valid = least + ((wanted - least).max(0) + step - 1) / step * step;
-    range.get("max").is_none_or(|max| valid <= amount(max)).then_some(valid)
+    range
+        .get("max")
+        .is_none_or(|max| valid <= amount(max))
+        .then_some(valid)
 }
 
 /// An amount in the notation of the capacity from which it is taken.

@@ -96,9 +96,15 @@ pub(crate) fn are_present(pod: &Pod, inventory: &DeviceInventory) -> bool {
 
 /// The claim for extended resources that still holds devices for an interrupted attempt.
 pub(crate) fn left_over(pod: &Pod, inventory: &DeviceInventory) -> Option<Arc<DeviceObject>> {
-    let name = &pod.status.extended_resource_claim_status.as_ref()?.resource_claim_name;
-    let claim = inventory
-        .claim(&controller_runtime::ObjectKey::new(pod.metadata.namespace.as_str(), name.as_str()))?;
+    let name = &pod
+        .status
+        .extended_resource_claim_status
+        .as_ref()?
+        .resource_claim_name;
+    let claim = inventory.claim(&controller_runtime::ObjectKey::new(
+        pod.metadata.namespace.as_str(),
+        name.as_str(),
+    ))?;
     at(&claim.tree, "status.allocation").map(|_| Arc::clone(claim))
 }
 
@@ -123,12 +129,14 @@ pub(crate) fn supply(inventory: &DeviceInventory, resource: &str, node: &Node) -
 /// The position of each alternative that an allocated claim has got.
 fn ranks(claim: &Value) -> impl Iterator<Item = usize> {
     let results = list_at(claim, "status.allocation.devices.results");
-    list_at(claim, "spec.devices.requests").iter().filter_map(move |request| {
-        list_at(request, "firstAvailable").iter().position(|option| {
-            let name = format!("{}/{}", str_at(request, "name"), str_at(option, "name"));
-            results.iter().any(|result| result["request"] == name)
+    list_at(claim, "spec.devices.requests")
+        .iter()
+        .filter_map(move |request| {
+            list_at(request, "firstAvailable").iter().position(|option| {
+                let name = format!("{}/{}", str_at(request, "name"), str_at(option, "name"));
+                results.iter().any(|result| result["request"] == name)
+            })
         })
-    })
 }
 
 impl<'a> DeviceClaims<'a> {
@@ -151,17 +159,31 @@ impl<'a> DeviceClaims<'a> {
         };
         let mut seen = std::collections::BTreeSet::new();
         for (key, _) in pod.device_claims().filter(|(key, _)| seen.insert(key.clone())) {
-            all.add(inventory.claim(&key).ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?)?;
+            all.add(
+                inventory
+                    .claim(&key)
+                    .ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?,
+            )?;
         }
         for resource in extended {
-            let Some(class) = inventory.class_of(resource) else { continue };
+            let Some(class) = inventory.class_of(resource) else {
+                continue;
+            };
             let translated = translate(pod, resource, &class.metadata.name);
             let mut requests = Vec::new();
             for request in &translated.requests {
                 let options = DeviceSubRequest::all(request, &pod.metadata.key(), inventory)?;
-                requests.push(DeviceRequest { claim: all.unallocated.len(), constraints: &[], options });
+                requests.push(DeviceRequest {
+                    claim: all.unallocated.len(),
+                    constraints: &[],
+                    options,
+                });
             }
-            all.extended.push(ExtendedResource { resource: resource.clone(), translated, requests });
+            all.extended.push(ExtendedResource {
+                resource: resource.clone(),
+                translated,
+                requests,
+            });
         }
         Ok(all)
     }
@@ -176,12 +198,18 @@ impl<'a> DeviceClaims<'a> {
             return Ok(());
         }
         if self.inventory.allocating.contains(&claim.metadata.uid) {
-            return Err(format!("resource claim {key} is in the process of being allocated"));
+            return Err(format!(
+                "resource claim {key} is in the process of being allocated"
+            ));
         }
         let constraints = list_at(&claim.tree, "spec.devices.constraints");
         for request in list_at(&claim.tree, "spec.devices.requests") {
             let options = DeviceSubRequest::all(request, &key, self.inventory)?;
-            self.requests.push(DeviceRequest { claim: self.unallocated.len(), constraints, options });
+            self.requests.push(DeviceRequest {
+                claim: self.unallocated.len(),
+                constraints,
+                options,
+            });
         }
         self.unallocated.push(claim);
         Ok(())
@@ -218,7 +246,11 @@ impl<'a> DeviceClaims<'a> {
                 "resourceclaim not available on the node"
             }
         };
-        Some(NodeRejection::new(SchedulerPlugin::DynamicResources, reason, true))
+        Some(NodeRejection::new(
+            SchedulerPlugin::DynamicResources,
+            reason,
+            true,
+        ))
     }
 
     /// Higher the more of the preferred alternatives a suitable node has.
@@ -228,9 +260,15 @@ impl<'a> DeviceClaims<'a> {
         }
         let mut picks = self.search(node, allocatable, &Cell::new(0)).unwrap_or_default();
         picks.dedup_by(|one, other| std::ptr::eq(one.option, other.option));
-        let chosen = picks.iter().filter(|pick| pick.option.name.contains('/')).map(|pick| pick.option.rank);
+        let chosen = picks
+            .iter()
+            .filter(|pick| pick.option.name.contains('/'))
+            .map(|pick| pick.option.rank);
         let earlier = self.allocated.iter().flat_map(|(claim, _)| ranks(&claim.tree));
-        let points: usize = chosen.chain(earlier).map(|rank| ALTERNATIVES_MAX.saturating_sub(rank)).sum();
+        let points: usize = chosen
+            .chain(earlier)
+            .map(|rank| ALTERNATIVES_MAX.saturating_sub(rank))
+            .sum();
         i64::try_from(points).unwrap_or(0)
     }
 
@@ -245,22 +283,36 @@ impl<'a> DeviceClaims<'a> {
             claim: ReservedClaim::Existing(Arc::clone(claim)),
             allocation,
         };
-        let mut all: Vec<ClaimReservation> =
-            self.allocated.iter().map(|(claim, _)| existing(claim, Value::Null)).collect();
+        let mut all: Vec<ClaimReservation> = self
+            .allocated
+            .iter()
+            .map(|(claim, _)| existing(claim, Value::Null))
+            .collect();
         for (at, claim) in self.unallocated.iter().enumerate() {
             all.push(existing(
                 claim,
-                of_claim(at, &claim.metadata.uid, list_at(&claim.tree, "spec.devices.config")),
+                of_claim(
+                    at,
+                    &claim.metadata.uid,
+                    list_at(&claim.tree, "spec.devices.config"),
+                ),
             ));
         }
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
-        for extended in self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0) {
+        for extended in self
+            .extended
+            .iter()
+            .filter(|extended| allocatable.get(&extended.resource) == 0)
+        {
             requests.extend_from_slice(&extended.translated.requests);
             mappings.extend_from_slice(&extended.translated.mappings);
         }
         if !requests.is_empty() {
             let allocation = of_claim(self.unallocated.len(), &self.pod.metadata.uid, &[]);
-            all.push(ClaimReservation { claim: ReservedClaim::Extended { requests, mappings }, allocation });
+            all.push(ClaimReservation {
+                claim: ReservedClaim::Extended { requests, mappings },
+                allocation,
+            });
         }
         Some(all)
     }
@@ -271,9 +323,19 @@ impl<'a> DeviceClaims<'a> {
         allocatable: &ResourceAmounts,
         retreats: &Cell<usize>,
     ) -> Result<Vec<ChosenDevice<'_>>, DeviceSearchError> {
-        let extended = self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0);
-        let requests: Vec<&DeviceRequest<'_>> =
-            self.requests.iter().chain(extended.flat_map(|extended| &extended.requests)).collect();
-        if requests.is_empty() { Ok(Vec::new()) } else { search(self.inventory, node, &requests, retreats) }
+        let extended = self
+            .extended
+            .iter()
+            .filter(|extended| allocatable.get(&extended.resource) == 0);
+        let requests: Vec<&DeviceRequest<'_>> = self
+            .requests
+            .iter()
+            .chain(extended.flat_map(|extended| &extended.requests))
+            .collect();
+        if requests.is_empty() {
+            Ok(Vec::new())
+        } else {
+            search(self.inventory, node, &requests, retreats)
+        }
     }
 }

@@ -63,8 +63,11 @@ impl DeviceInventory {
     /// Replaces or removes a claim. Returns whether devices became free.
     pub(crate) fn set_claim(&mut self, key: ObjectKey, claim: Option<Arc<DeviceObject>>) -> bool {
         let old = self.claims.remove(&key);
-        let [before, after] = [&old, &claim]
-            .map(|claim| claim.as_ref().map_or(&Value::Null, |claim| &claim.tree["status"]["allocation"]));
+        let [before, after] = [&old, &claim].map(|claim| {
+            claim
+                .as_ref()
+                .map_or(&Value::Null, |claim| &claim.tree["status"]["allocation"])
+        });
         self.count(before, -1);
         self.count(after, 1);
         let freed = !before.is_null() && before != after;
@@ -74,13 +77,24 @@ impl DeviceInventory {
 
     /// Counts the devices of an allocation `by` times more.
     pub(super) fn count(&mut self, allocation: &Value, by: i64) {
-        for result in
-            list_at(allocation, "devices.results").iter().filter(|result| result["adminAccess"] != true)
+        for result in list_at(allocation, "devices.results")
+            .iter()
+            .filter(|result| result["adminAccess"] != true)
         {
-            let id = (str_at(result, "driver").to_owned(), str_at(result, "pool").to_owned());
-            let (pool, name) = (self.pools.entry(id.clone()).or_default(), str_at(result, "device"));
+            let id = (
+                str_at(result, "driver").to_owned(),
+                str_at(result, "pool").to_owned(),
+            );
+            let (pool, name) = (
+                self.pools.entry(id.clone()).or_default(),
+                str_at(result, "device"),
+            );
             let used = pool.used.entry(name.to_owned()).or_default();
-            let count = if result["shareID"].is_null() { &mut used.whole } else { &mut used.shares };
+            let count = if result["shareID"].is_null() {
+                &mut used.whole
+            } else {
+                &mut used.shares
+            };
             *count += by;
             assert!(*count >= 0, "a device is released only after it was counted");
             for (capacity, taken) in entries(&result["consumedCapacity"]) {
@@ -112,12 +126,19 @@ impl DeviceInventory {
         let pool = self.pools.entry(slice.pool.clone()).or_default();
         pool.slices.insert(name.to_owned(), Arc::clone(&slice));
         pool.update();
-        self.by_node.entry(slice.node.clone()).or_default().insert(slice.pool.clone());
+        self.by_node
+            .entry(slice.node.clone())
+            .or_default()
+            .insert(slice.pool.clone());
         self.slices.insert(name.to_owned(), slice);
     }
 
     fn drop_if_empty(&mut self, id: &DevicePoolId) {
-        if self.pools.get(id).is_some_and(|pool| pool.slices.is_empty() && pool.used.is_empty()) {
+        if self
+            .pools
+            .get(id)
+            .is_some_and(|pool| pool.slices.is_empty() && pool.used.is_empty())
+        {
             self.pools.remove(id);
         }
     }
@@ -126,7 +147,9 @@ impl DeviceInventory {
     pub(super) fn pools(&self, node: &str) -> impl Iterator<Item = (&DevicePoolId, &DevicePool)> {
         static NONE: BTreeSet<DevicePoolId> = BTreeSet::new();
         let of = |node: &str| self.by_node.get(node).unwrap_or(&NONE);
-        of(node).union(of("")).filter_map(|id| self.pools.get_key_value(id))
+        of(node)
+            .union(of(""))
+            .filter_map(|id| self.pools.get_key_value(id))
     }
 
     /// The class that provides an extended resource: the newest one, and of those the first by name.
@@ -151,7 +174,10 @@ impl DeviceInventory {
             known.clear();
         }
         *last += 1;
-        let selector = NumberedSelector { number: *last, program: CelDeviceSelector::compile(expression)? };
+        let selector = NumberedSelector {
+            number: *last,
+            program: CelDeviceSelector::compile(expression)?,
+        };
         known.insert(expression.to_owned(), selector.clone());
         Ok(selector)
     }
@@ -172,14 +198,22 @@ impl DevicePool {
 
     fn update(&mut self) {
         let latest = self.slices.values().map(|slice| slice.generation).max();
-        self.current =
-            self.slices.values().filter(|slice| Some(slice.generation) == latest).cloned().collect();
-        let is_complete =
-            self.current.iter().all(|slice| usize::try_from(slice.count) == Ok(self.current.len()));
+        self.current = self
+            .slices
+            .values()
+            .filter(|slice| Some(slice.generation) == latest)
+            .cloned()
+            .collect();
+        let is_complete = self
+            .current
+            .iter()
+            .all(|slice| usize::try_from(slice.count) == Ok(self.current.len()));
         if !is_complete || !self.is_consistent() {
             self.current.clear();
         }
-        let waits = self.devices().any(|device| !list_at(&device.tree, "bindingConditions").is_empty());
+        let waits = self
+            .devices()
+            .any(|device| !list_at(&device.tree, "bindingConditions").is_empty());
         self.has_binding_conditions = waits;
     }
 
@@ -187,7 +221,9 @@ impl DevicePool {
     fn is_consistent(&self) -> bool {
         let (mut names, mut sets) = (BTreeSet::new(), BTreeMap::new());
         let mut declared = self.current.iter().flat_map(|slice| &slice.counters);
-        let mut consumed = self.devices().flat_map(|device| list_at(&device.tree, "consumesCounters"));
+        let mut consumed = self
+            .devices()
+            .flat_map(|device| list_at(&device.tree, "consumesCounters"));
         self.devices().all(|device| names.insert(device.name.as_str()))
             && declared.all(|set| sets.insert(str_at(set, "name"), &set["counters"]).is_none())
             && consumed.all(|wanted| {

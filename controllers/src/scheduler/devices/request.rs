@@ -50,7 +50,13 @@ impl<'a> DeviceSubRequest<'a> {
         let options = list_at(request, "firstAvailable").iter().enumerate();
         options
             .map(|(rank, one)| {
-                Self::of(format!("{name}/{}", str_at(one, "name")), rank, one, claim, inventory)
+                Self::of(
+                    format!("{name}/{}", str_at(one, "name")),
+                    rank,
+                    one,
+                    claim,
+                    inventory,
+                )
             })
             .collect()
     }
@@ -67,9 +73,10 @@ impl<'a> DeviceSubRequest<'a> {
         let class =
             class.ok_or_else(|| format!("request {name}: device class {class_name} does not exist"))?;
         let mut selectors = Vec::new();
-        for (owner, tree) in
-            [(format!("class {class_name}"), &class.tree["spec"]), (format!("claim {claim}"), tree)]
-        {
+        for (owner, tree) in [
+            (format!("class {class_name}"), &class.tree["spec"]),
+            (format!("claim {claim}"), tree),
+        ] {
             for (at, selector) in list_at(tree, "selectors").iter().enumerate() {
                 let place = format!("{owner}: selector #{at}");
                 let compiled = inventory.selector(str_at(selector, "cel.expression"));
@@ -111,7 +118,10 @@ impl<'a> DeviceSubRequest<'a> {
     ) -> bool {
         let is_tolerated = |taint: &Value| {
             !matches!(str_at(taint, "effect"), "NoSchedule" | "NoExecute")
-                || self.tolerations.iter().any(|toleration| tolerates_device(toleration, taint))
+                || self
+                    .tolerations
+                    .iter()
+                    .any(|toleration| tolerates_device(toleration, taint))
         };
         list_at(&device.tree, "taints").iter().all(is_tolerated)
             && rules.allow([driver, pool, &device.name], is_tolerated)

@@ -55,8 +55,11 @@ fn configuration(picks: &[&ChosenDevice<'_>], configs: &[Value]) -> Vec<Value> {
         if picks[..at].iter().any(|other| same_class(&other)) {
             continue;
         }
-        let mut requests: Vec<&str> =
-            picks.iter().filter(same_class).map(|pick| pick.option.name.as_str()).collect();
+        let mut requests: Vec<&str> = picks
+            .iter()
+            .filter(same_class)
+            .map(|pick| pick.option.name.as_str())
+            .collect();
         requests.dedup();
         for config in list_at(&pick.option.class.tree, "spec.config") {
             all.push(json!({ "source": "FromClass", "requests": requests, "opaque": config["opaque"] }));
@@ -81,7 +84,9 @@ fn nodes(picks: &[&ChosenDevice<'_>], node: &str) -> Option<Value> {
                 json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] }),
             );
         }
-        let NodeScope::Selected(_, selector) = &device.reach else { continue };
+        let NodeScope::Selected(_, selector) = &device.reach else {
+            continue;
+        };
         for field in ["matchExpressions", "matchFields"] {
             // The selector of a slice has exactly one term.
             for requirement in list_at(&selector["nodeSelectorTerms"][0], field) {

@@ -71,16 +71,26 @@ pub(crate) async fn follow(
         set_known(true);
     };
     tokio::join!(
-        cache.follow(client.clone(), WatchSource::all(&TAINT_RULES), CancellationToken::new()),
+        cache.follow(
+            client.clone(),
+            WatchSource::all(&TAINT_RULES),
+            CancellationToken::new()
+        ),
         listed
     );
 }
 
 /// `None` if the server does not say.
 async fn is_served(client: &Client) -> Option<bool> {
-    let listed: Result<Value, _> = client.get_path(&format!("/apis/{}", TAINT_RULES.api_version())).await;
+    let listed: Result<Value, _> = client
+        .get_path(&format!("/apis/{}", TAINT_RULES.api_version()))
+        .await;
     match listed {
-        Ok(listed) => Some(list_at(&listed, "resources").iter().any(|one| one["name"] == "devicetaintrules")),
+        Ok(listed) => Some(
+            list_at(&listed, "resources")
+                .iter()
+                .any(|one| one["name"] == "devicetaintrules"),
+        ),
         Err(error) => (failure::is_not_found(&error) || failure::is_unserved(&error)).then_some(false),
     }
 }

@@ -67,8 +67,12 @@ pub(super) fn search<'a>(
     retreats: &Cell<usize>,
 ) -> Result<Vec<ChosenDevice<'a>>, DeviceSearchError> {
     let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
-    let mut search =
-        DeviceSearch { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
+    let mut search = DeviceSearch {
+        offers: Vec::new(),
+        is_complete: true,
+        picks: Vec::new(),
+        retreats_left: allowed,
+    };
     // Devices that can be used at once come first.
     let mut pools: Vec<_> = inventory.pools(&node.metadata.name).collect();
     pools.sort_by_key(|(_, pool)| pool.has_binding_conditions);
@@ -84,12 +88,18 @@ pub(super) fn search<'a>(
     }
     let found = search.serve(requests);
     retreats.set(retreats.get() + allowed - search.retreats_left);
-    if found? { Ok(search.picks) } else { Err(DeviceSearchError::Unavailable) }
+    if found? {
+        Ok(search.picks)
+    } else {
+        Err(DeviceSearchError::Unavailable)
+    }
 }
 
 impl<'a> DeviceSearch<'a> {
     fn serve(&mut self, requests: &[&'a DeviceRequest<'a>]) -> Result<bool, DeviceSearchError> {
-        let Some(request) = requests.first() else { return Ok(true) };
+        let Some(request) = requests.first() else {
+            return Ok(true);
+        };
         for option in &request.options {
             // A later alternative must not be taken because this one cannot be judged yet.
             if option.count.is_none() && !self.is_complete {
@@ -102,14 +112,21 @@ impl<'a> DeviceSearch<'a> {
                 if is_independent && !interfere && Some(free.len()) == option.count {
                     break;
                 }
-                if option.selects(&offer.id.0, offer.device).map_err(DeviceSearchError::Selector)? {
+                if option
+                    .selects(&offer.id.0, offer.device)
+                    .map_err(DeviceSearchError::Selector)?
+                {
                     matching += usize::from(share(option, *offer, std::iter::empty()).is_some());
                     interfere |= offer.device.tree.get("consumesCounters").is_some();
                     free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
                 }
             }
             let count = option.count.unwrap_or(matching);
-            let of_claim = self.picks.iter().filter(|pick| pick.claim == request.claim).count();
+            let of_claim = self
+                .picks
+                .iter()
+                .filter(|pick| pick.claim == request.claim)
+                .count();
             let room = (CLAIM_DEVICES_MAX - of_claim).min(POD_DEVICES_MAX - self.picks.len());
             if (1..=room).contains(&count) && self.take(requests, option, &free, count)? {
                 return Ok(true);
@@ -130,13 +147,18 @@ impl<'a> DeviceSearch<'a> {
             return self.serve(&requests[1..]);
         }
         for at in 0..(free.len() + 1).saturating_sub(count) {
-            let Some(pick) = self.pick(requests[0], option, free[at]) else { continue };
+            let Some(pick) = self.pick(requests[0], option, free[at]) else {
+                continue;
+            };
             self.picks.push(pick);
             if self.take(requests, option, &free[at + 1..], count - 1)? {
                 return Ok(true);
             }
             self.picks.pop();
-            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(DeviceSearchError::LimitExceeded)?;
+            self.retreats_left = self
+                .retreats_left
+                .checked_sub(1)
+                .ok_or(DeviceSearchError::LimitExceeded)?;
         }
         Ok(false)
     }
@@ -162,9 +184,17 @@ impl<'a> DeviceSearch<'a> {
             return None;
         }
         let consumed = share(option, offer, picked.map(|pick| &pick.consumed))?;
-        let pick = ChosenDevice { claim: request.claim, option, offer, consumed };
+        let pick = ChosenDevice {
+            claim: request.claim,
+            option,
+            offer,
+            consumed,
+        };
         let fits = (is_used || option.is_admin || self.has_counters(offer))
-            && request.constraints.iter().all(|constraint| self.fulfills(constraint, &pick));
+            && request
+                .constraints
+                .iter()
+                .all(|constraint| self.fulfills(constraint, &pick));
         fits.then_some(pick)
     }
 
@@ -178,21 +208,25 @@ impl<'a> DeviceSearch<'a> {
                     .iter()
                     .any(|pick| std::ptr::eq(pick.offer.device, *device) && !pick.option.is_admin)
         };
-        list_at(&offer.device.tree, "consumesCounters").iter().all(|wanted| {
-            let name = &wanted["counterSet"];
-            let mut sets = offer.pool.current.iter().flat_map(|slice| &slice.counters);
-            let Some(set) = sets.find(|set| set["name"] == *name) else { return false };
-            let taken = offer
-                .pool
-                .devices()
-                .filter(is_taken)
-                .flat_map(|device| list_at(&device.tree, "consumesCounters"));
-            let taken: Vec<&Value> = taken.filter(|taken| taken["counterSet"] == *name).collect();
-            entries(&wanted["counters"]).all(|(counter, _)| {
-                let of = |tree: &Value| amount(&tree["counters"][counter]["value"]);
-                taken.iter().map(|taken| of(taken)).sum::<i128>() <= of(set)
+        list_at(&offer.device.tree, "consumesCounters")
+            .iter()
+            .all(|wanted| {
+                let name = &wanted["counterSet"];
+                let mut sets = offer.pool.current.iter().flat_map(|slice| &slice.counters);
+                let Some(set) = sets.find(|set| set["name"] == *name) else {
+                    return false;
+                };
+                let taken = offer
+                    .pool
+                    .devices()
+                    .filter(is_taken)
+                    .flat_map(|device| list_at(&device.tree, "consumesCounters"));
+                let taken: Vec<&Value> = taken.filter(|taken| taken["counterSet"] == *name).collect();
+                entries(&wanted["counters"]).all(|(counter, _)| {
+                    let of = |tree: &Value| amount(&tree["counters"][counter]["value"]);
+                    taken.iter().map(|taken| of(taken)).sum::<i128>() <= of(set)
+                })
             })
-        })
     }
 
     fn fulfills(&self, constraint: &Value, new: &ChosenDevice<'a>) -> bool {
@@ -200,10 +234,19 @@ impl<'a> DeviceSearch<'a> {
             return true;
         }
         let must_match = constraint.get("matchAttribute").is_some();
-        let name = str_at(constraint, if must_match { "matchAttribute" } else { "distinctAttribute" });
+        let name = str_at(
+            constraint,
+            if must_match {
+                "matchAttribute"
+            } else {
+                "distinctAttribute"
+            },
+        );
         let value = |pick: &ChosenDevice<'a>| pick.offer.device.attribute(&pick.offer.id.0, name);
-        let mut others =
-            self.picks.iter().filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
+        let mut others = self
+            .picks
+            .iter()
+            .filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
         value(new).is_some() && others.all(|other| (value(other) == value(new)) == must_match)
     }
 }

@@ -74,14 +74,21 @@ impl ResourceSlice {
         let spec = &whole.tree["spec"];
         let device = |tree: &Value| SliceDevice {
             name: str_at(tree, "name").to_owned(),
-            reach: NodeScope::of(if spec["perDeviceNodeSelection"] == true { tree } else { spec }),
+            reach: NodeScope::of(if spec["perDeviceNodeSelection"] == true {
+                tree
+            } else {
+                spec
+            }),
             is_shared: tree["allowMultipleAllocations"] == true,
             tree: tree.clone(),
             results: Mutex::default(),
         };
         ResourceSlice {
             metadata: whole.metadata.clone(),
-            pool: (str_at(spec, "driver").to_owned(), str_at(spec, "pool.name").to_owned()),
+            pool: (
+                str_at(spec, "driver").to_owned(),
+                str_at(spec, "pool.name").to_owned(),
+            ),
             generation: spec["pool"]["generation"].as_i64().unwrap_or(0),
             count: spec["pool"]["resourceSliceCount"].as_u64().unwrap_or(1),
             node: str_at(spec, "nodeName").to_owned(),
@@ -108,7 +115,9 @@ impl SliceDevice {
     /// An attribute by its name with a domain. The slice may leave out the domain of its driver.
     pub(super) fn attribute(&self, driver: &str, name: &str) -> Option<&Value> {
         let attributes = &self.tree["attributes"];
-        attributes.get(name).or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
+        attributes
+            .get(name)
+            .or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
     }
 }
 
@@ -117,9 +126,10 @@ impl NodeScope {
     pub(super) fn of(tree: &Value) -> NodeScope {
         match (str_at(tree, "nodeName"), at(tree, "nodeSelector")) {
             ("", None) => NodeScope::All,
-            ("", Some(nodes)) => {
-                NodeScope::Selected(json_tree::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
-            }
+            ("", Some(nodes)) => NodeScope::Selected(
+                json_tree::from_value(nodes.clone()).unwrap_or_default(),
+                nodes.clone(),
+            ),
             (name, _) => NodeScope::Node(name.to_owned()),
         }
     }

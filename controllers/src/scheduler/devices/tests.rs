@@ -17,9 +17,10 @@ const NONE: &str = "cannot allocate all claims";
 /// Allocates the `spec.devices` of a claim once for each expected result, from a slice with these fields.
 fn check(mut slice: Value, claim: &Value, expected: &[&str]) {
     let mut inventory = DeviceInventory::default();
-    inventory
-        .classes
-        .insert(ObjectKey::new("", "c"), from_value(json!({ "metadata": { "name": "c" } })).unwrap());
+    inventory.classes.insert(
+        ObjectKey::new("", "c"),
+        from_value(json!({ "metadata": { "name": "c" } })).unwrap(),
+    );
     slice["driver"] = "x.io".into();
     inventory.set_slice("s", from_value(json!({ "spec": slice })).unwrap());
     let pod: Pod =
@@ -29,14 +30,24 @@ fn check(mut slice: Value, claim: &Value, expected: &[&str]) {
     for (number, expected) in expected.iter().enumerate() {
         let claim =
             json!({ "metadata": { "name": "a", "uid": number.to_string() }, "spec": { "devices": claim } });
-        inventory.set_claim(ObjectKey::new("", "a"), Some(Arc::new(from_value(claim).unwrap())));
+        inventory.set_claim(
+            ObjectKey::new("", "a"),
+            Some(Arc::new(from_value(claim).unwrap())),
+        );
         let claims = DeviceClaims::of(&pod, &[], &inventory).unwrap();
         if let Some(rejection) = claims.reject(&node, &ResourceAmounts::default()) {
-            let reason = claims.failure.get().map(String::as_str).or(rejection.reasons.iter().next());
+            let reason = claims
+                .failure
+                .get()
+                .map(String::as_str)
+                .or(rejection.reasons.iter().next());
             assert_eq!(reason, Some(*expected));
             continue;
         }
-        let reservation = claims.choose(&node, &ResourceAmounts::default()).unwrap().remove(0);
+        let reservation = claims
+            .choose(&node, &ResourceAmounts::default())
+            .unwrap()
+            .remove(0);
         let shown = |one: &Value| {
             format!(
                 "{}={}{}",
@@ -45,8 +56,10 @@ fn check(mut slice: Value, claim: &Value, expected: &[&str]) {
                 str_at(one, "consumedCapacity.memory")
             )
         };
-        let results: Vec<String> =
-            list_at(&reservation.allocation, "devices.results").iter().map(shown).collect();
+        let results: Vec<String> = list_at(&reservation.allocation, "devices.results")
+            .iter()
+            .map(shown)
+            .collect();
         assert_eq!(results.join(" "), *expected);
         reservation.hold(&mut inventory);
     }
@@ -73,11 +86,23 @@ fn selecting(test: &str) -> Value {
 
 #[test]
 fn a_device_is_allocated_once() {
-    check(devices(&[0, 0, 1]), &one(json!({ "count": 2 })), &["r=d0 r=d1", NONE]);
+    check(
+        devices(&[0, 0, 1]),
+        &one(json!({ "count": 2 })),
+        &["r=d0 r=d1", NONE],
+    );
     check(devices(&[0, 1]), &one(selecting("numa == 1")), &["r=d1", NONE]);
-    check(devices(&[0, 1]), &one(json!({ "allocationMode": "All" })), &["r=d0 r=d1", NONE]);
+    check(
+        devices(&[0, 1]),
+        &one(json!({ "allocationMode": "All" })),
+        &["r=d0 r=d1", NONE],
+    );
     check(devices(&[]), &one(json!({ "allocationMode": "All" })), &[NONE]);
-    check(devices(&[0]), &one(json!({ "adminAccess": true })), &["r=d0", "r=d0"]);
+    check(
+        devices(&[0]),
+        &one(json!({ "adminAccess": true })),
+        &["r=d0", "r=d0"],
+    );
     check(devices(&[0; 40]), &one(json!({ "count": 33 })), &[NONE]);
     check(
         devices(&[0]),
@@ -88,14 +113,22 @@ fn a_device_is_allocated_once() {
 
 #[test]
 fn devices_of_other_nodes_and_of_incomplete_pools_are_not_used() {
-    check(json!({ "nodeName": "other", "devices": [{ "name": "d" }] }), &one(json!({})), &[NONE]);
+    check(
+        json!({ "nodeName": "other", "devices": [{ "name": "d" }] }),
+        &one(json!({})),
+        &[NONE],
+    );
     check(
         json!({ "pool": { "resourceSliceCount": 2 }, "devices": [{ "name": "d" }] }),
         &one(json!({})),
         &[NONE],
     );
     let mixed = json!([{ "name": "far", "nodeName": "other" }, { "name": "near", "nodeName": "n" }]);
-    check(json!({ "perDeviceNodeSelection": true, "devices": mixed }), &one(json!({})), &["r=near", NONE]);
+    check(
+        json!({ "perDeviceNodeSelection": true, "devices": mixed }),
+        &one(json!({})),
+        &["r=near", NONE],
+    );
 }
 
 #[test]
@@ -104,10 +137,18 @@ fn the_search_goes_back_for_later_requests_and_constraints() {
     check(devices(&[0, 1]), &both, &["any=d1 first=d0"]);
     let pair = |kind: &str| json!({ "requests": [request("r", json!({ "count": 2 }))], "constraints": [{ kind: "x.io/numa" }] });
     check(devices(&[0, 1, 1]), &pair("matchAttribute"), &["r=d1 r=d2", NONE]);
-    check(devices(&[0, 0, 1]), &pair("distinctAttribute"), &["r=d0 r=d2", NONE]);
+    check(
+        devices(&[0, 0, 1]),
+        &pair("distinctAttribute"),
+        &["r=d0 r=d2", NONE],
+    );
     let hard =
         json!({ "requests": [request("a", json!({ "count": 10 })), request("b", json!({ "count": 11 }))] });
-    check(devices(&[0; 20]), &hard, &["timed out trying to allocate devices"]);
+    check(
+        devices(&[0; 20]),
+        &hard,
+        &["timed out trying to allocate devices"],
+    );
 }
 
 #[test]
@@ -123,7 +164,11 @@ fn taints_must_be_tolerated() {
     let slice =
         || json!({ "devices": [{ "name": "d", "taints": [{ "key": "hot", "effect": "NoSchedule" }] }] });
     check(slice(), &one(json!({})), &[NONE]);
-    check(slice(), &one(json!({ "tolerations": [{ "key": "hot", "operator": "Exists" }] })), &["r=d"]);
+    check(
+        slice(),
+        &one(json!({ "tolerations": [{ "key": "hot", "operator": "Exists" }] })),
+        &["r=d"],
+    );
 }
 
 #[test]
@@ -181,10 +226,16 @@ fn init_containers_borrow_the_devices_of_later_containers() {
         |name: &str, count: &str| json!({ "name": name, "resources": { "requests": { "x.io/gpu": count } } });
     let spec = json!({ "initContainers": [asks("small", "1"), asks("large", "3")], "containers": [asks("main", "2")] });
     let all = translate(&from_value(json!({ "spec": spec })).unwrap(), "x.io/gpu", "c");
-    let counts: Vec<&Value> = all.requests.iter().map(|request| &request["exactly"]["count"]).collect();
+    let counts: Vec<&Value> = all
+        .requests
+        .iter()
+        .map(|request| &request["exactly"]["count"])
+        .collect();
     assert_eq!(counts, [1, 2]);
-    let uses =
-        all.mappings.iter().map(|one| (str_at(one, "containerName"), &str_at(one, "requestName")[..11]));
+    let uses = all
+        .mappings
+        .iter()
+        .map(|one| (str_at(one, "containerName"), &str_at(one, "requestName")[..11]));
     let expected = [
         ("small", "container-2"),
         ("large", "container-2"),
@@ -201,6 +252,9 @@ fn containers_do_not_multiply_the_requests_for_extended_resources() {
         |count: &str| vec![json!({ "name": "c", "resources": { "requests": { "x.io/gpu": count } } }); 1000];
     let pod = json!({ "spec": { "initContainers": containers("1000"), "containers": containers("1") } });
     let translated = super::extended::translate(&json_tree::from_value(pod).unwrap(), "x.io/gpu", "c");
-    assert!((33..100).contains(&translated.requests.len()), "too many for a claim");
+    assert!(
+        (33..100).contains(&translated.requests.len()),
+        "too many for a claim"
+    );
     assert!(translated.mappings.len() <= 2000);
 }

@@ -117,13 +117,27 @@ impl TermKeys {
 /// A pod that the term selects has exactly one of these marks.
 fn marks_of(term: &AffinityTerm) -> BTreeSet<TermKey> {
     let selection = term.selection();
-    let Some(selector) = selection.selector else { return BTreeSet::new() };
-    let namespace = selection.namespaces.filter(|all| all.len() == 1).and_then(<[_]>::first);
-    let with = |operator: &str| selector.match_expressions.iter().find(|one| one.operator == operator);
+    let Some(selector) = selection.selector else {
+        return BTreeSet::new();
+    };
+    let namespace = selection
+        .namespaces
+        .filter(|all| all.len() == 1)
+        .and_then(<[_]>::first);
+    let with = |operator: &str| {
+        selector
+            .match_expressions
+            .iter()
+            .find(|one| one.operator == operator)
+    };
     if let Some((key, value)) = selector.match_labels.first_key_value() {
         [mark(namespace, Some(key), Some(value))].into()
     } else if let Some(among) = with("In") {
-        among.values.iter().map(|value| mark(namespace, Some(&among.key), Some(value))).collect()
+        among
+            .values
+            .iter()
+            .map(|value| mark(namespace, Some(&among.key), Some(value)))
+            .collect()
     } else {
         [mark(namespace, with("Exists").map(|exists| &exists.key), None)].into()
     }

@@ -37,7 +37,11 @@ impl PodVolumeClaims<'_> {
             let requested = bytes(&unbound.claim.tree, "spec.resources.requests.storage");
             usage.requested = usage.requested.saturating_add(requested);
             // The new volumes of a class share one pool.
-            usage.capacity = if has_existing { usage.capacity.saturating_add(capacity) } else { capacity };
+            usage.capacity = if has_existing {
+                usage.capacity.saturating_add(capacity)
+            } else {
+                capacity
+            };
         }
         let score = |usage: &StorageClassUsage| match usage.capacity {
             ..=0 => stepped(shape, 1, 1),
@@ -53,6 +57,8 @@ impl PodVolumeClaims<'_> {
             return i64::try_from(self.taken.free(node)?).ok();
         }
         let mut pools = unbound.room.iter().flatten();
-        pools.find(|(nodes, _)| nodes.matches(&node.metadata.labels)).map(|(_, free)| *free)
+        pools
+            .find(|(nodes, _)| nodes.matches(&node.metadata.labels))
+            .map(|(_, free)| *free)
     }
 }

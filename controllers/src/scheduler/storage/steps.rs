@@ -16,8 +16,11 @@ impl StorageInventory {
     /// The steps of [`PodVolumeClaims::of`].
     pub(crate) fn steps_to_find(&self, pod: &Pod) -> usize {
         let claims = pod.claim_keys().filter_map(|key| self.claims.get(&key));
-        let unbound =
-            claims.filter(|claim| claim.tree["spec"]["volumeName"].as_str().is_none_or(str::is_empty));
+        let unbound = claims.filter(|claim| {
+            claim.tree["spec"]["volumeName"]
+                .as_str()
+                .is_none_or(str::is_empty)
+        });
         let search =
             MATCH_STEPS * (self.volumes.len() + self.capacities.len()) + self.claims.len() / NAMES_A_STEP;
         unbound.count().saturating_sub(FREE_MAX) * search
@@ -30,7 +33,11 @@ impl PodVolumeClaims<'_> {
         if self.bound.len() + self.unbound.len() + self.disks.len() <= FREE_MAX {
             return 0;
         }
-        let of_others: usize = state.pods.values().map(|placed| placed.pod.spec.volumes.len()).sum();
+        let of_others: usize = state
+            .pods
+            .values()
+            .map(|placed| placed.pod.spec.volumes.len())
+            .sum();
         let choice = |unbound: &UnboundClaim<'_>| {
             // It passes over the volumes that the earlier claims have got.
             let taken = unbound.candidates.len().min(self.unbound.len());

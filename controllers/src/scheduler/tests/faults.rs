@@ -35,10 +35,17 @@ async fn a_pod_whose_binding_panics_is_tried_again() {
         let (seen, done) = (Arc::clone(&seen), done.clone());
         async move {
             let path = request.uri().path();
-            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            if request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("watch=true"))
+            {
                 std::future::pending::<()>().await;
             }
-            if let Some(pod) = path.strip_suffix("/binding").and_then(|path| path.rsplit('/').next()) {
+            if let Some(pod) = path
+                .strip_suffix("/binding")
+                .and_then(|path| path.rsplit('/').next())
+            {
                 let is_first = !seen.lock().unwrap().contains(&pod.to_owned());
                 seen.lock().unwrap().push(pod.to_owned());
                 assert!(pod == "good" || !is_first, "an injected fault");
@@ -46,15 +53,27 @@ async fn a_pod_whose_binding_panics_is_tried_again() {
                     done.cancel();
                 }
             }
-            let items = if request.method() == Method::GET { items(path, "bad") } else { Value::Null };
+            let items = if request.method() == Method::GET {
+                items(path, "bad")
+            } else {
+                Value::Null
+            };
             let answer = json!({ "metadata": { "resourceVersion": "1" }, "items": items });
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
     let (client, mut config) = (kube::Client::new(service, "default"), SchedulerConfig::default());
     (config.is_elected, config.backoff.first) = (true, jiff::SignedDuration::from_millis(10));
-    let running = run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), cancel);
-    tokio::time::timeout(Duration::from_secs(60), running).await.expect("both pods are bound");
+    let running = run(
+        |_| client.clone(),
+        config,
+        0,
+        crate::ControllerMetrics::default(),
+        cancel,
+    );
+    tokio::time::timeout(Duration::from_secs(60), running)
+        .await
+        .expect("both pods are bound");
     bindings.lock().unwrap().sort();
     assert_eq!(*bindings.lock().unwrap(), ["bad", "bad", "good"]);
     assert_eq!(controller_runtime::panics::count("scheduler"), 1);
@@ -67,30 +86,57 @@ async fn a_pod_that_breaks_the_snapshot_is_set_aside() {
     let service = tower::service_fn(move |request: Request<Body>| {
         let seen = Arc::clone(&seen);
         async move {
-            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            if request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("watch=true"))
+            {
                 std::future::pending::<()>().await;
             }
             let path = request.uri().path().to_owned();
             let answer =
                 json!({ "metadata": { "resourceVersion": "1" }, "items": items(&path, "panicking") });
             let body = request.into_body().collect_bytes().await.unwrap();
-            seen.lock().unwrap().push(format!("{path} {}", String::from_utf8_lossy(&body)));
+            seen.lock()
+                .unwrap()
+                .push(format!("{path} {}", String::from_utf8_lossy(&body)));
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
     let (client, config) = (
         kube::Client::new(service, "default"),
-        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+        SchedulerConfig {
+            is_elected: true,
+            ..SchedulerConfig::default()
+        },
     );
-    let running =
-        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
-    tokio::time::timeout(Duration::from_secs(300), running).await.expect_err("it is not cancelled");
+    let running = run(
+        |_| client.clone(),
+        config,
+        0,
+        crate::ControllerMetrics::default(),
+        CancellationToken::new(),
+    );
+    tokio::time::timeout(Duration::from_secs(300), running)
+        .await
+        .expect_err("it is not cancelled");
     let count = |path: &str, text: &str| {
-        writes.lock().unwrap().iter().filter(|write| write.contains(path) && write.contains(text)).count()
+        writes
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|write| write.contains(path) && write.contains(text))
+            .count()
     };
     assert_eq!(count("/api/v1/pods ", ""), 3, "the scheduler starts again twice");
     assert_eq!(count("/good/binding", ""), 1);
-    assert_eq!((count("/panicking/status", "set this pod aside"), count("/events", "SetAside")), (1, 1));
+    assert_eq!(
+        (
+            count("/panicking/status", "set this pod aside"),
+            count("/events", "SetAside")
+        ),
+        (1, 1)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,29 +146,54 @@ async fn a_gang_is_tried_for_the_steps_of_ten_attempts() {
     let service = tower::service_fn(move |request: Request<Body>| {
         let seen = Arc::clone(&seen);
         async move {
-            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            if request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("watch=true"))
+            {
                 std::future::pending::<()>().await;
             }
             let path = request.uri().path().to_owned();
             let answer = json!({ "metadata": { "resourceVersion": "1" }, "items": with_costly_gang(&path) });
             let body = request.into_body().collect_bytes().await.unwrap();
-            seen.lock().unwrap().push(format!("{path} {}", String::from_utf8_lossy(&body)));
+            seen.lock()
+                .unwrap()
+                .push(format!("{path} {}", String::from_utf8_lossy(&body)));
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
     let (client, config) = (
         kube::Client::new(service, "default"),
-        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+        SchedulerConfig {
+            is_elected: true,
+            ..SchedulerConfig::default()
+        },
     );
-    let running =
-        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
-    tokio::time::timeout(Duration::from_millis(900), running).await.expect_err("it is not cancelled");
+    let running = run(
+        |_| client.clone(),
+        config,
+        0,
+        crate::ControllerMetrics::default(),
+        CancellationToken::new(),
+    );
+    tokio::time::timeout(Duration::from_millis(900), running)
+        .await
+        .expect_err("it is not cancelled");
     let count = |path: &str, text: &str| {
-        writes.lock().unwrap().iter().filter(|write| write.contains(path) && write.contains(text)).count()
+        writes
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|write| write.contains(path) && write.contains(text))
+            .count()
     };
     let refusals =
         ["the pod needs more than", "the pods of its gang together"].map(|text| count("/status", text));
-    assert_eq!((refusals, count("/binding", "")), ([10, 2], 1), "only the pod outside of the gang is bound");
+    assert_eq!(
+        (refusals, count("/binding", "")),
+        ([10, 2], 1),
+        "only the pod outside of the gang is bound"
+    );
 }
 
 /// The pod `good`, and a gang of twelve pods that each exceed their steps on the only node.
@@ -151,8 +222,14 @@ fn with_costly_gang(path: &str) -> Value {
 /// A DaemonSet creates its pod as soon as a taint is removed, and the scheduler may hear of the pod first.
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_ahead_of_the_watch_of_nodes_gets_no_warning() {
-    assert_eq!(writes_if_taint_goes_after(Duration::from_millis(100)).await, (0, 1, 1));
-    assert_eq!(writes_if_taint_goes_after(Duration::from_secs(5)).await, (1, 1, 1));
+    assert_eq!(
+        writes_if_taint_goes_after(Duration::from_millis(100)).await,
+        (0, 1, 1)
+    );
+    assert_eq!(
+        writes_if_taint_goes_after(Duration::from_secs(5)).await,
+        (1, 1, 1)
+    );
 }
 
 /// The numbers of warnings, conditions and bindings for the pod `good`.
@@ -163,7 +240,10 @@ async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
     let service = tower::service_fn(move |request: Request<Body>| {
         let seen = Arc::clone(&seen);
         async move {
-            let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default());
+            let (path, query) = (
+                request.uri().path().to_owned(),
+                request.uri().query().unwrap_or_default(),
+            );
             let mut items = items(&path, "other");
             let answer = if !query.contains("watch=true") {
                 if path == "/api/v1/nodes" {
@@ -178,19 +258,36 @@ async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
                 std::future::pending().await
             };
             let body = request.into_body().collect_bytes().await.unwrap();
-            seen.lock().unwrap().push(format!("{path} {}", String::from_utf8_lossy(&body)));
+            seen.lock()
+                .unwrap()
+                .push(format!("{path} {}", String::from_utf8_lossy(&body)));
             Ok::<_, Infallible>(Response::new(Body::from(format!("{answer}\n").into_bytes())))
         }
     });
     let (client, config) = (
         kube::Client::new(service, "default"),
-        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+        SchedulerConfig {
+            is_elected: true,
+            ..SchedulerConfig::default()
+        },
     );
-    let running =
-        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
-    tokio::time::timeout(Duration::from_secs(30), running).await.expect_err("it is not cancelled");
+    let running = run(
+        |_| client.clone(),
+        config,
+        0,
+        crate::ControllerMetrics::default(),
+        CancellationToken::new(),
+    );
+    tokio::time::timeout(Duration::from_secs(30), running)
+        .await
+        .expect_err("it is not cancelled");
     let count = |text: &str| {
-        writes.lock().unwrap().iter().filter(|write| write.contains("good") && write.contains(text)).count()
+        writes
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|write| write.contains("good") && write.contains(text))
+            .count()
     };
     (count("FailedScheduling"), count("/status"), count("/binding"))
 }

@@ -26,7 +26,10 @@ fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
         snapshot.put_node(node(&format!("a{number}"), change));
     }
     (0..600).for_each(|number| {
-        _ = snapshot.place(pod(&format!("x{number}"), json!({})), &format!("a{}", number % 30))
+        _ = snapshot.place(
+            pod(&format!("x{number}"), json!({})),
+            &format!("a{}", number % 30),
+        )
     });
     let labels: Value = Value::Object((0..20).map(|key| (format!("k{key}"), json!("v"))).collect());
     let term =
@@ -42,9 +45,15 @@ fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
     let (mut memo, profile) = (EquivalenceCache::default(), Arc::default());
     for (large, usual) in specs(2000).into_iter().zip(specs(20)) {
         let message = result_with(&mut memo, &profile, &pod("w", large), &snapshot);
-        assert!(message.starts_with("the pod needs more than 10150000 steps"), "{message}");
+        assert!(
+            message.starts_with("the pod needs more than 10150000 steps"),
+            "{message}"
+        );
         let chosen = result_with(&mut memo, &profile, &pod("w", usual), &snapshot);
-        assert!(snapshot.node(&chosen).is_some() && memo.spent() < 1_000_000, "{chosen}");
+        assert!(
+            snapshot.node(&chosen).is_some() && memo.spent() < 1_000_000,
+            "{chosen}"
+        );
     }
 }
 
@@ -58,16 +67,33 @@ fn thousands_of_terms_of_a_bound_pod_cost_other_pods_nothing_and_still_hold() {
     for (terms, name, fits) in [
         (by_value.clone(), "w", true),
         (by_value, "7", false),
-        (list(2000, |at| anywhere(json!({ "matchLabels": { "app": at.to_string() } }))), "7", false),
-        (list(2000, |at| anywhere(selector(&format!("k{at}"), "Exists", ""))), "w", true),
+        (
+            list(2000, |at| {
+                anywhere(json!({ "matchLabels": { "app": at.to_string() } }))
+            }),
+            "7",
+            false,
+        ),
+        (
+            list(2000, |at| anywhere(selector(&format!("k{at}"), "Exists", ""))),
+            "w",
+            true,
+        ),
         (list(2000, |_| elsewhere(json!({}))), "w", true),
         (list(100, |_| anywhere(selector("app", "NotIn", "w"))), "w", true),
         (list(100, |_| anywhere(selector("app", "NotIn", "w"))), "v", false),
         // These are not compared, so the pod keeps away from their node.
-        (list(2000, |_| anywhere(selector("app", "NotIn", "w"))), "w", false),
+        (
+            list(2000, |_| anywhere(selector("app", "NotIn", "w"))),
+            "w",
+            false,
+        ),
     ] {
-        let (mut snapshot, mut memo, first) =
-            (SchedulerSnapshot::default(), EquivalenceCache::default(), terms[0].clone());
+        let (mut snapshot, mut memo, first) = (
+            SchedulerSnapshot::default(),
+            EquivalenceCache::default(),
+            terms[0].clone(),
+        );
         snapshot.put_node(node("a1", json!({})));
         snapshot.place(pod("x", avoiding(terms)), "a1");
         let mut choose = |snapshot: &SchedulerSnapshot| {
@@ -93,11 +119,15 @@ fn a_node_with_a_pod_that_was_set_aside_gets_no_other() {
 
 #[test]
 fn too_many_disruption_budgets_count_as_one_that_protects_their_namespace() {
-    for (namespace, count, expected) in
-        [("a", 1000, "a1: -x"), ("a", 1001, "b1: -y"), ("far", 3000, "a1: -x")]
-    {
+    for (namespace, count, expected) in [
+        ("a", 1000, "a1: -x"),
+        ("a", 1001, "b1: -y"),
+        ("far", 3000, "a1: -x"),
+    ] {
         let mut snapshot = SchedulerSnapshot::default();
-        ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+        ["a1", "b1"]
+            .into_iter()
+            .for_each(|name| snapshot.put_node(node(name, json!({}))));
         let mut important = Pod::clone(&ranked("y", 1, 4));
         important.metadata.namespace = "b".to_owned();
         snapshot.place(ranked("x", 0, 4), "a1");
@@ -112,6 +142,10 @@ fn too_many_disruption_budgets_count_as_one_that_protects_their_namespace() {
                 Some(Arc::clone(&budget)),
             );
         }
-        assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{count} in {namespace}");
+        assert_eq!(
+            result(&ranked("w", 9, 1), &snapshot),
+            expected,
+            "{count} in {namespace}"
+        );
     }
 }

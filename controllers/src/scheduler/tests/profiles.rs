@@ -12,7 +12,14 @@ fn check(profile: Value, pod: &Pod, expected: &str) {
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "profiles": [profile] });
     let result = SchedulerConfig::read(&file, &|_| Err("no extenders".to_owned())).map_or_else(
         |why| why,
-        |config| result_with(&mut EquivalenceCache::default(), &config.profiles[0], pod, &snapshot),
+        |config| {
+            result_with(
+                &mut EquivalenceCache::default(),
+                &config.profiles[0],
+                pod,
+                &snapshot,
+            )
+        },
     );
     assert!(result.starts_with(expected), "{profile}: {result}");
 }
@@ -40,14 +47,33 @@ fn a_profile_changes_scores_filters_and_preemption() {
     let terms =
         json!([{ "matchFields": [{ "key": "metadata.name", "operator": "NotIn", "values": ["a1"] }] }]);
     let added = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } });
-    check(arguments("NodeAffinity", json!({ "addedAffinity": added })), &small, "a2");
+    check(
+        arguments("NodeAffinity", json!({ "addedAffinity": added })),
+        &small,
+        "a2",
+    );
     let large = ranked("w", 9, 4);
     check(json!({}), &large, "a2: -x");
-    check(without("postFilter", "*"), &large, "0/2 nodes are available: 2 Insufficient cpu.");
+    check(
+        without("postFilter", "*"),
+        &large,
+        "0/2 nodes are available: 2 Insufficient cpu.",
+    );
     check(without("multiPoint", "NodeResourcesFit"), &ranked("w", 0, 9), "a");
-    let gpu = pod("w", json!({ "containers": [{ "resources": { "requests": { "x.io/gpu": "1" } } }] }));
-    check(json!({}), &gpu, "0/2 nodes are available: 2 Insufficient x.io/gpu.");
-    check(arguments("NodeResourcesFit", json!({ "ignoredResourceGroups": ["x.io"] })), &gpu, "a1");
+    let gpu = pod(
+        "w",
+        json!({ "containers": [{ "resources": { "requests": { "x.io/gpu": "1" } } }] }),
+    );
+    check(
+        json!({}),
+        &gpu,
+        "0/2 nodes are available: 2 Insufficient x.io/gpu.",
+    );
+    check(
+        arguments("NodeResourcesFit", json!({ "ignoredResourceGroups": ["x.io"] })),
+        &gpu,
+        "a1",
+    );
 }
 
 #[test]
@@ -71,7 +97,10 @@ fn an_error_names_the_field() {
         without("multiPoint", "DefaultBinder"),
         "plugins.multiPoint.disabled[0].name: this plugin cannot be disabled",
     );
-    refused(arguments("ImageLocality", json!({})), "pluginConfig[0].args: this plugin has no arguments");
+    refused(
+        arguments("ImageLocality", json!({})),
+        "pluginConfig[0].args: this plugin has no arguments",
+    );
     refused(
         arguments("PodTopologySpread", json!({ "defaultConstraints": [{}] })),
         "pluginConfig[0].args.defaultingType: must be List",

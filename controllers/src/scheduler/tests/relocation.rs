@@ -7,8 +7,13 @@ use crate::scheduler::relocation::PodRelocation;
 fn fitting(spec: &Value, pods: &str) -> String {
     let mut nodes = vec!["a1", "a2", "b1"];
     let mut snapshot = SchedulerSnapshot::default();
-    nodes.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
-    let mut relocation = PodRelocation { pods: Vec::new(), arriving: Vec::new() };
+    nodes
+        .iter()
+        .for_each(|name| snapshot.put_node(node(name, json!({}))));
+    let mut relocation = PodRelocation {
+        pods: Vec::new(),
+        arriving: Vec::new(),
+    };
     for (number, word) in pods.split(' ').enumerate() {
         let (from, to) = word.split_once('>').unwrap_or((word, ""));
         let mut spec = spec.clone();

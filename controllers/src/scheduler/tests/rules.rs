@@ -17,10 +17,18 @@ fn a_toleration_must_match_the_taint_or_the_cordon() {
     for (node, toleration, expected) in [
         (&tainted, json!({ "key": "k", "value": "v" }), true),
         (&tainted, json!({ "key": "k", "value": "w" }), false),
-        (&tainted, json!({ "key": "k", "value": "v", "effect": "NoSchedule" }), false),
+        (
+            &tainted,
+            json!({ "key": "k", "value": "v", "effect": "NoSchedule" }),
+            false,
+        ),
         (&tainted, json!({ "operator": "Exists" }), true),
         (&cordoned, json!({ "key": "k", "operator": "Exists" }), false),
-        (&cordoned, json!({ "key": "node.kubernetes.io/unschedulable", "operator": "Exists" }), true),
+        (
+            &cordoned,
+            json!({ "key": "node.kubernetes.io/unschedulable", "operator": "Exists" }),
+            true,
+        ),
     ] {
         assert_eq!(
             fits(node.clone(), json!({}), json!({ "tolerations": [toleration] })),
@@ -35,7 +43,10 @@ fn a_sidecar_keeps_its_host_port_and_an_init_container_does_not() {
     let container = |policy: &str| json!({ "restartPolicy": policy, "ports": [{ "hostPort": 80 }] });
     for (policy, expected) in [("Always", false), ("", true)] {
         let other = json!({ "initContainers": [container(policy)] });
-        assert_eq!(fits(json!({}), other, json!({ "containers": [container("")] })), expected);
+        assert_eq!(
+            fits(json!({}), other, json!({ "containers": [container("")] })),
+            expected
+        );
     }
 }
 
@@ -55,18 +66,33 @@ fn the_policies_and_the_selector_decide_what_a_spread_counts() {
         (json!({}), &in_a, json!({}), true),
         (json!({ "nodeAffinityPolicy": "Ignore" }), &in_a, json!({}), false),
         (json!({ "minDomains": 2 }), &in_a, json!({}), false),
-        (json!({ "labelSelector": { "matchLabels": { "app": "x" } } }), &plain, json!({}), true),
+        (
+            json!({ "labelSelector": { "matchLabels": { "app": "x" } } }),
+            &plain,
+            json!({}),
+            true,
+        ),
         (json!({ "labelSelector": {} }), &plain, json!({}), true),
         (json!({}), &plain, json!({ "namespace": "far" }), true),
-        (json!({}), &plain, json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" }), true),
+        (
+            json!({}),
+            &plain,
+            json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" }),
+            true,
+        ),
     ] {
         let mut snapshot = SchedulerSnapshot::default();
         snapshot.put_node(node("a1", json!({})));
-        snapshot
-            .put_node(node("b1", json!({ "spec": { "taints": [{ "key": "k", "effect": "NoSchedule" }] } })));
+        snapshot.put_node(node(
+            "b1",
+            json!({ "spec": { "taints": [{ "key": "k", "effect": "NoSchedule" }] } }),
+        ));
         let mut metadata = json!({ "uid": "w1", "namespace": "a", "labels": { "app": "w" } });
         merge(&mut metadata, other);
-        snapshot.place(json_tree::from_value(json!({ "metadata": metadata })).unwrap(), "a1");
+        snapshot.place(
+            json_tree::from_value(json!({ "metadata": metadata })).unwrap(),
+            "a1",
+        );
         let mut constraint =
             json!({ "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule" });
         merge(&mut constraint, change);
@@ -74,7 +100,11 @@ fn the_policies_and_the_selector_decide_what_a_spread_counts() {
             constraint["labelSelector"] = json!({ "matchLabels": { "app": "w" } });
         }
         let spec = json!({ "nodeSelector": selector, "topologySpreadConstraints": [constraint] });
-        assert_eq!(result(&pod("w2", spec.clone()), &snapshot) == "a1", expected, "{spec} {metadata}");
+        assert_eq!(
+            result(&pod("w2", spec.clone()), &snapshot) == "a1",
+            expected,
+            "{spec} {metadata}"
+        );
     }
 }
 
@@ -97,7 +127,9 @@ fn of_equal_victims_the_one_that_started_last_or_not_at_all_is_evicted() {
 #[test]
 fn a_pod_evicts_no_others_while_its_victim_ends() {
     let mut snapshot = SchedulerSnapshot::default();
-    ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+    ["a1", "b1"]
+        .into_iter()
+        .for_each(|name| snapshot.put_node(node(name, json!({}))));
     let mut victim = Pod::clone(&ranked("x", 0, 4));
     victim.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
     let condition =
@@ -120,7 +152,11 @@ fn a_node_that_declares_features_must_declare_those_of_the_pod() {
         json!({ "initContainers": [{ "restartPolicyRules": [{ "action": "RestartAllContainers" }] }] });
     for (declared, spec, expected) in [
         (json!(["Other"]), &restarting, false),
-        (json!(["Other", "RestartAllContainersOnContainerExits"]), &restarting, true),
+        (
+            json!(["Other", "RestartAllContainersOnContainerExits"]),
+            &restarting,
+            true,
+        ),
         (json!([]), &restarting, true),
         (json!(["Other"]), &json!({}), true),
     ] {
@@ -166,7 +202,11 @@ fn one_pod_must_match_all_terms_of_an_affinity() {
             |(app, key)| json!({ "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key }),
         );
         let spec = json!({ "affinity": { "podAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } });
-        assert_eq!(result(&pod("w", spec.clone()), &snapshot) == "a1", expected, "{spec}");
+        assert_eq!(
+            result(&pod("w", spec.clone()), &snapshot) == "a1",
+            expected,
+            "{spec}"
+        );
     }
 }
 
@@ -180,7 +220,9 @@ fn a_budget_protects_neither_all_pods_nor_a_disrupted_one() {
         (&json!({}), json!({}), "far", "a1: -x"),
     ] {
         let mut snapshot = SchedulerSnapshot::default();
-        ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+        ["a1", "b1"]
+            .into_iter()
+            .for_each(|name| snapshot.put_node(node(name, json!({}))));
         let mut important = Pod::clone(&ranked("y", 1, 4));
         important.metadata.namespace = other.to_owned();
         snapshot.place(ranked("x", 0, 4), "a1");

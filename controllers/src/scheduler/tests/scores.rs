@@ -4,7 +4,9 @@ use super::*;
 
 fn cluster(placed: &[(Arc<Pod>, &str)]) -> SchedulerSnapshot {
     let mut snapshot = SchedulerSnapshot::default();
-    ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+    ["a1", "b1"]
+        .into_iter()
+        .for_each(|name| snapshot.put_node(node(name, json!({}))));
     for (pod, node) in placed {
         snapshot.place(Arc::clone(pod), node);
     }
@@ -12,7 +14,12 @@ fn cluster(placed: &[(Arc<Pod>, &str)]) -> SchedulerSnapshot {
 }
 
 fn scores(profile: SchedulerProfile, spec: Value, snapshot: &SchedulerSnapshot) -> Vec<i64> {
-    scores_with(&mut EquivalenceCache::default(), &Arc::new(profile), &pod("w", spec), snapshot)
+    scores_with(
+        &mut EquivalenceCache::default(),
+        &Arc::new(profile),
+        &pod("w", spec),
+        snapshot,
+    )
 }
 
 fn asking(requests: Value) -> Value {
@@ -22,9 +29,15 @@ fn asking(requests: Value) -> Value {
 #[test]
 fn a_missing_request_counts_with_a_default_and_zero_does_not() {
     let snapshot = cluster(&[(pod("x", json!({})), "a1")]);
-    assert_eq!(scores(only(SchedulerPlugin::NodeResourcesFit), json!({}), &snapshot), [95, 97]);
+    assert_eq!(
+        scores(only(SchedulerPlugin::NodeResourcesFit), json!({}), &snapshot),
+        [95, 97]
+    );
     let nothing = asking(json!({ "cpu": "0", "memory": "0" }));
-    assert_eq!(scores(only(SchedulerPlugin::NodeResourcesFit), nothing, &snapshot), [97, 100]);
+    assert_eq!(
+        scores(only(SchedulerPlugin::NodeResourcesFit), nothing, &snapshot),
+        [97, 100]
+    );
 }
 
 #[test]
@@ -34,39 +47,58 @@ fn a_ratio_leaves_out_scores_of_zero_and_is_rounded() {
         is_ratio,
         ..only(SchedulerPlugin::NodeResourcesFit)
     };
-    for (memory, is_ratio, expected) in
-        [("0", true, 25), ("0", false, 12), ("4Gi", true, 38), ("4Gi", false, 37)]
-    {
+    for (memory, is_ratio, expected) in [
+        ("0", true, 25),
+        ("0", false, 12),
+        ("4Gi", true, 38),
+        ("4Gi", false, 37),
+    ] {
         let spec = asking(json!({ "cpu": "1", "memory": memory }));
-        assert_eq!(scores(profile(is_ratio), spec, &cluster(&[])), [expected; 2], "{memory} {is_ratio}");
+        assert_eq!(
+            scores(profile(is_ratio), spec, &cluster(&[])),
+            [expected; 2],
+            "{memory} {is_ratio}"
+        );
     }
 }
 
 #[test]
 fn huge_pages_count_only_for_a_pod_that_requests_them() {
     let mut snapshot = cluster(&[]);
-    snapshot.put_node(node("a1", json!({ "status": { "allocatable": { "hugepages-2Mi": "4Mi" } } })));
+    snapshot.put_node(node(
+        "a1",
+        json!({ "status": { "allocatable": { "hugepages-2Mi": "4Mi" } } }),
+    ));
     let profile = || SchedulerProfile {
         scored: vec![("hugepages-2Mi".to_owned(), 1)],
         ..only(SchedulerPlugin::NodeResourcesFit)
     };
     assert_eq!(scores(profile(), json!({}), &snapshot), [0, 0]);
-    assert_eq!(scores(profile(), asking(json!({ "hugepages-2Mi": "2Mi" })), &snapshot), [50, 0]);
+    assert_eq!(
+        scores(profile(), asking(json!({ "hugepages-2Mi": "2Mi" })), &snapshot),
+        [50, 0]
+    );
 }
 
 #[test]
 fn a_pod_that_evens_out_a_node_scores_higher_there() {
     let snapshot = cluster(&[(pod("x", cpu("2")), "a1")]);
     let balance = || only(SchedulerPlugin::NodeResourcesBalancedAllocation);
-    assert_eq!(scores(balance(), asking(json!({ "memory": "4Gi" })), &snapshot), [87, 62]);
+    assert_eq!(
+        scores(balance(), asking(json!({ "memory": "4Gi" })), &snapshot),
+        [87, 62]
+    );
     assert_eq!(scores(balance(), json!({}), &snapshot), [0, 0]);
 }
 
 #[test]
 fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
     let with_image = json!({ "status": { "images": [{ "names": ["web:latest"], "sizeBytes": 500 << 20 }] } });
-    let (mut snapshot, mut memo, profile) =
-        (cluster(&[]), EquivalenceCache::default(), Arc::new(only(SchedulerPlugin::ImageLocality)));
+    let (mut snapshot, mut memo, profile) = (
+        cluster(&[]),
+        EquivalenceCache::default(),
+        Arc::new(only(SchedulerPlugin::ImageLocality)),
+    );
     snapshot.put_node(node("a1", with_image.clone()));
     let other = |volumes: Value| json!({ "containers": [{ "image": "web:2" }], "volumes": volumes });
     for (spec, expected) in [
@@ -74,10 +106,16 @@ fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
         (other(json!([])), [0, 0]),
         (other(json!([{ "image": { "reference": "web" } }])), [23, 0]),
     ] {
-        assert_eq!(scores_with(&mut memo, &profile, &pod("w", spec), &snapshot), expected);
+        assert_eq!(
+            scores_with(&mut memo, &profile, &pod("w", spec), &snapshot),
+            expected
+        );
     }
     snapshot.put_node(node("b1", with_image));
-    assert_eq!(scores(only(SchedulerPlugin::ImageLocality), json!({}), &snapshot), [48, 48]);
+    assert_eq!(
+        scores(only(SchedulerPlugin::ImageLocality), json!({}), &snapshot),
+        [48, 48]
+    );
 }
 
 #[test]
@@ -112,5 +150,8 @@ fn a_node_without_a_label_of_a_soft_spread_is_no_domain_and_gets_no_points() {
         json!({ "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector })
     });
     let spec = json!({ "topologySpreadConstraints": constraints });
-    assert_eq!(scores(only(SchedulerPlugin::PodTopologySpread), spec, &snapshot), [83, 100, 0]);
+    assert_eq!(
+        scores(only(SchedulerPlugin::PodTopologySpread), spec, &snapshot),
+        [83, 100, 0]
+    );
 }

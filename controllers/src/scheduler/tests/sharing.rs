@@ -12,7 +12,10 @@ fn of_class(class: usize, number: usize) -> Arc<Pod> {
     let required = |kind: &str, term| json!({ "affinity": { kind: { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } });
     let spread = |app, action: &str| {
         let mut constraint = term(app, "zone");
-        merge(&mut constraint, json!({ "maxSkew": 1, "whenUnsatisfiable": action }));
+        merge(
+            &mut constraint,
+            json!({ "maxSkew": 1, "whenUnsatisfiable": action }),
+        );
         json!({ "topologySpreadConstraints": [constraint] })
     };
     let liked = json!([{ "weight": 50, "podAffinityTerm": term("0", "zone") }]);
@@ -70,31 +73,53 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
     for number in 0..1000 {
         snapshot.put_node(node(&format!("{number:03}"), json!({})));
     }
-    let names: Vec<&str> = snapshot.scattered(7).map(|(node, _)| node.metadata.name.as_str()).collect();
+    let names: Vec<&str> = snapshot
+        .scattered(7)
+        .map(|(node, _)| node.metadata.name.as_str())
+        .collect();
     let distinct = |names: &[&str], digits: usize| {
-        names.iter().map(|name| &name[..digits]).collect::<std::collections::BTreeSet<_>>().len()
+        names
+            .iter()
+            .map(|name| &name[..digits])
+            .collect::<std::collections::BTreeSet<_>>()
+            .len()
     };
     assert_eq!((distinct(&names[..30], 1), distinct(&names, 3)), (10, 1000));
     assert_eq!(
-        result(&pod("w", json!({ "nodeSelector": { "kubernetes.io/hostname": "999" } })), &snapshot),
+        result(
+            &pod(
+                "w",
+                json!({ "nodeSelector": { "kubernetes.io/hostname": "999" } })
+            ),
+            &snapshot
+        ),
         "999"
     );
 }
 
 #[test]
 fn the_endpoints_of_a_service_are_spread() {
-    let (mut snapshot, mut memo, profile) =
-        (SchedulerSnapshot::default(), EquivalenceCache::default(), Arc::default());
+    let (mut snapshot, mut memo, profile) = (
+        SchedulerSnapshot::default(),
+        EquivalenceCache::default(),
+        Arc::default(),
+    );
     for (name, other) in [("a1", "w1"), ("a2", "x1")] {
         snapshot.put_node(node(name, json!({})));
         snapshot.place(pod(other, json!({})), name);
     }
-    assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a1");
+    assert_eq!(
+        result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
+        "a1"
+    );
     snapshot.set_service(
         controller_runtime::ObjectKey::new("a", "w"),
         [("app".to_owned(), "w".to_owned())].into(),
     );
-    assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a2");
+    assert_eq!(
+        result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
+        "a2"
+    );
 }
 
 #[test]
@@ -117,11 +142,17 @@ fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
         let pod = avoiding("w2", selector);
         let rules = crate::scheduler::rules::AffinityRules::of(&pod).unwrap();
         String::from_iter(
-            snapshot.related(&pod, rules.terms()).map(|(placed, _)| placed.pod.metadata.name.as_str()),
+            snapshot
+                .related(&pod, rules.terms())
+                .map(|(placed, _)| placed.pod.metadata.name.as_str()),
         )
     };
     assert_eq!(
-        [read(&snapshot, is("b")), read(&snapshot, with("In")), read(&snapshot, json!(null))],
+        [
+            read(&snapshot, is("b")),
+            read(&snapshot, with("In")),
+            read(&snapshot, json!(null))
+        ],
         ["bw", "bcw", "w"]
     );
     assert_eq!(read(&snapshot, with("NotIn")).len(), 26);

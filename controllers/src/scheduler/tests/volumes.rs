@@ -21,7 +21,10 @@ fn cluster(class: Value) -> SchedulerSnapshot {
         snapshot.put_node(node(name, json!({ "metadata": { "labels": labels } })));
     }
     let late = json!({ "metadata": { "name": "s" }, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer" });
-    snapshot.storage.classes.insert(ObjectKey::new("", "s"), object(late, class));
+    snapshot
+        .storage
+        .classes
+        .insert(ObjectKey::new("", "s"), object(late, class));
     snapshot
 }
 
@@ -31,7 +34,10 @@ fn add_volume(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
         "spec": { "storageClassName": "s", "capacity": { "storage": "1Gi" }, "csi": { "driver": "d", "volumeHandle": name } },
         "status": { "phase": "Available" },
     });
-    snapshot.storage.volumes.insert(ObjectKey::new("", name), object(volume, change));
+    snapshot
+        .storage
+        .volumes
+        .insert(ObjectKey::new("", name), object(volume, change));
 }
 
 fn add_claim(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
@@ -39,7 +45,10 @@ fn add_claim(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
         "metadata": { "name": name, "namespace": "a", "uid": name },
         "spec": { "storageClassName": "s", "resources": { "requests": { "storage": "1Gi" } } },
     });
-    snapshot.storage.claims.insert(ObjectKey::new("a", name), object(claim, change));
+    snapshot
+        .storage
+        .claims
+        .insert(ObjectKey::new("a", name), object(claim, change));
 }
 
 fn bound_to(volume: &str) -> Value {
@@ -47,8 +56,10 @@ fn bound_to(volume: &str) -> Value {
 }
 
 fn using(name: &str, claims: &[&str]) -> Arc<Pod> {
-    let volumes: Vec<Value> =
-        claims.iter().map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } })).collect();
+    let volumes: Vec<Value> = claims
+        .iter()
+        .map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } }))
+        .collect();
     pod(name, json!({ "volumes": volumes }))
 }
 
@@ -71,7 +82,10 @@ fn a_bound_volume_allows_the_nodes_of_its_affinity_and_its_zones() {
         (on_b1(), "b1"),
         (labeled("topology.kubernetes.io/zone", "c__b"), "b1"),
         (labeled("failure-domain.beta.kubernetes.io/zone", "b"), "b1"),
-        (labeled("topology.kubernetes.io/region", "r"), "2 node(s) had no available volume zone"),
+        (
+            labeled("topology.kubernetes.io/region", "r"),
+            "2 node(s) had no available volume zone",
+        ),
     ] {
         let mut snapshot = cluster(json!({}));
         add_volume(&mut snapshot, "v", volume);
@@ -84,9 +98,18 @@ fn a_bound_volume_allows_the_nodes_of_its_affinity_and_its_zones() {
 fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
     let mut snapshot = cluster(json!({}));
     for (claim, expected) in [
-        (bound_to("gone"), "2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
-        (json!({ "status": { "phase": "Lost" } }), "bound to non-existent persistentvolume"),
-        (json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }), "is being deleted"),
+        (
+            bound_to("gone"),
+            "2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
+        ),
+        (
+            json!({ "status": { "phase": "Lost" } }),
+            "bound to non-existent persistentvolume",
+        ),
+        (
+            json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+            "is being deleted",
+        ),
         (json!({ "spec": { "volumeName": "v" } }), "unbound immediate"),
     ] {
         add_claim(&mut snapshot, "c", claim);
@@ -101,10 +124,16 @@ fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
 #[test]
 fn each_claim_gets_one_volume_and_each_volume_one_claim() {
     let mut snapshot = cluster(json!({ "provisioner": "kubernetes.io/no-provisioner" }));
-    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    ["c", "d"]
+        .into_iter()
+        .for_each(|name| add_claim(&mut snapshot, name, json!({})));
     add_volume(&mut snapshot, "free", json!({}));
     expect(&snapshot, &using("w", &["c", "c"]), "a1");
-    expect(&snapshot, &using("w", &["c", "d"]), "2 node(s) didn't find available persistent volumes");
+    expect(
+        &snapshot,
+        &using("w", &["c", "d"]),
+        "2 node(s) didn't find available persistent volumes",
+    );
     let mut promised = on_b1();
     promised["spec"]["claimRef"] = json!({ "namespace": "a", "name": "c" });
     add_volume(&mut snapshot, "promised", promised);
@@ -115,26 +144,37 @@ fn each_claim_gets_one_volume_and_each_volume_one_claim() {
 fn a_new_volume_needs_an_allowed_topology_and_capacity() {
     let in_b = json!([{ "matchLabelExpressions": [{ "key": "zone", "values": ["b"] }] }]);
     let mut snapshot = cluster(json!({ "allowedTopologies": in_b }));
-    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    ["c", "d"]
+        .into_iter()
+        .for_each(|name| add_claim(&mut snapshot, name, json!({})));
     let both = using("w", &["c", "d"]);
     expect(&snapshot, &both, "b1");
     add_volume(&mut snapshot, "free", json!({}));
     let key = ObjectKey::new("", "d");
-    snapshot
-        .storage
-        .drivers
-        .insert(key.clone(), object(json!({ "spec": { "storageCapacity": true } }), json!({})));
+    snapshot.storage.drivers.insert(
+        key.clone(),
+        object(json!({ "spec": { "storageCapacity": true } }), json!({})),
+    );
     for (capacity, expected) in [
-        (json!({ "capacity": "1Mi" }), "1 node(s) did not have enough free storage"),
+        (
+            json!({ "capacity": "1Mi" }),
+            "1 node(s) did not have enough free storage",
+        ),
         (
             json!({ "capacity": "9Gi", "maximumVolumeSize": "1Mi" }),
             "1 node(s) did not have enough free storage",
         ),
-        (json!({ "capacity": "9Gi", "nodeTopology": null }), "1 node(s) did not have enough free storage"),
+        (
+            json!({ "capacity": "9Gi", "nodeTopology": null }),
+            "1 node(s) did not have enough free storage",
+        ),
         (json!({ "capacity": "9Gi" }), "b1"),
     ] {
         let everywhere = json!({ "storageClassName": "s", "nodeTopology": {} });
-        snapshot.storage.capacities.insert(key.clone(), object(everywhere, capacity));
+        snapshot
+            .storage
+            .capacities
+            .insert(key.clone(), object(everywhere, capacity));
         expect(&snapshot, &both, expected);
     }
 }
@@ -144,7 +184,9 @@ fn only_further_volumes_count_against_the_limit_of_a_driver() {
     let mut snapshot = cluster(json!({}));
     snapshot.remove_node("b1");
     let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
-    snapshot.storage.set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+    snapshot
+        .storage
+        .set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
     for name in ["c", "d"] {
         add_volume(&mut snapshot, name, json!({ "status": { "phase": "Bound" } }));
         add_claim(&mut snapshot, name, bound_to(name));
@@ -152,7 +194,11 @@ fn only_further_volumes_count_against_the_limit_of_a_driver() {
     add_claim(&mut snapshot, "new", json!({}));
     snapshot.place(using("x", &["c", "d"]), "a1");
     expect(&snapshot, &using("w", &["c"]), "a1");
-    expect(&snapshot, &using("w", &["new"]), "1 node(s) exceed max volume count");
+    expect(
+        &snapshot,
+        &using("w", &["new"]),
+        "1 node(s) exceed max volume count",
+    );
 }
 
 #[test]
@@ -187,7 +233,11 @@ fn only_readers_share_a_disk_on_a_node() {
         let mut snapshot = cluster(json!({}));
         snapshot.remove_node("b1");
         snapshot.place(pod("x", json!({ "volumes": [first] })), "a1");
-        let expected = if conflicts { "1 node(s) had no available disk" } else { "a1" };
+        let expected = if conflicts {
+            "1 node(s) had no available disk"
+        } else {
+            "a1"
+        };
         expect(&snapshot, &pod("w", json!({ "volumes": [second] })), expected);
     }
 }
@@ -214,9 +264,15 @@ fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
         "large",
         json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } }),
     );
-    ["small", "other"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    ["small", "other"]
+        .into_iter()
+        .for_each(|name| add_claim(&mut snapshot, name, json!({})));
     for (name, size) in [("two", "2Gi"), ("three", "3Gi")] {
-        add_volume(&mut snapshot, name, json!({ "spec": { "capacity": { "storage": size } } }));
+        add_volume(
+            &mut snapshot,
+            name,
+            json!({ "spec": { "capacity": { "storage": size } } }),
+        );
     }
     let both = using("w", &["large", "small"]);
     let decision = schedule(
@@ -226,14 +282,22 @@ fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
         None,
         0,
     );
-    let ScheduleResult::Node(assignment) = decision else { panic!("{decision:?}") };
-    let pairs = assignment
-        .volumes
-        .iter()
-        .map(|one| (one.claim.metadata.name.as_str(), one.volume.as_ref().unwrap().metadata.name.as_str()));
+    let ScheduleResult::Node(assignment) = decision else {
+        panic!("{decision:?}")
+    };
+    let pairs = assignment.volumes.iter().map(|one| {
+        (
+            one.claim.metadata.name.as_str(),
+            one.volume.as_ref().unwrap().metadata.name.as_str(),
+        )
+    });
     assert_eq!(pairs.collect::<Vec<_>>(), [("small", "two"), ("large", "three")]);
     snapshot.storage.reserve(&assignment.volumes);
-    expect(&snapshot, &using("x", &["other"]), "2 node(s) didn't find available persistent volumes");
+    expect(
+        &snapshot,
+        &using("x", &["other"]),
+        "2 node(s) didn't find available persistent volumes",
+    );
     snapshot.storage.release(&assignment.volumes);
     expect(&snapshot, &using("x", &["other"]), "a1");
 }
@@ -243,12 +307,18 @@ fn a_claim_whose_volume_is_not_known_counts_for_the_driver_of_its_class() {
     let mut snapshot = cluster(json!({}));
     snapshot.remove_node("b1");
     let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
-    snapshot.storage.set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+    snapshot
+        .storage
+        .set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
     add_claim(&mut snapshot, "c", bound_to("unknown"));
     add_claim(&mut snapshot, "new", json!({}));
     expect(&snapshot, &using("w", &["new"]), "a1");
     snapshot.place(using("x", &["c"]), "a1");
-    expect(&snapshot, &using("w", &["new"]), "1 node(s) exceed max volume count");
+    expect(
+        &snapshot,
+        &using("w", &["new"]),
+        "1 node(s) exceed max volume count",
+    );
 }
 
 /// A node with room for this many gibibytes of built-in volumes.
@@ -273,7 +343,10 @@ fn built_in() -> SchedulerSnapshot {
 
 fn provide(snapshot: &mut SchedulerSnapshot, claim: &str, host: &str, change: Value) {
     let claim = &snapshot.storage.claims[&ObjectKey::new("a", claim)].tree;
-    let volume = object(provisioning::volume(claim, &json!({}), host, Some(datasets::FIRST)), change);
+    let volume = object(
+        provisioning::volume(claim, &json!({}), host, Some(datasets::FIRST)),
+        change,
+    );
     snapshot.storage.volumes.insert(volume.metadata.key(), volume);
 }
 
@@ -281,12 +354,18 @@ fn provide(snapshot: &mut SchedulerSnapshot, claim: &str, host: &str, change: Va
 fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
     let mut snapshot = built_in();
     let large = json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } });
-    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, large.clone()));
+    ["c", "d"]
+        .into_iter()
+        .for_each(|name| add_claim(&mut snapshot, name, large.clone()));
     let (first, second) = (using("w", &["c"]), using("x", &["d"]));
     let check = |snapshot: &SchedulerSnapshot| {
         assert_eq!(result(&first, snapshot), "a1");
         expect(snapshot, &second, "2 node(s) did not have enough free storage");
-        expect(snapshot, &second, "The new volumes need 2Gi, and the most room is 1Gi, on b1");
+        expect(
+            snapshot,
+            &second,
+            "The new volumes need 2Gi, and the most room is 1Gi, on b1",
+        );
     };
     let decision = schedule(
         &first,
@@ -295,7 +374,9 @@ fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
         None,
         0,
     );
-    let ScheduleResult::Node(assignment) = decision else { panic!("{decision:?}") };
+    let ScheduleResult::Node(assignment) = decision else {
+        panic!("{decision:?}")
+    };
     snapshot.storage.reserve(&assignment.volumes);
     check(&snapshot);
     snapshot.storage.release(&assignment.volumes);
@@ -317,9 +398,22 @@ fn a_pod_waits_for_a_locked_volume_and_follows_it() {
         &pod,
         "1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were unschedulable.",
     );
-    expect(&snapshot, &pod, "cordoned node a1; uncordon it, or run: kontiki volume move --from-node a1");
-    provide(&mut snapshot, "old", "b1", json!({ "metadata": { "annotations": { LOCK: "ab12" } } }));
-    expect(&snapshot, &pod, "The operation ab12 has locked the volume of the claim old");
+    expect(
+        &snapshot,
+        &pod,
+        "cordoned node a1; uncordon it, or run: kontiki volume move --from-node a1",
+    );
+    provide(
+        &mut snapshot,
+        "old",
+        "b1",
+        json!({ "metadata": { "annotations": { LOCK: "ab12" } } }),
+    );
+    expect(
+        &snapshot,
+        &pod,
+        "The operation ab12 has locked the volume of the claim old",
+    );
     provide(&mut snapshot, "old", "b1", json!({}));
     assert_eq!(result(&pod, &snapshot), "b1");
 }
@@ -328,13 +422,21 @@ fn a_pod_waits_for_a_locked_volume_and_follows_it() {
 fn the_search_for_hundreds_of_volumes_has_a_limit() {
     let mut snapshot = cluster(json!({}));
     let names = Vec::from_iter((0..3000).map(|number| number.to_string()));
-    names.iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
-    names[..500].iter().for_each(|name| add_volume(&mut snapshot, name, json!({})));
+    names
+        .iter()
+        .for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    names[..500]
+        .iter()
+        .for_each(|name| add_volume(&mut snapshot, name, json!({})));
     // The first exceeds the limit before the volumes are searched, the second on a node.
     for (count, is_refused) in [(3000, true), (450, true), (30, false)] {
         let claims = Vec::from_iter(names[..count].iter().map(String::as_str));
         let result = result(&using("w", &claims), &snapshot);
-        assert_eq!(result.starts_with("the pod needs more than"), is_refused, "{count}: {result}");
+        assert_eq!(
+            result.starts_with("the pod needs more than"),
+            is_refused,
+            "{count}: {result}"
+        );
         assert_eq!(snapshot.node(&result).is_none(), is_refused, "{count}: {result}");
     }
 }
@@ -344,9 +446,15 @@ fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
     let mut snapshot = cluster(json!({}));
     add_claim(&mut snapshot, "c", json!({}));
     let pod = using("w", &["c"]);
-    for (is_required, expected) in [(false, "a1"), (true, "2 d CSI driver is not installed on the node")] {
+    for (is_required, expected) in [
+        (false, "a1"),
+        (true, "2 d CSI driver is not installed on the node"),
+    ] {
         let driver = json!({ "spec": { "preventPodSchedulingIfMissing": is_required } });
-        snapshot.storage.drivers.insert(ObjectKey::new("", "d"), object(driver, json!({})));
+        snapshot
+            .storage
+            .drivers
+            .insert(ObjectKey::new("", "d"), object(driver, json!({})));
         expect(&snapshot, &pod, expected);
     }
     for (node, driver) in [("a1", "other"), ("b1", "d")] {
@@ -360,8 +468,16 @@ fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
 fn without_and_with_scores(snapshot: &SchedulerSnapshot) -> [String; 2] {
     let pod = using("w", &["c"]);
     [kinds::FeatureGates::default(), kinds::FeatureGates::ALL].map(|gates| {
-        let profile = &crate::scheduler::SchedulerConfig::default().with_gates(gates).profiles[0];
-        match schedule(&pod, EquivalenceCache::default().class(&pod, profile, snapshot), snapshot, None, 0) {
+        let profile = &crate::scheduler::SchedulerConfig::default()
+            .with_gates(gates)
+            .profiles[0];
+        match schedule(
+            &pod,
+            EquivalenceCache::default().class(&pod, profile, snapshot),
+            snapshot,
+            None,
+            0,
+        ) {
             ScheduleResult::Node(assignment) => assignment.node,
             other => panic!("{other:?}"),
         }
@@ -376,7 +492,10 @@ fn the_node_with_the_most_free_storage_is_preferred_with_the_gate() {
     snapshot.storage.drivers.insert(ObjectKey::new("", "d"), driver);
     for (zone, free) in [("a", "2Gi"), ("b", "9Gi")] {
         let capacity = json!({ "storageClassName": "s", "capacity": free, "nodeTopology": { "matchLabels": { "zone": zone } } });
-        snapshot.storage.capacities.insert(ObjectKey::new("", zone), object(capacity, json!({})));
+        snapshot
+            .storage
+            .capacities
+            .insert(ObjectKey::new("", zone), object(capacity, json!({})));
     }
     assert_eq!(without_and_with_scores(&snapshot), ["a1", "b1"]);
 

@@ -25,7 +25,10 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
             due.add(node.metadata.key());
         }
     });
-    let reporter = SimulatedNodeController { client: starter.reader.clone(), nodes: nodes.clone() };
+    let reporter = SimulatedNodeController {
+        client: starter.reader.clone(),
+        nodes: nodes.clone(),
+    };
     starter.work(Arc::new(reporter), queue, WORKERS, vec![nodes.synced()]);
 }
 
@@ -49,7 +52,9 @@ impl Reconcile for SimulatedNodeController {
         } else {
             return Ok(Action::AwaitChange);
         };
-        self.client.patch(&resources::NODES, ("", &key.name, part), PatchKind::Merge, &patch).await?;
+        self.client
+            .patch(&resources::NODES, ("", &key.name, part), PatchKind::Merge, &patch)
+            .await?;
         Ok(Action::AwaitChange)
     }
 }

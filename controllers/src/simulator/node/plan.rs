@@ -38,15 +38,21 @@ pub(in crate::simulator) fn name(number: u32) -> String {
 pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Timestamp) -> Value {
     let ([.., high, low], name) = (number.to_be_bytes(), name(number));
     let of_family = |range: &IpNet| match range {
-        IpNet::V4(_) => {
-            (format!("100.{}.{low}.0/24", 64 + high), format!("198.18.{}.{}", number / 250, number % 250 + 1))
-        }
-        IpNet::V6(_) => {
-            (format!("fd00:100:64:{:x}::/64", number + 1), format!("fd00:198:18::{:x}", number + 1))
-        }
+        IpNet::V4(_) => (
+            format!("100.{}.{low}.0/24", 64 + high),
+            format!("198.18.{}.{}", number / 250, number % 250 + 1),
+        ),
+        IpNet::V6(_) => (
+            format!("fd00:100:64:{:x}::/64", number + 1),
+            format!("fd00:198:18::{:x}", number + 1),
+        ),
     };
     let (ranges, own): (Vec<String>, Vec<String>) = cluster.iter().map(of_family).unzip();
-    let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let arch = if cfg!(target_arch = "aarch64") {
+        "arm64"
+    } else {
+        "amd64"
+    };
     let labels = json!({
         LABEL: GENERATED, HOSTNAME: name, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
         "topology.kubernetes.io/region": "simulated", "topology.kubernetes.io/zone": format!("zone-{}", number % ZONES),
@@ -64,15 +70,24 @@ pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Times
 
 /// The ranges for the pods of a node.
 pub(in crate::simulator) fn ranges(node: &Value) -> Vec<IpNet> {
-    strings_at(node, "spec.podCIDRs").into_iter().filter_map(values::cidr::parse_sloppy).collect()
+    strings_at(node, "spec.podCIDRs")
+        .into_iter()
+        .filter_map(values::cidr::parse_sloppy)
+        .collect()
 }
 
 /// The first internal address of each family.
 pub(in crate::simulator) fn own_addresses(node: &Value) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    for one in list_at(node, "status.addresses").iter().filter(|one| one["type"] == "InternalIP") {
+    for one in list_at(node, "status.addresses")
+        .iter()
+        .filter(|one| one["type"] == "InternalIP")
+    {
         let address = str_at(one, "address");
-        if found.iter().all(|known| known.contains(':') != address.contains(':')) {
+        if found
+            .iter()
+            .all(|known| known.contains(':') != address.contains(':'))
+        {
             found.push(address.to_owned());
         }
     }
@@ -92,7 +107,10 @@ pub(in crate::simulator) fn status(node: &Value, now: Timestamp) -> Option<Value
     }
     let ranges = ranges(node);
     if own_addresses(node).is_empty() && !ranges.is_empty() {
-        let own = ranges.iter().map(|range| addresses::nth(*range, 1).to_string()).collect();
+        let own = ranges
+            .iter()
+            .map(|range| addresses::nth(*range, 1).to_string())
+            .collect();
         status["addresses"] = listed(str_at(node, "metadata.name"), own);
     }
     if str_at(old, "nodeInfo.kubeletVersion").is_empty() {
@@ -109,16 +127,26 @@ pub(in crate::simulator) fn status(node: &Value, now: Timestamp) -> Option<Value
 }
 
 fn listed(name: &str, own: Vec<String>) -> Value {
-    let internal = own.into_iter().map(|address| json!({"type": "InternalIP", "address": address}));
-    internal.chain([json!({"type": "Hostname", "address": name})]).collect()
+    let internal = own
+        .into_iter()
+        .map(|address| json!({"type": "InternalIP", "address": address}));
+    internal
+        .chain([json!({"type": "Hostname", "address": name})])
+        .collect()
 }
 
 fn conditions(node: &Value, now: &str) -> Vec<Value> {
     let is_held = annotation(node, BEHAVIOUR) == Some("unready");
-    let ready = if is_held { ("Ready", "False", HELD) } else { ("Ready", "True", "KubeletReady") };
+    let ready = if is_held {
+        ("Ready", "False", HELD)
+    } else {
+        ("Ready", "True", "KubeletReady")
+    };
     let mut conditions = list_at(node, "status.conditions").to_vec();
-    for (kind, status, reason) in
-        PRESSURES.map(|(kind, reason)| (kind, "False", reason)).into_iter().chain([ready])
+    for (kind, status, reason) in PRESSURES
+        .map(|(kind, reason)| (kind, "False", reason))
+        .into_iter()
+        .chain([ready])
     {
         let new = json!({
             "type": kind, "status": status, "reason": reason, "message": "the node is simulated",
@@ -147,9 +175,15 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for number in 0..crate::simulator::NODES_MAX {
             let node = generated(number, &cluster, Timestamp::UNIX_EPOCH);
-            let all =
-                ranges(&node).iter().map(IpNet::to_string).chain(own_addresses(&node)).collect::<Vec<_>>();
-            assert!(all.len() == 4 && all.into_iter().all(|one| seen.insert(one)), "{node}");
+            let all = ranges(&node)
+                .iter()
+                .map(IpNet::to_string)
+                .chain(own_addresses(&node))
+                .collect::<Vec<_>>();
+            assert!(
+                all.len() == 4 && all.into_iter().all(|one| seen.insert(one)),
+                "{node}"
+            );
             assert!(number > 0 || status(&node, Timestamp::MAX).is_none());
         }
     }

@@ -43,16 +43,28 @@ pub(super) fn statuses(pod: &Pod, course: &ContainerPhase, now: &str) -> Value {
     for (specs, list, role) in [
         ("initContainers", "initContainerStatuses", ContainerRole::Init),
         ("containers", "containerStatuses", ContainerRole::Main),
-        ("ephemeralContainers", "ephemeralContainerStatuses", ContainerRole::Ephemeral),
+        (
+            "ephemeralContainers",
+            "ephemeralContainerStatuses",
+            ContainerRole::Ephemeral,
+        ),
     ] {
         let of = |spec: &Value| {
-            let old = list_at(&pod.status, list).iter().find(|old| old["name"] == spec["name"]);
+            let old = list_at(&pod.status, list)
+                .iter()
+                .find(|old| old["name"] == spec["name"]);
             let role = if role == ContainerRole::Init && spec["restartPolicy"] == "Always" {
                 ContainerRole::Sidecar
             } else {
                 role
             };
-            let container = SimulatedContainer { pod, spec, old: old.unwrap_or(&Value::Null), role, now };
+            let container = SimulatedContainer {
+                pod,
+                spec,
+                old: old.unwrap_or(&Value::Null),
+                role,
+                now,
+            };
             container.status(course)
         };
         if let specs @ [_, ..] = list_at(&pod.spec, specs) {
@@ -82,8 +94,10 @@ impl SimulatedContainer<'_> {
             (ContainerRole::Sidecar, _) => ContainerPhase::Ready,
             (ContainerRole::Ephemeral, _) => ContainerPhase::Unready,
         };
-        let (image, runs) =
-            (str_at(self.spec, "image"), matches!(course, ContainerPhase::Ready | ContainerPhase::Unready));
+        let (image, runs) = (
+            str_at(self.spec, "image"),
+            matches!(course, ContainerPhase::Ready | ContainerPhase::Unready),
+        );
         let is_replaced = runs && self.is_replaced();
         let crashes = course == ContainerPhase::Crashing
             && str_at(self.old, "state.waiting.reason") != "CrashLoopBackOff";
@@ -128,8 +142,12 @@ impl SimulatedContainer<'_> {
 
     /// Whether the container has ended and is not started again.
     fn is_finished(&self) -> bool {
-        let Some(code) = int_at(self.old, "state.terminated.exitCode") else { return false };
-        let policy = self.spec["restartPolicy"].as_str().unwrap_or(str_at(&self.pod.spec, "restartPolicy"));
+        let Some(code) = int_at(self.old, "state.terminated.exitCode") else {
+            return false;
+        };
+        let policy = self.spec["restartPolicy"]
+            .as_str()
+            .unwrap_or(str_at(&self.pod.spec, "restartPolicy"));
         self.role == ContainerRole::Ephemeral
             || policy == "Never"
             || (code == 0 && (self.role == ContainerRole::Init || policy == "OnFailure"))
@@ -152,7 +170,9 @@ impl SimulatedContainer<'_> {
     }
 
     fn started(&self) -> &str {
-        at(self.old, "state.running.startedAt").and_then(Value::as_str).unwrap_or(self.now)
+        at(self.old, "state.running.startedAt")
+            .and_then(Value::as_str)
+            .unwrap_or(self.now)
     }
 
     fn ended(&self, code: i64) -> Value {

@@ -33,7 +33,10 @@ struct SimulatedPodController {
 }
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
-    let (queue, pods) = (WorkQueue::with_retry_max(Duration::from_secs(5)), Cache::<Pod>::new());
+    let (queue, pods) = (
+        WorkQueue::with_retry_max(Duration::from_secs(5)),
+        Cache::<Pod>::new(),
+    );
     let due = queue.clone();
     pods.on_change(move |change| due.add(change.latest().metadata.key()));
     let (due, placed) = (queue.clone(), pods.clone());
@@ -44,7 +47,12 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
             pods.iter().for_each(|pod| due.add(pod.metadata.key()));
         }
     });
-    starter.follow(&pods, WatchSource::all(&resources::PODS).fields("spec.nodeName!=").with_managed_fields());
+    starter.follow(
+        &pods,
+        WatchSource::all(&resources::PODS)
+            .fields("spec.nodeName!=")
+            .with_managed_fields(),
+    );
     let ready = vec![nodes.synced(), pods.synced()];
     let runner = SimulatedPodController {
         client: starter.reader.clone(),
@@ -63,20 +71,32 @@ impl Reconcile for SimulatedPodController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let pod = self.pods.get(key);
         if pod.as_ref().is_none_or(|pod| !pod.addresses().is_empty()) {
-            self.addresses.lock().unwrap_or_else(PoisonError::into_inner).release(key);
+            self.addresses
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .release(key);
         }
-        let Some(pod) = pod else { return Ok(Action::AwaitChange) };
+        let Some(pod) = pod else {
+            return Ok(Action::AwaitChange);
+        };
         let node_key = ObjectKey::new("", pod.node());
         let node = self.nodes.get(&node_key);
         let is_orphan = node.is_none() && !self.nodes.is_unreadable(&node_key) && containers::has_run(&pod);
         if !is_orphan && node.as_ref().is_none_or(|node| !is_simulated(node)) {
             return Ok(Action::AwaitChange);
         }
-        let host = node.as_ref().map_or_else(Vec::new, |node| own_addresses(&node.tree));
+        let host = node
+            .as_ref()
+            .map_or_else(Vec::new, |node| own_addresses(&node.tree));
         let addresses = node.and_then(|node| self.addresses_of(&pod, &node, &host));
         let now = controller_runtime::clock::now();
-        let view =
-            SimulatedPodView { pod: &pod, host: &host, addresses: addresses.as_deref(), is_orphan, now };
+        let view = SimulatedPodView {
+            pod: &pod,
+            host: &host,
+            addresses: addresses.as_deref(),
+            is_orphan,
+            now,
+        };
         let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
         let written = match plan::plan(&view) {
             SimulatedPodAction::Wait(_) if addresses.is_none() && plan::wants_addresses(&pod) => {
@@ -90,14 +110,23 @@ impl Reconcile for SimulatedPodController {
                 let patch =
                     json!({"metadata": {"resourceVersion": pod.metadata.resource_version}, "status": status});
                 self.client
-                    .patch(&resources::PODS, (namespace, name, "status"), PatchKind::Merge, &patch)
+                    .patch(
+                        &resources::PODS,
+                        (namespace, name, "status"),
+                        PatchKind::Merge,
+                        &patch,
+                    )
                     .await
                     .map(drop)
             }
             SimulatedPodAction::Delete => {
-                let options =
-                    DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&pod.metadata.uid) };
-                self.client.delete(&resources::PODS, namespace, name, &options).await
+                let options = DeleteOptions {
+                    grace_period_seconds: Some(0),
+                    ..DeleteOptions::of(&pod.metadata.uid)
+                };
+                self.client
+                    .delete(&resources::PODS, namespace, name, &options)
+                    .await
             }
         };
         match written {

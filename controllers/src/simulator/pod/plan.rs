@@ -52,7 +52,11 @@ pub(super) fn plan(view: &SimulatedPodView<'_>) -> SimulatedPodAction {
         if !pod.is_terminal() && !pod.metadata.finalizers.is_empty() {
             return SimulatedPodAction::Report(status(view, &ContainerPhase::Ended(TERMINATED)));
         }
-        return if pod.is_removed { SimulatedPodAction::Wait(None) } else { SimulatedPodAction::Delete };
+        return if pod.is_removed {
+            SimulatedPodAction::Wait(None)
+        } else {
+            SimulatedPodAction::Delete
+        };
     }
     if !is_simulated(pod) {
         return SimulatedPodAction::Wait(None);
@@ -73,7 +77,11 @@ pub(super) fn plan(view: &SimulatedPodView<'_>) -> SimulatedPodAction {
     let status = status(view, &course);
     let mut fields = status.as_object().into_iter().flatten();
     let is_stored = fields.all(|(field, value)| same(Some(value), pod.status.get(field.as_str())));
-    if is_stored { SimulatedPodAction::Wait(deadline) } else { SimulatedPodAction::Report(status) }
+    if is_stored {
+        SimulatedPodAction::Wait(deadline)
+    } else {
+        SimulatedPodAction::Report(status)
+    }
 }
 
 /// Whether the simulator writes the status of a pod.
@@ -88,12 +96,26 @@ fn behaviour(pod: &Pod) -> &str {
 fn course(pod: &Pod) -> ContainerPhase {
     let has_started = str_at(&pod.status, "phase") == "Running";
     let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
-    let held = |why: String| if has_started { ContainerPhase::Unready } else { ContainerPhase::Waiting(why) };
+    let held = |why: String| {
+        if has_started {
+            ContainerPhase::Unready
+        } else {
+            ContainerPhase::Waiting(why)
+        }
+    };
     // A controller replaces a pod that has ended at once, so the annotation in its template would create pods without end.
     let is_restarted = pod.metadata.controller().is_some()
         && pod.spec["restartPolicy"] == "Always"
-        && list_at(&pod.status, "containerStatuses").iter().all(|one| at(one, "state.running").is_none());
-    let ended = |code| if is_restarted { ContainerPhase::Crashing } else { ContainerPhase::Ended(code) };
+        && list_at(&pod.status, "containerStatuses")
+            .iter()
+            .all(|one| at(one, "state.running").is_none());
+    let ended = |code| {
+        if is_restarted {
+            ContainerPhase::Crashing
+        } else {
+            ContainerPhase::Ended(code)
+        }
+    };
     match behaviour(pod) {
         "" if is_of_job && has_started => ContainerPhase::Ended(0),
         "" | "running" | "gated" => ContainerPhase::Ready,
@@ -102,7 +124,10 @@ fn course(pod: &Pod) -> ContainerPhase {
         "crashing" => ContainerPhase::Crashing,
         "succeeded" => ended(0),
         "failed" => ended(1),
-        other => match other.strip_prefix("failed=").and_then(|code| code.parse::<u8>().ok()) {
+        other => match other
+            .strip_prefix("failed=")
+            .and_then(|code| code.parse::<u8>().ok())
+        {
             Some(code @ 1..) => ended(code.into()),
             _ => held(format!(
                 "the annotation {BEHAVIOUR} has the unknown value {other:?}; there are {BEHAVIOURS}"
@@ -113,7 +138,12 @@ fn course(pod: &Pod) -> ContainerPhase {
 
 fn deadline(pod: &Pod) -> Option<Timestamp> {
     let started: Timestamp = str_at(&pod.status, "startTime").parse().ok()?;
-    started.checked_add(SignedDuration::from_secs(int_at(&pod.spec, "activeDeadlineSeconds")?)).ok()
+    started
+        .checked_add(SignedDuration::from_secs(int_at(
+            &pod.spec,
+            "activeDeadlineSeconds",
+        )?))
+        .ok()
 }
 
 /// The fields of the status that a node writes.
@@ -127,9 +157,14 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
         ContainerPhase::Ended(_) => "Failed",
     }
     .into();
-    status["startTime"] = at(&pod.status, "startTime").cloned().unwrap_or_else(|| now.as_str().into());
+    status["startTime"] = at(&pod.status, "startTime")
+        .cloned()
+        .unwrap_or_else(|| now.as_str().into());
     status["observedGeneration"] = json!(pod.metadata.generation);
-    for (field, addresses) in [("hostIP", view.host), ("podIP", view.addresses.unwrap_or_default())] {
+    for (field, addresses) in [
+        ("hostIP", view.host),
+        ("podIP", view.addresses.unwrap_or_default()),
+    ] {
         if let Some(first) = addresses.first() {
             status[field] = first.as_str().into();
             status[format!("{field}s").as_str()] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
@@ -146,30 +181,52 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
 /// All conditions. Those of other clients stay as they are.
 fn conditions(pod: &Pod, course: &ContainerPhase, status: &Value, now: &str) -> Vec<Value> {
     let mut all = list_at(&pod.status, "conditions").to_vec();
-    let gates: Vec<&str> =
-        list_at(&pod.spec, "readinessGates").iter().map(|gate| str_at(gate, "conditionType")).collect();
-    for gate in gates.iter().filter(|_| *course == ContainerPhase::Ready && behaviour(pod) != "gated") {
+    let gates: Vec<&str> = list_at(&pod.spec, "readinessGates")
+        .iter()
+        .map(|gate| str_at(gate, "conditionType"))
+        .collect();
+    for gate in gates
+        .iter()
+        .filter(|_| *course == ContainerPhase::Ready && behaviour(pod) != "gated")
+    {
         if all.iter().all(|condition| condition["type"] != *gate) {
             all.push(json!({"type": gate, "status": "True", "lastTransitionTime": now}));
         }
     }
-    let is_open = |gate: &&str| all.iter().any(|one| one["type"] == *gate && one["status"] == "True");
-    let is_ready =
-        list_at(status, "containerStatuses").iter().all(|one| one["ready"].as_bool() == Some(true));
+    let is_open = |gate: &&str| {
+        all.iter()
+            .any(|one| one["type"] == *gate && one["status"] == "True")
+    };
+    let is_ready = list_at(status, "containerStatuses")
+        .iter()
+        .all(|one| one["ready"].as_bool() == Some(true));
     let containers = match course {
         ContainerPhase::Ended(0) => Err("PodCompleted"),
         ContainerPhase::Ended(_) => Err("PodFailed"),
         _ if is_ready => Ok(()),
         _ => Err("ContainersNotReady"),
     };
-    let ready =
-        containers.and(if gates.iter().all(is_open) { Ok(()) } else { Err("ReadinessGatesNotReady") });
+    let ready = containers.and(if gates.iter().all(is_open) {
+        Ok(())
+    } else {
+        Err("ReadinessGatesNotReady")
+    });
     let is_waiting = matches!(course, ContainerPhase::Waiting(_));
     let has_sandbox = !is_waiting && !matches!(course, ContainerPhase::Ended(_));
     let is_initialized = !is_waiting || list_at(&pod.spec, "initContainers").is_empty();
     for (kind, verdict) in [
-        ("PodReadyToStartContainers", if has_sandbox { Ok(()) } else { Err("") }),
-        ("Initialized", if is_initialized { Ok(()) } else { Err("ContainersNotInitialized") }),
+        (
+            "PodReadyToStartContainers",
+            if has_sandbox { Ok(()) } else { Err("") },
+        ),
+        (
+            "Initialized",
+            if is_initialized {
+                Ok(())
+            } else {
+                Err("ContainersNotInitialized")
+            },
+        ),
         ("Ready", ready),
         ("ContainersReady", containers),
         ("PodScheduled", Ok(())),

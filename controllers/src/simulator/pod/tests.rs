@@ -30,7 +30,9 @@ fn settled(tree: &mut Value) -> String {
             }
             SimulatedPodAction::Delete => return "deleted".to_owned(),
             SimulatedPodAction::Wait(_) => {
-                let ready = list_at(tree, "status.conditions").iter().find(|one| one["type"] == "Ready");
+                let ready = list_at(tree, "status.conditions")
+                    .iter()
+                    .find(|one| one["type"] == "Ready");
                 let restarts = &tree["status"]["containerStatuses"][0]["restartCount"];
                 return format!(
                     "{} {} {restarts}",
@@ -72,7 +74,11 @@ fn the_annotation_decides_how_a_pod_settles() {
         let owner =
             json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true});
         owned["metadata"]["ownerReferences"] = json!([owner]);
-        assert_eq!([settled(&mut bare), settled(&mut owned)], [of_pod, of_job], "{behaviour}");
+        assert_eq!(
+            [settled(&mut bare), settled(&mut owned)],
+            [of_pod, of_job],
+            "{behaviour}"
+        );
     }
 }
 
@@ -98,9 +104,15 @@ fn a_running_pod_follows_its_changes() {
     let restarting = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     let unready = ("metadata.annotations", json!({BEHAVIOUR: "unready"}));
     for (changes, expected) in [
-        (vec![("spec.containers", json!([{"name": "app", "image": "b"}]))], "Running True 1"),
         (
-            vec![("spec.containers", json!([{"name": "app", "image": "a", "resources": resized}]))],
+            vec![("spec.containers", json!([{"name": "app", "image": "b"}]))],
+            "Running True 1",
+        ),
+        (
+            vec![(
+                "spec.containers",
+                json!([{"name": "app", "image": "a", "resources": resized}]),
+            )],
             "Running True 0",
         ),
         (
@@ -110,15 +122,26 @@ fn a_running_pod_follows_its_changes() {
             )],
             "Running True 1",
         ),
-        (vec![("status.conditions", json!([{"type": "gate", "status": "False"}]))], "Running False 0"),
+        (
+            vec![("status.conditions", json!([{"type": "gate", "status": "False"}]))],
+            "Running False 0",
+        ),
         (vec![("spec.activeDeadlineSeconds", json!(0))], "Failed False 0"),
         (vec![("metadata.deletionTimestamp", deleted)], "deleted"),
-        (vec![unready.clone(), ("metadata.managedFields", written("kubelet"))], "Running False 0"),
-        (vec![unready, ("metadata.managedFields", written("operator.test"))], "Running True 0"),
+        (
+            vec![unready.clone(), ("metadata.managedFields", written("kubelet"))],
+            "Running False 0",
+        ),
+        (
+            vec![unready, ("metadata.managedFields", written("operator.test"))],
+            "Running True 0",
+        ),
     ] {
         let mut tree = pod();
         settled(&mut tree);
-        changes.iter().for_each(|(path, value)| set(&mut tree, path, value.clone()));
+        changes
+            .iter()
+            .for_each(|(path, value)| set(&mut tree, path, value.clone()));
         assert_eq!(settled(&mut tree), expected, "{changes:?}");
     }
 }

@@ -14,7 +14,11 @@ const CLAIMS: &str = "resourceclaims";
 fn add_claim(api: &FakeApi, name: &str, mut result: Value) {
     (result["driver"], result["pool"], result["device"]) = (json!("x.io"), json!("p"), json!("d"));
     let status = json!({ "allocation": { "devices": { "results": [result] } } });
-    api.merge(CLAIMS, name, json!({ "metadata": { "namespace": "a" }, "status": status }));
+    api.merge(
+        CLAIMS,
+        name,
+        json!({ "metadata": { "namespace": "a" }, "status": status }),
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -33,16 +37,24 @@ async fn a_missing_template_does_not_delay_the_other_claims() {
     );
     let _leading = lead(&api, &[ControllerName::ResourceClaim]);
     pass(10).await;
-    let names: Vec<Value> =
-        api.all(CLAIMS).iter().map(|claim| claim["metadata"]["generateName"].clone()).collect();
+    let names: Vec<Value> = api
+        .all(CLAIMS)
+        .iter()
+        .map(|claim| claim["metadata"]["generateName"].clone())
+        .collect();
     assert_eq!(names, ["db-two-"]);
-    assert_eq!(api.get("pods", "db")["status"]["resourceClaimStatuses"][0]["name"], "two");
+    assert_eq!(
+        api.get("pods", "db")["status"]["resourceClaimStatuses"][0]["name"],
+        "two"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_with_a_node_gets_a_named_claim_but_not_the_generated_claim_of_another_pod() {
     let api = FakeApi::new();
-    ["named", "foreign"].into_iter().for_each(|name| add_claim(&api, name, json!({})));
+    ["named", "foreign"]
+        .into_iter()
+        .for_each(|name| add_claim(&api, name, json!({})));
     let claims = json!([{ "name": "one", "resourceClaimTemplateName": "t" }, { "name": "two", "resourceClaimName": "named" }]);
     let status = json!({ "resourceClaimStatuses": [{ "name": "one", "resourceClaimName": "foreign" }] });
     api.merge(
@@ -83,7 +95,12 @@ async fn a_pod_waits_for_the_binding_conditions_and_a_failure_ends_only_its_rese
         api.merge(CLAIMS, "c", json!({ "status": { "devices": devices } }));
         pass(20).await;
         assert_eq!(api.get("pods", "db")["spec"]["nodeName"], node);
-        assert_eq!(api.get(CLAIMS, "c")["status"]["reservedFor"].as_array().map(Vec::len), Some(users));
+        assert_eq!(
+            api.get(CLAIMS, "c")["status"]["reservedFor"]
+                .as_array()
+                .map(Vec::len),
+            Some(users)
+        );
     }
 }
 
@@ -136,7 +153,10 @@ async fn a_claim_that_was_created_before_a_failure_is_not_created_again() {
     let _leading = lead_through(&proxy);
     pass(10).await;
     assert_eq!(proxy.bodies("POST resourceclaims").len(), 0);
-    assert_eq!(api.get("pods", "db")["status"]["resourceClaimStatuses"][0]["resourceClaimName"], "db-one-x");
+    assert_eq!(
+        api.get("pods", "db")["status"]["resourceClaimStatuses"][0]["resourceClaimName"],
+        "db-one-x"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,7 +177,11 @@ async fn a_pod_that_the_cache_lacks_keeps_its_reservation_if_the_server_has_it()
 async fn the_removal_of_a_taint_cancels_the_eviction() {
     for stays_tainted in [true, false] {
         let api = FakeApi::new();
-        add_claim(&api, "c", json!({ "tolerations": [{ "key": "hot", "tolerationSeconds": 20 }] }));
+        add_claim(
+            &api,
+            "c",
+            json!({ "tolerations": [{ "key": "hot", "tolerationSeconds": 20 }] }),
+        );
         add_users(&api, &["db"]);
         set_taints(&api, true);
         let _leading = lead(&api, &[ControllerName::ResourceClaim]);
@@ -181,9 +205,20 @@ async fn each_pod_of_a_tainted_device_is_marked_and_deleted_by_its_uid_whatever_
     pass(2).await;
     let first = api.get("pods", "first");
     assert_eq!(api.get("pods", "second"), Value::Null);
-    assert_eq!(first["status"]["conditions"][0]["reason"], "DeletionByDeviceTaintManager");
-    assert_eq!(proxy.bodies("DELETE pods/first")[0]["preconditions"]["uid"], first["metadata"]["uid"]);
-    assert!(proxy.bodies("POST events").iter().any(|event| event["reason"] == "DeviceTaintManagerEviction"));
+    assert_eq!(
+        first["status"]["conditions"][0]["reason"],
+        "DeletionByDeviceTaintManager"
+    );
+    assert_eq!(
+        proxy.bodies("DELETE pods/first")[0]["preconditions"]["uid"],
+        first["metadata"]["uid"]
+    );
+    assert!(
+        proxy
+            .bodies("POST events")
+            .iter()
+            .any(|event| event["reason"] == "DeviceTaintManagerEviction")
+    );
     proxy.repair();
     pass(60).await;
     assert_eq!(api.get("pods", "first"), Value::Null);
@@ -194,20 +229,31 @@ fn set_rule(api: &FakeApi, generation: i64, effect: &str) {
     let taint =
         json!({ "key": "hot", "effect": effect, "timeAdded": controller_runtime::clock::now().to_string() });
     let spec = json!({ "deviceSelector": { "driver": "x.io" }, "taint": taint });
-    api.merge("devicetaintrules", "r", json!({ "metadata": { "generation": generation }, "spec": spec }));
+    api.merge(
+        "devicetaintrules",
+        "r",
+        json!({ "metadata": { "generation": generation }, "spec": spec }),
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rule_says_what_it_would_evict_and_evicts_after_the_toleration() {
     let api = FakeApi::new();
-    add_claim(&api, "c", json!({ "tolerations": [{ "operator": "Exists", "tolerationSeconds": 60 }] }));
+    add_claim(
+        &api,
+        "c",
+        json!({ "tolerations": [{ "operator": "Exists", "tolerationSeconds": 60 }] }),
+    );
     add_users(&api, &["db", "web"]);
     set_taints(&api, false);
     let _leading = lead(&api, &[ControllerName::ResourceClaim]);
     let after = async |seconds, pods, expected: &str| {
         pass(seconds).await;
         let condition = api.get("devicetaintrules", "r")["status"]["conditions"][0].to_string();
-        assert!(condition.contains(expected) && api.all("pods").len() == pods, "{condition}");
+        assert!(
+            condition.contains(expected) && api.all("pods").len() == pods,
+            "{condition}"
+        );
     };
     set_rule(&api, 1, "None");
     after(
@@ -232,7 +278,11 @@ async fn a_rule_keeps_its_devices_from_being_allocated_whenever_the_gate_was_ena
         api.merge("deviceclasses", "any", json!({ "spec": {} }));
         let exactly = json!({ "deviceClassName": "any", "allocationMode": "ExactCount", "count": 1 });
         let spec = json!({ "devices": { "requests": [{ "name": "one", "exactly": exactly }] } });
-        api.merge(CLAIMS, "c", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
+        api.merge(
+            CLAIMS,
+            "c",
+            json!({ "metadata": { "namespace": "a" }, "spec": spec }),
+        );
         let _scheduling = start_scheduler(&api);
         if is_late {
             pass(60).await;

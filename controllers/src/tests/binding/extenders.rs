@@ -23,7 +23,11 @@ impl ExtenderTransport for Answers {
 /// Adds the node `west`, and lets the scheduler run for a while.
 async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
     add_node(api, "west");
-    api.merge("nodes", "west", json!({ "status": { "allocatable": { "cpu": "4" } } }));
+    api.merge(
+        "nodes",
+        "west",
+        json!({ "status": { "allocatable": { "cpu": "4" } } }),
+    );
     (extender["urlPrefix"], extender["nodeCacheCapable"]) = (json!("http://localhost"), json!(true));
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender] });
     let transport: Arc<dyn ExtenderTransport> = Arc::new(Answers(answers));
@@ -37,19 +41,47 @@ async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
 async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
     let (west, none) = (json!("west"), Value::Null);
     for (extender, answers, node, reason) in [
-        (json!({ "filterVerb": "v" }), json!({ "v": { "NodeNames": ["west"] } }), &west, None),
-        (json!({ "prioritizeVerb": "v" }), json!({ "v": [{ "Host": "west", "Score": 10 }] }), &west, None),
-        (json!({ "filterVerb": "v" }), json!({}), &none, Some("SchedulerError")),
-        (json!({ "filterVerb": "v", "ignorable": true }), json!({}), &json!("east"), None),
+        (
+            json!({ "filterVerb": "v" }),
+            json!({ "v": { "NodeNames": ["west"] } }),
+            &west,
+            None,
+        ),
+        (
+            json!({ "prioritizeVerb": "v" }),
+            json!({ "v": [{ "Host": "west", "Score": 10 }] }),
+            &west,
+            None,
+        ),
+        (
+            json!({ "filterVerb": "v" }),
+            json!({}),
+            &none,
+            Some("SchedulerError"),
+        ),
+        (
+            json!({ "filterVerb": "v", "ignorable": true }),
+            json!({}),
+            &json!("east"),
+            None,
+        ),
         (json!({ "bindVerb": "v" }), json!({ "v": {} }), &none, None),
-        (json!({ "bindVerb": "v" }), json!({ "v": { "Error": "no" } }), &none, Some("SchedulerError")),
+        (
+            json!({ "bindVerb": "v" }),
+            json!({ "v": { "Error": "no" } }),
+            &none,
+            Some("SchedulerError"),
+        ),
     ] {
         let api = cluster();
         add_pod(&api, "db", "1", json!({ "spec": { "nodeName": "west" } }));
         add_pod(&api, "web", "1", json!({}));
         schedule(&api, extender.clone(), answers).await;
         let pod = api.get("pods", "web");
-        let found = (&pod["spec"]["nodeName"], pod["status"]["conditions"][0]["reason"].as_str());
+        let found = (
+            &pod["spec"]["nodeName"],
+            pod["status"]["conditions"][0]["reason"].as_str(),
+        );
         assert_eq!(found, (node, reason), "{extender}");
     }
 }
@@ -58,14 +90,28 @@ async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
 #[tokio::test(start_paused = true)]
 async fn an_extender_rejects_a_node_for_evictions_and_spares_victims() {
     let api = cluster();
-    for (name, cores, node, priority) in
-        [("least", "4", "east", 0), ("db", "3", "west", 1), ("tiny", "1", "west", 1)]
-    {
-        add_pod(&api, name, cores, json!({ "spec": { "nodeName": node, "priority": priority } }));
+    for (name, cores, node, priority) in [
+        ("least", "4", "east", 0),
+        ("db", "3", "west", 1),
+        ("tiny", "1", "west", 1),
+    ] {
+        add_pod(
+            &api,
+            name,
+            cores,
+            json!({ "spec": { "nodeName": node, "priority": priority } }),
+        );
     }
     add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
     let approved = json!({ "west": { "Pods": [{ "UID": api.get("pods", "db")["metadata"]["uid"] }] } });
-    schedule(&api, json!({ "preemptVerb": "v" }), json!({ "v": { "NodeNameToMetaVictims": approved } }))
-        .await;
-    assert_eq!(["least", "db", "tiny"].map(|name| api.get("pods", name).is_null()), [false, true, false]);
+    schedule(
+        &api,
+        json!({ "preemptVerb": "v" }),
+        json!({ "v": { "NodeNameToMetaVictims": approved } }),
+    )
+    .await;
+    assert_eq!(
+        ["least", "db", "tiny"].map(|name| api.get("pods", name).is_null()),
+        [false, true, false]
+    );
 }

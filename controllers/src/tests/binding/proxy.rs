@@ -30,7 +30,12 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn to(api: &FakeApi) -> Proxy {
-        Proxy { api: api.clone(), empty: FakeApi::new(), fault: Arc::default(), requests: Arc::default() }
+        Proxy {
+            api: api.clone(),
+            empty: FakeApi::new(),
+            fault: Arc::default(),
+            requests: Arc::default(),
+        }
     }
 
     pub(super) fn fail(&self, request: &'static str, fault: Fault) {
@@ -44,22 +49,42 @@ impl Proxy {
     /// The body of each request with this name.
     pub(super) fn bodies(&self, request: &str) -> Vec<Value> {
         let requests = self.requests.lock().unwrap();
-        requests.iter().filter(|(name, _)| name == request).map(|(_, body)| body.clone()).collect()
+        requests
+            .iter()
+            .filter(|(name, _)| name == request)
+            .map(|(_, body)| body.clone())
+            .collect()
     }
 
     pub(super) fn client(&self) -> kube::Client {
         let proxy = self.clone();
-        kube::Client::new(tower::service_fn(move |request| proxy.clone().answer(request)), "default")
+        kube::Client::new(
+            tower::service_fn(move |request| proxy.clone().answer(request)),
+            "default",
+        )
     }
 
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let (parts, body) = request.into_parts();
         let body = body.collect_bytes().await?.to_vec();
-        let path = parts.uri.path().rsplit("/v1/").next().unwrap().trim_start_matches("namespaces/a/");
+        let path = parts
+            .uri
+            .path()
+            .rsplit("/v1/")
+            .next()
+            .unwrap()
+            .trim_start_matches("namespaces/a/");
         let name = format!("{} {path}", parts.method);
-        self.requests.lock().unwrap().push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
-        let fault =
-            self.fault.lock().unwrap().filter(|(request, _)| *request == name).map(|(_, fault)| fault);
+        self.requests
+            .lock()
+            .unwrap()
+            .push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
+        let fault = self
+            .fault
+            .lock()
+            .unwrap()
+            .filter(|(request, _)| *request == name)
+            .map(|(_, fault)| fault);
         // The API in memory has no transactions.
         let api = match fault.or((path == "transactions").then_some(Fault::Refused)) {
             Some(Fault::Refused) => {
@@ -78,6 +103,8 @@ impl Proxy {
             Some(Fault::Empty) => &self.empty,
             None => &self.api,
         };
-        api.client().send(Request::from_parts(parts, Body::from(body))).await
+        api.client()
+            .send(Request::from_parts(parts, Body::from(body)))
+            .await
     }
 }

@@ -11,7 +11,11 @@ use crate::tests::{FakeApi, add_node, pass, using};
 pub(super) fn cluster() -> FakeApi {
     let api = FakeApi::new();
     add_node(&api, "east");
-    api.merge("nodes", "east", json!({ "status": { "allocatable": { "cpu": "4" } } }));
+    api.merge(
+        "nodes",
+        "east",
+        json!({ "status": { "allocatable": { "cpu": "4" } } }),
+    );
     api
 }
 
@@ -31,7 +35,10 @@ pub(super) fn add_pod(api: &FakeApi, name: &str, count: &str, mut pod: Value) {
 async fn waits_for(api: &FakeApi, change: impl FnOnce()) {
     let _scheduling = start_scheduler(api);
     pass(20).await;
-    assert_eq!(api.get("pods", "web")["status"]["conditions"][0]["reason"], "Unschedulable");
+    assert_eq!(
+        api.get("pods", "web")["status"]["conditions"][0]["reason"],
+        "Unschedulable"
+    );
     assert_eq!(api.get("pods", "web")["spec"]["nodeName"], Value::Null);
     change();
     pass(20).await;
@@ -42,9 +49,17 @@ async fn waits_for(api: &FakeApi, change: impl FnOnce()) {
 async fn a_pod_that_shrinks_leaves_room_when_its_status_says_so() {
     let api = cluster();
     let status = |count| json!({ "containerStatuses": [{ "name": "c", "resources": cores(count) }] });
-    add_pod(&api, "db", "1", json!({ "spec": { "nodeName": "east" }, "status": status("3") }));
+    add_pod(
+        &api,
+        "db",
+        "1",
+        json!({ "spec": { "nodeName": "east" }, "status": status("3") }),
+    );
     add_pod(&api, "web", "2", json!({}));
-    waits_for(&api, || drop(api.merge("pods", "db", json!({ "status": status("1") })))).await;
+    waits_for(&api, || {
+        drop(api.merge("pods", "db", json!({ "status": status("1") })))
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,10 +67,19 @@ async fn a_pod_that_has_ended_or_is_no_longer_nominated_leaves_room() {
     let nominated =
         json!({ "spec": { "schedulerName": "other" }, "status": { "nominatedNodeName": "east" } });
     for (holder, change) in [
-        (json!({ "spec": { "nodeName": "east" } }), json!({ "status": { "phase": "Succeeded" } })),
+        (
+            json!({ "spec": { "nodeName": "east" } }),
+            json!({ "status": { "phase": "Succeeded" } }),
+        ),
         (nominated.clone(), Value::Null),
-        (nominated.clone(), json!({ "status": { "nominatedNodeName": null } })),
-        (nominated, json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } })),
+        (
+            nominated.clone(),
+            json!({ "status": { "nominatedNodeName": null } }),
+        ),
+        (
+            nominated,
+            json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+        ),
     ] {
         let api = cluster();
         add_pod(&api, "db", "4", holder);
@@ -80,7 +104,11 @@ async fn a_volume_counts_for_the_limit_of_its_node_until_it_is_detached() {
     let attached = json!({ "nodeName": "east", "source": { "persistentVolumeName": "old" } });
     api.merge("volumeattachments", "old", json!({ "spec": attached }));
     let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
-    api.merge(CLAIMS, "data", json!({ "metadata": bound, "spec": { "volumeName": "new" } }));
+    api.merge(
+        CLAIMS,
+        "data",
+        json!({ "metadata": bound, "spec": { "volumeName": "new" } }),
+    );
     add_pod(&api, "web", "1", json!({ "spec": using("data") }));
     waits_for(&api, || api.delete("volumeattachments", "old")).await;
 }
@@ -97,13 +125,21 @@ async fn a_victim_that_waits_for_its_volume_returns_to_the_queue() {
     add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
     pass(30).await;
     assert_eq!(api.get("pods", "web")["spec"]["nodeName"], "east");
-    assert_eq!(api.get("pods", "db")["status"]["conditions"][0]["status"], "False");
+    assert_eq!(
+        api.get("pods", "db")["status"]["conditions"][0]["status"],
+        "False"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_can_run_nowhere_loses_its_nomination() {
     let api = cluster();
-    add_pod(&api, "db", "4", json!({ "spec": using("gone"), "status": { "nominatedNodeName": "east" } }));
+    add_pod(
+        &api,
+        "db",
+        "4",
+        json!({ "spec": using("gone"), "status": { "nominatedNodeName": "east" } }),
+    );
     add_pod(&api, "web", "2", json!({}));
     let _scheduling = start_scheduler(&api);
     pass(20).await;
@@ -124,19 +160,32 @@ async fn a_pod_is_tried_again_when_its_claim_appears() {
 async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
     let api = cluster();
     let proxy = Proxy::to(&api);
-    ["one", "two", "three"].into_iter().for_each(|name| add_pod(&api, name, "1", json!({})));
+    ["one", "two", "three"]
+        .into_iter()
+        .for_each(|name| add_pod(&api, name, "1", json!({})));
     proxy.fail("POST pods/two/binding", Fault::Refused);
     let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
     pass(5).await;
     assert_ne!(proxy.bodies("POST transactions").len(), 0);
-    for (name, node) in [("one", json!("east")), ("two", Value::Null), ("three", json!("east"))] {
-        let (pod, bindings) = (api.get("pods", name), proxy.bodies(&format!("POST pods/{name}/binding")));
+    for (name, node) in [
+        ("one", json!("east")),
+        ("two", Value::Null),
+        ("three", json!("east")),
+    ] {
+        let (pod, bindings) = (
+            api.get("pods", name),
+            proxy.bodies(&format!("POST pods/{name}/binding")),
+        );
         assert_eq!(
             (&pod["spec"]["nodeName"], &bindings[0]["metadata"]["uid"]),
             (&node, &pod["metadata"]["uid"])
         );
     }
-    assert_eq!(api.get("pods", "one")["status"], Value::Null, "no attempt has failed");
+    assert_eq!(
+        api.get("pods", "one")["status"],
+        Value::Null,
+        "no attempt has failed"
+    );
 }
 
 /// A cluster in which the pod `web` needs the room of `db`.
@@ -179,10 +228,18 @@ async fn only_less_important_pods_lose_their_nomination_for_the_chosen_node() {
     let (api, _) = crowded();
     for (name, priority) in [("low", 1), ("equal", 9)] {
         let spec = json!({ "schedulerName": "other", "priority": priority });
-        add_pod(&api, name, "0", json!({ "spec": spec, "status": { "nominatedNodeName": "east" } }));
+        add_pod(
+            &api,
+            name,
+            "0",
+            json!({ "spec": spec, "status": { "nominatedNodeName": "east" } }),
+        );
     }
     let _scheduling = start_scheduler(&api);
     pass(20).await;
     let nominated = |name| api.get("pods", name)["status"]["nominatedNodeName"].clone();
-    assert_eq!((nominated("low"), nominated("equal")), (Value::Null, json!("east")));
+    assert_eq!(
+        (nominated("low"), nominated("equal")),
+        (Value::Null, json!("east"))
+    );
 }

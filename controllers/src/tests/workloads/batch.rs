@@ -39,9 +39,16 @@ async fn the_pause_of_a_job_outlasts_its_failed_pod() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.put("jobs", "work", job());
     pass(5).await;
-    let (pod, now) = (cluster.names("pods"), values::time::format(controller_runtime::clock::now()));
+    let (pod, now) = (
+        cluster.names("pods"),
+        values::time::format(controller_runtime::clock::now()),
+    );
     let unready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": now });
-    cluster.api.merge("pods", &pod, json!({ "status": { "phase": "Failed", "conditions": [unready] } }));
+    cluster.api.merge(
+        "pods",
+        &pod,
+        json!({ "status": { "phase": "Failed", "conditions": [unready] } }),
+    );
     pass(3).await;
     cluster.api.delete("pods", &pod);
     pass(4).await;
@@ -70,17 +77,31 @@ async fn a_job_counts_ended_orphans_and_reports_too_many() {
 #[tokio::test(start_paused = true)]
 async fn a_time_to_live_that_the_cache_lacks_is_respected() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
-    cluster.put("jobs", "work", json!({ "spec": { "ttlSecondsAfterFinished": 10 }, "status": complete() }));
+    cluster.put(
+        "jobs",
+        "work",
+        json!({ "spec": { "ttlSecondsAfterFinished": 10 }, "status": complete() }),
+    );
     pass(5).await;
     cluster.refuse(&["WATCH jobs"]);
-    cluster.put("jobs", "work", json!({ "spec": { "ttlSecondsAfterFinished": 100 } }));
+    cluster.put(
+        "jobs",
+        "work",
+        json!({ "spec": { "ttlSecondsAfterFinished": 100 } }),
+    );
     pass(10).await;
-    assert_eq!((cluster.count("DELETE work"), cluster.names("jobs")), (1, "work".to_owned()));
+    assert_eq!(
+        (cluster.count("DELETE work"), cluster.names("jobs")),
+        (1, "work".to_owned())
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_predecessor() {
-    let (cluster, mut tick) = (Cluster::start(ControllerName::CronJob, &["POST jobs"]), cronjob("Replace"));
+    let (cluster, mut tick) = (
+        Cluster::start(ControllerName::CronJob, &["POST jobs"]),
+        cronjob("Replace"),
+    );
     tick["spec"]["timeZone"] = "Asia/Tokyo".into();
     cluster.put("cronjobs", "tick", tick);
     let last = || cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"].clone();
@@ -88,7 +109,10 @@ async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_pred
     assert!(last().is_null() && cluster.has_event("FailedCreate"));
     cluster.refuse(&["DELETE tick-29453761"]);
     pass(70).await;
-    assert_eq!((cluster.names("jobs"), last()), ("tick-29453761".to_owned(), json!("2026-01-01T00:01:00Z")));
+    assert_eq!(
+        (cluster.names("jobs"), last()),
+        ("tick-29453761".to_owned(), json!("2026-01-01T00:01:00Z"))
+    );
     let metadata = &cluster.api.get("jobs", "tick-29453761")["metadata"];
     assert_eq!(metadata["labels"], json!({ "app": "db" }));
     let annotations = json!({ "team": "x", "batch.kubernetes.io/cronjob-scheduled-timestamp": "2026-01-01T09:01:00+09:00" });
@@ -100,14 +124,20 @@ async fn an_active_job_counts_without_its_owner_until_it_finishes_or_is_gone() {
     let cluster = Cluster::start(ControllerName::CronJob, &[]);
     cluster.put("cronjobs", "tick", cronjob("Forbid"));
     pass(70).await;
-    let job = cluster.api.merge("jobs", "tick-29453761", json!({ "metadata": { "ownerReferences": null } }));
+    let job = cluster.api.merge(
+        "jobs",
+        "tick-29453761",
+        json!({ "metadata": { "ownerReferences": null } }),
+    );
     assert_eq!(
         job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],
         "2026-01-01T00:01:00Z"
     );
     pass(60).await;
     assert_eq!(cluster.names("jobs"), "tick-29453761");
-    cluster.api.merge("jobs", "tick-29453761", json!({ "status": complete() }));
+    cluster
+        .api
+        .merge("jobs", "tick-29453761", json!({ "status": complete() }));
     pass(60).await;
     assert_eq!(cluster.names("jobs"), "tick-29453761 tick-29453763");
     cluster.api.delete("jobs", "tick-29453763");

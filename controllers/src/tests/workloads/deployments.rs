@@ -20,7 +20,11 @@ fn old_set(replicas: i32, owners: Value) -> Value {
 #[tokio::test(start_paused = true)]
 async fn an_old_set_keeps_its_pods_while_the_new_one_is_refused() {
     let cluster = Cluster::start(ControllerName::Deployment, &["POST replicasets"]);
-    cluster.put("replicasets", "old", old_set(2, owner("apps/v1", "Deployment", "web")));
+    cluster.put(
+        "replicasets",
+        "old",
+        old_set(2, owner("apps/v1", "Deployment", "web")),
+    );
     let mut web = workload(2);
     web["spec"]["progressDeadlineSeconds"] = 600.into();
     web["spec"]["strategy"] =
@@ -47,8 +51,13 @@ async fn a_deployment_adopts_and_releases_sets_until_it_is_deleted() {
     cluster.put("deployments", "web", web);
     pass(5).await;
     assert_eq!(cluster.owner_of("replicasets", "old"), "web");
-    let label =
-        |app: &str| cluster.put("replicasets", "old", json!({ "metadata": { "labels": { "app": app } } }));
+    let label = |app: &str| {
+        cluster.put(
+            "replicasets",
+            "old",
+            json!({ "metadata": { "labels": { "app": app } } }),
+        )
+    };
     label("other");
     pass(5).await;
     assert_eq!(cluster.owner_of("replicasets", "old"), Value::Null);
@@ -65,16 +74,26 @@ async fn a_deployment_adopts_and_releases_sets_until_it_is_deleted() {
     cluster.refuse(&[]);
     pass(5).await;
     assert_eq!(
-        (cluster.names("replicasets"), cluster.owner_of("replicasets", "old")),
+        (
+            cluster.names("replicasets"),
+            cluster.owner_of("replicasets", "old")
+        ),
         ("old".to_owned(), Value::Null)
     );
-    assert_eq!(cluster.api.get("deployments", "web")["status"]["observedGeneration"], 2);
+    assert_eq!(
+        cluster.api.get("deployments", "web")["status"]["observedGeneration"],
+        2
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_with_an_empty_selector_gets_a_warning() {
     let cluster = Cluster::start(ControllerName::Deployment, &[]);
-    cluster.put("deployments", "web", json!({ "spec": { "replicas": 1, "selector": {} } }));
+    cluster.put(
+        "deployments",
+        "web",
+        json!({ "spec": { "replicas": 1, "selector": {} } }),
+    );
     pass(3).await;
     assert!(cluster.has_event("SelectingAll") && cluster.names("replicasets").is_empty());
 }
@@ -82,7 +101,11 @@ async fn a_deployment_with_an_empty_selector_gets_a_warning() {
 #[tokio::test(start_paused = true)]
 async fn the_rollback_annotation_restores_a_template_and_its_annotations() {
     let cluster = Cluster::start(ControllerName::Deployment, &[]);
-    cluster.put("replicasets", "old", old_set(0, owner("apps/v1", "Deployment", "web")));
+    cluster.put(
+        "replicasets",
+        "old",
+        old_set(0, owner("apps/v1", "Deployment", "web")),
+    );
     cluster.put("deployments", "web", workload(0));
     for (revision, reason, hostname, cause) in [
         ("7", "DeploymentRollbackRevisionNotFound", Value::Null, "second"),
@@ -91,7 +114,11 @@ async fn the_rollback_annotation_restores_a_template_and_its_annotations() {
     ] {
         pass(5).await;
         let annotations = json!({ "deprecated.deployment.rollback.to": revision, "cause": "second" });
-        cluster.put("deployments", "web", json!({ "metadata": { "annotations": annotations } }));
+        cluster.put(
+            "deployments",
+            "web",
+            json!({ "metadata": { "annotations": annotations } }),
+        );
         pass(5).await;
         let web = cluster.api.get("deployments", "web");
         assert!(cluster.has_event(reason), "{reason}");
@@ -104,7 +131,12 @@ async fn the_rollback_annotation_restores_a_template_and_its_annotations() {
 #[tokio::test(start_paused = true)]
 async fn ended_and_terminating_pods_are_replaced() {
     for (controller, resource, (version, kind), terminating) in [
-        (ControllerName::ReplicaSet, "replicasets", ("apps/v1", "ReplicaSet"), json!(1)),
+        (
+            ControllerName::ReplicaSet,
+            "replicasets",
+            ("apps/v1", "ReplicaSet"),
+            json!(1),
+        ),
         (
             ControllerName::ReplicationController,
             "replicationcontrollers",
@@ -126,7 +158,10 @@ async fn ended_and_terminating_pods_are_replaced() {
         pass(5).await;
         let status = &cluster.api.get(resource, "db")["status"];
         assert_eq!(cluster.api.all("pods").len(), 5, "{kind}");
-        assert_eq!((&status["replicas"], &status["terminatingReplicas"]), (&json!(3), &terminating));
+        assert_eq!(
+            (&status["replicas"], &status["terminatingReplicas"]),
+            (&json!(3), &terminating)
+        );
     }
 }
 
@@ -139,7 +174,10 @@ async fn a_refused_deletion_does_not_keep_other_pods() {
     cluster.put("replicasets", "db", workload(0));
     pass(3).await;
     assert_eq!(cluster.names("pods"), "a");
-    assert_eq!(cluster.api.get("replicasets", "db")["status"]["conditions"][0]["reason"], "FailedDelete");
+    assert_eq!(
+        cluster.api.get("replicasets", "db")["status"]["conditions"][0]["reason"],
+        "FailedDelete"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -172,7 +210,12 @@ async fn a_cache_that_is_behind_causes_no_further_pods() {
     cluster.refuse(&["WATCH replicasets"]);
     cluster.put("replicasets", "db", deletion());
     let pod = cluster.names("pods");
-    cluster.api.merge("pods", &pod, json!({ "metadata": { "ownerReferences": null } }));
+    cluster
+        .api
+        .merge("pods", &pod, json!({ "metadata": { "ownerReferences": null } }));
     pass(5).await;
-    assert_eq!((cluster.owner_of("pods", &pod), cluster.names("pods")), (Value::Null, pod));
+    assert_eq!(
+        (cluster.owner_of("pods", &pod), cluster.names("pods")),
+        (Value::Null, pod)
+    );
 }

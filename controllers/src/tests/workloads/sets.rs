@@ -29,7 +29,10 @@ async fn a_stateful_set_keeps_its_pods_and_reports_them_while_a_creation_fails()
         cluster.api.get("pods", "db-1")["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"],
         "db-1"
     );
-    assert_eq!(cluster.api.get(CLAIMS, "data-db-0")["metadata"]["labels"], json!({ "app": "db" }));
+    assert_eq!(
+        cluster.api.get(CLAIMS, "data-db-0")["metadata"]["labels"],
+        json!({ "app": "db" })
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,7 +41,11 @@ async fn a_deleted_stateful_set_reports_its_pods_and_creates_nothing() {
     cluster.put("statefulsets", "db", parallel_set(2));
     pass(5).await;
     assert_eq!(cluster.api.get("statefulsets", "db")["status"]["replicas"], 2);
-    cluster.put("statefulsets", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    cluster.put(
+        "statefulsets",
+        "db",
+        json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+    );
     pass(5).await;
     cluster.api.delete(REVISIONS, &cluster.names(REVISIONS));
     cluster.api.delete("pods", "db-0");
@@ -56,8 +63,16 @@ async fn an_orphaned_revision_is_adopted_and_a_foreign_one_is_a_collision() {
     let name = cluster.names(REVISIONS);
     // The set is created anew before the cache shows its revision as an orphan.
     cluster.refuse(&["WATCH controllerrevisions"]);
-    cluster.api.merge(REVISIONS, &name, json!({ "metadata": { "ownerReferences": null } }));
-    cluster.api.merge("statefulsets", "db", json!({ "metadata": { "uid": "second" }, "status": null }));
+    cluster.api.merge(
+        REVISIONS,
+        &name,
+        json!({ "metadata": { "ownerReferences": null } }),
+    );
+    cluster.api.merge(
+        "statefulsets",
+        "db",
+        json!({ "metadata": { "uid": "second" }, "status": null }),
+    );
     pass(5).await;
     cluster.refuse(&[]);
     pass(5).await;
@@ -77,7 +92,10 @@ async fn an_orphaned_revision_is_adopted_and_a_foreign_one_is_a_collision() {
     cluster.api.merge("statefulsets", "db", touch());
     pass(5).await;
     assert_eq!(cluster.api.all(REVISIONS).len(), 2);
-    assert_eq!(cluster.api.get("statefulsets", "db")["status"]["collisionCount"], 1);
+    assert_eq!(
+        cluster.api.get("statefulsets", "db")["status"]["collisionCount"],
+        1
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +111,10 @@ async fn a_daemon_set_deletes_and_reports_while_a_creation_fails() {
     cluster.put("daemonsets", "db", set);
     pass(3).await;
     assert_eq!(cluster.names("pods"), "");
-    assert_eq!(cluster.api.get("daemonsets", "db")["status"]["desiredNumberScheduled"], 1);
+    assert_eq!(
+        cluster.api.get("daemonsets", "db")["status"]["desiredNumberScheduled"],
+        1
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,8 +129,10 @@ async fn a_daemon_set_keeps_the_revisions_of_its_pods_and_of_its_template() {
     }
     let (mut revisions, names) = (cluster.api.all(REVISIONS), cluster.names(REVISIONS));
     revisions.sort_by_key(|revision| revision["revision"].as_i64());
-    let hostnames: Vec<&Value> =
-        revisions.iter().map(|one| &one["data"]["spec"]["template"]["spec"]["hostname"]).collect();
+    let hostnames: Vec<&Value> = revisions
+        .iter()
+        .map(|one| &one["data"]["spec"]["template"]["spec"]["hostname"])
+        .collect();
     assert_eq!(hostnames, ["first", "third"]);
     let newest = revisions[1]["metadata"]["name"].as_str().unwrap();
     assert!(newest.len() <= 253);
@@ -126,7 +149,10 @@ async fn duplicate_revisions_are_merged_without_replacing_a_pod() {
     set["spec"]["updateStrategy"] = json!({ "type": "RollingUpdate" });
     cluster.put("daemonsets", "db", set);
     pass(5).await;
-    let (pod, data) = (cluster.names("pods"), cluster.api.all(REVISIONS)[0]["data"].clone());
+    let (pod, data) = (
+        cluster.names("pods"),
+        cluster.api.all(REVISIONS)[0]["data"].clone(),
+    );
     cluster.put(
         REVISIONS,
         "twin",
@@ -136,7 +162,10 @@ async fn duplicate_revisions_are_merged_without_replacing_a_pod() {
     cluster.put("daemonsets", "db", touch());
     pass(5).await;
     assert_eq!(cluster.api.get("pods", &pod)["metadata"]["labels"][HASH], "twin");
-    assert_eq!((cluster.names(REVISIONS), cluster.names("pods")), ("twin".to_owned(), pod));
+    assert_eq!(
+        (cluster.names(REVISIONS), cluster.names("pods")),
+        ("twin".to_owned(), pod)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +177,10 @@ async fn a_daemon_set_adopts_unless_it_is_being_deleted_or_selects_everything() 
     cluster.put("daemonsets", "all", json!({ "spec": { "selector": {} } }));
     cluster.put("daemonsets", "db", workload(0));
     pass(5).await;
-    assert_eq!((cluster.names("pods"), cluster.owner_of("pods", "alone")), ("alone".to_owned(), json!("db")));
+    assert_eq!(
+        (cluster.names("pods"), cluster.owner_of("pods", "alone")),
+        ("alone".to_owned(), json!("db"))
+    );
     assert!(cluster.has_event("SelectingAll"));
     cluster.put("daemonsets", "db", deletion());
     pass(2).await;

@@ -22,7 +22,9 @@ pub(crate) struct Container {
 
 impl Container {
     pub(super) fn restarts_all(&self) -> bool {
-        self.restart_policy_rules.iter().any(|rule| rule.action == "RestartAllContainers")
+        self.restart_policy_rules
+            .iter()
+            .any(|rule| rule.action == "RestartAllContainers")
     }
 }
 

@@ -24,7 +24,11 @@ impl Internable for Affinity {
 impl Affinity {
     /// The name of the node to which the controller of a DaemonSet has bound a pod.
     pub(crate) fn single_node(&self) -> Option<&str> {
-        let terms = self.node_affinity.required.iter().flat_map(|required| &required.node_selector_terms);
+        let terms = self
+            .node_affinity
+            .required
+            .iter()
+            .flat_map(|required| &required.node_selector_terms);
         let mut fields = terms.flat_map(|term| &term.match_fields);
         let field = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
         match field.values.as_slice() {

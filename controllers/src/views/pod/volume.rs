@@ -54,7 +54,11 @@ impl Volume {
 
     /// Whether both volumes name one disk, and cannot share it on a node. Even readers cannot share an EBS volume.
     pub(crate) fn conflicts(&self, other: &Volume) -> bool {
-        let mut pairs = self.disks().into_iter().zip(other.disks()).filter_map(|(one, other)| one.zip(other));
+        let mut pairs = self
+            .disks()
+            .into_iter()
+            .zip(other.disks())
+            .filter_map(|(one, other)| one.zip(other));
         pairs.any(|(mine, theirs)| {
             (&mine.name, mine.lun, &mine.pool) == (&theirs.name, theirs.lun, &theirs.pool)
                 && (self.rbd.is_none() || mine.monitors.iter().any(|one| theirs.monitors.contains(one)))
@@ -63,13 +67,22 @@ impl Volume {
     }
 
     fn disks(&self) -> [Option<&InlineDisk>; 4] {
-        [&self.iscsi, &self.rbd, &self.gce_persistent_disk, &self.aws_elastic_block_store]
-            .map(Option::as_deref)
+        [
+            &self.iscsi,
+            &self.rbd,
+            &self.gce_persistent_disk,
+            &self.aws_elastic_block_store,
+        ]
+        .map(Option::as_deref)
     }
 }
 
 /// Reads only the volumes with a claim, an image or a disk.
 pub(super) fn relevant<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[Volume]>, D::Error> {
-    let all = Option::<Vec<Volume>>::deserialize(deserializer)?.into_iter().flatten();
-    Ok(all.filter(|volume| volume.has_claim() || volume.image.is_some() || volume.is_disk()).collect())
+    let all = Option::<Vec<Volume>>::deserialize(deserializer)?
+        .into_iter()
+        .flatten();
+    Ok(all
+        .filter(|volume| volume.has_claim() || volume.image.is_some() || volume.is_disk())
+        .collect())
 }

@@ -20,7 +20,11 @@ fn volume(text: &str) -> Value {
             ("mode", mode) => set(&mut volume, "spec.volumeMode", mode),
             ("policy", policy) => set(&mut volume, "spec.persistentVolumeReclaimPolicy", policy),
             ("modes", modes) => {
-                set(&mut volume, "spec.accessModes", json!(modes.split(',').collect::<Vec<_>>()));
+                set(
+                    &mut volume,
+                    "spec.accessModes",
+                    json!(modes.split(',').collect::<Vec<_>>()),
+                );
             }
             ("ref", reference) => {
                 let parts: Vec<&str> = reference.split('/').collect();
@@ -45,7 +49,14 @@ fn claim(size: &str, class: &str) -> Value {
 fn step(claim: &Value, volumes: &[&str], classes: &[Value]) -> String {
     let volumes: Vec<Value> = volumes.iter().map(|text| volume(text)).collect();
     let trees: Vec<&Value> = volumes.iter().collect();
-    match claim_step(claim, &ClaimView { volumes: &trees, classes, unscheduled: &[] }) {
+    match claim_step(
+        claim,
+        &ClaimView {
+            volumes: &trees,
+            classes,
+            unscheduled: &[],
+        },
+    ) {
         ClaimSyncAction::Bind(name) => format!("bind {name}"),
         ClaimSyncAction::Write(..) => "write".to_owned(),
         ClaimSyncAction::Provision(node) => format!("provision {node}"),
@@ -101,14 +112,27 @@ fn a_bound_claim_without_its_volume_is_lost() {
 fn the_storage_class_decides_who_creates_a_volume_and_when() {
     let class = |provisioner: &str, mode: &str| json!({"metadata": {"name": "x"}, "provisioner": provisioner, "volumeBindingMode": mode});
     let check = |class: Value, expected: &str| {
-        assert_eq!(step(&claim("1Gi", "x"), &[], std::slice::from_ref(&class)), expected, "{class}");
+        assert_eq!(
+            step(&claim("1Gi", "x"), &[], std::slice::from_ref(&class)),
+            expected,
+            "{class}"
+        );
     };
     assert_eq!(step(&claim("1Gi", "x"), &[], &[]), "wait ProvisioningFailed");
     check(class("example.com/p", "Immediate"), "write");
-    check(class("example.com/p", "WaitForFirstConsumer"), "wait WaitForFirstConsumer");
-    check(class("kubernetes.io/no-provisioner", "Immediate"), "wait ProvisioningFailed");
+    check(
+        class("example.com/p", "WaitForFirstConsumer"),
+        "wait WaitForFirstConsumer",
+    );
+    check(
+        class("kubernetes.io/no-provisioner", "Immediate"),
+        "wait ProvisioningFailed",
+    );
     let late = class("kubernetes.io/no-provisioner", "WaitForFirstConsumer");
-    assert_eq!(step(&claim("1Gi", "x"), &["v 1Gi class=x"], &[late]), "wait WaitForFirstConsumer");
+    assert_eq!(
+        step(&claim("1Gi", "x"), &["v 1Gi class=x"], &[late]),
+        "wait WaitForFirstConsumer"
+    );
 }
 
 #[test]
@@ -130,7 +154,10 @@ fn binding_writes_references_and_annotations_on_both_sides() {
     assert_eq!(bound["metadata"]["annotations"], json!({BY_CONTROLLER: "yes"}));
     assert_eq!(volume_side(&bound, &claim), None);
     let bound = claim_side(&claim, &volume).expect("a change");
-    assert_eq!(bound["metadata"]["annotations"], json!({BY_CONTROLLER: "yes", COMPLETED: "yes"}));
+    assert_eq!(
+        bound["metadata"]["annotations"],
+        json!({BY_CONTROLLER: "yes", COMPLETED: "yes"})
+    );
     assert_eq!(claim_side(&bound, &volume), None);
     let status = claim_status(&bound, "Bound", Some(&volume)).expect("a change");
     assert_eq!(
@@ -147,7 +174,9 @@ fn the_phase_of_a_volume_follows_its_claim() {
             claim.map(|(uid, volume)| json!({"metadata": {"uid": uid}, "spec": {"volumeName": volume}}));
         let step = match volume_step(&volume(text), claim.as_ref()) {
             VolumeSyncAction::Phase(phase, note) => {
-                format!("{phase} {}", note.map_or("", |note| note.reason)).trim().to_owned()
+                format!("{phase} {}", note.map_or("", |note| note.reason))
+                    .trim()
+                    .to_owned()
             }
             VolumeSyncAction::Unbind(volume) => format!("unbind {}", volume["spec"]["claimRef"]["uid"]),
             VolumeSyncAction::QueueClaim => "wake".to_owned(),
@@ -164,10 +193,22 @@ fn the_phase_of_a_volume_follows_its_claim() {
     check("v 1Gi ref=n/c/u phase=Bound", None, "Released");
     check("v 1Gi ref=n/c/u phase=Bound", Some(("newer", "v")), "Released");
     check("v 1Gi ref=n/c/u phase=Released policy=Retain", None, "nothing");
-    check("v 1Gi ref=n/c/u phase=Released policy=Delete", None, "Failed VolumeFailedDelete");
-    check("v 1Gi ref=n/c/u phase=Released policy=Delete driver=d", None, "nothing");
+    check(
+        "v 1Gi ref=n/c/u phase=Released policy=Delete",
+        None,
+        "Failed VolumeFailedDelete",
+    );
+    check(
+        "v 1Gi ref=n/c/u phase=Released policy=Delete driver=d",
+        None,
+        "nothing",
+    );
     check("v 1Gi ref=n/c/u phase=Failed policy=Delete", None, "nothing");
-    check("v 1Gi ref=n/c/u phase=Released policy=Recycle", None, "Failed VolumeFailedRecycle");
+    check(
+        "v 1Gi ref=n/c/u phase=Released policy=Recycle",
+        None,
+        "Failed VolumeFailedRecycle",
+    );
     check("v 1Gi ref=n/c/u", Some(("u", "w")), "unbind null");
 }
 
@@ -179,17 +220,34 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
     assert_eq!(step(&plain, &[], &class), "provision n");
     for field in ["spec.dataSource", "spec.dataSourceRef"] {
         let mut claim = plain.clone();
-        set(&mut claim, field, json!({"kind": "PersistentVolumeClaim", "name": "first"}));
+        set(
+            &mut claim,
+            field,
+            json!({"kind": "PersistentVolumeClaim", "name": "first"}),
+        );
         assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "provision n");
-        set(&mut claim, field, json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}));
+        set(
+            &mut claim,
+            field,
+            json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}),
+        );
         assert_eq!(step(&claim, &[], &class), "wait ProvisioningFailed");
-        assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "wait ProvisioningFailed");
-        assert_eq!(step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class), "bind filled");
+        assert_eq!(
+            step(&claim, &["free 1Gi class=x"], &class),
+            "wait ProvisioningFailed"
+        );
+        assert_eq!(
+            step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class),
+            "bind filled"
+        );
     }
     annotate(&mut plain, provisioning::FILLED_BY, "a1");
     assert_eq!(step(&plain, &["free 1Gi class=x"], &class), "provision n");
     let bound = claim_side(&plain, &volume("filled 1Gi class=x ref=n/c/u")).expect("a change");
-    assert!(!wants_data(&bound), "a copy of a bound claim must not wait for the operation");
+    assert!(
+        !wants_data(&bound),
+        "a copy of a bound claim must not wait for the operation"
+    );
 }
 
 #[test]
@@ -199,8 +257,18 @@ fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
         set(&mut volume, field, "x");
         for name in ["", "v"] {
             set(&mut claim, "spec.volumeName", name);
-            let step = claim_step(&claim, &ClaimView { volumes: &[&volume], classes: &[], unscheduled: &[] });
-            assert!(matches!(step, ClaimSyncAction::Wait(Some(_))), "{field} {name}: {step:?}");
+            let step = claim_step(
+                &claim,
+                &ClaimView {
+                    volumes: &[&volume],
+                    classes: &[],
+                    unscheduled: &[],
+                },
+            );
+            assert!(
+                matches!(step, ClaimSyncAction::Wait(Some(_))),
+                "{field} {name}: {step:?}"
+            );
         }
     }
 }

@@ -87,7 +87,10 @@ struct RootFields {
 impl OciDescriptor {
     /// Its digest and its size.
     pub fn blob(&self) -> ImageBlob {
-        ImageBlob { digest: self.digest.clone(), size: self.size }
+        ImageBlob {
+            digest: self.digest.clone(),
+            size: self.size,
+        }
     }
 }
 
@@ -95,8 +98,13 @@ impl Platform {
     /// Such as `linux/arm/v7`.
     pub fn name(&self) -> String {
         let variant = self.variant.iter().filter(|variant| !variant.is_empty());
-        Vec::from_iter([&self.os, &self.architecture].into_iter().chain(variant).map(String::as_str))
-            .join("/")
+        Vec::from_iter(
+            [&self.os, &self.architecture]
+                .into_iter()
+                .chain(variant)
+                .map(String::as_str),
+        )
+        .join("/")
     }
 }
 
@@ -106,8 +114,13 @@ impl ImageManifest {
     /// # Errors
     /// The text says what is wrong with it.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let ManifestFields { schema_version, media_type, config, layers, manifests } =
-            serde_json::from_slice(bytes).map_err(|error| format!("it is no manifest or index: {error}"))?;
+        let ManifestFields {
+            schema_version,
+            media_type,
+            config,
+            layers,
+            manifests,
+        } = serde_json::from_slice(bytes).map_err(|error| format!("it is no manifest or index: {error}"))?;
         let (types, parts) = match (&config, layers, manifests) {
             _ if schema_version != 2 => return Err("its schemaVersion is not 2".to_owned()),
             (None, None, Some(manifests)) => (&MEDIA_TYPES[..2], manifests),
@@ -124,7 +137,11 @@ impl ImageManifest {
         if !config.iter().chain(&parts).all(|part| is_digest(&part.digest)) {
             return Err("it has a digest that is not sha256: and 64 hexadecimal digits".to_owned());
         }
-        Ok(Self { media_type, config, parts })
+        Ok(Self {
+            media_type,
+            config,
+            parts,
+        })
     }
 
     /// The entry of an index for Linux on an architecture. The variant that all its processors run comes first.
@@ -150,13 +167,24 @@ impl ImageConfig {
     /// # Errors
     /// The text says what is wrong with it.
     pub fn parse(bytes: &[u8], layer_count: usize) -> Result<Self, String> {
-        let ConfigFields { os, architecture, variant, rootfs } = serde_json::from_slice(bytes)
+        let ConfigFields {
+            os,
+            architecture,
+            variant,
+            rootfs,
+        } = serde_json::from_slice(bytes)
             .map_err(|error| format!("it is no configuration of an image: {error}"))?;
         let diff_ids = rootfs.diff_ids.unwrap_or_default();
         if diff_ids.len() != layer_count || !diff_ids.iter().all(|id| is_digest(id)) {
-            return Err(format!("its diff_ids must have a digest for each of the {layer_count} layers"));
+            return Err(format!(
+                "its diff_ids must have a digest for each of the {layer_count} layers"
+            ));
         }
-        let platform = Platform { os, architecture, variant };
+        let platform = Platform {
+            os,
+            architecture,
+            variant,
+        };
         if platform.name().len() > 64 {
             return Err("the name of its platform has more than 64 characters".to_owned());
         }
@@ -170,22 +198,42 @@ mod tests {
 
     fn part(digit: char, more: &str) -> String {
         let digest = String::from(digit).repeat(64);
-        format!(r#"{{"mediaType": "{}", "digest": "sha256:{digest}", "size": 1{more}}}"#, MEDIA_TYPES[2])
+        format!(
+            r#"{{"mediaType": "{}", "digest": "sha256:{digest}", "size": 1{more}}}"#,
+            MEDIA_TYPES[2]
+        )
     }
 
     #[test]
     fn what_is_ambiguous_is_refused() {
         let (good, bad) = (part('a', ""), part('A', ""));
         for (fields, expected) in [
-            (format!(r#""config": {good}, "layers": [{good}]"#), Ok(MEDIA_TYPES[2])),
+            (
+                format!(r#""config": {good}, "layers": [{good}]"#),
+                Ok(MEDIA_TYPES[2]),
+            ),
             (format!(r#""manifests": [{good}]"#), Ok(MEDIA_TYPES[0])),
             (format!(r#""config": {good}, "manifests": []"#), Err("either")),
-            (format!(r#""mediaType": "{}", "config": {good}"#, MEDIA_TYPES[0]), Err("mediaType")),
-            (format!(r#""config": {good}, "layers": [{bad}]"#), Err("hexadecimal")),
-            (format!(r#""manifests": [{}]"#, vec![good.as_str(); BLOBS_MAX + 1].join(",")), Err("more than")),
+            (
+                format!(r#""mediaType": "{}", "config": {good}"#, MEDIA_TYPES[0]),
+                Err("mediaType"),
+            ),
+            (
+                format!(r#""config": {good}, "layers": [{bad}]"#),
+                Err("hexadecimal"),
+            ),
+            (
+                format!(
+                    r#""manifests": [{}]"#,
+                    vec![good.as_str(); BLOBS_MAX + 1].join(",")
+                ),
+                Err("more than"),
+            ),
         ] {
-            match (ImageManifest::parse(format!(r#"{{"schemaVersion": 2, {fields}}}"#).as_bytes()), expected)
-            {
+            match (
+                ImageManifest::parse(format!(r#"{{"schemaVersion": 2, {fields}}}"#).as_bytes()),
+                expected,
+            ) {
                 (Ok(manifest), Ok(media_type)) => assert_eq!(manifest.media_type, media_type),
                 (Err(why), Err(word)) => assert!(why.contains(word), "{why}"),
                 (parsed, _) => panic!("{fields}: {parsed:?}"),

@@ -25,23 +25,38 @@ pub enum ResizeBasis {
 /// Returns the total requests of a pod, with pod-level requests and the overhead.
 pub fn requests(pod: &Value, basis: ResizeBasis) -> ResourceQuantities {
     let spec = &pod["spec"];
-    super::requests(of_containers(pod, REQUESTS, basis), resources_at(spec, REQUESTS), &overhead(spec))
+    super::requests(
+        of_containers(pod, REQUESTS, basis),
+        resources_at(spec, REQUESTS),
+        &overhead(spec),
+    )
 }
 
 /// Returns the total limits of a pod, with pod-level limits and the overhead.
 pub fn limits(pod: &Value, basis: ResizeBasis) -> ResourceQuantities {
     let spec = &pod["spec"];
-    super::limits(of_containers(pod, LIMITS, basis), resources_at(spec, LIMITS), &overhead(spec))
+    super::limits(
+        of_containers(pod, LIMITS, basis),
+        resources_at(spec, LIMITS),
+        &overhead(spec),
+    )
 }
 
 /// Returns the [`aggregate`](super::aggregate) of the containers in the spec of a pod or a template. `path` is
 /// `resources.requests` or `resources.limits`.
 pub fn aggregate(spec: &Value, path: &str) -> ResourceQuantities {
-    let init_containers = list_at(spec, "initContainers").iter().map(|init| InitContainerResources {
-        amounts: resources_at(init, path),
-        is_sidecar: is_sidecar(init),
-    });
-    super::aggregate(list_at(spec, "containers").iter().map(|one| resources_at(one, path)), init_containers)
+    let init_containers = list_at(spec, "initContainers")
+        .iter()
+        .map(|init| InitContainerResources {
+            amounts: resources_at(init, path),
+            is_sidecar: is_sidecar(init),
+        });
+    super::aggregate(
+        list_at(spec, "containers")
+            .iter()
+            .map(|one| resources_at(one, path)),
+        init_containers,
+    )
 }
 
 /// Returns the resources of the map at a path; empty when absent. A value that is not a quantity reads as zero.
@@ -71,14 +86,25 @@ fn of_containers(pod: &Value, path: &str, basis: ResizeBasis) -> ResourceQuantit
     });
     let statuses = by_text(list_at(pod, "status.containerStatuses"), "name");
     let containers = list_at(pod, "spec.containers").iter().map(|container| {
-        effective(container, statuses.get(str_at(container, "name")).copied(), path, is_infeasible)
+        effective(
+            container,
+            statuses.get(str_at(container, "name")).copied(),
+            path,
+            is_infeasible,
+        )
     });
     let init_statuses = by_text(list_at(pod, "status.initContainerStatuses"), "name");
     let init_containers = list_at(pod, "spec.initContainers").iter().map(|init| {
         let is_sidecar = is_sidecar(init);
         // Other init containers cannot be resized.
-        let status = init_statuses.get(str_at(init, "name")).copied().filter(|_| is_sidecar);
-        InitContainerResources { amounts: effective(init, status, path, is_infeasible), is_sidecar }
+        let status = init_statuses
+            .get(str_at(init, "name"))
+            .copied()
+            .filter(|_| is_sidecar);
+        InitContainerResources {
+            amounts: effective(init, status, path, is_infeasible),
+            is_sidecar,
+        }
     });
     super::aggregate(containers, init_containers)
 }
@@ -93,7 +119,11 @@ fn effective(
     let Some(status) = status.filter(|status| at(status, "resources").is_some()) else {
         return resources_at(container, path);
     };
-    let mut most = if is_infeasible { ResourceQuantities::new() } else { resources_at(container, path) };
+    let mut most = if is_infeasible {
+        ResourceQuantities::new()
+    } else {
+        resources_at(container, path)
+    };
     raise(&mut most, &resources_at(status, path));
     if path == REQUESTS {
         raise(&mut most, &resources_at(status, "allocatedResources"));

@@ -7,10 +7,17 @@ use super::*;
 
 fn check(pod: &Value, basis: ResizeBasis, expected: &str) {
     let print = |list: ResourceQuantities| {
-        list.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
+        list.iter()
+            .map(|(name, amount)| format!("{name}={amount}"))
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let (requests, limits) = (quantities::requests(pod, basis), quantities::limits(pod, basis));
-    assert_eq!(format!("{} | {}", print(requests), print(limits)).trim(), expected, "{pod}");
+    assert_eq!(
+        format!("{} | {}", print(requests), print(limits)).trim(),
+        expected,
+        "{pod}"
+    );
 }
 
 /// A container, or its status, that requests this CPU and is limited to it.
@@ -36,7 +43,11 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
         (json!([cpu("3"), sidecar("1"), cpu("4")]), "5"),
     ] {
         let spec = json!({ "containers": [cpu("1"), cpu("500m")], "initContainers": init_containers });
-        check(&json!({ "spec": spec }), ResizeBasis::Spec, &format!("cpu={total} | cpu={total}"));
+        check(
+            &json!({ "spec": spec }),
+            ResizeBasis::Spec,
+            &format!("cpu={total} | cpu={total}"),
+        );
     }
 }
 
@@ -44,12 +55,30 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
 fn pod_level_resources_replace_the_sum_and_the_overhead_is_added() {
     for (mut spec, expected) in [
         (json!({ "overhead": { "cpu": "250m" } }), "cpu=1250m | cpu=1250m"),
-        (json!({ "overhead": { "memory": "1Mi" } }), "cpu=1 memory=1Mi | cpu=1"),
-        (json!({ "resources": { "requests": { "cpu": "4" } } }), "cpu=4 | cpu=1"),
-        (json!({ "resources": { "limits": { "hugepages-2Mi": "2Mi" } } }), "cpu=1 | cpu=1 hugepages-2Mi=2Mi"),
-        (json!({ "resources": { "requests": { "example.com/gpu": "1" } } }), "cpu=1 | cpu=1"),
-        (json!({ "resources": cpu("4")["resources"], "overhead": { "cpu": "1" } }), "cpu=5 | cpu=5"),
-        (json!({ "resources": { "limits": { "cpu": "0" } }, "overhead": { "cpu": "1" } }), "cpu=2 | cpu=0"),
+        (
+            json!({ "overhead": { "memory": "1Mi" } }),
+            "cpu=1 memory=1Mi | cpu=1",
+        ),
+        (
+            json!({ "resources": { "requests": { "cpu": "4" } } }),
+            "cpu=4 | cpu=1",
+        ),
+        (
+            json!({ "resources": { "limits": { "hugepages-2Mi": "2Mi" } } }),
+            "cpu=1 | cpu=1 hugepages-2Mi=2Mi",
+        ),
+        (
+            json!({ "resources": { "requests": { "example.com/gpu": "1" } } }),
+            "cpu=1 | cpu=1",
+        ),
+        (
+            json!({ "resources": cpu("4")["resources"], "overhead": { "cpu": "1" } }),
+            "cpu=5 | cpu=5",
+        ),
+        (
+            json!({ "resources": { "limits": { "cpu": "0" } }, "overhead": { "cpu": "1" } }),
+            "cpu=2 | cpu=0",
+        ),
     ] {
         spec["containers"] = json!([cpu("1")]);
         check(&json!({ "spec": spec }), ResizeBasis::Spec, expected);
@@ -69,8 +98,16 @@ fn a_resized_container_counts_with_its_largest_amounts() {
         let conditions = json!([{ "type": "PodResizePending", "reason": reason }]);
         let pod = |list: &str, container: Value, statuses: &str| json!({ "spec": { list: [container] }, "status": { statuses: [status], "conditions": conditions } });
         let of_spec = format!("cpu={desired} | cpu={desired}");
-        check(&pod("containers", cpu(desired), "containerStatuses"), ResizeBasis::SpecAndStatus, expected);
-        check(&pod("containers", cpu(desired), "containerStatuses"), ResizeBasis::Spec, &of_spec);
+        check(
+            &pod("containers", cpu(desired), "containerStatuses"),
+            ResizeBasis::SpecAndStatus,
+            expected,
+        );
+        check(
+            &pod("containers", cpu(desired), "containerStatuses"),
+            ResizeBasis::Spec,
+            &of_spec,
+        );
         check(
             &pod("initContainers", sidecar(desired), "initContainerStatuses"),
             ResizeBasis::SpecAndStatus,
@@ -97,5 +134,12 @@ fn a_status_without_resources_does_not_count() {
 #[test]
 fn sums_of_integers_do_not_overflow() {
     let largest = || ResourceList::from([("memory".to_owned(), i64::MAX)]);
-    assert_eq!(requests(aggregate([largest(), largest()], []), ResourceList::new(), &largest()), largest());
+    assert_eq!(
+        requests(
+            aggregate([largest(), largest()], []),
+            ResourceList::new(),
+            &largest()
+        ),
+        largest()
+    );
 }

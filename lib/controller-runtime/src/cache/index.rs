@@ -3,7 +3,10 @@
 //! The indexes are built when they are first read, so that most caches never have them. The last two return candidates, which
 //! the reader compares with the whole selector.
 
-#![expect(clippy::mutable_key_type, reason = "slots are ordered by their keys, which never change")]
+#![expect(
+    clippy::mutable_key_type,
+    reason = "slots are ordered by their keys, which never change"
+)]
 
 use std::borrow::Borrow;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -51,13 +54,17 @@ impl IndexedObjects {
     }
 
     pub(super) fn group(&self, group: &str) -> &BTreeSet<ObjectSlot> {
-        self.groups.get_or_init(|| self.build(Postings::add_groups)).get(group)
+        self.groups
+            .get_or_init(|| self.build(Postings::add_groups))
+            .get(group)
     }
 
     /// The objects with the rarest of these labels. `None` without labels.
     pub(super) fn labelled(&self, namespace: &str, labels: &Labels) -> Option<&BTreeSet<ObjectSlot>> {
         let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
-        terms(namespace, labels).map(|term| index.get(&term)).min_by_key(|slots| slots.len())
+        terms(namespace, labels)
+            .map(|term| index.get(&term))
+            .min_by_key(|slots| slots.len())
     }
 
     /// The objects that fulfill the rarest requirement among those that list the values of a label. `None` without one.
@@ -67,12 +74,22 @@ impl IndexedObjects {
         selector: &LabelSelector,
     ) -> Option<BTreeSet<&ObjectSlot>> {
         let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
-        let fixed = selector.match_labels.iter().map(|(name, value)| (name, std::slice::from_ref(value)));
-        let listing = selector.match_expressions.iter().filter(|requirement| requirement.operator == "In");
+        let fixed = selector
+            .match_labels
+            .iter()
+            .map(|(name, value)| (name, std::slice::from_ref(value)));
+        let listing = selector
+            .match_expressions
+            .iter()
+            .filter(|requirement| requirement.operator == "In");
         let requirements =
             fixed.chain(listing.map(|requirement| (&requirement.key, &requirement.values[..])));
         let postings = requirements.map(|(name, values)| {
-            Vec::from_iter(values.iter().map(|value| index.get(&term(namespace, Some((name, value))))))
+            Vec::from_iter(
+                values
+                    .iter()
+                    .map(|value| index.get(&term(namespace, Some((name, value))))),
+            )
         });
         let rarest = postings.min_by_key(|sets| sets.iter().map(|slots| slots.len()).sum::<usize>())?;
         Some(rarest.into_iter().flatten().collect())
@@ -81,7 +98,10 @@ impl IndexedObjects {
     /// The objects whose selector may match these labels.
     pub(super) fn selecting(&self, namespace: &str, labels: &Labels) -> BTreeSet<&ObjectSlot> {
         let index = self.selectors.get_or_init(|| self.build(Postings::add_selector));
-        terms(namespace, labels).chain([term(namespace, None)]).flat_map(|term| index.get(&term)).collect()
+        terms(namespace, labels)
+            .chain([term(namespace, None)])
+            .flat_map(|term| index.get(&term))
+            .collect()
     }
 
     /// Returns the version that the object replaces.
@@ -91,7 +111,9 @@ impl IndexedObjects {
         new: &Arc<dyn ReflectedObject>,
     ) -> Option<Arc<dyn ReflectedObject>> {
         let known = self.by_key.get(key).cloned();
-        let old = known.as_ref().map(|slot| std::mem::replace(&mut *slot.lock(), Arc::clone(new)));
+        let old = known
+            .as_ref()
+            .map(|slot| std::mem::replace(&mut *slot.lock(), Arc::clone(new)));
         let slot = known.unwrap_or_else(|| {
             let slot = ObjectSlot(Arc::new((key.clone(), Mutex::new(Arc::clone(new)))));
             self.all.insert(slot.clone());
@@ -99,18 +121,34 @@ impl IndexedObjects {
             slot
         });
         if let Some(index) = self.groups.get_mut() {
-            let (before, after) = (old.as_ref().map(|old| old.groups()).unwrap_or_default(), new.groups());
+            let (before, after) = (
+                old.as_ref().map(|old| old.groups()).unwrap_or_default(),
+                new.groups(),
+            );
             // Most changes keep all groups, or add one.
-            let kept = if after.starts_with(&before) { before.len() } else { 0 };
+            let kept = if after.starts_with(&before) {
+                before.len()
+            } else {
+                0
+            };
             before[kept..].iter().for_each(|group| index.remove(group, key));
-            after.into_iter().skip(kept).for_each(|group| index.add(group, &slot));
+            after
+                .into_iter()
+                .skip(kept)
+                .for_each(|group| index.add(group, &slot));
         }
         if old.as_ref().is_none_or(|old| {
             !same(old.labels(), new.labels()) || !same(old.required_labels(), new.required_labels())
         }) {
             old.iter().for_each(|old| self.remove_terms(key, &**old));
-            self.labels.get_mut().into_iter().for_each(|index| index.add_labels(&slot));
-            self.selectors.get_mut().into_iter().for_each(|index| index.add_selector(&slot));
+            self.labels
+                .get_mut()
+                .into_iter()
+                .for_each(|index| index.add_labels(&slot));
+            self.selectors
+                .get_mut()
+                .into_iter()
+                .for_each(|index| index.add_selector(&slot));
         }
         old
     }
@@ -129,12 +167,16 @@ impl IndexedObjects {
     }
 
     fn remove_terms(&mut self, key: &ObjectKey, old: &dyn ReflectedObject) {
-        for (index, labels) in
-            [(&mut self.labels, old.labels()), (&mut self.selectors, old.required_labels())]
-        {
+        for (index, labels) in [
+            (&mut self.labels, old.labels()),
+            (&mut self.selectors, old.required_labels()),
+        ] {
             let Some(index) = index.get_mut() else { continue };
-            let own = labels.into_iter().flat_map(|labels| terms(&key.namespace, labels));
-            own.chain([term(&key.namespace, None)]).for_each(|term| index.remove(&term, key));
+            let own = labels
+                .into_iter()
+                .flat_map(|labels| terms(&key.namespace, labels));
+            own.chain([term(&key.namespace, None)])
+                .for_each(|term| index.remove(&term, key));
         }
     }
 
@@ -160,7 +202,10 @@ fn term(namespace: &str, label: Option<(&String, &String)>) -> u64 {
 
 impl Postings<String> {
     fn add_groups(&mut self, slot: &ObjectSlot) {
-        slot.object().groups().into_iter().for_each(|group| self.add(group, slot));
+        slot.object()
+            .groups()
+            .into_iter()
+            .for_each(|group| self.add(group, slot));
     }
 }
 
@@ -175,7 +220,13 @@ impl Postings<u64> {
     fn add_selector(&mut self, slot: &ObjectSlot) {
         let (namespace, object) = (&slot.key().namespace, slot.object());
         let rarest = |labels| terms(namespace, labels).min_by_key(|term| self.get(term).len());
-        self.add(object.required_labels().and_then(rarest).unwrap_or_else(|| term(namespace, None)), slot);
+        self.add(
+            object
+                .required_labels()
+                .and_then(rarest)
+                .unwrap_or_else(|| term(namespace, None)),
+            slot,
+        );
     }
 }
 
@@ -193,7 +244,11 @@ impl<T: Hash + Eq> Postings<T> {
     }
 
     fn remove(&mut self, term: &T, key: &ObjectKey) {
-        if self.0.get_mut(term).is_some_and(|slots| slots.remove(key) && slots.is_empty()) {
+        if self
+            .0
+            .get_mut(term)
+            .is_some_and(|slots| slots.remove(key) && slots.is_empty())
+        {
             self.0.remove(term);
             if self.0.len() < self.0.capacity() / 8 {
                 self.0.shrink_to(2 * self.0.len());
@@ -290,8 +345,11 @@ mod tests {
             |items: &mut dyn Iterator<Item = &Arc<Item>>| items.map(|item| item.0.key()).collect::<Vec<_>>();
         for step in 0..2000 {
             let key = ObjectKey::new(random(2).to_string(), random(12).to_string());
-            let [labels, selector, asked]: [Labels; 3] = [(); 3]
-                .map(|()| (0..random(4)).map(|_| (random(3).to_string(), random(2).to_string())).collect());
+            let [labels, selector, asked]: [Labels; 3] = [(); 3].map(|()| {
+                (0..random(4))
+                    .map(|_| (random(3).to_string(), random(2).to_string()))
+                    .collect()
+            });
             if random(4) == 0 {
                 cache.remove(&key)
             } else {
@@ -304,9 +362,15 @@ mod tests {
                 assert_eq!(names(&mut cache.labelled("0", &asked).iter()), labelled);
                 let operator = ["In", "In", "NotIn", "Exists"][random(4) as usize].to_owned();
                 let values = (0..random(3)).map(|_| random(2).to_string()).collect();
-                let match_expressions =
-                    vec![LabelSelectorRequirement { key: random(3).to_string(), operator, values }];
-                let selector = LabelSelector { match_labels: asked.clone(), match_expressions };
+                let match_expressions = vec![LabelSelectorRequirement {
+                    key: random(3).to_string(),
+                    operator,
+                    values,
+                }];
+                let selector = LabelSelector {
+                    match_labels: asked.clone(),
+                    match_expressions,
+                };
                 let matching = names(&mut all.iter().filter(|item| selector.matches(&item.0.labels)));
                 assert_eq!(names(&mut cache.matching("0", &selector).iter()), matching);
                 let selecting = names(&mut all.iter().filter(|item| includes(&asked, &item.0.annotations)));
@@ -315,7 +379,11 @@ mod tests {
         }
         cache.all().iter().for_each(|item| cache.remove(&item.0.key()));
         let objects = &cache.store().read().objects;
-        assert!([&objects.labels, &objects.selectors].iter().all(|index| index.get().unwrap().0.is_empty()));
+        assert!(
+            [&objects.labels, &objects.selectors]
+                .iter()
+                .all(|index| index.get().unwrap().0.is_empty())
+        );
     }
 
     #[test]
@@ -324,7 +392,11 @@ mod tests {
             |number: usize| Labels::from([("all".into(), "same".into()), ("own".into(), number.to_string())]);
         let cache = Cache::<Item>::new();
         (0..500).for_each(|number| {
-            cache.insert(item(ObjectKey::new("a", number.to_string()), labels(number), labels(number)))
+            cache.insert(item(
+                ObjectKey::new("a", number.to_string()),
+                labels(number),
+                labels(number),
+            ))
         });
         let objects = &cache.store().read().objects;
         assert_eq!(objects.labelled("a", &labels(7)).map(BTreeSet::len), Some(1));
@@ -335,7 +407,10 @@ mod tests {
             values: vec!["7".into(), "8".into()],
         };
         let all = Labels::from([("all".into(), "same".into())]);
-        let selector = LabelSelector { match_labels: all, match_expressions: vec![own] };
+        let selector = LabelSelector {
+            match_labels: all,
+            match_expressions: vec![own],
+        };
         assert_eq!(objects.matching("a", &selector).map(|slots| slots.len()), Some(2));
     }
 }

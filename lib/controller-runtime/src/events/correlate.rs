@@ -55,8 +55,10 @@ impl EventCorrelator {
             self.similar.clear();
         }
         let key = (kind.0.clone(), kind.1, kind.2.to_owned());
-        let similar =
-            self.similar.entry(key).or_insert_with(|| SimilarEvents { messages: BTreeSet::new(), last: now });
+        let similar = self.similar.entry(key).or_insert_with(|| SimilarEvents {
+            messages: BTreeSet::new(),
+            last: now,
+        });
         if now.duration_since(similar.last) > MESSAGES_AGE_MAX {
             similar.messages.clear();
         }
@@ -68,7 +70,10 @@ impl EventCorrelator {
         // The set stays one below the limit, so that it does not grow and the next message is combined as
         // well.
         similar.messages.remove(message);
-        (format!("(combined from similar events): {message}"), String::new())
+        (
+            format!("(combined from similar events): {message}"),
+            String::new(),
+        )
     }
 
     pub(super) fn forget_before(&mut self, oldest: Timestamp) {
@@ -81,8 +86,10 @@ impl EventCorrelator {
         if self.allowances.len() >= OBJECTS_MAX {
             self.allowances.clear();
         }
-        let allowance =
-            self.allowances.entry(regarding.clone()).or_insert(TokenBucket { tokens: BURST, at: now });
+        let allowance = self.allowances.entry(regarding.clone()).or_insert(TokenBucket {
+            tokens: BURST,
+            at: now,
+        });
         let passed = now.duration_since(allowance.at).as_secs_f64();
         allowance.tokens = (allowance.tokens + passed / REFILL_SECONDS).min(BURST);
         allowance.at = now;

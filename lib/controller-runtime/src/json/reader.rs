@@ -29,7 +29,12 @@ pub(super) struct SkippingReader<'de> {
 
 impl<'de> SkippingReader<'de> {
     pub(super) fn new(text: &'de str) -> Self {
-        Self { text, at: 0, depth: 0, is_first: true }
+        Self {
+            text,
+            at: 0,
+            depth: 0,
+            is_first: true,
+        }
     }
 
     pub(super) fn offset(&self) -> usize {
@@ -125,7 +130,11 @@ impl<'de> SkippingReader<'de> {
             return Ok(None);
         }
         let name = self.string(&"a name")?;
-        if self.take(":") { Ok(Some(name)) } else { Err(self.malformed()) }
+        if self.take(":") {
+            Ok(Some(name))
+        } else {
+            Err(self.malformed())
+        }
     }
 
     /// Reads a list with a function that returns the length of the item at the start of a text. Go writes some empty lists as `null`.
@@ -274,11 +283,19 @@ impl<'de> Deserializer<'de> for &mut SkippingReader<'de> {
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.take("null") { visitor.visit_unit() } else { Err(self.mismatch(&visitor)) }
+        if self.take("null") {
+            visitor.visit_unit()
+        } else {
+            Err(self.mismatch(&visitor))
+        }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.take("null") { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.take("null") {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -342,7 +359,9 @@ impl<'de> MapAccess<'de> for SkippingReader<'de> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
-        self.name()?.map(|name| seed.deserialize(MapKeyReader(name))).transpose()
+        self.name()?
+            .map(|name| seed.deserialize(MapKeyReader(name)))
+            .transpose()
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
@@ -429,20 +448,31 @@ mod tests {
             "é\u{1F600}\n\u{1}",
             "a longer text, in which a \\ comes late\\",
         ];
-        let numbers =
-            [json!(0), json!(-1), json!(300), json!(u64::MAX), json!(i64::MIN), json!(1.5), json!(-2e300)];
+        let numbers = [
+            json!(0),
+            json!(-1),
+            json!(300),
+            json!(u64::MAX),
+            json!(i64::MIN),
+            json!(1.5),
+            json!(-2e300),
+        ];
         match random(if depth == 0 { 4 } else { 8 }) {
             0 => [Value::Null, json!(true), json!(false)][random(3)].clone(),
             1 => numbers[random(numbers.len())].clone(),
             2 | 3 => texts[random(texts.len())].into(),
             4 => (0..random(4)).map(|_| tree(random, depth - 1)).collect(),
-            _ => (0..random(4)).map(|_| (texts[random(texts.len())], tree(random, depth - 1))).collect(),
+            _ => (0..random(4))
+                .map(|_| (texts[random(texts.len())], tree(random, depth - 1)))
+                .collect(),
         }
     }
 
     /// Returns whether the text is a value of the type.
     fn check<T: DeserializeOwned + PartialEq + std::fmt::Debug>(text: &str) -> usize {
-        let expected = serde_json::from_str::<T>(text).ok().map(|value| (value, text.len()));
+        let expected = serde_json::from_str::<T>(text)
+            .ok()
+            .map(|value| (value, text.len()));
         assert_eq!(first::<T>(&format!("{text}, [")).ok(), expected, "{text}");
         usize::from(expected.is_some())
     }
@@ -457,7 +487,11 @@ mod tests {
         let mut accepted = [0; 11];
         for _ in 0..2000 {
             let tree = tree(&mut random, 3);
-            let text = if random(4) == 0 { format!("{tree:#}") } else { tree.to_string() };
+            let text = if random(4) == 0 {
+                format!("{tree:#}")
+            } else {
+                tree.to_string()
+            };
             let results = [
                 check::<Value>(&text),
                 check::<u8>(&text),
@@ -469,13 +503,23 @@ mod tests {
                 check::<BTreeMap<String, String>>(&text),
                 check::<crate::Interned<crate::Labels>>(&text),
                 check::<crate::Interned<Vec<Option<String>>>>(&text),
-                if tree.is_array() { 0 } else { check::<Fields>(&text) },
+                if tree.is_array() {
+                    0
+                } else {
+                    check::<Fields>(&text)
+                },
             ];
-            accepted.iter_mut().zip(results).for_each(|(sum, result)| *sum += result);
+            accepted
+                .iter_mut()
+                .zip(results)
+                .for_each(|(sum, result)| *sum += result);
             assert_eq!(*first::<RawJson>(&text).expect("any value").0.0, text);
             if tree.is_object() {
                 let cut = &text[..text.floor_char_boundary(random(text.len()))];
-                assert!(first::<Fields>(cut).is_err() && first::<Value>(cut).is_err(), "{cut}");
+                assert!(
+                    first::<Fields>(cut).is_err() && first::<Value>(cut).is_err(),
+                    "{cut}"
+                );
                 assert!(first::<RawJson>(cut).is_err(), "{cut}");
             }
         }

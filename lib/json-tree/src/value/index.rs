@@ -61,7 +61,9 @@ impl ValueIndex for str {
         if parent.is_null() {
             *parent = Map::new().into();
         }
-        let Value::Object(members) = parent else { panic!("cannot set {self:?} in a value that is no map") };
+        let Value::Object(members) = parent else {
+            panic!("cannot set {self:?} in a value that is no map")
+        };
         members.entry(self).or_insert(Value::Null)
     }
 }
@@ -76,7 +78,8 @@ impl ValueIndex for usize {
     }
 
     fn place<'a>(&self, parent: &'a mut Value) -> &'a mut Value {
-        self.find_mut(parent).unwrap_or_else(|| panic!("cannot set item {self}, which does not exist"))
+        self.find_mut(parent)
+            .unwrap_or_else(|| panic!("cannot set item {self}, which does not exist"))
     }
 }
 
@@ -123,7 +126,8 @@ impl ops::Index<&str> for Map {
     type Output = Value;
 
     fn index(&self, key: &str) -> &Value {
-        self.get(key).unwrap_or_else(|| panic!("the map has no key {key:?}"))
+        self.get(key)
+            .unwrap_or_else(|| panic!("the map has no key {key:?}"))
     }
 }
 
@@ -131,11 +135,17 @@ fn steps(pointer: &str) -> Option<impl Iterator<Item = std::borrow::Cow<'_, str>
     let mut steps = pointer.split('/');
     steps.next().filter(|before| before.is_empty())?;
     Some(steps.map(|step| {
-        if step.contains('~') { step.replace("~1", "/").replace("~0", "~").into() } else { step.into() }
+        if step.contains('~') {
+            step.replace("~1", "/").replace("~0", "~").into()
+        } else {
+            step.into()
+        }
     }))
 }
 
 /// A position in a list has no sign and no leading zero.
 fn position(step: &str) -> Option<usize> {
-    step.parse().ok().filter(|_| step == "0" || !step.starts_with(['0', '+']))
+    step.parse()
+        .ok()
+        .filter(|_| step == "0" || !step.starts_with(['0', '+']))
 }

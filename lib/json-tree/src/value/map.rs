@@ -43,16 +43,20 @@ impl Map {
 
     /// An empty map with room for members.
     pub fn with_capacity(members: usize) -> Self {
-        Self(if members == 0 { MapRepr::None } else { MapRepr::Few(SmallMap::with_capacity(members)) })
+        Self(if members == 0 {
+            MapRepr::None
+        } else {
+            MapRepr::Few(SmallMap::with_capacity(members))
+        })
     }
 
     /// A map of members whose keys ascend, with room for `spare` more.
     pub fn from_sorted(mut members: impl ExactSizeIterator<Item = (JsonKey, Value)>, spare: usize) -> Self {
         Self(match members.len() {
             0 if spare == 0 => MapRepr::None,
-            count @ 0..=FEW_MAX => {
-                MapRepr::Few(SmallMap::from_fn(count, spare, || members.next().expect("the length is exact")))
-            }
+            count @ 0..=FEW_MAX => MapRepr::Few(SmallMap::from_fn(count, spare, || {
+                members.next().expect("the length is exact")
+            })),
             _ => many(members.collect()),
         })
     }
@@ -112,13 +116,21 @@ impl Map {
     /// The text of a map that was [read lazily](crate::parse_lazily) and is unchanged. It is what [`Map::write`] appends.
     #[inline]
     pub fn text(&self) -> Option<&[u8]> {
-        if let MapRepr::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
+        if let MapRepr::Lazy(lazy) = &self.0 {
+            Some(lazy.text())
+        } else {
+            None
+        }
     }
 
     /// What a map that has its [text](Map::text) may contain.
     #[inline]
     pub fn outline(&self) -> Option<TreeOutline> {
-        if let MapRepr::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
+        if let MapRepr::Lazy(lazy) = &self.0 {
+            Some(lazy.outline())
+        } else {
+            None
+        }
     }
 
     /// The value of a key.
@@ -162,7 +174,11 @@ impl Map {
     #[inline]
     pub(crate) fn at(&self, path: &[u8]) -> Option<&Value> {
         let head = KeyPrefix::of_path(path);
-        if matches!(&self.0, MapRepr::Few(few) if few.lacks(head)) { None } else { self.follow(head, path) }
+        if matches!(&self.0, MapRepr::Few(few) if few.lacks(head)) {
+            None
+        } else {
+            self.follow(head, path)
+        }
     }
 
     /// A function of its own, so that a miss saves no registers.
@@ -229,7 +245,10 @@ impl Map {
 
     /// The place of a key, which may be missing.
     pub fn entry(&mut self, key: impl Into<JsonKey>) -> MapEntry<'_> {
-        MapEntry { map: self, key: key.into() }
+        MapEntry {
+            map: self,
+            key: key.into(),
+        }
     }
 
     /// Removes a key, and returns its value. If there is none, the map stays shared.
@@ -311,7 +330,11 @@ impl Map {
     /// The form that has the members. It is not lazy.
     #[inline]
     fn parsed(&self) -> &MapRepr {
-        if let MapRepr::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
+        if let MapRepr::Lazy(lazy) = &self.0 {
+            &lazy.members().0
+        } else {
+            &self.0
+        }
     }
 
     /// The same for a change.

@@ -64,7 +64,10 @@ where
     Other: AsyncRead + AsyncWrite,
 {
     let ((from_one, to_one), (from_other, to_other)) = (split(one), split(other));
-    let (mut there, mut back) = (Direction::new(from_one, to_other), Direction::new(from_other, to_one));
+    let (mut there, mut back) = (
+        Direction::new(from_one, to_other),
+        Direction::new(from_other, to_one),
+    );
     tokio::select! {
         end = there.run() => Box::pin(conclude(there, end, back)).await,
         end = back.run() => {
@@ -131,7 +134,13 @@ async fn discard<S: AsyncRead>(from: &mut ReadHalf<S>) {
 
 impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> {
     fn new(from: ReadHalf<Source>, to: WriteHalf<Destination>) -> Self {
-        Self { from, to, buffer: vec![0; BUFFER_BYTES].into(), unsent: 0..0, sent_bytes: 0 }
+        Self {
+            from,
+            to,
+            buffer: vec![0; BUFFER_BYTES].into(),
+            unsent: 0..0,
+            sent_bytes: 0,
+        }
     }
 
     async fn run(&mut self) -> RelayEnd {
@@ -155,8 +164,16 @@ impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> 
     async fn advance(&mut self) -> Result<(), RelayEnd> {
         if self.unsent.is_empty() {
             self.to.flush().await.map_err(|_| RelayEnd::DestinationLost)?;
-            self.unsent = 0..self.from.read(&mut self.buffer).await.map_err(|_| RelayEnd::SourceLost)?;
-            return if self.unsent.is_empty() { Err(RelayEnd::HalfClosed) } else { Ok(()) };
+            self.unsent = 0..self
+                .from
+                .read(&mut self.buffer)
+                .await
+                .map_err(|_| RelayEnd::SourceLost)?;
+            return if self.unsent.is_empty() {
+                Err(RelayEnd::HalfClosed)
+            } else {
+                Ok(())
+            };
         }
         let Ok(count @ 1..) = self.to.write(&self.buffer[self.unsent.clone()]).await else {
             return Err(RelayEnd::DestinationLost);

@@ -12,7 +12,10 @@ const BYTES: usize = 1 << 20;
 
 /// A peer with a small receive buffer, so that what it has not read waits at the other socket.
 async fn slow_peer() -> (TcpStream, TcpStream) {
-    let (listener, socket) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpSocket::new_v4().unwrap());
+    let (listener, socket) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        TcpSocket::new_v4().unwrap(),
+    );
     socket.set_recv_buffer_size(32 << 10).unwrap();
     let peer = socket.connect(listener.local_addr().unwrap()).await.unwrap();
     peer.set_nodelay(true).unwrap();
@@ -78,9 +81,11 @@ async fn a_half_closed_stream_lasts_while_it_is_used() {
 
 #[tokio::test(start_paused = true)]
 async fn the_time_for_closing_grows_with_the_output_up_to_a_limit() {
-    for (sent_bytes, limit) in
-        [(0, LINGER_MIN), (60 << 10, LINGER_MIN + Duration::from_secs(60)), (u64::MAX, LINGER_MAX)]
-    {
+    for (sent_bytes, limit) in [
+        (0, LINGER_MIN),
+        (60 << 10, LINGER_MIN + Duration::from_secs(60)),
+        (u64::MAX, LINGER_MAX),
+    ] {
         let ((mut peer, stream), began) = (duplex(64 << 10), Instant::now());
         // The peer never reads or closes, and sends as much as it can.
         let sending = async { while peer.write_all(&[0; 4096]).await.is_ok() {} };

@@ -48,7 +48,11 @@ fn state_at(time: Timestamp) -> StateId {
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: T, expected: T) -> Checked {
-    if found == expected { Ok(()) } else { Err(format!("{what} is {found:?} instead of {expected:?}")) }
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("{what} is {found:?} instead of {expected:?}"))
+    }
 }
 
 fn record(image: u32) -> PushedImageRecord {
@@ -58,16 +62,28 @@ fn record(image: u32) -> PushedImageRecord {
         nodes: vec!["n".to_owned()],
         ..PushedImage::default()
     };
-    PushedImageRecord { image, ..PushedImageRecord::default() }
+    PushedImageRecord {
+        image,
+        ..PushedImageRecord::default()
+    }
 }
 
 fn play(seed: u64, bug: Option<Bug>) -> Checked {
     let mut world = RestoreModel::default();
     let first = world.add_files(0, 0, 0);
     world.step(None, first);
-    let mut operator =
-        Operator { world, random: seed, bug, lineages: Vec::new(), record: None, log: Vec::new() };
-    operator.lineages.push(DatasetLineage { named: operator.at(first), former: Vec::new() });
+    let mut operator = Operator {
+        world,
+        random: seed,
+        bug,
+        lineages: Vec::new(),
+        record: None,
+        log: Vec::new(),
+    };
+    operator.lineages.push(DatasetLineage {
+        named: operator.at(first),
+        former: Vec::new(),
+    });
     (0..STEPS)
         .try_for_each(|_| operator.act())
         .map_err(|error| format!("seed {seed}: {}: {error}", operator.log.join(", ")))
@@ -98,10 +114,22 @@ impl Operator {
             10 => (say("expire"), self.expire()).1,
             11 => (say("create the claim again"), self.create_again()).1,
             12..=14 => return (say(&format!("restore {moment}")), self.restore(moment, false)).1,
-            15 => return (say(&format!("delete and restore {moment}")), self.restore(moment, true)).1,
+            15 => {
+                return (
+                    say(&format!("delete and restore {moment}")),
+                    self.restore(moment, true),
+                )
+                    .1;
+            }
             16 => return (say("restore by name"), self.restore_by_name()).1,
             17 => return (say("recover"), self.recover()).1,
-            _ => return (say(&format!("delete, undelete or revert {moment}")), self.without_data(moment)).1,
+            _ => {
+                return (
+                    say(&format!("delete, undelete or revert {moment}")),
+                    self.without_data(moment),
+                )
+                    .1;
+            }
         }
         Ok(())
     }
@@ -119,8 +147,16 @@ impl Operator {
 
     fn back_up(&mut self, is_manual: bool) {
         self.idle();
-        self.world.backups.push(ModelBackup { state: self.world.now(), files: self.world.own, is_manual });
-        let image = self.world.present().image.filter(|image| self.world.images_on_nodes.contains(image));
+        self.world.backups.push(ModelBackup {
+            state: self.world.now(),
+            files: self.world.own,
+            is_manual,
+        });
+        let image = self
+            .world
+            .present()
+            .image
+            .filter(|image| self.world.images_on_nodes.contains(image));
         self.world.images_in_backups.extend(image);
     }
 
@@ -139,7 +175,10 @@ impl Operator {
 
     fn set_record(&mut self, record: Option<PushedImageRecord>) {
         let number = |digest: &str| digest.parse::<u32>().expect("a number");
-        let kept = record.iter().flat_map(PushedImageRecord::kept).filter(|(_, nodes)| !nodes.is_empty());
+        let kept = record
+            .iter()
+            .flat_map(PushedImageRecord::kept)
+            .filter(|(_, nodes)| !nodes.is_empty());
         self.world.images_on_nodes = kept.map(|(digest, _)| number(digest)).collect();
         self.world.states.last_mut().expect("a state").image =
             record.as_ref().map(|one| number(&one.image.digest));
@@ -153,7 +192,9 @@ impl Operator {
             self.world.files[files].fate = DatasetState::Expired;
         }
         let oldest = self.world.backups.iter().position(|backup| !backup.is_manual);
-        oldest.filter(|_| self.below(2) == 0).map(|at| self.world.backups.remove(at));
+        oldest
+            .filter(|_| self.below(2) == 0)
+            .map(|at| self.world.backups.remove(at));
         self.world.history_from = self.world.history_from.max(self.below(self.world.states.len()));
     }
 
@@ -162,14 +203,26 @@ impl Operator {
         self.world.files[own].fate = DatasetState::Kept;
         let new = self.world.add_files(self.world.present().volume + 1, host, 0);
         self.world.step(None, new);
-        self.lineages.push(DatasetLineage { named: self.at(new), former: Vec::new() });
+        self.lineages.push(DatasetLineage {
+            named: self.at(new),
+            former: Vec::new(),
+        });
     }
 
     fn restore(&mut self, moment: StateId, is_deleted: bool) -> Checked {
-        let (content, image) = (self.world.expected_content(moment), self.world.expected_image(moment));
-        let at = RestorePoint { at: Some(time(moment, 5)), ..RestorePoint::default() };
-        let request =
-            RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment: at };
+        let (content, image) = (
+            self.world.expected_content(moment),
+            self.world.expected_image(moment),
+        );
+        let at = RestorePoint {
+            at: Some(time(moment, 5)),
+            ..RestorePoint::default()
+        };
+        let request = RestoreRequest {
+            command: RestoreCommand::RestoreData,
+            scope: RestoreScope::Whole,
+            moment: at,
+        };
         let before = self.world.present().clone();
         let plan = self.execute(&request, moment, is_deleted);
         same(
@@ -177,28 +230,54 @@ impl Operator {
             plan.objects.map(|state| state.revision as StateId),
             self.world.expected_revision(moment),
         )?;
-        same("the data", self.world.present().content, content.unwrap_or(before.content))?;
+        same(
+            "the data",
+            self.world.present().content,
+            content.unwrap_or(before.content),
+        )?;
         same("the image", self.world.present().image, image)?;
         self.check_report(&plan)?;
-        if plan.volumes[0].1.time().is_some() && self.below(2) == 0 { self.undo(&before) } else { Ok(()) }
+        if plan.volumes[0].1.time().is_some() && self.below(2) == 0 {
+            self.undo(&before)
+        } else {
+            Ok(())
+        }
     }
 
     fn restore_by_name(&mut self) -> Checked {
-        let manual =
-            Vec::from_iter(self.world.backups.iter().filter(|one| one.is_manual).map(|one| one.state));
-        let Some(&state) = manual.get(self.below(manual.len().max(1))) else { return Ok(()) };
-        let named = NamedBackup { end: time(state, 1), manual_until: Timestamp::MAX };
+        let manual = Vec::from_iter(
+            self.world
+                .backups
+                .iter()
+                .filter(|one| one.is_manual)
+                .map(|one| one.state),
+        );
+        let Some(&state) = manual.get(self.below(manual.len().max(1))) else {
+            return Ok(());
+        };
+        let named = NamedBackup {
+            end: time(state, 1),
+            manual_until: Timestamp::MAX,
+        };
         let moment = RestorePoint {
             named: Some(named).filter(|_| self.bug != Some(Bug::IgnoresTheName)),
             ..RestorePoint::default()
         };
         let plan = self.execute(
-            &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Object, moment },
+            &RestoreRequest {
+                command: RestoreCommand::RestoreData,
+                scope: RestoreScope::Object,
+                moment,
+            },
             state,
             false,
         );
-        same("the data", self.world.present().content, self.world.states[state].content)
-            .and(self.check_report(&plan))
+        same(
+            "the data",
+            self.world.present().content,
+            self.world.states[state].content,
+        )
+        .and(self.check_report(&plan))
     }
 
     fn recover(&mut self) -> Checked {
@@ -215,33 +294,54 @@ impl Operator {
             false,
         );
         self.world.lost_host = None;
-        same("the data", plan.volumes[0].1.time().map(|_| self.world.present().content), content)?;
-        if content.is_some() && self.below(2) == 0 { self.undo(&before) } else { Ok(()) }
+        same(
+            "the data",
+            plan.volumes[0].1.time().map(|_| self.world.present().content),
+            content,
+        )?;
+        if content.is_some() && self.below(2) == 0 {
+            self.undo(&before)
+        } else {
+            Ok(())
+        }
     }
 
     /// These commands replace no data. Only the restore of a namespace changes its image.
     fn without_data(&mut self, moment: StateId) -> Checked {
-        let command =
-            [RestoreCommand::Undelete, RestoreCommand::Revert, RestoreCommand::RestoreObjects][self.below(3)];
+        let command = [
+            RestoreCommand::Undelete,
+            RestoreCommand::Revert,
+            RestoreCommand::RestoreObjects,
+        ][self.below(3)];
         let before = self.world.present().clone();
         if self.world.states[moment].volume != before.volume {
             return Ok(());
         }
         let (scope, image) = match command {
             RestoreCommand::Revert => (RestoreScope::Object, before.image),
-            RestoreCommand::Undelete => {
-                (RestoreScope::Whole, before.image.or(self.world.states[moment].image))
-            }
+            RestoreCommand::Undelete => (
+                RestoreScope::Whole,
+                before.image.or(self.world.states[moment].image),
+            ),
             _ => (RestoreScope::Whole, self.world.expected_image(moment)),
         };
         let request = RestoreRequest {
             command,
             scope,
-            moment: RestorePoint { at: Some(time(moment, 5)), ..RestorePoint::default() },
+            moment: RestorePoint {
+                at: Some(time(moment, 5)),
+                ..RestorePoint::default()
+            },
         };
         let plan = self.execute(&request, moment, command != RestoreCommand::Revert);
-        let is_other = self.world.states[moment].image.is_some_and(|then| Some(then) != image);
-        same("the warning", plan.images.iter().any(|one| one.obstacle.is_some()), is_other)?;
+        let is_other = self.world.states[moment]
+            .image
+            .is_some_and(|then| Some(then) != image);
+        same(
+            "the warning",
+            plan.images.iter().any(|one| one.obstacle.is_some()),
+            is_other,
+        )?;
         same("the data", self.world.present().content, before.content).and(same(
             "the image",
             self.world.present().image,
@@ -262,31 +362,50 @@ impl Operator {
             1 => self.move_volume(),
             _ => {}
         }
-        let moment =
-            RestorePoint { at: Some(time(revision, 0)), revision: Some(revision as u64), named: None };
+        let moment = RestorePoint {
+            at: Some(time(revision, 0)),
+            revision: Some(revision as u64),
+            named: None,
+        };
         self.execute(
-            &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment },
+            &RestoreRequest {
+                command: RestoreCommand::RestoreData,
+                scope: RestoreScope::Whole,
+                moment,
+            },
             revision,
             false,
         );
-        let is_image_due =
-            has_image && before.image.is_some_and(|image| self.world.images_on_nodes.contains(&image));
+        let is_image_due = has_image
+            && before
+                .image
+                .is_some_and(|image| self.world.images_on_nodes.contains(&image));
         same(
             "the image after the undo",
             self.world.present().image.filter(|_| is_image_due),
             before.image.filter(|_| is_image_due),
         )?;
-        same("the data after the undo", self.world.present().content, before.content)
+        same(
+            "the data after the undo",
+            self.world.present().content,
+            before.content,
+        )
     }
 
     /// The row of the volume names a time at which the claim had the data that it has now.
     fn check_report(&self, plan: &RestorePlan) -> Checked {
         let data = &plan.volumes[0].1;
-        let Some(stated) = data.part("shop", "data", Some("n")).time else { return Ok(()) };
+        let Some(stated) = data.part("shop", "data", Some("n")).time else {
+            return Ok(());
+        };
         let state = state_at(
             stated - jiff::SignedDuration::from_secs(matches!(data, DataChoice::Kept { .. }).into()),
         );
-        same("the data of the reported time", self.world.states[state].content, self.world.present().content)
+        same(
+            "the data of the reported time",
+            self.world.states[state].content,
+            self.world.present().content,
+        )
     }
 
     /// Plans as the servers do: first without the backups of the volume and its data in use, and if necessary with them.
@@ -309,9 +428,17 @@ impl Operator {
                 let (kept, own) = (self.files_of(&at), &self.world.files[self.world.own]);
                 let files = &self.world.files[kept];
                 let is_in_place = (files.volume, files.host) == (own.volume, own.host);
-                let last =
-                    files.shows.iter().copied().rfind(|state| self::time(*state, 0) < time).expect("a state");
-                let new = if is_in_place { kept } else { self.new_files(files.content) };
+                let last = files
+                    .shows
+                    .iter()
+                    .copied()
+                    .rfind(|state| self::time(*state, 0) < time)
+                    .expect("a state");
+                let new = if is_in_place {
+                    kept
+                } else {
+                    self.new_files(files.content)
+                };
                 self.switch(new, (last, Some(time)), Some(revision));
             }
             DataChoice::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierCopy) => {
@@ -348,21 +475,43 @@ impl Operator {
         let listed = (0..world.files.len())
             .filter(is_listed)
             .filter(|_| self.bug != Some(Bug::IgnoresKeptData) || !is_deleted);
-        let (name, held) =
-            (VolumeName::new(then.volume.to_string()), listed.map(|at| self.held(at)).collect());
+        let (name, held) = (
+            VolumeName::new(then.volume.to_string()),
+            listed.map(|at| self.held(at)).collect(),
+        );
         let then_lineage = Some(self.lineages[moment].clone());
-        let volume =
-            VolumeStates { claim: "data".to_owned(), name, then: then_lineage, present, held, backups: None };
-        let saved = world.backups.iter().map(|one| one.state).rfind(|state| *state <= moment);
+        let volume = VolumeStates {
+            claim: "data".to_owned(),
+            name,
+            then: then_lineage,
+            present,
+            held,
+            backups: None,
+        };
+        let saved = world
+            .backups
+            .iter()
+            .map(|one| one.state)
+            .rfind(|state| *state <= moment);
         let sources = [
             (ObjectSource::Backup, saved),
-            (ObjectSource::History, Some(moment).filter(|it| *it >= world.history_from)),
+            (
+                ObjectSource::History,
+                Some(moment).filter(|it| *it >= world.history_from),
+            ),
         ];
         let state = |(source, state): (_, Option<StateId>)| {
-            Some(ObjectsAtRevision { source, revision: state? as u64, time: time(state?, 0) })
+            Some(ObjectsAtRevision {
+                source,
+                revision: state? as u64,
+                time: time(state?, 0),
+            })
         };
         let image = then.image.map(|image| {
-            let backup = world.images_in_backups.contains(&image).then(|| "/backups".into());
+            let backup = world
+                .images_in_backups
+                .contains(&image)
+                .then(|| "/backups".into());
             ImageStates::new(record(image), self.record.clone(), self.record.iter(), backup)
         });
         RestoreInventory {
@@ -418,9 +567,20 @@ impl Operator {
             DatasetState::Stray
         };
         let mut former = self.lineages[self.world.now()].former.clone();
-        former.insert(0, FormerDataset { at: self.at(old), until, rewound_to, undo_revision });
+        former.insert(
+            0,
+            FormerDataset {
+                at: self.at(old),
+                until,
+                rewound_to,
+                undo_revision,
+            },
+        );
         self.world.step(Some(parent), new);
-        self.lineages.push(DatasetLineage { named: self.at(new), former });
+        self.lineages.push(DatasetLineage {
+            named: self.at(new),
+            former,
+        });
     }
 
     fn at(&self, files: usize) -> HostDataset {
@@ -431,7 +591,10 @@ impl Operator {
     }
 
     fn files_of(&self, at: &HostDataset) -> usize {
-        at.copy.as_deref().and_then(|id| id.parse().ok()).expect("a number")
+        at.copy
+            .as_deref()
+            .and_then(|id| id.parse().ok())
+            .expect("a number")
     }
 
     fn held(&self, at: usize) -> HeldDataset {
@@ -456,7 +619,11 @@ fn each_step_back_gives_the_latest_state_that_is_not_after_the_moment() {
 
 #[test]
 fn the_operator_finds_the_faults_of_an_earlier_version() {
-    for bug in [Bug::IgnoresTheName, Bug::IgnoresKeptData, Bug::NamesTheEarlierCopy] {
+    for bug in [
+        Bug::IgnoresTheName,
+        Bug::IgnoresKeptData,
+        Bug::NamesTheEarlierCopy,
+    ] {
         let is_found = |seed| play(seed, Some(bug)).is_err_and(|error| error.contains("the data is"));
         assert!((0..100).any(is_found), "{bug:?} was not found");
     }

@@ -81,7 +81,13 @@ impl RestoreModel {
     }
 
     pub(super) fn add_files(&mut self, volume: u32, host: usize, content: u32) -> usize {
-        self.files.push(ModelDataset { volume, host, fate: DatasetState::InUse, content, shows: Vec::new() });
+        self.files.push(ModelDataset {
+            volume,
+            host,
+            fate: DatasetState::InUse,
+            content,
+            shows: Vec::new(),
+        });
         self.files.len() - 1
     }
 
@@ -100,11 +106,21 @@ impl RestoreModel {
             self.backups.iter().any(|backup| backup.state == *state) || self.files.iter().any(shows)
         };
         let ancestors = std::iter::successors(Some(moment), |state| self.states[*state].parent);
-        let of_lost = self.backups.iter().filter(|one| self.lost_host.is_some() && one.files == self.own);
-        let mut backups = self.backups.iter().chain(of_lost).rev().map(|backup| backup.state);
+        let of_lost = self
+            .backups
+            .iter()
+            .filter(|one| self.lost_host.is_some() && one.files == self.own);
+        let mut backups = self
+            .backups
+            .iter()
+            .chain(of_lost)
+            .rev()
+            .map(|backup| backup.state);
         let any = || backups.find(|state| *state <= moment && self.states[*state].volume == volume);
-        let found =
-            ancestors.take_while(|state| self.states[*state].volume == volume).find(exists).or_else(any);
+        let found = ancestors
+            .take_while(|state| self.states[*state].volume == volume)
+            .find(exists)
+            .or_else(any);
         found.map(|state| self.states[state].content)
     }
 

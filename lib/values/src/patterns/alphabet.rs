@@ -32,10 +32,19 @@ impl Alphabet {
         }
         let ascii_word = program.looks.contains_word().then(|| CharSet::ascii(ASCII_WORD));
         let unicode_word = program.looks.contains_word_unicode().then(|| &*UNICODE_WORD);
-        let sets = program.sets.iter().chain(&ascii_word).chain(unicode_word).map(CharSet::ranges);
+        let sets = program
+            .sets
+            .iter()
+            .chain(&ascii_word)
+            .chain(unicode_word)
+            .map(CharSet::ranges);
         let sets: Vec<&[(u32, u32)]> = sets.chain(ranges.iter().map(|range| &range[..])).collect();
 
-        let ends = sets.iter().copied().flatten().flat_map(|(low, high)| [*low, high + 1]);
+        let ends = sets
+            .iter()
+            .copied()
+            .flatten()
+            .flat_map(|(low, high)| [*low, high + 1]);
         let mut starts: Vec<u32> = ends.chain([0]).filter(|start| *start <= LAST).collect();
         let sorted = starts.len();
         starts.sort();
@@ -50,7 +59,12 @@ impl Alphabet {
             })
         };
         let classes = labels.iter().zip(&starts).map(number).collect();
-        let mut alphabet = Self { ascii: [0; 128], starts, classes, examples };
+        let mut alphabet = Self {
+            ascii: [0; 128],
+            starts,
+            classes,
+            examples,
+        };
         // Classes are numbered in ascending order, so those of ASCII are below 128.
         alphabet.ascii = std::array::from_fn(|code| alphabet.search(code as u32) as u8);
         (alphabet, (sorted * 4 + visits) * size_of::<u32>())

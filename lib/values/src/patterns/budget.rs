@@ -29,12 +29,22 @@ pub struct MatchBudget<'a> {
 impl MatchBudget<'static> {
     /// A budget of which nothing is spent.
     pub fn new(steps: u64, bytes: usize) -> Self {
-        Self { steps_max: steps, bytes_max: bytes, spent: 0, checkpoint: 0, is_cancelled: None }
+        Self {
+            steps_max: steps,
+            bytes_max: bytes,
+            spent: 0,
+            checkpoint: 0,
+            is_cancelled: None,
+        }
     }
 
     /// Stops the searches when a function returns true. It is called at the next step, and then about once in 65,536 steps.
     pub fn cancelled_by(self, is_cancelled: &(dyn Fn() -> bool + Sync)) -> MatchBudget<'_> {
-        MatchBudget { is_cancelled: Some(is_cancelled), checkpoint: 0, ..self }
+        MatchBudget {
+            is_cancelled: Some(is_cancelled),
+            checkpoint: 0,
+            ..self
+        }
     }
 }
 
@@ -48,7 +58,11 @@ impl MatchBudget<'_> {
     #[inline]
     pub fn spend(&mut self, steps: u64) -> Result<(), SearchStopped> {
         self.spent = self.spent.saturating_add(steps);
-        if self.spent < self.checkpoint { Ok(()) } else { self.check() }
+        if self.spent < self.checkpoint {
+            Ok(())
+        } else {
+            self.check()
+        }
     }
 
     pub(super) fn bytes_max(&self) -> usize {
@@ -57,7 +71,11 @@ impl MatchBudget<'_> {
 
     /// Checks the memory that a search is about to hold.
     pub(super) fn hold(&self, bytes: usize) -> Result<(), SearchStopped> {
-        if bytes > self.bytes_max { Err(SearchStopped::Exceeded) } else { Ok(()) }
+        if bytes > self.bytes_max {
+            Err(SearchStopped::Exceeded)
+        } else {
+            Ok(())
+        }
     }
 
     #[cold]

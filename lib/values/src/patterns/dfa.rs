@@ -104,7 +104,11 @@ impl TransitionTable {
 
     fn start(&self, program: &Nfa, text: &str, at: usize) -> DfaCursor {
         let before = program.side(text[..at].chars().next_back().map(u32::from));
-        DfaCursor { state: (before as usize * self.width) as u32, at, idle_at: at }
+        DfaCursor {
+            state: (before as usize * self.width) as u32,
+            at,
+            idle_at: at,
+        }
     }
 
     /// Moves the cursor up to an entry that is no state, and returns that entry and its column.
@@ -115,7 +119,11 @@ impl TransitionTable {
         cursor: &mut DfaCursor,
         budget: &mut MatchBudget<'_>,
     ) -> Result<(u32, usize), SearchStopped> {
-        let DfaCursor { mut state, mut at, mut idle_at } = *cursor;
+        let DfaCursor {
+            mut state,
+            mut at,
+            mut idle_at,
+        } = *cursor;
         let mut last = None;
         while last.is_none() {
             let (from, until) = (at, text.len().min(at + POLL_STEPS as usize / 16));
@@ -148,11 +156,24 @@ impl<'p> LazyDfa<'p> {
         budget: &mut MatchBudget<'_>,
     ) -> Result<Self, SearchStopped> {
         budget.spend(VisitedSet::steps(program))?;
-        let table = TransitionTable { entries: Vec::new(), width: alphabet.examples.len() + 1, idle_end: 0 };
+        let table = TransitionTable {
+            entries: Vec::new(),
+            width: alphabet.examples.len() + 1,
+            idle_end: 0,
+        };
         let (states, rows, pending, next) = Default::default();
         let visited = VisitedSet::new(program);
-        let mut lazy =
-            Self { program, alphabet, table, states, rows, state_bytes: 0, visited, pending, next };
+        let mut lazy = Self {
+            program,
+            alphabet,
+            table,
+            states,
+            rows,
+            state_bytes: 0,
+            visited,
+            pending,
+            next,
+        };
         lazy.reset(budget)?;
         Ok(lazy)
     }
@@ -187,8 +208,11 @@ impl<'p> LazyDfa<'p> {
         self.rows.clear();
         self.state_bytes = 0;
         let looks = self.program.looks;
-        let sides =
-            if looks.contains_word() || looks.contains_anchor_line() { &IDLE[..] } else { &IDLE[..2] };
+        let sides = if looks.contains_word() || looks.contains_anchor_line() {
+            &IDLE[..]
+        } else {
+            &IDLE[..2]
+        };
         for side in sides {
             self.row((*side, Rc::default()), budget)?;
         }
@@ -229,7 +253,8 @@ impl<'p> LazyDfa<'p> {
                 Instruction::Look(look) => self.pending.extend(holds(look, *before, after).then_some(at + 1)),
                 Instruction::Jump(distance) => self.pending.push(at.wrapping_add_signed(distance)),
                 Instruction::Split(first, second) => {
-                    self.pending.extend([second, first].map(|distance| at.wrapping_add_signed(distance)));
+                    self.pending
+                        .extend([second, first].map(|distance| at.wrapping_add_signed(distance)));
                 }
                 reading if letter.is_some_and(|letter| self.program.reads(reading, letter)) => {
                     self.next.push(at + 1)

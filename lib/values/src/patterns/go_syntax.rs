@@ -61,8 +61,14 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
     // Empty groups and flags add no instruction.
     builder.spend(source.len())?;
     let flags = PatternFlags::default();
-    let mut parser =
-        GoParser { source, rest: source, builder, flags, outer: Vec::new(), may_have_posix_class: true };
+    let mut parser = GoParser {
+        source,
+        rest: source,
+        builder,
+        flags,
+        outer: Vec::new(),
+        may_have_posix_class: true,
+    };
     // The source from the preceding part on, if that part is a repetition.
     let mut repeated = None;
     while !parser.rest.is_empty() {
@@ -75,7 +81,11 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
             }
         }
     }
-    if parser.outer.is_empty() { Ok(()) } else { Err(error("missing closing )", source)) }
+    if parser.outer.is_empty() {
+        Ok(())
+    } else {
+        Err(error("missing closing )", source))
+    }
 }
 
 fn error(what: &str, part: &str) -> PatternError {
@@ -90,7 +100,10 @@ impl<'s> GoParser<'s, '_> {
     }
 
     fn take(&mut self, prefix: &str) -> bool {
-        self.rest.strip_prefix(prefix).inspect(|rest| self.rest = rest).is_some()
+        self.rest
+            .strip_prefix(prefix)
+            .inspect(|rest| self.rest = rest)
+            .is_some()
     }
 
     /// What has been read since `rest` was `begin`.
@@ -129,7 +142,9 @@ impl<'s> GoParser<'s, '_> {
 
     fn number(&mut self) -> Option<u32> {
         let digits;
-        (digits, self.rest) = self.rest.split_at(self.rest.bytes().take_while(u8::is_ascii_digit).count());
+        (digits, self.rest) = self
+            .rest
+            .split_at(self.rest.bytes().take_while(u8::is_ascii_digit).count());
         let is_number = digits == "0" || digits.starts_with(|digit| digit != '0');
         is_number.then(|| digits.parse().unwrap_or(u32::MAX))
     }
@@ -146,7 +161,10 @@ impl<'s> GoParser<'s, '_> {
             return Err(error("invalid nested repetition operator", self.since(earlier)));
         }
         if !self.builder.can_repeat() {
-            return Err(error("missing argument to repetition operator", self.since(begin)));
+            return Err(error(
+                "missing argument to repetition operator",
+                self.since(begin),
+            ));
         }
         self.builder.repeat(least, most, is_greedy)
     }
@@ -157,12 +175,23 @@ impl<'s> GoParser<'s, '_> {
         match self.next().expect("the source has not ended") {
             '(' => self.open(begin),
             ')' => {
-                self.flags = self.outer.pop().ok_or_else(|| error("unexpected )", self.source))?;
+                self.flags = self
+                    .outer
+                    .pop()
+                    .ok_or_else(|| error("unexpected )", self.source))?;
                 self.builder.close()
             }
             '|' => self.builder.alternate(),
-            '^' => self.builder.look(if self.flags.is_multiline { Look::StartLF } else { Look::Start }),
-            '$' => self.builder.look(if self.flags.is_multiline { Look::EndLF } else { Look::End }),
+            '^' => self.builder.look(if self.flags.is_multiline {
+                Look::StartLF
+            } else {
+                Look::Start
+            }),
+            '$' => self.builder.look(if self.flags.is_multiline {
+                Look::EndLF
+            } else {
+                Look::End
+            }),
             '.' if self.flags.dot_matches_line_feed => self.builder.set(CharSet::new(vec![(0, LAST)])),
             '.' => self.builder.set(CharSet::ascii(&[(b'\n', b'\n')]).negated()),
             '[' => self.brackets(begin),
@@ -195,11 +224,21 @@ impl<'s> GoParser<'s, '_> {
     /// Reads the start of a group, or flags.
     fn open(&mut self, begin: &'s str) -> ParseResult {
         let outer = self.flags;
-        let name = self.rest.strip_prefix("?P<").or_else(|| self.rest.strip_prefix("?<"));
+        let name = self
+            .rest
+            .strip_prefix("?P<")
+            .or_else(|| self.rest.strip_prefix("?<"));
         if let Some(name) = name.filter(|name| !name.is_empty()) {
-            let name = name.split_once('>').ok_or_else(|| error("invalid named capture", begin))?;
+            let name = name
+                .split_once('>')
+                .ok_or_else(|| error("invalid named capture", begin))?;
             self.rest = name.1;
-            if name.0.is_empty() || !name.0.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+            if name.0.is_empty()
+                || !name
+                    .0
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+            {
                 return Err(error("invalid named capture", self.since(begin)));
             }
         } else if self.take("?") && self.read_flags(begin)? == ')' {
@@ -235,7 +274,11 @@ impl<'s> GoParser<'s, '_> {
         let first = self.rest.len();
         while self.rest.len() == first || !self.take("]") {
             let element = self.rest;
-            if let Some(class) = self.posix_class().transpose().or_else(|| self.escaped_class().transpose()) {
+            if let Some(class) = self
+                .posix_class()
+                .transpose()
+                .or_else(|| self.escaped_class().transpose())
+            {
                 classes.extend_from_slice(class?.ranges());
                 continue;
             }
@@ -265,7 +308,9 @@ impl<'s> GoParser<'s, '_> {
         };
         self.rest = rest;
         let plain = name.strip_prefix('^');
-        let known = POSIX_CLASSES.iter().find(|(known, _)| *known == plain.unwrap_or(name));
+        let known = POSIX_CLASSES
+            .iter()
+            .find(|(known, _)| *known == plain.unwrap_or(name));
         let (_, ranges) = known.ok_or_else(|| error("invalid character class range", self.since(begin)))?;
         self.with_flags(CharSet::ascii(ranges), plain.is_some()).map(Some)
     }
@@ -273,7 +318,11 @@ impl<'s> GoParser<'s, '_> {
     /// Reads `\d`, `\s`, `\w`, `\p{Greek}` or one of their opposites.
     fn escaped_class(&mut self) -> ParseResult<Option<CharSet>> {
         let begin = self.rest;
-        let [b'\\', kind @ (b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'p' | b'P'), ..] = begin.as_bytes()
+        let [
+            b'\\',
+            kind @ (b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'p' | b'P'),
+            ..,
+        ] = begin.as_bytes()
         else {
             return Ok(None);
         };
@@ -304,7 +353,11 @@ impl<'s> GoParser<'s, '_> {
 
     /// The other cases are added before a set is negated: `(?i)\W` does not match the Kelvin sign, because `(?i)\w` does.
     fn with_flags(&mut self, set: CharSet, is_negated: bool) -> ParseResult<CharSet> {
-        let (set, pairs) = if self.flags.ignores_case { set.in_any_case() } else { (set, 0) };
+        let (set, pairs) = if self.flags.ignores_case {
+            set.in_any_case()
+        } else {
+            (set, 0)
+        };
         self.builder.spend(size_of_val(set.ranges()) + pairs * 2)?;
         Ok(if is_negated { set.negated() } else { set })
     }
@@ -316,7 +369,10 @@ impl<'s> GoParser<'s, '_> {
             '\\' => {}
             letter => return Ok(letter.into()),
         }
-        let code = match self.next().ok_or_else(|| error("trailing backslash at end of expression", ""))? {
+        let code = match self
+            .next()
+            .ok_or_else(|| error("trailing backslash at end of expression", ""))?
+        {
             'a' => Some(0x07),
             't' => Some(0x09),
             'n' => Some(0x0a),
@@ -325,11 +381,17 @@ impl<'s> GoParser<'s, '_> {
             'r' => Some(0x0d),
             'x' => self.hexadecimal(),
             first @ '0'..='7' => {
-                let more =
-                    self.rest.bytes().take(2).take_while(|digit| (b'0'..=b'7').contains(digit)).count();
+                let more = self
+                    .rest
+                    .bytes()
+                    .take(2)
+                    .take_while(|digit| (b'0'..=b'7').contains(digit))
+                    .count();
                 self.rest = &self.rest[more..];
                 // Another single digit than zero would refer to a group.
-                u32::from_str_radix(&self.since(begin)[1..], 8).ok().filter(|_| more > 0 || first == '0')
+                u32::from_str_radix(&self.since(begin)[1..], 8)
+                    .ok()
+                    .filter(|_| more > 0 || first == '0')
             }
             letter => (letter.is_ascii() && !letter.is_ascii_alphanumeric()).then_some(letter.into()),
         };

@@ -57,7 +57,14 @@ impl<'p> PikeVm<'p> {
     pub(super) fn new(program: &'p Nfa, budget: &mut MatchBudget<'_>) -> Result<Self, SearchStopped> {
         budget.spend(VisitedSet::steps(program))?;
         let (present, next, pending, log) = Default::default();
-        Ok(Self { program, visited: VisitedSet::new(program), present, next, pending, log })
+        Ok(Self {
+            program,
+            visited: VisitedSet::new(program),
+            present,
+            next,
+            pending,
+            log,
+        })
     }
 
     pub(super) fn matches(
@@ -75,7 +82,9 @@ impl<'p> PikeVm<'p> {
         from: usize,
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<Range<usize>>, SearchStopped> {
-        Ok(self.run(SearchGoal::Extent, text, from, budget)?.map(|(path, end)| path.start as usize..end))
+        Ok(self
+            .run(SearchGoal::Extent, text, from, budget)?
+            .map(|(path, end)| path.start as usize..end))
     }
 
     /// The slots of the first match from an offset on.
@@ -85,7 +94,9 @@ impl<'p> PikeVm<'p> {
         from: usize,
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<Vec<Option<usize>>>, SearchStopped> {
-        let Some((path, end)) = self.run(SearchGoal::Groups, text, from, budget)? else { return Ok(None) };
+        let Some((path, end)) = self.run(SearchGoal::Groups, text, from, budget)? else {
+            return Ok(None);
+        };
         budget.spend(self.program.slots as u64)?;
         let mut slots = vec![None; self.program.slots];
         (slots[0], slots[1]) = (Some(path.start as usize), Some(end));
@@ -107,18 +118,28 @@ impl<'p> PikeVm<'p> {
     ) -> Result<Option<(NfaThread, usize)>, SearchStopped> {
         u32::try_from(text.len()).map_err(|_| SearchStopped::Exceeded)?;
         let mut before = self.program.side(text[..from].chars().next_back().map(u32::from));
-        let letters = text[from..].char_indices().map(|(at, letter)| (from + at, Some(u32::from(letter))));
+        let letters = text[from..]
+            .char_indices()
+            .map(|(at, letter)| (from + at, Some(u32::from(letter))));
         let mut best = None;
         self.present.clear();
         for (offset, letter) in letters.chain([(text.len(), None)]) {
             if best.is_none() && (offset == 0 || !self.program.is_anchored) {
-                self.present.push(NfaThread { instruction: 0, start: offset as u32, last_record: NO_RECORD });
+                self.present.push(NfaThread {
+                    instruction: 0,
+                    start: offset as u32,
+                    last_record: NO_RECORD,
+                });
             }
             if self.present.is_empty() {
                 break;
             }
-            let position =
-                TextPosition { offset: offset as u32, before, after: self.program.side(letter), letter };
+            let position = TextPosition {
+                offset: offset as u32,
+                before,
+                after: self.program.side(letter),
+                letter,
+            };
             // The paths after one that matches are less preferred, so they end here.
             let matched =
                 (0..self.present.len()).find_map(|index| self.follow(goal, self.present[index], &position));
@@ -157,11 +178,17 @@ impl<'p> PikeVm<'p> {
                     Instruction::Look(look) if holds(look, position.before, position.after) => {}
                     Instruction::Jump(distance) => path.instruction = at.wrapping_add_signed(distance),
                     Instruction::Split(first, second) => {
-                        self.pending.push(NfaThread { instruction: at.wrapping_add_signed(second), ..path });
+                        self.pending.push(NfaThread {
+                            instruction: at.wrapping_add_signed(second),
+                            ..path
+                        });
                         path.instruction = at.wrapping_add_signed(first);
                     }
                     other => {
-                        if position.letter.is_some_and(|letter| self.program.reads(other, letter)) {
+                        if position
+                            .letter
+                            .is_some_and(|letter| self.program.reads(other, letter))
+                        {
                             self.next.push(path);
                         }
                         break;

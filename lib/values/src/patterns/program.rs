@@ -156,7 +156,15 @@ pub(super) fn holds(look: Look, before: LookSide, after: LookSide) -> bool {
 impl NfaBuilder {
     pub(super) fn new(bytes_max: usize) -> Self {
         let (code, sets, outer) = Default::default();
-        Self { code, sets, group: OpenGroup::default(), outer, slots: 2, bytes: 0, bytes_max }
+        Self {
+            code,
+            sets,
+            group: OpenGroup::default(),
+            outer,
+            slots: 2,
+            bytes: 0,
+            bytes_max,
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -166,7 +174,11 @@ impl NfaBuilder {
     /// Counts memory before it is taken, or work that takes as long as filling it.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), PatternError> {
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.bytes_max { Err(PatternError::TooLarge) } else { Ok(()) }
+        if self.bytes > self.bytes_max {
+            Err(PatternError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn letter(&mut self, code: u32) -> Result<(), PatternError> {
@@ -199,7 +211,12 @@ impl NfaBuilder {
             self.slots = self.slots.max(2 * number as usize + 2);
             self.push(Instruction::Save(2 * number))?;
         }
-        let inner = OpenGroup { start, number, alternative_start: self.code.len(), ..OpenGroup::default() };
+        let inner = OpenGroup {
+            start,
+            number,
+            alternative_start: self.code.len(),
+            ..OpenGroup::default()
+        };
         self.outer.push(std::mem::replace(&mut self.group, inner));
         Ok(())
     }
@@ -224,7 +241,10 @@ impl NfaBuilder {
         if let Some(number) = inner.number {
             self.push(Instruction::Save(2 * number + 1))?;
         }
-        self.group.append(NfaFragment { start: inner.start, may_be_empty: inner.may_be_empty() });
+        self.group.append(NfaFragment {
+            start: inner.start,
+            may_be_empty: inner.may_be_empty(),
+        });
         Ok(())
     }
 
@@ -240,20 +260,33 @@ impl NfaBuilder {
         is_greedy: bool,
     ) -> Result<(), PatternError> {
         let part = self.group.last.expect("there is a part to repeat");
-        self.group.last = Some(NfaFragment { may_be_empty: part.may_be_empty || least == 0, ..part });
+        self.group.last = Some(NfaFragment {
+            may_be_empty: part.may_be_empty || least == 0,
+            ..part
+        });
         let length = self.code.len() - part.start;
         if length == 0 {
             return Ok(());
         }
         let (least, optional) = (least as usize, most.map(|most| (most - least) as usize));
         let copies = (least + optional.unwrap_or(0)).max(1);
-        let added = (copies - 1).saturating_mul(length).saturating_add(optional.unwrap_or(2));
-        self.spend(added.saturating_mul(size_of::<Instruction>()).saturating_add(length))?;
+        let added = (copies - 1)
+            .saturating_mul(length)
+            .saturating_add(optional.unwrap_or(2));
+        self.spend(
+            added
+                .saturating_mul(size_of::<Instruction>())
+                .saturating_add(length),
+        )?;
         let body = self.code.split_off(part.start);
         self.code.reserve(length + added);
         let length = length as i32;
         let split = |again, leave| {
-            if is_greedy { Instruction::Split(again, leave) } else { Instruction::Split(leave, again) }
+            if is_greedy {
+                Instruction::Split(again, leave)
+            } else {
+                Instruction::Split(leave, again)
+            }
         };
         (0..least).for_each(|_| self.code.extend_from_slice(&body));
         match optional {
@@ -286,18 +319,30 @@ impl NfaBuilder {
         self.code.shrink_to_fit();
         let mut sets: Vec<_> = self.sets.into_iter().collect();
         sets.sort_unstable_by_key(|(_, index)| *index);
-        let looks = self.code.iter().fold(LookSet::empty(), |looks, instruction| match instruction {
-            Instruction::Look(look) => looks.insert(*look),
-            _ => looks,
-        });
+        let looks = self
+            .code
+            .iter()
+            .fold(LookSet::empty(), |looks, instruction| match instruction {
+                Instruction::Look(look) => looks.insert(*look),
+                _ => looks,
+            });
         let sets = sets.into_iter().map(|(set, _)| set).collect();
-        let mut program = Nfa { code: self.code, sets, looks, slots: self.slots, is_anchored: false };
+        let mut program = Nfa {
+            code: self.code,
+            sets,
+            looks,
+            slots: self.slots,
+            is_anchored: false,
+        };
         program.is_anchored = !program.may_start_later();
         program
     }
 
     fn part(&mut self, instruction: Instruction, may_be_empty: bool) -> Result<(), PatternError> {
-        self.group.append(NfaFragment { start: self.code.len(), may_be_empty });
+        self.group.append(NfaFragment {
+            start: self.code.len(),
+            may_be_empty,
+        });
         self.push(instruction)
     }
 
@@ -326,7 +371,10 @@ impl OpenGroup {
 
 impl VisitedSet {
     pub(super) fn new(program: &Nfa) -> Self {
-        Self { bits: vec![0; program.code.len().div_ceil(64)], list: Vec::new() }
+        Self {
+            bits: vec![0; program.code.len().div_ceil(64)],
+            list: Vec::new(),
+        }
     }
 
     /// The steps that [`VisitedSet::new`] and the first allocations of a search take.

@@ -17,7 +17,13 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> (usize, Result<(),
     }
     let tree = regex_syntax::parse(source).map_err(|error| {
         let text = error.to_string();
-        PatternError::Syntax(text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+        PatternError::Syntax(
+            text.lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ")
+                .to_owned(),
+        )
     });
     (parsed, tree.and_then(|tree| hir::visit(&tree, builder)))
 }
@@ -30,8 +36,11 @@ fn parsed_bytes(source: &str) -> usize {
     let categories = count(|pair| matches!(pair, [b'\\', b'p' | b'P']));
     let words = count(|pair| matches!(pair, [b'\\', b'w' | b'W']));
     let mut flags = source.split("(?").skip(1);
-    let ignores_case =
-        flags.any(|rest| rest.bytes().take_while(u8::is_ascii_alphabetic).any(|flag| flag == b'i'));
+    let ignores_case = flags.any(|rest| {
+        rest.bytes()
+            .take_while(u8::is_ascii_alphabetic)
+            .any(|flag| flag == b'i')
+    });
     let ranges = || count(|pair| matches!(pair, [b'-', b'\\' | 0x80..] | [b'[', b'^']));
     let folded = if ignores_case { categories + ranges() } else { 0 };
     source.len() * 256 + categories * (16 << 10) + words * (8 << 10) + folded * (512 << 10)
@@ -49,9 +58,9 @@ impl Visitor for &mut NfaBuilder {
         match part.kind() {
             HirKind::Empty | HirKind::Concat(_) => Ok(()),
             // The parser refuses patterns that can match other bytes than UTF-8.
-            HirKind::Literal(literal) => {
-                String::from_utf8_lossy(&literal.0).chars().try_for_each(|letter| self.letter(letter.into()))
-            }
+            HirKind::Literal(literal) => String::from_utf8_lossy(&literal.0)
+                .chars()
+                .try_for_each(|letter| self.letter(letter.into())),
             HirKind::Class(class) => self.set(CharSet::of(class)),
             HirKind::Look(look) => self.look(*look),
             HirKind::Capture(group) => self.open(Some(group.index)),

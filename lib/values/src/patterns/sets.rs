@@ -18,11 +18,20 @@ static CASE_PAIRS: LazyLock<Vec<(u32, u32)>> = LazyLock::new(|| {
     let cased =
         CharSet::parsed(r"[\p{Cased}\p{Changes_When_Casemapped}]").expect("the feature unicode is enabled");
     let mut pairs = Vec::new();
-    for letter in cased.0.iter().flat_map(|(low, high)| *low..=*high).filter_map(char::from_u32) {
+    for letter in cased
+        .0
+        .iter()
+        .flat_map(|(low, high)| *low..=*high)
+        .filter_map(char::from_u32)
+    {
         let mut class = ClassUnicode::new([ClassUnicodeRange::new(letter, letter)]);
         class.case_fold_simple();
         let others = class.iter().flat_map(|range| range.start()..=range.end());
-        pairs.extend(others.filter(|other| *other != letter).map(|other| (letter as u32, other as u32)));
+        pairs.extend(
+            others
+                .filter(|other| *other != letter)
+                .map(|other| (letter as u32, other as u32)),
+        );
     }
     pairs
 });
@@ -46,17 +55,24 @@ impl CharSet {
     }
 
     pub(super) fn ascii(ranges: &[(u8, u8)]) -> Self {
-        Self::new(ranges.iter().map(|(low, high)| (u32::from(*low), u32::from(*high))).collect())
+        Self::new(
+            ranges
+                .iter()
+                .map(|(low, high)| (u32::from(*low), u32::from(*high)))
+                .collect(),
+        )
     }
 
     pub(super) fn of(class: &Class) -> Self {
         Self::new(match class {
-            Class::Unicode(class) => {
-                class.iter().map(|range| (range.start().into(), range.end().into())).collect()
-            }
-            Class::Bytes(class) => {
-                class.iter().map(|range| (range.start().into(), range.end().into())).collect()
-            }
+            Class::Unicode(class) => class
+                .iter()
+                .map(|range| (range.start().into(), range.end().into()))
+                .collect(),
+            Class::Bytes(class) => class
+                .iter()
+                .map(|range| (range.start().into(), range.end().into()))
+                .collect(),
         })
     }
 
@@ -67,7 +83,10 @@ impl CharSet {
             return None;
         }
         // The crate lacks the surrogates, because no text contains them.
-        if ["cs", "surrogate"].iter().any(|known| name.eq_ignore_ascii_case(known)) {
+        if ["cs", "surrogate"]
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known))
+        {
             return Some(Self(vec![(0xd800, 0xdfff)]));
         }
         // Some names of categories are also those of properties.
@@ -100,7 +119,10 @@ impl CharSet {
         let (mut ranges, mut pairs) = (self.0.clone(), 0);
         for (low, high) in &self.0 {
             let first = CASE_PAIRS.partition_point(|(letter, _)| letter < low);
-            for (_, other) in CASE_PAIRS[first..].iter().take_while(|(letter, _)| letter <= high) {
+            for (_, other) in CASE_PAIRS[first..]
+                .iter()
+                .take_while(|(letter, _)| letter <= high)
+            {
                 pairs += 1;
                 if !(low..=high).contains(&other) {
                     ranges.push((*other, *other));
@@ -115,7 +137,9 @@ impl CharSet {
             HirKind::Class(class) => Some(Self::of(&class)),
             HirKind::Literal(literal) => {
                 let letters = str::from_utf8(&literal.0).ok()?.chars();
-                Some(Self::new(letters.map(|letter| (letter.into(), letter.into())).collect()))
+                Some(Self::new(
+                    letters.map(|letter| (letter.into(), letter.into())).collect(),
+                ))
             }
             _ => None,
         }

@@ -13,7 +13,10 @@ pub(super) struct Decimal {
 const POWER_MAX: u32 = 38;
 
 impl Decimal {
-    pub(super) const ZERO: Self = Self { mantissa: 0, scale: 0 };
+    pub(super) const ZERO: Self = Self {
+        mantissa: 0,
+        scale: 0,
+    };
 
     pub(super) const fn new(mantissa: i128, scale: i32) -> Self {
         Self { mantissa, scale }
@@ -54,9 +57,16 @@ impl Decimal {
         }
         let scale = self.scale.min(other.scale);
         let saturated = |decimal: &Self| {
-            decimal.exactly(scale).unwrap_or(if decimal.mantissa < 0 { i128::MIN } else { i128::MAX })
+            decimal.exactly(scale).unwrap_or(if decimal.mantissa < 0 {
+                i128::MIN
+            } else {
+                i128::MAX
+            })
         };
-        Self { mantissa: saturated(self).saturating_add(saturated(other)), scale }
+        Self {
+            mantissa: saturated(self).saturating_add(saturated(other)),
+            scale,
+        }
     }
 
     /// Rounds away from zero to units of 10^`scale`. Also returns whether the result is exact.
@@ -65,11 +75,23 @@ impl Decimal {
             return (*self, true);
         }
         let Some(divisor) = power(scale.abs_diff(self.scale)) else {
-            return (Self { mantissa: self.mantissa.signum(), scale }, self.mantissa == 0);
+            return (
+                Self {
+                    mantissa: self.mantissa.signum(),
+                    scale,
+                },
+                self.mantissa == 0,
+            );
         };
         let rest = self.mantissa % divisor;
         let away = if rest == 0 { 0 } else { self.mantissa.signum() };
-        (Self { mantissa: self.mantissa / divisor + away, scale }, rest == 0)
+        (
+            Self {
+                mantissa: self.mantissa / divisor + away,
+                scale,
+            },
+            rest == 0,
+        )
     }
 
     /// Returns the number in units of 10^`scale`, rounded away from zero and limited to 64 bits.

@@ -74,8 +74,17 @@ impl JobCapture {
     pub fn new(scratch: &ScratchSpace, sources: &[&SourceVolume]) -> Result<Self> {
         let spool = tempfile::tempfile_in(&scratch.directory);
         let spool = Arc::new(spool.cannot(&format!("create a file in {}", scratch.directory.display()))?);
-        let clones = sources.iter().map(|source| Clones::start(source.reflinks.as_ref()?).ok()).collect();
-        Ok(Self { scratch: scratch.clone(), spool, spool_length: 0, copied_bytes: 0, clones })
+        let clones = sources
+            .iter()
+            .map(|source| Clones::start(source.reflinks.as_ref()?).ok())
+            .collect();
+        Ok(Self {
+            scratch: scratch.clone(),
+            spool,
+            spool_length: 0,
+            copied_bytes: 0,
+            clones,
+        })
     }
 
     pub fn can_clone(&self, volume: usize) -> bool {
@@ -97,7 +106,14 @@ impl JobCapture {
 
     pub fn of_volume(&mut self, volume: usize, began: Instant, pause_max: Duration) -> VolumeCapture<'_> {
         let clones = self.clones[volume].clone();
-        VolumeCapture { capture: self, clones, kept: Vec::new(), cloned_bytes: 0, began, pause_max }
+        VolumeCapture {
+            capture: self,
+            clones,
+            kept: Vec::new(),
+            cloned_bytes: 0,
+            began,
+            pause_max,
+        }
     }
 }
 
@@ -129,15 +145,26 @@ impl VolumeCapture<'_> {
     pub fn finish(self) -> Result<CapturedFiles> {
         self.check_time()?;
         let spool = self.capture.spool.clone();
-        spool.set_len(self.capture.spool_length).cannot("extend the copy of the changed files")?;
-        Ok(CapturedFiles { spool, clones: self.clones, kept: Mutex::new(self.kept) })
+        spool
+            .set_len(self.capture.spool_length)
+            .cannot("extend the copy of the changed files")?;
+        Ok(CapturedFiles {
+            spool,
+            clones: self.clones,
+            kept: Mutex::new(self.kept),
+        })
     }
 
     /// If cloning fails for any reason, the file is copied.
     fn try_clone(&mut self, contents: &FileContents, bytes: u64) -> Option<CaptureSlot> {
-        let clones =
-            self.clones.as_ref().filter(|_| bytes >= CLONE_BYTES_MIN && self.kept.len() < CLONES_MAX)?;
-        let room = space(&clones.directory).ok()?.0.checked_sub(2 * clones.reserve_bytes)?;
+        let clones = self
+            .clones
+            .as_ref()
+            .filter(|_| bytes >= CLONE_BYTES_MIN && self.kept.len() < CLONES_MAX)?;
+        let room = space(&clones.directory)
+            .ok()?
+            .0
+            .checked_sub(2 * clones.reserve_bytes)?;
         let is_quick =
             self.capture.copied_bytes + bytes <= QUICK_COPY_BYTES_MAX.min(self.capture.scratch.bytes_max);
         if self.cloned_bytes + bytes > room && is_quick {
@@ -153,7 +180,11 @@ impl VolumeCapture<'_> {
 
     fn copy(&mut self, contents: &FileContents, path: &[u8]) -> Result<CaptureSlot> {
         // Holes survive only at the borders of blocks.
-        let alignment = if contents.bytes() > BLOCK_BYTES { BLOCK_BYTES } else { 1 };
+        let alignment = if contents.bytes() > BLOCK_BYTES {
+            BLOCK_BYTES
+        } else {
+            1
+        };
         let base = self.capture.spool_length.next_multiple_of(alignment);
         self.capture.spool_length = base + contents.bytes();
         let mut offset = 0;
@@ -161,7 +192,11 @@ impl VolumeCapture<'_> {
             for start in data.clone().step_by(PART_BYTES as usize) {
                 let bytes = PART_BYTES.min(data.end - start);
                 self.check_time().and_then(|()| self.capture.check_room(bytes))?;
-                let copied = copy_part((contents.file(), start), (&self.capture.spool, base + start), bytes);
+                let copied = copy_part(
+                    (contents.file(), start),
+                    (&self.capture.spool, base + start),
+                    bytes,
+                );
                 copied.cannot_at("make a temporary copy of", path)?;
                 self.capture.copied_bytes += bytes;
             }
@@ -195,7 +230,11 @@ impl CapturedFiles {
     }
 
     pub fn check(&self) -> Result<()> {
-        match self.clones.as_ref().filter(|clones| clones.is_given_up.load(Ordering::SeqCst)) {
+        match self
+            .clones
+            .as_ref()
+            .filter(|clones| clones.is_given_up.load(Ordering::SeqCst))
+        {
             None => Ok(()),
             Some(clones) => Err(WorkerError::Limit(format!(
                 "the copy was given up because less than {} MiB of the volume were free; enlarge the volume",
@@ -208,11 +247,19 @@ impl CapturedFiles {
 impl Clones {
     /// Fails if the file system has no clones. Otherwise a thread watches its free space until the result is dropped.
     fn start(directory: &Path) -> io::Result<Arc<Self>> {
-        rustix::fs::ioctl_ficlone(tempfile::tempfile_in(directory)?, tempfile::tempfile_in(directory)?)?;
+        rustix::fs::ioctl_ficlone(
+            tempfile::tempfile_in(directory)?,
+            tempfile::tempfile_in(directory)?,
+        )?;
         // The lower bound is what an application writes between two checks.
         let reserve_bytes = (space(directory)?.1 / 20).clamp(32 << 20, 1 << 30);
         let (directory, is_given_up) = (directory.to_owned(), AtomicBool::new(false));
-        let clones = Arc::new(Self { directory, reserve_bytes, files: Mutex::default(), is_given_up });
+        let clones = Arc::new(Self {
+            directory,
+            reserve_bytes,
+            files: Mutex::default(),
+            is_given_up,
+        });
         let watched = Arc::downgrade(&clones);
         std::thread::Builder::new().spawn(move || {
             while watched.upgrade().inspect(|clones| clones.watch()).is_some() {
@@ -226,7 +273,10 @@ impl Clones {
         if space(&self.directory).is_ok_and(|(free, _)| free >= self.reserve_bytes) {
             return;
         }
-        for clone in std::mem::take(&mut *lock(&self.files)).iter().filter_map(Weak::upgrade) {
+        for clone in std::mem::take(&mut *lock(&self.files))
+            .iter()
+            .filter_map(Weak::upgrade)
+        {
             self.is_given_up.store(true, Ordering::SeqCst);
             // Its reader notices the length. If this fails, the clone is freed when it has been read.
             let _ = clone.set_len(0);
@@ -237,5 +287,8 @@ impl Clones {
 /// The free and the total bytes of a file system.
 fn space(directory: &Path) -> io::Result<(u64, u64)> {
     let status = rustix::fs::statvfs(directory)?;
-    Ok((status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize))
+    Ok((
+        status.f_bavail * status.f_frsize,
+        status.f_blocks * status.f_frsize,
+    ))
 }

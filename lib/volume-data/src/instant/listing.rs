@@ -91,8 +91,13 @@ impl FileListing {
 
     /// Returns the result of the last pass, with the first cause if it has failed.
     pub(super) fn check(&self, result: Result<()>) -> Result<()> {
-        let Some(reason) = lock(&self.missed).reason.clone() else { return result };
-        self.captured.as_ref().map_or(Ok(()), CapturedFiles::check).and(Err(reason))
+        let Some(reason) = lock(&self.missed).reason.clone() else {
+            return result;
+        };
+        self.captured
+            .as_ref()
+            .map_or(Ok(()), CapturedFiles::check)
+            .and(Err(reason))
     }
 }
 

@@ -36,7 +36,10 @@ pub(super) fn scan<'a>(
     previous: Option<&'a FileListing>,
     mode: ScanMode<'a>,
 ) -> Result<Arc<FileListing>> {
-    let walk = VolumeWalk { root, is_live: matches!(mode, ScanMode::Live { .. }) };
+    let walk = VolumeWalk {
+        root,
+        is_live: matches!(mode, ScanMode::Live { .. }),
+    };
     let mut scan = VolumeScan {
         root,
         mode,
@@ -53,13 +56,21 @@ pub(super) fn scan<'a>(
         ScanMode::Live { .. } | ScanMode::Stopped => None,
     };
     let (records, summary) = (scan.records.finish(), scan.summary);
-    Ok(Arc::new(FileListing { records, summary, root: root.clone(), captured, missed: Mutex::default() }))
+    Ok(Arc::new(FileListing {
+        records,
+        summary,
+        root: root.clone(),
+        captured,
+        missed: Mutex::default(),
+    }))
 }
 
 impl EntryVisitor for VolumeScan<'_> {
     fn known(&mut self, path: &[u8], stamp: &InodeStamp) -> Result<Option<FileEntry>> {
         self.before = None;
-        let Some((view, records)) = &mut self.previous else { return Ok(None) };
+        let Some((view, records)) = &mut self.previous else {
+            return Ok(None);
+        };
         while let Some(record) = records.take_if(|record| compare(&record.entry.path, path).is_le())? {
             if record.entry.path != path {
                 continue;
@@ -74,7 +85,14 @@ impl EntryVisitor for VolumeScan<'_> {
         Ok(None)
     }
 
-    fn found(&mut self, FoundEntry { entry, is_known, data_bytes }: FoundEntry) -> Result<()> {
+    fn found(
+        &mut self,
+        FoundEntry {
+            entry,
+            is_known,
+            data_bytes,
+        }: FoundEntry,
+    ) -> Result<()> {
         if let ScanMode::Paused(capture) = &self.mode {
             capture.check_time()?;
         }
@@ -106,7 +124,12 @@ impl EntryVisitor for VolumeScan<'_> {
             ContentState::Captured(_) => summary.due_bytes += data_bytes,
             ContentState::Same => {}
         }
-        self.records.push(&ListedFile { number: self.records.count(), entry, content, data_bytes })
+        self.records.push(&ListedFile {
+            number: self.records.count(),
+            entry,
+            content,
+            data_bytes,
+        })
     }
 
     fn mount(&mut self, path: &[u8]) {

@@ -64,7 +64,12 @@ impl RusticBackend {
     }
 
     pub fn exists(&self) -> Result<bool> {
-        Ok(self.fetch(RepositoryFileName { kind: RepositoryFileKind::Config, id: Id::default() })?.is_some())
+        Ok(self
+            .fetch(RepositoryFileName {
+                kind: RepositoryFileKind::Config,
+                id: Id::default(),
+            })?
+            .is_some())
     }
 
     fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
@@ -77,7 +82,9 @@ impl RusticBackend {
 
     pub fn open(self: &Arc<Self>) -> Result<Repository<OpenStatus>> {
         if !self.exists()? {
-            return Err(WorkerError::Damaged("the destination has no repository for the volume".to_owned()));
+            return Err(WorkerError::Damaged(
+                "the destination has no repository for the volume".to_owned(),
+            ));
         }
         self.unopened()?.open(&self.credentials).map_err(|_| {
             WorkerError::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
@@ -86,7 +93,8 @@ impl RusticBackend {
 
     pub fn create(self: &Arc<Self>, configuration: ConfigFile) -> Result<Repository<OpenStatus>> {
         let created =
-            self.unopened()?.init_with_config(&self.credentials, &KeyOptions::default(), configuration);
+            self.unopened()?
+                .init_with_config(&self.credentials, &KeyOptions::default(), configuration);
         self.explain("create the repository", created)
     }
 
@@ -101,11 +109,20 @@ impl RusticBackend {
     pub fn snapshots(self: &Arc<Self>, warnings: &mut Vec<String>) -> Result<Vec<SnapshotFile>> {
         let (repository, mut snapshots) = (self.open()?, Vec::new());
         for (id, _) in self.files(RepositoryFileKind::Snapshot)? {
-            if self.fetch(RepositoryFileName { kind: RepositoryFileKind::Snapshot, id })?.is_none() {
+            if self
+                .fetch(RepositoryFileName {
+                    kind: RepositoryFileKind::Snapshot,
+                    id,
+                })?
+                .is_none()
+            {
                 continue;
             }
             let id = SnapshotId::from(id);
-            match self.explain(&format!("read the snapshot {id}"), repository.get_file::<SnapshotFile>(&id)) {
+            match self.explain(
+                &format!("read the snapshot {id}"),
+                repository.get_file::<SnapshotFile>(&id),
+            ) {
                 Ok(snapshot) => snapshots.push(SnapshotFile { id, ..snapshot }),
                 Err(reason) if warnings.is_empty() => warnings.push(reason.to_string()),
                 Err(_) => {}
@@ -119,7 +136,9 @@ impl RusticBackend {
     pub fn explain<T>(&self, operation: &str, result: RusticResult<T>) -> Result<T> {
         match (lock(&self.failure).take(), result) {
             (Some(failure), _) => Err(failure),
-            (None, result) => result.map_err(|error| one_line(&error.display_log())).cannot(operation),
+            (None, result) => result
+                .map_err(|error| one_line(&error.display_log()))
+                .cannot(operation),
         }
     }
 
@@ -129,7 +148,9 @@ impl RusticBackend {
 
     pub fn files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
         let operation = format!("list {} at the destination", kind.directory());
-        let listed = self.link.request(&operation, self.number, StorageOperation::List(kind), &[])?;
+        let listed = self
+            .link
+            .request(&operation, self.number, StorageOperation::List(kind), &[])?;
         serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
     }
 
@@ -138,13 +159,19 @@ impl RusticBackend {
         if let Some((_, content)) = lock(&self.drafts).iter().find(|(draft, _)| *draft == name) {
             return Ok(content.clone());
         }
-        if let Some(content) =
-            lock(&self.cache).files.get(&name).filter(|_| name.kind != RepositoryFileKind::Snapshot)
+        if let Some(content) = lock(&self.cache)
+            .files
+            .get(&name)
+            .filter(|_| name.kind != RepositoryFileKind::Snapshot)
         {
             return Ok(content.clone());
         }
         let content = self.fetch(name)?.ok_or_else(|| damaged(name, "is missing"))?;
-        if name.fits(&content) { Ok(content) } else { Err(damaged(name, "is damaged")) }
+        if name.fits(&content) {
+            Ok(content)
+        } else {
+            Err(damaged(name, "is damaged"))
+        }
     }
 
     pub fn part(&self, name: RepositoryFileName, range: Range<u32>) -> Result<Bytes> {
@@ -153,7 +180,11 @@ impl RusticBackend {
             .link
             .request(&reading(name), self.number, action, &[])?
             .ok_or_else(|| damaged(name, "is missing"))?;
-        if part.len() == range.len() { Ok(part) } else { Err(damaged(name, "is too short")) }
+        if part.len() == range.len() {
+            Ok(part)
+        } else {
+            Err(damaged(name, "is too short"))
+        }
     }
 
     pub fn set_prefetched(&self, blobs: HashMap<(Id, u32), Bytes>) {
@@ -162,14 +193,25 @@ impl RusticBackend {
 
     /// Writes a small file that this job will read again.
     pub fn add(&self, name: RepositoryFileName, content: Bytes) -> Result<()> {
-        self.put(name, std::slice::from_ref(&content)).map(|()| lock(&self.cache).insert(name, content))
+        self.put(name, std::slice::from_ref(&content))
+            .map(|()| lock(&self.cache).insert(name, content))
     }
 
     /// Keeps a changed snapshot as a draft, and gives it its id.
     pub fn draft(self: &Arc<Self>, snapshot: SnapshotFile) -> Result<SnapshotFile> {
-        self.explain("write the snapshot", self.open()?.save_snapshots(vec![snapshot.clone()]))?;
-        let id = lock(&self.drafts).last().expect("rustic has just written it").0.id;
-        Ok(SnapshotFile { id: id.into(), ..snapshot })
+        self.explain(
+            "write the snapshot",
+            self.open()?.save_snapshots(vec![snapshot.clone()]),
+        )?;
+        let id = lock(&self.drafts)
+            .last()
+            .expect("rustic has just written it")
+            .0
+            .id;
+        Ok(SnapshotFile {
+            id: id.into(),
+            ..snapshot
+        })
     }
 
     /// Sends the last draft to the server.
@@ -183,10 +225,15 @@ impl RusticBackend {
         if let Some(content) = lock(&self.cache).files.get(&name) {
             return Ok(Some(content.clone()));
         }
-        let content =
-            self.link.request(&reading(name), self.number, StorageOperation::Read(name, None), &[])?;
-        if let Some(content) =
-            content.as_ref().filter(|content| name.kind == RepositoryFileKind::Snapshot || name.fits(content))
+        let content = self.link.request(
+            &reading(name),
+            self.number,
+            StorageOperation::Read(name, None),
+            &[],
+        )?;
+        if let Some(content) = content
+            .as_ref()
+            .filter(|content| name.kind == RepositoryFileKind::Snapshot || name.fits(content))
         {
             lock(&self.cache).insert(name, content.clone());
         }
@@ -225,9 +272,9 @@ impl ReadBackend for RusticBackend {
 
     fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
         self.noted(match kind(file_type) {
-            RepositoryFileKind::Config => {
-                self.exists().map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0))))
-            }
+            RepositoryFileKind::Config => self
+                .exists()
+                .map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0)))),
             kind => self.files(kind),
         })
     }
@@ -245,22 +292,31 @@ impl ReadBackend for RusticBackend {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        if let Some(blob) =
-            lock(&self.prefetched).get(&(*id, offset)).filter(|blob| blob.len() == length as usize)
+        if let Some(blob) = lock(&self.prefetched)
+            .get(&(*id, offset))
+            .filter(|blob| blob.len() == length as usize)
         {
             return Ok(blob.clone());
         }
         let (name, range) = (name(file_type, id), offset..offset.saturating_add(length));
         if !cacheable {
-            return self.noted(self.part(name, range)).inspect(|_| self.link.advance(length.into()));
+            return self
+                .noted(self.part(name, range))
+                .inspect(|_| self.link.advance(length.into()));
         }
         let range = range.start as usize..range.end as usize;
         let slice = |pack: Bytes| {
-            if range.end <= pack.len() { Ok(pack.slice(range)) } else { Err(damaged(name, "is too short")) }
+            if range.end <= pack.len() {
+                Ok(pack.slice(range))
+            } else {
+                Err(damaged(name, "is too short"))
+            }
         };
         // Each blob has its own checksum, so the intact ones of a damaged pack can be used.
         self.noted(
-            self.fetch(name).and_then(|pack| pack.ok_or_else(|| damaged(name, "is missing"))).and_then(slice),
+            self.fetch(name)
+                .and_then(|pack| pack.ok_or_else(|| damaged(name, "is missing")))
+                .and_then(slice),
         )
     }
 
@@ -296,7 +352,11 @@ impl WriteBackend for RusticBackend {
     fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         let name = name(file_type, id);
         let operation = format!("remove {} from the destination", name.path());
-        self.noted(self.link.request(&operation, self.number, StorageOperation::Remove(name), &[]).map(drop))
+        self.noted(
+            self.link
+                .request(&operation, self.number, StorageOperation::Remove(name), &[])
+                .map(drop),
+        )
     }
 }
 
@@ -318,7 +378,10 @@ pub(super) fn describe(snapshot: &SnapshotFile) -> ResticSnapshot {
     ResticSnapshot {
         id: ids::SnapshotId::new(snapshot.id.to_hex().as_str()),
         time: snapshot.time.timestamp(),
-        bytes: snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
+        bytes: snapshot
+            .summary
+            .as_ref()
+            .map_or(0, |summary| summary.total_bytes_processed),
         tags: snapshot.tags.iter().cloned().collect(),
     }
 }
@@ -326,7 +389,12 @@ pub(super) fn describe(snapshot: &SnapshotFile) -> ResticSnapshot {
 /// The messages of rustic have several paragraphs.
 pub(super) fn one_line(text: &str) -> String {
     const WORDS_MAX: usize = 60;
-    Vec::from_iter(text.trim_start_matches("Error: ").split_whitespace().take(WORDS_MAX)).join(" ")
+    Vec::from_iter(
+        text.trim_start_matches("Error: ")
+            .split_whitespace()
+            .take(WORDS_MAX),
+    )
+    .join(" ")
 }
 
 fn kind(file_type: FileType) -> RepositoryFileKind {
@@ -342,7 +410,11 @@ fn kind(file_type: FileType) -> RepositoryFileKind {
 fn name(file_type: FileType, id: &Id) -> RepositoryFileName {
     RepositoryFileName {
         kind: kind(file_type),
-        id: if file_type == FileType::Config { Id::default() } else { *id },
+        id: if file_type == FileType::Config {
+            Id::default()
+        } else {
+            *id
+        },
     }
 }
 

@@ -37,15 +37,32 @@ pub(crate) fn back_up(
     let (mut archivers, mut warnings) = (Vec::new(), Vec::new());
     for (number, volume) in volumes.iter().enumerate() {
         let backend = RusticBackend::new(link, number, &volume.key)?;
-        let parent = backend.snapshots(&mut warnings)?.last().map(|snapshot| snapshot.id);
-        archivers.push(Archiver { link: link.clone(), backend, parent, draft: None });
+        let parent = backend
+            .snapshots(&mut warnings)?
+            .last()
+            .map(|snapshot| snapshot.id);
+        archivers.push(Archiver {
+            link: link.clone(),
+            backend,
+            parent,
+            draft: None,
+        });
     }
     let sources = Vec::from_iter(volumes.iter().map(|volume| &volume.source));
-    let taken = PointInTimeCopy { link, tuning, scratch, stillness: QuiesceMode::Paused }
-        .run(&sources, &mut archivers)?;
+    let taken = PointInTimeCopy {
+        link,
+        tuning,
+        scratch,
+        stillness: QuiesceMode::Paused,
+    }
+    .run(&sources, &mut archivers)?;
     let publish =
         |(archiver, volume): (Archiver, &BackupVolume)| archiver.publish(taken.time, host, &volume.tags);
-    let snapshots = archivers.into_iter().zip(volumes).map(publish).collect::<Result<_>>()?;
+    let snapshots = archivers
+        .into_iter()
+        .zip(volumes)
+        .map(publish)
+        .collect::<Result<_>>()?;
     Ok(VolumeCommandOutcome {
         snapshots,
         pause_ms: taken.pause_ms(),
@@ -82,10 +99,17 @@ impl PassCopier for Archiver {
         options.parent_opts.ignore_inode = true;
         let source = ListingSource::new(&self.link, &self.backend, view);
         let indexed = || self.backend.indexed(Repository::to_indexed_ids);
-        let archived =
-            indexed()?.archive(&options, &source, SnapshotFile::default(), &[Path::new("/").join(TOP)]);
+        let archived = indexed()?.archive(
+            &options,
+            &source,
+            SnapshotFile::default(),
+            &[Path::new("/").join(TOP)],
+        );
         let mut draft = self.backend.explain("store the files", archived)?;
-        let stored = draft.summary.as_ref().map_or(0, |summary| summary.total_files_processed);
+        let stored = draft
+            .summary
+            .as_ref()
+            .map_or(0, |summary| summary.total_files_processed);
         let incomplete = source.account(stored)?;
         if !incomplete.is_empty() {
             gaps::fill(&self.backend, &indexed()?, &mut draft, incomplete)?;

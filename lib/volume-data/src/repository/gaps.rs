@@ -55,12 +55,21 @@ pub(super) fn fill(
     files: IncompleteFiles,
 ) -> Result<()> {
     let packs = Packer::new(backend, &repository.key());
-    let mut filler = GapFiller { backend, repository, packs, files, bytes: 0 };
+    let mut filler = GapFiller {
+        backend,
+        repository,
+        packs,
+        files,
+        bytes: 0,
+    };
     snapshot.tree = filler.directory(snapshot.tree, &mut Vec::new())?;
     if !filler.files.is_empty() {
         return Err(WorkerError::Incomplete);
     }
-    snapshot.summary.iter_mut().for_each(|summary| summary.total_bytes_processed += filler.bytes);
+    snapshot
+        .summary
+        .iter_mut()
+        .for_each(|summary| summary.total_bytes_processed += filler.bytes);
     filler.packs.finish()
 }
 
@@ -82,12 +91,16 @@ fn zeros(size: usize) -> Id {
 impl GapFiller<'_> {
     /// Returns the id of the completed directory. The depth of the recursion is bounded by that of a path.
     fn directory(&mut self, id: TreeId, path: &mut Vec<OsString>) -> Result<TreeId> {
-        let mut tree =
-            self.backend.explain("read a directory of the backup", self.repository.get_tree(&id))?;
+        let mut tree = self
+            .backend
+            .explain("read a directory of the backup", self.repository.get_tree(&id))?;
         for node in &mut tree.nodes {
             path.push(node.name().into_owned());
-            let has_gaps_below =
-                self.files.range(path.clone()..).next().is_some_and(|(file, _)| file.starts_with(path));
+            let has_gaps_below = self
+                .files
+                .range(path.clone()..)
+                .next()
+                .is_some_and(|(file, _)| file.starts_with(path));
             if let Some(gaps) = self.files.remove(path) {
                 node.content = Some(self.content(node, gaps)?);
             } else if let Some(below) = node.subtree.filter(|_| has_gaps_below) {
@@ -96,7 +109,9 @@ impl GapFiller<'_> {
             path.pop();
         }
         let (blob, id) = tree.serialize().cannot("encode a directory")?;
-        self.packs.add(BlobType::Tree, (*id, blob.len()), &blob[..]).map(|()| id)
+        self.packs
+            .add(BlobType::Tree, (*id, blob.len()), &blob[..])
+            .map(|()| id)
     }
 
     fn content(&mut self, node: &Node, gaps: GapKind) -> Result<Vec<DataId>> {
@@ -131,7 +146,11 @@ impl GapFiller<'_> {
         for size in (0..ZERO_SIZES).rev() {
             let (count, bytes) = (length >> size, BLOB_BYTES << size);
             if count > 0 {
-                self.packs.add(BlobType::Data, (zeros(size), bytes), io::repeat(0).take(bytes as u64))?;
+                self.packs.add(
+                    BlobType::Data,
+                    (zeros(size), bytes),
+                    io::repeat(0).take(bytes as u64),
+                )?;
                 content.extend((0..count).map(|_| DataId::from(zeros(size))));
                 self.bytes += count * bytes as u64;
                 length -= count << size;

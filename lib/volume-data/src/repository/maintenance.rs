@@ -67,7 +67,10 @@ fn init(backend: &Arc<RusticBackend>, key: &RepositoryKey, password: &str) -> Re
     }
     let repository = backend.open()?;
     if backend.files(RepositoryFileKind::Key)?.is_empty() {
-        backend.explain("write the key file", repository.add_key(password, &KeyOptions::default()))?;
+        backend.explain(
+            "write the key file",
+            repository.add_key(password, &KeyOptions::default()),
+        )?;
     }
     Ok(())
 }
@@ -93,22 +96,32 @@ fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeComman
         "report the snapshots",
         0,
         StorageOperation::Report,
-        &[serde_json::to_vec(&snapshots).cannot("encode the snapshots")?.into()],
+        &[serde_json::to_vec(&snapshots)
+            .cannot("encode the snapshots")?
+            .into()],
     )?;
-    Ok(VolumeCommandOutcome { warnings, ..VolumeCommandOutcome::default() })
+    Ok(VolumeCommandOutcome {
+        warnings,
+        ..VolumeCommandOutcome::default()
+    })
 }
 
 fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
     let repository = backend.open()?;
     let forget = Vec::from_iter(forget.iter().filter_map(|id| id.parse::<SnapshotId>().ok()));
     backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
-    let keep_delete =
-        SignedDuration::try_from(grace).and_then(Span::try_from).cannot("use the grace period")?;
+    let keep_delete = SignedDuration::try_from(grace)
+        .and_then(Span::try_from)
+        .cannot("use the grace period")?;
     // Each backup of a database leaves partly used packs. Rewriting them early would cost more traffic than it saves space.
     let options = PruneOptions::default().keep_delete(keep_delete).fast_repack(true);
-    let options = options.max_unused(LimitOption::Percentage(15)).max_repack(LimitOption::Percentage(25));
+    let options = options
+        .max_unused(LimitOption::Percentage(15))
+        .max_repack(LimitOption::Percentage(25));
     let once = || {
-        let pruned = repository.prune_plan(&options).and_then(|plan| repository.prune(&options, plan));
+        let pruned = repository
+            .prune_plan(&options)
+            .and_then(|plan| repository.prune(&options, plan));
         backend.explain("prune the repository", pruned)
     };
     let mut result = if grace.is_zero() { once() } else { Ok(()) };
@@ -125,7 +138,11 @@ fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Durati
 
 fn verify(link: &WorkerPipes, backend: &Arc<RusticBackend>, share: DataSubset) -> Result<()> {
     link.set_total(
-        backend.files(RepositoryFileKind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum::<u64>()
+        backend
+            .files(RepositoryFileKind::Pack)?
+            .iter()
+            .map(|(_, bytes)| u64::from(*bytes))
+            .sum::<u64>()
             / u64::from(share.of),
     );
     let known = || {
@@ -145,7 +162,12 @@ fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) ->
     let repository = backend.open()?;
     let keys = ids(backend, RepositoryFileKind::Key)?;
     keys.iter().try_for_each(|id| {
-        backend.whole(RepositoryFileName { kind: RepositoryFileKind::Key, id: *id }).map(drop)
+        backend
+            .whole(RepositoryFileName {
+                kind: RepositoryFileKind::Key,
+                id: *id,
+            })
+            .map(drop)
     })?;
     if keys.is_empty() && !ids(backend, RepositoryFileKind::Snapshot)?.is_empty() {
         return Err(WorkerError::Damaged(
@@ -153,8 +175,9 @@ fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) ->
         ));
     }
     assert!(number < of, "rustic would read no pack");
-    let options =
-        CheckOptions::default().read_data(true).read_data_subset(ReadSubsetOption::IdSubSet((number, of)));
+    let options = CheckOptions::default()
+        .read_data(true)
+        .read_data_subset(ReadSubsetOption::IdSubSet((number, of)));
     let run = |options| verdict(&backend.explain("verify the repository", repository.check(options))?);
     // Before it reads the data, rustic gives the threads that load trees 100 ms to end, and then panics. They take longer on a busy
     // host, or if one has met a damaged tree while another waits for a slow store. A check without data does not wait for them.
@@ -167,10 +190,19 @@ fn verdict(results: &CheckResults) -> Result<()> {
         return Ok(());
     }
     // The type of the level is not exported.
-    let mut errors =
-        results.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error);
-    let first = errors.next().map(|error| one_line(&error.to_string())).unwrap_or_default();
-    Err(WorkerError::Damaged(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1)))
+    let mut errors = results
+        .0
+        .iter()
+        .filter(|(level, _)| format!("{level:?}") == "Error")
+        .map(|(_, error)| error);
+    let first = errors
+        .next()
+        .map(|error| one_line(&error.to_string()))
+        .unwrap_or_default();
+    Err(WorkerError::Damaged(format!(
+        "the repository is damaged: {first} (errors: {})",
+        errors.count() + 1
+    )))
 }
 
 fn ids(backend: &RusticBackend, kind: RepositoryFileKind) -> Result<BTreeSet<Id>> {

@@ -31,8 +31,11 @@ pub(super) fn node(name: &OsStr, entry: &FileEntry) -> Result<Node> {
         }
     };
     let stamp = &entry.stamp;
-    let special: u32 =
-        SPECIAL_BITS.iter().filter(|(kernel, _)| stamp.mode & kernel != 0).map(|(_, go)| go).sum();
+    let special: u32 = SPECIAL_BITS
+        .iter()
+        .filter(|(kernel, _)| stamp.mode & kernel != 0)
+        .map(|(_, go)| go)
+        .sum();
     let mut metadata = Metadata {
         mode: Some(type_bits | special | (stamp.mode & 0o777)),
         mtime: Some(timestamp(stamp.modified)),
@@ -63,9 +66,9 @@ pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
     let kind = match node.node_type {
         NodeType::File => FileEntryKind::File,
         NodeType::Dir => FileEntryKind::Directory,
-        NodeType::Symlink { .. } => {
-            FileEntryKind::Symlink(Bytes::copy_from_slice(node.node_type.to_link().as_os_str().as_bytes()))
-        }
+        NodeType::Symlink { .. } => FileEntryKind::Symlink(Bytes::copy_from_slice(
+            node.node_type.to_link().as_os_str().as_bytes(),
+        )),
         NodeType::Fifo => FileEntryKind::Fifo,
         NodeType::Socket => FileEntryKind::Socket,
         NodeType::Dev { device } => FileEntryKind::BlockDevice(device),
@@ -73,7 +76,11 @@ pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
     };
     let metadata = &node.meta;
     let mode = metadata.mode.unwrap_or(0);
-    let special: u32 = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(kernel, _)| kernel).sum();
+    let special: u32 = SPECIAL_BITS
+        .iter()
+        .filter(|(_, go)| mode & go != 0)
+        .map(|(kernel, _)| kernel)
+        .sum();
     let stamp = InodeStamp {
         device: metadata.device_id,
         inode: metadata.inode,
@@ -88,7 +95,12 @@ pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
     let attributes = metadata.extended_attributes.iter().cloned();
     let attributes =
         attributes.map(|attribute| (attribute.name.into(), attribute.value.unwrap_or_default().into()));
-    FileEntry { path, kind, stamp, attributes: attributes.collect() }
+    FileEntry {
+        path,
+        kind,
+        stamp,
+        attributes: attributes.collect(),
+    }
 }
 
 fn timestamp(FileTime(seconds, nanoseconds): FileTime) -> Timestamp {

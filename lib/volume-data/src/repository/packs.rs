@@ -40,7 +40,13 @@ impl<'a> Packer<'a> {
     pub fn new(backend: &'a RusticBackend, key: &MasterKey) -> Self {
         let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
         let cipher = Aes256CtrPoly1305Aes::new(key.as_slice().into());
-        Self { backend, cipher, data: Pack::default(), trees: Pack::default(), sent: Vec::new() }
+        Self {
+            backend,
+            cipher,
+            data: Pack::default(),
+            trees: Pack::default(),
+            sent: Vec::new(),
+        }
     }
 
     /// Adds a blob whose content has this id and length. The repository may have it already; a prune then keeps one of the two.
@@ -52,48 +58,81 @@ impl<'a> Packer<'a> {
         let pack = self.pack(kind);
         // The types of compressed blobs.
         pack.header.push(if kind == BlobType::Data { 2 } else { 3 });
-        pack.header.extend(number(sealed.len())?.into_iter().chain(number(length)?));
+        pack.header
+            .extend(number(sealed.len())?.into_iter().chain(number(length)?));
         pack.header.extend(bytes_of(id));
         pack.blobs.push(json!({
             "id": id, "type": kind, "offset": pack.content.len(), "length": sealed.len(), "uncompressed_length": length,
         }));
         pack.content.extend(sealed);
-        if pack.content.len() >= TREE_PACK_BYTES as usize { self.send(kind) } else { Ok(()) }
+        if pack.content.len() >= TREE_PACK_BYTES as usize {
+            self.send(kind)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sends the last packs, and then their index.
     pub fn finish(mut self) -> Result<()> {
-        self.send(BlobType::Data).and_then(|()| self.send(BlobType::Tree))?;
+        self.send(BlobType::Data)
+            .and_then(|()| self.send(BlobType::Tree))?;
         let index = self.seal(json!({ "packs": self.sent }).to_string().as_bytes())?;
-        self.backend
-            .add(RepositoryFileName { kind: RepositoryFileKind::Index, id: hash(&index) }, index.into())
+        self.backend.add(
+            RepositoryFileName {
+                kind: RepositoryFileKind::Index,
+                id: hash(&index),
+            },
+            index.into(),
+        )
     }
 
     fn pack(&mut self, kind: BlobType) -> &mut Pack {
-        if kind == BlobType::Data { &mut self.data } else { &mut self.trees }
+        if kind == BlobType::Data {
+            &mut self.data
+        } else {
+            &mut self.trees
+        }
     }
 
     fn send(&mut self, kind: BlobType) -> Result<()> {
-        let Pack { mut content, header, blobs, .. } = std::mem::take(self.pack(kind));
+        let Pack {
+            mut content,
+            header,
+            blobs,
+            ..
+        } = std::mem::take(self.pack(kind));
         if blobs.is_empty() {
             return Ok(());
         }
         let header = self.seal(&header)?;
         content.extend(header.iter().chain(&number(header.len())?));
         let id = hash(&content);
-        self.sent.push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
-        self.backend.add(RepositoryFileName { kind: RepositoryFileKind::Pack, id }, Bytes::from(content))
+        self.sent
+            .push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
+        self.backend.add(
+            RepositoryFileName {
+                kind: RepositoryFileKind::Pack,
+                id,
+            },
+            Bytes::from(content),
+        )
     }
 
     fn seal(&self, plain: &[u8]) -> Result<Vec<u8>> {
         let mut nonce = Nonce::<Aes256CtrPoly1305Aes>::default();
         aws_lc_rs::rand::fill(&mut nonce).cannot("choose a nonce")?;
-        Ok([&nonce[..], &self.cipher.encrypt(&nonce, plain).cannot("encrypt a blob")?].concat())
+        Ok([
+            &nonce[..],
+            &self.cipher.encrypt(&nonce, plain).cannot("encrypt a blob")?,
+        ]
+        .concat())
     }
 }
 
 fn number(length: usize) -> Result<[u8; 4]> {
-    u32::try_from(length).map(u32::to_le_bytes).cannot("store a directory of more than 4 GiB")
+    u32::try_from(length)
+        .map(u32::to_le_bytes)
+        .cannot("store a directory of more than 4 GiB")
 }
 
 /// rustic does not export them.

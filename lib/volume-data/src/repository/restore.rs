@@ -59,7 +59,11 @@ pub(crate) fn restore(
         .parse()
         .map_err(|_| WorkerError::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
     let snapshot: SnapshotFile = backend.explain("read the snapshot", backend.open()?.get_file(&id))?;
-    link.expect_bytes(snapshot.summary.map_or(0, |summary| summary.total_bytes_processed));
+    link.expect_bytes(
+        snapshot
+            .summary
+            .map_or(0, |summary| summary.total_bytes_processed),
+    );
     let mut restore = SnapshotRestorer {
         link,
         backend: &backend,
@@ -87,7 +91,9 @@ impl SnapshotRestorer<'_> {
             self.repository.get_tree(&tree.ok_or_else(|| {
                 WorkerError::Damaged("a directory of the snapshot has no content".to_owned())
             })?);
-        self.backend.explain("read a directory of the snapshot", tree).map(|tree| tree.nodes)
+        self.backend
+            .explain("read a directory of the snapshot", tree)
+            .map(|tree| tree.nodes)
     }
 
     /// The depth of the recursion is bounded by that of a path.
@@ -103,9 +109,9 @@ impl SnapshotRestorer<'_> {
                 }
                 self.push(RestoreItem::Change(FileChange::Complete(entry)))
             }
-            FileEntryKind::File => {
-                self.push(RestoreItem::Entry(entry)).and_then(|()| self.content(&path, node))
-            }
+            FileEntryKind::File => self
+                .push(RestoreItem::Entry(entry))
+                .and_then(|()| self.content(&path, node)),
             _ => self.push(RestoreItem::Entry(entry)),
         }
     }
@@ -120,8 +126,10 @@ impl SnapshotRestorer<'_> {
             if gaps::is_hole(*id, length) {
                 self.link.advance(length);
             } else {
-                self.locations
-                    .push((*indexed.pack, location.offset..location.offset.saturating_add(location.length)));
+                self.locations.push((
+                    *indexed.pack,
+                    location.offset..location.offset.saturating_add(location.length),
+                ));
                 self.batch_bytes += u64::from(location.length);
                 self.push(RestoreItem::Blob { id: *id, offset })?;
             }
@@ -147,7 +155,9 @@ impl SnapshotRestorer<'_> {
 
     fn flush(&mut self) -> Result<()> {
         self.prefetch()?;
-        std::mem::take(&mut self.batch).into_iter().try_for_each(|item| self.write(item))?;
+        std::mem::take(&mut self.batch)
+            .into_iter()
+            .try_for_each(|item| self.write(item))?;
         self.backend.set_prefetched(HashMap::new());
         self.batch_bytes = 0;
         Ok(())
@@ -167,9 +177,13 @@ impl SnapshotRestorer<'_> {
         for run in locations.chunk_by(is_near) {
             let (pack, start) = (run[0].0, run[0].1.start);
             let end = run.iter().map(|(_, range)| range.end).fold(start, u32::max);
-            let part = self
-                .backend
-                .part(RepositoryFileName { kind: RepositoryFileKind::Pack, id: pack }, start..end)?;
+            let part = self.backend.part(
+                RepositoryFileName {
+                    kind: RepositoryFileKind::Pack,
+                    id: pack,
+                },
+                start..end,
+            )?;
             for (_, range) in run {
                 blobs.insert(
                     (pack, range.start),
@@ -185,7 +199,9 @@ impl SnapshotRestorer<'_> {
         match item {
             RestoreItem::Change(step) => self.writer.apply(step),
             RestoreItem::Entry(entry) => {
-                let key = entry.is_linked().then_some((entry.stamp.device, entry.stamp.inode));
+                let key = entry
+                    .is_linked()
+                    .then_some((entry.stamp.device, entry.stamp.inode));
                 let known = key.filter(|key| self.writer.has_link(*key));
                 self.is_link = known.is_some();
                 match known {
@@ -203,20 +219,25 @@ impl SnapshotRestorer<'_> {
     }
 
     fn blob(&mut self, id: DataId, offset: u64) -> Result<()> {
-        let blob = self
-            .backend
-            .explain("read the snapshot", self.repository.cat_blob(BlobType::Data, &id.to_hex()))?;
+        let blob = self.backend.explain(
+            "read the snapshot",
+            self.repository.cat_blob(BlobType::Data, &id.to_hex()),
+        )?;
         if hash(&blob) != *id {
             return Err(WorkerError::Damaged(format!("the blob {id} is damaged")))
                 .cannot("read the snapshot");
         }
         let mut start = 0;
         // The empty block at the end writes the last run.
-        for (at, block) in (0..).step_by(ZEROS.len()).zip(blob.chunks(ZEROS.len()).chain([&[][..]])) {
+        for (at, block) in (0..)
+            .step_by(ZEROS.len())
+            .zip(blob.chunks(ZEROS.len()).chain([&[][..]]))
+        {
             if block == &ZEROS[..block.len()] {
                 let end = blob.len().min(at);
                 if start < end {
-                    self.writer.apply(FileChange::Data(offset + start as u64, blob.slice(start..end)))?;
+                    self.writer
+                        .apply(FileChange::Data(offset + start as u64, blob.slice(start..end)))?;
                 }
                 start = at + ZEROS.len();
             }

@@ -61,7 +61,12 @@ struct ArchiveCounts {
 impl ListingSource {
     pub fn new(link: &Arc<WorkerPipes>, backend: &Arc<RusticBackend>, view: &Arc<FileListing>) -> Self {
         let (link, backend, view) = (link.clone(), backend.clone(), view.clone());
-        Self(Arc::new(ArchiveRun { link, backend, view, tally: Mutex::default() }))
+        Self(Arc::new(ArchiveRun {
+            link,
+            backend,
+            view,
+            tally: Mutex::default(),
+        }))
     }
 
     /// Checks that each file is stored, or reported to the view as missed. Returns those that are stored with gaps.
@@ -83,7 +88,10 @@ impl ReadSource for ListingSource {
     }
 
     fn entries(&self) -> SourceEntries {
-        SourceEntries { run: self.0.clone(), records: self.0.view.records.records() }
+        SourceEntries {
+            run: self.0.clone(),
+            records: self.0.view.records.records(),
+        }
     }
 }
 
@@ -130,7 +138,11 @@ impl SourceEntries {
             holes: Vec::new(),
             is_like_empty_directory: false,
         };
-        Ok(Some(ReadSourceEntry { path, node, open: Some(reader) }))
+        Ok(Some(ReadSourceEntry {
+            path,
+            node,
+            open: Some(reader),
+        }))
     }
 }
 
@@ -170,10 +182,15 @@ impl LazyFileReader {
         if self.offset >= self.data_end && bytes - self.offset >= BLOB {
             let data = contents.next_data(self.offset)?.unwrap_or(bytes..bytes);
             let blobs = (data.start - self.offset) / BLOB;
-            self.holes.extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
+            self.holes
+                .extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
             (self.offset, self.data_end) = (self.offset + blobs * BLOB, data.end.next_multiple_of(BLOB));
         }
-        let end = if self.offset < self.data_end { self.data_end.min(bytes) } else { bytes };
+        let end = if self.offset < self.data_end {
+            self.data_end.min(bytes)
+        } else {
+            bytes
+        };
         if self.offset == end {
             return contents.verify().map(|()| self.report_gaps()).map(|()| 0);
         }

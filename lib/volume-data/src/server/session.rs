@@ -34,14 +34,24 @@ struct OfferedRepository {
 
 impl RepositorySession {
     pub fn new(repositories: &[Arc<dyn RepositoryStorage>], rights: RepositoryAccess) -> Self {
-        let offer = |storage| OfferedRepository { storage, index: BTreeSet::new(), snapshot: None };
-        Self { repositories: repositories.iter().cloned().map(offer).collect(), rights, reported: None }
+        let offer = |storage| OfferedRepository {
+            storage,
+            index: BTreeSet::new(),
+            snapshot: None,
+        };
+        Self {
+            repositories: repositories.iter().cloned().map(offer).collect(),
+            rights,
+            reported: None,
+        }
     }
 
     /// Checks a request before its content is read.
     pub fn admit(&self, request: &StorageRequest) -> Result<(), SessionError> {
         let Some(offered) = self.repositories.get(request.repository) else {
-            return Err(SessionError::Refused("it names a repository that was not offered"));
+            return Err(SessionError::Refused(
+                "it names a repository that was not offered",
+            ));
         };
         let is_permitted = match (&request.action, self.rights) {
             (_, RepositoryAccess::Full) => true,
@@ -58,9 +68,10 @@ impl RepositorySession {
             _ => false,
         };
         let is_bounded = match &request.action {
-            StorageOperation::Put(RepositoryFileName { kind: RepositoryFileKind::Snapshot, .. }) => {
-                request.bytes <= SNAPSHOT_BYTES_MAX
-            }
+            StorageOperation::Put(RepositoryFileName {
+                kind: RepositoryFileKind::Snapshot,
+                ..
+            }) => request.bytes <= SNAPSHOT_BYTES_MAX,
             StorageOperation::Put(_) | StorageOperation::Report => request.bytes <= FILE_BYTES_MAX,
             StorageOperation::Read(_, Some(range)) if range.is_empty() => false,
             StorageOperation::Read(_, Some(range)) => {
@@ -92,7 +103,9 @@ impl RepositorySession {
                 read => read.map(Some),
             },
             StorageOperation::Put(name) if content.is_empty() || !name.fits(&content) => {
-                return Err(SessionError::Refused("the name of a file is not the hash of its content"));
+                return Err(SessionError::Refused(
+                    "the name of a file is not the hash of its content",
+                ));
             }
             StorageOperation::Put(name)
                 if name.kind == RepositoryFileKind::Snapshot && self.rights == RepositoryAccess::Append =>
@@ -117,8 +130,10 @@ impl RepositorySession {
             outcome.snapshots = self.reported.unwrap_or(outcome.snapshots);
             return Ok(outcome);
         }
-        let received =
-            self.repositories.iter().map(|offered| offered.snapshot.as_ref().map(|(name, _)| name.id));
+        let received = self
+            .repositories
+            .iter()
+            .map(|offered| offered.snapshot.as_ref().map(|(name, _)| name.id));
         let named = outcome.snapshots.iter().map(|snapshot| snapshot.id.parse().ok());
         if !received.clone().eq(named) || received.clone().any(|id| id.is_none()) {
             return Err(SessionError::Refused(
@@ -139,8 +154,13 @@ impl RepositorySession {
     /// A prune removes the index files whose packs it marks, and then looks for new snapshots. This function writes the snapshots,
     /// and then looks for removed index files. If both run at once, one of them therefore notices the other.
     fn commit(&self, created: &mut Vec<(Arc<dyn RepositoryStorage>, String)>) -> Result<(), SessionError> {
-        self.repositories.iter().try_for_each(OfferedRepository::check_index)?;
-        for OfferedRepository { storage, snapshot, .. } in &self.repositories {
+        self.repositories
+            .iter()
+            .try_for_each(OfferedRepository::check_index)?;
+        for OfferedRepository {
+            storage, snapshot, ..
+        } in &self.repositories
+        {
             let (name, content) = snapshot.clone().expect("checked by the caller");
             // A node must not get an earlier snapshot removed by sending it again.
             if !storage::exists(&**storage, &name.path()).map_err(SessionError::Commit)? {
@@ -148,7 +168,9 @@ impl RepositorySession {
                 storage.put(&name.path(), content).map_err(SessionError::Commit)?;
             }
         }
-        self.repositories.iter().try_for_each(OfferedRepository::check_index)
+        self.repositories
+            .iter()
+            .try_for_each(OfferedRepository::check_index)
     }
 }
 
@@ -163,7 +185,10 @@ impl OfferedRepository {
 
     fn files(&self, kind: RepositoryFileKind) -> io::Result<Vec<(Id, u64)>> {
         let listed = self.storage.list(kind.directory())?;
-        Ok(listed.into_iter().filter_map(|(path, bytes)| Some((id_of(&path)?, bytes))).collect())
+        Ok(listed
+            .into_iter()
+            .filter_map(|(path, bytes)| Some((id_of(&path)?, bytes)))
+            .collect())
     }
 
     fn add(&mut self, name: &RepositoryFileName, content: Bytes) -> io::Result<()> {
@@ -183,6 +208,10 @@ impl OfferedRepository {
             .into_iter()
             .map(|(id, _)| id)
             .collect();
-        if self.index.is_subset(&present) { Ok(()) } else { Err(SessionError::Pruned) }
+        if self.index.is_subset(&present) {
+            Ok(())
+        } else {
+            Err(SessionError::Pruned)
+        }
     }
 }

@@ -19,12 +19,21 @@ fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() 
         cool_down();
         let mut application = Application::start(&site.files, seed);
         for tuning in [TUNING, REPEATING] {
-            let outcome =
-                order(&site.job(), tuning, &[&site.repository], |message| application.on(message)).unwrap();
-            assert_same(&site.restore(&outcome.snapshots[0].id).unwrap(), &application.held, seed);
+            let outcome = order(&site.job(), tuning, &[&site.repository], |message| {
+                application.on(message)
+            })
+            .unwrap();
+            assert_same(
+                &site.restore(&outcome.snapshots[0].id).unwrap(),
+                &application.held,
+                seed,
+            );
         }
         assert_eq!(
-            maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap().snapshots.len(),
+            maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL))
+                .unwrap()
+                .snapshots
+                .len(),
             2
         );
     }
@@ -35,10 +44,16 @@ fn restic_checks_and_restores_a_backup() {
     let site = Site::new();
     Random(7).change(&site.files, 300);
     site.write("like-a-directory", "{\"nodes\":[]}\n");
-    fs::File::create(site.files.join("sparse")).unwrap().write_all_at(b"x", 7 << 20).unwrap();
+    fs::File::create(site.files.join("sparse"))
+        .unwrap()
+        .write_all_at(b"x", 7 << 20)
+        .unwrap();
     site.back_up();
     let mut application = Application::start(&site.files, 7);
-    order(&site.job(), REPEATING, &[&site.repository], |message| application.on(message)).unwrap();
+    order(&site.job(), REPEATING, &[&site.repository], |message| {
+        application.on(message)
+    })
+    .unwrap();
     let mut expected = std::mem::take(&mut application.held);
     drop(application);
     let target = site.empty_directory();
@@ -66,11 +81,15 @@ fn two_volumes_have_one_pause_and_one_time() {
             b.write("b", "22");
         }
     });
-    let [first, second] = &outcome.unwrap().snapshots[..] else { panic!("not two snapshots") };
+    let [first, second] = &outcome.unwrap().snapshots[..] else {
+        panic!("not two snapshots")
+    };
     assert_eq!(messages, [ControlMessage::Hold, ControlMessage::Release]);
     assert_eq!((first.time, first.bytes, second.bytes), (second.time, 1, 2));
     assert_eq!(
-        maintain(&b.repository, RepositoryTask::Snapshots).unwrap().snapshots,
+        maintain(&b.repository, RepositoryTask::Snapshots)
+            .unwrap()
+            .snapshots,
         std::slice::from_ref(second)
     );
     assert_same(&a.restore(&first.id).unwrap(), &describe(&a.files), 0);
@@ -83,9 +102,18 @@ fn an_unchanged_volume_costs_one_snapshot_file_and_no_scratch_space() {
     Random(1).change(&site.files, 100);
     site.back_up();
     let before = site.repository.files().len();
-    let job = backup_job(&[&site], ScratchSpace { bytes_max: 0, ..site.scratch() });
+    let job = backup_job(
+        &[&site],
+        ScratchSpace {
+            bytes_max: 0,
+            ..site.scratch()
+        },
+    );
     order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
-    assert_eq!((site.repository.files().len(), site.repository.count("snapshots")), (before + 1, 2));
+    assert_eq!(
+        (site.repository.files().len(), site.repository.count("snapshots")),
+        (before + 1, 2)
+    );
 }
 
 /// The files differ only in their inodes and their content, because renaming a directory leaves the ctime of its files alone.
@@ -94,7 +122,11 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     let site = Site::new();
     let times = |path: &str| {
         let metadata = site.files.join(path).metadata().unwrap();
-        (metadata.modified().unwrap(), metadata.ctime(), metadata.ctime_nsec())
+        (
+            metadata.modified().unwrap(),
+            metadata.ctime(),
+            metadata.ctime_nsec(),
+        )
     };
     for _ in 0..1000 {
         for name in ["a/file", "b/file"] {
@@ -109,8 +141,14 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     assert_eq!(times("a/file"), times("b/file"));
     let exchange = || {
         let (a, b) = (site.files.join("a"), site.files.join("b"));
-        rustix::fs::renameat_with(rustix::fs::CWD, a, rustix::fs::CWD, b, rustix::fs::RenameFlags::EXCHANGE)
-            .unwrap();
+        rustix::fs::renameat_with(
+            rustix::fs::CWD,
+            a,
+            rustix::fs::CWD,
+            b,
+            rustix::fs::RenameFlags::EXCHANGE,
+        )
+        .unwrap();
     };
     site.back_up();
     exchange();
@@ -119,7 +157,11 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
         (*message == ControlMessage::Hold).then(exchange).unwrap_or(())
     });
-    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &describe(&site.files), 0);
+    assert_same(
+        &site.restore(&outcome.unwrap().snapshots[0].id).unwrap(),
+        &describe(&site.files),
+        0,
+    );
 }
 
 /// A directory that is away while the live pass wants its file comes back without any trace in that file's inode.
@@ -131,14 +173,20 @@ fn a_file_that_the_live_pass_could_not_read_is_captured() {
     let (there, away) = (site.files.join("a"), site.files.join("away"));
     let mut rename = Some((there.clone(), away.clone()));
     site.repository.on_call(move |_, path| {
-        rename.take_if(|_| path == "index").map_or(Ok(()), |(a, b)| fs::rename(a, b))
+        rename
+            .take_if(|_| path == "index")
+            .map_or(Ok(()), |(a, b)| fs::rename(a, b))
     });
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             fs::rename(&away, &there).unwrap();
         }
     });
-    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &describe(&site.files), 0);
+    assert_same(
+        &site.restore(&outcome.unwrap().snapshots[0].id).unwrap(),
+        &describe(&site.files),
+        0,
+    );
 }
 
 /// Only the first write to a mapped page after a sync changes the ctime.
@@ -149,10 +197,18 @@ fn writes_to_a_mapped_file_are_noticed() {
     let site = Site::new();
     site.write("mapped", [0; 4096]);
     let mut python = Command::new("python3");
-    python.args(["-c", SCRIPT]).arg(site.files.join("mapped")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let Ok(mut python) = python.spawn() else { return skipped::report!("python3 is not installed") };
-    let (mut input, mut output) =
-        (python.stdin.take().unwrap(), BufReader::new(python.stdout.take().unwrap()));
+    python
+        .args(["-c", SCRIPT])
+        .arg(site.files.join("mapped"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let Ok(mut python) = python.spawn() else {
+        return skipped::report!("python3 is not installed");
+    };
+    let (mut input, mut output) = (
+        python.stdin.take().unwrap(),
+        BufReader::new(python.stdout.take().unwrap()),
+    );
     let mut write = move || {
         writeln!(input).unwrap();
         assert_eq!(output.read_line(&mut String::new()).unwrap(), 1);
@@ -160,15 +216,24 @@ fn writes_to_a_mapped_file_are_noticed() {
     write();
     cool_down();
     let mut held = Description::new();
-    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| match message {
-        ControlMessage::Hold => {
-            write();
-            held = describe(&site.files);
-        }
-        ControlMessage::Release => write(),
-        _ => {}
-    });
-    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &held, 0);
+    let outcome = order(
+        &site.job(),
+        TUNING,
+        &[&site.repository],
+        |message| match message {
+            ControlMessage::Hold => {
+                write();
+                held = describe(&site.files);
+            }
+            ControlMessage::Release => write(),
+            _ => {}
+        },
+    );
+    assert_same(
+        &site.restore(&outcome.unwrap().snapshots[0].id).unwrap(),
+        &held,
+        0,
+    );
     let (snapshot, expected) = site.back_up();
     assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
     drop(write);
@@ -181,7 +246,13 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
     let file = fs::File::create(site.files.join("sparse")).unwrap();
     file.set_len(20 << 20).unwrap();
     std::os::unix::net::UnixListener::bind(site.files.join("socket")).unwrap();
-    let job = backup_job(&[&site], ScratchSpace { bytes_max: 64 << 10, ..site.scratch() });
+    let job = backup_job(
+        &[&site],
+        ScratchSpace {
+            bytes_max: 64 << 10,
+            ..site.scratch()
+        },
+    );
     let outcome = order(&job, TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             file.write_all_at(b"data", 9_000_000).unwrap();
@@ -225,36 +296,64 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
     ];
     for (path, length, offsets) in files {
         site.write(path, "");
-        let file = fs::File::options().write(true).open(site.files.join(path)).unwrap();
+        let file = fs::File::options()
+            .write(true)
+            .open(site.files.join(path))
+            .unwrap();
         file.set_len(length).unwrap();
-        offsets.iter().for_each(|offset| file.write_all_at(b"x", *offset).unwrap());
+        offsets
+            .iter()
+            .for_each(|offset| file.write_all_at(b"x", *offset).unwrap());
     }
     cool_down();
     // The first backup reads the files, the second takes them from the first, and the third captures one.
     for round in 0..3 {
         let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
             if *message == ControlMessage::Hold && round == 2 {
-                let file = fs::File::options().write(true).open(site.files.join("a/b/huge")).unwrap();
+                let file = fs::File::options()
+                    .write(true)
+                    .open(site.files.join("a/b/huge"))
+                    .unwrap();
                 file.write_all_at(b"y", (1 << 40) - 1).unwrap();
             }
         });
         let ResticSnapshot { id, bytes, .. } = outcome.unwrap().snapshots.remove(0);
         assert_eq!(bytes, files.iter().map(|(_, length, _)| length).sum::<u64>());
         let restored = site.empty_directory();
-        let job = WorkerJob::Restore { files: restored.clone(), key: key(), snapshot: id };
+        let job = WorkerJob::Restore {
+            files: restored.clone(),
+            key: key(),
+            snapshot: id,
+        };
         order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
         for (path, ..) in files {
-            assert_eq!(islands(&restored.join(path)), islands(&site.files.join(path)), "{path} {round}");
+            assert_eq!(
+                islands(&restored.join(path)),
+                islands(&site.files.join(path)),
+                "{path} {round}"
+            );
         }
     }
     assert!(site.repository.bytes() < 1 << 20);
-    maintain(&site.repository, RepositoryTask::Prune { forget: Vec::new(), grace: Duration::ZERO }).unwrap();
+    maintain(
+        &site.repository,
+        RepositoryTask::Prune {
+            forget: Vec::new(),
+            grace: Duration::ZERO,
+        },
+    )
+    .unwrap();
     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 
     for number in 0..65 {
-        fs::File::create(site.files.join(number.to_string())).unwrap().set_len(1 << 40).unwrap();
+        fs::File::create(site.files.join(number.to_string()))
+            .unwrap()
+            .set_len(1 << 40)
+            .unwrap();
     }
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap_err().to_string();
+    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("more than 64 TiB of holes"), "{error}");
 }
 
@@ -269,7 +368,11 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
     let back_up = |round: usize| {
         site.write(&format!("{round}/file"), round.to_string());
         cool_down();
-        let cached = Arc::new(CachedStorage::new(site.repository.clone(), cache.clone(), Box::new(|_| true)));
+        let cached = Arc::new(CachedStorage::new(
+            site.repository.clone(),
+            cache.clone(),
+            Box::new(|_| true),
+        ));
         calls.store(0, Ordering::Relaxed);
         let outcome = order_with(
             &site.job(),
@@ -289,7 +392,14 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
     cached().iter().for_each(|path| fs::write(path, "").unwrap());
     assert_same(&site.restore(&back_up(8).1).unwrap(), &describe(&site.files), 0);
     let before = cached().len();
-    maintain(&site.repository, RepositoryTask::Prune { forget: snapshots, grace: Duration::ZERO }).unwrap();
+    maintain(
+        &site.repository,
+        RepositoryTask::Prune {
+            forget: snapshots,
+            grace: Duration::ZERO,
+        },
+    )
+    .unwrap();
     assert_same(&site.restore(&back_up(9).1).unwrap(), &describe(&site.files), 0);
     assert!(cached().len() < before - 8);
 }
@@ -297,11 +407,21 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
 #[test]
 fn a_capture_beyond_its_room_or_its_time_fails_and_leaves_no_snapshot() {
     let site = Site::new();
-    let small = backup_job(&[&site], ScratchSpace { bytes_max: 1000, ..site.scratch() });
-    let hurried = PassThresholds { pause_max: Duration::ZERO, ..TUNING };
-    for (job, tuning, expected) in
-        [(small, TUNING, "free space on that disk"), (site.job(), hurried, "paused for 0 s")]
-    {
+    let small = backup_job(
+        &[&site],
+        ScratchSpace {
+            bytes_max: 1000,
+            ..site.scratch()
+        },
+    );
+    let hurried = PassThresholds {
+        pause_max: Duration::ZERO,
+        ..TUNING
+    };
+    for (job, tuning, expected) in [
+        (small, TUNING, "free space on that disk"),
+        (site.job(), hurried, "paused for 0 s"),
+    ] {
         let result = order(&job, tuning, &[&site.repository], |message| {
             if *message == ControlMessage::Hold {
                 site.write("file", [1; 2000]);

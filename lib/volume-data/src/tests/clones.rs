@@ -35,10 +35,21 @@ fn mount_image(site: &mut Site) -> Option<Mount> {
 #[test]
 fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
     let mut site = Site::new();
-    let Some(mount) = mount_image(&mut site) else { return };
+    let Some(mount) = mount_image(&mut site) else {
+        return;
+    };
     site.write("table", Random(0).bytes(3 << 20));
-    let table = fs::File::options().write(true).open(site.files.join("table")).unwrap();
-    let job = backup_job(&[&site], ScratchSpace { bytes_max: 0, ..site.scratch() });
+    let table = fs::File::options()
+        .write(true)
+        .open(site.files.join("table"))
+        .unwrap();
+    let job = backup_job(
+        &[&site],
+        ScratchSpace {
+            bytes_max: 0,
+            ..site.scratch()
+        },
+    );
     let mut held = Description::new();
     let mut on = |message: &ControlMessage| match message {
         ControlMessage::Hold => {
@@ -52,8 +63,11 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
     let copy = transfer(&site, TUNING, QuiesceMode::Paused, |message, _| on(message)).unwrap();
     assert_same(&describe(&copy), &held, 0);
     let restored = site.empty_directory();
-    let restore =
-        WorkerJob::Restore { files: restored.clone(), key: key(), snapshot: outcome.snapshots[0].id.clone() };
+    let restore = WorkerJob::Restore {
+        files: restored.clone(),
+        key: key(),
+        snapshot: outcome.snapshots[0].id.clone(),
+    };
     order(&restore, TUNING, &[&site.repository], |_| {}).unwrap();
     let mut expected = Random(0).bytes(3 << 20);
     expected[5..11].copy_from_slice(b"before");
@@ -79,10 +93,16 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
 }
 
 fn has_empty_clone(directory: &Path) -> bool {
-    let mut open = fs::read_dir("/proc/self/fd").unwrap().flatten().map(|entry| entry.path());
+    let mut open = fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .flatten()
+        .map(|entry| entry.path());
     open.any(|path| {
-        path.read_link().is_ok_and(|target| target.parent() == Some(directory))
-            && path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
+        path.read_link()
+            .is_ok_and(|target| target.parent() == Some(directory))
+            && path
+                .metadata()
+                .is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
     })
 }
 

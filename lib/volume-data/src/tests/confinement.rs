@@ -20,14 +20,20 @@ fn request(
     block_on(async {
         let (server_end, mut node_end) = tokio::io::duplex(1 << 20);
         for (repository, action, content) in requests {
-            let request =
-                StorageRequest { repository: *repository, action: action.clone(), bytes: content.len() };
+            let request = StorageRequest {
+                repository: *repository,
+                action: action.clone(),
+                bytes: content.len(),
+            };
             VolumeFrame::Data(serde_json::to_vec(&request).unwrap().into())
                 .write(&mut node_end)
                 .await
                 .unwrap();
             if !content.is_empty() {
-                VolumeFrame::Data(content.to_vec().into()).write(&mut node_end).await.unwrap();
+                VolumeFrame::Data(content.to_vec().into())
+                    .write(&mut node_end)
+                    .await
+                    .unwrap();
             }
         }
         let snapshot = |id: Id| ResticSnapshot {
@@ -40,7 +46,10 @@ fn request(
             snapshots: Vec::from_iter(named.map(snapshot)),
             ..VolumeCommandOutcome::default()
         };
-        VolumeFrame::Control(ControlMessage::Done(outcome)).write(&mut node_end).await.unwrap();
+        VolumeFrame::Control(ControlMessage::Done(outcome))
+            .write(&mut node_end)
+            .await
+            .unwrap();
         server::serve(server_end, &storages(&[&site.repository]), rights, |_| {}).await
     })
 }
@@ -49,41 +58,95 @@ fn request(
 fn the_forbidden_requests_of_a_node_are_refused() {
     let site = Site::new();
     site.write("file", "content");
-    let existing =
-        RepositoryFileName { kind: RepositoryFileKind::Snapshot, id: site.back_up().0.parse().unwrap() };
+    let existing = RepositoryFileName {
+        kind: RepositoryFileKind::Snapshot,
+        id: site.back_up().0.parse().unwrap(),
+    };
     let before = site.repository.files();
-    let named = |kind, content: &[u8]| RepositoryFileName { kind, id: hash(content) };
+    let named = |kind, content: &[u8]| RepositoryFileName {
+        kind,
+        id: hash(content),
+    };
     let large = vec![0; 100_000];
     let forbidden: [(RepositoryAccess, usize, StorageOperation, &[u8]); 11] = [
-        (RepositoryAccess::Append, 1, StorageOperation::List(RepositoryFileKind::Snapshot), b""),
-        (RepositoryAccess::Append, 0, StorageOperation::Remove(existing), b""),
+        (
+            RepositoryAccess::Append,
+            1,
+            StorageOperation::List(RepositoryFileKind::Snapshot),
+            b"",
+        ),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Remove(existing),
+            b"",
+        ),
         (RepositoryAccess::Append, 0, StorageOperation::Put(existing), b"x"),
-        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Pack, b"y")), b"x"),
-        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Config, b"x")), b"x"),
-        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Key, b"x")), b"x"),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Put(named(RepositoryFileKind::Pack, b"y")),
+            b"x",
+        ),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Put(named(RepositoryFileKind::Config, b"x")),
+            b"x",
+        ),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Put(named(RepositoryFileKind::Key, b"x")),
+            b"x",
+        ),
         (
             RepositoryAccess::Append,
             0,
             StorageOperation::Put(named(RepositoryFileKind::Snapshot, &large)),
             &large,
         ),
-        (RepositoryAccess::Append, 0, StorageOperation::List(RepositoryFileKind::Key), b""),
-        (RepositoryAccess::Append, 0, StorageOperation::Read(existing, Some(0..1 << 40)), b""),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::List(RepositoryFileKind::Key),
+            b"",
+        ),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Read(existing, Some(0..1 << 40)),
+            b"",
+        ),
         (RepositoryAccess::Read, 0, StorageOperation::Report, b"[]"),
-        (RepositoryAccess::Read, 0, StorageOperation::Put(named(RepositoryFileKind::Pack, b"x")), b"x"),
+        (
+            RepositoryAccess::Read,
+            0,
+            StorageOperation::Put(named(RepositoryFileKind::Pack, b"x")),
+            b"x",
+        ),
     ];
     // With the valid snapshot at its end, an order would succeed if the request before were permitted.
-    let valid = (0, StorageOperation::Put(named(RepositoryFileKind::Snapshot, b"valid")), &b"valid"[..]);
+    let valid = (
+        0,
+        StorageOperation::Put(named(RepositoryFileKind::Snapshot, b"valid")),
+        &b"valid"[..],
+    );
     for (rights, repository, action, content) in forbidden {
         let mut requests = vec![(repository, action.clone(), content)];
         requests.extend((rights == RepositoryAccess::Append).then(|| valid.clone()));
         let result = request(&site, rights, &requests, Some(hash(b"valid")));
-        assert!(matches!(result, Err(SessionError::Refused(_))), "{action:?}: {result:?}");
+        assert!(
+            matches!(result, Err(SessionError::Refused(_))),
+            "{action:?}: {result:?}"
+        );
     }
     let valid = [valid];
-    for (requests, named) in
-        [(&valid[..], None), (&valid[..], Some(hash(b"other"))), (&[], Some(hash(b"valid")))]
-    {
+    for (requests, named) in [
+        (&valid[..], None),
+        (&valid[..], Some(hash(b"other"))),
+        (&[], Some(hash(b"valid"))),
+    ] {
         assert!(matches!(
             request(&site, RepositoryAccess::Append, requests, named),
             Err(SessionError::Refused(_))
@@ -118,11 +181,18 @@ fn no_step_writes_outside_of_the_volume() {
         group: rustix::process::getgid().as_raw(),
         ..InodeStamp::default()
     };
-    let entry =
-        |path: &str, kind| FileEntry { path: path.to_owned().into(), kind, stamp, attributes: Vec::new() };
+    let entry = |path: &str, kind| FileEntry {
+        path: path.to_owned().into(),
+        kind,
+        stamp,
+        attributes: Vec::new(),
+    };
     let link = |path: &str, to: &Path| {
         FileChange::Create(
-            entry(path, tree::FileEntryKind::Symlink(to.display().to_string().into())),
+            entry(
+                path,
+                tree::FileEntryKind::Symlink(to.display().to_string().into()),
+            ),
             Some((0, path.len() as u64)),
         )
     };
@@ -153,12 +223,21 @@ fn no_step_writes_outside_of_the_volume() {
             FileChange::Link(path.to_owned().into(), (0, 4)),
             FileChange::Complete(entry(path, tree::FileEntryKind::Directory)),
         ];
-        steps.into_iter().for_each(|step| assert!(writer.apply(step).is_err(), "{path}"));
+        steps
+            .into_iter()
+            .for_each(|step| assert!(writer.apply(step).is_err(), "{path}"));
     }
     for path in ["directory", "file", "fifo"] {
-        assert!(writer.apply(FileChange::Patch(entry(path, tree::FileEntryKind::File))).is_err(), "{path}");
         assert!(
-            writer.apply(FileChange::Complete(entry(path, tree::FileEntryKind::Directory))).is_err(),
+            writer
+                .apply(FileChange::Patch(entry(path, tree::FileEntryKind::File)))
+                .is_err(),
+            "{path}"
+        );
+        assert!(
+            writer
+                .apply(FileChange::Complete(entry(path, tree::FileEntryKind::Directory)))
+                .is_err(),
             "{path}"
         );
     }
@@ -179,17 +258,25 @@ fn no_step_writes_outside_of_the_volume() {
 fn a_backup_opens_nothing_but_the_files_that_it_has_listed() {
     let (site, outside) = (Site::new(), Site::new());
     outside.write("file", Random(0).bytes(200_000));
-    ["directory/file", "file", "fifo"].into_iter().for_each(|path| site.write(path, vec![0; 200_000]));
+    ["directory/file", "file", "fifo"]
+        .into_iter()
+        .for_each(|path| site.write(path, vec![0; 200_000]));
     cool_down();
     let mut roots = Some((site.files.clone(), outside.files.clone()));
     site.repository.on_call(move |_, path| {
-        let Some((inside, outside)) = roots.take_if(|_| path == "index") else { return Ok(()) };
+        let Some((inside, outside)) = roots.take_if(|_| path == "index") else {
+            return Ok(());
+        };
         fs::remove_dir_all(inside.join("directory"))
             .and_then(|()| symlink(&outside, inside.join("directory")))?;
         fs::remove_file(inside.join("file"))
             .and_then(|()| symlink(outside.join("file"), inside.join("file")))?;
         fs::remove_file(inside.join("fifo"))?;
-        Ok(rustix::fs::mkfifoat(rustix::fs::CWD, inside.join("fifo"), rustix::fs::Mode::RWXU)?)
+        Ok(rustix::fs::mkfifoat(
+            rustix::fs::CWD,
+            inside.join("fifo"),
+            rustix::fs::Mode::RWXU,
+        )?)
     });
     let (snapshot, expected) = site.back_up();
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
@@ -203,6 +290,11 @@ fn a_tree_that_is_too_deep_fails_with_its_path() {
     let (snapshot, expected) = site.back_up();
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
     site.write(&format!("{}file", "d/".repeat(256)), "content");
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap_err().to_string();
-    assert!(error.contains("d/d/d") && error.contains("more than 256 directories"), "{error}");
+    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("d/d/d") && error.contains("more than 256 directories"),
+        "{error}"
+    );
 }

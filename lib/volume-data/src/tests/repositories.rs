@@ -25,7 +25,10 @@ fn heal(repository: &Memory) {
 }
 
 fn prune(forget: &[&str], grace: Duration) -> RepositoryTask {
-    RepositoryTask::Prune { forget: forget.iter().map(|id| SnapshotId::new(*id)).collect(), grace }
+    RepositoryTask::Prune {
+        forget: forget.iter().map(|id| SnapshotId::new(*id)).collect(),
+        grace,
+    }
 }
 
 /// Returns the first and the second backup. They share a file in a pack of which the second needs only a part.
@@ -51,7 +54,14 @@ fn the_key_of_a_repository_never_changes() {
 #[test]
 fn init_completes_an_interrupted_one_and_replaces_nothing() {
     let (site, _, (snapshot, expected)) = with_two_backups();
-    let init = || maintain(&site.repository, RepositoryTask::Init { password: PASSWORD.to_owned() });
+    let init = || {
+        maintain(
+            &site.repository,
+            RepositoryTask::Init {
+                password: PASSWORD.to_owned(),
+            },
+        )
+    };
     let before = site.repository.files();
     init().unwrap();
     assert_eq!(site.repository.files(), before);
@@ -59,12 +69,30 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
     // Another server has found no repository, and writes its configuration late.
     let other = Memory::with(Files::new());
     assert_eq!(maintain(&other, RepositoryTask::Snapshots).unwrap().snapshots, []);
-    other.on_call(|_, path| if path == "keys" { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) });
-    maintain(&other, RepositoryTask::Init { password: PASSWORD.to_owned() }).unwrap_err();
-    site.repository.put("config", other.files()["config"].clone()).unwrap();
+    other.on_call(|_, path| {
+        if path == "keys" {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(())
+        }
+    });
+    maintain(
+        &other,
+        RepositoryTask::Init {
+            password: PASSWORD.to_owned(),
+        },
+    )
+    .unwrap_err();
+    site.repository
+        .put("config", other.files()["config"].clone())
+        .unwrap();
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
 
-    site.repository.files.lock().unwrap().retain(|path, _| !path.starts_with("keys"));
+    site.repository
+        .files
+        .lock()
+        .unwrap()
+        .retain(|path, _| !path.starts_with("keys"));
     assert!(!crate::storage::is_initialized(&*site.repository).unwrap());
     init().unwrap();
     assert!(crate::storage::is_initialized(&*site.repository).unwrap());
@@ -81,15 +109,21 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
     a.write("new", "content");
     cool_down();
     for number in 0.. {
-        (*a.repository.files.lock().unwrap(), *b.repository.files.lock().unwrap()) =
-            (files.clone(), empty.clone());
+        (
+            *a.repository.files.lock().unwrap(),
+            *b.repository.files.lock().unwrap(),
+        ) = (files.clone(), empty.clone());
         let has_failed = fail_at(&a.repository, number, false);
-        let result =
-            order(&backup_job(&[&b, &a], a.scratch()), TUNING, &[&b.repository, &a.repository], |message| {
+        let result = order(
+            &backup_job(&[&b, &a], a.scratch()),
+            TUNING,
+            &[&b.repository, &a.repository],
+            |message| {
                 if *message == ControlMessage::Hold {
                     a.write("hot", "content");
                 }
-            });
+            },
+        );
         heal(&a.repository);
         let added = usize::from(result.is_ok());
         assert_eq!(
@@ -115,11 +149,20 @@ fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
     let block = Random(0).bytes(1 << 20);
     site.write("large", Vec::from_iter((0..30).map(|cut| &block[cut..])).concat());
     cool_down();
-    site.repository.on_call(
-        |operation, _| if operation == "put" { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) },
+    site.repository.on_call(|operation, _| {
+        if operation == "put" {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
+    });
+    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.starts_with("cannot write data/") && error.contains("no storage space"),
+        "{error}"
     );
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap_err().to_string();
-    assert!(error.starts_with("cannot write data/") && error.contains("no storage space"), "{error}");
 }
 
 #[test]
@@ -180,10 +223,21 @@ fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
 fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
     let (site, first, (second, expected)) = with_two_backups();
     // The snapshot appears when the prune has made its plan.
-    let mut late = site.repository.files.lock().unwrap().remove_entry(&format!("snapshots/{second}"));
+    let mut late = site
+        .repository
+        .files
+        .lock()
+        .unwrap()
+        .remove_entry(&format!("snapshots/{second}"));
     let repository = Arc::downgrade(&site.repository);
     site.repository.on_call(move |operation, _| {
-        repository.upgrade().unwrap().files.lock().unwrap().extend(late.take_if(|_| operation == "put"));
+        repository
+            .upgrade()
+            .unwrap()
+            .files
+            .lock()
+            .unwrap()
+            .extend(late.take_if(|_| operation == "put"));
         Ok(())
     });
     maintain(&site.repository, prune(&[&first], PRUNE_GRACE)).unwrap();
@@ -247,17 +301,34 @@ fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
 #[test]
 fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
     let (site, ..) = with_two_backups();
-    let (path, content) =
-        site.repository.files().into_iter().max_by_key(|(_, content)| content.len()).unwrap();
+    let (path, content) = site
+        .repository
+        .files()
+        .into_iter()
+        .max_by_key(|(_, content)| content.len())
+        .unwrap();
     let failures = || {
         (0..3)
             .filter(|number| {
-                maintain(&site.repository, RepositoryTask::Verify(DataSubset { number: *number, of: 3 }))
-                    .is_err()
+                maintain(
+                    &site.repository,
+                    RepositoryTask::Verify(DataSubset {
+                        number: *number,
+                        of: 3,
+                    }),
+                )
+                .is_err()
             })
             .count()
     };
-    site.repository.put(&path, [&content[..100], &[!content[100]], &content[101..]].concat().into()).unwrap();
+    site.repository
+        .put(
+            &path,
+            [&content[..100], &[!content[100]], &content[101..]]
+                .concat()
+                .into(),
+        )
+        .unwrap();
     assert_eq!(failures(), 1);
     site.repository.remove(&path).unwrap();
     assert_eq!(failures(), 3);
@@ -267,7 +338,11 @@ fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
 fn a_destination_that_does_not_answer_is_not_damaged() {
     let (site, ..) = with_two_backups();
     site.repository.on_call(|_, path| {
-        if path.starts_with("data/") { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+        if path.starts_with("data/") {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(())
+        }
     });
     let verified = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
     assert!(matches!(verified, Err(SessionError::Failed(_))), "{verified:?}");
@@ -276,9 +351,20 @@ fn a_destination_that_does_not_answer_is_not_damaged() {
 #[test]
 fn a_restore_of_damaged_data_fails() {
     let (site, first, _) = with_two_backups();
-    let (path, content) =
-        site.repository.files().into_iter().max_by_key(|(_, content)| content.len()).unwrap();
-    site.repository.put(&path, [&content[..100], &[!content[100]], &content[101..]].concat().into()).unwrap();
+    let (path, content) = site
+        .repository
+        .files()
+        .into_iter()
+        .max_by_key(|(_, content)| content.len())
+        .unwrap();
+    site.repository
+        .put(
+            &path,
+            [&content[..100], &[!content[100]], &content[101..]]
+                .concat()
+                .into(),
+        )
+        .unwrap();
     assert!(site.restore(&first).is_err());
 }
 
@@ -295,7 +381,14 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
             site.write("hot.json", EMPTY);
         }
     });
-    maintain(&site.repository, prune(&[&first, &second, &third], Duration::ZERO)).unwrap();
-    assert_eq!(site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), describe(&site.files));
+    maintain(
+        &site.repository,
+        prune(&[&first, &second, &third], Duration::ZERO),
+    )
+    .unwrap();
+    assert_eq!(
+        site.restore(&outcome.unwrap().snapshots[0].id).unwrap(),
+        describe(&site.files)
+    );
     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }

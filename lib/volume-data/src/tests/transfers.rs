@@ -15,10 +15,15 @@ pub fn transfer(
 ) -> Result<PathBuf, String> {
     let files = site.empty_directory();
     block_on(async {
-        let job = WorkerJob::Send { source: site.source(), scratch: site.scratch(), stillness };
+        let job = WorkerJob::Send {
+            source: site.source(),
+            scratch: site.scratch(),
+            stillness,
+        };
         let mut sender = VolumeWorker::tuned(&job, tuning).await.unwrap();
-        let mut receiver =
-            VolumeWorker::in_process(&WorkerJob::Receive { files: files.clone() }).await.unwrap();
+        let mut receiver = VolumeWorker::in_process(&WorkerJob::Receive { files: files.clone() })
+            .await
+            .unwrap();
         let mut sent = 0;
         loop {
             let frame = VolumeFrame::read(&mut sender.output).await.unwrap().unwrap();
@@ -30,9 +35,10 @@ pub fn transfer(
                 VolumeFrame::Control(message) => on(message, sent),
             }
             match frame {
-                VolumeFrame::Control(ControlMessage::Hold) => {
-                    VolumeFrame::Control(ControlMessage::Held).write(&mut sender.input).await.unwrap()
-                }
+                VolumeFrame::Control(ControlMessage::Hold) => VolumeFrame::Control(ControlMessage::Held)
+                    .write(&mut sender.input)
+                    .await
+                    .unwrap(),
                 VolumeFrame::Control(ControlMessage::Failed(reason)) => return Err(reason),
                 VolumeFrame::Control(ControlMessage::Done(_)) => break,
                 _ => {}
@@ -70,21 +76,34 @@ fn random_trees_that_keep_changing_arrive_as_they_were_during_the_pause() {
 fn only_the_changed_pieces_of_a_file_are_sent_while_it_is_stopped() {
     let site = Site::new();
     site.write("table", Random(0).bytes(4 << 20));
-    let table = fs::File::options().write(true).open(site.files.join("table")).unwrap();
+    let table = fs::File::options()
+        .write(true)
+        .open(site.files.join("table"))
+        .unwrap();
     table.set_len(64 << 20).unwrap();
     let (mut marks, mut progress) = (Vec::new(), CommandProgress::default());
-    let copy = transfer(&site, TUNING, QuiesceMode::Stopped, |message, sent| match message {
-        ControlMessage::Hold => {
-            table.write_all_at(b"changed", 2 << 20).unwrap();
-            marks.push(sent);
-        }
-        ControlMessage::Done(_) | ControlMessage::Release => marks.push(sent),
-        ControlMessage::Progress(reported) => progress = *reported,
-        _ => {}
-    });
-    let [held, done] = marks[..] else { panic!("{marks:?}") };
+    let copy = transfer(
+        &site,
+        TUNING,
+        QuiesceMode::Stopped,
+        |message, sent| match message {
+            ControlMessage::Hold => {
+                table.write_all_at(b"changed", 2 << 20).unwrap();
+                marks.push(sent);
+            }
+            ControlMessage::Done(_) | ControlMessage::Release => marks.push(sent),
+            ControlMessage::Progress(reported) => progress = *reported,
+            _ => {}
+        },
+    );
+    let [held, done] = marks[..] else {
+        panic!("{marks:?}")
+    };
     assert!(held > 4 << 20 && done - held < 200 << 10, "{marks:?}");
-    assert!(progress.total < 5 << 20 && progress.bytes == progress.total, "{progress:?}");
+    assert!(
+        progress.total < 5 << 20 && progress.bytes == progress.total,
+        "{progress:?}"
+    );
     let copy = copy.unwrap();
     assert!(copy.join("table").metadata().unwrap().blocks() * 512 < 5 << 20);
     assert_same(&describe(&copy), &describe(&site.files), 0);

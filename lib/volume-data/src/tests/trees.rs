@@ -16,7 +16,17 @@ use rustix::fs::{CWD, FileType, Mode, RenameFlags, XattrFlags};
 use crate::volume_commands::ControlMessage;
 
 /// The first three test the order of a walk, in which `a/x` comes before `a b`.
-const NAMES: [&[u8]; 9] = [b"a", b"a b", b"a.", b"b", b"c", b"\xff\xfe", b"q\"\\\n", "ü".as_bytes(), b"data"];
+const NAMES: [&[u8]; 9] = [
+    b"a",
+    b"a b",
+    b"a.",
+    b"b",
+    b"c",
+    b"\xff\xfe",
+    b"q\"\\\n",
+    "ü".as_bytes(),
+    b"data",
+];
 /// An access control list that grants the user 7 to read.
 const ACL: &[u8] =
     b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x04\0\x07\0\0\0\x04\0\x04\0\xff\xff\xff\xff\
@@ -42,7 +52,10 @@ impl Random {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb).rotate_left(31) % bound
+        (mixed ^ (mixed >> 27))
+            .wrapping_mul(0x94d0_49bb_1331_11eb)
+            .rotate_left(31)
+            % bound
     }
 
     /// Bytes that do not compress.
@@ -56,7 +69,9 @@ impl Random {
     }
 
     fn pick<'a, T>(&mut self, items: &'a [T]) -> io::Result<&'a T> {
-        items.get(self.below(items.len().max(1) as u64) as usize).ok_or(io::ErrorKind::NotFound.into())
+        items
+            .get(self.below(items.len().max(1) as u64) as usize)
+            .ok_or(io::ErrorKind::NotFound.into())
     }
 
     /// Many changes are impossible in a given tree, and are skipped.
@@ -69,21 +84,40 @@ impl Random {
     fn change_once(&mut self, root: &Path) -> io::Result<()> {
         let all = paths(root);
         let of_type = |is: fn(&fs::Metadata) -> bool| -> Vec<&PathBuf> {
-            all.iter().filter(|path| path.symlink_metadata().is_ok_and(|metadata| is(&metadata))).collect()
+            all.iter()
+                .filter(|path| path.symlink_metadata().is_ok_and(|metadata| is(&metadata)))
+                .collect()
         };
         let (directories, files) = (of_type(fs::Metadata::is_dir), of_type(fs::Metadata::is_file));
-        let new = self.pick(&directories)?.join(OsStr::from_bytes(self.pick(&NAMES)?));
+        let new = self
+            .pick(&directories)?
+            .join(OsStr::from_bytes(self.pick(&NAMES)?));
         let plain = [&directories[..], &files[..]].concat();
         match self.below(24) {
             0..=2 => fs::create_dir(new),
             3..=6 => self.write(&File::create_new(new)?),
-            7..=9 => File::options().write(true).open(self.pick(&files)?).and_then(|file| self.write(&file)),
-            10 => File::options().write(true).open(self.pick(&files)?)?.set_len(self.below(600_000)),
-            11 => symlink(OsStr::from_bytes(self.pick(&[&b"/etc"[..], b"../../..", b"\xff", b"a"])?), new),
+            7..=9 => File::options()
+                .write(true)
+                .open(self.pick(&files)?)
+                .and_then(|file| self.write(&file)),
+            10 => File::options()
+                .write(true)
+                .open(self.pick(&files)?)?
+                .set_len(self.below(600_000)),
+            11 => symlink(
+                OsStr::from_bytes(self.pick(&[&b"/etc"[..], b"../../..", b"\xff", b"a"])?),
+                new,
+            ),
             12 | 13 => fs::hard_link(self.pick(&files)?, new),
             14 => {
                 let kind = *self.pick(&[FileType::Fifo, FileType::CharacterDevice])?;
-                Ok(rustix::fs::mknodat(CWD, new, kind, Mode::RUSR, rustix::fs::makedev(1, 3))?)
+                Ok(rustix::fs::mknodat(
+                    CWD,
+                    new,
+                    kind,
+                    Mode::RUSR,
+                    rustix::fs::makedev(1, 3),
+                )?)
             }
             15 | 16 => fs::rename(self.pick(&all[1..])?, new),
             17 => {
@@ -98,12 +132,19 @@ impl Random {
                 self.pick(&plain)?,
                 Permissions::from_mode(0o700 | self.below(0o10000) as u32),
             ),
-            20 => lchown(self.pick(&all)?, Some(self.below(70_000) as u32), Some(self.below(3) as u32)),
+            20 => lchown(
+                self.pick(&all)?,
+                Some(self.below(70_000) as u32),
+                Some(self.below(3) as u32),
+            ),
             21 => File::open(self.pick(&plain)?)?
                 .set_modified(UNIX_EPOCH + Duration::from_nanos(self.below(1 << 60))),
             22 => Ok(rustix::fs::lremovexattr(*self.pick(&plain)?, "user.a")?),
             _ => {
-                let (acl, default) = (("system.posix_acl_access", ACL), ("system.posix_acl_default", ACL));
+                let (acl, default) = (
+                    ("system.posix_acl_access", ACL),
+                    ("system.posix_acl_default", ACL),
+                );
                 let attributes = [
                     ("user.a", &b"\0\xff"[..]),
                     ("user.b", b""),
@@ -112,7 +153,12 @@ impl Random {
                     ("security.capability", CAPABILITY),
                 ];
                 let (name, value) = *self.pick(&attributes)?;
-                Ok(rustix::fs::lsetxattr(*self.pick(&plain)?, name, value, XattrFlags::empty())?)
+                Ok(rustix::fs::lsetxattr(
+                    *self.pick(&plain)?,
+                    name,
+                    value,
+                    XattrFlags::empty(),
+                )?)
             }
         }
     }
@@ -128,7 +174,11 @@ impl Random {
         } else {
             file.write_all_at(&self.bytes(length), offset)?;
         }
-        if self.below(2) == 0 { file.set_modified(modified) } else { Ok(()) }
+        if self.below(2) == 0 {
+            file.set_modified(modified)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -144,7 +194,12 @@ impl Application {
                 std::thread::sleep(Duration::from_millis(3));
             }
         });
-        Self { root: root.to_owned(), is_running, thread: Some(thread), held: Description::new() }
+        Self {
+            root: root.to_owned(),
+            is_running,
+            thread: Some(thread),
+            held: Description::new(),
+        }
     }
 
     pub fn on(&mut self, message: &ControlMessage) {
@@ -169,16 +224,35 @@ impl Drop for Application {
 pub fn describe(root: &Path) -> Description {
     let mut first_names = HashMap::new();
     let line = |path: PathBuf| {
-        let (metadata, relative) =
-            (path.symlink_metadata().unwrap(), path.strip_prefix(root).unwrap().to_owned());
+        let (metadata, relative) = (
+            path.symlink_metadata().unwrap(),
+            path.strip_prefix(root).unwrap().to_owned(),
+        );
         let first = first_names.entry(metadata.ino()).or_insert(relative.clone());
         let mut hasher = DefaultHasher::new();
-        hasher.write(&if metadata.is_file() { fs::read(&path).unwrap() } else { Vec::new() });
-        let content = metadata.is_file().then(|| (metadata.len(), metadata.nlink(), hasher.finish()));
-        let inode =
-            (metadata.uid(), metadata.gid(), metadata.rdev(), metadata.mtime(), metadata.mtime_nsec());
+        hasher.write(&if metadata.is_file() {
+            fs::read(&path).unwrap()
+        } else {
+            Vec::new()
+        });
+        let content = metadata
+            .is_file()
+            .then(|| (metadata.len(), metadata.nlink(), hasher.finish()));
+        let inode = (
+            metadata.uid(),
+            metadata.gid(),
+            metadata.rdev(),
+            metadata.mtime(),
+            metadata.mtime_nsec(),
+        );
         let (mode, target) = (metadata.mode(), path.read_link().ok());
-        (relative, format!("{mode:o} {inode:?} {content:?} {target:?} {first:?} {:?}", attributes(&path)))
+        (
+            relative,
+            format!(
+                "{mode:o} {inode:?} {content:?} {target:?} {first:?} {:?}",
+                attributes(&path)
+            ),
+        )
     };
     paths(root).into_iter().map(line).collect()
 }
@@ -186,7 +260,11 @@ pub fn describe(root: &Path) -> Description {
 #[track_caller]
 pub fn assert_same(actual: &Description, expected: &Description, seed: u64) {
     for path in actual.keys().chain(expected.keys()) {
-        assert_eq!(actual.get(path), expected.get(path), "{path:?} with the seed {seed}");
+        assert_eq!(
+            actual.get(path),
+            expected.get(path),
+            "{path:?} with the seed {seed}"
+        );
     }
 }
 
@@ -198,7 +276,10 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
         let length = rustix::fs::lgetxattr(path, name, &mut value[..]).unwrap();
         (name.to_owned(), value[..length].to_vec())
     };
-    names.filter(|name| !name.starts_with("trusted.SGI")).map(pair).collect()
+    names
+        .filter(|name| !name.starts_with("trusted.SGI"))
+        .map(pair)
+        .collect()
 }
 
 /// The root and all below it.

@@ -74,7 +74,14 @@ impl From<WorkerError> for SendFileError {
 impl<'a> VolumeSender<'a> {
     pub fn new(link: &'a WorkerPipes, scratch: &'a Path, version: u8) -> Result<Self> {
         let stream = BufWriter::with_capacity(BUFFER_BYTES, link.stream());
-        let mut sender = Self { link, stream, scratch, sent: None, linked: HashMap::new(), keys_used: 0 };
+        let mut sender = Self {
+            link,
+            stream,
+            scratch,
+            sent: None,
+            linked: HashMap::new(),
+            keys_used: 0,
+        };
         sender.send(&version).map(|()| sender)
     }
 
@@ -90,7 +97,9 @@ impl<'a> VolumeSender<'a> {
                 open.push(entry);
             }
         }
-        open.into_iter().rev().try_for_each(|directory| self.send(&FileChange::Complete(directory)))?;
+        open.into_iter()
+            .rev()
+            .try_for_each(|directory| self.send(&FileChange::Complete(directory)))?;
         self.stream.flush().cannot("send the files")
     }
 
@@ -102,9 +111,18 @@ impl<'a> VolumeSender<'a> {
 impl PassCopier for VolumeSender<'_> {
     fn copy(&mut self, view: &Arc<FileListing>) -> Result<()> {
         self.link.set_total(view.summary.data_bytes);
-        let before = self.sent.take().map(|(view, pieces)| (view.records.records(), pieces.records()));
+        let before = self
+            .sent
+            .take()
+            .map(|(view, pieces)| (view.records.records(), pieces.records()));
         let pieces = SpillLogWriter::new(self.scratch);
-        let mut pass = SendPass { sender: self, view, before, removed: None, pieces };
+        let mut pass = SendPass {
+            sender: self,
+            view,
+            before,
+            removed: None,
+            pieces,
+        };
         let mut records = view.records.records();
         while let Some(record) = records.take()? {
             pass.record(&record)?;
@@ -135,7 +153,10 @@ impl SendPass<'_, '_> {
             (true, _) => self.sender.send(&FileChange::Directory(entry.path.clone())),
             (false, ContentState::Same) => {
                 while let Some(piece) = self.take_piece(before, u64::MAX)? {
-                    self.pieces.push(&SentPiece { file: record.number, ..piece })?;
+                    self.pieces.push(&SentPiece {
+                        file: record.number,
+                        ..piece
+                    })?;
                 }
                 Ok(())
             }
@@ -145,29 +166,39 @@ impl SendPass<'_, '_> {
     }
 
     fn take_before(&mut self, condition: impl FnOnce(&[u8]) -> bool) -> Result<Option<ListedFile>> {
-        self.before
-            .as_mut()
-            .map_or(Ok(None), |(records, _)| records.take_if(|record| condition(&record.entry.path)))
+        self.before.as_mut().map_or(Ok(None), |(records, _)| {
+            records.take_if(|record| condition(&record.entry.path))
+        })
     }
 
     /// The next piece of a file of the view before, up to this offset.
     fn take_piece(&mut self, file: Option<u64>, offset_max: u64) -> Result<Option<SentPiece>> {
-        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else { return Ok(None) };
+        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else {
+            return Ok(None);
+        };
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
         pieces.take_if(|piece| piece.file == file && piece.offset <= offset_max)
     }
 
     fn has_pieces(&mut self, file: Option<u64>) -> Result<bool> {
-        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else { return Ok(false) };
+        let (Some(file), Some((_, pieces))) = (file, &mut self.before) else {
+            return Ok(false);
+        };
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
         Ok(pieces.peek()?.is_some_and(|piece| piece.file == file))
     }
 
     fn remove(&mut self, entry: FileEntry) -> Result<()> {
-        if self.removed.as_ref().is_some_and(|removed| removed.contains(&entry.path)) {
+        if self
+            .removed
+            .as_ref()
+            .is_some_and(|removed| removed.contains(&entry.path))
+        {
             return Ok(());
         }
-        self.sender.send(&FileChange::Remove(entry.path.clone())).map(|()| self.removed = Some(entry))
+        self.sender
+            .send(&FileChange::Remove(entry.path.clone()))
+            .map(|()| self.removed = Some(entry))
     }
 
     /// A hot file waits for a later pass, because a further name must not be linked to an inexact copy.
@@ -176,7 +207,9 @@ impl SendPass<'_, '_> {
         let identity = (entry.stamp.device, entry.stamp.inode, entry.stamp.changed);
         let known = sender.linked.get(&identity).copied();
         if known.is_some() || record.content == ContentState::Hot {
-            return known.map_or(Ok(()), |key| sender.send(&FileChange::Link(entry.path.clone(), key)));
+            return known.map_or(Ok(()), |key| {
+                sender.send(&FileChange::Link(entry.path.clone(), key))
+            });
         }
         sender.keys_used += 1;
         let key = (0, sender.keys_used);
@@ -192,17 +225,21 @@ impl SendPass<'_, '_> {
         if entry.kind != FileEntryKind::File {
             return self.sender.send(&FileChange::Create(entry, key)).map(|()| true);
         }
-        let sent = self.view.open(record).map_err(SendFileError::from).and_then(|contents| {
-            let patched = if self.has_pieces(before)? { before } else { None };
-            self.sender.send(&if patched.is_some() {
-                FileChange::Patch(entry)
-            } else {
-                FileChange::Create(entry, key)
-            })?;
-            let sent = self.contents(record, &contents, patched);
-            self.sender.send(&FileChange::Close)?;
-            sent
-        });
+        let sent = self
+            .view
+            .open(record)
+            .map_err(SendFileError::from)
+            .and_then(|contents| {
+                let patched = if self.has_pieces(before)? { before } else { None };
+                self.sender.send(&if patched.is_some() {
+                    FileChange::Patch(entry)
+                } else {
+                    FileChange::Create(entry, key)
+                })?;
+                let sent = self.contents(record, &contents, patched);
+                self.sender.send(&FileChange::Close)?;
+                sent
+            });
         match sent {
             Ok(()) => Ok(true),
             Err(SendFileError::Fatal(reason)) => Err(reason),
@@ -221,7 +258,9 @@ impl SendPass<'_, '_> {
     ) -> std::result::Result<(), SendFileError> {
         let mut offset = 0;
         while offset < contents.bytes() {
-            let data = contents.next_data(offset)?.unwrap_or(contents.bytes()..contents.bytes());
+            let data = contents
+                .next_data(offset)?
+                .unwrap_or(contents.bytes()..contents.bytes());
             if patched.is_some() && data.start > offset {
                 self.sender.send(&FileChange::Hole(offset..data.start))?;
             }
@@ -251,7 +290,11 @@ impl SendPass<'_, '_> {
             while let Some(piece) = self.take_piece(patched, offset)? {
                 is_there = piece.offset == offset && piece.hash == hash;
             }
-            self.pieces.push(&SentPiece { file: record.number, offset, hash })?;
+            self.pieces.push(&SentPiece {
+                file: record.number,
+                offset,
+                hash,
+            })?;
         }
         if !is_there {
             self.sender.send(&FileChange::Data(offset, bytes.into()))?;

@@ -63,7 +63,11 @@ impl FileEntry {
 
     /// The length of the content.
     pub fn bytes(&self) -> u64 {
-        if self.kind == FileEntryKind::File { self.stamp.bytes } else { 0 }
+        if self.kind == FileEntryKind::File {
+            self.stamp.bytes
+        } else {
+            0
+        }
     }
 
     /// Whether the inode has other names.
@@ -73,7 +77,10 @@ impl FileEntry {
 
     /// Whether a path is below this entry.
     pub fn contains(&self, path: &[u8]) -> bool {
-        self.path.is_empty() || path.strip_prefix(&*self.path).is_some_and(|rest| rest.starts_with(b"/"))
+        self.path.is_empty()
+            || path
+                .strip_prefix(&*self.path)
+                .is_some_and(|rest| rest.starts_with(b"/"))
     }
 }
 
@@ -107,7 +114,11 @@ impl From<jiff::Timestamp> for FileTime {
 
 /// The order of a walk: a directory is followed by its entries, which are sorted by name.
 pub(crate) fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    if a == b { Ordering::Equal } else { components(a).cmp(components(b)) }
+    if a == b {
+        Ordering::Equal
+    } else {
+        components(a).cmp(components(b))
+    }
 }
 
 /// The path of an entry of a directory.
@@ -119,7 +130,11 @@ pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
             name.escape_ascii().to_string()
         )));
     }
-    let path = if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() };
+    let path = if directory.is_empty() {
+        name.to_vec()
+    } else {
+        [directory, b"/", name].concat()
+    };
     check_bounds(&path).map(|()| path.into())
 }
 
@@ -127,7 +142,10 @@ pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
 pub(super) fn split(path: &[u8]) -> Result<(&[u8], &[u8])> {
     check_bounds(path)?;
     if !components(path).all(is_name) {
-        return Err(WorkerError::Invalid(format!("the path of {} is invalid", quoted(path))));
+        return Err(WorkerError::Invalid(format!(
+            "the path of {} is invalid",
+            quoted(path)
+        )));
     }
     Ok(path
         .iter()
@@ -139,7 +157,10 @@ fn check_bounds(path: &[u8]) -> Result<()> {
     // A shorter path has no room for too many components.
     if path.len() > PATH_BYTES_MAX || (path.len() > 2 * DEPTH_MAX && components(path).count() > DEPTH_MAX) {
         let bounds = format!("more than {DEPTH_MAX} directories or {PATH_BYTES_MAX} bytes");
-        return Err(WorkerError::Limit(format!("the path {} has {bounds}; move or remove it", quoted(path))));
+        return Err(WorkerError::Limit(format!(
+            "the path {} has {bounds}; move or remove it",
+            quoted(path)
+        )));
     }
     Ok(())
 }

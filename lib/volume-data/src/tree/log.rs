@@ -49,14 +49,23 @@ struct SpillCursor {
 
 impl<T: Serialize> SpillLogWriter<T> {
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), file: None, tail: Vec::new(), count: 0, record: PhantomData }
+        Self {
+            directory: directory.to_owned(),
+            file: None,
+            tail: Vec::new(),
+            count: 0,
+            record: PhantomData,
+        }
     }
 
     pub fn push(&mut self, record: &T) -> Result<()> {
         encode(&mut self.tail, record).cannot("encode the list of files")?;
         self.count += 1;
         if self.tail.len() > MEMORY_BYTES_MAX {
-            self.spill().cannot(&format!("write the list of files to {}", self.directory.display()))?;
+            self.spill().cannot(&format!(
+                "write the list of files to {}",
+                self.directory.display()
+            ))?;
         }
         Ok(())
     }
@@ -89,8 +98,11 @@ impl<T> SpillLog<T> {
     }
 
     pub fn records(&self) -> SpillLogReader<T> {
-        let position =
-            SpillCursor { file: self.file.clone(), offset: 0, tail: io::Cursor::new(self.tail.clone()) };
+        let position = SpillCursor {
+            file: self.file.clone(),
+            offset: 0,
+            tail: io::Cursor::new(self.tail.clone()),
+        };
         SpillLogReader {
             reader: BufReader::with_capacity(64 << 10, position),
             left: self.count,
@@ -110,7 +122,11 @@ impl<T: DeserializeOwned> SpillLogReader<T> {
 
     /// Returns the next record if there is one and it meets the condition.
     pub fn take_if(&mut self, condition: impl FnOnce(&T) -> bool) -> Result<Option<T>> {
-        Ok(if self.peek()?.is_some_and(condition) { self.peeked.take() } else { None })
+        Ok(if self.peek()?.is_some_and(condition) {
+            self.peeked.take()
+        } else {
+            None
+        })
     }
 
     pub fn take(&mut self) -> Result<Option<T>> {
@@ -120,9 +136,16 @@ impl<T: DeserializeOwned> SpillLogReader<T> {
 
 impl Read for SpillCursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.as_ref().map_or(Ok(0), |file| file.read_at(buffer, self.offset))?;
+        let read = self
+            .file
+            .as_ref()
+            .map_or(Ok(0), |file| file.read_at(buffer, self.offset))?;
         self.offset += read as u64;
-        if read == 0 { self.tail.read(buffer) } else { Ok(read) }
+        if read == 0 {
+            self.tail.read(buffer)
+        } else {
+            Ok(read)
+        }
     }
 }
 
@@ -132,5 +155,7 @@ pub(crate) fn encode(to: impl Write, record: &impl Serialize) -> bincode::Result
 
 /// Takes a bounded amount of memory for any input.
 pub(crate) fn decode<T: DeserializeOwned>(from: impl Read) -> bincode::Result<T> {
-    bincode::options().with_limit(RECORD_BYTES_MAX).deserialize_from(from)
+    bincode::options()
+        .with_limit(RECORD_BYTES_MAX)
+        .deserialize_from(from)
 }

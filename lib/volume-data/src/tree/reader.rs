@@ -64,7 +64,9 @@ impl VolumeWalk<'_> {
         name: &[u8],
         path: &Bytes,
     ) -> Result<()> {
-        let Some(status) = self.tolerate(root::status(parent, name), path)? else { return Ok(()) };
+        let Some(status) = self.tolerate(root::status(parent, name), path)? else {
+            return Ok(());
+        };
         if status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) && !path.is_empty() {
             visit.mount(path);
             return Ok(());
@@ -80,11 +82,23 @@ impl VolumeWalk<'_> {
                 attributes: attributes(parent, name)?,
             })
         };
-        let Some(entry) = self.tolerate(known.map_or_else(read, Ok), path)? else { return Ok(()) };
-        let (is_directory, data_bytes) =
-            (entry.is_directory(), entry.bytes().min(status.stx_blocks.saturating_mul(512)));
-        visit.found(FoundEntry { entry, is_known, data_bytes })?;
-        if is_directory { self.directory(visit, parent, name, path) } else { Ok(()) }
+        let Some(entry) = self.tolerate(known.map_or_else(read, Ok), path)? else {
+            return Ok(());
+        };
+        let (is_directory, data_bytes) = (
+            entry.is_directory(),
+            entry.bytes().min(status.stx_blocks.saturating_mul(512)),
+        );
+        visit.found(FoundEntry {
+            entry,
+            is_known,
+            data_bytes,
+        })?;
+        if is_directory {
+            self.directory(visit, parent, name, path)
+        } else {
+            Ok(())
+        }
     }
 
     fn directory(
@@ -94,7 +108,9 @@ impl VolumeWalk<'_> {
         name: &[u8],
         path: &[u8],
     ) -> Result<()> {
-        let Some(directory) = self.tolerate(root::open_directory(parent, name), path)? else { return Ok(()) };
+        let Some(directory) = self.tolerate(root::open_directory(parent, name), path)? else {
+            return Ok(());
+        };
         for name in self.tolerate(root::names(&directory), path)?.unwrap_or_default() {
             self.entry(visit, directory.as_fd(), &name, &entry::join(path, &name)?)?;
         }
@@ -167,7 +183,11 @@ impl FileContents {
     }
 
     pub fn of_copy(file: Arc<File>, range: Range<u64>) -> Self {
-        Self { file, range, expected: None }
+        Self {
+            file,
+            range,
+            expected: None,
+        }
     }
 
     pub fn file(&self) -> &File {
@@ -180,10 +200,12 @@ impl FileContents {
 
     /// Fills the buffer.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, self.range.start + offset).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::other(CHANGED),
-            _ => error,
-        })
+        self.file
+            .read_exact_at(buffer, self.range.start + offset)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => io::Error::other(CHANGED),
+                _ => error,
+            })
     }
 
     /// The first part from this offset on that is no hole.
@@ -210,6 +232,10 @@ impl FileContents {
             Some((root, stamp)) => root.stamp_of(&self.file)? == *stamp,
             None => self.file.metadata()?.len() >= self.range.end,
         };
-        if is_intact { Ok(()) } else { Err(io::Error::other(CHANGED)) }
+        if is_intact {
+            Ok(())
+        } else {
+            Err(io::Error::other(CHANGED))
+        }
     }
 }

@@ -14,8 +14,9 @@ use rustix::io::Errno;
 use super::entry::InodeStamp;
 use crate::failure::{ErrorContext as _, Result};
 
-const CONFINED: ResolveFlags =
-    ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_XDEV);
+const CONFINED: ResolveFlags = ResolveFlags::BENEATH
+    .union(ResolveFlags::NO_SYMLINKS)
+    .union(ResolveFlags::NO_XDEV);
 /// The kernel's limit for the names of a file's extended attributes, and for each value.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
@@ -29,8 +30,10 @@ impl TreeRoot {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let open = || {
             let directory = fs::open(path, flags, Mode::empty())?;
-            status(&directory, b"")
-                .map(|top| Self { directory, device: fs::makedev(top.stx_dev_major, top.stx_dev_minor) })
+            status(&directory, b"").map(|top| Self {
+                directory,
+                device: fs::makedev(top.stx_dev_major, top.stx_dev_minor),
+            })
         };
         open().cannot(&format!("open the directory {}", path.display()))
     }
@@ -73,13 +76,22 @@ pub(super) fn open_directory(below: impl AsFd, path: &[u8]) -> rustix::io::Resul
 
 /// Opens a regular file. Opening a device or a FIFO has effects, so the type is checked first, through a descriptor without access.
 pub(super) fn open_file(below: impl AsFd, path: &[u8], access: OFlags) -> io::Result<(File, Statx)> {
-    let pinned = fs::openat2(below, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), CONFINED)?;
+    let pinned = fs::openat2(
+        below,
+        path,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        CONFINED,
+    )?;
     let status = status(&pinned, b"")?;
     if file_type(&status) != FileType::RegularFile {
         return Err(io::Error::other("it is not a regular file"));
     }
     let again = format!("/proc/self/fd/{}", pinned.as_raw_fd());
-    Ok((unnoticed(|quiet| fs::open(&again, access | OFlags::CLOEXEC | quiet, Mode::empty()))?.into(), status))
+    Ok((
+        unnoticed(|quiet| fs::open(&again, access | OFlags::CLOEXEC | quiet, Mode::empty()))?.into(),
+        status,
+    ))
 }
 
 /// The sorted names in a directory that has just been opened.
@@ -118,8 +130,12 @@ pub(super) fn attribute_names(path: &Path) -> rustix::io::Result<Vec<Bytes>> {
     };
     // Only xfs has these, as a second view of the access control lists.
     let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
-    let mut names =
-        Vec::from_iter(list[..length].split(|byte| *byte == 0).filter(is_kept).map(Bytes::copy_from_slice));
+    let mut names = Vec::from_iter(
+        list[..length]
+            .split(|byte| *byte == 0)
+            .filter(is_kept)
+            .map(Bytes::copy_from_slice),
+    );
     names.sort_unstable();
     Ok(names)
 }

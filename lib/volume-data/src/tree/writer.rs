@@ -71,7 +71,9 @@ struct OpenFile {
 impl TreeWriter {
     pub fn new(path: &Path) -> Result<Self> {
         let root = TreeRoot::open(path)?;
-        let names = root::open_directory(&root, b"").and_then(root::names).cannot_at("read", b"")?;
+        let names = root::open_directory(&root, b"")
+            .and_then(root::names)
+            .cannot_at("read", b"")?;
         if !names.is_empty() {
             return Err(WorkerError::Invalid(format!(
                 "cannot fill the directory {}: it is not empty",
@@ -80,7 +82,14 @@ impl TreeWriter {
         }
         remove_attributes(&root::path_through(&root, b".")).cannot_at("prepare", b"")?;
         let links_name = format!(".kontiki-links-{:016x}", RandomState::new().hash_one(0));
-        Ok(Self { root, parent: None, open: None, links_name, links: None, is_complete: false })
+        Ok(Self {
+            root,
+            parent: None,
+            open: None,
+            links_name,
+            links: None,
+            is_complete: false,
+        })
     }
 
     /// Whether the tree is complete and on the disk.
@@ -90,34 +99,44 @@ impl TreeWriter {
 
     /// Whether a step `Create` has had this key.
     pub fn has_link(&self, key: LinkKey) -> bool {
-        self.links.as_ref().is_some_and(|links| root::status(links, link_name(key).as_bytes()).is_ok())
+        self.links
+            .as_ref()
+            .is_some_and(|links| root::status(links, link_name(key).as_bytes()).is_ok())
     }
 
     pub fn apply(&mut self, step: FileChange) -> Result<()> {
         match (step, &self.open) {
-            (FileChange::Data(offset, bytes), Some(open)) => {
-                open.file.write_all_at(&bytes, offset).cannot_at("write", &open.entry.path)
-            }
+            (FileChange::Data(offset, bytes), Some(open)) => open
+                .file
+                .write_all_at(&bytes, offset)
+                .cannot_at("write", &open.entry.path),
             (FileChange::Hole(range), Some(open)) => {
                 let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 let length = range.end.saturating_sub(range.start);
                 fs::fallocate(&open.file, flags, range.start, length).cannot_at("write", &open.entry.path)
             }
             (FileChange::Close, Some(_)) => self.close(),
-            (FileChange::Directory(path), None) => {
-                self.at(&path, "create", |parent, name| Ok(fs::mkdirat(parent, name, Mode::RWXU)?))
-            }
+            (FileChange::Directory(path), None) => self.at(&path, "create", |parent, name| {
+                Ok(fs::mkdirat(parent, name, Mode::RWXU)?)
+            }),
             (FileChange::Remove(path), None) => self.at(&path, "remove", remove),
             (FileChange::Create(entry, key), None) => self.create(entry, key),
             (FileChange::Patch(entry), None) if entry.kind == FileEntryKind::File => {
-                let (file, _) = self
-                    .at(&entry.path, "open", |parent, name| root::open_file(parent, name, OFlags::WRONLY))?;
-                self.open = Some(OpenFile { file, entry, is_new: false });
+                let (file, _) = self.at(&entry.path, "open", |parent, name| {
+                    root::open_file(parent, name, OFlags::WRONLY)
+                })?;
+                self.open = Some(OpenFile {
+                    file,
+                    entry,
+                    is_new: false,
+                });
                 Ok(())
             }
             (FileChange::Link(path, key), None) => self.link(&path, key),
             (FileChange::Complete(entry), None) if entry.is_directory() => self.complete(&entry),
-            _ => Err(WorkerError::Invalid("the files arrive in an invalid order".to_owned())),
+            _ => Err(WorkerError::Invalid(
+                "the files arrive in an invalid order".to_owned(),
+            )),
         }
     }
 
@@ -152,11 +171,21 @@ impl TreeWriter {
         if let Some(key) = key {
             let links = self.links().cannot("create a directory for hard links")?;
             let keep = |parent: BorrowedFd<'_>, name: &[u8]| {
-                Ok(fs::linkat(parent, name, &links, link_name(key), AtFlags::empty())?)
+                Ok(fs::linkat(
+                    parent,
+                    name,
+                    &links,
+                    link_name(key),
+                    AtFlags::empty(),
+                )?)
             };
             self.at(&entry.path, "link", keep)?;
         }
-        self.open = file.map(|file| OpenFile { file, entry, is_new: true });
+        self.open = file.map(|file| OpenFile {
+            file,
+            entry,
+            is_new: true,
+        });
         Ok(())
     }
 
@@ -188,7 +217,9 @@ impl TreeWriter {
             return links.try_clone();
         }
         fs::mkdirat(&self.root, &self.links_name, Mode::RWXU)?;
-        self.links.insert(root::open_directory(&self.root, self.links_name.as_bytes())?).try_clone()
+        self.links
+            .insert(root::open_directory(&self.root, self.links_name.as_bytes())?)
+            .try_clone()
     }
 
     fn complete(&mut self, entry: &FileEntry) -> Result<()> {
@@ -242,7 +273,9 @@ fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(Errno::ISDIR) => {
             let directory = root::open_directory(parent, name)?;
-            root::names(&directory)?.iter().try_for_each(|name| remove(directory.as_fd(), name))?;
+            root::names(&directory)?
+                .iter()
+                .try_for_each(|name| remove(directory.as_fd(), name))?;
             Ok(fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
         }
         Err(error) => Err(error.into()),
@@ -259,7 +292,12 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
     let (user, group) = (Uid::from_raw(stamp.user), Gid::from_raw(stamp.group));
     fs::chownat(parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
     for (attribute, value) in &entry.attributes {
-        match fs::lsetxattr(root::path_through(parent, name), &**attribute, value, XattrFlags::empty()) {
+        match fs::lsetxattr(
+            root::path_through(parent, name),
+            &**attribute,
+            value,
+            XattrFlags::empty(),
+        ) {
             Err(error) if attribute != SELINUX => {
                 return Err(io::Error::other(format!(
                     "extended attribute {}: {error}",
@@ -270,19 +308,33 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
         }
     }
     if !matches!(entry.kind, FileEntryKind::Symlink(_)) {
-        fs::chmodat(parent, name, Mode::from_raw_mode(stamp.mode & 0o7777), AtFlags::empty())?;
+        fs::chmodat(
+            parent,
+            name,
+            Mode::from_raw_mode(stamp.mode & 0o7777),
+            AtFlags::empty(),
+        )?;
     }
     let FileTime(seconds, nanoseconds) = stamp.modified;
-    let time = Timespec { tv_sec: seconds, tv_nsec: nanoseconds.into() };
+    let time = Timespec {
+        tv_sec: seconds,
+        tv_nsec: nanoseconds.into(),
+    };
     Ok(fs::utimensat(
         parent,
         name,
-        &Timestamps { last_access: time, last_modification: time },
+        &Timestamps {
+            last_access: time,
+            last_modification: time,
+        },
         AtFlags::SYMLINK_NOFOLLOW,
     )?)
 }
 
 fn remove_attributes(path: &Path) -> rustix::io::Result<()> {
     let names = root::attribute_names(path)?;
-    names.iter().filter(|name| *name != SELINUX).try_for_each(|name| fs::lremovexattr(path, &**name))
+    names
+        .iter()
+        .filter(|name| *name != SELINUX)
+        .try_for_each(|name| fs::lremovexattr(path, &**name))
 }

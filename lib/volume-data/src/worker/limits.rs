@@ -28,15 +28,25 @@ pub(super) fn apply() {
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     // Each clone of a file is kept by an open descriptor.
     let files = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files,
+            maximum: files,
+        },
+    );
 }
 
 /// Ends the process if it takes too much memory, if a thread panics, or if the parent has stopped reading.
 pub(super) fn watch(link: &Arc<WorkerPipes>) {
-    let limit =
-        std::env::var(MEMORY_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(MEMORY_MIB_MAX);
+    let limit = std::env::var(MEMORY_VARIABLE)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(MEMORY_MIB_MAX);
     let (watched, link) = (link.clone(), link.clone());
-    std::panic::set_hook(Box::new(move |panic| end(&link, format!("the helper process crashed: {panic}"))));
+    std::panic::set_hook(Box::new(move |panic| {
+        end(&link, format!("the helper process crashed: {panic}"))
+    }));
     std::thread::spawn(move || {
         while !watched.is_broken() {
             if memory_mib().is_some_and(|used| used > limit) {
@@ -64,7 +74,11 @@ fn end(link: &Arc<WorkerPipes>, reason: String) -> ! {
 /// The resident memory without the pages of files.
 fn memory_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))?
+        .split_whitespace()
+        .next()?;
     kib.parse::<u64>().ok().map(|kib| kib >> 10)
 }
 
@@ -74,7 +88,10 @@ fn limit_processors() -> nix::Result<()> {
     let (allowed, first) = (sched_getaffinity(this)?, sched_getcpu()?);
     let all = (first..CpuSet::count()).chain(0..first);
     let mut chosen = CpuSet::new();
-    for processor in all.filter(|processor| allowed.is_set(*processor) == Ok(true)).take(PROCESSORS_MAX) {
+    for processor in all
+        .filter(|processor| allowed.is_set(*processor) == Ok(true))
+        .take(PROCESSORS_MAX)
+    {
         chosen.set(processor)?;
     }
     sched_setaffinity(this, &chosen)

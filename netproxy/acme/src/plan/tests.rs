@@ -17,8 +17,11 @@ fn secret(hosts: &str, directory: &str) -> Value {
     (params.not_before, params.not_after) =
         (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
     let key = rcgen::KeyPair::generate().unwrap();
-    PemKeyPair { chain: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
-        .secret("tls", directory)
+    PemKeyPair {
+        chain: params.self_signed(&key).unwrap().pem(),
+        key: key.serialize_pem(),
+    }
+    .secret("tls", directory)
 }
 
 /// Checks the hosts of the order, and a part of the refusal.
@@ -30,15 +33,21 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
         ("shop", "api", "c.x"),
         ("bank", "bank", "bank.x raced.x *.bank"),
     ] {
-        let metadata = ObjectMetadata { name: name.into(), ..ObjectMetadata::default() };
+        let metadata = ObjectMetadata {
+            name: name.into(),
+            ..ObjectMetadata::default()
+        };
         held.insert(HeldHosts {
             metadata,
             ingress: ObjectKey::new(namespace, name),
             hosts: hosts.split(' ').map(String::from).collect(),
         });
     }
-    let ingresses =
-        &Vec::from_iter(ingresses.iter().map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap())));
+    let ingresses = &Vec::from_iter(
+        ingresses
+            .iter()
+            .map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap())),
+    );
     let secret: Option<UntypedObject> = secret.map(|secret| json_tree::from_value(secret.clone()).unwrap());
     let view = SecretView {
         key: &ObjectKey::new("shop", "tls"),
@@ -50,12 +59,19 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
     let plan = plan(&view, Timestamp::from_second(day * 86_400).unwrap());
     assert_eq!(Vec::from_iter(plan.order).join(" "), order);
     assert_eq!(plan.refusal.is_none(), refusal.is_empty(), "{:?}", plan.refusal);
-    assert!(plan.refusal.as_ref().is_none_or(|why| why.contains(refusal)), "{:?}", plan.refusal);
+    assert!(
+        plan.refusal.as_ref().is_none_or(|why| why.contains(refusal)),
+        "{:?}",
+        plan.refusal
+    );
 }
 
 #[test]
 fn a_certificate_is_ordered_when_it_is_missing_incomplete_or_due() {
-    let (both, stored) = ([ingress("web", "a.x"), ingress("api", "c.x")], secret("a.x b.x", "real"));
+    let (both, stored) = (
+        [ingress("web", "a.x"), ingress("api", "c.x")],
+        secret("a.x b.x", "real"),
+    );
     check(&both, None, 0, ("a.x c.x", ""));
     check(&both, Some(&stored), 0, ("a.x c.x", ""));
     check(&both[..1], Some(&stored), 59, ("", ""));
@@ -70,7 +86,12 @@ fn the_secret_of_another_writer_is_never_replaced() {
     replaced["data"] = foreign["data"].clone();
     foreign["metadata"] = json!({});
     for secret in [replaced, foreign, json!({})] {
-        check(&[ingress("web", "a.x")], Some(&secret), 100, ("", "has not stored"));
+        check(
+            &[ingress("web", "a.x")],
+            Some(&secret),
+            100,
+            ("", "has not stored"),
+        );
     }
     let mut other = ingress("api", "c.x");
     other["metadata"]["annotations"] = json!({"cert-manager.io/cluster-issuer": "main"});
@@ -88,7 +109,12 @@ fn a_refused_host_is_never_ordered_and_does_not_stop_the_renewal_of_others() {
     ] {
         let hosts = format!("a.x {host}");
         check(&[ingress("web", &hosts)], None, 0, ("", why));
-        check(&[ingress("web", &hosts)], Some(&secret(&hosts, "real")), 60, ("a.x", why));
+        check(
+            &[ingress("web", &hosts)],
+            Some(&secret(&hosts, "real")),
+            60,
+            ("a.x", why),
+        );
     }
 }
 

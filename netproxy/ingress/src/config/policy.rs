@@ -206,8 +206,11 @@ impl SourceRanges {
     }
 
     pub fn contains_all(&self) -> bool {
-        let has =
-            |is_ipv4| self.0.iter().any(|range| range.bits() == 0 && range.first().is_ipv4() == is_ipv4);
+        let has = |is_ipv4| {
+            self.0
+                .iter()
+                .any(|range| range.bits() == 0 && range.first().is_ipv4() == is_ipv4)
+        };
         has(true) && has(false)
     }
 }
@@ -222,6 +225,11 @@ impl TryFrom<String> for SourceRanges {
 
 impl From<SourceRanges> for String {
     fn from(ranges: SourceRanges) -> Self {
-        ranges.0.iter().map(IpRange::to_string).collect::<Vec<_>>().join(",")
+        ranges
+            .0
+            .iter()
+            .map(IpRange::to_string)
+            .collect::<Vec<_>>()
+            .join(",")
     }
 }

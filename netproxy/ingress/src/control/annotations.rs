@@ -17,8 +17,14 @@ use crate::config::{BackendTls, ClientAuth, IngressPolicy, SourceRanges};
 
 /// The annotation with the names of the annotations that an Ingress can do without.
 const IGNORED: &str = "kontiki.local/ignore-annotations";
-const FOREIGN: [&str; 6] =
-    [NGINX, "ingress.kubernetes.io/", "nginx.org/", "nginx.com/", "appprotect.f5.com/", "traefik."];
+const FOREIGN: [&str; 6] = [
+    NGINX,
+    "ingress.kubernetes.io/",
+    "nginx.org/",
+    "nginx.com/",
+    "appprotect.f5.com/",
+    "traefik.",
+];
 /// Parts of the names of annotations that protect. Unknown and misspelt annotations count too.
 const PROTECTING: [&str; 22] = [
     "allowed-hosts",
@@ -81,16 +87,25 @@ pub struct AnnotationReader<'a> {
 impl<'a> AnnotationReader<'a> {
     pub fn of(ingress: &'a UntypedObject) -> Self {
         let all = &ingress.metadata.annotations;
-        let mut unread: BTreeMap<_, _> =
-            all.iter().map(|(name, value)| (name.as_str(), value.trim())).collect();
+        let mut unread: BTreeMap<_, _> = all
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.trim()))
+            .collect();
         unread.retain(|name, _| FOREIGN.iter().any(|prefix| name.starts_with(prefix)));
         // Charts repeat annotations with the former prefix.
-        unread
-            .retain(|name, value| all.get(&format!("nginx.{name}")).is_none_or(|twin| twin.trim() != *value));
+        unread.retain(|name, value| {
+            all.get(&format!("nginx.{name}"))
+                .is_none_or(|twin| twin.trim() != *value)
+        });
         for name in all.get(IGNORED).into_iter().flat_map(|names| list(names)) {
             unread.remove(name);
         }
-        Self { ingress, unread, warnings: Vec::new(), lacks_protection: false }
+        Self {
+            ingress,
+            unread,
+            warnings: Vec::new(),
+            lacks_protection: false,
+        }
     }
 
     /// Takes an annotation of ingress-nginx. Charts write empty values for those that are not set.
@@ -112,17 +127,23 @@ impl<'a> AnnotationReader<'a> {
     }
 
     pub fn flag(&mut self, name: &str) -> Option<bool> {
-        self.parsed(name, |value| boolean(value).ok_or_else(|| "use true or false".to_owned()))
+        self.parsed(name, |value| {
+            boolean(value).ok_or_else(|| "use true or false".to_owned())
+        })
     }
 
     pub fn number(&mut self, name: &str) -> Option<u32> {
-        self.parsed(name, |value| value.parse().map_err(|_| "use a whole number".to_owned()))
+        self.parsed(name, |value| {
+            value.parse().map_err(|_| "use a whole number".to_owned())
+        })
     }
 
     pub fn one_of(&mut self, name: &str, choices: &[&'static str]) -> Option<&'static str> {
         self.parsed(name, |value| {
             let found = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
-            found.copied().ok_or_else(|| format!("use {}", choices.join(" or ")))
+            found
+                .copied()
+                .ok_or_else(|| format!("use {}", choices.join(" or ")))
         })
     }
 
@@ -133,18 +154,26 @@ impl<'a> AnnotationReader<'a> {
 
     /// The unread annotations that protect.
     pub fn protections(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.unread.iter().map(|(name, value)| (*name, *value)).filter(|(name, value)| protects(name, value))
+        self.unread
+            .iter()
+            .map(|(name, value)| (*name, *value))
+            .filter(|(name, value)| protects(name, value))
     }
 
     /// Takes the lists of allowed addresses that exclude none.
     pub fn skip_open_ranges(&mut self) {
         let is_open = |value| SourceRanges::parse(value).is_ok_and(|ranges| ranges.contains_all());
-        self.unread.retain(|name, value| !(name.ends_with("/whitelist-source-range") && is_open(value)));
+        self.unread
+            .retain(|name, value| !(name.ends_with("/whitelist-source-range") && is_open(value)));
     }
 
     pub fn report_unread(&mut self) {
         for (name, value) in std::mem::take(&mut self.unread) {
-            let reason = if protects(name, value) { "UnsupportedAnnotation" } else { "IgnoredAnnotation" };
+            let reason = if protects(name, value) {
+                "UnsupportedAnnotation"
+            } else {
+                "IgnoredAnnotation"
+            };
             self.report(
                 reason,
                 name,
@@ -157,19 +186,32 @@ impl<'a> AnnotationReader<'a> {
     /// Reports the unread annotations without closing any rule.
     pub fn ignore_unread(&mut self, why: &str) {
         for (name, value) in std::mem::take(&mut self.unread) {
-            let at = if protects(name, value) { 0 } else { self.warnings.len() };
+            let at = if protects(name, value) {
+                0
+            } else {
+                self.warnings.len()
+            };
             self.lacks_protection |= protects(name, value);
-            self.warnings.insert(at, ("IgnoredAnnotation", format!("{name} has no effect; {why}")));
+            self.warnings
+                .insert(at, ("IgnoredAnnotation", format!("{name} has no effect; {why}")));
         }
     }
 
     fn report(&mut self, reason: &'static str, name: &str, closes: bool, what: &str) {
         if !closes {
-            return self.warnings.push((reason, format!("{name} has no effect, because it {what}")));
+            return self
+                .warnings
+                .push((reason, format!("{name} has no effect, because it {what}")));
         }
         self.lacks_protection = true;
         let fix = format!("To serve it without this protection, list the annotation in {IGNORED}");
-        self.warnings.insert(0, (reason, format!("this Ingress answers 503, because {name} {what}. {fix}")));
+        self.warnings.insert(
+            0,
+            (
+                reason,
+                format!("this Ingress answers 503, because {name} {what}. {fix}"),
+            ),
+        );
     }
 }
 
@@ -222,5 +264,7 @@ fn line(value: &str) -> Result<String, String> {
 }
 
 fn pattern(value: &str) -> Result<String, String> {
-    values::patterns::check(value).map(|()| value.to_owned()).map_err(|error| error.to_string())
+    values::patterns::check(value)
+        .map(|()| value.to_owned())
+        .map_err(|error| error.to_string())
 }

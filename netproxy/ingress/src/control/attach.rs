@@ -9,12 +9,17 @@ use super::context::{GATEWAY_GROUP, PlanContext, PlanInputKind};
 use super::plan::{self, CONTROLLER, PlanProblem};
 use crate::config::ListenerConfig;
 
-pub const ROUTES: [PlanInputKind; 3] =
-    [PlanInputKind::HttpRoute, PlanInputKind::GrpcRoute, PlanInputKind::TlsRoute];
+pub const ROUTES: [PlanInputKind; 3] = [
+    PlanInputKind::HttpRoute,
+    PlanInputKind::GrpcRoute,
+    PlanInputKind::TlsRoute,
+];
 
 pub fn is_ours(context: &PlanContext<'_>, gateway: &UntypedObject) -> bool {
-    let class = context
-        .get(PlanInputKind::GatewayClass, &ObjectKey::new("", text(&gateway.spec["gatewayClassName"])));
+    let class = context.get(
+        PlanInputKind::GatewayClass,
+        &ObjectKey::new("", text(&gateway.spec["gatewayClassName"])),
+    );
     class.is_some_and(|class| class.spec["controllerName"] == CONTROLLER)
 }
 
@@ -65,9 +70,16 @@ pub fn kinds(listener: &Value) -> Vec<PlanInputKind> {
             .any(|wanted| wanted["group"] == GATEWAY_GROUP && wanted["kind"] == *kind.resource().kind)
     };
     let fits = |kind: &PlanInputKind| {
-        if *kind == PlanInputKind::TlsRoute { is_passthrough(listener) } else { is_http(listener) }
+        if *kind == PlanInputKind::TlsRoute {
+            is_passthrough(listener)
+        } else {
+            is_http(listener)
+        }
     };
-    ROUTES.into_iter().filter(|kind| fits(kind) && (wanted.is_empty() || is_wanted(kind))).collect()
+    ROUTES
+        .into_iter()
+        .filter(|kind| fits(kind) && (wanted.is_empty() || is_wanted(kind)))
+        .collect()
 }
 
 /// Returns the listeners that one reference of a route selects, and that have one of its hosts.
@@ -84,7 +96,10 @@ pub fn attach<'a>(
         fits(&parent["sectionName"], &listener["name"]) && fits(&parent["port"], &listener["port"])
     });
     if listeners.is_empty() {
-        return Err(("NoMatchingParent", "the Gateway has no listener with this name and port".to_owned()));
+        return Err((
+            "NoMatchingParent",
+            "the Gateway has no listener with this name and port".to_owned(),
+        ));
     }
     let mut known = context.admitted.borrow_mut();
     let admitted = known.entry((gateway.metadata.key(), namespace.clone()));
@@ -119,7 +134,10 @@ pub fn hosts<'a>(route: &'a UntypedObject, listener: &'a Value) -> impl Iterator
         hosts => hosts,
     };
     // A request has to match the listener too, so the host of the route is kept for its precedence.
-    let shared = hosts.iter().map(text).filter(move |host| covers(own, host) || covers(host, own));
+    let shared = hosts
+        .iter()
+        .map(text)
+        .filter(move |host| covers(own, host) || covers(host, own));
     shared.map(move |host| if host.is_empty() { own } else { host })
 }
 
@@ -139,5 +157,9 @@ fn admits(context: &PlanContext<'_>, gateway: &UntypedObject, listener: &Value, 
 }
 
 fn covers(wide: &str, narrow: &str) -> bool {
-    wide.is_empty() || wide == narrow || wide.strip_prefix('*').is_some_and(|domain| narrow.ends_with(domain))
+    wide.is_empty()
+        || wide == narrow
+        || wide
+            .strip_prefix('*')
+            .is_some_and(|domain| narrow.ends_with(domain))
 }

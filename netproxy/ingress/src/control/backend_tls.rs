@@ -28,11 +28,15 @@ pub fn of_port(
 
 pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
     let (mut gateways, mut refusal) = (BTreeSet::new(), None);
-    for reference in
-        items(&policy.spec["targetRefs"]).iter().filter(|reference| reference["kind"] == "Service")
+    for reference in items(&policy.spec["targetRefs"])
+        .iter()
+        .filter(|reference| reference["kind"] == "Service")
     {
         let service = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
-        for route in ROUTES.into_iter().flat_map(|kind| context.group(kind, &format!("backend={service}"))) {
+        for route in ROUTES
+            .into_iter()
+            .flat_map(|kind| context.group(kind, &format!("backend={service}")))
+        {
             gateways.extend(attach::parents(&route).map(|parent| target(parent, &route)));
         }
         let first = oldest(context, &service, text(&reference["sectionName"]));
@@ -44,7 +48,9 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
         }
     }
     gateways.retain(|key| {
-        context.get(PlanInputKind::Gateway, key).is_some_and(|gateway| attach::is_ours(context, &gateway))
+        context
+            .get(PlanInputKind::Gateway, key)
+            .is_some_and(|gateway| attach::is_ours(context, &gateway))
     });
     let ancestors: Vec<Value> = gateways
         .iter()
@@ -61,11 +67,17 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
         ancestors,
         [refusal, unresolved],
     );
-    ConfigPlan { status, ..ConfigPlan::default() }
+    ConfigPlan {
+        status,
+        ..ConfigPlan::default()
+    }
 }
 
 fn oldest(context: &PlanContext<'_>, service: &ObjectKey, section: &str) -> Option<Arc<CachedObject>> {
-    let policies = context.group(PlanInputKind::BackendTlsPolicy, &format!("target={service}/{section}"));
+    let policies = context.group(
+        PlanInputKind::BackendTlsPolicy,
+        &format!("target={service}/{section}"),
+    );
     policies.into_iter().min_by_key(|policy| policy.age())
 }
 
@@ -76,10 +88,15 @@ fn compiled(context: &PlanContext<'_>, policy: &UntypedObject) -> Result<Backend
             return Err(("InvalidKind", "caCertificateRefs must name ConfigMaps".to_owned()));
         }
         let key = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
-        let invalid =
-            |why: &str| ("InvalidCACertificateRef", format!("cannot use the ConfigMap {key}: {why}"));
-        let found =
-            context.get(PlanInputKind::ConfigMap, &key).ok_or_else(|| invalid("it does not exist"))?;
+        let invalid = |why: &str| {
+            (
+                "InvalidCACertificateRef",
+                format!("cannot use the ConfigMap {key}: {why}"),
+            )
+        };
+        let found = context
+            .get(PlanInputKind::ConfigMap, &key)
+            .ok_or_else(|| invalid("it does not exist"))?;
         let pem = found.data.get("ca.crt").map_or("", String::as_str);
         certificates::authorities(pem).map_err(|why| invalid(&why))?;
         authorities.extend([pem, "\n"]);

@@ -24,7 +24,9 @@ impl ConfigBudget {
     /// Counts a piece before it is added to the configuration. After one piece was too large, all are.
     pub fn take<T: Serialize>(&mut self, piece: T) -> Result<T, PlanProblem> {
         let why = "the compiled rules and certificates exceed the limit of 1 MiB; divide them among several objects";
-        serde_json::to_writer(self, &piece).map(|()| piece).map_err(|_| (TOO_LARGE, why.to_owned()))
+        serde_json::to_writer(self, &piece)
+            .map(|()| piece)
+            .map_err(|_| (TOO_LARGE, why.to_owned()))
     }
 }
 
@@ -32,7 +34,8 @@ impl io::Write for ConfigBudget {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let left = self.0.checked_sub(bytes.len());
         self.0 = left.unwrap_or(0);
-        left.map(|_| bytes.len()).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+        left.map(|_| bytes.len())
+            .ok_or_else(|| io::ErrorKind::FileTooLarge.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

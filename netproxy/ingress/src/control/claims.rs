@@ -33,13 +33,18 @@ pub struct HostClaims {
 
 /// The wildcard that matches a name.
 pub fn wildcard(host: &str) -> Option<String> {
-    host.split_once('.').filter(|(label, _)| *label != "*").map(|(_, domain)| format!("*.{domain}"))
+    host.split_once('.')
+        .filter(|(label, _)| *label != "*")
+        .map(|(_, domain)| format!("*.{domain}"))
 }
 
 fn filed_under(host: &str) -> impl Iterator<Item = String> {
-    [Some(format!("host={host}")), wildcard(host).map(|wildcard| format!("below={wildcard}"))]
-        .into_iter()
-        .flatten()
+    [
+        Some(format!("host={host}")),
+        wildcard(host).map(|wildcard| format!("below={wildcard}")),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// The topics with the claims that overlap a host.
@@ -49,45 +54,80 @@ pub fn overlapping(host: &str) -> [String; 2] {
 }
 
 fn claims_of(config: &CompiledConfig) -> BTreeMap<String, HostClaim> {
-    let by = Arc::new(HostClaimant { age: config.age.clone(), namespace: config.namespace().to_owned() });
-    let routed = config.routes.iter().flat_map(|route| &route.places).map(|(_, host)| host);
-    let served = routed.chain(config.certificates.iter().flat_map(|certificate| &certificate.hosts));
+    let by = Arc::new(HostClaimant {
+        age: config.age.clone(),
+        namespace: config.namespace().to_owned(),
+    });
+    let routed = config
+        .routes
+        .iter()
+        .flat_map(|route| &route.places)
+        .map(|(_, host)| host);
+    let served = routed.chain(
+        config
+            .certificates
+            .iter()
+            .flat_map(|certificate| &certificate.hosts),
+    );
     let mut claims = BTreeMap::new();
-    for (host, is_contested) in
-        served.map(|host| (host, false)).chain(config.contested.iter().map(|host| (host, true)))
+    for (host, is_contested) in served
+        .map(|host| (host, false))
+        .chain(config.contested.iter().map(|host| (host, true)))
     {
-        claims.insert(host.clone(), HostClaim { is_contested, by: Arc::clone(&by) });
+        claims.insert(
+            host.clone(),
+            HostClaim {
+                is_contested,
+                by: Arc::clone(&by),
+            },
+        );
     }
     claims
 }
 
 /// The hosts of a configuration that no other namespace has.
 pub fn held(config: &CompiledConfig) -> BTreeSet<String> {
-    claims_of(config).into_iter().filter(|(_, claim)| !claim.is_contested).map(|(host, _)| host).collect()
+    claims_of(config)
+        .into_iter()
+        .filter(|(_, claim)| !claim.is_contested)
+        .map(|(host, _)| host)
+        .collect()
 }
 
 impl HostClaims {
     /// Replaces the claims of a configuration. Returns the topics in which the first rival of a namespace has changed: only these concern
     /// other plans, however many Ingresses share a host.
     pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) -> Vec<String> {
-        let (old, new) =
-            (self.of_config.remove(name).unwrap_or_default(), config.map(claims_of).unwrap_or_default());
-        let topics: BTreeSet<String> =
-            old.keys().chain(new.keys()).flat_map(|host| filed_under(host)).collect();
+        let (old, new) = (
+            self.of_config.remove(name).unwrap_or_default(),
+            config.map(claims_of).unwrap_or_default(),
+        );
+        let topics: BTreeSet<String> = old
+            .keys()
+            .chain(new.keys())
+            .flat_map(|host| filed_under(host))
+            .collect();
         let before: Vec<_> = topics.iter().map(|topic| self.leading(topic)).collect();
-        for (topic, claim) in
-            old.iter().flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
+        for (topic, claim) in old
+            .iter()
+            .flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
         {
-            if self.of_topic.get_mut(&topic).is_some_and(|claims| claims.remove(claim) && claims.is_empty()) {
+            if self
+                .of_topic
+                .get_mut(&topic)
+                .is_some_and(|claims| claims.remove(claim) && claims.is_empty())
+            {
                 self.of_topic.remove(&topic);
             }
         }
-        for (topic, claim) in
-            new.iter().flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
+        for (topic, claim) in new
+            .iter()
+            .flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
         {
             self.of_topic.entry(topic).or_default().insert(claim.clone());
         }
-        self.of_config.extend((!new.is_empty()).then(|| (name.to_owned(), new)));
+        self.of_config
+            .extend((!new.is_empty()).then(|| (name.to_owned(), new)));
         topics
             .into_iter()
             .zip(before)
@@ -104,7 +144,10 @@ impl HostClaims {
 
     /// The first claim of a topic that is not of this namespace.
     pub fn rival(&self, topic: &str, namespace: &str) -> Option<&HostClaim> {
-        self.of_topic.get(topic)?.iter().find(|claim| claim.by.namespace != namespace)
+        self.of_topic
+            .get(topic)?
+            .iter()
+            .find(|claim| claim.by.namespace != namespace)
     }
 
     /// Whether a rival has a host instead of the configuration with this name.

@@ -55,8 +55,13 @@ impl PlanInputKind {
         Self::IngressClass,
         Self::Ingress,
     ];
-    pub const CUSTOM: [Self; 5] =
-        [Self::GatewayClass, Self::Gateway, Self::HttpRoute, Self::GrpcRoute, Self::Grant];
+    pub const CUSTOM: [Self; 5] = [
+        Self::GatewayClass,
+        Self::Gateway,
+        Self::HttpRoute,
+        Self::GrpcRoute,
+        Self::Grant,
+    ];
     /// The kinds that older releases of the Gateway API lack.
     pub const OPTIONAL: [Self; 2] = [Self::TlsRoute, Self::BackendTlsPolicy];
     /// The kinds whose objects have a plan.
@@ -72,7 +77,11 @@ impl PlanInputKind {
     ];
 
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::BUILT_IN.into_iter().chain(Self::CUSTOM).chain(Self::OPTIONAL).chain([Self::ConfigMap])
+        Self::BUILT_IN
+            .into_iter()
+            .chain(Self::CUSTOM)
+            .chain(Self::OPTIONAL)
+            .chain([Self::ConfigMap])
     }
 
     pub fn resource(self) -> ResourceType {
@@ -126,13 +135,21 @@ pub struct CachedObject {
 
 impl From<UntypedObject> for CachedObject {
     fn from(mut object: UntypedObject) -> Self {
-        object.metadata.annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+        object
+            .metadata
+            .annotations
+            .remove("kubectl.kubernetes.io/last-applied-configuration");
         if object.metadata.name != SETTINGS {
             object
                 .data
                 .retain(|key, value| value.len() <= HASH_BYTES_MAX || READ_KEYS.contains(&key.as_str()));
         }
-        Self { object, ports: OnceLock::new(), key_problem: OnceLock::new(), names: OnceLock::new() }
+        Self {
+            object,
+            ports: OnceLock::new(),
+            key_problem: OnceLock::new(),
+            names: OnceLock::new(),
+        }
     }
 }
 
@@ -142,9 +159,16 @@ impl CachedObject {
         let all = items(&self.spec["ports"]);
         let positions = self.ports.get_or_init(|| {
             let mut positions = BTreeMap::new();
-            for (at, found) in all.iter().enumerate().rev().filter(|(_, found)| found["protocol"] == "TCP") {
+            for (at, found) in all
+                .iter()
+                .enumerate()
+                .rev()
+                .filter(|(_, found)| found["protocol"] == "TCP")
+            {
                 positions.extend(
-                    ["name", "port"].iter().filter_map(|field| Some((found.get(field)?.to_string(), at))),
+                    ["name", "port"]
+                        .iter()
+                        .filter_map(|field| Some((found.get(field)?.to_string(), at))),
                 );
             }
             positions
@@ -195,20 +219,28 @@ impl ObjectView for CachedObject {
     }
 
     fn groups(&self) -> Vec<String> {
-        let parents =
-            items(&self.spec["parentRefs"]).iter().map(|parent| format!("parent={}", target(parent, self)));
+        let parents = items(&self.spec["parentRefs"])
+            .iter()
+            .map(|parent| format!("parent={}", target(parent, self)));
         let (namespace, rules) = (&self.metadata.namespace, items(&self.spec["rules"]));
         let mut groups: BTreeSet<String> = parents.chain([format!("namespace={namespace}")]).collect();
         let backends = rules.iter().flat_map(|rule| items(&rule["backendRefs"]));
         groups.extend(backends.map(|backend| format!("backend={}", target(backend, self))));
-        for service in items(&self.spec["targetRefs"]).iter().filter(|found| found["kind"] == "Service") {
+        for service in items(&self.spec["targetRefs"])
+            .iter()
+            .filter(|found| found["kind"] == "Service")
+        {
             groups.insert(format!(
                 "target={namespace}/{}/{}",
                 text(&service["name"]),
                 text(&service["sectionName"])
             ));
         }
-        let names = self.metadata.annotations.keys().filter_map(|name| name.strip_prefix(NGINX));
+        let names = self
+            .metadata
+            .annotations
+            .keys()
+            .filter_map(|name| name.strip_prefix(NGINX));
         for name in names.filter(|name| matches!(*name, "canary" | "auth-tls-secret")) {
             let hosts = rules
                 .iter()
@@ -223,7 +255,9 @@ impl ObjectView for CachedObject {
 /// The object that a reference in `from` names.
 pub fn target(reference: &Value, from: &UntypedObject) -> ObjectKey {
     ObjectKey::new(
-        reference["namespace"].as_str().unwrap_or(&from.metadata.namespace),
+        reference["namespace"]
+            .as_str()
+            .unwrap_or(&from.metadata.namespace),
         text(&reference["name"]),
     )
 }
@@ -252,8 +286,13 @@ impl PlanContext<'_> {
     /// The first claim of another namespace that overlaps a host.
     pub fn rival(&self, host: &str, namespace: &str) -> Option<&HostClaim> {
         let topics = claims::overlapping(host);
-        let rival = topics.iter().filter_map(|topic| self.claims.rival(topic, namespace)).min();
-        self.read.borrow_mut().extend(topics.map(|topic| (PlanInputKind::CompiledConfig, topic)));
+        let rival = topics
+            .iter()
+            .filter_map(|topic| self.claims.rival(topic, namespace))
+            .min();
+        self.read
+            .borrow_mut()
+            .extend(topics.map(|topic| (PlanInputKind::CompiledConfig, topic)));
         rival
     }
 
@@ -266,7 +305,8 @@ impl PlanContext<'_> {
         let cache = self.cache(kind, key.to_string());
         let is_unreadable = cache.is_unreadable(key);
         let found = cache.get(key);
-        self.has_gap.set(self.has_gap.get() || (found.is_none() && is_unreadable));
+        self.has_gap
+            .set(self.has_gap.get() || (found.is_none() && is_unreadable));
         found
     }
 
@@ -276,8 +316,17 @@ impl PlanContext<'_> {
 
     /// Whether some object is wanted. While one is, changes of the others do not repeat the plan.
     pub fn any(&self, kind: PlanInputKind, is_wanted: impl Fn(&UntypedObject) -> bool) -> bool {
-        let found = self.caches[&kind].all().into_iter().find(|object| is_wanted(object));
-        self.cache(kind, found.as_ref().map(|object| object.metadata.key().to_string()).unwrap_or_default());
+        let found = self.caches[&kind]
+            .all()
+            .into_iter()
+            .find(|object| is_wanted(object));
+        self.cache(
+            kind,
+            found
+                .as_ref()
+                .map(|object| object.metadata.key().to_string())
+                .unwrap_or_default(),
+        );
         found.is_some()
     }
 
@@ -298,15 +347,21 @@ impl DependencyIndex {
         for topic in self.of_plan.remove(plan).unwrap_or_default() {
             self.of_topic.remove(&(topic, plan.clone()));
         }
-        self.of_topic.extend(topics.iter().map(|topic| (topic.clone(), plan.clone())));
-        self.of_plan.extend((!topics.is_empty()).then(|| (plan.clone(), topics)));
+        self.of_topic
+            .extend(topics.iter().map(|topic| (topic.clone(), plan.clone())));
+        self.of_plan
+            .extend((!topics.is_empty()).then(|| (plan.clone(), topics)));
     }
 
     /// The plans that a change of an object concerns.
     pub fn of(&self, kind: PlanInputKind, object: &CachedObject) -> Vec<ObjectKey> {
         self.of_topics(
             kind,
-            object.groups().into_iter().chain([object.metadata.key().to_string(), String::new()]).collect(),
+            object
+                .groups()
+                .into_iter()
+                .chain([object.metadata.key().to_string(), String::new()])
+                .collect(),
         )
     }
 

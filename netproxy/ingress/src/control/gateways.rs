@@ -17,14 +17,25 @@ pub fn class(context: &PlanContext<'_>, class: &UntypedObject) -> ConfigPlan {
     if class.spec["controllerName"] != CONTROLLER {
         return ConfigPlan::default();
     }
-    let accepted = condition(context, (class, &class.status), "Accepted", parameters(&class.spec).as_ref());
-    ConfigPlan { status: json!({"conditions": [accepted]}), ..ConfigPlan::default() }
+    let accepted = condition(
+        context,
+        (class, &class.status),
+        "Accepted",
+        parameters(&class.spec).as_ref(),
+    );
+    ConfigPlan {
+        status: json!({"conditions": [accepted]}),
+        ..ConfigPlan::default()
+    }
 }
 
 fn parameters(holder: &Value) -> Option<PlanProblem> {
-    holder
-        .get("parametersRef")
-        .map(|_| ("InvalidParameters", "this controller has no parameters; remove parametersRef".to_owned()))
+    holder.get("parametersRef").map(|_| {
+        (
+            "InvalidParameters",
+            "this controller has no parameters; remove parametersRef".to_owned(),
+        )
+    })
 }
 
 /// Why a Gateway is not served at all.
@@ -37,7 +48,10 @@ fn refusal(gateway: &UntypedObject) -> Option<PlanProblem> {
         ));
     }
     if gateway.spec["tls"].is_object() {
-        return Some(("Invalid", "client certificates are not supported; remove spec.tls".to_owned()));
+        return Some((
+            "Invalid",
+            "client certificates are not supported; remove spec.tls".to_owned(),
+        ));
     }
     parameters(&gateway.spec["infrastructure"])
 }
@@ -46,7 +60,10 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
     if !attach::is_ours(context, gateway) {
         let class = text(&gateway.spec["gatewayClassName"]);
         let why = format!("its GatewayClass {class:.253} does not exist or belongs to another controller");
-        return ConfigPlan { disowned: Some(why), ..ConfigPlan::default() };
+        return ConfigPlan {
+            disowned: Some(why),
+            ..ConfigPlan::default()
+        };
     }
     let (refusal, counts) = (refusal(gateway), attached(context, gateway));
     let mut built = (CompiledConfig::of(gateway), ConfigBudget::default());
@@ -63,31 +80,47 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
         Ok(config) => (config, None),
         Err((_, why)) => (CompiledConfig::default(), Some(why)),
     };
-    let (address, own) = (gateway.spec["addresses"][0]["value"].clone(), (gateway, &gateway.status));
-    let entries = plan::addresses(context, &plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()));
+    let (address, own) = (
+        gateway.spec["addresses"][0]["value"].clone(),
+        (gateway, &gateway.status),
+    );
+    let entries = plan::addresses(
+        context,
+        &plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()),
+    );
     let accepted = match (
         &refusal,
-        listeners.iter().filter(|status| status["conditions"][0]["status"] == "True").count(),
+        listeners
+            .iter()
+            .filter(|status| status["conditions"][0]["status"] == "True")
+            .count(),
     ) {
         (None, count) if count < listeners.len() => stated(
             context,
             own,
             "Accepted",
-            (count > 0, "ListenersNotValid", "see the conditions of the listeners"),
+            (
+                count > 0,
+                "ListenersNotValid",
+                "see the conditions of the listeners",
+            ),
         ),
         _ => condition(context, own, "Accepted", refusal.as_ref()),
     };
     let unprogrammed = match &entries {
-        _ if config.listeners.is_empty() => {
-            Some(("Invalid", excess.unwrap_or_else(|| "no listener is valid".to_owned())))
-        }
+        _ if config.listeners.is_empty() => Some((
+            "Invalid",
+            excess.unwrap_or_else(|| "no listener is valid".to_owned()),
+        )),
         Err(why) => Some((
             "AddressNotAssigned",
-            why.clone().unwrap_or_else(|| "waiting for a load balancer".to_owned()),
+            why.clone()
+                .unwrap_or_else(|| "waiting for a load balancer".to_owned()),
         )),
-        Ok(entries) if address.is_string() && entries.iter().all(|entry| entry["ip"] != address) => {
-            Some(("AddressNotUsable", format!("the load balancer has not assigned {address}")))
-        }
+        Ok(entries) if address.is_string() && entries.iter().all(|entry| entry["ip"] != address) => Some((
+            "AddressNotUsable",
+            format!("the load balancer has not assigned {address}"),
+        )),
         Ok(_) => None,
     };
     let shown = |entry: &Value| match entry.get("ip") {
@@ -96,9 +129,16 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
     };
     // The API allows 16 addresses.
     let addresses: Vec<Value> = entries.iter().flatten().take(16).map(shown).collect();
-    let conditions = [accepted, condition(context, own, "Programmed", unprogrammed.as_ref())];
+    let conditions = [
+        accepted,
+        condition(context, own, "Programmed", unprogrammed.as_ref()),
+    ];
     ConfigPlan {
-        ports: config.listeners.iter().map(|listener| listener.address.1).collect(),
+        ports: config
+            .listeners
+            .iter()
+            .map(|listener| listener.address.1)
+            .collect(),
         config: (!config.listeners.is_empty()).then_some(config),
         address,
         status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
@@ -115,7 +155,10 @@ fn attached<'a>(context: &PlanContext<'_>, gateway: &'a UntypedObject) -> BTreeM
             let places = parents.flat_map(|parent| {
                 attach::attach(context, gateway, (kind, &route), parent).unwrap_or_default()
             });
-            for name in places.map(|listener| text(&listener["name"])).collect::<BTreeSet<_>>() {
+            for name in places
+                .map(|listener| text(&listener["name"]))
+                .collect::<BTreeSet<_>>()
+            {
                 *counts.entry(name).or_default() += 1;
             }
         }
@@ -133,12 +176,20 @@ fn listener(
     let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
     let conflicts = attach::conflicts(gateway, given);
     let refusal = match attach::is_http(given) || attach::is_passthrough(given) {
-        true => conflicts
-            .then(|| ("ProtocolConflict", "a listener with another protocol has this port".to_owned())),
-        false if given["protocol"] == "TLS" => {
-            Some(("UnsupportedValue", "TLS is supported only with the mode Passthrough".to_owned()))
-        }
-        false => Some(("UnsupportedProtocol", "only HTTP, HTTPS and TLS are supported".to_owned())),
+        true => conflicts.then(|| {
+            (
+                "ProtocolConflict",
+                "a listener with another protocol has this port".to_owned(),
+            )
+        }),
+        false if given["protocol"] == "TLS" => Some((
+            "UnsupportedValue",
+            "TLS is supported only with the mode Passthrough".to_owned(),
+        )),
+        false => Some((
+            "UnsupportedProtocol",
+            "only HTTP, HTTPS and TLS are supported".to_owned(),
+        )),
     };
     let secret = (given["protocol"] == "HTTPS")
         .then(|| certificate(context, gateway, &given["tls"]["certificateRefs"][0]))
@@ -154,7 +205,9 @@ fn listener(
     });
     let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
     if let (Some(config), None, Ok(secret), false) = (config, &refusal, secret, kinds.is_empty()) {
-        unprogrammed = add(config, compiled, secret.as_deref()).err().map(|(_, why)| ("Invalid", why));
+        unprogrammed = add(config, compiled, secret.as_deref())
+            .err()
+            .map(|(_, why)| ("Invalid", why));
     }
     let own = (
         gateway,
@@ -171,11 +224,21 @@ fn listener(
             context,
             own,
             "Conflicted",
-            (conflicts, if conflicts { "ProtocolConflict" } else { "NoConflicts" }, ""),
+            (
+                conflicts,
+                if conflicts {
+                    "ProtocolConflict"
+                } else {
+                    "NoConflicts"
+                },
+                "",
+            ),
         ),
     ];
-    let kinds: Vec<Value> =
-        kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.resource().kind})).collect();
+    let kinds: Vec<Value> = kinds
+        .iter()
+        .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.resource().kind}))
+        .collect();
     json!({"name": given["name"], "supportedKinds": kinds, "conditions": conditions})
 }
 
@@ -213,7 +276,10 @@ fn certificate(
     reference: &Value,
 ) -> Result<Arc<CachedObject>, PlanProblem> {
     if reference["group"] != "" || reference["kind"] != "Secret" {
-        return Err(("InvalidCertificateRef", "certificateRefs must name a Secret".to_owned()));
+        return Err((
+            "InvalidCertificateRef",
+            "certificateRefs must name a Secret".to_owned(),
+        ));
     }
     let key = target(reference, gateway);
     plan::permitted(context, (PlanInputKind::Gateway, gateway), ("Secret", &key))?;

@@ -34,7 +34,11 @@ fn listeners() -> [ListenerConfig; 2] {
 }
 
 fn class_of(ingress: &UntypedObject) -> Option<&str> {
-    let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class").map(String::as_str);
+    let annotated = ingress
+        .metadata
+        .annotations
+        .get("kubernetes.io/ingress.class")
+        .map(String::as_str);
     ingress.spec["ingressClassName"].as_str().or(annotated)
 }
 
@@ -57,8 +61,13 @@ pub fn foreign_because<'a>(
 ) -> Option<String> {
     let is_foreign = |class: &&UntypedObject| class.spec["controller"] != CONTROLLER;
     let Some(name) = class_of(ingress) else {
-        let other = classes.filter(is_foreign).map(|class| &class.metadata.name).min()?;
-        return Some(format!("it has no class, and the IngressClass {other} belongs to another controller"));
+        let other = classes
+            .filter(is_foreign)
+            .map(|class| &class.metadata.name)
+            .min()?;
+        return Some(format!(
+            "it has no class, and the IngressClass {other} belongs to another controller"
+        ));
     };
     match classes.find(|class| class.metadata.name == name) {
         None => Some(format!("its IngressClass {name:.253} does not exist")),
@@ -75,7 +84,11 @@ pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
     }
     let mut settings = settings::of_listeners(context);
     settings.has_fallback_certificate = settings::applies_annotations(context);
-    let config = CompiledConfig { listeners: listeners().into(), settings, ..CompiledConfig::default() };
+    let config = CompiledConfig {
+        listeners: listeners().into(),
+        settings,
+        ..CompiledConfig::default()
+    };
     ConfigPlan {
         config: Some(config),
         ports: listeners().map(|listener| listener.address.1).into(),
@@ -107,7 +120,9 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
         };
     }
     let mut compiler = IngressCompiler::new(context, ingress);
-    let config = compiler.config().and_then(|config| shares::admitted(context, config));
+    let config = compiler
+        .config()
+        .and_then(|config| shares::admitted(context, config));
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
     let mut keeps_config = config.is_err() && compiler.refused.is_empty();
     let mut warnings = compiler.warnings;
@@ -120,7 +135,10 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
         && AnnotationReader::of(ingress).protections().next().is_some()
     {
         let name = plan::name_of(PlanInputKind::Ingress, &ingress.metadata.key());
-        let stored = context.get(PlanInputKind::CompiledConfig, &ObjectKey::new(INGRESS_NAMESPACE, name));
+        let stored = context.get(
+            PlanInputKind::CompiledConfig,
+            &ObjectKey::new(INGRESS_NAMESPACE, name),
+        );
         config = stored.and_then(|secret| budget::checked(CompiledConfig::decode(&secret)?.closed()).ok());
         keeps_config = false;
     }
@@ -154,11 +172,17 @@ fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
     const SINGLE_MAX: usize = 8;
     if warnings.len() > SINGLE_MAX + 1 {
         let rest = warnings.split_off(SINGLE_MAX);
-        let names: Vec<_> =
-            rest.iter().filter_map(|(_, why)| why.split_once('/')?.1.split(' ').next()).collect();
+        let names: Vec<_> = rest
+            .iter()
+            .filter_map(|(_, why)| why.split_once('/')?.1.split(' ').next())
+            .collect();
         warnings.push((
             "IgnoredAnnotation",
-            format!("{} further annotations are not applied: {:.900}", rest.len(), names.join(", ")),
+            format!(
+                "{} further annotations are not applied: {:.900}",
+                rest.len(),
+                names.join(", ")
+            ),
         ));
     }
     warnings
@@ -166,8 +190,11 @@ fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
 
 /// The warning for an Ingress whose class does not exist.
 fn missing_class(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<PlanProblem> {
-    let name = class_of(ingress)
-        .filter(|name| context.get(PlanInputKind::IngressClass, &ObjectKey::new("", *name)).is_none())?;
+    let name = class_of(ingress).filter(|name| {
+        context
+            .get(PlanInputKind::IngressClass, &ObjectKey::new("", *name))
+            .is_none()
+    })?;
     let fix = match name {
         TRAEFIK => "run `kontiki config set k3s-classes=true`",
         "nginx" => "create this class with the controller kontiki.local/ingress",
@@ -181,9 +208,15 @@ fn missing_class(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<P
 
 /// Whether the class `traefik` is from the setting `k3s-classes`. The Ingresses of one that a user has made stay served.
 fn has_added_traefik(context: &PlanContext<'_>) -> bool {
-    context.get(PlanInputKind::IngressClass, &ObjectKey::new("", TRAEFIK)).is_some_and(|class| {
-        class.metadata.labels.get("app.kubernetes.io/managed-by").is_some_and(|manager| manager == "kontiki")
-    })
+    context
+        .get(PlanInputKind::IngressClass, &ObjectKey::new("", TRAEFIK))
+        .is_some_and(|class| {
+            class
+                .metadata
+                .labels
+                .get("app.kubernetes.io/managed-by")
+                .is_some_and(|manager| manager == "kontiki")
+        })
 }
 
 /// The annotations of Traefik that may restrict the access to an Ingress of that class.
@@ -191,7 +224,11 @@ fn restrictions_of_traefik(ingress: &UntypedObject) -> Vec<&str> {
     let is_of_router = |name: &&str| {
         class_of(ingress) == Some(TRAEFIK) && name.starts_with("traefik.ingress.kubernetes.io/router.")
     };
-    AnnotationReader::of(ingress).protections().map(|(name, _)| name).filter(is_of_router).collect()
+    AnnotationReader::of(ingress)
+        .protections()
+        .map(|(name, _)| name)
+        .filter(is_of_router)
+        .collect()
 }
 
 /// Compiles one Ingress.
@@ -213,10 +250,21 @@ struct IngressCompiler<'a> {
 
 impl<'a> IngressCompiler<'a> {
     fn new(context: &'a PlanContext<'a>, ingress: &'a UntypedObject) -> Self {
-        let timeout = ingress.metadata.annotations.get(TIMEOUT).map(|text| text.parse::<u32>()).transpose();
-        let invalid =
-            timeout.is_err().then(|| ("InvalidAnnotation", format!("{TIMEOUT} must be a number of seconds")));
-        let timeout_ms = timeout.unwrap_or_default().map(|seconds| u64::from(seconds) * 1000);
+        let timeout = ingress
+            .metadata
+            .annotations
+            .get(TIMEOUT)
+            .map(|text| text.parse::<u32>())
+            .transpose();
+        let invalid = timeout.is_err().then(|| {
+            (
+                "InvalidAnnotation",
+                format!("{TIMEOUT} must be a number of seconds"),
+            )
+        });
+        let timeout_ms = timeout
+            .unwrap_or_default()
+            .map(|seconds| u64::from(seconds) * 1000);
         Self {
             context,
             ingress,
@@ -282,7 +330,9 @@ impl<'a> IngressCompiler<'a> {
             .chain(spec["defaultBackend"].is_object().then_some(""));
         let (name, mut contested) = (plan::name_of(PlanInputKind::Ingress, &metadata.key()), Vec::new());
         for host in named.collect::<BTreeSet<_>>() {
-            let Some(rival) = context.rival(host, &metadata.namespace) else { continue };
+            let Some(rival) = context.rival(host, &metadata.namespace) else {
+                continue;
+            };
             let yields = context.claims.yields(&name, host, rival);
             contested.extend(yields.then(|| host.to_owned()));
             self.refused.extend((yields && refuses).then_some(host));
@@ -301,7 +351,12 @@ impl<'a> IngressCompiler<'a> {
         let secrets = BTreeSet::from_iter(unlisted.map(|tls| text(&tls["secretName"])));
         let found = |name| plan::certificate(self.context, &ObjectKey::new(namespace, name)).ok();
         let secrets = Vec::from_iter(secrets.into_iter().filter_map(found));
-        let names = BTreeSet::from_iter(secrets.iter().flat_map(|secret| secret.names()).map(String::as_str));
+        let names = BTreeSet::from_iter(
+            secrets
+                .iter()
+                .flat_map(|secret| secret.names())
+                .map(String::as_str),
+        );
         let is_named =
             |host: &str| names.contains(host) || wildcard(host).is_some_and(|wide| names.contains(&*wide));
         let rules = items(&spec["rules"]);
@@ -316,11 +371,19 @@ impl<'a> IngressCompiler<'a> {
             (Vec::new(), BTreeMap::new(), self.refused.clone());
         for tls in secured(self.ingress) {
             let name = text(&tls["secretName"]);
-            let found =
-                plan::certificate(self.context, &ObjectKey::new(&self.ingress.metadata.namespace, name));
-            let Ok(secret) = found.map_err(|problem| self.warn(problem)) else { continue };
+            let found = plan::certificate(
+                self.context,
+                &ObjectKey::new(&self.ingress.metadata.namespace, name),
+            );
+            let Ok(secret) = found.map_err(|problem| self.warn(problem)) else {
+                continue;
+            };
             let hosts = Vec::from_iter(hosts_of(tls).filter(|host| taken.insert(host)));
-            let names = if items(&tls["hosts"]).is_empty() { secret.names() } else { &[] };
+            let names = if items(&tls["hosts"]).is_empty() {
+                secret.names()
+            } else {
+                &[]
+            };
             if hosts.is_empty() && names.is_empty() {
                 continue;
             }
@@ -346,7 +409,9 @@ impl<'a> IngressCompiler<'a> {
 
 /// The entries of `spec.tls` that name a Secret.
 fn secured(ingress: &UntypedObject) -> impl Iterator<Item = &Value> {
-    items(&ingress.spec["tls"]).iter().filter(|tls| tls["secretName"].is_string())
+    items(&ingress.spec["tls"])
+        .iter()
+        .filter(|tls| tls["secretName"].is_string())
 }
 
 fn hosts_of(tls: &Value) -> impl Iterator<Item = &str> {
@@ -356,7 +421,11 @@ fn hosts_of(tls: &Value) -> impl Iterator<Item = &str> {
 
 /// The warning about a host that an Ingress of another namespace names too, directly or by a wildcard.
 fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> PlanProblem {
-    let host = if host.is_empty() { "* (rules and certificates without a host)" } else { host };
+    let host = if host.is_empty() {
+        "* (rules and certificates without a host)"
+    } else {
+        host
+    };
     let setting = format!("the cluster setting {SHARED_HOSTS}");
     match (yields, refuses) {
         (true, true) => (

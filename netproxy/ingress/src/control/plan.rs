@@ -44,16 +44,26 @@ pub fn name_of(kind: PlanInputKind, key: &ObjectKey) -> String {
         return INGRESS.to_owned();
     }
     let hash = format!("{:x}", Sha256::digest(key.to_string()));
-    format!("{}-{:.36}-{hash:.16}", kind.resource().kind.to_lowercase(), key.name.replace('.', "-"))
+    format!(
+        "{}-{:.36}-{hash:.16}",
+        kind.resource().kind.to_lowercase(),
+        key.name.replace('.', "-")
+    )
 }
 
 /// The entries of an entrance's `status.loadBalancer.ingress`, or why it has none.
 pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
-    let service =
-        context.get(PlanInputKind::Service, &ObjectKey::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
+    let service = context
+        .get(
+            PlanInputKind::Service,
+            &ObjectKey::new(INGRESS_NAMESPACE, entrance),
+        )
+        .ok_or(None)?;
     match items(&service.status["loadBalancer"]["ingress"]) {
         [] => {
-            let failed = items(&service.status["conditions"]).iter().find(|one| one["status"] == "False");
+            let failed = items(&service.status["conditions"])
+                .iter()
+                .find(|one| one["status"] == "False");
             Err(failed.and_then(|one| one["message"].as_str()).map(str::to_owned))
         }
         entries => Ok(entries.to_vec()),
@@ -66,24 +76,32 @@ pub fn backend(
     key: &ObjectKey,
     port: &Value,
 ) -> Result<BackendConfig, PlanProblem> {
-    let service = context.get(PlanInputKind::Service, key).ok_or_else(|| missing(key, "does not exist"))?;
+    let service = context
+        .get(PlanInputKind::Service, key)
+        .ok_or_else(|| missing(key, "does not exist"))?;
     if service.spec["type"] != "ExternalName" {
         return backend_at(&service, port);
     }
     settings::check_external_names(context)
         .map_err(|why| missing(key, &format!("has the type ExternalName, {why}")))?;
-    let number = service.tcp_port(port).map_or(port, |found| match &found["targetPort"] {
-        target if views::port(target).is_some() => target,
-        _ => &found["port"],
-    });
+    let number = service
+        .tcp_port(port)
+        .map_or(port, |found| match &found["targetPort"] {
+            target if views::port(target).is_some() => target,
+            _ => &found["port"],
+        });
     let number = views::port(number).ok_or_else(|| missing(key, &format!("has no TCP port {port}")))?;
     let name = text(&service.spec["externalName"]);
     if let Some(other) = service_of(name) {
         // A Service of another namespace would be published without the restrictions of its own Ingresses.
-        let found =
-            (other.namespace == key.namespace).then(|| context.get(PlanInputKind::Service, &other)).flatten();
+        let found = (other.namespace == key.namespace)
+            .then(|| context.get(PlanInputKind::Service, &other))
+            .flatten();
         let found = found.ok_or_else(|| {
-            missing(key, &format!("names {other}, which is not a Service of its namespace"))
+            missing(
+                key,
+                &format!("names {other}, which is not a Service of its namespace"),
+            )
         })?;
         return backend_at(&found, &number.into());
     }
@@ -98,7 +116,9 @@ pub fn backend(
 
 fn backend_at(service: &CachedObject, port: &Value) -> Result<BackendConfig, PlanProblem> {
     let key = service.metadata.key();
-    let found = service.tcp_port(port).ok_or_else(|| missing(&key, &format!("has no TCP port {port}")))?;
+    let found = service
+        .tcp_port(port)
+        .ok_or_else(|| missing(&key, &format!("has no TCP port {port}")))?;
     let protocol = text(&found["appProtocol"]).to_lowercase();
     Ok(BackendConfig {
         service: key.to_string(),
@@ -117,15 +137,25 @@ fn missing(service: &ObjectKey, why: &str) -> PlanProblem {
 /// The Service behind a name of the cluster's DNS, which the resolver of a node does not know.
 pub fn service_of(host: &str) -> Option<ObjectKey> {
     let host = host.trim_end_matches('.');
-    let (name, namespace) =
-        host.strip_suffix(".cluster.local").unwrap_or(host).strip_suffix(".svc")?.split_once('.')?;
+    let (name, namespace) = host
+        .strip_suffix(".cluster.local")
+        .unwrap_or(host)
+        .strip_suffix(".svc")?
+        .split_once('.')?;
     Some(ObjectKey::new(namespace, name))
 }
 
 /// Resolves a Secret with a certificate and its key.
 pub fn certificate(context: &PlanContext<'_>, key: &ObjectKey) -> Result<Arc<CachedObject>, PlanProblem> {
-    let invalid = |why: &str| ("InvalidCertificateRef", format!("cannot use the Secret {key}: {why}"));
-    let secret = context.get(PlanInputKind::Secret, key).ok_or_else(|| invalid("it does not exist"))?;
+    let invalid = |why: &str| {
+        (
+            "InvalidCertificateRef",
+            format!("cannot use the Secret {key}: {why}"),
+        )
+    };
+    let secret = context
+        .get(PlanInputKind::Secret, key)
+        .ok_or_else(|| invalid("it does not exist"))?;
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
 }
 
@@ -175,17 +205,28 @@ pub fn status_by_parent(
             |status: &&Value| status["controllerName"] == CONTROLLER && status[reference] == *parent;
         let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
         let conditions = [
-            condition(context, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
+            condition(
+                context,
+                before,
+                "Accepted",
+                detached.as_ref().or(refusal.as_ref()),
+            ),
             condition(context, before, "ResolvedRefs", unresolved.as_ref()),
         ];
         own.push(json!({(reference): parent, "controllerName": CONTROLLER, "conditions": conditions}));
     }
     // Other controllers have their own entries, and may sort the list.
-    let (ours, others): (Vec<Value>, Vec<Value>) =
-        old.iter().cloned().partition(|status| status["controllerName"] == CONTROLLER);
+    let (ours, others): (Vec<Value>, Vec<Value>) = old
+        .iter()
+        .cloned()
+        .partition(|status| status["controllerName"] == CONTROLLER);
     let is_shown = ours.len() == own.len() && own.iter().all(|status| ours.contains(status));
     let parents = [others, own].concat();
-    if is_shown { Value::Null } else { json!({(list): parents}) }
+    if is_shown {
+        Value::Null
+    } else {
+        json!({(list): parents})
+    }
 }
 
 /// A condition of `object` that is true unless there is a problem. `old` is the status that contains it now.
@@ -195,7 +236,9 @@ pub fn condition(
     kind: &str,
     problem: Option<&PlanProblem>,
 ) -> Value {
-    let said = problem.map_or((true, kind, ""), |(reason, message)| (false, *reason, message.as_str()));
+    let said = problem.map_or((true, kind, ""), |(reason, message)| {
+        (false, *reason, message.as_str())
+    });
     stated(context, (object, old), kind, said)
 }
 

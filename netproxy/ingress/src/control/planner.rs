@@ -52,8 +52,11 @@ pub struct ObjectPlan {
 impl IngressPlanner {
     /// Empty caches whose changes queue the plans that they concern.
     pub fn new(queue: &WorkQueue) -> Self {
-        let changes =
-            PlannerChanges { queue: queue.clone(), waiting: Mutex::default(), indexes: Mutex::default() };
+        let changes = PlannerChanges {
+            queue: queue.clone(),
+            waiting: Mutex::default(),
+            indexes: Mutex::default(),
+        };
         let (mut caches, changes) = (BTreeMap::new(), Arc::new(changes));
         queue.add(queued(PlanInputKind::IngressClass, &ObjectKey::default()));
         for kind in PlanInputKind::all() {
@@ -85,11 +88,17 @@ impl IngressPlanner {
         filled: &[PlanInputKind],
     ) -> Option<ObjectPlan> {
         let (kind, key) = queued.name.split_once('/')?;
-        let kind = PlanInputKind::PLANNED.into_iter().find(|planned| planned.resource().kind == kind)?;
+        let kind = PlanInputKind::PLANNED
+            .into_iter()
+            .find(|planned| planned.resource().kind == kind)?;
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         let key = ObjectKey::new(namespace, name);
         let own = ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(kind, &key));
-        let PlannerIndexes { readers, claims, shares } = indexes;
+        let PlannerIndexes {
+            readers,
+            claims,
+            shares,
+        } = indexes;
         let (read, has_gap, admitted, lacks_room) = Default::default();
         let context = PlanContext {
             caches: &self.caches,
@@ -124,7 +133,14 @@ impl IngressPlanner {
         if is_complete && !plan.keeps_config {
             shares.set(&own.name, plan.config.as_ref());
         }
-        Some(ObjectPlan { kind, name: own.name, plan, present, is_complete, lacks_room })
+        Some(ObjectPlan {
+            kind,
+            name: own.name,
+            plan,
+            present,
+            is_complete,
+            lacks_room,
+        })
     }
 }
 
@@ -143,7 +159,9 @@ impl PlannerChanges {
     fn index(&self, indexes: &mut PlannerIndexes) {
         let waiting = std::mem::take(&mut *lock(&self.waiting));
         for (kind, versions) in waiting {
-            concerned(kind, &versions, indexes).into_iter().for_each(|key| self.queue.add(key));
+            concerned(kind, &versions, indexes)
+                .into_iter()
+                .for_each(|key| self.queue.add(key));
         }
     }
 }
@@ -155,7 +173,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// All IngressClasses have one plan, that of their entrance.
 fn queued(kind: PlanInputKind, key: &ObjectKey) -> ObjectKey {
-    let name = if kind == PlanInputKind::IngressClass { CLASS.to_owned() } else { key.to_string() };
+    let name = if kind == PlanInputKind::IngressClass {
+        CLASS.to_owned()
+    } else {
+        key.to_string()
+    };
     of_source(&format!("{}/{name}", kind.resource().kind))
 }
 
@@ -169,12 +191,22 @@ fn of_source(source: &str) -> ObjectKey {
 fn concerned(
     kind: PlanInputKind,
     [old, new]: &ObjectTransition,
-    PlannerIndexes { readers, claims, shares }: &mut PlannerIndexes,
+    PlannerIndexes {
+        readers,
+        claims,
+        shares,
+    }: &mut PlannerIndexes,
 ) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
-    if let Some(latest) = new.as_ref().or(old.as_ref()).filter(|_| kind == PlanInputKind::CompiledConfig) {
-        let (name, config) =
-            (&latest.metadata.name, new.as_ref().and_then(|secret| CompiledConfig::decode(secret)));
+    if let Some(latest) = new
+        .as_ref()
+        .or(old.as_ref())
+        .filter(|_| kind == PlanInputKind::CompiledConfig)
+    {
+        let (name, config) = (
+            &latest.metadata.name,
+            new.as_ref().and_then(|secret| CompiledConfig::decode(secret)),
+        );
         shares.set(name, config.as_ref());
         if name.starts_with(INGRESS) {
             keys = readers.of_topics(kind, claims.set(name, config.as_ref()));
@@ -182,7 +214,11 @@ fn concerned(
     }
     for object in old.iter().chain(new) {
         keys.extend(readers.of(kind, object));
-        keys.extend(PlanInputKind::PLANNED.contains(&kind).then(|| queued(kind, &object.metadata.key())));
+        keys.extend(
+            PlanInputKind::PLANNED
+                .contains(&kind)
+                .then(|| queued(kind, &object.metadata.key())),
+        );
         let source = object
             .metadata
             .annotations

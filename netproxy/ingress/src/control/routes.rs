@@ -21,16 +21,27 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
             unresolved.get_or_insert(problem);
             BackendConfig::default()
         });
-        let weight = reference["weight"].as_u64().and_then(|weight| weight.try_into().ok()).unwrap_or(1);
-        BackendConfig { weight, is_http2: found.is_http2 || kind == PlanInputKind::GrpcRoute, ..found }
+        let weight = reference["weight"]
+            .as_u64()
+            .and_then(|weight| weight.try_into().ok())
+            .unwrap_or(1);
+        BackendConfig {
+            weight,
+            is_http2: found.is_http2 || kind == PlanInputKind::GrpcRoute,
+            ..found
+        }
     };
     let mut budget = ConfigBudget::default();
-    let rules: Result<Vec<RouteRule>, PlanProblem> =
-        items(&route.spec["rules"]).iter().map(|given| budget.take(rule(given, &mut resolve)?)).collect();
+    let rules: Result<Vec<RouteRule>, PlanProblem> = items(&route.spec["rules"])
+        .iter()
+        .map(|given| budget.take(rule(given, &mut resolve)?))
+        .collect();
     let (mut places, mut parents) = (Ok(Vec::new()), Vec::new());
     for parent in attach::parents(route) {
         let gateway = context.get(PlanInputKind::Gateway, &target(parent, route));
-        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else { continue };
+        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else {
+            continue;
+        };
         let attached = attach::attach(context, &gateway, (kind, route), parent);
         for listener in attached.iter().flatten() {
             places = places.and_then(|mut places| {
@@ -45,22 +56,49 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
     }
     // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
     let config = rules.and_then(|rules| {
-        let (routes, config) =
-            (vec![RouteConfig { places: places?, rules, client_auth: None }], CompiledConfig::of(route));
+        let (routes, config) = (
+            vec![RouteConfig {
+                places: places?,
+                rules,
+                client_auth: None,
+            }],
+            CompiledConfig::of(route),
+        );
         budget::checked(match kind {
-            PlanInputKind::TlsRoute => CompiledConfig { streams: routes, ..config },
+            PlanInputKind::TlsRoute => CompiledConfig {
+                streams: routes,
+                ..config
+            },
             _ => CompiledConfig { routes, ..config },
         })
     });
-    let config = config
-        .and_then(|config| if config.matches() > 0 { shares::admitted(context, config) } else { Ok(config) });
-    let refusal = config.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
-    let status =
-        plan::status_by_parent(context, route, ["parents", "parentRef"], parents, [refusal, unresolved]);
+    let config = config.and_then(|config| {
+        if config.matches() > 0 {
+            shares::admitted(context, config)
+        } else {
+            Ok(config)
+        }
+    });
+    let refusal = config
+        .as_ref()
+        .err()
+        .map(|(_, why)| ("UnsupportedValue", why.clone()));
+    let status = plan::status_by_parent(
+        context,
+        route,
+        ["parents", "parentRef"],
+        parents,
+        [refusal, unresolved],
+    );
     let config = config.ok().filter(|config| config.matches() > 0);
     let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
     let warning = (config.is_none() && context.stored.is_some()).then(|| (NO_LONGER_SERVED, why.to_owned()));
-    ConfigPlan { config, status, warnings: Vec::from_iter(warning), ..ConfigPlan::default() }
+    ConfigPlan {
+        config,
+        status,
+        warnings: Vec::from_iter(warning),
+        ..ConfigPlan::default()
+    }
 }
 
 fn backend(
@@ -78,7 +116,10 @@ fn backend(
         return Ok(BackendConfig { tls: None, ..found });
     }
     match backend_tls::of_port(context, &key, &found.port) {
-        Some(Ok(tls)) => Ok(BackendConfig { tls: Some(Box::new(tls)), ..found }),
+        Some(Ok(tls)) => Ok(BackendConfig {
+            tls: Some(Box::new(tls)),
+            ..found
+        }),
         // The status of the policy says why.
         Some(Err(_)) => Ok(BackendConfig::default()),
         None if found.tls.is_some() => Err((
@@ -99,16 +140,21 @@ fn read<T: DeserializeOwned>(value: &Value) -> Result<T, PlanProblem> {
 
 fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> BackendConfig) -> Result<RouteRule, PlanProblem> {
     let references = items(&given["backendRefs"]);
-    if references.iter().any(|reference| !items(&reference["filters"]).is_empty()) {
+    if references
+        .iter()
+        .any(|reference| !items(&reference["filters"]).is_empty())
+    {
         return Err(unsupported("filters of a backend"));
     }
     let matches = match items(&given["matches"]) {
         [] => &[Value::Null],
         matches => matches,
     };
-    let timeouts = ["request", "backendRequest"]
-        .into_iter()
-        .filter_map(|name| text(&given["timeouts"][name]).parse::<jiff::SignedDuration>().ok());
+    let timeouts = ["request", "backendRequest"].into_iter().filter_map(|name| {
+        text(&given["timeouts"][name])
+            .parse::<jiff::SignedDuration>()
+            .ok()
+    });
     let mut rule = RouteRule {
         matches: matches.iter().map(matched).collect::<Result<_, _>>()?,
         backends: references.iter().map(&mut *resolve).collect(),
@@ -147,10 +193,20 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> BackendConfig) -> Resu
 }
 
 fn cors(given: &Value) -> Cors {
-    let joined = |name: &str| items(&given[name]).iter().map(text).collect::<Vec<_>>().join(", ");
+    let joined = |name: &str| {
+        items(&given[name])
+            .iter()
+            .map(text)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let origin = |origin: &Value| {
         let origin = text(origin).to_ascii_lowercase();
-        let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+        let usual_port = if origin.starts_with("https:") {
+            ":443"
+        } else {
+            ":80"
+        };
         origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
     };
     Cors {
@@ -167,7 +223,10 @@ fn cors(given: &Value) -> Cors {
 fn share(mirror: &Value) -> Fraction {
     let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
     let numerator = number(&mirror["fraction"]["numerator"]).or(number(&mirror["percent"]));
-    (numerator.unwrap_or(100), number(&mirror["fraction"]["denominator"]).unwrap_or(100))
+    (
+        numerator.unwrap_or(100),
+        number(&mirror["fraction"]["denominator"]).unwrap_or(100),
+    )
 }
 
 /// A pattern that matches whole texts.
@@ -181,14 +240,26 @@ fn anchored(source: &str) -> Result<String, PlanProblem> {
 
 fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
     let (value, is_pattern) = (text(&given["value"]), given["type"] == "RegularExpression");
-    let value = if is_pattern { anchored(value)? } else { value.to_owned() };
-    Ok(ValueMatch { name: text(&given["name"]).to_owned(), value, is_pattern })
+    let value = if is_pattern {
+        anchored(value)?
+    } else {
+        value.to_owned()
+    };
+    Ok(ValueMatch {
+        name: text(&given["name"]).to_owned(),
+        value,
+        is_pattern,
+    })
 }
 
 /// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
 fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
-    let (path, method, headers, query) =
-        (&given["path"], &given["method"], items(&given["headers"]), items(&given["queryParams"]));
+    let (path, method, headers, query) = (
+        &given["path"],
+        &given["method"],
+        items(&given["headers"]),
+        items(&given["queryParams"]),
+    );
     let source = match (text(&path["type"]), text(&method["type"])) {
         ("RegularExpression", _) => Some(text(&path["value"]).to_owned()),
         (_, "RegularExpression") => Some(
@@ -204,7 +275,10 @@ fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
         (Some(service), None) => (PathKind::Prefix, format!("/{service}")),
         (None, Some(method)) => (PathKind::Suffix, format!("/{method}")),
         (None, None) if path["type"] == "Exact" => (PathKind::Exact, text(&path["value"]).to_owned()),
-        (None, None) => (PathKind::Prefix, text(&path["value"]).trim_end_matches('/').to_owned()),
+        (None, None) => (
+            PathKind::Prefix,
+            text(&path["value"]).trim_end_matches('/').to_owned(),
+        ),
     };
     let pairs = |given: &[Value]| given.iter().map(pair).collect::<Result<_, _>>();
     Ok(RouteMatch {
@@ -213,7 +287,9 @@ fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
         method: method.as_str().map(str::to_owned),
         headers: pairs(headers)?,
         query: pairs(query)?,
-        pattern: source.map(|source| anchored(&source).map(|whole| (whole, source.len()))).transpose()?,
+        pattern: source
+            .map(|source| anchored(&source).map(|whole| (whole, source.len())))
+            .transpose()?,
         is_partial: false,
     })
 }

@@ -9,7 +9,9 @@ pub const SHARED_HOSTS: &str = "ingress-shared-hosts";
 
 fn value(context: &PlanContext<'_>, name: &str) -> String {
     let settings = context.get(PlanInputKind::Settings, &ObjectKey::new("kube-system", SETTINGS));
-    settings.and_then(|settings| Some(settings.data.get(name)?.trim().to_owned())).unwrap_or_default()
+    settings
+        .and_then(|settings| Some(settings.data.get(name)?.trim().to_owned()))
+        .unwrap_or_default()
 }
 
 pub fn refuses_shared_hosts(context: &PlanContext<'_>) -> bool {

@@ -36,8 +36,12 @@ impl ConfigShares {
         }
         if let Some(config) = config.filter(|config| config.weight > 0) {
             let weight = config.weight.min(BYTES_MAX);
-            *self.of_namespace.entry(config.namespace().to_owned()).or_default() += weight;
-            self.of_config.insert(name.to_owned(), (config.namespace().to_owned(), weight));
+            *self
+                .of_namespace
+                .entry(config.namespace().to_owned())
+                .or_default() += weight;
+            self.of_config
+                .insert(name.to_owned(), (config.namespace().to_owned(), weight));
         }
     }
 
@@ -52,7 +56,10 @@ impl ConfigShares {
 pub fn admitted(context: &PlanContext<'_>, config: CompiledConfig) -> Result<CompiledConfig, PlanProblem> {
     let weight = weight_of(&config);
     let stored = || {
-        Some(weight_of(&CompiledConfig { weight: 0, ..CompiledConfig::decode(context.stored.as_ref()?)? }))
+        Some(weight_of(&CompiledConfig {
+            weight: 0,
+            ..CompiledConfig::decode(context.stored.as_ref()?)?
+        }))
     };
     if weight <= context.weight_max || stored().is_some_and(|stored| weight <= stored) {
         // The field itself must fit into the Secret too.
@@ -75,7 +82,10 @@ fn weight_of(config: &CompiledConfig) -> usize {
             sources.extend(rule.canary.iter().flat_map(|canary| &canary.header_pattern));
         }
     }
-    let patterns: usize = sources.into_iter().filter_map(|source| pattern_bytes(source)).sum();
+    let patterns: usize = sources
+        .into_iter()
+        .filter_map(|source| pattern_bytes(source))
+        .sum();
     let json = serde_json::to_vec(config).expect("plain data").len();
     (json * COPIES + config.matches() * MATCH_BYTES + patterns).saturating_sub(FREE_BYTES)
 }

@@ -35,27 +35,57 @@ pub async fn withdraw(
     object: &Value,
     cause: WithdrawalCause<'_>,
 ) -> Result<(), kube::Error> {
-    let Some(mut patch) = patch(kind, object, cause, Timestamp::now()) else { return Ok(()) };
+    let Some(mut patch) = patch(kind, object, cause, Timestamp::now()) else {
+        return Ok(());
+    };
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|field| text(&object["metadata"][field]).to_owned());
-    let (metadata, resource) =
-        (ObjectMetadata { namespace, name, uid, ..ObjectMetadata::default() }, kind.resource());
+    let (metadata, resource) = (
+        ObjectMetadata {
+            namespace,
+            name,
+            uid,
+            ..ObjectMetadata::default()
+        },
+        kind.resource(),
+    );
     patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
     client
-        .patch(&resource, (&metadata.namespace, &metadata.name, "status"), PatchKind::Merge, &patch)
+        .patch(
+            &resource,
+            (&metadata.namespace, &metadata.name, "status"),
+            PatchKind::Merge,
+            &patch,
+        )
         .await?;
-    let message = format!("Kontiki no longer serves this {}, because {}", resource.kind, cause.why);
-    recorder.event(ObjectReference::new(&resource, &metadata), EventType::Warning, NO_LONGER_SERVED, message);
+    let message = format!(
+        "Kontiki no longer serves this {}, because {}",
+        resource.kind, cause.why
+    );
+    recorder.event(
+        ObjectReference::new(&resource, &metadata),
+        EventType::Warning,
+        NO_LONGER_SERVED,
+        message,
+    );
     Ok(())
 }
 
 /// Withdraws the status of all objects, in a cluster whose controller is switched off. One failure does not stop the others.
 pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(), kube::Error> {
-    let (cause, mut result) =
-        (WithdrawalCause { why: "the servers run with --disable ingress", was_compiled: false }, Ok(()));
+    let (cause, mut result) = (
+        WithdrawalCause {
+            why: "the servers run with --disable ingress",
+            was_compiled: false,
+        },
+        Ok(()),
+    );
     let balancers = [("fieldSelector", "spec.type=LoadBalancer")];
     let balancers = client.list::<Value>(&SERVICES, "", &balancers).await?.items;
-    for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway].into_iter().chain(ROUTES) {
+    for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway]
+        .into_iter()
+        .chain(ROUTES)
+    {
         let objects = match client.list::<Value>(&kind.resource(), "", &[]).await {
             Err(error) if failure::is_not_found(&error) => continue,
             listed => listed?.items,
@@ -81,12 +111,17 @@ fn is_taken_over(ingress: &Value, balancers: &[Value]) -> bool {
         let is_web = |port: &Value| matches!(views::port(&port["port"]), Some(80 | 443));
         service["metadata"]["namespace"] != INGRESS_NAMESPACE
             && items(&service["spec"]["ports"]).iter().any(is_web)
-            && addresses.iter().all(|address| own.iter().any(|entry| entry["ip"] == address["ip"]))
+            && addresses
+                .iter()
+                .all(|address| own.iter().any(|entry| entry["ip"] == address["ip"]))
     };
     let is_written_by_kontiki = patch(
         PlanInputKind::Ingress,
         ingress,
-        WithdrawalCause { why: "", was_compiled: false },
+        WithdrawalCause {
+            why: "",
+            was_compiled: false,
+        },
         Timestamp::UNIX_EPOCH,
     )
     .is_some();
@@ -102,7 +137,15 @@ async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
     let version = text(&metadata["resourceVersion"]);
     let patch = json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
     let target = (text(&metadata["namespace"]), text(&metadata["name"]), "status");
-    client.patch(&PlanInputKind::Ingress.resource(), target, PatchKind::Merge, &patch).await.map(drop)
+    client
+        .patch(
+            &PlanInputKind::Ingress.resource(),
+            target,
+            PatchKind::Merge,
+            &patch,
+        )
+        .await
+        .map(drop)
 }
 
 fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: Timestamp) -> Option<Value> {
@@ -133,8 +176,11 @@ fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: T
 
 /// Whether the object shows that Kontiki serves it. `path` leads to its `addresses` in the managed fields.
 fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: WithdrawalCause<'_>) -> bool {
-    let owns =
-        |entry: &&Value| path.iter().fold(&entry["fieldsV1"], |fields, name| &fields[*name]).is_object();
+    let owns = |entry: &&Value| {
+        path.iter()
+            .fold(&entry["fieldsV1"], |fields, name| &fields[*name])
+            .is_object()
+    };
     let owners = Vec::from_iter(items(&object["metadata"]["managedFields"]).iter().filter(owns));
     if items(addresses).is_empty() || owners.is_empty() {
         return cause.was_compiled;
@@ -159,7 +205,14 @@ mod tests {
         for (manager, class, namespace, port, ip, expected) in [
             (STATUS_MANAGER, "nginx", "nginx", 443, "192.0.2.1", true),
             (STATUS_MANAGER, CLASS, "nginx", 443, "192.0.2.1", false),
-            (STATUS_MANAGER, "nginx", INGRESS_NAMESPACE, 443, "192.0.2.1", false),
+            (
+                STATUS_MANAGER,
+                "nginx",
+                INGRESS_NAMESPACE,
+                443,
+                "192.0.2.1",
+                false,
+            ),
             (STATUS_MANAGER, "nginx", "database", 5432, "192.0.2.1", false),
             (STATUS_MANAGER, "nginx", "nginx", 443, "192.0.2.2", false),
             ("nginx", "nginx", "nginx", 443, "192.0.2.2", true),
@@ -169,7 +222,11 @@ mod tests {
             let ingress = json!({"metadata": metadata, "spec": spec, "status": own});
             let (spec, own) = (json!({"ports": [{"port": port}]}), status(ip));
             let service = json!({"metadata": {"namespace": namespace}, "spec": spec, "status": own});
-            assert_eq!(is_taken_over(&ingress, &[service]), expected, "{manager} {class} {namespace} {ip}");
+            assert_eq!(
+                is_taken_over(&ingress, &[service]),
+                expected,
+                "{manager} {class} {namespace} {ip}"
+            );
         }
     }
 
@@ -187,14 +244,24 @@ mod tests {
             (&[STATUS_MANAGER], false, false, false),
         ] {
             let fields = json!({"f:status": {"f:addresses": {}, "f:loadBalancer": {"f:ingress": {}}}});
-            let entries =
-                Vec::from_iter(managers.iter().map(|name| json!({"manager": name, "fieldsV1": fields})));
+            let entries = Vec::from_iter(
+                managers
+                    .iter()
+                    .map(|name| json!({"manager": name, "fieldsV1": fields})),
+            );
             let addresses = Vec::from_iter(has_address.then(|| json!({"ip": "192.0.2.1"})));
             let status = json!({"addresses": addresses, "loadBalancer": {"ingress": addresses}});
             let object = json!({"metadata": {"managedFields": entries}, "status": status});
             for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway] {
-                let patch =
-                    patch(kind, &object, WithdrawalCause { why: "", was_compiled }, Timestamp::UNIX_EPOCH);
+                let patch = patch(
+                    kind,
+                    &object,
+                    WithdrawalCause {
+                        why: "",
+                        was_compiled,
+                    },
+                    Timestamp::UNIX_EPOCH,
+                );
                 assert_eq!(patch.is_some(), expected, "{kind:?} {was_compiled} {object}");
             }
         }

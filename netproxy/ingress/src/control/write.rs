@@ -26,8 +26,17 @@ pub struct PlanWriter<'a> {
 
 /// MetalLB announces only a Service that has a ready endpoint. An entrance needs none, because each node sends its packets to its
 /// own proxy. Its cluster IP therefore stands for all nodes.
-fn slice_for_another_balancer(UntypedObject { metadata, spec, status, .. }: &UntypedObject) -> Option<Value> {
-    let is_built_in = items(&status["conditions"]).iter().any(|one| one["type"] == BALANCER_CONDITION);
+fn slice_for_another_balancer(
+    UntypedObject {
+        metadata,
+        spec,
+        status,
+        ..
+    }: &UntypedObject,
+) -> Option<Value> {
+    let is_built_in = items(&status["conditions"])
+        .iter()
+        .any(|one| one["type"] == BALANCER_CONDITION);
     if is_built_in || items(&status["loadBalancer"]["ingress"]).is_empty() {
         return None;
     }
@@ -49,7 +58,9 @@ impl PlanWriter<'_> {
         let has_address = present
             .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
         if ports.collect::<BTreeSet<_>>() == plan.ports && has_address {
-            let Some(slice) = present.and_then(slice_for_another_balancer) else { return Ok(()) };
+            let Some(slice) = present.and_then(slice_for_another_balancer) else {
+                return Ok(());
+            };
             return self.apply(&SLICES, self.name, slice).await;
         }
         if plan.ports.is_empty() {
@@ -101,7 +112,12 @@ impl PlanWriter<'_> {
         let patch =
             json!({"metadata": {"resourceVersion": metadata.resource_version}, "status": plan.status});
         self.client
-            .patch(resource, (&metadata.namespace, &metadata.name, "status"), PatchKind::Merge, &patch)
+            .patch(
+                resource,
+                (&metadata.namespace, &metadata.name, "status"),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map(drop)
     }
@@ -111,31 +127,57 @@ impl PlanWriter<'_> {
         self.apply(&NAMESPACES, INGRESS_NAMESPACE, json!({})).await?;
         let role =
             json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]});
-        self.apply(&ResourceType::namespaced(RBAC, "v1", "roles", "Role"), "proxy", role).await?;
+        self.apply(
+            &ResourceType::namespaced(RBAC, "v1", "roles", "Role"),
+            "proxy",
+            role,
+        )
+        .await?;
         let subjects = [("Group", "system:nodes"), ("User", "system:kube-proxy")]
             .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}));
         let binding =
             json!({"roleRef": {"apiGroup": RBAC, "kind": "Role", "name": "proxy"}, "subjects": subjects});
-        self.apply(&ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), "proxy", binding)
-            .await
+        self.apply(
+            &ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"),
+            "proxy",
+            binding,
+        )
+        .await
     }
 
     async fn apply(&self, resource: &ResourceType, name: &str, mut object: Value) -> PlanWriteResult {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.clone().into();
         object["metadata"]["name"] = name.into();
-        self.client.apply(resource, (INGRESS_NAMESPACE, name), "kontiki-ingress", &object).await.map(drop)
+        self.client
+            .apply(resource, (INGRESS_NAMESPACE, name), "kontiki-ingress", &object)
+            .await
+            .map(drop)
     }
 }
 
 pub async fn delete(client: &Client, resource: &ResourceType, name: &str) -> PlanWriteResult {
-    let deleted = client.delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default()).await;
-    deleted.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+    let deleted = client
+        .delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default())
+        .await;
+    deleted.or_else(|error| {
+        if failure::is_not_found(&error) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 fn protection(config: &CompiledConfig) -> Option<&'static str> {
-    let is_closed = config.routes.iter().flat_map(|route| &route.rules).any(|rule| rule.is_closed);
-    is_closed.then_some("closed").or(config.is_unprotected.then_some("ignored"))
+    let is_closed = config
+        .routes
+        .iter()
+        .flat_map(|route| &route.rules)
+        .any(|rule| rule.is_closed);
+    is_closed
+        .then_some("closed")
+        .or(config.is_unprotected.then_some("ignored"))
 }
 
 /// Whether a merge patch would change nothing.

@@ -40,8 +40,10 @@ fn cluster(shared_hosts: &str) -> OfflineIngress {
     cluster.apply(&ingress_class());
     set(&mut cluster, shared_hosts);
     for namespace in ["a", "b", "c"] {
-        let (metadata, port) =
-            (json!({"namespace": namespace, "name": "web"}), json!({"port": 80, "protocol": "TCP"}));
+        let (metadata, port) = (
+            json!({"namespace": namespace, "name": "web"}),
+            json!({"port": 80, "protocol": "TCP"}),
+        );
         cluster.apply(&json!({"kind": "Service", "metadata": metadata, "spec": {"ports": [port]}}));
     }
     cluster
@@ -58,8 +60,11 @@ fn set(cluster: &mut OfflineIngress, shared_hosts: &str) {
 /// Creates the Secret `tls`, with a comment of this length behind the certificate. Returns the certificate.
 fn secret(cluster: &mut OfflineIngress, namespace: &str, padding: usize) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(["x.example".to_owned()]).unwrap();
-    let [chain, key] = [made.cert.pem() + &"#".repeat(padding), made.signing_key.serialize_pem()]
-        .map(|pem| STANDARD.encode(pem));
+    let [chain, key] = [
+        made.cert.pem() + &"#".repeat(padding),
+        made.signing_key.serialize_pem(),
+    ]
+    .map(|pem| STANDARD.encode(pem));
     let metadata = json!({"namespace": namespace, "name": "tls"});
     cluster
         .apply(&json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": key}}));
@@ -76,9 +81,15 @@ fn ingress(key: &str, words: &str) -> Value {
     let (namespace, name) = key.split_once('/').unwrap();
     let (mut rules, mut tls) = (Vec::new(), Vec::new());
     for word in words.split_whitespace() {
-        tls.extend(word.strip_prefix("tls=").map(|host| json!({"hosts": [host], "secretName": "tls"})));
+        tls.extend(
+            word.strip_prefix("tls=")
+                .map(|host| json!({"hosts": [host], "secretName": "tls"})),
+        );
         let paths = |path| json!({"paths": [{"path": format!("/{path}"), "pathType": "Prefix", "backend": backend()}]});
-        rules.extend(word.split_once('/').map(|(host, path)| json!({"host": host, "http": paths(path)})));
+        rules.extend(
+            word.split_once('/')
+                .map(|(host, path)| json!({"host": host, "http": paths(path)})),
+        );
     }
     let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
     let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default").then(backend)});
@@ -92,13 +103,19 @@ fn apply(cluster: &mut OfflineIngress, key: &str, words: &str) {
 
 fn reasons(cluster: &OfflineIngress, key: &str) -> String {
     let warnings = &cluster.outcomes[&format!("Ingress/{key}")].warnings;
-    warnings.iter().map(|(reason, _)| *reason).collect::<Vec<_>>().join(" ")
+    warnings
+        .iter()
+        .map(|(reason, _)| *reason)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// The namespace that answers `HOST/PATH`.
 fn answers(cluster: &OfflineIngress, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    cluster.backend(host, path).map_or("none".to_owned(), |service| service.replace("/web", ""))
+    cluster
+        .backend(host, path)
+        .map_or("none".to_owned(), |service| service.replace("/web", ""))
 }
 
 #[test]
@@ -111,19 +128,37 @@ fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection(
             json!({(format!("traefik.ingress.kubernetes.io/{annotation}")): value});
         cluster.apply(&object);
         cluster.settle();
-        format!("{} {}", answers(cluster, "x.example/"), reasons(cluster, "a/2001"))
+        format!(
+            "{} {}",
+            answers(cluster, "x.example/"),
+            reasons(cluster, "a/2001")
+        )
     };
-    assert_eq!(check(&mut cluster, "router.tls", "true"), "none IngressClassNotFound");
+    assert_eq!(
+        check(&mut cluster, "router.tls", "true"),
+        "none IngressClassNotFound"
+    );
     let mut class = ingress_class();
     class["metadata"] = json!({"name": "traefik"});
     cluster.apply(&class);
-    assert_eq!(check(&mut cluster, "router.middlewares", "a-login@kubernetescrd"), "a IgnoredAnnotation");
+    assert_eq!(
+        check(&mut cluster, "router.middlewares", "a-login@kubernetescrd"),
+        "a IgnoredAnnotation"
+    );
     class["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "kontiki"});
     cluster.apply(&class);
     for (annotation, value, expected) in [
         ("router.entrypoints", "web, websecure", "a IgnoredAnnotation"),
-        ("router.middlewares", "a-login@kubernetescrd", "none UnsupportedAnnotation"),
-        ("router.tls.options", "a-clients@kubernetescrd", "none UnsupportedAnnotation"),
+        (
+            "router.middlewares",
+            "a-login@kubernetescrd",
+            "none UnsupportedAnnotation",
+        ),
+        (
+            "router.tls.options",
+            "a-clients@kubernetescrd",
+            "none UnsupportedAnnotation",
+        ),
         ("router.entrypoints", "internal", "none UnsupportedAnnotation"),
     ] {
         assert_eq!(check(&mut cluster, annotation, value), expected);
@@ -135,7 +170,13 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
     for (first, second, url, shared, refused) in [
         ("x.example/", "x.example/login", "x.example/login", "b", "a"),
         ("*.example/", "x.example/login", "x.example/login", "b", "a"),
-        ("x.example/shop", "*.example/login", "x.example/login", "b", "none"),
+        (
+            "x.example/shop",
+            "*.example/login",
+            "x.example/login",
+            "b",
+            "none",
+        ),
         ("*.example/", "*.example/login", "y.example/login", "b", "a"),
         ("default", "/login", "y.example/login", "b", "a"),
     ] {
@@ -154,7 +195,11 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
                 reasons(&cluster, "b/2002"),
                 answers(&cluster, "own.test/"),
             ];
-            assert_eq!(found, [answer, "HostConflict", reason, "b"], "{first}, then {second}: {setting}");
+            assert_eq!(
+                found,
+                [answer, "HostConflict", reason, "b"],
+                "{first}, then {second}: {setting}"
+            );
         }
     }
 }
@@ -167,7 +212,8 @@ fn different_hosts_and_the_same_namespace_cause_no_warning() {
         ("a/2002", "x.example/login *.example/"),
         ("b/2003", "y.x.example/ example/ /other"),
     ];
-    all.iter().for_each(|(key, words)| apply(&mut cluster, key, words));
+    all.iter()
+        .for_each(|(key, words)| apply(&mut cluster, key, words));
     assert_eq!(all.map(|(key, _)| reasons(&cluster, key)), ["", "", ""]);
 }
 
@@ -181,10 +227,16 @@ fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
     apply(&mut cluster, "a/2004", "x.example/shop");
     cluster.delete("Ingress", "a", "2002");
     cluster.settle();
-    assert_eq!(["x.example/shop", "x.example/login"].map(|url| answers(&cluster, url)), ["a", "none"]);
+    assert_eq!(
+        ["x.example/shop", "x.example/login"].map(|url| answers(&cluster, url)),
+        ["a", "none"]
+    );
     cluster.delete("Ingress", "a", "2004");
     cluster.settle();
-    assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "c/2003")], ["b", "HostRefused"]);
+    assert_eq!(
+        [answers(&cluster, "x.example/login"), reasons(&cluster, "c/2003")],
+        ["b", "HostRefused"]
+    );
 }
 
 /// Configurations of an earlier version do not say which namespace has a host.
@@ -193,10 +245,20 @@ fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
     let (mut earlier, mut cluster) = (cluster("warn"), cluster("refuse"));
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
-    let secret = earlier.planner.caches[&PlanInputKind::CompiledConfig].all().pop().unwrap();
-    cluster.store(&secret.metadata.name, None, CompiledConfig::decode(&secret).as_ref());
+    let secret = earlier.planner.caches[&PlanInputKind::CompiledConfig]
+        .all()
+        .pop()
+        .unwrap();
+    cluster.store(
+        &secret.metadata.name,
+        None,
+        CompiledConfig::decode(&secret).as_ref(),
+    );
     apply(&mut cluster, "b/2002", "x.example/login");
-    assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")], ["a", "HostRefused"]);
+    assert_eq!(
+        [answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")],
+        ["a", "HostRefused"]
+    );
 }
 
 #[test]
@@ -208,10 +270,17 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
     for (setting, certificate, answer) in [("warn", other, "b"), ("refuse", own, "none")] {
         set(&mut cluster, setting);
         assert_eq!(
-            *cluster.table.certificate(&(INGRESS.to_owned(), 443), "x.example").unwrap().cert[0],
+            *cluster
+                .table
+                .certificate(&(INGRESS.to_owned(), 443), "x.example")
+                .unwrap()
+                .cert[0],
             *certificate
         );
-        assert_eq!(["x.example/login", "y.test/login"].map(|url| answers(&cluster, url)), [answer, "b"]);
+        assert_eq!(
+            ["x.example/login", "y.test/login"].map(|url| answers(&cluster, url)),
+            [answer, "b"]
+        );
     }
 }
 
@@ -220,10 +289,16 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
 fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str) {
     let mut ingress = ingress(key, words);
     let (namespace, name) = key.split_once('/').unwrap();
-    for (at, names) in words.split_whitespace().filter_map(|word| word.strip_prefix("has=")).enumerate() {
+    for (at, names) in words
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("has="))
+        .enumerate()
+    {
         let mut fields =
             rcgen::CertificateParams::new(Vec::from_iter(names.split(',').map(str::to_owned))).unwrap();
-        fields.distinguished_name.push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));
+        fields
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));
         let own = rcgen::KeyPair::generate().unwrap();
         let [chain, own] =
             [fields.self_signed(&own).unwrap().pem(), own.serialize_pem()].map(|pem| STANDARD.encode(pem));
@@ -231,7 +306,10 @@ fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str)
         cluster.apply(
             &json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": own}}),
         );
-        ingress["spec"]["tls"].as_array_mut().unwrap().push(json!({"secretName": format!("{name}-{at}")}));
+        ingress["spec"]["tls"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"secretName": format!("{name}-{at}")}));
     }
     cluster.apply(&ingress);
     cluster.settle();
@@ -243,7 +321,13 @@ fn served(cluster: &OfflineIngress, host: &str) -> String {
         return "none".to_owned();
     };
     let (_, first) = x509_parser::parse_x509_certificate(&found.cert[0]).unwrap();
-    let name = first.subject().iter_common_name().next().unwrap().as_str().unwrap();
+    let name = first
+        .subject()
+        .iter_common_name()
+        .next()
+        .unwrap()
+        .as_str()
+        .unwrap();
     if name.contains('/') { name } else { "listed" }.to_owned()
 }
 
@@ -252,29 +336,65 @@ fn served(cluster: &OfflineIngress, host: &str) -> String {
 #[test]
 fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_another_namespace() {
     for (ingresses, expected) in [
-        ("a/1 x.example/ has=x.example; a/2 y.example/ has=y.example", "a/1 a/2 a/1"),
-        ("a/1 x.example/ has=x.example; b/2 y.example/ has=y.example", "a/1 b/2 a/1"),
-        ("a/1 x.example/ y.example/ has=x.example has=Y.example", "a/1 a/1+ a/1"),
-        ("c/1 has=z.test; a/2 has=*.example; a/3 x.example/; a/4 y.example/ has=y.example", "a/2 a/4 c/1"),
-        ("a/1 x.example/ tls=x.example; a/2 has=x.example,y.example", "listed a/2 a/2"),
+        (
+            "a/1 x.example/ has=x.example; a/2 y.example/ has=y.example",
+            "a/1 a/2 a/1",
+        ),
+        (
+            "a/1 x.example/ has=x.example; b/2 y.example/ has=y.example",
+            "a/1 b/2 a/1",
+        ),
+        (
+            "a/1 x.example/ y.example/ has=x.example has=Y.example",
+            "a/1 a/1+ a/1",
+        ),
+        (
+            "c/1 has=z.test; a/2 has=*.example; a/3 x.example/; a/4 y.example/ has=y.example",
+            "a/2 a/4 c/1",
+        ),
+        (
+            "a/1 x.example/ tls=x.example; a/2 has=x.example,y.example",
+            "listed a/2 a/2",
+        ),
         // A renewal, and one for other names.
         (
             "c/1 has=z.test; a/2 x.example/ has=x.example; a/2 x.example/ has=y.example has=x.example",
             "a/2+ a/2 c/1",
         ),
         // An older Ingress names the host in its certificate, and also in a rule.
-        ("c/1 has=z.test; a/3 x.example/ has=*.example; b/2 has=x.example", "a/3 a/3 c/1"),
-        ("c/1 has=z.test; a/3 x.example/ has=x.example; b/2 x.example/ has=x.example", "a/3 c/1 c/1"),
+        (
+            "c/1 has=z.test; a/3 x.example/ has=*.example; b/2 has=x.example",
+            "a/3 a/3 c/1",
+        ),
+        (
+            "c/1 has=z.test; a/3 x.example/ has=x.example; b/2 x.example/ has=x.example",
+            "a/3 c/1 c/1",
+        ),
         // The host has no certificate of its own, or that of a listed wildcard.
-        ("c/1 has=z.test; a/3 x.example/; b/2 has=x.example,y.example", "c/1 b/2 c/1"),
+        (
+            "c/1 has=z.test; a/3 x.example/; b/2 has=x.example,y.example",
+            "c/1 b/2 c/1",
+        ),
         ("a/3 tls=*.example; b/2 has=x.example", "listed listed b/2"),
         // A rule for one name does not displace the wildcard of another namespace.
-        ("c/1 has=z.test; a/3 *.example/ has=*.example; b/2 x.example/ has=x.example", "a/3 a/3 c/1"),
-        ("c/1 has=z.test; a/3 tls=*.example; b/2 x.example/ has=x.example", "listed listed c/1"),
+        (
+            "c/1 has=z.test; a/3 *.example/ has=*.example; b/2 x.example/ has=x.example",
+            "a/3 a/3 c/1",
+        ),
+        (
+            "c/1 has=z.test; a/3 tls=*.example; b/2 x.example/ has=x.example",
+            "listed listed c/1",
+        ),
         // A name in a certificate does not reserve the host.
-        ("b/1 z.test/ has=z.test,*.example; a/2 x.example/ has=x.example", "a/2 b/1 b/1"),
+        (
+            "b/1 z.test/ has=z.test,*.example; a/2 x.example/ has=x.example",
+            "a/2 b/1 b/1",
+        ),
         // The namespace that gets the requests by a rule without a host is preferred.
-        ("a/2 / has=z.test has=x.example; b/1 has=x.example,*", "a/2+ DEFAULT a/2"),
+        (
+            "a/2 / has=z.test has=x.example; b/1 has=x.example,*",
+            "a/2+ DEFAULT a/2",
+        ),
     ] {
         for (setting, default) in [("warn", "b/1"), ("refuse", "a/2")] {
             let mut cluster = cluster(setting);
@@ -282,8 +402,14 @@ fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_anoth
             for (key, words) in ingresses.split("; ").filter_map(|one| one.split_once(' ')) {
                 apply_with_certificates(&mut cluster, key, words);
             }
-            let found = ["x.example", "y.example", "z.test"].map(|host| served(&cluster, host)).join(" ");
-            assert_eq!(found, expected.replace("DEFAULT", default), "{setting}: {ingresses}");
+            let found = ["x.example", "y.example", "z.test"]
+                .map(|host| served(&cluster, host))
+                .join(" ");
+            assert_eq!(
+                found,
+                expected.replace("DEFAULT", default),
+                "{setting}: {ingresses}"
+            );
         }
     }
 }
@@ -294,7 +420,10 @@ fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
     apply_with_certificates(&mut cluster, "a/1", "x.example/ has=x.example");
     apply_with_certificates(&mut cluster, "b/2", "y.example/ has=*.example");
     apply_with_certificates(&mut cluster, "c/3", "z.test/ has=other.test");
-    assert_eq!(["a/1", "b/2", "c/3"].map(|key| reasons(&cluster, key)), ["", "", "HostRefused"]);
+    assert_eq!(
+        ["a/1", "b/2", "c/3"].map(|key| reasons(&cluster, key)),
+        ["", "", "HostRefused"]
+    );
     for (namespace, name) in [("a", "1"), ("b", "2"), ("c", "3")] {
         cluster.delete("Ingress", namespace, name);
     }
@@ -318,11 +447,17 @@ fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
     let hosts: String = (0..3000).map(|at| format!(" tls=h{at}.example")).collect();
     secret(&mut cluster, "a", 500_000);
     apply(&mut cluster, "a/2001", &format!("x.example/ {hosts}"));
-    assert_eq!((reasons(&cluster, "a/2001").as_str(), cluster.table.size()), ("", (2, 3000)));
+    assert_eq!(
+        (reasons(&cluster, "a/2001").as_str(), cluster.table.size()),
+        ("", (2, 3000))
+    );
     secret(&mut cluster, "a", 900_000);
     apply(&mut cluster, "a/2001", &format!("y.example/ {hosts}"));
-    let found =
-        [reasons(&cluster, "a/2001"), answers(&cluster, "x.example/"), answers(&cluster, "y.example/")];
+    let found = [
+        reasons(&cluster, "a/2001"),
+        answers(&cluster, "x.example/"),
+        answers(&cluster, "y.example/"),
+    ];
     assert_eq!(found, ["SyncFailed", "a", "none"]);
 }
 
@@ -330,8 +465,9 @@ fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
 fn an_ingress_has_few_warnings() {
     let mut cluster = cluster("warn");
     let mut ingress = ingress("a/2001", "");
-    ingress["spec"]["tls"] =
-        (0..3000).map(|at| json!({"secretName": format!("missing-{}", at / 2)})).collect();
+    ingress["spec"]["tls"] = (0..3000)
+        .map(|at| json!({"secretName": format!("missing-{}", at / 2)}))
+        .collect();
     cluster.apply(&ingress);
     cluster.settle();
     assert_eq!(cluster.outcomes["Ingress/a/2001"].warnings.len(), 16);
@@ -360,9 +496,13 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
         "g",
         |at| json!({"protocol": "HTTPS", "port": 443 + at / 16, "hostname": format!("h{at}"), "tls": tls}),
     );
-    let listeners = cluster.outcomes["Gateway/a/g"].status["listeners"].as_array().unwrap();
-    let programmed =
-        listeners.iter().filter(|listener| listener["conditions"][2]["status"] == "True").count();
+    let listeners = cluster.outcomes["Gateway/a/g"].status["listeners"]
+        .as_array()
+        .unwrap();
+    let programmed = listeners
+        .iter()
+        .filter(|listener| listener["conditions"][2]["status"] == "True")
+        .count();
     assert_eq!((programmed, cluster.table.size().1), (32, 32));
     assert!(text(&listeners[63]["conditions"][2]["message"]).contains("limit of 1 MiB"));
 }
@@ -371,11 +511,17 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
 fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
     let mut cluster = cluster("warn");
     (0..32).for_each(|at| {
-        gateway(&mut cluster, &format!("g{at}"), |at| json!({"protocol": "HTTP", "port": 80 + at}))
+        gateway(
+            &mut cluster,
+            &format!("g{at}"),
+            |at| json!({"protocol": "HTTP", "port": 80 + at}),
+        )
     });
-    for (gateways, matches, entries, message) in
-        [(1, 8, 8192, ""), (3, 128, 0, "listeners times hosts times matches"), (32, 1, 0, "limit of 1 MiB")]
-    {
+    for (gateways, matches, entries, message) in [
+        (1, 8, 8192, ""),
+        (3, 128, 0, "listeners times hosts times matches"),
+        (32, 1, 0, "limit of 1 MiB"),
+    ] {
         let parents: Vec<_> = (0..gateways)
             .map(|at| json!({"group": GROUP, "kind": "Gateway", "name": format!("g{at}")}))
             .collect();
@@ -385,7 +531,10 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
             .apply(&json!({"kind": "HTTPRoute", "metadata": {"namespace": "a", "name": "r"}, "spec": spec}));
         cluster.settle();
         let accepted = &cluster.outcomes["HTTPRoute/a/r"].status["parents"][0]["conditions"][0];
-        assert_eq!((cluster.table.size().0, accepted["status"] == "True"), (entries, message.is_empty()));
+        assert_eq!(
+            (cluster.table.size().0, accepted["status"] == "True"),
+            (entries, message.is_empty())
+        );
         assert!(text(&accepted["message"]).contains(message), "{accepted}");
     }
 }
@@ -395,24 +544,36 @@ fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
     let [made, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).unwrap());
     // Sets the version to 1. The proxy does not check the signature.
     let mut old = made.cert.der().to_vec();
-    let at = old.windows(5).position(|field| field == [0xa0, 3, 2, 1, 2]).unwrap();
+    let at = old
+        .windows(5)
+        .position(|field| field == [0xa0, 3, 2, 1, 2])
+        .unwrap();
     old[at + 4] = 0;
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(old));
+    let pem = format!(
+        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+        STANDARD.encode(old)
+    );
     let is_served =
         |key: String| crate::certificates::certified(&[&pem, &key].map(|text| STANDARD.encode(text))).is_ok();
-    assert_eq!([made, other].map(|pair| is_served(pair.signing_key.serialize_pem())), [true, false]);
+    assert_eq!(
+        [made, other].map(|pair| is_served(pair.signing_key.serialize_pem())),
+        [true, false]
+    );
 }
 
 #[test]
 fn the_configurations_of_a_namespace_have_a_limit_together() {
-    let (mut cluster, metadata) =
-        (cluster("warn"), json!({"namespace": "kube-system", "name": "kontiki-settings"}));
+    let (mut cluster, metadata) = (
+        cluster("warn"),
+        json!({"namespace": "kube-system", "name": "kontiki-settings"}),
+    );
     cluster
         .apply(&json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-annotations": "apply"}}));
     let mut is_served = |key: &str, patterns: usize| {
         let host = key.replace('/', ".");
-        let words: String =
-            (0..patterns).map(|number| format!("{host}/{number}$|a{{1000}}{{60}} ")).collect();
+        let words: String = (0..patterns)
+            .map(|number| format!("{host}/{number}$|a{{1000}}{{60}} "))
+            .collect();
         let mut object = ingress(key, &format!("{words}{host}/plain"));
         object["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
         cluster.apply(&object);
@@ -421,7 +582,9 @@ fn the_configurations_of_a_namespace_have_a_limit_together() {
         assert_eq!(reasons(&cluster, key).contains("SyncFailed"), !is_served);
         is_served
     };
-    let fitting = (0..20).take_while(|number| is_served(&format!("a/{number}"), 30)).count();
+    let fitting = (0..20)
+        .take_while(|number| is_served(&format!("a/{number}"), 30))
+        .count();
     assert!((2..10).contains(&fitting), "{fitting}");
     for (key, patterns) in [("a/0", 30), ("b/1", 30), ("a/98", 0), ("a/1", 0), ("a/99", 30)] {
         assert!(is_served(key, patterns), "{key}");

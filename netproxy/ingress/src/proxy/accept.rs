@@ -51,9 +51,14 @@ static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
         rcgen::KeyPair::generate().ok()?,
         rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?,
     );
-    fields.distinguished_name.push(rcgen::DnType::CommonName, "Kontiki has no certificate for this host");
+    fields.distinguished_name.push(
+        rcgen::DnType::CommonName,
+        "Kontiki has no certificate for this host",
+    );
     let chain = vec![fields.self_signed(&key).ok()?.der().clone()];
-    CertifiedKey::from_der(chain, key.serialize_der().try_into().ok()?, &PROVIDER).ok().map(Arc::new)
+    CertifiedKey::from_der(chain, key.serialize_der().try_into().ok()?, &PROVIDER)
+        .ok()
+        .map(Arc::new)
 });
 
 /// Serves one listener address. Its connections outlast it.
@@ -74,7 +79,9 @@ pub async fn serve(
     let tls = Arc::new(tls);
     loop {
         let (stream, from) = netproxy::listen::accept_within(&listener, &ranges).await;
-        let Some((is_tls, settings)) = proxy.table.listener(&address) else { continue };
+        let Some((is_tls, settings)) = proxy.table.listener(&address) else {
+            continue;
+        };
         let (Some(connection), Ok(stream)) = (proxy.connections.admit(from.ip()), stream.into_std()) else {
             continue;
         };
@@ -90,8 +97,13 @@ pub async fn serve(
             hold: proxy.room.enter(network(from.ip()), None),
         };
         let eviction = session.hold.eviction().clone();
-        let serving =
-            serve_connection(stream, tls.clone(), session, connection, generation.closing.child_token());
+        let serving = serve_connection(
+            stream,
+            tls.clone(),
+            session,
+            connection,
+            generation.closing.child_token(),
+        );
         let reporting = async move {
             if let Some(Err(error)) = eviction.run_until_cancelled(serving).await {
                 tracing::debug!(client = %from, %error, "connection to the ingress proxy failed");
@@ -115,7 +127,10 @@ async fn serve_connection(
         OPENING_MAX,
     ));
     let meter = session.state.meter.clone();
-    let mut socket = ObservedStream(opened.await.ok_or(io::ErrorKind::ConnectionAborted)??, meter.clone());
+    let mut socket = ObservedStream(
+        opened.await.ok_or(io::ErrorKind::ConnectionAborted)??,
+        meter.clone(),
+    );
     meter.attach(Some(&session.hold));
     meter.add_layer(HEAD_BYTES_MAX, 0);
     if session.settings.proxy_protocol.contains(session.peer.address)
@@ -129,10 +144,10 @@ async fn serve_connection(
         let socket = ReplayedStream::new(ahead.freeze(), socket);
         if let Some(rule) = session.proxy.table.stream(&session.address, &name) {
             let _busy = connection.busy();
-            session
-                .state
-                .silence_seconds
-                .store(rule.policy.config.read_seconds.unwrap_or(0), std::sync::atomic::Ordering::Relaxed);
+            session.state.silence_seconds.store(
+                rule.policy.config.read_seconds.unwrap_or(0),
+                std::sync::atomic::Ordering::Relaxed,
+            );
             let stream = ClientStream::new(Box::new(socket), session.state.clone());
             return Box::pin(pass_through(&session, &rule, stream)).await;
         }
@@ -141,14 +156,19 @@ async fn serve_connection(
             && !name.is_empty()
             && session.proxy.table.certificate(&session.address, &name).is_none()
         {
-            return Err(io::Error::other("the name has neither a certificate nor a TLSRoute"));
+            return Err(io::Error::other(
+                "the name has neither a certificate nor a TLSRoute",
+            ));
         }
         meter.add_layer(HEAD_BYTES_MAX, 0);
         timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
     } else {
         Box::new(ReplayedStream::new(ahead.freeze(), socket))
     };
-    let (stream, session) = (ClientStream::new(stream, session.state.clone()), Arc::new(session));
+    let (stream, session) = (
+        ClientStream::new(stream, session.state.clone()),
+        Arc::new(session),
+    );
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().title_case_headers(true);
     builder.http2().max_send_buf_size(SENDING_BYTES);
@@ -172,7 +192,9 @@ async fn handshake(
     let accepting = TlsAcceptor::from(asking.clone().unwrap_or(tls)).accept(socket);
     let stream = match table.owner_of_slow_key(address, name) {
         Some(namespace) => {
-            WorkBudget::new(&session.proxy.turns, &session.hold).handshake(&namespace, accepting).await?
+            WorkBudget::new(&session.proxy.turns, &session.hold)
+                .handshake(&namespace, accepting)
+                .await?
         }
         None => accepting.await?,
     };
@@ -204,7 +226,11 @@ async fn pass_through(session: &ClientSession, rule: &ActiveRule, stream: Client
     session.hold.assign(namespace);
     session.hold.take_slot();
     let backend = rule.by_weight().ok_or(io::ErrorKind::NotFound)?;
-    let addresses = session.proxy.addresses(namespace, backend).await.ok_or(io::ErrorKind::NotFound)?;
+    let addresses = session
+        .proxy
+        .addresses(namespace, backend)
+        .await
+        .ok_or(io::ErrorKind::NotFound)?;
     for address in addresses.in_turn().take(pool::ATTEMPTS_MAX) {
         if let Ok(Ok(backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
             listener::relay(stream, backend).await;
@@ -219,9 +245,17 @@ struct CertificateResolver(Arc<RoutingTable>, ListenerAddress);
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let found =
-            self.0.certificate(&self.1, hello.server_name().unwrap_or_default().trim_end_matches('.'));
-        found.or_else(|| self.0.listener(&self.1)?.1.has_fallback_certificate.then(|| FALLBACK.clone())?)
+        let found = self.0.certificate(
+            &self.1,
+            hello.server_name().unwrap_or_default().trim_end_matches('.'),
+        );
+        found.or_else(|| {
+            self.0
+                .listener(&self.1)?
+                .1
+                .has_fallback_certificate
+                .then(|| FALLBACK.clone())?
+        })
     }
 }
 

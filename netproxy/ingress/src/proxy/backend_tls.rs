@@ -65,7 +65,9 @@ impl BackendConnector {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
-        let name = (!tls.name.is_empty()).then(|| ServerName::try_from(tls.name.clone())).transpose();
+        let name = (!tls.name.is_empty())
+            .then(|| ServerName::try_from(tls.name.clone()))
+            .transpose();
         Ok(Self {
             number: COUNT.fetch_add(1, Relaxed),
             is_costly: tls.pair.is_some() || tls.authorities.is_some(),
@@ -88,7 +90,9 @@ impl BackendConnector {
 }
 
 fn has_uri(certificate: &[u8], uri: &str) -> bool {
-    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+        return false;
+    };
     let names = parsed.subject_alternative_name().ok().flatten();
     names.is_some_and(|names| names.value.general_names.contains(&GeneralName::URI(uri)))
 }
@@ -102,9 +106,13 @@ impl ServerCertVerifier for BackendVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(authorities) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
-        let (parsed, algorithms) =
-            (ParsedCertificate::try_from(certificate)?, PROVIDER.signature_verification_algorithms.all);
+        let Some(authorities) = &self.authorities else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let (parsed, algorithms) = (
+            ParsedCertificate::try_from(certificate)?,
+            PROVIDER.signature_verification_algorithms.all,
+        );
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)?;
         let has = |wanted: &String| match ServerName::try_from(wanted.as_str()) {
             Ok(name) => verify_server_name(&parsed, &name).is_ok(),
@@ -127,7 +135,12 @@ impl ServerCertVerifier for BackendVerifier {
         if self.authorities.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls12_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -139,7 +152,12 @@ impl ServerCertVerifier for BackendVerifier {
         if self.authorities.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls13_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

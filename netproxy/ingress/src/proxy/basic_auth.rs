@@ -31,8 +31,12 @@ impl LoginCache {
         header: Option<&HeaderValue>,
     ) -> Result<(), ProxyRefusal> {
         let (user, password) = header.and_then(credentials).ok_or(UNAUTHORIZED)?;
-        let hash =
-            auth.users.get(&user).filter(|hash| hash.len() <= HASH_BYTES_MAX).ok_or(UNAUTHORIZED)?.clone();
+        let hash = auth
+            .users
+            .get(&user)
+            .filter(|hash| hash.len() <= HASH_BYTES_MAX)
+            .ok_or(UNAUTHORIZED)?
+            .clone();
         let digest: [u8; 32] = Sha256::digest([hash.as_bytes(), b":", &password].concat()).into();
         if self.has(&digest) {
             return Ok(());
@@ -48,7 +52,10 @@ impl LoginCache {
     }
 
     fn has(&self, digest: &[u8; 32]) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(digest)
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(digest)
     }
 
     fn insert(&self, digest: [u8; 32]) {
@@ -61,9 +68,15 @@ impl LoginCache {
 }
 
 fn credentials(header: &HeaderValue) -> Option<(String, Vec<u8>)> {
-    let (scheme, encoded) =
-        header.to_str().ok().filter(|text| text.len() <= HEADER_BYTES_MAX)?.split_once(' ')?;
-    let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (scheme, encoded) = header
+        .to_str()
+        .ok()
+        .filter(|text| text.len() <= HEADER_BYTES_MAX)?
+        .split_once(' ')?;
+    let decoded = STANDARD
+        .decode(encoded.trim())
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (user, rest) = decoded.split_at(decoded.iter().position(|byte| *byte == b':')?);
     Some((String::from_utf8(user.to_vec()).ok()?, rest[1..].to_vec()))
 }

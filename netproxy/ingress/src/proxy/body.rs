@@ -114,20 +114,32 @@ impl ProxyBody {
             }
             body => {
                 let eviction = Box::pin(hold.eviction().clone().cancelled_owned());
-                Self::Streamed(Box::new(OutboundBody { body, hold: hold.clone(), eviction }))
+                Self::Streamed(Box::new(OutboundBody {
+                    body,
+                    hold: hold.clone(),
+                    eviction,
+                }))
             }
         }
     }
 
     /// Keeps a value until the body has ended.
     pub fn holding(self, held: impl Send + 'static) -> Self {
-        if self.is_complete() { self } else { Self::Streamed(Box::new(BodyWithGuard(self, Some(held)))) }
+        if self.is_complete() {
+            self
+        } else {
+            Self::Streamed(Box::new(BodyWithGuard(self, Some(held))))
+        }
     }
 
     /// Makes the body fail if its sender pauses for too long.
     pub fn timed(self, pause_max: Option<Duration>) -> Self {
         match pause_max.filter(|_| !self.is_complete()) {
-            Some(pause_max) => Self::Streamed(Box::new(TimeoutBody { body: self, pause_max, timer: None })),
+            Some(pause_max) => Self::Streamed(Box::new(TimeoutBody {
+                body: self,
+                pause_max,
+                timer: None,
+            })),
             None => self,
         }
     }
@@ -177,7 +189,12 @@ impl http_body::Body for ProxyBody {
 impl RequestUpload {
     pub fn new(body: ProxyBody, bytes_max: Option<u64>) -> Self {
         let progress = Arc::new(UploadProgress(Mutex::new((UploadState::Running, Instant::now()))));
-        Self { body, allowed_bytes: bytes_max.unwrap_or(u64::MAX), progress, mirrors: Vec::new() }
+        Self {
+            body,
+            allowed_bytes: bytes_max.unwrap_or(u64::MAX),
+            progress,
+            mirrors: Vec::new(),
+        }
     }
 
     pub fn progress(&self) -> Arc<UploadProgress> {
@@ -210,7 +227,9 @@ impl FrameSource for RequestUpload {
         self.allowed_bytes = allowed;
         self.mirrors.retain(|(mirror, hold)| {
             let copy = data.map(|data| Some(memory::charged(data.clone(), hold)));
-            let mut messages = copy.into_iter().chain((state == UploadState::Complete).then_some(None));
+            let mut messages = copy
+                .into_iter()
+                .chain((state == UploadState::Complete).then_some(None));
             messages.all(|message| mirror.try_send(message).is_ok())
         });
         Poll::Ready(frame)
@@ -283,7 +302,9 @@ impl<T: Send> FrameSource for BodyWithGuard<T> {
 impl FrameSource for MirroredBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let data = ready!(self.0.poll_recv(context)).ok_or(io::Error::from(io::ErrorKind::BrokenPipe))?;
-        self.1 = self.1.map(|bytes| bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64));
+        self.1 = self
+            .1
+            .map(|bytes| bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64));
         Poll::Ready(data.map(|data| Ok(Frame::data(data))))
     }
 

@@ -43,7 +43,10 @@ pub struct PresentedChain {
 
 impl PresentedChain {
     pub fn new(chain: &[CertificateDer<'static>]) -> Self {
-        Self { chain: chain.into(), latest: Mutex::default() }
+        Self {
+            chain: chain.into(),
+            latest: Mutex::default(),
+        }
     }
 
     /// A chain can need a hundred checks of signatures, so it is verified on another thread.
@@ -53,13 +56,16 @@ impl PresentedChain {
         verifier: &Arc<ClientVerifier>,
     ) -> ClientVerification {
         let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        let known =
-            latest().clone().filter(|(by, at, _)| Arc::ptr_eq(by, verifier) && at.elapsed() < VERIFIED_FOR);
+        let known = latest()
+            .clone()
+            .filter(|(by, at, _)| Arc::ptr_eq(by, verifier) && at.elapsed() < VERIFIED_FOR);
         if let Some((.., verdict)) = known {
             return verdict;
         }
         let (chain, verifying) = (self.chain.clone(), verifier.clone());
-        let verdict = effort.pooled(namespace, move |budget| verifying.verify(&chain, budget)).await?;
+        let verdict = effort
+            .pooled(namespace, move |budget| verifying.verify(&chain, budget))
+            .await?;
         *latest() = Some((verifier.clone(), Instant::now(), verdict.clone()));
         verdict
     }
@@ -73,7 +79,11 @@ impl ClientVerifier {
             .map(patterns::compile)
             .transpose()
             .map_err(|error| error.to_string())?;
-        Ok(Self { config: config.clone(), chains: certificates::client_verifier(config)?, subject })
+        Ok(Self {
+            config: config.clone(),
+            chains: certificates::client_verifier(config)?,
+            subject,
+        })
     }
 
     fn verify(
@@ -94,7 +104,10 @@ impl ClientVerifier {
         let (mut values, mut subject) = (Vec::new(), String::new());
         if let [own, intermediates @ ..] = chain {
             let intermediates = &intermediates[..intermediates.len().min(self.config.intermediates_max)];
-            let result = match self.chains.verify_client_cert(own, intermediates, UnixTime::now()) {
+            let result = match self
+                .chains
+                .verify_client_cert(own, intermediates, UnixTime::now())
+            {
                 Ok(_) => "SUCCESS",
                 Err(Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
                     if self.config.admits_invalid =>
@@ -108,7 +121,11 @@ impl ClientVerifier {
             values.push(("ssl-client-verify", result.to_owned()));
             values.push(("ssl-client-subject-dn", subject.clone()));
             values.push(("ssl-client-issuer-dn", distinguished(parsed.issuer())));
-            values.extend(self.config.passes_certificate.then(|| ("ssl-client-cert", escaped_pem(own))));
+            values.extend(
+                self.config
+                    .passes_certificate
+                    .then(|| ("ssl-client-cert", escaped_pem(own))),
+            );
         } else if self.config.admits_missing {
             values.push(("ssl-client-verify", "NONE".to_owned()));
         } else {
@@ -117,7 +134,14 @@ impl ClientVerifier {
         let header = |(name, value): (&'static str, String)| {
             Some((http::HeaderName::from_static(name), value.try_into().ok()?))
         };
-        Ok((values.into_iter().map(header).collect::<Option<_>>().ok_or(refusal::CERTIFICATE)?, subject))
+        Ok((
+            values
+                .into_iter()
+                .map(header)
+                .collect::<Option<_>>()
+                .ok_or(refusal::CERTIFICATE)?,
+            subject,
+        ))
     }
 }
 
@@ -125,8 +149,10 @@ impl ClientVerifier {
 fn distinguished(name: &X509Name<'_>) -> String {
     let attribute = |attribute: &AttributeTypeAndValue<'_>| {
         let kind = attribute.attr_type();
-        let kind = oid2abbrev(kind, oid_registry())
-            .map_or_else(|_| kind.to_id_string(), |name| name.replace("Email", "emailAddress"));
+        let kind = oid2abbrev(kind, oid_registry()).map_or_else(
+            |_| kind.to_id_string(),
+            |name| name.replace("Email", "emailAddress"),
+        );
         let value = attribute.as_slice().iter().map(|byte| match char::from(*byte) {
             special @ (',' | '+' | '"' | '\\' | '<' | '>' | ';' | '=') => format!("\\{special}"),
             plain @ ' '..='~' => plain.to_string(),
@@ -134,16 +160,24 @@ fn distinguished(name: &X509Name<'_>) -> String {
         });
         format!("{kind}={}", value.collect::<String>())
     };
-    let mut parts: Vec<_> =
-        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    let mut parts: Vec<_> = name
+        .iter()
+        .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
+        .collect();
     parts.reverse();
     parts.join(",")
 }
 
 fn escaped_pem(certificate: &[u8]) -> String {
     const PEM: &percent::AsciiSet = &percent::keeping(b"-");
-    let lines: String = certificate.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    percent::encode(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"), PEM)
+    let lines: String = certificate
+        .chunks(48)
+        .map(|line| STANDARD.encode(line) + "\n")
+        .collect();
+    percent::encode(
+        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"),
+        PEM,
+    )
 }
 
 /// The part of the handshake.
@@ -156,7 +190,11 @@ impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         let names = self.chains.root_hint_subjects();
         let bytes: usize = names.iter().map(|name| name.as_ref().len()).sum();
-        if self.config.admits_invalid || bytes > 16 << 10 { &[] } else { names }
+        if self.config.admits_invalid || bytes > 16 << 10 {
+            &[]
+        } else {
+            names
+        }
     }
 
     fn verify_client_cert(

@@ -25,8 +25,12 @@ pub fn is_preflight(head: &Parts) -> bool {
 
 /// The headers for the response to a request; none if its origin is not allowed.
 pub fn granted(cors: &Cors, request: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
-    let asked =
-        |name| request.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
+    let asked = |name| {
+        request
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+            .unwrap_or_default()
+    };
     let origin = match asked(ORIGIN) {
         // Browsers send no credentials after a literal `*`, whereas the repeated origin would let every site use them.
         _ if !cors.is_of_gateway && cors.origins.iter().any(|allowed| allowed == "*") => "*",
@@ -42,10 +46,20 @@ pub fn granted(cors: &Cors, request: &HeaderMap) -> Vec<(HeaderName, HeaderValue
         (&cors.methods, header::ACCESS_CONTROL_REQUEST_METHOD),
         (&cors.headers, header::ACCESS_CONTROL_REQUEST_HEADERS),
     ]
-    .map(|(allowed, name)| if cors.is_of_gateway && allowed == "*" { asked(name) } else { allowed });
-    let (credentials, age) =
-        (if cors.allows_credentials { "true" } else { "" }, cors.age_seconds.to_string());
-    let pairs = GRANTS.into_iter().zip([origin, credentials, methods, headers, &cors.exposed, &age]);
+    .map(|(allowed, name)| {
+        if cors.is_of_gateway && allowed == "*" {
+            asked(name)
+        } else {
+            allowed
+        }
+    });
+    let (credentials, age) = (
+        if cors.allows_credentials { "true" } else { "" },
+        cors.age_seconds.to_string(),
+    );
+    let pairs = GRANTS
+        .into_iter()
+        .zip([origin, credentials, methods, headers, &cors.exposed, &age]);
     pairs
         .filter(|(_, value)| !value.is_empty())
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)))
@@ -54,8 +68,13 @@ pub fn granted(cors: &Cors, request: &HeaderMap) -> Vec<(HeaderName, HeaderValue
 
 /// A backend cannot allow an origin or credentials that the rule does not.
 pub fn apply(granted: Vec<(HeaderName, HeaderValue)>, response: &mut HeaderMap) {
-    GRANTS.into_iter().take(2).for_each(|name| drop(response.remove(name)));
-    granted.into_iter().for_each(|(name, value)| drop(response.insert(name, value)));
+    GRANTS
+        .into_iter()
+        .take(2)
+        .for_each(|name| drop(response.remove(name)));
+    granted
+        .into_iter()
+        .for_each(|(name, value)| drop(response.insert(name, value)));
     response.append(VARY, HeaderValue::from_static("Origin"));
 }
 
@@ -65,7 +84,9 @@ fn allows(cors: &Cors, origin: &str) -> bool {
     cors.origins.iter().any(|allowed| match allowed.split_once('*') {
         Some(("", "")) => true,
         Some((scheme, domain)) => {
-            let labels = origin.strip_prefix(scheme).and_then(|rest| rest.strip_suffix(domain));
+            let labels = origin
+                .strip_prefix(scheme)
+                .and_then(|rest| rest.strip_suffix(domain));
             labels.is_some_and(|labels| !labels.is_empty() && labels.bytes().all(is_of_label))
         }
         None => allowed == origin,

@@ -33,8 +33,11 @@ impl IngressMetrics {
                 0,
             )),
         };
-        let code =
-            if codes.len() < CODES_MAX || codes.contains_key(&code) { code } else { code - code % 100 };
+        let code = if codes.len() < CODES_MAX || codes.contains_key(&code) {
+            code
+        } else {
+            code - code % 100
+        };
         *codes.entry(code).or_default() += 1;
         *sweeps = 0;
         durations.observe(took);

@@ -16,7 +16,9 @@ pub fn remove_hop_headers(headers: &mut HeaderMap) {
             "connection" => {
                 let listed = items(value).filter(|item| !item.eq_ignore_ascii_case(b"keep-alive"));
                 names.extend(
-                    listed.filter_map(|item| HeaderName::from_bytes(item).ok()).filter(|name| name != HOST),
+                    listed
+                        .filter_map(|item| HeaderName::from_bytes(item).ok())
+                        .filter(|name| name != HOST),
                 );
             }
             "transfer-encoding" => names.push(CONTENT_LENGTH),
@@ -30,7 +32,12 @@ pub fn remove_hop_headers(headers: &mut HeaderMap) {
 }
 
 pub fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect::<Vec<_>>() {
+    for name in headers
+        .keys()
+        .filter(|name| is_unwanted(name.as_str()))
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         headers.remove(name);
     }
 }
@@ -43,18 +50,31 @@ pub fn is_spelling_of(name: &str, other: &str) -> bool {
 
 /// The items of a list with commas.
 pub fn items(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &[u8]> {
-    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+    value
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
 }
 
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
-    let mut pairs =
-        headers.get_all(COOKIE).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
-    pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    let mut pairs = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    pairs.find_map(|pair| {
+        pair.trim_ascii()
+            .strip_prefix(name.as_bytes())?
+            .strip_prefix(b"=")
+    })
 }
 
 /// HTTP/2 can have one header for each cookie, and HTTP/1.1 only one for all.
 pub fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let cookies: Vec<&[u8]> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
@@ -64,7 +84,9 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
     let parsed = |pair: &ValueMatch| {
-        HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok())
+        HeaderName::try_from(&pair.name)
+            .ok()
+            .zip(HeaderValue::try_from(&pair.value).ok())
     };
     for name in &edits.remove {
         headers.remove(name);
@@ -84,10 +106,16 @@ pub fn normalized(uri: &Uri) -> Option<Uri> {
     if !path.starts_with('/') {
         return None;
     }
-    if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/' | b'.', b'.'])) {
+    if !path
+        .as_bytes()
+        .windows(2)
+        .any(|pair| matches!(pair, [b'%', _] | [b'/' | b'.', b'.']))
+    {
         return uri.path_and_query().cloned().map(Uri::from);
     }
-    let path = percent::decode_only(path, |byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte));
+    let path = percent::decode_only(path, |byte| {
+        byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+    });
     let mut segments = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {
@@ -103,7 +131,9 @@ pub fn normalized(uri: &Uri) -> Option<Uri> {
 
 /// Whether a backend could find `..` in a path.
 pub fn climbs(path: &str) -> bool {
-    percent::decode_lossy(path).split(['/', '\\', ';']).any(|piece| piece == "..")
+    percent::decode_lossy(path)
+        .split(['/', '\\', ';'])
+        .any(|piece| piece == "..")
 }
 
 /// Replaces repeated slashes by one, as nginx and Traefik do to select a rule.
@@ -112,7 +142,9 @@ pub fn merged(path: &str) -> Cow<'_, str> {
         return Cow::Borrowed(path);
     }
     let mut previous = ' ';
-    path.chars().filter(|next| std::mem::replace(&mut previous, *next) != '/' || *next != '/').collect()
+    path.chars()
+        .filter(|next| std::mem::replace(&mut previous, *next) != '/' || *next != '/')
+        .collect()
 }
 
 /// The paths that backends may take a normalized path for. The first only has no escapes. The others also have no parameters of
@@ -127,9 +159,18 @@ pub fn other_readings(path: &str) -> Vec<String> {
     let decoded = percent::decode_lossy(path);
     let slashed = decoded.replace('\\', "/");
     let (bare_path, bare_slashed) = (bare(path), bare(&slashed));
-    let all: [&str; 4] = [&decoded, &percent::decode_lossy(&bare_path), &slashed, &bare_slashed];
+    let all: [&str; 4] = [
+        &decoded,
+        &percent::decode_lossy(&bare_path),
+        &slashed,
+        &bare_slashed,
+    ];
     let mut readings = Vec::from(all.map(|path| {
-        merged(&each_segment(path, |segment| if segment == "." { "" } else { segment })).into_owned()
+        merged(&each_segment(
+            path,
+            |segment| if segment == "." { "" } else { segment },
+        ))
+        .into_owned()
     }));
     readings.dedup();
     readings
@@ -137,26 +178,43 @@ pub fn other_readings(path: &str) -> Vec<String> {
 
 fn with_query(path: &str, uri: &Uri) -> String {
     let slash = if path.starts_with('/') { "" } else { "/" };
-    uri.query().map_or_else(|| format!("{slash}{path}"), |query| format!("{slash}{path}?{query}"))
+    uri.query().map_or_else(
+        || format!("{slash}{path}"),
+        |query| format!("{slash}{path}?{query}"),
+    )
 }
 
 /// The path and query after a redirect or a rewrite.
 pub fn replaced(target: &UrlChange, matched: &RouteMatch, uri: &Uri) -> String {
     let merged = merged(uri.path());
-    let rest =
-        uri.path().strip_prefix(&matched.path).or(merged.strip_prefix(&matched.path)).unwrap_or_default();
+    let rest = uri
+        .path()
+        .strip_prefix(&matched.path)
+        .or(merged.strip_prefix(&matched.path))
+        .unwrap_or_default();
     let prefixed = target.path["replacePrefixMatch"]
         .as_str()
         .map(|prefix| format!("{}{rest}", prefix.trim_end_matches('/')));
-    with_query(target.path["replaceFullPath"].as_str().or(prefixed.as_deref()).unwrap_or(uri.path()), uri)
+    with_query(
+        target.path["replaceFullPath"]
+            .as_str()
+            .or(prefixed.as_deref())
+            .unwrap_or(uri.path()),
+        uri,
+    )
 }
 
 /// The beginning of the URL of a redirect, for a request with this scheme, host and port.
 pub fn origin(target: &UrlChange, (scheme, host, port): (&str, &str, u16)) -> String {
-    let (scheme, host) =
-        (target.scheme.as_deref().unwrap_or(scheme), target.hostname.as_deref().unwrap_or(host));
+    let (scheme, host) = (
+        target.scheme.as_deref().unwrap_or(scheme),
+        target.hostname.as_deref().unwrap_or(host),
+    );
     let usual = if scheme == "https" { 443 } else { 80 };
-    match target.port.unwrap_or(if target.scheme.is_some() { usual } else { port }) {
+    match target
+        .port
+        .unwrap_or(if target.scheme.is_some() { usual } else { port })
+    {
         port if port == usual => format!("{scheme}://{host}"),
         port => format!("{scheme}://{host}:{port}"),
     }

@@ -34,13 +34,21 @@ struct Wakeup(Notify);
 
 /// The threads for costly work take a quarter of the cores.
 pub fn turns() -> FairSemaphore {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4).min(THREADS_MAX);
+    let threads = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .div_ceil(4)
+        .min(THREADS_MAX);
     FairSemaphore::new(threads, threads)
 }
 
 impl<'a> WorkBudget<'a> {
     pub fn new(turns: &'a FairSemaphore, hold: &'a CapacityHold) -> Self {
-        Self { turns, hold, inline: INLINE_MAX.0.into(), pooled: POOLED_MAX.0.into() }
+        Self {
+            turns,
+            hold,
+            inline: INLINE_MAX.0.into(),
+            pooled: POOLED_MAX.0.into(),
+        }
     }
 
     /// Runs work on this thread. If it is stopped, the caller repeats it with [`Self::pooled`].
@@ -96,7 +104,10 @@ impl<'a> WorkBudget<'a> {
         loop {
             let waker = Waker::from(wakeup.clone());
             let step = self.pooled(namespace, move |_| {
-                Ok((Pin::new(&mut handshake).poll(&mut Context::from_waker(&waker)), handshake))
+                Ok((
+                    Pin::new(&mut handshake).poll(&mut Context::from_waker(&waker)),
+                    handshake,
+                ))
             });
             match step.await.map_err(|(_, why)| io::Error::other(why))? {
                 (Poll::Ready(result), _) => return result,
@@ -124,14 +135,24 @@ mod tests {
         let effort = || WorkBudget::new(&turns, &hold);
         let first = effort();
         for expected in [Ok(()), Err(COSTLY)] {
-            assert_eq!(first.pooled(&namespace, |budget| budget.spend(POOLED_MAX.0 / 3 * 2)).await, expected);
+            assert_eq!(
+                first
+                    .pooled(&namespace, |budget| budget.spend(POOLED_MAX.0 / 3 * 2))
+                    .await,
+                expected
+            );
         }
-        let ((started, start), (resume, resumed), (ended, end)) =
-            (tokio::sync::oneshot::channel(), std::sync::mpsc::channel(), tokio::sync::oneshot::channel());
+        let ((started, start), (resume, resumed), (ended, end)) = (
+            tokio::sync::oneshot::channel(),
+            std::sync::mpsc::channel(),
+            tokio::sync::oneshot::channel(),
+        );
         let (second, work) = (effort(), move |budget: &mut MatchBudget<'_>| {
             started.send(()).unwrap();
             resumed.recv().unwrap();
-            ended.send((0..POOLED_MAX.0).try_for_each(|_| budget.spend(1))).unwrap();
+            ended
+                .send((0..POOLED_MAX.0).try_for_each(|_| budget.spend(1)))
+                .unwrap();
             Ok(())
         });
         tokio::select! {

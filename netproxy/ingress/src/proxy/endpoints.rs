@@ -48,7 +48,10 @@ fn hash_of(address: SocketAddr) -> u64 {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
         IpAddr::V6(address) => address.octets(),
     };
-    octets.into_iter().chain(address.port().to_be_bytes()).fold(0xcbf2_9ce4_8422_2325, mixed)
+    octets
+        .into_iter()
+        .chain(address.port().to_be_bytes())
+        .fold(0xcbf2_9ce4_8422_2325, mixed)
 }
 
 fn mixed(hash: u64, byte: u8) -> u64 {
@@ -57,7 +60,10 @@ fn mixed(hash: u64, byte: u8) -> u64 {
 
 impl BackendAddresses {
     pub fn of(all: Arc<[IpAddr]>, port: u16) -> Option<Self> {
-        let sockets = SliceAddresses { count: all.len(), lists: [(Arc::default(), (all, port))].into() };
+        let sockets = SliceAddresses {
+            count: all.len(),
+            lists: [(Arc::default(), (all, port))].into(),
+        };
         (sockets.count > 0).then(|| Self(Arc::new(sockets), 0))
     }
 
@@ -66,7 +72,11 @@ impl BackendAddresses {
         // The name of the Service is taken out of the value once, instead of being added to each address.
         let unmixed = |hash: u64, byte: u8| hash.wrapping_mul(FNV_INVERSE) ^ u64::from(byte);
         let wanted = backend.service.bytes().rev().fold(wanted, unmixed);
-        let first = self.0.from(0).take(PINNED_MAX).position(|address| hash_of(address) == wanted)?;
+        let first = self
+            .0
+            .from(0)
+            .take(PINNED_MAX)
+            .position(|address| hash_of(address) == wanted)?;
         Some(Self(self.0, first))
     }
 
@@ -82,12 +92,17 @@ impl SliceAddresses {
         self.lists.values().flat_map(move |(addresses, port)| {
             let first = skipped.min(addresses.len());
             skipped -= first;
-            addresses[first..].iter().map(|address| SocketAddr::new(*address, *port))
+            addresses[first..]
+                .iter()
+                .map(|address| SocketAddr::new(*address, *port))
         })
     }
 
     fn set(&mut self, slice: &Arc<str>, list: Option<(Arc<[IpAddr]>, u16)>) {
-        self.count -= self.lists.remove(slice).map_or(0, |(addresses, _)| addresses.len());
+        self.count -= self
+            .lists
+            .remove(slice)
+            .map_or(0, |(addresses, _)| addresses.len());
         self.count += list.as_ref().map_or(0, |(addresses, _)| addresses.len());
         self.lists.extend(list.map(|list| (slice.clone(), list)));
     }
@@ -96,8 +111,11 @@ impl SliceAddresses {
 impl ServiceBackends {
     fn remove(&mut self, slice: &Arc<str>) {
         for name in self.slices.remove(slice).unwrap_or_default() {
-            let Some(both) = self.ports.get_mut(&name) else { continue };
-            both.iter_mut().for_each(|sockets| Arc::make_mut(sockets).set(slice, None));
+            let Some(both) = self.ports.get_mut(&name) else {
+                continue;
+            };
+            both.iter_mut()
+                .for_each(|sockets| Arc::make_mut(sockets).set(slice, None));
             if both.iter().all(|sockets| sockets.count == 0) {
                 self.ports.remove(&name);
             }
@@ -107,7 +125,9 @@ impl ServiceBackends {
     fn insert(&mut self, name: &Arc<str>, slice: &EndpointSlice, serving: &[Arc<[IpAddr]>; 2]) {
         let names = self.slices.entry(name.clone()).or_default();
         for entry in items(&slice.ports) {
-            let Some(number) = port(&entry["port"]) else { continue };
+            let Some(number) = port(&entry["port"]) else {
+                continue;
+            };
             names.push(text(&entry["name"]).to_owned());
             let both = self.ports.entry(text(&entry["name"]).to_owned()).or_default();
             for (sockets, addresses) in both.iter_mut().zip(serving).filter(|(_, list)| !list.is_empty()) {
@@ -127,7 +147,9 @@ impl EndpointTable {
             let (key, name) = (slice.service().to_string(), slice.metadata.name.as_str().into());
             let service = services.entry(key.clone()).or_default();
             service.remove(&name);
-            addresses.iter().for_each(|addresses| service.insert(&name, slice, addresses));
+            addresses
+                .iter()
+                .for_each(|addresses| service.insert(&name, slice, addresses));
             if service.slices.is_empty() {
                 services.remove(&key);
             }
@@ -142,8 +164,15 @@ impl EndpointTable {
     pub fn of(&self, backend: &BackendConfig) -> Option<BackendAddresses> {
         let services = self.0.read().expect("no writer panics");
         let service = services.get(&backend.service)?;
-        let sockets = service.ports.get(&backend.port)?.iter().find(|sockets| sockets.count > 0)?;
-        Some(BackendAddresses(sockets.clone(), service.turn.fetch_add(1, Relaxed) % sockets.count))
+        let sockets = service
+            .ports
+            .get(&backend.port)?
+            .iter()
+            .find(|sockets| sockets.count > 0)?;
+        Some(BackendAddresses(
+            sockets.clone(),
+            service.turn.fetch_add(1, Relaxed) % sockets.count,
+        ))
     }
 }
 
@@ -153,12 +182,17 @@ fn serving(slice: &EndpointSlice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr
         return Arc::default();
     }
 
-    let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| match endpoint.conditions.ready {
-        Some(false) => !is_ready && endpoint.conditions.serving == Some(true),
-        _ => is_ready,
-    });
-    let mut found: Vec<IpAddr> =
-        endpoints.filter_map(|endpoint| endpoint.addresses.first()?.parse().ok()).collect();
+    let endpoints = slice
+        .endpoints
+        .iter()
+        .flatten()
+        .filter(|endpoint| match endpoint.conditions.ready {
+            Some(false) => !is_ready && endpoint.conditions.serving == Some(true),
+            _ => is_ready,
+        });
+    let mut found: Vec<IpAddr> = endpoints
+        .filter_map(|endpoint| endpoint.addresses.first()?.parse().ok())
+        .collect();
     found.retain(|address| own.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
     found.sort();
     found.dedup();
@@ -173,8 +207,9 @@ mod tests {
 
     fn slice(name: &str, hosts: std::ops::Range<u32>, is_ready: bool) -> EndpointSlice {
         let endpoint = |host: u32| json!({"addresses": [IpAddr::from(host.to_be_bytes()).to_string()], "conditions": {"ready": is_ready, "serving": true}});
-        let ports: Vec<Value> =
-            (1..=200).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+        let ports: Vec<Value> = (1..=200)
+            .map(|port| json!({"name": format!("p{port}"), "port": port}))
+            .collect();
         let metadata =
             json!({"namespace": "a", "name": name, "labels": {"kubernetes.io/service-name": "web"}});
         let endpoints: Vec<Value> = hosts.map(endpoint).collect();
@@ -189,12 +224,24 @@ mod tests {
             port: "p200".to_owned(),
             ..BackendConfig::default()
         };
-        let slices = [slice("x", 0..1000, true), slice("y", 1000..1002, true), slice("z", 2000..2001, false)];
-        slices.iter().for_each(|slice| endpoints.replace(None, Some(slice), &own));
+        let slices = [
+            slice("x", 0..1000, true),
+            slice("y", 1000..1002, true),
+            slice("z", 2000..2001, false),
+        ];
+        slices
+            .iter()
+            .for_each(|slice| endpoints.replace(None, Some(slice), &own));
         let last = "0.0.3.233:200".parse().unwrap();
-        let pinned =
-            endpoints.of(&backend).unwrap().beginning_at(&backend, fingerprint(&backend, last)).unwrap();
-        assert_eq!(pinned.in_turn().take(2).collect::<Vec<_>>(), [last, "0.0.0.0:200".parse().unwrap()]);
+        let pinned = endpoints
+            .of(&backend)
+            .unwrap()
+            .beginning_at(&backend, fingerprint(&backend, last))
+            .unwrap();
+        assert_eq!(
+            pinned.in_turn().take(2).collect::<Vec<_>>(),
+            [last, "0.0.0.0:200".parse().unwrap()]
+        );
         for (slice, left) in slices.iter().zip([Some(2), Some(1), None]) {
             endpoints.replace(Some(slice), None, &own);
             assert_eq!(endpoints.of(&backend).map(|addresses| addresses.0.count), left);
@@ -204,7 +251,10 @@ mod tests {
 
     #[test]
     fn a_name_that_looks_like_an_address_is_no_endpoint() {
-        let names = EndpointSlice { address_type: "FQDN".to_owned(), ..slice("x", 1..2, true) };
+        let names = EndpointSlice {
+            address_type: "FQDN".to_owned(),
+            ..slice("x", 1..2, true)
+        };
 
         assert!(serving(&names, &[[192, 0, 2, 1].into()], true).is_empty());
     }

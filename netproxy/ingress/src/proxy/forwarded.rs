@@ -56,8 +56,16 @@ impl ForwardedClient {
     /// The other end of a connection.
     pub fn new(address: IpAddr, is_https: bool, trusted: &SourceRanges) -> Self {
         let address = address.to_canonical();
-        let text = address.to_string().try_into().expect("an address is a valid header");
-        Self { address, is_https, is_proxied: trusted.contains(address), text }
+        let text = address
+            .to_string()
+            .try_into()
+            .expect("an address is a valid header");
+        Self {
+            address,
+            is_https,
+            is_proxied: trusted.contains(address),
+            text,
+        }
     }
 
     pub fn scheme(&self) -> &'static str {
@@ -72,8 +80,9 @@ impl ForwardedClient {
         let mut address = self.address;
         for item in headers.get_all(FOR).iter().flat_map(edit::items).rev() {
             let text = str::from_utf8(item).unwrap_or_default();
-            let parsed =
-                text.parse::<IpAddr>().or_else(|_| text.parse().map(|socket: SocketAddr| socket.ip()));
+            let parsed = text
+                .parse::<IpAddr>()
+                .or_else(|_| text.parse().map(|socket: SocketAddr| socket.ip()));
             // An unknown client must not get the permissions of its proxy.
             address = parsed.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.to_canonical());
             if !trusted.contains(address) {
@@ -81,16 +90,22 @@ impl ForwardedClient {
             }
         }
         let scheme = headers.get_all(PROTO).iter().flat_map(edit::items).next_back();
-        let is_https =
-            scheme.map_or(self.is_https, |scheme| scheme.eq_ignore_ascii_case(b"https") || scheme == b"wss");
-        Cow::Owned(Self { is_proxied: true, ..Self::new(address, is_https, trusted) })
+        let is_https = scheme.map_or(self.is_https, |scheme| {
+            scheme.eq_ignore_ascii_case(b"https") || scheme == b"wss"
+        });
+        Cow::Owned(Self {
+            is_proxied: true,
+            ..Self::new(address, is_https, trusted)
+        })
     }
 
     /// Sets the headers of a request for `host`.
     pub fn describe(&self, headers: &mut HeaderMap, host: &HeaderValue) {
         edit::remove_where(headers, |name| {
             matches!(name.as_bytes()[0], b'f' | b'p' | b's' | b'x')
-                && RESERVED.iter().any(|reserved| edit::is_spelling_of(name, reserved))
+                && RESERVED
+                    .iter()
+                    .any(|reserved| edit::is_spelling_of(name, reserved))
                 && (!self.is_proxied || name == "proxy" || !RESERVED.contains(&name))
         });
         headers.reserve(5);
@@ -99,8 +114,14 @@ impl ForwardedClient {
         headers.insert(PROTO, HeaderValue::from_static(self.scheme()));
         headers.entry(HOST).or_insert_with(|| host.clone());
         headers.entry(PORT).or_insert_with(|| {
-            let port = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
-            port.map_or(HeaderValue::from_static(if self.is_https { "443" } else { "80" }), HeaderValue::from)
+            let port = host
+                .to_str()
+                .ok()
+                .and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+            port.map_or(
+                HeaderValue::from_static(if self.is_https { "443" } else { "80" }),
+                HeaderValue::from,
+            )
         });
     }
 }

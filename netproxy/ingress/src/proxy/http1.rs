@@ -90,7 +90,11 @@ impl Http1Connection {
             loop {
                 self.is_reusable &= !self.input.starts_with(b"\r") && !self.input.starts_with(b"\n");
                 let is_due = response::may_end_head(&self.input, examined);
-                match if is_due { response::head(&mut self.input)? } else { None } {
+                match if is_due {
+                    response::head(&mut self.input)?
+                } else {
+                    None
+                } {
                     Some(found)
                         if found.status().is_informational()
                             && found.status() != StatusCode::SWITCHING_PROTOCOLS =>
@@ -145,7 +149,10 @@ impl Http1Connection {
             }
         })
         .await?;
-        Ok(ReplayedStream::new(Bytes::copy_from_slice(&self.input), self.stream))
+        Ok(ReplayedStream::new(
+            Bytes::copy_from_slice(&self.input),
+            self.stream,
+        ))
     }
 
     fn finish(mut self: Box<Self>, release: impl FnOnce(Box<Self>)) {
@@ -179,13 +186,21 @@ impl Http1Connection {
             }
             let mut previous = b'-';
             out.extend(name.as_str().bytes().map(|byte| {
-                if std::mem::replace(&mut previous, byte) == b'-' { byte.to_ascii_uppercase() } else { byte }
+                if std::mem::replace(&mut previous, byte) == b'-' {
+                    byte.to_ascii_uppercase()
+                } else {
+                    byte
+                }
             }));
             out.extend_from_slice(b": ");
             out.extend_from_slice(value.as_bytes());
             out.extend_from_slice(b"\r\n");
         }
-        let length = if body.is_end_stream() { Some(0) } else { body.remaining() };
+        let length = if body.is_end_stream() {
+            Some(0)
+        } else {
+            body.remaining()
+        };
         match length {
             Some(0) if !states_length => out.extend_from_slice(b"\r\n"),
             Some(length) => write!(out, "Content-Length: {length}\r\n\r\n")?,
@@ -216,8 +231,12 @@ impl Http1Connection {
 
     /// Appends the next frame to the output. Trailers are dropped, as in nginx.
     fn poll_encode(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some((body, length)) = &mut self.upload else { return Poll::Ready(Ok(())) };
-        let data = ready!(body.poll_next(context)).transpose()?.and_then(|frame| frame.into_data().ok());
+        let Some((body, length)) = &mut self.upload else {
+            return Poll::Ready(Ok(()));
+        };
+        let data = ready!(body.poll_next(context))
+            .transpose()?
+            .and_then(|frame| frame.into_data().ok());
         self.needs_flush = true;
         match (data, length) {
             (Some(data), _) if data.is_empty() => {}
@@ -261,7 +280,11 @@ impl Http1Connection {
             self.input.reserve(room);
             self.count_buffers();
         }
-        match ready!(tokio_util::io::poll_read_buf(Pin::new(&mut self.stream), context, &mut self.input)) {
+        match ready!(tokio_util::io::poll_read_buf(
+            Pin::new(&mut self.stream),
+            context,
+            &mut self.input
+        )) {
             // Many servers end TLS without its closing message.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             read => Poll::Ready(read),
@@ -279,7 +302,9 @@ impl Http1Connection {
 
 impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F> {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
-        let Some((connection, _)) = &mut self.0 else { return Poll::Ready(None) };
+        let Some((connection, _)) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
         connection.advance_upload(context)?;
         let frame = loop {
             match connection.framing.decode(&mut connection.input)? {
@@ -294,8 +319,9 @@ impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F
             }
         };
         // The server does not poll again after the last byte of a known length.
-        if let Some((connection, release)) =
-            self.0.take_if(|(connection, _)| connection.framing == BodyFraming::Length(0))
+        if let Some((connection, release)) = self
+            .0
+            .take_if(|(connection, _)| connection.framing == BodyFraming::Length(0))
         {
             connection.finish(release);
         }
@@ -303,7 +329,11 @@ impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F
     }
 
     fn remaining(&self) -> Option<u64> {
-        match self.0.as_ref().map_or(BodyFraming::Length(0), |(connection, _)| connection.framing) {
+        match self
+            .0
+            .as_ref()
+            .map_or(BodyFraming::Length(0), |(connection, _)| connection.framing)
+        {
             BodyFraming::Length(length) => Some(length),
             _ => None,
         }

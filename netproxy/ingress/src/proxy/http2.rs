@@ -66,7 +66,13 @@ impl Http2Connection {
         let handshake = builder.handshake(TokioIo::new(ObservedStream(stream, meter.clone())));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         hyper::rt::Executor::execute(&tasks, connection);
-        Ok(Self { sender, scheme, meter, upload: Arc::default(), _tasks })
+        Ok(Self {
+            sender,
+            scheme,
+            meter,
+            upload: Arc::default(),
+            _tasks,
+        })
     }
 
     pub fn is_open(&self) -> bool {
@@ -100,7 +106,11 @@ impl Http2Connection {
                     unread,
                     connection: Some((self, release)),
                 };
-                if is_empty { ProxyBody::default() } else { ProxyBody::Streamed(Box::new(download)) }
+                if is_empty {
+                    ProxyBody::default()
+                } else {
+                    ProxyBody::Streamed(Box::new(download))
+                }
             })),
             Err(mut error) => {
                 *unsent = error.take_message().map(Request::into_body);
@@ -128,7 +138,9 @@ impl<F: FnOnce(Http2Connection) + Send> FrameSource for Http2ResponseBody<F> {
 impl<F: FnOnce(Http2Connection)> Drop for Http2ResponseBody<F> {
     /// An upload that the backend has not read could use up the window of the next request.
     fn drop(&mut self) {
-        let Some((connection, release)) = self.connection.take() else { return };
+        let Some((connection, release)) = self.connection.take() else {
+            return;
+        };
         if Arc::strong_count(&connection.upload) == 1 {
             connection.meter.attach(None);
             release(connection);

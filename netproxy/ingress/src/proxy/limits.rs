@@ -40,7 +40,9 @@ impl ClientLimiter {
         if recent.len() >= CLIENTS_MAX {
             *earlier = std::mem::take(recent);
         }
-        let due = recent.entry(client).or_insert_with(|| earlier.remove(&client).unwrap_or([now; 2]));
+        let due = recent
+            .entry(client)
+            .or_insert_with(|| earlier.remove(&client).unwrap_or([now; 2]));
         let is_within = |(rate, due): (&RateLimit, &Instant)| {
             due.saturating_duration_since(now)
                 <= Duration::from_nanos(rate.interval_ns.saturating_mul(rate.burst))
@@ -73,8 +75,14 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate_among_many_others() {
-        let (limiter, rates, start) =
-            (ClientLimiter::default(), [RateLimit { interval_ns: 500_000_000, burst: 10 }], Instant::now());
+        let (limiter, rates, start) = (
+            ClientLimiter::default(),
+            [RateLimit {
+                interval_ns: 500_000_000,
+                burst: 10,
+            }],
+            Instant::now(),
+        );
         let admitted = |seconds| {
             let hosts = (0..50).map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
             hosts
@@ -86,6 +94,12 @@ mod tests {
             assert!(limiter.admits((other.into(), [0; 4].into()), &rates, start));
             assert!(other % 30_000 > 0 || admitted(100) == 0);
         }
-        assert!(limiter.clients().due.iter().all(|clients| clients.len() <= CLIENTS_MAX));
+        assert!(
+            limiter
+                .clients()
+                .due
+                .iter()
+                .all(|clients| clients.len() <= CLIENTS_MAX)
+        );
     }
 }

@@ -35,9 +35,16 @@ impl ConfigLoader {
             *latest = change.new.cloned();
             return;
         }
-        backlog.versions.insert(metadata.name.clone(), [change.old.cloned(), change.new.cloned()]);
-        let namespace = metadata.annotations.get(SOURCE).and_then(|source| source.split('/').nth(1));
-        backlog.names.push(namespace.unwrap_or_default(), metadata.name.clone());
+        backlog
+            .versions
+            .insert(metadata.name.clone(), [change.old.cloned(), change.new.cloned()]);
+        let namespace = metadata
+            .annotations
+            .get(SOURCE)
+            .and_then(|source| source.split('/').nth(1));
+        backlog
+            .names
+            .push(namespace.unwrap_or_default(), metadata.name.clone());
         self.changed.notify_one();
     }
 
@@ -73,8 +80,11 @@ impl LoaderBacklog {
 async fn load(table: Arc<RoutingTable>, (name, versions): (String, SecretVersions)) {
     let replace = move || {
         controller_runtime::panics::contain("ingress", &name, || {
-            let [old, new] = versions
-                .map(|secret| secret.and_then(|secret| CompiledConfig::decode(&secret)).unwrap_or_default());
+            let [old, new] = versions.map(|secret| {
+                secret
+                    .and_then(|secret| CompiledConfig::decode(&secret))
+                    .unwrap_or_default()
+            });
             table.replace(&name, &old, new);
         })
     };
@@ -92,8 +102,14 @@ mod tests {
         for (version, name) in ["a2", "a1", "a2", "a3", "b1"].into_iter().enumerate() {
             let mut secret = UntypedObject::default();
             (secret.metadata.name, secret.metadata.resource_version) = (name.to_owned(), version.to_string());
-            secret.metadata.annotations.insert(SOURCE.to_owned(), format!("Ingress/{name:.1}/{name}"));
-            loader.on_change(&CacheChange { old: None, new: Some(&Arc::new(secret)) });
+            secret
+                .metadata
+                .annotations
+                .insert(SOURCE.to_owned(), format!("Ingress/{name:.1}/{name}"));
+            loader.on_change(&CacheChange {
+                old: None,
+                new: Some(&Arc::new(secret)),
+            });
         }
         let shown = |(name, [_, new]): (String, SecretVersions)| {
             format!("{name}@{}", new.unwrap().metadata.resource_version)

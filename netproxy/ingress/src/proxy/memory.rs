@@ -59,12 +59,17 @@ struct ChargedFrame {
 /// An eighth of the memory that the process may use, which an API server may share. Its limits can change while it runs.
 pub fn room_bytes() -> usize {
     let least = process_metrics::memory::allowed_bytes().unwrap_or(u64::MAX);
-    usize::try_from(least / 8).unwrap_or(usize::MAX).clamp(ROOM_BYTES[0], ROOM_BYTES[1])
+    usize::try_from(least / 8)
+        .unwrap_or(usize::MAX)
+        .clamp(ROOM_BYTES[0], ROOM_BYTES[1])
 }
 
 /// The memory of parsed headers.
 pub fn header_bytes(headers: &HeaderMap) -> usize {
-    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES).sum()
+    headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES)
+        .sum()
 }
 
 /// Makes the bytes of a frame count until their last user drops them.
@@ -74,7 +79,10 @@ pub fn charged(bytes: Bytes, hold: &CapacityHold) -> Bytes {
         1..COPIED_BYTES_MAX => Bytes::copy_from_slice(&bytes),
         _ => bytes,
     };
-    Bytes::from_owner(ChargedFrame { _charge: hold.charge(bytes.len() + 2 * ENTRY_BYTES), bytes })
+    Bytes::from_owner(ChargedFrame {
+        _charge: hold.charge(bytes.len() + 2 * ENTRY_BYTES),
+        bytes,
+    })
 }
 
 impl AsRef<[u8]> for ChargedFrame {
@@ -132,8 +140,15 @@ impl BufferMeter {
         let buffers = &mut *self.buffers();
         change(buffers);
         let ([head, window], [read, sent]) = (buffers.unread_max, &mut buffers.peaks);
-        buffers.unread = buffers.unread.min(if buffers.unread_bodies > 0 { head + window } else { head });
-        (*read, *sent) = (buffers.unread.min(HEAD_BYTES_MAX).max(*read), buffers.unsent.max(*sent));
+        buffers.unread = buffers.unread.min(if buffers.unread_bodies > 0 {
+            head + window
+        } else {
+            head
+        });
+        (*read, *sent) = (
+            buffers.unread.min(HEAD_BYTES_MAX).max(*read),
+            buffers.unsent.max(*sent),
+        );
         // A buffer that grows doubles.
         let grown = buffers.unread.max(2 * *read) + *sent + usize::from(buffers.is_blocked) * BLOCKED_BYTES;
         if let Some(charge) = &mut buffers.charge {

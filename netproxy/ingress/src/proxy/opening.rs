@@ -33,13 +33,21 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
         };
     }
     let line = loop {
-        match ahead.windows(2).take(LINE_BYTES_MAX - 1).position(|pair| pair == b"\r\n") {
+        match ahead
+            .windows(2)
+            .take(LINE_BYTES_MAX - 1)
+            .position(|pair| pair == b"\r\n")
+        {
             Some(at) => break ahead.split_to(at + 2),
             None if ahead.len() >= LINE_BYTES_MAX => return Err(invalid()),
             None => fill(stream, ahead, ahead.len() + 1).await?,
         }
     };
-    match String::from_utf8_lossy(&line).trim_end().split(' ').collect::<Vec<_>>()[..] {
+    match String::from_utf8_lossy(&line)
+        .trim_end()
+        .split(' ')
+        .collect::<Vec<_>>()[..]
+    {
         ["PROXY", "UNKNOWN", ..] => Ok(None),
         ["PROXY", "TCP4" | "TCP6", source, _, _, _] => source.parse().map(Some).map_err(|_| invalid()),
         _ => Err(invalid()),

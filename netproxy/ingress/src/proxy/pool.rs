@@ -97,7 +97,9 @@ impl BackendConnection {
                 return Ok(Self::Http1(http1::Http1Connection::new(stream)));
             }
             let scheme = if transport.tls.is_some() { "https" } else { "http" };
-            Ok(Self::Http2(Box::new(http2::Http2Connection::new(stream, scheme, transport.hold).await?)))
+            Ok(Self::Http2(Box::new(
+                http2::Http2Connection::new(stream, scheme, transport.hold).await?,
+            )))
         };
         tokio::time::timeout(transport.connect_max, connecting).await?
     }
@@ -114,8 +116,11 @@ impl ConnectionPoolState {
     /// Closes a connection of the namespace that has the most, unless that would then have fewer than this one.
     fn make_room(&mut self, namespace: &str) -> Option<()> {
         let own = self.namespaces.get(namespace).map_or(0, |idle| idle.count);
-        let largest =
-            self.namespaces.values_mut().max_by_key(|idle| idle.count).filter(|idle| idle.count > own + 1)?;
+        let largest = self
+            .namespaces
+            .values_mut()
+            .max_by_key(|idle| idle.count)
+            .filter(|idle| idle.count > own + 1)?;
         let key = *largest.senders.keys().next()?;
         largest.pop(&key).map(|_| self.free += 1)
     }
@@ -135,7 +140,10 @@ impl IdleConnections {
 
 impl BackendConnectionPool {
     pub fn new(kept_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(ConnectionPoolState { free: kept_max, namespaces: HashMap::new() })))
+        Self(Arc::new(Mutex::new(ConnectionPoolState {
+            free: kept_max,
+            namespaces: HashMap::new(),
+        })))
     }
 
     fn kept(&self) -> MutexGuard<'_, ConnectionPoolState> {
@@ -193,7 +201,11 @@ impl BackendConnectionPool {
         for address in addresses.in_turn().take(ATTEMPTS_MAX) {
             let key = (address, transport.is_http2, transport.tls.map(|tls| tls.number));
             // After a failure, the other unused connections may be just as stale.
-            let sender = match failure.is_none().then(|| self.take(transport.namespace, &key)).flatten() {
+            let sender = match failure
+                .is_none()
+                .then(|| self.take(transport.namespace, &key))
+                .flatten()
+            {
                 Some(sender) => Ok(sender),
                 None => Box::pin(BackendConnection::connect(address, transport)).await,
             };
@@ -201,7 +213,9 @@ impl BackendConnectionPool {
             let keep = move |sender| pool.keep(namespace, key, sender);
             let sent = match sender {
                 Ok(BackendConnection::Http1(mut connection)) => {
-                    let sent = connection.send(head, unsent.take().unwrap_or_default(), transport.hold).await;
+                    let sent = connection
+                        .send(head, unsent.take().unwrap_or_default(), transport.hold)
+                        .await;
                     sent.map(|response| match response.status() {
                         StatusCode::SWITCHING_PROTOCOLS => {
                             (response.map(|()| ProxyBody::default()), Some(connection))
@@ -223,9 +237,16 @@ impl BackendConnectionPool {
             };
             match sent {
                 Ok((response, upgraded)) => {
-                    let response =
-                        if tls.is_some() { response.map(|body| body.holding(tls)) } else { response };
-                    return Ok(BackendResponse { response, address, upgraded });
+                    let response = if tls.is_some() {
+                        response.map(|body| body.holding(tls))
+                    } else {
+                        response
+                    };
+                    return Ok(BackendResponse {
+                        response,
+                        address,
+                        upgraded,
+                    });
                 }
                 Err(error) => failure = Some(error),
             }
@@ -243,8 +264,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_namespace_with_the_most_unused_connections_makes_room() {
-        let (listener, pool) =
-            (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), BackendConnectionPool::new(4));
+        let (listener, pool) = (
+            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            BackendConnectionPool::new(4),
+        );
         let key = (listener.local_addr().unwrap(), false, None);
         for namespace in ["a", "a", "a", "a", "a", "b", "b", "b"] {
             let connection = http1::Http1Connection::new(Box::new(connect(key.0).await.unwrap()));

@@ -139,17 +139,31 @@ impl ClientSession {
             self.state.meter.add_layer(HEAD_BYTES_MAX, WINDOW_BYTES);
         }
         let body = ProxyBody::arriving(body, &self.state);
-        let client = self.peer.of_request(&head.headers, &self.settings.trusted_proxies).into_owned();
+        let client = self
+            .peer
+            .of_request(&head.headers, &self.settings.trusted_proxies)
+            .into_owned();
         let hold = self.proxy.room.enter(network(client.address), Some(&self.hold));
         let charge = hold.charge(head_bytes(&head));
         // The requests of all connections can arrive before the first task runs, so an evicted one frees its head at once.
         if hold.eviction().is_cancelled() {
             let kind = head.headers.remove(CONTENT_TYPE).filter(|kind| kind.len() < 64);
             let kind = kind.and_then(|kind| HeaderValue::from_bytes(kind.as_bytes()).ok());
-            (head.uri, head.headers) =
-                (Default::default(), kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect());
+            (head.uri, head.headers) = (
+                Default::default(),
+                kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect(),
+            );
         }
-        Box::pin(self.clone().respond(head, body, RequestResources { client, hold, charge, answering }))
+        Box::pin(self.clone().respond(
+            head,
+            body,
+            RequestResources {
+                client,
+                hold,
+                charge,
+                answering,
+            },
+        ))
     }
 
     async fn respond(
@@ -158,10 +172,20 @@ impl ClientSession {
         body: ProxyBody,
         arrival: RequestResources,
     ) -> Response<ProxyBody> {
-        let (began, RequestResources { client, hold, charge, answering }) = (Instant::now(), arrival);
+        let (
+            began,
+            RequestResources {
+                client,
+                hold,
+                charge,
+                answering,
+            },
+        ) = (Instant::now(), arrival);
         let (host, mut routed) = (normalize(&mut head), None);
-        let logged =
-            self.proxy.logs_requests.then(|| Box::new((head.headers.get(HOST).cloned(), head.uri.clone())));
+        let logged = self
+            .proxy
+            .logs_requests
+            .then(|| Box::new((head.headers.get(HOST).cloned(), head.uri.clone())));
         let answered = tokio::select! {
             biased;
             () = hold.eviction().cancelled() => Err(BUSY),
@@ -172,20 +196,32 @@ impl ClientSession {
         let (status, took) = (response.status().as_u16(), began.elapsed());
         self.proxy.counts.answered(service, status, took);
         if let Some((host, uri)) = logged.as_deref() {
-            let (client, host) =
-                (client.address.to_string(), host.as_ref().and_then(|host| host.to_str().ok()));
+            let (client, host) = (
+                client.address.to_string(),
+                host.as_ref().and_then(|host| host.to_str().ok()),
+            );
             tracing::info!(client, method = %head.method, host, path = uri.path(), status, service, ?took, "ingress request");
         }
-        response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("kontiki"));
+        response
+            .headers_mut()
+            .entry(SERVER)
+            .or_insert(HeaderValue::from_static("kontiki"));
         // In HTTP/1.0, only the end of the connection can end a body of unknown length.
         let is_old = head.version == Version::HTTP_10;
         // hyper closes a connection whose upload is not read to its end, but does not say so.
         let closes = self.proxy.drain.has_begun()
             || (is_old && response.size_hint().exact().is_none())
             || self.state.may_have_unread.load(Relaxed);
-        *response.version_mut() = if is_old && closes { Version::HTTP_10 } else { Version::HTTP_11 };
+        *response.version_mut() = if is_old && closes {
+            Version::HTTP_10
+        } else {
+            Version::HTTP_11
+        };
         if closes && answering.is_some() {
-            response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+            response
+                .headers_mut()
+                .entry(CONNECTION)
+                .or_insert(HeaderValue::from_static("close"));
         }
         self.state.meter.sending(memory::header_bytes(response.headers()));
         values::http_date::dated(response, jiff::Timestamp::now()).map(|body| match body {
@@ -202,27 +238,54 @@ impl ClientSession {
         routed: &'a mut Option<SelectedRule>,
     ) -> Result<(Response<ProxyBody>, &'a str), ProxyRefusal> {
         let (host, effort) = (&host?, &WorkBudget::new(&self.proxy.turns, hold));
-        if let Some(text) =
-            self.proxy.challenges.answer(host, head.uri.path()).filter(|_| self.address.0 == INGRESS)
+        if let Some(text) = self
+            .proxy
+            .challenges
+            .answer(host, head.uri.path())
+            .filter(|_| self.address.0 == INGRESS)
         {
             return Ok((refusal::text(StatusCode::OK, text), ""));
         }
-        let found =
-            SelectedRule::find((&self.proxy.table, effort), (&self.address, host), head, PathReadings::All)
-                .await?;
+        let found = SelectedRule::find(
+            (&self.proxy.table, effort),
+            (&self.address, host),
+            head,
+            PathReadings::All,
+        )
+        .await?;
         let routed = &*routed.insert(found);
         let (rule, added) = (&*routed.rule, HeaderMap::new());
-        [hold, &self.hold].into_iter().for_each(|hold| hold.assign(&rule.policy.tenant.name));
-        let service = rule.backends.first().map_or("", |backend| &backend.config.service);
-        let mut exchange =
-            RoutedRequest { session: self, client, head, host, rule, routed, effort, hold, service, added };
+        [hold, &self.hold]
+            .into_iter()
+            .for_each(|hold| hold.assign(&rule.policy.tenant.name));
+        let service = rule
+            .backends
+            .first()
+            .map_or("", |backend| &backend.config.service);
+        let mut exchange = RoutedRequest {
+            session: self,
+            client,
+            head,
+            host,
+            rule,
+            routed,
+            effort,
+            hold,
+            service,
+            added,
+        };
         Ok((exchange.answer(body).await, exchange.service))
     }
 }
 
 impl RoutedRequest<'_, '_> {
     async fn answer(&mut self, body: ProxyBody) -> Response<ProxyBody> {
-        let cors = self.rule.config.cors.as_deref().or(self.rule.policy.config.cors.as_ref());
+        let cors = self
+            .rule
+            .config
+            .cors
+            .as_deref()
+            .or(self.rule.policy.config.cors.as_ref());
         let granted = cors.map(|cors| cors::granted(cors, &self.head.headers));
         let mut response = match self.apply(body, cors.is_some()).await {
             Ok(mut response) => {
@@ -248,7 +311,11 @@ impl RoutedRequest<'_, '_> {
         }
         let is_secured = || {
             policy.prefers_https
-                && self.session.proxy.table.is_secured(self.host, &self.rule.policy.namespace)
+                && self
+                    .session
+                    .proxy
+                    .table
+                    .is_secured(self.host, &self.rule.policy.namespace)
         };
         if !self.client.is_https
             && (rule.redirects_to_https || is_secured())
@@ -266,26 +333,40 @@ impl RoutedRequest<'_, '_> {
         if let Some((status, location)) = self.redirection()? {
             return refusal::redirect(status, location);
         }
-        if policy.body_bytes_max.is_some_and(|limit| body.size_hint().lower() > limit) {
+        if policy
+            .body_bytes_max
+            .is_some_and(|limit| body.size_hint().lower() > limit)
+        {
             return Err(TOO_LARGE);
         }
         self.hold.take_slot();
         if self.hold.eviction().is_cancelled() {
             return Err(BUSY);
         }
-        let running = if policy.access.restricts() { Box::pin(self.admit()).await? } else { None };
+        let running = if policy.access.restricts() {
+            Box::pin(self.admit()).await?
+        } else {
+            None
+        };
         self.rewrite()?;
         self.forward(body, upgrade, running).await
     }
 
     fn refuse(&self, refused: ProxyRefusal) -> Response<ProxyBody> {
         let page = match refused {
-            refusal::UNAUTHORIZED => {
-                self.rule.policy.config.access.external.as_ref().and_then(|auth| auth.sign_in.as_ref())
-            }
-            refusal::CERTIFICATE => {
-                self.rule.verifier.as_ref().and_then(|verifier| verifier.config.error_page.as_ref())
-            }
+            refusal::UNAUTHORIZED => self
+                .rule
+                .policy
+                .config
+                .access
+                .external
+                .as_ref()
+                .and_then(|auth| auth.sign_in.as_ref()),
+            refusal::CERTIFICATE => self
+                .rule
+                .verifier
+                .as_ref()
+                .and_then(|verifier| verifier.config.error_page.as_ref()),
             _ => None,
         };
         let redirect = page
@@ -301,7 +382,8 @@ fn normalize(head: &mut Parts) -> Result<String, ProxyRefusal> {
         return Err(INVALID);
     }
     if let Some(authority) = head.uri.authority() {
-        head.headers.insert(HOST, authority.as_str().parse().map_err(|_| INVALID)?);
+        head.headers
+            .insert(HOST, authority.as_str().parse().map_err(|_| INVALID)?);
     } else if head.version == Version::HTTP_10 {
         // The name of the default server in ingress-nginx. Only rules without a host match it.
         head.headers.entry(HOST).or_insert(HeaderValue::from_static("_"));
@@ -327,6 +409,11 @@ fn head_bytes(head: &Parts) -> usize {
 }
 
 fn is_grpc(head: &Parts) -> bool {
-    let rest = || head.headers.get(CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc");
+    let rest = || {
+        head.headers
+            .get(CONTENT_TYPE)?
+            .as_bytes()
+            .strip_prefix(b"application/grpc")
+    };
     head.version == Version::HTTP_2 && rest().is_some_and(|rest| !rest.starts_with(b"-"))
 }

@@ -57,7 +57,10 @@ impl ExternalResolver {
         let key = (namespace.clone(), host.clone());
         let start = || {
             let task = tokio::spawn(look_up(self.turns.clone(), key.clone(), self.is_allowed));
-            (Instant::now(), task.map(Result::unwrap_or_default).boxed().shared())
+            (
+                Instant::now(),
+                task.map(Result::unwrap_or_default).boxed().shared(),
+            )
         };
         let lookup = self.lookups().entry(key.clone()).or_insert_with(start).1.clone();
         BackendAddresses::of(lookup.await, *port)
@@ -81,8 +84,10 @@ async fn look_up(
     let _turn = turns.take(&namespace, Ipv6Addr::UNSPECIFIED.into()).await;
     let resolving = tokio::task::spawn_blocking(move || {
         let found = (host.as_str(), 0).to_socket_addrs();
-        let error =
-            found.as_ref().err().map_or("it has only local addresses".to_owned(), ToString::to_string);
+        let error = found
+            .as_ref()
+            .err()
+            .map_or("it has only local addresses".to_owned(), ToString::to_string);
         let allowed: Arc<[_]> = found
             .into_iter()
             .flatten()

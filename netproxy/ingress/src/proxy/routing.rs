@@ -35,7 +35,11 @@ impl SelectedRule {
         head: &Parts,
         readings: PathReadings,
     ) -> Result<Self, ProxyRefusal> {
-        let readings = if address.0 == INGRESS { readings } else { PathReadings::Literal };
+        let readings = if address.0 == INGRESS {
+            readings
+        } else {
+            PathReadings::Literal
+        };
         let namespace = match effort
             .inline(|budget| table.with_hosts(address, host, |hosts| route(hosts, head, readings, budget)))
         {
@@ -85,13 +89,20 @@ fn route(
     };
     let mut groups = None;
     if let Some((pattern, last)) = rule.pattern_of(&rule.config.matches[index]).zip(rule.last_group) {
-        let found = pattern.groups(&path, budget).map_err(|_| SearchExhausted::of(&rule))?;
+        let found = pattern
+            .groups(&path, budget)
+            .map_err(|_| SearchExhausted::of(&rule))?;
         let range = |part: &str| {
             let start = part.as_ptr().addr() - path.as_ptr().addr();
             start..start + part.len()
         };
         groups = found.map(|found| {
-            (path.to_string(), (0..=last).map(|number| found.get(number).map_or(0..0, range)).collect())
+            (
+                path.to_string(),
+                (0..=last)
+                    .map(|number| found.get(number).map_or(0..0, range))
+                    .collect(),
+            )
         });
     }
     Ok(Ok(SelectedRule { rule, index, groups }))
@@ -105,10 +116,16 @@ fn strictest(
 ) -> Result<Result<MatchedRule, ProxyRefusal>, SearchExhausted> {
     let mut readings = edit::other_readings(path);
     // A pattern ignores case, and must not take `/ADMIN` from a protected `/admin`.
-    let ignores_case =
-        chosen.as_ref().is_some_and(|(rule, index)| rule.config.matches[*index].pattern.is_some());
+    let ignores_case = chosen
+        .as_ref()
+        .is_some_and(|(rule, index)| rule.config.matches[*index].pattern.is_some());
     if ignores_case && path.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        readings.extend(readings.iter().map(|other| other.to_ascii_lowercase()).collect::<Vec<_>>());
+        readings.extend(
+            readings
+                .iter()
+                .map(|other| other.to_ascii_lowercase())
+                .collect::<Vec<_>>(),
+        );
         readings.push(path.to_ascii_lowercase());
     }
     for (index, path) in readings.iter().enumerate() {

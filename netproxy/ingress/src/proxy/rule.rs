@@ -120,7 +120,12 @@ impl ActiveRule {
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || wanted.is_partial),
             (_, PathKind::Suffix) => path.ends_with(&wanted.path),
         };
-        if !has_path || wanted.method.as_ref().is_some_and(|method| method != request.method.as_str()) {
+        if !has_path
+            || wanted
+                .method
+                .as_ref()
+                .is_some_and(|method| method != request.method.as_str())
+        {
             return Ok(false);
         }
         for pair in &wanted.headers {
@@ -133,7 +138,9 @@ impl ActiveRule {
         for pair in &wanted.query {
             // Splitting and unescaping take several steps for each byte.
             spend(budget, query.len() * 4 * STEP_BYTES)?;
-            let value = query.split('&').find_map(|given| given.strip_prefix(&pair.name)?.strip_prefix('='));
+            let value = query
+                .split('&')
+                .find_map(|given| given.strip_prefix(&pair.name)?.strip_prefix('='));
             let value = value.map(percent::decode_lossy);
             if !self.fits(pair, value.as_deref().map(str::as_bytes), budget)? {
                 return Ok(false);
@@ -154,7 +161,9 @@ impl ActiveRule {
             return Ok(value == pair.value.as_bytes());
         }
         spend(budget, value.len() * STEP_BYTES)?;
-        let Some(pattern) = self.patterns.get(&pair.value) else { return Ok(false) };
+        let Some(pattern) = self.patterns.get(&pair.value) else {
+            return Ok(false);
+        };
         pattern.matches(&String::from_utf8_lossy(value), budget)
     }
 
@@ -164,7 +173,11 @@ impl ActiveRule {
         headers: &HeaderMap,
         effort: &WorkBudget<'_>,
     ) -> Result<Option<&ActiveBackend>, ProxyRefusal> {
-        Ok(if self.is_for_canary(headers, effort).await? { self.canary.as_deref() } else { self.by_weight() })
+        Ok(if self.is_for_canary(headers, effort).await? {
+            self.canary.as_deref()
+        } else {
+            self.by_weight()
+        })
     }
 
     pub fn by_weight(&self) -> Option<&ActiveBackend> {
@@ -186,14 +199,19 @@ impl ActiveRule {
         headers: &HeaderMap,
         effort: &WorkBudget<'_>,
     ) -> Result<bool, ProxyRefusal> {
-        let Some(canary) = &self.config.canary else { return Ok(false) };
+        let Some(canary) = &self.config.canary else {
+            return Ok(false);
+        };
         let choice = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
         let header = canary.header.as_ref().and_then(|name| headers.get(name));
         let by_header = match (header, &canary.header_value, &canary.header_pattern) {
             (None, ..) => None,
             (Some(value), Some(wanted), _) => (value == wanted).then_some(true),
             (Some(value), None, Some(source)) => {
-                let (pattern, text) = (self.patterns.get(source), String::from_utf8_lossy(value.as_bytes()));
+                let (pattern, text) = (
+                    self.patterns.get(source),
+                    String::from_utf8_lossy(value.as_bytes()),
+                );
                 let matching = effort.matches(&self.policy.tenant.name, pattern.ok_or(CLOSED)?, &text);
                 matching.await?.then_some(true)
             }
@@ -214,10 +232,20 @@ impl RuleBuilder {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let (number, namespace) = (COUNT.fetch_add(1, Relaxed), tenant.name.to_string());
         let mut connectors = Connectors::default();
-        let service = config.access.external.as_ref().and_then(|external| external.backend.clone());
+        let service = config
+            .access
+            .external
+            .as_ref()
+            .and_then(|external| external.backend.clone());
         let authenticator = service.map(|(backend, _)| connectors.backend(backend));
         Self {
-            policy: Arc::new(ActivePolicy { config, namespace, number, tenant, authenticator }),
+            policy: Arc::new(ActivePolicy {
+                config,
+                namespace,
+                number,
+                tenant,
+                authenticator,
+            }),
             connectors,
             patterns: HashMap::new(),
         }
@@ -225,14 +253,19 @@ impl RuleBuilder {
 
     /// Takes the rules out of a route.
     pub fn rules(&mut self, route: &mut RouteConfig) -> Vec<Arc<ActiveRule>> {
-        let verifier =
-            route.client_auth.as_ref().and_then(|auth| usable(ClientVerifier::new(auth))).map(Arc::new);
+        let verifier = route
+            .client_auth
+            .as_ref()
+            .and_then(|auth| usable(ClientVerifier::new(auth)))
+            .map(Arc::new);
         let is_unverified = route.client_auth.is_some() && verifier.is_none();
-        let rules = route
-            .rules
-            .drain(..)
-            .map(|rule| RouteRule { is_closed: rule.is_closed || is_unverified, ..rule });
-        rules.map(|rule| Arc::new(self.rule(rule, verifier.clone()))).collect()
+        let rules = route.rules.drain(..).map(|rule| RouteRule {
+            is_closed: rule.is_closed || is_unverified,
+            ..rule
+        });
+        rules
+            .map(|rule| Arc::new(self.rule(rule, verifier.clone())))
+            .collect()
     }
 
     fn rule(&mut self, mut config: RouteRule, verifier: Option<Arc<ClientVerifier>>) -> ActiveRule {
@@ -245,23 +278,46 @@ impl RuleBuilder {
             .flat_map(RouteMatch::patterns)
             .chain(config.canary.iter().flat_map(|canary| &canary.header_pattern));
         let mut compiled = |source: &String| {
-            self.patterns.entry(source.clone()).or_insert_with(|| usable(patterns::compile(source))).clone()
+            self.patterns
+                .entry(source.clone())
+                .or_insert_with(|| usable(patterns::compile(source)))
+                .clone()
         };
-        let patterns: Option<HashMap<_, _>> =
-            sources.map(|source| Some((source.clone(), compiled(source)?))).collect();
+        let patterns: Option<HashMap<_, _>> = sources
+            .map(|source| Some((source.clone(), compiled(source)?)))
+            .collect();
         let last_group = last_group(&config, &self.policy.config, verifier.as_deref());
-        let exempt = || ActivePolicy { tenant: self.policy.tenant.clone(), ..ActivePolicy::default() };
+        let exempt = || ActivePolicy {
+            tenant: self.policy.tenant.clone(),
+            ..ActivePolicy::default()
+        };
         config.is_closed |= patterns.is_none();
-        let (backends, connectors) =
-            (config.withheld.take().unwrap_or(std::mem::take(&mut config.backends)), &mut self.connectors);
+        let (backends, connectors) = (
+            config
+                .withheld
+                .take()
+                .unwrap_or(std::mem::take(&mut config.backends)),
+            &mut self.connectors,
+        );
         let mirror = |(backend, share)| {
-            (Arc::new(connectors.backend(backend)), share, TrafficSplitSequence::default())
+            (
+                Arc::new(connectors.backend(backend)),
+                share,
+                TrafficSplitSequence::default(),
+            )
         };
         let mirrors = config.mirrors.drain(..).map(mirror).collect();
         ActiveRule {
-            policy: if config.is_exempt { Arc::new(exempt()) } else { self.policy.clone() },
+            policy: if config.is_exempt {
+                Arc::new(exempt())
+            } else {
+                self.policy.clone()
+            },
             verifier: verifier.filter(|_| !config.is_exempt),
-            backends: backends.into_iter().map(|backend| connectors.backend(backend)).collect(),
+            backends: backends
+                .into_iter()
+                .map(|backend| connectors.backend(backend))
+                .collect(),
             canary: config
                 .canary
                 .as_mut()
@@ -277,21 +333,33 @@ impl RuleBuilder {
 
 fn last_group(rule: &RouteRule, policy: &IngressPolicy, verifier: Option<&ClientVerifier>) -> Option<usize> {
     rule.matches.iter().find(|wanted| wanted.pattern.is_some())?;
-    let (auth, page) =
-        (policy.access.external.as_ref(), verifier.and_then(|found| found.config.error_page.as_ref()));
-    let templates = [&rule.app_root, &policy.rewrite, &policy.host, &policy.forwarded_prefix]
-        .into_iter()
-        .chain(auth.into_iter().flat_map(|auth| [&auth.sign_in, &auth.return_to]))
-        .flatten()
-        .chain(policy.redirect.iter().map(|(_, url)| url))
-        .chain(auth.map(|auth| &auth.path))
-        .chain(page);
-    templates.filter_map(|text| template::last_group(text)).max().or(policy.rewrite.as_ref().map(|_| 0))
+    let (auth, page) = (
+        policy.access.external.as_ref(),
+        verifier.and_then(|found| found.config.error_page.as_ref()),
+    );
+    let templates = [
+        &rule.app_root,
+        &policy.rewrite,
+        &policy.host,
+        &policy.forwarded_prefix,
+    ]
+    .into_iter()
+    .chain(auth.into_iter().flat_map(|auth| [&auth.sign_in, &auth.return_to]))
+    .flatten()
+    .chain(policy.redirect.iter().map(|(_, url)| url))
+    .chain(auth.map(|auth| &auth.path))
+    .chain(page);
+    templates
+        .filter_map(|text| template::last_group(text))
+        .max()
+        .or(policy.rewrite.as_ref().map(|_| 0))
 }
 
 impl Connectors {
     fn backend(&mut self, mut config: BackendConfig) -> ActiveBackend {
-        let Some(mut tls) = config.tls.take() else { return ActiveBackend { config, tls: None } };
+        let Some(mut tls) = config.tls.take() else {
+            return ActiveBackend { config, tls: None };
+        };
         if let Some((host, _)) = config.external.as_ref().filter(|_| tls.name.is_empty()) {
             tls.name.clone_from(host);
         }
@@ -302,7 +370,10 @@ impl Connectors {
             .clone()
         {
             None => ActiveBackend {
-                config: BackendConfig { weight: config.weight, ..BackendConfig::default() },
+                config: BackendConfig {
+                    weight: config.weight,
+                    ..BackendConfig::default()
+                },
                 tls: None,
             },
             tls => ActiveBackend { config, tls },

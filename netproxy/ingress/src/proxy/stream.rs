@@ -91,7 +91,9 @@ impl ClientStream {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             let seconds = self.state.silence_seconds.load(Relaxed).max(SILENCE_SECONDS);
-            self.check.as_mut().reset(Instant::now() + Duration::from_secs(seconds.into()));
+            self.check
+                .as_mut()
+                .reset(Instant::now() + Duration::from_secs(seconds.into()));
         }
         polled
     }
@@ -165,8 +167,12 @@ impl AsyncWrite for ClientStream {
             }
             self.check.as_mut().reset(Instant::now() + DISCARDING_MAX[0]);
         }
-        let (end, mut room) =
-            (*self.discarding_until.get_or_insert(Instant::now() + DISCARDING_MAX[1]), [0; 16 << 10]);
+        let (end, mut room) = (
+            *self
+                .discarding_until
+                .get_or_insert(Instant::now() + DISCARDING_MAX[1]),
+            [0; 16 << 10],
+        );
         while self.check.as_mut().poll(context).is_pending() && Instant::now() < end {
             let mut buffer = ReadBuf::new(&mut room);
             if ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)).is_err()
@@ -174,7 +180,9 @@ impl AsyncWrite for ClientStream {
             {
                 break;
             }
-            self.check.as_mut().reset(end.min(Instant::now() + DISCARDING_MAX[0]));
+            self.check
+                .as_mut()
+                .reset(end.min(Instant::now() + DISCARDING_MAX[0]));
         }
         Poll::Ready(Ok(()))
     }

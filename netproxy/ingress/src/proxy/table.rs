@@ -86,7 +86,12 @@ impl SearchExhausted {
 impl ConfigOwner {
     fn of(name: &str, config: &CompiledConfig) -> Self {
         let (age, namespace) = (config.age.clone(), config.namespace().to_owned());
-        Self { age, name: name.to_owned(), namespace, is_exclusive: config.is_exclusive }
+        Self {
+            age,
+            name: name.to_owned(),
+            namespace,
+            is_exclusive: config.is_exclusive,
+        }
     }
 }
 
@@ -119,11 +124,19 @@ impl AddressTable {
             .or_else(|| Some(specific().find_map(listed)?.owner.namespace.as_str()))
             .or_else(|| specific().find_map(guest));
         let preferred = holder.or_else(|| routed("")).or_else(|| guest(""));
-        let own =
-            |key: &str| self.named.get(key)?.iter().find(|entry| Some(&*entry.owner.namespace) == preferred);
+        let own = |key: &str| {
+            self.named
+                .get(key)?
+                .iter()
+                .find(|entry| Some(&*entry.owner.namespace) == preferred)
+        };
         specific()
             .find_map(|key| listed(key).or_else(|| own(key)))
-            .or_else(|| specific().filter(|_| holder.is_none()).find_map(|key| self.named.get(key)?.first()))
+            .or_else(|| {
+                specific()
+                    .filter(|_| holder.is_none())
+                    .find_map(|key| self.named.get(key)?.first())
+            })
             .or_else(|| listed(""))
     }
 }
@@ -134,11 +147,10 @@ fn key(host: &str) -> String {
 
 /// The keys that match a name, the most specific first. The wildcard of an Ingress stands for one label.
 fn keys<'a>(address: &ListenerAddress, host: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let domains = host.match_indices('.').map(|(at, _)| &host[at..]).take(if address.0 == INGRESS {
-        1
-    } else {
-        usize::MAX
-    });
+    let domains = host
+        .match_indices('.')
+        .map(|(at, _)| &host[at..])
+        .take(if address.0 == INGRESS { 1 } else { usize::MAX });
     std::iter::once(host).chain(domains).chain([""])
 }
 
@@ -169,7 +181,10 @@ impl RoutingTable {
             if tenants.len() == tenants.capacity() {
                 tenants.retain(|_, tenant| tenant.strong_count() > 0);
             }
-            let tenant = Arc::new(Tenant { name: namespace.into(), ..Tenant::default() });
+            let tenant = Arc::new(Tenant {
+                name: namespace.into(),
+                ..Tenant::default()
+            });
             tenants.insert(namespace.to_owned(), Arc::downgrade(&tenant));
             tenant
         })
@@ -205,10 +220,20 @@ impl RoutingTable {
             for (hosts, is_listed) in [(&given.hosts, true), (&given.names, false)] {
                 for host in hosts {
                     let table = tables.entry(given.address.clone()).or_default();
-                    let all = if is_listed { &mut table.certificates } else { &mut table.named };
+                    let all = if is_listed {
+                        &mut table.certificates
+                    } else {
+                        &mut table.named
+                    };
                     let entries = all.entry(key(host)).or_default();
                     let at = entries.partition_point(|entry| entry.owner <= owner);
-                    entries.insert(at, OwnedEntry { owner: owner.clone(), value: value.clone() });
+                    entries.insert(
+                        at,
+                        OwnedEntry {
+                            owner: owner.clone(),
+                            value: value.clone(),
+                        },
+                    );
                 }
             }
         }
@@ -230,9 +255,13 @@ impl RoutingTable {
     ) {
         let (former, mut entries) = (ConfigOwner::of(&owner.name, old), 0);
         for (layer, (new, old)) in layers.into_iter().zip([&old.routes, &old.streams]).enumerate() {
-            let stale: Vec<_> = places(old).into_iter().filter(|place| !new.contains_key(place)).collect();
-            for ((address, listener, host), matches) in
-                new.into_iter().chain(stale.into_iter().map(|place| (place, Vec::new())))
+            let stale: Vec<_> = places(old)
+                .into_iter()
+                .filter(|place| !new.contains_key(place))
+                .collect();
+            for ((address, listener, host), matches) in new
+                .into_iter()
+                .chain(stale.into_iter().map(|place| (place, Vec::new())))
             {
                 if entries > LOCKED_ENTRIES_MAX {
                     drop(tables);
@@ -280,7 +309,13 @@ impl RoutingTable {
     }
 
     pub fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<Arc<CertifiedKey>> {
-        Some(self.read().get(address)?.certificate(address, host)?.value.clone())
+        Some(
+            self.read()
+                .get(address)?
+                .certificate(address, host)?
+                .value
+                .clone(),
+        )
     }
 
     /// The namespace of the certificate for a host, if its signatures take milliseconds.
@@ -294,13 +329,20 @@ impl RoutingTable {
     pub fn is_secured(&self, host: &str, namespace: &str) -> bool {
         static HTTPS: LazyLock<ListenerAddress> = LazyLock::new(|| (INGRESS.to_owned(), 443));
         let tables = self.read();
-        let first = tables.get(&*HTTPS).and_then(|table| table.certificates.get(host)?.first());
+        let first = tables
+            .get(&*HTTPS)
+            .and_then(|table| table.certificates.get(host)?.first());
         first.is_some_and(|entry| entry.owner.namespace == namespace)
     }
 
     /// What asks for a client's certificate in a handshake for this host.
     pub fn verifier(&self, address: &ListenerAddress, host: &str) -> Option<Arc<ClientVerifier>> {
-        self.read().get(address)?.hosts(REQUESTS, address, host).next()?.verifier().cloned()
+        self.read()
+            .get(address)?
+            .hosts(REQUESTS, address, host)
+            .next()?
+            .verifier()
+            .cloned()
     }
 
     /// The rule that passes on the TLS connections for a host. The wildcard of an Ingress takes no name that has its own rules.
@@ -308,7 +350,11 @@ impl RoutingTable {
         let tables = self.read();
         let table = tables.get(address)?;
         let (rule, _) = table.hosts(STREAMS, address, host).next()?.first()?;
-        let names = |layer: usize| table.rules[layer].get("").is_some_and(|hosts| hosts.contains_key(host));
+        let names = |layer: usize| {
+            table.rules[layer]
+                .get("")
+                .is_some_and(|hosts| hosts.contains_key(host))
+        };
         (address.0 != INGRESS || names(STREAMS) || !names(REQUESTS)).then(|| rule.clone())
     }
 
@@ -321,7 +367,10 @@ impl RoutingTable {
     ) -> T {
         let tables = self.read();
         read(&Vec::from_iter(
-            tables.get(address).into_iter().flat_map(|table| table.hosts(REQUESTS, address, host)),
+            tables
+                .get(address)
+                .into_iter()
+                .flat_map(|table| table.hosts(REQUESTS, address, host)),
         ))
     }
 }
@@ -354,8 +403,9 @@ fn matches_by_place<'a>(
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for route in routes {
         let rules = builder.rules(route);
-        let matches =
-            rules.iter().flat_map(|rule| (0..rule.config.matches.len()).map(|index| (rule.clone(), index)));
+        let matches = rules
+            .iter()
+            .flat_map(|rule| (0..rule.config.matches.len()).map(|index| (rule.clone(), index)));
         for (listener, host) in route.places.iter().filter(|_| !rules.is_empty()) {
             found
                 .entry((&listener.address, listener.host.as_str(), host.as_str()))
@@ -369,7 +419,9 @@ fn matches_by_place<'a>(
 /// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
 fn places(routes: &[RouteConfig]) -> BTreeSet<RouteKey<'_>> {
     let places = routes.iter().flat_map(|route| &route.places);
-    places.map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str())).collect()
+    places
+        .map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str()))
+        .collect()
 }
 
 /// Changes the table of an address, and removes it if it is empty.
@@ -394,9 +446,10 @@ fn remove_listeners(tables: &mut AddressTables, name: &str, old: &CompiledConfig
     }
     for certificate in &old.certificates {
         change_address(tables, &certificate.address, |table| {
-            for (hosts, all) in
-                [(&certificate.hosts, &mut table.certificates), (&certificate.names, &mut table.named)]
-            {
+            for (hosts, all) in [
+                (&certificate.hosts, &mut table.certificates),
+                (&certificate.names, &mut table.named),
+            ] {
                 for host in hosts {
                     prune(all, &key(host), |entries| without(entries, name));
                 }

@@ -25,17 +25,33 @@ use crate::config::CompiledConfig;
 
 /// Describes the request in the header `seen`, and returns its body with the trailers. After an upgrade, it echoes.
 async fn backend(mut request: Request<Incoming>) -> Result<Response<Incoming>, Infallible> {
-    let seen = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers()).replace('"', "");
+    let seen = format!(
+        "{:?} {} {:?}",
+        request.version(),
+        request.uri(),
+        request.headers()
+    )
+    .replace('"', "");
     if request.uri().path() == "/slow" {
         std::future::pending::<()>().await;
     }
-    let (upgrade, status) =
-        (hyper::upgrade::on(&mut request), if request.headers().contains_key("upgrade") { 101 } else { 200 });
+    let (upgrade, status) = (
+        hyper::upgrade::on(&mut request),
+        if request.headers().contains_key("upgrade") {
+            101
+        } else {
+            200
+        },
+    );
     tokio::spawn(async move {
         let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.ok()?));
         tokio::io::copy(&mut from, &mut to).await.ok()
     });
-    Ok(Response::builder().status(status).header("seen", seen).body(request.into_body()).expect("valid"))
+    Ok(Response::builder()
+        .status(status)
+        .header("seen", seen)
+        .body(request.into_body())
+        .expect("valid"))
 }
 
 /// Starts a proxy with rules for `*.example`. The Service `a/web` has the backend, and an endpoint that refuses connections.
@@ -76,17 +92,27 @@ async fn start() -> SocketAddr {
             json!({"rewrite": {"path": {"replacePrefixMatch": "/"}}, "request_headers": {"set": [{"name": "A", "value": "b"}]}}),
         ),
     ];
-    let (proxy, listener) =
-        (Arc::new(IngressProxy::new(Arc::default(), false)), json!({"door": ["gateway", 80]}));
+    let (proxy, listener) = (
+        Arc::new(IngressProxy::new(Arc::default(), false)),
+        json!({"door": ["gateway", 80]}),
+    );
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
-    proxy.table.replace("part", &CompiledConfig::default(), json_tree::from_value(config).expect("a part"));
+    proxy.table.replace(
+        "part",
+        &CompiledConfig::default(),
+        json_tree::from_value(config).expect("a part"),
+    );
     let slice = json!({
         "metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
         "ports": [{"port": behind.port()}],
         "endpoints": [{"addresses": ["127.0.0.1"]}, {"addresses": ["127.0.0.2"]}],
     });
-    proxy.endpoints.replace(None, Some(&json_tree::from_value(slice).expect("a slice")), &[address.ip()]);
+    proxy.endpoints.replace(
+        None,
+        Some(&json_tree::from_value(slice).expect("a slice")),
+        &[address.ip()],
+    );
     tokio::spawn(accept::serve(
         front,
         netproxy::model::OpenRanges::default(),
@@ -98,7 +124,10 @@ async fn start() -> SocketAddr {
 
 /// Sends a request and returns the head of the response.
 async fn ask(stream: &mut TcpStream, path: &str, host_and_headers: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n", host_and_headers.replace('|', "\r\n"));
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n",
+        host_and_headers.replace('|', "\r\n")
+    );
     stream.write_all(request.as_bytes()).await.expect("sends");
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -112,9 +141,17 @@ async fn requests_follow_the_rules() {
     let address = start().await;
     for (path, headers, right) in [
         ("/app?a=%2e", "A.b.Example.:80", "Seen: HTTP/1.1 /app?a=%2e {"),
-        ("/app/", "a.example|x-forwarded-for: 192.0.2.1", "x-forwarded-for: 127.0.0.1,"),
+        (
+            "/app/",
+            "a.example|x-forwarded-for: 192.0.2.1",
+            "x-forwarded-for: 127.0.0.1,",
+        ),
         ("/app", "a.example|cookie: a|cookie: b", "cookie: a; b"),
-        ("/app", "a.example|connection: host, x-real-ip", "x-real-ip: 127.0.0.1"),
+        (
+            "/app",
+            "a.example|connection: host, x-real-ip",
+            "x-real-ip: 127.0.0.1",
+        ),
         ("/app", "a.example|connection: upgrade|upgrade: h2c", "200 OK"),
         ("/app", "example", "404 Not"),
         ("/app", "a.example|host: b.example", "400 Bad"),
@@ -133,7 +170,12 @@ async fn requests_follow_the_rules() {
         ("/strip?b", "a.example", "HTTP/1.1 /?b {"),
         ("/strip/a", "a.example|a: old", " a: b"),
     ] {
-        let head = ask(&mut TcpStream::connect(address).await.expect("connects"), path, headers).await;
+        let head = ask(
+            &mut TcpStream::connect(address).await.expect("connects"),
+            path,
+            headers,
+        )
+        .await;
         assert!(head.contains(right), "{path} {headers}: {head}");
     }
 }
@@ -141,8 +183,16 @@ async fn requests_follow_the_rules() {
 #[tokio::test]
 async fn a_websocket_carries_bytes_in_both_directions() {
     let mut stream = TcpStream::connect(start().await).await.expect("connects");
-    let head = ask(&mut stream, "/app", "a.example|connection: keep-alive, Upgrade|upgrade: WebSocket").await;
-    assert!(head.starts_with("HTTP/1.1 101") && head.contains("Upgrade: WebSocket\r"), "{head}");
+    let head = ask(
+        &mut stream,
+        "/app",
+        "a.example|connection: keep-alive, Upgrade|upgrade: WebSocket",
+    )
+    .await;
+    assert!(
+        head.starts_with("HTTP/1.1 101") && head.contains("Upgrade: WebSocket\r"),
+        "{head}"
+    );
     stream.write_u64(7).await.expect("sends");
     assert_eq!(stream.read_u64().await.ok(), Some(7));
 }
@@ -150,18 +200,37 @@ async fn a_websocket_carries_bytes_in_both_directions() {
 #[tokio::test]
 async fn grpc_keeps_its_authority_and_its_trailers() {
     let stream = TokioIo::new(TcpStream::connect(start().await).await.expect("connects"));
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.expect("HTTP/2");
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+        .await
+        .expect("HTTP/2");
     tokio::spawn(connection);
     let trailers = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 5.into())]);
     let mut call = |url: &str| {
-        let body = "message".to_owned().with_trailers(std::future::ready(Some(Ok(trailers.clone()))));
+        let body = "message"
+            .to_owned()
+            .with_trailers(std::future::ready(Some(Ok(trailers.clone()))));
         sender.send_request(
-            Request::post(url).header("content-type", "application/grpc").body(body).expect("valid"),
+            Request::post(url)
+                .header("content-type", "application/grpc")
+                .body(body)
+                .expect("valid"),
         )
     };
     let response = call("http://a.example/app/Call").await.expect("a response");
-    assert!(response.headers()["seen"].as_bytes().starts_with(b"HTTP/2.0 http://a.example/app/Call"));
-    assert_eq!(response.into_body().collect().await.expect("a body").trailers(), Some(&trailers));
-    assert_eq!(call("http://a.example/other").await.expect("a response").headers()["grpc-status"], "12");
+    assert!(
+        response.headers()["seen"]
+            .as_bytes()
+            .starts_with(b"HTTP/2.0 http://a.example/app/Call")
+    );
+    assert_eq!(
+        response.into_body().collect().await.expect("a body").trailers(),
+        Some(&trailers)
+    );
+    assert_eq!(
+        call("http://a.example/other")
+            .await
+            .expect("a response")
+            .headers()["grpc-status"],
+        "12"
+    );
 }

@@ -27,34 +27,46 @@ pub struct ProxyWorker {
 
 impl ProxyWorkers {
     pub async fn start() -> io::Result<Self> {
-        let (ended, cores) =
-            (CancellationToken::new(), std::thread::available_parallelism().map_or(1, usize::from));
-        let mut workers = Self { all: Vec::new(), _running: ended.clone().drop_guard() };
+        let (ended, cores) = (
+            CancellationToken::new(),
+            std::thread::available_parallelism().map_or(1, usize::from),
+        );
+        let mut workers = Self {
+            all: Vec::new(),
+            _running: ended.clone().drop_guard(),
+        };
         let threads = cores.div_ceil(2).min(THREADS_MAX);
         let kept_max = listener::share_of_files(KEPT_MAX, 8 * threads);
         for _ in 0..threads {
-            let (pool, (started, handle)) =
-                (BackendConnectionPool::new(kept_max), tokio::sync::oneshot::channel());
+            let (pool, (started, handle)) = (
+                BackendConnectionPool::new(kept_max),
+                tokio::sync::oneshot::channel(),
+            );
             let sweeping = ended.clone().run_until_cancelled_owned(sweep(pool.clone()));
-            std::thread::Builder::new().name("ingress".to_owned()).spawn(move || {
-                match Builder::new_current_thread().enable_all().build() {
+            std::thread::Builder::new()
+                .name("ingress".to_owned())
+                .spawn(move || match Builder::new_current_thread().enable_all().build() {
                     Ok(runtime) => {
                         drop(started.send(Ok(runtime.handle().clone())));
                         runtime.block_on(sweeping);
                     }
                     Err(error) => drop(started.send(Err(error))),
-                }
-            })?;
-            workers
-                .all
-                .push(Arc::new(ProxyWorker { runtime: handle.await.map_err(io::Error::other)??, pool }));
+                })?;
+            workers.all.push(Arc::new(ProxyWorker {
+                runtime: handle.await.map_err(io::Error::other)??,
+                pool,
+            }));
         }
         Ok(workers)
     }
 
     /// The thread with the fewest connections. Each of them holds its worker.
     pub fn least_busy(&self) -> Arc<ProxyWorker> {
-        self.all.iter().min_by_key(|worker| Arc::strong_count(worker)).expect("there is a core").clone()
+        self.all
+            .iter()
+            .min_by_key(|worker| Arc::strong_count(worker))
+            .expect("there is a core")
+            .clone()
     }
 }
 

@@ -11,7 +11,10 @@ pub fn base(networks: &ClusterNetworks) -> String {
     let syntax = syntax(networks.family);
     let has_node_ports = format!("{} {} daddr != @own-ips", networks.has_node_ports(), syntax.ip);
 
-    let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax.ip);
+    let mut script = format!(
+        "add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n",
+        ip = syntax.ip
+    );
     script.push_str(&networks.pod_definitions());
     script.push_str(&sets(&syntax, &address_definitions(networks)));
     script.push_str(&services(&syntax, &has_node_ports));

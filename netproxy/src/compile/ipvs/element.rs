@@ -30,7 +30,11 @@ impl SetElement {
     /// Returns the addition or removal of this element.
     pub fn change(self, is_added: bool) -> ElementChange {
         let of_socket = |set, (address, protocol, port): ServiceSocket| {
-            (set, address, vec![NftField::Protocol(protocol), NftField::Port(port)])
+            (
+                set,
+                address,
+                vec![NftField::Protocol(protocol), NftField::Port(port)],
+            )
         };
         let (set, address, mut key) = match self {
             Self::Cluster(address) => ("cluster-ips", address, Vec::new()),
@@ -41,6 +45,10 @@ impl SetElement {
             Self::SilentOutside(socket) => of_socket("silent-outside", socket),
         };
         key.insert(0, NftField::Address(address));
-        ElementChange { family: IpFamily::of(address), is_added, element: NftElement::of(set, &key) }
+        ElementChange {
+            family: IpFamily::of(address),
+            is_added,
+            element: NftElement::of(set, &key),
+        }
     }
 }

@@ -77,7 +77,10 @@ impl IpvsLedger {
         for (service, objects) in wanted {
             ledger.count(service, objects, &mut whole);
         }
-        let mut existing = IpvsObjects { addresses: found.addresses, ..IpvsObjects::default() };
+        let mut existing = IpvsObjects {
+            addresses: found.addresses,
+            ..IpvsObjects::default()
+        };
         for (key, (server, mut draining)) in found.servers {
             draining.retain(|backend| !server.backends.contains(backend));
             if whole.servers.contains_key(&key) && !draining.is_empty() {
@@ -85,9 +88,21 @@ impl IpvsLedger {
             }
             existing.servers.insert(key, server);
         }
-        assert_eq!(ledger.owners.len(), whole.servers.len(), "every virtual server has one owner");
-        assert_eq!(ledger.addresses.len(), whole.addresses.len(), "every address has users");
-        assert_eq!(ledger.elements.len(), whole.elements.len(), "every set element has users");
+        assert_eq!(
+            ledger.owners.len(),
+            whole.servers.len(),
+            "every virtual server has one owner"
+        );
+        assert_eq!(
+            ledger.addresses.len(),
+            whole.addresses.len(),
+            "every address has users"
+        );
+        assert_eq!(
+            ledger.elements.len(),
+            whole.elements.len(),
+            "every set element has users"
+        );
         let commands = ledger.commands(&existing, &whole);
         (ledger, commands)
     }
@@ -116,16 +131,25 @@ impl IpvsLedger {
         let mut to = IpvsObjects::default();
         // Of several Services that want the same address and port, the first one owns the virtual server. Another one
         // gets it at its own next change after the owner has released it.
-        for (key, server) in old.servers.iter().filter(|(key, _)| self.owners.get(key) == Some(service)) {
+        for (key, server) in old
+            .servers
+            .iter()
+            .filter(|(key, _)| self.owners.get(key) == Some(service))
+        {
             from.servers.insert(*key, server.clone());
         }
         for key in from.servers.keys() {
             self.owners.remove(key);
         }
-        for (key, server) in new.servers.iter().filter(|(key, _)| !self.owners.contains_key(key)) {
+        for (key, server) in new
+            .servers
+            .iter()
+            .filter(|(key, _)| !self.owners.contains_key(key))
+        {
             to.servers.insert(*key, server.clone());
         }
-        self.owners.extend(to.servers.keys().map(|key| (*key, service.clone())));
+        self.owners
+            .extend(to.servers.keys().map(|key| (*key, service.clone())));
         (to.addresses, from.addresses) = recount(&mut self.addresses, &old.addresses, &new.addresses);
         (to.elements, from.elements) = recount(&mut self.elements, &old.elements, &new.elements);
         self.commands(&from, &to)
@@ -138,18 +162,28 @@ impl IpvsLedger {
 
     /// Returns the commands that remove those drained backends of a virtual server that have no connections any more.
     pub fn drained(&mut self, key: VirtualServerKey, backends: &BTreeSet<SocketAddr>) -> Vec<IpvsCommand> {
-        let Some(draining) = self.draining.get_mut(&key) else { return Vec::new() };
+        let Some(draining) = self.draining.get_mut(&key) else {
+            return Vec::new();
+        };
         let ended: Vec<SocketAddr> = draining.intersection(backends).copied().collect();
         draining.retain(|backend| !backends.contains(backend));
         if draining.is_empty() {
             self.draining.remove(&key);
         }
-        ended.into_iter().map(|backend| IpvsCommand::RemoveBackend(key, backend)).collect()
+        ended
+            .into_iter()
+            .map(|backend| IpvsCommand::RemoveBackend(key, backend))
+            .collect()
     }
 
     fn commands(&mut self, from: &IpvsObjects, to: &IpvsObjects) -> Vec<IpvsCommand> {
         let mut commands = Vec::new();
-        commands.extend(to.elements.difference(&from.elements).copied().map(IpvsCommand::AddElement));
+        commands.extend(
+            to.elements
+                .difference(&from.elements)
+                .copied()
+                .map(IpvsCommand::AddElement),
+        );
         for (key, server) in &to.servers {
             match from.servers.get(key) {
                 None => commands.push(IpvsCommand::AddServer(*key, server.clone())),
@@ -159,16 +193,39 @@ impl IpvsLedger {
                 Some(_) => {}
             }
             let no_server = VirtualServer::default();
-            self.backends(&mut commands, *key, from.servers.get(key).unwrap_or(&no_server), server);
+            self.backends(
+                &mut commands,
+                *key,
+                from.servers.get(key).unwrap_or(&no_server),
+                server,
+            );
         }
-        commands.extend(to.addresses.difference(&from.addresses).copied().map(IpvsCommand::AddAddress));
-        commands.extend(from.addresses.difference(&to.addresses).copied().map(IpvsCommand::RemoveAddress));
+        commands.extend(
+            to.addresses
+                .difference(&from.addresses)
+                .copied()
+                .map(IpvsCommand::AddAddress),
+        );
+        commands.extend(
+            from.addresses
+                .difference(&to.addresses)
+                .copied()
+                .map(IpvsCommand::RemoveAddress),
+        );
         for key in from.servers.keys().filter(|key| !to.servers.contains_key(key)) {
-            assert!(!self.owners.contains_key(key), "a virtual server is removed only if no Service owns it");
+            assert!(
+                !self.owners.contains_key(key),
+                "a virtual server is removed only if no Service owns it"
+            );
             self.draining.remove(key);
             commands.push(IpvsCommand::RemoveServer(*key));
         }
-        commands.extend(from.elements.difference(&to.elements).copied().map(IpvsCommand::RemoveElement));
+        commands.extend(
+            from.elements
+                .difference(&to.elements)
+                .copied()
+                .map(IpvsCommand::RemoveElement),
+        );
         commands
     }
 
@@ -179,7 +236,10 @@ impl IpvsLedger {
         old: &VirtualServer,
         new: &VirtualServer,
     ) {
-        assert!(self.owners.contains_key(&key), "a virtual server that has backends is owned by a Service");
+        assert!(
+            self.owners.contains_key(&key),
+            "a virtual server that has backends is owned by a Service"
+        );
         let draining = self.draining.entry(key).or_default();
         for backend in new.backends.difference(&old.backends) {
             commands.push(if draining.remove(backend) {
@@ -224,7 +284,9 @@ fn recount<T: Ord + Copy>(
         }
     }
     for object in old.difference(new) {
-        let count = counts.get_mut(object).expect("an object is counted while a Service needs it");
+        let count = counts
+            .get_mut(object)
+            .expect("an object is counted while a Service needs it");
         *count -= 1;
         if *count == 0 {
             counts.remove(object);

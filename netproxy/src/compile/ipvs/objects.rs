@@ -40,7 +40,12 @@ pub struct IpvsObjects {
 pub fn objects(frontends: &[Frontend], node: &BTreeSet<IpAddr>) -> IpvsObjects {
     let mut objects = IpvsObjects::default();
     for frontend in frontends {
-        IpvsCompiler { frontend, node, objects: &mut objects }.compile();
+        IpvsCompiler {
+            frontend,
+            node,
+            objects: &mut objects,
+        }
+        .compile();
     }
     objects
 }
@@ -53,7 +58,14 @@ struct IpvsCompiler<'a> {
 
 impl IpvsCompiler<'_> {
     fn compile(&mut self) {
-        let Frontend { cluster, announced, internal, outside, port, .. } = self.frontend;
+        let Frontend {
+            cluster,
+            announced,
+            internal,
+            outside,
+            port,
+            ..
+        } = self.frontend;
         for address in cluster {
             self.add_address(*address);
             self.objects.elements.insert(SetElement::Cluster(*address));
@@ -65,7 +77,11 @@ impl IpvsCompiler<'_> {
         }
         if let Some(node_port) = port.node_port {
             let family = self.frontend.family;
-            for address in self.node.iter().filter(|address| IpFamily::of(**address) == family) {
+            for address in self
+                .node
+                .iter()
+                .filter(|address| IpFamily::of(**address) == family)
+            {
                 self.serve_outside(*address, node_port);
             }
         }
@@ -103,7 +119,10 @@ impl IpvsCompiler<'_> {
         silent: fn((IpAddr, Protocol, u16)) -> SetElement,
     ) {
         let protocol = self.frontend.port.protocol;
-        let mut server = VirtualServer { affinity: self.frontend.affinity, backends: BTreeSet::new() };
+        let mut server = VirtualServer {
+            affinity: self.frontend.affinity,
+            backends: BTreeSet::new(),
+        };
         match backends {
             FrontendBackends::To(to) => server.backends.extend(to),
             FrontendBackends::Reject => {}
@@ -111,7 +130,10 @@ impl IpvsCompiler<'_> {
                 self.objects.elements.insert(silent((address, protocol, port)));
             }
         }
-        let key = VirtualServerKey { protocol, address: SocketAddr::new(address, port) };
+        let key = VirtualServerKey {
+            protocol,
+            address: SocketAddr::new(address, port),
+        };
         self.objects.servers.insert(key, server);
     }
 }

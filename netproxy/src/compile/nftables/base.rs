@@ -48,7 +48,11 @@ impl ClusterNetworks {
 
     /// What a rule compares an address with to recognize a pod.
     pub fn pod_match(&self) -> String {
-        if self.has_foreign_pods { format!("@{POD_SET}") } else { self.pods.clone() }
+        if self.has_foreign_pods {
+            format!("@{POD_SET}")
+        } else {
+            self.pods.clone()
+        }
     }
 
     /// Defines what [`Self::pod_match`] needs.
@@ -76,8 +80,16 @@ pub struct FamilySyntax {
 /// Returns the keywords for `family`.
 pub fn syntax(family: IpFamily) -> FamilySyntax {
     match family {
-        IpFamily::V4 => FamilySyntax { ip: "ip", address: "ipv4_addr", loopback: "127.0.0.0/8" },
-        IpFamily::V6 => FamilySyntax { ip: "ip6", address: "ipv6_addr", loopback: "::1" },
+        IpFamily::V4 => FamilySyntax {
+            ip: "ip",
+            address: "ipv4_addr",
+            loopback: "127.0.0.0/8",
+        },
+        IpFamily::V6 => FamilySyntax {
+            ip: "ip6",
+            address: "ipv6_addr",
+            loopback: "::1",
+        },
     }
 }
 
@@ -127,7 +139,12 @@ pub fn address_definitions(networks: &ClusterNetworks) -> String {
     let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let key = format!("{ip} daddr . meta l4proto . th dport");
 
-    definitions(networks, "ips", &key, &format!("{address} . inet_proto . inet_service"))
+    definitions(
+        networks,
+        "ips",
+        &key,
+        &format!("{address} . inet_proto . inet_service"),
+    )
 }
 
 /// The sets and chains that exist once for addresses and once for node ports.
@@ -149,7 +166,10 @@ pub fn base(networks: &ClusterNetworks) -> String {
     let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
     script.push_str(&networks.pod_definitions());
-    let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
+    let (to, port) = (
+        format!("{ip} daddr . meta l4proto . th dport"),
+        "meta l4proto . th dport",
+    );
     let pods = networks.pod_match();
     let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
     let shared = address_definitions(networks)

@@ -34,7 +34,11 @@ pub struct NftElement {
 impl NftElement {
     /// An element of a set.
     pub fn of(set: impl Into<Cow<'static, str>>, key: &[NftField]) -> Self {
-        Self { set: set.into(), key: key.to_vec(), value: Vec::new() }
+        Self {
+            set: set.into(),
+            key: key.to_vec(),
+            value: Vec::new(),
+        }
     }
 }
 

@@ -20,8 +20,16 @@ const NAME_MAX: usize = 120;
 /// Compiles those frontends of one Service that belong to the address family of `networks`.
 pub fn table_objects(frontends: &[Frontend], networks: &ClusterNetworks) -> TableObjects {
     let mut objects = TableObjects::default();
-    for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
-        NftCompiler { frontend, networks, objects: &mut objects }.compile();
+    for frontend in frontends
+        .iter()
+        .filter(|frontend| frontend.family == networks.family)
+    {
+        NftCompiler {
+            frontend,
+            networks,
+            objects: &mut objects,
+        }
+        .compile();
     }
     objects
 }
@@ -31,8 +39,15 @@ pub fn table_objects(frontends: &[Frontend], networks: &ClusterNetworks) -> Tabl
 pub fn ipvs_exceptions(frontends: &[Frontend], networks: &ClusterNetworks) -> TableObjects {
     let mut objects = TableObjects::default();
 
-    for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
-        let mut compiler = NftCompiler { frontend, networks, objects: &mut objects };
+    for frontend in frontends
+        .iter()
+        .filter(|frontend| frontend.family == networks.family)
+    {
+        let mut compiler = NftCompiler {
+            frontend,
+            networks,
+            objects: &mut objects,
+        };
         let node_port = frontend.port.node_port;
         let has_virtual_servers = node_port.is_some() || !frontend.announced.is_empty();
 
@@ -67,10 +82,14 @@ struct NftCompiler<'a> {
 impl NftCompiler<'_> {
     fn compile(&mut self) {
         for address in &self.frontend.cluster {
-            self.objects.elements.insert(NftElement::of(CLUSTER_IPS, &[NftField::Address(*address)]));
+            self.objects
+                .elements
+                .insert(NftElement::of(CLUSTER_IPS, &[NftField::Address(*address)]));
         }
         for address in &self.frontend.announced {
-            self.objects.elements.insert(NftElement::of(ANNOUNCED, &[NftField::Address(*address)]));
+            self.objects
+                .elements
+                .insert(NftElement::of(ANNOUNCED, &[NftField::Address(*address)]));
         }
         self.inside();
         self.outside(&self.frontend.external, self.frontend.port.node_port);
@@ -91,7 +110,9 @@ impl NftCompiler<'_> {
                     self.verdict("service-ips", self.key(*address), format!("goto {chain}"));
                     let ip = syntax(self.frontend.family).ip;
                     let pods = self.networks.pod_match();
-                    rules.push(format!("{ip} daddr {address} {ip} saddr != {pods} jump mark-for-masquerade"));
+                    rules.push(format!(
+                        "{ip} daddr {address} {ip} saddr != {pods} jump mark-for-masquerade"
+                    ));
                 }
                 rules.extend(self.balance(backends));
                 self.objects.chains.insert(chain, rules);
@@ -130,17 +151,24 @@ impl NftCompiler<'_> {
     }
 
     fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<FrontendSetKey> {
-        let (protocol, port) =
-            (NftField::Protocol(self.frontend.port.protocol), NftField::Port(self.frontend.port.port));
-        let addresses =
-            addresses.iter().map(|address| ("ips", vec![NftField::Address(*address), protocol, port]));
-        addresses.chain(node_port.map(|port| ("nodeports", vec![protocol, NftField::Port(port)]))).collect()
+        let (protocol, port) = (
+            NftField::Protocol(self.frontend.port.protocol),
+            NftField::Port(self.frontend.port.port),
+        );
+        let addresses = addresses
+            .iter()
+            .map(|address| ("ips", vec![NftField::Address(*address), protocol, port]));
+        addresses
+            .chain(node_port.map(|port| ("nodeports", vec![protocol, NftField::Port(port)])))
+            .collect()
     }
 
     fn add_to(&mut self, set: &str, entries: &[FrontendSetKey]) {
-        self.objects
-            .elements
-            .extend(entries.iter().map(|(kind, key)| NftElement::of(format!("{set}-{kind}"), key)));
+        self.objects.elements.extend(
+            entries
+                .iter()
+                .map(|(kind, key)| NftElement::of(format!("{set}-{kind}"), key)),
+        );
     }
 
     fn fits_slots(&self, entries: &[FrontendSetKey], backends: &[SocketAddr]) -> bool {
@@ -150,9 +178,15 @@ impl NftCompiler<'_> {
 
     fn fill_slots(&mut self, entries: &[FrontendSetKey], backends: &[SocketAddr]) {
         let elements = &mut self.objects.elements;
-        elements.extend(entries.iter().flat_map(|(kind, key)| slots::elements(kind, key, backends)));
         elements.extend(
-            backends.iter().map(|backend| NftElement::of(LOOPS, &[NftField::Address(backend.ip()); 2])),
+            entries
+                .iter()
+                .flat_map(|(kind, key)| slots::elements(kind, key, backends)),
+        );
+        elements.extend(
+            backends
+                .iter()
+                .map(|backend| NftElement::of(LOOPS, &[NftField::Address(backend.ip()); 2])),
         );
     }
 
@@ -176,7 +210,9 @@ impl NftCompiler<'_> {
     /// another source address.
     fn pods_of_other_nodes(&mut self) {
         let frontend = self.frontend;
-        let FrontendBackends::To(all) = &frontend.anywhere else { return };
+        let FrontendBackends::To(all) = &frontend.anywhere else {
+            return;
+        };
         if frontend.outside == frontend.anywhere {
             return;
         }
@@ -195,7 +231,11 @@ impl NftCompiler<'_> {
             self.verdict("remote-ips", self.key(address), verdict.clone());
         }
         if let Some(port) = frontend.port.node_port {
-            self.verdict("remote-nodeports", format!("{} . {port}", frontend.port.protocol.name()), verdict);
+            self.verdict(
+                "remote-nodeports",
+                format!("{} . {port}", frontend.port.protocol.name()),
+                verdict,
+            );
         }
     }
 
@@ -204,7 +244,10 @@ impl NftCompiler<'_> {
         let frontend = self.frontend;
         let Some(guard) = &frontend.guard else { return };
         let ip = syntax(self.frontend.family).ip;
-        let allowed = guard.sources.iter().map(|range| format!("{ip} saddr {range} return"));
+        let allowed = guard
+            .sources
+            .iter()
+            .map(|range| format!("{ip} saddr {range} return"));
         let rules = allowed.chain(["goto drop-chain".to_owned()]).collect();
         let chain = self.name("guard");
         for address in &guard.addresses {
@@ -232,7 +275,9 @@ impl NftCompiler<'_> {
     }
 
     fn inside_clients_rules(&mut self) -> Vec<String> {
-        let FrontendBackends::To(backends) = &self.frontend.anywhere else { return Vec::new() };
+        let FrontendBackends::To(backends) = &self.frontend.anywhere else {
+            return Vec::new();
+        };
         let rules = self.balance(backends);
         let chain = self.name("anywhere");
         self.objects.chains.insert(chain.clone(), rules);
@@ -252,25 +297,42 @@ impl NftCompiler<'_> {
         for (number, backend) in backends.iter().enumerate() {
             let chain = self.endpoint(*backend);
             if self.frontend.affinity.is_some() {
-                rules.push(format!("{ip} saddr @{} goto {chain}", self.affinity_set(*backend)));
+                rules.push(format!(
+                    "{ip} saddr @{} goto {chain}",
+                    self.affinity_set(*backend)
+                ));
             }
             choices.push(format!("{number} : goto {chain}"));
         }
-        rules.push(format!("numgen random mod {} vmap {{ {} }}", backends.len(), choices.join(", ")));
+        rules.push(format!(
+            "numgen random mod {} vmap {{ {} }}",
+            backends.len(),
+            choices.join(", ")
+        ));
         rules
     }
 
     fn endpoint(&mut self, backend: SocketAddr) -> String {
         let family = syntax(self.frontend.family);
-        let mut rules = vec![format!("{} saddr {} jump mark-for-masquerade", family.ip, backend.ip())];
+        let mut rules = vec![format!(
+            "{} saddr {} jump mark-for-masquerade",
+            family.ip,
+            backend.ip()
+        )];
         if let Some(affinity) = self.frontend.affinity {
             let set = self.affinity_set(backend);
-            let definition =
-                format!("type {}; flags dynamic,timeout; timeout {}s;", family.address, affinity.as_secs());
+            let definition = format!(
+                "type {}; flags dynamic,timeout; timeout {}s;",
+                family.address,
+                affinity.as_secs()
+            );
             self.objects.sets.insert(set.clone(), definition);
             rules.push(format!("update @{set} {{ {} saddr }}", family.ip));
         }
-        rules.push(format!("meta l4proto {} dnat to {backend}", self.frontend.port.protocol.name()));
+        rules.push(format!(
+            "meta l4proto {} dnat to {backend}",
+            self.frontend.port.protocol.name()
+        ));
         let chain = self.name(&format!("endpoint/{}/{}", backend.ip(), backend.port()));
         self.objects.chains.insert(chain.clone(), rules);
         chain
@@ -287,16 +349,28 @@ impl NftCompiler<'_> {
     }
 
     fn key(&self, address: IpAddr) -> String {
-        format!("{address} . {} . {}", self.frontend.port.protocol.name(), self.frontend.port.port)
+        format!(
+            "{address} . {} . {}",
+            self.frontend.port.protocol.name(),
+            self.frontend.port.port
+        )
     }
 
     /// Returns the name of one of this port's objects: readable, unique, and within the kernel's limit.
     fn name(&self, kind: &str) -> String {
         let Frontend { service, port, .. } = self.frontend;
-        let readable =
-            format!("{}/{}/{}/{}", service.namespace, service.name, port.protocol.name(), port.name);
-        let kind =
-            if self.frontend.family == IpFamily::V6 { kind.replace(':', "_") } else { kind.to_owned() };
+        let readable = format!(
+            "{}/{}/{}/{}",
+            service.namespace,
+            service.name,
+            port.protocol.name(),
+            port.name
+        );
+        let kind = if self.frontend.family == IpFamily::V6 {
+            kind.replace(':', "_")
+        } else {
+            kind.to_owned()
+        };
         // The hash distinguishes names that are equal after truncation, and names whose parts contain a slash.
         let mut name = format!(
             "{}-{:08x}-{readable}",
@@ -310,5 +384,7 @@ impl NftCompiler<'_> {
 
 /// 32-bit FNV-1a. Names in the kernel have to be the same in every run and build, which this hash guarantees.
 fn fingerprint(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    text.bytes().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    })
 }

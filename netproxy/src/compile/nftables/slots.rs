@@ -22,7 +22,11 @@ pub fn definitions(ip: &str, kind: &str, key: &str) -> String {
     };
     let mut select = String::new();
     for slots in (0..=SLOTS_MAX.ilog2()).map(|power| 1_usize << power) {
-        let draws = if slots <= 2 { draw(slots) } else { draw(slots).repeat(DRAWS) + &draw(slots / 2) };
+        let draws = if slots <= 2 {
+            draw(slots)
+        } else {
+            draw(slots).repeat(DRAWS) + &draw(slots / 2)
+        };
         let _ = writeln!(
             text,
             "  set {kind}-up-to-{slots} {{ typeof {key}; }}\n  chain {kind}-draw-{slots} {{\n{draws}  }}"
@@ -34,8 +38,14 @@ pub fn definitions(ip: &str, kind: &str, key: &str) -> String {
 
 /// Returns the elements that send the packets of one frontend to `backends`.
 pub fn elements(kind: &str, key: &[NftField], backends: &[SocketAddr]) -> Vec<NftElement> {
-    assert!((1..=SLOTS_MAX).contains(&backends.len()), "a chain exists for this number of backends");
-    let size = NftElement::of(format!("{kind}-up-to-{}", backends.len().next_power_of_two()), key);
+    assert!(
+        (1..=SLOTS_MAX).contains(&backends.len()),
+        "a chain exists for this number of backends"
+    );
+    let size = NftElement::of(
+        format!("{kind}-up-to-{}", backends.len().next_power_of_two()),
+        key,
+    );
     let slots = backends.iter().zip(0..).map(|(backend, slot)| NftElement {
         set: format!("{kind}-backends").into(),
         key: [key, &[NftField::Slot(slot)]].concat(),

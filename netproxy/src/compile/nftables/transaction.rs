@@ -57,7 +57,10 @@ pub struct NftTransaction {
 impl NftTransaction {
     /// A transaction that changes nothing.
     pub fn new(table: &'static str) -> Self {
-        Self { table, ..Self::default() }
+        Self {
+            table,
+            ..Self::default()
+        }
     }
 
     /// Adds the commands that turn `old` into `new` in the table of `family`.
@@ -68,7 +71,11 @@ impl NftTransaction {
         change_verdicts(&mut self.before, &table, old, new);
         for (is_added, has, lacks) in [(false, old, new), (true, new, old)] {
             let changed = has.elements.difference(&lacks.elements).cloned();
-            self.elements.extend(changed.map(|element| ElementChange { family, is_added, element }));
+            self.elements.extend(changed.map(|element| ElementChange {
+                family,
+                is_added,
+                element,
+            }));
         }
         remove_objects(&mut self.after, &table, old, new);
     }
@@ -80,10 +87,19 @@ impl NftTransaction {
             (one.family, one.is_added, &one.element.set) == (next.family, next.is_added, &next.element.set)
         };
         for changes in self.elements.chunk_by(is_alike) {
-            let ElementChange { family, is_added, element } = &changes[0];
+            let ElementChange {
+                family,
+                is_added,
+                element,
+            } = &changes[0];
             let verb = if *is_added { "add" } else { "delete" };
-            let _ =
-                writeln!(script, "{verb} element {} {} {} {{", syntax(*family).ip, self.table, element.set);
+            let _ = writeln!(
+                script,
+                "{verb} element {} {} {} {{",
+                syntax(*family).ip,
+                self.table,
+                element.set
+            );
             for change in changes {
                 let _ = writeln!(script, "{},", change.element);
             }
@@ -103,7 +119,11 @@ fn add_objects(script: &mut String, table: &str, old: &TableObjects, new: &Table
 }
 
 fn change_chains(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
-    for (chain, rules) in new.chains.iter().filter(|(chain, rules)| old.chains.get(*chain) != Some(rules)) {
+    for (chain, rules) in new
+        .chains
+        .iter()
+        .filter(|(chain, rules)| old.chains.get(*chain) != Some(rules))
+    {
         if old.chains.contains_key(chain) {
             let _ = writeln!(script, "flush chain {table} {chain}");
         }
@@ -114,20 +134,28 @@ fn change_chains(script: &mut String, table: &str, old: &TableObjects, new: &Tab
 }
 
 fn change_verdicts(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
-    for ((map, key), verdict) in
-        old.verdicts.iter().filter(|(key, verdict)| new.verdicts.get(*key) != Some(verdict))
+    for ((map, key), verdict) in old
+        .verdicts
+        .iter()
+        .filter(|(key, verdict)| new.verdicts.get(*key) != Some(verdict))
     {
         let _ = writeln!(script, "delete element {table} {map} {{ {key} : {verdict} }}");
     }
-    for ((map, key), verdict) in
-        new.verdicts.iter().filter(|(key, verdict)| old.verdicts.get(*key) != Some(verdict))
+    for ((map, key), verdict) in new
+        .verdicts
+        .iter()
+        .filter(|(key, verdict)| old.verdicts.get(*key) != Some(verdict))
     {
         let _ = writeln!(script, "add element {table} {map} {{ {key} : {verdict} }}");
     }
 }
 
 fn remove_objects(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
-    let removed: Vec<&String> = old.chains.keys().filter(|chain| !new.chains.contains_key(*chain)).collect();
+    let removed: Vec<&String> = old
+        .chains
+        .keys()
+        .filter(|chain| !new.chains.contains_key(*chain))
+        .collect();
     for chain in &removed {
         let _ = writeln!(script, "flush chain {table} {chain}");
     }

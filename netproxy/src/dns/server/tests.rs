@@ -45,7 +45,10 @@ async fn receive(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 async fn send(stream: &mut TcpStream, bytes: &[u8]) {
-    stream.write_u16(u16::try_from(bytes.len()).expect("short")).await.expect("sends");
+    stream
+        .write_u16(u16::try_from(bytes.len()).expect("short"))
+        .await
+        .expect("sends");
     stream.write_all(bytes).await.expect("sends");
 }
 
@@ -66,13 +69,20 @@ async fn start(clients: AllowedClients) -> SocketAddr {
 
 fn query(name: &str) -> Vec<u8> {
     let mut query = Message::query();
-    query.add_query(Query::query(Name::from_ascii(name).expect("a name"), RecordType::TXT));
+    query.add_query(Query::query(
+        Name::from_ascii(name).expect("a name"),
+        RecordType::TXT,
+    ));
     query.to_vec().expect("encodes")
 }
 
 fn shown(reply: &[u8]) -> String {
     let reply = Message::from_vec(reply).expect("decodes");
-    let answers: Vec<String> = reply.answers.iter().map(|record| record.data.to_string()).collect();
+    let answers: Vec<String> = reply
+        .answers
+        .iter()
+        .map(|record| record.data.to_string())
+        .collect();
     format!("{:?} {}", reply.metadata.response_code, answers.join(" "))
 }
 
@@ -80,7 +90,10 @@ fn shown(reply: &[u8]) -> String {
 async fn a_query_is_forwarded_as_it_came() {
     let address = start(AllowedClients::All).await;
     let client = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
-    client.send_to(&query("example.com."), address).await.expect("sends");
+    client
+        .send_to(&query("example.com."), address)
+        .await
+        .expect("sends");
     let mut packet = vec![0; PACKET_MAX];
     let length = client.recv(&mut packet).await.expect("a reply");
     assert_eq!(shown(&packet[..length]), "NoError udp");
@@ -96,10 +109,15 @@ async fn other_clients_are_refused() {
     let resolver =
         DnsResolver::new(DnsZone::new("cluster.local"), Vec::new()).only_for(AllowedClients::Local(pods));
     let ask = async |client: &str, name| {
-        let reply = resolver.reply(&query(name), client.parse().expect("an address"), true).await;
+        let reply = resolver
+            .reply(&query(name), client.parse().expect("an address"), true)
+            .await;
         shown(&reply.expect("a reply"))
     };
-    assert_eq!(ask("10.244.1.1", "dns-version.cluster.local.").await, "NoError 1.1.0");
+    assert_eq!(
+        ask("10.244.1.1", "dns-version.cluster.local.").await,
+        "NoError 1.1.0"
+    );
     assert_eq!(ask("192.0.2.1", "dns-version.cluster.local.").await, "Refused ");
     assert_eq!(ask("192.0.2.1", "example.com.").await, "Refused ");
 }
@@ -109,9 +127,17 @@ async fn a_stub_domain_has_its_own_resolvers() {
     let resolver = DnsResolver::new(DnsZone::new("cluster.local"), Vec::new());
     let routes = |text: &str| DnsRoutes::parse(&[("stubDomains".to_owned(), text.to_owned())].into());
     resolver.route(routes(&format!(r#"{{"corp.example": ["{}"]}}"#, outside().await)).expect("valid"));
-    for (name, right) in [("a.CORP.example.", "NoError udp"), ("acorp.example.", "ServFail ")] {
+    for (name, right) in [
+        ("a.CORP.example.", "NoError udp"),
+        ("acorp.example.", "ServFail "),
+    ] {
         assert_eq!(
-            shown(&resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await.expect("a reply")),
+            shown(
+                &resolver
+                    .reply(&query(name), [127, 0, 0, 1].into(), true)
+                    .await
+                    .expect("a reply")
+            ),
             right
         );
     }
@@ -132,10 +158,16 @@ async fn a_rewritten_name_has_the_records_of_its_target() {
     );
     resolver.route(DnsRoutes::default().with(custom));
     for (name, right) in [("IN.example.", "NoError 1.1.0"), ("out.example.", "NoError udp")] {
-        let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await.expect("a reply");
+        let reply = resolver
+            .reply(&query(name), [127, 0, 0, 1].into(), true)
+            .await
+            .expect("a reply");
         assert_eq!(shown(&reply), right);
         let reply = Message::from_vec(&reply).expect("decodes");
-        assert_eq!([&reply.queries[0].name, &reply.answers[0].name].map(Name::to_ascii), [name; 2]);
+        assert_eq!(
+            [&reply.queries[0].name, &reply.answers[0].name].map(Name::to_ascii),
+            [name; 2]
+        );
     }
 }
 
@@ -146,14 +178,23 @@ async fn replies_and_denials_are_kept_for_their_time() {
     let mut cache = DnsCache::default();
     cache.put(CLIENT, &found, &reply(&query("A.example."), "text"));
     cache.put(CLIENT, &failed, &reply(&query("other.example."), "text"));
-    for (query, code) in [(&denied, ResponseCode::NXDomain), (&failed, ResponseCode::ServFail)] {
+    for (query, code) in [
+        (&denied, ResponseCode::NXDomain),
+        (&failed, ResponseCode::ServFail),
+    ] {
         let mut denial = message::failure(query, code);
         let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 5);
-        denial.authorities.push(Record::from_rdata(Name::root(), 600, RData::SOA(soa)));
+        denial
+            .authorities
+            .push(Record::from_rdata(Name::root(), 600, RData::SOA(soa)));
         cache.put(CLIENT, query, &denial.to_vec().expect("encodes"));
     }
     for right in [[Some(1), Some(5), None], [None, Some(2), None], [None; 3]] {
-        let left = |query| cache.get(query).map(|reply| [reply.answers, reply.authorities].concat()[0].ttl);
+        let left = |query| {
+            cache
+                .get(query)
+                .map(|reply| [reply.answers, reply.authorities].concat()[0].ttl)
+        };
         assert_eq!([&found, &denied, &failed].map(left), right);
         tokio::time::advance(Duration::from_secs(3)).await;
     }
@@ -170,7 +211,10 @@ async fn unreliable(ignored: usize, records: usize) -> SocketAddr {
             reply.answers = vec![reply.answers[0].clone(); records];
             received += 1;
             if received > ignored {
-                socket.send_to(&reply.to_vec().expect("encodes"), from).await.expect("sends");
+                socket
+                    .send_to(&reply.to_vec().expect("encodes"), from)
+                    .await
+                    .expect("sends");
             }
         }
     });
@@ -179,9 +223,13 @@ async fn unreliable(ignored: usize, records: usize) -> SocketAddr {
 
 #[tokio::test]
 async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
-    for (records, size, right) in
-        [(4, None, 4), (9, None, 4), (9, Some(600), 4), (20, Some(4096), 20), (50, Some(8192), 0)]
-    {
+    for (records, size, right) in [
+        (4, None, 4),
+        (9, None, 4),
+        (9, Some(600), 4),
+        (20, Some(4096), 20),
+        (50, Some(8192), 0),
+    ] {
         let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(0, records).await]);
         let mut asked = Message::from_vec(&query("large.example.")).expect("decodes");
         if let Some(size) = size {
@@ -195,7 +243,10 @@ async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
                 .expect("a reply");
             assert!(bytes.len() <= usize::from(size.unwrap_or(512)));
             let reply = Message::from_vec(&bytes).expect("decodes");
-            assert_eq!((reply.answers.len(), reply.metadata.truncation), (right, right < records));
+            assert_eq!(
+                (reply.answers.len(), reply.metadata.truncation),
+                (right, right < records)
+            );
             assert_eq!(reply.metadata.id, asked.metadata.id);
         }
     }
@@ -205,12 +256,20 @@ async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
 async fn a_lost_query_is_repeated_and_a_silent_resolver_is_asked_last_for_a_time() {
     let records = async |resolver: &DnsResolver, name| {
         let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await;
-        Message::from_vec(&reply.expect("a reply")).expect("decodes").answers.len()
+        Message::from_vec(&reply.expect("a reply"))
+            .expect("decodes")
+            .answers
+            .len()
     };
     let one = DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(1, 1).await]);
-    let two =
-        DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(1, 1).await, unreliable(0, 2).await]);
-    assert_eq!(tokio::join!(records(&one, "a.example."), records(&two, "a.example.")), (1, 2));
+    let two = DnsResolver::new(
+        DnsZone::new("cluster.local"),
+        vec![unreliable(1, 1).await, unreliable(0, 2).await],
+    );
+    assert_eq!(
+        tokio::join!(records(&one, "a.example."), records(&two, "a.example.")),
+        (1, 2)
+    );
     assert_eq!(records(&two, "b.example.").await, 2);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(30)).await;
@@ -230,10 +289,20 @@ async fn one_client_neither_fills_the_cache_nor_displaces_the_replies_of_others(
         )
     };
     put(2, "early.example.");
-    assert_eq!((0..5100).filter_map(|number| put(1, &format!("n{number}."))).count(), 5000);
+    assert_eq!(
+        (0..5100)
+            .filter_map(|number| put(1, &format!("n{number}.")))
+            .count(),
+        5000
+    );
     put(3, "late.example.");
     for name in ["early.example.", "late.example."] {
-        assert!(cache.get(&Message::from_vec(&query(name)).expect("decodes")).is_some(), "{name}");
+        assert!(
+            cache
+                .get(&Message::from_vec(&query(name)).expect("decodes"))
+                .is_some(),
+            "{name}"
+        );
     }
 }
 
@@ -244,8 +313,9 @@ async fn a_client_that_waits_for_a_silent_resolver_leaves_room_for_the_others() 
     let domains = format!(r#"{{"silent.example": ["{}"]}}"#, unreliable(usize::MAX, 0).await);
     resolver.route(DnsRoutes::parse(&[("stubDomains".to_owned(), domains)].into()).expect("valid"));
     let (silent, other) = (query("silent.example."), query("other.example."));
-    let mut flood =
-        Box::pin(futures::future::join_all((0..20).map(|_| resolver.reply(&silent, CLIENT, true))));
+    let mut flood = Box::pin(futures::future::join_all(
+        (0..20).map(|_| resolver.reply(&silent, CLIENT, true)),
+    ));
     assert!((&mut flood).now_or_never().is_none());
     assert_eq!(resolver.forwarding.used()[1], 8);
     let reply = resolver.reply(&other, [127, 0, 0, 2].into(), true).await;

@@ -36,17 +36,28 @@ pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule
             port: Some(port),
         })
     });
-    [of_pods("source").chain(of_hosts).collect(), of_pods("source").chain(of_pods("destination")).collect()]
+    [
+        of_pods("source").chain(of_hosts).collect(),
+        of_pods("source").chain(of_pods("destination")).collect(),
+    ]
 }
 
 impl RichRule {
     fn parts(&self) -> (&'static str, Vec<String>) {
         let mut parts = vec![format!("{} address=\"{}\"", self.end, self.address)];
         parts.extend(
-            self.port.map(|(protocol, port)| format!("port port=\"{port}\" protocol=\"{protocol}\"")),
+            self.port
+                .map(|(protocol, port)| format!("port port=\"{port}\" protocol=\"{protocol}\"")),
         );
         parts.push("accept".to_owned());
-        (if self.family == IpFamily::V4 { "ipv4" } else { "ipv6" }, parts)
+        (
+            if self.family == IpFamily::V4 {
+                "ipv4"
+            } else {
+                "ipv6"
+            },
+            parts,
+        )
     }
 
     /// As `firewall-cmd` prints it.
@@ -99,8 +110,9 @@ pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
 /// A setting that a reload would change. Interfaces are assigned again afterwards.
 pub(super) fn difference(running: &str, permanent: &str) -> Option<String> {
     let (running, permanent) = (settings(running), settings(permanent));
-    let (zone, key, value) =
-        running.symmetric_difference(&permanent).find(|(_, key, _)| *key != "interfaces")?;
+    let (zone, key, value) = running
+        .symmetric_difference(&permanent)
+        .find(|(_, key, _)| *key != "interfaces")?;
     Some(format!("{key} of {zone}: {value}"))
 }
 
@@ -111,12 +123,17 @@ mod tests {
     #[test]
     fn a_file_remembers_the_hosts() {
         let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| IpRange::parse(range).expect("a range"));
-        let wanted = ["10.0.0.1", "fd00::1"].map(|host| host.parse().expect("an address")).into();
+        let wanted = ["10.0.0.1", "fd00::1"]
+            .map(|host| host.parse().expect("an address"))
+            .into();
         let [input, forward] = rules(&pods, &wanted);
         assert_eq!(hosts(&file("HOST", &input)), wanted);
         let rule = r#"rule family="ipv4" source address="10.0.0.1" port port="10250" protocol="tcp" accept"#;
         assert_eq!(input[2].text(), rule);
-        assert_eq!(forward[3].text(), r#"rule family="ipv6" destination address="fd00:244::/56" accept"#);
+        assert_eq!(
+            forward[3].text(),
+            r#"rule family="ipv6" destination address="fd00:244::/56" accept"#
+        );
     }
 
     #[test]
@@ -129,7 +146,13 @@ mod tests {
         let differs =
             |ports, rule| difference(&zone("public (default, active)", "eth0", ports, rule), &permanent);
         assert_eq!(differs("80/tcp 22/tcp", "rule a"), None);
-        assert_eq!(differs("22/tcp", "rule a").as_deref(), Some("ports of public: 80/tcp"));
-        assert_eq!(differs("22/tcp 80/tcp", "rule 1").as_deref(), Some("rich rules of public: rule 1"));
+        assert_eq!(
+            differs("22/tcp", "rule a").as_deref(),
+            Some("ports of public: 80/tcp")
+        );
+        assert_eq!(
+            differs("22/tcp 80/tcp", "rule 1").as_deref(),
+            Some("rich rules of public: rule 1")
+        );
     }
 }

@@ -27,8 +27,16 @@ pub(super) struct ExpectedObjects {
 
 impl ExpectedObjects {
     pub(super) fn of(found: &InstalledObjects) -> Self {
-        let servers = found.servers.iter().map(|(key, (server, _))| (*key, server.clone())).collect();
-        Self { servers, addresses: found.addresses.clone(), checked: None }
+        let servers = found
+            .servers
+            .iter()
+            .map(|(key, (server, _))| (*key, server.clone()))
+            .collect();
+        Self {
+            servers,
+            addresses: found.addresses.clone(),
+            checked: None,
+        }
     }
 
     pub(super) fn record(&mut self, command: &IpvsCommand) {
@@ -70,18 +78,24 @@ impl Ipvs {
         }
         let checked = self.expected.checked.take();
         if checked.is_none()
-            && !self.expected.addresses.is_subset(&addresses::list_of(self.device)?.into_iter().collect())
+            && !self
+                .expected
+                .addresses
+                .is_subset(&addresses::list_of(self.device)?.into_iter().collect())
         {
             return Ok(false);
         }
-        let rest = self
-            .expected
-            .servers
-            .range((checked.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let rest = self.expected.servers.range((
+            checked.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
         for (count, (key, server)) in (1..=SERVERS_PER_CHECK).zip(rest) {
             // A missing virtual server has no backends.
             let present = self.family.backends(&mut self.generic, *key)?;
-            let active = present.iter().filter(|backend| backend.weight > 0).map(|backend| backend.address);
+            let active = present
+                .iter()
+                .filter(|backend| backend.weight > 0)
+                .map(|backend| backend.address);
             if !server.backends.is_subset(&active.collect()) {
                 return Ok(false);
             }
@@ -98,11 +112,20 @@ impl Ipvs {
         for (key, server) in &self.expected.servers {
             commands.push(IpvsCommand::AddServer(*key, server.clone()));
             let both = |backend: &SocketAddr| {
-                [IpvsCommand::AddBackend(*key, *backend), IpvsCommand::ReviveBackend(*key, *backend)]
+                [
+                    IpvsCommand::AddBackend(*key, *backend),
+                    IpvsCommand::ReviveBackend(*key, *backend),
+                ]
             };
             commands.extend(server.backends.iter().flat_map(both));
         }
-        commands.extend(self.expected.addresses.iter().copied().map(IpvsCommand::AddAddress));
+        commands.extend(
+            self.expected
+                .addresses
+                .iter()
+                .copied()
+                .map(IpvsCommand::AddAddress),
+        );
         self.execute(&commands)
     }
 }
@@ -110,6 +133,12 @@ impl Ipvs {
 /// The commands that fail if the kernel has IPVS without its scheduler, which is another module. The address is reserved for
 /// documentation, and no packet is sent to it.
 pub(super) fn trial() -> [IpvsCommand; 2] {
-    let key = VirtualServerKey { protocol: Protocol::Tcp, address: SocketAddr::from(([192, 0, 2, 0], 9)) };
-    [IpvsCommand::AddServer(key, VirtualServer::default()), IpvsCommand::RemoveServer(key)]
+    let key = VirtualServerKey {
+        protocol: Protocol::Tcp,
+        address: SocketAddr::from(([192, 0, 2, 0], 9)),
+    };
+    [
+        IpvsCommand::AddServer(key, VirtualServer::default()),
+        IpvsCommand::RemoveServer(key),
+    ]
 }

@@ -105,15 +105,24 @@ impl IpvsFamilyId {
     /// The kernel does not support IPVS.
     pub fn find(generic: &mut Netlink) -> io::Result<Self> {
         let body = NetlinkBody::new(&[controller::GET_FAMILY, 2, 0, 0]).text(controller::FAMILY_NAME, "IPVS");
-        let request = NetlinkRequest { kind: controller::KIND, flags: 0, body: body.0 };
-        let answers = generic.query(&request, false).map_err(|error| match error.raw_os_error() {
-            Some(nix::libc::ENOENT) => {
-                io::Error::new(error.kind(), "the kernel module ip_vs is not available")
-            }
-            _ => error,
-        })?;
-        let id = answers.first().and_then(|answer| short(answer.get(4..)?, controller::FAMILY_ID));
-        id.map(Self).ok_or_else(|| io::Error::other("the kernel returned no netlink family id for IPVS"))
+        let request = NetlinkRequest {
+            kind: controller::KIND,
+            flags: 0,
+            body: body.0,
+        };
+        let answers = generic
+            .query(&request, false)
+            .map_err(|error| match error.raw_os_error() {
+                Some(nix::libc::ENOENT) => {
+                    io::Error::new(error.kind(), "the kernel module ip_vs is not available")
+                }
+                _ => error,
+            })?;
+        let id = answers
+            .first()
+            .and_then(|answer| short(answer.get(4..)?, controller::FAMILY_ID));
+        id.map(Self)
+            .ok_or_else(|| io::Error::other("the kernel returned no netlink family id for IPVS"))
     }
 
     /// Returns all virtual servers, except for those that are selected by a packet mark.
@@ -121,8 +130,14 @@ impl IpvsFamilyId {
         self,
         generic: &mut Netlink,
     ) -> io::Result<BTreeMap<VirtualServerKey, VirtualServerState>> {
-        let answers = generic.query(&self.request(command::GET_SERVICE, 0, NetlinkBody::default()), true)?;
-        Ok(answers.iter().filter_map(|answer| server(answer.get(4..)?)).collect())
+        let answers = generic.query(
+            &self.request(command::GET_SERVICE, 0, NetlinkBody::default()),
+            true,
+        )?;
+        Ok(answers
+            .iter()
+            .filter_map(|answer| server(answer.get(4..)?))
+            .collect())
     }
 
     /// Returns the backends of a virtual server; none if it does not exist.
@@ -134,16 +149,27 @@ impl IpvsFamilyId {
         let about = NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
         let answers = generic.query(&self.request(command::GET_DEST, 0, about), true)?;
         let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
-        Ok(answers.iter().filter_map(|answer| backend(answer.get(4..)?, family)).collect())
+        Ok(answers
+            .iter()
+            .filter_map(|answer| backend(answer.get(4..)?, family))
+            .collect())
     }
 
     /// Lets IPVS keep idle TCP connections for at least these seconds: open ones, and those that the backend has closed.
     pub(super) fn raise_timeouts(self, generic: &mut Netlink, seconds: [u64; 2]) -> io::Result<()> {
-        let answers = generic.query(&self.request(command::GET_CONFIG, 0, NetlinkBody::default()), false)?;
-        let present = answers.first().and_then(|answer| answer.get(4..)).unwrap_or_default();
+        let answers = generic.query(
+            &self.request(command::GET_CONFIG, 0, NetlinkBody::default()),
+            false,
+        )?;
+        let present = answers
+            .first()
+            .and_then(|answer| answer.get(4..))
+            .unwrap_or_default();
 
         let mut requests = Vec::new();
-        for (timeout, wanted) in [top_level::TIMEOUT_TCP, top_level::TIMEOUT_TCP_FIN].into_iter().zip(seconds)
+        for (timeout, wanted) in [top_level::TIMEOUT_TCP, top_level::TIMEOUT_TCP_FIN]
+            .into_iter()
+            .zip(seconds)
         {
             let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(TIMEOUT_SECONDS_MAX);
             if number(present, timeout) < Some(wanted) {
@@ -191,7 +217,11 @@ impl IpvsFamilyId {
     fn request(self, verb: u8, flags: u16, attributes: NetlinkBody) -> NetlinkRequest {
         let mut body = NetlinkBody::new(&[verb, 1, 0, 0]);
         body.0.extend(attributes.0);
-        NetlinkRequest { kind: self.0, flags, body: body.0 }
+        NetlinkRequest {
+            kind: self.0,
+            flags,
+            body: body.0,
+        }
     }
 }
 
@@ -219,14 +249,20 @@ fn key_attributes(key: VirtualServerKey) -> NetlinkBody {
 
 fn server_attributes(key: VirtualServerKey, server: &VirtualServer) -> NetlinkBody {
     let (flags, seconds) = match server.affinity {
-        Some(affinity) => (OWN | PERSISTENT, u32::try_from(affinity.as_secs()).unwrap_or(u32::MAX)),
+        Some(affinity) => (
+            OWN | PERSISTENT,
+            u32::try_from(affinity.as_secs()).unwrap_or(u32::MAX),
+        ),
         None => (OWN, 0),
     };
     // Affinity applies to single clients: all bits of the address are significant.
     let netmask = if key.address.is_ipv4() { u32::MAX } else { 128 };
     key_attributes(key)
         .text(service::SCHEDULER, SCHEDULER)
-        .with(service::FLAGS, &[flags.to_ne_bytes(), (OWN | PERSISTENT).to_ne_bytes()].concat())
+        .with(
+            service::FLAGS,
+            &[flags.to_ne_bytes(), (OWN | PERSISTENT).to_ne_bytes()].concat(),
+        )
         .number(service::TIMEOUT, seconds)
         .number(service::NETMASK, netmask)
 }
@@ -265,7 +301,10 @@ fn decode_address(bytes: &[u8], family: u16) -> Option<IpAddr> {
 
 fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
     let about = attribute(attributes, top_level::SERVICE)?;
-    let address = decode_address(attribute(about, service::ADDRESS)?, short(about, service::FAMILY)?)?;
+    let address = decode_address(
+        attribute(about, service::ADDRESS)?,
+        short(about, service::FAMILY)?,
+    )?;
     let port = u16::from_be_bytes(attribute(about, service::PORT)?.try_into().ok()?);
     let protocol = match short(about, service::PROTOCOL)? {
         6 => Protocol::Tcp,
@@ -273,17 +312,34 @@ fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
         132 => Protocol::Sctp,
         _ => return None,
     };
-    let flags = attribute(about, service::FLAGS)?.get(..4)?.try_into().ok().map(u32::from_ne_bytes)?;
-    let seconds = number(about, service::TIMEOUT).map(u64::from).map(Duration::from_secs);
+    let flags = attribute(about, service::FLAGS)?
+        .get(..4)?
+        .try_into()
+        .ok()
+        .map(u32::from_ne_bytes)?;
+    let seconds = number(about, service::TIMEOUT)
+        .map(u64::from)
+        .map(Duration::from_secs);
     let affinity = seconds.filter(|_| flags & PERSISTENT != 0);
-    let state = VirtualServerState { affinity, is_marked: flags & OWN != 0 };
-    Some((VirtualServerKey { protocol, address: SocketAddr::new(address, port) }, state))
+    let state = VirtualServerState {
+        affinity,
+        is_marked: flags & OWN != 0,
+    };
+    Some((
+        VirtualServerKey {
+            protocol,
+            address: SocketAddr::new(address, port),
+        },
+        state,
+    ))
 }
 
 fn backend(attributes: &[u8], family: u16) -> Option<RealServerState> {
     let about = attribute(attributes, top_level::DEST)?;
-    let address =
-        decode_address(attribute(about, dest::ADDRESS)?, short(about, dest::FAMILY).unwrap_or(family))?;
+    let address = decode_address(
+        attribute(about, dest::ADDRESS)?,
+        short(about, dest::FAMILY).unwrap_or(family),
+    )?;
     let port = u16::from_be_bytes(attribute(about, dest::PORT)?.try_into().ok()?);
     Some(RealServerState {
         address: SocketAddr::new(address, port),
@@ -299,18 +355,37 @@ mod tests {
     #[test]
     fn a_server_and_its_backend_are_decoded_as_they_were_encoded() {
         for text in ["10.96.0.7:80", "[fd00:10:96::7]:80"] {
-            let key =
-                VirtualServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
+            let key = VirtualServerKey {
+                protocol: Protocol::Tcp,
+                address: text.parse().expect("an address"),
+            };
             for affinity in [None, Some(Duration::from_secs(10_800))] {
-                let wanted = VirtualServer { affinity, ..VirtualServer::default() };
+                let wanted = VirtualServer {
+                    affinity,
+                    ..VirtualServer::default()
+                };
                 let body =
                     NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, &wanted));
-                assert_eq!(server(&body.0), Some((key, VirtualServerState { affinity, is_marked: true })));
+                assert_eq!(
+                    server(&body.0),
+                    Some((
+                        key,
+                        VirtualServerState {
+                            affinity,
+                            is_marked: true
+                        }
+                    ))
+                );
             }
-            let written =
-                backend_attributes(key.address, 1).number(dest::ACTIVE, 2).number(dest::INACTIVE, 3);
+            let written = backend_attributes(key.address, 1)
+                .number(dest::ACTIVE, 2)
+                .number(dest::INACTIVE, 3);
             let body = NetlinkBody::default().nested(top_level::DEST, &written);
-            let wanted = RealServerState { address: key.address, weight: 1, connections: 5 };
+            let wanted = RealServerState {
+                address: key.address,
+                weight: 1,
+                connections: 5,
+            };
             assert_eq!(backend(&body.0, AF_INET6), Some(wanted));
         }
     }

@@ -65,19 +65,25 @@ impl ServiceModel {
             return Some(HostConflict::NodePort);
         }
 
-        self.hosts.external_conflict(SocketAddr::new(address, port.port), port.protocol)
+        self.hosts
+            .external_conflict(SocketAddr::new(address, port.port), port.protocol)
     }
 
     /// Describes the first address or port of a Service that is left to the hosts.
     pub(super) fn first_conflict(&self, service: &Service) -> Option<String> {
         for address in &service.cluster {
             if let Some(conflict) = self.hosts.cluster_ip_conflict(*address) {
-                return Some(format!("the cluster IP {address} is not served, because {conflict}"));
+                return Some(format!(
+                    "the cluster IP {address} is not served, because {conflict}"
+                ));
             }
         }
 
         for port in &service.ports {
-            if let Some(number) = port.node_port.filter(|number| self.hosts.needs(port.protocol, *number)) {
+            if let Some(number) = port
+                .node_port
+                .filter(|number| self.hosts.needs(port.protocol, *number))
+            {
                 return Some(format!(
                     "the node port {number} is not served, because {}",
                     HostConflict::HostPort
@@ -112,7 +118,10 @@ mod tests {
     }
 
     fn id(name: &str) -> ServiceId {
-        ServiceId { namespace: "default".into(), name: name.into() }
+        ServiceId {
+            namespace: "default".into(),
+            name: name.into(),
+        }
     }
 
     fn slice(service: &str, backend: &str) -> SliceEndpoints {
@@ -125,7 +134,11 @@ mod tests {
             serving_while_terminating: false,
             hints: EndpointHints::default(),
         };
-        SliceEndpoints { service: id(service), name: service.into(), endpoints: vec![endpoint] }
+        SliceEndpoints {
+            service: id(service),
+            name: service.into(),
+            endpoints: vec![endpoint],
+        }
     }
 
     /// Two nodes. The SSH server of this one has port 2222.
@@ -153,7 +166,12 @@ mod tests {
             cluster: vec![ip("10.96.0.7")],
             external: vec![ip(address)],
             balancer: vec![ip(address)],
-            ports: vec![ServicePort { name: String::new(), protocol: Protocol::Tcp, port, node_port: None }],
+            ports: vec![ServicePort {
+                name: String::new(),
+                protocol: Protocol::Tcp,
+                port,
+                node_port: None,
+            }],
             ..Service::default()
         }
     }
@@ -185,8 +203,16 @@ mod tests {
         ] {
             let state = cluster_with(balancer(address, port));
 
-            assert_eq!(frontend(&state).external == [ip(address)], is_served, "{address}:{port}");
-            assert_eq!(state.omissions(&id("web")).is_empty(), is_served, "{address}:{port}");
+            assert_eq!(
+                frontend(&state).external == [ip(address)],
+                is_served,
+                "{address}:{port}"
+            );
+            assert_eq!(
+                state.omissions(&id("web")).is_empty(),
+                is_served,
+                "{address}:{port}"
+            );
         }
     }
 
@@ -199,7 +225,10 @@ mod tests {
             (NEIGHBOUR, false),
             ("10.244.1.7", false),
         ] {
-            let state = cluster_with(Service { cluster: vec![ip(address)], ..balancer(FLOATING, 80) });
+            let state = cluster_with(Service {
+                cluster: vec![ip(address)],
+                ..balancer(FLOATING, 80)
+            });
 
             assert_eq!(frontend(&state).cluster == [ip(address)], is_served, "{address}");
             assert_eq!(state.omissions(&id("web")).is_empty(), is_served, "{address}");
@@ -218,7 +247,10 @@ mod tests {
     #[test]
     fn no_address_of_a_host_is_announced() {
         for address in [THIS_HOST, OTHER_NODE, FLOATING, "127.0.0.1"] {
-            let state = cluster_with(Service { is_announced: true, ..balancer(address, 80) });
+            let state = cluster_with(Service {
+                is_announced: true,
+                ..balancer(address, 80)
+            });
 
             assert!(frontend(&state).announced.is_empty(), "{address}");
             assert!(state.exposure(&id("web")).announced.is_empty(), "{address}");
@@ -229,23 +261,40 @@ mod tests {
     fn a_host_that_joins_later_gets_its_ports() {
         let mut state = cluster_with(balancer(NEIGHBOUR, 6444));
 
-        assert_eq!(state.set_node_addresses("new", [ip(NEIGHBOUR)].into()), [id("web")].into());
+        assert_eq!(
+            state.set_node_addresses("new", [ip(NEIGHBOUR)].into()),
+            [id("web")].into()
+        );
         assert!(frontend(&state).external.is_empty());
 
-        assert_eq!(state.set_node_addresses("new", BTreeSet::new()), [id("web")].into());
+        assert_eq!(
+            state.set_node_addresses("new", BTreeSet::new()),
+            [id("web")].into()
+        );
         assert_eq!(frontend(&state).external, [ip(NEIGHBOUR)]);
 
-        assert!(state.set_slice(slice("kubernetes", "192.0.2.77:6443")).contains(&id("web")));
+        assert!(
+            state
+                .set_slice(slice("kubernetes", "192.0.2.77:6443"))
+                .contains(&id("web"))
+        );
         assert!(frontend(&state).external.is_empty());
     }
 
     #[test]
     fn a_node_port_precedes_an_external_address_and_follows_ssh() {
         let mut state = cluster_with(balancer(OTHER_NODE, 30_080));
-        let mut owner = Service { id: id("owner"), ..balancer(FLOATING, 80) };
+        let mut owner = Service {
+            id: id("owner"),
+            ..balancer(FLOATING, 80)
+        };
 
         owner.ports[0].node_port = Some(30_080);
-        assert!(state.set_service(id("owner"), Some(owner.clone())).contains(&id("web")));
+        assert!(
+            state
+                .set_service(id("owner"), Some(owner.clone()))
+                .contains(&id("web"))
+        );
         assert!(frontend(&state).external.is_empty());
 
         owner.ports[0].node_port = Some(2222);

@@ -26,7 +26,9 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
         () if is(&[".tar.lz4"]) => Box::new(Decompressor::start("lz4", file)?),
         () => {
             let endings = ".tar, .tar.gz, .tgz, .tar.zst, .tzst, .tar.bz2, .tbz or .tar.lz4";
-            return Err(io::Error::other(format!("the name of an archive must end with {endings}")));
+            return Err(io::Error::other(format!(
+                "the name of an archive must end with {endings}"
+            )));
         }
     })
 }
@@ -35,7 +37,13 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 pub fn copy(archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<String>> {
     let (mut index, mut manifest) = (Value::Null, Value::Null);
     // The library would read extended headers of any size into memory, and the names of the lists need none.
-    for entry in tar::Archive::new(TeeReader { from: archive, to: &mut *to }).entries()?.raw(true) {
+    for entry in tar::Archive::new(TeeReader {
+        from: archive,
+        to: &mut *to,
+    })
+    .entries()?
+    .raw(true)
+    {
         let mut entry = entry.map_err(|error| match error.kind() {
             // The library's message repeats the bytes of the header.
             ErrorKind::Other => io::Error::other("it is not a tar archive"),
@@ -85,12 +93,21 @@ fn names(index: &Value, manifest: &Value) -> BTreeSet<String> {
         let name = |entry: &Value| {
             let annotation = |key: &str| entry["annotations"][key].as_str();
             let whole = annotation("org.opencontainers.image.ref.name").filter(|name| name.contains('/'));
-            annotation("io.containerd.image.name").or(whole).map(str::to_owned)
+            annotation("io.containerd.image.name")
+                .or(whole)
+                .map(str::to_owned)
         };
         return entries.iter().filter_map(name).collect();
     }
-    let tags = manifest.as_array().into_iter().flatten().filter_map(|image| image["RepoTags"].as_array());
-    tags.flatten().filter_map(Value::as_str).map(reference::listed).collect()
+    let tags = manifest
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|image| image["RepoTags"].as_array());
+    tags.flatten()
+        .filter_map(Value::as_str)
+        .map(reference::listed)
+        .collect()
 }
 
 /// The output of a program that decompresses a file.
@@ -99,7 +116,12 @@ struct Decompressor(Child);
 impl Decompressor {
     fn start(program: &str, file: File) -> io::Result<Self> {
         let mut command = Command::new(program);
-        let child = command.arg("-dc").stdin(file).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let child = command
+            .arg("-dc")
+            .stdin(file)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn();
         child.map(Self).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
                 io::Error::other(format!("install the package {program}, or use gzip or zstd"))
@@ -139,26 +161,41 @@ mod tests {
             {},
         ]});
         let manifest = json!([{"RepoTags": ["c:1"]}, {"RepoTags": null}]);
-        assert_eq!(Vec::from_iter(names(&index, &manifest)), ["r.example/a:1", "r.example/b:1"]);
-        assert_eq!(Vec::from_iter(names(&Value::Null, &manifest)), ["docker.io/library/c:1"]);
+        assert_eq!(
+            Vec::from_iter(names(&index, &manifest)),
+            ["r.example/a:1", "r.example/b:1"]
+        );
+        assert_eq!(
+            Vec::from_iter(names(&Value::Null, &manifest)),
+            ["docker.io/library/c:1"]
+        );
     }
 
     #[test]
     fn whole_archives_are_copied_and_damaged_ones_are_errors() {
         let mut builder = tar::Builder::new(Vec::new());
-        for (name, content) in
-            [(&*"layer".repeat(30), "x"), ("./manifest.json", r#"[{"RepoTags": ["r.example/a:1"]}]"#)]
-        {
+        for (name, content) in [
+            (&*"layer".repeat(30), "x"),
+            ("./manifest.json", r#"[{"RepoTags": ["r.example/a:1"]}]"#),
+        ] {
             let mut header = tar::Header::new_gnu();
             header.set_size(content.len() as u64);
-            builder.append_data(&mut header, name, content.as_bytes()).unwrap();
+            builder
+                .append_data(&mut header, name, content.as_bytes())
+                .unwrap();
         }
         let whole = builder.into_inner().unwrap();
         let mut copied = Vec::new();
-        assert_eq!(Vec::from_iter(copy(&whole[..], &mut copied).unwrap()), ["r.example/a:1"]);
+        assert_eq!(
+            Vec::from_iter(copy(&whole[..], &mut copied).unwrap()),
+            ["r.example/a:1"]
+        );
         assert_eq!(copied, whole);
         for size in (0..whole.len() - BLOCK).step_by(BLOCK / 2) {
-            assert_eq!(copy(&whole[..size], &mut io::sink()).unwrap_err().to_string(), "it is cut off");
+            assert_eq!(
+                copy(&whole[..size], &mut io::sink()).unwrap_err().to_string(),
+                "it is cut off"
+            );
         }
         assert_eq!(
             copy(&[b'x'; BLOCK][..], &mut io::sink()).unwrap_err().to_string(),

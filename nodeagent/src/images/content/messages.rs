@@ -168,6 +168,10 @@ pub struct ApplyLayerMessage {
 
 impl From<&api_objects::images::manifest::OciDescriptor> for LayerDescriptor {
     fn from(part: &api_objects::images::manifest::OciDescriptor) -> Self {
-        Self { media_type: part.media_type.clone(), digest: part.digest.clone(), size: part.size }
+        Self {
+            media_type: part.media_type.clone(),
+            digest: part.digest.clone(),
+            size: part.size,
+        }
     }
 }

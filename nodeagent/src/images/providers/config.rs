@@ -63,23 +63,40 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
         let entries = std::fs::read_dir(path).map_err(|error| error.to_string())?;
         let is_config = |file: &PathBuf| {
             file.is_file()
-                && file.extension().is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
+                && file
+                    .extension()
+                    .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
         };
-        files = entries.flatten().map(|entry| entry.path()).filter(is_config).collect();
+        files = entries
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(is_config)
+            .collect();
         files.sort();
     }
     let mut providers: Vec<CredentialProvider> = Vec::new();
     for file in files {
-        let place = if file == path { String::new() } else { format!("{}: ", file.display()) };
+        let place = if file == path {
+            String::new()
+        } else {
+            format!("{}: ", file.display())
+        };
         let text = std::fs::read(&file).map_err(|error| format!("{place}{error}"))?;
         for provider in parse(&text, programs).map_err(|why| format!("{place}{why}"))? {
             if providers.iter().any(|known| known.name == provider.name) {
-                return Err(format!("{place}there are two providers named {:?}", provider.name));
+                return Err(format!(
+                    "{place}there are two providers named {:?}",
+                    provider.name
+                ));
             }
             providers.push(provider);
         }
     }
-    if providers.is_empty() { Err("it names no provider".to_owned()) } else { Ok(providers) }
+    if providers.is_empty() {
+        Err("it names no provider".to_owned())
+    } else {
+        Ok(providers)
+    }
 }
 
 fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String> {
@@ -87,7 +104,9 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String
     if !duplicates.is_empty() {
         return Err(duplicates.join(", "));
     }
-    let version = tree["apiVersion"].as_str().and_then(|text| text.strip_prefix("kubelet.config.k8s.io/"));
+    let version = tree["apiVersion"]
+        .as_str()
+        .and_then(|text| text.strip_prefix("kubelet.config.k8s.io/"));
     if tree["kind"] != "CredentialProviderConfig"
         || !version.is_some_and(|version| VERSIONS.contains(&version))
     {
@@ -103,7 +122,13 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String
             .and_then(|provider| provider.checked(programs))
             .map_err(|why| format!("providers[{index}]: {why}"))
     };
-    tree["providers"].as_array().into_iter().flatten().enumerate().map(read).collect()
+    tree["providers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .map(read)
+        .collect()
 }
 
 impl CredentialProvider {
@@ -111,14 +136,20 @@ impl CredentialProvider {
         if self.name.contains(['/', ' ']) || matches!(&*self.name, "" | "." | "..") {
             return Err("name must be the name of a file, without spaces".to_owned());
         }
-        let version = self.api_version.strip_prefix("credentialprovider.kubelet.k8s.io/").unwrap_or_default();
+        let version = self
+            .api_version
+            .strip_prefix("credentialprovider.kubelet.k8s.io/")
+            .unwrap_or_default();
         if !VERSIONS.contains(&version) {
             return Err(
-                "apiVersion must be credentialprovider.kubelet.k8s.io/v1, v1beta1 or v1alpha1".to_owned()
+                "apiVersion must be credentialprovider.kubelet.k8s.io/v1, v1beta1 or v1alpha1".to_owned(),
             );
         }
         if self.match_images.is_empty()
-            || self.match_images.iter().any(|pattern| pattern.is_empty() || pattern.contains(' '))
+            || self
+                .match_images
+                .iter()
+                .any(|pattern| pattern.is_empty() || pattern.contains(' '))
         {
             return Err("matchImages must be a list of hosts such as *.registry.example".to_owned());
         }
@@ -126,7 +157,9 @@ impl CredentialProvider {
         let lifetime = lifetime.filter(|lifetime| !lifetime.is_negative());
         self.lifetime = lifetime.ok_or("defaultCacheDuration must be a duration such as 10m")?;
         if let Some(token) = &self.token_attributes {
-            token.check(version).map_err(|why| format!("tokenAttributes: {why}"))?;
+            token
+                .check(version)
+                .map_err(|why| format!("tokenAttributes: {why}"))?;
         }
         self.program = programs.join(&self.name);
         match std::fs::metadata(&self.program) {

@@ -13,7 +13,10 @@ fn configured(folder: &Path, changes: &Value) -> Result<CredentialProviders, Str
         "name": "sh", "apiVersion": V1, "matchImages": ["*.example"], "defaultCacheDuration": "10m",
         "args": ["-c", "cat >> $FOLDER/requests; cat $FOLDER/answer"], "env": [{"name": "FOLDER", "value": folder}],
     });
-    provider.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    provider
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
     let file = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [provider]});
     std::fs::write(folder.join("a.json"), file.to_string()).unwrap();
     CredentialProviders::read(folder, Path::new("/bin"))
@@ -28,7 +31,10 @@ impl Rig {
         let folder = tempfile::tempdir().unwrap();
         let mut answer = json!({"apiVersion": V1, "kind": "CredentialProviderResponse", "cacheKeyType": "Image",
             "auth": {"*.example": {"username": "u", "password": "hidden"}, "other.test": {"username": "x"}}});
-        answer.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        answer
+            .as_object_mut()
+            .unwrap()
+            .extend(changes.as_object().unwrap().clone());
         std::fs::write(folder.path().join("answer"), answer.to_string()).unwrap();
         let providers = configured(folder.path(), provider).expect("a valid file");
         Self(folder, providers)
@@ -42,7 +48,10 @@ impl Rig {
         minute: i64,
     ) -> Result<Vec<PullAuth>, String> {
         let account = who.map(|(uid, token)| ProviderAccount {
-            id: SecretId { uid: uid.to_owned(), ..SecretId::default() },
+            id: SecretId {
+                uid: uid.to_owned(),
+                ..SecretId::default()
+            },
             token: token.to_owned(),
             annotations: Map::new(),
         });
@@ -51,7 +60,10 @@ impl Rig {
     }
 
     fn runs(&self) -> usize {
-        std::fs::read_to_string(self.0.path().join("requests")).unwrap().lines().count()
+        std::fs::read_to_string(self.0.path().join("requests"))
+            .unwrap()
+            .lines()
+            .count()
     }
 }
 
@@ -60,7 +72,10 @@ async fn answers_are_kept_for_their_images_and_their_time() {
     for (answer, runs) in [
         (json!({}), [1, 1, 2, 3, 4]),
         (json!({"cacheKeyType": "Registry"}), [1, 1, 1, 2, 3]),
-        (json!({"cacheKeyType": "Global", "cacheDuration": "1h"}), [1, 1, 1, 1, 1]),
+        (
+            json!({"cacheKeyType": "Global", "cacheDuration": "1h"}),
+            [1, 1, 1, 1, 1],
+        ),
         (json!({"cacheDuration": "0s"}), [1, 2, 3, 4, 5]),
     ] {
         let rig = Rig::new(&json!({}), &answer);
@@ -76,7 +91,10 @@ async fn answers_are_kept_for_their_images_and_their_time() {
             let [PullAuth { auth, owner: None }] = logins.as_slice() else {
                 panic!("one login for all pods")
             };
-            assert_eq!((&*auth.username, &auth.server_address[8..]), ("u", registry(repository)));
+            assert_eq!(
+                (&*auth.username, &auth.server_address[8..]),
+                ("u", registry(repository))
+            );
             assert_eq!(rig.runs(), runs, "{answer} for {repository} at {minute}");
         }
     }
@@ -99,13 +117,29 @@ async fn an_answer_for_one_account_is_not_given_to_another() {
 #[tokio::test]
 async fn wrong_answers_are_errors_without_a_password() {
     for (provider, answer, part) in [
-        (json!({}), json!({"apiVersion": "v1"}), "not a CredentialProviderResponse"),
-        (json!({}), json!({"auth": "hidden"}), "not a CredentialProviderResponse"),
+        (
+            json!({}),
+            json!({"apiVersion": "v1"}),
+            "not a CredentialProviderResponse",
+        ),
+        (
+            json!({}),
+            json!({"auth": "hidden"}),
+            "not a CredentialProviderResponse",
+        ),
         (json!({}), json!({"cacheKeyType": "Pod"}), "cacheKeyType must be"),
-        (json!({"args": ["-c", "echo denied >&2; exit 3"]}), json!({}), "exit status: 3: denied"),
+        (
+            json!({"args": ["-c", "echo denied >&2; exit 3"]}),
+            json!({}),
+            "exit status: 3: denied",
+        ),
         (json!({"args": ["-c", "yes"]}), json!({}), ""),
     ] {
-        let error = Rig::new(&provider, &answer).ask("a.example/x", None, 0).await.err().expect(part);
+        let error = Rig::new(&provider, &answer)
+            .ask("a.example/x", None, 0)
+            .await
+            .err()
+            .expect(part);
         assert!(error.contains(part) && !error.contains("hidden"), "{error}");
     }
 }
@@ -127,13 +161,20 @@ fn wrong_configurations_are_refused() {
     }
     configured(folder.path(), &json!({})).expect("a valid file");
     std::fs::copy(folder.path().join("a.json"), folder.path().join("b.yaml")).unwrap();
-    assert!(configured(folder.path(), &json!({})).err().unwrap().contains("two providers"));
+    assert!(
+        configured(folder.path(), &json!({}))
+            .err()
+            .unwrap()
+            .contains("two providers")
+    );
 }
 
 #[test]
 fn a_pod_keeps_its_account_while_the_server_is_away() {
-    let (known, account) =
-        (ServiceAccountCache::default(), json!({"metadata": {"uid": "1", "annotations": {}}}));
+    let (known, account) = (
+        ServiceAccountCache::default(),
+        json!({"metadata": {"uid": "1", "annotations": {}}}),
+    );
     let away = |pod| or_last(&known, pod, Err("away".into())).ok();
     assert!(or_last(&known, "p", Ok(Some(account.clone()))).is_ok());
     assert_eq!((away("p"), away("other")), (Some(account), None));

@@ -46,19 +46,29 @@ impl ImageName {
     pub fn parse(image: &str) -> Option<Self> {
         let full = reference::with_tag(image).filter(|full| !super::is_alias(full))?;
         let repository = reference::repository(&full);
-        Some(Self { version: reference::listed(&full)[repository.len()..].to_owned(), repository })
+        Some(Self {
+            version: reference::listed(&full)[repository.len()..].to_owned(),
+            repository,
+        })
     }
 
     /// The entries of these Secrets for the image, in the order in which a node tries them.
     pub fn logins(&self, secrets: impl IntoIterator<Item = Value>) -> Vec<PullLogin> {
         let mut keyring = PullKeyring::default();
-        for secret in secrets.into_iter().filter_map(|secret| json_tree::from_value::<Secret>(secret).ok()) {
+        for secret in secrets
+            .into_iter()
+            .filter_map(|secret| json_tree::from_value::<Secret>(secret).ok())
+        {
             // The node reports what is wrong with a secret.
             let _ = keyring.add(&secret);
         }
         let matching = keyring.matching(&self.repository).into_iter();
         matching
-            .map(|entry| PullLogin { login: entry.auth, secret: entry.source.uid, hash: entry.hash })
+            .map(|entry| PullLogin {
+                login: entry.auth,
+                secret: entry.source.uid,
+                hash: entry.hash,
+            })
             .collect()
     }
 }
@@ -72,16 +82,23 @@ impl std::fmt::Display for ImageName {
 impl RegistriesConfig {
     /// The registries and mirrors that the file names, each with its port if it has one.
     pub fn named_hosts(&self) -> Vec<String> {
-        let mirrors =
-            self.mirrors.values().flat_map(|mirrors| &mirrors.endpoints).map(|endpoint| &endpoint.host);
+        let mirrors = self
+            .mirrors
+            .values()
+            .flat_map(|mirrors| &mirrors.endpoints)
+            .map(|endpoint| &endpoint.host);
         let all = self.mirrors.keys().chain(self.configs.keys()).chain(mirrors);
-        all.filter(|host| *host != super::ANY).map(|host| host.to_ascii_lowercase()).collect()
+        all.filter(|host| *host != super::ANY)
+            .map(|host| host.to_ascii_lowercase())
+            .collect()
     }
 
     /// The mirrors of an image, and then its registry.
     pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
-        let (registry, path) =
-            name.repository.split_once('/').expect("a repository begins with its registry");
+        let (registry, path) = name
+            .repository
+            .split_once('/')
+            .expect("a repository begins with its registry");
         let version = &name.version[1..];
         let source = |host: &str, url: String| ManifestSource {
             url,

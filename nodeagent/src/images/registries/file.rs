@@ -31,11 +31,21 @@ impl RegistriesConfig {
         // As in k3s, the mirrors of `docker.io` serve its images. An entry for another of its names stands in for a missing one.
         for (name, entry) in section(&tree, "mirrors", &mut problems, mirrors) {
             let is_replaced = tree["mirrors"].get(HUB).is_some() || of_registry.contains_key(HUB);
-            of_registry.insert(if is_replaced { name } else { canonical(&name).to_owned() }, entry);
+            of_registry.insert(
+                if is_replaced {
+                    name
+                } else {
+                    canonical(&name).to_owned()
+                },
+                entry,
+            );
         }
         let current = section(&tree, "configs", &mut problems, |host, entry| {
             let tls = tls(&entry["tls"], folder).map_err(|why| format!("tls: {why}"))?;
-            Ok((auth(host, &entry["auth"]).map_err(|why| format!("auth: {why}"))?, tls))
+            Ok((
+                auth(host, &entry["auth"]).map_err(|why| format!("auth: {why}"))?,
+                tls,
+            ))
         });
         let (mut configs, mut with_login) = (BTreeMap::<String, RegistryConfig>::new(), Vec::new());
         for (name, (login, tls)) in current {
@@ -52,7 +62,10 @@ impl RegistriesConfig {
             logins.extend(login.filter(|_| !with_login.contains(&name)));
         }
         if problems.is_empty() {
-            Ok(Self { mirrors: of_registry, configs })
+            Ok(Self {
+                mirrors: of_registry,
+                configs,
+            })
         } else {
             Err(problems.join("; "))
         }
@@ -62,7 +75,11 @@ impl RegistriesConfig {
 /// Keeps only the line of a syntax error, because the parser may quote the text.
 fn position(error: &str) -> String {
     let rest = error.split_once("line ").map_or("", |(_, rest)| rest);
-    match rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap_or_default() {
+    match rest
+        .split(|letter: char| !letter.is_ascii_digit())
+        .next()
+        .unwrap_or_default()
+    {
         "" => "it is not valid YAML".to_owned(),
         line => format!("it is not valid YAML near line {line}"),
     }
@@ -99,14 +116,18 @@ fn entries(value: &Value) -> Result<Map, String> {
 fn text<'a>(entry: &'a Value, key: &str) -> Result<&'a str, String> {
     match &entry[key] {
         Value::Null => Ok(""),
-        value => value.as_str().ok_or_else(|| format!("{key} must be a text; write it in quotes")),
+        value => value
+            .as_str()
+            .ok_or_else(|| format!("{key} must be a text; write it in quotes")),
     }
 }
 
 /// Checks a host with an optional port. It becomes the name of a folder.
 fn host(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
         && text
             .parse::<http::uri::Authority>()
             .is_ok_and(|host| host.port().is_some() || host.host() == text);
@@ -117,7 +138,11 @@ fn host(text: &str) -> Result<String, String> {
 
 /// Docker's registry has three names.
 fn canonical(host: &str) -> &str {
-    if matches!(host, HUB_SERVER | "index.docker.io") { HUB } else { host }
+    if matches!(host, HUB_SERVER | "index.docker.io") {
+        HUB
+    } else {
+        host
+    }
 }
 
 fn mirrors(registry: &str, entry: &Value) -> Result<Mirrors, String> {
@@ -135,15 +160,22 @@ fn mirrors(registry: &str, entry: &Value) -> Result<Mirrors, String> {
             mirrors.endpoints.push(endpoint);
         }
     }
-    for pattern in entries(&entry["rewrite"]).map_err(|why| format!("rewrite {why}"))?.keys() {
+    for pattern in entries(&entry["rewrite"])
+        .map_err(|why| format!("rewrite {why}"))?
+        .keys()
+    {
         let compiled =
             Regex::new(pattern).map_err(|_| format!("rewrite: {pattern:?} is not a regular expression"))?;
-        mirrors.rewrites.push((compiled, text(&entry["rewrite"], pattern)?.to_owned()));
+        mirrors
+            .rewrites
+            .push((compiled, text(&entry["rewrite"], pattern)?.to_owned()));
     }
-    mirrors.rewrites.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.as_str().len()));
+    mirrors
+        .rewrites
+        .sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.as_str().len()));
     if mirrors.endpoints.is_empty() && !mirrors.rewrites.is_empty() {
         return Err(
-            "rewrite applies to mirrors only, and endpoint names none except the registry itself".to_owned()
+            "rewrite applies to mirrors only, and endpoint names none except the registry itself".to_owned(),
         );
     }
     Ok(mirrors)
@@ -158,18 +190,29 @@ fn endpoint(url: &str) -> Result<RegistryEndpoint, String> {
     let host = host(authority)?;
     let (name, port) = keyring::split_port(&host);
     let is_loopback = name == "localhost"
-        || name.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        || name
+            .trim_matches(['[', ']'])
+            .parse::<std::net::IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback());
     let scheme = match scheme {
         "" if is_loopback && !matches!(port, "" | "443") => "http",
         "" => "https",
         "http" | "https" => scheme,
         _ => return Err("the URL must begin with https:// or http://".to_owned()),
     };
-    if !path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-_~".contains(&byte)) {
+    if !path
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/.-_~".contains(&byte))
+    {
         return Err("the path may contain only letters, digits and /.-_~".to_owned());
     }
-    let path = Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/v2");
-    Ok(RegistryEndpoint { url: format!("{scheme}://{}{path}", server_of(&host)), host })
+    let path = Some(path.trim_end_matches('/'))
+        .filter(|path| !path.is_empty())
+        .unwrap_or("/v2");
+    Ok(RegistryEndpoint {
+        url: format!("{scheme}://{}{path}", server_of(&host)),
+        host,
+    })
 }
 
 fn auth(host: &str, entry: &Value) -> Result<Option<AuthConfig>, String> {
@@ -183,7 +226,7 @@ fn auth(host: &str, entry: &Value) -> Result<Option<AuthConfig>, String> {
     }
     if host == ANY {
         return Err(
-            "this login would be sent to every registry; write it below the host that it is for".to_owned()
+            "this login would be sent to every registry; write it below the host that it is for".to_owned(),
         );
     }
     if auth.username.is_empty() != auth.password.is_empty() {
@@ -217,7 +260,13 @@ fn tls(entry: &Value, folder: &Path) -> Result<RegistryTls, String> {
     };
     let skips_verification = match &entry["insecure_skip_verify"] {
         Value::Null => false,
-        value => value.as_bool().ok_or("insecure_skip_verify must be true or false")?,
+        value => value
+            .as_bool()
+            .ok_or("insecure_skip_verify must be true or false")?,
     };
-    Ok(RegistryTls { authority: file("ca_file", has_certificate)?, client, skips_verification })
+    Ok(RegistryTls {
+        authority: file("ca_file", has_certificate)?,
+        client,
+        skips_verification,
+    })
 }

@@ -10,16 +10,27 @@ fn parsed(text: &str) -> Result<RegistriesConfig, String> {
 
 /// The pod has the login `pod` for the registry of the image.
 fn check(file: &str, image: &str, expected: &[&str]) {
-    let auth = AuthConfig { username: "pod".to_owned(), ..AuthConfig::default() };
-    let attempts = parsed(file).expect("a valid file").attempts(image, &[PullAuth { auth, owner: None }]);
+    let auth = AuthConfig {
+        username: "pod".to_owned(),
+        ..AuthConfig::default()
+    };
+    let attempts = parsed(file)
+        .expect("a valid file")
+        .attempts(image, &[PullAuth { auth, owner: None }]);
     let describe = |PullAttempt { name, mirror, login }: PullAttempt| {
         assert_eq!(is_alias(&name), mirror.is_some());
-        let name = mirror.map_or(name.clone(), |url| format!("<{url}>/{}", name.split_once('/').unwrap().1));
+        let name = mirror.map_or(name.clone(), |url| {
+            format!("<{url}>/{}", name.split_once('/').unwrap().1)
+        });
         let login =
             login.map(|PullAuth { auth, .. }| format!(" {}@{}", auth.username, &auth.server_address[8..]));
         name + &login.unwrap_or_default()
     };
-    assert_eq!(attempts.into_iter().map(describe).collect::<Vec<_>>(), expected, "{file}");
+    assert_eq!(
+        attempts.into_iter().map(describe).collect::<Vec<_>>(),
+        expected,
+        "{file}"
+    );
 }
 
 #[test]
@@ -28,12 +39,28 @@ fn each_login_is_bound_to_its_host() {
                   index.docker.io: {auth: {username: hub, password: p}}}";
     check("", "r.example/x:1", &["r.example/x:1 pod@r.example"]);
     check("# nothing", "x:1", &["x:1 pod@registry-1.docker.io"]);
-    check(logins, "x:1", &["x:1 pod@registry-1.docker.io", "x:1 hub@registry-1.docker.io"]);
-    check(logins, "a.example:5000/x:1", &["a.example:5000/x:1 pod@a.example:5000"]);
+    check(
+        logins,
+        "x:1",
+        &["x:1 pod@registry-1.docker.io", "x:1 hub@registry-1.docker.io"],
+    );
+    check(
+        logins,
+        "a.example:5000/x:1",
+        &["a.example:5000/x:1 pod@a.example:5000"],
+    );
     let older = "auths: {a.example: {username: a, password: p}}";
-    check(older, "a.example/x:1", &["a.example/x:1 pod@a.example", "a.example/x:1 a@a.example"]);
+    check(
+        older,
+        "a.example/x:1",
+        &["a.example/x:1 pod@a.example", "a.example/x:1 a@a.example"],
+    );
     let one = format!("{logins}\nmirrors: {{r.example: {{endpoint: [open.example, a.example]}}}}");
-    check(&one, "r.example/x:1", &["r.example/x:1 a@a.example", "r.example/x:1 pod@r.example"]);
+    check(
+        &one,
+        "r.example/x:1",
+        &["r.example/x:1 a@a.example", "r.example/x:1 pod@r.example"],
+    );
     check(
         &format!("{logins}\nmirrors: {{r.example: {{endpoint: [b.example, a.example]}}}}"),
         "r.example/x:1",
@@ -60,7 +87,11 @@ fn a_file_may_have_several_names_of_dockers_registry() {
         check(&file("a", "a"), image, &[pod.as_str(), a.as_str()]);
         check(&file("a", "b"), image, &[pod.as_str(), b.as_str(), a.as_str()]);
     }
-    assert!(parsed(&file("a", "b")).unwrap().hosts()[HUB].tls.skips_verification);
+    assert!(
+        parsed(&file("a", "b")).unwrap().hosts()[HUB]
+            .tls
+            .skips_verification
+    );
     let mirror = |file: &str, host: &str| parsed(file).unwrap().hosts()[host].mirrors[0].0.clone();
     let both = "mirrors: {registry-1.docker.io: {endpoint: [b.example]}, docker.io: {endpoint: [a.example]}}";
     assert_eq!(
@@ -94,7 +125,13 @@ mirrors:
         check(file, image, &expected.each_ref().map(String::as_str));
     }
     // containerd must not ask the mirrors for the name that was not rewritten.
-    assert!(parsed(file).unwrap().hosts().keys().all(|host| is_alias(&format!("{host}/"))));
+    assert!(
+        parsed(file)
+            .unwrap()
+            .hosts()
+            .keys()
+            .all(|host| is_alias(&format!("{host}/")))
+    );
 }
 
 #[test]
@@ -102,10 +139,24 @@ fn the_star_applies_to_registries_without_settings() {
     let file = "mirrors: {'*': {endpoint: [m.example]}, a.example: }\n\
                 configs: {'*': {tls: {insecure_skip_verify: true}}, b.example: {auth: {identity_token: t}}}";
     let registries = parsed(file).unwrap();
-    let (hosts, insecure) =
-        (registries.hosts(), RegistryTls { skips_verification: true, ..RegistryTls::default() });
-    assert_eq!(hosts[ANY].mirrors, [("https://m.example/v2".to_owned(), insecure.clone())]);
-    assert_eq!(hosts["a.example"], RegistryHost { tls: insecure, ..RegistryHost::default() });
+    let (hosts, insecure) = (
+        registries.hosts(),
+        RegistryTls {
+            skips_verification: true,
+            ..RegistryTls::default()
+        },
+    );
+    assert_eq!(
+        hosts[ANY].mirrors,
+        [("https://m.example/v2".to_owned(), insecure.clone())]
+    );
+    assert_eq!(
+        hosts["a.example"],
+        RegistryHost {
+            tls: insecure,
+            ..RegistryHost::default()
+        }
+    );
     assert_eq!(hosts["b.example"], RegistryHost::default());
     assert!(registries.needs_hosts("c.example/x:1"));
     assert!(!registries.needs_hosts("b.example/x:1"));
@@ -118,25 +169,55 @@ fn errors_name_their_place_and_no_password() {
         ("configs: {a: {auth: {password: \"hidden}}}", "not valid YAML"),
         ("configs: {a: {auth: {password: *hidden}}}", "not valid YAML"),
         ("mirrors: {a: {endpoints: [b]}}", "endpoints"),
-        ("mirrors: {a: {endpoint: b}}", "mirrors[\"a\"]: endpoint must be a list"),
-        ("mirrors: {a: {endpoint: ['https://me:hidden@b']}}", "a login belongs below configs"),
-        ("mirrors: {a: {endpoint: ['ftp://b']}}", "endpoint[0]: the URL must begin"),
-        ("mirrors: {a: {endpoint: [b], rewrite: {'(': c}}}", "not a regular expression"),
-        ("mirrors: {a: {endpoint: [a], rewrite: {b: c}}}", "rewrite applies to mirrors only"),
+        (
+            "mirrors: {a: {endpoint: b}}",
+            "mirrors[\"a\"]: endpoint must be a list",
+        ),
+        (
+            "mirrors: {a: {endpoint: ['https://me:hidden@b']}}",
+            "a login belongs below configs",
+        ),
+        (
+            "mirrors: {a: {endpoint: ['ftp://b']}}",
+            "endpoint[0]: the URL must begin",
+        ),
+        (
+            "mirrors: {a: {endpoint: [b], rewrite: {'(': c}}}",
+            "not a regular expression",
+        ),
+        (
+            "mirrors: {a: {endpoint: [a], rewrite: {b: c}}}",
+            "rewrite applies to mirrors only",
+        ),
         ("mirrors: {'..': }", "expected a host"),
         ("configs: {'https://a': }", "expected a host"),
         ("configs: {'a:b': }", "expected a host"),
         ("configs: {docker.io: , docker.io: }", "docker.io"),
-        ("configs: {'*': {auth: {username: a, password: hidden}}}", "every registry"),
+        (
+            "configs: {'*': {auth: {username: a, password: hidden}}}",
+            "every registry",
+        ),
         ("configs: {a: {auth: {password: hidden}}}", "must be set together"),
         ("configs: {a: {auth: hidden}}", "auth: must contain keys"),
-        ("configs: {a: {auth: {username: a, password: 123}}}", "write it in quotes"),
+        (
+            "configs: {a: {auth: {username: a, password: 123}}}",
+            "write it in quotes",
+        ),
         ("configs: {a: {auth: {auth: 'hidden!'}}}", "must be base64"),
-        ("configs: {a: {tls: {ca_file: ca.pem}}}", "cannot read /nonexistent/ca.pem"),
+        (
+            "configs: {a: {tls: {ca_file: ca.pem}}}",
+            "cannot read /nonexistent/ca.pem",
+        ),
         ("configs: {a: {tls: {ca_file: /dev/null}}}", "no such PEM block"),
-        ("configs: {a: {tls: {insecure_skip_verify: 1}}, b: 1}", "true or false; configs[\"b\"]"),
+        (
+            "configs: {a: {tls: {insecure_skip_verify: 1}}, b: 1}",
+            "true or false; configs[\"b\"]",
+        ),
     ] {
         let error = parsed(file).err().expect(file);
-        assert!(error.contains(part) && !error.contains("hidden"), "{file}: {error}");
+        assert!(
+            error.contains(part) && !error.contains("hidden"),
+            "{file}: {error}"
+        );
     }
 }

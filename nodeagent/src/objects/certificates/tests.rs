@@ -31,7 +31,10 @@ fn server() -> (PodCertificates, Requests) {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    (PodCertificates::new(Client::new(kube::Client::new(service, "default"))), requests)
+    (
+        PodCertificates::new(Client::new(kube::Client::new(service, "default"))),
+        requests,
+    )
 }
 
 fn hour(number: i64) -> Timestamp {
@@ -47,8 +50,16 @@ async fn get(
         json!({ "metadata": { "name": "p", "namespace": "n", "uid": "pod" }, "spec": { "containers": [] } });
     let projection =
         json!({ "signerName": "example.com/a", "keyType": key_type, "maxExpirationSeconds": 7200 });
-    let (pod, projection) = (json_tree::from_value(pod).unwrap(), json_tree::from_value(projection).unwrap());
-    let source = CertificateSource { node: "one", pod: &pod, place: ("volume", 0), projection: &projection };
+    let (pod, projection) = (
+        json_tree::from_value(pod).unwrap(),
+        json_tree::from_value(projection).unwrap(),
+    );
+    let source = CertificateSource {
+        node: "one",
+        pod: &pod,
+        place: ("volume", 0),
+        projection: &projection,
+    };
     let (credentials, failure) = certificates.get(source, now).await?;
     Ok((credentials.key.clone(), failure.is_some()))
 }
@@ -75,7 +86,11 @@ async fn a_certificate_is_kept_until_its_renewal_has_succeeded() {
     requests.lock().unwrap()[1] = Value::Null;
     assert_eq!((at(3).await.unwrap(), count()), ((first.clone(), true), 3));
     sign("Issued", 9);
-    assert!(at(3).await.is_ok_and(|(key, has_failed)| key != first && !has_failed));
+    assert!(
+        at(3)
+            .await
+            .is_ok_and(|(key, has_failed)| key != first && !has_failed)
+    );
     certificates.forget("pod");
     assert!(certificates.lock().is_empty());
 }
@@ -83,7 +98,14 @@ async fn a_certificate_is_kept_until_its_renewal_has_succeeded() {
 #[tokio::test(start_paused = true)]
 async fn the_server_accepts_the_request_for_each_type_of_key_and_no_forgery() {
     let strategy = kinds::strategy("certificates.k8s.io", "v1beta1", "podcertificaterequests").unwrap();
-    for key_type in ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"] {
+    for key_type in [
+        "RSA3072",
+        "RSA4096",
+        "ECDSAP256",
+        "ECDSAP384",
+        "ECDSAP521",
+        "ED25519",
+    ] {
         let (certificates, requests) = server();
         assert!(get(&certificates, key_type, hour(0)).await.is_err());
         let mut request = requests.lock().unwrap().remove(0);
@@ -92,7 +114,9 @@ async fn the_server_accepts_the_request_for_each_type_of_key_and_no_forgery() {
             kinds::field::summary(&[]),
             "{key_type}"
         );
-        let mut stub = STANDARD.decode(str_at(&request, "spec.stubPKCS10Request")).unwrap();
+        let mut stub = STANDARD
+            .decode(str_at(&request, "spec.stubPKCS10Request"))
+            .unwrap();
         *stub.last_mut().unwrap() ^= 1;
         request["spec"]["stubPKCS10Request"] = STANDARD.encode(stub).into();
         assert!(

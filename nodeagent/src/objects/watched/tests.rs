@@ -39,24 +39,39 @@ async fn answer(mut server: watch::Receiver<Server>, uri: http::Uri) -> (u16, Va
     let from = part("resourceVersion=").map(|from| from.parse::<u64>().expect("a number"));
     let is_due =
         |now: &Server| !now.hangs && from.is_none_or(|from| now.object.0 > from && !now.has_stalled_watches);
-    let Ok(now) = server.wait_for(is_due).await.map(|now| now.clone()) else { return (503, Value::Null) };
+    let Ok(now) = server.wait_for(is_due).await.map(|now| now.clone()) else {
+        return (503, Value::Null);
+    };
     let exists = !now.object.1.is_empty();
-    match (part("fieldSelector=").and_then(|selector| selector.rsplit("%3D").next()), from) {
-        (Some(name), Some(_)) => {
-            (200, json!({"type": if exists { "MODIFIED" } else { "DELETED" }, "object": now.tree(name)}))
-        }
+    match (
+        part("fieldSelector=").and_then(|selector| selector.rsplit("%3D").next()),
+        from,
+    ) {
+        (Some(name), Some(_)) => (
+            200,
+            json!({"type": if exists { "MODIFIED" } else { "DELETED" }, "object": now.tree(name)}),
+        ),
         (Some(name), None) => {
             let items = Vec::from_iter(exists.then(|| now.tree(name)));
-            (200, json!({"metadata": {"resourceVersion": now.object.0.to_string()}, "items": items}))
+            (
+                200,
+                json!({"metadata": {"resourceVersion": now.object.0.to_string()}, "items": items}),
+            )
         }
         (None, _) if exists => (200, now.tree(uri.path().rsplit('/').next().expect("a name"))),
-        (None, _) => (404, json!({"kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound"})),
+        (None, _) => (
+            404,
+            json!({"kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound"}),
+        ),
     }
 }
 
 impl Bench {
     fn new() -> Bench {
-        let server = watch::Sender::new(Server { object: (1, "first"), ..Server::default() });
+        let server = watch::Sender::new(Server {
+            object: (1, "first"),
+            ..Server::default()
+        });
         let requests = Arc::<Mutex<Vec<String>>>::default();
         let (states, log) = (server.subscribe(), Arc::clone(&requests));
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -66,20 +81,36 @@ impl Bench {
                 Ok::<_, Infallible>(Response::builder().status(code).body(body).expect("a response"))
             })
         });
-        let cache =
-            WatchedObjects::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new());
+        let cache = WatchedObjects::new(
+            Client::new(kube::Client::new(service, "a")),
+            CancellationToken::new(),
+        );
         let changed = Arc::new(Notify::new());
-        ["one", "two"].into_iter().for_each(|pod| cache.register(pod, &changed));
-        Bench { server, requests, cache, changed }
+        ["one", "two"]
+            .into_iter()
+            .for_each(|pod| cache.register(pod, &changed));
+        Bench {
+            server,
+            requests,
+            cache,
+            changed,
+        }
     }
 
     async fn get(&self, pod: &str, name: &str) -> String {
-        let object = self.cache.get(pod, &ObjectKey::new("a", name)).await.expect("an answer");
-        object.and_then(|object| object.data?.remove("v")).unwrap_or_default()
+        let object = self
+            .cache
+            .get(pod, &ObjectKey::new("a", name))
+            .await
+            .expect("an answer");
+        object
+            .and_then(|object| object.data?.remove("v"))
+            .unwrap_or_default()
     }
 
     async fn write(&self, value: &'static str) {
-        self.server.send_modify(|server| server.object = (server.object.0 + 1, value));
+        self.server
+            .send_modify(|server| server.object = (server.object.0 + 1, value));
         settle().await;
     }
 
@@ -87,7 +118,10 @@ impl Bench {
     async fn requests(&self) -> (usize, usize) {
         settle().await;
         let all = std::mem::take(&mut *self.requests.lock().expect("lock"));
-        (all.len(), all.iter().filter(|uri| uri.contains("watch=true")).count())
+        (
+            all.len(),
+            all.iter().filter(|uri| uri.contains("watch=true")).count(),
+        )
     }
 }
 
@@ -101,7 +135,11 @@ async fn pods_share_one_watch_that_ends_with_the_last_of_them() {
     for pod in ["one", "two", "one", "two"] {
         assert_eq!(bench.get(pod, "c").await, "first");
     }
-    assert_eq!(bench.requests().await, (4, 1), "a read for each pod, a list and a watch");
+    assert_eq!(
+        bench.requests().await,
+        (4, 1),
+        "a read for each pod, a list and a watch"
+    );
     assert!(bench.changed.notified().now_or_never().is_none());
     bench.cache.forget("one");
     for value in ["second", "", "again"] {
@@ -122,7 +160,9 @@ async fn a_new_pod_does_not_start_from_a_watch_that_lags() {
     let bench = Bench::new();
     bench.get("one", "c").await;
     settle().await;
-    bench.server.send_modify(|server| server.has_stalled_watches = true);
+    bench
+        .server
+        .send_modify(|server| server.has_stalled_watches = true);
     bench.write("second").await;
     assert_eq!(bench.get("one", "c").await, "first");
     assert_eq!(bench.get("two", "c").await, "second");
@@ -133,7 +173,9 @@ async fn a_new_pod_does_not_start_from_a_watch_that_lags() {
 async fn objects_without_a_watch_outlast_a_server_that_hangs() {
     for (is_immutable, watches) in [(true, 0), (false, WATCHES_MAX)] {
         let bench = Bench::new();
-        bench.server.send_modify(|server| server.is_immutable = is_immutable);
+        bench
+            .server
+            .send_modify(|server| server.is_immutable = is_immutable);
         let names: Vec<String> = (0..WATCHES_MAX + 3).map(|number| number.to_string()).collect();
         for name in &names {
             bench.get("one", name).await;
@@ -143,7 +185,11 @@ async fn objects_without_a_watch_outlast_a_server_that_hangs() {
         for name in &names {
             assert_eq!(bench.get("one", name).await, "first");
         }
-        assert_eq!(bench.requests().await, (1, 0), "the pod waits for the server once");
+        assert_eq!(
+            bench.requests().await,
+            (1, 0),
+            "the pod waits for the server once"
+        );
         // The object is deleted and created again.
         bench.write("second").await;
         bench.server.send_modify(|server| server.hangs = false);

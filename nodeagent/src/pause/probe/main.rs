@@ -26,11 +26,16 @@ fn main() -> io::Result<()> {
     match words.as_slice() {
         [verb, port, word] if verb == "answer" => answer(port.parse().map_err(io::Error::other)?, word),
         [verb, file, seconds, steps @ ..] if verb == "ask" => {
-            let report = ask(Duration::from_secs(seconds.parse().map_err(io::Error::other)?), steps);
+            let report = ask(
+                Duration::from_secs(seconds.parse().map_err(io::Error::other)?),
+                steps,
+            );
             io::stdout().write_all(report.as_bytes())?;
             std::fs::write(file, report)
         }
-        _ => Err(io::Error::other("usage: probe answer PORT WORD | probe ask FILE SECONDS STEP…")),
+        _ => Err(io::Error::other(
+            "usage: probe answer PORT WORD | probe ask FILE SECONDS STEP…",
+        )),
     }
 }
 
@@ -42,7 +47,9 @@ fn answer(port: u16, word: &str) -> io::Result<()> {
     let text = word.to_owned() + &" ".repeat(PADDING);
     for mut stream in listener.incoming().flatten() {
         // The client reports a connection that fails.
-        let _ = stream.set_write_timeout(Some(ATTEMPT_MAX)).and_then(|()| stream.write_all(text.as_bytes()));
+        let _ = stream
+            .set_write_timeout(Some(ATTEMPT_MAX))
+            .and_then(|()| stream.write_all(text.as_bytes()));
     }
     Ok(())
 }
@@ -87,14 +94,32 @@ fn connect(address: &str, word: &str) -> Result<(), String> {
     let (mut answer, size) = (Vec::new(), word.len() + PADDING);
     stream.take(size as u64).read_to_end(&mut answer).map_err(kind)?;
     let is_right = answer.len() == size && answer.trim_ascii_end() == word.as_bytes();
-    if is_right { Ok(()) } else { Err("another program answers".to_owned()) }
+    if is_right {
+        Ok(())
+    } else {
+        Err("another program answers".to_owned())
+    }
 }
 
 /// Uses the resolver of the C library, and so the resolv.conf of the pod, as an application does.
 fn resolve(name: &str, expected: &str) -> Result<(), String> {
-    let cause = |error: io::Error| error.to_string().rsplit(": ").next().unwrap_or_default().to_lowercase();
-    let found: Vec<IpAddr> = (name, 0).to_socket_addrs().map_err(cause)?.map(|found| found.ip()).collect();
-    match expected.split(',').find(|address| !address.parse().is_ok_and(|address| found.contains(&address))) {
+    let cause = |error: io::Error| {
+        error
+            .to_string()
+            .rsplit(": ")
+            .next()
+            .unwrap_or_default()
+            .to_lowercase()
+    };
+    let found: Vec<IpAddr> = (name, 0)
+        .to_socket_addrs()
+        .map_err(cause)?
+        .map(|found| found.ip())
+        .collect();
+    match expected
+        .split(',')
+        .find(|address| !address.parse().is_ok_and(|address| found.contains(&address)))
+    {
         Some(missing) => Err(format!("the answer lacks {missing}")),
         None => Ok(()),
     }

@@ -19,11 +19,20 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
             | PodAction::Start { .. }
             | PodAction::Replace(_)
             | PodAction::Resize => {
-                assert!(view.goal == PodGoal::Run, "nothing is started for a pod that has to end");
+                assert!(
+                    view.goal == PodGoal::Run,
+                    "nothing is started for a pod that has to end"
+                );
             }
             PodAction::TearDown => {
-                assert!(view.goal != PodGoal::Run, "a pod that should run keeps its volumes");
-                assert!(!is_running, "volumes are unmounted only after all containers have stopped");
+                assert!(
+                    view.goal != PodGoal::Run,
+                    "a pod that should run keeps its volumes"
+                );
+                assert!(
+                    !is_running,
+                    "volumes are unmounted only after all containers have stopped"
+                );
             }
             PodAction::RemoveDirectories => {
                 assert!(
@@ -41,8 +50,14 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
             | PodAction::Remove { .. } => {}
         }
     }
-    assert!(!plan.stopped || !is_running, "a pod has stopped only when none of its containers runs");
-    assert!(!plan.forgotten || plan.stopped, "a pod is forgotten only after it has stopped");
+    assert!(
+        !plan.stopped || !is_running,
+        "a pod has stopped only when none of its containers runs"
+    );
+    assert!(
+        !plan.forgotten || plan.stopped,
+        "a pod is forgotten only after it has stopped"
+    );
     assert!(
         plan.wake_at.is_none_or(|at| at > view.now),
         "a time in the past would wake the worker without a pause"
@@ -60,14 +75,25 @@ fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction)
     let has_volumes = matches!(view.memory.volumes, VolumeSetupState::Ready { .. });
     match action {
         PodAction::RunSandbox { .. } => {
-            debug_assert!(has_volumes, "a sandbox is created only after the volumes are set up");
+            debug_assert!(
+                has_volumes,
+                "a sandbox is created only after the volumes are set up"
+            );
             debug_assert!(
                 observed.running().next().is_none(),
                 "no container runs while its sandbox is replaced"
             );
         }
-        PodAction::Start { sandbox, name, role, attempt } => {
-            debug_assert!(has_volumes, "a container starts only after the volumes are set up");
+        PodAction::Start {
+            sandbox,
+            name,
+            role,
+            attempt,
+        } => {
+            debug_assert!(
+                has_volumes,
+                "a container starts only after the volumes are set up"
+            );
             let usable = observed.usable_sandbox(spec::host_network(view.pod));
             debug_assert!(
                 usable.is_some_and(|usable| usable.id == *sandbox),
@@ -83,24 +109,37 @@ fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction)
                 ContainerType::Init | ContainerType::Sidecar => observed.latest_in(sandbox, name),
             };
             let may_run = |container: &&ObservedContainer| {
-                matches!(container.state, RuntimeContainerState::Running | RuntimeContainerState::Unknown)
+                matches!(
+                    container.state,
+                    RuntimeContainerState::Running | RuntimeContainerState::Unknown
+                )
             };
             debug_assert!(
-                previous.filter(may_run).is_none_or(|previous| kills(before, &previous.id)),
+                previous
+                    .filter(may_run)
+                    .is_none_or(|previous| kills(before, &previous.id)),
                 "a container is stopped before its successor starts"
             );
             debug_assert!(
-                observed.latest(name).is_none_or(|latest| *attempt > Some(latest.attempt)),
+                observed
+                    .latest(name)
+                    .is_none_or(|latest| *attempt > Some(latest.attempt)),
                 "a container has a higher attempt than its predecessor"
             );
         }
         PodAction::Remove { id } => debug_assert!(
             kills(before, id)
-                || observed.containers.iter().any(|other| other.id == *id && !other.is_running()),
+                || observed
+                    .containers
+                    .iter()
+                    .any(|other| other.id == *id && !other.is_running()),
             "a container is stopped before it is removed"
         ),
         PodAction::RemoveSandbox { id } => debug_assert!(
-            observed.sandboxes.iter().any(|sandbox| sandbox.id == *id && !sandbox.ready),
+            observed
+                .sandboxes
+                .iter()
+                .any(|sandbox| sandbox.id == *id && !sandbox.ready),
             "a sandbox is stopped before it is removed"
         ),
         _ => {}
@@ -117,8 +156,14 @@ fn starts(actions: &[PodAction], container: &str) -> usize {
 
 /// Returns how many containers of the pod have this name. It is one, unless the API has accepted an invalid pod.
 fn declared(view: &PodSyncView<'_>, name: &str) -> usize {
-    let regular = spec::containers(view.pod).filter(|(_, container)| container.name == name).count();
-    regular + spec::ephemeral(view.pod).iter().filter(|container| container.name == name).count()
+    let regular = spec::containers(view.pod)
+        .filter(|(_, container)| container.name == name)
+        .count();
+    regular
+        + spec::ephemeral(view.pod)
+            .iter()
+            .filter(|container| container.name == name)
+            .count()
 }
 
 /// Whether one of the actions stops the container with this id.

@@ -26,7 +26,11 @@ impl Supervisor {
             let is_mirror = spec::annotation(pod, spec::MIRROR).is_some();
             !is_mirror && !self.handles.contains_key(spec::uid(pod)) && needs_admission(pod)
         };
-        if pods.iter().filter(is_new).any(|pod| self.selects(pod, &self.node_labels()).is_err()) {
+        if pods
+            .iter()
+            .filter(is_new)
+            .any(|pod| self.selects(pod, &self.node_labels()).is_err())
+        {
             let node = sync::get(&self.shared).await.ok();
             node.iter().for_each(|node| note_taints(&self.shared, node));
             self.fresh_labels = node.map(|node| node.metadata.labels.unwrap_or_default());
@@ -54,7 +58,13 @@ impl Supervisor {
     }
 
     fn selects(&self, pod: &Pod, labels: &NodeLabels) -> Result<(), PodFailure> {
-        admission::admit_affinity(pod, NodeIdentity { name: &self.shared.options.node_name, labels })?;
+        admission::admit_affinity(
+            pod,
+            NodeIdentity {
+                name: &self.shared.options.node_name,
+                labels,
+            },
+        )?;
         admission::admit_taints(pod, &self.shared.node_pressure.borrow().taints)
     }
 }

@@ -20,8 +20,12 @@ use crate::runtime::RuntimeInventory;
 
 /// Pauses between an event and the looks after it. One look is not enough, because the event can arrive before the runtime has
 /// updated its own state.
-const PAUSES: [Duration; 4] =
-    [Duration::from_millis(20), Duration::from_millis(180), Duration::from_secs(1), Duration::from_secs(3)];
+const PAUSES: [Duration; 4] = [
+    Duration::from_millis(20),
+    Duration::from_millis(180),
+    Duration::from_secs(1),
+    Duration::from_secs(3),
+];
 
 /// What the supervisor learns about the runtime.
 pub enum RuntimeChange {
@@ -79,7 +83,10 @@ async fn report_lists(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange
             }
             Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
         }
-        if tokio::time::timeout(pauses.next().unwrap_or(PERIOD), shared.runtime.changed()).await.is_ok() {
+        if tokio::time::timeout(pauses.next().unwrap_or(PERIOD), shared.runtime.changed())
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(PAUSES[0]).await;
             pauses = PAUSES[1..].iter().copied();
         }
@@ -91,19 +98,41 @@ pub fn listed(
     inventory: &RuntimeInventory,
 ) -> impl Iterator<Item = (&String, (&str, RuntimeContainerState))> {
     let sandboxes = inventory.sandboxes.iter().map(|sandbox| {
-        (&sandbox.labels, (&*sandbox.id, of_sandbox(sandbox.state() == PodSandboxState::SandboxReady)))
+        (
+            &sandbox.labels,
+            (
+                &*sandbox.id,
+                of_sandbox(sandbox.state() == PodSandboxState::SandboxReady),
+            ),
+        )
     });
-    let containers =
-        inventory.containers.iter().map(|one| (&one.labels, (&*one.id, observe::state(one.state()))));
-    sandboxes.chain(containers).filter_map(|(all, item)| Some((all.get(labels::POD_UID)?, item)))
+    let containers = inventory
+        .containers
+        .iter()
+        .map(|one| (&one.labels, (&*one.id, observe::state(one.state()))));
+    sandboxes
+        .chain(containers)
+        .filter_map(|(all, item)| Some((all.get(labels::POD_UID)?, item)))
 }
 
 /// The id and the state of each sandbox and container that a worker has seen.
 pub fn seen(observed: &RuntimePod) -> impl Iterator<Item = (&str, RuntimeContainerState)> {
-    let sandboxes = observed.sandboxes.iter().map(|sandbox| (&*sandbox.id, of_sandbox(sandbox.ready)));
-    sandboxes.chain(observed.containers.iter().map(|container| (&*container.id, container.state)))
+    let sandboxes = observed
+        .sandboxes
+        .iter()
+        .map(|sandbox| (&*sandbox.id, of_sandbox(sandbox.ready)));
+    sandboxes.chain(
+        observed
+            .containers
+            .iter()
+            .map(|container| (&*container.id, container.state)),
+    )
 }
 
 fn of_sandbox(is_ready: bool) -> RuntimeContainerState {
-    if is_ready { RuntimeContainerState::Running } else { RuntimeContainerState::Exited }
+    if is_ready {
+        RuntimeContainerState::Running
+    } else {
+        RuntimeContainerState::Exited
+    }
 }

@@ -25,8 +25,14 @@ impl Supervisor {
             return Err(refusal);
         }
         // No pod ends for one that is also refused for another reason than room.
-        let (others, endless) =
-            (self.others(pod), NodeCapacity { cpu: i128::MAX, memory: i128::MAX, pods: usize::MAX });
+        let (others, endless) = (
+            self.others(pod),
+            NodeCapacity {
+                cpu: i128::MAX,
+                memory: i128::MAX,
+                pods: usize::MAX,
+            },
+        );
         admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())?;
         preemption::victims(pod, &others, self.capacity()).ok_or(refusal)
     }
@@ -35,16 +41,29 @@ impl Supervisor {
     pub(super) fn preempt(&self, critical: &Pod, victims: &[Arc<Pod>]) -> impl Future<Output = ()> + use<> {
         let mut stops = Vec::new();
         for pod in victims {
-            let entry = self.pods.entries.read().expect("no panic while held").get(spec::uid(pod)).cloned();
+            let entry = self
+                .pods
+                .entries
+                .read()
+                .expect("no panic while held")
+                .get(spec::uid(pod))
+                .cloned();
             let Some(mut entry) = entry else { continue };
             tracing::warn!(
                 pod = spec::full_name(pod),
                 critical = spec::full_name(critical),
                 "preempting pod"
             );
-            let why =
-                PodFailure { reason: PodFailureReason::Preempting, message: preemption::MESSAGE.to_owned() };
-            self.shared.recorder.pod(pod, EventType::Warning, &why.reason.to_string(), preemption::MESSAGE);
+            let why = PodFailure {
+                reason: PodFailureReason::Preempting,
+                message: preemption::MESSAGE.to_owned(),
+            };
+            self.shared.recorder.pod(
+                pod,
+                EventType::Warning,
+                &why.reason.to_string(),
+                preemption::MESSAGE,
+            );
             let grace = spec::grace_seconds(pod);
             entry.desired.send_modify(|desired| {
                 desired.ending.get_or_insert(PodTermination {

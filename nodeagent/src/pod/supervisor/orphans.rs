@@ -38,12 +38,22 @@ pub fn remembered(uid: &str, inventory: &RuntimeInventory) -> Pod {
         |labels: &HashMap<String, String>| labels.get(labels::POD_UID).is_some_and(|other| other == uid);
     let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
     let containers = inventory.containers.iter().map(|container| &container.labels);
-    let labels = sandboxes.chain(containers).find(|labels| is_its(labels)).cloned().unwrap_or_default();
-    let mut own: Vec<_> = inventory.containers.iter().filter(|container| is_its(&container.labels)).collect();
+    let labels = sandboxes
+        .chain(containers)
+        .find(|labels| is_its(labels))
+        .cloned()
+        .unwrap_or_default();
+    let mut own: Vec<_> = inventory
+        .containers
+        .iter()
+        .filter(|container| is_its(&container.labels))
+        .collect();
     own.sort_by_key(|container| container.created_at);
     let (mut by_name, mut grace) = (BTreeMap::new(), None);
     for container in own {
-        let Some(name) = container.labels.get(labels::CONTAINER_NAME) else { continue };
+        let Some(name) = container.labels.get(labels::CONTAINER_NAME) else {
+            continue;
+        };
         let (recorded, seconds) = config::recorded(name.clone(), &container.annotations);
         by_name.insert(name, recorded);
         grace = seconds.or(grace);

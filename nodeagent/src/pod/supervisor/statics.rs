@@ -53,20 +53,33 @@ impl Supervisor {
         }
         self.assign(
             uid,
-            DesiredPod { pod, object: None, removed: false, refused, deferred: None, ending: None },
+            DesiredPod {
+                pod,
+                object: None,
+                removed: false,
+                refused,
+                deferred: None,
+                ending: None,
+            },
             &victims,
         );
     }
 
     /// Passes the status that the API has to the workers of the static pods, and tells what the API has to show.
     pub(super) fn sync_mirrors(&mut self) {
-        let mut view = MirrorView { is_known: *self.pods.is_listed.borrow(), ..MirrorView::default() };
+        let mut view = MirrorView {
+            is_known: *self.pods.is_listed.borrow(),
+            ..MirrorView::default()
+        };
         for handle in self.handles.values() {
             let desired = handle.desired.borrow().clone();
             if !spec::is_static(&desired.pod) {
                 continue;
             }
-            let mirror = self.mirrors.values().find(|mirror| is_mirror_of(mirror, &desired.pod));
+            let mirror = self
+                .mirrors
+                .values()
+                .find(|mirror| is_mirror_of(mirror, &desired.pod));
             let object = mirror.map(|mirror| spec::uid(mirror).to_owned());
             let status = mirror.and_then(|mirror| mirror.status.clone());
             let version = mirror.and_then(|mirror| mirror.metadata.resource_version.clone());
@@ -80,7 +93,10 @@ impl Supervisor {
                     (pod.status, pod.metadata.resource_version) = (status, version);
                 });
             }
-            view.pods.push(StaticPod { pod: self.plain(&desired.pod), ends: desired.removed });
+            view.pods.push(StaticPod {
+                pod: self.plain(&desired.pod),
+                ends: desired.removed,
+            });
         }
         view.pods.sort_by(|a, b| spec::uid(&a.pod).cmp(spec::uid(&b.pod)));
         view.mirrors = self.mirrors.values().map(MirrorPod::of).collect();
@@ -90,12 +106,20 @@ impl Supervisor {
     /// Returns the pod without its status, which the workers report.
     fn plain(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         let wanted = self.sources.files.pods().get(spec::uid(pod)).cloned();
-        wanted.unwrap_or_else(|| Arc::new(Pod { status: None, ..Pod::clone(pod) }))
+        wanted.unwrap_or_else(|| {
+            Arc::new(Pod {
+                status: None,
+                ..Pod::clone(pod)
+            })
+        })
     }
 
     /// The labels of the node. Before its registration, only those that the agent sets are known.
     pub(super) fn node_labels(&self) -> NodeLabels {
-        let known = self.fresh_labels.clone().or_else(|| self.sources.labels.borrow().clone());
+        let known = self
+            .fresh_labels
+            .clone()
+            .or_else(|| self.sources.labels.borrow().clone());
         known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
     }
 }

@@ -50,7 +50,9 @@ impl PodWorker {
             }
         }
         for running in observed.running() {
-            let Some((role, container)) = spec::container(pod, &running.name) else { continue };
+            let Some((role, container)) = spec::container(pod, &running.name) else {
+                continue;
+            };
             let container = container.as_ref();
             if matches!(role, spec::ContainerType::Init | spec::ContainerType::Ephemeral)
                 || self.memory.in_hook.contains(&running.id)
@@ -60,7 +62,9 @@ impl PodWorker {
             let started =
                 container.startup_probe.is_none() || self.memory.started.get(&running.id) == Some(&true);
             for kind in ProbeType::ALL {
-                let Some(question) = kind.of(container) else { continue };
+                let Some(question) = kind.of(container) else {
+                    continue;
+                };
                 let turn = started != (kind == ProbeType::Startup);
                 let key = (running.id.clone(), kind);
                 if !turn || !is_due(&running.id, kind) || self.probes.contains_key(&key) {
@@ -84,7 +88,12 @@ impl PodWorker {
         kind: ProbeType,
         probe: &k8s_openapi::api::core::v1::Probe,
     ) -> ProbeWorker {
-        let ips = self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
+        let ips = self
+            .observed
+            .sandboxes
+            .first()
+            .map(|sandbox| sandbox.ips.clone())
+            .unwrap_or_default();
         let downward_values = self.shared.downward_values(pod, &ips);
         probe::task::spawn(ProbeWorkerInputs {
             pod: Arc::clone(pod),
@@ -97,7 +106,9 @@ impl PodWorker {
             kind,
             probe: probe.clone(),
             started: running.started.unwrap_or(running.created),
-            is_inherited: jiff::Timestamp::now().duration_since(running.created).unsigned_abs()
+            is_inherited: jiff::Timestamp::now()
+                .duration_since(running.created)
+                .unsigned_abs()
                 > self.began.elapsed(),
             recorder: self.shared.recorder.clone(),
             verdicts: self.verdicts.0.clone(),

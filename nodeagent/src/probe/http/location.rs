@@ -11,7 +11,11 @@ const REQUEST_TARGET: &AsciiSet = &percent::keeping(b"!$%&'()*+,-./:;=?@[]_~");
 /// does not permit.
 pub fn escaped(path: &str) -> String {
     let path = path.split_once('#').map_or(path, |(path, _)| path);
-    let mut escaped = if path.starts_with('/') { String::new() } else { "/".to_owned() };
+    let mut escaped = if path.starts_with('/') {
+        String::new()
+    } else {
+        "/".to_owned()
+    };
     percent::push(&mut escaped, path, REQUEST_TARGET);
     escaped
 }
@@ -19,7 +23,9 @@ pub fn escaped(path: &str) -> String {
 /// Returns the target of a redirect from `target` to `location`; `None` if it is on another host or not HTTP. The location
 /// can be a whole URL or relative to the current one.
 pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
-    let location = location.split_once('#').map_or(location, |(location, _)| location);
+    let location = location
+        .split_once('#')
+        .map_or(location, |(location, _)| location);
     let (https, rest) = match location.split_once(':') {
         Some((scheme, rest)) if is_scheme(scheme) => match scheme.to_ascii_lowercase().as_str() {
             "http" => (false, rest),
@@ -29,11 +35,16 @@ pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
         _ => (target.https, location),
     };
     let Some(absolute) = rest.strip_prefix("//") else {
-        return Some(HttpRequest { path: escaped(&join(&target.path, rest)), ..target.clone() });
+        return Some(HttpRequest {
+            path: escaped(&join(&target.path, rest)),
+            ..target.clone()
+        });
     };
     let end = absolute.find(['/', '?']).unwrap_or(absolute.len());
     let (authority, path) = absolute.split_at(end);
-    let authority = authority.rsplit_once('@').map_or(authority, |(_, authority)| authority);
+    let authority = authority
+        .rsplit_once('@')
+        .map_or(authority, |(_, authority)| authority);
     let default = if https { 443 } else { 80 };
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, "")) => (host, default),
@@ -42,14 +53,25 @@ pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
     // The given host name belongs to the first URL.
-    let headers = target.headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host"));
+    let headers = target
+        .headers
+        .iter()
+        .filter(|(name, _)| !name.eq_ignore_ascii_case("host"));
     let headers = headers.cloned().collect();
-    (host == target.host).then(|| HttpRequest { path: escaped(path), https, port, headers, ..target.clone() })
+    (host == target.host).then(|| HttpRequest {
+        path: escaped(path),
+        https,
+        port,
+        headers,
+        ..target.clone()
+    })
 }
 
 fn is_scheme(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && text.chars().all(|other| other.is_ascii_alphanumeric() || "+-.".contains(other))
+        && text
+            .chars()
+            .all(|other| other.is_ascii_alphanumeric() || "+-.".contains(other))
 }
 
 /// Joins a relative reference to the current path, as RFC 3986 describes.
@@ -63,8 +85,11 @@ fn join(current: &str, reference: &str) -> String {
     }
     let (relative, query) = reference.split_at(reference.find('?').unwrap_or(reference.len()));
     let directory = path.rfind('/').map_or("", |end| &path[..end]);
-    let whole =
-        if relative.starts_with('/') { relative.to_owned() } else { format!("{directory}/{relative}") };
+    let whole = if relative.starts_with('/') {
+        relative.to_owned()
+    } else {
+        format!("{directory}/{relative}")
+    };
     format!("{}{query}", without_dots(&whole))
 }
 
@@ -134,7 +159,12 @@ mod tests {
         ];
         for (location, expected) in cases {
             let found = resolve(&target, location).map_or(String::new(), |next| {
-                format!("{} {} {}", if next.https { "https" } else { "http" }, next.port, next.path)
+                format!(
+                    "{} {} {}",
+                    if next.https { "https" } else { "http" },
+                    next.port,
+                    next.path
+                )
             });
             assert_eq!(found, expected, "{location}");
         }

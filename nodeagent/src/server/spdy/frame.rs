@@ -26,7 +26,11 @@ pub enum SpdyFrame {
     Data { stream: u32, fin: bool, data: Bytes },
     /// Opens a stream. With `fin`, the sender will send no data. Header names are in lower case.
     #[allow(missing_docs, reason = "the field names say everything")]
-    Open { stream: u32, fin: bool, headers: Vec<(String, String)> },
+    Open {
+        stream: u32,
+        fin: bool,
+        headers: Vec<(String, String)>,
+    },
     /// The peer accepts a stream. With `fin`, it will send no data.
     #[allow(missing_docs, reason = "the field names say everything")]
     Accepted { stream: u32, fin: bool },
@@ -99,7 +103,11 @@ impl SpdyEncoder {
                 plain.put_slice(text.as_bytes());
             }
         }
-        let mut out = if std::mem::replace(&mut self.begun, true) { Vec::new() } else { ZLIB_HEAD.to_vec() };
+        let mut out = if std::mem::replace(&mut self.begun, true) {
+            Vec::new()
+        } else {
+            ZLIB_HEAD.to_vec()
+        };
         out.extend(stored(&plain));
         // An empty block flushes the zlib stream, so that the reader gets the headers at once.
         out.extend(stored(&[]));
@@ -121,7 +129,14 @@ impl SpdyFrame {
                     return Ok(None);
                 };
                 let (mut first, mut rest) = (BytesMut::new(), BytesMut::from(&input[..4]));
-                SpdyEncoder::default().encode(&SpdyFrame::Data { stream, fin: false, data }, &mut first);
+                SpdyEncoder::default().encode(
+                    &SpdyFrame::Data {
+                        stream,
+                        fin: false,
+                        data,
+                    },
+                    &mut first,
+                );
                 put_length(&mut rest, fin, length - DATA_MAX);
                 input.advance(DATA_MAX);
                 input[..8].copy_from_slice(&rest);
@@ -129,13 +144,20 @@ impl SpdyFrame {
             }
             _ => Self::split(input)?,
         };
-        bytes.map(|bytes| Ok((Self::parse(bytes.clone())?, bytes))).transpose()
+        bytes
+            .map(|bytes| Ok((Self::parse(bytes.clone())?, bytes)))
+            .transpose()
     }
 
     fn split(input: &mut BytesMut) -> io::Result<Option<Bytes>> {
-        let Some((_, _, length)) = header(input) else { return Ok(None) };
+        let Some((_, _, length)) = header(input) else {
+            return Ok(None);
+        };
         if length > LENGTH_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "SPDY frame is too long"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "SPDY frame is too long",
+            ));
         }
         Ok((input.len() >= 8 + length).then(|| input.split_to(8 + length).freeze()))
     }
@@ -144,7 +166,11 @@ impl SpdyFrame {
         let (head, fin, _) = header(&payload).expect("a whole frame has a header");
         payload.advance(8);
         if head >> 31 == 0 {
-            return Ok(SpdyFrame::Data { stream: head, fin, data: payload });
+            return Ok(SpdyFrame::Data {
+                stream: head,
+                fin,
+                data: payload,
+            });
         }
         let kind = (head & 0xffff) as u16;
         let needed = match kind {
@@ -154,12 +180,25 @@ impl SpdyFrame {
             _ => 0,
         };
         if payload.len() < needed {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "SPDY frame is too short"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "SPDY frame is too short",
+            ));
         }
         Ok(match kind {
-            1 => SpdyFrame::Open { stream: payload.get_u32(), fin, headers: Vec::new() },
-            2 => SpdyFrame::Accepted { stream: payload.get_u32(), fin },
-            3 => SpdyFrame::Reset { stream: payload.get_u32(), status: payload.get_u32() },
+            1 => SpdyFrame::Open {
+                stream: payload.get_u32(),
+                fin,
+                headers: Vec::new(),
+            },
+            2 => SpdyFrame::Accepted {
+                stream: payload.get_u32(),
+                fin,
+            },
+            3 => SpdyFrame::Reset {
+                stream: payload.get_u32(),
+                status: payload.get_u32(),
+            },
             6 => SpdyFrame::Ping(payload.get_u32()),
             7 => SpdyFrame::GoAway,
             other => SpdyFrame::Other(other),
@@ -170,7 +209,11 @@ impl SpdyFrame {
 /// The first word, the flag FIN and the length of the payload.
 fn header(mut input: &[u8]) -> Option<(u32, bool, usize)> {
     let (head, flags_and_length) = (input.try_get_u32().ok()?, input.try_get_u32().ok()?);
-    Some((head, flags_and_length >> 24 & u32::from(FLAG_FIN) != 0, (flags_and_length & 0x00ff_ffff) as usize))
+    Some((
+        head,
+        flags_and_length >> 24 & u32::from(FLAG_FIN) != 0,
+        (flags_and_length & 0x00ff_ffff) as usize,
+    ))
 }
 
 fn put_control(out: &mut BytesMut, kind: u16, fin: bool, length: usize) {
@@ -200,10 +243,22 @@ mod tests {
 
     fn frames() -> Vec<SpdyFrame> {
         vec![
-            SpdyFrame::Open { stream: 1, fin: false, headers: Vec::new() },
+            SpdyFrame::Open {
+                stream: 1,
+                fin: false,
+                headers: Vec::new(),
+            },
             SpdyFrame::Accepted { stream: 1, fin: true },
-            SpdyFrame::Data { stream: 1, fin: false, data: Bytes::from_static(b"hello") },
-            SpdyFrame::Data { stream: 3, fin: true, data: Bytes::new() },
+            SpdyFrame::Data {
+                stream: 1,
+                fin: false,
+                data: Bytes::from_static(b"hello"),
+            },
+            SpdyFrame::Data {
+                stream: 3,
+                fin: true,
+                data: Bytes::new(),
+            },
             SpdyFrame::Reset { stream: 3, status: 5 },
             SpdyFrame::Ping(2),
             SpdyFrame::GoAway,

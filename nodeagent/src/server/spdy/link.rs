@@ -69,14 +69,22 @@ struct Receipts {
 /// The message of the error stream for a session without a status, as a Status or as the text of the old protocols.
 pub fn cut(as_status: bool) -> Vec<u8> {
     let status = format!(r#"{{"status":"Failure","message":"{CUT}","reason":"InternalError","code":500}}"#);
-    if as_status { status.into_bytes() } else { CUT.into() }
+    if as_status {
+        status.into_bytes()
+    } else {
+        CUT.into()
+    }
 }
 
 impl SpdyConnection {
     /// `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
-        let state =
-            SpdyConnectionState { received: early, received_bytes: 0, batch_frames: 0, used: Instant::now() };
+        let state = SpdyConnectionState {
+            received: early,
+            received_bytes: 0,
+            batch_frames: 0,
+            used: Instant::now(),
+        };
         Self {
             stream,
             state: Mutex::new(state),
@@ -117,7 +125,8 @@ impl SpdyConnection {
             let taken = SpdyFrame::take(&mut self.state().received);
             let result = match taken {
                 Ok(Some((SpdyFrame::Ping(PING), _))) => {
-                    self.receipts.send_modify(|all| all.unanswered = all.unanswered.saturating_sub(1));
+                    self.receipts
+                        .send_modify(|all| all.unanswered = all.unanswered.saturating_sub(1));
                     continue;
                 }
                 Ok(Some(frame)) => return Some(frame),
@@ -200,7 +209,11 @@ impl SpdyConnection {
 
     async fn confirmed(&self) {
         // The sender lives as long as `self`.
-        let _ = self.receipts.subscribe().wait_for(|all| all.is_closed || all.unanswered == 0).await;
+        let _ = self
+            .receipts
+            .subscribe()
+            .wait_for(|all| all.is_closed || all.unanswered == 0)
+            .await;
     }
 
     async fn ping(&self, count: u64) {
@@ -257,8 +270,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_ends_if_its_client_disconnects_while_the_runtime_takes_no_input() {
-        let runtime = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = TcpStream::connect(runtime.local_addr().expect("an address")).await.expect("connected");
+        let runtime = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let stream = TcpStream::connect(runtime.local_addr().expect("an address"))
+            .await
+            .expect("connected");
         let link = SpdyConnection::new(stream, BytesMut::new());
         tokio::time::pause();
         let input = async {
@@ -270,7 +287,10 @@ mod tests {
             link.probe_due().await;
             Err(io::Error::from(ErrorKind::BrokenPipe))
         };
-        assert_eq!(timeout(2 * SETTLE_MAX, link.carry(input, output)).await, Ok(false));
+        assert_eq!(
+            timeout(2 * SETTLE_MAX, link.carry(input, output)).await,
+            Ok(false)
+        );
         assert!(link.receipts.borrow().is_closed);
     }
 }

@@ -38,7 +38,11 @@ fn state(stream: &TcpStream) -> io::Result<u8> {
 
 /// The request for the one socket with these addresses.
 fn request(own: SocketAddr, remote: SocketAddr) -> Vec<u8> {
-    let family = if own.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let family = if own.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
     let address = |address: SocketAddr| match address.ip() {
         IpAddr::V4(address) => [&address.octets()[..], &[0; 12]].concat(),
         IpAddr::V6(address) => address.octets().to_vec(),

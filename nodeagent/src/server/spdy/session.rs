@@ -53,7 +53,11 @@ impl SpdySink {
     /// Sends bytes.
     pub async fn send(&self, data: &[u8]) -> io::Result<()> {
         for chunk in data.chunks(DATA_MAX) {
-            let frame = SpdyFrame::Data { stream: self.id, fin: false, data: Bytes::copy_from_slice(chunk) };
+            let frame = SpdyFrame::Data {
+                stream: self.id,
+                fin: false,
+                data: Bytes::copy_from_slice(chunk),
+            };
             self.writer.lock().await.send(&frame).await?;
         }
         Ok(())
@@ -61,7 +65,11 @@ impl SpdySink {
 
     /// Half-closes the stream: the peer learns that no more data will follow.
     pub async fn close(&self) -> io::Result<()> {
-        let frame = SpdyFrame::Data { stream: self.id, fin: true, data: Bytes::new() };
+        let frame = SpdyFrame::Data {
+            stream: self.id,
+            fin: true,
+            data: Bytes::new(),
+        };
         self.writer.lock().await.send(&frame).await
     }
 }
@@ -77,7 +85,10 @@ impl SpdySession {
     /// Starts a session on an upgraded connection. `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
         let (read, write) = stream.into_split();
-        let writer = Arc::new(Mutex::new(SpdyWriter { half: write, encoder: SpdyEncoder::default() }));
+        let writer = Arc::new(Mutex::new(SpdyWriter {
+            half: write,
+            encoder: SpdyEncoder::default(),
+        }));
         let incoming = IncomingStreams::default();
         let reader = tokio::spawn({
             let (writer, incoming) = (Arc::clone(&writer), Arc::clone(&incoming));
@@ -89,7 +100,12 @@ impl SpdySession {
                 incoming.lock().expect("no panic while held").clear();
             }
         });
-        SpdySession { writer, incoming, next: AtomicU32::new(1), reader }
+        SpdySession {
+            writer,
+            incoming,
+            next: AtomicU32::new(1),
+            reader,
+        }
     }
 
     /// Opens a stream.
@@ -98,10 +114,28 @@ impl SpdySession {
         let mut writer = self.writer.lock().await;
         let id = self.next.fetch_add(2, Ordering::Relaxed);
         let (sender, source) = mpsc::channel(CHUNKS_MAX);
-        self.incoming.lock().expect("no panic while held").insert(id, sender);
-        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        writer.send(&SpdyFrame::Open { stream: id, fin: false, headers }).await?;
-        Ok(SpdyStream { sink: SpdySink { writer: Arc::clone(&self.writer), id }, source })
+        self.incoming
+            .lock()
+            .expect("no panic while held")
+            .insert(id, sender);
+        let headers = headers
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
+        writer
+            .send(&SpdyFrame::Open {
+                stream: id,
+                fin: false,
+                headers,
+            })
+            .await?;
+        Ok(SpdyStream {
+            sink: SpdySink {
+                writer: Arc::clone(&self.writer),
+                id,
+            },
+            source,
+        })
     }
 }
 
@@ -135,7 +169,11 @@ async fn on_frame(
     let end = |stream| drop(incoming.lock().expect("no panic while held").remove(&stream));
     match frame {
         SpdyFrame::Data { stream, fin, data } => {
-            let sender = incoming.lock().expect("no panic while held").get(&stream).cloned();
+            let sender = incoming
+                .lock()
+                .expect("no panic while held")
+                .get(&stream)
+                .cloned();
             if let Some(sender) = sender.filter(|_| !data.is_empty()) {
                 // Fails only if the reader was dropped, which means that the data is not needed.
                 let _ = sender.send(data).await;
@@ -148,7 +186,11 @@ async fn on_frame(
         SpdyFrame::Ping(id) => writer.lock().await.send(&SpdyFrame::Ping(id)).await?,
         // The agent accepts no streams; 3 is REFUSED_STREAM.
         SpdyFrame::Open { stream, .. } => {
-            writer.lock().await.send(&SpdyFrame::Reset { stream, status: 3 }).await?
+            writer
+                .lock()
+                .await
+                .send(&SpdyFrame::Reset { stream, status: 3 })
+                .await?
         }
         SpdyFrame::Accepted { .. } | SpdyFrame::GoAway | SpdyFrame::Other(_) => {}
     }

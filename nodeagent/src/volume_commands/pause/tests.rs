@@ -32,11 +32,20 @@ impl Rig {
         let mount = bench.folder.path().join("cgroup");
         let (driver, files) = if is_v2 {
             let pod = "kubepods.slice/kubepods-podu.slice";
-            let files = [(format!("{pod}/cgroup.freeze"), "0"), (format!("{pod}/cgroup.events"), "frozen 1")];
-            (CgroupDriver::Systemd, [&files[..], &[("cgroup.controllers".to_owned(), "")]].concat())
+            let files = [
+                (format!("{pod}/cgroup.freeze"), "0"),
+                (format!("{pod}/cgroup.events"), "frozen 1"),
+            ];
+            (
+                CgroupDriver::Systemd,
+                [&files[..], &[("cgroup.controllers".to_owned(), "")]].concat(),
+            )
         } else {
             let state = "freezer/kubepods/besteffort/podu/freezer.state".to_owned();
-            (CgroupDriver::Cgroupfs, vec![(state, "THAWED"), ("freezer/cgroup.procs".to_owned(), "")])
+            (
+                CgroupDriver::Cgroupfs,
+                vec![(state, "THAWED"), ("freezer/cgroup.procs".to_owned(), "")],
+            )
         };
         for (file, text) in &files {
             std::fs::create_dir_all(mount.join(file).parent().unwrap()).unwrap();
@@ -46,13 +55,26 @@ impl Rig {
             HostFacts::default().cgroup_config(&crate::AgentOptions::new("n", [192, 0, 2, 1].into()));
         Arc::get_mut(&mut bench.shared).unwrap().cgroups = Arc::new(Cgroups::below(&mount, config, driver));
 
-        let labels = [(NODE_LABEL, "node-a"), (labels::POD_UID, "u"), (labels::CONTAINER_NAME, "a")];
+        let labels = [
+            (NODE_LABEL, "node-a"),
+            (labels::POD_UID, "u"),
+            (labels::CONTAINER_NAME, "a"),
+        ];
         let container = api::ContainerConfig {
-            metadata: Some(api::ContainerMetadata { name: "a".into(), attempt: 0 }),
-            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            metadata: Some(api::ContainerMetadata {
+                name: "a".into(),
+                attempt: 0,
+            }),
+            labels: labels
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
             ..Default::default()
         };
-        let id = bench.runtime.create_container(String::new(), container, Default::default()).await.unwrap();
+        let id = bench
+            .runtime
+            .create_container(String::new(), container, Default::default())
+            .await
+            .unwrap();
         bench.runtime.start_container(id).await.unwrap();
         bench.runtime.take_calls();
 
@@ -60,8 +82,14 @@ impl Rig {
             json!({ "name": "web", "namespace": "default", "uid": "u", "annotations": annotations });
         let pod = json!({ "metadata": metadata, "spec": { "containers": [{ "name": "a" }] } });
         let pod = Arc::new(json_tree::from_value(pod).unwrap());
-        let desired =
-            DesiredPod { pod, object: None, removed: false, refused: None, deferred: None, ending: None };
+        let desired = DesiredPod {
+            pod,
+            object: None,
+            removed: false,
+            refused: None,
+            deferred: None,
+            ending: None,
+        };
         let entry = PodTableEntry {
             desired: watch::Sender::new(desired),
             observation: watch::channel(Default::default()).1,
@@ -70,8 +98,16 @@ impl Rig {
         pods.entries.write().unwrap().insert("u".into(), entry);
         pods.is_listed.send_replace(true);
         let places = vec![bench.give_copy("u", "pvc-a_first")];
-        let subject = PauseTarget { shared: Arc::clone(&bench.shared), pods, places };
-        Rig { bench, subject, switch: mount.join(&files[0].0) }
+        let subject = PauseTarget {
+            shared: Arc::clone(&bench.shared),
+            pods,
+            places,
+        };
+        Rig {
+            bench,
+            subject,
+            switch: mount.join(&files[0].0),
+        }
     }
 
     async fn pause(&self) -> VolumePause {
@@ -80,10 +116,16 @@ impl Rig {
 
     /// The state of the freezer, whether probes are suspended, and the commands since the last call.
     fn state(&self) -> String {
-        let (freezer, calls) =
-            (std::fs::read_to_string(&self.switch).unwrap(), self.bench.runtime.take_calls());
+        let (freezer, calls) = (
+            std::fs::read_to_string(&self.switch).unwrap(),
+            self.bench.runtime.take_calls(),
+        );
         let commands = calls.join(",").replace("exec in a: ", "");
-        format!("{} {} [{commands}]", freezer.trim(), self.bench.shared.pauses.is_locked("u"))
+        format!(
+            "{} {} [{commands}]",
+            freezer.trim(),
+            self.bench.shared.pauses.is_locked("u")
+        )
     }
 }
 
@@ -133,9 +175,15 @@ async fn a_pause_fails_without_a_freezer_and_if_the_pod_was_thawed_early() {
     let mut pause = rig.pause().await;
     pause.begin().await.unwrap();
     std::fs::write(&rig.switch, "THAWED").unwrap();
-    assert!(matches!(pause.end().await, Err(VolumeCommandError::PauseEnded(_))));
+    assert!(matches!(
+        pause.end().await,
+        Err(VolumeCommandError::PauseEnded(_))
+    ));
     std::fs::remove_file(&rig.switch).unwrap();
-    assert!(matches!(rig.pause().await.begin().await, Err(VolumeCommandError::NoFreezer { .. })));
+    assert!(matches!(
+        rig.pause().await.begin().await,
+        Err(VolumeCommandError::NoFreezer { .. })
+    ));
 }
 
 #[tokio::test]
@@ -147,9 +195,15 @@ async fn a_pod_that_does_not_stop_is_thawed_and_one_that_is_not_released_too() {
     rig.bench.shared.pauses.unlocked("u").await;
     // The shell may be writing the same value.
     assert!(!rig.state().starts_with('1'));
-    assert!(matches!(pause.end().await, Err(VolumeCommandError::PauseEnded(_))));
+    assert!(matches!(
+        pause.end().await,
+        Err(VolumeCommandError::PauseEnded(_))
+    ));
     std::fs::write(rig.switch.with_file_name("cgroup.events"), "frozen 0").unwrap();
-    assert!(matches!(rig.pause().await.begin().await, Err(VolumeCommandError::NotFrozen { .. })));
+    assert!(matches!(
+        rig.pause().await.begin().await,
+        Err(VolumeCommandError::NotFrozen { .. })
+    ));
     assert!(!rig.state().starts_with('1'));
 }
 
@@ -158,7 +212,14 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
     let rig = Rig::new(false, with_hooks("before", "", "after")).await;
     let shared = &rig.bench.shared;
     let (freezer, _guard) = (shared.cgroups.freezer("u"), shared.locks.lock("u").await);
-    let members = [PausedPod { uid: "u".into(), pod: None, freezer, is_prepared: false, post: None, _guard }];
+    let members = [PausedPod {
+        uid: "u".into(),
+        pod: None,
+        freezer,
+        is_prepared: false,
+        post: None,
+        _guard,
+    }];
     let mut frozen = FreezeGuard::watch(&members).unwrap().unwrap();
     freeze(&members, &mut Vec::new()).await.unwrap();
     frozen.freezers.clear();
@@ -167,7 +228,14 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
     assert_eq!(rig.state(), "THAWED false []");
 
     std::fs::write(&rig.switch, "FROZEN").unwrap();
-    shared.state.put("u", BackupHook::post(&rig.subject.pods.get("u").unwrap()).as_ref()).await.unwrap();
+    shared
+        .state
+        .put(
+            "u",
+            BackupHook::post(&rig.subject.pods.get("u").unwrap()).as_ref(),
+        )
+        .await
+        .unwrap();
     recover(shared).await;
     assert_eq!(rig.state(), "THAWED false [after]");
     recover(shared).await;
@@ -192,12 +260,18 @@ async fn the_node_answers_the_worker_and_ends_the_pause_when_the_server_is_gone(
     let others = async {
         let data = VolumeFrame::Data(vec![1].into());
         let order = ControlMessage::Order(VolumeCommand::Backup(Vec::new()));
-        for frame in [VolumeFrame::Control(order), VolumeFrame::Control(ControlMessage::Alive), data.clone()]
-        {
+        for frame in [
+            VolumeFrame::Control(order),
+            VolumeFrame::Control(ControlMessage::Alive),
+            data.clone(),
+        ] {
             frame.write(&mut server).await.unwrap();
         }
         assert_eq!(VolumeFrame::read(&mut worker).await.unwrap(), Some(data));
-        VolumeFrame::Control(ControlMessage::Hold).write(&mut worker).await.unwrap();
+        VolumeFrame::Control(ControlMessage::Hold)
+            .write(&mut worker)
+            .await
+            .unwrap();
         assert_eq!(
             VolumeFrame::read(&mut worker).await.unwrap(),
             Some(VolumeFrame::Control(ControlMessage::Held))

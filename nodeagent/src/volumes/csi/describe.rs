@@ -29,7 +29,10 @@ pub(super) enum NodeCapability {
 
 impl NodeCapability {
     pub(super) fn is_in(self, abilities: &Abilities) -> bool {
-        abilities.all.iter().any(|ability| ability.call == Some(Code { value: self as i32 }))
+        abilities
+            .all
+            .iter()
+            .any(|ability| ability.call == Some(Code { value: self as i32 }))
     }
 }
 
@@ -50,7 +53,10 @@ pub(super) fn target(pod_dir: &Path, name: &str) -> PathBuf {
 }
 
 pub(super) fn texts(tree: &Value, path: &str) -> HashMap<String, String> {
-    entries_at(tree, path).into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    entries_at(tree, path)
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }
 
 impl CsiVolume {
@@ -68,12 +74,17 @@ impl CsiVolume {
 
     pub(super) fn persistent(pod: &Pod, volume: &Value, options: &AgentOptions) -> CsiVolume {
         let (spec, name) = (volume["spec"].clone(), str_at(volume, "metadata.name"));
-        let (driver, handle) =
-            (str_at(&spec, "csi.driver").to_owned(), str_at(&spec, "csi.volumeHandle").to_owned());
+        let (driver, handle) = (
+            str_at(&spec, "csi.driver").to_owned(),
+            str_at(&spec, "csi.volumeHandle").to_owned(),
+        );
         let shared = options.pods_dir.join("plugins/kubernetes.io/csi");
         let (target, staging) = if spec["volumeMode"] == "Block" {
             (
-                shared.join("volumeDevices/publish").join(name).join(spec::uid(pod)),
+                shared
+                    .join("volumeDevices/publish")
+                    .join(name)
+                    .join(spec::uid(pod)),
                 shared.join("volumeDevices/staging").join(name),
             )
         } else {
@@ -93,12 +104,22 @@ impl CsiVolume {
             .map(|claim| claim.read_only == Some(true))
             .min();
         let read_only = spec["csi"]["readOnly"] == true || only_reads == Some(true);
-        CsiVolume { spec, driver, handle, target, staging: Some(staging), read_only }
+        CsiVolume {
+            spec,
+            driver,
+            handle,
+            target,
+            staging: Some(staging),
+            read_only,
+        }
     }
 
     /// The path and the content of [`DATA_FILE`]. A block volume has none in the pod's directory.
     pub(super) fn data(&self, node: &str) -> Option<(PathBuf, Value)> {
-        let directory = self.target.parent().filter(|_| self.spec["volumeMode"] != "Block")?;
+        let directory = self
+            .target
+            .parent()
+            .filter(|_| self.spec["volumeMode"] != "Block")?;
         let data = json!({
             "specVolID": directory.file_name()?.to_str()?,
             "volumeHandle": self.handle,
@@ -112,23 +133,31 @@ impl CsiVolume {
 
     /// Empty if the volume is not staged.
     pub(super) fn staging(&self, abilities: &Abilities) -> String {
-        let path = self.staging.as_ref().filter(|_| NodeCapability::Stage.is_in(abilities));
+        let path = self
+            .staging
+            .as_ref()
+            .filter(|_| NodeCapability::Stage.is_in(abilities));
         path.map(|path| path.display().to_string()).unwrap_or_default()
     }
 
     pub(super) fn usage(&self, pod: &Pod, abilities: &Abilities) -> Usage {
-        let value =
-            match (self.spec["accessModes"][0].as_str(), NodeCapability::CountWriters.is_in(abilities)) {
-                (Some("ReadOnlyMany"), _) => 3,
-                (Some("ReadWriteMany"), _) => 5,
-                (Some("ReadWriteOncePod"), true) => 6,
-                (_, true) => 7,
-                (_, false) => 1,
-            };
+        let value = match (
+            self.spec["accessModes"][0].as_str(),
+            NodeCapability::CountWriters.is_in(abilities),
+        ) {
+            (Some("ReadOnlyMany"), _) => 3,
+            (Some("ReadWriteMany"), _) => 5,
+            (Some("ReadWriteOncePod"), true) => 6,
+            (_, true) => 7,
+            (_, false) => 1,
+        };
         let group = spec::fs_group(pod).filter(|_| NodeCapability::SetGroup.is_in(abilities));
         let files = usage::Files {
             kind: str_at(&self.spec, "csi.fsType").to_owned(),
-            options: strings_at(&self.spec, "mountOptions").into_iter().map(str::to_owned).collect(),
+            options: strings_at(&self.spec, "mountOptions")
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             group: group.map(|group| group.to_string()).unwrap_or_default(),
         };
         let is_block = self.spec["volumeMode"] == "Block";
@@ -147,7 +176,13 @@ impl CsiVolume {
                 ("pod.name", spec::name(pod)),
                 ("pod.namespace", spec::namespace(pod)),
                 ("pod.uid", spec::uid(pod)),
-                ("serviceAccount.name", spec::spec(pod).service_account_name.as_deref().unwrap_or_default()),
+                (
+                    "serviceAccount.name",
+                    spec::spec(pod)
+                        .service_account_name
+                        .as_deref()
+                        .unwrap_or_default(),
+                ),
                 ("ephemeral", if self.staging.is_none() { "true" } else { "false" }),
             ];
             attributes
@@ -158,7 +193,11 @@ impl CsiVolume {
 
     /// A driver must declare that it accepts inline volumes, whose attributes any author of a pod chooses.
     pub(super) fn check_mode(&self, settings: &Value) -> Result<(), CsiError> {
-        let mode = if self.staging.is_some() { "Persistent" } else { "Ephemeral" };
+        let mode = if self.staging.is_some() {
+            "Persistent"
+        } else {
+            "Ephemeral"
+        };
         let modes = if settings.is_null() {
             vec!["Persistent"]
         } else {
@@ -168,13 +207,19 @@ impl CsiVolume {
             return Ok(());
         }
         let supported = modes.into_iter().map(str::to_owned).collect();
-        Err(CsiError::UnsupportedMode { mode, driver: self.driver.clone(), supported })
+        Err(CsiError::UnsupportedMode {
+            mode,
+            driver: self.driver.clone(),
+            supported,
+        })
     }
 
     /// Whether the agent gives the files to the pod's `fsGroup`.
     pub(super) fn changes_group(&self, settings: &Value, abilities: &Abilities) -> bool {
         let is_exclusive = self.staging.is_none()
-            || strings_at(&self.spec, "accessModes").iter().any(|mode| mode.starts_with("ReadWriteOnce"));
+            || strings_at(&self.spec, "accessModes")
+                .iter()
+                .any(|mode| mode.starts_with("ReadWriteOnce"));
         let is_wanted = match str_at(settings, "fsGroupPolicy") {
             "None" => false,
             "File" => true,
@@ -194,7 +239,14 @@ mod tests {
     fn source(mode: &str, system: &str) -> CsiVolume {
         let spec = json!({ "accessModes": [mode], "csi": { "fsType": system } });
         let (target, staging) = (PathBuf::new(), Some(PathBuf::new()));
-        CsiVolume { spec, driver: "d".into(), handle: "h".into(), target, staging, read_only: false }
+        CsiVolume {
+            spec,
+            driver: "d".into(),
+            handle: "h".into(),
+            target,
+            staging,
+            read_only: false,
+        }
     }
 
     #[test]
@@ -214,18 +266,28 @@ mod tests {
                 "{policy} {mode} {system}"
             );
             assert!(
-                !CsiVolume { read_only: true, ..source(mode, system) }.changes_group(&settings, &abilities)
+                !CsiVolume {
+                    read_only: true,
+                    ..source(mode, system)
+                }
+                .changes_group(&settings, &abilities)
             );
         }
     }
 
     #[test]
     fn a_driver_must_declare_inline_volumes() {
-        let inline = CsiVolume { staging: None, ..source("", "") };
+        let inline = CsiVolume {
+            staging: None,
+            ..source("", "")
+        };
         let declared = json!({ "volumeLifecycleModes": ["Ephemeral"] });
         let accepts = |source: &CsiVolume| {
             [&Value::Null, &declared].map(|settings| source.check_mode(settings).is_ok())
         };
-        assert_eq!([accepts(&inline), accepts(&source("", ""))], [[false, true], [true, false]]);
+        assert_eq!(
+            [accepts(&inline), accepts(&source("", ""))],
+            [[false, true], [true, false]]
+        );
     }
 }

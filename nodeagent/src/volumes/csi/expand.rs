@@ -32,14 +32,19 @@ pub(super) async fn grow(
             CsiError::Secret { .. } => VolumeFailureKind::Final,
             _ => VolumeFailureKind::Uncertain,
         };
-        ExpansionError::Failed { kind, message: error.to_string() }
+        ExpansionError::Failed {
+            kind,
+            message: error.to_string(),
+        }
     })
 }
 
 async fn call(shared: &AgentContext, pod: &Pod, source: &CsiVolume, bytes: i64) -> Result<(), CsiError> {
     let socket = driver(shared, &source.driver).await?;
-    let abilities: Abilities =
-        socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.map_err(CsiError::Call)?;
+    let abilities: Abilities = socket
+        .call("/csi.v1.Node/NodeGetCapabilities", &())
+        .await
+        .map_err(CsiError::Call)?;
     if !NodeCapability::Expand.is_in(&abilities) {
         return Ok(());
     }
@@ -51,7 +56,10 @@ async fn call(shared: &AgentContext, pod: &Pod, source: &CsiVolume, bytes: i64) 
         usage: Some(source.usage(pod, &abilities)),
         secrets: secrets(shared, pod, source, "nodeExpandSecretRef").await?,
     };
-    let guard = shared.locks.lock(&values::csi::unique_name(&source.driver, &source.handle)).await;
+    let guard = shared
+        .locks
+        .lock(&values::csi::unique_name(&source.driver, &source.handle))
+        .await;
     let expanding = async move { socket.call("/csi.v1.Node/NodeExpandVolume", &request).await };
     guard.run_to_end(expanding).await.map_err(CsiError::Expand)
 }

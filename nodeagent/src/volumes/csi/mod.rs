@@ -56,7 +56,10 @@ impl VolumePlugin for InlineCsiVolume {
     }
 
     fn is_read_only(&self, volume: &Spec) -> bool {
-        volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
+        volume
+            .csi
+            .as_ref()
+            .is_some_and(|source| source.read_only == Some(true))
     }
 }
 
@@ -72,8 +75,10 @@ pub(super) async fn persistent(
     let own = format!("{}/", crate::model::spec::uid(pod));
     for (key, known) in shared.state.all::<record::MountRecord>("")? {
         if known.driver == source.driver && known.handle == source.handle {
-            source.staging =
-                Some(known.staging).filter(|path| !path.is_empty()).map(PathBuf::from).or(source.staging);
+            source.staging = Some(known.staging)
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+                .or(source.staging);
             if key.starts_with(&own) {
                 source.target = known.target.into();
             }
@@ -81,8 +86,10 @@ pub(super) async fn persistent(
     }
     mount::ensure(shared, pod, &source).await?;
     if !source.read_only {
-        expansion::if_due(request, (claim, volume), |bytes| expand::grow(shared, pod, &source, bytes))
-            .await?;
+        expansion::if_due(request, (claim, volume), |bytes| {
+            expand::grow(shared, pod, &source, bytes)
+        })
+        .await?;
     }
     if request.is_update {
         stats::collect(shared, &source).await;

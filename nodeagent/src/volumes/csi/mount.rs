@@ -35,7 +35,11 @@ const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// Makes the volume available at its target, unless it is.
 pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume) -> Result<(), VolumeError> {
-    let key = format!("{}/{}", spec::uid(pod), values::csi::unique_name(&source.driver, &source.handle));
+    let key = format!(
+        "{}/{}",
+        spec::uid(pod),
+        values::csi::unique_name(&source.driver, &source.handle)
+    );
     let known = shared.state.get::<MountRecord>(&key)?;
     let is_ready = known.as_ref().is_some_and(MountRecord::is_ready);
     if is_ready && known.as_ref().is_some_and(|known| !known.repeats) {
@@ -43,13 +47,20 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
         let _ = write_data(shared, source);
         return Ok(());
     }
-    let settings = shared.objects.tree(&ResourceType::of::<CSIDriver>(), "", &source.driver).await;
-    let settings =
-        settings.map_err(|error| CsiError::ReadDriver(Box::new(error)))?.unwrap_or_default()["spec"].take();
+    let settings = shared
+        .objects
+        .tree(&ResourceType::of::<CSIDriver>(), "", &source.driver)
+        .await;
+    let settings = settings
+        .map_err(|error| CsiError::ReadDriver(Box::new(error)))?
+        .unwrap_or_default()["spec"]
+        .take();
     source.check_mode(&settings)?;
     let socket = driver(shared, &source.driver).await?;
-    let abilities: Abilities =
-        socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.map_err(CsiError::Call)?;
+    let abilities: Abilities = socket
+        .call("/csi.v1.Node/NodeGetCapabilities", &())
+        .await
+        .map_err(CsiError::Call)?;
     let mut request = publishing(shared, pod, source, (&settings, &abilities)).await?;
     let mut mounted = MountRecord {
         driver: source.driver.clone(),
@@ -67,13 +78,31 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
     let guard = shared.locks.lock(&mounted.unique_name()).await;
     if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(MountRecord::is_ready)
     {
-        let Publish { handle, attachment, staging, usage, .. } = request.clone();
+        let Publish {
+            handle,
+            attachment,
+            staging,
+            usage,
+            ..
+        } = request.clone();
         let (secrets, attributes) = (
             secrets(shared, pod, source, "nodeStageSecretRef").await?,
             texts(&source.spec, "csi.volumeAttributes"),
         );
-        let request = Stage { handle, attachment, staging, usage, secrets, attributes };
-        let staging = stage(shared.state.clone(), socket.clone(), (key.clone(), mounted), request);
+        let request = Stage {
+            handle,
+            attachment,
+            staging,
+            usage,
+            secrets,
+            attributes,
+        };
+        let staging = stage(
+            shared.state.clone(),
+            socket.clone(),
+            (key.clone(), mounted),
+            request,
+        );
         mounted = guard.run_to_end(staging).await?;
     }
     begin(&shared.state, &key, &mut mounted, MountPhase::Publishing).await?;
@@ -81,16 +110,24 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
     shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
     write_data(shared, source).or_else(|error| if is_ready { Ok(()) } else { Err(error) })?;
-    let publishing = async move { socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await };
+    let publishing = async move {
+        socket
+            .call::<()>("/csi.v1.Node/NodePublishVolume", &request)
+            .await
+    };
     guard.run_to_end(publishing).await.map_err(CsiError::Call)?;
     if !is_ready && source.changes_group(&settings, &abilities) {
-        ownership::give_to_pod(&shared.recorder, &source.target, pod).await.map_err(CsiError::ChangeGroup)?;
+        ownership::give_to_pod(&shared.recorder, &source.target, pod)
+            .await
+            .map_err(CsiError::ChangeGroup)?;
     }
     begin(&shared.state, &key, &mut mounted, MountPhase::Ready).await
 }
 
 fn write_data(shared: &AgentContext, source: &CsiVolume) -> Result<(), VolumeError> {
-    let Some((path, data)) = source.data(&shared.options.node_name) else { return Ok(()) };
+    let Some((path, data)) = source.data(&shared.options.node_name) else {
+        return Ok(());
+    };
     let text = format!("{data}\n");
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(());
@@ -205,7 +242,9 @@ pub(super) async fn secrets(
     field: &'static str,
 ) -> Result<HashMap<String, String>, CsiError> {
     let secret = crate::volumes::secret_ref::referenced_secret(shared, pod, &source.spec["csi"][field]).await;
-    let data = secret.map_err(|error| CsiError::Secret { field, error })?.and_then(|secret| secret.data);
+    let data = secret
+        .map_err(|error| CsiError::Secret { field, error })?
+        .and_then(|secret| secret.data);
     Ok(data
         .into_iter()
         .flatten()
@@ -228,7 +267,13 @@ pub(in crate::volumes) async fn acquire(
         repeats: false,
         step: MountPhase::Attaching,
     };
-    shared.state.put(&format!("{}/{}", spec::uid(pod), mounted.unique_name()), Some(&mounted)).await?;
+    shared
+        .state
+        .put(
+            &format!("{}/{}", spec::uid(pod), mounted.unique_name()),
+            Some(&mounted),
+        )
+        .await?;
     attachment(shared, &mounted, &Value::Null).await.map(drop)
 }
 
@@ -243,18 +288,28 @@ pub(super) async fn attachment(
     let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
     while began.elapsed() < ATTACH_MAX {
-        let object = shared.objects.required(&ResourceType::of::<Node>(), "", node).await?;
-        if list_at(&object, "status.volumesAttached").iter().any(|volume| volume["name"] == id) {
-            let attachment =
-                shared.objects.required(&ResourceType::of::<VolumeAttachment>(), "", &name).await?;
+        let object = shared
+            .objects
+            .required(&ResourceType::of::<Node>(), "", node)
+            .await?;
+        if list_at(&object, "status.volumesAttached")
+            .iter()
+            .any(|volume| volume["name"] == id)
+        {
+            let attachment = shared
+                .objects
+                .required(&ResourceType::of::<VolumeAttachment>(), "", &name)
+                .await?;
             return Ok(texts(&attachment, "status.attachmentMetadata"));
         }
         tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
     }
     // The limit of such a driver changes, so the scheduler may have chosen a node that has no room.
     if settings["nodeAllocatableUpdatePeriodSeconds"].as_i64() > Some(0)
-        && let Ok(Some(attachment)) =
-            shared.objects.tree(&ResourceType::of::<VolumeAttachment>(), "", &name).await
+        && let Ok(Some(attachment)) = shared
+            .objects
+            .tree(&ResourceType::of::<VolumeAttachment>(), "", &name)
+            .await
         && attachment["status"]["attachError"]["errorCode"] == Code::ResourceExhausted as i32
     {
         csi_node::update_limit(shared, &mounted.driver).await;

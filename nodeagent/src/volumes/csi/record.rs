@@ -71,7 +71,11 @@ impl MountRecord {
 
     /// The uses of the same volume by other pods.
     pub(super) fn others(&self, shared: &AgentContext) -> Result<Vec<MountRecord>, StateError> {
-        let all = shared.state.all::<MountRecord>("")?.into_iter().map(|(_, other)| other);
+        let all = shared
+            .state
+            .all::<MountRecord>("")?
+            .into_iter()
+            .map(|(_, other)| other);
         Ok(all
             .filter(|other| {
                 other.driver == self.driver && other.handle == self.handle && other.target != self.target
@@ -82,28 +86,43 @@ impl MountRecord {
 
 pub(super) async fn driver(shared: &AgentContext, name: &str) -> Result<PluginSocket, CsiError> {
     let plugin = shared.plugins.find(STORAGE, name).await;
-    Ok(plugin.ok_or_else(|| CsiError::NotRegistered { driver: name.to_owned() })?.socket)
+    Ok(plugin
+        .ok_or_else(|| CsiError::NotRegistered {
+            driver: name.to_owned(),
+        })?
+        .socket)
 }
 
 /// The volumes that must not be detached, in order.
 pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
     let all = shared.state.all::<MountRecord>("")?;
-    let used = all.iter().filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
-    Ok(Vec::from_iter(used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>()))
+    let used = all
+        .iter()
+        .filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
+    Ok(Vec::from_iter(
+        used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>(),
+    ))
 }
 
 /// Lists the volumes that must not be detached in the Node object.
 pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock("volumesInUse").await;
     let used = in_use(shared)?;
-    let (place, patch) =
-        (("", shared.options.node_name.as_str(), "status"), json!({ "status": { "volumesInUse": used } }));
+    let (place, patch) = (
+        ("", shared.options.node_name.as_str(), "status"),
+        json!({ "status": { "volumesInUse": used } }),
+    );
     let written = within(
         LONG,
-        shared.objects.client().patch(&ResourceType::of::<Node>(), place, PatchKind::Merge, &patch),
+        shared
+            .objects
+            .client()
+            .patch(&ResourceType::of::<Node>(), place, PatchKind::Merge, &patch),
     )
     .await;
-    written.map(drop).map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
+    written
+        .map(drop)
+        .map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
 }
 
 /// Unpublishes the volumes of a pod, and unstages those that no other pod uses. A driver that fails keeps no other volume.
@@ -133,22 +152,42 @@ pub async fn unstage_left(shared: &AgentContext) {
 async fn release_one(shared: &AgentContext, key: &str, unique_name: &str) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock(unique_name).await;
     // A new pod may have taken over a volume that was left.
-    let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else { return Ok(()) };
+    let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else {
+        return Ok(());
+    };
     if mounted.step >= MountPhase::Publishing {
-        unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
+        unmount(
+            shared,
+            &mounted,
+            "/csi.v1.Node/NodeUnpublishVolume",
+            &mounted.target,
+        )
+        .await?;
     }
-    let is_last = mounted.others(shared)?.iter().all(|other| other.step < MountPhase::Staging);
+    let is_last = mounted
+        .others(shared)?
+        .iter()
+        .all(|other| other.step < MountPhase::Staging);
     if mounted.step >= MountPhase::Staging
         && is_last
         && !mounted.staging.is_empty()
-        && let Err(error) =
-            unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await
+        && let Err(error) = unmount(
+            shared,
+            &mounted,
+            "/csi.v1.Node/NodeUnstageVolume",
+            &mounted.staging,
+        )
+        .await
     {
         if key == mounted.left_key() {
             return Err(error.into());
         }
         // The pod no longer has the volume, and may end. The node still reports the volume as in use.
-        let left = MountRecord { step: MountPhase::Staging, target: String::new(), ..mounted };
+        let left = MountRecord {
+            step: MountPhase::Staging,
+            target: String::new(),
+            ..mounted
+        };
         shared.state.put(&left.left_key(), Some(&left)).await?;
         return Ok(shared.state.put::<MountRecord>(key, None).await?);
     }
@@ -166,8 +205,15 @@ async fn unmount(
     method: &'static str,
     path: &str,
 ) -> Result<(), CsiError> {
-    let request = Unmount { handle: mounted.handle.clone(), path: path.to_owned() };
-    driver(shared, &mounted.driver).await?.call::<()>(method, &request).await.map_err(CsiError::Call)?;
+    let request = Unmount {
+        handle: mounted.handle.clone(),
+        path: path.to_owned(),
+    };
+    driver(shared, &mounted.driver)
+        .await?
+        .call::<()>(method, &request)
+        .await
+        .map_err(CsiError::Call)?;
     // Only what is empty is removed. The driver may have done so, and other pods may use the parent.
     let _ = std::fs::remove_file(path);
     let _ = std::fs::remove_file(Path::new(path).with_file_name(DATA_FILE));

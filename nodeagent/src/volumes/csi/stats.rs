@@ -42,7 +42,11 @@ struct CsiVolumeUsage {
 /// Stores the driver's figures for the summary. Without them, the summary has those of the mounted file system.
 pub(super) async fn collect(shared: &AgentContext, source: &CsiVolume) {
     if let Ok(Some(figures)) = tokio::time::timeout(SHORT, ask(shared, source)).await {
-        shared.options.metrics.sizes().report(&source.target, figures, std::time::Instant::now());
+        shared
+            .options
+            .metrics
+            .sizes()
+            .report(&source.target, figures, std::time::Instant::now());
     }
 }
 
@@ -53,13 +57,26 @@ async fn ask(shared: &AgentContext, source: &CsiVolume) -> Option<FsStats> {
         return None;
     }
     let (handle, target) = (source.handle.clone(), source.target.display().to_string());
-    let request = StatsRequest { handle, target, staging: source.staging(&abilities) };
-    let response: StatsResponse = socket.call("/csi.v1.Node/NodeGetVolumeStats", &request).await.ok()?;
+    let request = StatsRequest {
+        handle,
+        target,
+        staging: source.staging(&abilities),
+    };
+    let response: StatsResponse = socket
+        .call("/csi.v1.Node/NodeGetVolumeStats", &request)
+        .await
+        .ok()?;
     let amounts = |unit: i32| {
         let found = response.amounts.iter().find(|amount| amount.unit == unit)?;
         Some([found.total, found.available, found.used].map(|number| u64::try_from(number).unwrap_or(0)))
     };
     let ([capacity, available, used], [inodes, inodes_free, _]) =
         (amounts(BYTES)?, amounts(INODES).unwrap_or_default());
-    Some(FsStats { capacity, available, used, inodes, inodes_free })
+    Some(FsStats {
+        capacity,
+        available,
+        used,
+        inodes,
+        inodes_free,
+    })
 }

@@ -41,28 +41,46 @@ impl Driver {
     async fn start(bench: &VolumeFixture, name: &str, capabilities: &[i32], mut settings: Value) -> Driver {
         settings["attachRequired"] = false.into();
         settings["volumeLifecycleModes"] = json!(["Persistent", "Ephemeral"]);
-        bench
-            .api
-            .put(&format!("{STORAGE}/csidrivers"), json!({ "metadata": { "name": name }, "spec": settings }));
+        bench.api.put(
+            &format!("{STORAGE}/csidrivers"),
+            json!({ "metadata": { "name": name }, "spec": settings }),
+        );
         let driver = Driver::default();
         let (kind, versions) = (registry::STORAGE.to_owned(), vec!["1.0.0".to_owned()]);
-        let identity = Identity { kind, name: name.to_owned(), versions, ..Identity::default() };
+        let identity = Identity {
+            kind,
+            name: name.to_owned(),
+            versions,
+            ..Identity::default()
+        };
         driver.answer("GetInfo", Code::Ok, identity.encode_to_vec());
-        let ability = |value: &i32| abilities::Ability { call: Some(proto::plugins::Code { value: *value }) };
+        let ability = |value: &i32| abilities::Ability {
+            call: Some(proto::plugins::Code { value: *value }),
+        };
         let all = capabilities.iter().map(ability).collect();
         driver.answer("NodeGetCapabilities", Code::Ok, Abilities { all }.encode_to_vec());
         let socket = bench.shared.options.pods_dir.join("plugins_registry/driver");
-        tokio::spawn(driver.clone().serve(tokio::net::UnixListener::bind(socket).expect("a socket")));
+        tokio::spawn(
+            driver
+                .clone()
+                .serve(tokio::net::UnixListener::bind(socket).expect("a socket")),
+        );
         let shared = Arc::clone(&bench.shared);
         tokio::spawn(async move { discovery::run(&shared).await });
         let registered =
             async { while bench.shared.plugins.find(registry::STORAGE, name).await.is_none() {} };
-        tokio::time::timeout(Duration::from_secs(30), registered).await.expect("the driver registers");
+        tokio::time::timeout(Duration::from_secs(30), registered)
+            .await
+            .expect("the driver registers");
         driver
     }
 
     fn answer(&self, method: &str, code: Code, message: Vec<u8>) {
-        self.0.lock().expect("lock").answers.insert(method.to_owned(), (code, message));
+        self.0
+            .lock()
+            .expect("lock")
+            .answers
+            .insert(method.to_owned(), (code, message));
     }
 
     fn ends_with(&self, verb: &str, code: Code) {
@@ -76,7 +94,11 @@ impl Driver {
 
     fn published(&self) -> Publish {
         let state = self.0.lock().expect("lock");
-        let (_, request) = state.calls.iter().rfind(|(verb, _)| verb == "Publish").expect("a call");
+        let (_, request) = state
+            .calls
+            .iter()
+            .rfind(|(verb, _)| verb == "Publish")
+            .expect("a call");
         Publish::decode(request.clone()).expect("a request")
     }
 
@@ -93,16 +115,41 @@ impl Driver {
         self,
         request: http::Request<Incoming>,
     ) -> Result<http::Response<axum::body::Body>, Infallible> {
-        let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
+        let method = request
+            .uri()
+            .path()
+            .rsplit('/')
+            .next()
+            .expect("a method")
+            .to_owned();
         let body = request.into_body().collect().await.expect("a body").to_bytes();
-        if let Some(verb) = method.strip_prefix("Node").and_then(|rest| rest.strip_suffix("Volume")) {
-            self.0.lock().expect("lock").calls.push((verb.to_owned(), body.slice(5..)));
+        if let Some(verb) = method
+            .strip_prefix("Node")
+            .and_then(|rest| rest.strip_suffix("Volume"))
+        {
+            self.0
+                .lock()
+                .expect("lock")
+                .calls
+                .push((verb.to_owned(), body.slice(5..)));
         }
-        until("the driver answers", || self.0.lock().expect("lock").delayed != method).await;
+        until("the driver answers", || {
+            self.0.lock().expect("lock").delayed != method
+        })
+        .await;
         let state = self.0.lock().expect("lock");
-        let (code, message) = state.answers.get(&method).cloned().unwrap_or((Code::Ok, Vec::new()));
-        let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
-        let status = [(http::HeaderName::from_static("grpc-status"), http::HeaderValue::from(code as i32))];
+        let (code, message) = state
+            .answers
+            .get(&method)
+            .cloned()
+            .unwrap_or((Code::Ok, Vec::new()));
+        let length = u32::try_from(message.len())
+            .expect("a short message")
+            .to_be_bytes();
+        let status = [(
+            http::HeaderName::from_static("grpc-status"),
+            http::HeaderValue::from(code as i32),
+        )];
         let data = Frame::data(Bytes::from([&[0][..], &length, &message].concat()));
         let frames = [data, Frame::trailers(status.into_iter().collect())].map(Ok::<_, Infallible>);
         let body = axum::body::Body::new(StreamBody::new(futures::stream::iter(frames)));
@@ -119,7 +166,15 @@ fn of_driver() -> Value {
 
 fn record(driver: &str, target: &str, step: MountPhase) -> MountRecord {
     let (driver, handle, target) = (driver.to_owned(), "h".to_owned(), target.to_owned());
-    MountRecord { driver, handle, target, staging: String::new(), is_attached: false, repeats: false, step }
+    MountRecord {
+        driver,
+        handle,
+        target,
+        staging: String::new(),
+        is_attached: false,
+        repeats: false,
+        step,
+    }
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -128,7 +183,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), wait).await.expect(what);
+    tokio::time::timeout(Duration::from_secs(30), wait)
+        .await
+        .expect(what);
 }
 
 /// Lets the pauses of background tasks end.
@@ -149,9 +206,14 @@ async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
         objects["pod"]["spec"]["securityContext"] = json!({ "fsGroup": 42 });
         assert_eq!(bench.set_up(&objects).await, Ok(()));
         let request = driver.published();
-        assert_eq!(request.usage.and_then(|usage| usage.files).expect("files").group, "42");
+        assert_eq!(
+            request.usage.and_then(|usage| usage.files).expect("files").group,
+            "42"
+        );
         let tokens = [&request.attributes, &request.secrets].map(|place| {
-            place.get("csi.storage.k8s.io/serviceAccount.tokens").is_some_and(|all| all.contains("a.b.c"))
+            place
+                .get("csi.storage.k8s.io/serviceAccount.tokens")
+                .is_some_and(|all| all.contains("a.b.c"))
         });
         assert_eq!(tokens, [!in_secrets, in_secrets]);
         assert_eq!(in_use(&bench.shared).expect("readable"), [""; 0]);
@@ -185,9 +247,19 @@ async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() 
         ..CsiVolume::persistent(&pod, &objects["volume"], &bench.shared.options)
     };
     for (repeats, expected) in [(false, ""), (true, "Publish")] {
-        let known = MountRecord { repeats, ..record("d", "/proc", MountPhase::Ready) };
-        bench.shared.state.put(&format!("u/{}", known.unique_name()), Some(&known)).await.expect("stored");
-        mount::ensure(&bench.shared, &pod, &source).await.expect("published");
+        let known = MountRecord {
+            repeats,
+            ..record("d", "/proc", MountPhase::Ready)
+        };
+        bench
+            .shared
+            .state
+            .put(&format!("u/{}", known.unique_name()), Some(&known))
+            .await
+            .expect("stored");
+        mount::ensure(&bench.shared, &pod, &source)
+            .await
+            .expect("published");
         assert_eq!(driver.take_calls(), expected);
     }
 }
@@ -200,7 +272,11 @@ async fn a_call_is_undone_unless_the_driver_has_refused_to_stage() {
         ("Stage", Code::InvalidArgument, "Stage"),
         ("Stage", Code::DeadlineExceeded, "Stage Unstage"),
         ("Stage", Code::Unknown, "Stage Unstage"),
-        ("Publish", Code::DeadlineExceeded, "Stage Publish Unpublish Unstage"),
+        (
+            "Publish",
+            Code::DeadlineExceeded,
+            "Stage Publish Unpublish Unstage",
+        ),
     ] {
         driver.ends_with(verb, code);
         assert!(bench.set_up(&of_driver()).await.is_err());
@@ -221,14 +297,25 @@ async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
     ] {
         driver.ends_with(verb, code);
         driver.0.lock().expect("lock").delayed = format!("Node{verb}Volume");
-        let has_arrived = || driver.0.lock().expect("lock").calls.iter().any(|(called, _)| called == verb);
+        let has_arrived = || {
+            driver
+                .0
+                .lock()
+                .expect("lock")
+                .calls
+                .iter()
+                .any(|(called, _)| called == verb)
+        };
         tokio::select! {
             result = bench.set_up(&objects) => panic!("the driver has not answered: {result:?}"),
             () = until("the call arrives", has_arrived) => driver.take_calls(),
         };
         let mut releasing = std::pin::pin!(release(&bench.shared, "u"));
         let early = tokio::time::timeout(Duration::from_millis(200), &mut releasing).await;
-        assert!(early.is_err() && driver.take_calls().is_empty(), "{verb} was overtaken");
+        assert!(
+            early.is_err() && driver.take_calls().is_empty(),
+            "{verb} was overtaken"
+        );
         driver.0.lock().expect("lock").delayed.clear();
         releasing.await.expect("released");
         assert_eq!(driver.take_calls(), afterwards, "{verb} {code}");
@@ -247,7 +334,10 @@ async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
         assert_eq!(driver.take_calls(), "Stage Publish Unpublish Unstage");
     }
     let records = || bench.shared.state.all::<MountRecord>("").expect("readable");
-    assert_eq!(Vec::from_iter(records().into_iter().map(|(_, left)| left.step)), [MountPhase::Staging]);
+    assert_eq!(
+        Vec::from_iter(records().into_iter().map(|(_, left)| left.step)),
+        [MountPhase::Staging]
+    );
     driver.ends_with("Unstage", Code::Ok);
     let shared = Arc::clone(&bench.shared);
     tokio::spawn(async move { unstage_left(&shared).await });
@@ -263,8 +353,16 @@ async fn a_volume_that_cannot_be_unpublished_keeps_no_other() {
     let driver = Driver::start(&bench, "d", &[], json!({})).await;
     driver.ends_with("Unpublish", Code::Internal);
     let target = bench.folder.path().join("a/mount").display().to_string();
-    for known in [record("d", &target, MountPhase::Ready), record("e", "", MountPhase::Attaching)] {
-        bench.shared.state.put(&format!("u/{}", known.unique_name()), Some(&known)).await.expect("stored");
+    for known in [
+        record("d", &target, MountPhase::Ready),
+        record("e", "", MountPhase::Attaching),
+    ] {
+        bench
+            .shared
+            .state
+            .put(&format!("u/{}", known.unique_name()), Some(&known))
+            .await
+            .expect("stored");
     }
     assert!(release(&bench.shared, "u").await.is_err());
     let left = bench.shared.state.all::<MountRecord>("").expect("readable");
@@ -290,7 +388,11 @@ async fn a_failed_expansion_is_reported_and_keeps_only_a_new_pod_from_starting()
         assert_eq!(bench.set_up(&objects).await.is_ok(), starts, "{code}");
         assert_eq!(status()["allocatedResourceStatuses"]["storage"], phase, "{code}");
         let is_final = ![Code::Unavailable, Code::Ok].contains(&code);
-        assert_eq!(status()["conditions"][0]["type"] == "NodeResizeError", is_final, "{code}");
+        assert_eq!(
+            status()["conditions"][0]["type"] == "NodeResizeError",
+            is_final,
+            "{code}"
+        );
     }
     assert_eq!(status()["capacity"]["storage"], "2");
     driver.take_calls();
@@ -317,13 +419,24 @@ async fn an_update_collects_the_figures_of_the_driver() {
     let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[2], json!({})).await;
     // 5 of 9 bytes are available and 4 are used; 2 of 3 inodes are available.
-    let amounts = [[10, 8, 8, 5, 16, 9, 24, 4, 32, 1], [10, 8, 8, 2, 16, 3, 24, 1, 32, 2]];
+    let amounts = [
+        [10, 8, 8, 5, 16, 9, 24, 4, 32, 1],
+        [10, 8, 8, 2, 16, 3, 24, 1, 32, 2],
+    ];
     driver.answer("NodeGetVolumeStats", Code::Ok, amounts.concat());
     assert_eq!(bench.update(&of_driver()).await, Ok(()));
     let (sizes, target) = (bench.shared.options.metrics.sizes(), driver.published().target);
-    let found = sizes.reported(target.as_ref(), std::time::Instant::now()).expect("figures");
+    let found = sizes
+        .reported(target.as_ref(), std::time::Instant::now())
+        .expect("figures");
     assert_eq!(
-        [found.capacity, found.available, found.used, found.inodes, found.inodes_free],
+        [
+            found.capacity,
+            found.available,
+            found.used,
+            found.inodes,
+            found.inodes_free
+        ],
         [9, 5, 4, 3, 2]
     );
 }
@@ -331,15 +444,32 @@ async fn an_update_collects_the_figures_of_the_driver() {
 #[tokio::test]
 async fn the_volume_limit_follows_a_driver_that_has_a_period() {
     let bench = VolumeFixture::new().await;
-    let driver = Driver::start(&bench, "d", &[], json!({ "nodeAllocatableUpdatePeriodSeconds": 10 })).await;
+    let driver = Driver::start(
+        &bench,
+        "d",
+        &[],
+        json!({ "nodeAllocatableUpdatePeriodSeconds": 10 }),
+    )
+    .await;
     // The API in memory answers a request for this collection with the object at its path.
     let items = bench.api.all(&format!("{STORAGE}/csidrivers"));
-    bench.api.put(STORAGE, json!({ "metadata": { "name": "csidrivers" }, "items": items }));
-    let facts = StorageNode { volumes_max: 8, ..StorageNode::default() };
+    bench.api.put(
+        STORAGE,
+        json!({ "metadata": { "name": "csidrivers" }, "items": items }),
+    );
+    let facts = StorageNode {
+        volumes_max: 8,
+        ..StorageNode::default()
+    };
     driver.answer("NodeGetInfo", Code::Ok, facts.encode_to_vec());
     let shared = Arc::clone(&bench.shared);
     tokio::spawn(async move { csi_node::follow_limits(&shared).await });
-    let node = || bench.api.get(&format!("{STORAGE}/csinodes/node-a")).expect("the CSINode");
+    let node = || {
+        bench
+            .api
+            .get(&format!("{STORAGE}/csinodes/node-a"))
+            .expect("the CSINode")
+    };
     for _ in 0..1000 {
         if node()["spec"]["drivers"][0]["allocatable"]["count"] == 8 {
             return;
@@ -361,8 +491,10 @@ async fn an_attachment_beyond_a_changing_limit_ends_the_wait_of_the_pod() {
         let settings = json!({ "nodeAllocatableUpdatePeriodSeconds": period });
         let waited =
             mount::attachment(&bench.shared, &record("d", "", MountPhase::Attaching), &settings).await;
-        let failure =
-            crate::volumes::MountFailure { name: "v".into(), error: waited.expect_err("no attachment") };
+        let failure = crate::volumes::MountFailure {
+            name: "v".into(),
+            error: waited.expect_err("no attachment"),
+        };
         assert_eq!(failure.is_attach_limit(), is_limit, "{failure}");
     }
 }

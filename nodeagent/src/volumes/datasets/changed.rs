@@ -40,10 +40,21 @@ pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
         return Some(time);
     }
     // A volume file that has come back and was never mounted still has the last result.
-    let [image, record] =
-        [IMAGE, FILE].map(|name| directory.join(name).metadata().and_then(|file| file.modified()).ok());
+    let [image, record] = [IMAGE, FILE].map(|name| {
+        directory
+            .join(name)
+            .metadata()
+            .and_then(|file| file.modified())
+            .ok()
+    });
     let is_untouched = !files.exists() && image? <= record?;
-    fs::read_to_string(directory.join(FILE)).ok().filter(|_| is_untouched)?.split_once(' ')?.1.parse().ok()
+    fs::read_to_string(directory.join(FILE))
+        .ok()
+        .filter(|_| is_untouched)?
+        .split_once(' ')?
+        .1
+        .parse()
+        .ok()
 }
 
 /// Records a result of [`find`] after the volume file is unmounted. A full disk must not keep a volume from being deleted.
@@ -68,10 +79,15 @@ pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
 impl WalkVisitor for LastChangeVisitor {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         let nanoseconds = i32::try_from(found.stat.st_ctime_nsec).map_err(io::Error::other)?;
-        self.time =
-            self.time.max(Timestamp::new(found.stat.st_ctime, nanoseconds).map_err(io::Error::other)?);
+        self.time = self
+            .time
+            .max(Timestamp::new(found.stat.st_ctime, nanoseconds).map_err(io::Error::other)?);
         self.files += 1;
-        if self.files > FILES_MAX { Err(io::Error::other("too many files")) } else { Ok(true) }
+        if self.files > FILES_MAX {
+            Err(io::Error::other("too many files"))
+        } else {
+            Ok(true)
+        }
     }
 }
 
@@ -85,11 +101,17 @@ mod tests {
 
     #[test]
     fn a_recorded_change_counts_only_for_the_copy_as_it_was_set_aside() {
-        for (name, recorded_at, is_believed) in
-            [("pvc-a_first", 5, true), ("pvc-a_first", 4, false), ("pvc-a", 5, false)]
-        {
+        for (name, recorded_at, is_believed) in [
+            ("pvc-a_first", 5, true),
+            ("pvc-a_first", 4, false),
+            ("pvc-a", 5, false),
+        ] {
             let root = tempfile::tempdir().unwrap();
-            let kept = DeletedVolume { since: 5, place: Dataset::parse(name).unwrap(), owner: None };
+            let kept = DeletedVolume {
+                since: 5,
+                place: Dataset::parse(name).unwrap(),
+                owner: None,
+            };
             let directory = root.path().join(kept.file());
             fs::create_dir_all(directory.join("data/tables")).unwrap();
             let file = fs::File::create(directory.join("data/tables/one")).unwrap();
@@ -100,13 +122,19 @@ mod tests {
             let found = find(&directory, &directory.join("data")).unwrap();
             record(&directory, found, recorded_at);
             assert_eq!(unmounted(), Some(found));
-            image.set_modified((found + SignedDuration::from_hours(1)).into()).unwrap();
+            image
+                .set_modified((found + SignedDuration::from_hours(1)).into())
+                .unwrap();
             assert_eq!(unmounted(), None, "it was mounted since");
             let status = file.metadata().unwrap();
             let changed = Timestamp::new(status.ctime(), status.ctime_nsec().try_into().unwrap()).unwrap();
             assert_eq!(
                 read(&directory, &kept),
-                if is_believed { changed + TICK } else { Timestamp::constant(6, 0) }
+                if is_believed {
+                    changed + TICK
+                } else {
+                    Timestamp::constant(6, 0)
+                }
             );
         }
     }

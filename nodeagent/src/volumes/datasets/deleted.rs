@@ -41,9 +41,18 @@ pub async fn all() -> io::Result<Vec<DeletedVolume>> {
 /// The space that a deleted `Dataset` takes. Blocks, and reads all directories of one without a volume file.
 pub fn bytes(deleted: &DeletedVolume) -> u64 {
     let path = Path::new(ROOT).join(deleted.file());
-    match deleted.place.copy.as_ref().and_then(|_| volume_file::extent(&path)) {
+    match deleted
+        .place
+        .copy
+        .as_ref()
+        .and_then(|_| volume_file::extent(&path))
+    {
         Some((_, allocated)) => allocated,
-        None => disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted).bytes,
+        None => {
+            disk::count(&path, u64::MAX)
+                .unwrap_or_else(|(counted, _)| counted)
+                .bytes
+        }
     }
 }
 
@@ -124,20 +133,34 @@ fn judge(deleted: &DeletedVolume, volume: Option<&Value>, node: &str) -> VolumeO
 }
 
 pub async fn remove(shared: &AgentContext, deleted: DeletedVolume, reason: &str) -> io::Result<()> {
-    tracing::info!(volume = deleted.place.directory(), reason, "removing the data of a deleted volume");
+    tracing::info!(
+        volume = deleted.place.directory(),
+        reason,
+        "removing the data of a deleted volume"
+    );
     on_disk(move |root| root.remove(&deleted.file())).await?;
     report(shared).await
 }
 
 /// Tells the cluster which data the node keeps.
 pub async fn report(shared: &AgentContext) -> io::Result<()> {
-    patch_node(shared, json!({ "annotations": { KEPT: listing().await?, kept::COPIES: copies().await? } }))
-        .await
+    patch_node(
+        shared,
+        json!({ "annotations": { KEPT: listing().await?, kept::COPIES: copies().await? } }),
+    )
+    .await
 }
 
 /// Reads a PersistentVolume. `None` only if the server confirms that it does not exist.
 pub async fn volume(shared: &AgentContext, name: &str) -> io::Result<Option<Value>> {
-    match within(SHORT, shared.objects.client().get(&ResourceType::of::<PersistentVolume>(), "", name)).await
+    match within(
+        SHORT,
+        shared
+            .objects
+            .client()
+            .get(&ResourceType::of::<PersistentVolume>(), "", name),
+    )
+    .await
     {
         Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => Ok(None),
         read => read.map(Some).map_err(io::Error::other),
@@ -147,24 +170,29 @@ pub async fn volume(shared: &AgentContext, name: &str) -> io::Result<Option<Valu
 /// The value of [`KEPT`].
 pub async fn listing() -> io::Result<Option<String>> {
     let all = on_disk(|root| root.kept()).await?;
-    let pairs =
-        all.iter().rev().filter_map(|(one, _)| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
+    let pairs = all
+        .iter()
+        .rev()
+        .filter_map(|(one, _)| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
     Ok(rules::listing(pairs))
 }
 
 /// The value of [`kept::COPIES`].
 pub async fn copies() -> io::Result<Option<String>> {
     on_disk(|root| {
-        Ok(kept::listing(
-            root.kept()?.iter().rev().map(|(one, file)| (&one.place, changed::read(&root.0.join(file), one))),
-        ))
+        Ok(kept::listing(root.kept()?.iter().rev().map(|(one, file)| {
+            (&one.place, changed::read(&root.0.join(file), one))
+        })))
     })
     .await
 }
 
 /// Changes the metadata of the Node object.
 pub async fn patch_node(shared: &AgentContext, metadata: Value) -> io::Result<()> {
-    let (place, patch) = (("", shared.options.node_name.as_str(), ""), json!({ "metadata": metadata }));
+    let (place, patch) = (
+        ("", shared.options.node_name.as_str(), ""),
+        json!({ "metadata": metadata }),
+    );
     let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
     match within(SHORT, client.patch(&nodes, place, PatchKind::Merge, &patch)).await {
         // The watch delivers the newer object.
@@ -190,10 +218,15 @@ mod tests {
         let order = |kept: &[(&str, u64)]| {
             let numbered = kept.iter().enumerate();
             order_of_removal(
-                numbered.map(|(at, (namespace, bytes))| ((*namespace).to_owned(), *bytes, at)).collect(),
+                numbered
+                    .map(|(at, (namespace, bytes))| ((*namespace).to_owned(), *bytes, at))
+                    .collect(),
             )
         };
-        assert_eq!(order(&[("shop", 5), ("lab", 100), ("lab", 1), ("lab", 100)]), [1, 2, 3, 0]);
+        assert_eq!(
+            order(&[("shop", 5), ("lab", 100), ("lab", 1), ("lab", 100)]),
+            [1, 2, 3, 0]
+        );
         assert_eq!(order(&[("shop", 150), ("lab", 100), ("lab", 100)]), [1, 0, 2]);
         assert_eq!(order(&[("a", 5), ("b", 5), ("a", 0), ("a", 0)]), [0, 1, 2, 3]);
     }
@@ -215,15 +248,26 @@ mod tests {
             (None, None, VolumeObjectState::Gone),
             (None, naming("pvc-a_moved"), VolumeObjectState::Gone),
             (None, naming("pvc-a_first"), VolumeObjectState::Restored),
-            (None, Some(json!({"metadata": {"name": "pvc-a"}})), VolumeObjectState::Restored),
+            (
+                None,
+                Some(json!({"metadata": {"name": "pvc-a"}})),
+                VolumeObjectState::Restored,
+            ),
             (Some("a"), naming("pvc-a_first"), VolumeObjectState::Restored),
             (Some("b"), naming("pvc-a_first"), VolumeObjectState::Gone),
             (Some("a"), naming("pvc-a"), VolumeObjectState::Gone),
             (Some("a"), released, VolumeObjectState::Terminating),
         ] {
-            let deleted =
-                DeletedVolume { since: 1, place: place("pvc-a_first"), owner: owner.map(str::to_owned) };
-            assert_eq!(judge(&deleted, volume.as_ref(), "n"), expected, "{owner:?} {volume:?}");
+            let deleted = DeletedVolume {
+                since: 1,
+                place: place("pvc-a_first"),
+                owner: owner.map(str::to_owned),
+            };
+            assert_eq!(
+                judge(&deleted, volume.as_ref(), "n"),
+                expected,
+                "{owner:?} {volume:?}"
+            );
         }
     }
 }

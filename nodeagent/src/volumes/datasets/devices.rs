@@ -24,13 +24,22 @@ fn known() -> BTreeMap<u32, bool> {
         let number = entry.file_name().to_str()?.strip_prefix("loop")?.parse().ok()?;
         Some((number, entry.path().join("loop").exists()))
     };
-    fs::read_dir("/sys/block").into_iter().flatten().flatten().filter_map(state).collect()
+    fs::read_dir("/sys/block")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(state)
+        .collect()
 }
 
 /// The kernel takes the first idle device, and else creates one with the first unused number.
 fn next(known: &BTreeMap<u32, bool>) -> u32 {
-    let idle = known.iter().find(|(_, is_attached)| !**is_attached).map(|(number, _)| *number);
-    idle.or_else(|| (0..u32::MAX).find(|number| !known.contains_key(number))).unwrap_or_default()
+    let idle = known
+        .iter()
+        .find(|(_, is_attached)| !**is_attached)
+        .map(|(number, _)| *number);
+    idle.or_else(|| (0..u32::MAX).find(|number| !known.contains_key(number)))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -95,7 +95,8 @@ impl DatasetSpec {
     /// The size for which the volume file is made.
     pub(super) fn capacity(self) -> u64 {
         let filled = self.format.filter(|_| self.stage == DatasetStage::Incomplete);
-        self.bytes.saturating_add(filled.map_or(0, |format| format.headroom(self.bytes)))
+        self.bytes
+            .saturating_add(filled.map_or(0, |format| format.headroom(self.bytes)))
     }
 }
 
@@ -131,12 +132,18 @@ impl DatasetDirectory {
     }
 
     fn image(&self) -> Result<Option<DatasetVolumeFile>, VolumeError> {
-        self.place.copy.as_ref().map_or(Ok(None), |_| DatasetVolumeFile::of(&self.path()))
+        self.place
+            .copy
+            .as_ref()
+            .map_or(Ok(None), |_| DatasetVolumeFile::of(&self.path()))
     }
 
     /// The length of the volume file, and how much of it is allocated.
     pub(super) fn extent(&self) -> Option<(u64, u64)> {
-        self.place.copy.as_ref().and_then(|_| volume_file::extent(&self.path()))
+        self.place
+            .copy
+            .as_ref()
+            .and_then(|_| volume_file::extent(&self.path()))
     }
 
     pub(super) fn is_mounted(&self) -> bool {
@@ -145,13 +152,18 @@ impl DatasetDirectory {
 
     /// The size that the volume file has grown to.
     pub(super) fn size(&self) -> u64 {
-        fs::read_to_string(self.path().join(SIZE)).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+        fs::read_to_string(self.path().join(SIZE))
+            .ok()
+            .and_then(|text| text.trim().parse().ok())
+            .unwrap_or(0)
     }
 
     /// The length that the volume file needs for a volume of `bytes`. `None` if nothing has to grow.
     pub(super) fn length_for(&self, bytes: u64) -> Result<Option<u64>, VolumeError> {
         let is_due = self.extent().is_some() && self.size() < bytes;
-        is_due.then(|| Ok(volume_file::format(&self.path())?.image_bytes(bytes))).transpose()
+        is_due
+            .then(|| Ok(volume_file::format(&self.path())?.image_bytes(bytes)))
+            .transpose()
     }
 
     /// Creates the `Dataset`, whose volume file is then mounted. A format that the class has not demanded gives way to one
@@ -159,7 +171,9 @@ impl DatasetDirectory {
     pub(super) fn build(&self, mut blueprint: DatasetSpec) -> Result<(), VolumeError> {
         loop {
             self.remove_unbuilt()?;
-            let Err(error) = self.build_once(blueprint) else { return Ok(()) };
+            let Err(error) = self.build_once(blueprint) else {
+                return Ok(());
+            };
             self.remove_unbuilt()?;
             blueprint.format = match (&error, blueprint.format) {
                 _ if blueprint.is_demanded => return Err(error),
@@ -199,7 +213,9 @@ impl DatasetDirectory {
     pub(super) fn remove_unbuilt(&self) -> Result<(), VolumeError> {
         let name = format!("{NEW}{}", self.place.directory());
         DatasetVolumeFile::of(&self.root.join(&name))?.map_or(Ok(()), |image| image.detach())?;
-        self.root().remove(&name).map_err(VolumeError::io("remove", &self.root.join(&name)))
+        self.root()
+            .remove(&name)
+            .map_err(VolumeError::io("remove", &self.root.join(&name)))
     }
 
     /// Gives the volume file at least this length, and fills its holes.
@@ -210,7 +226,10 @@ impl DatasetDirectory {
     /// Makes the files available.
     pub(super) fn mount(&self) -> Result<(), VolumeError> {
         self.image()?.map_or(Ok(()), |image| image.mount())?;
-        self.files().metadata().map(drop).map_err(VolumeError::io("open", &self.files()))
+        self.files()
+            .metadata()
+            .map(drop)
+            .map_err(VolumeError::io("open", &self.files()))
     }
 
     /// Unmounts a volume file whose file system has failed, unless it is in use. The next mount checks it, or replays its log.
@@ -229,7 +248,10 @@ impl DatasetDirectory {
     pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
         let Some(image) = self.image()? else { return Ok(()) };
         image.mount()?;
-        let (format, length) = (volume_file::format(&self.path())?, self.extent().unwrap_or_default().0);
+        let (format, length) = (
+            volume_file::format(&self.path())?,
+            self.extent().unwrap_or_default().0,
+        );
         if let Err(error) = image.grow_mounted(format) {
             let is_grown =
                 format == VolumeFileFormat::Ext4 && !self.is_in_use()? && image.grow_unmounted()?;
@@ -251,13 +273,17 @@ impl DatasetDirectory {
     /// Records that pods may write to the `Dataset`. From then on, only the deletion of its volume or its retirement removes
     /// it.
     pub(super) fn serve(&self) -> Result<(), VolumeError> {
-        self.root().end_borrowing(&self.place).map_err(VolumeError::io("write to", &self.path()))?;
+        self.root()
+            .end_borrowing(&self.place)
+            .map_err(VolumeError::io("write to", &self.path()))?;
         let marker = self.path().join(UNSERVED);
         if self.stage()? == DatasetStage::Unserved {
             let removed = fs::remove_file(&marker).and_then(|()| sync(&self.path()));
             removed.map_err(VolumeError::io("remove", &marker))?;
         }
-        self.root().open_if_empty(&self.files()).map_err(VolumeError::io("open", &self.files()))
+        self.root()
+            .open_if_empty(&self.files())
+            .map_err(VolumeError::io("open", &self.files()))
     }
 
     /// Opens the mounted `Dataset` for a `Worker`.
@@ -271,12 +297,21 @@ impl DatasetDirectory {
             self.extent().is_some() && volume_file::format(&self.path())? == VolumeFileFormat::Xfs;
         let scratch = self.path().join(SCRATCH).join(&lease.id);
         let scratch = Some(scratch).filter(|path| has_reflinks && private(path).is_ok());
-        Ok(OpenDataset { files: self.files(), scratch, host_scratch, host_scratch_bytes, _lease: lease })
+        Ok(OpenDataset {
+            files: self.files(),
+            scratch,
+            host_scratch,
+            host_scratch_bytes,
+            _lease: lease,
+        })
     }
 
     /// Writes all files to the disk, and then permits the use of the `Dataset`.
     pub(super) fn complete(&self) -> Result<(), VolumeError> {
-        let format = self.extent().map(|_| volume_file::format(&self.path())).transpose()?;
+        let format = self
+            .extent()
+            .map(|_| volume_file::format(&self.path()))
+            .transpose()?;
         let complete = || {
             rustix::fs::syncfs(File::open(self.files())?)?;
             if let Some(format) = format {
@@ -298,17 +333,28 @@ impl DatasetDirectory {
             file.sync_all()?;
             Ok(allocated?)
         });
-        added.or_else(|error| if error.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(error) })
+        added.or_else(|error| {
+            if error.kind() == io::ErrorKind::StorageFull {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 
     /// Removes a `Dataset` that no pod has ever had.
     pub(super) fn discard(&self) -> Result<(), VolumeError> {
         if self.stage()? == DatasetStage::Served {
-            return Err(DatasetError::Served { copy: self.place.directory() }.into());
+            return Err(DatasetError::Served {
+                copy: self.place.directory(),
+            }
+            .into());
         }
         self.check_unused()?;
         self.image()?.map_or(Ok(()), |image| image.detach())?;
-        self.root().remove(&self.place.directory()).map_err(VolumeError::io("remove", &self.path()))
+        self.root()
+            .remove(&self.place.directory())
+            .map_err(VolumeError::io("remove", &self.path()))
     }
 
     pub(super) fn retire(&self, now: i64) -> Result<(), VolumeError> {
@@ -317,13 +363,18 @@ impl DatasetDirectory {
         }
         self.check_unused()?;
         self.put_away(now)?;
-        self.root().retire(&self.place, now).map_err(VolumeError::io("rename", &self.path()))
+        self.root()
+            .retire(&self.place, now)
+            .map_err(VolumeError::io("rename", &self.path()))
     }
 
     /// Renames the `Dataset` of a deleted volume. A pod that was deleted by force may still have it.
     pub(super) fn set_aside(&self, volume: &Value, now: i64) -> Result<(), VolumeError> {
         if leases::cover(&self.path()) {
-            return Err(DatasetError::InUse { copy: self.place.directory() }.into());
+            return Err(DatasetError::InUse {
+                copy: self.place.directory(),
+            }
+            .into());
         }
         self.put_away(now)?;
         // The call is repeated if the Node object could not be written, and gives the directory a new time.
@@ -346,19 +397,25 @@ impl DatasetDirectory {
                 && changed::read(&self.root.join(file), kept).as_millisecond() == last_change.as_millisecond()
         };
         match all.into_iter().rfind(is_it).filter(|_| self.place.copy.is_some()) {
-            Some((kept, file)) if file == kept.file() => {
-                self.root().borrow(&kept).map(|()| true).map_err(VolumeError::io("rename", &self.path()))
-            }
+            Some((kept, file)) if file == kept.file() => self
+                .root()
+                .borrow(&kept)
+                .map(|()| true)
+                .map_err(VolumeError::io("rename", &self.path())),
             found => Ok(found.is_some()),
         }
     }
 
     /// Undoes [`Self::borrow`], unless a `Worker` still reads the `Dataset`. Returns whether it was borrowed.
     pub(super) fn give_back(&self) -> Result<bool, VolumeError> {
-        let Some(kept) = self.root().borrowed(&self.place) else { return Ok(false) };
+        let Some(kept) = self.root().borrowed(&self.place) else {
+            return Ok(false);
+        };
         if !self.is_in_use()? {
             self.put_away(kept.since)?;
-            self.root().give_back(&kept).map_err(VolumeError::io("rename", &self.path()))?;
+            self.root()
+                .give_back(&kept)
+                .map_err(VolumeError::io("rename", &self.path()))?;
         }
         Ok(true)
     }
@@ -368,15 +425,19 @@ impl DatasetDirectory {
         let image = self.image()?;
         let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
         // Mounting a volume file with holes could need space that the disk does not have.
-        let is_safe =
-            self.is_mounted() || self.extent().is_some_and(|(length, allocated)| allocated == length);
+        let is_safe = self.is_mounted()
+            || self
+                .extent()
+                .is_some_and(|(length, allocated)| allocated == length);
         if is_safe
             && is_idle
             && let Some(Err(error)) = image.as_ref().map(DatasetVolumeFile::trim)
         {
             tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of a volume file");
         }
-        let last_change = is_idle.then(|| changed::find(&self.path(), &self.files())).flatten();
+        let last_change = is_idle
+            .then(|| changed::find(&self.path(), &self.files()))
+            .flatten();
         image.map_or(Ok(()), |image| image.detach())?;
         if let Some(time) = last_change {
             changed::record(&self.path(), time, now);
@@ -399,7 +460,11 @@ impl DatasetDirectory {
         if !self.is_mounted() {
             return Ok(());
         }
-        for left in fs::read_dir(self.path().join(SCRATCH)).into_iter().flatten().flatten() {
+        for left in fs::read_dir(self.path().join(SCRATCH))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             crate::tree::remove(&left.path()).map_err(VolumeError::io("remove", &left.path()))?;
         }
         if !is_used_by_pods()? {
@@ -410,7 +475,10 @@ impl DatasetDirectory {
 
     fn check_unused(&self) -> Result<(), VolumeError> {
         if self.is_in_use()? {
-            Err(DatasetError::InUse { copy: self.place.directory() }.into())
+            Err(DatasetError::InUse {
+                copy: self.place.directory(),
+            }
+            .into())
         } else {
             Ok(())
         }
@@ -429,15 +497,24 @@ impl DatasetDirectory {
     pub(super) fn is_bound_in(&self, mounts: &[mountinfo::MountEntry]) -> bool {
         // A file system that has shut down resolves no path and shows no identity, so each mount of its device counts.
         let files = self.files().canonicalize().or_else(|error| {
-            if self.is_mounted() { Ok(self.path().canonicalize()?.join(MOUNT)) } else { Err(error) }
+            if self.is_mounted() {
+                Ok(self.path().canonicalize()?.join(MOUNT))
+            } else {
+                Err(error)
+            }
         });
-        let (Ok(files), Ok(pods_dir)) = (files, self.pods_dir.canonicalize()) else { return false };
+        let (Ok(files), Ok(pods_dir)) = (files, self.pods_dir.canonicalize()) else {
+            return false;
+        };
         let own = mounts.iter().filter(|mount| files.starts_with(&mount.point));
-        let source = own.max_by_key(|mount| mount.point.as_os_str().len()).map(|mount| &mount.source);
+        let source = own
+            .max_by_key(|mount| mount.point.as_os_str().len())
+            .map(|mount| &mount.source);
         let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
         // The source is compared first, because a file server may not answer.
-        let mut of_pods =
-            mounts.iter().filter(|mount| Some(&mount.source) == source && mount.point.starts_with(&pods_dir));
+        let mut of_pods = mounts
+            .iter()
+            .filter(|mount| Some(&mount.source) == source && mount.point.starts_with(&pods_dir));
         let wanted = identity(&files);
         of_pods.any(|mount| identity(&mount.point).is_none_or(|found| Some(found) == wanted))
     }

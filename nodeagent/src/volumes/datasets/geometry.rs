@@ -45,7 +45,9 @@ pub(super) fn choose(
         (Some("xfs"), None) if bytes >= XFS_MIN => Ok(Some(VolumeFileFormat::Xfs)),
         (None | Some("ext4" | "xfs"), None) => Ok(Some(VolumeFileFormat::Ext4)),
         (Some("ext4" | "xfs"), Some(obstacle)) => Err(DatasetError::NoImages { obstacle }),
-        (Some(name), _) => Err(DatasetError::UnknownFileSystem { name: name.to_owned() }),
+        (Some(name), _) => Err(DatasetError::UnknownFileSystem {
+            name: name.to_owned(),
+        }),
     }
 }
 
@@ -97,7 +99,10 @@ impl VolumeFileFormat {
                 // With meta_bg, the number of groups can grow without a limit.
                 let layout =
                     format!("-b {BLOCK_BYTES} -I 256 -g {group} -N {inodes} -O meta_bg,^resize_inode");
-                ("mkfs.ext4", format!("-q -F -m 0 -T default {layout} -J size={journal} -E {lazy}"))
+                (
+                    "mkfs.ext4",
+                    format!("-q -F -m 0 -T default {layout} -J size={journal} -E {lazy}"),
+                )
             }
             Self::Xfs => ("mkfs.xfs", "-q -K -s size=4096 -m reflink=1,rmapbt=0".to_owned()),
         }
@@ -126,7 +131,10 @@ fn groups(blocks: u64) -> (u64, u64) {
     let group = (1 << (blocks / 8).ilog2()).clamp(1024, 8 * BLOCK_BYTES);
     let has_last = blocks % group >= group / 16 + 64;
     // Inodes have numbers of 32 bits.
-    (group, ((blocks / group + u64::from(has_last)) * group).min(u64::from(u32::MAX) - group))
+    (
+        group,
+        ((blocks / group + u64::from(has_last)) * group).min(u64::from(u32::MAX) - group),
+    )
 }
 
 fn journal_bytes(bytes: u64) -> u64 {
@@ -139,10 +147,19 @@ mod tests {
 
     #[test]
     fn the_class_the_size_and_the_node_decide_about_the_file_system() {
-        let all = VolumeFileSupport { obstacle: None, has_xfs: true };
+        let all = VolumeFileSupport {
+            obstacle: None,
+            has_xfs: true,
+        };
         let (no_xfs, none) = (
-            VolumeFileSupport { has_xfs: false, ..all },
-            VolumeFileSupport { obstacle: Some("no loops"), ..all },
+            VolumeFileSupport {
+                has_xfs: false,
+                ..all
+            },
+            VolumeFileSupport {
+                obstacle: Some("no loops"),
+                ..all
+            },
         );
         for (wanted, mib, support, expected) in [
             (None, 1023, all, "ext4"),
@@ -157,7 +174,9 @@ mod tests {
             (Some("btrfs"), 1, all, "error"),
         ] {
             let chosen = choose(wanted, mib * MIB, support);
-            let name = chosen.map_or("error", |format| format.map_or("directory", VolumeFileFormat::name));
+            let name = chosen.map_or("error", |format| {
+                format.map_or("directory", VolumeFileFormat::name)
+            });
             assert_eq!(name, expected, "{wanted:?} {mib}");
         }
     }

@@ -45,11 +45,16 @@ impl<'a> VolumeDiskMeter<'a> {
         let capacity = |path: &Path| file_system(path).map(|disk| disk.capacity);
         let has_images =
             images.is_none_or(|images| capacity(&images) == disk_of(ROOT).map(|own| own.capacity));
-        Self { settings: &shared.options.kubelet, has_images }
+        Self {
+            settings: &shared.options.kubelet,
+            has_images,
+        }
     }
 
     pub fn read(&self) -> VolumeDiskSpace {
-        let FsStats { available, capacity, .. } = disk_of(ROOT).unwrap_or_default();
+        let FsStats {
+            available, capacity, ..
+        } = disk_of(ROOT).unwrap_or_default();
         VolumeDiskSpace {
             available,
             threshold: threshold(self.settings, capacity, self.has_images),
@@ -61,7 +66,8 @@ impl<'a> VolumeDiskMeter<'a> {
 impl VolumeDiskSpace {
     /// What volume files leave free. The distance to the threshold keeps the next lines of a log from causing an eviction.
     pub fn kept(self) -> u64 {
-        self.threshold.saturating_add(STORE_BYTES.max(self.capacity / 100))
+        self.threshold
+            .saturating_add(STORE_BYTES.max(self.capacity / 100))
     }
 
     /// What volume files may take.
@@ -92,9 +98,17 @@ pub fn is_shared(shared: &AgentContext) -> bool {
 /// neither pods, volumes nor container images are there. As in [`VolumeDiskMeter::new`], the capacity identifies a disk.
 pub fn reserve_on(capacity: u64, settings: &KubeletConfiguration, pods_dir: &Path) -> Option<(u64, u64)> {
     // Runtimes keep container images below the last one.
-    let mut disks = [pods_dir, Path::new(ROOT), Path::new("/var/lib")].into_iter().filter_map(disk_of);
-    let room = VolumeDiskSpace { available: 0, threshold: threshold(settings, capacity, true), capacity };
-    disks.any(|disk| disk.capacity == capacity).then(|| (room.threshold, room.kept()))
+    let mut disks = [pods_dir, Path::new(ROOT), Path::new("/var/lib")]
+        .into_iter()
+        .filter_map(disk_of);
+    let room = VolumeDiskSpace {
+        available: 0,
+        threshold: threshold(settings, capacity, true),
+        capacity,
+    };
+    disks
+        .any(|disk| disk.capacity == capacity)
+        .then(|| (room.threshold, room.kept()))
 }
 
 fn threshold(settings: &KubeletConfiguration, capacity: u64, has_images: bool) -> u64 {

@@ -44,7 +44,10 @@ impl DeletedVolume {
         let (rest, since) = file.rsplit_once('.')?;
         let (name, owner) = match rest.strip_prefix(RETIRED) {
             Some(name) => (name, None),
-            None => rest.strip_prefix(DELETED)?.split_once('.').map(|(name, owner)| (name, Some(owner)))?,
+            None => rest
+                .strip_prefix(DELETED)?
+                .split_once('.')
+                .map(|(name, owner)| (name, Some(owner)))?,
         };
         Some(Self {
             since: since.parse().ok()?,
@@ -64,22 +67,31 @@ impl DeletedVolume {
 
     /// Whether the volume may have this data, if it names the place.
     pub(super) fn may_go_to(&self, volume: &Value) -> bool {
-        self.owner.as_ref().is_none_or(|owner| directories::may_have(volume, owner))
+        self.owner
+            .as_ref()
+            .is_none_or(|owner| directories::may_have(volume, owner))
     }
 }
 
 impl VolumeRoot<'_> {
     /// The deleted volumes, the oldest first.
     pub(super) fn deleted(self) -> io::Result<Vec<DeletedVolume>> {
-        let mut deleted: Vec<DeletedVolume> =
-            self.files()?.iter().filter_map(|file| DeletedVolume::parse(file)).collect();
+        let mut deleted: Vec<DeletedVolume> = self
+            .files()?
+            .iter()
+            .filter_map(|file| DeletedVolume::parse(file))
+            .collect();
         deleted.sort();
         Ok(deleted)
     }
 
     /// Each `Dataset` that is neither deleted nor retired.
     pub(super) fn places(self) -> io::Result<Vec<Dataset>> {
-        let mut places: Vec<Dataset> = self.files()?.iter().filter_map(|file| Dataset::parse(file)).collect();
+        let mut places: Vec<Dataset> = self
+            .files()?
+            .iter()
+            .filter_map(|file| Dataset::parse(file))
+            .collect();
         places.sort();
         Ok(places)
     }
@@ -102,7 +114,11 @@ impl VolumeRoot<'_> {
 
     /// Lets every user of a pod write to a directory without files.
     pub(super) fn open_if_empty(self, path: &Path) -> io::Result<()> {
-        if path.read_dir()?.next().is_none() { self.open_to_all(path) } else { Ok(()) }
+        if path.read_dir()?.next().is_none() {
+            self.open_to_all(path)
+        } else {
+            Ok(())
+        }
     }
 
     /// Lets every user of a pod write to a directory that only root can write, as earlier versions created them. One whose
@@ -132,7 +148,11 @@ impl VolumeRoot<'_> {
         }
         let owner = Some(directories::owner(volume)).filter(|owner| directories::is_plain(owner));
         let place = Dataset::parse(name).ok_or(io::ErrorKind::InvalidInput)?;
-        let deleted = DeletedVolume { since: now, place, owner: Some(owner.unwrap_or("unknown").to_owned()) };
+        let deleted = DeletedVolume {
+            since: now,
+            place,
+            owner: Some(owner.unwrap_or("unknown").to_owned()),
+        };
         self.rename(name, &deleted.file())
     }
 
@@ -141,7 +161,12 @@ impl VolumeRoot<'_> {
         let _held = renaming();
         self.rename(
             &place.directory(),
-            &DeletedVolume { since: now, place: place.clone(), owner: None }.file(),
+            &DeletedVolume {
+                since: now,
+                place: place.clone(),
+                owner: None,
+            }
+            .file(),
         )
     }
 
@@ -153,7 +178,9 @@ impl VolumeRoot<'_> {
         );
         let _held = renaming();
         let mut marker = fs::File::create(self.0.join(kept.file()).join(BORROWED))?;
-        marker.write_all(kept.file().as_bytes()).and_then(|()| marker.sync_all())?;
+        marker
+            .write_all(kept.file().as_bytes())
+            .and_then(|()| marker.sync_all())?;
         self.rename(&kept.file(), &kept.place.directory())
     }
 
@@ -186,7 +213,10 @@ impl VolumeRoot<'_> {
     pub(super) fn kept(self) -> io::Result<Vec<(DeletedVolume, String)>> {
         let _held = renaming();
         let found = |file: String| {
-            Some((DeletedVolume::parse(&file).or_else(|| self.borrowed(&Dataset::parse(&file)?))?, file))
+            Some((
+                DeletedVolume::parse(&file).or_else(|| self.borrowed(&Dataset::parse(&file)?))?,
+                file,
+            ))
         };
         let mut all = Vec::from_iter(self.files()?.into_iter().filter_map(found));
         all.sort();
@@ -195,7 +225,10 @@ impl VolumeRoot<'_> {
 
     /// Removes a directory in which nothing is mounted, unless it is gone or has been taken back.
     pub(super) fn remove(self, file: &str) -> io::Result<()> {
-        let (held, removed) = (renaming(), format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond()));
+        let (held, removed) = (
+            renaming(),
+            format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond()),
+        );
         match self.rename(file, &removed) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
@@ -218,7 +251,9 @@ impl VolumeRoot<'_> {
         if self.0.join(name).try_exists()? {
             return Ok(true);
         }
-        let Some(deleted) = self.deleted_of(name, volume)? else { return Ok(false) };
+        let Some(deleted) = self.deleted_of(name, volume)? else {
+            return Ok(false);
+        };
         self.rename(&deleted.file(), name).map(|()| true)
     }
 
@@ -240,7 +275,9 @@ impl VolumeRoot<'_> {
     pub(super) fn files(self) -> io::Result<Vec<String>> {
         match self.0.read_dir() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+            entries => entries?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                .collect(),
         }
     }
 }
@@ -266,7 +303,9 @@ mod tests {
     }
 
     fn read(root: VolumeRoot<'_>, volume: &Value) -> String {
-        let read = root.open("pvc-a", volume).and_then(|path| fs::read_to_string(path.join("file")));
+        let read = root
+            .open("pvc-a", volume)
+            .and_then(|path| fs::read_to_string(path.join("file")));
         read.unwrap_or_else(|error| error.to_string())
     }
 
@@ -282,8 +321,11 @@ mod tests {
         // The claim is undeleted and deleted again before a pod has used it.
         directories::pass_on(&mut undeleted, "second");
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
-        let deleted =
-            DeletedVolume { since: 9, place: Dataset::parse("pvc-a").unwrap(), owner: Some("a".into()) };
+        let deleted = DeletedVolume {
+            since: 9,
+            place: Dataset::parse("pvc-a").unwrap(),
+            owner: Some("a".into()),
+        };
         assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&deleted));
         directories::pass_on(&mut undeleted, "third");
         assert_eq!(read(root, &undeleted), "precious");
@@ -300,7 +342,11 @@ mod tests {
     fn a_borrowed_copy_stays_listed_and_cannot_expire() {
         let folder = tempfile::tempdir().unwrap();
         let (root, place) = (VolumeRoot(folder.path()), Dataset::parse("pvc-a_first").unwrap());
-        let kept = DeletedVolume { since: 5, place: place.clone(), owner: Some("a".into()) };
+        let kept = DeletedVolume {
+            since: 5,
+            place: place.clone(),
+            owner: Some("a".into()),
+        };
         fs::create_dir(folder.path().join(kept.file())).unwrap();
         root.borrow(&kept).unwrap();
         assert_eq!(
@@ -321,12 +367,20 @@ mod tests {
     fn an_interrupted_removal_never_comes_back_and_other_files_stay() {
         let folder = tempfile::tempdir().unwrap();
         let root = VolumeRoot(folder.path());
-        for name in [".removed.pvc-a.a.1", ".deleted.other.a.1", ".deleted.pvc-a.a", "lost+found"] {
+        for name in [
+            ".removed.pvc-a.a.1",
+            ".deleted.other.a.1",
+            ".deleted.pvc-a.a",
+            "lost+found",
+        ] {
             fs::create_dir(folder.path().join(name)).unwrap();
         }
         assert!(root.open("pvc-a", &volume("a")).is_err());
         root.finish().unwrap();
-        assert_eq!((root.deleted().unwrap().len(), root.files().unwrap().len()), (0, 3));
+        assert_eq!(
+            (root.deleted().unwrap().len(), root.files().unwrap().len()),
+            (0, 3)
+        );
         for name in ["", "..", "pvc-../x", "pvc-a/b", "other"] {
             assert!(!directories::is_name(name), "{name}");
         }

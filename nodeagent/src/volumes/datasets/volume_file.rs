@@ -46,7 +46,10 @@ pub(super) struct DatasetVolumeFile {
 
 /// Whether a node can have volume files below `root`.
 pub(super) fn support(root: &Path) -> VolumeFileSupport {
-    VolumeFileSupport { obstacle: obstacle(root, true), has_xfs: is_installed("mkfs.xfs") }
+    VolumeFileSupport {
+        obstacle: obstacle(root, true),
+        has_xfs: is_installed("mkfs.xfs"),
+    }
 }
 
 /// Why a node cannot have volume files below `root`. Only the user of the agent can try to open the devices.
@@ -58,7 +61,10 @@ pub(super) fn obstacle(root: &Path, is_user_of_agent: bool) -> Option<&'static s
         Some("it has no loop devices")
     } else if !devices::next_has_a_file() {
         Some("its /dev has no file for the next loop device, as in many containers")
-    } else if !["mkfs.ext4", "e2fsck", "losetup", "mount"].into_iter().all(is_installed) {
+    } else if !["mkfs.ext4", "e2fsck", "losetup", "mount"]
+        .into_iter()
+        .all(is_installed)
+    {
         Some("the package e2fsprogs or util-linux is not installed")
     } else if system.is_some_and(|system| WITHOUT_ALLOCATION.contains(&(system.f_type as u32))) {
         Some("the file system of its disk cannot allocate space in advance")
@@ -91,7 +97,10 @@ pub(super) fn is_broken(directory: &Path) -> io::Result<bool> {
     }
     // Newer kernels show a failed ext4 as `rw`, with an option of its own.
     let has_failed = |mount: mountinfo::MountEntry| {
-        mount.point == point && ["ro", "emergency_ro", "shutdown"].iter().any(|name| mount.has_option(name))
+        mount.point == point
+            && ["ro", "emergency_ro", "shutdown"]
+                .iter()
+                .any(|name| mount.has_option(name))
     };
     Ok(mountinfo::containing(&fs::read(mountinfo::PATH)?, &point).is_some_and(has_failed))
 }
@@ -106,7 +115,10 @@ pub(super) fn thaw(directory: &Path) {
     // Without a mounted volume file, the file system would be that of the host.
     if extent(directory).is_some() && is_mounted(directory) {
         // It fails in the usual case, in which the file system is not frozen.
-        let _ = Command::new("fsfreeze").arg("-u").arg(directory.join(MOUNT)).output();
+        let _ = Command::new("fsfreeze")
+            .arg("-u")
+            .arg(directory.join(MOUNT))
+            .output();
     }
 }
 
@@ -116,13 +128,20 @@ pub(super) fn format(directory: &Path) -> Result<VolumeFileFormat, VolumeError> 
     File::open(&path)
         .and_then(|mut file| file.read_exact(&mut magic))
         .map_err(VolumeError::io("read", &path))?;
-    Ok(if &magic == b"XFSB" { VolumeFileFormat::Xfs } else { VolumeFileFormat::Ext4 })
+    Ok(if &magic == b"XFSB" {
+        VolumeFileFormat::Xfs
+    } else {
+        VolumeFileFormat::Ext4
+    })
 }
 
 impl DatasetVolumeFile {
     /// `None` if the directory has no volume file.
     pub(super) fn of(directory: &Path) -> Result<Option<Self>, VolumeError> {
-        let exists = directory.join(IMAGE).try_exists().map_err(VolumeError::io("read", directory))?;
+        let exists = directory
+            .join(IMAGE)
+            .try_exists()
+            .map_err(VolumeError::io("read", directory))?;
         exists.then(|| Self::locked(directory)).transpose()
     }
 
@@ -130,20 +149,30 @@ impl DatasetVolumeFile {
         let lock = File::open(directory).map_err(VolumeError::io("open", directory))?;
         rustix::io::retry_on_intr(|| rustix::fs::flock(&lock, FlockOperation::LockExclusive))
             .map_err(VolumeError::io("lock", directory))?;
-        Ok(Self { file: directory.join(IMAGE), point: directory.join(MOUNT), lock })
+        Ok(Self {
+            file: directory.join(IMAGE),
+            point: directory.join(MOUNT),
+            lock,
+        })
     }
 
     /// Creates, formats and mounts a volume file for files of `bytes`.
     pub(super) fn create(directory: &Path, format: VolumeFileFormat, bytes: u64) -> Result<(), VolumeError> {
         let (image, length) = (Self::locked(directory)?, format.image_bytes(bytes));
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&image.file);
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&image.file);
         let file = file.map_err(VolumeError::io("create", &image.file))?;
         // btrfs would need a new block for each write. Other file systems refuse or ignore the flag.
         let _ = rustix::fs::ioctl_getflags(&file)
             .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
         image.allocate(length)?;
         let (program, arguments) = format.mkfs(bytes);
-        image.run(program, &arguments, &[image.file.as_ref()]).map_err(DatasetError::from)?;
+        image
+            .run(program, &arguments, &[image.file.as_ref()])
+            .map_err(DatasetError::from)?;
         image.allocate(length)?;
         image.mount_on_new_device(format)
     }
@@ -161,11 +190,18 @@ impl DatasetVolumeFile {
         }
         match allocated {
             Err(Errno::OPNOTSUPP) => return Err(DatasetError::NoAllocation.into()),
-            other => other.map_err(io::Error::from).and_then(|()| file.sync_all()).map_err(failed())?,
+            other => other
+                .map_err(io::Error::from)
+                .and_then(|()| file.sync_all())
+                .map_err(failed())?,
         }
         // Some file systems report success and allocate nothing.
         let is_allocated = file.metadata().map_err(failed())?.blocks() * 512 >= length / 2;
-        if is_allocated { Ok(()) } else { Err(DatasetError::NoAllocation.into()) }
+        if is_allocated {
+            Ok(())
+        } else {
+            Err(DatasetError::NoAllocation.into())
+        }
     }
 
     /// Checks and mounts the volume file, unless it is mounted.
@@ -186,8 +222,13 @@ impl DatasetVolumeFile {
     }
 
     fn mount_on_new_device(&self, format: VolumeFileFormat) -> Result<(), VolumeError> {
-        let cannot_mount = |error| DatasetError::Mount { image: self.file.clone(), error };
-        let name = self.run("losetup", "--find --show", &[self.file.as_ref()]).map_err(cannot_mount)?;
+        let cannot_mount = |error| DatasetError::Mount {
+            image: self.file.clone(),
+            error,
+        };
+        let name = self
+            .run("losetup", "--find --show", &[self.file.as_ref()])
+            .map_err(cannot_mount)?;
         let device = Path::new(name.trim());
         // A device that is open is detached only when it is last closed, which is after its last mount.
         let held = File::open(device);
@@ -211,7 +252,11 @@ impl DatasetVolumeFile {
         let arguments = format!("-w -t {} -o {}", format.name(), format.mount_options());
         if let Err(error) = self.run("mount", &arguments, &[source.as_ref(), self.point.as_ref()]) {
             let _ = fs::remove_dir(&self.point);
-            return Err(DatasetError::Mount { image: self.file.clone(), error }.into());
+            return Err(DatasetError::Mount {
+                image: self.file.clone(),
+                error,
+            }
+            .into());
         }
         self.tune()
     }
@@ -221,7 +266,10 @@ impl DatasetVolumeFile {
     /// Discards stay possible, and the sweep fills the holes that fstrim makes. Setting `discard_max_bytes` to 0 cannot be
     /// undone, and would apply to all later users of the device.
     fn tune(&self) -> Result<(), VolumeError> {
-        let _ = fs::write(format!("/sys/fs/ext4/{}/extent_max_zeroout_kb", self.device_name()?), "0");
+        let _ = fs::write(
+            format!("/sys/fs/ext4/{}/extent_max_zeroout_kb", self.device_name()?),
+            "0",
+        );
         Ok(())
     }
 
@@ -254,21 +302,23 @@ impl DatasetVolumeFile {
         self.mount()?;
         // Blocks count as free only after their release is in the journal.
         let _ = File::open(&self.point).map(rustix::fs::syncfs);
-        self.run("fstrim", "", &[self.point.as_ref()]).map_err(DatasetError::from)?;
+        self.run("fstrim", "", &[self.point.as_ref()])
+            .map_err(DatasetError::from)?;
         Ok(())
     }
 
     /// Enlarges the mounted file system to the length of the volume file.
     pub(super) fn grow_mounted(&self, format: VolumeFileFormat) -> Result<(), VolumeError> {
         let device = self.device()?;
-        self.run("losetup", "--set-capacity", &[device.as_ref()]).map_err(DatasetError::from)?;
+        self.run("losetup", "--set-capacity", &[device.as_ref()])
+            .map_err(DatasetError::from)?;
         match format {
-            VolumeFileFormat::Xfs => {
-                self.run("xfs_growfs", "-d", &[self.point.as_ref()]).map_err(DatasetError::from)?
-            }
-            VolumeFileFormat::Ext4 => {
-                self.run("resize2fs", "", &[device.as_ref()]).map_err(DatasetError::GrowsLater)?
-            }
+            VolumeFileFormat::Xfs => self
+                .run("xfs_growfs", "-d", &[self.point.as_ref()])
+                .map_err(DatasetError::from)?,
+            VolumeFileFormat::Ext4 => self
+                .run("resize2fs", "", &[device.as_ref()])
+                .map_err(DatasetError::GrowsLater)?,
         };
         Ok(())
     }
@@ -279,7 +329,8 @@ impl DatasetVolumeFile {
             return Ok(false);
         }
         self.check("-p -f")?;
-        self.run("resize2fs", "", &[self.file.as_ref()]).map_err(DatasetError::from)?;
+        self.run("resize2fs", "", &[self.file.as_ref()])
+            .map_err(DatasetError::from)?;
         Ok(true)
     }
 
@@ -301,10 +352,17 @@ impl DatasetVolumeFile {
 
     /// The loop device that has the volume file, in any mount namespace.
     fn attached(&self) -> Result<Option<PathBuf>, VolumeError> {
-        let file = self.file.metadata().map_err(VolumeError::io("read the metadata of", &self.file))?;
+        let file = self
+            .file
+            .metadata()
+            .map_err(VolumeError::io("read the metadata of", &self.file))?;
         let arguments = "--list --noheadings --raw --output NAME,BACK-INO,BACK-MAJ:MIN,BACK-FILE";
         let table = self.run("losetup", arguments, &[]).map_err(DatasetError::from)?;
-        let disk = format!("{}:{}", rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
+        let disk = format!(
+            "{}:{}",
+            rustix::fs::major(file.dev()),
+            rustix::fs::minor(file.dev())
+        );
         let name = Path::new(self.directory().file_name().unwrap_or_default()).join(IMAGE);
         Ok(find_device(&table, file.ino(), &disk, &name)?)
     }
@@ -315,11 +373,22 @@ impl DatasetVolumeFile {
 
     /// The name of the device that is mounted.
     fn device_name(&self) -> Result<String, VolumeError> {
-        let number =
-            self.point.metadata().map_err(VolumeError::io("read the metadata of", &self.point))?.dev();
-        let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
+        let number = self
+            .point
+            .metadata()
+            .map_err(VolumeError::io("read the metadata of", &self.point))?
+            .dev();
+        let link = format!(
+            "/sys/dev/block/{}:{}",
+            rustix::fs::major(number),
+            rustix::fs::minor(number)
+        );
         let target = fs::read_link(&link).map_err(VolumeError::io("read", link.as_ref()))?;
-        Ok(target.file_name().unwrap_or_default().to_string_lossy().into_owned())
+        Ok(target
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned())
     }
 
     fn directory(&self) -> &Path {
@@ -329,12 +398,19 @@ impl DatasetVolumeFile {
     /// Runs a program to its end without a time limit, because an interruption could damage the file system.
     fn run(&self, program: &str, flags: &str, paths: &[&OsStr]) -> Result<String, ProgramError> {
         let output = self.output(program, flags, paths);
-        let output = output.map_err(|error| ProgramError::Spawn { program: program.to_owned(), error })?;
+        let output = output.map_err(|error| ProgramError::Spawn {
+            program: program.to_owned(),
+            error,
+        })?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let stderr = Vec::from_iter(String::from_utf8_lossy(&output.stderr).split_whitespace()).join(" ");
-        Err(ProgramError::Exit { program: program.to_owned(), status: output.status, stderr })
+        Err(ProgramError::Exit {
+            program: program.to_owned(),
+            status: output.status,
+            stderr,
+        })
     }
 
     fn output(&self, program: &str, flags: &str, paths: &[&OsStr]) -> io::Result<Output> {
@@ -377,7 +453,9 @@ fn find_device(table: &str, inode: u64, disk: &str, name: &Path) -> Result<Optio
             return Ok(Some(device.into()));
         }
         if its_inode == inode && Path::new(path).ends_with(name) {
-            return Err(DatasetError::Attached { device: device.to_owned() });
+            return Err(DatasetError::Attached {
+                device: device.to_owned(),
+            });
         }
     }
     Ok(None)

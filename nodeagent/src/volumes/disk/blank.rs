@@ -29,7 +29,10 @@ pub(super) async fn probe(blkid: &[&str], device: &Path) -> Result<DeviceContent
     let path = device.to_owned();
     let read = tokio::task::spawn_blocking(move || read_edges(&path)).await;
     read.unwrap_or_else(|error| Err(error.into()))
-        .map_err(|error| DiskError::Read { device: device.to_owned(), error })?;
+        .map_err(|error| DiskError::Read {
+            device: device.to_owned(),
+            error,
+        })?;
     let name = device.to_string_lossy();
     let output = program::output(blkid[0].as_ref(), &[&blkid[1..], &[&*name]].concat()).await?;
     let [found, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
@@ -53,8 +56,10 @@ fn read_edges(device: &Path) -> io::Result<()> {
 
 /// `None` if the answer proves nothing. BusyBox's blkid, for example, succeeds without output for a partition table.
 fn classify(code: Option<i32>, found: &str, errors: &str) -> Option<DeviceContent> {
-    let facts: Vec<&str> =
-        found.lines().filter(|line| !line.is_empty() && !line.starts_with("DEVNAME=")).collect();
+    let facts: Vec<&str> = found
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("DEVNAME="))
+        .collect();
     // These describe the entry of a partition in the table of its disk, not its content.
     let is_entry = |line: &&str| line.starts_with("PART_ENTRY_");
     match code? {
@@ -81,15 +86,27 @@ mod tests {
         let device = device(3 << 20);
         for (script, expected) in [
             ("exit 2", Some(DeviceContent::Blank)),
-            ("echo DEVNAME=d; echo PART_ENTRY_SCHEME=gpt", Some(DeviceContent::Blank)),
+            (
+                "echo DEVNAME=d; echo PART_ENTRY_SCHEME=gpt",
+                Some(DeviceContent::Blank),
+            ),
             (
                 "echo TYPE=xfs; echo USAGE=filesystem; echo PART_ENTRY_SCHEME=gpt",
                 Some(DeviceContent::FileSystem),
             ),
             ("echo PTTYPE=dos", Some(DeviceContent::Other)),
-            ("echo PTTYPE=dos; echo PART_ENTRY_TYPE=0x5", Some(DeviceContent::Other)),
-            ("echo TYPE=crypto_LUKS; echo USAGE=crypto", Some(DeviceContent::Other)),
-            ("echo TYPE=LVM2_member; echo USAGE=raid", Some(DeviceContent::Other)),
+            (
+                "echo PTTYPE=dos; echo PART_ENTRY_TYPE=0x5",
+                Some(DeviceContent::Other),
+            ),
+            (
+                "echo TYPE=crypto_LUKS; echo USAGE=crypto",
+                Some(DeviceContent::Other),
+            ),
+            (
+                "echo TYPE=LVM2_member; echo USAGE=raid",
+                Some(DeviceContent::Other),
+            ),
             (r#"echo '/dev/d: TYPE="ext4"'"#, Some(DeviceContent::Other)),
             ("exit 0", None),
             ("echo DEVNAME=d", None),
@@ -101,13 +118,21 @@ mod tests {
             ("exit 8", None),
             ("kill -9 $$", None),
         ] {
-            assert_eq!(probe(&["sh", "-c", script], device.path()).await.ok(), expected, "{script}");
+            assert_eq!(
+                probe(&["sh", "-c", script], device.path()).await.ok(),
+                expected,
+                "{script}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_device_that_cannot_be_read_or_probed_is_not_blank() {
-        let (folder, empty, whole) = (tempfile::tempdir().expect("a directory"), device(0), device(SIZE_MIN));
+        let (folder, empty, whole) = (
+            tempfile::tempdir().expect("a directory"),
+            device(0),
+            device(SIZE_MIN),
+        );
         let absent = folder.path().join("absent");
         for unreadable in [&*absent, folder.path(), empty.path()] {
             let probed = probe(&["sh", "-c", "exit 2"], unreadable).await;

@@ -26,14 +26,19 @@ const NOT_CHECKED: i32 = 8;
 
 /// The devices whose links have one of these names, possibly after the address of an adapter.
 fn find(links: &[String]) -> Vec<PathBuf> {
-    let folders = ["/dev/disk/by-path", "/dev/disk/by-id"].into_iter().flat_map(std::fs::read_dir);
+    let folders = ["/dev/disk/by-path", "/dev/disk/by-id"]
+        .into_iter()
+        .flat_map(std::fs::read_dir);
     let is_wanted = |name: &str| {
         links
             .iter()
             .filter_map(|link| name.strip_suffix(link))
             .any(|rest| rest.is_empty() || rest.ends_with('-'))
     };
-    let found = folders.flatten().flatten().filter(|link| is_wanted(&link.file_name().to_string_lossy()));
+    let found = folders
+        .flatten()
+        .flatten()
+        .filter(|link| is_wanted(&link.file_name().to_string_lossy()));
     found.filter_map(|link| link.path().canonicalize().ok()).collect()
 }
 
@@ -43,29 +48,43 @@ fn in_sysfs(device: &Path) -> PathBuf {
 
 /// The device of multipathd that contains this one.
 fn multipath(device: &Path) -> Option<PathBuf> {
-    let mut holders = std::fs::read_dir(in_sysfs(device).join("holders")).ok()?.flatten();
+    let mut holders = std::fs::read_dir(in_sysfs(device).join("holders"))
+        .ok()?
+        .flatten();
     let is_multipath = |holder: &std::fs::DirEntry| {
         std::fs::read_to_string(holder.path().join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("mpath-"))
     };
-    holders.find(is_multipath).map(|holder| Path::new("/dev").join(holder.file_name()))
+    holders
+        .find(is_multipath)
+        .map(|holder| Path::new("/dev").join(holder.file_name()))
 }
 
 /// Waits for a disk. With `scans`, the adapters look for it if it is not there.
 pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskError> {
     if scans && find(links).is_empty() {
-        for adapter in std::fs::read_dir("/sys/class/scsi_host").into_iter().flatten().flatten() {
+        for adapter in std::fs::read_dir("/sys/class/scsi_host")
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             // The disk may be at another adapter.
             let _ = tokio::fs::write(adapter.path().join("scan"), "- - -").await;
         }
     }
     for _ in 0..LOOKS_MAX {
         let devices = find(links);
-        if let Some(device) = devices.iter().find_map(|one| multipath(one)).or(devices.first().cloned()) {
+        if let Some(device) = devices
+            .iter()
+            .find_map(|one| multipath(one))
+            .or(devices.first().cloned())
+        {
             return Ok(device);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Err(DiskError::NotFound { links: links.to_vec() })
+    Err(DiskError::NotFound {
+        links: links.to_vec(),
+    })
 }
 
 /// What happens to a device before it is mounted.
@@ -93,15 +112,25 @@ pub(super) async fn mount(
     path: &Path,
 ) -> Result<(), DiskError> {
     if !system.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err(DiskError::InvalidFileSystem { name: system.to_owned() });
+        return Err(DiskError::InvalidFileSystem {
+            name: system.to_owned(),
+        });
     }
     let options: Vec<&str> = options.iter().flat_map(|option| option.split(',')).collect();
     let content = blank::probe(&blank::BLKID, device).await?;
-    let state = DeviceUse { is_read_only: options.contains(&"ro"), is_busy: is_busy(device) };
+    let state = DeviceUse {
+        is_read_only: options.contains(&"ro"),
+        is_busy: is_busy(device),
+    };
     let (preparation, device) = (preparation(device, content, state)?, &*device.to_string_lossy());
     // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
-    guard.run_to_end(prepare(preparation, device.to_owned(), system.to_owned())).await?;
-    let (all, target) = ([&["defaults"], &options[..]].concat().join(","), &*path.to_string_lossy());
+    guard
+        .run_to_end(prepare(preparation, device.to_owned(), system.to_owned()))
+        .await?;
+    let (all, target) = (
+        [&["defaults"], &options[..]].concat().join(","),
+        &*path.to_string_lossy(),
+    );
     let mut arguments = vec!["-t", system, "-o", &all, device, target];
     // Without this flag, mount falls back to a read-only mount if another pod has one.
     arguments.extend((state.is_busy && !state.is_read_only).then_some("-w"));
@@ -109,7 +138,12 @@ pub(super) async fn mount(
     if mounted.is_err() && state.is_busy && state.is_read_only {
         // The mounts of a device share one file system, which is writable for another pod. The caller restricts this mount.
         let shared: Vec<&str> = all.split(',').filter(|option| *option != "ro").collect();
-        program::run("mount", &["-t", system, "-o", &shared.join(","), device, target], &[]).await?;
+        program::run(
+            "mount",
+            &["-t", system, "-o", &shared.join(","), device, target],
+            &[],
+        )
+        .await?;
         return Ok(());
     }
     Ok(mounted.map(drop)?)
@@ -118,7 +152,11 @@ pub(super) async fn mount(
 async fn prepare(preparation: Preparation, device: String, system: String) -> Result<(), DiskError> {
     match preparation {
         Preparation::Format => {
-            let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
+            let flags: &[&str] = if system.starts_with("ext") {
+                &["-F", "-m0"]
+            } else {
+                &[]
+            };
             program::run(&format!("mkfs.{system}"), &[flags, &[&device]].concat(), &[]).await?;
             Ok(())
         }
@@ -129,11 +167,13 @@ async fn prepare(preparation: Preparation, device: String, system: String) -> Re
 
 fn preparation(device: &Path, content: DeviceContent, state: DeviceUse) -> Result<Preparation, DiskError> {
     match content {
-        DeviceContent::Blank if state.is_read_only => {
-            Err(DiskError::Unformatted { device: device.display().to_string() })
-        }
+        DeviceContent::Blank if state.is_read_only => Err(DiskError::Unformatted {
+            device: device.display().to_string(),
+        }),
         // Encryption without a header has no signature, for example.
-        DeviceContent::Blank if state.is_busy => Err(DiskError::Busy { device: device.to_owned() }),
+        DeviceContent::Blank if state.is_busy => Err(DiskError::Busy {
+            device: device.to_owned(),
+        }),
         DeviceContent::Blank => Ok(Preparation::Format),
         DeviceContent::FileSystem if !state.is_read_only && !state.is_busy => Ok(Preparation::Check),
         DeviceContent::FileSystem | DeviceContent::Other => Ok(Preparation::Nothing),
@@ -147,7 +187,11 @@ pub(super) async fn grow(device: &Path, system: &str, path: &Path) -> Result<(),
         "ext3" | "ext4" => &["resize2fs", device],
         "xfs" => &["xfs_growfs", "-d", path],
         "btrfs" => &["btrfs", "filesystem", "resize", "max", path],
-        _ => return Err(DiskError::FixedSize { name: system.to_owned() }),
+        _ => {
+            return Err(DiskError::FixedSize {
+                name: system.to_owned(),
+            });
+        }
     };
     program::run(command[0], &command[1..], &[]).await?;
     Ok(())
@@ -173,7 +217,10 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
     let output = match ended {
         Ok(output) => output,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            tracing::warn!(device, "fsck is not installed, mounting a file system without a check");
+            tracing::warn!(
+                device,
+                "fsck is not installed, mounting a file system without a check"
+            );
             return Ok(());
         }
         Err(error) => return Err(DiskError::CheckNotStarted(error)),
@@ -183,14 +230,22 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
     match output.status.code() {
         Some(0) => {}
         Some(code) if code & (UNCORRECTED | NOT_CHECKED) == UNCORRECTED => {
-            return Err(DiskError::Damaged { device: device.to_owned(), output: text });
+            return Err(DiskError::Damaged {
+                device: device.to_owned(),
+                output: text,
+            });
         }
         // For example, the file system is newer than the program. The kernel decides then.
         Some(code) if code >= NOT_CHECKED => {
             tracing::warn!(device, code, output = text, "failed to check a file system")
         }
         Some(_) => tracing::warn!(device, output = text, "repaired a file system"),
-        None => return Err(DiskError::CheckInterrupted { device: device.to_owned(), status: output.status }),
+        None => {
+            return Err(DiskError::CheckInterrupted {
+                device: device.to_owned(),
+                status: output.status,
+            });
+        }
     }
     Ok(())
 }
@@ -201,7 +256,10 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
 /// data that is not on the disk yet.
 pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
     let devices = find(links);
-    for device in devices.iter().map(|device| multipath(device).unwrap_or_else(|| device.clone())) {
+    for device in devices
+        .iter()
+        .map(|device| multipath(device).unwrap_or_else(|| device.clone()))
+    {
         if is_busy(&device) {
             return Err(DiskError::Busy { device });
         }
@@ -209,12 +267,17 @@ pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
     if let Some(whole) = devices.iter().find_map(|device| multipath(device)) {
         program::run("multipath", &["-f", &whole.to_string_lossy()], &[]).await?;
     }
-    for switch in
-        devices.iter().map(|device| in_sysfs(device).join("device/delete")).filter(|file| file.exists())
+    for switch in devices
+        .iter()
+        .map(|device| in_sysfs(device).join("device/delete"))
+        .filter(|file| file.exists())
     {
         tokio::fs::write(&switch, "1")
             .await
-            .map_err(|error| DiskError::Remove { path: switch.clone(), error })?;
+            .map_err(|error| DiskError::Remove {
+                path: switch.clone(),
+                error,
+            })?;
     }
     Ok(())
 }
@@ -228,12 +291,26 @@ mod tests {
         let states = [(false, false), (true, false), (false, true), (true, true)];
         let plan = |content| {
             states.map(|(is_read_only, is_busy)| {
-                preparation(Path::new("d"), content, DeviceUse { is_read_only, is_busy }).ok()
+                preparation(
+                    Path::new("d"),
+                    content,
+                    DeviceUse {
+                        is_read_only,
+                        is_busy,
+                    },
+                )
+                .ok()
             })
         };
         let nothing = Some(Preparation::Nothing);
-        assert_eq!(plan(DeviceContent::Blank), [Some(Preparation::Format), None, None, None]);
-        assert_eq!(plan(DeviceContent::FileSystem), [Some(Preparation::Check), nothing, nothing, nothing]);
+        assert_eq!(
+            plan(DeviceContent::Blank),
+            [Some(Preparation::Format), None, None, None]
+        );
+        assert_eq!(
+            plan(DeviceContent::FileSystem),
+            [Some(Preparation::Check), nothing, nothing, nothing]
+        );
         assert_eq!(plan(DeviceContent::Other), [nothing; 4]);
     }
 }

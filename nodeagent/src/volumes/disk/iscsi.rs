@@ -25,15 +25,25 @@ pub(super) struct IscsiTarget {
 
 impl IscsiTarget {
     pub(super) fn of(source: &Value) -> IscsiTarget {
-        let portals = [str_at(source, "targetPortal")].into_iter().chain(strings_at(source, "portals"));
+        let portals = [str_at(source, "targetPortal")]
+            .into_iter()
+            .chain(strings_at(source, "portals"));
         let has_port = |portal: &str| portal.rsplit(']').next().is_some_and(|end| end.contains(':'));
-        let with_port =
-            |portal: &str| if has_port(portal) { portal.to_owned() } else { format!("{portal}:3260") };
+        let with_port = |portal: &str| {
+            if has_port(portal) {
+                portal.to_owned()
+            } else {
+                format!("{portal}:3260")
+            }
+        };
         let interface = match (str_at(source, "initiatorName"), str_at(source, "iscsiInterface")) {
             ("", "") => "default".to_owned(),
             ("", interface) => interface.to_owned(),
             (initiator, _) => {
-                format!("kontiki-{}", initiator.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
+                format!(
+                    "kontiki-{}",
+                    initiator.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+                )
             }
         };
         IscsiTarget {
@@ -46,8 +56,13 @@ impl IscsiTarget {
     /// The ends of the names that udev gives the links of a disk.
     pub(super) fn links(&self, source: &Value) -> Vec<String> {
         let lun = int_at(source, "lun").unwrap_or(0);
-        let link =
-            |portal: &String| format!("ip-{}-iscsi-{}-lun-{lun}", portal.replace(['[', ']'], ""), self.name);
+        let link = |portal: &String| {
+            format!(
+                "ip-{}-iscsi-{}-lun-{lun}",
+                portal.replace(['[', ']'], ""),
+                self.name
+            )
+        };
         self.portals.iter().map(link).collect()
     }
 
@@ -72,9 +87,11 @@ impl IscsiTarget {
             }
         }
         match last_failure {
-            Some((portal, error)) if !has_session => {
-                Err(DiskError::LogIn { target: self.name.clone(), portal, error })
-            }
+            Some((portal, error)) if !has_session => Err(DiskError::LogIn {
+                target: self.name.clone(),
+                portal,
+                error,
+            }),
             _ => Ok(()),
         }
     }
@@ -85,7 +102,16 @@ impl IscsiTarget {
         source: &Value,
         secret: &BTreeMap<String, String>,
     ) -> Result<(), ProgramError> {
-        let discovery = ["-m", "discoverydb", "-t", "sendtargets", "-p", portal, "-I", &self.interface];
+        let discovery = [
+            "-m",
+            "discoverydb",
+            "-t",
+            "sendtargets",
+            "-p",
+            portal,
+            "-I",
+            &self.interface,
+        ];
         // The record may exist. If it cannot be created, the next step says why.
         let _ = admin(&discovery, &["-o", "new"], &[]).await;
         if source["chapAuthDiscovery"] == true {
@@ -112,12 +138,23 @@ impl IscsiTarget {
     }
 
     fn node<'a>(&'a self, portal: &'a str) -> [&'a str; 8] {
-        ["-m", "node", "-p", portal, "-T", &self.name, "-I", &self.interface]
+        [
+            "-m",
+            "node",
+            "-p",
+            portal,
+            "-T",
+            &self.name,
+            "-I",
+            &self.interface,
+        ]
     }
 }
 
 async fn admin(record: &[&str], action: &[&str], harmless: &[i32]) -> Result<(), ProgramError> {
-    program::run("iscsiadm", &[record, action].concat(), harmless).await.map(drop)
+    program::run("iscsiadm", &[record, action].concat(), harmless)
+        .await
+        .map(drop)
 }
 
 async fn update(record: &[&str], name: &str, value: &str) -> Result<(), ProgramError> {
@@ -146,7 +183,11 @@ mod tests {
     fn portals_have_a_port() {
         let source =
             json_tree::json!({"iqn": "t", "lun": 2, "targetPortal": "a", "portals": ["b:1", "[fd00::1]"]});
-        let links = ["ip-a:3260-iscsi-t-lun-2", "ip-b:1-iscsi-t-lun-2", "ip-fd00::1:3260-iscsi-t-lun-2"];
+        let links = [
+            "ip-a:3260-iscsi-t-lun-2",
+            "ip-b:1-iscsi-t-lun-2",
+            "ip-fd00::1:3260-iscsi-t-lun-2",
+        ];
         assert_eq!(IscsiTarget::of(&source).links(&source), links);
     }
 }

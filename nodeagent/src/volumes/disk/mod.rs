@@ -74,14 +74,21 @@ impl DiskRecord {
     fn of(volume: &Value) -> DiskRecord {
         if let Some(source) = volume.get("iscsi") {
             let target = IscsiTarget::of(source);
-            return DiskRecord { links: target.links(source), target: Some(target) };
+            return DiskRecord {
+                links: target.links(source),
+                target: Some(target),
+            };
         }
         let lun = int_at(volume, "fc.lun").unwrap_or(0);
         let ports = strings_at(volume, "fc.targetWWNs").into_iter();
         let ports = ports.map(|port| format!("fc-0x{}-lun-{lun}", port.to_lowercase()));
-        let ids =
-            strings_at(volume, "fc.wwids").into_iter().map(|id| format!("scsi-{}", id.replace(' ', "_")));
-        DiskRecord { target: None, links: ports.chain(ids).collect() }
+        let ids = strings_at(volume, "fc.wwids")
+            .into_iter()
+            .map(|id| format!("scsi-{}", id.replace(' ', "_")));
+        DiskRecord {
+            target: None,
+            links: ports.chain(ids).collect(),
+        }
     }
 
     /// Returns the name of the lock that orders the operations on this disk.
@@ -104,7 +111,13 @@ pub(super) fn links(volume: &Value) -> Vec<String> {
 pub(super) async fn connect(request: VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
     let (shared, record) = (request.context.shared, DiskRecord::of(volume));
     let _guard = shared.locks.lock(record.lock_name()).await;
-    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&record)).await?;
+    shared
+        .state
+        .put(
+            &format!("{}/{}", spec::uid(request.pod), request.volume.name),
+            Some(&record),
+        )
+        .await?;
     if let Some(target) = &record.target {
         let secret =
             super::secret_ref::referenced_secret(shared, request.pod, &volume["iscsi"]["secretRef"]).await?;
@@ -143,12 +156,19 @@ pub(super) async fn mount_device(
     // Two pods must not both find the disk empty.
     let guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
     device::mount(&guard, device, file_system(source), &options, path).await?;
-    if is_read_only || options.iter().flat_map(|option| option.split(',')).any(|option| option == "ro") {
+    if is_read_only
+        || options
+            .iter()
+            .flat_map(|option| option.split(','))
+            .any(|option| option == "ro")
+    {
         return mounts::restrict(path, &["ro"]);
     }
     // A volume that stays mounted counts as set up.
     let changed = ownership::give_to_pod(&request.context.shared.recorder, path, request.pod).await;
-    changed.inspect_err(|_| drop(mounts::detach(path))).map_err(VolumeError::io("change the group of", path))
+    changed
+        .inspect_err(|_| drop(mounts::detach(path)))
+        .map_err(VolumeError::io("change the group of", path))
 }
 
 /// Enlarges the mounted file system of a device.
@@ -157,7 +177,9 @@ pub(super) async fn grow(device: &Path, source: &Value, path: &Path) -> Result<(
 }
 
 fn file_system(source: &Value) -> &str {
-    Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4")
+    Some(str_at(source, "fsType"))
+        .filter(|name| !name.is_empty())
+        .unwrap_or("ext4")
 }
 
 /// Removes the disks and ends the sessions that only this pod has used. Its volumes must be unmounted.
@@ -166,7 +188,10 @@ pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), 
         let _guard = shared.locks.lock(record.lock_name()).await;
         let mut others = shared.state.all::<DiskRecord>("")?;
         others.retain(|(other_key, other)| *other_key != key && other.lock_name() == record.lock_name());
-        if !others.iter().any(|(_, other)| other.links.iter().any(|link| record.links.contains(link))) {
+        if !others
+            .iter()
+            .any(|(_, other)| other.links.iter().any(|link| record.links.contains(link)))
+        {
             device::remove(&record.links).await?;
         }
         if let Some(target) = record.target.as_ref().filter(|_| others.is_empty()) {

@@ -13,9 +13,16 @@ pub enum CsiError {
     #[error("{}", failure::message(.0))]
     ReadDriver(Box<kube::Error>),
     #[error("volume mode {mode:?} not supported by driver {driver} (only supports {supported:?})")]
-    UnsupportedMode { mode: &'static str, driver: String, supported: Vec<String> },
+    UnsupportedMode {
+        mode: &'static str,
+        driver: String,
+        supported: Vec<String>,
+    },
     #[error("{field}: {error}")]
-    Secret { field: &'static str, error: SecretRefError },
+    Secret {
+        field: &'static str,
+        error: SecretRefError,
+    },
     #[error("{}", failure::message(.0))]
     Token(Box<kube::Error>),
     #[error("the volume is not attached to the node yet; see the VolumeAttachment {attachment}")]

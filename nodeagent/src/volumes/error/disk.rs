@@ -12,7 +12,11 @@ pub enum DiskError {
     #[error(transparent)]
     Program(#[from] ProgramError),
     #[error("cannot log in to {target} at {portal}: {error}")]
-    LogIn { target: String, portal: String, error: Box<ProgramError> },
+    LogIn {
+        target: String,
+        portal: String,
+        error: Box<ProgramError>,
+    },
     #[error("no disk was found; /dev/disk has no link {}", .links.join(" or "))]
     NotFound { links: Vec<String> },
     #[error("{name:?} is not the name of a file system")]
@@ -20,7 +24,11 @@ pub enum DiskError {
     #[error("cannot read {device}: {error}")]
     Read { device: PathBuf, error: io::Error },
     #[error("cannot tell whether {device} is empty: blkid gave no clear answer ({status}): {stderr}")]
-    Unknown { device: PathBuf, status: ExitStatus, stderr: String },
+    Unknown {
+        device: PathBuf,
+        status: ExitStatus,
+        stderr: String,
+    },
     #[error("a file system of the type {name} cannot be enlarged")]
     FixedSize { name: String },
     #[error("{device} has no file system, and a read-only volume is not formatted")]

@@ -27,7 +27,11 @@ pub enum VolumeError {
     #[error("volumes of type {} are not supported by this node", .kind)]
     UnsupportedType { kind: String },
     #[error("cannot {operation} {path}: {error}")]
-    Io { operation: &'static str, path: PathBuf, error: std::io::Error },
+    Io {
+        operation: &'static str,
+        path: PathBuf,
+        error: std::io::Error,
+    },
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
@@ -70,6 +74,10 @@ impl VolumeError {
         path: &Path,
     ) -> impl FnOnce(E) -> Self {
         let path = path.to_owned();
-        move |error| VolumeError::Io { operation, path, error: error.into() }
+        move |error| VolumeError::Io {
+            operation,
+            path,
+            error: error.into(),
+        }
     }
 }

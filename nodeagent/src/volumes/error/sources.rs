@@ -90,7 +90,11 @@ pub enum ClaimError {
     #[error("PersistentVolumeClaim {claim:?} is being deleted")]
     Deleted { claim: String },
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
-    WrongMode { volume: String, mode: String, field: &'static str },
+    WrongMode {
+        volume: String,
+        mode: String,
+        field: &'static str,
+    },
     #[error("no matching NodeSelectorTerms: the data of the volume is on another node")]
     WrongNode,
     #[error(
@@ -107,7 +111,10 @@ pub enum ClaimError {
 #[derive(Debug, thiserror::Error)]
 pub enum ExpansionError {
     #[error("cannot expand the volume: {message}")]
-    Failed { kind: VolumeFailureKind, message: String },
+    Failed {
+        kind: VolumeFailureKind,
+        message: String,
+    },
     #[error("cannot report the new size: {}", failure::message(.0))]
     Report(Box<kube::Error>),
 }
@@ -136,7 +143,11 @@ pub enum FlexError {
     #[error(transparent)]
     Program(#[from] ProgramError),
     #[error("{driver} {operation} failed: {message}")]
-    Call { driver: PathBuf, operation: String, message: String },
+    Call {
+        driver: PathBuf,
+        operation: String,
+        message: String,
+    },
 }
 
 /// The reason why a directory of a file server cannot be mounted. `remote` is `SERVER:PATH`.

@@ -41,13 +41,20 @@ pub(super) struct VolumeDiskReporter {
 pub async fn first_space(shared: &AgentContext) -> String {
     let room = VolumeDiskMeter::new(shared).await.read();
     let is_advisory = is_advisory(shared).await.unwrap_or(false);
-    json!(VolumeSpace { is_advisory, ..datasets::space(room, &datasets::list().unwrap_or_default(), 0) })
-        .to_string()
+    json!(VolumeSpace {
+        is_advisory,
+        ..datasets::space(room, &datasets::list().unwrap_or_default(), 0)
+    })
+    .to_string()
 }
 
 /// `None` if the settings cannot be read.
 async fn is_advisory(shared: &AgentContext) -> Option<bool> {
-    let settings = shared.objects.config_map("kube-system", super::SETTINGS).await.ok()?;
+    let settings = shared
+        .objects
+        .config_map("kube-system", super::SETTINGS)
+        .await
+        .ok()?;
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     Some(value.is_none_or(|value| value.trim() != "true"))
 }
@@ -55,12 +62,23 @@ async fn is_advisory(shared: &AgentContext) -> Option<bool> {
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
 pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<bool> {
     let missing = datasets::missing_disk(shared).await;
-    if missing.as_ref() != node.metadata.annotations.as_ref().and_then(|all| all.get(MISSING_DISK)) {
+    if missing.as_ref()
+        != node
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(MISSING_DISK))
+    {
         let mut annotations = json!({ MISSING_DISK: missing });
         if let Some(reason) = &missing {
             tracing::warn!(reason, "waiting for a disk");
-            annotations[SPACE] =
-                json!(VolumeSpace { bytes: 0, has_images: true, is_advisory: false }).to_string().into();
+            annotations[SPACE] = json!(VolumeSpace {
+                bytes: 0,
+                has_images: true,
+                is_advisory: false
+            })
+            .to_string()
+            .into();
         }
         deleted::patch_node(shared, json!({ "annotations": annotations })).await?;
     }
@@ -70,23 +88,34 @@ pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<b
 impl VolumeDiskReporter {
     pub(super) async fn sync(&mut self, shared: &AgentContext, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
-        let Some(directories) = shared.options.metrics.sizes().volumes() else { return Ok(()) };
+        let Some(directories) = shared.options.metrics.sizes().volumes() else {
+            return Ok(());
+        };
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
         let (gauge, all) = (VolumeDiskMeter::new(shared).await, datasets::list()?);
         let mut changes = BTreeMap::<&str, Value>::new();
         let reported = annotation(SPACE).and_then(VolumeSpace::parse);
-        let is_advisory = self.is_advisory(shared, reported.is_some_and(|space| space.is_advisory)).await;
-        let space = VolumeSpace { is_advisory, ..datasets::space(gauge.read(), &all, loose) };
+        let is_advisory = self
+            .is_advisory(shared, reported.is_some_and(|space| space.is_advisory))
+            .await;
+        let space = VolumeSpace {
+            is_advisory,
+            ..datasets::space(gauge.read(), &all, loose)
+        };
         let of_images = all.iter().filter_map(|copy| Some(copy.image?.size)).sum();
         if reported.is_none_or(|reported| differs(reported, space, of_images)) {
             changes.insert(SPACE, json!(space).to_string().into());
         }
-        let of_directories =
-            directories.iter().filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
+        let of_directories = directories
+            .iter()
+            .filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
         let uses = all.iter().filter_map(use_of_image).chain(of_directories);
         let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
         let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
-        let full = all.iter().filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy)).collect();
+        let full = all
+            .iter()
+            .filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy))
+            .collect();
         for (key, items) in [(OVERSIZED, oversized), (STRAY, strays), (FULL, full)] {
             let value = Vec::from_iter(items.into_iter().take(LISTED_MAX)).join(",");
             if value != annotation(key).unwrap_or("") {
@@ -101,7 +130,10 @@ impl VolumeDiskReporter {
     }
 
     async fn is_advisory(&mut self, shared: &AgentContext, reported: bool) -> bool {
-        if self.advisory.is_none_or(|(_, read)| read.elapsed() >= SETTINGS_EVERY) {
+        if self
+            .advisory
+            .is_none_or(|(_, read)| read.elapsed() >= SETTINGS_EVERY)
+        {
             self.advisory = Some((is_advisory(shared).await.unwrap_or(reported), Instant::now()));
         }
         self.advisory.is_some_and(|(is_advisory, _)| is_advisory)
@@ -110,7 +142,10 @@ impl VolumeDiskReporter {
     async fn deleted_bytes(&mut self) -> io::Result<u64> {
         let all = deleted::all().await?;
         self.deleted.retain(|known, _| all.binary_search(known).is_ok());
-        let new: Vec<DeletedVolume> = all.into_iter().filter(|one| !self.deleted.contains_key(one)).collect();
+        let new: Vec<DeletedVolume> = all
+            .into_iter()
+            .filter(|one| !self.deleted.contains_key(one))
+            .collect();
         let count = move || Vec::from_iter(new.into_iter().map(|one| (one.clone(), deleted::bytes(&one))));
         self.deleted.extend(tokio::task::spawn_blocking(count).await?);
         Ok(self.deleted.values().sum())
@@ -123,13 +158,19 @@ impl VolumeDiskReporter {
         all: &[ListedDataset],
         reported: &str,
     ) -> BTreeSet<String> {
-        self.strays.retain(|place, _| all.iter().any(|copy| copy.place == *place));
-        let pause =
-            if self.strays.values().all(|is_confirmed| *is_confirmed) { STRAYS_EVERY } else { CONFIRM_AFTER };
+        self.strays
+            .retain(|place, _| all.iter().any(|copy| copy.place == *place));
+        let pause = if self.strays.values().all(|is_confirmed| *is_confirmed) {
+            STRAYS_EVERY
+        } else {
+            CONFIRM_AFTER
+        };
         if self.checked.is_none_or(|at| at.elapsed() >= pause) {
             self.checked = Some(Instant::now());
             for ListedDataset { place, .. } in all.iter().filter(|copy| copy.is_complete) {
-                let Ok(volume) = deleted::volume(shared, &place.volume).await else { continue };
+                let Ok(volume) = deleted::volume(shared, &place.volume).await else {
+                    continue;
+                };
                 let was_suspect = self.strays.remove(place).is_some()
                     || reported.split(',').any(|name| name == place.directory());
                 if volume.is_none_or(|volume| Dataset::of(&volume).is_some_and(|named| named != *place)) {
@@ -148,25 +189,40 @@ impl VolumeDiskReporter {
 /// Whether the room beside the volume files has changed by more than 5 %.
 fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool {
     let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
-    reported != VolumeSpace { bytes: reported.bytes, ..present }
+    reported
+        != VolumeSpace {
+            bytes: reported.bytes,
+            ..present
+        }
         || reported.bytes.abs_diff(present.bytes) > (free / 20).max(8 << 20)
 }
 
 /// The used part of the size of a mounted volume file, and the size.
 fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
-    let (size, disk) = (copy.image?.size, file_system(&Path::new(ROOT).join(copy.place.files()))?);
+    let (size, disk) = (
+        copy.image?.size,
+        file_system(&Path::new(ROOT).join(copy.place.files()))?,
+    );
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
-    copy.is_complete.then_some((&copy.place, u64::try_from(used).ok()?, size))
+    copy.is_complete
+        .then_some((&copy.place, u64::try_from(used).ok()?, size))
 }
 
 /// The item of [`FULL`] for a `Dataset`. A volume file that is not mounted stays as it was, until it is enlarged.
 fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
-    let (name, size) = (copy.place.volume.as_str(), copy.image.filter(|_| copy.is_complete)?.size);
-    let before = reported.split(',').find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
+    let (name, size) = (
+        copy.place.volume.as_str(),
+        copy.image.filter(|_| copy.is_complete)?.size,
+    );
+    let before = reported
+        .split(',')
+        .find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
     match file_system(&Path::new(ROOT).join(copy.place.files())) {
         Some(disk) => shortage(disk, before.is_some()).map(|what| format!("{name}={what}:{size}")),
-        None => before.filter(|item| item.ends_with(&format!(":{size}"))).map(str::to_owned),
+        None => before
+            .filter(|item| item.ends_with(&format!(":{size}")))
+            .map(str::to_owned),
     }
 }
 
@@ -183,18 +239,27 @@ fn shortage(disk: FsStats, was_short: bool) -> Option<&'static str> {
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
 fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u64)>) -> BTreeSet<String> {
     let pairs = reported.split(',').filter_map(|item| item.split_once('='));
-    let reported: BTreeMap<&str, u64> =
-        pairs.filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?))).collect();
+    let reported: BTreeMap<&str, u64> = pairs
+        .filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?)))
+        .collect();
     let item = |(place, used, size): (&Dataset, u64, u64)| {
         let before = reported.get(place.volume.as_str()).copied();
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
         let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
-        is_listed.then(|| (place.volume.to_string(), before.filter(is_similar).unwrap_or(used)))
+        is_listed.then(|| {
+            (
+                place.volume.to_string(),
+                before.filter(is_similar).unwrap_or(used),
+            )
+        })
     };
     // A stray `Dataset` has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
-    items.into_iter().map(|(name, bytes)| format!("{name}={bytes}")).collect()
+    items
+        .into_iter()
+        .map(|(name, bytes)| format!("{name}={bytes}"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -214,7 +279,9 @@ mod tests {
             (2002, "pvc-a=2002"),
             (850, ""),
         ] {
-            reported = oversized(&reported, [(&place, used, 1000)].into_iter()).into_iter().collect();
+            reported = oversized(&reported, [(&place, used, 1000)].into_iter())
+                .into_iter()
+                .collect();
             assert_eq!(reported, expected, "{used}");
         }
     }
@@ -229,19 +296,42 @@ mod tests {
             (98_000, 2000, 900, false, None),
             (10, 90, 49, false, Some("inodes")),
         ] {
-            let disk =
-                FsStats { capacity: 0, used: used << 20, available: free << 20, inodes: 1000, inodes_free };
+            let disk = FsStats {
+                capacity: 0,
+                used: used << 20,
+                available: free << 20,
+                inodes: 1000,
+                inodes_free,
+            };
             assert_eq!(shortage(disk, was_short), expected, "{used} {free}");
         }
     }
 
     #[test]
     fn small_changes_of_the_room_are_not_reported() {
-        let space = |gib: u64| VolumeSpace { bytes: gib << 30, has_images: true, is_advisory: false };
+        let space = |gib: u64| VolumeSpace {
+            bytes: gib << 30,
+            has_images: true,
+            is_advisory: false,
+        };
         assert!(!differs(space(100), space(96), 0));
         assert!(differs(space(100), space(94), 0));
         assert!(differs(space(100), space(96), 90 << 30));
-        assert!(differs(space(100), VolumeSpace { has_images: false, ..space(100) }, 0));
-        assert!(differs(space(100), VolumeSpace { is_advisory: true, ..space(100) }, 0));
+        assert!(differs(
+            space(100),
+            VolumeSpace {
+                has_images: false,
+                ..space(100)
+            },
+            0
+        ));
+        assert!(differs(
+            space(100),
+            VolumeSpace {
+                is_advisory: true,
+                ..space(100)
+            },
+            0
+        ));
     }
 }

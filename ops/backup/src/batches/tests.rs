@@ -8,7 +8,9 @@ use super::*;
 /// An object of this many MiB. Its uid is its name.
 fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> StoredObject {
     let reference = json!({"namespace": "shop", "name": name.trim_end_matches("-held")});
-    let mut bytes = json!({"spec": {"claimRef": reference, "parentRef": reference}}).to_string().into_bytes();
+    let mut bytes = json!({"spec": {"claimRef": reference, "parentRef": reference}})
+        .to_string()
+        .into_bytes();
     bytes.resize(bytes.len().max(mib << 20), b' ');
     let is_namespaced = resource != NAMESPACES && !name.ends_with("-held");
     StoredObject {
@@ -31,14 +33,19 @@ fn open(object: &StoredObject) -> Option<Value> {
 
 fn creation(objects: &[StoredObject]) -> Transaction {
     Transaction {
-        preconditions: objects.iter().map(|object| Precondition::Absent(object.key.clone())).collect(),
+        preconditions: objects
+            .iter()
+            .map(|object| Precondition::Absent(object.key.clone()))
+            .collect(),
         operations: objects.iter().cloned().map(WriteOperation::Put).collect(),
         ..Transaction::default()
     }
 }
 
 async fn store_with(objects: &[StoredObject]) -> Store {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .unwrap();
     for object in objects.chunks(1) {
         store.propose(creation(object)).await.unwrap();
     }
@@ -50,11 +57,20 @@ async fn parts(objects: &[StoredObject]) -> Vec<String> {
     let then = store_with(objects).await.view();
     let parts = split(
         creation(objects),
-        RestoreStates { now: &View::default(), then: &then, open: &open },
+        RestoreStates {
+            now: &View::default(),
+            then: &then,
+            open: &open,
+        },
         &WrittenKeys::new(),
     );
-    let names =
-        |part: &Transaction| part.operations.iter().map(|one| &*one.key().name).collect::<Vec<_>>().join(" ");
+    let names = |part: &Transaction| {
+        part.operations
+            .iter()
+            .map(|one| &*one.key().name)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
     parts.iter().map(names).collect()
 }
 
@@ -74,7 +90,13 @@ async fn objects_that_depend_on_each_other_stay_together_and_workloads_come_last
     ];
     assert_eq!(
         parts(&objects).await,
-        ["shop default", "data data-held", "settings", "front-held front", "web set pod"]
+        [
+            "shop default",
+            "data data-held",
+            "settings",
+            "front-held front",
+            "web set pod"
+        ]
     );
 }
 
@@ -94,22 +116,40 @@ async fn a_group_that_is_too_large_begins_with_its_owners_and_claims() {
 async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone() {
     let mut objects = vec![object(NAMESPACES, "shop", None, 0)];
     objects.extend(["a", "b", "c"].map(|name| object("configmaps", name, None, 6)));
-    let (then, store) =
-        (store_with(&objects).await.view(), store_with(&[object("configmaps", "c", None, 0)]).await);
-    let (states, mut written) =
-        (RestoreStates { now: &View::default(), then: &then, open: &open }, WrittenKeys::new());
-    assert_eq!(write(&store, creation(&objects), states, &mut written).await, Ok(false));
-    assert_eq!(written.iter().map(|key| &*key.name).collect::<Vec<_>>(), ["a", "b", "shop"]);
+    let (then, store) = (
+        store_with(&objects).await.view(),
+        store_with(&[object("configmaps", "c", None, 0)]).await,
+    );
+    let (states, mut written) = (
+        RestoreStates {
+            now: &View::default(),
+            then: &then,
+            open: &open,
+        },
+        WrittenKeys::new(),
+    );
+    assert_eq!(
+        write(&store, creation(&objects), states, &mut written).await,
+        Ok(false)
+    );
+    assert_eq!(
+        written.iter().map(|key| &*key.name).collect::<Vec<_>>(),
+        ["a", "b", "shop"]
+    );
 
     let deletion = Transaction {
         operations: vec![WriteOperation::Delete(objects[3].key.clone())],
         ..Transaction::default()
     };
     store.propose(deletion).await.unwrap();
-    assert_eq!(write(&store, creation(&objects), states, &mut written).await, Ok(true));
-    assert!(
-        objects
-            .iter()
-            .all(|object| store.view().get(&object.key).is_some_and(|entry| entry.object == *object))
+    assert_eq!(
+        write(&store, creation(&objects), states, &mut written).await,
+        Ok(true)
     );
+    assert!(objects.iter().all(|object| {
+        store
+            .view()
+            .get(&object.key)
+            .is_some_and(|entry| entry.object == *object)
+    }));
 }

@@ -30,8 +30,9 @@ fn served(behaviour: Behaviour) -> Bucket {
     let builder = client_of(&listener);
     std::thread::spawn(move || {
         let connections = listener.incoming().flatten().enumerate();
-        let _open: Vec<TcpStream> =
-            connections.filter_map(|(number, one)| answer(one, behaviour(number))).collect();
+        let _open: Vec<TcpStream> = connections
+            .filter_map(|(number, one)| answer(one, behaviour(number)))
+            .collect();
     });
     let store = Arc::new(s3(builder, "1s").unwrap());
     Bucket::new(store.clone(), store).unwrap()
@@ -44,20 +45,32 @@ fn answer(mut connection: TcpStream, behaviour: Option<(&str, usize, bool)>) -> 
         .take_while(|line| !line.is_empty())
         .collect();
     let Some((tag, length, stays)) = behaviour else {
-        connection.write_all(b"HTTP/1.1 503 Busy\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").ok()?;
+        connection
+            .write_all(b"HTTP/1.1 503 Busy\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+            .ok()?;
         return None;
     };
-    let range = head
-        .iter()
-        .find_map(|line| line.strip_prefix("range: bytes=")?.split('-').next()?.parse::<usize>().ok());
-    let (from, size, status) = (range.unwrap_or(0), CONTENT.len(), if range.is_some() { 206 } else { 200 });
+    let range = head.iter().find_map(|line| {
+        line.strip_prefix("range: bytes=")?
+            .split('-')
+            .next()?
+            .parse::<usize>()
+            .ok()
+    });
+    let (from, size, status) = (
+        range.unwrap_or(0),
+        CONTENT.len(),
+        if range.is_some() { 206 } else { 200 },
+    );
     let head = format!(
         "HTTP/1.1 {status} OK\r\nconnection: close\r\netag: \"{tag}\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
          content-length: {}\r\ncontent-range: bytes {from}-{}/{size}\r\n\r\n",
         size - from,
         size - 1
     );
-    connection.write_all(&[head.as_bytes(), &CONTENT[from..size.min(from + length)]].concat()).ok()?;
+    connection
+        .write_all(&[head.as_bytes(), &CONTENT[from..size.min(from + length)]].concat())
+        .ok()?;
     stays.then_some(connection)
 }
 
@@ -85,8 +98,15 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
             .filter(|line| line.starts_with("x-amz-checksum-"))
             .count()
             > 0;
-        let (status, text) = if has_checksum { (200, "") } else { (400, "needed with Object Lock") };
-        let head = format!("connection: close\r\netag: \"a\"\r\ncontent-length: {}", text.len());
+        let (status, text) = if has_checksum {
+            (200, "")
+        } else {
+            (400, "needed with Object Lock")
+        };
+        let head = format!(
+            "connection: close\r\netag: \"a\"\r\ncontent-length: {}",
+            text.len()
+        );
         write!(connection, "HTTP/1.1 {status} -\r\n{head}\r\n\r\n{text}").unwrap();
         has_checksum
     };
@@ -101,14 +121,26 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
 fn a_download_does_not_join_two_objects() {
     let bucket = served(|number| Some((if number == 0 { "one" } else { "two" }, 20, false)));
     let error = bucket.open(&"snapshot".into()).and_then(read).unwrap_err();
-    assert!(error.to_string().contains("replaced during the download"), "{error}");
+    assert!(
+        error.to_string().contains("replaced during the download"),
+        "{error}"
+    );
 }
 
 #[test]
 fn a_download_without_progress_ends() {
     let bucket = served(|_| Some(("one", 0, false)));
-    let download = ObjectDownload::new(bucket.store.clone(), "snapshot".into(), Duration::from_millis(100));
-    assert!(bucket.runtime.block_on(download.into_stream().try_collect::<Vec<_>>()).is_err());
+    let download = ObjectDownload::new(
+        bucket.store.clone(),
+        "snapshot".into(),
+        Duration::from_millis(100),
+    );
+    assert!(
+        bucket
+            .runtime
+            .block_on(download.into_stream().try_collect::<Vec<_>>())
+            .is_err()
+    );
 }
 
 #[test]
@@ -119,14 +151,23 @@ fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
     for frame in ["one", "two", "three"] {
         tail.append(frame.as_bytes()).unwrap();
     }
-    assert_eq!(bucket.sizes(&prefix).unwrap().into_values().collect::<Vec<_>>(), [3, 3, 5]);
-    let opened =
-        |is_last_only| bucket.open_parts(&prefix, is_last_only).and_then(|(at, file)| Ok((at, read(file)?)));
+    assert_eq!(
+        bucket.sizes(&prefix).unwrap().into_values().collect::<Vec<_>>(),
+        [3, 3, 5]
+    );
+    let opened = |is_last_only| {
+        bucket
+            .open_parts(&prefix, is_last_only)
+            .and_then(|(at, file)| Ok((at, read(file)?)))
+    };
     assert_eq!(opened(false).unwrap(), (0, b"onetwothree".to_vec()));
     assert_eq!(opened(true).unwrap(), (6, b"three".to_vec()));
     bucket.remove(&prefix.clone().join(&*part_name(3))).unwrap();
     for is_last_only in [false, true] {
-        assert_eq!(opened(is_last_only).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            opened(is_last_only).unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }
 
@@ -136,9 +177,11 @@ fn an_archive_from_a_directory_is_read_in_a_bucket() {
     let store = Arc::new(InMemory::new());
     let bucket = Bucket::new(store.clone(), store).unwrap();
     bucket.put(&"copied".into(), CONTENT).unwrap();
-    for (name, is_last_only, content) in
-        [("copied", false, CONTENT), ("copied", true, CONTENT), ("new", true, b"")]
-    {
+    for (name, is_last_only, content) in [
+        ("copied", false, CONTENT),
+        ("copied", true, CONTENT),
+        ("new", true, b""),
+    ] {
         let (offset, file) = bucket.open_parts(&name.into(), is_last_only).unwrap();
         assert_eq!((offset, read(file).unwrap()), (0, content.to_vec()));
     }

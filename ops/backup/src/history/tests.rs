@@ -17,7 +17,12 @@ pub(crate) fn time(second: i64) -> Timestamp {
 }
 
 pub(crate) fn member(identity: &str, revision: u64) -> RunningServer {
-    RunningServer { cluster: String::new(), identity: identity.into(), server: "1".into(), revision }
+    RunningServer {
+        cluster: String::new(),
+        identity: identity.into(),
+        server: "1".into(),
+        revision,
+    }
 }
 
 fn revision(text: &str) -> u64 {
@@ -31,7 +36,8 @@ impl Folder {
         for (number, line) in lines.iter().enumerate() {
             let words: Vec<&str> = line.split(' ').filter(|word| *word != "single").collect();
             let state = |word: &&str| {
-                word.split_once('@').map(|(at, second)| (revision(at), time(second.parse().unwrap())))
+                word.split_once('@')
+                    .map(|(at, second)| (revision(at), time(second.parse().unwrap())))
             };
             let mut names = words[0].split(':');
             let identity = names.next().unwrap().to_owned();
@@ -60,8 +66,11 @@ impl Folder {
     }
 
     pub(crate) fn read(&self, backup: &Backup, at: RestoreTarget) -> Result<ArchivePosition, Failure> {
-        let mut reach =
-            ArchivePosition { time: backup.time, revision: backup.revision, ..ArchivePosition::default() };
+        let mut reach = ArchivePosition {
+            time: backup.time,
+            revision: backup.revision,
+            ..ArchivePosition::default()
+        };
         for frame in &self.frames[backup.name.parse::<usize>().unwrap()] {
             match (*frame, at) {
                 (_, RestoreTarget::Revision(wanted)) if reach.revision >= wanted => break,
@@ -72,7 +81,10 @@ impl Folder {
                     });
                 }
                 (Some((next, time)), RestoreTarget::Time(wanted)) if time > wanted => {
-                    return Ok(ArchivePosition { next: Some(next), ..reach });
+                    return Ok(ArchivePosition {
+                        next: Some(next),
+                        ..reach
+                    });
                 }
                 (Some(state), _) => (reach.revision, reach.time) = state,
             }
@@ -93,7 +105,10 @@ impl Folder {
     }
 
     fn lineage(&self, member: &RunningServer, is_lost: bool) -> BackupLineage {
-        lineage(&self.backups, member, &|_| is_lost, &|backup, at| self.read(backup, at)).unwrap()
+        lineage(&self.backups, member, &|_| is_lost, &|backup, at| {
+            self.read(backup, at)
+        })
+        .unwrap()
     }
 }
 
@@ -104,8 +119,16 @@ fn check(lines: &[&str], at: RestoreTarget, expected: &str) {
 
 #[test]
 fn latest_is_the_highest_revision_whatever_the_clocks_say() {
-    check(&["a 1 10@0 90@9", "a 3 10@0 50@5", "a 3 50@500"], RestoreTarget::Latest, "90");
-    check(&["a 1 10@900 50@905", "a 1 50@0 90@9"], RestoreTarget::Latest, "90");
+    check(
+        &["a 1 10@0 90@9", "a 3 10@0 50@5", "a 3 50@500"],
+        RestoreTarget::Latest,
+        "90",
+    );
+    check(
+        &["a 1 10@900 50@905", "a 1 50@0 90@9"],
+        RestoreTarget::Latest,
+        "90",
+    );
     check(&["a 1 10@0 50@9", "a 2 single 60@1"], RestoreTarget::Latest, "60");
     check(&[], RestoreTarget::Latest, "none");
 }
@@ -115,18 +138,38 @@ fn backups_without_a_history_count_alone_and_among_others() {
     check(&["- 1 10@0 90@9", "- 3 50@500"], RestoreTarget::Latest, "90");
     check(&["- 1 10@0 90@9", "a 3 50@500"], RestoreTarget::Latest, "90");
     check(&["- 1 10@0 50@9", "a 1 50@10 90@11"], RestoreTarget::Latest, "90");
-    check(&["- 1 10@0 90@9", "- 1 1G50@20 1G60@21"], RestoreTarget::Latest, "1G60");
-    check(&["- 1 10@0 90@9", "b:unnamed=90 1 1G50@1"], RestoreTarget::Latest, "1G50");
-    check(&["- 1 10@0 90@9", "b:unnamed=90 1 1G50@20"], RestoreTarget::Revision(70), "90");
+    check(
+        &["- 1 10@0 90@9", "- 1 1G50@20 1G60@21"],
+        RestoreTarget::Latest,
+        "1G60",
+    );
+    check(
+        &["- 1 10@0 90@9", "b:unnamed=90 1 1G50@1"],
+        RestoreTarget::Latest,
+        "1G50",
+    );
+    check(
+        &["- 1 10@0 90@9", "b:unnamed=90 1 1G50@20"],
+        RestoreTarget::Revision(70),
+        "90",
+    );
     // An earlier version has restored the cluster twice.
-    check(&["- 1 10@0 90@9", "- 1 1G80@20 1G99@21", "- 1 1G20@30"], RestoreTarget::Latest, "exit 7");
+    check(
+        &["- 1 10@0 90@9", "- 1 1G80@20 1G99@21", "- 1 1G20@30"],
+        RestoreTarget::Latest,
+        "exit 7",
+    );
 }
 
 #[test]
 fn the_history_that_began_last_counts_even_with_lower_revisions_and_times() {
     let (first, second) = ("a 1 10@100 90@109", "b:a=90 1 1G50@120 1G900@130");
     check(&[first, second], RestoreTarget::Latest, "1G900");
-    check(&[first, second, "c:a=90:b=1G900 2 1G20@0 1G30@1"], RestoreTarget::Latest, "1G30");
+    check(
+        &[first, second, "c:a=90:b=1G900 2 1G20@0 1G30@1"],
+        RestoreTarget::Latest,
+        "1G30",
+    );
     // The directories of two servers were copied together.
     check(&[first, "b 2 1G50@0"], RestoreTarget::Latest, "1G50");
 }
@@ -138,14 +181,24 @@ fn histories_that_ran_at_the_same_time_are_refused_except_by_their_servers() {
     check(&both, RestoreTarget::Time(time(25)), "exit 7");
     check(&both, RestoreTarget::Time(time(15)), "90");
     check(&both, RestoreTarget::Revision(95), "95");
-    assert_eq!(Folder::of(&both).found(Some(&member("a", 99)), RestoreTarget::Latest), "95");
-    assert_eq!(Folder::of(&both).found(Some(&member("b", GAP + 99)), RestoreTarget::Latest), "1G60");
+    assert_eq!(
+        Folder::of(&both).found(Some(&member("a", 99)), RestoreTarget::Latest),
+        "95"
+    );
+    assert_eq!(
+        Folder::of(&both).found(Some(&member("b", GAP + 99)), RestoreTarget::Latest),
+        "1G60"
+    );
 }
 
 #[test]
 fn a_time_means_the_highest_revision_that_was_recorded_by_then() {
     let at = RestoreTarget::Time(time(20));
-    check(&["a 1 10@0 50@19 60@21", "- 3 10@0 20@2", "- 3 20@20 70@30"], at, "50");
+    check(
+        &["a 1 10@0 50@19 60@21", "- 3 10@0 20@2", "- 3 20@20 70@30"],
+        at,
+        "50",
+    );
     check(&["a 1 10@0 50@19 60@21", "a 2 10@0 20@2"], at, "50");
     check(&["a 1 10@21"], at, "none");
     check(&["a 1 10@0 50@19 90@21", "b:a=90 1 1G10@30"], at, "50");
@@ -154,8 +207,11 @@ fn a_time_means_the_highest_revision_that_was_recorded_by_then() {
 
 #[test]
 fn a_wrong_clock_is_outvoted() {
-    let (one, two, at) =
-        ("a 1 10@0 50@19 60@21 90@50", "a 2 10@0 48@18 60@22 90@50", RestoreTarget::Time(time(20)));
+    let (one, two, at) = (
+        "a 1 10@0 50@19 60@21 90@50",
+        "a 2 10@0 48@18 60@22 90@50",
+        RestoreTarget::Time(time(20)),
+    );
     check(&[one, two, "a 3 10@-100 50@-81 60@-79 90@-50"], at, "50");
     check(&[one, two, "a 3 10@15 20@19 30@25 90@65"], at, "50");
     // Between two servers, the earlier state lacks the change that is to be undone.
@@ -169,20 +225,37 @@ fn damage_is_reported_if_it_may_hide_the_state() {
     check(&[whole, damaged], RestoreTarget::Revision(50), "50");
     check(&[whole, damaged], RestoreTarget::Revision(51), "exit 10");
     check(&[whole], RestoreTarget::Revision(51), "none");
-    check(&[whole, damaged, "b:a=50 1 1G50@9"], RestoreTarget::Latest, "1G50");
-    check(&[whole, damaged, "b:a=50 1 1G50@9"], RestoreTarget::Revision(GAP + 50), "1G50");
+    check(
+        &[whole, damaged, "b:a=50 1 1G50@9"],
+        RestoreTarget::Latest,
+        "1G50",
+    );
+    check(
+        &[whole, damaged, "b:a=50 1 1G50@9"],
+        RestoreTarget::Revision(GAP + 50),
+        "1G50",
+    );
 }
 
 #[test]
 fn a_new_history_records_the_ends_of_the_others_once() {
     let follows = |lineage: BackupLineage| lineage.follows.into_iter().collect::<Vec<_>>();
-    let (old, new) = (Folder::of(&["a 1 10@0 50@5", "a 2 10@0 90@9"]), member("b", GAP + 50));
+    let (old, new) = (
+        Folder::of(&["a 1 10@0 50@5", "a 2 10@0 90@9"]),
+        member("b", GAP + 50),
+    );
     assert_eq!(follows(old.lineage(&new, false)), [("a-0".to_owned(), 90)]);
     let both = Folder::of(&["a 1 10@0 99@50", "b:a=90 2 1G50@20"]);
     assert_eq!(follows(both.lineage(&new, false)), [("a-0".to_owned(), 90)]);
     let unnamed = Folder::of(&["- 1 10@0 50@5"]);
-    assert!(unnamed.lineage(&member("a", 60), false).follows.is_empty(), "the same history after an upgrade");
-    assert_eq!(follows(unnamed.lineage(&new, false)), [("unnamed-0".to_owned(), 50)]);
+    assert!(
+        unnamed.lineage(&member("a", 60), false).follows.is_empty(),
+        "the same history after an upgrade"
+    );
+    assert_eq!(
+        follows(unnamed.lineage(&new, false)),
+        [("unnamed-0".to_owned(), 50)]
+    );
 }
 
 #[test]

@@ -27,25 +27,41 @@ impl ImageBackups {
         now: Timestamp,
     ) -> Result<StoredBlobs, Failure> {
         let mut stored = self.stored()?;
-        let oldest = objects.iter().filter(|backup| backup.scheduled).map(|backup| backup.time).min();
-        let horizon = oldest.zip(now.checked_sub(keep).ok()).map(|(oldest, kept)| oldest.min(kept));
+        let oldest = objects
+            .iter()
+            .filter(|backup| backup.scheduled)
+            .map(|backup| backup.time)
+            .min();
+        let horizon = oldest
+            .zip(now.checked_sub(keep).ok())
+            .map(|(oldest, kept)| oldest.min(kept));
         let mut sweeping = || {
             let (needed, mut notes) = (self.needed(used, objects)?, self.notes()?);
             for name in Vec::from_iter(stored.0.keys().filter(|name| !needed.contains(*name)).cloned()) {
                 let Some(since) = notes.remove(&name) else {
-                    self.tree.put(&format!("{UNUSED}/{name}.{}", now.as_second() + 1), b"")?;
+                    self.tree
+                        .put(&format!("{UNUSED}/{name}.{}", now.as_second() + 1), b"")?;
                     continue;
                 };
-                if since.iter().all(|second| horizon.is_some_and(|horizon| *second < horizon.as_second())) {
-                    let mut numbers = stored.0.remove(&name).into_iter().flat_map(BTreeMap::into_keys).rev();
+                if since
+                    .iter()
+                    .all(|second| horizon.is_some_and(|horizon| *second < horizon.as_second()))
+                {
+                    let mut numbers = stored
+                        .0
+                        .remove(&name)
+                        .into_iter()
+                        .flat_map(BTreeMap::into_keys)
+                        .rev();
                     numbers.try_for_each(|number| self.tree.remove(&format!("{BLOBS}/{name}/{number}")))?;
                     BackupFolder(self.tree.0.join(BLOBS).join(&name)).remove_empty()?;
                     notes.insert(name, since);
                 }
             }
             // These blobs are gone, or are used again.
-            let mut outdated =
-                notes.iter().flat_map(|(name, since)| since.iter().map(move |second| (name, second)));
+            let mut outdated = notes
+                .iter()
+                .flat_map(|(name, since)| since.iter().map(move |second| (name, second)));
             outdated.try_for_each(|(name, second)| self.tree.remove(&format!("{UNUSED}/{name}.{second}")))
         };
         let swept = sweeping();
@@ -56,10 +72,13 @@ impl ImageBackups {
     pub fn mark_used(&self, blobs: &[ImageBlob]) -> Result<(), Failure> {
         let marking = || {
             let notes = self.notes()?;
-            let mut own = blobs
-                .iter()
-                .map(digits)
-                .flat_map(|name| notes.get(name).into_iter().flatten().map(move |second| (name, second)));
+            let mut own = blobs.iter().map(digits).flat_map(|name| {
+                notes
+                    .get(name)
+                    .into_iter()
+                    .flatten()
+                    .map(move |second| (name, second))
+            });
             own.try_for_each(|(name, second)| self.tree.remove(&format!("{UNUSED}/{name}.{second}")))
         };
         self.explained(marking())

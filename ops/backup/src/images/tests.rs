@@ -6,8 +6,14 @@ use super::*;
 use crate::folder::Backup;
 
 fn blob(bytes: &[u8]) -> ImageBlob {
-    let digest = format!("sha256:{}", hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref()));
-    ImageBlob { digest, size: bytes.len() as u64 }
+    let digest = format!(
+        "sha256:{}",
+        hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref())
+    );
+    ImageBlob {
+        digest,
+        size: bytes.len() as u64,
+    }
 }
 
 fn save(backups: &ImageBackups, blob: &ImageBlob, mut bytes: &[u8]) -> Result<(), Failure> {
@@ -25,15 +31,23 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
     let bytes = b"secret".repeat(PART_BYTES as usize / 6 + 1);
     let (large, empty) = (blob(&bytes), blob(b""));
     assert!(save(&backups, &large, &vec![0; bytes.len()]).is_err());
-    assert!(backups.tree.list("").unwrap().is_empty(), "a node has sent other bytes");
+    assert!(
+        backups.tree.list("").unwrap().is_empty(),
+        "a node has sent other bytes"
+    );
 
-    save(&backups, &large, &bytes).and(save(&backups, &empty, b"")).unwrap();
+    save(&backups, &large, &bytes)
+        .and(save(&backups, &empty, b""))
+        .unwrap();
     assert!(
         [&large, &empty]
             .iter()
             .all(|blob| backups.stored().unwrap().has(blob) && backups.verify(blob).is_ok())
     );
-    assert_eq!([backups.read(&large, 0).unwrap(), backups.read(&large, 1).unwrap()].concat(), bytes);
+    assert_eq!(
+        [backups.read(&large, 0).unwrap(), backups.read(&large, 1).unwrap()].concat(),
+        bytes
+    );
     let mut sealed = backups.tree.read(&path(&large, 0), None).unwrap().to_vec();
     assert!(!sealed[..999].windows(6).any(|window| window == b"secret"));
     let other = ImageBackups::new(dir.path(), ImageKey::derive("of another cluster"));
@@ -41,7 +55,10 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
 
     sealed[99] ^= 1;
     backups.tree.put(&path(&large, 0), &sealed).unwrap();
-    assert_eq!(backups.verify(&large).unwrap_err().code(), command::failure::FailureCode::Damaged as u8);
+    assert_eq!(
+        backups.verify(&large).unwrap_err().code(),
+        command::failure::FailureCode::Damaged as u8
+    );
     backups.tree.put(&path(&large, 0), &sealed[1..]).unwrap();
     assert!(!backups.stored().unwrap().has(&large), "a copy was cut off");
 }
@@ -53,7 +70,12 @@ fn the_format_stays_readable() {
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
     let file = format!("images/d969824b2cce9fdc/blobs/{}/0", digits(&blob(b"layer")));
     BackupFolder(dir.path().to_owned())
-        .put(&file, &STANDARD.decode("fD/iqP11fNpe+eqBPfE9cQkzdCsDyPNNBnv3KL2Sfv80").unwrap())
+        .put(
+            &file,
+            &STANDARD
+                .decode("fD/iqP11fNpe+eqBPfE9cQkzdCsDyPNNBnv3KL2Sfv80")
+                .unwrap(),
+        )
         .unwrap();
     assert_eq!(backups.read(&blob(b"layer"), 0).unwrap(), b"layer");
 }
@@ -63,23 +85,49 @@ fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
     let of = |letters: &str| BTreeSet::from_iter(letters.bytes().map(|letter| blob(&[letter])));
-    "abcd".bytes().for_each(|letter| save(&backups, &blob(&[letter]), &[letter]).unwrap());
+    "abcd"
+        .bytes()
+        .for_each(|letter| save(&backups, &blob(&[letter]), &[letter]).unwrap());
     backups.pin("manual", &of("d")).unwrap();
     // The schedule keeps 20 seconds. `oldest` is the time of its oldest backup.
     let left = |used: &str, oldest: Option<i64>, has_manual: bool, now: i64| {
         let time = |second| Timestamp::constant(second, 0);
-        let scheduled =
-            oldest.map(|second| Backup { scheduled: true, time: time(second), ..Backup::default() });
-        let manual = has_manual.then(|| Backup { name: "manual".to_owned(), ..Backup::default() });
+        let scheduled = oldest.map(|second| Backup {
+            scheduled: true,
+            time: time(second),
+            ..Backup::default()
+        });
+        let manual = has_manual.then(|| Backup {
+            name: "manual".to_owned(),
+            ..Backup::default()
+        });
         let objects = Vec::from_iter(scheduled.into_iter().chain(manual));
-        backups.sweep(&of(used), &objects, SignedDuration::from_secs(20), time(now)).unwrap();
+        backups
+            .sweep(&of(used), &objects, SignedDuration::from_secs(20), time(now))
+            .unwrap();
         let stored = backups.stored().unwrap();
-        String::from_iter("abcd".chars().filter(|letter| stored.has(&blob(&[*letter as u8]))))
+        String::from_iter(
+            "abcd"
+                .chars()
+                .filter(|letter| stored.has(&blob(&[*letter as u8]))),
+        )
     };
     assert_eq!(left("a", Some(80), true, 100), "abcd");
-    assert_eq!(left("a", Some(100), true, 999_999), "abcd", "the clock has jumped");
-    assert_eq!(left("a", None, true, 999_999), "abcd", "the backups of the objects are missing");
-    assert_eq!(left("a", Some(110), true, 115), "abcd", "the kept time has not passed");
+    assert_eq!(
+        left("a", Some(100), true, 999_999),
+        "abcd",
+        "the clock has jumped"
+    );
+    assert_eq!(
+        left("a", None, true, 999_999),
+        "abcd",
+        "the backups of the objects are missing"
+    );
+    assert_eq!(
+        left("a", Some(110), true, 115),
+        "abcd",
+        "the kept time has not passed"
+    );
     // An image with `c` is pushed, and removed again.
     backups.mark_used(&[blob(b"c")]).unwrap();
     assert_eq!(left("a", Some(110), true, 130), "acd");

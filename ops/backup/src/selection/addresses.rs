@@ -21,8 +21,12 @@ pub(super) fn node_ports(RestoreStates { now, open, .. }: RestoreStates<'_>) -> 
     };
     let settings = now.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
     let own = settings.and_then(|entry| parse(open(&entry.object)?["data"][RANGE].as_str()?));
-    let default =
-        || apiserver::SETTINGS.iter().find(|(name, _)| *name == RANGE).and_then(|(_, it)| parse(it));
+    let default = || {
+        apiserver::SETTINGS
+            .iter()
+            .find(|(name, _)| *name == RANGE)
+            .and_then(|(_, it)| parse(it))
+    };
     own.or_else(default).expect("the setting has a valid default")
 }
 
@@ -36,7 +40,9 @@ impl SelectionPlan {
         let RestoreStates { now, then, open } = encoder.states;
         let addresses = |service: &StoredObject| {
             let tree = open(service).unwrap_or_default();
-            let all = strings_at(&tree, "spec.clusterIPs").into_iter().filter(|address| *address != "None");
+            let all = strings_at(&tree, "spec.clusterIPs")
+                .into_iter()
+                .filter(|address| *address != "None");
             Vec::from_iter(all.map(|address| Key::new(ADDRESSES, "", address)))
         };
         let holder = |view: &View, address: &Key| {
@@ -47,11 +53,19 @@ impl SelectionPlan {
         };
         let mut holders = BTreeMap::<Key, Option<&Key>>::new();
         for (key, wanted) in services {
-            let held = now.entry(key).into_iter().flat_map(|entry| addresses(&entry.object));
+            let held = now
+                .entry(key)
+                .into_iter()
+                .flat_map(|entry| addresses(&entry.object));
             for address in held.filter(|address| holder(now, address).as_ref() == Some(key)) {
                 holders.entry(address).or_default();
             }
-            holders.extend(wanted.iter().flat_map(addresses).map(|address| (address, Some(key))));
+            holders.extend(
+                wanted
+                    .iter()
+                    .flat_map(addresses)
+                    .map(|address| (address, Some(key))),
+            );
             wanted.iter().for_each(|service| self.hold_ports(service, now));
         }
         for (address, service) in holders {
@@ -67,10 +81,21 @@ impl SelectionPlan {
     }
 
     fn hold_ports(&mut self, service: &StoredObject, now: &View) {
-        for (name, value) in service.attributes.iter().filter(|(name, _)| name.starts_with("held.port.")) {
+        for (name, value) in service
+            .attributes
+            .iter()
+            .filter(|(name, _)| name.starts_with("held.port."))
+        {
             let (resource, name, value) = (service.key.resource.clone(), name.clone(), value.clone());
-            let range = Interest::Attribute { resource, name, value };
-            self.transaction.preconditions.push(Precondition::Unchanged { range, since: now.revision() });
+            let range = Interest::Attribute {
+                resource,
+                name,
+                value,
+            };
+            self.transaction.preconditions.push(Precondition::Unchanged {
+                range,
+                since: now.revision(),
+            });
         }
     }
 }

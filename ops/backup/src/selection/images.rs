@@ -21,8 +21,13 @@ pub(super) fn states(
     backup_of: &dyn Fn(&PushedImageRecord) -> Option<PathBuf>,
     states: RestoreStates<'_>,
 ) -> Vec<(Key, ImageStates)> {
-    let uid = |view: &View| view.find(NAMESPACES, "", namespace).map(|entry| entry.object.uid.to_string());
-    let Some(uid_then) = uid(states.then) else { return Vec::new() };
+    let uid = |view: &View| {
+        view.find(NAMESPACES, "", namespace)
+            .map(|entry| entry.object.uid.to_string())
+    };
+    let Some(uid_then) = uid(states.then) else {
+        return Vec::new();
+    };
     let uid_after = uid(states.now).unwrap_or_else(|| uid_then.clone());
     let used = named.map(|key| images::named_in(&tree(states, states.then, key).unwrap_or_default()));
     let [mut then, mut now] =
@@ -38,7 +43,10 @@ pub(super) fn states(
             then.pass_to(&uid_after);
         }
         let others = now.iter().map(|(_, record)| record);
-        let own = now.iter().find(|(other, _)| *other == key).map(|(_, record)| record.clone());
+        let own = now
+            .iter()
+            .find(|(other, _)| *other == key)
+            .map(|(_, record)| record.clone());
         let backup = backup_of(&then);
         (key, ImageStates::new(then, own, others, backup))
     };
@@ -65,7 +73,11 @@ impl SelectionPlan {
                 .map(|field| stored.as_ref().map(|stored| stored["metadata"][field].clone()));
             map["metadata"]["uid"] = uid.unwrap_or_else(|| new_uid().into());
             map["metadata"]["creationTimestamp"] = created.unwrap_or_else(|| format!("{time:.0}").into());
-            self.write(key, states.now.entry(key).map(AsRef::as_ref), Some(&encoder.encode(key, map)?));
+            self.write(
+                key,
+                states.now.entry(key).map(AsRef::as_ref),
+                Some(&encoder.encode(key, map)?),
+            );
         }
         Ok(())
     }

@@ -45,20 +45,29 @@ impl SelectionPlan {
             } else {
                 RestoreCommand::RestoreObjects
             },
-            scope: if named.is_some() { RestoreScope::Object } else { RestoreScope::Whole },
+            scope: if named.is_some() {
+                RestoreScope::Object
+            } else {
+                RestoreScope::Whole
+            },
             moment: sources.moment,
         };
         // A later namespace of that name may belong to another tenant.
         let is_at_home = is_at_home(&Key::new(NAMESPACES, namespace, ""), states, sources.past);
         let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
         let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
-        let inventory =
-            RestoreInventory { objects: Vec::new(), volumes: self.volume_states(namespace, states), images };
+        let inventory = RestoreInventory {
+            objects: Vec::new(),
+            volumes: self.volume_states(namespace, states),
+            images,
+        };
         let plan = restore_plan::plan(&request, &inventory);
         let mut chosen = BTreeMap::from_iter(plan.volumes);
         for claim in &mut self.claims {
             claim.data = chosen.remove(&claim.name);
-            claim.then.take_if(|_| sources.moment.at.is_none() || sources.moment.named.is_some());
+            claim
+                .then
+                .take_if(|_| sources.moment.at.is_none() || sources.moment.named.is_some());
         }
         self.is_undo = plan.is_undo;
         self.report_volumes(namespace, sources.moment, states);
@@ -66,7 +75,8 @@ impl SelectionPlan {
         self.claims.retain(|_| selection.with_data);
         for image in &plan.images {
             self.parts.push(image.part(namespace));
-            self.warnings.extend(image.warning(namespace, states.then.revision().0));
+            self.warnings
+                .extend(image.warning(namespace, states.then.revision().0));
             self.replaces_image |= image.replaces.is_some();
         }
         keys.into_iter().zip(plan.images).collect()
@@ -74,17 +84,30 @@ impl SelectionPlan {
 
     /// The built-in volumes, in the groups that the pods of the moment make.
     fn volume_states(&mut self, namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<VolumeStates>> {
-        let all = self.claims.iter().filter_map(|claim| self.states_of(namespace, claim, states));
+        let all = self
+            .claims
+            .iter()
+            .filter_map(|claim| self.states_of(namespace, claim, states));
         let mut all = BTreeMap::from_iter(all.map(|one| (one.claim.clone(), one)));
-        let pods = if all.len() > 1 { claims_of_pods(namespace, states) } else { Vec::new() };
+        let pods = if all.len() > 1 {
+            claims_of_pods(namespace, states)
+        } else {
+            Vec::new()
+        };
         let groups = restore_plan::groups(&pods, &Vec::from_iter(all.keys().cloned()));
-        let group_of =
-            BTreeMap::from_iter(groups.iter().flat_map(|group| group.iter().map(move |name| (name, group))));
+        let group_of = BTreeMap::from_iter(
+            groups
+                .iter()
+                .flat_map(|group| group.iter().map(move |name| (name, group))),
+        );
         for claim in &mut self.claims {
             let group = group_of.get(&claim.name).into_iter().copied().flatten();
             claim.partners = group.filter(|other| **other != claim.name).cloned().collect();
         }
-        groups.iter().map(|group| group.iter().filter_map(|name| all.remove(name)).collect()).collect()
+        groups
+            .iter()
+            .map(|group| group.iter().filter_map(|name| all.remove(name)).collect())
+            .collect()
     }
 
     fn states_of(
@@ -96,7 +119,10 @@ impl SelectionPlan {
         let (key, name) = (Key::new(CLAIMS, namespace, &*claim.name), claim.volume.clone()?);
         let existing = tree(states, states.now, &Key::new(VOLUMES, "", name.as_str()));
         let is_bound = |volume: &&Value| {
-            states.now.entry(&key).is_some_and(|entry| *entry.object.uid == *directories::claim_uid(volume))
+            states
+                .now
+                .entry(&key)
+                .is_some_and(|entry| *entry.object.uid == *directories::claim_uid(volume))
         };
         let after = self.returning.get(&key).or(existing.as_ref().filter(is_bound));
         let present = match after.and_then(DatasetLineage::of) {
@@ -105,7 +131,14 @@ impl SelectionPlan {
             None => CurrentVolume::Other,
         };
         let (claim, then) = (claim.name.clone(), claim.then.clone());
-        let own = VolumeStates { claim, name, then, present, held: Vec::new(), backups: None };
+        let own = VolumeStates {
+            claim,
+            name,
+            then,
+            present,
+            held: Vec::new(),
+            backups: None,
+        };
         Some(own.with_kept_copies(&|host| node_of(host, states)))
     }
 
@@ -129,8 +162,11 @@ impl SelectionPlan {
 
 /// The names of the claims of each pod at the moment.
 fn claims_of_pods(namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<String>> {
-    let pods =
-        states.then.list("pods", Some(namespace), None).filter_map(|entry| (states.open)(&entry.object));
+    let pods = states
+        .then
+        .list("pods", Some(namespace), None)
+        .filter_map(|entry| (states.open)(&entry.object));
     let name = |volume: &Value| str_at(volume, "persistentVolumeClaim.claimName").to_owned();
-    pods.map(|pod| list_at(&pod, "spec.volumes").iter().map(name).collect()).collect()
+    pods.map(|pod| list_at(&pod, "spec.volumes").iter().map(name).collect())
+        .collect()
 }

@@ -37,10 +37,16 @@ enum ClaimRepair {
 
 /// Adds the claims of a single StatefulSet that are gone. Its controller would replace them with empty ones.
 pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: RestoreStates<'_>) -> BTreeSet<Key> {
-    let set = keys.first().filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps").cloned();
+    let set = keys
+        .first()
+        .filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps")
+        .cloned();
     let Some(key) = set else { return keys };
     let set = tree(states, states.then, &key).unwrap_or_default();
-    let claims = states.then.list(CLAIMS, Some(&key.namespace), None).map(|entry| &entry.object.key);
+    let claims = states
+        .then
+        .list(CLAIMS, Some(&key.namespace), None)
+        .map(|entry| &entry.object.key);
     let is_gone =
         |claim: &&Key| restoration::is_claim_of(&set, &claim.name) && states.now.entry(claim).is_none();
     keys.extend(claims.filter(is_gone).cloned());
@@ -59,12 +65,17 @@ impl SelectionPlan {
         for key in keys {
             match (&*key.resource, tree(states, states.then, key)) {
                 (CLAIMS, Some(claim)) => {
-                    let Some(was) = volume_of(&claim, states) else { continue };
+                    let Some(was) = volume_of(&claim, states) else {
+                        continue;
+                    };
                     let (place, before) = (Dataset::of(&was), self.warnings.len());
                     self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
-                    let mut owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+                    let mut owners = claim["metadata"]["ownerReferences"]
+                        .as_array()
+                        .into_iter()
+                        .flatten();
                     if owners.any(|owner| owner["kind"] == "Pod") {
                         continue;
                     }
@@ -100,8 +111,14 @@ impl SelectionPlan {
             }
         }
         if untouched > 0 && !with_data {
-            let claims = if untouched == 1 { "1 claim".to_owned() } else { format!("{untouched} claims") };
-            self.warnings.push(format!("the data in {claims} stays as it is now; --volumes restores it too"));
+            let claims = if untouched == 1 {
+                "1 claim".to_owned()
+            } else {
+                format!("{untouched} claims")
+            };
+            self.warnings.push(format!(
+                "the data in {claims} stays as it is now; --volumes restores it too"
+            ));
         }
         Ok(())
     }
@@ -114,8 +131,10 @@ impl SelectionPlan {
         past: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let RestoreStates { now, then, .. } = states;
-        let (volume, uid) =
-            (Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])), &claim["metadata"]["uid"]);
+        let (volume, uid) = (
+            Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])),
+            &claim["metadata"]["uid"],
+        );
         if let Some(present) = tree(states, now, key) {
             if present["spec"]["volumeName"] != claim["spec"]["volumeName"] {
                 self.warnings.push(format!(
@@ -130,13 +149,16 @@ impl SelectionPlan {
         }
         let is_at_home = is_at_home(key, states, past);
         let present = tree(states, now, &volume);
-        let last = present.clone().or_else(|| (states.open)(&past.last_version(&volume)?.object));
+        let last = present
+            .clone()
+            .or_else(|| (states.open)(&past.last_version(&volume)?.object));
         let after = last.map_or_else(|| was.clone(), |last| with_data_of(was, &last));
         let (need, warning) = match &present {
             Some(present) => of_present(was, present),
             None => of_deleted(&after, is_at_home, states),
         };
-        self.warnings.extend(warning.map(|text| format!("{}: {} {text}", shown(key), shown(&volume))));
+        self.warnings
+            .extend(warning.map(|text| format!("{}: {} {text}", shown(key), shown(&volume))));
         let Some(need) = need else { return Ok(()) };
         if !is_at_home {
             return Err(of_earlier_namespace(key));
@@ -145,11 +167,16 @@ impl SelectionPlan {
             [now, then].map(|view| view.entry(&volume).map(AsRef::as_ref));
         match (need, present) {
             (ClaimRepair::Rescue, Some(entry)) => {
-                self.transaction.preconditions.push(Precondition::AtRevision(volume, entry.revision));
-                self.transaction.operations.push(WriteOperation::Put(entry.object.clone()));
+                self.transaction
+                    .preconditions
+                    .push(Precondition::AtRevision(volume, entry.revision));
+                self.transaction
+                    .operations
+                    .push(WriteOperation::Put(entry.object.clone()));
             }
             (ClaimRepair::Volume, _) if after != *was => {
-                self.rewritten.insert(volume, ObjectDecision::Write(Some(after.clone())));
+                self.rewritten
+                    .insert(volume, ObjectDecision::Write(Some(after.clone())));
             }
             (ClaimRepair::Volume, _) => {
                 self.effects.insert(
@@ -206,7 +233,11 @@ fn with_data_of(was: &Value, last: &Value) -> Value {
 
 /// The volume that a claim was bound to.
 fn volume_of(claim: &Value, states: RestoreStates<'_>) -> Option<Value> {
-    let volume = tree(states, states.then, &Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])))?;
+    let volume = tree(
+        states,
+        states.then,
+        &Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])),
+    )?;
     (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
 }
 
@@ -216,8 +247,10 @@ pub(super) fn is_at_home(
     RestoreStates { now, then, .. }: RestoreStates<'_>,
     past: &dyn ServerHistory,
 ) -> bool {
-    let uid =
-        |view: &View| view.find("namespaces", "", &claim.namespace).map(|entry| entry.object.uid.clone());
+    let uid = |view: &View| {
+        view.find("namespaces", "", &claim.namespace)
+            .map(|entry| entry.object.uid.clone())
+    };
     uid(now).is_none()
         || uid(now) == uid(then)
         || uid(then).is_some_and(|uid| past.continues(&claim.namespace, &uid))
@@ -232,16 +265,28 @@ fn check_home(
 ) -> Result<(), Failure> {
     // A tenant can write any name into a claim, so the volume must name the claim too.
     let has_it = tree(states, states.now, claim).is_some_and(|now| {
-        let volume = tree(states, states.now, &Key::new(VOLUMES, "", text(&was["metadata"]["name"])));
+        let volume = tree(
+            states,
+            states.now,
+            &Key::new(VOLUMES, "", text(&was["metadata"]["name"])),
+        );
         now["spec"]["volumeName"] == was["metadata"]["name"]
             && volume.is_some_and(|volume| directories::claim_uid(&volume) == text(&now["metadata"]["uid"]))
     });
-    if has_it || is_at_home(claim, states, past) { Ok(()) } else { Err(of_earlier_namespace(claim)) }
+    if has_it || is_at_home(claim, states, past) {
+        Ok(())
+    } else {
+        Err(of_earlier_namespace(claim))
+    }
 }
 
 fn of_earlier_namespace(claim: &Key) -> Failure {
     refused(
-        format!("the data of {} belongs to an earlier namespace {}", shown(claim), claim.namespace),
+        format!(
+            "the data of {} belongs to an earlier namespace {}",
+            shown(claim),
+            claim.namespace
+        ),
         "delete the namespace and restore it whole; if it was undeleted, use `kontiki undelete` for the claim",
     )
 }
@@ -273,7 +318,12 @@ fn of_deleted(
     let has_backup = VolumeBackupStatus::of(was).last.is_some();
     let lost = |why: &str| match has_backup {
         true => (None, Some(format!("was deleted, and {why}; {FROM_BACKUP}"))),
-        false => (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}"))),
+        false => (
+            None,
+            Some(format!(
+                "was deleted, {why}, and backups do not contain its data; {ANEW}"
+            )),
+        ),
     };
     let Some(place) = Dataset::of(was) else {
         if is_deleted_with_claim(was) {
@@ -281,7 +331,12 @@ fn of_deleted(
         }
         let (name, revision) = (text(&was["metadata"]["name"]), states.then.revision());
         let step = format!("kontiki restore {VOLUMES}/{name} --at rev:{revision}");
-        return (None, Some(format!("was deleted; if its storage still exists, restore it with: {step}")));
+        return (
+            None,
+            Some(format!(
+                "was deleted; if its storage still exists, restore it with: {step}"
+            )),
+        );
     };
     let host = directories::hostname(was);
     let Some(node) = node_of(host, states) else {
@@ -313,7 +368,9 @@ fn of_deleted(
     };
     (
         Some(ClaimRepair::Volume),
-        Some(format!("{doubt} its data on the node {host}, and backups do not contain it. {step}")),
+        Some(format!(
+            "{doubt} its data on the node {host}, and backups do not contain it. {step}"
+        )),
     )
 }
 
@@ -321,7 +378,9 @@ fn of_deleted(
 pub(super) fn node_of(host: &str, states: RestoreStates<'_>) -> Option<Value> {
     let mut nodes = states.now.list("nodes", None, None);
     (states.open)(
-        &nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?.object,
+        &nodes
+            .find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?
+            .object,
     )
 }
 

@@ -38,13 +38,23 @@ async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
             let replaced = |text: &str| text.replace(&STANDARD.encode(before), &STANDARD.encode(pem));
             let kubeconfig = info["data"]["kubeconfig"].as_str().map(replaced);
             let patch = json!({"metadata": version(&info), "data": {"kubeconfig": kubeconfig}});
-            client.patch(&maps, ("kube-public", "cluster-info", ""), PatchKind::Merge, &patch).await?;
+            client
+                .patch(
+                    &maps,
+                    ("kube-public", "cluster-info", ""),
+                    PatchKind::Merge,
+                    &patch,
+                )
+                .await?;
         }
         Err(error) if failure::is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
     let patch = json!({"metadata": version(&nodes), "data": {AUTHORITY: pem}});
-    client.patch(&maps, ("kube-system", CONFIG_MAP, ""), PatchKind::Merge, &patch).await.map(drop)
+    client
+        .patch(&maps, ("kube-system", CONFIG_MAP, ""), PatchKind::Merge, &patch)
+        .await
+        .map(drop)
 }
 
 fn version(object: &Value) -> Value {

@@ -34,7 +34,11 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
     };
     while !untold.is_empty() {
         let calls = futures::stream::iter(untold).map(|name| call(client.clone(), name, to));
-        untold = calls.buffer_unordered(CALLS_MAX).filter_map(std::future::ready).collect().await;
+        untold = calls
+            .buffer_unordered(CALLS_MAX)
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
     }
@@ -42,10 +46,21 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
 
 /// The names of the nodes that run `kontiki agent`.
 async fn agents(api: &controller_runtime::Client) -> Result<Vec<String>, kube::Error> {
-    let nodes = api.list::<Node>(&ResourceType::of::<Node>(), "", &[]).await?.items;
-    let is_agent =
-        |node: &Node| node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(HOST_KEY));
-    Ok(nodes.into_iter().filter(is_agent).filter_map(|node| node.metadata.name).collect())
+    let nodes = api
+        .list::<Node>(&ResourceType::of::<Node>(), "", &[])
+        .await?
+        .items;
+    let is_agent = |node: &Node| {
+        node.metadata
+            .annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(HOST_KEY))
+    };
+    Ok(nodes
+        .into_iter()
+        .filter(is_agent)
+        .filter_map(|node| node.metadata.name)
+        .collect())
 }
 
 /// Returns the name if the node has to be called again. A deleted node, and an agent of an earlier version, answer 404.
@@ -76,5 +91,7 @@ async fn correct_cluster_info(
         return Ok(());
     }
     let patch = json!({"metadata": {"resourceVersion": info["metadata"]["resourceVersion"]}, "data": {"kubeconfig": text}});
-    api.patch(&resource, (namespace, name, ""), PatchKind::Merge, &patch).await.map(drop)
+    api.patch(&resource, (namespace, name, ""), PatchKind::Merge, &patch)
+        .await
+        .map(drop)
 }

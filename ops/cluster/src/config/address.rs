@@ -8,8 +8,14 @@ use nix::sys::socket::{getsockopt, sockopt};
 
 /// Addresses of the documentation networks. A route to them is the route to other networks.
 const ELSEWHERE: [(IpAddr, IpAddr); 2] = [
-    (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))),
-    (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))),
+    (
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    ),
+    (
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+    ),
 ];
 
 /// The addresses of a server.
@@ -48,7 +54,10 @@ impl ListenScope {
     /// # Errors
     /// The socket has no address.
     pub fn of(listener: &TcpListener) -> Result<Self, Failure> {
-        let address = listener.local_addr().step("cannot read the address of a listening socket")?.ip();
+        let address = listener
+            .local_addr()
+            .step("cannot read the address of a listening socket")?
+            .ip();
         let is_dual = address.is_ipv6() && getsockopt(listener, sockopt::Ipv6V6Only).is_ok_and(|only| !only);
         Ok(Self { address, is_dual })
     }
@@ -83,7 +92,10 @@ impl HostAddresses {
             let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
             v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
         });
-        Self { outgoing: ELSEWHERE.into_iter().filter_map(source).collect(), all: addresses.collect() }
+        Self {
+            outgoing: ELSEWHERE.into_iter().filter_map(source).collect(),
+            all: addresses.collect(),
+        }
     }
 
     /// The address of a worker node on this host: the given one, or the one that other hosts most probably reach.
@@ -139,8 +151,11 @@ impl ServerAddresses {
         host: &HostAddresses,
     ) -> Result<Self, Failure> {
         if let Some(given) = given.filter(|given| given.is_unspecified() || given.is_multicast()) {
-            return Err(Failure::new(FailureCode::Usage, format!("{given} is not the address of a host"))
-                .fix("pass an address of this host with --advertise-address"));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                format!("{given} is not the address of a host"),
+            )
+            .fix("pass an address of this host with --advertise-address"));
         }
         let node = node.map(|node| host.node_address(Some(node))).transpose()?;
         let own = || match bound.address.is_unspecified() {
@@ -172,7 +187,12 @@ impl ServerAddresses {
         };
         let node = node.or_else(other).unwrap_or(advertise);
         let inner = (is_foreign && is_of_family(node) && bound.accepts(node, host)).then_some(node);
-        Ok(Self { advertise, public, node, inner })
+        Ok(Self {
+            advertise,
+            public,
+            node,
+            inner,
+        })
     }
 }
 
@@ -188,15 +208,29 @@ mod tests {
     /// address that is not given, and `::+` the wildcard address of IPv6 that includes IPv4.
     fn check(host: &HostAddresses, given: &str, expected: &str) {
         let (bind, advertise) = given.split_once(' ').expect("two addresses");
-        let (advertise, node) =
-            advertise.split_once(' ').map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
-        let bound = ListenScope { address: ip(bind.trim_end_matches('+')), is_dual: bind.ends_with('+') };
+        let (advertise, node) = advertise
+            .split_once(' ')
+            .map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
+        let bound = ListenScope {
+            address: ip(bind.trim_end_matches('+')),
+            is_dual: bind.ends_with('+'),
+        };
         let advertise = (advertise != "-").then(|| ip(advertise));
         let chosen = match ServerAddresses::choose(bound, advertise, node, host) {
-            Ok(ServerAddresses { advertise, public, node, inner: None }) => {
+            Ok(ServerAddresses {
+                advertise,
+                public,
+                node,
+                inner: None,
+            }) => {
                 format!("{advertise} {public} {node}")
             }
-            Ok(ServerAddresses { advertise, public, node, inner: Some(inner) }) => {
+            Ok(ServerAddresses {
+                advertise,
+                public,
+                node,
+                inner: Some(inner),
+            }) => {
                 format!("{advertise} {public} {node} {inner}")
             }
             Err(failure) => format!("exit code {}", failure.code()),
@@ -216,7 +250,9 @@ mod tests {
         assert_eq!(chosen(Some(ip("10.2.0.5"))), Err(FailureCode::Usage as u8));
         assert_eq!(chosen(Some(ip("127.0.0.1"))), Err(FailureCode::Usage as u8));
         assert_eq!(
-            HostAddresses::default().node_address(None).map_err(|failure| failure.code()),
+            HostAddresses::default()
+                .node_address(None)
+                .map_err(|failure| failure.code()),
             Err(FailureCode::Unfit as u8)
         );
     }
@@ -225,7 +261,9 @@ mod tests {
     fn the_kubeconfig_has_an_address_that_the_server_listens_on() {
         let host = HostAddresses {
             outgoing: vec![ip("10.0.0.5"), ip("fd00::5")],
-            all: ["127.0.0.1", "10.0.0.5", "10.1.0.5", "::1", "fd00::5", "fe80::5"].map(ip).into(),
+            all: ["127.0.0.1", "10.0.0.5", "10.1.0.5", "::1", "fd00::5", "fe80::5"]
+                .map(ip)
+                .into(),
         };
         for (given, expected) in [
             ("0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5"),
@@ -237,7 +275,10 @@ mod tests {
             ("0.0.0.0 - 203.0.113.9", "exit code 2"),
             // The address of a NAT device, and one of the other family.
             ("0.0.0.0 203.0.113.9", "203.0.113.9 127.0.0.1 10.0.0.5 10.0.0.5"),
-            ("0.0.0.0 203.0.113.9 10.1.0.5", "203.0.113.9 127.0.0.1 10.1.0.5 10.1.0.5"),
+            (
+                "0.0.0.0 203.0.113.9 10.1.0.5",
+                "203.0.113.9 127.0.0.1 10.1.0.5 10.1.0.5",
+            ),
             ("10.1.0.5 203.0.113.9", "203.0.113.9 10.1.0.5 10.1.0.5 10.1.0.5"),
             ("127.0.0.1 203.0.113.9", "203.0.113.9 127.0.0.1 10.0.0.5"),
             ("0.0.0.0 fd00::5", "fd00::5 127.0.0.1 fd00::5"),
@@ -262,9 +303,15 @@ mod tests {
 
     #[test]
     fn a_host_without_a_route_uses_the_address_of_an_interface() {
-        let host = HostAddresses { outgoing: Vec::new(), all: vec![ip("127.0.0.1"), ip("10.0.0.5")] };
+        let host = HostAddresses {
+            outgoing: Vec::new(),
+            all: vec![ip("127.0.0.1"), ip("10.0.0.5")],
+        };
         check(&host, "0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5");
-        let alone = HostAddresses { outgoing: Vec::new(), all: vec![ip("127.0.0.1")] };
+        let alone = HostAddresses {
+            outgoing: Vec::new(),
+            all: vec![ip("127.0.0.1")],
+        };
         check(&alone, "0.0.0.0 -", "exit code 4");
         check(&alone, "127.0.0.1 -", "127.0.0.1 127.0.0.1 127.0.0.1");
     }

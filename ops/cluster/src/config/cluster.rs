@@ -76,7 +76,10 @@ pub struct RequestedSettings {
 impl ClusterFlags {
     /// The default ranges of these address families.
     pub fn of_families(families: &[IpFamily]) -> Self {
-        Self { cluster_cidr: Some(CidrRanges::selected(PODS, families)), ..Self::default() }
+        Self {
+            cluster_cidr: Some(CidrRanges::selected(PODS, families)),
+            ..Self::default()
+        }
     }
 
     /// These settings, and where they are silent those `below`.
@@ -128,7 +131,9 @@ impl ClusterSettings {
             Ok(bytes) => {
                 let read = serde_json::from_slice(&bytes).step(&format!("cannot use {}", path.display()));
                 read.map(Some).map_err(|failure| {
-                    failure.fix(format!("copy {FILE} from the data directory of another host of the cluster"))
+                    failure.fix(format!(
+                        "copy {FILE} from the data directory of another host of the cluster"
+                    ))
                 })
             }
             // Clusters that are older than the file.
@@ -145,14 +150,24 @@ impl ClusterSettings {
     /// The wanted settings are invalid.
     pub fn new(wishes: &RequestedSettings) -> Result<Self, Failure> {
         let wanted = wishes.flags.clone().over(wishes.file.clone());
-        let families =
-            wanted.cluster_cidr.or(wanted.service_cidr).map_or(vec![IpFamily::V4], CidrRanges::families);
-        let service_cidr = wanted.service_cidr.unwrap_or(CidrRanges::selected(SERVICES, &families));
+        let families = wanted
+            .cluster_cidr
+            .or(wanted.service_cidr)
+            .map_or(vec![IpFamily::V4], CidrRanges::families);
+        let service_cidr = wanted
+            .service_cidr
+            .unwrap_or(CidrRanges::selected(SERVICES, &families));
         let settings = Self {
-            cluster_cidr: wanted.cluster_cidr.unwrap_or(CidrRanges::selected(PODS, &families)),
+            cluster_cidr: wanted
+                .cluster_cidr
+                .unwrap_or(CidrRanges::selected(PODS, &families)),
             service_cidr,
-            cluster_dns: wanted.cluster_dns.unwrap_or_else(|| service_cidr.address(DNS_INDEX)),
-            cluster_domain: wanted.cluster_domain.unwrap_or_else(|| "cluster.local".to_owned()),
+            cluster_dns: wanted
+                .cluster_dns
+                .unwrap_or_else(|| service_cidr.address(DNS_INDEX)),
+            cluster_domain: wanted
+                .cluster_domain
+                .unwrap_or_else(|| "cluster.local".to_owned()),
             pod_encryption: wanted.pod_encryption.unwrap_or(false),
         };
         settings.check().map_err(|why| {
@@ -164,7 +179,13 @@ impl ClusterSettings {
     }
 
     fn check(&self) -> Result<(), String> {
-        let Self { cluster_cidr, service_cidr, cluster_dns, cluster_domain, .. } = self;
+        let Self {
+            cluster_cidr,
+            service_cidr,
+            cluster_dns,
+            cluster_domain,
+            ..
+        } = self;
         domain(cluster_domain)?;
         if cluster_cidr.families() != service_cidr.families() {
             return Err(format!(
@@ -173,13 +194,19 @@ impl ClusterSettings {
         }
         for (pods, services) in cluster_cidr.all().zip(service_cidr.all()) {
             // Each node gets a /24 or a /64 of the pods' range.
-            let lengths =
-                if pods.family() == IpFamily::V4 { [(8, 24), (12, 28)] } else { [(48, 64), (108, 124)] };
-            for ((name, range), (least, most)) in
-                [("cluster-cidr", pods), ("service-cidr", services)].into_iter().zip(lengths)
+            let lengths = if pods.family() == IpFamily::V4 {
+                [(8, 24), (12, 28)]
+            } else {
+                [(48, 64), (108, 124)]
+            };
+            for ((name, range), (least, most)) in [("cluster-cidr", pods), ("service-cidr", services)]
+                .into_iter()
+                .zip(lengths)
             {
                 if !(least..=most).contains(&range.bits()) {
-                    return Err(format!("{name} {range} must have a length from /{least} to /{most}"));
+                    return Err(format!(
+                        "{name} {range} must have a length from /{least} to /{most}"
+                    ));
                 }
             }
             if pods.contains(services.first()) || services.contains(pods.first()) {
@@ -240,7 +267,9 @@ impl ClusterSettings {
         ];
         let pairs = self.named().into_iter().zip(wanted);
         let different = pairs.filter_map(|((name, present), wanted)| Some((name, wanted?, present)));
-        different.filter(|(_, wanted, present)| wanted != present).collect()
+        different
+            .filter(|(_, wanted, present)| wanted != present)
+            .collect()
     }
 }
 
@@ -294,7 +323,10 @@ mod tests {
             (json_tree::json!({"cluster-dns": "10.96.0.1"}), "cluster-dns"),
             (json_tree::json!({"cluster-domain": "Corp.example"}), "lower case"),
         ] {
-            let wishes = RequestedSettings { file: wanted(given.clone()), ..RequestedSettings::default() };
+            let wishes = RequestedSettings {
+                file: wanted(given.clone()),
+                ..RequestedSettings::default()
+            };
             let refused = ClusterSettings::new(&wishes).expect_err("invalid").to_string();
             assert!(refused.contains(part), "{given}: {refused}");
         }
@@ -306,24 +338,48 @@ mod tests {
         let file =
             wanted(json_tree::json!({"service-cidr": "10.20.0.0/16", "cluster-domain": "corp.example"}));
         let flags = wanted(json_tree::json!({"service-cidr": "10.30.0.0/16"}));
-        let first = ClusterSettings::establish(Some(&dir), &RequestedSettings { flags, file: file.clone() });
+        let first = ClusterSettings::establish(
+            Some(&dir),
+            &RequestedSettings {
+                flags,
+                file: file.clone(),
+            },
+        );
         let first = first.expect("valid settings");
-        assert_eq!(first.cluster_dns, IpAddr::from([10, 30, 0, 10]), "flags precede the file");
+        assert_eq!(
+            first.cluster_dns,
+            IpAddr::from([10, 30, 0, 10]),
+            "flags precede the file"
+        );
         assert_eq!(first.cluster_domain, "corp.example");
         // A file that differs is logged.
-        let wishes = RequestedSettings { file: file.clone(), ..RequestedSettings::default() };
+        let wishes = RequestedSettings {
+            file: file.clone(),
+            ..RequestedSettings::default()
+        };
         assert_eq!(ClusterSettings::establish(Some(&dir), &wishes).ok(), Some(first));
         let refused = ClusterSettings::establish(
             Some(&dir),
-            &RequestedSettings { flags: file, ..RequestedSettings::default() },
+            &RequestedSettings {
+                flags: file,
+                ..RequestedSettings::default()
+            },
         );
         let refused = refused.expect_err("another range");
-        assert!(refused.to_string().contains("10.20.0.0/16, and the cluster has 10.30.0.0/16"), "{refused}");
+        assert!(
+            refused
+                .to_string()
+                .contains("10.20.0.0/16, and the cluster has 10.30.0.0/16"),
+            "{refused}"
+        );
         // A cluster from before the file has the defaults.
         std::fs::remove_file(dir.join(FILE)).expect("the file exists");
         std::fs::create_dir_all(dir.join("pki")).expect("our own folder");
         std::fs::write(dir.join("pki/ca.crt"), "").expect("our own folder");
-        assert_eq!(ClusterSettings::read(&dir).ok().flatten(), Some(ClusterSettings::default()));
+        assert_eq!(
+            ClusterSettings::read(&dir).ok().flatten(),
+            Some(ClusterSettings::default())
+        );
         std::fs::remove_dir_all(&dir).expect("our own folder");
     }
 }

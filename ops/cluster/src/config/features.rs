@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 /// A part that can be switched off. The names are those of k3s where it has the part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
+#[expect(
+    missing_docs,
+    reason = "clap would add the comments of the values to the help"
+)]
 pub enum OptionalComponent {
     Ingress,
     Servicelb,
@@ -18,7 +21,10 @@ pub enum OptionalComponent {
 
 /// The value of `--cloud-provider`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
+#[expect(
+    missing_docs,
+    reason = "clap would add the comments of the values to the help"
+)]
 pub enum CloudProvider {
     External,
 }

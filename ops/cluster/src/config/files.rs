@@ -97,7 +97,8 @@ impl HostSettings {
         for (key, mut value) in keys {
             if key == CLUSTER {
                 let unknown = values::keys::unknown(&value, CLUSTER_KEYS, CLUSTER);
-                self.wrong.extend(unknown.into_iter().map(|why| (origin.clone(), why)));
+                self.wrong
+                    .extend(unknown.into_iter().map(|why| (origin.clone(), why)));
                 if let Some(keys) = value.as_object_mut() {
                     keys.retain(|key, _| CLUSTER_KEYS.split(' ').any(|known| known == key));
                 }
@@ -107,7 +108,13 @@ impl HostSettings {
                 continue;
             }
             match texts(&value) {
-                Some(values) => drop(self.node.insert(key, Setting { values, origin: origin.clone() })),
+                Some(values) => drop(self.node.insert(
+                    key,
+                    Setting {
+                        values,
+                        origin: origin.clone(),
+                    },
+                )),
                 // Commands that read this key alone must not use the default directory instead.
                 None if key == "data-dir" => return Err(refused(format!("{key} must be a text"))),
                 None => self.shapeless.push((origin.clone(), key)),
@@ -133,7 +140,8 @@ impl HostSettings {
                     ArgAction::Append => value.split(',').map(|value| value.trim().to_owned()).collect(),
                     _ => vec![value],
                 };
-                self.node.insert(long.to_owned(), Setting { values, origin: name });
+                self.node
+                    .insert(long.to_owned(), Setting { values, origin: name });
             }
         }
     }
@@ -154,11 +162,16 @@ impl HostSettings {
         for (name, setting) in &self.node {
             let argument = known(server, name).expect("checked above");
             let own = setting.arguments(name, argument)?;
-            let probe =
-                [OsString::from("kontiki"), server.get_name().into()].into_iter().chain(own.iter().cloned());
+            let probe = [OsString::from("kontiki"), server.get_name().into()]
+                .into_iter()
+                .chain(own.iter().cloned());
             if let Err(error) = root.clone().try_get_matches_from(probe) {
                 let text = error.to_string();
-                let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+                let first = text
+                    .lines()
+                    .next()
+                    .unwrap_or_default()
+                    .trim_start_matches("error: ");
                 return Err(Failure::new(
                     FailureCode::Usage,
                     format!("cannot use {name} from {}", setting.origin),
@@ -170,7 +183,10 @@ impl HostSettings {
                 matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
             };
             let excludes = |one: &Arg, other: &Arg| {
-                server.get_arg_conflicts_with(one).iter().any(|known| known.get_id() == other.get_id())
+                server
+                    .get_arg_conflicts_with(one)
+                    .iter()
+                    .any(|known| known.get_id() == other.get_id())
             };
             let is_replaced = server.get_arguments().any(|other| {
                 is_given(other)
@@ -194,12 +210,19 @@ impl HostSettings {
             let is_foreign = unknown.is_some() || k3s::has_foreign_value(name, values);
             let instead = is_foreign.then(|| k3s::equivalent(name, values)).flatten();
             is_of_k3s |= instead.is_some();
-            let why = instead.map(|instead| format!("{name} is written for k3s ({instead})")).or(unknown);
+            let why = instead
+                .map(|instead| format!("{name} is written for k3s ({instead})"))
+                .or(unknown);
             wrong.extend(why.map(|why| (origin.clone(), why)));
         }
         // Both programs have these keys, but cannot share their values.
-        for name in ["data-dir", "token", "token-file"].into_iter().filter(|_| is_of_k3s) {
-            let Some(Setting { values, origin }) = self.node.get(name) else { continue };
+        for name in ["data-dir", "token", "token-file"]
+            .into_iter()
+            .filter(|_| is_of_k3s)
+        {
+            let Some(Setting { values, origin }) = self.node.get(name) else {
+                continue;
+            };
             let instead = k3s::equivalent(name, values).unwrap_or_default();
             wrong.push((origin.clone(), format!("{name} may be that of k3s ({instead})")));
         }
@@ -216,15 +239,24 @@ impl HostSettings {
             return Ok(());
         }
         let reason = |(origin, why): &(String, String)| {
-            if files.len() > 1 { format!("{origin}: {why}") } else { why.clone() }
+            if files.len() > 1 {
+                format!("{origin}: {why}")
+            } else {
+                why.clone()
+            }
         };
         let fix = match is_of_k3s {
             true => "`kontiki config translate FILE` prints the whole file for Kontiki".to_owned(),
-            false => format!("see the flags of `kontiki {} --help`, without --", server.get_name()),
+            false => format!(
+                "see the flags of `kontiki {} --help`, without --",
+                server.get_name()
+            ),
         };
-        Err(Failure::new(FailureCode::Usage, format!("cannot use {}", files.join(", ")))
-            .why(wrong.iter().map(reason).collect::<Vec<_>>().join("; "))
-            .fix(fix))
+        Err(
+            Failure::new(FailureCode::Usage, format!("cannot use {}", files.join(", ")))
+                .why(wrong.iter().map(reason).collect::<Vec<_>>().join("; "))
+                .fix(fix),
+        )
     }
 }
 
@@ -234,11 +266,18 @@ impl Setting {
             return match self.values.as_slice() {
                 [value] if value == "true" => Ok(vec![format!("--{name}").into()]),
                 [value] if value == "false" => Ok(Vec::new()),
-                _ => Err(Failure::new(FailureCode::Usage, format!("cannot use {name} from {}", self.origin))
-                    .why("it must be true or false")),
+                _ => Err(Failure::new(
+                    FailureCode::Usage,
+                    format!("cannot use {name} from {}", self.origin),
+                )
+                .why("it must be true or false")),
             };
         }
-        Ok(self.values.iter().map(|value| format!("--{name}={value}").into()).collect())
+        Ok(self
+            .values
+            .iter()
+            .map(|value| format!("--{name}={value}").into())
+            .collect())
     }
 }
 
@@ -257,17 +296,23 @@ pub fn is_of_cluster(argument: &Arg) -> bool {
 
 /// The flag for a key, or what is wrong with the key.
 fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
-    match server.get_arguments().find(|argument| argument.get_long() == Some(name)) {
+    match server
+        .get_arguments()
+        .find(|argument| argument.get_long() == Some(name))
+    {
         Some(argument) if is_setting(argument) => Ok(argument),
-        Some(argument) if is_of_cluster(argument) => {
-            Err(format!("{name} is a setting of the whole cluster, write it below the key {CLUSTER}"))
-        }
+        Some(argument) if is_of_cluster(argument) => Err(format!(
+            "{name} is a setting of the whole cluster, write it below the key {CLUSTER}"
+        )),
         _ => {
             let shown = server
                 .get_arguments()
                 .filter(|flag| !flag.is_hide_set() && (is_setting(flag) || is_of_cluster(flag)));
             let nearest = values::keys::nearest(name, shown.filter_map(Arg::get_long).chain([CLUSTER]));
-            Err(format!("there is no setting {name} (nearest: {})", nearest.unwrap_or_default()))
+            Err(format!(
+                "there is no setting {name} (nearest: {})",
+                nearest.unwrap_or_default()
+            ))
         }
     }
 }
@@ -280,7 +325,9 @@ fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
             for entry in entries {
                 let path = entry?.path();
                 // Editors keep copies such as .10.yaml.swp and 10.yaml~ beside a file.
-                let is_hidden = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
+                let is_hidden = path
+                    .file_name()
+                    .is_some_and(|name| name.to_string_lossy().starts_with('.'));
                 if !is_hidden && path.extension().is_some_and(|end| end == "yaml" || end == "yml") {
                     files.push(path);
                 }
@@ -312,13 +359,20 @@ mod tests {
     fn copies_of_editors_are_not_read() {
         let dir = tempfile();
         std::fs::create_dir_all(dir.join("config.d")).expect("our own folder");
-        for name in
-            ["config.yaml", "config.d/20.yaml", "config.d/10.yml", "config.d/.10.yaml", "config.d/10.yaml~"]
-        {
+        for name in [
+            "config.yaml",
+            "config.d/20.yaml",
+            "config.d/10.yml",
+            "config.d/.10.yaml",
+            "config.d/10.yaml~",
+        ] {
             std::fs::write(dir.join(name), "").expect("our own folder");
         }
         let found = present(&dir).expect("a readable folder");
-        let names: Vec<_> = found.iter().filter_map(|path| path.strip_prefix(&dir).ok()?.to_str()).collect();
+        let names: Vec<_> = found
+            .iter()
+            .filter_map(|path| path.strip_prefix(&dir).ok()?.to_str())
+            .collect();
         assert_eq!(names, ["config.yaml", "config.d/10.yml", "config.d/20.yaml"]);
         std::fs::remove_dir_all(&dir).expect("our own folder");
     }

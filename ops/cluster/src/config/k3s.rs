@@ -70,20 +70,32 @@ pub struct K3sFlag {
 impl K3sFlag {
     /// The name and the value of the setting of Kontiki.
     pub fn setting(&self) -> (&'static str, &str) {
-        self.row.setting.split_once('=').unwrap_or((self.row.setting, &self.value))
+        self.row
+            .setting
+            .split_once('=')
+            .unwrap_or((self.row.setting, &self.value))
     }
 
     /// Nothing is returned for a switch that is off.
     fn of(key: &str, value: &str) -> Option<Self> {
         let (with_value, switched_on) = (format!("{key}={value}"), format!("{key}=true"));
-        let manual = |remark| K3sMapping { key: "", action: "manual", setting: "", remark };
+        let manual = |remark| K3sMapping {
+            key: "",
+            action: "manual",
+            setting: "",
+            remark,
+        };
         let row = match rows().find(|row| row.key == with_value || matches(row.key, key)) {
             Some(row) => row,
             None if !rows().any(|row| row.key == switched_on) => manual("this key is unknown"),
             None if value == "false" => return None,
             None => manual("it must be true or false"),
         };
-        Some(Self { key: key.to_owned(), value: value.to_owned(), row })
+        Some(Self {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            row,
+        })
     }
 }
 
@@ -121,14 +133,24 @@ pub(crate) fn equivalent(key: &str, values: &[String]) -> Option<String> {
     let mut options = K3sOptions::default();
     values.iter().for_each(|value| options.push(key, value));
     let translation = translate(&options);
-    let node = translation.node.iter().map(|setting| format!("write {}", line(setting)));
-    let cluster = translation.cluster.iter().map(|setting| format!("write {} below cluster", line(setting)));
+    let node = translation
+        .node
+        .iter()
+        .map(|setting| format!("write {}", line(setting)));
+    let cluster = translation
+        .cluster
+        .iter()
+        .map(|setting| format!("write {} below cluster", line(setting)));
     let remarks = translation.remarks.iter().map(|remark| match remark.key == key {
         true => remark.text.clone(),
         false => format!("for {}, {}", remark.key, remark.text),
     });
     let parts: Vec<String> = node.chain(cluster).chain(remarks).collect();
-    Some(if parts.is_empty() { "leave it out".to_owned() } else { parts.join(", ") })
+    Some(if parts.is_empty() {
+        "leave it out".to_owned()
+    } else {
+        parts.join(", ")
+    })
 }
 
 /// Whether a key that both programs have has a value that only k3s accepts.
@@ -160,11 +182,19 @@ pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
 impl K3sTranslation {
     fn add(&mut self, flag: &K3sFlag) {
         let (K3sFlag { key, row, .. }, (setting, value)) = (flag, flag.setting());
-        let shown = &if key == "disable" { format!("{key} {}", flag.value) } else { key.replace(':', " ") };
+        let shown = &if key == "disable" {
+            format!("{key} {}", flag.value)
+        } else {
+            key.replace(':', " ")
+        };
         match row.action {
             "node" | "cluster" => self.set(row.action == "cluster", setting, value),
             "running" => self.remark(shown, &format!("run kontiki config set {setting}={value}"), true),
-            "kubelet" => self.remark(shown, &format!("set {setting} in the file of kubelet-config"), true),
+            "kubelet" => self.remark(
+                shown,
+                &format!("set {setting} in the file of kubelet-config"),
+                true,
+            ),
             _ => {}
         }
         if !row.remark.is_empty() {
@@ -173,19 +203,31 @@ impl K3sTranslation {
     }
 
     fn set(&mut self, is_of_cluster: bool, setting: &'static str, value: &str) {
-        let settings = if is_of_cluster { &mut self.cluster } else { &mut self.node };
+        let settings = if is_of_cluster {
+            &mut self.cluster
+        } else {
+            &mut self.node
+        };
         let each = || value.split(',').map(|part| part.trim().to_owned());
         match (setting, value.split_once(',')) {
             _ if LISTS.contains(&setting) => settings.entry(setting).or_default().extend(each()),
             ("node-ip", Some(_)) => {
                 for address in each() {
-                    let setting = if address.contains(':') { "node-ipv6" } else { "node-ip" };
+                    let setting = if address.contains(':') {
+                        "node-ipv6"
+                    } else {
+                        "node-ip"
+                    };
                     settings.entry(setting).or_insert(vec![address]);
                 }
             }
             ("cluster-dns", Some((first, _))) => {
                 settings.insert(setting, vec![first.to_owned()]);
-                self.remark(setting, "the cluster DNS has only the first of these addresses", true);
+                self.remark(
+                    setting,
+                    "the cluster DNS has only the first of these addresses",
+                    true,
+                );
             }
             ("runtime-endpoint", _) => {
                 settings.insert(setting, vec![value.trim_start_matches("unix://").to_owned()]);
@@ -195,25 +237,41 @@ impl K3sTranslation {
     }
 
     fn remark(&mut self, key: &str, text: &str, is_missing: bool) {
-        self.remarks.push(K3sRemark { key: key.to_owned(), text: text.to_owned(), is_missing });
+        self.remarks.push(K3sRemark {
+            key: key.to_owned(),
+            text: text.to_owned(),
+            is_missing,
+        });
     }
 }
 
 impl fmt::Display for K3sTranslation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.iter().try_for_each(|setting| writeln!(out, "{}", line(setting)))?;
+        self.node
+            .iter()
+            .try_for_each(|setting| writeln!(out, "{}", line(setting)))?;
         if !self.cluster.is_empty() {
             writeln!(out, "cluster:")?;
-            self.cluster.iter().try_for_each(|setting| writeln!(out, "  {}", line(setting)))?;
+            self.cluster
+                .iter()
+                .try_for_each(|setting| writeln!(out, "  {}", line(setting)))?;
         }
         for (is_missing, title) in [(true, "Not carried over:"), (false, "Remarks:")] {
-            let mut remarks = self.remarks.iter().filter(|remark| remark.is_missing == is_missing).peekable();
+            let mut remarks = self
+                .remarks
+                .iter()
+                .filter(|remark| remark.is_missing == is_missing)
+                .peekable();
             if remarks.peek().is_some() {
                 writeln!(out, "# {title}")?;
             }
             for K3sRemark { key, text, .. } in remarks {
                 // A line break in a key or a value must not end the comment.
-                writeln!(out, "#   {}", format!("{key}: {text}").replace(char::is_control, " "))?;
+                writeln!(
+                    out,
+                    "#   {}",
+                    format!("{key}: {text}").replace(char::is_control, " ")
+                )?;
             }
         }
         Ok(())
@@ -223,22 +281,34 @@ impl fmt::Display for K3sTranslation {
 /// A setting in YAML, in which the values of JSON are valid.
 fn line((name, values): (&&str, &Vec<String>)) -> String {
     let scalar = |text: &String| {
-        let is_number = text.parse::<u32>().is_ok_and(|number| number.to_string() == *text);
+        let is_number = text
+            .parse::<u32>()
+            .is_ok_and(|number| number.to_string() == *text);
         match is_number || text == "true" || text == "false" {
             true => text.clone(),
             false => Value::from(text.as_str()).to_string(),
         }
     };
     let values = values.iter().map(scalar).collect::<Vec<_>>().join(", ");
-    if LISTS.contains(name) { format!("{name}: [{values}]") } else { format!("{name}: {values}") }
+    if LISTS.contains(name) {
+        format!("{name}: [{values}]")
+    } else {
+        format!("{name}: {values}")
+    }
 }
 
 fn parts(values: &[String]) -> impl Iterator<Item = &str> {
-    values.iter().flat_map(|value| value.split(',')).map(str::trim).filter(|part| !part.is_empty())
+    values
+        .iter()
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
 }
 
 fn matches(pattern: &str, key: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == key, |prefix| key.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == key, |prefix| key.starts_with(prefix))
 }
 
 /// The lines of `k3s.tsv`. The first one that matches a key counts.
@@ -246,7 +316,12 @@ pub fn rows() -> impl Iterator<Item = K3sMapping> {
     TABLE.lines().filter(|line| !line.starts_with('#')).map(|line| {
         let mut cells = line.split('\t');
         let [key, action, setting, remark] = [(); 4].map(|()| cells.next().unwrap_or_default());
-        K3sMapping { key, action, setting, remark }
+        K3sMapping {
+            key,
+            action,
+            setting,
+            remark,
+        }
     })
 }
 
@@ -269,7 +344,9 @@ mod tests {
         let later =
             json!({"node-name": "new", "tls-san+": ["c"], "kube-apiserver-arg": "anonymous-auth=false"});
         let text = translate(&K3sOptions::of_mappings(&[main, later])).to_string();
-        let (file, remarks) = text.split_once("# Not carried over:\n").expect("some keys are missing");
+        let (file, remarks) = text
+            .split_once("# Not carried over:\n")
+            .expect("some keys are missing");
         let expected = r#"anonymous-auth: false
 disable: ["ingress", "network-policy"]
 join: "https://a:6443"
@@ -286,13 +363,18 @@ cluster:
   pod-encryption: true
 "#;
         assert_eq!(file, expected);
-        let keys: Vec<_> =
-            remarks.lines().filter_map(|line| line.strip_prefix("# ")?.split(':').next()).collect();
+        let keys: Vec<_> = remarks
+            .lines()
+            .filter_map(|line| line.strip_prefix("# ")?.split(':').next())
+            .collect();
         assert_eq!(
             keys.iter().map(|key| key.trim()).collect::<Vec<_>>().join("|"),
             "node-label|disable coredns|etcd-s3-secret-key|kubelet-arg eviction-hard|no key|token|Remarks|\
              disable traefik|disable-network-policy|secrets-encryption|server"
         );
-        assert!(!text.contains("K10secret") && !text.contains(": secret"), "{text}");
+        assert!(
+            !text.contains("K10secret") && !text.contains(": secret"),
+            "{text}"
+        );
     }
 }

@@ -27,7 +27,10 @@ pub fn note(dir: &Path, address: SocketAddr) {
 /// A configuration file cannot be read or is invalid.
 pub fn settings() -> Result<HostSettings, Failure> {
     let flags = Command::new("server").args(["bind", "port"].map(|name| Arg::new(name).long(name)));
-    HostSettings::of_command(&flags, std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref())
+    HostSettings::of_command(
+        &flags,
+        std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref(),
+    )
 }
 
 /// The URL from the last start of the server with this data directory, or else from the settings.
@@ -41,7 +44,9 @@ pub fn find(data_dir: &Path, settings: &HostSettings) -> String {
 pub fn configured(settings: &HostSettings) -> String {
     let value = |name: &str| settings.node.get(name)?.values.first();
     let bind = value("bind").and_then(|bind| bind.parse::<IpAddr>().ok());
-    let host = bind.filter(|bind| !bind.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let host = bind
+        .filter(|bind| !bind.is_unspecified())
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
     let port = value("port").and_then(|port| port.parse().ok()).unwrap_or(6443);
     format!("https://{}", SocketAddr::new(host, port))
 }
@@ -55,15 +60,29 @@ mod tests {
     fn the_url_follows_the_port_and_the_address_of_the_settings() {
         for (given, url) in [
             (vec![], "https://127.0.0.1:6443"),
-            (vec![("port", "7443"), ("bind", "0.0.0.0")], "https://127.0.0.1:7443"),
+            (
+                vec![("port", "7443"), ("bind", "0.0.0.0")],
+                "https://127.0.0.1:7443",
+            ),
             (vec![("bind", "10.0.0.11")], "https://10.0.0.11:6443"),
-            (vec![("bind", "fd00::1"), ("port", "443")], "https://[fd00::1]:443"),
+            (
+                vec![("bind", "fd00::1"), ("port", "443")],
+                "https://[fd00::1]:443",
+            ),
         ] {
             let setting = |(name, value): (&str, &str)| {
-                (name.to_owned(), Setting { values: vec![value.to_owned()], origin: String::new() })
+                (
+                    name.to_owned(),
+                    Setting {
+                        values: vec![value.to_owned()],
+                        origin: String::new(),
+                    },
+                )
             };
-            let settings =
-                HostSettings { node: given.into_iter().map(setting).collect(), ..HostSettings::default() };
+            let settings = HostSettings {
+                node: given.into_iter().map(setting).collect(),
+                ..HostSettings::default()
+            };
             assert_eq!(find(Path::new("/dev/null"), &settings), url);
         }
     }

@@ -14,9 +14,22 @@ pub const PROXIES: [&str; 2] = [HTTPS_PROXY, HTTP_PROXY];
 
 /// `NO_PROXY`, with the names and ranges of the cluster.
 pub fn exceptions(cluster: &ClusterSettings) -> String {
-    let names = [LOCAL.to_owned(), ".svc".to_owned(), format!(".{}", cluster.cluster_domain)];
-    let ranges = cluster.cluster_cidr.texts().into_iter().chain(cluster.service_cidr.texts());
-    variable(NO_PROXY).into_iter().chain(names).chain(ranges).collect::<Vec<_>>().join(",")
+    let names = [
+        LOCAL.to_owned(),
+        ".svc".to_owned(),
+        format!(".{}", cluster.cluster_domain),
+    ];
+    let ranges = cluster
+        .cluster_cidr
+        .texts()
+        .into_iter()
+        .chain(cluster.service_cidr.texts());
+    variable(NO_PROXY)
+        .into_iter()
+        .chain(names)
+        .chain(ranges)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// The same for a container runtime, which does not know the nodes: with the name of its own, and the network of its address.

@@ -44,8 +44,10 @@ impl CidrRanges {
 
     /// Those of a range of IPv4 and one of IPv6 that belong to `families`.
     pub fn selected([v4, v6]: [&str; 2], families: &[IpFamily]) -> Self {
-        let texts: Vec<&str> =
-            families.iter().map(|family| if *family == IpFamily::V4 { v4 } else { v6 }).collect();
+        let texts: Vec<&str> = families
+            .iter()
+            .map(|family| if *family == IpFamily::V4 { v4 } else { v6 })
+            .collect();
         texts.join(",").parse().expect("constant ranges")
     }
 }
@@ -88,7 +90,8 @@ impl TryFrom<String> for CidrRanges {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        text.parse().map_err(|why| format!("invalid range {text:?}: {why}"))
+        text.parse()
+            .map_err(|why| format!("invalid range {text:?}: {why}"))
     }
 }
 

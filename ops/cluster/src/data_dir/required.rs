@@ -61,7 +61,13 @@ impl RequiredFiles {
     /// A file exists and cannot be read.
     pub fn flaw(self, dir: &Path) -> Result<Option<UnusableFile>, Failure> {
         let mut contents = Vec::new();
-        let flaw = |name: &str, damage| Ok(Some(UnusableFile { needed: self, path: dir.join(name), damage }));
+        let flaw = |name: &str, damage| {
+            Ok(Some(UnusableFile {
+                needed: self,
+                path: dir.join(name),
+                damage,
+            }))
+        };
         for name in self.files() {
             let path = dir.join(name);
             let bytes = match std::fs::read(&path) {
@@ -71,7 +77,14 @@ impl RequiredFiles {
             };
             let text = access::text_file::decode(&bytes).unwrap_or_default();
             if let Some(damage) = self.damage(&text, &contents) {
-                return flaw(name, Some(if bytes.is_empty() { "the file is empty" } else { damage }));
+                return flaw(
+                    name,
+                    Some(if bytes.is_empty() {
+                        "the file is empty"
+                    } else {
+                        damage
+                    }),
+                );
             }
             contents.push(text);
         }
@@ -95,22 +108,27 @@ impl RequiredFiles {
                 else {
                     return Some(NO_KEY);
                 };
-                (RenewableCertificate::of(&issued).is_ok(), "it is not the key of the certificate beside it")
+                (
+                    RenewableCertificate::of(&issued).is_ok(),
+                    "it is not the key of the certificate beside it",
+                )
             }
             (Self::Authority | Self::PeerAuthority, _) => {
                 (are_certificates(text), "it contains no complete certificate")
             }
-            (Self::TokenKey, _) => {
-                (access::tokens::TokenSigningKey::from_pem(text.as_bytes()).is_some(), NO_KEY)
-            }
+            (Self::TokenKey, _) => (
+                access::tokens::TokenSigningKey::from_pem(text.as_bytes()).is_some(),
+                NO_KEY,
+            ),
             (Self::HostKey, _) => (RequestKey::from_pem(text).is_some(), NO_KEY),
             // Only the provider can check the keys that it has wrapped.
             (Self::EncryptionKey, _) if text.starts_with("kms ") => {
                 (text.lines().count() > 1, "it contains no key")
             }
-            (Self::EncryptionKey, _) => {
-                (Keyring::parse(text.as_bytes()).is_some(), "a key in it is incomplete")
-            }
+            (Self::EncryptionKey, _) => (
+                Keyring::parse(text.as_bytes()).is_some(),
+                "a key in it is incomplete",
+            ),
             (Self::JoinToken, _) => (JoinToken::parse(text).is_some(), "it contains no complete token"),
         };
         (!is_whole).then_some(damage)
@@ -143,10 +161,18 @@ impl UnusableFile {
     /// Moves what is left of the files aside, so that new ones are created.
     pub(crate) fn give_up(&self, dir: &Path) -> Result<(), Failure> {
         // The join token contains the hash of the authority.
-        let dependent =
-            if self.needed == RequiredFiles::Authority { RequiredFiles::JoinToken.files() } else { &[] };
+        let dependent = if self.needed == RequiredFiles::Authority {
+            RequiredFiles::JoinToken.files()
+        } else {
+            &[]
+        };
         let suffix = format!("old-{}", jiff::Timestamp::now().as_second());
-        let left = self.needed.files().iter().chain(dependent).map(|name| dir.join(name));
+        let left = self
+            .needed
+            .files()
+            .iter()
+            .chain(dependent)
+            .map(|name| dir.join(name));
         for path in left.filter(|path| path.exists()) {
             let moved = std::fs::rename(&path, path.with_added_extension(&suffix));
             moved.step(&format!("cannot move {} aside", path.display()))?;
@@ -184,15 +210,21 @@ impl UnusableFile {
             RequiredFiles::HostKey => format!("put the file back from a copy of this host\n{give_up}"),
         };
         unusable(&self.path, self.damage.is_none())
-            .why(self.damage.map_or_else(|| purpose.to_owned(), |damage| format!("{damage}; {purpose}")))
+            .why(
+                self.damage
+                    .map_or_else(|| purpose.to_owned(), |damage| format!("{damage}; {purpose}")),
+            )
             .fix(fix)
     }
 }
 
 /// The first line of the refusal for a file.
 pub(crate) fn unusable(path: &Path, is_missing: bool) -> Failure {
-    let (code, state) =
-        if is_missing { (FailureCode::Conflict, "missing") } else { (FailureCode::Other, "damaged") };
+    let (code, state) = if is_missing {
+        (FailureCode::Conflict, "missing")
+    } else {
+        (FailureCode::Other, "damaged")
+    };
     Failure::new(code, format!("{} is {state}", path.display()))
 }
 
@@ -202,10 +234,12 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     } else {
         FailureCode::Other
     };
-    Failure::new(code, format!("cannot read {}", path.display())).why(error).fix(format!(
-        "see its type and its owner: ls -ld {}; `dmesg` shows errors of the disk",
-        path.display()
-    ))
+    Failure::new(code, format!("cannot read {}", path.display()))
+        .why(error)
+        .fix(format!(
+            "see its type and its owner: ls -ld {}; `dmesg` shows errors of the disk",
+            path.display()
+        ))
 }
 
 /// Whether a text contains certificates, of which the last one is complete too.

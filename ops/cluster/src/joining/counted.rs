@@ -58,8 +58,15 @@ impl TokenUses {
 
     fn read(text: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let nodes = text(USED_BY).unwrap_or_default();
-        let nodes = nodes.split(',').filter(|node| !node.is_empty()).map(str::to_owned).collect();
-        Some(Self { max: text(USES)?.parse().unwrap_or_default(), nodes })
+        let nodes = nodes
+            .split(',')
+            .filter(|node| !node.is_empty())
+            .map(str::to_owned)
+            .collect();
+        Some(Self {
+            max: text(USES)?.parse().unwrap_or_default(),
+            nodes,
+        })
     }
 
     /// Adds a node. Returns whether the token may be used for it.
@@ -126,23 +133,40 @@ pub(super) async fn answer(
     let mut secret: Value = match client.get(&secrets, NAMESPACE, &place).await {
         Ok(secret) => secret,
         Err(error) if failure::is_not_found(&error) => {
-            return answered(client, name, tree, ("Denied", "TokenRevoked", "The token was revoked.")).await;
+            return answered(
+                client,
+                name,
+                tree,
+                ("Denied", "TokenRevoked", "The token was revoked."),
+            )
+            .await;
         }
         Err(error) => return Err(error),
     };
     let typed: Secret = controller_runtime::client::decode(&secret.to_string())?;
     let lease = lease(client, &lease_name).await?;
-    let mut uses = TokenUses::of(&typed, lease.as_ref()).unwrap_or(TokenUses { max: 0, nodes: Vec::new() });
+    let mut uses = TokenUses::of(&typed, lease.as_ref()).unwrap_or(TokenUses {
+        max: 0,
+        nodes: Vec::new(),
+    });
     let is_allowed = !node.is_empty() && uses.add(node);
     let nodes = uses.nodes.join(",");
     if !nodes.is_empty() && lease.as_ref().and_then(|lease| lease.annotations.get(USED_BY)) != Some(&nodes) {
         let expiration = text(&typed, EXPIRATION).unwrap_or_default();
         let annotations = json!({USES: uses.max.to_string(), USED_BY: nodes, EXPIRATION: expiration});
-        write_lease(client, (&lease_name, lease.as_ref()), json!({"annotations": annotations})).await?;
+        write_lease(
+            client,
+            (&lease_name, lease.as_ref()),
+            json!({"annotations": annotations}),
+        )
+        .await?;
     }
     if !is_allowed {
         tracing::warn!(token = %user, ?node, "refused a node that asked to join with a token that is used up");
-        let why = format!("The token has a limit of {} nodes, and all of them have joined.", uses.max);
+        let why = format!(
+            "The token has a limit of {} nodes, and all of them have joined.",
+            uses.max
+        );
         return answered(client, name, tree, ("Denied", "TokenUsed", &why)).await;
     }
     if text(&typed, USED_BY).as_ref() != Some(&nodes) {
@@ -150,16 +174,31 @@ pub(super) async fn answer(
         // The update contains the version of the Secret, so that no other change is lost.
         client.update(&secrets, (NAMESPACE, &place, ""), &secret).await?;
     }
-    answered(client, name, tree, ("Approved", "AutoApproved", "The token lets this node join.")).await
+    answered(
+        client,
+        name,
+        tree,
+        ("Approved", "AutoApproved", "The token lets this node join."),
+    )
+    .await
 }
 
 /// Deletes the Leases of tokens that have expired.
 pub(super) async fn forget_expired(client: &Client) -> Result<(), kube::Error> {
     for lease in client.list_metadata(&LEASES, NAMESPACE).await?.items {
-        let ObjectMetadata { name, uid, annotations, .. } = &lease.metadata;
-        let expiration = annotations.get(EXPIRATION).and_then(|text| text.parse::<Timestamp>().ok());
+        let ObjectMetadata {
+            name,
+            uid,
+            annotations,
+            ..
+        } = &lease.metadata;
+        let expiration = annotations
+            .get(EXPIRATION)
+            .and_then(|text| text.parse::<Timestamp>().ok());
         if name.starts_with(LEASE_PREFIX) && expiration.is_some_and(|at| at < Timestamp::now()) {
-            client.delete(&LEASES, NAMESPACE, name, &DeleteOptions::of(uid)).await?;
+            client
+                .delete(&LEASES, NAMESPACE, name, &DeleteOptions::of(uid))
+                .await?;
         }
     }
     Ok(())
@@ -171,7 +210,10 @@ mod tests {
 
     #[test]
     fn a_node_counts_once() {
-        let mut uses = TokenUses { max: 2, nodes: vec!["a".to_owned()] };
+        let mut uses = TokenUses {
+            max: 2,
+            nodes: vec!["a".to_owned()],
+        };
         assert!(uses.add("a") && uses.add("b") && uses.add("b"));
         assert!(!uses.add("c"), "a third node");
         assert_eq!(uses.nodes, ["a", "b"]);

@@ -34,9 +34,18 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
     let (mut stored, mut has_failed) = (current(watch.next().await), false);
     loop {
         // Only the leader is sure to know every member.
-        let members =
-            store.term().map(|_| store.members().iter().map(|member| member.id.to_string()).collect());
-        let changes = changes(stored.as_ref().and_then(|stored| stored.data.as_ref()), &own, members);
+        let members = store.term().map(|_| {
+            store
+                .members()
+                .iter()
+                .map(|member| member.id.to_string())
+                .collect()
+        });
+        let changes = changes(
+            stored.as_ref().and_then(|stored| stored.data.as_ref()),
+            &own,
+            members,
+        );
         let had_three = had_three_voters(&store);
         let mark = match store.members().iter().filter(|member| member.is_voter).count() {
             _ if store.term().is_none() => None,
@@ -44,8 +53,12 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
             3.. if !had_three => Some(json!("true")),
             _ => None,
         };
-        let failed = write(&client, stored.as_ref(), changes, mark, new_witnesses(&store)).await.err();
-        if let Some(error) = failed.as_ref().filter(|error| !has_failed && !failure::is_already_exists(error))
+        let failed = write(&client, stored.as_ref(), changes, mark, new_witnesses(&store))
+            .await
+            .err();
+        if let Some(error) = failed
+            .as_ref()
+            .filter(|error| !has_failed && !failure::is_already_exists(error))
         {
             tracing::warn!(%error, "cannot publish the names of this server, retrying");
         }
@@ -80,24 +93,49 @@ fn was_admitted(store: &Store, witness: MemberId) -> bool {
 
 /// The labels that the leader has to add.
 fn new_witnesses(store: &Store) -> Map {
-    let voters = store.members().into_iter().filter(|member| member.is_witness && member.is_voter);
+    let voters = store
+        .members()
+        .into_iter()
+        .filter(|member| member.is_witness && member.is_voter);
     let new = voters.filter(|member| store.term().is_some() && !was_admitted(store, member.id));
-    new.map(|member| (format!("{ADMITTED}{}", member.id), json!("admitted"))).collect()
+    new.map(|member| (format!("{ADMITTED}{}", member.id), json!("admitted")))
+        .collect()
 }
 
 /// The names and addresses of all servers. Those of an older version publish only their address, as an endpoint.
 pub(super) async fn names(client: &Client) -> Result<Vec<String>, kube::Error> {
-    let published: ConfigMap =
-        or_empty(client.get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS).await)?;
-    let endpoints: Endpoints =
-        or_empty(client.get(&ResourceType::of::<Endpoints>(), "default", "kubernetes").await)?;
-    let names = published.data.into_iter().flatten().flat_map(|(_, text)| ServerNames::parse(&text).names);
-    let addresses = endpoints.subsets.into_iter().flatten().flat_map(|subset| subset.addresses).flatten();
+    let published: ConfigMap = or_empty(
+        client
+            .get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS)
+            .await,
+    )?;
+    let endpoints: Endpoints = or_empty(
+        client
+            .get(&ResourceType::of::<Endpoints>(), "default", "kubernetes")
+            .await,
+    )?;
+    let names = published
+        .data
+        .into_iter()
+        .flatten()
+        .flat_map(|(_, text)| ServerNames::parse(&text).names);
+    let addresses = endpoints
+        .subsets
+        .into_iter()
+        .flatten()
+        .flat_map(|subset| subset.addresses)
+        .flatten();
     Ok(names.chain(addresses.map(|address| address.ip)).collect())
 }
 
 fn or_empty<T: Default>(found: Result<T, kube::Error>) -> Result<T, kube::Error> {
-    found.or_else(|error| if failure::is_not_found(&error) { Ok(T::default()) } else { Err(error) })
+    found.or_else(|error| {
+        if failure::is_not_found(&error) {
+            Ok(T::default())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 fn current(event: WatcherEvent<ConfigMap>) -> Option<ConfigMap> {
@@ -160,6 +198,9 @@ mod tests {
         let changes = |own, members| Value::from(changes(Some(&stored), &own, members));
         assert_eq!(changes(pair("1", "a"), None), json!({}));
         assert_eq!(changes(pair("1", "x"), None), json!({"1": "x"}));
-        assert_eq!(changes(pair("1", "a"), Some(vec!["2".to_owned()])), json!({"3": null}));
+        assert_eq!(
+            changes(pair("1", "a"), Some(vec!["2".to_owned()])),
+            json!({"3": null})
+        );
     }
 }

@@ -29,9 +29,9 @@ impl SubjectAltName {
     /// Whether a certificate with this name is valid for `other`.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Host(own), Self::Host(other)) if own.starts_with("*.") => {
-                other.split_once('.').is_some_and(|(_, domain)| domain == &own[2..])
-            }
+            (Self::Host(own), Self::Host(other)) if own.starts_with("*.") => other
+                .split_once('.')
+                .is_some_and(|(_, domain)| domain == &own[2..]),
             _ => self == other,
         }
     }
@@ -51,9 +51,12 @@ impl NameOwners<'_> {
         if let Some(problem) = subdomain_problems(node).first() {
             return Some(format!("the name of the node is invalid: {problem}"));
         }
-        names
-            .iter()
-            .find_map(|text| Some(format!("{text:?} {}", self.problem(node, &SubjectAltName::of(text))?)))
+        names.iter().find_map(|text| {
+            Some(format!(
+                "{text:?} {}",
+                self.problem(node, &SubjectAltName::of(text))?
+            ))
+        })
     }
 
     fn problem(&self, node: &str, name: &SubjectAltName) -> Option<String> {
@@ -65,7 +68,11 @@ impl NameOwners<'_> {
         if !is_own {
             return Some(format!("is not the name or an address of {node}"));
         }
-        if self.servers.iter().any(|server| SubjectAltName::of(server).covers(name)) {
+        if self
+            .servers
+            .iter()
+            .any(|server| SubjectAltName::of(server).covers(name))
+        {
             return Some("belongs to a server".to_owned());
         }
         if self.is_of_service(name) {
@@ -83,9 +90,11 @@ impl NameOwners<'_> {
 
     fn is_of_service(&self, name: &SubjectAltName) -> bool {
         match name {
-            SubjectAltName::Address(address) => {
-                self.cluster.service_cidr.all().any(|range| range.contains(*address))
-            }
+            SubjectAltName::Address(address) => self
+                .cluster
+                .service_cidr
+                .all()
+                .any(|range| range.contains(*address)),
             SubjectAltName::Host(host) => {
                 let domain = format!(".{}", self.cluster.cluster_domain.to_ascii_lowercase());
                 host.strip_suffix(&domain).unwrap_or(host).ends_with(".svc")
@@ -99,7 +108,10 @@ fn name_of(node: &Node) -> &str {
 }
 
 fn lists(node: &Node, name: &SubjectAltName) -> bool {
-    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let mut addresses = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
     addresses.any(|listed| SubjectAltName::of(&listed.address) == *name)
 }
 
@@ -136,7 +148,11 @@ mod tests {
         let nodes: Vec<Node> = NODES.into_iter().enumerate().map(node).collect();
         let own = ["10.0.0.7", "10.0.0.9", "API.Example.com.", "*.lb.example.com"].map(str::to_owned);
         let servers = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &own);
-        let owners = NameOwners { cluster: &ClusterSettings::default(), servers: &servers, nodes: &nodes };
+        let owners = NameOwners {
+            cluster: &ClusterSettings::default(),
+            servers: &servers,
+            nodes: &nodes,
+        };
         let words: Vec<String> = request.split(' ').map(str::to_owned).collect();
         let refusal = owners.refusal(&words[0], &words[1..]);
         match (&refusal, expected) {
@@ -163,19 +179,42 @@ mod tests {
 
     #[test]
     fn no_spelling_obtains_a_name_of_a_server_or_a_service() {
-        for name in ["KUBERNETES.default.svc", "*.default.svc", "kubernetes.default.svc.", "::1", ""] {
+        for name in [
+            "KUBERNETES.default.svc",
+            "*.default.svc",
+            "kubernetes.default.svc.",
+            "::1",
+            "",
+        ] {
             check(&format!("{name} {name}"), Some("invalid"));
         }
-        for name in ["kubernetes", "kubernetes.default.svc", "api.example.com", "api.lb.example.com"] {
+        for name in [
+            "kubernetes",
+            "kubernetes.default.svc",
+            "api.example.com",
+            "api.lb.example.com",
+        ] {
             check(&format!("{name} {name}"), Some("belongs to a server"));
-            check(&format!("{name} {}.", name.to_uppercase()), Some("belongs to a server"));
+            check(
+                &format!("{name} {}.", name.to_uppercase()),
+                Some("belongs to a server"),
+            );
         }
-        for address in ["10.0.0.9", "10.0.0.7", "::ffff:10.0.0.7", "::ffff:a60:1", "::ffff:127.0.0.1"] {
+        for address in [
+            "10.0.0.9",
+            "10.0.0.7",
+            "::ffff:10.0.0.7",
+            "::ffff:a60:1",
+            "::ffff:127.0.0.1",
+        ] {
             check(&format!("c {address}"), Some("belongs to a server"));
         }
         check("c 10.96.0.10", Some("Services"));
         check("hook.team.svc hook.team.svc", Some("Services"));
-        check("hook.team.svc.cluster.local hook.team.svc.cluster.local", Some("Services"));
+        check(
+            "hook.team.svc.cluster.local hook.team.svc.cluster.local",
+            Some("Services"),
+        );
         check("one.cluster.local one.cluster.local", None);
     }
 }

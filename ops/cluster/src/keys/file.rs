@@ -25,7 +25,10 @@ impl KeyFile {
     /// Reads the file in the directory of a server.
     pub fn read(dir: &Path) -> Result<Self, Failure> {
         let path = dir.join(NAME);
-        Self::unlock(&std::fs::read_to_string(&path).step(&format!("cannot read {}", path.display()))?, None)
+        Self::unlock(
+            &std::fs::read_to_string(&path).step(&format!("cannot read {}", path.display()))?,
+            None,
+        )
     }
 
     /// Parses the content. `moved` is asked if the provider in the file does not answer.
@@ -35,13 +38,18 @@ impl KeyFile {
             Some((endpoint, keys)) => {
                 let kms: KmsProvider = endpoint.trim().parse().step(&format!("cannot use {NAME}"))?;
                 let elsewhere = |failure| {
-                    moved.filter(|moved| **moved != kms).map_or(Err(failure), |moved| unwrapped(moved, keys))
+                    moved
+                        .filter(|moved| **moved != kms)
+                        .map_or(Err(failure), |moved| unwrapped(moved, keys))
                 };
                 let plain = unwrapped(&kms, keys).or_else(elsewhere)?;
                 (Some(kms), plain)
             }
         };
-        Ok(Self { kms, keyring: Keyring::parse(plain.as_bytes()).ok_or_else(malformed)? })
+        Ok(Self {
+            kms,
+            keyring: Keyring::parse(plain.as_bytes()).ok_or_else(malformed)?,
+        })
     }
 
     /// The content of the file. A provider wraps all keys with its current one.
@@ -69,9 +77,15 @@ fn unwrapped(kms: &KmsProvider, keys: &str) -> Result<String, Failure> {
 fn converted(keys: &str, convert: impl Fn(&[u8]) -> Result<Vec<u8>, Failure>) -> Result<String, Failure> {
     let line = |line: &str| {
         let (id, key) = line.trim().split_once(' ').ok_or_else(malformed)?;
-        Ok(format!("{id} {}\n", STANDARD.encode(convert(&STANDARD.decode(key).map_err(|_| malformed())?)?)))
+        Ok(format!(
+            "{id} {}\n",
+            STANDARD.encode(convert(&STANDARD.decode(key).map_err(|_| malformed())?)?)
+        ))
     };
-    keys.lines().filter(|line| !line.trim().is_empty()).map(line).collect()
+    keys.lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(line)
+        .collect()
 }
 
 fn malformed() -> Failure {

@@ -21,7 +21,9 @@ impl std::str::FromStr for KmsProvider {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let path = text.strip_prefix("unix://").filter(|path| path.starts_with('/') && !path.contains('\n'));
+        let path = text
+            .strip_prefix("unix://")
+            .filter(|path| path.starts_with('/') && !path.contains('\n'));
         path.map(|path| Self(path.into()))
             .ok_or("expected the socket of a KMS provider, such as unix:///run/kms.sock")
     }
@@ -38,9 +40,14 @@ impl KmsProvider {
     pub(crate) fn wrap(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let Health { version, state } = self.call("/v2.KeyManagementService/Status", Vec::new())?;
         if !matches!(&*version, "v2" | "v2beta1") || state != "ok" {
-            return Err(self.failed(format!("it reports the version {version:?} and the state {state:?}")));
+            return Err(self.failed(format!(
+                "it reports the version {version:?} and the state {state:?}"
+            )));
         }
-        let request = Plain { data: key.to_vec(), request_id: request_id() };
+        let request = Plain {
+            data: key.to_vec(),
+            request_id: request_id(),
+        };
         let wrapped = self
             .call::<Wrapped>("/v2.KeyManagementService/Encrypt", request.encode_to_vec())?
             .encode_to_vec();
@@ -51,10 +58,20 @@ impl KmsProvider {
 
     /// Returns the key in a result of [`Self::wrap`].
     pub fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, Failure> {
-        let Wrapped { data, key_id, annotations } =
-            Wrapped::decode(wrapped).map_err(|error| self.failed(error))?;
-        let request = Unwrap { data, request_id: request_id(), key_id, annotations };
-        Ok(self.call::<Plain>("/v2.KeyManagementService/Decrypt", request.encode_to_vec())?.data)
+        let Wrapped {
+            data,
+            key_id,
+            annotations,
+        } = Wrapped::decode(wrapped).map_err(|error| self.failed(error))?;
+        let request = Unwrap {
+            data,
+            request_id: request_id(),
+            key_id,
+            annotations,
+        };
+        Ok(self
+            .call::<Plain>("/v2.KeyManagementService/Decrypt", request.encode_to_vec())?
+            .data)
     }
 
     /// Blocks. The call has a thread and a runtime of its own, so that it works within another runtime and without one.
@@ -68,14 +85,20 @@ impl KmsProvider {
                 .block_on(call)
                 .map_err(|status| status.message().to_owned())
         });
-        let answer = calling.join().expect("a call does not panic").map_err(|why| self.failed(why))?;
+        let answer = calling
+            .join()
+            .expect("a call does not panic")
+            .map_err(|why| self.failed(why))?;
         M::decode(answer).map_err(|error| self.failed(error))
     }
 
     fn failed(&self, why: impl std::fmt::Display) -> Failure {
-        Failure::new(FailureCode::Unavailable, format!("cannot use the KMS provider at {self}"))
-            .why(why)
-            .fix("start the provider on this host, with access to the key that it has used so far")
+        Failure::new(
+            FailureCode::Unavailable,
+            format!("cannot use the KMS provider at {self}"),
+        )
+        .why(why)
+        .fix("start the provider on this host, with access to the key that it has used so far")
     }
 }
 

@@ -35,8 +35,12 @@ pub use removal::PruneReport;
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kontiki-encryption";
-const BOND: AssociatedData<'_> =
-    AssociatedData { resource: "encryption-key", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> = AssociatedData {
+    resource: "encryption-key",
+    namespace: NAMESPACE,
+    name: NAME,
+    uid: "",
+};
 const CONFIRMED_MAX: Duration = Duration::from_secs(20);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(5);
@@ -117,7 +121,10 @@ impl KeyOffer {
     fn of(view: &View) -> Option<(Self, String)> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
         let object: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
-        Some((Self::deserialize(&object["data"]).ok()?, entry.revision.to_string()))
+        Some((
+            Self::deserialize(&object["data"]).ok()?,
+            entry.revision.to_string(),
+        ))
     }
 
     fn step(&self) -> String {
@@ -126,8 +133,12 @@ impl KeyOffer {
 
     fn unwrap(&self, dir: &Path, file: &KeyFile) -> Result<Keyring, Failure> {
         const WHAT: &str = "cannot read the offered key";
-        let keyring = match (&file.kms, self.key.strip_prefix("kms ").and_then(|rest| rest.split_once('\n')))
-        {
+        let keyring = match (
+            &file.kms,
+            self.key
+                .strip_prefix("kms ")
+                .and_then(|rest| rest.split_once('\n')),
+        ) {
             // Only this server's own provider is asked, whatever the ConfigMap names.
             (Some(kms), Some((_, keys))) => {
                 Some(KeyFile::unlock(&format!("kms {kms}\n{keys}"), None)?.keyring)
@@ -137,11 +148,16 @@ impl KeyOffer {
                     Failure::new(FailureCode::Conflict, WHAT).why("this server has no --kms-endpoint")
                 );
             }
-            (_, None) => {
-                Keyring::parse(&carrier(dir)?.open(BOND, &STANDARD.decode(&self.key).step(WHAT)?).step(WHAT)?)
-            }
+            (_, None) => Keyring::parse(
+                &carrier(dir)?
+                    .open(BOND, &STANDARD.decode(&self.key).step(WHAT)?)
+                    .step(WHAT)?,
+            ),
         };
-        keyring.filter(|keyring| keyring.current() == self.id).ok_or("it has another id").step(WHAT)
+        keyring
+            .filter(|keyring| keyring.current() == self.id)
+            .ok_or("it has another id")
+            .step(WHAT)
     }
 }
 
@@ -158,7 +174,9 @@ pub fn is_offered(view: &View) -> bool {
 impl ServerKeys {
     /// Takes the step that the state of this server asks for. It blocks.
     pub fn adopt(&self) -> Result<(), Failure> {
-        let Some((offer, _)) = KeyOffer::of(&self.store.view()) else { return Ok(()) };
+        let Some((offer, _)) = KeyOffer::of(&self.store.view()) else {
+            return Ok(());
+        };
         let is_current = offer.state == "current";
         if self.keyring.contains(&offer.id) && (!is_current || self.keyring.current() == offer.id) {
             return Ok(());
@@ -221,12 +239,16 @@ impl ServerKeys {
 
     async fn follow(&self, client: &Client) {
         loop {
-            let watcher = self
-                .store
-                .watch(Interest::Object(Key::new("configmaps", NAMESPACE, NAME)), self.store.revision());
+            let watcher = self.store.watch(
+                Interest::Object(Key::new("configmaps", NAMESPACE, NAME)),
+                self.store.revision(),
+            );
             let confirmed = self.confirm(client).await;
             if let Err(failure) = &confirmed {
-                tracing::warn!(failure = failure.summary(), "cannot take over an encryption key, retrying");
+                tracing::warn!(
+                    failure = failure.summary(),
+                    "cannot take over an encryption key, retrying"
+                );
             }
             let has_changed = match watcher {
                 Ok(mut watcher) if confirmed.is_ok() => watcher.next().await.is_ok(),
@@ -244,7 +266,9 @@ impl ServerKeys {
             return Ok(());
         };
         let (keys, name) = (self.clone(), format!("server-{}", own.id));
-        tokio::task::spawn_blocking(move || keys.adopt()).await.step("cannot store the key")??;
+        tokio::task::spawn_blocking(move || keys.adopt())
+            .await
+            .step("cannot store the key")??;
         if offer.confirmed.get(&name) != Some(&offer.step()) && self.keyring.contains(&offer.id) {
             let patch = json!({"data": {name: offer.step()}});
             client
@@ -266,7 +290,10 @@ impl ServerKeys {
             super::join_token::reseal(client, &self.keyring).await?;
         }
         match request {
-            KeyRequest::Prune { removes, ignores_backups } => {
+            KeyRequest::Prune {
+                removes,
+                ignores_backups,
+            } => {
                 pruned = Some(self.prune(client, removes, ignores_backups).await?);
             }
             KeyRequest::Signing(subject, action) => rotation = Some(signing.answer(subject, action).await?),
@@ -280,16 +307,33 @@ impl ServerKeys {
                     .fix("kontiki secrets reencrypt")
             })?,
         };
-        let objects = self.store.view().sealings().map(|(id, count)| (id.to_string(), count)).collect();
+        let objects = self
+            .store
+            .view()
+            .sealings()
+            .map(|(id, count)| (id.to_string(), count))
+            .collect();
         let text = std::fs::read_to_string(self.dir.join(super::file::NAME)).unwrap_or_default();
-        let kms = text.lines().next().and_then(|line| line.strip_prefix("kms ")).map(str::to_owned);
-        Ok(KeyReport { current: self.keyring.current(), objects, kms, written, pruned, rotation })
+        let kms = text
+            .lines()
+            .next()
+            .and_then(|line| line.strip_prefix("kms "))
+            .map(str::to_owned);
+        Ok(KeyReport {
+            current: self.keyring.current(),
+            objects,
+            kms,
+            written,
+            pruned,
+            rotation,
+        })
     }
 
     async fn rotate(&self, client: &Client) -> Result<(), Failure> {
         let dir = self.dir.clone();
-        let (id, key) =
-            tokio::task::spawn_blocking(move || new_key(&dir)).await.step("cannot create a key")??;
+        let (id, key) = tokio::task::spawn_blocking(move || new_key(&dir))
+            .await
+            .step("cannot create a key")??;
         let data = json!({"id": id, "key": key, "state": "offered"});
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
@@ -298,7 +342,10 @@ impl ServerKeys {
                 .why(error)
                 .fix("see `kontiki status`")
         };
-        client.apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object).await.map_err(unavailable)?;
+        client
+            .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
+            .await
+            .map_err(unavailable)?;
         // With the revision, so that the offer of another rotation does not become current unconfirmed.
         let revision = self.confirmed(&format!("{id} offered")).await?;
         let patch = json!({"metadata": {"resourceVersion": revision}, "data": {"state": "current"}});
@@ -330,7 +377,10 @@ impl ServerKeys {
                     FailureCode::Conflict,
                     "the rotation has stopped; all objects are readable",
                 )
-                .why(format!("these servers have not stored the new key: {}", names.join(", ")))
+                .why(format!(
+                    "these servers have not stored the new key: {}",
+                    names.join(", ")
+                ))
                 .fix("start, upgrade or remove them, or see their logs; then repeat the command"));
             }
             tokio::time::sleep(LOOK_PAUSE).await;
@@ -340,7 +390,10 @@ impl ServerKeys {
 
 /// The id of a new key, and the key as an offer contains it.
 fn new_key(dir: &Path) -> Result<(String, String), Failure> {
-    let new = KeyFile { keyring: Keyring::generate(&mut OsRandom), ..KeyFile::read(dir)? };
+    let new = KeyFile {
+        keyring: Keyring::generate(&mut OsRandom),
+        ..KeyFile::read(dir)?
+    };
     let key = match &new.kms {
         Some(_) => new.text()?,
         None => STANDARD.encode(carrier(dir)?.seal(BOND, new.text()?.as_bytes(), &mut OsRandom)),

@@ -46,8 +46,11 @@ pub fn keys(
     if is_missing && !accepts_lost && store.members().len() > 1 {
         return Err(missing(&path, "the servers of a cluster share this file"));
     }
-    let needed: Vec<(String, usize)> =
-        store.view().sealings().map(|(id, count)| (id.to_string(), count)).collect();
+    let needed: Vec<(String, usize)> = store
+        .view()
+        .sealings()
+        .map(|(id, count)| (id.to_string(), count))
+        .collect();
     if is_missing
         && !accepts_lost
         && let Some(why) = unreadable(&needed)
@@ -62,8 +65,10 @@ pub fn keys(
     if let Err(failure) = keys.adopt() {
         tracing::warn!(failure = failure.summary(), "cannot take over an encryption key");
     }
-    let lost: Vec<(String, usize)> =
-        needed.into_iter().filter(|(id, _)| !keys.keyring.contains(id)).collect();
+    let lost: Vec<(String, usize)> = needed
+        .into_iter()
+        .filter(|(id, _)| !keys.keyring.contains(id))
+        .collect();
     match unreadable(&lost) {
         Some(why) if !accepts_lost => return Err(missing(&path, &why)),
         Some(why) => tracing::warn!("{why}; they can only be listed and deleted"),
@@ -79,7 +84,11 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
         Ok(text) => Some(KeyFile::unlock(&text, wanted.iter().flatten().next())?),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => {
-            return Err(data_dir::explained(dir, "cannot read the key that encrypts Secrets", &error));
+            return Err(data_dir::explained(
+                dir,
+                "cannot read the key that encrypts Secrets",
+                &error,
+            ));
         }
     };
     let before = present.as_ref().map(|file| file.kms.clone());
@@ -98,14 +107,24 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
 fn unreadable(keys: &[(String, usize)]) -> Option<String> {
     let count: usize = keys.iter().map(|(_, count)| count).sum();
     let ids: Vec<&str> = keys.iter().map(|(id, _)| id.as_str()).collect();
-    let noun = if count == 1 { "stored Secret is" } else { "stored Secrets are" };
+    let noun = if count == 1 {
+        "stored Secret is"
+    } else {
+        "stored Secrets are"
+    };
     (count > 0).then(|| format!("{count} {noun} encrypted with the missing key {}", ids.join(", ")))
 }
 
 fn missing(path: &Path, why: &str) -> Failure {
-    let state = if path.exists() { "does not contain the key of all Secrets" } else { "is missing" };
-    Failure::new(FailureCode::Conflict, format!("{} {state}", path.display())).why(why).fix(format!(
-        "copy {FILE} from the data directory of another server of the cluster, or from a backup\n\
+    let state = if path.exists() {
+        "does not contain the key of all Secrets"
+    } else {
+        "is missing"
+    };
+    Failure::new(FailureCode::Conflict, format!("{} {state}", path.display()))
+        .why(why)
+        .fix(format!(
+            "copy {FILE} from the data directory of another server of the cluster, or from a backup\n\
          if it is lost, start with {ACCEPT}, then delete the unreadable Secrets and create them again"
-    ))
+        ))
 }

@@ -92,8 +92,10 @@ pub(crate) async fn confirm_witness(
     serial: u64,
     peers: &KeyLineage,
 ) -> Result<(), Failure> {
-    let (record, confirmation) =
-        (RotationRecord::in_view(&store.view()), ServerConfirmation::of_witness(serial, peers));
+    let (record, confirmation) = (
+        RotationRecord::in_view(&store.view()),
+        ServerConfirmation::of_witness(serial, peers),
+    );
     if record.is_none_or(|record| record.confirmation(witness).as_ref() == Some(&confirmation)) {
         return Ok(());
     }
@@ -134,11 +136,16 @@ impl SigningRotator {
     pub(super) async fn follow(&self) {
         let (mut used, mut leadership) = (None, self.store.leadership());
         loop {
-            let watcher = self.store.watch(Interest::Object(record_key()), self.store.revision());
+            let watcher = self
+                .store
+                .watch(Interest::Object(record_key()), self.store.revision());
             leadership.mark_unchanged();
             let synced = self.sync(&mut used).await;
             if let Err(failure) = &synced {
-                tracing::warn!(failure = failure.summary(), "cannot follow the rotation of keys, retrying");
+                tracing::warn!(
+                    failure = failure.summary(),
+                    "cannot follow the rotation of keys, retrying"
+                );
             }
             let (Ok(()), Ok(mut watcher)) = (synced, watcher) else {
                 tokio::time::sleep(RETRY).await;
@@ -157,7 +164,10 @@ impl SigningRotator {
     pub(super) async fn reseal(&self) -> Result<(), Failure> {
         loop {
             let record = RotationRecord::read(&self.client).await?;
-            let Some(state) = self.latest(&record)?.filter(|_| !record.is_sealed_with(&self.keyring)) else {
+            let Some(state) = self
+                .latest(&record)?
+                .filter(|_| !record.is_sealed_with(&self.keyring))
+            else {
                 return Ok(());
             };
             if record.write(&self.client, &state, &self.keyring).await? {
@@ -214,23 +224,33 @@ impl SigningRotator {
     /// The later one of the recorded state and that of this server; `None` before the first rotation.
     fn latest(&self, record: &RotationRecord) -> Result<Option<SigningKeys>, Failure> {
         let both = [self.own()?, record.open(&self.keyring, &self.own_peers()?)];
-        Ok(both.into_iter().flatten().max_by_key(|state| state.succession.serial))
+        Ok(both
+            .into_iter()
+            .flatten()
+            .max_by_key(|state| state.succession.serial))
     }
 
     async fn adopt(&self, state: &SigningKeys) -> Result<(), Failure> {
         let before = self.own()?.map(|own| own.succession.cluster.signing.id);
         let (sender, answer) = oneshot::channel();
-        self.adoptions.send((state.clone(), sender)).await.step("the server is stopping")?;
+        self.adoptions
+            .send((state.clone(), sender))
+            .await
+            .step("the server is stopping")?;
         answer.await.step("the step was interrupted")??;
         if before.as_ref() != Some(&state.succession.cluster.signing.id) {
             // Commands on this host have used the files that were just replaced.
-            self.api.sightings().forget(&format!("user {} at ", access::users::ADMIN));
+            self.api
+                .sightings()
+                .forget(&format!("user {} at ", access::users::ADMIN));
         }
         Ok(())
     }
 
     async fn confirm(&self, record: &RotationRecord, state: &SigningKeys) -> Result<(), Failure> {
-        let Some(own) = self.store.own_member() else { return Ok(()) };
+        let Some(own) = self.store.own_member() else {
+            return Ok(());
+        };
         let before = record.confirmation(own.id);
         let confirmation =
             ServerConfirmation::of(state, before.as_ref(), self.node.clone(), Timestamp::now());
@@ -243,7 +263,9 @@ impl SigningRotator {
     async fn record_sightings(&self, record: &RotationRecord, state: &SigningKeys) -> Result<(), Failure> {
         for (subject, sightings) in self.awaited(state) {
             let taken = sightings.take();
-            let recorded = record.note(&self.client, (subject, state.lineage(subject)), &taken).await;
+            let recorded = record
+                .note(&self.client, (subject, state.lineage(subject)), &taken)
+                .await;
             recorded.inspect_err(|_| sightings.put_back(taken))?;
         }
         Ok(())
@@ -263,7 +285,10 @@ impl SigningRotator {
 
     /// The sightings of the rotations whose next step retires something.
     fn awaited(&self, state: &SigningKeys) -> Vec<(RotationSubject, &CredentialUses)> {
-        let all = RotationSubject::ALL.into_iter().zip([self.api.sightings(), self.signer.sightings()]);
-        all.filter(|(subject, _)| state.lineage(*subject).phase() == RotationPhase::Switched).collect()
+        let all = RotationSubject::ALL
+            .into_iter()
+            .zip([self.api.sightings(), self.signer.sightings()]);
+        all.filter(|(subject, _)| state.lineage(*subject).phase() == RotationPhase::Switched)
+            .collect()
     }
 }

@@ -39,18 +39,28 @@ type ManifestFiles = BTreeMap<String, (FileStamp, ManifestContent)>;
 /// Changes with each write to a file, and with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum FileStamp {
-    File { inode: u64, bytes: u64, changed: (i64, i64) },
+    File {
+        inode: u64,
+        bytes: u64,
+        changed: (i64, i64),
+    },
     Failed(String),
     Missing,
 }
 
 impl ManifestDirectory {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, files: ManifestFiles::new() }
+        Self {
+            path,
+            files: ManifestFiles::new(),
+        }
     }
 
     pub(super) fn files(&self) -> BTreeMap<String, ManifestContent> {
-        self.files.iter().map(|(file, (_, content))| (file.clone(), content.clone())).collect()
+        self.files
+            .iter()
+            .map(|(file, (_, content))| (file.clone(), content.clone()))
+            .collect()
     }
 
     /// Whether a file that [`Self::files`] lacks does not exist.
@@ -60,7 +70,9 @@ impl ManifestDirectory {
 
     /// Reads the folder, and returns whether something has changed.
     pub(super) async fn scan(&mut self) -> bool {
-        let Some(files) = self.read().await else { return false };
+        let Some(files) = self.read().await else {
+            return false;
+        };
         std::mem::replace(&mut self.files, files) != self.files
     }
 
@@ -71,7 +83,9 @@ impl ManifestDirectory {
 
     async fn read(&self) -> Option<ManifestFiles> {
         let (path, before) = (self.path.clone(), self.files.clone());
-        tokio::task::spawn_blocking(move || scan(&path, &before)).await.ok()
+        tokio::task::spawn_blocking(move || scan(&path, &before))
+            .await
+            .ok()
     }
 
     /// The objects of a file; `None` if it no longer has this checksum.
@@ -82,18 +96,25 @@ impl ManifestDirectory {
             let text = access::text_file::decode(&bytes).map_err(|error| error.to_string());
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
-        tokio::task::spawn_blocking(parse).await.unwrap_or_else(|error| Some(Err(error.to_string())))
+        tokio::task::spawn_blocking(parse)
+            .await
+            .unwrap_or_else(|error| Some(Err(error.to_string())))
     }
 }
 
 fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
     let mut stamps = BTreeMap::new();
-    let is_absent = folder.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let is_absent = folder
+        .symlink_metadata()
+        .is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if !is_absent && let Err(error) = list(folder, "", &mut stamps) {
         stamps = BTreeMap::from([(WHOLE.to_owned(), FileStamp::Failed(error.to_string()))]);
     }
     // Some editors move a file away before they write it.
-    for (file, _) in before.iter().filter(|(_, (stamp, _))| *stamp != FileStamp::Missing) {
+    for (file, _) in before
+        .iter()
+        .filter(|(_, (stamp, _))| *stamp != FileStamp::Missing)
+    {
         stamps.entry(file.clone()).or_insert(FileStamp::Missing);
     }
     let content =
@@ -107,20 +128,26 @@ fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
                 Err(error) => ManifestContent::Unreadable(error.to_string()),
             },
         };
-    stamps.into_iter().map(|(file, stamp)| (file.clone(), (stamp.clone(), content(&file, &stamp)))).collect()
+    stamps
+        .into_iter()
+        .map(|(file, stamp)| (file.clone(), (stamp.clone(), content(&file, &stamp))))
+        .collect()
 }
 
 /// Adds the manifests in `folder`, whose path in the top folder is `prefix`.
 fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, FileStamp>) -> io::Result<()> {
     if prefix.matches('/').count() > DEPTH_MAX {
-        return Err(io::Error::other(format!("{prefix} is deeper than {DEPTH_MAX} directories")));
+        return Err(io::Error::other(format!(
+            "{prefix} is deeper than {DEPTH_MAX} directories"
+        )));
     }
     let named = |error: io::Error| io::Error::other(format!("{}: {error}", folder.display()));
     for entry in std::fs::read_dir(folder).map_err(named)? {
         let path = entry.map_err(named)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_manifest =
-            path.extension().is_some_and(|end| ["yaml", "yml", "json"].iter().any(|known| end == *known));
+        let is_manifest = path
+            .extension()
+            .is_some_and(|end| ["yaml", "yml", "json"].iter().any(|known| end == *known));
         if name.starts_with('.') || path.with_added_extension("skip").exists() {
             continue;
         }
@@ -130,7 +157,9 @@ fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, FileStamp>) -
             stamps.insert(format!("{prefix}{name}"), FileStamp::of(&path));
         }
         if stamps.len() > FILES_MAX {
-            return Err(io::Error::other(format!("the directory has more than {FILES_MAX} manifests")));
+            return Err(io::Error::other(format!(
+                "the directory has more than {FILES_MAX} manifests"
+            )));
         }
     }
     Ok(())
@@ -154,7 +183,10 @@ impl FileStamp {
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
     if file.metadata()?.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than {} MiB; split it", FILE_BYTES_MAX >> 20)));
+        return Err(io::Error::other(format!(
+            "it is larger than {} MiB; split it",
+            FILE_BYTES_MAX >> 20
+        )));
     }
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -170,13 +202,21 @@ mod tests {
         let mut files = ManifestFiles::new();
         let mut next = || {
             files = scan(&folder, &files);
-            let shown =
-                files.iter().map(|(file, (_, content))| format!("{file}:{:.4}", format!("{content:?}")));
+            let shown = files
+                .iter()
+                .map(|(file, (_, content))| format!("{file}:{:.4}", format!("{content:?}")));
             shown.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(next(), "");
         std::fs::create_dir_all(folder.join("sub")).unwrap();
-        for name in ["a.yaml", "sub/b.json", ".a.yaml", "a.yaml~", "c.yml", "c.yml.skip"] {
+        for name in [
+            "a.yaml",
+            "sub/b.json",
+            ".a.yaml",
+            "a.yaml~",
+            "c.yml",
+            "c.yml.skip",
+        ] {
             std::fs::write(folder.join(name), "x").unwrap();
         }
         std::os::unix::fs::symlink("nowhere", folder.join("link.yaml")).unwrap();

@@ -26,7 +26,11 @@ pub(super) struct ManifestApplier {
 
 impl ManifestApplier {
     pub(super) fn new(client: &Client, file: &str) -> Self {
-        Self { client: client.clone(), file: file.to_owned(), discovered: BTreeMap::new() }
+        Self {
+            client: client.clone(),
+            file: file.to_owned(),
+            discovered: BTreeMap::new(),
+        }
     }
 
     pub(super) async fn resource(&mut self, object: &Value) -> Result<ResourceType, String> {
@@ -52,17 +56,24 @@ impl ManifestApplier {
             object["metadata"]["annotations"][CREATED] = json!("true");
         }
         object["metadata"]["annotations"][FILE] = json!(self.file);
-        let applied = self.client.apply(resource, (&id.namespace, &id.name), MANAGER, &object).await;
+        let applied = self
+            .client
+            .apply(resource, (&id.namespace, &id.name), MANAGER, &object)
+            .await;
         applied.map(drop).map_err(|error| message(&error))
     }
 
     /// Names this file in a Job or Pod that is not applied again, if it exists.
     pub(super) async fn mark(&self, resource: &ResourceType, id: &ObjectId) -> Result<(), String> {
         let is_unmarked = |present: &ObjectMetadata| present.annotations.get(FILE) != Some(&self.file);
-        let Some(present) = self.present(resource, id).await?.filter(is_unmarked) else { return Ok(()) };
+        let Some(present) = self.present(resource, id).await?.filter(is_unmarked) else {
+            return Ok(());
+        };
         let patch = json!({"metadata": {"uid": present.uid, "annotations": {FILE: self.file}}});
-        let patched =
-            self.client.patch(resource, (&id.namespace, &id.name, ""), PatchKind::Merge, &patch).await;
+        let patched = self
+            .client
+            .patch(resource, (&id.namespace, &id.name, ""), PatchKind::Merge, &patch)
+            .await;
         patched.map(drop).map_err(|error| message(&error))
     }
 
@@ -74,24 +85,35 @@ impl ManifestApplier {
         id: &ObjectId,
         is_listed: impl FnOnce(bool) -> bool,
     ) -> Result<bool, String> {
-        let Some(resource) = self.find_any(id).await?.filter(|resource| !is_listed(resource.namespaced))
+        let Some(resource) = self
+            .find_any(id)
+            .await?
+            .filter(|resource| !is_listed(resource.namespaced))
         else {
             return Ok(false);
         };
-        let Some(present) = self.present(&resource, id).await? else { return Ok(false) };
+        let Some(present) = self.present(&resource, id).await? else {
+            return Ok(false);
+        };
         if !plan::may_delete(&self.file, id, &present) {
             let why = plan::reason_to_keep(id);
             tracing::warn!(object = %id, why, "keeping an object that its manifest no longer has");
             return Ok(true);
         }
-        let preconditions =
-            Preconditions { uid: Some(present.uid), resource_version: Some(present.resource_version) };
+        let preconditions = Preconditions {
+            uid: Some(present.uid),
+            resource_version: Some(present.resource_version),
+        };
         let options = DeleteOptions {
             preconditions: Some(preconditions),
             propagation_policy: Some("Background"),
             ..DeleteOptions::default()
         };
-        match self.client.delete(&resource, &id.namespace, &id.name, &options).await {
+        match self
+            .client
+            .delete(&resource, &id.namespace, &id.name, &options)
+            .await
+        {
             Ok(()) => tracing::info!(object = %id, "deleted an object that its manifest no longer has"),
             Err(error) if is_not_found(&error) => {}
             Err(error) => return Err(message(&error)),
@@ -151,7 +173,10 @@ impl ManifestApplier {
     /// A page of the discovery, which is null if it does not exist.
     async fn discover(&mut self, path: String) -> Result<&Value, String> {
         // The path comes from a file or from a record, and the client expects a valid one.
-        if !path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-".contains(&byte)) {
+        if !path
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/.-".contains(&byte))
+        {
             return Err("its apiVersion is invalid".to_owned());
         }
         if !self.discovered.contains_key(&path) {

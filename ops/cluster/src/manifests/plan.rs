@@ -33,8 +33,12 @@ const FIRST: [&str; 6] = [
 /// The kinds that would refuse other objects until their pods run.
 const LAST: [&str; 2] = ["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
 /// The kinds whose deletion destroys data or other objects.
-const WITH_DATA: [&str; 4] =
-    ["Namespace", "CustomResourceDefinition", "PersistentVolumeClaim", "PersistentVolume"];
+const WITH_DATA: [&str; 4] = [
+    "Namespace",
+    "CustomResourceDefinition",
+    "PersistentVolumeClaim",
+    "PersistentVolume",
+];
 /// With these limits, a record fits into a ConfigMap.
 const OBJECTS_MAX: usize = 2000;
 const MESSAGES_MAX: usize = 10;
@@ -132,10 +136,19 @@ impl ParsedManifest {
         }
         objects.sort_by_key(|object| {
             let kind = text(&object["kind"]);
-            (FIRST.iter().position(|first| *first == kind).unwrap_or(FIRST.len()), LAST.contains(&kind))
+            (
+                FIRST
+                    .iter()
+                    .position(|first| *first == kind)
+                    .unwrap_or(FIRST.len()),
+                LAST.contains(&kind),
+            )
         });
         let is_json = file.trim_start().starts_with('{') && file.ends_with('}');
-        Ok(Self { objects, is_terminated: file.ends_with('\n') || is_json })
+        Ok(Self {
+            objects,
+            is_terminated: file.ends_with('\n') || is_json,
+        })
     }
 }
 
@@ -143,10 +156,19 @@ impl ObjectId {
     pub(super) fn of(object: &Value) -> Self {
         let namespace = text(&object["metadata"]["namespace"]);
         Self {
-            group: text(&object["apiVersion"]).split_once('/').unwrap_or_default().0.to_owned(),
+            group: text(&object["apiVersion"])
+                .split_once('/')
+                .unwrap_or_default()
+                .0
+                .to_owned(),
             kind: text(&object["kind"]).to_owned(),
             name: text(&object["metadata"]["name"]).to_owned(),
-            namespace: if namespace.is_empty() { "default" } else { namespace }.to_owned(),
+            namespace: if namespace.is_empty() {
+                "default"
+            } else {
+                namespace
+            }
+            .to_owned(),
         }
     }
 
@@ -166,20 +188,31 @@ impl fmt::Display for ObjectId {
 
 impl ManifestRecord {
     pub(super) fn of(file: &str) -> Self {
-        Self { file: file.to_owned(), ..Self::default() }
+        Self {
+            file: file.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// A damaged record names no objects, and so deletes none.
     pub(super) fn read(UntypedObject { metadata, data, .. }: &UntypedObject) -> Option<Self> {
-        let stored: Self =
-            data.get("record").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let record =
-            Self { file: data.get("file")?.clone(), version: metadata.resource_version.clone(), ..stored };
+        let stored: Self = data
+            .get("record")
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+        let record = Self {
+            file: data.get("file")?.clone(),
+            version: metadata.resource_version.clone(),
+            ..stored
+        };
         (record.name() == metadata.name).then_some(record)
     }
 
     pub(super) fn name(&self) -> String {
-        let readable = self.file.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let readable = self
+            .file
+            .to_lowercase()
+            .replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         format!("manifest-{readable:.40}-{:.12}", checksum(self.file.as_bytes()))
     }
 
@@ -204,7 +237,9 @@ impl ManifestRecord {
         let objects: BTreeSet<ObjectId> = manifest.objects.iter().map(ObjectId::of).collect();
         let dropped: BTreeSet<ObjectId> = &(&self.objects | &self.dropped) - &objects;
         if objects.len() > OBJECTS_MAX || dropped.len() > OBJECTS_MAX {
-            return Err(format!("it has or drops more than {OBJECTS_MAX} objects; split it"));
+            return Err(format!(
+                "it has or drops more than {OBJECTS_MAX} objects; split it"
+            ));
         }
         if self.listed != checksum {
             self.kept.clear();
@@ -217,13 +252,18 @@ impl ManifestRecord {
     /// Notes the result of an attempt.
     pub(super) fn report(&mut self, checksum: &str, problems: Vec<String>) {
         (self.attempted, self.problems) = (checksum.to_owned(), problems);
-        self.kept = std::mem::take(&mut self.kept).into_iter().take(MESSAGES_MAX).collect();
+        self.kept = std::mem::take(&mut self.kept)
+            .into_iter()
+            .take(MESSAGES_MAX)
+            .collect();
         for messages in [&mut self.problems, &mut self.remarks] {
             if messages.len() > MESSAGES_MAX {
                 let more = messages.split_off(MESSAGES_MAX - 1).len();
                 messages.push(format!("the same holds for {more} more objects"));
             }
-            messages.iter_mut().for_each(|message| *message = format!("{message:.MESSAGE_CHARS_MAX$}"));
+            messages
+                .iter_mut()
+                .for_each(|message| *message = format!("{message:.MESSAGE_CHARS_MAX$}"));
         }
     }
 
@@ -234,7 +274,9 @@ impl ManifestRecord {
         id: &ObjectId,
         is_namespaced: bool,
     ) -> Option<&'a str> {
-        others.find(|other| other.file < self.file && other.has(id, is_namespaced)).map(|other| &*other.file)
+        others
+            .find(|other| other.file < self.file && other.has(id, is_namespaced))
+            .map(|other| &*other.file)
     }
 
     /// Why nothing of this file may be deleted now. `present` are all records as they are stored.
@@ -242,30 +284,46 @@ impl ManifestRecord {
         if !self.is_terminated {
             return Some("the file does not end with a line break, and may be incomplete".to_owned());
         }
-        if present.get(&self.file).is_none_or(|stored| stored.listed != self.listed) {
+        if present
+            .get(&self.file)
+            .is_none_or(|stored| stored.listed != self.listed)
+        {
             return Some("its record has changed".to_owned());
         }
-        let unknown = present.values().find(|record| record.agreed() != Some(&record.listed))?;
-        Some(format!("{} may have them, and is invalid, unreadable or differs between servers", unknown.file))
+        let unknown = present
+            .values()
+            .find(|record| record.agreed() != Some(&record.listed))?;
+        Some(format!(
+            "{} may have them, and is invalid, unreadable or differs between servers",
+            unknown.file
+        ))
     }
 
     pub(super) fn state(&self) -> ManifestStatus {
         let mut findings = Vec::new();
         for ServerFile { server, problem, .. } in self.copies.values().filter(|copy| !copy.problem.is_empty())
         {
-            findings
-                .push((format!("server {server} cannot read it: {problem}"), "repair or remove it there"));
+            findings.push((
+                format!("server {server} cannot read it: {problem}"),
+                "repair or remove it there",
+            ));
         }
         let state = match self.agreed() {
             None if !findings.is_empty() => "failed",
             None if self.copies.is_empty() => "pending",
             None => {
-                let copies =
-                    self.copies.values().map(|copy| format!("{:.8} on {}", copy.checksum, copy.server));
-                let what =
-                    format!("it is not applied while it differs: {}", copies.collect::<Vec<_>>().join(", "));
-                findings
-                    .push((what, "give these running servers the same file, or keep it on one of them only"));
+                let copies = self
+                    .copies
+                    .values()
+                    .map(|copy| format!("{:.8} on {}", copy.checksum, copy.server));
+                let what = format!(
+                    "it is not applied while it differs: {}",
+                    copies.collect::<Vec<_>>().join(", ")
+                );
+                findings.push((
+                    what,
+                    "give these running servers the same file, or keep it on one of them only",
+                ));
                 "differs"
             }
             Some(checksum) if *checksum != self.attempted => "pending",
@@ -280,7 +338,13 @@ impl ManifestRecord {
             }
         };
         let servers = self.copies.values().map(|copy| copy.server.clone()).collect();
-        ManifestStatus { file: self.file.clone(), state, servers, objects: self.objects.len(), findings }
+        ManifestStatus {
+            file: self.file.clone(),
+            state,
+            servers,
+            objects: self.objects.len(),
+            findings,
+        }
     }
 
     fn notes(&self) -> impl Iterator<Item = (String, &'static str)> {
@@ -290,11 +354,20 @@ impl ManifestRecord {
             } else {
                 String::new()
             };
-            (format!("the deletion of {first}{more} waits: {}", self.held), "remove that cause, or wait")
+            (
+                format!("the deletion of {first}{more} waits: {}", self.held),
+                "remove that cause, or wait",
+            )
         });
-        let remarks = self.remarks.iter().map(|remark| (remark.clone(), "remove it from one of the files"));
+        let remarks = self
+            .remarks
+            .iter()
+            .map(|remark| (remark.clone(), "remove it from one of the files"));
         let kept = self.kept.iter().map(|id| {
-            let what = format!("{id} is no longer in the file, and stays because {}", reason_to_keep(id));
+            let what = format!(
+                "{id} is no longer in the file, and stays because {}",
+                reason_to_keep(id)
+            );
             (what, "delete it yourself if it is no longer needed")
         });
         held.into_iter().chain(remarks).chain(kept)
@@ -304,7 +377,10 @@ impl ManifestRecord {
         if is_namespaced {
             return self.objects.contains(id);
         }
-        let first = ObjectId { namespace: String::new(), ..id.clone() };
+        let first = ObjectId {
+            namespace: String::new(),
+            ..id.clone()
+        };
         let found = self.objects.range(first..).next();
         found.is_some_and(|found| (&found.group, &found.kind, &found.name) == (&id.group, &id.kind, &id.name))
     }
@@ -322,7 +398,10 @@ pub(super) fn is_listed<'a>(
 /// Whether an object that no file has is deleted, because the record of `file` names it.
 pub(super) fn may_delete(file: &str, id: &ObjectId, present: &ObjectMetadata) -> bool {
     present.annotations.contains_key(CREATED)
-        && present.annotations.get(FILE).is_some_and(|applied_by| applied_by == file)
+        && present
+            .annotations
+            .get(FILE)
+            .is_some_and(|applied_by| applied_by == file)
         && !WITH_DATA.contains(&&*id.kind)
 }
 
@@ -335,7 +414,11 @@ pub(super) fn reason_to_keep(id: &ObjectId) -> &'static str {
 }
 
 pub(super) fn checksum(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    digest(&SHA256, bytes)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -345,7 +428,9 @@ mod tests {
     /// A manifest from words of the form `KIND/NAMESPACE/NAME`.
     fn manifest(words: &str) -> Result<ParsedManifest, String> {
         let document = |word: &str| {
-            let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else { panic!("{word}") };
+            let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else {
+                panic!("{word}")
+            };
             format!(
                 "---\n{{apiVersion: v1, kind: {kind}, metadata: {{name: '{name}', namespace: '{namespace}'}}}}\n"
             )
@@ -357,13 +442,22 @@ mod tests {
     /// of the last version is `n`.
     fn record(file: &str, versions: &[&str], copies: &str) -> ManifestRecord {
         let mut record = ManifestRecord::of(file);
-        versions.iter().for_each(|words| record.list("n", &manifest(words).unwrap()).unwrap());
+        versions
+            .iter()
+            .for_each(|words| record.list("n", &manifest(words).unwrap()).unwrap());
         for (number, letter) in copies.chars().enumerate() {
-            let (checksum, problem) =
-                if letter == '!' { (String::new(), "denied") } else { (letter.into(), "") };
+            let (checksum, problem) = if letter == '!' {
+                (String::new(), "denied")
+            } else {
+                (letter.into(), "")
+            };
             record.copies.insert(
                 number.to_string(),
-                ServerFile { server: "s".into(), checksum, problem: problem.into() },
+                ServerFile {
+                    server: "s".into(),
+                    checksum,
+                    problem: problem.into(),
+                },
             );
         }
         record
@@ -373,29 +467,56 @@ mod tests {
     fn a_manifest_has_definitions_first_and_no_doubtful_objects() {
         let sorted =
             manifest("ValidatingWebhookConfiguration//w Thing//t CustomResourceDefinition//d Namespace//n");
-        let names: Vec<_> = sorted.unwrap().objects.iter().map(|object| ObjectId::of(object).name).collect();
+        let names: Vec<_> = sorted
+            .unwrap()
+            .objects
+            .iter()
+            .map(|object| ObjectId::of(object).name)
+            .collect();
         assert_eq!(names, ["n", "d", "t", "w"]);
-        for (words, part) in [("", "no objects"), ("Pod//", "lacks"), ("Pod//a Pod/default/a", "Pod a twice")]
-        {
-            assert!(manifest(words).err().is_some_and(|why| why.contains(part)), "{words}");
+        for (words, part) in [
+            ("", "no objects"),
+            ("Pod//", "lacks"),
+            ("Pod//a Pod/default/a", "Pod a twice"),
+        ] {
+            assert!(
+                manifest(words).err().is_some_and(|why| why.contains(part)),
+                "{words}"
+            );
         }
     }
 
     #[test]
     fn a_manifest_drops_only_what_no_file_has() {
-        let own =
-            record("b", &["Role/x/a Role//b Role//c", "Role//c Role//d", "Role/y/a Role/default/b"], "n");
+        let own = record(
+            "b",
+            &[
+                "Role/x/a Role//b Role//c",
+                "Role//c Role//d",
+                "Role/y/a Role/default/b",
+            ],
+            "n",
+        );
         let other = record("a", &["Role//d"], "n");
         let deleted = |is_namespaced| {
-            let dropped =
-                own.dropped.iter().filter(|id| !is_listed([&own, &other].into_iter(), id, is_namespaced));
+            let dropped = own
+                .dropped
+                .iter()
+                .filter(|id| !is_listed([&own, &other].into_iter(), id, is_namespaced));
             dropped.map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(deleted(true), ["Role x/a", "Role c"]);
-        assert_eq!(deleted(false), ["Role c"], "another namespace names the same object of the cluster");
+        assert_eq!(
+            deleted(false),
+            ["Role c"],
+            "another namespace names the same object of the cluster"
+        );
         let shared = other.objects.first().unwrap();
         assert_eq!(own.preceding([&other].into_iter(), shared, true), Some("a"));
-        assert_eq!(ManifestRecord::of("0").preceding([&other].into_iter(), shared, true), None);
+        assert_eq!(
+            ManifestRecord::of("0").preceding([&other].into_iter(), shared, true),
+            None
+        );
     }
 
     #[test]
@@ -409,13 +530,21 @@ mod tests {
             ("n", "o", true, Some("b may have them"), "pending"),
             ("n", "!", true, Some("b may have them"), "pending"),
         ] {
-            let mut records = [record("a", &["Pod//a", "Pod//b"], own), record("b", &["Pod//c"], other)];
-            let present: BTreeMap<_, _> =
-                records.iter().map(|record| (record.file.clone(), record.clone())).collect();
+            let mut records = [
+                record("a", &["Pod//a", "Pod//b"], own),
+                record("b", &["Pod//c"], other),
+            ];
+            let present: BTreeMap<_, _> = records
+                .iter()
+                .map(|record| (record.file.clone(), record.clone()))
+                .collect();
             records[0].is_terminated = is_terminated;
             let found = records[0].doubt(&present);
             assert_eq!(found.is_some(), doubt.is_some(), "{own} {other}: {found:?}");
-            assert!(found.unwrap_or_default().starts_with(doubt.unwrap_or_default()), "{own} {other}");
+            assert!(
+                found.unwrap_or_default().starts_with(doubt.unwrap_or_default()),
+                "{own} {other}"
+            );
             assert_eq!(records[0].state().state, state, "{own} {other}");
         }
     }

@@ -72,7 +72,9 @@ impl DiskMonitor {
             Ok(measured) => measured,
         };
         let WatchedDisk { trend, state, .. } = watched;
-        let is_filling = trend.extend(device, [levels.bytes.0, levels.inodes.0], Instant::now()).is_some();
+        let is_filling = trend
+            .extend(device, [levels.bytes.0, levels.inodes.0], Instant::now())
+            .is_some();
         *state = shortage(levels, *state).or(is_filling.then_some(DiskState::FillingUp));
         *state
     }
@@ -115,7 +117,13 @@ fn measure(path: &Path) -> DiskMeasurement {
 
 /// A shortage ends a little above the limit at which it begins, so that a disk near the limit does not cause writes.
 fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>) -> Option<DiskState> {
-    let counted = |free: u64, state| if before == Some(state) { free - free / 10 } else { free };
+    let counted = |free: u64, state| {
+        if before == Some(state) {
+            free - free / 10
+        } else {
+            free
+        }
+    };
     match () {
         () if lacks_bytes(counted(bytes.0, DiskState::Full), bytes.1) => Some(DiskState::Full),
         () if lacks_inodes(counted(inodes.0, DiskState::WithoutInodes), inodes.1) => {
@@ -138,7 +146,13 @@ fn a_disk_near_the_limit_keeps_its_state() {
         (120, 52, Some(WithoutInodes)),
         (120, 60, None),
     ] {
-        state = shortage(DiskLevels { bytes: (bytes, 1000), inodes: (inodes, 1000) }, state);
+        state = shortage(
+            DiskLevels {
+                bytes: (bytes, 1000),
+                inodes: (inodes, 1000),
+            },
+            state,
+        );
         assert_eq!(state, expected, "{bytes} {inodes}");
     }
 }
@@ -146,8 +160,15 @@ fn a_disk_near_the_limit_keeps_its_state() {
 #[cfg(test)]
 #[tokio::test]
 async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
-    let of_device =
-        |device: u64| -> DiskMeasurement { Ok((device, DiskLevels { bytes: (1, 1), inodes: (1, 1) })) };
+    let of_device = |device: u64| -> DiskMeasurement {
+        Ok((
+            device,
+            DiskLevels {
+                bytes: (1, 1),
+                inodes: (1, 1),
+            },
+        ))
+    };
     let (release, released) = std::sync::mpsc::channel::<()>();
     let hangs = move || released.recv().map_err(io::Error::other).and(of_device(1));
     let (mut watched, long) = (WatchedDisk::default(), Duration::from_secs(600));
@@ -156,7 +177,13 @@ async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
     release.send(()).expect("the thread waits");
     let mut devices = Vec::new();
     while devices.len() < 2 {
-        devices.extend(watched.run(long, move || of_device(2)).await.ok().map(|(device, _)| device));
+        devices.extend(
+            watched
+                .run(long, move || of_device(2))
+                .await
+                .ok()
+                .map(|(device, _)| device),
+        );
     }
     assert_eq!(devices, [1, 2]);
 }

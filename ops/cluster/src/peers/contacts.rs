@@ -38,13 +38,20 @@ impl PeerContacts {
                 (answer, since)
             })
             .collect();
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&answers);
+        self.last
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&answers);
         answers
     }
 
     /// When a server last answered.
     pub fn answered(&self, member: MemberId) -> Option<Instant> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
+        self.times
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&member)
+            .copied()
     }
 
     /// The result of the last [`Self::ask`].

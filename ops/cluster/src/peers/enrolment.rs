@@ -74,15 +74,22 @@ impl WitnessEnrolment {
             Some(_) => "it is one for servers, and would give this host all keys of the cluster",
             None => "it is incomplete, or one for worker nodes",
         };
-        Err(Failure::new(FailureCode::Usage, "the token is not one for witnesses").why(why).fix(NEW_TOKEN))
+        Err(
+            Failure::new(FailureCode::Usage, "the token is not one for witnesses")
+                .why(why)
+                .fix(NEW_TOKEN),
+        )
     }
 
     /// Asks for a certificate for a public key in PEM format. That uses the token once.
     pub(crate) async fn ask(&self, public_key: &str) -> Result<WitnessJoinResponse, Failure> {
         clock::check(self.0.server()).await?;
         let path = format!("{PATH}?{}", URL_SAFE_NO_PAD.encode(public_key));
-        let body =
-            self.0.ask(&Method::POST, &path, ANSWER_MAX).await.map_err(|failure| match failure.code() {
+        let body = self
+            .0
+            .ask(&Method::POST, &path, ANSWER_MAX)
+            .await
+            .map_err(|failure| match failure.code() {
                 code if code == FailureCode::Permission as u8 => {
                     failure.fix(format!("check --join, or {NEW_TOKEN}"))
                 }
@@ -100,7 +107,10 @@ impl PeerAuthorities {
     pub(crate) fn read(dir: &Path) -> Result<Self, PkiError> {
         let pki = dir.join("pki");
         let step = SigningLineages::read(&pki)?.map_or(0, |succession| succession.serial);
-        Ok(Self { step, peers: SigningLineages::peers(&pki)? })
+        Ok(Self {
+            step,
+            peers: SigningLineages::peers(&pki)?,
+        })
     }
 
     /// The grant without a certificate.
@@ -115,21 +125,33 @@ impl PeerAuthorities {
 
     /// The grant with a certificate for a public key in PEM format.
     pub(crate) fn certify(&self, witness: MemberId, public_key: &str) -> Result<WitnessGrant, PkiError> {
-        let (names, now) = ([PEER_NAME, WITNESS_NAME].map(str::to_owned), jiff::Timestamp::now());
+        let (names, now) = (
+            [PEER_NAME, WITNESS_NAME].map(str::to_owned),
+            jiff::Timestamp::now(),
+        );
         let chain = WitnessCertificate::sign(&self.peers.signing, (witness.0, public_key), &names, now)?;
-        Ok(WitnessGrant { chain: Some(chain), ..self.grant() })
+        Ok(WitnessGrant {
+            chain: Some(chain),
+            ..self.grant()
+        })
     }
 }
 
 /// A short name for the public key in the query. Only the witness with its private key can use the certificate.
 pub(super) fn claimant(query: &str) -> String {
-    URL_SAFE_NO_PAD.encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, query.as_bytes()))
+    URL_SAFE_NO_PAD.encode(aws_lc_rs::digest::digest(
+        &aws_lc_rs::digest::SHA256,
+        query.as_bytes(),
+    ))
 }
 
 /// The answer for the public key in the query. The caller sends it only for a valid token.
 pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     if !store.has(Feature::Witnesses) {
-        return (409, "the feature level of the cluster does not allow a witness\n".to_owned());
+        return (
+            409,
+            "the feature level of the cluster does not allow a witness\n".to_owned(),
+        );
     }
     let Ok(authorities) = PeerAuthorities::read(dir) else {
         return (503, "cannot read the peer CA\n".to_owned());
@@ -137,7 +159,10 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     let key = URL_SAFE_NO_PAD.decode(query).unwrap_or_default();
     match authorities.certify(join::new_id(), &String::from_utf8_lossy(&key)) {
         Ok(grant) => {
-            let welcome = WitnessJoinResponse { grant, members: join::known_members(store) };
+            let welcome = WitnessJoinResponse {
+                grant,
+                members: join::known_members(store),
+            };
             (200, serde_json::to_string(&welcome).expect("texts and numbers"))
         }
         Err(_) => (400, "the query is not a public key\n".to_owned()),

@@ -66,7 +66,11 @@ pub(crate) struct KnownMember {
 impl From<KnownMember> for Member {
     /// A caller does not need the role.
     fn from(KnownMember { id, address }: KnownMember) -> Self {
-        Self { id, address, is_witness: false }
+        Self {
+            id,
+            address,
+            is_witness: false,
+        }
     }
 }
 
@@ -78,9 +82,11 @@ impl JoinClient {
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let client = TokenClient::new(url, token)?;
         if client.token().is_for_witness() {
-            return Err(Failure::new(FailureCode::Usage, "the token is not one for servers")
-                .why("it is one for witnesses")
-                .fix("create one on a server: kontiki token create --role server"));
+            return Err(
+                Failure::new(FailureCode::Usage, "the token is not one for servers")
+                    .why("it is one for witnesses")
+                    .fix("create one on a server: kontiki token create --role server"),
+            );
         }
         Ok(Self { client })
     }
@@ -99,7 +105,10 @@ impl JoinClient {
         let bundle = fetch(&self.client, "").await?;
         clock::check(self.server()).await?;
         skew::check(JoiningRole::Server, self.server(), &bundle.version)?;
-        let optional = [SETTINGS].into_iter().chain(ROTATED).filter(|name| bundle.files.contains_key(*name));
+        let optional = [SETTINGS]
+            .into_iter()
+            .chain(ROTATED)
+            .filter(|name| bundle.files.contains_key(*name));
         for name in optional.chain(SHARED) {
             let content = bundle.files.get(name).and_then(|text| STANDARD.decode(text).ok());
             let text = content.and_then(|bytes| String::from_utf8(bytes).ok());
@@ -112,8 +121,11 @@ impl JoinClient {
                 write_private(&dir.join(name), &text)?;
             }
         }
-        let authority =
-            bundle.files.get(SHARED[0]).and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
+        let authority = bundle
+            .files
+            .get(SHARED[0])
+            .and_then(|text| STANDARD.decode(text).ok())
+            .unwrap_or_default();
         write_private(&dir.join(SHARED[0]), &String::from_utf8_lossy(&authority))?;
         // The server may have taken a step of a rotation while it read the files.
         crate::succession::settle(dir)
@@ -128,16 +140,22 @@ impl JoinClient {
     /// Waits until the server to join answers, and returns a failure if its cluster was recovered without this one.
     pub(super) async fn excluded(&self, dir: &Path) -> Option<Failure> {
         let bundle = self.fetch_again(dir).await.ok()?;
-        let theirs = bundle.files.get(PEER_AUTHORITY).and_then(|text| STANDARD.decode(text).ok())?;
+        let theirs = bundle
+            .files
+            .get(PEER_AUTHORITY)
+            .and_then(|text| STANDARD.decode(text).ok())?;
         let ours = std::fs::read(dir.join(PEER_AUTHORITY)).ok()?;
         let id = |authority: &[u8]| cluster_id(&String::from_utf8_lossy(authority));
         (id(&theirs) != id(&ours)).then(|| {
-            Failure::new(FailureCode::Conflict, "the cluster was recovered without this server")
-                .why(format!(
-                    "`kontiki recover` has replaced the cluster to which the data in {} belongs",
-                    dir.display()
-                ))
-                .fix(format!("remove the data and join again: rm -r {}", dir.display()))
+            Failure::new(
+                FailureCode::Conflict,
+                "the cluster was recovered without this server",
+            )
+            .why(format!(
+                "`kontiki recover` has replaced the cluster to which the data in {} belongs",
+                dir.display()
+            ))
+            .fix(format!("remove the data and join again: rm -r {}", dir.display()))
         })
     }
 
@@ -147,22 +165,29 @@ impl JoinClient {
         let authority = issued.and_then(|issued| CertificateAuthority::from_issued(issued).ok());
         let ours = authority.is_some_and(|authority| self.client.token().is_for(&authority));
         // The token in the configuration may be from before a rotation.
-        let (token, rotated) = (self.client.token(), SigningLineages::read(&dir.join("pki")).ok().flatten());
+        let (token, rotated) = (
+            self.client.token(),
+            SigningLineages::read(&dir.join("pki")).ok().flatten(),
+        );
         let is_earlier = rotated.is_some_and(|rotated| token.is_for_any(&rotated.cluster))
             || read("join-token").is_ok_and(|own| token.is(&String::from_utf8_lossy(&own)));
         if ours || is_earlier {
             return Ok(());
         }
-        Err(Failure::new(FailureCode::Conflict, format!("{} belongs to another cluster", dir.display()))
-            .why("its CA is not the one that the join token names")
-            .fix("choose another --data-dir, or remove this one if its data is not needed"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("{} belongs to another cluster", dir.display()),
+        )
+        .why("its CA is not the one that the join token names")
+        .fix("choose another --data-dir, or remove this one if its data is not needed"))
     }
 
     /// Asks with the join token that came with the shared files, because the given token may have been good for one use.
     /// If that one was replaced meanwhile, the given one may be the new one.
     async fn fetch_again(&self, dir: &Path) -> Result<JoinBundle, Failure> {
-        let own =
-            std::fs::read_to_string(dir.join("join-token")).ok().and_then(|text| JoinToken::parse(&text));
+        let own = std::fs::read_to_string(dir.join("join-token"))
+            .ok()
+            .and_then(|text| JoinToken::parse(&text));
         if let Some(own) = own.filter(|own| own != self.client.token()) {
             match fetch(&self.client.with(own), WITHOUT_KEYS).await {
                 Err(failure) if failure.code() == FailureCode::Permission as u8 => {}
@@ -174,7 +199,11 @@ impl JoinClient {
 }
 
 async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure> {
-    let path = if query.is_empty() { PATH.to_owned() } else { format!("{PATH}?{query}") };
+    let path = if query.is_empty() {
+        PATH.to_owned()
+    } else {
+        format!("{PATH}?{query}")
+    };
     let body = client.ask(&Method::POST, &path, ANSWER_MAX).await?;
     serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
@@ -183,7 +212,9 @@ async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure>
 pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     match bundle(dir, store) {
         Ok(mut bundle) => {
-            bundle.files.retain(|name, _| query != WITHOUT_KEYS || name == PEER_AUTHORITY);
+            bundle
+                .files
+                .retain(|name, _| query != WITHOUT_KEYS || name == PEER_AUTHORITY);
             (200, serde_json::to_string(&bundle).expect("texts and numbers"))
         }
         // The key for service account tokens is created while the server starts.
@@ -201,7 +232,11 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
             files.insert(name.to_owned(), STANDARD.encode(content));
         }
     }
-    Ok(JoinBundle { files, members: known_members(store), version: VERSION.to_owned() })
+    Ok(JoinBundle {
+        files,
+        members: known_members(store),
+        version: VERSION.to_owned(),
+    })
 }
 
 /// The members that a newcomer asks for admission.
@@ -213,13 +248,18 @@ pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
         .into_iter()
         .map(|member| own.clone().filter(|own| own.id == member.id).unwrap_or(member));
     let members = members.filter(|member| member.is_voter && !member.address.is_empty());
-    let mut members: Vec<KnownMember> =
-        members.map(|member| KnownMember { id: member.id.0, address: member.address }).collect();
+    let mut members: Vec<KnownMember> = members
+        .map(|member| KnownMember {
+            id: member.id.0,
+            address: member.address,
+        })
+        .collect();
     if members.is_empty() {
         // The membership of a server that was alone so far does not contain its address.
-        members.extend(
-            store.own_member().map(|member| KnownMember { id: member.id.0, address: member.address }),
-        );
+        members.extend(store.own_member().map(|member| KnownMember {
+            id: member.id.0,
+            address: member.address,
+        }));
     }
     members
 }

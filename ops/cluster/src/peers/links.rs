@@ -72,12 +72,18 @@ pub struct PeerLinks {
 
 impl PeerLinks {
     pub(super) fn new(transport: GrpcTransport, cluster: String, member: MemberId) -> Self {
-        Self { transport, cluster, member, losses: Mutex::default() }
+        Self {
+            transport,
+            cluster,
+            member,
+            losses: Mutex::default(),
+        }
     }
 
     /// Counts the lost packets to the other members. Must be called regularly, because only recent losses count.
     pub fn sample(&self, others: &[MemberInfo]) {
-        self.losses().retain(|address, _| others.iter().any(|other| other.address == *address));
+        self.losses()
+            .retain(|address, _| others.iter().any(|other| other.address == *address));
         for other in others {
             self.loss_percent(&other.address);
         }
@@ -86,11 +92,17 @@ impl PeerLinks {
     /// Measures the link to a member.
     pub async fn probe(&self, member: &MemberInfo) -> PeerLink {
         let (deadline, mut link) = (Instant::now() + PROBING_MAX, PeerLink::default());
-        let (mut times, is_counted) = (Vec::<Duration>::new(), self.loss_percent(&member.address).is_some());
+        let (mut times, is_counted) = (
+            Vec::<Duration>::new(),
+            self.loss_percent(&member.address).is_some(),
+        );
         while times.len() < PROBES_MAX {
             let (sent, sent_ms) = (Instant::now(), Timestamp::now().as_millisecond());
             let late = |_| Err(format!("no answer within {PROBING_MAX:?}"));
-            let reply = match timeout_at(deadline, self.call(member, true)).await.unwrap_or_else(late) {
+            let reply = match timeout_at(deadline, self.call(member, true))
+                .await
+                .unwrap_or_else(late)
+            {
                 Ok(reply) => reply,
                 Err(error) => {
                     link.error = times.is_empty().then_some(error);
@@ -110,21 +122,32 @@ impl PeerLinks {
             }
         }
         if link.error.is_none() {
-            link.loss_percent = self.loss_percent(&member.address).or_else(|| delayed_percent(&times));
+            link.loss_percent = self
+                .loss_percent(&member.address)
+                .or_else(|| delayed_percent(&times));
             // A busy host delays all probes, but not evenly. A proxy on the way does, and the kernel sees only the way to it.
-            let of_kernel = self.losses().get(&member.address).and_then(|losses| losses.round_trip_ms);
+            let of_kernel = self
+                .losses()
+                .get(&member.address)
+                .and_then(|losses| losses.round_trip_ms);
             if let Some(of_kernel) = of_kernel.filter(|_| !are_even(&times)) {
                 link.round_trip_ms = link.round_trip_ms.map(|time| time.min(of_kernel));
             }
         }
-        PeerLink { to: member.id.to_string(), ..link }
+        PeerLink {
+            to: member.id.to_string(),
+            ..link
+        }
     }
 
     /// Fetches the summary of a member.
     pub async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, SummaryError> {
         let asking = async {
             timeout(PROBING_MAX, self.call(member, true)).await.ok()?.ok()?;
-            timeout(SUMMARY_WAIT_MAX, self.call(member, false)).await.ok()?.ok()
+            timeout(SUMMARY_WAIT_MAX, self.call(member, false))
+                .await
+                .ok()?
+                .ok()
         };
         match asking.await {
             None => Err(SummaryError::Silent),
@@ -141,9 +164,14 @@ impl PeerLinks {
         witness: &MemberInfo,
         message: Vec<u8>,
     ) -> Result<T, String> {
-        let request = SummaryRequest { message: message.into(), ..SummaryRequest::default() };
+        let request = SummaryRequest {
+            message: message.into(),
+            ..SummaryRequest::default()
+        };
         let late = |_| format!("no answer within {SUMMARY_WAIT_MAX:?}");
-        let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request)).await.map_err(late)??;
+        let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request))
+            .await
+            .map_err(late)??;
         if reply.summary.is_empty() {
             return Err(SummaryError::NotRunning.to_string());
         }
@@ -151,14 +179,32 @@ impl PeerLinks {
     }
 
     async fn call(&self, member: &MemberInfo, is_probe: bool) -> Result<SummaryReply, String> {
-        self.send(member, SummaryRequest { is_probe, ..SummaryRequest::default() }).await
+        self.send(
+            member,
+            SummaryRequest {
+                is_probe,
+                ..SummaryRequest::default()
+            },
+        )
+        .await
     }
 
     /// The first request after a restart of the member may fail on the old connection, so it is repeated once.
     async fn send(&self, member: &MemberInfo, request: SummaryRequest) -> Result<SummaryReply, String> {
-        let envelope = Envelope { cluster: self.cluster.clone(), from: self.member.0, to: member.id.0 };
-        let request = PeerRequest::Summary(SummaryRequest { envelope: Some(envelope), ..request });
-        let reply = match self.transport.call(member.id, &member.address, request.clone()).await {
+        let envelope = Envelope {
+            cluster: self.cluster.clone(),
+            from: self.member.0,
+            to: member.id.0,
+        };
+        let request = PeerRequest::Summary(SummaryRequest {
+            envelope: Some(envelope),
+            ..request
+        });
+        let reply = match self
+            .transport
+            .call(member.id, &member.address, request.clone())
+            .await
+        {
             Err(_) => self.transport.call(member.id, &member.address, request).await,
             reply => reply,
         };
@@ -171,7 +217,11 @@ impl PeerLinks {
     /// `None` if the kernel does not tell.
     fn loss_percent(&self, address: &str) -> Option<u64> {
         let to = address.parse().ok()?;
-        self.losses().entry(address.to_owned()).or_default().sample(to).ok()
+        self.losses()
+            .entry(address.to_owned())
+            .or_default()
+            .sample(to)
+            .ok()
     }
 
     fn losses(&self) -> MutexGuard<'_, BTreeMap<String, PacketLoss>> {
@@ -181,14 +231,27 @@ impl PeerLinks {
 
 /// Whether at least five probes, and most of them, took at most 5 % longer than the shortest.
 fn are_even(times: &[Duration]) -> bool {
-    let Some(shortest) = times.iter().min() else { return false };
-    let even = times.iter().filter(|took| **took <= *shortest + *shortest / 20).count();
+    let Some(shortest) = times.iter().min() else {
+        return false;
+    };
+    let even = times
+        .iter()
+        .filter(|took| **took <= *shortest + *shortest / 20)
+        .count();
     even >= 5 && 2 * even > times.len()
 }
 
 /// Estimates the loss from the probes that took as long as a retransmission. The first one may have opened the connection.
 fn delayed_percent(times: &[Duration]) -> Option<u64> {
     let shortest = *times.iter().min()?;
-    let delayed = times.iter().skip(1).filter(|took| **took >= shortest + RETRANSMISSION_MIN).count();
-    Some(if delayed < PROBES_MIN { 0 } else { (delayed * 100 / times.len()) as u64 })
+    let delayed = times
+        .iter()
+        .skip(1)
+        .filter(|took| **took >= shortest + RETRANSMISSION_MIN)
+        .count();
+    Some(if delayed < PROBES_MIN {
+        0
+    } else {
+        (delayed * 100 / times.len()) as u64
+    })
 }

@@ -88,7 +88,10 @@ impl ListedMember {
 
     /// The server in a sentence: its name with its address, or its address.
     pub fn label(&self) -> String {
-        self.name.as_ref().map_or_else(|| self.address.clone(), |name| format!("{name} ({})", self.address))
+        self.name.as_ref().map_or_else(
+            || self.address.clone(),
+            |name| format!("{name} ({})", self.address),
+        )
     }
 }
 
@@ -96,14 +99,19 @@ impl MemberList {
     /// Finds servers by their number, address, name or host. Several servers may run on one host, and have its name.
     pub fn find(&self, name: &str) -> Vec<&ListedMember> {
         let host = |address: &str| {
-            address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
+            address
+                .rsplit_once(':')
+                .map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
         };
         let is_exact = |member: &&ListedMember| member.id == name || member.address == name;
         if let Some(exact) = self.members.iter().find(is_exact) {
             return vec![exact];
         }
         let is_called = |member: &&ListedMember| {
-            [member.name.clone(), host(&member.address)].iter().flatten().any(|own| own == name)
+            [member.name.clone(), host(&member.address)]
+                .iter()
+                .flatten()
+                .any(|own| own == name)
         };
         self.members.iter().filter(is_called).collect()
     }
@@ -135,7 +143,11 @@ impl MemberList {
     /// Names a leader only if it can lead. A server remembers the last leader until another one is elected.
     fn without_former_leader(mut self) -> Self {
         let has_quorum = self.may_fail().is_some();
-        for member in self.members.iter_mut().filter(|member| member.role == MemberRole::Leader) {
+        for member in self
+            .members
+            .iter_mut()
+            .filter(|member| member.role == MemberRole::Leader)
+        {
             if !has_quorum || member.reachable == Some(false) {
                 member.role = MemberRole::Voter;
             }
@@ -154,24 +166,37 @@ impl MemberList {
 
     /// The number of witnesses among the voters.
     pub fn witnesses(&self) -> usize {
-        self.members.iter().filter(|member| member.is_witness && member.role != MemberRole::Learner).count()
+        self.members
+            .iter()
+            .filter(|member| member.is_witness && member.role != MemberRole::Learner)
+            .count()
     }
 
     /// The number of voters, including the leader and the witnesses.
     pub fn voters(&self) -> usize {
-        self.members.iter().filter(|member| member.role != MemberRole::Learner).count()
+        self.members
+            .iter()
+            .filter(|member| member.role != MemberRole::Learner)
+            .count()
     }
 }
 
 /// Answers with the list of servers, after asking each of them.
 pub(super) async fn page(store: &Store, contacts: &PeerContacts) -> (u16, String) {
-    (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
+    (
+        200,
+        serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"),
+    )
 }
 
 /// The members of the cluster, with what they have answered.
 pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
-    let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();
+    let most = asked
+        .iter()
+        .filter_map(|(answer, _)| answer.last_index)
+        .max()
+        .unwrap_or_default();
     let mut names = names(store);
     let listed = |(answer, since): LastContact| ListedMember {
         name: names.remove(&answer.member.id.to_string()),
@@ -181,15 +206,22 @@ pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
             false => MemberRole::Learner,
         },
         is_witness: answer.member.is_witness,
-        silent_seconds: since.filter(|_| own != Some(answer.member.id)).map(|since| since.as_secs()),
+        silent_seconds: since
+            .filter(|_| own != Some(answer.member.id))
+            .map(|since| since.as_secs()),
         reachable: Some(answer.supported.is_ok()),
-        behind: answer.last_index.map(|last| behind(last, most, leader == Some(answer.member.id))),
+        behind: answer
+            .last_index
+            .map(|last| behind(last, most, leader == Some(answer.member.id))),
         id: answer.member.id.to_string(),
         address: answer.member.address,
         version: answer.version,
         skew_ms: answer.skew_ms,
     };
-    MemberList { members: asked.into_iter().map(listed).collect() }.without_former_leader()
+    MemberList {
+        members: asked.into_iter().map(listed).collect(),
+    }
+    .without_former_leader()
 }
 
 /// The word that selects this server in a command, as [`MemberList::handle`] gives it at any server.
@@ -208,17 +240,26 @@ pub fn own_handle(store: &Store) -> Option<String> {
     };
     let all = membership(store, store.members().into_iter().map(silent).collect());
     let id = store.own_member()?.id.to_string();
-    Some(all.members.iter().find(|member| member.id == id).map_or(&*id, |own| all.handle(own)).to_owned())
+    Some(
+        all.members
+            .iter()
+            .find(|member| member.id == id)
+            .map_or(&*id, |own| all.handle(own))
+            .to_owned(),
+    )
 }
 
 /// The names that the servers have published, by their numbers. They are known also without a quorum.
 pub(crate) fn names(store: &Store) -> BTreeMap<String, String> {
     let view = store.view();
     let stored = view.find("configmaps", "kube-system", SERVERS);
-    let stored: Value =
-        stored.and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok()).unwrap_or_default();
+    let stored: Value = stored
+        .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok())
+        .unwrap_or_default();
     let entries = stored["data"].as_object().into_iter().flatten();
-    entries.filter_map(|(id, entry)| Some((id.clone(), name_in(entry.as_str()?)?))).collect()
+    entries
+        .filter_map(|(id, entry)| Some((id.clone(), name_in(entry.as_str()?)?)))
+        .collect()
 }
 
 /// Advice puts a name into commands, and users who may write the ConfigMap can choose any.
@@ -230,7 +271,8 @@ fn name_in(entry: &str) -> Option<String> {
 
 /// Whether a name is one word for a shell, and not longer than that of a host.
 pub(crate) fn is_plain_name(name: &str) -> bool {
-    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    name.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.len() <= 253
 }
@@ -245,10 +287,16 @@ pub(super) async fn transfer(store: &Store) -> (u16, String) {
     let leads = store.term().is_some();
     let mut leadership = store.leadership();
     // `hand_over` waits only as long as a server that shuts down can.
-    let late =
-        async { tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none)).await.is_ok() };
+    let late = async {
+        tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none))
+            .await
+            .is_ok()
+    };
     if leads && !store.hand_over().await && !late.await {
-        return (409, "no other voting server took over; see `kontiki member list`\n".to_owned());
+        return (
+            409,
+            "no other voting server took over; see `kontiki member list`\n".to_owned(),
+        );
     }
     (200, leads.to_string())
 }
@@ -328,7 +376,9 @@ impl MembersClient {
     /// # Errors
     /// The server does not answer, or refuses the token.
     pub async fn status(&self) -> Result<Option<Value>, Failure> {
-        let AdminClient::Token(client) = &self.0 else { return Ok(None) };
+        let AdminClient::Token(client) = &self.0 else {
+            return Ok(None);
+        };
         match client.get_once(STATUS_PATH, ANSWER_MAX).await? {
             Some(body) => serde_json::from_slice(&body).step("cannot read the answer of the server"),
             // Every version answers this page, so it tells a wrong token from an earlier version.
@@ -348,7 +398,10 @@ impl MembersClient {
                 return Ok(membership);
             }
             if tokio::time::Instant::now() >= deadline {
-                let silent = membership.members.iter().filter(|member| member.reachable == Some(false));
+                let silent = membership
+                    .members
+                    .iter()
+                    .filter(|member| member.reachable == Some(false));
                 let silent: Vec<String> = silent.map(ListedMember::label).collect();
                 return Err(Failure::new(code, "the cluster has no quorum, and this command needs one")
                     .why(format!("the contacted server does not reach {}", silent.join(", ")))
@@ -389,7 +442,11 @@ impl MembersClient {
                 return Ok(voter.clone());
             }
             if tokio::time::Instant::now() >= deadline {
-                let state = if found.is_some() { "caught up with the log" } else { "joined the cluster" };
+                let state = if found.is_some() {
+                    "caught up with the log"
+                } else {
+                    "joined the cluster"
+                };
                 return Err(Failure::new(
                     FailureCode::TimedOut,
                     format!("{name} has not {state} within {within:?}"),
@@ -409,7 +466,11 @@ mod tests {
     fn a_member_is_found_by_number_address_or_host() {
         let listed = |id: &str, address: &str, role| ListedMember {
             id: id.into(),
-            name: Some(if id < "20" { format!("n{id}") } else { "same".to_owned() }),
+            name: Some(if id < "20" {
+                format!("n{id}")
+            } else {
+                "same".to_owned()
+            }),
             address: address.into(),
             role,
             is_witness: false,
@@ -441,24 +502,43 @@ mod tests {
             ("10.0.0.1", vec![]),
             ("", vec![]),
         ] {
-            let found: Vec<&str> = membership.find(name).into_iter().map(|member| &*member.id).collect();
+            let found: Vec<&str> = membership
+                .find(name)
+                .into_iter()
+                .map(|member| &*member.id)
+                .collect();
             assert_eq!(found, ids, "{name}");
         }
-        let ambiguous = membership.find_one("127.0.0.1").expect_err("two servers run there");
-        assert!(ambiguous.to_string().contains("their ids are 22, 24"), "{ambiguous}");
+        let ambiguous = membership
+            .find_one("127.0.0.1")
+            .expect_err("two servers run there");
+        assert!(
+            ambiguous.to_string().contains("their ids are 22, 24"),
+            "{ambiguous}"
+        );
         assert_eq!(membership.voters(), 4);
-        assert_eq!([1, 2].map(|index| membership.handle(&membership.members[index])), ["n18", "20"]);
+        assert_eq!(
+            [1, 2].map(|index| membership.handle(&membership.members[index])),
+            ["n18", "20"]
+        );
     }
 
     #[test]
     fn only_a_server_that_answers_and_has_a_majority_is_the_leader() {
-        for (reachable, leads) in
-            [([true, true, false], true), ([false, true, true], false), ([true, false, false], false)]
-        {
+        for (reachable, leads) in [
+            ([true, true, false], true),
+            ([false, true, true], false),
+            ([true, false, false], false),
+        ] {
             let member = |(role, reachable)| json_tree::json!({"id": "", "address": "", "role": role, "reachable": reachable});
-            let members: Value =
-                ["leader", "voter", "voter"].into_iter().zip(reachable).map(member).collect();
-            let membership = MemberList { members: json_tree::from_value(members).expect("valid") };
+            let members: Value = ["leader", "voter", "voter"]
+                .into_iter()
+                .zip(reachable)
+                .map(member)
+                .collect();
+            let membership = MemberList {
+                members: json_tree::from_value(members).expect("valid"),
+            };
             assert_eq!(
                 membership.without_former_leader().members[0].role == MemberRole::Leader,
                 leads,

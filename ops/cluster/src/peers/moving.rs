@@ -55,7 +55,11 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&JoinClient>, dir: &
 fn log(announced: &AnnounceOutcome, listed: &str, address: &str) {
     match announced {
         AnnounceOutcome::Listed | AnnounceOutcome::Accepted => {
-            tracing::info!(address, before = listed, "told the other servers the new address of this one");
+            tracing::info!(
+                address,
+                before = listed,
+                "told the other servers the new address of this one"
+            );
         }
         AnnounceOutcome::Unanswered => tracing::warn!(
             address,

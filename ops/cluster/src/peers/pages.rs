@@ -106,8 +106,13 @@ impl AdminPages {
         let from = peer.map(tracing::field::display);
         // A host with the join token would have all keys, so that token does not add a witness.
         if !self.token.is(shown) || page == AdminPage::Witness {
-            let opened =
-                |token: &JoinToken| if token.is_for_witness() { AdminPage::Witness } else { AdminPage::Join };
+            let opened = |token: &JoinToken| {
+                if token.is_for_witness() {
+                    AdminPage::Witness
+                } else {
+                    AdminPage::Join
+                }
+            };
             return match JoinToken::parse(shown).filter(|token| page == opened(token)) {
                 Some(token) => self.invited(token, (page, query), peer).await,
                 None => self.unknown(peer),
@@ -140,9 +145,10 @@ impl AdminPages {
             AdminPage::TokenDraft => {
                 let join = std::fs::read_to_string(self.dir.join(server_token::FILE)).unwrap_or_default();
                 match JoinToken::parse(&join) {
-                    Some(join) => {
-                        (200, json_tree::json!(members::MembersClient::draft_of(&join)).to_string())
-                    }
+                    Some(join) => (
+                        200,
+                        json_tree::json!(members::MembersClient::draft_of(&join)).to_string(),
+                    ),
                     None => (503, "cannot read the file join-token\n".to_owned()),
                 }
             }
@@ -157,7 +163,10 @@ impl AdminPages {
         peer: Option<IpAddr>,
     ) -> PageResponse {
         // Only an answer with the keys or the certificate counts as a use.
-        let content = match self.content(page, if page == AdminPage::Join { "" } else { query }).await {
+        let content = match self
+            .content(page, if page == AdminPage::Join { "" } else { query })
+            .await
+        {
             (200, content) => content,
             (503, _) => return ((503, "not ready yet\n".to_owned()), None),
             refusal => return (refusal, None),
@@ -217,7 +226,9 @@ enum AdminPage {
 
 impl AdminPage {
     fn of(method: &Method, path: &str) -> Option<Self> {
-        let member = path.strip_prefix(members::PATH).map(|rest| rest.strip_prefix('/'));
+        let member = path
+            .strip_prefix(members::PATH)
+            .map(|rest| rest.strip_prefix('/'));
         match (method, path, member) {
             (&Method::POST, requests::BACKUPS, _) => Some(Self::Backups),
             (&Method::POST, requests::KEYS, _) => Some(Self::Keys),
@@ -259,10 +270,22 @@ mod tests {
             (Method::DELETE, "/kontiki/v1/members", None),
             (Method::DELETE, "/kontiki/v1/members/", None),
             (Method::DELETE, "/kontiki/v1/members/x", None),
-            (Method::DELETE, "/kontiki/v1/members/8", Some(AdminPage::Remove(MemberId(8)))),
+            (
+                Method::DELETE,
+                "/kontiki/v1/members/8",
+                Some(AdminPage::Remove(MemberId(8))),
+            ),
             (Method::POST, "/kontiki/v1/members/8", None),
-            (Method::GET, "/kontiki/v1/feature-level", Some(AdminPage::FeatureLevel)),
-            (Method::POST, "/kontiki/v1/feature-level", Some(AdminPage::CommitUpgrade)),
+            (
+                Method::GET,
+                "/kontiki/v1/feature-level",
+                Some(AdminPage::FeatureLevel),
+            ),
+            (
+                Method::POST,
+                "/kontiki/v1/feature-level",
+                Some(AdminPage::CommitUpgrade),
+            ),
             (Method::DELETE, "/kontiki/v1/feature-level", None),
             (Method::GET, "/kontiki/v1/other", None),
         ] {

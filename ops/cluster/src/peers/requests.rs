@@ -24,21 +24,31 @@ pub(super) async fn backups(query: &str, backups: BackupRunner, dir: PathBuf) ->
     let answered = tokio::task::spawn_blocking(answering).await;
     (
         200,
-        json_tree::json!(answered.step("the request was interrupted").and_then(|answer| answer)).to_string(),
+        json_tree::json!(
+            answered
+                .step("the request was interrupted")
+                .and_then(|answer| answer)
+        )
+        .to_string(),
     )
 }
 
 pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingKeyRequest>) -> (u16, String) {
     let answering = async {
         let (sender, answer) = oneshot::channel();
-        keys.send((decode(query)?, sender)).await.step("the server is stopping")?;
+        keys.send((decode(query)?, sender))
+            .await
+            .step("the server is stopping")?;
         answer.await.step("the request was interrupted")?
     };
     (200, json_tree::json!(answering.await).to_string())
 }
 
 fn decode<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {
-    let request = URL_SAFE_NO_PAD.decode(query).ok().and_then(|json| serde_json::from_slice(&json).ok());
+    let request = URL_SAFE_NO_PAD
+        .decode(query)
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok());
     request.ok_or_else(|| {
         Failure::new(FailureCode::Skew, "the server does not understand the request")
             .fix("use the kontiki program of the server")

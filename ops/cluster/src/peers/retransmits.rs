@@ -59,17 +59,34 @@ impl PacketLoss {
         if let Some(last) = &self.last {
             let (sent, lost) = present.iter().fold((0, 0), |sum, (cookie, (sent, lost))| {
                 let before = last.get(cookie).copied().unwrap_or_default();
-                (sum.0 + sent.saturating_sub(before.0), sum.1 + lost.saturating_sub(before.1))
+                (
+                    sum.0 + sent.saturating_sub(before.0),
+                    sum.1 + lost.saturating_sub(before.1),
+                )
             });
             self.samples.push_back((now, sent, lost));
         }
         self.last = Some(present);
-        self.samples.retain(|(time, ..)| now.duration_since(*time) < WINDOW);
-        let (sent, lost) =
-            self.samples.iter().fold((0, 0), |sum, (_, sent, lost)| (sum.0 + sent, sum.1 + lost));
-        let mut times = self.samples.iter().filter(|(.., lost)| *lost > 0).map(|(time, ..)| *time);
-        let spread = times.next().zip(times.next_back()).map_or(Duration::ZERO, |(first, last)| last - first);
-        if lost < LOST_MIN || spread < SPREAD_MIN { 0 } else { lost * 100 / sent.max(lost) }
+        self.samples
+            .retain(|(time, ..)| now.duration_since(*time) < WINDOW);
+        let (sent, lost) = self
+            .samples
+            .iter()
+            .fold((0, 0), |sum, (_, sent, lost)| (sum.0 + sent, sum.1 + lost));
+        let mut times = self
+            .samples
+            .iter()
+            .filter(|(.., lost)| *lost > 0)
+            .map(|(time, ..)| *time);
+        let spread = times
+            .next()
+            .zip(times.next_back())
+            .map_or(Duration::ZERO, |(first, last)| last - first);
+        if lost < LOST_MIN || spread < SPREAD_MIN {
+            0
+        } else {
+            lost * 100 / sent.max(lost)
+        }
     }
 }
 
@@ -77,8 +94,12 @@ impl PacketLoss {
 ///
 /// The kernel prepares each part of the answer during the previous call, so none of them waits.
 fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
-    let kernel =
-        socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkSockDiag)?;
+    let kernel = socket(
+        AddressFamily::Netlink,
+        SockType::Raw,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::NetlinkSockDiag,
+    )?;
     send(kernel.as_raw_fd(), &request(to), MsgFlags::empty())?;
     let (mut found, mut buffer) = (SegmentCounts::new(), vec![0; 32 << 10]);
     let mut times = Vec::new();
@@ -106,7 +127,11 @@ fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
 fn request(to: SocketAddr) -> [u8; 72] {
     const TCP: u8 = 6;
     const ESTABLISHED: u32 = 1 << 1;
-    let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let family = if to.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
     let mut request = [0; 72];
     request[..4].copy_from_slice(&72_u32.to_ne_bytes());
     request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
@@ -120,7 +145,11 @@ fn request(to: SocketAddr) -> [u8; 72] {
 /// The type, the body and the length of the first message.
 fn message(bytes: &[u8]) -> Option<(u16, &[u8], usize)> {
     let length = usize::try_from(number(bytes, 0)?).ok()?;
-    Some((u16::from_ne_bytes(array(bytes, 4)?), bytes.get(MESSAGE_HEADER_BYTES..length)?, length))
+    Some((
+        u16::from_ne_bytes(array(bytes, 4)?),
+        bytes.get(MESSAGE_HEADER_BYTES..length)?,
+        length,
+    ))
 }
 
 fn counters(socket: &[u8], to: IpAddr) -> Option<([u8; 8], [u64; 3])> {
@@ -172,14 +201,20 @@ mod tests {
             (65, 2, 400, 12, 0),
         ] {
             let now = began + Duration::from_secs(second);
-            assert_eq!(losses.add([([cookie; 8], (sent, lost))].into(), now), percent, "{second}");
+            assert_eq!(
+                losses.add([([cookie; 8], (sent, lost))].into(), now),
+                percent,
+                "{second}"
+            );
         }
     }
 
     #[test]
     fn the_kernel_counts_the_segments_to_one_address() {
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let [used, other] = listeners.each_ref().map(|listener| listener.local_addr().expect("bound"));
+        let [used, other] = listeners
+            .each_ref()
+            .map(|listener| listener.local_addr().expect("bound"));
         let mut stream = std::net::TcpStream::connect(used).expect("it listens");
         stream.write_all(b"x").expect("connected");
         match connections(used) {
@@ -188,9 +223,16 @@ mod tests {
                 assert!(time.is_some());
             }
             Err(error) => {
-                return assert_eq!(error.kind(), io::ErrorKind::Unsupported, "only without the module");
+                return assert_eq!(
+                    error.kind(),
+                    io::ErrorKind::Unsupported,
+                    "only without the module"
+                );
             }
         }
-        assert_eq!(connections(other).expect("as before"), (SegmentCounts::new(), None));
+        assert_eq!(
+            connections(other).expect("as before"),
+            (SegmentCounts::new(), None)
+        );
     }
 }

@@ -55,7 +55,10 @@ impl TokenClient {
 
     /// The same server with another token.
     pub(super) fn with(&self, token: JoinToken) -> Self {
-        Self { server: self.server.clone(), token }
+        Self {
+            server: self.server.clone(),
+            token,
+        }
     }
 
     pub(super) fn token(&self) -> &JoinToken {
@@ -83,7 +86,10 @@ impl TokenClient {
                     .fix("copy the file join-token from a server's data directory"));
                 }
                 Ok(Ok((StatusCode::CONFLICT, body))) => {
-                    return Err(Failure::new(FailureCode::Conflict, String::from_utf8_lossy(&body).trim()));
+                    return Err(Failure::new(
+                        FailureCode::Conflict,
+                        String::from_utf8_lossy(&body).trim(),
+                    ));
                 }
                 Ok(Ok((NOT_NOW, body))) => String::from_utf8_lossy(&body).trim().to_owned(),
                 Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
@@ -108,7 +114,11 @@ impl TokenClient {
                 Err(_) => format!("no answer in {:?}", ATTEMPT_MAX.min(within)),
             };
             if tokio::time::Instant::now() >= deadline {
-                let what = if has_answered { "cannot carry out the request" } else { "does not answer" };
+                let what = if has_answered {
+                    "cannot carry out the request"
+                } else {
+                    "does not answer"
+                };
                 return Err(Failure::new(FailureCode::TimedOut, format!("{} {what}", self.server)).why(why));
             }
             if why != told {
@@ -124,34 +134,45 @@ impl TokenClient {
         match self.attempt(&Method::POST, path).await {
             Ok((StatusCode::OK, body)) => Ok(body),
             Ok((status, body)) => Err(refusal(&self.server, status, &body)),
-            Err(error) => {
-                Err(Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server))
-                    .why(error)
-                    .fix("start the server, or name it with --server"))
-            }
+            Err(error) => Err(Failure::new(
+                FailureCode::Unavailable,
+                format!("{} does not answer", self.server),
+            )
+            .why(error)
+            .fix("start the server, or name it with --server")),
         }
     }
 
     /// Requests a page that may take long, and does not repeat the request. `None` if the server refuses the token for it.
     pub(super) async fn get_once(&self, path: &str, within: Duration) -> Result<Option<Bytes>, Failure> {
-        let silent = Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server));
+        let silent = Failure::new(
+            FailureCode::Unavailable,
+            format!("{} does not answer", self.server),
+        );
         let fix = "see its log, or ask another server with --server";
         match tokio::time::timeout(within, self.attempt(&Method::GET, path)).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
             Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Ok(None),
-            Ok(Ok((status, body))) => {
-                Err(silent.why(format!("{status}: {}", String::from_utf8_lossy(&body).trim())).fix(fix))
-            }
-            Ok(Err(error)) => Err(silent.why(error).fix("start the server, or name it with --server")),
+            Ok(Ok((status, body))) => Err(silent
+                .why(format!("{status}: {}", String::from_utf8_lossy(&body).trim()))
+                .fix(fix)),
+            Ok(Err(error)) => Err(silent
+                .why(error)
+                .fix("start the server, or name it with --server")),
             Err(_) => Err(silent.why(format!("no answer in {within:?}")).fix(fix)),
         }
     }
 
     async fn attempt(&self, method: &Method, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
         let tcp = dialer::connect(&self.server).await?;
-        let host = self.server.rsplit_once(':').map_or(&*self.server, |(host, _)| host);
+        let host = self
+            .server
+            .rsplit_once(':')
+            .map_or(&*self.server, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
-        let tls = TlsConnector::from(Arc::new(self.token.client()?)).connect(name, tcp).await?;
+        let tls = TlsConnector::from(Arc::new(self.token.client()?))
+            .connect(name, tcp)
+            .await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
         let request = Request::builder()
@@ -170,9 +191,12 @@ impl TokenClient {
 /// The failure for a response to a request that is not repeated.
 fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        return Failure::new(FailureCode::Unavailable, format!("{server} cannot carry out the request"))
-            .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
-            .fix("see `kontiki status`");
+        return Failure::new(
+            FailureCode::Unavailable,
+            format!("{server} cannot carry out the request"),
+        )
+        .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
+        .fix("see `kontiki status`");
     }
     Failure::new(FailureCode::Permission, format!("{server} refuses the request: {status}"))
         .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
@@ -183,12 +207,23 @@ fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
 /// # Errors
 /// The text is not the URL of a server.
 pub fn server_of(url: &str) -> Result<String, Failure> {
-    let rest = url.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
-    let server = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')).ok_or_else(|| {
-        Failure::new(FailureCode::Usage, format!("{url} is not the address of a server"))
+    let rest = url
+        .strip_prefix("https://")
+        .map(|rest| rest.trim_end_matches('/'));
+    let server = rest
+        .filter(|rest| !rest.is_empty() && !rest.contains('/'))
+        .ok_or_else(|| {
+            Failure::new(
+                FailureCode::Usage,
+                format!("{url} is not the address of a server"),
+            )
             .fix("use the form https://HOST:6443")
-    })?;
-    Ok(if has_port(server) { server.to_owned() } else { format!("{server}:6443") })
+        })?;
+    Ok(if has_port(server) {
+        server.to_owned()
+    } else {
+        format!("{server}:6443")
+    })
 }
 
 /// Why a request has got no response.
@@ -242,7 +277,9 @@ mod tests {
     fn an_address_has_a_port_or_gets_one() {
         let token = format!("KT1.{}.{}", "ab".repeat(32), "cd".repeat(16));
         let server = |url: &str| {
-            TokenClient::new(url, &token).map(|client| client.server).map_err(|error| error.to_string())
+            TokenClient::new(url, &token)
+                .map(|client| client.server)
+                .map_err(|error| error.to_string())
         };
         for (url, expected) in [
             ("https://10.0.0.11:7443", "10.0.0.11:7443"),
@@ -253,7 +290,12 @@ mod tests {
         ] {
             assert_eq!(server(url), Ok(expected.to_owned()));
         }
-        for wrong in ["http://10.0.0.11", "10.0.0.11:6443", "https://", "https://host/path"] {
+        for wrong in [
+            "http://10.0.0.11",
+            "10.0.0.11:6443",
+            "https://",
+            "https://host/path",
+        ] {
             assert!(server(wrong).is_err(), "{wrong}");
         }
         assert!(TokenClient::new("https://host", "KT1.ab.cd").is_err());

@@ -59,14 +59,27 @@ impl FeatureLevels {
                 .max()
                 .unwrap_or_default()
         };
-        let (first, second) =
-            (widest(|server| &server.id, "ID"), widest(|server| &server.address, "ADDRESS"));
+        let (first, second) = (
+            widest(|server| &server.id, "ID"),
+            widest(|server| &server.address, "ADDRESS"),
+        );
         let mut lines = vec![format!("feature level {}: {state}", self.used), String::new()];
-        lines.push(format!("{:<first$}   {:<second$}   SUPPORTS    NAME", "ID", "ADDRESS"));
-        for ServerLevel { id, name, address, supported } in &self.servers {
+        lines.push(format!(
+            "{:<first$}   {:<second$}   SUPPORTS    NAME",
+            "ID", "ADDRESS"
+        ));
+        for ServerLevel {
+            id,
+            name,
+            address,
+            supported,
+        } in &self.servers
+        {
             let supported = supported.map_or("no answer".to_owned(), |level| level.to_string());
             let name = name.as_deref().unwrap_or("-");
-            lines.push(format!("{id:<first$}   {address:<second$}   {supported:<9}   {name}"));
+            lines.push(format!(
+                "{id:<first$}   {address:<second$}   {supported:<9}   {name}"
+            ));
         }
         lines.join("\n")
     }
@@ -74,14 +87,20 @@ impl FeatureLevels {
 
 /// Answers with the feature levels of the cluster.
 pub(super) async fn page(store: &Store) -> (u16, String) {
-    let server = |MemberLevel { member, supported, .. }| ServerLevel {
+    let server = |MemberLevel {
+                      member, supported, ..
+                  }| ServerLevel {
         id: member.id.to_string(),
         name: None,
         address: member.address,
         supported: supported.ok(),
     };
     let servers = store.member_levels().await.into_iter().map(server).collect();
-    let levels = FeatureLevels { used: store.feature_level(), available: FEATURE_LEVEL_MAX, servers };
+    let levels = FeatureLevels {
+        used: store.feature_level(),
+        available: FEATURE_LEVEL_MAX,
+        servers,
+    };
     (200, serde_json::to_string(&levels).expect("texts and numbers"))
 }
 
@@ -130,20 +149,27 @@ impl MembersClient {
     async fn ask_level(&self, method: &Method) -> Result<FeatureLevels, Failure> {
         // Every version answers this page, so a refusal of the next one is not caused by the token.
         let servers = self.list().await?;
-        let body = self.client().ask(method, PATH, ANSWER_MAX).await.map_err(|failure| {
-            if failure.code() == FailureCode::Permission as u8 && self.has_token() {
-                return Failure::new(
-                    FailureCode::Conflict,
-                    "the server runs a version without feature levels",
-                )
-                .fix("upgrade and start it again, or name an upgraded server with --server");
-            }
-            failure
-        })?;
+        let body = self
+            .client()
+            .ask(method, PATH, ANSWER_MAX)
+            .await
+            .map_err(|failure| {
+                if failure.code() == FailureCode::Permission as u8 && self.has_token() {
+                    return Failure::new(
+                        FailureCode::Conflict,
+                        "the server runs a version without feature levels",
+                    )
+                    .fix("upgrade and start it again, or name an upgraded server with --server");
+                }
+                failure
+            })?;
         let mut levels: FeatureLevels =
             serde_json::from_slice(&body).step("cannot read the answer of the server")?;
         for server in &mut levels.servers {
-            server.name = servers.find(&server.id).first().and_then(|listed| listed.name.clone());
+            server.name = servers
+                .find(&server.id)
+                .first()
+                .and_then(|listed| listed.name.clone());
         }
         Ok(levels)
     }
@@ -161,8 +187,16 @@ mod tests {
             address: format!("10.0.0.{host}:6444"),
             supported,
         };
-        let servers = vec![server("1", 11, Some(1)), server("80224", 12, Some(0)), server("906", 13, None)];
-        let levels = FeatureLevels { used: 0, available: 1, servers };
+        let servers = vec![
+            server("1", 11, Some(1)),
+            server("80224", 12, Some(0)),
+            server("906", 13, None),
+        ];
+        let levels = FeatureLevels {
+            used: 0,
+            available: 1,
+            servers,
+        };
         let expected = "\
 feature level 0: `kontiki upgrade commit` raises it to 1
 

@@ -82,8 +82,16 @@ pub(super) struct CopyPlan<'a> {
 impl<'a> CopyPlan<'a> {
     pub(super) fn new(original: OriginalCluster<'a>, data: &'a CopyVolumeMode) -> Self {
         let (edits, said, ports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let mut plan =
-            Self { original, data, edits, changes: vec![], effects: vec![], volumes: 0, said, ports };
+        let mut plan = Self {
+            original,
+            data,
+            edits,
+            changes: vec![],
+            effects: vec![],
+            volumes: 0,
+            said,
+            ports,
+        };
         let mut unreadable = BTreeMap::<&str, usize>::new();
         for entry in original.view.entries() {
             let key = &entry.object.key;
@@ -110,8 +118,14 @@ impl<'a> CopyPlan<'a> {
             }
         }
         for (resource, count) in unreadable {
-            let helm = if resource == "secrets" { ", with the releases of Helm" } else { "" };
-            plan.changes.push(format!("{resource}/* are left out ({count}){helm}: they need --keys"));
+            let helm = if resource == "secrets" {
+                ", with the releases of Helm"
+            } else {
+                ""
+            };
+            plan.changes.push(format!(
+                "{resource}/* are left out ({count}){helm}: they need --keys"
+            ));
         }
         plan
     }
@@ -231,8 +245,14 @@ impl<'a> CopyPlan<'a> {
     /// Leaves out an object that has a name like those of the servers' records, and reports it unless it is one.
     fn reserved(&mut self, key: &Key) -> CopyDecision {
         let rest = key.name.strip_prefix("kontiki-").unwrap_or_default();
-        if !OF_SERVERS.iter().any(|own| rest == *own || (own.ends_with('-') && rest.starts_with(*own))) {
-            self.change(key, "is left out: names that begin with kontiki- belong to the servers there");
+        if !OF_SERVERS
+            .iter()
+            .any(|own| rest == *own || (own.ends_with('-') && rest.starts_with(*own)))
+        {
+            self.change(
+                key,
+                "is left out: names that begin with kontiki- belong to the servers there",
+            );
         }
         CopyDecision::LeftOut
     }
@@ -285,7 +305,9 @@ impl<'a> CopyPlan<'a> {
         for entry in list_at(service, "spec.ports") {
             let number = entry["port"].as_u64().unwrap_or_default();
             if OF_NODES.contains(&number) || (30_000..=32_767).contains(&number) {
-                return Some(format!("gets no address: the nodes need port {number} themselves"));
+                return Some(format!(
+                    "gets no address: the nodes need port {number} themselves"
+                ));
             }
             let port = format!("{number}/{}", str_at(entry, "protocol"));
             if let Some(Key { namespace, name, .. }) = self.ports.get(&port) {
@@ -308,7 +330,9 @@ impl<'a> CopyPlan<'a> {
     /// Other Endpoints stay, because programs such as Patroni keep their state in the annotations.
     fn endpoints(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         let labels = &object["metadata"]["labels"];
-        let manager = labels["endpointslice.kubernetes.io/managed-by"].as_str().unwrap_or_default();
+        let manager = labels["endpointslice.kubernetes.io/managed-by"]
+            .as_str()
+            .unwrap_or_default();
         if manager == "endpointslicemirroring-controller.k8s.io"
             || (&*key.namespace, &*key.name) == ("default", "kubernetes")
         {
@@ -321,7 +345,11 @@ impl<'a> CopyPlan<'a> {
         if is_outside {
             self.effect(key, "leads connections to addresses outside the cluster");
         }
-        let why = if is_outside { "lead outside the cluster" } else { "are those of the original" };
+        let why = if is_outside {
+            "lead outside the cluster"
+        } else {
+            "are those of the original"
+        };
         if &*key.resource == "endpoints" && !is_written_again {
             if had_addresses {
                 self.change(key, &format!("loses its addresses: they {why}"));
@@ -339,7 +367,10 @@ impl<'a> CopyPlan<'a> {
         for webhook in list_at(configuration, "webhooks") {
             let (name, client) = (str_at(webhook, "name"), &webhook["clientConfig"]);
             if self.is_outside(client) {
-                self.effect(key, &format!("has the webhook {name}, which is called outside the cluster"));
+                self.effect(
+                    key,
+                    &format!("has the webhook {name}, which is called outside the cluster"),
+                );
             }
             if self.is_unreachable(client) {
                 self.change(key, &format!("has the webhook {name}, which is not called"));
@@ -353,7 +384,10 @@ impl<'a> CopyPlan<'a> {
             return CopyDecision::Kept;
         };
         if self.is_outside(client) {
-            self.effect(key, "has a conversion webhook, which is called outside the cluster");
+            self.effect(
+                key,
+                "has a conversion webhook, which is called outside the cluster",
+            );
         }
         if self.is_unreachable(client) {
             let text = "has a conversion webhook, which is not called: its objects can be read only in their stored version";
@@ -379,10 +413,14 @@ impl<'a> CopyPlan<'a> {
 
     /// Whether the server of a `clientConfig` is other than pods of the cluster.
     fn is_outside(&self, client: &Value) -> bool {
-        let Some(named) = at(client, "service") else { return true };
-        self.original.object("services", str_at(named, "namespace"), str_at(named, "name")).is_some_and(
-            |one| str_at(&one, "spec.type") == "ExternalName" || entries_at(&one, "spec.selector").is_empty(),
-        )
+        let Some(named) = at(client, "service") else {
+            return true;
+        };
+        self.original
+            .object("services", str_at(named, "namespace"), str_at(named, "name"))
+            .is_some_and(|one| {
+                str_at(&one, "spec.type") == "ExternalName" || entries_at(&one, "spec.selector").is_empty()
+            })
     }
 
     fn is_unreachable(&self, client: &Value) -> bool {
@@ -390,7 +428,14 @@ impl<'a> CopyPlan<'a> {
     }
 }
 
-pub(super) fn sentence(Key { resource, namespace, name }: &Key, predicate: &str) -> String {
+pub(super) fn sentence(
+    Key {
+        resource,
+        namespace,
+        name,
+    }: &Key,
+    predicate: &str,
+) -> String {
     match &**namespace {
         "" => format!("{resource}/{name} {predicate}"),
         _ => format!("{resource}/{name} in {namespace} {predicate}"),

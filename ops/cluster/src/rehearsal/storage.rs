@@ -48,8 +48,15 @@ impl CopyPlan<'_> {
         let Some(place) = Dataset::of(volume) else {
             self.change(key, "is left out: it is not a built-in volume");
             let is_deleted = str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
-            let end = if is_deleted { ", and deleted together with its claim" } else { "" };
-            self.effect(key, &format!("is not a built-in volume: its storage is mounted by pods{end}"));
+            let end = if is_deleted {
+                ", and deleted together with its claim"
+            } else {
+                ""
+            };
+            self.effect(
+                key,
+                &format!("is not a built-in volume: its storage is mounted by pods{end}"),
+            );
             return CopyDecision::LeftOut;
         };
         if self.obstacle(volume).is_some() {
@@ -59,7 +66,11 @@ impl CopyPlan<'_> {
         place.assign(volume, GONE);
         if matches!(self.data, CopyVolumeMode::Simulated) {
             let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "Exists"}]});
-            set(volume, "spec.nodeAffinity.required.nodeSelectorTerms", json!([term]));
+            set(
+                volume,
+                "spec.nodeAffinity.required.nodeSelectorTerms",
+                json!([term]),
+            );
         }
         directories::unmark(volume);
         unannotate(volume, &[FORMER, LOCK, STATUS]);
@@ -89,7 +100,12 @@ impl CopyPlan<'_> {
                 ),
             };
             self.change(key, &text);
-            for path in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef", "spec.selector"] {
+            for path in [
+                "spec.volumeName",
+                "spec.dataSource",
+                "spec.dataSourceRef",
+                "spec.selector",
+            ] {
                 remove(claim, path);
             }
         }
@@ -120,17 +136,25 @@ impl CopyPlan<'_> {
     /// Why the copy lacks a built-in volume.
     fn obstacle(&self, volume: &Value) -> Option<&'static str> {
         let name = str_at(volume, "metadata.name");
-        let (namespace, claim) =
-            (str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"));
+        let (namespace, claim) = (
+            str_at(volume, "spec.claimRef.namespace"),
+            str_at(volume, "spec.claimRef.name"),
+        );
         let is_its = |claim: &Value| {
             str_at(claim, "metadata.uid") == directories::claim_uid(volume)
                 && str_at(claim, "spec.volumeName") == name
         };
-        let Some(claim) = self.original.object("persistentvolumeclaims", namespace, claim).filter(is_its)
+        let Some(claim) = self
+            .original
+            .object("persistentvolumeclaims", namespace, claim)
+            .filter(is_its)
         else {
             return Some("its volume is not bound");
         };
-        if [volume, &claim].iter().any(|one| at(one, "metadata.deletionTimestamp").is_some()) {
+        if [volume, &claim]
+            .iter()
+            .any(|one| at(one, "metadata.deletionTimestamp").is_some())
+        {
             return Some("it was being deleted");
         }
         match self.data {
@@ -144,7 +168,10 @@ impl CopyPlan<'_> {
 }
 
 fn unannotate(object: &mut Value, names: &[&str]) {
-    if let Some(all) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+    if let Some(all) = object
+        .pointer_mut("/metadata/annotations")
+        .and_then(Value::as_object_mut)
+    {
         all.retain(|name, _| !names.contains(&name.as_str()));
     }
 }

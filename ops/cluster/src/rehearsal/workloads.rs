@@ -46,11 +46,16 @@ impl CopyPlan<'_> {
             }
             return CopyDecision::Kept;
         }
-        let owner = list_at(pod, "metadata.ownerReferences").iter().find(|one| one["controller"] == true);
+        let owner = list_at(pod, "metadata.ownerReferences")
+            .iter()
+            .find(|one| one["controller"] == true);
         let kind = owner.map_or("", |owner| str_at(owner, "kind"));
         if matches!(str_at(pod, "spec.restartPolicy"), "Never" | "OnFailure") {
             if kind != "Job" {
-                self.change(key, "is left out: it had not finished, and would begin its work again");
+                self.change(
+                    key,
+                    "is left out: it had not finished, and would begin its work again",
+                );
                 self.effect(key, "had not finished, and may run again");
             }
             return CopyDecision::LeftOut;
@@ -66,7 +71,11 @@ impl CopyPlan<'_> {
             .iter()
             .any(|one| !one["fieldsV1"]["f:spec"]["f:nodeName"].is_null());
         if selects_nodes(pod) || (is_pinned && owner.is_some()) {
-            self.change_of_pods(key, owner, "needs a node with a name or labels that the copy may lack");
+            self.change_of_pods(
+                key,
+                owner,
+                "needs a node with a name or labels that the copy may lack",
+            );
         }
         if is_pinned {
             // Otherwise a restore of its volumes would take the pod to be tied to its node.
@@ -82,7 +91,9 @@ impl CopyPlan<'_> {
 
     /// The devices are those of the original's nodes. A pod gets a new claim from its template.
     pub(super) fn device_claim(&mut self, _: &Key, claim: &mut Value) -> CopyDecision {
-        let is_of_pod = list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod");
+        let is_of_pod = list_at(claim, "metadata.ownerReferences")
+            .iter()
+            .any(|owner| owner["kind"] == "Pod");
         if is_of_pod || at(claim, "metadata.deletionTimestamp").is_some() {
             return CopyDecision::LeftOut;
         }
@@ -93,11 +104,15 @@ impl CopyPlan<'_> {
 
     /// Reports only the first of the pods of one controller.
     fn change_of_pods(&mut self, key: &Key, owner: Option<&Value>, predicate: &str) {
-        let Some(owner) = owner else { return self.change(key, predicate) };
+        let Some(owner) = owner else {
+            return self.change(key, predicate);
+        };
         if self.said.insert(format!("{} {predicate}", str_at(owner, "uid"))) {
             let (kind, name) = (str_at(owner, "kind"), str_at(owner, "name"));
-            self.changes
-                .push(sentence(key, &format!("{predicate}; this applies to all pods of the {kind} {name}")));
+            self.changes.push(sentence(
+                key,
+                &format!("{predicate}; this applies to all pods of the {kind} {name}"),
+            ));
         }
     }
 }
@@ -110,6 +125,10 @@ fn selects_nodes(pod: &Value) -> bool {
             .chain(list_at(term, "matchFields"))
             .map(|one| str_at(one, "key"))
     });
-    let selected = entries_at(pod, "spec.nodeSelector").into_iter().map(|(label, _)| label);
-    selected.chain(required).any(|label| !OF_PLATFORM.contains(&label))
+    let selected = entries_at(pod, "spec.nodeSelector")
+        .into_iter()
+        .map(|(label, _)| label);
+    selected
+        .chain(required)
+        .any(|label| !OF_PLATFORM.contains(&label))
 }

@@ -62,8 +62,14 @@ pub(super) fn exist(dir: &Path) -> bool {
 pub(super) async fn enrol(dir: &Path, enrolment: &WitnessEnrolment) -> Result<(), Failure> {
     let key = RequestKey::generate().step("cannot create a key")?;
     let WitnessJoinResponse { grant, members } = enrolment.ask(&key.public_pem()).await?;
-    let chain = grant.chain.ok_or("it has no certificate").step("cannot read the answer of the server")?;
-    write_private(&dir.join(MEMBERS), &serde_json::to_string(&members).expect("texts and numbers"))?;
+    let chain = grant
+        .chain
+        .ok_or("it has no certificate")
+        .step("cannot read the answer of the server")?;
+    write_private(
+        &dir.join(MEMBERS),
+        &serde_json::to_string(&members).expect("texts and numbers"),
+    )?;
     write_private(&dir.join(AUTHORITIES), &grant.authorities)?;
     write_private(&dir.join(STEP), &format!("{}\n", grant.step))?;
     write_private(&dir.join(CERTIFICATE), &(chain + &key.pem()))
@@ -103,9 +109,18 @@ impl WitnessCredentials {
             return Err(flaw(AUTHORITIES, member));
         }
         if certificate.expires() <= Timestamp::now() {
-            return Err(Failure::new(FailureCode::Conflict, "the certificate of this witness has expired")
-                .why(format!("it ended {:.0}, and no server accepts it any more", certificate.expires()))
-                .fix(format!("correct the clock if it is wrong; otherwise, {}", join_again(dir, member))));
+            return Err(Failure::new(
+                FailureCode::Conflict,
+                "the certificate of this witness has expired",
+            )
+            .why(format!(
+                "it ended {:.0}, and no server accepts it any more",
+                certificate.expires()
+            ))
+            .fix(format!(
+                "correct the clock if it is wrong; otherwise, {}",
+                join_again(dir, member)
+            )));
         }
         let material = PeerCertificates::of_witness(&authorities, &certificate)
             .step("cannot use the peer certificate")?;
@@ -136,7 +151,11 @@ impl WitnessCredentials {
             Ok(public_key) => (public_key, None),
             Err(failure) => (None, Some(failure.summary())),
         };
-        GrantReceipt { name: self.name.clone(), public_key, refusal }
+        GrantReceipt {
+            name: self.name.clone(),
+            public_key,
+            refusal,
+        }
     }
 
     /// A server that lags takes no step back, and no member can introduce an authority that the present one has not signed.
@@ -150,7 +169,9 @@ impl WitnessCredentials {
                 return refusal("they do not follow from those that it trusts");
             }
             write_private(&self.dir.join(AUTHORITIES), &grant.authorities)?;
-            self.material.adopt(&grant.authorities, &self.certificate).step("cannot use the CAs")?;
+            self.material
+                .adopt(&grant.authorities, &self.certificate)
+                .step("cannot use the CAs")?;
             self.authorities.clone_from(&grant.authorities);
             tracing::info!(step = grant.step, "using a step of a rotation");
         }
@@ -164,7 +185,9 @@ impl WitnessCredentials {
     fn replace(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
         const WHAT: &str = "the witness refuses the new certificate";
         // Without a key, the witness has restarted since its request, and asks again.
-        let (Some(chain), Some(key)) = (&grant.chain, &self.next_key) else { return Ok(()) };
+        let (Some(chain), Some(key)) = (&grant.chain, &self.next_key) else {
+            return Ok(());
+        };
         let text = format!("{chain}{}", key.pem());
         let certificate =
             WitnessCertificate::from_pem(&text).filter(|read| read.member() == self.certificate.member());
@@ -188,7 +211,11 @@ impl WitnessCredentials {
         if is_current {
             return Ok(None);
         }
-        let key = self.next_key.take().map_or_else(RequestKey::generate, Ok).step("cannot create a key")?;
+        let key = self
+            .next_key
+            .take()
+            .map_or_else(RequestKey::generate, Ok)
+            .step("cannot create a key")?;
         Ok(Some(self.next_key.insert(key).public_pem()))
     }
 }
@@ -205,7 +232,10 @@ mod tests {
 
     fn first() -> PeerAuthorities {
         let authority = CertificateAuthority::create("kontiki-peers", Timestamp::now()).unwrap();
-        PeerAuthorities { step: 0, peers: KeyLineage::new(KeyGeneration::of(authority.issued())) }
+        PeerAuthorities {
+            step: 0,
+            peers: KeyLineage::new(KeyGeneration::of(authority.issued())),
+        }
     }
 
     fn enrolled(dir: &Path, server: &PeerAuthorities) -> WitnessCredentials {
@@ -220,7 +250,9 @@ mod tests {
     fn visit(witness: &mut WitnessCredentials, server: &PeerAuthorities, now: Timestamp) -> bool {
         let receipt = witness.take(&server.grant(), now);
         assert_eq!(receipt.refusal, None);
-        let Some(key) = receipt.public_key else { return false };
+        let Some(key) = receipt.public_key else {
+            return false;
+        };
         let receipt = witness.take(&server.certify(MEMBER, &key).unwrap(), Timestamp::now());
         assert_eq!((receipt.refusal, receipt.public_key), (None, None));
         true
@@ -235,7 +267,10 @@ mod tests {
         assert!(!visit(&mut witness, &server, now + day * 274));
         assert!(visit(&mut witness, &server, now + day * 276));
         assert_ne!(key(&witness), before);
-        assert_eq!(key(&WitnessCredentials::read(dir.path(), "w").unwrap()), key(&witness));
+        assert_eq!(
+            key(&WitnessCredentials::read(dir.path(), "w").unwrap()),
+            key(&witness)
+        );
     }
 
     #[test]
@@ -243,7 +278,9 @@ mod tests {
         let (dir, mut server, now) = (tempfile::tempdir().unwrap(), first(), Timestamp::now());
         let mut witness = enrolled(dir.path(), &server);
         let (cluster, old) = (witness.material.cluster(), server.grant());
-        server.peers.introduce(PeerCertificates::successor(&server.peers, now).unwrap());
+        server
+            .peers
+            .introduce(PeerCertificates::successor(&server.peers, now).unwrap());
         let steps: [fn(&mut KeyLineage); 3] = [|_| {}, KeyLineage::switch, KeyLineage::finish];
         for (step, renews) in steps.into_iter().zip([false, true, false]) {
             step(&mut server.peers);
@@ -254,7 +291,12 @@ mod tests {
         }
         assert_eq!(witness.material.cluster(), cluster);
         for foreign in [old, first().grant()] {
-            assert!(witness.take(&WitnessGrant { step: 9, ..foreign }, now).refusal.is_some());
+            assert!(
+                witness
+                    .take(&WitnessGrant { step: 9, ..foreign }, now)
+                    .refusal
+                    .is_some()
+            );
         }
         assert_eq!(witness.authorities, server.peers.signing.certificate);
     }

@@ -37,7 +37,12 @@ pub struct WitnessSupervisor {
 impl WitnessSupervisor {
     /// `client` has the permissions of the administrator.
     pub fn new(peers: &ClusterPeers, store: Store, client: kube::Client) -> Self {
-        Self { dir: peers.dir.clone(), store, client: Client::new(client), links: peers.links.clone() }
+        Self {
+            dir: peers.dir.clone(),
+            store,
+            client: Client::new(client),
+            links: peers.links.clone(),
+        }
     }
 
     /// Runs until it is dropped. Without a witness, it has no timer.
@@ -61,7 +66,9 @@ impl WitnessSupervisor {
 
     /// Visits the witnesses, and waits until the next visit is due. `logged` has the last failure of each.
     async fn round(&self, witnesses: &[MemberInfo], logged: &mut BTreeMap<MemberId, String>) {
-        let rotations = self.store.watch(Interest::Object(signing::record_key()), self.store.revision());
+        let rotations = self
+            .store
+            .watch(Interest::Object(signing::record_key()), self.store.revision());
         let results = join_all(witnesses.iter().map(|witness| self.visit(witness))).await;
         let mut failures = BTreeMap::new();
         for (witness, result) in witnesses.iter().zip(results) {
@@ -92,14 +99,21 @@ impl WitnessSupervisor {
         // A refused write must not stop the renewal.
         let published = self.publish(witness.id, &receipt.name).await;
         if let Some(key) = &receipt.public_key {
-            let grant = authorities.certify(witness.id, key).step("cannot sign the key of the witness")?;
+            let grant = authorities
+                .certify(witness.id, key)
+                .step("cannot sign the key of the witness")?;
             receipt = self.send(witness, &grant).await?;
         }
         match receipt {
-            GrantReceipt { refusal: Some(why), .. } => Err(Failure::new(FailureCode::Conflict, why)),
-            GrantReceipt { public_key: Some(_), .. } => {
-                Err(Failure::new(FailureCode::Conflict, "the witness asks for another certificate"))
-            }
+            GrantReceipt {
+                refusal: Some(why), ..
+            } => Err(Failure::new(FailureCode::Conflict, why)),
+            GrantReceipt {
+                public_key: Some(_), ..
+            } => Err(Failure::new(
+                FailureCode::Conflict,
+                "the witness asks for another certificate",
+            )),
             _ if authorities.step == 0 => published,
             _ => signing::confirm_witness(
                 (&self.client, &self.store),
@@ -114,13 +128,18 @@ impl WitnessSupervisor {
 
     async fn send(&self, witness: &MemberInfo, grant: &WitnessGrant) -> Result<GrantReceipt, Failure> {
         let message = serde_json::to_vec(grant).expect("texts and numbers");
-        self.links.exchange(witness, message).await.step("the witness does not answer")
+        self.links
+            .exchange(witness, message)
+            .await
+            .step("the witness does not answer")
     }
 
     /// Adds the name to those of the servers. The leader removes the entry when the member is removed.
     async fn publish(&self, witness: MemberId, name: &str) -> Result<(), Failure> {
         let id = witness.to_string();
-        let is_known = members::names(&self.store).get(&id).is_some_and(|known| known == name);
+        let is_known = members::names(&self.store)
+            .get(&id)
+            .is_some_and(|known| known == name);
         if is_known || !members::is_plain_name(name) {
             return Ok(());
         }

@@ -31,7 +31,10 @@ pub(super) struct TrustedAuthorities {
 
 impl TrustedAuthorities {
     pub(super) fn new(path: &Path, bundle: String) -> Self {
-        Self { path: path.to_owned(), bundle: watch::Sender::new(bundle) }
+        Self {
+            path: path.to_owned(),
+            bundle: watch::Sender::new(bundle),
+        }
     }
 
     pub(super) fn pem(&self) -> String {
@@ -90,7 +93,10 @@ impl TrustedAuthorities {
             }
             self.bundle.send_replace(offered.clone());
             changed();
-            tracing::info!(trusted = certificates(offered).len(), "the CAs of the cluster have changed");
+            tracing::info!(
+                trusted = certificates(offered).len(),
+                "the CAs of the cluster have changed"
+            );
         }
     }
 
@@ -108,8 +114,14 @@ impl TrustedAuthorities {
                 None
             } else if is_signed(NodeCertificateKind::Client) && is_signed(NodeCertificateKind::Serving) {
                 let patch = json!({"metadata": {"annotations": {NODE_AUTHORITY: subject_name(&roots[0])}}});
-                let patched =
-                    client.patch(&ResourceType::of::<Node>(), ("", node, ""), PatchKind::Merge, &patch).await;
+                let patched = client
+                    .patch(
+                        &ResourceType::of::<Node>(),
+                        ("", node, ""),
+                        PatchKind::Merge,
+                        &patch,
+                    )
+                    .await;
                 Some(if patched.is_ok() { REPORTED_EVERY } else { RETRY })
             } else {
                 Some(UNREPORTED_EVERY)
@@ -124,5 +136,7 @@ impl TrustedAuthorities {
 
 /// Whether the first authority of a bundle has signed a certificate.
 fn has_signed(bundle: &str, own: &NodeCertificate) -> bool {
-    certificates(bundle).first().is_some_and(|signing| is_signed_by(&own.issued.certificate, signing))
+    certificates(bundle)
+        .first()
+        .is_some_and(|signing| is_signed_by(&own.issued.certificate, signing))
 }

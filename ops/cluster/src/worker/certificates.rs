@@ -115,7 +115,9 @@ impl NodeCertificate {
 
     /// When the certificate is renewed.
     pub(super) fn renewal(&self) -> Timestamp {
-        self.issued.validity().map_or(Timestamp::UNIX_EPOCH, |(from, until)| renewal(from, until))
+        self.issued
+            .validity()
+            .map_or(Timestamp::UNIX_EPOCH, |(from, until)| renewal(from, until))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -149,7 +151,10 @@ impl From<kube::Error> for CertificateRequestError {
     fn from(error: kube::Error) -> Self {
         let message = controller_runtime::failure::message(&error);
         if message.contains(IS_TAKEN) {
-            Self::NameTaken { is_ready: message.contains(IS_READY), message }
+            Self::NameTaken {
+                is_ready: message.contains(IS_READY),
+                message,
+            }
         } else {
             Self::Api(error)
         }
@@ -189,13 +194,16 @@ async fn signed(
     let created = client.create(&resource, ("", "", ""), &object).await?;
     loop {
         let found: Value = client.get(&resource, "", &created.metadata.name).await?;
-        let encoded = found["status"]["certificate"].as_str().and_then(|text| STANDARD.decode(text).ok());
+        let encoded = found["status"]["certificate"]
+            .as_str()
+            .and_then(|text| STANDARD.decode(text).ok());
         if let Some(pem) = encoded.and_then(|bytes| String::from_utf8(bytes).ok()) {
             return Ok(pem);
         }
         let conditions = found["status"]["conditions"].as_array().into_iter().flatten();
-        if let Some(end) =
-            conditions.into_iter().find(|one| one["type"] == "Denied" || one["type"] == "Failed")
+        if let Some(end) = conditions
+            .into_iter()
+            .find(|one| one["type"] == "Denied" || one["type"] == "Failed")
         {
             return Err(CertificateRequestError::Refused(
                 end["message"].as_str().unwrap_or("it was denied").to_owned(),

@@ -21,7 +21,10 @@ const JOIN_AGAIN: &str = "join the cluster again: pass --join URL --token-file F
 pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
     let read = |name: &str| std::fs::read(dir.join(name)).ok();
     // A join that was interrupted has written none of these.
-    if [AUTHORITY, "serving.pem", SERVERS].iter().all(|name| !dir.join(name).exists()) {
+    if [AUTHORITY, "serving.pem", SERVERS]
+        .iter()
+        .all(|name| !dir.join(name).exists())
+    {
         return Ok(());
     }
     let copy = |name: &str| format!("copy the file {name} from the data directory of a server");
@@ -31,7 +34,10 @@ pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
         found => {
             return Err(unusable(&dir.join(AUTHORITY), found.is_none())
                 .why("without the CA certificate, this node cannot verify its servers")
-                .fix(format!("{}\nor, without the file, {JOIN_AGAIN}", copy("pki/ca.crt"))));
+                .fix(format!(
+                    "{}\nor, without the file, {JOIN_AGAIN}",
+                    copy("pki/ca.crt")
+                )));
         }
     }
     if cluster::ClusterSettings::read(dir)?.is_none() {

@@ -68,9 +68,12 @@ impl JoinTarget {
     /// No server answers, the token is not accepted, or the cluster has a node of this name.
     pub(super) async fn join(&self, dir: &Path, (name, address): (&str, IpAddr)) -> Result<(), Failure> {
         if let Some(problem) = subdomain_problems(name).first() {
-            return Err(Failure::new(FailureCode::Usage, format!("{name:?} cannot be the name of a node"))
-                .why(problem)
-                .fix("choose another name with --name"));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                format!("{name:?} cannot be the name of a node"),
+            )
+            .why(problem)
+            .fix("choose another name with --name"));
         }
         let tls = self.token.client().step("cannot use the token")?;
         let servers = ServerPool::new(vec![self.server.clone()], tls);
@@ -84,16 +87,19 @@ impl JoinTarget {
         let api = controller_runtime::Client::new(api);
         let settings = self.settings(&api, &servers).await?;
         let data = settings.data.unwrap_or_default();
-        if let Some(taken) =
-            node_name::taken(&api, name, address).await.map_err(|error| self.refused(&error))?
+        if let Some(taken) = node_name::taken(&api, name, address)
+            .await
+            .map_err(|error| self.refused(&error))?
         {
             return Err(taken);
         }
         self.certificate(&api, dir, name).await?;
         for (key, file) in [(cluster::FILE, cluster::FILE), (joining::AUTHORITY, AUTHORITY)] {
             let text = data.get(key).ok_or_else(|| {
-                Failure::new(FailureCode::Other, "the settings of the cluster are incomplete")
-                    .why(format!("the ConfigMap kube-system/{} has no {key}", joining::CONFIG_MAP))
+                Failure::new(FailureCode::Other, "the settings of the cluster are incomplete").why(format!(
+                    "the ConfigMap kube-system/{} has no {key}",
+                    joining::CONFIG_MAP
+                ))
             })?;
             write_private(&dir.join(file), text)?;
         }
@@ -108,7 +114,10 @@ impl JoinTarget {
         dir: &Path,
         name: &str,
     ) -> Result<(), Failure> {
-        let (key, deadline) = (host_key::load_or_create(dir)?, tokio::time::Instant::now() + READY_MAX);
+        let (key, deadline) = (
+            host_key::load_or_create(dir)?,
+            tokio::time::Instant::now() + READY_MAX,
+        );
         loop {
             match NodeCertificate::request_for(api, dir, (NodeCertificateKind::Client, &key), (name, &[]))
                 .await
@@ -117,7 +126,10 @@ impl JoinTarget {
                 Err(CertificateRequestError::NameTaken { is_ready: true, .. })
                     if tokio::time::Instant::now() < deadline =>
                 {
-                    tracing::info!(node = name, "a Ready node has this name, waiting until it is not Ready");
+                    tracing::info!(
+                        node = name,
+                        "a Ready node has this name, waiting until it is not Ready"
+                    );
                     tokio::time::sleep(READY_PAUSE).await;
                 }
                 Err(error) => return Err(self.no_certificate(name, error)),
@@ -127,23 +139,26 @@ impl JoinTarget {
 
     fn no_certificate(&self, name: &str, error: CertificateRequestError) -> Failure {
         match error {
-            CertificateRequestError::NameTaken { .. } => {
-                Failure::new(FailureCode::Conflict, format!("the cluster already has a node {name}"))
-                    .why(error)
-                    .fix("choose another name with --name, or free this one and start again")
-            }
+            CertificateRequestError::NameTaken { .. } => Failure::new(
+                FailureCode::Conflict,
+                format!("the cluster already has a node {name}"),
+            )
+            .why(error)
+            .fix("choose another name with --name, or free this one and start again"),
             CertificateRequestError::Api(error) => self.refused(&error),
             CertificateRequestError::File(failure) => failure,
-            CertificateRequestError::Refused(why) => {
-                Failure::new(FailureCode::Permission, "the cluster refuses a certificate for this node")
-                    .why(why)
-                    .fix(NEW_TOKEN)
-            }
-            CertificateRequestError::TimedOut => {
-                Failure::new(FailureCode::TimedOut, "the cluster has not issued a certificate for this node")
-                    .why(error)
-                    .fix("see the requests: kubectl get certificatesigningrequests")
-            }
+            CertificateRequestError::Refused(why) => Failure::new(
+                FailureCode::Permission,
+                "the cluster refuses a certificate for this node",
+            )
+            .why(why)
+            .fix(NEW_TOKEN),
+            CertificateRequestError::TimedOut => Failure::new(
+                FailureCode::TimedOut,
+                "the cluster has not issued a certificate for this node",
+            )
+            .why(error)
+            .fix("see the requests: kubectl get certificatesigningrequests"),
         }
     }
 
@@ -172,8 +187,10 @@ impl JoinTarget {
                     return Ok(());
                 }
                 if tokio::time::Instant::now() >= deadline {
-                    return Err(Failure::new(FailureCode::TimedOut, format!("{} is not ready", self.server))
-                        .fix("see the log of the server"));
+                    return Err(
+                        Failure::new(FailureCode::TimedOut, format!("{} is not ready", self.server))
+                            .fix("see the log of the server"),
+                    );
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
@@ -198,9 +215,11 @@ impl JoinTarget {
             }
             let why = access::pki::connect_error(&error);
             if tokio::time::Instant::now() >= deadline {
-                return Err(Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.server))
-                    .why(why)
-                    .fix("check that the server runs, and that this host reaches its port"));
+                return Err(
+                    Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.server))
+                        .why(why)
+                        .fix("check that the server runs, and that this host reaches its port"),
+                );
             }
             if why != told {
                 tracing::info!(server = self.server, reason = why, "waiting for the server");
@@ -222,9 +241,15 @@ impl JoinTarget {
             403 => Failure::new(FailureCode::Permission, "the token does not let nodes join")
                 .why(controller_runtime::failure::message(error))
                 .fix(NEW_TOKEN),
-            404 => Failure::new(FailureCode::Other, format!("{} does not support worker nodes", self.server))
-                .why(format!("the ConfigMap kube-system/{} is missing", joining::CONFIG_MAP))
-                .fix("start all servers with this version of Kontiki first"),
+            404 => Failure::new(
+                FailureCode::Other,
+                format!("{} does not support worker nodes", self.server),
+            )
+            .why(format!(
+                "the ConfigMap kube-system/{} is missing",
+                joining::CONFIG_MAP
+            ))
+            .fix("start all servers with this version of Kontiki first"),
             _ => Failure::new(FailureCode::Other, "the cluster has not answered")
                 .why(command::failure::with_causes(error)),
         }
@@ -272,7 +297,12 @@ async fn a_refusal_is_final_only_when_the_server_has_started() {
         let began = tokio::time::Instant::now();
         let now = || began.elapsed().as_secs();
         let request = || std::future::ready(if now() >= accepted { Ok(()) } else { Err(()) });
-        (repeat_while_starting(request, || std::future::ready(now() < started)).await.is_ok(), now())
+        (
+            repeat_while_starting(request, || std::future::ready(now() < started))
+                .await
+                .is_ok(),
+            now(),
+        )
     };
     assert_eq!(seconds(20, 21).await, (true, 21));
     assert_eq!(seconds(0, u64::MAX).await, (false, 5));

@@ -30,7 +30,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// When a node opens a tunnel, through which the servers reach its agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-#[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
+#[expect(
+    missing_docs,
+    reason = "clap would add the comments of the values to the help"
+)]
 pub enum TunnelMode {
     #[default]
     Auto,
@@ -55,7 +58,11 @@ enum TunnelResponse {
 
 impl NodeTunnel {
     pub(super) fn new(mode: TunnelMode, agent: SocketAddr) -> Self {
-        Self { mode, agent, is_needed: watch::Sender::new(None) }
+        Self {
+            mode,
+            agent,
+            is_needed: watch::Sender::new(None),
+        }
     }
 
     /// Keeps the tunnel and its annotation for as long as it is polled.
@@ -66,7 +73,11 @@ impl NodeTunnel {
     /// Returns as soon as the servers reach this node through the tunnel.
     pub(super) async fn needed(&self) {
         // The sender lives as long as `self`.
-        let _ = self.is_needed.subscribe().wait_for(|is_needed| *is_needed == Some(true)).await;
+        let _ = self
+            .is_needed
+            .subscribe()
+            .wait_for(|is_needed| *is_needed == Some(true))
+            .await;
     }
 
     async fn keep_open(&self, servers: &ServerPool) {
@@ -108,7 +119,9 @@ impl NodeTunnel {
         let (source, left) = (stream.source()?, servers.steady());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
-        let mut request = Request::post(PATH).header(HOST, SERVER_NAME).header(USER_AGENT, "kubelet");
+        let mut request = Request::post(PATH)
+            .header(HOST, SERVER_NAME)
+            .header(USER_AGENT, "kubelet");
         request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
         if self.mode == TunnelMode::Auto {
             request = request.header(SOURCE, source.to_string());
@@ -123,7 +136,8 @@ impl NodeTunnel {
     }
 
     fn set_needed(&self, is_needed: bool) {
-        self.is_needed.send_if_modified(|known| known.replace(is_needed) != Some(is_needed));
+        self.is_needed
+            .send_if_modified(|known| known.replace(is_needed) != Some(is_needed));
     }
 
     async fn publish(&self, client: kube::Client, name: &str) {

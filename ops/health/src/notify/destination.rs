@@ -68,24 +68,40 @@ impl ReceiverEndpoint {
         let (url, authorization, roots) = match &receiver.address {
             ReceiverAddress::Url(url) => (url.clone(), None, None),
             ReceiverAddress::Secret(name) => {
-                let secret =
-                    read(client, &format!("/api/v1/namespaces/kube-system/secrets/{name}"), "").await;
+                let secret = read(
+                    client,
+                    &format!("/api/v1/namespaces/kube-system/secrets/{name}"),
+                    "",
+                )
+                .await;
                 let secret =
                     secret.map_err(|why| format!("cannot read the Secret kube-system/{name}: {why}"))?;
                 let value = |key: &str| {
                     let bytes = base64::engine::general_purpose::STANDARD
                         .decode(secret["data"][key].as_str()?)
                         .ok()?;
-                    Some(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned())
+                    Some(
+                        String::from_utf8_lossy(&bytes)
+                            .trim_start_matches('\u{feff}')
+                            .trim()
+                            .to_owned(),
+                    )
                 };
                 let url =
                     value("url").ok_or_else(|| format!("the Secret kube-system/{name} has no key url"))?;
                 (url, value("authorization"), value("ca.crt"))
             }
         };
-        let url = Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = Url::parse(&url)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or("the URL is not valid; it must begin with http:// or https://")?;
-        Ok(Self { format: receiver.format.unwrap_or_else(|| format_of(&url)), url, authorization, roots })
+        Ok(Self {
+            format: receiver.format.unwrap_or_else(|| format_of(&url)),
+            url,
+            authorization,
+            roots,
+        })
     }
 
     /// The host, which may be shown.
@@ -116,13 +132,21 @@ impl ReceiverEndpoint {
             return self.request(message.as_ref(), None).await;
         }
         // Replicas of Alertmanager do not pass alerts to each other.
-        endpoints.truncate(if message.is_some() && self.format == NotificationFormat::Alertmanager {
-            REPLICAS_MAX
-        } else {
-            1
-        });
-        let requests = endpoints.into_iter().map(|endpoint| self.request(message.as_ref(), Some(endpoint)));
-        futures::future::join_all(requests).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+        endpoints.truncate(
+            if message.is_some() && self.format == NotificationFormat::Alertmanager {
+                REPLICAS_MAX
+            } else {
+                1
+            },
+        );
+        let requests = endpoints
+            .into_iter()
+            .map(|endpoint| self.request(message.as_ref(), Some(endpoint)));
+        futures::future::join_all(requests)
+            .await
+            .into_iter()
+            .reduce(Result::or)
+            .unwrap_or(Ok(()))
     }
 
     async fn request(
@@ -133,7 +157,8 @@ impl ReceiverEndpoint {
         let (mut url, mut builder) = (self.url.clone(), self.builder(message.is_some())?);
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
-            url.set_port(Some(endpoint.port())).expect("a URL of HTTP has a port");
+            url.set_port(Some(endpoint.port()))
+                .expect("a URL of HTTP has a port");
         }
         let http = builder.build().map_err(causes)?;
         let mut request = match message {
@@ -142,9 +167,11 @@ impl ReceiverEndpoint {
                 if self.format == NotificationFormat::Alertmanager && !url.path().ends_with("/alerts") {
                     url.set_path(&format!("{}{ALERTS}", url.path().trim_end_matches('/')));
                 }
-                headers.iter().fold(http.post(url).body(body.clone()), |request, (name, value)| {
-                    request.header(*name, value)
-                })
+                headers
+                    .iter()
+                    .fold(http.post(url).body(body.clone()), |request, (name, value)| {
+                        request.header(*name, value)
+                    })
             }
         };
         if let Some(authorization) = &self.authorization {
@@ -159,12 +186,18 @@ impl ReceiverEndpoint {
 
     fn builder(&self, has_message: bool) -> Result<reqwest::ClientBuilder, String> {
         let redirects = reqwest::redirect::Policy::custom(move |attempt| {
-            let follows = follows(attempt.status().as_u16(), attempt.previous(), attempt.url(), has_message);
+            let follows = follows(
+                attempt.status().as_u16(),
+                attempt.previous(),
+                attempt.url(),
+                has_message,
+            );
             if follows { attempt.follow() } else { attempt.stop() }
         });
         let builder = reqwest::Client::builder().redirect(redirects).referer(false);
-        let mut builder =
-            builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", kontiki_cluster::skew::VERSION));
+        let mut builder = builder
+            .timeout(REQUEST_MAX)
+            .user_agent(format!("kontiki/{}", kontiki_cluster::skew::VERSION));
         let proxies = Proxies::of_environment().only_for(&self.url);
         if let Some(roots) = &self.roots {
             let roots = reqwest::Certificate::from_pem_bundle(roots.as_bytes())
@@ -187,15 +220,29 @@ impl ReceiverEndpoint {
             return Ok(Vec::new());
         };
         let number = self.port();
-        let service = read(client, &format!("/api/v1/namespaces/{namespace}/services/{name}"), "").await?;
-        let port =
-            items(&service["spec"]["ports"]).iter().find(|port| port["port"].as_u64() == Some(number.into()));
+        let service = read(
+            client,
+            &format!("/api/v1/namespaces/{namespace}/services/{name}"),
+            "",
+        )
+        .await?;
+        let port = items(&service["spec"]["ports"])
+            .iter()
+            .find(|port| port["port"].as_u64() == Some(number.into()));
         let port = port.ok_or_else(|| format!("the Service has no port {number}"))?;
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
-        let slices =
-            read(client, &path, &format!("&labelSelector=kubernetes.io/service-name%3D{name}")).await?;
+        let slices = read(
+            client,
+            &path,
+            &format!("&labelSelector=kubernetes.io/service-name%3D{name}"),
+        )
+        .await?;
         let serving = serving(items(&slices["items"]), text(&port["name"]));
-        if serving.is_empty() { Err("the Service has no ready endpoint".to_owned()) } else { Ok(serving) }
+        if serving.is_empty() {
+            Err("the Service has no ready endpoint".to_owned())
+        } else {
+            Ok(serving)
+        }
     }
 }
 
@@ -203,10 +250,16 @@ impl ReceiverEndpoint {
 fn serving(slices: &[Value], port_name: &str) -> Vec<SocketAddr> {
     let (mut ready, mut draining) = (Vec::new(), Vec::new());
     for slice in slices {
-        let port = items(&slice["ports"]).iter().find(|port| text(&port["name"]) == port_name);
-        let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else { continue };
+        let port = items(&slice["ports"])
+            .iter()
+            .find(|port| text(&port["name"]) == port_name);
+        let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else {
+            continue;
+        };
         for endpoint in items(&slice["endpoints"]) {
-            let Ok(address) = text(&endpoint["addresses"][0]).parse::<IpAddr>() else { continue };
+            let Ok(address) = text(&endpoint["addresses"][0]).parse::<IpAddr>() else {
+                continue;
+            };
             let conditions = &endpoint["conditions"];
             if conditions["ready"] != false {
                 ready.push(SocketAddr::new(address, port));
@@ -281,7 +334,11 @@ mod tests {
             let conditions = json_tree::json!({"ready": ready, "serving": serving, "terminating": !ready});
             json_tree::json!({"ports": [{"port": port}], "endpoints": [{"addresses": ["192.0.2.1"], "conditions": conditions}]})
         };
-        let slices = [slice(1, false, false), slice(2, false, true), slice(3, true, true)];
+        let slices = [
+            slice(1, false, false),
+            slice(2, false, true),
+            slice(3, true, true),
+        ];
         let ports = |count: usize| Vec::from_iter(serving(&slices[..count], "").iter().map(SocketAddr::port));
         assert_eq!([1, 2, 3].map(ports), [vec![], vec![2], vec![3]]);
     }
@@ -290,9 +347,18 @@ mod tests {
     fn the_url_decides_the_format() {
         for (url, format) in [
             ("http://192.0.2.1:9093", NotificationFormat::Alertmanager),
-            ("https://watch.example/am/api/v2/alerts", NotificationFormat::Alertmanager),
-            ("http://alertmanager-operated.monitoring.svc", NotificationFormat::Alertmanager),
-            ("https://hooks.slack.com/services/a/b/c", NotificationFormat::Slack),
+            (
+                "https://watch.example/am/api/v2/alerts",
+                NotificationFormat::Alertmanager,
+            ),
+            (
+                "http://alertmanager-operated.monitoring.svc",
+                NotificationFormat::Alertmanager,
+            ),
+            (
+                "https://hooks.slack.com/services/a/b/c",
+                NotificationFormat::Slack,
+            ),
             ("https://ntfy.example/topic", NotificationFormat::Ntfy),
             ("https://chat.example/hooks/ntfy", NotificationFormat::Json),
         ] {

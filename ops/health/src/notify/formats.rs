@@ -75,8 +75,15 @@ pub(super) fn encode(
                 "3"
             };
             let plain = "text/plain; charset=utf-8".to_owned();
-            let headers = vec![("content-type", plain), ("title", title), ("priority", priority.to_owned())];
-            return EncodedNotification { headers, body: cut(text(message), message.bytes_max) };
+            let headers = vec![
+                ("content-type", plain),
+                ("title", title),
+                ("priority", priority.to_owned()),
+            ];
+            return EncodedNotification {
+                headers,
+                body: cut(text(message), message.bytes_max),
+            };
         }
     };
     EncodedNotification {
@@ -87,7 +94,15 @@ pub(super) fn encode(
 
 /// Alertmanager forgets its alerts when it restarts, so it gets the lasting ones too.
 fn alerts(cluster: &str, message: &Notification, now: Timestamp) -> Value {
-    let alert = |Alert { id, what, fix, since, cause, .. }: &Alert, end: Timestamp| {
+    let alert = |Alert {
+                     id,
+                     what,
+                     fix,
+                     since,
+                     cause,
+                     ..
+                 }: &Alert,
+                 end: Timestamp| {
         let mut labels =
             json!({"alertname": id.name, "severity": id.severity, "cluster": cluster, "job": "kontiki"});
         if !id.subject.is_empty() {
@@ -103,7 +118,12 @@ fn alerts(cluster: &str, message: &Notification, now: Timestamp) -> Value {
     let firing = message.new.iter().chain(&message.lasting);
     let firing = firing.map(|one| alert(one, now + if one.id.name == TEST { TEST_VALID } else { VALID }));
     firing
-        .chain(message.resolved.iter().map(|one| alert(one, (now - SKEW).max(now.min(one.since)))))
+        .chain(
+            message
+                .resolved
+                .iter()
+                .map(|one| alert(one, (now - SKEW).max(now.min(one.since)))),
+        )
         .collect()
 }
 
@@ -116,10 +136,19 @@ pub(super) fn shorten(message: &mut Notification, format: NotificationFormat, cl
     };
     let limit = usual.checked_shr(refusals).unwrap_or(0).max(BYTES_MIN);
     let length = |message: &Notification| {
-        if format == NotificationFormat::Ntfy { text(message) } else { chat(cluster, message) }.len()
+        if format == NotificationFormat::Ntfy {
+            text(message)
+        } else {
+            chat(cluster, message)
+        }
+        .len()
     };
     // What only continues as another alert has no text, and must not get one when that is postponed.
-    let (silent, spoken) = message.resolved.iter().cloned().partition(|alert| message.continues(&alert.id));
+    let (silent, spoken) = message
+        .resolved
+        .iter()
+        .cloned()
+        .partition(|alert| message.continues(&alert.id));
     message.resolved = spoken;
     while length(message) > limit && message.new.len() + message.resolved.len() > 1 {
         if message.resolved.pop().is_none() {
@@ -134,18 +163,32 @@ pub(super) fn shorten(message: &mut Notification, format: NotificationFormat, cl
 /// The text for Slack, Mattermost and Discord. Findings contain what users wrote, which must become no link, mention or format.
 /// All three leave a block of code alone. The replacements also hold for a chat that does not.
 fn chat(cluster: &str, message: &Notification) -> String {
-    let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let escaped = |text: &str| {
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+    };
     let headline = incidents(message).first().map(|((name, subject), _)| {
-        let is_plain = subject.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-./".contains(&byte));
+        let is_plain = subject
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-./".contains(&byte));
         if is_plain && (1..=100).contains(&subject.len()) {
             format!(": {name} `{subject}`")
         } else {
             format!(": {name}")
         }
     });
-    let title = escaped(&format!("Kontiki cluster {cluster}{}", headline.unwrap_or_default()));
-    let body = escaped(&text(message)).replace('`', "'").replace("](", "] (").replace('@', "@\u{200b}");
-    let room = message.bytes_max.map(|bytes| bytes.saturating_sub(title.len() + "\n```\n\n```".len()));
+    let title = escaped(&format!(
+        "Kontiki cluster {cluster}{}",
+        headline.unwrap_or_default()
+    ));
+    let body = escaped(&text(message))
+        .replace('`', "'")
+        .replace("](", "] (")
+        .replace('@', "@\u{200b}");
+    let room = message
+        .bytes_max
+        .map(|bytes| bytes.saturating_sub(title.len() + "\n```\n\n```".len()));
     format!("{title}\n```\n{}\n```", cut(body, room))
 }
 
@@ -162,7 +205,10 @@ fn incidents(message: &Notification) -> Vec<((&str, &str), Vec<&Alert>)> {
     let mut incidents: Vec<(_, Vec<&Alert>)> = Vec::new();
     for alert in &message.new {
         let own = (&*alert.id.name, &*alert.id.subject);
-        let root = alert.cause.as_ref().map_or(own, |cause| (&*cause.name, &*cause.subject));
+        let root = alert
+            .cause
+            .as_ref()
+            .map_or(own, |cause| (&*cause.name, &*cause.subject));
         match incidents.iter_mut().find(|(known, _)| *known == root) {
             Some((_, alerts)) => alerts.push(alert),
             None => incidents.push((root, vec![alert])),
@@ -179,8 +225,10 @@ fn text(message: &Notification) -> String {
     for ((name, subject), alerts) in incidents(message) {
         let (symptoms, new): (Vec<&Alert>, Vec<&Alert>) =
             alerts.into_iter().partition(|alert| alert.cause.is_some());
-        let earlier =
-            message.lasting.iter().find(|alert| alert.id.name == name && alert.id.subject == subject);
+        let earlier = message
+            .lasting
+            .iter()
+            .find(|alert| alert.id.name == name && alert.id.subject == subject);
         lines.push(match (new.first(), earlier) {
             (Some(cause), _) => head(cause),
             (None, Some(cause)) => format!("still {name}: {}", line(&cause.what)),
@@ -199,11 +247,18 @@ fn text(message: &Notification) -> String {
         let mut steps = Vec::from_iter(symptoms.iter().copied().filter(has_next_step));
         steps.dedup_by_key(|alert| &alert.fix);
         steps.extend(
-            new.first().copied().or(earlier).or(symptoms.first().copied()).filter(|_| steps.is_empty()),
+            new.first()
+                .copied()
+                .or(earlier)
+                .or(symptoms.first().copied())
+                .filter(|_| steps.is_empty()),
         );
         lines.extend(steps.iter().map(|alert| format!("  next: {}", line(&alert.fix))));
     }
-    let resolved = message.resolved.iter().filter(|alert| !message.continues(&alert.id));
+    let resolved = message
+        .resolved
+        .iter()
+        .filter(|alert| !message.continues(&alert.id));
     lines.extend(resolved.map(|Alert { id, what, .. }| format!("resolved {}: {}", id.name, line(what))));
     lines.extend((message.postponed > 0).then(|| format!("and {} more, which follow", message.postponed)));
     lines.join("\n")
@@ -221,12 +276,21 @@ mod tests {
     use crate::status::FindingCause;
 
     fn alert(name: &str, severity: &str, what: &str) -> Alert {
-        let id = AlertId { name: name.into(), subject: "server/a".into(), severity: severity.into() };
+        let id = AlertId {
+            name: name.into(),
+            subject: "server/a".into(),
+            severity: severity.into(),
+        };
         Alert::new(id, what, "do this", Timestamp::UNIX_EPOCH)
     }
 
     fn encoded(format: NotificationFormat, message: &Notification) -> EncodedNotification {
-        encode(format, "shop", message, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(1))
+        encode(
+            format,
+            "shop",
+            message,
+            Timestamp::UNIX_EPOCH + SignedDuration::from_hours(1),
+        )
     }
 
     #[test]
@@ -236,31 +300,59 @@ mod tests {
             ..Notification::default()
         };
         let text = "Kontiki cluster shop: A `server/a`\n```\nwarning A: &lt;!channel&gt; &amp; ''' @\u{200b}all [a] (b)\n  next: do this\n```";
-        assert_eq!(encoded(NotificationFormat::Slack, &message).body, json!({"text": text}).to_string());
+        assert_eq!(
+            encoded(NotificationFormat::Slack, &message).body,
+            json!({"text": text}).to_string()
+        );
     }
 
     #[test]
     fn a_finding_that_gets_worse_is_not_called_resolved() {
-        let (new, resolved) = (vec![alert("A", "critical", "full")], vec![alert("A", "warning", "low")]);
+        let (new, resolved) = (
+            vec![alert("A", "critical", "full")],
+            vec![alert("A", "warning", "low")],
+        );
         let message = Notification {
             new,
             resolved,
             lasting: vec![alert("B", "warning", "old")],
             ..Notification::default()
         };
-        assert_eq!(encoded(NotificationFormat::Ntfy, &message).body, "critical A: full\n  next: do this");
+        assert_eq!(
+            encoded(NotificationFormat::Ntfy, &message).body,
+            "critical A: full\n  next: do this"
+        );
         let alerts: Value =
             serde_json::from_str(&encoded(NotificationFormat::Alertmanager, &message).body).unwrap();
-        let ends: Vec<_> = alerts.as_array().unwrap().iter().map(|alert| alert["endsAt"].clone()).collect();
-        assert_eq!(ends, ["1970-01-02T01:00:00Z", "1970-01-02T01:00:00Z", "1970-01-01T00:59:00Z"]);
+        let ends: Vec<_> = alerts
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|alert| alert["endsAt"].clone())
+            .collect();
+        assert_eq!(
+            ends,
+            [
+                "1970-01-02T01:00:00Z",
+                "1970-01-02T01:00:00Z",
+                "1970-01-01T00:59:00Z"
+            ]
+        );
     }
 
     #[test]
     fn symptoms_follow_their_cause_also_if_that_was_sent_earlier() {
         let symptom = |name: &str, has_next_step| {
-            let cause =
-                Some(FindingCause { name: "NodeNotReady".into(), subject: "server/a".into(), has_next_step });
-            Alert { cause, fix: format!("repair {name}"), ..alert(name, "warning", "gone") }
+            let cause = Some(FindingCause {
+                name: "NodeNotReady".into(),
+                subject: "server/a".into(),
+                has_next_step,
+            });
+            Alert {
+                cause,
+                fix: format!("repair {name}"),
+                ..alert(name, "warning", "gone")
+            }
         };
         let symptoms = vec![
             symptom("WorkloadDown", false),
@@ -276,7 +368,11 @@ mod tests {
             ..Notification::default()
         };
         assert_eq!(text(&together), format!("warning NodeNotReady: dead{rest}"));
-        let later = Notification { new: symptoms, lasting: cause, ..Notification::default() };
+        let later = Notification {
+            new: symptoms,
+            lasting: cause,
+            ..Notification::default()
+        };
         assert_eq!(text(&later), format!("still NodeNotReady: dead{rest}"));
     }
 
@@ -288,7 +384,10 @@ mod tests {
             (NotificationFormat::Slack, 0, 2000, 4),
             (NotificationFormat::Slack, 99, 230, 1),
         ] {
-            let mut message = Notification { new: (0..30).map(of).collect(), ..Notification::default() };
+            let mut message = Notification {
+                new: (0..30).map(of).collect(),
+                ..Notification::default()
+            };
             shorten(&mut message, format, "shop", refusals);
             let EncodedNotification { headers, body } = encoded(format, &message);
             let text = serde_json::from_str::<Value>(&body)

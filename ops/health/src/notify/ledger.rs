@@ -56,18 +56,27 @@ pub(super) async fn write(
         }
         None => client.create(&MAPS, ("kube-system", "", ""), &object),
     };
-    let written = tokio::time::timeout(WRITE_MAX, writing).await.map_err(|_| "the write has timed out")?;
-    written.map(drop).map_err(|error| controller_runtime::failure::message(&error))
+    let written = tokio::time::timeout(WRITE_MAX, writing)
+        .await
+        .map_err(|_| "the write has timed out")?;
+    written
+        .map(drop)
+        .map_err(|error| controller_runtime::failure::message(&error))
 }
 
 impl DeliveryLog {
     /// A file that is missing or damaged has no alerts. At worst, one is then sent again or not resolved.
     pub(super) fn open(dir: &Path) -> Self {
         let file = dir.join(FILE);
-        let kept: Option<(String, Vec<_>)> =
-            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let kept: Option<(String, Vec<_>)> = std::fs::read(&file)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let (receiver, unsaved) = kept.unwrap_or_default();
-        Self { file, receiver, unsaved: BTreeMap::from_iter(unsaved) }
+        Self {
+            file,
+            receiver,
+            unsaved: BTreeMap::from_iter(unsaved),
+        }
     }
 
     /// Returns whether the receiver is another one than before. That has got nothing from this server.
@@ -81,12 +90,21 @@ impl DeliveryLog {
     }
 
     async fn keep(&self) {
-        let (file, text) =
-            (self.file.clone(), json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string());
+        let (file, text) = (
+            self.file.clone(),
+            json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string(),
+        );
         let writing = tokio::task::spawn_blocking(move || {
-            let mut file = std::fs::File::options().write(true).create(true).truncate(false).open(file)?;
+            let mut file = std::fs::File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(file)?;
             let mut bytes = text.into_bytes();
-            bytes.resize(bytes.len().max(FILE_BYTES).max(file.metadata()?.len() as usize), b' ');
+            bytes.resize(
+                bytes.len().max(FILE_BYTES).max(file.metadata()?.len() as usize),
+                b' ',
+            );
             file.write_all(&bytes).and_then(|()| file.sync_data())
         });
         // A disk that hangs or fails must not keep its finding from being sent.
@@ -97,11 +115,16 @@ impl DeliveryLog {
 
     /// The alerts that the receiver has got and that are not resolved.
     pub(super) fn sent(&self, view: &View) -> Alerts {
-        let data =
-            stored(view, NAME).map(|(data, _)| data).filter(|data| text(&data["receiver"]) == self.receiver);
+        let data = stored(view, NAME)
+            .map(|(data, _)| data)
+            .filter(|data| text(&data["receiver"]) == self.receiver);
         let listed: Option<Vec<Alert>> =
             data.and_then(|data| serde_json::from_str(text(&data["alerts"])).ok());
-        let mut sent: Alerts = listed.into_iter().flatten().map(|alert| (alert.id.clone(), alert)).collect();
+        let mut sent: Alerts = listed
+            .into_iter()
+            .flatten()
+            .map(|alert| (alert.id.clone(), alert))
+            .collect();
         for (id, alert) in &self.unsaved {
             match alert {
                 Some(alert) => sent.insert(id.clone(), alert.clone()),
@@ -115,8 +138,10 @@ impl DeliveryLog {
         if new.is_empty() && resolved.is_empty() {
             return;
         }
-        self.unsaved.extend(new.into_iter().map(|alert| (alert.id.clone(), Some(alert))));
-        self.unsaved.extend(resolved.into_iter().map(|alert| (alert.id, None)));
+        self.unsaved
+            .extend(new.into_iter().map(|alert| (alert.id.clone(), Some(alert))));
+        self.unsaved
+            .extend(resolved.into_iter().map(|alert| (alert.id, None)));
         self.keep().await;
     }
 
@@ -127,7 +152,14 @@ impl DeliveryLog {
         }
         let alerts = json!(Vec::from_iter(self.sent(&view).into_values())).to_string();
         let revision = stored(&view, NAME).map(|(_, revision)| revision);
-        match write(client, NAME, json!({"receiver": self.receiver, "alerts": alerts}), revision).await {
+        match write(
+            client,
+            NAME,
+            json!({"receiver": self.receiver, "alerts": alerts}),
+            revision,
+        )
+        .await
+        {
             Ok(()) => {
                 self.unsaved.clear();
                 self.keep().await;

@@ -99,7 +99,15 @@ impl Alert {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
         });
-        Self { id, what, fix, since, cause: None, position: 0, count: None }
+        Self {
+            id,
+            what,
+            fix,
+            since,
+            cause: None,
+            position: 0,
+            count: None,
+        }
     }
 }
 
@@ -122,7 +130,11 @@ impl Notification {
 impl AlertTracker {
     /// `sent` are the alerts that the receiver has got from any server.
     pub(super) fn plan(&mut self, sent: &Alerts, round: AlertEvaluation<'_>) -> Notification {
-        let AlertEvaluation { now, found, is_checked } = round;
+        let AlertEvaluation {
+            now,
+            found,
+            is_checked,
+        } = round;
         let is_news = |alert: &Alert| sent.get(&alert.id).is_none_or(|known| alert.count > known.count);
         self.due.retain(|_, alert| is_news(alert));
         self.spent.retain(|_, times| {
@@ -133,10 +145,22 @@ impl AlertTracker {
         self.present.retain(|id, _| found.contains_key(id));
         for (id, alert) in &found {
             let (began, since) = self.present.entry(id.clone()).or_insert((now, alert.since));
-            let wait = if sent.contains_key(id) { OTHERS_PAUSE } else { LASTING };
+            let wait = if sent.contains_key(id) {
+                OTHERS_PAUSE
+            } else {
+                LASTING
+            };
             if self.due.contains_key(id) || (now >= *began + wait && is_news(alert)) {
-                let is_first =
-                    self.due.insert(id.clone(), Alert { since: *since, ..alert.clone() }).is_none();
+                let is_first = self
+                    .due
+                    .insert(
+                        id.clone(),
+                        Alert {
+                            since: *since,
+                            ..alert.clone()
+                        },
+                    )
+                    .is_none();
                 *began = now;
                 if let Some(namespace) = namespace(&id.subject).filter(|_| is_first) {
                     self.spent.entry(namespace.to_owned()).or_default().push_back(now);
@@ -148,14 +172,19 @@ impl AlertTracker {
         let is_absent =
             |id: &AlertId| sent.contains_key(id) && !found.contains_key(id) && is_checked(id) && !is_held(id);
         self.absent.retain(|id, _| is_absent(id));
-        let mut message =
-            Notification { new: self.due.values().cloned().collect(), ..Notification::default() };
+        let mut message = Notification {
+            new: self.due.values().cloned().collect(),
+            ..Notification::default()
+        };
         message.new.sort_by_key(|alert| alert.position);
         for (id, alert) in sent.iter().filter(|(id, _)| !self.due.contains_key(id)) {
             if is_absent(id) && now >= *self.absent.entry(id.clone()).or_insert(now) + LASTING {
                 message.resolved.push(alert.clone());
             } else {
-                message.lasting.push(Alert { since: alert.since, ..found.get(id).unwrap_or(alert).clone() });
+                message.lasting.push(Alert {
+                    since: alert.since,
+                    ..found.get(id).unwrap_or(alert).clone()
+                });
             }
         }
         message
@@ -165,7 +194,11 @@ impl AlertTracker {
     fn limited(&self, sent: &Alerts, found: Vec<Alert>) -> Alerts {
         let group = |id: &AlertId| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
         let (mut of_group, mut of_name) = (BTreeMap::<_, usize>::new(), BTreeMap::<String, usize>::new());
-        for id in sent.keys().chain(self.due.keys()).filter(|id| !id.subject.starts_with(OTHERS)) {
+        for id in sent
+            .keys()
+            .chain(self.due.keys())
+            .filter(|id| !id.subject.starts_with(OTHERS))
+        {
             *of_group.entry(group(id)).or_default() += 1;
             *of_name.entry(id.name.clone()).or_default() += 1;
         }
@@ -174,30 +207,59 @@ impl AlertTracker {
             let alert = Alert { position, ..alert };
             let (id, namespace) = (&alert.id, namespace(&alert.id.subject));
             let is_known = sent.contains_key(id) || self.due.contains_key(id);
-            let (in_group, in_all) =
-                (of_group.entry(group(id)).or_default(), of_name.entry(id.name.clone()).or_default());
-            let has_room = *in_group < if namespace.is_some() { OF_NAMESPACE_MAX } else { OF_CLUSTER_MAX };
+            let (in_group, in_all) = (
+                of_group.entry(group(id)).or_default(),
+                of_name.entry(id.name.clone()).or_default(),
+            );
+            let has_room = *in_group
+                < if namespace.is_some() {
+                    OF_NAMESPACE_MAX
+                } else {
+                    OF_CLUSTER_MAX
+                };
             if is_known || (has_room && *in_all < OF_NAME_MAX && has_budget(&self.spent, &id.subject)) {
-                (*in_group, *in_all) = (*in_group + usize::from(!is_known), *in_all + usize::from(!is_known));
+                (*in_group, *in_all) = (
+                    *in_group + usize::from(!is_known),
+                    *in_all + usize::from(!is_known),
+                );
                 alerts.entry(id.clone()).or_insert(alert);
                 continue;
             }
             let own = namespace.filter(|_| *in_all < OF_NAME_MAX);
             let subject = own.map_or(OTHERS.to_owned(), |namespace| format!("{OTHERS}/{namespace}/*"));
-            others.entry(AlertId { subject, ..id.clone() }).or_default().push(alert);
+            others
+                .entry(AlertId {
+                    subject,
+                    ..id.clone()
+                })
+                .or_default()
+                .push(alert);
         }
         for (id, all) in others {
             let subjects = Vec::from_iter(all.iter().map(|alert| alert.id.subject.as_str()));
-            let what = format!("{} more findings have this name: {}", all.len(), subjects.join(", "));
+            let what = format!(
+                "{} more findings have this name: {}",
+                all.len(),
+                subjects.join(", ")
+            );
             let alert = Alert::new(id.clone(), &what, "kontiki status -o json", all[0].since);
-            alerts.insert(id, Alert { count: Some(all.len()), position: all[0].position, ..alert });
+            alerts.insert(
+                id,
+                Alert {
+                    count: Some(all.len()),
+                    position: all[0].position,
+                    ..alert
+                },
+            );
         }
         alerts
     }
 }
 
 fn has_budget(spent: &BTreeMap<String, VecDeque<Duration>>, subject: &str) -> bool {
-    namespace(subject).and_then(|namespace| spent.get(namespace)).is_none_or(|times| times.len() < BUDGET.0)
+    namespace(subject)
+        .and_then(|namespace| spent.get(namespace))
+        .is_none_or(|times| times.len() < BUDGET.0)
 }
 
 #[cfg(test)]
@@ -205,7 +267,11 @@ mod tests {
     use super::*;
 
     fn alert(subject: &str) -> Alert {
-        let id = AlertId { name: "Some".into(), subject: subject.into(), severity: "warning".into() };
+        let id = AlertId {
+            name: "Some".into(),
+            subject: subject.into(),
+            severity: "warning".into(),
+        };
         Alert::new(id, "what", "fix", Timestamp::UNIX_EPOCH)
     }
 
@@ -217,11 +283,20 @@ mod tests {
             if round.contains('^') {
                 tracker = AlertTracker::default();
             }
-            let found =
-                round.split(' ').filter(|word| word.starts_with(char::is_alphanumeric)).map(alert).collect();
+            let found = round
+                .split(' ')
+                .filter(|word| word.starts_with(char::is_alphanumeric))
+                .map(alert)
+                .collect();
             let is_checked = |_: &AlertId| !round.contains('?');
-            let message = tracker
-                .plan(&sent, AlertEvaluation { now: LASTING * number, found, is_checked: &is_checked });
+            let message = tracker.plan(
+                &sent,
+                AlertEvaluation {
+                    now: LASTING * number,
+                    found,
+                    is_checked: &is_checked,
+                },
+            );
             let mut got = String::new();
             for alert in message.new.into_iter().filter(|_| !round.contains('!')) {
                 got += &format!("+{}", alert.id.subject);
@@ -238,7 +313,10 @@ mod tests {
 
     #[test]
     fn a_finding_is_sent_once_and_resolved_once() {
-        assert_eq!(play(&["a", "a b", "a", "a", "", "", ""]), ["", "+a", "", "", "", "-a", ""]);
+        assert_eq!(
+            play(&["a", "a b", "a", "a", "", "", ""]),
+            ["", "+a", "", "", "", "-a", ""]
+        );
         assert_eq!(play(&["a", "a", "", "a", "", "a"]), ["", "+a", "", "", "", ""]);
     }
 
@@ -249,19 +327,34 @@ mod tests {
 
     #[test]
     fn a_failed_check_resolves_nothing() {
-        assert_eq!(play(&["a", "a", "?", "?", "?", "", ""]), ["", "+a", "", "", "", "", "-a"]);
+        assert_eq!(
+            play(&["a", "a", "?", "?", "?", "", ""]),
+            ["", "+a", "", "", "", "", "-a"]
+        );
     }
 
     #[test]
     fn a_receiver_that_was_down_gets_what_has_happened() {
-        assert_eq!(play(&["a", "! a", "!", "!", "", "", "!", ""]), ["", "", "", "", "+a", "", "", "-a"]);
+        assert_eq!(
+            play(&["a", "! a", "!", "!", "", "", "!", ""]),
+            ["", "", "", "", "+a", "", "", "-a"]
+        );
     }
 
     #[test]
     fn one_alert_stands_for_a_flood() {
-        let flood =
-            |from: usize| (from..from + 500).map(|number| format!("n{number}")).collect::<Vec<_>>().join(" ");
-        let got = play(&[&flood(0), &flood(0), &flood(0), &format!("{} {}", flood(500), flood(0))]);
+        let flood = |from: usize| {
+            (from..from + 500)
+                .map(|number| format!("n{number}"))
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        let got = play(&[
+            &flood(0),
+            &flood(0),
+            &flood(0),
+            &format!("{} {}", flood(500), flood(0)),
+        ]);
         assert_eq!(got[1].matches('+').count(), OF_CLUSTER_MAX + 1);
         assert!(got[1].ends_with("+others") && got[2..] == ["", ""], "{got:?}");
     }

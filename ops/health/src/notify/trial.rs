@@ -32,20 +32,28 @@ pub struct ReceiverTestResult {
 impl Notifier {
     /// `tried` is the revision of the last request. A request whose results cannot be written is not sent again.
     pub(super) async fn answer_trial(&self, view: &View, receivers: &Receivers, tried: &mut Option<u64>) {
-        let Some((data, revision)) = ledger::stored(view, NAME) else { return };
+        let Some((data, revision)) = ledger::stored(view, NAME) else {
+            return;
+        };
         if !data[RESULTS].is_null() || tried.replace(revision) == Some(revision) {
             return;
         }
         let mut outcomes = Vec::new();
         for (setting, receiver) in [(NOTIFY, &receivers.notify), (HEARTBEAT, &receivers.heartbeat)] {
             let Some(receiver) = receiver else { continue };
-            let mut outcome =
-                ReceiverTestResult { setting: setting.to_owned(), ..ReceiverTestResult::default() };
+            let mut outcome = ReceiverTestResult {
+                setting: setting.to_owned(),
+                ..ReceiverTestResult::default()
+            };
             outcome.error = match receivers.is_copy {
                 true => {
                     Some("this cluster is a copy, which sends nothing; see the setting copy-of".to_owned())
                 }
-                false => self.try_out(receiver, &mut outcome).await.err().map(|error| error.to_string()),
+                false => self
+                    .try_out(receiver, &mut outcome)
+                    .await
+                    .err()
+                    .map(|error| error.to_string()),
             };
             outcomes.push(outcome);
         }
@@ -71,12 +79,19 @@ impl Notifier {
             subject: String::new(),
             severity: "warning".to_owned(),
         };
-        let alert =
-            Alert::new(id, "this is a test from kontiki notify test", "nothing to do", Timestamp::now());
+        let alert = Alert::new(
+            id,
+            "this is a test from kontiki notify test",
+            "nothing to do",
+            Timestamp::now(),
+        );
         self.post(
             &destination,
             &self.name(receiver),
-            &Notification { new: vec![alert], ..Notification::default() },
+            &Notification {
+                new: vec![alert],
+                ..Notification::default()
+            },
         )
         .await
     }

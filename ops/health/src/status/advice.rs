@@ -66,19 +66,33 @@ impl fmt::Display for ServerSelector {
 /// A word that a shell reads as this text.
 pub(super) fn quoted(text: impl fmt::Display) -> String {
     let text = text.to_string();
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._/:=@+,".contains(&byte));
-    if is_plain && !text.is_empty() { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._/:=@+,".contains(&byte));
+    if is_plain && !text.is_empty() {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 /// The subject for an object.
 pub(super) fn subject(resource: &str, namespace: &str, name: &str) -> String {
-    if namespace.is_empty() { format!("{resource}/{name}") } else { format!("{resource}/{namespace}/{name}") }
+    if namespace.is_empty() {
+        format!("{resource}/{name}")
+    } else {
+        format!("{resource}/{namespace}/{name}")
+    }
 }
 
 /// The arguments of kubectl and `kontiki history` for an object.
 pub(super) fn arguments(resource: &str, namespace: &str, name: &str) -> String {
     let object = quoted(format_args!("{resource}/{name}"));
-    if namespace.is_empty() { object } else { format!("{object} -n {}", quoted(namespace)) }
+    if namespace.is_empty() {
+        object
+    } else {
+        format!("{object} -n {}", quoted(namespace))
+    }
 }
 
 /// A duration in one unit.
@@ -86,5 +100,7 @@ pub(super) fn span(seconds: u64) -> String {
     let unit = [(86_400, "days"), (3600, "hours"), (60, "minutes")]
         .into_iter()
         .find(|(size, _)| seconds >= 2 * size);
-    unit.map_or(format!("{seconds} seconds"), |(size, unit)| format!("{} {unit}", seconds / size))
+    unit.map_or(format!("{seconds} seconds"), |(size, unit)| {
+        format!("{} {unit}", seconds / size)
+    })
 }

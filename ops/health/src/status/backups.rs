@@ -58,32 +58,51 @@ pub(super) struct BackupListing {
 
 impl BackupLister {
     pub(super) fn new(backups: BackupRunner, data: PathBuf) -> Self {
-        Self { backups, data, state: Arc::default() }
+        Self {
+            backups,
+            data,
+            state: Arc::default(),
+        }
     }
 
     /// The present schedule and its progress, with a list that is at most `max_age` old if a new one takes at most
     /// `wait_max`. It blocks for that time.
     pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> BackupListing {
         let (asked, step) = (Instant::now(), self.backups.last_step());
-        let (name, mut state) = (step.backup.as_ref().map(|backup| backup.name.clone()), self.lock());
+        let (name, mut state) = (
+            step.backup.as_ref().map(|backup| backup.name.clone()),
+            self.lock(),
+        );
         let is_fresh = |state: &BackupListerState| {
             state.last.as_ref().is_some_and(|(report, began, continued)| {
-                let max_age =
-                    if report.directory.as_deref().is_some_and(is_url) { LISTED_AGE_MAX } else { max_age };
+                let max_age = if report.directory.as_deref().is_some_and(is_url) {
+                    LISTED_AGE_MAX
+                } else {
+                    max_age
+                };
                 *began >= asked || (asked.duration_since(*began) <= max_age && *continued == name)
             })
         };
         while !is_fresh(&state) {
             let began = *state.running.get_or_insert_with(|| self.start(name.clone()));
             // No later caller waits for a destination that hangs.
-            let Some(left) = wait_max.checked_sub(began.min(asked).elapsed()) else { break };
-            state = self.state.1.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            let Some(left) = wait_max.checked_sub(began.min(asked).elapsed()) else {
+                break;
+            };
+            state = self
+                .state
+                .1
+                .wait_timeout(state, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         // An object store usually takes longer than a status waits. Its archive shows meanwhile that it works.
         let stands_in = state.last.as_ref().is_some_and(|(report, began, _)| {
             report.directory.as_deref().is_some_and(is_url) || began.elapsed() < LISTED_AGE_MAX + PATIENCE
         });
-        let is_late = state.running.is_some_and(|began| !stands_in || began.elapsed() > PATIENCE);
+        let is_late = state
+            .running
+            .is_some_and(|began| !stands_in || began.elapsed() > PATIENCE);
         let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
         drop(state);
         // An invalid schedule is the failure of the step.
@@ -94,12 +113,22 @@ impl BackupLister {
             let (schedule, directory) = (report.schedule.clone(), Some(directory.clone()));
             // A list that has ended in a panic has no directory.
             let unlisted = report.unlisted.filter(|_| report.directory.is_none());
-            report = BackupReport { schedule, directory, unlisted, ..BackupReport::default() };
+            report = BackupReport {
+                schedule,
+                directory,
+                unlisted,
+                ..BackupReport::default()
+            };
         }
         let open = step.backup.filter(|_| step.archives_to == report.directory);
-        report.lost.take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
+        report
+            .lost
+            .take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
         let (archives_to, archived_until, failure) = (step.archives_to, step.archived_until, step.failure);
-        let last = report.last.take().or(open.clone().filter(|_| report.lost.is_none()));
+        let last = report
+            .last
+            .take()
+            .or(open.clone().filter(|_| report.lost.is_none()));
         let (images_failure, verification) = (self.backups.images_failure(), self.backups.verification());
         let report = BackupReport {
             archives_to,
@@ -110,7 +139,11 @@ impl BackupLister {
             verification,
             ..report
         };
-        BackupListing { report, is_late, open: open.map(|open| open.time) }
+        BackupListing {
+            report,
+            is_late,
+            open: open.map(|open| open.time),
+        }
     }
 
     /// How long this server has been able to follow the present schedule. Must be called regularly.
@@ -119,7 +152,10 @@ impl BackupLister {
         if state.followed.as_ref().map(|(followed, _)| followed) != schedule {
             state.followed = schedule.map(|schedule| (schedule.clone(), Instant::now()));
         }
-        state.followed.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed())
+        state
+            .followed
+            .as_ref()
+            .map_or(Duration::ZERO, |(_, since)| since.elapsed())
     }
 
     fn start(&self, continued: Option<String>) -> Instant {
@@ -157,10 +193,18 @@ impl BackupListing {
         followed: Duration,
         now: Timestamp,
     ) -> Vec<HealthFinding> {
-        let BackupReport { schedule, failure, unlisted, lost, .. } = &self.report;
+        let BackupReport {
+            schedule,
+            failure,
+            unlisted,
+            lost,
+            ..
+        } = &self.report;
         if let Some(failure) = failure {
             let what = format!("backups fail on {server}: {}", failure.summary());
-            let fix = match failure.advice().filter(|advice| advice.contains(command::disk_identity::CONSENT))
+            let fix = match failure
+                .advice()
+                .filter(|advice| advice.contains(command::disk_identity::CONSENT))
             {
                 Some(advice) => format!("on {}: {advice}", server.0),
                 None => format!(
@@ -170,8 +214,13 @@ impl BackupListing {
             };
             return vec![server.finding(FindingName::BackupFailing, what, fix)];
         }
-        let Some(schedule) = schedule else { return Vec::new() };
-        let (place, mut found) = (schedule.directory.display(), self.of_images_and_verification(server));
+        let Some(schedule) = schedule else {
+            return Vec::new();
+        };
+        let (place, mut found) = (
+            schedule.directory.display(),
+            self.of_images_and_verification(server),
+        );
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
         } else if self.is_late {
@@ -189,23 +238,34 @@ impl BackupListing {
         let delay = self.delay(schedule, followed, now);
         // Silence would count as the end of an earlier finding.
         if delay.is_none() && self.looks_late(schedule, now) {
-            found.push(
-                server
-                    .unchecked("the backups", "they are late, but it has just started or has had no quorum"),
-            );
+            found.push(server.unchecked(
+                "the backups",
+                "they are late, but it has just started or has had no quorum",
+            ));
         }
         found.extend(delay.map(|delay| {
-            let fix = format!("check that {place} responds and is fast enough, and {}", server.log());
+            let fix = format!(
+                "check that {place} responds and is fast enough, and {}",
+                server.log()
+            );
             server.finding(FindingName::BackupOverdue, format!("{server} {delay}"), fix)
         }));
         found
     }
 
     fn of_images_and_verification(&self, server: &ServerSelector) -> Vec<HealthFinding> {
-        let BackupReport { images_failure, verification, .. } = &self.report;
+        let BackupReport {
+            images_failure,
+            verification,
+            ..
+        } = &self.report;
         let unsaved = images_failure.as_ref().map(|failure| {
             let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
-            server.finding(FindingName::BackupFailing, what, format!("correct that on {}", server.0))
+            server.finding(
+                FindingName::BackupFailing,
+                what,
+                format!("correct that on {}", server.0),
+            )
         });
         let damaged = verification.as_ref().and_then(|own| {
             let what = format!(
@@ -224,7 +284,9 @@ impl BackupListing {
 
     /// Whether the recorded times alone show a delay.
     fn looks_late(&self, schedule: &BackupSchedule, now: Timestamp) -> bool {
-        let allowed = schedule.every.saturating_add(schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1));
+        let allowed = schedule
+            .every
+            .saturating_add(schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1));
         let newest = self.open.or(self.report.last.as_ref().map(|last| last.time));
         let archived = self.report.archived_until.filter(|_| self.open.is_some());
         newest.is_some_and(|time| now.duration_since(time) > allowed)
@@ -238,10 +300,16 @@ impl BackupListing {
         let Some(open) = self.open else {
             return (followed > allowed).then(|| "has written no backup for its schedule".to_owned());
         };
-        let silence = self.report.archived_until.map_or(followed, |until| now.duration_since(until));
+        let silence = self
+            .report
+            .archived_until
+            .map_or(followed, |until| now.duration_since(until));
         let age = now.duration_since(open);
         if silence.min(followed) > ARCHIVE_DELAY_MAX {
-            Some(format!("has not archived the changes of the last {}", words(silence)))
+            Some(format!(
+                "has not archived the changes of the last {}",
+                words(silence)
+            ))
         } else {
             let is_overdue = age.saturating_sub(schedule.every).min(followed) > allowed;
             is_overdue.then(|| format!("has written no backup for {}", words(age)))
@@ -253,19 +321,33 @@ impl BackupListing {
 pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Option<HealthFinding> {
     let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
     let mut recent: Vec<(&Path, bool)> = Vec::new();
-    for BackupReport { last, directory, verification, .. } in reports {
+    for BackupReport {
+        last,
+        directory,
+        verification,
+        ..
+    } in reports
+    {
         // The schedule verifies its backups itself, and damage has a finding of its own.
-        let is_verified =
-            verification.as_ref().is_some_and(|own| own.failure.is_none() || own.damage().is_some());
-        let last =
-            last.as_ref().filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
+        let is_verified = verification
+            .as_ref()
+            .is_some_and(|own| own.failure.is_none() || own.damage().is_some());
+        let last = last
+            .as_ref()
+            .filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
         recent.extend(
-            last.zip(directory.as_deref()).map(|(last, dir)| (dir, is_verified || last.verified.is_some())),
+            last.zip(directory.as_deref())
+                .map(|(last, dir)| (dir, is_verified || last.verified.is_some())),
         );
     }
     match recent.first() {
         // The servers name the cause.
-        None if reports.iter().any(|report| report.failure.is_some() || report.lost.is_some()) => None,
+        None if reports
+            .iter()
+            .any(|report| report.failure.is_some() || report.lost.is_some()) =>
+        {
+            None
+        }
         None if is_scheduled => Some(HealthFinding::new(
             FindingName::NoRecentBackup,
             "",
@@ -298,12 +380,26 @@ mod tests {
     #[test]
     fn backups_are_not_checked_after_a_panic() {
         let every = SignedDuration::from_hours(1);
-        let schedule =
-            Some(BackupSchedule { directory: "/b".into(), every, keep: every, verify_every: None });
-        let report = BackupReport { schedule, ..contained(|| panic!("planted")) };
-        let listed = BackupListing { report, is_late: false, open: None };
-        let found =
-            listed.findings(&ServerSelector::named("a".into()), Duration::ZERO, Timestamp::UNIX_EPOCH);
+        let schedule = Some(BackupSchedule {
+            directory: "/b".into(),
+            every,
+            keep: every,
+            verify_every: None,
+        });
+        let report = BackupReport {
+            schedule,
+            ..contained(|| panic!("planted"))
+        };
+        let listed = BackupListing {
+            report,
+            is_late: false,
+            open: None,
+        };
+        let found = listed.findings(
+            &ServerSelector::named("a".into()),
+            Duration::ZERO,
+            Timestamp::UNIX_EPOCH,
+        );
         assert!(
             found
                 .iter()
@@ -316,25 +412,46 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let ago = |seconds: Option<i64>| seconds.map(|seconds| now - SignedDuration::from_secs(seconds));
         let every = SignedDuration::from_hours(1);
-        let schedule =
-            Some(BackupSchedule { directory: "/b".into(), every, keep: every, verify_every: None });
+        let schedule = Some(BackupSchedule {
+            directory: "/b".into(),
+            every,
+            keep: every,
+            verify_every: None,
+        });
         // The seconds for which the schedule was followed, and since the backup and the last frame.
         for (followed, backup, frame, expected) in [
             (800, None, None, None),
             (1000, None, None, Some("has written no backup for its schedule")),
             (9000, Some(4000), Some(1), None),
-            (9000, Some(4600), Some(1), Some("has written no backup for 76 minutes")),
+            (
+                9000,
+                Some(4600),
+                Some(1),
+                Some("has written no backup for 76 minutes"),
+            ),
             (5, Some(90_000), Some(90_000), None),
-            (9000, Some(100), Some(50), Some("has not archived the changes of the last 50 seconds")),
+            (
+                9000,
+                Some(100),
+                Some(50),
+                Some("has not archived the changes of the last 50 seconds"),
+            ),
         ] {
             let report = BackupReport {
                 schedule: schedule.clone(),
                 archived_until: ago(frame),
                 ..BackupReport::default()
             };
-            let listed = BackupListing { report, is_late: false, open: ago(backup) };
-            let found =
-                listed.findings(&ServerSelector::named("a".into()), Duration::from_secs(followed), now);
+            let listed = BackupListing {
+                report,
+                is_late: false,
+                open: ago(backup),
+            };
+            let found = listed.findings(
+                &ServerSelector::named("a".into()),
+                Duration::from_secs(followed),
+                now,
+            );
             assert_eq!(
                 found.iter().any(|one| one.is(FindingName::ServerCheckIncomplete)),
                 followed == 5,

@@ -38,7 +38,10 @@ pub(super) struct ComputedValue<T> {
 
 impl<T> Default for CachedValue<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Computations { last: None, running: None })))
+        Self(Arc::new(Mutex::new(Computations {
+            last: None,
+            running: None,
+        })))
     }
 }
 
@@ -49,7 +52,10 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let asked = Instant::now();
-        let fresh = || self.last().filter(|last| asked.saturating_duration_since(last.began) <= max_age);
+        let fresh = || {
+            self.last()
+                .filter(|last| asked.saturating_duration_since(last.began) <= max_age)
+        };
         // The computation that is running may have begun too early.
         for _ in 0..2 {
             if fresh().is_some() {
@@ -74,11 +80,16 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         match tokio::time::timeout(wait_max, self.get(max_age.max(self.pause()), compute)).await {
             Ok(value) => value,
             Err(_) => {
-                let is_patient =
-                    self.lock().running.as_ref().is_some_and(|(began, _)| began.elapsed() < PATIENCE);
+                let is_patient = self
+                    .lock()
+                    .running
+                    .as_ref()
+                    .is_some_and(|(began, _)| began.elapsed() < PATIENCE);
                 let is_recent =
                     |last: &ComputedValue<T>| last.began.elapsed() < last.took + PAUSE_MAX + PATIENCE;
-                self.last().filter(|last| is_patient && is_recent(last)).map(|last| last.value)
+                self.last()
+                    .filter(|last| is_patient && is_recent(last))
+                    .map(|last| last.value)
             }
         }
     }
@@ -89,7 +100,12 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
 
     /// The age up to which a value should be used because of its cost.
     pub(super) fn pause(&self) -> Duration {
-        let took = self.lock().last.as_ref().map(|last| last.took).filter(|took| *took > CHEAP_MAX);
+        let took = self
+            .lock()
+            .last
+            .as_ref()
+            .map(|last| last.took)
+            .filter(|took| *took > CHEAP_MAX);
         took.map_or(Duration::ZERO, |took| (took * PAUSE_FACTOR).min(PAUSE_MAX))
     }
 
@@ -99,8 +115,10 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let mut state = self.lock();
-        if let Some((_, running)) =
-            state.running.as_ref().filter(|(_, running)| running.has_changed().is_ok())
+        if let Some((_, running)) = state
+            .running
+            .as_ref()
+            .filter(|(_, running)| running.has_changed().is_ok())
         {
             return running.clone();
         }
@@ -110,7 +128,11 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         let (cached, computing) = (self.clone(), compute());
         tokio::spawn(async move {
             if let Some(value) = controller_runtime::panics::contained("status", "", computing).await {
-                cached.lock().last = Some(ComputedValue { value, began, took: began.elapsed() });
+                cached.lock().last = Some(ComputedValue {
+                    value,
+                    began,
+                    took: began.elapsed(),
+                });
             }
             drop(sender);
         });
@@ -158,13 +180,25 @@ mod tests {
             late(Duration::ZERO)
         );
         assert_eq!(all, (Some(0), Some(0), Some(1), Some(1)));
-        assert_eq!(cached.recent(Duration::ZERO, SECOND, compute).await, Some(1), "it was expensive");
+        assert_eq!(
+            cached.recent(Duration::ZERO, SECOND, compute).await,
+            Some(1),
+            "it was expensive"
+        );
         assert_eq!(count.load(Ordering::Relaxed), 2);
 
         tokio::time::sleep(PAUSE_MAX).await;
-        assert_eq!(cached.recent(Duration::ZERO, SECOND, compute).await, Some(1), "the next one is late");
+        assert_eq!(
+            cached.recent(Duration::ZERO, SECOND, compute).await,
+            Some(1),
+            "the next one is late"
+        );
         tokio::time::sleep(PATIENCE).await;
-        assert_eq!(cached.recent(Duration::ZERO, SECOND, compute).await, None, "it hangs");
+        assert_eq!(
+            cached.recent(Duration::ZERO, SECOND, compute).await,
+            None,
+            "it hangs"
+        );
         assert_eq!(count.load(Ordering::Relaxed), 3);
     }
 }

@@ -21,7 +21,10 @@ const TURNS_MIN: usize = 20;
 const NAMED_MAX: usize = 50;
 
 pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
-    let failing = files.iter().filter(|file| !file.findings.is_empty()).take(NAMED_MAX);
+    let failing = files
+        .iter()
+        .filter(|file| !file.findings.is_empty())
+        .take(NAMED_MAX);
     let of_file = |ManifestStatus { file, findings, .. }: &ManifestStatus| {
         let finding = |(what, fix): &(String, &str)| {
             HealthFinding::new(
@@ -45,13 +48,32 @@ pub(super) fn of_writers(state: &FrozenState, now: Timestamp) -> Vec<HealthFindi
 
 fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<HealthFinding> {
     let mut writers = BTreeMap::<(&Key, bool), Vec<(&str, &str)>>::new();
-    for (key, WriteOrigin { user, client, request, .. }) in writes {
+    for (
+        key,
+        WriteOrigin {
+            user,
+            client,
+            request,
+            ..
+        },
+    ) in writes
+    {
         let turns = writers.entry((key, request.ends_with("status"))).or_default();
         if turns.last() != Some(&(&**client, &**user)) {
             turns.push((client, user));
         }
     }
-    let finding = |((Key { resource, namespace, name }, _), turns): ((&Key, bool), Vec<(&str, &str)>)| {
+    let finding = |(
+        (
+            Key {
+                resource,
+                namespace,
+                name,
+            },
+            _,
+        ),
+        turns,
+    ): ((&Key, bool), Vec<(&str, &str)>)| {
         let (object, mut rivals) = (subject(resource, namespace, name), [turns[0], turns[1]]);
         rivals.sort_unstable();
         let [one, other] = rivals.map(|(client, user)| format!("{client} ({user})"));
@@ -62,7 +84,12 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<H
         );
         HealthFinding::new(FindingName::WritersFighting, object, what, fix)
     };
-    writers.into_iter().filter(|(_, turns)| turns.len() > TURNS_MIN).take(NAMED_MAX).map(finding).collect()
+    writers
+        .into_iter()
+        .filter(|(_, turns)| turns.len() > TURNS_MIN)
+        .take(NAMED_MAX)
+        .map(finding)
+        .collect()
 }
 
 #[cfg(test)]
@@ -79,13 +106,23 @@ mod tests {
             request: request.into(),
         };
         for (pair, rounds, expected) in [
-            ([("b", "patch"), ("a", "update")], 11, Some("a (u) and b (u) keep overwriting configmaps/n/c")),
+            (
+                [("b", "patch"), ("a", "update")],
+                11,
+                Some("a (u) and b (u) keep overwriting configmaps/n/c"),
+            ),
             ([("b", "patch"), ("a", "update")], 10, None),
             ([("a", "patch"), ("a", "update")], 99, None),
             ([("b", "patch"), ("a", "update status")], 99, None),
         ] {
             let origins = pair.map(origin);
-            let found = rivals(origins.iter().cycle().take(2 * rounds).map(|origin| (&key, origin)));
+            let found = rivals(
+                origins
+                    .iter()
+                    .cycle()
+                    .take(2 * rounds)
+                    .map(|origin| (&key, origin)),
+            );
             assert_eq!(found.first().map(|one| &*one.what), expected, "{pair:?}");
         }
     }

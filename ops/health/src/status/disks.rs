@@ -64,14 +64,22 @@ impl DiskGauge {
             })
         };
         let measuring = tokio::time::timeout(MEASURING_MAX, self.measured.get(Duration::ZERO, compute));
-        let late = || Err(format!("the file system has not answered within {MEASURING_MAX:?}"));
+        let late = || {
+            Err(format!(
+                "the file system has not answered within {MEASURING_MAX:?}"
+            ))
+        };
         measuring.await.ok().flatten().unwrap_or_else(late)
     }
 }
 
 fn measured(usage: &str, dir: &Path) -> io::Result<ServerDisk> {
     // The backups of a local cluster are on the machine, and its data is in the mounts of a host.
-    let path = if usage == BACKUPS { command::machine::path(dir)? } else { dir.into() };
+    let path = if usage == BACKUPS {
+        command::machine::path(dir)?
+    } else {
+        dir.into()
+    };
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
     let found = nix::sys::statvfs::statvfs(existing)?;
     Ok(ServerDisk {
@@ -98,18 +106,30 @@ impl ServerDisk {
         let disk = format!("the disk of {server} for {path}");
         let mut found = Vec::new();
         if lacks_bytes(free, self.total_bytes) {
-            let what = format!("{disk} has only {} of {} MiB free", free >> 20, self.total_bytes >> 20);
+            let what = format!(
+                "{disk} has only {} of {} MiB free",
+                free >> 20,
+                self.total_bytes >> 20
+            );
             found.push(server.finding(low, what, self.advice(server)));
         }
         if lacks_inodes(self.free_inodes, self.total_inodes) {
-            let what = format!("{disk} has only {} of {} inodes free", self.free_inodes, self.total_inodes);
+            let what = format!(
+                "{disk} has only {} of {} inodes free",
+                self.free_inodes, self.total_inodes
+            );
             let listing = format!("sudo du -xd2 --inodes {} | sort -n | tail", self.mount());
-            let fix =
-                format!("delete other files; list the directories with the most {}", server.run(listing));
+            let fix = format!(
+                "delete other files; list the directories with the most {}",
+                server.run(listing)
+            );
             found.push(server.finding(low, what, fix));
         }
         if let Some(seconds) = self.full_in_seconds {
-            let what = format!("{disk} is filling up, and is full in {} at this rate", span(seconds));
+            let what = format!(
+                "{disk} is filling up, and is full in {} at this rate",
+                span(seconds)
+            );
             found.push(server.finding(filling, what, self.advice(server)));
         }
         found
@@ -131,8 +151,12 @@ impl ServerDisk {
 /// Writes and syncs a file in a directory. Returns the shortest time if all of several syncs were slow. It blocks.
 pub(super) fn slow_sync(dir: &Path) -> io::Result<Option<Duration>> {
     let path = dir.join("sync-probe");
-    let mut file =
-        std::fs::File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
+    let mut file = std::fs::File::options()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .mode(0o600)
+        .open(&path)?;
     std::fs::remove_file(&path)?;
     let mut shortest = Duration::MAX;
     for _ in 0..SYNC_PROBES {
@@ -157,12 +181,21 @@ mod tests {
 
     #[test]
     fn little_space_is_a_small_share_and_a_small_amount() {
-        for (free_gib, total_gib, free_inodes, total_inodes, count) in
-            [(4, 50, 50, 100, 1), (4, 20, 50, 100, 0), (6, 900, 0, 0, 0), (9, 10, 4, 100, 1), (0, 0, 0, 0, 0)]
-        {
+        for (free_gib, total_gib, free_inodes, total_inodes, count) in [
+            (4, 50, 50, 100, 1),
+            (4, 20, 50, 100, 0),
+            (6, 900, 0, 0, 0),
+            (9, 10, 4, 100, 1),
+            (0, 0, 0, 0, 0),
+        ] {
             let (free_bytes, total_bytes) = (free_gib << 30, total_gib << 30);
-            let disk =
-                ServerDisk { free_bytes, total_bytes, free_inodes, total_inodes, ..ServerDisk::default() };
+            let disk = ServerDisk {
+                free_bytes,
+                total_bytes,
+                free_inodes,
+                total_inodes,
+                ..ServerDisk::default()
+            };
             let found = disk.findings(
                 &ServerSelector::named("a".into()),
                 [FindingName::DiskSpaceLow, FindingName::DiskFillingUp],

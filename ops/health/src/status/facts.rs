@@ -49,7 +49,11 @@ pub(super) struct ClusterStatus {
 impl ClusterStatus {
     /// The status if its evaluation has panicked.
     pub(super) fn interrupted() -> Self {
-        let findings = vec![HealthFinding::unchecked("cluster", "the evaluation was interrupted", LOG)];
+        let findings = vec![HealthFinding::unchecked(
+            "cluster",
+            "the evaluation was interrupted",
+            LOG,
+        )];
         Self {
             json: json!({"health": ClusterHealth::Unknown, "members": [], "findings": findings}),
             findings,
@@ -60,7 +64,10 @@ impl ClusterStatus {
 impl ClusterFacts {
     pub(super) fn status(&self, now: Timestamp) -> ClusterStatus {
         let (findings, membership) = (self.findings(now), &self.servers.membership);
-        let workers = self.objects.as_ref().and_then(|objects| objects.inspection.workers.as_ref());
+        let workers = self
+            .objects
+            .as_ref()
+            .and_then(|objects| objects.inspection.workers.as_ref());
         let mut json = json!({
             "health": ClusterHealth::of(&findings), "findings": findings, "members": membership.members,
             "certificates": self.certificates, "workers": workers, "store": self.store, "unreadable": self.unreadable,
@@ -70,13 +77,18 @@ impl ClusterFacts {
             json["mayFail"] = json!(membership.may_fail());
             json["backups"] = json!(self.backups());
         }
-        if let Some(ApiFacts { manifests: Ok(manifests), .. }) = &self.objects
+        if let Some(ApiFacts {
+            manifests: Ok(manifests),
+            ..
+        }) = &self.objects
             && !manifests.is_empty()
         {
             json["manifests"] = json!(manifests);
         }
-        if let Some(volumes) =
-            self.objects.as_ref().and_then(|objects| objects.inspection.volume_backups.as_ref())
+        if let Some(volumes) = self
+            .objects
+            .as_ref()
+            .and_then(|objects| objects.inspection.volume_backups.as_ref())
         {
             json["volumeBackups"] = json!(volumes);
         }
@@ -106,7 +118,12 @@ impl ClusterFacts {
         } else if self.is_member() {
             found.extend(backups::recommendation(&Vec::from_iter(self.reports()), now));
         }
-        if let Some(ApiFacts { inspection, manifests, writers }) = &self.objects {
+        if let Some(ApiFacts {
+            inspection,
+            manifests,
+            writers,
+        }) = &self.objects
+        {
             found.extend(inspection.findings.iter().chain(writers).cloned());
             match manifests {
                 Ok(files) => found.extend(content::of_manifests(files)),
@@ -124,9 +141,11 @@ impl ClusterFacts {
         let inspection = self.objects.as_ref().map(|objects| &objects.inspection);
         let is_unsound = self.store.as_ref().is_some_and(|store| store["isSound"] == false);
         let (name, what, fix) = match inspection.and_then(|inspection| inspection.refusal.as_ref()) {
-            _ if self.is_member() && self.servers.membership.may_fail().is_none() => {
-                (FindingName::NoQuorum, "this server reaches no majority of the servers".to_owned(), RECOVER)
-            }
+            _ if self.is_member() && self.servers.membership.may_fail().is_none() => (
+                FindingName::NoQuorum,
+                "this server reaches no majority of the servers".to_owned(),
+                RECOVER,
+            ),
             _ if is_unsound => (
                 FindingName::ApiUnavailable,
                 "this server refuses requests while its state is replaced".to_owned(),
@@ -134,7 +153,11 @@ impl ClusterFacts {
             ),
             _ if !self.servers.has_leader && self.is_led_elsewhere() => {
                 let why = "this server has no contact with the leader, which the others have";
-                return Some(HealthFinding::unchecked("objects", why, "ask another server with --server"));
+                return Some(HealthFinding::unchecked(
+                    "objects",
+                    why,
+                    "ask another server with --server",
+                ));
             }
             _ if !self.servers.has_leader => (
                 FindingName::NoLeader,
@@ -142,32 +165,54 @@ impl ClusterFacts {
                 "an election takes some seconds; if it lasts, check that each server reaches the peer port of each other",
             ),
             _ if inspection.is_some_and(|inspection| inspection.workers.is_some()) => return None,
-            Some(refusal) => {
-                (FindingName::ApiUnavailable, format!("cannot list nodes and pods: {refusal}"), LOG)
-            }
-            None => {
-                (FindingName::ApiUnavailable, "the API has not listed nodes and pods in time".to_owned(), LOG)
-            }
+            Some(refusal) => (
+                FindingName::ApiUnavailable,
+                format!("cannot list nodes and pods: {refusal}"),
+                LOG,
+            ),
+            None => (
+                FindingName::ApiUnavailable,
+                "the API has not listed nodes and pods in time".to_owned(),
+                LOG,
+            ),
         };
         Some(HealthFinding::new(name, "", what, fix))
     }
 
     fn is_led_elsewhere(&self) -> bool {
-        let mut others = self.servers.summaries.iter().filter(|(id, _)| **id != self.servers.own);
+        let mut others = self
+            .servers
+            .summaries
+            .iter()
+            .filter(|(id, _)| **id != self.servers.own);
         others.any(|(_, summary)| summary.as_ref().is_ok_and(|summary| summary.has_leader))
     }
 
     fn reports(&self) -> impl Iterator<Item = &BackupReport> {
-        self.servers.summaries.values().flatten().filter_map(|summary| summary.backups.as_ref())
+        self.servers
+            .summaries
+            .values()
+            .flatten()
+            .filter_map(|summary| summary.backups.as_ref())
     }
 
     /// The backups of the asked server. The last backup and the failure are those of another one if it has none.
     fn backups(&self) -> BackupReport {
-        let own =
-            self.summary(&self.servers.own).and_then(|summary| summary.backups.clone()).unwrap_or_default();
-        let newest = || self.reports().filter_map(|report| report.last.clone()).max_by_key(|last| last.time);
+        let own = self
+            .summary(&self.servers.own)
+            .and_then(|summary| summary.backups.clone())
+            .unwrap_or_default();
+        let newest = || {
+            self.reports()
+                .filter_map(|report| report.last.clone())
+                .max_by_key(|last| last.time)
+        };
         let failure = || self.reports().find_map(|report| report.failure.clone());
-        BackupReport { last: own.last.or_else(newest), failure: own.failure.or_else(failure), ..own }
+        BackupReport {
+            last: own.last.or_else(newest),
+            failure: own.failure.or_else(failure),
+            ..own
+        }
     }
 
     fn summary(&self, id: &str) -> Option<&ServerSummary> {
@@ -175,7 +220,14 @@ impl ClusterFacts {
     }
 
     fn server(&self, ListedMember { id, name, .. }: &ListedMember) -> Value {
-        let Some(ServerSummary { disks, links, backups, certificate_expires, .. }) = self.summary(id) else {
+        let Some(ServerSummary {
+            disks,
+            links,
+            backups,
+            certificate_expires,
+            ..
+        }) = self.summary(id)
+        else {
             return json!({"id": id, "name": name, "checked": false});
         };
         json!({
@@ -198,8 +250,20 @@ mod tests {
         for (letters, has_leader, has_listed, first, health) in [
             ("", true, true, None, ClusterHealth::Healthy),
             ("v", true, true, Some("NoRecentBackup"), ClusterHealth::Healthy),
-            ("vve", true, true, Some("ServerNotChecked"), ClusterHealth::Unknown),
-            ("vvv", true, false, Some("ApiUnavailable"), ClusterHealth::Unavailable),
+            (
+                "vve",
+                true,
+                true,
+                Some("ServerNotChecked"),
+                ClusterHealth::Unknown,
+            ),
+            (
+                "vvv",
+                true,
+                false,
+                Some("ApiUnavailable"),
+                ClusterHealth::Unavailable,
+            ),
             ("vvv", false, true, Some("NoLeader"), ClusterHealth::Unavailable),
             ("vxll", true, true, Some("NoQuorum"), ClusterHealth::Unavailable),
         ] {
@@ -224,9 +288,17 @@ mod tests {
                 findings: Vec::new(),
                 volume_backups: None,
             };
-            let objects = Some(ApiFacts { inspection, manifests: Ok(Vec::new()), writers: Vec::new() });
-            let ClusterStatus { findings, json } =
-                ClusterFacts { servers, objects, ..ClusterFacts::default() }.status(Timestamp::UNIX_EPOCH);
+            let objects = Some(ApiFacts {
+                inspection,
+                manifests: Ok(Vec::new()),
+                writers: Vec::new(),
+            });
+            let ClusterStatus { findings, json } = ClusterFacts {
+                servers,
+                objects,
+                ..ClusterFacts::default()
+            }
+            .status(Timestamp::UNIX_EPOCH);
             assert_eq!(findings.first().map(|finding| &*finding.name), first, "{letters}");
             assert_eq!(json["health"], health.as_str(), "{letters}");
         }

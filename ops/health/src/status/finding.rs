@@ -107,18 +107,22 @@ impl HealthFinding {
     /// Its own subject, or those of its items.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &str> {
         let own = self.items.is_empty().then_some(self.subject.as_str());
-        own.into_iter().chain(self.items.iter().map(|item| item.subject.as_str()))
+        own.into_iter()
+            .chain(self.items.iter().map(|item| item.subject.as_str()))
     }
 
     /// Whether it is only about objects that the users of a namespace can break.
     pub(crate) fn is_of_tenants(&self) -> bool {
-        self.subjects().all(|subject| namespace(subject).is_some_and(|namespace| namespace != "kube-system"))
+        self.subjects()
+            .all(|subject| namespace(subject).is_some_and(|namespace| namespace != "kube-system"))
     }
 
     /// Whether this finding means that the check behind another one may not have been made. The absence of the other one then
     /// does not mean that it is resolved.
     pub fn hides(&self, name: &str, subject: &str) -> bool {
-        let Some(own) = FindingName::of(&self.name) else { return self.health == ClusterHealth::Unknown };
+        let Some(own) = FindingName::of(&self.name) else {
+            return self.health == ClusterHealth::Unknown;
+        };
         let other = FindingName::of(name);
         let is_of_servers = other.is_none_or(FindingName::is_reported_by_servers);
         let is_of_objects = other.is_none_or(FindingName::is_read_from_objects);
@@ -148,7 +152,9 @@ impl HealthFinding {
 /// The namespace in a subject of the form `KIND/NAMESPACE/NAME`. An image for all namespaces has none.
 pub(crate) fn namespace(subject: &str) -> Option<&str> {
     let mut parts = subject.split('/').skip(1);
-    parts.next().filter(|namespace| parts.next().is_some() && *namespace != "*")
+    parts
+        .next()
+        .filter(|namespace| parts.next().is_some() && *namespace != "*")
 }
 
 /// Takes one item of each namespace in turn, so that a limit lets no namespace hide another one.
@@ -163,7 +169,11 @@ pub(crate) fn in_turns<T>(items: impl IntoIterator<Item = T>, subject: impl Fn(&
 impl ClusterHealth {
     /// The health that findings amount to.
     pub fn of(findings: &[HealthFinding]) -> Self {
-        findings.iter().map(|finding| finding.health).max().unwrap_or(Self::Healthy)
+        findings
+            .iter()
+            .map(|finding| finding.health)
+            .max()
+            .unwrap_or(Self::Healthy)
     }
 }
 
@@ -172,7 +182,9 @@ pub(super) fn merged(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let mut places = BTreeMap::new();
     let mut unique: Vec<(HealthFinding, Vec<String>)> = Vec::new();
     for finding in findings {
-        let place = *places.entry((finding.name.clone(), finding.subject.clone())).or_insert(unique.len());
+        let place = *places
+            .entry((finding.name.clone(), finding.subject.clone()))
+            .or_insert(unique.len());
         match unique.get_mut(place) {
             Some((first, others)) if first.what == finding.what || others.contains(&finding.what) => {}
             Some((_, others)) => others.push(finding.what),
@@ -211,28 +223,94 @@ mod tests {
             HealthFinding::new(FindingName::CertificateExpiring, subject, what, "")
         };
         let mut all = Vec::from(["a", "a", "b", "c", "d", "e", "f"].map(|what| of("server/1", what)));
-        all.extend([of("server/2", "g"), HealthFinding::new(FindingName::NoQuorum, "", "h", "")]);
+        all.extend([
+            of("server/2", "g"),
+            HealthFinding::new(FindingName::NoQuorum, "", "h", ""),
+        ]);
         let texts: Vec<String> = merged(all).into_iter().map(|finding| finding.what).collect();
         assert_eq!(texts, ["h", "a; b; c; d; and 2 more", "g"]);
-        assert_eq!(of("", &"ä".repeat(TEXT_BYTES_MAX)).what.len(), TEXT_BYTES_MAX + '…'.len_utf8());
+        assert_eq!(
+            of("", &"ä".repeat(TEXT_BYTES_MAX)).what.len(),
+            TEXT_BYTES_MAX + '…'.len_utf8()
+        );
     }
 
     #[test]
     fn a_check_that_was_not_made_hides_its_findings() {
         for (present, subject, absent, about, hides) in [
-            (FindingName::ServerNotChecked, "server/a", "BackupFailing", "server/a", true),
-            (FindingName::ServerNotChecked, "server/a", "BackupFailing", "server/b", false),
-            (FindingName::ServerNotChecked, "server/a", "ServerUnreachable", "server/a", false),
-            (FindingName::ServerNotChecked, "server/a", "NodeNotReady", "node/a", false),
-            (FindingName::CheckIncomplete, "check/ingresses", "IngressNoLongerServed", "ingress/a/b", true),
-            (FindingName::CheckIncomplete, "check/ingresses", "BackupFailing", "server/a", false),
-            (FindingName::ServerCheckIncomplete, "server/a", "WritesRefused", "", true),
+            (
+                FindingName::ServerNotChecked,
+                "server/a",
+                "BackupFailing",
+                "server/a",
+                true,
+            ),
+            (
+                FindingName::ServerNotChecked,
+                "server/a",
+                "BackupFailing",
+                "server/b",
+                false,
+            ),
+            (
+                FindingName::ServerNotChecked,
+                "server/a",
+                "ServerUnreachable",
+                "server/a",
+                false,
+            ),
+            (
+                FindingName::ServerNotChecked,
+                "server/a",
+                "NodeNotReady",
+                "node/a",
+                false,
+            ),
+            (
+                FindingName::CheckIncomplete,
+                "check/ingresses",
+                "IngressNoLongerServed",
+                "ingress/a/b",
+                true,
+            ),
+            (
+                FindingName::CheckIncomplete,
+                "check/ingresses",
+                "BackupFailing",
+                "server/a",
+                false,
+            ),
+            (
+                FindingName::ServerCheckIncomplete,
+                "server/a",
+                "WritesRefused",
+                "",
+                true,
+            ),
             (FindingName::ClockSkew, "server/a", "NodeSilent", "node/a", true),
             (FindingName::NoLeader, "", "NodeNotReady", "node/a", true),
-            (FindingName::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
+            (
+                FindingName::NodeNotReady,
+                "node/a",
+                "NodeDiskFull",
+                "node/a",
+                true,
+            ),
             (FindingName::NodeNotReady, "node/a", "NodeSilent", "node/a", false),
-            (FindingName::NodeNotReady, "node/a", "NodeUnreachable", "node/a", true),
-            (FindingName::DiskFull, "server/a", "DiskSpaceLow", "server/a", false),
+            (
+                FindingName::NodeNotReady,
+                "node/a",
+                "NodeUnreachable",
+                "node/a",
+                true,
+            ),
+            (
+                FindingName::DiskFull,
+                "server/a",
+                "DiskSpaceLow",
+                "server/a",
+                false,
+            ),
         ] {
             assert_eq!(
                 HealthFinding::new(present, subject, "", "").hides(absent, about),

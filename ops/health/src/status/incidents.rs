@@ -40,13 +40,20 @@ const SYMPTOMS: [FindingName; 15] = [
     FindingName::ServiceWithoutEndpoints,
 ];
 /// Their next step says what to do if the host does not come back.
-const WITH_NEXT_STEP: [FindingName; 3] =
-    [FindingName::VolumeLost, FindingName::ImageLost, FindingName::ServerUnreachable];
+const WITH_NEXT_STEP: [FindingName; 3] = [
+    FindingName::VolumeLost,
+    FindingName::ImageLost,
+    FindingName::ServerUnreachable,
+];
 
 /// Sets the causes, and returns the worst incident first. Otherwise the order stays.
 pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let roots = roots(&findings);
-    for (index, (root, subject)) in roots.iter().enumerate().filter(|(index, (root, _))| index != root) {
+    for (index, (root, subject)) in roots
+        .iter()
+        .enumerate()
+        .filter(|(index, (root, _))| index != root)
+    {
         let has_next_step = rank(&findings[index], &WITH_NEXT_STEP).is_some();
         findings[index].cause = Some(FindingCause {
             name: findings[*root].name.clone(),
@@ -63,8 +70,14 @@ pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
         incident.sort_by_key(|finding| finding.cause.as_ref().map(|_| rank(finding, &SYMPTOMS)));
     }
     incidents.sort_by_cached_key(|incident| {
-        let worst = incident.iter().map(|finding| (finding.health, finding.severity)).max();
-        Reverse((worst, incident.iter().any(|finding| rank(finding, &CAUSES).is_some())))
+        let worst = incident
+            .iter()
+            .map(|finding| (finding.health, finding.severity))
+            .max();
+        Reverse((
+            worst,
+            incident.iter().any(|finding| rank(finding, &CAUSES).is_some()),
+        ))
     });
     incidents.concat()
 }
@@ -74,13 +87,24 @@ fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
     // For each subject, the earliest of the causes that explain it.
     let mut explained = BTreeMap::<String, (usize, usize)>::new();
     for (index, finding) in findings.iter().enumerate() {
-        let Some(own) = rank(finding, &CAUSES) else { continue };
+        let Some(own) = rank(finding, &CAUSES) else {
+            continue;
+        };
         let is_silent = finding.is(FindingName::NodeNotReady) || finding.is(FindingName::NodeSilent);
-        let server =
-            finding.subject.strip_prefix("node/").filter(|_| is_silent).map(|host| format!("server/{host}"));
+        let server = finding
+            .subject
+            .strip_prefix("node/")
+            .filter(|_| is_silent)
+            .map(|host| format!("server/{host}"));
         // A node under pressure explains only the pods that it refuses.
-        let subjects = finding.subjects().filter(|_| !finding.is(FindingName::NodePressure));
-        for subject in subjects.map(str::to_owned).chain(finding.explains.iter().cloned()).chain(server) {
+        let subjects = finding
+            .subjects()
+            .filter(|_| !finding.is(FindingName::NodePressure));
+        for subject in subjects
+            .map(str::to_owned)
+            .chain(finding.explains.iter().cloned())
+            .chain(server)
+        {
             let known = explained.entry(subject).or_insert((own, index));
             *known = (own, index).min(*known);
         }
@@ -89,14 +113,22 @@ fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
         rank(finding, &SYMPTOMS)?;
         let own = rank(finding, &CAUSES).unwrap_or(usize::MAX);
         let subjects = std::iter::once(&finding.subject).chain(&finding.needs);
-        let (cause, subject) =
-            subjects.filter_map(|subject| Some((*explained.get(subject)?, subject))).min()?;
+        let (cause, subject) = subjects
+            .filter_map(|subject| Some((*explained.get(subject)?, subject)))
+            .min()?;
         (cause.0 < own).then(|| (cause.1, subject.clone()))
     };
     let root = |index: usize| {
         let steps = std::iter::successors(Some((index, String::new())), |(at, _)| direct(&findings[*at]));
         let (root, through) = steps.last().expect("it begins with the finding");
-        (root, if findings[root].items.is_empty() { findings[root].subject.clone() } else { through })
+        (
+            root,
+            if findings[root].items.is_empty() {
+                findings[root].subject.clone()
+            } else {
+                through
+            },
+        )
     };
     (0..findings.len()).map(root).collect()
 }
@@ -113,7 +145,11 @@ mod tests {
     fn finding(name: FindingName, subject: &str, needs: &str, explains: &str) -> HealthFinding {
         let [needs, explains] =
             [needs, explains].map(|all| all.split_whitespace().map(str::to_owned).collect());
-        HealthFinding { needs, explains, ..HealthFinding::new(name, subject, "", "") }
+        HealthFinding {
+            needs,
+            explains,
+            ..HealthFinding::new(name, subject, "", "")
+        }
     }
 
     fn lines(findings: Vec<HealthFinding>) -> Vec<String> {
@@ -140,7 +176,12 @@ mod tests {
             finding(FindingName::VolumeLost, "node/a", "", "claim/shop/data"),
             finding(FindingName::NodeNotReady, "node/a", "", ""),
             finding(FindingName::NodeCertificateExpired, "node/a", "", ""),
-            finding(FindingName::WorkloadDown, "deployment/shop/web", "claim/shop/data", "service/shop/web"),
+            finding(
+                FindingName::WorkloadDown,
+                "deployment/shop/web",
+                "claim/shop/data",
+                "service/shop/web",
+            ),
         ];
         let expected = [
             "NodeNotReady",
@@ -158,7 +199,10 @@ mod tests {
 
     #[test]
     fn a_full_volume_explains_only_the_workload_that_has_it() {
-        let items = vec![FindingItem { subject: "claim/shop/data".to_owned(), what: String::new() }];
+        let items = vec![FindingItem {
+            subject: "claim/shop/data".to_owned(),
+            what: String::new(),
+        }];
         let all = vec![
             finding(FindingName::WorkloadDown, "deployment/lab/web", "node/a", ""),
             finding(
@@ -169,10 +213,19 @@ mod tests {
             ),
             finding(FindingName::PodCrashLooping, "pod/shop/db-0", "", ""),
             finding(FindingName::ServerUnreachable, "server/a", "", ""),
-            HealthFinding { items, ..finding(FindingName::VolumeFull, "", "", "") },
+            HealthFinding {
+                items,
+                ..finding(FindingName::VolumeFull, "", "", "")
+            },
         ];
-        let of_volume =
-            ["VolumeFull", "  WorkloadDown < claim/shop/data", "  PodCrashLooping < claim/shop/data"];
-        assert_eq!(lines(all), [&["WorkloadDown", "ServerUnreachable"][..], &of_volume].concat());
+        let of_volume = [
+            "VolumeFull",
+            "  WorkloadDown < claim/shop/data",
+            "  PodCrashLooping < claim/shop/data",
+        ];
+        assert_eq!(
+            lines(all),
+            [&["WorkloadDown", "ServerUnreachable"][..], &of_volume].concat()
+        );
     }
 }

@@ -34,8 +34,12 @@ pub(super) fn of_certificates(
     all: &[ListedCertificate],
     now: Timestamp,
 ) -> Vec<HealthFinding> {
-    let data_dir = dir.parent().filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
-    let flag = data_dir.map(|dir| format!(" --data-dir {}", quoted(dir.display()))).unwrap_or_default();
+    let data_dir = dir
+        .parent()
+        .filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
+    let flag = data_dir
+        .map(|dir| format!(" --data-dir {}", quoted(dir.display())))
+        .unwrap_or_default();
     // The command looks only in these folders of a data directory, which `kontiki dev` does not have.
     let renewal = if dir.ends_with("server") || dir.ends_with(witness::FOLDER) {
         format!("renew it {}", server.run(format_args!("{RENEW}{flag}")))
@@ -43,7 +47,12 @@ pub(super) fn of_certificates(
         "read the cause in the output of `kontiki dev`, which keeps trying".to_owned()
     };
     let finding = |certificate: &ListedCertificate| {
-        let ListedCertificate { identity, expires, next_renewal, .. } = certificate;
+        let ListedCertificate {
+            identity,
+            expires,
+            next_renewal,
+            ..
+        } = certificate;
         let tense = if *expires <= now { "has expired" } else { "expires" };
         let (what, fix) = match next_renewal {
             Some(_) => (
@@ -112,12 +121,18 @@ fn of_rotation(subject: RotationSubject, word: &str, phase: RotationPhase) -> Op
     let (state, fix) = match phase {
         RotationPhase::Single => return None,
         RotationPhase::Trusted => (format!("the new {noun} does not sign yet"), command.to_owned()),
-        RotationPhase::Switched => {
-            (format!("the old {noun} is still trusted"), format!("{command} --finish"))
-        }
+        RotationPhase::Switched => (
+            format!("the old {noun} is still trusted"),
+            format!("{command} --finish"),
+        ),
     };
     let what = format!("a rotation is unfinished: {state}");
-    Some(HealthFinding::new(FindingName::RotationUnfinished, format!("rotation/{word}"), what, fix))
+    Some(HealthFinding::new(
+        FindingName::RotationUnfinished,
+        format!("rotation/{word}"),
+        what,
+        fix,
+    ))
 }
 
 /// Whether the next start would get the keys of the stored objects. It asks the KMS provider, if there is one, and blocks.
@@ -165,7 +180,10 @@ pub(super) fn of_key_file(
 /// The findings about the keys with which the stored objects are encrypted.
 pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring) -> Vec<HealthFinding> {
     let (current, mut found, mut outdated) = (keyring.current(), Vec::new(), 0);
-    for (id, count) in view.sealings().filter(|(id, count)| *count > 0 && ***id != *current) {
+    for (id, count) in view
+        .sealings()
+        .filter(|(id, count)| *count > 0 && ***id != *current)
+    {
         if keyring.contains(id) {
             outdated += count;
             continue;
@@ -179,7 +197,12 @@ pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring
         found.push(server.finding(FindingName::EncryptionKeyMissing, what, fix));
     }
     let unfinished = |what: &str, fix| {
-        HealthFinding::new(FindingName::RotationUnfinished, "rotation/encryption-key", what, fix)
+        HealthFinding::new(
+            FindingName::RotationUnfinished,
+            "rotation/encryption-key",
+            what,
+            fix,
+        )
     };
     if rotation::is_offered(view) {
         found.push(unfinished(
@@ -219,11 +242,24 @@ mod tests {
                 0,
                 Some(-90),
                 "expired",
-                Some(("CertificateExpired", "renew it on a: sudo kontiki cert rotate --data-dir '/my data'")),
+                Some((
+                    "CertificateExpired",
+                    "renew it on a: sudo kontiki cert rotate --data-dir '/my data'",
+                )),
             ),
             (400, None, "ok", None),
-            (300, None, "expiring", Some(("AuthorityExpiring", "kontiki cert rotate-ca"))),
-            (29, None, "expiring", Some(("CertificateExpiring", "kontiki cert rotate-ca"))),
+            (
+                300,
+                None,
+                "expiring",
+                Some(("AuthorityExpiring", "kontiki cert rotate-ca")),
+            ),
+            (
+                29,
+                None,
+                "expiring",
+                Some(("CertificateExpiring", "kontiki cert rotate-ca")),
+            ),
         ] {
             let certificate = ListedCertificate {
                 identity: "x".into(),
@@ -236,10 +272,18 @@ mod tests {
             let all = [certificate];
             for dir in ["/my data/server", "/my data/witness"] {
                 let found = of_certificates(&ServerSelector::named("a".into()), Path::new(dir), &all, now);
-                assert_eq!(found.first().map(|one| (&*one.name, &*one.fix)), expected, "{dir}: {end}");
+                assert_eq!(
+                    found.first().map(|one| (&*one.name, &*one.fix)),
+                    expected,
+                    "{dir}: {end}"
+                );
             }
-            let of_dev =
-                of_certificates(&ServerSelector::named("a".into()), Path::new("/dev-data"), &all, now);
+            let of_dev = of_certificates(
+                &ServerSelector::named("a".into()),
+                Path::new("/dev-data"),
+                &all,
+                now,
+            );
             assert!(of_dev.iter().all(|one| !one.fix.contains("--data-dir")), "{end}");
         }
     }

@@ -17,24 +17,56 @@ const SUBJECTS_MAX: usize = 20;
 /// `findings` is `None` if there is no recent evaluation.
 pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut MetricsPage) {
     let health = findings.map_or(ClusterHealth::Unknown, ClusterHealth::of);
-    out.family("kontiki_health", "gauge", "1 for the health of the cluster, and 0 for the other values.");
+    out.family(
+        "kontiki_health",
+        "gauge",
+        "1 for the health of the cluster, and 0 for the other values.",
+    );
     for one in ClusterHealth::ALL {
-        out.sample("kontiki_health", &label("health", one.as_str()), u8::from(one == health));
+        out.sample(
+            "kontiki_health",
+            &label("health", one.as_str()),
+            u8::from(one == health),
+        );
     }
     let findings = findings.unwrap_or_default();
-    out.family("kontiki_findings", "gauge", "Number of findings of kontiki status.");
-    for severity in [FindingSeverity::Critical, FindingSeverity::Warning, FindingSeverity::Info] {
-        let count = findings.iter().filter(|finding| finding.severity == severity).count();
+    out.family(
+        "kontiki_findings",
+        "gauge",
+        "Number of findings of kontiki status.",
+    );
+    for severity in [
+        FindingSeverity::Critical,
+        FindingSeverity::Warning,
+        FindingSeverity::Info,
+    ] {
+        let count = findings
+            .iter()
+            .filter(|finding| finding.severity == severity)
+            .count();
         out.sample("kontiki_findings", &label("severity", severity.as_str()), count);
     }
-    out.family("kontiki_finding", "gauge", "1 for each finding of kontiki status, up to 20 of one name.");
+    out.family(
+        "kontiki_finding",
+        "gauge",
+        "1 for each finding of kontiki status, up to 20 of one name.",
+    );
     let mut counts = BTreeMap::<&str, usize>::new();
-    for HealthFinding { name, severity, subject, .. } in findings {
+    for HealthFinding {
+        name,
+        severity,
+        subject,
+        ..
+    } in findings
+    {
         let count = counts.entry(name).or_default();
         *count += 1;
         if *count <= SUBJECTS_MAX {
-            let labels =
-                [label("name", name), label("severity", severity.as_str()), label("subject", subject)];
+            let labels = [
+                label("name", name),
+                label("severity", severity.as_str()),
+                label("subject", subject),
+            ];
             out.sample("kontiki_finding", &labels.join(","), 1);
         }
     }
@@ -42,8 +74,16 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
 
 pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
     out.family("kontiki_build_info", "gauge", "Version of this server.");
-    out.sample("kontiki_build_info", &label("version", env!("CARGO_PKG_VERSION")), 1);
-    out.family("kontiki_members", "gauge", "Number of servers, as this one reaches them.");
+    out.sample(
+        "kontiki_build_info",
+        &label("version", env!("CARGO_PKG_VERSION")),
+        1,
+    );
+    out.family(
+        "kontiki_members",
+        "gauge",
+        "Number of servers, as this one reaches them.",
+    );
     let state = |member: &ListedMember| match member.role {
         _ if member.reachable == Some(false) => "unreachable",
         MemberRole::Learner => "learner",
@@ -53,23 +93,41 @@ pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
         let count = servers.members.iter().filter(|one| state(one) == word).count();
         out.sample("kontiki_members", &label("state", word), count);
     }
-    let tolerance = servers.may_fail().map_or("-1".to_owned(), |count| count.to_string());
+    let tolerance = servers
+        .may_fail()
+        .map_or("-1".to_owned(), |count| count.to_string());
     out.gauge(
         "kontiki_failure_tolerance",
         "Number of servers that may fail; -1 without a quorum.",
         tolerance,
     );
     let name = "kontiki_clock_skew_seconds";
-    out.family(name, "gauge", "Time that the clock of each server is ahead of this one's.");
-    for (member, skew) in servers.members.iter().filter_map(|member| Some((member, member.skew_ms?))) {
+    out.family(
+        name,
+        "gauge",
+        "Time that the clock of each server is ahead of this one's.",
+    );
+    for (member, skew) in servers
+        .members
+        .iter()
+        .filter_map(|member| Some((member, member.skew_ms?)))
+    {
         out.sample(name, &label("member", &member.id), skew as f64 / 1e3);
     }
 }
 
 pub(super) fn write_backups(backups: BackupReport, out: &mut MetricsPage) {
     for (word, time, help) in [
-        ("last_success", backups.last.map(|last| last.time), "Time of the last backup; 0 without one."),
-        ("last_verified", backups.last_verified, "Time of the last verification of a backup; 0 without one."),
+        (
+            "last_success",
+            backups.last.map(|last| last.time),
+            "Time of the last backup; 0 without one.",
+        ),
+        (
+            "last_verified",
+            backups.last_verified,
+            "Time of the last verification of a backup; 0 without one.",
+        ),
         (
             "archived_until",
             backups.archived_until,
@@ -89,7 +147,11 @@ pub(super) fn write_certificates(certificates: &[ListedCertificate], out: &mut M
     out.family(name, "gauge", "End of each certificate of this server.");
     for one in certificates {
         let file = one.file.file_name().unwrap_or_default().to_string_lossy();
-        let labels = [label("file", &file), label("identity", &one.identity), label("use", one.usage)];
+        let labels = [
+            label("file", &file),
+            label("identity", &one.identity),
+            label("use", one.usage),
+        ];
         out.sample(name, &labels.join(","), one.expires.as_second());
     }
 }

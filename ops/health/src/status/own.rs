@@ -102,13 +102,21 @@ impl ServerChecks {
 
     /// All members except this server; empty if it runs without peers.
     pub(super) fn others(&self) -> Vec<MemberInfo> {
-        let Some(own) = self.store().own_member() else { return Vec::new() };
-        self.store().members().into_iter().filter(|member| member.id != own.id).collect()
+        let Some(own) = self.store().own_member() else {
+            return Vec::new();
+        };
+        self.store()
+            .members()
+            .into_iter()
+            .filter(|member| member.id != own.id)
+            .collect()
     }
 
     /// The schedule that this server follows. An invalid one is a failure of its backups.
     pub(super) fn schedule(&self) -> Option<BackupSchedule> {
-        self.listing.as_ref().and_then(|_| BackupSchedule::of(&self.store().view()).ok()?)
+        self.listing
+            .as_ref()
+            .and_then(|_| BackupSchedule::of(&self.store().view()).ok()?)
     }
 
     /// The directory of a member of a cluster.
@@ -121,7 +129,9 @@ impl ServerChecks {
         let crashes = on_thread(move || process::note_start(&dir, Timestamp::now())).await;
         self.started.get_or_init(|| (Instant::now(), crashes));
         // The first list of an object store may take longer than a status waits.
-        self.listing.iter().for_each(|listing| drop(listing.read(Duration::ZERO, Duration::ZERO)));
+        self.listing
+            .iter()
+            .for_each(|listing| drop(listing.read(Duration::ZERO, Duration::ZERO)));
     }
 
     pub(super) fn note_stop(&self) {
@@ -148,7 +158,9 @@ impl ServerChecks {
         let server =
             &ServerSelector::named(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
         let stored = async {
-            let Some(dir) = &self.parts.dir else { return (None, Vec::new()) };
+            let Some(dir) = &self.parts.dir else {
+                return (None, Vec::new());
+            };
             self.storage.check(server, self.store(), dir).await
         };
         let (mut facts, links, (disk, of_disk), (certificates, of_keys), (backups, backup_disk, of_backups)) = tokio::join!(
@@ -159,19 +171,34 @@ impl ServerChecks {
             self.check_backups(server)
         );
         let found = &mut facts.summary.findings;
-        found.extend([of_disk, of_keys, of_backups, self.check_process(server)].into_iter().flatten());
-        if let Some(other) =
-            backup_disk.as_ref().filter(|other| disk.as_ref().is_none_or(|disk| disk.device != other.device))
+        found.extend(
+            [of_disk, of_keys, of_backups, self.check_process(server)]
+                .into_iter()
+                .flatten(),
+        );
+        if let Some(other) = backup_disk
+            .as_ref()
+            .filter(|other| disk.as_ref().is_none_or(|disk| disk.device != other.device))
         {
-            found.extend(
-                other.findings(server, [FindingName::BackupDiskSpaceLow, FindingName::BackupDiskFillingUp]),
-            );
+            found.extend(other.findings(
+                server,
+                [FindingName::BackupDiskSpaceLow, FindingName::BackupDiskFillingUp],
+            ));
         }
         let certificate_expires = certificates.first().map(|certificate| certificate.expires);
         let disks = disk.into_iter().chain(backup_disk).collect();
         facts.summary.has_leader = self.store().in_contact(CONTACT_MAX);
-        facts.summary = ServerSummary { disks, links, backups, certificate_expires, ..facts.summary };
-        ServerFacts { certificates, ..facts }
+        facts.summary = ServerSummary {
+            disks,
+            links,
+            backups,
+            certificate_expires,
+            ..facts.summary
+        };
+        ServerFacts {
+            certificates,
+            ..facts
+        }
     }
 
     /// The certificates on the disk, the next to expire first. It blocks.
@@ -180,13 +207,17 @@ impl ServerChecks {
     ) -> impl FnOnce() -> Result<Vec<ListedCertificate>, String> + Send + use<> {
         let dir = self.parts.dir.clone();
         move || {
-            let listed = dir.map_or(Ok(Vec::new()), |dir| certificates::of_server(&dir, Timestamp::now()));
+            let listed = dir.map_or(Ok(Vec::new()), |dir| {
+                certificates::of_server(&dir, Timestamp::now())
+            });
             listed.map_err(|failure| failure.summary())
         }
     }
 
     async fn probe(&self) -> Vec<PeerLink> {
-        let Some(links) = &self.links else { return Vec::new() };
+        let Some(links) = &self.links else {
+            return Vec::new();
+        };
         join_all(self.others().iter().map(|other| links.probe(other))).await
     }
 
@@ -202,28 +233,43 @@ impl ServerChecks {
                     .map_err(|error| controller_runtime::failure::message(&error))
             }
         };
-        let in_time =
-            async |path| tokio::time::timeout(CHECK_MAX, get(path)).await.unwrap_or_else(|_| Err(late()));
+        let in_time = async |path| {
+            tokio::time::timeout(CHECK_MAX, get(path))
+                .await
+                .unwrap_or_else(|_| Err(late()))
+        };
         let (ready, store, strain, unreadable) = tokio::join!(
             tokio::time::timeout(CHECK_MAX, process::readiness(server, client)),
             in_time("/kontiki/v1/store"),
             in_time("/kontiki/v1/clients?recent=true"),
-            self.unreadable.recent(Duration::ZERO, CHECK_MAX, || get("/kontiki/v1/unreadable")),
+            self.unreadable
+                .recent(Duration::ZERO, CHECK_MAX, || get("/kontiki/v1/unreadable")),
         );
         let mut findings =
             Vec::from_iter(ready.unwrap_or_else(|_| Some(server.unchecked("the readiness", late()))));
-        let mut checked = |check,
-                           report: Result<Value, String>,
-                           evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
-            findings.extend(report.as_ref().map_or_else(|why| vec![server.unchecked(check, why)], evaluate));
-            report.ok()
-        };
+        let mut checked =
+            |check, report: Result<Value, String>, evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
+                findings.extend(
+                    report
+                        .as_ref()
+                        .map_or_else(|why| vec![server.unchecked(check, why)], evaluate),
+                );
+                report.ok()
+            };
         let store = checked("the store", store, &|report| storage::of_store(server, report));
-        checked("the clients", strain, &|report| process::of_strain(server, report));
-        let unreadable =
-            checked("the stored objects", unreadable.unwrap_or_else(|| Err(late())), &storage::of_unreadable);
+        checked("the clients", strain, &|report| {
+            process::of_strain(server, report)
+        });
+        let unreadable = checked(
+            "the stored objects",
+            unreadable.unwrap_or_else(|| Err(late())),
+            &storage::of_unreadable,
+        );
         ServerFacts {
-            summary: ServerSummary { findings, ..ServerSummary::default() },
+            summary: ServerSummary {
+                findings,
+                ..ServerSummary::default()
+            },
             store,
             unreadable,
             ..ServerFacts::default()
@@ -231,7 +277,9 @@ impl ServerChecks {
     }
 
     async fn check_keys(&self, server: &ServerSelector) -> (Vec<ListedCertificate>, Vec<HealthFinding>) {
-        let Some(dir) = &self.parts.dir else { return Default::default() };
+        let Some(dir) = &self.parts.dir else {
+            return Default::default();
+        };
         let files = || {
             let (server, store, dir) = (server.clone(), self.store().clone(), self.member_dir());
             on_thread(move || {
@@ -253,16 +301,22 @@ impl ServerChecks {
         };
         // A repair shows at once.
         let is_sound = self.key_file.last().is_some_and(|last| last.value.is_none());
-        let max_age = if is_sound { KEY_FILE_AGE_MAX } else { Duration::ZERO };
+        let max_age = if is_sound {
+            KEY_FILE_AGE_MAX
+        } else {
+            Duration::ZERO
+        };
         let (certificates, files, key_file) = tokio::join!(
-            self.certificates.recent(Duration::ZERO, CHECK_MAX, || on_thread(self.certificates())),
+            self.certificates
+                .recent(Duration::ZERO, CHECK_MAX, || on_thread(self.certificates())),
             self.files.recent(Duration::ZERO, CHECK_MAX, files),
             self.key_file.recent(max_age, CHECK_MAX, key_file),
         );
         let late = format!("no result within {CHECK_MAX:?}");
         let mut found = files.unwrap_or_else(|| vec![server.unchecked("the files", &late)]);
-        let is_explained =
-            found.iter().any(|finding| finding.what.contains(kontiki_cluster::keys::file::NAME));
+        let is_explained = found
+            .iter()
+            .any(|finding| finding.what.contains(kontiki_cluster::keys::file::NAME));
         match key_file {
             Some(finding) => found.extend(finding.filter(|_| !is_explained)),
             None => found.push(server.unchecked("the encryption keys and their KMS provider", &late)),
@@ -271,7 +325,12 @@ impl ServerChecks {
             found.push(server.unchecked("the certificates", why));
             Vec::new()
         });
-        found.extend(keys::of_certificates(server, dir, &certificates, Timestamp::now()));
+        found.extend(keys::of_certificates(
+            server,
+            dir,
+            &certificates,
+            Timestamp::now(),
+        ));
         found.extend(
             self.parts
                 .keyring
@@ -285,7 +344,9 @@ impl ServerChecks {
         &self,
         server: &ServerSelector,
     ) -> (Option<BackupReport>, Option<ServerDisk>, Vec<HealthFinding>) {
-        let Some(listing) = &self.listing else { return Default::default() };
+        let Some(listing) = &self.listing else {
+            return Default::default();
+        };
         let (reading, schedule) = (listing.clone(), self.schedule());
         let (listed, disk) = tokio::join!(
             on_thread(move || reading.read(Duration::ZERO, CHECK_MAX)),
@@ -294,19 +355,25 @@ impl ServerChecks {
         let followed = listing.followed_for(schedule.as_ref(), self.store().in_contact(CONTACT_MAX));
         let mut found = listed.findings(server, followed, Timestamp::now());
         let disk = disk.and_then(|disk| {
-            disk.map_err(|why| found.push(server.unchecked("the disk of the backups", why))).ok()
+            disk.map_err(|why| found.push(server.unchecked("the disk of the backups", why)))
+                .ok()
         });
         (Some(listed.report), disk, found)
     }
 
     async fn backup_disk(&self, schedule: Option<&BackupSchedule>) -> Option<Result<ServerDisk, String>> {
-        let dir = schedule.map(|schedule| &schedule.directory).filter(|dir| !is_url(dir))?;
+        let dir = schedule
+            .map(|schedule| &schedule.directory)
+            .filter(|dir| !is_url(dir))?;
         Some(self.backup_disk.measure(disks::BACKUPS, dir).await)
     }
 
     fn check_process(&self, server: &ServerSelector) -> Vec<HealthFinding> {
         let mut found = process::of_components(server, &self.store().view());
-        let young = self.started.get().filter(|(started, _)| started.elapsed() < process::STABLE);
+        let young = self
+            .started
+            .get()
+            .filter(|(started, _)| started.elapsed() < process::STABLE);
         found.extend(young.and_then(|(_, crashes)| process::of_crashes(server, *crashes)));
         if self.parts.is_without_controllers {
             let (name, state) = match self.store().term() {
@@ -325,7 +392,11 @@ impl ServerChecks {
             };
             found.push(server.finding(name, format!("{server} {state}"), fix));
         }
-        let failure = self.notification_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let failure = self
+            .notification_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         found.extend(failure.map(|(what, fix)| server.finding(FindingName::NotificationsFailing, what, fix)));
         found
     }
@@ -334,7 +405,10 @@ impl ServerChecks {
 /// Repeats a check that has found a fault, and returns the second result. It blocks.
 pub(super) fn confirmed(check: impl Fn() -> Vec<HealthFinding>) -> Vec<HealthFinding> {
     let first = check();
-    if first.iter().all(|finding| finding.is(FindingName::RotationUnfinished)) {
+    if first
+        .iter()
+        .all(|finding| finding.is(FindingName::RotationUnfinished))
+    {
         return first;
     }
     std::thread::sleep(CONFIRMATION_PAUSE);

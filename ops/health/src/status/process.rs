@@ -35,15 +35,25 @@ const OBJECTS_MAX: usize = 20;
 /// Records a start, and returns the number of recent starts that followed a crash. It blocks.
 pub(super) fn note_start(dir: &Path, now: Timestamp) -> usize {
     let before = std::fs::read_to_string(dir.join(STARTS)).unwrap_or_default();
-    let mut starts: Vec<Timestamp> =
-        before.lines().filter_map(|line| line.parse().ok()).chain([now]).collect();
+    let mut starts: Vec<Timestamp> = before
+        .lines()
+        .filter_map(|line| line.parse().ok())
+        .chain([now])
+        .collect();
     starts.drain(..starts.len().saturating_sub(CRASHES_MIN + 1));
     let text: String = starts.iter().map(|start| format!("{start:.0}\n")).collect();
     // A full disk has a finding of its own.
     if let Err(failure) = command::private_file::write_private(&dir.join(STARTS), &text) {
-        tracing::debug!(failure = failure.summary(), "cannot record the start of this server");
+        tracing::debug!(
+            failure = failure.summary(),
+            "cannot record the start of this server"
+        );
     }
-    starts.iter().skip(1).filter(|start| now.duration_since(**start).abs() < CRASH_AGE_MAX).count()
+    starts
+        .iter()
+        .skip(1)
+        .filter(|start| now.duration_since(**start).abs() < CRASH_AGE_MAX)
+        .count()
 }
 
 /// Removes the record of starts at an orderly shutdown, so that the next start does not count as a crash.
@@ -60,8 +70,13 @@ pub(super) fn of_crashes(server: &ServerSelector, crashes: usize) -> Option<Heal
 /// The checks of `/readyz` that fail. A full disk has a finding of its own.
 pub(super) async fn readiness(server: &ServerSelector, client: &kube::Client) -> Option<HealthFinding> {
     let asking = async {
-        let response = client.send(http::Request::get("/readyz").body(kube::client::Body::empty())?).await?;
-        Ok::<_, tower::BoxError>((response.status(), response.into_body().collect().await?.to_bytes()))
+        let response = client
+            .send(http::Request::get("/readyz").body(kube::client::Body::empty())?)
+            .await?;
+        Ok::<_, tower::BoxError>((
+            response.status(),
+            response.into_body().collect().await?.to_bytes(),
+        ))
     };
     let (status, body) = match asking.await {
         Ok((status, _)) if status.is_success() => return None,
@@ -69,8 +84,10 @@ pub(super) async fn readiness(server: &ServerSelector, client: &kube::Client) ->
         Err(error) => return Some(server.unchecked("the readiness", error)),
     };
     let body = String::from_utf8_lossy(&body);
-    let failed: Vec<&str> =
-        body.lines().filter_map(|line| line.strip_prefix("[-]")?.split(' ').next()).collect();
+    let failed: Vec<&str> = body
+        .lines()
+        .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next())
+        .collect();
     let what = match failed[..] {
         ["disk-space"] => return None,
         [] => return Some(server.unchecked("the readiness", format_args!("/readyz answers {status}"))),
@@ -82,15 +99,20 @@ pub(super) async fn readiness(server: &ServerSelector, client: &kube::Client) ->
 /// The components that keep panicking, and the objects that components cannot work with.
 pub(super) fn of_components(server: &ServerSelector, view: &View) -> Vec<HealthFinding> {
     let report = format!("this is a bug, please report it; {}", server.log());
-    let panicking =
-        controller_runtime::panics::series().into_iter().filter(|(_, count)| *count >= PANICS_MIN);
+    let panicking = controller_runtime::panics::series()
+        .into_iter()
+        .filter(|(_, count)| *count >= PANICS_MIN);
     let mut found = Vec::from_iter(panicking.map(|(component, count)| {
         let what = format!("the component {component} of {server} has panicked {count} times in a row");
         server.finding(FindingName::ComponentPanicking, what, &report)
     }));
     found.extend(super::served::of_virtual_address(server));
     found.extend(set_aside(&controller_runtime::panics::set_aside(), view));
-    found.extend(controller_runtime::undecoded::all().iter().filter_map(|object| undecoded(object, view)));
+    found.extend(
+        controller_runtime::undecoded::all()
+            .iter()
+            .filter_map(|object| undecoded(object, view)),
+    );
     found
 }
 
@@ -99,8 +121,15 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding>
     if uids.is_empty() {
         return Vec::new();
     }
-    let present = view.entries().filter(|entry| uids.contains_key(&*entry.object.uid)).take(OBJECTS_MAX);
-    let finding = |raft_store::Key { resource, namespace, name }: &raft_store::Key| {
+    let present = view
+        .entries()
+        .filter(|entry| uids.contains_key(&*entry.object.uid))
+        .take(OBJECTS_MAX);
+    let finding = |raft_store::Key {
+                       resource,
+                       namespace,
+                       name,
+                   }: &raft_store::Key| {
         let object = subject(resource, namespace, name);
         let what = format!("{object} has caused panics, and a component leaves it out");
         let fix = format!(
@@ -113,22 +142,39 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding>
 }
 
 fn undecoded(object: &UndecodedObject, view: &View) -> Option<HealthFinding> {
-    let UndecodedObject { resource, namespace, name, resource_version, error } = object;
+    let UndecodedObject {
+        resource,
+        namespace,
+        name,
+        resource_version,
+        error,
+    } = object;
     let resource = match &*resource.group {
         "" => resource.plural.to_string(),
         group => format!("{}.{group}", resource.plural),
     };
-    view.find(&resource, namespace, name).filter(|entry| entry.revision.to_string() == *resource_version)?;
+    view.find(&resource, namespace, name)
+        .filter(|entry| entry.revision.to_string() == *resource_version)?;
     let object = subject(&resource, namespace, name);
     let what = format!("a component cannot decode {object}, and uses its last readable version: {error}");
-    let fix = format!("correct that field: kubectl edit {}", arguments(&resource, namespace, name));
-    Some(HealthFinding::new(FindingName::ObjectNotDecoded, object, what, fix))
+    let fix = format!(
+        "correct that field: kubectl edit {}",
+        arguments(&resource, namespace, name)
+    );
+    Some(HealthFinding::new(
+        FindingName::ObjectNotDecoded,
+        object,
+        what,
+        fix,
+    ))
 }
 
 /// The findings in the report of `/kontiki/v1/clients?recent=true`.
 pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFinding> {
     let counted = |field: &'static str, least: u64| {
-        let all = items(&recent[field]).iter().filter_map(|row| Some((&row["key"], row["count"].as_u64()?)));
+        let all = items(&recent[field])
+            .iter()
+            .filter_map(|row| Some((&row["key"], row["count"].as_u64()?)));
         all.filter(move |(_, count)| *count >= least)
     };
     let polling = counted("lists", LISTS_MIN).map(|(key, count)| {
@@ -174,8 +220,12 @@ mod tests {
     #[test]
     fn only_recent_starts_after_a_crash_count() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let start =
-            |minute| note_start(dir.path(), Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute));
+        let start = |minute| {
+            note_start(
+                dir.path(),
+                Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute),
+            )
+        };
         assert_eq!([0, 60, 61, 62, 63, 80].map(start), [0, 1, 2, 3, 3, 1]);
         note_stop(dir.path());
         assert_eq!(start(81), 0);

@@ -100,7 +100,12 @@ impl HealthReporter {
             let sampling = retrying("status", || reporter.sample());
             let refreshing = retrying("status", || reporter.refresh(client));
             let all = async {
-                tokio::join!(own.note_start(), answering.boxed(), sampling.boxed(), refreshing.boxed())
+                tokio::join!(
+                    own.note_start(),
+                    answering.boxed(),
+                    sampling.boxed(),
+                    refreshing.boxed()
+                )
             };
             stop.run_until_cancelled(all).await;
             own.note_stop();
@@ -145,7 +150,11 @@ impl HealthReporter {
     }
 
     fn last_contacts(&self) -> Vec<LastContact> {
-        self.0.contacts.as_ref().map(|contacts| contacts.last()).unwrap_or_default()
+        self.0
+            .contacts
+            .as_ref()
+            .map(|contacts| contacts.last())
+            .unwrap_or_default()
     }
 
     async fn sample(&self) {
@@ -185,7 +194,9 @@ impl HealthReporter {
     async fn collect(&self, client: &kube::Client) -> ClusterFacts {
         let store = self.store();
         let asking = async {
-            let Some(contacts) = &self.0.contacts else { return Vec::new() };
+            let Some(contacts) = &self.0.contacts else {
+                return Vec::new();
+            };
             contacts.ask(store).await
         };
         let asking = asking.boxed().shared();
@@ -201,10 +212,22 @@ impl HealthReporter {
                 objects = self.read_objects(client).boxed() => objects,
             }
         };
-        let (asked, own, mut summaries, objects) =
-            tokio::join!(asking.clone(), self.0.own.check(client).boxed(), self.summaries().boxed(), reading);
-        let ServerFacts { summary, certificates, store: report, unreadable } = own;
-        let own = store.own_member().map(|own| own.id.to_string()).unwrap_or_default();
+        let (asked, own, mut summaries, objects) = tokio::join!(
+            asking.clone(),
+            self.0.own.check(client).boxed(),
+            self.summaries().boxed(),
+            reading
+        );
+        let ServerFacts {
+            summary,
+            certificates,
+            store: report,
+            unreadable,
+        } = own;
+        let own = store
+            .own_member()
+            .map(|own| own.id.to_string())
+            .unwrap_or_default();
         let mut listed = membership(store, asked.clone());
         // The shortest of several probes compares the clocks more exactly than a single answer does.
         for member in &mut listed.members {
@@ -213,7 +236,10 @@ impl HealthReporter {
         }
         summaries.insert(own.clone(), Ok(summary));
         let is_upgraded = |(answer, _): &LastContact| {
-            answer.supported.as_ref().is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
+            answer
+                .supported
+                .as_ref()
+                .is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
         };
         let servers = MemberFacts {
             is_uncommitted: !asked.is_empty()
@@ -226,14 +252,27 @@ impl HealthReporter {
             summaries,
             own,
         };
-        ClusterFacts { servers, certificates, store: report, unreadable, objects, copy_of: copy_of(store) }
+        ClusterFacts {
+            servers,
+            certificates,
+            store: report,
+            unreadable,
+            objects,
+            copy_of: copy_of(store),
+        }
     }
 
     async fn summaries(&self) -> BTreeMap<String, Result<ServerSummary, SummaryError>> {
-        let Some(links) = &self.0.own.links else { return BTreeMap::new() };
+        let Some(links) = &self.0.own.links else {
+            return BTreeMap::new();
+        };
         let others = self.0.own.others();
         let summaries = join_all(others.iter().map(|other| links.summary(other))).await;
-        others.iter().map(|other| other.id.to_string()).zip(summaries).collect()
+        others
+            .iter()
+            .map(|other| other.id.to_string())
+            .zip(summaries)
+            .collect()
     }
 
     /// `None` without contact with a leader.
@@ -245,8 +284,10 @@ impl HealthReporter {
         let known = membership(store, self.last_contacts());
         let wrong = wrong_clocks(&known, |member| member.skew_ms);
         let own = store.own_member().map(|own| own.id.to_string());
-        let ahead_ms =
-            wrong.iter().find(|(member, _)| Some(&member.id) == own.as_ref()).map_or(0, |(_, ahead)| *ahead);
+        let ahead_ms = wrong
+            .iter()
+            .find(|(member, _)| Some(&member.id) == own.as_ref())
+            .map_or(0, |(_, ahead)| *ahead);
         let now = Timestamp::now()
             .checked_sub(SignedDuration::from_millis(ahead_ms))
             .unwrap_or_else(|_| Timestamp::now());
@@ -257,14 +298,20 @@ impl HealthReporter {
         };
         let api = controller_runtime::Client::new(client.clone());
         let (inspection, manifests) = tokio::join!(
-            self.0.inspector.inspect((client.clone(), store.clone()), circumstances),
+            self.0
+                .inspector
+                .inspect((client.clone(), store.clone()), circumstances),
             tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
         );
         let manifests = match manifests {
             Ok(read) => read.map_err(|error| controller_runtime::failure::message(&error)),
             Err(_) => Err(format!("no answer within {MANIFESTS_WAIT_MAX:?}")),
         };
-        Some(ApiFacts { inspection, manifests, writers: content::of_writers(&store.frozen(), now) })
+        Some(ApiFacts {
+            inspection,
+            manifests,
+            writers: content::of_writers(&store.frozen(), now),
+        })
     }
 
     /// The members that have been learners for too long. The time counts from the first call that saw each learner, so this
@@ -273,9 +320,18 @@ impl HealthReporter {
         let (members, mut since) = (self.store().members(), lock(&self.0.learners));
         let learners = members.iter().filter(|member| !member.is_voter);
         *since = learners
-            .map(|learner| (learner.id, since.get(&learner.id).copied().unwrap_or_else(Instant::now)))
+            .map(|learner| {
+                (
+                    learner.id,
+                    since.get(&learner.id).copied().unwrap_or_else(Instant::now),
+                )
+            })
             .collect();
-        since.iter().filter(|(_, since)| since.elapsed() > LEARNING_MAX).map(|(id, _)| *id).collect()
+        since
+            .iter()
+            .filter(|(_, since)| since.elapsed() > LEARNING_MAX)
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
@@ -290,16 +346,25 @@ fn copy_of(store: &Store) -> Option<String> {
 impl apiserver::EmbeddingProgram for HealthReporter {
     fn status(&self, client: apiserver::LoopbackClient) -> BoxFuture<'_, Value> {
         Box::pin(async move {
-            self.evaluated(kontiki_cluster::client::unfenced(client), Duration::ZERO).await.json.clone()
+            self.evaluated(kontiki_cluster::client::unfenced(client), Duration::ZERO)
+                .await
+                .json
+                .clone()
         })
     }
 
     /// Serves the last evaluation, and asks for the next one.
     fn metrics(&self, out: &mut MetricsPage) {
         self.0.scrape.notify_one();
-        let last = self.0.status.last().filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
+        let last = self
+            .0
+            .status
+            .last()
+            .filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
         metrics::write_findings(last.as_ref().map(|last| &last.value.findings[..]), out);
-        let Some(listing) = &self.0.own.listing else { return };
+        let Some(listing) = &self.0.own.listing else {
+            return;
+        };
         metrics::write_servers(&membership(self.store(), self.last_contacts()), out);
         metrics::write_backups(listing.read(LISTED_AGE_MAX, LISTING_WAIT_MAX).report, out);
         // Certificates that cannot be read are a finding.

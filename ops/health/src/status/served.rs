@@ -73,9 +73,13 @@ const CHECKS: [(&str, ObjectCheck); 17] = [
     ("services", |sources| services::check(sources).boxed()),
     ("ingresses", |sources| ingresses::check(sources).boxed()),
     ("gateways", |sources| gateways::check(sources).boxed()),
-    ("api-services", |sources| extensions::check_api_services(sources).boxed()),
+    ("api-services", |sources| {
+        extensions::check_api_services(sources).boxed()
+    }),
     ("webhooks", |sources| extensions::check_webhooks(sources).boxed()),
-    ("namespaces", |sources| extensions::check_namespaces(sources).boxed()),
+    ("namespaces", |sources| {
+        extensions::check_namespaces(sources).boxed()
+    }),
     ("definitions", |sources| definitions::check(sources).boxed()),
     ("dns-settings", |sources| dns::check(sources).boxed()),
 ];
@@ -135,7 +139,11 @@ impl ObjectInspector {
     ) -> BoxFuture<'_, ObjectInspection> {
         Box::pin(async move {
             let sources = Arc::new(CheckSources::new(client, store, circumstances));
-            let results = join_all(CHECKS.iter().map(|(name, check)| self.result(name, *check, &sources)));
+            let results = join_all(
+                CHECKS
+                    .iter()
+                    .map(|(name, check)| self.result(name, *check, &sources)),
+            );
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
             let named = CHECKS.iter().map(|(name, _)| *name).zip(results);
@@ -155,12 +163,16 @@ impl ObjectInspector {
             if let Some(last) = runs.last.as_ref().filter(|last| last.is_fresh()) {
                 return Ok(last.outcome.clone());
             }
-            runs.running.get_or_insert_with(|| self.start(name, check, sources.clone())).clone()
+            runs.running
+                .get_or_insert_with(|| self.start(name, check, sources.clone()))
+                .clone()
         };
         tokio::time::timeout(WAIT_MAX, running).await.unwrap_or_else(|_| {
             let all = self.runs();
             let last = all.get(name).and_then(|runs| runs.last.as_ref());
-            last.filter(|last| last.stands_in()).map(|last| last.outcome.clone()).ok_or(CheckError::TimedOut)
+            last.filter(|last| last.stands_in())
+                .map(|last| last.outcome.clone())
+                .ok_or(CheckError::TimedOut)
         })
     }
 
@@ -179,18 +191,29 @@ impl ObjectInspector {
                 name,
                 tokio::time::timeout(RUN_MAX, check(&sources)),
             );
-            let checked = checking
-                .await
-                .map_or(Err(CheckError::Panicked), |ended| ended.unwrap_or(Err(CheckError::TimedOut)));
+            let checked = checking.await.map_or(Err(CheckError::Panicked), |ended| {
+                ended.unwrap_or(Err(CheckError::TimedOut))
+            });
             let took = began.elapsed();
             let is_expensive = took > CHEAP_MAX && sources.read_bytes() > CHEAP_BYTES_MAX;
-            let finished = |outcome| FinishedCheck { outcome, took, is_expensive, ended: Instant::now() };
-            inspector
-                .runs()
-                .insert(name, CheckRuns { running: None, last: checked.clone().ok().map(finished) });
+            let finished = |outcome| FinishedCheck {
+                outcome,
+                took,
+                is_expensive,
+                ended: Instant::now(),
+            };
+            inspector.runs().insert(
+                name,
+                CheckRuns {
+                    running: None,
+                    last: checked.clone().ok().map(finished),
+                },
+            );
             checked
         });
-        task.map(|ended| ended.unwrap_or(Err(CheckError::TimedOut))).boxed().shared()
+        task.map(|ended| ended.unwrap_or(Err(CheckError::TimedOut)))
+            .boxed()
+            .shared()
     }
 
     fn runs(&self) -> MutexGuard<'_, BTreeMap<&'static str, CheckRuns>> {
@@ -210,8 +233,9 @@ impl FinishedCheck {
 
 /// The finding of this server about the address of `--vip`. It may have no node that could report it.
 pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFinding> {
-    let (_, detail) =
-        problems::lasting().into_iter().find(|(trouble, _)| *trouble == NetworkProblem::VirtualAddress)?;
+    let (_, detail) = problems::lasting()
+        .into_iter()
+        .find(|(trouble, _)| *trouble == NetworkProblem::VirtualAddress)?;
     let what = format!("the address of --vip does not work for {server}: {detail}");
     let fix = format!("start every server with the same --vip; {}", server.log());
     Some(server.finding(FindingName::VirtualAddressNotHeld, what, fix))
@@ -232,11 +256,22 @@ fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> O
             }
         }
     }
-    let CheckOutput { findings, nodes, unready_nodes, pending_pods, failing_pods, volume_backups } = all;
+    let CheckOutput {
+        findings,
+        nodes,
+        unready_nodes,
+        pending_pods,
+        failing_pods,
+        volume_backups,
+    } = all;
     inspection.volume_backups = volume_backups;
     let failing_pods = has_failing.then_some(failing_pods);
-    inspection.workers =
-        nodes.map(|nodes| WorkerSummary { nodes, unready_nodes, pending_pods, failing_pods });
+    inspection.workers = nodes.map(|nodes| WorkerSummary {
+        nodes,
+        unready_nodes,
+        pending_pods,
+        failing_pods,
+    });
     inspection.findings = capped(findings);
     inspection
 }
@@ -248,19 +283,37 @@ mod tests {
 
     #[test]
     fn a_check_that_was_not_made_is_unknown_and_hides_no_other() {
-        let listed = CheckOutput { nodes: Some(2), ..CheckOutput::default() };
+        let listed = CheckOutput {
+            nodes: Some(2),
+            ..CheckOutput::default()
+        };
         let refused = CheckError::Refused {
             resource: "persistentvolumes".to_owned(),
             code: 500,
             message: "no".to_owned(),
         };
-        let results =
-            [(NODES, Ok(listed)), (RUNNING_PODS, Err(CheckError::TimedOut)), ("volumes", Err(refused))];
-        let ObjectInspection { workers, refusal, findings, .. } = merged(results.into_iter());
-        let found = Vec::from_iter(findings.iter().map(|finding| (finding.subject.as_str(), finding.health)));
+        let results = [
+            (NODES, Ok(listed)),
+            (RUNNING_PODS, Err(CheckError::TimedOut)),
+            ("volumes", Err(refused)),
+        ];
+        let ObjectInspection {
+            workers,
+            refusal,
+            findings,
+            ..
+        } = merged(results.into_iter());
+        let found = Vec::from_iter(
+            findings
+                .iter()
+                .map(|finding| (finding.subject.as_str(), finding.health)),
+        );
         assert_eq!(
             found,
-            [("check/running-pods", ClusterHealth::Unknown), ("check/volumes", ClusterHealth::Unknown)]
+            [
+                ("check/running-pods", ClusterHealth::Unknown),
+                ("check/volumes", ClusterHealth::Unknown)
+            ]
         );
         assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));
         assert_eq!(refusal, None);

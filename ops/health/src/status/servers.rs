@@ -44,25 +44,39 @@ impl MemberFacts {
         let members = &self.membership.members;
         let mut down = self.pairs(|[one, other], link| {
             let error = link.error.as_ref().filter(|_| !self.is_unreachable(other))?;
-            Some(format!("{} cannot reach {}: {error}", self.name(one), self.name(other)))
+            Some(format!(
+                "{} cannot reach {}: {error}",
+                self.name(one),
+                self.name(other)
+            ))
         });
         // Each end of a cut link knows only its own direction, and both have to name the same server.
         for (pair, _) in &mut down {
             pair.sort_by_key(|end| members.iter().position(|member| member == *end));
         }
-        let mut found: Vec<HealthFinding> =
-            members.iter().flat_map(|member| self.of_member(member, &down)).collect();
+        let mut found: Vec<HealthFinding> = members
+            .iter()
+            .flat_map(|member| self.of_member(member, &down))
+            .collect();
         let slow = self.pairs(|[one, other], link| {
             // A busy host delays the answers in one direction only.
             let back = self.link(other, one).and_then(|back| back.round_trip_ms);
             let time = link.round_trip_ms?.min(back.unwrap_or(u64::MAX));
             (time >= ROUND_TRIP_MS_MAX).then(|| {
-                format!("a round trip between {} and {} takes {time} ms", self.name(one), self.name(other))
+                format!(
+                    "a round trip between {} and {} takes {time} ms",
+                    self.name(one),
+                    self.name(other)
+                )
             })
         });
         let lossy = self.pairs(|[one, other], link| {
             let loss = link.loss_percent.filter(|loss| *loss >= LOSS_PERCENT_MAX)?;
-            Some(format!("{loss} % of the packets from {} to {} are lost", self.name(one), self.name(other)))
+            Some(format!(
+                "{loss} % of the packets from {} to {} are lost",
+                self.name(one),
+                self.name(other)
+            ))
         });
         for (name, pairs, fix) in [
             (
@@ -75,18 +89,28 @@ impl MemberFacts {
                 slow,
                 "no write succeeds beyond 300 ms; move the servers closer, or check the network of",
             ),
-            (FindingName::ServerLinkLossy, lossy, "check the cables, switches and load of the network of"),
+            (
+                FindingName::ServerLinkLossy,
+                lossy,
+                "check the cables, switches and load of the network of",
+            ),
         ] {
             found.extend(pairs.iter().map(|(pair, what)| {
                 let count =
                     |end: &&&ListedMember| pairs.iter().filter(|(pair, _)| pair.contains(end)).count();
                 let culprit = pair.iter().max_by_key(count).unwrap_or(&pair[1]);
-                self.name(culprit).finding(name, what, format!("{fix} {}", culprit.label()))
+                self.name(culprit)
+                    .finding(name, what, format!("{fix} {}", culprit.label()))
             }));
         }
         found.extend(self.of_clocks());
         found.extend(self.of_group());
-        found.extend(self.summaries.values().flatten().flat_map(|summary| summary.findings.iter().cloned()));
+        found.extend(
+            self.summaries
+                .values()
+                .flatten()
+                .flat_map(|summary| summary.findings.iter().cloned()),
+        );
         found
     }
 
@@ -100,12 +124,23 @@ impl MemberFacts {
     }
 
     fn link(&self, from: &ListedMember, to: &ListedMember) -> Option<&PeerLink> {
-        self.summaries.get(&from.id)?.as_ref().ok()?.links.iter().find(|link| link.to == to.id)
+        self.summaries
+            .get(&from.id)?
+            .as_ref()
+            .ok()?
+            .links
+            .iter()
+            .find(|link| link.to == to.id)
     }
 
     /// Whether no server that has reported reaches this one.
     fn is_unreachable(&self, member: &ListedMember) -> bool {
-        let mut links = self.membership.members.iter().filter_map(|from| self.link(from, member)).peekable();
+        let mut links = self
+            .membership
+            .members
+            .iter()
+            .filter_map(|from| self.link(from, member))
+            .peekable();
         links.peek().is_some() && links.all(|link| link.error.is_some())
     }
 
@@ -130,7 +165,10 @@ impl MemberFacts {
         let summary = self.summaries.get(&member.id);
         let has_fault = summary.is_some_and(|summary| {
             summary.as_ref().is_ok_and(|summary| {
-                summary.findings.iter().any(|finding| finding.is(FindingName::DiskFailing))
+                summary
+                    .findings
+                    .iter()
+                    .any(|finding| finding.is(FindingName::DiskFailing))
             })
         });
         if self.is_unreachable(member) {
@@ -141,9 +179,15 @@ impl MemberFacts {
                 ),
                 false => "start it, or repair the network to it".to_owned(),
             };
-            let finding =
-                server.finding(FindingName::ServerUnreachable, format!("{label} is unreachable"), fix);
-            found.push(HealthFinding { server: member.name.clone(), ..finding });
+            let finding = server.finding(
+                FindingName::ServerUnreachable,
+                format!("{label} is unreachable"),
+                fix,
+            );
+            found.push(HealthFinding {
+                server: member.name.clone(),
+                ..finding
+            });
         } else if member.reachable == Some(false)
             && !has_fault
             && !down.iter().any(|(pair, _)| pair.contains(&member))
@@ -173,8 +217,10 @@ impl MemberFacts {
             ));
         }
         if member.role == MemberRole::Learner && self.late_learners.contains(&member.id) {
-            let fix =
-                format!("start it again with --join; or give it up: kontiki member remove {}", server.0);
+            let fix = format!(
+                "start it again with --join; or give it up: kontiki member remove {}",
+                server.0
+            );
             found.push(server.finding(
                 FindingName::ServerStaysLearner,
                 format!("{label} has joined, but does not become a voter"),
@@ -185,7 +231,11 @@ impl MemberFacts {
     }
 
     fn of_clocks(&self) -> Vec<HealthFinding> {
-        let own = self.membership.members.iter().find(|member| member.id == self.own);
+        let own = self
+            .membership
+            .members
+            .iter()
+            .find(|member| member.id == self.own);
         let skew = |member: &ListedMember| match own.and_then(|own| self.link(own, member)) {
             _ if member.id == self.own => Some(0),
             link => link.and_then(|link| link.skew_ms).or(member.skew_ms),
@@ -200,7 +250,10 @@ impl MemberFacts {
                 format!("synchronize it {}", server.run("sudo timedatectl set-ntp true")),
             )
         };
-        wrong_clocks(&self.membership, skew).into_iter().map(finding).collect()
+        wrong_clocks(&self.membership, skew)
+            .into_iter()
+            .map(finding)
+            .collect()
     }
 
     fn of_group(&self) -> Vec<HealthFinding> {
@@ -211,7 +264,10 @@ impl MemberFacts {
                     "two servers and no witness",
                     "add a third server, or a witness on any small host: kontiki token create --role witness",
                 ),
-                _ => ("one server and a witness", "add a second server: kontiki token create --role server"),
+                _ => (
+                    "one server and a witness",
+                    "add a second server: kontiki token create --role server",
+                ),
             };
             let what = format!(
                 "the cluster has {members}, and stops if either of them fails; it is less available than one server alone"
@@ -222,10 +278,17 @@ impl MemberFacts {
             }
             found.push(HealthFinding::new(FindingName::TwoVoters, "", what, fix));
         }
-        let versions: BTreeSet<&str> =
-            self.membership.members.iter().filter_map(|member| member.version.as_deref()).collect();
+        let versions: BTreeSet<&str> = self
+            .membership
+            .members
+            .iter()
+            .filter_map(|member| member.version.as_deref())
+            .collect();
         if versions.len() > 1 {
-            let what = format!("the servers run different versions: {}", Vec::from_iter(versions).join(", "));
+            let what = format!(
+                "the servers run different versions: {}",
+                Vec::from_iter(versions).join(", ")
+            );
             found.push(HealthFinding::new(
                 FindingName::VersionsDiffer,
                 "",
@@ -247,16 +310,26 @@ pub(super) fn wrong_clocks(
     membership: &MemberList,
     skew: impl Fn(&ListedMember) -> Option<i64>,
 ) -> Vec<(&ListedMember, i64)> {
-    let clocks: Vec<(&ListedMember, i64)> =
-        membership.members.iter().filter_map(|member| Some((member, skew(member)?))).collect();
+    let clocks: Vec<(&ListedMember, i64)> = membership
+        .members
+        .iter()
+        .filter_map(|member| Some((member, skew(member)?)))
+        .collect();
     let support = |(member, own): &&(&ListedMember, i64)| {
         (
-            clocks.iter().filter(|(_, other)| own.abs_diff(*other) <= SKEW_MS_MAX).count(),
+            clocks
+                .iter()
+                .filter(|(_, other)| own.abs_diff(*other) <= SKEW_MS_MAX)
+                .count(),
             member.role == MemberRole::Leader,
         )
     };
-    let Some((_, right)) = clocks.iter().rev().max_by_key(support) else { return Vec::new() };
-    let wrong = clocks.iter().filter(|(_, skew)| skew.abs_diff(*right) > SKEW_MS_MAX);
+    let Some((_, right)) = clocks.iter().rev().max_by_key(support) else {
+        return Vec::new();
+    };
+    let wrong = clocks
+        .iter()
+        .filter(|(_, skew)| skew.abs_diff(*right) > SKEW_MS_MAX);
     wrong.map(|(member, skew)| (*member, skew - right)).collect()
 }
 
@@ -272,7 +345,11 @@ mod tests {
         let has = |fault: String| faults.split(' ').any(|one| one == fault);
         let clock = |server: char| if has(format!("{server}+")) { 5000 } else { 0 };
         let link = |from: char, to: char| match has(format!("{from}{to}x")) {
-            true => PeerLink { to: to.into(), error: Some("refused".into()), ..PeerLink::default() },
+            true => PeerLink {
+                to: to.into(),
+                error: Some("refused".into()),
+                ..PeerLink::default()
+            },
             false => PeerLink {
                 to: to.into(),
                 round_trip_ms: Some(if has(format!("{from}{to}s")) { 100 } else { 99 }),
@@ -287,17 +364,26 @@ mod tests {
             json!({"id": name, "name": name, "address": format!("{id}:1"), "role": role, "reachable": answers(id)})
         };
         let summary = |from: char| {
-            let links = "abc".chars().filter(|to| *to != from).map(|to| link(from, to)).collect();
+            let links = "abc"
+                .chars()
+                .filter(|to| *to != from)
+                .map(|to| link(from, to))
+                .collect();
             (
                 from.into(),
                 answers(from)
-                    .then(|| ServerSummary { links, ..ServerSummary::default() })
+                    .then(|| ServerSummary {
+                        links,
+                        ..ServerSummary::default()
+                    })
                     .ok_or(SummaryError::Silent),
             )
         };
         let members: Value = "abc".chars().map(member).collect();
         MemberFacts {
-            membership: MemberList { members: json_tree::from_value(members).expect("valid") },
+            membership: MemberList {
+                members: json_tree::from_value(members).expect("valid"),
+            },
             own: asked.into(),
             summaries: "abc".chars().map(summary).collect(),
             has_leader: true,
@@ -310,7 +396,11 @@ mod tests {
         for (faults, asked, expected) in [
             ("", "abc", ""),
             ("acx bcx cax cbx", "ab", "ServerUnreachable server/c"),
-            ("acx bcx cax cbx", "c", "ServerUnreachable server/a, ServerUnreachable server/b"),
+            (
+                "acx bcx cax cbx",
+                "c",
+                "ServerUnreachable server/a, ServerUnreachable server/b",
+            ),
             ("abx cbx", "abc", "ServerUnreachable server/b"),
             ("bax bcx", "ac", "ServerLinkDown server/b"),
             ("abx bax", "abc", "ServerLinkDown server/b"),
@@ -321,17 +411,25 @@ mod tests {
             ("cal", "abc", "ServerLinkLossy server/a"),
             ("a+", "abc", "ClockSkew server/a"),
             ("c+", "abc", "ClockSkew server/c"),
-            ("b+ acx bcx", "ab", "ServerUnreachable server/c, ClockSkew server/b"),
+            (
+                "b+ acx bcx",
+                "ab",
+                "ServerUnreachable server/c, ClockSkew server/b",
+            ),
         ] {
             for asked in asked.chars() {
                 let found = crate::status::finding::merged(servers(asked, faults).findings());
-                let (silent, causes): (Vec<_>, Vec<_>) =
-                    found.iter().partition(|one| one.is(FindingName::ServerNotChecked));
-                let causes: Vec<String> =
-                    causes.iter().map(|one| format!("{} {}", one.name, one.subject)).collect();
+                let (silent, causes): (Vec<_>, Vec<_>) = found
+                    .iter()
+                    .partition(|one| one.is(FindingName::ServerNotChecked));
+                let causes: Vec<String> = causes
+                    .iter()
+                    .map(|one| format!("{} {}", one.name, one.subject))
+                    .collect();
                 assert_eq!(causes.join(", "), expected, "{faults} at {asked}");
-                let failed =
-                    faults.split(' ').filter(|fault| fault.starts_with(asked) && fault.ends_with('x'));
+                let failed = faults
+                    .split(' ')
+                    .filter(|fault| fault.starts_with(asked) && fault.ends_with('x'));
                 assert_eq!(silent.len(), failed.count(), "{faults} at {asked}");
             }
         }
@@ -344,8 +442,13 @@ mod tests {
             advice(servers('a', "acx bcx")),
             "start or connect it; if it is lost, join another host in its place after: kontiki member remove c"
         );
-        for servers in [servers('a', "abx acx"), MemberFacts { has_leader: false, ..servers('a', "acx bcx") }]
-        {
+        for servers in [
+            servers('a', "abx acx"),
+            MemberFacts {
+                has_leader: false,
+                ..servers('a', "acx bcx")
+            },
+        ] {
             assert_eq!(advice(servers), "start it, or repair the network to it");
         }
     }
@@ -356,7 +459,10 @@ mod tests {
             let mut servers = servers('a', faults);
             servers.membership.members[2].is_witness = true;
             change(&mut servers.membership.members);
-            servers.findings().first().map(|finding| format!("{}: {}", finding.what, finding.fix))
+            servers
+                .findings()
+                .first()
+                .map(|finding| format!("{}: {}", finding.what, finding.fix))
         };
         assert_eq!(first("", |_| {}), None);
         for (found, part) in [
@@ -370,7 +476,10 @@ mod tests {
                 "less available than one server alone: add a second server",
             ),
         ] {
-            assert!(found.as_ref().is_some_and(|found| found.contains(part)), "{found:?}");
+            assert!(
+                found.as_ref().is_some_and(|found| found.contains(part)),
+                "{found:?}"
+            );
         }
     }
 
@@ -381,9 +490,18 @@ mod tests {
             change(&mut servers);
             Vec::from_iter(servers.findings().into_iter().map(|finding| finding.name)).join(" ")
         };
-        assert_eq!(names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)), "ServerLagging");
-        assert_eq!(names(|all| all.membership.members[1].reachable = Some(false)), "ServerNotReady");
-        assert_eq!(names(|all| all.membership.members[2].role = MemberRole::Learner), "TwoVoters");
+        assert_eq!(
+            names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)),
+            "ServerLagging"
+        );
+        assert_eq!(
+            names(|all| all.membership.members[1].reachable = Some(false)),
+            "ServerNotReady"
+        );
+        assert_eq!(
+            names(|all| all.membership.members[2].role = MemberRole::Learner),
+            "TwoVoters"
+        );
         let late = |all: &mut MemberFacts| {
             (all.membership.members[2].role, all.late_learners) = (MemberRole::Learner, ["c".into()].into())
         };
@@ -395,11 +513,17 @@ mod tests {
         assert!(names(removed).contains("VoterNotReplaced"));
         assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
         assert_eq!(
-            names(|all| drop(all.summaries.insert("b".into(), Err(SummaryError::EarlierVersion)))),
+            names(|all| drop(
+                all.summaries
+                    .insert("b".into(), Err(SummaryError::EarlierVersion))
+            )),
             "ServerNotChecked"
         );
         let versions = |all: &mut MemberFacts| {
-            all.membership.members.iter_mut().for_each(|one| one.version = Some(one.id.clone()))
+            all.membership
+                .members
+                .iter_mut()
+                .for_each(|one| one.version = Some(one.id.clone()))
         };
         assert_eq!(names(versions), "VersionsDiffer");
     }

@@ -40,11 +40,17 @@ impl DataDirChecks {
         store: &Store,
         dir: &Path,
     ) -> (Option<ServerDisk>, Vec<HealthFinding>) {
-        let (disk, synced) =
-            tokio::join!(self.gauge.measure(disks::DATA, dir), self.sync_finding(server, store, dir));
+        let (disk, synced) = tokio::join!(
+            self.gauge.measure(disks::DATA, dir),
+            self.sync_finding(server, store, dir)
+        );
         let mut found = Vec::from_iter(synced);
-        let disk = disk.map_err(|why| found.push(server.unchecked("the disk", why))).ok();
-        let advice = disk.as_ref().map_or_else(|| server.log(), |disk| disk.advice(server));
+        let disk = disk
+            .map_err(|why| found.push(server.unchecked("the disk", why)))
+            .ok();
+        let advice = disk
+            .as_ref()
+            .map_or_else(|| server.log(), |disk| disk.advice(server));
         match store.full_disk() {
             Some(shortage) => {
                 found.push(server.finding(
@@ -76,17 +82,25 @@ impl DataDirChecks {
         }));
         if store.past().is_failing() {
             let what = format!("{server} cannot write the history, and keeps only the last minutes");
-            found.push(match disk.as_ref().is_some_and(|disk| disk.total_bytes < HISTORY_DISK_BYTES_MIN) {
-                true => server.finding(
-                    FindingName::DiskTooSmallForHistory,
-                    what,
-                    "enlarge its disk to 2 GiB or more",
-                ),
-                false => {
-                    let fix = format!("it needs 256 MiB of free space; for other causes, {}", server.log());
-                    server.finding(FindingName::HistoryNotWritten, what, fix)
-                }
-            });
+            found.push(
+                match disk
+                    .as_ref()
+                    .is_some_and(|disk| disk.total_bytes < HISTORY_DISK_BYTES_MIN)
+                {
+                    true => server.finding(
+                        FindingName::DiskTooSmallForHistory,
+                        what,
+                        "enlarge its disk to 2 GiB or more",
+                    ),
+                    false => {
+                        let fix = format!(
+                            "it needs 256 MiB of free space; for other causes, {}",
+                            server.log()
+                        );
+                        server.finding(FindingName::HistoryNotWritten, what, fix)
+                    }
+                },
+            );
         }
         (disk, found)
     }
@@ -110,12 +124,18 @@ impl DataDirChecks {
                 "stop other load on that disk, or move the data to a faster one; test it {}",
                 server.run("sudo kontiki check")
             );
-            server.finding(FindingName::DiskSlow, format!("the disk of {server} is slow: {how}"), fix)
+            server.finding(
+                FindingName::DiskSlow,
+                format!("the disk of {server} is slow: {how}"),
+                fix,
+            )
         };
         let mut vitals = store.vitals().recent_disk();
         // The finding about the full disk names this, and has the right advice.
         let no_space = io::Error::from(nix::errno::Errno::ENOSPC).to_string();
-        vitals.failure.take_if(|failure| failure.contains(&no_space) && store.full_disk().is_some());
+        vitals
+            .failure
+            .take_if(|failure| failure.contains(&no_space) && store.full_disk().is_some());
         if let Some(pending) = vitals.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
             return Some(slow(format!("a sync has not ended for {} s", pending.as_secs())));
         }
@@ -156,12 +176,17 @@ pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFind
     let mut found = Vec::new();
     if store["isSound"] == false {
         let what = format!("the state of {server} differs from that of the majority, and is being replaced");
-        let fix =
-            format!("wait; if it lasts or happens again, test the memory of its host, and {}", server.log());
+        let fix = format!(
+            "wait; if it lasts or happens again, test the memory of its host, and {}",
+            server.log()
+        );
         found.push(server.finding(FindingName::ServerDiverged, what, fix));
     }
     let [bytes, limit] = ["bytes", "limitBytes"].map(|field| store[field].as_u64().unwrap_or(0));
-    if let Some(percent) = (bytes * 100).checked_div(limit).filter(|percent| *percent >= MEMORY_PERCENT_MAX) {
+    if let Some(percent) = (bytes * 100)
+        .checked_div(limit)
+        .filter(|percent| *percent >= MEMORY_PERCENT_MAX)
+    {
         let fix = "raise the setting memory-limit, or delete objects: kontiki top objects";
         let what = format!("the objects take {percent} % of the memory limit");
         found.push(HealthFinding::new(FindingName::MemoryLimitNear, "", what, fix));
@@ -172,7 +197,10 @@ pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFind
     }
     let [used, allowed] =
         ["processBytes", "hostBytes"].map(|field| store["memory"][field].as_u64().unwrap_or(0));
-    if let Some(percent) = (used * 100).checked_div(allowed).filter(|_| store["memory"]["isShort"] == true) {
+    if let Some(percent) = (used * 100)
+        .checked_div(allowed)
+        .filter(|_| store["memory"]["isShort"] == true)
+    {
         let what = format!("{server} takes {percent} % of the memory that its host allows");
         found.push(server.finding(
             FindingName::HostMemoryShort,
@@ -189,15 +217,27 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
     let named = items.iter().take(OBJECTS_MAX).map(|item| {
         let [resource, namespace, name, reason] =
             ["resource", "namespace", "name", "reason"].map(|field| item[field].as_str().unwrap_or_default());
-        let place = if namespace.is_empty() { String::new() } else { format!(" in {namespace}") };
+        let place = if namespace.is_empty() {
+            String::new()
+        } else {
+            format!(" in {namespace}")
+        };
         let what = format!("{resource}/{name}{place} cannot be read whole: {reason}");
         let fix = format!(
             "see \"Unreadable objects\" in docs/reference/limits.md; to give it up: kubectl delete {}",
             arguments(resource, namespace, name)
         );
-        HealthFinding::new(FindingName::ObjectUnreadable, subject(resource, namespace, name), what, fix)
+        HealthFinding::new(
+            FindingName::ObjectUnreadable,
+            subject(resource, namespace, name),
+            what,
+            fix,
+        )
     });
-    let others = report["count"].as_u64().unwrap_or(0).saturating_sub(items.len().min(OBJECTS_MAX) as u64);
+    let others = report["count"]
+        .as_u64()
+        .unwrap_or(0)
+        .saturating_sub(items.len().min(OBJECTS_MAX) as u64);
     let others = (others > 0).then(|| {
         HealthFinding::new(
             FindingName::ObjectUnreadable,
@@ -222,7 +262,10 @@ pub(super) fn damaged_file(server: &ServerSelector, store: &Store, dir: &Path) -
             "do not stop it; save its state, and restore the cluster from that: kontiki backup create DIR"
                 .to_owned()
         }
-        _ => format!("let it join again without its data, after: kontiki member remove {}", server.0),
+        _ => format!(
+            "let it join again without its data, after: kontiki member remove {}",
+            server.0
+        ),
     };
     Some(server.finding(FindingName::DataFileDamaged, what, fix))
 }

@@ -33,7 +33,13 @@ pub struct WitnessChecks {
 
 impl WitnessHealthChecks for WitnessChecks {
     fn new(store: Store, dir: PathBuf, name: String, peers: &ClusterPeers) -> Self {
-        Self { store, dir, name, links: peers.links.clone(), storage: DataDirChecks::default() }
+        Self {
+            store,
+            dir,
+            name,
+            links: peers.links.clone(),
+            storage: DataDirChecks::default(),
+        }
     }
 
     async fn summary(&self) -> Vec<u8> {
@@ -45,10 +51,19 @@ impl WitnessHealthChecks for WitnessChecks {
             self.check_files(witness)
         );
         findings.extend(of_files);
-        findings.extend(storage::of_store(witness, &json!({"isSound": self.store.is_sound()})));
+        findings.extend(storage::of_store(
+            witness,
+            &json!({"isSound": self.store.is_sound()}),
+        ));
         let (has_leader, disks) = (self.store.in_contact(CONTACT_MAX), Vec::from_iter(disk));
-        let summary =
-            ServerSummary { findings, has_leader, disks, links, backups: None, certificate_expires };
+        let summary = ServerSummary {
+            findings,
+            has_leader,
+            disks,
+            links,
+            backups: None,
+            certificate_expires,
+        };
         serde_json::to_vec(&summary).unwrap_or_default()
     }
 
@@ -65,7 +80,11 @@ impl WitnessHealthChecks for WitnessChecks {
 impl WitnessChecks {
     fn others(&self) -> Vec<MemberInfo> {
         let own = self.store.own_member().map(|own| own.id);
-        self.store.members().into_iter().filter(|member| Some(member.id) != own).collect()
+        self.store
+            .members()
+            .into_iter()
+            .filter(|member| Some(member.id) != own)
+            .collect()
     }
 
     /// Also returns the end of the next certificate.
@@ -82,6 +101,8 @@ impl WitnessChecks {
             (listed.first().map(|certificate| certificate.expires), found)
         });
         let late = || vec![witness.unchecked("the files", format!("no result within {CHECK_MAX:?}"))];
-        tokio::time::timeout(CHECK_MAX, checking).await.unwrap_or_else(|_| (None, late()))
+        tokio::time::timeout(CHECK_MAX, checking)
+            .await
+            .unwrap_or_else(|_| (None, late()))
     }
 }

@@ -68,17 +68,30 @@ impl CisTarget<'_> {
             };
             let (result, problem) = self.answer(how);
             let applies = |control: &&str| {
-                if control.starts_with("4.") { self.has_node } else { self.role == ServiceRole::Server }
+                if control.starts_with("4.") {
+                    self.has_node
+                } else {
+                    self.role == ServiceRole::Server
+                }
             };
-            answers.extend(controls.split(' ').filter(applies).map(|control| CisControlResult {
-                control,
-                result,
-                text,
-                problem: problem.clone(),
-            }));
+            answers.extend(
+                controls
+                    .split(' ')
+                    .filter(applies)
+                    .map(|control| CisControlResult {
+                        control,
+                        result,
+                        text,
+                        problem: problem.clone(),
+                    }),
+            );
         }
         answers.sort_by_key(|answer| {
-            answer.control.split('.').map(|number| number.parse::<u8>().ok()).collect::<Vec<_>>()
+            answer
+                .control
+                .split('.')
+                .map(|number| number.parse::<u8>().ok())
+                .collect::<Vec<_>>()
         });
         answers
     }
@@ -98,22 +111,40 @@ impl CisTarget<'_> {
     }
 
     fn place(&self, name: &str) -> Vec<PathBuf> {
-        let within =
-            |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
+        let within = |dir: PathBuf| {
+            std::fs::read_dir(dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|file| file.path())
+        };
         let own = self.data_dir.join(self.role.to_string());
-        let pki = || within(if self.role == ServiceRole::Server { own.join("pki") } else { own.clone() });
+        let pki = || {
+            within(if self.role == ServiceRole::Server {
+                own.join("pki")
+            } else {
+                own.clone()
+            })
+        };
         let configuration = || within("/etc/kontiki/config.d".into()).chain([CONFIG.into()]);
         match name {
             "service" => configuration().chain([UNIT.into()]).collect(),
-            "kubelet" => configuration().chain(self.value("kubelet-config").map(PathBuf::from)).collect(),
+            "kubelet" => configuration()
+                .chain(self.value("kubelet-config").map(PathBuf::from))
+                .collect(),
             "cni" => within("/etc/cni/net.d".into()).collect(),
-            "kubeconfig" => vec![self.value("kubeconfig").unwrap_or("/etc/kontiki/kubeconfig").into()],
+            "kubeconfig" => vec![
+                self.value("kubeconfig")
+                    .unwrap_or("/etc/kontiki/kubeconfig")
+                    .into(),
+            ],
             "data" => vec![own],
             "pki" => pki().collect(),
             "keys" => {
                 let keys =
                     pki().filter(|file| file.extension().is_some_and(|end| end == "key" || end == "pem"));
-                keys.chain(["encryption.key", "join-token"].map(|name| own.join(name))).collect()
+                keys.chain(["encryption.key", "join-token"].map(|name| own.join(name)))
+                    .collect()
             }
             _ => unreachable!("no place {name}"),
         }
@@ -121,9 +152,19 @@ impl CisTarget<'_> {
 
     fn test(&self, name: &str) -> Assessment {
         let at_least = |setting, least| {
-            self.value(setting).is_none_or(|value| value.parse::<u64>().is_ok_and(|value| value >= least))
+            self.value(setting)
+                .is_none_or(|value| value.parse::<u64>().is_ok_and(|value| value >= least))
         };
-        let or_manual = |holds| (if holds { CisVerdict::Pass } else { CisVerdict::Manual }, None);
+        let or_manual = |holds| {
+            (
+                if holds {
+                    CisVerdict::Pass
+                } else {
+                    CisVerdict::Manual
+                },
+                None,
+            )
+        };
         let holds = match name {
             "anonymous" => return or_manual(self.value("anonymous-auth") == Some("false")),
             "policies" => {
@@ -140,14 +181,22 @@ impl CisTarget<'_> {
             "audit-size" => Ok(at_least("audit-log-maxsize", 100)),
             "tokens" => self.extends_tokens.clone().map(|extends| !extends),
             "authorizers" => self.value("authorization-config").map_or(Ok(true), |file| {
-                let modes =
-                    apiserver::read_authorizers(Path::new(file)).map_err(|error| error.to_string())?.modes;
+                let modes = apiserver::read_authorizers(Path::new(file))
+                    .map_err(|error| error.to_string())?
+                    .modes;
                 Ok(AuthorizationMode::DEFAULT.iter().all(|mode| modes.contains(mode))
                     && !modes.contains(&AuthorizationMode::AlwaysAllow))
             }),
             _ => unreachable!("no test {name}"),
         };
-        (if holds == Ok(true) { CisVerdict::Pass } else { CisVerdict::Fail }, holds.err())
+        (
+            if holds == Ok(true) {
+                CisVerdict::Pass
+            } else {
+                CisVerdict::Fail
+            },
+            holds.err(),
+        )
     }
 }
 
@@ -209,7 +258,14 @@ mod tests {
             .iter()
             .flat_map(|(section, count)| (1..=*count).map(move |last| format!("{section}.{last}")))
             .collect();
-        assert_eq!(answers.iter().map(|answer| answer.control).collect::<Vec<_>>(), all);
-        assert!(answers.iter().any(|answer| answer.control == "1.2.30" && answer.result == CisVerdict::Fail));
+        assert_eq!(
+            answers.iter().map(|answer| answer.control).collect::<Vec<_>>(),
+            all
+        );
+        assert!(
+            answers
+                .iter()
+                .any(|answer| answer.control == "1.2.30" && answer.result == CisVerdict::Fail)
+        );
     }
 }

@@ -25,13 +25,20 @@ const ENTRY_BYTES: usize = 2048;
 /// `is_new` says whether the directory has no data yet. A server with data starts on a full disk.
 pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<HostFinding> {
     // The directory is created later.
-    let dir = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
+    let dir = data_dir
+        .ancestors()
+        .find(|dir| dir.is_dir())
+        .unwrap_or(Path::new("/"));
     let volume = MountedFileSystem::of(dir);
     let place = format!("{} ({volume})", data_dir.display());
     let space = match MountedFileSystem::free_bytes(dir) {
         Ok(free) if free < FREE_BYTES_MIN && is_new => HostFinding::fail(
             NAME,
-            format!("{place} has {} free; a new server needs {}", human(free), human(FREE_BYTES_MIN)),
+            format!(
+                "{place} has {} free; a new server needs {}",
+                human(free),
+                human(FREE_BYTES_MIN)
+            ),
             "delete files, or choose a directory on another disk with --data-dir",
         ),
         Ok(free) if free < FREE_BYTES_WARNING => HostFinding::warn(
@@ -40,9 +47,11 @@ pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<HostFinding> {
             "delete files, or choose a directory on another disk with --data-dir",
         ),
         Ok(free) => HostFinding::ok(NAME, format!("{place} has {} free", human(free))),
-        Err(error) => {
-            HostFinding::fail(NAME, format!("cannot read the free space of {place}: {error}"), "mount it")
-        }
+        Err(error) => HostFinding::fail(
+            NAME,
+            format!("cannot read the free space of {place}: {error}"),
+            "mount it",
+        ),
     };
     vec![space, sync(dir)]
 }
@@ -52,7 +61,10 @@ fn sync(dir: &Path) -> HostFinding {
     match measure(dir) {
         Ok(times) => {
             let slowest = times.get(times.len() * 99 / 100).copied().unwrap_or_default();
-            let text = format!("a synced write takes up to {slowest:.1?} (99 % of {})", times.len());
+            let text = format!(
+                "a synced write takes up to {slowest:.1?} (99 % of {})",
+                times.len()
+            );
             match slowest > SYNC_WARNING {
                 true => HostFinding::warn(
                     NAME,
@@ -112,7 +124,10 @@ mod tests {
         let dir = std::env::temp_dir().join("kontiki-no-such-directory/data");
         let findings = check(&dir, true);
         assert_eq!(findings.len(), 2);
-        assert!(findings[0].message.contains("kontiki-no-such-directory"), "{findings:?}");
+        assert!(
+            findings[0].message.contains("kontiki-no-such-directory"),
+            "{findings:?}"
+        );
         assert!(findings[1].message.contains("synced write"), "{findings:?}");
         assert!(!dir.exists());
         let refused = check(Path::new("/proc/1"), true);

@@ -25,7 +25,11 @@ pub const SYSCTL_FILE: &str = "/etc/sysctl.d/90-kontiki.conf";
 pub const MODULES_FILE: &str = "/etc/modules-load.d/kontiki.conf";
 
 pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
-    [cgroups(), overlay()].into_iter().chain(network(wanted)).chain([swap(), inotify()]).collect()
+    [cgroups(), overlay()]
+        .into_iter()
+        .chain(network(wanted))
+        .chain([swap(), inotify()])
+        .collect()
 }
 
 fn cgroups() -> HostFinding {
@@ -35,21 +39,40 @@ fn cgroups() -> HostFinding {
         Ok(controllers) => ("v2", controllers.split_whitespace().map(str::to_owned).collect()),
         Err(_) => {
             let present = |name: &&str| Path::new(CGROUPS).join(name).join("cgroup.procs").exists();
-            ("v1", CONTROLLERS.into_iter().filter(present).map(str::to_owned).collect::<Vec<_>>())
+            (
+                "v1",
+                CONTROLLERS
+                    .into_iter()
+                    .filter(present)
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>(),
+            )
         }
     };
-    let missing: Vec<&str> =
-        CONTROLLERS.into_iter().filter(|name| !present.iter().any(|known| known == name)).collect();
+    let missing: Vec<&str> = CONTROLLERS
+        .into_iter()
+        .filter(|name| !present.iter().any(|known| known == name))
+        .collect();
     if missing.is_empty() {
-        let text = format!("kernel {}, cgroup {version} with {}", release.trim(), CONTROLLERS.join(" "));
+        let text = format!(
+            "kernel {}, cgroup {version} with {}",
+            release.trim(),
+            CONTROLLERS.join(" ")
+        );
         return HostFinding::ok(NAME, text);
     }
-    let options: Vec<String> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
+    let options: Vec<String> = missing
+        .iter()
+        .map(|name| format!("cgroup_enable={name}"))
+        .collect();
     let text = format!("cgroup {version} lacks the controllers {}", missing.join(", "));
     HostFinding::fail(
         NAME,
         text,
-        format!("add to the kernel's command line and restart: {}", options.join(" ")),
+        format!(
+            "add to the kernel's command line and restart: {}",
+            options.join(" ")
+        ),
     )
 }
 
@@ -57,14 +80,21 @@ fn overlay() -> HostFinding {
     const NAME: &str = "overlay";
     let known = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let supported = HostFinding::ok(NAME, "the kernel supports overlay, the file system of containers");
-    if known.lines().any(|line| line.trim_start_matches("nodev").trim() == NAME) {
+    if known
+        .lines()
+        .any(|line| line.trim_start_matches("nodev").trim() == NAME)
+    {
         return supported;
     }
     if run(async { Ok(host::has_module(NAME).await) }).unwrap_or(false) {
         return supported.with_repair(HostRepair::Module(NAME));
     }
     let text = "the kernel module overlay is not available; containerd needs it for containers";
-    HostFinding::fail(NAME, text, "install the package kmod and the modules of the running kernel")
+    HostFinding::fail(
+        NAME,
+        text,
+        "install the package kmod and the modules of the running kernel",
+    )
 }
 
 /// The faults with which the node would not be Ready. It loads modules and changes sysctls itself.
@@ -76,23 +106,38 @@ fn network(wanted: &IntendedUse) -> Vec<HostFinding> {
     let passed = [
         ("nftables", "the kernel supports nftables"),
         ("bridge", "Services reach pods of the same node"),
-        ("network", "the node can prepare the network and the firewall of this host"),
+        (
+            "network",
+            "the node can prepare the network and the firewall of this host",
+        ),
     ];
-    let passed = passed.into_iter().filter(|(check, _)| faults.iter().all(|fault| fault.check != *check));
+    let passed = passed
+        .into_iter()
+        .filter(|(check, _)| faults.iter().all(|fault| fault.check != *check));
     let mut findings: Vec<HostFinding> = passed.map(|(check, text)| HostFinding::ok(check, text)).collect();
-    findings.extend(faults.into_iter().map(|HostFault { check, cause, fix, is_fatal }| {
-        if is_fatal && !is_inherited {
-            HostFinding::fail(check, cause, fix)
-        } else {
-            HostFinding::warn(check, cause, fix)
-        }
-    }));
+    findings.extend(faults.into_iter().map(
+        |HostFault {
+             check,
+             cause,
+             fix,
+             is_fatal,
+         }| {
+            if is_fatal && !is_inherited {
+                HostFinding::fail(check, cause, fix)
+            } else {
+                HostFinding::warn(check, cause, fix)
+            }
+        },
+    ));
     findings
 }
 
 /// What a node with these settings needs; `value` returns the one of a flag.
 pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> NetworkRequirements {
-    let (cni, pods) = (value("cni"), value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned()));
+    let (cni, pods) = (
+        value("cni"),
+        value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned()),
+    );
     NetworkRequirements {
         pods: pods.split(',').filter_map(IpRange::parse).collect(),
         connects_pods: cni.as_deref() != Some("none"),
@@ -113,7 +158,10 @@ fn swap() -> HostFinding {
     if kibibytes == 0 {
         return HostFinding::ok(NAME, "swap is off");
     }
-    let text = format!("swap is on ({} MiB): pods become slow when memory is short", kibibytes >> 10);
+    let text = format!(
+        "swap is on ({} MiB): pods become slow when memory is short",
+        kibibytes >> 10
+    );
     HostFinding::warn(NAME, text, "swapoff -a, and remove swap from /etc/fstab")
 }
 
@@ -146,7 +194,10 @@ pub(super) fn repair<'a>(repairs: impl Iterator<Item = &'a HostRepair>) -> Resul
     for repair in repairs {
         match repair {
             HostRepair::Module(name) => {
-                shell::run_for(&format!("cannot load the kernel module {name}"), &["modprobe", name])?;
+                shell::run_for(
+                    &format!("cannot load the kernel module {name}"),
+                    &["modprobe", name],
+                )?;
                 remember(MODULES_FILE, name)?;
                 done.push(format!("kernel module {name} loaded"));
             }
@@ -169,5 +220,7 @@ fn remember(path: &str, line: &str) -> Result<(), Failure> {
     text.push_str(line);
     text.push('\n');
     let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(folder).and_then(|()| fs::write(path, text)).step(&format!("cannot write {path}"))
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(path, text))
+        .step(&format!("cannot write {path}"))
 }

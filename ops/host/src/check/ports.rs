@@ -37,7 +37,10 @@ pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<HostFinding> {
         };
         let owner = owner(*inode);
         if owner.as_ref().is_some_and(|owner| is_own(&owner.command)) {
-            findings.push(HostFinding::ok(NAME, format!("port {port} is used by the installed kontiki")));
+            findings.push(HostFinding::ok(
+                NAME,
+                format!("port {port} is used by the installed kontiki"),
+            ));
             continue;
         }
         findings.push(in_use(*port, *flag, owner.as_ref()));
@@ -45,7 +48,10 @@ pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<HostFinding> {
     if !free.is_empty() {
         let noun = if free.len() == 1 { "port" } else { "ports" };
         let verb = if free.len() == 1 { "is" } else { "are" };
-        findings.push(HostFinding::ok(NAME, format!("{noun} {} {verb} free", free.join(", "))));
+        findings.push(HostFinding::ok(
+            NAME,
+            format!("{noun} {} {verb} free", free.join(", ")),
+        ));
     }
     findings
 }
@@ -55,8 +61,10 @@ fn in_use(port: u16, flag: Option<&str>, owner: Option<&ListeningProcess>) -> Ho
         || "another process; `sudo kontiki check` names it".to_owned(),
         |owner| format!("pid {} ({})", owner.pid, owner.command),
     );
-    let stop =
-        owner.map_or_else(|| "stop that process".to_owned(), |owner| format!("stop it: kill {}", owner.pid));
+    let stop = owner.map_or_else(
+        || "stop that process".to_owned(),
+        |owner| format!("stop it: kill {}", owner.pid),
+    );
     let fix = match flag {
         Some(flag) => format!("{stop}, or choose another port with {flag}"),
         None => format!("{stop}; it may be another kontiki or a kubelet"),
@@ -94,15 +102,23 @@ fn owner(inode: u64) -> Option<ListeningProcess> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let has_socket = |pid: &u32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        let files = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
         files
             .into_iter()
             .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == &*link))
     };
     let pid = pids.into_iter().find(has_socket)?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let command = String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " ");
-    Some(ListeningProcess { pid, command: command.chars().take(80).collect() })
+    let command = String::from_utf8_lossy(&command)
+        .trim_end_matches('\0')
+        .replace('\0', " ");
+    Some(ListeningProcess {
+        pid,
+        command: command.chars().take(80).collect(),
+    })
 }
 
 #[cfg(test)]
@@ -117,9 +133,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let findings = check(&[(port, Some("--port"))]);
-        let [finding] = findings.as_slice() else { panic!("{findings:?}") };
+        let [finding] = findings.as_slice() else {
+            panic!("{findings:?}")
+        };
         assert_eq!(finding.result, HostCheckResult::Fail);
-        assert!(finding.message.contains(&format!("pid {}", std::process::id())), "{}", finding.message);
+        assert!(
+            finding.message.contains(&format!("pid {}", std::process::id())),
+            "{}",
+            finding.message
+        );
         drop(listener);
         assert_eq!(check(&[(port, None)])[0].result, HostCheckResult::Ok);
     }

@@ -7,23 +7,32 @@ use crate::finding::HostFinding;
 use crate::{containerd, packages};
 
 /// Programs with the Debian package that contains them, and what needs them.
-const PROGRAMS: [(&str, &str, &str); 2] =
-    [("nft", "nftables", "Services"), ("iptables", "iptables", "the network of pods")];
+const PROGRAMS: [(&str, &str, &str); 2] = [
+    ("nft", "nftables", "Services"),
+    ("iptables", "iptables", "the network of pods"),
+];
 
 pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
-    let mut missing: Vec<(&str, &str, &str)> =
-        PROGRAMS.into_iter().filter(|(program, _, _)| shell::find(program).is_none()).collect();
+    let mut missing: Vec<(&str, &str, &str)> = PROGRAMS
+        .into_iter()
+        .filter(|(program, _, _)| shell::find(program).is_none())
+        .collect();
     // Another runtime says itself where it looks for them.
     if wanted.has_own_runtime && containerd::plugin_folder().is_none() {
         missing.push(("bridge", packages::CNI_PLUGINS, "the network of pods"));
     }
     if missing.is_empty() {
-        let names =
-            if wanted.has_own_runtime { "nft, iptables and the CNI plugins" } else { "nft and iptables" };
+        let names = if wanted.has_own_runtime {
+            "nft, iptables and the CNI plugins"
+        } else {
+            "nft and iptables"
+        };
         HostFinding::ok("programs", format!("{names} are installed"))
     } else {
-        let names: Vec<String> =
-            missing.iter().map(|(program, _, purpose)| format!("{program} (for {purpose})")).collect();
+        let names: Vec<String> = missing
+            .iter()
+            .map(|(program, _, purpose)| format!("{program} (for {purpose})"))
+            .collect();
         let packages: Vec<&str> = missing.iter().map(|(_, package, _)| *package).collect();
         let text = format!("missing programs: {}", names.join(", "));
         HostFinding::fail("programs", text, packages::advice(&packages))
@@ -36,7 +45,11 @@ pub(super) fn check_volumes() -> HostFinding {
     let unlimited = "so volumes are directories without a size limit";
     if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
         let fix = packages::advice(&["e2fsprogs", "xfsprogs", "mount"]);
-        HostFinding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
+        HostFinding::warn(
+            "volumes",
+            format!("e2fsprogs or losetup is missing, {unlimited}"),
+            fix,
+        )
     } else if let Some(obstacle) = nodeagent::obstacle_to_sized_volumes() {
         let fix = if obstacle.contains("loop") {
             "modprobe loop; in a container, mount the /dev of its host"

@@ -20,7 +20,11 @@ const PROGRAMS: [&str; 4] = ["containerd", "containerd-shim-runc-v2", "ctr", "ru
 const VERSION_MIN: (u32, u32) = (1, 6);
 
 pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
-    let mut findings = if wanted.has_own_runtime { vec![own(wanted)] } else { foreign(wanted) };
+    let mut findings = if wanted.has_own_runtime {
+        vec![own(wanted)]
+    } else {
+        foreign(wanted)
+    };
     findings.extend(earlier_network().filter(|_| wanted.has_own_network));
     if !wanted.has_own_runtime {
         return findings;
@@ -32,20 +36,32 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     }
     if selinux::is_enabled() && !selinux::knows_containers() {
         let text = "the policy of SELinux has no types for containers, so pods run without labels";
-        findings.push(HostFinding::warn("selinux", text, "dnf install container-selinux"));
+        findings.push(HostFinding::warn(
+            "selinux",
+            text,
+            "dnf install container-selinux",
+        ));
     }
     findings
 }
 
 fn installation() -> String {
-    format!("{}, or set --runtime-endpoint", crate::packages::advice(&["containerd", "runc"]))
+    format!(
+        "{}, or set --runtime-endpoint",
+        crate::packages::advice(&["containerd", "runc"])
+    )
 }
 
 fn own(wanted: &IntendedUse) -> HostFinding {
-    let missing: Vec<&str> =
-        PROGRAMS.into_iter().filter(|name| containerd::program(name).is_none()).collect();
+    let missing: Vec<&str> = PROGRAMS
+        .into_iter()
+        .filter(|name| containerd::program(name).is_none())
+        .collect();
     if !missing.is_empty() {
-        let text = format!("missing programs of the container runtime: {}", missing.join(", "));
+        let text = format!(
+            "missing programs of the container runtime: {}",
+            missing.join(", ")
+        );
         return absent(wanted, text, &installation());
     }
     let Some(version) = own_runtime::version() else {
@@ -76,7 +92,11 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => {
             if let Some(RuntimeProblem { what, fix }) = RuntimeProblem::of_error(&error) {
-                return vec![HostFinding::fail(NAME, format!("{}: {what}", socket.display()), fix)];
+                return vec![HostFinding::fail(
+                    NAME,
+                    format!("{}: {what}", socket.display()),
+                    fix,
+                )];
             }
             // The error of the call does not say why a connection has failed.
             let why = UnixStream::connect(socket).map_or_else(|error| error.to_string(), |_| error.message);
@@ -87,37 +107,60 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
             };
             return vec![absent(wanted, text, fix)];
         }
-        Err(failure) => return vec![HostFinding::fail(NAME, failure.summary(), "run the command again")],
+        Err(failure) => {
+            return vec![HostFinding::fail(
+                NAME,
+                failure.summary(),
+                "run the command again",
+            )];
+        }
     };
-    std::iter::once(answers(&name, socket)).chain(wanted.has_own_network.then(|| network(&report))).collect()
+    std::iter::once(answers(&name, socket))
+        .chain(wanted.has_own_network.then(|| network(&report)))
+        .collect()
 }
 
 fn network(report: &RuntimeReport) -> HostFinding {
     const NAME: &str = "cni";
-    let problem = report.missing_plugins().or_else(|| report.other_networks(Path::new(NETWORKS_DIR)));
+    let problem = report
+        .missing_plugins()
+        .or_else(|| report.other_networks(Path::new(NETWORKS_DIR)));
     match problem {
         Some(RuntimeProblem { what, fix }) => HostFinding::fail(NAME, what, fix),
         None if report.plugin_dirs.is_empty() => HostFinding::warn(
             NAME,
             "the container runtime does not say where it looks for CNI plugins",
-            format!("make sure that it finds {} and reads {NETWORKS_DIR}", report::PLUGINS.join(", ")),
+            format!(
+                "make sure that it finds {} and reads {NETWORKS_DIR}",
+                report::PLUGINS.join(", ")
+            ),
         ),
         None => HostFinding::ok(
             NAME,
-            format!("the runtime finds the CNI plugins in {}", report.plugin_dirs.join(", ")),
+            format!(
+                "the runtime finds the CNI plugins in {}",
+                report.plugin_dirs.join(", ")
+            ),
         ),
     }
 }
 
 /// The runtime uses the first file of the folder. That is intended with a plugin such as Multus, which calls the next one.
 fn earlier_network() -> Option<HostFinding> {
-    let files = std::fs::read_dir(NETWORKS_DIR).ok()?.flatten().map(|entry| entry.path());
+    let files = std::fs::read_dir(NETWORKS_DIR)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path());
     let is_network = |file: &std::path::PathBuf| {
-        file.extension().is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
+        file.extension()
+            .is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
     };
     let own = Path::new(NETWORKS_DIR).join("10-kontiki.conflist");
     let first = files.filter(is_network).min().filter(|first| *first < own)?;
-    let text = format!("pods get their network from {}, and not from Kontiki", first.display());
+    let text = format!(
+        "pods get their network from {}, and not from Kontiki",
+        first.display()
+    );
     let fix = "remove the file if an earlier cluster has left it, or use that network with --cni none";
     Some(HostFinding::warn("cni-order", text, fix))
 }
@@ -130,23 +173,39 @@ fn absent(wanted: &IntendedUse, text: String, fix: &str) -> HostFinding {
     match wanted.role {
         ServiceRole::Agent | ServiceRole::Witness => HostFinding::fail(NAME, text, fix),
         // The API is served without a runtime, and the node joins when the runtime answers.
-        ServiceRole::Server => {
-            HostFinding::warn(NAME, text, format!("{fix}; for a server without pods: --no-agent"))
-        }
+        ServiceRole::Server => HostFinding::warn(
+            NAME,
+            text,
+            format!("{fix}; for a server without pods: --no-agent"),
+        ),
     }
 }
 
 /// A version that is not made of numbers is not refused.
 fn is_too_old(version: &str) -> bool {
     let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
-    numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|version| version < VERSION_MIN)
+    numbers
+        .next()
+        .flatten()
+        .zip(numbers.next().flatten())
+        .is_some_and(|version| version < VERSION_MIN)
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn versions_before_the_first_stable_cri_are_too_old() {
-        let versions = ["1.4.13~ds1", "1.5.9-0ubuntu3", "1.6.20~ds1", "1.10.0", "2.1.9+unknown", "main"];
-        assert_eq!(versions.map(super::is_too_old), [true, true, false, false, false, false]);
+        let versions = [
+            "1.4.13~ds1",
+            "1.5.9-0ubuntu3",
+            "1.6.20~ds1",
+            "1.10.0",
+            "2.1.9+unknown",
+            "main",
+        ];
+        assert_eq!(
+            versions.map(super::is_too_old),
+            [true, true, false, false, false, false]
+        );
     }
 }

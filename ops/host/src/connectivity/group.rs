@@ -59,25 +59,36 @@ pub(super) async fn run(
     let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
     let object =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
-    let group = ProbeGroup { client, namespace, limits };
+    let group = ProbeGroup {
+        client,
+        namespace,
+        limits,
+    };
     // It is not interrupted, so that the deletion cannot overtake it.
-    let result =
-        match request("cannot create a namespace", client.create_whole(&NAMESPACES, ("", "", ""), &object))
-            .await
-        {
-            Ok(created) => {
-                let checking = async {
-                    group.remove_abandoned(&created).await?;
-                    group.check(&nodes).await
-                };
-                stop.run_until_cancelled(Box::pin(checking)).await.unwrap_or_else(|| Err(interrupted()))
-            }
-            Err(refused) if refused.code() == command::failure::FailureCode::Permission as u8 => {
-                return Err(refused);
-            }
-            Err(unknown) => Err(unknown),
-        };
-    if !matches!(tokio::time::timeout(REMOVAL_MAX, group.remove()).await, Ok(Ok(()))) {
+    let result = match request(
+        "cannot create a namespace",
+        client.create_whole(&NAMESPACES, ("", "", ""), &object),
+    )
+    .await
+    {
+        Ok(created) => {
+            let checking = async {
+                group.remove_abandoned(&created).await?;
+                group.check(&nodes).await
+            };
+            stop.run_until_cancelled(Box::pin(checking))
+                .await
+                .unwrap_or_else(|| Err(interrupted()))
+        }
+        Err(refused) if refused.code() == command::failure::FailureCode::Permission as u8 => {
+            return Err(refused);
+        }
+        Err(unknown) => Err(unknown),
+    };
+    if !matches!(
+        tokio::time::timeout(REMOVAL_MAX, group.remove()).await,
+        Ok(Ok(()))
+    ) {
         let name = &group.namespace;
         eprintln!(
             "warning: the namespace {name} may remain; remove it with: kubectl delete namespace {name}"
@@ -102,21 +113,37 @@ impl ProbeGroup<'_> {
             answerers.push(self.start(&name, node, answering(&name)).await?);
         }
         let has_begun = |probe: &ProbePod| probe.state.is_final() || probe.answers();
-        self.wait(&mut answerers, &[], self.limits.start, has_begun).await?;
-        for (probe, service) in answerers.iter().zip(&services).filter(|(probe, _)| probe.answers()) {
+        self.wait(&mut answerers, &[], self.limits.start, has_begun)
+            .await?;
+        for (probe, service) in answerers
+            .iter()
+            .zip(&services)
+            .filter(|(probe, _)| probe.answers())
+        {
             steps.extend(probe.steps().chain(steps_to(service, Some(&probe.node))));
         }
         let (running, mut probes): (Vec<_>, Vec<_>) = answerers.into_iter().partition(ProbePod::answers);
         let mut askers = Vec::new();
         for probe in running {
             let name = probe.name.replace("answer", "ask");
-            askers.push(self.start(&name, &probe.node, asking(&steps, self.limits.retry)).await?);
+            askers.push(
+                self.start(&name, &probe.node, asking(&steps, self.limits.retry))
+                    .await?,
+            );
         }
-        self.wait(&mut askers, &steps, self.limits.start + self.limits.retry, |probe| probe.state.is_final())
-            .await?;
+        self.wait(
+            &mut askers,
+            &steps,
+            self.limits.start + self.limits.retry,
+            |probe| probe.state.is_final(),
+        )
+        .await?;
         probes.extend(askers);
         self.explain(&mut probes).await?;
-        Ok(probes.into_iter().map(|probe| (probe.node, probe.state)).collect())
+        Ok(probes
+            .into_iter()
+            .map(|probe| (probe.node, probe.state))
+            .collect())
     }
 
     async fn start(&self, name: &str, node: &str, mut spec: Value) -> Result<ProbePod, Failure> {
@@ -127,7 +154,12 @@ impl ProbeGroup<'_> {
             json!(3 * self.limits.start.as_secs() + self.limits.retry.as_secs() + 60);
         self.create(&PODS, name, Some(spec)).await?;
         let state = CheckPodState::Starting(String::new());
-        Ok(ProbePod { name: name.to_owned(), node: node.to_owned(), state, status: Value::Null })
+        Ok(ProbePod {
+            name: name.to_owned(),
+            node: node.to_owned(),
+            state,
+            status: Value::Null,
+        })
     }
 
     async fn create(
@@ -141,7 +173,12 @@ impl ProbeGroup<'_> {
             object["spec"] = spec;
         }
         let what = format!("cannot create the {} {}/{name}", resource.kind, self.namespace);
-        request(&what, self.client.create_whole(resource, (&self.namespace, "", ""), &object)).await
+        request(
+            &what,
+            self.client
+                .create_whole(resource, (&self.namespace, "", ""), &object),
+        )
+        .await
     }
 
     /// Updates the probes until all are `done`, for `time` at most.
@@ -155,11 +192,17 @@ impl ProbeGroup<'_> {
         let began = Instant::now();
         while !probes.iter().all(&done) && began.elapsed() < time {
             tokio::time::sleep(POLL_PAUSE).await;
-            let pods =
-                request("cannot list the pods", self.client.list::<Value>(&PODS, &self.namespace, &[]))
-                    .await?;
+            let pods = request(
+                "cannot list the pods",
+                self.client.list::<Value>(&PODS, &self.namespace, &[]),
+            )
+            .await?;
             for probe in probes.iter_mut().filter(|probe| !probe.state.is_final()) {
-                match pods.items.iter().find(|pod| pod["metadata"]["name"] == probe.name) {
+                match pods
+                    .items
+                    .iter()
+                    .find(|pod| pod["metadata"]["name"] == probe.name)
+                {
                     Some(pod) => {
                         (probe.state, probe.status) =
                             (CheckPodState::of(&pod["status"], steps), pod["status"].clone())
@@ -178,9 +221,11 @@ impl ProbeGroup<'_> {
             return Ok(());
         }
         let query = [("fieldSelector", "type=Warning")];
-        let events =
-            request("cannot list the events", self.client.list::<Value>(&EVENTS, &self.namespace, &query))
-                .await?;
+        let events = request(
+            "cannot list the events",
+            self.client.list::<Value>(&EVENTS, &self.namespace, &query),
+        )
+        .await?;
         let last: BTreeMap<&str, &str> = events
             .items
             .iter()
@@ -195,31 +240,54 @@ impl ProbeGroup<'_> {
 
     /// Compares times of the cluster only, because the clock of this host may be wrong.
     async fn remove_abandoned(&self, own: &Value) -> Result<(), Failure> {
-        let created =
-            |object: &Value| text(&object["metadata"]["creationTimestamp"]).parse::<Timestamp>().ok();
+        let created = |object: &Value| {
+            text(&object["metadata"]["creationTimestamp"])
+                .parse::<Timestamp>()
+                .ok()
+        };
         let query = [("labelSelector", LABEL)];
-        for other in request("cannot list the namespaces", self.client.list::<Value>(&NAMESPACES, "", &query))
-            .await?
-            .items
+        for other in request(
+            "cannot list the namespaces",
+            self.client.list::<Value>(&NAMESPACES, "", &query),
+        )
+        .await?
+        .items
         {
             let name = text(&other["metadata"]["name"]);
-            let age = created(own).zip(created(&other)).map(|(now, then)| now.duration_since(then));
+            let age = created(own)
+                .zip(created(&other))
+                .map(|(now, then)| now.duration_since(then));
             if name.starts_with("kontiki-check-") && age.is_some_and(|age| age > ABANDONED_AFTER) {
                 // Another check may have deleted it.
-                let _ = self.client.delete(&NAMESPACES, "", name, &DeleteOptions::default()).await;
+                let _ = self
+                    .client
+                    .delete(&NAMESPACES, "", name, &DeleteOptions::default())
+                    .await;
             }
         }
         Ok(())
     }
 
     async fn remove(&self) -> Result<(), kube::Error> {
-        let mut result =
-            self.client.delete(&NAMESPACES, "", &self.namespace, &DeleteOptions::default()).await;
+        let mut result = self
+            .client
+            .delete(&NAMESPACES, "", &self.namespace, &DeleteOptions::default())
+            .await;
         while result.is_ok() {
             tokio::time::sleep(POLL_PAUSE).await;
-            result = self.client.get_metadata(&NAMESPACES, "", &self.namespace).await.map(drop);
+            result = self
+                .client
+                .get_metadata(&NAMESPACES, "", &self.namespace)
+                .await
+                .map(drop);
         }
-        result.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+        result.or_else(|error| {
+            if failure::is_not_found(&error) {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 }
 

@@ -38,7 +38,11 @@ enum SelfTestScope {
 pub fn after_install(progress: &ProgressReporter) -> Result<(), Failure> {
     let settings = HostSettings::read(None)?;
     let has = |name: &str, value: &str| {
-        let values = settings.node.get(name).into_iter().flat_map(|setting| &setting.values);
+        let values = settings
+            .node
+            .get(name)
+            .into_iter()
+            .flat_map(|setting| &setting.values);
         values.flat_map(|list| list.split(',')).any(|one| one == value)
     };
     let socket = Path::new(PODS_DIR).join(SOCKET);
@@ -130,7 +134,11 @@ mod tests {
         }
         assert_eq!(with("cni", "none"), SelfTestScope::IfReady);
         assert_eq!(with("disable", "controllers"), SelfTestScope::IfReady);
-        for scope in [with("no-agent", "true"), with("disable", "proxy"), scope(|_, _| false, false)] {
+        for scope in [
+            with("no-agent", "true"),
+            with("disable", "proxy"),
+            scope(|_, _| false, false),
+        ] {
             assert!(matches!(scope, SelfTestScope::Nothing(_)), "{scope:?}");
         }
     }

@@ -32,9 +32,17 @@ impl fmt::Display for ConnectivityFinding {
 
 /// The findings about a node, from its result in each of its groups.
 pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<ConnectivityFinding> {
-    let about = |finding| ConnectivityFinding { node: node.to_owned(), finding, peers: BTreeSet::new() };
+    let about = |finding| ConnectivityFinding {
+        node: node.to_owned(),
+        finding,
+        peers: BTreeSet::new(),
+    };
     let fail = |step, what: &str, why: &str, fix: String| {
-        vec![about(crate::finding::HostFinding::fail(step, format!("{node}: {what}: {}", line(why)), fix))]
+        vec![about(crate::finding::HostFinding::fail(
+            step,
+            format!("{node}: {what}: {}", line(why)),
+            fix,
+        ))]
     };
     let log = format!(
         "check that the service kontiki runs on {node}, and read its log there: journalctl -u kontiki"
@@ -49,10 +57,20 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
                 return fail("pod", "a pod does not start", &why, log);
             }
             CheckPodState::Starting(_) => {
-                return fail("pod", "a pod does not start", "the node reports no reason in time", log);
+                return fail(
+                    "pod",
+                    "a pod does not start",
+                    "the node reports no reason in time",
+                    log,
+                );
             }
             CheckPodState::Running => {
-                return fail("pod", "a pod does not finish", "the node reports no result in time", log);
+                return fail(
+                    "pod",
+                    "a pod does not finish",
+                    "the node reports no result in time",
+                    log,
+                );
             }
             CheckPodState::Broken(why) => return fail("pod", "a pod cannot run", &why, log),
         }
@@ -61,7 +79,11 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
         _ if !failures.is_empty() => of_steps(node, failures),
         Some(why) => {
             let fix = "change that, and then run: kontiki check cluster";
-            vec![about(crate::finding::HostFinding::warn("pod", format!("{node}: not checked: {why}"), fix))]
+            vec![about(crate::finding::HostFinding::warn(
+                "pod",
+                format!("{node}: not checked: {why}"),
+                fix,
+            ))]
         }
         None => vec![about(crate::finding::HostFinding::ok(
             "pod",
@@ -98,9 +120,16 @@ fn of_steps(node: &str, mut failures: Vec<(NetworkCheckStep, String)>) -> Vec<Co
             format!("{node}: a pod cannot {what} {}", targets.join(", ")),
             fix,
         );
-        ConnectivityFinding { node: node.to_owned(), finding, peers }
+        ConnectivityFinding {
+            node: node.to_owned(),
+            finding,
+            peers,
+        }
     };
-    failures.chunk_by(|a, b| a.0.kind == b.0.kind).map(of_kind).collect()
+    failures
+        .chunk_by(|a, b| a.0.kind == b.0.kind)
+        .map(of_kind)
+        .collect()
 }
 
 /// The name of a step, what it does, and the fix. `is_own` says that a pod on the same node was not reached either.
@@ -145,18 +174,25 @@ fn advice(kind: NetworkCheckKind, node: &str, is_own: bool) -> (&'static str, &'
 /// # Errors
 /// The first step that failed.
 pub fn verdict(findings: &[ConnectivityFinding]) -> Result<(), Failure> {
-    let with = |result| findings.iter().map(|one| &one.finding).find(move |finding| finding.result == result);
+    let with = |result| {
+        findings
+            .iter()
+            .map(|one| &one.finding)
+            .find(move |finding| finding.result == result)
+    };
     match (with(HostCheckResult::Fail), with(HostCheckResult::Ok)) {
-        (Some(first), _) => {
-            Err(Failure::new(FailureCode::Degraded, format!("the step `{}` failed", first.check))
-                .why(&first.message)
-                .fix(first.fix.clone().unwrap_or_default()))
-        }
+        (Some(first), _) => Err(Failure::new(
+            FailureCode::Degraded,
+            format!("the step `{}` failed", first.check),
+        )
+        .why(&first.message)
+        .fix(first.fix.clone().unwrap_or_default())),
         (None, Some(_)) => Ok(()),
-        (None, None) if findings.is_empty() => {
-            Err(Failure::new(FailureCode::Degraded, "the cluster has no node to check")
-                .fix("add one with: kontiki install agent"))
-        }
+        (None, None) if findings.is_empty() => Err(Failure::new(
+            FailureCode::Degraded,
+            "the cluster has no node to check",
+        )
+        .fix("add one with: kontiki install agent")),
         (None, None) => {
             Err(Failure::new(FailureCode::Degraded, "no node could be checked").fix("follow the fixes above"))
         }
@@ -184,15 +220,21 @@ mod tests {
 
     fn check(states: Vec<CheckPodState>, expected: &[&str], code: u8) {
         let findings = findings("a", states);
-        let lines: Vec<String> =
-            findings.iter().map(|one| format!("{} {}", one.finding.check, one.finding.message)).collect();
+        let lines: Vec<String> = findings
+            .iter()
+            .map(|one| format!("{} {}", one.finding.check, one.finding.message))
+            .collect();
         assert_eq!(lines, expected);
         assert_eq!(verdict(&findings).err().map_or(0, |failure| failure.code()), code);
     }
 
     #[test]
     fn findings_name_the_step_and_leave_out_its_consequences() {
-        check(vec![ended(&[]), ended(&[])], &["pod a: a pod resolved names and reached Services"], 0);
+        check(
+            vec![ended(&[]), ended(&[])],
+            &["pod a: a pod resolved names and reached Services"],
+            0,
+        );
         check(
             vec![
                 ended(&[
@@ -219,8 +261,16 @@ mod tests {
             &["pod a: a pod does not start: no plugin"],
             3,
         );
-        check(vec![CheckPodState::NotReady("off".into())], &["node a: the node is not Ready: off"], 3);
-        check(vec![CheckPodState::Unchecked("full".into())], &["pod a: not checked: full"], 3);
+        check(
+            vec![CheckPodState::NotReady("off".into())],
+            &["node a: the node is not Ready: off"],
+            3,
+        );
+        check(
+            vec![CheckPodState::Unchecked("full".into())],
+            &["pod a: not checked: full"],
+            3,
+        );
         assert!(verdict(&[]).is_err());
     }
 }

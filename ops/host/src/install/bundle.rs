@@ -6,7 +6,17 @@ use std::path::Path;
 const DIR: &str = "/opt/kontiki";
 const FILES: [(&str, &[&str]); 2] = [
     ("bin", &["containerd", "containerd-shim-runc-v2", "ctr", "runc"]),
-    ("cni", &["bandwidth", "bridge", "host-local", "loopback", "portmap", "tuning"]),
+    (
+        "cni",
+        &[
+            "bandwidth",
+            "bridge",
+            "host-local",
+            "loopback",
+            "portmap",
+            "tuning",
+        ],
+    ),
 ];
 
 /// Removes the programs, unless they may belong to a package. Other files stay. Returns whether there were any.

@@ -36,7 +36,11 @@ impl InstallSettings {
     /// # Errors
     /// A file cannot be named in the configuration, or the token cannot be read.
     pub fn of_flags(role: ServiceRole, command: &Command, given: &ArgMatches) -> Result<Self, Failure> {
-        let mut configuration = Self { role, token: token(given)?, ..Self::default() };
+        let mut configuration = Self {
+            role,
+            token: token(given)?,
+            ..Self::default()
+        };
         for argument in command.get_arguments() {
             let Some(name) = argument.get_long() else { continue };
             let is_given = given.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine);
@@ -44,9 +48,11 @@ impl InstallSettings {
                 continue;
             }
             if name == "config" {
-                return Err(Failure::new(FailureCode::Usage, "--config cannot be installed").fix(format!(
-                    "copy the file to /etc/kontiki/config.yaml, and run `kontiki install {role}`"
-                )));
+                return Err(
+                    Failure::new(FailureCode::Usage, "--config cannot be installed").fix(format!(
+                        "copy the file to /etc/kontiki/config.yaml, and run `kontiki install {role}`"
+                    )),
+                );
             }
             let setting = (name.to_owned(), value(argument, given)?);
             if is_of_cluster(argument) {
@@ -79,10 +85,14 @@ impl InstallSettings {
             "# Flags of `kontiki {}`, without --. `kontiki config show` lists all settings.\n",
             self.role
         );
-        self.node.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\n")));
+        self.node
+            .iter()
+            .for_each(|(name, value)| text.push_str(&format!("{name}: {value}\n")));
         if !self.cluster.is_empty() {
             text.push_str("cluster:\n");
-            self.cluster.iter().for_each(|(name, value)| text.push_str(&format!("  {name}: {value}\n")));
+            self.cluster
+                .iter()
+                .for_each(|(name, value)| text.push_str(&format!("  {name}: {value}\n")));
         }
         text
     }
@@ -92,13 +102,17 @@ fn token(given: &ArgMatches) -> Result<Option<String>, Failure> {
     if let Some(token) = given.get_one::<String>("token") {
         return Ok(Some(token.clone()));
     }
-    let Some(path) = given.get_one::<PathBuf>("token_file") else { return Ok(None) };
+    let Some(path) = given.get_one::<PathBuf>("token_file") else {
+        return Ok(None);
+    };
     let text = if path.as_os_str() == "-" {
         let mut bytes = Vec::new();
         std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes).step("cannot read the join token")?;
         text_file::decode(&bytes).step("cannot read the join token from standard input")?
     } else {
-        text_file::read(path).map_err(|error| with_causes(&error)).step("cannot read the join token")?
+        text_file::read(path)
+            .map_err(|error| with_causes(&error))
+            .step("cannot read the join token")?
     };
     Ok(Some(text.trim().to_owned()))
 }
@@ -113,8 +127,9 @@ fn value(argument: &Arg, given: &ArgMatches) -> Result<Value, Failure> {
     }
     let is_path = argument.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let raw = given.get_raw(argument.get_id().as_str()).into_iter().flatten();
-    let mut values =
-        raw.map(|raw| if is_path { absolute(raw) } else { text(raw) }).collect::<Result<Vec<_>, _>>()?;
+    let mut values = raw
+        .map(|raw| if is_path { absolute(raw) } else { text(raw) })
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(match values.len() {
         1 if !matches!(argument.get_action(), ArgAction::Append) => values.remove(0),
         _ => Value::Array(values),
@@ -123,13 +138,20 @@ fn value(argument: &Arg, given: &ArgMatches) -> Result<Value, Failure> {
 
 /// A path that does not depend on the directory in which the command was typed.
 fn absolute(raw: &OsStr) -> Result<Value, Failure> {
-    text(std::path::absolute(raw).step("cannot read the working directory")?.as_os_str())
+    text(
+        std::path::absolute(raw)
+            .step("cannot read the working directory")?
+            .as_os_str(),
+    )
 }
 
 fn text(raw: &OsStr) -> Result<Value, Failure> {
     let text = raw.to_str().ok_or_else(|| {
-        Failure::new(FailureCode::Usage, format!("cannot write {} to a configuration file", raw.display()))
-            .why("it is not valid UTF-8")
+        Failure::new(
+            FailureCode::Usage,
+            format!("cannot write {} to a configuration file", raw.display()),
+        )
+        .why("it is not valid UTF-8")
     })?;
     // A number stays one, so that the file looks as if a person had written it.
     Ok(match text.parse::<u32>() {

@@ -44,13 +44,22 @@ pub fn pass_to_runtime(endpoint: &Path, exceptions: &str) {
             );
         }
     } else if let Err(failure) = restart_with(exceptions) {
-        tracing::warn!(error = failure.summary(), "failed to pass the proxy to containerd");
+        tracing::warn!(
+            error = failure.summary(),
+            "failed to pass the proxy to containerd"
+        );
     }
 }
 
 /// Restarts containerd only if the variables have changed. Containers keep running.
 fn restart_with(exceptions: &str) -> Result<(), Failure> {
-    let wanted = text(|name| if name == "NO_PROXY" { Some(exceptions.to_owned()) } else { variable(name) })?;
+    let wanted = text(|name| {
+        if name == "NO_PROXY" {
+            Some(exceptions.to_owned())
+        } else {
+            variable(name)
+        }
+    })?;
     let wanted = wanted.unwrap_or_default();
     if std::fs::read_to_string(OF_RUNTIME).unwrap_or_default() == wanted {
         return Ok(());
@@ -68,9 +77,11 @@ fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Fai
     for name in PROXIES.into_iter().chain(["NO_PROXY"]) {
         let Some(value) = variable(name) else { continue };
         if value.contains(char::is_control) {
-            return Err(Failure::new(FailureCode::Usage, format!("cannot use the variable {name}"))
-                .why("it contains a line break or another control character")
-                .fix("correct it, or unset it"));
+            return Err(
+                Failure::new(FailureCode::Usage, format!("cannot use the variable {name}"))
+                    .why("it contains a line break or another control character")
+                    .fix("correct it, or unset it"),
+            );
         }
         let escaped = ['\\', '"', '$', '`']
             .iter()
@@ -88,7 +99,10 @@ mod tests {
     fn values_are_quoted_for_systemd() {
         let written = |variables: &[(&str, &str)]| {
             let text = text(|name| {
-                variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).to_owned())
+                variables
+                    .iter()
+                    .find(|(own, _)| *own == name)
+                    .map(|(_, value)| (*value).to_owned())
             });
             text.map_err(|failure| failure.to_string())
         };
@@ -98,6 +112,10 @@ mod tests {
             written(&[("HTTP_PROXY", "http://me:$\"\\@p"), ("NO_PROXY", "a, b")]),
             Ok(Some(expected.to_owned()))
         );
-        assert!(!written(&[("HTTPS_PROXY", "hidden\nA=b")]).expect_err("a line break").contains("hidden"));
+        assert!(
+            !written(&[("HTTPS_PROXY", "hidden\nA=b")])
+                .expect_err("a line break")
+                .contains("hidden")
+        );
     }
 }

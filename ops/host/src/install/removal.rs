@@ -37,11 +37,22 @@ pub fn uninstall(
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     need_root("uninstall")?;
-    let value = |name: &str| settings.node.get(name).and_then(|setting| setting.values.first().cloned());
+    let value = |name: &str| {
+        settings
+            .node
+            .get(name)
+            .and_then(|setting| setting.values.first().cloned())
+    };
     let mut folders = vec![PathBuf::from(DATA)];
-    folders.extend(value("data-dir").map(PathBuf::from).filter(|folder| folder != Path::new(DATA)));
-    let mut data: Vec<PathBuf> =
-        folders.iter().flat_map(|folder| OWN.map(|name| folder.join(name))).collect();
+    folders.extend(
+        value("data-dir")
+            .map(PathBuf::from)
+            .filter(|folder| folder != Path::new(DATA)),
+    );
+    let mut data: Vec<PathBuf> = folders
+        .iter()
+        .flat_map(|folder| OWN.map(|name| folder.join(name)))
+        .collect();
     data.retain(|path| path.exists());
     let has_only_witness = !data.is_empty() && data.iter().all(|path| path.ends_with(witness::FOLDER));
     let is_witness = ServiceRole::installed().map_or(has_only_witness, |role| role == ServiceRole::Witness);
@@ -72,8 +83,12 @@ pub fn uninstall(
         for (folder, role) in folders.iter().flat_map(|one| {
             [ServiceRole::Server, ServiceRole::Agent, ServiceRole::Witness].map(|role| (one, role))
         }) {
-            DataDisk::new(folder, role, kubeconfig.as_deref().filter(|_| role == ServiceRole::Server))
-                .forget();
+            DataDisk::new(
+                folder,
+                role,
+                kubeconfig.as_deref().filter(|_| role == ServiceRole::Server),
+            )
+            .forget();
         }
     }
     // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
@@ -87,7 +102,9 @@ pub fn uninstall(
         progress.step("").done("the programs in /opt/kontiki removed");
     }
     // Fails for a folder with other files, which stays.
-    folders.iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
+    folders
+        .iter()
+        .for_each(|folder| drop(std::fs::remove_dir(folder)));
     Ok(())
 }
 
@@ -102,18 +119,31 @@ fn remove_node(
     // The bridge has upstream's usual name. Without this file, it belongs to another program.
     let has_bridge = Path::new("/etc/cni/net.d/10-kontiki.conflist").exists();
     let pods = own_runtime::remove_pods()?
-        + run(async { nodeagent::uninstall(&options).await.step("cannot remove the pods of this node") })?;
+        + run(async {
+            nodeagent::uninstall(&options)
+                .await
+                .step("cannot remove the pods of this node")
+        })?;
     nodeagent::leftovers::unmount_volumes().step("cannot unmount the volumes of this node")?;
     running.done(&format!("{pods} pods removed"));
     let had_runtime = own_runtime::is_installed();
     own_runtime::remove(keep_data)?;
     if had_runtime {
-        progress.step("").done(&format!("service {} removed", own_runtime::SERVICE));
+        progress
+            .step("")
+            .done(&format!("service {} removed", own_runtime::SERVICE));
     }
-    let hosts = nodeagent::ImageFiles { hosts: Some(nodeagent::HOSTS_DIR.into()), ..Default::default() };
+    let hosts = nodeagent::ImageFiles {
+        hosts: Some(nodeagent::HOSTS_DIR.into()),
+        ..Default::default()
+    };
     hosts.apply().step("cannot remove the settings for registries")?;
     let running = progress.step("removing network rules");
-    run(async { netproxy::uninstall().await.step("cannot remove the network rules") })?;
+    run(async {
+        netproxy::uninstall()
+            .await
+            .step("cannot remove the network rules")
+    })?;
     if has_bridge {
         // Missing if no pod has run since the start of the host.
         let _ = shell::run("ip link delete cni0");
@@ -125,9 +155,10 @@ fn remove_node(
 fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::AgentOptions, Failure> {
     let name = match value("name") {
         Some(name) => name,
-        None => {
-            nix::unistd::gethostname().step("cannot read the host name")?.to_string_lossy().to_lowercase()
-        }
+        None => nix::unistd::gethostname()
+            .step("cannot read the host name")?
+            .to_string_lossy()
+            .to_lowercase(),
     };
     let mut options = nodeagent::AgentOptions::new(&name, std::net::Ipv4Addr::LOCALHOST.into());
     options.runtime_endpoint =
@@ -137,7 +168,11 @@ fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::Ag
 
 /// Removes a file or a directory. Returns whether it existed.
 fn remove(path: &Path) -> std::io::Result<bool> {
-    let result = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+    let result = if path.is_dir() {
+        std::fs::remove_dir_all(path)
+    } else {
+        std::fs::remove_file(path)
+    };
     let is_empty = || std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     match result {
         Ok(()) => Ok(true),
@@ -152,16 +187,23 @@ fn confirm(data: &[PathBuf]) -> Result<(), Failure> {
     let paths: Vec<String> = data.iter().map(|path| path.display().to_string()).collect();
     let paths = paths.join(", ");
     let refused = Failure::new(FailureCode::Conflict, "kontiki uninstall deletes data")
-        .why(format!("the data of the cluster and of its volumes is in {paths}"))
+        .why(format!(
+            "the data of the cluster and of its volumes is in {paths}"
+        ))
         .fix("confirm with --yes, or keep the data with --keep-data");
     if !std::io::stdin().is_terminal() {
         return Err(refused);
     }
     let mut stderr = std::io::stderr();
-    write!(stderr, "This deletes {paths} and all pods of this host. Continue? [y/N] ")
-        .step("cannot ask for confirmation")?;
+    write!(
+        stderr,
+        "This deletes {paths} and all pods of this host. Continue? [y/N] "
+    )
+    .step("cannot ask for confirmation")?;
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).step("cannot read the answer")?;
+    std::io::stdin()
+        .read_line(&mut line)
+        .step("cannot read the answer")?;
     if line.trim().eq_ignore_ascii_case("y") || line.trim().eq_ignore_ascii_case("yes") {
         Ok(())
     } else {

@@ -49,14 +49,24 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
     let mut workers: Vec<UpgradeHost> = nodes.iter().map(UpgradeHost::of_node).collect();
     let mut members: Vec<&ListedMember> = servers.members.iter().collect();
     members.sort_by_key(|one| {
-        (one.reachable != Some(false), one.role == MemberRole::Leader, !one.is_witness, &one.address)
+        (
+            one.reachable != Some(false),
+            one.role == MemberRole::Leader,
+            !one.is_witness,
+            &one.address,
+        )
     });
     let server = |member: &ListedMember| {
-        let address =
-            member.address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
+        let address = member
+            .address
+            .rsplit_once(':')
+            .map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
         // Servers of earlier versions publish no name.
         let is_own = |node: &UpgradeHost| {
-            member.name.as_ref().map_or(node.address == address, |name| *name == node.name)
+            member
+                .name
+                .as_ref()
+                .map_or(node.address == address, |name| *name == node.name)
         };
         let node = workers
             .iter()
@@ -67,7 +77,11 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
         let (id, version) = (member.id.clone(), member.version.clone());
         UpgradeHost {
             name,
-            role: if member.is_witness { ServiceRole::Witness } else { ServiceRole::Server },
+            role: if member.is_witness {
+                ServiceRole::Witness
+            } else {
+                ServiceRole::Server
+            },
             id,
             address,
             node,
@@ -83,27 +97,35 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
 
 /// Says why the servers other than `except` cannot carry the cluster.
 pub fn unhealthy(servers: &MemberList, except: Option<&UpgradeHost>) -> Option<String> {
-    let mut others = servers.members.iter().filter(|member| except.is_none_or(|host| host.id != member.id));
+    let mut others = servers
+        .members
+        .iter()
+        .filter(|member| except.is_none_or(|host| host.id != member.id));
     others.find_map(|member| match (member.reachable, member.behind) {
         (Some(false), _) => Some(format!("{} {} does not answer", member.noun(), member.label())),
-        (_, Some(behind)) if behind > BEHIND_MAX => {
-            Some(format!("{} {} lacks {behind} log entries", member.noun(), member.label()))
-        }
+        (_, Some(behind)) if behind > BEHIND_MAX => Some(format!(
+            "{} {} lacks {behind} log entries",
+            member.noun(),
+            member.label()
+        )),
         _ => None,
     })
 }
 
 /// Whether a Node object has the condition Ready.
 pub fn is_ready(node: &Value) -> bool {
-    items(&node["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True")
+    items(&node["status"]["conditions"])
+        .iter()
+        .any(|one| one["type"] == "Ready" && one["status"] == "True")
 }
 
 impl UpgradeHost {
     fn of_node(node: &Value) -> Self {
         let (name, info) = (text(&node["metadata"]["name"]), &node["status"]["nodeInfo"]);
         // A node reports its addresses itself, so only an IP address is passed on to ssh.
-        let mut addresses =
-            items(&node["status"]["addresses"]).iter().filter(|one| one["type"] == "InternalIP");
+        let mut addresses = items(&node["status"]["addresses"])
+            .iter()
+            .filter(|one| one["type"] == "InternalIP");
         let address = addresses.find_map(|one| text(&one["address"]).parse::<IpAddr>().ok());
         let version = text(&info["kubeletVersion"]).split_once("+kontiki");
         Self {
@@ -130,15 +152,24 @@ impl UpgradeHost {
     pub fn check(&self, found: &HostInspection) -> Result<(), Failure> {
         let (label, name) = (self.label(), &self.name);
         let unfit = |why: &str| {
-            Failure::new(FailureCode::Unfit, format!("this command cannot replace the binary of {label}"))
-                .why(why)
-                .fix(format!("replace it yourself, and leave the host out with --skip {name}"))
+            Failure::new(
+                FailureCode::Unfit,
+                format!("this command cannot replace the binary of {label}"),
+            )
+            .why(why)
+            .fix(format!(
+                "replace it yourself, and leave the host out with --skip {name}"
+            ))
         };
         let role = match found.get("service").split_once(' ') {
             Some((BINARY, role @ ("server" | "agent" | "witness"))) => role,
             Some((PACKAGED, role @ ("server" | "agent" | "witness"))) => match found.package() {
                 Some(_) => role,
-                None => return Err(unfit("neither dpkg nor rpm has it as a file of the package kontiki")),
+                None => {
+                    return Err(unfit(
+                        "neither dpkg nor rpm has it as a file of the package kontiki",
+                    ));
+                }
             },
             _ => return Err(unfit("the machine has no service as `kontiki install` writes it")),
         };
@@ -166,21 +197,31 @@ impl UpgradeHost {
             format!("the machine that was reached does not identify itself as {label}"),
         )
         .why("it is another machine, or its service does not run")
-        .fix(format!("start the service, or name the right machine with --host {name}=DESTINATION")))
+        .fix(format!(
+            "start the service, or name the right machine with --host {name}=DESTINATION"
+        )))
     }
 
     /// Refuses to go back without a saved program that can read the data. `level` is the feature level of the cluster.
     pub fn check_rollback(&self, found: &HostInspection, level: u32) -> Result<(), Failure> {
-        let refusal = Failure::new(FailureCode::Conflict, format!("{} cannot roll back", self.label()));
+        let refusal = Failure::new(
+            FailureCode::Conflict,
+            format!("{} cannot roll back", self.label()),
+        );
         match found.get("level").parse::<u32>() {
             Ok(saved) if saved < level => Err(refusal
-                .why(format!("the upgrade is committed: the feature level has risen from {saved} to {level}"))
+                .why(format!(
+                    "the upgrade is committed: the feature level has risen from {saved} to {level}"
+                ))
                 .fix("to return anyway, restore the backup from before the upgrade into a new cluster")),
             // A host without a recorded result is in the middle of an upgrade.
             Ok(_) if found.get("installed") != "other" || found.get("recorded").is_empty() => Ok(()),
             _ => Err(refusal
                 .why("`kontiki upgrade apply` has not installed its present program")
-                .fix(format!("install the earlier version there yourself, and add --skip {}", self.name))),
+                .fix(format!(
+                    "install the earlier version there yourself, and add --skip {}",
+                    self.name
+                ))),
         }
     }
 }
@@ -189,7 +230,11 @@ impl HostInspection {
     /// Reads the lines `NAME=VALUE` that the step prints.
     pub fn parse(output: &str) -> Self {
         let pairs = output.lines().filter_map(|line| line.split_once('='));
-        Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        Self(
+            pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+        )
     }
 
     /// The format of the package that has installed the binary of the service: `deb` or `rpm`.
@@ -271,7 +316,10 @@ mod tests {
     fn only_the_server_that_is_down_may_be_stopped() {
         let (mut servers, hosts): (MemberList, _) = (json_tree::from_value(servers()).unwrap(), hosts());
         assert_eq!(unhealthy(&servers, Some(&hosts[0])), None);
-        assert_eq!(unhealthy(&servers, Some(&hosts[1])).unwrap(), "server c (z:6444) does not answer");
+        assert_eq!(
+            unhealthy(&servers, Some(&hosts[1])).unwrap(),
+            "server c (z:6444) does not answer"
+        );
         servers.members[1].behind = Some(BEHIND_MAX + 1);
         assert!(unhealthy(&servers, Some(&hosts[0])).unwrap().contains("lacks"));
     }
@@ -293,7 +341,11 @@ mod tests {
             (3, "", 4),
         ] {
             let result = hosts()[host].check(&HostInspection::parse(&format!("service={service}")));
-            assert_eq!(result.map_or_else(|failure| failure.code(), |()| 0), code, "{host} {service}");
+            assert_eq!(
+                result.map_or_else(|failure| failure.code(), |()| 0),
+                code,
+                "{host} {service}"
+            );
         }
     }
 
@@ -306,7 +358,13 @@ mod tests {
             ("level=2\ninstalled=other\nrecorded=new", false),
             ("installed=other", false),
         ] {
-            assert_eq!(hosts()[0].check_rollback(&HostInspection::parse(found), 2).is_ok(), may, "{found}");
+            assert_eq!(
+                hosts()[0]
+                    .check_rollback(&HostInspection::parse(found), 2)
+                    .is_ok(),
+                may,
+                "{found}"
+            );
         }
     }
 }

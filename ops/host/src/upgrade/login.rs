@@ -44,11 +44,15 @@ impl HostLogin {
     /// Locks the host against other upgrades.
     pub fn hold(&self) -> Result<HostLock, Failure> {
         let mut command = self.command(&["hold"]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().step("cannot run sh")?;
         // The profile of a shell may print further lines.
-        let mut lines =
-            BufReader::new(child.stdout.as_mut().expect("piped above")).lines().map_while(Result::ok);
+        let mut lines = BufReader::new(child.stdout.as_mut().expect("piped above"))
+            .lines()
+            .map_while(Result::ok);
         let answer = lines.find(|line| line == "held" || line == "taken");
         if answer.as_deref() == Some("held") {
             return Ok(HostLock(child));
@@ -65,13 +69,20 @@ impl HostLogin {
     }
 
     fn command(&self, step: &[&str]) -> Command {
-        let arguments = [&["-c", AS_ROOT, "sh", "sh", "-c", SCRIPT, "kontiki-upgrade"], step].concat();
+        let arguments = [
+            &["-c", AS_ROOT, "sh", "sh", "-c", SCRIPT, "kontiki-upgrade"],
+            step,
+        ]
+        .concat();
         let mut command = Command::new("sh");
         match &self.ssh {
             None => command.args(arguments),
             Some((ssh, destination)) => {
-                let quoted =
-                    Vec::from_iter(arguments.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))));
+                let quoted = Vec::from_iter(
+                    arguments
+                        .iter()
+                        .map(|word| format!("'{}'", word.replace('\'', r"'\''"))),
+                );
                 let remote = format!("sh {}", quoted.join(" "));
                 command.args([
                     "-c",

@@ -39,13 +39,17 @@ impl KontikiRelease {
     /// Reads the list of files, whose checksum must be `pinned` if that is given.
     pub fn open(source: &str, pinned: Option<&str>) -> Result<Self, Failure> {
         if source.starts_with("http://") && pinned.is_none() {
-            return Err(Failure::new(FailureCode::Usage, "a release over HTTP needs --sha256")
-                .why("others on the network could replace the binary that all hosts run as root")
-                .fix("use HTTPS, or give the checksum of its file SHA256SUMS"));
+            return Err(
+                Failure::new(FailureCode::Usage, "a release over HTTP needs --sha256")
+                    .why("others on the network could replace the binary that all hosts run as root")
+                    .fix("use HTTPS, or give the checksum of its file SHA256SUMS"),
+            );
         }
         let mut bytes = Vec::new();
         let file = fetch(source, SUMS, SUMS_BYTES_MAX)?;
-        file.take(SUMS_BYTES_MAX).read_to_end(&mut bytes).step("cannot read SHA256SUMS")?;
+        file.take(SUMS_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .step("cannot read SHA256SUMS")?;
         let id = verify(SUMS, &bytes[..], pinned)?;
         let list = String::from_utf8_lossy(&bytes).into_owned();
         let (version, sums) = archives(&list).map_err(|why| {
@@ -53,30 +57,46 @@ impl KontikiRelease {
                 "name a directory with SHA256SUMS and the files kontiki-VERSION-PROCESSOR.tar.gz of one version",
             )
         })?;
-        Ok(Self { source: source.to_owned(), id, version, sums, list, verified: BTreeMap::new() })
+        Ok(Self {
+            source: source.to_owned(),
+            id,
+            version,
+            sums,
+            list,
+            verified: BTreeMap::new(),
+        })
     }
 
     /// The archive for a processor as `uname -m` names it, and its checksum. It is downloaded once.
     pub fn archive(&mut self, machine: &str) -> Result<(File, String), Failure> {
         let processor = processor(machine);
         let sum = self.sums.get(processor).cloned().ok_or_else(|| {
-            Failure::new(FailureCode::NotFound, format!("the release has no archive for {processor}"))
-                .fix("name a release that was built for the processors of all hosts")
+            Failure::new(
+                FailureCode::NotFound,
+                format!("the release has no archive for {processor}"),
+            )
+            .fix("name a release that was built for the processors of all hosts")
         })?;
         self.file(&format!("kontiki-{}-{processor}.tar.gz", self.version), sum)
     }
 
     /// Like [`KontikiRelease::archive`], for the package in the format `deb` or `rpm`.
     pub fn package(&mut self, machine: &str, format: &str) -> Result<(File, String), Failure> {
-        let end =
-            if format == "deb" { format!("_{}.deb", processor(machine)) } else { format!(".{machine}.rpm") };
+        let end = if format == "deb" {
+            format!("_{}.deb", processor(machine))
+        } else {
+            format!(".{machine}.rpm")
+        };
         let found = Vec::from_iter(entries(&self.list).filter(|(name, _)| name.ends_with(&end)));
         let [(name, sum)] = &found[..] else {
             return Err(Failure::new(
                 FailureCode::NotFound,
                 format!("the release has no single package kontiki*{end}"),
             )
-            .why(format!("a host was installed from a .{format}, and SHA256SUMS lists {}", found.len()))
+            .why(format!(
+                "a host was installed from a .{format}, and SHA256SUMS lists {}",
+                found.len()
+            ))
             .fix("name a whole release, or leave the host out with --skip"));
         };
         let (name, sum) = ((*name).to_owned(), sum.clone());
@@ -92,7 +112,12 @@ impl KontikiRelease {
                 place.insert(file)
             }
         };
-        Ok((file.rewind().and_then(|()| file.try_clone()).step(&format!("cannot read {name}"))?, sum))
+        Ok((
+            file.rewind()
+                .and_then(|()| file.try_clone())
+                .step(&format!("cannot read {name}"))?,
+            sum,
+        ))
     }
 }
 
@@ -107,9 +132,14 @@ fn processor(machine: &str) -> &str {
 
 /// The names and checksums of Kontiki's files in the text of SHA256SUMS.
 fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
-    let is_plain =
-        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-_~".contains(&byte));
-    let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once(' '));
+    let is_plain = |name: &str| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".+-_~".contains(&byte))
+    };
+    let lines = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter_map(|line| line.split_once(' '));
     lines
         .map(|(sum, name)| (name.trim_matches([' ', '*']), sum.to_lowercase()))
         .filter(move |(name, _)| name.starts_with("kontiki") && is_plain(name))
@@ -119,13 +149,22 @@ fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
 fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static str> {
     let mut versions: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     for (name, sum) in entries(text) {
-        let name = name.strip_prefix("kontiki-").and_then(|name| name.strip_suffix(".tar.gz"));
+        let name = name
+            .strip_prefix("kontiki-")
+            .and_then(|name| name.strip_suffix(".tar.gz"));
         if let Some((version, processor)) = name.and_then(|name| name.rsplit_once('-')) {
-            versions.entry(version.to_owned()).or_default().insert(processor.to_owned(), sum);
+            versions
+                .entry(version.to_owned())
+                .or_default()
+                .insert(processor.to_owned(), sum);
         }
     }
     let first = versions.pop_first().ok_or("its SHA256SUMS lists no archive")?;
-    if versions.is_empty() { Ok(first) } else { Err("its SHA256SUMS lists several versions") }
+    if versions.is_empty() {
+        Ok(first)
+    } else {
+        Err("its SHA256SUMS lists several versions")
+    }
 }
 
 /// Returns the SHA-256 of a file in hexadecimal digits. Fails if `expected` is given and differs.
@@ -134,12 +173,19 @@ fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> R
     while let count @ 1.. = file.read(&mut buffer).step(&format!("cannot read {name}"))? {
         context.update(&buffer[..count]);
     }
-    let found: String = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let found: String = context
+        .finish()
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     match expected.filter(|expected| !expected.eq_ignore_ascii_case(&found)) {
         None => Ok(found),
-        Some(expected) => Err(Failure::new(FailureCode::Damaged, format!("{name} has the wrong checksum"))
-            .why(format!("it is {found}, not {expected}"))
-            .fix("nothing was installed; get the release again")),
+        Some(expected) => Err(
+            Failure::new(FailureCode::Damaged, format!("{name} has the wrong checksum"))
+                .why(format!("it is {found}, not {expected}"))
+                .fix("nothing was installed; get the release again"),
+        ),
     }
 }
 
@@ -157,9 +203,29 @@ fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
     let what = format!("cannot download {url}");
     let file = tempfile::NamedTempFile::new().step(&what)?;
     let output = Command::new("curl")
-        .args(["--fail", "--silent", "--show-error", "--location", "--globoff", "--retry", "2"])
-        .args(["--connect-timeout", "20", "--speed-limit", "1", "--speed-time", "60"])
-        .args(["--proto-redir", &format!("=https,{scheme}"), "--max-filesize", &bytes_max.to_string()])
+        .args([
+            "--fail",
+            "--silent",
+            "--show-error",
+            "--location",
+            "--globoff",
+            "--retry",
+            "2",
+        ])
+        .args([
+            "--connect-timeout",
+            "20",
+            "--speed-limit",
+            "1",
+            "--speed-time",
+            "60",
+        ])
+        .args([
+            "--proto-redir",
+            &format!("=https,{scheme}"),
+            "--max-filesize",
+            &bytes_max.to_string(),
+        ])
         .args([url.as_ref(), "--output".as_ref(), file.path().as_os_str()])
         .stdin(Stdio::null())
         .output()
@@ -185,9 +251,15 @@ mod tests {
         let text = "\u{feff}AB  kontiki-1.0.0-rc.1-amd64.tar.gz\r\ncd *kontiki-1.0.0-rc.1-arm64.tar.gz\r\nef  install.sh\n";
         let sums = [("amd64".into(), "ab".into()), ("arm64".into(), "cd".into())];
         assert_eq!(archives(text), Ok(("1.0.0-rc.1".into(), sums.into())));
-        assert!(archives(&format!("{text}00  kontiki-2.0.0-amd64.tar.gz")).unwrap_err().contains("several"));
         assert!(
-            archives("00  kontiki\n00  kontiki-../../1-amd64.tar.gz").unwrap_err().contains("no archive")
+            archives(&format!("{text}00  kontiki-2.0.0-amd64.tar.gz"))
+                .unwrap_err()
+                .contains("several")
+        );
+        assert!(
+            archives("00  kontiki\n00  kontiki-../../1-amd64.tar.gz")
+                .unwrap_err()
+                .contains("no archive")
         );
     }
 
@@ -209,6 +281,9 @@ mod tests {
         assert_eq!(code(source, None, "x86_64"), 0);
         assert_eq!(code(source, None, "aarch64"), FailureCode::NotFound as u8);
         assert_eq!(code(source, Some(&sum), "x86_64"), FailureCode::Damaged as u8);
-        assert_eq!(code("http://127.0.0.1:1", None, "x86_64"), FailureCode::Usage as u8);
+        assert_eq!(
+            code("http://127.0.0.1:1", None, "x86_64"),
+            FailureCode::Usage as u8
+        );
     }
 }

@@ -29,7 +29,11 @@ fn outcome(result: Result<(Vec<VerifiedImage>, Vec<String>), Failure>) -> String
 /// An archive has the same outcome when it is read in its place, and as a compressed stream.
 #[track_caller]
 fn check(archive: &[u8], expected: &str) {
-    for form in [archive.to_vec(), gzip(archive), zstd::encode_all(archive, 1).unwrap()] {
+    for form in [
+        archive.to_vec(),
+        gzip(archive),
+        zstd::encode_all(archive, 1).unwrap(),
+    ] {
         compare(&outcome(read(&form, None)), expected);
     }
 }
@@ -58,15 +62,33 @@ fn saved(layers: [&str; 3]) -> Sample {
 fn the_old_form_of_docker_has_links_and_compressed_layers() {
     let expected = "docker.io/library/a:1 2+2; r.io/b:latest 2+2";
     let sample = saved(["1/layer.tar", "2.tar", "3/layer.tar"]);
-    check(&sample.clone().entry("3/layer.tar", Symlink, "../2.tar").tar(), expected);
-    check(&sample.clone().entry("3/layer.tar", Link, "./2.tar").tar(), expected);
     check(
-        &sample.clone().file("3/layer.tar", "two").file("index.json", r#"{"manifests": null}"#).tar(),
+        &sample.clone().entry("3/layer.tar", Symlink, "../2.tar").tar(),
         expected,
     );
-    check(&saved(["1.tgz", "2.tar", "2.tar"]).file("1.tgz", gzip(b"one")).tar(), expected);
+    check(
+        &sample.clone().entry("3/layer.tar", Link, "./2.tar").tar(),
+        expected,
+    );
+    check(
+        &sample
+            .clone()
+            .file("3/layer.tar", "two")
+            .file("index.json", r#"{"manifests": null}"#)
+            .tar(),
+        expected,
+    );
+    check(
+        &saved(["1.tgz", "2.tar", "2.tar"])
+            .file("1.tgz", gzip(b"one"))
+            .tar(),
+        expected,
+    );
     let digest = |sample: Sample| read(&sample.tar(), None).unwrap().0.remove(0).digest;
-    assert_eq!(digest(sample.file("3/layer.tar", "two")), digest(saved(["1/layer.tar", "2.tar", "2.tar"])));
+    assert_eq!(
+        digest(sample.file("3/layer.tar", "two")),
+        digest(saved(["1/layer.tar", "2.tar", "2.tar"]))
+    );
 }
 
 #[test]
@@ -92,9 +114,14 @@ fn an_index_keeps_its_digest_without_attestations_and_absent_platforms() {
     let index = sample.index(&entries);
     let mut referrer = Sample::default().image("linux/amd64", &["signature"]);
     referrer["annotations"] = json!({"io.containerd.manifest.subject": "sha256:0"});
-    let sample = sample.without(&blob_name("s390x")).without(&blob_name(&config("linux/s390x", &["s390x"])));
+    let sample = sample
+        .without(&blob_name("s390x"))
+        .without(&blob_name(&config("linux/s390x", &["s390x"])));
     let sample = sample.listing(&[named(&index, "r.io/a:1"), referrer]);
-    check(&sample.tar(), "r.io/a:1 3+5 -linux/riscv64 -linux/s390x -windows/amd64");
+    check(
+        &sample.tar(),
+        "r.io/a:1 3+5 -linux/riscv64 -linux/s390x -windows/amd64",
+    );
     assert_eq!(index["digest"], read(&sample.tar(), None).unwrap().0[0].digest);
     check(&sample.without(&blob_name("arm64")).tar(), "exit 10…is missing");
 }
@@ -107,13 +134,24 @@ fn platforms_without_one_index_get_one() {
     let inner = sample.index(std::slice::from_ref(&arm64));
     let outer = sample.index(&[amd64.clone(), inner]);
     let listed = |entries: &[&Value]| {
-        sample.clone().listing(&Vec::from_iter(entries.iter().map(|entry| named(entry, "r.io/a:1")))).tar()
+        sample
+            .clone()
+            .listing(&Vec::from_iter(
+                entries.iter().map(|entry| named(entry, "r.io/a:1")),
+            ))
+            .tar()
     };
     check(&listed(&[&amd64, &arm64]), "r.io/a:1 2+5");
     check(&listed(&[&outer]), "r.io/a:1 2+5");
     check(&listed(&[&amd64, &other]), "exit 2…several of its images");
-    let mixed = sample.clone().listing(&[named(&amd64, "r.io/a:1"), named(&arm64, "r.io/b:1"), other]).tar();
-    check(&mixed, "r.io/a:1 1+2; r.io/b:1 1+2; entries without a name are not pushed");
+    let mixed = sample
+        .clone()
+        .listing(&[named(&amd64, "r.io/a:1"), named(&arm64, "r.io/b:1"), other])
+        .tar();
+    check(
+        &mixed,
+        "r.io/a:1 1+2; r.io/b:1 1+2; entries without a name are not pushed",
+    );
     check(&sample.listing(&[amd64]).tar(), "exit 2…has no name");
 }
 
@@ -122,8 +160,10 @@ fn what_is_no_image_is_refused_as_such() {
     let mut sample = Sample::default();
     let windows = sample.image("windows/amd64", &["a"]);
     let config = sample.blob("application/vnd.cncf.helm.config.v1+json", "{}");
-    let chart =
-        sample.blob(MANIFEST, &json!({"schemaVersion": 2, "config": config, "layers": []}).to_string());
+    let chart = sample.blob(
+        MANIFEST,
+        &json!({"schemaVersion": 2, "config": config, "layers": []}).to_string(),
+    );
     for (archive, why) in [
         (Vec::new(), "it is empty"),
         (b"FROM scratch\n".to_vec(), "not a tar archive"),
@@ -134,17 +174,28 @@ fn what_is_no_image_is_refused_as_such() {
             "neither index.json nor manifest.json",
         ),
         (
-            Sample::default().file("out/a.tar", Sample::layout(&["a"]).tar()).tar(),
+            Sample::default()
+                .file("out/a.tar", Sample::layout(&["a"]).tar())
+                .tar(),
             "but the archive \"out/a.tar\"",
         ),
         (Sample::default().listing(&[]).tar(), "list of images is empty"),
-        (sample.clone().listing(&[named(&windows, "r.io/a:1")]).tar(), "only names \"windows/amd64\""),
-        (sample.listing(&[named(&chart, "r.io/a:1")]).tar(), "no image for Linux"),
+        (
+            sample.clone().listing(&[named(&windows, "r.io/a:1")]).tar(),
+            "only names \"windows/amd64\"",
+        ),
+        (
+            sample.listing(&[named(&chart, "r.io/a:1")]).tar(),
+            "no image for Linux",
+        ),
     ] {
         check(&archive, &format!("exit 2…{why}"));
     }
     compare(&outcome(read(b"PK\x03\x04", None)), "exit 2…zip");
-    compare(&outcome(read_path("/no/such/a.tar".as_ref(), None)), "exit 6…cannot read");
+    compare(
+        &outcome(read_path("/no/such/a.tar".as_ref(), None)),
+        "exit 6…cannot read",
+    );
 }
 
 #[test]
@@ -156,13 +207,25 @@ fn damage_is_named() {
     for (archive, why) in [
         (layout.clone().without(&layer).tar(), "is missing"),
         (layout.clone().file(&layer, "eno").tar(), "has the digest"),
-        (layout.clone().file(&layer, "once").tar(), "has 4 bytes instead of 3"),
-        (layout.clone().without("index.json").file("index.json", "{").tar(), "index.json is invalid"),
+        (
+            layout.clone().file(&layer, "once").tar(),
+            "has 4 bytes instead of 3",
+        ),
+        (
+            layout.clone().without("index.json").file("index.json", "{").tar(),
+            "index.json is invalid",
+        ),
         (layout.clone().listing(&[]).tar(), "two entries \"index.json\""),
         (header, "the header after"),
         (old.clone().tar(), "\"3\" is missing"),
-        (old.clone().file("3", "owt").tar(), "the layer \"3\" has the digest"),
-        (old.clone().file("3", gzip(b"owt")).tar(), "the layer \"3\" has the digest"),
+        (
+            old.clone().file("3", "owt").tar(),
+            "the layer \"3\" has the digest",
+        ),
+        (
+            old.clone().file("3", gzip(b"owt")).tar(),
+            "the layer \"3\" has the digest",
+        ),
         (old.file("3", &gzip(b"two")[..15]).tar(), "cannot be decompressed"),
     ] {
         check(&archive, &format!("exit 10…{why}"));
@@ -184,7 +247,11 @@ fn no_part_of_an_archive_passes_for_the_whole() {
 
 #[test]
 fn nothing_outside_the_archive_is_read() {
-    let with = |kind, target: &str| saved(["1/layer.tar", "2.tar", "a/b"]).entry("a/b", kind, target).tar();
+    let with = |kind, target: &str| {
+        saved(["1/layer.tar", "2.tar", "a/b"])
+            .entry("a/b", kind, target)
+            .tar()
+    };
     let mut digest = Sample::default().image("linux/amd64", &[]);
     digest["digest"] = json!("sha256:../../../etc/passwd");
     for (archive, why) in [
@@ -197,7 +264,10 @@ fn nothing_outside_the_archive_is_read() {
         (saved(["1/layer.tar", "2.tar", "/2.tar"]).tar(), "path outside"),
         (Sample::layout(&[]).file("a/../../b", "").tar(), "path outside"),
         (Sample::layout(&[]).file("/b", "").tar(), "path outside"),
-        (Sample::default().listing(&[named(&digest, "r.io/a:1")]).tar(), "hexadecimal"),
+        (
+            Sample::default().listing(&[named(&digest, "r.io/a:1")]).tar(),
+            "hexadecimal",
+        ),
     ] {
         check(&archive, &format!("exit 10…{why}"));
     }
@@ -205,8 +275,9 @@ fn nothing_outside_the_archive_is_read() {
 
 #[test]
 fn sizes_and_nesting_are_limited() {
-    let long_name =
-        Sample::layout(&[]).entry("././@LongLink", GNULongName, vec![b'a'; 2 << 20]).file("a", "");
+    let long_name = Sample::layout(&[])
+        .entry("././@LongLink", GNULongName, vec![b'a'; 2 << 20])
+        .file("a", "");
     check(&long_name.tar(), "exit 10…a header has more than 1 MiB");
     check(
         &Sample::default().file("index.json", vec![b' '; 5 << 20]).tar(),
@@ -217,7 +288,10 @@ fn sizes_and_nesting_are_limited() {
     huge.set_size(1 << 60);
     huge.set_cksum();
     compare(&outcome(read(huge.as_bytes(), None)), "exit 10…cut off");
-    compare(&outcome(read(&gzip(huge.as_bytes()), None)), "exit 2…more than 256 GiB");
+    compare(
+        &outcome(read(&gzip(huge.as_bytes()), None)),
+        "exit 2…more than 256 GiB",
+    );
 
     let one = Sample::default().file("a", "").tar();
     compare(
@@ -229,15 +303,20 @@ fn sizes_and_nesting_are_limited() {
     let many = Sample::layout(&Vec::from_iter(layers.iter().map(String::as_str)));
     compare(&outcome(read(&many.tar(), None)), "exit 2…more than 511 layers");
 
-    for (depth, width, expected) in
-        [(4, 1, "r.io/a:1 1+2"), (5, 1, "exit 10…nested"), (4, 20, "exit 2…too many manifests")]
-    {
+    for (depth, width, expected) in [
+        (4, 1, "r.io/a:1 1+2"),
+        (5, 1, "exit 10…nested"),
+        (4, 20, "exit 2…too many manifests"),
+    ] {
         let mut sample = Sample::default();
         let mut top = sample.image("linux/amd64", &["a"]);
         for _ in 0..depth {
             top = sample.index(&vec![top; width]);
         }
-        compare(&outcome(read(&sample.listing(&[named(&top, "r.io/a:1")]).tar(), None)), expected);
+        compare(
+            &outcome(read(&sample.listing(&[named(&top, "r.io/a:1")]).tar(), None)),
+            expected,
+        );
     }
 }
 
@@ -254,9 +333,15 @@ fn directories_are_read_without_leaving_them() {
     compare(&outcome(read_path(&layout, None)), "r.io/a:1 1+2");
 
     // The transport `dir` has the blobs at its top, and no name.
-    let [config, layer, manifest, _] = &sample.0[..] else { panic!("four files") };
+    let [config, layer, manifest, _] = &sample.0[..] else {
+        panic!("four files")
+    };
     let in_flat = |name: &str| flat.join(name.trim_start_matches("blobs/sha256/"));
-    for (name, content) in [(&*config.0, &config.2), (&layer.0, &layer.2), ("manifest.json", &manifest.2)] {
+    for (name, content) in [
+        (&*config.0, &config.2),
+        (&layer.0, &layer.2),
+        ("manifest.json", &manifest.2),
+    ] {
         std::fs::write(in_flat(name), content).unwrap();
     }
     compare(&outcome(read_path(&flat, Some("r.io/b:2"))), "r.io/b:2 1+2");
@@ -264,7 +349,10 @@ fn directories_are_read_without_leaving_them() {
     let file = layout.join(&layer.0);
     std::fs::remove_file(&file).unwrap();
     symlink(in_flat(&layer.0), &file).unwrap();
-    compare(&outcome(read_path(&layout, None)), "exit 2…leads outside the directory");
+    compare(
+        &outcome(read_path(&layout, None)),
+        "exit 2…leads outside the directory",
+    );
     std::fs::remove_file(&file).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RWXU).unwrap();
     compare(&outcome(read_path(&layout, None)), "exit 10…not a regular file");

@@ -37,8 +37,11 @@ impl PushTransport for Cluster {
             }
             _ => {}
         }
-        let body =
-            body.collect().await.map_err(|_| Failure::new(FailureCode::Unavailable, "broken"))?.to_bytes();
+        let body = body
+            .collect()
+            .await
+            .map_err(|_| Failure::new(FailureCode::Unavailable, "broken"))?
+            .to_bytes();
         let parameter = |key: &str| query.iter().find(|(own, _)| *own == key).unwrap().1.to_owned();
         let mut blobs = self.blobs.borrow_mut();
         let answer = match path.rsplit('/').next().unwrap() {
@@ -49,7 +52,11 @@ impl PushTransport for Cluster {
                     .into_iter()
                     .map(|blob| blob.digest);
                 let missing = all.filter(|digest| !blobs.contains(digest)).collect();
-                json!(PushResponse { name: parameter("name"), node: "node".to_owned(), missing })
+                json!(PushResponse {
+                    name: parameter("name"),
+                    node: "node".to_owned(),
+                    missing
+                })
             }
             "blob" => {
                 assert_eq!(
@@ -61,7 +68,10 @@ impl PushTransport for Cluster {
             }
             _ => {
                 assert!(blobs.contains(&parameter("digest")));
-                json!(images::PushedImage { name: parameter("name"), ..Default::default() })
+                json!(images::PushedImage {
+                    name: parameter("name"),
+                    ..Default::default()
+                })
             }
         };
         Ok(answer.to_string().into())
@@ -78,7 +88,12 @@ async fn pushed(cluster: &Cluster, layers: &[&str], script: &str) -> String {
         Ok(done) => done,
         Err(failure) => return format!("exit {}", failure.code()),
     };
-    assert!(image.blobs.keys().all(|digest| cluster.blobs.borrow().contains(digest)));
+    assert!(
+        image
+            .blobs
+            .keys()
+            .all(|digest| cluster.blobs.borrow().contains(digest))
+    );
     assert!(done.sent_bytes <= image.blobs.values().map(|blob| blob.content.size).sum());
     format!("{} of {}", done.sent_layers.len(), done.layers)
 }
@@ -105,7 +120,11 @@ async fn a_push_continues_after_failures_that_may_pass() {
         ("....l", "1 of 1"),
         ("....l....l....l", "exit 9"),
     ] {
-        assert_eq!(pushed(&Cluster::default(), &["one"], script).await, expected, "{script}");
+        assert_eq!(
+            pushed(&Cluster::default(), &["one"], script).await,
+            expected,
+            "{script}"
+        );
     }
 }
 
@@ -115,7 +134,9 @@ async fn an_archive_that_shrinks_is_not_a_fault_of_the_cluster() {
     std::fs::write(&file, Sample::layout(&["one"]).tar()).unwrap();
     let image = read_path(file.path(), None).unwrap().0.remove(0);
     file.as_file().set_len(0).unwrap();
-    let failure = push(&Cluster::default(), &image, 2, &mut |_| {}).await.unwrap_err();
+    let failure = push(&Cluster::default(), &image, 2, &mut |_| {})
+        .await
+        .unwrap_err();
     assert_eq!(failure.code(), 1);
     assert!(failure.summary().contains("has become shorter"), "{failure}");
 }

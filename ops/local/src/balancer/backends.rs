@@ -45,7 +45,11 @@ struct BackendServer {
 
 impl BalancerBackends {
     pub fn new(cluster: ClusterLayout) -> Self {
-        Self { cluster, servers: Mutex::default(), turn: AtomicUsize::new(0) }
+        Self {
+            cluster,
+            servers: Mutex::default(),
+            turn: AtomicUsize::new(0),
+        }
     }
 
     /// The servers in the order in which a client should try them, each with a token that is cancelled when it is given up.
@@ -62,7 +66,10 @@ impl BalancerBackends {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|(health, ..)| *health);
-        servers.into_iter().map(|(_, host, given_up)| (host, given_up)).collect()
+        servers
+            .into_iter()
+            .map(|(_, host, given_up)| (host, given_up))
+            .collect()
     }
 
     /// Connects to an address from a host of the cluster, because only hosts know the addresses of Services. A host whose
@@ -86,8 +93,11 @@ impl BalancerBackends {
         hosts.retain(HostLayout::has_node);
         let state = self.state();
         // Agents have no known health. They come before servers that do not work.
-        hosts
-            .sort_by_key(|host| state.get(&host.name).map_or(ProbeResponse::Unready, |server| server.health));
+        hosts.sort_by_key(|host| {
+            state
+                .get(&host.name)
+                .map_or(ProbeResponse::Unready, |server| server.health)
+        });
         hosts
     }
 
@@ -149,8 +159,14 @@ impl BalancerBackends {
                 server.given_up = CancellationToken::new();
             }
         }
-        if servers.values().any(|server| server.health == ProbeResponse::Ready) {
-            for server in servers.values().filter(|server| server.health == ProbeResponse::Silent) {
+        if servers
+            .values()
+            .any(|server| server.health == ProbeResponse::Ready)
+        {
+            for server in servers
+                .values()
+                .filter(|server| server.health == ProbeResponse::Silent)
+            {
                 server.given_up.cancel();
             }
         }

@@ -56,13 +56,16 @@ struct PortError {
 impl PortError {
     fn failure(self, cluster: &ClusterLayout) -> Failure {
         let forget = crate::clusters::about(&format!("port remove {}", self.port), &cluster.name);
-        Failure::new(FailureCode::Conflict, format!("cannot listen on port {} of 127.0.0.1", self.port))
-            .why(self.why)
-            .fix(format!(
-                "choose another port with -p HOST_PORT:SERVICE, or stop the program that uses port {}\n\
+        Failure::new(
+            FailureCode::Conflict,
+            format!("cannot listen on port {} of 127.0.0.1", self.port),
+        )
+        .why(self.why)
+        .fix(format!(
+            "choose another port with -p HOST_PORT:SERVICE, or stop the program that uses port {}\n\
                  if the cluster was created with this port, remove it with: {forget}",
-                self.port
-            ))
+            self.port
+        ))
     }
 }
 
@@ -72,20 +75,29 @@ impl PortError {
 /// A port is in use.
 pub fn bind(ports: &[PublishedPort], cluster: &ClusterLayout) -> Result<BoundPorts, Failure> {
     let bound = ports.iter().map(|to| Ok((listen(to.port)?, to.clone())));
-    let bound = bound.collect::<Result<_, PortError>>().map_err(|refused| refused.failure(cluster))?;
+    let bound = bound
+        .collect::<Result<_, PortError>>()
+        .map_err(|refused| refused.failure(cluster))?;
     let socket = cluster.ports_socket();
     // The socket of an earlier process.
     let _ = std::fs::remove_file(&socket);
     let requests = UnixListener::bind(&socket).step("cannot create the socket for published ports")?;
     requests.set_nonblocking(true).step("cannot prepare a socket")?;
     let machine = File::open("/proc/self/ns/net").step("cannot open the network namespace")?;
-    Ok(BoundPorts { ports: bound, requests, machine })
+    Ok(BoundPorts {
+        ports: bound,
+        requests,
+        machine,
+    })
 }
 
 fn listen(port: u16) -> Result<TcpListener, PortError> {
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = bound.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-    listener.map_err(|error| PortError { port, why: error.to_string() })
+    listener.map_err(|error| PortError {
+        port,
+        why: error.to_string(),
+    })
 }
 
 /// Changes the published ports of a running cluster to `ports`.
@@ -111,7 +123,10 @@ pub fn change(cluster: &ClusterLayout, ports: &[PublishedPort]) -> Result<(), Fa
             format!("cannot change the ports of cluster {}", cluster.name),
         )
         .why(error)
-        .fix(format!("start it again: {}", crate::clusters::restart(&cluster.name, "")))),
+        .fix(format!(
+            "start it again: {}",
+            crate::clusters::restart(&cluster.name, "")
+        ))),
     }
 }
 
@@ -150,10 +165,20 @@ impl BoundPorts {
         client: Client,
         stop: CancellationToken,
     ) -> Result<(), Failure> {
-        let inside = Arc::new(ServiceResolver { backends, client, known: Mutex::default() });
-        let mut ports = OpenPorts { open: HashMap::new(), machine: self.machine, inside };
+        let inside = Arc::new(ServiceResolver {
+            backends,
+            client,
+            known: Mutex::default(),
+        });
+        let mut ports = OpenPorts {
+            open: HashMap::new(),
+            machine: self.machine,
+            inside,
+        };
         for (listener, to) in self.ports {
-            ports.serve(listener, to).step("cannot listen on a published port")?;
+            ports
+                .serve(listener, to)
+                .step("cannot listen on a published port")?;
         }
         let requests =
             tokio::net::UnixListener::from_std(self.requests).step("cannot listen for changed ports")?;
@@ -176,7 +201,10 @@ impl OpenPorts {
     async fn respond(&mut self, mut stream: tokio::net::UnixStream) {
         let responded = tokio::time::timeout(REQUEST_MAX, async {
             let mut request = Vec::new();
-            (&mut stream).take(REQUEST_BYTES_MAX).read_to_end(&mut request).await?;
+            (&mut stream)
+                .take(REQUEST_BYTES_MAX)
+                .read_to_end(&mut request)
+                .await?;
             let refused = self.change(serde_json::from_slice(&request)?).err();
             stream.write_all(&serde_json::to_vec(&refused)?).await
         });
@@ -191,7 +219,8 @@ impl OpenPorts {
         for to in wanted.iter().filter(|to| !self.open.contains_key(&to.port)) {
             opened.push((self.listen_on_machine(to.port)?, to.clone()));
         }
-        self.open.retain(|port, _| wanted.iter().any(|to| to.port == *port));
+        self.open
+            .retain(|port, _| wanted.iter().any(|to| to.port == *port));
         for to in wanted {
             if let Some(known) = self.open.get(&to.port) {
                 known.send_replace(to);
@@ -199,7 +228,10 @@ impl OpenPorts {
         }
         for (listener, to) in opened {
             let port = to.port;
-            self.serve(listener, to).map_err(|error| PortError { port, why: error.to_string() })?;
+            self.serve(listener, to).map_err(|error| PortError {
+                port,
+                why: error.to_string(),
+            })?;
         }
         Ok(())
     }
@@ -207,8 +239,10 @@ impl OpenPorts {
     /// Creates a socket in the machine's network namespace, in a thread that exists only for that.
     fn listen_on_machine(&self, port: u16) -> Result<TcpListener, PortError> {
         let bind = || {
-            setns(&self.machine, CloneFlags::CLONE_NEWNET)
-                .map_err(|error| PortError { port, why: error.to_string() })?;
+            setns(&self.machine, CloneFlags::CLONE_NEWNET).map_err(|error| PortError {
+                port,
+                why: error.to_string(),
+            })?;
             listen(port)
         };
         std::thread::scope(|scope| scope.spawn(bind).join()).expect("the thread does not panic")
@@ -248,7 +282,9 @@ async fn serve(
                 continue;
             }
         };
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else {
+            return;
+        };
         let inside = inside.clone();
         tokio::spawn(async move {
             if let Err(error) = inside.forward(inbound, &to.to).await {
@@ -277,7 +313,12 @@ impl ServiceResolver {
 
     /// The address of a target. While no server answers, it is the last known one.
     async fn address(&self, to: &PortTarget) -> Result<ForwardAddress, AddressError> {
-        let known = self.known.lock().expect("no panic while the lock is held").get(to).copied();
+        let known = self
+            .known
+            .lock()
+            .expect("no panic while the lock is held")
+            .get(to)
+            .copied();
         let reading = read_address(to, self.client.clone());
         let read = match known {
             Some((read_at, address)) if read_at.elapsed() < ADDRESS_AGE_MAX => return Ok(address),
@@ -320,25 +361,45 @@ impl AddressError {
 async fn read_address(to: &PortTarget, client: Client) -> Result<ForwardAddress, AddressError> {
     let (namespace, name, port) = match to {
         PortTarget::NodePort(port) => return Ok(ForwardAddress::Node(*port)),
-        PortTarget::Service { namespace, name, port } => (namespace, name, port),
+        PortTarget::Service {
+            namespace,
+            name,
+            port,
+        } => (namespace, name, port),
     };
     let service: Service = controller_runtime::Client::new(client)
-        .get(&controller_runtime::ResourceType::of::<Service>(), namespace, name)
+        .get(
+            &controller_runtime::ResourceType::of::<Service>(),
+            namespace,
+            name,
+        )
         .await?;
     let spec = service.spec.unwrap_or_default();
     let ports = spec.ports.unwrap_or_default();
-    let port = select_port(&ports, port.as_deref())
-        .ok_or_else(|| AddressError::NoSuchPort { namespace: namespace.clone(), name: name.clone() })?;
+    let port = select_port(&ports, port.as_deref()).ok_or_else(|| AddressError::NoSuchPort {
+        namespace: namespace.clone(),
+        name: name.clone(),
+    })?;
     // The machine reaches nodes with IPv4, where a Service of IPv6 has no node port.
-    let is_ipv4 = spec.cluster_ip.as_ref().is_some_and(|address| !address.contains(':'));
+    let is_ipv4 = spec
+        .cluster_ip
+        .as_ref()
+        .is_some_and(|address| !address.contains(':'));
     if let Some(node_port) = port.node_port.filter(|_| is_ipv4) {
         return Ok(ForwardAddress::Node(u16::try_from(node_port)?));
     }
     let address: IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;
-    Ok(ForwardAddress::Service(SocketAddr::from((address, u16::try_from(port.port)?))))
+    Ok(ForwardAddress::Service(SocketAddr::from((
+        address,
+        u16::try_from(port.port)?,
+    ))))
 }
 
 fn select_port<'a>(ports: &'a [ServicePort], wanted: Option<&str>) -> Option<&'a ServicePort> {
-    let Some(wanted) = wanted else { return ports.first() };
-    ports.iter().find(|port| port.name.as_deref() == Some(wanted) || port.port.to_string() == wanted)
+    let Some(wanted) = wanted else {
+        return ports.first();
+    };
+    ports
+        .iter()
+        .find(|port| port.name.as_deref() == Some(wanted) || port.port.to_string() == wanted)
 }

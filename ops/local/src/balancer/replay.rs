@@ -82,7 +82,10 @@ mod tests {
 
         let (mut server, mut other) = duplex(64);
         other.write_all(b"welcome").await.expect("an open connection");
-        assert_eq!(opening.play(&mut client, &mut server).await, ReplayOutcome::Answered);
+        assert_eq!(
+            opening.play(&mut client, &mut server).await,
+            ReplayOutcome::Answered
+        );
         let mut words = ([0; 5], [0; 7]);
         other.read_exact(&mut words.0).await.expect("the hello");
         outside.read_exact(&mut words.1).await.expect("the answer");

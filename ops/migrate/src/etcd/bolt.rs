@@ -71,9 +71,16 @@ impl BoltReader {
         let (_, page_bytes, pages, root) = first.max(second);
         let needed = pages.saturating_mul(page_bytes);
         if needed > length {
-            return Err(damaged(&format!("it is truncated: it has {length} of {needed} bytes")));
+            return Err(damaged(&format!(
+                "it is truncated: it has {length} of {needed} bytes"
+            )));
         }
-        Ok(Self { file, page_bytes, pages, root })
+        Ok(Self {
+            file,
+            page_bytes,
+            pages,
+            root,
+        })
     }
 
     /// Visits the elements of a bucket in the order of their keys. Returns whether the bucket exists.
@@ -85,10 +92,16 @@ impl BoltReader {
             }
             Ok(())
         })?;
-        let Some((value, offset)) = found else { return Ok(false) };
+        let Some((value, offset)) = found else {
+            return Ok(false);
+        };
         match number(&value, 0, 8)? {
             // A small bucket is a leaf within the value.
-            0 => leaf(part(&value, HEAD, value.len().saturating_sub(HEAD))?, offset + HEAD as u64, visitor)?,
+            0 => leaf(
+                part(&value, HEAD, value.len().saturating_sub(HEAD))?,
+                offset + HEAD as u64,
+                visitor,
+            )?,
             root => self.descend(root, 0, &mut seen, visitor)?,
         }
         Ok(true)
@@ -135,7 +148,11 @@ fn leaf(page: &[u8], offset: u64, visitor: &mut BoltVisitor<'_>) -> io::Result<(
         let field = |at| number(page, element + at, 4).and_then(index);
         let (key_at, key_bytes) = (element + field(4)?, field(8)?);
         let value_at = key_at + key_bytes;
-        visitor(part(page, key_at, key_bytes)?, part(page, value_at, field(12)?)?, offset + value_at as u64)?;
+        visitor(
+            part(page, key_at, key_bytes)?,
+            part(page, value_at, field(12)?)?,
+            offset + value_at as u64,
+        )?;
     }
     Ok(())
 }
@@ -158,7 +175,13 @@ pub(super) struct BoltWriter {
 
 impl BoltWriter {
     pub(super) fn new(file: File) -> Self {
-        Self { file, next: 2, buckets: Vec::new(), open: (Vec::new(), 0), leaves: Vec::new() }
+        Self {
+            file,
+            next: 2,
+            buckets: Vec::new(),
+            open: (Vec::new(), 0),
+            leaves: Vec::new(),
+        }
     }
 
     /// Adds an element to the open bucket. The keys must ascend.
@@ -188,7 +211,8 @@ impl BoltWriter {
             }
             level = above;
         }
-        self.buckets.push((name.into(), [level[0].1.to_le_bytes(), [0; 8]].concat()));
+        self.buckets
+            .push((name.into(), [level[0].1.to_le_bytes(), [0; 8]].concat()));
         Ok(())
     }
 
@@ -199,8 +223,12 @@ impl BoltWriter {
         let (root, free_list) = (self.leaf(&buckets, true)?, self.page(FREE_LIST, 0, &[])?);
         for id in 0..2 {
             let mut page = head(id, META, 0, 0);
-            [MAGIC, VERSION, PAGE as u64, 0].into_iter().for_each(|field| put(&mut page, field, 4));
-            [root, 0, free_list, self.next, id].into_iter().for_each(|field| put(&mut page, field, 8));
+            [MAGIC, VERSION, PAGE as u64, 0]
+                .into_iter()
+                .for_each(|field| put(&mut page, field, 4));
+            [root, 0, free_list, self.next, id]
+                .into_iter()
+                .for_each(|field| put(&mut page, field, 8));
             let sum = checksum(&page[HEAD..]);
             put(&mut page, sum, 8);
             self.file.write_all_at(&page, id * PAGE as u64)?;
@@ -211,7 +239,14 @@ impl BoltWriter {
     fn close_leaf(&mut self) -> io::Result<()> {
         let (elements, _) = std::mem::take(&mut self.open);
         let id = self.leaf(&elements, false)?;
-        self.leaves.push((elements.into_iter().next().map(|(key, _)| key).unwrap_or_default(), id));
+        self.leaves.push((
+            elements
+                .into_iter()
+                .next()
+                .map(|(key, _)| key)
+                .unwrap_or_default(),
+            id,
+        ));
         Ok(())
     }
 
@@ -231,7 +266,11 @@ impl BoltWriter {
     fn branch(&mut self, children: &[(Vec<u8>, u64)]) -> io::Result<u64> {
         let (mut table, mut data) = (Vec::new(), Vec::new());
         for (before, (key, page)) in children.iter().enumerate() {
-            put(&mut table, ((children.len() - before) * HEAD + data.len()) as u64, 4);
+            put(
+                &mut table,
+                ((children.len() - before) * HEAD + data.len()) as u64,
+                4,
+            );
             put(&mut table, key.len() as u64, 4);
             put(&mut table, *page, 8);
             data.extend_from_slice(key);
@@ -263,17 +302,22 @@ fn put(out: &mut Vec<u8>, field: u64, bytes: usize) {
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }
 
 fn number(bytes: &[u8], at: usize, length: usize) -> io::Result<u64> {
-    Ok(part(bytes, at, length)?.iter().rev().fold(0, |number, byte| (number << 8) | u64::from(*byte)))
+    Ok(part(bytes, at, length)?
+        .iter()
+        .rev()
+        .fold(0, |number, byte| (number << 8) | u64::from(*byte)))
 }
 
 fn part(bytes: &[u8], at: usize, length: usize) -> io::Result<&[u8]> {
-    bytes.get(at..at.saturating_add(length)).ok_or_else(|| damaged("an element lies outside of its page"))
+    bytes
+        .get(at..at.saturating_add(length))
+        .ok_or_else(|| damaged("an element lies outside of its page"))
 }
 
 fn index(number: u64) -> io::Result<usize> {

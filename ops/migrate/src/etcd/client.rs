@@ -129,13 +129,18 @@ struct LeaseGrantResponse {
 impl EtcdFlags {
     /// Connects, if the user has named an etcd, and refuses one that has keys.
     pub async fn connect(&self) -> Result<Option<EmptyEtcd>, Failure> {
-        let Some(url) = &self.endpoint else { return Ok(None) };
+        let Some(url) = &self.endpoint else {
+            return Ok(None);
+        };
         let channel = self.channel(url).map_err(|error| {
             Failure::new(FailureCode::Usage, format!("cannot use the etcd at {url}"))
                 .why(format!("{error:#}"))
                 .fix("name one member: --endpoint https://HOST:2379 --cacert FILE --cert FILE --key FILE")
         })?;
-        let etcd = EmptyEtcd { url: url.to_string().trim_end_matches('/').to_owned(), channel };
+        let etcd = EmptyEtcd {
+            url: url.to_string().trim_end_matches('/').to_owned(),
+            channel,
+        };
         etcd.check_empty().await.map(|()| Some(etcd))
     }
 
@@ -148,7 +153,10 @@ impl EtcdFlags {
             (Some("http"), Some(_)) => bail!("certificates need an https URL"),
             _ => bail!("the URL begins with neither https:// nor http://"),
         };
-        let (authority, port) = url.authority().zip(url.port_u16()).context("the URL has no port")?;
+        let (authority, port) = url
+            .authority()
+            .zip(url.port_u16())
+            .context("the URL has no port")?;
         ensure!(
             url.path() == "/" && !authority.as_str().contains('@'),
             "the URL has more than a host and a port"
@@ -206,15 +214,27 @@ impl EmptyEtcd {
             (count, 0) => format!("it has {count} keys, and an export never replaces data"),
             (count, _) => format!("it has {count} keys of an export that has not finished"),
         };
-        let failure = Failure::new(FailureCode::Conflict, format!("the etcd at {} is not empty", self.url));
-        Err(failure.why(why).fix("start an etcd with a new data directory, and no API server on it"))
+        let failure = Failure::new(
+            FailureCode::Conflict,
+            format!("the etcd at {} is not empty", self.url),
+        );
+        Err(failure
+            .why(why)
+            .fix("start an etcd with a new data directory, and no API server on it"))
     }
 
     async fn copy(&self, snapshot: &EtcdSnapshot) -> Result<(), Failure> {
-        self.create(vec![PutRequest { key: UNFINISHED.to_owned(), ..PutRequest::default() }]).await?;
-        let request = LeaseGrantRequest { seconds: EVENT_SECONDS };
-        let lease: LeaseGrantResponse =
-            self.call("create a lease", "/etcdserverpb.Lease/LeaseGrant", request).await?;
+        self.create(vec![PutRequest {
+            key: UNFINISHED.to_owned(),
+            ..PutRequest::default()
+        }])
+        .await?;
+        let request = LeaseGrantRequest {
+            seconds: EVENT_SECONDS,
+        };
+        let lease: LeaseGrantResponse = self
+            .call("create a lease", "/etcdserverpb.Lease/LeaseGrant", request)
+            .await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for key in snapshot.keys() {
             let value = snapshot.get(key).step("cannot read the written snapshot")?.value;
@@ -223,33 +243,82 @@ impl EmptyEtcd {
                 bytes = 0;
             }
             bytes += value.len();
-            let lease = if key.starts_with("/registry/events/") { lease.id } else { 0 };
-            batch.push(PutRequest { key: key.clone(), value, lease });
+            let lease = if key.starts_with("/registry/events/") {
+                lease.id
+            } else {
+                0
+            };
+            batch.push(PutRequest {
+                key: key.clone(),
+                value,
+                lease,
+            });
         }
         self.create(batch).await?;
         if self.count(ALL, ALL).await? != snapshot.keys().count() as u64 + 1 {
             return Err(self.in_use());
         }
-        let delete = Some(KeyRange { key: UNFINISHED.to_owned(), ..KeyRange::default() });
+        let delete = Some(KeyRange {
+            key: UNFINISHED.to_owned(),
+            ..KeyRange::default()
+        });
         let operations = vec![RequestOp { put: None, delete }];
-        self.commit("finish the export", TxnRequest { conditions: Vec::new(), operations }).await
+        self.commit(
+            "finish the export",
+            TxnRequest {
+                conditions: Vec::new(),
+                operations,
+            },
+        )
+        .await
     }
 
     async fn create(&self, puts: Vec<PutRequest>) -> Result<(), Failure> {
-        let Some(action) = puts.first().map(|first| format!("write {}", first.key)) else { return Ok(()) };
-        let conditions = puts.iter().map(|put| Compare { key: put.key.clone(), version: Some(0) }).collect();
-        let operations = puts.into_iter().map(|put| RequestOp { put: Some(put), delete: None }).collect();
-        self.commit(&action, TxnRequest { conditions, operations }).await
+        let Some(action) = puts.first().map(|first| format!("write {}", first.key)) else {
+            return Ok(());
+        };
+        let conditions = puts
+            .iter()
+            .map(|put| Compare {
+                key: put.key.clone(),
+                version: Some(0),
+            })
+            .collect();
+        let operations = puts
+            .into_iter()
+            .map(|put| RequestOp {
+                put: Some(put),
+                delete: None,
+            })
+            .collect();
+        self.commit(
+            &action,
+            TxnRequest {
+                conditions,
+                operations,
+            },
+        )
+        .await
     }
 
     async fn commit(&self, action: &str, transaction: TxnRequest) -> Result<(), Failure> {
         let response: TxnResponse = self.call(action, "/etcdserverpb.KV/Txn", transaction).await?;
-        if response.succeeded { Ok(()) } else { Err(self.in_use()) }
+        if response.succeeded {
+            Ok(())
+        } else {
+            Err(self.in_use())
+        }
     }
 
     async fn count(&self, key: &str, end: &str) -> Result<u64, Failure> {
-        let range = KeyRange { key: key.to_owned(), end: end.to_owned(), only_counts: true };
-        let response: RangeResponse = self.call("count the keys", "/etcdserverpb.KV/Range", range).await?;
+        let range = KeyRange {
+            key: key.to_owned(),
+            end: end.to_owned(),
+            only_counts: true,
+        };
+        let response: RangeResponse = self
+            .call("count the keys", "/etcdserverpb.KV/Range", range)
+            .await?;
         Ok(response.count)
     }
 
@@ -261,8 +330,13 @@ impl EmptyEtcd {
     ) -> Result<Response, Failure> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         let exchange = async {
-            grpc.ready().await.map_err(|error| tonic::Status::from_error(error.into()))?;
-            let (path, codec) = (PathAndQuery::from_static(method), tonic_prost::ProstCodec::default());
+            grpc.ready()
+                .await
+                .map_err(|error| tonic::Status::from_error(error.into()))?;
+            let (path, codec) = (
+                PathAndQuery::from_static(method),
+                tonic_prost::ProstCodec::default(),
+            );
             grpc.unary(tonic::Request::new(request), path, codec).await
         };
         let why = match tokio::time::timeout(ANSWER_MAX, exchange).await {
@@ -270,16 +344,25 @@ impl EmptyEtcd {
             Ok(Err(status)) => {
                 let causes =
                     std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
-                causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+                causes
+                    .last()
+                    .map_or_else(|| status.message().to_owned(), ToString::to_string)
             }
             Err(_) => format!("it has not answered within {} seconds", ANSWER_MAX.as_secs()),
         };
-        let failure =
-            Failure::new(FailureCode::Unavailable, format!("cannot {action} in the etcd at {}", self.url));
-        Err(failure.why(why).fix("check the URL and the certificates with: etcdctl endpoint health"))
+        let failure = Failure::new(
+            FailureCode::Unavailable,
+            format!("cannot {action} in the etcd at {}", self.url),
+        );
+        Err(failure
+            .why(why)
+            .fix("check the URL and the certificates with: etcdctl endpoint health"))
     }
 
     fn in_use(&self) -> Failure {
-        Failure::new(FailureCode::Conflict, format!("another program writes to the etcd at {}", self.url))
+        Failure::new(
+            FailureCode::Conflict,
+            format!("another program writes to the etcd at {}", self.url),
+        )
     }
 }

@@ -76,7 +76,11 @@ impl EncryptionConfiguration {
         if tree["kind"] != "EncryptionConfiguration" {
             return Err("its kind is not EncryptionConfiguration".to_owned());
         }
-        list_at(tree, "resources").iter().map(ResourceConfiguration::of).collect::<Result<_, _>>().map(Self)
+        list_at(tree, "resources")
+            .iter()
+            .map(ResourceConfiguration::of)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
     /// Whether upstream encrypts the objects of a resource, such as `deployments.apps`, when it writes them.
@@ -86,7 +90,10 @@ impl EncryptionConfiguration {
 
     /// The resources that are covered by their own name, not by a wildcard.
     pub fn named(&self) -> impl Iterator<Item = &String> {
-        self.0.iter().flat_map(|rule| &rule.resources).filter(|name| !name.contains('*') && self.covers(name))
+        self.0
+            .iter()
+            .flat_map(|rule| &rule.resources)
+            .filter(|name| !name.contains('*') && self.covers(name))
     }
 
     /// Whether no file was given.
@@ -101,8 +108,11 @@ impl EncryptionConfiguration {
 
     /// Whether resources are covered that have no name in the file.
     pub(crate) fn has_wildcard(&self) -> bool {
-        let mut names =
-            self.0.iter().filter(|rule| rule.first != "identity").flat_map(|rule| &rule.resources);
+        let mut names = self
+            .0
+            .iter()
+            .filter(|rule| rule.first != "identity")
+            .flat_map(|rule| &rule.resources);
         names.any(|name| name.contains('*'))
     }
 
@@ -111,26 +121,39 @@ impl EncryptionConfiguration {
         if !is_encrypted(&value) {
             return Ok(value);
         }
-        let keys =
-            self.0.iter().flat_map(|rule| &rule.keys).filter(|key| value.starts_with(key.prefix.as_bytes()));
+        let keys = self
+            .0
+            .iter()
+            .flat_map(|rule| &rule.keys)
+            .filter(|key| value.starts_with(key.prefix.as_bytes()));
         let keys: Vec<&ProviderKey> = keys.collect();
         // CBC has no authentication: with a wrong key, the padding is valid once in 256 times.
         let is_object = |plain: &Vec<u8>| plain.starts_with(b"k8s\0") || plain.starts_with(b"{\"");
-        let mut opened = keys.iter().filter_map(|key| key.open(path, &value[key.prefix.len()..]));
-        opened.find(is_object).ok_or_else(|| self.refusal(path, &value, keys.is_empty()))
+        let mut opened = keys
+            .iter()
+            .filter_map(|key| key.open(path, &value[key.prefix.len()..]));
+        opened
+            .find(is_object)
+            .ok_or_else(|| self.refusal(path, &value, keys.is_empty()))
     }
 
     /// Encrypts the value of a key in etcd as the first provider of its resource does.
     pub fn seal(&self, resource: &str, path: &str, value: Vec<u8>) -> Result<Vec<u8>, Failure> {
-        let Some(rule) = self.rule(resource).filter(|_| self.covers(resource)) else { return Ok(value) };
-        let key = rule.keys.first().filter(|key| key.prefix.starts_with(&format!("{PREFIX}{}:", rule.first)));
-        key.and_then(|key| Some([key.prefix.as_bytes(), &key.seal(path, value)?].concat())).ok_or_else(|| {
-            Failure::new(
+        let Some(rule) = self.rule(resource).filter(|_| self.covers(resource)) else {
+            return Ok(value);
+        };
+        let key = rule
+            .keys
+            .first()
+            .filter(|key| key.prefix.starts_with(&format!("{PREFIX}{}:", rule.first)));
+        key.and_then(|key| Some([key.prefix.as_bytes(), &key.seal(path, value)?].concat()))
+            .ok_or_else(|| {
+                Failure::new(
                 FailureCode::Usage,
                 format!("cannot encrypt {resource} with the provider {}", rule.first),
             )
             .fix("pass a file whose first provider is aescbc, aesgcm or secretbox, and change it afterwards")
-        })
+            })
     }
 
     fn rule(&self, resource: &str) -> Option<&ResourceConfiguration> {
@@ -140,7 +163,10 @@ impl EncryptionConfiguration {
     }
 
     fn refusal(&self, path: &str, value: &[u8], is_missing: bool) -> Failure {
-        let mut words = value.split(|byte| *byte == b':').skip(2).map(String::from_utf8_lossy);
+        let mut words = value
+            .split(|byte| *byte == b':')
+            .skip(2)
+            .map(String::from_utf8_lossy);
         let (provider, name) = (words.next().unwrap_or_default(), words.nth(1).unwrap_or_default());
         let name: String = name.chars().take(64).collect();
         let failure = Failure::new(FailureCode::Conflict, format!("cannot decrypt {path}"));
@@ -164,20 +190,28 @@ impl ResourceConfiguration {
     fn of(tree: &Value) -> Result<Self, String> {
         let providers = list_at(tree, "providers");
         let mut keys = Vec::new();
-        for (entry, (name, provider)) in
-            providers.iter().flat_map(|entry| PROVIDERS.map(|known| (entry, known)))
+        for (entry, (name, provider)) in providers
+            .iter()
+            .flat_map(|entry| PROVIDERS.map(|known| (entry, known)))
         {
             for key in list_at(&entry[name], "keys") {
                 let id = str_at(key, "name");
-                let sizes: &[usize] =
-                    if provider == EncryptionProvider::Secretbox { &[32] } else { &[16, 24, 32] };
+                let sizes: &[usize] = if provider == EncryptionProvider::Secretbox {
+                    &[32]
+                } else {
+                    &[16, 24, 32]
+                };
                 let secret = STANDARD
                     .decode(str_at(key, "secret"))
                     .ok()
                     .filter(|secret| sizes.contains(&secret.len()));
                 let secret = secret
                     .ok_or_else(|| format!("the key {id} of {name} is not base64 of {sizes:?} bytes"))?;
-                keys.push(ProviderKey { provider, prefix: format!("{PREFIX}{name}:v1:{id}:"), secret });
+                keys.push(ProviderKey {
+                    provider,
+                    prefix: format!("{PREFIX}{name}:v1:{id}:"),
+                    secret,
+                });
             }
         }
         let first = providers
@@ -186,9 +220,14 @@ impl ResourceConfiguration {
             .into_iter()
             .flatten()
             .find(|(_, value)| !value.is_null());
-        let first = first.map(|(name, _)| name.clone()).ok_or("an item of resources has no provider")?;
+        let first = first
+            .map(|(name, _)| name.clone())
+            .ok_or("an item of resources has no provider")?;
         Ok(Self {
-            resources: strings_at(tree, "resources").into_iter().map(str::to_owned).collect(),
+            resources: strings_at(tree, "resources")
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             first,
             keys,
         })
@@ -199,9 +238,13 @@ impl ProviderKey {
     fn open(&self, path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         match self.provider {
             EncryptionProvider::AesCbc => {
-                let (start, text) = sealed.split_first_chunk::<16>().filter(|(_, text)| !text.is_empty())?;
-                let (key, mut text) =
-                    (PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?, text.to_vec());
+                let (start, text) = sealed
+                    .split_first_chunk::<16>()
+                    .filter(|(_, text)| !text.is_empty())?;
+                let (key, mut text) = (
+                    PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?,
+                    text.to_vec(),
+                );
                 key.decrypt(&mut text, DecryptionContext::Iv128(FixedLength::from(start)))
                     .ok()
                     .map(|plain| plain.to_vec())
@@ -231,15 +274,20 @@ impl ProviderKey {
     fn seal(&self, path: &str, mut text: Vec<u8>) -> Option<Vec<u8>> {
         match self.provider {
             EncryptionProvider::AesCbc => {
-                let (start, key) =
-                    (random::<16>()?, PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?);
-                key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(FixedLength::from(&start))).ok()?;
+                let (start, key) = (
+                    random::<16>()?,
+                    PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?,
+                );
+                key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(FixedLength::from(&start)))
+                    .ok()?;
                 Some([&start[..], &text].concat())
             }
             EncryptionProvider::AesGcm => {
                 let nonce = random::<12>()?;
                 let unique = Nonce::assume_unique_for_key(nonce);
-                self.galois()?.seal_in_place_append_tag(unique, Aad::from(path), &mut text).ok()?;
+                self.galois()?
+                    .seal_in_place_append_tag(unique, Aad::from(path), &mut text)
+                    .ok()?;
                 Some([&nonce[..], &text].concat())
             }
             EncryptionProvider::Secretbox => {
@@ -266,7 +314,9 @@ impl ProviderKey {
             24 => &aead::AES_192_GCM,
             _ => &aead::AES_256_GCM,
         };
-        UnboundKey::new(algorithm, &self.secret).ok().map(LessSafeKey::new)
+        UnboundKey::new(algorithm, &self.secret)
+            .ok()
+            .map(LessSafeKey::new)
     }
 
     /// As in NaCl, the first 32 bytes of the stream are the key of the authenticator.
@@ -300,10 +350,18 @@ mod tests {
     fn each_provider_opens_only_with_its_key() {
         let plain = b"k8s\0 the content".to_vec();
         for (provider, _) in PROVIDERS {
-            let sealed = with(provider, 1).seal("secrets", "/a", plain.clone()).expect("sealed");
+            let sealed = with(provider, 1)
+                .seal("secrets", "/a", plain.clone())
+                .expect("sealed");
             assert!(sealed.starts_with(format!("k8s:enc:{provider}:v1:one:").as_bytes()));
-            assert_eq!(with(provider, 1).open("/a", sealed.clone()).ok(), Some(plain.clone()));
-            let refused = with(provider, 2).open("/a", sealed.clone()).expect_err("another key").to_string();
+            assert_eq!(
+                with(provider, 1).open("/a", sealed.clone()).ok(),
+                Some(plain.clone())
+            );
+            let refused = with(provider, 2)
+                .open("/a", sealed.clone())
+                .expect_err("another key")
+                .to_string();
             assert!(refused.contains("is another one"), "{refused}");
             for length in 8..sealed.len() - 16 {
                 let opened = with(provider, 1).open("/a", sealed[..length].to_vec());

@@ -24,11 +24,22 @@ const SECTOR_BYTES: u64 = 512;
 const REVISION_BYTES: usize = 17;
 const COMPACTION: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The buckets of a new database that a snapshot need not fill.
-const EMPTY: [&str; 7] = ["alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"];
+const EMPTY: [&str; 7] = [
+    "alarm",
+    "auth",
+    "authRoles",
+    "authUsers",
+    "cluster",
+    "members",
+    "members_removed",
+];
 /// The time for which upstream keeps Events.
 pub(super) const EVENT_SECONDS: u64 = 3600;
 /// The only lease in a written snapshot.
-const LEASE: EtcdLease = EtcdLease { id: 1, seconds: EVENT_SECONDS };
+const LEASE: EtcdLease = EtcdLease {
+    id: 1,
+    seconds: EVENT_SECONDS,
+};
 
 #[derive(Clone, PartialEq, Message)]
 struct KeyValue {
@@ -84,7 +95,11 @@ impl EtcdSnapshot {
             SUM_BYTES if database.value(length - rest, SUM_BYTES as usize)? == sum(&file, length - rest)? => {
             }
             SUM_BYTES => return Err(damaged("its checksum is wrong")),
-            _ => return Err(damaged("it is truncated: it ends within a page or within its checksum")),
+            _ => {
+                return Err(damaged(
+                    "it is truncated: it ends within a page or within its checksum",
+                ));
+            }
         }
         let (mut index, mut revision) = (BTreeMap::new(), 0);
         let has_keys = database.visit("key", &mut |version, value, offset| {
@@ -108,7 +123,12 @@ impl EtcdSnapshot {
             }
             Ok(())
         })?;
-        Ok(Self { database, index, revision, has_checksum: rest == SUM_BYTES })
+        Ok(Self {
+            database,
+            index,
+            revision,
+            has_checksum: rest == SUM_BYTES,
+        })
     }
 
     /// The keys in ascending order.
@@ -118,8 +138,18 @@ impl EtcdSnapshot {
 
     pub fn get(&self, key: &str) -> io::Result<EtcdRecord> {
         let (offset, length) = self.index.get(key).ok_or(ErrorKind::NotFound)?;
-        let KeyValue { revision, created, value, .. } = decoded(&self.database.value(*offset, *length)?)?;
-        Ok(EtcdRecord { key: key.to_owned(), revision, created, value })
+        let KeyValue {
+            revision,
+            created,
+            value,
+            ..
+        } = decoded(&self.database.value(*offset, *length)?)?;
+        Ok(EtcdRecord {
+            key: key.to_owned(),
+            revision,
+            created,
+            value,
+        })
     }
 }
 
@@ -132,13 +162,21 @@ pub struct EtcdSnapshotWriter {
 impl EtcdSnapshotWriter {
     /// The file must be empty, and open for reading and writing.
     pub fn new(file: File) -> Self {
-        Self { database: bolt::BoltWriter::new(file), last: 0 }
+        Self {
+            database: bolt::BoltWriter::new(file),
+            last: 0,
+        }
     }
 
     /// Adds a key. The revisions must ascend. If it `expires`, etcd deletes it an hour after its start.
     pub fn put(
         &mut self,
-        EtcdRecord { key, revision, created, value }: EtcdRecord,
+        EtcdRecord {
+            key,
+            revision,
+            created,
+            value,
+        }: EtcdRecord,
         expires: bool,
     ) -> io::Result<()> {
         if revision <= self.last {
@@ -146,8 +184,16 @@ impl EtcdSnapshotWriter {
         }
         self.last = revision;
         let lease = if expires { LEASE.id } else { 0 };
-        let pair = KeyValue { key: key.into_bytes(), created, revision, version: 1, value, lease };
-        self.database.put(encoded_revision(revision), pair.encode_to_vec())
+        let pair = KeyValue {
+            key: key.into_bytes(),
+            created,
+            revision,
+            version: 1,
+            value,
+            lease,
+        };
+        self.database
+            .put(encoded_revision(revision), pair.encode_to_vec())
     }
 
     /// Completes the file durably. etcd continues after `revision`, and refuses every watch from an earlier one.
@@ -174,7 +220,8 @@ fn decoded(value: &[u8]) -> io::Result<KeyValue> {
 
 fn main_revision(bytes: &[u8]) -> io::Result<u64> {
     let main = bytes.first_chunk().filter(|_| bytes.len() >= REVISION_BYTES);
-    main.map(|main| u64::from_be_bytes(*main)).ok_or_else(|| damaged("a revision is too short"))
+    main.map(|main| u64::from_be_bytes(*main))
+        .ok_or_else(|| damaged("a revision is too short"))
 }
 
 fn encoded_revision(main: u64) -> Vec<u8> {
@@ -200,17 +247,28 @@ mod tests {
     /// A snapshot without its checksum, so that only the reader of the pages can notice damage.
     fn written(name: &str, count: u64) -> std::path::PathBuf {
         let path = std::env::temp_dir().join(format!("kontiki-{name}-{}", std::process::id()));
-        let file =
-            File::options().create(true).truncate(true).read(true).write(true).open(&path).expect("a file");
+        let file = File::options()
+            .create(true)
+            .truncate(true)
+            .read(true)
+            .write(true)
+            .open(&path)
+            .expect("a file");
         let mut writer = EtcdSnapshotWriter::new(file.try_clone().expect("a file"));
         for revision in 1..=count {
             let value = vec![b'v'; (revision * 7 % 5000) as usize];
-            let record = EtcdRecord { key: format!("/{revision}"), revision, created: 1, value };
+            let record = EtcdRecord {
+                key: format!("/{revision}"),
+                revision,
+                created: 1,
+                value,
+            };
             writer.put(record, false).expect("written");
         }
         writer.finish(count + 5).expect("written");
         assert!(EtcdSnapshot::open(&path).expect("a snapshot").has_checksum);
-        file.set_len(file.metadata().expect("a file").len() - SUM_BYTES).expect("shorter");
+        file.set_len(file.metadata().expect("a file").len() - SUM_BYTES)
+            .expect("shorter");
         path
     }
 
@@ -226,8 +284,10 @@ mod tests {
     #[test]
     fn no_damaged_head_of_a_page_causes_a_panic() {
         let path = written("damage", 40);
-        let (file, whole) =
-            (File::options().write(true).open(&path).expect("a file"), std::fs::read(&path).expect("a file"));
+        let (file, whole) = (
+            File::options().write(true).open(&path).expect("a file"),
+            std::fs::read(&path).expect("a file"),
+        );
         let mut refused = 0;
         for at in (0..whole.len()).filter(|at| at % 4096 < 48) {
             for byte in [0, 0xff] {

@@ -37,8 +37,9 @@ const TOKEN_VOLUME: &str = "kube-api-access-";
 
 /// Why an object gets no manifest, if that is so.
 pub fn omission(object: &Value) -> Option<&'static str> {
-    let has_controller =
-        list_at(object, "metadata.ownerReferences").iter().any(|owner| owner["controller"] == true);
+    let has_controller = list_at(object, "metadata.ownerReferences")
+        .iter()
+        .any(|owner| owner["controller"] == true);
     let is_final = |condition: &Value| {
         condition["status"] == "True" && matches!(str_at(condition, "type"), "Complete" | "Failed")
     };
@@ -56,9 +57,14 @@ pub fn omission(object: &Value) -> Option<&'static str> {
     let reasons = [
         (has_controller || is_generated, "controllers create them"),
         (has_ended, "they have finished, and would run again"),
-        (at(object, "metadata.deletionTimestamp").is_some(), "they are being deleted"),
+        (
+            at(object, "metadata.deletionTimestamp").is_some(),
+            "they are being deleted",
+        ),
     ];
-    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    reasons
+        .into_iter()
+        .find_map(|(applies, reason)| applies.then_some(reason))
 }
 
 /// Removes what binds an object to its cluster.
@@ -85,7 +91,9 @@ pub fn clean(object: &mut Value) {
         _ => {}
     }
     remove_all(object, &OF_ONE_LIFE);
-    retain(object, "metadata.annotations", |name| !ANNOTATIONS.iter().any(|start| name.starts_with(start)));
+    retain(object, "metadata.annotations", |name| {
+        !ANNOTATIONS.iter().any(|start| name.starts_with(start))
+    });
 }
 
 /// Addresses and node ports stay if a field manager shows that a user has chosen them.
@@ -95,11 +103,16 @@ fn clean_service(service: &mut Value) {
     if service["spec"]["clusterIP"] != "None" && !is_chosen("clusterIP") && !is_chosen("clusterIPs") {
         remove_all(service, &["spec.clusterIP", "spec.clusterIPs"]);
     }
-    for field in ["healthCheckNodePort", "ipFamilies"].into_iter().filter(|field| !is_chosen(field)) {
+    for field in ["healthCheckNodePort", "ipFamilies"]
+        .into_iter()
+        .filter(|field| !is_chosen(field))
+    {
         remove(&mut service["spec"], field);
     }
     if !is_chosen("nodePort") {
-        list_at_mut(service, "spec.ports").iter_mut().for_each(|port| drop(remove(port, "nodePort")));
+        list_at_mut(service, "spec.ports")
+            .iter_mut()
+            .for_each(|port| drop(remove(port, "nodePort")));
     }
 }
 
@@ -109,10 +122,15 @@ fn clean_pod(pod: &mut Value) {
             items.retain(|item| !str_at(item, "name").starts_with(TOKEN_VOLUME));
         }
     };
-    remove_all(pod, &["spec.nodeName", "spec.priority", "spec.ephemeralContainers"]);
+    remove_all(
+        pod,
+        &["spec.nodeName", "spec.priority", "spec.ephemeralContainers"],
+    );
     drop_token(pod, "spec.volumes");
     for path in ["spec.containers", "spec.initContainers"] {
-        list_at_mut(pod, path).iter_mut().for_each(|container| drop_token(container, "volumeMounts"));
+        list_at_mut(pod, path)
+            .iter_mut()
+            .for_each(|container| drop_token(container, "volumeMounts"));
     }
 }
 
@@ -126,7 +144,9 @@ fn remove_all(object: &mut Value, paths: &[&str]) {
 
 /// Keeps some entries of a map, and removes it if none is left.
 fn retain(object: &mut Value, path: &str, keeps: impl Fn(&str) -> bool) {
-    let Some(map) = at_mut(object, path).and_then(Value::as_object_mut) else { return };
+    let Some(map) = at_mut(object, path).and_then(Value::as_object_mut) else {
+        return;
+    };
     map.retain(|name, _| keeps(name));
     if map.is_empty() {
         remove(object, path);

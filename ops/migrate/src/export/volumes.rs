@@ -8,7 +8,9 @@ use json_tree::Value;
 pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
     let (mut all, mut copies, mut locked) = (0_usize, 0_usize, 0_usize);
     for volume in volumes {
-        let Some(place) = Dataset::of(&volume) else { continue };
+        let Some(place) = Dataset::of(&volume) else {
+            continue;
+        };
         all += 1;
         copies += usize::from(place.copy.is_some());
         locked += usize::from(annotation(&volume, LOCK).is_some());
@@ -37,7 +39,11 @@ pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
             ),
         ),
     ];
-    texts.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect()
+    texts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(_, text)| text)
+        .collect()
 }
 
 #[cfg(test)]
@@ -53,6 +59,9 @@ mod tests {
         assert!(warnings([json!({})].into_iter()).is_empty());
         assert_eq!(warnings([volume(None)].into_iter()).len(), 1);
         let both = warnings([volume(None), volume(Some("first"))].into_iter());
-        assert!(both[0].contains("volumes (2)") && both[1].contains("local (1)"), "{both:?}");
+        assert!(
+            both[0].contains("volumes (2)") && both[1].contains("local (1)"),
+            "{both:?}"
+        );
     }
 }

@@ -32,7 +32,9 @@ pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollecto
     objects.survey.server_version = str_at(&version, "gitVersion").to_owned();
     objects.survey.release()?;
     // The document is optional, and a role may forbid it.
-    let issuer = get(remote, "/.well-known/openid-configuration", &[], JSON).await.unwrap_or_default();
+    let issuer = get(remote, "/.well-known/openid-configuration", &[], JSON)
+        .await
+        .unwrap_or_default();
     objects.survey.issuer = str_at(&issuer, "issuer").to_owned();
     let first = get(remote, "/api/v1/namespaces", &[("limit", "1")], JSON).await?;
     let revision = str_at(&first, "metadata.resourceVersion");
@@ -52,7 +54,11 @@ pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollecto
     definitions.list(remote, revision, &mut define).await?;
     // An aggregated API server keeps its objects itself.
     let mut register = |service: Value| {
-        let served = format!("{}/{}", str_at(&service, "spec.group"), str_at(&service, "spec.version"));
+        let served = format!(
+            "{}/{}",
+            str_at(&service, "spec.group"),
+            str_at(&service, "spec.version")
+        );
         skipped.extend(at(&service, "spec.service").map(|_| served));
         objects.add_listed(service);
     };
@@ -63,9 +69,14 @@ pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollecto
     });
     for collection in built_in.into_values().chain(custom) {
         // Events may be in an etcd of their own, which has other revisions.
-        let exact =
-            if collection.plural == "events" && collection.api_version == "v1" { "" } else { revision };
-        collection.list(remote, exact, &mut |object| objects.add_listed(object)).await?;
+        let exact = if collection.plural == "events" && collection.api_version == "v1" {
+            ""
+        } else {
+            revision
+        };
+        collection
+            .list(remote, exact, &mut |object| objects.add_listed(object))
+            .await?;
     }
     objects.findings.add(RUNNING, &[revision], None);
     revision.parse().step("cannot read the revision of the source")
@@ -73,21 +84,35 @@ pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollecto
 
 impl SourceResource {
     fn new(api_version: &str, plural: &str, kind: &str) -> Self {
-        Self { api_version: api_version.to_owned(), plural: plural.to_owned(), kind: kind.to_owned() }
+        Self {
+            api_version: api_version.to_owned(),
+            plural: plural.to_owned(),
+            kind: kind.to_owned(),
+        }
     }
 
     /// Prefers the stored version, because a conversion may lose fields.
     fn of_definition(definition: &Value, objects: &mut ObjectCollector) -> Option<Self> {
         let conditions = list_at(definition, "status.conditions");
-        conditions.iter().find(|one| one["type"] == "Established" && one["status"] == "True")?;
-        let served = list_at(definition, "spec.versions").iter().filter(|version| version["served"] == true);
+        conditions
+            .iter()
+            .find(|one| one["type"] == "Established" && one["status"] == "True")?;
+        let served = list_at(definition, "spec.versions")
+            .iter()
+            .filter(|version| version["served"] == true);
         let Some(version) = served.max_by_key(|version| version["storage"] == true) else {
-            objects.findings.add(NO_VERSION, &[], Some(str_at(definition, "metadata.name")));
+            objects
+                .findings
+                .add(NO_VERSION, &[], Some(str_at(definition, "metadata.name")));
             return None;
         };
         let api_version = format!("{}/{}", str_at(definition, "spec.group"), str_at(version, "name"));
         let names = &definition["status"]["acceptedNames"];
-        Some(Self::new(&api_version, str_at(names, "plural"), str_at(names, "kind")))
+        Some(Self::new(
+            &api_version,
+            str_at(names, "plural"),
+            str_at(names, "kind"),
+        ))
     }
 
     /// Passes on the objects at a revision, or the present ones if it is empty.
@@ -97,18 +122,33 @@ impl SourceResource {
         revision: &str,
         receive: &mut dyn FnMut(Value),
     ) -> Result<(), Failure> {
-        let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        let (path, mut token) = (format!("/{root}/{}/{}", self.api_version, self.plural), String::new());
+        let root = if self.api_version.contains('/') {
+            "apis"
+        } else {
+            "api"
+        };
+        let (path, mut token) = (
+            format!("/{root}/{}/{}", self.api_version, self.plural),
+            String::new(),
+        );
         loop {
             let query = match (token.as_str(), revision) {
                 ("", "") => vec![("limit", PAGE)],
                 ("", _) => {
-                    vec![("limit", PAGE), ("resourceVersion", revision), ("resourceVersionMatch", "Exact")]
+                    vec![
+                        ("limit", PAGE),
+                        ("resourceVersion", revision),
+                        ("resourceVersionMatch", "Exact"),
+                    ]
                 }
                 (token, _) => vec![("limit", PAGE), ("continue", token)],
             };
             let page = get(remote, &path, &query, JSON).await?;
-            for mut object in list_at(&page, "items").iter().filter(|item| item.is_object()).cloned() {
+            for mut object in list_at(&page, "items")
+                .iter()
+                .filter(|item| item.is_object())
+                .cloned()
+            {
                 object["apiVersion"] = self.api_version.as_str().into();
                 object["kind"] = self.kind.as_str().into();
                 receive(object);
@@ -130,8 +170,10 @@ async fn discover(
     for root in ["/api", "/apis"] {
         let document = get(remote, root, &[], DISCOVERY).await?;
         if document["kind"] != "APIGroupDiscoveryList" {
-            return Err(Failure::new(FailureCode::Skew, "the source has no aggregated discovery")
-                .fix("import a snapshot"));
+            return Err(
+                Failure::new(FailureCode::Skew, "the source has no aggregated discovery")
+                    .fix("import a snapshot"),
+            );
         }
         let groups = list_at(&document, "items").iter();
         for (group, version) in
@@ -139,11 +181,18 @@ async fn discover(
         {
             let (group, name) = (str_at(group, "metadata.name"), str_at(version, "version"));
             let api_version = format!("{group}/{name}").trim_start_matches('/').to_owned();
-            for resource in list_at(version, "resources").iter().filter(|_| !skipped.contains(&api_version)) {
+            for resource in list_at(version, "resources")
+                .iter()
+                .filter(|_| !skipped.contains(&api_version))
+            {
                 let (plural, verbs) = (str_at(resource, "resource"), strings_at(resource, "verbs"));
-                let (qualified, is_ours) =
-                    (format!("{plural}.{group}"), apiserver::has_resource(group, name, Some(plural)));
-                let is_better = found.get(&qualified).is_none_or(|(was_ours, _)| is_ours && !was_ours);
+                let (qualified, is_ours) = (
+                    format!("{plural}.{group}"),
+                    apiserver::has_resource(group, name, Some(plural)),
+                );
+                let is_better = found
+                    .get(&qualified)
+                    .is_none_or(|(was_ours, _)| is_ours && !was_ours);
                 if is_better && verbs.contains(&"list") && verbs.contains(&"create") {
                     let collection =
                         SourceResource::new(&api_version, plural, str_at(&resource["responseKind"], "kind"));
@@ -152,7 +201,10 @@ async fn discover(
             }
         }
     }
-    Ok(found.into_iter().map(|(name, (_, collection))| (name, collection)).collect())
+    Ok(found
+        .into_iter()
+        .map(|(name, (_, collection))| (name, collection))
+        .collect())
 }
 
 async fn get(
@@ -165,7 +217,9 @@ async fn get(
     let (status, body) = loop {
         let request =
             Request::get(apiserver::RemoteApiClient::target(path, query)).header(header::ACCEPT, accept);
-        let request = request.body(kube::client::Body::empty()).step("cannot encode the request")?;
+        let request = request
+            .body(kube::client::Body::empty())
+            .step("cannot encode the request")?;
         let asked = remote.ask(request, Some(ANSWER_MAX)).await;
         let answer =
             asked.map_err(|failure| failure.fix("check the source with: kubectl get --raw /readyz"))?;
@@ -188,5 +242,9 @@ async fn get(
     };
     let body = body.unwrap_or_default();
     let why = body["message"].as_str().unwrap_or(status.as_str());
-    Err(Failure::new(code, format!("cannot read {path} from {}", remote.server())).why(why).fix(fix))
+    Err(
+        Failure::new(code, format!("cannot read {path} from {}", remote.server()))
+            .why(why)
+            .fix(fix),
+    )
 }

@@ -33,8 +33,17 @@ impl FindingTemplate {
     }
 
     pub(super) fn text(self, values: &[&str]) -> String {
-        assert_eq!(self.text.matches("{}").count(), values.len(), "{} gets a value for each gap", self.id);
-        self.text.split("{}").zip(values.iter().copied().chain([""])).flat_map(<[&str; 2]>::from).collect()
+        assert_eq!(
+            self.text.matches("{}").count(),
+            values.len(),
+            "{} gets a value for each gap",
+            self.id
+        );
+        self.text
+            .split("{}")
+            .zip(values.iter().copied().chain([""]))
+            .flat_map(<[&str; 2]>::from)
+            .collect()
     }
 }
 

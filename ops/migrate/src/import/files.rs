@@ -46,7 +46,9 @@ pub(super) fn read(
     objects: &mut ObjectCollector,
 ) -> Result<u64, Failure> {
     let (mut start, failed) = (Vec::new(), |error| unreadable(path, &error));
-    File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).map_err(failed)?;
+    File::open(path)
+        .and_then(|file| file.take(64).read_to_end(&mut start))
+        .map_err(failed)?;
     if sqlite::has_magic(&start) {
         let datastore = SqliteDatastore::open(path).map_err(failed)?;
         if let Some(entry) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
@@ -72,17 +74,28 @@ fn each(
     encryption: &EncryptionConfiguration,
     objects: &mut ObjectCollector,
 ) -> Result<(), Failure> {
-    if !keys.iter().any(|key| key.starts_with(&format!("{PREFIX}namespaces/"))) {
-        return Err(Failure::new(FailureCode::Usage, "the file contains no cluster of Kubernetes")
-            .why(format!("it has {} keys, and no namespace in {PREFIX}", keys.len()))
-            .fix("if the source has another --etcd-prefix, import from its API server: --kubeconfig FILE"));
+    if !keys
+        .iter()
+        .any(|key| key.starts_with(&format!("{PREFIX}namespaces/")))
+    {
+        return Err(
+            Failure::new(FailureCode::Usage, "the file contains no cluster of Kubernetes")
+                .why(format!(
+                    "it has {} keys, and no namespace in {PREFIX}",
+                    keys.len()
+                ))
+                .fix(
+                    "if the source has another --etcd-prefix, import from its API server: --kubeconfig FILE",
+                ),
+        );
     }
     keys.sort_by_key(|key| !key.starts_with(DEFINITIONS_PREFIX));
     for key in keys {
         match key.as_str() {
-            "/registry/ranges/serviceips" => {
-                objects.survey.allocated_addresses.insert(0, range(&get(key)?.value))
-            }
+            "/registry/ranges/serviceips" => objects
+                .survey
+                .allocated_addresses
+                .insert(0, range(&get(key)?.value)),
             "/registry/ranges/secondaryserviceips" => {
                 objects.survey.allocated_addresses.push(range(&get(key)?.value))
             }
@@ -95,7 +108,10 @@ fn each(
                 let record = get(key)?;
                 let was_encrypted = is_encrypted(&record.value);
                 objects.add_record(
-                    &EtcdRecord { value: encryption.open(key, record.value)?, ..record },
+                    &EtcdRecord {
+                        value: encryption.open(key, record.value)?,
+                        ..record
+                    },
                     was_encrypted,
                 );
             }
@@ -109,33 +125,50 @@ fn each(
 fn report_other_datastores(ObjectCollector { survey, findings, .. }: &mut ObjectCollector) {
     let overrides = survey.flag(API_SERVER, "etcd-servers-overrides");
     for (resource, _) in overrides.split(',').filter_map(|item| item.split_once('#')) {
-        let entry = if resource == "/events" { OTHER_ETCD_OF_EVENTS } else { OTHER_ETCD };
+        let entry = if resource == "/events" {
+            OTHER_ETCD_OF_EVENTS
+        } else {
+            OTHER_ETCD
+        };
         findings.add(entry, &[], Some(resource.trim_start_matches('/')));
     }
 }
 
 /// The range in the record of an allocator; empty if it has none.
 fn range(value: &[u8]) -> String {
-    let second = |bytes: &[u8]| SecondField::decode(bytes).map(|message| message.content).unwrap_or_default();
+    let second = |bytes: &[u8]| {
+        SecondField::decode(bytes)
+            .map(|message| message.content)
+            .unwrap_or_default()
+    };
     match value.strip_prefix(b"k8s\0") {
         Some(envelope) => String::from_utf8(second(&second(envelope))).unwrap_or_default(),
-        None => json_tree::parse(value).unwrap_or_default()["range"].as_str().unwrap_or_default().to_owned(),
+        None => json_tree::parse(value).unwrap_or_default()["range"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
     }
 }
 
 fn other_format(path: &Path, start: &[u8]) -> Failure {
     let (why, fix) = match start {
-        [b'P', b'K', ..] => ("it is a zip archive", "unpack it with unzip, and name the file in it"),
-        [0x1f, 0x8b, ..] => {
-            ("it is compressed with gzip", "unpack it; a backup of k0s contains etcd-snapshot.db and pki")
-        }
+        [b'P', b'K', ..] => (
+            "it is a zip archive",
+            "unpack it with unzip, and name the file in it",
+        ),
+        [0x1f, 0x8b, ..] => (
+            "it is compressed with gzip",
+            "unpack it; a backup of k0s contains etcd-snapshot.db and pki",
+        ),
         [] => ("it is empty", "copy the file again, or take another snapshot"),
         _ => (
             "it is neither a snapshot of etcd nor a database of SQLite",
             "name the file of `etcdctl snapshot save` or server/db/state.db of k3s; for a kubeconfig, use --kubeconfig",
         ),
     };
-    Failure::new(FailureCode::Usage, format!("cannot import {}", path.display())).why(why).fix(fix)
+    Failure::new(FailureCode::Usage, format!("cannot import {}", path.display()))
+        .why(why)
+        .fix(fix)
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
@@ -147,10 +180,16 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
         }
         ErrorKind::ResourceBusy => (FailureCode::Conflict, "stop that program, or take a snapshot"),
         ErrorKind::PermissionDenied => (FailureCode::Permission, "run the command with sudo"),
-        ErrorKind::NotFound => {
-            (FailureCode::NotFound, "name a snapshot of etcd, or server/db/state.db of k3s")
-        }
-        _ => (FailureCode::Other, "name a snapshot of etcd, or server/db/state.db of k3s"),
+        ErrorKind::NotFound => (
+            FailureCode::NotFound,
+            "name a snapshot of etcd, or server/db/state.db of k3s",
+        ),
+        _ => (
+            FailureCode::Other,
+            "name a snapshot of etcd, or server/db/state.db of k3s",
+        ),
     };
-    Failure::new(code, format!("cannot read {}", path.display())).why(error).fix(fix)
+    Failure::new(code, format!("cannot read {}", path.display()))
+        .why(error)
+        .fix(fix)
 }

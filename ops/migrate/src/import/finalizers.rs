@@ -26,7 +26,9 @@ const OF_BALANCER: &str = "service.kubernetes.io/load-balancer-cleanup";
 
 /// Whether the object has such a finalizer. The decision then needs the flags of the source.
 pub(super) fn are_doubtful(key: &Key, tree: &Value) -> bool {
-    strings_at(tree, PATH).into_iter().any(|finalizer| is_doubtful(key, finalizer))
+    strings_at(tree, PATH)
+        .into_iter()
+        .any(|finalizer| is_doubtful(key, finalizer))
 }
 
 /// Removes the finalizers whose controller ends. Returns whether the object has changed.

@@ -43,7 +43,14 @@ impl ImportFindings {
         let finding =
             |((entry, text), (count, objects)): ((FindingTemplate, String), (usize, Vec<String>))| {
                 let (level, topic, id) = entry.head();
-                ImportFinding { level, topic, id, text, count, objects }
+                ImportFinding {
+                    level,
+                    topic,
+                    id,
+                    text,
+                    count,
+                    objects,
+                }
             };
         self.0.into_iter().map(finding).collect()
     }

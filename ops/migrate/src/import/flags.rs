@@ -12,7 +12,10 @@ use super::survey::{API_SERVER, CONTROLLERS, SCHEDULER, SourceHost, SourceSurvey
 /// The flags that the import carries over, or that only connect the programs of the source with each other. `NAME=VALUE` is
 /// harmless only with this value, and `*` matches any text.
 const HARMLESS: [(&str, &str); 5] = [
-    ("", "agent-token* config data-dir node-name server service-node-port-range token token-file"),
+    (
+        "",
+        "agent-token* config data-dir node-name server service-node-port-range token token-file",
+    ),
     (
         API_SERVER,
         "advertise-address allow-privileged=true api-audiences authorization-mode=Node,RBAC bind-address=0.0.0.0 cert-dir \
@@ -61,8 +64,9 @@ pub(super) fn report(survey: &SourceSurvey, findings: &mut ImportFindings) -> Ve
             }
         }
     }
-    let all =
-        of_servers.iter().flat_map(|(name, values)| values.iter().map(move |value| argument(name, value)));
+    let all = of_servers
+        .iter()
+        .flat_map(|(name, values)| values.iter().map(move |value| argument(name, value)));
     let mut arguments: Vec<String> = all.flatten().collect();
     arguments.sort();
     arguments.dedup();
@@ -75,15 +79,29 @@ fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: 
     // Other values may be secrets.
     let shows_value =
         name == "disable" || name.ends_with("admission-plugins") || name == "authorization-mode";
-    let name = if shows_value { format!("{name}={}", flag.value) } else { name.to_owned() };
+    let name = if shows_value {
+        format!("{name}={}", flag.value)
+    } else {
+        name.to_owned()
+    };
     let ((setting, value), remark) = (flag.setting(), flag.row.remark);
     let (entry, instead) = match flag.row.action {
         "node" => {
-            let value = if OF_ONE_HOST.contains(&setting) { "VALUE" } else { value };
-            let Some(argument) = argument(setting, value) else { return };
+            let value = if OF_ONE_HOST.contains(&setting) {
+                "VALUE"
+            } else {
+                value
+            };
+            let Some(argument) = argument(setting, value) else {
+                return;
+            };
             (
                 FLAG_WITH_COUNTERPART,
-                if remark.is_empty() { argument } else { format!("{argument}; {remark}") },
+                if remark.is_empty() {
+                    argument
+                } else {
+                    format!("{argument}; {remark}")
+                },
             )
         }
         "kubelet" => (FLAG_OF_KUBELET, setting.to_owned()),
@@ -127,5 +145,7 @@ fn is_harmless(K3sFlag { key, value, .. }: &K3sFlag) -> bool {
         }
     };
     let lists = HARMLESS.iter().filter(|(known, _)| *known == component);
-    lists.flat_map(|(_, patterns)| patterns.split_whitespace()).any(matches)
+    lists
+        .flat_map(|(_, patterns)| patterns.split_whitespace())
+        .any(matches)
 }

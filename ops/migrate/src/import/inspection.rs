@@ -16,7 +16,10 @@ use crate::etcd::encryption::EncryptionConfiguration;
 const ADD_ONS: [(&str, FindingTemplate); 9] = [
     ("coredns rke2-coredns", entries::CORE_DNS),
     ("kube-proxy", entries::KUBE_PROXY),
-    ("traefik rke2-traefik rke2-ingress-nginx ingress-nginx-controller", entries::INGRESS_CONTROLLER),
+    (
+        "traefik rke2-traefik rke2-ingress-nginx ingress-nginx-controller",
+        entries::INGRESS_CONTROLLER,
+    ),
     ("svclb-", entries::SERVICE_LB),
     ("metallb kube-vip-cloud-provider", entries::OTHER_BALANCER),
     ("local-path-provisioner", entries::LOCAL_PATH),
@@ -57,7 +60,11 @@ const IN_TREE: [&str; 16] = [
 pub(super) fn name(key: &Key) -> String {
     let plural = key.resource.split('.').next().unwrap_or_default();
     let parts = [plural, &*key.namespace, &*key.name];
-    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+    parts
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) {
@@ -65,12 +72,19 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) 
     match &*key.resource {
         "deployments.apps" | "daemonsets.apps" => {
             // The manifests of MetalLB name only their namespace after it.
-            let name = if &*key.namespace == "metallb-system" { "metallb" } else { &*key.name };
-            let found =
-                ADD_ONS.iter().find(|(names, _)| names.split(' ').any(|start| name.starts_with(start)));
+            let name = if &*key.namespace == "metallb-system" {
+                "metallb"
+            } else {
+                &*key.name
+            };
+            let found = ADD_ONS
+                .iter()
+                .find(|(names, _)| names.split(' ').any(|start| name.starts_with(start)));
             found.into_iter().for_each(|(_, entry)| add(*entry, &[]));
         }
-        "pods" => list_at(tree, "spec.volumes").iter().for_each(|volume| of_volume(volume, &mut add)),
+        "pods" => list_at(tree, "spec.volumes")
+            .iter()
+            .for_each(|volume| of_volume(volume, &mut add)),
         "persistentvolumes" => of_volume(&tree["spec"], &mut add),
         "storageclasses.storage.k8s.io" => {
             let provisioner = str_at(tree, "provisioner");
@@ -82,7 +96,10 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) 
             let is_of_controller = |(name, _): &(&str, &str)| {
                 name.contains("ingress.kubernetes.io/") || name.contains("haproxy")
             };
-            if entries_at(tree, "metadata.annotations").iter().any(is_of_controller) {
+            if entries_at(tree, "metadata.annotations")
+                .iter()
+                .any(is_of_controller)
+            {
                 add(entries::ANNOTATIONS, &[]);
             }
         }
@@ -117,12 +134,21 @@ pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, finding
         (entries::NO_FLAGS, !survey.shows_flags),
         (entries::AGENTS_OF_K3S, survey.is_of_rancher()),
         (entries::FILES_OF_K3S, survey.is_of_rancher()),
-        (entries::SNAPSHOTS, survey.has_embedded_etcd && !is_on("etcd-disable-snapshots")),
-        (entries::POLICIES, survey.option("flannel-backend") == "none" && !is_on("disable-network-policy")),
+        (
+            entries::SNAPSHOTS,
+            survey.has_embedded_etcd && !is_on("etcd-disable-snapshots"),
+        ),
+        (
+            entries::POLICIES,
+            survey.option("flannel-backend") == "none" && !is_on("disable-network-policy"),
+        ),
         (entries::NO_PKI, pki.is_none()),
         (entries::UNSIGNED_KUBELETS, is_unsigned),
     ];
-    facts.into_iter().filter(|(_, holds)| *holds).for_each(|(entry, _)| findings.add(entry, &[], None));
+    facts
+        .into_iter()
+        .filter(|(_, holds)| *holds)
+        .for_each(|(entry, _)| findings.add(entry, &[], None));
     for (entry, file) in pki.iter().flat_map(|pki| &pki.remarks) {
         findings.add(*entry, file.as_deref().as_slice(), None);
     }
@@ -131,7 +157,11 @@ pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, finding
         let is_unset =
             *value == "0s" || *value == "" || value.as_object().is_some_and(|keys| keys.is_empty());
         if !is_unset && !KUBELET_PLUMBING.split_whitespace().any(|known| known == name) {
-            findings.add(entries::KUBELET_FIELD, &[name], Some("configmaps/kube-system/kubelet-config"));
+            findings.add(
+                entries::KUBELET_FIELD,
+                &[name],
+                Some("configmaps/kube-system/kubelet-config"),
+            );
         }
     }
 }
@@ -144,7 +174,11 @@ pub(super) fn of_encryption(
     findings: &mut ImportFindings,
 ) {
     if survey.encrypts_pods() {
-        let entry = if cluster.pod_encryption { entries::ENCRYPTED_PODS } else { entries::UNENCRYPTED_PODS };
+        let entry = if cluster.pod_encryption {
+            entries::ENCRYPTED_PODS
+        } else {
+            entries::UNENCRYPTED_PODS
+        };
         findings.add(entry, &[], None);
     }
     if encryption.is_empty() && !survey.flag(API_SERVER, "encryption-provider-config").is_empty() {

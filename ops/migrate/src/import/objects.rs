@@ -91,7 +91,11 @@ impl ObjectCollector {
     /// Adds an item of a list.
     pub(super) fn add_listed(&mut self, object: Value) {
         let revision = str_at(&object, "metadata.resourceVersion").parse().ok();
-        let name = format!("{}/{}", str_at(&object, "metadata.namespace"), str_at(&object, "metadata.name"));
+        let name = format!(
+            "{}/{}",
+            str_at(&object, "metadata.namespace"),
+            str_at(&object, "metadata.name")
+        );
         match self.converter.adopt(object) {
             Ok(decoded) => self.add(decoded, revision.zip(revision)),
             Err(error) => self.lose(name.trim_start_matches('/'), &error),
@@ -108,23 +112,34 @@ impl ObjectCollector {
                 self.store(&decoded, None);
             }
         }
-        let changed =
-            self.changed.iter().map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
+        let changed = self
+            .changed
+            .iter()
+            .map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
         let last = Revision(self.revisions.iter().copied().fold(1, u64::max));
         let whole = FrozenState::of(last, self.entries.iter().cloned().chain(changed).collect());
         let open = |object: &StoredObject| self.converter.tree(object).ok();
-        let plan = restoration::imported(StateAtRevision { view: whole.view(), open: &open });
+        let plan = restoration::imported(StateAtRevision {
+            view: whole.view(),
+            open: &open,
+        });
         for RestorationWarning { key, text } in &plan.warnings {
             let is_lost = plan.decisions.get(key) == Some(&ObjectDecision::Delete);
             let entry = if is_lost { OBJECTS_LOST } else { OBJECTS_AFFECTED };
             self.findings.add(entry, &[text], Some(&inspection::name(key)));
         }
-        self.entries.retain(|entry| !plan.decisions.contains_key(&entry.object.key));
-        self.changed.retain(|object| !plan.decisions.contains_key(&object.key));
+        self.entries
+            .retain(|entry| !plan.decisions.contains_key(&entry.object.key));
+        self.changed
+            .retain(|object| !plan.decisions.contains_key(&object.key));
         for (key, decision) in plan.decisions {
             if let ObjectDecision::Write(Some(tree)) = decision {
-                let object = self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded));
-                self.changed.push(object.step(&format!("cannot adapt {}", inspection::name(&key)))?);
+                let object = self
+                    .converter
+                    .adopt(tree)
+                    .and_then(|decoded| self.converter.object(&decoded));
+                self.changed
+                    .push(object.step(&format!("cannot adapt {}", inspection::name(&key)))?);
             } else if let Some(count) = self.counts.get_mut(&*key.resource) {
                 *count -= 1;
             }
@@ -140,7 +155,11 @@ impl ObjectCollector {
         front_proxy: Option<Value>,
     ) -> Result<(FrozenState, ImportedSettings, Vec<ImportFinding>), Failure> {
         let given = settings.remove("encrypt-resources").unwrap_or_default();
-        given.split(',').map(str::trim).filter(|name| !name.is_empty()).for_each(|name| self.encrypt(name));
+        given
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .for_each(|name| self.encrypt(name));
         if !self.encrypted.is_empty() {
             settings.insert(
                 "encrypt-resources".to_owned(),
@@ -167,7 +186,8 @@ impl ObjectCollector {
         let mut revision = Revision(last + REVISION_GAP);
         for object in self.changed {
             revision = revision.next();
-            self.entries.push(Arc::new(Entry::new(object, revision, revision)));
+            self.entries
+                .push(Arc::new(Entry::new(object, revision, revision)));
         }
         let (count, state) = (self.entries.len(), FrozenState::of(revision, self.entries));
         assert_eq!(state.view().len(), count, "the source has each key once");
@@ -182,7 +202,11 @@ impl ObjectCollector {
         }
         inspection::of_object(&key, &decoded.tree, &mut self.findings);
         for field in &decoded.unknown {
-            self.findings.add(UNKNOWN_FIELD, &[field, &key.resource], Some(&inspection::name(&key)));
+            self.findings.add(
+                UNKNOWN_FIELD,
+                &[field, &key.resource],
+                Some(&inspection::name(&key)),
+            );
         }
         if !self.keeps_keys && restoration::forget_token(&key, &mut decoded.tree) {
             self.findings.add(NEW_TOKENS, &[], Some(&inspection::name(&key)));
@@ -266,11 +290,20 @@ impl ObjectCollector {
     /// Adds an object unless the source has one of its name.
     fn create(&mut self, mut tree: Value) -> Result<(), Failure> {
         tree["metadata"]["uid"] = uid().into();
-        tree["metadata"]["creationTimestamp"] =
-            jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string().into();
-        let object = self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded));
+        tree["metadata"]["creationTimestamp"] = jiff::Timestamp::now()
+            .strftime("%Y-%m-%dT%H:%M:%SZ")
+            .to_string()
+            .into();
+        let object = self
+            .converter
+            .adopt(tree)
+            .and_then(|decoded| self.converter.object(&decoded));
         let object = object.step("cannot create an object of the new cluster")?;
-        let mut all = self.entries.iter().map(|entry| &entry.object).chain(&self.changed);
+        let mut all = self
+            .entries
+            .iter()
+            .map(|entry| &entry.object)
+            .chain(&self.changed);
         if !all.any(|known| known.key == object.key) {
             self.changed.push(object);
         }

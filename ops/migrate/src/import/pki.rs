@@ -28,7 +28,12 @@ struct PkiLayout {
 }
 
 const LAYOUTS: [PkiLayout; 2] = [
-    PkiLayout { servers: "ca", clients: "ca", front_proxy: "front-proxy-ca", tokens: "sa.key" },
+    PkiLayout {
+        servers: "ca",
+        clients: "ca",
+        front_proxy: "front-proxy-ca",
+        tokens: "sa.key",
+    },
     PkiLayout {
         servers: "server-ca",
         clients: "client-ca",
@@ -65,8 +70,12 @@ impl SourcePki {
         let mut remarks = Vec::new();
         let mut read = |name: &str| authority(dir, name, &mut remarks);
         let authority = read(layout.servers)?;
-        let clients = (layout.clients != layout.servers).then(|| read(layout.clients)).transpose()?;
-        let front_proxy = has(layout.front_proxy).then(|| read(layout.front_proxy)).transpose()?;
+        let clients = (layout.clients != layout.servers)
+            .then(|| read(layout.clients))
+            .transpose()?;
+        let front_proxy = has(layout.front_proxy)
+            .then(|| read(layout.front_proxy))
+            .transpose()?;
         let clients = clients.filter(|clients| clients.certificate() != authority.certificate());
         let both = |clients| {
             KeyLineage::of_two(&authority, &clients).ok_or_else(|| unusable(dir, "its CAs cannot be linked"))
@@ -82,14 +91,26 @@ impl SourcePki {
         if text.matches("-----BEGIN").count() > 1 {
             remarks.push((SEVERAL_KEYS, Some(layout.tokens.to_owned())));
         }
-        Ok(Self { authority, lineage, front_proxy, tokens, remarks })
+        Ok(Self {
+            authority,
+            lineage,
+            front_proxy,
+            tokens,
+            remarks,
+        })
     }
 
     pub(super) fn generate() -> Result<Self, Failure> {
         let authority =
             CertificateAuthority::create("kubernetes", Timestamp::now()).step("cannot create a CA")?;
         let tokens = TokenSigningKey::generate().step("cannot create the key that signs tokens")?;
-        Ok(Self { authority, lineage: None, front_proxy: None, tokens, remarks: Vec::new() })
+        Ok(Self {
+            authority,
+            lineage: None,
+            front_proxy: None,
+            tokens,
+            remarks: Vec::new(),
+        })
     }
 
     /// Refuses the keys of another cluster. `trusted` has the authorities that the pods of the source trust, if it shows them.
@@ -98,16 +119,21 @@ impl SourcePki {
         if trusted.is_empty() || trusted.iter().any(|known| key_id(known) == own) {
             return Ok(());
         }
-        Err(Failure::new(FailureCode::Conflict, "the CA in --pki belongs to another cluster")
-            .why("the ConfigMap kube-system/kube-root-ca.crt of the source does not contain it")
-            .fix("pass the directory from a host of the source's control plane"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            "the CA in --pki belongs to another cluster",
+        )
+        .why("the ConfigMap kube-system/kube-root-ca.crt of the source does not contain it")
+        .fix("pass the directory from a host of the source's control plane"))
     }
 
     /// The Secret in which servers keep the authority of the front proxy.
     pub(super) fn front_proxy_secret(&self) -> Option<Value> {
         let issued = self.front_proxy.as_ref()?.issued();
-        let (certificate, key) =
-            (STANDARD.encode(issued.certificate_pem()), STANDARD.encode(issued.key_pem()));
+        let (certificate, key) = (
+            STANDARD.encode(issued.certificate_pem()),
+            STANDARD.encode(issued.key_pem()),
+        );
         Some(json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"name": crate::export::FRONT_PROXY, "namespace": "kube-system"},
@@ -121,17 +147,28 @@ impl SourcePki {
         let (pki, issued) = (dir.join("pki"), self.authority.issued());
         write_private(&pki.join("ca.crt"), &issued.certificate_pem())?;
         write_private(&pki.join("ca.key"), &issued.key_pem())?;
-        write_private(&pki.join("service-account.key"), &self.tokens.to_pem().step(WRITE)?)?;
+        write_private(
+            &pki.join("service-account.key"),
+            &self.tokens.to_pem().step(WRITE)?,
+        )?;
         JoinToken::load_or_create(&dir.join("join-token"), &self.authority).step(WRITE)?;
-        let Some(cluster) = self.lineage else { return Ok(()) };
+        let Some(cluster) = self.lineage else {
+            return Ok(());
+        };
         let created = || CertificateAuthority::create(crate::export::FRONT_PROXY, Timestamp::now());
         let front_proxy = KeyLineage::new(KeyGeneration::of(
             self.front_proxy.map_or_else(created, Ok).step(WRITE)?.issued(),
         ));
         let tokens = KeyLineage::new(self.tokens.generation().step(WRITE)?);
-        SigningLineages { serial: 1, tokens_serial: 0, cluster, front_proxy, tokens }
-            .store(&pki, None)
-            .step(WRITE)
+        SigningLineages {
+            serial: 1,
+            tokens_serial: 0,
+            cluster,
+            front_proxy,
+            tokens,
+        }
+        .store(&pki, None)
+        .step(WRITE)
     }
 }
 
@@ -161,5 +198,7 @@ fn text(path: &Path) -> Result<String, Failure> {
 }
 
 fn unusable(path: &Path, why: &str) -> Failure {
-    Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why).fix(FIX)
+    Failure::new(FailureCode::Usage, format!("cannot use {}", path.display()))
+        .why(why)
+        .fix(FIX)
 }

@@ -18,18 +18,38 @@ use super::survey::{API_SERVER, CONTROLLERS, SourceSurvey};
 
 /// The settings that never change. They must fit the addresses that Services and nodes have.
 pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<ClusterSettings, Failure> {
-    let of_object =
-        survey.service_ranges.get("kubernetes").map(|ranges| ranges.join(",")).unwrap_or_default();
-    let allocated: Vec<&str> =
-        survey.allocated_addresses.iter().map(String::as_str).filter(|range| !range.is_empty()).collect();
+    let of_object = survey
+        .service_ranges
+        .get("kubernetes")
+        .map(|ranges| ranges.join(","))
+        .unwrap_or_default();
+    let allocated: Vec<&str> = survey
+        .allocated_addresses
+        .iter()
+        .map(String::as_str)
+        .filter(|range| !range.is_empty())
+        .collect();
     let (allocated, is_rancher) = (allocated.join(","), survey.is_of_rancher());
-    let (pods, services) = if is_rancher { ("10.42.0.0/16", "10.43.0.0/16") } else { ("", "") };
+    let (pods, services) = if is_rancher {
+        ("10.42.0.0/16", "10.43.0.0/16")
+    } else {
+        ("", "")
+    };
     let own = |name: &str| survey.own_cluster[name].as_str().unwrap_or_default();
     let supervisor = |name: &str| survey.option(name);
     let of_flag = survey.flag(API_SERVER, "service-cluster-ip-range");
     let dns = supervisor("cluster-dns");
     let candidates: [(&str, &[&str]); 4] = [
-        ("service-cidr", &[&of_object, &of_flag, &supervisor("service-cidr"), &allocated, services]),
+        (
+            "service-cidr",
+            &[
+                &of_object,
+                &of_flag,
+                &supervisor("service-cidr"),
+                &allocated,
+                services,
+            ],
+        ),
         (
             "cluster-cidr",
             &[
@@ -42,55 +62,101 @@ pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<Clust
         ),
         (
             "cluster-dns",
-            &[&survey.dns_address, dns.split(',').next().unwrap_or_default(), own("cluster-dns")],
+            &[
+                &survey.dns_address,
+                dns.split(',').next().unwrap_or_default(),
+                own("cluster-dns"),
+            ],
         ),
-        ("cluster-domain", &[&supervisor("cluster-domain"), &survey.domain, own("cluster-domain")]),
+        (
+            "cluster-domain",
+            &[
+                &supervisor("cluster-domain"),
+                &survey.domain,
+                own("cluster-domain"),
+            ],
+        ),
     ];
     let mut found = json!({"pod-encryption": survey.encrypts_pods()});
     for (name, values) in candidates {
-        found[name] =
-            values.iter().find(|value| !value.is_empty()).map_or(Value::Null, |value| (*value).into());
+        found[name] = values
+            .iter()
+            .find(|value| !value.is_empty())
+            .map_or(Value::Null, |value| (*value).into());
     }
     let file = json_tree::from_value(found).map_err(|error| {
-        Failure::new(FailureCode::Conflict, "Kontiki cannot use the address ranges of the source")
-            .why(error)
-            .fix("create a new cluster, and apply the manifests there")
+        Failure::new(
+            FailureCode::Conflict,
+            "Kontiki cannot use the address ranges of the source",
+        )
+        .why(error)
+        .fix("create a new cluster, and apply the manifests there")
     })?;
-    let settings = ClusterSettings::new(&RequestedSettings { flags: flags.clone(), file })
-        .map_err(|failure| failure.fix("pass the value of the source with the flag of this name"))?;
+    let settings = ClusterSettings::new(&RequestedSettings {
+        flags: flags.clone(),
+        file,
+    })
+    .map_err(|failure| failure.fix("pass the value of the source with the flag of this name"))?;
     check_ranges(survey, &settings).map(|()| settings)
 }
 
 fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(), Failure> {
-    let ClusterSettings { service_cidr, cluster_cidr, .. } = settings;
+    let ClusterSettings {
+        service_cidr,
+        cluster_cidr,
+        ..
+    } = settings;
     let refusal = |flag: &str, range: String, why: String| {
-        Err(Failure::new(FailureCode::Conflict, format!("{flag} {range} is not the range of the source"))
-            .why(why)
-            .fix(format!("pass that of the source with --{flag}")))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("{flag} {range} is not the range of the source"),
+        )
+        .why(why)
+        .fix(format!("pass that of the source with --{flag}")))
     };
     let services = |why| refusal("service-cidr", service_cidr.to_string(), why);
-    if let Some(ranges) =
-        survey.service_ranges.get("kubernetes").filter(|ranges| **ranges != service_cidr.texts())
+    if let Some(ranges) = survey
+        .service_ranges
+        .get("kubernetes")
+        .filter(|ranges| **ranges != service_cidr.texts())
     {
         return services(format!("the ServiceCIDR kubernetes has {}", ranges.join(",")));
     }
     if !survey.api_address.is_empty() && survey.api_address != service_cidr.address(1).to_string() {
-        return services(format!("the Service kubernetes has the address {}", survey.api_address));
+        return services(format!(
+            "the Service kubernetes has the address {}",
+            survey.api_address
+        ));
     }
-    let further = survey.service_ranges.values().flatten().filter_map(|text| IpRange::parse(text));
+    let further = survey
+        .service_ranges
+        .values()
+        .flatten()
+        .filter_map(|text| IpRange::parse(text));
     let ranges: Vec<IpRange> = service_cidr.all().chain(further).collect();
-    if let Some(address) =
-        survey.service_addresses.iter().find(|one| !ranges.iter().any(|range| range.contains(**one)))
+    if let Some(address) = survey
+        .service_addresses
+        .iter()
+        .find(|one| !ranges.iter().any(|range| range.contains(**one)))
     {
         return services(format!("a Service has the address {address}"));
     }
     let is_outside = |node: &IpRange| {
-        !cluster_cidr.all().any(|all| all.contains(node.first()) && all.contains(node.last()))
+        !cluster_cidr
+            .all()
+            .any(|all| all.contains(node.first()) && all.contains(node.last()))
     };
-    match survey.node_ranges.iter().filter_map(|text| IpRange::parse(text)).find(is_outside) {
-        Some(range) => {
-            refusal("cluster-cidr", cluster_cidr.to_string(), format!("a node has the range {range}"))
-        }
+    match survey
+        .node_ranges
+        .iter()
+        .filter_map(|text| IpRange::parse(text))
+        .find(is_outside)
+    {
+        Some(range) => refusal(
+            "cluster-cidr",
+            cluster_cidr.to_string(),
+            format!("a node has the range {range}"),
+        ),
         None => Ok(()),
     }
 }
@@ -108,28 +174,57 @@ pub(super) fn running(
     };
     let own = |name: &str| survey.own_settings.get(name).cloned().unwrap_or_default();
     let flag = |name: &str| survey.flag(API_SERVER, name);
-    let first =
-        |values: &[String]| values.iter().find(|value| !value.is_empty()).cloned().unwrap_or_default();
-    let issuer =
-        first(&[flag("service-account-issuer"), survey.issuer.clone(), own("service-account-issuer")]);
+    let first = |values: &[String]| {
+        values
+            .iter()
+            .find(|value| !value.is_empty())
+            .cloned()
+            .unwrap_or_default()
+    };
+    let issuer = first(&[
+        flag("service-account-issuer"),
+        survey.issuer.clone(),
+        own("service-account-issuer"),
+    ]);
     if issuer.is_empty() && survey.distribution.is_none() && !given.contains_key("service-account-issuer") {
         findings.add(UNKNOWN_ISSUER, &[&usual], None);
     }
-    let audiences = survey.distribution.filter(|name| *name != "k0s").map(|name| format!("{usual},{name}"));
-    let ports = [flag("service-node-port-range"), survey.option("service-node-port-range")];
+    let audiences = survey
+        .distribution
+        .filter(|name| *name != "k0s")
+        .map(|name| format!("{usual},{name}"));
+    let ports = [
+        flag("service-node-port-range"),
+        survey.option("service-node-port-range"),
+    ];
     let found = [
-        ("api-audiences", first(&[flag("api-audiences"), audiences.unwrap_or_default()])),
-        ("extend-token-expiration", flag("service-account-extend-token-expiration")),
+        (
+            "api-audiences",
+            first(&[flag("api-audiences"), audiences.unwrap_or_default()]),
+        ),
+        (
+            "extend-token-expiration",
+            flag("service-account-extend-token-expiration"),
+        ),
         ("feature-gates", gates(survey, findings)),
         (
             "memory-limit",
-            first(&[own("memory-limit"), apiserver::memory_limit_of_host().unwrap_or_default()]),
+            first(&[
+                own("memory-limit"),
+                apiserver::memory_limit_of_host().unwrap_or_default(),
+            ]),
         ),
         ("service-account-issuer", first(&[issuer, usual])),
         ("service-account-jwks-uri", flag("service-account-jwks-uri")),
-        ("service-node-port-range", first(&[first(&ports), survey.allocated_ports.clone()])),
+        (
+            "service-node-port-range",
+            first(&[first(&ports), survey.allocated_ports.clone()]),
+        ),
         ("tolerate-not-ready", flag("default-not-ready-toleration-seconds")),
-        ("tolerate-unreachable", flag("default-unreachable-toleration-seconds")),
+        (
+            "tolerate-unreachable",
+            flag("default-unreachable-toleration-seconds"),
+        ),
     ];
     let mut settings = survey.own_settings.clone();
     settings.extend(
@@ -141,13 +236,17 @@ pub(super) fn running(
     settings.extend(given);
     for (name, value) in &settings {
         apiserver::check_setting(name, value).map_err(|why| {
-            Failure::new(FailureCode::Usage, format!("cannot use the setting {name}={value}"))
-                .why(why)
-                .fix(format!("pass another value: --set {name}=VALUE"))
+            Failure::new(
+                FailureCode::Usage,
+                format!("cannot use the setting {name}={value}"),
+            )
+            .why(why)
+            .fix(format!("pass another value: --set {name}=VALUE"))
         })?;
     }
-    let defaults =
-        apiserver::SETTINGS.into_iter().chain([("service-account-issuer", access::tokens::DEFAULT_ISSUER)]);
+    let defaults = apiserver::SETTINGS
+        .into_iter()
+        .chain([("service-account-issuer", access::tokens::DEFAULT_ISSUER)]);
     let defaults: Vec<(&str, &str)> = defaults.collect();
     settings.retain(|name, value| !defaults.contains(&(name.as_str(), value.as_str())));
     Ok(settings)
@@ -161,12 +260,18 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
     };
     let lists: Vec<String> = survey.servers().flat_map(of_host).collect();
     let own = survey.own_settings.get("feature-gates");
-    let entries = lists.iter().chain(own).flat_map(|list| list.split(',')).map(str::trim);
+    let entries = lists
+        .iter()
+        .chain(own)
+        .flat_map(|list| list.split(','))
+        .map(str::trim);
     let mut enabled = survey.used_gates.clone();
     for entry in std::collections::BTreeSet::from_iter(entries.filter(|entry| !entry.is_empty())) {
         let (name, value) = entry.split_once('=').unwrap_or_default();
-        match (kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()), value.trim().parse::<bool>())
-        {
+        match (
+            kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()),
+            value.trim().parse::<bool>(),
+        ) {
             (Some(gate), Ok(is_on)) => enabled.extend(is_on.then_some(gate.name)),
             _ => findings.add(GATES, &[], Some(entry)),
         }

@@ -73,7 +73,11 @@ impl SqliteDatastore {
             return Err(io::Error::new(ErrorKind::InvalidData, verdict));
         }
         let (index, last) = index(&connection).map_err(converted)?;
-        Ok(Self { connection, index, revision: last.try_into().unwrap_or_default() })
+        Ok(Self {
+            connection,
+            index,
+            revision: last.try_into().unwrap_or_default(),
+        })
     }
 
     /// The keys in ascending order.
@@ -84,7 +88,9 @@ impl SqliteDatastore {
     pub(super) fn get(&self, key: &str) -> io::Result<EtcdRecord> {
         const ROW: &str = "SELECT create_revision, CAST(value AS BLOB) FROM kine WHERE id = ?";
         let id = *self.index.get(key).ok_or(ErrorKind::NotFound)?;
-        let row = self.connection.query_row(ROW, [id], |row| Ok((row.get(0)?, row.get(1)?)));
+        let row = self
+            .connection
+            .query_row(ROW, [id], |row| Ok((row.get(0)?, row.get(1)?)));
         let (created, value): (Option<i64>, Option<Vec<u8>>) = row.map_err(converted)?;
         let revision = |id: i64| u64::try_from(id).unwrap_or_default();
         // The row that creates a key does not know its own id.

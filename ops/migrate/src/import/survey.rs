@@ -18,8 +18,11 @@ pub(super) const API_SERVER: &str = "kube-apiserver-arg";
 pub(super) const CONTROLLERS: &str = "kube-controller-manager-arg";
 pub(super) const SCHEDULER: &str = "kube-scheduler-arg";
 /// Each component with its field in the ClusterConfiguration of kubeadm.
-const COMPONENTS: [(&str, &str); 3] =
-    [(API_SERVER, "apiServer"), (CONTROLLERS, "controllerManager"), (SCHEDULER, "scheduler")];
+const COMPONENTS: [(&str, &str); 3] = [
+    (API_SERVER, "apiServer"),
+    (CONTROLLERS, "controllerManager"),
+    (SCHEDULER, "scheduler"),
+];
 
 /// The flags that one object or file shows.
 pub(super) struct SourceHost {
@@ -87,14 +90,16 @@ impl SourceSurvey {
             ("nodes", _) => self.note_node(&key.name, tree),
             ("services", _) => self.note_service(key, tree),
             ("servicecidrs.networking.k8s.io", _) => {
-                self.service_ranges.insert(key.name.to_string(), owned("spec.cidrs"));
+                self.service_ranges
+                    .insert(key.name.to_string(), owned("spec.cidrs"));
             }
             ("clusterroles.rbac.authorization.k8s.io", _) => {
                 self.has_role_of_oldest |= &*key.name == ROLE_OF_OLDEST
             }
             (resource, _) => {
                 let (plural, group) = resource.split_once('.').unwrap_or_default();
-                self.used_gates.extend(kinds::gates::gate_of(group, plural).map(|(gate, _)| gate.name));
+                self.used_gates
+                    .extend(kinds::gates::gate_of(group, plural).map(|(gate, _)| gate.name));
             }
         }
     }
@@ -106,16 +111,26 @@ impl SourceSurvey {
             options.push(API_SERVER, "anonymous-auth=false");
         }
         self.shows_flags = true;
-        self.hosts.push(SourceHost { name, is_server: true, options });
+        self.hosts.push(SourceHost {
+            name,
+            is_server: true,
+            options,
+        });
     }
 
     pub(super) fn servers(&self) -> impl DoubleEndedIterator<Item = &K3sOptions> {
-        self.hosts.iter().filter(|host| host.is_server).map(|host| &host.options)
+        self.hosts
+            .iter()
+            .filter(|host| host.is_server)
+            .map(|host| &host.options)
     }
 
     /// The value of a flag of k3s or RKE2; empty if no server has it.
     pub(super) fn option(&self, key: &str) -> String {
-        self.servers().rev().find_map(|options| options.value(key)).unwrap_or_default()
+        self.servers()
+            .rev()
+            .find_map(|options| options.value(key))
+            .unwrap_or_default()
     }
 
     /// The same for a flag of a component.
@@ -182,10 +197,14 @@ impl SourceSurvey {
     /// The static pods of kubeadm and RKE2. Other users can create pods with these labels, but not in this namespace.
     fn note_pod(&mut self, name: &str, pod: &Value) {
         let label = format!("{}-arg", str_at(pod, "metadata.labels.component"));
-        let Some((program, _)) = COMPONENTS.into_iter().find(|(key, _)| *key == label) else { return };
+        let Some((program, _)) = COMPONENTS.into_iter().find(|(key, _)| *key == label) else {
+            return;
+        };
         let container = &pod["spec"]["containers"][0];
-        let mut words =
-            strings_at(container, "command").into_iter().chain(strings_at(container, "args")).peekable();
+        let mut words = strings_at(container, "command")
+            .into_iter()
+            .chain(strings_at(container, "args"))
+            .peekable();
         let mut options = K3sOptions::default();
         while let Some(word) = words.next() {
             match words.next_if(|next| word.starts_with('-') && !word.contains('=') && !next.starts_with('-'))
@@ -198,7 +217,11 @@ impl SourceSurvey {
         let node = str_at(pod, "spec.nodeName");
         let is_server = node.is_empty() || self.server_nodes.contains(node);
         self.shows_flags |= is_server && program == API_SERVER;
-        self.hosts.push(SourceHost { name: format!("pods/kube-system/{name}"), is_server, options });
+        self.hosts.push(SourceHost {
+            name: format!("pods/kube-system/{name}"),
+            is_server,
+            options,
+        });
         let image = str_at(container, "image").split('@').next().unwrap_or_default();
         let tag = image.rsplit(':').next().unwrap_or_default();
         if is_server && program == API_SERVER && minor(tag) > minor(&self.server_version) {
@@ -207,11 +230,13 @@ impl SourceSurvey {
     }
 
     fn note_node(&mut self, name: &str, node: &Value) {
-        self.node_ranges.extend(strings_at(node, "spec.podCIDRs").into_iter().map(str::to_owned));
+        self.node_ranges
+            .extend(strings_at(node, "spec.podCIDRs").into_iter().map(str::to_owned));
         let version = str_at(node, "status.nodeInfo.kubeletVersion");
         self.kubelet_minor_max = self.kubelet_minor_max.max(minor(version).unwrap_or(0));
-        let distribution =
-            ["k3s", "rke2", "k0s"].into_iter().find(|name| version.contains(&format!("+{name}")));
+        let distribution = ["k3s", "rke2", "k0s"]
+            .into_iter()
+            .find(|name| version.contains(&format!("+{name}")));
         self.distribution = self.distribution.or(distribution);
         let (labels, annotations) = (&node["metadata"]["labels"], &node["metadata"]["annotations"]);
         let is_server = labels["node-role.kubernetes.io/control-plane"].is_string();
@@ -219,19 +244,33 @@ impl SourceSurvey {
         if is_server && minor(version) > minor(&self.host_version) {
             version.clone_into(&mut self.host_version);
         }
-        let Some(program) = distribution.filter(|program| *program != "k0s") else { return };
+        let Some(program) = distribution.filter(|program| *program != "k0s") else {
+            return;
+        };
         self.has_embedded_etcd |= labels["node-role.kubernetes.io/etcd"].is_string();
-        let annotation = |key: &str| annotations[format!("{program}.io/{key}")].as_str().unwrap_or_default();
-        let Ok(words) = serde_json::from_str::<Vec<String>>(annotation("node-args")) else { return };
+        let annotation = |key: &str| {
+            annotations[format!("{program}.io/{key}")]
+                .as_str()
+                .unwrap_or_default()
+        };
+        let Ok(words) = serde_json::from_str::<Vec<String>>(annotation("node-args")) else {
+            return;
+        };
         let variables = serde_json::from_str(annotation("node-env")).unwrap_or_default();
         let (name, options) = (format!("nodes/{name}"), K3sOptions::of_node(&words, &variables));
         if !is_server {
-            return self.hosts.push(SourceHost { name, is_server, options });
+            return self.hosts.push(SourceHost {
+                name,
+                is_server,
+                options,
+            });
         }
         let backend = annotations["flannel.alpha.coreos.com/backend-type"].as_str();
         self.has_encrypting_flannel |= program == "k3s"
             && matches!(backend, Some("wireguard" | "ipsec"))
-            && options.value("flannel-backend").is_none_or(|backend| backend != "none");
+            && options
+                .value("flannel-backend")
+                .is_none_or(|backend| backend != "none");
         self.note_server(name, options);
     }
 
@@ -252,7 +291,10 @@ impl SourceSurvey {
             Some((host, _)) if endpoint.parse::<IpAddr>().is_err() => host.trim_matches(['[', ']']),
             _ => endpoint,
         };
-        for name in strings_at(&cluster["apiServer"], "certSANs").into_iter().chain([endpoint]) {
+        for name in strings_at(&cluster["apiServer"], "certSANs")
+            .into_iter()
+            .chain([endpoint])
+        {
             options.push("tls-san", name);
         }
         for (key, field) in [
@@ -263,7 +305,11 @@ impl SourceSurvey {
             options.push(key, str_at(&cluster["networking"], field));
         }
         let name = "configmaps/kube-system/kubeadm-config".to_owned();
-        self.hosts.push(SourceHost { name, is_server: true, options });
+        self.hosts.push(SourceHost {
+            name,
+            is_server: true,
+            options,
+        });
     }
 
     fn note_proxy(&mut self, proxy: &Value) {
@@ -281,9 +327,17 @@ impl SourceSurvey {
 
     fn note_service(&mut self, key: &Key, service: &Value) {
         let addresses = strings_at(service, "spec.clusterIPs");
-        self.service_addresses.extend(addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()));
-        let Some(first) = addresses.first().filter(|first| **first != "None") else { return };
-        let has_dns_port = list_at(service, "spec.ports").iter().any(|port| port["port"] == 53);
+        self.service_addresses.extend(
+            addresses
+                .iter()
+                .filter_map(|address| address.parse::<IpAddr>().ok()),
+        );
+        let Some(first) = addresses.first().filter(|first| **first != "None") else {
+            return;
+        };
+        let has_dns_port = list_at(service, "spec.ports")
+            .iter()
+            .any(|port| port["port"] == 53);
         let is_dns = service["metadata"]["labels"]["k8s-app"] == "kube-dns"
             && has_dns_port
             && self.dns_address.is_empty();
@@ -297,7 +351,11 @@ impl SourceSurvey {
     fn note_config_map(&mut self, name: &str, map: &Value) {
         let text = |entry: &str| map["data"][entry].as_str().unwrap_or_default();
         let yaml = |entry| {
-            apiserver::documents(text(entry)).unwrap_or_default().into_iter().next().unwrap_or_default()
+            apiserver::documents(text(entry))
+                .unwrap_or_default()
+                .into_iter()
+                .next()
+                .unwrap_or_default()
         };
         match name {
             "kube-root-ca.crt" => self.authorities = text("ca.crt").to_owned(),
@@ -305,19 +363,26 @@ impl SourceSurvey {
             "kubeadm-config" => self.note_kubeadm(&yaml("ClusterConfiguration")),
             "kubelet-config" => {
                 self.kubelet = yaml("kubelet");
-                self.domain = self.kubelet["clusterDomain"].as_str().unwrap_or(&self.domain).to_owned();
+                self.domain = self.kubelet["clusterDomain"]
+                    .as_str()
+                    .unwrap_or(&self.domain)
+                    .to_owned();
             }
             "coredns" | "rke2-coredns-rke2-coredns" if self.domain.is_empty() => {
-                let zones = text("Corefile").lines().find_map(|line| line.trim().strip_prefix("kubernetes "));
-                let zone =
-                    zones.and_then(|zones| zones.split_whitespace().next()).filter(|zone| *zone != "{");
+                let zones = text("Corefile")
+                    .lines()
+                    .find_map(|line| line.trim().strip_prefix("kubernetes "));
+                let zone = zones
+                    .and_then(|zones| zones.split_whitespace().next())
+                    .filter(|zone| *zone != "{");
                 self.domain = zone.unwrap_or_default().trim_end_matches('.').to_owned();
             }
             "kontiki-cluster" => self.own_cluster = yaml(kontiki_cluster::config::cluster::FILE),
             apiserver::SETTINGS_NAME => {
                 let entries = entries_at(map, "data").into_iter();
-                self.own_settings =
-                    entries.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+                self.own_settings = entries
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .collect();
             }
             _ => {}
         }

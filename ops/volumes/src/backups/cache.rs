@@ -21,8 +21,13 @@ pub(super) fn of(context: &VolumeOpsContext, repository: &VolumeRepository) -> O
         rustix::fs::statfs(&*own).is_ok_and(|disk| check_room(&disk, bytes, BackupContent::Data).is_ok())
     };
     let folder = context.server_dir.join(FOLDER).join(repository.volume.as_str());
-    is_shared(repository.path())
-        .then(|| Arc::new(CachedStorage::new(repository.storage(), folder, Box::new(has_room))))
+    is_shared(repository.path()).then(|| {
+        Arc::new(CachedStorage::new(
+            repository.storage(),
+            folder,
+            Box::new(has_room),
+        ))
+    })
 }
 
 /// Runs for as long as it is polled.
@@ -36,8 +41,13 @@ pub(super) async fn sweep(context: &VolumeOpsContext) {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
                 has_bucket && state.find(VOLUMES, "", &name).is_some()
             };
-            let folders: Vec<PathBuf> =
-                top.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+            let folders: Vec<PathBuf> = top
+                .read_dir()
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path())
+                .collect();
             // The next sweep repeats a removal that fails.
             folders
                 .iter()

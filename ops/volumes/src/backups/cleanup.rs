@@ -60,12 +60,17 @@ pub(super) async fn run(context: &VolumeOpsContext) {
 }
 
 async fn follow(context: &VolumeOpsContext, schedule: Option<BackupSchedule>) {
-    let Some(schedule) = schedule else { return std::future::pending().await };
+    let Some(schedule) = schedule else {
+        return std::future::pending().await;
+    };
     let mut marked = PruneMarks::new();
     tokio::time::sleep(schedule.first_sweep_after()).await;
     loop {
         if let Err(failure) = sweep(context, &schedule, &mut marked).await {
-            tracing::warn!(failure = failure.summary(), "cannot remove old backups of volumes");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot remove old backups of volumes"
+            );
         }
         tokio::time::sleep(schedule.sweep_every()).await;
     }
@@ -80,22 +85,40 @@ async fn sweep(
     else {
         return Ok(());
     };
-    let repositories = VolumeBackupDestination::new(&schedule.directory).repositories().await?;
-    marked.retain(|volume, _| repositories.binary_search_by(|one| one.volume.cmp(volume)).is_ok());
+    let repositories = VolumeBackupDestination::new(&schedule.directory)
+        .repositories()
+        .await?;
+    marked.retain(|volume, _| {
+        repositories
+            .binary_search_by(|one| one.volume.cmp(volume))
+            .is_ok()
+    });
     if repositories.is_empty() {
         return Ok(());
     }
-    let (directory, cluster) = (schedule.directory.clone(), folder::cluster_of(&context.store.view()));
+    let (directory, cluster) = (
+        schedule.directory.clone(),
+        folder::cluster_of(&context.store.view()),
+    );
     let listed = tokio::task::spawn_blocking(move || folder::list(&directory)).await;
     let mut objects: Vec<Backup> = listed.step("cannot list the backups")??;
     objects.retain(|backup| backup.scheduled && backup.cluster == cluster);
     let (own, mut servers) = (context.own(), context.servers());
     servers.retain(|server| objects.iter().any(|backup| backup.server == server.id));
-    let times = objects.iter().filter(|backup| backup.server == own.id).map(|backup| backup.time);
+    let times = objects
+        .iter()
+        .filter(|backup| backup.server == own.id)
+        .map(|backup| backup.time);
     let Some(horizon) = retention::horizon(schedule, times.collect(), Timestamp::now()) else {
         return Ok(());
     };
-    let sweep = RepositorySweep { context, schedule, horizon, password, servers };
+    let sweep = RepositorySweep {
+        context,
+        schedule,
+        horizon,
+        password,
+        servers,
+    };
     for repository in &repositories {
         if let Err(failure) = sweep.clean(repository, marked).await {
             tracing::warn!(
@@ -115,22 +138,38 @@ impl RepositorySweep<'_> {
             return Ok(());
         }
         let _locked = self.context.locks.take(vec![name.clone()]).await;
-        let Some(usage) = self.usage(&self.context.current().await?, name) else { return Ok(()) };
+        let Some(usage) = self.usage(&self.context.current().await?, name) else {
+            return Ok(());
+        };
         let usage = self.after_deletion(repository, usage).await?;
         let files = repository.backup_files().await?;
         if usage != RepositoryUse::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
             return Ok(());
         }
-        let snapshots = repository.execute(&self.password, RepositoryTask::Snapshots).await?.snapshots;
+        let snapshots = repository
+            .execute(&self.password, RepositoryTask::Snapshots)
+            .await?
+            .snapshots;
         let written: BTreeMap<String, Timestamp> =
             files.into_iter().map(|file| (file.path, file.modified)).collect();
         let candidate = |snapshot: &ResticSnapshot| {
-            let written = written.get(&format!("{SNAPSHOTS}/{}", snapshot.id)).unwrap_or(&Timestamp::MAX);
-            RetentionCandidate { id: snapshot.id.clone(), time: snapshot.time.max(*written) }
+            let written = written
+                .get(&format!("{SNAPSHOTS}/{}", snapshot.id))
+                .unwrap_or(&Timestamp::MAX);
+            RetentionCandidate {
+                id: snapshot.id.clone(),
+                time: snapshot.time.max(*written),
+            }
         };
-        let scheduled = snapshots.iter().filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
-        let forget =
-            retention::expired(scheduled.map(candidate).collect(), usage, self.schedule.keep, self.horizon);
+        let scheduled = snapshots
+            .iter()
+            .filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
+        let forget = retention::expired(
+            scheduled.map(candidate).collect(),
+            usage,
+            self.schedule.keep,
+            self.horizon,
+        );
         if usage == RepositoryUse::Orphaned
             && forget.len() == written.len()
             && forget.len() == snapshots.len()
@@ -143,7 +182,15 @@ impl RepositorySweep<'_> {
             return Ok(());
         }
         let removed = forget.len();
-        repository.execute(&self.password, RepositoryTask::Prune { forget, grace: PRUNE_GRACE }).await?;
+        repository
+            .execute(
+                &self.password,
+                RepositoryTask::Prune {
+                    forget,
+                    grace: PRUNE_GRACE,
+                },
+            )
+            .await?;
         marked.insert(name.clone(), (!is_finishing).then(Instant::now));
         tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
@@ -164,12 +211,19 @@ impl RepositorySweep<'_> {
                 // Some object stores keep listing a folder that has no files.
                 if repository.files().await?.iter().any(|file| file.path == "config") {
                     // This fails for the repository of another cluster.
-                    repository.execute(&self.password, RepositoryTask::Snapshots).await?;
-                    repository.with_tree(|tree| tree.put(&format!("{DELETED}/note"), NOTE)).await?;
+                    repository
+                        .execute(&self.password, RepositoryTask::Snapshots)
+                        .await?;
+                    repository
+                        .with_tree(|tree| tree.put(&format!("{DELETED}/note"), NOTE))
+                        .await?;
                 }
             }
             (_, Some(note)) => {
-                return repository.with_tree(move |tree| tree.remove(&note.path)).await.map(|()| usage);
+                return repository
+                    .with_tree(move |tree| tree.remove(&note.path))
+                    .await
+                    .map(|()| usage);
             }
             (_, None) => return Ok(usage),
         }
@@ -178,7 +232,13 @@ impl RepositorySweep<'_> {
 
     /// The volume may have come back while the snapshots were read.
     async fn remove(&self, repository: &VolumeRepository) -> Result<(), Failure> {
-        if self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none() {
+        if self
+            .context
+            .current()
+            .await?
+            .find(VOLUMES, "", &repository.volume)
+            .is_none()
+        {
             repository.remove().await?;
             tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
         }
@@ -187,16 +247,24 @@ impl RepositorySweep<'_> {
 
     /// What a repository is needed for, if this server cleans it up.
     fn usage(&self, state: &DecryptingView, name: &str) -> Option<RepositoryUse> {
-        let volume = state.find(VOLUMES, "", name).map(|entry| BuiltInVolume::of(state, entry));
+        let volume = state
+            .find(VOLUMES, "", name)
+            .map(|entry| BuiltInVolume::of(state, entry));
         let last = volume.iter().flatten().find_map(|volume| volume.status().last);
         let writer = last.as_ref().map(|last| &*last.server);
         if plan::in_charge(&self.servers, name, writer, None)?.id != self.context.own().id {
             return None;
         }
-        let Some(volume) = volume else { return Some(RepositoryUse::Orphaned) };
+        let Some(volume) = volume else {
+            return Some(RepositoryUse::Orphaned);
+        };
         let is_here = self.servers.iter().any(|server| Some(&*server.name) == writer);
         let is_replaced = !is_here && last.is_some_and(|last| last.time >= self.horizon);
         let interval = coverage::interval_for(state, &volume?, &coverage::setting(state));
-        Some(interval.filter(|_| !is_replaced).map_or(RepositoryUse::Former, RepositoryUse::Current))
+        Some(
+            interval
+                .filter(|_| !is_replaced)
+                .map_or(RepositoryUse::Former, RepositoryUse::Current),
+        )
     }
 }

@@ -58,12 +58,16 @@ impl VolumeBackupDestination {
 impl CompletenessCheck<'_> {
     /// Reads one repository. A directory may also have the volumes of other clusters, which the password need not open.
     pub async fn check(&self, repository: &VolumeRepository) -> Result<VerifiedRepository, Failure> {
-        let Some(password) = self.password else { return repository.verify(None, self.share).await };
+        let Some(password) = self.password else {
+            return repository.verify(None, self.share).await;
+        };
         let failure = match repository.verify(Some(password), self.share).await {
             Err(failure) if failure.code() == FailureCode::Damaged as u8 => failure,
             other => return other,
         };
-        let Err(refusal) = repository.snapshots(password).await else { return Err(failure) };
+        let Err(refusal) = repository.snapshots(password).await else {
+            return Err(failure);
+        };
         let checked = repository.verify(None, self.share).await?;
         if self.is_own_password && self.state.find(VOLUMES, "", &repository.volume).is_some() {
             return Err(Failure::new(
@@ -87,12 +91,20 @@ impl CompletenessCheck<'_> {
         let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
         let mut of_objects = listing.await.step("cannot list the backups")??;
         of_objects.retain(|backup| backup.cluster == self.backup.cluster);
-        let scheduled = BackupSchedule::of(self.state).ok().flatten().map(|schedule| schedule.directory);
-        let origin = DestinationMatcher { dir: self.dir, scheduled, of_objects };
+        let scheduled = BackupSchedule::of(self.state)
+            .ok()
+            .flatten()
+            .map(|schedule| schedule.directory);
+        let origin = DestinationMatcher {
+            dir: self.dir,
+            scheduled,
+            of_objects,
+        };
         let mut found = CompletenessReport::default();
         for volume in BuiltInVolume::all(self.state) {
             let repository = repositories.iter().find(|one| one.volume == volume.name);
-            self.check_volume(&volume, repository, &origin, &mut found).await?;
+            self.check_volume(&volume, repository, &origin, &mut found)
+                .await?;
         }
         self.check_images(&origin, &mut found).await.map(|()| found)
     }
@@ -104,11 +116,17 @@ impl CompletenessCheck<'_> {
         origin: &DestinationMatcher<'_>,
         found: &mut CompletenessReport,
     ) -> Result<(), Failure> {
-        let (label, folder) = (volume.label(), format!("{}/volumes/{}", self.dir.display(), volume.name));
+        let (label, folder) = (
+            volume.label(),
+            format!("{}/volumes/{}", self.dir.display(), volume.name),
+        );
         let missing = |why: String| {
-            Failure::new(FailureCode::Damaged, format!("the backups of {label} are missing"))
-                .why(why)
-                .fix(COMPLETE)
+            Failure::new(
+                FailureCode::Damaged,
+                format!("the backups of {label} are missing"),
+            )
+            .why(why)
+            .fix(COMPLETE)
         };
         if let Some(id) = self.backup.volumes.get(&volume.name) {
             let files = match repository {
@@ -121,10 +139,16 @@ impl CompletenessCheck<'_> {
                 )));
             }
         }
-        let Some(last) = volume.status().last else { return Ok(()) };
+        let Some(last) = volume.status().last else {
+            return Ok(());
+        };
         if !origin.has_volume(&last) {
-            let note =
-                || format!("{label}, which server {} has backed up to {}", last.server, last.destination);
+            let note = || {
+                format!(
+                    "{label}, which server {} has backed up to {}",
+                    last.server, last.destination
+                )
+            };
             found.unchecked.extend(repository.is_none().then(note));
             return Ok(());
         }
@@ -140,7 +164,10 @@ impl CompletenessCheck<'_> {
         if is_there {
             Ok(())
         } else {
-            Err(missing(format!("{folder} lacks the one that was written at {:.0}", last.time)))
+            Err(missing(format!(
+                "{folder} lacks the one that was written at {:.0}",
+                last.time
+            )))
         }
     }
 
@@ -151,24 +178,35 @@ impl CompletenessCheck<'_> {
     ) -> Result<(), Failure> {
         let records = images::all_records(self.state, &|object| self.state.open(object));
         let Some(password) = self.password.filter(|_| !records.is_empty()) else {
-            found
-                .unchecked
-                .extend(records.first().map(|_| "the pushed images, which need --keys".to_owned()));
+            found.unchecked.extend(
+                records
+                    .first()
+                    .map(|_| "the pushed images, which need --keys".to_owned()),
+            );
             return Ok(());
         };
         let backups = ImageBackups::new(self.dir, ImageKey::derive(password.text()));
         let is_expected = |record: &PushedImageRecord| {
             self.backup.images.contains(&record.image.digest)
                 || (self.backup.scheduled
-                    && record.backup.as_deref().is_some_and(|place| origin.is_copy_of(place)))
+                    && record
+                        .backup
+                        .as_deref()
+                        .is_some_and(|place| origin.is_copy_of(place)))
         };
         let (own, mut blobs) = (backups.clone(), BTreeSet::new());
-        let stored =
-            tokio::task::spawn_blocking(move || own.stored()).await.step("cannot list the images")??;
+        let stored = tokio::task::spawn_blocking(move || own.stored())
+            .await
+            .step("cannot list the images")??;
         for record in records {
             if stored.has_image(&record) {
                 found.images += 1;
-                blobs.extend(record.blobs.into_iter().filter(|blob| is_in_share(blob, self.share)));
+                blobs.extend(
+                    record
+                        .blobs
+                        .into_iter()
+                        .filter(|blob| is_in_share(blob, self.share)),
+                );
             } else if is_expected(&record) {
                 return Err(Failure::new(
                     FailureCode::Damaged,
@@ -177,9 +215,10 @@ impl CompletenessCheck<'_> {
                 .why(format!("{} lacks some of its blobs", backups.folder().display()))
                 .fix(COMPLETE));
             } else {
-                found
-                    .unchecked
-                    .push(format!("the pushed image {}, which is not in this backup", record.label()));
+                found.unchecked.push(format!(
+                    "the pushed image {}, which is not in this backup",
+                    record.label()
+                ));
             }
         }
         for blob in blobs {
@@ -214,13 +253,19 @@ impl DestinationMatcher<'_> {
     /// say which, and counts again after the next backup.
     fn has_volume(&self, last: &CompletedBackup) -> bool {
         let place = Path::new(&last.destination);
-        let has_server = self.of_objects.iter().any(|backup| backup.server == last.server_id);
+        let has_server = self
+            .of_objects
+            .iter()
+            .any(|backup| backup.server == last.server_id);
         self.is_copy_of(place) && (is_shared(place) || has_server)
     }
 }
 
 fn is_in_share(blob: &ImageBlob, DataSubset { number, of }: DataSubset) -> bool {
-    let end = blob.digest.get(blob.digest.len().saturating_sub(8)..).unwrap_or_default();
+    let end = blob
+        .digest
+        .get(blob.digest.len().saturating_sub(8)..)
+        .unwrap_or_default();
     u32::from_str_radix(end, 16).map_or(true, |end| end % of == number)
 }
 
@@ -260,9 +305,20 @@ mod tests {
     #[test]
     fn each_blob_is_in_one_share() {
         for end in ["00000000", "0000000b", "ffffffff"] {
-            let blob = ImageBlob { digest: format!("sha256:{end:0>64}"), size: 1 };
+            let blob = ImageBlob {
+                digest: format!("sha256:{end:0>64}"),
+                size: 1,
+            };
             assert_eq!(
-                (0..7).filter(|number| is_in_share(&blob, DataSubset { number: *number, of: 7 })).count(),
+                (0..7)
+                    .filter(|number| is_in_share(
+                        &blob,
+                        DataSubset {
+                            number: *number,
+                            of: 7
+                        }
+                    ))
+                    .count(),
                 1
             );
         }

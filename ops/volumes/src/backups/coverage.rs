@@ -35,19 +35,37 @@ impl BackupCoverage {
     pub async fn read(client: &Client, default: Option<&str>) -> Result<Self, Failure> {
         let config_maps = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
         let claims = ResourceType::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
-        let settings = match client.get::<Value>(&config_maps, "kube-system", SETTINGS_NAME).await {
+        let settings = match client
+            .get::<Value>(&config_maps, "kube-system", SETTINGS_NAME)
+            .await
+        {
             Err(error) if failure::is_not_found(&error) => Value::Null,
             read => read.step("cannot read the settings of the cluster")?,
         };
-        let volumes = client.list(&PERSISTENT_VOLUMES, "", &[]).await.step("cannot list the volumes")?;
-        let claims = client.list(&claims, "", &[]).await.step("cannot list the claims")?;
-        Ok(Self::of(volumes.items, &claims.items, default.unwrap_or(setting_in(&settings))))
+        let volumes = client
+            .list(&PERSISTENT_VOLUMES, "", &[])
+            .await
+            .step("cannot list the volumes")?;
+        let claims = client
+            .list(&claims, "", &[])
+            .await
+            .step("cannot list the claims")?;
+        Ok(Self::of(
+            volumes.items,
+            &claims.items,
+            default.unwrap_or(setting_in(&settings)),
+        ))
     }
 
     fn of(volumes: Vec<Value>, claims: &[Value], setting: &str) -> Self {
-        let claims: BTreeMap<&str, &Value> =
-            claims.iter().map(|claim| (str_at(claim, "metadata.uid"), claim)).collect();
-        let mut coverage = Self { interval: interval(setting).unwrap_or_default(), ..Self::default() };
+        let claims: BTreeMap<&str, &Value> = claims
+            .iter()
+            .map(|claim| (str_at(claim, "metadata.uid"), claim))
+            .collect();
+        let mut coverage = Self {
+            interval: interval(setting).unwrap_or_default(),
+            ..Self::default()
+        };
         for volume in volumes {
             match claims.get(directories::claim_uid(&volume)) {
                 None => {}
@@ -65,7 +83,12 @@ impl BackupCoverage {
 
 /// The interval of claims that name none, as text.
 pub(super) fn setting(state: &DecryptingView) -> String {
-    setting_in(&state.object("configmaps", "kube-system", SETTINGS_NAME).unwrap_or_default()).to_owned()
+    setting_in(
+        &state
+            .object("configmaps", "kube-system", SETTINGS_NAME)
+            .unwrap_or_default(),
+    )
+    .to_owned()
 }
 
 /// The interval at which a schedule backs up a volume, if it does.
@@ -79,7 +102,9 @@ pub(super) fn interval_for(
 
 /// What the user must correct in a claim.
 pub(super) fn mistake(claim: &Value) -> Option<String> {
-    interval(annotation(claim, INTERVAL)?).is_err().then(|| INVALID_INTERVAL.to_owned())
+    interval(annotation(claim, INTERVAL)?)
+        .is_err()
+        .then(|| INVALID_INTERVAL.to_owned())
 }
 
 fn setting_in(settings: &Value) -> &str {
@@ -104,10 +129,15 @@ mod tests {
         let used = || json!({PROVISIONED_BY: PROVISIONER, USED: "yes"});
         let mut volumes =
             Vec::from(["plain", "own", "never", "wrong", "released"].map(|uid| volume(uid, used())));
-        volumes
-            .extend([volume("unused", json!({PROVISIONED_BY: PROVISIONER})), volume("foreign", json!({}))]);
+        volumes.extend([
+            volume("unused", json!({PROVISIONED_BY: PROVISIONER})),
+            volume("foreign", json!({})),
+        ]);
         let claims = [
-            ("plain", json!({"backup.velero.io/backup-volumes-excludes": "plain"})),
+            (
+                "plain",
+                json!({"backup.velero.io/backup-volumes-excludes": "plain"}),
+            ),
             ("own", json!({INTERVAL: "5m"})),
             ("never", json!({INTERVAL: "never"})),
             ("wrong", json!({INTERVAL: "5s"})),
@@ -120,11 +150,17 @@ mod tests {
             [("1h", &["plain", "own", "wrong"][..], 1), ("never", &["own"], 3)]
         {
             let coverage = BackupCoverage::of(volumes.clone(), &claims, setting);
-            assert_eq!(Vec::from_iter(coverage.included.iter().map(directories::claim_uid)), included);
+            assert_eq!(
+                Vec::from_iter(coverage.included.iter().map(directories::claim_uid)),
+                included
+            );
             assert_eq!((coverage.excluded, coverage.foreign), (excluded, 1));
         }
         let mistaken = claims.iter().filter(|claim| mistake(claim).is_some());
-        assert_eq!(Vec::from_iter(mistaken.map(|claim| str_at(claim, "metadata.uid"))), ["wrong"]);
+        assert_eq!(
+            Vec::from_iter(mistaken.map(|claim| str_at(claim, "metadata.uid"))),
+            ["wrong"]
+        );
     }
 
     #[test]

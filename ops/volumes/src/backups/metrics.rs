@@ -11,12 +11,16 @@ type BackupGauge = (&'static str, &'static str, fn(&CompletedBackup) -> f64);
 
 const PREFIX: &str = "kontiki_volume_backup";
 const OF_LAST: [BackupGauge; 2] = [
-    ("last_success_timestamp_seconds", "Time of the last backup of a volume; 0 without one.", |last| {
-        last.time.as_second() as f64
-    }),
-    ("pause_seconds", "Time for which the last backup has paused the pods.", |last| {
-        last.pause_ms as f64 / 1e3
-    }),
+    (
+        "last_success_timestamp_seconds",
+        "Time of the last backup of a volume; 0 without one.",
+        |last| last.time.as_second() as f64,
+    ),
+    (
+        "pause_seconds",
+        "Time for which the last backup has paused the pods.",
+        |last| last.pause_ms as f64 / 1e3,
+    ),
 ];
 
 /// Adds the volumes that the schedule backs up to a page.
@@ -26,8 +30,15 @@ pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
     }
     let setting = coverage::setting(state);
     let row = |volume: BuiltInVolume| {
-        let labels = [label("namespace", &volume.namespace), label("persistentvolumeclaim", &volume.claim)];
-        Some((labels.join(","), coverage::interval_for(state, &volume, &setting)?, volume.status()))
+        let labels = [
+            label("namespace", &volume.namespace),
+            label("persistentvolumeclaim", &volume.claim),
+        ];
+        Some((
+            labels.join(","),
+            coverage::interval_for(state, &volume, &setting)?,
+            volume.status(),
+        ))
     };
     let rows: Vec<_> = BuiltInVolume::all(state).filter_map(row).collect();
     let mut gauge = |name: &str, help: &str, values: Vec<f64>| {
@@ -38,10 +49,26 @@ pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
         }
     };
     for (name, help, value) in OF_LAST {
-        gauge(name, help, rows.iter().map(|(.., status)| status.last.as_ref().map_or(0.0, value)).collect());
+        gauge(
+            name,
+            help,
+            rows.iter()
+                .map(|(.., status)| status.last.as_ref().map_or(0.0, value))
+                .collect(),
+        );
     }
     let intervals = rows.iter().map(|(_, interval, _)| interval.as_secs_f64());
-    gauge("interval_seconds", "Time between two backups of a volume.", intervals.collect());
-    let failing = rows.iter().map(|(.., status)| f64::from(status.failure.is_some()));
-    gauge("failing", "Whether the last attempt to back up a volume has failed.", failing.collect());
+    gauge(
+        "interval_seconds",
+        "Time between two backups of a volume.",
+        intervals.collect(),
+    );
+    let failing = rows
+        .iter()
+        .map(|(.., status)| f64::from(status.failure.is_some()));
+    gauge(
+        "failing",
+        "Whether the last attempt to back up a volume has failed.",
+        failing.collect(),
+    );
 }

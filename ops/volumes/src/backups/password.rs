@@ -50,9 +50,15 @@ impl RepositoryPassword {
         if let Some(password) = Self::read(client).await? {
             return Ok(password);
         }
-        let volumes =
-            client.list::<Value>(&PERSISTENT_VOLUMES, "", &[]).await.step("cannot list the volumes")?;
-        if volumes.items.iter().all(|volume| VolumeBackupStatus::of(volume).last.is_none()) {
+        let volumes = client
+            .list::<Value>(&PERSISTENT_VOLUMES, "", &[])
+            .await
+            .step("cannot list the volumes")?;
+        if volumes
+            .items
+            .iter()
+            .all(|volume| VolumeBackupStatus::of(volume).last.is_none())
+        {
             let mut random = [0; 32];
             aws_lc_rs::rand::fill(&mut random).step("cannot generate a password")?;
             let data = json!({"password": STANDARD.encode(hexadecimal(&random))});

@@ -28,10 +28,18 @@ pub(super) struct RecentBackups {
 /// The time until the next backup.
 pub(super) fn next_in(
     interval: Duration,
-    RecentBackups { recorded, own, failed }: RecentBackups,
+    RecentBackups {
+        recorded,
+        own,
+        failed,
+    }: RecentBackups,
 ) -> Duration {
-    let recorded = recorded.filter(|age| *age > -SKEW_MAX).map(|age| age.try_into().unwrap_or_default());
-    let regular = own.or(recorded).map_or(Duration::ZERO, |age| interval.saturating_sub(age));
+    let recorded = recorded
+        .filter(|age| *age > -SKEW_MAX)
+        .map(|age| age.try_into().unwrap_or_default());
+    let regular = own
+        .or(recorded)
+        .map_or(Duration::ZERO, |age| interval.saturating_sub(age));
     let retry = failed.map_or(Duration::ZERO, |(count, since)| {
         let pause = RETRY_MIN.saturating_mul(2_u32.saturating_pow(count.saturating_sub(1)));
         pause.min(RETRY_MAX).min(interval).saturating_sub(since)
@@ -47,12 +55,17 @@ pub(super) fn in_charge<'a>(
     last: Option<&str>,
     avoided: Option<&str>,
 ) -> Option<&'a MemberServer> {
-    servers.iter().filter(|server| server.is_live).max_by_key(|server| {
-        let is_elsewhere = !avoided.is_some_and(|node| is_on_host(server, node));
-        // The highest of these hashes stays the highest when other servers come or go.
-        let weight = digest(&SHA256, format!("{volume}/{}", server.id).as_bytes()).as_ref().to_vec();
-        (is_elsewhere, last == Some(&server.name), weight)
-    })
+    servers
+        .iter()
+        .filter(|server| server.is_live)
+        .max_by_key(|server| {
+            let is_elsewhere = !avoided.is_some_and(|node| is_on_host(server, node));
+            // The highest of these hashes stays the highest when other servers come or go.
+            let weight = digest(&SHA256, format!("{volume}/{}", server.id).as_bytes())
+                .as_ref()
+                .to_vec();
+            (is_elsewhere, last == Some(&server.name), weight)
+        })
 }
 
 /// Whether a server runs on the host of a node. A server without a node has the name of its host.
@@ -100,7 +113,10 @@ mod tests {
         ] {
             for volume in 0..20 {
                 let one = chosen(letters, volume, last, avoided);
-                assert!(!one.is_empty() && allowed.contains(&one), "{letters} {last:?} {avoided:?}: {one}");
+                assert!(
+                    !one.is_empty() && allowed.contains(&one),
+                    "{letters} {last:?} {avoided:?}: {one}"
+                );
             }
         }
     }
@@ -114,7 +130,10 @@ mod tests {
             assert_eq!(chosen("abC", volume, None, None) == first, first != "c");
             *counts.entry(first).or_insert(0) += 1;
         }
-        assert!(counts.len() == 3 && counts.values().all(|count| *count > 70), "{counts:?}");
+        assert!(
+            counts.len() == 3 && counts.values().all(|count| *count > 70),
+            "{counts:?}"
+        );
     }
 
     #[test]
@@ -139,9 +158,16 @@ mod tests {
                 own: own.map(Duration::from_secs),
                 failed: failed.map(|(count, since)| (count, Duration::from_secs(since))),
             };
-            assert_eq!(next_in(Duration::from_hours(1), past).as_secs(), expected, "{past:?}");
+            assert_eq!(
+                next_in(Duration::from_hours(1), past).as_secs(),
+                expected,
+                "{past:?}"
+            );
         }
-        let failing = RecentBackups { failed: Some((9, Duration::ZERO)), ..RecentBackups::default() };
+        let failing = RecentBackups {
+            failed: Some((9, Duration::ZERO)),
+            ..RecentBackups::default()
+        };
         assert_eq!(next_in(Duration::from_mins(1), failing).as_secs(), 60);
     }
 }

@@ -24,9 +24,17 @@ pub(super) async fn show(
     loop {
         tokio::time::sleep(PROGRESS_EVERY).await;
         let CommandProgress { bytes, total } = *progress.lock().expect("no holder panics");
-        let running = Some(BackupProgress { updated: Timestamp::now(), bytes, total });
+        let running = Some(BackupProgress {
+            updated: Timestamp::now(),
+            bytes,
+            total,
+        });
         for volume in group {
-            status::write(context, volume, &|before| VolumeBackupStatus { running, ..before }).await;
+            status::write(context, volume, &|before| VolumeBackupStatus {
+                running,
+                ..before
+            })
+            .await;
         }
     }
 }

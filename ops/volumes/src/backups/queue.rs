@@ -132,9 +132,10 @@ mod tests {
 
     #[test]
     fn small_volumes_pass_long_backups_within_a_bound() {
-        for (waiting, expected) in
-            [("a1+ b1+ c1+ a1 c1", "a1+ b1+ c1 a1"), ("a1 a1 a1 a1 a1 a1 a1 a1", "a1 a1 a1 a1 a1 a1")]
-        {
+        for (waiting, expected) in [
+            ("a1+ b1+ c1+ a1 c1", "a1+ b1+ c1 a1"),
+            ("a1 a1 a1 a1 a1 a1 a1 a1", "a1 a1 a1 a1 a1 a1"),
+        ] {
             let (mut queue, mut running) = (queue(waiting), Vec::new());
             while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, LONG)))) {
                 running.push(due);

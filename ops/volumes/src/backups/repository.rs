@@ -35,8 +35,16 @@ pub(super) const DELETED: &str = "deleted";
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
 /// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
-const NETWORK_FILE_SYSTEMS: [u32; 8] =
-    [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x0bd0_0bd0, 0x6b41_4653];
+const NETWORK_FILE_SYSTEMS: [u32; 8] = [
+    0x6969,
+    0x517b,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x0102_1997,
+    0x0bd0_0bd0,
+    0x6b41_4653,
+];
 
 /// The directory or URL of backups.
 #[derive(Clone, Debug)]
@@ -75,7 +83,10 @@ impl VolumeBackupDestination {
     /// All repositories, by the names of their volumes.
     pub async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
         let names = blocking(&BackupFolder(self.0.join(FOLDER)), BackupFolder::folders).await?;
-        Ok(names.iter().filter_map(|name| self.repository(&VolumeName::new(name)).ok()).collect())
+        Ok(names
+            .iter()
+            .filter_map(|name| self.repository(&VolumeName::new(name)).ok())
+            .collect())
     }
 
     /// The repository of a volume, which need not exist. The name becomes a path, so only that of a built-in volume is
@@ -99,7 +110,9 @@ impl VolumeBackupDestination {
             let is_network = |found: StatFs| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32));
             Ok(file_system(&tree.0)?.is_none_or(is_network))
         };
-        !blocking(&BackupFolder(self.0.clone()), is_remote).await.unwrap_or(false)
+        !blocking(&BackupFolder(self.0.clone()), is_remote)
+            .await
+            .unwrap_or(false)
     }
 }
 
@@ -135,14 +148,23 @@ impl VolumeRepository {
             storage::is_initialized(&*storage)
         });
         if !is_initialized.await? {
-            self.execute(password, RepositoryTask::Init { password: password.text().to_owned() }).await?;
+            self.execute(
+                password,
+                RepositoryTask::Init {
+                    password: password.text().to_owned(),
+                },
+            )
+            .await?;
         }
         Ok(())
     }
 
     /// The storage that answers the requests of a node. Writes through it leave the reserve of the disk free.
     pub(super) fn storage(&self) -> Arc<dyn RepositoryStorage> {
-        Arc::new(RepositoryFiles { tree: self.tree.clone(), keeps_reserve: true })
+        Arc::new(RepositoryFiles {
+            tree: self.tree.clone(),
+            keeps_reserve: true,
+        })
     }
 
     /// Executes a task in a `Worker` on this host.
@@ -156,7 +178,10 @@ impl VolumeRepository {
             RepositoryTask::Prune { .. } => "remove backups from",
             RepositoryTask::Snapshots | RepositoryTask::Verify(_) => "read",
         };
-        let files = Arc::new(RepositoryFiles { tree: self.tree.clone(), keeps_reserve: false });
+        let files = Arc::new(RepositoryFiles {
+            tree: self.tree.clone(),
+            keeps_reserve: false,
+        });
         let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
         let what = format!("cannot {verb} {}", self.path().display());
         match outcome {
@@ -169,10 +194,14 @@ impl VolumeRepository {
     pub(super) async fn remove(&self) -> Result<(), Failure> {
         self.with_tree(|tree| {
             for folder in [SNAPSHOTS, "index", "data", "locks", UNFINISHED, "keys"] {
-                tree.list(folder)?.iter().try_for_each(|file| tree.remove(&file.path))?;
+                tree.list(folder)?
+                    .iter()
+                    .try_for_each(|file| tree.remove(&file.path))?;
             }
             tree.remove("config")?;
-            tree.list(DELETED)?.iter().try_for_each(|file| tree.remove(&file.path))?;
+            tree.list(DELETED)?
+                .iter()
+                .try_for_each(|file| tree.remove(&file.path))?;
             tree.remove_empty()
         })
         .await
@@ -189,7 +218,12 @@ impl VolumeRepository {
 
 impl RepositoryStorage for RepositoryFiles {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
-        Ok(self.tree.list(directory)?.into_iter().map(|file| (file.path, file.bytes)).collect())
+        Ok(self
+            .tree
+            .list(directory)?
+            .into_iter()
+            .map(|file| (file.path, file.bytes))
+            .collect())
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
@@ -215,7 +249,8 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let own = tree.clone();
     let done = tokio::task::spawn_blocking(move || work(&own)).await;
-    done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| failed(&tree.0, &error))
+    done.unwrap_or_else(|error| Err(io::Error::other(error)))
+        .map_err(|error| failed(&tree.0, &error))
 }
 
 fn remove_unfinished(tree: &BackupFolder) -> io::Result<()> {
@@ -223,7 +258,10 @@ fn remove_unfinished(tree: &BackupFolder) -> io::Result<()> {
         return Ok(());
     }
     let is_left = |file: &&BackupFile| Timestamp::now().duration_since(file.modified) > WRITE_MAX;
-    tree.list(UNFINISHED)?.iter().filter(is_left).try_for_each(|file| tree.remove(&file.path))
+    tree.list(UNFINISHED)?
+        .iter()
+        .filter(is_left)
+        .try_for_each(|file| tree.remove(&file.path))
 }
 
 #[cfg(test)]
@@ -236,14 +274,24 @@ mod tests {
         let destination = VolumeBackupDestination::new(dir.path());
         assert!(destination.repository(&VolumeName::new("../pvc-a")).is_err());
         let repository = destination.repository(&VolumeName::new("pvc-a")).unwrap();
-        for path in ["config", "data/ab/abc", "snapshots/d", "unfinished/new", "unfinished/old", "notes"] {
+        for path in [
+            "config",
+            "data/ab/abc",
+            "snapshots/d",
+            "unfinished/new",
+            "unfinished/old",
+            "notes",
+        ] {
             repository.tree.put(path, b"x").unwrap();
         }
         let old = std::fs::File::open(repository.path().join("unfinished/old")).unwrap();
         old.set_modified(std::time::UNIX_EPOCH).unwrap();
         let paths = |files: Vec<BackupFile>| Vec::from_iter(files.into_iter().map(|file| file.path));
         remove_unfinished(&repository.tree).unwrap();
-        assert_eq!(paths(repository.tree.list(UNFINISHED).unwrap()), ["unfinished/new"]);
+        assert_eq!(
+            paths(repository.tree.list(UNFINISHED).unwrap()),
+            ["unfinished/new"]
+        );
 
         assert!(repository.remove().await.is_err());
         assert_eq!(paths(repository.files().await.unwrap()), ["notes"]);

@@ -36,8 +36,9 @@ pub(super) fn horizon(
     now: Timestamp,
 ) -> Option<Timestamp> {
     objects.sort();
-    let first =
-        objects.len().saturating_sub(needed(schedule.keep, schedule.every.unsigned_abs()).saturating_add(1));
+    let first = objects
+        .len()
+        .saturating_sub(needed(schedule.keep, schedule.every.unsigned_abs()).saturating_add(1));
     Some(now.checked_sub(schedule.keep).ok()?.min(*objects.get(first)?))
 }
 
@@ -53,11 +54,15 @@ pub(super) fn expired(
     let removed = match usage {
         RepositoryUse::Orphaned if old == backups.len() => old,
         RepositoryUse::Orphaned | RepositoryUse::Former => old.saturating_sub(1),
-        RepositoryUse::Current(interval) => {
-            old.saturating_sub(1).min(backups.len().saturating_sub(needed(keep, interval)))
-        }
+        RepositoryUse::Current(interval) => old
+            .saturating_sub(1)
+            .min(backups.len().saturating_sub(needed(keep, interval))),
     };
-    backups.into_iter().take(removed).map(|backup| backup.id).collect()
+    backups
+        .into_iter()
+        .take(removed)
+        .map(|backup| backup.id)
+        .collect()
 }
 
 /// The number of backups that cover the kept time.
@@ -78,12 +83,16 @@ mod tests {
 
     /// The times of the backups that stay.
     fn kept(times: &[i64], usage: RepositoryUse, horizon: i64) -> Vec<i64> {
-        let backups = times
-            .iter()
-            .rev()
-            .map(|at| RetentionCandidate { id: SnapshotId::new(at.to_string()), time: time(*at) });
+        let backups = times.iter().rev().map(|at| RetentionCandidate {
+            id: SnapshotId::new(at.to_string()),
+            time: time(*at),
+        });
         let expired = expired(backups.collect(), usage, KEEP, time(horizon));
-        times.iter().copied().filter(|at| !expired.contains(&SnapshotId::new(at.to_string()))).collect()
+        times
+            .iter()
+            .copied()
+            .filter(|at| !expired.contains(&SnapshotId::new(at.to_string())))
+            .collect()
     }
 
     #[test]
@@ -106,7 +115,10 @@ mod tests {
     #[test]
     fn every_time_after_the_horizon_restores_the_same_data_as_before() {
         for pattern in 0..64 {
-            let times: Vec<i64> = (0..6).filter(|bit| pattern >> bit & 1 == 1).map(|bit| bit * 7).collect();
+            let times: Vec<i64> = (0..6)
+                .filter(|bit| pattern >> bit & 1 == 1)
+                .map(|bit| bit * 7)
+                .collect();
             for (usage, horizon) in [CURRENT, RepositoryUse::Former]
                 .into_iter()
                 .flat_map(|usage| (0..45).map(move |at| (usage, at)))

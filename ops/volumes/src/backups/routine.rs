@@ -33,8 +33,9 @@ const FILE: &str = "backup-verification.json";
 /// Runs for as long as it is polled.
 pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
     let file = context.server_dir.join(FILE);
-    let mut last =
-        std::fs::read(&file).ok().and_then(|text| serde_json::from_slice::<BackupVerification>(&text).ok());
+    let mut last = std::fs::read(&file)
+        .ok()
+        .and_then(|text| serde_json::from_slice::<BackupVerification>(&text).ok());
     loop {
         let (schedule, seen) = {
             let view = context.store.view();
@@ -49,7 +50,10 @@ pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
                 ..BackupVerification::default()
             };
             let own = last.insert(
-                before.clone().filter(|own| own.directory == schedule.directory).unwrap_or_else(fresh),
+                before
+                    .clone()
+                    .filter(|own| own.directory == schedule.directory)
+                    .unwrap_or_else(fresh),
             );
             if due_in(own, every, now).is_zero() {
                 attempt(context, backups, own).await;
@@ -99,7 +103,10 @@ async fn attempt(context: &VolumeOpsContext, backups: &BackupRunner, last: &mut 
                 (Some(last.attempted), None, last.round.wrapping_add(1));
         }
         Err(failure) => {
-            tracing::warn!(failure = failure.summary(), "the verification of the backups has failed");
+            tracing::warn!(
+                failure = failure.summary(),
+                "the verification of the backups has failed"
+            );
             // A destination that does not answer says nothing about known damage.
             if failure.code() == FailureCode::Damaged as u8 || last.damage().is_none() {
                 last.failure = Some(failure);
@@ -115,26 +122,44 @@ async fn verify(
     last: &BackupVerification,
 ) -> Result<String, Failure> {
     let (dir, open) = (last.directory.clone(), backups.last_step().backup);
-    let name =
-        open.ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?.name;
+    let name = open
+        .ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?
+        .name;
     let loading = tokio::task::spawn_blocking(move || {
         let gone = || {
-            Failure::new(FailureCode::Damaged, format!("the backup {name} is missing in {}", dir.display()))
+            Failure::new(
+                FailureCode::Damaged,
+                format!("the backup {name} is missing in {}", dir.display()),
+            )
         };
-        let backup: Backup =
-            folder::list(&dir)?.into_iter().find(|backup| backup.name == name).ok_or_else(gone)?;
-        backup.load(RestoreTarget::Latest).map(|loaded| (backup, loaded.state.view().clone()))
+        let backup: Backup = folder::list(&dir)?
+            .into_iter()
+            .find(|backup| backup.name == name)
+            .ok_or_else(gone)?;
+        backup
+            .load(RestoreTarget::Latest)
+            .map(|loaded| (backup, loaded.state.view().clone()))
     });
     let (backup, view) = loading.await.step("cannot read the backup")??;
     if is_shared(&last.directory) && context.store.term().is_none() {
         return Ok(backup.name);
     }
-    let (state, password) = (context.state_of(view), RepositoryPassword::in_state(&context.state()));
-    let repositories = VolumeBackupDestination::new(&last.directory).used_repositories().await?;
+    let (state, password) = (
+        context.state_of(view),
+        RepositoryPassword::in_state(&context.state()),
+    );
+    let repositories = VolumeBackupDestination::new(&last.directory)
+        .used_repositories()
+        .await?;
     let records = images::all_records(&state, &|object| state.open(object));
     let mut bytes: u64 = records.iter().map(|record| record.image.size).sum();
     for repository in &repositories {
-        bytes += repository.files().await?.iter().map(|file| file.bytes).sum::<u64>();
+        bytes += repository
+            .files()
+            .await?
+            .iter()
+            .map(|file| file.bytes)
+            .sum::<u64>();
     }
     let (dir, share) = (&last.directory, share(bytes, last.round));
     let verifier = CompletenessCheck {
@@ -153,8 +178,13 @@ async fn verify(
 }
 
 fn share(bytes: u64, round: u32) -> DataSubset {
-    let of = u32::try_from(bytes.div_ceil(READ_BYTES_MAX)).unwrap_or(u32::MAX).max(1);
-    DataSubset { number: round % of, of }
+    let of = u32::try_from(bytes.div_ceil(READ_BYTES_MAX))
+        .unwrap_or(u32::MAX)
+        .max(1);
+    DataSubset {
+        number: round % of,
+        of,
+    }
 }
 
 #[cfg(test)]
@@ -180,10 +210,16 @@ mod tests {
             (true, false, 178, 0),
             (true, false, 9, 0),
         ] {
-            let (passed, failure) =
-                (has_passed.then(|| hour(10)), has_failed.then(|| Failure::new(FailureCode::Damaged, "")));
-            let last =
-                BackupVerification { attempted: hour(10), passed, failure, ..BackupVerification::default() };
+            let (passed, failure) = (
+                has_passed.then(|| hour(10)),
+                has_failed.then(|| Failure::new(FailureCode::Damaged, "")),
+            );
+            let last = BackupVerification {
+                attempted: hour(10),
+                passed,
+                failure,
+                ..BackupVerification::default()
+            };
             assert_eq!(
                 due_in(&last, SignedDuration::from_hours(168), hour(now)),
                 Duration::from_hours(hours)

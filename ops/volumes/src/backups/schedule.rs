@@ -141,8 +141,13 @@ impl VolumeBackupScheduler<'_> {
             }
         }
         (self.destination, self.setting) = (destination, coverage::setting(&state));
-        let stored = state.list(VOLUMES, None, None).map(|entry| VolumeName::new(&*entry.object.key.name));
-        for name in stored.chain(self.volumes.keys().cloned()).collect::<BTreeSet<_>>() {
+        let stored = state
+            .list(VOLUMES, None, None)
+            .map(|entry| VolumeName::new(&*entry.object.key.name));
+        for name in stored
+            .chain(self.volumes.keys().cloned())
+            .collect::<BTreeSet<_>>()
+        {
             self.set_timer(&state, &name, Duration::ZERO);
         }
     }
@@ -163,23 +168,40 @@ impl VolumeBackupScheduler<'_> {
     }
 
     fn on_timer(&mut self) {
-        let Some((_, name)) = self.timers.pop_first() else { return };
+        let Some((_, name)) = self.timers.pop_first() else {
+            return;
+        };
         self.volumes.entry(name.clone()).or_default().timer = None;
         let state = self.context.state();
         match BuiltInVolume::read(&state, &name).filter(|volume| self.next_work(&state, volume).is_some()) {
             Some(volume) => {
                 // The size of the files includes their holes.
-                let last_bytes = volume.status().last.map_or(0, |last| last.bytes.min(volume.bytes()));
-                let BuiltInVolume { namespace, hostname, .. } = volume;
+                let last_bytes = volume
+                    .status()
+                    .last
+                    .map_or(0, |last| last.bytes.min(volume.bytes()));
+                let BuiltInVolume {
+                    namespace, hostname, ..
+                } = volume;
                 self.volumes.entry(name.clone()).or_default().is_queued = true;
-                self.queue.push(DueVolume { volume: name, namespace, hostname, last_bytes });
+                self.queue.push(DueVolume {
+                    volume: name,
+                    namespace,
+                    hostname,
+                    last_bytes,
+                });
             }
             None => self.set_timer(&state, &name, RECHECK),
         }
     }
 
     fn on_end(&mut self, name: &VolumeName, ending: &VolumeBackupOutcome) {
-        let Some(ActiveVolumeBackup { group, began, cancel, .. }) = self.running.remove(name) else { return };
+        let Some(ActiveVolumeBackup {
+            group, began, cancel, ..
+        }) = self.running.remove(name)
+        else {
+            return;
+        };
         let state = self.context.state();
         for volume in group {
             let tracked = self.volumes.entry(volume.name.clone()).or_default();
@@ -196,7 +218,11 @@ impl VolumeBackupScheduler<'_> {
             self.set_timer(
                 &state,
                 &volume.name,
-                if matches!(ending, VolumeBackupOutcome::Other) { RECHECK } else { SETTLE },
+                if matches!(ending, VolumeBackupOutcome::Other) {
+                    RECHECK
+                } else {
+                    SETTLE
+                },
             );
         }
     }
@@ -207,7 +233,10 @@ impl VolumeBackupScheduler<'_> {
         if let Some(volume) = &volume {
             self.volumes.entry(name.clone()).or_default().note_copy(volume);
         }
-        let earlier = self.volumes.get_mut(name).and_then(|tracked| tracked.timer.take());
+        let earlier = self
+            .volumes
+            .get_mut(name)
+            .and_then(|tracked| tracked.timer.take());
         if let Some(at) = earlier {
             self.timers.remove(&(at, name.clone()));
         }
@@ -246,10 +275,17 @@ impl VolumeBackupScheduler<'_> {
             return None;
         }
         let claim = self.destination.as_ref().and_then(|_| volume.bound_claim(state));
-        let interval = claim.as_ref().and_then(|_| coverage::interval_for(state, volume, &self.setting));
-        let (mistake, failure) = (claim.as_ref().and_then(coverage::mistake), volume.status().failure);
-        let has_failed =
-            interval.is_some() && failure.as_deref().is_some_and(|text| text != coverage::INVALID_INTERVAL);
+        let interval = claim
+            .as_ref()
+            .and_then(|_| coverage::interval_for(state, volume, &self.setting));
+        let (mistake, failure) = (
+            claim.as_ref().and_then(coverage::mistake),
+            volume.status().failure,
+        );
+        let has_failed = interval.is_some()
+            && failure
+                .as_deref()
+                .is_some_and(|text| text != coverage::INVALID_INTERVAL);
         let wait = interval.map(|interval| plan::next_in(interval, self.past(volume)));
         if !has_failed && failure != mistake && wait != Some(Duration::ZERO) {
             return Some(VolumeNeed::Correction(mistake));
@@ -269,7 +305,9 @@ impl VolumeBackupScheduler<'_> {
         RecentBackups {
             recorded: last.map(|last| Timestamp::now().duration_since(last.time)),
             own: tracked.and_then(|tracked| Some(tracked.completed?.elapsed())),
-            failed: tracked.and_then(|tracked| tracked.failed).map(|(count, at)| (count, at.elapsed())),
+            failed: tracked
+                .and_then(|tracked| tracked.failed)
+                .map(|(count, at)| (count, at.elapsed())),
         }
     }
 
@@ -286,13 +324,18 @@ impl VolumeBackupScheduler<'_> {
             VolumeNeed::Backup(_) => return None,
             VolumeNeed::Correction(_) => vec![volume.clone()],
         };
-        let is_busy = group.iter().any(|one| one.is_locked() || self.running_with(&one.name).is_some());
+        let is_busy = group
+            .iter()
+            .any(|one| one.is_locked() || self.running_with(&one.name).is_some());
         let mut lasts = group.iter().filter_map(|one| one.status().last);
         let last = lasts.find(|last| self.destination.as_deref() == Some(last.destination.as_ref()));
-        let is_directory =
-            self.destination.as_deref().is_some_and(|destination| !repository::is_shared(destination));
-        let avoided =
-            VolumeNode::of_host(state, &volume.hostname).filter(|_| is_directory).map(|node| node.name);
+        let is_directory = self
+            .destination
+            .as_deref()
+            .is_some_and(|destination| !repository::is_shared(destination));
+        let avoided = VolumeNode::of_host(state, &volume.hostname)
+            .filter(|_| is_directory)
+            .map(|node| node.name);
         let servers = self.context.servers();
         let last = last.as_ref().map(|last| &*last.server);
         let chosen = plan::in_charge(&servers, &group.first()?.name, last, avoided.as_deref())?;
@@ -300,9 +343,9 @@ impl VolumeBackupScheduler<'_> {
     }
 
     fn begin_due(&mut self) {
-        while let Some(due) =
-            self.queue.pop(&Vec::from_iter(self.running.values().map(|one| (&one.due, one.began.elapsed()))))
-        {
+        while let Some(due) = self.queue.pop(&Vec::from_iter(
+            self.running.values().map(|one| (&one.due, one.began.elapsed())),
+        )) {
             let (state, name) = (self.context.state(), due.volume.clone());
             self.volumes.entry(name.clone()).or_default().is_queued = false;
             let Some((need, group)) =
@@ -314,8 +357,18 @@ impl VolumeBackupScheduler<'_> {
             let cancel = CancellationToken::new();
             let work = execute(self.context, need, group.clone(), self.destination.clone());
             let (work, key) = (cancel.clone().run_until_cancelled_owned(work), name.clone());
-            self.work.push(Box::pin(async move { (key, work.await.unwrap_or(VolumeBackupOutcome::Other)) }));
-            self.running.insert(name, ActiveVolumeBackup { due, group, began: Instant::now(), cancel });
+            self.work.push(Box::pin(async move {
+                (key, work.await.unwrap_or(VolumeBackupOutcome::Other))
+            }));
+            self.running.insert(
+                name,
+                ActiveVolumeBackup {
+                    due,
+                    group,
+                    began: Instant::now(),
+                    cancel,
+                },
+            );
         }
     }
 }
@@ -324,7 +377,11 @@ impl TrackedVolume {
     /// A new `Dataset` is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
     /// lost.
     fn note_copy(&mut self, volume: &BuiltInVolume) {
-        if self.place.replace(volume.place.clone()).is_some_and(|before| before != volume.place) {
+        if self
+            .place
+            .replace(volume.place.clone())
+            .is_some_and(|before| before != volume.place)
+        {
             (self.completed, self.failed) = (None, None);
             self.outdated = volume.status().last.map(|last| last.time);
         }
@@ -345,14 +402,21 @@ async fn execute(
                 result = volume_commands::back_up(context, &group, &destination, BackupKind::Scheduled, &note) => result,
                 never = progress::show(context, &group, &latest) => match never {},
             };
-            let Err(failure) = result else { return VolumeBackupOutcome::Completed };
+            let Err(failure) = result else {
+                return VolumeBackupOutcome::Completed;
+            };
             let state = context.state();
             let is_away = |now: BuiltInVolume| now.is_locked() || now.bound_claim(&state).is_none();
-            if group.iter().any(|one| BuiltInVolume::read(&state, &one.name).is_none_or(is_away)) {
+            if group
+                .iter()
+                .any(|one| BuiltInVolume::read(&state, &one.name).is_none_or(is_away))
+            {
                 return VolumeBackupOutcome::Other;
             }
-            let (volume, failure) =
-                (group.first().map(BuiltInVolume::label), status::shortened(&failure.summary()));
+            let (volume, failure) = (
+                group.first().map(BuiltInVolume::label),
+                status::shortened(&failure.summary()),
+            );
             tracing::warn!(volume, failure, "cannot back up a volume, retrying");
             (Some(failure), VolumeBackupOutcome::Failed)
         }

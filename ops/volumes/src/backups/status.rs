@@ -34,7 +34,9 @@ pub(super) async fn write(
 
 /// The beginning of a text, in one line.
 pub(super) fn shortened(text: &str) -> String {
-    let end = (0..=TEXT_BYTES_MAX.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=TEXT_BYTES_MAX.min(text.len()))
+        .rfind(|end| text.is_char_boundary(*end))
+        .unwrap_or(0);
     text[..end].replace(char::is_control, " ")
 }
 
@@ -56,11 +58,18 @@ async fn attempt(
         let text = (after != VolumeBackupStatus::default()).then(|| json!(after).to_string());
         let patch = json!({"metadata": {"resourceVersion": now.revision.0.to_string(), "annotations": {STATUS: text}}});
         attempts += 1;
-        match context.client.patch(&PERSISTENT_VOLUMES, ("", &now.name, ""), PatchKind::Merge, &patch).await {
+        match context
+            .client
+            .patch(&PERSISTENT_VOLUMES, ("", &now.name, ""), PatchKind::Merge, &patch)
+            .await
+        {
             Err(error) if failure::is_conflict(&error) && attempts < ATTEMPTS_MAX => continue,
             written => written.step("cannot update the volume")?,
         };
-        if let Some(failure) = after.failure.filter(|failure| before.failure.as_ref() != Some(failure)) {
+        if let Some(failure) = after
+            .failure
+            .filter(|failure| before.failure.as_ref() != Some(failure))
+        {
             context.event(&now, EventType::Warning, "BackupFailed", failure);
         }
         return Ok(());

@@ -16,26 +16,52 @@ pub fn kind_tag(kind: BackupKind) -> &'static str {
 
 /// What the tags of a snapshot say. Those that a user has added with restic are manual.
 pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
-    let kind = match snapshot.tags.iter().any(|tag| tag == kind_tag(BackupKind::Scheduled)) {
+    let kind = match snapshot
+        .tags
+        .iter()
+        .any(|tag| tag == kind_tag(BackupKind::Scheduled))
+    {
         true => BackupKind::Scheduled,
         false => BackupKind::Manual(tag(snapshot, "objects").and_then(|time| time.parse().ok())),
     };
-    let partners = snapshot.tags.iter().filter_map(|tag| tag.strip_prefix("with=")).map(VolumeName::new);
+    let partners = snapshot
+        .tags
+        .iter()
+        .filter_map(|tag| tag.strip_prefix("with="))
+        .map(VolumeName::new);
     let copy = tag(snapshot, "copy").map(DatasetId::new);
-    BackupCandidate { id: snapshot.id.clone(), time: snapshot.time, kind, copy, partners: partners.collect() }
+    BackupCandidate {
+        id: snapshot.id.clone(),
+        time: snapshot.time,
+        kind,
+        copy,
+        partners: partners.collect(),
+    }
 }
 
 /// The value of the tag `namespace`, `claim`, `node` or `copy`.
 pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
-    snapshot.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
+    snapshot
+        .tags
+        .iter()
+        .find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// The tags of a new snapshot.
 pub(super) fn tags(volume: &BuiltInVolume, node: &str, kind: BackupKind) -> Vec<String> {
-    let named = [("namespace", &*volume.namespace), ("claim", &*volume.claim), ("node", node)];
-    let named = named.into_iter().chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
-    let of_objects =
-        if let BackupKind::Manual(Some(time)) = kind { Some(format!("objects={time}")) } else { None };
+    let named = [
+        ("namespace", &*volume.namespace),
+        ("claim", &*volume.claim),
+        ("node", node),
+    ];
+    let named = named
+        .into_iter()
+        .chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
+    let of_objects = if let BackupKind::Manual(Some(time)) = kind {
+        Some(format!("objects={time}"))
+    } else {
+        None
+    };
     named
         .map(|(name, value)| format!("{name}={value}"))
         .chain([kind_tag(kind).to_owned()])

@@ -35,7 +35,10 @@ impl VolumeRepository {
     ) -> Result<VerifiedRepository, Failure> {
         let backups = self.backup_files().await?.len();
         let damage = match password {
-            Some(password) => match self.with_tree(|tree| damage(tree, &["keys"], DataSubset::ALL)).await? {
+            Some(password) => match self
+                .with_tree(|tree| damage(tree, &["keys"], DataSubset::ALL))
+                .await?
+            {
                 None => match self.execute(password, RepositoryTask::Verify(share)).await {
                     // A destination that does not answer is not damaged.
                     Err(failure) if failure.code() != FailureCode::Damaged as u8 => return Err(failure),
@@ -44,7 +47,8 @@ impl VolumeRepository {
                 of_keys => of_keys,
             },
             None => {
-                self.with_tree(move |tree| damage(tree, &["keys", SNAPSHOTS, "index", "data"], share)).await?
+                self.with_tree(move |tree| damage(tree, &["keys", SNAPSHOTS, "index", "data"], share))
+                    .await?
             }
         };
         match damage {
@@ -91,22 +95,41 @@ mod tests {
     #[tokio::test]
     async fn a_changed_file_is_found_without_the_password() {
         let dir = tempfile::tempdir().unwrap();
-        let repository =
-            VolumeBackupDestination::new(dir.path()).repository(&VolumeName::new("pvc-a")).unwrap();
-        let (tree, id) =
-            (BackupFolder(repository.path().to_owned()), hexadecimal(digest(&SHA256, b"x").as_ref()));
-        for path in
-            ["config".to_owned(), format!("keys/{id}"), format!("snapshots/{id}"), format!("data/2d/{id}")]
-        {
+        let repository = VolumeBackupDestination::new(dir.path())
+            .repository(&VolumeName::new("pvc-a"))
+            .unwrap();
+        let (tree, id) = (
+            BackupFolder(repository.path().to_owned()),
+            hexadecimal(digest(&SHA256, b"x").as_ref()),
+        );
+        for path in [
+            "config".to_owned(),
+            format!("keys/{id}"),
+            format!("snapshots/{id}"),
+            format!("data/2d/{id}"),
+        ] {
             tree.put(&path, b"x").unwrap();
         }
-        let checked =
-            VerifiedRepository { volume: VolumeName::new("pvc-a"), backups: 1, is_decrypted: false };
+        let checked = VerifiedRepository {
+            volume: VolumeName::new("pvc-a"),
+            backups: 1,
+            is_decrypted: false,
+        };
         assert_eq!(repository.verify(None, DataSubset::ALL).await.unwrap(), checked);
-        let why = async || repository.verify(None, DataSubset::ALL).await.unwrap_err().summary();
+        let why = async || {
+            repository
+                .verify(None, DataSubset::ALL)
+                .await
+                .unwrap_err()
+                .summary()
+        };
         tree.remove("config").unwrap();
         assert!(why().await.ends_with("the file config or the key is missing"));
         tree.put(&format!("data/2d/{id}"), b"y").unwrap();
-        assert!(why().await.ends_with(&format!("data/2d/{id} has a wrong checksum")));
+        assert!(
+            why()
+                .await
+                .ends_with(&format!("data/2d/{id} has a wrong checksum"))
+        );
     }
 }

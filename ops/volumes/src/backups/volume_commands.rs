@@ -82,7 +82,10 @@ fn with_partners(state: &DecryptingView, group: &[BuiltInVolume]) -> Vec<BuiltIn
         "1h".clone_into(&mut setting);
     }
     let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &setting).is_some();
-    for partner in group.iter().flat_map(|volume| inventory::group(state, volume, &includes)) {
+    for partner in group
+        .iter()
+        .flat_map(|volume| inventory::group(state, volume, &includes))
+    {
         if whole.iter().all(|known| known.name != partner.name) {
             whole.push(partner);
         }
@@ -99,13 +102,20 @@ fn back_up_exactly<'a>(
     progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<VolumeCommandOutcome, Failure>> {
     Box::pin(async move {
-        let Some(first) = group.first() else { return Ok(VolumeCommandOutcome::default()) };
-        let _locked = context.locks.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
+        let Some(first) = group.first() else {
+            return Ok(VolumeCommandOutcome::default());
+        };
+        let _locked = context
+            .locks
+            .take(group.iter().map(|volume| volume.name.clone()).collect())
+            .await;
         let node = node_of(&context.current().await?, first, group)?;
         context.check_destination(destination).await?;
         let folder = VolumeBackupDestination::new(destination);
-        let repositories: Vec<VolumeRepository> =
-            group.iter().map(|volume| folder.repository(&volume.name)).collect::<Result<_, _>>()?;
+        let repositories: Vec<VolumeRepository> = group
+            .iter()
+            .map(|volume| folder.repository(&volume.name))
+            .collect::<Result<_, _>>()?;
         let password = prepare(context, &repositories).await?;
         let source = |volume: &BuiltInVolume| BackupSource {
             place: volume.place.clone(),
@@ -132,7 +142,12 @@ fn back_up_exactly<'a>(
             ));
         }
         for warning in &outcome.warnings {
-            context.event(first, EventType::Warning, "BackupWarning", status::shortened(warning));
+            context.event(
+                first,
+                EventType::Warning,
+                "BackupWarning",
+                status::shortened(warning),
+            );
         }
         let is_on_same_host = plan::is_on_host(&context.own(), &node) && folder.is_on_this_host().await;
         if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
@@ -162,9 +177,11 @@ pub fn snapshots<'a>(
         context.check_destination(destination).await?;
         // An empty list would end the restore without data while the first server is down.
         if context.original_password().is_none() && is_copy(&context.store.view()) {
-            return Err(Failure::new(FailureCode::Conflict, "cannot open the backups of the original")
-                .why("only the first server of a copy has their password, until the volumes are restored")
-                .fix("start that server if it is down; for data of another time, create another copy"));
+            return Err(
+                Failure::new(FailureCode::Conflict, "cannot open the backups of the original")
+                    .why("only the first server of a copy has their password, until the volumes are restored")
+                    .fix("start that server if it is down; for data of another time, create another copy"),
+            );
         }
         if repository.backup_files().await?.is_empty() {
             return Ok(Vec::new());
@@ -184,15 +201,27 @@ pub fn restore<'a>(
     Box::pin(async move {
         let repository = VolumeBackupDestination::new(&source.destination).repository(&source.volume)?;
         let key = password_for_reading(context).await?.key(&source.volume);
-        let order = VolumeCommand::Restore { target, key, snapshot: source.snapshot.clone() };
-        serve(context, (node, order), (&[repository.storage()], RepositoryAccess::Read), progress).await
+        let order = VolumeCommand::Restore {
+            target,
+            key,
+            snapshot: source.snapshot.clone(),
+        };
+        serve(
+            context,
+            (node, order),
+            (&[repository.storage()], RepositoryAccess::Read),
+            progress,
+        )
+        .await
     })
 }
 
 async fn password_for_reading(context: &VolumeOpsContext) -> Result<RepositoryPassword, Failure> {
     match context.original_password() {
         Some(text) => Ok(RepositoryPassword::new(&text)),
-        None => RepositoryPassword::read(&context.client).await?.ok_or_else(RepositoryPassword::missing),
+        None => RepositoryPassword::read(&context.client)
+            .await?
+            .ok_or_else(RepositoryPassword::missing),
     }
 }
 
@@ -215,13 +244,25 @@ fn node_of(
         }
     }
     match VolumeNode::of_host(state, &first.hostname) {
-        Some(VolumeNode { name, is_ready: true, space: Some(_) }) => Ok(name),
-        Some(VolumeNode { name, is_ready: true, space: None }) => {
-            Err(Failure::new(FailureCode::Skew, format!("the agent of node {name} cannot back up volumes"))
-                .fix("upgrade it to the version of the servers"))
-        }
-        _ => Err(Failure::new(FailureCode::Unavailable, format!("node {} is not ready", first.hostname))
-            .fix("see `kontiki status`")),
+        Some(VolumeNode {
+            name,
+            is_ready: true,
+            space: Some(_),
+        }) => Ok(name),
+        Some(VolumeNode {
+            name,
+            is_ready: true,
+            space: None,
+        }) => Err(Failure::new(
+            FailureCode::Skew,
+            format!("the agent of node {name} cannot back up volumes"),
+        )
+        .fix("upgrade it to the version of the servers")),
+        _ => Err(Failure::new(
+            FailureCode::Unavailable,
+            format!("node {} is not ready", first.hostname),
+        )
+        .fix("see `kontiki status`")),
     }
 }
 
@@ -253,7 +294,11 @@ async fn append(
     repositories: &[VolumeRepository],
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
-    let caches = Vec::from_iter(repositories.iter().map(|repository| cache::of(context, repository)));
+    let caches = Vec::from_iter(
+        repositories
+            .iter()
+            .map(|repository| cache::of(context, repository)),
+    );
     let storage = |(repository, cache): (&VolumeRepository, &Option<Arc<CachedStorage>>)| match cache {
         Some(cache) => cache.clone(),
         None => repository.storage(),
@@ -271,16 +316,24 @@ async fn serve(
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
     let stream = nodes::open_stream(context, node, order).await?;
-    server::serve(stream, storages, rights, progress).await.map_err(|error| {
-        let node = node.to_owned();
-        match error {
-            server::SessionError::Stream(_) | server::SessionError::Closed | server::SessionError::Silent => {
-                nodes::NodeCommandError::Unreachable { node, why: error.to_string() }.into()
+    server::serve(stream, storages, rights, progress)
+        .await
+        .map_err(|error| {
+            let node = node.to_owned();
+            match error {
+                server::SessionError::Stream(_)
+                | server::SessionError::Closed
+                | server::SessionError::Silent => nodes::NodeCommandError::Unreachable {
+                    node,
+                    why: error.to_string(),
+                }
+                .into(),
+                server::SessionError::Failed(reason) => {
+                    nodes::NodeCommandError::Failed { node, reason }.into()
+                }
+                other => Failure::new(FailureCode::Other, other.to_string()),
             }
-            server::SessionError::Failed(reason) => nodes::NodeCommandError::Failed { node, reason }.into(),
-            other => Failure::new(FailureCode::Other, other.to_string()),
-        }
-    })
+        })
 }
 
 /// Lets a verification of the manual backup of that time miss these snapshots, also in a copy of the destination.
@@ -291,12 +344,21 @@ async fn add_to_description(
     outcome: &VolumeCommandOutcome,
 ) {
     let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
-    let (dir, saved) =
-        (destination.to_owned(), Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids)));
+    let (dir, saved) = (
+        destination.to_owned(),
+        Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids)),
+    );
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
     let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
-    if let Err(failure) = tokio::task::spawn_blocking(amending).await.step("it was interrupted").flatten() {
-        tracing::warn!(failure = failure.summary(), "cannot add volumes to the description of a backup");
+    if let Err(failure) = tokio::task::spawn_blocking(amending)
+        .await
+        .step("it was interrupted")
+        .flatten()
+    {
+        tracing::warn!(
+            failure = failure.summary(),
+            "cannot add volumes to the description of a backup"
+        );
     }
 }
 
@@ -309,7 +371,9 @@ async fn record(
     let own = context.own();
     // The files are saved, but may lack the dump that a restore needs. Nodes of all versions begin the warning like this.
     let is_of_hook = |warning: &&String| {
-        ["the pre hook of", "the post hook of"].iter().any(|start| warning.starts_with(start))
+        ["the pre hook of", "the post hook of"]
+            .iter()
+            .any(|start| warning.starts_with(start))
     };
     let of_hook = outcome.warnings.iter().find(is_of_hook);
     let of_hook = of_hook.map(|warning| status::shortened(&format!("the files are saved, but {warning}")));
@@ -329,7 +393,11 @@ async fn record(
             pause_ms = last.pause_ms,
             "backed up a volume"
         );
-        let mistake = || volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
+        let mistake = || {
+            volume
+                .bound_claim(&context.state())
+                .and_then(|claim| coverage::mistake(&claim))
+        };
         let failure = of_hook.clone().or_else(mistake);
         status::write(context, volume, &|_| VolumeBackupStatus {
             last: Some(last.clone()),

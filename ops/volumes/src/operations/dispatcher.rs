@@ -30,8 +30,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The shortest time between two passes over the records.
 const PASS_GAP: Duration = Duration::from_millis(50);
 /// The longest one while an operation is unfinished, while a cleanup is due, and while records wait for their expiry.
-const PASS_EVERY: [Duration; 3] =
-    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_mins(1)];
+const PASS_EVERY: [Duration; 3] = [
+    Duration::from_millis(500),
+    Duration::from_secs(2),
+    Duration::from_mins(1),
+];
 /// The time between two decisions about a waiting record. A decision reads all volumes, so a pass makes only a few.
 const ADMISSION_EVERY: Duration = Duration::from_secs(1);
 const ADMISSIONS_MAX: usize = 16;
@@ -73,8 +76,12 @@ struct TrackedOperation {
 
 /// `changed` reports the changes of records and of the leadership.
 pub(super) async fn run(environment: Arc<dyn OperationEnv>, changed: &Notify) {
-    let mut dispatcher =
-        Dispatcher { environment, tasks: JoinSet::new(), running: BTreeSet::new(), known: BTreeMap::new() };
+    let mut dispatcher = Dispatcher {
+        environment,
+        tasks: JoinSet::new(),
+        running: BTreeSet::new(),
+        known: BTreeMap::new(),
+    };
     loop {
         let pause = dispatcher.pass().await;
         sleep(PASS_GAP).await;
@@ -123,10 +130,18 @@ impl Dispatcher {
         let (mut before, now) = (std::mem::take(&mut self.known), Instant::now());
         for operation in all {
             let revision = operation.revision();
-            let fresh = || TrackedOperation { revision, since: now, decided: None, paused: BTreeMap::new() };
+            let fresh = || TrackedOperation {
+                revision,
+                since: now,
+                decided: None,
+                paused: BTreeMap::new(),
+            };
             let known = match before.remove(&operation.id) {
                 Some(known) if known.revision == revision => known,
-                Some(known) => TrackedOperation { paused: known.paused, ..fresh() },
+                Some(known) => TrackedOperation {
+                    paused: known.paused,
+                    ..fresh()
+                },
                 None => fresh(),
             };
             self.known.insert(operation.id.clone(), known);
@@ -140,13 +155,17 @@ impl Dispatcher {
         let has_offered =
             offered.is_some_and(|offer| offer.failure.is_none() || record.request.cluster().is_none());
         if record.phase == OperationPhase::Pending && !has_offered && offers::are_needed(objects, record) {
-            self.start(id, DispatchedTask::Offer, || offer(environment, operation.clone()));
+            self.start(id, DispatchedTask::Offer, || {
+                offer(environment, operation.clone())
+            });
         } else if record.phase.is_running()
             && record.server == own
             && !self.running.contains(&(DispatchedTask::Attempt, id.clone()))
         {
             if record.beat == 0 {
-                self.start(id, DispatchedTask::Attempt, || executor::run(environment, operation.clone()));
+                self.start(id, DispatchedTask::Attempt, || {
+                    executor::run(environment, operation.clone())
+                });
             } else {
                 self.give_up(objects, operation, "its server was restarted or cut off", None);
             }
@@ -164,11 +183,15 @@ impl Dispatcher {
             return;
         }
         if let Some(step) = cleanup::next(objects, operation, unchanged, environment.now()) {
-            self.start(id, DispatchedTask::Step, || clean_up(environment.clone(), id.clone(), step));
+            self.start(id, DispatchedTask::Step, || {
+                clean_up(environment.clone(), id.clone(), step)
+            });
         }
         let due = cleanup::due(objects, record);
         if !due.is_empty() {
-            self.start(id, DispatchedTask::VolumeCommands, || dispose(environment, id.clone(), due));
+            self.start(id, DispatchedTask::VolumeCommands, || {
+                dispose(environment, id.clone(), due)
+            });
         }
     }
 
@@ -197,9 +220,16 @@ impl Dispatcher {
         own: &str,
     ) -> Option<ConditionalWrite> {
         let is_due = |one: &&StoredOperation| {
-            let (OperationRecord { phase, is_dry_run, .. }, kind) = (&one.record, one.record.kind());
+            let (
+                OperationRecord {
+                    phase, is_dry_run, ..
+                },
+                kind,
+            ) = (&one.record, one.record.kind());
             *phase == OperationPhase::Pending
-                && self.known[&one.id].decided.is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
+                && self.known[&one.id]
+                    .decided
+                    .is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
                 && (*is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
         };
         let mut due = Vec::from_iter(all.iter().filter(is_due));
@@ -208,7 +238,11 @@ impl Dispatcher {
             due.truncate(ADMISSIONS_MAX);
         }
         let (environment, now) = (&self.environment, self.environment.now());
-        let servers = if due.is_empty() { Vec::new() } else { environment.servers() };
+        let servers = if due.is_empty() {
+            Vec::new()
+        } else {
+            environment.servers()
+        };
         due.into_iter().find_map(|operation| {
             let known = self.known.get_mut(&operation.id)?;
             known.decided = Some(Instant::now());
@@ -225,7 +259,10 @@ impl Dispatcher {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let is_paused = self.known[id].paused.get(&job).is_some_and(|(until, _)| Instant::now() < *until);
+        let is_paused = self.known[id]
+            .paused
+            .get(&job)
+            .is_some_and(|(until, _)| Instant::now() < *until);
         let is_full = job != DispatchedTask::Attempt
             && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
         if !is_paused && !is_full && self.running.insert((job, id.to_owned())) {
@@ -245,7 +282,11 @@ impl Dispatcher {
                     "a step of an operation on volumes failed, retrying"
                 );
                 // The end of an attempt is a step too, and unlocks volumes.
-                let longest = if job == DispatchedTask::VolumeCommands { RETRY[1] } else { SILENCE_MAX / 2 };
+                let longest = if job == DispatchedTask::VolumeCommands {
+                    RETRY[1]
+                } else {
+                    SILENCE_MAX / 2
+                };
                 paused.insert(job, (Instant::now() + pause, (pause * 2).min(longest)));
             }
         }
@@ -259,23 +300,39 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
     let (destinations, states, in_use) = {
         let objects = &*environment.objects();
         let destinations = offers::destinations(objects, record, environment.destination());
-        (destinations, offers::states(objects, record), offers::in_use(objects, record))
+        (
+            destinations,
+            offers::states(objects, record),
+            offers::in_use(objects, record),
+        )
     };
     let mut all = Vec::new();
     for destination in destinations {
         all.push(match listed(&*environment, &destination, states.clone()).await {
-            Ok(listed) => {
-                DataOffer { destination, snapshots: offers::pick(record, listed), ..DataOffer::default() }
-            }
-            Err(failure) => DataOffer { destination, failure: Some(failure), ..DataOffer::default() },
+            Ok(listed) => DataOffer {
+                destination,
+                snapshots: offers::pick(record, listed),
+                ..DataOffer::default()
+            },
+            Err(failure) => DataOffer {
+                destination,
+                failure: Some(failure),
+                ..DataOffer::default()
+            },
         });
     }
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
     for (claim, volume, DatasetPlacement { node, copy, .. }) in in_use {
         // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
-        let asking =
-            transfer::execute(&*environment, &node, VolumeCommand::LastChange(Dataset { volume, copy }));
-        let Ok(Ok(VolumeCommandOutcome { last_change: Some(changed), .. })) = timeout(WALK_MAX, asking).await
+        let asking = transfer::execute(
+            &*environment,
+            &node,
+            VolumeCommand::LastChange(Dataset { volume, copy }),
+        );
+        let Ok(Ok(VolumeCommandOutcome {
+            last_change: Some(changed),
+            ..
+        })) = timeout(WALK_MAX, asking).await
         else {
             break;
         };
@@ -287,8 +344,10 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
     let own = environment.id();
     update(&*environment, &operation.id, &|now| {
         let is_asked = now.phase == OperationPhase::Pending && now.attempt == record.attempt;
-        let before =
-            now.request.search_mut().and_then(|search| search.offers.insert(own.clone(), best.clone()));
+        let before = now
+            .request
+            .search_mut()
+            .and_then(|search| search.offers.insert(own.clone(), best.clone()));
         is_asked && before.is_none_or(|before| before.failure.is_some() && best.failure.is_none())
     })
     .await?;
@@ -323,13 +382,17 @@ async fn clean_up(
         cleanup::AttemptCleanupAction::CreatePod(pod) => environment.create_pod(pod).await,
     };
     // The text of a refusal may change each time, and one is enough.
-    if let Some(refusal) =
-        result.as_ref().err().filter(|failure| failure.code() == FailureCode::Permission as u8)
+    if let Some(refusal) = result
+        .as_ref()
+        .err()
+        .filter(|failure| failure.code() == FailureCode::Permission as u8)
     {
         let warning = format!("the servers keep trying: {}", refusal.summary());
         update(&*environment, &id, &|record| {
-            let is_new =
-                !record.warnings.iter().any(|known| known.split(':').next() == warning.split(':').next());
+            let is_new = !record
+                .warnings
+                .iter()
+                .any(|known| known.split(':').next() == warning.split(':').next());
             record.warnings.extend(is_new.then(|| warning.clone()));
             is_new
         })
@@ -369,10 +432,14 @@ async fn update(
     change: &(dyn Fn(&mut OperationRecord) -> bool + Sync),
 ) -> Result<(), Failure> {
     for _ in 0..UPDATES_MAX {
-        let Some(operation) = StoredOperation::read(&*environment.objects(), id) else { return Ok(()) };
+        let Some(operation) = StoredOperation::read(&*environment.objects(), id) else {
+            return Ok(());
+        };
         let mut record = operation.record.clone();
         if !change(&mut record)
-            || environment.commit(vec![operation.write(record, environment.now())], None).await?
+            || environment
+                .commit(vec![operation.write(record, environment.now())], None)
+                .await?
         {
             return Ok(());
         }

@@ -51,8 +51,17 @@ pub(super) async fn run(
     environment: Arc<dyn OperationEnv>,
     operation: StoredOperation,
 ) -> Result<(), Failure> {
-    let (record, written) = (OperationRecord { beat: 1, ..operation.record.clone() }, Instant::now());
-    if !environment.commit(vec![operation.write(record.clone(), environment.now())], None).await? {
+    let (record, written) = (
+        OperationRecord {
+            beat: 1,
+            ..operation.record.clone()
+        },
+        Instant::now(),
+    );
+    if !environment
+        .commit(vec![operation.write(record.clone(), environment.now())], None)
+        .await?
+    {
         return Ok(());
     }
     let orders = Arc::new(watch::Sender::new(TransferStatus::default()));
@@ -81,8 +90,11 @@ pub(super) async fn run(
     if !is_ended_here && !attempt.may_have_switched {
         for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
             drop(
-                timeout(LEASE, transfer::execute(&*environment, node, VolumeCommand::Discard(target.place)))
-                    .await,
+                timeout(
+                    LEASE,
+                    transfer::execute(&*environment, node, VolumeCommand::Discard(target.place)),
+                )
+                .await,
             );
         }
     }
@@ -94,8 +106,15 @@ pub(super) async fn delete_pods(
     environment: &dyn OperationEnv,
     deletions: Vec<PodDeletion>,
 ) -> Result<(), Failure> {
-    let requests = Vec::from_iter(deletions.into_iter().map(|deletion| environment.delete_pod(deletion)));
-    let results: Vec<_> = futures::stream::iter(requests).buffer_unordered(DELETIONS_MAX).collect().await;
+    let requests = Vec::from_iter(
+        deletions
+            .into_iter()
+            .map(|deletion| environment.delete_pod(deletion)),
+    );
+    let results: Vec<_> = futures::stream::iter(requests)
+        .buffer_unordered(DELETIONS_MAX)
+        .collect()
+        .await;
     results.into_iter().collect()
 }
 
@@ -133,7 +152,11 @@ impl AttemptExecutor<'_> {
                 return true;
             }
             if !is_applied {
-                let pause = if self.locked.is_some() { LOOK_EVERY_LOCKED } else { LOOK_EVERY };
+                let pause = if self.locked.is_some() {
+                    LOOK_EVERY_LOCKED
+                } else {
+                    LOOK_EVERY
+                };
                 drop(timeout(pause, changes.changed()).await);
             }
         }
@@ -147,7 +170,10 @@ impl AttemptExecutor<'_> {
             // A deletion cancels. The record comes back, because only it leads to the cleanup.
             let mut object = self.operation.record.config_map(&self.operation.id);
             object["data"][CANCEL] = "true".into();
-            return Some(AttemptAction::Commit(vec![ConditionalWrite::put(CONFIG_MAPS, object)]));
+            return Some(AttemptAction::Commit(vec![ConditionalWrite::put(
+                CONFIG_MAPS,
+                object,
+            )]));
         };
         let (own, read) = (&self.operation.record, &operation.record);
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
@@ -191,9 +217,11 @@ impl AttemptExecutor<'_> {
 
     async fn commit(&mut self, writes: Vec<ConditionalWrite>) -> bool {
         let began = Instant::now();
-        let reply =
-            timeout(LEASE.saturating_sub(self.written.elapsed()), self.environment.commit(writes, None))
-                .await;
+        let reply = timeout(
+            LEASE.saturating_sub(self.written.elapsed()),
+            self.environment.commit(writes, None),
+        )
+        .await;
         let is_applied = matches!(reply, Ok(Ok(true)));
         if is_applied {
             self.written = began;

@@ -14,8 +14,12 @@ pub(super) fn cluster() -> InMemoryObjects {
     let mut objects = InMemoryObjects::default();
     objects.insert("namespaces", json!({"metadata": {"name": SHOP}}));
     objects.insert(CLASSES, class());
-    ["m", "n"].into_iter().for_each(|name| objects.insert(NODES, node(name)));
-    ["a", "b"].into_iter().for_each(|name| add_volume(&mut objects, name));
+    ["m", "n"]
+        .into_iter()
+        .for_each(|name| objects.insert(NODES, node(name)));
+    ["a", "b"]
+        .into_iter()
+        .for_each(|name| add_volume(&mut objects, name));
     objects
 }
 

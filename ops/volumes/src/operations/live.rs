@@ -43,13 +43,20 @@ pub(super) struct LiveOperationEnv {
 
 impl LiveOperationEnv {
     pub(super) fn new(context: VolumeOpsContext, filters: Arc<SchedulerFilters<'static>>) -> Self {
-        Self { context, filters, random: Env::system().random }
+        Self {
+            context,
+            filters,
+            random: Env::system().random,
+        }
     }
 
     /// Reports each change of a record or of the leadership.
     pub(super) async fn report_changes(&self, changed: &Notify) {
         let store = &self.context.store;
-        let interest = Interest::Namespace { resource: CONFIG_MAPS.into(), namespace: NAMESPACE.into() };
+        let interest = Interest::Namespace {
+            resource: CONFIG_MAPS.into(),
+            namespace: NAMESPACE.into(),
+        };
         let mut leadership = store.leadership();
         loop {
             let mut watcher = store.watch(interest.clone(), store.revision());
@@ -76,9 +83,17 @@ impl LiveOperationEnv {
             client: name,
             request: "update".into(),
         };
-        let mut transaction =
-            Transaction { fence: term.map(Term), origin: Some(Arc::new(origin)), ..Default::default() };
-        for ConditionalWrite { key, revision, change } in writes {
+        let mut transaction = Transaction {
+            fence: term.map(Term),
+            origin: Some(Arc::new(origin)),
+            ..Default::default()
+        };
+        for ConditionalWrite {
+            key,
+            revision,
+            change,
+        } in writes
+        {
             transaction.preconditions.push(match revision {
                 Some(revision) => Precondition::AtRevision(key.clone(), Revision(revision)),
                 None => Precondition::Absent(key.clone()),
@@ -92,7 +107,10 @@ impl LiveOperationEnv {
                         set(&mut object, "metadata.creationTimestamp", format!("{now:.0}"));
                     }
                     Some(WriteOperation::Put(
-                        self.context.api.encode(key, &object).step("cannot encode an object")?,
+                        self.context
+                            .api
+                            .encode(key, &object)
+                            .step("cannot encode an object")?,
                     ))
                 }
             });
@@ -104,13 +122,24 @@ impl LiveOperationEnv {
     fn uid(&self) -> String {
         let (high, low) = (self.random() & !0xf000 | 0x4000, self.random() >> 2 | 1 << 63);
         let text = format!("{high:016x}{low:016x}");
-        [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]].join("-")
+        [
+            &text[..8],
+            &text[8..12],
+            &text[12..16],
+            &text[16..20],
+            &text[20..],
+        ]
+        .join("-")
     }
 }
 
 impl OperationEnv for LiveOperationEnv {
     fn id(&self) -> String {
-        self.context.store.own_member().map(|member| member.id.to_string()).unwrap_or_default()
+        self.context
+            .store
+            .own_member()
+            .map(|member| member.id.to_string())
+            .unwrap_or_default()
     }
 
     fn servers(&self) -> Vec<MemberServer> {
@@ -155,13 +184,28 @@ impl OperationEnv for LiveOperationEnv {
         })
     }
 
-    fn delete_pod(&self, PodDeletion { namespace, name, uid, is_forced }: PodDeletion) -> EnvFuture<'_, ()> {
+    fn delete_pod(
+        &self,
+        PodDeletion {
+            namespace,
+            name,
+            uid,
+            is_forced,
+        }: PodDeletion,
+    ) -> EnvFuture<'_, ()> {
         Box::pin(async move {
-            let options =
-                DeleteOptions { grace_period_seconds: is_forced.then_some(0), ..DeleteOptions::of(&uid) };
+            let options = DeleteOptions {
+                grace_period_seconds: is_forced.then_some(0),
+                ..DeleteOptions::of(&uid)
+            };
             let deleting = self.context.client.delete(&PODS, &namespace, &name, &options);
             let is_gone = |error: &kube::Error| failure::is_not_found(error) || failure::is_conflict(error);
-            request(format!("cannot delete the pod {namespace}/{name}"), deleting, is_gone).await
+            request(
+                format!("cannot delete the pod {namespace}/{name}"),
+                deleting,
+                is_gone,
+            )
+            .await
         })
     }
 
@@ -169,8 +213,12 @@ impl OperationEnv for LiveOperationEnv {
         Box::pin(async move {
             let (namespace, name) = (objects::namespace(&pod), objects::name(&pod));
             let creating = self.context.client.create(&PODS, (namespace, "", ""), &pod);
-            request(format!("cannot create the pod {namespace}/{name}"), creating, failure::is_already_exists)
-                .await
+            request(
+                format!("cannot create the pod {namespace}/{name}"),
+                creating,
+                failure::is_already_exists,
+            )
+            .await
         })
     }
 
@@ -209,11 +257,20 @@ impl OperationEnv for LiveOperationEnv {
         Box::pin(async move {
             let group: Option<Vec<BuiltInVolume>> = {
                 let state = self.context.current().await?;
-                volumes.iter().map(|name| BuiltInVolume::read(&state, name)).collect()
+                volumes
+                    .iter()
+                    .map(|name| BuiltInVolume::read(&state, name))
+                    .collect()
             };
             let group = group.ok_or_else(|| Failure::new(FailureCode::NotFound, "a volume was deleted"))?;
-            backups::back_up(&self.context, &group, destination, BackupKind::Manual(of_objects), progress)
-                .await
+            backups::back_up(
+                &self.context,
+                &group,
+                destination,
+                BackupKind::Manual(of_objects),
+                progress,
+            )
+            .await
         })
     }
 }
@@ -228,8 +285,11 @@ async fn request<T>(
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) if is_harmless(&error) => Ok(()),
         Ok(Err(error)) => {
-            let code =
-                if failure::is_refusal(&error) { FailureCode::Permission } else { FailureCode::Unavailable };
+            let code = if failure::is_refusal(&error) {
+                FailureCode::Permission
+            } else {
+                FailureCode::Unavailable
+            };
             Err(Failure::new(code, what).why(failure::message(&error)))
         }
         Err(error) => Err(Failure::new(FailureCode::TimedOut, what).why(error)),
@@ -242,9 +302,16 @@ impl ObjectLookup for DecryptingView {
     }
 
     fn list(&self, resource: &str, namespace: &str, hint: &str) -> Vec<Value> {
-        let entries =
-            raft_store::View::list(self, resource, Some(namespace).filter(|name| !name.is_empty()), None);
-        entries.filter(|entry| may_contain(entry, hint)).filter_map(|entry| versioned(self, entry)).collect()
+        let entries = raft_store::View::list(
+            self,
+            resource,
+            Some(namespace).filter(|name| !name.is_empty()),
+            None,
+        );
+        entries
+            .filter(|entry| may_contain(entry, hint))
+            .filter_map(|entry| versioned(self, entry))
+            .collect()
     }
 }
 
@@ -256,6 +323,10 @@ pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
 
 fn versioned(state: &DecryptingView, entry: &Entry) -> Option<Value> {
     let mut object = state.decode(entry)?;
-    set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
+    set(
+        &mut object,
+        "metadata.resourceVersion",
+        entry.revision.to_string(),
+    );
     Some(object)
 }

@@ -33,19 +33,31 @@ struct Run {
 }
 
 fn run(seed: u64, bug: Option<OperationBug>) -> Run {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
     runtime.block_on(async {
-        let kind = [OperationKind::Move, OperationKind::Move, OperationKind::Restore, OperationKind::Recover]
-            [seed as usize % 4];
+        let kind = [
+            OperationKind::Move,
+            OperationKind::Move,
+            OperationKind::Restore,
+            OperationKind::Recover,
+        ][seed as usize % 4];
         let shared = Arc::new(SharedModel::new(seed, kind, bug));
         let (mut tasks, mut quiet) = ([const { None }; SERVERS], 0);
         for tick in 0..TICKS_MAX {
             let is_up = shared.tick(tick < FAULTY_TICKS);
             for (index, task) in tasks.iter_mut().enumerate() {
                 let start = || {
-                    let (server, shared) =
-                        (Arc::new(ModelServer { index, shared: shared.clone() }), shared.clone());
+                    let (server, shared) = (
+                        Arc::new(ModelServer {
+                            index,
+                            shared: shared.clone(),
+                        }),
+                        shared.clone(),
+                    );
                     AbortOnDropHandle::new(tokio::spawn(async move {
                         dispatcher::run(server, &shared.changed[index]).await
                     }))
@@ -56,7 +68,11 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
                     "seed {seed}: a server has ended"
                 );
             }
-            quiet = if shared.world().unfinished().is_empty() { quiet + 1 } else { 0 };
+            quiet = if shared.world().unfinished().is_empty() {
+                quiet + 1
+            } else {
+                0
+            };
             if quiet > QUIET_TICKS || (quiet > 10 && shared.world().delayed == 0) {
                 break;
             }
@@ -64,24 +80,45 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
         }
         let world = shared.world();
         let record = world.record();
-        let violations = world.violations.iter().copied().chain(world.unfinished()).collect();
-        let again = if record.phase == OperationPhase::Done && record.attempt > 1 { " again" } else { "" };
-        Run { violations, end: format!("{kind:?} {:?}{again}", record.phase) }
+        let violations = world
+            .violations
+            .iter()
+            .copied()
+            .chain(world.unfinished())
+            .collect();
+        let again = if record.phase == OperationPhase::Done && record.attempt > 1 {
+            " again"
+        } else {
+            ""
+        };
+        Run {
+            violations,
+            end: format!("{kind:?} {:?}{again}", record.phase),
+        }
     })
 }
 
 #[test]
 fn an_operation_ends_wholly_old_or_wholly_new_whatever_fails() {
-    let seeds = if std::env::var_os("KONTIKI_FULL").is_some() { 3000 } else { 120 };
+    let seeds = if std::env::var_os("KONTIKI_FULL").is_some() {
+        3000
+    } else {
+        120
+    };
     let mut ends = BTreeSet::new();
     for seed in 0..seeds {
         let Run { violations, end } = run(seed, None);
         assert!(violations.is_empty(), "seed {seed}, {end}: {violations:?}");
         ends.insert(end);
     }
-    for end in
-        ["Move Done", "Move Done again", "Move Failed", "Move Cancelled", "Restore Done", "Recover Done"]
-    {
+    for end in [
+        "Move Done",
+        "Move Done again",
+        "Move Failed",
+        "Move Cancelled",
+        "Restore Done",
+        "Recover Done",
+    ] {
         assert!(ends.contains(end), "no seed ends with {end}: {ends:?}");
     }
 }

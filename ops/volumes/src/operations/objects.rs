@@ -60,26 +60,43 @@ impl ObjectLookup for InMemoryObjects {
         let is_inside =
             |key: &Key| *key.resource == *resource && (namespace.is_empty() || *key.namespace == *namespace);
         let rest = self.0.range(Key::new(resource, namespace, "")..);
-        rest.take_while(|(key, _)| is_inside(key)).map(|(_, object)| object.clone()).collect()
+        rest.take_while(|(key, _)| is_inside(key))
+            .map(|(_, object)| object.clone())
+            .collect()
     }
 }
 
 impl ConditionalWrite {
     /// Replaces the version that was read, or creates an object that has no resource version.
     pub(super) fn put(resource: &str, object: Value) -> Self {
-        Self { key: key(resource, &object), revision: revision(&object), change: WriteEffect::Put(object) }
+        Self {
+            key: key(resource, &object),
+            revision: revision(&object),
+            change: WriteEffect::Put(object),
+        }
     }
 
     pub(super) fn delete(resource: &str, object: &Value) -> Self {
-        Self { key: key(resource, object), revision: revision(object), change: WriteEffect::Delete }
+        Self {
+            key: key(resource, object),
+            revision: revision(object),
+            change: WriteEffect::Delete,
+        }
     }
 
     pub(super) fn unchanged(resource: &str, object: &Value) -> Self {
-        Self { change: WriteEffect::Nothing, ..Self::delete(resource, object) }
+        Self {
+            change: WriteEffect::Nothing,
+            ..Self::delete(resource, object)
+        }
     }
 
     pub(super) fn absent(key: Key) -> Self {
-        Self { key, revision: None, change: WriteEffect::Nothing }
+        Self {
+            key,
+            revision: None,
+            change: WriteEffect::Nothing,
+        }
     }
 }
 

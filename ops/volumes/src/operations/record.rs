@@ -171,9 +171,16 @@ impl StoredOperation {
 
     /// All operations, the oldest first.
     pub(super) fn all(objects: &dyn ObjectLookup) -> Vec<Self> {
-        let mut all: Vec<Self> =
-            objects.list(CONFIG_MAPS, NAMESPACE, LABEL).into_iter().filter_map(Self::of).collect();
-        all.sort_by_cached_key(|one| one.object["metadata"]["creationTimestamp"].as_str().map(str::to_owned));
+        let mut all: Vec<Self> = objects
+            .list(CONFIG_MAPS, NAMESPACE, LABEL)
+            .into_iter()
+            .filter_map(Self::of)
+            .collect();
+        all.sort_by_cached_key(|one| {
+            one.object["metadata"]["creationTimestamp"]
+                .as_str()
+                .map(str::to_owned)
+        });
         all
     }
 
@@ -184,7 +191,12 @@ impl StoredOperation {
     /// Replaces the record, unless it has changed since it was read.
     pub(super) fn write(&self, record: OperationRecord, now: Timestamp) -> ConditionalWrite {
         let mut object = self.object.clone();
-        object["data"][RECORD] = OperationRecord { updated: Some(now), ..record }.text().into();
+        object["data"][RECORD] = OperationRecord {
+            updated: Some(now),
+            ..record
+        }
+        .text()
+        .into();
         ConditionalWrite::put(CONFIG_MAPS, object)
     }
 
@@ -200,7 +212,13 @@ impl OperationRecord {
             request,
             phase: OperationPhase::Pending,
             namespace: namespace.to_owned(),
-            claims: claims.into_iter().map(|name| ClaimEntry { name, ..ClaimEntry::default() }).collect(),
+            claims: claims
+                .into_iter()
+                .map(|name| ClaimEntry {
+                    name,
+                    ..ClaimEntry::default()
+                })
+                .collect(),
             is_dry_run: false,
             is_automatic: false,
             server: String::new(),
@@ -234,7 +252,10 @@ impl OperationRecord {
 
     /// Without the offers, which matter only until the admission.
     pub fn without_offers(mut self) -> Self {
-        self.request.search_mut().into_iter().for_each(|search| search.offers.clear());
+        self.request
+            .search_mut()
+            .into_iter()
+            .for_each(|search| search.offers.clear());
         self
     }
 
@@ -252,7 +273,13 @@ impl OperationRecord {
     /// The record of an operation that has ended in this phase.
     pub(super) fn ended(self, phase: OperationPhase, failure: Option<Failure>, now: Timestamp) -> Self {
         let message = failure.as_ref().map(Failure::summary).unwrap_or_default();
-        Self { phase, message, failure, finished: Some(now), ..self.without_offers() }
+        Self {
+            phase,
+            message,
+            failure,
+            finished: Some(now),
+            ..self.without_offers()
+        }
     }
 
     pub(super) fn has_claim(&self, name: &str) -> bool {

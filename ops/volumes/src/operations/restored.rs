@@ -73,13 +73,23 @@ impl RestoredClusterMarker {
         old.retain(|one| {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
-        let mut writes =
-            Vec::from_iter(old.iter().map(|record| ConditionalWrite::delete(CONFIG_MAPS, record)));
-        let Some(VolumeRestore { at, named, destination, wait, .. }) = &self.volumes else {
+        let mut writes = Vec::from_iter(
+            old.iter()
+                .map(|record| ConditionalWrite::delete(CONFIG_MAPS, record)),
+        );
+        let Some(VolumeRestore {
+            at,
+            named,
+            destination,
+            wait,
+            ..
+        }) = &self.volumes
+        else {
             return (writes, None);
         };
-        let mut begun =
-            StoredOperation::all(objects).into_iter().filter_map(|one| one.record.request.cluster());
+        let mut begun = StoredOperation::all(objects)
+            .into_iter()
+            .filter_map(|one| one.record.request.cluster());
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
         }
@@ -90,10 +100,21 @@ impl RestoredClusterMarker {
         let mut number = 0;
         for (namespace, claims) in volumes::claims_on(objects, None) {
             for group in pods::groups(objects, &namespace, &claims) {
-                let moment = RestorePoint { at: Some(*at), revision: None, named: *named };
-                let search = DataSearch { destination: Some(destination.clone()), ..DataSearch::default() };
+                let moment = RestorePoint {
+                    at: Some(*at),
+                    revision: None,
+                    named: *named,
+                };
+                let search = DataSearch {
+                    destination: Some(destination.clone()),
+                    ..DataSearch::default()
+                };
                 let record = OperationRecord::new(
-                    OperationRequest::Restore(RestoreParams { moment, cluster, search }),
+                    OperationRequest::Restore(RestoreParams {
+                        moment,
+                        cluster,
+                        search,
+                    }),
                     &namespace,
                     group,
                 );
@@ -128,7 +149,8 @@ async fn try_begin(live: &LiveOperationEnv, server_dir: &Path) -> Result<Option<
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => serde_json::from_slice(&read.step(&what)?).step(&what)?,
     };
-    live.context.set_original_password(restored.volumes.as_ref().and_then(|own| own.password.clone()));
+    live.context
+        .set_original_password(restored.volumes.as_ref().and_then(|own| own.password.clone()));
     loop {
         let (writes, cluster) = restored.plan(&live.context.current().await?, live.now());
         if writes.is_empty() || live.commit(writes, None).await? {
@@ -142,11 +164,20 @@ async fn try_begin(live: &LiveOperationEnv, server_dir: &Path) -> Result<Option<
 /// its volumes are restored.
 pub(super) async fn finish(live: &LiveOperationEnv, server_dir: &Path, cluster: Option<ClusterRestore>) {
     if let Some(cluster) = cluster {
-        tokio::time::sleep(cluster.wait_until.duration_since(live.now()).try_into().unwrap_or_default())
-            .await;
+        tokio::time::sleep(
+            cluster
+                .wait_until
+                .duration_since(live.now())
+                .try_into()
+                .unwrap_or_default(),
+        )
+        .await;
         let dead = dead_pods(&*live.objects(), cluster);
         if let Err(failure) = delete_pods(live, dead).await {
-            tracing::warn!(failure = failure.summary(), "cannot remove the pods of the lost nodes");
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot remove the pods of the lost nodes"
+            );
         }
     }
     let is_open =
@@ -167,15 +198,25 @@ pub(super) async fn finish(live: &LiveOperationEnv, server_dir: &Path, cluster: 
 
 /// The pods on absent nodes that a controller replaces. A StatefulSet would wait for them forever.
 pub(super) fn dead_pods(objects: &dyn ObjectLookup, cluster: ClusterRestore) -> Vec<PodDeletion> {
-    let nodes = NodeLookup { objects, cluster: Some(cluster) };
-    let absent = Vec::from_iter(nodes.all().into_iter().filter(|node| !nodes.has_reported(node.name())));
+    let nodes = NodeLookup {
+        objects,
+        cluster: Some(cluster),
+    };
+    let absent = Vec::from_iter(
+        nodes
+            .all()
+            .into_iter()
+            .filter(|node| !nodes.has_reported(node.name())),
+    );
     let is_dead = |pod: &&json_tree::Value| {
         let is_of_daemon = api_objects::tree::list_at(pod, "metadata.ownerReferences")
             .iter()
             .any(|one| one["kind"] == "DaemonSet");
         pods::has_controller(pod)
             && !is_of_daemon
-            && absent.iter().any(|node| node.name() == str_at(pod, "spec.nodeName"))
+            && absent
+                .iter()
+                .any(|node| node.name() == str_at(pod, "spec.nodeName"))
     };
     objects
         .list(PODS, "", "nodeName")

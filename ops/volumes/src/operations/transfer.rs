@@ -71,7 +71,12 @@ impl<'a> VolumeTransfer<'a> {
         orders: &'a watch::Sender<TransferStatus>,
     ) -> Self {
         orders.send_modify(|orders| orders.progress = vec![CommandProgress::default(); record.claims.len()]);
-        Self { environment, record, orders, holding: watch::Sender::new(0) }
+        Self {
+            environment,
+            record,
+            orders,
+            holding: watch::Sender::new(0),
+        }
     }
 
     /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all orders.
@@ -88,11 +93,21 @@ impl<'a> VolumeTransfer<'a> {
 
     async fn back_up(
         &self,
-        BackupParams { destination, of_objects }: &BackupParams,
+        BackupParams {
+            destination,
+            of_objects,
+        }: &BackupParams,
     ) -> Result<VolumeCommandOutcome, Failure> {
-        let volumes = self.record.claims.iter().map(|claim| claim.volume.clone()).collect();
+        let volumes = self
+            .record
+            .claims
+            .iter()
+            .map(|claim| claim.volume.clone())
+            .collect();
         self.environment
-            .back_up(volumes, *of_objects, destination, &|progress| self.report(0, progress))
+            .back_up(volumes, *of_objects, destination, &|progress| {
+                self.report(0, progress)
+            })
             .await
     }
 
@@ -101,7 +116,12 @@ impl<'a> VolumeTransfer<'a> {
         let claims = self.record.claims.iter().enumerate();
         let pipes = try_join_all(claims.map(|(index, claim)| self.pipe(index, claim, QuiesceMode::Stopped)));
         let stopping = async {
-            drop(self.holding.subscribe().wait_for(|count| *count == self.record.claims.len()).await);
+            drop(
+                self.holding
+                    .subscribe()
+                    .wait_for(|count| *count == self.record.claims.len())
+                    .await,
+            );
             self.drain().await
         };
         Ok(merged(try_join(pipes, stopping).await?.0))
@@ -110,8 +130,12 @@ impl<'a> VolumeTransfer<'a> {
     /// The new data is complete before the pods stop. The volumes are filled one after another, so a node needs only one process.
     async fn fill_all(&self) -> Result<VolumeCommandOutcome, Failure> {
         let mut outcomes = Vec::new();
-        for (index, claim) in
-            self.record.claims.iter().enumerate().filter(|(_, claim)| !claim.returns_to_kept())
+        for (index, claim) in self
+            .record
+            .claims
+            .iter()
+            .enumerate()
+            .filter(|(_, claim)| !claim.returns_to_kept())
         {
             outcomes.push(match &claim.origin {
                 DataOrigin::Backup { snapshot, .. } => self.restore(index, claim, snapshot).await?,
@@ -131,11 +155,21 @@ impl<'a> VolumeTransfer<'a> {
         claim: &ClaimEntry,
         snapshot: &SnapshotId,
     ) -> Result<VolumeCommandOutcome, Failure> {
-        let destination = self.record.request.destination().cloned().ok_or_else(incomplete)?;
-        let source =
-            SnapshotLocation { destination, volume: claim.source.clone(), snapshot: snapshot.clone() };
+        let destination = self
+            .record
+            .request
+            .destination()
+            .cloned()
+            .ok_or_else(incomplete)?;
+        let source = SnapshotLocation {
+            destination,
+            volume: claim.source.clone(),
+            snapshot: snapshot.clone(),
+        };
         let to = claim.target().ok_or_else(incomplete)?;
-        self.environment.restore(&source, to, &|progress| self.report(index, progress)).await
+        self.environment
+            .restore(&source, to, &|progress| self.report(index, progress))
+            .await
     }
 
     /// Waits for the lock, and then until no pod has the old data.
@@ -144,7 +178,12 @@ impl<'a> VolumeTransfer<'a> {
         self.reach(|stage| matches!(stage, TransferStage::Draining)).await;
         for claim in &self.record.claims {
             if let Some(from) = claim.reachable() {
-                execute(self.environment, &from.node, VolumeCommand::AwaitIdle(claim.place(from))).await?;
+                execute(
+                    self.environment,
+                    &from.node,
+                    VolumeCommand::AwaitIdle(claim.place(from)),
+                )
+                .await?;
             }
         }
         self.enter(TransferStage::Finishing);
@@ -157,24 +196,48 @@ impl<'a> VolumeTransfer<'a> {
         claim: &ClaimEntry,
         stillness: QuiesceMode,
     ) -> Result<VolumeCommandOutcome, Failure> {
-        let of_source =
-            |copy: &DatasetPlacement| Dataset { volume: claim.source.clone(), copy: copy.copy.clone() };
+        let of_source = |copy: &DatasetPlacement| Dataset {
+            volume: claim.source.clone(),
+            copy: copy.copy.clone(),
+        };
         let (from, order) = match &claim.origin {
-            DataOrigin::Clone { original } => {
-                (original, VolumeCommand::Send { place: of_source(original), stillness })
-            }
-            DataOrigin::Kept { kept, changed, .. } => {
-                (kept, VolumeCommand::SendKept { place: of_source(kept), changed: *changed })
-            }
+            DataOrigin::Clone { original } => (
+                original,
+                VolumeCommand::Send {
+                    place: of_source(original),
+                    stillness,
+                },
+            ),
+            DataOrigin::Kept { kept, changed, .. } => (
+                kept,
+                VolumeCommand::SendKept {
+                    place: of_source(kept),
+                    changed: *changed,
+                },
+            ),
             _ => {
                 let from = claim.from.as_ref().ok_or_else(incomplete)?;
-                (from, VolumeCommand::Send { place: claim.place(from), stillness })
+                (
+                    from,
+                    VolumeCommand::Send {
+                        place: claim.place(from),
+                        stillness,
+                    },
+                )
             }
         };
         let (node, target) = claim.target().ok_or_else(incomplete)?;
-        let (to_target, of_target) = self.environment.open(node, VolumeCommand::Receive(target)).await?;
+        let (to_target, of_target) = self
+            .environment
+            .open(node, VolumeCommand::Receive(target))
+            .await?;
         let (to_source, mut of_source) = self.environment.open(&from.node, order).await?;
-        let ends = TransferStreams { index, is_old: from.copy.is_none(), to_source, to_target };
+        let ends = TransferStreams {
+            index,
+            is_old: from.copy.is_none(),
+            to_source,
+            to_target,
+        };
         let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
         // A target can be full before the source has reported its size, which explains the failure.
         let measuring = async {
@@ -231,7 +294,12 @@ impl<'a> VolumeTransfer<'a> {
     }
 
     async fn reach(&self, is_reached: fn(&TransferStage) -> bool) {
-        drop(self.orders.subscribe().wait_for(|orders| is_reached(&orders.stage)).await);
+        drop(
+            self.orders
+                .subscribe()
+                .wait_for(|orders| is_reached(&orders.stage))
+                .await,
+        );
     }
 
     fn enter(&self, stage: TransferStage) {
@@ -255,7 +323,10 @@ impl<'a> VolumeTransfer<'a> {
 
 fn merged(mut outcomes: Vec<VolumeCommandOutcome>) -> VolumeCommandOutcome {
     VolumeCommandOutcome {
-        warnings: outcomes.iter_mut().flat_map(|one| one.warnings.drain(..)).collect(),
+        warnings: outcomes
+            .iter_mut()
+            .flat_map(|one| one.warnings.drain(..))
+            .collect(),
         ..VolumeCommandOutcome::default()
     }
 }

@@ -53,11 +53,19 @@ struct TriggerState {
 }
 
 pub(super) async fn run(live: &LiveOperationEnv, stop: &CancellationToken) {
-    let recorder =
-        EventRecorder::start(live.context.client.clone(), "kontiki-volumes", EventApi::Count, stop.clone());
+    let recorder = EventRecorder::start(
+        live.context.client.clone(),
+        "kontiki-volumes",
+        EventApi::Count,
+        stop.clone(),
+    );
     let mut leadership = live.context.store.leadership();
     while leadership.wait_for(Option::is_some).await.is_ok() {
-        let mut triggers = OperationTriggers { live, recorder: &recorder, watched: BTreeMap::new() };
+        let mut triggers = OperationTriggers {
+            live,
+            recorder: &recorder,
+            watched: BTreeMap::new(),
+        };
         tokio::select! {
             _ = leadership.changed() => {}
             () = triggers.follow() => sleep(LOOK_EVERY).await,
@@ -71,8 +79,11 @@ impl OperationTriggers<'_> {
         let (state, mut watches) = (self.live.context.state(), Vec::new());
         for (resource, ..) in FILTERS {
             View::list(&state, resource, None, None).for_each(|entry| self.note(&state, entry));
-            let watcher =
-                self.live.context.store.watch(Interest::Resource(resource.into()), state.revision());
+            let watcher = self
+                .live
+                .context
+                .store
+                .watch(Interest::Resource(resource.into()), state.revision());
             let Ok(watcher) = watcher else { return };
             watches.push(
                 futures::stream::unfold(watcher, |mut own| async move { Some((own.next().await, own)) })
@@ -110,9 +121,10 @@ impl OperationTriggers<'_> {
                 && state.decode(entry).as_ref().is_some_and(test)
         });
         if is_of_interest {
-            self.watched
-                .entry(key.clone())
-                .or_insert_with(|| TriggerState { due: Instant::now(), said: BTreeMap::new() });
+            self.watched.entry(key.clone()).or_insert_with(|| TriggerState {
+                due: Instant::now(),
+                said: BTreeMap::new(),
+            });
         } else {
             self.watched.remove(key);
         }
@@ -121,7 +133,10 @@ impl OperationTriggers<'_> {
     async fn round(&mut self) {
         let now = Instant::now();
         let mut due = Vec::from_iter(
-            self.watched.iter().filter(|(_, one)| one.due <= now).map(|(key, one)| (one.due, key)),
+            self.watched
+                .iter()
+                .filter(|(_, one)| one.due <= now)
+                .map(|(key, one)| (one.due, key)),
         );
         // Claims come last, so that they delay no recovery.
         due.sort_by_key(|(due, key)| (&*key.resource == CLAIMS, *due));
@@ -144,8 +159,15 @@ impl OperationTriggers<'_> {
         operations: &mut Option<Vec<StoredOperation>>,
     ) -> Vec<Vec<ConditionalWrite>> {
         let (objects, is_enabled) = (self.live.objects(), self.live.is_enabled());
-        let Some(watched) = self.watched.get_mut(key) else { return Vec::new() };
-        watched.due = Instant::now() + if &*key.resource == NODES { NODE_EVERY } else { LOOK_EVERY };
+        let Some(watched) = self.watched.get_mut(key) else {
+            return Vec::new();
+        };
+        watched.due = Instant::now()
+            + if &*key.resource == NODES {
+                NODE_EVERY
+            } else {
+                LOOK_EVERY
+            };
         if &*key.resource == VOLUMES {
             return Vec::from_iter(cleanup::release(&*objects, &key.name));
         }
@@ -153,7 +175,10 @@ impl OperationTriggers<'_> {
         let (reasons, steps) = if &*key.resource == CLAIMS {
             let claim = objects.get(CLAIMS, &key.namespace, &key.name).unwrap_or_default();
             let step = automatic::clone(&*objects, &claim, operations, is_enabled);
-            (["Cloning", "CloningFailed"], vec![(key.namespace.to_string(), key.name.to_string(), step)])
+            (
+                ["Cloning", "CloningFailed"],
+                vec![(key.namespace.to_string(), key.name.to_string(), step)],
+            )
         } else {
             let steps = is_enabled.then(|| automatic::recover(&*objects, &key.name, operations));
             (["Recovering", "RecoveryFailed"], steps.unwrap_or_default())
@@ -183,5 +208,12 @@ impl OperationTriggers<'_> {
 fn regarding(objects: &dyn ObjectLookup, namespace: String, name: String) -> Option<ObjectReference> {
     let uid = objects::uid(&objects.get(CLAIMS, &namespace, &name)?).to_owned();
     let (api_version, kind) = ("v1".to_owned(), "PersistentVolumeClaim".to_owned());
-    Some(ObjectReference { api_version, kind, namespace, name, uid, resource_version: String::new() })
+    Some(ObjectReference {
+        api_version,
+        kind,
+        namespace,
+        name,
+        uid,
+        resource_version: String::new(),
+    })
 }

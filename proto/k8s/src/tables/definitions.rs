@@ -32,7 +32,13 @@ pub fn definition(name: &str) -> impl Iterator<Item = FieldRow> + use<> {
 fn field_row(line: &'static str) -> FieldRow {
     let mut columns = line.split('\t').skip(1);
     let mut next = || columns.next().unwrap_or("");
-    FieldRow { name: next(), ty: next(), required: next() == "required", default: next(), extensions: next() }
+    FieldRow {
+        name: next(),
+        ty: next(),
+        required: next() == "required",
+        default: next(),
+        extensions: next(),
+    }
 }
 
 /// Returns the name of a definition as a static string, or `None` if there is no such definition.
@@ -55,9 +61,15 @@ pub fn definition_of_kind(group: &str, version: &str, kind: &str) -> Option<&'st
     let kinds = KINDS.get_or_init(|| {
         let mut kinds = HashMap::new();
         for line in FIELDS.lines() {
-            let Some((name, rest)) = line.split_once("\t-\t") else { continue };
-            let Some((_, list)) = rest.split_once("\"gvk\":[") else { continue };
-            let Some((list, _)) = list.split_once(']') else { continue };
+            let Some((name, rest)) = line.split_once("\t-\t") else {
+                continue;
+            };
+            let Some((_, list)) = rest.split_once("\"gvk\":[") else {
+                continue;
+            };
+            let Some((list, _)) = list.split_once(']') else {
+                continue;
+            };
             for gvk in list.split(',') {
                 kinds.entry(gvk.trim_matches('"')).or_insert(name);
             }
@@ -65,7 +77,11 @@ pub fn definition_of_kind(group: &str, version: &str, kind: &str) -> Option<&'st
         kinds
     });
     // DeleteOptions exist in every group and version, but have only one row in the table.
-    let (group, version) = if kind == "DeleteOptions" { ("", "v1") } else { (group, version) };
+    let (group, version) = if kind == "DeleteOptions" {
+        ("", "v1")
+    } else {
+        (group, version)
+    };
     kinds.get(format!("{group}/{version}/{kind}").as_str()).copied()
 }
 
@@ -93,8 +109,14 @@ mod tests {
 
     #[test]
     fn definitions_are_found_by_kind() {
-        assert_eq!(definition_of_kind("", "v1", "Pod"), Some("io.k8s.api.core.v1.Pod"));
-        assert_eq!(definition_of_kind("apps", "v1", "Deployment"), Some("io.k8s.api.apps.v1.Deployment"));
+        assert_eq!(
+            definition_of_kind("", "v1", "Pod"),
+            Some("io.k8s.api.core.v1.Pod")
+        );
+        assert_eq!(
+            definition_of_kind("apps", "v1", "Deployment"),
+            Some("io.k8s.api.apps.v1.Deployment")
+        );
         assert_eq!(
             definition_of_kind("apps", "v1", "DeleteOptions"),
             Some("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions")
@@ -104,7 +126,10 @@ mod tests {
 
     #[test]
     fn go_types_include_named_strings() {
-        assert_eq!(go_type("io.k8s.api.core.v1.ServicePort", "protocol"), Some("v1.Protocol"));
+        assert_eq!(
+            go_type("io.k8s.api.core.v1.ServicePort", "protocol"),
+            Some("v1.Protocol")
+        );
         assert_eq!(go_type("io.k8s.api.core.v1.ServicePort", "name"), None);
         let disruption_mode = go_type("io.k8s.api.scheduling.v1alpha2.PodGroupSpec", "disruptionMode");
         assert_eq!(disruption_mode, Some("v1alpha2.DisruptionMode"));

@@ -10,8 +10,10 @@ use super::text::block;
 static PACKED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.tsv.gz"));
 
 /// All objects have these two fields. Lists take their descriptions from this definition.
-const EVERY_OBJECT: (&[&str], &str) =
-    (&["apiVersion", "kind"], "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
+const EVERY_OBJECT: (&[&str], &str) = (
+    &["apiVersion", "kind"],
+    "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
+);
 /// k8s-openapi has no schema for lists. This definition has the same metadata.
 const LIST_METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 
@@ -25,7 +27,9 @@ impl Descriptions {
     /// dropped.
     pub fn unpack() -> Self {
         let mut table = String::new();
-        GzDecoder::new(PACKED).read_to_string(&mut table).expect("the build script packed a text");
+        GzDecoder::new(PACKED)
+            .read_to_string(&mut table)
+            .expect("the build script packed a text");
         Self { table }
     }
 
@@ -77,21 +81,45 @@ mod tests {
 
     #[test]
     fn fields_are_found_by_their_json_name() {
-        check("io.k8s.api.core.v1.PodSpec", "-", "PodSpec is a description of a pod.");
-        check("io.k8s.api.core.v1.PodSpec", "dnsPolicy", "Set DNS policy for the pod.");
-        check("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "-", "IntOrString is a type");
-        check("io.k8s.api.core.v1.Pod", "kind", "Kind is a string value representing the REST resource");
-        check("io.k8s.api.core.v1.ObjectReference", "kind", "Kind of the referent.");
+        check(
+            "io.k8s.api.core.v1.PodSpec",
+            "-",
+            "PodSpec is a description of a pod.",
+        );
+        check(
+            "io.k8s.api.core.v1.PodSpec",
+            "dnsPolicy",
+            "Set DNS policy for the pod.",
+        );
+        check(
+            "io.k8s.apimachinery.pkg.util.intstr.IntOrString",
+            "-",
+            "IntOrString is a type",
+        );
+        check(
+            "io.k8s.api.core.v1.Pod",
+            "kind",
+            "Kind is a string value representing the REST resource",
+        );
+        check(
+            "io.k8s.api.core.v1.ObjectReference",
+            "kind",
+            "Kind of the referent.",
+        );
         check("io.k8s.api.core.v1.PodList", "items", "List of objects.");
     }
 
     #[test]
     fn the_formatting_of_upstream_is_preserved() {
         let descriptions = Descriptions::unpack();
-        let condition =
-            descriptions.of("io.k8s.apimachinery.pkg.apis.meta.v1.Condition", "observedGeneration");
+        let condition = descriptions.of(
+            "io.k8s.apimachinery.pkg.apis.meta.v1.Condition",
+            "observedGeneration",
+        );
         assert!(condition.is_some_and(|text| text.contains(".status.conditions[x].observedGeneration")));
-        let subset = descriptions.of("io.k8s.api.core.v1.EndpointSubset", "-").unwrap_or_default();
+        let subset = descriptions
+            .of("io.k8s.api.core.v1.EndpointSubset", "-")
+            .unwrap_or_default();
         assert!(subset.contains("\n\n\t{\n\t  Addresses: [{\"ip\""), "{subset}");
     }
 

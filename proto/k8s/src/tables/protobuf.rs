@@ -36,7 +36,9 @@ pub struct Omission {
 /// Returns the fields of a message (`k8s.io.api.core.v1`, `Pod`) in the order of the table. There are none for an
 /// unknown message.
 pub fn message(package: &str, name: &str) -> impl Iterator<Item = MessageRow> + use<> {
-    block(FIELDS, &format!("{package}\t{name}")).lines().filter_map(row)
+    block(FIELDS, &format!("{package}\t{name}"))
+        .lines()
+        .filter_map(row)
 }
 
 /// Converts the OpenAPI name of a definition (`io.k8s.api.core.v1.Pod`) to the protobuf package (`k8s.io.api.core.v1`)
@@ -107,8 +109,14 @@ mod tests {
     fn fields_have_numbers_and_omissions() {
         let (package, name) = message_name("io.k8s.api.core.v1.ServicePort").expect("a definition name");
         let rows: Vec<_> = message(&package, name).collect();
-        let port = rows.iter().find(|row| row.name == "port").expect("ports have a port");
-        assert_eq!((port.number, port.wire, port.omission.omit_empty), (3, "varint", false));
+        let port = rows
+            .iter()
+            .find(|row| row.name == "port")
+            .expect("ports have a port");
+        assert_eq!(
+            (port.number, port.wire, port.omission.omit_empty),
+            (3, "varint", false)
+        );
         assert!(message(&package, "Nothing").next().is_none());
     }
 

@@ -74,12 +74,18 @@ impl ResourceRow {
 
     /// Returns `plural.group`, or only the plural for the core group. Error messages contain this name.
     pub fn qualified(&self) -> String {
-        if self.group.is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group.is_empty() {
+            self.plural.to_owned()
+        } else {
+            format!("{}.{}", self.plural, self.group)
+        }
     }
 
     /// Returns the subresource with this name.
     pub fn subresource(&self, name: &str) -> Option<&SubresourceRow> {
-        self.subresources.iter().find(|subresource| subresource.name == name)
+        self.subresources
+            .iter()
+            .find(|subresource| subresource.name == name)
     }
 }
 
@@ -100,7 +106,18 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
     let mut resources: Vec<ResourceRow> = Vec::with_capacity(80);
     for line in table.lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
-        let [group, version, plural, kind, singular, scope, short, categories, verbs, hash] = columns[..]
+        let [
+            group,
+            version,
+            plural,
+            kind,
+            singular,
+            scope,
+            short,
+            categories,
+            verbs,
+            hash,
+        ] = columns[..]
         else {
             panic!("resources table: ten columns in {line:?}");
         };
@@ -111,7 +128,9 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
                     resource.plural == parent && resource.group == group && resource.version == version
                 })
                 .expect("a subresource follows its resource");
-            parent.subresources.push(subresource(name, (group, version), kind, verbs));
+            parent
+                .subresources
+                .push(subresource(name, (group, version), kind, verbs));
         } else {
             resources.push(ResourceRow {
                 group,
@@ -119,7 +138,11 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
                 plural,
                 singular,
                 kind,
-                scope: if scope == "Namespaced" { ResourceScope::Namespaced } else { ResourceScope::Cluster },
+                scope: if scope == "Namespaced" {
+                    ResourceScope::Namespaced
+                } else {
+                    ResourceScope::Cluster
+                },
                 short_names: words(short),
                 categories: words(categories),
                 verbs: words(verbs),
@@ -152,7 +175,11 @@ fn subresource(
 }
 
 fn words(column: &'static str) -> Vec<&'static str> {
-    if column.is_empty() { Vec::new() } else { column.split(',').collect() }
+    if column.is_empty() {
+        Vec::new()
+    } else {
+        column.split(',').collect()
+    }
 }
 
 #[cfg(test)]
@@ -170,7 +197,16 @@ mod tests {
             ("autoscaling", "v1", "Scale", true)
         );
         let nodes = resource("", "v1", "nodes").expect("served");
-        assert_eq!((nodes.scope, nodes.qualified()), (ResourceScope::Cluster, "nodes".to_owned()));
-        assert_eq!(resources().iter().map(|r| 1 + r.subresources.len()).sum::<usize>(), 130);
+        assert_eq!(
+            (nodes.scope, nodes.qualified()),
+            (ResourceScope::Cluster, "nodes".to_owned())
+        );
+        assert_eq!(
+            resources()
+                .iter()
+                .map(|r| 1 + r.subresources.len())
+                .sum::<usize>(),
+            130
+        );
     }
 }

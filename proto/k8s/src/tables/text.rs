@@ -16,7 +16,10 @@ pub(super) fn block<'a>(table: &'a str, key: &str) -> &'a str {
 /// Returns the first `columns` columns of a line.
 fn leading(line: &str, columns: usize) -> &str {
     let line = line.trim_end_matches('\n');
-    let end = line.match_indices('\t').nth(columns - 1).map_or(line.len(), |(at, _)| at);
+    let end = line
+        .match_indices('\t')
+        .nth(columns - 1)
+        .map_or(line.len(), |(at, _)| at);
     &line[..end]
 }
 

@@ -31,7 +31,10 @@ pub enum Verdict {
 
 impl Model {
     pub fn new() -> Self {
-        Self { states: vec![Objects::new()], ..Self::default() }
+        Self {
+            states: vec![Objects::new()],
+            ..Self::default()
+        }
     }
 
     pub fn revision(&self) -> u64 {
@@ -58,7 +61,9 @@ impl Model {
             let (at, _, (now, ..), before) = *event;
             *at > revision
                 && (matches(interest, now)
-                    || before.as_ref().is_some_and(|(before, ..)| matches(interest, before)))
+                    || before
+                        .as_ref()
+                        .is_some_and(|(before, ..)| matches(interest, before)))
         };
         (revision >= self.compacted).then(|| self.events.iter().filter(wanted).collect())
     }
@@ -75,12 +80,16 @@ impl Model {
 
     /// Whether two revisions belong to the same transaction, so that reads at both return the same.
     fn same(&self, one: u64, other: u64) -> bool {
-        self.transactions.iter().any(|(first, last)| *first <= one && other <= *last)
+        self.transactions
+            .iter()
+            .any(|(first, last)| *first <= one && other <= *last)
     }
 
     pub fn transact(&mut self, transaction: &Transaction, term: Term) -> Verdict {
         if transaction.fence.is_some_and(|fence| fence != term) {
-            return Verdict::Refused { precondition: usize::MAX };
+            return Verdict::Refused {
+                precondition: usize::MAX,
+            };
         }
         if let Some(precondition) = transaction.preconditions.iter().position(|it| !self.holds(it)) {
             return Verdict::Refused { precondition };
@@ -94,7 +103,11 @@ impl Model {
             match (operation, before) {
                 (WriteOperation::Put(object), before) => {
                     let created = before.as_ref().map_or(revision, |(_, _, created)| *created);
-                    let kind = if before.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
+                    let kind = if before.is_some() {
+                        ChangeKind::Updated
+                    } else {
+                        ChangeKind::Created
+                    };
                     let version = (object.clone(), revision, created);
                     objects.insert(object.key.clone(), version.clone());
                     events.push((revision, kind, version, before));
@@ -104,7 +117,9 @@ impl Model {
                     events.push((revision, ChangeKind::Deleted, before.clone(), Some(before)));
                 }
                 (WriteOperation::Delete(_), None) => {
-                    return Verdict::Refused { precondition: transaction.preconditions.len() + index };
+                    return Verdict::Refused {
+                        precondition: transaction.preconditions.len() + index,
+                    };
                 }
             }
         }
@@ -146,9 +161,11 @@ pub fn matches(interest: &Interest, object: &StoredObject) -> bool {
             (&key.resource, &key.namespace) == (resource, namespace)
         }
         Interest::Object(wanted) => key == wanted,
-        Interest::Attribute { resource, name, value } => {
-            key.resource == *resource && object.attributes.iter().any(|(n, v)| n == name && v == value)
-        }
+        Interest::Attribute {
+            resource,
+            name,
+            value,
+        } => key.resource == *resource && object.attributes.iter().any(|(n, v)| n == name && v == value),
         Interest::Owner(uid) => object.owners.iter().any(|owner| owner == uid),
     }
 }

@@ -73,7 +73,11 @@ fn interest() -> impl Strategy<Value = Interest> {
         (word(&RESOURCES), word(&NAMESPACES))
             .prop_map(|(resource, namespace)| Interest::Namespace { resource, namespace }),
         key().prop_map(Interest::Object),
-        attribute.prop_map(|(resource, name, value)| Interest::Attribute { resource, name, value }),
+        attribute.prop_map(|(resource, name, value)| Interest::Attribute {
+            resource,
+            name,
+            value
+        }),
         word(&["o1", "o2"]).prop_map(Interest::Owner),
     ]
 }
@@ -103,14 +107,17 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         2 => Just(Vec::new()),
         1 => prop::collection::vec(precondition(), 1..3),
     ];
-    (preconditions, prop::collection::vec(operation, 0..4), prop::option::weighted(0.1, 0_u64..3)).prop_map(
-        |(preconditions, operations, fence)| Transaction {
+    (
+        preconditions,
+        prop::collection::vec(operation, 0..4),
+        prop::option::weighted(0.1, 0_u64..3),
+    )
+        .prop_map(|(preconditions, operations, fence)| Transaction {
             preconditions,
             operations,
             fence: fence.map(Term),
             origin: None,
-        },
-    )
+        })
 }
 
 fn step() -> impl Strategy<Value = ModelStep> {
@@ -123,7 +130,11 @@ fn step() -> impl Strategy<Value = ModelStep> {
 }
 
 fn command(body: CommandBody) -> Command {
-    Command { proposal: ProposalId(7), feature_level: 0, body }
+    Command {
+        proposal: ProposalId(7),
+        feature_level: 0,
+        body,
+    }
 }
 
 proptest! {
@@ -192,7 +203,13 @@ fn transact(
         state.apply(&command(CommandBody::Transact(transaction.clone())), Term(term));
     match outcome {
         CommandOutcome::Applied { first, last, entries } => {
-            prop_assert_eq!(verdict, Verdict::Applied { first: first.0, last: last.0 });
+            prop_assert_eq!(
+                verdict,
+                Verdict::Applied {
+                    first: first.0,
+                    last: last.0
+                }
+            );
             prop_assert_eq!(entries.len(), transaction.operations.len());
             prop_assert!(changes.iter().all(|change| change.visible == last));
         }
@@ -216,7 +233,11 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
     prop_assert_eq!(&held, &objects.values().cloned().collect::<Vec<_>>());
     prop_assert_eq!(view.len(), objects.len());
     let found = |interest: &Interest| -> Vec<Version> {
-        objects.values().filter(|(object, ..)| matches(interest, object)).cloned().collect()
+        objects
+            .values()
+            .filter(|(object, ..)| matches(interest, object))
+            .cloned()
+            .collect()
     };
     for resource in RESOURCES.map(Arc::<str>::from) {
         let all = found(&Interest::Resource(resource.clone()));
@@ -242,8 +263,9 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
                 Vec::from_iter(of_node.cloned())
             );
             for after in [("", "y"), ("a", "y"), ("aa", "")] {
-                let rest =
-                    listed.iter().filter(|(object, ..)| (&*object.key.namespace, &*object.key.name) > after);
+                let rest = listed
+                    .iter()
+                    .filter(|(object, ..)| (&*object.key.namespace, &*object.key.name) > after);
                 prop_assert!(
                     view.list(&resource, Some(&namespace), Some(after))
                         .map(|entry| entry.revision.0)
@@ -255,15 +277,30 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
         for (name, value) in [("node", "1"), ("node", "2"), ("phase", "1"), ("phase", "2")] {
             let (name, value): (Arc<str>, Arc<str>) = (name.into(), value.into());
             let listed = versions(view.by_attribute(&resource, &name, &value));
-            prop_assert_eq!(listed, found(&Interest::Attribute { resource: resource.clone(), name, value }));
+            prop_assert_eq!(
+                listed,
+                found(&Interest::Attribute {
+                    resource: resource.clone(),
+                    name,
+                    value
+                })
+            );
         }
     }
     for namespace in NAMESPACES {
-        let own = held.iter().filter(|(object, ..)| &*object.key.namespace == namespace);
-        prop_assert_eq!(view.bytes_in(namespace), own.map(|(object, ..)| object.cost()).sum::<usize>());
+        let own = held
+            .iter()
+            .filter(|(object, ..)| &*object.key.namespace == namespace);
+        prop_assert_eq!(
+            view.bytes_in(namespace),
+            own.map(|(object, ..)| object.cost()).sum::<usize>()
+        );
     }
     for owner in ["o1", "o2"] {
-        prop_assert_eq!(versions(view.by_owner(owner)), found(&Interest::Owner(owner.into())));
+        prop_assert_eq!(
+            versions(view.by_owner(owner)),
+            found(&Interest::Owner(owner.into()))
+        );
     }
     Ok(())
 }

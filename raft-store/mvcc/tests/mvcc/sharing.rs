@@ -14,7 +14,13 @@ use sha2::{Digest as _, Sha256};
 use crate::wire::{hex, unhex};
 
 pub fn raise(state: &mut StoreState) {
-    apply(state, CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 0 });
+    apply(
+        state,
+        CommandBody::RaiseFeatureLevel {
+            level: FEATURE_LEVEL_MAX,
+            membership: 0,
+        },
+    );
 }
 
 /// Converts a state to records and back.
@@ -32,10 +38,14 @@ fn written(state: &StoreState) -> Vec<Bytes> {
 }
 
 fn restored(like: &StoreState, records: &[Bytes]) -> Result<StoreState, MalformedMessage> {
-    let (mut restorer, (entries, changes)) =
-        (StateRestorer::new(like.feature_level()), records.split_at(like.view().len()));
+    let (mut restorer, (entries, changes)) = (
+        StateRestorer::new(like.feature_level()),
+        records.split_at(like.view().len()),
+    );
     entries.iter().try_for_each(|entry| restorer.entry(entry))?;
-    changes.iter().try_for_each(|change| restorer.change(change.clone()))?;
+    changes
+        .iter()
+        .try_for_each(|change| restorer.change(change.clone()))?;
     restorer.finish(like.revision(), like.history().oldest())
 }
 
@@ -46,7 +56,10 @@ fn apply(state: &mut StoreState, body: CommandBody) {
 fn run(state: &mut StoreState, operation: WriteOperation) {
     apply(
         state,
-        CommandBody::Transact(Transaction { operations: vec![operation], ..Transaction::default() }),
+        CommandBody::Transact(Transaction {
+            operations: vec![operation],
+            ..Transaction::default()
+        }),
     );
 }
 
@@ -86,10 +99,19 @@ fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
     let members = |part: &str, seed: usize, count: usize| {
         String::from_iter((0..count).map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20))))
     };
-    let (name, own) = (format!("web-{owner}-{}", noise(number, 5)), |len| noise((owner, number, len), len));
-    let node = if stage > 0 { format!(r#""nodeName":"node-{}","#, number * 7) } else { String::new() };
-    let (managed, status) =
-        if stage > 1 { (members("f:status", 0, 20), members("status", 0, 20)) } else { Default::default() };
+    let (name, own) = (format!("web-{owner}-{}", noise(number, 5)), |len| {
+        noise((owner, number, len), len)
+    });
+    let node = if stage > 0 {
+        format!(r#""nodeName":"node-{}","#, number * 7)
+    } else {
+        String::new()
+    };
+    let (managed, status) = if stage > 1 {
+        (members("f:status", 0, 20), members("status", 0, 20))
+    } else {
+        Default::default()
+    };
     let text = format!(
         r#"{{"metadata":{{{}{managed}"name":"{name}","uid":"{}"}},"spec":{{{}{node}{}"volume":"token-{}"}},"status":{{"id":"{}",{status}"ip":"10.0.{number}.2"}}}}"#,
         members("f:spec", 0, 30),
@@ -105,7 +127,11 @@ fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
 /// The bytes that the objects take, in percent of their size.
 fn percent(state: &StoreState) -> usize {
     let sum = |len: fn(&mvcc::ObjectBytes) -> usize| {
-        state.view().entries().map(|entry| len(&entry.object.bytes)).sum::<usize>()
+        state
+            .view()
+            .entries()
+            .map(|entry| len(&entry.object.bytes))
+            .sum::<usize>()
     };
     100 * sum(mvcc::ObjectBytes::own_len) / sum(mvcc::ObjectBytes::len)
 }
@@ -113,7 +139,10 @@ fn percent(state: &StoreState) -> usize {
 fn assert_same(one: &StoreState, other: &StoreState) {
     assert!(one.view().entries().eq(other.view().entries()));
     assert!(one.history().iter().eq(other.history().iter()));
-    assert_eq!((one.hash(), one.view().bytes()), (other.hash(), other.view().bytes()));
+    assert_eq!(
+        (one.hash(), one.view().bytes()),
+        (other.hash(), other.view().bytes())
+    );
 }
 
 #[test]
@@ -127,8 +156,15 @@ fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
     assert!(percent(&state) <= 8, "{}", percent(&state));
 
     let whole = written(&state);
-    let generated = state.view().entries().map(|entry| mvcc::wire::entry(entry).encode_to_vec());
-    assert!(generated.zip(&whole).all(|(generated, record)| generated == *record));
+    let generated = state
+        .view()
+        .entries()
+        .map(|entry| mvcc::wire::entry(entry).encode_to_vec());
+    assert!(
+        generated
+            .zip(&whole)
+            .all(|(generated, record)| generated == *record)
+    );
     for change in &whole[state.view().len()..] {
         let message = proto::store::Change::decode(change.clone()).unwrap();
         assert_eq!(message.encode_to_vec(), *change);
@@ -141,9 +177,16 @@ fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
     assert!(percent(&restarted(&state)) <= 8);
 
     raise(&mut state);
-    let (size, again) =
-        (|records: &[Bytes]| records.iter().map(Bytes::len).sum::<usize>(), restarted(&state));
-    assert!(6 * size(&written(&state)) < size(&whole), "{} of {}", size(&written(&state)), size(&whole));
+    let (size, again) = (
+        |records: &[Bytes]| records.iter().map(Bytes::len).sum::<usize>(),
+        restarted(&state),
+    );
+    assert!(
+        6 * size(&written(&state)) < size(&whole),
+        "{} of {}",
+        size(&written(&state)),
+        size(&whole)
+    );
     assert_same(&again, &state);
     assert!(percent(&again) <= 8);
     assert_eq!(written(&again), written(&state));
@@ -153,11 +196,18 @@ fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
 fn records_have_nothing_of_a_deleted_base() {
     let mut state = raised();
     let with = |name: &str, password: &str| {
-        object(name, "o", format!(r#"{{"a":"{password}","b":"{}"}}"#, noise(0, 900)))
+        object(
+            name,
+            "o",
+            format!(r#"{{"a":"{password}","b":"{}"}}"#, noise(0, 900)),
+        )
     };
     run(&mut state, WriteOperation::Put(with("first", "hunter2")));
     run(&mut state, WriteOperation::Put(with("second", "other")));
-    run(&mut state, WriteOperation::Delete(Key::new("pods", "default", "first")));
+    run(
+        &mut state,
+        WriteOperation::Delete(Key::new("pods", "default", "first")),
+    );
     let has_it = |state: &StoreState| written(state).concat().windows(7).any(|part| part == b"hunter2");
     assert!(has_it(&state) && percent(&state) < 10);
     compact(&mut state);
@@ -186,10 +236,19 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
         assert_eq!(restored(&state, &records).unwrap().hash(), state.hash());
         let last = proto::store::Entry::decode(records.pop().unwrap()).unwrap();
         assert_eq!(last.base_distance, distance);
-        records.push(proto::store::Entry { base_distance: 1025, ..last }.encode_to_vec().into());
+        records.push(
+            proto::store::Entry {
+                base_distance: 1025,
+                ..last
+            }
+            .encode_to_vec()
+            .into(),
+        );
         assert_eq!(
             restored(&state, &records).err(),
-            Some(MalformedMessage { what: "the base of an entry is missing" })
+            Some(MalformedMessage {
+                what: "the base of an entry is missing"
+            })
         );
     }
 }
@@ -200,13 +259,21 @@ fn every_damaged_byte_of_an_edited_record_is_refused_or_changes_the_hash() {
     (0..2).for_each(|number| run(&mut state, WriteOperation::Put(pod(0, number, 1))));
     compact(&mut state);
     let records = written(&state);
-    assert_eq!(proto::store::Entry::decode(records[1].clone()).unwrap().base_distance, 1);
+    assert_eq!(
+        proto::store::Entry::decode(records[1].clone())
+            .unwrap()
+            .base_distance,
+        1
+    );
     for (at, bit) in (0..records[1].len()).flat_map(|at| [(at, 1), (at, 0x10), (at, 0x80)]) {
         let mut damaged = records[1].to_vec();
         damaged[at] ^= bit;
         let damaged = [records[0].clone(), damaged.into()];
         let mut hasher = StateHasher::new(HashForm::Xxh3);
-        let hash = damaged.iter().try_for_each(|record| hasher.entry(record)).map(|()| hasher.hash());
+        let hash = damaged
+            .iter()
+            .try_for_each(|record| hasher.entry(record))
+            .map(|()| hasher.hash());
         if let Ok(read) = restored(&state, &damaged) {
             assert_eq!(hash, Ok(read.hash()), "byte {at}");
             // Only a copy of no bytes may begin anywhere.
@@ -224,17 +291,26 @@ fn every_damaged_byte_of_an_edited_record_is_refused_or_changes_the_hash() {
 /// Members of all versions and all backups depend on these values.
 #[test]
 fn the_forms_of_the_hash_do_not_change() {
-    let stored = Entry::new(object("web-0", "9f2e", "x".repeat(2000)), Revision(300), Revision(7));
+    let stored = Entry::new(
+        object("web-0", "9f2e", "x".repeat(2000)),
+        Revision(300),
+        Revision(7),
+    );
     let mut header = mvcc::wire::entry(&stored);
     let content = std::mem::take(&mut header.object.as_mut().unwrap().bytes);
-    let sha256 =
-        Sha256::new().chain_update(header.encode_length_delimited_to_vec()).chain_update(content).finalize();
+    let sha256 = Sha256::new()
+        .chain_update(header.encode_length_delimited_to_vec())
+        .chain_update(content)
+        .finalize();
     let mut state = StoreState::restored(3, Revision(300), Revision(300), [stored.into()], []);
     assert_eq!(state.hash().to_bytes()[..], sha256[..]);
     assert_eq!(state.hash().to_string().len(), 64);
     raise(&mut state);
     assert_eq!(state.hash().to_string(), "b6ddd948330e762ca95a289a67dd7a37");
-    assert_eq!(state.hashed_in(HashForm::Sha256).hash().to_bytes()[..], sha256[..]);
+    assert_eq!(
+        state.hashed_in(HashForm::Sha256).hash().to_bytes()[..],
+        sha256[..]
+    );
 }
 
 /// The file has the records of the version that introduced edits, and is never written again. Later versions may choose other edits.
@@ -245,15 +321,21 @@ fn golden_records_with_edits_are_read() {
     for (name, own) in [("a", "1"), ("b", "22"), ("c", ""), ("a", "333")] {
         run(&mut state, WriteOperation::Put(object(name, "o", text(own))));
     }
-    run(&mut state, WriteOperation::Delete(Key::new("pods", "default", "c")));
+    run(
+        &mut state,
+        WriteOperation::Delete(Key::new("pods", "default", "c")),
+    );
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden/edits.hex");
     if std::env::var_os("UPDATE").is_some() && !path.exists() {
         let records = Vec::from_iter(written(&state).iter().map(|record| hex(record)));
         std::fs::write(&path, records.join("\n")).unwrap();
     }
     let golden = std::fs::read_to_string(path).unwrap();
-    let read =
-        restored(&state, &Vec::from_iter(golden.split("\n\n").map(|record| unhex(record).into()))).unwrap();
+    let read = restored(
+        &state,
+        &Vec::from_iter(golden.split("\n\n").map(|record| unhex(record).into())),
+    )
+    .unwrap();
     assert_same(&read, &state);
 }
 
@@ -276,8 +358,10 @@ fn the_hash_covers_every_field() {
         |object| object.revision_at += 1,
         |object| object.bytes = "[]".into(),
     ];
-    let versions =
-        changes.map(|change| (change, 2, 1)).into_iter().chain([(changes[0], 3, 1), (changes[0], 2, 2)]);
+    let versions = changes
+        .map(|change| (change, 2, 1))
+        .into_iter()
+        .chain([(changes[0], 3, 1), (changes[0], 2, 2)]);
     let hashes = std::collections::BTreeSet::from_iter(versions.map(|(change, revision, created)| {
         let mut object = object("a", "o", "{}");
         change(&mut object);

@@ -25,8 +25,10 @@ const TERM: Term = Term(5);
 #[test]
 fn transcripts() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/transcripts");
-    let mut paths: Vec<_> =
-        fs::read_dir(folder).expect("a folder").map(|file| file.expect("a file").path()).collect();
+    let mut paths: Vec<_> = fs::read_dir(folder)
+        .expect("a folder")
+        .map(|file| file.expect("a file").path())
+        .collect();
     paths.sort();
     assert!(!paths.is_empty());
     for path in paths {
@@ -46,7 +48,10 @@ fn play(golden: &str) -> String {
     let blocks = golden.trim_end().split("\n\n").map(|block| {
         let comments = block.lines().take_while(|line| line.starts_with('#'));
         let comment: String = comments.flat_map(|line| [line, "\n"]).collect();
-        let command = block.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
+        let command = block
+            .lines()
+            .find(|line| !line.starts_with('#'))
+            .unwrap_or_default();
         if command.is_empty() {
             return comment.trim_end().to_owned();
         }
@@ -62,7 +67,14 @@ fn run(state: &mut StoreState, command: &str) -> String {
         "put" | "delete" => transact(state, command),
         "compact" => {
             let body = CommandBody::Compact(Revision(number(words[1])));
-            state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, TERM);
+            state.apply(
+                &Command {
+                    proposal: ProposalId(0),
+                    feature_level: 0,
+                    body,
+                },
+                TERM,
+            );
             format!("oldest is {}", state.history().oldest())
         }
         "raise" => {
@@ -74,15 +86,28 @@ fn run(state: &mut StoreState, command: &str) -> String {
         "needs" => {
             let feature_level = u32::try_from(number(words[1])).expect("a level");
             let body = CommandBody::Transact(Transaction::default());
-            match state.apply(&Command { proposal: ProposalId(0), feature_level, body }, TERM).outcome {
-                CommandOutcome::Refused { precondition: REFUSED_BY_LEVEL, .. } => {
-                    "refused by the feature level".into()
-                }
+            match state
+                .apply(
+                    &Command {
+                        proposal: ProposalId(0),
+                        feature_level,
+                        body,
+                    },
+                    TERM,
+                )
+                .outcome
+            {
+                CommandOutcome::Refused {
+                    precondition: REFUSED_BY_LEVEL,
+                    ..
+                } => "refused by the feature level".into(),
                 outcome => format!("applied: {}", matches!(outcome, CommandOutcome::Applied { .. })),
             }
         }
         "get" => match view(state, at) {
-            Ok(view) => view.entry(&key(words[1])).map_or("none".into(), |entry| show(entry)),
+            Ok(view) => view
+                .entry(&key(words[1]))
+                .map_or("none".into(), |entry| show(entry)),
             Err(compacted) => gone(compacted),
         },
         "list" => match view(state, at) {
@@ -102,10 +127,16 @@ fn view(state: &StoreState, at: Option<Revision>) -> Result<mvcc::View, Compacte
 }
 
 fn watch(state: &StoreState, words: &[&str]) -> String {
-    let interest = match (option(words, "attribute"), option(words, "owner"), option(words, "name")) {
-        (Some(value), ..) => {
-            Interest::Attribute { resource: "r".into(), name: "a".into(), value: value.into() }
-        }
+    let interest = match (
+        option(words, "attribute"),
+        option(words, "owner"),
+        option(words, "name"),
+    ) {
+        (Some(value), ..) => Interest::Attribute {
+            resource: "r".into(),
+            name: "a".into(),
+            value: value.into(),
+        },
         (_, Some(owner), _) => Interest::Owner(owner.into()),
         (.., Some(name)) => Interest::Object(key(name)),
         _ => Interest::Resource("r".into()),
@@ -113,9 +144,15 @@ fn watch(state: &StoreState, words: &[&str]) -> String {
     let after = Revision(number(option(words, "after").expect("watch needs after=")));
     match state.history().after(after) {
         Ok(changes) => {
-            let told: Vec<_> =
-                changes.filter(|change| interest.concerns(change)).map(|change| tell(change)).collect();
-            if told.is_empty() { "nothing".into() } else { told.join("\n") }
+            let told: Vec<_> = changes
+                .filter(|change| interest.concerns(change))
+                .map(|change| tell(change))
+                .collect();
+            if told.is_empty() {
+                "nothing".into()
+            } else {
+                told.join("\n")
+            }
         }
         Err(compacted) => gone(compacted),
     }
@@ -127,18 +164,30 @@ fn tell(change: &Change) -> String {
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",
     };
-    let before =
-        change.previous.as_ref().map_or(String::new(), |before| format!(", before {}", show(before)));
-    format!("{} {kind} {}, visible at {}{before}", change.revision, show(&change.entry), change.visible)
+    let before = change
+        .previous
+        .as_ref()
+        .map_or(String::new(), |before| format!(", before {}", show(before)));
+    format!(
+        "{} {kind} {}, visible at {}{before}",
+        change.revision,
+        show(&change.entry),
+        change.visible
+    )
 }
 
 fn transact(state: &mut StoreState, command: &str) -> String {
     let (operations, conditions) = command.split_once(" if ").unwrap_or((command, ""));
     let mut transaction = Transaction::default();
     for operation in operations.split(';') {
-        transaction.operations.push(parse(operation.split_whitespace().collect()));
+        transaction
+            .operations
+            .push(parse(operation.split_whitespace().collect()));
     }
-    for condition in conditions.split(" and ").filter(|condition| !condition.is_empty()) {
+    for condition in conditions
+        .split(" and ")
+        .filter(|condition| !condition.is_empty())
+    {
         let words: Vec<&str> = condition.split_whitespace().collect();
         match words[0] {
             "fence" => transaction.fence = Some(Term(number(words[1]))),
@@ -146,12 +195,25 @@ fn transact(state: &mut StoreState, command: &str) -> String {
         }
     }
     let body = CommandBody::Transact(transaction);
-    let applied = state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, TERM);
+    let applied = state.apply(
+        &Command {
+            proposal: ProposalId(0),
+            feature_level: 0,
+            body,
+        },
+        TERM,
+    );
     match applied.outcome {
         CommandOutcome::Applied { first, last, .. } if first == last => format!("revision {last}"),
         CommandOutcome::Applied { first, last, .. } => format!("revisions {first}..={last}"),
-        CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, .. } => "refused by the fence".into(),
-        CommandOutcome::Refused { precondition, current } => {
+        CommandOutcome::Refused {
+            precondition: REFUSED_BY_FENCE,
+            ..
+        } => "refused by the fence".into(),
+        CommandOutcome::Refused {
+            precondition,
+            current,
+        } => {
             format!(
                 "refused by {precondition}, there is {}",
                 current.map_or("nothing".into(), |entry| show(&entry))
@@ -170,7 +232,10 @@ fn parse(words: Vec<&str>) -> WriteOperation {
         version: "v1".into(),
         sealing: None,
         labels: Vec::new(),
-        attributes: option(&words, "attribute").map(|value| ("a".into(), value.into())).into_iter().collect(),
+        attributes: option(&words, "attribute")
+            .map(|value| ("a".into(), value.into()))
+            .into_iter()
+            .collect(),
         owners: option(&words, "owner").map(Into::into).into_iter().collect(),
         metadata: 0..0,
         revision_at: 0,
@@ -184,11 +249,18 @@ fn precondition(words: &[&str]) -> Precondition {
         "exists" => Precondition::Exists(key(words[1])),
         "revision" => Precondition::AtRevision(key(words[1]), Revision(number(words[2]))),
         "uid" => Precondition::Uid(key(words[1]), words[2].into()),
-        "attribute" => {
-            Precondition::Attribute { key: key(words[1]), name: "a".into(), value: words[2].into() }
-        }
-        "namespace-empty" => Precondition::NamespaceEmpty { namespace: "n".into() },
-        "range-empty" => Precondition::RangeEmpty { resource: "r".into(), namespace: None },
+        "attribute" => Precondition::Attribute {
+            key: key(words[1]),
+            name: "a".into(),
+            value: words[2].into(),
+        },
+        "namespace-empty" => Precondition::NamespaceEmpty {
+            namespace: "n".into(),
+        },
+        "range-empty" => Precondition::RangeEmpty {
+            resource: "r".into(),
+            namespace: None,
+        },
         "unchanged" => Precondition::Unchanged {
             range: Interest::Resource("r".into()),
             since: Revision(number(words[1])),
@@ -211,7 +283,9 @@ fn gone(compacted: Compacted) -> String {
 }
 
 fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
-    words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+    words
+        .iter()
+        .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
 fn number(word: &str) -> u64 {

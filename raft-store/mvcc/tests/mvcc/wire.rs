@@ -37,30 +37,58 @@ fn object() -> StoredObject {
 
 fn every_precondition() -> Vec<Precondition> {
     let attribute = ("spec.nodeName".into(), "n1".into());
-    let unchanged = |range| Precondition::Unchanged { range, since: Revision(300) };
+    let unchanged = |range| Precondition::Unchanged {
+        range,
+        since: Revision(300),
+    };
     vec![
         Precondition::Absent(key()),
         Precondition::Exists(key()),
         Precondition::AtRevision(key(), Revision(300)),
         Precondition::Uid(key(), "7b1c".into()),
-        Precondition::Attribute { key: key(), name: "status.phase".into(), value: "Active".into() },
-        Precondition::NamespaceEmpty { namespace: "default".into() },
-        Precondition::RangeEmpty { resource: "pods".into(), namespace: None },
-        Precondition::RangeEmpty { resource: "pods".into(), namespace: Some("default".into()) },
+        Precondition::Attribute {
+            key: key(),
+            name: "status.phase".into(),
+            value: "Active".into(),
+        },
+        Precondition::NamespaceEmpty {
+            namespace: "default".into(),
+        },
+        Precondition::RangeEmpty {
+            resource: "pods".into(),
+            namespace: None,
+        },
+        Precondition::RangeEmpty {
+            resource: "pods".into(),
+            namespace: Some("default".into()),
+        },
         unchanged(Interest::Resource("pods".into())),
-        unchanged(Interest::Namespace { resource: "pods".into(), namespace: "default".into() }),
+        unchanged(Interest::Namespace {
+            resource: "pods".into(),
+            namespace: "default".into(),
+        }),
         unchanged(Interest::Object(key())),
-        unchanged(Interest::Attribute { resource: "pods".into(), name: attribute.0, value: attribute.1 }),
+        unchanged(Interest::Attribute {
+            resource: "pods".into(),
+            name: attribute.0,
+            value: attribute.1,
+        }),
         unchanged(Interest::Owner("9f2e".into())),
     ]
 }
 
 fn command(body: CommandBody) -> Command {
-    Command { proposal: ProposalId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef), feature_level: 3, body }
+    Command {
+        proposal: ProposalId(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef),
+        feature_level: 3,
+        body,
+    }
 }
 
 fn check(name: &str, command: &Command) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/mvcc/golden")
+        .join(name);
     let written = hex(&wire::command(command).encode_to_vec());
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, &written).expect("writable");
@@ -96,7 +124,8 @@ fn everything() -> Transaction {
 pub fn hex(bytes: &[u8]) -> String {
     let mut lines = String::new();
     for line in bytes.chunks(40) {
-        line.iter().for_each(|byte| write!(lines, "{byte:02x}").expect("a string grows"));
+        line.iter()
+            .for_each(|byte| write!(lines, "{byte:02x}").expect("a string grows"));
         lines.push('\n');
     }
     lines
@@ -104,7 +133,10 @@ pub fn hex(bytes: &[u8]) -> String {
 
 pub fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
-    digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits")).collect()
+    digits
+        .chunks(2)
+        .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits"))
+        .collect()
 }
 
 #[test]
@@ -115,8 +147,19 @@ fn a_transaction_with_everything() {
 #[test]
 fn a_transaction_with_its_origin() {
     let (user, client, request) = ("ann".into(), "kubectl".into(), "patch scale".into());
-    let origin = Some(mvcc::WriteOrigin { time_us: 1_700_000_000_000_001, user, client, request }.into());
-    let transaction = Transaction { origin, ..Transaction::default() };
+    let origin = Some(
+        mvcc::WriteOrigin {
+            time_us: 1_700_000_000_000_001,
+            user,
+            client,
+            request,
+        }
+        .into(),
+    );
+    let transaction = Transaction {
+        origin,
+        ..Transaction::default()
+    };
     check("origin.hex", &command(CommandBody::Transact(transaction)));
 }
 
@@ -127,7 +170,13 @@ fn a_compaction() {
 
 #[test]
 fn a_raised_feature_level() {
-    check("raise.hex", &command(CommandBody::RaiseFeatureLevel { level: 4, membership: 300 }));
+    check(
+        "raise.hex",
+        &command(CommandBody::RaiseFeatureLevel {
+            level: 4,
+            membership: 300,
+        }),
+    );
 }
 
 /// The state hash covers these bytes, so members that differ here would find each other wrong.
@@ -146,17 +195,35 @@ fn fields_are_written_as_the_generated_code_writes_them() {
         bytes: "".into(),
     };
     // Around the sizes at which a length needs another byte.
-    let sized =
-        (0..140).chain(16_280..16_400).map(|bytes| StoredObject { bytes: vec![7; bytes].into(), ..object() });
+    let sized = (0..140).chain(16_280..16_400).map(|bytes| StoredObject {
+        bytes: vec![7; bytes].into(),
+        ..object()
+    });
     let mut reader = TransactionDecoder::default();
-    for (revision, object) in
-        (0_i64..).zip([empty, StoredObject { sealing: None, ..object() }].into_iter().chain(sized))
-    {
-        let origin =
-            mvcc::WriteOrigin { time_us: 1 - revision, user: "ann".into(), ..mvcc::WriteOrigin::default() };
+    for (revision, object) in (0_i64..).zip(
+        [
+            empty,
+            StoredObject {
+                sealing: None,
+                ..object()
+            },
+        ]
+        .into_iter()
+        .chain(sized),
+    ) {
+        let origin = mvcc::WriteOrigin {
+            time_us: 1 - revision,
+            user: "ann".into(),
+            ..mvcc::WriteOrigin::default()
+        };
         let operations = vec![WriteOperation::Put(object.clone())];
         let (fence, shared) = (Some(Term(revision.cast_unsigned())), Some(origin.clone().into()));
-        let transaction = Transaction { operations, fence, origin: shared, ..Transaction::default() };
+        let transaction = Transaction {
+            operations,
+            fence,
+            origin: shared,
+            ..Transaction::default()
+        };
         check_direct(&command(CommandBody::Transact(transaction)), &mut reader);
         let entry = mvcc::Entry::new(
             object,
@@ -181,15 +248,26 @@ fn fields_are_written_as_the_generated_code_writes_them() {
 
 #[test]
 fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
-    let origin =
-        Some(mvcc::WriteOrigin { time_us: 5, user: "ann".into(), ..mvcc::WriteOrigin::default() }.into());
-    let valid = wire::command(&command(CommandBody::Transact(Transaction { origin, ..everything() })));
+    let origin = Some(
+        mvcc::WriteOrigin {
+            time_us: 5,
+            user: "ann".into(),
+            ..mvcc::WriteOrigin::default()
+        }
+        .into(),
+    );
+    let valid = wire::command(&command(CommandBody::Transact(Transaction {
+        origin,
+        ..everything()
+    })));
     let (valid, mut reader, mut understood) = (valid.encode_to_vec(), TransactionDecoder::default(), 0);
     for at in 0..valid.len() {
         let replaced = (0..=255).map(|byte| [&valid[..at], &[byte], &valid[at + 1..]].concat());
         for changed in replaced.chain([valid[..at].to_vec(), [&valid[..], &valid[at..]].concat()]) {
             let changed = Bytes::from(changed);
-            let Some(read) = reader.read(&changed, &changed) else { continue };
+            let Some(read) = reader.read(&changed, &changed) else {
+                continue;
+            };
             let message = proto::store::Command::decode(changed).expect("valid");
             assert_eq!(wire::read_command(message), Ok(read), "byte {at}");
             understood += 1;
@@ -202,14 +280,21 @@ fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
 fn consecutive_transactions_share_equal_strings() {
     let mut reader = TransactionDecoder::default();
     let [first, second] = ["web-0", "web-1"].map(|name| {
-        let operations =
-            vec![WriteOperation::Put(StoredObject { key: Key::new("pods", "default", name), ..object() })];
-        let written = command(CommandBody::Transact(Transaction { operations, ..Transaction::default() }));
+        let operations = vec![WriteOperation::Put(StoredObject {
+            key: Key::new("pods", "default", name),
+            ..object()
+        })];
+        let written = command(CommandBody::Transact(Transaction {
+            operations,
+            ..Transaction::default()
+        }));
         let bytes = Bytes::from(wire::command(&written).encode_to_vec());
         let CommandBody::Transact(mut read) = reader.read(&bytes, &bytes).expect("valid").body else {
             panic!()
         };
-        let Some(WriteOperation::Put(object)) = read.operations.pop() else { panic!() };
+        let Some(WriteOperation::Put(object)) = read.operations.pop() else {
+            panic!()
+        };
         assert_eq!(&*object.key.name, name);
         object
     });

@@ -76,7 +76,12 @@ fn data_path(folder: &Path, number: u64) -> PathBuf {
 }
 
 fn create(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(true).open(path)
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(path)
 }
 
 impl KeptDeletions {
@@ -84,7 +89,10 @@ impl KeptDeletions {
     pub(in crate::history) fn open(folder: &Path) -> Option<Self> {
         let bytes = fs::read(folder.join(TABLE)).ok()?;
         let opened = DeletionTable::decode(&bytes).and_then(|table| {
-            let data = File::options().read(true).write(true).open(data_path(folder, table.number))?;
+            let data = File::options()
+                .read(true)
+                .write(true)
+                .open(data_path(folder, table.number))?;
             if data.metadata()?.len() < table.length {
                 return Err(damaged("the data file ends early"));
             }
@@ -96,7 +104,12 @@ impl KeptDeletions {
     }
 
     fn new(data: Arc<File>, table: DeletionTable) -> Self {
-        Self { data, bytes: table.blocks.bytes(), oldest_us: table.oldest_us(), table }
+        Self {
+            data,
+            bytes: table.blocks.bytes(),
+            oldest_us: table.oldest_us(),
+            table,
+        }
     }
 
     /// The last change that was looked at for them.
@@ -114,7 +127,12 @@ impl KeptDeletions {
 
     /// The revision after which no deletion in a namespace, or of the namespace `name`, is missing.
     pub(in crate::history) fn complete_after(&self, resource: &str, namespace: &str, name: &str) -> Revision {
-        let lost = self.table.blocks.0.get(&group(resource, namespace, name)).and_then(|share| share.lost);
+        let lost = self
+            .table
+            .blocks
+            .0
+            .get(&group(resource, namespace, name))
+            .and_then(|share| share.lost);
         lost.map_or(self.table.from, |lost| lost.revision.max(self.table.from))
     }
 
@@ -126,7 +144,11 @@ impl KeptDeletions {
         name: Option<&str>,
         after: Revision,
     ) -> impl DoubleEndedIterator<Item = io::Result<Vec<HistoryRecord>>> + use<'a> {
-        let share = self.table.blocks.0.get(&group(resource, namespace, name.unwrap_or_default()));
+        let share = self
+            .table
+            .blocks
+            .0
+            .get(&group(resource, namespace, name.unwrap_or_default()));
         let hash = name.map(name_hash);
         let blocks = share.into_iter().flat_map(|share| &share.items);
         blocks
@@ -182,12 +204,25 @@ impl DeletionsDraft {
                 remove(folder);
                 fs::create_dir_all(folder)?;
                 let blocks = DeletionShares::default();
-                let table = DeletionTable { number: 0, length: 0, from: from.revision, until: from, blocks };
+                let table = DeletionTable {
+                    number: 0,
+                    length: 0,
+                    from: from.revision,
+                    until: from,
+                    blocks,
+                };
                 (Arc::new(create(&data_path(folder, 0))?), table)
             }
         };
         let (unfinished, compressed) = (BTreeMap::new(), Vec::new());
-        Ok(Self { folder: folder.to_owned(), data, table, unfinished, unfinished_bytes: 0, compressed })
+        Ok(Self {
+            folder: folder.to_owned(),
+            data,
+            table,
+            unfinished,
+            unfinished_bytes: 0,
+            compressed,
+        })
     }
 
     /// Adds the next change of its group, unless the earlier deletions cover its revision.
@@ -201,12 +236,19 @@ impl DeletionsDraft {
         record.encode(&mut block.records);
         encode_varint(record.revision.0 - before.0, &mut block.distances);
         block.names.push(name_hash(&record.key.name));
-        block.last = RevisionTime { revision: record.revision, time_us: record.time_us };
+        block.last = RevisionTime {
+            revision: record.revision,
+            time_us: record.time_us,
+        };
         self.unfinished_bytes += block.records.len() - had;
         if block.records.len() >= BLOCK_BYTES {
             self.finish(group)?;
         }
-        if self.unfinished_bytes >= UNFINISHED_BYTES_MAX { self.finish_all() } else { Ok(()) }
+        if self.unfinished_bytes >= UNFINISHED_BYTES_MAX {
+            self.finish_all()
+        } else {
+            Ok(())
+        }
     }
 
     /// Records that a group lacks a change, which is newer than all that were added to it.
@@ -224,7 +266,8 @@ impl DeletionsDraft {
         self.table.until = self.table.until.max(until);
         // Both limits remove more than they have to, because each removal copies the file.
         let is_overdue = self.table.oldest_us() < bounds.overdue_us;
-        self.table.forget(if is_overdue { bounds.expired_us } else { i64::MIN });
+        self.table
+            .forget(if is_overdue { bounds.expired_us } else { i64::MIN });
         if self.table.blocks.bytes() > bounds.bytes_max {
             self.table.blocks.trim(bounds.bytes_max / 4 * 3);
         }
@@ -238,16 +281,27 @@ impl DeletionsDraft {
         for folder in self.folder.ancestors().take(2) {
             File::open(folder)?.sync_all()?;
         }
-        let current = [self.folder.join(TABLE), data_path(&self.folder, self.table.number)];
+        let current = [
+            self.folder.join(TABLE),
+            data_path(&self.folder, self.table.number),
+        ];
         for file in fs::read_dir(&self.folder)? {
-            Some(file?.path()).filter(|path| !current.contains(path)).map_or(Ok(()), fs::remove_file)?;
+            Some(file?.path())
+                .filter(|path| !current.contains(path))
+                .map_or(Ok(()), fs::remove_file)?;
         }
         Ok(KeptDeletions::new(self.data, self.table))
     }
 
     /// Copies the blocks into a new data file if the present one has others too.
     fn reclaim(&mut self) -> io::Result<()> {
-        let blocks = Vec::from_iter(self.table.blocks.0.values_mut().flat_map(|share| &mut share.items));
+        let blocks = Vec::from_iter(
+            self.table
+                .blocks
+                .0
+                .values_mut()
+                .flat_map(|share| &mut share.items),
+        );
         if blocks.iter().map(|block| u64::from(block.length)).sum::<u64>() == self.table.length {
             return Ok(());
         }
@@ -270,19 +324,31 @@ impl DeletionsDraft {
     }
 
     fn finish(&mut self, group: DeletionGroup) -> io::Result<()> {
-        let UnfinishedBlock { distances, records, mut names, last } =
-            self.unfinished.remove(&group).expect("the caller has found it");
+        let UnfinishedBlock {
+            distances,
+            records,
+            mut names,
+            last,
+        } = self.unfinished.remove(&group).expect("the caller has found it");
         self.unfinished_bytes -= records.len();
         let mut count = Vec::new();
         encode_varint(names.len() as u64, &mut count);
         let bytes = compress(&[count, distances, records].concat(), &mut self.compressed);
-        let (offset, length) = (self.table.length, u32::try_from(bytes.len()).expect("a block is small"));
+        let (offset, length) = (
+            self.table.length,
+            u32::try_from(bytes.len()).expect("a block is small"),
+        );
         self.data.write_all_at(bytes, offset)?;
         self.table.length += u64::from(length);
         names.sort_unstable();
         names.dedup();
-        let block =
-            DeletionBlock { offset, length, checksum: crc32fast::hash(bytes), last, names: names.into() };
+        let block = DeletionBlock {
+            offset,
+            length,
+            checksum: crc32fast::hash(bytes),
+            last,
+            names: names.into(),
+        };
         self.table.blocks.push(group, block);
         Ok(())
     }

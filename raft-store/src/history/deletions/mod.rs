@@ -50,10 +50,13 @@ struct TransactionTracker {
 
 /// Whether an undelete may need a change, judged by the present objects.
 fn is_needed(record: &HistoryRecord, now: &View) -> bool {
-    let Key { resource, namespace, .. } = &record.key;
+    let Key {
+        resource, namespace, ..
+    } = &record.key;
     let is_terminating = || {
-        let phase =
-            now.find(NAMESPACES, "", namespace).and_then(|entry| entry.object.attribute("status.phase"));
+        let phase = now
+            .find(NAMESPACES, "", namespace)
+            .and_then(|entry| entry.object.attribute("status.phase"));
         phase.is_some_and(|phase| &**phase == "Terminating")
     };
     match record.kind {
@@ -61,7 +64,8 @@ fn is_needed(record: &HistoryRecord, now: &View) -> bool {
         // Its origin says whether a namespace continues an earlier one.
         ChangeKind::Created => &**resource == NAMESPACES,
         ChangeKind::Updated => {
-            now.entry(&record.key).is_none_or(|present| present.created > record.revision)
+            now.entry(&record.key)
+                .is_none_or(|present| present.created > record.revision)
                 || CONSULTED.contains(&&**resource)
                 || is_terminating()
         }
@@ -78,8 +82,10 @@ impl DeletionsDraft {
     ) -> io::Result<()> {
         let mut transactions = TransactionTracker::default();
         for first in generation.chunks()? {
-            for record in
-                generation.chunk(first)?.iter().filter(|record| record.revision <= extent.until.revision)
+            for record in generation
+                .chunk(first)?
+                .iter()
+                .filter(|record| record.revision <= extent.until.revision)
             {
                 let before = transactions.before(record);
                 if is_needed(record, now) {
@@ -96,7 +102,10 @@ impl DeletionsDraft {
             if let Some(lost) = share.lost {
                 self.lose(group.clone(), lost);
             }
-            share.items.iter().try_for_each(|change| self.add(&change.record, change.before))?;
+            share
+                .items
+                .iter()
+                .try_for_each(|change| self.add(&change.record, change.before))?;
         }
         Ok(())
     }
@@ -106,7 +115,12 @@ impl UnwrittenChanges {
     /// Adds the needed ones of the next changes, as far as they fit.
     pub(super) fn extend(&mut self, changes: impl IntoIterator<Item = RecentChange>, now: &View) {
         let mut transactions = TransactionTracker::default();
-        for RecentChange { change, time_us, cost } in changes {
+        for RecentChange {
+            change,
+            time_us,
+            cost,
+        } in changes
+        {
             let (record, key) = (HistoryRecord::of(&change, time_us), change.key());
             let before = transactions.before(&record);
             if is_needed(&record, now) {
@@ -124,7 +138,10 @@ impl ShareItem for UnwrittenChange {
     }
 
     fn last(&self) -> RevisionTime {
-        RevisionTime { revision: self.record.revision, time_us: self.record.time_us }
+        RevisionTime {
+            revision: self.record.revision,
+            time_us: self.record.time_us,
+        }
     }
 }
 

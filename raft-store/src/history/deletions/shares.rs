@@ -32,12 +32,18 @@ pub(in crate::history) struct DeletionShares<T>(pub(super) BTreeMap<DeletionGrou
 
 /// The object of a namespace counts as a part of it, so that no other namespace can displace it.
 pub(super) fn group(resource: &str, namespace: &str, name: &str) -> DeletionGroup {
-    (if resource == NAMESPACES { name } else { namespace }.into(), resource.into())
+    (
+        if resource == NAMESPACES { name } else { namespace }.into(),
+        resource.into(),
+    )
 }
 
 impl<T> Default for DeletionShare<T> {
     fn default() -> Self {
-        Self { items: VecDeque::new(), lost: None }
+        Self {
+            items: VecDeque::new(),
+            lost: None,
+        }
     }
 }
 
@@ -51,7 +57,10 @@ impl<T: ShareItem> DeletionShare<T> {
     /// Removes the items up to a change that is lost, and returns their size.
     pub(super) fn lose(&mut self, until: RevisionTime) -> u64 {
         let mut freed = 0;
-        while let Some(item) = self.items.pop_front_if(|item| item.last().revision <= until.revision) {
+        while let Some(item) = self
+            .items
+            .pop_front_if(|item| item.last().revision <= until.revision)
+        {
             freed += item.bytes();
         }
         self.lost = self.lost.max(Some(until));
@@ -77,7 +86,10 @@ impl<T: ShareItem> DeletionShares<T> {
     pub(super) fn trim(&mut self, bytes_max: u64) {
         let mut resources = BTreeMap::<Arc<str>, BinaryHeap<(u64, Arc<str>)>>::new();
         for ((namespace, resource), share) in &self.0 {
-            resources.entry(namespace.clone()).or_default().push((share.bytes(), resource.clone()));
+            resources
+                .entry(namespace.clone())
+                .or_default()
+                .push((share.bytes(), resource.clone()));
         }
         let mut namespaces: BinaryHeap<(u64, Arc<str>)> = resources
             .iter()
@@ -88,7 +100,10 @@ impl<T: ShareItem> DeletionShares<T> {
             let (namespace_bytes, namespace) = namespaces.pop().expect("the total is their sum");
             let own = resources.get_mut(&namespace).expect("listed above");
             let (resource_bytes, resource) = own.pop().expect("the size of a namespace is their sum");
-            let share = self.0.get_mut(&(namespace.clone(), resource.clone())).expect("listed above");
+            let share = self
+                .0
+                .get_mut(&(namespace.clone(), resource.clone()))
+                .expect("listed above");
             let freed = share.lose(share.items.front().expect("a group with a size has items").last());
             own.push((resource_bytes - freed, resource));
             namespaces.push((namespace_bytes - freed, namespace));
@@ -109,7 +124,10 @@ mod tests {
         }
 
         fn last(&self) -> RevisionTime {
-            RevisionTime { revision: Revision(self.0), time_us: 0 }
+            RevisionTime {
+                revision: Revision(self.0),
+                time_us: 0,
+            }
         }
     }
 

@@ -67,15 +67,25 @@ impl DeletionTable {
         let oldest = |share: &DeletionShare<DeletionBlock>| {
             share.lost.or(share.items.front().map(DeletionBlock::last))
         };
-        self.blocks.0.values().filter_map(oldest).map(|mark| mark.time_us).min().unwrap_or(i64::MAX)
+        self.blocks
+            .0
+            .values()
+            .filter_map(oldest)
+            .map(|mark| mark.time_us)
+            .min()
+            .unwrap_or(i64::MAX)
     }
 
     /// Removes the blocks and the losses before a time, and the losses beyond their limit.
     pub(super) fn forget(&mut self, before_us: i64) {
         let shares = self.blocks.0.values();
-        let marks =
-            shares.clone().flat_map(|share| share.items.iter().map(DeletionBlock::last).chain(share.lost));
-        let aged = marks.filter(|mark| mark.time_us < before_us).map(|mark| mark.revision).max();
+        let marks = shares
+            .clone()
+            .flat_map(|share| share.items.iter().map(DeletionBlock::last).chain(share.lost));
+        let aged = marks
+            .filter(|mark| mark.time_us < before_us)
+            .map(|mark| mark.revision)
+            .max();
         let emptied = shares.filter(|share| share.items.is_empty());
         let mut losses = Vec::from_iter(emptied.filter_map(|share| Some(share.lost?.revision)));
         losses.sort_unstable();
@@ -83,7 +93,9 @@ impl DeletionTable {
         let from = self.from.max(aged.max(surplus).unwrap_or_default());
         self.from = from;
         self.blocks.0.retain(|_, share| {
-            share.items.retain(|block| block.last.revision > aged.unwrap_or_default());
+            share
+                .items
+                .retain(|block| block.last.revision > aged.unwrap_or_default());
             share.lost = share.lost.filter(|lost| lost.revision > from);
             !share.items.is_empty() || share.lost.is_some()
         });
@@ -105,10 +117,16 @@ impl DeletionTable {
             numbers(&mut out, &mark(share.lost.unwrap_or_default()));
             numbers(&mut out, &[share.items.len() as u64]);
             for block in &share.items {
-                numbers(&mut out, &[block.offset, block.length.into(), block.checksum.into()]);
+                numbers(
+                    &mut out,
+                    &[block.offset, block.length.into(), block.checksum.into()],
+                );
                 numbers(&mut out, &mark(block.last));
                 numbers(&mut out, &[block.names.len() as u64]);
-                block.names.iter().for_each(|hash| numbers(&mut out, &[(*hash).into()]));
+                block
+                    .names
+                    .iter()
+                    .for_each(|hash| numbers(&mut out, &[(*hash).into()]));
             }
         }
         let checksum = crc32fast::hash(&out);
@@ -128,10 +146,18 @@ impl DeletionTable {
         while !fields.0.is_empty() {
             let group = (fields.text()?, fields.text()?);
             let lost = Some(fields.mark()?).filter(|lost| lost.revision > Revision::ZERO);
-            let items = (0..fields.number::<usize>()?).map(|_| fields.block()).collect::<io::Result<_>>()?;
+            let items = (0..fields.number::<usize>()?)
+                .map(|_| fields.block())
+                .collect::<io::Result<_>>()?;
             blocks.0.insert(group, DeletionShare { items, lost });
         }
-        Ok(Self { number, length, from, until, blocks })
+        Ok(Self {
+            number,
+            length,
+            from,
+            until,
+            blocks,
+        })
     }
 }
 
@@ -145,18 +171,32 @@ impl TableCursor<'_> {
     }
 
     fn mark(&mut self) -> io::Result<RevisionTime> {
-        Ok(RevisionTime { revision: Revision(self.number()?), time_us: self.number::<u64>()?.cast_signed() })
+        Ok(RevisionTime {
+            revision: Revision(self.number()?),
+            time_us: self.number::<u64>()?.cast_signed(),
+        })
     }
 
     fn text(&mut self) -> io::Result<Arc<str>> {
         let length: usize = self.number()?;
-        let bytes = self.0.split_off(..length).ok_or_else(|| damaged("the table ends early"))?;
+        let bytes = self
+            .0
+            .split_off(..length)
+            .ok_or_else(|| damaged("the table ends early"))?;
         Ok(str::from_utf8(bytes).map_err(damaged)?.into())
     }
 
     fn block(&mut self) -> io::Result<DeletionBlock> {
         let (offset, length, checksum, last) = (self.number()?, self.number()?, self.number()?, self.mark()?);
-        let names = (0..self.number::<usize>()?).map(|_| self.number::<u16>()).collect::<io::Result<_>>()?;
-        Ok(DeletionBlock { offset, length, checksum, last, names })
+        let names = (0..self.number::<usize>()?)
+            .map(|_| self.number::<u16>())
+            .collect::<io::Result<_>>()?;
+        Ok(DeletionBlock {
+            offset,
+            length,
+            checksum,
+            last,
+            names,
+        })
     }
 }

@@ -5,10 +5,16 @@ use mvcc::{ChangeKind, Entry, StoredObject};
 use super::*;
 
 /// sled's smallest files fill a generation, so every write begins a new one.
-const SMALL: HistoryRetention = HistoryRetention { age: DAY, bytes: 4 << 20 };
+const SMALL: HistoryRetention = HistoryRetention {
+    age: DAY,
+    bytes: 4 << 20,
+};
 
 fn put(resource: &str, namespace: &str, name: &str, content: &str) -> WriteOperation {
-    WriteOperation::Put(StoredObject { key: Key::new(resource, namespace, name), ..object(name, content) })
+    WriteOperation::Put(StoredObject {
+        key: Key::new(resource, namespace, name),
+        ..object(name, content)
+    })
 }
 
 fn delete(resource: &str, namespace: &str, name: &str) -> WriteOperation {
@@ -16,12 +22,19 @@ fn delete(resource: &str, namespace: &str, name: &str) -> WriteOperation {
 }
 
 fn within<'a>(resource: &'a str, namespace: &'a str) -> HistoryScope<'a> {
-    HistoryScope { resource, namespace: Some(namespace), name: None }
+    HistoryScope {
+        resource,
+        namespace: Some(namespace),
+        name: None,
+    }
 }
 
 fn selected(view: &View, scope: HistoryScope<'_>) -> Vec<Arc<Entry>> {
     let listed = view.list(scope.resource, scope.namespace, None);
-    listed.filter(|entry| scope.name.is_none_or(|name| *entry.object.key.name == *name)).cloned().collect()
+    listed
+        .filter(|entry| scope.name.is_none_or(|name| *entry.object.key.name == *name))
+        .cloned()
+        .collect()
 }
 
 impl Rig {
@@ -52,10 +65,17 @@ impl Rig {
     /// The objects of a scope just before the transaction that has deleted an object, by their contents.
     fn before_deletion(&self, key: &Key, scope: HistoryScope<'_>) -> Option<Vec<String>> {
         let (mut reader, mut last) = (self.undeleting(), None);
-        reader.changes_of(key, &mut |record| Ok((last = Some(record.clone()), false).1)).unwrap();
+        reader
+            .changes_of(key, &mut |record| Ok((last = Some(record.clone()), false).1))
+            .unwrap();
         let revision = reader.before_transaction(&last?).unwrap();
         let view = reader.view_at(&[scope], revision).unwrap()?;
-        Some(selected(&view, scope).iter().map(|entry| crate::tests::fixture::text(entry)).collect())
+        Some(
+            selected(&view, scope)
+                .iter()
+                .map(|entry| crate::tests::fixture::text(entry))
+                .collect(),
+        )
     }
 
     fn folder(&self) -> PathBuf {
@@ -67,40 +87,72 @@ impl Rig {
 fn after_a_deletion(retention: HistoryRetention) -> Rig {
     let mut rig = Rig::new(retention);
     for content in ["one", "two"] {
-        rig.commit(["a", "b"].map(|name| put("secrets", "ann", name, &format!("{name} {content}"))).into());
+        rig.commit(
+            ["a", "b"]
+                .map(|name| put("secrets", "ann", name, &format!("{name} {content}")))
+                .into(),
+        );
     }
     rig.commit(["a", "b"].map(|name| delete("secrets", "ann", name)).into());
     rig
 }
 
 fn undeleted(rig: &Rig) -> Option<String> {
-    Some(rig.before_deletion(&Key::new("secrets", "ann", "b"), within("secrets", "ann"))?.join(", "))
+    Some(
+        rig.before_deletion(&Key::new("secrets", "ann", "b"), within("secrets", "ann"))?
+            .join(", "),
+    )
 }
 
 #[test]
 fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
     let mut rig = after_a_deletion(SMALL);
-    rig.commit(vec![put("secrets", "eve", "small", "kept"), put("configmaps", "eve", "first", "lost")]);
-    rig.commit(vec![delete("secrets", "eve", "small"), delete("configmaps", "eve", "first")]);
+    rig.commit(vec![
+        put("secrets", "eve", "small", "kept"),
+        put("configmaps", "eve", "first", "lost"),
+    ]);
+    rig.commit(vec![
+        delete("secrets", "eve", "small"),
+        delete("configmaps", "eve", "first"),
+    ]);
     rig.flood();
     rig.restart();
     assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
     let own = |resource, name| rig.before_deletion(&Key::new(resource, "eve", name), within(resource, "eve"));
-    assert_eq!((own("secrets", "small"), own("configmaps", "first")), (Some(vec!["kept".into()]), None));
-    assert!(rig.past.reader().view_at(&[within("secrets", "ann")], Revision(4)).unwrap().is_none());
+    assert_eq!(
+        (own("secrets", "small"), own("configmaps", "first")),
+        (Some(vec!["kept".into()]), None)
+    );
+    assert!(
+        rig.past
+            .reader()
+            .view_at(&[within("secrets", "ann")], Revision(4))
+            .unwrap()
+            .is_none()
+    );
 
     let mut secrets = 0;
     let mut count =
         |record: &HistoryRecord| Ok((secrets += usize::from(*record.key.resource == *"secrets"), true).1);
     rig.undeleting().changes(Revision(u64::MAX), &mut count).unwrap();
-    assert_eq!(secrets, 5, "the removal of encryption keys finds two updates and three deletions");
+    assert_eq!(
+        secrets, 5,
+        "the removal of encryption keys finds two updates and three deletions"
+    );
 
-    let files = std::fs::read_dir(rig.folder()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
+    let files = std::fs::read_dir(rig.folder())
+        .unwrap()
+        .map(|file| file.unwrap().metadata().unwrap().len());
     assert!(files.sum::<u64>() <= SMALL.bytes / 8);
-    assert!(HistoryGeneration::read_extent(&rig.folder()).is_none(), "an earlier version removes the folder");
+    assert!(
+        HistoryGeneration::read_extent(&rig.folder()).is_none(),
+        "an earlier version removes the folder"
+    );
 
     for (days, is_kept) in [(0.9, true), (0.3, false)] {
-        rig.clock.0.fetch_add(DAY.mul_f64(days).as_secs(), Ordering::Relaxed);
+        rig.clock
+            .0
+            .fetch_add(DAY.mul_f64(days).as_secs(), Ordering::Relaxed);
         rig.flood();
         assert_eq!(undeleted(&rig).is_some(), is_kept, "{days}");
     }
@@ -119,22 +171,36 @@ fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
     let large = object("", &"x".repeat(1 << 20));
     let keys = Vec::from_iter((0..300).map(|number| Key::new("configmaps", "eve", number.to_string())));
     for key in &keys {
-        rig.commit(vec![WriteOperation::Put(StoredObject { key: key.clone(), ..large.clone() })]);
+        rig.commit(vec![WriteOperation::Put(StoredObject {
+            key: key.clone(),
+            ..large.clone()
+        })]);
         rig.past.oldest();
     }
     rig.commit(keys.into_iter().map(WriteOperation::Delete).collect());
     rig.compact();
     assert_eq!(rig.past.oldest().revision, rig.machine.state().revision());
-    let refusal = rig.past.reader().include_deletions().err().map(|error| error.kind());
+    let refusal = rig
+        .past
+        .reader()
+        .include_deletions()
+        .err()
+        .map(|error| error.kind());
     assert_eq!(refusal, Some(io::ErrorKind::WouldBlock));
     rig.past.write();
     for _ in 0..2 {
         assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
         let key = Key::new("secrets", "bob", "c");
-        assert_eq!(rig.before_deletion(&key, HistoryScope::of(&key)).unwrap(), ["unwritten"]);
+        assert_eq!(
+            rig.before_deletion(&key, HistoryScope::of(&key)).unwrap(),
+            ["unwritten"]
+        );
         let last = Key::new("configmaps", "eve", "299");
         assert!(rig.before_deletion(&last, HistoryScope::of(&last)).is_some());
-        assert!(rig.before_deletion(&last, within("configmaps", "eve")).is_none(), "a part is missing");
+        assert!(
+            rig.before_deletion(&last, within("configmaps", "eve")).is_none(),
+            "a part is missing"
+        );
         rig.restart();
     }
 }
@@ -173,8 +239,10 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
         for round in 0..300 {
             let (namespace, count) = (NAMESPACES[pick(3)], 1 + pick(3));
             let names = (0..count).map(|_| Key::new(RESOURCES[pick(2)], namespace, pick(4).to_string()));
-            let (keys, before) =
-                (std::collections::BTreeSet::from_iter(names), rig.machine.state().revision());
+            let (keys, before) = (
+                std::collections::BTreeSet::from_iter(names),
+                rig.machine.state().revision(),
+            );
             let mut operations = Vec::new();
             for key in keys {
                 if rig.machine.state().view().entry(&key).is_some() && pick(3) == 0 {
@@ -182,7 +250,10 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                     operations.push(WriteOperation::Delete(key));
                 } else {
                     let content = format!("{round}{}", if namespace == "eve" { large.as_str() } else { "" });
-                    operations.push(WriteOperation::Put(StoredObject { key, ..object("", &content) }));
+                    operations.push(WriteOperation::Put(StoredObject {
+                        key,
+                        ..object("", &content)
+                    }));
                 }
             }
             rig.commit(operations);
@@ -197,12 +268,21 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
         }
         let mut reader = rig.undeleting();
         let oldest = reader.oldest().revision;
-        for (_, model) in rig.states.iter().filter(|(_, model)| model.revision() < oldest).step_by(3) {
-            for (resource, namespace) in
-                RESOURCES.into_iter().flat_map(|one| NAMESPACES.map(|other| (one, other)))
+        for (_, model) in rig
+            .states
+            .iter()
+            .filter(|(_, model)| model.revision() < oldest)
+            .step_by(3)
+        {
+            for (resource, namespace) in RESOURCES
+                .into_iter()
+                .flat_map(|one| NAMESPACES.map(|other| (one, other)))
             {
                 for name in [None, Some("0")] {
-                    let scope = HistoryScope { name, ..within(resource, namespace) };
+                    let scope = HistoryScope {
+                        name,
+                        ..within(resource, namespace)
+                    };
                     let Some(view) = reader.view_at(&[scope], model.revision()).unwrap() else {
                         refused += 1;
                         continue;
@@ -225,9 +305,23 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                 Ok(true)
             };
             reader.changes_of(key, &mut visit).unwrap();
-            assert_eq!(reader.before_transaction(&deletion.unwrap()).unwrap(), *before, "{seed} {key}");
-            assert!(reader.view_at(&[HistoryScope::of(key)], *before).unwrap().unwrap().entry(key).is_some());
+            assert_eq!(
+                reader.before_transaction(&deletion.unwrap()).unwrap(),
+                *before,
+                "{seed} {key}"
+            );
+            assert!(
+                reader
+                    .view_at(&[HistoryScope::of(key)], *before)
+                    .unwrap()
+                    .unwrap()
+                    .entry(key)
+                    .is_some()
+            );
         }
     }
-    assert!(exact > 500 && refused > 100, "{exact} views were exact, and {refused} were refused");
+    assert!(
+        exact > 500 && refused > 100,
+        "{exact} views were exact, and {refused} were refused"
+    );
 }

@@ -13,11 +13,17 @@ fn append(index: u64) -> Vec<LogOp> {
 }
 
 fn append_of(index: u64, size: usize) -> Vec<LogOp> {
-    vec![LogOp::Append(vec![LogRecord { index, bytes: Bytes::from(vec![b'r'; size]) }])]
+    vec![LogOp::Append(vec![LogRecord {
+        index,
+        bytes: Bytes::from(vec![b'r'; size]),
+    }])]
 }
 
 fn purge(through: u64) -> Vec<LogOp> {
-    vec![LogOp::Purge { through, marker: Bytes::from_static(b"purged") }]
+    vec![LogOp::Purge {
+        through,
+        marker: Bytes::from_static(b"purged"),
+    }]
 }
 
 fn raft(dir: &TempDir) -> PathBuf {
@@ -33,7 +39,8 @@ fn written(records: u64) -> TempDir {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut log = opened(&dir);
     log.load().expect("readable");
-    log.commit(vec![LogOp::Vote(Bytes::from_static(b"vote"))]).expect("writable");
+    log.commit(vec![LogOp::Vote(Bytes::from_static(b"vote"))])
+        .expect("writable");
     for index in 0..records {
         log.commit(append(index)).expect("writable");
     }
@@ -58,18 +65,29 @@ fn segments(dir: &TempDir) -> Vec<u64> {
 
 fn file(dir: &TempDir, number: u64) -> File {
     let path = segment::path(&raft(dir), number);
-    File::options().read(true).write(true).open(path).expect("it is there")
+    File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("it is there")
 }
 
 #[test]
 fn an_incomplete_frame_does_not_affect_others() {
     let dir = written(5);
     let (each, end) = (frame::bytes(&append(0)), opened(&dir).active.offset());
-    file(&dir, 0).write_all_at(&[0; 8], (end - each + 100) as u64).expect("writable");
+    file(&dir, 0)
+        .write_all_at(&[0; 8], (end - each + 100) as u64)
+        .expect("writable");
     assert_eq!(found(&dir), (0, 4));
 
-    file(&dir, 0).write_all_at(&[0; 8], (end - 3 * each + 100) as u64).expect("writable");
-    assert!(DiskLog::open(&raft(&dir)).is_err(), "acknowledged frames were treated as incomplete");
+    file(&dir, 0)
+        .write_all_at(&[0; 8], (end - 3 * each + 100) as u64)
+        .expect("writable");
+    assert!(
+        DiskLog::open(&raft(&dir)).is_err(),
+        "acknowledged frames were treated as incomplete"
+    );
 }
 
 #[test]
@@ -80,7 +98,9 @@ fn a_gap_behind_valid_checksums_is_damage() {
     frame::write(&mut bytes, log.position, &append(7));
     log.active.write(&bytes).expect("writable");
     drop(log);
-    let error = DiskLog::open(&raft(&dir)).err().expect("entries 5 and 6 are missing");
+    let error = DiskLog::open(&raft(&dir))
+        .err()
+        .expect("entries 5 and 6 are missing");
     assert!(error.to_string().contains("entries are missing"), "{error}");
 }
 
@@ -117,10 +137,20 @@ fn segments_without_records_are_reused() {
             log.commit(purge(index - 100)).expect("writable");
         }
     }
-    assert!(segments(&dir).len() < before.len() + SPARES_MAX, "{:?}", segments(&dir));
+    assert!(
+        segments(&dir).len() < before.len() + SPARES_MAX,
+        "{:?}",
+        segments(&dir)
+    );
     drop(log);
     assert_eq!(found(&dir), (451, 149));
-    let listed = opened(&dir).segment_list.contents().segments.keys().copied().collect::<Vec<_>>();
+    let listed = opened(&dir)
+        .segment_list
+        .contents()
+        .segments
+        .keys()
+        .copied()
+        .collect::<Vec<_>>();
     assert_eq!(segments(&dir), listed, "spare files were not removed");
 }
 
@@ -132,7 +162,8 @@ fn large_segments_are_reused_while_the_load_lasts() {
     let mut log = open();
     (0..100).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
     let before = segments(&dir).len();
-    log.commit([append_of(100, FRAME), purge(99)].concat()).expect("writable");
+    log.commit([append_of(100, FRAME), purge(99)].concat())
+        .expect("writable");
     (101..150).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
     assert!(
         segments(&dir).len() <= before + 1 && !log.large_spares.is_empty(),
@@ -142,9 +173,18 @@ fn large_segments_are_reused_while_the_load_lasts() {
     (150..170).for_each(|index| log.commit(append(index)).expect("writable"));
     assert!(log.large_spares.is_empty() && segments(&dir).len() < before);
     drop(log);
-    let indexes: Vec<u64> =
-        open().load().expect("readable").records.iter().map(|record| record.index).collect();
-    assert_eq!(indexes, (100..170).collect::<Vec<_>>(), "no frame of an earlier use is read");
+    let indexes: Vec<u64> = open()
+        .load()
+        .expect("readable")
+        .records
+        .iter()
+        .map(|record| record.index)
+        .collect();
+    assert_eq!(
+        indexes,
+        (100..170).collect::<Vec<_>>(),
+        "no frame of an earlier use is read"
+    );
 }
 
 /// Crashes between the steps of starting a segment and of removing others.
@@ -221,7 +261,10 @@ fn check_failed_sync(spoil: fn(&mut DiskLog), fail: fn(&mut DiskLog) -> io::Resu
 
     assert_eq!(found(&dir), (0, 5));
     let after = inodes(&dir);
-    assert!(after[0] != before[0] && after[1] != before[1], "{after:?} was {before:?}");
+    assert!(
+        after[0] != before[0] && after[1] != before[1],
+        "{after:?} was {before:?}"
+    );
 
     let mut log = opened(&dir);
     log.load().expect("readable");
@@ -232,7 +275,10 @@ fn check_failed_sync(spoil: fn(&mut DiskLog), fail: fn(&mut DiskLog) -> io::Resu
 }
 
 fn null() -> File {
-    File::options().write(true).open("/dev/null").expect("every Linux system has it")
+    File::options()
+        .write(true)
+        .open("/dev/null")
+        .expect("every Linux system has it")
 }
 
 #[test]

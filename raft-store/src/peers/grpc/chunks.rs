@@ -18,7 +18,14 @@ use crate::peers::{SnapshotBody, SnapshotReceiver};
 pub(super) fn sent(offer: wire::SnapshotOffer, body: SnapshotBody) -> ReceiverStream<wire::SnapshotChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
-        let send = |part, crc| sender.blocking_send(wire::SnapshotChunk { part: Some(part), crc }).is_ok();
+        let send = |part, crc| {
+            sender
+                .blocking_send(wire::SnapshotChunk {
+                    part: Some(part),
+                    crc,
+                })
+                .is_ok()
+        };
         let Ok(mut reader) = body.reader() else { return };
         if !send(Part::Offer(offer), None) {
             return;
@@ -60,18 +67,25 @@ pub(super) async fn spool(
         }
     }
     drop(sender);
-    writing.await.map_err(|error| Status::internal(error.to_string()))?.map_err(refused)
+    writing
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
+        .map_err(refused)
 }
 
 fn checked(chunk: wire::SnapshotChunk) -> Result<Bytes, Status> {
     let Some(Part::Bytes(piece)) = chunk.part else {
-        return Err(Status::invalid_argument("a snapshot consists of one offer and then bytes"));
+        return Err(Status::invalid_argument(
+            "a snapshot consists of one offer and then bytes",
+        ));
     };
     if piece.len() > CHUNK_BYTES {
         return Err(Status::invalid_argument("a chunk of the snapshot is too large"));
     }
     if chunk.crc.is_some_and(|crc| crc != crc32fast::hash(&piece)) {
-        return Err(Status::invalid_argument("a chunk of the snapshot has a wrong checksum"));
+        return Err(Status::invalid_argument(
+            "a chunk of the snapshot has a wrong checksum",
+        ));
     }
     Ok(piece)
 }
@@ -91,16 +105,34 @@ mod tests {
     use super::*;
 
     fn chunk(bytes: &'static [u8], crc: Option<u32>) -> wire::SnapshotChunk {
-        wire::SnapshotChunk { part: Some(Part::Bytes(Bytes::from_static(bytes))), crc }
+        wire::SnapshotChunk {
+            part: Some(Part::Bytes(Bytes::from_static(bytes))),
+            crc,
+        }
     }
 
     #[test]
     fn a_damaged_chunk_is_refused_on_arrival() {
         assert!(checked(chunk(b"piece", Some(crc32fast::hash(b"piece")))).is_ok());
-        assert!(checked(chunk(b"piece", None)).is_ok(), "older members send no checksum");
+        assert!(
+            checked(chunk(b"piece", None)).is_ok(),
+            "older members send no checksum"
+        );
         assert!(checked(chunk(b"peace", Some(crc32fast::hash(b"piece")))).is_err());
         let large = Bytes::from(vec![0; CHUNK_BYTES + 1]);
-        assert!(checked(wire::SnapshotChunk { part: Some(Part::Bytes(large)), crc: None }).is_err());
-        assert!(checked(wire::SnapshotChunk { part: None, crc: None }).is_err());
+        assert!(
+            checked(wire::SnapshotChunk {
+                part: Some(Part::Bytes(large)),
+                crc: None
+            })
+            .is_err()
+        );
+        assert!(
+            checked(wire::SnapshotChunk {
+                part: None,
+                crc: None
+            })
+            .is_err()
+        );
     }
 }

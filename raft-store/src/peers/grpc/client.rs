@@ -76,10 +76,16 @@ impl PeerTransport for GrpcTransport {
                         {
                             tracing::error!(server = address, "{error}");
                         }
-                        TransportError { reason: error.to_string(), may_have_arrived: false }
+                        TransportError {
+                            reason: error.to_string(),
+                            may_have_arrived: false,
+                        }
                     })?;
                     lock(&foreign_servers).remove(address);
-                    let connection = Arc::new(PeerConnection { channel, streams: AppendStreams::default() });
+                    let connection = Arc::new(PeerConnection {
+                        channel,
+                        streams: AppendStreams::default(),
+                    });
                     lock(&connections).insert(key.clone(), connection.clone());
                     connection
                 }
@@ -87,9 +93,11 @@ impl PeerTransport for GrpcTransport {
             // A member that cannot give its history still replicates over this connection.
             let is_aside = matches!(request, PeerRequest::History(_));
             let reply = match request {
-                PeerRequest::Append(request) => {
-                    connection.streams.append(|| connection.client(), request).await.map(PeerReply::Append)
-                }
+                PeerRequest::Append(request) => connection
+                    .streams
+                    .append(|| connection.client(), request)
+                    .await
+                    .map(PeerReply::Append),
                 request => Box::pin(send(connection.client(), request)).await,
             };
             reply.map_err(|status| {
@@ -97,7 +105,10 @@ impl PeerTransport for GrpcTransport {
                 if !(is_aside && (is_refusal(&status) || status.code() == tonic::Code::Unimplemented)) {
                     lock(&connections).remove(&key);
                 }
-                TransportError { reason: status.to_string(), may_have_arrived: !is_refusal(&status) }
+                TransportError {
+                    reason: status.to_string(),
+                    may_have_arrived: !is_refusal(&status),
+                }
             })
         }
         .boxed()
@@ -106,7 +117,10 @@ impl PeerTransport for GrpcTransport {
 
 /// Whether the other member has read the request and refused it.
 fn is_refusal(status: &tonic::Status) -> bool {
-    matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::InvalidArgument)
+    matches!(
+        status.code(),
+        tonic::Code::FailedPrecondition | tonic::Code::InvalidArgument
+    )
 }
 
 /// The reason why there is no connection to a member.
@@ -127,7 +141,9 @@ enum ConnectError {
 
 /// Whether a connection has failed because the certificate of the other side is not accepted.
 fn is_of_other_cluster(error: &(dyn std::error::Error + 'static)) -> bool {
-    let io = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    let io = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::get_ref);
     let tls = io.and_then(|inner| inner.downcast_ref::<rustls::Error>());
     matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
         || error.source().is_some_and(is_of_other_cluster)
@@ -154,7 +170,9 @@ async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result
             let name = ServerName::try_from(PEER_NAME).expect("a name of letters");
             let stream = tls.connect(name, tcp).await?;
             if !PeerRole::of(stream.get_ref().1.peer_certificates()).may_answer_for(member) {
-                return Err(std::io::Error::other("a witness with another number answers at this address"));
+                return Err(std::io::Error::other(
+                    "a witness with another number answers at this address",
+                ));
             }
             Ok(TokioIo::new(stream))
         }
@@ -203,8 +221,13 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
         }),
         PeerRequest::Fetch(request, destination) => {
             let mut chunks = client.fetch_snapshot(request).await?.into_inner();
-            if !matches!(chunks.message().await?.and_then(|chunk| chunk.part), Some(Part::Offer(_))) {
-                return Err(tonic::Status::internal("the snapshot does not start with an offer"));
+            if !matches!(
+                chunks.message().await?.and_then(|chunk| chunk.part),
+                Some(Part::Offer(_))
+            ) {
+                return Err(tonic::Status::internal(
+                    "the snapshot does not start with an offer",
+                ));
             }
             PeerReply::Fetch(spool(destination.receive(), chunks).await?)
         }

@@ -30,7 +30,9 @@ impl PeerRole {
             if rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf).ok()?, &name).is_err() {
                 return Some(Self::Server);
             }
-            Some(Self::Witness(MemberId(listener::common_name(leaf)?.rsplit_once(':')?.1.parse().ok()?)))
+            Some(Self::Witness(MemberId(
+                listener::common_name(leaf)?.rsplit_once(':')?.1.parse().ok()?,
+            )))
         };
         read().unwrap_or(Self::Unknown)
     }

@@ -68,7 +68,15 @@ pub fn serve(
         let stop = stop.child_token();
         let (_ending, runtime) = (stop.clone().drop_guard(), store.runtime().clone());
         match runtime
-            .spawn(serve_here(PeerService { store, is_removed, stop }, listener.into_std()?, tls))
+            .spawn(serve_here(
+                PeerService {
+                    store,
+                    is_removed,
+                    stop,
+                },
+                listener.into_std()?,
+                tls,
+            ))
             .await
         {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -100,7 +108,10 @@ fn serve_here(
             .max_frame_size(Some(FRAME_BYTES_MAX))
             .add_service(service)
             .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned());
-        futures::future::try_join(accepting, serving).await.map(drop).map_err(io::Error::other)
+        futures::future::try_join(accepting, serving)
+            .await
+            .map(drop)
+            .map_err(io::Error::other)
     })
 }
 
@@ -121,7 +132,9 @@ async fn accept(
                 continue;
             }
         };
-        let Some(connection) = connections.admit(from.ip()) else { continue };
+        let Some(connection) = connections.admit(from.ip()) else {
+            continue;
+        };
         let (tls, opened, warned) = (tls.clone(), opened.clone(), warned.clone());
         tokio::spawn(async move {
             match open(&tls, TrackedStream::new(tcp, &connection), &connection, from.ip()).await {
@@ -224,7 +237,12 @@ impl PeerService {
 /// Returns the reply that belongs to the request. Any other reply is a bug in this member.
 macro_rules! answered {
     ($self:ident, $name:ident($request:ident)) => {
-        answered!($self, PeerRole::of_request(&$request), PeerRequest::$name($request.into_inner()), $name)
+        answered!(
+            $self,
+            PeerRole::of_request(&$request),
+            PeerRequest::$name($request.into_inner()),
+            $name
+        )
     };
     ($self:ident, $caller:expr, $request:expr, $name:ident) => {
         match $self.answer($caller, $request).await? {
@@ -253,7 +271,9 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let caller = PeerRole::of_request(&request);
         let step = move |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
-            let Some(request) = requests.message().await? else { return Ok(None) };
+            let Some(request) = requests.message().await? else {
+                return Ok(None);
+            };
             match service.answer(caller, PeerRequest::Append(request)).await? {
                 PeerReply::Append(reply) => Ok(Some((reply, (service, requests)))),
                 _ => Err(Status::internal(OTHER_REPLY)),
@@ -261,7 +281,9 @@ impl Peer for PeerService {
         };
         let replies = futures::stream::try_unfold((self.clone(), request.into_inner()), step);
         // The server waits for its streams when it stops.
-        Ok(Response::new(replies.take_until(self.stop.clone().cancelled_owned()).boxed()))
+        Ok(Response::new(
+            replies.take_until(self.stop.clone().cancelled_owned()).boxed(),
+        ))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
@@ -272,7 +294,12 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
-        answered!(self, PeerRole::of_request(&request), PeerRequest::PreVote(request.into_inner()), Vote)
+        answered!(
+            self,
+            PeerRole::of_request(&request),
+            PeerRequest::PreVote(request.into_inner()),
+            Vote
+        )
     }
 
     async fn install_snapshot(
@@ -283,7 +310,9 @@ impl Peer for PeerService {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.part);
         let Some(Part::Offer(offer)) = first else {
-            return Err(Status::invalid_argument("the snapshot does not start with an offer"));
+            return Err(Status::invalid_argument(
+                "the snapshot does not start with an offer",
+            ));
         };
         // Before the snapshot takes space on the disk.
         let from = offer.envelope.as_ref().map_or(0, |envelope| envelope.from);

@@ -55,7 +55,10 @@ impl AppendStreams {
                 }
             }
         };
-        let reply = replies.message().await?.ok_or_else(|| Status::unavailable("the server is stopping"))?;
+        let reply = replies
+            .message()
+            .await?
+            .ok_or_else(|| Status::unavailable("the server is stopping"))?;
         let mut idle = self.idle.lock().expect("no panic while the lock is held");
         if idle.len() < IDLE_MAX {
             idle.push((requests, replies));

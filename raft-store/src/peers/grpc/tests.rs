@@ -40,12 +40,19 @@ impl Authority {
     fn issue(&self, names: &[&str]) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(names).expect("a name");
-        params.distinguished_name.push(rcgen::DnType::CommonName, format!("member:{WITNESS}"));
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, format!("member:{WITNESS}"));
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         let key = KeyPair::generate().expect("randomness");
         let certificate = params.signed_by(&key, &self.0).expect("a key that signs");
-        (vec![certificate.der().clone()], PrivateKeyDer::try_from(key.serialize_der()).expect("a key"))
+        (
+            vec![certificate.der().clone()],
+            PrivateKeyDer::try_from(key.serialize_der()).expect("a key"),
+        )
     }
 
     /// A client with a certificate of `self` that trusts servers of `trusted`.
@@ -114,10 +121,23 @@ async fn start_with(
         limits,
         ..StoreOptions::in_dir(data.path())
     };
-    let store = Store::open(options, Env::system()).await.expect("an empty directory");
+    let store = Store::open(options, Env::system())
+        .await
+        .expect("an empty directory");
     let stop = CancellationToken::new();
-    tokio::spawn(serve(store.clone(), listener, authority.server(), is_removed, stop.clone()));
-    Running { store, address, stop, _data: data }
+    tokio::spawn(serve(
+        store.clone(),
+        listener,
+        authority.server(),
+        is_removed,
+        stop.clone(),
+    ));
+    Running {
+        store,
+        address,
+        stop,
+        _data: data,
+    }
 }
 
 fn is_removed(store: &Store, _: MemberId) -> bool {
@@ -125,8 +145,16 @@ fn is_removed(store: &Store, _: MemberId) -> bool {
 }
 
 fn admission(from: u64, address: &str) -> PeerRequest {
-    let envelope = message::Envelope { cluster: "test".into(), from, to: 0 };
-    let member = proto::store::Member { id: from, address: address.to_owned(), is_witness: false };
+    let envelope = message::Envelope {
+        cluster: "test".into(),
+        from,
+        to: 0,
+    };
+    let member = proto::store::Member {
+        id: from,
+        address: address.to_owned(),
+        is_witness: false,
+    };
     crate::peers::admission(envelope, member)
 }
 
@@ -135,24 +163,47 @@ async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_mem
     let authority = Authority::new();
     let server = start(&authority, 1, BootstrapMode::NewCluster).await;
     let witness = GrpcTransport::new(authority.client_named(&authority, &[PEER_NAME, WITNESS_NAME]));
-    let envelope = || message::Envelope { cluster: "test".into(), from: 8, to: 1 };
-    let other = proto::store::Member { id: 6, address: server.address.clone(), is_witness: true };
+    let envelope = || message::Envelope {
+        cluster: "test".into(),
+        from: 8,
+        to: 1,
+    };
+    let other = proto::store::Member {
+        id: 6,
+        address: server.address.clone(),
+        is_witness: true,
+    };
     let envelope_only = Some(envelope());
     for request in [
         PeerRequest::Propose(message::ProposeRequest {
             envelope: envelope_only.clone(),
             ..Default::default()
         }),
-        PeerRequest::Remove(message::RemoveRequest { envelope: envelope_only.clone(), id: 1 }),
-        PeerRequest::History(message::HistoryRequest { envelope: envelope_only.clone(), until: 1 }),
+        PeerRequest::Remove(message::RemoveRequest {
+            envelope: envelope_only.clone(),
+            id: 1,
+        }),
+        PeerRequest::History(message::HistoryRequest {
+            envelope: envelope_only.clone(),
+            until: 1,
+        }),
         admission(8, &server.address),
         crate::peers::admission(envelope(), other),
     ] {
-        let refused = witness.call(MemberId(1), &server.address, request).await.expect_err("it is a witness");
+        let refused = witness
+            .call(MemberId(1), &server.address, request)
+            .await
+            .expect_err("it is a witness");
         assert!(refused.reason.contains("certificate of a witness"), "{refused}");
     }
-    let read = message::ReadIndexRequest { envelope: envelope_only, ..Default::default() };
-    witness.call(MemberId(1), &server.address, PeerRequest::ReadIndex(read)).await.expect("it is a member");
+    let read = message::ReadIndexRequest {
+        envelope: envelope_only,
+        ..Default::default()
+    };
+    witness
+        .call(MemberId(1), &server.address, PeerRequest::ReadIndex(read))
+        .await
+        .expect("it is a member");
     server.store.shutdown().await;
     server.stop.cancel();
 }
@@ -164,16 +215,42 @@ async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
     let names = [PEER_NAME, WITNESS_NAME];
     let witness = GrpcTransport::new(authority.client_named(&authority, &names));
     let requests = |from: u64| {
-        let sender = message::Envelope { cluster: "test".into(), from, to: 1 };
+        let sender = message::Envelope {
+            cluster: "test".into(),
+            from,
+            to: 1,
+        };
         let envelope = || Some(sender.clone());
-        let newcomer = proto::store::Member { id: from, address: server.address.clone(), is_witness: true };
-        let fetch = message::FetchRequest { envelope: envelope(), ..Default::default() };
+        let newcomer = proto::store::Member {
+            id: from,
+            address: server.address.clone(),
+            is_witness: true,
+        };
+        let fetch = message::FetchRequest {
+            envelope: envelope(),
+            ..Default::default()
+        };
         [
-            PeerRequest::Append(message::AppendRequest { envelope: envelope(), ..Default::default() }),
-            PeerRequest::Vote(message::VoteRequest { envelope: envelope(), ..Default::default() }),
-            PeerRequest::PreVote(message::VoteRequest { envelope: envelope(), ..Default::default() }),
-            PeerRequest::Transfer(message::TransferRequest { envelope: envelope(), ..Default::default() }),
-            PeerRequest::Summary(message::SummaryRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::Append(message::AppendRequest {
+                envelope: envelope(),
+                ..Default::default()
+            }),
+            PeerRequest::Vote(message::VoteRequest {
+                envelope: envelope(),
+                ..Default::default()
+            }),
+            PeerRequest::PreVote(message::VoteRequest {
+                envelope: envelope(),
+                ..Default::default()
+            }),
+            PeerRequest::Transfer(message::TransferRequest {
+                envelope: envelope(),
+                ..Default::default()
+            }),
+            PeerRequest::Summary(message::SummaryRequest {
+                envelope: envelope(),
+                ..Default::default()
+            }),
             PeerRequest::Fetch(fetch, crate::peers::SnapshotDestination::nowhere()),
             crate::peers::admission(sender.clone(), newcomer),
         ]
@@ -181,23 +258,47 @@ async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
     applied(&server.store, put("removed", "")).await;
     for (from, why) in [(2, "certificate of a witness"), (WITNESS, "was removed")] {
         for request in requests(from) {
-            let refused = witness.call(MemberId(1), &server.address, request).await.expect_err(why);
+            let refused = witness
+                .call(MemberId(1), &server.address, request)
+                .await
+                .expect_err(why);
             assert!(refused.reason.contains(why), "{refused}");
         }
     }
     let read = |from| {
-        let envelope = Some(message::Envelope { cluster: "test".into(), from, to: 1 });
-        PeerRequest::ReadIndex(message::ReadIndexRequest { envelope, ..Default::default() })
+        let envelope = Some(message::Envelope {
+            cluster: "test".into(),
+            from,
+            to: 1,
+        });
+        PeerRequest::ReadIndex(message::ReadIndexRequest {
+            envelope,
+            ..Default::default()
+        })
     };
-    witness.call(MemberId(1), &server.address, read(WITNESS)).await.expect("it may learn of its removal");
-    witness.call(MemberId(1), &server.address, read(2)).await.expect_err("it would move another member");
+    witness
+        .call(MemberId(1), &server.address, read(WITNESS))
+        .await
+        .expect("it may learn of its removal");
+    witness
+        .call(MemberId(1), &server.address, read(2))
+        .await
+        .expect_err("it would move another member");
 
     // Its key does not get what is sent to another member at its address.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let tls = authority.server_named(&names);
-    tokio::spawn(serve(server.store.clone(), listener, tls, is_removed, server.stop.clone()));
-    let sent = GrpcTransport::new(authority.client(&authority)).call(MemberId(1), &address, read(2)).await;
+    tokio::spawn(serve(
+        server.store.clone(),
+        listener,
+        tls,
+        is_removed,
+        server.stop.clone(),
+    ));
+    let sent = GrpcTransport::new(authority.client(&authority))
+        .call(MemberId(1), &address, read(2))
+        .await;
     assert!(sent.is_err_and(|error| error.reason.contains("another number") && !error.may_have_arrived));
     server.store.shutdown().await;
     server.stop.cancel();
@@ -210,8 +311,12 @@ async fn three_members_over_tls() {
     let newcomers = join_all([2, 3].map(|member| start(&authority, member, BootstrapMode::Join))).await;
     let way = GrpcTransport::new(authority.client(&authority));
     for (newcomer, id) in newcomers.iter().zip(2..) {
-        let reply = way.call(MemberId(1), &first.address, admission(id, &newcomer.address)).await;
-        let Ok(crate::peers::PeerReply::Admit(reply)) = reply else { panic!("{reply:?}") };
+        let reply = way
+            .call(MemberId(1), &first.address, admission(id, &newcomer.address))
+            .await;
+        let Ok(crate::peers::PeerReply::Admit(reply)) = reply else {
+            panic!("{reply:?}")
+        };
         assert!(reply.admitted);
     }
     let stores = [&first.store, &newcomers[0].store, &newcomers[1].store];
@@ -227,10 +332,19 @@ async fn three_members_over_tls() {
     applied(stores[1], put("large", &large)).await;
     stores[0].snapshot().await.expect("it runs");
     let late = start(&authority, 4, BootstrapMode::Join).await;
-    let leader = stores.iter().find(|store| store.term().is_some()).expect("there is a leader");
-    leader.admit(MemberId(4), late.address.as_str()).await.expect("it catches up");
+    let leader = stores
+        .iter()
+        .find(|store| store.term().is_some())
+        .expect("there is a leader");
+    leader
+        .admit(MemberId(4), late.address.as_str())
+        .await
+        .expect("it catches up");
     late.store.linearizable().await.expect("a leader");
-    assert_eq!(content(&late.store, "large").map(|content| content.len()), Some(large.len()));
+    assert_eq!(
+        content(&late.store, "large").map(|content| content.len()),
+        Some(large.len())
+    );
     for running in newcomers.into_iter().chain([first, late]) {
         running.store.shutdown().await;
         running.stop.cancel();
@@ -240,8 +354,14 @@ async fn three_members_over_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     let authority = Authority::new();
-    let retention = HistoryRetention { age: Duration::from_secs(3600), bytes: 1 << 30 };
-    let limits = StoreLimits { history_changes_max: 4, ..StoreLimits::default() };
+    let retention = HistoryRetention {
+        age: Duration::from_secs(3600),
+        bytes: 1 << 30,
+    };
+    let limits = StoreLimits {
+        history_changes_max: 4,
+        ..StoreLimits::default()
+    };
     let first = start_with(&authority, 1, BootstrapMode::NewCluster, limits).await;
     first.store.past().retain(retention);
     let oldest = applied(&first.store, put("a", "oldest")).await;
@@ -251,7 +371,11 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     first.store.snapshot().await.expect("it runs");
     let late = start(&authority, 2, BootstrapMode::Join).await;
     late.store.past().retain(retention);
-    first.store.admit(MemberId(2), late.address.as_str()).await.expect("it catches up");
+    first
+        .store
+        .admit(MemberId(2), late.address.as_str())
+        .await
+        .expect("it catches up");
     late.store.linearizable().await.expect("a leader");
     assert!(late.store.oldest() > oldest);
     let copied = async {
@@ -259,10 +383,24 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), copied).await.expect("it does not hang");
+    tokio::time::timeout(Duration::from_secs(60), copied)
+        .await
+        .expect("it does not hang");
     let key = crate::tests::fixture::key("a");
-    let view = late.store.past().reader().view_at(&[HistoryScope::of(&key)], oldest).expect("readable");
-    assert_eq!(view.expect("it reaches back").get(&key).expect("it existed").object.bytes, "oldest");
+    let view = late
+        .store
+        .past()
+        .reader()
+        .view_at(&[HistoryScope::of(&key)], oldest)
+        .expect("readable");
+    assert_eq!(
+        view.expect("it reaches back")
+            .get(&key)
+            .expect("it existed")
+            .object
+            .bytes,
+        "oldest"
+    );
     for running in [late, first] {
         running.store.shutdown().await;
         running.stop.cancel();
@@ -277,7 +415,9 @@ async fn a_certificate_of_another_authority_is_refused() {
         let address = member.address.clone();
         async move {
             let calling = way.call(MemberId(1), &address, admission(9, "127.0.0.1:1"));
-            tokio::time::timeout(Duration::from_secs(10), calling).await.expect("it does not hang")
+            tokio::time::timeout(Duration::from_secs(10), calling)
+                .await
+                .expect("it does not hang")
         }
     };
     // The client has a certificate of another authority, and trusts the server.
@@ -285,7 +425,9 @@ async fn a_certificate_of_another_authority_is_refused() {
         .await
         .expect_err("the certificate is of another authority");
     // A member does not trust a server of another authority either.
-    call(GrpcTransport::new(ours.client(&theirs))).await.expect_err("the server is of another authority");
+    call(GrpcTransport::new(ours.client(&theirs)))
+        .await
+        .expect_err("the server is of another authority");
     assert_eq!(member.store.members().len(), 1);
 }
 
@@ -293,10 +435,14 @@ async fn a_certificate_of_another_authority_is_refused() {
 async fn a_member_of_another_cluster_is_refused() {
     let authority = Authority::new();
     let member = start(&authority, 1, BootstrapMode::NewCluster).await;
-    let PeerRequest::Admit(mut request) = admission(9, "127.0.0.1:1") else { unreachable!() };
+    let PeerRequest::Admit(mut request) = admission(9, "127.0.0.1:1") else {
+        unreachable!()
+    };
     request.envelope.as_mut().expect("made above").cluster = "other".into();
     let way = GrpcTransport::new(authority.client(&authority));
-    let reply = way.call(MemberId(1), &member.address, PeerRequest::Admit(request)).await;
+    let reply = way
+        .call(MemberId(1), &member.address, PeerRequest::Admit(request))
+        .await;
     let error = reply.expect_err("it is of another cluster");
     assert!(error.reason.contains("cluster"), "{error}");
     assert!(!error.may_have_arrived);
@@ -332,7 +478,10 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     let member = start(&authority, 1, BootstrapMode::NewCluster).await;
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-    let socket = socket.listen(1024).and_then(TcpListener::into_std).expect("a listener");
+    let socket = socket
+        .listen(1024)
+        .and_then(TcpListener::into_std)
+        .expect("a listener");
     let address = socket.local_addr().expect("bound").to_string();
     let attempt = || {
         let listener = TcpListener::from_std(socket.try_clone().expect("a socket")).expect("a runtime");
@@ -348,14 +497,23 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     // one by one would time out before there are enough.
     let silent =
         Vec::from_iter((0..300).map(|_| std::net::TcpStream::connect(&address).expect("the port is open")));
-    let first = tokio::time::timeout(Duration::from_secs(60), attempt()).await.expect("the loop panics");
+    let first = tokio::time::timeout(Duration::from_secs(60), attempt())
+        .await
+        .expect("the loop panics");
     assert!(first.is_err_and(|error| error.is_panic()));
     drop(silent);
     let second = attempt();
-    let (newcomer, way) =
-        (start(&authority, 2, BootstrapMode::Join).await, GrpcTransport::new(authority.client(&authority)));
-    let reply = way.call(MemberId(1), &address, admission(2, &newcomer.address)).await;
-    assert!(matches!(&reply, Ok(crate::peers::PeerReply::Admit(reply)) if reply.admitted), "{reply:?}");
+    let (newcomer, way) = (
+        start(&authority, 2, BootstrapMode::Join).await,
+        GrpcTransport::new(authority.client(&authority)),
+    );
+    let reply = way
+        .call(MemberId(1), &address, admission(2, &newcomer.address))
+        .await;
+    assert!(
+        matches!(&reply, Ok(crate::peers::PeerReply::Admit(reply)) if reply.admitted),
+        "{reply:?}"
+    );
     assert!(!second.is_finished());
     for running in [&newcomer, &member] {
         running.store.shutdown().await;

@@ -40,8 +40,14 @@ impl Mpsc for BoundedQueue {
     fn channel<T: Send>(capacity: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         assert!(capacity > 0, "a queue has room for a message");
         let (messages, sending) = (VecDeque::new(), Vec::new());
-        let state =
-            QueueState { messages, capacity, senders: 1, has_receiver: true, receiving: None, sending };
+        let state = QueueState {
+            messages,
+            capacity,
+            senders: 1,
+            has_receiver: true,
+            receiving: None,
+            sending,
+        };
         let state = Arc::new(Mutex::new(state));
         (QueueSender(state.clone()), QueueReceiver(state))
     }
@@ -55,7 +61,11 @@ impl<T> QueueSender<T> {
     /// Returns the message if the queue is full or closed.
     pub(crate) fn try_send(&self, message: T) -> Result<(), T> {
         let state = lock(&self.0);
-        if state.is_full() { Err(message) } else { push(state, message) }
+        if state.is_full() {
+            Err(message)
+        } else {
+            push(state, message)
+        }
     }
 }
 

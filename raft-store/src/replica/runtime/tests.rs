@@ -44,9 +44,14 @@ fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
     let call = |number| match random.next() % 24 {
         0..8 => format!(
             "{:?}",
-            senders.last().map(|sender| task.poll(sender.send(number)).map(|sent| sent.is_ok()))
+            senders
+                .last()
+                .map(|sender| task.poll(sender.send(number)).map(|sent| sent.is_ok()))
         ),
-        8..12 => format!("{:?}", receiver.as_mut().map(|receiver| task.poll(receiver.recv()))),
+        8..12 => format!(
+            "{:?}",
+            receiver.as_mut().map(|receiver| task.poll(receiver.recv()))
+        ),
         12..16 => format!("{:?}", receiver.as_mut().map(|receiver| receiver.try_recv())),
         16..18 => format!("{:?}", weak.upgrade().map(|sender| senders.push(sender))),
         18..20 => format!("{:?}", senders.last().cloned().map(|sender| senders.push(sender))),
@@ -83,9 +88,17 @@ fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
 fn the_channels_behave_like_those_of_tokio() {
     for seed in 0..SEEDS {
         let expected = queue_results::<<Tokio as AsyncRuntime>::Mpsc>(seed);
-        assert_eq!(queue_results::<queue::BoundedQueue>(seed), expected, "seed {seed}");
+        assert_eq!(
+            queue_results::<queue::BoundedQueue>(seed),
+            expected,
+            "seed {seed}"
+        );
         let expected = watch_results::<<Tokio as AsyncRuntime>::Watch>(seed);
-        assert_eq!(watch_results::<watch::LatestChannel>(seed), expected, "seed {seed}");
+        assert_eq!(
+            watch_results::<watch::LatestChannel>(seed),
+            expected,
+            "seed {seed}"
+        );
     }
 }
 
@@ -95,7 +108,10 @@ fn a_queue_wakes_each_task_that_can_continue() {
     let (sender, mut receiver) = queue::BoundedQueue::channel(1);
     assert!(first.poll(receiver.recv()).is_pending() && reading.poll(receiver.recv()).is_pending());
     assert_eq!(sender.try_send(1), Ok(()));
-    assert!(reading.was_woken() && !first.was_woken(), "the receiver has moved to another task");
+    assert!(
+        reading.was_woken() && !first.was_woken(),
+        "the receiver has moved to another task"
+    );
     assert!(first.poll(sender.send(2)).is_pending() && second.poll(sender.send(3)).is_pending());
     assert_eq!(receiver.try_recv(), Ok(1));
     assert!(second.was_woken(), "the first sender has given up");
@@ -108,7 +124,11 @@ fn a_queue_wakes_each_task_that_can_continue() {
     assert!(sender.try_send(unread.clone()).is_ok() && second.poll(sender.send(Arc::default())).is_pending());
     drop(receiver);
     assert!(second.was_woken());
-    assert_eq!(Arc::strong_count(&unread), 1, "the sender of a request learns that it has no answer");
+    assert_eq!(
+        Arc::strong_count(&unread),
+        1,
+        "the sender of a request learns that it has no answer"
+    );
 }
 
 #[test]

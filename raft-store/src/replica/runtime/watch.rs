@@ -42,8 +42,14 @@ impl Watch for LatestChannel {
     type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: Send + Sync>(value: T) -> (LatestSender<T>, LatestReceiver<T>) {
-        let state = Mutex::new(LatestState { senders: 1, ..LatestState::default() });
-        let shared = Arc::new(LatestShared { value: RwLock::new(value), state });
+        let state = Mutex::new(LatestState {
+            senders: 1,
+            ..LatestState::default()
+        });
+        let shared = Arc::new(LatestShared {
+            value: RwLock::new(value),
+            state,
+        });
         let receiver = LatestReceiver::new(&shared, None);
         (LatestSender(shared), receiver)
     }
@@ -122,13 +128,21 @@ impl<T> LatestReceiver<T> {
         let mut state = lock(&shared.state);
         state.receivers += 1;
         state.numbered += 1;
-        Self { shared: shared.clone(), number: state.numbered, seen: seen.unwrap_or(state.version) }
+        Self {
+            shared: shared.clone(),
+            number: state.numbered,
+            seen: seen.unwrap_or(state.version),
+        }
     }
 
     fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         let mut state = lock(&self.shared.state);
         if state.version == self.seen && state.senders > 0 {
-            match state.waiting.iter_mut().find(|(number, _)| *number == self.number) {
+            match state
+                .waiting
+                .iter_mut()
+                .find(|(number, _)| *number == self.number)
+            {
                 Some((_, waker)) => waker.clone_from(context.waker()),
                 None => state.waiting.push((self.number, context.waker().clone())),
             }

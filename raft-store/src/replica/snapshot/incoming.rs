@@ -65,7 +65,10 @@ impl IncomingSnapshot {
             }
             SnapshotStorage::Memory(_) | SnapshotStorage::Frozen(_) => SnapshotSink::Memory(Vec::new()),
         };
-        Ok(Self { verifier: SnapshotVerifier::default(), sink })
+        Ok(Self {
+            verifier: SnapshotVerifier::default(),
+            sink,
+        })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -13,7 +13,10 @@ fn apply(state: &mut StoreState, body: CommandBody) {
 /// Three similar versions, of which one is only in the history.
 fn state(level: u32) -> StoreState {
     let mut state = StoreState::default();
-    apply(&mut state, CommandBody::RaiseFeatureLevel { level, membership: 0 });
+    apply(
+        &mut state,
+        CommandBody::RaiseFeatureLevel { level, membership: 0 },
+    );
     for (number, name) in ["a", "b", "a"].into_iter().enumerate() {
         let content = format!(r#"{{"a":"{number}","b":"{}"}}"#, "x".repeat(520));
         apply(&mut state, CommandBody::Transact(put(name, &content)));
@@ -24,7 +27,11 @@ fn state(level: u32) -> StoreState {
 fn file(state: &StoreState) -> Vec<u8> {
     let mut file = Vec::new();
     encode(
-        &SnapshotContents { state: state.clone(), last_applied: None, membership: Default::default() },
+        &SnapshotContents {
+            state: state.clone(),
+            last_applied: None,
+            membership: Default::default(),
+        },
         &mut file,
     )
     .unwrap();
@@ -61,7 +68,11 @@ fn no_damaged_byte_and_no_cut_passes() {
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (at % 8);
-        assert_eq!([accepted(&damaged), accepted(&whole[..at])], [[false; 2]; 2], "byte {at}");
+        assert_eq!(
+            [accepted(&damaged), accepted(&whole[..at])],
+            [[false; 2]; 2],
+            "byte {at}"
+        );
     }
 }
 
@@ -85,20 +96,40 @@ fn a_form_of_the_hash_needs_its_feature_level() {
     for (feature_level, hash_form, form) in
         [(3, 0, old), (3, 2, None), (4, 0, old), (4, 2, new), (4, 3, None)]
     {
-        let header = wire::SnapshotHeader { feature_level, hash_form, ..Default::default() };
+        let header = wire::SnapshotHeader {
+            feature_level,
+            hash_form,
+            ..Default::default()
+        };
         let read = checked_header(&head, &header.encode_to_vec()).ok();
-        assert_eq!(read.map(|(_, checksum)| checksum.form()), form, "{feature_level} {hash_form}");
+        assert_eq!(
+            read.map(|(_, checksum)| checksum.form()),
+            form,
+            "{feature_level} {hash_form}"
+        );
     }
 }
 
 #[test]
 fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_history() {
-    let (mut state, other) =
-        (state(3), state(FEATURE_LEVEL_MAX).view_at(Revision(2)).unwrap().hash().to_string());
+    let (mut state, other) = (
+        state(3),
+        state(FEATURE_LEVEL_MAX)
+            .view_at(Revision(2))
+            .unwrap()
+            .hash()
+            .to_string(),
+    );
     let (revision, hash) = (state.revision(), state.hash());
     assert!(FrozenState(state.clone()).contradicts(revision, &other));
     assert!(FrozenState(state.clone()).contradicts(Revision(2), &hash.to_string()));
-    apply(&mut state, CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 0 });
+    apply(
+        &mut state,
+        CommandBody::RaiseFeatureLevel {
+            level: FEATURE_LEVEL_MAX,
+            membership: 0,
+        },
+    );
     let raised = FrozenState(state);
     assert!(raised.frame((revision, hash), 0).is_none());
     assert!(!raised.contradicts(revision, &hash.to_string()));
@@ -109,13 +140,27 @@ fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_histor
 fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
     let mut bytes = Vec::new();
     for revision in 1..=3000 {
-        let key = wire::Key { resource: "r".into(), namespace: String::new(), name: revision.to_string() };
-        let object = Some(wire::Object { key: Some(key), ..Default::default() });
-        let entry = wire::Entry { object, revision, created: revision, ..Default::default() };
+        let key = wire::Key {
+            resource: "r".into(),
+            namespace: String::new(),
+            name: revision.to_string(),
+        };
+        let object = Some(wire::Object {
+            key: Some(key),
+            ..Default::default()
+        });
+        let entry = wire::Entry {
+            object,
+            revision,
+            created: revision,
+            ..Default::default()
+        };
         write_record(&mut bytes, &entry.encode_to_vec())?;
     }
     let read = |mut bytes: &[u8], count| read_objects(&mut bytes, StateRestorer::new(0), count);
-    let state = read(&bytes, 3000)?.finish(Revision(3000), Revision(3000)).map_err(invalid)?;
+    let state = read(&bytes, 3000)?
+        .finish(Revision(3000), Revision(3000))
+        .map_err(invalid)?;
     assert_eq!(state.view().len(), 3000);
     assert!(read(&bytes[..bytes.len() - 1], 3000).is_err());
     assert!(read(&bytes, u64::MAX).is_err());

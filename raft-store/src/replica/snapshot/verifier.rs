@@ -46,8 +46,20 @@ enum SnapshotSection {
 impl Default for SnapshotVerifier {
     fn default() -> Self {
         let (pending, head, header, entries, changes) = Default::default();
-        let (hash, state_hash) = (Checksum::new(HashForm::Sha256), StateHasher::new(HashForm::Sha256));
-        Self { pending, next: SnapshotSection::Magic, hash, head, header, state_hash, entries, changes }
+        let (hash, state_hash) = (
+            Checksum::new(HashForm::Sha256),
+            StateHasher::new(HashForm::Sha256),
+        );
+        Self {
+            pending,
+            next: SnapshotSection::Magic,
+            hash,
+            head,
+            header,
+            state_hash,
+            entries,
+            changes,
+        }
     }
 }
 
@@ -82,7 +94,9 @@ impl SnapshotVerifier {
                 SnapshotSection::Header
             }
             SnapshotSection::Header => {
-                let Some(record) = self.record()? else { return Ok(false) };
+                let Some(record) = self.record()? else {
+                    return Ok(false);
+                };
                 (self.header, self.hash) = checked_header(&self.head, &record)?;
                 self.state_hash = StateHasher::new(self.hash.form());
                 SnapshotSection::Entries
@@ -94,16 +108,25 @@ impl SnapshotVerifier {
                 SnapshotSection::Changes
             }
             SnapshotSection::Entries => {
-                let Some(record) = self.record()? else { return Ok(false) };
+                let Some(record) = self.record()? else {
+                    return Ok(false);
+                };
                 // A copy, so that a base does not keep the whole buffer in memory.
-                self.state_hash.entry(&Bytes::copy_from_slice(&record)).map_err(invalid)?;
+                self.state_hash
+                    .entry(&Bytes::copy_from_slice(&record))
+                    .map_err(invalid)?;
                 self.entries += 1;
                 SnapshotSection::Entries
             }
             SnapshotSection::Changes if self.changes == self.header.changes => SnapshotSection::Checksum,
             SnapshotSection::Changes => {
-                let Some(record) = self.record()? else { return Ok(false) };
-                let revision = self.state_hash.change(Bytes::copy_from_slice(&record)).map_err(invalid)?;
+                let Some(record) = self.record()? else {
+                    return Ok(false);
+                };
+                let revision = self
+                    .state_hash
+                    .change(Bytes::copy_from_slice(&record))
+                    .map_err(invalid)?;
                 self.changes += 1;
                 if Some(revision.0) != self.header.compacted.checked_add(self.changes) {
                     return Err(damaged("the history of a snapshot has a gap"));
@@ -126,7 +149,9 @@ impl SnapshotVerifier {
 
     /// The next record, if it has arrived completely.
     fn record(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(mut length) = self.pending.get(..LENGTH_BYTES) else { return Ok(None) };
+        let Some(mut length) = self.pending.get(..LENGTH_BYTES) else {
+            return Ok(None);
+        };
         let length = length.get_u32() as usize;
         if length > RECORD_BYTES_MAX {
             return Err(damaged("a record of a snapshot is too large"));

@@ -48,13 +48,25 @@ impl ProposalForwarder {
     /// Creates a queue and the task that sends its proposals.
     pub(crate) fn new(sender: u64) -> (Self, ForwardTask) {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        (Self { queue }, ForwardTask { waiting, sender, sequence: AtomicU64::new(1) })
+        (
+            Self { queue },
+            ForwardTask {
+                waiting,
+                sender,
+                sequence: AtomicU64::new(1),
+            },
+        )
     }
 
     /// Sends a proposal to the leader and waits for the result.
     pub(crate) async fn forward(&self, command: Arc<Command>) -> ForwardOutcome {
         let (answer, receiver) = oneshot::channel();
-        if self.queue.send(PendingProposal { command, answer }).await.is_err() {
+        if self
+            .queue
+            .send(PendingProposal { command, answer })
+            .await
+            .is_err()
+        {
             return ForwardOutcome::NotAppended;
         }
         receiver.await.unwrap_or(ForwardOutcome::Unknown)
@@ -104,9 +116,20 @@ async fn send(replica: &Replica, batch: Vec<PendingProposal>, sender: u64, seque
             let _ = waiting.answer.send(outcome);
         }
     };
-    let Some((client, term)) = replica.leader() else { return all(batch, ForwardOutcome::NotAppended) };
-    let commands = batch.iter().map(|waiting| mvcc::wire::command(&waiting.command)).collect();
-    let request = wire::ProposeRequest { envelope: client.envelope(), commands, term, sender, sequence };
+    let Some((client, term)) = replica.leader() else {
+        return all(batch, ForwardOutcome::NotAppended);
+    };
+    let commands = batch
+        .iter()
+        .map(|waiting| mvcc::wire::command(&waiting.command))
+        .collect();
+    let request = wire::ProposeRequest {
+        envelope: client.envelope(),
+        commands,
+        term,
+        sender,
+        sequence,
+    };
     let calling = client.call(PeerRequest::Propose(request), REPLY_WAIT_MAX);
     let reply = tokio::select! {
         reply = calling => reply,

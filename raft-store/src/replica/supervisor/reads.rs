@@ -40,7 +40,10 @@ impl ReadGate {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         let passing = async {
-            self.queue.send(PendingRead { answer, deadline }).await.map_err(|_| StoreReadError::Stopped)?;
+            self.queue
+                .send(PendingRead { answer, deadline })
+                .await
+                .map_err(|_| StoreReadError::Stopped)?;
             receiver.await.unwrap_or(Err(StoreReadError::Stopped))
         };
         // The read task answers in time, unless its thread waits for a disk that has stopped.
@@ -63,13 +66,19 @@ impl ReadTask {
         let mut waiting: Vec<PendingRead> = Vec::new();
         loop {
             if waiting.is_empty() {
-                let Some(first) = self.arriving.recv().await else { return };
+                let Some(first) = self.arriving.recv().await else {
+                    return;
+                };
                 waiting.push(first);
             }
             while let Ok(next) = self.arriving.try_recv() {
                 waiting.push(next);
             }
-            let latest = waiting.iter().map(|waiting| waiting.deadline).max().expect("filled above");
+            let latest = waiting
+                .iter()
+                .map(|waiting| waiting.deadline)
+                .max()
+                .expect("filled above");
             let result = replica.confirm_once(latest).await;
             let now = Instant::now();
             let is_over = |waiting: &mut PendingRead| {

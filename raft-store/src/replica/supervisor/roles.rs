@@ -15,15 +15,26 @@ const HANDOVER_PAUSE: Duration = Duration::from_millis(100);
 impl Replica {
     /// Whether this member was started as a witness.
     pub(crate) fn is_witness(&self) -> bool {
-        self.factory.peering.as_ref().is_some_and(|peering| peering.is_witness)
+        self.factory
+            .peering
+            .as_ref()
+            .is_some_and(|peering| peering.is_witness)
     }
 
     /// This member; `None` without peers.
     pub(crate) fn own_member(&self) -> Option<MemberInfo> {
         let address = self.factory.peering.as_ref()?.address.to_string();
         let id = self.factory.id;
-        let is_voter = self.members().iter().any(|member| member.id == id && member.is_voter);
-        Some(MemberInfo { id, address, is_voter, is_witness: self.is_witness() })
+        let is_voter = self
+            .members()
+            .iter()
+            .any(|member| member.id == id && member.is_voter);
+        Some(MemberInfo {
+            id,
+            address,
+            is_voter,
+            is_witness: self.is_witness(),
+        })
     }
 
     /// Transfers leadership to a voting server. Returns whether another member leads.
@@ -33,7 +44,9 @@ impl Replica {
             return false;
         }
         self.factory.vitals.expect(ElectionCause::Transfer);
-        self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
+        self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await })
+            .await
+            .unwrap_or(false)
     }
 
     /// Whenever this member leads, hands over as soon as a server has caught up. Until then it does all the work of a leader.

@@ -88,15 +88,29 @@ impl ProposalSubmitter {
     pub(super) fn new() -> (Self, ProposalBatcher) {
         // A place for each unit of room, and one for housekeeping.
         let (queue, waiting) = BoundedQueue::channel(IN_FLIGHT_UNITS_MAX + 1);
-        let batcher = ProposalBatcher { waiting, written: VecDeque::new(), timer: None };
-        (Self { queue, room: Arc::new(Semaphore::new(IN_FLIGHT_UNITS_MAX)) }, batcher)
+        let batcher = ProposalBatcher {
+            waiting,
+            written: VecDeque::new(),
+            timer: None,
+        };
+        (
+            Self {
+                queue,
+                room: Arc::new(Semaphore::new(IN_FLIGHT_UNITS_MAX)),
+            },
+            batcher,
+        )
     }
 
     /// Waits until a proposal of this size fits.
     pub(crate) async fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ProposeError> {
         let units =
             u32::try_from(bytes.div_ceil(UNIT_BYTES).max(1)).expect("a transaction has a limited size");
-        self.room.clone().acquire_many_owned(units).await.map_err(|_| ProposeError::Stopped)
+        self.room
+            .clone()
+            .acquire_many_owned(units)
+            .await
+            .map_err(|_| ProposeError::Stopped)
     }
 
     /// Waits until the engine has answered all proposals that have their room.
@@ -114,8 +128,13 @@ impl ProposalSubmitter {
         let (answer, written) = oneshot::channel();
         let (command, began) = (Arc::new(command), Instant::now());
         // The queue is never full, so it can only be closed.
-        if let Err(unsent) = self.queue.try_send(Submission { command, began, patience, answer, _room: room })
-        {
+        if let Err(unsent) = self.queue.try_send(Submission {
+            command,
+            began,
+            patience,
+            answer,
+            _room: room,
+        }) {
             let _ = unsent.answer.send(Err(ProposeError::Stopped));
         }
         written
@@ -138,14 +157,20 @@ impl ProposalBatcher {
             if is_patient && replica.member().log().is_durable() {
                 self.gather(&mut batch).await;
             }
-            let more = self.take_turn(before).await.saturating_sub(batch.len()).min(self.waiting.waiting());
+            let more = self
+                .take_turn(before)
+                .await
+                .saturating_sub(batch.len())
+                .min(self.waiting.waiting());
             batch.reserve_exact(more);
             batch.extend((0..more).map_while(|_| self.waiting.try_recv().ok()));
             (busy_at, before) = (Instant::now(), batch.len());
             if replica.leads().is_some() {
                 self.write(&replica, batch, busy_at + COMMIT_WAIT_MAX);
             } else {
-                batch.into_iter().for_each(|submission| submission.write_alone(&replica));
+                batch
+                    .into_iter()
+                    .for_each(|submission| submission.write_alone(&replica));
             }
         }
     }
@@ -153,7 +178,11 @@ impl ProposalBatcher {
     /// Waits for a proposal. Meanwhile gives up the batches whose deadline has passed.
     async fn next(&mut self) -> Option<Submission> {
         poll_fn(|context| {
-            while self.timer.as_mut().is_some_and(|timer| timer.poll_unpin(context).is_ready()) {
+            while self
+                .timer
+                .as_mut()
+                .is_some_and(|timer| timer.poll_unpin(context).is_ready())
+            {
                 let now = Instant::now();
                 while let Some((_, batch)) = self.written.pop_front_if(|(deadline, _)| *deadline <= now) {
                     batch.on_end(None);
@@ -181,7 +210,10 @@ impl ProposalBatcher {
 
     /// Waits for the commit of the previous batch, which had the size `before`. Returns the size for the next one.
     async fn take_turn(&mut self, before: usize) -> usize {
-        let previous = self.written.back().filter(|(_, batch)| !batch.state().is_committed);
+        let previous = self
+            .written
+            .back()
+            .filter(|(_, batch)| !batch.state().is_committed);
         let Some((_, previous)) = previous.filter(|_| self.waiting.waiting() < BATCH_MAX) else {
             return BATCH_MAX;
         };
@@ -198,18 +230,32 @@ impl ProposalBatcher {
             previous.on_commit();
         }
         // With two batches of similar size, one is applied and answered while the other is written.
-        (before + 1 + self.waiting.waiting()).div_ceil(2).clamp(SPLIT_MIN, BATCH_MAX)
+        (before + 1 + self.waiting.waiting())
+            .div_ceil(2)
+            .clamp(SPLIT_MIN, BATCH_MAX)
     }
 
     /// Appends a batch on the leader.
     fn write(&mut self, replica: &Arc<Replica>, submissions: Vec<Submission>, deadline: Instant) {
-        let proposals =
-            submissions.iter().map(|submission| (Proposal::new(submission.command.clone()), None));
+        let proposals = submissions
+            .iter()
+            .map(|submission| (Proposal::new(submission.command.clone()), None));
         let mut writes: Vec<_> = proposals.collect();
-        let state = Mutex::new(BatchState { submissions, is_committed: false, next: None });
-        let batch = Arc::new(ProposalBatch { replica: Arc::downgrade(replica), state });
+        let state = Mutex::new(BatchState {
+            submissions,
+            is_committed: false,
+            next: None,
+        });
+        let batch = Arc::new(ProposalBatch {
+            replica: Arc::downgrade(replica),
+            state,
+        });
         writes.last_mut().expect("a batch is not empty").1 = Some(WriteResponder::new(batch.clone()));
-        while self.written.pop_front_if(|(_, batch)| batch.state().submissions.is_empty()).is_some() {}
+        while self
+            .written
+            .pop_front_if(|(_, batch)| batch.state().submissions.is_empty())
+            .is_some()
+        {}
         self.written.push_back((deadline, batch));
         self.timer.get_or_insert_with(|| timer(deadline));
         let member = replica.member();
@@ -270,7 +316,9 @@ impl Submission {
     }
 
     fn finish(self, replica: Option<&Replica>, written: Result<(), ProposeError>) {
-        replica.iter().for_each(|replica| replica.vitals().replicate.observe(self.began.elapsed()));
+        replica
+            .iter()
+            .for_each(|replica| replica.vitals().replicate.observe(self.began.elapsed()));
         // The caller may have been cancelled.
         let _ = self.answer.send(written);
     }

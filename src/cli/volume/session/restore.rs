@@ -34,9 +34,12 @@ impl VolumeSession<'_> {
         let claims =
             Vec::from_iter(claims.iter().cloned().map(
                 |claim| match into.filter(|_| claim.volume.is_some()) {
-                    Some(name) => {
-                        RestoredClaim { name: name.to_owned(), partners: Vec::new(), data: None, ..claim }
-                    }
+                    Some(name) => RestoredClaim {
+                        name: name.to_owned(),
+                        partners: Vec::new(),
+                        data: None,
+                        ..claim
+                    },
                     None => claim,
                 },
             ));
@@ -53,9 +56,14 @@ impl VolumeSession<'_> {
         ended.notes = notes;
         // An undo leaves alone what the restore has not replaced.
         let unrestored = foreign.iter().filter(|_| !is_undo);
-        ended.foreign.extend(unrestored.map(|claim| format!("{namespace}/{}", claim.name)));
+        ended
+            .foreign
+            .extend(unrestored.map(|claim| format!("{namespace}/{}", claim.name)));
         if let Some((name, uid)) = new.filter(|_| ended.result().is_err()) {
-            let deleting = || self.client.delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid));
+            let deleting = || {
+                self.client
+                    .delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid))
+            };
             if let Err(failure) = ask("cannot delete the empty claim", PATIENCE[0], &deleting).await {
                 tracing::warn!(claim = name, "{}", failure.summary());
             }
@@ -72,10 +80,13 @@ impl VolumeSession<'_> {
         let open = claims.iter().filter(|claim| needs_operation(claim));
         let by_name = BTreeMap::from_iter(open.map(|claim| (claim.name.clone(), claim)));
         let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
-        let (names, earlier) =
-            (by_name.keys().cloned().collect(), Vec::from_iter(by_name.values().map(group)));
-        let mut records =
-            self.grouped(request, [(request.namespace.clone(), names)].into(), &earlier).await?;
+        let (names, earlier) = (
+            by_name.keys().cloned().collect(),
+            Vec::from_iter(by_name.values().map(group)),
+        );
+        let mut records = self
+            .grouped(request, [(request.namespace.clone(), names)].into(), &earlier)
+            .await?;
         for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
             let RestoredClaim { volume, then, .. } = by_name[&claim.name];
             (claim.source, claim.then) = (volume.clone().unwrap_or_default(), then.clone());
@@ -97,7 +108,9 @@ impl VolumeSession<'_> {
             let size = str_at(spec, "resources.requests.storage");
             let is_smaller =
                 |present: &Value| whole(str_at(present, "spec.resources.requests.storage")) < whole(size);
-            let Some(present) = objects.get(CLAIMS, namespace, name).filter(is_smaller) else { continue };
+            let Some(present) = objects.get(CLAIMS, namespace, name).filter(is_smaller) else {
+                continue;
+            };
             let enlarged = if request.is_dry_run {
                 Ok("would be")
             } else {
@@ -118,10 +131,15 @@ impl VolumeSession<'_> {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|field| str_at(&claim["metadata"], field));
         let patch = json!({"metadata": {"uid": uid}, "spec": {"resources": {"requests": {"storage": size}}}});
-        let patching = || self.client.patch(&CLAIM, (namespace, name, ""), PatchKind::Merge, &patch);
+        let patching = || {
+            self.client
+                .patch(&CLAIM, (namespace, name, ""), PatchKind::Merge, &patch)
+        };
         ask("cannot enlarge it", PATIENCE[0], &patching).await?;
-        let path =
-            format!("/api/v1/{VOLUMES}/{}", values::percent::component(str_at(claim, "spec.volumeName")));
+        let path = format!(
+            "/api/v1/{VOLUMES}/{}",
+            values::percent::component(str_at(claim, "spec.volumeName"))
+        );
         let reading = || -> ResponseFuture<'_, Value> { Box::pin(self.client.get_path(&path)) };
         let began = Instant::now();
         while began.elapsed() < ENLARGEMENT_WAIT {
@@ -144,18 +162,30 @@ impl VolumeSession<'_> {
     ) -> Result<String, Failure> {
         let metadata = json!({"name": name, "annotations": {FILLED_BY: self.id}});
         let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": model.spec});
-        for path in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef", "spec.selector"] {
+        for path in [
+            "spec.volumeName",
+            "spec.dataSource",
+            "spec.dataSourceRef",
+            "spec.selector",
+        ] {
             remove(&mut claim, path);
         }
         let creating = || self.client.create_whole(&CLAIM, (namespace, "", ""), &claim);
-        let created =
-            ask(&format!("cannot create the claim {namespace}/{name}"), Duration::ZERO, &creating).await?;
+        let created = ask(
+            &format!("cannot create the claim {namespace}/{name}"),
+            Duration::ZERO,
+            &creating,
+        )
+        .await?;
         Ok(str_at(&created, "metadata.uid").to_owned())
     }
 }
 
 fn needs_operation(claim: &RestoredClaim) -> bool {
-    !matches!(claim.data, Some(DataChoice::Unchanged { .. } | DataChoice::Left { .. }))
+    !matches!(
+        claim.data,
+        Some(DataChoice::Unchanged { .. } | DataChoice::Left { .. })
+    )
 }
 
 /// The line for a claim that needs no operation.

@@ -14,13 +14,22 @@ pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresour
 
 /// A definition, and an object for it.
 pub(super) fn definitions(numbers: &mut SplitMix64) {
-    let (bytes, group) = (size(numbers) / 2, format!("g{}.example.com", numbers.below(usize::MAX)));
+    let (bytes, group) = (
+        size(numbers) / 2,
+        format!("g{}.example.com", numbers.below(usize::MAX)),
+    );
     let (item, value) = item(numbers, bytes);
     let list = json!({"type": "array", "maxItems": 2, "items": item});
-    let list = if numbers.below(4) == 0 { list } else { json!({"type": "array", "items": list["items"]}) };
+    let list = if numbers.below(4) == 0 {
+        list
+    } else {
+        json!({"type": "array", "items": list["items"]})
+    };
     let root =
         json!({"type": "object", "properties": {"spec": {"type": "object", "additionalProperties": list}}});
-    let Some((definition, mut thing)) = served(&group, &definition(&group, &root)) else { return };
+    let Some((definition, mut thing)) = served(&group, &definition(&group, &root)) else {
+        return;
+    };
     let key = "k".repeat(*pick(numbers, &[1, bytes / 2]));
     let items = vec![value.as_str(); *pick(numbers, &[1, 2, 1 + bytes / (value.len() + 1)])].join(",");
     let body = format!(
@@ -28,7 +37,12 @@ pub(super) fn definitions(numbers: &mut SplitMix64) {
     );
     thing.create(JSON, body.clone().into());
     thing.write("PATCH", "?fieldManager=one", APPLY, body.into());
-    thing.write("PATCH", "", MERGE, format!(r#"{{"spec":{{"other":[{items}]}}}}"#).into());
+    thing.write(
+        "PATCH",
+        "",
+        MERGE,
+        format!(r#"{{"spec":{{"other":[{items}]}}}}"#).into(),
+    );
     thing.use_and_delete(numbers);
     uses::discover(&group, definition.stored_bytes, numbers);
     definition.use_and_delete(numbers);
@@ -43,7 +57,9 @@ pub(super) fn schemas(numbers: &mut SplitMix64) {
     };
     let mut body = definition(&group, &json!({"type": "object", "properties": {"spec": field}}));
     body["spec"]["versions"][0]["additionalPrinterColumns"] = columns;
-    let Some((definition, mut thing)) = served(&group, &body) else { return };
+    let Some((definition, mut thing)) = served(&group, &body) else {
+        return;
+    };
     thing.passes_through(&definition);
     let body =
         format!(r#"{{"apiVersion":"{group}/v1","kind":"Thing","metadata":{{"name":"a"}},"spec":{value}}}"#);
@@ -60,7 +76,10 @@ fn served(group: &str, body: &Tree) -> Option<(GrownObject, GrownObject)> {
     definition.create(JSON, body.to_string().into())?;
     let things = format!("/apis/{group}/v1/things");
     until("the definition is served", || {
-        SERVER.send("GET", &things, [JSON; 2], Vec::new(), definition.stored_bytes).0 == 200
+        SERVER
+            .send("GET", &things, [JSON; 2], Vec::new(), definition.stored_bytes)
+            .0
+            == 200
     });
     Some((definition, GrownObject::new(&things, "a")))
 }
@@ -87,11 +106,27 @@ fn texts(numbers: &mut SplitMix64) -> (Tree, String, Tree) {
 /// A schema that accepts anything, a value that is wide or deep, and columns whose paths visit much of it.
 fn columns(numbers: &mut SplitMix64) -> (Tree, String, Tree) {
     let bytes = size(numbers);
-    let step = pick(numbers, &["", ".a", "..a", ".*", "..*", ".a[*]", ".a[0,0]", "['a','a']", ".a[?(@..a)]"]);
+    let step = pick(
+        numbers,
+        &[
+            "",
+            ".a",
+            "..a",
+            ".*",
+            "..*",
+            ".a[*]",
+            ".a[0,0]",
+            "['a','a']",
+            ".a[?(@..a)]",
+        ],
+    );
     let path = format!(".spec{}", step.repeat(*pick(numbers, &[1, 2, 8, 40])));
     let column = |number| json!({"name": format!("c{number}"), "type": "string", "jsonPath": path});
     let count = *pick(numbers, &[1, 1 + bytes / column(0).to_string().len()]);
-    let inner = format!("[{}1]", pick(numbers, &["{\"a\":1},", "\"abcdef\","]).repeat(bytes / 9));
+    let inner = format!(
+        "[{}1]",
+        pick(numbers, &["{\"a\":1},", "\"abcdef\","]).repeat(bytes / 9)
+    );
     let [open, close] = pick(numbers, &[["{\"a\":", "}"], ["{\"a\":[", "]}"]]);
     let value = nested(open, &inner, close, *pick(numbers, &[1, 10, 50]));
     let anything = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
@@ -116,7 +151,10 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
     };
     let empty = "{}".to_owned();
     match numbers.below(10) {
-        0 => (object(json!({"a": {"type": "string", "default": "x".repeat(bytes)}})), empty),
+        0 => (
+            object(json!({"a": {"type": "string", "default": "x".repeat(bytes)}})),
+            empty,
+        ),
         1 => (
             object(many(
                 &|_| json!({"type": "object", "default": {}, "properties": {"a": {"type": "integer", "default": 1}}}),
@@ -127,12 +165,21 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
             let wider = |inner, _| {
                 object(json!({"a": {"type": "array", "items": inner, "default": [{}, {}, {}, {}]}}))
             };
-            ((0..1 + numbers.below(30)).fold(json!({"type": "object"}), wider), empty)
+            (
+                (0..1 + numbers.below(30)).fold(json!({"type": "object"}), wider),
+                empty,
+            )
         }
         3 => {
             let source = pick(
                 numbers,
-                &["^.{1,900}$", "(a{30}){30}", r"(?i)[\x{0}-\x{10ffff}]", r"\pL{20}", "^[a-z]+$"],
+                &[
+                    "^.{1,900}$",
+                    "(a{30}){30}",
+                    r"(?i)[\x{0}-\x{10ffff}]",
+                    r"\pL{20}",
+                    "^[a-z]+$",
+                ],
             );
             let distinct = numbers.below(2);
             let properties = many(
@@ -155,7 +202,10 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
             let rule =
                 json!({"rule": format!("[{}].size() > 1", expression(numbers, "self")), "message": "m"});
             let rules = vec![rule.clone(); *pick(numbers, &[1, 1 + bytes / rule.to_string().len()])];
-            (json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": rules}), "\"a\"".to_owned())
+            (
+                json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": rules}),
+                "\"a\"".to_owned(),
+            )
         }
         7 => {
             let levels = depth(numbers).min(140) / 2;
@@ -163,10 +213,15 @@ fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
             (schema, nested("{\"a\":", "1", "}", levels))
         }
         8 => {
-            let (levels, list) =
-                (depth(numbers).min(110) / 2, json!({"type": "array", "items": {"type": "string"}}));
+            let (levels, list) = (
+                depth(numbers).min(110) / 2,
+                json!({"type": "array", "items": {"type": "string"}}),
+            );
             let schema = (0..levels).fold(list, |inner, _| object(json!({"a": inner})));
-            (schema, nested("{\"a\":", &format!("[{}1]", "1,".repeat(bytes / 2)), "}", levels))
+            (
+                schema,
+                nested("{\"a\":", &format!("[{}1]", "1,".repeat(bytes / 2)), "}", levels),
+            )
         }
         _ => {
             let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});

@@ -11,11 +11,17 @@ use crate::mutate::SplitMix64;
 pub(super) fn decoders(numbers: &mut SplitMix64) {
     let generate = pick(numbers, &[aliases, aliases, repeated, messages]);
     let text = generate(numbers);
-    println!("{} bytes: {}", text.len(), text[..text.len().min(400)].escape_ascii());
+    println!(
+        "{} bytes: {}",
+        text.len(),
+        text[..text.len().min(400)].escape_ascii()
+    );
     let pod = schema::kind("", "v1", "Pod").expect("a built-in kind");
     within(text.len(), || {
         let binary = || protobuf::decode(&pod.name, &text).ok();
-        let plain = [decode::json, decode::yaml].into_iter().filter_map(|read| Some(read(&text).ok()?.0));
+        let plain = [decode::json, decode::yaml]
+            .into_iter()
+            .filter_map(|read| Some(read(&text).ok()?.0));
         for tree in plain.chain(std::iter::once_with(binary).flatten()) {
             assert_eq!(DOCUMENT.check(&tree), Ok(()));
             let json = tree.to_string();
@@ -47,9 +53,15 @@ pub(super) fn aliases(numbers: &mut SplitMix64) -> Vec<u8> {
             0 => format!("[{alias},{alias}]"),
             1 => format!("[{}]", format!("{alias},").repeat(share / 6)),
             2 => nested("{a: ", &alias, "}", depth(numbers).min(share / 5).max(1)),
-            3 => format!("{{<<: [{}], k{number}: 1}}", format!("{alias},").repeat(1 + share / 6)),
+            3 => format!(
+                "{{<<: [{}], k{number}: 1}}",
+                format!("{alias},").repeat(1 + share / 6)
+            ),
             4 => format!("{{{}}}", format!("{alias}: 1,").repeat(share / 9)),
-            _ => format!("[{}]", nested("&inner [", &alias, "]", depth(numbers).min(share / 9))),
+            _ => format!(
+                "[{}]",
+                nested("&inner [", &alias, "]", depth(numbers).min(share / 9))
+            ),
         };
         text += &format!("a{number}: &a{number} {value}\n");
     }
@@ -86,7 +98,15 @@ fn repeated(numbers: &mut SplitMix64) -> Vec<u8> {
 
 /// The message of a pod whose spec repeats a field of a few bytes: volumes (1) or containers (2), empty or with an empty message.
 fn messages(numbers: &mut SplitMix64) -> Vec<u8> {
-    let piece = *pick(numbers, &[&b"\x0a\x00"[..], b"\x12\x00", b"\x12\x02\x42\x00", b"\x12\x02\x32\x00"]);
+    let piece = *pick(
+        numbers,
+        &[
+            &b"\x0a\x00"[..],
+            b"\x12\x00",
+            b"\x12\x02\x42\x00",
+            b"\x12\x02\x32\x00",
+        ],
+    );
     let spec = piece.repeat(size(numbers) / piece.len());
     let mut message = Vec::new();
     prost::encoding::bytes::encode(2, &spec, &mut message);

@@ -43,10 +43,16 @@ pub(super) fn cel(numbers: &mut SplitMix64) {
     super::inflate::inflate(&mut object, super::inflate::Filling::Copies, bytes);
     println!("{bytes} bytes of {object:.20}: {source:.600}");
     within(source.len() + bytes, || {
-        let environment = CelEnvironment::new().with("object", CelType::Dyn).with_mutations();
-        let Ok(program) = environment.compile(&source) else { return };
-        let evaluation =
-            program.evaluate(&Variables::new().with("object", CelValue::json(&object)), limits::EXPRESSION);
+        let environment = CelEnvironment::new()
+            .with("object", CelType::Dyn)
+            .with_mutations();
+        let Ok(program) = environment.compile(&source) else {
+            return;
+        };
+        let evaluation = program.evaluate(
+            &Variables::new().with("object", CelValue::json(&object)),
+            limits::EXPRESSION,
+        );
         if let Ok(tree) = evaluation.result.and_then(|value| value.to_json()) {
             schema::decode::json(tree.to_string().as_bytes()).expect("the result can be decoded");
         }
@@ -59,6 +65,8 @@ pub(super) fn expression(numbers: &mut SplitMix64, variable: &str) -> String {
     let first = *pick(numbers, &[variable, variable, "1", "'ab'", "[]", &long]);
     let steps = [*pick(numbers, &STEPS), *pick(numbers, &STEPS)];
     let (kinds, count_max) = (1 + numbers.below(2), *pick(numbers, &[8, 24, 60]));
-    let repeated: String = (0..=numbers.below(count_max)).map(|_| steps[numbers.below(kinds)]).collect();
+    let repeated: String = (0..=numbers.below(count_max))
+        .map(|_| steps[numbers.below(kinds)])
+        .collect();
     format!("[{first}]{repeated}{}", pick(numbers, &ENDS))
 }

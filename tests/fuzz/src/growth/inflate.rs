@@ -15,14 +15,25 @@ pub(super) enum Filling {
     Empty,
 }
 
-pub(super) const FILLINGS: [Filling; 4] =
-    [Filling::Copies, Filling::Renamed, Filling::Numbered, Filling::Empty];
+pub(super) const FILLINGS: [Filling; 4] = [
+    Filling::Copies,
+    Filling::Renamed,
+    Filling::Numbered,
+    Filling::Empty,
+];
 
 /// The JSON pointers of all lists, maps and texts below the root.
 pub(super) fn places(tree: &Tree) -> Vec<String> {
     let children: Vec<(String, &Tree)> = match tree {
-        Tree::Object(members) => members.iter().map(|(key, value)| (key.replace('/', "~1"), value)).collect(),
-        Tree::Array(items) => items.iter().enumerate().map(|(at, item)| (at.to_string(), item)).collect(),
+        Tree::Object(members) => members
+            .iter()
+            .map(|(key, value)| (key.replace('/', "~1"), value))
+            .collect(),
+        Tree::Array(items) => items
+            .iter()
+            .enumerate()
+            .map(|(at, item)| (at.to_string(), item))
+            .collect(),
         _ => Vec::new(),
     };
     let mut found = Vec::new();
@@ -86,18 +97,32 @@ fn varied(one: &Tree, filling: Filling, number: usize) -> Tree {
                     .iter()
                     .any(|word| key.to_lowercase().ends_with(word))
             };
-            let names = members.iter().filter(|(key, value)| is_name(key) && !value.is_object());
-            names.map(|(key, value)| (key.clone(), varied(value, filling, number))).collect()
+            let names = members
+                .iter()
+                .filter(|(key, value)| is_name(key) && !value.is_object());
+            names
+                .map(|(key, value)| (key.clone(), varied(value, filling, number)))
+                .collect()
         }
-        (Tree::Object(members), _) => {
-            members.iter().map(|(key, value)| (key.clone(), varied(value, filling, number))).collect()
-        }
-        (Tree::Array(items), _) => items.iter().take(1).map(|item| varied(item, filling, number)).collect(),
+        (Tree::Object(members), _) => members
+            .iter()
+            .map(|(key, value)| (key.clone(), varied(value, filling, number)))
+            .collect(),
+        (Tree::Array(items), _) => items
+            .iter()
+            .take(1)
+            .map(|item| varied(item, filling, number))
+            .collect(),
         (Tree::String(text), _)
             if text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.') =>
         {
             let range = if text.contains('/') { "/32" } else { "" };
-            json!(format!("11.{}.{}.{}{range}", number >> 16, number >> 8 & 255, number & 255))
+            json!(format!(
+                "11.{}.{}.{}{range}",
+                number >> 16,
+                number >> 8 & 255,
+                number & 255
+            ))
         }
         // Words of enumerations start with a capital letter.
         (Tree::String(text), _) if !text.starts_with(char::is_uppercase) => json!(format!("{text}{number}")),

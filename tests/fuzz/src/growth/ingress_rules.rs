@@ -31,7 +31,11 @@ pub fn ingress_rules(numbers: &mut SplitMix64) {
         let mut offline = OfflineIngress::default();
         objects.iter().for_each(|object| offline.apply(object));
         offline.settle();
-        for host in ["h0.example", "other.example", &format!("{}example", "a.".repeat(120))] {
+        for host in [
+            "h0.example",
+            "other.example",
+            &format!("{}example", "a.".repeat(120)),
+        ] {
             for path in ["/", "/p0", &"/p0".repeat(20_000), &"/".repeat(60_000)] {
                 offline.backend(host, path);
             }
@@ -39,10 +43,18 @@ pub fn ingress_rules(numbers: &mut SplitMix64) {
         for object in &objects {
             let name = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             let metadata = &object["metadata"];
-            offline.delete(&name(&object["kind"]), &name(&metadata["namespace"]), &name(&metadata["name"]));
+            offline.delete(
+                &name(&object["kind"]),
+                &name(&metadata["namespace"]),
+                &name(&metadata["name"]),
+            );
         }
         offline.settle();
-        assert_eq!(offline.backend("h0.example", "/p0"), None, "no rule outlasts its object");
+        assert_eq!(
+            offline.backend("h0.example", "/p0"),
+            None,
+            "no rule outlasts its object"
+        );
     });
 }
 
@@ -55,8 +67,11 @@ fn cluster(numbers: &mut SplitMix64) -> Vec<Value> {
         json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}),
     ];
     for namespace in NAMESPACES {
-        let ports =
-            list(numbers, 1000, |_, at| json!({"name": format!("p{at}"), "port": at + 1, "protocol": "TCP"}));
+        let ports = list(
+            numbers,
+            1000,
+            |_, at| json!({"name": format!("p{at}"), "port": at + 1, "protocol": "TCP"}),
+        );
         objects.push(object("Service", namespace, "web", json!({"ports": ports})));
         for name in ["s0", "s1"] {
             let chain =
@@ -69,7 +84,12 @@ fn cluster(numbers: &mut SplitMix64) -> Vec<Value> {
     }
     if numbers.below(2) == 0 {
         for at in 0..=numbers.below(3) {
-            let mut made = object("Ingress", pick(numbers, &NAMESPACES), &format!("i{at}"), ingress(numbers));
+            let mut made = object(
+                "Ingress",
+                pick(numbers, &NAMESPACES),
+                &format!("i{at}"),
+                ingress(numbers),
+            );
             made["metadata"]["annotations"] = annotations(numbers);
             objects.push(made);
         }
@@ -78,7 +98,12 @@ fn cluster(numbers: &mut SplitMix64) -> Vec<Value> {
     objects.extend((0..2).map(|at| object("Gateway", "a", &format!("g{at}"), gateway(numbers))));
     for at in 0..=numbers.below(2) {
         let kind = pick(numbers, &["HTTPRoute", "GRPCRoute"]);
-        objects.push(object(kind, pick(numbers, &NAMESPACES), &format!("r{at}"), route(numbers)));
+        objects.push(object(
+            kind,
+            pick(numbers, &NAMESPACES),
+            &format!("r{at}"),
+            route(numbers),
+        ));
     }
     objects
 }
@@ -98,8 +123,10 @@ fn list(
     mut item: impl FnMut(&mut SplitMix64, usize) -> Value,
 ) -> Vec<Value> {
     let any = numbers.below(most + 1);
-    let (length, distinct) =
-        (pick(numbers, &[0, 1, 2, any, most]).min(most), pick(numbers, &[1, 3, usize::MAX]));
+    let (length, distinct) = (
+        pick(numbers, &[0, 1, 2, any, most]).min(most),
+        pick(numbers, &[1, 3, usize::MAX]),
+    );
     (0..length).map(|at| item(numbers, at % distinct)).collect()
 }
 
@@ -115,8 +142,11 @@ fn ingress(numbers: &mut SplitMix64) -> Value {
     let backend = |at: usize| json!({"service": {"name": "web", "port": {"number": at + 1}}});
     let (rules_max, paths_max) = pick(numbers, &[(4000, 1), (2, 3000), (70, 70)]);
     let rules = list(numbers, rules_max, |numbers, at| {
-        let paths =
-            list(numbers, paths_max, |_, at| json!({"path": format!("/p{at}"), "backend": backend(at)}));
+        let paths = list(
+            numbers,
+            paths_max,
+            |_, at| json!({"path": format!("/p{at}"), "backend": backend(at)}),
+        );
         json!({"host": if numbers.below(8) == 0 { Value::Null } else { host(numbers, at) }, "http": {"paths": paths}})
     });
     let (entries_max, hosts_max) = pick(numbers, &[(3000, 1), (2, 3000), (50, 50)]);
@@ -132,11 +162,26 @@ fn annotations(numbers: &mut SplitMix64) -> Value {
     let all = "canary=true canary-weight=5 rewrite-target=/$1 app-root=/a auth-type=basic auth-secret=s0 auth-tls-secret=s0 \
         auth-url=http://web.a.svc:1/$uri backend-protocol=HTTPS proxy-ssl-secret=s1 ssl-passthrough=true limit-rpm=7 \
         whitelist-source-range=10.0.0.0/8 proxy-body-size=8m enable-cors=true cors-allow-origin=https://*.a affinity=cookie";
-    let odd = ["", "0", "4294967295", "99999999999g", "é$", "${", "b/s0", "https://[", ",", "a\r\nb"];
+    let odd = [
+        "",
+        "0",
+        "4294967295",
+        "99999999999g",
+        "é$",
+        "${",
+        "b/s0",
+        "https://[",
+        ",",
+        "a\r\nb",
+    ];
     let (mut annotations, rarity) = (json!({}), pick(numbers, &[2, 6, 100]));
     for (name, valid) in all.split_whitespace().filter_map(|pair| pair.split_once('=')) {
         if numbers.below(rarity) == 0 {
-            let value = if numbers.below(4) == 0 { pick(numbers, &odd) } else { valid };
+            let value = if numbers.below(4) == 0 {
+                pick(numbers, &odd)
+            } else {
+                valid
+            };
             annotations[format!("nginx.ingress.kubernetes.io/{name}").as_str()] = value.into();
         }
     }
@@ -167,12 +212,23 @@ fn route(numbers: &mut SplitMix64) -> Value {
     let value = "v".repeat(pick(numbers, &[1, 1, 1, 4096]));
     let rules = list(numbers, 16, |numbers, _| {
         let matches = list(numbers, 8, |numbers, at| {
-            let headers = list(numbers, 4, |_, at| json!({"name": format!("x{at}"), "value": value}));
-            let kind = if numbers.below(500) == 0 { "RegularExpression" } else { "PathPrefix" };
+            let headers = list(
+                numbers,
+                4,
+                |_, at| json!({"name": format!("x{at}"), "value": value}),
+            );
+            let kind = if numbers.below(500) == 0 {
+                "RegularExpression"
+            } else {
+                "PathPrefix"
+            };
             json!({"path": {"type": kind, "value": format!("/p{at}")}, "headers": headers})
         });
-        let backends =
-            list(numbers, 16, |_, at| json!({"group": "", "kind": "Service", "name": "web", "port": at + 1}));
+        let backends = list(
+            numbers,
+            16,
+            |_, at| json!({"group": "", "kind": "Service", "name": "web", "port": at + 1}),
+        );
         json!({"matches": matches, "backendRefs": backends})
     });
     json!({"parentRefs": parents, "hostnames": list(numbers, 16, host), "rules": rules})

@@ -17,7 +17,11 @@ pub(super) fn mismatches(numbers: &mut SplitMix64) {
         let mut base = definition("mismatches.example.com", &json!({"type": "object"}));
         base["apiVersion"] = json!("apiextensions.k8s.io/v1");
         base["kind"] = json!("CustomResourceDefinition");
-        (base, GrownObject::new(DEFINITIONS, "things.mismatches.example.com"), deep_schema(numbers))
+        (
+            base,
+            GrownObject::new(DEFINITIONS, "things.mismatches.example.com"),
+            deep_schema(numbers),
+        )
     } else {
         let (base, object) = stored_base(numbers);
         (base.tree.clone(), object, any_place(&base.tree, numbers))
@@ -44,13 +48,22 @@ pub(super) fn mismatches(numbers: &mut SplitMix64) {
 /// A list or a map of the object, and one in its place whose members are all of one arbitrary type.
 fn any_place(base: &Tree, numbers: &mut SplitMix64) -> (String, Tree) {
     let mut all = places(base);
-    all.retain(|place| base.pointer(place).is_some_and(|value| value.is_array() || value.is_object()));
-    let place = if all.is_empty() { "/metadata".to_owned() } else { pick(numbers, &all).clone() };
+    all.retain(|place| {
+        base.pointer(place)
+            .is_some_and(|value| value.is_array() || value.is_object())
+    });
+    let place = if all.is_empty() {
+        "/metadata".to_owned()
+    } else {
+        pick(numbers, &all).clone()
+    };
     let member = pick(numbers, &[json!(1), json!(""), json!([]), json!({"name": 1})]).clone();
     let (bytes, member_bytes) = (size(numbers), member.to_string().len() + 1);
     let value = match base.pointer(&place) {
         Some(Tree::Array(_)) => std::iter::repeat_n(member, bytes / member_bytes).collect(),
-        _ => (0..bytes / (member_bytes + 8)).map(|number| (number.to_string(), member.clone())).collect(),
+        _ => (0..bytes / (member_bytes + 8))
+            .map(|number| (number.to_string(), member.clone()))
+            .collect(),
     };
     (place, value)
 }

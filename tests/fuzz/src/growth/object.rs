@@ -25,7 +25,13 @@ pub(super) struct GrownObject {
 impl GrownObject {
     pub(super) fn new(collection: &str, name: &str) -> Self {
         let (collection, path) = (collection.to_owned(), format!("{collection}/{name}"));
-        Self { collection, path, stored_bytes: 0, definition_bytes: 0, revisions: Vec::new() }
+        Self {
+            collection,
+            path,
+            stored_bytes: 0,
+            definition_bytes: 0,
+            revisions: Vec::new(),
+        }
     }
 
     pub(super) fn passes_through(&mut self, definition: &Self) {
@@ -34,14 +40,25 @@ impl GrownObject {
 
     /// Creates the object. Returns the stored one if the server accepts it.
     pub(super) fn create(&mut self, media: &str, body: Vec<u8>) -> Option<Tree> {
-        let answer = SERVER.send("POST", &self.collection, [media, JSON], body, self.definition_bytes);
+        let answer = SERVER.send(
+            "POST",
+            &self.collection,
+            [media, JSON],
+            body,
+            self.definition_bytes,
+        );
         self.accepted(answer)
     }
 
     /// Changes the object. `rest` has the subresource and the query.
     pub(super) fn write(&mut self, method: &str, rest: &str, media: &str, body: Vec<u8>) -> Option<Tree> {
-        let answer =
-            SERVER.send(method, &format!("{}{rest}", self.path), [media, JSON], body, self.input_bytes());
+        let answer = SERVER.send(
+            method,
+            &format!("{}{rest}", self.path),
+            [media, JSON],
+            body,
+            self.input_bytes(),
+        );
         self.accepted(answer)
     }
 
@@ -55,8 +72,9 @@ impl GrownObject {
             self.write("PATCH", &format!("?fieldManager={manager}"), MERGE, patch.into());
         }
         // An object that is left behind would be a part of the lists of all later inputs.
-        let used =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.stored().use_present(numbers)));
+        let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            self.stored().use_present(numbers)
+        }));
         let deleted = SERVER.send("DELETE", &self.path, [JSON; 2], Vec::new(), self.input_bytes());
         assert!(deleted.0 < 300, "the object can be deleted");
         self.write("PATCH", "", MERGE, br#"{"metadata":{"finalizers":null}}"#.into());
@@ -65,7 +83,10 @@ impl GrownObject {
     }
 
     fn accepted(&mut self, (code, body): (u16, Vec<u8>)) -> Option<Tree> {
-        println!("  {code}: {}", String::from_utf8_lossy(&body[..body.len().min(200)]));
+        println!(
+            "  {code}: {}",
+            String::from_utf8_lossy(&body[..body.len().min(200)])
+        );
         if code >= 300 {
             return None;
         }
@@ -75,7 +96,11 @@ impl GrownObject {
         (self.path, self.stored_bytes) = (format!("{}/{}", self.collection, text("name")), body.len());
         if self.revisions.last() != Some(&revision) {
             self.revisions.push(revision);
-            *HISTORY_BYTES.lock().expect("no panic").entry(self.path.clone()).or_default() += body.len();
+            *HISTORY_BYTES
+                .lock()
+                .expect("no panic")
+                .entry(self.path.clone())
+                .or_default() += body.len();
         }
         Some(stored)
     }

@@ -28,19 +28,35 @@ pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
     let (bytes, patterns) = (size(numbers).min(60_000), *pick(numbers, &[1, 1, 20, 200]));
     let count = pick(numbers, &["20", "100", "1000"]);
     let piece = pick(numbers, &PIECES);
-    let most = if piece.contains('#') { 3 } else { 1 + bytes / patterns / piece.len() };
-    let body = piece.replace('#', count).repeat(*pick(numbers, &[1, 1 + most / 8, most, most]));
+    let most = if piece.contains('#') {
+        3
+    } else {
+        1 + bytes / patterns / piece.len()
+    };
+    let body = piece
+        .replace('#', count)
+        .repeat(*pick(numbers, &[1, 1 + most / 8, most, most]));
     let (head, has_end) = (pick(numbers, &["", ".*"]), patterns > 1 || numbers.below(2) == 0);
     println!("{patterns} patterns of {} bytes: {head}{body:.60}", body.len());
-    let end = |number| if has_end { format!("c{number}") } else { String::new() };
-    (0..patterns).map(|number| format!("{head}{body}{}", end(number))).collect()
+    let end = |number| {
+        if has_end {
+            format!("c{number}")
+        } else {
+            String::new()
+        }
+    };
+    (0..patterns)
+        .map(|number| format!("{head}{body}{}", end(number)))
+        .collect()
 }
 
 /// Half of the texts have the end of the first pattern.
 pub(super) fn text(numbers: &mut SplitMix64) -> String {
     let alphabet: Vec<char> = pick(numbers, &ALPHABETS).chars().collect();
     let long = size(numbers);
-    let text: String = (0..*pick(numbers, &[200, long, long])).map(|_| *pick(numbers, &alphabet)).collect();
+    let text: String = (0..*pick(numbers, &[200, long, long]))
+        .map(|_| *pick(numbers, &alphabet))
+        .collect();
     text + pick::<&str>(numbers, &["", "c0"])
 }
 
@@ -55,5 +71,8 @@ pub(super) fn calls(numbers: &mut SplitMix64, text: &str, sources: &[String]) ->
             "[1, 2, 3, 4, 5, 6, 7, 8].map(n, TEXT.matches(r'#' + string(n))).size() > 0",
         ],
     );
-    sources.iter().map(|source| call.replace("TEXT", text).replace('#', source)).collect()
+    sources
+        .iter()
+        .map(|source| call.replace("TEXT", text).replace('#', source))
+        .collect()
 }

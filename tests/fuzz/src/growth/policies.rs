@@ -24,13 +24,21 @@ pub(super) fn policies(numbers: &mut SplitMix64) {
     };
     let (kind, mut spec, mut bound) = match numbers.below(3) {
         0 => ("mutating", mutating(&expressions), json!({})),
-        _ => ("validating", validating(&expressions, numbers), json!({"validationActions": ["Deny"]})),
+        _ => (
+            "validating",
+            validating(&expressions, numbers),
+            json!({"validationActions": ["Deny"]}),
+        ),
     };
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
     spec["matchConstraints"] =
         json!({"resourceRules": [rule], "objectSelector": {"matchLabels": {"policy": name}}});
     bound["policyName"] = json!(name);
-    let body = |spec: &Tree| json!({"metadata": {"name": name}, "spec": spec}).to_string().into_bytes();
+    let body = |spec: &Tree| {
+        json!({"metadata": {"name": name}, "spec": spec})
+            .to_string()
+            .into_bytes()
+    };
     let mut policy = GrownObject::new(&format!("{GROUP}/{kind}admissionpolicies"), &name);
     if policy.create(JSON, body(&spec)).is_none() {
         return;
@@ -39,8 +47,13 @@ pub(super) fn policies(numbers: &mut SplitMix64) {
     binding.create(JSON, body(&bound)).expect("a valid binding");
     let pass = |data: Tree| {
         let map = json!({"metadata": {"name": "a", "labels": {"policy": name}}, "data": data});
-        let (code, answer) =
-            SERVER.send("POST", DRY_RUN, [JSON; 2], map.to_string().into(), policy.stored_bytes);
+        let (code, answer) = SERVER.send(
+            "POST",
+            DRY_RUN,
+            [JSON; 2],
+            map.to_string().into(),
+            policy.stored_bytes,
+        );
         println!("  {code}: {:.300}", String::from_utf8_lossy(&answer));
         code
     };
@@ -54,7 +67,11 @@ pub(super) fn policies(numbers: &mut SplitMix64) {
 /// The expressions are validations, variables, conditions, or the messages of validations that fail.
 fn validating(expressions: &[String], numbers: &mut SplitMix64) -> Tree {
     let each = |entry: &dyn Fn(usize, &String) -> Tree| -> Tree {
-        expressions.iter().enumerate().map(|(number, expression)| entry(number, expression)).collect()
+        expressions
+            .iter()
+            .enumerate()
+            .map(|(number, expression)| entry(number, expression))
+            .collect()
     };
     let named = each(&|number, expression| json!({"name": format!("v{number}"), "expression": expression}));
     let mut spec = match numbers.below(4) {

@@ -39,8 +39,9 @@ pub(super) fn selectors(numbers: &mut SplitMix64) {
         let _ = fields::FieldSelector::parse(&text).map(|selector| selector.matches(|_| Some("b")));
     });
     let escaped = text.replace(' ', "+").replace('\\', "%5C");
-    for parameter in
-        ["labelSelector", "fieldSelector"].into_iter().filter(|_| escaped.len() <= QUERY_BYTES_MAX)
+    for parameter in ["labelSelector", "fieldSelector"]
+        .into_iter()
+        .filter(|_| escaped.len() <= QUERY_BYTES_MAX)
     {
         let path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles?{parameter}={escaped}");
         let (code, _) = SERVER.send("GET", &path, [JSON; 2], Vec::new(), 0);
@@ -59,16 +60,29 @@ pub(super) fn dns(numbers: &mut SplitMix64) {
         query[..query.len().min(80)].escape_ascii()
     );
     within(query.len() + bytes, || {
-        let ports: Arc<[_]> = (0..ports).map(|port| (format!("p{port}"), Protocol::Tcp, port + 1)).collect();
+        let ports: Arc<[_]> = (0..ports)
+            .map(|port| (format!("p{port}"), Protocol::Tcp, port + 1))
+            .collect();
         let endpoint = |number: usize| EndpointRecord {
             address: IpAddr::from([10, (number >> 16) as u8, (number >> 8) as u8, number as u8]),
             hostname: format!("e{number}"),
             ready: true,
             ports: ports.clone(),
         };
-        let (mut zone, id) =
-            (DnsZone::new("cluster.local"), ServiceId { namespace: "ns".into(), name: "web".into() });
-        zone.set_service(&id, Some(ServiceRecords { ports: ports.to_vec(), ..ServiceRecords::default() }));
+        let (mut zone, id) = (
+            DnsZone::new("cluster.local"),
+            ServiceId {
+                namespace: "ns".into(),
+                name: "web".into(),
+            },
+        );
+        zone.set_service(
+            &id,
+            Some(ServiceRecords {
+                ports: ports.to_vec(),
+                ..ServiceRecords::default()
+            }),
+        );
         zone.set_slice(&id, "one", (0..endpoints).map(endpoint).collect());
         for (is_datagram, bytes_max) in [(true, 1232), (false, usize::from(u16::MAX))] {
             if let QueryOutcome::Reply(reply) = dns::answer(&zone, &query, is_datagram) {
@@ -83,7 +97,14 @@ pub(super) fn dns(numbers: &mut SplitMix64) {
 fn query(numbers: &mut SplitMix64, bytes: usize) -> Vec<u8> {
     const HEADER_BYTES: u16 = 12;
     let long = format!("{}svc.cluster.local", "a.".repeat(110));
-    let name = *pick(numbers, &["web.ns.svc.cluster.local", "_p0._tcp.web.ns.svc.cluster.local", &long]);
+    let name = *pick(
+        numbers,
+        &[
+            "web.ns.svc.cluster.local",
+            "_p0._tcp.web.ns.svc.cluster.local",
+            &long,
+        ],
+    );
     let (section, pointing) = (numbers.below(4), numbers.below(3));
     let more = *pick(numbers, &[0, bytes / 13]) as u16;
     let mut counts = [1, 0, 0, 0];

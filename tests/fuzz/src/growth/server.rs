@@ -45,12 +45,20 @@ impl FuzzedServer {
             .build()
             .expect("a runtime");
         let (client, wire) = runtime.block_on(serve());
-        let server =
-            Self { runtime, client, bases: bases::all(bases::Suite::Plain).expect("the bases"), wire };
+        let server = Self {
+            runtime,
+            client,
+            bases: bases::all(bases::Suite::Plain).expect("the bases"),
+            wire,
+        };
         for base in bases::setup().expect("the setup") {
-            let Target::Collection { path, .. } = &base.target else { continue };
+            let Target::Collection { path, .. } = &base.target else {
+                continue;
+            };
             assert_eq!(
-                server.send("POST", path, [JSON; 2], base.tree.to_string().into(), 0).0,
+                server
+                    .send("POST", path, [JSON; 2], base.tree.to_string().into(), 0)
+                    .0,
                 201,
                 "{}",
                 base.id
@@ -89,12 +97,20 @@ impl FuzzedServer {
         body: Vec<u8>,
     ) -> (u16, Vec<u8>) {
         // No listener passes on a path that is too long for a URI.
-        let Ok(request) = request(method, path, media, body) else { return (414, Vec::new()) };
+        let Ok(request) = request(method, path, media, body) else {
+            return (414, Vec::new());
+        };
         let answer: (u16, Vec<u8>) = self.runtime.block_on(async {
             let Ok(reply) = self.client.clone().oneshot(request).await;
             (
                 reply.status().as_u16(),
-                reply.into_body().collect().await.expect("a whole answer").to_bytes().into(),
+                reply
+                    .into_body()
+                    .collect()
+                    .await
+                    .expect("a whole answer")
+                    .to_bytes()
+                    .into(),
             )
         });
         assert!(
@@ -111,10 +127,15 @@ async fn serve() -> (LoopbackClient, TlsClient) {
     let (wire, tls) = TlsClient::to(&listener);
     let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.tls = Some(tls);
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store in memory");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a store in memory");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
-    let client = api.local(UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]), "fields");
+    let client = api.local(
+        UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]),
+        "fields",
+    );
     tokio::spawn(async move { api.serve(listener).await.expect("the server accepts connections") });
     (client, wire)
 }
@@ -126,7 +147,10 @@ pub(super) fn request(
     body: Vec<u8>,
 ) -> http::Result<http::Request<Full<Bytes>>> {
     let request = http::Request::builder().method(method).uri(path);
-    request.header("content-type", content).header("accept", accept).body(Full::new(body.into()))
+    request
+        .header("content-type", content)
+        .header("accept", accept)
+        .body(Full::new(body.into()))
 }
 
 /// Waits until a stored object has taken effect. The pauses double, so that a long wait costs few requests.

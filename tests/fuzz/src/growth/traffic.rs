@@ -47,9 +47,18 @@ struct Input {
 
 /// Stores an Ingress or an HTTPRoute, waits until the proxy has it, and sends a text in each part of a request that rules examine.
 pub(super) fn traffic(numbers: &mut SplitMix64) {
-    let Input { name, is_route, object, text, .. } = Input::of(numbers);
-    let (collection, port) =
-        if is_route { (ROUTES, CLUSTER.gateway_port) } else { (INGRESSES, CLUSTER.ingress_port) };
+    let Input {
+        name,
+        is_route,
+        object,
+        text,
+        ..
+    } = Input::of(numbers);
+    let (collection, port) = if is_route {
+        (ROUTES, CLUSTER.gateway_port)
+    } else {
+        (INGRESSES, CLUSTER.ingress_port)
+    };
     let (body, path) = (object.to_string(), format!("{collection}/{name}"));
     let (server, stored_bytes, mut is_served) = (&CLUSTER.server, body.len(), false);
     println!("{stored_bytes} bytes: {body:.600}");
@@ -75,7 +84,9 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
     }
     within(stored_bytes, || {
         server.unmeasured("DELETE", &path, [JSON; 2], Vec::new());
-        until("the rules are removed", || status(port, &name, "/ready", "") == Some(404));
+        until("the rules are removed", || {
+            status(port, &name, "/ready", "") == Some(404)
+        });
     });
 }
 
@@ -84,7 +95,12 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
 pub fn many_groups() {
     const SEED: u64 = 538;
     traffic(&mut SplitMix64::new(SEED));
-    let Input { sources, object, text, .. } = Input::of(&mut SplitMix64::new(SEED));
+    let Input {
+        sources,
+        object,
+        text,
+        ..
+    } = Input::of(&mut SplitMix64::new(SEED));
     let body = object.to_string();
     assert!(
         body.contains("rewrite-target") && sources[0].ends_with(&"(a?)".repeat(3073)),
@@ -94,13 +110,19 @@ pub fn many_groups() {
         values::patterns::compile(&format!("(?is)^(?:/{})", sources[0])).expect("it is not too large");
     let search = || drop(pattern.groups(&format!("/{text}"), &mut MatchBudget::new(u64::MAX, usize::MAX)));
     let verdict = catch_unwind(AssertUnwindSafe(|| within(body.len() + text.len(), search)));
-    let complaint = verdict.expect_err("the oracle objects").downcast::<String>().expect("a message");
+    let complaint = verdict
+        .expect_err("the oracle objects")
+        .downcast::<String>()
+        .expect("a message");
     assert!(complaint.ends_with(" MiB"), "{complaint}");
 }
 
 impl Input {
     fn of(numbers: &mut SplitMix64) -> Self {
-        let (name, sources) = (format!("t{}", numbers.below(usize::MAX)), patterns::sources(numbers));
+        let (name, sources) = (
+            format!("t{}", numbers.below(usize::MAX)),
+            patterns::sources(numbers),
+        );
         let is_route = numbers.below(3) == 0;
         let object = if is_route {
             route(&name, &sources, numbers)
@@ -112,7 +134,13 @@ impl Input {
             .take(TEXT_BYTES_MAX)
             .map(|byte| if byte.is_ascii() { byte.into() } else { '/' })
             .collect();
-        Self { name, sources, is_route, object, text }
+        Self {
+            name,
+            sources,
+            is_route,
+            object,
+            text,
+        }
     }
 }
 
@@ -133,8 +161,18 @@ fn ingress(name: &str, sources: &[String], annotations: Tree) -> Tree {
 
 /// The annotations that make the paths patterns, and some whose templates repeat a part of the request.
 fn annotations(numbers: &mut SplitMix64) -> Tree {
-    let variable =
-        pick(numbers, &["$1", "$1", "$9", "$uri", "$request_uri", "$escaped_request_uri", "$args"]);
+    let variable = pick(
+        numbers,
+        &[
+            "$1",
+            "$1",
+            "$9",
+            "$uri",
+            "$request_uri",
+            "$escaped_request_uri",
+            "$args",
+        ],
+    );
     let most = size(numbers).min(60_000) / variable.len();
     let template = variable.repeat(*pick(numbers, &[1, 1, most]));
     let choices = [
@@ -147,12 +185,16 @@ fn annotations(numbers: &mut SplitMix64) -> Tree {
     ];
     let chosen = (0..numbers.below(3)).map(|_| pick(numbers, &choices).clone());
     let all = chosen.chain([("use-regex", "true".to_owned())]);
-    all.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), json!(value))).collect()
+    all.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), json!(value)))
+        .collect()
 }
 
 /// Stays within the limits of the published definitions: 128 matches, paths and parameters of 1,024 bytes, headers of 4,096.
 fn route(name: &str, sources: &[String], numbers: &mut SplitMix64) -> Tree {
-    let (part, bytes_max) = *pick(numbers, &[("path", 1023), ("headers", 4096), ("queryParams", 1024)]);
+    let (part, bytes_max) = *pick(
+        numbers,
+        &[("path", 1023), ("headers", 4096), ("queryParams", 1024)],
+    );
     let wanted = |source: &String| match part {
         "path" => json!({"path": {"type": "RegularExpression", "value": format!("/{source}")}}),
         _ => {
@@ -161,12 +203,17 @@ fn route(name: &str, sources: &[String], numbers: &mut SplitMix64) -> Tree {
             wanted
         }
     };
-    let fitting = sources.iter().filter(|source| source.len() <= bytes_max).take(127);
+    let fitting = sources
+        .iter()
+        .filter(|source| source.len() <= bytes_max)
+        .take(127);
     let ready = json!({"path": {"type": "Exact", "value": "/ready"}});
     let matches: Vec<Tree> = fitting.map(wanted).chain([ready]).collect();
     let backend = json!({"group": "", "kind": "Service", "name": "web", "port": 80});
-    let rules: Tree =
-        matches.chunks(64).map(|some| json!({"matches": some, "backendRefs": [backend]})).collect();
+    let rules: Tree = matches
+        .chunks(64)
+        .map(|some| json!({"matches": some, "backendRefs": [backend]}))
+        .collect();
     let parent = json!({"group": GROUP, "kind": "Gateway", "name": "main"});
     json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "HTTPRoute", "metadata": {"name": name},
@@ -188,12 +235,19 @@ fn status(port: u16, name: &str, target: &str, headers: &str) -> Option<u16> {
 
 impl Cluster {
     fn start() -> Self {
-        let mut cluster = Self { server: FuzzedServer::start(), ingress_port: 0, gateway_port: 0 };
+        let mut cluster = Self {
+            server: FuzzedServer::start(),
+            ingress_port: 0,
+            gateway_port: 0,
+        };
         cluster.define_gateway_api();
         let settings =
             json!({"metadata": {"name": "kontiki-settings"}, "data": {"ingress-annotations": "apply"}});
         cluster.create("/api/v1/namespaces/kube-system/configmaps", &settings);
-        cluster.create("/apis/networking.k8s.io/v1/ingressclasses", &ingress::ingress_class());
+        cluster.create(
+            "/apis/networking.k8s.io/v1/ingressclasses",
+            &ingress::ingress_class(),
+        );
         let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
         cluster.create("/api/v1/namespaces/fields/services", &service);
         // This Ingress keeps the port open.
@@ -208,7 +262,9 @@ impl Cluster {
         [cluster.ingress_port, cluster.gateway_port] = [80, GATEWAY_PORT].map(|port| {
             let mut found = None;
             until("the proxy listens", || {
-                found = cluster.node_port(port).filter(|port| status(*port, "none", "/", "") == Some(404));
+                found = cluster
+                    .node_port(port)
+                    .filter(|port| status(*port, "none", "/", "") == Some(404));
                 found.is_some()
             });
             found.expect("waited above")
@@ -267,7 +323,10 @@ impl Cluster {
     /// Whether the controller has reported that it does not serve a route or an Ingress.
     fn has_refused(&self, path: &str, name: &str) -> bool {
         let object = self.get(path);
-        let mut conditions = object["status"]["parents"][0]["conditions"].as_array().into_iter().flatten();
+        let mut conditions = object["status"]["parents"][0]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
         let events = format!(
             "/api/v1/namespaces/fields/events?fieldSelector=reason=SyncFailed,involvedObject.name={name}"
         );
@@ -276,7 +335,9 @@ impl Cluster {
     }
 
     fn create(&self, collection: &str, object: &Tree) {
-        let (code, answer) = self.server.unmeasured("POST", collection, [JSON; 2], object.to_string().into());
+        let (code, answer) = self
+            .server
+            .unmeasured("POST", collection, [JSON; 2], object.to_string().into());
         assert_eq!(code, 201, "{}", String::from_utf8_lossy(&answer));
     }
 

@@ -44,13 +44,23 @@ impl ObjectUnderTest<'_> {
     }
 
     pub(super) fn use_deleted(&self, numbers: &mut SplitMix64) {
-        let (path, last, named) = (self.path, self.revisions[self.revisions.len() - 1], self.parameters());
+        let (path, last, named) = (
+            self.path,
+            self.revisions[self.revisions.len() - 1],
+            self.parameters(),
+        );
         let requests = [
             ("GET", format!("{path}?history=versions")),
             ("GET", format!("{path}?history=diff&from=rev:{last}")),
             ("GET", format!("{path}?at=rev:{last}")),
             ("POST", format!("/kontiki/v1/undelete?dryRun=All&{named}")),
-            ("POST", format!("/kontiki/v1/undelete?dryRun=All&{named}&at=rev:{}", self.revisions[0])),
+            (
+                "POST",
+                format!(
+                    "/kontiki/v1/undelete?dryRun=All&{named}&at=rev:{}",
+                    self.revisions[0]
+                ),
+            ),
         ];
         for (method, path) in sample(numbers, requests) {
             ask(method, &path, JSON, self.past_bytes());
@@ -82,10 +92,16 @@ impl ObjectUnderTest<'_> {
         let lists = lists.map(|(query, accept)| (format!("{list}{query}"), accept));
         for (path, accept) in lists.into_iter().chain(sample(numbers, further)) {
             let code = ask("GET", &path, accept, self.bytes);
-            assert!(code == 200 || (code, accept) == (406, PROTOBUF), "{code} for a read as {accept}");
+            assert!(
+                code == 200 || (code, accept) == (406, PROTOBUF),
+                "{code} for a read as {accept}"
+            );
         }
-        let others =
-            [format!("{path}/status"), format!("{path}/scale"), format!("/kontiki/v1/search?text={name}")];
+        let others = [
+            format!("{path}/status"),
+            format!("{path}/scale"),
+            format!("/kontiki/v1/search?text={name}"),
+        ];
         for path in sample(numbers, others) {
             ask("GET", &path, pick::<&str>(numbers, &[JSON, TABLE]), self.bytes);
         }
@@ -98,11 +114,26 @@ impl ObjectUnderTest<'_> {
             ("GET", format!("{path}?history=versions&automatic=false"), JSON),
             ("GET", format!("{path}?history=blame"), JSON),
             ("GET", format!("{path}?history=diff&from=rev:{}", first - 1), JSON),
-            ("GET", format!("{path}?history=diff&from=rev:{first}&to=rev:{any}"), JSON),
+            (
+                "GET",
+                format!("{path}?history=diff&from=rev:{first}&to=rev:{any}"),
+                JSON,
+            ),
             ("GET", format!("{path}?at=rev:{any}"), YAML),
             ("GET", format!("{}?at=rev:{any}", self.collection), TABLE),
-            ("GET", format!("/kontiki/v1/changes?from=rev:{}&automatic=false", first - 1), JSON),
-            ("POST", format!("/kontiki/v1/revert?dryRun=All&{}&to=rev:{first}", self.parameters()), JSON),
+            (
+                "GET",
+                format!("/kontiki/v1/changes?from=rev:{}&automatic=false", first - 1),
+                JSON,
+            ),
+            (
+                "POST",
+                format!(
+                    "/kontiki/v1/revert?dryRun=All&{}&to=rev:{first}",
+                    self.parameters()
+                ),
+                JSON,
+            ),
         ];
         for (method, path, accept) in sample(numbers, requests) {
             ask(method, &path, accept, self.past_bytes());
@@ -111,7 +142,9 @@ impl ObjectUnderTest<'_> {
 
     fn watch(&self, accept: &str) {
         println!("watching {} versions as {accept}", self.revisions.len());
-        within(self.history_bytes, || SERVER.runtime.block_on(self.read_events(accept)));
+        within(self.history_bytes, || {
+            SERVER.runtime.block_on(self.read_events(accept))
+        });
     }
 
     /// Reads an event for each version, and keeps none of them.
@@ -125,8 +158,9 @@ impl ObjectUnderTest<'_> {
         let (mut body, mut unread, mut events) = (reply.into_body(), Vec::new(), 0);
         // The watch ends early if its first revision has been compacted.
         while events < self.revisions.len()
-            && let Some(frame) =
-                tokio::time::timeout(PATIENCE, body.frame()).await.expect("an event for each version")
+            && let Some(frame) = tokio::time::timeout(PATIENCE, body.frame())
+                .await
+                .expect("an event for each version")
         {
             unread.extend_from_slice(frame.expect("a frame").data_ref().map_or(&[], |data| data));
             while let Some(bytes) = event_bytes(&unread, accept) {
@@ -144,7 +178,10 @@ impl ObjectUnderTest<'_> {
         within(self.history_bytes, || {
             SERVER.runtime.block_on(async {
                 let replies = SERVER.wire.open(&self.watch_request(JSON), count).await;
-                assert!(replies.iter().all(|reply| reply.status() == 200), "a watch is refused");
+                assert!(
+                    replies.iter().all(|reply| reply.status() == 200),
+                    "a watch is refused"
+                );
                 // They take turns on the only worker with this one, so they can get as far.
                 self.read_events(JSON).await;
             });
@@ -174,7 +211,11 @@ impl ObjectUnderTest<'_> {
             _ => (format!(".{}", steps[2]), &steps[4..]),
         };
         let namespace = if rest.len() == 3 { rest[1] } else { "" };
-        format!("resource={}{group}&namespace={namespace}&name={}", rest[rest.len() - 1], self.name())
+        format!(
+            "resource={}{group}&namespace={namespace}&name={}",
+            rest[rest.len() - 1],
+            self.name()
+        )
     }
 }
 

@@ -30,14 +30,20 @@ pub(super) fn objects(numbers: &mut SplitMix64) {
         }
     };
     let mut object = GrownObject::new(collection, base.name());
-    let stored = object.create(media, body).or_else(|| object.create(JSON, base.tree.to_string().into()));
+    let stored = object
+        .create(media, body)
+        .or_else(|| object.create(JSON, base.tree.to_string().into()));
     let mut version = stored.map(|stored| stored["metadata"]["resourceVersion"].clone());
-    for (rest, mut tree) in
-        [("/status", large.clone()), ("", inflated(&base.tree, numbers)), ("/status", large)]
-    {
+    for (rest, mut tree) in [
+        ("/status", large.clone()),
+        ("", inflated(&base.tree, numbers)),
+        ("/status", large),
+    ] {
         tree["metadata"]["resourceVersion"] = json!(version);
         let updated = object.write("PUT", rest, JSON, tree.to_string().into());
-        version = updated.map(|stored| stored["metadata"]["resourceVersion"].clone()).or(version);
+        version = updated
+            .map(|stored| stored["metadata"]["resourceVersion"].clone())
+            .or(version);
     }
     object.use_and_delete(numbers);
 }
@@ -57,7 +63,10 @@ pub(super) fn patches(numbers: &mut SplitMix64) {
                 "application/strategic-merge-patch+json",
                 with_directives(inflated(&base.tree, numbers), numbers).to_string(),
             ),
-            _ => ("application/json-patch+json", operations(&base.tree, numbers).to_string()),
+            _ => (
+                "application/json-patch+json",
+                operations(&base.tree, numbers).to_string(),
+            ),
         };
         object.write("PATCH", "", media, patch.into());
     }
@@ -68,7 +77,11 @@ pub(super) fn patches(numbers: &mut SplitMix64) {
 pub(super) fn apply(numbers: &mut SplitMix64) {
     let (base, mut object) = stored_base(numbers);
     let large = inflated(&base.tree, numbers).to_string();
-    let with_aliases = [apiserver::untrusted::yaml_of(&base.tree).into_bytes(), aliases(numbers)].concat();
+    let with_aliases = [
+        apiserver::untrusted::yaml_of(&base.tree).into_bytes(),
+        aliases(numbers),
+    ]
+    .concat();
     let configs = [
         large
             .replace(":\"", ":\"b")
@@ -119,10 +132,17 @@ fn message(base: &Base, tree: &Tree) -> Vec<u8> {
 /// Inflates two places, because many checks compare one list with another. Lists are preferred.
 fn inflated(base: &Tree, numbers: &mut SplitMix64) -> Tree {
     let (mut tree, all, bytes) = (base.clone(), places(base), size(numbers) / 2);
-    let lists: Vec<String> =
-        all.iter().filter(|place| base.pointer(place).is_some_and(Tree::is_array)).cloned().collect();
+    let lists: Vec<String> = all
+        .iter()
+        .filter(|place| base.pointer(place).is_some_and(Tree::is_array))
+        .cloned()
+        .collect();
     let mut chosen = [(); 2].map(|()| {
-        let among = if lists.is_empty() || numbers.below(3) == 0 { &all } else { &lists };
+        let among = if lists.is_empty() || numbers.below(3) == 0 {
+            &all
+        } else {
+            &lists
+        };
         pick(numbers, among)
     });
     // The outer place comes first, so that it does not multiply the inner one.
@@ -130,26 +150,39 @@ fn inflated(base: &Tree, numbers: &mut SplitMix64) -> Tree {
     let filling = *pick(numbers, &FILLINGS);
     for place in &chosen[usize::from(chosen[0] == chosen[1])..] {
         println!("inflating {place}: {filling:?}");
-        inflate(tree.pointer_mut(place).expect("inflating only adds"), filling, bytes);
+        inflate(
+            tree.pointer_mut(place).expect("inflating only adds"),
+            filling,
+            bytes,
+        );
     }
     tree
 }
 
 /// A merge patch that sets managedFields: deep ones, or many managers.
 fn managers(base: &Tree, numbers: &mut SplitMix64) -> String {
-    let (count, levels) = if numbers.below(2) == 0 { (1, depth(numbers)) } else { (size(numbers) / 140, 2) };
+    let (count, levels) = if numbers.below(2) == 0 {
+        (1, depth(numbers))
+    } else {
+        (size(numbers) / 140, 2)
+    };
     let entry = |number| {
         let (version, fields) = (&base["apiVersion"], nested("{\"f:spec\":", "{}", "}", levels));
         format!(
             r#"{{"manager":"m{number}","operation":"Apply","apiVersion":{version},"fieldsType":"FieldsV1","fieldsV1":{fields}}}"#
         )
     };
-    format!(r#"{{"metadata":{{"managedFields":[{}]}}}}"#, Vec::from_iter((0..count).map(entry)).join(","))
+    format!(
+        r#"{{"metadata":{{"managedFields":[{}]}}}}"#,
+        Vec::from_iter((0..count).map(entry)).join(",")
+    )
 }
 
 /// Adds the directives of a strategic merge patch to the maps of an object.
 fn with_directives(mut tree: Tree, numbers: &mut SplitMix64) -> Tree {
-    let Tree::Object(members) = &mut tree else { return tree };
+    let Tree::Object(members) = &mut tree else {
+        return tree;
+    };
     for (key, value) in std::mem::take(members) {
         let directive = pick(numbers, &["$setElementOrder", "$deleteFromPrimitiveList", "", ""]);
         if value.is_array() && !directive.is_empty() {
@@ -176,9 +209,15 @@ fn operations(base: &Tree, numbers: &mut SplitMix64) -> Tree {
         json!([{"op": "add", "path": "/y", "value": []}, {"op": "move", "from": at, "path": "/y/-"}, {"op": "move", "from": "/y", "path": at}]),
     ];
     let step = pick(numbers, &steps);
-    let count = if numbers.below(2) == 0 { depth(numbers) } else { bytes }
-        .min(bytes / 2 / step.to_string().len())
-        .min(3000);
+    let count = if numbers.below(2) == 0 {
+        depth(numbers)
+    } else {
+        bytes
+    }
+    .min(bytes / 2 / step.to_string().len())
+    .min(3000);
     let repeated = (0..count).flat_map(|_| step.as_array().into_iter().flatten().cloned());
-    std::iter::once(json!({"op": "add", "path": at, "value": first})).chain(repeated).collect()
+    std::iter::once(json!({"op": "add", "path": at, "value": first}))
+        .chain(repeated)
+        .collect()
 }

@@ -26,10 +26,18 @@ fn traefik_and_metallb_replace_the_built_in_proxy_and_load_balancer() -> Result<
 
 #[test]
 fn cloudnative_pg_loses_no_transaction_with_a_host() -> Result<()> {
-    if has_projects() { play("cloudnative-pg", (3, 0)) } else { Ok(()) }
+    if has_projects() {
+        play("cloudnative-pg", (3, 0))
+    } else {
+        Ok(())
+    }
 }
 
 #[test]
 fn velero_restores_a_namespace_with_its_files_into_another_cluster() -> Result<()> {
-    if has_projects() { play("velero", (1, 1)) } else { Ok(()) }
+    if has_projects() {
+        play("velero", (1, 1))
+    } else {
+        Ok(())
+    }
 }

@@ -44,21 +44,36 @@ pub(super) async fn play(client: &Client, namespace: &str) -> Result<()> {
     let controller = Controller::new(api.clone(), watcher::Config::default().labels("app=test"))
         .owns(secrets.clone(), watcher::Config::default())
         .graceful_shutdown_on(stopped.map(drop))
-        .run(reconcile, |_, _, _| Action::requeue(Duration::from_millis(200)), shared);
+        .run(
+            reconcile,
+            |_, _, _| Action::requeue(Duration::from_millis(200)),
+            shared,
+        );
     let running = tokio::spawn(controller.for_each(|_| std::future::ready(())));
 
-    api.create(&PostParams::default(), &config_map("one", "first")).await?;
+    api.create(&PostParams::default(), &config_map("one", "first"))
+        .await?;
     mirrored(&secrets, "first").await?;
     let patch = json!({"data": {"k": "second"}});
-    api.patch("one", &PatchParams::default(), &Patch::Merge(&patch)).await?;
+    api.patch("one", &PatchParams::default(), &Patch::Merge(&patch))
+        .await?;
     mirrored(&secrets, "second").await?;
     secrets.delete("one", &DeleteParams::default()).await?;
-    mirrored(&secrets, "second").await.context("an owned object is created again")?;
+    mirrored(&secrets, "second")
+        .await
+        .context("an owned object is created again")?;
     let owner = api.get("one").await?;
-    ensure!(owner.finalizers() == [FINALIZER], "finalizers: {:?}", owner.finalizers());
+    ensure!(
+        owner.finalizers() == [FINALIZER],
+        "finalizers: {:?}",
+        owner.finalizers()
+    );
     let records: Api<Record> = Api::namespaced(client.clone(), namespace);
     let about = ListParams::default().fields("regarding.name=one,reason=Mirrored");
-    ensure!(!records.list(&about).await?.items.is_empty(), "an event for the object");
+    ensure!(
+        !records.list(&about).await?.items.is_empty(),
+        "an event for the object"
+    );
 
     api.delete("one", &DeleteParams::default()).await?;
     WAIT.until("all objects are deleted", async || {
@@ -103,10 +118,16 @@ async fn mirror(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
     secret.string_data = Some(BTreeMap::from([("k".to_owned(), value(object).to_owned())]));
     let api: Api<Secret> = Api::namespaced(shared.client.clone(), &shared.namespace);
     let mine = PatchParams::apply("mirror").force();
-    api.patch(&object.name_any(), &mine, &Patch::Apply(&secret)).await?;
+    api.patch(&object.name_any(), &mine, &Patch::Apply(&secret))
+        .await?;
     let trace = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("trace-of-{}", object.name_any())}});
     let api: Api<ConfigMap> = Api::namespaced(shared.client.clone(), &shared.namespace);
-    api.patch(&format!("trace-of-{}", object.name_any()), &mine, &Patch::Apply(&trace)).await?;
+    api.patch(
+        &format!("trace-of-{}", object.name_any()),
+        &mine,
+        &Patch::Apply(&trace),
+    )
+    .await?;
     let news = News {
         type_: EventType::Normal,
         reason: "Mirrored".to_owned(),
@@ -120,7 +141,12 @@ async fn mirror(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
 
 async fn forget(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
     let api: Api<ConfigMap> = Api::namespaced(shared.client.clone(), &shared.namespace);
-    let trace = api.delete(&format!("trace-of-{}", object.name_any()), &DeleteParams::default()).await;
+    let trace = api
+        .delete(
+            &format!("trace-of-{}", object.name_any()),
+            &DeleteParams::default(),
+        )
+        .await;
     match trace {
         Err(kube::Error::Api(status)) if status.is_not_found() => {}
         other => drop(other?),

@@ -53,7 +53,13 @@ impl Answer {
         if code < 300 {
             let object = bare(body);
             let digest = digest(&object);
-            return Self { code, warnings, digest, object: Some(object), ..Self::default() };
+            return Self {
+                code,
+                warnings,
+                digest,
+                object: Some(object),
+                ..Self::default()
+            };
         }
         let text = |value: &Value| masked(value.as_str().unwrap_or_default());
         let causes = body["details"]["causes"].as_array().cloned().unwrap_or_default();
@@ -62,7 +68,11 @@ impl Answer {
             code,
             warnings,
             reason: text(&body["reason"]),
-            message: if body.is_string() { text(&body) } else { text(&body["message"]) },
+            message: if body.is_string() {
+                text(&body)
+            } else {
+                text(&body["message"])
+            },
             causes: causes
                 .map(|cause| [&cause["field"], &cause["reason"], &cause["message"]].map(text))
                 .collect(),
@@ -72,7 +82,10 @@ impl Answer {
 
     /// Whether the answers are equal, except for the object itself, which the hash represents.
     pub fn is(&self, other: &Self) -> bool {
-        let parts = |answer: &Self| Self { object: None, ..answer.clone() };
+        let parts = |answer: &Self| Self {
+            object: None,
+            ..answer.clone()
+        };
         parts(self) == parts(other)
     }
 }
@@ -116,13 +129,15 @@ fn masked(text: &str) -> String {
     let text = REVISION.replace_all(&text, "in record (<revision>)");
     let is_now = |text: &str| {
         let now = Timestamp::now().as_second();
-        text.parse::<Timestamp>().is_ok_and(|at| (at.as_second() - now).abs() < NOW_SECONDS)
+        text.parse::<Timestamp>()
+            .is_ok_and(|at| (at.as_second() - now).abs() < NOW_SECONDS)
     };
-    TIME.replace_all(
-        &text,
-        |found: &regex::Captures<'_>| {
-            if is_now(&found[0]) { "<now>".to_owned() } else { found[0].to_owned() }
-        },
-    )
+    TIME.replace_all(&text, |found: &regex::Captures<'_>| {
+        if is_now(&found[0]) {
+            "<now>".to_owned()
+        } else {
+            found[0].to_owned()
+        }
+    })
     .into_owned()
 }

@@ -64,7 +64,11 @@ pub enum Suite {
 
 impl Suite {
     pub fn folder(self) -> PathBuf {
-        if self == Self::Gated { folder().join("gated") } else { folder() }
+        if self == Self::Gated {
+            folder().join("gated")
+        } else {
+            folder()
+        }
     }
 }
 
@@ -87,41 +91,75 @@ pub fn all(suite: Suite) -> Result<Vec<Base>> {
 
 fn read(file: &Path) -> Result<Vec<Base>> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
-    let documents = text.split("\n---\n").map(str::trim).filter(|document| !document.is_empty());
-    documents.map(|document| base(document).with_context(|| document.to_owned())).collect()
+    let documents = text
+        .split("\n---\n")
+        .map(str::trim)
+        .filter(|document| !document.is_empty());
+    documents
+        .map(|document| base(document).with_context(|| document.to_owned()))
+        .collect()
 }
 
 fn base(document: &str) -> Result<Base> {
     let (tree, _) = schema::decode::yaml(document.as_bytes()).map_err(|error| anyhow::anyhow!("{error}"))?;
     let tree: Value = serde_json::from_str(&tree.to_string())?;
     let text = |name: &str| tree[name].as_str().unwrap_or_default();
-    let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
+    let (group, version) = text("apiVersion")
+        .split_once('/')
+        .unwrap_or(("", text("apiVersion")));
     let schema = schema::kind(group, version, text("kind")).context("a kind of the table")?;
     let directive = |word: &str| {
         let lines = document.lines().take_while(|line| line.starts_with('#'));
-        lines.filter_map(|line| line.strip_prefix(word)).map(|path| path.trim().to_owned()).next()
+        lines
+            .filter_map(|line| line.strip_prefix(word))
+            .map(|path| path.trim().to_owned())
+            .next()
     };
     if let Some(path) = directive("# post:") {
-        return Ok(Base { id: last_words(&path), tree, schema, target: Target::Post(path) });
+        return Ok(Base {
+            id: last_words(&path),
+            tree,
+            schema,
+            target: Target::Post(path),
+        });
     }
     if let Some(path) = directive("# put:") {
-        return Ok(Base { id: last_words(&path), tree, schema, target: Target::Put(path) });
+        return Ok(Base {
+            id: last_words(&path),
+            tree,
+            schema,
+            target: Target::Put(path),
+        });
     }
     let is_it = |resource: &&ResourceDescriptor| {
         resource.kind == text("kind") && resource.group == group && resource.version == version
     };
-    let resource = kinds::resource::catalogue().iter().find(is_it).context("a served kind")?;
+    let resource = kinds::resource::catalogue()
+        .iter()
+        .find(is_it)
+        .context("a served kind")?;
     let table = k8s::tables::resource(group, version, &resource.plural).context("a known resource")?;
-    let path = collection(resource, tree["metadata"]["namespace"].as_str().unwrap_or_default());
+    let path = collection(
+        resource,
+        tree["metadata"]["namespace"].as_str().unwrap_or_default(),
+    );
     let has_status = table.subresource("status").is_some() && tree["status"].is_object();
     let name = tree["metadata"]["name"].as_str().unwrap_or_default();
     let id = format!("{}/{name}", resource.qualified());
-    Ok(Base { id, tree, schema, target: Target::Collection { path, has_status } })
+    Ok(Base {
+        id,
+        tree,
+        schema,
+        target: Target::Collection { path, has_status },
+    })
 }
 
 /// The end of a path, for example `pods/bound/eviction`.
 fn last_words(path: &str) -> String {
-    path.rsplit("/fields/").next().map_or(path, |rest| rest.rsplit("/v1/").next().unwrap_or(rest)).to_owned()
+    path.rsplit("/fields/")
+        .next()
+        .map_or(path, |rest| rest.rsplit("/v1/").next().unwrap_or(rest))
+        .to_owned()
 }
 
 fn collection(resource: &ResourceDescriptor, namespace: &str) -> String {

@@ -37,7 +37,10 @@ impl CaseOperation {
 
     /// Whether the object must exist before.
     pub fn needs_stored(self) -> bool {
-        matches!(self, CaseOperation::Update | CaseOperation::Status | CaseOperation::Patch)
+        matches!(
+            self,
+            CaseOperation::Update | CaseOperation::Status | CaseOperation::Patch
+        )
     }
 }
 
@@ -60,7 +63,13 @@ pub struct CaseRequest {
 impl Case<'_> {
     /// The unique id `BASE ACT PLACE WAY`.
     pub fn id(&self) -> String {
-        format!("{} {} {} {}", self.base.id, self.act.name(), self.mutation.place, self.mutation.way)
+        format!(
+            "{} {} {} {}",
+            self.base.id,
+            self.act.name(),
+            self.mutation.place,
+            self.mutation.way
+        )
     }
 
     /// The request for a stored object. Returns `None` if the object has no value at this place.
@@ -69,14 +78,22 @@ impl Case<'_> {
         let base = self.base;
         let object = |collection: &str| format!("{collection}/{}", base.name());
         let strict = format!("{DRY}&fieldValidation=Strict");
-        let put =
-            |path: String, body: Value| CaseRequest { method: "PUT", path, media: "application/json", body };
+        let put = |path: String, body: Value| CaseRequest {
+            method: "PUT",
+            path,
+            media: "application/json",
+            body,
+        };
         Some(match (&base.target, self.act) {
             (
                 Target::Collection { path, .. } | Target::Post(path),
                 CaseOperation::Create | CaseOperation::Lax,
             ) => {
-                let query = if self.act == CaseOperation::Lax { DRY } else { &strict };
+                let query = if self.act == CaseOperation::Lax {
+                    DRY
+                } else {
+                    &strict
+                };
                 let body = place.changed(&base.tree, value.as_ref())?;
                 CaseRequest {
                     method: "POST",
@@ -85,15 +102,18 @@ impl Case<'_> {
                     body,
                 }
             }
-            (Target::Put(path), _) => {
-                put(format!("{path}?{strict}"), place.changed(&base.tree, value.as_ref())?)
-            }
-            (Target::Collection { path, .. }, CaseOperation::Update) => {
-                put(format!("{}?{strict}", object(path)), changed(place, stored, value.as_ref())?)
-            }
-            (Target::Collection { path, .. }, CaseOperation::Status) => {
-                put(format!("{}/status?{strict}", object(path)), changed(place, stored, value.as_ref())?)
-            }
+            (Target::Put(path), _) => put(
+                format!("{path}?{strict}"),
+                place.changed(&base.tree, value.as_ref())?,
+            ),
+            (Target::Collection { path, .. }, CaseOperation::Update) => put(
+                format!("{}?{strict}", object(path)),
+                changed(place, stored, value.as_ref())?,
+            ),
+            (Target::Collection { path, .. }, CaseOperation::Status) => put(
+                format!("{}/status?{strict}", object(path)),
+                changed(place, stored, value.as_ref())?,
+            ),
             (Target::Collection { path, .. }, CaseOperation::Patch) => CaseRequest {
                 method: "PATCH",
                 path: format!("{}?{strict}", object(path)),
@@ -117,7 +137,11 @@ pub fn all(base: &Base) -> Vec<Case<'_>> {
     mutations
         .flat_map(|mutation| {
             let acts = acts(base, &mutation).into_iter();
-            acts.map(move |act| Case { base, act, mutation: mutation.clone() })
+            acts.map(move |act| Case {
+                base,
+                act,
+                mutation: mutation.clone(),
+            })
         })
         .collect()
 }
@@ -136,7 +160,11 @@ fn acts(base: &Base, mutation: &Mutation) -> Vec<CaseOperation> {
         };
     };
     if mutation.place.first() == "status" {
-        return if has_status { vec![CaseOperation::Status] } else { Vec::new() };
+        return if has_status {
+            vec![CaseOperation::Status]
+        } else {
+            Vec::new()
+        };
     }
     let mut acts = vec![CaseOperation::Create];
     if mutation.way == mutation::UNKNOWN {

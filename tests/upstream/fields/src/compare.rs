@@ -26,7 +26,10 @@ pub struct ComparisonResult {
 pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) -> ComparisonResult {
     let theirs: BTreeMap<&str, &Answer> = theirs.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
     let mine: BTreeMap<&str, &Answer> = ours.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
-    let mut outcome = ComparisonResult { accepted: vec![0; accepted.len()], ..ComparisonResult::default() };
+    let mut outcome = ComparisonResult {
+        accepted: vec![0; accepted.len()],
+        ..ComparisonResult::default()
+    };
     let only_theirs = theirs.keys().filter(|id| !mine.contains_key(*id)).copied();
     for id in ours.iter().map(|(id, _)| id.as_str()).chain(only_theirs) {
         outcome.total += 1;
@@ -62,7 +65,11 @@ fn shown(id: &str, our: Option<&Answer>, their: Option<&Answer>) -> String {
         line("message", our.message.clone(), their.message.clone());
     }
     line("causes", causes(our), causes(their));
-    line("warnings", our.warnings.join("\n             "), their.warnings.join("\n             "));
+    line(
+        "warnings",
+        our.warnings.join("\n             "),
+        their.warnings.join("\n             "),
+    );
     match (&our.object, &their.object) {
         (Some(our), Some(their)) => differences(our, their, "", &mut text),
         _ => line("object", our.digest.clone(), their.digest.clone()),

@@ -56,25 +56,38 @@ async fn main() -> Result<ExitCode> {
     let peer = ComparedServer::ours(options.suite()).await?;
     let ours = round::play(&peer, &bases).await?;
     peer.stop().await;
-    println!("ours: {} requests in {:.1} s", ours.len(), began.elapsed().as_secs_f64());
+    println!(
+        "ours: {} requests in {:.1} s",
+        ours.len(),
+        began.elapsed().as_secs_f64()
+    );
     let accepted = record::accepted(options.suite())?;
     Ok(report(&compare::compare(&ours, &theirs, &accepted), &accepted))
 }
 
 async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
     let of_chosen = |id: &str| {
-        bases.iter().any(|base| id.strip_prefix(&*base.id).is_some_and(|rest| rest.starts_with(' ')))
+        bases.iter().any(|base| {
+            id.strip_prefix(&*base.id)
+                .is_some_and(|rest| rest.starts_with(' '))
+        })
     };
     if let Some(file) = &options.against {
         let mut answers = record::read(file)?;
         answers.retain(|(id, _)| of_chosen(id));
         return Ok(answers);
     }
-    let Some(binaries) = upstream::folder() else { return record::kept(options.suite(), &of_chosen) };
+    let Some(binaries) = upstream::folder() else {
+        return record::kept(options.suite(), &of_chosen);
+    };
     let peer = ComparedServer::upstream(options.suite(), &binaries)?;
     let began = Instant::now();
     let answers = round::play(&peer, bases).await?;
-    println!("upstream: {} requests in {:.1} s", answers.len(), began.elapsed().as_secs_f64());
+    println!(
+        "upstream: {} requests in {:.1} s",
+        answers.len(),
+        began.elapsed().as_secs_f64()
+    );
     peer.stop().await;
     if let Some(file) = &options.save {
         record::write(file, &answers)?;
@@ -93,6 +106,13 @@ fn report(outcome: &ComparisonResult, accepted: &[Accepted]) -> ExitCode {
         println!("{count:6} accepted: {} ({})", row.pattern, row.reason);
     }
     let (total, equal, different) = (outcome.total, outcome.equal, outcome.different.len());
-    println!("{total} cases, {equal} equal, {} accepted, {different} different", total - equal - different);
-    if different == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    println!(
+        "{total} cases, {equal} equal, {} accepted, {different} different",
+        total - equal - different
+    );
+    if different == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

@@ -29,8 +29,9 @@ pub const UNKNOWN: &str = "unknown";
 pub const REMOVED: &str = "removed";
 
 /// The ways whose results may differ between an update and a create.
-pub const OF_UPDATES: [&str; 9] =
-    [REMOVED, "empty", "other", "bad", "flipped", "minus", "zero", "entry", "twice"];
+pub const OF_UPDATES: [&str; 9] = [
+    REMOVED, "empty", "other", "bad", "flipped", "minus", "zero", "entry", "twice",
+];
 /// The ways that are also sent as merge patches. Most patches lead to the same update.
 pub const OF_PATCHES: [&str; 3] = [REMOVED, "other", "flipped"];
 
@@ -41,7 +42,8 @@ pub fn all(schema: &Schema, tree: &Value) -> Vec<Mutation> {
     let Walk { present, absent, .. } = walk;
     let mut seen = BTreeSet::new();
     let both = present.into_iter().chain(absent);
-    both.filter(|mutation| seen.insert((mutation.place.form(), mutation.way))).collect()
+    both.filter(|mutation| seen.insert((mutation.place.form(), mutation.way)))
+        .collect()
 }
 
 #[derive(Default)]
@@ -52,7 +54,12 @@ struct Walk {
 
 impl Walk {
     fn add(&mut self, place: &Place, way: &'static str, value: Option<Value>) {
-        self.present.push(Mutation { place: place.clone(), way, value, is_new: false });
+        self.present.push(Mutation {
+            place: place.clone(),
+            way,
+            value,
+            is_new: false,
+        });
     }
 
     fn value(&mut self, schema: &Schema, values: &[String], tree: &Value, place: &Place) {
@@ -62,7 +69,11 @@ impl Walk {
         }
         match (&schema.shape, tree) {
             (SchemaShape::Struct(inner), Value::Object(fields)) => {
-                self.add(&place.then(PlaceSegment::Field("noSuchField".to_owned())), UNKNOWN, Some(json!(1)));
+                self.add(
+                    &place.then(PlaceSegment::Field("noSuchField".to_owned())),
+                    UNKNOWN,
+                    Some(json!(1)),
+                );
                 for field in &inner.fields {
                     let here = place.then(PlaceSegment::Field(field.name.to_string()));
                     match fields.get(&field.name) {
@@ -76,7 +87,12 @@ impl Walk {
             }
             (SchemaShape::Map(map), Value::Object(entries)) => {
                 for (key, value) in entries {
-                    self.value(&map.value, &[], value, &place.then(PlaceSegment::Entry(key.clone())));
+                    self.value(
+                        &map.value,
+                        &[],
+                        value,
+                        &place.then(PlaceSegment::Entry(key.clone())),
+                    );
                 }
             }
             (SchemaShape::List(list), Value::Array(items)) => {
@@ -95,7 +111,12 @@ impl Walk {
 
     fn missing(&mut self, owner: &Schema, field: &StructField, place: &Place) {
         for (way, value) in ways(&field.child, &enumeration(owner, &field.name), None) {
-            self.absent.push(Mutation { place: place.clone(), way, value: Some(value), is_new: true });
+            self.absent.push(Mutation {
+                place: place.clone(),
+                way,
+                value: Some(value),
+                is_new: true,
+            });
         }
     }
 }
@@ -111,9 +132,14 @@ fn is_of_servers(place: &Place) -> bool {
 /// The values that the published schema allows for a field, if it lists them.
 fn enumeration(owner: &Schema, field: &str) -> Vec<String> {
     let row = k8s::tables::definition(&owner.name).find(|row| row.name == field);
-    let extensions: Value = row.and_then(|row| serde_json::from_str(row.extensions).ok()).unwrap_or_default();
+    let extensions: Value = row
+        .and_then(|row| serde_json::from_str(row.extensions).ok())
+        .unwrap_or_default();
     let values = extensions["enum"].as_array().cloned().unwrap_or_default();
-    values.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect()
+    values
+        .iter()
+        .filter_map(|value| value.as_str().map(str::to_owned))
+        .collect()
 }
 
 /// The ways to change a value of this schema, with the new values.
@@ -125,7 +151,11 @@ fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'stat
             vec![("flipped", json!(!have)), ("type", json!("x"))]
         }
         SchemaShape::Integer { bits } => {
-            let beyond = if *bits == 32 { json!(2_147_483_648_i64) } else { json!(i64::MAX) };
+            let beyond = if *bits == 32 {
+                json!(2_147_483_648_i64)
+            } else {
+                json!(i64::MAX)
+            };
             let have = have.and_then(Value::as_i64).unwrap_or(6);
             vec![
                 ("minus", json!(-1)),
@@ -155,7 +185,12 @@ fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'stat
         SchemaShape::Time => times("2030-01-01T00:00:00Z"),
         SchemaShape::MicroTime => times("2030-01-01T00:00:00.000001Z"),
         SchemaShape::Bytes => {
-            vec![("empty", json!("")), ("other", json!("eHl6")), ("bad", json!("!")), ("type", json!(7))]
+            vec![
+                ("empty", json!("")),
+                ("other", json!("eHl6")),
+                ("bad", json!("!")),
+                ("type", json!(7)),
+            ]
         }
         SchemaShape::Struct(_) => vec![("empty", json!({})), ("null", Value::Null), ("type", json!("x"))],
         SchemaShape::Map(map) => maps(&map.value, have),
@@ -180,7 +215,11 @@ fn texts(values: &[String], have: Option<&Value>) -> Vec<(&'static str, Value)> 
 }
 
 fn times(other: &str) -> Vec<(&'static str, Value)> {
-    vec![("other", json!(other)), ("bad", json!("yesterday")), ("type", json!(7))]
+    vec![
+        ("other", json!(other)),
+        ("bad", json!("yesterday")),
+        ("type", json!(7)),
+    ]
 }
 
 fn maps(value: &ChildSchema, have: Option<&Value>) -> Vec<(&'static str, Value)> {

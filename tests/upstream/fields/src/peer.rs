@@ -22,7 +22,10 @@ pub enum ComparedServer {
     /// Our API server without controllers.
     Ours { api: ApiServer, store: Store },
     /// Upstream's API server without controllers.
-    Upstream { processes: UpstreamControlPlane, access: Box<ApiAccess> },
+    Upstream {
+        processes: UpstreamControlPlane,
+        access: Box<ApiAccess>,
+    },
 }
 
 /// A connection to a server, which carries one request at a time.
@@ -37,7 +40,10 @@ impl ComparedServer {
     /// Starts our server in memory.
     pub async fn ours(suite: Suite) -> Result<Self> {
         let store = Store::open(StoreOptions::in_memory(), Env::system()).await?;
-        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
+        let api = ApiServer::new(
+            ApiServerConfig::new(ServiceAccountSigner::generate()),
+            store.clone(),
+        );
         api.bootstrap().await;
         if suite == Suite::Gated {
             enable_preview(&api).await?;
@@ -88,16 +94,25 @@ impl ComparedServer {
 }
 
 async fn enable_preview(api: &ApiServer) -> Result<()> {
-    let send =
-        |request| api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "fields").oneshot(request);
+    let send = |request| {
+        api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "fields")
+            .oneshot(request)
+    };
     let settings = json_tree::json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": kinds::gates::PREVIEW}});
     let request = Request::post("/api/v1/namespaces/kube-system/configmaps")
         .header(header::CONTENT_TYPE, "application/json");
     anyhow::ensure!(
-        send(request.body(Body::from(settings.to_string()))?).await?.status() == 201,
+        send(request.body(Body::from(settings.to_string()))?)
+            .await?
+            .status()
+            == 201,
         "the setting is refused"
     );
-    while send(Request::get("/apis/storagemigration.k8s.io/v1").body(Body::empty())?).await?.status() != 200 {
+    while send(Request::get("/apis/storagemigration.k8s.io/v1").body(Body::empty())?)
+        .await?
+        .status()
+        != 200
+    {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     Ok(())
@@ -110,13 +125,21 @@ impl ServerConnection {
         let (parts, body) = match self.fetch(ask).await {
             Ok(answer) => answer.into_parts(),
             Err(broken) => {
-                let Self::Connection(api, access) = self else { return Err(broken) };
+                let Self::Connection(api, access) = self else {
+                    return Err(broken);
+                };
                 **api = access.connect().await?;
-                return Ok(Answer { message: "the connection is closed".to_owned(), ..Answer::default() });
+                return Ok(Answer {
+                    message: "the connection is closed".to_owned(),
+                    ..Answer::default()
+                });
             }
         };
         let warnings = parts.headers.get_all(header::WARNING).iter();
-        let warnings = warnings.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect();
+        let warnings = warnings
+            .filter_map(|value| value.to_str().ok())
+            .map(str::to_owned)
+            .collect();
         Ok(Answer::new(parts.status.as_u16(), warnings, &body))
     }
 

@@ -105,14 +105,25 @@ mod tests {
     #[test]
     fn changes_removes_and_patches_a_value() {
         let field = |name: &str| PlaceSegment::Field(name.to_owned());
-        let place = Place::default().then(field("a")).then(PlaceSegment::Item(1)).then(field("b"));
-        assert_eq!((place.to_string(), place.form()), ("a[1].b".to_owned(), ".a[].b".to_owned()));
+        let place = Place::default()
+            .then(field("a"))
+            .then(PlaceSegment::Item(1))
+            .then(field("b"));
+        assert_eq!(
+            (place.to_string(), place.form()),
+            ("a[1].b".to_owned(), ".a[].b".to_owned())
+        );
         let tree = json!({"a": [{}, {"b": 1}]});
-        assert_eq!(place.changed(&tree, Some(&json!(2))), Some(json!({"a": [{}, {"b": 2}]})));
+        assert_eq!(
+            place.changed(&tree, Some(&json!(2))),
+            Some(json!({"a": [{}, {"b": 2}]}))
+        );
         assert_eq!(place.changed(&tree, None), Some(json!({"a": [{}, {}]})));
         assert_eq!(place.changed(&json!({"a": [{}]}), None), None);
         assert!(!place.is_mergeable());
-        let place = Place::default().then(field("a")).then(PlaceSegment::Entry("k".to_owned()));
+        let place = Place::default()
+            .then(field("a"))
+            .then(PlaceSegment::Entry("k".to_owned()));
         assert_eq!(place.merge_patch(None), json!({"a": {"k": null}}));
     }
 }

@@ -34,11 +34,19 @@ impl Accepted {
 
 pub fn accepted(suite: Suite) -> Result<Vec<Accepted>> {
     let text = std::fs::read_to_string(suite.folder().join("accepted.tsv"))?;
-    let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let rows = text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     rows.map(|row| {
-        let (pattern, reason) = row.split_once('\t').with_context(|| format!("two columns in {row}"))?;
+        let (pattern, reason) = row
+            .split_once('\t')
+            .with_context(|| format!("two columns in {row}"))?;
         let cases = Regex::new(&format!("^(?:{pattern})$"))?;
-        Ok(Accepted { cases, reason: reason.to_owned(), pattern: pattern.to_owned() })
+        Ok(Accepted {
+            cases,
+            reason: reason.to_owned(),
+            pattern: pattern.to_owned(),
+        })
     })
     .collect()
 }

@@ -30,23 +30,34 @@ pub async fn play(peer: &ComparedServer, bases: &[Base]) -> Result<Vec<Answered>
     let mut line = peer.line().await?;
     for base in bases::setup()? {
         let answer = store(&mut line, &base).await?;
-        if let Some(refusal) = answer.iter().find(|answer| answer.code >= 300 && answer.code != 409) {
+        if let Some(refusal) = answer
+            .iter()
+            .find(|answer| answer.code >= 300 && answer.code != 409)
+        {
             bail!("{}: {}", base.id, refusal.message);
         }
     }
     let cases: Vec<Case<'_>> = bases.iter().flat_map(case::all).collect();
     let (later, first): (Vec<&Case<'_>>, Vec<&Case<'_>>) =
         cases.iter().partition(|case| case.act.needs_stored());
-    let asks = first.iter().filter_map(|case| Some((case.id(), case.ask(&Value::Null)?)));
+    let asks = first
+        .iter()
+        .filter_map(|case| Some((case.id(), case.ask(&Value::Null)?)));
     let mut answers = at_once(peer, asks.collect()).await?;
     // Upstream closes a connection that was idle for 90 seconds.
     line = peer.line().await?;
     let mut kept = Vec::new();
-    for base in bases.iter().filter(|base| matches!(base.target, Target::Collection { .. })) {
+    for base in bases
+        .iter()
+        .filter(|base| matches!(base.target, Target::Collection { .. }))
+    {
         for (index, answer) in store(&mut line, base).await?.into_iter().enumerate() {
             answers.push((format!("{} whole {index} -", base.id), answer));
         }
-        kept.push(Kept { base, stored: Value::Null });
+        kept.push(Kept {
+            base,
+            stored: Value::Null,
+        });
     }
     // Servers may change an object after its creation, so the objects are read after all of them have been created.
     for kept in &mut kept {
@@ -54,7 +65,10 @@ pub async fn play(peer: &ComparedServer, bases: &[Base]) -> Result<Vec<Answered>
     }
     let asks = later.iter().filter_map(|case| {
         let stored = kept.iter().find(|kept| kept.base.id == case.base.id);
-        Some((case.id(), case.ask(stored.map_or(&Value::Null, |kept| &kept.stored))?))
+        Some((
+            case.id(),
+            case.ask(stored.map_or(&Value::Null, |kept| &kept.stored))?,
+        ))
     });
     answers.extend(at_once(peer, asks.collect()).await?);
     Ok(answers)
@@ -72,7 +86,10 @@ async fn at_once(peer: &ComparedServer, asks: Vec<(String, CaseRequest)>) -> Res
         answers.extend(line??);
     }
     answers.sort_by_key(|(at, _)| *at);
-    Ok(answers.into_iter().map(|(at, answer)| (asks[at].0.clone(), answer)).collect())
+    Ok(answers
+        .into_iter()
+        .map(|(at, answer)| (asks[at].0.clone(), answer))
+        .collect())
 }
 
 /// Sends every request whose number modulo [`LINES`] is `index`.
@@ -99,10 +116,17 @@ async fn one_line(
 
 /// Creates a base and writes its status.
 async fn store(line: &mut ServerConnection, base: &Base) -> Result<Vec<Answer>> {
-    let Target::Collection { path, has_status } = &base.target else { return Ok(Vec::new()) };
+    let Target::Collection { path, has_status } = &base.target else {
+        return Ok(Vec::new());
+    };
     let media = "application/json";
     let query = "fieldManager=fields";
-    let ask = CaseRequest { method: "POST", path: format!("{path}?{query}"), media, body: base.tree.clone() };
+    let ask = CaseRequest {
+        method: "POST",
+        path: format!("{path}?{query}"),
+        media,
+        body: base.tree.clone(),
+    };
     let mut retries = RETRIES;
     loop {
         let created = line.ask(&ask).await?;
@@ -114,7 +138,12 @@ async fn store(line: &mut ServerConnection, base: &Base) -> Result<Vec<Answer>> 
         body["status"] = base.tree["status"].clone();
         let path = format!("{path}/{}", base.name());
         let updated = line
-            .ask(&CaseRequest { method: "PUT", path: format!("{path}/status?{query}"), media, body })
+            .ask(&CaseRequest {
+                method: "PUT",
+                path: format!("{path}/status?{query}"),
+                media,
+                body,
+            })
             .await?;
         // Both servers write the status of a new FlowSchema. The answers are comparable only if this update is the first.
         let is_late = base.tree["kind"] == "FlowSchema" && (has_conditions || updated.code == 409);
@@ -122,15 +151,32 @@ async fn store(line: &mut ServerConnection, base: &Base) -> Result<Vec<Answer>> 
             return Ok(vec![created, updated]);
         }
         retries -= 1;
-        line.ask(&CaseRequest { method: "DELETE", path, media, body: json_tree::json!({}) }).await?;
+        line.ask(&CaseRequest {
+            method: "DELETE",
+            path,
+            media,
+            body: json_tree::json!({}),
+        })
+        .await?;
     }
 }
 
 /// Reads the stored object.
 async fn read(line: &mut ServerConnection, base: &Base) -> Result<Value> {
-    let Target::Collection { path, .. } = &base.target else { return Ok(Value::Null) };
+    let Target::Collection { path, .. } = &base.target else {
+        return Ok(Value::Null);
+    };
     let path = format!("{path}/{}", base.name());
-    let ask = CaseRequest { method: "GET", path, media: "application/json", body: Value::Null };
+    let ask = CaseRequest {
+        method: "GET",
+        path,
+        media: "application/json",
+        body: Value::Null,
+    };
     let answer = line.fetch(&ask).await?;
-    Ok(if answer.status().is_success() { serde_json::from_slice(answer.body())? } else { Value::Null })
+    Ok(if answer.status().is_success() {
+        serde_json::from_slice(answer.body())?
+    } else {
+        Value::Null
+    })
 }

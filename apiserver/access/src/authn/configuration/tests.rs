@@ -19,14 +19,24 @@ fn check(changes: &[(&str, Tree)], want: &str) {
         file.pointer_mut(parent).expect("a parent")[field] = value.clone();
     }
     let read = AuthenticationConfiguration::read(&file, &["https://own.example"]);
-    assert_eq!(read.map_or_else(|error| error.to_string(), |_| String::new()), want, "{changes:?}");
+    assert_eq!(
+        read.map_or_else(|error| error.to_string(), |_| String::new()),
+        want,
+        "{changes:?}"
+    );
 }
 
 #[test]
 fn a_valid_file_is_read() {
     check(&[], "");
     check(&[("/jwt", json!([]))], "");
-    check(&[("/anonymous", json!({"enabled": true, "conditions": [{"path": "/livez"}]}))], "");
+    check(
+        &[(
+            "/anonymous",
+            json!({"enabled": true, "conditions": [{"path": "/livez"}]}),
+        )],
+        "",
+    );
     check(&[("/jwt/0/issuer/egressSelectorType", "cluster".into())], "");
 }
 
@@ -52,19 +62,34 @@ fn an_issuer_is_checked() {
     let url = "/jwt/0/issuer/url";
     let wrong = |url: &str, why: &str| format!("jwt[0].issuer.url: Invalid value: {}: {why}", quote(url));
     check(&[(url, "".into())], "jwt[0].issuer.url: Required value");
-    check(&[(url, "http://a".into())], &wrong("http://a", "URL scheme must be https"));
+    check(
+        &[(url, "http://a".into())],
+        &wrong("http://a", "URL scheme must be https"),
+    );
     check(
         &[(url, "https://u@a".into())],
         &wrong("https://u@a", "URL must not contain a username or password"),
     );
-    check(&[(url, "https://a?b".into())], &wrong("https://a?b", "URL must not contain a query"));
-    check(&[(url, "https://a#b".into())], &wrong("https://a#b", "URL must not contain a fragment"));
+    check(
+        &[(url, "https://a?b".into())],
+        &wrong("https://a?b", "URL must not contain a query"),
+    );
+    check(
+        &[(url, "https://a#b".into())],
+        &wrong("https://a#b", "URL must not contain a fragment"),
+    );
     check(
         &[(url, "https://own.example".into())],
-        &wrong("https://own.example", "URL must not overlap with disallowed issuers: [https://own.example]"),
+        &wrong(
+            "https://own.example",
+            "URL must not overlap with disallowed issuers: [https://own.example]",
+        ),
     );
     let discovery = "jwt[0].issuer.discoveryURL: Invalid value: \"https://a.example/\": discoveryURL must be different from URL";
-    check(&[("/jwt/0/issuer/discoveryURL", "https://a.example/".into())], discovery);
+    check(
+        &[("/jwt/0/issuer/discoveryURL", "https://a.example/".into())],
+        discovery,
+    );
     let audiences = "/jwt/0/issuer/audiences";
     check(
         &[(audiences, json!([]))],
@@ -74,7 +99,13 @@ fn an_issuer_is_checked() {
         &[(audiences, json!(["a", "b"]))],
         r#"jwt[0].issuer.audienceMatchPolicy: Invalid value: "": audienceMatchPolicy must be MatchAny for multiple audiences"#,
     );
-    check(&[(audiences, json!(["a", "b"])), ("/jwt/0/issuer/audienceMatchPolicy", "MatchAny".into())], "");
+    check(
+        &[
+            (audiences, json!(["a", "b"])),
+            ("/jwt/0/issuer/audienceMatchPolicy", "MatchAny".into()),
+        ],
+        "",
+    );
 }
 
 #[test]
@@ -106,12 +137,24 @@ fn mappings_are_checked() {
 
 #[test]
 fn expressions_are_checked() {
-    check(&[("/jwt/0/claimMappings/groups", json!({"expression": "claims.roles"}))], "");
     check(
-        &[("/jwt/0/userValidationRules", json!([{"expression": "user.username"}]))],
+        &[(
+            "/jwt/0/claimMappings/groups",
+            json!({"expression": "claims.roles"}),
+        )],
+        "",
+    );
+    check(
+        &[(
+            "/jwt/0/userValidationRules",
+            json!([{"expression": "user.username"}]),
+        )],
         r#"jwt[0].userValidationRules[0].expression: Invalid value: "user.username": must evaluate to bool"#,
     );
-    let email = ("/jwt/0/claimMappings/username", json!({"expression": "claims.email"}));
+    let email = (
+        "/jwt/0/claimMappings/username",
+        json!({"expression": "claims.email"}),
+    );
     let why =
         format!(r#"jwt[0].claimMappings.username.expression: Invalid value: "claims.email": {UNVERIFIED}"#);
     check(std::slice::from_ref(&email), &why);

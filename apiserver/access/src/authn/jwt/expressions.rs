@@ -17,7 +17,11 @@ pub(super) fn apply(
 ) -> Result<UserInfo, String> {
     to_doubles(&mut claims);
     map(&configuration.claim_mappings, programs, &claims, &mut user)?;
-    for rule in configuration.claim_validation_rules.iter().filter(|rule| !rule.expression.is_empty()) {
+    for rule in configuration
+        .claim_validation_rules
+        .iter()
+        .filter(|rule| !rule.expression.is_empty())
+    {
         holds(
             programs.evaluate(ExpressionKind::ClaimRule, &rule.expression, &claims),
             &rule.expression,
@@ -47,7 +51,10 @@ fn map(
     let failed = |what: &str, why: String| format!("error evaluating {what} claim expression: {why}");
     let text = |what: &str, source: &str| match evaluate(source).map_err(|why| failed(what, why))? {
         Tree::String(text) => Ok(text),
-        _ => Err(failed(what, format!("{what} claim expression must return a string"))),
+        _ => Err(failed(
+            what,
+            format!("{what} claim expression must return a string"),
+        )),
     };
     if !mappings.username.expression.is_empty() {
         user.name = text("username", &mappings.username.expression)?;
@@ -56,14 +63,17 @@ fn map(
         }
     }
     if !mappings.groups.expression.is_empty() {
-        user.groups =
-            evaluate(&mappings.groups.expression).and_then(texts).map_err(|why| failed("group", why))?;
+        user.groups = evaluate(&mappings.groups.expression)
+            .and_then(texts)
+            .map_err(|why| failed("group", why))?;
     }
     if !mappings.uid.expression.is_empty() {
         user.uid = text("uid", &mappings.uid.expression)?;
     }
     for extra in &mappings.extra {
-        let values = evaluate(&extra.value_expression).and_then(texts).map_err(|why| failed("extra", why))?;
+        let values = evaluate(&extra.value_expression)
+            .and_then(texts)
+            .map_err(|why| failed("extra", why))?;
         if !values.is_empty() {
             user.extra.insert(extra.key.clone(), values);
         }
@@ -86,7 +96,10 @@ fn texts(result: Tree) -> Result<Vec<String>, String> {
         Tree::Array(items) => items,
         one => vec![one],
     };
-    let texts = items.iter().filter(|item| **item != "").map(|item| item.as_str().map(str::to_owned));
+    let texts = items
+        .iter()
+        .filter(|item| **item != "")
+        .map(|item| item.as_str().map(str::to_owned));
     texts
         .collect::<Option<_>>()
         .ok_or_else(|| "expression must return a string or a list of strings".to_owned())

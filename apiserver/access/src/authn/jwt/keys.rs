@@ -7,8 +7,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
 /// The accepted signature algorithms.
-pub const ALGORITHMS: [&str; 9] =
-    ["ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
+pub const ALGORITHMS: [&str; 9] = [
+    "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512",
+];
 
 /// The keys of one issuer.
 #[derive(Debug, Default)]
@@ -69,26 +70,34 @@ impl IssuerKeySet {
     /// Reads a key set. Keys of unknown types are ignored, because the algorithms that use them are not accepted.
     pub fn parse(bytes: &[u8]) -> Result<IssuerKeySet, String> {
         let set: WebKeySet = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        let keys = set
-            .keys
-            .into_iter()
-            .filter_map(|key| Some(IssuerPublicKey { public: public(&key)?, id: key.kid }));
+        let keys = set.keys.into_iter().filter_map(|key| {
+            Some(IssuerPublicKey {
+                public: public(&key)?,
+                id: key.kid,
+            })
+        });
         Ok(IssuerKeySet { keys: keys.collect() })
     }
 
     /// Returns whether one of the keys with this id made the signature. An empty id stands for every key.
     pub(super) fn verify(&self, key_id: &str, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
-        let named = self.keys.iter().filter(|key| key_id.is_empty() || key.id == key_id);
-        named.into_iter().any(|key| key.public.verify(algorithm, message, signature))
+        let named = self
+            .keys
+            .iter()
+            .filter(|key| key_id.is_empty() || key.id == key_id);
+        named
+            .into_iter()
+            .any(|key| key.public.verify(algorithm, message, signature))
     }
 }
 
 fn public(key: &WebKey) -> Option<PublicKey> {
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
     match (key.kty.as_str(), key.crv.as_str()) {
-        ("RSA", _) => {
-            Some(PublicKey::Rsa { modulus: stripped(decode(&key.n)?), exponent: stripped(decode(&key.e)?) })
-        }
+        ("RSA", _) => Some(PublicKey::Rsa {
+            modulus: stripped(decode(&key.n)?),
+            exponent: stripped(decode(&key.e)?),
+        }),
         ("EC", "P-256") => point(Curve::P256, 32, &decode(&key.x)?, &decode(&key.y)?),
         ("EC", "P-384") => point(Curve::P384, 48, &decode(&key.x)?, &decode(&key.y)?),
         ("EC", "P-521") => point(Curve::P521, 66, &decode(&key.x)?, &decode(&key.y)?),
@@ -118,11 +127,16 @@ impl PublicKey {
     fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         match self {
             PublicKey::Rsa { modulus, exponent } => rsa(algorithm).is_some_and(|parameters| {
-                let key = PublicKeyComponents { n: modulus, e: exponent };
+                let key = PublicKeyComponents {
+                    n: modulus,
+                    e: exponent,
+                };
                 key.verify(parameters, message, signature).is_ok()
             }),
             PublicKey::Point { curve, point } => ecdsa(algorithm, *curve).is_some_and(|scheme| {
-                UnparsedPublicKey::new(scheme, point).verify(message, signature).is_ok()
+                UnparsedPublicKey::new(scheme, point)
+                    .verify(message, signature)
+                    .is_ok()
             }),
         }
     }

@@ -9,13 +9,26 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// Returns the user for verified claims, without the attributes that expressions calculate.
 pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<UserInfo, String> {
     let mappings = &configuration.claim_mappings;
-    let mut user = UserInfo { name: username(configuration, claims)?, ..UserInfo::default() };
-    if let Some(found) = claims.get(&mappings.groups.claim).filter(|_| !mappings.groups.claim.is_empty()) {
+    let mut user = UserInfo {
+        name: username(configuration, claims)?,
+        ..UserInfo::default()
+    };
+    if let Some(found) = claims
+        .get(&mappings.groups.claim)
+        .filter(|_| !mappings.groups.claim.is_empty())
+    {
         let groups = strings(found).ok_or_else(|| {
-            format!("parse groups claim {}: {}", quoted(&mappings.groups.claim), mismatch(found))
+            format!(
+                "parse groups claim {}: {}",
+                quoted(&mappings.groups.claim),
+                mismatch(found)
+            )
         })?;
         let prefix = mappings.groups.prefix.as_deref().unwrap_or_default();
-        user.groups = groups.into_iter().map(|group| format!("{prefix}{group}")).collect();
+        user.groups = groups
+            .into_iter()
+            .map(|group| format!("{prefix}{group}"))
+            .collect();
     }
     check_distributed(&mappings.groups.claim, claims)?;
     if !mappings.uid.claim.is_empty() {
@@ -23,7 +36,8 @@ pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<Us
             .map_err(|why| format!("parse uid claim {}: {why}", quoted(&mappings.uid.claim)))?;
     }
     if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
-        user.extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
+        user.extra
+            .insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
     }
     check_required(configuration, claims)?;
     Ok(user)
@@ -61,14 +75,20 @@ fn username(configuration: &JwtConfiguration, claims: &Tree) -> Result<String, S
 }
 
 fn check_required(configuration: &JwtConfiguration, claims: &Tree) -> Result<(), String> {
-    for rule in configuration.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty()) {
+    for rule in configuration
+        .claim_validation_rules
+        .iter()
+        .filter(|rule| !rule.claim.is_empty())
+    {
         let (claim, wanted) = (&rule.claim, &rule.required_value);
         if claims.get(claim).is_none() {
             return Err(format!("required claim {claim} not present in ID token"));
         }
         let got = text(claims, claim).map_err(|why| format!("parse claim {claim}: {why}"))?;
         if got != *wanted {
-            return Err(format!("required claim {claim} value does not match. Got = {got}, want = {wanted}"));
+            return Err(format!(
+                "required claim {claim} value does not match. Got = {got}, want = {wanted}"
+            ));
         }
     }
     Ok(())

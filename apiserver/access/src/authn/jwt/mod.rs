@@ -89,7 +89,10 @@ pub struct JwtAuthenticator {
 impl JwtAuthenticator {
     /// Creates an authenticator from a validated configuration.
     pub fn new(configuration: JwtConfiguration) -> JwtAuthenticator {
-        JwtAuthenticator { programs: configuration.compile("", &mut Vec::new()), configuration }
+        JwtAuthenticator {
+            programs: configuration.compile("", &mut Vec::new()),
+            configuration,
+        }
     }
 
     /// Returns the configuration of the issuer.
@@ -140,7 +143,11 @@ impl JwtAuthenticator {
         let source = &claims["_claim_sources"][claims["_claim_names"][claim.as_str()].as_str()?];
         let [url, access_token] =
             ["endpoint", "access_token"].map(|name| source[name].as_str().unwrap_or_default().to_owned());
-        (!url.is_empty()).then(|| ClaimSource { claim: claim.clone(), url, access_token })
+        (!url.is_empty()).then(|| ClaimSource {
+            claim: claim.clone(),
+            url,
+            access_token,
+        })
     }
 
     /// Returns the user for verified claims.
@@ -183,7 +190,10 @@ fn check_time(claims: &Tree, now: Timestamp) -> Result<(), JwtError> {
     if expires < now {
         return Err(JwtError::Expired(expires));
     }
-    match at("nbf").filter(|not_before| now.saturating_add(LEEWAY).is_ok_and(|latest| latest < *not_before)) {
+    match at("nbf").filter(|not_before| {
+        now.saturating_add(LEEWAY)
+            .is_ok_and(|latest| latest < *not_before)
+    }) {
         Some(not_before) => Err(JwtError::NotYetValid { now, not_before }),
         None => Ok(()),
     }

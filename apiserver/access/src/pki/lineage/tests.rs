@@ -11,7 +11,9 @@ use crate::tokens::TokenSigningKey;
 
 fn first() -> KeyLineage {
     KeyLineage::new(KeyGeneration::of(
-        CertificateAuthority::create("first", Timestamp::now()).unwrap().issued(),
+        CertificateAuthority::create("first", Timestamp::now())
+            .unwrap()
+            .issued(),
     ))
 }
 
@@ -27,7 +29,12 @@ fn rotated(before: &KeyLineage, name: &str) -> [KeyLineage; 3] {
 }
 
 fn accepts_server(client: &KeyLineage, server: &KeyLineage) -> bool {
-    let leaf = server.signing.authority().unwrap().server("a", &["a".to_owned()], Timestamp::now()).unwrap();
+    let leaf = server
+        .signing
+        .authority()
+        .unwrap()
+        .server("a", &["a".to_owned()], Timestamp::now())
+        .unwrap();
     let (name, issuers) = (ServerName::try_from("a").unwrap(), server.server_issuers());
     TrustedRoots::new(&client.roots())
         .verify_server_cert(&leaf.certificate, &issuers, &name, &[], UnixTime::now())
@@ -35,7 +42,12 @@ fn accepts_server(client: &KeyLineage, server: &KeyLineage) -> bool {
 }
 
 fn accepts_client(server: &KeyLineage, client: &KeyLineage) -> bool {
-    let leaf = client.signing.authority().unwrap().client("a", None, Timestamp::now()).unwrap();
+    let leaf = client
+        .signing
+        .authority()
+        .unwrap()
+        .client("a", None, Timestamp::now())
+        .unwrap();
     TrustedRoots::new(&server.roots())
         .accepts_client(&[vec![leaf.certificate], client.client_issuers()].concat())
 }
@@ -48,8 +60,16 @@ fn only_the_last_step_refuses_a_party_and_only_one_that_has_not_switched() {
     for (verifier_at, verifier) in phases.iter().enumerate() {
         for (shown_at, shown) in phases.iter().enumerate() {
             let is_accepted = verifier_at < 3 || shown_at >= 2;
-            assert_eq!(accepts_server(verifier, shown), is_accepted, "server {shown_at} for {verifier_at}");
-            assert_eq!(accepts_client(verifier, shown), is_accepted, "client {shown_at} for {verifier_at}");
+            assert_eq!(
+                accepts_server(verifier, shown),
+                is_accepted,
+                "server {shown_at} for {verifier_at}"
+            );
+            assert_eq!(
+                accepts_client(verifier, shown),
+                is_accepted,
+                "client {shown_at} for {verifier_at}"
+            );
         }
     }
     assert!(phases[3].former()[0].key.is_empty());
@@ -74,13 +94,27 @@ fn a_node_takes_only_authorities_that_a_trusted_one_has_signed() {
         |own: &KeyLineage, offer: &KeyLineage| is_endorsed(&own.bundle(), &offer.bundle(), &offer.links());
     assert!(takes(&before, &trusted) && takes(&before, &switched) && takes(&switched, &finished));
     assert!(takes(&trusted, &before), "an abort");
-    assert!(!takes(&finished, &before) && !takes(&finished, &switched), "a restored offer");
-    assert!(!takes(&before, &rotated(&first(), "second")[0]), "another cluster");
+    assert!(
+        !takes(&finished, &before) && !takes(&finished, &switched),
+        "a restored offer"
+    );
+    assert!(
+        !takes(&before, &rotated(&first(), "second")[0]),
+        "another cluster"
+    );
     assert!(!is_endorsed(&before.bundle(), "", ""));
 
-    let leaf =
-        before.signing.authority().unwrap().client("a", None, Timestamp::now()).unwrap().certificate_pem();
-    assert!(!is_endorsed(&before.bundle(), &leaf, &leaf), "a certificate that a user can request");
+    let leaf = before
+        .signing
+        .authority()
+        .unwrap()
+        .client("a", None, Timestamp::now())
+        .unwrap()
+        .certificate_pem();
+    assert!(
+        !is_endorsed(&before.bundle(), &leaf, &leaf),
+        "a certificate that a user can request"
+    );
 }
 
 const FILES: [&str; 7] = [
@@ -102,7 +136,10 @@ fn start(directory: &Path) -> (String, String) {
         Timestamp::now(),
     )
     .unwrap();
-    assert!(is_signed_by(&material.admin.certificate, &material.lineage.roots()[0]));
+    assert!(is_signed_by(
+        &material.admin.certificate,
+        &material.lineage.roots()[0]
+    ));
     let peers = PeerCertificates::load_or_create(directory, "peer", Timestamp::now()).unwrap();
     (material.lineage.signing.name(), peers.cluster())
 }
@@ -121,32 +158,57 @@ fn a_step_is_completed_after_a_crash_between_any_two_writes() {
         SigningLineages::first(directory, first().signing.authority().unwrap().issued()).unwrap();
     let mut peers = SigningLineages::peers(directory).unwrap();
     peers.introduce(PeerCertificates::successor(&peers, Timestamp::now()).unwrap());
-    succession.cluster.introduce(succession.cluster.signing.successor("second", Timestamp::now()).unwrap());
-    succession.tokens.introduce(TokenSigningKey::generate().unwrap().generation().unwrap());
+    succession.cluster.introduce(
+        succession
+            .cluster
+            .signing
+            .successor("second", Timestamp::now())
+            .unwrap(),
+    );
+    succession
+        .tokens
+        .introduce(TokenSigningKey::generate().unwrap().generation().unwrap());
     let contents = || FILES.map(|name| std::fs::read(directory.join(name)).unwrap());
     succession.store(directory, Some(&peers)).unwrap();
     let before = contents();
-    [&mut peers, &mut succession.cluster, &mut succession.tokens].into_iter().for_each(KeyLineage::switch);
+    [&mut peers, &mut succession.cluster, &mut succession.tokens]
+        .into_iter()
+        .for_each(KeyLineage::switch);
     succession.store(directory, Some(&peers)).unwrap();
     let after = contents();
 
     for written in 0..=FILES.len() {
         for (at, name) in FILES.iter().enumerate() {
-            std::fs::write(directory.join(name), if at < written { &after[at] } else { &before[at] })
-                .unwrap();
+            std::fs::write(
+                directory.join(name),
+                if at < written { &after[at] } else { &before[at] },
+            )
+            .unwrap();
         }
         let signing = if written < 2 { "kubernetes" } else { "second" };
-        assert_eq!(start(directory), (signing.to_owned(), cluster.clone()), "after {written} writes");
+        assert_eq!(
+            start(directory),
+            (signing.to_owned(), cluster.clone()),
+            "after {written} writes"
+        );
         assert!(written < 2 || contents() == after, "after {written} writes");
     }
 
     let foreign = first().bundle();
     std::fs::write(directory.join("ca.crt"), &foreign).unwrap();
-    assert!(matches!(SigningLineages::settle(directory), Err(PkiError::Foreign { .. })));
-    assert_eq!(std::fs::read_to_string(directory.join("ca.crt")).unwrap(), foreign);
+    assert!(matches!(
+        SigningLineages::settle(directory),
+        Err(PkiError::Foreign { .. })
+    ));
+    assert_eq!(
+        std::fs::read_to_string(directory.join("ca.crt")).unwrap(),
+        foreign
+    );
     std::fs::remove_file(directory.join("ca.crt")).unwrap();
 
-    let recovered = PeerCertificates::replace(directory, "peer", Timestamp::now()).unwrap().cluster();
+    let recovered = PeerCertificates::replace(directory, "peer", Timestamp::now())
+        .unwrap()
+        .cluster();
     assert_ne!(recovered, cluster);
     assert_eq!(start(directory), ("second".to_owned(), recovered));
 }

@@ -46,12 +46,17 @@ fn said(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &s
     let name = ServerName::try_from(host.to_owned()).expect("a name");
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
     let verified = TrustStore::new([root.clone()]).verify_server_cert(leaf, &[], &name, &[], now);
-    verified.err().map(|error| connect_error(&std::io::Error::other(error))).unwrap_or_default()
+    verified
+        .err()
+        .map(|error| connect_error(&std::io::Error::other(error)))
+        .unwrap_or_default()
 }
 
 fn check(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &str, want: &str) {
     let got = said(root, leaf, host);
-    let cause = got.split_once(" is not trusted: ").map_or(&*got, |(_, cause)| cause);
+    let cause = got
+        .split_once(" is not trusted: ")
+        .map_or(&*got, |(_, cause)| cause);
     assert_eq!(cause, want, "{host}: {got}");
 }
 
@@ -68,7 +73,12 @@ fn a_self_signed_certificate_is_accepted_if_it_is_trusted_itself() {
         "it is not signed by the trusted authority of the same name (CN=idp), which has another key";
     check(one.der(), other.der(), "idp.example", renewed);
     let stranger = self_signed(&self::params("stranger", &["idp.example"]));
-    check(one.der(), stranger.der(), "idp.example", "it is signed by an unknown authority (CN=stranger)");
+    check(
+        one.der(),
+        stranger.der(),
+        "idp.example",
+        "it is signed by an unknown authority (CN=stranger)",
+    );
     assert!(said(one.der(), stranger.der(), "idp.example").contains("certificate (CN=stranger)"));
 }
 

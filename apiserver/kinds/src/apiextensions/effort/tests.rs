@@ -30,7 +30,11 @@ fn definition(spec: &Value) -> Value {
 fn strategy(definition: Value) -> CustomStrategy {
     let whole = definition.clone();
     let source: DefinitionLoader = Arc::new(move || whole.clone());
-    CustomStrategy::new(Arc::new(CustomDefinition::read(&definition, &source).unwrap()), 0, String::new())
+    CustomStrategy::new(
+        Arc::new(CustomDefinition::read(&definition, &source).unwrap()),
+        0,
+        String::new(),
+    )
 }
 
 fn object(spec: &Value) -> Value {
@@ -50,7 +54,12 @@ fn names(count: usize) -> Vec<String> {
 }
 
 fn properties(count: usize) -> Value {
-    Value::Object(names(count).into_iter().map(|name| (name, json!({"type": "string"}))).collect())
+    Value::Object(
+        names(count)
+            .into_iter()
+            .map(|name| (name, json!({"type": "string"})))
+            .collect(),
+    )
 }
 
 #[test]
@@ -61,18 +70,42 @@ fn each_product_of_a_schema_and_an_object_ends_at_the_limit() {
     let long = json!("a".repeat(100_000));
     for (schema, spec) in [
         (list(&json!({"type": "string", "enum": names(2000)})), &texts),
-        (list(&json!({"type": "string", "anyOf": vec![json!({"minLength": 1}); 2000]})), &texts),
-        (list(&json!({"type": "string", RULES: vec![json!({"rule": "true"}); 500]})), &texts),
-        (list(&json!({"type": "object", "properties": properties(2000)})), &objects),
-        (list(&json!({"type": "object", "not": {"required": names(2000)}})), &objects),
+        (
+            list(&json!({"type": "string", "anyOf": vec![json!({"minLength": 1}); 2000]})),
+            &texts,
+        ),
+        (
+            list(&json!({"type": "string", RULES: vec![json!({"rule": "true"}); 500]})),
+            &texts,
+        ),
+        (
+            list(&json!({"type": "object", "properties": properties(2000)})),
+            &objects,
+        ),
+        (
+            list(&json!({"type": "object", "not": {"required": names(2000)}})),
+            &objects,
+        ),
         (keyed, &objects),
-        (json!({"type": "string", "allOf": vec![json!({"pattern": "^a*$"}); 1000]}), &long),
-        (json!({"type": "string", "oneOf": vec![json!({"minLength": 200_000}); 1000]}), &long),
-        (json!({"type": "string", "not": {"pattern": ".{1000}.{1000}b"}}), &long),
+        (
+            json!({"type": "string", "allOf": vec![json!({"pattern": "^a*$"}); 1000]}),
+            &long,
+        ),
+        (
+            json!({"type": "string", "oneOf": vec![json!({"minLength": 200_000}); 1000]}),
+            &long,
+        ),
+        (
+            json!({"type": "string", "not": {"pattern": ".{1000}.{1000}b"}}),
+            &long,
+        ),
     ] {
         let (strategy, before) = (strategy(definition(&schema)), work::spent());
         let shown = schema.to_string();
-        assert!(work::limited(STEPS, || strategy.validate(&object(spec))).is_err(), "{shown:.100}");
+        assert!(
+            work::limited(STEPS, || strategy.validate(&object(spec))).is_err(),
+            "{shown:.100}"
+        );
         assert!(work::spent() - before < 10 * STEPS, "{shown:.100}");
     }
 }
@@ -83,9 +116,10 @@ fn an_undecided_check_is_refused_also_below_not_and_in_an_unchanged_value() {
     let costly = json!({"anyOf": vec![json!({"format": "ipv4"}); 100]});
     let strategy = strategy(definition(&json!({"type": "string", "not": costly})));
     let object = object(&json!("a".repeat(1 << 20)));
-    for errors in
-        [strategy.validate(&object), strategy.validate_update(crate::Subresource::None, &object, &object)]
-    {
+    for errors in [
+        strategy.validate(&object),
+        strategy.validate_update(crate::Subresource::None, &object, &object),
+    ] {
         assert!(summary(&errors).contains("Forbidden: validation takes more than 250000000 steps"));
     }
     let mut spec = json!({"type": "string", "not": costly});
@@ -99,9 +133,15 @@ fn an_ordinary_object_takes_few_steps_for_each_byte() {
         "key": {"type": "string", "maxLength": 128, "pattern": r"^[\p{L}\p{N}_.:/=+\-@ ]{1,128}$"},
         "value": {"type": "string", "enum": names(20)}}});
     let strategy = strategy(definition(&list(&item)));
-    let object = object(&json!(vec![json!({"key": "example.com/größe", "value": "n7"}); 2000]));
+    let object = object(&json!(vec![
+        json!({"key": "example.com/größe", "value": "n7"});
+        2000
+    ]));
     let bytes = object.to_string().len() as u64;
-    assert_eq!(work::limited(10 * bytes, || strategy.validate(&object)), Ok(FieldErrors::new()));
+    assert_eq!(
+        work::limited(10 * bytes, || strategy.validate(&object)),
+        Ok(FieldErrors::new())
+    );
 }
 
 #[test]
@@ -111,13 +151,18 @@ fn a_stored_pattern_that_cannot_be_compiled_refuses_values() {
         refusal(&definition).contains("must be a valid regular expression, but isn't: error parsing regexp")
     );
     let errors = summary(&strategy(definition).validate(&object(&json!("b"))));
-    assert!(errors.contains("but pattern is invalid: invalid or unsupported Perl syntax"), "{errors}");
+    assert!(
+        errors.contains("but pattern is invalid: invalid or unsupported Perl syntax"),
+        "{errors}"
+    );
 }
 
 #[test]
 fn the_rules_in_all_of_count_for_their_definition() {
     let with_parts = |parts: Vec<Value>| {
-        refusal(&definition(&json!({"type": "object", "properties": properties(2000), "allOf": parts})))
+        refusal(&definition(
+            &json!({"type": "object", "properties": properties(2000), "allOf": parts}),
+        ))
     };
     let rule = |source: String| json!({RULES: [{"rule": source}]});
     assert_eq!(with_parts(vec![rule("true".to_owned()); 2]), "");
@@ -139,7 +184,10 @@ fn lists_that_multiply_work_have_a_limit_and_stored_ones_can_stay() {
         errors.contains("list-map-keys: Too many: 65") && errors.contains("categories: Too many: 257"),
         "{errors}"
     );
-    assert_eq!(summary(&crate::apiextensions::validate::update(&stored, &stored)), "");
+    assert_eq!(
+        summary(&crate::apiextensions::validate::update(&stored, &stored)),
+        ""
+    );
 }
 
 #[test]
@@ -165,7 +213,9 @@ fn a_definition_with_many_versions_is_loaded_once() {
 fn a_row_visits_and_copies_its_object_only_a_few_times() {
     let row = |paths: &[&str], spec: &Value| {
         let mut definition = definition(&json!({"type": "object"}));
-        let columns = paths.iter().map(|path| json!({"name": "a", "type": "string", "jsonPath": path}));
+        let columns = paths
+            .iter()
+            .map(|path| json!({"name": "a", "type": "string", "jsonPath": path}));
         definition["spec"]["versions"][0]["additionalPrinterColumns"] = columns.collect();
         strategy(definition).row(&object(spec), jiff::Timestamp::UNIX_EPOCH)
     };

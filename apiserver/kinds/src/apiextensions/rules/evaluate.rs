@@ -37,9 +37,21 @@ pub(in crate::apiextensions) fn evaluate(
     budget: u64,
 ) -> RuleEvaluation {
     let pair = old.and_then(|(old, schema)| Some(CorrelatedValue::new(schema?, value, old)));
-    let mut machine = RuleEvaluator { evaluation: RuleEvaluation::default(), budget };
-    let done = machine.value(node, path, value, old.map(|(old, _)| old), Ratchet::new(pair.as_ref()));
-    RuleEvaluation { rest: done.ok().map(|()| machine.budget), ..machine.evaluation }
+    let mut machine = RuleEvaluator {
+        evaluation: RuleEvaluation::default(),
+        budget,
+    };
+    let done = machine.value(
+        node,
+        path,
+        value,
+        old.map(|(old, _)| old),
+        Ratchet::new(pair.as_ref()),
+    );
+    RuleEvaluation {
+        rest: done.ok().map(|()| machine.budget),
+        ..machine.evaluation
+    }
 }
 
 /// The budget is used up, so no further rules run.
@@ -68,12 +80,20 @@ impl RuleInput<'_> {
 
 /// The path of the whole object has its own text in errors.
 fn shown<'a>(path: &FieldPath<'a>) -> FieldPath<'a> {
-    if path.to_string().is_empty() { FieldPath::new(NOWHERE) } else { *path }
+    if path.to_string().is_empty() {
+        FieldPath::new(NOWHERE)
+    } else {
+        *path
+    }
 }
 
 /// Counts the visit of a value or a rule, and further steps.
 fn visit(steps: usize) -> Result<(), BudgetExhausted> {
-    if effort::spend(VISIT + steps) { Ok(()) } else { Err(BudgetExhausted) }
+    if effort::spend(VISIT + steps) {
+        Ok(())
+    } else {
+        Err(BudgetExhausted)
+    }
 }
 
 impl RuleEvaluator {
@@ -92,7 +112,16 @@ impl RuleEvaluator {
         let members = value.as_object().map_or(0, |fields| fields.len());
         visit(value.as_str().map_or(0, str::len) / 4 + effort::LOOKUP * members)?;
         let old = old.filter(|old| !old.is_null());
-        self.rules(&RuleInput { node, path, value, has_old: old.is_some(), ratchet }, old)?;
+        self.rules(
+            &RuleInput {
+                node,
+                path,
+                value,
+                has_old: old.is_some(),
+                ratchet,
+            },
+            old,
+        )?;
         for part in &node.all_of {
             self.value(part, path, value, old, ratchet.for_parts())?;
         }
@@ -108,7 +137,11 @@ impl RuleEvaluator {
                     let schema = ratchet.field(name);
                     let pair = old.and_then(|old| Some(CorrelatedValue::new(schema?, value, old)));
                     let is_type = ratchet.is_root() && matches!(&**name, "apiVersion" | "kind");
-                    let below = if is_type { Ratchet::default() } else { ratchet.below(pair.as_ref()) };
+                    let below = if is_type {
+                        Ratchet::default()
+                    } else {
+                        ratchet.below(pair.as_ref())
+                    };
                     self.value(node, &path, value, old, below)?;
                 }
             }
@@ -138,7 +171,9 @@ impl RuleEvaluator {
 
     /// Applies the rules of a value itself.
     fn rules(&mut self, subject: &RuleInput<'_>, old: Option<&Value>) -> Result<(), BudgetExhausted> {
-        let RuleInput { node, path, value, .. } = subject;
+        let RuleInput {
+            node, path, value, ..
+        } = subject;
         let Some(types) = &node.types else { return Ok(()) };
         if self.budget == 0 {
             return self.exhausted(subject);
@@ -148,7 +183,9 @@ impl RuleEvaluator {
         let (value, old) = match values {
             Ok(values) => values,
             Err(error) => {
-                self.evaluation.errors.push(subject.failed(path, error.to_string()));
+                self.evaluation
+                    .errors
+                    .push(subject.failed(path, error.to_string()));
                 return Ok(());
             }
         };
@@ -159,7 +196,11 @@ impl RuleEvaluator {
         };
         let optional = variables.with("oldSelf", CelValue::optional(old));
         for rule in &node.rules {
-            self.rule(subject, rule, if rule.is_old_optional { &optional } else { &plain })?;
+            self.rule(
+                subject,
+                rule,
+                if rule.is_old_optional { &optional } else { &plain },
+            )?;
         }
         Ok(())
     }
@@ -167,7 +208,9 @@ impl RuleEvaluator {
     fn exhausted(&mut self, subject: &RuleInput<'_>) -> Result<(), BudgetExhausted> {
         let text =
             "validation failed due to running out of cost budget, no further validation rules will be run";
-        self.evaluation.errors.push(subject.failed(subject.path, text.to_owned()));
+        self.evaluation
+            .errors
+            .push(subject.failed(subject.path, text.to_owned()));
         Err(BudgetExhausted)
     }
 
@@ -190,7 +233,9 @@ impl RuleEvaluator {
             return Ok(());
         }
         let evaluation = program.evaluate(variables, limits::EXPRESSION);
-        let Some(rest) = self.budget.checked_sub(evaluation.cost) else { return self.exhausted(subject) };
+        let Some(rest) = self.budget.checked_sub(evaluation.cost) else {
+            return self.exhausted(subject);
+        };
         self.budget = rest;
         let error = match evaluation.result {
             Ok(CelValue::Bool(true)) => return Ok(()),
@@ -211,7 +256,11 @@ impl RuleEvaluator {
             format!("{text} evaluating rule: {title}")
         };
         self.evaluation.errors.push(subject.failed(subject.path, text));
-        if error.is_cost_exceeded() { Err(BudgetExhausted) } else { Ok(()) }
+        if error.is_cost_exceeded() {
+            Err(BudgetExhausted)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reports a violation.
@@ -222,13 +271,20 @@ impl RuleEvaluator {
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit((rule.title.len() + subject.value.as_str().map_or(0, str::len)) / 4 + 2 * VISIT)?;
-        let path = rule.field.as_ref().map_or(*subject.path, |field| subject.path.child(field));
+        let path = rule
+            .field
+            .as_ref()
+            .map_or(*subject.path, |field| subject.path.child(field));
         let is_ignored = !rule.uses_old() && subject.ratchet.is_unchanged();
         let message = match &rule.message_program {
             Ok(Some(program)) => self.message(program, rule, variables),
             _ => Ok(None),
         };
-        let list = if is_ignored { &mut self.evaluation.ignored } else { &mut self.evaluation.errors };
+        let list = if is_ignored {
+            &mut self.evaluation.ignored
+        } else {
+            &mut self.evaluation.errors
+        };
         let detail = match message {
             Ok(Some(message)) => message,
             Ok(None) if rule.has_message => rule.title.clone(),
@@ -242,7 +298,11 @@ impl RuleEvaluator {
             "object" | "array" => BadValue::Omitted,
             _ => subject.value.into(),
         };
-        let detail = if rule.reason == FieldErrorType::Duplicate { String::new() } else { detail };
+        let detail = if rule.reason == FieldErrorType::Duplicate {
+            String::new()
+        } else {
+            detail
+        };
         if !list.is_full() {
             list.push(FieldError {
                 ty: rule.reason,
@@ -264,14 +324,21 @@ impl RuleEvaluator {
         let Some(rest) = self.budget.checked_sub(evaluation.cost) else {
             return Err("messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run".to_owned());
         };
-        if evaluation.result.as_ref().is_err_and(cel_k8s::EvalError::is_cost_exceeded) {
+        if evaluation
+            .result
+            .as_ref()
+            .is_err_and(cel_k8s::EvalError::is_cost_exceeded)
+        {
             let source = quote(&rule.message_source);
             return Err(format!(
                 "no further validation rules will be run due to call cost exceeds limit for messageExpression: {source}"
             ));
         }
         self.budget = rest;
-        let message = evaluation.result.ok().and_then(|value| Some(value.as_str()?.trim().to_owned()));
+        let message = evaluation
+            .result
+            .ok()
+            .and_then(|value| Some(value.as_str()?.trim().to_owned()));
         Ok(message
             .filter(|text| !text.is_empty() && text.len() <= limits::MESSAGE_BYTES && !text.contains('\n')))
     }

@@ -53,8 +53,18 @@ impl CompiledRule {
         let types = Arc::new(DeclType::from_openapi(schema, is_resource)?);
         let environments = [false, true].map(|optional| CelEnvironment::for_rules(types.clone(), optional));
         let has_paths = rules.iter().any(|rule| !str_at(rule, "fieldPath").is_empty());
-        let fields = if has_paths { StructuralSchema::read(schema) } else { StructuralSchema::default() };
-        Some((types, rules.iter().map(|rule| Self::read(rule, &environments, &fields)).collect()))
+        let fields = if has_paths {
+            StructuralSchema::read(schema)
+        } else {
+            StructuralSchema::default()
+        };
+        Some((
+            types,
+            rules
+                .iter()
+                .map(|rule| Self::read(rule, &environments, &fields))
+                .collect(),
+        ))
     }
 
     fn read(rule: &Value, environments: &[CelEnvironment; 2], fields: &StructuralSchema) -> Self {
@@ -84,7 +94,9 @@ impl CompiledRule {
             program,
             message_program,
             is_old_optional,
-            title: text(if has_message { "message" } else { "rule" }).trim().to_owned(),
+            title: text(if has_message { "message" } else { "rule" })
+                .trim()
+                .to_owned(),
             has_message,
             message_source: text("messageExpression").to_owned(),
             reason: match text("reason") {
@@ -107,13 +119,20 @@ impl CompiledRule {
 /// for everything below it, and each type has its path as its name.
 fn spend_types(schema: &Value, path_bytes: usize) -> bool {
     const TYPE_BYTES: usize = 512;
-    let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
-    let others =
-        ["items", "additionalProperties"].into_iter().filter_map(|name| Some((name, schema.get(name)?)));
+    let properties = schema
+        .get("properties")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
+    let others = ["items", "additionalProperties"]
+        .into_iter()
+        .filter_map(|name| Some((name, schema.get(name)?)));
     let lists = ["enum", "required"].map(|name| list_at(schema, name).len());
     effort::spend(TYPE_BYTES + 2 * path_bytes + effort::VISIT * lists.iter().sum::<usize>())
-        && (properties.map(|(name, child)| (name.as_str(), child)).chain(others))
-            .all(|(name, child)| spend_types(child, path_bytes + name.len()))
+        && (properties
+            .map(|(name, child)| (name.as_str(), child))
+            .chain(others))
+        .all(|(name, child)| spend_types(child, path_bytes + name.len()))
 }
 
 enum RuleCompileError {
@@ -127,7 +146,11 @@ fn compile(
     wanted: &CelType,
 ) -> Result<Program, RuleCompileError> {
     let program = environment.compile(source).map_err(RuleCompileError::Compile)?;
-    if program.result_type() == wanted { Ok(program) } else { Err(RuleCompileError::Type) }
+    if program.result_type() == wanted {
+        Ok(program)
+    } else {
+        Err(RuleCompileError::Type)
+    }
 }
 
 /// The rules of a schema and of the schemas below it.
@@ -148,7 +171,10 @@ pub(super) struct RuleNode {
 
 impl RuleNode {
     fn property(&self, name: &str) -> Option<&Self> {
-        self.properties.binary_search_by(|(key, _)| (**key).cmp(name)).ok().map(|at| &self.properties[at].1)
+        self.properties
+            .binary_search_by(|(key, _)| (**key).cmp(name))
+            .ok()
+            .map(|at| &self.properties[at].1)
     }
 
     /// Compiles all rules of a schema. Returns `None` if there are none. Expressions of a whole resource can use its name.
@@ -161,7 +187,10 @@ impl RuleNode {
         let child = |name: &str| {
             let (part, schema) = (at(part, name)?, at(schema, name)?);
             let is_schema = part.is_object() && schema.is_object();
-            is_schema.then(|| Self::read_part(part, schema, is_embedded(schema))).flatten().map(Box::new)
+            is_schema
+                .then(|| Self::read_part(part, schema, is_embedded(schema)))
+                .flatten()
+                .map(Box::new)
         };
         let (items, additional) = (child("items"), child("additionalProperties"));
         let mut properties: Vec<(Box<str>, Self)> = at(part, "properties")
@@ -169,14 +198,21 @@ impl RuleNode {
             .into_iter()
             .flatten()
             .filter_map(|(name, part)| {
-                let schema = schema.get("properties")?.get(name).filter(|schema| is_visible(schema))?;
-                Some((name.as_str().into(), Self::read_part(part, schema, is_embedded(schema))?))
+                let schema = schema
+                    .get("properties")?
+                    .get(name)
+                    .filter(|schema| is_visible(schema))?;
+                Some((
+                    name.as_str().into(),
+                    Self::read_part(part, schema, is_embedded(schema))?,
+                ))
             })
             .collect();
         properties.sort_by(|a, b| a.0.cmp(&b.0));
         let all_of = list_at(part, "allOf").iter();
-        let all_of: Vec<Self> =
-            all_of.filter_map(|part| Self::read_part(part, schema, is_resource)).collect();
+        let all_of: Vec<Self> = all_of
+            .filter_map(|part| Self::read_part(part, schema, is_resource))
+            .collect();
         let own = list_at(part, RULES);
         let is_empty = own.is_empty()
             && items.is_none()
@@ -186,11 +222,22 @@ impl RuleNode {
         if is_empty {
             return None;
         }
-        let compiled = (!own.is_empty()).then(|| CompiledRule::read_all(own, schema, is_resource)).flatten();
+        let compiled = (!own.is_empty())
+            .then(|| CompiledRule::read_all(own, schema, is_resource))
+            .flatten();
         let (types, rules) = compiled.map_or((None, Vec::new()), |(types, rules)| (Some(types), rules));
         let ty = str_at(schema, "type").to_owned();
         let list = items.is_some().then(|| ListKind::read(schema)).flatten();
-        Some(Self { ty, types, rules, list, items, properties, additional, all_of })
+        Some(Self {
+            ty,
+            types,
+            rules,
+            list,
+            items,
+            properties,
+            additional,
+            all_of,
+        })
     }
 }
 

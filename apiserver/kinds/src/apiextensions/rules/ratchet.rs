@@ -19,11 +19,18 @@ pub(super) struct CorrelatedValue<'a> {
 
 impl<'a> CorrelatedValue<'a> {
     pub(super) fn new(schema: &'a StructuralSchema, new: &'a Value, old: &'a Value) -> Self {
-        Self { schema, new, old, is_same: OnceCell::new() }
+        Self {
+            schema,
+            new,
+            old,
+            is_same: OnceCell::new(),
+        }
     }
 
     fn is_same(&self) -> bool {
-        *self.is_same.get_or_init(|| is_same(self.schema, self.new, self.old))
+        *self
+            .is_same
+            .get_or_init(|| is_same(self.schema, self.new, self.old))
     }
 }
 
@@ -38,7 +45,10 @@ pub(super) struct Ratchet<'a> {
 
 impl<'a> Ratchet<'a> {
     pub(super) fn new(root: Option<&'a CorrelatedValue<'a>>) -> Self {
-        Self { own: root, above: None }
+        Self {
+            own: root,
+            above: None,
+        }
     }
 
     /// Whether the value, or the value that contains it, is unchanged.
@@ -48,7 +58,10 @@ impl<'a> Ratchet<'a> {
 
     /// For the parts of `allOf`, whose violations count if the value itself is unchanged.
     pub(super) fn for_parts(&self) -> Self {
-        Self { own: None, above: self.above }
+        Self {
+            own: None,
+            above: self.above,
+        }
     }
 
     /// The schema of a field below the value, if its predecessor is known.
@@ -71,7 +84,14 @@ impl<'a> Ratchet<'a> {
     where
         'a: 'b,
     {
-        if self.own.is_none() { *self } else { Ratchet { own: child, above: self.own } }
+        if self.own.is_none() {
+            *self
+        } else {
+            Ratchet {
+                own: child,
+                above: self.own,
+            }
+        }
     }
 }
 
@@ -80,7 +100,9 @@ fn is_same(schema: &StructuralSchema, new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
             let is_same_field = |(name, new): (&String, &Value)| {
-                let (Some(schema), Some(old)) = (schema.member(name), old.get(name)) else { return false };
+                let (Some(schema), Some(old)) = (schema.member(name), old.get(name)) else {
+                    return false;
+                };
                 is_same(schema, new, old)
             };
             new.len() == old.len() && new.iter().all(is_same_field)
@@ -89,7 +111,9 @@ fn is_same(schema: &StructuralSchema, new: &Value, old: &Value) -> bool {
             let keyed = ItemsByKey::new(schema.list.as_ref(), Some(old));
             let Some(schema) = &schema.items else { return false };
             items.len() == others.len()
-                && items.iter().all(|new| keyed.get(new).is_some_and(|old| is_same(schema, new, old)))
+                && items
+                    .iter()
+                    .all(|new| keyed.get(new).is_some_and(|old| is_same(schema, new, old)))
         }
         _ => new == old,
     }

@@ -29,7 +29,13 @@ fn apply(new: &Value, old: Option<&Value>) -> RuleEvaluation {
     let tree = schema();
     let structural = StructuralSchema::read(&tree);
     let node = RuleNode::read(&tree, true).expect("it has rules");
-    evaluate(&node, &FieldPath::root(), new, old.map(|old| (old, Some(&structural))), BUDGET)
+    evaluate(
+        &node,
+        &FieldPath::root(),
+        new,
+        old.map(|old| (old, Some(&structural))),
+        BUDGET,
+    )
 }
 
 fn basket(spec: &Value) -> Value {
@@ -38,15 +44,25 @@ fn basket(spec: &Value) -> Value {
 
 /// Creates a basket.
 fn check(spec: Value, wanted: &str) {
-    assert_eq!(field::summary(&apply(&basket(&spec), None).errors), wanted, "{spec}");
+    assert_eq!(
+        field::summary(&apply(&basket(&spec), None).errors),
+        wanted,
+        "{spec}"
+    );
 }
 
 #[test]
 fn violations_have_the_texts_of_upstream() {
     check(json!({"size": 3, "max": 3, "label": "b-1", "seal": "new"}), "");
-    check(json!({"size": 5, "max": 3}), "spec.size: Invalid value: size over max");
+    check(
+        json!({"size": 5, "max": 3}),
+        "spec.size: Invalid value: size over max",
+    );
     check(json!({"max": 0}), "spec.max: Invalid value: 0: max is positive");
-    check(json!({"label": "x"}), r#"spec.label: Invalid value: "x": label is x"#);
+    check(
+        json!({"label": "x"}),
+        r#"spec.label: Invalid value: "x": label is x"#,
+    );
     check(
         json!({"seal": "old"}),
         r#"spec.seal: Invalid value: "old": failed rule: oldSelf.hasValue() || self == 'new'"#,
@@ -59,26 +75,41 @@ fn violations_have_the_texts_of_upstream() {
         json!({"items": [{"sku": "a"}]}),
         r#"spec.items[0]: Invalid value: "object": no such key: count evaluating rule: ten at most"#,
     );
-    check(json!({"kinds": {"k": {}}}), "spec.kinds[k].n: Required value: say how many");
+    check(
+        json!({"kinds": {"k": {}}}),
+        "spec.kinds[k].n: Required value: say how many",
+    );
     check(
         json!({"weight": "x"}),
         r#"spec.weight: Invalid value: "": 'no such overload': call arguments did not match a supported operator, function or macro signature for rule: self < 9"#,
     );
     let mut bad = basket(&json!({}));
     bad["metadata"]["name"] = "bad".into();
-    assert_eq!(field::summary(&apply(&bad, None).errors), "<nil>: Duplicate value");
+    assert_eq!(
+        field::summary(&apply(&bad, None).errors),
+        "<nil>: Duplicate value"
+    );
 }
 
 /// Replaces a basket, and lists the violations that count and those that were there before.
 fn replace(old: Value, new: Value, errors: &str, ignored: &str) {
     let found = apply(&basket(&new), Some(&basket(&old)));
-    assert_eq!([field::summary(&found.errors), field::summary(&found.ignored)], [errors, ignored], "{new}");
+    assert_eq!(
+        [field::summary(&found.errors), field::summary(&found.ignored)],
+        [errors, ignored],
+        "{new}"
+    );
 }
 
 #[test]
 fn updates_are_compared_with_the_old_object() {
     replace(json!({"size": 2}), json!({"size": 3}), "", "");
-    replace(json!({"size": 2}), json!({"size": 1}), "spec.size: Invalid value: 1: size never shrinks", "");
+    replace(
+        json!({"size": 2}),
+        json!({"size": 1}),
+        "spec.size: Invalid value: 1: size never shrinks",
+        "",
+    );
     replace(json!({"seal": "new"}), json!({"seal": "old"}), "", "");
     // What an update does not change is not refused, also if items of a list are moved.
     let label = r#"spec.label: Invalid value: "x": label is x"#;

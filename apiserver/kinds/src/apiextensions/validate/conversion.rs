@@ -11,9 +11,13 @@ use crate::tree::{at, int_at, str_at, strings_at};
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
 pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErrors {
-    let Some(conversion) = conversion else { return FieldErrors::new() };
-    let (config_path, reviews_path) =
-        (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
+    let Some(conversion) = conversion else {
+        return FieldErrors::new();
+    };
+    let (config_path, reviews_path) = (
+        path.child("webhookClientConfig"),
+        path.child("conversionReviewVersions"),
+    );
     let config = at(conversion, "webhook.clientConfig");
     let reviews = strings_at(conversion, "webhook.conversionReviewVersions");
     let mut errors = FieldErrors::new();
@@ -35,7 +39,11 @@ pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErr
         }
         "None" => {}
         "" => errors.push(field::required(&path.child("strategy"), "")),
-        other => errors.push(field::not_supported(&path.child("strategy"), other, &["None", "Webhook"])),
+        other => errors.push(field::not_supported(
+            &path.child("strategy"),
+            other,
+            &["None", "Webhook"],
+        )),
     }
     let text = "should not be set when strategy is not set to Webhook";
     if config.is_some() {
@@ -60,36 +68,68 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
-    let (user, host) =
-        authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+    let authority = if scheme.is_empty() {
+        ""
+    } else {
+        rest.split('/').next().unwrap_or_default()
+    };
+    let (user, host) = authority
+        .rsplit_once('@')
+        .map_or((None, authority), |(user, host)| (Some(user), host));
     let mut errors = FieldErrors::new();
     if scheme != "https" {
-        errors.push(field::invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}")));
+        errors.push(field::invalid(
+            path,
+            scheme,
+            format!("'https' is the only allowed URL scheme{FORM}"),
+        ));
     }
     if host.is_empty() {
-        errors.push(field::invalid(path, host, format!("host must be specified{FORM}")));
+        errors.push(field::invalid(
+            path,
+            host,
+            format!("host must be specified{FORM}"),
+        ));
     }
     if let Some(user) = user {
-        errors.push(field::invalid(path, user, "user information is not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            user,
+            "user information is not permitted in the URL",
+        ));
     }
     if !fragment.is_empty() {
-        errors.push(field::invalid(path, fragment, "fragments are not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            fragment,
+            "fragments are not permitted in the URL",
+        ));
     }
     if !query.is_empty() {
-        errors.push(field::invalid(path, query, "query parameters are not permitted in the URL"));
+        errors.push(field::invalid(
+            path,
+            query,
+            "query parameters are not permitted in the URL",
+        ));
     }
     errors
 }
 
 fn service(service: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    for name in ["name", "namespace"].into_iter().filter(|name| str_at(service, name).is_empty()) {
+    for name in ["name", "namespace"]
+        .into_iter()
+        .filter(|name| str_at(service, name).is_empty())
+    {
         errors.push(field::required(&path.child(name), ""));
     }
     let port = int_at(service, "port").unwrap_or(443);
     if let Some(problem) = port_number(port) {
-        errors.push(field::invalid(&path.child("port"), port, format!("port is not valid: {problem}")));
+        errors.push(field::invalid(
+            &path.child("port"),
+            port,
+            format!("port is not valid: {problem}"),
+        ));
     }
     let (value, path) = (str_at(service, "path"), path.child("path"));
     if matches!(value, "" | "/") {
@@ -101,7 +141,11 @@ fn service(service: &Value, path: &FieldPath) -> FieldErrors {
     let steps = value.strip_prefix('/').unwrap_or(value);
     for (index, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
-            errors.push(field::invalid(&path, value, format!("segment[{index}] may not be empty")));
+            errors.push(field::invalid(
+                &path,
+                value,
+                format!("segment[{index}] may not be empty"),
+            ));
             continue;
         }
         let problems = dns_subdomain(step).into_iter();

@@ -42,7 +42,13 @@ fn below(
         below(items, &tree["items"], &path.child("items"), budget, errors);
     }
     for (name, property) in &schema.properties {
-        below(property, &tree["properties"][&**name], &path.child("properties").key(name), budget, errors);
+        below(
+            property,
+            &tree["properties"][&**name],
+            &path.child("properties").key(name),
+            budget,
+            errors,
+        );
     }
 }
 
@@ -54,7 +60,9 @@ fn break_rules(
     path: &FieldPath,
     budget: &mut Option<u64>,
 ) -> FieldErrors {
-    let Some(rules) = RuleNode::read(tree, schema.embedded) else { return FieldErrors::new() };
+    let Some(rules) = RuleNode::read(tree, schema.embedded) else {
+        return FieldErrors::new();
+    };
     for old in [Some((default, None)), None] {
         let Some(rest) = *budget else { break };
         let evaluation = rules::evaluate(&rules, path, default, old, rest);

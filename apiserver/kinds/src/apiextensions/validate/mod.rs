@@ -27,10 +27,22 @@ use crate::tree::{at, bool_at, by_text, list_at, same, str_at, strings_at};
 pub(super) fn definition(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let name = str_at(obj, "metadata.name");
-    if name != format!("{}.{}", str_at(obj, "spec.names.plural"), str_at(obj, "spec.group")) {
-        let named = errors.iter().take_while(|error| error.field == "metadata.name").count();
+    if name
+        != format!(
+            "{}.{}",
+            str_at(obj, "spec.names.plural"),
+            str_at(obj, "spec.group")
+        )
+    {
+        let named = errors
+            .iter()
+            .take_while(|error| error.field == "metadata.name")
+            .count();
         let text = "must be spec.names.plural+\".\"+spec.group";
-        errors.insert(named, field::invalid(&FieldPath::new("metadata.name"), name, text));
+        errors.insert(
+            named,
+            field::invalid(&FieldPath::new("metadata.name"), name, text),
+        );
     }
     errors.extend(spec(obj, None));
     errors.extend(rest(obj, None));
@@ -45,7 +57,11 @@ pub(super) fn update(new: &Value, old: &Value) -> FieldErrors {
         fixed.extend(["spec.scope", "spec.names.kind"]);
     }
     fixed.extend(["spec.group", "spec.names.plural"]);
-    errors.extend(fixed.into_iter().filter_map(|path| meta::validate_immutable(new, old, path)));
+    errors.extend(
+        fixed
+            .into_iter()
+            .filter_map(|path| meta::validate_immutable(new, old, path)),
+    );
     errors.extend(rest(new, Some(old)));
     errors
 }
@@ -53,8 +69,9 @@ pub(super) fn update(new: &Value, old: &Value) -> FieldErrors {
 /// Validates the status.
 pub(super) fn status(obj: &Value) -> FieldErrors {
     let accepted = at(obj, "status.acceptedNames");
-    accepted
-        .map_or_else(FieldErrors::new, |names| self::names(names, &FieldPath::new("status.acceptedNames")))
+    accepted.map_or_else(FieldErrors::new, |names| {
+        self::names(names, &FieldPath::new("status.acceptedNames"))
+    })
 }
 
 fn rest(new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -64,7 +81,11 @@ fn rest(new: &Value, old: Option<&Value>) -> FieldErrors {
     let preserves = |obj: &Value| bool_at(obj, "spec.preserveUnknownFields") == Some(true);
     if preserves(new) && !old.is_some_and(preserves) {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.push(field::invalid(&FieldPath::new("spec.preserveUnknownFields"), true, text));
+        errors.push(field::invalid(
+            &FieldPath::new("spec.preserveUnknownFields"),
+            true,
+            text,
+        ));
     }
     errors
 }
@@ -82,7 +103,11 @@ fn stored_versions(obj: &Value) -> FieldErrors {
         let name = str_at(version, "name");
         if bool_at(version, "storage") == Some(true) && !listed.contains(&name) && !errors.is_full() {
             let value = at(obj, "status.storedVersions");
-            errors.push(field::invalid(&path, value, format!("must have the storage version {name}")));
+            errors.push(field::invalid(
+                &path,
+                value,
+                format!("must have the storage version {name}"),
+            ));
         }
     }
     for (index, name) in stored.iter().enumerate() {
@@ -112,7 +137,11 @@ impl<'a> VersionField<'a> {
 
     /// Returns this version's value, unless all versions share it.
     fn own(&self, version: &'a Value) -> Option<&'a Value> {
-        if self.shared.is_some() { None } else { at(version, self.name) }
+        if self.shared.is_some() {
+            None
+        } else {
+            at(version, self.name)
+        }
     }
 
     /// Returns the value that all versions share, if there is one.
@@ -127,11 +156,14 @@ fn has_status(version: &Value) -> bool {
 
 /// Whether an update keeps the schema of a version.
 fn keeps_schema(version: &Value, old: &BTreeMap<&str, &Value>) -> bool {
-    old.get(name(version)).is_some_and(|before| same(at(before, "schema"), at(version, "schema")))
+    old.get(name(version))
+        .is_some_and(|before| same(at(before, "schema"), at(version, "schema")))
 }
 
 fn spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
-    let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new("spec"), || spec_fields(obj, old));
+    let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new("spec"), || {
+        spec_fields(obj, old)
+    });
     let mut errors = checked.unwrap_or_else(|excess| excess);
     errors.extend(sizes::lists(obj, old));
     errors
@@ -139,16 +171,26 @@ fn spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
 
 fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
-    let old = &by_text(old.into_iter().flat_map(|old| list_at(old, "spec.versions")), "name");
+    let old = &by_text(
+        old.into_iter().flat_map(|old| list_at(old, "spec.versions")),
+        "name",
+    );
     let versions = list_at(obj, "spec.versions");
-    let [schema, subresources, columns, selectable] =
-        ["schema", "subresources", "additionalPrinterColumns", "selectableFields"]
-            .map(|name| VersionField::of(versions, name));
+    let [schema, subresources, columns, selectable] = [
+        "schema",
+        "subresources",
+        "additionalPrinterColumns",
+        "selectableFields",
+    ]
+    .map(|name| VersionField::of(versions, name));
     let mut errors = group_and_scope(obj);
     for (index, version) in versions.iter().enumerate() {
         if at(version, "schema.openAPIV3Schema").is_none() {
             errors.push(field::required(
-                &path.child("versions").index(index).child("schema.openAPIV3Schema"),
+                &path
+                    .child("versions")
+                    .index(index)
+                    .child("schema.openAPIV3Schema"),
                 "",
             ));
         }
@@ -164,10 +206,20 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
             };
             errors.extend(schema::validate(own, &options, &place.child("schema")));
         }
-        errors.extend(version::subresources(subresources.own(version), &place.child("subresources")));
-        errors.extend(version::columns(columns.own(version), &place.child("additionalPrinterColumns")));
+        errors.extend(version::subresources(
+            subresources.own(version),
+            &place.child("subresources"),
+        ));
+        errors.extend(version::columns(
+            columns.own(version),
+            &place.child("additionalPrinterColumns"),
+        ));
         let fields = selectable.own(version);
-        errors.extend(version::selectable(fields, version, &place.child("selectableFields")));
+        errors.extend(version::selectable(
+            fields,
+            version,
+            &place.child("selectableFields"),
+        ));
     }
     errors.extend(version_list(versions, &path));
     errors.extend(required_names(obj));
@@ -175,15 +227,31 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
         .extend(at(obj, "spec.names").map_or_else(FieldErrors::new, |all| names(all, &path.child("names"))));
     if let Some(common) = schema.common() {
         let unchanged = versions.first().is_some_and(|first| keeps_schema(first, old));
-        let options = SchemaValidationOptions { has_status: versions.iter().any(has_status), unchanged };
+        let options = SchemaValidationOptions {
+            has_status: versions.iter().any(has_status),
+            unchanged,
+        };
         errors.extend(schema::validate(common, &options, &path.child("validation")));
     }
-    errors.extend(version::subresources(subresources.common(), &path.child("subresources")));
-    errors.extend(version::columns(columns.common(), &path.child("additionalPrinterColumns")));
+    errors.extend(version::subresources(
+        subresources.common(),
+        &path.child("subresources"),
+    ));
+    errors.extend(version::columns(
+        columns.common(),
+        &path.child("additionalPrinterColumns"),
+    ));
     if let Some(first) = versions.first() {
-        errors.extend(version::selectable(selectable.common(), first, &path.child("selectableFields")));
+        errors.extend(version::selectable(
+            selectable.common(),
+            first,
+            &path.child("selectableFields"),
+        ));
     }
-    errors.extend(conversion::validate(at(obj, "spec.conversion"), &path.child("conversion")));
+    errors.extend(conversion::validate(
+        at(obj, "spec.conversion"),
+        &path.child("conversion"),
+    ));
     errors
 }
 
@@ -196,7 +264,11 @@ fn group_and_scope(obj: &Value) -> FieldErrors {
     } else if !problems.is_empty() {
         errors.push(field::invalid(&path, group, problems.join(",")));
     } else if !group.contains('.') {
-        errors.push(field::invalid(&path, group, "should be a domain with at least one dot"));
+        errors.push(field::invalid(
+            &path,
+            group,
+            "should be a domain with at least one dot",
+        ));
     }
     match str_at(obj, "spec.scope") {
         "" => errors.push(field::required(&FieldPath::new("spec.scope"), "")),
@@ -222,8 +294,17 @@ fn version_list(versions: &[Value], path: &FieldPath) -> FieldErrors {
     if by_text(versions, "name").len() < versions.len() {
         errors.push(with_value(&place, value(), "must contain unique version names"));
     }
-    if versions.iter().filter(|version| bool_at(version, "storage") == Some(true)).count() != 1 {
-        errors.push(with_value(&place, value(), "must have exactly one version marked as storage version"));
+    if versions
+        .iter()
+        .filter(|version| bool_at(version, "storage") == Some(true))
+        .count()
+        != 1
+    {
+        errors.push(with_value(
+            &place,
+            value(),
+            "must have exactly one version marked as storage version",
+        ));
     }
     if let Some(first) = versions.first().filter(|first| !name(first).is_empty()) {
         errors.extend(label(name(first), &path.child("version")));
@@ -232,13 +313,20 @@ fn version_list(versions: &[Value], path: &FieldPath) -> FieldErrors {
 }
 
 fn with_value(path: &FieldPath, value: BadValue, detail: &str) -> FieldError {
-    FieldError { bad_value: value, ..field::invalid(path, "", detail) }
+    FieldError {
+        bad_value: value,
+        ..field::invalid(path, "", detail)
+    }
 }
 
 fn required_names(obj: &Value) -> FieldErrors {
     let missing = |name: &&str| str_at(obj, &format!("spec.names.{name}")).is_empty();
-    let names = ["plural", "singular", "kind", "listKind"].into_iter().filter(missing);
-    names.map(|name| field::required(&FieldPath::new("spec.names").child(name), "")).collect()
+    let names = ["plural", "singular", "kind", "listKind"]
+        .into_iter()
+        .filter(missing);
+    names
+        .map(|name| field::required(&FieldPath::new("spec.names").child(name), ""))
+        .collect()
 }
 
 /// A name that must be a label which starts with a letter.
@@ -250,13 +338,22 @@ fn label(value: &str, path: &FieldPath) -> Option<FieldError> {
 fn names(names: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let text = |name: &str| str_at(names, name);
-    for name in ["plural", "singular"].into_iter().filter(|name| !text(name).is_empty()) {
+    for name in ["plural", "singular"]
+        .into_iter()
+        .filter(|name| !text(name).is_empty())
+    {
         errors.extend(label(text(name), &path.child(name)));
     }
-    for name in ["kind", "listKind"].into_iter().filter(|name| !text(name).is_empty()) {
+    for name in ["kind", "listKind"]
+        .into_iter()
+        .filter(|name| !text(name).is_empty())
+    {
         let problems = dns_1035_label(&text(name).to_lowercase());
         if !problems.is_empty() {
-            let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+            let detail = format!(
+                "may have mixed case, but should otherwise match: {}",
+                problems.join(",")
+            );
             errors.push(field::invalid(&path.child(name), text(name), detail));
         }
     }
@@ -279,7 +376,11 @@ fn children(schema: &Value) -> Vec<(String, &Value)> {
     if let Some(other) = at(schema, "additionalProperties").filter(|other| other.is_object()) {
         found.push(("additionalProperties".to_owned(), other));
     }
-    for (name, property) in at(schema, "properties").and_then(Value::as_object).into_iter().flatten() {
+    for (name, property) in at(schema, "properties")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
         found.push((format!("properties[{name}]"), property));
     }
     if let Some(not) = at(schema, "not") {

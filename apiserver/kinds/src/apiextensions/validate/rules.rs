@@ -26,16 +26,37 @@ pub(super) fn validate(
     unchanged: bool,
 ) -> FieldErrors {
     let wrong = wrong.iter().map(|error| &*error.field).collect();
-    let mut rules =
-        RuleValidator { wrong, unchanged, errors: FieldErrors::new(), total: 0, expensive: Vec::new() };
-    rules.below(schema, path, &RuleScope { values_max: Some(1), unrelated: None, is_resource: true });
+    let mut rules = RuleValidator {
+        wrong,
+        unchanged,
+        errors: FieldErrors::new(),
+        total: 0,
+        expensive: Vec::new(),
+    };
+    rules.below(
+        schema,
+        path,
+        &RuleScope {
+            values_max: Some(1),
+            unrelated: None,
+            is_resource: true,
+        },
+    );
     let mut errors = rules.errors;
     if rules.total > limits::DEFINITION_ESTIMATE {
         let text =
             "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        errors.extend(rules.expensive.iter().map(|(_, path)| field::forbidden(&FieldPath::new(path), text)));
+        errors.extend(
+            rules
+                .expensive
+                .iter()
+                .map(|(_, path)| field::forbidden(&FieldPath::new(path), text)),
+        );
         let name = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        errors.push(field::forbidden(path, too_expensive(name, rules.total, limits::DEFINITION_ESTIMATE)));
+        errors.push(field::forbidden(
+            path,
+            too_expensive(name, rules.total, limits::DEFINITION_ESTIMATE),
+        ));
     }
     errors
 }
@@ -61,16 +82,29 @@ struct RuleValidator<'a> {
 
 impl RuleValidator<'_> {
     fn below(&mut self, schema: &Value, path: &FieldPath, scope: &RuleScope) {
-        let values_max = scope.values_max.and_then(|max| Some(max.saturating_mul(elements_max(schema)?)));
+        let values_max = scope
+            .values_max
+            .and_then(|max| Some(max.saturating_mul(elements_max(schema)?)));
         for (name, child) in children(schema) {
             let is_item = name == "items";
             if !is_item && name != "additionalProperties" && !name.starts_with("properties[") {
                 continue;
             }
             let has_relatives = !is_item || str_at(schema, "x-kubernetes-list-type") == "map";
-            let unrelated = scope.unrelated.clone().or_else(|| (!has_relatives).then(|| path.to_string()));
+            let unrelated = scope
+                .unrelated
+                .clone()
+                .or_else(|| (!has_relatives).then(|| path.to_string()));
             let is_resource = at(child, "x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
-            self.below(child, &path.child(&name), &RuleScope { values_max, unrelated, is_resource });
+            self.below(
+                child,
+                &path.child(&name),
+                &RuleScope {
+                    values_max,
+                    unrelated,
+                    is_resource,
+                },
+            );
         }
         let rules = list_at(schema, RULES);
         if rules.is_empty() || self.is_wrong(path) {
@@ -94,7 +128,9 @@ impl RuleValidator<'_> {
     /// Whether there are other errors at a path or below it.
     fn is_wrong(&self, path: &FieldPath) -> bool {
         let path = &*path.to_string();
-        let mut next = self.wrong.range::<str, _>((Bound::Included(path), Bound::Unbounded));
+        let mut next = self
+            .wrong
+            .range::<str, _>((Bound::Included(path), Bound::Unbounded));
         next.next().is_some_and(|field| field.starts_with(path))
     }
 
@@ -106,17 +142,19 @@ impl RuleValidator<'_> {
                 let cost = program.cost_max().saturating_mul(values_max);
                 self.cost("estimated rule cost", cost, &place);
             }
-            Err(why) => {
-                self.errors.push(FieldError { bad_value: shown(source), ..field::invalid(&place, "", why) })
-            }
+            Err(why) => self.errors.push(FieldError {
+                bad_value: shown(source),
+                ..field::invalid(&place, "", why)
+            }),
         }
         let place = path.child("messageExpression");
         match &rule.message_program {
             Ok(Some(program)) => self.cost("estimated messageExpression cost", program.cost_max(), &place),
             Ok(None) => {}
-            Err(why) => {
-                self.errors.push(FieldError { bad_value: shown(source), ..field::invalid(&place, "", why) })
-            }
+            Err(why) => self.errors.push(FieldError {
+                bad_value: shown(source),
+                ..field::invalid(&place, "", why)
+            }),
         }
     }
 
@@ -127,17 +165,22 @@ impl RuleValidator<'_> {
                 let text = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
                 );
-                self.errors.push(field::invalid(&path.child("rule"), str_at(source, "rule"), text));
+                self.errors
+                    .push(field::invalid(&path.child("rule"), str_at(source, "rule"), text));
             }
         } else if let Some(optional) = at(source, "optionalOldSelf") {
             let text = "may not be set if oldSelf is not used in rule";
-            self.errors.push(field::invalid(&path.child("optionalOldSelf"), optional, text));
+            self.errors
+                .push(field::invalid(&path.child("optionalOldSelf"), optional, text));
         }
     }
 
     fn cost(&mut self, name: &str, cost: u64, path: &FieldPath) {
         if !self.unchanged && cost > limits::RULE_ESTIMATE {
-            self.errors.push(field::forbidden(path, too_expensive(name, cost, limits::RULE_ESTIMATE)));
+            self.errors.push(field::forbidden(
+                path,
+                too_expensive(name, cost, limits::RULE_ESTIMATE),
+            ));
         }
         self.total = self.total.saturating_add(cost);
         if cost >= limits::DEFINITION_ESTIMATE / 100 {
@@ -159,7 +202,10 @@ fn elements_max(schema: &Value) -> Option<u64> {
 }
 
 fn too_expensive(name: &str, cost: u64, max: u64) -> String {
-    #[expect(clippy::cast_precision_loss, reason = "the text contains at most seven digits")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "the text contains at most seven digits"
+    )]
     let factor = cost as f64 / max as f64;
     let factor = match factor {
         ..1.5 => format!("{factor:.6}x"),

@@ -40,8 +40,14 @@ const NOT_AT_ROOT: [&str; 19] = [
 const AT_ROOT: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations]";
 
 /// Parts that a schema must not have, with their names in errors.
-const UNSUPPORTED: [&str; 6] =
-    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
+const UNSUPPORTED: [&str; 6] = [
+    "id",
+    "additionalItems",
+    "patternProperties",
+    "definitions",
+    "dependencies",
+    "$ref",
+];
 
 /// The facts from the rest of the definition that the validation of a schema depends on.
 pub(super) struct SchemaValidationOptions {
@@ -53,14 +59,19 @@ pub(super) struct SchemaValidationOptions {
 
 /// Validates a schema. `outer` is the object that contains `openAPIV3Schema`.
 pub(super) fn validate(outer: &Value, options: &SchemaValidationOptions, path: &FieldPath) -> FieldErrors {
-    let Some(schema) = at(outer, "openAPIV3Schema") else { return FieldErrors::new() };
+    let Some(schema) = at(outer, "openAPIV3Schema") else {
+        return FieldErrors::new();
+    };
     let path = path.child("openAPIV3Schema");
     let mut errors = FieldErrors::new();
     if options.has_status {
         errors.extend(root_with_status(schema, &path));
     }
     if bool_at(schema, "nullable") == Some(true) {
-        errors.push(field::forbidden(&path.child("nullable"), "nullable cannot be true at the root"));
+        errors.push(field::forbidden(
+            &path.child("nullable"),
+            "nullable cannot be true at the root",
+        ));
     }
     let mut is_structural = !is_unsupported(schema);
     if is_structural {
@@ -72,7 +83,11 @@ pub(super) fn validate(outer: &Value, options: &SchemaValidationOptions, path: &
         errors.extend(found);
     }
     let mut found = FieldErrors::new();
-    Restrictions { no_default: None, in_meta: false }.check(schema, true, &path, &mut found);
+    Restrictions {
+        no_default: None,
+        in_meta: false,
+    }
+    .check(schema, true, &path, &mut found);
     let expressions = if is_structural {
         rules::validate(schema, &path, &found, options.unchanged)
     } else {
@@ -92,7 +107,9 @@ fn root_with_status(schema: &Value, path: &FieldPath) -> Option<FieldError> {
         let text = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
         return Some(field::invalid(&path.child("type"), ty, text));
     }
-    let has_others = NOT_AT_ROOT.iter().any(|name| schema.get(*name).is_some_and(|value| !value.is_null()));
+    let has_others = NOT_AT_ROOT
+        .iter()
+        .any(|name| schema.get(*name).is_some_and(|value| !value.is_null()));
     let text = format!(
         "only {AT_ROOT} fields are allowed at the root of the schema if the status subresource is enabled"
     );
@@ -101,7 +118,9 @@ fn root_with_status(schema: &Value, path: &FieldPath) -> Option<FieldError> {
 
 /// Whether a part of the schema cannot be structural at all. Such a part has an error of its own.
 fn is_unsupported(schema: &Value) -> bool {
-    let own = UNSUPPORTED.iter().any(|name| schema.get(*name).is_some_and(|value| !value.is_null()))
+    let own = UNSUPPORTED
+        .iter()
+        .any(|name| schema.get(*name).is_some_and(|value| !value.is_null()))
         || at(schema, "x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false))
         || at(schema, "items").is_some_and(Value::is_array);
     own || children(schema).iter().any(|(_, child)| is_unsupported(child))
@@ -123,8 +142,9 @@ impl Restrictions {
             let text = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
             errors.push(field::forbidden(&path.child("uniqueItems"), text));
         }
-        let has_properties =
-            at(schema, "properties").and_then(Value::as_object).is_some_and(|all| !all.is_empty());
+        let has_properties = at(schema, "properties")
+            .and_then(Value::as_object)
+            .is_some_and(|all| !all.is_empty());
         if has_properties
             && at(schema, "additionalProperties").is_some_and(|other| *other != Value::Bool(true))
         {
@@ -133,7 +153,8 @@ impl Restrictions {
         }
         let has_meta = is_root || bool_at(schema, "x-kubernetes-embedded-resource") == Some(true);
         for (place, child) in children(schema) {
-            self.below(&place, has_meta, is_root).check(child, false, &path.child(&place), errors);
+            self.below(&place, has_meta, is_root)
+                .check(child, false, &path.child(&place), errors);
         }
         errors.extend(self::map_type(schema, path));
         errors.extend(self::list_type(schema, path));
@@ -150,7 +171,9 @@ impl Restrictions {
         if place == "additionalProperties" && self.in_meta {
             rules.no_default = Some("inside additionalProperties applying to object metadata".to_owned());
         }
-        let name = place.strip_prefix("properties[").and_then(|rest| rest.strip_suffix(']'));
+        let name = place
+            .strip_prefix("properties[")
+            .and_then(|rest| rest.strip_suffix(']'));
         if let Some(name @ ("metadata" | "kind" | "apiVersion")) = name.filter(|_| has_meta) {
             rules.in_meta = true;
             if is_root {
@@ -169,10 +192,19 @@ impl Restrictions {
         if at(schema, "default").is_some()
             && let Some(reason) = &self.no_default
         {
-            errors.push(field::forbidden(&path.child("default"), format!("must not be set {reason}")));
+            errors.push(field::forbidden(
+                &path.child("default"),
+                format!("must not be set {reason}"),
+            ));
         }
-        for name in UNSUPPORTED.into_iter().filter(|name| schema.get(*name).is_some_and(|v| !v.is_null())) {
-            errors.push(field::forbidden(&path.child(name), format!("{name} is not supported")));
+        for name in UNSUPPORTED
+            .into_iter()
+            .filter(|name| schema.get(*name).is_some_and(|v| !v.is_null()))
+        {
+            errors.push(field::forbidden(
+                &path.child(name),
+                format!("{name} is not supported"),
+            ));
         }
         if ty == "null" {
             let text = "type cannot be set to null, use nullable as an alternative";
@@ -184,7 +216,10 @@ impl Restrictions {
         }
         let embedded = "x-kubernetes-embedded-resource";
         if self.in_meta && bool_at(schema, embedded) == Some(true) {
-            errors.push(field::forbidden(&path.child(embedded), "must not be used inside of resource meta"));
+            errors.push(field::forbidden(
+                &path.child(embedded),
+                "must not be used inside of resource meta",
+            ));
         }
     }
 }
@@ -204,12 +239,20 @@ fn map_type(schema: &Value, path: &FieldPath) -> FieldErrors {
     const MAP: &str = "x-kubernetes-map-type";
     let mut errors = FieldErrors::new();
     if bool_at(schema, PRESERVE) == Some(false) {
-        errors.push(field::invalid(&path.child(PRESERVE), false, "must be true or undefined"));
+        errors.push(field::invalid(
+            &path.child(PRESERVE),
+            false,
+            "must be true or undefined",
+        ));
     }
     if let Some(kind) = at(schema, MAP).and_then(Value::as_str) {
         errors.extend(demanded_type(schema, "object", MAP, path));
         if !matches!(kind, "atomic" | "granular") {
-            errors.push(field::not_supported(&path.child(MAP), kind, &["atomic", "granular"]));
+            errors.push(field::not_supported(
+                &path.child(MAP),
+                kind,
+                &["atomic", "granular"],
+            ));
         }
     }
     errors
@@ -231,13 +274,21 @@ fn list_type(schema: &Value, path: &FieldPath) -> FieldErrors {
                 _ => (LIST, false),
             };
             if bad {
-                errors.push(field::invalid(&path.child("items").child(name), at(items, LIST), text));
+                errors.push(field::invalid(
+                    &path.child("items").child(name),
+                    at(items, LIST),
+                    text,
+                ));
             }
         }
         errors.extend(wrong);
     }
     if let Some(other) = kind.filter(|kind| !matches!(*kind, "atomic" | "set" | "map")) {
-        errors.push(field::not_supported(&path.child(LIST), other, &["atomic", "set", "map"]));
+        errors.push(field::not_supported(
+            &path.child(LIST),
+            other,
+            &["atomic", "set", "map"],
+        ));
     }
     if !strings_at(schema, "x-kubernetes-list-map-keys").is_empty() && kind != Some("map") {
         let text = "must be map if x-kubernetes-list-map-keys is non-empty";
@@ -283,7 +334,11 @@ fn keyed_list(schema: &Value, path: &FieldPath) -> FieldErrors {
             }
             Some("array" | "object") => {
                 let text = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-                errors.push(field::invalid(&place.child("properties").key(key).child("type"), ty, text));
+                errors.push(field::invalid(
+                    &place.child("properties").key(key).child("type"),
+                    ty,
+                    text,
+                ));
             }
             Some(_) => {}
         }
@@ -308,10 +363,16 @@ fn nullable_items(schema: &Value, path: &FieldPath) -> FieldErrors {
         let text = format!("cannot be nullable when x-kubernetes-list-type is {kind}");
         errors.push(field::forbidden(&place.child("nullable"), text));
     }
-    let keys = if kind == "map" { strings_at(schema, "x-kubernetes-list-map-keys") } else { Vec::new() };
+    let keys = if kind == "map" {
+        strings_at(schema, "x-kubernetes-list-map-keys")
+    } else {
+        Vec::new()
+    };
     let required = BTreeSet::from_iter(strings_at(items, "required"));
     for key in keys {
-        let Some(property) = items.get("properties").and_then(|all| all.get(key)) else { continue };
+        let Some(property) = items.get("properties").and_then(|all| all.get(key)) else {
+            continue;
+        };
         let place = place.child("properties");
         let place = place.key(key);
         let why = "this property is in x-kubernetes-list-map-keys, so it";
@@ -320,14 +381,21 @@ fn nullable_items(schema: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::required(&place.child("default"), text));
         }
         if bool_at(property, "nullable") == Some(true) {
-            errors.push(field::forbidden(&place.child("nullable"), format!("{why} cannot be nullable")));
+            errors.push(field::forbidden(
+                &place.child("nullable"),
+                format!("{why} cannot be nullable"),
+            ));
         }
     }
     errors
 }
 
-const REASONS: [&str; 4] =
-    ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
+const REASONS: [&str; 4] = [
+    "FieldValueDuplicate",
+    "FieldValueForbidden",
+    "FieldValueInvalid",
+    "FieldValueRequired",
+];
 
 /// The form of the validation rules.
 fn expressions(schema: &Value, path: &FieldPath) -> FieldErrors {
@@ -355,8 +423,9 @@ fn expressions(schema: &Value, path: &FieldPath) -> FieldErrors {
             let detail = "messageExpression must be non-empty if specified";
             errors.push(field::required(&place.child("messageExpression"), detail));
         }
-        if let Some(reason) =
-            at(rule, "reason").and_then(Value::as_str).filter(|word| !REASONS.contains(word))
+        if let Some(reason) = at(rule, "reason")
+            .and_then(Value::as_str)
+            .filter(|word| !REASONS.contains(word))
         {
             errors.push(field::not_supported(&place.child("reason"), reason, &REASONS));
         }

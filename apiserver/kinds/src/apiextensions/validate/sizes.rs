@@ -25,7 +25,10 @@ pub(super) fn lists(new: &Value, old: Option<&Value>) -> FieldErrors {
         ("spec.names.categories", NAMES_MAX),
     ];
     let check = |(path, max): (&str, usize)| {
-        let (count, before) = (list_at(new, path).len(), old.map_or(0, |old| list_at(old, path).len()));
+        let (count, before) = (
+            list_at(new, path).len(),
+            old.map_or(0, |old| list_at(old, path).len()),
+        );
         (count > max.max(before)).then(|| field::too_many(&FieldPath::new(path), count, max))
     };
     limits.into_iter().filter_map(check).collect()
@@ -37,7 +40,11 @@ pub(super) fn schema(schema: &Value, path: &FieldPath) -> FieldErrors {
     // As in upstream, the rules in `allOf` are not validated. They are compiled with the first object, so they count as well.
     if below(schema, path, false, &mut errors) {
         RuleNode::read(schema, true);
-        errors.extend(compilation::spend(0).err().map(|why| field::forbidden(path, why.to_string())));
+        errors.extend(
+            compilation::spend(0)
+                .err()
+                .map(|why| field::forbidden(path, why.to_string())),
+        );
     }
     errors
 }
@@ -51,7 +58,12 @@ fn below(schema: &Value, path: &FieldPath, is_part: bool, errors: &mut FieldErro
     }
     let mut has_rules = is_part && !list_at(schema, RULES).is_empty();
     for (name, child) in children(schema) {
-        has_rules |= below(child, &path.child(&name), is_part || name.starts_with("allOf["), errors);
+        has_rules |= below(
+            child,
+            &path.child(&name),
+            is_part || name.starts_with("allOf["),
+            errors,
+        );
     }
     has_rules
 }

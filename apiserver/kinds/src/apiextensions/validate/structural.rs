@@ -34,7 +34,10 @@ fn flag(schema: &Value, name: &str) -> bool {
 }
 
 fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    at(schema, "properties").and_then(Value::as_object).into_iter().flatten()
+    at(schema, "properties")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
 }
 
 fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut FieldErrors) {
@@ -45,7 +48,12 @@ fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Field
         Some(items) => node(items, SchemaLevel::Item, &path.child("items"), errors),
     }
     for (name, property) in properties(schema) {
-        node(property, SchemaLevel::Field, &path.child("properties").key(name), errors);
+        node(
+            property,
+            SchemaLevel::Field,
+            &path.child("properties").key(name),
+            errors,
+        );
     }
     if let Some(other) = at(schema, "additionalProperties") {
         let place = path.child("additionalProperties");
@@ -64,9 +72,12 @@ fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Field
 
 fn extensions(schema: &Value, path: &FieldPath) -> FieldErrors {
     let text = "must be false if x-kubernetes-int-or-string is true";
-    let others =
-        [PRESERVE, EMBEDDED].into_iter().filter(|name| flag(schema, INT_OR_STRING) && flag(schema, name));
-    others.map(|name| field::invalid(&path.child(name), true, text)).collect()
+    let others = [PRESERVE, EMBEDDED]
+        .into_iter()
+        .filter(|name| flag(schema, INT_OR_STRING) && flag(schema, name));
+    others
+        .map(|name| field::invalid(&path.child(name), true, text))
+        .collect()
 }
 
 fn types(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
@@ -118,14 +129,20 @@ fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldE
     if let Some(metadata) = property("metadata") {
         let ty = str_at(metadata, "type");
         if is_object && ty != "object" {
-            errors.push(field::invalid(&places.key("metadata").child("type"), ty, "must be object"));
+            errors.push(field::invalid(
+                &places.key("metadata").child("type"),
+                ty,
+                "must be object",
+            ));
         }
         if level == SchemaLevel::Root && !names_only(metadata) {
             let text = "must not specify anything other than name and generateName, but metadata is implicitly specified";
             errors.push(field::forbidden(&places.key("metadata"), text));
         }
     }
-    let has_none = all.and_then(Value::as_object).is_none_or(json_tree::Map::is_empty);
+    let has_none = all
+        .and_then(Value::as_object)
+        .is_none_or(json_tree::Map::is_empty);
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && has_none {
         let text = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(field::required(&path.child("properties"), text));
@@ -135,7 +152,11 @@ fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldE
 
 /// Whether the schema of the metadata at the root restricts only the name of the object.
 fn names_only(metadata: &Value) -> bool {
-    let mut fields = metadata.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    let mut fields = metadata
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| !value.is_null());
     fields.all(|(name, value)| match name.as_str() {
         "type" | "default" => true,
         "properties" => value
@@ -243,7 +264,10 @@ fn mentioned(
     errors: &mut FieldErrors,
 ) {
     let Some(owner) = owner else {
-        errors.push(field::required(at_owner, format!("because it is defined in {at_part}")));
+        errors.push(field::required(
+            at_owner,
+            format!("because it is defined in {at_part}"),
+        ));
         return;
     };
     if let Some(items) = at(part, "items") {

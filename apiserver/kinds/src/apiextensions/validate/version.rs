@@ -14,7 +14,16 @@ const WARNING_MAX: usize = 256;
 /// Maximum number of selectable fields of a version.
 const SELECTABLE_MAX: usize = 8;
 const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-const FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
+const FORMATS: [&str; 8] = [
+    "byte",
+    "date",
+    "date-time",
+    "double",
+    "float",
+    "int32",
+    "int64",
+    "password",
+];
 
 pub(super) fn deprecation(version: &Value, path: &FieldPath) -> FieldErrors {
     let Some(warning) = at(version, "deprecationWarning").and_then(Value::as_str) else {
@@ -31,7 +40,10 @@ pub(super) fn deprecation(version: &Value, path: &FieldPath) -> FieldErrors {
     if warning.is_empty() {
         errors.push(error("must not be an empty string".to_owned()));
     }
-    if let Some((place, _)) = warning.char_indices().find(|(_, next)| !field::is_printable(*next)) {
+    if let Some((place, _)) = warning
+        .char_indices()
+        .find(|(_, next)| !field::is_printable(*next))
+    {
         let text = "must only contain printable UTF-8 characters; non-printable character found at index";
         errors.push(error(format!("{text} {place}")));
     }
@@ -39,7 +51,9 @@ pub(super) fn deprecation(version: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 pub(super) fn subresources(subresources: Option<&Value>, path: &FieldPath) -> FieldErrors {
-    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return FieldErrors::new() };
+    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else {
+        return FieldErrors::new();
+    };
     let check = |name: &str, parents: &[&str], detail: &str| {
         let value = str_at(scale, name);
         let path = path.child("scale");
@@ -72,7 +86,10 @@ fn simple_path(value: &str, path: &FieldPath) -> Option<FieldError> {
 
 pub(super) fn columns(columns: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let columns = columns.and_then(Value::as_array).into_iter().flatten();
-    columns.enumerate().flat_map(|(index, column)| self::column(column, &path.index(index))).collect()
+    columns
+        .enumerate()
+        .flat_map(|(index, column)| self::column(column, &path.index(index)))
+        .collect()
 }
 
 fn column(column: &Value, path: &FieldPath) -> FieldErrors {
@@ -124,9 +141,16 @@ pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &FieldPa
             }
         };
         if names[0] == "metadata" {
-            errors.push(field::invalid(&path, value, "must not point to fields in metadata"));
+            errors.push(field::invalid(
+                &path,
+                value,
+                "must not point to fields in metadata",
+            ));
         }
-        if !matches!(found.ty, Some(JsonType::String | JsonType::Boolean | JsonType::Integer)) {
+        if !matches!(
+            found.ty,
+            Some(JsonType::String | JsonType::Boolean | JsonType::Integer)
+        ) {
             let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
             errors.push(field::invalid(&path, value, detail));
         }

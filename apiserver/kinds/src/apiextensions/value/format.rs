@@ -57,9 +57,13 @@ fn is_date(text: &str) -> bool {
 }
 
 fn is_date_time(text: &str) -> bool {
-    let Some((date, time)) = text.split_once(['T', 't']) else { return false };
+    let Some((date, time)) = text.split_once(['T', 't']) else {
+        return false;
+    };
     let zone = time.find(['Z', 'z', '+', '-']);
-    let Some((clock, zone)) = zone.map(|at| time.split_at(at)) else { return false };
+    let Some((clock, zone)) = zone.map(|at| time.split_at(at)) else {
+        return false;
+    };
     let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
     let parts = |text: &str, max: &[u8]| {
         let parts: Vec<&str> = text.split(':').collect();
@@ -83,9 +87,13 @@ fn is_duration(text: &str) -> bool {
     }
     let has_any = !rest.is_empty();
     while !rest.is_empty() {
-        let digits = rest.find(|next: char| !next.is_ascii_digit() && next != '.').unwrap_or(rest.len());
+        let digits = rest
+            .find(|next: char| !next.is_ascii_digit() && next != '.')
+            .unwrap_or(rest.len());
         let after = rest[digits..].trim_start();
-        let end = after.find(|next: char| !next.is_alphabetic()).unwrap_or(after.len());
+        let end = after
+            .find(|next: char| !next.is_alphabetic())
+            .unwrap_or(after.len());
         if digits == 0
             || rest[..digits].parse::<f64>().is_err()
             || !UNITS.contains(&after[..end].to_lowercase().as_str())
@@ -117,7 +125,10 @@ fn is_hostname(text: &str) -> bool {
 }
 
 fn is_email(text: &str) -> bool {
-    let address = text.rsplit_once('<').and_then(|(_, rest)| rest.strip_suffix('>')).unwrap_or(text);
+    let address = text
+        .rsplit_once('<')
+        .and_then(|(_, rest)| rest.strip_suffix('>'))
+        .unwrap_or(text);
     let is_part = |part: &str| !part.is_empty() && !part.contains([' ', '<', '>', ',', '@']);
     address.split_once('@').is_some_and(|(local, domain)| {
         is_part(local)
@@ -131,7 +142,9 @@ fn is_email(text: &str) -> bool {
 fn is_uri(text: &str) -> bool {
     let has_scheme = text.split_once(':').is_some_and(|(scheme, _)| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-            && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+            && scheme
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
     });
     (has_scheme || text.starts_with('/')) && !text.contains(|next: char| next.is_control() || next == ' ')
 }
@@ -153,23 +166,38 @@ fn is_rgb(text: &str) -> bool {
     let inner = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
     let Some(inner) = inner else { return false };
     let parts: Vec<&str> = inner.split(',').map(str::trim).collect();
-    parts.len() == 3 && parts.iter().all(|part| is_digits(part) && part.parse::<u8>().is_ok())
+    parts.len() == 3
+        && parts
+            .iter()
+            .all(|part| is_digits(part) && part.parse::<u8>().is_ok())
 }
 
 fn is_isbn(text: &str, length: usize) -> bool {
     let digits: Vec<u32> = text
         .chars()
         .filter(|next| !matches!(next, '-' | ' '))
-        .map(|next| if next == 'X' { 10 } else { next.to_digit(10).unwrap_or(99) })
+        .map(|next| {
+            if next == 'X' {
+                10
+            } else {
+                next.to_digit(10).unwrap_or(99)
+            }
+        })
         .collect();
-    let Some((last, first)) = digits.split_last().filter(|_| digits.len() == length) else { return false };
+    let Some((last, first)) = digits.split_last().filter(|_| digits.len() == length) else {
+        return false;
+    };
     if first.iter().any(|digit| *digit > 9) || *last > 10 {
         return false;
     }
     let sum = |weight: &dyn Fn(u32) -> u32| -> u32 {
         (0..).zip(&digits).map(|(at, digit)| weight(at) * digit).sum()
     };
-    if length == 10 { sum(&|at| 10 - at) % 11 == 0 } else { sum(&|at| 1 + 2 * (at % 2)) % 10 == 0 }
+    if length == 10 {
+        sum(&|at| 10 - at) % 11 == 0
+    } else {
+        sum(&|at| 1 + 2 * (at % 2)) % 10 == 0
+    }
 }
 
 fn is_card(text: &str) -> bool {
@@ -182,7 +210,9 @@ fn is_card(text: &str) -> bool {
     let sum: u32 = digits.iter().rev().enumerate().map(doubled).sum();
     (13..=19).contains(&digits.len())
         && sum.is_multiple_of(10)
-        && text.chars().all(|next| next.is_ascii_digit() || "- ".contains(next))
+        && text
+            .chars()
+            .all(|next| next.is_ascii_digit() || "- ".contains(next))
 }
 
 fn is_social_security_number(text: &str) -> bool {
@@ -211,7 +241,11 @@ mod tests {
             ("email", "a@b.example", "a"),
             ("uri", "https://a.example/b", "a b"),
             ("uuid", "11111111-2222-3333-4444-555555555555", "1"),
-            ("uuid4", "11111111-2222-4333-8444-555555555555", "11111111-2222-3333-4444-555555555555"),
+            (
+                "uuid4",
+                "11111111-2222-4333-8444-555555555555",
+                "11111111-2222-3333-4444-555555555555",
+            ),
             ("isbn10", "0-306-40615-2", "0-306-40615-3"),
             ("isbn13", "978-0-306-40615-7", "978-0-306-40615-8"),
             ("creditcard", "4111111111111111", "4111111111111112"),

@@ -31,9 +31,13 @@ pub(super) fn validate(
     old: Option<&Value>,
     base: &str,
 ) -> FieldErrors {
-    ValueValidator { base, root: &FieldPath::new(base), is_alternative: false }
-        .value(schema, value, old, &ValuePath::default())
-        .errors
+    ValueValidator {
+        base,
+        root: &FieldPath::new(base),
+        is_alternative: false,
+    }
+    .value(schema, value, old, &ValuePath::default())
+    .errors
 }
 
 /// The errors of a value, and how many checks it passed. The second number selects the alternative whose errors are
@@ -100,7 +104,10 @@ impl<'a> ValueValidator<'a> {
 
     fn wrong_type(self, path: &ValuePath<'_>, wanted: &str, have: &str) -> FieldError {
         let text = format!("must be of type {wanted}: {}", field::quote(have));
-        FieldError { ty: FieldErrorType::TypeInvalid, ..self.invalid(path, have, &text) }
+        FieldError {
+            ty: FieldErrorType::TypeInvalid,
+            ..self.invalid(path, have, &text)
+        }
     }
 
     fn value(
@@ -226,12 +233,24 @@ impl<'a> ValueValidator<'a> {
 
     /// Checks a string. The first violation is reported.
     fn text(self, checks: Option<&ValueValidation>, text: &str, path: &ValuePath<'_>) -> FieldErrors {
-        let Some(checks) = checks else { return FieldErrors::new() };
-        effort::spend(text.len() / 16 + if checks.format.is_empty() { 0 } else { 4 * text.len() });
+        let Some(checks) = checks else {
+            return FieldErrors::new();
+        };
+        effort::spend(
+            text.len() / 16
+                + if checks.format.is_empty() {
+                    0
+                } else {
+                    4 * text.len()
+                },
+        );
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
         let mut errors = FieldErrors::new();
         if let Some(max) = checks.max_length.filter(|max| length() > *max) {
-            errors.push(field::too_long(&self.place(path.text()), usize::try_from(max).unwrap_or_default()));
+            errors.push(field::too_long(
+                &self.place(path.text()),
+                usize::try_from(max).unwrap_or_default(),
+            ));
         } else if let Some(min) = checks.min_length.filter(|min| length() < *min) {
             errors.push(self.invalid(path, text, &format!("should be at least {min} chars long")));
         } else if let Some(pattern) = &checks.pattern {
@@ -254,7 +273,11 @@ impl<'a> ValueValidator<'a> {
                 String::new()
             }
         };
-        Some(self.invalid(path, text, &format!("should match '{}{remark}'", pattern.source())))
+        Some(self.invalid(
+            path,
+            text,
+            &format!("should match '{}{remark}'", pattern.source()),
+        ))
     }
 
     fn items(
@@ -274,10 +297,14 @@ impl<'a> ValueValidator<'a> {
                 outcome.merge(self.value(item_schema, item, old.get(item), &path.index(index)));
             }
         }
-        let Some(checks) = schema.checks.as_deref() else { return };
+        let Some(checks) = schema.checks.as_deref() else {
+            return;
+        };
         let count = i64::try_from(items.len()).unwrap_or(i64::MAX);
         if let Some(min) = checks.min_items.filter(|min| count < *min) {
-            outcome.errors.push(self.invalid(path, count, &format!("should have at least {min} items")));
+            outcome
+                .errors
+                .push(self.invalid(path, count, &format!("should have at least {min} items")));
         }
         if let Some(max) = checks.max_items.filter(|max| count > *max) {
             outcome.errors.push(self.too_many(path, items.len(), max));
@@ -285,7 +312,11 @@ impl<'a> ValueValidator<'a> {
     }
 
     fn too_many(self, path: &ValuePath<'_>, count: usize, max: i64) -> FieldError {
-        field::too_many(&self.place(path.text()), count, usize::try_from(max).unwrap_or_default())
+        field::too_many(
+            &self.place(path.text()),
+            count,
+            usize::try_from(max).unwrap_or_default(),
+        )
     }
 
     fn object(
@@ -300,10 +331,18 @@ impl<'a> ValueValidator<'a> {
         let required = checks.map_or(&[][..], |checks| &checks.required[..]);
         effort::spend(LOOKUP * (object.len() + schema.properties.len() + required.len()));
         let count = i64::try_from(object.len()).unwrap_or(i64::MAX);
-        if let Some(min) = checks.and_then(|checks| checks.min_properties).filter(|min| count < *min) {
-            outcome.errors.push(self.invalid(path, count, &format!("should have at least {min} properties")));
+        if let Some(min) = checks
+            .and_then(|checks| checks.min_properties)
+            .filter(|min| count < *min)
+        {
+            outcome
+                .errors
+                .push(self.invalid(path, count, &format!("should have at least {min} properties")));
         }
-        if let Some(max) = checks.and_then(|checks| checks.max_properties).filter(|max| count > *max) {
+        if let Some(max) = checks
+            .and_then(|checks| checks.max_properties)
+            .filter(|max| count > *max)
+        {
             outcome.errors.push(self.too_many(path, object.len(), max));
         }
         let old = |key: &str| old.and_then(|old| old.get(key));
@@ -311,12 +350,17 @@ impl<'a> ValueValidator<'a> {
             schema.additional,
             AdditionalProperties::Allowed(false) | AdditionalProperties::Schema(_)
         );
-        for (key, value) in object.iter().filter(|(key, _)| has_rule && schema.property(key).is_none()) {
+        for (key, value) in object
+            .iter()
+            .filter(|(key, _)| has_rule && schema.property(key).is_none())
+        {
             match &schema.additional {
                 _ if outcome.errors.is_full() => break,
                 AdditionalProperties::Allowed(false) => {
                     let text = format!("{path}.{key} in body is a forbidden property");
-                    outcome.errors.push(field::invalid(&self.place(path.text()), key, text));
+                    outcome
+                        .errors
+                        .push(field::invalid(&self.place(path.text()), key, text));
                 }
                 AdditionalProperties::Schema(other) => {
                     outcome.merge(self.value(other, value, old(key), &path.key(key)));
@@ -358,9 +402,15 @@ impl<'a> ValueValidator<'a> {
         if !checks.one_of.is_empty() {
             let (valid, best) = best(results(&checks.one_of));
             if valid != 1 {
-                let found =
-                    if valid == 0 { "none valid".to_owned() } else { format!("{valid} valid alternatives") };
-                let text = format!("{} must validate one and only one schema (oneOf). Found {found}", name());
+                let found = if valid == 0 {
+                    "none valid".to_owned()
+                } else {
+                    format!("{valid} valid alternatives")
+                };
+                let text = format!(
+                    "{} must validate one and only one schema (oneOf). Found {found}",
+                    name()
+                );
                 outcome.errors.push(self.plain(text));
             }
             outcome.merge(best);
@@ -381,7 +431,9 @@ impl<'a> ValueValidator<'a> {
         if let Some(not) = &checks.not
             && self.node(not, value, old, path).errors.is_empty()
         {
-            outcome.errors.push(self.plain(format!("{} must not validate the schema (not)", name())));
+            outcome
+                .errors
+                .push(self.plain(format!("{} must not validate the schema (not)", name())));
         }
     }
 
@@ -393,7 +445,10 @@ impl<'a> ValueValidator<'a> {
         old: Option<&Value>,
         path: &ValuePath<'_>,
     ) -> impl Iterator<Item = ValidationResult> {
-        let checker = Self { is_alternative: true, ..self };
+        let checker = Self {
+            is_alternative: true,
+            ..self
+        };
         parts.iter().map(move |part| checker.node(part, value, old, path))
     }
 }

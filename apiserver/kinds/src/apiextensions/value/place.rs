@@ -35,7 +35,10 @@ impl<'a> ValuePath<'a> {
     }
 
     pub(super) fn index(&'a self, index: usize) -> Self {
-        self.below(ValuePathStep::Index(index), "[0]".len() + index.checked_ilog10().unwrap_or(0) as usize)
+        self.below(
+            ValuePathStep::Index(index),
+            "[0]".len() + index.checked_ilog10().unwrap_or(0) as usize,
+        )
     }
 
     fn below(&'a self, step: ValuePathStep<'a>, bytes: usize) -> Self {

@@ -34,7 +34,10 @@ fn check(spec: Value, wanted: &str) {
 #[test]
 fn errors_have_the_texts_of_upstream() {
     check(json!({}), "");
-    check(json!([]), r#"spec: Invalid value: "array": spec in body must be of type object: "array""#);
+    check(
+        json!([]),
+        r#"spec: Invalid value: "array": spec in body must be of type object: "array""#,
+    );
     check(
         json!({"species": ""}),
         r#"spec.species: Unsupported value: "": supported values: "apple", "cherry""#,
@@ -73,8 +76,14 @@ fn errors_have_the_texts_of_upstream() {
         json!({"birds": []}),
         "spec.birds: Invalid value: 0: spec.birds in body should have at least 1 items",
     );
-    check(json!({"birds": ["a", "b", "c", "d", "e"]}), "spec.birds: Too many: 5: must have at most 4 items");
-    check(json!({"birds": ["a-very-long-bird"]}), "spec.birds[0]: Too long: may not be more than 12 bytes");
+    check(
+        json!({"birds": ["a", "b", "c", "d", "e"]}),
+        "spec.birds: Too many: 5: must have at most 4 items",
+    );
+    check(
+        json!({"birds": ["a-very-long-bird"]}),
+        "spec.birds[0]: Too long: may not be more than 12 bytes",
+    );
     check(
         json!({"girths": {"a": 1, "b": 2, "c": 3, "d": 501}}),
         "[spec.girths: Too many: 4: must have at most 3 items, spec.girths.d: Invalid value: 501: spec.girths.d in body should be less than or equal to 500]",

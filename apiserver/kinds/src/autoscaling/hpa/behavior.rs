@@ -23,7 +23,10 @@ pub(super) fn default(obj: &mut Value) {
     let down = json!({"selectPolicy": "Max", "policies": [percent]});
     for (path, rules) in [("spec.behavior.scaleUp", up), ("spec.behavior.scaleDown", down)] {
         let mut rules = rules.as_object().cloned().expect("written as one");
-        let given = at(obj, path).and_then(Value::as_object).cloned().unwrap_or_default();
+        let given = at(obj, path)
+            .and_then(Value::as_object)
+            .cloned()
+            .unwrap_or_default();
         rules.extend(given.into_iter().filter(|(_, value)| !value.is_null()));
         set(obj, path, rules);
     }
@@ -44,7 +47,11 @@ fn rule_errors(rules: &Value, path: &FieldPath) -> FieldErrors {
     let window_path = path.child("stabilizationWindowSeconds");
     match int_at(rules, "stabilizationWindowSeconds") {
         Some(window) if window < 0 => {
-            errors.push(field::invalid(&window_path, window, "must be greater than or equal to zero"));
+            errors.push(field::invalid(
+                &window_path,
+                window,
+                "must be greater than or equal to zero",
+            ));
         }
         Some(window) if window > WINDOW_SECONDS_MAX => {
             let text = format!("must be less than or equal to {WINDOW_SECONDS_MAX}");
@@ -59,14 +66,21 @@ fn rule_errors(rules: &Value, path: &FieldPath) -> FieldErrors {
     let policies = list_at(rules, "policies");
     let policies_path = path.child("policies");
     if policies.is_empty() {
-        errors.push(field::required(&policies_path, "must specify at least one Policy"));
+        errors.push(field::required(
+            &policies_path,
+            "must specify at least one Policy",
+        ));
     }
     for (index, policy) in policies.iter().enumerate() {
         errors.extend(policy_errors(policy, &policies_path.index(index)));
     }
     if let Some(tolerance) = at(rules, "tolerance").filter(|value| quantity::of(value).sign() < 0) {
         let path = path.child("tolerance");
-        errors.push(field::invalid(&path, quantity::of(tolerance).to_string(), NOT_NEGATIVE));
+        errors.push(field::invalid(
+            &path,
+            quantity::of(tolerance).to_string(),
+            NOT_NEGATIVE,
+        ));
     }
     errors
 }
@@ -81,7 +95,11 @@ fn policy_errors(policy: &Value, path: &FieldPath) -> FieldErrors {
     for name in ["value", "periodSeconds"] {
         let number = int_at(policy, name).unwrap_or(0);
         if number <= 0 {
-            errors.push(field::invalid(&path.child(name), number, "must be greater than zero"));
+            errors.push(field::invalid(
+                &path.child(name),
+                number,
+                "must be greater than zero",
+            ));
         }
     }
     let period = int_at(policy, "periodSeconds").unwrap_or(0);

@@ -33,14 +33,23 @@ fn target(spec: &Value, status: &Value) -> String {
         _ => return "<unknown type>".to_owned(),
     };
     let amount = |tree: &Value, part: &str, field: &str| {
-        at(tree, &format!("{name}.{part}.{field}")).and_then(Value::as_str).map(str::to_owned)
+        at(tree, &format!("{name}.{part}.{field}"))
+            .and_then(Value::as_str)
+            .map(str::to_owned)
     };
     let current = |field: &str| amount(status, "current", field).unwrap_or_else(|| "<unknown>".to_owned());
-    let prefix =
-        if is_resource { format!("{}: ", str_at(spec, &format!("{name}.name"))) } else { String::new() };
+    let prefix = if is_resource {
+        format!("{}: ", str_at(spec, &format!("{name}.name")))
+    } else {
+        String::new()
+    };
     let average = amount(spec, "target", "averageValue");
     if let Some(average) = average {
-        let suffix = if matches!(name, "external" | "object") { " (avg)" } else { "" };
+        let suffix = if matches!(name, "external" | "object") {
+            " (avg)"
+        } else {
+            ""
+        };
         return format!("{prefix}{}/{average}{suffix}", current("averageValue"));
     }
     if is_resource {
@@ -51,5 +60,9 @@ fn target(spec: &Value, status: &Value) -> String {
         let target = share(spec, "target").unwrap_or_else(|| "<auto>".to_owned());
         return format!("{prefix}{current}/{target}");
     }
-    format!("{}/{}", current("value"), amount(spec, "target", "value").unwrap_or_else(|| "<nil>".to_owned()))
+    format!(
+        "{}/{}",
+        current("value"),
+        amount(spec, "target", "value").unwrap_or_else(|| "<nil>".to_owned())
+    )
 }

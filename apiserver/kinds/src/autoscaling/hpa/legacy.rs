@@ -36,14 +36,22 @@ const SPECS: [MetricSource; 5] = [
             ("metricName", "metric.name", FieldConversion::Always),
             ("targetValue", "target.value", FieldConversion::Quantity),
             ("selector", "metric.selector", FieldConversion::Selector),
-            ("averageValue", "target.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "averageValue",
+                "target.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
         ],
     ),
     (
         "pods",
         &[
             ("metricName", "metric.name", FieldConversion::Always),
-            ("targetAverageValue", "target.averageValue", FieldConversion::Quantity),
+            (
+                "targetAverageValue",
+                "target.averageValue",
+                FieldConversion::Quantity,
+            ),
             ("selector", "metric.selector", FieldConversion::Selector),
         ],
     ),
@@ -51,16 +59,32 @@ const SPECS: [MetricSource; 5] = [
         "resource",
         &[
             ("name", "name", FieldConversion::Always),
-            ("targetAverageUtilization", "target.averageUtilization", FieldConversion::Optional),
-            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "targetAverageUtilization",
+                "target.averageUtilization",
+                FieldConversion::Optional,
+            ),
+            (
+                "targetAverageValue",
+                "target.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
         ],
     ),
     (
         "containerResource",
         &[
             ("name", "name", FieldConversion::Always),
-            ("targetAverageUtilization", "target.averageUtilization", FieldConversion::Optional),
-            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "targetAverageUtilization",
+                "target.averageUtilization",
+                FieldConversion::Optional,
+            ),
+            (
+                "targetAverageValue",
+                "target.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
             ("container", "container", FieldConversion::Always),
         ],
     ),
@@ -70,7 +94,11 @@ const SPECS: [MetricSource; 5] = [
             ("metricName", "metric.name", FieldConversion::Always),
             ("metricSelector", "metric.selector", FieldConversion::Selector),
             ("targetValue", "target.value", FieldConversion::OptionalQuantity),
-            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "targetAverageValue",
+                "target.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
         ],
     ),
 ];
@@ -83,14 +111,22 @@ const STATUSES: [MetricSource; 5] = [
             ("metricName", "metric.name", FieldConversion::Always),
             ("currentValue", "current.value", FieldConversion::Quantity),
             ("selector", "metric.selector", FieldConversion::Selector),
-            ("averageValue", "current.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "averageValue",
+                "current.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
         ],
     ),
     (
         "pods",
         &[
             ("metricName", "metric.name", FieldConversion::Always),
-            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
+            (
+                "currentAverageValue",
+                "current.averageValue",
+                FieldConversion::Quantity,
+            ),
             ("selector", "metric.selector", FieldConversion::Selector),
         ],
     ),
@@ -98,16 +134,32 @@ const STATUSES: [MetricSource; 5] = [
         "resource",
         &[
             ("name", "name", FieldConversion::Always),
-            ("currentAverageUtilization", "current.averageUtilization", FieldConversion::Optional),
-            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
+            (
+                "currentAverageUtilization",
+                "current.averageUtilization",
+                FieldConversion::Optional,
+            ),
+            (
+                "currentAverageValue",
+                "current.averageValue",
+                FieldConversion::Quantity,
+            ),
         ],
     ),
     (
         "containerResource",
         &[
             ("name", "name", FieldConversion::Always),
-            ("currentAverageUtilization", "current.averageUtilization", FieldConversion::Optional),
-            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
+            (
+                "currentAverageUtilization",
+                "current.averageUtilization",
+                FieldConversion::Optional,
+            ),
+            (
+                "currentAverageValue",
+                "current.averageValue",
+                FieldConversion::Quantity,
+            ),
             ("container", "container", FieldConversion::Always),
         ],
     ),
@@ -117,7 +169,11 @@ const STATUSES: [MetricSource; 5] = [
             ("metricName", "metric.name", FieldConversion::Always),
             ("metricSelector", "metric.selector", FieldConversion::Selector),
             ("currentValue", "current.value", FieldConversion::Quantity),
-            ("currentAverageValue", "current.averageValue", FieldConversion::OptionalQuantity),
+            (
+                "currentAverageValue",
+                "current.averageValue",
+                FieldConversion::OptionalQuantity,
+            ),
         ],
     ),
 ];
@@ -167,7 +223,9 @@ fn write(source: &Value, rows: &[FieldMapping]) -> String {
 pub(super) fn spec_to_v2(metric: &Value) -> Value {
     let mut wide = to_v2(metric, &SPECS);
     for (name, _) in SPECS {
-        let Some(source) = wide.get_mut(name) else { continue };
+        let Some(source) = wide.get_mut(name) else {
+            continue;
+        };
         let has = |path: &str| at(source, path).is_some();
         let ty = match name {
             "object" if has("target.averageValue") => "AverageValue",
@@ -242,7 +300,10 @@ pub(super) fn condition(condition: &Value) -> String {
     for name in ["type", "status"] {
         fields.raw(name, &go_json(&json!(str_at(condition, name))));
     }
-    fields.raw("lastTransitionTime", &go_json(at(condition, "lastTransitionTime").unwrap_or(&Value::Null)));
+    fields.raw(
+        "lastTransitionTime",
+        &go_json(at(condition, "lastTransitionTime").unwrap_or(&Value::Null)),
+    );
     for name in ["reason", "message"] {
         fields.text(name, str_at(condition, name));
     }

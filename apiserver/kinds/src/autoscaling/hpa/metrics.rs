@@ -36,8 +36,9 @@ pub(super) fn errors(spec: &Value, path: &FieldPath, references: ReferenceOption
     for (index, metric) in metrics.iter().enumerate() {
         errors.extend(metric_errors(metric, &path.index(index), references));
     }
-    let can_scale_from_zero =
-        metrics.iter().any(|metric| matches!(str_at(metric, "type"), "Object" | "External"));
+    let can_scale_from_zero = metrics
+        .iter()
+        .any(|metric| matches!(str_at(metric, "type"), "Object" | "External"));
     if int_at(spec, "minReplicas") == Some(0) && !can_scale_from_zero {
         let text = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(field::forbidden(path, text));
@@ -55,12 +56,18 @@ fn metric_errors(metric: &Value, path: &FieldPath, references: ReferenceOptions)
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&type_path, ty, &TYPES));
     }
-    let present: Vec<&str> =
-        SOURCES.iter().map(|(name, _)| *name).filter(|name| at(metric, name).is_some()).collect();
+    let present: Vec<&str> = SOURCES
+        .iter()
+        .map(|(name, _)| *name)
+        .filter(|name| at(metric, name).is_some())
+        .collect();
     if let Some((name, source)) = present.first().and_then(|name| Some((*name, at(metric, name)?))) {
         errors.extend(source_errors(name, source, &path.child(name), references));
     }
-    let expected = SOURCES.iter().find(|(_, known)| *known == ty).map(|(name, _)| *name);
+    let expected = SOURCES
+        .iter()
+        .find(|(_, known)| *known == ty)
+        .map(|(name, _)| *name);
     match expected {
         None => errors.push(field::not_supported(&type_path, ty, &TYPES)),
         Some(name) if !present.contains(&name) => {
@@ -100,7 +107,10 @@ fn object_errors(source: &Value, path: &FieldPath, references: ReferenceOptions)
     errors.extend(target_errors(source, path));
     if !has(source, "value") && !has(source, "averageValue") {
         let path = path.child("target.averageValue");
-        errors.push(field::required(&path, "must set either a target value or averageValue"));
+        errors.push(field::required(
+            &path,
+            "must set either a target value or averageValue",
+        ));
     }
     errors
 }
@@ -128,7 +138,10 @@ fn pods_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(target_errors(source, path));
     if !has(source, "averageValue") {
         let path = path.child("target.averageValue");
-        errors.push(field::required(&path, "must specify a positive target averageValue"));
+        errors.push(field::required(
+            &path,
+            "must specify a positive target averageValue",
+        ));
     }
     errors
 }
@@ -138,7 +151,10 @@ fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> Fiel
     let target = path.child("target");
     let mut errors = FieldErrors::new();
     if name.is_empty() {
-        errors.push(field::required(&path.child("name"), "must specify a resource name"));
+        errors.push(field::required(
+            &path.child("name"),
+            "must specify a resource name",
+        ));
     } else if of_container {
         errors.extend(container_name(name, &path.child("name")));
     }
@@ -170,7 +186,10 @@ fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let ty = str_at(source, "target.type");
     let mut errors = FieldErrors::new();
     if ty.is_empty() {
-        errors.push(field::required(&path.child("type"), "must specify a metric target type"));
+        errors.push(field::required(
+            &path.child("type"),
+            "must specify a metric target type",
+        ));
     }
     if !matches!(ty, "Utilization" | "Value" | "AverageValue") {
         let text = "must be either Utilization, Value, or AverageValue";
@@ -179,11 +198,19 @@ fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     for name in ["value", "averageValue"] {
         let value = at(source, &format!("target.{name}"));
         if let Some(value) = value.map(quantity::of).filter(|value| value.sign() <= 0) {
-            errors.push(field::invalid(&path.child(name), value.to_string(), "must be positive"));
+            errors.push(field::invalid(
+                &path.child(name),
+                value.to_string(),
+                "must be positive",
+            ));
         }
     }
     if let Some(share) = int_at(source, "target.averageUtilization").filter(|share| *share < 1) {
-        errors.push(field::invalid(&path.child("averageUtilization"), share, "must be greater than 0"));
+        errors.push(field::invalid(
+            &path.child("averageUtilization"),
+            share,
+            "must be greater than 0",
+        ));
     }
     errors
 }
@@ -232,6 +259,8 @@ pub(super) fn version_error(reference: &Value, allowed: ReferenceOptions) -> Opt
     if version.matches('/').count() > 1 {
         return Some(format!("unexpected GroupVersion string: {version}"));
     }
-    let has_group = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
+    let has_group = version
+        .split_once('/')
+        .is_some_and(|(group, _)| !group.is_empty());
     (!allowed.any_group && !has_group).then(|| "apiVersion must specify API group".to_owned())
 }

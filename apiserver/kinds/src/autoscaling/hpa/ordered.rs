@@ -39,7 +39,10 @@ impl OrderedFields {
 pub(super) fn selector(selector: &Value) -> String {
     let mut fields = OrderedFields::default();
     fields.optional("matchLabels", at(selector, "matchLabels"));
-    let expressions: Vec<String> = list_at(selector, "matchExpressions").iter().map(expression).collect();
+    let expressions: Vec<String> = list_at(selector, "matchExpressions")
+        .iter()
+        .map(expression)
+        .collect();
     if !expressions.is_empty() {
         fields.raw("matchExpressions", &format!("[{}]", expressions.join(",")));
     }

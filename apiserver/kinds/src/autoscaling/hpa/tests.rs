@@ -34,7 +34,10 @@ fn converting_to_version_1_and_back_keeps_every_metric() {
         ],
     }));
     let narrow = v1::HpaV1Strategy.from_stored(obj.clone());
-    assert_eq!(at(&narrow, "spec.targetCPUUtilizationPercentage"), Some(&json!(70)));
+    assert_eq!(
+        at(&narrow, "spec.targetCPUUtilizationPercentage"),
+        Some(&json!(70))
+    );
     assert_eq!(
         narrow["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/behavior"],
         json!(
@@ -67,8 +70,11 @@ fn a_status_update_in_version_1_keeps_the_annotations_of_the_spec() {
 #[test]
 fn invalid_replicas_and_metrics_are_rejected() {
     let check = |spec: Value, errors: &[&str]| {
-        let texts: Vec<String> =
-            v2::HpaV2Strategy.validate(&wide(spec)).iter().map(ToString::to_string).collect();
+        let texts: Vec<String> = v2::HpaV2Strategy
+            .validate(&wide(spec))
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(texts, errors);
     };
     check(json!({}), &[]);
@@ -98,5 +104,8 @@ fn a_table_cell_shows_two_metrics() {
     ]}));
     obj["status"]["currentMetrics"] =
         json!([{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 40}}}]);
-    assert_eq!(super::cells::targets(&obj), "cpu: 40%/50%, <unknown>/7 (avg) + 1 more...");
+    assert_eq!(
+        super::cells::targets(&obj),
+        "cpu: 40%/50%, <unknown>/7 (avg) + 1 more..."
+    );
 }

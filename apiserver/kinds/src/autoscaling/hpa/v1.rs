@@ -97,8 +97,11 @@ fn to_v2(obj: &Value) -> Value {
     let parsed = |name: &str| -> Option<Value> { serde_json::from_str(carried.get(name)?.as_str()?).ok() };
     let parsed_list = |name: &str| parsed(name).and_then(|list| list.as_array().cloned());
 
-    let mut metrics: Vec<Value> =
-        parsed_list(METRICS).unwrap_or_default().iter().map(legacy::spec_to_v2).collect();
+    let mut metrics: Vec<Value> = parsed_list(METRICS)
+        .unwrap_or_default()
+        .iter()
+        .map(legacy::spec_to_v2)
+        .collect();
     if let Some(Value::Number(percent)) = remove(&mut wide, "spec.targetCPUUtilizationPercentage") {
         metrics.push(v2::cpu_metric(percent.as_i64().unwrap_or(0)));
     }
@@ -160,9 +163,12 @@ fn to_v1(wide: &Value) -> Value {
     remove(&mut obj, "spec.metrics");
     remove(&mut obj, "spec.behavior");
 
-    let (cpu, others): (Vec<&Value>, Vec<&Value>) =
-        list_at(wide, "spec.metrics").iter().partition(|metric| is_cpu_share(metric));
-    if let Some(percent) = cpu.first().and_then(|metric| int_at(metric, "resource.target.averageUtilization"))
+    let (cpu, others): (Vec<&Value>, Vec<&Value>) = list_at(wide, "spec.metrics")
+        .iter()
+        .partition(|metric| is_cpu_share(metric));
+    if let Some(percent) = cpu
+        .first()
+        .and_then(|metric| int_at(metric, "resource.target.averageUtilization"))
     {
         set(&mut obj, "spec.targetCPUUtilizationPercentage", percent);
     }
@@ -178,7 +184,11 @@ fn to_v1(wide: &Value) -> Value {
     carried.extend(narrow_status(&mut obj, wide));
     if !carried.is_empty() {
         let mut annotations = map_at(&obj, "metadata.annotations").cloned().unwrap_or_default();
-        annotations.extend(carried.into_iter().map(|(name, text)| (name.to_owned(), json!(text))));
+        annotations.extend(
+            carried
+                .into_iter()
+                .map(|(name, text)| (name.to_owned(), json!(text))),
+        );
         set(&mut obj, "metadata.annotations", annotations);
     }
     obj
@@ -207,7 +217,9 @@ fn narrow_status(obj: &mut Value, wide: &Value) -> Vec<(&'static str, String)> {
     }
     let share = |metric: &&Value| {
         let is_cpu = str_at(metric, "type") == "Resource" && str_at(metric, "resource.name") == "cpu";
-        is_cpu.then(|| int_at(metric, "resource.current.averageUtilization")).flatten()
+        is_cpu
+            .then(|| int_at(metric, "resource.current.averageUtilization"))
+            .flatten()
     };
     if let Some(percent) = metrics.iter().filter_map(|metric| share(&metric)).next_back() {
         status.insert("currentCPUUtilizationPercentage".to_owned(), json!(percent));

@@ -46,11 +46,23 @@ impl Strategy for HpaV2Strategy {
     }
 
     fn prepare_create(&self, obj: &mut Tree) {
-        set(obj, "status", json!({"currentMetrics": null, "desiredReplicas": 0}));
+        set(
+            obj,
+            "status",
+            json!({"currentMetrics": null, "desiredReplicas": 0}),
+        );
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {
-        carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
+        carry_over(
+            new,
+            old,
+            if sub == Subresource::Status {
+                "spec"
+            } else {
+                "status"
+            },
+        );
     }
 
     fn validate(&self, obj: &Tree) -> FieldErrors {
@@ -79,7 +91,10 @@ impl Strategy for HpaV2Strategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let target = "spec.scaleTargetRef";
-        let (kind, name) = (str_at(obj, &format!("{target}.kind")), str_at(obj, &format!("{target}.name")));
+        let (kind, name) = (
+            str_at(obj, &format!("{target}.kind")),
+            str_at(obj, &format!("{target}.name")),
+        );
         let min = int_at(obj, "spec.minReplicas").map_or_else(|| "<unset>".to_owned(), |min| min.to_string());
         vec![
             columns::name(obj),
@@ -104,8 +119,17 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors = bound_errors(spec, old, &path);
-    errors.extend(metrics::reference_errors(spec, "scaleTargetRef", &path, target_references(spec, old)));
-    errors.extend(metrics::errors(spec, &path.child("metrics"), described_references(old)));
+    errors.extend(metrics::reference_errors(
+        spec,
+        "scaleTargetRef",
+        &path,
+        target_references(spec, old),
+    ));
+    errors.extend(metrics::errors(
+        spec,
+        &path.child("metrics"),
+        described_references(old),
+    ));
     errors.extend(behavior::errors(spec, &path.child("behavior")));
     errors
 }
@@ -113,7 +137,10 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
 fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let was_zero = old.is_some_and(|old| int_at(old, "spec.minReplicas") == Some(0));
     let lowest = i64::from(!was_zero);
-    let (min, max) = (int_at(spec, "minReplicas"), int_at(spec, "maxReplicas").unwrap_or(0));
+    let (min, max) = (
+        int_at(spec, "minReplicas"),
+        int_at(spec, "maxReplicas").unwrap_or(0),
+    );
     let max_path = path.child("maxReplicas");
     let mut errors = FieldErrors::new();
     if let Some(min) = min.filter(|min| *min < lowest) {
@@ -123,10 +150,18 @@ fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErr
     if max == 0 {
         errors.push(field::required(&max_path, "must be set and greater than 0"));
     } else if max < 0 {
-        errors.push(field::invalid(&max_path, max, "must be greater than or equal to 1"));
+        errors.push(field::invalid(
+            &max_path,
+            max,
+            "must be greater than or equal to 1",
+        ));
     }
     if min.is_some_and(|min| max < min) {
-        errors.push(field::invalid(&max_path, max, "must be greater than or equal to `minReplicas`"));
+        errors.push(field::invalid(
+            &max_path,
+            max,
+            "must be greater than or equal to `minReplicas`",
+        ));
     }
     errors
 }
@@ -149,7 +184,10 @@ fn target_references(spec: &Value, old: Option<&Value>) -> ReferenceOptions {
 /// Described objects may belong to any group. If a stored metric has an invalid version, every version is
 /// accepted.
 fn described_references(old: Option<&Value>) -> ReferenceOptions {
-    let strict = ReferenceOptions { any_group: true, any: false };
+    let strict = ReferenceOptions {
+        any_group: true,
+        any: false,
+    };
     let is_broken = |metric: &Value| {
         str_at(metric, "type") == "Object"
             && at(metric, "object.describedObject")

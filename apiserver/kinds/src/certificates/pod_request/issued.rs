@@ -34,12 +34,18 @@ pub(super) fn errors(spec: &Value, status: &Value) -> FieldErrors {
     };
     let mut errors = name_errors(&leaf);
     if !key::proven(spec).is_ok_and(|key| key == leaf.public_key().raw) {
-        errors.push(invalid("leaf certificate was not issued to the requested public key"));
+        errors.push(invalid(
+            "leaf certificate was not issued to the requested public key",
+        ));
         return errors;
     }
     let consistent = "consistent with the issued certificate";
     let ranged = "in the range [notbefore+10min, notafter-10min]";
-    for (name, rule) in [("notBefore", consistent), ("notAfter", consistent), ("beginRefreshAt", ranged)] {
+    for (name, rule) in [
+        ("notBefore", consistent),
+        ("notAfter", consistent),
+        ("beginRefreshAt", ranged),
+    ] {
         if str_at(status, name).is_empty() {
             errors.push(field::required(
                 &FieldPath::new("status").child(name),
@@ -48,7 +54,11 @@ pub(super) fn errors(spec: &Value, status: &Value) -> FieldErrors {
         }
     }
     if errors.is_empty() {
-        errors.extend(time_error(&leaf, status, int_at(spec, "maxExpirationSeconds").unwrap_or(0)));
+        errors.extend(time_error(
+            &leaf,
+            status,
+            int_at(spec, "maxExpirationSeconds").unwrap_or(0),
+        ));
     }
     if errors.is_empty() && blocks[1..].iter().any(|block| certificate(block).is_none()) {
         errors.push(invalid("intermediate certificate does not parse as valid X.509"));
@@ -69,13 +79,18 @@ fn name_errors(leaf: &X509Certificate<'_>) -> FieldErrors {
             GeneralName::DNSName(name) => {
                 refuse(name.is_empty(), name, " should not contain empty DNSName");
                 refuse(name.contains(".."), name, "'s DNSName should not contain '..'");
-                refuse(name.trim_matches('.') != name, name, "'s DNSName should not start or end with '.'");
+                refuse(
+                    name.trim_matches('.') != name,
+                    name,
+                    "'s DNSName should not start or end with '.'",
+                );
             }
             GeneralName::RFC822Name(name) => {
                 let is_part =
                     |part: &str| !part.contains([' ', '@']) && part.split('.').all(|word| !word.is_empty());
-                let is_address =
-                    name.split_once('@').is_some_and(|(user, host)| is_part(user) && is_part(host));
+                let is_address = name
+                    .split_once('@')
+                    .is_some_and(|(user, host)| is_part(user) && is_part(host));
                 refuse(!is_address, name, " should not contain invalid EmailAddress");
             }
             _ => {}
@@ -85,7 +100,10 @@ fn name_errors(leaf: &X509Certificate<'_>) -> FieldErrors {
 }
 
 fn time_error(leaf: &X509Certificate<'_>, status: &Value, seconds_max: i64) -> Option<FieldError> {
-    let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+    let (start, end) = (
+        leaf.validity().not_before.timestamp(),
+        leaf.validity().not_after.timestamp(),
+    );
     let time = |name| str_at(status, name).parse().ok().map(Timestamp::as_second);
     let of_field = |name: &str, text: &str| {
         field::invalid(&FieldPath::new("status").child(name), str_at(status, name), text)
@@ -99,17 +117,29 @@ fn time_error(leaf: &X509Certificate<'_>, status: &Value, seconds_max: i64) -> O
         )
     };
     Some(if time("notBefore") != Some(start) {
-        of_field("notBefore", "must be set to the NotBefore time encoded in the leaf certificate")
+        of_field(
+            "notBefore",
+            "must be set to the NotBefore time encoded in the leaf certificate",
+        )
     } else if time("notAfter") != Some(end) {
-        of_field("notAfter", "must be set to the NotAfter time encoded in the leaf certificate")
+        of_field(
+            "notAfter",
+            "must be set to the NotAfter time encoded in the leaf certificate",
+        )
     } else if end - start < 3600 {
         of_lifetime(">= 1 hour")
     } else if end - start > seconds_max {
         of_lifetime(&format!("<= spec.maxExpirationSeconds ({seconds_max})"))
     } else if time("beginRefreshAt") < Some(start + MARGIN_SECONDS) {
-        of_field("beginRefreshAt", "must be at least 10 minutes after status.notBefore")
+        of_field(
+            "beginRefreshAt",
+            "must be at least 10 minutes after status.notBefore",
+        )
     } else if time("beginRefreshAt") > Some(end - MARGIN_SECONDS) {
-        of_field("beginRefreshAt", "must be at least 10 minutes before status.notAfter")
+        of_field(
+            "beginRefreshAt",
+            "must be at least 10 minutes before status.notAfter",
+        )
     } else {
         return None;
     })

@@ -40,14 +40,20 @@ pub(super) fn proven(spec: &Value) -> Result<Vec<u8>, Box<FieldError>> {
     let bytes = |name: &str| {
         let bytes = STANDARD.decode(str_at(spec, name)).unwrap_or_default();
         let too_long = || Box::new(field::too_long(&FieldPath::new("spec").child(name), BYTES_MAX));
-        Some(bytes).filter(|bytes| bytes.len() <= BYTES_MAX).ok_or_else(too_long)
+        Some(bytes)
+            .filter(|bytes| bytes.len() <= BYTES_MAX)
+            .ok_or_else(too_long)
     };
     match [STUB, KEY, PROOF].map(|name| !str_at(spec, name).is_empty()) {
         [true, false, false] => of_stub(&bytes(STUB)?),
         [false, true, true] => of_proof(&bytes(KEY)?, &bytes(PROOF)?, spec),
         _ => {
             let text = "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set";
-            Err(Box::new(field::invalid(&FieldPath::new("spec"), BadValue::Omitted, text)))
+            Err(Box::new(field::invalid(
+                &FieldPath::new("spec"),
+                BadValue::Omitted,
+                text,
+            )))
         }
     }
 }
@@ -56,30 +62,55 @@ fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return Err(invalid(STUB, BadValue::Omitted, "must be a valid PKCS#10 CSR"));
     };
-    let (info, scheme) =
-        (&request.certification_request_info, request.signature_algorithm.algorithm.to_id_string());
+    let (info, scheme) = (
+        &request.certification_request_info,
+        request.signature_algorithm.algorithm.to_id_string(),
+    );
     let algorithm = algorithm(type_of(&info.subject_pki, STUB)?, &scheme);
-    verified(algorithm, &info.subject_pki, info.raw, &request.signature_value.data)
-        .ok_or_else(|| invalid(STUB, BadValue::Omitted, "invalid signature"))
+    verified(
+        algorithm,
+        &info.subject_pki,
+        info.raw,
+        &request.signature_value.data,
+    )
+    .ok_or_else(|| invalid(STUB, BadValue::Omitted, "invalid signature"))
 }
 
 fn of_proof(der: &[u8], proof: &[u8], spec: &Value) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], key)) = SubjectPublicKeyInfo::from_der(der) else {
-        return Err(invalid(KEY, str_at(spec, KEY), "must be a valid PKIX-serialized public key"));
+        return Err(invalid(
+            KEY,
+            str_at(spec, KEY),
+            "must be a valid PKIX-serialized public key",
+        ));
     };
     let key_type = type_of(&key, KEY)?;
-    let algorithm =
-        [ED25519, ECDSA_SHA256, RSA_PSS].into_iter().find_map(|scheme| algorithm(key_type, scheme));
-    verified(algorithm, &key, str_at(spec, "podUID").as_bytes(), proof)
-        .ok_or_else(|| invalid(PROOF, BadValue::Omitted, "could not verify proof-of-possession signature"))
+    let algorithm = [ED25519, ECDSA_SHA256, RSA_PSS]
+        .into_iter()
+        .find_map(|scheme| algorithm(key_type, scheme));
+    verified(algorithm, &key, str_at(spec, "podUID").as_bytes(), proof).ok_or_else(|| {
+        invalid(
+            PROOF,
+            BadValue::Omitted,
+            "could not verify proof-of-possession signature",
+        )
+    })
 }
 
 fn type_of(key: &SubjectPublicKeyInfo<'_>, name: &str) -> Result<KeyType, Box<FieldError>> {
     match key.parsed() {
         _ if key.algorithm.algorithm.to_id_string() == ED25519 => Ok(KeyType::Ed25519),
         Ok(PublicKey::EC(_)) => {
-            let curve = key.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
-            match curve.map(|curve| curve.to_id_string()).unwrap_or_default().as_str() {
+            let curve = key
+                .algorithm
+                .parameters
+                .as_ref()
+                .and_then(|curve| curve.as_oid().ok());
+            match curve
+                .map(|curve| curve.to_id_string())
+                .unwrap_or_default()
+                .as_str()
+            {
                 "1.2.840.10045.3.1.7" => Ok(KeyType::P256),
                 "1.3.132.0.34" => Ok(KeyType::P384),
                 "1.3.132.0.35" => Ok(KeyType::P521),
@@ -133,7 +164,9 @@ fn verified(
     message: &[u8],
     signature: &[u8],
 ) -> Option<Vec<u8>> {
-    UnparsedPublicKey::new(algorithm?, &*key.subject_public_key.data).verify(message, signature).ok()?;
+    UnparsedPublicKey::new(algorithm?, &*key.subject_public_key.data)
+        .verify(message, signature)
+        .ok()?;
     Some(key.raw.to_vec())
 }
 

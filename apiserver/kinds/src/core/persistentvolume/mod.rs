@@ -37,17 +37,43 @@ const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 /// Deprecated annotations that a field has replaced.
 const OLD_ANNOTATIONS: [(&str, &str); 2] = [
-    (BETA_CLASS, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
-    (MOUNT_OPTIONS, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
+    (
+        BETA_CLASS,
+        r#"deprecated since v1.8; use "storageClassName" attribute instead"#,
+    ),
+    (
+        MOUNT_OPTIONS,
+        r#"deprecated since v1.31; use "mountOptions" attribute instead"#,
+    ),
 ];
 
 /// Deprecated volume types: the JSON name, the name in the warning, and the text.
 const OLD_SOURCES: [(&str, &str, &str); 6] = [
-    ("cephfs", "cephfs", "deprecated in v1.28, non-functional in v1.31+"),
-    ("photonPersistentDisk", "photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
-    ("scaleIO", "scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
-    ("storageos", "storageOS", "deprecated in v1.22, non-functional in v1.25+"),
-    ("glusterfs", "glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
+    (
+        "cephfs",
+        "cephfs",
+        "deprecated in v1.28, non-functional in v1.31+",
+    ),
+    (
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+        "deprecated in v1.11, non-functional in v1.16+",
+    ),
+    (
+        "scaleIO",
+        "scaleIO",
+        "deprecated in v1.16, non-functional in v1.22+",
+    ),
+    (
+        "storageos",
+        "storageOS",
+        "deprecated in v1.22, non-functional in v1.25+",
+    ),
+    (
+        "glusterfs",
+        "glusterfs",
+        "deprecated in v1.25, non-functional in v1.26+",
+    ),
     ("rbd", "rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
@@ -72,22 +98,40 @@ const MOUNTED: [&str; 13] = [
 
 /// Deprecated node labels and their current names, which an update may use instead in a volume's affinity.
 const RENAMED_LABELS: [(&str, &str); 5] = [
-    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
-    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    (
+        "failure-domain.beta.kubernetes.io/zone",
+        "topology.kubernetes.io/zone",
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/region",
+        "topology.kubernetes.io/region",
+    ),
     ("beta.kubernetes.io/os", "kubernetes.io/os"),
     ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
-    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+    (
+        "beta.kubernetes.io/instance-type",
+        "node.kubernetes.io/instance-type",
+    ),
 ];
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("Capacity", "Size of the volume."),
     TableColumn::text("Access Modes", "Access modes that the volume supports."),
-    TableColumn::text("Reclaim Policy", "What happens to the volume when its claim is deleted."),
-    TableColumn::text("Status", "Phase of the volume, such as Available, Bound or Released."),
+    TableColumn::text(
+        "Reclaim Policy",
+        "What happens to the volume when its claim is deleted.",
+    ),
+    TableColumn::text(
+        "Status",
+        "Phase of the volume, such as Available, Bound or Released.",
+    ),
     TableColumn::text("Claim", "Claim that the volume is bound to."),
     TableColumn::text("StorageClass", "Storage class of the volume."),
-    TableColumn::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
+    TableColumn::text(
+        "VolumeAttributesClass",
+        "Class of the volume's mutable parameters.",
+    ),
     TableColumn::text("Reason", "Reason for the phase."),
     TableColumn::AGE,
     TableColumn::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
@@ -121,12 +165,22 @@ impl Strategy for PersistentVolumeStrategy {
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Value, old: &Value) {
-        carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
+        carry_over(
+            new,
+            old,
+            if sub == Subresource::Status {
+                "spec"
+            } else {
+                "status"
+            },
+        );
     }
 
     fn stamp(&self, sub: Subresource, new: &mut Value, old: Option<&Value>, now: &str) {
         const TIME: &str = "status.lastPhaseTransitionTime";
-        let Some(old) = old else { return set(new, TIME, now) };
+        let Some(old) = old else {
+            return set(new, TIME, now);
+        };
         if sub != Subresource::Status {
             return;
         }
@@ -183,7 +237,9 @@ impl Strategy for PersistentVolumeStrategy {
         for (index, term) in list_at(new, terms).iter().enumerate() {
             warnings.extend(warnings::node_term(term, false, &path.index(index)));
         }
-        let old = OLD_SOURCES.iter().filter(|(name, ..)| at(new, &format!("spec.{name}")).is_some());
+        let old = OLD_SOURCES
+            .iter()
+            .filter(|(name, ..)| at(new, &format!("spec.{name}")).is_some());
         warnings.extend(old.map(|(_, printed, text)| format!("spec.{printed}: {text}")));
         warnings
     }
@@ -218,15 +274,24 @@ impl Strategy for PersistentVolumeStrategy {
 
 fn meta_and_spec(obj: &Value, any_values: bool) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let owner = VolumeSpecOwner::Volume { name: str_at(obj, "metadata.name"), any_values };
+    let owner = VolumeSpecOwner::Volume {
+        name: str_at(obj, "metadata.name"),
+        any_values,
+    };
     let null = Value::Null;
-    errors.extend(spec::validate(at(obj, "spec").unwrap_or(&null), owner, &FieldPath::new("spec")));
+    errors.extend(spec::validate(
+        at(obj, "spec").unwrap_or(&null),
+        owner,
+        &FieldPath::new("spec"),
+    ));
     errors
 }
 
 fn mount_options(obj: &Value) -> Option<FieldError> {
     annotation(obj, MOUNT_OPTIONS)?;
-    let mounted = MOUNTED.iter().any(|name| at(obj, &format!("spec.{name}")).is_some());
+    let mounted = MOUNTED
+        .iter()
+        .any(|name| at(obj, &format!("spec.{name}")).is_some());
     let path = FieldPath::new("metadata.annotations");
     let path = path.child(MOUNT_OPTIONS);
     (!mounted).then(|| field::forbidden(&path, "may not specify mount options for this volume type"))
@@ -245,7 +310,10 @@ fn fixed_source(new: &Value, old: &Value) -> Option<FieldError> {
     let pretty = |source| internal::pretty("PersistentVolumeSource", source);
     let path = FieldPath::new("spec.persistentvolumesource");
     let diff = diff::unified(&pretty(&old), &pretty(&new));
-    Some(field::forbidden(&path, format!("{path} is immutable after creation\n{diff}")))
+    Some(field::forbidden(
+        &path,
+        format!("{path} is immutable after creation\n{diff}"),
+    ))
 }
 
 /// The node affinity is immutable once it is set, except that deprecated label names can be replaced by the
@@ -255,7 +323,10 @@ fn fixed_affinity(new: &Value, old: &Value) -> Option<FieldError> {
     let now = at(new, "spec.nodeAffinity");
     let newer = |now: Option<&Value>| now.cloned().unwrap_or_default();
     let terms = "required.nodeSelectorTerms";
-    for (before, now) in list_at_mut(&mut before, terms).iter_mut().zip(list_at(&newer(now), terms)) {
+    for (before, now) in list_at_mut(&mut before, terms)
+        .iter_mut()
+        .zip(list_at(&newer(now), terms))
+    {
         let expressions = list_at_mut(before, "matchExpressions").iter_mut();
         for (before, now) in expressions.zip(list_at(now, "matchExpressions")) {
             let renamed = (str_at(before, "key"), str_at(now, "key"));

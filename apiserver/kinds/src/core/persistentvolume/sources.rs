@@ -18,7 +18,11 @@ use crate::tree::{at, str_at};
 const SOURCES: [(&str, &str, &str); 22] = [
     ("hostPath", "hostPath", "hostPath"),
     ("gcePersistentDisk", "gcePersistentDisk", "persistentDisk"),
-    ("awsElasticBlockStore", "awsElasticBlockStore", "awsElasticBlockStore"),
+    (
+        "awsElasticBlockStore",
+        "awsElasticBlockStore",
+        "awsElasticBlockStore",
+    ),
     ("glusterfs", "glusterfs", "glusterfs"),
     ("flocker", "flocker", "flocker"),
     ("nfs", "nfs", "nfs"),
@@ -31,7 +35,11 @@ const SOURCES: [(&str, &str, &str); 22] = [
     ("flexVolume", "flexVolume", "flexVolume"),
     ("azureFile", "azureFile", "azureFile"),
     ("vsphereVolume", "vsphereVolume", "vsphereVolume"),
-    ("photonPersistentDisk", "photonPersistentDisk", "photonPersistentDisk"),
+    (
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+    ),
     ("portworxVolume", "portworxVolume", "portworxVolume"),
     ("azureDisk", "azureDisk", "azureDisk"),
     ("scaleIO", "scaleIO", "scaleIO"),
@@ -64,7 +72,10 @@ pub(super) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPat
         let Some(source) = at(spec, name) else { continue };
         // Upstream does not reject this source as a second one.
         if found && name != "flexVolume" {
-            errors.push(field::forbidden(&path.child(second), "may not specify more than 1 volume type"));
+            errors.push(field::forbidden(
+                &path.child(second),
+                "may not specify more than 1 volume type",
+            ));
             continue;
         }
         found = true;
@@ -102,10 +113,12 @@ fn source_errors(name: &str, source: &Value, owner: VolumeSpecOwner<'_>, path: &
 fn endpoints_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     match at(source, "endpointsNamespace").and_then(Value::as_str) {
         None => FieldErrors::new(),
-        Some("") => {
-            field::invalid(path, "", "if the endpointnamespace is set, it must be a valid namespace name")
-                .into()
-        }
+        Some("") => field::invalid(
+            path,
+            "",
+            "if the endpointnamespace is set, it must be a valid namespace name",
+        )
+        .into(),
         Some(name) => field::invalid_each(path, name, label_rule(name, false)),
     }
 }
@@ -118,7 +131,10 @@ fn secret_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
 /// Requires the namespace of a secret, because a PersistentVolume has none.
 fn reference_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     let missing = at(source, "secretRef").is_some() && str_at(source, "secretRef.namespace").is_empty();
-    missing.then(|| field::required(&path.child("secretRef").child("namespace"), "")).into_iter().collect()
+    missing
+        .then(|| field::required(&path.child("secretRef").child("namespace"), ""))
+        .into_iter()
+        .collect()
 }
 
 fn local(source: &Value, path: &FieldPath) -> FieldErrors {
@@ -140,10 +156,18 @@ fn iscsi(source: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldE
     if portal.is_empty() {
         errors.push(field::required(&path.child("targetPortal"), ""));
     }
-    let volume = if let VolumeSpecOwner::Volume { name, .. } = owner { name } else { "" };
+    let volume = if let VolumeSpecOwner::Volume { name, .. } = owner {
+        name
+    } else {
+        ""
+    };
     let initiator = at(source, "initiatorName").and_then(Value::as_str);
     if initiator.is_some() && volume.len() + 1 + portal.len() > 64 {
-        errors.push(field::invalid(&path.child("targetportal"), portal, of_pod::LONG_ISCSI));
+        errors.push(field::invalid(
+            &path.child("targetportal"),
+            portal,
+            of_pod::LONG_ISCSI,
+        ));
     }
     match str_at(source, "iqn") {
         "" => errors.push(field::required(&path.child("iqn"), "")),
@@ -170,9 +194,10 @@ fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     for name in CSI_SECRETS {
         let Some(secret) = at(source, name) else { continue };
         let path = path.child(name);
-        for (part, rule) in
-            [("name", dns_subdomain as fn(&str) -> Vec<String>), ("namespace", dns_label as fn(&str) -> _)]
-        {
+        for (part, rule) in [
+            ("name", dns_subdomain as fn(&str) -> Vec<String>),
+            ("namespace", dns_label as fn(&str) -> _),
+        ] {
             let (value, path) = (str_at(secret, part), path.child(part));
             if value.is_empty() {
                 errors.push(field::required(&path, ""));

@@ -20,12 +20,19 @@ pub(crate) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPat
     if let VolumeSpecOwner::Volume { .. } = owner {
         errors.extend(capacity(spec, &path.child("capacity")));
     }
-    errors.extend(reclaim_policy(spec, owner, &path.child("persistentVolumeReclaimPolicy")));
+    errors.extend(reclaim_policy(
+        spec,
+        owner,
+        &path.child("persistentVolumeReclaimPolicy"),
+    ));
     errors.extend(node_affinity(spec, owner, &path.child("nodeAffinity")));
     errors.extend(sources::validate(spec, owner, path));
     if is_root(str_at(spec, "hostPath.path")) && str_at(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let text = "may not be 'recycle' for a hostPath mount of '/'";
-        errors.push(field::forbidden(&path.child("persistentVolumeReclaimPolicy"), text));
+        errors.push(field::forbidden(
+            &path.child("persistentVolumeReclaimPolicy"),
+            text,
+        ));
     }
     errors.extend(class(spec, owner, &path.child("storageClassName")));
     errors.extend(volume_mode(spec, owner, &path.child("volumeMode")));
@@ -75,10 +82,18 @@ fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
     for (name, amount) in capacity {
         let (path, amount) = (path.key(name), quantity::of(amount));
         if amount.value() < 0 {
-            errors.push(field::invalid(&path, amount.value(), "must be a valid resource quantity"));
+            errors.push(field::invalid(
+                &path,
+                amount.value(),
+                "must be a valid resource quantity",
+            ));
         }
         if amount.sign() <= 0 {
-            errors.push(field::invalid(&path, amount.to_string(), "must be greater than zero"));
+            errors.push(field::invalid(
+                &path,
+                amount.to_string(),
+                "must be greater than zero",
+            ));
         }
     }
     errors
@@ -88,16 +103,19 @@ fn reclaim_policy(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) ->
     let policies = ["Delete", "Recycle", "Retain"];
     match (str_at(spec, "persistentVolumeReclaimPolicy"), owner) {
         ("" | "Retain", _) => None,
-        (_, VolumeSpecOwner::Inline) => {
-            Some(field::forbidden(path, "may only be Retain in the context of inline volumes"))
-        }
+        (_, VolumeSpecOwner::Inline) => Some(field::forbidden(
+            path,
+            "may only be Retain in the context of inline volumes",
+        )),
         (policy, _) if policies.contains(&policy) => None,
         (policy, _) => Some(field::not_supported(path, policy, &policies)),
     }
 }
 
 fn node_affinity(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
-    let Some(affinity) = at(spec, "nodeAffinity") else { return FieldErrors::new() };
+    let Some(affinity) = at(spec, "nodeAffinity") else {
+        return FieldErrors::new();
+    };
     let VolumeSpecOwner::Volume { any_values, .. } = owner else {
         return field::forbidden(path, INLINE).into();
     };

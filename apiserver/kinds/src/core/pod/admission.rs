@@ -41,7 +41,10 @@ pub struct TolerationSeconds {
 
 impl Default for TolerationSeconds {
     fn default() -> Self {
-        Self { not_ready: TOLERATION_SECONDS, unreachable: TOLERATION_SECONDS }
+        Self {
+            not_ready: TOLERATION_SECONDS,
+            unreachable: TOLERATION_SECONDS,
+        }
     }
 }
 
@@ -98,14 +101,20 @@ fn names_secrets(pod: &Value) -> bool {
     ];
     let by_volume = |volume: &Value| {
         OF_VOLUME.iter().any(|name| at(volume, name).is_some())
-            || list_at(volume, "projected.sources").iter().any(|source| at(source, "secret").is_some())
+            || list_at(volume, "projected.sources")
+                .iter()
+                .any(|source| at(source, "secret").is_some())
     };
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
     !list_at(spec, "imagePullSecrets").is_empty()
         || list_at(spec, "volumes").iter().any(by_volume)
         || each(spec).any(|container| {
-            list_at(container, "env").iter().any(|variable| at(variable, "valueFrom.secretKeyRef").is_some())
-                || list_at(container, "envFrom").iter().any(|source| at(source, "secretRef").is_some())
+            list_at(container, "env")
+                .iter()
+                .any(|variable| at(variable, "valueFrom.secretKeyRef").is_some())
+                || list_at(container, "envFrom")
+                    .iter()
+                    .any(|source| at(source, "secretRef").is_some())
         })
 }
 
@@ -119,8 +128,10 @@ pub fn apply_service_account(pod: &mut Value, account: &Value, suffix: &str) {
     }
     let secrets = list_at(account, "imagePullSecrets");
     if list_at(pod, "spec.imagePullSecrets").is_empty() && !secrets.is_empty() {
-        let names: Vec<Value> =
-            secrets.iter().map(|secret| json!({"name": str_at(secret, "name")})).collect();
+        let names: Vec<Value> = secrets
+            .iter()
+            .map(|secret| json!({"name": str_at(secret, "name")}))
+            .collect();
         set(pod, "spec.imagePullSecrets", names);
     }
 }
@@ -180,10 +191,16 @@ pub fn check_mountable_secrets(pod: &Value, account: &Value) -> Result<(), Strin
     }
     let name = str_at(account, "metadata.name");
     let names = |list: &str| -> BTreeSet<&str> {
-        list_at(account, list).iter().map(|secret| str_at(secret, "name")).collect()
+        list_at(account, list)
+            .iter()
+            .map(|secret| str_at(secret, "name"))
+            .collect()
     };
     let mountable = names("secrets");
-    for volume in list_at(pod, "spec.volumes").iter().filter_map(|volume| at(volume, "secret")) {
+    for volume in list_at(pod, "spec.volumes")
+        .iter()
+        .filter_map(|volume| at(volume, "secret"))
+    {
         let secret = str_at(volume, "secretName");
         if !mountable.contains(secret) {
             return Err(format!(
@@ -191,7 +208,10 @@ pub fn check_mountable_secrets(pod: &Value, account: &Value) -> Result<(), Strin
             ));
         }
     }
-    for (list, noun) in [("spec.initContainers", "init container"), ("spec.containers", "container")] {
+    for (list, noun) in [
+        ("spec.initContainers", "init container"),
+        ("spec.containers", "container"),
+    ] {
         check_container_secrets(list_at(pod, list), noun, &mountable, name)?;
     }
     let pullable = names("imagePullSecrets");
@@ -211,9 +231,17 @@ pub fn check_ephemeral_secrets(pod: &Value, account: &Value) -> Result<(), Strin
     if !enforces_mountable_secrets(account) {
         return Ok(());
     }
-    let mountable = list_at(account, "secrets").iter().map(|secret| str_at(secret, "name")).collect();
+    let mountable = list_at(account, "secrets")
+        .iter()
+        .map(|secret| str_at(secret, "name"))
+        .collect();
     let containers = list_at(pod, "spec.ephemeralContainers");
-    check_container_secrets(containers, "ephemeral container", &mountable, str_at(account, "metadata.name"))
+    check_container_secrets(
+        containers,
+        "ephemeral container",
+        &mountable,
+        str_at(account, "metadata.name"),
+    )
 }
 
 fn enforces_mountable_secrets(account: &Value) -> bool {
@@ -230,7 +258,9 @@ fn check_container_secrets(
     for container in containers {
         let name = str_at(container, "name");
         for variable in list_at(container, "env") {
-            let Some(reference) = at(variable, "valueFrom.secretKeyRef") else { continue };
+            let Some(reference) = at(variable, "valueFrom.secretKeyRef") else {
+                continue;
+            };
             let (variable, secret) = (str_at(variable, "name"), str_at(reference, "name"));
             if !mountable.contains(secret) {
                 return Err(format!(
@@ -238,7 +268,10 @@ fn check_container_secrets(
                 ));
             }
         }
-        for source in list_at(container, "envFrom").iter().filter_map(|source| at(source, "secretRef")) {
+        for source in list_at(container, "envFrom")
+            .iter()
+            .filter_map(|source| at(source, "secretRef"))
+        {
             let secret = str_at(source, "name");
             if !mountable.contains(secret) {
                 return Err(format!(
@@ -259,8 +292,10 @@ pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
             with_text(&json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS}))
         })
     });
-    for ((taint, usual), seconds) in
-        TAINTS.into_iter().zip(&*USUAL).zip([seconds.not_ready, seconds.unreachable])
+    for ((taint, usual), seconds) in TAINTS
+        .into_iter()
+        .zip(&*USUAL)
+        .zip([seconds.not_ready, seconds.unreachable])
     {
         let tolerates = list_at(pod, "spec.tolerations").iter().any(|toleration| {
             let key = str_at(toleration, "key");
@@ -324,16 +359,24 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
     match &overhead {
         Some(_) if !given.is_empty() && differs => {
             return Err(
-                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned()
+                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned(),
             );
         }
         Some(own) => set(pod, "spec.overhead", own.clone()),
         None => {}
     }
-    let Some(scheduling) = at(class, "scheduling") else { return Ok(()) };
-    let selector = at(scheduling, "nodeSelector").and_then(Value::as_object).cloned().unwrap_or_default();
+    let Some(scheduling) = at(class, "scheduling") else {
+        return Ok(());
+    };
+    let selector = at(scheduling, "nodeSelector")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
     if !selector.is_empty() {
-        let mut merged = at(pod, "spec.nodeSelector").and_then(Value::as_object).cloned().unwrap_or_default();
+        let mut merged = at(pod, "spec.nodeSelector")
+            .and_then(Value::as_object)
+            .cloned()
+            .unwrap_or_default();
         for (key, value) in selector {
             let conflict = merged.get(&key).is_some_and(|given| *given != value);
             if conflict {
@@ -347,7 +390,11 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
         }
         set(pod, "spec.nodeSelector", merged);
     }
-    let all = [list_at(pod, "spec.tolerations"), list_at(scheduling, "tolerations")].concat();
+    let all = [
+        list_at(pod, "spec.tolerations"),
+        list_at(scheduling, "tolerations"),
+    ]
+    .concat();
     if !all.is_empty() {
         set(pod, "spec.tolerations", without_redundant(&all));
     }
@@ -360,7 +407,11 @@ fn without_redundant(all: &[Value]) -> Vec<Value> {
     const COMPARED_MAX: usize = 256;
     if all.len() > COMPARED_MAX {
         let mut seen = BTreeSet::new();
-        return all.iter().filter(|toleration| seen.insert(toleration.to_string())).cloned().collect();
+        return all
+            .iter()
+            .filter(|toleration| seen.insert(toleration.to_string()))
+            .cloned()
+            .collect();
     }
     let mut kept: Vec<Value> = Vec::new();
     for (index, toleration) in all.iter().enumerate() {
@@ -424,7 +475,10 @@ pub fn choose_container(pod: &Value, wanted: &str) -> Result<String, String> {
 
 /// The text of the 403 response for a pod whose service account does not exist.
 pub fn missing_service_account(namespace: &str, name: &str) -> String {
-    format!("error looking up service account {namespace}/{name}: serviceaccount {} not found", quote(name))
+    format!(
+        "error looking up service account {namespace}/{name}: serviceaccount {} not found",
+        quote(name)
+    )
 }
 
 fn push(owner: &mut Value, list: &str, item: Value) {
@@ -447,8 +501,10 @@ mod tests {
             refusal.starts_with("the string value of PreemptionPolicy (PreemptLowerPriority) must not"),
             "{refusal}"
         );
-        let (mut new, old) =
-            (json!({"spec": {}}), json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}}));
+        let (mut new, old) = (
+            json!({"spec": {}}),
+            json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}}),
+        );
         keep_priority(&mut new, &old);
         assert_eq!(new, old);
     }
@@ -460,7 +516,10 @@ mod tests {
         for (spec, expected) in [
             (json!({"volumes": [{"emptyDir": {}}]}), Ok(())),
             (json!({"imagePullSecrets": [{"name": "s"}]}), secrets),
-            (json!({"initContainers": [{"envFrom": [{"secretRef": {"name": "s"}}]}]}), secrets),
+            (
+                json!({"initContainers": [{"envFrom": [{"secretRef": {"name": "s"}}]}]}),
+                secrets,
+            ),
             (projected(json!({"secret": {"name": "s"}})), secrets),
             (
                 projected(json!({"serviceAccountToken": {"path": "t"}})),
@@ -478,7 +537,10 @@ mod tests {
         let class = json!({"overhead": {"podFixed": {"memory": "1Ki"}}, "scheduling": {"tolerations": [limited(60), other]}});
         let mut pod = json!({"spec": {"overhead": {"memory": "1024"}, "tolerations": [other, limited(5)]}});
         assert_eq!(apply_runtime_class(&mut pod, Some(&class)), Ok(()));
-        assert_eq!(pod["spec"], json!({"overhead": {"memory": "1Ki"}, "tolerations": [other, limited(60)]}));
+        assert_eq!(
+            pod["spec"],
+            json!({"overhead": {"memory": "1Ki"}, "tolerations": [other, limited(60)]})
+        );
     }
 
     #[test]
@@ -487,10 +549,18 @@ mod tests {
             let mut pod = json!({"spec": {}});
             default_tolerations(&mut pod, seconds);
             Vec::from_iter(
-                list_at(&pod, "spec.tolerations").iter().map(|one| int_at(one, "tolerationSeconds")),
+                list_at(&pod, "spec.tolerations")
+                    .iter()
+                    .map(|one| int_at(one, "tolerationSeconds")),
             )
         };
-        assert_eq!(seconds_of(TolerationSeconds { not_ready: 300, unreachable: 20 }), [Some(300), Some(20)]);
+        assert_eq!(
+            seconds_of(TolerationSeconds {
+                not_ready: 300,
+                unreachable: 20
+            }),
+            [Some(300), Some(20)]
+        );
         assert_eq!(seconds_of(TolerationSeconds::default()), [Some(300), Some(300)]);
     }
 }

@@ -17,10 +17,15 @@ pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), Stri
     let name = str_at(pod, "metadata.name");
     let node = str_at(pod, "spec.nodeName");
     if at(pod, "metadata.deletionTimestamp").is_some() {
-        return Err(format!("pod {name} is being deleted, cannot be assigned to a host"));
+        return Err(format!(
+            "pod {name} is being deleted, cannot be assigned to a host"
+        ));
     }
     if !node.is_empty() {
-        return Err(format!("pod {name} is already assigned to node {}", field::quote(node)));
+        return Err(format!(
+            "pod {name} is already assigned to node {}",
+            field::quote(node)
+        ));
     }
     if !list_at(pod, "spec.schedulingGates").is_empty() {
         return Err(format!("pod {name} has non-empty .spec.schedulingGates"));
@@ -30,13 +35,20 @@ pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), Stri
     for map in ["metadata.annotations", "metadata.labels"] {
         merge(pod, binding, map);
     }
-    let scheduled = PodCondition { ty: "PodScheduled", status: "True", reason: "", message: "" };
+    let scheduled = PodCondition {
+        ty: "PodScheduled",
+        status: "True",
+        reason: "",
+        message: "",
+    };
     conditions::update(pod, scheduled, &json!(print_time(now)));
     Ok(())
 }
 
 fn merge(pod: &mut Value, binding: &Value, map: &str) {
-    let Some(added) = map_at(binding, map).filter(|added| !added.is_empty()) else { return };
+    let Some(added) = map_at(binding, map).filter(|added| !added.is_empty()) else {
+        return;
+    };
     let mut merged = map_at(pod, map).cloned().unwrap_or_default();
     for (key, value) in added.members() {
         merged.put(key.clone(), value.as_str().unwrap_or("").into());

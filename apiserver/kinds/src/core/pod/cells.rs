@@ -14,18 +14,26 @@ pub(super) const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("Ready", "Number of ready containers and of all containers."),
     TableColumn::text("Status", "Phase of the pod, or the reason why it is not running."),
-    TableColumn::text("Restarts", "Number of container restarts and the time of the last one."),
+    TableColumn::text(
+        "Restarts",
+        "Number of container restarts and the time of the last one.",
+    ),
     TableColumn::AGE,
     TableColumn::text("IP", "Address of the pod.").wide(),
     TableColumn::text("Node", "Node the pod runs on.").wide(),
     TableColumn::text("Nominated Node", "Node on which pods are preempted for the pod.").wide(),
-    TableColumn::text("Readiness Gates", "Number of fulfilled readiness gates and of all readiness gates.")
-        .wide(),
+    TableColumn::text(
+        "Readiness Gates",
+        "Number of fulfilled readiness gates and of all readiness gates.",
+    )
+    .wide(),
 ];
 
 pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     let summary = summarize(pod);
-    let ip = list_at(pod, "status.podIPs").first().map_or("", |entry| str_at(entry, "ip"));
+    let ip = list_at(pod, "status.podIPs")
+        .first()
+        .map_or("", |entry| str_at(entry, "ip"));
     vec![
         columns::name(pod),
         json!(format!("{}/{}", summary.ready, summary.total)),
@@ -67,7 +75,9 @@ struct Restarts {
 impl Restarts {
     fn add(&mut self, status: &Value) {
         self.count += int_at(status, "restartCount").unwrap_or(0);
-        let ended = str_at(status, "lastState.terminated.finishedAt").parse::<Timestamp>().ok();
+        let ended = str_at(status, "lastState.terminated.finishedAt")
+            .parse::<Timestamp>()
+            .ok();
         self.last = self.last.max(ended);
     }
 
@@ -193,7 +203,11 @@ fn readiness_gates(pod: &Value) -> String {
         return "<none>".to_owned();
     }
     let conditions = by_text(list_at(pod, "status.conditions"), "type");
-    let of_gates = gates.iter().filter_map(|gate| conditions.get(str_at(gate, "conditionType")));
-    let open = of_gates.filter(|condition| str_at(condition, "status") == "True").count();
+    let of_gates = gates
+        .iter()
+        .filter_map(|gate| conditions.get(str_at(gate, "conditionType")));
+    let open = of_gates
+        .filter(|condition| str_at(condition, "status") == "True")
+        .count();
     format!("{open}/{}", gates.len())
 }

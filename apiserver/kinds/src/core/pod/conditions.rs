@@ -24,7 +24,9 @@ pub(super) fn is_true(pod: &Value, ty: &str) -> bool {
 /// Sets the condition of this type. The transition time only changes if the status changes.
 pub(crate) fn update(pod: &mut Value, condition: PodCondition<'_>, now: &Value) {
     let mut conditions = list_at(pod, "status.conditions").to_vec();
-    let position = conditions.iter().position(|candidate| str_at(candidate, "type") == condition.ty);
+    let position = conditions
+        .iter()
+        .position(|candidate| str_at(candidate, "type") == condition.ty);
     let since = position
         .map(|position| &conditions[position])
         .filter(|before| str_at(before, "status") == condition.status)

@@ -30,7 +30,10 @@ pub(super) fn validate(pod: &Value, path: &FieldPath) -> FieldErrors {
         }
     }
     for ((list, specs), statuses) in LISTS.into_iter().zip(statuses) {
-        if statuses.iter().all(|status| at(status, "allocatedResourcesStatus").is_none()) {
+        if statuses
+            .iter()
+            .all(|status| at(status, "allocatedResourcesStatus").is_none())
+        {
             continue;
         }
         let path = path.child(list);
@@ -46,7 +49,9 @@ pub(super) fn validate(pod: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 fn user(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(linux) = at(status, "user.linux") else { return FieldErrors::new() };
+    let Some(linux) = at(status, "user.linux") else {
+        return FieldErrors::new();
+    };
     match str_at(pod, "spec.os.name") {
         "windows" => return field::forbidden(path, "cannot be set for a windows pod").into(),
         "" | "linux" => {}
@@ -75,7 +80,10 @@ fn devices<'a>(
     let resources = list_at(status, "allocatedResourcesStatus");
     let Some(containers) = containers else {
         let text = "must not be specified in container status";
-        return (!resources.is_empty()).then(|| field::forbidden(path, text)).into_iter().collect();
+        return (!resources.is_empty())
+            .then(|| field::forbidden(path, text))
+            .into_iter()
+            .collect();
     };
     let name = str_at(status, "name");
     let container = containers.get(name);
@@ -132,9 +140,10 @@ fn health(resource: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::not_supported(&path.child("health"), health, &VALUES));
         }
         match at(device, "message").and_then(Value::as_str) {
-            Some("") => {
-                errors.push(field::required(&path.child("message"), "must be non-empty if specified"))
-            }
+            Some("") => errors.push(field::required(
+                &path.child("message"),
+                "must be non-empty if specified",
+            )),
             Some(message) if message.len() > HEALTH_MESSAGE_MAX => {
                 errors.push(field::too_long(&path.child("message"), HEALTH_MESSAGE_MAX));
             }

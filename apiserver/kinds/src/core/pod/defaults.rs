@@ -34,7 +34,9 @@ pub(crate) fn pod(pod: &mut Value) {
         set_default(spec, "enableServiceLinks", true);
         if bool_at(spec, "hostNetwork") == Some(true) {
             for list in ["containers", "initContainers"] {
-                change_items(spec, list, |container| change_items(container, "ports", host_port));
+                change_items(spec, list, |container| {
+                    change_items(container, "ports", host_port)
+                });
             }
         }
         self::spec(spec);
@@ -106,9 +108,10 @@ fn service_account(spec: &mut Value, has: &PodSpec<'_>) {
         "" => has.service_account.text(),
         name => name,
     };
-    for (field, member) in
-        [("serviceAccount", has.service_account), ("serviceAccountName", has.service_account_name)]
-    {
+    for (field, member) in [
+        ("serviceAccount", has.service_account),
+        ("serviceAccountName", has.service_account_name),
+    ] {
         if name.is_empty() {
             remove(spec, field);
         } else if member.text() != name {
@@ -132,11 +135,23 @@ fn container(container: &mut Value) {
     if !has.resources.is_set() {
         set(container, "resources", json!({}));
     }
-    if has.ports.items().iter().any(|port| str_at(port, "protocol").is_empty()) {
+    if has
+        .ports
+        .items()
+        .iter()
+        .any(|port| str_at(port, "protocol").is_empty())
+    {
         change_items(container, "ports", |port| default_text(port, "protocol", "TCP"));
     }
-    if has.env.items().iter().any(|variable| variable.get("valueFrom").is_some()) {
-        change_items(container, "env", |variable| change_at(variable, "valueFrom", value_source));
+    if has
+        .env
+        .items()
+        .iter()
+        .any(|variable| variable.get("valueFrom").is_some())
+    {
+        change_items(container, "env", |variable| {
+            change_at(variable, "valueFrom", value_source)
+        });
     }
     round_resources(container, has.resources.value());
     for (name, member) in [
@@ -156,7 +171,9 @@ fn container(container: &mut Value) {
 
 fn value_source(source: &mut Value) {
     change_at(source, "fieldRef", field_reference);
-    change_at(source, "fileKeyRef", |reference| set_default(reference, "optional", false));
+    change_at(source, "fileKeyRef", |reference| {
+        set_default(reference, "optional", false)
+    });
     change_at(source, "resourceFieldRef", resource_reference);
 }
 
@@ -170,9 +187,12 @@ fn field_reference(reference: &mut Value) {
 }
 
 fn probe(probe: &mut Value) {
-    for (name, value) in
-        [("timeoutSeconds", 1), ("periodSeconds", 10), ("successThreshold", 1), ("failureThreshold", 3)]
-    {
+    for (name, value) in [
+        ("timeoutSeconds", 1),
+        ("periodSeconds", 10),
+        ("successThreshold", 1),
+        ("failureThreshold", 3),
+    ] {
         if int_at(probe, name).unwrap_or(0) == 0 {
             set(probe, name, value);
         }
@@ -198,7 +218,9 @@ fn host_port(port: &mut Value) {
 fn round_resources(owner: &mut Value, resources: &Value) {
     for (name, amounts) in present(resources).filter(|(name, _)| matches!(*name, "limits" | "requests")) {
         if !present(amounts).all(|(_, amount)| quantity::is_plainly_milli(amount)) {
-            change_at(owner, "resources", |resources| change_at(resources, name, round_quantities));
+            change_at(owner, "resources", |resources| {
+                change_at(resources, name, round_quantities)
+            });
         }
     }
 }
@@ -232,7 +254,9 @@ fn status_addresses(pod: &mut Value) {
 fn drop_init_container_annotations(owner: &mut Value) {
     change_at(owner, "metadata.annotations", |annotations| {
         for name in INIT_CONTAINER_ANNOTATIONS {
-            annotations.as_object_mut().and_then(|annotations| annotations.remove(name));
+            annotations
+                .as_object_mut()
+                .and_then(|annotations| annotations.remove(name));
         }
     });
 }

@@ -39,18 +39,25 @@ struct Edit {
 }
 
 fn write_hunk(text: &mut String, hunk: &[Edit], old: &[&str], new: &[&str]) {
-    let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else { return };
+    let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else {
+        return;
+    };
     let (old_range, new_range) = (first.old.start..last.old.end, first.new.start..last.new.end);
     let mut line = |prefix: &str, line: &str| {
         writeln!(text, "{prefix}{line}").expect("writing to a String cannot fail");
     };
-    line("", &format!("@@ -{} +{} @@", range(&old_range), range(&new_range)));
+    line(
+        "",
+        &format!("@@ -{} +{} @@", range(&old_range), range(&new_range)),
+    );
     for edit in hunk {
         if edit.equal {
             old[edit.old.clone()].iter().for_each(|same| line(" ", same));
             continue;
         }
-        old[edit.old.clone()].iter().for_each(|removed| line("-", removed));
+        old[edit.old.clone()]
+            .iter()
+            .for_each(|removed| line("-", removed));
         new[edit.new.clone()].iter().for_each(|added| line("+", added));
     }
 }
@@ -102,11 +109,19 @@ fn edits(old: &[&str], new: &[&str]) -> Vec<Edit> {
     let (mut i, mut j) = (0, 0);
     for block in Matcher::new(old, new).blocks() {
         if i < block.old || j < block.new {
-            edits.push(Edit { equal: false, old: i..block.old, new: j..block.new });
+            edits.push(Edit {
+                equal: false,
+                old: i..block.old,
+                new: j..block.new,
+            });
         }
         (i, j) = (block.old + block.size, block.new + block.size);
         if block.size > 0 {
-            edits.push(Edit { equal: true, old: block.old..i, new: block.new..j });
+            edits.push(Edit {
+                equal: true,
+                old: block.old..i,
+                new: block.new..j,
+            });
         }
     }
     edits
@@ -138,7 +153,12 @@ impl<'a> Matcher<'a> {
             let popular = new.len() / 100 + 1;
             positions.retain(|_, indexes| indexes.len() <= popular);
         }
-        Matcher { old, new, positions, steps: Cell::new(0) }
+        Matcher {
+            old,
+            new,
+            positions,
+            steps: Cell::new(0),
+        }
     }
 
     /// All matching blocks in order. Adjacent blocks are merged, and an empty block marks the end of both
@@ -155,7 +175,11 @@ impl<'a> Matcher<'a> {
                 _ => merged.push(block),
             }
         }
-        merged.push(MatchingBlock { old: self.old.len(), new: self.new.len(), size: 0 });
+        merged.push(MatchingBlock {
+            old: self.old.len(),
+            new: self.new.len(),
+            size: 0,
+        });
         merged
     }
 
@@ -175,7 +199,11 @@ impl<'a> Matcher<'a> {
     }
 
     fn longest(&self, old: Range<usize>, new: Range<usize>) -> MatchingBlock {
-        let mut best = MatchingBlock { old: old.start, new: new.start, size: 0 };
+        let mut best = MatchingBlock {
+            old: old.start,
+            new: new.start,
+            size: 0,
+        };
         let mut lengths: HashMap<usize, usize> = HashMap::new();
         for i in old.clone().take_while(|_| self.steps.get() < STEPS_MAX) {
             let mut next = HashMap::new();
@@ -188,10 +216,19 @@ impl<'a> Matcher<'a> {
                 if j >= new.end {
                     break;
                 }
-                let size = j.checked_sub(1).and_then(|before| lengths.get(&before)).copied().unwrap_or(0) + 1;
+                let size = j
+                    .checked_sub(1)
+                    .and_then(|before| lengths.get(&before))
+                    .copied()
+                    .unwrap_or(0)
+                    + 1;
                 next.insert(j, size);
                 if size > best.size {
-                    best = MatchingBlock { old: i + 1 - size, new: j + 1 - size, size };
+                    best = MatchingBlock {
+                        old: i + 1 - size,
+                        new: j + 1 - size,
+                        size,
+                    };
                 }
             }
             lengths = next;
@@ -205,7 +242,11 @@ impl<'a> Matcher<'a> {
             && block.new > new.start
             && self.old[block.old - 1] == self.new[block.new - 1]
         {
-            block = MatchingBlock { old: block.old - 1, new: block.new - 1, size: block.size + 1 };
+            block = MatchingBlock {
+                old: block.old - 1,
+                new: block.new - 1,
+                size: block.size + 1,
+            };
         }
         while block.old + block.size < old.end
             && block.new + block.size < new.end
@@ -225,7 +266,10 @@ mod tests {
     fn changes_have_three_lines_of_context() {
         let old = "a\nb\nc\nd\ne\nf\ng\nh";
         let new = "a\nb\nc\nd\nE\nf\ng\nh";
-        assert_eq!(unified(old, new), "@@ -2,7 +2,7 @@\n b\n c\n d\n-e\n+E\n f\n g\n h\n");
+        assert_eq!(
+            unified(old, new),
+            "@@ -2,7 +2,7 @@\n b\n c\n d\n-e\n+E\n f\n g\n h\n"
+        );
         assert_eq!(unified(old, old), "");
     }
 

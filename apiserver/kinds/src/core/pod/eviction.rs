@@ -17,7 +17,10 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 
 /// The decision about an eviction.
 #[derive(Debug, Clone, PartialEq)]
-#[allow(missing_docs, reason = "the other fields are explained by their names and types")]
+#[allow(
+    missing_docs,
+    reason = "the other fields are explained by their names and types"
+)]
 pub enum EvictionDecision {
     /// Delete the pod without updating a budget.
     Delete {
@@ -58,10 +61,16 @@ pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> EvictionDecisio
     if ignores_budgets(pod) {
         let may_still_start =
             str_at(pod, "status.phase") == "Pending" && at(pod, "metadata.deletionTimestamp").is_none();
-        return EvictionDecision::Delete { at_this_revision: may_still_start };
+        return EvictionDecision::Delete {
+            at_this_revision: may_still_start,
+        };
     }
     let budget = match budgets {
-        [] => return EvictionDecision::Delete { at_this_revision: false },
+        [] => {
+            return EvictionDecision::Delete {
+                at_this_revision: false,
+            };
+        }
         [budget] => budget,
         _ => return EvictionDecision::SeveralBudgets,
     };
@@ -70,7 +79,9 @@ pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> EvictionDecisio
         let desired = int_at(budget, "status.desiredHealthy").unwrap_or(0);
         let always = str_at(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow";
         if always || (healthy >= desired && desired > 0) {
-            return EvictionDecision::Delete { at_this_revision: true };
+            return EvictionDecision::Delete {
+                at_this_revision: true,
+            };
         }
     }
     charge(pod, budget, now)
@@ -82,9 +93,15 @@ fn charge(pod: &Value, budget: &Value, now: Timestamp) -> EvictionDecision {
     let observed = int_at(budget, "status.observedGeneration").unwrap_or(0);
     if observed < int_at(budget, "metadata.generation").unwrap_or(0) {
         let cause = format!("The disruption budget {name} is still being processed by the server.");
-        return EvictionDecision::TooManyRequests { cause, retry_after_seconds: Some(10) };
+        return EvictionDecision::TooManyRequests {
+            cause,
+            retry_after_seconds: Some(10),
+        };
     }
-    let forbidden = |text| EvictionDecision::Forbidden { budget: name.to_owned(), text };
+    let forbidden = |text| EvictionDecision::Forbidden {
+        budget: name.to_owned(),
+        text,
+    };
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
@@ -92,7 +109,10 @@ fn charge(pod: &Value, budget: &Value, now: Timestamp) -> EvictionDecision {
         return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
     }
     if allowed == 0 {
-        return EvictionDecision::TooManyRequests { cause: refusal(budget), retry_after_seconds: None };
+        return EvictionDecision::TooManyRequests {
+            cause: refusal(budget),
+            retry_after_seconds: None,
+        };
     }
     EvictionDecision::Charge(Box::new(charged(pod, budget, allowed - 1, now)))
 }
@@ -140,7 +160,9 @@ fn charged(pod: &Value, budget: &Value, left: i64, now: Timestamp) -> Value {
             }
         }
     }
-    let mut disrupted = map_at(&budget, "status.disruptedPods").cloned().unwrap_or_default();
+    let mut disrupted = map_at(&budget, "status.disruptedPods")
+        .cloned()
+        .unwrap_or_default();
     disrupted.insert(str_at(pod, "metadata.name").to_owned(), json!(print_time(now)));
     set(&mut budget, "status.disruptedPods", disrupted);
     budget
@@ -171,14 +193,21 @@ mod tests {
             "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
         let budgets: Vec<Value> = budgets.iter().map(|text| budget(text)).collect();
         let text = match decide(&pod, &budgets, NOW.parse().expect("a time")) {
-            EvictionDecision::Delete { at_this_revision: false } => "delete".to_owned(),
-            EvictionDecision::Delete { at_this_revision: true } => "delete if unchanged".to_owned(),
+            EvictionDecision::Delete {
+                at_this_revision: false,
+            } => "delete".to_owned(),
+            EvictionDecision::Delete {
+                at_this_revision: true,
+            } => "delete if unchanged".to_owned(),
             EvictionDecision::Charge(budget) => {
                 let left = int_at(&budget, "status.disruptionsAllowed").unwrap_or(0);
                 assert_eq!(at(&budget, "status.disruptedPods.p"), Some(&json!(NOW)));
                 format!("charge, {left} left")
             }
-            EvictionDecision::TooManyRequests { cause, retry_after_seconds } => {
+            EvictionDecision::TooManyRequests {
+                cause,
+                retry_after_seconds,
+            } => {
                 format!("{retry_after_seconds:?} {cause}")
             }
             EvictionDecision::Forbidden { text, .. } => text.to_owned(),
@@ -192,7 +221,11 @@ mod tests {
         let (allowed, health) = numbers.split_once(' ').expect("two parts");
         let (healthy, desired) = health.split_once('/').expect("two numbers");
         let number = |text: &str| text.parse::<i64>().expect("a number");
-        let policy = if marks.contains('*') { "AlwaysAllow" } else { "IfHealthyBudget" };
+        let policy = if marks.contains('*') {
+            "AlwaysAllow"
+        } else {
+            "IfHealthyBudget"
+        };
         json!({"metadata": {"name": "b", "generation": 2}, "spec": {"unhealthyPodEvictionPolicy": policy},
             "status": {"observedGeneration": if marks.contains('!') { 1 } else { 2 }, "disruptionsAllowed": number(allowed),
                 "currentHealthy": number(healthy), "desiredHealthy": number(desired)}})
@@ -215,7 +248,12 @@ mod tests {
             "Some(10) The disruption budget b is still being processed by the server.",
         );
         check("Running", "True", &["1 2/1", "1 2/1"], "several");
-        check("Running", "True", &["-1 2/1"], "pdb disruptions allowed is negative");
+        check(
+            "Running",
+            "True",
+            &["-1 2/1"],
+            "pdb disruptions allowed is negative",
+        );
     }
 
     #[test]

@@ -33,14 +33,19 @@ pub(super) fn drop_disabled_status(pod: &mut Value, old: &Value) {
     if is_given && !mounts_in_status(old).any(|mount| at(mount, "volumeStatus").is_some()) {
         for list in STATUSES {
             change_items(pod, list, |status| {
-                change_items(status, "volumeMounts", |mount| drop(remove(mount, "volumeStatus")));
+                change_items(status, "volumeMounts", |mount| {
+                    drop(remove(mount, "volumeStatus"))
+                });
             });
         }
     }
 }
 
-const STATUSES: [&str; 3] =
-    ["status.containerStatuses", "status.initContainerStatuses", "status.ephemeralContainerStatuses"];
+const STATUSES: [&str; 3] = [
+    "status.containerStatuses",
+    "status.initContainerStatuses",
+    "status.ephemeralContainerStatuses",
+];
 
 fn mounts_in_status(pod: &Value) -> impl Iterator<Item = &Value> {
     STATUSES
@@ -53,7 +58,10 @@ fn drop_stop_signal(container: &mut Value) {
     if remove(container, "lifecycle.stopSignal").is_none() {
         return;
     }
-    if at(container, "lifecycle").and_then(Value::as_object).is_some_and(json_tree::Map::is_empty) {
+    if at(container, "lifecycle")
+        .and_then(Value::as_object)
+        .is_some_and(json_tree::Map::is_empty)
+    {
         remove(container, "lifecycle");
     }
 }

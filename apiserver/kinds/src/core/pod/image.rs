@@ -8,10 +8,17 @@ const PATH_BYTES_MAX: usize = 255;
 /// The default pull policy of an image: `Always` if the tag is `latest` or missing.
 pub(super) fn pull_policy(image: &str) -> &'static str {
     // Most images have another tag, and then their syntax does not matter.
-    let last = image.bytes().rposition(|byte| matches!(byte, b'/' | b':')).map(|at| &image[at..]);
+    let last = image
+        .bytes()
+        .rposition(|byte| matches!(byte, b'/' | b':'))
+        .map(|at| &image[at..]);
     let has_other_tag =
         last.is_some_and(|last| last.starts_with(':') && last != ":latest") && !image.contains('@');
-    if !has_other_tag && tag(image) == Some("latest") { "Always" } else { "IfNotPresent" }
+    if !has_other_tag && tag(image) == Some("latest") {
+        "Always"
+    } else {
+        "IfNotPresent"
+    }
 }
 
 /// The tag of an image: `latest` if it has neither tag nor digest, and `None` if it only has a digest or is
@@ -41,7 +48,9 @@ fn tag(image: &str) -> Option<&str> {
 
 fn is_tag(tag: &str) -> bool {
     tag.len() <= 128
-        && tag.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
+        && tag
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
         && tag.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
 }
 
@@ -70,7 +79,9 @@ fn is_domain(component: &str) -> bool {
     let looks_like_one =
         component == "localhost" || component.contains(['.', ':']) || component.to_lowercase() != component;
     looks_like_one
-        && component.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':' | '[' | ']'))
+        && component
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':' | '[' | ']'))
 }
 
 fn is_component(component: &str) -> bool {
@@ -94,8 +105,14 @@ mod tests {
             ("x:1", "IfNotPresent"),
             ("reg.example:5000/x", "Always"),
             ("reg.example:5000/x:2", "IfNotPresent"),
-            ("x@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "IfNotPresent"),
-            ("x:latest@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "Always"),
+            (
+                "x@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
+                "IfNotPresent",
+            ),
+            (
+                "x:latest@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
+                "Always",
+            ),
             ("UPPER", "IfNotPresent"),
             ("", "IfNotPresent"),
             ("a__b-c/d.e", "Always"),
@@ -111,7 +128,11 @@ mod tests {
         let parts = ["", "a", "/", ":", ":5000", ":latest", "b.io", &digest];
         for number in 0..8usize.pow(4) {
             let image = String::from_iter((0..4).map(|at| parts[(number >> (3 * at)) & 7]));
-            assert_eq!(pull_policy(&image) == "Always", tag(&image) == Some("latest"), "{image}");
+            assert_eq!(
+                pull_policy(&image) == "Always",
+                tag(&image) == Some("latest"),
+                "{image}"
+            );
         }
     }
 }

@@ -70,7 +70,10 @@ const TABLES: &[&str] = &[
 static STRUCTS: LazyLock<HashMap<&'static str, Vec<GoField>>> = LazyLock::new(|| {
     let mut structs: HashMap<&str, Vec<GoField>> = HashMap::new();
     let mut current = "";
-    let lines = TABLES.iter().flat_map(|table| table.lines()).filter(|line| !line.starts_with('#'));
+    let lines = TABLES
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter(|line| !line.starts_with('#'));
     for line in lines {
         match line.strip_prefix(' ') {
             Some(field) => structs.entry(current).or_default().push(GoField::parse(field)),
@@ -87,8 +90,18 @@ impl GoField {
         let ty = GoType::parse(words.next().unwrap_or("v"));
         let json = words.next().map_or_else(|| lower_first(name), str::to_owned);
         match json.strip_prefix('^') {
-            Some(json) => GoField { name, ty, json: json.to_owned(), enclosing: true },
-            None => GoField { name, ty, json, enclosing: false },
+            Some(json) => GoField {
+                name,
+                ty,
+                json: json.to_owned(),
+                enclosing: true,
+            },
+            None => GoField {
+                name,
+                ty,
+                json,
+                enclosing: false,
+            },
         }
     }
 }
@@ -121,7 +134,9 @@ impl GoType {
 /// The name with its first letter in lower case, which is the JSON name of most Go fields.
 pub(crate) fn lower_first(name: &str) -> String {
     let mut characters = name.chars();
-    characters.next().map_or_else(String::new, |first| first.to_lowercase().chain(characters).collect())
+    characters.next().map_or_else(String::new, |first| {
+        first.to_lowercase().chain(characters).collect()
+    })
 }
 
 fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
@@ -131,9 +146,12 @@ fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
         (GoType::Struct(name), value) => fields(name, value.unwrap_or(&Value::Null), enclosing),
         (_, None) => PrintedValue::Leaf("null".to_owned()),
         (GoType::Pointer(inner), value) => node(inner, value, enclosing),
-        (GoType::List(inner), Some(Value::Array(items))) => {
-            PrintedValue::List(items.iter().map(|item| node(inner, Some(item), enclosing)).collect())
-        }
+        (GoType::List(inner), Some(Value::Array(items))) => PrintedValue::List(
+            items
+                .iter()
+                .map(|item| node(inner, Some(item), enclosing))
+                .collect(),
+        ),
         (GoType::Map(inner), Some(Value::Object(entries))) => {
             let mut entries: Vec<(&String, &Value)> = entries.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
@@ -166,15 +184,23 @@ fn fields(name: &'static str, value: &Value, enclosing: &Value) -> PrintedValue 
 /// Label selectors are printed with JSON names even inside internal structs, with the labels first.
 fn selector_node(selector: &Value) -> PrintedValue {
     let part = |name: &str| at(selector, name).map(|value| (name.to_owned(), plain(value)));
-    PrintedValue::Fields([part("matchLabels"), part("matchExpressions")].into_iter().flatten().collect())
+    PrintedValue::Fields(
+        [part("matchLabels"), part("matchExpressions")]
+            .into_iter()
+            .flatten()
+            .collect(),
+    )
 }
 
 fn plain(value: &Value) -> PrintedValue {
     match value {
         Value::Array(items) => PrintedValue::List(items.iter().map(plain).collect()),
-        Value::Object(entries) => {
-            PrintedValue::Fields(entries.iter().map(|(key, value)| (key.clone(), plain(value))).collect())
-        }
+        Value::Object(entries) => PrintedValue::Fields(
+            entries
+                .iter()
+                .map(|(key, value)| (key.clone(), plain(value)))
+                .collect(),
+        ),
         scalar => PrintedValue::Leaf(go_json(scalar)),
     }
 }
@@ -280,7 +306,10 @@ mod tests {
             bad_value("[]PodIP", Some(&json!([{"ip": "a"}]))),
             BadValue::Printed(r#"[{"IP":"a"}]"#.to_owned())
         );
-        assert_eq!(bad_value("*SecurityContext", None), BadValue::Printed("null".to_owned()));
+        assert_eq!(
+            bad_value("*SecurityContext", None),
+            BadValue::Printed("null".to_owned())
+        );
     }
 
     #[test]

@@ -26,7 +26,9 @@ pub(super) fn merge(pod: &mut Value) {
         let required = format!("spec.affinity.{kind}.{REQUIRED}");
         list_at_mut(pod, &required).iter_mut().for_each(&mut merge);
     }
-    list_at_mut(pod, "spec.topologySpreadConstraints").iter_mut().for_each(merge);
+    list_at_mut(pod, "spec.topologySpreadConstraints")
+        .iter_mut()
+        .for_each(merge);
 }
 
 fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut TreeBudget) {

@@ -18,16 +18,25 @@ pub fn validate(options: &Value) -> FieldErrors {
     }
     let since_time = at(options, "sinceTime").is_some();
     for name in ["limitBytes", "sinceSeconds"] {
-        let Some(number) = int_at(options, name) else { continue };
+        let Some(number) = int_at(options, name) else {
+            continue;
+        };
         if name == "sinceSeconds" && since_time {
             let text = "at most one of `sinceTime` or `sinceSeconds` may be specified";
             errors.push(field::forbidden(&whole(), text));
         } else if number < 1 {
-            errors.push(field::invalid(&FieldPath::new(name), number, "must be greater than 0"));
+            errors.push(field::invalid(
+                &FieldPath::new(name),
+                number,
+                "must be greater than 0",
+            ));
         }
     }
     if at(options, "stream").is_some() {
-        errors.push(field::forbidden(&FieldPath::new("stream"), "may not be specified"));
+        errors.push(field::forbidden(
+            &FieldPath::new("stream"),
+            "may not be specified",
+        ));
     }
     errors
 }

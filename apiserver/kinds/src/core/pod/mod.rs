@@ -123,7 +123,11 @@ impl Strategy for PodStrategy {
 
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
         if let Some(old) = old {
-            return if same_at(new, old, "spec") { warnings::status(new) } else { Vec::new() };
+            return if same_at(new, old, "spec") {
+                warnings::status(new)
+            } else {
+                Vec::new()
+            };
         }
         let name = str_at(new, "metadata.name");
         let texts = dns_label(name);
@@ -166,14 +170,20 @@ impl Strategy for PodStrategy {
 
     fn stored_field<'a>(&self, field: &'a str) -> Option<&'a str> {
         // The deprecated name of the field.
-        let field = if field == "spec.host" { "spec.nodeName" } else { field };
+        let field = if field == "spec.host" {
+            "spec.nodeName"
+        } else {
+            field
+        };
         let is_known =
             matches!(field, "metadata.name" | "metadata.namespace") || self.selectable().contains(&field);
         is_known.then_some(field)
     }
 
     fn attributes(&self, obj: &Tree) -> Vec<(&'static str, String)> {
-        let ip = list_at(obj, "status.podIPs").first().map_or("", |entry| str_at(entry, "ip"));
+        let ip = list_at(obj, "status.podIPs")
+            .first()
+            .map_or("", |entry| str_at(entry, "ip"));
         let host_network = bool_at(obj, "spec.hostNetwork").unwrap_or(false);
         let value = |name: &'static str| match name {
             "spec.hostNetwork" => host_network.to_string(),
@@ -182,7 +192,10 @@ impl Strategy for PodStrategy {
             "status.podIPs" => String::new(),
             plain => str_at(obj, plain).to_owned(),
         };
-        self.selectable().iter().map(|name| (*name, value(name))).collect()
+        self.selectable()
+            .iter()
+            .map(|name| (*name, value(name)))
+            .collect()
     }
 
     fn returns_deleted_object(&self) -> bool {
@@ -195,14 +208,18 @@ impl Strategy for PodStrategy {
         if never_ran || has_ended {
             return Some(0);
         }
-        let period = requested.or_else(|| int_at(obj, "spec.terminationGracePeriodSeconds")).unwrap_or(0);
+        let period = requested
+            .or_else(|| int_at(obj, "spec.terminationGracePeriodSeconds"))
+            .unwrap_or(0);
         Some(if period < 0 { 1 } else { period })
     }
 }
 
 /// Sets the condition that scheduling is blocked by a gate. Its transition time is the pod's creation time.
 fn set_gated(pod: &mut Value) {
-    let now = at(pod, "metadata.creationTimestamp").cloned().unwrap_or(Value::Null);
+    let now = at(pod, "metadata.creationTimestamp")
+        .cloned()
+        .unwrap_or(Value::Null);
     let condition = conditions::PodCondition {
         ty: "PodScheduled",
         status: "False",

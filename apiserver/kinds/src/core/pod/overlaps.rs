@@ -22,7 +22,10 @@ pub(super) fn warnings(volumes: &[Value]) -> Vec<String> {
 /// Whether a volume has an empty projection, or two paths of which one begins with the other.
 fn may_warn(volume: &Value) -> bool {
     let projections = list_at(volume, "projected.sources");
-    if projections.iter().any(|source| source.as_object().is_none_or(json_tree::Map::is_empty)) {
+    if projections
+        .iter()
+        .any(|source| source.as_object().is_none_or(json_tree::Map::is_empty))
+    {
         return true;
     }
     let mut paths = Vec::new();
@@ -37,7 +40,9 @@ fn may_warn(volume: &Value) -> bool {
             }
         }
     }
-    paths.iter_mut().for_each(|path| *path = path.trim_end_matches('/'));
+    paths
+        .iter_mut()
+        .for_each(|path| *path = path.trim_end_matches('/'));
     paths.sort_unstable();
     paths.windows(2).any(|pair| pair[1].starts_with(pair[0]))
 }
@@ -63,8 +68,14 @@ fn volume(volume: &Value) -> Vec<String> {
     let name = quote(str_at(volume, "name"));
     let mut warnings = Vec::new();
     for (source, description) in [
-        ("configMap", format!("ConfigMap {}", quote(str_at(volume, "configMap.name")))),
-        ("secret", format!("Secret {}", quote(str_at(volume, "secret.secretName")))),
+        (
+            "configMap",
+            format!("ConfigMap {}", quote(str_at(volume, "configMap.name"))),
+        ),
+        (
+            "secret",
+            format!("Secret {}", quote(str_at(volume, "secret.secretName"))),
+        ),
         ("downwardAPI", "DownwardAPI".to_owned()),
     ] {
         let files = items(list_at(volume, &format!("{source}.items")), "");
@@ -83,7 +94,9 @@ fn volume(volume: &Value) -> Vec<String> {
         }
         let clashes = clashes(projected(source), &mut seen);
         warnings.extend(
-            clashes.into_iter().map(|clash| format!("volume {name} (Projected): overlapping paths: {clash}")),
+            clashes
+                .into_iter()
+                .map(|clash| format!("volume {name} (Projected): overlapping paths: {clash}")),
         );
     }
     warnings
@@ -97,15 +110,24 @@ fn quote(name: &str) -> String {
 fn items(items: &[Value], source: &str) -> Vec<ProjectedFile> {
     items
         .iter()
-        .map(|item| ProjectedFile { path: str_at(item, "path").to_owned(), source: source.to_owned() })
+        .map(|item| ProjectedFile {
+            path: str_at(item, "path").to_owned(),
+            source: source.to_owned(),
+        })
         .collect()
 }
 
 fn projected(source: &Value) -> Vec<ProjectedFile> {
-    let one = |path: &str, source: String| ProjectedFile { path: path.to_owned(), source };
+    let one = |path: &str, source: String| ProjectedFile {
+        path: path.to_owned(),
+        source,
+    };
     for (name, title) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
         if let Some(keyed) = at(source, name).filter(|keyed| at(keyed, "items").is_some()) {
-            return items(list_at(keyed, "items"), &format!("{title} {}", quote(str_at(keyed, "name"))));
+            return items(
+                list_at(keyed, "items"),
+                &format!("{title} {}", quote(str_at(keyed, "name"))),
+            );
         }
     }
     if at(source, "downwardAPI.items").is_some() {
@@ -115,15 +137,27 @@ fn projected(source: &Value) -> Vec<ProjectedFile> {
         return vec![one(str_at(token, "path"), "ServiceAccountToken".to_owned())];
     }
     if let Some(bundle) = at(source, "clusterTrustBundle") {
-        let name = at(bundle, "name").or(at(bundle, "signerName")).and_then(Value::as_str).unwrap_or("");
-        return vec![one(str_at(bundle, "path"), format!("ClusterTrustBundle {}", quote(name)))];
+        let name = at(bundle, "name")
+            .or(at(bundle, "signerName"))
+            .and_then(Value::as_str)
+            .unwrap_or("");
+        return vec![one(
+            str_at(bundle, "path"),
+            format!("ClusterTrustBundle {}", quote(name)),
+        )];
     }
-    let Some(certificate) = at(source, "podCertificate") else { return Vec::new() };
-    [("certificateChainPath", "chain"), ("keyPath", "key"), ("credentialBundlePath", "credential bundle")]
-        .into_iter()
-        .filter(|(name, _)| !str_at(certificate, name).is_empty())
-        .map(|(name, what)| one(str_at(certificate, name), format!("PodCertificate {what}")))
-        .collect()
+    let Some(certificate) = at(source, "podCertificate") else {
+        return Vec::new();
+    };
+    [
+        ("certificateChainPath", "chain"),
+        ("keyPath", "key"),
+        ("credentialBundlePath", "credential bundle"),
+    ]
+    .into_iter()
+    .filter(|(name, _)| !str_at(certificate, name).is_empty())
+    .map(|(name, what)| one(str_at(certificate, name), format!("PodCertificate {what}")))
+    .collect()
 }
 
 /// The earlier files of a volume by their path, with their positions.
@@ -138,9 +172,18 @@ impl EarlierFiles {
     /// The files with the same path, below it, and above it.
     fn overlapping<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a (usize, ProjectedFile)> {
         // `0` is the character after the slash.
-        let below = self.files.range(format!("{path}/")..format!("{path}0")).map(|(_, files)| files);
-        let ends = path.match_indices('/').map(|(end, _)| end).take(FOLDERS_MAX).chain([path.len()]);
-        ends.filter_map(|end| self.files.get(&path[..end])).chain(below).flatten()
+        let below = self
+            .files
+            .range(format!("{path}/")..format!("{path}0"))
+            .map(|(_, files)| files);
+        let ends = path
+            .match_indices('/')
+            .map(|(end, _)| end)
+            .take(FOLDERS_MAX)
+            .chain([path.len()]);
+        ends.filter_map(|end| self.files.get(&path[..end]))
+            .chain(below)
+            .flatten()
     }
 }
 
@@ -152,11 +195,20 @@ fn clashes(files: Vec<ProjectedFile>, seen: &mut EarlierFiles) -> Vec<String> {
         if file.path.is_empty() {
             continue;
         }
-        let mut hits: Vec<_> = seen.overlapping(&file.path).take(FINDINGS_MAX - seen.clashes).collect();
+        let mut hits: Vec<_> = seen
+            .overlapping(&file.path)
+            .take(FINDINGS_MAX - seen.clashes)
+            .collect();
         hits.sort_by_key(|(position, _)| position);
-        clashes.extend(hits.iter().map(|(_, other)| format!("{} with {}", file.text(), other.text())));
+        clashes.extend(
+            hits.iter()
+                .map(|(_, other)| format!("{} with {}", file.text(), other.text())),
+        );
         (seen.clashes, seen.count) = (seen.clashes + hits.len(), seen.count + 1);
-        seen.files.entry(file.path.clone()).or_default().push((seen.count, file));
+        seen.files
+            .entry(file.path.clone())
+            .or_default()
+            .push((seen.count, file));
     }
     clashes
 }
@@ -171,6 +223,9 @@ mod tests {
     fn a_path_below_a_file_causes_a_warning() {
         let volumes = json!([{"name": "v", "configMap": {"name": "c", "items": [{"path": "a"}, {"path": "a/b"}, {"path": "ab"}]}}]);
         let volumes = volumes.as_array().expect("a list");
-        assert_eq!(warnings(volumes), [r#"volume "v" (ConfigMap "c"): overlapping paths: "a/b" with "a""#]);
+        assert_eq!(
+            warnings(volumes),
+            [r#"volume "v" (ConfigMap "c"): overlapping paths: "a/b" with "a""#]
+        );
     }
 }

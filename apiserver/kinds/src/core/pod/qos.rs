@@ -23,7 +23,10 @@ pub fn compute(pod: &Value) -> &'static str {
         add(&mut requests, &resources["requests"]);
         limited = add(&mut limits, &resources["limits"]) || at(resources, "limits").is_none();
     } else {
-        for container in list_at(pod, "spec.containers").iter().chain(list_at(pod, "spec.initContainers")) {
+        for container in list_at(pod, "spec.containers")
+            .iter()
+            .chain(list_at(pod, "spec.initContainers"))
+        {
             let resources = &container["resources"];
             add(&mut requests, &resources["requests"]);
             limited &= add(&mut limits, &resources["limits"]);
@@ -42,7 +45,11 @@ pub fn compute(pod: &Value) -> &'static str {
 fn add(totals: &mut [Option<Quantity>; 2], amounts: &Value) -> bool {
     let mut has_both = true;
     for (total, name) in totals.iter_mut().zip(["cpu", "memory"]) {
-        match amounts.get(name).map(quantity::of).filter(|amount| amount.sign() > 0) {
+        match amounts
+            .get(name)
+            .map(quantity::of)
+            .filter(|amount| amount.sign() > 0)
+        {
             Some(amount) => *total = total.as_ref().map(|sum| sum.plus(&amount)).or(Some(amount)),
             None => has_both = false,
         }
@@ -67,11 +74,20 @@ mod tests {
     #[test]
     fn the_class_depends_on_requests_and_limits() {
         check(json!({}), "BestEffort");
-        check(json!({"limits": {"example.com/a": "1"}, "requests": {"example.com/a": "1"}}), "BestEffort");
+        check(
+            json!({"limits": {"example.com/a": "1"}, "requests": {"example.com/a": "1"}}),
+            "BestEffort",
+        );
         check(json!({"requests": {"cpu": "1"}}), "Burstable");
-        check(json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), "Burstable");
+        check(
+            json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}),
+            "Burstable",
+        );
         let both = json!({"cpu": "1", "memory": "1Gi"});
         check(json!({"limits": both, "requests": both}), "Guaranteed");
-        check(json!({"limits": both, "requests": {"cpu": "1", "memory": "1"}}), "Burstable");
+        check(
+            json!({"limits": both, "requests": {"cpu": "1", "memory": "1"}}),
+            "Burstable",
+        );
     }
 }

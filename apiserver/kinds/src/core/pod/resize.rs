@@ -13,7 +13,10 @@ use crate::tree::{at, carry_over, list_at, list_at_mut, map_at, remove, same, se
 /// containers changed, `new` is left as it is, and validation rejects it.
 pub(super) fn keep_resources(new: &mut Value, old: &Value) {
     let lists = ["spec.containers", "spec.initContainers"];
-    if lists.iter().any(|list| list_at(new, list).len() != list_at(old, list).len()) {
+    if lists
+        .iter()
+        .any(|list| list_at(new, list).len() != list_at(old, list).len())
+    {
         return;
     }
     let kept = lists.map(|list| merged(list_at(new, list), list_at(old, list)));
@@ -33,7 +36,10 @@ pub(super) fn keep_resources(new: &mut Value, old: &Value) {
 }
 
 fn merged(new: &[Value], old: &[Value]) -> Vec<Value> {
-    let renamed = new.iter().zip(old).any(|(new, old)| str_at(new, "name") != str_at(old, "name"));
+    let renamed = new
+        .iter()
+        .zip(old)
+        .any(|(new, old)| str_at(new, "name") != str_at(old, "name"));
     if renamed {
         return new.to_vec();
     }
@@ -63,7 +69,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
         errors.push(field::invalid(&spec_path, str_at(new, "status.qosClass"), text));
     }
     if !node_can_resize(old) {
-        errors.push(field::forbidden(&spec_path, "Pod running on node without support for resize"));
+        errors.push(field::forbidden(
+            &spec_path,
+            "Pod running on node without support for resize",
+        ));
     }
     let mut masked = at(new, "spec").cloned().unwrap_or(Value::Null);
     errors.extend(pod_level(new, old, &mut masked));
@@ -83,7 +92,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     }
     errors.extend(only_processor_and_memory(&mut masked, old));
     if errors.is_empty() && !same(Some(&masked), at(old, "spec")) {
-        errors.push(field::forbidden(&spec_path, "only cpu and memory resources are mutable"));
+        errors.push(field::forbidden(
+            &spec_path,
+            "only cpu and memory resources are mutable",
+        ));
     }
     errors
 }
@@ -139,7 +151,10 @@ fn container_order(new: &Value, old: &Value) -> FieldErrors {
         let path = FieldPath::new(&name);
         let (new, old) = (list_at(new, &name), list_at(old, &name));
         if new.len() != old.len() {
-            errors.push(field::forbidden(&path, format!("{list} may not be added or removed on resize")));
+            errors.push(field::forbidden(
+                &path,
+                format!("{list} may not be added or removed on resize"),
+            ));
             continue;
         }
         for (index, (new, old)) in new.iter().zip(old).enumerate() {
@@ -169,25 +184,43 @@ fn nothing_removed(new: &Value, old: &Value, list: &str) -> FieldErrors {
 }
 
 fn removed(new: Option<&Map>, old: Option<&Map>) -> bool {
-    old.is_some_and(|old| old.keys().any(|name| new.is_none_or(|new| !new.contains_key(name))))
+    old.is_some_and(|old| {
+        old.keys()
+            .any(|name| new.is_none_or(|new| !new.contains_key(name)))
+    })
 }
 
 /// Restores the old CPU and memory, and rejects the update if the containers still differ.
 fn only_processor_and_memory(masked: &mut Value, old: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = FieldErrors::new();
-    for (container, old) in list_at_mut(masked, "containers").iter_mut().zip(list_at(old, "spec.containers"))
+    for (container, old) in list_at_mut(masked, "containers")
+        .iter_mut()
+        .zip(list_at(old, "spec.containers"))
     {
-        mask(container, "resources", at(old, "resources").unwrap_or(&Value::Null));
+        mask(
+            container,
+            "resources",
+            at(old, "resources").unwrap_or(&Value::Null),
+        );
         if !same(Some(container), Some(old)) {
-            errors.push(field::forbidden(&path, "only cpu and memory resources are mutable"));
+            errors.push(field::forbidden(
+                &path,
+                "only cpu and memory resources are mutable",
+            ));
         }
     }
-    let init = list_at_mut(masked, "initContainers").iter_mut().zip(list_at(old, "spec.initContainers"));
+    let init = list_at_mut(masked, "initContainers")
+        .iter_mut()
+        .zip(list_at(old, "spec.initContainers"));
     for (index, (container, old)) in init.enumerate() {
         let path = path.item("initContainers", index);
         let modified = !same(Some(container), Some(old));
-        mask(container, "resources", at(old, "resources").unwrap_or(&Value::Null));
+        mask(
+            container,
+            "resources",
+            at(old, "resources").unwrap_or(&Value::Null),
+        );
         if !same(Some(container), Some(old)) {
             let text = "only cpu and memory resources for init or sidecar containers are mutable";
             errors.push(field::forbidden(&path, text));
@@ -208,7 +241,9 @@ fn only_processor_and_memory(masked: &mut Value, old: &Value) -> FieldErrors {
 fn mask(owner: &mut Value, name: &str, old: &Value) {
     remove(owner, &format!("{name}.claims"));
     for list in ["limits", "requests"] {
-        let mut amounts = map_at(owner, &format!("{name}.{list}")).cloned().unwrap_or_default();
+        let mut amounts = map_at(owner, &format!("{name}.{list}"))
+            .cloned()
+            .unwrap_or_default();
         for resource in ["cpu", "memory"] {
             match map_at(old, list).and_then(|amounts| amounts.get(resource)) {
                 Some(amount) => drop(amounts.insert(resource.to_owned(), amount.clone())),

@@ -23,8 +23,12 @@ pub(super) fn pod(spec: &mut Value) {
 }
 
 fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = map_at(container, "resources.limits").cloned() else { return };
-    let mut requests = map_at(container, "resources.requests").cloned().unwrap_or_default();
+    let Some(limits) = map_at(container, "resources.limits").cloned() else {
+        return;
+    };
+    let mut requests = map_at(container, "resources.requests")
+        .cloned()
+        .unwrap_or_default();
     for (name, limit) in &limits {
         if !requests.contains_key(name) {
             requests.put(name.into(), limit.clone());
@@ -41,8 +45,13 @@ fn huge_page_limits(spec: &mut Value) {
         return;
     }
     let sums: ResourceQuantities = aggregate(spec, "resources.limits");
-    for (name, sum) in sums.iter().filter(|(name, _)| is_huge_page(name) && !requests.contains_key(*name)) {
-        limits.entry(name.clone()).or_insert_with(|| json!(sum.to_string()));
+    for (name, sum) in sums
+        .iter()
+        .filter(|(name, _)| is_huge_page(name) && !requests.contains_key(*name))
+    {
+        limits
+            .entry(name.clone())
+            .or_insert_with(|| json!(sum.to_string()));
     }
     set_resources(spec, "resources.limits", limits);
 }

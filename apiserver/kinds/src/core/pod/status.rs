@@ -24,17 +24,25 @@ pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
     }
     let observed = |condition: &Value| int_at(condition, "observedGeneration").unwrap_or(0);
     let before = list_at(old, "status.conditions");
-    if list_at(new, "status.conditions").iter().all(|condition| observed(condition) != 0)
+    if list_at(new, "status.conditions")
+        .iter()
+        .all(|condition| observed(condition) != 0)
         || before.iter().all(|condition| observed(condition) == 0)
     {
         return;
     }
     let mut stored: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for condition in before.iter().rev() {
-        stored.entry(str_at(condition, "type")).or_default().push(condition);
+        stored
+            .entry(str_at(condition, "type"))
+            .or_default()
+            .push(condition);
     }
     change_items(new, "status.conditions", |condition| {
-        let generation = stored.get_mut(str_at(condition, "type")).and_then(Vec::pop).map_or(0, observed);
+        let generation = stored
+            .get_mut(str_at(condition, "type"))
+            .and_then(Vec::pop)
+            .map_or(0, observed);
         if generation != 0 && observed(condition) == 0 {
             set(condition, "observedGeneration", generation);
         }
@@ -49,9 +57,17 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     errors.extend(annotation_changes(new, old, &options));
     errors.extend(conditions(new, &path.child("conditions")));
     errors.extend(nomination(new, old, &path.child("nominatedNodeName")));
-    errors.extend(observed_generation(new, "status.observedGeneration", &path.child("observedGeneration")));
+    errors.extend(observed_generation(
+        new,
+        "status.observedGeneration",
+        &path.child("observedGeneration"),
+    ));
     if str_at(new, "status.qosClass") != str_at(old, "status.qosClass") {
-        errors.push(field::invalid(&path.child("qosClass"), str_at(new, "status.qosClass"), meta::IMMUTABLE));
+        errors.push(field::invalid(
+            &path.child("qosClass"),
+            str_at(new, "status.qosClass"),
+            meta::IMMUTABLE,
+        ));
     }
     for (list, specs) in [
         ("containerStatuses", Some("spec.containers")),
@@ -97,7 +113,10 @@ fn nomination(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
     }
     let mut errors: FieldErrors = field::invalid_each(path, node, dns_subdomain(node));
     if !str_at(old, "spec.nodeName").is_empty() {
-        errors.push(field::forbidden(path, "may not be set on pods that are already bound to a node"));
+        errors.push(field::forbidden(
+            path,
+            "may not be set on pods that are already bound to a node",
+        ));
     }
     errors
 }
@@ -110,7 +129,10 @@ fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path:
         return FieldErrors::new();
     }
     let mut running: BTreeMap<&str, usize> = BTreeMap::new();
-    for status in list_at(&new["status"], list).iter().filter(|status| !is_ended(status)) {
+    for status in list_at(&new["status"], list)
+        .iter()
+        .filter(|status| !is_ended(status))
+    {
         *running.entry(str_at(status, "name")).or_default() += 1;
     }
     // The spec is read only if a container runs again.
@@ -121,12 +143,17 @@ fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path:
     let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
     let mut errors = FieldErrors::new();
     for (index, ended) in before.iter().enumerate() {
-        let Some(terminated) = at(ended, "state.terminated") else { continue };
+        let Some(terminated) = at(ended, "state.terminated") else {
+            continue;
+        };
         let container_name = str_at(ended, "name");
-        let Some(&count) = running.get(container_name) else { continue };
+        let Some(&count) = running.get(container_name) else {
+            continue;
+        };
         let exit_code = int_at(terminated, "exitCode").unwrap_or(0);
-        let allowed =
-            containers.get(container_name).is_some_and(|container| restarts(old, container, exit_code));
+        let allowed = containers
+            .get(container_name)
+            .is_some_and(|container| restarts(old, container, exit_code));
         // Upstream only checks the first status with this name, except for ephemeral containers.
         let count = if specs.is_some() { count.min(1) } else { count };
         if !allowed {
@@ -191,7 +218,11 @@ fn claim_statuses(pod: &Value, path: &FieldPath) -> FieldErrors {
         }
     }
     if let Some(status) = at(pod, "status.extendedResourceClaimStatus") {
-        errors.extend(extended_claim(pod, status, &FieldPath::new("status.extendedResourceClaimStatus")));
+        errors.extend(extended_claim(
+            pod,
+            status,
+            &FieldPath::new("status.extendedResourceClaimStatus"),
+        ));
     }
     errors
 }
@@ -201,16 +232,29 @@ fn extended_claim(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors 
     let mappings_path = path.child("requestMappings");
     let mut errors = FieldErrors::new();
     if mappings.is_empty() {
-        errors.push(field::required(&mappings_path, "at least one request mapping is required"));
+        errors.push(field::required(
+            &mappings_path,
+            "at least one request mapping is required",
+        ));
     }
-    let containers = ["spec.initContainers", "spec.containers"].iter().flat_map(|list| list_at(pod, list));
+    let containers = ["spec.initContainers", "spec.containers"]
+        .iter()
+        .flat_map(|list| list_at(pod, list));
     let (containers, mut seen) = (by_text(containers, "name"), BTreeSet::new());
     for (index, mapping) in mappings.iter().enumerate() {
         let container = containers.get(str_at(mapping, "containerName")).copied();
-        errors.extend(request_mapping(container, mapping, path, &mappings_path.index(index)));
+        errors.extend(request_mapping(
+            container,
+            mapping,
+            path,
+            &mappings_path.index(index),
+        ));
         if !seen.insert(mapping.to_string()) {
             for name in ["containerName", "resourceName", "requestName"] {
-                errors.push(field::duplicate(&mappings_path.index(index).child(name), str_at(mapping, name)));
+                errors.push(field::duplicate(
+                    &mappings_path.index(index).child(name),
+                    str_at(mapping, name),
+                ));
             }
         }
     }
@@ -261,14 +305,22 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErr
     let (given, stored): (Vec<&str>, BTreeSet<&str>) = (ips(new).collect(), ips(old).collect());
     let mut errors = FieldErrors::new();
     for (index, ip) in given.iter().enumerate() {
-        errors.extend(validate_legacy_ip(&path.index(index), ip, AddressStrictness::Strict, &stored));
+        errors.extend(validate_legacy_ip(
+            &path.index(index),
+            ip,
+            AddressStrictness::Strict,
+            &stored,
+        ));
     }
     if given.len() < 2 {
         return errors;
     }
     let parsed: Vec<Option<IpAddr>> = given.iter().map(|ip| parse_address_sloppy(ip)).collect();
     if let Some(index) = parsed.iter().position(Option::is_none) {
-        let text = format!("failed to check for dual stack with error:invalid IP[{index}]: {}", given[index]);
+        let text = format!(
+            "failed to check for dual stack with error:invalid IP[{index}]: {}",
+            given[index]
+        );
         errors.push(field::internal(path, text));
     }
     let valid = parsed.iter().all(Option::is_some);
@@ -276,18 +328,29 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErr
     if !valid || !families(true) || !families(false) || given.len() > 2 {
         let ty = if list == "podIPs" { "[]PodIP" } else { "[]HostIP" };
         let value = internal::bad_value(ty, at(new, list));
-        errors.push(field::invalid(path, value, "may specify no more than one IP for each IP family"));
+        errors.push(field::invalid(
+            path,
+            value,
+            "may specify no more than one IP for each IP family",
+        ));
     }
     errors
 }
 
 fn host_addresses(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(first) = list_at(new, "status.hostIPs").first().map(|entry| str_at(entry, "ip")) else {
+    let Some(first) = list_at(new, "status.hostIPs")
+        .first()
+        .map(|entry| str_at(entry, "ip"))
+    else {
         return FieldErrors::new();
     };
     let mut errors = FieldErrors::new();
     if first != str_at(new, "status.hostIP") {
-        errors.push(field::invalid(&path.index(0).child("ip"), first, "must be equal to `hostIP`"));
+        errors.push(field::invalid(
+            &path.index(0).child("ip"),
+            first,
+            "must be equal to `hostIP`",
+        ));
     }
     errors.extend(addresses(new, old, "hostIPs", path));
     errors

@@ -29,7 +29,11 @@ fn pod(spec: Value) -> Value {
 }
 
 fn check(spec: Value, errors: &[&str]) {
-    let texts: Vec<String> = pods().validate(&pod(spec)).iter().map(ToString::to_string).collect();
+    let texts: Vec<String> = pods()
+        .validate(&pod(spec))
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     assert_eq!(texts, errors);
 }
 
@@ -58,14 +62,24 @@ fn the_grace_period_is_zero_unless_the_pod_runs() {
 fn pod_ip_equals_the_first_of_pod_ips() {
     for (status, ips, ip) in [
         (json!({"podIP": "1.1.1.1"}), json!(["1.1.1.1"]), "1.1.1.1"),
-        (json!({"podIPs": [{"ip": "1.1.1.1"}, {"ip": "::1"}]}), json!(["1.1.1.1", "::1"]), "1.1.1.1"),
-        (json!({"podIP": "2.2.2.2", "podIPs": [{"ip": "1.1.1.1"}]}), json!(["2.2.2.2"]), "2.2.2.2"),
+        (
+            json!({"podIPs": [{"ip": "1.1.1.1"}, {"ip": "::1"}]}),
+            json!(["1.1.1.1", "::1"]),
+            "1.1.1.1",
+        ),
+        (
+            json!({"podIP": "2.2.2.2", "podIPs": [{"ip": "1.1.1.1"}]}),
+            json!(["2.2.2.2"]),
+            "2.2.2.2",
+        ),
     ] {
         let mut obj = pod(json!({}));
         set(&mut obj, "status", status);
         pods().default(&mut obj);
-        let given: Vec<&str> =
-            list_at(&obj, "status.podIPs").iter().map(|entry| str_at(entry, "ip")).collect();
+        let given: Vec<&str> = list_at(&obj, "status.podIPs")
+            .iter()
+            .map(|entry| str_at(entry, "ip"))
+            .collect();
         assert_eq!(json!(given), ips);
         assert_eq!(str_at(&obj, "status.podIP"), ip);
     }
@@ -76,7 +90,10 @@ fn files_with_variables_must_be_in_an_empty_dir() {
     let env =
         json!([{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "f", "key": "K"}}}]);
     let container = json!([{"name": "c", "image": "i", "env": env}]);
-    check(json!({"containers": container, "volumes": [{"name": "v", "emptyDir": {}}]}), &[]);
+    check(
+        json!({"containers": container, "volumes": [{"name": "v", "emptyDir": {}}]}),
+        &[],
+    );
     check(
         json!({"containers": container, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]}),
         &[
@@ -147,7 +164,10 @@ fn an_update_accepts_values_that_are_already_stored() {
     assert_eq!(pods().validate(&stored).len(), 1);
     let mut new = stored.clone();
     set(&mut new, "metadata.labels", json!({"a": "b"}));
-    assert_eq!(pods().validate_update(Subresource::None, &new, &stored), crate::field::FieldErrors::new());
+    assert_eq!(
+        pods().validate_update(Subresource::None, &new, &stored),
+        crate::field::FieldErrors::new()
+    );
 }
 
 #[test]
@@ -164,7 +184,11 @@ fn app_armor_annotations_must_match_the_fields() {
     );
 
     let mut old_style = pod(json!({}));
-    set(&mut old_style, "metadata.annotations", json!({name: "localhost/x"}));
+    set(
+        &mut old_style,
+        "metadata.annotations",
+        json!({name: "localhost/x"}),
+    );
     assert_eq!(
         pods().warnings(&old_style, None),
         [format!(
@@ -173,7 +197,10 @@ fn app_armor_annotations_must_match_the_fields() {
     );
     pods().prepare_create(&mut old_style);
     assert_eq!(
-        at(&list_at(&old_style, "spec.containers")[0], "securityContext.appArmorProfile"),
+        at(
+            &list_at(&old_style, "spec.containers")[0],
+            "securityContext.appArmorProfile"
+        ),
         Some(&json!({"type": "Localhost", "localhostProfile": "x"}))
     );
 }
@@ -215,7 +242,10 @@ fn a_pod_can_only_be_bound_once() {
 
     let mut gated = pod(json!({"schedulingGates": [{"name": "g"}]}));
     let refused = binding::bind(&mut gated, &node, now());
-    assert_eq!(refused, Err("pod p has non-empty .spec.schedulingGates".to_owned()));
+    assert_eq!(
+        refused,
+        Err("pod p has non-empty .spec.schedulingGates".to_owned())
+    );
 }
 
 #[test]
@@ -232,18 +262,29 @@ fn budgets_decide_about_evictions_of_running_pods() {
     };
     let decide = |pod: &Value, budgets: &[Value]| eviction::decide(pod, budgets, now());
 
-    assert_eq!(decide(&running, &[]), eviction::EvictionDecision::Delete { at_this_revision: false });
+    assert_eq!(
+        decide(&running, &[]),
+        eviction::EvictionDecision::Delete {
+            at_this_revision: false
+        }
+    );
     assert_eq!(
         decide(&running, &[budget(1, 2, 1), budget(1, 2, 1)]),
         eviction::EvictionDecision::SeveralBudgets
     );
     let cause = "The disruption budget b needs 2 healthy pods and has 2 currently".to_owned();
-    let refused = eviction::EvictionDecision::TooManyRequests { cause, retry_after_seconds: None };
+    let refused = eviction::EvictionDecision::TooManyRequests {
+        cause,
+        retry_after_seconds: None,
+    };
     assert_eq!(decide(&running, &[budget(0, 2, 2)]), refused);
     match decide(&running, &[budget(1, 2, 1)]) {
         eviction::EvictionDecision::Charge(charged) => {
             assert_eq!(at(&charged, "status.disruptionsAllowed"), Some(&json!(0)));
-            assert_eq!(at(&charged, "status.disruptedPods"), Some(&json!({"p": "2026-01-01T00:00:00Z"})));
+            assert_eq!(
+                at(&charged, "status.disruptedPods"),
+                Some(&json!({"p": "2026-01-01T00:00:00Z"}))
+            );
         }
         other => panic!("{other:?}"),
     }
@@ -252,13 +293,17 @@ fn budgets_decide_about_evictions_of_running_pods() {
     set(&mut unready, "status.conditions", json!([]));
     assert_eq!(
         decide(&unready, &[budget(0, 2, 2)]),
-        eviction::EvictionDecision::Delete { at_this_revision: true }
+        eviction::EvictionDecision::Delete {
+            at_this_revision: true
+        }
     );
     let mut pending = running;
     set(&mut pending, "status.phase", "Pending");
     assert_eq!(
         decide(&pending, &[budget(0, 0, 2)]),
-        eviction::EvictionDecision::Delete { at_this_revision: true }
+        eviction::EvictionDecision::Delete {
+            at_this_revision: true
+        }
     );
 }
 
@@ -271,10 +316,19 @@ fn a_token_is_mounted_unless_the_path_is_in_use() {
     ]}));
     admission::apply_service_account(&mut obj, &account, "abcde");
     let containers = list_at(&obj, "spec.containers");
-    assert_eq!(str_at(&list_at(&containers[0], "volumeMounts")[0], "name"), "kube-api-access-abcde");
+    assert_eq!(
+        str_at(&list_at(&containers[0], "volumeMounts")[0], "name"),
+        "kube-api-access-abcde"
+    );
     assert_eq!(list_at(&containers[1], "volumeMounts").len(), 1);
-    assert_eq!(str_at(&list_at(&obj, "spec.volumes")[0], "name"), "kube-api-access-abcde");
-    assert_eq!(at(&obj, "spec.imagePullSecrets"), Some(&json!([{"name": "pull"}])));
+    assert_eq!(
+        str_at(&list_at(&obj, "spec.volumes")[0], "name"),
+        "kube-api-access-abcde"
+    );
+    assert_eq!(
+        at(&obj, "spec.imagePullSecrets"),
+        Some(&json!([{"name": "pull"}]))
+    );
 
     let mut declined = pod(json!({"automountServiceAccountToken": false}));
     admission::apply_service_account(&mut declined, &account, "abcde");
@@ -288,7 +342,10 @@ fn service_accounts_can_restrict_secrets() {
         "secrets": [{"name": "known"}],
     });
     let with = |name: &str| pod(json!({"volumes": [{"name": "v", "secret": {"secretName": name}}]}));
-    assert_eq!(admission::check_mountable_secrets(&with("known"), &account), Ok(()));
+    assert_eq!(
+        admission::check_mountable_secrets(&with("known"), &account),
+        Ok(())
+    );
     assert_eq!(
         admission::check_mountable_secrets(&with("other"), &account),
         Err("volume with secret.secretName=\"other\" is not allowed because service account a does not reference that secret".to_owned())
@@ -303,8 +360,14 @@ fn a_container_name_is_required_if_there_are_several() {
         admission::choose_container(&two, ""),
         Err("a container name must be specified for pod p, choose one of: [a b]".to_owned())
     );
-    assert_eq!(admission::choose_container(&two, "x"), Err("container x is not valid for pod p".to_owned()));
-    assert_eq!(admission::choose_container(&pod(json!({})), ""), Ok("c".to_owned()));
+    assert_eq!(
+        admission::choose_container(&two, "x"),
+        Err("container x is not valid for pod p".to_owned())
+    );
+    assert_eq!(
+        admission::choose_container(&pod(json!({})), ""),
+        Ok("c".to_owned())
+    );
 }
 
 #[test]

@@ -33,7 +33,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
         let path = FieldPath::new("spec");
         let path = path.child(list);
         if list_at(new_spec, list).len() != list_at(old_spec, list).len() {
-            errors.push(field::forbidden(&path, "pod updates may not add or remove containers"));
+            errors.push(field::forbidden(
+                &path,
+                "pod updates may not add or remove containers",
+            ));
             return errors;
         }
         errors.extend(images(list_at(new_spec, list), &path));
@@ -70,10 +73,16 @@ fn immutable_annotations(new: &Value, old: &Value, path: &FieldPath) -> FieldErr
             continue;
         }
         if name.starts_with(annotations::APP_ARMOR) {
-            errors.push(field::forbidden(&path.key(name), "may not remove or update AppArmor annotations"));
+            errors.push(field::forbidden(
+                &path.key(name),
+                "may not remove or update AppArmor annotations",
+            ));
         }
         if name == annotations::MIRROR {
-            errors.push(field::forbidden(&path.key(name), "may not remove or update mirror pod annotation"));
+            errors.push(field::forbidden(
+                &path.key(name),
+                "may not remove or update mirror pod annotation",
+            ));
         }
     }
     for (name, _) in entries_at(new, "metadata.annotations") {
@@ -81,10 +90,16 @@ fn immutable_annotations(new: &Value, old: &Value, path: &FieldPath) -> FieldErr
             continue;
         }
         if name.starts_with(annotations::APP_ARMOR) {
-            errors.push(field::forbidden(&path.key(name), "may not add AppArmor annotations"));
+            errors.push(field::forbidden(
+                &path.key(name),
+                "may not add AppArmor annotations",
+            ));
         }
         if name == annotations::MIRROR {
-            errors.push(field::forbidden(&path.key(name), "may not add mirror pod annotation"));
+            errors.push(field::forbidden(
+                &path.key(name),
+                "may not add mirror pod annotation",
+            ));
         }
     }
     errors
@@ -100,7 +115,11 @@ fn images(containers: &[Value], path: &FieldPath) -> FieldErrors {
             errors.push(field::required(&path, ""));
         }
         if image.trim() != image {
-            errors.push(field::invalid(&path, image, "must not have leading or trailing whitespace"));
+            errors.push(field::invalid(
+                &path,
+                image,
+                "must not have leading or trailing whitespace",
+            ));
         }
     }
     errors
@@ -117,10 +136,13 @@ enum DeadlineChange {
 
 fn deadline(new: &Value, old: &Value) -> DeadlineChange {
     let path = FieldPath::new("spec.activeDeadlineSeconds");
-    match (int_at(new, "activeDeadlineSeconds"), int_at(old, "activeDeadlineSeconds")) {
-        (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => {
-            DeadlineChange::Invalid(field::invalid(&path, new, inclusive_range(0, i64::from(i32::MAX))))
-        }
+    match (
+        int_at(new, "activeDeadlineSeconds"),
+        int_at(old, "activeDeadlineSeconds"),
+    ) {
+        (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => DeadlineChange::Invalid(
+            field::invalid(&path, new, inclusive_range(0, i64::from(i32::MAX))),
+        ),
         (Some(new), Some(old)) if old < new => DeadlineChange::Invalid(field::invalid(
             &path,
             new,
@@ -164,8 +186,10 @@ fn only_fewer_gates(new: &Value, old: &Value) -> FieldErrors {
         .filter(|(_, gate)| !known.contains_key(str_at(gate, "name")));
     added
         .map(|(index, gate)| {
-            let text =
-                format!("only deletion is allowed, but found new scheduling gate '{}'", str_at(gate, "name"));
+            let text = format!(
+                "only deletion is allowed, but found new scheduling gate '{}'",
+                str_at(gate, "name")
+            );
             field::forbidden(&path.index(index).child("name"), text)
         })
         .collect()
@@ -191,7 +215,10 @@ fn nothing_else(new: &Value, old: &Value) -> FieldErrors {
         errors.extend(tighten_while_gated(&mut munged, old));
     }
     if !same(Some(&munged), Some(old)) {
-        let diff = diff::unified(&internal::pretty("PodSpec", old), &internal::pretty("PodSpec", &munged));
+        let diff = diff::unified(
+            &internal::pretty("PodSpec", old),
+            &internal::pretty("PodSpec", &munged),
+        );
         let text = format!("pod updates may not change fields other than {UPDATABLE}\n{diff}");
         errors.push(field::forbidden(&FieldPath::new("spec"), text));
     }
@@ -224,7 +251,9 @@ fn tighten_while_gated(munged: &mut Value, old: &Value) -> FieldErrors {
 
 fn put_back_node_affinity(munged: &mut Value, old: &Value) {
     carry_over(munged, old, "affinity.nodeAffinity");
-    let empty = at(munged, "affinity").and_then(Value::as_object).is_some_and(json_tree::Map::is_empty);
+    let empty = at(munged, "affinity")
+        .and_then(Value::as_object)
+        .is_some_and(json_tree::Map::is_empty);
     if empty && at(old, "affinity").is_none() {
         remove(munged, "affinity");
     }
@@ -240,11 +269,19 @@ fn node_affinity_change(new: &Value, old: &Value) -> FieldErrors {
         let value = internal::bad_value("[]NodeSelectorTerm", at(new, &name));
         return field::invalid(&path, value, text).into();
     }
-    let changed = old_terms.iter().zip(new_terms).enumerate().filter(|(_, (old, new))| !only_adds(new, old));
+    let changed = old_terms
+        .iter()
+        .zip(new_terms)
+        .enumerate()
+        .filter(|(_, (old, new))| !only_adds(new, old));
     changed
         .map(|(index, (_, new))| {
             let text = "only additions are allowed (no mutations or deletions)";
-            field::invalid(&path.index(index), internal::bad_value("NodeSelectorTerm", Some(new)), text)
+            field::invalid(
+                &path.index(index),
+                internal::bad_value("NodeSelectorTerm", Some(new)),
+                text,
+            )
         })
         .collect()
 }
@@ -257,7 +294,9 @@ fn only_adds(new: &Value, old: &Value) -> bool {
     if was_empty && lists.iter().any(|list| !list_at(new, list).is_empty()) {
         return false;
     }
-    lists.iter().all(|list| list_at(new, list).starts_with(list_at(old, list)))
+    lists
+        .iter()
+        .all(|list| list_at(new, list).starts_with(list_at(old, list)))
 }
 
 /// Validates an update of the ephemeral containers.
@@ -274,7 +313,10 @@ pub(super) fn ephemeral_containers(new: &Value, old: &Value) -> FieldErrors {
     for old in list_at(old, "spec.ephemeralContainers") {
         let name = str_at(old, "name");
         let quoted = field::quote(name);
-        match containers.iter().rfind(|container| str_at(container, "name") == name) {
+        match containers
+            .iter()
+            .rfind(|container| str_at(container, "name") == name)
+        {
             None => {
                 let text = format!("existing ephemeral containers {quoted} may not be removed\n");
                 errors.push(field::forbidden(&path, text));

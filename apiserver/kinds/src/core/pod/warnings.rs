@@ -23,8 +23,14 @@ use crate::tree::{at, entries_at, int_at, list_at, str_at, strings_at};
 
 /// Deprecated node labels and the text of the warning.
 const OLD_NODE_LABELS: [(&str, &str); 8] = [
-    ("beta.kubernetes.io/arch", r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
-    ("beta.kubernetes.io/os", r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
+    (
+        "beta.kubernetes.io/arch",
+        r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#,
+    ),
+    (
+        "beta.kubernetes.io/os",
+        r#"deprecated since v1.14; use "kubernetes.io/os" instead"#,
+    ),
     (
         "failure-domain.beta.kubernetes.io/region",
         r#"deprecated since v1.17; use "topology.kubernetes.io/region" instead"#,
@@ -42,7 +48,10 @@ const OLD_NODE_LABELS: [(&str, &str); 8] = [
         "scheduler.alpha.kubernetes.io/preferAvoidPods",
         "deprecated since v1.22; use Taints and Tolerations instead",
     ),
-    ("node-role.kubernetes.io/master", r#"use "node-role.kubernetes.io/control-plane" instead"#),
+    (
+        "node-role.kubernetes.io/master",
+        r#"use "node-role.kubernetes.io/control-plane" instead"#,
+    ),
 ];
 
 /// Annotations without an effect, and the field that replaced them.
@@ -51,7 +60,10 @@ const OLD_ANNOTATIONS: [(&str, &str); 3] = [
         "scheduler.alpha.kubernetes.io/critical-pod",
         r#"non-functional in v1.16+; use the "priorityClassName" field instead"#,
     ),
-    ("security.alpha.kubernetes.io/sysctls", r#"non-functional in v1.11+; use the "sysctls" field instead"#),
+    (
+        "security.alpha.kubernetes.io/sysctls",
+        r#"non-functional in v1.11+; use the "sysctls" field instead"#,
+    ),
     (
         "security.alpha.kubernetes.io/unsafe-sysctls",
         r#"non-functional in v1.11+; use the "sysctls" field instead"#,
@@ -60,14 +72,46 @@ const OLD_ANNOTATIONS: [(&str, &str); 3] = [
 
 /// Deprecated volume types: the JSON name, the name in the warning, and the text.
 const OLD_VOLUMES: [(&str, &str, &str); 9] = [
-    ("photonPersistentDisk", "photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
-    ("gitRepo", "gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
-    ("scaleIO", "scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
-    ("flocker", "flocker", "deprecated in v1.22, non-functional in v1.25+"),
-    ("storageos", "storageOS", "deprecated in v1.22, non-functional in v1.25+"),
-    ("quobyte", "quobyte", "deprecated in v1.22, non-functional in v1.25+"),
-    ("glusterfs", "glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
-    ("cephfs", "cephfs", "deprecated in v1.28, non-functional in v1.31+"),
+    (
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+        "deprecated in v1.11, non-functional in v1.16+",
+    ),
+    (
+        "gitRepo",
+        "gitRepo",
+        "deprecated in v1.11, and disabled by default in v1.33+",
+    ),
+    (
+        "scaleIO",
+        "scaleIO",
+        "deprecated in v1.16, non-functional in v1.22+",
+    ),
+    (
+        "flocker",
+        "flocker",
+        "deprecated in v1.22, non-functional in v1.25+",
+    ),
+    (
+        "storageos",
+        "storageOS",
+        "deprecated in v1.22, non-functional in v1.25+",
+    ),
+    (
+        "quobyte",
+        "quobyte",
+        "deprecated in v1.22, non-functional in v1.25+",
+    ),
+    (
+        "glusterfs",
+        "glusterfs",
+        "deprecated in v1.25, non-functional in v1.26+",
+    ),
+    (
+        "cephfs",
+        "cephfs",
+        "deprecated in v1.28, non-functional in v1.31+",
+    ),
     ("rbd", "rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
@@ -86,20 +130,26 @@ fn collect(owner: &Value, path: &FieldPath, is_template: bool) -> Vec<String> {
     let spec_path = path.child("spec");
     let annotations_path = path.child("metadata.annotations");
     let (has, has_profile) = (PodSpec::of(spec), has_profile(owner));
-    let mut warnings =
-        only_if(has.node_selector.is_set() || has.affinity.is_set(), || node_labels(spec, &spec_path));
-    warnings
-        .extend(only_if(has.spread.is_set(), || spread(spec, &spec_path.child("topologySpreadConstraints"))));
+    let mut warnings = only_if(has.node_selector.is_set() || has.affinity.is_set(), || {
+        node_labels(spec, &spec_path)
+    });
+    warnings.extend(only_if(has.spread.is_set(), || {
+        spread(spec, &spec_path.child("topologySpreadConstraints"))
+    }));
     if let Some(annotations) = at(owner, "metadata.annotations") {
-        for (name, text) in OLD_ANNOTATIONS.iter().filter(|(name, _)| annotations[name].is_string()) {
+        for (name, text) in OLD_ANNOTATIONS
+            .iter()
+            .filter(|(name, _)| annotations[name].is_string())
+        {
             warnings.push(format!("{}: {text}", annotations_path.key(name)));
         }
     }
     warnings.extend(volumes(has.volumes.items(), &spec_path.child("volumes")));
     warnings.extend(overlaps::warnings(has.volumes.items()));
-    warnings.extend(only_if(has.host_aliases.is_set() || has.image_pull_secrets.is_set(), || {
-        repeated(spec, &spec_path)
-    }));
+    warnings.extend(only_if(
+        has.host_aliases.is_set() || has.image_pull_secrets.is_set(),
+        || repeated(spec, &spec_path),
+    ));
     if let Some(overhead) = has.overhead.0 {
         warnings.extend(fractions(overhead, &spec_path.child("overhead")));
     }
@@ -114,7 +164,10 @@ fn collect(owner: &Value, path: &FieldPath, is_template: bool) -> Vec<String> {
         warnings.extend(only_if(has_profile, || {
             profile_annotations(owner, spec, container, is_template, &annotations_path)
         }));
-        warnings.extend(container_fractions(&container["resources"], &path.child("resources")));
+        warnings.extend(container_fractions(
+            &container["resources"],
+            &path.child("resources"),
+        ));
         warnings.extend(hidden_variables(container, &path.child("env")));
         let ports = list_at(container, "ports").iter().enumerate();
         all_ports.extend(ports.map(|(index, port)| DeclaredPort::read(path, index, port)));
@@ -122,12 +175,17 @@ fn collect(owner: &Value, path: &FieldPath, is_template: bool) -> Vec<String> {
     warnings.extend(ports(&all_ports));
     if has.grace.int() < 0 {
         let path = spec_path.child("terminationGracePeriodSeconds");
-        warnings.push(format!("{path}: must be >= 0; negative values are invalid and will be treated as 1"));
+        warnings.push(format!(
+            "{path}: must be >= 0; negative values are invalid and will be treated as 1"
+        ));
     }
-    warnings.extend(only_if(has.affinity.is_set(), || affinity(spec, &spec_path.child("affinity"))));
-    warnings.extend(only_if(has.dns_config.is_set() || has.host_aliases.is_set(), || {
-        addresses(spec, &spec_path)
+    warnings.extend(only_if(has.affinity.is_set(), || {
+        affinity(spec, &spec_path.child("affinity"))
     }));
+    warnings.extend(only_if(
+        has.dns_config.is_set() || has.host_aliases.is_set(),
+        || addresses(spec, &spec_path),
+    ));
     warnings
 }
 
@@ -135,7 +193,10 @@ const OLD_SECCOMP: &str = r#"non-functional in v1.27+; use the "seccompProfile" 
 
 /// The warning for a deprecated node label.
 pub(crate) fn old_node_label(label: &str) -> Option<&'static str> {
-    OLD_NODE_LABELS.iter().find(|(name, _)| *name == label).map(|(_, text)| *text)
+    OLD_NODE_LABELS
+        .iter()
+        .find(|(name, _)| *name == label)
+        .map(|(_, text)| *text)
 }
 
 fn node_labels(spec: &Value, path: &FieldPath) -> Vec<String> {
@@ -145,7 +206,9 @@ fn node_labels(spec: &Value, path: &FieldPath) -> Vec<String> {
             warnings.push(format!("{}: {text}", path.child("nodeSelector").key(label)));
         }
     }
-    let Some(affinity) = at(spec, "affinity.nodeAffinity") else { return warnings };
+    let Some(affinity) = at(spec, "affinity.nodeAffinity") else {
+        return warnings;
+    };
     let path = path.child("affinity.nodeAffinity");
     let terms_path = path.child(REQUIRED);
     let terms_path = terms_path.child("nodeSelectorTerms");
@@ -155,7 +218,11 @@ fn node_labels(spec: &Value, path: &FieldPath) -> Vec<String> {
     }
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
         let preference = at(term, "preference").unwrap_or(&Value::Null);
-        warnings.extend(node_term(preference, true, &path.child(PREFERRED).index(index).child("preference")));
+        warnings.extend(node_term(
+            preference,
+            true,
+            &path.child(PREFERRED).index(index).child("preference"),
+        ));
     }
     warnings
 }
@@ -172,7 +239,9 @@ pub(crate) fn node_term(term: &Value, check_values: bool, path: &FieldPath) -> V
             for (index, value) in strings_at(expression, "values").into_iter().enumerate() {
                 let path = path.item("values", index);
                 warnings.extend(
-                    label_value(value).into_iter().map(|text| format!("{path}: {value} is invalid, {text}")),
+                    label_value(value)
+                        .into_iter()
+                        .map(|text| format!("{path}: {value} is invalid, {text}")),
                 );
             }
         }
@@ -251,7 +320,10 @@ fn repeated(spec: &Value, path: &FieldPath) -> Vec<String> {
 }
 
 fn fractions(amounts: &Value, path: &FieldPath) -> Vec<String> {
-    ["memory", "ephemeral-storage"].iter().filter_map(|name| fraction(amounts, name, path)).collect()
+    ["memory", "ephemeral-storage"]
+        .iter()
+        .filter_map(|name| fraction(amounts, name, path))
+        .collect()
 }
 
 fn container_fractions(resources: &Value, path: &FieldPath) -> Vec<String> {
@@ -267,7 +339,11 @@ fn container_fractions(resources: &Value, path: &FieldPath) -> Vec<String> {
 
 /// The warning for an amount that is not a whole number of bytes.
 fn fraction(amounts: &Value, name: &str, path: &FieldPath) -> Option<String> {
-    let amount = quantity::of(amounts.get(name).filter(|amount| !quantity::is_plainly_whole(amount))?);
+    let amount = quantity::of(
+        amounts
+            .get(name)
+            .filter(|amount| !quantity::is_plainly_whole(amount))?,
+    );
     (!quantity::is_whole(&amount)).then(|| {
         format!(
             "{}: fractional byte value {} is invalid, must be an integer",
@@ -359,9 +435,12 @@ impl fmt::Display for DeclaredPort<'_> {
 
 fn ports(all: &[DeclaredPort<'_>]) -> Vec<String> {
     let (mut numbers, mut names) = (SeenSet::new(), SeenSet::new());
-    let may_clash =
-        all.iter().any(|port| !port.host_ip.is_empty() || !numbers.insert((port.number, port.protocol)));
-    let repeats_name = all.iter().any(|port| !port.name.is_empty() && !names.insert(port.name));
+    let may_clash = all
+        .iter()
+        .any(|port| !port.host_ip.is_empty() || !numbers.insert((port.number, port.protocol)));
+    let repeats_name = all
+        .iter()
+        .any(|port| !port.name.is_empty() && !names.insert(port.name));
     let mut warnings = only_if(may_clash, || port_numbers(all));
     warnings.extend(only_if(repeats_name, || port_names(all)));
     warnings
@@ -371,7 +450,14 @@ fn port_numbers(all: &[DeclaredPort<'_>]) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut by_number: BTreeMap<(i64, &str), Vec<&DeclaredPort<'_>>> = BTreeMap::new();
     for port in all {
-        let DeclaredPort { name, number, protocol, host_ip, host_port, .. } = *port;
+        let DeclaredPort {
+            name,
+            number,
+            protocol,
+            host_ip,
+            host_port,
+            ..
+        } = *port;
         if !host_ip.is_empty() && host_port == 0 {
             let printed = format!(
                 "{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{host_ip}}}"
@@ -380,7 +466,12 @@ fn port_numbers(all: &[DeclaredPort<'_>]) -> Vec<String> {
         }
         let others = by_number.entry((number, protocol)).or_default();
         if warnings.len() < FINDINGS_MAX {
-            warnings.extend(others.iter().take(FINDINGS_MAX).filter_map(|other| clash(port, other)));
+            warnings.extend(
+                others
+                    .iter()
+                    .take(FINDINGS_MAX)
+                    .filter_map(|other| clash(port, other)),
+            );
         }
         others.push(port);
     }
@@ -418,11 +509,15 @@ fn port_names(all: &[DeclaredPort<'_>]) -> Vec<String> {
 fn affinity(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(affinity) = at(&spec["affinity"], kind) else { continue };
+        let Some(affinity) = at(&spec["affinity"], kind) else {
+            continue;
+        };
         let path = path.child(kind);
         for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
             if at(term, "labelSelector").is_none() {
-                warnings.push(no_selector(&path.child(REQUIRED).index(index).child("labelSelector")));
+                warnings.push(no_selector(
+                    &path.child(REQUIRED).index(index).child("labelSelector"),
+                ));
             }
         }
         for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
@@ -443,7 +538,10 @@ fn addresses(spec: &Value, path: &FieldPath) -> Vec<String> {
     nameservers
         .filter_map(|(index, ip)| ip_warning(&nameservers_path.index(index), ip))
         .chain(aliases.filter_map(|(index, alias)| {
-            ip_warning(&path.child("hostAliases").index(index).child("ip"), str_at(alias, "ip"))
+            ip_warning(
+                &path.child("hostAliases").index(index).child("ip"),
+                str_at(alias, "ip"),
+            )
         }))
         .collect()
 }

@@ -51,7 +51,9 @@ impl ServiceIpFamily {
     }
 
     fn parse(name: &str) -> Option<ServiceIpFamily> {
-        [ServiceIpFamily::V4, ServiceIpFamily::V6].into_iter().find(|family| family.as_str() == name)
+        [ServiceIpFamily::V4, ServiceIpFamily::V6]
+            .into_iter()
+            .find(|family| family.as_str() == name)
     }
 
     fn of(ip: &str) -> Option<ServiceIpFamily> {
@@ -76,8 +78,10 @@ pub struct AddressNeed {
 impl AddressNeed {
     /// Sets the allocated address in the service.
     pub fn assign(&self, service: &mut Value, ip: &str) {
-        let mut ips: Vec<String> =
-            strings_at(service, "spec.clusterIPs").into_iter().map(str::to_owned).collect();
+        let mut ips: Vec<String> = strings_at(service, "spec.clusterIPs")
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
         ips.resize(ips.len().max(self.index + 1), String::new());
         ips[self.index] = ip.to_owned();
         set(service, "spec.clusterIPs", json!(ips));
@@ -160,13 +164,23 @@ pub fn begin(
     complete_families(new, old, families).map_err(AllocationError::Invalid)?;
     let addresses = address_needs(new, old);
     let (node_ports, health_check) = match old {
-        None => (new_port_needs(new), needs_health_check(new).then(|| requested_health_check(new))),
+        None => (
+            new_port_needs(new),
+            needs_health_check(new).then(|| requested_health_check(new)),
+        ),
         Some(old) => {
             let is_first = needs_health_check(new) && !needs_health_check(old);
-            (changed_port_needs(new, old)?, is_first.then(|| requested_health_check(new)))
+            (
+                changed_port_needs(new, old)?,
+                is_first.then(|| requested_health_check(new)),
+            )
         }
     };
-    Ok(AllocationNeeds { addresses, node_ports, health_check })
+    Ok(AllocationNeeds {
+        addresses,
+        node_ports,
+        health_check,
+    })
 }
 
 /// Allocated addresses and node ports.
@@ -183,8 +197,11 @@ pub fn held(service: &Value) -> ServiceAllocations {
     let mut held = ServiceAllocations::default();
     if needs_cluster_ip(service) {
         let ips = strings_at(service, "spec.clusterIPs");
-        held.addresses =
-            ips.into_iter().filter(|ip| !ip.is_empty() && *ip != "None").map(str::to_owned).collect();
+        held.addresses = ips
+            .into_iter()
+            .filter(|ip| !ip.is_empty() && *ip != "None")
+            .map(str::to_owned)
+            .collect();
     }
     held.ports = node_ports(service);
     if needs_health_check(service) {
@@ -199,8 +216,16 @@ pub fn held(service: &Value) -> ServiceAllocations {
 pub fn released(new: Option<&Value>, old: &Value) -> ServiceAllocations {
     let (before, after) = (held(old), new.map(held).unwrap_or_default());
     ServiceAllocations {
-        addresses: before.addresses.into_iter().filter(|ip| !after.addresses.contains(ip)).collect(),
-        ports: before.ports.into_iter().filter(|port| !after.ports.contains(port)).collect(),
+        addresses: before
+            .addresses
+            .into_iter()
+            .filter(|ip| !after.addresses.contains(ip))
+            .collect(),
+        ports: before
+            .ports
+            .into_iter()
+            .filter(|port| !after.ports.contains(port))
+            .collect(),
     }
 }
 
@@ -239,7 +264,10 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 /// Keeps the node ports of ports with the same name, unless another port uses the number now.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let after = BTreeSet::from_iter(node_ports(new));
-    let used: BTreeSet<i64> = node_ports(old).into_iter().filter(|port| after.contains(port)).collect();
+    let used: BTreeSet<i64> = node_ports(old)
+        .into_iter()
+        .filter(|port| after.contains(port))
+        .collect();
     let stored = by_text(list_at(old, "spec.ports").iter().rev(), "name");
     for port in list_at_mut(new, "spec.ports") {
         if node_port(port) != 0 {
@@ -291,7 +319,10 @@ fn keeps_preference(new: &Value, old: &Value) -> bool {
     policy(new) == "PreferDualStack"
         && (old_policy.is_empty() || old_policy == "PreferDualStack")
         && str_at(new, "spec.type") == str_at(old, "spec.type")
-        && matches!(str_at(new, "spec.type"), "ClusterIP" | "NodePort" | "LoadBalancer")
+        && matches!(
+            str_at(new, "spec.type"),
+            "ClusterIP" | "NodePort" | "LoadBalancer"
+        )
         && same_list(new, old, "spec.clusterIPs")
         && same_list(new, old, "spec.ipFamilies")
 }
@@ -340,7 +371,11 @@ fn infer_policy(new: &mut Value, old: Option<&Value>) {
         return;
     }
     let stored = old.map(policy).filter(|policy| !policy.is_empty());
-    let fallback = if is_selectorless_headless(new) { "RequireDualStack" } else { "SingleStack" };
+    let fallback = if is_selectorless_headless(new) {
+        "RequireDualStack"
+    } else {
+        "SingleStack"
+    };
     set(new, "spec.ipFamilyPolicy", stored.unwrap_or(fallback));
 }
 
@@ -354,27 +389,44 @@ fn follow_policy(new: &mut Value, old: &Value) -> FieldErrors {
         }
         return FieldErrors::new();
     }
-    let lists = [("spec.clusterIPs", "cluster IP"), ("spec.ipFamilies", "IP family")];
+    let lists = [
+        ("spec.clusterIPs", "cluster IP"),
+        ("spec.ipFamilies", "IP family"),
+    ];
     let is_reduced = |path: &str| {
         let after = list_at(new, path).len();
         after != 0 && after < list_at(old, path).len()
     };
     let reduced = lists.into_iter().filter(|(path, _)| is_reduced(path));
     reduced
-        .map(|(_, what)| policy_error(new, format!("must be 'SingleStack' to release the secondary {what}")))
+        .map(|(_, what)| {
+            policy_error(
+                new,
+                format!("must be 'SingleStack' to release the secondary {what}"),
+            )
+        })
         .collect()
 }
 
 fn policy_error(service: &Value, text: impl Into<String>) -> FieldError {
-    field::invalid(&FieldPath::new("spec.ipFamilyPolicy"), at(service, "spec.ipFamilyPolicy"), text)
+    field::invalid(
+        &FieldPath::new("spec.ipFamilyPolicy"),
+        at(service, "spec.ipFamilyPolicy"),
+        text,
+    )
 }
 
 fn needs_dual_stack(new: &Value) -> FieldErrors {
     if policy(new) != "SingleStack" {
         return FieldErrors::new();
     }
-    let lists = [("spec.clusterIPs", "cluster IPs"), ("spec.ipFamilies", "IP families")];
-    let doubled = lists.into_iter().filter(|(path, _)| list_at(new, path).len() == 2);
+    let lists = [
+        ("spec.clusterIPs", "cluster IPs"),
+        ("spec.ipFamilies", "IP families"),
+    ];
+    let doubled = lists
+        .into_iter()
+        .filter(|(path, _)| list_at(new, path).len() == 2);
     doubled
         .map(|(_, what)| {
             policy_error(
@@ -387,8 +439,14 @@ fn needs_dual_stack(new: &Value) -> FieldErrors {
 
 /// Adds the families of the given addresses.
 fn infer_families(new: &mut Value, families: &[ServiceIpFamily]) -> FieldErrors {
-    let ips: Vec<String> = strings_at(new, "spec.clusterIPs").into_iter().map(str::to_owned).collect();
-    let mut named: Vec<String> = strings_at(new, "spec.ipFamilies").into_iter().map(str::to_owned).collect();
+    let ips: Vec<String> = strings_at(new, "spec.clusterIPs")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    let mut named: Vec<String> = strings_at(new, "spec.ipFamilies")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     let before = named.len();
     let mut errors = FieldErrors::new();
     for (index, ip) in ips.iter().enumerate().take_while(|(_, ip)| *ip != "None") {
@@ -418,21 +476,30 @@ fn infer_families(new: &mut Value, families: &[ServiceIpFamily]) -> FieldErrors 
 fn unconfigured(new: &Value, families: &[ServiceIpFamily]) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if policy(new) == "RequireDualStack" && families.len() < 2 {
-        errors.push(policy_error(new, "this cluster is not configured for dual-stack services"));
+        errors.push(policy_error(
+            new,
+            "this cluster is not configured for dual-stack services",
+        ));
     }
     for (index, name) in strings_at(new, "spec.ipFamilies").into_iter().enumerate() {
         if !ServiceIpFamily::parse(name).is_some_and(|family| families.contains(&family)) {
             let path = FieldPath::new("spec.ipFamilies");
             let path = path.index(index);
-            errors.push(field::invalid(&path, BadValue::from(name), "not configured on this cluster"));
+            errors.push(field::invalid(
+                &path,
+                BadValue::from(name),
+                "not configured on this cluster",
+            ));
         }
     }
     errors
 }
 
 fn fill_families(new: &mut Value, default: ServiceIpFamily, wants_two: bool) {
-    let mut families: Vec<ServiceIpFamily> =
-        strings_at(new, "spec.ipFamilies").into_iter().filter_map(ServiceIpFamily::parse).collect();
+    let mut families: Vec<ServiceIpFamily> = strings_at(new, "spec.ipFamilies")
+        .into_iter()
+        .filter_map(ServiceIpFamily::parse)
+        .collect();
     if families.is_empty() {
         families.push(default);
     }
@@ -451,7 +518,11 @@ fn address_needs(new: &Value, old: Option<&Value>) -> Vec<AddressNeed> {
     let old = old.filter(|old| needs_cluster_ip(old));
     let Some(old) = old else {
         // The service is new, or did not have a cluster IP before, so it needs all addresses.
-        return if is_headless(new) { Vec::new() } else { family_needs(new, 0) };
+        return if is_headless(new) {
+            Vec::new()
+        } else {
+            family_needs(new, 0)
+        };
     };
     if keeps_preference(new, old) || is_headless(old) {
         return Vec::new();
@@ -469,8 +540,15 @@ fn family_needs(new: &Value, from: usize) -> Vec<AddressNeed> {
         .skip(from);
     families
         .map(|(index, family)| {
-            let requested = ips.get(index).filter(|ip| !ip.is_empty()).map(|ip| (*ip).to_owned());
-            AddressNeed { family, requested, index }
+            let requested = ips
+                .get(index)
+                .filter(|ip| !ip.is_empty())
+                .map(|ip| (*ip).to_owned());
+            AddressNeed {
+                family,
+                requested,
+                index,
+            }
         })
         .collect()
 }
@@ -490,7 +568,12 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
         .map(|port| (int_at(port, "port").unwrap_or(0), node_port(port)))
         .collect();
     // The first node port that is requested for each number, and the position of its need.
-    let requested: BTreeMap<i64, i64> = ports.iter().rev().copied().filter(|(_, node)| *node != 0).collect();
+    let requested: BTreeMap<i64, i64> = ports
+        .iter()
+        .rev()
+        .copied()
+        .filter(|(_, node)| *node != 0)
+        .collect();
     let mut places: BTreeMap<i64, usize> = BTreeMap::new();
     let mut needs: Vec<PortNeed> = Vec::new();
     for (index, &(number, node)) in ports.iter().enumerate() {
@@ -500,13 +583,19 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
         match places.get(&number).map(|place| &mut needs[*place]) {
             None => {
                 places.insert(number, needs.len());
-                needs.push(PortNeed { requested: requested.get(&number).copied(), indexes: vec![index] });
+                needs.push(PortNeed {
+                    requested: requested.get(&number).copied(),
+                    indexes: vec![index],
+                });
             }
             Some(need) if node == 0 || need.requested == Some(node) => need.indexes.push(index),
             Some(_) => {
                 // If a second port with the same number requests a different node port, it is allocated
                 // separately.
-                needs.push(PortNeed { requested: Some(node), indexes: vec![index] });
+                needs.push(PortNeed {
+                    requested: Some(node),
+                    indexes: vec![index],
+                });
             }
         }
     }
@@ -530,12 +619,18 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Allocat
         let number = node_port(port);
         if number == 0 {
             if allocates {
-                needs.push(PortNeed { requested: None, indexes: vec![index] });
+                needs.push(PortNeed {
+                    requested: None,
+                    indexes: vec![index],
+                });
             }
             continue;
         }
         if held.insert(number) {
-            needs.push(PortNeed { requested: Some(number), indexes: vec![index] });
+            needs.push(PortNeed {
+                requested: Some(number),
+                indexes: vec![index],
+            });
         }
         let pair = (str_at(port, "protocol"), number);
         if !seen.insert(pair) {

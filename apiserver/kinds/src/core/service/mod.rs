@@ -23,7 +23,10 @@ const AFFINITY_SECONDS: i64 = 10_800;
 
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
-    TableColumn::text("Type", "Type of the service, which determines how clients reach it."),
+    TableColumn::text(
+        "Type",
+        "Type of the service, which determines how clients reach it.",
+    ),
     TableColumn::text("Cluster-IP", "Address inside the cluster."),
     TableColumn::text("External-IP", "Addresses outside the cluster."),
     TableColumn::text("Port(s)", "Ports, with the node port after a colon."),
@@ -100,7 +103,11 @@ impl Strategy for ServiceStrategy {
     }
 
     fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (FieldErrors, Vec<String>) {
-        let warnings = if sub == Subresource::Status { warnings::of_status(new) } else { Vec::new() };
+        let warnings = if sub == Subresource::Status {
+            warnings::of_status(new)
+        } else {
+            Vec::new()
+        };
         (self.validate_update(sub, new, old), warnings)
     }
 
@@ -117,7 +124,9 @@ impl Strategy for ServiceStrategy {
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.type")),
-            json!(columns::or_none(strings_at(obj, "spec.clusterIPs").first().unwrap_or(&""))),
+            json!(columns::or_none(
+                strings_at(obj, "spec.clusterIPs").first().unwrap_or(&"")
+            )),
             json!(external_addresses(obj)),
             json!(columns::or_none(&ports.join(","))),
             columns::age(obj, now),
@@ -152,7 +161,11 @@ fn default_affinity(obj: &mut Value) {
     match str_at(obj, "spec.sessionAffinity") {
         "None" => drop(remove(obj, "spec.sessionAffinityConfig")),
         "ClientIP" if at(obj, "spec.sessionAffinityConfig.clientIP.timeoutSeconds").is_none() => {
-            set(obj, "spec.sessionAffinityConfig", json!({"clientIP": {"timeoutSeconds": AFFINITY_SECONDS}}));
+            set(
+                obj,
+                "spec.sessionAffinityConfig",
+                json!({"clientIP": {"timeoutSeconds": AFFINITY_SECONDS}}),
+            );
         }
         _ => {}
     }
@@ -204,7 +217,11 @@ fn node_port(port: &Value) -> i64 {
 }
 
 fn node_ports(obj: &Value) -> Vec<i64> {
-    list_at(obj, "spec.ports").iter().map(node_port).filter(|port| *port != 0).collect()
+    list_at(obj, "spec.ports")
+        .iter()
+        .map(node_port)
+        .filter(|port| *port != 0)
+        .collect()
 }
 
 /// Whether a node port is allocated for ports that do not specify one.
@@ -231,7 +248,11 @@ fn external_addresses(obj: &Value) -> String {
         "LoadBalancer" => {
             let mut addresses = columns::balancer_addresses(obj);
             addresses.extend(external);
-            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
+            if addresses.is_empty() {
+                "<pending>".to_owned()
+            } else {
+                addresses.join(",")
+            }
         }
         "ExternalName" => str_at(obj, "spec.externalName").to_owned(),
         _ => "<unknown>".to_owned(),

@@ -76,7 +76,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
         && needs_health_check(new)
         && int_at(new, "spec.healthCheckNodePort") != int_at(old, "spec.healthCheckNodePort")
     {
-        errors.push(field::forbidden(&FieldPath::new("spec.healthCheckNodePort"), "field is immutable"));
+        errors.push(field::forbidden(
+            &FieldPath::new("spec.healthCheckNodePort"),
+            "field is immutable",
+        ));
     }
     errors
 }
@@ -87,7 +90,11 @@ fn touches_external_name(new: &Value, old: &Value) -> bool {
 
 /// The list as Go prints it. An absent list is printed as `null`.
 fn printed(list: &[&str]) -> BadValue {
-    if list.is_empty() { BadValue::Json(Value::Null) } else { BadValue::Json(json!(list)) }
+    if list.is_empty() {
+        BadValue::Json(Value::Null)
+    } else {
+        BadValue::Json(json!(list))
+    }
 }
 
 fn releasing_without_policy(new: &Value, what: &str) -> Option<FieldError> {
@@ -102,7 +109,10 @@ fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
         return FieldErrors::new();
     }
     let path = FieldPath::new("spec.clusterIPs");
-    let (before, after) = (strings_at(old, "spec.clusterIPs"), strings_at(new, "spec.clusterIPs"));
+    let (before, after) = (
+        strings_at(old, "spec.clusterIPs"),
+        strings_at(new, "spec.clusterIPs"),
+    );
     let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         for (index, (before, now)) in before.iter().zip(&after).enumerate() {
@@ -113,7 +123,11 @@ fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
         return errors;
     }
     if before.len() > after.len() && after.is_empty() {
-        errors.push(field::invalid(&path.index(0), printed(&after), "primary clusterIP can not be unset"));
+        errors.push(field::invalid(
+            &path.index(0),
+            printed(&after),
+            "primary clusterIP can not be unset",
+        ));
     }
     if let (Some(before), Some(now)) = (before.first(), after.first())
         && before != now
@@ -133,7 +147,10 @@ fn ip_families(new: &Value, old: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.ipFamilies");
     let path = path.index(0);
     let ips = strings_at(new, "spec.clusterIPs");
-    let (before, after) = (strings_at(old, "spec.ipFamilies"), strings_at(new, "spec.ipFamilies"));
+    let (before, after) = (
+        strings_at(old, "spec.ipFamilies"),
+        strings_at(new, "spec.ipFamilies"),
+    );
     let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         let changed = before.iter().zip(&after).filter(|(before, now)| before != now);
@@ -141,7 +158,11 @@ fn ip_families(new: &Value, old: &Value) -> FieldErrors {
         return errors;
     }
     if before.len() > after.len() && ips.is_empty() {
-        errors.push(field::invalid(&path, printed(&after), "primary ipFamily can not be unset"));
+        errors.push(field::invalid(
+            &path,
+            printed(&after),
+            "primary ipFamily can not be unset",
+        ));
     }
     if let (Some(before), Some(now)) = (before.first(), after.first())
         && before != now

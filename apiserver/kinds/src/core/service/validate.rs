@@ -61,7 +61,10 @@ pub(super) fn service(obj: &Value, old: Option<&Value>) -> FieldErrors {
 }
 
 fn topology_annotations(obj: &Value) -> Option<FieldError> {
-    let (mode, hints) = (annotation(obj, MODE_ANNOTATION)?, annotation(obj, HINTS_ANNOTATION)?);
+    let (mode, hints) = (
+        annotation(obj, MODE_ANNOTATION)?,
+        annotation(obj, HINTS_ANNOTATION)?,
+    );
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(MODE_ANNOTATION);
     (mode != hints).then(|| {
@@ -190,10 +193,18 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> FieldErrors {
     match (ip.is_empty(), ips.first()) {
         (false, None) => errors.push(field::required(&path, "")),
         (false, Some(first)) if *first != ip => {
-            errors.push(field::invalid(&path, json!(ips), "first value must match `clusterIP`"));
+            errors.push(field::invalid(
+                &path,
+                json!(ips),
+                "first value must match `clusterIP`",
+            ));
         }
         (true, Some(_)) => {
-            errors.push(field::invalid(&path, json!(ips), "must be empty when `clusterIP` is not specified"));
+            errors.push(field::invalid(
+                &path,
+                json!(ips),
+                "must be empty when `clusterIP` is not specified",
+            ));
         }
         _ => {}
     }
@@ -224,22 +235,38 @@ fn families(obj: &Value) -> FieldErrors {
     if let Some(policy) = at(obj, "spec.ipFamilyPolicy").and_then(Value::as_str)
         && !POLICIES.contains(&policy)
     {
-        errors.push(field::not_supported(&FieldPath::new("spec.ipFamilyPolicy"), policy, POLICIES));
+        errors.push(field::not_supported(
+            &FieldPath::new("spec.ipFamilyPolicy"),
+            policy,
+            POLICIES,
+        ));
     }
     errors
 }
 
 fn each_ip(ips: &[&str], old: Option<&Value>, path: &FieldPath) -> (FieldErrors, bool) {
-    let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.clusterIPs")).collect();
+    let stored = old
+        .into_iter()
+        .flat_map(|old| strings_at(old, "spec.clusterIPs"))
+        .collect();
     let mut errors = FieldErrors::new();
     for (index, ip) in ips.iter().enumerate() {
         if index == 0 && *ip == "None" {
             if ips.len() > 1 {
-                errors.push(field::invalid(path, json!(ips), "'None' must be the first and only value"));
+                errors.push(field::invalid(
+                    path,
+                    json!(ips),
+                    "'None' must be the first and only value",
+                ));
             }
             continue;
         }
-        errors.extend(validate_legacy_ip(&path.index(index), ip, AddressStrictness::Strict, &stored));
+        errors.extend(validate_legacy_ip(
+            &path.index(index),
+            ip,
+            AddressStrictness::Strict,
+            &stored,
+        ));
     }
     let are_valid = errors.is_empty();
     (errors, are_valid)
@@ -275,7 +302,10 @@ fn ip_families_match(obj: &Value, ips: &[&str], path: &FieldPath) -> FieldErrors
 }
 
 fn external_ips(obj: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
-    let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.externalIPs")).collect();
+    let stored = old
+        .into_iter()
+        .flat_map(|old| strings_at(old, "spec.externalIPs"))
+        .collect();
     let mut errors = FieldErrors::new();
     for (index, ip) in strings_at(obj, "spec.externalIPs").into_iter().enumerate() {
         let path = path.index(index);
@@ -297,7 +327,10 @@ fn node_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
             if node_port(port) != 0 {
                 let path = path.index(index);
                 let path = path.child("nodePort");
-                errors.push(field::forbidden(&path, "may not be used when `type` is 'ClusterIP'"));
+                errors.push(field::forbidden(
+                    &path,
+                    "may not be used when `type` is 'ClusterIP'",
+                ));
             }
         }
     }
@@ -336,7 +369,9 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
         if !is_balancer {
             errors.push(field::forbidden(&path, BALANCER_ONLY));
         }
-        let stored = old.map(|old| strings_at(old, "spec.loadBalancerSourceRanges")).unwrap_or_default();
+        let stored = old
+            .map(|old| strings_at(old, "spec.loadBalancerSourceRanges"))
+            .unwrap_or_default();
         let stored: BTreeSet<&str> = stored.into_iter().map(str::trim).collect();
         for (index, range) in ranges.into_iter().enumerate() {
             errors.extend(validate_legacy_cidr(
@@ -348,7 +383,9 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
         }
         return errors;
     }
-    let Some(value) = annotation(obj, RANGES_ANNOTATION) else { return errors };
+    let Some(value) = annotation(obj, RANGES_ANNOTATION) else {
+        return errors;
+    };
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(RANGES_ANNOTATION);
     if !is_balancer {
@@ -371,11 +408,18 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
 fn load_balancer_fields(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
     let mut errors = FieldErrors::new();
-    match (is_balancer, at(obj, "spec.allocateLoadBalancerNodePorts").is_some()) {
-        (false, true) => {
-            errors.push(field::forbidden(&spec.child("allocateLoadBalancerNodePorts"), BALANCER_ONLY))
-        }
-        (true, false) => errors.push(field::required(&FieldPath::new("allocateLoadBalancerNodePorts"), "")),
+    match (
+        is_balancer,
+        at(obj, "spec.allocateLoadBalancerNodePorts").is_some(),
+    ) {
+        (false, true) => errors.push(field::forbidden(
+            &spec.child("allocateLoadBalancerNodePorts"),
+            BALANCER_ONLY,
+        )),
+        (true, false) => errors.push(field::required(
+            &FieldPath::new("allocateLoadBalancerNodePorts"),
+            "",
+        )),
         _ => {}
     }
     errors.extend(load_balancer_class(obj, spec));
@@ -397,10 +441,17 @@ pub(super) fn load_balancer_class(obj: &Value, spec: &FieldPath) -> FieldErrors 
 fn external_policy(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let path = spec.child("externalTrafficPolicy");
-    match (is_externally_accessible(obj), str_at(obj, "spec.externalTrafficPolicy")) {
+    match (
+        is_externally_accessible(obj),
+        str_at(obj, "spec.externalTrafficPolicy"),
+    ) {
         (false, "") | (true, "Cluster" | "Local") => {}
         (false, policy) => {
-            errors.push(field::invalid(&path, policy, "may only be set for externally-accessible services"));
+            errors.push(field::invalid(
+                &path,
+                policy,
+                "may only be set for externally-accessible services",
+            ));
         }
         (true, "") => errors.push(field::required(&path, "")),
         (true, policy) => errors.push(field::not_supported(&path, policy, &["Cluster", "Local"])),
@@ -443,27 +494,37 @@ pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> FieldErr
     }
     let stored: Vec<&str> = old
         .map(|old| {
-            list_at(old, "status.loadBalancer.ingress").iter().map(|ingress| str_at(ingress, "ip")).collect()
+            list_at(old, "status.loadBalancer.ingress")
+                .iter()
+                .map(|ingress| str_at(ingress, "ip"))
+                .collect()
         })
         .unwrap_or_default();
     let stored: BTreeSet<&str> = stored.into_iter().filter(|ip| !ip.is_empty()).collect();
     let each = ingresses.iter().enumerate();
-    each.flat_map(|(index, ingress)| load_balancer_ingress(ingress, &stored, &path.index(index))).collect()
+    each.flat_map(|(index, ingress)| load_balancer_ingress(ingress, &stored, &path.index(index)))
+        .collect()
 }
 
 fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
     if !ip.is_empty() {
-        errors.extend(validate_legacy_ip(&path.child("ip"), ip, AddressStrictness::Strict, stored));
+        errors.extend(validate_legacy_ip(
+            &path.child("ip"),
+            ip,
+            AddressStrictness::Strict,
+            stored,
+        ));
     }
     let mode_path = path.child("ipMode");
     match at(ingress, "ipMode").and_then(Value::as_str) {
         None if ip.is_empty() => {}
         None => errors.push(field::required(&mode_path, "must be specified when `ip` is set")),
-        Some(_) if ip.is_empty() => {
-            errors.push(field::forbidden(&mode_path, "may not be specified when `ip` is not set"))
-        }
+        Some(_) if ip.is_empty() => errors.push(field::forbidden(
+            &mode_path,
+            "may not be specified when `ip` is not set",
+        )),
         Some("VIP" | "Proxy") => {}
         Some(mode) => errors.push(field::not_supported(&mode_path, mode, &["Proxy", "VIP"])),
     }
@@ -471,7 +532,11 @@ fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldP
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_subdomain(hostname)));
         if parse_address_sloppy(hostname).is_some() {
-            errors.push(field::invalid(&path, hostname, "must be a DNS name, not an IP address"));
+            errors.push(field::invalid(
+                &path,
+                hostname,
+                "must be a DNS name, not an IP address",
+            ));
         }
     }
     errors

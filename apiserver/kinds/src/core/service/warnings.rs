@@ -36,9 +36,18 @@ pub(super) fn of(obj: &Value) -> Vec<String> {
             "spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned(),
         );
     }
-    warnings.extend(ip_warning(&spec.child("loadBalancerIP"), str_at(obj, "spec.loadBalancerIP")));
-    for (index, range) in strings_at(obj, "spec.loadBalancerSourceRanges").into_iter().enumerate() {
-        warnings.extend(cidr_warnings(&spec.child("loadBalancerSourceRanges").index(index), range));
+    warnings.extend(ip_warning(
+        &spec.child("loadBalancerIP"),
+        str_at(obj, "spec.loadBalancerIP"),
+    ));
+    for (index, range) in strings_at(obj, "spec.loadBalancerSourceRanges")
+        .into_iter()
+        .enumerate()
+    {
+        warnings.extend(cidr_warnings(
+            &spec.child("loadBalancerSourceRanges").index(index),
+            range,
+        ));
     }
     if is_external_name && !external_ips.is_empty() {
         warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_owned());
@@ -58,14 +67,17 @@ pub(super) fn of(obj: &Value) -> Vec<String> {
 pub(super) fn of_status(obj: &Value) -> Vec<String> {
     let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress").iter().enumerate();
-    ingresses.filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip"))).collect()
+    ingresses
+        .filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip")))
+        .collect()
 }
 
 fn ips(obj: &Value, name: &str) -> Vec<String> {
     let path = FieldPath::new("spec");
     let path = path.child(name);
     let ips = strings_at(&obj["spec"], name).into_iter().enumerate();
-    ips.filter_map(|(index, ip)| ip_warning(&path.index(index), ip)).collect()
+    ips.filter_map(|(index, ip)| ip_warning(&path.index(index), ip))
+        .collect()
 }
 
 fn ignored_when_headless(obj: &Value) -> Vec<String> {

@@ -35,10 +35,14 @@ pub(crate) fn count_errors(status: &Value, names: &[&str], path: &FieldPath) -> 
     let number = |name: &str| int_at(status, name).unwrap_or(0);
     let invalid = |name: &str, text: &str| field::invalid(&path.child(name), number(name), text);
     let exceeding = names.iter().filter(|name| number(name) > number("replicas"));
-    let mut errors: FieldErrors =
-        exceeding.map(|name| invalid(name, "cannot be greater than status.replicas")).collect();
+    let mut errors: FieldErrors = exceeding
+        .map(|name| invalid(name, "cannot be greater than status.replicas"))
+        .collect();
     if number("availableReplicas") > number("readyReplicas") {
-        errors.push(invalid("availableReplicas", "cannot be greater than readyReplicas"));
+        errors.push(invalid(
+            "availableReplicas",
+            "cannot be greater than readyReplicas",
+        ));
     }
     errors
 }

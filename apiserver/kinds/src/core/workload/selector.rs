@@ -10,7 +10,9 @@ use crate::tree::{at, list_at, map_at};
 /// Validates the selector in `spec`.
 pub(crate) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("selector");
-    let Some(selector) = at(spec, "selector") else { return field::required(&path, "").into() };
+    let Some(selector) = at(spec, "selector") else {
+        return field::required(&path, "").into();
+    };
     let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), &path);
     if is_empty(selector) {
         errors.push(field::invalid(
@@ -30,8 +32,13 @@ fn is_empty(selector: &Value) -> bool {
 /// Whether upstream can evaluate the selector. If not, upstream reports one more error besides those of
 /// [`validate`].
 pub(crate) fn is_usable(spec: &Value) -> bool {
-    validate_label_selector(spec, "selector", SelectorValidationOptions::default(), &FieldPath::root())
-        .is_empty()
+    validate_label_selector(
+        spec,
+        "selector",
+        SelectorValidationOptions::default(),
+        &FieldPath::root(),
+    )
+    .is_empty()
 }
 
 /// Whether the selector in `spec` selects pods with the labels of `template`. An absent selector selects nothing.
@@ -55,9 +62,14 @@ pub(crate) fn selects_all(spec: &Value) -> bool {
 
 /// The selector as Go prints it, with the labels before the expressions.
 pub(crate) fn printed(selector: Option<&Value>) -> BadValue {
-    let Some(selector) = selector else { return BadValue::Json(Value::Null) };
+    let Some(selector) = selector else {
+        return BadValue::Json(Value::Null);
+    };
     let part = |name: &str| at(selector, name).map(|value| format!("\"{name}\":{}", field::go_json(value)));
-    let parts: Vec<String> = ["matchLabels", "matchExpressions"].into_iter().filter_map(part).collect();
+    let parts: Vec<String> = ["matchLabels", "matchExpressions"]
+        .into_iter()
+        .filter_map(part)
+        .collect();
     BadValue::Printed(format!("{{{}}}", parts.join(",")))
 }
 
@@ -65,7 +77,13 @@ pub(crate) fn printed(selector: Option<&Value>) -> BadValue {
 pub(crate) fn immutable(new: &Value, old: &Value) -> Option<FieldError> {
     let (new, old) = (at(new, "spec.selector"), at(old, "spec.selector"));
     let same = crate::tree::same(new, old);
-    (!same).then(|| field::invalid(&FieldPath::new("spec.selector"), printed(new), crate::meta::IMMUTABLE))
+    (!same).then(|| {
+        field::invalid(
+            &FieldPath::new("spec.selector"),
+            printed(new),
+            crate::meta::IMMUTABLE,
+        )
+    })
 }
 
 #[cfg(test)]
@@ -80,12 +98,25 @@ mod tests {
         for (selector, matches) in [
             (json!({"matchLabels": {"app": "x"}}), true),
             (json!({"matchLabels": {"app": "y"}}), false),
-            (json!({"matchExpressions": [{"key": "tier", "operator": "In", "values": ["web"]}]}), true),
-            (json!({"matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["web"]}]}), false),
-            (json!({"matchExpressions": [{"key": "zone", "operator": "DoesNotExist"}]}), true),
+            (
+                json!({"matchExpressions": [{"key": "tier", "operator": "In", "values": ["web"]}]}),
+                true,
+            ),
+            (
+                json!({"matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["web"]}]}),
+                false,
+            ),
+            (
+                json!({"matchExpressions": [{"key": "zone", "operator": "DoesNotExist"}]}),
+                true,
+            ),
             (json!({}), true),
         ] {
-            assert_eq!(matches_template(&json!({"selector": selector}), &template), matches, "{selector}");
+            assert_eq!(
+                matches_template(&json!({"selector": selector}), &template),
+                matches,
+                "{selector}"
+            );
         }
     }
 }

@@ -19,7 +19,9 @@ pub(crate) fn default(obj: &mut Value) {
 /// Removes fields that are behind disabled feature gates.
 pub(crate) fn drop_disabled(obj: &mut Value, old: Option<&Value>) {
     let old = old.and_then(|old| at(old, "spec.template"));
-    change_at(obj, "spec.template", |template| features::drop_disabled(template, old));
+    change_at(obj, "spec.template", |template| {
+        features::drop_disabled(template, old)
+    });
 }
 
 /// The relaxed rules for a template that replaces the one in `old`.
@@ -35,7 +37,11 @@ pub(crate) fn selected(spec: &Value, path: &FieldPath, options: &PodValidationOp
         errors.extend(always_running(spec, path, options));
     } else {
         let value = selector::printed(at(spec, "selector"));
-        errors.push(field::invalid(&path.child("selector"), value, "invalid label selector"));
+        errors.push(field::invalid(
+            &path.child("selector"),
+            value,
+            "invalid label selector",
+        ));
     }
     errors
 }
@@ -58,7 +64,11 @@ pub(crate) fn runs_always(spec: &Value, path: &FieldPath, kind: &str) -> FieldEr
     let mut errors = FieldErrors::new();
     let policy = str_at(spec, "template.spec.restartPolicy");
     if policy != "Always" {
-        errors.push(field::not_supported(&path.child("restartPolicy"), policy, &["Always"]));
+        errors.push(field::not_supported(
+            &path.child("restartPolicy"),
+            policy,
+            &["Always"],
+        ));
     }
     if at(spec, "template.spec.activeDeadlineSeconds").is_some() {
         let text = format!("activeDeadlineSeconds in {kind} is not Supported");
@@ -70,8 +80,11 @@ pub(crate) fn runs_always(spec: &Value, path: &FieldPath, kind: &str) -> FieldEr
 /// Warnings for a workload whose pods are named after it. For an update, the template is checked only if the
 /// generation changed.
 pub(crate) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let mut warnings: Vec<String> =
-        if old.is_none() { name_warning(new).into_iter().collect() } else { Vec::new() };
+    let mut warnings: Vec<String> = if old.is_none() {
+        name_warning(new).into_iter().collect()
+    } else {
+        Vec::new()
+    };
     warnings.extend(content_warnings(new, old));
     warnings
 }

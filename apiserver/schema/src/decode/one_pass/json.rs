@@ -21,8 +21,12 @@ pub(super) fn read_part(
     schema: Option<&Schema>,
     bytes: &[u8],
 ) -> Option<Tree> {
-    let mut reader =
-        OnePassReader { text: std::str::from_utf8(bytes).ok()?, at: 0, assembly, keeps_texts: true };
+    let mut reader = OnePassReader {
+        text: std::str::from_utf8(bytes).ok()?,
+        at: 0,
+        assembly,
+        keeps_texts: true,
+    };
     let tree = reader.value(schema)?;
     reader.peek();
     (reader.at == bytes.len()).then_some(tree)
@@ -84,7 +88,9 @@ impl<'a> OnePassReader<'a> {
             if let Some((length, weight)) = printed::measure(rest, DEPTH_MAX - self.assembly.depth) {
                 self.assembly.count(weight)?;
                 self.at += length;
-                return Some(Tree::Object(JsonObject::from_text(rest[..length].to_vec().into())));
+                return Some(Tree::Object(JsonObject::from_text(
+                    rest[..length].to_vec().into(),
+                )));
             }
             self.keeps_texts = false;
         }
@@ -138,7 +144,8 @@ impl<'a> OnePassReader<'a> {
         while has_more {
             let known = self.assembly.empties.len();
             let item = self.value(schema)?;
-            self.assembly.locate_empties(known, PathStep::Index(items.len()))?;
+            self.assembly
+                .locate_empties(known, PathStep::Index(items.len()))?;
             items.push(item);
             has_more = self.continues(b']')?;
         }
@@ -194,7 +201,9 @@ impl<'a> OnePassReader<'a> {
         let is_plain = matches!((rest.first(), digits), (_, 1) | (Some(b'1'..=b'9'), 2..=18))
             && !matches!(rest.get(digits), Some(b'.' | b'e' | b'E'));
         let (number, length) = if is_plain {
-            let number = rest[..digits].iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
+            let number = rest[..digits]
+                .iter()
+                .fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
             (number.into(), digits)
         } else {
             scan::leading_number(rest)?

@@ -22,10 +22,16 @@ fn after_value<'a>(text: &'a [u8], levels: usize, weight: &mut usize) -> Option<
         [b'[', rest @ ..] => after_items(rest, levels.checked_sub(1)?, weight),
         [b'"', rest @ ..] => string(rest, b"\"\\bfnrt").map(|(_, rest)| rest),
         [b'0', rest @ ..] => Some(rest),
-        [b'-', b'1'..=b'9', rest @ ..] | [b'1'..=b'9', rest @ ..] => {
-            Some(&rest[rest.iter().take(17).take_while(|byte| byte.is_ascii_digit()).count()..])
-        }
-        _ => ["true", "false", "null"].iter().find_map(|word| text.strip_prefix(word.as_bytes())),
+        [b'-', b'1'..=b'9', rest @ ..] | [b'1'..=b'9', rest @ ..] => Some(
+            &rest[rest
+                .iter()
+                .take(17)
+                .take_while(|byte| byte.is_ascii_digit())
+                .count()..],
+        ),
+        _ => ["true", "false", "null"]
+            .iter()
+            .find_map(|word| text.strip_prefix(word.as_bytes())),
     }
 }
 
@@ -34,7 +40,10 @@ fn after_members<'a>(mut text: &'a [u8], levels: usize, weight: &mut usize) -> O
     let mut before: Option<&[u8]> = None;
     loop {
         let (key, rest) = string(text.strip_prefix(b"\"")?, b"\"\\")?;
-        if before.replace(key).is_some_and(|before| !is_ascending(before, key)) {
+        if before
+            .replace(key)
+            .is_some_and(|before| !is_ascending(before, key))
+        {
             return None;
         }
         match after_value(rest.strip_prefix(b":")?, levels, weight)? {

@@ -68,8 +68,12 @@ fn structure(
         let position = inner.position(key)?;
         if !member.is_null() {
             let known = assembly.empties.len();
-            let member =
-                value(assembly, &inner.fields[position].child, member, old_member(old, key, member))?;
+            let member = value(
+                assembly,
+                &inner.fields[position].child,
+                member,
+                old_member(old, key, member),
+            )?;
             assembly.locate_empties(known, PathStep::Key(key))?;
             assembly.set(&mut open, position, member)?;
         }

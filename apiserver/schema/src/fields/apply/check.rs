@@ -37,11 +37,16 @@ enum ConfigPathStep<'a> {
 
 impl<'a> ConfigPath<'a> {
     fn below(&'a self, step: ConfigPathStep<'a>) -> Self {
-        Self { way: Some((self, step)), text: OnceCell::new() }
+        Self {
+            way: Some((self, step)),
+            text: OnceCell::new(),
+        }
     }
 
     fn text(&self) -> String {
-        let Some((above, step)) = self.way else { return String::new() };
+        let Some((above, step)) = self.way else {
+            return String::new();
+        };
         let text = self.text.get_or_init(|| {
             let above = above.text();
             budget::path(match step {
@@ -56,20 +61,38 @@ impl<'a> ConfigPath<'a> {
 
 /// Checks a configuration. The error has upstream's message.
 pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
-    let mut findings = ConfigViolations { list: Vec::new(), identities: TreeBudget::new(DOCUMENT) };
-    value(schema, config, &ConfigPath { way: None, text: OnceCell::new() }, &mut findings);
+    let mut findings = ConfigViolations {
+        list: Vec::new(),
+        identities: TreeBudget::new(DOCUMENT),
+    };
+    value(
+        schema,
+        config,
+        &ConfigPath {
+            way: None,
+            text: OnceCell::new(),
+        },
+        &mut findings,
+    );
     findings
         .identities
         .spend(0, 0)
         .map_err(|excess| format!("the keys of its list items, with their defaults, have {excess}"))?;
     let line = |(path, text): &ConfigViolation| {
-        if path.is_empty() { text.clone() } else { format!("{path}: {text}") }
+        if path.is_empty() {
+            text.clone()
+        } else {
+            format!("{path}: {text}")
+        }
     };
     match findings.list.as_slice() {
         [] => Ok(()),
         [one] => Err(line(one)),
         many => {
-            let lines: Vec<String> = many.iter().map(|finding| format!("  {}", line(finding))).collect();
+            let lines: Vec<String> = many
+                .iter()
+                .map(|finding| format!("  {}", line(finding)))
+                .collect();
             Err(format!("errors:\n{}", lines.join("\n")))
         }
     }
@@ -95,7 +118,10 @@ fn value(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut Con
         }
         (SchemaShape::List(list), Tree::Array(items)) => return list_items(list, items, path, findings),
         (SchemaShape::String | SchemaShape::Bytes, _) => {
-            format!("expected string, got &value.valueUnstructured{{Value:{}}}", go_syntax(tree))
+            format!(
+                "expected string, got &value.valueUnstructured{{Value:{}}}",
+                go_syntax(tree)
+            )
         }
         (SchemaShape::Boolean, _) => format!("expected boolean, got &{{{}}}", go_value(tree)),
         (SchemaShape::Integer { .. } | SchemaShape::Number, _) => {
@@ -126,7 +152,9 @@ fn members(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut C
                 // An object without properties has a free form. Its content is pruned later.
                 None if inner.preserve_unknown || inner.fields.is_empty() => {}
                 None => {
-                    findings.list.push((path.text(), "field not declared in schema".to_owned()));
+                    findings
+                        .list
+                        .push((path.text(), "field not declared in schema".to_owned()));
                     return;
                 }
             },
@@ -139,22 +167,36 @@ fn list_items(list: &ListSchema, items: &[Tree], path: &ConfigPath<'_>, findings
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         if list.kind == ListKind::Atomic {
-            value(&list.item, item, &path.below(ConfigPathStep::Index(index)), findings);
+            value(
+                &list.item,
+                item,
+                &path.below(ConfigPathStep::Index(index)),
+                findings,
+            );
             continue;
         }
         let Some(name) = element::item(list, item) else {
-            findings.list.push((path.text(), format!("element {index}: {}", no_identity(&list.kind, item))));
+            findings.list.push((
+                path.text(),
+                format!("element {index}: {}", no_identity(&list.kind, item)),
+            ));
             return;
         };
         if findings.identities.spend(0, name.len()).is_err() {
             return;
         }
         if seen.contains(&name) && findings.list.len() < FINDINGS_MAX {
-            findings
-                .list
-                .push((path.text(), format!("duplicate entries for key {}", element::describe(&name))));
+            findings.list.push((
+                path.text(),
+                format!("duplicate entries for key {}", element::describe(&name)),
+            ));
         }
-        value(&list.item, item, &path.below(ConfigPathStep::Element(&name)), findings);
+        value(
+            &list.item,
+            item,
+            &path.below(ConfigPathStep::Element(&name)),
+            findings,
+        );
         if index + 1 < items.len() {
             seen.insert(name);
         }
@@ -201,8 +243,10 @@ fn go_value(tree: &Tree) -> String {
             format!("[{}]", items.iter().map(go_value).collect::<Vec<_>>().join(" "))
         }
         Tree::Object(object) => {
-            let pairs: Vec<String> =
-                object.iter().map(|(key, value)| format!("{key}:{}", go_value(value))).collect();
+            let pairs: Vec<String> = object
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", go_value(value)))
+                .collect();
             format!("map[{}]", pairs.join(" "))
         }
     }
@@ -214,7 +258,10 @@ fn go_syntax(tree: &Tree) -> String {
         Tree::Null => "interface {}(nil)".to_owned(),
         Tree::String(text) => crate::go::quote(text),
         Tree::Array(items) => {
-            format!("[]interface {{}}{{{}}}", items.iter().map(go_syntax).collect::<Vec<_>>().join(", "))
+            format!(
+                "[]interface {{}}{{{}}}",
+                items.iter().map(go_syntax).collect::<Vec<_>>().join(", ")
+            )
         }
         Tree::Object(object) => {
             let pairs: Vec<String> = object
@@ -254,14 +301,22 @@ mod tests {
     #[test]
     fn messages_are_those_of_upstream() {
         let map = ("", "ConfigMap");
-        wrong(map, json!({"foo": {"a": 1}}), ".foo: field not declared in schema");
+        wrong(
+            map,
+            json!({"foo": {"a": 1}}),
+            ".foo: field not declared in schema",
+        );
         wrong(map, json!({"data": ["a"]}), ".data: expected map, got &{[a]}");
         wrong(
             map,
             json!({"data": {"a": 5}}),
             ".data.a: expected string, got &value.valueUnstructured{Value:5}",
         );
-        wrong(map, json!({"immutable": "x"}), ".immutable: expected boolean, got &{x}");
+        wrong(
+            map,
+            json!({"immutable": "x"}),
+            ".immutable: expected boolean, got &{x}",
+        );
         wrong(
             ("apps", "Deployment"),
             json!({"spec": {"replicas": "x"}}),
@@ -288,7 +343,10 @@ mod tests {
     #[test]
     fn an_item_without_its_key_has_an_empty_key() {
         let schema = crate::kind("", "v1", "Pod").expect("a built-in kind");
-        assert_eq!(check(schema, &json!({"spec": {"containers": [{"image": "x"}]}})), Ok(()));
+        assert_eq!(
+            check(schema, &json!({"spec": {"containers": [{"image": "x"}]}})),
+            Ok(())
+        );
     }
 
     #[test]

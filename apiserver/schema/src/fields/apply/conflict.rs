@@ -39,7 +39,9 @@ impl FieldConflicts {
 
     /// The conflicts about other fields than these, if there are any.
     pub(super) fn without(mut self, fields: &FieldSet) -> Option<Self> {
-        self.0.iter_mut().for_each(|manager| manager.fields = manager.fields.difference(fields));
+        self.0
+            .iter_mut()
+            .for_each(|manager| manager.fields = manager.fields.difference(fields));
         Self::of(self.0)
     }
 
@@ -48,7 +50,10 @@ impl FieldConflicts {
         let mut listed = Vec::new();
         for manager in self.0.iter().take(LISTED_MAX) {
             let fields = manager.fields.described(LISTED_MAX - listed.len());
-            listed.extend(fields.into_iter().map(|field| FieldConflict { manager: called(manager), field }));
+            listed.extend(fields.into_iter().map(|field| FieldConflict {
+                manager: called(manager),
+                field,
+            }));
         }
         listed
     }
@@ -68,10 +73,17 @@ fn called(manager: &FieldManager) -> String {
 /// Prints the message of the failed apply.
 impl fmt::Display for FieldConflicts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (listed, count) =
-            (self.listed(), self.0.iter().map(|manager| manager.fields.count()).sum::<usize>());
+        let (listed, count) = (
+            self.listed(),
+            self.0.iter().map(|manager| manager.fields.count()).sum::<usize>(),
+        );
         if let [conflict] = &listed[..] {
-            return write!(f, "Apply failed with 1 conflict: {}: {}", conflict.message(), conflict.field);
+            return write!(
+                f,
+                "Apply failed with 1 conflict: {}: {}",
+                conflict.message(),
+                conflict.field
+            );
         }
         let mut lines: Vec<String> = Vec::new();
         let mut before = None;

@@ -32,7 +32,9 @@ pub(super) fn left_over(
     let Some(own) = last_applied_fields(schema, live, api_version) else {
         return Err(ApplyError::Conflicts(conflicts));
     };
-    conflicts.without(&own).map_or(Ok(()), |left| Err(ApplyError::Conflicts(left)))
+    conflicts
+        .without(&own)
+        .map_or(Ok(()), |left| Err(ApplyError::Conflicts(left)))
 }
 
 /// Returns the fields in the annotation's configuration that still have the same value in the object.
@@ -48,7 +50,12 @@ fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Optio
 }
 
 fn annotation(object: &Tree) -> Option<&str> {
-    object.get("metadata")?.get("annotations")?.get(ANNOTATION)?.as_str().filter(|text| !text.is_empty())
+    object
+        .get("metadata")?
+        .get("annotations")?
+        .get(ANNOTATION)?
+        .as_str()
+        .filter(|text| !text.is_empty())
 }
 
 /// Updates an existing annotation with the configuration that was just applied.
@@ -57,7 +64,10 @@ pub(super) fn follow(object: &mut Tree, config: &Tree) {
         return;
     }
     let mut config = config.clone();
-    if let Some(annotations) = config.pointer_mut("/metadata/annotations").and_then(Tree::as_object_mut) {
+    if let Some(annotations) = config
+        .pointer_mut("/metadata/annotations")
+        .and_then(Tree::as_object_mut)
+    {
         annotations.remove(ANNOTATION);
         // An annotation without a value has an empty one.
         for value in annotations.values_mut().filter(|value| value.is_null()) {
@@ -65,7 +75,10 @@ pub(super) fn follow(object: &mut Tree, config: &Tree) {
         }
     }
     let text = format!("{}\n", super::super::element::json(&config));
-    let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Tree::as_object_mut) else {
+    let Some(annotations) = object
+        .pointer_mut("/metadata/annotations")
+        .and_then(Tree::as_object_mut)
+    else {
         return;
     };
     annotations.insert(ANNOTATION.to_owned(), Tree::String(text));
@@ -75,5 +88,8 @@ pub(super) fn follow(object: &mut Tree, config: &Tree) {
 }
 
 fn bytes(annotations: &JsonObject) -> usize {
-    annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum()
+    annotations
+        .iter()
+        .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
+        .sum()
 }

@@ -35,8 +35,13 @@ pub(super) fn merge<'a>(
     reset: &FieldSet,
 ) -> MergedObject<'a> {
     let mut merger = Merger { has_hollows: false };
-    let object = merger.value(schema, Some(live), config, None, reset.level()).unwrap_or_default();
-    MergedObject { object, has_hollows: merger.has_hollows }
+    let object = merger
+        .value(schema, Some(live), config, None, reset.level())
+        .unwrap_or_default();
+    MergedObject {
+        object,
+        has_hollows: merger.has_hollows,
+    }
 }
 
 struct Merger {
@@ -100,9 +105,11 @@ impl Merger {
             let (child, atomic) = shape::member(schema, key);
             match self.value(child, mine, theirs, atomic, reset.below) {
                 Some(value) if mine == Some(&*value) => {}
-                Some(value) => {
-                    drop(merged.get_or_insert_with(|| live.clone()).put(key.clone(), value.into_owned()))
-                }
+                Some(value) => drop(
+                    merged
+                        .get_or_insert_with(|| live.clone())
+                        .put(key.clone(), value.into_owned()),
+                ),
                 None => drop(merged.get_or_insert_with(|| live.clone()).remove(key)),
             }
             if reset.is_member() {
@@ -118,7 +125,8 @@ impl Merger {
         let live = element::named(list, live, &mut live_text);
         let config = element::named(list, config, &mut config_text);
         let mut both = |live: Option<&Tree>, config: &Tree| {
-            self.value(&list.item, live, config, None, SetLevel::NONE).map(Cow::into_owned)
+            self.value(&list.item, live, config, None, SetLevel::NONE)
+                .map(Cow::into_owned)
         };
         if live.len() == config.len() && live.iter().zip(&config).all(|(mine, theirs)| mine.0 == theirs.0) {
             return live
@@ -149,7 +157,10 @@ fn by_name<'a>(items: &[(&'a str, &'a Tree)]) -> BTreeMap<&'a str, &'a Tree> {
     static SEVERAL: Tree = Tree::Null;
     let mut names = BTreeMap::new();
     for (name, item) in items {
-        names.entry(*name).and_modify(|item| *item = &SEVERAL).or_insert(*item);
+        names
+            .entry(*name)
+            .and_modify(|item| *item = &SEVERAL)
+            .or_insert(*item);
     }
     names
 }
@@ -161,14 +172,20 @@ fn interleave(
     merge: &mut dyn FnMut(Option<&Tree>, &Tree) -> Option<Tree>,
 ) -> Vec<Tree> {
     let (live_by_name, config_by_name) = (by_name(live), by_name(config));
-    let mut shared = config.iter().map(|(name, _)| &**name).filter(|name| live_by_name.contains_key(name));
+    let mut shared = config
+        .iter()
+        .map(|(name, _)| &**name)
+        .filter(|name| live_by_name.contains_key(name));
     let mut next_shared = shared.next();
     let mut taken: BTreeSet<&str> = BTreeSet::new();
     let mut merged = Vec::with_capacity(live.len().max(config.len()));
     let mut both = |name: &str| merge(live_by_name.get(name).copied(), config_by_name[name]);
     let (mut left, mut right) = (live.iter().peekable(), config.iter().peekable());
     loop {
-        let (mine, theirs) = (left.peek().map(|(name, _)| &**name), right.peek().map(|(name, _)| &**name));
+        let (mine, theirs) = (
+            left.peek().map(|(name, _)| &**name),
+            right.peek().map(|(name, _)| &**name),
+        );
         if let (Some(name), Some(other)) = (mine, theirs) {
             if name == other {
                 merged.extend(both(name));
@@ -215,7 +232,9 @@ mod tests {
     use json_tree::json;
 
     fn merged(schema: &Schema, live: &Tree, config: &Tree) -> Tree {
-        merge(schema, live, config, &FieldSet::default()).object.into_owned()
+        merge(schema, live, config, &FieldSet::default())
+            .object
+            .into_owned()
     }
 
     /// Finalizers are a set. Each letter is an item.
@@ -225,7 +244,11 @@ mod tests {
             let items: Vec<&str> = letters.split_whitespace().collect();
             json!({"metadata": {"finalizers": items}})
         };
-        assert_eq!(merged(schema, &object(live), &object(config)), object(expected), "{live} | {config}");
+        assert_eq!(
+            merged(schema, &object(live), &object(config)),
+            object(expected),
+            "{live} | {config}"
+        );
     }
 
     #[test]
@@ -249,8 +272,16 @@ mod tests {
             assert_eq!(merged(schema, &live, &config), expected);
         };
         let labels = |value: Tree| json!({"metadata": {"labels": value}});
-        check(labels(json!({"a": "1"})), labels(json!(null)), labels(json!({"a": "1"})));
-        check(labels(json!({"a": "1"})), labels(json!({"a": null})), labels(json!({"a": null})));
+        check(
+            labels(json!({"a": "1"})),
+            labels(json!(null)),
+            labels(json!({"a": "1"})),
+        );
+        check(
+            labels(json!({"a": "1"})),
+            labels(json!({"a": null})),
+            labels(json!({"a": null})),
+        );
         check(json!({}), labels(json!(null)), labels(json!(null)));
         let spec = |key: &str, value: Tree| json!({"spec": {key: value}});
         check(
@@ -261,7 +292,10 @@ mod tests {
         check(
             spec("containers", json!([{"name": "a", "image": "x"}, {"name": "b"}])),
             spec("containers", json!([{"name": "b", "image": "y"}])),
-            spec("containers", json!([{"name": "a", "image": "x"}, {"name": "b", "image": "y"}])),
+            spec(
+                "containers",
+                json!([{"name": "a", "image": "x"}, {"name": "b", "image": "y"}]),
+            ),
         );
     }
 }

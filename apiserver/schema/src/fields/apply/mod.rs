@@ -98,11 +98,19 @@ pub fn apply(
     apply: &ApplyRequest<'_, '_>,
 ) -> Result<AppliedObject, ApplyError> {
     check_kind(config, apply)?;
-    let config = if has_doubles(config) { Cow::Owned(double::normal(config)) } else { Cow::Borrowed(config) };
+    let config = if has_doubles(config) {
+        Cow::Owned(double::normal(config))
+    } else {
+        Cow::Borrowed(config)
+    };
     let mut bare = live.clone();
     let stored = take_managers(&mut bare).unwrap_or_default();
     let ApplyRequest { group, version, .. } = *apply;
-    let api_version = if group.is_empty() { version.to_owned() } else { [group, "/", version].concat() };
+    let api_version = if group.is_empty() {
+        version.to_owned()
+    } else {
+        [group, "/", version].concat()
+    };
     let attempt = ApplyContext {
         schema,
         live: &bare,
@@ -149,7 +157,9 @@ fn check_kind(config: &Tree, apply: &ApplyRequest<'_, '_>) -> Result<(), ApplyEr
     if (group, version, kind) == (apply.group, apply.version, apply.kind) {
         return Ok(());
     }
-    Err(ApplyError::Unfit(format!("invalid object type: {group}/{version}, Kind={kind}")))
+    Err(ApplyError::Unfit(format!(
+        "invalid object type: {group}/{version}, Kind={kind}"
+    )))
 }
 
 fn has_doubles(tree: &Tree) -> bool {
@@ -181,7 +191,10 @@ impl<'a> ApplyContext<'a, '_> {
             return Err(ApplyError::Unfit("metadata.managedFields must be nil".to_owned()));
         }
         check::check(self.schema, self.config).map_err(|why| {
-            ApplyError::Malformed(format!("failed to create typed patch object ({}): {why}", self.called()))
+            ApplyError::Malformed(format!(
+                "failed to create typed patch object ({}): {why}",
+                self.called()
+            ))
         })?;
         if managers.is_empty() {
             managers.extend(self.before_first());
@@ -191,8 +204,10 @@ impl<'a> ApplyContext<'a, '_> {
         let last = managers.iter().position(|manager| manager.head().is_same(&head));
         let mut last = last.map(|at| managers.remove(at));
         let applied = extract::outside(self.schema, self.config, self.apply.reset);
-        let merge::MergedObject { object: mut merged, has_hollows } =
-            merge::merge(self.schema, self.live, self.config, self.apply.reset);
+        let merge::MergedObject {
+            object: mut merged,
+            has_hollows,
+        } = merge::merge(self.schema, self.live, self.config, self.apply.reset);
         if let Some(last) = &mut last {
             // Most applies repeat all fields of the previous one. Only a conversion or a hollow field could then lose one of them.
             let is_converted = |manager: &ManagerRecord<'_>| manager.head().api_version != self.api_version;
@@ -205,7 +220,14 @@ impl<'a> ApplyContext<'a, '_> {
         let changed = *merged != *self.live;
         let mut applier = last
             .unwrap_or_else(|| ManagerRecord::new(ManagerHeader { time: None, ..head }, FieldSet::default()));
-        applier.set_head(if changed { head } else { ManagerHeader { time: applier.head().time, ..head } });
+        applier.set_head(if changed {
+            head
+        } else {
+            ManagerHeader {
+                time: applier.head().time,
+                ..head
+            }
+        });
         applier.set_text(FieldSet::default().text_after(&applied, never_owned()));
         managers.push(applier);
         Ok((changed.then(|| merged.into_owned()), record::encode(managers)))
@@ -221,9 +243,15 @@ impl<'a> ApplyContext<'a, '_> {
     ) -> Tree {
         let mut owned = BTreeMap::from([(self.api_version, vec![applied.clone()])]);
         for other in others {
-            owned.entry(other.head().api_version).or_default().push(other.fields().clone());
+            owned
+                .entry(other.head().api_version)
+                .or_default()
+                .push(other.fields().clone());
         }
-        let owned = owned.into_iter().map(|(version, sets)| (version, FieldSet::union_of(sets))).collect();
+        let owned = owned
+            .into_iter()
+            .map(|(version, sets)| (version, FieldSet::union_of(sets)))
+            .collect();
         let steps = prune::PruneContext {
             schema: self.schema,
             version: self.api_version,
@@ -244,8 +272,9 @@ impl<'a> ApplyContext<'a, '_> {
         let mut contested = Vec::new();
         managers.retain_mut(|manager| {
             let head = manager.head();
-            let changes =
-                versions.entry(head.api_version).or_insert_with(|| self.changes(merged, head.api_version));
+            let changes = versions
+                .entry(head.api_version)
+                .or_insert_with(|| self.changes(merged, head.api_version));
             // A manager for a version that no longer exists loses its fields.
             let Some(changes) = changes else { return false };
             if !force && manager.fields().meets(changes) {
@@ -259,13 +288,23 @@ impl<'a> ApplyContext<'a, '_> {
 
     /// Returns what the apply changes in one version.
     fn changes(&self, merged: &Tree, version: &str) -> Option<FieldSet> {
-        let ApplyRequest { subresource, reset, convert, .. } = *self.apply;
+        let ApplyRequest {
+            subresource,
+            reset,
+            convert,
+            ..
+        } = *self.apply;
         if version == self.api_version {
             return Some(changes(self.schema, self.live, merged, reset.level()));
         }
         let (schema, live) = convert(self.live, self.api_version, version)?;
         let (_, new) = convert(merged, self.api_version, version)?;
-        Some(changes(schema, &live, &new, reset_in_other_version(schema, subresource, reset)))
+        Some(changes(
+            schema,
+            &live,
+            &new,
+            reset_in_other_version(schema, subresource, reset),
+        ))
     }
 
     /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version no
@@ -287,21 +326,36 @@ impl<'a> ApplyContext<'a, '_> {
 
     /// Returns the manager that owns all fields of an object without managers.
     fn before_first(&self) -> Option<ManagerRecord<'a>> {
-        let changes = changes(self.schema, &decode::zero(self.schema), self.live, self.apply.reset.level());
+        let changes = changes(
+            self.schema,
+            &decode::zero(self.schema),
+            self.live,
+            self.apply.reset.level(),
+        );
         let fields = changes.marked_in(&changes, GAINED).difference(never_owned());
         (!fields.is_empty())
             .then(|| ManagerRecord::new(self.head(BEFORE_FIRST_APPLY, ManagerOperation::Update), fields))
     }
 
     fn head(&self, name: &'a str, operation: ManagerOperation) -> ManagerHeader<'a> {
-        let ApplyRequest { subresource, time, .. } = *self.apply;
-        ManagerHeader { name, operation, api_version: self.api_version, subresource, time: Some(time) }
+        let ApplyRequest {
+            subresource, time, ..
+        } = *self.apply;
+        ManagerHeader {
+            name,
+            operation,
+            api_version: self.api_version,
+            subresource,
+            time: Some(time),
+        }
     }
 
     /// Returns the error for a result that does not have the form of its kind.
     fn unconverted(&self, why: TypeError) -> ApplyError {
         let called = self.called();
-        let ApplyRequest { group, version, kind, .. } = self.apply;
+        let ApplyRequest {
+            group, version, kind, ..
+        } = self.apply;
         ApplyError::Malformed(if self.schema.custom.is_some() {
             format!("failed to convert new typed object ({called}) to object: {why}")
         } else {
@@ -322,8 +376,14 @@ impl<'a> ApplyContext<'a, '_> {
                 .and_then(Tree::as_str)
                 .unwrap_or_default()
         };
-        let ApplyRequest { group, version, kind, .. } = self.apply;
-        format!("{}/{}; {group}/{version}, Kind={kind}", text("namespace"), text("name"))
+        let ApplyRequest {
+            group, version, kind, ..
+        } = self.apply;
+        format!(
+            "{}/{}; {group}/{version}, Kind={kind}",
+            text("namespace"),
+            text("name")
+        )
     }
 }
 

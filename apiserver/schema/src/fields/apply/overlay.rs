@@ -22,7 +22,9 @@ pub fn overlay(schema: &Schema, object: &Tree, config: &Tree) -> Result<Tree, St
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atoms}"
         ));
     }
-    Ok(merge::merge(schema, object, config, &FieldSet::default()).object.into_owned())
+    Ok(merge::merge(schema, object, config, &FieldSet::default())
+        .object
+        .into_owned())
 }
 
 /// Collects the paths of lists, maps and structs that are owned as a whole.
@@ -37,7 +39,13 @@ fn find_atoms(schema: &Schema, atomic: Option<bool>, config: &Tree, path: &str, 
         (SchemaShape::Struct(_), Tree::Object(fields)) => {
             for (key, value) in fields {
                 let (child, atomic) = member(schema, key);
-                find_atoms(child, atomic, value, &budget::path(format!("{path}.{key}")), atoms);
+                find_atoms(
+                    child,
+                    atomic,
+                    value,
+                    &budget::path(format!("{path}.{key}")),
+                    atoms,
+                );
             }
         }
         (SchemaShape::List(list), Tree::Array(items)) => {

@@ -39,7 +39,8 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
             return merged;
         };
         let pruned = add_back_foreign(last_schema, &base, &pruned, &last);
-        self.in_version(&pruned, last_version, self.version).map_or(merged, |(_, pruned)| pruned)
+        self.in_version(&pruned, last_version, self.version)
+            .map_or(merged, |(_, pruned)| pruned)
     }
 
     /// Converts an object between versions.
@@ -65,13 +66,16 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
         let first = owned.remove_entry(version);
         let (mut merged, mut pruned, mut at) = (merged.clone(), pruned, version.to_owned());
         for (version, set) in first.into_iter().chain(owned) {
-            let (Some((schema, whole)), Some((_, cut))) =
-                (self.in_version(&merged, &at, version), self.in_version(&pruned, &at, version))
-            else {
+            let (Some((schema, whole)), Some((_, cut))) = (
+                self.in_version(&merged, &at, version),
+                self.in_version(&pruned, &at, version),
+            ) else {
                 continue;
             };
             let all = of(schema, &whole).with_structs(schema);
-            let stay = of(schema, &cut).with_structs(schema).union(&set.with_structs(schema));
+            let stay = of(schema, &cut)
+                .with_structs(schema)
+                .union(&set.with_structs(schema));
             pruned = without(schema, &whole, all.difference(&stay).level(), None);
             (merged, at) = (whole, version.to_owned());
         }
@@ -81,7 +85,9 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
 
 /// Adds the fields that were removed together with a parent, but were not in the manager's last set, which has its structs.
 fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &FieldSet) -> Tree {
-    let gone = of(schema, merged).with_structs(schema).difference(&of(schema, pruned).with_structs(schema));
+    let gone = of(schema, merged)
+        .with_structs(schema)
+        .difference(&of(schema, pruned).with_structs(schema));
     without(schema, merged, gone.intersection(last).level(), None)
 }
 
@@ -108,7 +114,11 @@ fn without(schema: &Schema, tree: &Tree, paths: SetLevel<'_>, atomic: Option<boo
                 None => Some(item.clone()),
             };
             let kept: Vec<Tree> = items.iter().filter_map(rest).collect();
-            if kept.is_empty() { Tree::Null } else { Tree::Array(kept) }
+            if kept.is_empty() {
+                Tree::Null
+            } else {
+                Tree::Array(kept)
+            }
         }
         (_, Tree::Object(_) | Tree::Array(_)) => Tree::Null,
         (_, scalar) => scalar.clone(),
@@ -120,5 +130,9 @@ fn rest(schema: &Schema, value: &Tree, paths: SetEntry<'_>, atomic: Option<bool>
     if paths.is_member() {
         return None;
     }
-    Some(if paths.below.is_empty() { value.clone() } else { without(schema, value, paths.below, atomic) })
+    Some(if paths.below.is_empty() {
+        value.clone()
+    } else {
+        without(schema, value, paths.below, atomic)
+    })
 }

@@ -27,7 +27,10 @@ pub fn of_parent(parent: Option<&Tree>, versions: &[ReplicasField<'_>]) -> Resul
     for mut manager in decoded(parent)? {
         if owned_replicas(&mut manager, versions).is_some() {
             owners.push(ManagerRecord::new(
-                ManagerHeader { api_version: SCALE, ..manager.head() },
+                ManagerHeader {
+                    api_version: SCALE,
+                    ..manager.head()
+                },
                 FieldSet::of_fields(&[REPLICAS]),
             ));
         }
@@ -48,20 +51,29 @@ pub fn to_parent(
     let mut managers = decoded(parent)?;
     let mut scales = decoded(scale)?;
     for manager in &mut managers {
-        let Some(field) = owned_replicas(manager, versions) else { continue };
+        let Some(field) = owned_replicas(manager, versions) else {
+            continue;
+        };
         let head = manager.head();
         // An earlier update of the scale is replaced by one in the version of this request.
         let is_replaced = head.operation == ManagerOperation::Update
             && head.subresource == "scale"
             && head.api_version != request.api_version;
-        match scales.iter().position(|scale| !is_replaced && is_seen_as(head, scale.head())) {
+        match scales
+            .iter()
+            .position(|scale| !is_replaced && is_seen_as(head, scale.head()))
+        {
             Some(at) => drop(scales.remove(at)),
             None => manager.lose(&FieldSet::of_fields(&[field])),
         }
     }
     for mut scale in scales {
         if scale.fields().contains_field(REPLICAS) {
-            let head = ManagerHeader { api_version: request.api_version, time: None, ..scale.head() };
+            let head = ManagerHeader {
+                api_version: request.api_version,
+                time: None,
+                ..scale.head()
+            };
             managers.push(ManagerRecord::new(head, FieldSet::of_fields(&[&request.field])));
         }
     }
@@ -80,8 +92,13 @@ fn owned_replicas<'a>(
     manager: &mut ManagerRecord<'_>,
     versions: &'a [ReplicasField<'a>],
 ) -> Option<&'a [&'a str]> {
-    let replicas = versions.iter().find(|replicas| replicas.api_version == manager.head().api_version)?;
-    manager.fields().contains_field(&replicas.field).then_some(&replicas.field[..])
+    let replicas = versions
+        .iter()
+        .find(|replicas| replicas.api_version == manager.head().api_version)?;
+    manager
+        .fields()
+        .contains_field(&replicas.field)
+        .then_some(&replicas.field[..])
 }
 
 fn decoded(managers: Option<&Tree>) -> Result<Vec<ManagerRecord<'_>>, String> {
@@ -106,14 +123,20 @@ mod tests {
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", both.clone()),
         ]);
-        let versions = [ReplicasField { api_version: "apps/v1", field: REPLICAS.to_vec() }];
+        let versions = [ReplicasField {
+            api_version: "apps/v1",
+            field: REPLICAS.to_vec(),
+        }];
         let seen = of_parent(Some(&parent), &versions).expect("managers");
         let expected = json!([
             entry("a", "Apply", "autoscaling/v1", only.clone()),
             entry("c", "Update", "autoscaling/v1", only.clone())
         ]);
         assert_eq!(seen, expected);
-        assert_eq!(to_parent(Some(&parent), Some(&seen), &versions[0], &versions), Ok(parent.clone()));
+        assert_eq!(
+            to_parent(Some(&parent), Some(&seen), &versions[0], &versions),
+            Ok(parent.clone())
+        );
 
         let stolen = json!([entry("m", "Apply", "autoscaling/v1", only.clone())]);
         let expected = json!([
@@ -122,16 +145,28 @@ mod tests {
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
         ]);
-        assert_eq!(to_parent(Some(&parent), Some(&stolen), &versions[0], &versions), Ok(expected));
+        assert_eq!(
+            to_parent(Some(&parent), Some(&stolen), &versions[0], &versions),
+            Ok(expected)
+        );
     }
 
     #[test]
     fn managers_of_other_versions_lose_only_their_replicas() {
         let versions = [
-            ReplicasField { api_version: "a.example/v2", field: REPLICAS.to_vec() },
-            ReplicasField { api_version: "a.example/v1", field: vec!["spec", "size"] },
+            ReplicasField {
+                api_version: "a.example/v2",
+                field: REPLICAS.to_vec(),
+            },
+            ReplicasField {
+                api_version: "a.example/v1",
+                field: vec!["spec", "size"],
+            },
         ];
-        let (only, rest) = (json!({"f:spec": {"f:replicas": {}}}), json!({"f:spec": {"f:colour": {}}}));
+        let (only, rest) = (
+            json!({"f:spec": {"f:replicas": {}}}),
+            json!({"f:spec": {"f:colour": {}}}),
+        );
         let unscaled = entry("b", "Apply", "a.example/v0", only.clone());
         let both = json!({"f:spec": {"f:size": {}, "f:colour": {}}});
         let parent = json!([entry("a", "Apply", "a.example/v1", both), unscaled]);
@@ -144,6 +179,9 @@ mod tests {
             unscaled,
             entry("m", "Update", "a.example/v2", only)
         ]);
-        assert_eq!(to_parent(Some(&parent), Some(&taken), &versions[0], &versions), Ok(expected));
+        assert_eq!(
+            to_parent(Some(&parent), Some(&taken), &versions[0], &versions),
+            Ok(expected)
+        );
     }
 }

@@ -16,7 +16,12 @@ struct Story {
 
 impl Story {
     fn new(group: &'static str, kind: &'static str) -> Self {
-        Self { group, kind, live: None, clock: 0 }
+        Self {
+            group,
+            kind,
+            live: None,
+            clock: 0,
+        }
     }
 
     fn schema(&self) -> &'static Schema {
@@ -24,7 +29,11 @@ impl Story {
     }
 
     fn api_version(&self) -> String {
-        if self.group.is_empty() { "v1".to_owned() } else { format!("{}/v1", self.group) }
+        if self.group.is_empty() {
+            "v1".to_owned()
+        } else {
+            format!("{}/v1", self.group)
+        }
     }
 
     fn tick(&mut self) -> String {
@@ -72,7 +81,9 @@ impl Story {
     }
 
     fn refused(&mut self, manager: &str, config: Tree) -> String {
-        self.try_apply(manager, false, config).expect_err("does not apply").to_string()
+        self.try_apply(manager, false, config)
+            .expect_err("does not apply")
+            .to_string()
     }
 
     /// Makes a plain write, in which `change` modifies the live object.
@@ -112,7 +123,12 @@ impl Story {
         let shown = managers.iter().map(|manager| {
             let paths: Vec<String> = manager.fields.described(usize::MAX);
             let no_time = if manager.time.is_none() { "!" } else { "" };
-            format!("{} {:?}{no_time}: {}", manager.name, manager.operation, paths.join(" "))
+            format!(
+                "{} {:?}{no_time}: {}",
+                manager.name,
+                manager.operation,
+                paths.join(" ")
+            )
         });
         shown.collect()
     }
@@ -134,10 +150,16 @@ fn fields_are_owned_shared_taken_over_and_released() {
         "Apply failed with 2 conflicts: conflicts with \"m1\":\n- .data.a\n- .data.b"
     );
     story.apply("m2", data(json!({"a": "1", "c": "3"})));
-    assert_eq!(story.owners(), ["m1 Apply: .data.a .data.b", "m2 Apply: .data.a .data.c"]);
+    assert_eq!(
+        story.owners(),
+        ["m1 Apply: .data.a .data.b", "m2 Apply: .data.a .data.c"]
+    );
 
     story.force("m3", data(json!({"a": "9", "b": "9", "c": "3"})));
-    assert_eq!(story.owners(), ["m2 Apply: .data.c", "m3 Apply: .data.a .data.b .data.c"]);
+    assert_eq!(
+        story.owners(),
+        ["m2 Apply: .data.c", "m3 Apply: .data.a .data.b .data.c"]
+    );
 
     story.apply("m3", data(json!({"b": "9"})));
     assert_eq!(story.at("/data"), json!({"b": "9", "c": "3"}));
@@ -150,11 +172,17 @@ fn fields_are_owned_shared_taken_over_and_released() {
 fn an_apply_that_changes_only_ownership_has_no_time() {
     let mut story = Story::new("", "ConfigMap");
     story.apply("m1", json!({"data": {"a": "1"}}));
-    assert_eq!(story.try_apply("m2", false, json!({"data": {"a": "1"}})), Ok(false));
+    assert_eq!(
+        story.try_apply("m2", false, json!({"data": {"a": "1"}})),
+        Ok(false)
+    );
     assert_eq!(story.owners(), ["m2 Apply!: .data.a", "m1 Apply: .data.a"]);
 
     let before = story.live().clone();
-    assert_eq!(story.try_apply("m1", false, json!({"data": {"a": "1"}})), Ok(false));
+    assert_eq!(
+        story.try_apply("m1", false, json!({"data": {"a": "1"}})),
+        Ok(false)
+    );
     assert_eq!(story.live(), &before);
 }
 
@@ -178,7 +206,10 @@ fn conflicts_with_plain_writes_name_their_version() {
 fn conflicts_have_the_order_of_upstream() {
     let data = |value: &str| json!({"data": {"a": value}});
     let mut story = Story::new("", "ConfigMap");
-    story.apply("m", data("1")).apply("m n", data("1")).apply("", data("1"));
+    story
+        .apply("m", data("1"))
+        .apply("m n", data("1"))
+        .apply("", data("1"));
     let conflicts = ["m n", "m", "unknown"].map(|name| format!("conflicts with {name:?}:\n- .data.a"));
     let expected = format!("Apply failed with 3 conflicts: {}", conflicts.join("\n"));
     assert_eq!(story.refused("other", data("2")), expected);
@@ -194,7 +225,10 @@ fn existing_fields_get_an_owner_with_the_first_apply() {
         "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.a"
     );
     story.force("m1", json!({"data": {"a": "9"}}));
-    assert_eq!(story.owners(), ["m1 Apply: .data.a", "before-first-apply Update: .data .data.b"]);
+    assert_eq!(
+        story.owners(),
+        ["m1 Apply: .data.a", "before-first-apply Update: .data .data.b"]
+    );
 }
 
 #[test]
@@ -206,7 +240,11 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
         new["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": last});
         new["data"] = json!({"a": "1", "b": "2"});
     });
-    assert!(story.refused("m1", json!({"data": {"a": "9"}})).contains("kubectl-client-side-apply"));
+    assert!(
+        story
+            .refused("m1", json!({"data": {"a": "9"}}))
+            .contains("kubectl-client-side-apply")
+    );
     story.apply("kubectl", json!({"data": {"a": "9"}}));
     assert_eq!(story.at("/data"), json!({"a": "9", "b": "2"}));
     assert_eq!(
@@ -217,8 +255,16 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
     assert!(story.owners()[1].starts_with("kubectl-client-side-apply Update: .data .data.b"));
 
     // An annotation without a value is an empty text, as in the object.
-    story.apply("kubectl", json!({"metadata": {"annotations": {"n": null}}, "data": {"a": "9"}}));
-    assert!(story.at(annotation).to_string().contains(r#"\"annotations\":{\"n\":\"\"}"#));
+    story.apply(
+        "kubectl",
+        json!({"metadata": {"annotations": {"n": null}}, "data": {"a": "9"}}),
+    );
+    assert!(
+        story
+            .at(annotation)
+            .to_string()
+            .contains(r#"\"annotations\":{\"n\":\"\"}"#)
+    );
 
     // Another manager has changed b since then and owns it.
     story.write("other", |new| new["data"]["b"] = json!("7"));
@@ -245,20 +291,35 @@ fn lists_are_merged_by_their_keys() {
     );
     let names = |story: &Story| {
         let containers = story.at("/template/spec/containers");
-        let names =
-            containers.as_array().into_iter().flatten().map(|c| c["name"].as_str().unwrap_or_default());
+        let names = containers
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|c| c["name"].as_str().unwrap_or_default());
         names.collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names(&story), "b a");
-    assert_eq!(story.at("/template/spec/containers/1/ports").as_array().map(Vec::len), Some(2));
+    assert_eq!(
+        story
+            .at("/template/spec/containers/1/ports")
+            .as_array()
+            .map(Vec::len),
+        Some(2)
+    );
 
     let refused = |story: &mut Story, spec: Tree| story.refused("m3", template(spec));
     let one = "Apply failed with 1 conflict: conflict with \"m1\": .template.spec";
     assert_eq!(
-        refused(&mut story, json!({"tolerations": [{"key": "k2", "operator": "Exists"}]})),
+        refused(
+            &mut story,
+            json!({"tolerations": [{"key": "k2", "operator": "Exists"}]})
+        ),
         format!("{one}.tolerations")
     );
-    assert_eq!(refused(&mut story, json!({"nodeSelector": {"n2": "2"}})), format!("{one}.nodeSelector"));
+    assert_eq!(
+        refused(&mut story, json!({"nodeSelector": {"n2": "2"}})),
+        format!("{one}.nodeSelector")
+    );
     assert_eq!(
         refused(
             &mut story,
@@ -272,10 +333,22 @@ fn lists_are_merged_by_their_keys() {
     );
 
     // No manager owns a default.
-    story.apply("m3", template(json!({"containers": [{"name": "a", "imagePullPolicy": "Always"}]})));
-    story.apply("m2", template(json!({"containers": [{"name": "b", "image": "b:1"}]})));
+    story.apply(
+        "m3",
+        template(json!({"containers": [{"name": "a", "imagePullPolicy": "Always"}]})),
+    );
+    story.apply(
+        "m2",
+        template(json!({"containers": [{"name": "b", "image": "b:1"}]})),
+    );
     assert_eq!(names(&story), "b a");
-    assert_eq!(story.at("/template/spec/containers/1/ports").as_array().map(Vec::len), Some(1));
+    assert_eq!(
+        story
+            .at("/template/spec/containers/1/ports")
+            .as_array()
+            .map(Vec::len),
+        Some(1)
+    );
     story.apply("m2", template(json!({})));
     assert_eq!(names(&story), "a");
 }
@@ -298,9 +371,15 @@ fn the_items_of_a_definition_may_have_unknown_fields() {
         |items: Tree| json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"items": items}}}]}});
     let mut story = Story::new("apiextensions.k8s.io", "CustomResourceDefinition");
     story.apply("m1", spec(json!({"type": "string", "readOnly": true})));
-    assert_eq!(story.at("/spec/versions/0/schema/openAPIV3Schema/items"), json!({"type": "string"}));
+    assert_eq!(
+        story.at("/spec/versions/0/schema/openAPIV3Schema/items"),
+        json!({"type": "string"})
+    );
     let refused = story.refused("m1", spec(json!({"type": true})));
-    assert!(refused.contains("to proper version: unable to convert unstructured object to"), "{refused}");
+    assert!(
+        refused.contains("to proper version: unable to convert unstructured object to"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -323,7 +402,10 @@ fn a_struct_is_removed_with_its_last_owner() {
     assert_eq!(story.at("/spec/template/spec/affinity"), Tree::Null);
     assert_eq!(story.at("/spec/template/spec/priority"), Tree::Null);
     story.apply("m1", spec(json!({"containers": [{"name": "a"}]})));
-    assert_eq!(story.at("/spec/template/spec/containers/0/livenessProbe"), Tree::Null);
+    assert_eq!(
+        story.at("/spec/template/spec/containers/0/livenessProbe"),
+        Tree::Null
+    );
 }
 
 /// Upstream 1.36.1 leaves the struct empty instead.
@@ -331,7 +413,10 @@ fn a_struct_is_removed_with_its_last_owner() {
 fn a_struct_that_loses_its_last_field_is_removed() {
     let spec = |affinity: Tree| json!({"spec": {"containers": [{"name": "a"}], "affinity": affinity}});
     let mut story = Story::new("", "Pod");
-    story.apply("m1", spec(json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}})));
+    story.apply(
+        "m1",
+        spec(json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}})),
+    );
     story.apply("m1", spec(json!({})));
     assert_eq!(story.at("/spec/affinity"), Tree::Null);
 }
@@ -364,7 +449,10 @@ fn managers_and_other_kinds_in_a_configuration_are_refused() {
     check(json!({}), "/, Kind=");
     check(json!({"kind": "ConfigMap"}), "/, Kind=ConfigMap");
     check(json!({"apiVersion": "v1", "kind": "Secret"}), "/v1, Kind=Secret");
-    check(json!({"apiVersion": "apps/v1", "kind": "Deployment"}), "apps/v1, Kind=Deployment");
+    check(
+        json!({"apiVersion": "apps/v1", "kind": "Deployment"}),
+        "apps/v1, Kind=Deployment",
+    );
     check(json!({"apiVersion": "a/b/c", "kind": "ConfigMap"}), "/, Kind=");
 }
 

@@ -14,7 +14,11 @@ struct Written {
 
 impl Written {
     fn new(group: &'static str, kind: &'static str) -> Self {
-        Self { kind: (group, kind), live: None, clock: 0 }
+        Self {
+            kind: (group, kind),
+            live: None,
+            clock: 0,
+        }
     }
 
     fn write_as(
@@ -29,7 +33,11 @@ impl Written {
         let mut new = body;
         crate::decode::conform(schema, &mut new).expect("of the kind");
         crate::default::built_in(schema, &mut new);
-        let api_version = if group.is_empty() { "v1".to_owned() } else { format!("{group}/v1") };
+        let api_version = if group.is_empty() {
+            "v1".to_owned()
+        } else {
+            format!("{group}/v1")
+        };
         self.clock += 1;
         let time = format!("2025-01-01T00:00:{:02}Z", self.clock);
         let reset = FieldSet::of_fields(reset);
@@ -45,7 +53,10 @@ impl Written {
         new["metadata"]["uid"] = json!("u");
         self.live = Some(new.clone());
         let managers = decode_managers(&new["metadata"]["managedFields"]).expect("managers");
-        managers.iter().map(|manager| (manager.name.clone(), manager.fields.to_tree())).collect()
+        managers
+            .iter()
+            .map(|manager| (manager.name.clone(), manager.fields.to_tree()))
+            .collect()
     }
 
     fn write(&mut self, manager: &str, body: Tree) -> Vec<(String, Tree)> {
@@ -54,13 +65,19 @@ impl Written {
 }
 
 fn owned(pairs: &[(&str, Tree)]) -> Vec<(String, Tree)> {
-    pairs.iter().map(|(name, fields)| ((*name).to_owned(), fields.clone())).collect()
+    pairs
+        .iter()
+        .map(|(name, fields)| ((*name).to_owned(), fields.clone()))
+        .collect()
 }
 
 #[test]
 fn a_create_owns_what_it_sets() {
     let check = |kind: (&'static str, &'static str), body: Tree, fields: Tree| {
-        assert_eq!(Written::new(kind.0, kind.1).write("replay", body), owned(&[("replay", fields)]));
+        assert_eq!(
+            Written::new(kind.0, kind.1).write("replay", body),
+            owned(&[("replay", fields)])
+        );
     };
     check(
         ("", "ConfigMap"),
@@ -99,8 +116,10 @@ fn the_writer_becomes_the_owner_of_changed_fields() {
         "mine",
         json!({"metadata": {"name": "fm", "annotations": {"x": "1"}}, "data": {"k": "v", "l": "w"}}),
     );
-    let got = map
-        .write("other", json!({"metadata": {"name": "fm"}, "data": {"k": "v", "l": "changed", "m": "new"}}));
+    let got = map.write(
+        "other",
+        json!({"metadata": {"name": "fm"}, "data": {"k": "v", "l": "changed", "m": "new"}}),
+    );
     assert_eq!(
         got,
         owned(&[
@@ -122,7 +141,13 @@ fn the_writer_becomes_the_owner_of_changed_fields() {
 
     let got = map.write("third", json!({"metadata": {"name": "fm", "finalizers": ["example.com/f"], "labels": {"a": "c"}}, "data": {"k": "v", "l": "again", "m": "newer"}}));
     let third = json!({"f:data": {"f:l": {}, "f:m": {}}, "f:metadata": {"f:finalizers": {".": {}, "v:\"example.com/f\"": {}}, "f:labels": {".": {}, "f:a": {}}}});
-    assert_eq!(got, owned(&[("mine", json!({"f:data": {".": {}, "f:k": {}}})), ("third", third)]));
+    assert_eq!(
+        got,
+        owned(&[
+            ("mine", json!({"f:data": {".": {}, "f:k": {}}})),
+            ("third", third)
+        ])
+    );
 }
 
 #[test]
@@ -139,14 +164,20 @@ fn a_write_without_changes_keeps_the_managers() {
 fn the_status_has_no_owner_on_the_main_resource() {
     let mut deployment = Written::new("apps", "Deployment");
     let spec = json!({"replicas": 1});
-    deployment.write("a", json!({"metadata": {"name": "d"}, "spec": spec, "status": {"replicas": 7}}));
+    deployment.write(
+        "a",
+        json!({"metadata": {"name": "d"}, "spec": spec, "status": {"replicas": 7}}),
+    );
     let status = json!({"metadata": {"name": "d"}, "spec": spec, "status": {"replicas": 8, "conditions": [{"type": "Available", "status": "True"}]}});
     let got = deployment.write_as("b", "status", &[&["spec"], &["metadata"]], status);
     let fields = json!({"f:status": {"f:replicas": {}, "f:conditions": {".": {}, "k:{\"type\":\"Available\"}": {".": {}, "f:lastTransitionTime": {}, "f:lastUpdateTime": {}, "f:status": {}, "f:type": {}}}}});
     assert_eq!(got[1], ("b".to_owned(), fields));
     assert_eq!(got[0].0, "a");
     assert_eq!(
-        deployment.live.as_ref().and_then(|live| live.pointer("/metadata/managedFields/1/subresource")),
+        deployment
+            .live
+            .as_ref()
+            .and_then(|live| live.pointer("/metadata/managedFields/1/subresource")),
         Some(&json!("status"))
     );
 }
@@ -161,8 +192,10 @@ fn clients_can_edit_and_remove_the_managers() {
     );
     assert_eq!(kept, owned(&[("mine", json!({"f:data": {".": {}, "f:k": {}}}))]));
     let edited = json!([{"manager": "me", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:k": {}}}}]);
-    let got =
-        map.write("other", json!({"metadata": {"name": "a", "managedFields": edited}, "data": {"k": "v"}}));
+    let got = map.write(
+        "other",
+        json!({"metadata": {"name": "a", "managedFields": edited}, "data": {"k": "v"}}),
+    );
     assert_eq!(got, owned(&[("me", json!({"f:data": {"f:k": {}}}))]));
     for reset in [json!([{}]), json!([])] {
         assert_eq!(
@@ -172,7 +205,10 @@ fn clients_can_edit_and_remove_the_managers() {
             ),
             vec![]
         );
-        assert_eq!(map.write("other", json!({"metadata": {"name": "a"}, "data": {"k": "x"}})), vec![]);
+        assert_eq!(
+            map.write("other", json!({"metadata": {"name": "a"}, "data": {"k": "x"}})),
+            vec![]
+        );
     }
 }
 
@@ -188,7 +224,11 @@ fn the_fields_that_a_client_sends_are_read_as_in_upstream() {
         let expected = if expected.is_null() { kept } else { expected };
         assert_eq!(pod.write("other", edited), owned(&[(manager, expected)]));
     };
-    check(json!({"f:spec": {"v:1.0": {}}}), "me", json!({"f:spec": {"v:1": {}}}));
+    check(
+        json!({"f:spec": {"v:1.0": {}}}),
+        "me",
+        json!({"f:spec": {"v:1": {}}}),
+    );
     check(
         json!({"f:spec": {"f:nodeSelector": {"f:a": {}}}}),
         "me",
@@ -202,8 +242,10 @@ fn the_fields_that_a_client_sends_are_read_as_in_upstream() {
 fn a_create_cannot_claim_fields_for_other_managers() {
     let mut map = Written::new("", "ConfigMap");
     let claimed = json!([{"manager": "me", "operation": "Update", "apiVersion": "v1", "time": "2001-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:k": {}}}}]);
-    let got = map
-        .write("replay", json!({"metadata": {"name": "mf", "managedFields": claimed}, "data": {"k": "v"}}));
+    let got = map.write(
+        "replay",
+        json!({"metadata": {"name": "mf", "managedFields": claimed}, "data": {"k": "v"}}),
+    );
     assert_eq!(got, owned(&[("replay", json!({"f:data": {".": {}, "f:k": {}}}))]));
 }
 
@@ -214,11 +256,31 @@ fn the_oldest_managers_are_merged() {
     let mut got = Vec::new();
     for number in 0..12 {
         data.insert(format!("k{number:02}"), json!("v"));
-        got = map.write(&format!("u{number:02}"), json!({"metadata": {"name": "an"}, "data": data}));
+        got = map.write(
+            &format!("u{number:02}"),
+            json!({"metadata": {"name": "an"}, "data": data}),
+        );
     }
     let names: Vec<&str> = got.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(names, ["ancient-changes", "u03", "u04", "u05", "u06", "u07", "u08", "u09", "u10", "u11"]);
-    assert_eq!(got[0].1, json!({"f:data": {".": {}, "f:k00": {}, "f:k01": {}, "f:k02": {}}}));
+    assert_eq!(
+        names,
+        [
+            "ancient-changes",
+            "u03",
+            "u04",
+            "u05",
+            "u06",
+            "u07",
+            "u08",
+            "u09",
+            "u10",
+            "u11"
+        ]
+    );
+    assert_eq!(
+        got[0].1,
+        json!({"f:data": {".": {}, "f:k00": {}, "f:k01": {}, "f:k02": {}}})
+    );
 }
 
 /// A manager that is older than the entry for merged managers remains separate until it is merged, too.
@@ -239,8 +301,16 @@ fn a_manager_older_than_the_merged_entry_remains() {
     cap(&mut records);
     let managers = decode_managers(&record::encode(records)).expect("managers");
     let names: Vec<&str> = managers.iter().map(|manager| manager.name.as_str()).collect();
-    assert_eq!(names, ["old", ANCIENT, "u04", "u05", "u06", "u07", "u08", "u09", "u10", "u11"]);
-    assert_eq!(managers[1].fields.to_tree(), json!({"f:data": {"f:ancient-changes": {}, "f:u03": {}}}));
+    assert_eq!(
+        names,
+        [
+            "old", ANCIENT, "u04", "u05", "u06", "u07", "u08", "u09", "u10", "u11"
+        ]
+    );
+    assert_eq!(
+        managers[1].fields.to_tree(),
+        json!({"f:data": {"f:ancient-changes": {}, "f:u03": {}}})
+    );
 }
 
 #[test]

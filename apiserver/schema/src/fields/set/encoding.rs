@@ -26,9 +26,16 @@ impl FieldSet {
         let mut copy = String::with_capacity(text.len() + text.len() / 2);
         copy.push_str(text);
         let nodes = text.len() / 12;
-        let set =
-            FieldSet { text: copy, top: Vec::with_capacity(nodes.min(24)), nodes: Vec::with_capacity(nodes) };
-        let mut reader = FieldSetReader { text, at: 0, set: FieldSetBuilder(set) };
+        let set = FieldSet {
+            text: copy,
+            top: Vec::with_capacity(nodes.min(24)),
+            nodes: Vec::with_capacity(nodes),
+        };
+        let mut reader = FieldSetReader {
+            text,
+            at: 0,
+            set: FieldSetBuilder(set),
+        };
         let is_read = reader.skip(b"{") && reader.members().is_some();
         is_read.then(|| reader.set.finish())
     }
@@ -99,13 +106,20 @@ fn write_members<'a>(
 }
 
 fn meets(mut level: SetLevel<'_>, tree: &Tree) -> bool {
-    let Some(theirs) = tree.as_object().filter(|_| !level.is_empty()) else { return false };
-    let is_own =
-        |below: &Tree| below.as_object().is_none_or(|below| below.is_empty() || below.contains_key("."));
+    let Some(theirs) = tree.as_object().filter(|_| !level.is_empty()) else {
+        return false;
+    };
+    let is_own = |below: &Tree| {
+        below
+            .as_object()
+            .is_none_or(|below| below.is_empty() || below.contains_key("."))
+    };
     let meet =
         |entry: super::SetEntry<'_>, below| (entry.is_member() && is_own(below)) || meets(entry.below, below);
     if theirs.len() < level.nodes.len() {
-        return theirs.iter().any(|(element, below)| meet(level.seek(element), below));
+        return theirs
+            .iter()
+            .any(|(element, below)| meet(level.seek(element), below));
     }
     level.any(|(element, entry)| theirs.get(element).is_some_and(|below| meet(entry, below)))
 }
@@ -114,8 +128,15 @@ impl FieldSetBuilder {
     /// Adds the members of any `fieldsV1` object.
     fn members(&mut self, tree: &Tree) -> Result<(), FieldsError> {
         let start = self.open();
-        for (key, below) in tree.as_object().into_iter().flatten().filter(|(key, _)| *key != ".") {
-            let Some(element) = element::canonical(key)? else { continue };
+        for (key, below) in tree
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| *key != ".")
+        {
+            let Some(element) = element::canonical(key)? else {
+                continue;
+            };
             if !below.is_object() && !below.is_null() {
                 return Err(FieldsError(key.clone()));
             }

@@ -51,12 +51,18 @@ enum ValueEncoding {
 
 /// Returns a message that consists of repeated pairs only.
 const fn map(shape: ValueEncoding) -> GnosticMessage {
-    GnosticMessage { fields: &[], others: Some((1, shape)), extensions: None }
+    GnosticMessage {
+        fields: &[],
+        others: Some((1, shape)),
+        extensions: None,
+    }
 }
 
 fn message(layout: &GnosticMessage, tree: &Tree) -> Vec<u8> {
     let mut out = Vec::new();
-    let Some(object) = tree.as_object() else { return out };
+    let Some(object) = tree.as_object() else {
+        return out;
+    };
     for (key, number, shape) in layout.fields {
         if let Some(value) = object.get(key) {
             field(*number, shape, value, &mut out);
@@ -77,7 +83,9 @@ fn unnamed<'a>(
     layout: &GnosticMessage,
     object: &'a JsonObject,
 ) -> impl Iterator<Item = (&'a String, &'a Tree)> {
-    object.iter().filter(|(key, _)| !layout.fields.iter().any(|(name, ..)| name == key))
+    object
+        .iter()
+        .filter(|(key, _)| !layout.fields.iter().any(|(name, ..)| name == key))
 }
 
 fn pair(number: u32, key: &str, shape: &ValueEncoding, value: &Tree, out: &mut Vec<u8>) {

@@ -22,7 +22,9 @@ fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
 
 /// Returns the first value at a path of field numbers.
 fn at<'a>(message: &'a [u8], path: &[u32]) -> Option<&'a [u8]> {
-    path.iter().try_fold(message, |message, number| fields(message, *number).first().copied())
+    path.iter().try_fold(message, |message, number| {
+        fields(message, *number).first().copied()
+    })
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -32,8 +34,11 @@ fn text(bytes: &[u8]) -> &str {
 /// Returns the value for a key in repeated pairs.
 fn named<'a>(message: &'a [u8], number: u32, name: &str) -> &'a [u8] {
     let pairs = fields(message, number);
-    let pair = pairs.into_iter().find(|pair| at(pair, &[1]).map(text) == Some(name));
-    pair.and_then(|pair| at(pair, &[2])).unwrap_or_else(|| panic!("{name} is there"))
+    let pair = pairs
+        .into_iter()
+        .find(|pair| at(pair, &[1]).map(text) == Some(name));
+    pair.and_then(|pair| at(pair, &[2]))
+        .unwrap_or_else(|| panic!("{name} is there"))
 }
 
 fn document() -> Tree {
@@ -48,7 +53,10 @@ fn references(schema: &[u8], found: &mut BTreeSet<String>) {
             references(nested, found);
         }
     }
-    for pair in fields(schema, 25).into_iter().flat_map(|properties| fields(properties, 1)) {
+    for pair in fields(schema, 25)
+        .into_iter()
+        .flat_map(|properties| fields(properties, 1))
+    {
         references(at(pair, &[2]).expect("a schema"), found);
     }
 }
@@ -66,7 +74,10 @@ fn every_reference_has_a_definition() {
         references(at(pair, &[2]).expect("a schema"), &mut found);
     }
     assert!(found.len() > 100, "{} references", found.len());
-    assert_eq!(found.difference(&names).collect::<Vec<_>>(), Vec::<&String>::new());
+    assert_eq!(
+        found.difference(&names).collect::<Vec<_>>(),
+        Vec::<&String>::new()
+    );
 }
 
 #[test]
@@ -76,12 +87,21 @@ fn documents_contain_kinds_patch_keys_and_types() {
     let deployment = named(definitions, 1, "io.k8s.api.apps.v1.Deployment");
     assert_eq!(at(deployment, &[22, 1]).map(text), Some("object"));
     let kinds = at(named(deployment, 31, "x-kubernetes-group-version-kind"), &[2]).map(text);
-    assert_eq!(kinds, Some("[{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}]\n"));
+    assert_eq!(
+        kinds,
+        Some("[{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}]\n")
+    );
     let pod = named(definitions, 1, "io.k8s.api.core.v1.PodSpec");
     let containers = named(at(pod, &[25]).expect("properties"), 1, "containers");
     assert_eq!(at(containers, &[22, 1]).map(text), Some("array"));
-    assert_eq!(at(containers, &[23, 1, 1]).map(text), Some("#/definitions/io.k8s.api.core.v1.Container"));
-    assert_eq!(at(named(containers, 31, "x-kubernetes-patch-merge-key"), &[2]).map(text), Some("\"name\"\n"));
+    assert_eq!(
+        at(containers, &[23, 1, 1]).map(text),
+        Some("#/definitions/io.k8s.api.core.v1.Container")
+    );
+    assert_eq!(
+        at(named(containers, 31, "x-kubernetes-patch-merge-key"), &[2]).map(text),
+        Some("\"name\"\n")
+    );
     assert!(fields(pod, 19).into_iter().any(|name| text(name) == "containers"));
 }
 
@@ -89,15 +109,32 @@ fn documents_contain_kinds_patch_keys_and_types() {
 fn patch_operations_have_the_dry_run_parameter() {
     let bytes = v2(&document());
     let paths = at(&bytes, &[8]).expect("paths");
-    let patch = at(named(paths, 2, "/apis/apps/v1/namespaces/{namespace}/deployments/{name}"), &[8]);
+    let patch = at(
+        named(
+            paths,
+            2,
+            "/apis/apps/v1/namespaces/{namespace}/deployments/{name}",
+        ),
+        &[8],
+    );
     let patch = patch.expect("an operation");
     let kind = at(named(patch, 13, "x-kubernetes-group-version-kind"), &[2]).map(text);
-    assert_eq!(kind, Some("{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}\n"));
+    assert_eq!(
+        kind,
+        Some("{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}\n")
+    );
     let parameters = fields(patch, 8);
-    let query: Vec<&str> = parameters.iter().filter_map(|one| at(one, &[1, 2, 3, 4])).map(text).collect();
+    let query: Vec<&str> = parameters
+        .iter()
+        .filter_map(|one| at(one, &[1, 2, 3, 4]))
+        .map(text)
+        .collect();
     assert_eq!(query, ["dryRun", "fieldManager", "fieldValidation", "force"]);
     let body = parameters.iter().find_map(|one| at(one, &[1, 1, 5, 1])).map(text);
-    assert_eq!(body, Some("#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.Patch"));
+    assert_eq!(
+        body,
+        Some("#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.Patch")
+    );
 }
 
 #[test]
@@ -107,6 +144,12 @@ fn version_3_distinguishes_references_and_schemas() {
     assert_eq!(at(&bytes, &[1]).map(text), Some("3.0.0"));
     let schemas = at(&bytes, &[5, 1]).expect("schemas");
     let deployment = at(named(schemas, 1, "io.k8s.api.apps.v1.Deployment"), &[1]).expect("a schema");
-    let spec = at(named(at(deployment, &[31]).expect("properties"), 1, "spec"), &[1, 26, 2, 1]);
-    assert_eq!(spec.map(text), Some("#/components/schemas/io.k8s.api.apps.v1.DeploymentSpec"));
+    let spec = at(
+        named(at(deployment, &[31]).expect("properties"), 1, "spec"),
+        &[1, 26, 2, 1],
+    );
+    assert_eq!(
+        spec.map(text),
+        Some("#/components/schemas/io.k8s.api.apps.v1.DeploymentSpec")
+    );
 }

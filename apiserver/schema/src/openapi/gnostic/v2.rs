@@ -17,15 +17,23 @@ pub(super) static DOCUMENT: GnosticMessage = GnosticMessage {
     extensions: Some(16),
 };
 
-static INFO: GnosticMessage =
-    GnosticMessage { fields: &[("title", 1, Text), ("version", 2, Text)], others: None, extensions: Some(7) };
+static INFO: GnosticMessage = GnosticMessage {
+    fields: &[("title", 1, Text), ("version", 2, Text)],
+    others: None,
+    extensions: Some(7),
+};
 
 static REQUIREMENT: GnosticMessage = map(Within(1, &Each(&Text)));
 
 static SECURITY: GnosticMessage = map(Within(2, &ValueEncoding::Message(&API_KEY)));
 
 static API_KEY: GnosticMessage = GnosticMessage {
-    fields: &[("type", 1, Text), ("name", 2, Text), ("in", 3, Text), ("description", 4, Text)],
+    fields: &[
+        ("type", 1, Text),
+        ("name", 2, Text),
+        ("in", 3, Text),
+        ("description", 4, Text),
+    ],
     others: None,
     extensions: Some(5),
 };
@@ -128,7 +136,10 @@ static RESPONSES: GnosticMessage = GnosticMessage {
 };
 
 static RESPONSE: GnosticMessage = GnosticMessage {
-    fields: &[("description", 1, Text), ("schema", 2, Within(1, &ValueEncoding::Message(&SCHEMA)))],
+    fields: &[
+        ("description", 1, Text),
+        ("schema", 2, Within(1, &ValueEncoding::Message(&SCHEMA))),
+    ],
     others: None,
     extensions: Some(5),
 };
@@ -144,7 +155,11 @@ static SCHEMA: GnosticMessage = GnosticMessage {
         ("default", 5, Any),
         ("required", 19, Each(&Text)),
         ("enum", 20, Each(&Any)),
-        ("additionalProperties", 21, Within(1, &ValueEncoding::Message(&SCHEMA))),
+        (
+            "additionalProperties",
+            21,
+            Within(1, &ValueEncoding::Message(&SCHEMA)),
+        ),
         ("type", 22, Within(1, &Text)),
         ("items", 23, Within(1, &ValueEncoding::Message(&SCHEMA))),
         ("allOf", 24, Each(&ValueEncoding::Message(&SCHEMA))),

@@ -15,8 +15,11 @@ pub(super) static DOCUMENT: GnosticMessage = GnosticMessage {
     extensions: Some(9),
 };
 
-static INFO: GnosticMessage =
-    GnosticMessage { fields: &[("title", 1, Text), ("version", 6, Text)], others: None, extensions: Some(7) };
+static INFO: GnosticMessage = GnosticMessage {
+    fields: &[("title", 1, Text), ("version", 6, Text)],
+    others: None,
+    extensions: Some(7),
+};
 
 static COMPONENTS: GnosticMessage = GnosticMessage {
     fields: &[
@@ -30,7 +33,12 @@ static COMPONENTS: GnosticMessage = GnosticMessage {
 static SECURITY: GnosticMessage = map(Within(1, &ValueEncoding::Message(&SECURITY_SCHEME)));
 
 static SECURITY_SCHEME: GnosticMessage = GnosticMessage {
-    fields: &[("type", 1, Text), ("description", 2, Text), ("name", 3, Text), ("in", 4, Text)],
+    fields: &[
+        ("type", 1, Text),
+        ("description", 2, Text),
+        ("name", 3, Text),
+        ("in", 4, Text),
+    ],
     others: None,
     extensions: Some(9),
 };
@@ -50,7 +58,11 @@ static PATH_ITEM: GnosticMessage = GnosticMessage {
         ("options", 8, ValueEncoding::Message(&OPERATION)),
         ("head", 9, ValueEncoding::Message(&OPERATION)),
         ("patch", 10, ValueEncoding::Message(&OPERATION)),
-        ("parameters", 13, Each(&Within(1, &ValueEncoding::Message(&PARAMETER)))),
+        (
+            "parameters",
+            13,
+            Each(&Within(1, &ValueEncoding::Message(&PARAMETER))),
+        ),
     ],
     others: None,
     extensions: Some(14),
@@ -61,7 +73,11 @@ static OPERATION: GnosticMessage = GnosticMessage {
         ("tags", 1, Each(&Text)),
         ("description", 3, Text),
         ("operationId", 5, Text),
-        ("parameters", 6, Each(&Within(1, &ValueEncoding::Message(&PARAMETER)))),
+        (
+            "parameters",
+            6,
+            Each(&Within(1, &ValueEncoding::Message(&PARAMETER))),
+        ),
         ("requestBody", 7, Within(1, &ValueEncoding::Message(&BODY))),
         ("responses", 8, ValueEncoding::Message(&RESPONSES)),
         ("deprecated", 10, Flag),
@@ -94,8 +110,11 @@ static BODY: GnosticMessage = GnosticMessage {
 
 static MEDIA_TYPES: GnosticMessage = map(ValueEncoding::Message(&MEDIA_TYPE));
 
-static MEDIA_TYPE: GnosticMessage =
-    GnosticMessage { fields: &[("schema", 1, Choice(schema))], others: None, extensions: Some(5) };
+static MEDIA_TYPE: GnosticMessage = GnosticMessage {
+    fields: &[("schema", 1, Choice(schema))],
+    others: None,
+    extensions: Some(5),
+};
 
 static RESPONSES: GnosticMessage = GnosticMessage {
     fields: &[],
@@ -104,7 +123,10 @@ static RESPONSES: GnosticMessage = GnosticMessage {
 };
 
 static RESPONSE: GnosticMessage = GnosticMessage {
-    fields: &[("description", 1, Text), ("content", 3, ValueEncoding::Message(&MEDIA_TYPES))],
+    fields: &[
+        ("description", 1, Text),
+        ("content", 3, ValueEncoding::Message(&MEDIA_TYPES)),
+    ],
     others: None,
     extensions: Some(5),
 };
@@ -116,11 +138,18 @@ static SCHEMAS: GnosticMessage = map(Choice(schema));
 fn schema(tree: &Tree) -> &'static ValueEncoding {
     static ITSELF: ValueEncoding = Within(1, &ValueEncoding::Message(&SCHEMA));
     static ELSEWHERE: ValueEncoding = Within(2, &ValueEncoding::Message(&REFERENCE));
-    if tree.get("$ref").is_some() { &ELSEWHERE } else { &ITSELF }
+    if tree.get("$ref").is_some() {
+        &ELSEWHERE
+    } else {
+        &ITSELF
+    }
 }
 
-static REFERENCE: GnosticMessage =
-    GnosticMessage { fields: &[("$ref", 1, Text), ("description", 3, Text)], others: None, extensions: None };
+static REFERENCE: GnosticMessage = GnosticMessage {
+    fields: &[("$ref", 1, Text), ("description", 3, Text)],
+    others: None,
+    extensions: None,
+};
 
 static SCHEMA: GnosticMessage = GnosticMessage {
     fields: &[
@@ -147,8 +176,11 @@ fn default(tree: &Tree) -> &'static ValueEncoding {
     static NUMBER: ValueEncoding = Within(1, &Number);
     static FLAG: ValueEncoding = Within(2, &Flag);
     static TEXT: ValueEncoding = Within(3, &Text);
-    static NOTHING: ValueEncoding =
-        ValueEncoding::Message(&GnosticMessage { fields: &[], others: None, extensions: None });
+    static NOTHING: ValueEncoding = ValueEncoding::Message(&GnosticMessage {
+        fields: &[],
+        others: None,
+        extensions: None,
+    });
     match tree {
         Tree::Number(_) => &NUMBER,
         Tree::Bool(_) => &FLAG,

@@ -49,19 +49,43 @@ fn names(patch: Tree, expected: &str) {
     let containers = patched.pointer(NAMES).and_then(Tree::as_array).expect("a list");
     let names: Vec<String> = containers
         .iter()
-        .map(|c| format!("{}={}", c["name"].as_str().unwrap_or(""), c["image"].as_str().unwrap_or("")))
+        .map(|c| {
+            format!(
+                "{}={}",
+                c["name"].as_str().unwrap_or(""),
+                c["image"].as_str().unwrap_or("")
+            )
+        })
         .collect();
     assert_eq!(names.join(" "), expected, "{patch}");
 }
 
 #[test]
 fn lists_are_merged_by_key_and_new_items_come_first() {
-    names(spec(json!({"containers": [{"name": "a", "image": "a:2"}]})), "a=a:2 b=b:1");
-    names(spec(json!({"containers": [{"name": "c", "image": "c:1"}]})), "c=c:1 a=a:1 b=b:1");
-    names(spec(json!({"containers": [{"name": "b", "$patch": "delete"}]})), "a=a:1");
-    names(spec(json!({"containers": [{"name": "zz", "$patch": "delete"}]})), "a=a:1 b=b:1");
-    names(spec(json!({"containers": [{"$patch": "replace"}, {"name": "z", "image": "z:1"}]})), "z=z:1");
-    names(spec(json!({"containers": [{"name": "a", "$patch": "replace", "image": "a:3"}]})), "");
+    names(
+        spec(json!({"containers": [{"name": "a", "image": "a:2"}]})),
+        "a=a:2 b=b:1",
+    );
+    names(
+        spec(json!({"containers": [{"name": "c", "image": "c:1"}]})),
+        "c=c:1 a=a:1 b=b:1",
+    );
+    names(
+        spec(json!({"containers": [{"name": "b", "$patch": "delete"}]})),
+        "a=a:1",
+    );
+    names(
+        spec(json!({"containers": [{"name": "zz", "$patch": "delete"}]})),
+        "a=a:1 b=b:1",
+    );
+    names(
+        spec(json!({"containers": [{"$patch": "replace"}, {"name": "z", "image": "z:1"}]})),
+        "z=z:1",
+    );
+    names(
+        spec(json!({"containers": [{"name": "a", "$patch": "replace", "image": "a:3"}]})),
+        "",
+    );
     let ports = json!([{"containerPort": 80, "name": "web", "protocol": "TCP"}, {"containerPort": 81}, {"containerPort": 443, "protocol": "TCP"}]);
     check(
         of_a(json!({"ports": [{"containerPort": 80, "name": "web"}, {"containerPort": 81}]})),
@@ -85,7 +109,11 @@ fn lists_are_merged_by_key_and_new_items_come_first() {
 
 #[test]
 fn other_lists_are_replaced_and_scalars_form_a_set() {
-    check(of_a(json!({"args": ["z"]})), "/template/spec/containers/0/args", json!(["z"]));
+    check(
+        of_a(json!({"args": ["z"]})),
+        "/template/spec/containers/0/args",
+        json!(["z"]),
+    );
     check(
         of_a(json!({"$deleteFromPrimitiveList/args": ["x"]})),
         "/template/spec/containers/0/args",
@@ -96,7 +124,11 @@ fn other_lists_are_replaced_and_scalars_form_a_set() {
         "/template/spec/tolerations",
         json!([{"key": "k3"}]),
     );
-    check(json!({"metadata": {"finalizers": ["c", "a"]}}), "/metadata/finalizers", json!(["c", "a", "b"]));
+    check(
+        json!({"metadata": {"finalizers": ["c", "a"]}}),
+        "/metadata/finalizers",
+        json!(["c", "a", "b"]),
+    );
     check(
         json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a", "zz"]}}),
         "/metadata/finalizers",
@@ -121,7 +153,11 @@ fn maps_are_merged_and_nulls_remove_keys() {
         "/template/spec/nodeSelector",
         json!({"n3": "3"}),
     );
-    check(spec(json!({"nodeSelector": {"$patch": "delete"}})), "/template/spec/nodeSelector", json!({}));
+    check(
+        spec(json!({"nodeSelector": {"$patch": "delete"}})),
+        "/template/spec/nodeSelector",
+        json!({}),
+    );
     check(
         spec(json!({"tolerations": null, "nodeSelector": {"n1": null}})),
         "/template/spec/nodeSelector",
@@ -133,7 +169,11 @@ fn maps_are_merged_and_nulls_remove_keys() {
         json!({"b": "2", "c": "3"}),
     );
     check(json!({"$patch": "delete"}), "", json!({}));
-    check(json!({"$patch": "replace", "metadata": {"name": "t"}}), "", json!({"metadata": {"name": "t"}}));
+    check(
+        json!({"$patch": "replace", "metadata": {"name": "t"}}),
+        "",
+        json!({"metadata": {"name": "t"}}),
+    );
 }
 
 #[test]
@@ -150,7 +190,10 @@ fn element_order_is_kept_and_checked() {
         ),
         "a=a:1 n=n:1 b=b:1",
     );
-    names(spec(json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]})), "b=b:1 a=a:1");
+    names(
+        spec(json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]})),
+        "b=b:1 a=a:1",
+    );
     names(
         spec(
             json!({"$setElementOrder/containers": [{"name": "b"}], "containers": [{"name": "b", "image": "b:2"}]}),
@@ -186,7 +229,11 @@ fn only_retained_keys_remain() {
         "",
         malformed.clone(),
     );
-    check(spec(json!({"volumes": [{"$retainKeys": "name", "name": "v"}]})), "", malformed);
+    check(
+        spec(json!({"volumes": [{"$retainKeys": "name", "name": "v"}]})),
+        "",
+        malformed,
+    );
 }
 
 #[test]
@@ -216,26 +263,44 @@ fn errors_have_the_message_of_upstream() {
 #[test]
 fn an_item_of_an_order_is_an_object_with_the_merge_key() {
     let patch = spec(json!({"$setElementOrder/containers": ["a"], "containers": [{"name": "a"}]}));
-    check(patch, "", json!("expected a map[string]interface {}, but received a string"));
+    check(
+        patch,
+        "",
+        json!("expected a map[string]interface {}, but received a string"),
+    );
     let order = |order: Tree| spec(json!({"$setElementOrder/containers": order}));
-    check(order(json!([{"name": "a"}, "b"])), "", json!("value for key 1 is not a map"));
-    check(order(json!([{}])), "", json!("map: map[] does not contain declared merge key: name"));
+    check(
+        order(json!([{"name": "a"}, "b"])),
+        "",
+        json!("value for key 1 is not a map"),
+    );
+    check(
+        order(json!([{}])),
+        "",
+        json!("map: map[] does not contain declared merge key: name"),
+    );
 }
 
 #[test]
 fn service_ports_are_merged_by_port_only() {
     let schema = crate::kind("", "v1", "Service").expect("a built-in kind");
     let service = json!({"spec": {"ports": [{"name": "a", "port": 53, "protocol": "UDP"}, {"name": "b", "port": 53, "protocol": "TCP"}]}});
-    let patched =
-        strategic(schema, &service, &json!({"spec": {"ports": [{"port": 53, "targetPort": 5353}]}}))
-            .expect("applies");
+    let patched = strategic(
+        schema,
+        &service,
+        &json!({"spec": {"ports": [{"port": 53, "targetPort": 5353}]}}),
+    )
+    .expect("applies");
     assert_eq!(
         patched["spec"]["ports"][0],
         json!({"name": "a", "port": 53, "protocol": "UDP", "targetPort": 5353})
     );
-    let patched =
-        strategic(schema, &service, &json!({"spec": {"ports": [{"port": 53, "$patch": "delete"}]}}))
-            .expect("applies");
+    let patched = strategic(
+        schema,
+        &service,
+        &json!({"spec": {"ports": [{"port": 53, "$patch": "delete"}]}}),
+    )
+    .expect("applies");
     assert_eq!(patched["spec"]["ports"], json!([]));
 }
 
@@ -250,7 +315,10 @@ fn results_that_do_not_conform_are_refused_with_the_message_of_the_converter() {
             "{patch}"
         );
     };
-    check(spec(json!({"containers": {"a": 1}})), "cannot restore slice from map");
+    check(
+        spec(json!({"containers": {"a": 1}})),
+        "cannot restore slice from map",
+    );
     check(json!({"template": "x"}), "cannot restore struct from: string");
     check(of_a(json!({"image": 5})), "cannot convert int64 to string");
     check(of_a(json!({"image": true})), "unrecognized type: string");

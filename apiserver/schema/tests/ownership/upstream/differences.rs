@@ -111,7 +111,10 @@ pub fn known(
         }
         "strategic" => of_strategic(error, theirs["panic"].as_str().unwrap_or_default()),
         "merge" => None,
-        _ if theirs["unreadable"].as_str().is_some_and(|why| why.starts_with("parsing time \"\"")) => {
+        _ if theirs["unreadable"]
+            .as_str()
+            .is_some_and(|why| why.starts_with("parsing time \"\"")) =>
+        {
             Some(Difference::Unreadable)
         }
         "sets" => (is_custom && is_invalid(error)).then_some(Difference::InvalidObject),
@@ -145,7 +148,9 @@ pub fn known(
 fn sort_where_repeated(tree: &mut Tree, live: &Tree) {
     match (tree, live) {
         (Tree::Object(object), Tree::Object(_)) => {
-            object.iter_mut().for_each(|(key, value)| sort_where_repeated(value, &live[key.as_str()]));
+            object
+                .iter_mut()
+                .for_each(|(key, value)| sort_where_repeated(value, &live[key.as_str()]));
         }
         (Tree::Array(items), Tree::Array(live))
             if (1..live.len()).any(|at| live[at].is_string() && live[..at].contains(&live[at])) =>
@@ -164,18 +169,23 @@ fn of_strategic(error: &str, panic: &str) -> Option<Difference> {
     {
         return Some(Difference::OrderWithoutMergeKey);
     }
-    panic.ends_with("nil pointer dereference").then_some(Difference::NullItem)
+    panic
+        .ends_with("nil pointer dereference")
+        .then_some(Difference::NullItem)
 }
 
 fn of_refusal(ours: &str, theirs: &str) -> Option<Difference> {
     if let Some((start, _)) = ours.split_once("error decoding set: ") {
-        let is_fields = theirs.strip_prefix(start)?.starts_with("error decoding versioned set from ");
+        let is_fields = theirs
+            .strip_prefix(start)?
+            .starts_with("error decoding versioned set from ");
         return is_fields.then_some(Difference::WordsForInvalidFields);
     }
     let without_paths = |error: &str| {
         let (start, findings) = error.split_once("): ")?;
-        let findings =
-            findings.split("\n  ").filter_map(|finding| Some(finding.split_once(": ")?.1.to_owned()));
+        let findings = findings
+            .split("\n  ")
+            .filter_map(|finding| Some(finding.split_once(": ")?.1.to_owned()));
         let mut findings: Vec<String> = findings.collect();
         findings.sort_unstable();
         Some((start.to_owned(), findings))
@@ -185,9 +195,13 @@ fn of_refusal(ours: &str, theirs: &str) -> Option<Difference> {
 }
 
 fn is_invalid(error: &str) -> bool {
-    [": expected ", ": associative list with", ": not supported: associative list"]
-        .iter()
-        .any(|finding| error.contains(finding))
+    [
+        ": expected ",
+        ": associative list with",
+        ": not supported: associative list",
+    ]
+    .iter()
+    .any(|finding| error.contains(finding))
 }
 
 fn drop_empty_items(tree: &mut Tree) {
@@ -209,8 +223,12 @@ fn of_update(
 ) -> Option<Difference> {
     let stored = entries(&question["live"]["metadata"]["managedFields"]);
     let sent = entries(&question["sent"]["metadata"]["managedFields"]);
-    let appliers =
-        |all: &[Tree]| all.iter().filter(|entry| entry["operation"] == "Apply").cloned().collect::<Vec<_>>();
+    let appliers = |all: &[Tree]| {
+        all.iter()
+            .filter(|entry| entry["operation"] == "Apply")
+            .cloned()
+            .collect::<Vec<_>>()
+    };
     let is_capped = ours.len() - appliers(ours).len() == UPDATERS_MAX;
     if is_capped && [stored, sent].into_iter().any(has_late_ancient) && appliers(ours) == appliers(theirs) {
         return Some(Difference::AncientChangesLost);
@@ -228,7 +246,9 @@ fn of_update(
         .filter(|entry| stored.contains(entry) != tidied.contains(entry))
         .collect();
     let rest = |all: &[Tree]| {
-        let rest = all.iter().filter(|entry| !untidy.iter().any(|other| is_same_manager(entry, other)));
+        let rest = all
+            .iter()
+            .filter(|entry| !untidy.iter().any(|other| is_same_manager(entry, other)));
         rest.map(Tree::to_string).collect::<BTreeSet<_>>()
     };
     // If one stored entry is invalid, upstream stops tracking the managers.
@@ -242,18 +262,23 @@ fn has_late_ancient(all: &[Tree]) -> bool {
     let is_ancient =
         |entry: &&Tree| entry["manager"] == "ancient-changes" && entry["subresource"] != "status";
     updaters().filter(is_ancient).any(|ancient| {
-        updaters().filter(|other| other["apiVersion"] == ancient["apiVersion"]).any(|other| {
-            // Of the names in the histories, only the same one with a subresource sorts before it.
-            let wins_tie = other["manager"] == ancient["manager"] && !is_ancient(&other);
-            (other["time"].as_str(), !wins_tie) < (ancient["time"].as_str(), true)
-        })
+        updaters()
+            .filter(|other| other["apiVersion"] == ancient["apiVersion"])
+            .any(|other| {
+                // Of the names in the histories, only the same one with a subresource sorts before it.
+                let wins_tie = other["manager"] == ancient["manager"] && !is_ancient(&other);
+                (other["time"].as_str(), !wins_tie) < (ancient["time"].as_str(), true)
+            })
     })
 }
 
 fn of_scale(question: &Tree, ours: &Tree, theirs: &Tree) -> Option<Difference> {
     let is_same_without = |is_left_out: &dyn Fn(&Tree) -> bool| {
         let [our_rest, rest] = [ours, theirs].map(|answer| {
-            entries(&answer["parent"]).iter().filter(|entry| !is_left_out(entry)).collect::<Vec<_>>()
+            entries(&answer["parent"])
+                .iter()
+                .filter(|entry| !is_left_out(entry))
+                .collect::<Vec<_>>()
         });
         ours["scale"] == theirs["scale"] && our_rest == rest
     };
@@ -272,12 +297,21 @@ fn of_scale(question: &Tree, ours: &Tree, theirs: &Tree) -> Option<Difference> {
 
 fn is_same_manager(a: &Tree, b: &Tree) -> bool {
     let text = |entry: &Tree, key: &str| entry[key].as_str().unwrap_or_default().to_owned();
-    ["manager", "operation", "subresource"].iter().all(|key| text(a, key) == text(b, key))
+    ["manager", "operation", "subresource"]
+        .iter()
+        .all(|key| text(a, key) == text(b, key))
 }
 
 fn take_managers(answer: &mut Tree) -> Vec<Tree> {
-    let metadata = answer.pointer_mut("/object/metadata").and_then(Tree::as_object_mut);
-    entries(&metadata.and_then(|metadata| metadata.remove("managedFields")).unwrap_or_default()).to_vec()
+    let metadata = answer
+        .pointer_mut("/object/metadata")
+        .and_then(Tree::as_object_mut);
+    entries(
+        &metadata
+            .and_then(|metadata| metadata.remove("managedFields"))
+            .unwrap_or_default(),
+    )
+    .to_vec()
 }
 
 fn entries(list: &Tree) -> &[Tree] {

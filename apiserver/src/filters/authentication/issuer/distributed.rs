@@ -32,12 +32,19 @@ pub(super) struct DistributedClaims {
 
 impl DistributedClaims {
     pub(super) fn new() -> Self {
-        Self { answers: Mutex::default(), issuers: Mutex::default(), fetches: FairSlots::new(FETCHES_MAX) }
+        Self {
+            answers: Mutex::default(),
+            issuers: Mutex::default(),
+            fetches: FairSlots::new(FETCHES_MAX),
+        }
     }
 
     fn kept(&self, key: &[u8; 32]) -> Option<Tree> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.get(key).filter(|(at, _)| at.elapsed() < KEPT).map(|(_, value)| value.clone())
+        answers
+            .get(key)
+            .filter(|(at, _)| at.elapsed() < KEPT)
+            .map(|(_, value)| value.clone())
     }
 
     fn keep(&self, key: [u8; 32], value: Tree) {
@@ -77,12 +84,23 @@ impl OidcIssuer {
     }
 
     async fn fetch_claim(&self, source: &ClaimSource, now: Timestamp) -> Result<Tree, String> {
-        let ClaimSource { claim, url, access_token } = source;
+        let ClaimSource {
+            claim,
+            url,
+            access_token,
+        } = source;
         let failed =
             |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
-        let answer = self.https.get(url, access_token).await.map_err(|error| failed(&error))?;
+        let answer = self
+            .https
+            .get(url, access_token)
+            .await
+            .map_err(|error| failed(&error))?;
         if !answer.status.is_success() {
-            return Err(failed(&format!("its endpoint answered with status {}", answer.status)));
+            return Err(failed(&format!(
+                "its endpoint answered with status {}",
+                answer.status
+            )));
         }
         let token = std::str::from_utf8(&answer.body).unwrap_or_default().trim();
         let signer = issuer_of(token).ok_or_else(|| failed(&"the answer is not a JWT"))?;
@@ -93,17 +111,27 @@ impl OidcIssuer {
             self.claims(&keys, token, now).await
         };
         let claims = verified.map_err(|error| format!("verify distributed claim token: {error}"))?;
-        claims.get(claim).cloned().ok_or_else(|| failed(&"the answer does not contain it"))
+        claims
+            .get(claim)
+            .cloned()
+            .ok_or_else(|| failed(&"the answer does not contain it"))
     }
 
     async fn keys_of(&self, issuer: String) -> Result<Arc<IssuerKeyCache>, String> {
-        let issuers = || self.distributed.issuers.lock().unwrap_or_else(PoisonError::into_inner);
+        let issuers = || {
+            self.distributed
+                .issuers
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         let known = issuers().get(&issuer).cloned();
         if let Some(keys) = known {
             return Ok(keys);
         }
         let keys = Arc::new(IssuerKeyCache::new(self.https.clone()));
-        keys.discover(&issuer, None).await.map_err(|error| error.to_string())?;
+        keys.discover(&issuer, None)
+            .await
+            .map_err(|error| error.to_string())?;
         let mut issuers = issuers();
         if issuers.len() >= ISSUERS_MAX {
             issuers.clear();

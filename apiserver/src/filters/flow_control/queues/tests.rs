@@ -21,7 +21,10 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
                 }
                 while let Some((ticket, seat)) = level.next(now) {
                     running.push_back(seat);
-                    let (_, name) = names.iter().find(|(known, _)| *known == ticket).expect("it waited");
+                    let (_, name) = names
+                        .iter()
+                        .find(|(known, _)| *known == ticket)
+                        .expect("it waited");
                     results.push(format!("{name}+"));
                 }
             }
@@ -31,7 +34,11 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
                 let (initial, last) = name[1..].split_once('/').unwrap_or((&name[1..], "0"));
                 let last = last.parse().expect("seats");
                 let lingers = Duration::from_millis(if last > 0 { 6 } else { 0 });
-                let work = WorkEstimate { initial: initial.parse().expect("seats"), last, lingers };
+                let work = WorkEstimate {
+                    initial: initial.parse().expect("seats"),
+                    last,
+                    lingers,
+                };
                 match level.arrive(flow, work, now) {
                     EnqueueOutcome::Dispatched(seat) => {
                         running.push_back(seat);
@@ -49,7 +56,11 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
     results.join(" ")
 }
 
-const THREE: Option<QueuingConfiguration> = Some(QueuingConfiguration { queues: 3, hand: 1, length_max: 3 });
+const THREE: Option<QueuingConfiguration> = Some(QueuingConfiguration {
+    queues: 3,
+    hand: 1,
+    length_max: 3,
+});
 
 fn check(queuing: Option<QueuingConfiguration>, seats: u32, script: &str, want: &str) {
     assert_eq!(play(queuing, seats, script), want, "{script}");
@@ -68,7 +79,12 @@ fn a_flow_with_few_requests_runs_before_one_with_many() {
 
 #[test]
 fn flows_take_turns() {
-    check(THREE, 1, "a1 a1 a1 b1 b1 c1 . - . - . - . -", "a1+ a1? a1? b1? b1? c1? b1+ c1+ a1+ b1+");
+    check(
+        THREE,
+        1,
+        "a1 a1 a1 b1 b1 c1 . - . - . - . -",
+        "a1+ a1? a1? b1? b1? c1? b1+ c1+ a1+ b1+",
+    );
 }
 
 #[test]
@@ -94,10 +110,18 @@ fn seats_stay_held_while_watches_are_notified() {
 
 #[test]
 fn work_for_more_seats_than_the_level_has_takes_longer() {
-    let work = WorkEstimate { initial: 1, last: 10, lingers: Duration::from_millis(5) };
+    let work = WorkEstimate {
+        initial: 1,
+        last: 10,
+        lingers: Duration::from_millis(5),
+    };
     assert_eq!(
         work.narrowed(4),
-        WorkEstimate { initial: 1, last: 4, lingers: Duration::from_micros(12_500) }
+        WorkEstimate {
+            initial: 1,
+            last: 4,
+            lingers: Duration::from_micros(12_500)
+        }
     );
     assert_eq!(work.narrowed(10), work);
 }
@@ -105,7 +129,11 @@ fn work_for_more_seats_than_the_level_has_takes_longer() {
 #[test]
 fn the_next_free_seats_are_known_while_a_request_waits() {
     let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
-    let work = WorkEstimate { initial: 1, last: 1, lingers: Duration::from_millis(5) };
+    let work = WorkEstimate {
+        initial: 1,
+        last: 1,
+        lingers: Duration::from_millis(5),
+    };
     let EnqueueOutcome::Dispatched(seat) = level.arrive(0, work, Duration::ZERO) else {
         panic!("a seat is free")
     };
@@ -161,27 +189,47 @@ fn hands_have_different_queues_and_use_all_queues() {
         assert!(hand.is_sorted_by(|one, other| one < other), "{hand:?}");
         hand.iter().for_each(|queue| dealt[*queue] += 1);
     }
-    assert!(dealt.iter().all(|count| (2000..3000).contains(count)), "{dealt:?}");
+    assert!(
+        dealt.iter().all(|count| (2000..3000).contains(count)),
+        "{dealt:?}"
+    );
 }
 
 /// For a random sequence of requests: the held seats never exceed those of the level, and no request waits
 /// while enough seats are free for the next one.
 #[test]
 fn seats_are_neither_lost_nor_assigned_twice() {
-    let mut level =
-        QueueSet::new(Some(QueuingConfiguration { queues: 8, hand: 3, length_max: 5 }), 7, Duration::ZERO);
+    let mut level = QueueSet::new(
+        Some(QueuingConfiguration {
+            queues: 8,
+            hand: 3,
+            length_max: 5,
+        }),
+        7,
+        Duration::ZERO,
+    );
     let (mut running, mut waiting): (Vec<SeatAssignment>, Vec<QueueTicket>) = (Vec::new(), Vec::new());
     let mut lingering: Vec<(Duration, u32)> = Vec::new();
     let mut random = 7_u64;
     for step in 0..20_000_u64 {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let (choice, now) = (random >> 33, Duration::from_micros(step * 100));
         let small = |number: u64| u32::try_from(number).expect("small");
         match choice % 5 {
             0..=2 => {
                 let (initial, last) = (small(choice % 4) + 1, small(choice / 7 % 3));
                 let lingers = Duration::from_micros(if last > 0 { choice % 900 } else { 0 });
-                match level.arrive(choice % 13, WorkEstimate { initial, last, lingers }, now) {
+                match level.arrive(
+                    choice % 13,
+                    WorkEstimate {
+                        initial,
+                        last,
+                        lingers,
+                    },
+                    now,
+                ) {
                     EnqueueOutcome::Dispatched(seat) => running.push(seat),
                     EnqueueOutcome::Queued(ticket) => waiting.push(ticket),
                     EnqueueOutcome::Rejected(rejection) => assert_eq!(rejection, RejectReason::QueueFull),
@@ -205,12 +253,23 @@ fn seats_are_neither_lost_nor_assigned_twice() {
         }
         lingering.retain(|(until, _)| *until > now);
         let kept: u32 = lingering.iter().map(|(_, seats)| seats).sum();
-        assert_eq!(running.iter().map(|seat| seat.work.seats()).sum::<u32>() + kept, level.held());
+        assert_eq!(
+            running.iter().map(|seat| seat.work.seats()).sum::<u32>() + kept,
+            level.held()
+        );
         assert!(level.held() <= 7);
-        assert_eq!((waiting.len(), running.len()), (level.waiting(), level.executing() as usize));
-        assert!(waiting.is_empty() || level.held() > 7 - 4, "requests wait although enough seats are free");
-        let busy =
-            level.queue_views().filter(|queue| queue.executing > 0 || !queue.waiting.is_empty()).count();
+        assert_eq!(
+            (waiting.len(), running.len()),
+            (level.waiting(), level.executing() as usize)
+        );
+        assert!(
+            waiting.is_empty() || level.held() > 7 - 4,
+            "requests wait although enough seats are free"
+        );
+        let busy = level
+            .queue_views()
+            .filter(|queue| queue.executing > 0 || !queue.waiting.is_empty())
+            .count();
         assert_eq!(busy, level.busy as usize);
         let held: u32 = level.queue_views().map(|queue| queue.held).sum();
         assert_eq!(held, level.held());

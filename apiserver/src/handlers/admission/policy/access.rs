@@ -24,7 +24,12 @@ pub(in crate::handlers::admission) fn validate(
     let is_checked = resource.group == GROUP
         && review.sub == Subresource::None
         && review.operation != AdmissionOperation::Delete
-        && !review.context.user.groups.iter().any(|group| group == groups::MASTERS);
+        && !review
+            .context
+            .user
+            .groups
+            .iter()
+            .any(|group| group == groups::MASTERS);
     if !is_checked {
         return Ok(());
     }
@@ -32,12 +37,14 @@ pub(in crate::handlers::admission) fn validate(
         "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
             ("paramKind", check_policy(review, object, old))
         }
-        "validatingadmissionpolicybindings" => {
-            ("paramRef", check_binding(review, object, "validatingadmissionpolicies"))
-        }
-        "mutatingadmissionpolicybindings" => {
-            ("paramRef", check_binding(review, object, "mutatingadmissionpolicies"))
-        }
+        "validatingadmissionpolicybindings" => (
+            "paramRef",
+            check_binding(review, object, "validatingadmissionpolicies"),
+        ),
+        "mutatingadmissionpolicybindings" => (
+            "paramRef",
+            check_binding(review, object, "mutatingadmissionpolicies"),
+        ),
         _ => return Ok(()),
     };
     checked.map_err(|why| {
@@ -57,17 +64,25 @@ fn place(review: &PluginRequest<'_>, kind: &ParamKind) -> (String, String, Strin
 
 fn is_allowed(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> bool {
     let permissions = review.context.server.permissions();
-    permissions.authorizer().authorize(&review.context.user, attributes).is_allowed()
+    permissions
+        .authorizer()
+        .authorize(&review.context.user, attributes)
+        .is_allowed()
 }
 
 fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
-    let Some(kind) = tree::at(object, "spec.paramKind") else { return Ok(()) };
+    let Some(kind) = tree::at(object, "spec.paramKind") else {
+        return Ok(());
+    };
     if old.is_some_and(|old| tree::same_at(object, old, "spec.paramKind")) {
         return Ok(());
     }
     let kind = ParamKind::read(kind);
     let (group, version, plural) = place(review, &kind);
-    let attributes = RequestAttributes { version, ..RequestAttributes::resource("get", &group, &plural) };
+    let attributes = RequestAttributes {
+        version,
+        ..RequestAttributes::resource("get", &group, &plural)
+    };
     if is_allowed(review, &attributes.in_namespace("*").named("*")) {
         return Ok(());
     }
@@ -80,15 +95,28 @@ fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -
 }
 
 fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> Result<(), String> {
-    let Some(reference) = tree::at(object, "spec.paramRef") else { return Ok(()) };
-    let (name, policy_name) = (tree::str_at(reference, "name"), tree::str_at(object, "spec.policyName"));
+    let Some(reference) = tree::at(object, "spec.paramRef") else {
+        return Ok(());
+    };
+    let (name, policy_name) = (
+        tree::str_at(reference, "name"),
+        tree::str_at(object, "spec.policyName"),
+    );
     let policy = review.objects().get(GROUP, policies, "", policy_name);
-    let kind = policy.as_ref().and_then(|policy| tree::at(policy, "spec.paramKind")).map(ParamKind::read);
+    let kind = policy
+        .as_ref()
+        .and_then(|policy| tree::at(policy, "spec.paramKind"))
+        .map(ParamKind::read);
     let all = || ("*".to_owned(), "*".to_owned(), "*".to_owned());
     let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(review, kind));
     let verb = if name.is_empty() { "list" } else { "get" };
-    let attributes = RequestAttributes { version, ..RequestAttributes::resource(verb, &group, &plural) };
-    let attributes = attributes.in_namespace(tree::str_at(reference, "namespace")).named(name);
+    let attributes = RequestAttributes {
+        version,
+        ..RequestAttributes::resource(verb, &group, &plural)
+    };
+    let attributes = attributes
+        .in_namespace(tree::str_at(reference, "namespace"))
+        .named(name);
     if is_allowed(review, &attributes) {
         return Ok(());
     }
@@ -109,7 +137,16 @@ fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> R
 
 /// Prints a user as Go prints the structure.
 fn print(user: &UserInfo) -> String {
-    let extra = user.extra.iter().map(|(key, values)| format!("{key}:[{}]", values.join(" ")));
+    let extra = user
+        .extra
+        .iter()
+        .map(|(key, values)| format!("{key}:[{}]", values.join(" ")));
     let extra: Vec<String> = extra.collect();
-    format!("&{{{} {} [{}] map[{}]}}", user.name, user.uid, user.groups.join(" "), extra.join(" "))
+    format!(
+        "&{{{} {} [{}] map[{}]}}",
+        user.name,
+        user.uid,
+        user.groups.join(" "),
+        extra.join(" ")
+    )
 }

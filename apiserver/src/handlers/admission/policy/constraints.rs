@@ -28,7 +28,10 @@ struct NamedRule {
 impl NamedRule {
     fn read(rule: &Tree) -> Self {
         let names = tree::strings_at(rule, "resourceNames").into_iter();
-        Self { rule: RuleWithOperations::read(rule), names: names.map(str::to_owned).collect() }
+        Self {
+            rule: RuleWithOperations::read(rule),
+            names: names.map(str::to_owned).collect(),
+        }
     }
 
     fn is_about(&self, name: &str) -> bool {
@@ -38,7 +41,12 @@ impl NamedRule {
 
 impl MatchResources {
     pub(super) fn read(resources: &Tree) -> Self {
-        let rules = |name: &str| tree::list_at(resources, name).iter().map(NamedRule::read).collect();
+        let rules = |name: &str| {
+            tree::list_at(resources, name)
+                .iter()
+                .map(NamedRule::read)
+                .collect()
+        };
         Self {
             rules: rules("resourceRules"),
             excluded: rules("excludeResourceRules"),
@@ -67,14 +75,25 @@ impl MatchResources {
     ) -> ApiResult<Option<&'a ServedKind>> {
         let (target, name) = (&write.target, form::name(write, object));
         let find = |rules: &[NamedRule]| {
-            let rules = rules.iter().filter(|named| named.is_about(name)).map(|named| &named.rule);
+            let rules = rules
+                .iter()
+                .filter(|named| named.is_about(name))
+                .map(|named| &named.rule);
             rule::matching_kind(rules, target, self.matches_equivalent)
         };
         if find(&self.excluded).is_some() {
             return Ok(None);
         }
         // A binding without rules is about everything that its policy is about.
-        let found = if self.rules.is_empty() { Some(target.kind) } else { find(&self.rules) };
-        Ok(if found.is_some() && self.selectors.select(write, object, old)? { found } else { None })
+        let found = if self.rules.is_empty() {
+            Some(target.kind)
+        } else {
+            find(&self.rules)
+        };
+        Ok(if found.is_some() && self.selectors.select(write, object, old)? {
+            found
+        } else {
+            None
+        })
     }
 }

@@ -39,8 +39,14 @@ pub(super) struct PolicyDecisions {
 impl PolicyDecisions {
     /// The policy as a whole failed.
     fn failed(why: impl Into<ExpressionError>) -> Self {
-        let decision = PolicyDecision { verdict: PolicyVerdict::Failed(why.into()), took: Duration::ZERO };
-        Self { validations: vec![decision], ..Self::default() }
+        let decision = PolicyDecision {
+            verdict: PolicyVerdict::Failed(why.into()),
+            took: Duration::ZERO,
+        };
+        Self {
+            validations: vec![decision],
+            ..Self::default()
+        }
     }
 }
 
@@ -53,7 +59,10 @@ pub(super) fn decide(
 ) -> PolicyDecisions {
     if !policy.conditions.is_empty() {
         let composed = PolicyVariables::new(&policy.variables);
-        match policy.conditions.hold(&composed.with(inputs.full(params, &Tree::Null))) {
+        match policy
+            .conditions
+            .hold(&composed.with(inputs.full(params, &Tree::Null)))
+        {
             Ok(true) => {}
             Ok(false) => return PolicyDecisions::default(),
             Err(why) => return PolicyDecisions::failed(why),
@@ -67,15 +76,24 @@ pub(super) fn decide(
         let began = Instant::now();
         let verdict = match validation.expression.evaluate(&values, &mut budget) {
             Ok(Ok(CelValue::Bool(true))) => PolicyVerdict::Accepted,
-            Ok(Ok(_)) => PolicyVerdict::Refused { message: String::new(), reason: validation.reason.clone() },
+            Ok(Ok(_)) => PolicyVerdict::Refused {
+                message: String::new(),
+                reason: validation.reason.clone(),
+            },
             Ok(Err(why)) => PolicyVerdict::Failed(why),
             Err(why) => return PolicyDecisions::failed(why),
         };
-        validations.push(PolicyDecision { verdict, took: began.elapsed() });
+        validations.push(PolicyDecision {
+            verdict,
+            took: began.elapsed(),
+        });
     }
     explain(policy, inputs, (params, namespace), budget, &mut validations);
     match annotations(policy, &values) {
-        Ok(annotations) => PolicyDecisions { validations, annotations },
+        Ok(annotations) => PolicyDecisions {
+            validations,
+            annotations,
+        },
         Err(why) => PolicyDecisions::failed(why),
     }
 }
@@ -133,7 +151,10 @@ fn annotations(
     for annotation in &policy.annotations {
         let value = annotation.value.evaluate(values, &mut budget)?;
         let value = value.map(|value| value.as_str().map(|text| text.trim().to_owned()));
-        annotations.push((annotation.key.clone(), value.map(|text| text.filter(|text| !text.is_empty()))));
+        annotations.push((
+            annotation.key.clone(),
+            value.map(|text| text.filter(|text| !text.is_empty())),
+        ));
     }
     Ok(annotations)
 }

@@ -75,7 +75,10 @@ fn is_exempt(target: &WriteTarget<'_>) -> bool {
 fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
     let index = source.current(&target.cluster);
     index.is_some_and(|index| {
-        !is_exempt(target) && index.candidates(target).any(|bound| bound.policy.constraints.concern(target))
+        !is_exempt(target)
+            && index
+                .candidates(target)
+                .any(|bound| bound.policy.constraints.concern(target))
     })
 }
 
@@ -89,13 +92,19 @@ async fn convert_params(
     let mut converted = ConvertedParams::new();
     let candidates: Vec<&BoundPolicy> = index.candidates(&write.target).collect();
     for BoundPolicy { policy, bindings } in candidates {
-        let Some(param_kind) = &policy.param_kind else { continue };
-        let Some(kind) = param_kind.find(write.target.cluster.catalog) else { continue };
+        let Some(param_kind) = &policy.param_kind else {
+            continue;
+        };
+        let Some(kind) = param_kind.find(write.target.cluster.catalog) else {
+            continue;
+        };
         if kind.translation.is_none() || policy.constraints.kind(write, object, old)?.is_none() {
             continue;
         }
         for binding in bindings {
-            let Some(reference) = &binding.params else { continue };
+            let Some(reference) = &binding.params else {
+                continue;
+            };
             if let Some(constraints) = &binding.constraints
                 && constraints.kind(write, object, old)?.is_none()
             {
@@ -118,12 +127,18 @@ impl AdmissionReviewer for AdmissionPolicies {
 
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
         target.operation != AdmissionOperation::Delete
-            && target.cluster.switches.has(AdmissionPlugin::MutatingAdmissionPolicy)
+            && target
+                .cluster
+                .switches
+                .has(AdmissionPlugin::MutatingAdmissionPolicy)
             && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(AdmissionPlugin::ValidatingAdmissionPolicy)
+        target
+            .cluster
+            .switches
+            .has(AdmissionPlugin::ValidatingAdmissionPolicy)
             && concern(&self.validating, target)
     }
 
@@ -157,7 +172,9 @@ impl AdmissionReviewer for AdmissionPolicies {
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
-            let Some(index) = self.validating.current(&write.target.cluster) else { return Ok(()) };
+            let Some(index) = self.validating.current(&write.target.cluster) else {
+                return Ok(());
+            };
             let translated = ConversionCache::default();
             if write.target.kind.translation.is_some() {
                 // A conversion webhook is asked first, because the evaluation cannot wait.

@@ -58,10 +58,21 @@ pub(super) async fn run(
     let mut failures = MutationFailures::new();
     let translated = ConversionCache::default();
     let invocations = find(index, write, &object, old, converted, &translated, &mut failures)?;
-    let uses_namespace = invocations.iter().any(|invocation| invocation.policy.uses_namespace);
-    let namespace = if uses_namespace { namespace(write)? } else { Tree::Null };
+    let uses_namespace = invocations
+        .iter()
+        .any(|invocation| invocation.policy.uses_namespace);
+    let namespace = if uses_namespace {
+        namespace(write)?
+    } else {
+        Tree::Null
+    };
     for invocation in &invocations {
-        let Invocation { policy, binding, params, .. } = invocation;
+        let Invocation {
+            policy,
+            binding,
+            params,
+            ..
+        } = invocation;
         let id = || {
             let param = |place: &str| params.as_ref().map_or("", |params| tree::str_at(params, place));
             format!(
@@ -89,7 +100,11 @@ pub(super) async fn run(
             let began = Instant::now();
             let apply = || write.evaluate(|| invocation.apply(mutation, write, &object, old, &namespace));
             let outcome = translated.complete(write.target.kind, apply).await?;
-            let check = PolicyCheck { policy: &policy.name, binding: &binding.name, took: began.elapsed() };
+            let check = PolicyCheck {
+                policy: &policy.name,
+                binding: &binding.name,
+                took: began.elapsed(),
+            };
             let metrics = write.target.cluster.metrics;
             match outcome {
                 Ok(new) => {
@@ -110,7 +125,11 @@ pub(super) async fn run(
         }
         rounds.ran(policy.is_reinvoked, id, changed);
     }
-    if failures.is_empty() { Ok(object) } else { Err(refusal::of_mutations(write, &object, &failures)) }
+    if failures.is_empty() {
+        Ok(object)
+    } else {
+        Err(refusal::of_mutations(write, &object, &failures))
+    }
 }
 
 /// Finds the policies that match a write.
@@ -126,7 +145,9 @@ fn find<'a>(
     let mut invocations = Vec::new();
     for bound in index.candidates(&write.target) {
         let policy = &*bound.policy;
-        let Some(kind) = policy.constraints.kind(write, object, old)? else { continue };
+        let Some(kind) = policy.constraints.kind(write, object, old)? else {
+            continue;
+        };
         let form = ReviewedForm::new(&write.target, kind, translated);
         let ignores = policy.ignores_failures || self_repair::reports_state(&write.target);
         for binding in &bound.bindings {
@@ -146,7 +167,13 @@ fn find<'a>(
                 })
             });
             let params = found.transpose().and_then(|kind| {
-                params::collect(kind, binding.params.as_ref(), converted.get(&binding.name), &write.target).map_err(|why| {
+                params::collect(
+                    kind,
+                    binding.params.as_ref(),
+                    converted.get(&binding.name),
+                    &write.target,
+                )
+                .map_err(|why| {
                     format!(
                         "policy '{}' with binding '{}' denied request: failed to configure binding: {why}",
                         policy.name, binding.name
@@ -173,8 +200,10 @@ impl Invocation<'_> {
     fn note(&self, write: &ReviewedWrite<'_>, why: &str, failures: &mut MutationFailures) {
         let Self { policy, binding, .. } = self;
         if !policy.ignores_failures && !self_repair::reports_state(&write.target) {
-            let text =
-                format!("policy '{}' with binding '{}' denied request: {why}", policy.name, binding.name);
+            let text = format!(
+                "policy '{}' with binding '{}' denied request: {why}",
+                policy.name, binding.name
+            );
             failures.push((text, "Invalid"));
         }
     }
@@ -208,8 +237,9 @@ impl Invocation<'_> {
         let values = composed.with(inputs.full(self.params.as_ref(), namespace));
         let mut budget = limits::REQUEST;
         let value = mutation.expression.evaluate(&values, &mut budget);
-        let value =
-            value.map_err(|why| MutationError::Expression(why.into()))?.map_err(MutationError::Expression)?;
+        let value = value
+            .map_err(|why| MutationError::Expression(why.into()))?
+            .map_err(MutationError::Expression)?;
         if mutation.is_json_patch {
             let operations = operations(&value).map_err(MutationError::Patch)?;
             let mut shown = (*inputs.object).clone();
@@ -232,7 +262,9 @@ impl Invocation<'_> {
         };
         let merged = overlay(schema, &inputs.object, &config)
             .map_err(|why| MutationError::Patch(format!("error applying patch: {why}")))?;
-        self.form.take_back(merged, object, UnknownFields::Dropped).map_err(MutationError::Patch)
+        self.form
+            .take_back(merged, object, UnknownFields::Dropped)
+            .map_err(MutationError::Patch)
     }
 }
 
@@ -246,7 +278,7 @@ fn operations(value: &CelValue<'_>) -> Result<Tree, String> {
         let item = item.map_err(|error| error.to_string())?;
         let CelValue::Struct(patch) = &item else {
             return Err(
-                "type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch".into()
+                "type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch".into(),
             );
         };
         if let Some(CelValue::Struct(inner)) = patch.fields.get("value") {
@@ -288,7 +320,11 @@ fn check_names(root: &StructValue<'_>) -> Result<(), String> {
     for (name, value) in &root.fields {
         check_name(value, &format!("{}.{name}", root.name), &mut errors);
     }
-    if errors.is_empty() { Ok(()) } else { Err(format!("type mismatch: {}", errors.join("\n"))) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("type mismatch: {}", errors.join("\n")))
+    }
 }
 
 fn check_name(value: &CelValue<'_>, place: &str, errors: &mut Vec<String>) {
@@ -305,10 +341,15 @@ fn check_name(value: &CelValue<'_>, place: &str, errors: &mut Vec<String>) {
                 check_name(value, &budget::path(format!("{place}.{name}")), errors);
             }
         }
-        CelValue::List(list) => list.iter().flatten().for_each(|item| check_name(&item, place, errors)),
+        CelValue::List(list) => list
+            .iter()
+            .flatten()
+            .for_each(|item| check_name(&item, place, errors)),
         // Only maps that the expression created can contain objects.
         CelValue::Map(cel_k8s::MapValue::Shared(entries)) => {
-            entries.values().for_each(|value| check_name(value, place, errors));
+            entries
+                .values()
+                .for_each(|value| check_name(value, place, errors));
         }
         _ => {}
     }

@@ -45,7 +45,9 @@ impl ParamKind {
 
     /// Group and version.
     pub(super) fn version(&self) -> (&str, &str) {
-        self.api_version.split_once('/').unwrap_or(("", &self.api_version))
+        self.api_version
+            .split_once('/')
+            .unwrap_or(("", &self.api_version))
     }
 
     /// The served kind; `None` if there is none.
@@ -54,7 +56,10 @@ impl ParamKind {
             kind.api_version == self.api_version && kind.resource.kind == self.kind && kind.is_stored()
         };
         let (group, version) = self.version();
-        let known = self.plural.get().and_then(|plural| catalog.find(group, version, plural));
+        let known = self
+            .plural
+            .get()
+            .and_then(|plural| catalog.find(group, version, plural));
         known.filter(is_same).or_else(|| {
             let found = catalog.kinds().iter().find(is_same)?;
             self.plural.get_or_init(|| found.resource.plural.clone());
@@ -71,7 +76,10 @@ impl ParamKind {
     ) -> Result<Vec<Tree>, String> {
         let mut params = Vec::new();
         for stored in reference.find(kind, target)? {
-            let entry = self.convert(kind, stored, target).await.map_err(|error| error.to_string())?;
+            let entry = self
+                .convert(kind, stored, target)
+                .await
+                .map_err(|error| error.to_string())?;
             params.push(decode(kind, &entry, target)?);
         }
         Ok(params)
@@ -91,12 +99,19 @@ impl ParamKind {
         let (key, defined_at, codec) = (stored.object.key.clone(), kind.defined_at, target.cluster.codec);
         let is_current =
             |known: &&ParamConversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
-        let known = self.conversions().get(&key).filter(is_current).map(|known| known.converted.clone());
+        let known = self
+            .conversions()
+            .get(&key)
+            .filter(is_current)
+            .map(|known| known.converted.clone());
         if let Some(converted) = known {
             return Ok(converted);
         }
         let object = custom.revived(codec.stored_tree(&stored.object)?);
-        let answer = translation.translator.translate(vec![object], &kind.api_version).await?;
+        let answer = translation
+            .translator
+            .translate(vec![object], &kind.api_version)
+            .await?;
         let mut object = answer.into_iter().next().expect("one answer for each object");
         kind.fit(&mut object);
         let converted = Arc::new(codec.converted(kind, &stored, &object));
@@ -104,7 +119,14 @@ impl ParamKind {
         if conversions.len() == CONVERSIONS_MAX {
             conversions.pop_first();
         }
-        conversions.insert(key, ParamConversion { stored, defined_at, converted: converted.clone() });
+        conversions.insert(
+            key,
+            ParamConversion {
+                stored,
+                defined_at,
+                converted: converted.clone(),
+            },
+        );
         Ok(converted)
     }
 
@@ -136,10 +158,16 @@ impl ParamRef {
 
     /// Finds the parameters for a request. The error is upstream's message.
     fn find(&self, kind: &ServedKind, target: &WriteTarget<'_>) -> Result<Vec<Arc<Entry>>, String> {
-        let namespace = match (kind.resource.namespaced, self.namespace.as_str(), target.namespace) {
+        let namespace = match (
+            kind.resource.namespaced,
+            self.namespace.as_str(),
+            target.namespace,
+        ) {
             (false, "", _) => "",
             (false, ..) => {
-                return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
+                return Err(
+                    "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into(),
+                );
             }
             (true, "", "") => {
                 return Err(
@@ -152,12 +180,17 @@ impl ParamRef {
         };
         let view = target.cluster.view();
         let entries: Vec<&Arc<Entry>> = match &self.selector {
-            None => view.find(&kind.stored_as, namespace, &self.name).into_iter().collect(),
+            None => view
+                .find(&kind.stored_as, namespace, &self.name)
+                .into_iter()
+                .collect(),
             Some(selector) => {
                 let matches = |entry: &&Arc<Entry>| {
                     selector.matches(|key| entry.object.label(key).map(|value| &**value))
                 };
-                view.list(&kind.stored_as, Some(namespace), None).filter(matches).collect()
+                view.list(&kind.stored_as, Some(namespace), None)
+                    .filter(matches)
+                    .collect()
             }
         };
         if entries.is_empty() && self.are_required {
@@ -168,7 +201,11 @@ impl ParamRef {
 }
 
 fn decode(kind: &ServedKind, entry: &Arc<Entry>, target: &WriteTarget<'_>) -> Result<Tree, String> {
-    target.cluster.codec.tree(kind, entry, entry.revision).map_err(|error| error.to_string())
+    target
+        .cluster
+        .codec
+        .tree(kind, entry, entry.revision)
+        .map_err(|error| error.to_string())
 }
 
 /// The parameters with which a policy runs for a binding: one run for each object, or one without parameters. `converted`
@@ -179,11 +216,15 @@ pub(super) fn collect(
     converted: Option<&Result<Vec<Tree>, String>>,
     target: &WriteTarget<'_>,
 ) -> Result<Vec<Option<Tree>>, String> {
-    let (Some(kind), Some(reference)) = (kind, reference) else { return Ok(vec![None]) };
+    let (Some(kind), Some(reference)) = (kind, reference) else {
+        return Ok(vec![None]);
+    };
     match converted {
         Some(converted) => Ok(converted.clone()?.into_iter().map(Some).collect()),
-        None => {
-            reference.find(kind, target)?.iter().map(|entry| decode(kind, entry, target).map(Some)).collect()
-        }
+        None => reference
+            .find(kind, target)?
+            .iter()
+            .map(|entry| decode(kind, entry, target).map(Some))
+            .collect(),
     }
 }

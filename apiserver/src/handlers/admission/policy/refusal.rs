@@ -38,7 +38,10 @@ pub(super) fn of_mutations(
         status["message"] = json!(message);
         status["reason"] = json!(reason);
     }
-    let causes: Vec<Tree> = failures.iter().map(|(message, _)| json!({"message": message})).collect();
+    let causes: Vec<Tree> = failures
+        .iter()
+        .map(|(message, _)| json!({"message": message}))
+        .collect();
     status["details"]["causes"] = json!(causes);
     ApiError::Refused(Box::new(status))
 }
@@ -50,6 +53,9 @@ fn forbidden(write: &ReviewedWrite<'_>, object: &Tree, message: &str) -> Tree {
         tree::str_at(object, "metadata.generateName"),
         "Unknown",
     ];
-    let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
+    let name = names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or_default();
     ApiError::forbidden(&write.target.kind.group_resource, name, message).status()
 }

@@ -91,7 +91,10 @@ pub(super) struct PolicySource {
 impl PolicySource {
     /// `stored_as` are the names of bindings and policies in the store.
     pub(super) fn new(plurals: [&'static str; 2], stored_as: &'static [&'static str; 2]) -> Self {
-        Self { plurals, index: WatchedValue::new(stored_as) }
+        Self {
+            plurals,
+            index: WatchedValue::new(stored_as),
+        }
     }
 
     pub(super) fn exists(&self, view: &View) -> bool {
@@ -100,14 +103,18 @@ impl PolicySource {
 
     /// The policies as they are stored now; `None` if there are no bindings.
     pub(super) fn current(&self, cluster: &AdmissionContext<'_>) -> Option<Arc<PolicyIndex>> {
-        self.index.current(cluster, |view, known| PolicyIndex::read(self.plurals, cluster, view, known))
+        self.index.current(cluster, |view, known| {
+            PolicyIndex::read(self.plurals, cluster, view, known)
+        })
     }
 }
 
 impl PolicyIndex {
     fn read(plurals: [&str; 2], cluster: &AdmissionContext<'_>, view: &View, known: &Self) -> Self {
         let [policies, bindings] = plurals.map(|plural| cluster.catalog.find(super::GROUP, "v1", plural));
-        let (Some(policies), Some(kind)) = (policies, bindings) else { return Self::default() };
+        let (Some(policies), Some(kind)) = (policies, bindings) else {
+            return Self::default();
+        };
         let read_binding = |entry: &Arc<Entry>| {
             let is_same = |known: &&Arc<PolicyBinding>| {
                 known.revision == entry.revision && known.name == entry.object.key.name
@@ -118,11 +125,16 @@ impl PolicyIndex {
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             Some(Arc::new(PolicyBinding::read(&tree, entry)))
         };
-        let bindings: Vec<Arc<PolicyBinding>> =
-            view.list(&kind.stored_as, None, None).filter_map(read_binding).collect();
+        let bindings: Vec<Arc<PolicyBinding>> = view
+            .list(&kind.stored_as, None, None)
+            .filter_map(read_binding)
+            .collect();
         let mut by_policy: BTreeMap<&str, Vec<Arc<PolicyBinding>>> = BTreeMap::new();
         for binding in &bindings {
-            by_policy.entry(&binding.policy).or_default().push(binding.clone());
+            by_policy
+                .entry(&binding.policy)
+                .or_default()
+                .push(binding.clone());
         }
         let read_policy = |(name, bindings): (&str, Vec<Arc<PolicyBinding>>)| {
             let entry = view.find(&policies.stored_as, "", name)?;
@@ -142,7 +154,11 @@ impl PolicyIndex {
     }
 
     fn of(policies: Vec<BoundPolicy>, bindings: Vec<Arc<PolicyBinding>>) -> Self {
-        let mut index = Self { policies, bindings, ..Self::default() };
+        let mut index = Self {
+            policies,
+            bindings,
+            ..Self::default()
+        };
         for (at, bound) in index.policies.iter().enumerate() {
             let mut resources: Vec<&str> = bound.policy.constraints.resources().collect();
             resources.sort_unstable();
@@ -167,7 +183,12 @@ impl PolicyIndex {
     /// The policies that may be about a resource, in the order of their names.
     pub(super) fn candidates(&self, target: &WriteTarget<'_>) -> impl Iterator<Item = &BoundPolicy> {
         let named = self.by_resource.get(&target.kind.resource.plural);
-        let mut places: Vec<usize> = named.into_iter().flatten().chain(&self.everywhere).copied().collect();
+        let mut places: Vec<usize> = named
+            .into_iter()
+            .flatten()
+            .chain(&self.everywhere)
+            .copied()
+            .collect();
         places.sort_unstable();
         places.into_iter().map(|at| &self.policies[at])
     }
@@ -210,8 +231,9 @@ impl CompiledPolicy {
         let conditions = MatchConditions::read(&environment, tree::list_at(policy, "spec.matchConditions"));
         let environment = environment.with_mutations();
         let mutations = tree::list_at(policy, "spec.mutations").iter();
-        let mutations: Vec<PolicyMutation> =
-            mutations.map(|mutation| PolicyMutation::read(mutation, &environment)).collect();
+        let mutations: Vec<PolicyMutation> = mutations
+            .map(|mutation| PolicyMutation::read(mutation, &environment))
+            .collect();
         let uses = |expression: &AdmissionExpression| expression.uses("namespaceObject");
         let uses_namespace = variables.iter().any(|variable| variable.uses("namespaceObject"))
             || validations.iter().any(|validation| {
@@ -254,7 +276,11 @@ impl PolicyValidation {
 impl PolicyMutation {
     fn read(mutation: &Tree, environment: &CelEnvironment) -> Self {
         let is_json_patch = tree::str_at(mutation, "patchType") == "JSONPatch";
-        let place = if is_json_patch { "jsonPatch.expression" } else { "applyConfiguration.expression" };
+        let place = if is_json_patch {
+            "jsonPatch.expression"
+        } else {
+            "applyConfiguration.expression"
+        };
         Self {
             expression: AdmissionExpression::read(environment, tree::str_at(mutation, place)),
             is_json_patch,

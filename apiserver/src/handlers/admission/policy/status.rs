@@ -80,8 +80,12 @@ async fn check_all(server: &ApiServerState, seen: &mut CheckedRevisions) -> bool
 /// Writes the status of a policy unless it belongs to the current generation. Returns whether this was possible.
 async fn check(server: &ApiServerState, entry: &Entry) -> bool {
     let catalog = server.catalog();
-    let Some(kind) = catalog.find(GROUP, "v1", "validatingadmissionpolicies") else { return true };
-    let Ok(old) = server.codec.tree(kind, entry, entry.revision) else { return true };
+    let Some(kind) = catalog.find(GROUP, "v1", "validatingadmissionpolicies") else {
+        return true;
+    };
+    let Ok(old) = server.codec.tree(kind, entry, entry.revision) else {
+        return true;
+    };
     let generation = meta::generation(&old);
     if tree::int_at(&old, "status.observedGeneration") == Some(generation) {
         return true;

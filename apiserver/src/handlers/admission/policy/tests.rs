@@ -26,26 +26,52 @@ struct Server(ApiServer);
 
 impl Server {
     async fn start() -> Self {
-        let store =
-            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .expect("a memory store opens");
         let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
         server.bootstrap().await;
         Self(server)
     }
 
     async fn send(&self, user: &UserInfo, method: &str, path: &str, body: Tree) -> (u16, Tree) {
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-        let request = Request::builder().method(method).uri(path).header("content-type", media);
+        let media = if method == "PATCH" {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let body = if body.is_null() {
+            Body::empty()
+        } else {
+            Body::from(body.to_string())
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", media);
         let client = self.0.local(user.clone(), "test");
-        let reply = client.oneshot(request.body(body).expect("a request")).await.expect("never fails");
+        let reply = client
+            .oneshot(request.body(body).expect("a request"))
+            .await
+            .expect("never fails");
         let code = reply.status().as_u16();
-        let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+        let bytes = reply
+            .into_body()
+            .collect()
+            .await
+            .expect("a whole body")
+            .to_bytes();
         (code, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
     async fn ask(&self, method: &str, path: &str, body: Tree) -> (u16, Tree) {
-        self.send(&UserInfo::authenticated("admin", &[groups::MASTERS]), method, path, body).await
+        self.send(
+            &UserInfo::authenticated("admin", &[groups::MASTERS]),
+            method,
+            path,
+            body,
+        )
+        .await
     }
 
     async fn make(&self, path: &str, body: Tree) {
@@ -61,8 +87,11 @@ impl Server {
         if plural.starts_with("mutating") {
             spec["matchConstraints"]["resourceRules"][0]["operations"] = json!(["CREATE", "UPDATE"]);
         }
-        self.make(&path(&format!("{plural}ies"), ""), json!({"metadata": {"name": name}, "spec": spec}))
-            .await;
+        self.make(
+            &path(&format!("{plural}ies"), ""),
+            json!({"metadata": {"name": name}, "spec": spec}),
+        )
+        .await;
         let binding = json!({"policyName": name, "validationActions": ["Deny"]});
         let binding = json!({"metadata": {"name": name}, "spec": binding});
         self.make(&path(&format!("{plural}ybindings"), ""), binding).await;
@@ -70,7 +99,10 @@ impl Server {
 }
 
 fn path(plural: &str, name: &str) -> String {
-    format!("/apis/{GROUP}/v1/{plural}{}{name}", if name.is_empty() { "" } else { "/" })
+    format!(
+        "/apis/{GROUP}/v1/{plural}{}{name}",
+        if name.is_empty() { "" } else { "/" }
+    )
 }
 
 const VALIDATING: &str = "validatingadmissionpolic";
@@ -84,7 +116,9 @@ fn map(name: &str, data: Tree) -> Tree {
 async fn a_policy_is_effective_at_once_until_its_binding_is_deleted() {
     let server = Server::start().await;
     let validations = json!({"validations": [{"expression": "object.metadata.name != 'no'"}]});
-    server.bind(VALIDATING, "names", json!(["configmaps"]), validations).await;
+    server
+        .bind(VALIDATING, "names", json!(["configmaps"]), validations)
+        .await;
     assert_eq!(server.ask("POST", MAPS, map("no", json!({}))).await.0, 422);
     server.make(MAPS, map("yes", json!({}))).await;
     let binding = path("validatingadmissionpolicybindings", "names");
@@ -99,18 +133,31 @@ async fn a_policy_against_everything_cannot_stop_repairs() {
     server.make("/api/v1/nodes", node).await;
     // The expression fails for all objects.
     let validations = json!({"validations": [{"expression": "object.spec.none == 1"}]});
-    server.bind(VALIDATING, "broken", json!(["*/*"]), validations).await;
+    server
+        .bind(VALIDATING, "broken", json!(["*/*"]), validations)
+        .await;
     let mutation = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'remove', path: '/none'}]"}});
     let mutations = json!({"mutations": [mutation], "reinvocationPolicy": "Never"});
     server.bind(MUTATING, "broken", json!(["*/*"]), mutations).await;
-    assert_eq!(server.ask("POST", MAPS, map("a", json!({}))).await.0, 403, "both refuse it, mutations first");
+    assert_eq!(
+        server.ask("POST", MAPS, map("a", json!({}))).await.0,
+        403,
+        "both refuse it, mutations first"
+    );
     let lease = json!({"metadata": {"name": "l"}, "spec": {}});
-    server.make("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", lease).await;
+    server
+        .make(
+            "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases",
+            lease,
+        )
+        .await;
     let status = json!({"status": {"phase": "Running"}});
     let (code, answer) = server.ask("PATCH", "/api/v1/nodes/n/status", status).await;
     assert_eq!(code, 200, "{answer}");
     let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
-    server.make("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review).await;
+    server
+        .make("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)
+        .await;
     for kind in [VALIDATING, MUTATING] {
         for (end, name) in [("ybindings", "broken"), ("ies", "broken")] {
             let path = path(&format!("{kind}{end}"), name);
@@ -156,14 +203,19 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
     let annotation = json!({"key": "who", "valueExpression": "'user ' + request.userInfo.username"});
     let validations = json!([{"expression": "object.metadata.name != 'a'", "message": "no a"}]);
     let spec = json!({"validations": validations, "auditAnnotations": [annotation]});
-    server.bind(VALIDATING, "audited", json!(["configmaps"]), spec).await;
+    server
+        .bind(VALIDATING, "audited", json!(["configmaps"]), spec)
+        .await;
     let binding = path("validatingadmissionpolicybindings", "audited");
     let audit = json!({"spec": {"validationActions": ["Audit"]}});
     assert_eq!(server.ask("PATCH", &binding, audit).await.0, 200);
 
     let state = &server.0.inner;
-    let (catalog, notes, user) =
-        (state.catalog(), ReviewNotes::default(), UserInfo::authenticated("una", &[]));
+    let (catalog, notes, user) = (
+        state.catalog(),
+        ReviewNotes::default(),
+        UserInfo::authenticated("una", &[]),
+    );
     let write = ReviewedWrite {
         target: WriteTarget {
             kind: catalog.find("", "v1", "configmaps").expect("a served kind"),
@@ -179,7 +231,10 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
         notes: &notes,
         plugins: &|_| Ok(()),
     };
-    AdmissionPolicies::default().validate(&write, &map("a", json!({})), None).await.expect("only audited");
+    AdmissionPolicies::default()
+        .validate(&write, &map("a", json!({})), None)
+        .await
+        .expect("only audited");
     let annotations = notes.into_inner().annotations;
     let failure = json!([{"message": "no a", "policy": "audited", "binding": "audited", "expressionIndex": 0,
         "validationActions": ["Audit"]}]);
@@ -196,13 +251,20 @@ async fn unchanged_policies_are_not_compiled_again() {
     let state = &server.0.inner;
     let (catalog, policies) = (state.catalog(), AdmissionPolicies::default());
     let cluster = cluster(state, &catalog);
-    assert!(policies.validating.current(&cluster).is_none(), "there are no bindings");
-    server.bind(VALIDATING, "a", json!(["configmaps"]), validations()).await;
+    assert!(
+        policies.validating.current(&cluster).is_none(),
+        "there are no bindings"
+    );
+    server
+        .bind(VALIDATING, "a", json!(["configmaps"]), validations())
+        .await;
     let first = policies.validating.current(&cluster).expect("a binding");
     server.make(MAPS, map("m", json!({}))).await;
     let second = policies.validating.current(&cluster).expect("a binding");
     assert!(Arc::ptr_eq(&first, &second), "another write changes nothing");
-    server.bind(VALIDATING, "b", json!(["configmaps"]), validations()).await;
+    server
+        .bind(VALIDATING, "b", json!(["configmaps"]), validations())
+        .await;
     let third = policies.validating.current(&cluster).expect("two bindings");
     assert!(Arc::ptr_eq(&first.all()[0].policy, &third.all()[0].policy));
     assert_eq!(third.all().len(), 2);
@@ -215,41 +277,66 @@ async fn authors_need_permission_to_read_the_parameters() {
     let rules = json!([{"apiGroups": [GROUP], "resources": ["*"], "verbs": ["*"]}]);
     let access = "/apis/rbac.authorization.k8s.io/v1";
     server
-        .make(&format!("{access}/clusterroles"), json!({"metadata": {"name": "author"}, "rules": rules}))
+        .make(
+            &format!("{access}/clusterroles"),
+            json!({"metadata": {"name": "author"}, "rules": rules}),
+        )
         .await;
     let subject = json!({"kind": "User", "name": "una", "apiGroup": "rbac.authorization.k8s.io"});
     let role = json!({"kind": "ClusterRole", "name": "author", "apiGroup": "rbac.authorization.k8s.io"});
     let binding = json!({"metadata": {"name": "author"}, "subjects": [subject], "roleRef": role});
-    server.make(&format!("{access}/clusterrolebindings"), binding).await;
+    server
+        .make(&format!("{access}/clusterrolebindings"), binding)
+        .await;
     let rule =
         json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]});
     let spec =
         json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]});
     let plain = json!({"metadata": {"name": "plain"}, "spec": spec});
     let policies = path("validatingadmissionpolicies", "");
-    assert_eq!(server.send(&author, "POST", &policies, plain.clone()).await.0, 201);
+    assert_eq!(
+        server.send(&author, "POST", &policies, plain.clone()).await.0,
+        201
+    );
     let mut secret = plain;
     secret["metadata"]["name"] = json!("secret");
     secret["spec"]["paramKind"] = json!({"apiVersion": "v1", "kind": "Secret"});
     let (code, answer) = server.send(&author, "POST", &policies, secret.clone()).await;
     assert_eq!(code, 422, "{answer}");
     let text = "spec.paramKind: Forbidden: user &{una  [system:authenticated] map[]} must have \"get\" permission on all objects of the referenced paramKind (kind=Secret, apiVersion=v1)";
-    assert!(answer["message"].as_str().is_some_and(|message| message.ends_with(text)), "{answer}");
+    assert!(
+        answer["message"]
+            .as_str()
+            .is_some_and(|message| message.ends_with(text)),
+        "{answer}"
+    );
     server.make(&policies, secret).await;
     let spec = json!({"policyName": "secret", "validationActions": ["Deny"],
         "paramRef": {"name": "s", "namespace": "default", "parameterNotFoundAction": "Deny"}});
     let binding = json!({"metadata": {"name": "secret"}, "spec": spec});
-    let (code, answer) =
-        server.send(&author, "POST", &path("validatingadmissionpolicybindings", ""), binding).await;
+    let (code, answer) = server
+        .send(
+            &author,
+            "POST",
+            &path("validatingadmissionpolicybindings", ""),
+            binding,
+        )
+        .await;
     assert_eq!(code, 422, "{answer}");
-    assert!(answer["message"].as_str().is_some_and(|message| message.contains("referenced by paramRef")));
+    assert!(
+        answer["message"]
+            .as_str()
+            .is_some_and(|message| message.contains("referenced by paramRef"))
+    );
 }
 
 #[tokio::test]
 async fn the_status_says_which_expressions_do_not_fit_the_schema() {
     let server = Server::start().await;
     let validations = json!({"validations": [{"expression": "object.dat.x == 'y'"}]});
-    server.bind(VALIDATING, "typed", json!(["configmaps"]), validations).await;
+    server
+        .bind(VALIDATING, "typed", json!(["configmaps"]), validations)
+        .await;
     let path = path("validatingadmissionpolicies", "typed");
     // Rules with wildcards are not checked.
     let rule =
@@ -264,5 +351,8 @@ async fn the_status_says_which_expressions_do_not_fit_the_schema() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     };
     let text = "/v1, Kind=ConfigMap: ERROR: <input>:1:7: undefined field 'dat'\n | object.dat.x == 'y'\n | ......^\n";
-    assert_eq!(warnings, json!([{"fieldRef": "spec.validations[0].expression", "warning": text}]));
+    assert_eq!(
+        warnings,
+        json!([{"fieldRef": "spec.validations[0].expression", "warning": text}])
+    );
 }

@@ -33,12 +33,13 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
         for name in ["expression", "messageExpression"] {
             let source = tree::str_at(validation, name);
             let problems =
-                environments.iter().filter(|_| !source.is_empty()).filter_map(|(kind, environment)| {
-                    match environment.compile(source) {
+                environments
+                    .iter()
+                    .filter(|_| !source.is_empty())
+                    .filter_map(|(kind, environment)| match environment.compile(source) {
                         Err(CompileError::Invalid(issues)) => Some(format!("{kind}: {issues}\n")),
                         _ => None,
-                    }
-                });
+                    });
             let problems: Vec<String> = problems.collect();
             if !problems.is_empty() {
                 let place = format!("spec.validations[{index}].{name}");
@@ -46,14 +47,19 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
             }
         }
     }
-    if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) }
+    if warnings.is_empty() {
+        json!({})
+    } else {
+        json!({"expressionWarnings": warnings})
+    }
 }
 
 /// The environment in which the objects have the types of a kind.
 fn environment(policy: &Tree, kind: &ServedKind, params: Option<CelType>) -> CelEnvironment {
     let object = type_of(kind);
-    let mut environment =
-        CelEnvironment::for_admission().with("object", object.clone()).with("oldObject", object);
+    let mut environment = CelEnvironment::for_admission()
+        .with("object", object.clone())
+        .with("oldObject", object);
     if let Some(params) = params {
         environment = environment.with("params", params);
     }

@@ -31,7 +31,15 @@ pub(super) fn run(
     params: &ConvertedParams,
     translated: &ConversionCache,
 ) -> ApiResult<()> {
-    let mut run = ValidationRun { write, object, old, params, translated, refusal: None, namespace: None };
+    let mut run = ValidationRun {
+        write,
+        object,
+        old,
+        params,
+        translated,
+        refusal: None,
+        namespace: None,
+    };
     for bound in index.candidates(&write.target) {
         run.policy(bound)?;
     }
@@ -73,9 +81,17 @@ struct ValidationRun<'a> {
 
 impl ValidationRun<'_> {
     fn policy(&mut self, bound: &BoundPolicy) -> ApiResult<()> {
-        let Self { write, object, old, translated, .. } = *self;
+        let Self {
+            write,
+            object,
+            old,
+            translated,
+            ..
+        } = *self;
         let policy = &bound.policy;
-        let Some(kind) = policy.constraints.kind(write, object, old)? else { return Ok(()) };
+        let Some(kind) = policy.constraints.kind(write, object, old)? else {
+            return Ok(());
+        };
         let mut inputs = None;
         let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for binding in &bound.bindings {
@@ -107,7 +123,12 @@ impl ValidationRun<'_> {
                 self.namespace = Some(namespace(write)?);
             }
             let inputs = inputs.get_or_insert_with(|| {
-                ExpressionInputs::new(write, ReviewedForm::new(&write.target, kind, translated), object, old)
+                ExpressionInputs::new(
+                    write,
+                    ReviewedForm::new(&write.target, kind, translated),
+                    object,
+                    old,
+                )
             });
             for params in &params {
                 let namespace = self.namespace.as_ref().unwrap_or(&Tree::Null);
@@ -116,7 +137,9 @@ impl ValidationRun<'_> {
             }
         }
         for (key, values) in annotations {
-            write.notes.annotate(&format!("{}/{key}", policy.name), &values.join(", "));
+            write
+                .notes
+                .annotate(&format!("{}/{key}", policy.name), &values.join(", "));
         }
         Ok(())
     }
@@ -130,7 +153,12 @@ impl ValidationRun<'_> {
     fn misconfigured(&mut self, policy: &CompiledPolicy, binding: Option<&PolicyBinding>, why: &str) {
         if !self.ignores_failures(policy) {
             let object = if binding.is_some() { "binding" } else { "policy" };
-            self.refuse(policy, binding, &format!("failed to configure {object}: {why}"), "");
+            self.refuse(
+                policy,
+                binding,
+                &format!("failed to configure {object}: {why}"),
+                "",
+            );
         }
     }
 
@@ -139,7 +167,9 @@ impl ValidationRun<'_> {
             return;
         }
         let name = &policy.name;
-        let binding = binding.map(|binding| format!(" with binding '{}'", binding.name)).unwrap_or_default();
+        let binding = binding
+            .map(|binding| format!(" with binding '{}'", binding.name))
+            .unwrap_or_default();
         let message = format!("ValidatingAdmissionPolicy '{name}'{binding} denied request: {why}");
         self.refusal = Some(refusal::of_validation(self.write, self.object, &message, reason));
     }
@@ -158,7 +188,11 @@ impl ValidationRun<'_> {
                 PolicyVerdict::Refused { message, reason } => (message, reason, None),
                 PolicyVerdict::Failed(why) => (why.to_string(), String::new(), Some(why.error_type())),
             };
-            let check = PolicyCheck { policy: &policy.name, binding: &binding.name, took: decision.took };
+            let check = PolicyCheck {
+                policy: &policy.name,
+                binding: &binding.name,
+                took: decision.took,
+            };
             let metrics = self.write.target.cluster.metrics;
             if error.is_some() && self.ignores_failures(policy) {
                 metrics.validated(&check, error, "allow");
@@ -178,7 +212,9 @@ impl ValidationRun<'_> {
                         metrics.validated(&check, error, "warn");
                     }
                     _ => {
-                        self.write.notes.annotate(FAILURE, &failure(policy, binding, index, &message));
+                        self.write
+                            .notes
+                            .annotate(FAILURE, &failure(policy, binding, index, &message));
                         metrics.validated(&check, error, "audit");
                     }
                 }
@@ -203,7 +239,10 @@ impl ValidationRun<'_> {
 
 pub(super) fn missing_kind(kind: &params::ParamKind) -> String {
     let (group, version) = kind.version();
-    format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", kind.kind)
+    format!(
+        "failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'",
+        kind.kind
+    )
 }
 
 /// The namespace of the object as expressions see it; `null` for objects without one and for namespaces themselves.
@@ -213,7 +252,10 @@ pub(super) fn namespace(write: &ReviewedWrite<'_>) -> ApiResult<Tree> {
         return Ok(Tree::Null);
     }
     let view = target.cluster.view();
-    let namespace = target.cluster.objects(&view).core("namespaces", "", target.namespace);
+    let namespace = target
+        .cluster
+        .objects(&view)
+        .core("namespaces", "", target.namespace);
     namespace.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace))
 }
 

@@ -14,12 +14,15 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 
 /// A server on which `writer` has all permissions in kube-system, and `operator` has them in the cluster.
 async fn start() -> ApiServer {
-    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .expect("a memory store opens");
     let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     server.bootstrap().await;
-    for (user, path) in
-        [("writer", "namespaces/kube-system/rolebindings"), ("operator", "clusterrolebindings")]
-    {
+    for (user, path) in [
+        ("writer", "namespaces/kube-system/rolebindings"),
+        ("operator", "clusterrolebindings"),
+    ] {
         let binding = json!({
             "metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
             "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
@@ -34,9 +37,20 @@ async fn start() -> ApiServer {
 async fn only_an_administrator_of_the_cluster_changes_a_record() {
     let server = start().await;
     let code = async |user: &str, method: &str, path: &str, body: &Tree| {
-        ask_as(&server, UserInfo::authenticated(user, &[]), method, path, body.clone()).await.0
+        ask_as(
+            &server,
+            UserInfo::authenticated(user, &[]),
+            method,
+            path,
+            body.clone(),
+        )
+        .await
+        .0
     };
-    let (label, note) = (json!({"kontiki.local/manifest": "true"}), json!({"annotations": {"a": "b"}}));
+    let (label, note) = (
+        json!({"kontiki.local/manifest": "true"}),
+        json!({"annotations": {"a": "b"}}),
+    );
     for (collection, name, labels) in [
         (MAPS, "manifest-shop-yaml-0123456789ab", json!({})),
         (MAPS, "labelled", label.clone()),
@@ -55,21 +69,37 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         (LEASES, "kontiki-invitation-a", json!({})),
         (LEASES, "kontiki-token-a", json!({})),
     ] {
-        let (object, path) =
-            (json!({"metadata": {"name": name, "labels": labels}}), format!("{collection}/{name}"));
+        let (object, path) = (
+            json!({"metadata": {"name": name, "labels": labels}}),
+            format!("{collection}/{name}"),
+        );
         assert_eq!(code("writer", "POST", collection, &object).await, 403, "{path}");
         let mut restored = object.clone();
         restored["metadata"]["labels"]["velero.io/restore-name"] = json!("all");
-        assert_eq!(code("operator", "POST", collection, &restored).await, 403, "{path}");
+        assert_eq!(
+            code("operator", "POST", collection, &restored).await,
+            403,
+            "{path}"
+        );
         assert_eq!(code("operator", "POST", collection, &object).await, 201, "{path}");
         assert_eq!(code("writer", "PATCH", &path, &json!({})).await, 200, "{path}");
-        assert_eq!(code("writer", "PATCH", &path, &json!({"metadata": note})).await, 403, "{path}");
+        assert_eq!(
+            code("writer", "PATCH", &path, &json!({"metadata": note})).await,
+            403,
+            "{path}"
+        );
         assert_eq!(code("writer", "DELETE", &path, &Tree::Null).await, 403, "{path}");
     }
     let metadata = json!({"name": "bootstrap-token-abcdef", "labels": {"velero.io/restore-name": "all"}});
     for (kind, expected) in [("bootstrap.kubernetes.io/token", 403), ("Opaque", 201)] {
         assert_eq!(
-            code("operator", "POST", SECRETS, &json!({"metadata": metadata, "type": kind})).await,
+            code(
+                "operator",
+                "POST",
+                SECRETS,
+                &json!({"metadata": metadata, "type": kind})
+            )
+            .await,
             expected
         );
     }
@@ -78,18 +108,56 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
     for (method, path, body, expected) in [
         ("PATCH", &*record, json!({"data": {"record": "{}"}}), 403),
         ("PATCH", &record, json!({"immutable": true}), 403),
-        ("DELETE", &format!("{MAPS}/extension-apiserver-authentication"), Tree::Null, 403),
-        ("DELETE", &format!("{MAPS}/kube-apiserver-legacy-service-account-token-tracking"), Tree::Null, 403),
+        (
+            "DELETE",
+            &format!("{MAPS}/extension-apiserver-authentication"),
+            Tree::Null,
+            403,
+        ),
+        (
+            "DELETE",
+            &format!("{MAPS}/kube-apiserver-legacy-service-account-token-tracking"),
+            Tree::Null,
+            403,
+        ),
         ("PATCH", &record, json!({"metadata": {"labels": null}}), 403),
-        ("PATCH", &record, json!({"metadata": {"ownerReferences": [owner]}}), 403),
-        ("DELETE", &format!("{MAPS}?labelSelector=kontiki.local/manifest"), Tree::Null, 403),
-        ("POST", MAPS, json!({"metadata": {"name": "manifest-of-an-app"}}), 201),
+        (
+            "PATCH",
+            &record,
+            json!({"metadata": {"ownerReferences": [owner]}}),
+            403,
+        ),
+        (
+            "DELETE",
+            &format!("{MAPS}?labelSelector=kontiki.local/manifest"),
+            Tree::Null,
+            403,
+        ),
+        (
+            "POST",
+            MAPS,
+            json!({"metadata": {"name": "manifest-of-an-app"}}),
+            201,
+        ),
         ("PATCH", &own, json!({"metadata": {"labels": label}}), 403),
         ("PATCH", &own, json!({"data": {"a": "b"}}), 200),
     ] {
-        assert_eq!(code("writer", method, path, &body).await, expected, "{method} {path} {body}");
+        assert_eq!(
+            code("writer", method, path, &body).await,
+            expected,
+            "{method} {path} {body}"
+        );
     }
     let lease = json!({"metadata": {"name": "kontiki-invitation-b", "ownerReferences": [owner]}});
     assert_eq!(code("operator", "POST", LEASES, &lease).await, 201);
-    assert_eq!(code("writer", "DELETE", &format!("{LEASES}/kontiki-invitation-b"), &Tree::Null).await, 200);
+    assert_eq!(
+        code(
+            "writer",
+            "DELETE",
+            &format!("{LEASES}/kontiki-invitation-b"),
+            &Tree::Null
+        )
+        .await,
+        200
+    );
 }

@@ -28,28 +28,45 @@ pub(super) fn is_accepted_without(
     if self_repair::reports_state(target) || founds_copy(write, object) {
         return true;
     }
-    let Some((namespace, name)) = hook.client.service() else { return false };
+    let Some((namespace, name)) = hook.client.service() else {
+        return false;
+    };
     if target.namespace != namespace && !target.namespace.is_empty() {
         return false;
     }
     let view = target.cluster.store.view();
     let objects = target.cluster.objects(&view);
     let service = objects.core("services", namespace, name);
-    let selector = service.map(|service| owned_pairs(&service, "spec.selector")).unwrap_or_default();
+    let selector = service
+        .map(|service| owned_pairs(&service, "spec.selector"))
+        .unwrap_or_default();
     if selector.is_empty() {
         return false;
     }
     let runs_it = |object: &Tree| {
-        ["metadata.labels", "spec.template.metadata.labels"].iter().any(|place| {
-            let labels = tree::entries_at(object, place);
-            selector.iter().all(|(key, value)| labels.contains(&(key.as_str(), value.as_str())))
-        })
+        ["metadata.labels", "spec.template.metadata.labels"]
+            .iter()
+            .any(|place| {
+                let labels = tree::entries_at(object, place);
+                selector
+                    .iter()
+                    .all(|(key, value)| labels.contains(&(key.as_str(), value.as_str())))
+            })
     };
     if target.namespace == namespace && (runs_it(object) || old.is_some_and(runs_it)) {
         return true;
     }
-    let object = if object.is_null() { old.unwrap_or(object) } else { object };
-    WebhookPods { objects, namespace, selector }.need(write, object)
+    let object = if object.is_null() {
+        old.unwrap_or(object)
+    } else {
+        object
+    };
+    WebhookPods {
+        objects,
+        namespace,
+        selector,
+    }
+    .need(write, object)
 }
 
 /// Whether a write gives a copy of a cluster its credentials or its nodes. A copy has the webhooks of its original before it
@@ -84,7 +101,11 @@ impl WebhookPods<'_> {
     fn need(&self, write: &ReviewedWrite<'_>, object: &Tree) -> bool {
         let (resource, name) = (&write.target.kind.resource, tree::str_at(object, "metadata.name"));
         let is_component = is_component(write);
-        match (resource.group.as_str(), resource.plural.as_str(), write.target.sub) {
+        match (
+            resource.group.as_str(),
+            resource.plural.as_str(),
+            write.target.sub,
+        ) {
             ("", "serviceaccounts", "token") => {
                 let bound = &object["spec"]["boundObjectRef"];
                 bound["kind"] == "Pod"
@@ -127,8 +148,13 @@ impl WebhookPods<'_> {
     fn use_claim(&self, claim: &str) -> bool {
         self.any(|pod| {
             tree::list_at(pod, "spec.volumes").iter().any(|volume| {
-                let own =
-                    || format!("{}-{}", tree::str_at(pod, "metadata.name"), tree::str_at(volume, "name"));
+                let own = || {
+                    format!(
+                        "{}-{}",
+                        tree::str_at(pod, "metadata.name"),
+                        tree::str_at(volume, "name")
+                    )
+                };
                 volume["persistentVolumeClaim"]["claimName"] == claim
                     || (volume["ephemeral"].is_object() && own() == claim)
             })
@@ -137,11 +163,15 @@ impl WebhookPods<'_> {
 
     /// Compares the labels of all pods in the namespace. That happens only after a call has failed.
     fn any(&self, holds: impl Fn(&Tree) -> bool) -> bool {
-        let selected = self.objects.view.list("pods", Some(self.namespace), None).filter(|entry| {
-            self.selector
-                .iter()
-                .all(|(key, value)| entry.object.label(key).is_some_and(|own| **own == **value))
-        });
+        let selected = self
+            .objects
+            .view
+            .list("pods", Some(self.namespace), None)
+            .filter(|entry| {
+                self.selector
+                    .iter()
+                    .all(|(key, value)| entry.object.label(key).is_some_and(|own| **own == **value))
+            });
         let mut pods =
             selected.filter_map(|entry| self.objects.core("pods", self.namespace, &entry.object.key.name));
         pods.any(|pod| holds(&pod))
@@ -153,10 +183,14 @@ fn is_component(write: &ReviewedWrite<'_>) -> bool {
     let user = write.user;
     user.in_group(groups::NODES)
         || [users::CONTROLLER_MANAGER, users::SCHEDULER].contains(&user.name.as_str())
-        || user.as_service_account().is_some_and(|(namespace, _)| namespace == "kube-system")
+        || user
+            .as_service_account()
+            .is_some_and(|(namespace, _)| namespace == "kube-system")
 }
 
 fn owned_pairs(object: &Tree, place: &str) -> Vec<(String, String)> {
     let pairs = tree::entries_at(object, place).into_iter();
-    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    pairs
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
 }

@@ -54,7 +54,10 @@ impl AdmissionWebhook {
         Self {
             configuration: configuration.to_owned(),
             name: text("name").to_owned(),
-            rules: tree::list_at(hook, "rules").iter().map(RuleWithOperations::read).collect(),
+            rules: tree::list_at(hook, "rules")
+                .iter()
+                .map(RuleWithOperations::read)
+                .collect(),
             matches_equivalent: text("matchPolicy") != "Exact",
             selectors: AdmissionSelectors::read(hook),
             ignores_failures: text("failurePolicy") == "Ignore",
@@ -106,7 +109,11 @@ impl WebhookSource {
         stored_as: &'static [&'static str; 1],
         users: KubeconfigUsers,
     ) -> Self {
-        Self { plural, hooks: WatchedValue::new(stored_as), users }
+        Self {
+            plural,
+            hooks: WatchedValue::new(stored_as),
+            users,
+        }
     }
 
     pub(super) fn exists(&self, view: &View) -> bool {
@@ -115,7 +122,8 @@ impl WebhookSource {
 
     /// The webhooks as they are stored now; `None` if there are none.
     pub(super) fn current(&self, cluster: &AdmissionContext<'_>) -> Option<Arc<WebhookList>> {
-        self.hooks.current(cluster, |view, known| self.read(cluster, view, known))
+        self.hooks
+            .current(cluster, |view, known| self.read(cluster, view, known))
     }
 
     fn read(&self, cluster: &AdmissionContext<'_>, view: &View, known: &WebhookList) -> WebhookList {
@@ -130,12 +138,20 @@ impl WebhookSource {
             }
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             let hooks = tree::list_at(&tree, "webhooks").iter();
-            let hooks = hooks.map(|hook| Arc::new(AdmissionWebhook::read(name, hook, &self.users))).collect();
-            Some(Arc::new(ParsedWebhookConfig { name: name.clone(), revision: entry.revision, hooks }))
+            let hooks = hooks
+                .map(|hook| Arc::new(AdmissionWebhook::read(name, hook, &self.users)))
+                .collect();
+            Some(Arc::new(ParsedWebhookConfig {
+                name: name.clone(),
+                revision: entry.revision,
+                hooks,
+            }))
         };
         let configurations: Vec<_> = view.list(&kind.stored_as, None, None).filter_map(read).collect();
-        let all =
-            configurations.iter().flat_map(|configuration| configuration.hooks.iter().cloned()).collect();
+        let all = configurations
+            .iter()
+            .flat_map(|configuration| configuration.hooks.iter().cloned())
+            .collect();
         WebhookList { configurations, all }
     }
 }

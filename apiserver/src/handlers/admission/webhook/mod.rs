@@ -99,12 +99,18 @@ impl AdmissionReviewer for AdmissionWebhooks {
     }
 
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(AdmissionPlugin::MutatingAdmissionWebhook)
+        target
+            .cluster
+            .switches
+            .has(AdmissionPlugin::MutatingAdmissionWebhook)
             && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(AdmissionPlugin::ValidatingAdmissionWebhook)
+        target
+            .cluster
+            .switches
+            .has(AdmissionPlugin::ValidatingAdmissionWebhook)
             && concern(&self.validating, target)
     }
 
@@ -122,8 +128,15 @@ impl AdmissionReviewer for AdmissionWebhooks {
                 if !rounds.includes(id) {
                     continue;
                 }
-                let call = WebhookInvocation { hook, index, round: rounds.number(), mutates: true };
-                let CallOutcome::Answered(answer) = call.run(write, &object, old).await? else { continue };
+                let call = WebhookInvocation {
+                    hook,
+                    index,
+                    round: rounds.number(),
+                    mutates: true,
+                };
+                let CallOutcome::Answered(answer) = call.run(write, &object, old).await? else {
+                    continue;
+                };
                 if !answer.allowed {
                     return Err(answer.refusal(&hook.name));
                 }
@@ -148,9 +161,16 @@ impl AdmissionReviewer for AdmissionWebhooks {
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
-            let Some(hooks) = self.validating.current(&write.target.cluster) else { return Ok(()) };
+            let Some(hooks) = self.validating.current(&write.target.cluster) else {
+                return Ok(());
+            };
             let calls = hooks.all.iter().enumerate().map(|(index, hook)| {
-                let call = WebhookInvocation { hook, index, round: 0, mutates: false };
+                let call = WebhookInvocation {
+                    hook,
+                    index,
+                    round: 0,
+                    mutates: false,
+                };
                 call.check(write, object, old)
             });
             join_all(calls).await.into_iter().collect()
@@ -176,9 +196,15 @@ impl WebhookInvocation<'_> {
     ) -> ApiResult<CallOutcome> {
         let Self { hook, mutates, .. } = *self;
         let metrics = write.target.cluster.metrics;
-        let asked = WebhookCall { webhook: &hook.name, mutates, operation: write.target.operation.name() };
+        let asked = WebhookCall {
+            webhook: &hook.name,
+            mutates,
+            operation: write.target.operation.name(),
+        };
         let translated = ConversionCache::default();
-        let Some(form) = self.form(write, &translated) else { return Ok(CallOutcome::Skipped) };
+        let Some(form) = self.form(write, &translated) else {
+            return Ok(CallOutcome::Skipped);
+        };
         if !hook.selectors.select(write, object, old)? {
             return Ok(CallOutcome::Skipped);
         }
@@ -196,11 +222,18 @@ impl WebhookInvocation<'_> {
             Err(why) => {
                 metrics.excluded(&asked, true);
                 let name = form::name(write, object);
-                return Err(ApiError::forbidden(&write.target.kind.group_resource, name, why.to_string()));
+                return Err(ApiError::forbidden(
+                    &write.target.kind.group_resource,
+                    name,
+                    why.to_string(),
+                ));
             }
         }
         if let Some(why) = hook.client.refusal(write.target.cluster.services()) {
-            write.notes.warn(&format!("the webhook {} was not called: {why}", quote(&hook.name)));
+            write.notes.warn(&format!(
+                "the webhook {} was not called: {why}",
+                quote(&hook.name)
+            ));
             write.notes.annotate(&format!("{}/{NOT_CALLED}", hook.name), why);
             return Ok(CallOutcome::Skipped);
         }
@@ -234,7 +267,10 @@ impl WebhookInvocation<'_> {
         tracing::warn!(configuration = %hook.configuration, "accepted a write although a webhook failed: {text}");
         let kind = if mutates { "mutation" } else { "validating" };
         let place = format!("round_{}_index_{}", self.round, self.index);
-        write.notes.annotate(&format!("{FAILED_OPEN}.{kind}.webhook.admission.k8s.io/{place}"), &hook.name);
+        write.notes.annotate(
+            &format!("{FAILED_OPEN}.{kind}.webhook.admission.k8s.io/{place}"),
+            &hook.name,
+        );
         Ok(CallOutcome::Skipped)
     }
 
@@ -244,7 +280,9 @@ impl WebhookInvocation<'_> {
         write: &ReviewedWrite<'a>,
         translated: &'a ConversionCache,
     ) -> Option<ReviewedForm<'a>> {
-        self.hook.kind(&write.target).map(|kind| ReviewedForm::new(&write.target, kind, translated))
+        self.hook
+            .kind(&write.target)
+            .map(|kind| ReviewedForm::new(&write.target, kind, translated))
     }
 
     fn conditions_hold(
@@ -259,7 +297,10 @@ impl WebhookInvocation<'_> {
             return Ok(true);
         }
         let inputs = ExpressionInputs::new(write, form, object, old);
-        conditions.hold(&VariableValues { variables: inputs.full(None, &Tree::Null), variables_cost: None })
+        conditions.hold(&VariableValues {
+            variables: inputs.full(None, &Tree::Null),
+            variables_cost: None,
+        })
     }
 
     async fn ask(
@@ -271,10 +312,14 @@ impl WebhookInvocation<'_> {
         let hook = self.hook;
         let body = Bytes::from(review::review(hook.version, request).to_string());
         let services = write.target.cluster.services();
-        let answer = hook.client.post(services, body, hook.timeout).await.map_err(|error| match error {
-            WebhookError::Configuration(_) => error.to_string(),
-            WebhookError::Call(why) => format!("failed to call webhook: {why}"),
-        })?;
+        let answer = hook
+            .client
+            .post(services, body, hook.timeout)
+            .await
+            .map_err(|error| match error {
+                WebhookError::Configuration(_) => error.to_string(),
+                WebhookError::Call(why) => format!("failed to call webhook: {why}"),
+            })?;
         review::read(&answer, uid, hook.version, self.mutates)
     }
 
@@ -300,17 +345,28 @@ impl WebhookInvocation<'_> {
     }
 
     fn note_patch(&self, write: &ReviewedWrite<'_>, operations: &Tree) {
-        let AdmissionWebhook { configuration, name, .. } = self.hook;
+        let AdmissionWebhook {
+            configuration, name, ..
+        } = self.hook;
         let patch = redact::body(&write.target.kind.resource.plural, operations.clone());
         let value = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        let key = format!("{}round_{}_index_{}", redact::PATCH_PREFIX, self.round, self.index);
+        let key = format!(
+            "{}round_{}_index_{}",
+            redact::PATCH_PREFIX,
+            self.round,
+            self.index
+        );
         write.notes.annotate(&key, &value.to_string());
     }
 
     fn note_change(&self, write: &ReviewedWrite<'_>, mutated: bool) {
-        let AdmissionWebhook { configuration, name, .. } = self.hook;
+        let AdmissionWebhook {
+            configuration, name, ..
+        } = self.hook;
         let value = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
         let place = format!("round_{}_index_{}", self.round, self.index);
-        write.notes.annotate(&format!("{MUTATED}/{place}"), &value.to_string());
+        write
+            .notes
+            .annotate(&format!("{MUTATED}/{place}"), &value.to_string());
     }
 }

@@ -29,7 +29,10 @@ pub(super) fn request(
     let mut request = form::attributes(write, form, object);
     request.insert("uid".to_owned(), json!(uid));
     request.insert("object".to_owned(), form.show(object).into_owned());
-    request.insert("oldObject".to_owned(), old.map_or(Tree::Null, |old| form.show(old).into_owned()));
+    request.insert(
+        "oldObject".to_owned(),
+        old.map_or(Tree::Null, |old| form.show(old).into_owned()),
+    );
     Tree::Object(request)
 }
 
@@ -65,17 +68,26 @@ pub(super) fn read(
     let is_strict = version == "v1";
     let got = tree::str_at(response, "uid");
     if is_strict && got != uid {
-        return Err(invalid(&format!("expected response.uid={}, got {}", quote(uid), quote(got))));
+        return Err(invalid(&format!(
+            "expected response.uid={}, got {}",
+            quote(uid),
+            quote(got)
+        )));
     }
     let patch = read_patch(response, is_strict, may_patch)?;
-    let warnings = tree::strings_at(response, "warnings").into_iter().map(str::to_owned).collect();
+    let warnings = tree::strings_at(response, "warnings")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     let annotations = tree::entries_at(response, "auditAnnotations").into_iter();
     Ok(AdmissionResponse {
         allowed: tree::bool_at(response, "allowed").unwrap_or(false),
         patch,
         status: response.get("status").cloned().unwrap_or_default(),
         warnings,
-        annotations: annotations.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        annotations: annotations
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
     })
 }
 
@@ -102,7 +114,11 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
         (_, Some(other)) if is_strict && other != "JSONPatch" => {
             // A refusal with such a patch is still a refusal.
             let allowed = tree::bool_at(response, "allowed").unwrap_or(false);
-            return if allowed { Err(format!("unsupported patch type {}", quote(other))) } else { Ok(None) };
+            return if allowed {
+                Err(format!("unsupported patch type {}", quote(other)))
+            } else {
+                Ok(None)
+            };
         }
         _ => {}
     }
@@ -125,8 +141,15 @@ impl AdmissionResponse {
             ("", "") => format!("{denied} without explanation"),
             ("", why) | (why, _) => format!("{denied}: {why}"),
         };
-        let details = tree::at(&self.status, "details").filter(|details| **details != json!("")).cloned();
-        ApiError::Refused(Box::new(status::failure(self.code(), text("reason"), &message, details)))
+        let details = tree::at(&self.status, "details")
+            .filter(|details| **details != json!(""))
+            .cloned();
+        ApiError::Refused(Box::new(status::failure(
+            self.code(),
+            text("reason"),
+            &message,
+            details,
+        )))
     }
 
     /// The code of the response to a refused write.
@@ -160,25 +183,53 @@ mod tests {
 
     #[test]
     fn answers_are_verified() {
-        let allowed = AdmissionResponse { allowed: true, ..AdmissionResponse::default() };
+        let allowed = AdmissionResponse {
+            allowed: true,
+            ..AdmissionResponse::default()
+        };
         check(json!({"uid": "u", "allowed": true}), false, Ok(allowed));
         check(json!({"uid": "u"}), false, Ok(AdmissionResponse::default()));
         check(Tree::Null, false, Err("webhook response was absent"));
-        check(json!({"uid": "x"}), false, Err("expected response.uid=\"u\", got \"x\""));
+        check(
+            json!({"uid": "x"}),
+            false,
+            Err("expected response.uid=\"u\", got \"x\""),
+        );
         let patch = json!({"uid": "u", "allowed": true, "patch": "W10="});
-        check(patch.clone(), false, Err("validating webhook may not return response.patch"));
-        check(patch, true, Err("webhook returned response.patch but not response.patchType"));
+        check(
+            patch.clone(),
+            false,
+            Err("validating webhook may not return response.patch"),
+        );
+        check(
+            patch,
+            true,
+            Err("webhook returned response.patch but not response.patchType"),
+        );
         let text = read(b"fine by me", "u", "v1", false).expect_err("a text is no review");
-        assert!(text.contains("json: cannot unmarshal string into Go value"), "{text}");
+        assert!(
+            text.contains("json: cannot unmarshal string into Go value"),
+            "{text}"
+        );
         let empty = json!({"uid": "u", "allowed": true, "patch": "W10=", "patchType": "JSONPatch"});
-        check(empty, true, Ok(AdmissionResponse { allowed: true, ..AdmissionResponse::default() }));
+        check(
+            empty,
+            true,
+            Ok(AdmissionResponse {
+                allowed: true,
+                ..AdmissionResponse::default()
+            }),
+        );
     }
 
     #[test]
     fn refusals_name_the_webhook_and_have_an_error_code() {
         let check = |status: Tree, code: u16, message: &str| {
-            let refusal =
-                AdmissionResponse { status: status.clone(), ..AdmissionResponse::default() }.refusal("w");
+            let refusal = AdmissionResponse {
+                status: status.clone(),
+                ..AdmissionResponse::default()
+            }
+            .refusal("w");
             assert_eq!(refusal.code(), code, "{status}");
             let expect = format!("admission webhook \"w\" denied the request{message}");
             assert_eq!(refusal.status()["message"], expect);

@@ -46,9 +46,13 @@ pub(super) struct WebhookConverter {
 impl WebhookConverter {
     /// Reads `spec.conversion` of a definition.
     pub(super) fn read(server: Weak<ApiServerState>, conversion: &Tree) -> Self {
-        let mut config = tree::at(conversion, "webhook.clientConfig").cloned().unwrap_or_default();
+        let mut config = tree::at(conversion, "webhook.clientConfig")
+            .cloned()
+            .unwrap_or_default();
         // As in upstream, a bundle of white space stands for the authorities of the host.
-        let bundle = STANDARD.decode(tree::str_at(&config, "caBundle")).unwrap_or_default();
+        let bundle = STANDARD
+            .decode(tree::str_at(&config, "caBundle"))
+            .unwrap_or_default();
         if bundle.iter().all(u8::is_ascii_whitespace) {
             tree::remove(&mut config, "caBundle");
         }
@@ -59,7 +63,11 @@ impl WebhookConverter {
             _ => None,
         });
         let webhook = WebhookClient::read(&config, ANSWER_BYTES_MAX);
-        Self { server, webhook, version: version.unwrap_or("v1") }
+        Self {
+            server,
+            webhook,
+            version: version.unwrap_or("v1"),
+        }
     }
 
     async fn ask(&self, objects: Vec<Tree>, api_version: &str) -> ApiResult<Vec<Tree>> {
@@ -77,7 +85,11 @@ impl WebhookConverter {
             slices: &server.slices,
             reach: server.reach(),
         };
-        let answer = self.webhook.post(services, body, TIMEOUT).await.map_err(|error| error.to_string());
+        let answer = self
+            .webhook
+            .post(services, body, TIMEOUT)
+            .await
+            .map_err(|error| error.to_string());
         let answer = answer.and_then(|answer| review::read(&answer, self.version, &uid));
         review::accept(answer, objects, api_version).map_err(ApiError::Plain)
     }
@@ -102,10 +114,17 @@ async fn convert(
     let (Some(translation), Some(custom)) = (&kind.translation, &kind.custom) else {
         return Ok(entries.to_vec());
     };
-    let read =
-        |entry: &Arc<Entry>| server.codec.stored_tree(&entry.object).map(|stored| custom.revived(stored));
+    let read = |entry: &Arc<Entry>| {
+        server
+            .codec
+            .stored_tree(&entry.object)
+            .map(|stored| custom.revived(stored))
+    };
     let objects = entries.iter().map(read).collect::<ApiResult<Vec<Tree>>>()?;
-    let converted = translation.translator.translate(objects, &kind.api_version).await?;
+    let converted = translation
+        .translator
+        .translate(objects, &kind.api_version)
+        .await?;
     let converted = converted.into_iter().zip(entries).map(|(mut object, entry)| {
         kind.fit(&mut object);
         Arc::new(server.codec.converted(kind, entry, &object))
@@ -137,7 +156,10 @@ pub(crate) async fn shared(
         return Ok(stored.clone());
     }
     let slot = slot(server, kind, stored);
-    slot.cell.get_or_try_init(|| entry(server, kind, stored)).await.cloned()
+    slot.cell
+        .get_or_try_init(|| entry(server, kind, stored))
+        .await
+        .cloned()
 }
 
 /// Stored objects in the version of a kind. Those that are not known yet are converted in batches.
@@ -157,7 +179,10 @@ pub(crate) async fn all(
             continue;
         }
         let size = entry.object.bytes.len();
-        match batches.last_mut().filter(|batch| bytes + size <= BATCH_BYTES && batch.len() < BATCH_OBJECTS) {
+        match batches
+            .last_mut()
+            .filter(|batch| bytes + size <= BATCH_BYTES && batch.len() < BATCH_OBJECTS)
+        {
             Some(batch) => batch.push(index),
             None => {
                 batches.push(vec![index]);
@@ -169,8 +194,10 @@ pub(crate) async fn all(
     if batches.is_empty() {
         return Ok(entries);
     }
-    let sources: Vec<Vec<Arc<Entry>>> =
-        batches.iter().map(|batch| batch.iter().map(|index| entries[*index].clone()).collect()).collect();
+    let sources: Vec<Vec<Arc<Entry>>> = batches
+        .iter()
+        .map(|batch| batch.iter().map(|index| entries[*index].clone()).collect())
+        .collect();
     let converted: Vec<Vec<Arc<Entry>>> = stream::iter(sources)
         .map(async |batch| convert(server, kind, &batch).await)
         .buffered(BATCHES_AT_ONCE)
@@ -186,9 +213,14 @@ pub(crate) async fn all(
 
 fn slot(server: &ApiServerState, kind: &ServedKind, entry: &Entry) -> VersionSlot {
     let revision = entry.revision.0;
-    let slot = server.versions.get(revision, VersionKey { revision, kind: kind.id }, || {
-        Ok::<_, std::convert::Infallible>(VersionSlot::new(entry.object.bytes.len()))
-    });
+    let slot = server.versions.get(
+        revision,
+        VersionKey {
+            revision,
+            kind: kind.id,
+        },
+        || Ok::<_, std::convert::Infallible>(VersionSlot::new(entry.object.bytes.len())),
+    );
     let Ok(slot) = slot;
     slot
 }
@@ -204,7 +236,10 @@ pub(crate) async fn object(
     let Some((translation, storage)) = translation.and_then(|own| Some((own, own.storage.as_ref()?))) else {
         return server.codec.object(kind, key, object);
     };
-    let answer = translation.translator.translate(vec![object.clone()], &storage.api_version).await?;
+    let answer = translation
+        .translator
+        .translate(vec![object.clone()], &storage.api_version)
+        .await?;
     let mut stored = answer.into_iter().next().expect("one answer for each object");
     storage.fit(&mut stored);
     server.codec.object(storage, key, &stored)
@@ -222,8 +257,14 @@ pub(crate) async fn as_if_stored(
         return Ok(wanted);
     }
     let revision = mvcc::Revision(0);
-    let stored = Arc::new(Entry::new(object(server, kind, key, &wanted).await?, revision, revision));
-    let mut read = server.codec.tree(kind, &*entry(server, kind, &stored).await?, revision)?;
+    let stored = Arc::new(Entry::new(
+        object(server, kind, key, &wanted).await?,
+        revision,
+        revision,
+    ));
+    let mut read = server
+        .codec
+        .tree(kind, &*entry(server, kind, &stored).await?, revision)?;
     match tree::at(&wanted, "metadata.resourceVersion") {
         Some(version) => tree::set(&mut read, "metadata.resourceVersion", version.clone()),
         None => drop(tree::remove(&mut read, "metadata.resourceVersion")),

@@ -29,7 +29,11 @@ pub(super) fn read(body: &[u8], version: &str, uid: &str) -> Result<Vec<Tree>, S
     let response = response.ok_or("no response provided")?;
     let got = tree::str_at(response, "uid");
     if version == "v1" && got != uid {
-        return Err(format!("expected response.uid={}, got {}", quote(uid), quote(got)));
+        return Err(format!(
+            "expected response.uid={}, got {}",
+            quote(uid),
+            quote(got)
+        ));
     }
     let status = tree::str_at(response, "result.status");
     if status != "Success" {
@@ -50,7 +54,9 @@ pub(super) fn accept(
     objects: Vec<Tree>,
     api_version: &str,
 ) -> Result<Vec<Tree>, String> {
-    let Some(first) = objects.first() else { return Ok(objects) };
+    let Some(first) = objects.first() else {
+        return Ok(objects);
+    };
     let called = format!(
         "conversion webhook for {}, Kind={}",
         tree::str_at(first, "apiVersion"),
@@ -61,24 +67,34 @@ pub(super) fn accept(
     if count != wanted {
         return Err(format!("{called} returned {count} objects, expected {wanted}"));
     }
-    let accepted = objects.into_iter().zip(answer).enumerate().map(|(index, (original, converted))| {
-        let part = if wanted == 1 { "object" } else { "converted object" };
-        let place = if wanted == 1 { String::new() } else { format!(" at index {index}") };
-        check_type(&original, &converted, api_version)
-            .map_err(|why| format!("{called} returned invalid {part} at index {index}: {why}"))?;
-        check_identity(&original, &converted)
-            .map_err(|why| format!("{called} returned invalid {part}{place}: {why}"))?;
-        let text = if wanted == 1 { "" } else { " in object" };
-        restored(original, converted)
-            .map_err(|why| format!("{called} returned invalid metadata{text}{place}: {why}"))
-    });
+    let accepted = objects
+        .into_iter()
+        .zip(answer)
+        .enumerate()
+        .map(|(index, (original, converted))| {
+            let part = if wanted == 1 { "object" } else { "converted object" };
+            let place = if wanted == 1 {
+                String::new()
+            } else {
+                format!(" at index {index}")
+            };
+            check_type(&original, &converted, api_version)
+                .map_err(|why| format!("{called} returned invalid {part} at index {index}: {why}"))?;
+            check_identity(&original, &converted)
+                .map_err(|why| format!("{called} returned invalid {part}{place}: {why}"))?;
+            let text = if wanted == 1 { "" } else { " in object" };
+            restored(original, converted)
+                .map_err(|why| format!("{called} returned invalid metadata{text}{place}: {why}"))
+        });
     accepted.collect()
 }
 
 fn check_type(original: &Tree, converted: &Tree, api_version: &str) -> Result<(), String> {
     let got = tree::str_at(converted, "apiVersion");
     if got != api_version {
-        return Err(format!("invalid groupVersion (expected {api_version}, received {got})"));
+        return Err(format!(
+            "invalid groupVersion (expected {api_version}, received {got})"
+        ));
     }
     let (expected, got) = (tree::str_at(original, "kind"), tree::str_at(converted, "kind"));
     if expected != got {
@@ -104,7 +120,10 @@ fn restored(mut original: Tree, mut converted: Tree) -> Result<Tree, String> {
         None => return Err("missing metadata in converted object".to_owned()),
         Some(Tree::Object(given)) => given,
         Some(other) => {
-            return Err(format!("invalid metadata of type {} in converted object", go_type(&other)));
+            return Err(format!(
+                "invalid metadata of type {} in converted object",
+                go_type(&other)
+            ));
         }
     };
     let mut metadata = match original.get_mut("metadata").map(Tree::take) {
@@ -122,7 +141,9 @@ fn restored(mut original: Tree, mut converted: Tree) -> Result<Tree, String> {
             }
             Some(other) => {
                 let ty = go_type(&other);
-                return Err(format!("invalid metadata.{field} of type {ty} in converted object"));
+                return Err(format!(
+                    "invalid metadata.{field} of type {ty} in converted object"
+                ));
             }
         }
     }
@@ -140,15 +161,25 @@ fn check_texts(field: &str, texts: &Map) -> Result<(), String> {
         }
         let Some(text) = value.as_str() else {
             let ty = go_type(value);
-            return Err(format!("metadata.{field}[{key}] must be a string, but is {ty} in converted object"));
+            return Err(format!(
+                "metadata.{field}[{key}] must be a string, but is {ty} in converted object"
+            ));
         };
         bytes += key.len() + text.len();
         let invalid = |path: &str, value: &str, problem: String| {
             format!("metadata.{path}: Invalid value: {}: {problem}", quote(value))
         };
         if field == "labels" {
-            problems.extend(key_problems(key).into_iter().map(|problem| invalid(field, key, problem)));
-            problems.extend(value_problems(text).into_iter().map(|problem| invalid(field, text, problem)));
+            problems.extend(
+                key_problems(key)
+                    .into_iter()
+                    .map(|problem| invalid(field, key, problem)),
+            );
+            problems.extend(
+                value_problems(text)
+                    .into_iter()
+                    .map(|problem| invalid(field, text, problem)),
+            );
         } else {
             // Upstream names the path in the singular here.
             let found = key_problems(&key.to_lowercase()).into_iter();
@@ -193,7 +224,10 @@ mod tests {
         let converted = schema::patch::merge(&converted, &change).expect("a merge patch");
         let got = accept(Ok(vec![converted]), vec![original], "g/v2");
         let expect = expect.map(|tree| vec![tree]);
-        assert_eq!(got, expect.map_err(|why| format!("conversion webhook for g/v1, Kind=K returned {why}")));
+        assert_eq!(
+            got,
+            expect.map_err(|why| format!("conversion webhook for g/v1, Kind=K returned {why}"))
+        );
     }
 
     #[test]
@@ -202,14 +236,26 @@ mod tests {
         let plain = json!({"name": "a", "uid": "u", "finalizers": ["f"]});
         check(json!({}), Ok(whole(plain)));
         let labelled = json!({"name": "a", "uid": "u", "finalizers": ["f"], "labels": {"b": "c"}});
-        check(json!({"metadata": {"labels": {"b": "c"}, "finalizers": []}}), Ok(whole(labelled)));
+        check(
+            json!({"metadata": {"labels": {"b": "c"}, "finalizers": []}}),
+            Ok(whole(labelled)),
+        );
         let name = "invalid object: must have the same name: a != b";
         check(json!({"metadata": {"name": "b"}}), Err(name));
-        check(json!({"metadata": {"uid": "v"}}), Err("invalid object: must have the same UID: u != v"));
+        check(
+            json!({"metadata": {"uid": "v"}}),
+            Err("invalid object: must have the same UID: u != v"),
+        );
         let version = "invalid object at index 0: invalid groupVersion (expected g/v2, received g/v1)";
         check(json!({"apiVersion": "g/v1"}), Err(version));
-        check(json!({"kind": "L"}), Err("invalid object at index 0: invalid kind (expected K, received L)"));
-        check(json!({"metadata": null}), Err("invalid object: must have the same name: a != "));
+        check(
+            json!({"kind": "L"}),
+            Err("invalid object at index 0: invalid kind (expected K, received L)"),
+        );
+        check(
+            json!({"metadata": null}),
+            Err("invalid object: must have the same name: a != "),
+        );
         let number =
             "invalid metadata: metadata.labels[n] must be a string, but is int64 in converted object";
         check(json!({"metadata": {"labels": {"n": 1}}}), Err(number));
@@ -219,13 +265,32 @@ mod tests {
     fn answers_without_objects_name_the_reason() {
         let check = |response: Tree, version: &str, expect: &str| {
             let review = json!({"kind": "ConversionReview", "apiVersion": format!("{GROUP}/{version}"), "response": response});
-            assert_eq!(read(review.to_string().as_bytes(), version, "u"), Err(expect.to_owned()));
+            assert_eq!(
+                read(review.to_string().as_bytes(), version, "u"),
+                Err(expect.to_owned())
+            );
         };
         check(Tree::Null, "v1", "no response provided");
-        check(json!({"uid": "x"}), "v1", "expected response.uid=\"u\", got \"x\"");
-        check(json!({"uid": "x"}), "v1beta1", "response.result.status was '', not 'Success'");
-        check(json!({"uid": "u", "result": {"status": "Failure", "message": "no"}}), "v1", "no");
-        let short = accept(Ok(Vec::new()), vec![json!({"apiVersion": "g/v1", "kind": "K"})], "g/v2");
+        check(
+            json!({"uid": "x"}),
+            "v1",
+            "expected response.uid=\"u\", got \"x\"",
+        );
+        check(
+            json!({"uid": "x"}),
+            "v1beta1",
+            "response.result.status was '', not 'Success'",
+        );
+        check(
+            json!({"uid": "u", "result": {"status": "Failure", "message": "no"}}),
+            "v1",
+            "no",
+        );
+        let short = accept(
+            Ok(Vec::new()),
+            vec![json!({"apiVersion": "g/v1", "kind": "K"})],
+            "g/v2",
+        );
         let text = "conversion webhook for g/v1, Kind=K returned 0 objects, expected 1";
         assert_eq!(short, Err(text.to_owned()));
     }

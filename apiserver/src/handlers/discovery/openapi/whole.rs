@@ -34,10 +34,16 @@ impl BuiltIn {
     }
 
     fn new(document: Tree) -> Self {
-        let definitions =
-            document["definitions"].as_object().into_iter().flat_map(Map::keys).cloned().collect();
+        let definitions = document["definitions"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::keys)
+            .cloned()
+            .collect();
         let protobuf = pack(&gnostic::v2(&document));
-        let Tree::Object(mut rest) = document else { unreachable!("a document is an object") };
+        let Tree::Object(mut rest) = document else {
+            unreachable!("a document is an object")
+        };
         let [own_paths, own_definitions] =
             SECTIONS.map(|section| inner(&rest.remove(section).unwrap_or_default()));
         let rest = Tree::Object(rest).to_string();
@@ -47,14 +53,20 @@ impl BuiltIn {
             // The other fields, without the bracket at the beginning.
             format!("}},{}", &rest[1..]),
         ];
-        Self { json: json.map(|text| pack(text.as_bytes())), protobuf, definitions }
+        Self {
+            json: json.map(|text| pack(text.as_bytes())),
+            protobuf,
+            definitions,
+        }
     }
 }
 
 /// The document about the built-in kinds.
 pub(crate) fn built_in(catalog: &Catalog) -> Tree {
-    let paths: Vec<String> =
-        all_paths(catalog).into_iter().filter(|path| !is_custom(catalog, path)).collect();
+    let paths: Vec<String> = all_paths(catalog)
+        .into_iter()
+        .filter(|path| !is_custom(catalog, path))
+        .collect();
     let resources: Vec<&ResourceRow> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
     let plain: Vec<String> = paths.iter().map(|path| format!("/{path}/")).collect();
     v2::document(&resources, &plain.iter().map(String::as_str).collect::<Vec<_>>())
@@ -76,16 +88,22 @@ pub(super) fn json(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> Bytes 
         pieces.push(start.clone());
         let make = |path: &str| pack(following(&part(catalog, path)[section]).as_bytes());
         pieces.extend(
-            paths.iter().map(|path| catalog.document(&format!("v2 {section} {path}"), || make(path))),
+            paths
+                .iter()
+                .map(|path| catalog.document(&format!("v2 {section} {path}"), || make(path))),
         );
         if let Some(others) = &others {
             pieces.push(pack(following(&others[section]).as_bytes()));
         }
     }
-    if let Some(parameters) =
-        others.as_ref().map(|others| &others["parameters"]).filter(|all| *all != &json!({}))
+    if let Some(parameters) = others
+        .as_ref()
+        .map(|others| &others["parameters"])
+        .filter(|all| *all != &json!({}))
     {
-        pieces.push(pack(format!("}},\"parameters\":{{{}", inner(parameters)).as_bytes()));
+        pieces.push(pack(
+            format!("}},\"parameters\":{{{}", inner(parameters)).as_bytes(),
+        ));
     }
     pieces.push(known.json[2].clone());
     gzip(&pieces)
@@ -96,7 +114,11 @@ pub(super) fn protobuf(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> By
     let mut pieces = vec![BuiltIn::of(catalog).protobuf.clone()];
     let make = |path: &str| pack(&gnostic::v2(&part(catalog, path)));
     let paths = custom_paths(catalog);
-    pieces.extend(paths.iter().map(|path| catalog.document(&format!("v2 protobuf {path}"), || make(path))));
+    pieces.extend(
+        paths
+            .iter()
+            .map(|path| catalog.document(&format!("v2 protobuf {path}"), || make(path))),
+    );
     pieces.extend(others_piece(others).map(|others| pack(&gnostic::v2(&others))));
     gzip(&pieces)
 }
@@ -105,11 +127,18 @@ pub(super) fn protobuf(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> By
 pub(super) fn etag(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> String {
     let mut digest = Sha512::new();
     digest.update(env!("CARGO_PKG_VERSION"));
-    for path in all_paths(catalog).iter().filter(|path| group_version(path).is_some()) {
+    for path in all_paths(catalog)
+        .iter()
+        .filter(|path| group_version(path).is_some())
+    {
         digest.update(hash(catalog, path));
     }
     others.iter().for_each(|described| digest.update(&described.hash));
-    digest.finalize().iter().map(|byte| format!("{byte:02X}")).collect()
+    digest
+        .finalize()
+        .iter()
+        .map(|byte| format!("{byte:02X}"))
+        .collect()
 }
 
 /// The group versions of definitions.
@@ -124,7 +153,9 @@ fn part(catalog: &Catalog, path: &str) -> Tree {
     let mut document = v2::document(&[], &[]);
     add_to_v2(&mut document, custom(catalog, path).into_iter().map(described));
     let definitions = document["definitions"].take();
-    let Tree::Object(mut definitions) = definitions else { unreachable!("definitions are an object") };
+    let Tree::Object(mut definitions) = definitions else {
+        unreachable!("definitions are an object")
+    };
     definitions.retain(|name, _| !known.definitions.contains(name));
     json!({"paths": document["paths"].take(), "definitions": definitions})
 }
@@ -132,8 +163,12 @@ fn part(catalog: &Catalog, path: &str) -> Tree {
 /// What aggregated API servers add. Two group versions of one server have the same definitions.
 fn others_piece(others: &[Arc<RemoteDiscovery>]) -> Option<Tree> {
     let section = |name: &str| -> Map {
-        let all = others.iter().filter_map(|described| described.openapi_v2.get(name)?.as_object());
-        all.flatten().map(|(name, item)| (name.clone(), item.clone())).collect()
+        let all = others
+            .iter()
+            .filter_map(|described| described.openapi_v2.get(name)?.as_object());
+        all.flatten()
+            .map(|(name, item)| (name.clone(), item.clone()))
+            .collect()
     };
     let all = json!({"paths": section("paths"), "definitions": section("definitions"), "parameters": section("parameters")});
     (all["paths"] != json!({})).then_some(all)
@@ -142,11 +177,18 @@ fn others_piece(others: &[Arc<RemoteDiscovery>]) -> Option<Tree> {
 /// The fields of an object without its brackets.
 fn inner(object: &Tree) -> String {
     let text = object.to_string();
-    text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or_default().to_owned()
+    text.strip_prefix('{')
+        .and_then(|text| text.strip_suffix('}'))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The fields of an object, to follow others.
 fn following(object: &Tree) -> String {
     let inner = inner(object);
-    if inner.is_empty() { inner } else { format!(",{inner}") }
+    if inner.is_empty() {
+        inner
+    } else {
+        format!(",{inner}")
+    }
 }

@@ -28,7 +28,10 @@ pub(super) fn decode(
     let (mut tree, duplicates) = parse(expected, format, bytes)?;
     for (name, word) in [("kind", "Kind"), ("apiVersion", "apiVersion")] {
         if tree::str_at(&tree, name).is_empty() {
-            let why = format!("Object '{word}' is missing in '{}'", String::from_utf8_lossy(bytes));
+            let why = format!(
+                "Object '{word}' is missing in '{}'",
+                String::from_utf8_lossy(bytes)
+            );
             return Err(unrecognized(expected.kind, &why, bytes));
         }
     }
@@ -46,8 +49,9 @@ pub(super) fn decode(
         MediaFormat::Json => decode::duplicate_field(&found),
         _ => found,
     });
-    let strict: Vec<String> =
-        duplicates.chain(unknown.iter().map(|path| decode::unknown_field(path))).collect();
+    let strict: Vec<String> = duplicates
+        .chain(unknown.iter().map(|path| decode::unknown_field(path)))
+        .collect();
     report(context, expected, validation, &strict)?;
     schema::default::apply(expected.schema, &mut tree)?;
     Ok(DecodedBody { tree })
@@ -61,11 +65,20 @@ pub(crate) fn check_identity(expected: ExpectedKind<'_>, tree: &Tree) -> ApiResu
     for (name, wanted) in [("kind", expected.kind), ("apiVersion", wanted.as_str())] {
         let value = tree::str_at(tree, name);
         if value != wanted {
-            errors.push(field::invalid(&FieldPath::new(name), value, format!("must be {wanted}")));
+            errors.push(field::invalid(
+                &FieldPath::new(name),
+                value,
+                format!("must be {wanted}"),
+            ));
         }
     }
     if errors.is_empty() {
         return Ok(());
     }
-    Err(ApiError::invalid(expected.group, kind, tree::str_at(tree, "metadata.name"), &errors))
+    Err(ApiError::invalid(
+        expected.group,
+        kind,
+        tree::str_at(tree, "metadata.name"),
+        &errors,
+    ))
 }

@@ -55,11 +55,18 @@ impl WatchServer {
     /// state are not, and neither are lean ones, which cost less than the cache.
     fn frame(
         &self,
-        PendingWatchEvent { word, entry, revision, is_change }: PendingWatchEvent<'_>,
+        PendingWatchEvent {
+            word,
+            entry,
+            revision,
+            is_change,
+        }: PendingWatchEvent<'_>,
     ) -> ApiResult<Bytes> {
         let mut renderer = self.context.renderer(&self.kind, self.accepted)?;
-        let (is_table, first) =
-            (matches!(self.accepted.shape, ResponseShape::Table(_)), self.first.load(Relaxed));
+        let (is_table, first) = (
+            matches!(self.accepted.shape, ResponseShape::Table(_)),
+            self.first.load(Relaxed),
+        );
         renderer.is_lean = self.is_lean;
         if is_table {
             // A watch lasts long: ages in tables refer to the time of the event.
@@ -67,9 +74,11 @@ impl WatchServer {
         }
         let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
         let make = || match is_reduced {
-            true => {
-                renderer.event(word, ResponseContent::Tree(&pod_facts::of(renderer, entry, revision)?), first)
-            }
+            true => renderer.event(
+                word,
+                ResponseContent::Tree(&pod_facts::of(renderer, entry, revision)?),
+                first,
+            ),
             false => renderer.event(word, ResponseContent::Entry(entry, revision), first),
         };
         if !is_change || self.is_lean {
@@ -81,7 +90,14 @@ impl WatchServer {
             second: renderer.now.as_second(),
         });
         let (kind, accepted) = (self.kind.id, self.accepted);
-        let key = FrameKey { revision: revision.0, word, kind, accepted, table, is_reduced };
+        let key = FrameKey {
+            revision: revision.0,
+            word,
+            kind,
+            accepted,
+            table,
+            is_reduced,
+        };
         self.context.server.frames.get(revision.0, key, make)
     }
 
@@ -99,7 +115,8 @@ impl WatchServer {
 
     pub(super) async fn fail(&self, error: &ApiError) -> Result<(), WatchStop> {
         self.release();
-        self.send_at_last(render::error_event(error, self.accepted)).await?;
+        self.send_at_last(render::error_event(error, self.accepted))
+            .await?;
         Err(WatchStop::Ended)
     }
 
@@ -132,9 +149,15 @@ impl WatchServer {
         if let Some(room) = self.outlet.room_now(bytes) {
             return Ok(room?);
         }
-        let patience = if self.context.memory.is_some() { STALL_AFTER } else { Duration::MAX };
+        let patience = if self.context.memory.is_some() {
+            STALL_AFTER
+        } else {
+            Duration::MAX
+        };
         let waiting = Box::pin(tokio::time::timeout(patience, self.room_at_last(bytes)));
-        waiting.await.unwrap_or(Err(WatchStop::Stalled { bytes, after: None }))
+        waiting
+            .await
+            .unwrap_or(Err(WatchStop::Stalled { bytes, after: None }))
     }
 
     pub(super) async fn room_at_last(&self, bytes: usize) -> Result<SendPermit, WatchStop> {
@@ -145,8 +168,15 @@ impl WatchServer {
     pub(super) async fn wait_for<T>(&self, room: impl Future<Output = T>) -> Result<T, WatchStop> {
         let blocked = async {
             let now_ms = clock::now(&self.context.server.seams).as_millisecond();
-            let _ = self.reported.blocked_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
-            self.context.server.stopping.run_until_cancelled(tokio::time::sleep_until(self.deadline)).await
+            let _ = self
+                .reported
+                .blocked_ms
+                .compare_exchange(0, now_ms, Relaxed, Relaxed);
+            self.context
+                .server
+                .stopping
+                .run_until_cancelled(tokio::time::sleep_until(self.deadline))
+                .await
         };
         tokio::select! {
             biased;

@@ -10,13 +10,25 @@ fn a_list_item_omits_kind_and_api_version() {
     let PrintedObject { bytes, metadata, .. } = PrintedObject::of(&prefix, &tree);
     assert_eq!(&bytes[metadata.clone()], br#"{"name":"a"}"#);
     let mut out = Vec::new();
-    splice(&bytes.clone().into(), metadata.start + 1, Revision(7), true, &mut out);
+    splice(
+        &bytes.clone().into(),
+        metadata.start + 1,
+        Revision(7),
+        true,
+        &mut out,
+    );
     assert_eq!(
         String::from_utf8_lossy(&out),
         r#"{"metadata":{"resourceVersion":"7","name":"a"},"data":{"k":"v"}}"#
     );
     let mut whole = Vec::new();
-    splice(&bytes.clone().into(), metadata.start + 1, Revision(7), false, &mut whole);
+    splice(
+        &bytes.clone().into(),
+        metadata.start + 1,
+        Revision(7),
+        false,
+        &mut whole,
+    );
     let read: Tree = serde_json::from_slice(&whole).expect("JSON");
     assert_eq!(read["metadata"]["resourceVersion"], "7");
     assert_eq!(read["kind"], "ConfigMap");
@@ -27,36 +39,69 @@ fn pods() -> Arc<ServedKind> {
 }
 
 fn stored(codec: &StorageCodec, tree: &Tree) -> Entry {
-    Entry::new(codec.object(&pods(), Key::new("pods", "a", "b"), tree).unwrap(), Revision(7), Revision(7))
+    Entry::new(
+        codec.object(&pods(), Key::new("pods", "a", "b"), tree).unwrap(),
+        Revision(7),
+        Revision(7),
+    )
 }
 
 fn edited(entry: &Entry, from: &str, to: &str) -> Entry {
-    let bytes = String::from_utf8_lossy(&entry.object.bytes.read()).replace(from, to).into();
-    Entry::new(StoredObject { bytes, ..entry.object.clone() }, Revision(7), Revision(7))
+    let bytes = String::from_utf8_lossy(&entry.object.bytes.read())
+        .replace(from, to)
+        .into();
+    Entry::new(
+        StoredObject {
+            bytes,
+            ..entry.object.clone()
+        },
+        Revision(7),
+        Revision(7),
+    )
 }
 
 #[test]
 fn only_canonical_bytes_are_trusted() {
     let (codec, kind) = (StorageCodec::new(None, false), pods());
-    let own = stored(&codec, &json!({"metadata": {"name": "b"}, "spec": {"os": {"a": 1, "b": 2}}}));
-    assert!(!codec.is_too_deep(&own) && own.is_canonical(), "the codec knows its own text");
+    let own = stored(
+        &codec,
+        &json!({"metadata": {"name": "b"}, "spec": {"os": {"a": 1, "b": 2}}}),
+    );
+    assert!(
+        !codec.is_too_deep(&own) && own.is_canonical(),
+        "the codec knows its own text"
+    );
     let expected = codec.tree(&kind, &own, Revision(7)).unwrap().to_string();
-    assert!(expected.ends_with(r#""resourceVersion":"7"},"spec":{"os":{"a":1,"b":2}}}"#), "{expected}");
+    assert!(
+        expected.ends_with(r#""resourceVersion":"7"},"spec":{"os":{"a":1,"b":2}}}"#),
+        "{expected}"
+    );
 
     let other = StorageCodec::new(None, false);
-    for (to, is_canonical) in
-        [(r#""a":1,"b":2"#, true), (r#""b":2,"a":1"#, false), (r#""a": 1,"b":2"#, false)]
-    {
+    for (to, is_canonical) in [
+        (r#""a":1,"b":2"#, true),
+        (r#""b":2,"a":1"#, false),
+        (r#""a": 1,"b":2"#, false),
+    ] {
         let entry = edited(&own, r#""a":1,"b":2"#, to);
         assert!(!other.is_too_deep(&entry) && !entry.is_canonical());
         for _ in 0..2 {
-            assert_eq!(other.tree(&kind, &entry, Revision(7)).unwrap().to_string(), expected);
+            assert_eq!(
+                other.tree(&kind, &entry, Revision(7)).unwrap().to_string(),
+                expected
+            );
             assert_eq!(entry.is_canonical(), is_canonical, "{to}");
         }
     }
 
-    let zero = stored(&codec, &json!({"metadata": {"name": "b"}, "spec": {"priority": -0.0}}));
-    assert_eq!(codec.tree(&kind, &zero, Revision(7)).unwrap()["spec"], json!({"priority": 0.0}));
+    let zero = stored(
+        &codec,
+        &json!({"metadata": {"name": "b"}, "spec": {"priority": -0.0}}),
+    );
+    assert_eq!(
+        codec.tree(&kind, &zero, Revision(7)).unwrap()["spec"],
+        json!({"priority": 0.0})
+    );
     assert!(!zero.is_canonical());
 }
 
@@ -78,10 +123,17 @@ fn malformed_bytes_give_an_error_at_once() {
 fn only_the_field_marks_a_deletion() {
     let (codec, time) = (StorageCodec::new(None, false), "2026-01-01T00:00:00Z");
     let mark = json!({"deletionTimestamp": time});
-    for (metadata, expected) in
-        [(json!({"name": "b"}), None), (json!({"labels": mark}), None), (mark, time.parse().ok())]
-    {
-        assert_eq!(codec.deleted_version(&stored(&codec, &json!({"metadata": metadata}))).unwrap(), expected);
+    for (metadata, expected) in [
+        (json!({"name": "b"}), None),
+        (json!({"labels": mark}), None),
+        (mark, time.parse().ok()),
+    ] {
+        assert_eq!(
+            codec
+                .deleted_version(&stored(&codec, &json!({"metadata": metadata})))
+                .unwrap(),
+            expected
+        );
     }
 }
 
@@ -92,6 +144,9 @@ fn the_depth_of_an_unparsed_map_counts() {
         let spec = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
         let mut tree = json!({"metadata": {"name": "b"}});
         tree["spec"] = json_tree::Map::from_text(spec.into()).into();
-        assert_eq!(codec.object(&kind, Key::new("pods", "a", "b"), &tree).is_ok(), fits);
+        assert_eq!(
+            codec.object(&kind, Key::new("pods", "a", "b"), &tree).is_ok(),
+            fits
+        );
     }
 }

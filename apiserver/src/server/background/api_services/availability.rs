@@ -47,7 +47,8 @@ impl LastCheck {
         let Some(remote) = &service.remote else { return };
         let view = server.store.view();
         let revision = |resource: &str| {
-            view.find(resource, &remote.namespace, &remote.service).map(|entry| entry.revision)
+            view.find(resource, &remote.namespace, &remote.service)
+                .map(|entry| entry.revision)
         };
         let seen = CheckInputs {
             spec: remote.spec.clone(),
@@ -82,13 +83,20 @@ async fn note(server: &ApiServerState, service: &ApiService, condition: &Availab
     let catalog = server.catalog();
     let kind = catalog.find("apiregistration.k8s.io", "v1", "apiservices");
     let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
-    let (Some(kind), Some(entry)) = (kind, entry) else { return true };
-    let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else { return true };
+    let (Some(kind), Some(entry)) = (kind, entry) else {
+        return true;
+    };
+    let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else {
+        return true;
+    };
     let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.seams)));
     let is_outage = is_available(&old) && !is_available(&new);
     let is_stored = new == old || write_status(server, kind, &entry, &old, new).await;
     if is_outage && is_stored {
-        server.metrics.outages.count(&server.registered.load_full(), &service.name, condition.reason);
+        server
+            .metrics
+            .outages
+            .count(&server.registered.load_full(), &service.name, condition.reason);
     }
     is_stored
 }
@@ -145,12 +153,25 @@ async fn check(backend: &Arc<BackendClient>, address: &(String, u16), path: &str
 
 /// Why no server can be reached through the Service.
 fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<AvailableCondition> {
-    let AggregatedServer { namespace, service: name, port, .. } = remote;
+    let AggregatedServer {
+        namespace,
+        service: name,
+        port,
+        ..
+    } = remote;
     let (catalog, view) = (server.catalog(), server.store.view());
-    let objects = StoredObjectView { codec: &server.codec, catalog: &catalog, view: &view };
+    let objects = StoredObjectView {
+        codec: &server.codec,
+        catalog: &catalog,
+        view: &view,
+    };
     let place = format!("service/{name} in {}", quote(namespace));
     let Some(service) = objects.core("services", namespace, name) else {
-        return Some(AvailableCondition::new("False", "ServiceNotFound", format!("{place} is not present")));
+        return Some(AvailableCondition::new(
+            "False",
+            "ServiceNotFound",
+            format!("{place} is not present"),
+        ));
     };
     if !matches!(tree::str_at(&service, "spec.type"), "" | "ClusterIP") {
         return None;
@@ -166,6 +187,11 @@ fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<Ava
         let text = format!("cannot find endpointslices for {place}");
         return Some(AvailableCondition::new("False", "EndpointsNotFound", text));
     };
-    let text = format!("endpointslices for {place} have no addresses with port name {}", quote(port_name));
-    ready.is_empty().then(|| AvailableCondition::new("False", "MissingEndpoints", text))
+    let text = format!(
+        "endpointslices for {place} have no addresses with port name {}",
+        quote(port_name)
+    );
+    ready
+        .is_empty()
+        .then(|| AvailableCondition::new("False", "MissingEndpoints", text))
 }

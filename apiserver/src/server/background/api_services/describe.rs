@@ -70,8 +70,14 @@ pub(super) async fn introduce(server: &Arc<ApiServerState>, service: &ApiService
     };
     match found {
         Ok(resources) => {
-            let known = remote.described.load_full().map(|known| (*known).clone()).unwrap_or_default();
-            remote.described.store(Some(Arc::new(RemoteDiscovery { resources, ..known })));
+            let known = remote
+                .described
+                .load_full()
+                .map(|known| (*known).clone())
+                .unwrap_or_default();
+            remote
+                .described
+                .store(Some(Arc::new(RemoteDiscovery { resources, ..known })));
         }
         Err(why) => {
             tracing::debug!(service = %service.name, %why, "failed to read the resources of a new server")
@@ -107,18 +113,32 @@ async fn described(
     let own = format!("apis/{group}/{version}");
     let resources = resources(backend, address, service).await?;
     // A server without such documents is described by its resources alone.
-    let index = read(backend, address, "/openapi/v3", "application/json").await.map(|(_, index)| index);
+    let index = read(backend, address, "/openapi/v3", "application/json")
+        .await
+        .map(|(_, index)| index);
     let openapi = index.ok().and_then(|index| {
-        let url = index.get("paths")?.get(&own)?.get("serverRelativeURL")?.as_str()?;
-        url.starts_with(&format!("/openapi/v3/{own}")).then(|| url.to_owned())
+        let url = index
+            .get("paths")?
+            .get(&own)?
+            .get("serverRelativeURL")?
+            .as_str()?;
+        url.starts_with(&format!("/openapi/v3/{own}"))
+            .then(|| url.to_owned())
     });
     let whole = read(backend, address, "/openapi/v2", "application/json").await;
-    let part = whole.map_or(Tree::Null, |(_, whole)| discovery::part(&whole, &format!("/{own}/")));
+    let part = whole.map_or(Tree::Null, |(_, whole)| {
+        discovery::part(&whole, &format!("/{own}/"))
+    });
     let hash = format!("{:X}", Sha256::digest(part.to_string()));
     let known = service.described().filter(|known| known.hash == hash);
     let adapted = || discovery::adapted(&discovery::built_in(catalog), part, &service.name);
     let openapi_v2 = known.map_or_else(adapted, |known| known.openapi_v2.clone());
-    Ok(RemoteDiscovery { resources, openapi, openapi_v2, hash })
+    Ok(RemoteDiscovery {
+        resources,
+        openapi,
+        openapi_v2,
+        hash,
+    })
 }
 
 /// The resources of a group version in the form of aggregated discovery.
@@ -152,22 +172,38 @@ async fn read(
         if !response.status().is_success() {
             return Err(format!("{path}: {}", response.status()));
         }
-        let media = response.headers().get(CONTENT_TYPE).and_then(|media| media.to_str().ok());
+        let media = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|media| media.to_str().ok());
         let media = media.unwrap_or_default().to_owned();
         let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
-        Ok((media, serde_json::from_slice(&body).map_err(|error| format!("{path}: {error}"))?))
+        Ok((
+            media,
+            serde_json::from_slice(&body).map_err(|error| format!("{path}: {error}"))?,
+        ))
     };
-    tokio::time::timeout(ANSWER_MAX, reading).await.map_err(|_| format!("{path}: no response in time"))?
+    tokio::time::timeout(ANSWER_MAX, reading)
+        .await
+        .map_err(|_| format!("{path}: no response in time"))?
 }
 
 /// The resources of a version in an aggregated document.
 fn aggregated_version(document: &Tree, group: &str, version: &str) -> Tree {
     let groups = tree::list_at(document, "items").iter();
     let mut groups = groups.filter(|item| tree::str_at(item, "metadata.name") == group);
-    let versions = groups.next().map(|group| tree::list_at(group, "versions")).unwrap_or_default();
-    let found = versions.iter().find(|item| tree::str_at(item, "version") == version);
-    found.and_then(|version| version.get("resources")).cloned().unwrap_or_default()
+    let versions = groups
+        .next()
+        .map(|group| tree::list_at(group, "versions"))
+        .unwrap_or_default();
+    let found = versions
+        .iter()
+        .find(|item| tree::str_at(item, "version") == version);
+    found
+        .and_then(|version| version.get("resources"))
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// The resources of an APIResourceList in the form of aggregated discovery.
@@ -185,26 +221,35 @@ fn converted(list: &Tree) -> Tree {
         });
         own.collect()
     };
-    let resources = items.iter().filter(|item| !tree::str_at(item, "name").contains('/')).map(|item| {
-        let name = tree::str_at(item, "name");
-        let is_namespaced = tree::bool_at(item, "namespaced") == Some(true);
-        let mut resource = Map::new();
-        resource.insert("resource".into(), json!(name));
-        resource.insert("responseKind".into(), kind(item));
-        resource.insert("scope".into(), json!(if is_namespaced { "Namespaced" } else { "Cluster" }));
-        resource.insert("singularResource".into(), json!(tree::str_at(item, "singularName")));
-        resource.insert("verbs".into(), item["verbs"].clone());
-        for field in ["shortNames", "categories"] {
-            if let Some(value) = item.get(field) {
-                resource.insert(field.into(), value.clone());
+    let resources = items
+        .iter()
+        .filter(|item| !tree::str_at(item, "name").contains('/'))
+        .map(|item| {
+            let name = tree::str_at(item, "name");
+            let is_namespaced = tree::bool_at(item, "namespaced") == Some(true);
+            let mut resource = Map::new();
+            resource.insert("resource".into(), json!(name));
+            resource.insert("responseKind".into(), kind(item));
+            resource.insert(
+                "scope".into(),
+                json!(if is_namespaced { "Namespaced" } else { "Cluster" }),
+            );
+            resource.insert(
+                "singularResource".into(),
+                json!(tree::str_at(item, "singularName")),
+            );
+            resource.insert("verbs".into(), item["verbs"].clone());
+            for field in ["shortNames", "categories"] {
+                if let Some(value) = item.get(field) {
+                    resource.insert(field.into(), value.clone());
+                }
             }
-        }
-        let subresources = subresources(name);
-        if !subresources.is_empty() {
-            resource.insert("subresources".into(), Tree::Array(subresources));
-        }
-        Tree::Object(resource)
-    });
+            let subresources = subresources(name);
+            if !subresources.is_empty() {
+                resource.insert("subresources".into(), Tree::Array(subresources));
+            }
+            Tree::Object(resource)
+        });
     Tree::Array(resources.collect())
 }
 

@@ -53,6 +53,10 @@ fn stored(server: &ApiServerState) -> Option<IssuedCertificate> {
     let kind = catalog.find("", "v1", "secrets")?;
     let entry = server.store.view().find("secrets", NAMESPACE, NAME)?.clone();
     let secret = server.codec.tree(kind, &entry, entry.revision).ok()?;
-    let data = |name: &str| STANDARD.decode(tree::at(&secret, "data")?.get(name)?.as_str()?).ok();
+    let data = |name: &str| {
+        STANDARD
+            .decode(tree::at(&secret, "data")?.get(name)?.as_str()?)
+            .ok()
+    };
     IssuedCertificate::from_pem(&data("tls.crt")?, &data("tls.key")?)
 }

@@ -55,11 +55,22 @@ fn load_after(server: &ApiServerState, known: &RegisteredApiServices) -> Revisio
             return Some(known.clone());
         }
         let object = server.codec.tree(kind, entry, entry.revision).ok()?;
-        Some(Arc::new(service(server, entry, &object, known.map(|known| &**known))))
+        Some(Arc::new(service(
+            server,
+            entry,
+            &object,
+            known.map(|known| &**known),
+        )))
     };
     let services: Vec<Arc<ApiService>> = view.list(RESOURCE, None, None).filter_map(read).collect();
-    let remotes = services.iter().filter(|service| service.remote.is_some()).cloned().collect();
-    server.registered.store(Arc::new(RegisteredApiServices { services, remotes }));
+    let remotes = services
+        .iter()
+        .filter(|service| service.remote.is_some())
+        .cloned()
+        .collect();
+    server
+        .registered
+        .store(Arc::new(RegisteredApiServices { services, remotes }));
     view.revision()
 }
 
@@ -74,7 +85,10 @@ fn service(server: &ApiServerState, entry: &Entry, object: &Tree, known: Option<
         version: text("spec.version"),
         group_priority: number("spec.groupPriorityMinimum"),
         version_priority: number("spec.versionPriority"),
-        is_managed: entry.object.label(apiregistration::MANAGED).is_some_and(|value| &**value == "true"),
+        is_managed: entry
+            .object
+            .label(apiregistration::MANAGED)
+            .is_some_and(|value| &**value == "true"),
         remote: is_remote.then(|| remote(server, object, known.and_then(|known| known.remote.as_ref()))),
     }
 }
@@ -88,7 +102,10 @@ fn remote(server: &ApiServerState, object: &Tree, known: Option<&AggregatedServe
         let bundle = STANDARD.decode(text("caBundle")).unwrap_or_default();
         let bundle = String::from_utf8_lossy(&bundle).into_owned();
         let is_unverified = tree::bool_at(&spec, "insecureSkipTLSVerify") == Some(true);
-        let client = server.front_proxy.load_full().map(|front_proxy| front_proxy.identity());
+        let client = server
+            .front_proxy
+            .load_full()
+            .map(|front_proxy| front_proxy.identity());
         let bundle = (!is_unverified).then_some(bundle.as_str());
         BackendClient::new(bundle, format!("{service}.{namespace}.svc"), client).map(Arc::new)
     };
@@ -132,7 +149,11 @@ async fn run(server: Arc<ApiServerState>, mut after: Revision) {
             load(&server);
             tend(&server, &mut tended);
             is_finished = server.store.term().is_none()
-                || server.store.until_rewind(register::all(&server)).await.unwrap_or(false);
+                || server
+                    .store
+                    .until_rewind(register::all(&server))
+                    .await
+                    .unwrap_or(false);
         }
         // A store that has stopped ends every watch at once.
         tokio::time::sleep(RETRY).await;

@@ -29,21 +29,27 @@ pub(super) async fn all(server: &Arc<ApiServerState>) -> bool {
     }
     let registered = server.registered.load_full();
     let names: HashSet<&str> = registered.services.iter().map(|service| &*service.name).collect();
-    let served: HashSet<String> =
-        custom(&catalog).map(|(group, version)| format!("{version}.{group}")).collect();
+    let served: HashSet<String> = custom(&catalog)
+        .map(|(group, version)| format!("{version}.{group}"))
+        .collect();
     let missing =
         custom(&catalog).filter(|(group, version)| !names.contains(format!("{version}.{group}").as_str()));
-    let missing: Vec<Tree> = missing.map(|(group, version)| object(group, version, "true")).collect();
+    let missing: Vec<Tree> = missing
+        .map(|(group, version)| object(group, version, "true"))
+        .collect();
     let is_finished = missing.is_empty();
     create(server, missing).await;
     let mut is_clean = true;
-    for service in
-        registered.services.iter().filter(|service| service.is_managed && !served.contains(&*service.name))
+    for service in registered
+        .services
+        .iter()
+        .filter(|service| service.is_managed && !served.contains(&*service.name))
     {
         let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
         if let Some(entry) = entry.filter(|entry| entry.revision == service.revision) {
-            is_clean &=
-                replace(server, &entry, WriteOperation::Delete(entry.object.key.clone())).await.is_ok();
+            is_clean &= replace(server, &entry, WriteOperation::Delete(entry.object.key.clone()))
+                .await
+                .is_ok();
         }
     }
     is_finished && is_clean
@@ -51,12 +57,17 @@ pub(super) async fn all(server: &Arc<ApiServerState>) -> bool {
 
 async fn create(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
-    creating.for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object)).await;
+    creating
+        .for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object))
+        .await;
 }
 
 /// The group versions that can come and go.
 fn custom(catalog: &Catalog) -> impl Iterator<Item = (&str, &str)> {
-    let groups = catalog.groups().iter().map(|(group, version)| (group.as_str(), version.as_str()));
+    let groups = catalog
+        .groups()
+        .iter()
+        .map(|(group, version)| (group.as_str(), version.as_str()));
     groups.filter(|(group, version)| !is_permanent(group, version))
 }
 
@@ -67,9 +78,14 @@ fn is_permanent(group: &str, version: &str) -> bool {
 }
 
 fn built_in(catalog: &Catalog) -> Vec<Tree> {
-    let groups = catalog.groups().iter().filter(|(group, _)| !group.is_empty() && group != REGISTRATION);
+    let groups = catalog
+        .groups()
+        .iter()
+        .filter(|(group, _)| !group.is_empty() && group != REGISTRATION);
     let known = groups.filter(|(group, version)| is_permanent(group, version));
-    known.map(|(group, version)| object(group, version, "onstart")).collect()
+    known
+        .map(|(group, version)| object(group, version, "onstart"))
+        .collect()
 }
 
 fn object(group: &str, version: &str, managed: &str) -> Tree {

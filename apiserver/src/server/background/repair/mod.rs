@@ -55,13 +55,19 @@ async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
     let plan = move || {
         let catalog = looking.catalog();
         let all = |group: &str, plural: &str| -> Vec<Tree> {
-            let Some(kind) = catalog.find(group, "v1", plural) else { return Vec::new() };
+            let Some(kind) = catalog.find(group, "v1", plural) else {
+                return Vec::new();
+            };
             let view = looking.store.view();
             view.list(&kind.stored_as, None, None)
                 .filter_map(|entry| looking.codec.tree(kind, entry, entry.revision).ok())
                 .collect()
         };
-        plan::plan(&all("", "services"), &all("networking.k8s.io", "ipaddresses"), now)
+        plan::plan(
+            &all("", "services"),
+            &all("networking.k8s.io", "ipaddresses"),
+            now,
+        )
     };
     let repairs = if server.store.view().count("services", None) <= SERVICES_INLINE_MAX {
         plan()
@@ -90,7 +96,12 @@ async fn perform(server: &ApiServerState, client: &LoopbackClient, repair: &Addr
         }
     }
     if let Some((service, address)) = repair.made() {
-        ask(client, Request::post(ADDRESSES), &service_addresses::object(service, address)).await;
+        ask(
+            client,
+            Request::post(ADDRESSES),
+            &service_addresses::object(service, address),
+        )
+        .await;
     }
 }
 
@@ -115,7 +126,9 @@ async fn report(server: &ApiServerState, client: &LoopbackClient, note: &RepairE
 
 /// Sends a request and returns whether it succeeded.
 async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tree) -> bool {
-    let request = request.header(CONTENT_TYPE, "application/json").body(Body::from(body.to_string()));
+    let request = request
+        .header(CONTENT_TYPE, "application/json")
+        .body(Body::from(body.to_string()));
     let Ok(request) = request else { return false };
     let Ok(reply) = client.clone().oneshot(request).await;
     reply.status().is_success()

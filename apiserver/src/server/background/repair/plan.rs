@@ -43,26 +43,42 @@ impl AddressRepair {
 
     /// The Service and the address for which an object is created.
     pub(super) fn made(&self) -> Option<(&Tree, &str)> {
-        self.made.as_ref().map(|(service, address)| (service, address.as_str()))
+        self.made
+            .as_ref()
+            .map(|(service, address)| (service, address.as_str()))
     }
 }
 
 /// The repairs for all Services and addresses of one view.
 pub(super) fn plan(services: &[Tree], addresses: &[Tree], now: Timestamp) -> Vec<AddressRepair> {
-    let known: HashMap<&str, &Tree> =
-        addresses.iter().map(|address| (str_at(address, "metadata.name"), address)).collect();
+    let known: HashMap<&str, &Tree> = addresses
+        .iter()
+        .map(|address| (str_at(address, "metadata.name"), address))
+        .collect();
     let named: HashMap<(&str, &str), &Tree> = services
         .iter()
-        .map(|service| ((str_at(service, "metadata.namespace"), str_at(service, "metadata.name")), service))
+        .map(|service| {
+            (
+                (
+                    str_at(service, "metadata.namespace"),
+                    str_at(service, "metadata.name"),
+                ),
+                service,
+            )
+        })
         .collect();
-    let mut repairs: Vec<AddressRepair> =
-        services.iter().flat_map(|service| of_service(service, &known, &named)).collect();
+    let mut repairs: Vec<AddressRepair> = services
+        .iter()
+        .flat_map(|service| of_service(service, &known, &named))
+        .collect();
     // An address that is created again for its Service is not checked a second time.
     let anew: HashSet<String> = repairs
         .iter()
         .filter_map(|repair| Some(str_at(repair.removed()?, "metadata.name").to_owned()))
         .collect();
-    let others = addresses.iter().filter(|address| !anew.contains(str_at(address, "metadata.name")));
+    let others = addresses
+        .iter()
+        .filter(|address| !anew.contains(str_at(address, "metadata.name")));
     repairs.extend(others.filter_map(|address| of_address(address, &named, now)));
     repairs
 }
@@ -73,7 +89,10 @@ fn of_service(
     known: &HashMap<&str, &Tree>,
     named: &HashMap<(&str, &str), &Tree>,
 ) -> Vec<AddressRepair> {
-    let (namespace, name) = (str_at(service, "metadata.namespace"), str_at(service, "metadata.name"));
+    let (namespace, name) = (
+        str_at(service, "metadata.namespace"),
+        str_at(service, "metadata.name"),
+    );
     let repair = |ip: String| {
         let family = family(&ip);
         let wrong = || {
@@ -105,7 +124,11 @@ fn of_service(
             made: Some((service.clone(), ip)),
         })
     };
-    allocation::held(service).addresses.into_iter().filter_map(repair).collect()
+    allocation::held(service)
+        .addresses
+        .into_iter()
+        .filter_map(repair)
+        .collect()
 }
 
 /// The repair of an allocated address that no Service has.
@@ -118,8 +141,17 @@ fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timesta
     let age = age(address, now);
     let cleanup = |reason, text| {
         let about = reference("networking.k8s.io/v1", "IPAddress", address);
-        let note = RepairEvent { reason, action: "IPAddressAllocation", text, about };
-        Some(AddressRepair { note, removed: Some(address.clone()), made: None })
+        let note = RepairEvent {
+            reason,
+            action: "IPAddressAllocation",
+            text,
+            about,
+        };
+        Some(AddressRepair {
+            note,
+            removed: Some(address.clone()),
+            made: None,
+        })
     };
     if !is_of_services(address) {
         let parent = &address["spec"]["parentRef"];
@@ -131,7 +163,11 @@ fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timesta
     let Some(service) = named.get(&(namespace, name)) else {
         let text =
             format!("IPAddress: {ip} for Service {namespace}/{name} appears to have leaked: cleaning up");
-        return if age > GRACE { cleanup("IPAddressNotAllocated", text) } else { None };
+        return if age > GRACE {
+            cleanup("IPAddressNotAllocated", text)
+        } else {
+            None
+        };
     };
     if allocation::held(service).addresses.iter().any(|held| held == ip) {
         return None;
@@ -150,7 +186,10 @@ fn family(ip: &str) -> &'static str {
 }
 
 fn parent(address: &Tree) -> (&str, &str) {
-    (str_at(address, "spec.parentRef.namespace"), str_at(address, "spec.parentRef.name"))
+    (
+        str_at(address, "spec.parentRef.namespace"),
+        str_at(address, "spec.parentRef.name"),
+    )
 }
 
 fn is_of_services(address: &Tree) -> bool {
@@ -211,8 +250,12 @@ mod tests {
         let now: Timestamp = "2026-01-01T00:01:01Z".parse().expect("a time");
         let repairs = plan(services, addresses, now);
         let words = repairs.iter().flat_map(|repair| {
-            let removed = repair.removed().map(|old| format!("-{}", str_at(old, "metadata.name")));
-            removed.into_iter().chain(repair.made().map(|(_, ip)| format!("+{ip}")))
+            let removed = repair
+                .removed()
+                .map(|old| format!("-{}", str_at(old, "metadata.name")));
+            removed
+                .into_iter()
+                .chain(repair.made().map(|(_, ip)| format!("+{ip}")))
         });
         assert_eq!(words.collect::<Vec<_>>().join(" "), want);
         assert_eq!(repairs.first().map_or("", |repair| repair.note().reason), reason);
@@ -230,7 +273,12 @@ mod tests {
     fn missing_and_foreign_objects_are_created_again() {
         let services = [service("s", "10.0.0.1")];
         check(&services, &[], "+10.0.0.1", "ClusterIPNotAllocated");
-        check(&services, &[address("10.0.0.1", "gone")], "-10.0.0.1 +10.0.0.1", "ClusterIPNotAllocated");
+        check(
+            &services,
+            &[address("10.0.0.1", "gone")],
+            "-10.0.0.1 +10.0.0.1",
+            "ClusterIPNotAllocated",
+        );
         let mut bare = address("10.0.0.1", "s");
         bare["metadata"]["labels"] = json!({});
         check(&services, &[bare], "-10.0.0.1 +10.0.0.1", "ClusterIPNotAllocated");
@@ -240,7 +288,12 @@ mod tests {
 
     #[test]
     fn objects_without_a_service_are_deleted() {
-        check(&[], &[address("10.0.0.1", "gone")], "-10.0.0.1", "IPAddressNotAllocated");
+        check(
+            &[],
+            &[address("10.0.0.1", "gone")],
+            "-10.0.0.1",
+            "IPAddressNotAllocated",
+        );
         check(
             &[service("s", "10.0.0.2")],
             &[address("10.0.0.2", "s"), address("10.0.0.1", "s")],

@@ -6,12 +6,21 @@ use crate::history::EntryOutcome;
 const CAUSE: &str = "DiskFull server/b";
 
 fn entry(began: u64, ended: u64, server: Option<usize>, fact: HistoryFact) -> HistoryEntry {
-    HistoryEntry { began: began * SECOND, ended: ended * SECOND, server, outcome: EntryOutcome::Ok, fact }
+    HistoryEntry {
+        began: began * SECOND,
+        ended: ended * SECOND,
+        server,
+        outcome: EntryOutcome::Ok,
+        fact,
+    }
 }
 
 fn finding(text: &str) -> FindingKey {
     let (name, subject) = text.split_once(' ').unwrap();
-    FindingKey { name: name.into(), subject: subject.into() }
+    FindingKey {
+        name: name.into(),
+        subject: subject.into(),
+    }
 }
 
 /// Both servers give the same status through both interfaces, in the second that ends at `at`.
@@ -32,14 +41,26 @@ fn healthy(at: u64) -> Vec<HistoryEntry> {
 
 /// The fault is repaired at this time, and the run ends at second 400.
 fn fault(repaired: u64, reports: &[Vec<HistoryEntry>]) -> Vec<HistoryEntry> {
-    let causes = [0, 1].map(|server| ExpectedCause { server, any_of: vec![finding(CAUSE)] }).into();
-    let held = HistoryFact::Held(ExpectedDiagnosis { causes, wrong: vec![finding("DiskFull server/a")] });
+    let causes = [0, 1]
+        .map(|server| ExpectedCause {
+            server,
+            any_of: vec![finding(CAUSE)],
+        })
+        .into();
+    let held = HistoryFact::Held(ExpectedDiagnosis {
+        causes,
+        wrong: vec![finding("DiskFull server/a")],
+    });
     let fault = HistoryFact::Fault {
         name: "full-disk".into(),
         detail: String::new(),
         effect: InjectionOutcome::Installed,
     };
-    let frame = [(100, repaired, held), (99, repaired, fault), (0, 400, HistoryFact::Load)];
+    let frame = [
+        (100, repaired, held),
+        (99, repaired, fault),
+        (0, 400, HistoryFact::Load),
+    ];
     frame
         .map(|(began, ended, fact)| entry(began, ended, None, fact))
         .into_iter()
@@ -49,20 +70,39 @@ fn fault(repaired: u64, reports: &[Vec<HistoryEntry>]) -> Vec<HistoryEntry> {
 
 /// The texts of the violations, without repetitions.
 fn found(history: &[HistoryEntry]) -> String {
-    let mut verdict = CheckVerdict { promise: "", checked: 0, violations: Vec::new() };
+    let mut verdict = CheckVerdict {
+        promise: "",
+        checked: 0,
+        violations: Vec::new(),
+    };
     check(history, &mut verdict);
     assert!(verdict.checked > 0);
-    let texts: BTreeSet<String> = verdict.violations.into_iter().map(|violation| violation.text).collect();
+    let texts: BTreeSet<String> = verdict
+        .violations
+        .into_iter()
+        .map(|violation| violation.text)
+        .collect();
     Vec::from_iter(texts).join("\n")
 }
 
 #[test]
 fn a_cause_that_is_named_and_withdrawn_in_time_holds() {
     let named = all_say(160, "degraded", &["Other server/a", CAUSE]);
-    let history =
-        fault(161, &[healthy(50), healthy(110), named, all_say(200, "degraded", &[CAUSE]), healthy(221)]);
+    let history = fault(
+        161,
+        &[
+            healthy(50),
+            healthy(110),
+            named,
+            all_say(200, "degraded", &[CAUSE]),
+            healthy(221),
+        ],
+    );
     assert_eq!(found(&history), "");
-    assert_eq!(FaultEpisode::all(&history)[0].cells(), ["full-disk", "60 s", "60 s"]);
+    assert_eq!(
+        FaultEpisode::all(&history)[0].cells(),
+        ["full-disk", "60 s", "60 s"]
+    );
 }
 
 #[test]
@@ -74,11 +114,20 @@ fn a_late_wrong_or_healthy_report_does_not_name_the_cause() {
         all_say(110, "degraded", &["DiskSlow server/b"]),
         all_say(110, "degraded", &["DiskFull "]),
         all_say(110, "healthy", &[CAUSE]),
-        failed.map(|entry| HistoryEntry { outcome: EntryOutcome::Failed, ..entry }).collect(),
+        failed
+            .map(|entry| HistoryEntry {
+                outcome: EntryOutcome::Failed,
+                ..entry
+            })
+            .collect(),
         Vec::new(),
     ] {
         let text = found(&fault(170, &[reports.clone(), healthy(180)]));
-        assert_eq!(text.matches("does not name the cause: DiskFull server/b").count(), 4, "{reports:?}");
+        assert_eq!(
+            text.matches("does not name the cause: DiskFull server/b").count(),
+            4,
+            "{reports:?}"
+        );
     }
     let after_the_repair = fault(110, &[all_say(120, "degraded", &[CAUSE]), healthy(130)]);
     assert!(found(&after_the_repair).contains("does not name"));
@@ -91,25 +140,46 @@ fn each_server_has_to_name_the_cause_through_each_interface() {
         let mut reports = all_say(110, "degraded", &[CAUSE]);
         reports[index] = healthy(110).remove(index);
         let history = fault(170, &[reports, healthy(180)]);
-        assert_eq!(found(&history), format!("server {observer} does not name the cause: {CAUSE}"));
-        assert_eq!(FaultEpisode::all(&history)[0].cells(), ["full-disk", "NOT IN TIME", "10 s"]);
+        assert_eq!(
+            found(&history),
+            format!("server {observer} does not name the cause: {CAUSE}")
+        );
+        assert_eq!(
+            FaultEpisode::all(&history)[0].cells(),
+            ["full-disk", "NOT IN TIME", "10 s"]
+        );
     }
 }
 
 #[test]
 fn the_blame_of_another_host_is_found() {
-    let history = fault(120, &[all_say(110, "degraded", &[CAUSE, "DiskFull server/a"]), healthy(130)]);
-    assert_eq!(found(&history), "the status blames a host that does not have the fault");
+    let history = fault(
+        120,
+        &[
+            all_say(110, "degraded", &[CAUSE, "DiskFull server/a"]),
+            healthy(130),
+        ],
+    );
+    assert_eq!(
+        found(&history),
+        "the status blames a host that does not have the fault"
+    );
 }
 
 #[test]
 fn a_finding_that_outlasts_the_repair_is_found() {
     let named = all_say(110, "degraded", &[CAUSE]);
-    for late in
-        [all_say(170, "healthy", &["DiskFilling server/b"]), all_say(170, "unknown", &[]), healthy(119)]
-    {
+    for late in [
+        all_say(170, "healthy", &["DiskFilling server/b"]),
+        all_say(170, "unknown", &[]),
+        healthy(119),
+    ] {
         let text = found(&fault(120, &[named.clone(), late, healthy(181)]));
-        assert_eq!(text.matches("is not healthy after the repair").count(), 4, "{text}");
+        assert_eq!(
+            text.matches("is not healthy after the repair").count(),
+            4,
+            "{text}"
+        );
     }
     let mut interrupted = fault(120, &[named, all_say(170, "degraded", &[CAUSE])]);
     interrupted.retain(|entry| entry.fact != HistoryFact::Load);
@@ -122,9 +192,19 @@ fn a_cluster_without_a_fault_has_no_finding() {
     assert_eq!(found(&healthy(10)), "");
     assert_eq!(found(&all_say(10, "healthy", &["NoBackup "])), TEXT);
     assert_eq!(found(&all_say(10, "unknown", &[])), TEXT);
-    assert_eq!(found(&[HistoryEntry { outcome: EntryOutcome::Failed, ..healthy(10).remove(0) }]), TEXT);
+    assert_eq!(
+        found(&[HistoryEntry {
+            outcome: EntryOutcome::Failed,
+            ..healthy(10).remove(0)
+        }]),
+        TEXT
+    );
     for at in [98, 182] {
-        let reports = [all_say(110, "degraded", &[CAUSE]), healthy(130), all_say(at, "degraded", &[CAUSE])];
+        let reports = [
+            all_say(110, "degraded", &[CAUSE]),
+            healthy(130),
+            all_say(at, "degraded", &[CAUSE]),
+        ];
         assert_eq!(found(&fault(120, &reports)), TEXT);
     }
 }

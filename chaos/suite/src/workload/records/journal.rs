@@ -64,8 +64,9 @@ impl WriterJournal {
                 .map(|(name, claim)| json!({"name": name, "persistentVolumeClaim": {"claimName": claim}})),
         );
         let names = std::iter::once("journal").chain(claims.iter().map(|(name, _)| *name));
-        let mounts: Vec<Value> =
-            names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
+        let mounts: Vec<Value> = names
+            .map(|name| json!({"name": name, "mountPath": format!("/{name}")}))
+            .collect();
         let container = json!({"name": "main", "image": "busybox:1.36", "command": ["sh", "-c", script], "volumeMounts": mounts});
         json!({"containers": [container], "volumes": volumes, "terminationGracePeriodSeconds": 1})
     }
@@ -74,7 +75,9 @@ impl WriterJournal {
     pub fn contents(&self, number: u64) -> VolumeContents {
         std::array::from_fn(|index| {
             let name = format!("{number}.{}.{}", CLAIMS[index / 2], ["log", "head"][index % 2]);
-            records(&String::from_utf8_lossy(&std::fs::read(self.0.join(name)).unwrap_or_default()))
+            records(&String::from_utf8_lossy(
+                &std::fs::read(self.0.join(name)).unwrap_or_default(),
+            ))
         })
     }
 
@@ -96,13 +99,21 @@ impl WriterJournal {
         loop {
             let (looked, text, ended) = (history.now(), self.lines(offset), history.now());
             offset += text.len() as u64;
-            let mut facts: Vec<HistoryFact> =
-                text.lines().map(|line| self.fact(line).expect("a line of a writer")).collect();
+            let mut facts: Vec<HistoryFact> = text
+                .lines()
+                .map(|line| self.fact(line).expect("a line of a writer"))
+                .collect();
             // Of consecutive acknowledgements of a writer, the last one says everything.
             facts.reverse();
             facts.dedup_by(|one, other| matches!((one, other), (HistoryFact::Synced { writer: a, .. }, HistoryFact::Synced { writer: b, .. }) if a == b));
             for fact in facts.into_iter().rev() {
-                let entry = HistoryEntry { began, ended, server: None, outcome: EntryOutcome::Ok, fact };
+                let entry = HistoryEntry {
+                    began,
+                    ended,
+                    server: None,
+                    outcome: EntryOutcome::Ok,
+                    fact,
+                };
                 see(&entry);
                 history.record(entry);
             }
@@ -112,11 +123,20 @@ impl WriterJournal {
     }
 
     fn fact(&self, line: &str) -> Option<HistoryFact> {
-        let [verb, writer, last] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let [verb, writer, last] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let writer = writer.parse().ok()?;
         Some(match verb {
-            "opened" => HistoryFact::Opened { writer, node: last.to_owned(), found: self.contents(writer) },
-            _ => HistoryFact::Synced { writer, number: last.parse().ok()? },
+            "opened" => HistoryFact::Opened {
+                writer,
+                node: last.to_owned(),
+                found: self.contents(writer),
+            },
+            _ => HistoryFact::Synced {
+                writer,
+                number: last.parse().ok()?,
+            },
         })
     }
 }
@@ -125,7 +145,9 @@ fn records(text: &str) -> Vec<RecordRange> {
     let mut all: Vec<RecordRange> = Vec::new();
     for line in text.split_inclusive('\n') {
         let words = line.strip_suffix('\n').and_then(|line| line.split_once(' '));
-        let (writer, number) = words.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok())).unwrap_or((0, 0));
+        let (writer, number) = words
+            .and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()))
+            .unwrap_or((0, 0));
         match all.last_mut() {
             Some(last) if last.0 == writer && last.2 + 1 == number => last.2 = number,
             _ => all.push(RecordRange(writer, number, number)),
@@ -142,6 +164,15 @@ mod tests {
     fn gaps_and_damage_stay_visible() {
         let found = records("07 01\n07 02\n07 04\n\0\0\0\n08 01\n08 02");
         let damage = RecordRange(0, 0, 0);
-        assert_eq!(found, [RecordRange(7, 1, 2), RecordRange(7, 4, 4), damage, RecordRange(8, 1, 1), damage]);
+        assert_eq!(
+            found,
+            [
+                RecordRange(7, 1, 2),
+                RecordRange(7, 4, 4),
+                damage,
+                RecordRange(8, 1, 1),
+                damage
+            ]
+        );
     }
 }

@@ -44,7 +44,9 @@ pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     for claim in CLAIMS {
         let metadata = json!({"name": claim, "annotations": {"kontiki.local/backup-interval": "1m"}});
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}});
-        client.create(CLAIMS_PATH, json!({"metadata": metadata, "spec": spec})).await;
+        client
+            .create(CLAIMS_PATH, json!({"metadata": metadata, "spec": spec}))
+            .await;
     }
     let labels = json!({"app": "writer"});
     let template = json!({"metadata": {"labels": labels}, "spec": story.journal.writer()});
@@ -60,9 +62,17 @@ pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
         sleep(RETRY / 4).await;
     }
     let settings = json!({"data": {"deleted-volumes-age": "1m"}});
-    client.insist(WorkloadRequest::patch(&format!("{CONFIG_MAPS}/kontiki-settings"), settings), None).await;
+    client
+        .insist(
+            WorkloadRequest::patch(&format!("{CONFIG_MAPS}/kontiki-settings"), settings),
+            None,
+        )
+        .await;
     let destination = story.destination();
-    while story.command(&mut client, &["backup", "schedule", &destination]).await.outcome()
+    while story
+        .command(&mut client, &["backup", "schedule", &destination])
+        .await
+        .outcome()
         != EntryOutcome::Ok
     {
         sleep(RETRY).await;
@@ -87,7 +97,12 @@ impl RecordsWorkload {
     fn new(nodes: &dyn NodeObserver) -> Self {
         let commands = nodes.commands().expect("the workload runs on real hosts only");
         let journal = WriterJournal(commands.shared("journal"));
-        Self { commands, journal, last: watch::Sender::default(), writing: watch::Sender::default() }
+        Self {
+            commands,
+            journal,
+            last: watch::Sender::default(),
+            writing: watch::Sender::default(),
+        }
     }
 
     async fn play(&self, mut client: WorkloadClient) {
@@ -131,14 +146,19 @@ impl RecordsWorkload {
         if exit.outcome() != EntryOutcome::Ok {
             return false;
         }
-        let time = instant(&exit.json).expect("a completed backup names the time of its volumes").to_string();
+        let time = instant(&exit.json)
+            .expect("a completed backup names the time of its volumes")
+            .to_string();
         self.last.send_replace(Some((backup, time.clone())));
         let (began, is_read) = (client.history.now(), self.inspect(client, backup, &time).await);
         if is_read {
             client.history.since(
                 began,
                 EntryOutcome::Ok,
-                HistoryFact::Inspected { backup, found: self.journal.contents(backup) },
+                HistoryFact::Inspected {
+                    backup,
+                    found: self.journal.contents(backup),
+                },
             );
         }
         for collection in [PODS, CLAIMS_PATH] {
@@ -153,7 +173,17 @@ impl RecordsWorkload {
         let names = CLAIMS.map(|claim| format!("{INSPECTION}-{backup}-{claim}"));
         for (claim, new) in CLAIMS.iter().zip(&names) {
             let source = format!("pvc/{claim}");
-            let words = ["restore", "--volumes", "--at", time, &source, "-n", NAMESPACE, "--into", new];
+            let words = [
+                "restore",
+                "--volumes",
+                "--at",
+                time,
+                &source,
+                "-n",
+                NAMESPACE,
+                "--into",
+                new,
+            ];
             if self.command(client, &words).await.outcome() != EntryOutcome::Ok {
                 return false;
             }
@@ -166,7 +196,11 @@ impl RecordsWorkload {
         }
         let reading = async {
             for name in &names {
-                client.until(&format!("{PODS}/{name}"), |pod| pod["status"]["phase"] == "Succeeded").await;
+                client
+                    .until(&format!("{PODS}/{name}"), |pod| {
+                        pod["status"]["phase"] == "Succeeded"
+                    })
+                    .await;
             }
         };
         timeout(READING_MAX, reading).await.is_ok()
@@ -177,11 +211,14 @@ impl RecordsWorkload {
         let cancelling = async {
             if is_cancelled && other.goes_on(1_500).await {
                 let list = other.drive(WorkloadRequest::get(OPERATIONS)).await.body;
-                for operation in
-                    items(&list).iter().filter(|operation| unfinished(operation) == Some("move".into()))
+                for operation in items(&list)
+                    .iter()
+                    .filter(|operation| unfinished(operation) == Some("move".into()))
                 {
                     let path = format!("{CONFIG_MAPS}/{}", name(operation));
-                    other.drive(WorkloadRequest::patch(&path, json!({"data": {"cancel": "true"}}))).await;
+                    other
+                        .drive(WorkloadRequest::patch(&path, json!({"data": {"cancel": "true"}})))
+                        .await;
                 }
             }
         };
@@ -189,22 +226,34 @@ impl RecordsWorkload {
     }
 
     async fn move_away(&self, client: &mut WorkloadClient) -> bool {
-        let (nodes, holder) =
-            (client.until("/api/v1/nodes", |_| true).await, self.writing.borrow().0.clone());
-        let others: Vec<&str> = items(&nodes).iter().map(name).filter(|node| *node != holder).collect();
+        let (nodes, holder) = (
+            client.until("/api/v1/nodes", |_| true).await,
+            self.writing.borrow().0.clone(),
+        );
+        let others: Vec<&str> = items(&nodes)
+            .iter()
+            .map(name)
+            .filter(|node| *node != holder)
+            .collect();
         let Some(to) = others.get(client.random.below(others.len().max(1) as u64) as usize) else {
             return false;
         };
-        let words = ["volume", "move", CLAIMS[0], CLAIMS[1], "-n", NAMESPACE, "--to", to];
+        let words = [
+            "volume", "move", CLAIMS[0], CLAIMS[1], "-n", NAMESPACE, "--to", to,
+        ];
         let exit = self.operate(client, VolumeSubcommand::Move, &words).await;
         self.settle(client).await;
         exit.outcome() == EntryOutcome::Ok
     }
 
     async fn restore(&self, client: &mut WorkloadClient) -> bool {
-        let Some((backup, time)) = self.last.borrow().clone() else { return false };
+        let Some((backup, time)) = self.last.borrow().clone() else {
+            return false;
+        };
         let words = ["restore", "--volumes", "--at", &time, "-n", NAMESPACE];
-        let exit = self.operate(client, VolumeSubcommand::Restore(backup), &words).await;
+        let exit = self
+            .operate(client, VolumeSubcommand::Restore(backup), &words)
+            .await;
         self.settle(client).await;
         exit.outcome() == EntryOutcome::Ok
     }
@@ -213,12 +262,24 @@ impl RecordsWorkload {
     async fn settle(&self, client: &mut WorkloadClient) {
         let began = client.history.now();
         let is_harmless = |operation: &Value| unfinished(operation).is_none_or(|kind| kind == "backup");
-        client.until(OPERATIONS, |list| items(list).iter().all(is_harmless)).await;
+        client
+            .until(OPERATIONS, |list| items(list).iter().all(is_harmless))
+            .await;
         let is_unlocked = |volume: &Value| volume["metadata"]["annotations"][LOCK].is_null();
-        client.until("/api/v1/persistentvolumes", |list| items(list).iter().all(is_unlocked)).await;
-        client.history.since(began, EntryOutcome::Ok, HistoryFact::Settled);
+        client
+            .until("/api/v1/persistentvolumes", |list| {
+                items(list).iter().all(is_unlocked)
+            })
+            .await;
+        client
+            .history
+            .since(began, EntryOutcome::Ok, HistoryFact::Settled);
         let (now, mut writing) = (client.history.now(), self.writing.subscribe());
-        writing.wait_for(|(_, time)| *time > now).await.map(drop).expect("the story has the sender");
+        writing
+            .wait_for(|(_, time)| *time > now)
+            .await
+            .map(drop)
+            .expect("the story has the sender");
     }
 
     async fn operate(
@@ -228,14 +289,21 @@ impl RecordsWorkload {
         words: &[&str],
     ) -> CommandExit {
         let (began, exit) = (client.history.now(), self.command(client, words).await);
-        client.history.since(began, exit.outcome(), HistoryFact::Operated(operation));
+        client
+            .history
+            .since(began, exit.outcome(), HistoryFact::Operated(operation));
         exit
     }
 
     async fn command(&self, client: &mut WorkloadClient, words: &[&str]) -> CommandExit {
         client.move_on();
-        let (began, exit) = (client.history.now(), self.commands.run(client.server, words).await);
-        client.history.since(began, exit.outcome(), HistoryFact::Request(exit.text.clone()));
+        let (began, exit) = (
+            client.history.now(),
+            self.commands.run(client.server, words).await,
+        );
+        client
+            .history
+            .since(began, exit.outcome(), HistoryFact::Request(exit.text.clone()));
         exit
     }
 
@@ -247,10 +315,15 @@ impl RecordsWorkload {
 /// Returns whether the collection had no object of an inspection any more.
 async fn delete_inspections(client: &mut WorkloadClient, collection: &str) -> bool {
     let list = client.until(collection, |_| true).await;
-    let names: Vec<&str> =
-        items(&list).iter().map(name).filter(|name| name.starts_with(INSPECTION)).collect();
+    let names: Vec<&str> = items(&list)
+        .iter()
+        .map(name)
+        .filter(|name| name.starts_with(INSPECTION))
+        .collect();
     for name in &names {
-        client.drive(WorkloadRequest::delete(&format!("{collection}/{name}"))).await;
+        client
+            .drive(WorkloadRequest::delete(&format!("{collection}/{name}")))
+            .await;
     }
     names.is_empty()
 }

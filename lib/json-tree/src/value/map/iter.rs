@@ -124,6 +124,8 @@ impl IntoIterator for Map {
     type IntoIter = IntoIter;
 
     fn into_iter(self) -> IntoIter {
-        self.into_members().into_iter().map(|(key, value)| (key.into_string(), value))
+        self.into_members()
+            .into_iter()
+            .map(|(key, value)| (key.into_string(), value))
     }
 }

@@ -31,7 +31,14 @@ pub(crate) fn lazy_tree(text: String, spans: Vec<ContainerSpan>, outline: TreeOu
 
 /// The whole tree of a text with these spans.
 pub(crate) fn whole_tree(text: &str, spans: &[ContainerSpan]) -> Value {
-    LazyParser { text, spans, document: None, at: 0, span: 0 }.value()
+    LazyParser {
+        text,
+        spans,
+        document: None,
+        at: 0,
+        span: 0,
+    }
+    .value()
 }
 
 impl LazyMap {
@@ -94,10 +101,19 @@ struct LazyParser<'a> {
 
 impl<'a> LazyParser<'a> {
     fn lazy(document: &'a Arc<Document>, at: usize, span: usize) -> Self {
-        Self { text: &document.text, spans: &document.spans, document: Some(document), at, span }
+        Self {
+            text: &document.text,
+            spans: &document.spans,
+            document: Some(document),
+            at,
+            span,
+        }
     }
 
-    #[expect(clippy::inline_always, reason = "most values are short strings, which a call would copy twice")]
+    #[expect(
+        clippy::inline_always,
+        reason = "most values are short strings, which a call would copy twice"
+    )]
     #[inline(always)]
     fn value(&mut self) -> Value {
         if self.text.as_bytes()[self.at] == b'"'
@@ -139,8 +155,12 @@ impl<'a> LazyParser<'a> {
     fn skip_map(&mut self) -> Option<Map> {
         let span = self.spans[self.span];
         let document = self.document.filter(|_| span.count > 0)?.clone();
-        let lazy =
-            LazyMap { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
+        let lazy = LazyMap {
+            document,
+            start: self.at as u32,
+            span: self.span as u32,
+            members: OnceLock::new(),
+        };
         (self.at, self.span) = (span.end as usize, span.next as usize);
         Some(Map(MapRepr::Lazy(Arc::new(lazy))))
     }
@@ -218,9 +238,9 @@ fn after_other(text: &str, at: usize, value: &Value) -> Option<usize> {
         }
         (b't', Value::Bool(true)) | (b'n', Value::Null) => Some(at + 4),
         (b'f', Value::Bool(false)) => Some(at + 5),
-        (b'-' | b'0'..=b'9', Value::Number(own)) => {
-            read_number(text, at).filter(|(number, _)| number == own).map(|(_, end)| end)
-        }
+        (b'-' | b'0'..=b'9', Value::Number(own)) => read_number(text, at)
+            .filter(|(number, _)| number == own)
+            .map(|(_, end)| end),
         _ => None,
     }
 }
@@ -232,7 +252,9 @@ fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
     let (mut at, mut before) = (at, b'{');
     for (key, value) in map.members() {
         at = after(text, at, std::mem::replace(&mut before, b','))?;
-        at = key.after_name(text.as_bytes(), at).or_else(|| Some(after_string(text, at, key)? + 1))?;
+        at = key
+            .after_name(text.as_bytes(), at)
+            .or_else(|| Some(after_string(text, at, key)? + 1))?;
         at = after_value(text, at, value)?;
     }
     after(text, at + usize::from(before == b'{'), b'}')
@@ -243,7 +265,9 @@ fn after_string(text: &str, at: usize, own: &str) -> Option<usize> {
     let start = after(text, at, b'"')?;
     match plain_string(text, start) {
         Some(content) => (content == own).then_some(start + own.len() + 1),
-        None => Some(unescape(text, start)).filter(|(content, _)| content == own).map(|(_, end)| end),
+        None => Some(unescape(text, start))
+            .filter(|(content, _)| content == own)
+            .map(|(_, end)| end),
     }
 }
 

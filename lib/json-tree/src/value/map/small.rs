@@ -29,7 +29,10 @@ impl SmallMap {
     pub(super) fn from_fn(count: usize, spare: usize, mut next: impl FnMut() -> MapMember) -> Self {
         // An array is collected without a copy only from an iterator whose length the standard library trusts.
         let places = 0..count.saturating_add(spare).min(FEW_MAX);
-        Self::of(places.map(|at| if at < count { next() } else { FREE }).collect(), count)
+        Self::of(
+            places.map(|at| if at < count { next() } else { FREE }).collect(),
+            count,
+        )
     }
 
     pub(super) fn with_capacity(places: usize) -> Self {
@@ -38,9 +41,19 @@ impl SmallMap {
 
     fn of(places: Arc<[MapMember]>, used: usize) -> Self {
         let members = &places[..used];
-        debug_assert!(members.is_sorted_by(|one, next| one.0 < next.0), "the keys do not ascend");
-        let filter = members.iter().fold(0, |filter, (key, _)| filter | key.head().bit());
-        Self { places, filter, used: used as u16, _niche: false }
+        debug_assert!(
+            members.is_sorted_by(|one, next| one.0 < next.0),
+            "the keys do not ascend"
+        );
+        let filter = members
+            .iter()
+            .fold(0, |filter, (key, _)| filter | key.head().bit());
+        Self {
+            places,
+            filter,
+            used: used as u16,
+            _niche: false,
+        }
     }
 
     #[inline]
@@ -72,19 +85,22 @@ impl SmallMap {
     #[inline]
     pub(super) fn find(&self, key: &str) -> Option<&MapMember> {
         let head = KeyPrefix::of(key.as_bytes());
-        self.candidates(head)?.find(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
+        self.candidates(head)?
+            .find(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
 
     #[inline]
     pub(super) fn position(&self, key: &str) -> Option<usize> {
         let head = KeyPrefix::of(key.as_bytes());
-        self.candidates(head)?.position(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
+        self.candidates(head)?
+            .position(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
 
     #[inline]
     pub(super) fn find_key(&self, key: &JsonKey) -> Option<&MapMember> {
         let head = key.head();
-        self.candidates(head)?.find(|(own, _)| own.head() == head && own == key)
+        self.candidates(head)?
+            .find(|(own, _)| own.head() == head && own == key)
     }
 
     /// The value of the first name in a path with dots, and the length of that name, which has this head.

@@ -19,7 +19,10 @@ pub fn access(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> A
         .map(|name| reader.parsed(name, SourceRanges::parse));
     let [unlimited, formerly] =
         ["limit-allowlist", "limit-whitelist"].map(|name| reader.parsed(name, SourceRanges::parse));
-    let factor = reader.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5);
+    let factor = reader
+        .number("limit-burst-multiplier")
+        .filter(|factor| *factor > 0)
+        .unwrap_or(5);
     let rates = [("limit-rps", 1), ("limit-rpm", 60)].map(|(name, seconds): (_, u64)| {
         let count = u64::from(reader.number(name)?);
         Some(RateLimit {
@@ -30,8 +33,12 @@ pub fn access(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> A
     let satisfies_any = reader.one_of("satisfy", &["all", "any"]) == Some("any");
     AccessRules {
         // The solvers of cert-manager allow all addresses, and must be served by nodes of all versions.
-        allowed: allowed.or(former).filter(|ranges| satisfies_any || !ranges.contains_all()),
-        denied: reader.parsed("denylist-source-range", SourceRanges::parse).unwrap_or_default(),
+        allowed: allowed
+            .or(former)
+            .filter(|ranges| satisfies_any || !ranges.contains_all()),
+        denied: reader
+            .parsed("denylist-source-range", SourceRanges::parse)
+            .unwrap_or_default(),
         basic: basic(context, reader),
         external: external(context, reader),
         satisfies_any,
@@ -73,7 +80,11 @@ fn basic(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option
 /// An error contains nothing of the Secret, because more people can read events.
 fn users(secret: &CachedObject, is_map: bool) -> Result<BTreeMap<String, String>, String> {
     let lines: Vec<String> = match is_map {
-        true => secret.data.keys().map(|user| format!("{user}:{}", secret.decoded(user))).collect(),
+        true => secret
+            .data
+            .keys()
+            .map(|user| format!("{user}:{}", secret.decoded(user)))
+            .collect(),
         false => secret.decoded("auth").lines().map(str::to_owned).collect(),
     };
     let mut users = BTreeMap::new();
@@ -82,7 +93,10 @@ fn users(secret: &CachedObject, is_map: bool) -> Result<BTreeMap<String, String>
             continue;
         }
         let mut fields = line.split(':');
-        let entry = fields.next().zip(fields.next()).filter(|(_, hash)| PasswordHash::parse(hash).is_some());
+        let entry = fields
+            .next()
+            .zip(fields.next())
+            .filter(|(_, hash)| PasswordHash::parse(hash).is_some());
         let (user, hash) = entry.ok_or_else(|| {
             format!("entry {number} of the Secret has no supported hash; create it with `htpasswd -B` and a cost of at most 12")
         })?;
@@ -104,21 +118,34 @@ fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Opt
     if !is_given {
         return None;
     }
-    let parameter = reader.parsed("auth-signin-redirect-param", token).unwrap_or_else(|| "rd".to_owned());
+    let parameter = reader
+        .parsed("auth-signin-redirect-param", token)
+        .unwrap_or_else(|| "rd".to_owned());
     let sign_in = reader.parsed("auth-signin", |url| {
-        if url.split(['?', '&']).skip(1).any(|pair| pair.starts_with(&format!("{parameter}="))) {
+        if url
+            .split(['?', '&'])
+            .skip(1)
+            .any(|pair| pair.starts_with(&format!("{parameter}=")))
+        {
             return template::checked(url);
         }
         let separator = if url.contains('?') { '&' } else { '?' };
-        template::checked(&format!("{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
+        template::checked(&format!(
+            "{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"
+        ))
     });
     Some(ExternalAuth {
         sign_in,
         method: reader
-            .one_of("auth-method", &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"])
+            .one_of(
+                "auth-method",
+                &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"],
+            )
             .map(str::to_owned),
         return_to: reader.parsed("auth-request-redirect", template::checked),
-        headers: reader.parsed("auth-response-headers", copied_headers).unwrap_or_default(),
+        headers: reader
+            .parsed("auth-response-headers", copied_headers)
+            .unwrap_or_default(),
         always_sets_cookies: reader.flag("auth-always-set-cookie") == Some(true),
         ..located?
     })
@@ -126,7 +153,13 @@ fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Opt
 
 fn copied_headers(value: &str) -> Result<Vec<String>, String> {
     let names = tokens(&value.to_ascii_lowercase())?;
-    let own = ["connection", "content-length", "host", "transfer-encoding", "upgrade"];
+    let own = [
+        "connection",
+        "content-length",
+        "host",
+        "transfer-encoding",
+        "upgrade",
+    ];
     match names.iter().find(|name| own.contains(&name.as_str())) {
         Some(name) => Err(format!("only the proxy sets the header {name}")),
         None => Ok(names),
@@ -143,30 +176,53 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
     if matches!(host, "$host" | "$http_host" | "$best_http_host") {
         return match path.split('?').next().is_some_and(|path| path.contains('$')) {
             true => Err("with $host, only the query can have further variables".to_owned()),
-            false => Ok(ExternalAuth { path, ..ExternalAuth::default() }),
+            false => Ok(ExternalAuth {
+                path,
+                ..ExternalAuth::default()
+            }),
         };
     }
-    let authority =
-        host.parse::<http::uri::Authority>().ok().filter(|_| !host.contains(['$', '@']) && host.len() <= 260);
+    let authority = host
+        .parse::<http::uri::Authority>()
+        .ok()
+        .filter(|_| !host.contains(['$', '@']) && host.len() <= 260);
     let authority = authority.ok_or("its host must be a name, an address or $host")?;
     let name = authority.host().trim_matches(['[', ']']);
-    let port = authority.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
+    let port = authority
+        .port_u16()
+        .unwrap_or(if scheme == "https" { 443 } else { 80 });
     let mut backend = match plan::service_of(name) {
         Some(key) => plan::backend(context, &key, &port.into()).map_err(|(_, why)| why)?,
         None => {
             settings::check_external_names(context)
                 .map_err(|why| format!("{name} is not SERVICE.NAMESPACE.svc but an external name, {why}"))?;
-            BackendConfig { external: Some((name.to_owned(), port)), ..BackendConfig::default() }
+            BackendConfig {
+                external: Some((name.to_owned(), port)),
+                ..BackendConfig::default()
+            }
         }
     };
     let authorities = backend.service.is_empty().then(String::new);
-    backend.tls = (scheme == "https")
-        .then(|| BackendTls { name: name.to_owned(), authorities, ..BackendTls::default() }.into());
-    Ok(ExternalAuth { backend: Some((backend, host.to_owned())), path, ..ExternalAuth::default() })
+    backend.tls = (scheme == "https").then(|| {
+        BackendTls {
+            name: name.to_owned(),
+            authorities,
+            ..BackendTls::default()
+        }
+        .into()
+    });
+    Ok(ExternalAuth {
+        backend: Some((backend, host.to_owned())),
+        path,
+        ..ExternalAuth::default()
+    })
 }
 
 pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option<ClientAuth> {
-    let mode = reader.one_of("auth-tls-verify-client", &["on", "off", "optional", "optional_no_ca"]);
+    let mode = reader.one_of(
+        "auth-tls-verify-client",
+        &["on", "off", "optional", "optional_no_ca"],
+    );
     let auth = ClientAuth {
         intermediates_max: reader.number("auth-tls-verify-depth").unwrap_or(1) as usize,
         admits_missing: matches!(mode, Some("optional" | "optional_no_ca")),
@@ -178,14 +234,20 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
     };
     let has_subject = auth.subject.is_some();
     let auth = secret(context, reader, "auth-tls-secret", |secret| {
-        let auth =
-            ClientAuth { authorities: secret.decoded("ca.crt"), revoked: secret.decoded("ca.crl"), ..auth };
+        let auth = ClientAuth {
+            authorities: secret.decoded("ca.crt"),
+            revoked: secret.decoded("ca.crl"),
+            ..auth
+        };
         certificates::client_verifier(&auth).map(|_| auth)
     });
     let auth = auth.filter(|_| mode != Some("off"));
     if auth.is_none() && !reader.lacks_protection {
         if has_subject {
-            reader.refuse("auth-tls-match-cn", "needs auth-tls-secret, and verification that is not off");
+            reader.refuse(
+                "auth-tls-match-cn",
+                "needs auth-tls-secret, and verification that is not off",
+            );
         } else if mode.is_some_and(|mode| mode != "off") {
             reader.refuse("auth-tls-verify-client", "needs auth-tls-secret");
         }
@@ -194,16 +256,25 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
 }
 
 pub fn backend_tls(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> BackendTls {
-    let name = reader.parsed("proxy-ssl-name", |name| match rustls::pki_types::ServerName::try_from(name) {
-        Ok(_) => Ok(name.to_owned()),
-        Err(_) => Err("use a DNS name".to_owned()),
-    });
+    let name = reader.parsed(
+        "proxy-ssl-name",
+        |name| match rustls::pki_types::ServerName::try_from(name) {
+            Ok(_) => Ok(name.to_owned()),
+            Err(_) => Err("use a DNS name".to_owned()),
+        },
+    );
     let verifies = reader.flag("proxy-ssl-verify") == Some(true);
     let sends_name = reader.flag("proxy-ssl-server-name") == Some(true);
     let read = secret(context, reader, "proxy-ssl-secret", |secret| {
         let authorities = verifies.then(|| secret.decoded("ca.crt"));
-        authorities.as_deref().map(certificates::authorities).transpose()?;
-        let pair = secret.data.contains_key("tls.key").then(|| secret.pair().map(str::to_owned));
+        authorities
+            .as_deref()
+            .map(certificates::authorities)
+            .transpose()?;
+        let pair = secret
+            .data
+            .contains_key("tls.key")
+            .then(|| secret.pair().map(str::to_owned));
         pair.as_ref().map(certificates::certified).transpose()?;
         Ok((authorities, pair))
     });

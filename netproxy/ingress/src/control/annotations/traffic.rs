@@ -16,20 +16,30 @@ pub fn read(
     reader: &mut AnnotationReader<'_>,
     prefers_https: bool,
 ) -> IngressAnnotations {
-    let (rewrite, uses_regex) =
-        (reader.parsed("rewrite-target", template::checked), reader.flag("use-regex"));
+    let (rewrite, uses_regex) = (
+        reader.parsed("rewrite-target", template::checked),
+        reader.flag("use-regex"),
+    );
     let has_patterns = rewrite.is_some() || uses_regex == Some(true);
-    let is_url =
-        |target: &String| ["http://", "https://", "$scheme"].iter().any(|start| target.starts_with(start));
-    let redirects = [redirect(reader, "temporal-redirect", 302), redirect(reader, "permanent-redirect", 301)];
+    let is_url = |target: &String| {
+        ["http://", "https://", "$scheme"]
+            .iter()
+            .any(|start| target.starts_with(start))
+    };
+    let redirects = [
+        redirect(reader, "temporal-redirect", 302),
+        redirect(reader, "permanent-redirect", 301),
+    ];
     let policy = IngressPolicy {
         access: access::access(context, reader),
-        redirect: redirects.into_iter().flatten().next().or(rewrite.clone().filter(is_url).map(
-            |url| match url.contains('?') {
+        redirect: redirects
+            .into_iter()
+            .flatten()
+            .next()
+            .or(rewrite.clone().filter(is_url).map(|url| match url.contains('?') {
                 true => (302, url.trim_end_matches('?').to_owned()),
                 false => (302, url + "$is_args$args"),
-            },
-        )),
+            })),
         rewrite,
         prefers_https: reader.flag("ssl-redirect").unwrap_or(prefers_https),
         host: reader.parsed("upstream-vhost", template::checked),
@@ -41,11 +51,18 @@ pub fn read(
         cors: cors(reader),
         affinity: affinity(reader),
     };
-    let protocol = reader.one_of("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"]).unwrap_or("HTTP");
-    let (client_auth, is_passthrough) =
-        (access::client_auth(context, reader), reader.flag("ssl-passthrough") == Some(true));
+    let protocol = reader
+        .one_of("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"])
+        .unwrap_or("HTTP");
+    let (client_auth, is_passthrough) = (
+        access::client_auth(context, reader),
+        reader.flag("ssl-passthrough") == Some(true),
+    );
     if is_passthrough && (policy.access.needs_requests() || client_auth.is_some()) {
-        reader.refuse("ssl-passthrough", "hides the requests from authentication and rate limits");
+        reader.refuse(
+            "ssl-passthrough",
+            "hides the requests from authentication and rate limits",
+        );
     }
     IngressAnnotations {
         policy,
@@ -91,13 +108,23 @@ fn redirect(reader: &mut AnnotationReader<'_>, name: &str, usual: u16) -> Option
 fn bytes(value: &str) -> Result<u64, String> {
     let value = value.to_ascii_lowercase();
     let mut units = [("k", 10), ("m", 20), ("g", 30), ("", 0)].into_iter();
-    let bytes = units
-        .find_map(|(unit, shift)| value.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift));
+    let bytes = units.find_map(|(unit, shift)| {
+        value
+            .strip_suffix(unit)?
+            .parse::<u64>()
+            .ok()?
+            .checked_mul(1 << shift)
+    });
     bytes.ok_or_else(|| "use a size such as 512k, 8m or 1g, or 0 for no limit".to_owned())
 }
 
 fn seconds(value: &str) -> Result<u32, String> {
-    let seconds = value.strip_suffix('s').unwrap_or(value).parse().ok().filter(|seconds| *seconds > 0);
+    let seconds = value
+        .strip_suffix('s')
+        .unwrap_or(value)
+        .parse()
+        .ok()
+        .filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "use a positive number of seconds".to_owned())
 }
 
@@ -110,10 +137,17 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
         ("cors-allow-headers", CORS_HEADERS),
         ("cors-expose-headers", ""),
     ]
-    .map(|(name, usual)| reader.parsed(name, tokens).map_or(usual.to_owned(), |names| names.join(", ")));
+    .map(|(name, usual)| {
+        reader
+            .parsed(name, tokens)
+            .map_or(usual.to_owned(), |names| names.join(", "))
+    });
     let origins = reader.parsed("cors-allow-origin", |value| {
         let is_valid = |origin: &str| match origin.split_once("://") {
-            Some((_, host)) => !host.strip_prefix("*.").unwrap_or(host).contains(['*', '/', '$', ' ']),
+            Some((_, host)) => !host
+                .strip_prefix("*.")
+                .unwrap_or(host)
+                .contains(['*', '/', '$', ' ']),
             None => matches!(origin, "*" | "null"),
         };
         match list(value).all(is_valid) && list(value).count() <= 256 {
@@ -136,18 +170,27 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
 fn affinity(reader: &mut AnnotationReader<'_>) -> Option<CookieAffinity> {
     reader.one_of("affinity", &["cookie"])?;
     reader.one_of("affinity-mode", &["persistent"]);
-    let attribute =
-        |value: &str| if value.contains(';') { Err("remove the semicolon".to_owned()) } else { line(value) };
+    let attribute = |value: &str| {
+        if value.contains(';') {
+            Err("remove the semicolon".to_owned())
+        } else {
+            line(value)
+        }
+    };
     let [age, expiry] = ["session-cookie-max-age", "session-cookie-expires"].map(|name| reader.number(name));
     let attributes = [
         age.or(expiry).map(|seconds| format!("; Max-Age={seconds}")),
-        reader.parsed("session-cookie-domain", attribute).map(|domain| format!("; Domain={domain}")),
+        reader
+            .parsed("session-cookie-domain", attribute)
+            .map(|domain| format!("; Domain={domain}")),
         reader
             .one_of("session-cookie-samesite", &["None", "Lax", "Strict"])
             .map(|site| format!("; SameSite={site}")),
     ];
     Some(CookieAffinity {
-        cookie: reader.parsed("session-cookie-name", token).unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
+        cookie: reader
+            .parsed("session-cookie-name", token)
+            .unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
         path: reader.parsed("session-cookie-path", attribute),
         is_secure: reader.flag("session-cookie-secure") == Some(true),
         attributes: attributes.into_iter().flatten().collect(),

@@ -54,20 +54,32 @@ impl IngressCompiler<'_> {
             .collect();
         // These use the certificate of another Ingress.
         secured.extend(
-            items(&spec["tls"]).iter().filter(|tls| !tls["secretName"].is_string()).flat_map(hosts_of),
+            items(&spec["tls"])
+                .iter()
+                .filter(|tls| !tls["secretName"].is_string())
+                .flat_map(hosts_of),
         );
         for given in items(&spec["rules"]) {
             let host = text(&given["host"]);
             if self.refused.contains(host) {
                 continue;
             }
-            let options = hosts.entry(host).or_insert_with(|| self.host_options(host, &secured));
+            let options = hosts
+                .entry(host)
+                .or_insert_with(|| self.host_options(host, &secured));
             let mut route = self.route(host, options)?;
             if let Some(path) = &self.annotations.app_root {
-                let matches =
-                    vec![RouteMatch { kind: PathKind::Exact, path: "/".to_owned(), ..RouteMatch::default() }];
+                let matches = vec![RouteMatch {
+                    kind: PathKind::Exact,
+                    path: "/".to_owned(),
+                    ..RouteMatch::default()
+                }];
                 route.rules.push(self.finished(
-                    RouteRule { matches, app_root: Some(path.clone()), ..RouteRule::default() },
+                    RouteRule {
+                        matches,
+                        app_root: Some(path.clone()),
+                        ..RouteRule::default()
+                    },
                     options,
                 )?);
             }
@@ -124,10 +136,13 @@ impl IngressCompiler<'_> {
         }
         for given in items(&self.ingress.spec["rules"]) {
             let host = text(&given["host"]);
-            let root =
-                items(&given["http"]["paths"]).iter().find(|path| matches!(text(&path["path"]), "" | "/"));
-            let is_own =
-                !host.is_empty() && contested.binary_search_by(|other| other.as_str().cmp(host)).is_err();
+            let root = items(&given["http"]["paths"])
+                .iter()
+                .find(|path| matches!(text(&path["path"]), "" | "/"));
+            let is_own = !host.is_empty()
+                && contested
+                    .binary_search_by(|other| other.as_str().cmp(host))
+                    .is_err();
             let Some(root) = root.filter(|_| is_own && self.host_options(host, &BTreeSet::new()).is_open())
             else {
                 self.is_closed = true;
@@ -138,9 +153,15 @@ impl IngressCompiler<'_> {
                 ));
                 break;
             };
-            let backends = vec![BackendConfig { tls: None, ..self.backend(&root["backend"]) }];
-            let rules =
-                vec![RouteRule { matches: vec![RouteMatch::default()], backends, ..RouteRule::default() }];
+            let backends = vec![BackendConfig {
+                tls: None,
+                ..self.backend(&root["backend"])
+            }];
+            let rules = vec![RouteRule {
+                matches: vec![RouteMatch::default()],
+                backends,
+                ..RouteRule::default()
+            }];
             let [_, place] = self.places(host)?;
             streams.push(RouteConfig {
                 places: vec![place],
@@ -152,18 +173,31 @@ impl IngressCompiler<'_> {
     }
 
     fn places(&mut self, host: &str) -> Result<[(ListenerConfig, String); 2], PlanProblem> {
-        self.budget.take(listeners().map(|listener| (listener, host.to_owned())))
+        self.budget
+            .take(listeners().map(|listener| (listener, host.to_owned())))
     }
 
     fn route(&mut self, host: &str, options: &HostOptions) -> Result<RouteConfig, PlanProblem> {
-        let client_auth = options.client_auth.clone().map(|auth| self.budget.take(auth)).transpose()?;
-        Ok(RouteConfig { places: self.places(host)?.into(), rules: Vec::new(), client_auth })
+        let client_auth = options
+            .client_auth
+            .clone()
+            .map(|auth| self.budget.take(auth))
+            .transpose()?;
+        Ok(RouteConfig {
+            places: self.places(host)?.into(),
+            rules: Vec::new(),
+            client_auth,
+        })
     }
 
     fn rule(&mut self, host: &str, given: &Value, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
         let (path, kind) = (text(&given["path"]), text(&given["pathType"]));
         let mut wanted = match kind {
-            "Exact" => RouteMatch { kind: PathKind::Exact, path: path.to_owned(), ..RouteMatch::default() },
+            "Exact" => RouteMatch {
+                kind: PathKind::Exact,
+                path: path.to_owned(),
+                ..RouteMatch::default()
+            },
             _ => RouteMatch {
                 kind: PathKind::Prefix,
                 path: path.trim_end_matches('/').to_owned(),
@@ -192,7 +226,11 @@ impl IngressCompiler<'_> {
         // In nginx such a path is a prefix of the text, so `/admin` also protects `/admin.php`.
         wanted.is_partial = kind == "ImplementationSpecific" && !path.ends_with('/') && restricts;
         if self.annotations.has_patterns && kind != "Exact" && !wanted.path.is_empty() {
-            path.split(SPECIAL).next().unwrap_or_default().trim_end_matches('/').clone_into(&mut wanted.path);
+            path.split(SPECIAL)
+                .next()
+                .unwrap_or_default()
+                .trim_end_matches('/')
+                .clone_into(&mut wanted.path);
             let source = format!("(?is)^(?:{path})");
             match values::patterns::check(&source) {
                 Ok(()) => wanted.pattern = Some((source, path.len())),
@@ -208,7 +246,13 @@ impl IngressCompiler<'_> {
             pattern: None,
             ..wanted.clone()
         });
-        self.finished(RouteRule { matches: [wanted].into_iter().chain(plain).collect(), ..rule }, options)
+        self.finished(
+            RouteRule {
+                matches: [wanted].into_iter().chain(plain).collect(),
+                ..rule
+            },
+            options,
+        )
     }
 
     fn finished(&mut self, mut rule: RouteRule, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
@@ -227,27 +271,43 @@ impl IngressCompiler<'_> {
     fn backend(&mut self, given: &Value) -> BackendConfig {
         let found = self.resolved(given);
         let tls = self.annotations.backend_tls.clone().map(Box::new).or(found.tls);
-        BackendConfig { is_http2: found.is_http2 || self.annotations.is_grpc, tls, ..found }
+        BackendConfig {
+            is_http2: found.is_http2 || self.annotations.is_grpc,
+            tls,
+            ..found
+        }
     }
 
     fn resolved(&mut self, given: &Value) -> BackendConfig {
         let service = &given["service"];
         let port = service["port"].get("name").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
-            Some(name) => {
-                plan::backend(self.context, &ObjectKey::new(&self.ingress.metadata.namespace, name), port)
-            }
+            Some(name) => plan::backend(
+                self.context,
+                &ObjectKey::new(&self.ingress.metadata.namespace, name),
+                port,
+            ),
             None => Err(("InvalidKind", "only a Service can be a backend".to_owned())),
         };
         found.unwrap_or_else(|problem| {
             self.warn(problem);
-            BackendConfig { weight: 1, ..BackendConfig::default() }
+            BackendConfig {
+                weight: 1,
+                ..BackendConfig::default()
+            }
         })
     }
 
     fn canary(&mut self, host: &str, path: &str) -> Option<Box<Canary>> {
-        let (canary, given) = self.siblings.canaries.get(&(host.to_owned(), path.to_owned()))?.clone();
-        Some(Box::new(Canary { backend: self.backend(&given), ..Canary::clone(&canary) }))
+        let (canary, given) = self
+            .siblings
+            .canaries
+            .get(&(host.to_owned(), path.to_owned()))?
+            .clone();
+        Some(Box::new(Canary {
+            backend: self.backend(&given),
+            ..Canary::clone(&canary)
+        }))
     }
 
     fn host_options(&mut self, host: &str, secured: &BTreeSet<&str>) -> HostOptions {
@@ -266,7 +326,9 @@ impl IngressCompiler<'_> {
                 .transpose(),
         };
         let has_tls = self.annotations.is_passthrough
-            || [host, "", &wildcard(host).unwrap_or_default()].iter().any(|name| secured.contains(name));
+            || [host, "", &wildcard(host).unwrap_or_default()]
+                .iter()
+                .any(|name| secured.contains(name));
         HostOptions {
             redirects_to_https: self.annotations.forces_https
                 || (self.annotations.policy.prefers_https && has_tls),
@@ -278,8 +340,10 @@ impl IngressCompiler<'_> {
     /// The other Ingresses of this namespace that have an annotation and a host, the oldest first.
     fn others(&self, annotation: &str, host: &str) -> Vec<Arc<CachedObject>> {
         let own = &self.ingress.metadata;
-        let mut others =
-            self.context.group(PlanInputKind::Ingress, &format!("{annotation}={}/{host}", own.namespace));
+        let mut others = self.context.group(
+            PlanInputKind::Ingress,
+            &format!("{annotation}={}/{host}", own.namespace),
+        );
         others.retain(|other| other.metadata.name != own.name && is_ours(self.context, other));
         others.sort_by_cached_key(|other| other.age());
         others
@@ -290,7 +354,11 @@ impl IngressCompiler<'_> {
         let found = self.siblings.client_auths.entry(name.clone()).or_insert_with(|| {
             let mut reader = AnnotationReader::of(other);
             let auth = access::client_auth(self.context, &mut reader);
-            if reader.lacks_protection { Err(()) } else { Ok(auth.map(Arc::new)) }
+            if reader.lacks_protection {
+                Err(())
+            } else {
+                Ok(auth.map(Arc::new))
+            }
         });
         found.clone().inspect_err(|()| {
             let why = format!("a host answers 503, because the Ingress {name} has invalid annotations for its client certificates");
@@ -305,7 +373,9 @@ impl IngressCompiler<'_> {
             return;
         }
         let mut reader = AnnotationReader::of(other);
-        let Some(canary) = traffic::canary(&mut reader).map(Arc::new) else { return };
+        let Some(canary) = traffic::canary(&mut reader).map(Arc::new) else {
+            return;
+        };
         let own: BTreeSet<_> = AnnotationReader::of(self.ingress).protections().collect();
         if let Some((missing, _)) = reader.protections().find(|protection| !own.contains(protection)) {
             let why = format!(
@@ -318,8 +388,9 @@ impl IngressCompiler<'_> {
                 .iter()
                 .map(|path| (text(&rule["host"]), text(&path["path"]), &path["backend"]))
         });
-        for (host, path, backend) in
-            paths.chain([("", "", &other.spec["defaultBackend"])]).filter(|found| found.2.is_object())
+        for (host, path, backend) in paths
+            .chain([("", "", &other.spec["defaultBackend"])])
+            .filter(|found| found.2.is_object())
         {
             self.siblings
                 .canaries

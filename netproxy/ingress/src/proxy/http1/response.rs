@@ -49,7 +49,12 @@ pub fn may_end_head(input: &[u8], examined: usize) -> bool {
 
 /// Takes a head from the buffer, if it is complete.
 pub fn head(input: &mut BytesMut) -> io::Result<Option<Response<()>>> {
-    input.advance(input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
+    input.advance(
+        input
+            .iter()
+            .take_while(|byte| matches!(byte, b'\r' | b'\n'))
+            .count(),
+    );
     let is_long = |error: &io::Error| {
         error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&httparse::Error::TooManyHeaders)
     };
@@ -59,7 +64,9 @@ pub fn head(input: &mut BytesMut) -> io::Result<Option<Response<()>>> {
         }
         parsed => parsed?,
     };
-    let Some((response, length)) = parsed else { return Ok(None) };
+    let Some((response, length)) = parsed else {
+        return Ok(None);
+    };
     input.advance(length);
     Ok(Some(response))
 }
@@ -80,7 +87,11 @@ fn parse<'a>(
     };
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(io::Error::other)?;
-    *response.version_mut() = if parsed.version == Some(0) { Version::HTTP_10 } else { Version::HTTP_11 };
+    *response.version_mut() = if parsed.version == Some(0) {
+        Version::HTTP_10
+    } else {
+        Version::HTTP_11
+    };
     *response.headers_mut() = header_map(&input[..length], parsed.headers)?;
     let reason = parsed
         .reason
@@ -93,9 +104,16 @@ fn parse<'a>(
 
 /// The values share one copy of `text`, in which `lines` lie.
 fn header_map(text: &[u8], lines: &[httparse::Header<'_>]) -> io::Result<HeaderMap> {
-    let (copy, mut headers) = (Bytes::copy_from_slice(text), HeaderMap::with_capacity(lines.len() + 2));
+    let (copy, mut headers) = (
+        Bytes::copy_from_slice(text),
+        HeaderMap::with_capacity(lines.len() + 2),
+    );
     for line in lines {
-        let at = if line.value.is_empty() { 0 } else { line.value.as_ptr().addr() - text.as_ptr().addr() };
+        let at = if line.value.is_empty() {
+            0
+        } else {
+            line.value.as_ptr().addr() - text.as_ptr().addr()
+        };
         let value = HeaderValue::from_maybe_shared(copy.slice(at..at + line.value.len()))
             .map_err(io::Error::other)?;
         headers.append(HeaderName::try_from(line.name).map_err(io::Error::other)?, value);
@@ -110,8 +128,9 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
     for (name, value) in response.headers() {
         if name == CONTENT_LENGTH {
             let digits = value.to_str().ok().filter(|digits| !digits.starts_with('+'));
-            let stated =
-                digits.and_then(|digits| digits.parse::<u64>().ok()).filter(|stated| *stated < 1 << 63);
+            let stated = digits
+                .and_then(|digits| digits.parse::<u64>().ok())
+                .filter(|stated| *stated < 1 << 63);
             let stated = stated.filter(|stated| length.is_none_or(|earlier| earlier == *stated));
             length =
                 Some(stated.ok_or_else(|| io::Error::other("the response has an invalid Content-Length"))?);
@@ -130,9 +149,10 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
         _ if code == 101 => (BodyFraming::Length(0), false),
         // Backends that send a body with these do not always announce it.
         _ if method == Method::HEAD => (BodyFraming::Length(0), false),
-        _ if code == 204 || code == 304 => {
-            (BodyFraming::Length(0), is_persistent && !is_chunked && length.unwrap_or(0) == 0)
-        }
+        _ if code == 204 || code == 304 => (
+            BodyFraming::Length(0),
+            is_persistent && !is_chunked && length.unwrap_or(0) == 0,
+        ),
         _ if is_chunked => (BodyFraming::ChunkSize, is_persistent && length.is_none()),
         Some(length) => (BodyFraming::Length(length), is_persistent),
         None => (BodyFraming::UntilClosed, false),
@@ -153,7 +173,9 @@ impl BodyFraming {
                 Self::Length(left) | Self::Chunk(left) => {
                     let count = (*left).min(input.len() as u64);
                     *left -= count;
-                    return Ok(DecodedFrame::Frame(Frame::data(input.split_to(count as usize).freeze())));
+                    return Ok(DecodedFrame::Frame(Frame::data(
+                        input.split_to(count as usize).freeze(),
+                    )));
                 }
                 Self::UntilClosed => return Ok(DecodedFrame::Frame(Frame::data(input.split().freeze()))),
                 Self::ChunkSize if !input[0].is_ascii_hexdigit() => return Err(malformed()),
@@ -166,7 +188,9 @@ impl BodyFraming {
                 Self::Trailers => {
                     let mut lines = [httparse::EMPTY_HEADER; TRAILERS_MAX];
                     let parsed = httparse::parse_headers(input, &mut lines).map_err(io::Error::other)?;
-                    let Status::Complete((used, lines)) = parsed else { break };
+                    let Status::Complete((used, lines)) = parsed else {
+                        break;
+                    };
                     let trailers = header_map(&input[..used], lines)?;
                     input.advance(used);
                     *self = Self::Length(0);
@@ -176,7 +200,11 @@ impl BodyFraming {
             input.advance(used);
             *self = next;
         }
-        if input.len() > FRAMING_BYTES_MAX { Err(malformed()) } else { Ok(DecodedFrame::Incomplete) }
+        if input.len() > FRAMING_BYTES_MAX {
+            Err(malformed())
+        } else {
+            Ok(DecodedFrame::Incomplete)
+        }
     }
 }
 
@@ -188,18 +216,27 @@ pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
         let examined = input.len();
         input.extend_from_slice(piece);
         if state.is_none() && may_end_head(&input, examined) {
-            state = head(&mut input).ok()?.map(|found| framing(&Method::GET, &found)).transpose().ok()?;
+            state = head(&mut input)
+                .ok()?
+                .map(|found| framing(&Method::GET, &found))
+                .transpose()
+                .ok()?;
         }
         let Some((framing, _)) = &mut state else { continue };
         while let DecodedFrame::Frame(frame) = framing.decode(&mut input).ok()? {
             body.extend(
-                frame.into_data().unwrap_or_else(|frame| format!("{:?}", frame.trailers_ref()).into()),
+                frame
+                    .into_data()
+                    .unwrap_or_else(|frame| format!("{:?}", frame.trailers_ref()).into()),
             );
         }
     }
     let (_, is_persistent) =
         state.filter(|(framing, _)| matches!(framing, BodyFraming::Length(0) | BodyFraming::UntilClosed))?;
-    Some((String::from_utf8_lossy(&body).into_owned(), is_persistent && input.is_empty()))
+    Some((
+        String::from_utf8_lossy(&body).into_owned(),
+        is_persistent && input.is_empty(),
+    ))
 }
 
 #[cfg(test)]
@@ -211,15 +248,27 @@ mod tests {
         for (text, expected) in [
             ("1 200 OK|Empty:|Content-Length: 2||ab", Some(("ab", true))),
             ("1 200 OK|Content-Length: 2||abc", Some(("ab", false))),
-            ("1 200 OK|Content-Length: 2|Connection: a, Close||ab", Some(("ab", false))),
+            (
+                "1 200 OK|Content-Length: 2|Connection: a, Close||ab",
+                Some(("ab", false)),
+            ),
             ("0 200 OK|Content-Length: 2||ab", Some(("ab", false))),
             ("1 200||ab", Some(("ab", false))),
             ("1 304 Same||", Some(("", true))),
             ("1 304 Same|Content-Length: 2||", Some(("", false))),
             ("1 204 None|Content-Length: 2||", Some(("", false))),
-            ("1 200 OK|Transfer-Encoding: chunked||1;x=y|a|A|0123456789|0||", Some(("a0123456789", true))),
-            ("1 200 OK|Transfer-Encoding: chunked||0|A: b||", Some((r#"Some({"a": "b"})"#, true))),
-            ("1 200 OK|Transfer-Encoding: chunked|Content-Length: 1||2|ab|0||", Some(("ab", false))),
+            (
+                "1 200 OK|Transfer-Encoding: chunked||1;x=y|a|A|0123456789|0||",
+                Some(("a0123456789", true)),
+            ),
+            (
+                "1 200 OK|Transfer-Encoding: chunked||0|A: b||",
+                Some((r#"Some({"a": "b"})"#, true)),
+            ),
+            (
+                "1 200 OK|Transfer-Encoding: chunked|Content-Length: 1||2|ab|0||",
+                Some(("ab", false)),
+            ),
             ("1 200 OK|Transfer-Encoding: chunked||1|ab|0||", None),
             ("1 200 OK|Transfer-Encoding: chunked||||", None),
             ("1 200 OK|Transfer-Encoding: chunked||10000000000000000||", None),

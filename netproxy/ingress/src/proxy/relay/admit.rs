@@ -26,7 +26,9 @@ impl RoutedRequest<'_, '_> {
     ) -> Result<(), ProxyRefusal> {
         // Browsers use a connection for all hosts of its certificate, and open another one after this status.
         let chain = self.session.chain.as_ref().ok_or(MISDIRECTED)?;
-        let headers = chain.verified_by((self.effort, &self.rule.policy.tenant.name), verifier).await?;
+        let headers = chain
+            .verified_by((self.effort, &self.rule.policy.tenant.name), verifier)
+            .await?;
         edit::remove_where(&mut self.head.headers, |name| name.starts_with("ssl-client-"));
         self.head.headers.extend(headers);
         Ok(())
@@ -54,12 +56,17 @@ impl RoutedRequest<'_, '_> {
         if let Some(auth) = access.external.as_ref().filter(|_| is_open(verdict)) {
             let asked = self.check_externally(auth).await.map(|headers| granted = headers);
             // A browser asks for the password only after 401.
-            verdict =
-                verdict.filter(|earlier| *earlier == Err(UNAUTHORIZED) && asked.is_err()).or(Some(asked));
+            verdict = verdict
+                .filter(|earlier| *earlier == Err(UNAUTHORIZED) && asked.is_err())
+                .or(Some(asked));
         }
         verdict.transpose()?;
         if access.basic.is_some()
-            || access.external.iter().flat_map(|auth| &auth.headers).any(|name| name == "authorization")
+            || access
+                .external
+                .iter()
+                .flat_map(|auth| &auth.headers)
+                .any(|name| name == "authorization")
         {
             self.head.headers.remove(AUTHORIZATION);
         }
@@ -70,33 +77,57 @@ impl RoutedRequest<'_, '_> {
 
     fn count(&self) -> Result<Option<RequestPermit>, ProxyRefusal> {
         let policy = &self.rule.policy;
-        let (access, limiter, client) =
-            (&policy.config.access, &policy.tenant.limiter, (policy.number, self.client.address));
+        let (access, limiter, client) = (
+            &policy.config.access,
+            &policy.tenant.limiter,
+            (policy.number, self.client.address),
+        );
         if access.unlimited.contains(self.client.address) {
             return Ok(None);
         }
         if !access.rates.is_empty() && !limiter.admits(client, &access.rates, Instant::now()) {
             return Err(LIMITED);
         }
-        access.requests_max.map(|limit| limiter.begin(client, limit).ok_or(LIMITED)).transpose()
+        access
+            .requests_max
+            .map(|limit| limiter.begin(client, limit).ok_or(LIMITED))
+            .transpose()
     }
 
     async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), ProxyRefusal> {
         let (tenant, header) = (&self.rule.policy.tenant, self.head.headers.get(AUTHORIZATION));
-        let checked = tenant.logins.check((self.effort, &tenant.name), auth, header).await;
+        let checked = tenant
+            .logins
+            .check((self.effort, &tenant.name), auth, header)
+            .await;
         checked.inspect_err(|_| {
-            let challenge =
-                format!("Basic realm=\"{}\"", auth.realm.replace('\\', "\\\\").replace('"', "\\\""));
-            self.added.extend(HeaderValue::try_from(challenge).ok().map(|value| (WWW_AUTHENTICATE, value)));
+            let challenge = format!(
+                "Basic realm=\"{}\"",
+                auth.realm.replace('\\', "\\\\").replace('"', "\\\"")
+            );
+            self.added.extend(
+                HeaderValue::try_from(challenge)
+                    .ok()
+                    .map(|value| (WWW_AUTHENTICATE, value)),
+            );
         })
     }
 
     /// Returns the headers for the backend. The client never sees the body of the service's response.
     async fn check_externally(&mut self, auth: &ExternalAuth) -> Result<HeaderMap, ProxyRefusal> {
-        let response =
-            tokio::time::timeout(AUTHENTICATION_MAX, self.ask(auth)).await.ok().flatten().ok_or(UNDECIDED)?;
+        let response = tokio::time::timeout(AUTHENTICATION_MAX, self.ask(auth))
+            .await
+            .ok()
+            .flatten()
+            .ok_or(UNDECIDED)?;
         let copy = |name: HeaderName, to: &mut HeaderMap| {
-            to.extend(response.headers().get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+            to.extend(
+                response
+                    .headers()
+                    .get_all(&name)
+                    .iter()
+                    .map(|value| (name.clone(), value.clone())),
+            );
         };
         let verdict = match response.status().as_u16() {
             200..300 => Ok(()),
@@ -112,21 +143,27 @@ impl RoutedRequest<'_, '_> {
         }
         copy(WWW_AUTHENTICATE, &mut self.added);
         let mut granted = HeaderMap::new();
-        auth.headers.iter().filter_map(|name| name.parse().ok()).for_each(|name| copy(name, &mut granted));
+        auth.headers
+            .iter()
+            .filter_map(|name| name.parse().ok())
+            .for_each(|name| copy(name, &mut granted));
         verdict.map(|()| granted)
     }
 
     async fn ask(&self, auth: &ExternalAuth) -> Option<Response<ProxyBody>> {
         let (mut head, session) = (self.subrequest(auth)?, self.session);
-        let (owner, _charge) =
-            ((&self.rule.policy.tenant.name, self.hold), self.hold.charge(head_bytes(&head)));
+        let (owner, _charge) = (
+            (&self.rule.policy.tenant.name, self.hold),
+            self.hold.charge(head_bytes(&head)),
+        );
         let through = (&*session.proxy, &*session.worker);
         if let Some(backend) = &self.rule.policy.authenticator {
             return forward::send(through, owner, backend, &head, ProxyBody::default()).await;
         }
         let (table, place) = (&session.proxy.table, (&session.address, self.host));
-        let routed =
-            &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal).await.ok()?;
+        let routed = &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal)
+            .await
+            .ok()?;
         let (rule, matched) = (&*routed.rule, routed.matched());
         // Another namespace must not decide. Nor must an application that gets all paths and answers each with 200.
         let is_service = rule.policy.namespace == self.rule.policy.namespace
@@ -134,7 +171,16 @@ impl RoutedRequest<'_, '_> {
                 || rule.config.is_closed
                 || rule.policy.config.access.authenticates());
         let backend = rule.backends.first().filter(|_| is_service)?;
-        let (Self { client, host, effort, hold, .. }, added) = (self, HeaderMap::new());
+        let (
+            Self {
+                client,
+                host,
+                effort,
+                hold,
+                ..
+            },
+            added,
+        ) = (self, HeaderMap::new());
         RoutedRequest {
             session,
             client,
@@ -157,14 +203,23 @@ impl RoutedRequest<'_, '_> {
         let request = Request::builder()
             .method(auth.method.as_deref().unwrap_or("GET"))
             .uri(self.expand(&auth.path).ok()?);
-        let (mut head, ()) =
-            request.body(()).ok().filter(|request| !edit::climbs(request.uri().path()))?.into_parts();
+        let (mut head, ()) = request
+            .body(())
+            .ok()
+            .filter(|request| !edit::climbs(request.uri().path()))?
+            .into_parts();
         head.headers = self.head.headers.clone();
         edit::remove_where(&mut head.headers, |name| name == CONTENT_LENGTH || name == EXPECT);
         for (name, template) in [
-            ("host", auth.backend.as_ref().map_or("$http_host", |(_, host)| host)),
+            (
+                "host",
+                auth.backend.as_ref().map_or("$http_host", |(_, host)| host),
+            ),
             ("x-forwarded-host", "$http_host"),
-            ("x-auth-request-redirect", auth.return_to.as_deref().unwrap_or("$request_uri")),
+            (
+                "x-auth-request-redirect",
+                auth.return_to.as_deref().unwrap_or("$request_uri"),
+            ),
             ("x-forwarded-method", "$request_method"),
             ("x-forwarded-uri", "$request_uri"),
             ("x-original-method", "$request_method"),
@@ -173,8 +228,10 @@ impl RoutedRequest<'_, '_> {
             ("x-scheme", "$scheme"),
         ] {
             edit::remove_where(&mut head.headers, |present| edit::is_spelling_of(present, name));
-            head.headers
-                .insert(HeaderName::try_from(name).ok()?, self.expand(template).ok()?.try_into().ok()?);
+            head.headers.insert(
+                HeaderName::try_from(name).ok()?,
+                self.expand(template).ok()?.try_into().ok()?,
+            );
         }
         Some(head)
     }

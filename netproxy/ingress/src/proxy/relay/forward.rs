@@ -48,7 +48,10 @@ impl<'a> RoutedRequest<'a, '_> {
         let upgrade = self.head.extensions.remove::<OnUpgrade>().and_then(|client| {
             Some((
                 client,
-                headers.get(UPGRADE).filter(|names| !edit::items(names).any(carries_requests))?.clone(),
+                headers
+                    .get(UPGRADE)
+                    .filter(|names| !edit::items(names).any(carries_requests))?
+                    .clone(),
             ))
         });
         edit::remove_hop_headers(headers);
@@ -90,7 +93,11 @@ impl<'a> RoutedRequest<'a, '_> {
             sent = session.worker.pool.send(&addresses, &transport, self.head, body) => sent,
             () = self.until_late(progress.as_deref()) => return Err(LATE),
         };
-        let BackendResponse { mut response, address, upgraded } = sent.map_err(|error| {
+        let BackendResponse {
+            mut response,
+            address,
+            upgraded,
+        } = sent.map_err(|error| {
             tracing::debug!(service = self.service, %error, "request to a backend failed");
             match progress.map(|progress| progress.get().0) {
                 Some(UploadState::TooLarge) => TOO_LARGE,
@@ -99,7 +106,9 @@ impl<'a> RoutedRequest<'a, '_> {
             }
         })?;
         self.set_cookie(backend, address);
-        let agreed = upgraded.as_ref().and_then(|_| response.headers().get(UPGRADE).cloned());
+        let agreed = upgraded
+            .as_ref()
+            .and_then(|_| response.headers().get(UPGRADE).cloned());
         edit::remove_hop_headers(response.headers_mut());
         let Some(connection) = upgraded else {
             return Ok(response.map(|body| body.timed(duration(policy.read_seconds)).holding(running)));
@@ -110,7 +119,10 @@ impl<'a> RoutedRequest<'a, '_> {
         session.state.meter.add_layer(0, 0);
         let held = (running, self.hold.charge(LAYER_BYTES));
         tokio::spawn(
-            self.hold.eviction().clone().run_until_cancelled_owned(tunnel(client, connection, held)),
+            self.hold
+                .eviction()
+                .clone()
+                .run_until_cancelled_owned(tunnel(client, connection, held)),
         );
         Ok(response)
     }
@@ -121,7 +133,13 @@ impl<'a> RoutedRequest<'a, '_> {
         let pinned = self.pinned().and_then(|wanted| {
             let mut backends = rule.backends.iter().chain(rule.canary.as_deref());
             backends.find_map(|backend| {
-                Some((backend, proxy.endpoints.of(&backend.config)?.beginning_at(&backend.config, wanted)?))
+                Some((
+                    backend,
+                    proxy
+                        .endpoints
+                        .of(&backend.config)?
+                        .beginning_at(&backend.config, wanted)?,
+                ))
             })
         });
         if let Some((backend, addresses)) = pinned {
@@ -134,7 +152,10 @@ impl<'a> RoutedRequest<'a, '_> {
             .await?
             .filter(|backend| !backend.config.service.is_empty() || self.session.address.0 == INGRESS);
         self.service = "";
-        for backend in [Some(chosen.ok_or(NO_BACKEND)?), rule.canary.as_ref().and(rule.backends.first())] {
+        for backend in [
+            Some(chosen.ok_or(NO_BACKEND)?),
+            rule.canary.as_ref().and(rule.backends.first()),
+        ] {
             let Some(backend) = backend else { break };
             self.service = &backend.config.service;
             if let Some(addresses) = proxy.addresses(&rule.policy.tenant.name, backend).await {
@@ -145,24 +166,37 @@ impl<'a> RoutedRequest<'a, '_> {
     }
 
     fn pinned(&self) -> Option<u64> {
-        let value = edit::cookie(&self.head.headers, &self.rule.policy.config.affinity.as_ref()?.cookie)?;
+        let value = edit::cookie(
+            &self.head.headers,
+            &self.rule.policy.config.affinity.as_ref()?.cookie,
+        )?;
         u64::from_str_radix(str::from_utf8(value).ok()?, 16).ok()
     }
 
     fn set_cookie(&mut self, backend: &ActiveBackend, address: SocketAddr) {
-        let Some(affinity) = &self.rule.policy.config.affinity else { return };
+        let Some(affinity) = &self.rule.policy.config.affinity else {
+            return;
+        };
         let value = fingerprint(&backend.config, address);
         if self.pinned() != Some(value) {
             let matched = self.routed.matched();
             let own = Some(matched.path.as_str())
                 .filter(|path| !path.is_empty() && !path.contains(';') && matched.pattern.is_none());
             let path = affinity.path.as_deref().or(own).unwrap_or("/");
-            let secure = if affinity.is_secure || self.client.is_https { "; Secure" } else { "" };
+            let secure = if affinity.is_secure || self.client.is_https {
+                "; Secure"
+            } else {
+                ""
+            };
             let cookie = format!(
                 "{}={value:016x}; Path={path}{}{secure}; HttpOnly",
                 affinity.cookie, affinity.attributes
             );
-            self.added.extend(HeaderValue::try_from(cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
+            self.added.extend(
+                HeaderValue::try_from(cookie)
+                    .ok()
+                    .map(|cookie| (SET_COOKIE, cookie)),
+            );
         }
     }
 
@@ -177,13 +211,21 @@ impl<'a> RoutedRequest<'a, '_> {
             }
             None => {
                 let limits = [policy.send_seconds.or(policy.read_seconds), policy.read_seconds];
-                (limits.map(|seconds| duration(seconds).unwrap_or(RESPONSE_MAX)), progress)
+                (
+                    limits.map(|seconds| duration(seconds).unwrap_or(RESPONSE_MAX)),
+                    progress,
+                )
             }
         };
         let mut now = began;
         loop {
             let (state, moved) = progress.map_or((UploadState::Complete, began), UploadProgress::get);
-            let deadline = moved + if state == UploadState::Running { sending } else { reading };
+            let deadline = moved
+                + if state == UploadState::Running {
+                    sending
+                } else {
+                    reading
+                };
             if deadline <= now {
                 return;
             }
@@ -193,8 +235,11 @@ impl<'a> RoutedRequest<'a, '_> {
     }
 
     fn mirror(&self, mut upload: Option<&mut RequestUpload>) {
-        for (backend, ..) in
-            self.rule.mirrors.iter().filter(|(_, share, sequence)| sequence.is_next_in(*share))
+        for (backend, ..) in self
+            .rule
+            .mirrors
+            .iter()
+            .filter(|(_, share, sequence)| sequence.is_next_in(*share))
         {
             let (namespace, hold) = (
                 self.rule.policy.tenant.name.clone(),
@@ -206,9 +251,15 @@ impl<'a> RoutedRequest<'a, '_> {
             if eviction.is_cancelled() {
                 return;
             }
-            let (proxy, worker, backend) =
-                (self.session.proxy.clone(), self.session.worker.clone(), backend.clone());
-            let body = upload.as_deref_mut().map(|upload| upload.mirror(&hold)).unwrap_or_default();
+            let (proxy, worker, backend) = (
+                self.session.proxy.clone(),
+                self.session.worker.clone(),
+                backend.clone(),
+            );
+            let body = upload
+                .as_deref_mut()
+                .map(|upload| upload.mirror(&hold))
+                .unwrap_or_default();
             let head = self.head.clone();
             let mirroring = tokio::time::timeout(RESPONSE_MAX, async move {
                 let _charge = charge;
@@ -239,7 +290,15 @@ pub async fn send(
         hold,
         turns: &proxy.turns,
     };
-    let sent = worker.pool.send(&proxy.addresses(namespace, backend).await?, &transport, head, body).await;
+    let sent = worker
+        .pool
+        .send(
+            &proxy.addresses(namespace, backend).await?,
+            &transport,
+            head,
+            body,
+        )
+        .await;
     let report = |error: &std::io::Error| tracing::debug!(service = backend.config.service, %error, "request to a backend failed");
     Some(sent.inspect_err(report).ok()?.response)
 }

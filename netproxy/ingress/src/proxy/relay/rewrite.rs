@@ -21,13 +21,25 @@ impl RoutedRequest<'_, '_> {
             return Ok(Some((target.status_code.unwrap_or(302), url)));
         }
         let root = self.rule.config.app_root.as_ref().map(|path| (302, path));
-        let moved = self.rule.policy.config.redirect.as_ref().map(|(status, url)| (*status, url));
-        let Some((status, url)) = root.or(moved) else { return Ok(None) };
+        let moved = self
+            .rule
+            .policy
+            .config
+            .redirect
+            .as_ref()
+            .map(|(status, url)| (*status, url));
+        let Some((status, url)) = root.or(moved) else {
+            return Ok(None);
+        };
         // A path that a client has made begin with `//` would name another host.
         let url = self.expand(url)?;
         Ok(Some((
             status,
-            if url.starts_with('/') { self.expand("$scheme://$http_host")? + &url } else { url },
+            if url.starts_with('/') {
+                self.expand("$scheme://$http_host")? + &url
+            } else {
+                url
+            },
         )))
     }
 
@@ -66,7 +78,10 @@ impl RoutedRequest<'_, '_> {
             url.extend([if url.contains('?') { "&" } else { "?" }, query]);
         }
         // A group can complete a `..` that leaves the folder of the target.
-        url.parse().ok().filter(|uri: &Uri| !edit::climbs(uri.path())).ok_or(INVALID)
+        url.parse()
+            .ok()
+            .filter(|uri: &Uri| !edit::climbs(uri.path()))
+            .ok_or(INVALID)
     }
 
     /// Replaces the variables of a template. The parts of a path keep their escapes, and cannot add parameters to a query.
@@ -85,8 +100,16 @@ impl RoutedRequest<'_, '_> {
             "escaped_request_uri" => percent::push(out, &uri.to_string(), percent::COMPONENT),
             _ => {
                 let group = || self.routed.group(name.parse().ok()?);
-                let part = if name == "uri" { &path } else { group().unwrap_or_default() };
-                if out.contains('?') { percent::push(out, part, GROUP_IN_QUERY) } else { out.push_str(part) }
+                let part = if name == "uri" {
+                    &path
+                } else {
+                    group().unwrap_or_default()
+                };
+                if out.contains('?') {
+                    percent::push(out, part, GROUP_IN_QUERY)
+                } else {
+                    out.push_str(part)
+                }
             }
         });
         expanded.ok_or(TOO_LONG)

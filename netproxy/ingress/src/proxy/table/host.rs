@@ -33,18 +33,37 @@ impl HostRules {
     pub fn insert(&mut self, owner: &Arc<ConfigOwner>, matches: Vec<MatchedRule>, has_host: bool) {
         for value in &matches {
             let entries = match (wanted(value), literal(value)) {
-                (_, Some(path)) => {
-                    self.literal.entry(path.len()).or_default().entry(path.clone()).or_default()
-                }
-                (RouteMatch { kind: PathKind::Fallback, .. }, _) => &mut self.fallbacks,
+                (_, Some(path)) => self
+                    .literal
+                    .entry(path.len())
+                    .or_default()
+                    .entry(path.clone())
+                    .or_default(),
+                (
+                    RouteMatch {
+                        kind: PathKind::Fallback,
+                        ..
+                    },
+                    _,
+                ) => &mut self.fallbacks,
                 _ => &mut self.scanned,
             };
-            let entry = OwnedEntry { owner: owner.clone(), value: value.clone() };
+            let entry = OwnedEntry {
+                owner: owner.clone(),
+                value: value.clone(),
+            };
             entries.reserve_exact(usize::from(entries.is_empty()));
-            entries.insert(entries.partition_point(|other| rank(other) <= rank(&entry)), entry);
+            entries.insert(
+                entries.partition_point(|other| rank(other) <= rank(&entry)),
+                entry,
+            );
         }
-        let verifier = matches.iter().find_map(|(rule, _)| rule.verifier.clone()).filter(|_| has_host);
-        self.verifiers.extend(verifier.map(|verifier| (owner.clone(), verifier)));
+        let verifier = matches
+            .iter()
+            .find_map(|(rule, _)| rule.verifier.clone())
+            .filter(|_| has_host);
+        self.verifiers
+            .extend(verifier.map(|verifier| (owner.clone(), verifier)));
         self.guests.extend((!has_host).then(|| owner.clone()));
         self.owners.insert(owner.clone(), matches);
     }
@@ -84,12 +103,19 @@ impl HostRules {
 
     /// The namespace that has this host for itself.
     pub fn keeper(&self) -> Option<&str> {
-        self.owners.keys().next().filter(|owner| owner.is_exclusive).map(|owner| owner.namespace.as_str())
+        self.owners
+            .keys()
+            .next()
+            .filter(|owner| owner.is_exclusive)
+            .map(|owner| owner.namespace.as_str())
     }
 
     /// The namespace that has this host, if it has rules here.
     pub fn holder(&self) -> Option<&str> {
-        self.owners.keys().find(|owner| !self.guests.contains(*owner)).map(|owner| owner.namespace.as_str())
+        self.owners
+            .keys()
+            .find(|owner| !self.guests.contains(*owner))
+            .map(|owner| owner.namespace.as_str())
     }
 
     /// The first namespace that has rules here although another one has the host.
@@ -123,15 +149,22 @@ impl HostRules {
             {
                 return Err(SearchExhausted::of(&entry.value.0));
             }
-            for entry in path.get(..*length).and_then(|prefix| paths.get(prefix)).into_iter().flatten() {
+            for entry in path
+                .get(..*length)
+                .and_then(|prefix| paths.get(prefix))
+                .into_iter()
+                .flatten()
+            {
                 if fits(entry, budget)? {
                     literal = Some(entry);
                     break 'lengths;
                 }
             }
         }
-        for entry in
-            self.scanned.iter().take_while(|entry| literal.is_none_or(|literal| rank(entry) < rank(literal)))
+        for entry in self
+            .scanned
+            .iter()
+            .take_while(|entry| literal.is_none_or(|literal| rank(entry) < rank(literal)))
         {
             if fits(entry, budget)? {
                 return Ok(Some(&entry.value));
@@ -185,9 +218,18 @@ fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) 
         PathKind::Suffix => 1,
         PathKind::Prefix | PathKind::Fallback => 0,
     };
-    let length = wanted.pattern.as_ref().map_or(wanted.path.len(), |(_, length)| *length);
+    let length = wanted
+        .pattern
+        .as_ref()
+        .map_or(wanted.path.len(), |(_, length)| *length);
     (
-        Reverse([kind, length, wanted.method.iter().len(), wanted.headers.len(), wanted.query.len()]),
+        Reverse([
+            kind,
+            length,
+            wanted.method.iter().len(),
+            wanted.headers.len(),
+            wanted.query.len(),
+        ]),
         &entry.owner,
     )
 }

@@ -30,7 +30,10 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
         "{SHA}hHrGBv3JQH2gJO6hwwO+jzDofvc=",
         "{SSHA}9+Nnb7pNZl+itwHChR6rlnKKNGJzYWx0",
     ] {
-        cluster.secret("a/users", &[("auth", &format!("# users\nada:{hash}:a comment\n"))]);
+        cluster.secret(
+            "a/users",
+            &[("auth", &format!("# users\nada:{hash}:a comment\n"))],
+        );
         cluster
             .check(&[
                 ("/", r#"401|Www-Authenticate: Basic realm="The \"shop\"""#),
@@ -43,10 +46,19 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
     }
     cluster.secret("a/users", &[("ada", "{PLAIN}new")]);
     assert_eq!(
-        cluster.ingress("a/i", ROOT, "auth-type=basic; auth-secret=a/users; auth-secret-type=auth-map"),
+        cluster.ingress(
+            "a/i",
+            ROOT,
+            "auth-type=basic; auth-secret=a/users; auth-secret-type=auth-map"
+        ),
         ""
     );
-    cluster.check(&[(&login("ada:new"), "200"), (&login("ada:a rather long password"), "401")]).await;
+    cluster
+        .check(&[
+            (&login("ada:new"), "200"),
+            (&login("ada:a rather long password"), "401"),
+        ])
+        .await;
     cluster.objects.delete("Secret", "a", "users");
     cluster.objects.settle();
     cluster.check(&[(&login("ada:new"), "503")]).await;
@@ -56,14 +68,22 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
 async fn a_protection_that_cannot_be_applied_closes_the_rules() {
     let mut cluster = with_users().await;
     cluster.secret("b/users", &[("auth", "ada:{PLAIN}right")]);
-    cluster
-        .secret("a/costly", &[("auth", "ada:$2y$31$abcdefghijklmnopqrstuuSwt.RHDLqlmzsf2LUcd1kkAvdAQxCUW")]);
+    cluster.secret(
+        "a/costly",
+        &[(
+            "auth",
+            "ada:$2y$31$abcdefghijklmnopqrstuuSwt.RHDLqlmzsf2LUcd1kkAvdAQxCUW",
+        )],
+    );
     cluster.ingress("a/open", ROOT, "");
     for (annotations, why) in [
         ("auth-type=digest; auth-secret=users", "use basic"),
         ("auth-type=basic", "needs auth-secret"),
         ("auth-secret=users", "UnsupportedAnnotation"),
-        ("auth-type=basic; auth-secret=b/users", "must be in the namespace a"),
+        (
+            "auth-type=basic; auth-secret=b/users",
+            "must be in the namespace a",
+        ),
         ("auth-type=basic; auth-secret=costly", "entry 1|!abcdef"),
         ("auth-type=basic; auth-secret=tls", "has no users"),
         ("auth-tls-secret=b/users", "must be in the namespace a"),
@@ -73,23 +93,38 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
         ("auth-url=http://$host.a.svc/auth", "its host must be"),
         ("auth-url=http://gone.a.svc/auth", "does not exist"),
         ("auth-url=http://web.a.svc/$cookie_a", "$cookie_a is unknown"),
-        ("auth-url=http://web.a.svc/; auth-response-headers=Host", "only the proxy"),
+        (
+            "auth-url=http://web.a.svc/; auth-response-headers=Host",
+            "only the proxy",
+        ),
         ("auth-urll=http://web.a.svc/", "UnsupportedAnnotation"),
         ("whitelist-source-range=127.0.0.0/8,10.0.0/8", "10.0.0/8 is not"),
         ("denylist-source-range=all", "all is not"),
         ("limit-rps=-1", "whole number"),
         ("satisfy=some", "use all or any"),
         ("backend-protocol=FCGI", "use HTTP or"),
-        ("backend-protocol=HTTPS; proxy-ssl-verify=on", "needs proxy-ssl-secret"),
-        ("backend-protocol=HTTPS; proxy-ssl-secret=b/users", "must be in the namespace a"),
+        (
+            "backend-protocol=HTTPS; proxy-ssl-verify=on",
+            "needs proxy-ssl-secret",
+        ),
+        (
+            "backend-protocol=HTTPS; proxy-ssl-secret=b/users",
+            "must be in the namespace a",
+        ),
         ("ssl-passthrough=true; limit-rps=1", "hides the requests"),
         ("ssl-passthrough=true", "the path /"),
         ("configuration-snippet=deny all;", "UnsupportedAnnotation"),
         ("enable-modsecurity=true", "UnsupportedAnnotation"),
         ("ingress.kubernetes.io/auth-type=basic", "UnsupportedAnnotation"),
         ("nginx.org/basic-auth-secret=users", "UnsupportedAnnotation"),
-        ("traefik.ingress.kubernetes.io/router.middlewares=a-login@kubernetescrd", "UnsupportedAnnotation"),
-        ("traefik.ingress.kubernetes.io/router.entrypoints=internal", "UnsupportedAnnotation"),
+        (
+            "traefik.ingress.kubernetes.io/router.middlewares=a-login@kubernetescrd",
+            "UnsupportedAnnotation",
+        ),
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=internal",
+            "UnsupportedAnnotation",
+        ),
     ] {
         expect(
             &cluster.ingress("a/i", "x.example/admin>web", annotations),
@@ -98,7 +133,10 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
         );
         expect(&cluster.get("/admin").await, "503|cannot be applied", annotations);
         assert_eq!(
-            cluster.objects.backend_of_earlier_version("x.example", "/admin").unwrap(),
+            cluster
+                .objects
+                .backend_of_earlier_version("x.example", "/admin")
+                .unwrap(),
             "",
             "{annotations}"
         );
@@ -114,7 +152,10 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
     for (annotations, count) in [
         (waived, 0),
         ("limit-rps=9; ingress.kubernetes.io/limit-rps=9", 0),
-        ("proxy-buffering=on; enable-modsecurity=false; proxy-body-size=8MB; other.example/auth=a", 3),
+        (
+            "proxy-buffering=on; enable-modsecurity=false; proxy-body-size=8MB; other.example/auth=a",
+            3,
+        ),
     ] {
         assert_eq!(cluster.ingress("a/i", ROOT, annotations).lines().count(), count);
         cluster.check(&[("/", "200")]).await;
@@ -133,9 +174,20 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
         "x.example/>web tls",
         &format!("{BASIC}; server-snippet=a; rewrite-target=/b"),
     );
-    assert_eq!(warnings.matches("until `kontiki config set ingress-annotations=apply`").count(), 4);
+    assert_eq!(
+        warnings
+            .matches("until `kontiki config set ingress-annotations=apply`")
+            .count(),
+        4
+    );
     cluster.check(&[("/a", "200|GET /a ")]).await;
-    assert_eq!(cluster.objects.backend_of_earlier_version("x.example", "/").unwrap(), "a/web");
+    assert_eq!(
+        cluster
+            .objects
+            .backend_of_earlier_version("x.example", "/")
+            .unwrap(),
+        "a/web"
+    );
 }
 
 #[tokio::test]
@@ -150,11 +202,17 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
         ("limit-rps=1", ""),
         ("backend-protocol=HTTPS", ""),
         ("rewrite-target=/", ""),
-        ("whitelist-source-range=0.0.0.0/0,::/0; proxy-read-timeout=5", "a/next"),
+        (
+            "whitelist-source-range=0.0.0.0/0,::/0; proxy-read-timeout=5",
+            "a/next",
+        ),
     ] {
         assert_eq!(cluster.ingress("a/i", "x.example/admin>next", annotations), "");
         assert_eq!(
-            cluster.objects.backend_of_earlier_version("x.example", "/admin/a").unwrap(),
+            cluster
+                .objects
+                .backend_of_earlier_version("x.example", "/admin/a")
+                .unwrap(),
             backend,
             "{annotations}"
         );
@@ -168,14 +226,22 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
 async fn no_spelling_of_a_path_avoids_its_protection() {
     let mut cluster = with_users().await;
     cluster.ingress("a/open", ROOT, "");
-    cluster.ingress("a/i", "x.example/app/admin>web x.example/café>web x.example/th%C3%A9>web", BASIC);
+    cluster.ingress(
+        "a/i",
+        "x.example/app/admin>web x.example/café>web x.example/th%C3%A9>web",
+        BASIC,
+    );
     let paths = r"/app/admin //app//admin /app/./admin /x/../app/admin /app/%61dmin /app%2fadmin /app%2F.%2Fadmin /app;a=b/admin
         /app/.;/admin /app;%2fb/admin /app\admin /app%5cadmin /app/admin.php /app/admin#a /caf%C3%A9 /th%c3%a9 X.Example.:80/app/admin";
     for path in paths.split_whitespace() {
         cluster.check(&[(path, "401")]).await;
     }
     cluster
-        .check(&[("/x/..;/app/admin", "400"), ("/x%2f..%2fapp/admin", "400"), ("/app%00/admin", "400")])
+        .check(&[
+            ("/x/..;/app/admin", "400"),
+            ("/x%2f..%2fapp/admin", "400"),
+            ("/app%00/admin", "400"),
+        ])
         .await;
     cluster.ingress("a/open", "x.example/.*>web", "use-regex=true");
     cluster.check(&[("/APP/Admin", "401")]).await;
@@ -189,21 +255,49 @@ async fn no_spelling_of_a_path_avoids_its_protection() {
 async fn addresses_are_allowed_and_denied() {
     let mut cluster = with_users().await;
     for (annotations, request, statuses) in [
-        ("whitelist-source-range=10.0.0.0/8, 127.0.0.2", "/|X-Forwarded-For: 127.0.0.2", ["403", "200"]),
-        ("allowlist-source-range=127.0.0.0/8; denylist-source-range=127.0.0.2/32", "/", ["200", "403"]),
-        (&format!("{BASIC}; allowlist-source-range=127.0.0.2"), "/", ["403", "401"]),
-        (&format!("{BASIC}; allowlist-source-range=127.0.0.2"), &login("ada:right"), ["403", "200"]),
-        (&format!("{BASIC}; allowlist-source-range=127.0.0.2; satisfy=any"), "/", ["401", "200"]),
+        (
+            "whitelist-source-range=10.0.0.0/8, 127.0.0.2",
+            "/|X-Forwarded-For: 127.0.0.2",
+            ["403", "200"],
+        ),
+        (
+            "allowlist-source-range=127.0.0.0/8; denylist-source-range=127.0.0.2/32",
+            "/",
+            ["200", "403"],
+        ),
+        (
+            &format!("{BASIC}; allowlist-source-range=127.0.0.2"),
+            "/",
+            ["403", "401"],
+        ),
+        (
+            &format!("{BASIC}; allowlist-source-range=127.0.0.2"),
+            &login("ada:right"),
+            ["403", "200"],
+        ),
+        (
+            &format!("{BASIC}; allowlist-source-range=127.0.0.2; satisfy=any"),
+            "/",
+            ["401", "200"],
+        ),
         (
             &format!("{BASIC}; allowlist-source-range=127.0.0.2; satisfy=any"),
             &login("ada:right"),
             ["200", "200"],
         ),
-        (&format!("{BASIC}; denylist-source-range=127.0.0.2; satisfy=any"), "/", ["401", "401"]),
+        (
+            &format!("{BASIC}; denylist-source-range=127.0.0.2; satisfy=any"),
+            "/",
+            ["401", "401"],
+        ),
     ] {
         assert_eq!(cluster.ingress("a/i", ROOT, annotations), "");
         for (client, status) in (1..).zip(statuses) {
-            expect(&exchange(cluster.connect(client, 0).await, request).await, status, annotations);
+            expect(
+                &exchange(cluster.connect(client, 0).await, request).await,
+                status,
+                annotations,
+            );
         }
     }
 }
@@ -214,25 +308,44 @@ async fn each_client_has_its_own_limits() {
     for list in ["limit-whitelist", "limit-allowlist"] {
         cluster.ingress("a/i", ROOT, "");
         assert_eq!(
-            cluster.ingress("a/i", ROOT, &format!("limit-rpm=1; limit-burst-multiplier=2; {list}=127.0.0.3")),
+            cluster.ingress(
+                "a/i",
+                ROOT,
+                &format!("limit-rpm=1; limit-burst-multiplier=2; {list}=127.0.0.3")
+            ),
             ""
         );
         for (client, last) in [(1, "503|too many"), (2, "503"), (3, "200")] {
             for status in ["200", "200", "200", last] {
-                expect(&exchange(cluster.connect(client, 0).await, "/").await, status, list);
+                expect(
+                    &exchange(cluster.connect(client, 0).await, "/").await,
+                    status,
+                    list,
+                );
             }
         }
     }
     cluster.ingress("a/i", ROOT, "limit-rps=1");
     let responses = futures::future::join_all((0..60).map(|_| cluster.get("/"))).await;
-    assert!((6..60).contains(&responses.iter().filter(|response| response.contains("200 OK")).count()));
+    assert!(
+        (6..60).contains(
+            &responses
+                .iter()
+                .filter(|response| response.contains("200 OK"))
+                .count()
+        )
+    );
     let (listener, address) = listen().await;
     cluster.service("a/slow", &[address]);
     cluster.ingress("a/i", "x.example/>web x.example/slow>slow", "limit-connections=1");
     let first = tokio::spawn(exchange(cluster.connect(1, 0).await, "/slow"));
     let accepted = listener.accept().await.unwrap();
     cluster.check(&[("/", "503|too many")]).await;
-    expect(&exchange(cluster.connect(2, 0).await, "/").await, "200", "another client");
+    expect(
+        &exchange(cluster.connect(2, 0).await, "/").await,
+        "200",
+        "another client",
+    );
     drop((listener, accepted));
     expect(&first.await.unwrap(), "502", "");
     cluster.check(&[("/", "200"), ("/", "200")]).await;
@@ -261,7 +374,10 @@ async fn a_service_decides_about_each_request() {
     assert_eq!(cluster.ingress("a/i", ROOT, &format!("{url}; {options}")), "");
     cluster
         .check(&[
-            ("/a", "302|Location: https://x.example/start?to=http://x.example%2Fa\r"),
+            (
+                "/a",
+                "302|Location: https://x.example/start?to=http://x.example%2Fa\r",
+            ),
             ("/|Verdict: 403", "403|Set-Cookie"),
         ])
         .await;
@@ -270,7 +386,10 @@ async fn a_service_decides_about_each_request() {
         [2, 2, 1]
     );
     cluster.service("a/down", &[]);
-    for (url, status) in [("http://down.a.svc", "500"), ("https://secure.a.svc:80/auth", "200")] {
+    for (url, status) in [
+        ("http://down.a.svc", "500"),
+        ("https://secure.a.svc:80/auth", "200"),
+    ] {
         cluster.ingress("a/i", ROOT, &format!("auth-url={url}"));
         cluster.check(&[("/|Verdict: 200", status)]).await;
     }
@@ -294,8 +413,11 @@ async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
 #[tokio::test]
 async fn clients_need_a_certificate_of_the_authority() {
     let mut cluster = IngressFixture::start().await;
-    let (own, between, other) =
-        (Authority::new("own"), cluster.authority.intermediate(), Authority::new("other"));
+    let (own, between, other) = (
+        Authority::new("own"),
+        cluster.authority.intermediate(),
+        Authority::new("other"),
+    );
     let revoked = rcgen::CertificateRevocationListParams {
         this_update: rcgen::date_time_ymd(2020, 1, 1),
         next_update: rcgen::date_time_ymd(2999, 1, 1),
@@ -311,7 +433,10 @@ async fn clients_need_a_certificate_of_the_authority() {
     };
     cluster.secret(
         "a/ca",
-        &[("ca.crt", &own.0.pem()), ("ca.crl", &revoked.signed_by(&own.0).unwrap().pem().unwrap())],
+        &[
+            ("ca.crt", &own.0.pem()),
+            ("ca.crl", &revoked.signed_by(&own.0).unwrap().pem().unwrap()),
+        ],
     );
     for (options, pair, wanted) in [
         (
@@ -323,7 +448,11 @@ async fn clients_need_a_certificate_of_the_authority() {
         ("", Some(other.issue("ada")), "400"),
         ("", None, "400"),
         ("secret=tls", Some(between.issue("ada")), "200"),
-        ("secret=tls; auth-tls-verify-depth=0", Some(between.issue("ada")), "400"),
+        (
+            "secret=tls; auth-tls-verify-depth=0",
+            Some(between.issue("ada")),
+            "400",
+        ),
         (
             "pass-certificate-to-upstream=true",
             Some(own.issue("ada")),
@@ -331,10 +460,18 @@ async fn clients_need_a_certificate_of_the_authority() {
         ),
         ("match-cn=CN=ada$", Some(own.issue("ada")), "200"),
         ("match-cn=CN=ada$", Some(own.issue("b,CN=ada")), "403"),
-        ("error-page=https://help.example/", None, "302|Location: https://help.example/"),
+        (
+            "error-page=https://help.example/",
+            None,
+            "302|Location: https://help.example/",
+        ),
         ("verify-client=optional", None, "200|verify=NONE"),
         ("verify-client=optional", Some(other.issue("ada")), "400"),
-        ("verify-client=optional_no_ca", Some(other.issue("ada")), "200|verify=FAILED"),
+        (
+            "verify-client=optional_no_ca",
+            Some(other.issue("ada")),
+            "200|verify=FAILED",
+        ),
         ("verify-client=off", None, "200|!ssl-client"),
     ] {
         assert_eq!(
@@ -345,7 +482,9 @@ async fn clients_need_a_certificate_of_the_authority() {
             ),
             ""
         );
-        let response = cluster.get_secure("x.example", pair, "/|Ssl-Client-Subject-Dn: forged").await;
+        let response = cluster
+            .get_secure("x.example", pair, "/|Ssl-Client-Subject-Dn: forged")
+            .await;
         expect(&response, &format!("{wanted}|!forged"), options);
     }
 }
@@ -358,7 +497,12 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
     cluster.ingress("a/i", "x.example/>web tls", "auth-tls-secret=tls");
     cluster.ingress("b/i", "y.example/>web z.example/b>web", "auth-tls-secret=ca");
     for (name, pair, request, status) in [
-        ("x.example", Some(cluster.authority.issue("ada")), "/second", "200"),
+        (
+            "x.example",
+            Some(cluster.authority.issue("ada")),
+            "/second",
+            "200",
+        ),
         ("x.example", None, "/second", "400"),
         ("y.example", Some(other.issue("eve")), "/", "400"),
         ("z.example", None, "/", "421"),
@@ -366,7 +510,13 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
     ] {
         expect(&cluster.get_secure(name, pair, request).await, status, name);
     }
-    cluster.check(&[("/", "308"), ("/second", "308"), ("/.well-known/acme-challenge/a", "400")]).await;
+    cluster
+        .check(&[
+            ("/", "308"),
+            ("/second", "308"),
+            ("/.well-known/acme-challenge/a", "400"),
+        ])
+        .await;
     cluster.ingress("a/i", ROOT, "auth-tls-secret=missing");
     cluster.check(&[("/second", "503"), ("z.example/", "200")]).await;
 }
@@ -377,7 +527,14 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
     let address = cluster.backend("solver").await;
     cluster.service("a/cm-acme-http-solver-a", &[address]);
     let solver = |token: &str| format!("x.example/.well-known/acme-challenge/{token}>cm-acme-http-solver-a");
-    assert_eq!(cluster.ingress("a/solver", &solver("own"), "whitelist-source-range=0.0.0.0/0,::/0"), "");
+    assert_eq!(
+        cluster.ingress(
+            "a/solver",
+            &solver("own"),
+            "whitelist-source-range=0.0.0.0/0,::/0"
+        ),
+        ""
+    );
     for (annotations, status) in [
         (BASIC, "401"),
         ("auth-tls-secret=tls", "400"),
@@ -386,11 +543,19 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
     ] {
         let annotations =
             format!("{annotations}; force-ssl-redirect=true; rewrite-target=/b/$1; backend-protocol=HTTPS");
-        cluster.ingress("a/i", &format!("x.example/(.*)>web {} tls", solver("added")), &annotations);
+        cluster.ingress(
+            "a/i",
+            &format!("x.example/(.*)>web {} tls", solver("added")),
+            &annotations,
+        );
         for token in ["own", "added"] {
             let path = format!("/.well-known/acme-challenge/{token}");
-            cluster.check(&[(&path, &format!("200|from solver|GET {path} "))]).await;
+            cluster
+                .check(&[(&path, &format!("200|from solver|GET {path} "))])
+                .await;
         }
-        cluster.check(&[("/.well-known/acme-challenge/other", status)]).await;
+        cluster
+            .check(&[("/.well-known/acme-challenge/other", status)])
+            .await;
     }
 }

@@ -20,7 +20,10 @@ fn acceptor(authority: &Authority) -> TlsAcceptor {
 }
 
 async fn write(stream: &mut impl ByteStream, text: &str) {
-    stream.write_all(text.replace('|', "\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(text.replace('|', "\r\n").as_bytes())
+        .await
+        .unwrap();
     stream.flush().await.unwrap();
 }
 
@@ -55,7 +58,11 @@ async fn is_used_again(
     if !is_used {
         read_head(&mut second).await;
     }
-    write(&mut second, "HTTP/1.1 200 OK|Content-Length: 0|Connection: close||").await;
+    write(
+        &mut second,
+        "HTTP/1.1 200 OK|Content-Length: 0|Connection: close||",
+    )
+    .await;
     expect(&next.await.unwrap(), "200|!Stray", request);
     is_used
 }
@@ -65,7 +72,11 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
     let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     for tls in [None, Some(&acceptor(&cluster.authority))] {
-        cluster.ingress("a/i", "x.example/>played", tls.map_or("", |_| "backend-protocol=HTTPS"));
+        cluster.ingress(
+            "a/i",
+            "x.example/>played",
+            tls.map_or("", |_| "backend-protocol=HTTPS"),
+        );
         for (messages, expected) in [
             (["/", OK, ""], true),
             (["POST /|Content-Length: 2||ab", OK, ""], true),
@@ -79,10 +90,21 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
             (["HEAD /", "HTTP/1.1 200 OK|Content-Length: 41||", ""], false),
             (["/", "HTTP/1.1 304 Same|Content-Length: 41||", ""], false),
             (["/|Content-Length: 2||ab", OK, ""], false),
-            (["POST /|Content-Length: 2||ab", "HTTP/1.1 404 No|Content-Length: 0||", ""], false),
+            (
+                [
+                    "POST /|Content-Length: 2||ab",
+                    "HTTP/1.1 404 No|Content-Length: 0||",
+                    "",
+                ],
+                false,
+            ),
             (["POST /|Content-Length: 4||ab", OK, ""], false),
         ] {
-            assert_eq!(is_used_again(&cluster, (&listener, tls), messages).await, expected, "{messages:?}");
+            assert_eq!(
+                is_used_again(&cluster, (&listener, tls), messages).await,
+                expected,
+                "{messages:?}"
+            );
         }
     }
 }

@@ -49,13 +49,20 @@ impl Authority {
 
     /// A chain and its key, as in a Secret. The serial number is the name.
     pub fn issue(&self, name: &str) -> [String; 2] {
-        let (mut fields, key) =
-            (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let (mut fields, key) = (
+            CertificateParams::new([name.to_owned()]).unwrap(),
+            KeyPair::generate().unwrap(),
+        );
         fields.distinguished_name.push(DnType::CommonName, name);
-        fields.subject_alt_names.push(rcgen::SanType::URI(format!("spiffe://{name}").try_into().unwrap()));
+        fields.subject_alt_names.push(rcgen::SanType::URI(
+            format!("spiffe://{name}").try_into().unwrap(),
+        ));
         fields.serial_number = Some(name.as_bytes().to_vec().into());
-        [fields.signed_by(&key, &self.0).unwrap().pem() + &self.0.pem(), key.serialize_pem()]
-            .map(|pem| STANDARD.encode(pem))
+        [
+            fields.signed_by(&key, &self.0).unwrap().pem() + &self.0.pem(),
+            key.serialize_pem(),
+        ]
+        .map(|pem| STANDARD.encode(pem))
     }
 }
 
@@ -89,8 +96,10 @@ impl IngressFixture {
             let address = cluster.backend(key).await;
             cluster.service(key, &[address]);
         }
-        let ([chain, key], root) =
-            (cluster.authority.issue("x.example"), STANDARD.encode(cluster.authority.0.pem()));
+        let ([chain, key], root) = (
+            cluster.authority.issue("x.example"),
+            STANDARD.encode(cluster.authority.0.pem()),
+        );
         cluster.apply(&json!({"kind": "Secret", "metadata": metadata("a/tls"), "data": {"tls.crt": chain, "tls.key": key, "ca.crt": root}}));
         cluster
     }
@@ -123,7 +132,9 @@ impl IngressFixture {
 
     pub fn secret(&mut self, key: &str, entries: &[(&str, &str)]) {
         let mut secret = json!({"kind": "Secret", "metadata": metadata(key), "data": {}});
-        entries.iter().for_each(|(name, text)| secret["data"][*name] = STANDARD.encode(text).into());
+        entries
+            .iter()
+            .for_each(|(name, text)| secret["data"][*name] = STANDARD.encode(text).into());
         self.apply(&secret);
     }
 
@@ -135,7 +146,11 @@ impl IngressFixture {
                 "metadata": {"namespace": namespace, "name": at.to_string(), "labels": {"kubernetes.io/service-name": name}},
                 "ports": [{"port": address.port()}], "endpoints": [{"addresses": ["127.0.0.1"]}],
             });
-            self.proxy.endpoints.replace(None, Some(&json_tree::from_value(slice).unwrap()), &[address.ip()]);
+            self.proxy.endpoints.replace(
+                None,
+                Some(&json_tree::from_value(slice).unwrap()),
+                &[address.ip()],
+            );
         }
     }
 
@@ -156,7 +171,10 @@ impl IngressFixture {
     /// Starts a backend that answers with [`describe`].
     pub async fn backend(&self, name: &'static str) -> SocketAddr {
         let ((listener, address), received) = (listen().await, self.received.clone());
-        let clients = crate::config::ClientAuth { authorities: self.authority.0.pem(), ..Default::default() };
+        let clients = crate::config::ClientAuth {
+            authorities: self.authority.0.pem(),
+            ..Default::default()
+        };
         let own = rustls::sign::SingleCertAndKey::from(
             certificates::certified(&self.authority.issue("backend.example")).unwrap(),
         );
@@ -182,7 +200,11 @@ impl IngressFixture {
             let service =
                 hyper::service::service_fn(move |request| describe(request, about.clone(), received.clone()));
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-            builder.serve_connection(TokioIo::new(stream), service).into_owned().await.ok()
+            builder
+                .serve_connection(TokioIo::new(stream), service)
+                .into_owned()
+                .await
+                .ok()
         };
         tokio::spawn(async move {
             while let Ok((stream, peer)) = listener.accept().await {
@@ -218,7 +240,12 @@ impl IngressFixture {
     }
 
     pub fn count(&self, part: &str) -> usize {
-        self.received.lock().unwrap().iter().filter(|request| request.contains(part)).count()
+        self.received
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|request| request.contains(part))
+            .count()
     }
 }
 
@@ -233,8 +260,15 @@ pub async fn secure(
     name: &str,
     pair: Option<[String; 2]>,
 ) -> std::io::Result<backend_stream::TlsStream> {
-    let tls = BackendTls { name: name.to_owned(), pair, ..BackendTls::default() };
-    backend_tls::BackendConnector::new(&tls).unwrap().connect(stream, false)?.await
+    let tls = BackendTls {
+        name: name.to_owned(),
+        pair,
+        ..BackendTls::default()
+    };
+    backend_tls::BackendConnector::new(&tls)
+        .unwrap()
+        .connect(stream, false)?
+        .await
 }
 
 pub fn metadata(key: &str) -> Value {
@@ -254,12 +288,25 @@ pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
     };
     let mut metadata = metadata(key);
     metadata["annotations"] = json!({});
-    for (name, value) in annotations.split("; ").filter_map(|pair| pair.trim().split_once('=')) {
-        let prefix = if name.contains('/') { "" } else { "nginx.ingress.kubernetes.io/" };
+    for (name, value) in annotations
+        .split("; ")
+        .filter_map(|pair| pair.trim().split_once('='))
+    {
+        let prefix = if name.contains('/') {
+            ""
+        } else {
+            "nginx.ingress.kubernetes.io/"
+        };
         metadata["annotations"][format!("{prefix}{name}").as_str()] = value.into();
     }
-    let tls = rules.ends_with(" tls").then(|| json!([{"hosts": ["x.example"], "secretName": "tls"}]));
-    let rules: Vec<_> = rules.split(' ').filter_map(|word| word.split_once('>')).map(rule).collect();
+    let tls = rules
+        .ends_with(" tls")
+        .then(|| json!([{"hosts": ["x.example"], "secretName": "tls"}]));
+    let rules: Vec<_> = rules
+        .split(' ')
+        .filter_map(|word| word.split_once('>'))
+        .map(rule)
+        .collect();
     json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules, "tls": tls}})
 }
 
@@ -332,14 +379,20 @@ async fn describe(
         .map(|(name, value)| format!("{name}={}\n", value.as_bytes().escape_ascii()))
         .collect();
     let body = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
-    let text = format!("{about}\n{} {} {:?}\n{headers}body={body}\n", head.method, head.uri, head.version);
+    let text = format!(
+        "{about}\n{} {} {:?}\n{headers}body={body}\n",
+        head.method, head.uri, head.version
+    );
     received.lock().unwrap().push(text.clone());
     if head.uri.path() == "/never" {
         std::future::pending::<()>().await;
     }
     let mut response = Response::builder().header("access-control-allow-origin", "https://backend.example");
     if head.uri.path().starts_with("/auth") {
-        let status = head.headers.get("verdict").map_or(&b"401"[..], |status| status.as_bytes());
+        let status = head
+            .headers
+            .get("verdict")
+            .map_or(&b"401"[..], |status| status.as_bytes());
         response = response
             .status(status)
             .header("x-user", "ada")

@@ -32,23 +32,43 @@ fn route(cluster: &mut IngressFixture, kind: &str, service: &str, mut rule: Valu
     rule["backendRefs"] = json!([reference("Service", service)]);
     let spec = json!({"parentRefs": [{"group": GROUP, "kind": "Gateway", "name": "g"}], "hostnames": ["*.example"], "rules": [rule]});
     cluster.apply(&json!({"kind": kind, "metadata": metadata("a/r"), "spec": spec}));
-    cluster.objects.outcomes[&format!("{kind}/a/r")].status.to_string()
+    cluster.objects.outcomes[&format!("{kind}/a/r")]
+        .status
+        .to_string()
 }
 
 #[tokio::test]
 async fn patterns_match_whole_paths_headers_parameters_and_methods() {
-    let (mut cluster, pattern) =
-        (gateway().await, |value: &str| json!({"type": "RegularExpression", "name": "n", "value": value}));
+    let (mut cluster, pattern) = (
+        gateway().await,
+        |value: &str| json!({"type": "RegularExpression", "name": "n", "value": value}),
+    );
     let matches = json!([{"path": pattern("/v[0-9]+")}, {"headers": [pattern("a|b")]}, {"queryParams": [pattern("c+")]}]);
-    expect(&route(&mut cluster, "HTTPRoute", "web", json!({"matches": matches})), "!False", "");
+    expect(
+        &route(&mut cluster, "HTTPRoute", "web", json!({"matches": matches})),
+        "!False",
+        "",
+    );
     let method = json!({"type": "RegularExpression", "method": "Get.*"});
-    route(&mut cluster, "GRPCRoute", "next", json!({"matches": [{"method": method}]}));
-    cluster.check(&["/v12", "/|N: b", "/?n=cc", "/shop.Cart/GetAll"].map(|request| (request, "200"))).await;
+    route(
+        &mut cluster,
+        "GRPCRoute",
+        "next",
+        json!({"matches": [{"method": method}]}),
+    );
+    cluster
+        .check(&["/v12", "/|N: b", "/?n=cc", "/shop.Cart/GetAll"].map(|request| (request, "200")))
+        .await;
     cluster
         .check(&["/v12/a", "/V1", "/|N: ab", "/?n=cd", "/shop.Cart/Put"].map(|request| (request, "404")))
         .await;
     expect(
-        &route(&mut cluster, "HTTPRoute", "web", json!({"matches": [{"path": pattern("[")}]})),
+        &route(
+            &mut cluster,
+            "HTTPRoute",
+            "web",
+            json!({"matches": [{"path": pattern("[")}]}),
+        ),
         "UnsupportedValue",
         "",
     );
@@ -58,7 +78,12 @@ async fn patterns_match_whole_paths_headers_parameters_and_methods() {
 async fn cors_repeats_what_a_wildcard_allows() {
     let mut cluster = gateway().await;
     let cors = json!({"allowOrigins": ["https://*.test"], "allowMethods": ["*"], "allowHeaders": ["*"], "allowCredentials": true});
-    route(&mut cluster, "HTTPRoute", "web", json!({"filters": [{"type": "CORS", "cors": cors}]}));
+    route(
+        &mut cluster,
+        "HTTPRoute",
+        "web",
+        json!({"filters": [{"type": "CORS", "cors": cors}]}),
+    );
     cluster.check(&[
         ("OPTIONS /|Origin: https://b.a.test|Access-Control-Request-Method: PUT|Access-Control-Request-Headers: a", "204|Origin: https://b.a.test\r|Methods: PUT\r|Headers: a\r|Credentials: true|Age: 5\r"),
         ("/|Origin: https://a.example", "200|!Access-Control"),
@@ -73,21 +98,35 @@ async fn mirrors_get_their_share_with_bodies_and_delay_no_response() {
         .map(|(name, percent)| json!({"type": "RequestMirror", "requestMirror": {"backendRef": reference("Service", name), "percent": percent}}));
     filters[2]["requestMirror"]["backendRef"]["namespace"] = "b".into();
     expect(
-        &route(&mut cluster, "HTTPRoute", "web", json!({"filters": filters.to_vec()})),
+        &route(
+            &mut cluster,
+            "HTTPRoute",
+            "web",
+            json!({"filters": filters.to_vec()}),
+        ),
         "RefNotPermitted",
         "",
     );
-    for request in ["PUT /|Content-Length: 2||hi", "PUT /|Transfer-Encoding: chunked||1|h|1|i|0||"] {
+    for request in [
+        "PUT /|Content-Length: 2||hi",
+        "PUT /|Transfer-Encoding: chunked||1|h|1|i|0||",
+    ] {
         cluster.check(&[(request, "200|from a/web"); 5]).await;
     }
     until(|| cluster.count("body=hi\n") >= 15).await;
-    assert_eq!(["from a/next", "from b/web"].map(|part| cluster.count(part)), [5, 0]);
+    assert_eq!(
+        ["from a/next", "from b/web"].map(|part| cluster.count(part)),
+        [5, 0]
+    );
 }
 
 #[tokio::test]
 async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
     let mut cluster = gateway().await;
-    for (key, pem) in [("a/own", cluster.authority.0.pem()), ("a/other", Authority::new("other").0.pem())] {
+    for (key, pem) in [
+        ("a/own", cluster.authority.0.pem()),
+        ("a/other", Authority::new("other").0.pem()),
+    ] {
         cluster.apply(&json!({"kind": "ConfigMap", "metadata": metadata(key), "data": {"ca.crt": pem}}));
     }
     for (key, service, authority, host, names, status, wanted) in [
@@ -118,17 +157,51 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "!False",
             "502",
         ),
-        ("a/p", "secure", "own", "wrong.example", json!([]), "!False", "502"),
-        ("a/p", "secure", "other", "backend.example", json!([]), "!False", "502"),
-        ("a/p", "secure", "own", "backend.example", json!([]), "ancestorRef|!False", "sni=backend.example"),
-        ("a/q", "secure", "other", "wrong.example", json!([]), "Conflicted", "200"),
+        (
+            "a/p",
+            "secure",
+            "own",
+            "wrong.example",
+            json!([]),
+            "!False",
+            "502",
+        ),
+        (
+            "a/p",
+            "secure",
+            "other",
+            "backend.example",
+            json!([]),
+            "!False",
+            "502",
+        ),
+        (
+            "a/p",
+            "secure",
+            "own",
+            "backend.example",
+            json!([]),
+            "ancestorRef|!False",
+            "sni=backend.example",
+        ),
+        (
+            "a/q",
+            "secure",
+            "other",
+            "wrong.example",
+            json!([]),
+            "Conflicted",
+            "200",
+        ),
     ] {
         route(&mut cluster, "HTTPRoute", service, json!({}));
         let validation = json!({"hostname": host, "caCertificateRefs": [reference("ConfigMap", authority)], "subjectAltNames": names});
         let spec = json!({"targetRefs": [reference("Service", service)], "validation": validation});
         cluster.apply(&json!({"kind": "BackendTLSPolicy", "metadata": metadata(key), "spec": spec}));
         expect(
-            &cluster.objects.outcomes[&format!("BackendTLSPolicy/{key}")].status.to_string(),
+            &cluster.objects.outcomes[&format!("BackendTLSPolicy/{key}")]
+                .status
+                .to_string(),
             status,
             host,
         );
@@ -140,7 +213,11 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
 async fn a_tls_route_shares_a_port_with_https() {
     let mut cluster = gateway().await;
     route(&mut cluster, "HTTPRoute", "web", json!({}));
-    expect(&route(&mut cluster, "TLSRoute", "secure", json!({})), "Accepted|!False", "");
+    expect(
+        &route(&mut cluster, "TLSRoute", "secure", json!({})),
+        "Accepted|!False",
+        "",
+    );
     for (name, wanted) in [
         ("y.example", "sni=y.example|!x-forwarded"),
         ("x.example", "from a/web"),
@@ -148,6 +225,14 @@ async fn a_tls_route_shares_a_port_with_https() {
     ] {
         expect(&cluster.get_secure(name, None, "/").await, wanted, name);
     }
-    expect(&route(&mut cluster, "TLSRoute", "gone", json!({})), "BackendNotFound", "");
-    expect(&cluster.get_secure("y.example", None, "/").await, "no handshake", "");
+    expect(
+        &route(&mut cluster, "TLSRoute", "gone", json!({})),
+        "BackendNotFound",
+        "",
+    );
+    expect(
+        &cluster.get_secure("y.example", None, "/").await,
+        "no handshake",
+        "",
+    );
 }

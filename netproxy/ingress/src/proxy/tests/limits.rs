@@ -5,7 +5,15 @@ use super::*;
 
 /// Letters without a period, in which an automaton keeps finding new states.
 fn letters(count: u64) -> String {
-    (0..count).map(|number| if (number.pow(3) % 1_000_003).is_multiple_of(4) { 'b' } else { 'a' }).collect()
+    (0..count)
+        .map(|number| {
+            if (number.pow(3) % 1_000_003).is_multiple_of(4) {
+                'b'
+            } else {
+                'a'
+            }
+        })
+        .collect()
 }
 
 /// Occupies the threads for costly work.
@@ -15,7 +23,10 @@ fn all_turns(cluster: &IngressFixture) -> Vec<netproxy::shares::FairPermit> {
 }
 
 async fn send(stream: &mut TcpStream, text: &str) {
-    stream.write_all(text.replace('|', "\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(text.replace('|', "\r\n").as_bytes())
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -25,37 +36,62 @@ async fn a_pattern_with_many_groups_is_served_or_refused_and_never_skipped() {
     assert_eq!(cluster.ingress("a/i", &rules, "rewrite-target=/$1"), "");
     cluster.ingress("a/wider", "x.example/>next", "");
     cluster
-        .check(&[("/xab", "from a/web|GET /a "), (&format!("/x{}", "a".repeat(5000)), "503|too much work")])
+        .check(&[
+            ("/xab", "from a/web|GET /a "),
+            (&format!("/x{}", "a".repeat(5000)), "503|too much work"),
+        ])
         .await;
 }
 
 #[tokio::test]
 async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
     let mut cluster = IngressFixture::start().await;
-    let rules: String = (0..20).map(|number| format!("x.example/.*a.{{1000}}c{number}>web ")).collect();
-    assert_eq!(cluster.ingress("a/i", &format!("{rules}x.example/>next"), "use-regex=true"), "");
+    let rules: String = (0..20)
+        .map(|number| format!("x.example/.*a.{{1000}}c{number}>web "))
+        .collect();
+    assert_eq!(
+        cluster.ingress("a/i", &format!("{rules}x.example/>next"), "use-regex=true"),
+        ""
+    );
     cluster.ingress("b/i", "y.example/(.*)>web", "rewrite-target=/$1");
-    let (turns, path, taken) = (&cluster.proxy.turns, format!("/{}", letters(30_000)), all_turns(&cluster));
+    let (turns, path, taken) = (
+        &cluster.proxy.turns,
+        format!("/{}", letters(30_000)),
+        all_turns(&cluster),
+    );
     let waiting = tokio::spawn(exchange(cluster.connect(1, 0).await, path.clone().leak()));
     let mut leaving = cluster.connect(1, 0).await;
     send(&mut leaving, &message(&path)).await;
     until(|| turns.count() == taken.len() + 2).await;
-    cluster.check(&[("y.example/a", "from b/web"), ("/short", "from a/next")]).await;
+    cluster
+        .check(&[("y.example/a", "from b/web"), ("/short", "from a/next")])
+        .await;
     leaving.set_zero_linger().unwrap();
     drop(leaving);
     until(|| turns.count() == taken.len() + 1).await;
     drop(taken);
     expect(&waiting.await.unwrap(), "503|too much work", "");
-    cluster.check(&[(&format!("y.example{path}"), "from b/web")]).await;
+    cluster
+        .check(&[(&format!("y.example{path}"), "from b/web")])
+        .await;
 }
 
 #[tokio::test]
 async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_served() {
     let mut cluster = IngressFixture::start().await;
     let key = rcgen::KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_4096).unwrap();
-    let chain = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
-    cluster
-        .secret("b/tls", &[("tls.crt", &chain), ("tls.key", &key.serialize_pem()), ("auth", "a:{PLAIN}b")]);
+    let chain = rcgen::CertificateParams::default()
+        .self_signed(&key)
+        .unwrap()
+        .pem();
+    cluster.secret(
+        "b/tls",
+        &[
+            ("tls.crt", &chain),
+            ("tls.key", &key.serialize_pem()),
+            ("auth", "a:{PLAIN}b"),
+        ],
+    );
     let mut slow = ingress("b/i", "y.example/>web tls", "auth-type=basic; auth-secret=tls");
     slow["spec"]["tls"][0]["hosts"] = json!(["y.example"]);
     cluster.apply(&slow);
@@ -63,7 +99,11 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
     let (turns, taken) = (&cluster.proxy.turns, all_turns(&cluster));
     let opening = tokio::spawn(secure(cluster.connect(1, 1).await, "y.example", None));
     until(|| turns.count() == taken.len() + 1).await;
-    expect(&cluster.get_secure("x.example", None, "/").await, "from a/web", "");
+    expect(
+        &cluster.get_secure("x.example", None, "/").await,
+        "from a/web",
+        "",
+    );
     drop(taken);
     let stream = opening.await.unwrap().unwrap();
     until(|| turns.count() == 0).await;
@@ -77,14 +117,27 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
 #[tokio::test]
 async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
     let mut cluster = IngressFixture::start().await;
-    cluster.ingress("a/i", "x.example/>web", &format!("x-forwarded-prefix={}", "$uri".repeat(16)));
+    cluster.ingress(
+        "a/i",
+        "x.example/>web",
+        &format!("x-forwarded-prefix={}", "$uri".repeat(16)),
+    );
     cluster.ingress(
         "a/j",
         "x.example/>next",
         "canary=true; canary-by-header=Try; canary-by-header-pattern=a.{1000}.{1000}c",
     );
-    let (header, path) = (format!("/|Try: {}", letters(100_000)), format!("/{}", letters(20_000)));
-    cluster.check(&[("/|Try: a", "from a/web"), (&header, "503|too much work"), (&path, "414")]).await;
+    let (header, path) = (
+        format!("/|Try: {}", letters(100_000)),
+        format!("/{}", letters(20_000)),
+    );
+    cluster
+        .check(&[
+            ("/|Try: a", "from a/web"),
+            (&header, "503|too much work"),
+            (&path, "414"),
+        ])
+        .await;
 }
 
 #[tokio::test]
@@ -115,7 +168,9 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
     let mut heads = tokio::task::JoinSet::new();
     for _ in 0..30 {
         let mut client = cluster.connect(100, 0).await;
-        let _ = client.write_all(format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(100_000)).as_bytes()).await;
+        let _ = client
+            .write_all(format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(100_000)).as_bytes())
+            .await;
         heads.spawn(rest(client));
     }
     for _ in ROOM >> 17..30 {
@@ -138,8 +193,14 @@ async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
         waiting.spawn(exchange(cluster.connect(1, 0).await, "/never"));
         until(|| cluster.count("/never") == count).await;
     }
-    cluster.check(&[("/", "503|too many requests"), ("y.example/", "from b/web")]).await;
-    expect(&waiting.join_next().await.unwrap().unwrap(), "503|too many requests", "");
+    cluster
+        .check(&[("/", "503|too many requests"), ("y.example/", "from b/web")])
+        .await;
+    expect(
+        &waiting.join_next().await.unwrap().unwrap(),
+        "503|too many requests",
+        "",
+    );
 }
 
 #[tokio::test]
@@ -147,12 +208,25 @@ async fn large_heads_pass_in_both_directions() {
     let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
-    let lines = |count| (0..count).map(|number| format!("|N{number}: a")).collect::<String>();
-    let request = format!("/{}|Authorization: {}{}", "a".repeat(40_000), "a".repeat(64_000), lines(1000));
+    let lines = |count| {
+        (0..count)
+            .map(|number| format!("|N{number}: a"))
+            .collect::<String>()
+    };
+    let request = format!(
+        "/{}|Authorization: {}{}",
+        "a".repeat(40_000),
+        "a".repeat(64_000),
+        lines(1000)
+    );
     let asking = tokio::spawn(exchange(cluster.connect(1, 0).await, request.leak()));
     let mut backend = tokio::io::BufReader::new(listener.accept().await.unwrap().0);
     expect(&read_head(&mut backend).await, "N999: a", "");
-    send(backend.get_mut(), &format!("HTTP/1.1 200 OK{}|Content-Length: 0||", lines(5000))).await;
+    send(
+        backend.get_mut(),
+        &format!("HTTP/1.1 200 OK{}|Content-Length: 0||", lines(5000)),
+    )
+    .await;
     expect(&asking.await.unwrap(), "200|N4999: a", "");
 }
 
@@ -163,9 +237,21 @@ async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
     for (request, status, closes) in [
         ("GET /other HTTP/1.1|Host: x.example||", "404", false),
         ("GET /web/%00 HTTP/1.1|Host: x.example||", "400", false),
-        ("PUT /web HTTP/1.1|Host: x.example|Content-Length: 2||ab", "200", false),
-        ("PUT /other HTTP/1.1|Host: x.example|Content-Length: 2||a", "404", true),
-        ("PUT /web HTTP/1.1|Host: x.example|Content-Length: 2000|Expect: 100-continue||", "413", true),
+        (
+            "PUT /web HTTP/1.1|Host: x.example|Content-Length: 2||ab",
+            "200",
+            false,
+        ),
+        (
+            "PUT /other HTTP/1.1|Host: x.example|Content-Length: 2||a",
+            "404",
+            true,
+        ),
+        (
+            "PUT /web HTTP/1.1|Host: x.example|Content-Length: 2000|Expect: 100-continue||",
+            "413",
+            true,
+        ),
         (
             &format!(
                 "PUT /web HTTP/1.1|Host: x.example|Transfer-Encoding: chunked||800|{}|",
@@ -174,8 +260,16 @@ async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
             "413",
             true,
         ),
-        (&format!("GET /{} HTTP/1.1|Host: x.example||", "a".repeat(70_000)), "414", true),
-        (&format!("GET / HTTP/1.1|Host: x.example|A: {}||", "a".repeat(300_000)), "431", true),
+        (
+            &format!("GET /{} HTTP/1.1|Host: x.example||", "a".repeat(70_000)),
+            "414",
+            true,
+        ),
+        (
+            &format!("GET / HTTP/1.1|Host: x.example|A: {}||", "a".repeat(300_000)),
+            "431",
+            true,
+        ),
         ("GET / HTTP/1.1|no header||", "400", true),
     ] {
         let mut client = cluster.connect(1, 0).await;

@@ -15,13 +15,17 @@ const SERVER: &str = "proxy_http_version 1.1; proxy_set_header Host x.example; p
 
 /// The rows: the request, what the backend `played` answers, the expected response, and that of nginx.
 fn rows() -> Vec<[String; 4]> {
-    let text =
-        include_str!("nginx.tsv").replace("LONG", &"a".repeat(20_000)).replace("MANY", &"A: b|".repeat(150));
+    let text = include_str!("nginx.tsv")
+        .replace("LONG", &"a".repeat(20_000))
+        .replace("MANY", &"A: b|".repeat(150));
     let row = |line: &str| {
         let fields: Vec<_> = line.split('\t').collect();
         [fields[0], fields[1], fields[2], fields[fields.len() - 1]].map(str::to_owned)
     };
-    text.lines().filter(|line| !line.starts_with('#')).map(row).collect()
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(row)
+        .collect()
 }
 
 async fn play(
@@ -42,7 +46,10 @@ async fn play(
             accepted = played.accept() => accepted.unwrap(),
         };
         received = read_head(&mut stream).await;
-        stream.write_all(answer.replace('|', "\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(answer.replace('|', "\r\n").as_bytes())
+            .await
+            .unwrap();
     }
 }
 
@@ -52,14 +59,21 @@ async fn the_proxy_answers_as_the_table_says() {
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
     for row in rows() {
-        expect(&play(cluster.connect(1, 0).await, &played, &row).await, &row[2], &row[..2].join(" "));
+        expect(
+            &play(cluster.connect(1, 0).await, &played, &row).await,
+            &row[2],
+            &row[..2].join(" "),
+        );
     }
 }
 
 #[tokio::test]
 async fn nginx_answers_as_the_table_says() {
-    let (cluster, (played, address), folder) =
-        (IngressFixture::start().await, listen().await, tempfile::tempdir().unwrap());
+    let (cluster, (played, address), folder) = (
+        IngressFixture::start().await,
+        listen().await,
+        tempfile::tempdir().unwrap(),
+    );
     let backends = [
         ("/", cluster.backend("a/web").await),
         ("/app/", cluster.backend("a/next").await),
@@ -84,7 +98,9 @@ async fn nginx_answers_as_the_table_says() {
         .arg(folder.path())
         .stderr(Stdio::null())
         .kill_on_drop(true);
-    let Ok(_nginx) = command.spawn() else { return skipped::report!("nginx is not installed") };
+    let Ok(_nginx) = command.spawn() else {
+        return skipped::report!("nginx is not installed");
+    };
     until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
     for row in rows() {
         expect(

@@ -9,7 +9,12 @@ const ROOT: &str = "x.example/>web";
 async fn requests_are_redirected_and_rewritten() {
     let (mut cluster, secured) = (IngressFixture::start().await, "x.example/>web y.example/>web tls");
     for (rules, annotations, request, wanted) in [
-        (secured, "", "x.example:80/a?b|X-Forwarded-Proto: https", "308|Location: https://x.example/a?b\r"),
+        (
+            secured,
+            "",
+            "x.example:80/a?b|X-Forwarded-Proto: https",
+            "308|Location: https://x.example/a?b\r",
+        ),
         (secured, "", "y.example/", "200"),
         (secured, "ssl-redirect=false", "/", "200"),
         (ROOT, "ssl-redirect=true", "/", "200"),
@@ -32,11 +37,26 @@ async fn requests_are_redirected_and_rewritten() {
             "//y.example",
             "302|Location: http://x.example//y.example\r",
         ),
-        (ROOT, "temporal-redirect=/a; temporal-redirect-code=307", "/", "307"),
-        ("x.example/app>web", "app-root=/app", "/", "302|Location: http://x.example/app\r"),
+        (
+            ROOT,
+            "temporal-redirect=/a; temporal-redirect-code=307",
+            "/",
+            "307",
+        ),
+        (
+            "x.example/app>web",
+            "app-root=/app",
+            "/",
+            "302|Location: http://x.example/app\r",
+        ),
         ("x.example/app>web", "app-root=/app", "/app", "200"),
         ("x.example/app>web", "app-root=/app", "/other", "404"),
-        ("x.example/a(/|$)(.*)>web", "rewrite-target=/$2", "/A/b%2Fc%3F?d", "GET /b%2Fc%3F?d "),
+        (
+            "x.example/a(/|$)(.*)>web",
+            "rewrite-target=/$2",
+            "/A/b%2Fc%3F?d",
+            "GET /b%2Fc%3F?d ",
+        ),
         (
             "x.example/a(/|$)(.*)>web",
             "rewrite-target=/$2; x-forwarded-prefix=/a",
@@ -44,8 +64,18 @@ async fn requests_are_redirected_and_rewritten() {
             "GET / |x-forwarded-prefix=/a\n",
         ),
         ("x.example/a(/|$)(.*)>web", "rewrite-target=/$2", "/ab", "404"),
-        ("x.example/a(.*)>web", "rewrite-target=/public/$1", "/a../secret", "400"),
-        ("x.example/(.*)>web", "rewrite-target=/?page=$1", "/a&admin=1?b", "GET /?page=a%26admin%3D1&b "),
+        (
+            "x.example/a(.*)>web",
+            "rewrite-target=/public/$1",
+            "/a../secret",
+            "400",
+        ),
+        (
+            "x.example/(.*)>web",
+            "rewrite-target=/?page=$1",
+            "/a&admin=1?b",
+            "GET /?page=a%26admin%3D1&b ",
+        ),
         ("x.example/(.*)>web", "rewrite-target=/${1}b?", "/a?c", "GET /ab "),
         (
             "x.example/(.*)>web",
@@ -55,10 +85,25 @@ async fn requests_are_redirected_and_rewritten() {
         ),
         ("x.example/a>web", "rewrite-target=/", "/a/b", "GET / "),
         (ROOT, "rewrite-target=/", "/a/b", "GET /a/b "),
-        ("x.example/v>web x.example/v[0-9]+$>next", "use-regex=true", "/v12", "from a/next|GET /v12 "),
-        ("x.example/v>web x.example/v[0-9]+$>next", "use-regex=true", "/v1a", "from a/web"),
+        (
+            "x.example/v>web x.example/v[0-9]+$>next",
+            "use-regex=true",
+            "/v12",
+            "from a/next|GET /v12 ",
+        ),
+        (
+            "x.example/v>web x.example/v[0-9]+$>next",
+            "use-regex=true",
+            "/v1a",
+            "from a/web",
+        ),
         ("x.example/v[0-9]+>web", "use-regex=false", "/v1", "404"),
-        (ROOT, "upstream-vhost=inner.example", "/", "\nhost=inner.example|x-forwarded-host=x.example"),
+        (
+            ROOT,
+            "upstream-vhost=inner.example",
+            "/",
+            "\nhost=inner.example|x-forwarded-host=x.example",
+        ),
     ] {
         assert_eq!(cluster.ingress("a/i", rules, annotations), "");
         expect(&cluster.get(request).await, wanted, annotations);
@@ -68,7 +113,10 @@ async fn requests_are_redirected_and_rewritten() {
         "InvalidPath",
         "",
     );
-    for (path, wanted) in [("/ac", "503"), ("/b", "200|x-forwarded-proto=https|x-forwarded-port=443")] {
+    for (path, wanted) in [
+        ("/ac", "503"),
+        ("/b", "200|x-forwarded-proto=https|x-forwarded-port=443"),
+    ] {
         expect(&cluster.get_secure("x.example", None, path).await, wanted, path);
     }
 }
@@ -76,17 +124,26 @@ async fn requests_are_redirected_and_rewritten() {
 #[tokio::test]
 async fn bodies_are_limited_however_they_are_sent() {
     let mut cluster = IngressFixture::start().await;
-    for (limit, size, status) in
-        [("1k", 1024, "200"), ("1k", 1025, "413"), ("1M", 20 << 20, "413"), ("0", 2 << 20, "200")]
-    {
-        assert_eq!(cluster.ingress("a/i", ROOT, &format!("proxy-body-size={limit}")), "");
+    for (limit, size, status) in [
+        ("1k", 1024, "200"),
+        ("1k", 1025, "413"),
+        ("1M", 20 << 20, "413"),
+        ("0", 2 << 20, "200"),
+    ] {
+        assert_eq!(
+            cluster.ingress("a/i", ROOT, &format!("proxy-body-size={limit}")),
+            ""
+        );
         for (framing, end) in [
             (format!("Content-Length: {size}||"), ""),
             (format!("Transfer-Encoding: chunked||{size:x}|"), "\r\n0\r\n\r\n"),
         ] {
             let mut stream = cluster.connect(1, 0).await;
             let request = message(&format!("PUT /|{framing}")) + &"a".repeat(size) + end;
-            stream.write_all(request.as_bytes()).await.expect("the proxy reads a refused body too");
+            stream
+                .write_all(request.as_bytes())
+                .await
+                .expect("the proxy reads a refused body too");
             expect(&rest(stream).await, status, &framing);
         }
     }
@@ -100,7 +157,11 @@ async fn backends_and_uploads_have_the_time_of_the_annotations() {
         (IngressFixture::start().await, listen().await, listen().await);
     cluster.service("a/pausing", &[first]);
     cluster.service("a/silent", &[second]);
-    cluster.ingress("a/read", "x.example/never>web x.example/pause>pausing", "proxy-read-timeout=1");
+    cluster.ingress(
+        "a/read",
+        "x.example/never>web x.example/pause>pausing",
+        "proxy-read-timeout=1",
+    );
     cluster.ingress("a/send", "x.example/send>web", "proxy-send-timeout=1s");
     cluster.ingress(
         "a/connect",
@@ -109,7 +170,10 @@ async fn backends_and_uploads_have_the_time_of_the_annotations() {
     );
     let pause = async {
         let (mut stream, _) = pausing.accept().await.unwrap();
-        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\npart").await.unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\npart")
+            .await
+            .unwrap();
         rest(stream).await
     };
     tokio::join!(
@@ -138,7 +202,11 @@ async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
         ),
         ("secure", "https", "200|sni=none certified=false"),
         ("secure", verified, "200|sni=none"),
-        ("secure", &format!("{verified}; proxy-ssl-name=other.example"), "502"),
+        (
+            "secure",
+            &format!("{verified}; proxy-ssl-name=other.example"),
+            "502",
+        ),
         ("secure", &format!("{verified}; proxy-ssl-secret=other"), "502"),
     ] {
         assert_eq!(
@@ -158,16 +226,34 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
     let mut cluster = IngressFixture::start().await;
     cluster.ingress("b/i", "y.example/>web", "");
     assert_eq!(
-        cluster.ingress("a/i", "x.example/>secure", "ssl-passthrough=true; denylist-source-range=127.0.0.2"),
+        cluster.ingress(
+            "a/i",
+            "x.example/>secure",
+            "ssl-passthrough=true; denylist-source-range=127.0.0.2"
+        ),
         ""
     );
-    let response = cluster.get_secure("x.example", Some(cluster.authority.issue("ada")), "/").await;
+    let response = cluster
+        .get_secure("x.example", Some(cluster.authority.issue("ada")), "/")
+        .await;
     expect(&response, "200|sni=x.example certified=true|!x-forwarded", "");
-    assert!(secure(cluster.connect(2, 1).await, "x.example", None).await.is_err());
+    assert!(
+        secure(cluster.connect(2, 1).await, "x.example", None)
+            .await
+            .is_err()
+    );
     cluster.check(&[("/", "308")]).await;
     for rules in ["y.example/>secure", "*.example/>secure", "/>secure"] {
-        expect(&cluster.ingress("a/i", rules, "ssl-passthrough=true"), "answers 503", rules);
-        expect(&cluster.get_secure("y.example", None, "y.example/").await, "HTTP/1.1|!a/secure", rules);
+        expect(
+            &cluster.ingress("a/i", rules, "ssl-passthrough=true"),
+            "answers 503",
+            rules,
+        );
+        expect(
+            &cluster.get_secure("y.example", None, "y.example/").await,
+            "HTTP/1.1|!a/secure",
+            rules,
+        );
     }
 }
 
@@ -178,7 +264,11 @@ async fn only_listed_origins_are_granted() {
     cluster.ingress("a/i", ROOT, "enable-cors=true; auth-url=http://web.a.svc/auth");
     let granted = "204|Allow-Origin: *\r|Credentials: true|Max-Age: 1728000|Methods: GET, PUT";
     cluster
-        .check(&[(&preflight("https://a.test"), granted), ("/", "401|Allow-Origin: *"), ("OPTIONS /", "401")])
+        .check(&[
+            (&preflight("https://a.test"), granted),
+            ("/", "401|Allow-Origin: *"),
+            ("OPTIONS /", "401"),
+        ])
         .await;
     let annotations = "enable-cors=true; cors-allow-origin=https://a.test, https://*.b.test; cors-allow-methods=PUT; \
         cors-allow-headers=A,B; cors-expose-headers=C; cors-allow-credentials=false; cors-max-age=7";
@@ -187,10 +277,19 @@ async fn only_listed_origins_are_granted() {
     cluster
         .check(&[
             (&preflight("https://a.test"), granted),
-            ("/|Origin: https://c.b.test", "200|Origin: https://c.b.test\r|Vary: Origin"),
+            (
+                "/|Origin: https://c.b.test",
+                "200|Origin: https://c.b.test\r|Vary: Origin",
+            ),
         ])
         .await;
-    for origin in ["http://a.test", "https://a.test.c.test", "https://b.test", "https://d.c.b.test", "null"] {
+    for origin in [
+        "http://a.test",
+        "https://a.test.c.test",
+        "https://b.test",
+        "https://d.c.b.test",
+        "null",
+    ] {
         cluster
             .check(&[
                 (&preflight(origin), "!Access-Control"),
@@ -211,29 +310,64 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
     let mut cluster = IngressFixture::start().await;
     let addresses = [cluster.backend("one").await, cluster.backend("two").await];
     cluster.service("a/web", &addresses);
-    cluster.ingress("a/canary", ROOT.replace("web", "next").as_str(), "canary=true; canary-weight=30");
+    cluster.ingress(
+        "a/canary",
+        ROOT.replace("web", "next").as_str(),
+        "canary=true; canary-weight=30",
+    );
     assert_eq!(
-        cluster.ingress("a/i", ROOT, "affinity=cookie; affinity-mode=persistent; session-cookie-expires=5"),
+        cluster.ingress(
+            "a/i",
+            ROOT,
+            "affinity=cookie; affinity-mode=persistent; session-cookie-expires=5"
+        ),
         ""
     );
     let mut cookies = BTreeMap::new();
     for _ in 0..10 {
         let response = cluster.get("/").await;
-        expect(&response, "Set-Cookie: INGRESSCOOKIE=|; Path=/; Max-Age=5; HttpOnly\r", "");
-        let word = |start| response.split_once(start).unwrap().1.split([' ', ';']).next().unwrap().to_owned();
+        expect(
+            &response,
+            "Set-Cookie: INGRESSCOOKIE=|; Path=/; Max-Age=5; HttpOnly\r",
+            "",
+        );
+        let word = |start| {
+            response
+                .split_once(start)
+                .unwrap()
+                .1
+                .split([' ', ';'])
+                .next()
+                .unwrap()
+                .to_owned()
+        };
         cookies.insert(word("from "), format!("/|Cookie: a=b; {}", word("Set-Cookie: ")));
     }
     assert_eq!(cookies.len(), 3);
     for (name, request) in &cookies {
-        cluster.check(&[(request.as_str(), format!("from {name}|!Set-Cookie").as_str()); 5]).await;
+        cluster
+            .check(&[(request.as_str(), format!("from {name}|!Set-Cookie").as_str()); 5])
+            .await;
     }
     cluster.ingress("a/canary", "", "");
-    cluster.check(&[(&cookies["a/next"], "200|!from a/next|Set-Cookie")]).await;
-    let options = ["name=route", "path=/a", "max-age=9", "domain=x.example", "samesite=Lax", "secure=true"];
+    cluster
+        .check(&[(&cookies["a/next"], "200|!from a/next|Set-Cookie")])
+        .await;
+    let options = [
+        "name=route",
+        "path=/a",
+        "max-age=9",
+        "domain=x.example",
+        "samesite=Lax",
+        "secure=true",
+    ];
     cluster.ingress(
         "a/i",
         ROOT,
-        &format!("affinity=cookie; session-cookie-{}", options.join("; session-cookie-")),
+        &format!(
+            "affinity=cookie; session-cookie-{}",
+            options.join("; session-cookie-")
+        ),
     );
     cluster
         .check(&[(
@@ -263,35 +397,67 @@ async fn a_canary_gets_its_share_behind_the_protection_of_the_main_ingress() {
         ("weight=100; denylist-source-range=127.0.0.2", "/", 20),
         ("weight=100; denylist-source-range=127.0.0.1", "/", 0),
     ] {
-        cluster.ingress("a/canary", "x.example/>next", &format!("canary=true; canary-{annotations}"));
+        cluster.ingress(
+            "a/canary",
+            "x.example/>next",
+            &format!("canary=true; canary-{annotations}"),
+        );
         cluster.received.lock().unwrap().clear();
         cluster.check(&[(request, "200"); 20]).await;
-        expect(&exchange(cluster.connect(2, 0).await, request).await, "403", annotations);
+        expect(
+            &exchange(cluster.connect(2, 0).await, request).await,
+            "403",
+            annotations,
+        );
         let found = cluster.count("from a/next");
-        assert!(found.abs_diff(count) <= usize::from(count == 5), "{annotations}: {found}");
+        assert!(
+            found.abs_diff(count) <= usize::from(count == 5),
+            "{annotations}: {found}"
+        );
         assert_eq!(found + cluster.count("from a/web"), 20);
     }
-    expect(&cluster.warnings("a/main"), "the canary canary gets no requests", "");
+    expect(
+        &cluster.warnings("a/main"),
+        "the canary canary gets no requests",
+        "",
+    );
 }
 
 #[tokio::test]
 async fn external_names_need_the_setting_and_never_lead_to_the_node() {
     for (mut cluster, statuses) in [
         (IngressFixture::start().await, ["503", "500"]),
-        (IngressFixture::reaching(|address| address.is_loopback()).await, ["200|from outside", "200"]),
+        (
+            IngressFixture::reaching(|address| address.is_loopback()).await,
+            ["200|from outside", "200"],
+        ),
     ] {
-        let (port, secure) =
-            (cluster.backend("outside").await.port(), cluster.backend("a/secure").await.port());
+        let (port, secure) = (
+            cluster.backend("outside").await.port(),
+            cluster.backend("a/secure").await.port(),
+        );
         let external = |name: &str, port: u16| {
             let spec = json!({"type": "ExternalName", "externalName": name, "ports": [{"port": 80, "targetPort": port, "protocol": "TCP"}]});
             json!({"kind": "Service", "metadata": metadata("a/outside"), "spec": spec})
         };
         cluster.apply(&external("127.0.0.1", port));
-        expect(&cluster.ingress("a/i", "x.example/>outside", ""), "ingress-external-names=true", "");
+        expect(
+            &cluster.ingress("a/i", "x.example/>outside", ""),
+            "ingress-external-names=true",
+            "",
+        );
         cluster.check(&[("/", "503")]).await;
         cluster.set(json!({"ingress-annotations": "apply", "ingress-external-names": "true"}));
-        cluster.ingress("a/j", "y.example/>web", &format!("auth-url=http://127.0.0.1:{port}/auth"));
-        cluster.ingress("a/k", "z.example/>web", &format!("auth-url=https://127.0.0.1:{secure}/auth"));
+        cluster.ingress(
+            "a/j",
+            "y.example/>web",
+            &format!("auth-url=http://127.0.0.1:{port}/auth"),
+        );
+        cluster.ingress(
+            "a/k",
+            "z.example/>web",
+            &format!("auth-url=https://127.0.0.1:{secure}/auth"),
+        );
         cluster
             .check(&[
                 ("/", statuses[0]),
@@ -299,9 +465,10 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
                 ("z.example/|Verdict: 200", "500"),
             ])
             .await;
-        for (name, wanted) in
-            [("next.a.svc.cluster.local.", "from a/next"), ("web.b.svc.cluster.local", "503")]
-        {
+        for (name, wanted) in [
+            ("next.a.svc.cluster.local.", "from a/next"),
+            ("web.b.svc.cluster.local", "503"),
+        ] {
             cluster.apply(&external(name, 80));
             cluster.check(&[("/", wanted)]).await;
         }
@@ -311,10 +478,18 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
 #[tokio::test]
 async fn the_patterns_of_an_ingress_are_limited_by_their_size_and_not_by_their_number() {
     let mut cluster = IngressFixture::start().await;
-    let rules: String = (0..300).map(|number| format!("x.example/{number}$>web ")).collect();
+    let rules: String = (0..300)
+        .map(|number| format!("x.example/{number}$>web "))
+        .collect();
     assert_eq!(cluster.ingress("a/i", &rules, "use-regex=true"), "");
     cluster.check(&[("/299", "200")]).await;
-    let rules: String = (0..200).map(|number| format!("x.example/{number}$|a{{1000}}{{60}}>web ")).collect();
-    expect(&cluster.ingress("a/i", &rules, "use-regex=true"), "InvalidPath|64 MiB", "");
+    let rules: String = (0..200)
+        .map(|number| format!("x.example/{number}$|a{{1000}}{{60}}>web "))
+        .collect();
+    expect(
+        &cluster.ingress("a/i", &rules, "use-regex=true"),
+        "InvalidPath|64 MiB",
+        "",
+    );
     cluster.check(&[("/0", "200"), ("/199", "503")]).await;
 }

@@ -11,15 +11,25 @@ use crate::model::{Frontend, FrontendBackends, IpFamily, ServicePort};
 /// `s` for client affinity. An empty text is a missing Service.
 fn frontends(text: &str) -> Vec<Frontend> {
     let mut text = text.split(' ').filter(|word| !word.is_empty());
-    let Some(name) = text.next() else { return Vec::new() };
+    let Some(name) = text.next() else {
+        return Vec::new();
+    };
     let to = match text.next().expect("backends") {
         "reject" => FrontendBackends::Reject,
         "drop" => FrontendBackends::Drop,
         octets => FrontendBackends::To(octets.split(',').map(backend).collect()),
     };
     let flags: Vec<&str> = text.collect();
-    let protocol = if name == "dns" { Protocol::Udp } else { Protocol::Tcp };
-    let announced: Vec<IpAddr> = flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect();
+    let protocol = if name == "dns" {
+        Protocol::Udp
+    } else {
+        Protocol::Tcp
+    };
+    let announced: Vec<IpAddr> = flags
+        .contains(&"x")
+        .then(|| address("203.0.113.9"))
+        .into_iter()
+        .collect();
     vec![Frontend {
         service: id(name),
         port: ServicePort {
@@ -50,7 +60,10 @@ fn address(text: &str) -> IpAddr {
 }
 
 fn id(name: &str) -> ServiceId {
-    ServiceId { namespace: "ns".into(), name: name.into() }
+    ServiceId {
+        namespace: "ns".into(),
+        name: name.into(),
+    }
 }
 
 fn compiled(text: &str) -> IpvsObjects {
@@ -68,7 +81,11 @@ struct Kernel(IpvsLedger);
 impl Kernel {
     /// Checks the commands for the change of one Service from `old` to `new`.
     fn check(&mut self, old: &str, new: &str, wanted: &str) {
-        let name = if new.is_empty() { name_of(old) } else { name_of(new) };
+        let name = if new.is_empty() {
+            name_of(old)
+        } else {
+            name_of(new)
+        };
         let commands = self.0.change(&id(name), &compiled(old), &compiled(new));
         assert_eq!(shown(&commands), wanted, "{old:?} → {new:?}");
     }
@@ -76,8 +93,15 @@ impl Kernel {
 
 fn shown(commands: &[IpvsCommand]) -> String {
     let key = |key: &VirtualServerKey| format!("{}{}", &key.protocol.name()[..1], key.address);
-    let octet =
-        |backend: &SocketAddr| backend.ip().to_string().rsplit('.').next().unwrap_or_default().to_owned();
+    let octet = |backend: &SocketAddr| {
+        backend
+            .ip()
+            .to_string()
+            .rsplit('.')
+            .next()
+            .unwrap_or_default()
+            .to_owned()
+    };
     let text = commands.iter().map(|command| match command {
         IpvsCommand::AddElement(element) => {
             let element = element.change(true).element;
@@ -88,10 +112,22 @@ fn shown(commands: &[IpvsCommand]) -> String {
             format!("-{}({element})", element.set)
         }
         IpvsCommand::AddServer(server, with) => {
-            format!("+{}{}", key(server), if with.affinity.is_some() { " sticky" } else { "" })
+            format!(
+                "+{}{}",
+                key(server),
+                if with.affinity.is_some() { " sticky" } else { "" }
+            )
         }
         IpvsCommand::EditServer(server, with) => {
-            format!("={}{}", key(server), if with.affinity.is_some() { " sticky" } else { " free" })
+            format!(
+                "={}{}",
+                key(server),
+                if with.affinity.is_some() {
+                    " sticky"
+                } else {
+                    " free"
+                }
+            )
         }
         IpvsCommand::RemoveServer(server) => format!("-{}", key(server)),
         IpvsCommand::AddBackend(_, backend) => format!("+{}", octet(backend)),
@@ -134,7 +170,14 @@ fn a_removed_backend_keeps_its_connections_until_they_end() {
     kernel.check("web reject", "web 5", "+loops(10.244.0.5 . 10.244.0.5) ^5");
     let key = *kernel.0.draining().keys().next().expect("6 is being drained");
     assert_eq!(shown(&kernel.0.drained(key, &BTreeSet::from([backend("5")]))), "");
-    assert_eq!(shown(&kernel.0.drained(key, &BTreeSet::from([backend("5"), backend("6")]))), "-6");
+    assert_eq!(
+        shown(
+            &kernel
+                .0
+                .drained(key, &BTreeSet::from([backend("5"), backend("6")]))
+        ),
+        "-6"
+    );
     assert!(kernel.0.draining().is_empty());
     // UDP backends are not drained.
     kernel.0.change(&id("dns"), &compiled(""), &compiled("dns 5,6"));
@@ -183,7 +226,9 @@ fn a_waiting_service_creates_the_server_that_its_owner_released() {
     kernel.0.change(&id("other"), &compiled(""), &compiled("web 6"));
     let released = kernel.0.change(&id("web"), &compiled("web 5"), &compiled(""));
     assert_eq!(shown(&released), "-t10.96.0.7:80 -loops(10.244.0.5 . 10.244.0.5)");
-    let taken = kernel.0.change(&id("other"), &compiled("web 6"), &compiled("web 7"));
+    let taken = kernel
+        .0
+        .change(&id("other"), &compiled("web 6"), &compiled("web 7"));
     assert_eq!(
         shown(&taken),
         "+loops(10.244.0.7 . 10.244.0.7) +t10.96.0.7:80 +7 -loops(10.244.0.6 . 10.244.0.6)"
@@ -197,18 +242,31 @@ fn a_restart_changes_only_differences() {
         backends: octets.iter().map(|octet| backend(octet)).collect(),
         ..VirtualServer::default()
     };
-    let key =
-        |text: &str| VirtualServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
+    let key = |text: &str| VirtualServerKey {
+        protocol: Protocol::Tcp,
+        address: text.parse().expect("an address"),
+    };
     let found = InstalledObjects {
         servers: BTreeMap::from([
-            (key("10.96.0.7:80"), (server(&["5"]), BTreeSet::from([backend("6"), backend("7")]))),
+            (
+                key("10.96.0.7:80"),
+                (server(&["5"]), BTreeSet::from([backend("6"), backend("7")])),
+            ),
             (key("10.96.0.8:80"), (server(&["5"]), BTreeSet::new())),
         ]),
         addresses: BTreeSet::from([address("10.96.0.7"), address("10.96.0.8")]),
     };
     let (ledger, commands) = IpvsLedger::new(found, &wanted);
-    let without_members: Vec<IpvsCommand> =
-        commands.into_iter().filter(|command| !matches!(command, IpvsCommand::AddElement(_))).collect();
-    assert_eq!(shown(&without_members), "^6 +t203.0.113.9:80 +5 +6 +203.0.113.9 -10.96.0.8 -t10.96.0.8:80");
-    assert_eq!(ledger.draining().values().next(), Some(&BTreeSet::from([backend("7")])));
+    let without_members: Vec<IpvsCommand> = commands
+        .into_iter()
+        .filter(|command| !matches!(command, IpvsCommand::AddElement(_)))
+        .collect();
+    assert_eq!(
+        shown(&without_members),
+        "^6 +t203.0.113.9:80 +5 +6 +203.0.113.9 -10.96.0.8 -t10.96.0.8:80"
+    );
+    assert_eq!(
+        ledger.draining().values().next(),
+        Some(&BTreeSet::from([backend("7")]))
+    );
 }

@@ -17,11 +17,17 @@ use crate::selection::{RestoreSelection, RestoreSources};
 type Stored = (Key, Value);
 
 fn namespace(uid: &str) -> Stored {
-    (Key::new("namespaces", "", "shop"), json!({"metadata": {"uid": uid}}))
+    (
+        Key::new("namespaces", "", "shop"),
+        json!({"metadata": {"uid": uid}}),
+    )
 }
 
 fn claim(uid: &str, volume: &str) -> Stored {
-    (Key::new(CLAIMS, "shop", "data"), json!({"metadata": {"uid": uid}, "spec": {"volumeName": volume}}))
+    (
+        Key::new(CLAIMS, "shop", "data"),
+        json!({"metadata": {"uid": uid}, "spec": {"volumeName": volume}}),
+    )
 }
 
 fn node(kept: &str) -> Stored {
@@ -57,13 +63,20 @@ fn view(objects: &[Stored]) -> View {
             revision_at: 0,
             bytes: tree.to_string().into(),
         };
-        (key.clone(), Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))))
+        (
+            key.clone(),
+            Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))),
+        )
     };
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
 fn shop(with_data: bool) -> RestoreSelection {
-    RestoreSelection { namespace: "shop".into(), object: None, with_data }
+    RestoreSelection {
+        namespace: "shop".into(),
+        object: None,
+        with_data,
+    }
 }
 
 /// The last versions of deleted objects. A namespace among them was undeleted.
@@ -73,7 +86,8 @@ impl ServerHistory for View {
     }
 
     fn continues(&self, namespace: &str, uid: &str) -> bool {
-        self.find("namespaces", "", namespace).is_some_and(|entry| *entry.object.uid == *uid)
+        self.find("namespaces", "", namespace)
+            .is_some_and(|entry| *entry.object.uid == *uid)
     }
 }
 
@@ -99,7 +113,11 @@ fn plan_after(
     let backup_of = &|record: &PushedImageRecord| record.image.digest.ends_with("saved").then(|| "/b".into());
     selection.plan(
         states,
-        &RestoreSources { moment, past: &view(deleted), backup_of },
+        &RestoreSources {
+            moment,
+            past: &view(deleted),
+            backup_of,
+        },
         &Arc::new(Keyring::generate(&mut OsRandom)),
     )
 }
@@ -107,14 +125,22 @@ fn plan_after(
 /// Checks whether the volume is written, and a part of the warnings or of the refusal.
 #[track_caller]
 fn check(was: &Stored, now: &[Stored], is_written: bool, part: &str) {
-    let (written, said) = match plan(&shop(false), &[namespace("1"), claim("a", "pvc-a"), was.clone()], now) {
-        Ok(plan) => {
-            (plan.transaction.operations.iter().any(|one| *one.key() == was.0), plan.warnings.concat())
-        }
+    let (written, said) = match plan(
+        &shop(false),
+        &[namespace("1"), claim("a", "pvc-a"), was.clone()],
+        now,
+    ) {
+        Ok(plan) => (
+            plan.transaction.operations.iter().any(|one| *one.key() == was.0),
+            plan.warnings.concat(),
+        ),
         Err(failure) => (false, format!("{failure:?}")),
     };
     assert_eq!(written, is_written, "{said}");
-    assert!(said.contains(part) && said.is_empty() == part.is_empty(), "{said}");
+    assert!(
+        said.contains(part) && said.is_empty() == part.is_empty(),
+        "{said}"
+    );
 }
 
 #[test]
@@ -123,34 +149,74 @@ fn a_directory_comes_back_with_its_claim() {
     check(&own, &[node("pvc-a")], true, "");
     check(&own, &[node(""), own.clone()], true, "");
     check(&own, &[node(""), volume(PROVISIONER, "Retain", "a")], false, "");
-    check(&own, &[node("pvc-a"), namespace("1"), claim("a", "pvc-a")], true, "the data in 1 claim stays");
-    check(&own, &[node("")], true, "kubectl annotate pv pvc-a kontiki.local/used-");
+    check(
+        &own,
+        &[node("pvc-a"), namespace("1"), claim("a", "pvc-a")],
+        true,
+        "the data in 1 claim stays",
+    );
+    check(
+        &own,
+        &[node("")],
+        true,
+        "kubectl annotate pv pvc-a kontiki.local/used-",
+    );
     check(&own, &[], true, "the node n, which is not in the cluster");
-    check(&own, &[node("pvc-a"), namespace("1"), claim("b", "pvc-b")], false, "delete the claim, and repeat");
+    check(
+        &own,
+        &[node("pvc-a"), namespace("1"), claim("b", "pvc-b")],
+        false,
+        "delete the claim, and repeat",
+    );
 }
 
 #[test]
 fn data_never_changes_its_tenant() {
     let own = volume(PROVISIONER, "Delete", "a");
     check(&own, &[node("pvc-a/b")], false, "another claim had it last");
-    check(&own, &[node(""), volume(PROVISIONER, "Delete", "b")], false, "has been given to another claim");
-    check(&own, &[node("pvc-a"), namespace("2")], false, "belongs to an earlier namespace");
+    check(
+        &own,
+        &[node(""), volume(PROVISIONER, "Delete", "b")],
+        false,
+        "has been given to another claim",
+    );
+    check(
+        &own,
+        &[node("pvc-a"), namespace("2")],
+        false,
+        "belongs to an earlier namespace",
+    );
     check(
         &own,
         &[volume(PROVISIONER, "Retain", "a"), namespace("2")],
         false,
         "belongs to an earlier namespace",
     );
-    check(&own, &[node(""), namespace("2")], false, "its node no longer keeps it");
+    check(
+        &own,
+        &[node(""), namespace("2")],
+        false,
+        "its node no longer keeps it",
+    );
 }
 
 #[test]
 fn the_output_says_what_became_of_the_volume_of_a_driver() {
     let [deleted, retained] = ["Delete", "Retain"].map(|policy| volume("example.com", policy, "a"));
     check(&deleted, &[], false, "its driver has removed it");
-    check(&deleted, std::slice::from_ref(&deleted), false, "may be deleted by its driver");
+    check(
+        &deleted,
+        std::slice::from_ref(&deleted),
+        false,
+        "may be deleted by its driver",
+    );
     check(&retained, std::slice::from_ref(&retained), false, "");
-    check(&retained, &[], false, "kontiki restore persistentvolumes/pvc-a --at rev:7");
+    check(
+        &retained,
+        &[],
+        false,
+        "kontiki restore persistentvolumes/pvc-a --at rev:7",
+    );
 }
 
 #[test]
@@ -159,56 +225,109 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
     let set = (Key::new("statefulsets.apps", "shop", "db"), set);
     let [gone, present, other] =
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
-    let (then, now) = (view(&[set.clone(), gone.clone(), present.clone(), other]), view(&[present]));
+    let (then, now) = (
+        view(&[set.clone(), gone.clone(), present.clone(), other]),
+        view(&[present]),
+    );
     let states = RestoreStates {
         now: &now,
         then: &then,
         open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
     };
-    assert_eq!(with_claims([set.0.clone()].into(), states), [set.0, gone.0].into());
+    assert_eq!(
+        with_claims([set.0.clone()].into(), states),
+        [set.0, gone.0].into()
+    );
 }
 
 #[test]
 fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
     let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
-    Dataset::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
+    Dataset::parse("pvc-a_first")
+        .expect("a place")
+        .assign(&mut copy, "n");
     check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
-    check(&(key.clone(), copy.clone()), &[node("")], true, "To continue with an empty volume");
+    check(
+        &(key.clone(), copy.clone()),
+        &[node("")],
+        true,
+        "To continue with an empty volume",
+    );
     let last = json!({
         "time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1,
     });
     copy["metadata"]["annotations"][volume_backups::STATUS] = json!({ "last": last }).to_string().into();
-    check(&(key, copy), &[node("")], true, "repeat the command with --volumes");
+    check(
+        &(key, copy),
+        &[node("")],
+        true,
+        "repeat the command with --volumes",
+    );
 }
 
 #[test]
 fn the_data_comes_from_the_volume_that_the_claim_had_then() {
-    let then = [namespace("1"), claim("a", "pvc-a"), volume(PROVISIONER, "Delete", "a")];
+    let then = [
+        namespace("1"),
+        claim("a", "pvc-a"),
+        volume(PROVISIONER, "Delete", "a"),
+    ];
     for now in [&then[..], &[node("")], &[namespace("1"), claim("b", "pvc-b")]] {
         let plan = plan(&shop(true), &then, now).expect("a plan");
-        let claims = Vec::from_iter(plan.claims.iter().map(|claim| (&*claim.name, claim.volume.as_deref())));
-        assert_eq!((claims, plan.warnings), (vec![("data", Some("pvc-a"))], Vec::new()));
+        let claims = Vec::from_iter(
+            plan.claims
+                .iter()
+                .map(|claim| (&*claim.name, claim.volume.as_deref())),
+        );
+        assert_eq!(
+            (claims, plan.warnings),
+            (vec![("data", Some("pvc-a"))], Vec::new())
+        );
     }
-    let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")]).err().expect("a refusal");
-    assert!(refusal.summary().contains("belongs to an earlier namespace"), "{refusal}");
-    let undeleted = [&then[..], &[namespace("1")], &[namespace("2"), claim("b", "pvc-b")]];
+    let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")])
+        .err()
+        .expect("a refusal");
+    assert!(
+        refusal.summary().contains("belongs to an earlier namespace"),
+        "{refusal}"
+    );
+    let undeleted = [
+        &then[..],
+        &[namespace("1")],
+        &[namespace("2"), claim("b", "pvc-b")],
+    ];
     assert!(
         plan_after(&shop(true), undeleted).is_ok(),
         "the namespace was undeleted after its data had expired"
     );
-    let now = |owner| [namespace("2"), claim("b", "pvc-a"), volume(PROVISIONER, "Delete", owner)];
+    let now = |owner| {
+        [
+            namespace("2"),
+            claim("b", "pvc-a"),
+            volume(PROVISIONER, "Delete", owner),
+        ]
+    };
     assert!(plan(&shop(true), &then, &now("b")).is_ok(), "after an undelete");
-    assert!(plan(&shop(true), &then, &now("a")).is_err(), "the claim only names the volume");
-    assert!(plan(&shop(true), &then, &now("b")[..2]).is_err(), "the volume is gone");
+    assert!(
+        plan(&shop(true), &then, &now("a")).is_err(),
+        "the claim only names the volume"
+    );
+    assert!(
+        plan(&shop(true), &then, &now("b")[..2]).is_err(),
+        "the volume is gone"
+    );
 }
 
 /// The volume used to name the copy from before a move, and the newest data expired unused.
 #[test]
 fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
     let sized = |(key, mut object): Stored, kind: &str, path: &str, size: &str| {
-        for (path, value) in
-            [("apiVersion", "v1"), ("kind", kind), ("metadata.name", &key.name), (path, size)]
-        {
+        for (path, value) in [
+            ("apiVersion", "v1"),
+            ("kind", kind),
+            ("metadata.name", &key.name),
+            (path, size),
+        ] {
             api_objects::tree::set(&mut object, path, value);
         }
         object["metadata"]["namespace"] = (*key.namespace).into();
@@ -216,16 +335,33 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
         (key, object)
     };
     let of = |owner, size| {
-        sized(volume(PROVISIONER, "Delete", owner), "PersistentVolume", "spec.capacity.storage", size)
+        sized(
+            volume(PROVISIONER, "Delete", owner),
+            "PersistentVolume",
+            "spec.capacity.storage",
+            size,
+        )
     };
-    let small = sized(claim("a", "pvc-a"), "PersistentVolumeClaim", "spec.resources.requests.storage", "1Gi");
+    let small = sized(
+        claim("a", "pvc-a"),
+        "PersistentVolumeClaim",
+        "spec.resources.requests.storage",
+        "1Gi",
+    );
     let then = [namespace("1"), small, of("a", "1Gi")];
     for (owner, expected) in [("a", "pvc-a_moved m 2Gi 2Gi"), ("stranger", "pvc-a n 1Gi 1Gi")] {
         let mut last = of(owner, "2Gi");
-        Dataset::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
+        Dataset::parse("pvc-a_moved")
+            .expect("a place")
+            .assign(&mut last.1, "m");
         let plan = plan_after(&shop(false), [&then, &[last], &[]]).expect("a plan");
         let [claim, volume]: [Value; 2] = [CLAIMS, VOLUMES].map(|resource| {
-            match plan.transaction.operations.iter().find(|one| *one.key().resource == *resource) {
+            match plan
+                .transaction
+                .operations
+                .iter()
+                .find(|one| *one.key().resource == *resource)
+            {
                 Some(WriteOperation::Put(object)) => {
                     serde_json::from_slice(&object.bytes.read()).expect("JSON")
                 }
@@ -257,17 +393,42 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {text: ""}});
         (Key::new("secrets", "kube-system", volume_backups::SECRET), secret)
     };
-    let selection = RestoreSelection { namespace: "kube-system".into(), object: None, with_data: false };
-    let written = |then: &[Stored], now: &[Stored]| {
-        plan(&selection, then, now).expect("a plan").transaction.operations.len()
+    let selection = RestoreSelection {
+        namespace: "kube-system".into(),
+        object: None,
+        with_data: false,
     };
-    let now = [system.clone(), record("b", "done"), record("c", "copying"), password("new")];
+    let written = |then: &[Stored], now: &[Stored]| {
+        plan(&selection, then, now)
+            .expect("a plan")
+            .transaction
+            .operations
+            .len()
+    };
+    let now = [
+        system.clone(),
+        record("b", "done"),
+        record("c", "copying"),
+        password("new"),
+    ];
     assert_eq!(
-        written(&[system.clone(), record("a", "copying"), record("b", "copying"), password("old")], &now),
+        written(
+            &[
+                system.clone(),
+                record("a", "copying"),
+                record("b", "copying"),
+                password("old")
+            ],
+            &now
+        ),
         0
     );
     assert_eq!(written(std::slice::from_ref(&system), &now), 0);
-    assert_eq!(written(&[system.clone(), password("old")], &[system]), 1, "a deleted password comes back");
+    assert_eq!(
+        written(&[system.clone(), password("old")], &[system]),
+        1,
+        "a deleted password comes back"
+    );
 }
 
 /// The sources for the claims `a` and `b` of one pod at second 5 and revision 7, when their volumes named the copies `first`.
@@ -281,25 +442,47 @@ fn sources(volumes: &str, changes: &str) -> String {
     let mut then = vec![namespace("1"), pod];
     let mut now = then.clone();
     let mut listed = Vec::new();
-    for ((name, word), changed) in ["a", "b"].into_iter().zip(volumes.split(' ')).zip(changes.split(' ')) {
+    for ((name, word), changed) in ["a", "b"]
+        .into_iter()
+        .zip(volumes.split(' '))
+        .zip(changes.split(' '))
+    {
         let place = |copy: &str| Dataset::parse(&format!("pvc-{name}_{copy}")).expect("a place");
-        let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("first").volume).1);
-        let mut stored =
-            (Key::new(VOLUMES, "", place("first").volume.as_str()), volume(PROVISIONER, "Delete", name).1);
+        let own = (
+            Key::new(CLAIMS, "shop", name),
+            claim(name, &place("first").volume).1,
+        );
+        let mut stored = (
+            Key::new(VOLUMES, "", place("first").volume.as_str()),
+            volume(PROVISIONER, "Delete", name).1,
+        );
         stored.1["metadata"]["name"] = place("first").volume.as_str().into();
         place("first").assign(&mut stored.1, "n");
         then.extend([own.clone(), stored.clone()]);
         place(word.trim_end_matches(['!', '>']))
             .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
         if word.contains('!') {
-            let at = HostDataset { host: "n".to_owned(), copy: place("first").copy };
+            let at = HostDataset {
+                host: "n".to_owned(),
+                copy: place("first").copy,
+            };
             kept::record_former(
                 &mut stored.1,
-                FormerDataset { at, until: second(8), rewound_to: None, undo_revision: Some(7) },
+                FormerDataset {
+                    at,
+                    until: second(8),
+                    rewound_to: None,
+                    undo_revision: Some(7),
+                },
             );
         }
         now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
-        listed.extend(changed.parse().ok().map(|changed| (place("first"), second(changed))));
+        listed.extend(
+            changed
+                .parse()
+                .ok()
+                .map(|changed| (place("first"), second(changed))),
+        );
     }
     let mut node = node("pvc-a,pvc-b");
     node.1["metadata"]["annotations"][kept::COPIES] =
@@ -318,17 +501,47 @@ fn sources(volumes: &str, changes: &str) -> String {
 #[test]
 fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has_replaced() {
     for (case, volumes, changes, expected) in [
-        ("deleted without a later write", "first- first-", "5 1", "Unchanged Unchanged"),
-        ("one of them was written later", "first- first-", "6 1", "Undecided Undecided"),
-        ("one of them has expired", "first- first-", "1 -", "Undecided Undecided"),
+        (
+            "deleted without a later write",
+            "first- first-",
+            "5 1",
+            "Unchanged Unchanged",
+        ),
+        (
+            "one of them was written later",
+            "first- first-",
+            "6 1",
+            "Undecided Undecided",
+        ),
+        (
+            "one of them has expired",
+            "first- first-",
+            "1 -",
+            "Undecided Undecided",
+        ),
         ("in use again", "first first", "1 1", "Undecided Undecided"),
         ("replaced without a later write", "new new", "1 1", "Kept Kept"),
-        ("replaced after a later write", "new new", "6 6", "Undecided Undecided"),
+        (
+            "replaced after a later write",
+            "new new",
+            "6 6",
+            "Undecided Undecided",
+        ),
         ("moved", "new> new>", "1 1", "Kept Kept"),
         ("an undo has the last writes", "new! new!", "6 6", "Kept Kept"),
-        ("an undo leaves other claims alone", "new! first", "6 -", "Kept Left"),
+        (
+            "an undo leaves other claims alone",
+            "new! first",
+            "6 -",
+            "Kept Left",
+        ),
         ("an undo is repeated", "first! first!", "- -", "Left Left"),
-        ("an undo comes too late", "new! new!", "6 -", "Undecided Undecided!!"),
+        (
+            "an undo comes too late",
+            "new! new!",
+            "6 -",
+            "Undecided Undecided!!",
+        ),
     ] {
         assert_eq!(sources(volumes, changes), expected, "{case}");
     }
@@ -338,7 +551,11 @@ fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has
 /// the warnings. Only a digest that ends with `saved` is in the backups.
 #[test]
 fn the_name_of_an_image_goes_back_with_its_namespace() {
-    let key = Key::new("configmaps", "kube-system", format!("{}app", images::prefix("shop")));
+    let key = Key::new(
+        "configmaps",
+        "kube-system",
+        format!("{}app", images::prefix("shop")),
+    );
     let pushed = |digest: &str, uid: &str| {
         let image = PushedImage {
             name: "app:1".into(),
@@ -346,29 +563,64 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
             nodes: vec!["n".into()],
             ..PushedImage::default()
         };
-        let mut map = PushedImageRecord { image, namespace_uid: uid.into(), ..PushedImageRecord::default() }
-            .config_map(&key.name);
+        let mut map = PushedImageRecord {
+            image,
+            namespace_uid: uid.into(),
+            ..PushedImageRecord::default()
+        }
+        .config_map(&key.name);
         map["metadata"]["uid"] = "record".into();
         (key.clone(), map)
     };
     for (case, then, now, expected, warning) in [
-        ("unchanged", "old", vec![namespace("1"), pushed("old", "1")], None, ""),
-        ("pushed again", "saved", vec![namespace("1"), pushed("new", "1")], Some("saved new"), ""),
-        ("without a backup", "old", vec![namespace("1"), pushed("new", "1")], None, "keeps its later image"),
+        (
+            "unchanged",
+            "old",
+            vec![namespace("1"), pushed("old", "1")],
+            None,
+            "",
+        ),
+        (
+            "pushed again",
+            "saved",
+            vec![namespace("1"), pushed("new", "1")],
+            Some("saved new"),
+            "",
+        ),
+        (
+            "without a backup",
+            "old",
+            vec![namespace("1"), pushed("new", "1")],
+            None,
+            "keeps its later image",
+        ),
         ("removed", "saved", vec![namespace("1")], Some("saved"), ""),
         ("lost", "old", vec![], Some("old"), "lacks its pushed image"),
-        ("another tenant has the namespace", "saved", vec![namespace("2"), pushed("new", "2")], None, ""),
+        (
+            "another tenant has the namespace",
+            "saved",
+            vec![namespace("2"), pushed("new", "2")],
+            None,
+            "",
+        ),
     ] {
         let plan = plan(&shop(false), &[namespace("1"), pushed(then, "1")], &now).expect("a plan");
-        let written = plan.transaction.operations.iter().find_map(|operation| match operation {
-            WriteOperation::Put(object) => {
-                PushedImageRecord::of(&serde_json::from_slice(&object.bytes.read()).ok()?)
-            }
-            WriteOperation::Delete(_) => None,
-        });
+        let written = plan
+            .transaction
+            .operations
+            .iter()
+            .find_map(|operation| match operation {
+                WriteOperation::Put(object) => {
+                    PushedImageRecord::of(&serde_json::from_slice(&object.bytes.read()).ok()?)
+                }
+                WriteOperation::Delete(_) => None,
+            });
         let digests = written.map(|record| Vec::from_iter(record.kept().map(|(digest, _)| digest)).join(" "));
         let said = plan.warnings.concat();
         assert_eq!(digests.as_deref(), expected, "{case}");
-        assert!(said.contains(warning) && said.is_empty() == warning.is_empty(), "{case}: {said}");
+        assert!(
+            said.contains(warning) && said.is_empty() == warning.is_empty(),
+            "{case}: {said}"
+        );
     }
 }

@@ -72,7 +72,10 @@ impl K3sOptions {
         let mut all = Vec::new();
         for path in &paths {
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-            all.extend(text.and_then(|text| mappings(&text)).map_err(|why| refused(path, why))?);
+            all.extend(
+                text.and_then(|text| mappings(&text))
+                    .map_err(|why| refused(path, why))?,
+            );
         }
         Ok(Self::of_mappings(&all))
     }
@@ -81,7 +84,11 @@ impl K3sOptions {
     pub(super) fn of_mappings(mappings: &[Value]) -> Self {
         let (mut merged, mut options) = (BTreeMap::<&str, Vec<String>>::new(), Self::default());
         for (key, value) in mappings.iter().filter_map(Value::as_object).flatten() {
-            let values = if value.is_null() { Some(Vec::new()) } else { texts(value) };
+            let values = if value.is_null() {
+                Some(Vec::new())
+            } else {
+                texts(value)
+            };
             match (values, key.strip_suffix('+')) {
                 (None, _) => options.shapeless.push(key.clone()),
                 (Some(values), Some(key)) => merged.entry(key).or_default().extend(values),
@@ -114,7 +121,10 @@ impl K3sOptions {
                 let argument = words.next().unwrap_or_default();
                 let value =
                     words.next_if(|next| is_flag(argument) && !argument.contains('=') && !is_flag(next));
-                options.push(key, &value.map_or(argument.to_owned(), |value| format!("{argument}={value}")));
+                options.push(
+                    key,
+                    &value.map_or(argument.to_owned(), |value| format!("{argument}={value}")),
+                );
             } else {
                 options.push(key, words.next_if(|next| !is_flag(next)).unwrap_or("true"));
             }
@@ -130,12 +140,19 @@ impl K3sOptions {
 
     /// Adds a flag of k3s. The value of a key such as `kubelet-arg` is `NAME=VALUE`.
     pub fn push(&mut self, key: &str, value: &str) {
-        let key = ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, name)| *name);
+        let key = ALIASES
+            .iter()
+            .find(|(alias, _)| *alias == key)
+            .map_or(key, |(_, name)| *name);
         if value.is_empty() {
             return;
         }
         if !key.ends_with("-arg") || !rows().any(|row| row.key.strip_suffix(":*") == Some(key)) {
-            return self.values.entry(key.to_owned()).or_default().push(spelled(key, value));
+            return self
+                .values
+                .entry(key.to_owned())
+                .or_default()
+                .push(spelled(key, value));
         }
         let argument = value.trim_start_matches('-');
         let (written, value) = argument.split_once('=').unwrap_or((argument, "true"));
@@ -149,7 +166,10 @@ impl K3sOptions {
                 _ => {}
             }
         }
-        values.insert(if written.ends_with('-') { 0 } else { values.len() }, spelled(&name, value));
+        values.insert(
+            if written.ends_with('-') { 0 } else { values.len() },
+            spelled(&name, value),
+        );
     }
 
     /// The keys in alphabetical order.
@@ -160,7 +180,11 @@ impl K3sOptions {
     /// The value that is in effect. Those of a repeatable flag are joined with commas.
     pub fn value(&self, key: &str) -> Option<String> {
         let (values, name) = (self.values.get(key)?, key.rsplit(':').next()?);
-        let value = if has_word(REPEATABLE, name) { values.join(",") } else { values.last()?.clone() };
+        let value = if has_word(REPEATABLE, name) {
+            values.join(",")
+        } else {
+            values.last()?.clone()
+        };
         let domain = self.values.get("cluster-domain").and_then(|values| values.last());
         let domain = domain.map_or("cluster.local", String::as_str);
         Some(value.replace(OWN_ISSUER, &format!("https://kubernetes.default.svc.{domain}")))
@@ -173,10 +197,16 @@ fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let mut paths = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| {
         let name = path.to_string_lossy().to_lowercase();
-        !path.is_dir() && name.rsplit('.').next().is_some_and(|end| end == "yaml" || end == "yml")
+        !path.is_dir()
+            && name
+                .rsplit('.')
+                .next()
+                .is_some_and(|end| end == "yaml" || end == "yml")
     });
     paths.sort();
     Ok(paths)
@@ -207,7 +237,11 @@ fn mappings(text: &str) -> Result<Vec<Value>, String> {
 
 /// The flag that a variable such as `K3S_NODE_NAME` stands for. An unknown variable keeps its name.
 fn flag_of_variable(variable: &str) -> String {
-    let name = variable.split_once('_').map_or("", |(_, name)| name).to_lowercase().replace('_', "-");
+    let name = variable
+        .split_once('_')
+        .map_or("", |(_, name)| name)
+        .to_lowercase()
+        .replace('_', "-");
     match RENAMED_VARIABLES.iter().find(|(known, _)| *known == name) {
         Some((_, flag)) => (*flag).to_owned(),
         None if has_word(VARIABLES, &name) => name,

@@ -26,8 +26,12 @@ use super::{CHANGING, CONFIG_MAPS, KeyOffer, LOOK_PAUSE, NAMESPACE, RETRY, Serve
 use crate::keys::file::KeyFile;
 
 const NAME: &str = "kontiki-encryption-removal";
-const BOND: AssociatedData<'_> =
-    AssociatedData { resource: "encryption-key-removal", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> = AssociatedData {
+    resource: "encryption-key-removal",
+    namespace: NAMESPACE,
+    name: NAME,
+    uid: "",
+};
 /// How long a running server may take to begin with an order, and to read its history and its backups.
 const BEGUN_MAX: Duration = Duration::from_secs(10);
 const ANSWERED_MAX: Duration = Duration::from_secs(1800);
@@ -69,15 +73,37 @@ impl ServerKeys {
         removes: bool,
         ignores_backups: bool,
     ) -> Result<PruneReport, Failure> {
-        let before = self.order(client, &PruneRequest { remove: Vec::new(), ignores_backups }).await?;
+        let before = self
+            .order(
+                client,
+                &PruneRequest {
+                    remove: Vec::new(),
+                    ignores_backups,
+                },
+            )
+            .await?;
         let unused = before.iter().filter(|(_, needs)| needs.is_empty());
         let mut remove: Vec<String> = unused.map(|(id, _)| id.clone()).collect();
         if !removes || remove.is_empty() {
-            return Ok(PruneReport { removed: Vec::new(), kept: before });
+            return Ok(PruneReport {
+                removed: Vec::new(),
+                kept: before,
+            });
         }
-        let kept = self.order(client, &PruneRequest { remove: remove.clone(), ignores_backups }).await?;
+        let kept = self
+            .order(
+                client,
+                &PruneRequest {
+                    remove: remove.clone(),
+                    ignores_backups,
+                },
+            )
+            .await?;
         remove.retain(|id| !kept.contains_key(id));
-        Ok(PruneReport { removed: remove, kept })
+        Ok(PruneReport {
+            removed: remove,
+            kept,
+        })
     }
 
     /// Gives an order, and merges the answers of all servers.
@@ -85,7 +111,10 @@ impl ServerKeys {
         let sealed = carrier(&self.dir)?.seal(BOND, json!(order).to_string().as_bytes(), &mut OsRandom);
         let (order, began) = (STANDARD.encode(sealed), Instant::now());
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
-        client.apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object).await.map_err(unavailable)?;
+        client
+            .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
+            .await
+            .map_err(unavailable)?;
         loop {
             let data = read(client).await?;
             let (mut merged, mut late, mut is_whole) = (KeyUses::new(), Vec::new(), true);
@@ -141,17 +170,32 @@ impl ServerKeys {
 
     async fn obey(&self, client: &Client, backups: &BackupRunner) -> Result<(), Failure> {
         let is_there = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
-        let Some(own) = self.store.own_member().filter(|_| is_there) else { return Ok(()) };
+        let Some(own) = self.store.own_member().filter(|_| is_there) else {
+            return Ok(());
+        };
         let (data, carrier) = (read(client).await?, carrier(&self.dir)?);
         let text = data["order"].as_str().unwrap_or_default();
-        let plain = STANDARD.decode(text).ok().and_then(|sealed| carrier.open(BOND, &sealed).ok());
+        let plain = STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|sealed| carrier.open(BOND, &sealed).ok());
         let Some(order) = plain.and_then(|plain| serde_json::from_slice::<PruneRequest>(&plain).ok()) else {
             return Ok(());
         };
         match answer(&data, own.id).filter(|answer| answer.order == text) {
             Some(ServerKeyNeeds { needs: Some(_), .. }) => return Ok(()),
             Some(_) => {}
-            None => reply(client, own.id, ServerKeyNeeds { order: text.to_owned(), needs: None }).await?,
+            None => {
+                reply(
+                    client,
+                    own.id,
+                    ServerKeyNeeds {
+                        order: text.to_owned(),
+                        needs: None,
+                    },
+                )
+                .await?
+            }
         }
         if !order.remove.is_empty() {
             // The next start begins with this snapshot, and needs the keys of its objects.
@@ -159,19 +203,36 @@ impl ServerKeys {
         }
         let (keys, backups) = (self.clone(), backups.clone());
         let carrying = tokio::task::spawn_blocking(move || {
-            let directory =
-                request::BackupReport::of(&backups, &keys.dir).directory.filter(|_| !order.ignores_backups);
+            let directory = request::BackupReport::of(&backups, &keys.dir)
+                .directory
+                .filter(|_| !order.ignores_backups);
             keys.remove_unused(&order.remove, directory.as_deref())
         });
         let needs = carrying.await.step("the search was interrupted")??;
-        reply(client, own.id, ServerKeyNeeds { order: text.to_owned(), needs: Some(needs) }).await
+        reply(
+            client,
+            own.id,
+            ServerKeyNeeds {
+                order: text.to_owned(),
+                needs: Some(needs),
+            },
+        )
+        .await
     }
 
     /// Removes those of the keys `wanted` that this server does not need, and returns what needs its other old keys. It blocks.
     fn remove_unused(&self, wanted: &[String], backups: Option<&Path>) -> Result<KeyUses, Failure> {
-        let mut needs: KeyUses = self.keyring.ids().into_iter().skip(1).map(|id| (id, Vec::new())).collect();
-        let (ids, address) =
-            (Vec::from_iter(needs.keys().cloned()), self.store.own_member().map(|own| own.address));
+        let mut needs: KeyUses = self
+            .keyring
+            .ids()
+            .into_iter()
+            .skip(1)
+            .map(|id| (id, Vec::new()))
+            .collect();
+        let (ids, address) = (
+            Vec::from_iter(needs.keys().cloned()),
+            self.store.own_member().map(|own| own.address),
+        );
         let server = format!("server {}", address.unwrap_or_default());
         if !ids.is_empty() {
             let in_backups = backups.map(|dir| in_backups(dir, &self.store.view(), &ids, &server));
@@ -180,7 +241,10 @@ impl ServerKeys {
         let _changing = CHANGING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         // The objects first: one that is replaced meanwhile is in the history afterwards.
         merge(&mut needs, in_objects(&self.store.view()));
-        merge(&mut needs, in_history(&self.store, &server).step("cannot read the history")?);
+        merge(
+            &mut needs,
+            in_history(&self.store, &server).step("cannot read the history")?,
+        );
         let current = self.keyring.current();
         needs.retain(|id, _| ids.contains(id) && *id != current);
         let is_unused = |id: &&String| needs.get(*id).is_some_and(Vec::is_empty);
@@ -199,7 +263,10 @@ impl ServerKeys {
 
 fn in_objects(view: &View) -> KeyUses {
     let objects = |count| vec![format!("{count} objects; run `kontiki secrets reencrypt`")];
-    let mut needs: KeyUses = view.sealings().map(|(id, count)| (id.to_string(), objects(count))).collect();
+    let mut needs: KeyUses = view
+        .sealings()
+        .map(|(id, count)| (id.to_string(), objects(count)))
+        .collect();
     if let Some((offer, _)) = KeyOffer::of(view) {
         needs
             .entry(offer.id)
@@ -211,30 +278,45 @@ fn in_objects(view: &View) -> KeyUses {
 
 fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
     let mut replaced = BTreeMap::new();
-    store.past().reader().include_deletions()?.changes(store.revision(), &mut |record| {
-        if let Some(id) = record.previous()?.and_then(|entry| entry.object.sealing.clone()) {
-            replaced.entry(id.to_string()).or_insert(Timestamp::from_microsecond(record.time_us).ok());
-        }
-        Ok(true)
-    })?;
+    store
+        .past()
+        .reader()
+        .include_deletions()?
+        .changes(store.revision(), &mut |record| {
+            if let Some(id) = record.previous()?.and_then(|entry| entry.object.sealing.clone()) {
+                replaced
+                    .entry(id.to_string())
+                    .or_insert(Timestamp::from_microsecond(record.time_us).ok());
+            }
+            Ok(true)
+        })?;
     // Events and Leases are only in the history in memory, which watches read.
     let oldest = store.view_at(store.oldest()).unwrap_or_else(|_| store.view());
     let now = store.view();
-    for (id, _) in oldest.sealings().filter(|(id, _)| now.sealings().all(|(used, _)| used != *id)) {
+    for (id, _) in oldest
+        .sealings()
+        .filter(|(id, _)| now.sealings().all(|(used, _)| used != *id))
+    {
         replaced.entry(id.to_string()).or_insert(None);
     }
     let need = |until: Option<Timestamp>| match until {
         Some(until) => format!("the history of {server}, while it reaches back to {until:.0}"),
         None => format!("the history of {server} in memory"),
     };
-    Ok(replaced.into_iter().map(|(id, until)| (id, vec![need(until)])).collect())
+    Ok(replaced
+        .into_iter()
+        .map(|(id, until)| (id, vec![need(until)]))
+        .collect())
 }
 
 /// A backup that cannot be read may need every key.
 fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses {
     let searched = || -> Result<KeyUses, Failure> {
         let (cluster, mut names) = (folder::cluster_of(view), KeyUses::new());
-        for backup in folder::list(dir)?.into_iter().filter(|backup| backup.cluster == cluster) {
+        for backup in folder::list(dir)?
+            .into_iter()
+            .filter(|backup| backup.cluster == cluster)
+        {
             let archive = backup.archive();
             let search = || {
                 let mut found = marked(files::open(&archive.with_extension("snapshot"))?, ids)?;
@@ -243,7 +325,11 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
                 }
                 Ok(found)
             };
-            let name = archive.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+            let name = archive
+                .file_stem()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             let found: Vec<String> = search().map_err(|error| folder::failed(&archive, &error))?;
             merge(&mut names, found.into_iter().map(|id| (id, vec![name.clone()])));
         }
@@ -255,11 +341,12 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
             let (count, last) = (names.len(), names.last().cloned().unwrap_or_default());
             need(id, format!("{count} backups in {dir} of {server}, up to {last}"))
         })),
-        Err(failure) => {
-            KeyUses::from_iter(ids.iter().map(|id| {
-                need(id.clone(), format!("perhaps the backups of {server}: {}", failure.summary()))
-            }))
-        }
+        Err(failure) => KeyUses::from_iter(ids.iter().map(|id| {
+            need(
+                id.clone(),
+                format!("perhaps the backups of {server}: {}", failure.summary()),
+            )
+        })),
     }
 }
 
@@ -276,7 +363,12 @@ fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
             .for_each(|(is_found, mark)| *is_found = *is_found || text.contains(mark));
         chunk.drain(..chunk.len().saturating_sub(overlap));
     }
-    Ok(ids.iter().zip(is_found).filter(|(_, is_found)| *is_found).map(|(id, _)| id.clone()).collect())
+    Ok(ids
+        .iter()
+        .zip(is_found)
+        .filter(|(_, is_found)| *is_found)
+        .map(|(id, _)| id.clone())
+        .collect())
 }
 
 fn merge(all: &mut KeyUses, more: impl IntoIterator<Item = (String, Vec<String>)>) {
@@ -295,7 +387,10 @@ fn answer(data: &Value, server: MemberId) -> Option<ServerKeyNeeds> {
 }
 
 async fn read(client: &Client) -> Result<Value, Failure> {
-    let mut object: Value = client.get(&CONFIG_MAPS, NAMESPACE, NAME).await.map_err(unavailable)?;
+    let mut object: Value = client
+        .get(&CONFIG_MAPS, NAMESPACE, NAME)
+        .await
+        .map_err(unavailable)?;
     Ok(object["data"].take())
 }
 
@@ -309,9 +404,12 @@ async fn reply(client: &Client, server: MemberId, answer: ServerKeyNeeds) -> Res
 }
 
 fn unavailable(error: kube::Error) -> Failure {
-    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
-        .why(controller_runtime::failure::message(&error))
-        .fix("see `kontiki status`, and repeat the command")
+    Failure::new(
+        FailureCode::Unavailable,
+        "the cluster did not confirm the request",
+    )
+    .why(controller_runtime::failure::message(&error))
+    .fix("see `kontiki status`, and repeat the command")
 }
 
 #[cfg(test)]
@@ -335,30 +433,59 @@ mod tests {
             bytes: Keyring::mark(id).into(),
         };
         let operations = vec![WriteOperation::Put(object)];
-        store.propose(Transaction { operations, ..Transaction::default() }).await.unwrap();
+        store
+            .propose(Transaction {
+                operations,
+                ..Transaction::default()
+            })
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
     async fn a_key_is_removed_only_after_its_objects_its_history_and_its_backups() {
         let dir = std::env::temp_dir().join(format!("kontiki-removal-{}", std::process::id()));
-        let text = [(); 2].map(|()| Keyring::generate(&mut OsRandom).to_text()).concat();
+        let text = [(); 2]
+            .map(|()| Keyring::generate(&mut OsRandom).to_text())
+            .concat();
         let parsed = || Keyring::parse(text.as_bytes()).unwrap();
-        KeyFile { kms: None, keyring: parsed() }.write(&dir).unwrap();
-        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
-        let keys = ServerKeys { dir: dir.clone(), keyring: parsed().into(), store: store.clone() };
+        KeyFile {
+            kms: None,
+            keyring: parsed(),
+        }
+        .write(&dir)
+        .unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .unwrap();
+        let keys = ServerKeys {
+            dir: dir.clone(),
+            keyring: parsed().into(),
+            store: store.clone(),
+        };
         let ids = keys.keyring.ids();
         let needs = |backups: Option<&Path>| -> Vec<String> {
-            keys.remove_unused(&ids, backups).unwrap().into_values().flatten().collect()
+            keys.remove_unused(&ids, backups)
+                .unwrap()
+                .into_values()
+                .flatten()
+                .collect()
         };
 
         put(&store, &ids[1]).await;
         assert_eq!(needs(None), ["1 objects; run `kontiki secrets reencrypt`"]);
         put(&store, &ids[0]).await;
         let found: Vec<String> = needs(None);
-        assert!(matches!(&found[..], [only] if only.starts_with("the history of")), "{found:?}");
+        assert!(
+            matches!(&found[..], [only] if only.starts_with("the history of")),
+            "{found:?}"
+        );
         store.compact(store.revision()).await.unwrap();
         let found = needs(Some(&dir.join("unmounted")));
-        assert!(matches!(&found[..], [only] if only.starts_with("perhaps the backups")), "{found:?}");
+        assert!(
+            matches!(&found[..], [only] if only.starts_with("perhaps the backups")),
+            "{found:?}"
+        );
         assert_eq!(KeyFile::read(&dir).unwrap().keyring.ids(), ids);
 
         assert!(needs(None).is_empty());
@@ -373,8 +500,13 @@ mod tests {
         let ids = ["a1".to_owned(), "b2".to_owned()];
         let mark = Keyring::mark("b2");
         for before in 0..=mark.len() {
-            let file =
-                [&b"a1"[..], &vec![0; CHUNK_BYTES as usize - 2 - before], b"\xe2", mark.as_bytes()].concat();
+            let file = [
+                &b"a1"[..],
+                &vec![0; CHUNK_BYTES as usize - 2 - before],
+                b"\xe2",
+                mark.as_bytes(),
+            ]
+            .concat();
             assert_eq!(marked(&file[..], &ids).unwrap(), ["b2"], "{before}");
         }
     }

@@ -52,9 +52,14 @@ pub(super) async fn of_authority(
 ) -> Result<Vec<RotationDependent>, kube::Error> {
     let (mut found, signing) = (Vec::new(), facts.lineage.signing.name());
     each(client, "", |node: Node| found.extend(facts.node(&node, &signing))).await?;
-    each(client, "metadata.name=kube-root-ca.crt", |map: ConfigMap| found.extend(facts.root_map(&map)))
-        .await?;
-    found.extend(facts.clients(&BTreeSet::new(), "it has last connected with a certificate of the old CA"));
+    each(client, "metadata.name=kube-root-ca.crt", |map: ConfigMap| {
+        found.extend(facts.root_map(&map))
+    })
+    .await?;
+    found.extend(facts.clients(
+        &BTreeSet::new(),
+        "it has last connected with a certificate of the old CA",
+    ));
     Ok(found)
 }
 
@@ -70,10 +75,14 @@ pub(super) async fn of_token_key(
     .await?;
     let kept = "type=kubernetes.io/service-account-token";
     each(client, kept, |secret: Secret| found.extend(facts.secret(&secret))).await?;
-    each(client, "status.phase!=Succeeded,status.phase!=Failed", |pod: Pod| {
-        found.extend(facts.pod(&pod, &is_ready));
-        running.extend(pod.metadata.uid);
-    })
+    each(
+        client,
+        "status.phase!=Succeeded,status.phase!=Failed",
+        |pod: Pod| {
+            found.extend(facts.pod(&pod, &is_ready));
+            running.extend(pod.metadata.uid);
+        },
+    )
     .await?;
     found.extend(facts.clients(&running, "it has last shown a token of the old key"));
     Ok(found)
@@ -82,7 +91,11 @@ pub(super) async fn of_token_key(
 impl RotationFacts<'_> {
     fn node(&self, node: &Node, signing: &str) -> Option<RotationDependent> {
         let name = node.metadata.name.as_deref()?;
-        let reported = node.metadata.annotations.as_ref().and_then(|all| all.get(NODE_AUTHORITY));
+        let reported = node
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(NODE_AUTHORITY));
         if self.server_nodes.contains(name) || reported.is_some_and(|reported| reported == signing) {
             return None;
         }
@@ -92,24 +105,33 @@ impl RotationFacts<'_> {
             }
             false => "it is not Ready and has certificates of the old CA; start it, or delete the Node",
         };
-        Some(RotationDependent { name: format!("node {name}"), why: why.to_owned() })
+        Some(RotationDependent {
+            name: format!("node {name}"),
+            why: why.to_owned(),
+        })
     }
 
     fn root_map(&self, map: &ConfigMap) -> Option<RotationDependent> {
         let bundle = map.data.as_ref().and_then(|data| data.get("ca.crt"));
-        bundle.is_none_or(|bundle| !bundle.contains(&self.lineage.signing.certificate)).then(|| {
-            RotationDependent {
-                name: format!("namespace {}", map.metadata.namespace.as_deref().unwrap_or_default()),
+        bundle
+            .is_none_or(|bundle| !bundle.contains(&self.lineage.signing.certificate))
+            .then(|| RotationDependent {
+                name: format!(
+                    "namespace {}",
+                    map.metadata.namespace.as_deref().unwrap_or_default()
+                ),
                 why: "the controllers have not added the new CA to its kube-root-ca.crt".to_owned(),
-            }
-        })
+            })
     }
 
     fn secret(&self, secret: &Secret) -> Option<RotationDependent> {
         let signer =
             TokenSigningKey::id_in(std::str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?)?;
         let is_old = signer.is_empty() || self.lineage.trusted().skip(1).any(|old| old.id == signer);
-        let (namespace, name) = (secret.metadata.namespace.as_deref()?, secret.metadata.name.as_deref()?);
+        let (namespace, name) = (
+            secret.metadata.namespace.as_deref()?,
+            secret.metadata.name.as_deref()?,
+        );
         is_old.then(|| RotationDependent {
             name: format!("secret {namespace}/{name}"),
             why: format!(
@@ -123,9 +145,13 @@ impl RotationFacts<'_> {
         let (spec, created) = (pod.spec.as_ref()?, pod.metadata.creation_timestamp.as_ref()?.0);
         let node = spec.node_name.as_ref().filter(|_| created <= self.tokens_since)?;
         let volumes = spec.volumes.iter().flatten();
-        let sources = volumes.filter_map(|volume| volume.projected.as_ref()?.sources.as_ref()).flatten();
+        let sources = volumes
+            .filter_map(|volume| volume.projected.as_ref()?.sources.as_ref())
+            .flatten();
         let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
-        let seconds = tokens.map(|token| token.expiration_seconds.unwrap_or(TOKEN_SECONDS_DEFAULT)).max()?;
+        let seconds = tokens
+            .map(|token| token.expiration_seconds.unwrap_or(TOKEN_SECONDS_DEFAULT))
+            .max()?;
         let renewed =
             self.tokens_since + SignedDuration::from_secs(seconds / 5 * 4).min(TOKEN_AGE_MAX) + RENEWAL_MAX;
         let why = match is_ready.get(node) {
@@ -136,7 +162,10 @@ impl RotationFacts<'_> {
             _ => format!("it may have a token of the old key, and its node {node} is not Ready"),
         };
         let (namespace, name) = (pod.metadata.namespace.as_deref()?, pod.metadata.name.as_deref()?);
-        Some(RotationDependent { name: format!("pod {namespace}/{name}"), why })
+        Some(RotationDependent {
+            name: format!("pod {namespace}/{name}"),
+            why,
+        })
     }
 
     /// The clients whose old credential is still valid. `pods` has the uids of the pods that have not ended.
@@ -154,7 +183,10 @@ impl RotationFacts<'_> {
 
 fn ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Visits the objects of a kind that a field selector selects.
@@ -170,7 +202,11 @@ where
     let (path, mut next) = (ResourceType::of::<K>().path("", "", ""), String::new());
     let encoded = |text: &str| percent::encode(text, percent::EVERYTHING);
     loop {
-        let query = format!("limit={PAGE}&fieldSelector={}&continue={}", encoded(fields), encoded(&next));
+        let query = format!(
+            "limit={PAGE}&fieldSelector={}&continue={}",
+            encoded(fields),
+            encoded(&next)
+        );
         let page: TypedPage<K> = client.get_path(&format!("{path}?{query}")).await?;
         page.items.into_iter().for_each(&mut visit);
         next = page.metadata.continue_.unwrap_or_default();

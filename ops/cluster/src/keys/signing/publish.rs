@@ -15,9 +15,14 @@ pub(super) const FRONT_PROXY: &str = "front-proxy-ca";
 const AUTHORITY_DATA: &str = "certificate-authority-data: ";
 
 pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result<(), kube::Error> {
-    let SigningLineages { cluster, front_proxy, .. } = succession;
-    let (maps, secrets, bundle) =
-        (ResourceType::of::<ConfigMap>(), ResourceType::of::<Secret>(), cluster.bundle());
+    let SigningLineages {
+        cluster, front_proxy, ..
+    } = succession;
+    let (maps, secrets, bundle) = (
+        ResourceType::of::<ConfigMap>(),
+        ResourceType::of::<Secret>(),
+        cluster.bundle(),
+    );
     let nodes = |_: &Value| json!({"ca.crt": bundle, LINKS: cluster.links()});
     let aggregated =
         |_: &Value| json!({"client-ca-file": bundle, "requestheader-client-ca-file": front_proxy.bundle()});
@@ -27,7 +32,12 @@ pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result
     };
     let public = |data: &Value| json!({"kubeconfig": data["kubeconfig"].as_str().map(|text| with_authority(text, &bundle))});
     let results = [
-        set(client, (&maps, "kube-system", "extension-apiserver-authentication"), aggregated).await,
+        set(
+            client,
+            (&maps, "kube-system", "extension-apiserver-authentication"),
+            aggregated,
+        )
+        .await,
         set(client, (&secrets, "kube-system", FRONT_PROXY), proxy).await,
         set(client, (&maps, "kube-public", "cluster-info"), public).await,
         set(client, (&maps, "kube-system", "kontiki-cluster"), nodes).await,
@@ -46,10 +56,23 @@ async fn set(
         found => found?,
     };
     let wanted = wanted(&object["data"]);
-    if wanted.as_object().into_iter().flatten().all(|(key, value)| object["data"][key] == *value) {
+    if wanted
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(key, value)| object["data"][key] == *value)
+    {
         return Ok(());
     }
-    client.patch(resource, (namespace, name, ""), PatchKind::Merge, &json!({"data": wanted})).await.map(drop)
+    client
+        .patch(
+            resource,
+            (namespace, name, ""),
+            PatchKind::Merge,
+            &json!({"data": wanted}),
+        )
+        .await
+        .map(drop)
 }
 
 /// A kubeconfig with other authorities. Its other lines stay as an administrator may have changed them.
@@ -71,6 +94,9 @@ mod tests {
             let objects = access::bootstrap::installed("https://10.0.0.1:6443", bundle);
             objects[0]["data"]["kubeconfig"].as_str().unwrap().to_owned()
         };
-        assert_eq!(with_authority(&created("old"), "new and old"), created("new and old"));
+        assert_eq!(
+            with_authority(&created("old"), "new and old"),
+            created("new and old")
+        );
     }
 }

@@ -32,8 +32,12 @@ pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-signing-keys";
 const STATE: &str = "state";
 const SEALED_WITH: &str = "sealed-with";
-const BOND: AssociatedData<'_> =
-    AssociatedData { resource: "signing-keys", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> = AssociatedData {
+    resource: "signing-keys",
+    namespace: NAMESPACE,
+    name: NAME,
+    uid: "",
+};
 /// Number of clients of one rotation in the ConfigMap, which may have 1 MiB. Others follow as these switch.
 const CLIENTS_MAX: usize = 400;
 /// Length of the part of an entry's name that names its client. A name may have 253 characters.
@@ -78,12 +82,22 @@ impl ServerConfirmation {
         let steps = state.succession.tokens_serial..=state.succession.serial;
         let unchanged = before.filter(|before| steps.contains(&before.serial));
         let tokens_since = unchanged.map_or(now, |before| before.tokens_since);
-        Self { serial: state.succession.serial, peers: peers(state), node, tokens_since }
+        Self {
+            serial: state.succession.serial,
+            peers: peers(state),
+            node,
+            tokens_since,
+        }
     }
 
     /// That of a witness, which has only the authorities of the peers and signs no tokens.
     pub(super) fn of_witness(serial: u64, peers: &KeyLineage) -> Self {
-        Self { serial, peers: ids(peers), node: None, tokens_since: Timestamp::UNIX_EPOCH }
+        Self {
+            serial,
+            peers: ids(peers),
+            node: None,
+            tokens_since: Timestamp::UNIX_EPOCH,
+        }
     }
 
     pub(super) fn is_for(&self, state: &SigningKeys) -> bool {
@@ -93,10 +107,14 @@ impl ServerConfirmation {
 
 impl RotationRecord {
     pub(super) async fn read(client: &Client) -> Result<Self, Failure> {
-        match client.get::<ConfigMap>(&ResourceType::of::<ConfigMap>(), NAMESPACE, NAME).await {
-            Ok(map) => {
-                Ok(Self { version: map.metadata.resource_version, data: map.data.unwrap_or_default() })
-            }
+        match client
+            .get::<ConfigMap>(&ResourceType::of::<ConfigMap>(), NAMESPACE, NAME)
+            .await
+        {
+            Ok(map) => Ok(Self {
+                version: map.metadata.resource_version,
+                data: map.data.unwrap_or_default(),
+            }),
             Err(error) if failure::is_not_found(&error) => Ok(Self::default()),
             Err(error) => Err(unavailable(&error)),
         }
@@ -106,14 +124,20 @@ impl RotationRecord {
     pub(super) fn in_view(view: &View) -> Option<Self> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
         let map: ConfigMap = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
-        Some(Self { version: Some(entry.revision.to_string()), data: map.data.unwrap_or_default() })
+        Some(Self {
+            version: Some(entry.revision.to_string()),
+            data: map.data.unwrap_or_default(),
+        })
     }
 
     /// The state, if it can be decrypted. `own_peers` opens the part of the peers, or else takes its place.
     pub(super) fn open(&self, keyring: &Keyring, own_peers: &KeyLineage) -> Option<SigningKeys> {
         let SealedKeys { succession, peers } = opened(keyring, self.data.get(STATE)?)?;
         let open_with = |known: &KeyGeneration| peers.iter().find_map(|text| opened(&carrier(known), text));
-        let peers = own_peers.trusted().find_map(open_with).unwrap_or_else(|| own_peers.clone());
+        let peers = own_peers
+            .trusted()
+            .find_map(open_with)
+            .unwrap_or_else(|| own_peers.clone());
         Some(SigningKeys { succession, peers })
     }
 
@@ -122,9 +146,12 @@ impl RotationRecord {
         if !self.data.contains_key(STATE) {
             return Ok(());
         }
-        Err(Failure::new(FailureCode::Conflict, format!("cannot decrypt the ConfigMap {NAMESPACE}/{NAME}"))
-            .why("it was changed, or this server lacks its encryption key")
-            .fix("delete it; a server that has taken part in a rotation writes it again"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("cannot decrypt the ConfigMap {NAMESPACE}/{NAME}"),
+        )
+        .why("it was changed, or this server lacks its encryption key")
+        .fix("delete it; a server that has taken part in a rotation writes it again"))
     }
 
     pub(super) fn is_sealed_with(&self, keyring: &Keyring) -> bool {
@@ -161,13 +188,26 @@ impl RotationRecord {
         {
             data.retain(|name, _| !name.starts_with(prefix(subject)));
         }
-        let peers = state.peers.trusted().map(|known| sealed(&carrier(known), &state.peers)).collect();
+        let peers = state
+            .peers
+            .trusted()
+            .map(|known| sealed(&carrier(known), &state.peers))
+            .collect();
         data.insert(SEALED_WITH.to_owned(), Keyring::mark(&keyring.current()));
         data.insert(
             STATE.to_owned(),
-            sealed(keyring, &SealedKeys { succession: state.succession.clone(), peers }),
+            sealed(
+                keyring,
+                &SealedKeys {
+                    succession: state.succession.clone(),
+                    peers,
+                },
+            ),
         );
-        Self { version: self.version.clone(), data }
+        Self {
+            version: self.version.clone(),
+            data,
+        }
     }
 
     pub(super) fn confirmation(&self, server: MemberId) -> Option<ServerConfirmation> {
@@ -180,7 +220,10 @@ impl RotationRecord {
     }
 
     fn noted(&self, subject: RotationSubject) -> impl Iterator<Item = TimedCredentialUse> {
-        let entries = self.data.iter().filter(move |(name, _)| name.starts_with(prefix(subject)));
+        let entries = self
+            .data
+            .iter()
+            .filter(move |(name, _)| name.starts_with(prefix(subject)));
         entries.filter_map(|(_, text)| serde_json::from_str(text).ok())
     }
 
@@ -192,7 +235,11 @@ impl RotationRecord {
         sightings: &[TimedCredentialUse],
     ) -> Result<(), Failure> {
         let changes = self.changes(rotation, sightings, Timestamp::now());
-        if changes.is_empty() { Ok(()) } else { patch(client, json!(changes)).await }
+        if changes.is_empty() {
+            Ok(())
+        } else {
+            patch(client, json!(changes)).await
+        }
     }
 
     fn changes(
@@ -201,11 +248,16 @@ impl RotationRecord {
         sightings: &[TimedCredentialUse],
         now: Timestamp,
     ) -> BTreeMap<String, Option<String>> {
-        let (new, former) =
-            (lineage.signing.name(), Vec::from_iter(lineage.former().iter().map(KeyGeneration::name)));
+        let (new, former) = (
+            lineage.signing.name(),
+            Vec::from_iter(lineage.former().iter().map(KeyGeneration::name)),
+        );
         let entry = |noted: &TimedCredentialUse| {
-            let name: String =
-                URL_SAFE_NO_PAD.encode(&noted.sighting.client).chars().take(CLIENT_NAME_MAX).collect();
+            let name: String = URL_SAFE_NO_PAD
+                .encode(&noted.sighting.client)
+                .chars()
+                .take(CLIENT_NAME_MAX)
+                .collect();
             format!("{}{name}", prefix(subject))
         };
         let before: BTreeMap<_, _> = self.noted(subject).map(|noted| (entry(&noted), noted)).collect();
@@ -213,8 +265,17 @@ impl RotationRecord {
         after.retain(|_, known| now < known.sighting.expires);
         let valid = sightings.iter().filter(|noted| now < noted.sighting.expires);
         let (switched, old): (Vec<_>, Vec<_>) = valid.partition(|noted| noted.sighting.signer == new);
-        for noted in old.into_iter().filter(|noted| !former.contains(&noted.sighting.signer)) {
-            let (name, mut noted) = (entry(noted), TimedCredentialUse { used: None, ..noted.clone() });
+        for noted in old
+            .into_iter()
+            .filter(|noted| !former.contains(&noted.sighting.signer))
+        {
+            let (name, mut noted) = (
+                entry(noted),
+                TimedCredentialUse {
+                    used: None,
+                    ..noted.clone()
+                },
+            );
             if let Some(known) = after.get(&name) {
                 noted.shown = noted.shown.max(known.shown);
                 noted.sighting.expires = noted.sighting.expires.max(known.sighting.expires);
@@ -225,14 +286,23 @@ impl RotationRecord {
         }
         for noted in switched {
             let name = entry(noted);
-            if after.get(&name).is_some_and(|known| Some(known.shown) < noted.used) {
+            if after
+                .get(&name)
+                .is_some_and(|known| Some(known.shown) < noted.used)
+            {
                 after.remove(&name);
             }
         }
-        let removed =
-            before.keys().filter(|name| !after.contains_key(*name)).map(|name| (name.clone(), None));
-        let written = after.iter().filter(|(name, noted)| before.get(*name) != Some(*noted));
-        removed.chain(written.map(|(name, noted)| (name.clone(), Some(json!(noted).to_string())))).collect()
+        let removed = before
+            .keys()
+            .filter(|name| !after.contains_key(*name))
+            .map(|name| (name.clone(), None));
+        let written = after
+            .iter()
+            .filter(|(name, noted)| before.get(*name) != Some(*noted));
+        removed
+            .chain(written.map(|(name, noted)| (name.clone(), Some(json!(noted).to_string()))))
+            .collect()
     }
 }
 
@@ -241,18 +311,27 @@ pub(super) async fn confirm(
     server: MemberId,
     confirmation: &ServerConfirmation,
 ) -> Result<(), Failure> {
-    patch(client, json!({format!("server-{server}"): json!(confirmation).to_string()})).await
+    patch(
+        client,
+        json!({format!("server-{server}"): json!(confirmation).to_string()}),
+    )
+    .await
 }
 
 pub(super) fn unavailable(error: &kube::Error) -> Failure {
-    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
-        .why(failure::message(error))
-        .fix("see `kontiki status`, and repeat the command")
+    Failure::new(
+        FailureCode::Unavailable,
+        "the cluster did not confirm the request",
+    )
+    .why(failure::message(error))
+    .fix("see `kontiki status`, and repeat the command")
 }
 
 async fn patch(client: &Client, data: Value) -> Result<(), Failure> {
     let (maps, patch) = (ResourceType::of::<ConfigMap>(), json!({"data": data}));
-    let patched = client.patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch).await;
+    let patched = client
+        .patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+        .await;
     patched.map(drop).map_err(|error| unavailable(&error))
 }
 
@@ -268,7 +347,10 @@ fn peers(state: &SigningKeys) -> Vec<String> {
 }
 
 fn ids(lineage: &KeyLineage) -> Vec<String> {
-    lineage.trusted().map(|generation| generation.id.clone()).collect()
+    lineage
+        .trusted()
+        .map(|generation| generation.id.clone())
+        .collect()
 }
 
 fn carrier(authority: &KeyGeneration) -> Keyring {
@@ -292,7 +374,9 @@ mod tests {
 
     fn first(name: &str) -> KeyLineage {
         KeyLineage::new(KeyGeneration::of(
-            CertificateAuthority::create(name, Timestamp::now()).unwrap().issued(),
+            CertificateAuthority::create(name, Timestamp::now())
+                .unwrap()
+                .issued(),
         ))
     }
 
@@ -306,12 +390,30 @@ mod tests {
     fn exported_keys_open_everything_but_the_authority_of_the_peers() {
         let (keyring, before, cluster) = (Keyring::generate(&mut OsRandom), first("peers"), first("old"));
         let (front_proxy, tokens) = (cluster.clone(), cluster.clone());
-        let succession = SigningLineages { serial: 2, tokens_serial: 0, cluster, front_proxy, tokens };
-        let state = SigningKeys { succession, peers: switched(before.clone()) };
+        let succession = SigningLineages {
+            serial: 2,
+            tokens_serial: 0,
+            cluster,
+            front_proxy,
+            tokens,
+        };
+        let state = SigningKeys {
+            succession,
+            peers: switched(before.clone()),
+        };
         let record = RotationRecord::default().with(&state, &keyring);
-        assert!(record.open(&keyring, &before) == Some(state.clone()), "a server that has missed both steps");
+        assert!(
+            record.open(&keyring, &before) == Some(state.clone()),
+            "a server that has missed both steps"
+        );
         let restored = first("peers");
-        assert!(record.open(&keyring, &restored) == Some(SigningKeys { peers: restored.clone(), ..state }));
+        assert!(
+            record.open(&keyring, &restored)
+                == Some(SigningKeys {
+                    peers: restored.clone(),
+                    ..state
+                })
+        );
         assert!(record.open(&Keyring::generate(&mut OsRandom), &before).is_none());
     }
 
@@ -338,17 +440,28 @@ mod tests {
             record.data.remove(&name);
             record.data.extend(text.map(|text| (name, text)));
         }
-        Vec::from_iter(record.clients(RotationSubject::Authority).into_iter().map(|known| known.client))
+        Vec::from_iter(
+            record
+                .clients(RotationSubject::Authority)
+                .into_iter()
+                .map(|known| known.client),
+        )
     }
 
     #[test]
     fn a_client_is_recorded_until_it_shows_a_new_credential_or_its_old_one_expires() {
         let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
         let mut see = |seen: &[(&str, &str, i64)], now| see(&mut record, &lineage, seen, now);
-        assert_eq!(see(&[("a", "old", 1), ("b", "old", 1), ("c", "new", 1)], 9), ["a", "b"]);
+        assert_eq!(
+            see(&[("a", "old", 1), ("b", "old", 1), ("c", "new", 1)], 9),
+            ["a", "b"]
+        );
         assert_eq!(see(&[("a", "new", 2)], 9), ["b"]);
         let many: Vec<String> = (0..2 * CLIENTS_MAX).map(|number| number.to_string()).collect();
-        assert_eq!(see(&Vec::from_iter(many.iter().map(|name| (&**name, "old", 3))), 9).len(), CLIENTS_MAX);
+        assert_eq!(
+            see(&Vec::from_iter(many.iter().map(|name| (&**name, "old", 3))), 9).len(),
+            CLIENTS_MAX
+        );
         assert!(see(&[], 3600).is_empty());
     }
 
@@ -357,9 +470,17 @@ mod tests {
         let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
         let mut see = |seen: &[(&str, &str, i64)]| see(&mut record, &lineage, seen, 9);
         assert_eq!(see(&[("a", "old", 1)]), ["a"]);
-        assert_eq!(see(&[("a", "connected", 2)]), ["a"], "the health check of a load balancer");
+        assert_eq!(
+            see(&[("a", "connected", 2)]),
+            ["a"],
+            "the health check of a load balancer"
+        );
         assert_eq!(see(&[("a", "old", 4)]), ["a"]);
-        assert_eq!(see(&[("a", "new", 3)]), ["a"], "another server records an earlier use later");
+        assert_eq!(
+            see(&[("a", "new", 3)]),
+            ["a"],
+            "another server records an earlier use later"
+        );
         assert_eq!(see(&[("a", "new", 5), ("a", "old", 6)]), ["a"]);
         assert!(see(&[("a", "new", 8), ("a", "old", 7)]).is_empty());
     }

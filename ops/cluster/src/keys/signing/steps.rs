@@ -96,24 +96,32 @@ impl SigningRotator {
             let introduce = |state: &mut SigningKeys| {
                 let mut successors = successors.iter().cloned();
                 state.change(subject, |lineage| {
-                    successors.next().into_iter().for_each(|next| lineage.introduce(next))
+                    successors
+                        .next()
+                        .into_iter()
+                        .for_each(|next| lineage.introduce(next))
                 });
             };
-            self.step(subject, RotationPhase::Single, false, introduce).await?;
+            self.step(subject, RotationPhase::Single, false, introduce)
+                .await?;
         }
         self.confirmed(subject).await
     }
 
     async fn abort(&self, subject: RotationSubject) -> Result<(), Failure> {
-        self.step(subject, RotationPhase::Trusted, false, |state| state.change(subject, KeyLineage::abort))
-            .await?;
+        self.step(subject, RotationPhase::Trusted, false, |state| {
+            state.change(subject, KeyLineage::abort)
+        })
+        .await?;
         if self.current().await?.1.lineage(subject).phase() != RotationPhase::Switched {
             return Ok(());
         }
         let (noun, command) = (subject.noun(), subject.command());
-        Err(Failure::new(FailureCode::Conflict, "the rotation cannot be aborted")
-            .why(format!("the new {noun} already signs"))
-            .fix(format!("both stay trusted until you run: {command} --finish")))
+        Err(
+            Failure::new(FailureCode::Conflict, "the rotation cannot be aborted")
+                .why(format!("the new {noun} already signs"))
+                .fix(format!("both stay trusted until you run: {command} --finish")),
+        )
     }
 
     async fn finish(&self, subject: RotationSubject, is_forced: bool) -> Result<(), Failure> {
@@ -122,8 +130,10 @@ impl SigningRotator {
         let (record, state) = self.current().await?;
         let (noun, command) = (subject.noun(), subject.command());
         if state.lineage(subject).phase() == RotationPhase::Trusted {
-            return Err(Failure::new(FailureCode::Conflict, format!("the old {noun} still signs"))
-                .fix(format!("let the new one sign first: {command}")));
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("the old {noun} still signs"))
+                    .fix(format!("let the new one sign first: {command}")),
+            );
         }
         if state.lineage(subject).phase() == RotationPhase::Switched {
             let mut found = self.lagging(subject, &record, &state);
@@ -138,7 +148,9 @@ impl SigningRotator {
             }
             if !found.is_empty() {
                 let what = format!("the old {noun} is still needed, and stays trusted");
-                return Err(Failure::new(FailureCode::Conflict, what).why(named(subject, &found)).fix(fix));
+                return Err(Failure::new(FailureCode::Conflict, what)
+                    .why(named(subject, &found))
+                    .fix(fix));
             }
             self.step(subject, RotationPhase::Switched, true, |state| {
                 state.change(subject, KeyLineage::finish)
@@ -162,7 +174,11 @@ impl SigningRotator {
             if state.lineage(subject).phase() != from {
                 return Ok(());
             }
-            let lagging = if needs_all { self.lagging(subject, &record, &state) } else { Vec::new() };
+            let lagging = if needs_all {
+                self.lagging(subject, &record, &state)
+            } else {
+                Vec::new()
+            };
             change(&mut state);
             if lagging.is_empty() && record.write(&self.client, &state, &self.keyring).await? {
                 tracing::info!(?subject, phase = ?state.lineage(subject).phase(), "took a step of a rotation");
@@ -191,7 +207,10 @@ impl SigningRotator {
             return Ok((record, state));
         }
         record.check_absent()?;
-        self.signer.wait().await.step("there is no key that signs tokens")?;
+        self.signer
+            .wait()
+            .await
+            .step("there is no key that signs tokens")?;
         let secrets = ResourceType::of::<Secret>();
         let secret = self.client.get::<Secret>(&secrets, NAMESPACE, FRONT_PROXY).await;
         let front_proxy = secret
@@ -199,12 +218,23 @@ impl SigningRotator {
             .and_then(|secret| secret.data)
             .and_then(|data| IssuedCertificate::from_pem(&data.get("tls.crt")?.0, &data.get("tls.key")?.0));
         let front_proxy = front_proxy.ok_or_else(|| {
-            Failure::new(FailureCode::Conflict, format!("cannot use the Secret {NAMESPACE}/{FRONT_PROXY}"))
-                .fix(format!("restore it: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"))
+            Failure::new(
+                FailureCode::Conflict,
+                format!("cannot use the Secret {NAMESPACE}/{FRONT_PROXY}"),
+            )
+            .fix(format!(
+                "restore it: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"
+            ))
         })?;
         let succession =
             SigningLineages::first(&self.pki, &front_proxy).step("cannot read the present keys")?;
-        Ok((record, SigningKeys { succession, peers: self.own_peers()? }))
+        Ok((
+            record,
+            SigningKeys {
+                succession,
+                peers: self.own_peers()?,
+            },
+        ))
     }
 
     /// The servers that have not confirmed a state. One of a version without rotations never does. A witness counts only for the
@@ -218,7 +248,9 @@ impl SigningRotator {
         let is_lagging = |member: &MemberInfo| {
             state.succession.serial > 0
                 && (subject == RotationSubject::Authority || !member.is_witness)
-                && !record.confirmation(member.id).is_some_and(|known| known.is_for(state))
+                && !record
+                    .confirmation(member.id)
+                    .is_some_and(|known| known.is_for(state))
         };
         let dependent = |member: MemberInfo| {
             let node = record.confirmation(member.id).and_then(|known| known.node);
@@ -232,7 +264,12 @@ impl SigningRotator {
                 why: "it has not taken the last step; start, upgrade or remove it, or see its log".to_owned(),
             }
         };
-        self.store.members().into_iter().filter(is_lagging).map(dependent).collect()
+        self.store
+            .members()
+            .into_iter()
+            .filter(is_lagging)
+            .map(dependent)
+            .collect()
     }
 
     /// The parties other than servers that need the old generation.
@@ -246,11 +283,19 @@ impl SigningRotator {
         if lineage.phase() != RotationPhase::Switched {
             return Ok(Vec::new());
         }
-        let confirmations =
-            Vec::from_iter(self.store.servers().iter().filter_map(|member| record.confirmation(member.id)));
+        let confirmations = Vec::from_iter(
+            self.store
+                .servers()
+                .iter()
+                .filter_map(|member| record.confirmation(member.id)),
+        );
         let facts = RotationFacts {
             lineage,
-            tokens_since: confirmations.iter().map(|known| known.tokens_since).max().unwrap_or(now),
+            tokens_since: confirmations
+                .iter()
+                .map(|known| known.tokens_since)
+                .max()
+                .unwrap_or(now),
             server_nodes: confirmations.into_iter().filter_map(|known| known.node).collect(),
             clients: record.clients(subject),
             now,
@@ -266,7 +311,13 @@ impl SigningRotator {
 impl SigningKeys {
     /// Takes a step in each lineage of a subject.
     fn change(&mut self, subject: RotationSubject, change: impl FnMut(&mut KeyLineage)) {
-        let SigningLineages { serial, tokens_serial, cluster, front_proxy, tokens } = &mut self.succession;
+        let SigningLineages {
+            serial,
+            tokens_serial,
+            cluster,
+            front_proxy,
+            tokens,
+        } = &mut self.succession;
         *serial += 1;
         let lineages = match subject {
             RotationSubject::Authority => vec![cluster, front_proxy, &mut self.peers],
@@ -282,17 +333,29 @@ impl SigningKeys {
     fn successors(&self, subject: RotationSubject, now: Timestamp) -> Result<Vec<KeyGeneration>, Failure> {
         if subject == RotationSubject::TokenKey {
             return Ok(vec![
-                TokenSigningKey::generate().and_then(|key| key.generation()).step("cannot create a key")?,
+                TokenSigningKey::generate()
+                    .and_then(|key| key.generation())
+                    .step("cannot create a key")?,
             ]);
         }
-        let SigningLineages { serial, cluster, front_proxy, .. } = &self.succession;
+        let SigningLineages {
+            serial,
+            cluster,
+            front_proxy,
+            ..
+        } = &self.succession;
         let suffix = format!("{}-{}", now.strftime("%Y%m%d"), serial + 1);
         let created = [
             cluster.signing.successor(&format!("kubernetes-{suffix}"), now),
-            front_proxy.signing.successor(&format!("{FRONT_PROXY}-{suffix}"), now),
+            front_proxy
+                .signing
+                .successor(&format!("{FRONT_PROXY}-{suffix}"), now),
             PeerCertificates::successor(&self.peers, now),
         ];
-        created.into_iter().collect::<Result<_, _>>().step("cannot create a CA")
+        created
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .step("cannot create a CA")
     }
 }
 
@@ -305,18 +368,34 @@ async fn pause(
         tokio::time::sleep(LOOK_PAUSE).await;
         return Ok(());
     }
-    let why =
-        if lagging.is_empty() { "its ConfigMap keeps changing".to_owned() } else { named(subject, lagging) };
-    Err(Failure::new(FailureCode::Conflict, "the rotation has stopped; the cluster continues to work")
-        .why(why)
-        .fix(format!("repeat the command; `{} --status` shows how far it is", subject.command())))
+    let why = if lagging.is_empty() {
+        "its ConfigMap keeps changing".to_owned()
+    } else {
+        named(subject, lagging)
+    };
+    Err(Failure::new(
+        FailureCode::Conflict,
+        "the rotation has stopped; the cluster continues to work",
+    )
+    .why(why)
+    .fix(format!(
+        "repeat the command; `{} --status` shows how far it is",
+        subject.command()
+    )))
 }
 
 fn named(subject: RotationSubject, all: &[RotationDependent]) -> String {
-    let mut lines =
-        Vec::from_iter(all.iter().take(NAMED_MAX).map(|one| format!("{}: {}", one.name, one.why)));
+    let mut lines = Vec::from_iter(
+        all.iter()
+            .take(NAMED_MAX)
+            .map(|one| format!("{}: {}", one.name, one.why)),
+    );
     if all.len() > NAMED_MAX {
-        lines.push(format!("and {} more, see: {} --status", all.len() - NAMED_MAX, subject.command()));
+        lines.push(format!(
+            "and {} more, see: {} --status",
+            all.len() - NAMED_MAX,
+            subject.command()
+        ));
     }
     lines.join("\n")
 }

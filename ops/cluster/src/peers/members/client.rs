@@ -54,8 +54,16 @@ async fn attempt(
     within: Option<Duration>,
 ) -> Result<(StatusCode, Bytes), Failure> {
     // A load balancer may lead the next attempt to another server.
-    let request = Request::builder().method(method).uri(path).header(header::CONNECTION, "close");
-    let answer = remote.ask(request.body(Body::empty()).step("cannot encode the request")?, within).await?;
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(header::CONNECTION, "close");
+    let answer = remote
+        .ask(
+            request.body(Body::empty()).step("cannot encode the request")?,
+            within,
+        )
+        .await?;
     Ok((answer.status(), answer.into_body()))
 }
 
@@ -64,7 +72,9 @@ fn accepted(server: &str, status: StatusCode, body: Bytes) -> Result<Bytes, Fail
     let message = serde_json::from_slice::<Value>(&body)
         .ok()
         .and_then(|found| Some(found["message"].as_str()?.to_owned()));
-    let text = message.clone().unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
+    let text = message
+        .clone()
+        .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
     Err(match status.as_u16() {
         200 => return Ok(body),
         401 if message.is_none() => {
@@ -92,15 +102,31 @@ mod tests {
     #[test]
     fn a_refusal_has_the_code_of_its_cause() {
         for (status, body, code) in [
-            (401, "the join token is not that of this cluster\n", FailureCode::Skew),
-            (401, r#"{"kind": "Status", "message": "Unauthorized"}"#, FailureCode::Permission),
-            (403, r#"{"kind": "Status", "message": "forbidden"}"#, FailureCode::Permission),
+            (
+                401,
+                "the join token is not that of this cluster\n",
+                FailureCode::Skew,
+            ),
+            (
+                401,
+                r#"{"kind": "Status", "message": "Unauthorized"}"#,
+                FailureCode::Permission,
+            ),
+            (
+                403,
+                r#"{"kind": "Status", "message": "forbidden"}"#,
+                FailureCode::Permission,
+            ),
             (404, "404 page not found", FailureCode::NotFound),
             (409, "server 1 is the last voter", FailureCode::Conflict),
             (503, "this server is not the leader", FailureCode::Unavailable),
         ] {
             let refused = accepted("a", StatusCode::from_u16(status).expect("valid"), body.into());
-            assert_eq!(refused.map_err(|failure| failure.code()), Err(code as u8), "{status} {body}");
+            assert_eq!(
+                refused.map_err(|failure| failure.code()),
+                Err(code as u8),
+                "{status} {body}"
+            );
         }
     }
 }

@@ -68,7 +68,12 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             let is_down = PodReadiness::of(&object.spec, &object.status) == PodReadiness::NoneReady
                 && !object.metadata.deleting();
             let subject = is_down.then(|| FindingObject::new(&kind, &object.metadata).subject())?;
-            Some(UnreadyWorkload { subject, kind: kind.clone(), resource, object })
+            Some(UnreadyWorkload {
+                subject,
+                kind: kind.clone(),
+                resource,
+                object,
+            })
         };
         candidates.extend(sources.list(resource, "", "", keep).await?);
     }
@@ -101,11 +106,16 @@ async fn outages(
     sources: &CheckSources,
     candidates: Vec<UnreadyWorkload>,
 ) -> Result<Vec<(UnreadyWorkload, Timestamp)>, CheckError> {
-    let (store, candidates) = (sources.store.clone(), in_turns(candidates, |candidate| &candidate.subject));
+    let (store, candidates) = (
+        sources.store.clone(),
+        in_turns(candidates, |candidate| &candidate.subject),
+    );
     let reading = tokio::task::spawn_blocking(move || {
         let mut history = store.past().reader();
         let dated = |candidate: UnreadyWorkload| {
-            Ok(candidate.down_since(&mut history)?.map(|since| (candidate, since)))
+            Ok(candidate
+                .down_since(&mut history)?
+                .map(|since| (candidate, since)))
         };
         candidates
             .into_iter()
@@ -158,7 +168,10 @@ impl UnreadyWorkload {
 
     fn owns(&self, pod: &ObjectMetadata) -> bool {
         let own = &self.object.metadata;
-        let of_deployment = pod.labels.get("pod-template-hash").map(|hash| format!("{}-{hash}", own.name));
+        let of_deployment = pod
+            .labels
+            .get("pod-template-hash")
+            .map(|hash| format!("{}-{hash}", own.name));
         pod.owner_references.iter().any(|owner| {
             owner.uid == own.uid || (self.kind == "deployment" && Some(&owner.name) == of_deployment.as_ref())
         })
@@ -173,15 +186,20 @@ impl UnreadyWorkload {
         let about = FindingObject::new(&self.kind, &self.object.metadata);
         // A replacement that cannot start says more than the pod that it replaces.
         let first = pods.iter().min_by_key(|pod| pod.metadata.deleting());
-        let (why, fix) =
-            first.map_or(("it has no pods", about.describe()), |pod| (&*pod.why, pod.fix.clone()));
+        let (why, fix) = first.map_or(("it has no pods", about.describe()), |pod| {
+            (&*pod.why, pod.fix.clone())
+        });
         let state = format!("has had no ready pod for {}: {why}", age(since, sources.now()));
         let labels = &self.object.spec["template"]["metadata"]["labels"];
         let selects = |service: &&UntypedObject| {
-            let selector = service.spec["selector"].as_object().filter(|selector| !selector.is_empty());
+            let selector = service.spec["selector"]
+                .as_object()
+                .filter(|selector| !selector.is_empty());
             service.metadata.namespace == self.object.metadata.namespace
                 && selector.is_some_and(|selector| {
-                    selector.iter().all(|(name, value)| text(&labels[name.as_str()]) == text(value))
+                    selector
+                        .iter()
+                        .all(|(name, value)| text(&labels[name.as_str()]) == text(value))
                 })
         };
         let services = sources.services().await?.values().filter(selects);
@@ -191,7 +209,11 @@ impl UnreadyWorkload {
             None => None,
         };
         Ok(HealthFinding {
-            needs: pods.iter().flat_map(|pod| pod.needs.iter().cloned()).chain(room).collect(),
+            needs: pods
+                .iter()
+                .flat_map(|pod| pod.needs.iter().cloned())
+                .chain(room)
+                .collect(),
             explains: pods
                 .iter()
                 .map(|pod| FindingObject::new("pod", &pod.metadata).subject())
@@ -204,10 +226,15 @@ impl UnreadyWorkload {
 
 impl PodReadiness {
     fn of(spec: &Value, status: &Value) -> Self {
-        let wanted = spec["replicas"].as_u64().or(status["desiredNumberScheduled"].as_u64());
+        let wanted = spec["replicas"]
+            .as_u64()
+            .or(status["desiredNumberScheduled"].as_u64());
         match (
             wanted.unwrap_or(0),
-            status["readyReplicas"].as_u64().or(status["numberReady"].as_u64()).unwrap_or(0),
+            status["readyReplicas"]
+                .as_u64()
+                .or(status["numberReady"].as_u64())
+                .unwrap_or(0),
         ) {
             (0, _) => Self::Unwanted,
             (_, 0) => Self::NoneReady,
@@ -243,7 +270,16 @@ mod tests {
         let cases: [(Changes, Option<i64>); 6] = [
             (&[(0, Unwanted), (1, NoneReady)], None),
             (&[(0, Unwanted), (5, NoneReady), (7, Ready)], Some(7)),
-            (&[(0, Unwanted), (5, NoneReady), (50, Ready), (90, Ready), (200, NoneReady)], Some(90)),
+            (
+                &[
+                    (0, Unwanted),
+                    (5, NoneReady),
+                    (50, Ready),
+                    (90, Ready),
+                    (200, NoneReady),
+                ],
+                Some(90),
+            ),
             // It crashes after each start.
             (
                 &[
@@ -257,9 +293,21 @@ mod tests {
                 ],
                 Some(90),
             ),
-            (&[(0, Unwanted), (5, NoneReady), (90, Ready), (100, NoneReady), (140, Ready)], Some(140)),
+            (
+                &[
+                    (0, Unwanted),
+                    (5, NoneReady),
+                    (90, Ready),
+                    (100, NoneReady),
+                    (140, Ready),
+                ],
+                Some(140),
+            ),
             // It was scaled to zero, and has not come up since.
-            (&[(0, Unwanted), (5, NoneReady), (90, Ready), (900, Unwanted)], None),
+            (
+                &[(0, Unwanted), (5, NoneReady), (90, Ready), (900, Unwanted)],
+                None,
+            ),
         ];
         for (changes, expected) in cases {
             let mut outage = OutageSearch::default();

@@ -53,8 +53,15 @@ struct TlsSecretContent {
 impl RenewedBy {
     /// From the annotations of a Secret, or of an object that uses it.
     pub(super) fn of(metadata: &ObjectMetadata) -> Self {
-        let is_marked = metadata.annotations.keys().any(|name| name.starts_with("cert-manager.io/"));
-        if is_marked { Self::CertManager } else { Self::Person }
+        let is_marked = metadata
+            .annotations
+            .keys()
+            .any(|name| name.starts_with("cert-manager.io/"));
+        if is_marked {
+            Self::CertManager
+        } else {
+            Self::Person
+        }
     }
 }
 
@@ -64,7 +71,10 @@ pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -
     for key in keys.into_iter().take(SECRETS_MAX) {
         contents.insert(key, read(sources, key).await);
     }
-    let cut_off = Err(CheckError::TooMany { resource: "secrets".to_owned(), limit: SECRETS_MAX });
+    let cut_off = Err(CheckError::TooMany {
+        resource: "secrets".to_owned(),
+        limit: SECRETS_MAX,
+    });
     for used in uses {
         match contents.get(&used.secret).unwrap_or(&cut_off) {
             Ok(content) => {
@@ -72,7 +82,10 @@ pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -
                 findings.extend(of_acme(sources, used, content).await);
             }
             Err(gap) => {
-                let what = format!("the certificate in the Secret {} was not checked: {gap}", used.secret);
+                let what = format!(
+                    "the certificate in the Secret {} was not checked: {gap}",
+                    used.secret
+                );
                 findings.push(incomplete(used.about.subject(), what, gap.fix()));
             }
         }
@@ -82,10 +95,19 @@ pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -
 
 async fn read(sources: &CheckSources, key: &ObjectKey) -> Result<TlsSecretContent, CheckError> {
     // A reference can have any text, which no Secret has as its name.
-    let is_name = [&key.namespace, &key.name].iter().all(|part| word(part) == part.as_str());
-    let secret = if is_name { sources.get::<UntypedObject>(&SECRETS, key).await? } else { None };
+    let is_name = [&key.namespace, &key.name]
+        .iter()
+        .all(|part| word(part) == part.as_str());
+    let secret = if is_name {
+        sources.get::<UntypedObject>(&SECRETS, key).await?
+    } else {
+        None
+    };
     let Some(secret) = secret else {
-        return Ok(TlsSecretContent { problem: Some(MISSING.to_owned()), ..TlsSecretContent::default() });
+        return Ok(TlsSecretContent {
+            problem: Some(MISSING.to_owned()),
+            ..TlsSecretContent::default()
+        });
     };
     let reading = tokio::task::spawn_blocking(move || TlsSecretContent {
         validity: ingress::validity(&secret),
@@ -98,7 +120,11 @@ async fn read(sources: &CheckSources, key: &ObjectKey) -> Result<TlsSecretConten
 fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) -> Option<HealthFinding> {
     let CertificateUse { about, renewer, .. } = *used;
     let secret = quoted(&used.secret.to_string());
-    let renewer = if content.is_of_cert_manager { RenewedBy::CertManager } else { renewer };
+    let renewer = if content.is_of_cert_manager {
+        RenewedBy::CertManager
+    } else {
+        renewer
+    };
     let (namespace, name) = (word(&used.secret.namespace), word(&used.secret.name));
     let fix = match renewer {
         RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => {
@@ -111,9 +137,16 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
         RenewedBy::CertManager => format!("kubectl -n {namespace} describe certificates"),
     };
     if let Some(why) = content.problem.as_ref().filter(|_| used.is_served) {
-        let grace = if renewer == RenewedBy::Person { SHORT_GRACE } else { ORDER_GRACE };
+        let grace = if renewer == RenewedBy::Person {
+            SHORT_GRACE
+        } else {
+            ORDER_GRACE
+        };
         let is_due = renewer != RenewedBy::Acme && has_lasted(used.changed, grace, now);
-        let state = format!("cannot use the certificate in the Secret {secret}: {}", quoted(why));
+        let state = format!(
+            "cannot use the certificate in the Secret {secret}: {}",
+            quoted(why)
+        );
         return is_due.then(|| about.finding(FindingName::ServedCertificateUnusable, state, fix));
     }
     let CertificateValidity { from, until, .. } = *content.validity.as_ref()?;
@@ -123,16 +156,25 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
         _ => WARNED_BEFORE.min(until.duration_since(from) / 4),
     };
     let (name, state) = match () {
-        () if until <= now => (FindingName::ServedCertificateExpired, format!("expired {until:.0}")),
-        () if from.duration_since(now) > GRACE => {
-            (FindingName::ServedCertificateExpired, format!("is not valid before {from:.0}"))
-        }
-        () if until.duration_since(now) < warned => {
-            (FindingName::ServedCertificateExpiring, format!("expires {until:.0}"))
-        }
+        () if until <= now => (
+            FindingName::ServedCertificateExpired,
+            format!("expired {until:.0}"),
+        ),
+        () if from.duration_since(now) > GRACE => (
+            FindingName::ServedCertificateExpired,
+            format!("is not valid before {from:.0}"),
+        ),
+        () if until.duration_since(now) < warned => (
+            FindingName::ServedCertificateExpiring,
+            format!("expires {until:.0}"),
+        ),
         () => return None,
     };
-    Some(about.finding(name, format!("has a certificate in the Secret {secret} that {state}"), fix))
+    Some(about.finding(
+        name,
+        format!("has a certificate in the Secret {secret} that {state}"),
+        fix,
+    ))
 }
 
 async fn of_acme(
@@ -143,7 +185,9 @@ async fn of_acme(
     let due = order_due(used, content, sources.now())?;
     let warning = sources.warning(&used.about.metadata.uid, &OF_ACME).await;
     let grace = if warning.is_some() { GRACE } else { ORDER_GRACE };
-    let why = warning.map_or("the order has not ended".to_owned(), |warning| quoted(&warning.message));
+    let why = warning.map_or("the order has not ended".to_owned(), |warning| {
+        quoted(&warning.message)
+    });
     has_lasted(due, grace, sources.now()).then(|| {
         used.about.finding(
             FindingName::AcmeFailing,
@@ -163,10 +207,15 @@ fn order_due(
         return None;
     }
     let covers = |validity: &&CertificateValidity| {
-        used.hosts.iter().all(|host| validity.hosts.iter().any(|own| own == host))
+        used.hosts
+            .iter()
+            .all(|host| validity.hosts.iter().any(|own| own == host))
     };
-    let Some(CertificateValidity { from, until, .. }) =
-        content.validity.as_ref().filter(|_| content.problem.is_none()).filter(covers)
+    let Some(CertificateValidity { from, until, .. }) = content
+        .validity
+        .as_ref()
+        .filter(|_| content.problem.is_none())
+        .filter(covers)
     else {
         return Some(used.changed);
     };
@@ -181,7 +230,10 @@ mod tests {
     #[test]
     fn a_missing_secret_is_created_and_a_wrong_one_is_edited() {
         let metadata = ObjectMetadata::default();
-        let (about, secret) = (FindingObject::new("ingress", &metadata), ObjectKey::new("shop", "web"));
+        let (about, secret) = (
+            FindingObject::new("ingress", &metadata),
+            ObjectKey::new("shop", "web"),
+        );
         let used = CertificateUse {
             about,
             secret,
@@ -190,11 +242,14 @@ mod tests {
             renewer: RenewedBy::Person,
             is_served: true,
         };
-        for (problem, command) in
-            [(MISSING, "-n shop create secret tls web "), ("no key", "-n shop edit secret web")]
-        {
-            let content =
-                TlsSecretContent { problem: Some(problem.to_owned()), ..TlsSecretContent::default() };
+        for (problem, command) in [
+            (MISSING, "-n shop create secret tls web "),
+            ("no key", "-n shop edit secret web"),
+        ] {
+            let content = TlsSecretContent {
+                problem: Some(problem.to_owned()),
+                ..TlsSecretContent::default()
+            };
             let found = judge(&used, &content, Timestamp::UNIX_EPOCH).expect("a finding");
             assert!(found.fix.contains(command), "{found:?}");
         }
@@ -225,9 +280,15 @@ mod tests {
                 renewer,
                 is_served: true,
             };
-            let validity =
-                Some(CertificateValidity { from: day(from), until: day(until), hosts: vec!["a".to_owned()] });
-            let content = TlsSecretContent { validity, ..TlsSecretContent::default() };
+            let validity = Some(CertificateValidity {
+                from: day(from),
+                until: day(until),
+                hosts: vec!["a".to_owned()],
+            });
+            let content = TlsSecretContent {
+                validity,
+                ..TlsSecretContent::default()
+            };
             let found = judge(&used, &content, now).and_then(|finding| FindingName::of(&finding.name));
             assert_eq!(
                 (found, order_due(&used, &content, now).is_some()),

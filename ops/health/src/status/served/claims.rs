@@ -25,7 +25,13 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         return Ok(CheckOutput::default());
     }
     let (classes, mut findings) = (sources.list(&CLASSES, "", "", Some::<Value>).await?, Vec::new());
-    for claim @ UntypedObject { metadata, spec, status, .. } in &claims {
+    for claim @ UntypedObject {
+        metadata,
+        spec,
+        status,
+        ..
+    } in &claims
+    {
         let about = FindingObject::new("persistentvolumeclaim", metadata);
         if status["phase"] == "Lost" {
             let state = format!("has lost its volume {}", quoted(text(&spec["volumeName"])));
@@ -36,7 +42,9 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             ));
             continue;
         }
-        let Some((why, is_certain)) = cause(claim, &classes) else { continue };
+        let Some((why, is_certain)) = cause(claim, &classes) else {
+            continue;
+        };
         if !has_lasted(
             metadata.creation_timestamp,
             if is_certain { SHORT_GRACE } else { GRACE },
@@ -60,15 +68,28 @@ fn cause(UntypedObject { metadata, spec, .. }: &UntypedObject, classes: &[Value]
     if let Some(volume) = spec["volumeName"].as_str().filter(|name| !name.is_empty()) {
         return Some((format!("it cannot be bound to the volume {volume}"), false));
     }
-    let name = metadata.annotations.get(OLD_CLASS).map_or(text(&spec["storageClassName"]), String::as_str);
+    let name = metadata
+        .annotations
+        .get(OLD_CLASS)
+        .map_or(text(&spec["storageClassName"]), String::as_str);
     if name.is_empty() {
         return Some(("it has no StorageClass, and no volume fits".to_owned(), false));
     }
     let Some(class) = classes.iter().find(|class| class["metadata"]["name"] == name) else {
-        return Some((format!("its StorageClass {name} does not exist, and no volume fits"), true));
+        return Some((
+            format!("its StorageClass {name} does not exist, and no volume fits"),
+            true,
+        ));
     };
     let waits = class["volumeBindingMode"] == "WaitForFirstConsumer"
         && !metadata.annotations.contains_key(SELECTED_NODE);
-    (!waits)
-        .then(|| (format!("the provisioner {} has created no volume", text(&class["provisioner"])), false))
+    (!waits).then(|| {
+        (
+            format!(
+                "the provisioner {} has created no volume",
+                text(&class["provisioner"])
+            ),
+            false,
+        )
+    })
 }

@@ -52,10 +52,18 @@ struct CustomResourceDefinitionVersion {
 }
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let definitions = sources.list(&DEFINITIONS, "", "", Some::<CustomResourceDefinition>).await?;
-    let checks = Vec::from_iter(definitions.iter().map(|definition| of_definition(sources, definition)));
-    let found: Vec<Option<HealthFinding>> =
-        futures::stream::iter(checks).buffered(LISTS_MAX).try_collect().await?;
+    let definitions = sources
+        .list(&DEFINITIONS, "", "", Some::<CustomResourceDefinition>)
+        .await?;
+    let checks = Vec::from_iter(
+        definitions
+            .iter()
+            .map(|definition| of_definition(sources, definition)),
+    );
+    let found: Vec<Option<HealthFinding>> = futures::stream::iter(checks)
+        .buffered(LISTS_MAX)
+        .try_collect()
+        .await?;
     Ok(CheckOutput::of(found.into_iter().flatten()))
 }
 
@@ -63,7 +71,11 @@ async fn of_definition(
     sources: &CheckSources,
     definition: &CustomResourceDefinition,
 ) -> Result<Option<HealthFinding>, CheckError> {
-    let CustomResourceDefinition { metadata, spec, status } = definition;
+    let CustomResourceDefinition {
+        metadata,
+        spec,
+        status,
+    } = definition;
     let about = FindingObject::new("customresourcedefinition", metadata);
     let is_older = |grace| has_lasted(metadata.creation_timestamp, grace, sources.now());
     if condition(status, "Established")["status"] != "True" {
@@ -83,13 +95,23 @@ async fn of_definition(
     let service = &spec.conversion["webhook"]["clientConfig"]["service"];
     if has_webhook && let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? {
         let state = format!("cannot call its conversion webhook: {why}");
-        let fix =
-            format!("start the pods of the webhook, or correct spec.conversion: {}", about.kubectl("edit"));
-        return Ok(Some(about.finding(FindingName::WebhookWithoutBackend, state, fix)));
+        let fix = format!(
+            "start the pods of the webhook, or correct spec.conversion: {}",
+            about.kubectl("edit")
+        );
+        return Ok(Some(about.finding(
+            FindingName::WebhookWithoutBackend,
+            state,
+            fix,
+        )));
     }
     let why = match try_lists(sources, spec, has_webhook).await {
         Ok(()) | Err(CheckError::Refused { code: 404, .. }) => return Ok(None),
-        Err(CheckError::Refused { code: 400..=422 | 500, message, .. }) => message,
+        Err(CheckError::Refused {
+            code: 400..=422 | 500,
+            message,
+            ..
+        }) => message,
         Err(CheckError::TimedOut) => {
             format!("its conversion webhook has not responded within {CONVERSION_MAX:?}")
         }
@@ -119,8 +141,11 @@ async fn try_lists(
         kind: text(&spec.names["kind"]).to_owned().into(),
         namespaced: false,
     };
-    let served =
-        |is_stored: bool| spec.versions.iter().find(|version| version.served && version.storage == is_stored);
+    let served = |is_stored: bool| {
+        spec.versions
+            .iter()
+            .find(|version| version.served && version.storage == is_stored)
+    };
     if let Some(other) = served(false).filter(|_| has_webhook) {
         tokio::time::timeout(CONVERSION_MAX, sources.try_first(&resource(other)))
             .await

@@ -27,7 +27,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     }
     if let Some(custom) = read(sources, CustomCorefile::NAME).await? {
         let published = read(sources, CONFIG_MAP).await?.unwrap_or_default();
-        let settings = published.data.get(cluster::FILE).and_then(|text| serde_json::from_str(text).ok());
+        let settings = published
+            .data
+            .get(cluster::FILE)
+            .and_then(|text| serde_json::from_str(text).ok());
         let settings: ClusterSettings = settings.unwrap_or_default();
         let unused = CustomCorefile::parse(&custom.data, &settings.cluster_domain).unused;
         findings.extend(named(unused.iter().map(|part| quoted(part))).map(|parts| {
@@ -44,5 +47,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 }
 
 async fn read(sources: &CheckSources, name: &str) -> Result<Option<UntypedObject>, CheckError> {
-    sources.get(&CONFIG_MAPS, &ObjectKey::new("kube-system", name)).await
+    sources
+        .get(&CONFIG_MAPS, &ObjectKey::new("kube-system", name))
+        .await
 }

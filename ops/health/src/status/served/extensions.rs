@@ -22,7 +22,12 @@ const CONFIGURATIONS: [ResourceType; 2] = [
         "validatingwebhookconfigurations",
         "ValidatingWebhookConfiguration",
     ),
-    ResourceType::cluster(ADMISSION, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
+    ResourceType::cluster(
+        ADMISSION,
+        "v1",
+        "mutatingwebhookconfigurations",
+        "MutatingWebhookConfiguration",
+    ),
 ];
 /// Pods have 30 seconds to stop by default.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(45);
@@ -35,17 +40,33 @@ struct WebhookConfiguration {
 }
 
 pub(super) async fn check_api_services(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let judge = |UntypedObject { metadata, spec, status, .. }| {
-        let (about, available) =
-            (FindingObject::new("apiservice", &metadata), condition(&status, "Available"));
-        let since = metadata.creation_timestamp.max(time(&available["lastTransitionTime"]));
+    let judge = |UntypedObject {
+                     metadata,
+                     spec,
+                     status,
+                     ..
+                 }| {
+        let (about, available) = (
+            FindingObject::new("apiservice", &metadata),
+            condition(&status, "Available"),
+        );
+        let since = metadata
+            .creation_timestamp
+            .max(time(&available["lastTransitionTime"]));
         let is_due = spec["service"].is_object()
             && available["status"] != "True"
             && has_lasted(since, GRACE, sources.now());
         is_due.then(|| {
             let why = quoted(said(available).unwrap_or("its server has not been checked"));
-            let fix = format!("start its server, or if that was uninstalled: {}", about.kubectl("delete"));
-            about.finding(FindingName::ApiServiceUnavailable, format!("is not available: {why}"), fix)
+            let fix = format!(
+                "start its server, or if that was uninstalled: {}",
+                about.kubectl("delete")
+            );
+            about.finding(
+                FindingName::ApiServiceUnavailable,
+                format!("is not available: {why}"),
+                fix,
+            )
         })
     };
     Ok(CheckOutput::of(sources.list(&API_SERVICES, "", "", judge).await?))
@@ -55,11 +76,15 @@ pub(super) async fn check_webhooks(sources: &CheckSources) -> Result<CheckOutput
     let mut findings = Vec::new();
     for resource in CONFIGURATIONS {
         let kind = resource.kind.to_lowercase();
-        for WebhookConfiguration { metadata, webhooks } in
-            sources.list(&resource, "", "", Some::<WebhookConfiguration>).await?
+        for WebhookConfiguration { metadata, webhooks } in sources
+            .list(&resource, "", "", Some::<WebhookConfiguration>)
+            .await?
         {
             let about = FindingObject::new(&kind, &metadata);
-            for webhook in items(&webhooks).iter().filter(|webhook| !items(&webhook["rules"]).is_empty()) {
+            for webhook in items(&webhooks)
+                .iter()
+                .filter(|webhook| !items(&webhook["rules"]).is_empty())
+            {
                 let service = &webhook["clientConfig"]["service"];
                 let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? else {
                     continue;
@@ -72,7 +97,10 @@ pub(super) async fn check_webhooks(sources: &CheckSources) -> Result<CheckOutput
                     "cannot call its webhook {}, so the requests for it {effect}: {why}",
                     text(&webhook["name"])
                 );
-                let fix = format!("start its pods, or if they were uninstalled: {}", about.kubectl("delete"));
+                let fix = format!(
+                    "start its pods, or if they were uninstalled: {}",
+                    about.kubectl("delete")
+                );
                 findings.push(about.finding(name, state, fix));
             }
         }
@@ -90,12 +118,18 @@ pub(super) async fn missing_backend(
         return Ok(None);
     }
     let key = ObjectKey::new(text(&reference["namespace"]), text(&reference["name"]));
-    let (port, backends) =
-        (reference["port"].as_u64().unwrap_or(443), sources.backends().await?.get(&key).copied());
+    let (port, backends) = (
+        reference["port"].as_u64().unwrap_or(443),
+        sources.backends().await?.get(&key).copied(),
+    );
     let why = match sources.services().await?.get(&key) {
         None => "does not exist".to_owned(),
         Some(service) if service.spec["type"] == "ExternalName" => return Ok(None),
-        Some(service) if !items(&service.spec["ports"]).iter().any(|own| own["port"] == port) => {
+        Some(service)
+            if !items(&service.spec["ports"])
+                .iter()
+                .any(|own| own["port"] == port) =>
+        {
             format!("has no port {port}")
         }
         Some(service) if is_deserted(service, backends.unwrap_or_default(), sources.now()) => {
@@ -109,8 +143,9 @@ pub(super) async fn missing_backend(
 pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let judge = |UntypedObject { metadata, status, .. }| {
         has_lasted(Some(metadata.deletion_timestamp?), DELETION_GRACE, sources.now()).then(|| {
-            let obstacles =
-                items(&status["conditions"]).iter().filter(|condition| condition["status"] == "True");
+            let obstacles = items(&status["conditions"])
+                .iter()
+                .filter(|condition| condition["status"] == "True");
             let why = match Vec::from_iter(obstacles.filter_map(said)).join("; ") {
                 why if !why.is_empty() => why,
                 _ if !metadata.finalizers.is_empty() => {
@@ -129,5 +164,9 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
             )
         })
     };
-    Ok(CheckOutput::of(sources.list(&NAMESPACES, "", "status.phase=Terminating", judge).await?))
+    Ok(CheckOutput::of(
+        sources
+            .list(&NAMESPACES, "", "status.phase=Terminating", judge)
+            .await?,
+    ))
 }

@@ -15,9 +15,18 @@ const GROUP: &str = "gateway.networking.k8s.io";
 const CLASSES: ResourceType = ResourceType::cluster(GROUP, "v1", "gatewayclasses", "GatewayClass");
 const GATEWAYS: ResourceType = ResourceType::namespaced(GROUP, "v1", "gateways", "Gateway");
 const ROUTES: [(&str, ResourceType); 3] = [
-    ("httproute", ResourceType::namespaced(GROUP, "v1", "httproutes", "HTTPRoute")),
-    ("grpcroute", ResourceType::namespaced(GROUP, "v1", "grpcroutes", "GRPCRoute")),
-    ("tlsroute", ResourceType::namespaced(GROUP, "v1", "tlsroutes", "TLSRoute")),
+    (
+        "httproute",
+        ResourceType::namespaced(GROUP, "v1", "httproutes", "HTTPRoute"),
+    ),
+    (
+        "grpcroute",
+        ResourceType::namespaced(GROUP, "v1", "grpcroutes", "GRPCRoute"),
+    ),
+    (
+        "tlsroute",
+        ResourceType::namespaced(GROUP, "v1", "tlsroutes", "TLSRoute"),
+    ),
 ];
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
@@ -27,9 +36,14 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     };
     let (classes, mut findings, mut uses) =
         (sources.list(&CLASSES, "", "", own).await?, Vec::new(), Vec::new());
-    for (gateway, changed) in gateways.iter().filter(|(gateway, _)| !gateway.metadata.deleting()) {
+    for (gateway, changed) in gateways
+        .iter()
+        .filter(|(gateway, _)| !gateway.metadata.deleting())
+    {
         findings.extend(of_gateway(gateway, *changed, now));
-        let is_served = classes.iter().any(|name| gateway.spec["gatewayClassName"] == *name);
+        let is_served = classes
+            .iter()
+            .any(|name| gateway.spec["gatewayClassName"] == *name);
         uses.extend(secrets((gateway, *changed), is_served));
     }
     findings.extend(certificates::check(sources, &uses).await);
@@ -48,7 +62,10 @@ fn of_gateway(
     changed: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<HealthFinding> {
-    let (about, programmed) = (FindingObject::new("gateway", metadata), condition(status, "Programmed"));
+    let (about, programmed) = (
+        FindingObject::new("gateway", metadata),
+        condition(status, "Programmed"),
+    );
     let since = time(&programmed["lastTransitionTime"]);
     if programmed["reason"] == ingress::NO_LONGER_SERVED {
         let state = format!("is no longer served: {}", quoted(text(&programmed["message"])));
@@ -58,7 +75,10 @@ fn of_gateway(
     }
     let of_listener = |listener: &Value| {
         let why = refusal(listener, &["Accepted", "ResolvedRefs", "Programmed"])?;
-        Some(format!("does not serve its listener {}: {why}", text(&listener["name"])))
+        Some(format!(
+            "does not serve its listener {}: {why}",
+            text(&listener["name"])
+        ))
     };
     let state = match programmed["status"] == "True" {
         true => items(&status["listeners"]).iter().find_map(of_listener)?,
@@ -73,13 +93,20 @@ fn of_gateway(
 
 fn of_route(
     kind: &str,
-    UntypedObject { metadata, spec, status, .. }: &UntypedObject,
+    UntypedObject {
+        metadata,
+        spec,
+        status,
+        ..
+    }: &UntypedObject,
 ) -> Option<HealthFinding> {
     let parents = items(&status["parents"]);
     let why = match parents {
         _ if metadata.deleting() || items(&spec["parentRefs"]).is_empty() => return None,
         [] => "its Gateway does not exist, or no controller serves it",
-        _ => parents.iter().find_map(|parent| refusal(parent, &["Accepted", "ResolvedRefs"]))?,
+        _ => parents
+            .iter()
+            .find_map(|parent| refusal(parent, &["Accepted", "ResolvedRefs"]))?,
     };
     let about = FindingObject::new(kind, metadata);
     Some(about.finding(
@@ -91,7 +118,11 @@ fn of_route(
 
 /// What the first of these conditions says that is false.
 fn refusal<'a>(status: &'a Value, kinds: &[&str]) -> Option<&'a str> {
-    kinds.iter().map(|kind| condition(status, kind)).find(|found| found["status"] == "False").and_then(said)
+    kinds
+        .iter()
+        .map(|kind| condition(status, kind))
+        .find(|found| found["status"] == "False")
+        .and_then(said)
 }
 
 fn secrets(
@@ -99,22 +130,25 @@ fn secrets(
     is_served: bool,
 ) -> Vec<CertificateUse<'_>> {
     let metadata = &gateway.metadata;
-    let listeners =
-        items(&gateway.spec["listeners"]).iter().filter(|listener| listener["protocol"] == "HTTPS");
+    let listeners = items(&gateway.spec["listeners"])
+        .iter()
+        .filter(|listener| listener["protocol"] == "HTTPS");
     // Kontiki uses only the first certificate of a listener.
     let count = if is_served { 1 } else { usize::MAX };
     let references =
         listeners.flat_map(|listener| items(&listener["tls"]["certificateRefs"]).iter().take(count));
-    let uses = references.filter(|reference| reference["kind"] == "Secret").map(|reference| CertificateUse {
-        about: FindingObject::new("gateway", metadata),
-        secret: ObjectKey::new(
-            reference["namespace"].as_str().unwrap_or(&metadata.namespace),
-            text(&reference["name"]),
-        ),
-        hosts: Vec::new(),
-        changed,
-        renewer: RenewedBy::of(metadata),
-        is_served,
-    });
+    let uses = references
+        .filter(|reference| reference["kind"] == "Secret")
+        .map(|reference| CertificateUse {
+            about: FindingObject::new("gateway", metadata),
+            secret: ObjectKey::new(
+                reference["namespace"].as_str().unwrap_or(&metadata.namespace),
+                text(&reference["name"]),
+            ),
+            hosts: Vec::new(),
+            changed,
+            renewer: RenewedBy::of(metadata),
+            is_served,
+        });
     uses.collect()
 }

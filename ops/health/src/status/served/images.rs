@@ -12,25 +12,50 @@ use crate::status::finding::HealthFinding;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let client = controller_runtime::Client::new(sources.client.clone());
-    let maps = client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
-    let maps = maps.map_err(|error| CheckError::of("the pushed images", &error))?.items;
+    let maps = client
+        .list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)])
+        .await;
+    let maps = maps
+        .map_err(|error| CheckError::of("the pushed images", &error))?
+        .items;
     if maps.is_empty() {
         return Ok(CheckOutput::default());
     }
     let nodes = sources.nodes().await?;
-    let ready = nodes.iter().filter(|node| condition(&node.status, "Ready")["status"] == "True");
+    let ready = nodes
+        .iter()
+        .filter(|node| condition(&node.status, "Ready")["status"] == "True");
     let ready = BTreeSet::from_iter(ready.map(|node| node.metadata.name.as_str()));
     let finding = |PushedImageRecord { image, backup, .. }| {
-        let PushedImage { namespace, name, nodes: keepers, pushed, .. } = &image;
+        let PushedImage {
+            namespace,
+            name,
+            nodes: keepers,
+            pushed,
+            ..
+        } = &image;
         let (place, flag) = match namespace.as_str() {
             "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
-            _ => (format!("of the namespace {namespace}"), format!("-n {}", word(namespace))),
+            _ => (
+                format!("of the namespace {namespace}"),
+                format!("-n {}", word(namespace)),
+            ),
         };
-        let subject = format!("image/{}/{name}", if namespace.is_empty() { "*" } else { namespace });
+        let subject = format!(
+            "image/{}/{name}",
+            if namespace.is_empty() { "*" } else { namespace }
+        );
         // A node that is gone may already be missing from the record.
-        let away = nodes.iter().map(|node| &node.metadata.name).filter(|name| !ready.contains(name.as_str()));
+        let away = nodes
+            .iter()
+            .map(|node| &node.metadata.name)
+            .filter(|name| !ready.contains(name.as_str()));
         let own = Vec::from_iter(keepers.iter().filter(|node| !ready.contains(node.as_str())));
-        let needs = if own.is_empty() { away.take(1).collect() } else { own };
+        let needs = if own.is_empty() {
+            away.take(1).collect()
+        } else {
+            own
+        };
         let needs = needs.into_iter().map(|node| format!("node/{node}")).collect();
         let found = match Vec::from_iter(keepers.iter().filter(|node| ready.contains(node.as_str())))[..] {
             [] => {
@@ -52,7 +77,12 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 let what = format!("only the node {only} has the pushed image {name} {place}");
                 let fix =
                     "the leader copies it to another Ready node that has room; its log says why that fails";
-                Some(HealthFinding::new(FindingName::ImageHasOneCopy, subject, what, fix))
+                Some(HealthFinding::new(
+                    FindingName::ImageHasOneCopy,
+                    subject,
+                    what,
+                    fix,
+                ))
             }
             _ => None,
         };

@@ -24,8 +24,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     if ingresses.is_empty() {
         return Ok(CheckOutput::default());
     }
-    let (classes, services) =
-        (sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?, sources.services().await?);
+    let (classes, services) = (
+        sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?,
+        sources.services().await?,
+    );
     let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
     let compiled = compiled.map_err(|error| CheckError::of("the rules of Ingresses", &error))?;
     let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
@@ -58,14 +60,20 @@ async fn unserved(
     if has_address(ingress) && (is_served || foreign.is_some()) {
         return None;
     }
-    let stopped = ingress.metadata.annotations.get(NOT_SERVED_SINCE).filter(|_| !is_served);
+    let stopped = ingress
+        .metadata
+        .annotations
+        .get(NOT_SERVED_SINCE)
+        .filter(|_| !is_served);
     let (since, grace) = stopped.map_or((changed, GRACE), |since| (since.parse().ok(), SHORT_GRACE));
     if !has_lasted(since, grace, now) {
         return None;
     }
     let reasons = ["SyncFailed", "UnsupportedAnnotation", "AddressNotAssigned"];
-    let warning =
-        sources.warning(&ingress.metadata.uid, &reasons).await.map(|warning| warning.message.clone());
+    let warning = sources
+        .warning(&ingress.metadata.uid, &reasons)
+        .await
+        .map(|warning| warning.message.clone());
     let is_enabled = classes.iter().any(|class| class.metadata.name == "kontiki");
     let fix = match (&foreign, is_enabled) {
         (Some(_), true) => format!(
@@ -87,7 +95,11 @@ async fn unserved(
             format!("is no longer served: {}", quoted(&why)),
             fix,
         ),
-        None => about.finding(FindingName::IngressNotServed, format!("is not served: {}", quoted(&why)), fix),
+        None => about.finding(
+            FindingName::IngressNotServed,
+            format!("is not served: {}", quoted(&why)),
+            fix,
+        ),
     })
 }
 
@@ -99,12 +111,20 @@ fn of_backends(
     UntypedObject { metadata, spec, .. }: &UntypedObject,
     services: &BTreeMap<ObjectKey, UntypedObject>,
 ) -> Option<HealthFinding> {
-    let paths = items(&spec["rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"]));
-    let backends = paths.map(|path| &path["backend"]).chain([&spec["defaultBackend"]]);
+    let paths = items(&spec["rules"])
+        .iter()
+        .flat_map(|rule| items(&rule["http"]["paths"]));
+    let backends = paths
+        .map(|path| &path["backend"])
+        .chain([&spec["defaultBackend"]]);
     let names = BTreeSet::from_iter(backends.filter_map(|backend| backend["service"]["name"].as_str()));
-    let missing =
-        names.into_iter().filter(|name| !services.contains_key(&ObjectKey::new(&metadata.namespace, *name)));
-    let state = format!("names Services that do not exist: {}", quoted(&named(missing.map(str::to_owned))?));
+    let missing = names
+        .into_iter()
+        .filter(|name| !services.contains_key(&ObjectKey::new(&metadata.namespace, *name)));
+    let state = format!(
+        "names Services that do not exist: {}",
+        quoted(&named(missing.map(str::to_owned))?)
+    );
     let about = FindingObject::new("ingress", metadata);
     Some(about.finding(FindingName::IngressBackendMissing, state, about.describe()))
 }
@@ -114,10 +134,19 @@ fn secrets(
     is_served: bool,
 ) -> Vec<CertificateUse<'_>> {
     let metadata = &ingress.metadata;
-    let is_acme =
-        is_served && metadata.annotations.get("kontiki.local/acme").is_some_and(|value| value != "false");
-    let renewer = if is_acme { RenewedBy::Acme } else { RenewedBy::of(metadata) };
-    let entries = items(&ingress.spec["tls"]).iter().filter(|tls| !text(&tls["secretName"]).is_empty());
+    let is_acme = is_served
+        && metadata
+            .annotations
+            .get("kontiki.local/acme")
+            .is_some_and(|value| value != "false");
+    let renewer = if is_acme {
+        RenewedBy::Acme
+    } else {
+        RenewedBy::of(metadata)
+    };
+    let entries = items(&ingress.spec["tls"])
+        .iter()
+        .filter(|tls| !text(&tls["secretName"]).is_empty());
     let uses = entries.map(|tls| CertificateUse {
         about: FindingObject::new("ingress", metadata),
         secret: ObjectKey::new(&metadata.namespace, text(&tls["secretName"])),

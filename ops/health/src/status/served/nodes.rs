@@ -37,20 +37,27 @@ pub(super) async fn check_leases(sources: &CheckSources) -> Result<CheckOutput, 
     }
     let (nodes, renewals) = (sources.nodes().await?, sources.renewals().await?);
     let ready = nodes.iter().filter(|node| is_ready(node) && !is_simulated(node));
-    Ok(CheckOutput::of(
-        ready.filter_map(|node| of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())),
-    ))
+    Ok(CheckOutput::of(ready.filter_map(|node| {
+        of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())
+    })))
 }
 
 fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
-    let (mut outcome, mut unreported) =
-        (CheckOutput { nodes: Some(nodes.len()), ..CheckOutput::default() }, Vec::new());
+    let (mut outcome, mut unreported) = (
+        CheckOutput {
+            nodes: Some(nodes.len()),
+            ..CheckOutput::default()
+        },
+        Vec::new(),
+    );
     for node in nodes {
         let about = FindingObject::new("node", &node.metadata);
         let is_older = |grace| has_lasted(node.metadata.creation_timestamp, grace, now);
         if !is_ready(node) {
             let reason = said(condition(&node.status, "Ready")).unwrap_or("no reason is reported yet");
-            outcome.unready_nodes.push(UnhealthyObject::new(&node.metadata, reason));
+            outcome
+                .unready_nodes
+                .push(UnhealthyObject::new(&node.metadata, reason));
             let is_starting =
                 condition(&node.status, "Ready")["reason"] == "KubeletNotReady" && !is_older(GRACE);
             let state = format!("is not Ready: {}", quoted(reason));
@@ -103,8 +110,11 @@ fn of_lease(
     }
     let ahead = claimed.duration_since(stored);
     (ahead.abs() > SKEW_MAX).then(|| {
-        let what =
-            format!("the clock of node {} {}", node.metadata.name, clock::difference(ahead, "the servers"));
+        let what = format!(
+            "the clock of node {} {}",
+            node.metadata.name,
+            clock::difference(ahead, "the servers")
+        );
         HealthFinding::new(
             FindingName::NodeClockSkew,
             about.subject(),
@@ -116,9 +126,15 @@ fn of_lease(
 
 fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> Vec<HealthFinding> {
     let mut found = of_disks(about, report);
-    found.extend(report.certificate.and_then(|lifetime| of_certificate(about, lifetime, now)));
     found.extend(
-        report.troubles().filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
+        report
+            .certificate
+            .and_then(|lifetime| of_certificate(about, lifetime, now)),
+    );
+    found.extend(
+        report
+            .troubles()
+            .filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
     );
     if let Some(socket) = &report.dead_runtime {
         let fix = if socket.starts_with("/run/kontiki-containerd/") {
@@ -137,9 +153,15 @@ fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> V
             "report it with the log of its host: journalctl -u kontiki",
         ));
     }
-    let unmeasured =
-        report.disks.values().any(|state| *state == DiskState::Unknown).then_some("measure its disks");
-    if let Some(task) = unmeasured.or(report.has_unreadable_certificates.then_some("read its certificates")) {
+    let unmeasured = report
+        .disks
+        .values()
+        .any(|state| *state == DiskState::Unknown)
+        .then_some("measure its disks");
+    if let Some(task) = unmeasured.or(report
+        .has_unreadable_certificates
+        .then_some("read its certificates"))
+    {
         let what = format!("node {} cannot {task}", about.metadata.name);
         found.push(incomplete(about.subject(), what, "on its host: kontiki check"));
     }
@@ -148,11 +170,15 @@ fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> V
 
 fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding> {
     let disks = |state: DiskState| {
-        let uses = report.disks.iter().filter(|(_, own)| **own == state).map(|(disk, _)| match disk {
-            DiskPurpose::Pods => "pods".to_owned(),
-            DiskPurpose::Images => "images".to_owned(),
-            DiskPurpose::Volumes => "volumes".to_owned(),
-        });
+        let uses = report
+            .disks
+            .iter()
+            .filter(|(_, own)| **own == state)
+            .map(|(disk, _)| match disk {
+                DiskPurpose::Pods => "pods".to_owned(),
+                DiskPurpose::Images => "images".to_owned(),
+                DiskPurpose::Volumes => "volumes".to_owned(),
+            });
         named(uses)
     };
     let fix = format!(
@@ -161,7 +187,11 @@ fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding>
     );
     let states = [
         (FindingName::NodeDiskFull, DiskState::Full, "is nearly full"),
-        (FindingName::NodeDiskFull, DiskState::WithoutInodes, "has few inodes left"),
+        (
+            FindingName::NodeDiskFull,
+            DiskState::WithoutInodes,
+            "has few inodes left",
+        ),
         (
             FindingName::NodeDiskFillingUp,
             DiskState::FillingUp,
@@ -169,7 +199,11 @@ fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding>
         ),
     ];
     let found = states.into_iter().filter_map(|(name, state, text)| {
-        let what = format!("the disk of node {} for {} {text}", about.metadata.name, disks(state)?);
+        let what = format!(
+            "the disk of node {} for {} {text}",
+            about.metadata.name,
+            disks(state)?
+        );
         Some(HealthFinding::new(name, about.subject(), what, &fix))
     });
     found.collect()
@@ -196,12 +230,16 @@ fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -
     const CHECK: &str = "on its host: kontiki check";
     const NAMESERVERS: &str = "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host; after a change of that file, restart Kontiki there";
     let (name, state, fix) = match trouble {
-        NetworkProblem::ServiceRules => {
-            (FindingName::NodeRulesRefused, "cannot apply the rules of Services", CHECK)
-        }
-        NetworkProblem::PolicyRules => {
-            (FindingName::NodeRulesRefused, "cannot apply the rules of NetworkPolicies", CHECK)
-        }
+        NetworkProblem::ServiceRules => (
+            FindingName::NodeRulesRefused,
+            "cannot apply the rules of Services",
+            CHECK,
+        ),
+        NetworkProblem::PolicyRules => (
+            FindingName::NodeRulesRefused,
+            "cannot apply the rules of NetworkPolicies",
+            CHECK,
+        ),
         NetworkProblem::RejectedService => (
             FindingName::NodeRulesRefused,
             "keeps the earlier rules of a Service, because its kernel rejects the new ones",
@@ -212,20 +250,26 @@ fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -
             "applies no egress policy to Services whose backend is its own host, such as the cluster DNS",
             "start its host with --proxy-mode nftables, then delete its pod of calico-node",
         ),
-        NetworkProblem::NameserversLost => {
-            (FindingName::NodeNameserversLost, "no longer gets replies from its nameservers", NAMESERVERS)
-        }
-        NetworkProblem::NameserversSilent => {
-            (FindingName::NodeNameserversSilent, "gets no replies from its nameservers", NAMESERVERS)
-        }
+        NetworkProblem::NameserversLost => (
+            FindingName::NodeNameserversLost,
+            "no longer gets replies from its nameservers",
+            NAMESERVERS,
+        ),
+        NetworkProblem::NameserversSilent => (
+            FindingName::NodeNameserversSilent,
+            "gets no replies from its nameservers",
+            NAMESERVERS,
+        ),
         NetworkProblem::IngressPort => (
             FindingName::NodeIngressPortTaken,
             "cannot listen on a port of the ingress proxy",
             "end the program that has the port; on its host: ss -ltnp",
         ),
-        NetworkProblem::Announcement => {
-            (FindingName::NodeAddressNotAnnounced, "cannot hold the addresses of load balancers", CHECK)
-        }
+        NetworkProblem::Announcement => (
+            FindingName::NodeAddressNotAnnounced,
+            "cannot hold the addresses of load balancers",
+            CHECK,
+        ),
         // Its server reports it.
         NetworkProblem::VirtualAddress => return None,
     };
@@ -251,10 +295,15 @@ mod tests {
     fn names(node: UntypedObject) -> String {
         let findings = judge(&[node], NOW).findings;
         assert!(
-            findings.iter().all(|finding| ["node/n", ""].contains(&finding.subject.as_str())),
+            findings
+                .iter()
+                .all(|finding| ["node/n", ""].contains(&finding.subject.as_str())),
             "{findings:?}"
         );
-        assert!(findings.iter().all(|finding| !finding.fix.contains("evil")), "{findings:?}");
+        assert!(
+            findings.iter().all(|finding| !finding.fix.contains("evil")),
+            "{findings:?}"
+        );
         Vec::from_iter(findings.iter().map(|finding| finding.name.as_str())).join(" ")
     }
 
@@ -266,7 +315,10 @@ mod tests {
         for (report, expected) in [
             ("{}", ""),
             (r#"{"later":1,"troubles":{"Later":"x"}}"#, ""),
-            (r#"{"disks":{"pods":"full","volumes":"fillingUp"}}"#, "NodeDiskFull NodeDiskFillingUp"),
+            (
+                r#"{"disks":{"pods":"full","volumes":"fillingUp"}}"#,
+                "NodeDiskFull NodeDiskFillingUp",
+            ),
             (r#"{"disks":{"images":"later"}}"#, "CheckIncomplete"),
             (
                 r#"{"troubles":{"ServiceRules":"; evil","NameserversLost":"evil"}}"#,
@@ -279,11 +331,21 @@ mod tests {
             (r#"{"hasUnreadableCertificates":true}"#, "CheckIncomplete"),
             ("evil", "CheckIncomplete"),
             (&certificate("1970-01-03T00", "1970-01-04T00"), ""),
-            (&certificate("1970-01-01T23", "1970-01-04T00"), "NodeCertificateExpiring"),
-            (&certificate("1970-01-01T10", "1970-01-01T23"), "NodeCertificateExpired"),
+            (
+                &certificate("1970-01-01T23", "1970-01-04T00"),
+                "NodeCertificateExpiring",
+            ),
+            (
+                &certificate("1970-01-01T10", "1970-01-01T23"),
+                "NodeCertificateExpired",
+            ),
         ] {
             assert_eq!(
-                names(node(99, json!([{"type": "Ready", "status": "True"}]), Some(report))),
+                names(node(
+                    99,
+                    json!([{"type": "Ready", "status": "True"}]),
+                    Some(report)
+                )),
                 expected,
                 "{report}"
             );
@@ -302,15 +364,26 @@ mod tests {
 
     #[test]
     fn only_the_runtime_that_kontiki_has_installed_is_restarted_by_name() {
-        for (socket, is_own) in
-            [("/run/kontiki-containerd/containerd.sock", true), ("/run/crio/crio.sock", false)]
-        {
-            let report = NodeReport { dead_runtime: Some(socket.to_owned()), ..NodeReport::default() };
-            let found =
-                of_report(FindingObject::new("node", &UntypedObject::default().metadata), &report, NOW);
+        for (socket, is_own) in [
+            ("/run/kontiki-containerd/containerd.sock", true),
+            ("/run/crio/crio.sock", false),
+        ] {
+            let report = NodeReport {
+                dead_runtime: Some(socket.to_owned()),
+                ..NodeReport::default()
+            };
+            let found = of_report(
+                FindingObject::new("node", &UntypedObject::default().metadata),
+                &report,
+                NOW,
+            );
             assert!(found[0].what.ends_with(socket), "{found:?}");
             assert_eq!(found[0].fix.contains("systemctl"), is_own, "{found:?}");
-            assert_eq!(found[0].fix.ends_with("restart kontiki-containerd"), is_own, "{found:?}");
+            assert_eq!(
+                found[0].fix.ends_with("restart kontiki-containerd"),
+                is_own,
+                "{found:?}"
+            );
         }
     }
 

@@ -61,7 +61,10 @@ pub(super) struct FindingObject<'a> {
 
 impl CheckOutput {
     pub(super) fn of(findings: impl IntoIterator<Item = HealthFinding>) -> Self {
-        Self { findings: findings.into_iter().collect(), ..Self::default() }
+        Self {
+            findings: findings.into_iter().collect(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn append(&mut self, other: Self) {
@@ -76,7 +79,11 @@ impl CheckOutput {
 
 impl UnhealthyObject {
     pub(super) fn new(metadata: &ObjectMetadata, reason: &str) -> Self {
-        Self { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: quoted(reason) }
+        Self {
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            reason: quoted(reason),
+        }
     }
 }
 
@@ -102,7 +109,12 @@ impl<'a> FindingObject<'a> {
 
     /// The command that applies a verb of kubectl to the object.
     pub(super) fn kubectl(self, verb: &str) -> String {
-        format!("{} {verb} {} {}", self.kubectl_alone(), self.kind, word(&self.metadata.name))
+        format!(
+            "{} {verb} {} {}",
+            self.kubectl_alone(),
+            self.kind,
+            word(&self.metadata.name)
+        )
     }
 
     /// `kubectl` with the namespace of the object.
@@ -137,11 +149,24 @@ pub(super) fn capped(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let mut kept = Vec::new();
     for (name, subjects) in by_name {
         let mut subjects = in_turns(subjects.into_values(), |all| &all[0].subject).into_iter();
-        kept.extend(subjects.by_ref().take(SUBJECTS_MAX).flat_map(|all| all.into_iter().take(NAMED_MAX)));
-        let Some(name) = FindingName::of(&name).filter(|_| subjects.len() > 0) else { continue };
-        let what = format!("{} more findings with the name {} are not listed", subjects.len(), name.as_str());
+        kept.extend(
+            subjects
+                .by_ref()
+                .take(SUBJECTS_MAX)
+                .flat_map(|all| all.into_iter().take(NAMED_MAX)),
+        );
+        let Some(name) = FindingName::of(&name).filter(|_| subjects.len() > 0) else {
+            continue;
+        };
+        let what = format!(
+            "{} more findings with the name {} are not listed",
+            subjects.len(),
+            name.as_str()
+        );
         let items = subjects.take(ITEMS_MAX).filter_map(|all| all.into_iter().next());
-        let items = items.map(|HealthFinding { subject, what, .. }| FindingItem { subject, what }).collect();
+        let items = items
+            .map(|HealthFinding { subject, what, .. }| FindingItem { subject, what })
+            .collect();
         kept.push(HealthFinding {
             items,
             ..HealthFinding::new(name, "", what, "deal with the listed ones first")
@@ -162,36 +187,58 @@ pub(super) fn listing(
     let items = items
         .into_iter()
         .take(ITEMS_MAX)
-        .map(|(subject, text)| FindingItem { subject, what: format!("{state}: {text}") });
-    Some(HealthFinding { items: items.collect(), ..HealthFinding::new(name, "", what, fix) })
+        .map(|(subject, text)| FindingItem {
+            subject,
+            what: format!("{state}: {text}"),
+        });
+    Some(HealthFinding {
+        items: items.collect(),
+        ..HealthFinding::new(name, "", what, fix)
+    })
 }
 
 /// A message of a node or a user, as one short line.
 pub(super) fn quoted(message: &str) -> String {
     let mut chars = message.trim().chars();
     let line = command::terminal::line(&String::from_iter(chars.by_ref().take(QUOTED_CHARS_MAX)));
-    if chars.next().is_some() { line + "…" } else { line }
+    if chars.next().is_some() {
+        line + "…"
+    } else {
+        line
+    }
 }
 
 /// A name for a command line, or a placeholder if a shell or a program could read it as something else.
 pub(super) fn word(name: &str) -> &str {
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
-    if is_plain && name.starts_with(|first: char| first.is_ascii_alphanumeric()) { name } else { "NAME" }
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
+    if is_plain && name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
+        name
+    } else {
+        "NAME"
+    }
 }
 
 /// The first items, and the number of the others. `None` without items.
 pub(super) fn named(items: impl IntoIterator<Item = String>) -> Option<String> {
     let mut items = items.into_iter();
     let first: Vec<String> = items.by_ref().take(NAMED_MAX).collect();
-    let rest = Some(items.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
+    let rest = Some(items.count())
+        .filter(|count| *count > 0)
+        .map(|count| format!(" and {count} more"));
     (!first.is_empty()).then(|| first.join(", ") + &rest.unwrap_or_default())
 }
 
 /// The time since an instant, in one unit.
 pub fn age(since: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(since).as_secs().max(0);
-    let unit = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter().find(|(size, _)| seconds >= 2 * size);
-    unit.map_or(format!("{seconds}s"), |(size, unit)| format!("{}{unit}", seconds / size))
+    let unit = [(86_400, 'd'), (3600, 'h'), (60, 'm')]
+        .into_iter()
+        .find(|(size, _)| seconds >= 2 * size);
+    unit.map_or(format!("{seconds}s"), |(size, unit)| {
+        format!("{}{unit}", seconds / size)
+    })
 }
 
 #[cfg(test)]
@@ -202,28 +249,48 @@ mod tests {
     fn the_findings_of_one_name_are_bounded_and_the_rest_is_counted() {
         let pods = (0..60)
             .map(|number| HealthFinding::new(FindingName::PodGated, format!("pod/a/{number:02}"), "", ""));
-        let kept =
-            capped(pods.chain([HealthFinding::new(FindingName::NodeSilent, "node/n", "", "")]).collect());
+        let kept = capped(
+            pods.chain([HealthFinding::new(FindingName::NodeSilent, "node/n", "", "")])
+                .collect(),
+        );
         assert_eq!(kept.len(), SUBJECTS_MAX + 2);
-        let rest = kept.iter().find(|finding| finding.subject.is_empty()).expect("the rest");
-        assert_eq!(rest.what, "10 more findings with the name PodGated are not listed");
+        let rest = kept
+            .iter()
+            .find(|finding| finding.subject.is_empty())
+            .expect("the rest");
+        assert_eq!(
+            rest.what,
+            "10 more findings with the name PodGated are not listed"
+        );
     }
 
     #[test]
     fn no_namespace_takes_the_places_of_another() {
-        let subjects = || (0..500).map(|number| format!("pod/a/{number}")).chain(["pod/z/db".to_owned()]);
+        let subjects = || {
+            (0..500)
+                .map(|number| format!("pod/a/{number}"))
+                .chain(["pod/z/db".to_owned()])
+        };
         let kept = capped(
             subjects()
                 .map(|subject| HealthFinding::new(FindingName::WorkloadDown, subject, "", ""))
                 .collect(),
         );
         assert!(kept[1].subject == "pod/z/db" && kept.iter().all(HealthFinding::is_of_tenants));
-        let list = listing(FindingName::VolumeFull, "full", subjects().map(|one| (one.clone(), one)), "")
-            .expect("items");
+        let list = listing(
+            FindingName::VolumeFull,
+            "full",
+            subjects().map(|one| (one.clone(), one)),
+            "",
+        )
+        .expect("items");
         assert!(list.what.starts_with("full: pod/a/0, pod/z/db, ") && list.what.ends_with(" and 491 more"));
         assert_eq!(
             list.items[1],
-            FindingItem { subject: "pod/z/db".to_owned(), what: "full: pod/z/db".to_owned() }
+            FindingItem {
+                subject: "pod/z/db".to_owned(),
+                what: "full: pod/z/db".to_owned()
+            }
         );
     }
 

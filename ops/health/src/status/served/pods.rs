@@ -26,7 +26,12 @@ const ATTACH_FIX: &str =
     "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
 /// The reasons of a container that only waits for its turn.
 const STARTING: [&str; 3] = ["", CREATING, "PodInitializing"];
-const OF_PULLS: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"];
+const OF_PULLS: [&str; 4] = [
+    "ErrImagePull",
+    "ImagePullBackOff",
+    "InvalidImageName",
+    "ErrImageNeverPull",
+];
 /// The first attempts to mount a volume fail while it is being attached.
 const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
 /// The grace period of a pod that shows no error.
@@ -91,7 +96,10 @@ struct FailingContainer<'a> {
 
 pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let (mut outcome, mut unattached) = (CheckOutput::default(), None);
-    for pod in sources.list(&PODS, "", "status.phase=Pending", Some::<Pod>).await? {
+    for pod in sources
+        .list(&PODS, "", "status.phase=Pending", Some::<Pod>)
+        .await?
+    {
         let is_bound = !pod.spec.node_name.is_empty();
         let mut cause = match is_bound {
             true => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
@@ -106,21 +114,31 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
                 claims(&pod).find_map(|claim| unattached.as_ref()?.get(&(pod.spec.node_name.clone(), claim)));
             cause = why.cloned().map_or(cause, not_attached);
         }
-        outcome.pending_pods.push(UnhealthyObject::new(&pod.metadata, &cause.reason));
+        outcome
+            .pending_pods
+            .push(UnhealthyObject::new(&pod.metadata, &cause.reason));
         if let Some(failing) = failing(&pod) {
             outcome.append(failing);
             continue;
         }
         let bound = time(&condition(&pod.status, "PodScheduled")["lastTransitionTime"]).filter(|_| is_bound);
         if !pod.metadata.deleting()
-            && has_lasted(pod.metadata.creation_timestamp.max(bound), cause.grace, sources.now())
+            && has_lasted(
+                pod.metadata.creation_timestamp.max(bound),
+                cause.grace,
+                sources.now(),
+            )
         {
             let state = format!("is pending: {}", quoted(&cause.reason));
             let finding = FindingObject::new("pod", &pod.metadata).finding(cause.name, state, cause.fix);
             // A pod that has its node and its volumes is pending for a reason of its own.
-            let waits =
-                matches!(cause.name, FindingName::PodUnschedulable | FindingName::PodVolumeNotMounted);
-            let needs = needs(&pod).filter(|subject| waits || subject.starts_with("node/")).collect();
+            let waits = matches!(
+                cause.name,
+                FindingName::PodUnschedulable | FindingName::PodVolumeNotMounted
+            );
+            let needs = needs(&pod)
+                .filter(|subject| waits || subject.starts_with("node/"))
+                .collect();
             outcome.findings.push(HealthFinding { needs, ..finding });
         }
     }
@@ -130,17 +148,31 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
 /// The pods of a namespace that have not ended, each with the reason why it would not be ready.
 pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
     let (nodes, mut all) = (sources.nodes().await?, Vec::new());
-    let away =
-        BTreeSet::from_iter(nodes.iter().filter(|node| !is_ready(node)).map(|node| &node.metadata.name));
-    for pod in
-        sources.list(&PODS, namespace, "status.phase!=Succeeded,status.phase!=Failed", Some::<Pod>).await?
+    let away = BTreeSet::from_iter(
+        nodes
+            .iter()
+            .filter(|node| !is_ready(node))
+            .map(|node| &node.metadata.name),
+    );
+    for pod in sources
+        .list(
+            &PODS,
+            namespace,
+            "status.phase!=Succeeded,status.phase!=Failed",
+            Some::<Pod>,
+        )
+        .await?
     {
-        let (node, describe) = (&pod.spec.node_name, FindingObject::new("pod", &pod.metadata).describe());
+        let (node, describe) = (
+            &pod.spec.node_name,
+            FindingObject::new("pod", &pod.metadata).describe(),
+        );
         let has_lost_node = away.contains(node);
         let (reason, fix) = match failure(&pod.status) {
-            _ if has_lost_node => {
-                ("its node is not Ready".to_owned(), format!("kubectl describe node {}", word(node)))
-            }
+            _ if has_lost_node => (
+                "its node is not Ready".to_owned(),
+                format!("kubectl describe node {}", word(node)),
+            ),
             Some(failure) => (failure.reason.clone(), of_failure(&pod, &failure).fix),
             None if pod.status["phase"] == "Pending" => {
                 let PendingCause { reason, fix, .. } = match node.is_empty() {
@@ -149,13 +181,24 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
                 };
                 (reason, fix)
             }
-            None => (said(condition(&pod.status, "Ready")).unwrap_or("it is not ready").to_owned(), describe),
+            None => (
+                said(condition(&pod.status, "Ready"))
+                    .unwrap_or("it is not ready")
+                    .to_owned(),
+                describe,
+            ),
         };
-        let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
+        let place = if node.is_empty() {
+            String::new()
+        } else {
+            format!(" on {node}")
+        };
         let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
-        let placement = (node.is_empty() && UnschedulableReason::Taints.is_in(&reason)).then(|| {
-            PodConstraints { selector: pod.spec.node_selector.clone(), claims: claims(&pod).collect() }
-        });
+        let placement =
+            (node.is_empty() && UnschedulableReason::Taints.is_in(&reason)).then(|| PodConstraints {
+                selector: pod.spec.node_selector.clone(),
+                claims: claims(&pod).collect(),
+            });
         all.push(UnreadyPod {
             needs: needs(&pod).collect(),
             metadata: pod.metadata,
@@ -170,15 +213,22 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
 
 /// The subjects of its node and its claims.
 fn needs(pod: &Pod) -> impl Iterator<Item = String> {
-    let node = Some(&pod.spec.node_name).filter(|name| !name.is_empty()).map(|name| format!("node/{name}"));
-    node.into_iter().chain(claims(pod).map(|claim| format!("persistentvolumeclaim/{claim}")))
+    let node = Some(&pod.spec.node_name)
+        .filter(|name| !name.is_empty())
+        .map(|name| format!("node/{name}"));
+    node.into_iter()
+        .chain(claims(pod).map(|claim| format!("persistentvolumeclaim/{claim}")))
 }
 
 fn claims(pod: &Pod) -> impl Iterator<Item = ObjectKey> {
     pod.spec.volumes.iter().filter_map(|volume| {
-        let generated =
-            volume.ephemeral.is_object().then(|| format!("{}-{}", pod.metadata.name, volume.name));
-        let name = volume.persistent_volume_claim["claimName"].as_str().or(generated.as_deref())?;
+        let generated = volume
+            .ephemeral
+            .is_object()
+            .then(|| format!("{}-{}", pod.metadata.name, volume.name));
+        let name = volume.persistent_volume_claim["claimName"]
+            .as_str()
+            .or(generated.as_deref())?;
         Some(ObjectKey::new(&pod.metadata.namespace, name))
     })
 }
@@ -187,7 +237,11 @@ async fn read_unattached(sources: &CheckSources) -> Result<AttachFailures, Check
     let late =
         |attachment: UntypedObject| lateness(&attachment, sources.now()).map(|why| (attachment.spec, why));
     let mut unattached = AttachFailures::new();
-    for (spec, why) in sources.list(&ATTACHMENTS, "", "", late).await?.into_iter().take(LATE_ATTACHMENTS_MAX)
+    for (spec, why) in sources
+        .list(&ATTACHMENTS, "", "", late)
+        .await?
+        .into_iter()
+        .take(LATE_ATTACHMENTS_MAX)
     {
         let key = ObjectKey::new("", text(&spec["source"]["persistentVolumeName"]));
         if let Some(volume) = sources.get::<UntypedObject>(&VOLUMES, &key).await? {
@@ -200,12 +254,27 @@ async fn read_unattached(sources: &CheckSources) -> Result<AttachFailures, Check
 }
 
 /// What is wrong with a VolumeAttachment that should have been attached by now.
-fn lateness(UntypedObject { metadata, spec, status, .. }: &UntypedObject, now: Timestamp) -> Option<String> {
-    let volume = spec["source"]["persistentVolumeName"].as_str().filter(|name| word(name) == *name)?;
+fn lateness(
+    UntypedObject {
+        metadata,
+        spec,
+        status,
+        ..
+    }: &UntypedObject,
+    now: Timestamp,
+) -> Option<String> {
+    let volume = spec["source"]["persistentVolumeName"]
+        .as_str()
+        .filter(|name| word(name) == *name)?;
     let is_late = status["attached"] != true && has_lasted(metadata.creation_timestamp, VOLUME_GRACE, now);
-    let error = said(&status["attachError"]).map(|error| format!(": {error}")).unwrap_or_default();
+    let error = said(&status["attachError"])
+        .map(|error| format!(": {error}"))
+        .unwrap_or_default();
     is_late.then(|| {
-        format!("its volume {volume} is not attached by the driver {}{error}", text(&spec["attacher"]))
+        format!(
+            "its volume {volume} is not attached by the driver {}{error}",
+            text(&spec["attacher"])
+        )
     })
 }
 
@@ -221,7 +290,10 @@ fn not_attached(reason: String) -> PendingCause {
 /// It reads all running pods, because no selector knows the state of containers.
 pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut outcome = CheckOutput::default();
-    for failing in sources.list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod)).await? {
+    for failing in sources
+        .list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod))
+        .await?
+    {
         outcome.append(failing);
     }
     Ok(outcome)
@@ -230,18 +302,28 @@ pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput,
 fn failing(pod: &Pod) -> Option<CheckOutput> {
     let failure = failure(&pod.status).filter(|_| !pod.metadata.deleting())?;
     let failing_pods = vec![UnhealthyObject::new(&pod.metadata, &failure.reason)];
-    Some(CheckOutput { failing_pods, ..CheckOutput::of([of_failure(pod, &failure)]) })
+    Some(CheckOutput {
+        failing_pods,
+        ..CheckOutput::of([of_failure(pod, &failure)])
+    })
 }
 
 fn of_failure(
     pod: &Pod,
-    FailingContainer { container, state, reason }: &FailingContainer<'_>,
+    FailingContainer {
+        container,
+        state,
+        reason,
+    }: &FailingContainer<'_>,
 ) -> HealthFinding {
     let about = FindingObject::new("pod", &pod.metadata);
     let (name, fix) = match *state {
         "CrashLoopBackOff" => {
             let (pod, container) = (word(&pod.metadata.name), word(container));
-            (FindingName::PodCrashLooping, format!("{} logs {pod} -c {container}", about.kubectl_alone()))
+            (
+                FindingName::PodCrashLooping,
+                format!("{} logs {pod} -c {container}", about.kubectl_alone()),
+            )
         }
         state if OF_PULLS.contains(&state) => (FindingName::PodImagePullFailing, about.describe()),
         _ => (FindingName::PodNotStarting, about.describe()),
@@ -250,17 +332,24 @@ fn of_failure(
 }
 
 fn containers(status: &Value) -> impl Iterator<Item = &Value> {
-    items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]))
+    items(&status["initContainerStatuses"])
+        .iter()
+        .chain(items(&status["containerStatuses"]))
 }
 
 /// Why a container of a pod keeps failing. Between two starts it is either waiting or terminated. A pending pod whose
 /// containers have never run is only pending.
 fn failure(status: &Value) -> Option<FailingContainer<'_>> {
     containers(status).find_map(|container| {
-        let (state, restarts) = (&container["state"], container["restartCount"].as_u64().unwrap_or(0));
+        let (state, restarts) = (
+            &container["state"],
+            container["restartCount"].as_u64().unwrap_or(0),
+        );
         let waiting = text(&state["waiting"]["reason"]);
-        let has_failed_again =
-            restarts > 0 && state["terminated"]["exitCode"].as_i64().is_some_and(|code| code != 0);
+        let has_failed_again = restarts > 0
+            && state["terminated"]["exitCode"]
+                .as_i64()
+                .is_some_and(|code| code != 0);
         let reason = match waiting {
             _ if has_failed_again => "CrashLoopBackOff",
             "CrashLoopBackOff" => waiting,
@@ -272,19 +361,37 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
             .find(|end| end.is_object());
         let last = last.map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
         let name = text(&container["name"]);
-        let whole = format!("{reason} in container {name}, {restarts} restarts{}", last.unwrap_or_default());
-        Some(FailingContainer { container: name, state: reason, reason: whole })
+        let whole = format!(
+            "{reason} in container {name}, {restarts} restarts{}",
+            last.unwrap_or_default()
+        );
+        Some(FailingContainer {
+            container: name,
+            state: reason,
+            reason: whole,
+        })
     })
 }
 
 fn unscheduled(pod: &Pod) -> PendingCause {
     let about = FindingObject::new("pod", &pod.metadata);
-    let gates = Vec::from_iter(items(&pod.spec.scheduling_gates).iter().map(|gate| text(&gate["name"])));
+    let gates = Vec::from_iter(
+        items(&pod.spec.scheduling_gates)
+            .iter()
+            .map(|gate| text(&gate["name"])),
+    );
     if !gates.is_empty() {
         let reason = format!("it has the scheduling gates {}", gates.join(", "));
-        let fix =
-            format!("start the controller that removes them, or remove them: {}", about.kubectl("edit"));
-        return PendingCause { name: FindingName::PodGated, reason, fix, grace: SHORT_GRACE };
+        let fix = format!(
+            "start the controller that removes them, or remove them: {}",
+            about.kubectl("edit")
+        );
+        return PendingCause {
+            name: FindingName::PodGated,
+            reason,
+            fix,
+            grace: SHORT_GRACE,
+        };
     }
     let scheduled = condition(&pod.status, "PodScheduled");
     let Some(reason) = said(scheduled).filter(|_| scheduled["reason"] != "SchedulingGated") else {
@@ -294,10 +401,18 @@ fn unscheduled(pod: &Pod) -> PendingCause {
             _ => "start that scheduler, or create the pod again without spec.schedulerName",
         };
         let fix = fix.to_owned();
-        return PendingCause { name: FindingName::PodWithoutScheduler, reason, fix, grace: GRACE };
+        return PendingCause {
+            name: FindingName::PodWithoutScheduler,
+            reason,
+            fix,
+            grace: GRACE,
+        };
     };
-    let claim =
-        pod.spec.volumes.iter().find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
+    let claim = pod
+        .spec
+        .volumes
+        .iter()
+        .find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
     let has = |obstacle: UnschedulableReason| obstacle.is_in(reason);
     let fix = match claim {
         Some(claim) if has(UnschedulableReason::VolumeAffinity) => format!(
@@ -315,13 +430,27 @@ fn unscheduled(pod: &Pod) -> PendingCause {
         _ => about.describe(),
     };
     // A claim is bound, and a new node loses its taint, within the longer period.
-    let grace = if has(UnschedulableReason::Resources) { SHORT_GRACE } else { VOLUME_GRACE };
-    PendingCause { name: FindingName::PodUnschedulable, reason: reason.to_owned(), fix, grace }
+    let grace = if has(UnschedulableReason::Resources) {
+        SHORT_GRACE
+    } else {
+        VOLUME_GRACE
+    };
+    PendingCause {
+        name: FindingName::PodUnschedulable,
+        reason: reason.to_owned(),
+        fix,
+        grace,
+    }
 }
 
 fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
     let about = FindingObject::new("pod", &pod.metadata);
-    let cause = |name, reason: String, grace| PendingCause { name, reason, fix: about.describe(), grace };
+    let cause = |name, reason: String, grace| PendingCause {
+        name,
+        reason,
+        fix: about.describe(),
+        grace,
+    };
     let mut states = containers(&pod.status).map(|container| &container["state"]["waiting"]);
     if let Some(waiting) = states.find(|waiting| !STARTING.contains(&text(&waiting["reason"]))) {
         let reason = text(&waiting["reason"]);
@@ -330,7 +459,11 @@ fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
         } else {
             FindingName::PodNotStarting
         };
-        return cause(name, format!("{reason}: {}", text(&waiting["message"])), SHORT_GRACE);
+        return cause(
+            name,
+            format!("{reason}: {}", text(&waiting["message"])),
+            SHORT_GRACE,
+        );
     }
     if let Some(running) = containers(&pod.status).find(|container| container["state"]["running"].is_object())
     {
@@ -354,7 +487,11 @@ fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
         return not_attached(whole);
     }
     cause(
-        if reason == "FailedMount" { FindingName::PodVolumeNotMounted } else { FindingName::PodNotStarting },
+        if reason == "FailedMount" {
+            FindingName::PodVolumeNotMounted
+        } else {
+            FindingName::PodNotStarting
+        },
         whole,
         VOLUME_GRACE,
     )
@@ -373,10 +510,18 @@ mod tests {
             (json!({"attached": false}), 5, None),
             (json!({"attached": true}), 30, None),
             (json!({"attached": false}), 30, Some(late.to_owned())),
-            (json!({"attachError": {"message": "busy"}}), 30, Some(format!("{late}: busy"))),
+            (
+                json!({"attachError": {"message": "busy"}}),
+                30,
+                Some(format!("{late}: busy")),
+            ),
         ] {
             let spec = json!({"attacher": "test.io", "source": {"persistentVolumeName": "disk"}});
-            let mut attachment = UntypedObject { spec, status, ..UntypedObject::default() };
+            let mut attachment = UntypedObject {
+                spec,
+                status,
+                ..UntypedObject::default()
+            };
             attachment.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
             assert_eq!(lateness(&attachment, Timestamp::constant(seconds, 0)), expected);
         }
@@ -387,15 +532,30 @@ mod tests {
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
         let ended = |code: u8| json!({"terminated": {"exitCode": code, "reason": "Error"}});
         for (phase, state, restarts, reason) in [
-            ("Running", waiting("CrashLoopBackOff"), 0, Some("CrashLoopBackOff in container c, 0 restarts")),
-            ("Pending", waiting("CrashLoopBackOff"), 2, Some("CrashLoopBackOff in container c, 2 restarts")),
+            (
+                "Running",
+                waiting("CrashLoopBackOff"),
+                0,
+                Some("CrashLoopBackOff in container c, 0 restarts"),
+            ),
+            (
+                "Pending",
+                waiting("CrashLoopBackOff"),
+                2,
+                Some("CrashLoopBackOff in container c, 2 restarts"),
+            ),
             (
                 "Running",
                 ended(3),
                 4,
                 Some("CrashLoopBackOff in container c, 4 restarts, last exit code 3 (Error)"),
             ),
-            ("Running", waiting("ImagePullBackOff"), 1, Some("ImagePullBackOff in container c, 1 restarts")),
+            (
+                "Running",
+                waiting("ImagePullBackOff"),
+                1,
+                Some("ImagePullBackOff in container c, 1 restarts"),
+            ),
             ("Pending", waiting("ImagePullBackOff"), 0, None),
             ("Running", waiting("ContainerCreating"), 1, None),
             ("Running", ended(3), 0, None),
@@ -405,7 +565,11 @@ mod tests {
             for list in ["containerStatuses", "initContainerStatuses"] {
                 let status =
                     json!({"phase": phase, list: [{"name": "c", "state": state, "restartCount": restarts}]});
-                assert_eq!(failure(&status).map(|failure| failure.reason).as_deref(), reason, "{status}");
+                assert_eq!(
+                    failure(&status).map(|failure| failure.reason).as_deref(),
+                    reason,
+                    "{status}"
+                );
             }
         }
     }

@@ -16,8 +16,11 @@ use super::sources::{CheckError, CheckSources, condition};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
-const CONDITIONS: [(&str, &str); 3] =
-    [("MemoryPressure", "memory"), ("DiskPressure", "disk space"), ("PIDPressure", "process ids")];
+const CONDITIONS: [(&str, &str); 3] = [
+    ("MemoryPressure", "memory"),
+    ("DiskPressure", "disk space"),
+    ("PIDPressure", "process ids"),
+];
 /// The claims of one pod that are read. Each takes two requests.
 const CLAIMS_MAX: usize = 4;
 
@@ -48,9 +51,12 @@ pub(super) async fn need(
     let mut selector = placement.selector.clone();
     for key in placement.claims.iter().take(CLAIMS_MAX) {
         let claim = sources.get::<UntypedObject>(&CLAIMS, key).await?;
-        let Some(claim) = claim.filter(|claim| claim.status["phase"] == "Bound") else { continue };
-        let volume =
-            sources.get::<Value>(&VOLUMES, &ObjectKey::new("", text(&claim.spec["volumeName"]))).await?;
+        let Some(claim) = claim.filter(|claim| claim.status["phase"] == "Bound") else {
+            continue;
+        };
+        let volume = sources
+            .get::<Value>(&VOLUMES, &ObjectKey::new("", text(&claim.spec["volumeName"])))
+            .await?;
         if let Some(volume) = volume.filter(directories::is_own) {
             selector.insert(HOSTNAME.to_owned(), directories::hostname(&volume).to_owned());
         }
@@ -60,7 +66,9 @@ pub(super) async fn need(
 
 fn need_among(nodes: &[UntypedObject], selector: &BTreeMap<String, String>) -> Option<String> {
     let matches = |node: &&UntypedObject| {
-        selector.iter().all(|(name, value)| node.metadata.labels.get(name) == Some(value))
+        selector
+            .iter()
+            .all(|(name, value)| node.metadata.labels.get(name) == Some(value))
     };
     let mut allowed = nodes.iter().filter(matches);
     let are_all_short = allowed.clone().all(|node| shortages(node).is_some());
@@ -68,7 +76,9 @@ fn need_among(nodes: &[UntypedObject], selector: &BTreeMap<String, String>) -> O
 }
 
 fn shortages(node: &UntypedObject) -> Option<String> {
-    let short = CONDITIONS.iter().filter(|(kind, _)| condition(&node.status, kind)["status"] == "True");
+    let short = CONDITIONS
+        .iter()
+        .filter(|(kind, _)| condition(&node.status, kind)["status"] == "True");
     named(short.map(|(kind, resource)| format!("{resource} ({kind})")))
 }
 
@@ -96,10 +106,16 @@ mod tests {
         let is_explained = |need: Option<String>| {
             let down = HealthFinding::new(FindingName::WorkloadDown, "deployment/shop/web", "", "");
             let all = vec![
-                HealthFinding { needs: Vec::from_iter(need), ..down },
+                HealthFinding {
+                    needs: Vec::from_iter(need),
+                    ..down
+                },
                 finding(&nodes[0]).expect("it is short"),
             ];
-            arranged(all)[1].cause.as_ref().is_some_and(|cause| cause.subject == "node/a")
+            arranged(all)[1]
+                .cause
+                .as_ref()
+                .is_some_and(|cause| cause.subject == "node/a")
         };
         let on = |host: &str| BTreeMap::from([(HOSTNAME.to_owned(), host.to_owned())]);
         assert!(is_explained(need_among(&nodes[..1], &BTreeMap::new())));

@@ -49,7 +49,11 @@ pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Resul
     let due = due(&mut probes.results(), &names, Instant::now());
     let failures = join_all(due.iter().map(|name| failure(&sources.client, name))).await;
     let mut results = probes.results();
-    results.extend(due.into_iter().zip(failures).map(|(name, failure)| (name, (Instant::now(), failure))));
+    results.extend(
+        due.into_iter()
+            .zip(failures)
+            .map(|(name, failure)| (name, (Instant::now(), failure))),
+    );
     let unreachable = nodes.iter().filter_map(|node| {
         let why = results.get(&node.metadata.name)?.1.as_ref()?;
         let state = format!("cannot be reached for logs and exec: {}", quoted(why));
@@ -84,11 +88,18 @@ fn due(results: &mut AgentProbeResults, names: &BTreeSet<&str>, now: Instant) ->
     results.retain(|name, (at, _)| names.contains(name.as_str()) && now.duration_since(*at) < KEPT_FOR);
     let mut oldest = Vec::from_iter(names.iter().map(|name| (results.get(*name), *name)));
     oldest.sort_by_key(|(result, _)| result.map(|(at, _)| *at));
-    let (failed, mut others): (Vec<_>, Vec<_>) =
-        oldest.into_iter().partition(|(result, _)| result.is_some_and(|(_, failure)| failure.is_some()));
+    let (failed, mut others): (Vec<_>, Vec<_>) = oldest
+        .into_iter()
+        .partition(|(result, _)| result.is_some_and(|(_, failure)| failure.is_some()));
     others.retain(|(result, _)| result.is_none_or(|(at, _)| now.duration_since(*at) >= REUSED_FOR));
     let share = PROBES_MAX - others.len().min(PROBES_MAX / 2);
-    failed.into_iter().take(share).chain(others).take(PROBES_MAX).map(|(_, name)| name.to_owned()).collect()
+    failed
+        .into_iter()
+        .take(share)
+        .chain(others)
+        .take(PROBES_MAX)
+        .map(|(_, name)| name.to_owned())
+        .collect()
 }
 
 /// Why the agent of a node does not answer.
@@ -110,12 +121,20 @@ async fn ask(client: &kube::Client, node: &str) -> Result<(), String> {
     let response = client.send(request.map_err(|error| error.to_string())?).await;
     let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
     // The node decides how long its response is.
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await.ok().map(|body| body.to_bytes());
+    let body = Limited::new(body, BODY_BYTES_MAX)
+        .collect()
+        .await
+        .ok()
+        .map(|body| body.to_bytes());
     if head.status.is_success() {
         return Ok(());
     }
-    let status: Value = body.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default();
-    Err(status["message"].as_str().map_or_else(|| format!("status {}", head.status), str::to_owned))
+    let status: Value = body
+        .and_then(|body| serde_json::from_slice(&body).ok())
+        .unwrap_or_default();
+    Err(status["message"]
+        .as_str()
+        .map_or_else(|| format!("status {}", head.status), str::to_owned))
 }
 
 #[cfg(test)]
@@ -125,13 +144,17 @@ mod tests {
     #[test]
     fn each_status_asks_few_nodes_and_all_get_their_turn() {
         let all = Vec::from_iter((0..500).map(|number| format!("n{number:04}")));
-        let (names, mut results, now) =
-            (all.iter().map(String::as_str).collect(), AgentProbeResults::new(), Instant::now());
+        let (names, mut results, now) = (
+            all.iter().map(String::as_str).collect(),
+            AgentProbeResults::new(),
+            Instant::now(),
+        );
         for round in 0..11 {
             let due = due(&mut results, &names, now);
             assert!(due.len() <= PROBES_MAX && due[0] == "n0000", "{round} {due:?}");
             results.extend(
-                due.into_iter().map(|name| (name.clone(), (now, (name == "n0000").then(String::new)))),
+                due.into_iter()
+                    .map(|name| (name.clone(), (now, (name == "n0000").then(String::new)))),
             );
         }
         assert_eq!(results.len(), all.len());

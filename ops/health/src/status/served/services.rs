@@ -16,17 +16,32 @@ use crate::status::finding::HealthFinding;
 const POOL: &str = "kubectl -n kube-system edit configmap load-balancer";
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
-    let (services, backends, now) = (sources.services().await?, sources.backends().await?, sources.now());
+    let (services, backends, now) = (
+        sources.services().await?,
+        sources.backends().await?,
+        sources.now(),
+    );
     let mut findings = Vec::new();
-    for (key, service) in services.iter().filter(|(_, service)| !service.metadata.deleting()) {
-        findings.extend(of_endpoints(service, backends.get(key).copied().unwrap_or_default(), now));
+    for (key, service) in services
+        .iter()
+        .filter(|(_, service)| !service.metadata.deleting())
+    {
+        findings.extend(of_endpoints(
+            service,
+            backends.get(key).copied().unwrap_or_default(),
+            now,
+        ));
         findings.extend(of_balancer(service, now));
     }
-    if let Some(pool) =
-        sources.get::<UntypedObject>(&CONFIG_MAPS, &ObjectKey::new("kube-system", "load-balancer")).await?
+    if let Some(pool) = sources
+        .get::<UntypedObject>(&CONFIG_MAPS, &ObjectKey::new("kube-system", "load-balancer"))
+        .await?
         && let Err(why) = netproxy::balancer::check_pool(&pool)
     {
-        let state = format!("cannot be used, so load balancers get no new addresses: {}", quoted(&why));
+        let state = format!(
+            "cannot be used, so load balancers get no new addresses: {}",
+            quoted(&why)
+        );
         findings.push(FindingObject::new("configmap", &pool.metadata).finding(
             FindingName::LoadBalancerPoolInvalid,
             state,
@@ -40,16 +55,28 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 pub(super) fn is_deserted(service: &UntypedObject, backends: EndpointSummary, now: Timestamp) -> bool {
     service.spec["type"] != "ExternalName"
         && !backends.has_ready
-        && has_lasted(service.metadata.creation_timestamp.max(backends.changed), GRACE, now)
+        && has_lasted(
+            service.metadata.creation_timestamp.max(backends.changed),
+            GRACE,
+            now,
+        )
 }
 
 fn of_endpoints(service: &UntypedObject, backends: EndpointSummary, now: Timestamp) -> Option<HealthFinding> {
-    let selector = service.spec["selector"].as_object().filter(|labels| !labels.is_empty())?;
+    let selector = service.spec["selector"]
+        .as_object()
+        .filter(|labels| !labels.is_empty())?;
     let about = FindingObject::new("service", &service.metadata);
     is_deserted(service, backends, now).then(|| {
-        let labels = Vec::from_iter(selector.iter().map(|(name, value)| format!("{name}={}", text(value))));
-        let state =
-            format!("has no endpoints: its selector {} matches no ready pod", quoted(&labels.join(",")));
+        let labels = Vec::from_iter(
+            selector
+                .iter()
+                .map(|(name, value)| format!("{name}={}", text(value))),
+        );
+        let state = format!(
+            "has no endpoints: its selector {} matches no ready pod",
+            quoted(&labels.join(","))
+        );
         about.finding(
             FindingName::ServiceWithoutEndpoints,
             state,
@@ -59,18 +86,31 @@ fn of_endpoints(service: &UntypedObject, backends: EndpointSummary, now: Timesta
 }
 
 fn of_balancer(
-    UntypedObject { metadata, spec, status, .. }: &UntypedObject,
+    UntypedObject {
+        metadata,
+        spec,
+        status,
+        ..
+    }: &UntypedObject,
     now: Timestamp,
 ) -> Option<HealthFinding> {
     if spec["type"] != "LoadBalancer" {
         return None;
     }
-    let (about, own) = (FindingObject::new("service", metadata), condition(status, BALANCER_CONDITION));
-    let (addresses, since) = (items(&status["loadBalancer"]["ingress"]), time(&own["lastTransitionTime"]));
+    let (about, own) = (
+        FindingObject::new("service", metadata),
+        condition(status, BALANCER_CONDITION),
+    );
+    let (addresses, since) = (
+        items(&status["loadBalancer"]["ingress"]),
+        time(&own["lastTransitionTime"]),
+    );
     if !addresses.is_empty() {
         let wanted = text(&spec["loadBalancerIP"]).parse::<std::net::IpAddr>().ok()?;
         let is_of_nodes = own["status"] == "True" && addresses.iter().all(|entry| entry["ipMode"] == "Proxy");
-        let has_it = addresses.iter().any(|entry| text(&entry["ip"]).parse() == Ok(wanted));
+        let has_it = addresses
+            .iter()
+            .any(|entry| text(&entry["ip"]).parse() == Ok(wanted));
         let state = format!(
             "has the addresses of nodes and not its loadBalancerIP {wanted}, because the cluster has no pool"
         );
@@ -83,11 +123,14 @@ fn of_balancer(
         let is_due = has_lasted(metadata.creation_timestamp, GRACE, now);
         return is_due.then(|| about.finding(FindingName::LoadBalancerPending, state, about.describe()));
     };
-    let (was_assigned, why) = why.strip_prefix(ADDRESS_LOST).map_or((false, why), |why| (true, why));
+    let (was_assigned, why) = why
+        .strip_prefix(ADDRESS_LOST)
+        .map_or((false, why), |why| (true, why));
     let (name, state) = match () {
-        () if metadata.key() == ObjectKey::new(INGRESS_NAMESPACE, "ingress") => {
-            (FindingName::IngressProxyWithoutAddress, "has no address, so no Ingress has one")
-        }
+        () if metadata.key() == ObjectKey::new(INGRESS_NAMESPACE, "ingress") => (
+            FindingName::IngressProxyWithoutAddress,
+            "has no address, so no Ingress has one",
+        ),
         () if was_assigned => (FindingName::LoadBalancerAddressLost, "has lost its address"),
         () => (FindingName::LoadBalancerPending, "has no address"),
     };
@@ -97,20 +140,31 @@ fn of_balancer(
         _ => "kubectl get services -A --field-selector spec.type=LoadBalancer".to_owned(),
     };
     // The first node of a cluster becomes Ready within the longer period.
-    let grace = if own["reason"] == "NoNodes" { GRACE } else { SHORT_GRACE };
+    let grace = if own["reason"] == "NoNodes" {
+        GRACE
+    } else {
+        SHORT_GRACE
+    };
     has_lasted(since, grace, now).then(|| about.finding(name, format!("{state}: {}", quoted(why)), fix))
 }
 
 #[test]
 fn only_a_service_that_had_an_address_has_lost_it() {
-    for (prefix, expected) in
-        [("", FindingName::LoadBalancerPending), (ADDRESS_LOST, FindingName::LoadBalancerAddressLost)]
-    {
+    for (prefix, expected) in [
+        ("", FindingName::LoadBalancerPending),
+        (ADDRESS_LOST, FindingName::LoadBalancerAddressLost),
+    ] {
         let (message, since) = (format!("{prefix}the port is taken"), "1970-01-01T01:00:00Z");
         let own = json_tree::json!({"type": BALANCER_CONDITION, "status": "False", "message": message, "lastTransitionTime": since});
-        let (spec, status) =
-            (json_tree::json!({"type": "LoadBalancer"}), json_tree::json!({"conditions": [own]}));
-        let mut service = UntypedObject { spec, status, ..UntypedObject::default() };
+        let (spec, status) = (
+            json_tree::json!({"type": "LoadBalancer"}),
+            json_tree::json!({"conditions": [own]}),
+        );
+        let mut service = UntypedObject {
+            spec,
+            status,
+            ..UntypedObject::default()
+        };
         service.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
         let found = of_balancer(&service, Timestamp::constant(86_400, 0)).expect("a finding");
         assert_eq!(FindingName::of(&found.name), Some(expected));

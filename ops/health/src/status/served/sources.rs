@@ -42,7 +42,11 @@ pub struct CheckContext {
 pub(super) enum CheckError {
     /// The code is 0 without a response.
     #[error("cannot read {resource}: {message}")]
-    Refused { resource: String, code: u16, message: String },
+    Refused {
+        resource: String,
+        code: u16,
+        message: String,
+    },
     #[error("there are more than {limit} {resource} to read")]
     TooMany { resource: String, limit: usize },
     #[error("the check did not end in time")]
@@ -123,7 +127,11 @@ struct Endpoint {
 
 impl CheckError {
     pub(super) fn of(resource: &str, error: &kube::Error) -> Self {
-        let code = if let kube::Error::Api(status) = error { status.code } else { 0 };
+        let code = if let kube::Error::Api(status) = error {
+            status.code
+        } else {
+            0
+        };
         Self::Refused {
             resource: resource.to_owned(),
             code,
@@ -185,10 +193,18 @@ impl CheckSources {
             let entries = items(&lease["metadata"]["managedFields"]).iter();
             let renewing = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:renewTime"].is_object());
             let stored = renewing.filter_map(|entry| time(&entry["time"])).max()?;
-            Some((text(&lease["metadata"]["name"]).to_owned(), LeaseRenewal { claimed, stored }))
+            Some((
+                text(&lease["metadata"]["name"]).to_owned(),
+                LeaseRenewal { claimed, stored },
+            ))
         };
-        let reading =
-            async { Ok(self.list(&LEASES, "kube-node-lease", "", renewal).await?.into_iter().collect()) };
+        let reading = async {
+            Ok(self
+                .list(&LEASES, "kube-node-lease", "", renewal)
+                .await?
+                .into_iter()
+                .collect())
+        };
         shared(&self.renewals, reading).await
     }
 
@@ -197,18 +213,26 @@ impl CheckSources {
             service.metadata.annotations.clear();
             Some((service.metadata.key(), service))
         };
-        shared(&self.services, async { Ok(self.list(&SERVICES, "", "", keyed).await?.into_iter().collect()) })
-            .await
+        shared(&self.services, async {
+            Ok(self.list(&SERVICES, "", "", keyed).await?.into_iter().collect())
+        })
+        .await
     }
 
     /// By the key of the Service.
     pub(super) async fn backends(&self) -> Result<&BTreeMap<ObjectKey, EndpointSummary>, CheckError> {
         let summary = |EndpointSlice { metadata, endpoints }| {
             let name = metadata["labels"]["kubernetes.io/service-name"].as_str()?;
-            let has_ready = endpoints.iter().flatten().any(|endpoint| endpoint.conditions["ready"] != false);
+            let has_ready = endpoints
+                .iter()
+                .flatten()
+                .any(|endpoint| endpoint.conditions["ready"] != false);
             Some((
                 ObjectKey::new(text(&metadata["namespace"]), name),
-                EndpointSummary { has_ready, changed: changed(&metadata) },
+                EndpointSummary {
+                    has_ready,
+                    changed: changed(&metadata),
+                },
             ))
         };
         let reading = async {
@@ -229,11 +253,17 @@ impl CheckSources {
 
     pub(super) async fn warnings(&self) -> Result<&WarningEvents, CheckError> {
         let reading = async {
-            let mut all = self.list(&EVENTS, "", "type=Warning", Some::<WarningEvent>).await?;
+            let mut all = self
+                .list(&EVENTS, "", "type=Warning", Some::<WarningEvent>)
+                .await?;
             all.sort_by_key(|warning| std::cmp::Reverse(warning.last_timestamp.or(warning.event_time)));
             let mut warnings = WarningEvents::default();
             for warning in all {
-                warnings.0.entry(warning.involved_object.uid.clone()).or_default().push(warning);
+                warnings
+                    .0
+                    .entry(warning.involved_object.uid.clone())
+                    .or_default()
+                    .push(warning);
             }
             Ok(warnings)
         };
@@ -253,7 +283,10 @@ impl CheckSources {
         resource: &ResourceType,
         key: &ObjectKey,
     ) -> Result<Option<T>, CheckError> {
-        match self.read(resource, resource.path(&key.namespace, &key.name, ""), JSON).await {
+        match self
+            .read(resource, resource.path(&key.namespace, &key.name, ""), JSON)
+            .await
+        {
             Err(gap) if gap.is_not_found() => Ok(None),
             read => read.map(Some),
         }
@@ -272,12 +305,16 @@ impl CheckSources {
 
     /// Lists the metadata of all objects, and keeps nothing.
     pub(super) async fn try_list(&self, resource: &ResourceType) -> Result<(), CheckError> {
-        self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>).await.map(drop)
+        self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>)
+            .await
+            .map(drop)
     }
 
     /// Requests a list of at most one object, only to learn whether the API can serve this resource.
     pub(super) async fn try_first(&self, resource: &ResourceType) -> Result<(), CheckError> {
-        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON).await.map(drop)
+        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON)
+            .await
+            .map(drop)
     }
 
     async fn pages<T: DeserializeOwned, U>(
@@ -288,7 +325,11 @@ impl CheckSources {
     ) -> Result<Vec<U>, CheckError> {
         let (mut kept, mut resume, limit) = (Vec::new(), String::new(), PAGE_SIZE.to_string());
         for _ in 0..OBJECTS_MAX / PAGE_SIZE {
-            let query = [("limit", limit.as_str()), ("fieldSelector", fields), ("continue", &resume)];
+            let query = [
+                ("limit", limit.as_str()),
+                ("fieldSelector", fields),
+                ("continue", &resume),
+            ];
             let path = apiserver::RemoteApiClient::target(&resource.path(namespace, "", ""), &query);
             let page: ObjectPage<T> = match self.read(resource, path, accept).await {
                 Err(gap) if gap.is_not_found() => return Ok(Vec::new()),
@@ -300,7 +341,10 @@ impl CheckSources {
                 return Ok(kept);
             }
         }
-        Err(CheckError::TooMany { resource: resource.plural.to_string(), limit: OBJECTS_MAX })
+        Err(CheckError::TooMany {
+            resource: resource.plural.to_string(),
+            limit: OBJECTS_MAX,
+        })
     }
 
     async fn read<T: DeserializeOwned>(
@@ -310,7 +354,9 @@ impl CheckSources {
         accept: &str,
     ) -> Result<T, CheckError> {
         let refused = |error: kube::Error| CheckError::of(&resource.plural, &error);
-        let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
+        let request = http::Request::get(path)
+            .header(http::header::ACCEPT, accept)
+            .body(Vec::new());
         let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
         let response = self.client.request_text(request).await.map_err(refused)?;
         self.read_bytes.fetch_add(response.len(), Relaxed);
@@ -322,7 +368,10 @@ async fn shared<T>(
     cell: &OnceCell<Result<T, CheckError>>,
     reading: impl Future<Output = Result<T, CheckError>>,
 ) -> Result<&T, CheckError> {
-    cell.get_or_init(|| reading).await.as_ref().map_err(CheckError::clone)
+    cell.get_or_init(|| reading)
+        .await
+        .as_ref()
+        .map_err(CheckError::clone)
 }
 
 pub(super) fn time(value: &Value) -> Option<Timestamp> {
@@ -331,8 +380,14 @@ pub(super) fn time(value: &Value) -> Option<Timestamp> {
 
 /// When an object with this metadata was created, or last changed outside its status.
 pub(super) fn changed(metadata: &Value) -> Option<Timestamp> {
-    let entries = items(&metadata["managedFields"]).iter().filter(|entry| entry["subresource"] != "status");
-    entries.map(|entry| &entry["time"]).chain([&metadata["creationTimestamp"]]).filter_map(time).max()
+    let entries = items(&metadata["managedFields"])
+        .iter()
+        .filter(|entry| entry["subresource"] != "status");
+    entries
+        .map(|entry| &entry["time"])
+        .chain([&metadata["creationTimestamp"]])
+        .filter_map(time)
+        .max()
 }
 
 /// An object, and the result of [`changed`] for it.
@@ -348,12 +403,18 @@ pub(super) fn has_lasted(since: Option<Timestamp>, grace: SignedDuration, now: T
 
 /// A condition in a status; null if it has none of this type.
 pub(super) fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
-    items(&status["conditions"]).iter().find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
+    items(&status["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == kind)
+        .unwrap_or(&Value::Null)
 }
 
 /// The message of a condition or of a state, or else its reason.
 pub(super) fn said(condition: &Value) -> Option<&str> {
-    ["message", "reason"].into_iter().map(|field| text(&condition[field])).find(|text| !text.is_empty())
+    ["message", "reason"]
+        .into_iter()
+        .map(|field| text(&condition[field]))
+        .find(|text| !text.is_empty())
 }
 
 pub(super) fn is_ready(node: &UntypedObject) -> bool {

@@ -22,8 +22,12 @@ use super::sources::{CONFIG_MAPS, CheckError, CheckSources, is_ready};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
-const VELERO: ResourceType =
-    ResourceType::namespaced("velero.io", "v1", "backupstoragelocations", "BackupStorageLocation");
+const VELERO: ResourceType = ResourceType::namespaced(
+    "velero.io",
+    "v1",
+    "backupstoragelocations",
+    "BackupStorageLocation",
+);
 
 /// What a backup may be late in addition to one interval, because it waits for its turn and takes time.
 const DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -51,21 +55,31 @@ type NodesByHostname<'a> = BTreeMap<&'a str, &'a UntypedObject>;
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let all = VolumeFacts::read(sources).await?;
     let findings = all.findings(sources.circumstances.has_schedule, sources.now());
-    Ok(CheckOutput { volume_backups: all.backups(), ..CheckOutput::of(findings) })
+    Ok(CheckOutput {
+        volume_backups: all.backups(),
+        ..CheckOutput::of(findings)
+    })
 }
 
 impl<'a> VolumeFacts<'a> {
     async fn read(sources: &'a CheckSources) -> Result<Self, CheckError> {
         let is_bound = |volume: Value| (str_at(&volume, "status.phase") == "Bound").then_some(volume);
         let bound = sources.list(&VOLUMES, "", "", is_bound).await?;
-        let mut all = Self { nodes: sources.nodes().await?, bound, ..Self::default() };
+        let mut all = Self {
+            nodes: sources.nodes().await?,
+            bound,
+            ..Self::default()
+        };
         if !all.bound.iter().any(directories::is_own) {
             return Ok(all);
         }
         let keyed = |claim: Value| Some((str_at(&claim, "metadata.uid").to_owned(), claim));
         all.claims = sources.list(&CLAIMS, "", "", keyed).await?.into_iter().collect();
         let settings = sources
-            .get::<UntypedObject>(&CONFIG_MAPS, &ObjectKey::new("kube-system", apiserver::SETTINGS_NAME))
+            .get::<UntypedObject>(
+                &CONFIG_MAPS,
+                &ObjectKey::new("kube-system", apiserver::SETTINGS_NAME),
+            )
             .await?;
         all.interval = settings.and_then(|mut settings| settings.data.remove(SETTING.0));
         if all.bound.iter().any(is_host_path) {
@@ -74,8 +88,9 @@ impl<'a> VolumeFacts<'a> {
         }
         if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
             let client = controller_runtime::Client::new(sources.client.clone());
-            let records =
-                client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
+            let records = client
+                .list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)])
+                .await;
             let records = records.map_err(|error| CheckError::of("the operations of volumes", &error))?;
             all.operations = records.items.iter().filter_map(OperationSummary::of).collect();
         }
@@ -87,16 +102,24 @@ impl<'a> VolumeFacts<'a> {
         let mut nodes = Vec::from_iter(self.nodes);
         nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
         let hosts: NodesByHostname<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
-        let (own, foreign): (Vec<&Value>, Vec<&Value>) =
-            self.bound.iter().partition(|volume| Dataset::of(volume).is_some());
-        let (served, lost): (Vec<&Value>, Vec<&Value>) = own
+        let (own, foreign): (Vec<&Value>, Vec<&Value>) = self
+            .bound
             .iter()
-            .partition(|volume| hosts.get(directories::hostname(volume)).is_some_and(|node| is_ready(node)));
+            .partition(|volume| Dataset::of(volume).is_some());
+        let (served, lost): (Vec<&Value>, Vec<&Value>) = own.iter().partition(|volume| {
+            hosts
+                .get(directories::hostname(volume))
+                .is_some_and(|node| is_ready(node))
+        });
         let survivors = BTreeSet::from_iter(
-            served.iter().filter_map(|volume| Some(self.operator(volume)?["uid"].as_str())),
+            served
+                .iter()
+                .filter_map(|volume| Some(self.operator(volume)?["uid"].as_str())),
         );
         let operator = |volume: &Value| {
-            self.operator(volume).filter(|owner| survivors.contains(&owner["uid"].as_str())).cloned()
+            self.operator(volume)
+                .filter(|owner| survivors.contains(&owner["uid"].as_str()))
+                .cloned()
         };
         let mut found = lost_nodes(&lost, &hosts, &operator, now);
         found.extend(self.without_node(&foreign, &hosts));
@@ -124,8 +147,10 @@ impl<'a> VolumeFacts<'a> {
                 .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time)),
         );
         let without = times.iter().filter(|time| time.is_none()).count();
-        (!times.is_empty())
-            .then(|| VolumeBackupCoverage { oldest: times.into_iter().flatten().min(), without })
+        (!times.is_empty()).then(|| VolumeBackupCoverage {
+            oldest: times.into_iter().flatten().min(),
+            without,
+        })
     }
 
     /// The local volumes of other provisioners that no node can mount.
@@ -135,10 +160,17 @@ impl<'a> VolumeFacts<'a> {
             let required = at(volume, "spec.nodeAffinity.required").filter(|_| is_local);
             let selector = required.and_then(|tree| json_tree::from_value::<NodeSelector>(tree.clone()).ok());
             // The first node that is tried usually matches.
-            let mut nodes = hosts.get(directories::hostname(volume)).copied().into_iter().chain(self.nodes);
+            let mut nodes = hosts
+                .get(directories::hostname(volume))
+                .copied()
+                .into_iter()
+                .chain(self.nodes);
             selector.is_some_and(|selector| {
                 !nodes.any(|UntypedObject { metadata, .. }| {
-                    selector.matches(NodeIdentity { name: &metadata.name, labels: &metadata.labels })
+                    selector.matches(NodeIdentity {
+                        name: &metadata.name,
+                        labels: &metadata.labels,
+                    })
                 })
             })
         };
@@ -160,7 +192,9 @@ impl<'a> VolumeFacts<'a> {
     fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<HealthFinding> {
         let [mut failing, mut overdue, mut missing, mut exposed, mut excluded] = [const { Vec::new() }; 5];
         for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
-            let Some(object) = self.claims.get(directories::claim_uid(volume)) else { continue };
+            let Some(object) = self.claims.get(directories::claim_uid(volume)) else {
+                continue;
+            };
             let setting = self.interval.as_deref().unwrap_or(SETTING.1);
             let Some(interval) = volume_backups::interval_of(object, setting) else {
                 let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
@@ -175,13 +209,21 @@ impl<'a> VolumeFacts<'a> {
                 now.duration_since(since) > twice.saturating_add(DELAY_MAX)
             };
             let VolumeBackupStatus { last, failure, .. } = VolumeBackupStatus::of(volume);
-            exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| item(volume, None)));
+            exposed.extend(
+                last.as_ref()
+                    .filter(|last| last.is_on_same_host)
+                    .map(|_| item(volume, None)),
+            );
             match (failure, last) {
                 (Some(failure), _) => failing.push(item(volume, Some(&quoted(&failure)))),
                 (None, Some(last)) if is_late(last.time) => {
                     overdue.push((subject(volume), with_backup(volume, now)))
                 }
-                (None, None) if str_at(volume, "metadata.creationTimestamp").parse().is_ok_and(is_late) => {
+                (None, None)
+                    if str_at(volume, "metadata.creationTimestamp")
+                        .parse()
+                        .is_ok_and(is_late) =>
+                {
                     missing.push(item(volume, None));
                 }
                 _ => {}
@@ -190,10 +232,25 @@ impl<'a> VolumeFacts<'a> {
         let elsewhere =
             "use a bucket, or a directory that another host provides: kontiki backup schedule s3://BUCKET";
         [
-            (failing, FindingName::VolumeBackupFailing, "the backups of these volumes fail", LIST),
-            (overdue, FindingName::VolumeBackupOverdue, "the backups of these volumes are overdue", LIST),
+            (
+                failing,
+                FindingName::VolumeBackupFailing,
+                "the backups of these volumes fail",
+                LIST,
+            ),
+            (
+                overdue,
+                FindingName::VolumeBackupOverdue,
+                "the backups of these volumes are overdue",
+                LIST,
+            ),
             // The schedule may be only seconds old.
-            (missing, FindingName::VolumeBackupMissing, "these volumes have no backup yet", LIST),
+            (
+                missing,
+                FindingName::VolumeBackupMissing,
+                "these volumes have no backup yet",
+                LIST,
+            ),
             (
                 exposed,
                 FindingName::VolumeBackupOnSameHost,
@@ -213,14 +270,19 @@ impl<'a> VolumeFacts<'a> {
     }
 
     fn of_sizes(&self, volumes: &[&Value]) -> Vec<HealthFinding> {
-        let by_name: BTreeMap<&str, &Value> =
-            volumes.iter().map(|volume| (str_at(volume, "metadata.name"), *volume)).collect();
+        let by_name: BTreeMap<&str, &Value> = volumes
+            .iter()
+            .map(|volume| (str_at(volume, "metadata.name"), *volume))
+            .collect();
         let [mut above, mut full, mut exhausted] = [const { Vec::new() }; 3];
         for node in self.nodes {
             for (name, used) in listed(node, OVERSIZED).filter_map(|item| item.split_once('=')) {
-                let volume =
-                    by_name.get(name).filter(|volume| directories::hostname(volume) == hostname(node));
-                let Some((volume, used)) = volume.zip(used.parse::<u64>().ok()) else { continue };
+                let volume = by_name
+                    .get(name)
+                    .filter(|volume| directories::hostname(volume) == hostname(node));
+                let Some((volume, used)) = volume.zip(used.parse::<u64>().ok()) else {
+                    continue;
+                };
                 // A claim shows a new size only when its file system has it.
                 let of_claim = self.claims.get(directories::claim_uid(volume));
                 let grown = of_claim
@@ -228,7 +290,11 @@ impl<'a> VolumeFacts<'a> {
                 let size = grown.map_or_else(|| datasets::bytes(volume), i64::unsigned_abs);
                 let text = item(
                     volume,
-                    Some(&format!("{} of {}", datasets::quantity(used), datasets::quantity(size))),
+                    Some(&format!(
+                        "{} of {}",
+                        datasets::quantity(used),
+                        datasets::quantity(size)
+                    )),
                 );
                 // A volume that has been enlarged stays in the list until its node measures again.
                 if used > size {
@@ -238,8 +304,9 @@ impl<'a> VolumeFacts<'a> {
                 }
             }
             for (name, what) in listed(node, FULL).filter_map(|item| item.split_once('=')) {
-                let volume =
-                    by_name.get(name).filter(|volume| directories::hostname(volume) == hostname(node));
+                let volume = by_name
+                    .get(name)
+                    .filter(|volume| directories::hostname(volume) == hostname(node));
                 let what = if what.starts_with("inodes") {
                     "its files have taken nearly all inodes"
                 } else {
@@ -256,8 +323,16 @@ impl<'a> VolumeFacts<'a> {
                 FindingName::VolumeOversized,
                 "these volumes are directories that hold more than their size",
             ),
-            (exhausted, FindingName::VolumeFull, "these volumes are full, so that writes fail"),
-            (full, FindingName::VolumeNearlyFull, "these volumes are nearly full"),
+            (
+                exhausted,
+                FindingName::VolumeFull,
+                "these volumes are full, so that writes fail",
+            ),
+            (
+                full,
+                FindingName::VolumeNearlyFull,
+                "these volumes are nearly full",
+            ),
         ]
         .into_iter()
         .filter_map(|(claims, name, what)| listing(name, what, claims, fix))
@@ -270,7 +345,10 @@ impl<'a> VolumeFacts<'a> {
     }
 
     fn skipped_by_velero(&self) -> Option<HealthFinding> {
-        let skipped = self.bound.iter().filter(|volume| self.has_velero && is_host_path(volume));
+        let skipped = self
+            .bound
+            .iter()
+            .filter(|volume| self.has_velero && is_host_path(volume));
         listing(
             FindingName::VolumeSkippedByVelero,
             "backups of Velero lack the files of these claims, because their volumes have the type hostPath",
@@ -283,7 +361,10 @@ impl<'a> VolumeFacts<'a> {
         let copies = self.nodes.iter().flat_map(|node| {
             let name = &node.metadata.name;
             listed(node, STRAY).map(move |copy| {
-                (format!("copy/{}@{name}", word(copy)), format!("{} (on {name})", word(copy)))
+                (
+                    format!("copy/{}@{name}", word(copy)),
+                    format!("{} (on {name})", word(copy)),
+                )
             })
         });
         let fix = format!(
@@ -300,10 +381,16 @@ impl<'a> VolumeFacts<'a> {
 
     fn stuck(&self, volume: &Value, now: Timestamp) -> Option<HealthFinding> {
         let id = annotation(volume, LOCK)?;
-        let what = format!("the pods of the claim {} are stopped for the operation {id}", claim(volume));
+        let what = format!(
+            "the pods of the claim {} are stopped for the operation {id}",
+            claim(volume)
+        );
         let subject = subject(volume);
         let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
-            let fix = format!("kubectl annotate pv {} {LOCK}-", word(str_at(volume, "metadata.name")));
+            let fix = format!(
+                "kubectl annotate pv {} {LOCK}-",
+                word(str_at(volume, "metadata.name"))
+            );
             return Some(HealthFinding::new(
                 FindingName::VolumeOperationStuck,
                 subject,
@@ -311,7 +398,10 @@ impl<'a> VolumeFacts<'a> {
                 fix,
             ));
         };
-        let state = match operation.updated.filter(|time| now.duration_since(*time) > SILENCE_MAX) {
+        let state = match operation
+            .updated
+            .filter(|time| now.duration_since(*time) > SILENCE_MAX)
+        {
             Some(time) => format!("has made no progress for {}", age(time, now)),
             None if operation.message.is_empty() || operation.is_finished() => return None,
             None => format!("reports: {}", quoted(&operation.message)),
@@ -331,14 +421,21 @@ fn is_host_path(volume: &Value) -> bool {
 
 fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
     // The advice of a node is not passed on, because an operator would run it as root.
-    let (reason, name) =
-        (node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?, &node.metadata.name);
+    let (reason, name) = (
+        node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?,
+        &node.metadata.name,
+    );
     let what = format!("node {name} serves no built-in volume: {}", quoted(reason));
     let (root, consent) = (directories::ROOT, command::disk_identity::CONSENT);
     let fix = format!(
         "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
     );
-    Some(HealthFinding::new(FindingName::VolumeDiskMissing, format!("node/{name}"), what, fix))
+    Some(HealthFinding::new(
+        FindingName::VolumeDiskMissing,
+        format!("node/{name}"),
+        what,
+        fix,
+    ))
 }
 
 /// One finding for each host that does not serve its built-in volumes.
@@ -349,14 +446,21 @@ fn lost_nodes(
     now: Timestamp,
 ) -> Vec<HealthFinding> {
     let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
-    volumes.iter().for_each(|volume| lost.entry(directories::hostname(volume)).or_default().push(volume));
+    volumes.iter().for_each(|volume| {
+        lost.entry(directories::hostname(volume))
+            .or_default()
+            .push(volume)
+    });
     let findings = lost.iter().map(|(host, volumes)| {
         let here = volumes.iter();
         let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
-        let (name, state) = hosts
-            .get(host)
-            .map_or((*host, "is not in the cluster"), |node| (&*node.metadata.name, "is not Ready"));
-        let fix = format!("bring the node back; if it is lost, {}", after_loss(name, volumes, operator));
+        let (name, state) = hosts.get(host).map_or((*host, "is not in the cluster"), |node| {
+            (&*node.metadata.name, "is not Ready")
+        });
+        let fix = format!(
+            "bring the node back; if it is lost, {}",
+            after_loss(name, volumes, operator)
+        );
         let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
         let explains = here.map(|volume| subject(volume)).collect();
         HealthFinding {
@@ -372,10 +476,18 @@ fn lost_nodes(
 fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Option<Value>) -> String {
     let replicas = named(volumes.iter().filter_map(|volume| {
         let owner = operator(volume)?;
-        Some(format!("{} ({} {})", claim(volume), word(str_at(&owner, "kind")), word(str_at(&owner, "name"))))
+        Some(format!(
+            "{} ({} {})",
+            claim(volume),
+            word(str_at(&owner, "kind")),
+            word(str_at(&owner, "name"))
+        ))
     }));
     let others = Vec::from_iter(volumes.iter().filter(|volume| operator(volume).is_none()));
-    let usual = match others.iter().any(|volume| VolumeBackupStatus::of(volume).last.is_some()) {
+    let usual = match others
+        .iter()
+        .any(|volume| VolumeBackupStatus::of(volume).last.is_some())
+    {
         true => format!(
             "start the claims elsewhere from their backups: kontiki volume recover --from-node {}",
             word(node)
@@ -389,11 +501,19 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
     let advice = format!(
         "check that their operators have replicas on the other nodes, delete the node, and then these claims with their pods: {replicas}"
     );
-    if others.is_empty() { advice } else { format!("{advice}; for the other claims, {usual}") }
+    if others.is_empty() {
+        advice
+    } else {
+        format!("{advice}; for the other claims, {usual}")
+    }
 }
 
 fn claim(volume: &Value) -> String {
-    format!("{}/{}", str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"))
+    format!(
+        "{}/{}",
+        str_at(volume, "spec.claimRef.namespace"),
+        str_at(volume, "spec.claimRef.name")
+    )
 }
 
 fn subject(volume: &Value) -> String {
@@ -402,16 +522,21 @@ fn subject(volume: &Value) -> String {
 
 /// The subject and the text with which a volume appears in a [`listing`].
 fn item(volume: &Value, detail: Option<&str>) -> (String, String) {
-    (subject(volume), detail.map_or_else(|| claim(volume), |detail| format!("{} ({detail})", claim(volume))))
+    (
+        subject(volume),
+        detail.map_or_else(|| claim(volume), |detail| format!("{} ({detail})", claim(volume))),
+    )
 }
 
 fn with_backup(volume: &Value, now: Timestamp) -> String {
-    let backup = VolumeBackupStatus::of(volume).last.map_or("no backup".to_owned(), |last| {
-        // The volume may have been moved since.
-        let is_here = last.is_on_same_host && last.server == directories::hostname(volume);
-        let place = if is_here { ", on the same host" } else { "" };
-        format!("backup {} old{place}", age(last.time, now))
-    });
+    let backup = VolumeBackupStatus::of(volume)
+        .last
+        .map_or("no backup".to_owned(), |last| {
+            // The volume may have been moved since.
+            let is_here = last.is_on_same_host && last.server == directories::hostname(volume);
+            let place = if is_here { ", on the same host" } else { "" };
+            format!("backup {} old{place}", age(last.time, now))
+        });
     format!("{} ({backup})", claim(volume))
 }
 

@@ -20,10 +20,19 @@ const SINGLE_READS_MAX: usize = 50;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let (warnings, mut findings) = (sources.warnings().await?, Vec::new());
-    let refusal = |uid: &str| warnings.0.get(uid)?.iter().find(|warning| warning.reason == "FailedCreate");
+    let refusal = |uid: &str| {
+        warnings
+            .0
+            .get(uid)?
+            .iter()
+            .find(|warning| warning.reason == "FailedCreate")
+    };
     for resource in KINDS {
-        let refused =
-            warnings.0.keys().filter_map(|uid| refusal(uid)).map(|warning| &warning.involved_object);
+        let refused = warnings
+            .0
+            .keys()
+            .filter_map(|uid| refusal(uid))
+            .map(|warning| &warning.involved_object);
         let refused = refused.filter(|object| object.kind == resource.kind);
         let keys = Vec::from_iter(refused.map(|object| ObjectKey::new(&object.namespace, &object.name)));
         let mut workloads = Vec::new();
@@ -36,19 +45,23 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             }
         }
         let kind = resource.kind.to_lowercase();
-        findings.extend(workloads.iter().filter(|workload| lacks_pods(&kind, workload)).filter_map(
-            |workload| {
-                let (about, metadata) = (FindingObject::new(&kind, &workload.metadata), &workload.metadata);
-                let is_due = !metadata.deleting()
-                    && has_lasted(metadata.creation_timestamp, SHORT_GRACE, sources.now());
-                let why = &refusal(&metadata.uid).filter(|_| is_due)?.message;
-                Some(about.finding(
-                    FindingName::PodCreationRefused,
-                    format!("cannot create its pods: {}", quoted(why)),
-                    about.describe(),
-                ))
-            },
-        ));
+        findings.extend(
+            workloads
+                .iter()
+                .filter(|workload| lacks_pods(&kind, workload))
+                .filter_map(|workload| {
+                    let (about, metadata) =
+                        (FindingObject::new(&kind, &workload.metadata), &workload.metadata);
+                    let is_due = !metadata.deleting()
+                        && has_lasted(metadata.creation_timestamp, SHORT_GRACE, sources.now());
+                    let why = &refusal(&metadata.uid).filter(|_| is_due)?.message;
+                    Some(about.finding(
+                        FindingName::PodCreationRefused,
+                        format!("cannot create its pods: {}", quoted(why)),
+                        about.describe(),
+                    ))
+                }),
+        );
     }
     Ok(CheckOutput::of(findings))
 }
@@ -69,11 +82,14 @@ fn lacks_pods(kind: &str, UntypedObject { spec, status, .. }: &UntypedObject) ->
         }
         "daemonset" => count("currentNumberScheduled") < count("desiredNumberScheduled"),
         "job" => {
-            let has_ended =
-                ["Complete", "Failed"].iter().any(|kind| condition(status, kind)["status"] == "True");
+            let has_ended = ["Complete", "Failed"]
+                .iter()
+                .any(|kind| condition(status, kind)["status"] == "True");
             let left = spec["completions"]
                 .as_u64()
-                .map_or(u64::from(count("succeeded") == 0), |all| all.saturating_sub(count("succeeded")));
+                .map_or(u64::from(count("succeeded") == 0), |all| {
+                    all.saturating_sub(count("succeeded"))
+                });
             !has_ended
                 && spec["suspend"] != true
                 && count("active") < spec["parallelism"].as_u64().unwrap_or(1).min(left)

@@ -87,15 +87,23 @@ impl OperationEnv for ModelServer {
         let world = self.shared.world();
         let server = |index: usize| {
             let is_live = matches!(world.servers[index], HostCondition::Up);
-            MemberServer { id: index.to_string(), name: index.to_string(), node: None, is_live }
+            MemberServer {
+                id: index.to_string(),
+                name: index.to_string(),
+                node: None,
+                is_live,
+            }
         };
         (0..SERVERS).map(server).collect()
     }
 
     fn term(&self) -> Option<u64> {
         let world = self.shared.world();
-        let term =
-            if let HostCondition::Frozen(_, term) = world.servers[self.index] { term } else { world.term };
+        let term = if let HostCondition::Frozen(_, term) = world.servers[self.index] {
+            term
+        } else {
+            world.term
+        };
         (term as usize % SERVERS == self.index).then_some(term)
     }
 
@@ -130,11 +138,13 @@ impl OperationEnv for ModelServer {
     /// The proposal goes on if the server gives up on it or crashes.
     fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
         let (shared, server) = (self.shared.clone(), self.index);
-        let is_late = shared.world().strikes(if writes.iter().any(|write| *write.key.resource == *VOLUMES) {
-            6
-        } else {
-            40
-        });
+        let is_late = shared
+            .world()
+            .strikes(if writes.iter().any(|write| *write.key.resource == *VOLUMES) {
+                6
+            } else {
+                40
+            });
         shared.world().delayed += 1;
         let proposal = tokio::spawn(async move {
             sleep(if is_late { LONG_DELAY } else { Duration::ZERO }).await;
@@ -146,7 +156,15 @@ impl OperationEnv for ModelServer {
         Box::pin(async { proposal.await.expect("the model does not panic") })
     }
 
-    fn delete_pod(&self, PodDeletion { namespace, name, uid, is_forced }: PodDeletion) -> EnvFuture<'_, ()> {
+    fn delete_pod(
+        &self,
+        PodDeletion {
+            namespace,
+            name,
+            uid,
+            is_forced,
+        }: PodDeletion,
+    ) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             self.shared.deliver(self.index).await;
             let pod = self
@@ -179,7 +197,14 @@ impl OperationEnv for ModelServer {
 
     fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         let (own, stream) = tokio::io::duplex(1 << 16);
-        tokio::spawn(ModelNodeStream { name: node.to_owned(), stream, shared: self.shared.clone() }.serve());
+        tokio::spawn(
+            ModelNodeStream {
+                name: node.to_owned(),
+                stream,
+                shared: self.shared.clone(),
+            }
+            .serve(),
+        );
         Box::pin(async move { Ok(nodes::begin(own, node, order)) })
     }
 
@@ -204,7 +229,10 @@ impl OperationEnv for ModelServer {
         _: OnProgress<'a>,
     ) -> EnvFuture<'a, VolumeCommandOutcome> {
         Box::pin(async move {
-            self.shared.world().copies.insert((node.to_owned(), target.place.clone()), 0);
+            self.shared
+                .world()
+                .copies
+                .insert((node.to_owned(), target.place.clone()), 0);
             self.shared.pause(4000).await;
             self.shared
                 .world()
@@ -239,7 +267,13 @@ impl ModelNodeStream {
             VolumeCommand::AwaitIdle(_) if bug == Some(OperationBug::IdleAtOnce) => {}
             VolumeCommand::AwaitIdle(place) => {
                 let held = (self.name.clone(), place);
-                while self.shared.world().running.values().any(|copies| copies.contains(&held)) {
+                while self
+                    .shared
+                    .world()
+                    .running
+                    .values()
+                    .any(|copies| copies.contains(&held))
+                {
                     self.shared.pause(200).await;
                     VolumeFrame::Control(ControlMessage::Progress(CommandProgress::default()))
                         .write(&mut self.stream)
@@ -254,7 +288,10 @@ impl ModelNodeStream {
             }
             other => panic!("{other:?}"),
         }
-        self.write(VolumeFrame::Control(ControlMessage::Done(VolumeCommandOutcome::default()))).await
+        self.write(VolumeFrame::Control(ControlMessage::Done(
+            VolumeCommandOutcome::default(),
+        )))
+        .await
     }
 
     /// Each of the two passes sends the number of writes.
@@ -267,9 +304,16 @@ impl ModelNodeStream {
     }
 
     async fn send_pass(&mut self, held: &NodeDataset) -> io::Result<()> {
-        let data = self.shared.world().copies.get(held).copied().ok_or(io::ErrorKind::NotFound)?;
+        let data = self
+            .shared
+            .world()
+            .copies
+            .get(held)
+            .copied()
+            .ok_or(io::ErrorKind::NotFound)?;
         self.shared.pause(500).await;
-        self.write(VolumeFrame::Data(data.to_be_bytes().to_vec().into())).await
+        self.write(VolumeFrame::Data(data.to_be_bytes().to_vec().into()))
+            .await
     }
 
     async fn receive(&mut self, held: NodeDataset) -> io::Result<()> {
@@ -279,7 +323,11 @@ impl ModelNodeStream {
             if let VolumeFrame::Data(bytes) = self.next().await? {
                 self.shared.pause(500).await;
                 let data = u64::from_be_bytes(bytes[..].try_into().unwrap());
-                self.shared.world().copies.entry(held.clone()).and_modify(|own| *own = data);
+                self.shared
+                    .world()
+                    .copies
+                    .entry(held.clone())
+                    .and_modify(|own| *own = data);
                 passes += 1;
             }
         }
@@ -287,7 +335,9 @@ impl ModelNodeStream {
     }
 
     async fn next(&mut self) -> io::Result<VolumeFrame> {
-        VolumeFrame::read(&mut self.stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        VolumeFrame::read(&mut self.stream)
+            .await?
+            .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     async fn write(&mut self, frame: VolumeFrame) -> io::Result<()> {

@@ -97,7 +97,10 @@ pub(super) enum HostCondition {
 
 impl SharedModel {
     pub(super) fn new(seed: u64, kind: OperationKind, bug: Option<OperationBug>) -> Self {
-        Self { world: Mutex::new(OperationModel::new(seed, kind, bug)), changed: Default::default() }
+        Self {
+            world: Mutex::new(OperationModel::new(seed, kind, bug)),
+            changed: Default::default(),
+        }
     }
 
     pub(super) fn world(&self) -> MutexGuard<'_, OperationModel> {
@@ -110,19 +113,28 @@ impl SharedModel {
         let before = (world.revision, world.term);
         (world.is_faulty, world.ticks) = (is_faulty, world.ticks + 1);
         world.change_servers();
-        USERS.into_iter().for_each(|(name, claims)| world.run_pod(name, claims));
+        USERS
+            .into_iter()
+            .for_each(|(name, claims)| world.run_pod(name, claims));
         world.check();
         if before != (world.revision, world.term) {
             self.changed.iter().for_each(Notify::notify_one);
         }
-        world.servers.each_ref().map(|server| !matches!(server, HostCondition::Down))
+        world
+            .servers
+            .each_ref()
+            .map(|server| !matches!(server, HostCondition::Down))
     }
 }
 
 impl OperationModel {
     fn new(seed: u64, kind: OperationKind, bug: Option<OperationBug>) -> Self {
-        let first =
-            NAMES.map(|name| ("m".to_owned(), Dataset::parse(&format!("{name}_first")).expect("a place")));
+        let first = NAMES.map(|name| {
+            (
+                "m".to_owned(),
+                Dataset::parse(&format!("{name}_first")).expect("a place"),
+            )
+        });
         let mut world = Self {
             random: seed,
             kind,
@@ -137,7 +149,10 @@ impl OperationModel {
             delayed: 0,
             cancel_after: None,
             copies: first.iter().map(|held| (held.clone(), 0)).collect(),
-            written: first.iter().map(|held| (held.1.volume.to_string(), (0, held.clone()))).collect(),
+            written: first
+                .iter()
+                .map(|held| (held.1.volume.to_string(), (0, held.clone())))
+                .collect(),
             running: BTreeMap::new(),
             chosen: BTreeMap::new(),
         };
@@ -149,9 +164,10 @@ impl OperationModel {
         }
         let request = match kind {
             OperationKind::Restore => OperationRequest::Restore(Default::default()),
-            OperationKind::Recover => {
-                OperationRequest::Recover(RecoverParams { lost: "m".to_owned(), ..RecoverParams::default() })
-            }
+            OperationKind::Recover => OperationRequest::Recover(RecoverParams {
+                lost: "m".to_owned(),
+                ..RecoverParams::default()
+            }),
             _ => OperationRequest::Move(Default::default()),
         };
         let record = OperationRecord::new(request, SHOP, ["a".to_owned(), "b".to_owned()]);
@@ -206,7 +222,12 @@ impl OperationModel {
             return false;
         }
         for ConditionalWrite { key, change, .. } in writes {
-            let lock = self.objects.0.get(&key).and_then(|old| annotation(old, LOCK)).map(str::to_owned);
+            let lock = self
+                .objects
+                .0
+                .get(&key)
+                .and_then(|old| annotation(old, LOCK))
+                .map(str::to_owned);
             match change {
                 WriteEffect::Put(new)
                     if self.bug == Some(OperationBug::PartialSwitch)
@@ -236,7 +257,9 @@ impl OperationModel {
     }
 
     pub(super) fn record(&self) -> OperationRecord {
-        StoredOperation::read(&*self.objects, "x").expect("the record stays").record
+        StoredOperation::read(&*self.objects, "x")
+            .expect("the record stays")
+            .record
     }
 
     fn change_servers(&mut self) {
@@ -264,9 +287,15 @@ impl OperationModel {
             }
             return;
         };
-        let (uid, node) = (objects::uid(&pod).to_owned(), str_at(&pod, "spec.nodeName").to_owned());
-        let volumes =
-            Vec::from_iter(claims_of(&pod).iter().map(|claim| self.volume(&format!("pvc-{claim}"))));
+        let (uid, node) = (
+            objects::uid(&pod).to_owned(),
+            str_at(&pod, "spec.nodeName").to_owned(),
+        );
+        let volumes = Vec::from_iter(
+            claims_of(&pod)
+                .iter()
+                .map(|claim| self.volume(&format!("pvc-{claim}"))),
+        );
         let is_free =
             self.bug == Some(OperationBug::IgnoredLock) || volumes.iter().all(|(_, is_locked)| !is_locked);
         let named = Vec::from_iter(volumes.into_iter().map(|(held, _)| held));
@@ -275,7 +304,9 @@ impl OperationModel {
         }
         for held in self.running.get(&uid).into_iter().flatten() {
             self.copies.entry(held.clone()).and_modify(|data| *data += 1);
-            self.written.entry(held.1.volume.to_string()).and_modify(|(count, _)| *count += 1);
+            self.written
+                .entry(held.1.volume.to_string())
+                .and_modify(|(count, _)| *count += 1);
         }
         if objects::is_being_deleted(&pod) {
             if self.below(10) == 0 {
@@ -310,15 +341,20 @@ impl OperationModel {
                 *count = BACKED_UP;
             }
             let used = BTreeSet::from_iter(
-                self.running.values().flatten().filter(|other| other.1.volume == held.1.volume),
+                self.running
+                    .values()
+                    .flatten()
+                    .filter(|other| other.1.volume == held.1.volume),
             );
-            self.violations.extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
+            self.violations
+                .extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
             self.violations.extend(match self.copies.get(held) {
                 None => Some(OperationViolation::NamedCopyIsGone),
                 Some(data) => (data != count).then_some(OperationViolation::LostWrite),
             });
         }
-        self.violations.extend((named[0].1.copy != named[1].1.copy).then_some(OperationViolation::Mixed));
+        self.violations
+            .extend((named[0].1.copy != named[1].1.copy).then_some(OperationViolation::Mixed));
     }
 
     /// What must hold in the end, and does not yet.
@@ -334,16 +370,32 @@ impl OperationModel {
             })
         };
         // The data of a lost node is kept. A `Dataset` that a stale server has begun may stay, which only wastes room.
-        let old = self.copies.keys().filter(|(_, place)| place.copy.as_deref() == Some("first")).count();
+        let old = self
+            .copies
+            .keys()
+            .filter(|(_, place)| place.copy.as_deref() == Some("first"))
+            .count();
         let is_clean = record.leftovers.is_empty()
             && record.pods.is_empty()
             && old == if is_new && !is_lost { 0 } else { 2 };
         let failed = [
-            (OperationViolation::Mixed, is_new != (record.phase == OperationPhase::Done)),
-            (OperationViolation::Locked, volumes.iter().any(|(_, is_locked)| *is_locked)),
+            (
+                OperationViolation::Mixed,
+                is_new != (record.phase == OperationPhase::Done),
+            ),
+            (
+                OperationViolation::Locked,
+                volumes.iter().any(|(_, is_locked)| *is_locked),
+            ),
             (OperationViolation::PodIsNotBack, !USERS.into_iter().all(is_back)),
-            (OperationViolation::NotCleanedUp, !record.phase.is_finished() || !is_clean),
+            (
+                OperationViolation::NotCleanedUp,
+                !record.phase.is_finished() || !is_clean,
+            ),
         ];
-        failed.into_iter().filter_map(|(violation, has_failed)| has_failed.then_some(violation)).collect()
+        failed
+            .into_iter()
+            .filter_map(|(violation, has_failed)| has_failed.then_some(violation))
+            .collect()
     }
 }

@@ -134,7 +134,9 @@ pub(crate) fn original(objects: &dyn ObjectLookup, claim: &Value) -> Result<Valu
     let needed = datasets::bytes(&volume);
     if volumes::requested(claim) < needed {
         let failure = conflict(format!("the claim is smaller than the claim {name}"));
-        return Err(failure.fix(format!("create it again with at least {}", volumes::size(needed))).into());
+        return Err(failure
+            .fix(format!("create it again with at least {}", volumes::size(needed)))
+            .into());
     }
     Ok(volume)
 }
@@ -156,19 +158,33 @@ impl OperationAdmission<'_> {
             return Err(disabled().into());
         }
         if !self.record.pods.is_empty() {
-            return Err(NotAdmitted::Wait("waiting until the pods of the last attempt are back".to_owned()));
+            return Err(NotAdmitted::Wait(
+                "waiting until the pods of the last attempt are back".to_owned(),
+            ));
         }
         let (kind, is_dry_run) = (self.record.kind(), self.record.is_dry_run);
         self.complete_group()?;
         if kind != OperationKind::Backup {
             self.inputs.own.clone_into(&mut self.record.server);
         }
-        let claims =
-            self.record.claims.iter().map(|claim| self.resolve(claim)).collect::<Result<Vec<_>, _>>()?;
+        let claims = self
+            .record
+            .claims
+            .iter()
+            .map(|claim| self.resolve(claim))
+            .collect::<Result<Vec<_>, _>>()?;
         self.record.claims = claims.into_iter().flatten().collect();
-        let lost =
-            self.record.claims.iter().map(|claim| self.is_lost(claim)).collect::<Result<Vec<_>, _>>()?;
-        self.record.claims.iter_mut().zip(lost).for_each(|(claim, is_lost)| claim.is_lost = is_lost);
+        let lost = self
+            .record
+            .claims
+            .iter()
+            .map(|claim| self.is_lost(claim))
+            .collect::<Result<Vec<_>, _>>()?;
+        self.record
+            .claims
+            .iter_mut()
+            .zip(lost)
+            .for_each(|(claim, is_lost)| claim.is_lost = is_lost);
         if self.record.request.search().is_some() {
             self.choose_data()?;
         }
@@ -183,12 +199,20 @@ impl OperationAdmission<'_> {
     }
 
     fn has_work(&self) -> bool {
-        self.record.claims.iter().any(|claim| !matches!(claim.origin, DataOrigin::Unchanged { .. }))
+        self.record
+            .claims
+            .iter()
+            .any(|claim| !matches!(claim.origin, DataOrigin::Unchanged { .. }))
     }
 
     /// Removes repeated claims, and adds to a move the other volumes of its pods.
     fn complete_group(&mut self) -> Result<(), Failure> {
-        let OperationRecord { request, namespace, claims, .. } = &mut self.record;
+        let OperationRecord {
+            request,
+            namespace,
+            claims,
+            ..
+        } = &mut self.record;
         claims.sort_by(|one, other| one.name.cmp(&other.name));
         claims.dedup_by(|one, other| one.name == other.name);
         if request.kind() != OperationKind::Move {
@@ -201,10 +225,18 @@ impl OperationAdmission<'_> {
         };
         let named = claims.iter().map(|claim| claim.name.clone()).collect();
         let all = restore_plan::linked(&pods::claims_of_each(self.objects, namespace), named, is_movable);
-        *claims = all.into_iter().map(|name| ClaimEntry { name, ..ClaimEntry::default() }).collect();
+        *claims = all
+            .into_iter()
+            .map(|name| ClaimEntry {
+                name,
+                ..ClaimEntry::default()
+            })
+            .collect();
         if claims.len() > MOVED_MAX {
             return Err(conflict(format!("cannot move {} volumes at once", claims.len()))
-                .why(format!("the volumes of a pod move together, and a node receives at most {MOVED_MAX}"))
+                .why(format!(
+                    "the volumes of a pod move together, and a node receives at most {MOVED_MAX}"
+                ))
                 .fix("stop the pods, and move the claims one by one"));
         }
         Ok(())
@@ -212,11 +244,25 @@ impl OperationAdmission<'_> {
 
     /// The claim with what it has now. `None` if nothing is left to do for it.
     fn resolve(&self, asked: &ClaimEntry) -> Result<Option<ClaimEntry>, NotAdmitted> {
-        let (OperationRecord { request, namespace, is_dry_run, .. }, kind) =
-            (&self.record, &self.record.kind());
+        let (
+            OperationRecord {
+                request,
+                namespace,
+                is_dry_run,
+                ..
+            },
+            kind,
+        ) = (&self.record, &self.record.kind());
         let label = format!("{namespace}/{}", asked.name);
-        let ClaimEntry { name, source, then, .. } = asked.clone();
-        let mut claim = ClaimEntry { name, source, then, ..ClaimEntry::default() };
+        let ClaimEntry {
+            name, source, then, ..
+        } = asked.clone();
+        let mut claim = ClaimEntry {
+            name,
+            source,
+            then,
+            ..ClaimEntry::default()
+        };
         let Some(object) = self.objects.get(CLAIMS, namespace, &claim.name) else {
             let missing = Failure::new(FailureCode::NotFound, format!("no such claim: {label}"))
                 .fix("see `kontiki volume list`");
@@ -245,8 +291,12 @@ impl OperationAdmission<'_> {
             }
             (None, _) => return Err(conflict(format!("the claim {label} has no volume")).into()),
         }
-        let is_on =
-            |node: &String| claim.from.as_ref().is_some_and(|from| [&from.node, &from.host].contains(&node));
+        let is_on = |node: &String| {
+            claim
+                .from
+                .as_ref()
+                .is_some_and(|from| [&from.node, &from.host].contains(&node))
+        };
         let is_copy = claim.from.as_ref().is_some_and(|from| from.copy.is_some());
         let is_done = match request {
             OperationRequest::Move(MoveParams { to }) => is_copy && to.as_ref().is_some_and(is_on),
@@ -295,14 +345,19 @@ impl OperationAdmission<'_> {
             .into());
         }
         if let Some(why) = provisioning::refusal(object, &class) {
-            return Err(conflict(format!("cannot create a volume for the claim {label}")).why(why).into());
+            return Err(conflict(format!("cannot create a volume for the claim {label}"))
+                .why(why)
+                .into());
         }
         claim.bytes = volumes::requested(object);
         claim.file_system = class["parameters"][FILE_SYSTEM.0].as_str().map(str::to_owned);
         if self.record.kind() == OperationKind::Clone {
             let original = original(self.objects, object)?;
             claim.source = VolumeName::new(objects::name(&original));
-            let original = self.nodes.location(&original).expect("a bound built-in volume names a copy");
+            let original = self
+                .nodes
+                .location(&original)
+                .expect("a bound built-in volume names a copy");
             claim.origin = DataOrigin::Clone { original };
         }
         Ok(())
@@ -326,7 +381,10 @@ impl OperationAdmission<'_> {
                 && used(&other.record).iter().any(|one| own.contains(one))
         };
         match self.inputs.operations.iter().find(has_one) {
-            Some(other) => Err(NotAdmitted::Wait(format!("waiting for the operation {}", other.id))),
+            Some(other) => Err(NotAdmitted::Wait(format!(
+                "waiting for the operation {}",
+                other.id
+            ))),
             None if !self.has_work() || has_turn(self.record.kind(), self.inputs.operations) => Ok(()),
             None => Err(NotAdmitted::Wait(String::new())),
         }
@@ -334,7 +392,11 @@ impl OperationAdmission<'_> {
 
     /// Whether the operation goes on without the node that has the data.
     fn is_lost(&self, claim: &ClaimEntry) -> Result<bool, NotAdmitted> {
-        let original = if let DataOrigin::Clone { original } = &claim.origin { Some(original) } else { None };
+        let original = if let DataOrigin::Clone { original } = &claim.origin {
+            Some(original)
+        } else {
+            None
+        };
         let Some(DatasetPlacement { node: name, .. }) = claim.from.as_ref().or(original) else {
             return Ok(false);
         };
@@ -372,13 +434,20 @@ impl OperationAdmission<'_> {
     fn check_server(&self) -> Result<(), NotAdmitted> {
         let id = &self.record.server;
         if id == self.inputs.own
-            || self.inputs.servers.iter().any(|server| server.id == *id && server.is_live)
+            || self
+                .inputs
+                .servers
+                .iter()
+                .any(|server| server.id == *id && server.is_live)
         {
             return Ok(());
         }
-        Err(Failure::new(FailureCode::Unavailable, format!("the server {id} does not answer"))
-            .fix("repeat the command")
-            .into())
+        Err(Failure::new(
+            FailureCode::Unavailable,
+            format!("the server {id} does not answer"),
+        )
+        .fix("repeat the command")
+        .into())
     }
 
     /// A restored cluster waits instead: its nodes may still be joining, and its server may lack the credentials of a bucket.
@@ -403,9 +472,11 @@ fn check_lasting(claim: &Value, label: &str) -> Result<(), Failure> {
         return Err(conflict(format!("the claim {label} is being deleted")));
     }
     if volumes::goes_with_pod(claim) && !str_at(claim, "spec.volumeName").is_empty() {
-        return Err(conflict(format!("the claim {label} belongs to an ephemeral volume"))
-            .why("it would be deleted together with its pod")
-            .fix("delete the pod; its successor gets a new volume"));
+        return Err(
+            conflict(format!("the claim {label} belongs to an ephemeral volume"))
+                .why("it would be deleted together with its pod")
+                .fix("delete the pod; its successor gets a new volume"),
+        );
     }
     Ok(())
 }

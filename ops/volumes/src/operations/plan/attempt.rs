@@ -102,8 +102,15 @@ struct CurrentClaim<'a> {
 impl VolumeUsers {
     pub(crate) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Self {
         let pods = pods::of(objects, record);
-        let fields = ["spec.terminationGracePeriodSeconds", "metadata.deletionGracePeriodSeconds"];
-        let longest = pods.iter().flat_map(|pod| fields.map(|path| int_at(pod, path))).flatten().max();
+        let fields = [
+            "spec.terminationGracePeriodSeconds",
+            "metadata.deletionGracePeriodSeconds",
+        ];
+        let longest = pods
+            .iter()
+            .flat_map(|pod| fields.map(|path| int_at(pod, path)))
+            .flatten()
+            .max();
         Self {
             uids: pods.iter().map(|pod| objects::uid(pod).to_owned()).collect(),
             grace: Duration::from_secs(longest.unwrap_or(0).unsigned_abs()),
@@ -130,9 +137,9 @@ fn advance(
     check_orders(operation, inputs)?;
     if record.kind() == OperationKind::Backup {
         return Ok(match &inputs.orders.stage {
-            TransferStage::Complete(outcome) => {
-                AttemptAction::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
-            }
+            TransferStage::Complete(outcome) => AttemptAction::End(vec![
+                operation.write(backed_up(record, outcome, inputs.now), inputs.now),
+            ]),
             _ => beat(operation, inputs),
         });
     }
@@ -148,13 +155,19 @@ fn advance(
         };
     };
     // A pod that came later cannot have the volume. On the right node it just waits for the switch.
-    let mut bound =
-        if record.kind() == OperationKind::Clone { Vec::new() } else { pods::of(objects, record) };
+    let mut bound = if record.kind() == OperationKind::Clone {
+        Vec::new()
+    } else {
+        pods::of(objects, record)
+    };
     bound.retain(|pod| {
         !str_at(pod, "spec.nodeName").is_empty()
             && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
     });
-    match (pods::stop(&bound, record).map_err(AbortReason::Fail)?, &inputs.orders.stage) {
+    match (
+        pods::stop(&bound, record).map_err(AbortReason::Fail)?,
+        &inputs.orders.stage,
+    ) {
         (_, TransferStage::Filled) => Ok(AttemptAction::Proceed),
         (_, TransferStage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => {
             Err(AbortReason::Fail(
@@ -185,11 +198,21 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
                 .fix("see `kontiki status`"),
         ));
     }
-    let (OperationRecord { namespace, claims, .. }, kind) = (&operation.record, &operation.record.kind());
+    let (
+        OperationRecord {
+            namespace, claims, ..
+        },
+        kind,
+    ) = (&operation.record, &operation.record.kind());
     let has_failed = matches!(inputs.orders.stage, TransferStage::Failed(_));
     let mut advice = None;
     for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
-        let fix = || format!("enlarge the claim {namespace}/{}, and repeat the command", claim.name);
+        let fix = || {
+            format!(
+                "enlarge the claim {namespace}/{}, and repeat the command",
+                claim.name
+            )
+        };
         let is_converted =
             *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
         if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
@@ -199,7 +222,9 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
                 format!("the files of {} do not fit into its size", claim.name),
             );
             return Err(AbortReason::Fail(
-                failure.why(format!("they have {files}, and the claim has {size}")).fix(fix()),
+                failure
+                    .why(format!("they have {files}, and the claim has {size}"))
+                    .fix(fix()),
             ));
         }
         if has_failed && *kind != OperationKind::Backup && *total > claim.bytes / 5 * 4 {
@@ -229,7 +254,10 @@ fn current<'a>(
         |object: &Value| objects::uid(object) == claim.uid.as_str() && !objects::is_being_deleted(object);
     let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
     let object = object.ok_or_else(|| {
-        AbortReason::Fail(Failure::new(FailureCode::Conflict, format!("the claim {name} was deleted")))
+        AbortReason::Fail(Failure::new(
+            FailureCode::Conflict,
+            format!("the claim {name} was deleted"),
+        ))
     })?;
     let volume = objects.get(VOLUMES, "", &claim.volume);
     let lock = (record.phase == OperationPhase::Stopping).then_some(operation.id.as_str());
@@ -254,13 +282,21 @@ fn current<'a>(
     {
         Some(from) => retry(format!("the node {} is back", from.node)),
         None if !is_unchanged => retry(format!("the volume of {name} was changed")),
-        None => Ok(CurrentClaim { claim, object, volume }),
+        None => Ok(CurrentClaim {
+            claim,
+            object,
+            volume,
+        }),
     }
 }
 
 fn beat(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> AttemptAction {
     let record = with_progress(&operation.record, inputs);
-    let wait = if record.progress == operation.record.progress { BEAT_EVERY } else { PROGRESS_EVERY };
+    let wait = if record.progress == operation.record.progress {
+        BEAT_EVERY
+    } else {
+        PROGRESS_EVERY
+    };
     if inputs.since_write < wait {
         AttemptAction::Wait
     } else {
@@ -270,18 +306,37 @@ fn beat(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> AttemptActio
 
 fn with_progress(record: &OperationRecord, inputs: &AttemptInputs<'_>) -> OperationRecord {
     let sum = |part: fn(&CommandProgress) -> u64| {
-        inputs.orders.progress.iter().map(part).fold(0, u64::saturating_add)
+        inputs
+            .orders
+            .progress
+            .iter()
+            .map(part)
+            .fold(0, u64::saturating_add)
     };
-    let progress = CommandProgress { bytes: sum(|one| one.bytes), total: sum(|one| one.total) };
-    OperationRecord { progress, beat: record.beat.saturating_add(1), ..record.clone() }
+    let progress = CommandProgress {
+        bytes: sum(|one| one.bytes),
+        total: sum(|one| one.total),
+    };
+    OperationRecord {
+        progress,
+        beat: record.beat.saturating_add(1),
+        ..record.clone()
+    }
 }
 
 fn backed_up(record: &OperationRecord, outcome: &VolumeCommandOutcome, now: Timestamp) -> OperationRecord {
     let mut record = record.clone();
     for (claim, snapshot) in record.claims.iter_mut().zip(&outcome.snapshots) {
-        claim.origin = DataOrigin::Backup { snapshot: snapshot.id.clone(), time: snapshot.time };
+        claim.origin = DataOrigin::Backup {
+            snapshot: snapshot.id.clone(),
+            time: snapshot.time,
+        };
     }
-    let bytes = outcome.snapshots.iter().map(|snapshot| snapshot.bytes).fold(0, u64::saturating_add);
+    let bytes = outcome
+        .snapshots
+        .iter()
+        .map(|snapshot| snapshot.bytes)
+        .fold(0, u64::saturating_add);
     record.warnings.extend(outcome.warnings.iter().cloned());
     OperationRecord {
         progress: CommandProgress { bytes, total: bytes },
@@ -298,7 +353,11 @@ fn lock(
     let record = &operation.record;
     check_targets(objects, record)?;
     // Pods may have come since the admission.
-    let pods = if record.kind() == OperationKind::Clone { Vec::new() } else { pods::of(objects, record) };
+    let pods = if record.kind() == OperationKind::Clone {
+        Vec::new()
+    } else {
+        pods::of(objects, record)
+    };
     pods::check(&pods).map_err(AbortReason::Fail)?;
     let is_leaving = |claim: &&ClaimEntry| {
         claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node)
@@ -308,15 +367,23 @@ fn lock(
         .iter()
         .find(is_leaving)
         .and_then(|claim| NodeLookup::of(objects, record).named(&claim.to.as_ref()?.node));
-    if let Some((node, why)) =
-        to.as_ref().and_then(|node| Some((node, pods.iter().find_map(|pod| node.refusal_of(pod))?)))
+    if let Some((node, why)) = to
+        .as_ref()
+        .and_then(|node| Some((node, pods.iter().find_map(|pod| node.refusal_of(pod))?)))
     {
         return Err(AbortReason::Retry(
-            Failure::new(FailureCode::Conflict, format!("the node {} no longer fits", node.name())).why(why),
+            Failure::new(
+                FailureCode::Conflict,
+                format!("the node {} no longer fits", node.name()),
+            )
+            .why(why),
         ));
     }
     let mut writes = vec![operation.write(
-        OperationRecord { phase: OperationPhase::Stopping, ..with_progress(record, inputs) },
+        OperationRecord {
+            phase: OperationPhase::Stopping,
+            ..with_progress(record, inputs)
+        },
         inputs.now,
     )];
     for mut volume in all.into_iter().filter_map(|current| current.volume) {
@@ -350,7 +417,12 @@ fn switch(
 ) -> Result<Vec<ConditionalWrite>, AbortReason> {
     check_targets(objects, &operation.record)?;
     let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
-    for CurrentClaim { claim, mut object, volume } in all {
+    for CurrentClaim {
+        claim,
+        mut object,
+        volume,
+    } in all
+    {
         let Some(to) = &claim.to else { continue };
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
         name_new_copy(&mut volume, (claim, to), operation, inputs.now);
@@ -361,13 +433,20 @@ fn switch(
             annotate(&mut object, SELECTED_NODE, Some(&to.node));
             writes.push(ConditionalWrite::put(CLAIMS, object));
         }
-        record.leftovers.extend(claim.reachable().map(|from| leftover(claim, from, DatasetDisposal::Retire)));
+        record.leftovers.extend(
+            claim
+                .reachable()
+                .map(|from| leftover(claim, from, DatasetDisposal::Retire)),
+        );
     }
     record.warnings.extend(outcome.warnings.iter().cloned());
     record.progress.bytes = record.progress.bytes.max(record.progress.total);
     let record = match record.kind() {
         OperationKind::Clone => record.ended(OperationPhase::Done, None, inputs.now),
-        _ => OperationRecord { phase: OperationPhase::Starting, ..record },
+        _ => OperationRecord {
+            phase: OperationPhase::Starting,
+            ..record
+        },
     };
     writes.push(operation.write(record, inputs.now));
     Ok(writes)
@@ -381,14 +460,37 @@ fn name_new_copy(
     now: Timestamp,
 ) {
     assert_eq!(objects::name(volume), claim.volume.as_str());
-    assert_eq!(directories::claim_uid(volume), claim.uid.as_str(), "a claim gets only its own data");
+    assert_eq!(
+        directories::claim_uid(volume),
+        claim.uid.as_str(),
+        "a claim gets only its own data"
+    );
     if let Some(from) = &claim.from {
         assert_ne!(from.copy, to.copy, "the old copy is retired after the switch");
-        assert!(volumes::names(volume, from), "the copy that is retired is the one that was released");
-        assert_eq!(annotation(volume, LOCK), Some(&*operation.id), "no pod may have the old copy");
-        assert_eq!(datasets::bytes(volume), claim.bytes, "the new copy has the size that quotas count");
+        assert!(
+            volumes::names(volume, from),
+            "the copy that is retired is the one that was released"
+        );
+        assert_eq!(
+            annotation(volume, LOCK),
+            Some(&*operation.id),
+            "no pod may have the old copy"
+        );
+        assert_eq!(
+            datasets::bytes(volume),
+            claim.bytes,
+            "the new copy has the size that quotas count"
+        );
         let (rewound_to, undo_revision) = (claim.origin.time(), operation.record.undo_revision());
-        kept::record_former(volume, FormerDataset { at: from.at(), until: now, rewound_to, undo_revision });
+        kept::record_former(
+            volume,
+            FormerDataset {
+                at: from.at(),
+                until: now,
+                rewound_to,
+                undo_revision,
+            },
+        );
     }
     claim.place(to).assign(volume, &to.host);
     annotate(volume, LOCK, None);
@@ -399,10 +501,18 @@ fn name_new_copy(
 /// A volume as the API server would store it after its creation.
 fn new_volume(objects: &dyn ObjectLookup, claim: &ClaimEntry, object: &Value) -> Value {
     let unknown = || json!({"metadata": {"name": str_at(object, "spec.storageClassName")}});
-    let mut volume =
-        provisioning::volume(object, &volumes::class(objects, object).unwrap_or_else(unknown), "", None);
+    let mut volume = provisioning::volume(
+        object,
+        &volumes::class(objects, object).unwrap_or_else(unknown),
+        "",
+        None,
+    );
     set(&mut volume, "metadata.name", claim.volume.as_str());
-    set(&mut volume, "metadata.finalizers", json!(["kubernetes.io/pv-protection"]));
+    set(
+        &mut volume,
+        "metadata.finalizers",
+        json!(["kubernetes.io/pv-protection"]),
+    );
     set(&mut volume, "status.phase", "Pending");
     volume
 }
@@ -418,11 +528,15 @@ pub(crate) fn roll_back(
     let chosen = record.claims.iter().filter_map(|claim| claim.origin.time()).max();
     for claim in &mut record.claims {
         let (volume, is_filled) = (objects.get(VOLUMES, "", &claim.volume), claim.target().is_some());
-        let unnamed =
-            claim.to.take().filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
-        record
-            .leftovers
-            .extend(unnamed.filter(|_| is_filled).map(|to| leftover(claim, &to, DatasetDisposal::Discard)));
+        let unnamed = claim
+            .to
+            .take()
+            .filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
+        record.leftovers.extend(
+            unnamed
+                .filter(|_| is_filled)
+                .map(|to| leftover(claim, &to, DatasetDisposal::Discard)),
+        );
         if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
             annotate(&mut volume, LOCK, None);
             writes.push(ConditionalWrite::put(VOLUMES, volume));
@@ -452,5 +566,9 @@ pub(crate) fn roll_back(
 }
 
 fn leftover(claim: &ClaimEntry, location: &DatasetPlacement, order: DatasetDisposal) -> LeftoverDataset {
-    LeftoverDataset { node: location.node.clone(), place: claim.place(location), order }
+    LeftoverDataset {
+        node: location.node.clone(),
+        place: claim.place(location),
+        order,
+    }
 }

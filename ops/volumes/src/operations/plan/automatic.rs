@@ -50,7 +50,10 @@ pub(crate) fn clone(
     operations: &[StoredOperation],
     is_enabled: bool,
 ) -> ClaimAction {
-    let (namespace, id) = (objects::namespace(claim), format!("clone-{}", objects::uid(claim)));
+    let (namespace, id) = (
+        objects::namespace(claim),
+        format!("clone-{}", objects::uid(claim)),
+    );
     // The volume controller reports these.
     let is_accepted =
         |class: Value| class["provisioner"] == PROVISIONER && provisioning::refusal(claim, &class).is_none();
@@ -73,8 +76,12 @@ pub(crate) fn clone(
     if !is_enabled {
         return ClaimAction::Warn(admission::disabled().summary());
     }
-    let clones =
-        || operations.iter().map(|one| &one.record).filter(|record| record.kind() == OperationKind::Clone);
+    let clones = || {
+        operations
+            .iter()
+            .map(|one| &one.record)
+            .filter(|record| record.kind() == OperationKind::Clone)
+    };
     let near = || clones().filter(|record| record.namespace == namespace);
     let is_unfinished = |record: &&OperationRecord| !record.phase.is_finished();
     if near().any(|record| is_unfinished(&record))
@@ -83,7 +90,14 @@ pub(crate) fn clone(
     {
         return ClaimAction::Note("waiting for other clones".to_owned());
     }
-    request(OperationRecord::new(OperationRequest::Clone, namespace, [objects::name(claim).to_owned()]), &id)
+    request(
+        OperationRecord::new(
+            OperationRequest::Clone,
+            namespace,
+            [objects::name(claim).to_owned()],
+        ),
+        &id,
+    )
 }
 
 /// The steps for the claims of a node, with the namespace and name of the claim that an event is about.
@@ -92,7 +106,11 @@ pub(crate) fn recover(
     name: &str,
     operations: &[StoredOperation],
 ) -> Vec<(String, String, ClaimAction)> {
-    let node = NodeLookup { objects, cluster: None }.named(name);
+    let node = NodeLookup {
+        objects,
+        cluster: None,
+    }
+    .named(name);
     let Some(node) = node.filter(|node| !node.is_ready && is_out_of_service(&node.object)) else {
         return Vec::new();
     };
@@ -100,7 +118,11 @@ pub(crate) fn recover(
     for (namespace, claims) in volumes::claims_on(objects, Some(node.host())) {
         for group in pods::groups(objects, &namespace, &claims) {
             let step = recover_group(objects, (name, &namespace, &group), operations);
-            steps.extend(group.first().map(|first| (namespace.clone(), first.clone(), step)));
+            steps.extend(
+                group
+                    .first()
+                    .map(|first| (namespace.clone(), first.clone(), step)),
+            );
         }
     }
     steps
@@ -113,21 +135,30 @@ fn recover_group(
     operations: &[StoredOperation],
 ) -> ClaimAction {
     let all = Vec::from_iter(
-        group.iter().filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?))),
+        group
+            .iter()
+            .filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?))),
     );
-    let opts_in =
-        |volume: &Value| volumes::class(objects, volume).as_ref().is_some_and(provisioning::recovers);
-    let Some(first) =
-        all.iter().find(|(_, volume)| opts_in(volume)).and_then(|(_, volume)| Dataset::of(volume))
+    let opts_in = |volume: &Value| {
+        volumes::class(objects, volume)
+            .as_ref()
+            .is_some_and(provisioning::recovers)
+    };
+    let Some(first) = all
+        .iter()
+        .find(|(_, volume)| opts_in(volume))
+        .and_then(|(_, volume)| Dataset::of(volume))
     else {
         return ClaimAction::Nothing;
     };
     let obstacle =
-        all.iter().find_map(|(claim, volume)| match (opts_in(volume), VolumeBackupStatus::of(volume).last) {
-            (false, _) => Some(format!("the class of the claim {claim} does not allow it")),
-            (true, None) => Some(format!("the claim {claim} has no backup")),
-            (true, Some(_)) => None,
-        });
+        all.iter().find_map(
+            |(claim, volume)| match (opts_in(volume), VolumeBackupStatus::of(volume).last) {
+                (false, _) => Some(format!("the class of the claim {claim} does not allow it")),
+                (true, None) => Some(format!("the claim {claim} has no backup")),
+                (true, Some(_)) => None,
+            },
+        );
     if let Some(obstacle) = obstacle {
         return ClaimAction::Warn(format!(
             "the volume is not recovered from the node {node} automatically: {obstacle}"
@@ -158,7 +189,11 @@ fn recover_group(
 fn request(record: OperationRecord, id: &str) -> ClaimAction {
     ClaimAction::Request(ConditionalWrite::put(
         CONFIG_MAPS,
-        OperationRecord { is_automatic: true, ..record }.config_map(id),
+        OperationRecord {
+            is_automatic: true,
+            ..record
+        }
+        .config_map(id),
     ))
 }
 

@@ -56,7 +56,11 @@ pub(crate) fn next(
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
         // An undo finds the old data only after its retirement.
         let is_retiring = record.undo_revision().is_some() && !due(objects, record).is_empty();
-        let wait = if record.pods.is_empty() && !is_retiring { SETTLE } else { START_WAIT };
+        let wait = if record.pods.is_empty() && !is_retiring {
+            SETTLE
+        } else {
+            START_WAIT
+        };
         match pods::stop(&misplaced, record) {
             Ok(StopPodsAction::Save(saved)) => return commit(*saved),
             Ok(StopPodsAction::Delete(deletions)) if unchanged < DELETION_WAIT => {
@@ -68,18 +72,24 @@ pub(crate) fn next(
     }
     let mut rest = record.clone();
     rest.pods.retain(|saved| !is_settled(objects, saved));
-    rest.leftovers.retain(|leftover| !is_obsolete(objects, record, leftover, now));
+    rest.leftovers
+        .retain(|leftover| !is_obsolete(objects, record, leftover, now));
     if rest.pods.len() + rest.leftovers.len() < record.pods.len() + record.leftovers.len() {
         return commit(rest);
     }
     let is_clean = record.pods.is_empty() && record.leftovers.is_empty();
     if is_clean
         && record.phase.is_finished()
-        && record.finished.is_none_or(|at| now.duration_since(at) >= keep(record))
+        && record
+            .finished
+            .is_none_or(|at| now.duration_since(at) >= keep(record))
     {
         return Some(AttemptCleanupAction::Commit(vec![operation.delete()]));
     }
-    record.pods.iter().find_map(|saved| replace(objects, record, saved))
+    record
+        .pods
+        .iter()
+        .find_map(|saved| replace(objects, record, saved))
 }
 
 /// The leftovers whose nodes can take an order now.
@@ -120,8 +130,13 @@ fn keep(record: &OperationRecord) -> SignedDuration {
 /// Whether a saved pod has a successor, or can have none.
 fn is_settled(objects: &dyn ObjectLookup, saved: &Value) -> bool {
     let (namespace, name) = (objects::namespace(saved), objects::name(saved));
-    objects.get("namespaces", "", namespace).as_ref().is_none_or(objects::is_being_deleted)
-        || objects.get(PODS, namespace, name).is_some_and(|pod| objects::uid(&pod) != objects::uid(saved))
+    objects
+        .get("namespaces", "", namespace)
+        .as_ref()
+        .is_none_or(objects::is_being_deleted)
+        || objects
+            .get(PODS, namespace, name)
+            .is_some_and(|pod| objects::uid(&pod) != objects::uid(saved))
 }
 
 /// A saved pod is replaced also if it still runs, because the server of the attempt may be about to delete it.
@@ -146,14 +161,20 @@ fn is_obsolete(
     leftover: &LeftoverDataset,
     now: Timestamp,
 ) -> bool {
-    let is_old = record.finished.is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
+    let is_old = record
+        .finished
+        .is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
     is_named(objects, record, leftover)
         || (is_old && NodeLookup::of(objects, record).named(&leftover.node).is_none())
 }
 
 /// A volume that was restored from a backup of the objects may name a `Dataset` again.
 fn is_named(objects: &dyn ObjectLookup, record: &OperationRecord, leftover: &LeftoverDataset) -> bool {
-    let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else { return false };
+    let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else {
+        return false;
+    };
     Dataset::of(&volume).as_ref() == Some(&leftover.place)
-        && NodeLookup::of(objects, record).location(&volume).is_some_and(|named| named.node == leftover.node)
+        && NodeLookup::of(objects, record)
+            .location(&volume)
+            .is_some_and(|named| named.node == leftover.node)
 }

@@ -53,11 +53,18 @@ pub(super) struct AllocatedBytes(BTreeMap<String, u64>);
 
 impl<'a> NodeLookup<'a> {
     pub(crate) fn of(objects: &'a dyn ObjectLookup, record: &OperationRecord) -> Self {
-        Self { objects, cluster: record.request.cluster() }
+        Self {
+            objects,
+            cluster: record.request.cluster(),
+        }
     }
 
     pub(crate) fn all(self) -> Vec<CandidateNode> {
-        self.objects.list(NODES, "", "").into_iter().map(|object| self.node(object)).collect()
+        self.objects
+            .list(NODES, "", "")
+            .into_iter()
+            .map(|object| self.node(object))
+            .collect()
     }
 
     pub(crate) fn named(self, name: &str) -> Option<CandidateNode> {
@@ -75,7 +82,9 @@ impl<'a> NodeLookup<'a> {
     /// Whether the status of a node is newer than the backup from which the cluster was restored.
     pub(crate) fn has_reported(self, name: &str) -> bool {
         self.cluster.is_none_or(|cluster| {
-            let lease = self.objects.get("leases.coordination.k8s.io", "kube-node-lease", name);
+            let lease = self
+                .objects
+                .get("leases.coordination.k8s.io", "kube-node-lease", name);
             lease.as_ref().and_then(objects::revision) > Some(cluster.revision)
         })
     }
@@ -91,13 +100,21 @@ impl<'a> NodeLookup<'a> {
     /// The `Dataset` that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
         let (copy, host) = (Dataset::of(volume)?.copy, directories::hostname(volume));
-        let node = self.of_host(host).map_or_else(|| host.to_owned(), |node| node.name().to_owned());
-        Some(DatasetPlacement { node, host: host.to_owned(), copy })
+        let node = self
+            .of_host(host)
+            .map_or_else(|| host.to_owned(), |node| node.name().to_owned());
+        Some(DatasetPlacement {
+            node,
+            host: host.to_owned(),
+            copy,
+        })
     }
 
     /// Refuses to return to a kept `Dataset` that its node has removed or changed since the admission.
     pub(super) fn check_kept(self, claim: &ClaimEntry) -> Result<(), Failure> {
-        let DataOrigin::Kept { kept, changed, .. } = &claim.origin else { return Ok(()) };
+        let DataOrigin::Kept { kept, changed, .. } = &claim.origin else {
+            return Ok(());
+        };
         let place = claim.place(kept);
         let has_it = |node: CandidateNode| match changed {
             Some(_) => kept::last_change(&node.object, &place) == *changed,
@@ -108,7 +125,10 @@ impl<'a> NodeLookup<'a> {
         }
         Err(Failure::new(
             FailureCode::Conflict,
-            format!("the node of {} no longer keeps the data of that moment", claim.name),
+            format!(
+                "the node of {} no longer keeps the data of that moment",
+                claim.name
+            ),
         )
         .fix("repeat the command to restore a backup"))
     }
@@ -121,24 +141,39 @@ impl<'a> NodeLookup<'a> {
         rejected: &BTreeMap<String, String>,
     ) -> Result<CandidateNode, String> {
         let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
-        for node in
-            self.all().into_iter().filter(|node| !needs.excluded.iter().any(|host| host == node.host()))
+        for node in self
+            .all()
+            .into_iter()
+            .filter(|node| !needs.excluded.iter().any(|host| host == node.host()))
         {
             let is_cordoned = bool_at(&node.object, "spec.unschedulable") == Some(true);
-            let obstacle =
-                is_cordoned.then(|| "it is cordoned".to_owned()).or_else(|| node.obstacle(needs, taken));
+            let obstacle = is_cordoned
+                .then(|| "it is cordoned".to_owned())
+                .or_else(|| node.obstacle(needs, taken));
             match obstacle.or_else(|| rejected.get(node.name()).cloned()) {
                 Some(reason) => reasons.push(format!("{}: {reason}", node.name())),
                 None => fitting.push(node),
             }
         }
-        let rank =
-            |node: &CandidateNode| (needs.preferred.iter().any(|host| host == node.host()), taken.free(node));
-        fitting.into_iter().rev().max_by_key(rank).ok_or_else(|| match reasons.len() {
-            0 => "the cluster has no other node".to_owned(),
-            1..=REASONS_MAX => reasons.join("; "),
-            count => format!("{}; and {} more", reasons[..REASONS_MAX].join("; "), count - REASONS_MAX),
-        })
+        let rank = |node: &CandidateNode| {
+            (
+                needs.preferred.iter().any(|host| host == node.host()),
+                taken.free(node),
+            )
+        };
+        fitting
+            .into_iter()
+            .rev()
+            .max_by_key(rank)
+            .ok_or_else(|| match reasons.len() {
+                0 => "the cluster has no other node".to_owned(),
+                1..=REASONS_MAX => reasons.join("; "),
+                count => format!(
+                    "{}; and {} more",
+                    reasons[..REASONS_MAX].join("; "),
+                    count - REASONS_MAX
+                ),
+            })
     }
 
     fn node(self, object: Value) -> CandidateNode {
@@ -215,19 +250,33 @@ impl CandidateNode {
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .collect()
         };
-        let affinity =
-            at(pod, "spec.affinity.nodeAffinity").cloned().map(json_tree::from_value::<NodeAffinity>);
-        let identity = NodeIdentity { name: self.name(), labels: &map(&self.object, "metadata.labels") };
-        if !affinity.and_then(Result::ok).unwrap_or_default().allows(&map(pod, "spec.nodeSelector"), identity)
+        let affinity = at(pod, "spec.affinity.nodeAffinity")
+            .cloned()
+            .map(json_tree::from_value::<NodeAffinity>);
+        let identity = NodeIdentity {
+            name: self.name(),
+            labels: &map(&self.object, "metadata.labels"),
+        };
+        if !affinity
+            .and_then(Result::ok)
+            .unwrap_or_default()
+            .allows(&map(pod, "spec.nodeSelector"), identity)
         {
-            return Some(format!("the node selector or affinity of the pod {name} excludes it"));
+            return Some(format!(
+                "the node selector or affinity of the pod {name} excludes it"
+            ));
         }
         let repels = |taint: &&Value| {
             taint["effect"] != "PreferNoSchedule"
-                && !list_at(pod, "spec.tolerations").iter().any(|one| tolerates(one, taint))
+                && !list_at(pod, "spec.tolerations")
+                    .iter()
+                    .any(|one| tolerates(one, taint))
         };
         let taint = list_at(&self.object, "spec.taints").iter().find(repels)?;
-        Some(format!("the pod {name} does not tolerate its taint {}", str_at(taint, "key")))
+        Some(format!(
+            "the pod {name} does not tolerate its taint {}",
+            str_at(taint, "key")
+        ))
     }
 }
 
@@ -238,12 +287,17 @@ impl AllocatedBytes {
         records: impl Iterator<Item = &'a OperationRecord>,
     ) -> Self {
         let mut taken = Self(BTreeMap::new());
-        for volume in
-            objects.list(VOLUMES, "", PROVISIONER).iter().filter(|volume| directories::is_own(volume))
+        for volume in objects
+            .list(VOLUMES, "", PROVISIONER)
+            .iter()
+            .filter(|volume| directories::is_own(volume))
         {
             taken.add(directories::hostname(volume), datasets::bytes(volume));
         }
-        for claim in records.filter(|record| record.phase.is_running()).flat_map(|record| &record.claims) {
+        for claim in records
+            .filter(|record| record.phase.is_running())
+            .flat_map(|record| &record.claims)
+        {
             claim.to.iter().for_each(|to| taken.add(&to.host, claim.bytes));
         }
         taken
@@ -255,19 +309,26 @@ impl AllocatedBytes {
     }
 
     fn free(&self, node: &CandidateNode) -> u64 {
-        VolumeSpace::of(&node.object)
-            .map_or(0, |space| space.free(self.0.get(node.host()).copied().unwrap_or(0)))
+        VolumeSpace::of(&node.object).map_or(0, |space| {
+            space.free(self.0.get(node.host()).copied().unwrap_or(0))
+        })
     }
 }
 
 pub(crate) fn is_out_of_service(node: &Value) -> bool {
-    list_at(node, "spec.taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE)
+    list_at(node, "spec.taints")
+        .iter()
+        .any(|taint| taint["key"] == OUT_OF_SERVICE)
 }
 
 fn tolerates(toleration: &Value, taint: &Value) -> bool {
     let fits = |field| ["", str_at(taint, field)].contains(&str_at(toleration, field));
-    let numbers =
-        || str_at(taint, "value").parse::<i64>().ok().zip(str_at(toleration, "value").parse::<i64>().ok());
+    let numbers = || {
+        str_at(taint, "value")
+            .parse::<i64>()
+            .ok()
+            .zip(str_at(toleration, "value").parse::<i64>().ok())
+    };
     let has_value = match str_at(toleration, "operator") {
         "Exists" => true,
         "Lt" => numbers().is_some_and(|(value, bound)| value < bound),

@@ -26,7 +26,9 @@ pub(crate) fn source(objects: &dyn ObjectLookup, record: &OperationRecord, claim
     if !claim.source.is_empty() {
         return claim.source.clone();
     }
-    let object = objects.get(CLAIMS, &record.namespace, &claim.name).unwrap_or_default();
+    let object = objects
+        .get(CLAIMS, &record.namespace, &claim.name)
+        .unwrap_or_default();
     VolumeName::new(str_at(&object, "spec.volumeName"))
 }
 
@@ -35,11 +37,24 @@ pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Ve
     let node_of = |host: &str| Some(NodeLookup::of(objects, record).of_host(host)?.object);
     let of_claim = |claim: &ClaimEntry| {
         let name = source(objects, record, claim);
-        let lineage = objects.get(VOLUMES, "", &name).as_ref().and_then(DatasetLineage::of);
-        let then = if record.kind() == OperationKind::Recover { lineage.clone() } else { claim.then.clone() };
+        let lineage = objects
+            .get(VOLUMES, "", &name)
+            .as_ref()
+            .and_then(DatasetLineage::of);
+        let then = if record.kind() == OperationKind::Recover {
+            lineage.clone()
+        } else {
+            claim.then.clone()
+        };
         let present = lineage.map_or(CurrentVolume::Other, CurrentVolume::Same);
-        let states =
-            VolumeStates { claim: claim.name.clone(), name, then, present, held: Vec::new(), backups: None };
+        let states = VolumeStates {
+            claim: claim.name.clone(),
+            name,
+            then,
+            present,
+            held: Vec::new(),
+            backups: None,
+        };
         let mut states = states.with_kept_copies(&node_of);
         // The directory of a volume of the type hostPath cannot be copied after its retirement.
         let is_own = has_source(objects, record, claim);
@@ -63,8 +78,11 @@ pub(crate) fn in_use(
         Some((states.claim, states.name, location))
     };
     // The data in use is kept only if that of all volumes is unchanged.
-    let all: Option<Vec<_>> =
-        states(objects, record).into_iter().zip(&record.claims).map(candidate).collect();
+    let all: Option<Vec<_>> = states(objects, record)
+        .into_iter()
+        .zip(&record.claims)
+        .map(candidate)
+        .collect();
     all.unwrap_or_default()
 }
 
@@ -80,7 +98,12 @@ pub(crate) fn destinations(
     let last =
         |claim| VolumeBackupStatus::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
     let mut all = Vec::from_iter(scheduled);
-    for destination in record.claims.iter().filter_map(last).map(|last| PathBuf::from(last.destination)) {
+    for destination in record
+        .claims
+        .iter()
+        .filter_map(last)
+        .map(|last| PathBuf::from(last.destination))
+    {
         if !all.contains(&destination) {
             all.push(destination);
         }
@@ -94,19 +117,30 @@ pub(crate) fn pick(
     mut listed: Vec<VolumeStates>,
 ) -> BTreeMap<String, (SnapshotId, Timestamp)> {
     listed.iter_mut().for_each(|states| states.held.clear());
-    let moment = RestorePoint { revision: None, ..record.request.moment() };
+    let moment = RestorePoint {
+        revision: None,
+        ..record.request.moment()
+    };
     let backup = |(claim, data)| match data {
         DataChoice::Backup { snapshot, time } => Some((claim, (snapshot, time))),
         _ => None,
     };
-    plan(record, moment, listed).into_iter().filter_map(backup).collect()
+    plan(record, moment, listed)
+        .into_iter()
+        .filter_map(backup)
+        .collect()
 }
 
 /// An offer is better if it covers more claims, and then if its data is newer. Of two empty ones, that with a failure counts,
 /// because the claims may have backups.
 pub(crate) fn rank(offer: &DataOffer) -> impl Ord + use<> {
     let times = || offer.snapshots.values().map(|(_, time)| *time);
-    (offer.snapshots.len(), times().min(), times().max(), offer.failure.is_some())
+    (
+        offer.snapshots.len(),
+        times().min(),
+        times().max(),
+        offer.failure.is_some(),
+    )
 }
 
 /// The data for each claim, in their order. Without an offer, it may be undecided.
@@ -117,18 +151,48 @@ pub(crate) fn choose(
 ) -> Vec<DataChoice> {
     let mut all = states(objects, record);
     for states in &mut all {
-        let Some(DataOffer { snapshots, changed, .. }) = offer else { break };
+        let Some(DataOffer {
+            snapshots, changed, ..
+        }) = offer
+        else {
+            break;
+        };
         let offered = snapshots.get(&states.claim).cloned();
         let kind = BackupKind::Scheduled;
-        let backup = |(id, time)| BackupCandidate { id, time, kind, copy: None, partners: Vec::new() };
+        let backup = |(id, time)| BackupCandidate {
+            id,
+            time,
+            kind,
+            copy: None,
+            partners: Vec::new(),
+        };
         states.backups = Some(Vec::from_iter(offered.map(backup)));
         let in_use = states.candidate_in_use().cloned().zip(changed.get(&states.claim));
-        states.held.extend(in_use.map(|(at, changed)| HeldDataset { at, changed: Some(*changed) }));
+        states.held.extend(in_use.map(|(at, changed)| HeldDataset {
+            at,
+            changed: Some(*changed),
+        }));
     }
     // The offer has only parts of a named backup. A claim with another volume has no restore to undo.
     let RestorePoint { at, revision, .. } = record.request.moment();
-    let revision = revision.filter(|_| record.claims.iter().all(|claim| has_source(objects, record, claim)));
-    plan(record, RestorePoint { at, revision, named: None }, all).into_iter().map(|(_, data)| data).collect()
+    let revision = revision.filter(|_| {
+        record
+            .claims
+            .iter()
+            .all(|claim| has_source(objects, record, claim))
+    });
+    plan(
+        record,
+        RestorePoint {
+            at,
+            revision,
+            named: None,
+        },
+        all,
+    )
+    .into_iter()
+    .map(|(_, data)| data)
+    .collect()
 }
 
 /// Whether the choice depends on the backups.
@@ -146,9 +210,19 @@ fn plan(
     } else {
         RestoreCommand::RestoreData
     };
-    let request = restore_plan::RestoreRequest { command, scope: RestoreScope::Object, moment };
-    restore_plan::plan(&request, &RestoreInventory { volumes: vec![group], ..RestoreInventory::default() })
-        .volumes
+    let request = restore_plan::RestoreRequest {
+        command,
+        scope: RestoreScope::Object,
+        moment,
+    };
+    restore_plan::plan(
+        &request,
+        &RestoreInventory {
+            volumes: vec![group],
+            ..RestoreInventory::default()
+        },
+    )
+    .volumes
 }
 
 /// Whether a claim is bound to the volume whose earlier data it gets.

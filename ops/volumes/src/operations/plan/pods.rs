@@ -62,8 +62,11 @@ pub(super) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<Va
 /// Whether a pod is bound to a node that one of its volumes does not have after the operation.
 pub(super) fn is_misplaced(pod: &Value, record: &OperationRecord) -> bool {
     let (node, own) = (str_at(pod, "spec.nodeName"), claims_of(pod));
-    let mut targets =
-        record.claims.iter().filter(|claim| own.contains(&claim.name)).flat_map(|claim| &claim.to);
+    let mut targets = record
+        .claims
+        .iter()
+        .filter(|claim| own.contains(&claim.name))
+        .flat_map(|claim| &claim.to);
     !node.is_empty() && targets.any(|to| to.node != node)
 }
 
@@ -75,12 +78,17 @@ pub(super) fn is_pinned(pod: &Value) -> bool {
 }
 
 pub(crate) fn has_controller(pod: &Value) -> bool {
-    list_at(pod, "metadata.ownerReferences").iter().any(|owner| owner["controller"] == true)
+    list_at(pod, "metadata.ownerReferences")
+        .iter()
+        .any(|owner| owner["controller"] == true)
 }
 
 /// Refuses pods that cannot be stopped and started.
 pub(super) fn check(pods: &[Value]) -> Result<(), Failure> {
-    if let Some(pod) = pods.iter().find(|pod| annotation(pod, "kubernetes.io/config.mirror").is_some()) {
+    if let Some(pod) = pods
+        .iter()
+        .find(|pod| annotation(pod, "kubernetes.io/config.mirror").is_some())
+    {
         return Err(Failure::new(
             FailureCode::Conflict,
             format!("cannot stop the pod {}", objects::name(pod)),
@@ -96,26 +104,52 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
     if bytes <= SAVED_BYTES_MAX {
         return Ok(());
     }
-    Err(Failure::new(FailureCode::Conflict, "cannot save the pods that have no controller")
-        .why(format!("they have {bytes} bytes together, and an operation keeps {SAVED_BYTES_MAX}"))
-        .fix("delete some of them, and repeat the command"))
+    Err(Failure::new(
+        FailureCode::Conflict,
+        "cannot save the pods that have no controller",
+    )
+    .why(format!(
+        "they have {bytes} bytes together, and an operation keeps {SAVED_BYTES_MAX}"
+    ))
+    .fix("delete some of them, and repeat the command"))
 }
 
 /// Stops pods that are bound to nodes. One without a controller is deleted only when the record has it.
 pub(super) fn stop(pods: &[Value], record: &OperationRecord) -> Result<StopPodsAction, Failure> {
-    let is_known = |pod: &Value| record.pods.iter().any(|saved| objects::uid(saved) == objects::uid(pod));
-    let unsaved =
-        pods.iter().filter(|pod| !has_controller(pod) && !objects::is_being_deleted(pod) && !is_known(pod));
+    let is_known = |pod: &Value| {
+        record
+            .pods
+            .iter()
+            .any(|saved| objects::uid(saved) == objects::uid(pod))
+    };
+    let unsaved = pods
+        .iter()
+        .filter(|pod| !has_controller(pod) && !objects::is_being_deleted(pod) && !is_known(pod));
     let mut all: Vec<Value> = unsaved.map(saved).collect();
     if !all.is_empty() {
         let names: BTreeSet<String> = all.iter().map(|pod| objects::name(pod).to_owned()).collect();
-        all.extend(record.pods.iter().filter(|pod| !names.contains(objects::name(pod))).cloned());
+        all.extend(
+            record
+                .pods
+                .iter()
+                .filter(|pod| !names.contains(objects::name(pod)))
+                .cloned(),
+        );
         check_size(all.iter().map(|pod| pod.to_string().len()).sum())?;
-        return Ok(StopPodsAction::Save(Box::new(OperationRecord { pods: all, ..record.clone() })));
+        return Ok(StopPodsAction::Save(Box::new(OperationRecord {
+            pods: all,
+            ..record.clone()
+        })));
     }
-    let deletions: Vec<PodDeletion> =
-        pods.iter().filter_map(|pod| deletion(pod, is_on_lost_node(pod, record))).collect();
-    Ok(if deletions.is_empty() { StopPodsAction::Nothing } else { StopPodsAction::Delete(deletions) })
+    let deletions: Vec<PodDeletion> = pods
+        .iter()
+        .filter_map(|pod| deletion(pod, is_on_lost_node(pod, record)))
+        .collect();
+    Ok(if deletions.is_empty() {
+        StopPodsAction::Nothing
+    } else {
+        StopPodsAction::Delete(deletions)
+    })
 }
 
 /// `None` if the pod has been deleted in this way already.
@@ -130,20 +164,37 @@ pub(crate) fn deletion(pod: &Value, is_forced: bool) -> Option<PodDeletion> {
 }
 
 pub(super) fn is_on_lost_node(pod: &Value, record: &OperationRecord) -> bool {
-    let mut lost = record.claims.iter().filter(|claim| claim.is_lost).flat_map(|claim| &claim.from);
+    let mut lost = record
+        .claims
+        .iter()
+        .filter(|claim| claim.is_lost)
+        .flat_map(|claim| &claim.from);
     lost.any(|from| from.node == str_at(pod, "spec.nodeName"))
 }
 
 /// What is needed to create a pod again, and its uid.
 fn saved(pod: &Value) -> Value {
     let mut saved = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": pod["spec"]});
-    for field in ["namespace", "name", "uid", "labels", "annotations", "ownerReferences", "finalizers"] {
+    for field in [
+        "namespace",
+        "name",
+        "uid",
+        "labels",
+        "annotations",
+        "ownerReferences",
+        "finalizers",
+    ] {
         if !pod["metadata"][field].is_null() {
             saved["metadata"][field] = pod["metadata"][field].clone();
         }
     }
     // A new pod may not have the first, and admission computes the others.
-    for path in ["spec.ephemeralContainers", "spec.priority", "spec.preemptionPolicy", "spec.overhead"] {
+    for path in [
+        "spec.ephemeralContainers",
+        "spec.priority",
+        "spec.preemptionPolicy",
+        "spec.overhead",
+    ] {
         remove(&mut saved, path);
     }
     if !is_pinned(pod) {

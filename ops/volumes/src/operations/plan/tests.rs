@@ -30,7 +30,9 @@ const NOW: Timestamp = Timestamp::constant(100, 0);
 fn cluster(changes: &Value) -> InMemoryObjects {
     fn merge(object: &mut Value, change: &Value) {
         match change.as_object() {
-            Some(fields) => fields.iter().for_each(|(key, value)| merge(&mut object[key.as_str()], value)),
+            Some(fields) => fields
+                .iter()
+                .for_each(|(key, value)| merge(&mut object[key.as_str()], value)),
             None => *object = change.clone(),
         }
     }
@@ -64,7 +66,12 @@ fn operation(id: &str, mut request: Value) -> StoredOperation {
         "offers",
         json!({"1": {"destination": "s3://b", "snapshots": snapshots}}),
     );
-    StoredOperation::of(json_tree::from_value::<OperationRecord>(request).unwrap().config_map(id)).unwrap()
+    StoredOperation::of(
+        json_tree::from_value::<OperationRecord>(request)
+            .unwrap()
+            .config_map(id),
+    )
+    .unwrap()
 }
 
 fn admit(
@@ -72,13 +79,23 @@ fn admit(
     request: &Value,
     operations: &[StoredOperation],
 ) -> Option<OperationRecord> {
-    let servers = &[MemberServer { id: "1".to_owned(), is_live: true, ..MemberServer::default() }];
+    let servers = &[MemberServer {
+        id: "1".to_owned(),
+        is_live: true,
+        ..MemberServer::default()
+    }];
     let (now, own, unchanged) = (NOW, "1", Duration::ZERO);
     // The scheduler rejects the nodes that are marked so, and those to which another pod is on its way.
     let filters: &SchedulerFilters<'_> = &|_, arriving| {
-        let marked = objects.list(NODES, "", "").into_iter().filter(|node| node["rejected"] == true);
+        let marked = objects
+            .list(NODES, "", "")
+            .into_iter()
+            .filter(|node| node["rejected"] == true);
         let names = marked.map(|node| node["metadata"]["name"].as_str().unwrap().to_owned());
-        names.chain(arriving.values().cloned()).map(|name| (name, "no CPU".to_owned())).collect()
+        names
+            .chain(arriving.values().cloned())
+            .map(|name| (name, "no CPU".to_owned()))
+            .collect()
     };
     let inputs = admission::AdmissionInputs {
         now,
@@ -97,10 +114,17 @@ fn admit(
 #[track_caller]
 fn check(request: &Value, changes: Value, expected: &str) {
     let record = admit(&cluster(&changes), request, &[]).expect("a decision");
-    let copies =
-        record.claims.iter().filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
-    let found =
-        format!("{:?}{} {:?} {}", record.phase, copies.collect::<String>(), record.skipped(), record.message);
+    let copies = record
+        .claims
+        .iter()
+        .filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
+    let found = format!(
+        "{:?}{} {:?} {}",
+        record.phase,
+        copies.collect::<String>(),
+        record.skipped(),
+        record.message
+    );
     assert!(found.contains(expected), "{found}");
 }
 
@@ -120,14 +144,31 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
     let pinned = json!({"metadata": {"managedFields": [{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]}});
     let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}});
     check(request, json!({}), "Copying a>n b>n");
-    check(request, json!({"pods/set": {"status": {"phase": "Succeeded"}}}), "Copying a>n []");
-    check(request, json!({"nodes/n": taint, "pods/set": tolerant}), "Copying a>n b>n");
+    check(
+        request,
+        json!({"pods/set": {"status": {"phase": "Succeeded"}}}),
+        "Copying a>n []",
+    );
+    check(
+        request,
+        json!({"nodes/n": taint, "pods/set": tolerant}),
+        "Copying a>n b>n",
+    );
     for (changes, reason) in [
         (json!({"nodes/n": null}), "the cluster has no other node"),
         (json!({"nodes/n": ready("Unknown")}), "n: it is not Ready"),
-        (json!({"nodes/n": {"spec": {"unschedulable": true}}}), "n: it is cordoned"),
-        (json!({"nodes/n": room(1)}), "it has room for 1024Mi, not for 2048Mi"),
-        (json!({"nodes/n": {"metadata": {"annotations": null}}}), "its agent is too old"),
+        (
+            json!({"nodes/n": {"spec": {"unschedulable": true}}}),
+            "n: it is cordoned",
+        ),
+        (
+            json!({"nodes/n": room(1)}),
+            "it has room for 1024Mi, not for 2048Mi",
+        ),
+        (
+            json!({"nodes/n": {"metadata": {"annotations": null}}}),
+            "its agent is too old",
+        ),
         (json!({"nodes/n": taint}), "does not tolerate its taint k"),
         (
             json!({"pods/set": {"spec": {"nodeSelector": {"disk": "fast"}}}}),
@@ -141,8 +182,14 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
             "ephemeral",
         ),
         (json!({"persistentvolumeclaims/a": null}), "no such claim: shop/a"),
-        (json!({"persistentvolumes/pvc-a": {"spec": {"local": null}}}), "has no built-in volume"),
-        (json!({"persistentvolumes/pvc-a": {"spec": {"claimRef": {"uid": "other"}}}}), "no longer belongs"),
+        (
+            json!({"persistentvolumes/pvc-a": {"spec": {"local": null}}}),
+            "has no built-in volume",
+        ),
+        (
+            json!({"persistentvolumes/pvc-a": {"spec": {"claimRef": {"uid": "other"}}}}),
+            "no longer belongs",
+        ),
     ] {
         check(request, changes.clone(), "Failed []");
         check(request, changes, reason);
@@ -152,9 +199,16 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
 #[test]
 fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
     let rejected = json!({"nodes/n": {"rejected": true}});
-    check(&json!({"kind": "move"}), rejected.clone(), "Failed [] no node can take shop/a, shop/b: n: no CPU");
+    check(
+        &json!({"kind": "move"}),
+        rejected.clone(),
+        "Failed [] no node can take shop/a, shop/b: n: no CPU",
+    );
     let forced = admit(&cluster(&rejected), &json!({"kind": "move", "to": "n"}), &[]).unwrap();
-    assert_eq!(forced.warnings, ["the pods may stay Pending on the node n: no CPU"]);
+    assert_eq!(
+        forced.warnings,
+        ["the pods may stay Pending on the node n: no CPU"]
+    );
     let lost = json!({"nodes/n": {"rejected": true}, "nodes/m": ready("Unknown")});
     check(&json!({"kind": "recover", "lost": "m"}), lost, "Copying a>n");
 
@@ -177,7 +231,10 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     Dataset::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
-    assert_eq!(Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)), ["b"]);
+    assert_eq!(
+        Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)),
+        ["b"]
+    );
     let operation = StoredOperation::of(record.config_map("x")).unwrap();
     let is_refused = |total| {
         let orders = &TransferStatus {
@@ -191,7 +248,10 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
             locked: None,
             is_store_full: false,
         };
-        matches!(attempt::next(&objects, &operation, &inputs), AttemptAction::End(_))
+        matches!(
+            attempt::next(&objects, &operation, &inputs),
+            AttemptAction::End(_)
+        )
     };
     assert_eq!([is_refused(1 << 29), is_refused(3 << 29)], [false, true]);
 }
@@ -216,7 +276,11 @@ fn one_operation_at_a_time_has_a_volume() {
         next(&[other("done", "pvc-b"), other("copying", "pvc-z")]),
         Some((OperationPhase::Copying, String::new()))
     );
-    assert_eq!(next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]), None, "no turn is free");
+    assert_eq!(
+        next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]),
+        None,
+        "no turn is free"
+    );
     let slow = [other("stopping", "pvc-y"), other("stopping", "pvc-z")];
     assert_eq!(
         next(&slow),
@@ -233,20 +297,30 @@ fn one_operation_at_a_time_has_a_volume() {
 #[test]
 fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
     let both = json!([{"name": "a"}, {"name": "b"}]);
-    let (restore, recover) =
-        (&json!({"kind": "restore", "claims": both}), &json!({"kind": "recover", "lost": "m"}));
+    let (restore, recover) = (
+        &json!({"kind": "restore", "claims": both}),
+        &json!({"kind": "recover", "lost": "m"}),
+    );
     check(restore, json!({}), "Copying a>m [\"b\"]");
     check(restore, json!({"nodes/m": null}), "Copying a>n");
     check(restore, json!({"persistentvolumes/pvc-a": null}), "Copying a>m");
     check(restore, json!({"nodes/m": room(2)}), "it has room for 0Mi");
-    check(restore, json!({"nodes/m": ready("Unknown")}), "the node m is not Ready");
+    check(
+        restore,
+        json!({"nodes/m": ready("Unknown")}),
+        "the node m is not Ready",
+    );
     check(
         &json!({"kind": "restore", "claims": [{"name": "new", "source": "pvc-a"}]}),
         json!({}),
         "Copying new>m",
     );
     check(recover, json!({}), "the node m is Ready");
-    check(recover, json!({"nodes/m": ready("False")}), "the node m is not lost");
+    check(
+        recover,
+        json!({"nodes/m": ready("False")}),
+        "the node m is not lost",
+    );
     check(recover, json!({"nodes/m": ready("Unknown")}), "Copying a>n");
     check(&json!({"kind": "recover", "lost": "n"}), json!({}), "Done []");
     let failure = json!({"code": "Unavailable", "what": "the bucket does not answer"});
@@ -259,8 +333,10 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
 
 #[test]
 fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
-    let (mut objects, mut old) =
-        (cluster(&json!({})), operation("old", json!({"kind": "move"})).record.config_map("old"));
+    let (mut objects, mut old) = (
+        cluster(&json!({})),
+        operation("old", json!({"kind": "move"})).record.config_map("old"),
+    );
     set(&mut old, "metadata.resourceVersion", "5");
     objects.insert(CONFIG_MAPS, old);
     let volumes = Some(VolumeRestore {
@@ -287,10 +363,16 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         Vec::from_iter(all.iter().map(|one| (&*one.id, one.record.claims.len()))),
         [("cluster5-1", 2)]
     );
-    assert!(restored.plan(&objects, NOW).0.is_empty(), "a second start repeats nothing");
+    assert!(
+        restored.plan(&objects, NOW).0.is_empty(),
+        "a second start repeats nothing"
+    );
 
     let next = |objects: &InMemoryObjects, until: i64| {
-        let cluster = ClusterRestore { revision: 5, wait_until: Timestamp::constant(until, 0) };
+        let cluster = ClusterRestore {
+            revision: 5,
+            wait_until: Timestamp::constant(until, 0),
+        };
         let record = admit(objects, &json!({"kind": "restore", "cluster": cluster}), &[]).unwrap();
         (
             record.claims[0].to.clone().map_or(record.message, |to| to.node),
@@ -310,7 +392,12 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
 fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
     for (second, is_automatic, phase, part) in [
         (100, true, OperationPhase::Copying, ""),
-        (101, true, OperationPhase::Failed, "kontiki volume recover --from-node m"),
+        (
+            101,
+            true,
+            OperationPhase::Failed,
+            "kontiki volume recover --from-node m",
+        ),
         (101, false, OperationPhase::Copying, "has a newer backup"),
         (99, false, OperationPhase::Copying, "no other cluster"),
     ] {
@@ -321,21 +408,34 @@ fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
         let request = json!({"kind": "recover", "lost": "m", "isAutomatic": is_automatic});
         let record = admit(&objects, &request, &[]).unwrap();
         let said = record.message + &record.warnings.concat();
-        assert!(record.phase == phase && said.contains(part) && said.is_empty() == part.is_empty(), "{said}");
+        assert!(
+            record.phase == phase && said.contains(part) && said.is_empty() == part.is_empty(),
+            "{said}"
+        );
     }
 }
 
 #[test]
 fn a_repeated_restore_takes_no_later_backup() {
     let objects = cluster(&json!({}));
-    let begun =
-        StoredOperation::of(admit(&objects, &json!({"kind": "restore"}), &[]).unwrap().config_map("x"))
-            .unwrap();
+    let begun = StoredOperation::of(
+        admit(&objects, &json!({"kind": "restore"}), &[])
+            .unwrap()
+            .config_map("x"),
+    )
+    .unwrap();
     let abort = attempt::AbortReason::Retry(admission::disabled());
-    let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX).pop().unwrap();
-    let WriteEffect::Put(object) = write.change else { panic!("the record is not written") };
+    let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX)
+        .pop()
+        .unwrap();
+    let WriteEffect::Put(object) = write.change else {
+        panic!("the record is not written")
+    };
     let record = StoredOperation::of(object).unwrap().record;
-    assert_eq!((record.phase, record.request.moment().at), (OperationPhase::Pending, Some(NOW)));
+    assert_eq!(
+        (record.phase, record.request.moment().at),
+        (OperationPhase::Pending, Some(NOW))
+    );
 }
 
 /// A restore of the claim `a` to second 100, when its volume had the copy `old` on a host.
@@ -350,36 +450,54 @@ fn keeping(text: &str) -> Value {
 
 #[test]
 fn data_that_another_node_keeps_is_copied_to_the_node_of_the_volume() {
-    let record =
-        admit(&cluster(&json!({"nodes/n": keeping("pvc-a_old=100000")})), &restore_of_old("n"), &[]).unwrap();
+    let record = admit(
+        &cluster(&json!({"nodes/n": keeping("pvc-a_old=100000")})),
+        &restore_of_old("n"),
+        &[],
+    )
+    .unwrap();
     assert!(
         matches!(&record.claims[0].origin, DataOrigin::Kept { kept, .. } if kept.node == "n"),
         "{record:?}"
     );
     assert_eq!(
-        record.claims[0].target().map(|(node, target)| (node, target.place.directory())),
+        record.claims[0]
+            .target()
+            .map(|(node, target)| (node, target.place.directory())),
         Some(("m", "pvc-a_c".into()))
     );
     let of_stranger = cluster(&json!({"nodes/m": keeping("pvc-a_old=100000")}));
-    assert!(admit(&of_stranger, &restore_of_old("n"), &[]).is_none(), "the volume never had that copy on m");
+    assert!(
+        admit(&of_stranger, &restore_of_old("n"), &[]).is_none(),
+        "the volume never had that copy on m"
+    );
 }
 
 #[test]
 fn data_that_has_not_changed_since_the_moment_stays_in_use() {
-    for (changed, phase) in
-        [(95, OperationPhase::Done), (101, OperationPhase::Copying), (85, OperationPhase::Copying)]
-    {
+    for (changed, phase) in [
+        (95, OperationPhase::Done),
+        (101, OperationPhase::Copying),
+        (85, OperationPhase::Copying),
+    ] {
         let [saved, changed] = [90, changed].map(|second| Timestamp::constant(second, 0));
         let mut request = restore_of_old("m");
         request["claims"][0]["then"]["named"]["copy"] = "first".into();
         request["offers"] = json!({"1": {"snapshots": {"a": ["s", saved]}, "changed": {"a": changed}}});
-        assert_eq!(admit(&cluster(&json!({})), &request, &[]).unwrap().phase, phase, "{changed}");
+        assert_eq!(
+            admit(&cluster(&json!({})), &request, &[]).unwrap().phase,
+            phase,
+            "{changed}"
+        );
     }
 }
 
 #[test]
 fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
-    let (request, listed) = (restore_of_old("m"), |text: &str| json!({"nodes/m": keeping(text)}));
+    let (request, listed) = (
+        restore_of_old("m"),
+        |text: &str| json!({"nodes/m": keeping(text)}),
+    );
     for text in ["", "pvc-b_old=100000", "pvc-a_old=100001"] {
         assert!(
             admit(&cluster(&listed(text)), &request, &[]).is_none(),
@@ -391,7 +509,10 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     assert!(record.claims[0].target().is_none());
 
     // The copy expires during the attempt.
-    let orders = &TransferStatus { stage: attempt::TransferStage::Filled, ..TransferStatus::default() };
+    let orders = &TransferStatus {
+        stage: attempt::TransferStage::Filled,
+        ..TransferStatus::default()
+    };
     let inputs = attempt::AttemptInputs {
         now: NOW,
         orders,
@@ -399,12 +520,22 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
         locked: None,
         is_store_full: false,
     };
-    let step =
-        attempt::next(&cluster(&listed("")), &StoredOperation::of(record.config_map("x")).unwrap(), &inputs);
-    let AttemptAction::End(mut writes) = step else { panic!("{step:?}") };
-    let WriteEffect::Put(object) = writes.remove(0).change else { panic!("the record is not written") };
+    let step = attempt::next(
+        &cluster(&listed("")),
+        &StoredOperation::of(record.config_map("x")).unwrap(),
+        &inputs,
+    );
+    let AttemptAction::End(mut writes) = step else {
+        panic!("{step:?}")
+    };
+    let WriteEffect::Put(object) = writes.remove(0).change else {
+        panic!("the record is not written")
+    };
     let ended = StoredOperation::of(object).unwrap().record;
-    assert_eq!((ended.phase, ended.leftovers), (OperationPhase::Failed, Vec::new()));
+    assert_eq!(
+        (ended.phase, ended.leftovers),
+        (OperationPhase::Failed, Vec::new())
+    );
 }
 
 #[test]
@@ -413,7 +544,10 @@ fn claims_without_pods_follow_the_others_of_their_namespace() {
     objects.insert(NODES, fixtures::node("o"));
     for host in ["n", "o"] {
         let claim = json!({"name": "b", "bytes": 1, "from": {"node": "m", "host": "m"}, "to": {"node": host, "host": host}});
-        let other = operation("y", json!({"kind": "move", "phase": "copying", "claims": [claim]}));
+        let other = operation(
+            "y",
+            json!({"kind": "move", "phase": "copying", "claims": [claim]}),
+        );
         let record = admit(&objects, &json!({"kind": "move"}), &[other]).unwrap();
         assert_eq!(record.claims[0].to.as_ref().unwrap().host, host);
     }
@@ -424,9 +558,17 @@ fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
     let spec =
         json!({"volumeName": "pvc-gone", "dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}});
     let changes = json!({"persistentvolumeclaims/new": {"spec": spec}});
-    check(&json!({"kind": "clone", "claims": [{"name": "new"}]}), changes.clone(), "Done []");
+    check(
+        &json!({"kind": "clone", "claims": [{"name": "new"}]}),
+        changes.clone(),
+        "Done []",
+    );
     let restore = |source: &str| json!({"kind": "restore", "claims": [{"name": "new", "source": source}]});
-    check(&restore("pvc-a"), changes.clone(), "names the volume pvc-gone, which does not exist");
+    check(
+        &restore("pvc-a"),
+        changes.clone(),
+        "names the volume pvc-gone, which does not exist",
+    );
     check(&restore("pvc-gone"), changes, "Copying new>");
 }
 
@@ -435,17 +577,32 @@ fn each_volume_of_a_node_is_either_moved_or_named() {
     let released = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": "Released"}});
     for (claim, volume, expected) in [
         (json!({}), json!({}), None),
-        (json!({"metadata": {"ownerReferences": [{"kind": "Pod"}]}}), json!({}), Some(false)),
+        (
+            json!({"metadata": {"ownerReferences": [{"kind": "Pod"}]}}),
+            json!({}),
+            Some(false),
+        ),
         (Value::Null, released("Delete"), Some(false)),
         (Value::Null, released("Retain"), Some(true)),
         (Value::Null, json!({"spec": {"claimRef": null}}), Some(true)),
         (json!({"spec": {"volumeName": null}}), json!({}), Some(true)),
-        (json!({}), json!({"spec": {"local": {"path": "/mnt/disk"}}}), Some(true)),
+        (
+            json!({}),
+            json!({"spec": {"local": {"path": "/mnt/disk"}}}),
+            Some(true),
+        ),
     ] {
         let objects = cluster(&json!({"persistentvolumeclaims/a": claim, "persistentvolumes/pvc-a": volume}));
         let left = volumes::left_on(&objects, "m");
-        assert_eq!(left.first().map(|one| one.is_lasting), expected, "{claim} {volume}");
-        assert_eq!(left.len() + volumes::claims_on(&objects, Some("m"))[SHOP].len(), 2);
+        assert_eq!(
+            left.first().map(|one| one.is_lasting),
+            expected,
+            "{claim} {volume}"
+        );
+        assert_eq!(
+            left.len() + volumes::claims_on(&objects, Some("m"))[SHOP].len(),
+            2
+        );
     }
 }
 
@@ -466,7 +623,11 @@ fn a_recovery_leaves_only_a_claim_that_is_known_to_have_a_replica() {
             api_objects::provisioning::volume(&fixtures::claim("b"), &json!({}), host_of_b, Some("first"));
         objects.insert(VOLUMES, b);
         let mut claims = volumes::claims_on(&objects, Some("m"));
-        assert_eq!(volumes::leave_replicas(&objects, "m", &mut claims).len(), stays, "{version} {host_of_b}");
+        assert_eq!(
+            volumes::leave_replicas(&objects, "m", &mut claims).len(),
+            stays,
+            "{version} {host_of_b}"
+        );
         assert_eq!(claims.is_empty(), stays == 1);
     }
 }
@@ -477,9 +638,12 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
         let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});
         let claim = json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}, "spec": spec});
         let objects = cluster(&json!({"persistentvolumeclaims/new": claim}));
-        let admitted =
-            admit(&objects, &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}), &[])
-                .unwrap();
+        let admitted = admit(
+            &objects,
+            &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}),
+            &[],
+        )
+        .unwrap();
         let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
         let source = if admitted.phase == OperationPhase::Copying {
             admitted.claims[0].source.as_str()
@@ -515,7 +679,11 @@ fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
         ("nodes/m", json!({"spec": node["spec"]}), "[]"),
         ("persistentvolumes/pvc-b", json!({}), "the claim b has no backup"),
         (&class, json!({}), "Nothing"),
-        (&class, json!({"metadata": {"annotations": {RECOVERS: "true"}}}), "Request"),
+        (
+            &class,
+            json!({"metadata": {"annotations": {RECOVERS: "true"}}}),
+            "Request",
+        ),
         (
             &class,
             json!({"metadata": {"annotations": {RECOVERS: "false"}}, "parameters": {RECOVER: "true"}}),
@@ -538,12 +706,21 @@ fn a_lock_lasts_only_while_its_operation_stops_pods() {
     let mut objects =
         cluster(&json!({"persistentvolumes/pvc-a": {"metadata": {"annotations": {LOCK: "x"}}}}));
     assert!(cleanup::release(&objects, "pvc-a").is_some());
-    for (phase, is_released) in [("stopping", false), ("failed", true), ("of a later version", false)] {
+    for (phase, is_released) in [
+        ("stopping", false),
+        ("failed", true),
+        ("of a later version", false),
+    ] {
         let mut object = OperationRecord::new(OperationRequest::Clone, SHOP, []).config_map("x");
-        object["data"]["record"] =
-            json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase}).to_string().into();
+        object["data"]["record"] = json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase})
+            .to_string()
+            .into();
         objects.insert(CONFIG_MAPS, object);
-        assert_eq!(cleanup::release(&objects, "pvc-a").is_some(), is_released, "{phase}");
+        assert_eq!(
+            cleanup::release(&objects, "pvc-a").is_some(),
+            is_released,
+            "{phase}"
+        );
     }
 }
 
@@ -553,18 +730,32 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     let ended = |copies: &[&str]| {
         let leftover = |copy: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": copy}, "order": "discard"});
         let leftovers = Vec::from_iter(copies.iter().map(leftover));
-        operation("x", json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}))
+        operation(
+            "x",
+            json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}),
+        )
     };
     let next = |objects: &InMemoryObjects, copies: &[&str], hours| {
-        let step =
-            cleanup::next(objects, &ended(copies), Duration::ZERO, NOW + SignedDuration::from_hours(hours));
+        let step = cleanup::next(
+            objects,
+            &ended(copies),
+            Duration::ZERO,
+            NOW + SignedDuration::from_hours(hours),
+        );
         matches!(step, Some(cleanup::AttemptCleanupAction::Commit(writes)) if matches!(writes[0].change, WriteEffect::Delete))
     };
     assert_eq!(
-        [next(&objects, &[], 23), next(&objects, &[], 24), next(&objects, &["c"], 9999)],
+        [
+            next(&objects, &[], 23),
+            next(&objects, &[], 24),
+            next(&objects, &["c"], 9999)
+        ],
         [false, true, false]
     );
-    assert_eq!(cleanup::due(&objects, &ended(&["first", "c"]).record), ended(&["c"]).record.leftovers);
+    assert_eq!(
+        cleanup::due(&objects, &ended(&["first", "c"]).record),
+        ended(&["c"]).record.leftovers
+    );
     objects.insert(NODES, json!({"metadata": {"name": "m"}}));
     assert_eq!(cleanup::due(&objects, &ended(&["c"]).record), []);
 }
@@ -578,8 +769,12 @@ fn a_saved_pod_does_not_wait_for_its_lost_node() {
         json!({"kind": "recover", "lost": "m", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}),
     );
     for (status, is_forced) in [("Unknown", true), ("True", false)] {
-        let step =
-            cleanup::next(&cluster(&json!({"nodes/m": ready(status)})), &interrupted, Duration::ZERO, NOW);
+        let step = cleanup::next(
+            &cluster(&json!({"nodes/m": ready(status)})),
+            &interrupted,
+            Duration::ZERO,
+            NOW,
+        );
         assert!(
             matches!(&step, Some(cleanup::AttemptCleanupAction::DeletePods(all)) if all[0].is_forced == is_forced),
             "{step:?}"

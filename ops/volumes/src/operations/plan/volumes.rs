@@ -16,11 +16,16 @@ pub fn claims_on(objects: &dyn ObjectLookup, host: Option<&str>) -> BTreeMap<Str
     for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
         let is_there =
             Dataset::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
-        let (namespace, name) =
-            (str_at(&volume, "spec.claimRef.namespace"), str_at(&volume, "spec.claimRef.name"));
+        let (namespace, name) = (
+            str_at(&volume, "spec.claimRef.namespace"),
+            str_at(&volume, "spec.claimRef.name"),
+        );
         let is_its = |claim: &Value| is_bound(claim, &volume) && !goes_with_pod(claim);
         if is_there && objects.get(CLAIMS, namespace, name).as_ref().is_some_and(is_its) {
-            found.entry(namespace.to_owned()).or_default().push(name.to_owned());
+            found
+                .entry(namespace.to_owned())
+                .or_default()
+                .push(name.to_owned());
         }
     }
     found
@@ -45,16 +50,18 @@ pub fn left_on(objects: &dyn ObjectLookup, host: &str) -> Vec<SkippedVolume> {
             .filter(|claim| is_bound(claim, volume))
         {
             Some(claim) if goes_with_pod(&claim) => ("it is ephemeral, and ends with its pod", false),
-            _ if Dataset::of(volume).is_none() => {
-                ("it is no built-in volume; use the tools of its storage driver", true)
-            }
+            _ if Dataset::of(volume).is_none() => (
+                "it is no built-in volume; use the tools of its storage driver",
+                true,
+            ),
             Some(_) => return None,
             None if directories::goes_with_claim(volume) && str_at(volume, "status.phase") == "Released" => {
                 ("it is being deleted", false)
             }
-            None => {
-                ("no claim is bound to it; undelete its claim or bind another, and repeat the command", true)
-            }
+            None => (
+                "no claim is bound to it; undelete its claim or bind another, and repeat the command",
+                true,
+            ),
         };
         Some(SkippedVolume {
             text: format!("{VOLUMES}/{} stays on {host}: {why}", objects::name(volume)),
@@ -104,7 +111,9 @@ pub fn leave_replicas(
 /// Whether a claim is deleted together with a pod. Any pod among its owners counts, not only the controller of an ephemeral
 /// volume, because an operation deletes the pods of its claims.
 pub(super) fn goes_with_pod(claim: &Value) -> bool {
-    list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
+    list_at(claim, "metadata.ownerReferences")
+        .iter()
+        .any(|owner| owner["kind"] == "Pod")
 }
 
 /// The built-in volume that the claim with this name is bound to.

@@ -99,17 +99,29 @@ impl ClaimEntry {
     pub fn part(&self, namespace: &str) -> Option<RestoreReportRow> {
         let data = match self.origin.clone() {
             DataOrigin::Backup { snapshot, time } => DataChoice::Backup { snapshot, time },
-            DataOrigin::Kept { kept, changed, time } => DataChoice::Kept { at: kept.at(), changed, time },
-            DataOrigin::Unchanged { unchanged } => {
-                DataChoice::Unchanged { at: self.from.as_ref()?.at(), changed: unchanged }
-            }
+            DataOrigin::Kept { kept, changed, time } => DataChoice::Kept {
+                at: kept.at(),
+                changed,
+                time,
+            },
+            DataOrigin::Unchanged { unchanged } => DataChoice::Unchanged {
+                at: self.from.as_ref()?.at(),
+                changed: unchanged,
+            },
             DataOrigin::Clone { .. } | DataOrigin::Own {} => return None,
         };
-        Some(data.part(namespace, &self.name, self.from.as_ref().map(|from| from.node.as_str())))
+        Some(data.part(
+            namespace,
+            &self.name,
+            self.from.as_ref().map(|from| from.node.as_str()),
+        ))
     }
 
     pub(in crate::operations) fn place(&self, location: &DatasetPlacement) -> Dataset {
-        Dataset { volume: self.volume.clone(), copy: location.copy.clone() }
+        Dataset {
+            volume: self.volume.clone(),
+            copy: location.copy.clone(),
+        }
     }
 
     /// Whether the volume names a kept `Dataset` again, so that nothing is copied.
@@ -122,7 +134,11 @@ impl ClaimEntry {
         let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
         Some((
             &to.node,
-            TargetDataset { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },
+            TargetDataset {
+                place: self.place(to),
+                bytes: self.bytes,
+                file_system: self.file_system.clone(),
+            },
         ))
     }
 
@@ -150,6 +166,9 @@ impl Default for DataOrigin {
 
 impl DatasetPlacement {
     pub(in crate::operations) fn at(&self) -> HostDataset {
-        HostDataset { host: self.host.clone(), copy: self.copy.clone() }
+        HostDataset {
+            host: self.host.clone(),
+            copy: self.copy.clone(),
+        }
     }
 }

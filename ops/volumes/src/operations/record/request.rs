@@ -174,12 +174,20 @@ impl OperationRequest {
 
     /// Set for a part of the restore of a cluster.
     pub fn cluster(&self) -> Option<ClusterRestore> {
-        if let Self::Restore(restore) = self { restore.cluster } else { None }
+        if let Self::Restore(restore) = self {
+            restore.cluster
+        } else {
+            None
+        }
     }
 
     /// The moment of a restore, and otherwise the latest one.
     pub fn moment(&self) -> RestorePoint {
-        if let Self::Restore(restore) = self { restore.moment } else { RestorePoint::default() }
+        if let Self::Restore(restore) = self {
+            restore.moment
+        } else {
+            RestorePoint::default()
+        }
     }
 
     /// The node that the user has chosen.

@@ -68,7 +68,9 @@ fn source(name: &str, source: &mut Value) {
 
 fn projection(source: &mut Value) {
     change_at(source, "downwardAPI", downward_items);
-    change_at(source, "serviceAccountToken", |token| set_default(token, "expirationSeconds", TOKEN_SECONDS));
+    change_at(source, "serviceAccountToken", |token| {
+        set_default(token, "expirationSeconds", TOKEN_SECONDS)
+    });
 }
 
 fn downward_items(source: &mut Value) {

@@ -97,7 +97,9 @@ fn seccomp_profile(profile: &str, path: &FieldPath) -> FieldErrors {
 fn app_armor(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (name, profile) in entries_at(owner, "metadata.annotations") {
-        let Some(container) = name.strip_prefix(APP_ARMOR) else { continue };
+        let Some(container) = name.strip_prefix(APP_ARMOR) else {
+            continue;
+        };
         if !walk::each(spec).any(|candidate| str_at(candidate, "name") == container) {
             errors.push(field::invalid(&path.key(name), container, "container not found"));
         }
@@ -114,17 +116,19 @@ fn app_armor(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
 /// Rejects annotations that contradict the field that replaced them.
 pub(super) fn match_fields(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    if let (Some(profile), Some(text)) =
-        (at(spec, "securityContext.seccompProfile"), annotation(owner, SECCOMP_POD))
-    {
+    if let (Some(profile), Some(text)) = (
+        at(spec, "securityContext.seccompProfile"),
+        annotation(owner, SECCOMP_POD),
+    ) {
         let path = path.child("securityContext.seccompProfile");
         errors.extend(profile_matches("seccomp", text, profile, &path));
     }
     for (path, container) in walk::all(spec, path) {
         let name = format!("{SECCOMP_CONTAINER}{}", str_at(container, "name"));
-        if let (Some(profile), Some(text)) =
-            (at(container, "securityContext.seccompProfile"), annotation(owner, &name))
-        {
+        if let (Some(profile), Some(text)) = (
+            at(container, "securityContext.seccompProfile"),
+            annotation(owner, &name),
+        ) {
             let path = path.child("securityContext.seccompProfile");
             errors.extend(profile_matches("seccomp", text, profile, &path));
         }
@@ -152,7 +156,10 @@ fn app_armor_matches(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErro
 fn profile_matches(what: &str, text: &str, profile: &Value, path: &FieldPath) -> Option<FieldError> {
     let differs = |name: &str| {
         let noun = if name == "type" { "type" } else { "profile" };
-        Some(field::forbidden(&path.child(name), format!("{what} {noun} in annotation and field must match")))
+        Some(field::forbidden(
+            &path.child(name),
+            format!("{what} {noun} in annotation and field must match"),
+        ))
     };
     match str_at(profile, "type") {
         "Unconfined" if text != "unconfined" => differs("type"),

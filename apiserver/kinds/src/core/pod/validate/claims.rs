@@ -13,7 +13,11 @@ use crate::tree::{at, list_at, str_at};
 
 /// The names of the pod's resource claims.
 pub(super) fn names(claims: &[Value]) -> BTreeSet<&str> {
-    claims.iter().map(|claim| str_at(claim, "name")).filter(|name| !name.is_empty()).collect()
+    claims
+        .iter()
+        .map(|claim| str_at(claim, "name"))
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// Validates the pod's resource claims.
@@ -23,7 +27,10 @@ pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &FieldPath)
     let mut errors = FieldErrors::new();
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {
         if is_mirror {
-            errors.push(field::forbidden(&whole(), "static pods do not support resource claims"));
+            errors.push(field::forbidden(
+                &whole(),
+                "static pods do not support resource claims",
+            ));
         } else {
             errors.extend(claim_errors(claim, &mut seen, &path.index(index)));
         }
@@ -43,7 +50,10 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
         errors.extend(label(name, &name_path));
         seen.insert(name);
     }
-    let (claim_name, template) = (at(claim, "resourceClaimName"), at(claim, "resourceClaimTemplateName"));
+    let (claim_name, template) = (
+        at(claim, "resourceClaimName"),
+        at(claim, "resourceClaimTemplateName"),
+    );
     let text = match (claim_name, template) {
         (Some(_), Some(_)) => {
             "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
@@ -52,7 +62,11 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
         _ => "",
     };
     if !text.is_empty() {
-        errors.push(field::invalid(path, internal::bad_value("PodResourceClaim", Some(claim)), text));
+        errors.push(field::invalid(
+            path,
+            internal::bad_value("PodResourceClaim", Some(claim)),
+            text,
+        ));
     }
     for name in ["resourceClaimName", "resourceClaimTemplateName"] {
         if let Some(value) = at(claim, name).and_then(Value::as_str) {
@@ -80,7 +94,11 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Field
             errors.push(field::duplicate(&path, name));
         } else {
             errors.extend(reference_errors(name, request, &seen, &path));
-            seen.insert(if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") });
+            seen.insert(if request.is_empty() {
+                name.to_owned()
+            } else {
+                format!("{name}/{request}")
+            });
         }
         if !of_pod.contains(name) {
             let mut error = field::not_found(&path, name);
@@ -88,7 +106,15 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Field
             error.detail += &match of_pod.is_empty() {
                 true => " which is empty".to_owned(),
                 false => {
-                    format!(": {}", of_pod.iter().copied().take(FINDINGS_MAX).collect::<Vec<_>>().join(", "))
+                    format!(
+                        ": {}",
+                        of_pod
+                            .iter()
+                            .copied()
+                            .take(FINDINGS_MAX)
+                            .collect::<Vec<_>>()
+                            .join(", ")
+                    )
                 }
             };
             errors.push(error);

@@ -51,8 +51,10 @@ pub(super) fn main(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
 
 /// Validates the init containers.
 pub(super) fn init(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
-    let mut names: BTreeSet<&str> =
-        list_at(scope.spec, "containers").iter().map(|container| str_at(container, "name")).collect();
+    let mut names: BTreeSet<&str> = list_at(scope.spec, "containers")
+        .iter()
+        .map(|container| str_at(container, "name"))
+        .collect();
     let mut errors = FieldErrors::new();
     for (index, container) in list_at(scope.spec, "initContainers").iter().enumerate() {
         let list_path = path;
@@ -123,7 +125,10 @@ fn unsupported_ephemeral_fields(container: &Value, path: &FieldPath) -> FieldErr
     for (index, mount) in list_at(container, "volumeMounts").iter().enumerate() {
         for name in ["subPath", "subPathExpr"] {
             if !str_at(mount, name).is_empty() {
-                errors.push(field::forbidden(&path.child("volumeMounts").index(index).child(name), text));
+                errors.push(field::forbidden(
+                    &path.child("volumeMounts").index(index).child(name),
+                    text,
+                ));
             }
         }
     }
@@ -145,18 +150,32 @@ fn common(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> Fiel
     match has.termination_message_policy.text() {
         "File" | "FallbackToLogsOnError" => {}
         "" => errors.push(field::required(&message_policy, "")),
-        other => {
-            errors.push(field::not_supported(&message_policy, other, &["File", "FallbackToLogsOnError"]))
-        }
+        other => errors.push(field::not_supported(
+            &message_policy,
+            other,
+            &["File", "FallbackToLogsOnError"],
+        )),
     }
     errors.extend(ports(has.ports.items(), &path.child("ports")));
     errors.extend(env::variables(has.env.items(), scope, &path.child("env")));
-    errors.extend(with(has.env_from, || env::sources(container, &path.child("envFrom"))));
-    errors.extend(with(has.volume_mounts, || mounts::mounts(container, scope, &path.child("volumeMounts"))));
-    errors
-        .extend(with(has.volume_devices, || mounts::devices(container, scope, &path.child("volumeDevices"))));
-    errors.extend(pull_policy(has.image_pull_policy.text(), &path.child("imagePullPolicy")));
-    errors.extend(resources::container(has.resources.value(), scope, &path.child("resources")));
+    errors.extend(with(has.env_from, || {
+        env::sources(container, &path.child("envFrom"))
+    }));
+    errors.extend(with(has.volume_mounts, || {
+        mounts::mounts(container, scope, &path.child("volumeMounts"))
+    }));
+    errors.extend(with(has.volume_devices, || {
+        mounts::devices(container, scope, &path.child("volumeDevices"))
+    }));
+    errors.extend(pull_policy(
+        has.image_pull_policy.text(),
+        &path.child("imagePullPolicy"),
+    ));
+    errors.extend(resources::container(
+        has.resources.value(),
+        scope,
+        &path.child("resources"),
+    ));
     errors.extend(with(has.resize_policy, || {
         restart::resize_policy(container, scope, &path.child("resizePolicy"))
     }));
@@ -197,7 +216,11 @@ fn ports(ports: &[Value], path: &FieldPath) -> FieldErrors {
         match str_at(port, "protocol") {
             "TCP" | "UDP" | "SCTP" => {}
             "" => errors.push(field::required(&protocol_path, "")),
-            other => errors.push(field::not_supported(&protocol_path, other, &["SCTP", "TCP", "UDP"])),
+            other => errors.push(field::not_supported(
+                &protocol_path,
+                other,
+                &["SCTP", "TCP", "UDP"],
+            )),
         }
     }
     errors
@@ -228,6 +251,10 @@ pub(super) fn pull_policy(policy: &str, path: &FieldPath) -> Option<FieldError> 
     match policy {
         "Always" | "IfNotPresent" | "Never" => None,
         "" => Some(field::required(path, "")),
-        other => Some(field::not_supported(path, other, &["Always", "IfNotPresent", "Never"])),
+        other => Some(field::not_supported(
+            path,
+            other,
+            &["Always", "IfNotPresent", "Never"],
+        )),
     }
 }

@@ -24,8 +24,13 @@ const ENV_FIELDS: [&str; 9] = [
 ];
 
 /// Fields of the pod that a file in a volume can refer to.
-pub(super) const FILE_FIELDS: [&str; 5] =
-    ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+pub(super) const FILE_FIELDS: [&str; 5] = [
+    "metadata.annotations",
+    "metadata.labels",
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+];
 
 /// Fields of the pod that the downward API knows. Not all of them can be used.
 const KNOWN_FIELDS: [&str; 15] = [
@@ -56,8 +61,9 @@ const RESOURCES: [&str; 6] = [
     "requests.memory",
 ];
 
-const BYTE_DIVISORS: [&str; 13] =
-    ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+const BYTE_DIVISORS: [&str; 13] = [
+    "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
+];
 
 /// Validates a container's environment variables.
 pub(super) fn variables(variables: &[Value], scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
@@ -66,7 +72,11 @@ pub(super) fn variables(variables: &[Value], scope: &PodSpecScope<'_>, path: &Fi
         let path = path.index(index);
         match str_at(variable, "name") {
             "" => errors.push(field::required(&path.child("name"), "")),
-            name => errors.extend(field::invalid_each(&path.child("name"), name, environment_variable(name))),
+            name => errors.extend(field::invalid_each(
+                &path.child("name"),
+                name,
+                environment_variable(name),
+            )),
         }
         if let Some(source) = at(variable, "valueFrom") {
             scope.has_value_source.set(true);
@@ -87,7 +97,11 @@ fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErro
         found(field_reference(reference, &ENV_FIELDS, &path.child("fieldRef")));
     }
     if let Some(reference) = at(source, "resourceFieldRef") {
-        found(resource_reference(reference, ContainerNaming::Implied, &path.child("resourceFieldRef")));
+        found(resource_reference(
+            reference,
+            ContainerNaming::Implied,
+            &path.child("resourceFieldRef"),
+        ));
     }
     for name in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(reference) = at(source, name) {
@@ -137,7 +151,11 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldP
     if !KNOWN_FIELDS.contains(&name) {
         return unknown(format!("field label not supported: {name}"));
     }
-    let name = if name == "spec.host" { "spec.nodeName" } else { name };
+    let name = if name == "spec.host" {
+        "spec.nodeName"
+    } else {
+        name
+    };
     if allowed.contains(&name) {
         FieldErrors::new()
     } else {
@@ -147,7 +165,9 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldP
 
 /// Splits `metadata.labels['app']` into the map and the key.
 fn subscript(name: &str) -> Option<(&str, &str)> {
-    name.strip_suffix("']")?.split_once("['").filter(|(map, _)| !map.is_empty())
+    name.strip_suffix("']")?
+        .split_once("['")
+        .filter(|(map, _)| !map.is_empty())
 }
 
 /// Whether a reference to a resource must name the container.
@@ -173,7 +193,11 @@ pub(super) fn resource_reference(
     } else if resource.is_empty() {
         errors.push(field::required(&path.child("resource"), ""));
     } else if !RESOURCES.contains(&resource) && !huge {
-        errors.push(field::not_supported(&path.child("resource"), resource, &RESOURCES));
+        errors.push(field::not_supported(
+            &path.child("resource"),
+            resource,
+            &RESOURCES,
+        ));
     }
     errors.extend(divisor(reference, resource, huge, path));
     errors
@@ -188,7 +212,9 @@ fn divisor(reference: &Value, resource: &str, huge: bool, path: &FieldPath) -> O
     let error = |what: &str| Some(field::invalid(&path.child("divisor"), resource, what));
     let bytes = |what: &str| {
         let all = BYTE_DIVISORS.join(", ");
-        error(&format!("only divisor's values {all} are supported with the {what} resource"))
+        error(&format!(
+            "only divisor's values {all} are supported with the {what} resource"
+        ))
     };
     let known = BYTE_DIVISORS.contains(&text.as_str());
     match resource {
@@ -217,7 +243,11 @@ fn file_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
-        key => errors.extend(field::invalid_each(&path.child("key"), key, environment_variable(key))),
+        key => errors.extend(field::invalid_each(
+            &path.child("key"),
+            key,
+            environment_variable(key),
+        )),
     }
     match str_at(reference, "volumeName") {
         "" => errors.push(field::required(&path.child("volumeName"), "")),
@@ -237,19 +267,27 @@ pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
         let path = list_path.index(index);
         let prefix = str_at(source, "prefix");
         if !prefix.is_empty() {
-            errors.extend(field::invalid_each(&path.child("prefix"), prefix, environment_variable(prefix)));
+            errors.extend(field::invalid_each(
+                &path.child("prefix"),
+                prefix,
+                environment_variable(prefix),
+            ));
         }
         let mut sources = 0;
         for name in ["configMapRef", "secretRef"] {
-            let Some(reference) = at(source, name) else { continue };
+            let Some(reference) = at(source, name) else {
+                continue;
+            };
             sources += 1;
             let path = path.child(name);
             let path = path.child("name");
             match str_at(reference, "name") {
                 "" => errors.push(field::required(&path, "")),
-                name => {
-                    errors.extend(field::invalid_each(&path, name, crate::names::subdomain_rule(name, true)))
-                }
+                name => errors.extend(field::invalid_each(
+                    &path,
+                    name,
+                    crate::names::subdomain_rule(name, true),
+                )),
             }
         }
         // As upstream, the error contains the path of the list instead of the entry.
@@ -272,19 +310,27 @@ pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
 
 /// Validates the volumes that contain files with environment variables.
 pub(super) fn file_volumes(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let volumes: BTreeMap<&str, &Value> =
-        list_at(spec, "volumes").iter().map(|volume| (str_at(volume, "name"), volume)).collect();
+    let volumes: BTreeMap<&str, &Value> = list_at(spec, "volumes")
+        .iter()
+        .map(|volume| (str_at(volume, "name"), volume))
+        .collect();
     let mut errors = FieldErrors::new();
     for (path, container) in walk::all(spec, path) {
         for (index, variable) in list_at(container, "env").iter().enumerate() {
-            let Some(reference) = at(variable, "valueFrom.fileKeyRef") else { continue };
+            let Some(reference) = at(variable, "valueFrom.fileKeyRef") else {
+                continue;
+            };
             let name = str_at(reference, "volumeName");
             let path = path.item("env", index);
             let path = path.child("valueFrom.fileKeyRef.volumeName");
             match volumes.get(name) {
                 None => errors.push(field::not_found(&path, name)),
                 Some(volume) if at(volume, "emptyDir").is_none() => {
-                    errors.push(field::invalid(&path, name, "referenced volume must be of type emptyDir"));
+                    errors.push(field::invalid(
+                        &path,
+                        name,
+                        "referenced volume must be of type emptyDir",
+                    ));
                 }
                 Some(_) => {}
             }

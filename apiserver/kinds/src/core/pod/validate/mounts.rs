@@ -31,14 +31,22 @@ pub(super) fn mounts(container: &Value, scope: &PodSpecScope<'_>, list_path: &Fi
             errors.push(field::invalid(&path.child("mountPath"), place, "must be unique"));
         }
         if by_name.contains_key(name) {
-            errors.push(field::invalid(&path.child("name"), name, "must not already exist in volumeDevices"));
+            errors.push(field::invalid(
+                &path.child("name"),
+                name,
+                "must not already exist in volumeDevices",
+            ));
         }
         if by_place.contains_key(place) {
             let text = "must not already exist as a path in volumeDevices";
             errors.push(field::invalid(&path.child("mountPath"), place, text));
         }
         errors.extend(sub_paths(mount, list_path, &path));
-        errors.extend(propagation(mount, container, &list_path.child("mountPropagation")));
+        errors.extend(propagation(
+            mount,
+            container,
+            &list_path.child("mountPropagation"),
+        ));
         errors.extend(recursive_read_only(mount, &list_path.child("recursiveReadOnly")));
     }
     errors
@@ -62,7 +70,9 @@ fn sub_paths(mount: &Value, list_path: &FieldPath, path: &FieldPath) -> FieldErr
 }
 
 fn propagation(mount: &Value, container: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else { return FieldErrors::new() };
+    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else {
+        return FieldErrors::new();
+    };
     let privileged = bool_at(container, "securityContext.privileged") == Some(true);
     match mode {
         "Bidirectional" if !privileged => {
@@ -83,14 +93,21 @@ fn recursive_read_only(mount: &Value, path: &FieldPath) -> FieldErrors {
         "Disabled" => {}
         "Enabled" | "IfPossible" => {
             if bool_at(mount, "readOnly") != Some(true) {
-                errors.push(field::forbidden(path, "may only be specified when readOnly is true"));
+                errors.push(field::forbidden(
+                    path,
+                    "may only be specified when readOnly is true",
+                ));
             }
             if !matches!(str_at(mount, "mountPropagation"), "" | "None") {
                 let text = "may only be specified when mountPropagation is None or not specified";
                 errors.push(field::forbidden(path, text));
             }
         }
-        other => errors.push(field::not_supported(path, other, &["Disabled", "Enabled", "IfPossible"])),
+        other => errors.push(field::not_supported(
+            path,
+            other,
+            &["Disabled", "Enabled", "IfPossible"],
+        )),
     }
     errors
 }
@@ -113,7 +130,11 @@ pub(super) fn devices(container: &Value, scope: &PodSpecScope<'_>, list_path: &F
         }
         match scope.volumes.get(name) {
             None => errors.push(field::not_found(&name_path, name)),
-            Some(volume) if at(volume, "persistentVolumeClaim").or(at(volume, "ephemeral")).is_none() => {
+            Some(volume)
+                if at(volume, "persistentVolumeClaim")
+                    .or(at(volume, "ephemeral"))
+                    .is_none() =>
+            {
                 let text =
                     "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
                 errors.push(field::invalid(&name_path, name, text));
@@ -127,12 +148,20 @@ pub(super) fn devices(container: &Value, scope: &PodSpecScope<'_>, list_path: &F
             errors.push(field::invalid(&place_path, place, "must be unique"));
         }
         if no_backsteps(place, &place_path).is_some() {
-            errors.push(field::invalid(&place_path, place, "can not contain backsteps ('..')"));
+            errors.push(field::invalid(
+                &place_path,
+                place,
+                "can not contain backsteps ('..')",
+            ));
         } else {
             places.insert(place);
         }
         if by_name.contains_key(name) {
-            errors.push(field::invalid(&name_path, name, "must not already exist in volumeMounts"));
+            errors.push(field::invalid(
+                &name_path,
+                name,
+                "must not already exist in volumeMounts",
+            ));
         }
         if by_place.contains_key(place) {
             errors.push(field::invalid(
@@ -161,7 +190,9 @@ pub(super) fn relative_path(place: &str, path: &FieldPath) -> FieldErrors {
 /// Validates that a path does not contain `..`.
 pub(crate) fn no_backsteps(place: &str, path: &FieldPath) -> Option<FieldError> {
     let mut parts = place.as_bytes().split(|byte| *byte == b'/');
-    parts.any(|part| part == b"..").then(|| field::invalid(path, place, "must not contain '..'"))
+    parts
+        .any(|part| part == b"..")
+        .then(|| field::invalid(path, place, "must not contain '..'"))
 }
 
 /// Validates a path below a volume. Names that start with `..` are reserved for the kubelet.

@@ -32,7 +32,11 @@ pub(super) fn host_ports(spec: &Value, path: &FieldPath, options: &PodValidation
             let counts = options.is_pod || host_port != 0;
             if counts && host_port != int_at(port, "containerPort").unwrap_or(0) {
                 let text = "must match `containerPort` when `hostNetwork` is true";
-                errors.push(field::invalid(&path.index(index).child("hostPort"), host_port, text));
+                errors.push(field::invalid(
+                    &path.index(index).child("hostPort"),
+                    host_port,
+                    text,
+                ));
             }
         }
     }
@@ -82,7 +86,10 @@ pub(super) fn dns_config(spec: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(searches(config, &path.child("searches")));
     for (index, option) in list_at(config, "options").iter().enumerate() {
         if str_at(option, "name").is_empty() {
-            errors.push(field::required(&path.child("options").index(index), "must not be empty"));
+            errors.push(field::required(
+                &path.child("options").index(index),
+                "must not be empty",
+            ));
         }
     }
     errors
@@ -101,9 +108,17 @@ fn searches(config: &Value, path: &FieldPath) -> FieldErrors {
         );
         errors.push(field::invalid(path, at(config, "searches"), text));
     }
-    for (index, search) in searches.into_iter().enumerate().filter(|(_, search)| *search != ".") {
+    for (index, search) in searches
+        .into_iter()
+        .enumerate()
+        .filter(|(_, search)| *search != ".")
+    {
         let search = search.strip_suffix('.').unwrap_or(search);
-        errors.extend(field::invalid_each(&path.index(index), search, search_domain(search)));
+        errors.extend(field::invalid_each(
+            &path.index(index),
+            search,
+            search_domain(search),
+        ));
     }
     errors
 }
@@ -149,14 +164,22 @@ pub(super) fn host_aliases(spec: &Value, path: &FieldPath) -> FieldErrors {
 
 /// Validates a host name that overrides the default.
 pub(super) fn hostname_override(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else { return FieldErrors::new() };
+    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else {
+        return FieldErrors::new();
+    };
     let path = path.child("hostnameOverride");
     let mut errors = FieldErrors::new();
     if bool_at(spec, "setHostnameAsFQDN") == Some(true) {
-        errors.push(field::forbidden(&path, "may not be specified when setHostnameAsFQDN is true"));
+        errors.push(field::forbidden(
+            &path,
+            "may not be specified when setHostnameAsFQDN is true",
+        ));
     }
     if bool_at(spec, "hostNetwork") == Some(true) {
-        errors.push(field::forbidden(&path, "may not be specified when hostNetwork is true"));
+        errors.push(field::forbidden(
+            &path,
+            "may not be specified when hostNetwork is true",
+        ));
     }
     if name.len() > HOSTNAME_MAX {
         errors.push(field::too_long(&path, HOSTNAME_MAX));

@@ -41,7 +41,9 @@ const CONTAINER_NOT_ON_WINDOWS: [&str; 10] = [
 
 /// Rejects fields that the pod's operating system does not support. All are accepted if it is not specified.
 pub(super) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(os) = at(spec, "os") else { return FieldErrors::new() };
+    let Some(os) = at(spec, "os") else {
+        return FieldErrors::new();
+    };
     match str_at(os, "name") {
         "linux" => not_on_linux(spec, path),
         "windows" => not_on_windows(spec, path),
@@ -57,7 +59,9 @@ fn not_on_linux(spec: &Value, path: &FieldPath) -> FieldErrors {
     let has_options = |owner: &Value| at(owner, "securityContext.windowsOptions").is_some();
     let mut errors: FieldErrors = has_options(spec).then(|| forbidden(*path)).into_iter().collect();
     errors.extend(
-        walk::all(spec, path).filter(|(_, owner)| has_options(owner)).map(|(path, _)| forbidden(path)),
+        walk::all(spec, path)
+            .filter(|(_, owner)| has_options(owner))
+            .map(|(path, _)| forbidden(path)),
     );
     errors
 }
@@ -75,9 +79,13 @@ fn not_on_windows(spec: &Value, path: &FieldPath) -> FieldErrors {
         .map(|name| field::forbidden(&path.child(name), text))
         .collect();
     for (path, container) in walk::all(spec, path) {
-        let Some(context) = at(container, "securityContext") else { continue };
+        let Some(context) = at(container, "securityContext") else {
+            continue;
+        };
         let path = path.child("securityContext");
-        let set = CONTAINER_NOT_ON_WINDOWS.iter().filter(|name| at(context, name).is_some());
+        let set = CONTAINER_NOT_ON_WINDOWS
+            .iter()
+            .filter(|name| at(context, name).is_some());
         errors.extend(set.map(|name| field::forbidden(&path.child(name), text)));
     }
     errors

@@ -84,7 +84,9 @@ pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &Fie
         errors.extend(self::lifecycle(lifecycle, scope, &path.child("lifecycle")));
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let Some(probe) = at(container, name) else { continue };
+        let Some(probe) = at(container, name) else {
+            continue;
+        };
         let path = path.child(name);
         errors.extend(self::probe(probe, &path));
         let successes = int_at(probe, "successThreshold").unwrap_or(0);
@@ -95,7 +97,11 @@ pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &Fie
                 field::invalid(&path, grace, "must not be set for readinessProbes")
             }));
         } else if successes != 1 {
-            errors.push(field::invalid(&path.child("successThreshold"), successes, "must be 1"));
+            errors.push(field::invalid(
+                &path.child("successThreshold"),
+                successes,
+                "must be 1",
+            ));
         }
     }
     errors
@@ -103,8 +109,13 @@ pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &Fie
 
 fn probe(probe: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], None, path);
-    let numbers =
-        ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"];
+    let numbers = [
+        "initialDelaySeconds",
+        "timeoutSeconds",
+        "periodSeconds",
+        "successThreshold",
+        "failureThreshold",
+    ];
     for name in numbers {
         errors.extend(not_negative(int_at(probe, name).unwrap_or(0), &path.child(name)));
     }
@@ -134,7 +145,10 @@ fn lifecycle(lifecycle: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> F
 
 fn stop_signal(signal: &str, scope: &PodSpecScope<'_>, path: &FieldPath) -> Option<FieldError> {
     match at(scope.spec, "os").map(|os| str_at(os, "name")) {
-        None => Some(field::forbidden(path, "may not be set for containers with empty `spec.os.name`")),
+        None => Some(field::forbidden(
+            path,
+            "may not be set for containers with empty `spec.os.name`",
+        )),
         Some("windows") if !matches!(signal, "SIGKILL" | "SIGTERM") => {
             Some(field::not_supported(path, signal, &["SIGKILL", "SIGTERM"]))
         }
@@ -147,13 +161,18 @@ fn stop_signal(signal: &str, scope: &PodSpecScope<'_>, path: &FieldPath) -> Opti
 
 /// Validates that there is exactly one handler of the given kinds, and that it is valid.
 fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &FieldPath) -> FieldErrors {
-    let mut given = kinds.iter().filter_map(|kind| at(handler, kind).map(|action| (*kind, action)));
+    let mut given = kinds
+        .iter()
+        .filter_map(|kind| at(handler, kind).map(|action| (*kind, action)));
     let Some((kind, action)) = given.next() else {
         return field::required(path, "must specify a handler type").into();
     };
     let mut errors = self::action(kind, action, grace, &path.child(kind));
     for (kind, _) in given {
-        errors.push(field::forbidden(&path.child(kind), "may not specify more than 1 handler type"));
+        errors.push(field::forbidden(
+            &path.child(kind),
+            "may not specify more than 1 handler type",
+        ));
     }
     errors
 }
@@ -176,11 +195,19 @@ fn http_get(action: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(validate_port(at(action, "port"), &path.child("port")));
     let scheme = str_at(action, "scheme");
     if !matches!(scheme, "HTTP" | "HTTPS") {
-        errors.push(field::not_supported(&path.child("scheme"), scheme, &["HTTP", "HTTPS"]));
+        errors.push(field::not_supported(
+            &path.child("scheme"),
+            scheme,
+            &["HTTP", "HTTPS"],
+        ));
     }
     for header in list_at(action, "httpHeaders") {
         let name = str_at(header, "name");
-        errors.extend(field::invalid_each(&path.child("httpHeaders"), name, http_header(name)));
+        errors.extend(field::invalid_each(
+            &path.child("httpHeaders"),
+            name,
+            http_header(name),
+        ));
     }
     errors
 }

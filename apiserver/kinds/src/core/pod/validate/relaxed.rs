@@ -21,7 +21,10 @@ use crate::tree::{at, bool_at, list_at, map_at, str_at};
 impl PodValidationOptions {
     /// The rules for a new pod, or for a pod that replaces `old`.
     pub(crate) fn pod(old: Option<&Value>) -> PodValidationOptions {
-        PodValidationOptions { is_pod: true, ..PodValidationOptions::template(old) }
+        PodValidationOptions {
+            is_pod: true,
+            ..PodValidationOptions::template(old)
+        }
     }
 
     /// The part of [`PodValidationOptions::pod`] that the annotations of `new` depend on. It does not read the containers.
@@ -37,7 +40,9 @@ impl PodValidationOptions {
 
     /// The rules for a new template, or for a template that replaces `old`, which may also be a pod.
     pub(crate) fn template(old: Option<&Value>) -> PodValidationOptions {
-        let Some(old) = old else { return PodValidationOptions::default() };
+        let Some(old) = old else {
+            return PodValidationOptions::default();
+        };
         let null = Value::Null;
         let spec = at(old, "spec").unwrap_or(&null);
         PodValidationOptions {
@@ -70,22 +75,29 @@ fn compares(spec: &Value) -> bool {
 fn has_bad_affinity_selector(spec: &Value) -> bool {
     pod_affinity_terms(spec).any(|term| {
         ["labelSelector", "namespaceSelector"].iter().any(|name| {
-            !validate_label_selector(term, name, SelectorValidationOptions::default(), &FieldPath::root())
-                .is_empty()
+            !validate_label_selector(
+                term,
+                name,
+                SelectorValidationOptions::default(),
+                &FieldPath::root(),
+            )
+            .is_empty()
         })
     })
 }
 
 fn has_bad_spread_selector(spec: &Value) -> bool {
-    list_at(spec, "topologySpreadConstraints").iter().any(|constraint| {
-        !validate_label_selector(
-            constraint,
-            "labelSelector",
-            SelectorValidationOptions::default(),
-            &FieldPath::root(),
-        )
-        .is_empty()
-    })
+    list_at(spec, "topologySpreadConstraints")
+        .iter()
+        .any(|constraint| {
+            !validate_label_selector(
+                constraint,
+                "labelSelector",
+                SelectorValidationOptions::default(),
+                &FieldPath::root(),
+            )
+            .is_empty()
+        })
 }
 
 fn has_bad_spread_keys(spec: &Value) -> bool {
@@ -95,7 +107,9 @@ fn has_bad_spread_keys(spec: &Value) -> bool {
 }
 
 fn has_odd_huge_pages(container: &Value) -> bool {
-    ["resources.limits", "resources.requests"].iter().any(|list| odd_huge_pages(container, list))
+    ["resources.limits", "resources.requests"]
+        .iter()
+        .any(|list| odd_huge_pages(container, list))
 }
 
 fn odd_huge_pages(owner: &Value, list: &str) -> bool {

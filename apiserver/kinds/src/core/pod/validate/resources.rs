@@ -48,23 +48,39 @@ enum ResourceLevel {
 
 /// Validates a container's resources.
 pub(super) fn container(resources: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
-    requirements(resources, ResourceLevel::Container, &scope.claims, scope.options, path)
+    requirements(
+        resources,
+        ResourceLevel::Container,
+        &scope.claims,
+        scope.options,
+        path,
+    )
 }
 
 /// Validates the overhead of a pod, which must be a valid list of limits.
 pub(super) fn overhead(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
-    let Some(overhead) = at(spec, "overhead") else { return FieldErrors::new() };
+    let Some(overhead) = at(spec, "overhead") else {
+        return FieldErrors::new();
+    };
     limits(overhead, options, path)
 }
 
 /// Validates a list of limits by the rules for a container without requests.
 pub(crate) fn limits(limits: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
-    requirements(&json!({"limits": limits}), ResourceLevel::Container, &BTreeSet::new(), options, path)
+    requirements(
+        &json!({"limits": limits}),
+        ResourceLevel::Container,
+        &BTreeSet::new(),
+        options,
+        path,
+    )
 }
 
 /// Validates the pod-level resources.
 pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
-    let Some(resources) = at(scope.spec, "resources") else { return FieldErrors::new() };
+    let Some(resources) = at(scope.spec, "resources") else {
+        return FieldErrors::new();
+    };
     let path = path.child("resources");
     if str_at(scope.spec, "os.name") == "windows" {
         return field::forbidden(&path, "may not be set for a windows pod").into();
@@ -76,7 +92,13 @@ pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErro
             "claims may not be set for Resources at pod-level",
         ));
     }
-    errors.extend(requirements(resources, ResourceLevel::Pod, &scope.claims, scope.options, &path));
+    errors.extend(requirements(
+        resources,
+        ResourceLevel::Pod,
+        &scope.claims,
+        scope.options,
+        &path,
+    ));
     errors.extend(consistency(scope.spec, &path));
     errors
 }
@@ -88,14 +110,25 @@ fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
     for (name, sum) in aggregate(spec, "resources.requests") {
         if let Some(request) = requests.get(&name).filter(|request| sum > **request) {
             let text = format!("must be greater than or equal to aggregate container requests of {sum}");
-            errors.push(field::invalid(&path.child("requests").key(&name), request.to_string(), text));
+            errors.push(field::invalid(
+                &path.child("requests").key(&name),
+                request.to_string(),
+                text,
+            ));
         }
     }
     let limits = resources_at(spec, "resources.limits");
     for (name, sum) in aggregate(spec, "resources.limits") {
-        if let Some(limit) = limits.get(&name).filter(|limit| is_huge_page(&name) && sum > **limit) {
+        if let Some(limit) = limits
+            .get(&name)
+            .filter(|limit| is_huge_page(&name) && sum > **limit)
+        {
             let text = format!("must be greater than or equal to aggregate container limits of {sum}");
-            errors.push(field::invalid(&path.child("limits").key(&name), limit.to_string(), text));
+            errors.push(field::invalid(
+                &path.child("limits").key(&name),
+                limit.to_string(),
+                text,
+            ));
         }
     }
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
@@ -130,7 +163,11 @@ fn requirements(
     for (name, request) in requests.into_iter().flatten() {
         let request = &quantity::of(request);
         errors.extend(entry(name, request, level, &requests_path.key(name)));
-        match limits.and_then(|limits| limits.get(name)).map(quantity::of).as_ref() {
+        match limits
+            .and_then(|limits| limits.get(name))
+            .map(quantity::of)
+            .as_ref()
+        {
             Some(limit) if request != limit && !may_overcommit(name) => {
                 let text = format!("must be equal to {name} limit of {limit}");
                 errors.push(field::invalid(&requests_path, request.to_string(), text));
@@ -148,7 +185,10 @@ fn requirements(
         errors.extend(huge_page_amount(name, request, options, &requests_path.key(name)));
     }
     let has = |is_it: fn(&str) -> bool| {
-        [limits, requests].iter().flatten().any(|all| all.keys().any(|name| is_it(name)))
+        [limits, requests]
+            .iter()
+            .flatten()
+            .any(|all| all.keys().any(|name| is_it(name)))
     };
     if !has(is_ordinary) && has(is_huge_page) {
         errors.push(field::forbidden(path, "HugePages require cpu or memory"));
@@ -198,10 +238,18 @@ pub(crate) fn container_name(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = resource_name(name, path);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_page(name) {
-            errors.push(field::invalid(path, name, "must be a standard resource for containers"));
+            errors.push(field::invalid(
+                path,
+                name,
+                "must be a standard resource for containers",
+            ));
         }
     } else if !is_native(name) && !is_extended(name) {
-        errors.push(field::invalid(path, name, "doesn't follow extended resource name standard"));
+        errors.push(field::invalid(
+            path,
+            name,
+            "doesn't follow extended resource name standard",
+        ));
     }
     errors
 }
@@ -229,7 +277,10 @@ fn huge_page_amount(
 
 /// Whether an amount of huge pages is a whole number of pages.
 pub(super) fn is_multiple_of_page(name: &str, amount: &Quantity) -> bool {
-    let Some(page) = name.strip_prefix("hugepages-").and_then(|page| Quantity::parse(page).ok()) else {
+    let Some(page) = name
+        .strip_prefix("hugepages-")
+        .and_then(|page| Quantity::parse(page).ok())
+    else {
         return false;
     };
     page.sign() > 0 && quantity::is_whole(&page) && amount.value() % page.value() == 0

@@ -21,11 +21,17 @@ pub(super) fn container_policy(container: &Value, path: &FieldPath) -> FieldErro
     let mut errors = FieldErrors::new();
     match at(container, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => return errors,
-        None => errors
-            .push(field::required(&policy_path, "must specify restartPolicy when restart rules are used")),
+        None => errors.push(field::required(
+            &policy_path,
+            "must specify restartPolicy when restart rules are used",
+        )),
         Some("Always" | "Never" | "OnFailure") => {}
         Some(other) => {
-            errors.push(field::not_supported(&policy_path, other, &["Always", "Never", "OnFailure"]));
+            errors.push(field::not_supported(
+                &policy_path,
+                other,
+                &["Always", "Never", "OnFailure"],
+            ));
         }
     }
     let path = path.child("restartPolicyRules");
@@ -65,7 +71,11 @@ fn rule(rule: &Value, path: &FieldPath) -> FieldErrors {
     };
     let operator = str_at(exit_codes, "operator");
     if !matches!(operator, "In" | "NotIn") {
-        errors.push(field::not_supported(&path.child("operator"), operator, &["In", "NotIn"]));
+        errors.push(field::not_supported(
+            &path.child("operator"),
+            operator,
+            &["In", "NotIn"],
+        ));
     }
     let values = list_at(exit_codes, "values").len();
     if values > EXIT_CODES_MAX {
@@ -92,7 +102,11 @@ pub(super) fn resize_policy(container: &Value, scope: &PodSpecScope<'_>, path: &
         match restart {
             "NotRequired" | "RestartContainer" => {}
             "" => errors.push(field::required(path, "")),
-            other => errors.push(field::not_supported(path, other, &["NotRequired", "RestartContainer"])),
+            other => errors.push(field::not_supported(
+                path,
+                other,
+                &["NotRequired", "RestartContainer"],
+            )),
         }
         if never && restart != "NotRequired" {
             let text = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";

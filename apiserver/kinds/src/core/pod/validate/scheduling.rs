@@ -30,7 +30,11 @@ pub(super) fn affinity(spec: &Value, options: &PodValidationOptions, path: &Fiel
 fn node_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if let Some(required) = at(affinity, REQUIRED) {
-        errors.extend(node_selector(required, options.any_node_affinity_values, &path.child(REQUIRED)));
+        errors.extend(node_selector(
+            required,
+            options.any_node_affinity_values,
+            &path.child(REQUIRED),
+        ));
     }
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
         let path = path.item(PREFERRED, index);
@@ -71,7 +75,10 @@ fn node_selector_term(term: &Value, any_values: bool, path: &FieldPath) -> Field
         ));
     }
     for (index, requirement) in list_at(term, "matchFields").iter().enumerate() {
-        errors.extend(field_requirement(requirement, &path.child("matchFields").index(index)));
+        errors.extend(field_requirement(
+            requirement,
+            &path.child("matchFields").index(index),
+        ));
     }
     errors
 }
@@ -82,8 +89,10 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) ->
     let mut errors = FieldErrors::new();
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.is_empty() => {
-            errors
-                .push(field::required(&values_path, "must be specified when `operator` is 'In' or 'NotIn'"));
+            errors.push(field::required(
+                &values_path,
+                "must be specified when `operator` is 'In' or 'NotIn'",
+            ));
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
             let text = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
@@ -94,12 +103,23 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) ->
             errors.push(field::required(&values_path, text));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
-        other => errors.push(field::invalid(&path.child("operator"), other, "not a valid selector operator")),
+        other => errors.push(field::invalid(
+            &path.child("operator"),
+            other,
+            "not a valid selector operator",
+        )),
     }
-    errors.extend(validate_label_name(str_at(requirement, "key"), &path.child("key")));
+    errors.extend(validate_label_name(
+        str_at(requirement, "key"),
+        &path.child("key"),
+    ));
     if !any_values {
         for (index, value) in values.into_iter().enumerate() {
-            errors.extend(field::invalid_each(&values_path.index(index), value, label_value(value)));
+            errors.extend(field::invalid_each(
+                &values_path.index(index),
+                value,
+                label_value(value),
+            ));
         }
     }
     errors
@@ -116,15 +136,27 @@ fn field_requirement(requirement: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::required(&values_path, text));
         }
         "In" | "NotIn" => {}
-        other => errors.push(field::invalid(&path.child("operator"), other, "not a valid selector operator")),
+        other => errors.push(field::invalid(
+            &path.child("operator"),
+            other,
+            "not a valid selector operator",
+        )),
     }
     let key = str_at(requirement, "key");
     if key != "metadata.name" {
-        errors.push(field::invalid(&path.child("key"), key, "not a valid field selector key"));
+        errors.push(field::invalid(
+            &path.child("key"),
+            key,
+            "not a valid field selector key",
+        ));
         return errors;
     }
     for (index, value) in values.into_iter().enumerate() {
-        errors.extend(field::invalid_each(&values_path.index(index), value, dns_subdomain(value)));
+        errors.extend(field::invalid_each(
+            &values_path.index(index),
+            value,
+            dns_subdomain(value),
+        ));
     }
     errors
 }
@@ -138,7 +170,11 @@ fn weight(term: &Value, path: &FieldPath) -> Option<FieldError> {
 fn pod_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
-        errors.extend(pod_affinity_term(term, options, &path.child(REQUIRED).index(index)));
+        errors.extend(pod_affinity_term(
+            term,
+            options,
+            &path.child(REQUIRED).index(index),
+        ));
     }
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
         let path = path.item(PREFERRED, index);
@@ -177,7 +213,11 @@ pub(crate) fn tolerations(
     path: &FieldPath,
 ) -> FieldErrors {
     let toleration_errors = |(index, toleration)| self::toleration(toleration, options, &path.index(index));
-    tolerations.iter().enumerate().flat_map(toleration_errors).collect()
+    tolerations
+        .iter()
+        .enumerate()
+        .flat_map(toleration_errors)
+        .collect()
 }
 
 fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
@@ -213,7 +253,11 @@ fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPa
         "Exists" => {}
         "Lt" | "Gt" if options.comparing_tolerations => errors.extend(number(value, &path.child("value"))),
         "Lt" | "Gt" => {
-            errors.push(field::not_supported(&operator_path, operator, &["Equal", "Exists", "Lt", "Gt"]));
+            errors.push(field::not_supported(
+                &operator_path,
+                operator,
+                &["Equal", "Exists", "Lt", "Gt"],
+            ));
         }
         other => errors.push(field::not_supported(&operator_path, other, &["Equal", "Exists"])),
     }
@@ -236,7 +280,11 @@ fn number(value: &str, path: &FieldPath) -> FieldErrors {
         errors.push(field::invalid(path, value, text));
     }
     if value.parse::<i64>().is_err() {
-        let what = if canonical { "value out of range" } else { "invalid syntax" };
+        let what = if canonical {
+            "value out of range"
+        } else {
+            "invalid syntax"
+        };
         errors.push(field::invalid(
             path,
             value,
@@ -248,9 +296,17 @@ fn number(value: &str, path: &FieldPath) -> FieldErrors {
 
 /// Validates the readiness gates.
 pub(super) fn readiness_gates(spec: &Value, path: &FieldPath) -> FieldErrors {
-    let gate_errors =
-        |(index, gate)| qualified(str_at(gate, "conditionType"), &path.index(index).child("conditionType"));
-    list_at(spec, "readinessGates").iter().enumerate().flat_map(gate_errors).collect()
+    let gate_errors = |(index, gate)| {
+        qualified(
+            str_at(gate, "conditionType"),
+            &path.index(index).child("conditionType"),
+        )
+    };
+    list_at(spec, "readinessGates")
+        .iter()
+        .enumerate()
+        .flat_map(gate_errors)
+        .collect()
 }
 
 /// Validates the scheduling gates.
@@ -308,20 +364,30 @@ pub(super) fn spread_constraints(
 fn spread_topology(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let action = str_at(constraint, "whenUnsatisfiable");
     let mut errors = FieldErrors::new();
-    errors.extend(positive(int_at(constraint, "maxSkew").unwrap_or(0), &path.child("maxSkew")));
+    errors.extend(positive(
+        int_at(constraint, "maxSkew").unwrap_or(0),
+        &path.child("maxSkew"),
+    ));
     if str_at(constraint, "topologyKey").is_empty() {
         errors.push(field::required(&path.child("topologyKey"), "can not be empty"));
     }
     let actions = ["DoNotSchedule", "ScheduleAnyway"];
     if !actions.contains(&action) {
-        errors.push(field::not_supported(&path.child("whenUnsatisfiable"), action, &actions));
+        errors.push(field::not_supported(
+            &path.child("whenUnsatisfiable"),
+            action,
+            &actions,
+        ));
     }
     errors
 }
 
 /// The topology key and the action, which only one constraint may have.
 fn spread_kind(constraint: &Value) -> (&str, &str) {
-    (str_at(constraint, "topologyKey"), str_at(constraint, "whenUnsatisfiable"))
+    (
+        str_at(constraint, "topologyKey"),
+        str_at(constraint, "whenUnsatisfiable"),
+    )
 }
 
 fn spread_policies(constraint: &Value, path: &FieldPath) -> FieldErrors {
@@ -338,7 +404,11 @@ fn spread_policies(constraint: &Value, path: &FieldPath) -> FieldErrors {
     for name in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
         let policy = at(constraint, name).and_then(Value::as_str);
         if let Some(policy) = policy.filter(|policy| !matches!(*policy, "Honor" | "Ignore")) {
-            errors.push(field::not_supported(&path.child(name), policy, &["Honor", "Ignore"]));
+            errors.push(field::not_supported(
+                &path.child(name),
+                policy,
+                &["Honor", "Ignore"],
+            ));
         }
     }
     errors

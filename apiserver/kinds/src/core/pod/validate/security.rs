@@ -52,20 +52,35 @@ pub(super) fn pod(spec: &Value, spec_path: &FieldPath, options: &PodValidationOp
         errors.push(field::invalid(&path.child("shareProcessNamespace"), true, text));
     }
     errors.extend(sysctls(spec, options, &path.child("sysctls")));
-    errors.extend(one_of(context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], &path));
+    errors.extend(one_of(
+        context,
+        "fsGroupChangePolicy",
+        &["Always", "OnRootMismatch"],
+        &path,
+    ));
     errors.extend(seccomp(context, &path.child("seccompProfile")));
     errors.extend(windows(context, &path.child("windowsOptions")));
     errors.extend(app_armor(context, &path.child("appArmorProfile")));
-    errors.extend(one_of(context, "supplementalGroupsPolicy", &["Merge", "Strict"], &path));
-    let changes: &[&str] =
-        if options.any_selinux_change { &["MountOption", "Recursive"] } else { &["Recursive"] };
+    errors.extend(one_of(
+        context,
+        "supplementalGroupsPolicy",
+        &["Merge", "Strict"],
+        &path,
+    ));
+    let changes: &[&str] = if options.any_selinux_change {
+        &["MountOption", "Recursive"]
+    } else {
+        &["Recursive"]
+    };
     errors.extend(one_of(context, "seLinuxChangePolicy", changes, &path));
     errors
 }
 
 /// Validates the security context of a container.
 pub(super) fn container(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
-    let Some(context) = at(container, "securityContext") else { return FieldErrors::new() };
+    let Some(context) = at(container, "securityContext") else {
+        return FieldErrors::new();
+    };
     let mut errors = FieldErrors::new();
     for name in ["runAsUser", "runAsGroup"] {
         errors.extend(id(context, name, path));
@@ -90,13 +105,17 @@ fn escalation(context: &Value, path: &FieldPath) -> FieldErrors {
     let bad = |text: &str| field::invalid(path, internal::bad_value("*SecurityContext", Some(context)), text);
     let mut errors = FieldErrors::new();
     if bool_at(context, "privileged") == Some(true) {
-        errors.push(bad("cannot set `allowPrivilegeEscalation` to false and `privileged` to true"));
+        errors.push(bad(
+            "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
+        ));
     }
-    for _ in
-        strings_at(context, "capabilities.add").iter().filter(|capability| **capability == "CAP_SYS_ADMIN")
+    for _ in strings_at(context, "capabilities.add")
+        .iter()
+        .filter(|capability| **capability == "CAP_SYS_ADMIN")
     {
-        errors
-            .push(bad("cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN"));
+        errors.push(bad(
+            "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
+        ));
     }
     errors
 }
@@ -129,7 +148,11 @@ fn sysctls(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> Fi
             errors.push(field::duplicate(&path, name));
         }
         if let Some(shared) = shared_with_host(spec, name).filter(|_| !options.any_sysctls) {
-            errors.push(field::invalid(&path, name, format!("may not be specified when '{shared}' is true")));
+            errors.push(field::invalid(
+                &path,
+                name,
+                format!("may not be specified when '{shared}' is true"),
+            ));
         }
         seen.insert(name);
     }
@@ -184,19 +207,27 @@ pub(super) fn has_shared_sysctl(spec: &Value) -> bool {
 }
 
 fn seccomp(context: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(profile) = at(context, "seccompProfile") else { return FieldErrors::new() };
+    let Some(profile) = at(context, "seccompProfile") else {
+        return FieldErrors::new();
+    };
     let mut errors = FieldErrors::new();
     let types = ["Localhost", "RuntimeDefault", "Unconfined"];
     let ty = str_at(profile, "type");
     if ty.is_empty() {
-        errors.push(field::required(&path.child("type"), "type is required when seccompProfile is set"));
+        errors.push(field::required(
+            &path.child("type"),
+            "type is required when seccompProfile is set",
+        ));
     } else if !types.contains(&ty) {
         errors.push(field::not_supported(&path.child("type"), ty, &types));
     }
     let file_path = path.child("localhostProfile");
     match (ty, at(profile, "localhostProfile").and_then(Value::as_str)) {
         ("Localhost", None) => {
-            errors.push(field::required(&file_path, "must be set when seccomp type is Localhost"));
+            errors.push(field::required(
+                &file_path,
+                "must be set when seccomp type is Localhost",
+            ));
         }
         ("Localhost", Some(file)) => errors.extend(relative_path(file, &file_path)),
         (_, Some(_)) => {
@@ -223,22 +254,36 @@ pub(crate) fn app_armor_profile(profile: &Value, path: &FieldPath) -> FieldError
     let mut errors = FieldErrors::new();
     match (str_at(profile, "type"), name) {
         ("Localhost", None | Some("")) => {
-            errors.push(field::required(&name_path, "must be set when AppArmor type is Localhost"));
+            errors.push(field::required(
+                &name_path,
+                "must be set when AppArmor type is Localhost",
+            ));
         }
         ("Localhost", Some(name)) => {
             if name.trim() != name {
-                errors.push(field::invalid(&name_path, name, "must not be padded with whitespace"));
+                errors.push(field::invalid(
+                    &name_path,
+                    name,
+                    "must not be padded with whitespace",
+                ));
             }
             if name.len() > APP_ARMOR_PROFILE_MAX {
                 errors.push(field::too_long(&name_path, APP_ARMOR_PROFILE_MAX));
             }
         }
         ("RuntimeDefault" | "Unconfined", Some(name)) => {
-            errors.push(field::invalid(&name_path, name, "can only be set when AppArmor type is Localhost"));
+            errors.push(field::invalid(
+                &name_path,
+                name,
+                "can only be set when AppArmor type is Localhost",
+            ));
         }
         ("RuntimeDefault" | "Unconfined", None) => {}
         ("", _) => {
-            errors.push(field::required(&path.child("type"), "type is required when appArmorProfile is set"));
+            errors.push(field::required(
+                &path.child("type"),
+                "type is required when appArmorProfile is set",
+            ));
         }
         (other, _) => {
             let types = ["Localhost", "RuntimeDefault", "Unconfined"];
@@ -252,19 +297,31 @@ pub(crate) fn app_armor_profile(profile: &Value, path: &FieldPath) -> FieldError
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
 
 fn windows(context: &Value, path: &FieldPath) -> FieldErrors {
-    let Some(options) = at(context, "windowsOptions") else { return FieldErrors::new() };
+    let Some(options) = at(context, "windowsOptions") else {
+        return FieldErrors::new();
+    };
     let text_of = |name: &str| at(options, name).and_then(Value::as_str);
     let mut errors = FieldErrors::new();
     if let Some(name) = text_of("gmsaCredentialSpecName") {
-        errors.extend(field::invalid_each(&path.child("gmsaCredentialSpecName"), name, dns_subdomain(name)));
+        errors.extend(field::invalid_each(
+            &path.child("gmsaCredentialSpecName"),
+            name,
+            dns_subdomain(name),
+        ));
     }
     let spec_path = path.child("gmsaCredentialSpec");
     match text_of("gmsaCredentialSpec") {
-        Some("") => {
-            errors.push(field::invalid(&spec_path, "", "gmsaCredentialSpec cannot be an empty string"))
-        }
+        Some("") => errors.push(field::invalid(
+            &spec_path,
+            "",
+            "gmsaCredentialSpec cannot be an empty string",
+        )),
         Some(spec) if spec.len() > CREDENTIAL_SPEC_MAX => {
-            errors.push(field::invalid(&spec_path, spec, "gmsaCredentialSpec size must be under 64 KiB"));
+            errors.push(field::invalid(
+                &spec_path,
+                spec,
+                "gmsaCredentialSpec size must be under 64 KiB",
+            ));
         }
         _ => {}
     }
@@ -302,7 +359,9 @@ fn windows_user(name: &str) -> Vec<&'static str> {
     if !user.is_empty() && user.chars().all(|c| matches!(c, '.' | ' ')) {
         texts.push("runAsUserName's User cannot contain only periods or spaces");
     }
-    if user.contains(['"', '/', '\\', ':', ';', '|', '=', ',', '+', '*', '?', '<', '>', '@', '[', ']']) {
+    if user.contains([
+        '"', '/', '\\', ':', ';', '|', '=', ',', '+', '*', '?', '<', '>', '@', '[', ']',
+    ]) {
         texts.push("runAsUserName's User cannot contain the following characters: \"/\\:;|=,+*?<>@[]");
     }
     texts

@@ -16,24 +16,33 @@ pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecut
 
 /// All terms of the pod's affinity and anti-affinity to other pods.
 pub(crate) fn pod_affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
-    ["podAffinity", "podAntiAffinity"].into_iter().flat_map(move |kind| {
-        let affinity = &spec["affinity"][kind];
-        let weighted = list_at(affinity, PREFERRED).iter();
-        let required = list_at(affinity, REQUIRED).iter();
-        weighted.filter_map(|term| at(term, "podAffinityTerm")).chain(required)
-    })
+    ["podAffinity", "podAntiAffinity"]
+        .into_iter()
+        .flat_map(move |kind| {
+            let affinity = &spec["affinity"][kind];
+            let weighted = list_at(affinity, PREFERRED).iter();
+            let required = list_at(affinity, REQUIRED).iter();
+            weighted
+                .filter_map(|term| at(term, "podAffinityTerm"))
+                .chain(required)
+        })
 }
 
 /// Validates `matchLabelKeys` and `mismatchLabelKeys` of a term or spread constraint. The selector already
 /// contains the requirements that were created from them.
 pub(super) fn label_keys(owner: &Value, path: &FieldPath) -> FieldErrors {
-    let (matching, mismatching) =
-        (strings_at(owner, "matchLabelKeys"), strings_at(owner, "mismatchLabelKeys"));
+    let (matching, mismatching) = (
+        strings_at(owner, "matchLabelKeys"),
+        strings_at(owner, "mismatchLabelKeys"),
+    );
     let mut errors = FieldErrors::new();
     for (name, keys) in [("matchLabelKeys", &matching), ("mismatchLabelKeys", &mismatching)] {
         let path = path.child(name);
         if !keys.is_empty() && at(owner, "labelSelector").is_none() {
-            errors.push(field::forbidden(&path, "must not be specified when labelSelector is not set"));
+            errors.push(field::forbidden(
+                &path,
+                "must not be specified when labelSelector is not set",
+            ));
             continue;
         }
         for (index, key) in keys.iter().enumerate() {
@@ -42,9 +51,17 @@ pub(super) fn label_keys(owner: &Value, path: &FieldPath) -> FieldErrors {
     }
     errors.extend(selected_twice(owner, &matching, path));
     let mismatching = BTreeSet::from_iter(mismatching);
-    for (index, key) in matching.iter().enumerate().filter(|(_, key)| mismatching.contains(*key)) {
+    for (index, key) in matching
+        .iter()
+        .enumerate()
+        .filter(|(_, key)| mismatching.contains(*key))
+    {
         let path = path.item("matchLabelKeys", index);
-        errors.push(field::invalid(&path, *key, "exists in both matchLabelKeys and mismatchLabelKeys"));
+        errors.push(field::invalid(
+            &path,
+            *key,
+            "exists in both matchLabelKeys and mismatchLabelKeys",
+        ));
     }
     errors
 }
@@ -79,7 +96,10 @@ pub(super) fn old_label_keys(constraint: &Value, path: &FieldPath) -> FieldError
     }
     let mut errors = FieldErrors::new();
     if at(constraint, "labelSelector").is_none() {
-        errors.push(field::forbidden(path, "must not be specified when labelSelector is not set"));
+        errors.push(field::forbidden(
+            path,
+            "must not be specified when labelSelector is not set",
+        ));
     }
     let in_labels = |key: &str| {
         at(constraint, "labelSelector.matchLabels").is_some_and(|labels| labels.get(key).is_some())
@@ -89,7 +109,11 @@ pub(super) fn old_label_keys(constraint: &Value, path: &FieldPath) -> FieldError
         let path = path.index(index);
         errors.extend(validate_label_name(key, &path));
         if in_labels(key) || expressions.contains_key(key) {
-            errors.push(field::invalid(&path, key, "exists in both matchLabelKeys and labelSelector"));
+            errors.push(field::invalid(
+                &path,
+                key,
+                "exists in both matchLabelKeys and labelSelector",
+            ));
         }
     }
     errors

@@ -28,7 +28,10 @@ pub(super) fn template(template: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_annotations(meta, &meta_path.child("annotations"));
     errors.extend(validate_labels(meta, "labels", &meta_path.child("labels")));
     for name in META_FIELDS.iter().filter(|name| at(meta, name).is_some()) {
-        errors.push(field::forbidden(&meta_path.child(name_as_printed(name)), "cannot be set"));
+        errors.push(field::forbidden(
+            &meta_path.child(name_as_printed(name)),
+            "cannot be set",
+        ));
     }
     errors.extend(claim_spec(
         at(template, "spec").unwrap_or(&null),
@@ -63,20 +66,32 @@ fn name_as_printed(name: &str) -> &str {
 /// Validates the spec of a claim.
 pub(crate) fn claim_spec(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
     let modes_path = path.child("accessModes");
-    let of_selector =
-        selector::SelectorValidationOptions { any_values: leniency.any_values, any_operator: false };
+    let of_selector = selector::SelectorValidationOptions {
+        any_values: leniency.any_values,
+        any_operator: false,
+    };
     let mut errors = FieldErrors::new();
     if strings_at(spec, "accessModes").is_empty() {
         errors.push(field::required(&modes_path, "at least 1 access mode is required"));
     }
-    errors.extend(validate_label_selector(spec, "selector", of_selector, &path.child("selector")));
+    errors.extend(validate_label_selector(
+        spec,
+        "selector",
+        of_selector,
+        &path.child("selector"),
+    ));
     errors.extend(access_mode_errors(spec, &modes_path));
     errors.extend(storage(spec, &path.child("resources").key("storage")));
     errors.extend(class_name(spec, "storageClassName", path));
-    if let Some(mode) =
-        at(spec, "volumeMode").and_then(Value::as_str).filter(|m| !matches!(*m, "Block" | "Filesystem"))
+    if let Some(mode) = at(spec, "volumeMode")
+        .and_then(Value::as_str)
+        .filter(|m| !matches!(*m, "Block" | "Filesystem"))
     {
-        errors.push(field::not_supported(&path.child("volumeMode"), mode, &["Block", "Filesystem"]));
+        errors.push(field::not_supported(
+            &path.child("volumeMode"),
+            mode,
+            &["Block", "Filesystem"],
+        ));
     }
     errors.extend(data_sources(spec, leniency, path));
     errors.extend(class_name(spec, "volumeAttributesClassName", path));
@@ -86,16 +101,22 @@ pub(crate) fn claim_spec(spec: &Value, leniency: ClaimValidationOptions, path: &
 fn storage(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     match map_at(spec, "resources.requests").and_then(|requests| requests.get("storage")) {
         None => Some(field::required(path, "")),
-        Some(amount) if quantity::of(amount).sign() <= 0 => {
-            Some(field::invalid(path, quantity::of(amount).to_string(), "must be greater than zero"))
-        }
+        Some(amount) if quantity::of(amount).sign() <= 0 => Some(field::invalid(
+            path,
+            quantity::of(amount).to_string(),
+            "must be greater than zero",
+        )),
         Some(_) => None,
     }
 }
 
 fn class_name(spec: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let value = str_at(spec, name);
-    if value.is_empty() { FieldErrors::new() } else { subdomain(value, &path.child(name)) }
+    if value.is_empty() {
+        FieldErrors::new()
+    } else {
+        subdomain(value, &path.child(name))
+    }
 }
 
 fn data_sources(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
@@ -110,7 +131,9 @@ fn data_sources(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath
     };
     // Upstream's value is a pointer to a struct without exported fields, which is printed as `{}`.
     let elsewhere = !str_at(reference, "namespace").is_empty();
-    let differs = ["apiGroup", "kind", "name"].iter().any(|name| at(source, name) != at(reference, name));
+    let differs = ["apiGroup", "kind", "name"]
+        .iter()
+        .any(|name| at(source, name) != at(reference, name));
     let value = || field::BadValue::Printed("{}".to_owned());
     if elsewhere {
         errors.push(field::invalid(
@@ -137,7 +160,11 @@ fn data_source(source: &Value, leniency: ClaimValidationOptions, path: &FieldPat
         errors.push(field::invalid(path, kind, text));
     }
     if !group.is_empty() && !leniency.any_groups {
-        errors.extend(field::invalid_each(&path.child("apiGroup"), group, dns_subdomain(group)));
+        errors.extend(field::invalid_each(
+            &path.child("apiGroup"),
+            group,
+            dns_subdomain(group),
+        ));
     }
     let namespace = str_at(source, "namespace");
     if !namespace.is_empty() {

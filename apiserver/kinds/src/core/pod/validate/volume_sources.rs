@@ -39,14 +39,20 @@ pub(crate) fn validate(
         "glusterfs" => required(source, &["endpoints", "path"], path),
         "flocker" => flocker(source, path),
         "persistentVolumeClaim" => required(source, &["claimName"], path),
-        "rbd" => [list_required(source, "monitors", path), required(source, &["image"], path)]
-            .into_iter()
-            .flatten()
-            .collect(),
-        "cinder" => [required(source, &["volumeID"], path), secret_reference(source, path)]
-            .into_iter()
-            .flatten()
-            .collect(),
+        "rbd" => [
+            list_required(source, "monitors", path),
+            required(source, &["image"], path),
+        ]
+        .into_iter()
+        .flatten()
+        .collect(),
+        "cinder" => [
+            required(source, &["volumeID"], path),
+            secret_reference(source, path),
+        ]
+        .into_iter()
+        .flatten()
+        .collect(),
         "cephfs" => list_required(source, "monitors", path),
         "quobyte" => quobyte(source, path),
         "downwardAPI" => downward_api(source, path),
@@ -72,27 +78,47 @@ pub(crate) fn validate(
 
 fn required(source: &Value, names: &[&str], path: &FieldPath) -> FieldErrors {
     let missing = names.iter().filter(|name| str_at(source, name).is_empty());
-    missing.map(|name| field::required(&path.child(name), "")).collect()
+    missing
+        .map(|name| field::required(&path.child(name), ""))
+        .collect()
 }
 
 fn list_required(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
-    list_at(source, name).is_empty().then(|| field::required(&path.child(name), "")).into_iter().collect()
+    list_at(source, name)
+        .is_empty()
+        .then(|| field::required(&path.child(name), ""))
+        .into_iter()
+        .collect()
 }
 
 fn secret_reference(source: &Value, path: &FieldPath) -> FieldErrors {
     let nameless = at(source, "secretRef").is_some() && str_at(source, "secretRef.name").is_empty();
-    nameless.then(|| field::required(&path.child("secretRef").child("name"), "")).into_iter().collect()
+    nameless
+        .then(|| field::required(&path.child("secretRef").child("name"), ""))
+        .into_iter()
+        .collect()
 }
 
 fn empty_dir(source: &Value, path: &FieldPath) -> FieldErrors {
     let negative = at(source, "sizeLimit").is_some_and(|limit| quantity::is_negative(&quantity::of(limit)));
     let text = "SizeLimit field must be a valid resource quantity";
-    negative.then(|| field::forbidden(&path.child("sizeLimit"), text)).into_iter().collect()
+    negative
+        .then(|| field::forbidden(&path.child("sizeLimit"), text))
+        .into_iter()
+        .collect()
 }
 
 fn host_path(source: &Value, path: &FieldPath) -> FieldErrors {
-    const TYPES: [&str; 8] =
-        ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+    const TYPES: [&str; 8] = [
+        "",
+        "BlockDevice",
+        "CharDevice",
+        "Directory",
+        "DirectoryOrCreate",
+        "File",
+        "FileOrCreate",
+        "Socket",
+    ];
     let place = str_at(source, "path");
     if place.is_empty() {
         return field::required(&path.child("path"), "").into();
@@ -107,7 +133,10 @@ fn host_path(source: &Value, path: &FieldPath) -> FieldErrors {
 
 fn git_repo(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["repository"], path);
-    errors.extend(relative_path(str_at(source, "directory"), &path.child("directory")));
+    errors.extend(relative_path(
+        str_at(source, "directory"),
+        &path.child("directory"),
+    ));
     errors
 }
 
@@ -115,7 +144,11 @@ fn disk(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &[name], path);
     let partition = int_at(source, "partition").unwrap_or(0);
     if !(0..=255).contains(&partition) {
-        errors.push(field::invalid(&path.child("partition"), partition, inclusive_range(1, 255)));
+        errors.push(field::invalid(
+            &path.child("partition"),
+            partition,
+            inclusive_range(1, 255),
+        ));
     }
     errors
 }
@@ -149,7 +182,11 @@ fn nfs(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["server", "path"], path);
     let place = str_at(source, "path");
     if !place.starts_with('/') {
-        errors.push(field::invalid(&path.child("path"), place, "must be an absolute path"));
+        errors.push(field::invalid(
+            &path.child("path"),
+            place,
+            "must be an absolute path",
+        ));
     }
     errors
 }
@@ -174,8 +211,9 @@ pub(crate) fn iscsi_access(source: &Value, path: &FieldPath) -> FieldErrors {
     if !(0..=255).contains(&lun) {
         errors.push(field::invalid(&path.child("lun"), lun, inclusive_range(0, 255)));
     }
-    let authenticates =
-        ["chapAuthDiscovery", "chapAuthSession"].iter().any(|name| bool_at(source, name) == Some(true));
+    let authenticates = ["chapAuthDiscovery", "chapAuthSession"]
+        .iter()
+        .any(|name| bool_at(source, name) == Some(true));
     if authenticates && at(source, "secretRef").is_none() {
         errors.push(field::required(&path.child("secretRef"), ""));
     }
@@ -195,7 +233,11 @@ pub(crate) fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
     } else if name.starts_with("naa") {
         after_prefix("naa").is_some_and(|rest| alphanumeric(rest, 32))
     } else {
-        return Some(field::invalid(path, name, "must be valid format starting with iqn, eui, or naa"));
+        return Some(field::invalid(
+            path,
+            name,
+            "must be valid format starting with iqn, eui, or naa",
+        ));
     };
     (!good).then(|| field::invalid(path, name, "must be valid format"))
 }
@@ -209,7 +251,9 @@ fn is_iqn(rest: &str) -> bool {
         && bytes[7] == b'.';
     date && rest[8..].split_once(':').is_some_and(|(authority, name)| {
         !authority.is_empty()
-            && authority.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.'))
+            && authority
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.'))
             && !name.is_empty()
             && !name.contains(|c: char| c.is_whitespace() || ",;*&$|".contains(c))
     })
@@ -219,7 +263,10 @@ fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
     let (name, uuid) = (str_at(source, "datasetName"), str_at(source, "datasetUUID"));
     let mut errors = FieldErrors::new();
     match (name.is_empty(), uuid.is_empty()) {
-        (true, true) => errors.push(field::required(path, "one of datasetName and datasetUUID is required")),
+        (true, true) => errors.push(field::required(
+            path,
+            "one of datasetName and datasetUUID is required",
+        )),
         (false, false) => {
             let text = "datasetName and datasetUUID can not be specified simultaneously";
             errors.push(field::invalid(path, "resource", text));
@@ -227,7 +274,11 @@ fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
         _ => {}
     }
     if name.contains('/') {
-        errors.push(field::invalid(&path.child("datasetName"), name, "must not contain '/'"));
+        errors.push(field::invalid(
+            &path.child("datasetName"),
+            name,
+            "must not contain '/'",
+        ));
     }
     errors
 }
@@ -257,7 +308,11 @@ fn is_host_port(pair: &str) -> bool {
 fn downward_api(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors: FieldErrors = file_mode(source, "defaultMode", path).into_iter().collect();
     // As upstream, the error contains the path of the volume instead of the item.
-    errors.extend(list_at(source, "items").iter().flat_map(|item| downward_item(item, path)));
+    errors.extend(
+        list_at(source, "items")
+            .iter()
+            .flat_map(|item| downward_item(item, path)),
+    );
     errors
 }
 
@@ -267,7 +322,11 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     match (at(item, "fieldRef"), at(item, "resourceFieldRef")) {
         (Some(reference), resource) => {
-            errors.extend(env::field_reference(reference, &env::FILE_FIELDS, &path.child("fieldRef")));
+            errors.extend(env::field_reference(
+                reference,
+                &env::FILE_FIELDS,
+                &path.child("fieldRef"),
+            ));
             if resource.is_some() {
                 let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 errors.push(field::invalid(path, "resource", text));
@@ -275,11 +334,16 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
         }
         (None, Some(reference)) => {
             let path = path.child("resourceFieldRef");
-            errors.extend(env::resource_reference(reference, env::ContainerNaming::Named, &path));
+            errors.extend(env::resource_reference(
+                reference,
+                env::ContainerNaming::Named,
+                &path,
+            ));
         }
-        (None, None) => {
-            errors.push(field::required(path, "one of fieldRef and resourceFieldRef is required"))
-        }
+        (None, None) => errors.push(field::required(
+            path,
+            "one of fieldRef and resourceFieldRef is required",
+        )),
     }
     errors.extend(file_mode(item, "mode", path));
     errors
@@ -302,9 +366,10 @@ fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
     }
     if !targets.is_empty() {
         match int_at(source, "lun") {
-            None => {
-                errors.push(field::required(&path.child("lun"), "lun is required if targetWWNs is specified"))
-            }
+            None => errors.push(field::required(
+                &path.child("lun"),
+                "lun is required if targetWWNs is specified",
+            )),
             Some(lun) if !(0..=255).contains(&lun) => {
                 errors.push(field::invalid(&path.child("lun"), lun, inclusive_range(0, 255)));
             }
@@ -317,8 +382,12 @@ fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
 fn flex_volume(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["driver"], path);
     for (key, _) in entries_at(source, "options") {
-        let namespace =
-            format!(".{}", key.split_once('/').map_or(key, |(namespace, _)| namespace).to_lowercase());
+        let namespace = format!(
+            ".{}",
+            key.split_once('/')
+                .map_or(key, |(namespace, _)| namespace)
+                .to_lowercase()
+        );
         if namespace.ends_with(".kubernetes.io") || namespace.ends_with(".k8s.io") {
             let text = "kubernetes.io and k8s.io namespaces are reserved";
             errors.push(field::invalid(&path.child("options").key(key), key, text));
@@ -329,11 +398,13 @@ fn flex_volume(source: &Value, path: &FieldPath) -> FieldErrors {
 
 fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["diskName", "diskURI"], path);
-    for (name, supported) in
-        [("cachingMode", ["None", "ReadOnly", "ReadWrite"]), ("kind", ["Dedicated", "Managed", "Shared"])]
-    {
-        if let Some(value) =
-            at(source, name).and_then(Value::as_str).filter(|value| !supported.contains(value))
+    for (name, supported) in [
+        ("cachingMode", ["None", "ReadOnly", "ReadWrite"]),
+        ("kind", ["Dedicated", "Managed", "Shared"]),
+    ] {
+        if let Some(value) = at(source, name)
+            .and_then(Value::as_str)
+            .filter(|value| !supported.contains(value))
         {
             errors.push(field::not_supported(&path.child(name), value, &supported));
         }
@@ -345,9 +416,10 @@ fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
             "/subscriptions/",
             "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}",
         ),
-        Some(_) => {
-            ("https://", "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd")
-        }
+        Some(_) => (
+            "https://",
+            "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd",
+        ),
     };
     if !uri.starts_with(prefix) {
         errors.push(field::not_supported(&path.child("diskURI"), uri, &[form]));
@@ -371,7 +443,10 @@ fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
     if let Some(secret) = at(source, "nodePublishSecretRef") {
         match str_at(secret, "name") {
-            "" => errors.push(field::required(&path.child("nodePublishSecretRef").child("name"), "")),
+            "" => errors.push(field::required(
+                &path.child("nodePublishSecretRef").child("name"),
+                "",
+            )),
             name => errors.extend(subdomain(name, &path.child("name"))),
         }
     }
@@ -383,6 +458,9 @@ fn image(source: &Value, path: &FieldPath, options: &PodValidationOptions) -> Fi
     if options.is_pod {
         errors.extend(required(source, &["reference"], path));
     }
-    errors.extend(containers::pull_policy(str_at(source, "pullPolicy"), &path.child("pullPolicy")));
+    errors.extend(containers::pull_policy(
+        str_at(source, "pullPolicy"),
+        &path.child("pullPolicy"),
+    ));
     errors
 }

@@ -18,13 +18,21 @@ const SOURCES: [(&str, &str, &str); 30] = [
     ("hostPath", "hostPath", "hostPath"),
     ("gitRepo", "gitRepo", "gitRepo"),
     ("gcePersistentDisk", "gcePersistentDisk", "persistentDisk"),
-    ("awsElasticBlockStore", "awsElasticBlockStore", "awsElasticBlockStore"),
+    (
+        "awsElasticBlockStore",
+        "awsElasticBlockStore",
+        "awsElasticBlockStore",
+    ),
     ("secret", "secret", "secret"),
     ("nfs", "nfs", "nfs"),
     ("iscsi", "iscsi", "iscsi"),
     ("glusterfs", "glusterfs", "glusterfs"),
     ("flocker", "flocker", "flocker"),
-    ("persistentVolumeClaim", "persistentVolumeClaim", "persistentVolumeClaim"),
+    (
+        "persistentVolumeClaim",
+        "persistentVolumeClaim",
+        "persistentVolumeClaim",
+    ),
     ("rbd", "rbd", "rbd"),
     ("cinder", "cinder", "cinder"),
     ("cephfs", "cephFS", "cephfs"),
@@ -35,7 +43,11 @@ const SOURCES: [(&str, &str, &str); 30] = [
     ("configMap", "configMap", "configMap"),
     ("azureFile", "azureFile", "azureFile"),
     ("vsphereVolume", "vsphereVolume", "vsphereVolume"),
-    ("photonPersistentDisk", "photonPersistentDisk", "photonPersistentDisk"),
+    (
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+        "photonPersistentDisk",
+    ),
     ("portworxVolume", "portworxVolume", "portworxVolume"),
     ("azureDisk", "azureDisk", "azureDisk"),
     ("storageos", "storageos", "storageos"),
@@ -82,7 +94,11 @@ pub(super) fn validate<'a>(
         let claim = str_at(volume, "persistentVolumeClaim.claimName");
         if created.contains(claim) {
             let text = "must not reference a PVC that gets created for an ephemeral volume";
-            errors.push(field::invalid(&path.child("persistentVolumeClaim").child("claimName"), claim, text));
+            errors.push(field::invalid(
+                &path.child("persistentVolumeClaim").child("claimName"),
+                claim,
+                text,
+            ));
         }
     }
     (good, errors)
@@ -93,14 +109,18 @@ fn source(volume: &Value, pod_name: &str, path: &FieldPath, options: &PodValidat
     let mut found = false;
     let position = |(name, _)| SOURCES.iter().position(|(known, ..)| *known == name);
     // One bit for each source, so that the few that are present are visited in the order of the table.
-    let mut given =
-        present(volume).filter_map(position).fold(0u32, |given, position| given | (1 << position));
+    let mut given = present(volume)
+        .filter_map(position)
+        .fold(0u32, |given, position| given | (1 << position));
     while given != 0 {
         let (name, second, own) = SOURCES[given.trailing_zeros() as usize];
         given &= given - 1;
         let source = &volume[name];
         if found {
-            errors.push(field::forbidden(&path.child(second), "may not specify more than 1 volume type"));
+            errors.push(field::forbidden(
+                &path.child(second),
+                "may not specify more than 1 volume type",
+            ));
         } else {
             found = true;
             errors.extend(volume_sources::validate(name, source, &path.child(own), options));

@@ -17,7 +17,11 @@ fn needs(new: &Value, old: Option<&Value>, families: &[ServiceIpFamily]) -> Resu
     }
     for need in needs.node_ports {
         let indexes: Vec<String> = need.indexes.iter().map(ToString::to_string).collect();
-        parts.push(format!("#{}:{}", indexes.join(","), any(need.requested.map(|port| port.to_string()))));
+        parts.push(format!(
+            "#{}:{}",
+            indexes.join(","),
+            any(need.requested.map(|port| port.to_string()))
+        ));
     }
     if let Some(port) = needs.health_check {
         parts.push(format!("health:{}", any(port.map(|port| port.to_string()))));
@@ -37,11 +41,26 @@ const TWO: &[ServiceIpFamily] = &[ServiceIpFamily::V4, ServiceIpFamily::V6];
 #[test]
 fn a_new_service_needs_an_address_of_each_family() {
     check(json!({"type": "ClusterIP"}), None, ONE, "v4:any");
-    check(json!({"type": "ClusterIP", "clusterIP": "10.0.0.1"}), None, ONE, "v4:10.0.0.1");
+    check(
+        json!({"type": "ClusterIP", "clusterIP": "10.0.0.1"}),
+        None,
+        ONE,
+        "v4:10.0.0.1",
+    );
     check(json!({"type": "ClusterIP", "clusterIP": "None"}), None, ONE, "");
     check(json!({"type": "ExternalName"}), None, ONE, "");
-    check(json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}), None, ONE, "v4:any");
-    check(json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}), None, TWO, "v4:any v6:any");
+    check(
+        json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}),
+        None,
+        ONE,
+        "v4:any",
+    );
+    check(
+        json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}),
+        None,
+        TWO,
+        "v4:any v6:any",
+    );
     check(
         json!({"type": "ClusterIP", "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]}),
         None,
@@ -59,8 +78,18 @@ fn a_new_service_needs_an_address_of_each_family() {
 #[test]
 fn ports_of_one_number_share_a_node_port() {
     let ports = |ports: Value| json!({"type": "NodePort", "clusterIP": "10.0.0.1", "ports": ports});
-    check(ports(json!([{"port": 80}, {"port": 81}])), None, ONE, "v4:10.0.0.1 #0:any #1:any");
-    check(ports(json!([{"port": 53}, {"port": 53, "nodePort": 30001}])), None, ONE, "v4:10.0.0.1 #0,1:30001");
+    check(
+        ports(json!([{"port": 80}, {"port": 81}])),
+        None,
+        ONE,
+        "v4:10.0.0.1 #0:any #1:any",
+    );
+    check(
+        ports(json!([{"port": 53}, {"port": 53, "nodePort": 30001}])),
+        None,
+        ONE,
+        "v4:10.0.0.1 #0,1:30001",
+    );
     check(
         ports(json!([{"port": 53, "nodePort": 30001}, {"port": 53, "nodePort": 30002}])),
         None,
@@ -80,7 +109,12 @@ fn a_load_balancer_with_local_traffic_policy_needs_a_health_check() {
 fn an_update_keeps_allocated_values() {
     let old = json!({"type": "NodePort", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "ipFamilies": ["IPv4"],
         "ipFamilyPolicy": "SingleStack", "ports": [{"name": "a", "port": 80, "nodePort": 30001}]});
-    check(json!({"type": "NodePort", "ports": [{"name": "a", "port": 81}]}), Some(old.clone()), ONE, "");
+    check(
+        json!({"type": "NodePort", "ports": [{"name": "a", "port": 81}]}),
+        Some(old.clone()),
+        ONE,
+        "",
+    );
     check(
         json!({"type": "NodePort", "ports": [{"name": "b", "port": 81}]}),
         Some(old.clone()),
@@ -104,5 +138,11 @@ fn an_update_keeps_allocated_values() {
         Some(&json!({"spec": {"type": "ClusterIP", "clusterIPs": ["10.0.0.1"]}})),
         &json!({ "spec": old }),
     );
-    assert_eq!(released, ServiceAllocations { addresses: Vec::new(), ports: vec![30001] });
+    assert_eq!(
+        released,
+        ServiceAllocations {
+            addresses: Vec::new(),
+            ports: vec![30001]
+        }
+    );
 }

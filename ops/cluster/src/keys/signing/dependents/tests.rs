@@ -12,8 +12,9 @@ fn at(minutes: i64) -> Timestamp {
 }
 
 fn switched() -> KeyLineage {
-    let mut lineage =
-        KeyLineage::new(KeyGeneration::of(CertificateAuthority::create("old", at(-9)).unwrap().issued()));
+    let mut lineage = KeyLineage::new(KeyGeneration::of(
+        CertificateAuthority::create("old", at(-9)).unwrap().issued(),
+    ));
     lineage.introduce(lineage.signing.successor("new", at(0)).unwrap());
     lineage.switch();
     lineage
@@ -48,7 +49,9 @@ fn a_node_depends_on_the_old_authority_until_it_reports_the_new_one() {
 fn a_namespace_depends_on_the_old_authority_until_it_has_the_new_one() {
     let lineage = switched();
     let depends = |bundle: &str| {
-        facts(&lineage, 0).root_map(&object(json!({"metadata": {}, "data": {"ca.crt": bundle}}))).is_some()
+        facts(&lineage, 0)
+            .root_map(&object(json!({"metadata": {}, "data": {"ca.crt": bundle}})))
+            .is_some()
     };
     assert!(depends(&lineage.trusted().last().unwrap().certificate) && !depends(&lineage.bundle()));
 }
@@ -60,7 +63,9 @@ fn a_secret_depends_on_the_key_that_its_token_names() {
         let header = URL_SAFE_NO_PAD.encode(json!({"alg": "RS256", "kid": key}).to_string());
         let data = json!({"token": STANDARD.encode(format!("{header}.e30.AA"))});
         facts(&lineage, 0)
-            .secret(&object(json!({"metadata": {"namespace": "a", "name": "b"}, "data": data})))
+            .secret(&object(
+                json!({"metadata": {"namespace": "a", "name": "b"}, "data": data}),
+            ))
             .is_some()
     };
     assert!(depends(&lineage.trusted().last().unwrap().id) && depends(""));
@@ -69,8 +74,10 @@ fn a_secret_depends_on_the_key_that_its_token_names() {
 
 #[test]
 fn a_pod_depends_on_the_old_key_until_its_node_must_have_renewed_its_tokens() {
-    let (lineage, nodes) =
-        (switched(), BTreeMap::from([("up".to_owned(), true), ("down".to_owned(), false)]));
+    let (lineage, nodes) = (
+        switched(),
+        BTreeMap::from([("up".to_owned(), true), ("down".to_owned(), false)]),
+    );
     for (created, seconds, node, now, depends) in [
         (-5, Some(3600), Some("up"), 49, true),
         (-5, Some(3600), Some("up"), 50, false),
@@ -111,6 +118,13 @@ fn a_client_depends_only_with_a_credential_that_is_still_valid() {
         seen("b", 9, Some("1")),
         seen("deleted", 9, Some("2")),
     ];
-    let found = RotationFacts { clients, ..facts(&lineage, 5) }.clients(&["1".to_owned()].into(), "");
-    assert_eq!(Vec::from_iter(found.iter().map(|dependent| &*dependent.name)), ["a", "b"]);
+    let found = RotationFacts {
+        clients,
+        ..facts(&lineage, 5)
+    }
+    .clients(&["1".to_owned()].into(), "");
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|dependent| &*dependent.name)),
+        ["a", "b"]
+    );
 }

@@ -53,7 +53,11 @@ fn backed_up(
         pause_ms: 1,
         bytes: 1,
     });
-    let status = json!(VolumeBackupStatus { last, failure: failure.map(str::to_owned), running: None });
+    let status = json!(VolumeBackupStatus {
+        last,
+        failure: failure.map(str::to_owned),
+        running: None
+    });
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
 }
@@ -63,8 +67,10 @@ fn backed_up(
 fn check(all: &VolumeFacts<'_>, has_schedule: bool, expected: &[&str]) {
     let found = all.findings(has_schedule, NOW);
     assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:?}");
-    let text: String =
-        found.iter().map(|one| format!("{:?}: {} -> {}", one.health, one.what, one.fix)).collect();
+    let text: String = found
+        .iter()
+        .map(|one| format!("{:?}: {} -> {}", one.health, one.what, one.fix))
+        .collect();
     assert!(expected.iter().all(|part| text.contains(part)), "{text}");
 }
 
@@ -73,13 +79,26 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
     check(
         &cluster(None),
         false,
-        &["Degraded: node h is not in the cluster", "shop/data (no backup)", "start empty"],
+        &[
+            "Degraded: node h is not in the cluster",
+            "shop/data (no backup)",
+            "start empty",
+        ],
     );
-    let silent = backed_up(cluster(Some(("Unknown", json!({})))), 12, false, Some("unreachable"));
+    let silent = backed_up(
+        cluster(Some(("Unknown", json!({})))),
+        12,
+        false,
+        Some("unreachable"),
+    );
     check(
         &silent,
         true,
-        &["Degraded: node n is not Ready", "(backup 12m old)", "volume recover --from-node n"],
+        &[
+            "Degraded: node n is not Ready",
+            "(backup 12m old)",
+            "volume recover --from-node n",
+        ],
     );
     let mut many = cluster(None);
     many.bound = vec![many.bound[0].clone(); 500];
@@ -88,9 +107,10 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
 
 #[test]
 fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
-    for (version, expected) in
-        [("postgresql.cnpg.io/v1", "pods: shop/replica (Cluster db)"), ("example.com/v1", "volume recover")]
-    {
+    for (version, expected) in [
+        ("postgresql.cnpg.io/v1", "pods: shop/replica (Cluster db)"),
+        ("example.com/v1", "volume recover"),
+    ] {
         let mut all = backed_up(ready(), 12, false, None);
         let owners =
             json!([{"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "o", "controller": true}]);
@@ -108,17 +128,27 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
 
 #[test]
 fn a_volume_that_velero_skips_is_named() {
-    let mut all = VolumeFacts { has_velero: true, ..ready() };
+    let mut all = VolumeFacts {
+        has_velero: true,
+        ..ready()
+    };
     check(&all, false, &[]);
     all.bound[0] = provisioning::volume(&all.claims["u"], &json!({}), "h", None);
-    check(&all, false, &["backups of Velero lack the files", "shop/data", "volume move"]);
+    check(
+        &all,
+        false,
+        &["backups of Velero lack the files", "shop/data", "volume move"],
+    );
     all.has_velero = false;
     check(&all, false, &[]);
 }
 
 #[test]
 fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
-    for (mut all, expected) in [(cluster(None), &["Degraded", "shop/data (on h)"][..]), (ready(), &[])] {
+    for (mut all, expected) in [
+        (cluster(None), &["Degraded", "shop/data (on h)"][..]),
+        (ready(), &[]),
+    ] {
         all.bound[0]["spec"]["local"]["path"] = "/data".into();
         check(&all, true, expected);
     }
@@ -126,18 +156,33 @@ fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
 
 #[test]
 fn backups_count_only_with_a_schedule() {
-    let unset = VolumeFacts { interval: None, ..ready() };
+    let unset = VolumeFacts {
+        interval: None,
+        ..ready()
+    };
     for (all, expected) in [
         (backed_up(ready(), 130, false, None), &[][..]),
-        (backed_up(ready(), 140, false, None), &["Degraded", "overdue: shop/data (backup 2h old)"]),
+        (
+            backed_up(ready(), 140, false, None),
+            &["Degraded", "overdue: shop/data (backup 2h old)"],
+        ),
         (
             backed_up(ready(), 5, false, Some("bucket is full")),
             &["Degraded", "fail: shop/data (bucket is full)"],
         ),
-        (backed_up(ready(), 5, true, None), &["Healthy", "no protection against its loss: shop/data"]),
+        (
+            backed_up(ready(), 5, true, None),
+            &["Healthy", "no protection against its loss: shop/data"],
+        ),
         (ready(), &["Degraded", "no backup yet"]),
         (unset, &["Healthy", "volume-backup-interval=1h"]),
-        (VolumeFacts { interval: Some("never".to_owned()), ..backed_up(ready(), 500, true, None) }, &[]),
+        (
+            VolumeFacts {
+                interval: Some("never".to_owned()),
+                ..backed_up(ready(), 500, true, None)
+            },
+            &[],
+        ),
     ] {
         check(&all, true, expected);
         check(&all, false, &[]);
@@ -146,7 +191,13 @@ fn backups_count_only_with_a_schedule() {
 
 #[test]
 fn an_ephemeral_volume_needs_no_backup() {
-    for mut all in [ready(), VolumeFacts { interval: None, ..ready() }] {
+    for mut all in [
+        ready(),
+        VolumeFacts {
+            interval: None,
+            ..ready()
+        },
+    ] {
         let claim = all.claims.get_mut("u").expect("the claim");
         claim["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "controller": true}]);
         check(&all, true, &[]);
@@ -161,7 +212,11 @@ fn what_a_node_reports_is_named_by_its_claim() {
             format!("pvc-u={}", 200 << 20),
             &["more than their size: shop/data (200Mi of 100Mi)"][..],
         ),
-        (OVERSIZED, format!("pvc-u={}", 95 << 20), &["nearly full: shop/data"]),
+        (
+            OVERSIZED,
+            format!("pvc-u={}", 95 << 20),
+            &["nearly full: shop/data"],
+        ),
         (OVERSIZED, format!("pvc-u={},pvc-gone=1,x", 40 << 20), &[]),
         (
             FULL,
@@ -173,7 +228,11 @@ fn what_a_node_reports_is_named_by_its_claim() {
             "nothing is mounted at /d; run this".to_owned(),
             &["volume: nothing is mounted at /d", ".kontiki-new"],
         ),
-        (STRAY, "pvc-v_first".to_owned(), &["Healthy", "pvc-v_first (on n)"]),
+        (
+            STRAY,
+            "pvc-v_first".to_owned(),
+            &["Healthy", "pvc-v_first (on n)"],
+        ),
     ] {
         check(&cluster(Some(("True", json!({key: value})))), false, expected);
     }
@@ -183,14 +242,27 @@ fn what_a_node_reports_is_named_by_its_claim() {
 fn a_lock_is_named_if_its_operation_does_not_advance() {
     let silent = |minutes| {
         let updated = Some(NOW - SignedDuration::from_mins(minutes));
-        vec![OperationSummary { id: "a1".to_owned(), updated, ..OperationSummary::default() }]
+        vec![OperationSummary {
+            id: "a1".to_owned(),
+            updated,
+            ..OperationSummary::default()
+        }]
     };
     for (operations, expected) in [
         (silent(1), &[][..]),
         (silent(9), &["no progress for 9m", "kontiki volume cancel a1"]),
-        (Vec::new(), &["does not exist", "kubectl annotate pv pvc-u kontiki.local/locked-by-"]),
+        (
+            Vec::new(),
+            &[
+                "does not exist",
+                "kubectl annotate pv pvc-u kontiki.local/locked-by-",
+            ],
+        ),
     ] {
-        let mut all = VolumeFacts { operations, ..ready() };
+        let mut all = VolumeFacts {
+            operations,
+            ..ready()
+        };
         all.bound[0]["metadata"]["annotations"][LOCK] = "a1".into();
         check(&all, false, expected);
     }
@@ -199,14 +271,26 @@ fn a_lock_is_named_if_its_operation_does_not_advance() {
 #[test]
 fn a_node_cannot_make_the_volumes_of_another_look_lost() {
     let node = |name: &str, ready: &str| {
-        let (metadata, condition) =
-            (json!({"name": name, "labels": {HOSTNAME: "h"}}), json!({"type": "Ready", "status": ready}));
+        let (metadata, condition) = (
+            json!({"name": name, "labels": {HOSTNAME: "h"}}),
+            json!({"type": "Ready", "status": ready}),
+        );
         json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": [condition]}}))
             .expect("a node")
     };
-    check(&VolumeFacts { nodes: &[node("h", "True"), node("z", "False")], ..ready() }, false, &[]);
     check(
-        &VolumeFacts { nodes: &[node("h", "False"), node("z", "True")], ..ready() },
+        &VolumeFacts {
+            nodes: &[node("h", "True"), node("z", "False")],
+            ..ready()
+        },
+        false,
+        &[],
+    );
+    check(
+        &VolumeFacts {
+            nodes: &[node("h", "False"), node("z", "True")],
+            ..ready()
+        },
         false,
         &["node h is not Ready"],
     );

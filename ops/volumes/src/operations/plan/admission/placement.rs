@@ -28,10 +28,14 @@ impl OperationAdmission<'_> {
             pods::of(self.objects, &self.record)
         };
         pods::check(&pods)?;
-        let mut taken =
-            AllocatedBytes::of(self.objects, self.inputs.operations.iter().map(|other| &other.record));
-        let (mut claims, is_restore) =
-            (self.record.claims.clone(), self.record.kind() == OperationKind::Restore);
+        let mut taken = AllocatedBytes::of(
+            self.objects,
+            self.inputs.operations.iter().map(|other| &other.record),
+        );
+        let (mut claims, is_restore) = (
+            self.record.claims.clone(),
+            self.record.kind() == OperationKind::Restore,
+        );
         for claim in claims.iter_mut().filter(|_| is_restore) {
             if let DataOrigin::Kept { kept, .. } = &claim.origin
                 && claim.source == claim.volume
@@ -43,11 +47,19 @@ impl OperationAdmission<'_> {
             let Some(node) = claim.reachable().and_then(|from| self.nodes.named(&from.node)) else {
                 continue;
             };
-            let needs =
-                PlacementRequirements { bytes: claim.bytes, pods: &[], preferred: &[], excluded: &[] };
+            let needs = PlacementRequirements {
+                bytes: claim.bytes,
+                pods: &[],
+                preferred: &[],
+                excluded: &[],
+            };
             if let Some(why) = node.obstacle(&needs, &taken) {
-                let failure =
-                    conflict(format!("cannot restore {} on the node {}", claim.name, node.name())).why(why);
+                let failure = conflict(format!(
+                    "cannot restore {} on the node {}",
+                    claim.name,
+                    node.name()
+                ))
+                .why(why);
                 return Err(self.refuse_or_wait(
                     failure.fix("a restore needs room beside the old data; free some, or move the volume"),
                 ));
@@ -63,16 +75,23 @@ impl OperationAdmission<'_> {
                 .choose((&staying, &leaving), &pods, &taken, &rejected)
                 .map_err(|failure| self.refuse_or_wait(failure))?;
             if let Some(why) = rejected.get(&to.node) {
-                self.warn(format!("the pods may stay Pending on the node {}: {why}", to.node));
+                self.warn(format!(
+                    "the pods may stay Pending on the node {}: {why}",
+                    to.node
+                ));
             }
             leaving.iter_mut().for_each(|claim| claim.to = Some(to.clone()));
         }
         self.record.claims = [staying, leaving].concat();
-        for pod in pods
-            .iter()
-            .filter(|pod| list_at(pod, "spec.volumes").iter().any(|one| at(one, "ephemeral").is_some()))
-        {
-            self.warn(format!("the ephemeral volumes of the pod {} start empty again", objects::name(pod)));
+        for pod in pods.iter().filter(|pod| {
+            list_at(pod, "spec.volumes")
+                .iter()
+                .any(|one| at(one, "ephemeral").is_some())
+        }) {
+            self.warn(format!(
+                "the ephemeral volumes of the pod {} start empty again",
+                objects::name(pod)
+            ));
         }
         Ok(())
     }
@@ -94,7 +113,9 @@ impl OperationAdmission<'_> {
                 && let Some(to) = other.claims.iter().find_map(|claim| claim.to.as_ref())
             {
                 arriving.extend(
-                    keys(&pods::of(self.objects, other)).into_iter().map(|key| (key, to.node.clone())),
+                    keys(&pods::of(self.objects, other))
+                        .into_iter()
+                        .map(|key| (key, to.node.clone())),
                 );
             }
         }
@@ -111,29 +132,56 @@ impl OperationAdmission<'_> {
     ) -> Result<DatasetPlacement, Failure> {
         let namespace = &self.record.namespace;
         let host = |volume: Value| directories::hostname(&volume).to_owned();
-        let others = pods.iter().flat_map(claims_of).filter(|name| !self.record.has_claim(name));
+        let others = pods
+            .iter()
+            .flat_map(claims_of)
+            .filter(|name| !self.record.has_claim(name));
         let mut preferred = Vec::from_iter(
-            others.filter_map(|name| volumes::bound(self.objects, namespace, &name)).map(host),
+            others
+                .filter_map(|name| volumes::bound(self.objects, namespace, &name))
+                .map(host),
         );
-        preferred.extend(staying.iter().flat_map(|claim| &claim.to).map(|to| to.host.clone()));
+        preferred.extend(
+            staying
+                .iter()
+                .flat_map(|claim| &claim.to)
+                .map(|to| to.host.clone()),
+        );
         if pods.is_empty() && preferred.is_empty() {
             preferred.extend(self.host_of_neighbors(leaving));
         }
         if preferred.is_empty() {
             preferred.extend(
-                leaving.iter().filter_map(|claim| self.objects.get(VOLUMES, "", &claim.source)).map(host),
+                leaving
+                    .iter()
+                    .filter_map(|claim| self.objects.get(VOLUMES, "", &claim.source))
+                    .map(host),
             );
         }
-        let excluded =
-            Vec::from_iter(leaving.iter().flat_map(|claim| &claim.from).map(|from| from.host.clone()));
-        let bytes = leaving.iter().fold(0, |sum: u64, claim| sum.saturating_add(claim.bytes));
-        let needs = PlacementRequirements { bytes, pods, preferred: &preferred, excluded: &excluded };
-        let selected = leaving.iter().filter(|claim| claim.from.is_none()).find_map(|claim| {
-            let object = self.objects.get(CLAIMS, namespace, &claim.name)?;
-            annotation(&object, SELECTED_NODE)
-                .filter(|_| str_at(&object, "spec.volumeName").is_empty())
-                .map(str::to_owned)
-        });
+        let excluded = Vec::from_iter(
+            leaving
+                .iter()
+                .flat_map(|claim| &claim.from)
+                .map(|from| from.host.clone()),
+        );
+        let bytes = leaving
+            .iter()
+            .fold(0, |sum: u64, claim| sum.saturating_add(claim.bytes));
+        let needs = PlacementRequirements {
+            bytes,
+            pods,
+            preferred: &preferred,
+            excluded: &excluded,
+        };
+        let selected = leaving
+            .iter()
+            .filter(|claim| claim.from.is_none())
+            .find_map(|claim| {
+                let object = self.objects.get(CLAIMS, namespace, &claim.name)?;
+                annotation(&object, SELECTED_NODE)
+                    .filter(|_| str_at(&object, "spec.volumeName").is_empty())
+                    .map(str::to_owned)
+            });
         let names =
             Vec::from_iter(leaving.iter().map(|claim| format!("{namespace}/{}", claim.name))).join(", ");
         let Some(name) = self.record.request.chosen_node().cloned().or(selected) else {
@@ -164,9 +212,15 @@ impl OperationAdmission<'_> {
     /// Where other claims of the namespace have gone from the same host, preferably ones without pods. A workload that has no
     /// pod at the moment may need them together.
     fn host_of_neighbors(&self, leaving: &[ClaimEntry]) -> Option<String> {
-        let (own, from) = (&self.record, leaving.iter().find_map(|claim| claim.from.as_ref())?);
-        let used =
-            BTreeSet::from_iter(pods::unfinished(self.objects, &own.namespace).iter().flat_map(claims_of));
+        let (own, from) = (
+            &self.record,
+            leaving.iter().find_map(|claim| claim.from.as_ref())?,
+        );
+        let used = BTreeSet::from_iter(
+            pods::unfinished(self.objects, &own.namespace)
+                .iter()
+                .flat_map(claims_of),
+        );
         let records = self.inputs.operations.iter().map(|other| &other.record);
         let neighbors = records
             .filter(|other| other.namespace == own.namespace && other.is_dry_run == own.is_dry_run)
@@ -174,6 +228,8 @@ impl OperationAdmission<'_> {
             .filter(|claim| claim.from.as_ref().is_some_and(|other| other.host == from.host))
             .filter_map(|claim| Some((!used.contains(&claim.name), &claim.to.as_ref()?.host)))
             .filter(|(_, host)| **host != from.host);
-        neighbors.max_by_key(|(is_idle, _)| *is_idle).map(|(_, host)| host.clone())
+        neighbors
+            .max_by_key(|(is_idle, _)| *is_idle)
+            .map(|(_, host)| host.clone())
     }
 }

@@ -37,9 +37,15 @@ impl OperationAdmission<'_> {
             claim.origin = match data {
                 DataChoice::Backup { snapshot, time } => DataOrigin::Backup { snapshot, time },
                 DataChoice::Kept { at, changed, time } => {
-                    let node = self.nodes.of_host(&at.host).expect("the node has listed the copy");
-                    let kept =
-                        DatasetPlacement { node: node.name().to_owned(), host: at.host, copy: at.copy };
+                    let node = self
+                        .nodes
+                        .of_host(&at.host)
+                        .expect("the node has listed the copy");
+                    let kept = DatasetPlacement {
+                        node: node.name().to_owned(),
+                        host: at.host,
+                        copy: at.copy,
+                    };
                     DataOrigin::Kept { kept, changed, time }
                 }
                 DataChoice::Unchanged { changed, .. } => DataOrigin::Unchanged { unchanged: changed },
@@ -54,14 +60,25 @@ impl OperationAdmission<'_> {
             self.compare_with_source(&mut claim)?;
             self.record.claims.push(claim);
         }
-        if let Some(name) = self.search().skipped.first().cloned().filter(|_| self.record.is_automatic) {
+        if let Some(name) = self
+            .search()
+            .skipped
+            .first()
+            .cloned()
+            .filter(|_| self.record.is_automatic)
+        {
             return Err(Failure::new(
                 FailureCode::NotFound,
                 format!("no backup of the claim {name} was found"),
             )
             .into());
         }
-        if self.record.claims.windows(2).any(|pair| pair[0].origin.time() != pair[1].origin.time()) {
+        if self
+            .record
+            .claims
+            .windows(2)
+            .any(|pair| pair[0].origin.time() != pair[1].origin.time())
+        {
             self.warn("these volumes share a pod, but their backups do not show one instant".to_owned());
         }
         Ok(())
@@ -69,10 +86,19 @@ impl OperationAdmission<'_> {
 
     /// The id of the server whose backups are used, and its offer.
     fn best_offer(&mut self) -> Result<(String, DataOffer), NotAdmitted> {
-        let (AdmissionInputs { servers, own, unchanged, .. }, all) =
-            (self.inputs, self.search().offers.clone());
+        let (
+            AdmissionInputs {
+                servers,
+                own,
+                unchanged,
+                ..
+            },
+            all,
+        ) = (self.inputs, self.search().offers.clone());
         let is_awaited = *unchanged < OFFER_WAIT
-            && servers.iter().any(|server| server.is_live && !all.contains_key(&server.id));
+            && servers
+                .iter()
+                .any(|server| server.is_live && !all.contains_key(&server.id));
         let is_live = |id: &str| id == *own || servers.iter().any(|server| server.id == id && server.is_live);
         let usable = all.iter().filter(|(id, _)| is_live(id));
         let best = usable.max_by_key(|(id, offer)| (offers::rank(offer), id.as_str() == *own));
@@ -84,7 +110,10 @@ impl OperationAdmission<'_> {
         }
         let has_listed = |id: &str| is_live(id) && all.get(id).is_some_and(|offer| offer.failure.is_none());
         let unknown = Vec::from_iter(
-            servers.iter().filter(|server| !has_listed(&server.id)).map(|server| &*server.name),
+            servers
+                .iter()
+                .filter(|server| !has_listed(&server.id))
+                .map(|server| &*server.name),
         );
         if !unknown.is_empty() && offer.destination.is_absolute() {
             self.warn(format!(
@@ -97,7 +126,10 @@ impl OperationAdmission<'_> {
 
     /// Compares the chosen data with the last backup that its volume records.
     fn compare_with_source(&mut self, claim: &mut ClaimEntry) -> Result<(), Failure> {
-        let Some((source, time)) = self.objects.get(VOLUMES, "", &claim.source).zip(claim.origin.time())
+        let Some((source, time)) = self
+            .objects
+            .get(VOLUMES, "", &claim.source)
+            .zip(claim.origin.time())
         else {
             return Ok(());
         };
@@ -105,8 +137,12 @@ impl OperationAdmission<'_> {
         if Dataset::of(&source).is_some_and(|place| place.copy.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
-        let Some(CompletedBackup { time: last, server, is_on_same_host, .. }) =
-            VolumeBackupStatus::of(&source).last
+        let Some(CompletedBackup {
+            time: last,
+            server,
+            is_on_same_host,
+            ..
+        }) = VolumeBackupStatus::of(&source).last
         else {
             return Ok(());
         };
@@ -114,7 +150,11 @@ impl OperationAdmission<'_> {
             && last > time
             && self.record.is_automatic
         {
-            let place = if is_on_same_host { "it is on the host" } else { "it was written by the server" };
+            let place = if is_on_same_host {
+                "it is on the host"
+            } else {
+                "it was written by the server"
+            };
             // The event of the claim shows no fix.
             return Err(Failure::new(FailureCode::Unavailable, format!("the newest backup of {}, of {last:.0}, was not found", claim.name))
                 .why(format!(
@@ -129,7 +169,11 @@ impl OperationAdmission<'_> {
 
     fn warn_of_other_backup(&mut self, name: &str, chosen: Timestamp, last: Timestamp) {
         let moment = self.record.request.moment();
-        let at = moment.at.into_iter().chain(moment.named.map(|named| named.end)).min();
+        let at = moment
+            .at
+            .into_iter()
+            .chain(moment.named.map(|named| named.end))
+            .min();
         if last > chosen && at.is_none_or(|at| last <= at) {
             self.warn(format!(
                 "{name} has a newer backup of {last:.0}, which was not found, lacks other volumes of its pods, or has what a restore has discarded"
@@ -142,6 +186,9 @@ impl OperationAdmission<'_> {
     }
 
     fn search(&mut self) -> &mut DataSearch {
-        self.record.request.search_mut().expect("only restores and recoveries choose data")
+        self.record
+            .request
+            .search_mut()
+            .expect("only restores and recoveries choose data")
     }
 }

@@ -17,12 +17,18 @@ use crate::tree::{at, int_at, list_at, str_at};
 /// Validates a projected volume.
 pub(super) fn validate(source: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let mut errors: FieldErrors = file_mode(source, "defaultMode", path).into_iter().collect();
-    let mut files = ProjectedPaths { path, taken: SeenSet::new() };
+    let mut files = ProjectedPaths {
+        path,
+        taken: SeenSet::new(),
+    };
     for (index, source) in list_at(source, "sources").iter().enumerate() {
         let path = path.item("sources", index);
         errors.extend(projection(source, &path, &mut files, options));
         if source.as_object().is_some_and(|sources| sources.len() > 1) {
-            errors.push(field::forbidden(&path, "may not specify more than 1 volume type per source"));
+            errors.push(field::forbidden(
+                &path,
+                "may not specify more than 1 volume type per source",
+            ));
         }
     }
     errors
@@ -61,7 +67,12 @@ fn projection<'a>(
         }
     }
     if let Some(token) = at(source, "serviceAccountToken") {
-        errors.extend(self::token(token, &path.child("serviceAccountToken"), files.path, options));
+        errors.extend(self::token(
+            token,
+            &path.child("serviceAccountToken"),
+            files.path,
+            options,
+        ));
     }
     if let Some(bundle) = at(source, "clusterTrustBundle") {
         errors.extend(trust_bundle(bundle, &path.child("clusterTrustBundle"), files));
@@ -95,8 +106,9 @@ fn token(
     options: &PodValidationOptions,
 ) -> FieldErrors {
     let seconds = int_at(token, "expirationSeconds").unwrap_or(0);
-    let mut errors: FieldErrors =
-        token_validity_error(seconds, &path.child("expirationSeconds")).into_iter().collect();
+    let mut errors: FieldErrors = token_validity_error(seconds, &path.child("expirationSeconds"))
+        .into_iter()
+        .collect();
     match str_at(token, "path") {
         "" => errors.push(field::required(&volume_path.child("path"), "")),
         _ if options.any_token_path => {}
@@ -111,12 +123,19 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &FieldPath, files: &mut ProjectedPa
     match (text_of("name"), text_of("signerName")) {
         (Some(_), Some(_)) => {
             let value = internal::bad_value("*ClusterTrustBundleProjection", Some(bundle));
-            errors.push(field::invalid(path, value, "only one of name and signerName may be used"));
+            errors.push(field::invalid(
+                path,
+                value,
+                "only one of name and signerName may be used",
+            ));
         }
         (Some(name), None) => errors.extend(bundle_name(bundle, name, path)),
         (None, Some(signer)) => {
             if signer.is_empty() {
-                errors.push(field::required(&path.child("signerName"), "must be a valid signer name"));
+                errors.push(field::required(
+                    &path.child("signerName"),
+                    "must be a valid signer name",
+                ));
             }
             errors.extend(signer_name::validate(signer, &path.child("signerName")));
             let path = path.child("labelSelector");
@@ -127,7 +146,10 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &FieldPath, files: &mut ProjectedPa
                 &path,
             ));
         }
-        (None, None) => errors.push(field::required(path, "either name or signerName must be specified")),
+        (None, None) => errors.push(field::required(
+            path,
+            "either name or signerName must be specified",
+        )),
     }
     let file = str_at(bundle, "path");
     if file.is_empty() {
@@ -147,7 +169,11 @@ fn bundle_name(bundle: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     // The name of a bundle with a signer starts with the signer: `example.com:signer:name`.
     let own = name.rsplit_once(':').map_or(name, |(_, own)| own);
     let text = |rule| format!("not a valid clustertrustbundlename: {rule}");
-    errors.extend(dns_subdomain(own).into_iter().map(|rule| field::invalid(&name_path, name, text(rule))));
+    errors.extend(
+        dns_subdomain(own)
+            .into_iter()
+            .map(|rule| field::invalid(&name_path, name, text(rule))),
+    );
     if let Some(selector) = at(bundle, "labelSelector") {
         let text = "labelSelector must be unset if name is specified";
         errors.push(field::invalid(&path.child("labelSelector"), selector, text));
@@ -160,9 +186,20 @@ fn pod_certificate<'a>(
     path: &FieldPath,
     files: &mut ProjectedPaths<'a>,
 ) -> FieldErrors {
-    const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
+    const KEY_TYPES: [&str; 6] = [
+        "RSA3072",
+        "RSA4096",
+        "ECDSAP256",
+        "ECDSAP384",
+        "ECDSAP521",
+        "ED25519",
+    ];
     let mut errors = signer_name::validate(str_at(certificate, "signerName"), &path.child("signerName"));
-    errors.extend(pod_request::annotation_errors(certificate, "userAnnotations", path));
+    errors.extend(pod_request::annotation_errors(
+        certificate,
+        "userAnnotations",
+        path,
+    ));
     let key_type = str_at(certificate, "keyType");
     if !KEY_TYPES.contains(&key_type) {
         errors.push(field::not_supported(&path.child("keyType"), key_type, &KEY_TYPES));
